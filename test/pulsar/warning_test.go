@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/apache/pulsar-client-go/pulsar"
+
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -54,4 +56,28 @@ func TestSetWhileItRuns(t *testing.T) {
 	warned(t, m, "pulsar", "queue:set:tasks", false)
 	harness.Publish(t, c, client.Queue("set", "tasks"), "x")
 	harness.Receive(t, "a delivery", taken).End <- nil
+}
+
+// TestThrownAway: what Pulsar's client takes for damaged does not go without a word, and
+// holds up nothing.
+func TestThrownAway(t *testing.T) {
+	t.Parallel()
+	p := on(t, live.SharedPulsar(t), delayMs)
+	taken, _ := p.work("empty", "tasks")
+	producer, err := p.stranger().CreateProducer(pulsar.ProducerOptions{Topic: p.topic("queue:empty:tasks"), SendTimeout: -1, DisableBatching: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer producer.Close()
+	for _, payload := range []string{"", "next"} {
+		if _, err := producer.Send(t.Context(), &pulsar.ProducerMessage{Payload: []byte(payload)}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	d := harness.Receive(t, "a delivery", taken)
+	d.End <- nil
+	if string(d.Data) != "next" {
+		t.Fatalf("%q came: the client reads it now, and the guide says that it does not", d.Data)
+	}
+	warned(t, p.mesh, "pulsar", "the last from "+p.topic("queue:empty:tasks"), true)
 }

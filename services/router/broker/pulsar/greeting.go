@@ -3,7 +3,6 @@
 package pulsar
 
 import (
-	"fmt"
 	"strings"
 	"sync"
 
@@ -23,40 +22,18 @@ func (g *greeting) refusal() string {
 	return g.said
 }
 
-// listener is a log of the client's in which that is looked for.
-type listener struct {
-	quiet
-	heard *greeting
-}
-
-// SubLogger implements log.Logger, as all of these do.
-func (l listener) SubLogger(f log.Fields) log.Logger { return listener{l.with(f), l.heard} }
-
-// WithFields adds fields.
-func (l listener) WithFields(f log.Fields) log.Entry { return listener{l.with(f), l.heard} }
-
-// WithField adds one.
-func (l listener) WithField(name string, value any) log.Entry {
-	return listener{l.with(log.Fields{name: value}), l.heard}
-}
-
-// WithError adds an error.
-func (l listener) WithError(err error) log.Entry {
-	return listener{l.with(log.Fields{"error": err}), l.heard}
-}
-
 // notConnected is how the client tells what a broker has answered instead of "connected".
-const notConnected = "Failed to establish connection with broker"
+const notConnected = "Failed to establish connection with broker: "
 
-// Warnf takes note of it.
-func (l listener) Warnf(format string, args ...any) {
-	l.quiet.Warnf(format, args...)
-	if !strings.HasPrefix(format, notConnected) {
+// hear looks for it in what the client logs.
+func (g *greeting) hear(text string, _ log.Fields) {
+	said, is := strings.CutPrefix(text, notConnected)
+	if !is {
 		return
 	}
-	l.heard.mu.Lock()
-	defer l.heard.mu.Unlock()
-	l.heard.said = fmt.Sprint(args...)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.said = strings.Trim(said, "'")
 }
 
 // refusalIn is what an error of the client's says, if it is that the broker does not let

@@ -13,6 +13,7 @@ import (
 	"net/url"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
@@ -56,6 +57,8 @@ type Broker struct {
 	made      sync.Map     // topics that were there
 	shelves   remote.Turns // to look at dead letters: what one has taken another would miss
 	receiving remote.Turns // to consume what a queue receives of a topic
+
+	thrownAway atomic.Int64 // by the client
 
 	ctx     context.Context //nolint:containedctx // the broker's life
 	cancel  context.CancelFunc
@@ -128,7 +131,7 @@ func (b *Broker) Open(ctx context.Context) error {
 	o := pulsar.ClientOptions{
 		URL: b.At, ConnectionTimeout: dialTimeout, OperationTimeout: callTimeout, KeepAliveInterval: beatEvery,
 		MemoryLimitBytes: -1, // the stores bound it
-		Logger:           quiet{b.log}, MetricsRegisterer: prometheus.NewRegistry(),
+		Logger:           clientLog{log: b.log, hear: b.discarded}, MetricsRegisterer: prometheus.NewRegistry(),
 	}
 	if b.isSecure() {
 		o.TLSConfig = b.trust
@@ -185,7 +188,7 @@ func (b *Broker) refuses(why string) error {
 func (b *Broker) greet(o pulsar.ClientOptions) error {
 	o.ConnectionTimeout, o.OperationTimeout = greetTime, greetTime
 	heard := &greeting{}
-	o.Logger = listener{quiet{b.log}, heard}
+	o.Logger = clientLog{log: b.log, hear: heard.hear}
 	client, err := pulsar.NewClient(o)
 	if err != nil {
 		return b.Unreachable(err)
