@@ -90,7 +90,16 @@ CONF
 }
 
 # The server says so last, when management answers too.
-ready() { grep -q 'AMQ241004' "$dir/log" 2>/dev/null && listening "$stomp" && listening "$plain"; }
+ready() { grep -q 'AMQ241004' "$dir/log" 2>/dev/null && listening "$plain" && greets; }
+
+# greets says whether STOMP is answered. The first login takes seconds on a busy machine,
+# which a client may not wait for.
+greets() (
+	exec 3<>"/dev/tcp/127.0.0.1/$stomp" &&
+		printf 'CONNECT\naccept-version:1.2\nhost:127.0.0.1\nlogin:%s\npasscode:%s\n\n\0' "${user%:*}" "${user#*:}" >&3 &&
+		read -r -d '' -t 60 <&3 || exit 1
+	printf 'DISCONNECT\n\n\0' >&3
+) 2>/dev/null
 
 address() {
 	echo "stomp://$user@127.0.0.1:$stomp"

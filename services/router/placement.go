@@ -175,11 +175,21 @@ func wayOut(err error) error {
 	return protocol.Errorf(protocol.CodeUnavailable, "%s; bring it back, or have it drain and lead its routes elsewhere: waybill config apply, with --data DIR if the whole mesh is stopped", protocol.AsError(err).Message)
 }
 
-// begin works by the first placement.
+// refusedWithin tells a broker that is not there from one that was waited for in vain.
+const refusedWithin = 2 * time.Second
+
+// begin works by the first placement. A broker that was started a moment before may take
+// longer for its first connection than anybody waits: it gets a second one.
 func (s *Service) begin(ctx context.Context, p protocol.Placement) error {
 	s.brokers.mu.Lock()
 	defer s.brokers.mu.Unlock()
-	if err := s.replace(ctx, p); err != nil {
+	began := time.Now()
+	err := s.replace(ctx, p)
+	if protocol.CodeOf(err) == protocol.CodeUnavailable && time.Since(began) > refusedWithin && ctx.Err() == nil {
+		s.log.Warn("a broker is slow to answer, and is asked once more", "error", err)
+		err = s.replace(ctx, p)
+	}
+	if err != nil {
 		return err
 	}
 	return s.checkTwice(ctx)

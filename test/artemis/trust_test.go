@@ -35,10 +35,7 @@ func TestTrust(t *testing.T) {
 		return fmt.Sprintf("brokers: {far: {name: artemis, config: {url: '%s://%s@127.0.0.1:%d', ca_file: %s}}}\nroutes: [{pattern: /queue/far/**, broker: far}]\n", scheme, user, port, ca)
 	}
 	m := harness.Start(t)
-	trusted := harness.Configuration(t, config("stomps", user, port, cert.CA))
-	harness.Await(t, "the broker to shake hands, which takes its Java a while at first", func() bool {
-		return m.Run("config", "apply", trusted).Code == 0
-	})
+	m.Apply(config("stomps", user, port, cert.CA))
 	m.GoesThrough("far", "tasks", "far")
 
 	for name, wrong := range map[string]struct {

@@ -3,6 +3,7 @@ package brokers_test
 import (
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
@@ -35,4 +36,21 @@ routes:
 			left.CheckThere()
 		})
 	}
+}
+
+// TestSlowAtTheStart: a broker that is too slow for its first connection does not keep the
+// mesh from starting.
+func TestSlowAtTheStart(t *testing.T) {
+	t.Parallel()
+	address, via := kinds[1].relayed(t)
+	var connections atomic.Int64
+	relay := harness.NewTap(t, address, func() func(harness.Direction, []byte) {
+		first := connections.Add(1) == 1
+		return func(harness.Direction, []byte) {
+			if first {
+				<-t.Context().Done()
+			}
+		}
+	})
+	harness.Start(t, via(relay.Address())...).GoesThrough("slow", "start", kinds[1].name)
 }

@@ -5,6 +5,7 @@ package brokers_test
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -61,6 +62,19 @@ var kinds = []kind{
 		return fmt.Sprintf("{name: pulsar, config: {url: %q, admin_url: %q, tenant: %s, namespace: %s, negative_ack_redelivery_delay_ms: %d}}",
 			p.URL(), p.AdminURL(), live.Tenant, p.Namespace(t), backoff.Milliseconds())
 	}},
+}
+
+var loopback = regexp.MustCompile(`127\.0\.0\.1:\d+`)
+
+// relayed starts one, and says where it takes messages, and with which arguments a mesh
+// has it as its adapter by way of another address.
+func (k kind) relayed(t *testing.T) (address string, via func(relay string) []string) {
+	t.Helper()
+	entry := k.start(t)
+	address = loopback.FindString(entry)
+	return address, func(relay string) []string {
+		return []string{"--config", harness.Configuration(t, "adapter: "+strings.Replace(entry, address, relay, 1))}
+	}
 }
 
 // waits has what fails wait so long, where that is the worker's to say.

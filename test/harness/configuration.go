@@ -20,10 +20,16 @@ func Configuration(t testing.TB, text string) string {
 	return path
 }
 
-// Apply has the mesh work as a configuration says, or ends the test.
+// Apply has the mesh work as a configuration says, or ends the test. A broker that does
+// not answer in time, as a new one on a busy machine, is asked again.
 func (m *Mesh) Apply(text string) Command {
 	m.t.Helper()
-	applied := m.Run("config", "apply", Configuration(m.t, text))
+	file := Configuration(m.t, text)
+	var applied Command
+	poll(Guard, func() bool {
+		applied = m.Run("config", "apply", file)
+		return applied.Code == 0 || !strings.Contains(applied.Stderr, "does not answer")
+	})
 	if applied.Code != 0 {
 		m.t.Fatalf("applying\n%s: %+v", text, applied)
 	}
