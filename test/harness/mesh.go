@@ -65,6 +65,7 @@ func (m *Mesh) show() {
 		cmd := exec.CommandContext(ctx, Binary(m.t), what, "ls", "--json")
 		cmd.Env = environment("WAYBILL_NATS=" + m.URL)
 		said, err := cmd.CombinedOutput()
+		said = bytes.Join(bytes.Fields(said), []byte(" ")) // thousands of lines would hide what has failed
 		m.t.Logf("in the end, %s ls says (%v):\n%s", what, err, said[:min(len(said), keepOutput)])
 	}
 }

@@ -44,15 +44,21 @@ func TestOnTheBroker(t *testing.T) {
 	}
 }
 
-// channel is one of a connection of the test's own.
-func (p *place) channel() *amqp.Channel {
+// connection is one of the test's own.
+func (p *place) connection() *amqp.Connection {
 	p.Helper()
 	conn, err := amqp.Dial(p.amqp)
 	if err != nil {
 		p.Fatal(err)
 	}
 	p.Cleanup(func() { conn.Close() })
-	ch, err := conn.Channel()
+	return conn
+}
+
+// channel is one of a new connection.
+func (p *place) channel() *amqp.Channel {
+	p.Helper()
+	ch, err := p.connection().Channel()
 	if err != nil {
 		p.Fatal(err)
 	}
@@ -97,16 +103,20 @@ func (p *place) depth(queue string) int {
 	return q.Messages
 }
 
+// awaitDepth keeps to one connection: each look for a queue that is not there yet costs
+// its channel, and a hundred connections a second hold up the broker that is to make it.
 func (p *place) awaitDepth(queue string, n int) {
 	p.Helper()
-	ch := p.channel()
+	conn := p.connection()
 	harness.Await(p, queue+" has so many messages", func() bool {
-		q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)
-		if err != nil {
-			ch = p.channel()
+		ch, err := conn.Channel()
+		if err != nil { // the broker ends it for a look at a queue that is just being made
+			conn = p.connection()
 			return false
 		}
-		return q.Messages == n
+		defer ch.Close()
+		q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)
+		return err == nil && q.Messages == n
 	})
 }
 
