@@ -17,6 +17,13 @@ const lanesRetry = 250 * time.Millisecond
 // good when the first router starts, which may be after this service has.
 type Lanes struct{ total atomic.Int64 }
 
+// KnownLanes are so many, for who has counted them.
+func KnownLanes(total int) *Lanes {
+	l := &Lanes{}
+	l.total.Store(int64(total))
+	return l
+}
+
 // Learn returns when the number is known, or with ctx's error.
 func (l *Lanes) Learn(ctx context.Context, js jetstream.JetStream) error {
 	again := time.NewTicker(lanesRetry)

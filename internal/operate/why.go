@@ -12,8 +12,8 @@ import (
 	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
-	"golang.org/x/sync/errgroup"
 
+	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -119,19 +119,10 @@ func (s *Story) lookOnBrokers(ctx context.Context, nc *nats.Conn, best map[strin
 	if err != nil {
 		return err
 	}
-	answers := make([]protocol.BrokerTrail, lanes)
-	asking, ctx := errgroup.WithContext(ctx)
-	for i := range lanes {
-		asking.Go(func() (err error) {
-			subject := protocol.SubjectLane + ledger.Name("router", i) + "." + protocol.VerbBrokerTrail
-			answers[i], err = mesh.Request[protocol.BrokerTrail](ctx, nc, subject, protocol.TrailRequest{MessageID: s.MessageID})
-			if protocol.CodeOf(err) == protocol.CodeUnavailable {
-				err = nil // nobody has a broker
-			}
-			return err
-		})
+	answers, err := books.AskLanes[protocol.BrokerTrail](ctx, nc, books.KnownLanes(lanes), "", protocol.VerbBrokerTrail, protocol.TrailRequest{MessageID: s.MessageID})
+	if protocol.CodeOf(err) == protocol.CodeUnavailable { // what the logs have is told all the same
+		s.Away, err = alsoAway(s.Away, []string{protocol.AsError(err).Message}), nil
 	}
-	err = asking.Wait()
 	for _, a := range answers {
 		s.UnseenQueues, s.Away = append(s.UnseenQueues, a.Unseen...), alsoAway(s.Away, a.Away)
 		for _, t := range a.Trails {

@@ -121,6 +121,27 @@ func (l *Left) CheckUnknown() {
 	if body := m.Page("/api/v1/queues?queue=" + l.execution + "/ready"); !strings.Contains(body, `"unknown":"the broker `+l.broker) {
 		t.Errorf("HTTP says %s", body)
 	}
+	l.checkRefused("the broker " + l.broker + " at ")
+}
+
+// CheckUnasked is CheckUnknown of dead letters and of what waits, while no router is there.
+func (l *Left) CheckUnasked() {
+	t, m := l.mesh.t, l.mesh
+	t.Helper()
+	why := "the broker " + l.broker + " is asked through a router"
+	for _, list := range []string{"dlq", "retry"} {
+		if r := m.Run(list, "ls"); r.Code != 0 || !strings.Contains(r.Stdout, why) {
+			t.Errorf("%s ls ends with %d: %s%s", list, r.Code, r.Stdout, r.Stderr)
+		}
+	}
+	l.checkRefused(why)
+}
+
+// checkRefused fails the test unless all that needs one of the messages is UNAVAILABLE
+// for that reason.
+func (l *Left) checkRefused(why string) {
+	t, m := l.mesh.t, l.mesh
+	t.Helper()
 	acts := [][]string{
 		{"why", l.ready}, {"dlq", "show", l.dead}, {"dlq", "redrive", l.dead}, {"dlq", "redrive", l.execution + "/dead"}, {"dlq", "discard", l.dead},
 		{"retry", "now", "--execution", l.execution},
@@ -131,7 +152,7 @@ func (l *Left) CheckUnknown() {
 	for _, args := range acts {
 		r := m.Run(args...)
 		said := r.Stdout + r.Stderr
-		if !strings.Contains(said, string(protocol.CodeUnavailable)) || !strings.Contains(said, "the broker "+l.broker+" at ") || strings.Contains(said, "publish") {
+		if !strings.Contains(said, string(protocol.CodeUnavailable)) || !strings.Contains(said, why) || strings.Contains(said, "publish") {
 			t.Errorf("%v ends with %d: %s", args, r.Code, said)
 		}
 	}

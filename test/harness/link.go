@@ -55,6 +55,18 @@ func (l *Link) Slow(milliseconds, kilobytes int) {
 	}
 }
 
+// Narrow bounds the bytes a second that come from the broker, on each connection.
+func (l *Link) Narrow(kilobytes int) {
+	l.t.Helper()
+	l.add("bandwidth", "downstream", toxiproxy.Attributes{"rate": kilobytes})
+}
+
+// CutAfter closes each connection once so many more bytes have come from the broker.
+func (l *Link) CutAfter(bytes int) {
+	l.t.Helper()
+	l.add("limit_data", "downstream", toxiproxy.Attributes{"bytes": bytes})
+}
+
 // Mend lets everything through again. What a half-open link held back is gone.
 func (l *Link) Mend() {
 	l.t.Helper()

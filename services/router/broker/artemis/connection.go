@@ -76,7 +76,7 @@ func (b *Broker) dial(ctx context.Context, role string) (*connection, error) {
 		return nil, err
 	}
 	c := &connection{
-		nc: nc, in: newReader(nc), done: make(chan struct{}), wake: make(chan struct{}, 1),
+		nc: nc, in: newReader(watched{nc}), done: make(chan struct{}), wake: make(chan struct{}, 1),
 		pending: make(map[string]*outgoing), taking: make(map[string]func(f *frame.Frame)),
 	}
 	if err := c.greet(ctx, b.hello(role)); err != nil {
@@ -270,12 +270,19 @@ func (c *connection) overdue(now time.Time) {
 	}
 }
 
+// watched is a socket that gives up when no byte has come for deadAfter. A whole frame
+// may take longer: a large message on a slow link, and no heart-beat can pass it.
+type watched struct{ nc net.Conn }
+
+func (w watched) Read(p []byte) (int, error) {
+	if err := w.nc.SetReadDeadline(time.Now().Add(deadAfter)); err != nil {
+		return 0, err
+	}
+	return w.nc.Read(p)
+}
+
 func (c *connection) read() {
 	for {
-		if err := c.nc.SetReadDeadline(time.Now().Add(deadAfter)); err != nil {
-			c.end(err, "")
-			return
-		}
 		f, err := c.in.Read()
 		if err != nil {
 			if e, ok := errors.AsType[net.Error](err); ok && e.Timeout() {

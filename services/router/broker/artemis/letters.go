@@ -115,7 +115,7 @@ func (b *Broker) letters(ctx context.Context, queue string, id protocol.MessageI
 	}
 	defer conn.close()
 	r := &reading{b: b, s: s, conn: conn, selector: selector, left: there, arrived: make(chan letter, maxTaken), sizes: make(map[string]int64)}
-	r.subscribe(leastBytes)
+	conn.send(r.subscription(leastBytes), nil)
 	err = f(r)
 	return errors.Join(err, r.end(ctx))
 }
@@ -143,7 +143,8 @@ type letter struct {
 	size int64
 }
 
-func (r *reading) subscribe(bytes int64) {
+// subscription is the frame that asks for so many bytes more.
+func (r *reading) subscription(bytes int64) *frame.Frame {
 	id := r.conn.number()
 	r.subs = append(r.subs, id)
 	r.credit += bytes
@@ -158,11 +159,11 @@ func (r *reading) subscribe(bytes int64) {
 	if r.selector != "" {
 		f.Header.Add("selector", r.selector)
 	}
-	r.conn.send(f, nil)
+	return f
 }
 
-// nextWait is longer than a letter takes that is there.
-const nextWait = 3 * time.Second
+// nextWait is longer than a broker that answers takes to send a letter that is there.
+const nextWait = 2 * time.Second
 
 // Next implements remote.Reading.
 func (r *reading) Next(ctx context.Context) (*remote.Delivery, error) {
@@ -170,23 +171,21 @@ func (r *reading) Next(ctx context.Context) (*remote.Delivery, error) {
 		return nil, nil //nolint:nilnil // the end
 	}
 	if r.size*10 >= r.credit*9 {
-		r.subscribe(r.credit)
+		r.conn.send(r.subscription(r.credit), nil)
 	}
-	t := time.NewTimer(nextWait)
-	defer t.Stop()
-	select {
-	case d := <-r.arrived:
-		r.left--
-		r.size += d.size
-		r.sizes[d.Tag] = d.size
-		return &d.Delivery, nil
-	case <-t.C: // somebody else has taken it
-		return nil, nil //nolint:nilnil // the end
-	case <-r.conn.done:
-		return nil, r.b.Failed("the dead letters in "+r.s.deadletter+" could not be read", r.conn.ended())
-	case <-ctx.Done():
-		return nil, ctx.Err()
+	d, came, err := remote.Counted(ctx, r.arrived, nextWait, r.taken)
+	if !came {
+		return nil, r.b.Failed("the dead letters in "+r.s.deadletter+" could not be read", err)
 	}
+	r.left--
+	r.size += d.size
+	r.sizes[d.Tag] = d.size
+	return &d.Delivery, nil
+}
+
+// taken asks once more for letters: the receipt comes behind all that are on their way.
+func (r *reading) taken(ctx context.Context) (bool, error) {
+	return true, r.conn.do(ctx, r.subscription(leastBytes))
 }
 
 // end gives back what was taken, and waits until the broker has it.

@@ -4,10 +4,11 @@ package pulsar
 
 import (
 	"context"
-	"errors"
+	"sync/atomic"
 	"time"
 
 	"github.com/apache/pulsar-client-go/pulsar"
+	"github.com/apache/pulsar-client-go/pulsar/backoff"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -89,10 +90,13 @@ func (b *Broker) Act(ctx context.Context, queue string, a broker.Action) (acted 
 // a time.
 type reading struct {
 	b        *Broker
-	s        *spot
+	s        *spot // where they are redriven to
+	from     source
 	consumer pulsar.Consumer
+	lost     atomic.Bool                 // its connection
 	left     int64                       // that were not taken yet
-	ids      map[string]pulsar.MessageID // of those that were, by their tags
+	held     int64                       // that were, and are not settled
+	ids      map[string]pulsar.MessageID // of letters that are held, by their tags
 }
 
 // letters has f read dead letters, and gives back those that it does not settle.
@@ -109,33 +113,64 @@ func (b *Broker) letters(ctx context.Context, queue string, f func(r *reading) e
 	if there.Backlog == 0 {
 		return nil
 	}
-	consumer, err := b.client.Subscribe(pulsar.ConsumerOptions{
-		Topic: s.dead, SubscriptionName: subscription, Type: pulsar.Exclusive, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
-		ReceiverQueueSize: 100, AckWithResponse: true, EnableBatchIndexAcknowledgment: true, BackOffPolicyFunc: newPatience,
-	})
+	r, err := b.read(source{s.dead, subscription}, there.Backlog)
 	if err != nil {
 		return b.Failed("the dead letters in "+s.dead+" could not be read", err)
 	}
-	defer consumer.Close()
-	return f(&reading{b: b, s: s, consumer: consumer, left: there.Backlog, ids: make(map[string]pulsar.MessageID)})
+	defer r.consumer.Close()
+	r.s = s
+	return f(r)
 }
 
-// nextWait is longer than a message takes that is there.
-const nextWait = 3 * time.Second
+// read begins to take so many messages. It does not connect again: what it holds would
+// come once more, and count as others.
+func (b *Broker) read(from source, n int64) (_ *reading, err error) {
+	r := &reading{b: b, from: from, left: n, ids: make(map[string]pulsar.MessageID)}
+	r.consumer, err = b.client.Subscribe(pulsar.ConsumerOptions{
+		Topic: from.topic, SubscriptionName: from.subscription, Type: pulsar.Exclusive, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
+		ReceiverQueueSize: 100, AckWithResponse: true, EnableBatchIndexAcknowledgment: true, MaxReconnectToBroker: new(uint(0)),
+		BackOffPolicyFunc: func() backoff.Policy {
+			r.lost.Store(true)
+			return newPatience()
+		},
+	})
+	return r, err
+}
+
+// nextWait is how soon the broker is asked about a message that does not come.
+const nextWait = time.Second
 
 // receive is the next message; nil: there is none any more.
 func (r *reading) receive(ctx context.Context) (pulsar.Message, error) {
 	if r.left == 0 {
 		return nil, nil //nolint:nilnil // the end
 	}
-	r.left--
-	soon, cancel := context.WithTimeout(ctx, nextWait)
+	ctx, cancel := context.WithTimeout(ctx, confirmWait)
 	defer cancel()
-	m, err := r.consumer.Receive(soon)
-	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil { // somebody else has taken it
-		return nil, nil //nolint:nilnil // the end
+	m, came, err := remote.Counted(ctx, r.consumer.Chan(), nextWait, r.taken)
+	if !came {
+		return nil, r.b.Failed("the messages in "+r.from.topic+" could not be read", err)
 	}
-	return m, r.b.Failed("the dead letters in "+r.s.dead+" could not be read", err)
+	r.left--
+	r.held++
+	return m.Message, nil
+}
+
+// taken says whether the broker has no more than is held here.
+func (r *reading) taken(ctx context.Context) (bool, error) {
+	there, err := r.b.admin.count(ctx, r.from.topic, r.from.subscription)
+	switch {
+	case err != nil || there.Backlog <= r.held:
+		return true, err
+	case r.lost.Load():
+		return false, errLost
+	}
+	return false, nil
+}
+
+func (r *reading) acknowledge(ids []pulsar.MessageID) error {
+	r.held -= int64(len(ids))
+	return r.consumer.AckIDList(ids)
 }
 
 // Next implements remote.Reading.
@@ -172,7 +207,7 @@ func (r *reading) Settle(all []*remote.Delivery) error {
 		ids[i] = r.ids[d.Tag]
 		delete(r.ids, d.Tag)
 	}
-	return r.b.Failed("dead letters in "+r.s.dead+" could not be settled", r.consumer.AckIDList(ids))
+	return r.b.Failed("dead letters in "+r.s.dead+" could not be settled", r.acknowledge(ids))
 }
 
 // writeAll returns when the broker has all messages.
@@ -198,15 +233,11 @@ func (b *Broker) move(ctx context.Context, from source, to string) error {
 }
 
 func (b *Broker) moveSome(ctx context.Context, from source, to string, n int64) error {
-	consumer, err := b.client.Subscribe(pulsar.ConsumerOptions{
-		Topic: from.topic, SubscriptionName: from.subscription, Type: pulsar.Exclusive, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
-		ReceiverQueueSize: 100, AckWithResponse: true, EnableBatchIndexAcknowledgment: true, BackOffPolicyFunc: newPatience,
-	})
+	r, err := b.read(from, n)
 	if err != nil {
 		return err
 	}
-	defer consumer.Close()
-	r := &reading{b: b, s: &spot{dead: from.topic}, consumer: consumer, left: n}
+	defer r.consumer.Close()
 	for {
 		var all []*pulsar.ProducerMessage
 		var ids []pulsar.MessageID
@@ -226,7 +257,7 @@ func (b *Broker) moveSome(ctx context.Context, from source, to string, n int64) 
 		if err := b.writeAll(ctx, to, all); err != nil {
 			return err
 		}
-		if err := consumer.AckIDList(ids); err != nil {
+		if err := r.acknowledge(ids); err != nil {
 			return err
 		}
 	}

@@ -104,10 +104,12 @@ func (b *Broker) read(ctx context.Context, at shelf, most int64, f func(ch *amqp
 	// of them alone would lose their place.
 	deliveries, err := b.takeLetters(ch, at.name, there)
 	seen := seen{}
+	var short error // why not all came; what was begun with the others is ended all the same
 	for i := int64(0); i < most && err == nil; i++ {
 		var more int64
-		d, delivered := next(ctx, deliveries)
-		if !delivered {
+		d, came, why := next(ctx, ch, deliveries)
+		if !came {
+			short = b.Failed("the messages in "+at.name+" could not be read", why)
 			break
 		}
 		if at.dead && seen.again(&d) {
@@ -126,7 +128,7 @@ func (b *Broker) read(ctx context.Context, at shelf, most int64, f func(ch *amqp
 	}
 	more, err := end()
 	settled += more
-	return settled, errors.Join(err, b.putBack(ctx, ch, at, there-settled))
+	return settled, errors.Join(short, err, b.putBack(ctx, ch, at, there-settled))
 }
 
 // seen are the dead letters that were read.
@@ -167,21 +169,20 @@ func (b *Broker) takeLetters(ch *amqp.Channel, queue string, n int64) (<-chan am
 	return deliveries, b.Failed("the dead letters in "+queue+" could not be read", err)
 }
 
-// next is the next delivery, unless none comes.
-func next(ctx context.Context, deliveries <-chan amqp.Delivery) (amqp.Delivery, bool) {
-	t := time.NewTimer(nextWait)
-	defer t.Stop()
-	select {
-	case d, open := <-deliveries:
-		return d, open
-	case <-t.C: // somebody else has taken it
-	case <-ctx.Done():
+// next is the next delivery; false without an error: the queue has no more of them.
+func next(ctx context.Context, ch *amqp.Channel, deliveries <-chan amqp.Delivery) (amqp.Delivery, bool, error) {
+	d, came, err := remote.Counted(ctx, deliveries, nextWait, func(context.Context) (bool, error) {
+		return true, ch.Qos(0, 0, false) // changes no consumer; its answer comes behind all that is on its way
+	})
+	if !came && err == nil && ch.IsClosed() {
+		err = amqp.ErrClosed
 	}
-	return amqp.Delivery{}, false
+	return d, came, err
 }
 
-// nextWait is longer than a letter takes that is there, a large one on a slow machine too.
-const nextWait = 10 * time.Second
+// nextWait is longer than a broker that answers takes to send a letter that is there, a
+// large one on a slow machine too.
+const nextWait = 5 * time.Second
 
 // putBack gives back what was taken and not settled, and waits until the broker
 // counts it again: until then nobody else would find it.

@@ -20,6 +20,26 @@ type Reading interface {
 	Settle(all []*Delivery) error
 }
 
+// Counted is the next of some messages that were counted; false: no more of them come.
+// Somebody else may have taken them since, but a slow link is as silent as that. So
+// each time that nothing has come for patience, taken is called to ask the broker, and
+// only the silence after its yes is the end.
+func Counted[M any](ctx context.Context, arriving <-chan M, patience time.Duration, taken func(context.Context) (bool, error)) (m M, came bool, err error) {
+	for gone := false; err == nil; gone, err = taken(ctx) {
+		select {
+		case m, came = <-arriving:
+			return m, came, nil
+		case <-ctx.Done():
+			return m, false, ctx.Err()
+		case <-time.After(patience):
+		}
+		if gone {
+			break
+		}
+	}
+	return m, false, err
+}
+
 var everyone protocol.MessageID
 
 // Browse reads the oldest letters of a queue, or of all of them the one with an id.
