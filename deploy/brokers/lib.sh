@@ -123,7 +123,7 @@ quit() {
 	for ((i = ${#children[@]} - 1; i >= 0; i--)); do
 		kill "${children[i]}" 2>/dev/null && wait "${children[i]}" || true
 	done
-	rm -f "$dir/run.pid"
+	rm -f "$dir/run.pid" "$dir/server.pid" # their numbers will be others'
 	[ -z "$scratch" ] || rm -rf "$dir"
 }
 

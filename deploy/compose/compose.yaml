@@ -1,7 +1,7 @@
 # A mesh all in one, with an OpenTelemetry collector, and on a broker if you like:
 #
 #   export COMPOSE_PROFILES=artemis   # or pulsar, rabbitmq or redis; without it messages are in the mesh's own store
-#   read -rs BROKER_PASSWORD && export BROKER_PASSWORD
+#   read -rs BROKER_PASSWORD && export BROKER_PASSWORD   # of letters, digits, - _ and .: it goes into a URL
 #   docker compose -f deploy/compose/compose.yaml up --build --wait
 #   waybill queue ls
 #
@@ -15,9 +15,7 @@ services:
       context: ../..
       dockerfile: deploy/compose/Dockerfile
     network_mode: host
-    env_file:
-      - path: ${COMPOSE_PROFILES:-builtin}.env
-        required: false # there is none of the mesh's own store
+    env_file: ${COMPOSE_PROFILES:-builtin}.env
     environment:
       OTEL_EXPORTER_OTLP_ENDPOINT: http://127.0.0.1:${COLLECTOR_PORT:-4318}
     volumes:
@@ -70,6 +68,7 @@ services:
   pulsar:
     image: apachepulsar/pulsar:4.2.4
     profiles: [pulsar]
+    env_file: pulsar.env
     command:
       - sh
       - -c

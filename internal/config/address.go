@@ -29,6 +29,9 @@ func configOf[C any](name string, a protocol.Adapter, c C) (C, bool) {
 func addressOf(example string, schemes ...string) func(text string) error {
 	return func(text string) error {
 		at, err := url.Parse(text)
+		if strings.Contains(text, "@") && (err != nil || at.User == nil) {
+			return fmt.Errorf("it is an address such as %s, with / ? # %% and @ written as %%2F %%3F %%23 %%25 and %%40 in its password", example)
+		}
 		if err == nil {
 			password, _ := at.User.Password()
 			switch {

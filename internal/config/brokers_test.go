@@ -157,3 +157,13 @@ func TestSecretsAreHidden(t *testing.T) {
 		t.Errorf("they are shown: %s, %s", d.After, whole)
 	}
 }
+
+// A password with a character that ends the host would be shown as a part of the address.
+func TestPasswordsThatBreakTheirAddress(t *testing.T) {
+	for _, password := range []string{"123/s3cret", "a/s3cret", "1?s3cret", "1#s3cret", "%s3cret"} {
+		_, err := config.Parse("f.yaml", []byte("adapter: {name: rabbitmq, config: {amqp_url: 'amqp://u:"+password+"@h'}}"), nil)
+		if err == nil || strings.Contains(err.Error(), "s3cret") || !strings.Contains(err.Error(), "%2F") {
+			t.Errorf("%s: %v", password, err)
+		}
+	}
+}

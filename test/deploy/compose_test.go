@@ -321,3 +321,19 @@ func TestCollector(t *testing.T) {
 		t.Errorf("the mesh sends its traces to %v, the collector is published on %s", sends, collector.Ports[0].Published)
 	}
 }
+
+// The mesh does not run on its own store beside a broker that was asked for.
+func TestABrokerIsNotStartedForNothing(t *testing.T) {
+	if _, err := (variant{"compose.yaml", "rabbitmq,redis"}).load(t, "BROKER_PASSWORD=x"); err == nil {
+		t.Error("two profiles are taken")
+	}
+	for _, v := range []variant{rabbitMQ, artemis, pulsar, redis} {
+		o, err := cli.NewProjectOptions([]string{filepath.Join(dir, v.file)}, cli.WithEnv([]string{"BROKER_PASSWORD=x"}), cli.WithProfiles([]string{v.profile}))
+		if err == nil {
+			_, err = o.LoadProject(t.Context())
+		}
+		if err == nil || !strings.Contains(err.Error(), "COMPOSE_PROFILES") {
+			t.Errorf("--profile %s: %v", v.profile, err)
+		}
+	}
+}
