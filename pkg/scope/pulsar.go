@@ -12,8 +12,8 @@ import (
 // -dlq behind it for dead letters. No slash is in the last part, which Pulsar
 // does not allow there. Retries wait in the queue itself.
 //
-// A name ending in -partition-<number> is refused: Pulsar takes it for a part
-// of another topic.
+// -partition- in a name is written -partition=, which no user's name has: Pulsar and its
+// clients take a topic with the former for a part of another.
 type Pulsar struct{ prefix string }
 
 const (
@@ -24,6 +24,7 @@ const (
 	pulsarJobs      = "jobs:"
 	pulsarMember    = "@"
 	pulsarPartition = "-partition-"
+	pulsarEscaped   = "-partition="
 )
 
 // Where names are on a Pulsar that was not told otherwise.
@@ -33,13 +34,16 @@ const (
 )
 
 // NewPulsar is the strategy for one namespace of Pulsar; "" is the default of
-// each. Both are single tokens.
+// each. Both are single tokens, without -partition-.
 func NewPulsar(tenant, namespace string) (Pulsar, error) {
 	if tenant == "" {
 		tenant = DefaultPulsarTenant
 	}
 	if namespace == "" {
 		namespace = DefaultPulsarNamespace
+	}
+	if space := tenant + "/" + namespace; strings.Contains(space, pulsarPartition) {
+		return Pulsar{}, protocol.Errorf(protocol.CodeInvalidName, "%s has %s in it, so that Pulsar's client takes its topics for parts of others: use another namespace", quoted(space), pulsarPartition)
 	}
 	return Pulsar{prefix: "persistent://" + tenant + "/" + namespace + "/"}, firstError(CheckToken(tenant), CheckToken(namespace))
 }
@@ -56,13 +60,10 @@ func (p Pulsar) Format(n Name) (string, error) {
 		return "", unsupported(pulsarName, "waiting retries")
 	}
 	local := pulsarLocal(n)
-	if _, digits, found := cutLast(local, pulsarPartition); found && isNumber(digits) {
-		return "", protocol.Errorf(protocol.CodeInvalidName, "%s ends in -partition-<number>, which Pulsar takes for a part of another topic", quoted(local))
-	}
 	if n.Dead {
 		local += deadDash
 	}
-	return p.prefix + local, nil
+	return p.prefix + strings.ReplaceAll(local, pulsarPartition, pulsarEscaped), nil
 }
 
 func pulsarLocal(n Name) string {
@@ -84,7 +85,8 @@ func pulsarLocal(n Name) string {
 func (p Pulsar) Parse(name string) (Name, error) { return parse(p, pulsarName, name, p.read) }
 
 func (p Pulsar) read(name string) Name {
-	local, dead := strings.CutSuffix(strings.TrimPrefix(name, p.prefix), deadDash)
+	local := strings.ReplaceAll(strings.TrimPrefix(name, p.prefix), pulsarEscaped, pulsarPartition)
+	local, dead := strings.CutSuffix(local, deadDash)
 	n := pulsarRead(local)
 	n.Dead = dead
 	return n

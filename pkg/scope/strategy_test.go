@@ -254,11 +254,18 @@ func TestPulsarPartitions(t *testing.T) {
 	pulsar := strategies(t)["pulsar"]
 	for _, name := range []scope.Name{
 		scope.QueueName("E", "a-partition-0"), scope.TopicName("t-partition-12"), scope.ObserverName("t", "x-partition-3"),
-		scope.QueueName("E", "a-partition-0").DeadLetters(),
+		scope.QueueName("E", "a-partition").DeadLetters(), scope.QueueName("re-partition-run", "a-partition-partition-key"),
 	} {
-		if text, err := pulsar.Format(name); protocol.CodeOf(err) != protocol.CodeInvalidName {
+		text, err := pulsar.Format(name)
+		if err != nil || strings.Contains(text, "-partition-") {
 			t.Errorf("%+v: %q, %v", name, text, err)
 		}
+		if back, err := pulsar.Parse(text); err != nil || back != name {
+			t.Errorf("%q is read as %+v, %v", text, back, err)
+		}
+	}
+	if _, err := scope.NewPulsar("", "a-partition-b"); protocol.CodeOf(err) != protocol.CodeInvalidName {
+		t.Errorf("such a namespace: %v", err)
 	}
 }
 

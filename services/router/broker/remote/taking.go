@@ -94,7 +94,11 @@ func (t *Taking) Run(once func(ctx context.Context) error) {
 		if err == nil {
 			continue
 		}
-		t.log.Debug("a queue is consumed again", "queue", t.queue, "error", err)
+		level := slog.LevelDebug
+		if wait < againMax && 2*wait >= againMax { // once, when it has failed for some seconds
+			level = slog.LevelWarn
+		}
+		t.log.Log(t.ctx, level, "a queue could not be consumed, and is tried again", "queue", t.queue, "error", err)
 		Sleep(t.ctx, wait)
 		wait = min(2*wait, againMax)
 	}
