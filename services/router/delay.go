@@ -19,12 +19,12 @@ type adoption struct {
 }
 
 // wait hands an entry over to wait for meta.Due, where its broker's configuration
-// says. One of which the broker takes no copy waits in the mesh, and one that is too large
-// for that where it is. False: it has left already, or cannot be kept.
+// says. One that is too large for the one of broker and mesh waits in the other, and if for
+// both where it is. False: it has left already, or cannot be kept.
 func (l *lane) wait(e *broker.Entry, meta broker.Meta) bool {
 	at := l.storeOf(e)
 	if r := l.delayer(e); r != nil {
-		return l.takeOver(r, e, meta) || at.Return(e, meta)
+		return l.takeOver(r, e, meta) || at.Retry(e, meta) || at.Return(e, meta)
 	}
 	return at.Retry(e, meta) || l.takeOver(l.remoteWith(e), e, meta) || at.Return(e, meta)
 }
