@@ -59,10 +59,13 @@ func (r *remote) refusal(sub *protocol.Subscription) error {
 
 // warnings are for what has no effect there.
 func (r *remote) warnings(sub *protocol.Subscription) []string {
-	if sub.MaxPriority == 0 || r.can.Priorities {
-		return nil
+	switch most := r.can.MaxPriority; {
+	case sub.MaxPriority > 0 && !r.can.Priorities:
+		return []string{fmt.Sprintf("max_priority %d on %s has no effect: the broker %s has no priorities", sub.MaxPriority, sub.Queue, r.Name())}
+	case most > 0 && int(sub.MaxPriority) > int(most):
+		return []string{fmt.Sprintf("max_priority %d on %s: the broker %s has priorities up to %d, and takes higher ones for that", sub.MaxPriority, sub.Queue, r.Name(), most)}
 	}
-	return []string{fmt.Sprintf("max_priority %d on %s has no effect: the broker %s has no priorities", sub.MaxPriority, sub.Queue, r.Name())}
+	return nil
 }
 
 // effective is what holds of a subscription where its queue is.

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"log/slog"
 	"net/url"
 	"strings"
 	"testing"
@@ -12,10 +11,10 @@ import (
 	"github.com/go-stomp/stomp/v3"
 	"github.com/go-stomp/stomp/v3/frame"
 
+	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/artemis"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
@@ -23,20 +22,24 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-func TestArtemis(t *testing.T) { brokertest.Run(t, targetOnArtemis(t, false)) }
+func TestArtemis(t *testing.T) {
+	brokertest.Run(t, targetOnArtemis(t, config.DelayNative, artemis.Capabilities))
+}
 
 // TestArtemisDelayMesh: what failed waits in the mesh.
-func TestArtemisDelayMesh(t *testing.T) { runWaiting(t, targetOnArtemis(t, true)) }
+func TestArtemisDelayMesh(t *testing.T) {
+	runWaiting(t, targetOnArtemis(t, config.DelayMesh, artemis.Capabilities.WithMeshDelay()))
+}
 
-func targetOnArtemis(t *testing.T, meshDelay bool) brokertest.Target {
+func targetOnArtemis(t *testing.T, delay string, can broker.Capabilities) brokertest.Target {
 	t.Helper()
 	a := live.SharedArtemis(t)
 	// Its own means of closing connections sometimes block it, while one of them is
 	// written to.
 	link := harness.NewProxy(t, a.Address())
-	m := startMeshOn(t, onArtemis(strings.Replace(a.URL(), a.Address(), link.Address(), 1), meshDelay), router.Limits{})
+	m := startMeshWith(t, onArtemis(strings.Replace(a.URL(), a.Address(), link.Address(), 1), delay))
 	return brokertest.Target{
-		URL: m.server.URL(), Broker: artemis.Name, Capabilities: m.capabilities(t), Restart: m.restart, Undecided: m.undecided,
+		URL: m.server.URL(), Broker: artemis.Name, Capabilities: can, Restart: m.restart, Undecided: m.undecided,
 		Sever: func(*testing.T) { link.Cut() },
 		Put: func(t *testing.T, queue string, headers map[string]any, body []byte) {
 			putSTOMP(t, a.URL(), queue, headers, body)
@@ -44,10 +47,8 @@ func targetOnArtemis(t *testing.T, meshDelay bool) brokertest.Target {
 	}
 }
 
-func onArtemis(address string, meshDelay bool) func(log *slog.Logger) (broker.Remote, error) {
-	return func(log *slog.Logger) (broker.Remote, error) {
-		return artemis.New(artemis.Options{URL: address, MeshDelay: meshDelay, Logger: log})
-	}
+func onArtemis(address, delay string) config.Document {
+	return config.Document{"adapter": map[string]any{"name": artemis.Name, "config": map[string]any{"url": address, "delay": delay}}}
 }
 
 // putSTOMP publishes as a program does that knows STOMP alone.
@@ -89,7 +90,7 @@ func putSTOMP(t *testing.T, address, queue string, headers map[string]any, body 
 // and a name that the broker has for something else is refused.
 func TestArtemisPlain(t *testing.T) {
 	a := live.SharedArtemis(t)
-	m := startMeshOn(t, onArtemis(a.PlainURL(), false), router.Limits{})
+	m := startMeshWith(t, onArtemis(a.PlainURL(), config.DelayNative))
 	c, err := client.Connect(t.Context(), m.server.URL(), client.DrainWindow(0))
 	if err != nil {
 		t.Fatal(err)

@@ -40,7 +40,7 @@ func (p *place) holdingQueue() {
 		if q.Name == holding {
 			ttl, _ := q.Arguments["x-message-ttl"].(float64)
 			expires, _ := q.Arguments["x-expires"].(float64)
-			if ttl != float64(time.Hour.Milliseconds()) || expires < 2*ttl {
+			if ttl != float64(time.Hour.Milliseconds()) || expires < 2*ttl+float64((2*time.Hour).Milliseconds()) { // its life is renewed once an hour
 				p.Errorf("messages live %v ms in %s, which lives %v", ttl, q.Name, expires)
 			}
 		}

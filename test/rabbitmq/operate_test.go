@@ -199,11 +199,11 @@ func (p *place) largeLetter() {
 	p.put("queue:large:r", amqp.Publishing{MessageId: id, Headers: amqp.Table{"x-tenant": "acme"}, Body: bytes.Repeat([]byte("0123456789abcdef"), size/16)})
 	p.awaitDepth("queue:large:r.dlq", 1)
 	var letter protocol.DeadLetter
-	r := p.mesh.Run("dlq", "show", id, "--json")
+	r := p.mesh.Run("dlq", "show", p.mesh.Dead("/queue/large/r")[0].MessageID, "--json")
 	if err := json.Unmarshal([]byte(r.Stdout), &letter); err != nil || r.Code != 0 {
 		p.Fatalf("dlq show: %v: %+v", err, r.Stderr)
 	}
-	if letter.SizeBytes != size || !letter.Truncated || len(letter.Payload) < size/2 || letter.Headers["x-tenant"][0] != "acme" {
+	if letter.SizeBytes != size || !letter.Truncated || len(letter.Payload) < size/2 || letter.Headers["x-tenant"][0] != "acme" || letter.Headers["X-Amqp-Message-Id"][0] != id {
 		p.Errorf("%d bytes of %d are shown, truncated %v, with the headers %v", len(letter.Payload), letter.SizeBytes, letter.Truncated, letter.Headers)
 	}
 }

@@ -33,6 +33,7 @@ func TestOnTheBroker(t *testing.T) {
 		"HoldingQueueOutlivesItsMessages": (*place).holdingQueue, "Names": (*place).names,
 		"MissingDeadLetters": (*place).missingDeadLetters, "PolicyOfTheOperator": (*place).policy, "QueueDeleted": (*place).deleted, "QueuesThatLose": (*place).queuesThatLose,
 		"HoldingQueueGone": (*place).holdingQueueGone, "HoldingQueueOfOthers": (*place).holdingQueueOfOthers, "Delays": (*place).delays, "DelaysOfPriorities": (*place).delaysOfPriorities, "LongestDelay": (*place).longestDelay,
+		"HeadersPassedOn": (*place).headersPassedOn, "TwinLetters": (*place).twinLetters, "TwinKeepsItsTries": (*place).twinKeepsItsTries,
 		"LettersWrittenTwice": (*place).lettersTwice, "LettersInOrder": (*place).lettersInOrder, "LettersOnPages": (*place).lettersOnPages,
 		"Orphans": (*place).orphans, "Lives": (*place).lives, "Numbers": (*place).numbers, "JobsOfStrangers": (*place).jobsOfStrangers, "LargeLetter": (*place).largeLetter, "Books": (*place).books, "Windows": (*place).windows,
 	} {

@@ -38,6 +38,8 @@ type Capabilities struct {
 	FIFO       bool // queues that keep the order of each group
 	Priorities bool // queues whose most urgent message is first
 	Schedules  bool // a publish may say when its message is due
+	// MaxPriority is the highest that it tells from those above; 0: no bound of its own.
+	MaxPriority uint8
 	// Dedup is the window in which a publisher's id is stored once; 0: never.
 	Dedup time.Duration
 	// Resumes says that a delivery survives its router: the next owner applies
@@ -75,7 +77,7 @@ func (c Capabilities) List() []Capability {
 		either("dead_letters", c.DeadLetters, "what is given up is kept, to be looked at, redriven and discarded", "what is given up is gone"),
 		either("waiting", c.Waiting, "what waits for its next try is listed, let go and cancelled", "what waits for its next try is only counted"),
 		either("fifo", c.FIFO, "a queue may keep the order of each group, over failures too", "no queue keeps its order over a failure"),
-		either("priorities", c.Priorities, "the most urgent message is delivered first", "priorities are ignored, with a warning"),
+		c.priorities(),
 		either("schedules", c.Schedules, "a publish may say when its message is due", "a message is due when it is published"),
 		c.dedup(),
 		either("resumes", c.Resumes, "a handler may outlive its router: its outcome counts", "a message whose router stops is delivered again; the first handler's outcome is superseded"),
@@ -96,6 +98,14 @@ func either(name string, has bool, with, without string) Capability {
 		return Capability{name, yes, with}
 	}
 	return Capability{name, no, without}
+}
+
+func (c Capabilities) priorities() Capability {
+	is := either("priorities", c.Priorities, "the most urgent message is delivered first", "priorities are ignored, with a warning")
+	if c.MaxPriority > 0 {
+		is.Value, is.Text = "up to "+strconv.Itoa(int(c.MaxPriority)), is.Text+"; higher ones are alike, with a warning"
+	}
+	return is
 }
 
 func (c Capabilities) dedup() Capability {

@@ -10,6 +10,12 @@ import (
 // scheduled waits in the mesh until it is due.
 var Capabilities = broker.Capabilities{
 	Durable: true, Retries: true, Delay: broker.DelayExact, DeadLetters: true, Waiting: true,
-	FIFO: true, Priorities: true, Schedules: true,
+	FIFO: true, Priorities: true, MaxPriority: highestPriority, Schedules: true,
 	Open: true, Dedup: protocol.DedupWindow,
 }
+
+// The broker's priorities: what is above the highest would be confirmed and lost.
+const (
+	ordinaryPriority = 4
+	highestPriority  = 9
+)

@@ -88,12 +88,6 @@ func destinationOf(b *Broker, w *remote.Writing) (to, kind string, err error) {
 	return s.queue, anycast, nil
 }
 
-// The broker's priorities: what is above the highest would be confirmed and lost.
-const (
-	ordinaryPriority = 4
-	highestPriority  = 9
-)
-
 // priority is a message's on the broker. In a queue without priorities all have
 // the same, lest they pass each other.
 func priority(w *remote.Writing) int {

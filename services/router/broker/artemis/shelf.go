@@ -52,7 +52,7 @@ func storedIn(queue, address, text string) ([]stored, error) {
 	for _, properties := range told {
 		f := frame.New(frame.MESSAGE)
 		for name, value := range properties {
-			if !managed[name] {
+			if !managed[name] && name != remote.HeaderChecksum { // of a body that is not told
 				f.Header.Add(name, fmt.Sprint(value))
 			}
 		}

@@ -2,10 +2,12 @@ package brokertest
 
 import (
 	"bytes"
+	"strconv"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
 // foreign: what another program puts straight into a queue is handled like what
@@ -60,4 +62,69 @@ func (s *suite) handlesForeign(route string, headers map[string]any, body []byte
 	equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{MessageID: id}), 1)
 	w.next().end(protocol.Acknowledged)
 	s.awaitEmpty(route, 0)
+}
+
+// foreignTwins: messages that are alike in everything are each tried, dead and redriven.
+func (s *suite) foreignTwins() { s.eachCounts(s.on("r"), nil, "tick", "tick", "tick") }
+
+// foreignTwinsInOrder: where they are held in their place too, each with all its tries.
+func (s *suite) foreignTwinsInOrder() {
+	spec := s.on("r")
+	spec.Type = protocol.TypeFIFO
+	s.eachCounts(spec, nil, "tick", "tick", "tick")
+}
+
+// foreignWithOurHeaders: so are the parts of one of the mesh's messages, to which a program
+// has passed on its headers.
+func (s *suite) foreignWithOurHeaders() {
+	s.eachCounts(s.on("r"), map[string]any{
+		protocol.HeaderMessageID: remote.NewID().String(), protocol.HeaderAttempt: "2",
+		remote.HeaderPublished: time.Now().Format(remote.TimeLayout), remote.HeaderChecksum: remote.Checksum([]byte("whole")),
+	}, "part 1", "part 2", "part 3")
+}
+
+// eachCounts puts messages into a queue. Each fails twice, is a dead letter of its own,
+// and is handled when they are redriven.
+func (s *suite) eachCounts(spec protocol.SubscriptionSpec, headers map[string]any, bodies ...string) {
+	s.Helper()
+	if !s.Capabilities.Open {
+		return
+	}
+	spec.MaxRetries = 2
+	w := s.worker(spec)
+	s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
+	for _, body := range bodies {
+		s.Put(s.T, scope.ScopedName(s.execution, "r"), headers, []byte(body))
+	}
+	attempts := map[string]string{}
+	for range 2 * len(bodies) {
+		d := w.next()
+		attempts[d.id()] += strconv.Itoa(d.attempt())
+		d.end(protocol.Failed)
+	}
+	letters := s.awaitLetters("r", len(bodies))
+	for i := range letters {
+		equal(s, "the attempts of a letter", attempts[letters[i].MessageID], "12")
+	}
+	equal(s, "redriven", int(s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{Queue: scope.ScopedName(s.execution, "r")})), len(bodies))
+	for range bodies {
+		w.next().end(protocol.Acknowledged)
+	}
+	s.awaitEmpty("r", 0)
+}
+
+// foreignLargeWaits: one that is larger than the mesh keeps holds up nothing while it waits.
+func (s *suite) foreignLargeWaits() {
+	if !s.Capabilities.Open || s.oneDelay() {
+		return
+	}
+	spec := s.on("r")
+	spec.Concurrency, spec.BackoffMs = new(1), time.Hour.Milliseconds()
+	w := s.worker(spec)
+	s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
+	s.Put(s.T, scope.ScopedName(s.execution, "r"), nil, make([]byte, 5*protocol.DefaultMaxPayload/2))
+	w.next().end(protocol.Failed)
+	s.publish("r", []byte("fresh"))
+	w.next().end(protocol.Acknowledged)
+	s.await("r", "it to wait", func(q protocol.QueueInfo) bool { return q.Waiting == 1 && q.Ready+q.InFlight == 0 })
 }

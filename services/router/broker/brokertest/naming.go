@@ -96,3 +96,13 @@ func (s *suite) longNames() {
 		w.next().end(protocol.Acknowledged)
 	}
 }
+
+// namesOfPartitions: what a broker calls the parts of its own topics is a name like another.
+func (s *suite) namesOfPartitions() {
+	for _, route := range []string{"by-partition-key", "a-partition-0", "a-partition"} {
+		w := s.worker(s.on(route))
+		s.publish(route, nil)
+		w.next().end(protocol.Rejected)
+		s.awaitLetters(route, 1)
+	}
+}

@@ -655,3 +655,11 @@ func (s *suite) orderRefused() {
 	}
 	equal(s, "stored", s.queue(s.execution, "r").Counters[protocol.CountPublished], 0)
 }
+
+// priorityBound: who asks for more priorities than the broker has is told.
+func (s *suite) priorityBound() {
+	spec := s.on("r")
+	spec.MaxPriority = 10
+	can := s.Capabilities
+	equal(s, "warned", len(s.worker(spec).warnings) > 0, !can.Priorities || can.MaxPriority > 0 && can.MaxPriority < 10)
+}

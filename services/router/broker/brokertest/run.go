@@ -76,6 +76,12 @@ var together = []testCase{
 	{"ShortPassesLong", (*suite).shortPassesLong},
 	{"Superseded", (*suite).superseded},
 	{"Foreign", (*suite).foreign},
+	{"ForeignTwins", (*suite).foreignTwins},
+	{"ForeignTwinsInOrder", (*suite).foreignTwinsInOrder},
+	{"ForeignWithOurHeaders", (*suite).foreignWithOurHeaders},
+	{"ForeignLargeWaits", (*suite).foreignLargeWaits},
+	{"NamesOfPartitions", (*suite).namesOfPartitions},
+	{"PriorityBound", (*suite).priorityBound},
 	{"FreshFlowPastFailing", (*suite).freshFlow},
 	{"Isolation", (*suite).isolation},
 	{"Concurrency", (*suite).concurrency},
@@ -199,7 +205,7 @@ func run(t *testing.T, target Target, together, alone []testCase) {
 var waiting = []string{
 	"Failed", "Budget", "Backoff", "Redrive", "Headers", "Counters", "Largest", "ShortPassesLong", "FreshFlowPastFailing", "FIFOKeepsPlace",
 	"ObserverRetries", "FiltersRetry", "InitialDelay", "DelayedOrder", "JobBudget", "WaitingOperated", "Wishes", "ExecutionClosed", "ExecutionPurged",
-	"Severed", "BudgetOverRestart", "Foreign",
+	"Severed", "BudgetOverRestart", "Foreign", "ForeignTwins", "ForeignLargeWaits",
 }
 
 // RunWaiting runs those of the suite in which messages wait, for a broker that passes

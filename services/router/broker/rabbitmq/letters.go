@@ -141,7 +141,7 @@ type seenKey struct {
 
 // again says whether a letter of the mesh's was read before, and notes it.
 func (s seen) again(d *amqp.Delivery) bool {
-	if _, own := d.Headers[remote.HeaderPublished]; !own {
+	if _, own := ownID(d); !own {
 		return false
 	}
 	k := seenKey{d.MessageId, number(d.Headers[protocol.HeaderGeneration])}
@@ -253,6 +253,9 @@ func (b *Broker) act(ctx context.Context, at shelf, n names, a broker.Action, an
 		}
 		if !a.Redrive {
 			return acting.add(ctx, taken{d: d, ident: identOf(d, l.Message, &l.Meta)})
+		}
+		if _, own := ownID(d); !own { // it may have twins
+			l.Message.ID = remote.NewID()
 		}
 		message, err := anew(d, &l, a.By)
 		if err != nil {

@@ -44,6 +44,7 @@ func outward(m *broker.Message, meta *broker.Meta) (amqp.Publishing, error) {
 		return amqp.Publishing{}, headersTooLong(size)
 	}
 	h[protocol.HeaderAttempt], h[remote.HeaderPublished] = int64(meta.Attempt), m.PublishedAt
+	h[remote.HeaderChecksum] = remote.Checksum(m.Body)
 	for _, x := range [...]struct {
 		name string
 		n    int64
@@ -126,26 +127,36 @@ func brief(value string) string {
 // decode is a delivery of a queue's.
 func decode(d *amqp.Delivery, queue string) remote.Delivery {
 	m, meta, own := inward(d)
-	if _, named := scope.NamedQueue(queue); named && !own {
+	r := remote.Delivery{Message: m, Meta: meta, Own: own, Tag: strconv.FormatUint(d.DeliveryTag, 10), Again: d.Redelivered}
+	if own {
+		r.Mark, r.Copy = remote.Mark(text(d.Headers[remote.HeaderMark])), number(d.Headers[remote.HeaderCopy])
+		return r
+	}
+	r.Likeness, m.ID = m.ID, remote.NewID()
+	if _, named := scope.NamedQueue(queue); named {
 		m.Headers = withJob(m.Headers, d.Headers)
 	}
-	mark, _ := d.Headers[remote.HeaderMark].(string)
-	return remote.Delivery{
-		Message: m, Meta: meta, Own: own, Mark: remote.Mark(mark), Copy: number(d.Headers[remote.HeaderCopy]), Tag: strconv.FormatUint(d.DeliveryTag, 10), Again: d.Redelivered,
-	}
+	return r
 }
+
+// ownID is the id of a message of the mesh's; false: it is a stranger's.
+func ownID(d *amqp.Delivery) (protocol.MessageID, bool) {
+	_, published := integer(d.Headers[remote.HeaderPublished])
+	id, err := uuid.Parse(d.MessageId)
+	return id, published && err == nil && remote.Matches(text(d.Headers[remote.HeaderChecksum]), d.Body)
+}
+
+// HeaderMessageID has the message-id that another program has given its message.
+const HeaderMessageID = "X-Amqp-Message-Id"
 
 // inward reads a message of the broker's. Of a stranger's, which has none of
 // the mesh's headers, the first attempt is meant whatever it says, and what a
 // header of a message may not be is left out.
 func inward(d *amqp.Delivery) (m *broker.Message, meta broker.Meta, own bool) {
 	m = &broker.Message{Body: d.Body, Priority: d.Priority}
-	m.PublishedAt, own = integer(d.Headers[remote.HeaderPublished])
-	id, err := uuid.Parse(d.MessageId)
-	own = own && err == nil
 	meta.Attempt = 1
-	if own {
-		m.ID = id
+	if m.ID, own = ownID(d); own {
+		m.PublishedAt, _ = integer(d.Headers[remote.HeaderPublished])
 		m.Headers = userHeaders(d.Headers, true)
 		m.Group, m.Story = text(d.Headers[protocol.HeaderGroup]), []byte(text(d.Headers[remote.HeaderStory]))
 		if n := number(d.Headers[protocol.HeaderPriority]); n > 0 {
@@ -154,30 +165,24 @@ func inward(d *amqp.Delivery) (m *broker.Message, meta broker.Meta, own bool) {
 		readMeta(d.Headers, &meta)
 		return m, meta, true
 	}
-	m.ID = strangersID(d, id)
+	m.ID = likeness(d)
 	m.PublishedAt = time.Now().UnixNano()
 	if !d.Timestamp.IsZero() {
 		m.PublishedAt = d.Timestamp.UnixNano()
 	}
 	m.Headers = userHeaders(d.Headers, false)
-	for name, value := range map[string]string{headerContentType: d.ContentType, protocol.HeaderCorrelation: d.CorrelationId} {
+	for name, value := range map[string]string{headerContentType: d.ContentType, protocol.HeaderCorrelation: d.CorrelationId, HeaderMessageID: d.MessageId} {
 		if _, has := m.Headers[name]; value != "" && !has && remote.IsCarried(name, value) {
-			if m.Headers == nil {
-				m.Headers = make(map[string][]string)
-			}
-			m.Headers[name] = []string{value}
+			remote.AddHeader(m, name, value)
 		}
 	}
 	protocol.CleanTrace(m.Headers)
 	return m, meta, false
 }
 
-// strangersID names a message whose publisher did not, alike whenever it is
-// delivered.
-func strangersID(d *amqp.Delivery, given uuid.UUID) protocol.MessageID {
-	if given != uuid.Nil {
-		return given
-	}
+// likeness names a stranger's message by what it has in it: RabbitMQ does not number
+// messages. It is its id as long as it is only looked at.
+func likeness(d *amqp.Delivery) protocol.MessageID {
 	text := fmt.Appendf(nil, "%s\x00%s\x00%s\x00", d.MessageId, d.CorrelationId, d.Timestamp)
 	for _, name := range slices.Sorted(maps.Keys(d.Headers)) {
 		if !strings.HasPrefix(name, "x-") { // which the broker may have changed

@@ -2,6 +2,7 @@ package remote
 
 import (
 	"crypto/sha256"
+	"hash/crc32"
 	"strconv"
 	"strings"
 	"time"
@@ -13,10 +14,11 @@ import (
 )
 
 // Headers of the mesh in a message on a broker. The attempt is
-// protocol.HeaderAttempt; a message without HeaderPublished is not the mesh's, and
-// nothing of these counts in it.
+// protocol.HeaderAttempt; a message without HeaderPublished, or with the HeaderChecksum of
+// another body, is not the mesh's, and nothing of these counts in it.
 const (
 	HeaderPublished  = "Waybill-Published-At"
+	HeaderChecksum   = "Waybill-Checksum"
 	HeaderVanished   = "Waybill-Vanished"
 	HeaderIncomplete = "Waybill-Incomplete"
 	HeaderDue        = "Waybill-Due"
@@ -37,7 +39,7 @@ var ofJobs = map[string]bool{protocol.HeaderFunction: true, protocol.HeaderNames
 
 // ofMesh are the headers that only the mesh sets.
 var ofMesh = map[string]bool{
-	protocol.HeaderAttempt: true, protocol.HeaderGeneration: true, protocol.HeaderGroup: true,
+	protocol.HeaderAttempt: true, protocol.HeaderGeneration: true, protocol.HeaderGroup: true, HeaderChecksum: true,
 	HeaderPublished: true, HeaderVanished: true, HeaderIncomplete: true, HeaderDue: true, HeaderFirst: true, HeaderLast: true, HeaderReason: true,
 	HeaderError: true, HeaderSource: true, HeaderSpans: true, HeaderStory: true, HeaderQueue: true, HeaderCopy: true, HeaderMark: true,
 }
@@ -62,6 +64,17 @@ func IsPublishers(name, value string, own bool) bool {
 func IsCarried(name, value string) bool {
 	return protocol.CheckHeaders(map[string][]string{name: {value}}) == nil
 }
+
+// Checksum ties the mesh's headers to a body: its CRC-32, in hexadecimal. A program that
+// passes the headers of what it has read on to other messages would else have them all be
+// taken for copies of one, and only the first be handled.
+func Checksum(body []byte) string { return strconv.FormatUint(uint64(crc32.ChecksumIEEE(body)), 16) }
+
+// Matches says whether a Checksum is a body's. Earlier versions wrote none.
+func Matches(checksum string, body []byte) bool { return checksum == "" || checksum == Checksum(body) }
+
+// NewID names a stranger's message that cannot be told from others like it.
+func NewID() protocol.MessageID { return uuid.Must(uuid.NewV7()) } // crypto/rand does not fail
 
 // StrangersID names a message whose publisher did not, by what is alike whenever it is
 // delivered.

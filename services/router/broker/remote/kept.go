@@ -62,7 +62,7 @@ func (s *Store) Return(e *broker.Entry, meta broker.Meta) bool {
 		return false
 	}
 	meta.Queue = v.place.queue
-	if err := s.keep(v.message.ID, &meta, &returned{s, v, meta}); err != nil {
+	if err := s.keep(v.keptAs, &meta, &returned{s, v, meta}); err != nil {
 		s.host.Log.Error("what became of a message cannot be noted", "queue", v.place.queue, "message_id", e.ID, "error", err)
 		return false
 	}
@@ -116,7 +116,7 @@ func (s *Store) recall(v *live) {
 	if !s.keeps {
 		return
 	}
-	value := s.ledger.Note(s.keptKey(v.message.ID, v.place.queue))
+	value := s.ledger.Note(s.keptKey(v.keptAs, v.place.queue))
 	if value == nil {
 		return
 	}
@@ -140,7 +140,7 @@ func (s *Store) drop(v *live) {
 		return
 	}
 	v.kept = false
-	if err := s.ledger.PutNote(s.keptKey(v.message.ID, v.place.queue), nil, nil); err != nil {
+	if err := s.ledger.PutNote(s.keptKey(v.keptAs, v.place.queue), nil, nil); err != nil {
 		s.host.Log.Error("a note about a message is not forgotten", "message_id", v.message.ID, "error", err)
 	}
 }

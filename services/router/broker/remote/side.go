@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
@@ -122,4 +123,7 @@ type Delivery struct {
 	// Place tells this message in the queue from every other, however often it is
 	// delivered; empty if the broker does not say.
 	Place string
+	// Likeness is, of a stranger's message without a Place, what is the same whenever it is
+	// delivered, and in its twins. Its id is new each time: twins must not have one.
+	Likeness protocol.MessageID
 }

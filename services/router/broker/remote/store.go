@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"log/slog"
@@ -69,7 +70,8 @@ type live struct {
 	place   *place
 	ident   Ident
 	own     bool
-	kept    bool // a note has what became of it in its place
+	kept    bool               // a note has what became of it in its place
+	keptAs  protocol.MessageID // what such a note goes by
 
 	x    Session
 	tag  string
@@ -150,7 +152,9 @@ func (s *Store) arrive(p *place, x Session, d *Delivery) {
 		return
 	}
 	s.host.Away.Back(v.ident)
-	s.recall(v)
+	if v.keptAs = cmp.Or(d.Likeness, m.ID); v.keptAs == m.ID || d.Again { // else a note is its twin's
+		s.recall(v)
+	}
 	v.entry = broker.Entry{
 		Key: s.lane.Key(), ID: m.ID, Queue: &p.ghost, Size: sizeOf(m), Priority: m.Priority,
 		Group: ledger.GroupOf(m.Group), Generation: meta.Generation,

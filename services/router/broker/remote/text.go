@@ -45,6 +45,7 @@ func (t *Texts) Add(name, value string) {
 func (t *Texts) Mesh(w *Writing) {
 	m, meta := w.Message, w.Meta
 	t.Put(protocol.HeaderMessageID, m.ID.String())
+	t.Put(HeaderChecksum, Checksum(m.Body))
 	t.Put(protocol.HeaderAttempt, strconv.FormatUint(uint64(meta.Attempt), 10))
 	for _, n := range []struct {
 		name  string
@@ -99,7 +100,7 @@ func (d *Delivery) Read(all map[string]string) bool {
 	meta.Attempt = 1
 	id, err := uuid.Parse(all[protocol.HeaderMessageID])
 	published := When(all[HeaderPublished])
-	if d.Own = err == nil && published != 0; !d.Own {
+	if d.Own = err == nil && published != 0 && Matches(all[HeaderChecksum], m.Body); !d.Own {
 		return false
 	}
 	readMore(all)
