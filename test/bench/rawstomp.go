@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/go-stomp/stomp/v3"
-	"github.com/go-stomp/stomp/v3/frame"
 	"golang.org/x/sync/semaphore"
 )
 
@@ -20,13 +19,14 @@ import (
 // queue, an acknowledgement for each message. Nothing fails in what is measured of
 // it.
 type stompBroker struct {
-	producer, worker *stomp.Conn
-	taking           []*stomp.Subscription
-	held             func() (int64, error) // what the broker has, of all queues
-	room             *semaphore.Weighted
-	inHand           atomic.Int64          // taken and not acknowledged
-	failure          atomic.Pointer[error] // the first
-	ending           sync.WaitGroup
+	producer *stompProducer
+	worker   *stomp.Conn
+	taking   []*stomp.Subscription
+	held     func() (int64, error) // what the broker has, of all queues
+	room     *semaphore.Weighted
+	inHand   atomic.Int64          // taken and not acknowledged
+	failure  atomic.Pointer[error] // the first
+	ending   sync.WaitGroup
 }
 
 // connectSTOMP connects to a broker that says itself how many messages it has.
@@ -34,7 +34,7 @@ func connectSTOMP(held func() (int64, error)) func(ctx context.Context, url stri
 	return func(ctx context.Context, at string) (broker, error) {
 		b := &stompBroker{held: held, room: semaphore.NewWeighted(window)}
 		var err error
-		if b.producer, err = dialSTOMP(at); err == nil {
+		if b.producer, err = dialProducer(ctx, at, func() { b.room.Release(1) }, b.fail); err == nil {
 			b.worker, err = dialSTOMP(at)
 		}
 		if err != nil {
@@ -100,21 +100,11 @@ func (b *stompBroker) consume(w work, queue string) error {
 	return nil
 }
 
-// publish waits for the receipt in a goroutine of its own: this client has no other
-// way to have many under way.
 func (b *stompBroker) publish(ctx context.Context, queue int, payload []byte) error {
 	if err := b.room.Acquire(ctx, 1); err != nil {
 		return err
 	}
-	b.ending.Go(func() {
-		defer b.room.Release(1)
-		b.fail(b.producer.Send("/queue/"+route(queue), "", payload, stomp.SendOpt.Receipt, persistent))
-	})
-	return nil
-}
-
-func persistent(f *frame.Frame) error {
-	f.Header.Add("persistent", "true")
+	b.producer.send("/queue/"+route(queue), payload)
 	return nil
 }
 
@@ -144,10 +134,11 @@ func (b *stompBroker) close(context.Context) error {
 	for _, sub := range b.taking {
 		err = errors.Join(err, sub.Unsubscribe())
 	}
-	for _, conn := range []*stomp.Conn{b.producer, b.worker} {
-		if conn != nil {
-			err = errors.Join(err, conn.Disconnect())
-		}
+	if b.producer != nil {
+		err = errors.Join(err, b.producer.close())
+	}
+	if b.worker != nil {
+		err = errors.Join(err, b.worker.Disconnect())
 	}
 	b.ending.Wait()
 	if failure != nil {

@@ -8,6 +8,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"strconv"
 	"strings"
@@ -204,7 +205,7 @@ func (c *connection) take(subscription string, f func(f *frame.Frame)) {
 
 func (c *connection) write() {
 	socket := bufio.NewWriterSize(c.nc, 64<<10)
-	out := frame.NewWriter(socket)
+	out := frame.NewWriter(struct{ io.Writer }{socket}) // which would flush it after each frame, if it knew it for a buffer
 	beat := time.NewTicker(beatEvery)
 	defer beat.Stop()
 	for {
