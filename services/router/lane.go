@@ -419,6 +419,13 @@ func (l *lane) Handed(e *broker.Entry) {
 	l.blocks.saw(e, false, false)
 }
 
+// Withdrawn implements broker.Lane. A group that waits for its dead letter goes on unless
+// that is found.
+func (l *lane) Withdrawn(e *broker.Entry) {
+	l.count(l.queueOf(e), ledger.Superseded)
+	l.blocks.saw(e, false, false)
+}
+
 // Lost gives up a delivery whose settlement the broker would not take.
 func (l *lane) Lost(e *broker.Entry) {
 	d, ok := e.Slot.(*delivery)

@@ -252,7 +252,7 @@ func (l *lane) execute(d *delivery, v protocol.Decision) {
 		done = l.storeOf(e).Return(e, meta)
 	}
 	if !done && isRemote(e) && l.entry(e.Key) == nil {
-		l.count(q, ledger.Superseded) // the broker has it back, and delivers it again
+		l.Withdrawn(e) // the broker has it back, and delivers it again
 		l.free(e)
 		q.end(e)
 		return

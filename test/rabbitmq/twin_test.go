@@ -1,12 +1,16 @@
 package rabbitmq_test
 
 import (
+	"bytes"
+	"strings"
+	"testing"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -61,4 +65,34 @@ func (p *place) twinKeepsItsTries() {
 		p.Errorf("it comes as attempt %d", d.Attempt)
 	}
 	d.End <- nil
+}
+
+// A group does not wait for ever for a stranger's dead letter that was lost with the
+// connection: the message comes again, under another id.
+func TestBlockedByALetterThatNeverCame(t *testing.T) {
+	t.Parallel()
+	server := live.SharedRabbitMQ(t)
+	at := server.VirtualHost(t)
+	written, cut := make(chan struct{}, 1), make(chan struct{})
+	link := harness.NewTap(t, server.Address(), func() func(harness.Direction, []byte) {
+		return func(_ harness.Direction, passes []byte) {
+			if bytes.Contains(passes, []byte(errFails.Error())) {
+				select {
+				case written <- struct{}{}:
+				default:
+				}
+				<-cut
+			}
+		}
+	})
+	m := harness.Start(t, harness.OnRabbitMQ(t, strings.Replace(at, server.Address(), link.Address(), 1))...)
+	p := &place{T: t, mesh: m, server: server, amqp: at, client: m.Connect()}
+	deliveries := p.work("blocked", "r", client.FIFO(), client.OnDeadLetter(protocol.DeadLetterBlock))
+	p.put("queue:blocked:r", amqp.Publishing{Body: []byte("tick")})
+	harness.Receive(t, "the message", deliveries).End <- client.Reject(errFails)
+	harness.Receive(t, "its dead letter to be written", written)
+	link.Cut()
+	close(cut)
+	harness.Receive(t, "the message again", deliveries).End <- nil
+	m.AwaitDead("blocked", "r", 0)
 }

@@ -172,6 +172,9 @@ type Answers interface {
 	Left(e *Entry)
 	// Handed says that it has got there.
 	Handed(e *Entry)
+	// Withdrawn says that it may never get there: it is a stranger's, which the broker has
+	// back, and which comes again as if it were new.
+	Withdrawn(e *Entry)
 }
 
 // Lane is what a Store tells the dispatcher, in the lane's goroutine.

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
@@ -224,7 +223,7 @@ func (s *Store) interrupted(c *copying) {
 	if v.own {
 		s.interruptions.put(v.ident, c, interruptedSpan)
 	} else {
-		s.ledger.Count(v.place.queue, ledger.Superseded, 1)
+		s.lane.Withdrawn(&v.entry)
 	}
 	s.goesBack(v)
 	s.lane.Lost(&v.entry)
