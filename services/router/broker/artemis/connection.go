@@ -283,6 +283,7 @@ func (w watched) Read(p []byte) (int, error) {
 }
 
 func (c *connection) read() {
+	var looked time.Time // for receipts that are overdue: who writes may be stuck
 	for {
 		f, err := c.in.Read()
 		if err != nil {
@@ -292,8 +293,11 @@ func (c *connection) read() {
 			c.end(err, "")
 			return
 		}
-		if f == nil { // a heart-beat
-			c.overdue(time.Now())
+		if f == nil { // a heart-beat, or the line feed with which Artemis follows every frame
+			if time.Since(looked) >= beatEvery {
+				looked = time.Now()
+				c.overdue(looked)
+			}
 			continue
 		}
 		switch f.Command {

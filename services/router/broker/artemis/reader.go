@@ -4,7 +4,6 @@ package artemis
 
 import (
 	"bufio"
-	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -18,52 +17,56 @@ import (
 // frame that it does not like. The broker, though, lets a stranger's message have
 // headers of any name, the empty one and those of the frame itself among them, and
 // would deliver it again on the next connection, for ever.
-type reader struct{ in *bufio.Reader }
+type reader struct {
+	in      *bufio.Reader
+	headers []string // names and values of the frame that is being read
+}
 
-func newReader(in io.Reader) *reader { return &reader{bufio.NewReaderSize(in, 64<<10)} }
+func newReader(in io.Reader) *reader { return &reader{in: bufio.NewReaderSize(in, 64<<10)} }
 
 var errNoFrame = errors.New("what the broker says is not STOMP")
 
 // Read is the next frame, nil for a heart-beat. A header without a name is left out.
 func (r *reader) Read() (*frame.Frame, error) {
 	command, err := r.line()
-	if err != nil || len(command) == 0 {
+	if err != nil || command == "" {
 		return nil, err
 	}
-	f := frame.New(string(command))
-	switch f.Command {
+	switch command {
 	case frame.CONNECTED, frame.MESSAGE, frame.RECEIPT, frame.ERROR:
 	default:
 		return nil, errNoFrame
 	}
 	var length bodyLength
+	r.headers = r.headers[:0]
 	for {
 		line, err := r.line()
 		if err != nil {
 			return nil, err
 		}
-		if len(line) == 0 {
+		if line == "" {
 			break
 		}
-		name, value, found := bytes.Cut(line, []byte{':'})
+		name, value, found := strings.Cut(line, ":")
 		if !found {
 			return nil, errNoFrame
 		}
-		length.see(string(name), string(value))
-		if len(name) > 0 {
-			f.Header.Add(unescape(name), unescape(value))
+		length.see(name, value)
+		if name != "" {
+			r.headers = append(r.headers, unescape(name), unescape(value))
 		}
 	}
+	f := &frame.Frame{Command: command, Header: frame.NewHeader(r.headers...)}
 	f.Body, err = r.body(&length)
 	return f, err
 }
 
-func (r *reader) line() ([]byte, error) {
-	line, err := r.in.ReadBytes('\n')
+func (r *reader) line() (string, error) {
+	line, err := r.in.ReadString('\n')
 	if err != nil {
-		return nil, err
+		return "", err
 	}
-	return bytes.TrimSuffix(line[:len(line)-1], []byte{'\r'}), nil
+	return strings.TrimSuffix(line[:len(line)-1], "\r"), nil
 }
 
 // body reads what follows the headers, and the NUL after it.
@@ -116,9 +119,9 @@ func (l *bodyLength) isKnown() bool { return l.beforeID || l.last }
 
 var escapes = strings.NewReplacer(`\r`, "\r", `\n`, "\n", `\c`, ":", `\\`, `\`)
 
-func unescape(text []byte) string {
-	if bytes.IndexByte(text, '\\') < 0 {
-		return string(text)
+func unescape(text string) string {
+	if !strings.Contains(text, `\`) {
+		return text
 	}
-	return escapes.Replace(string(text))
+	return escapes.Replace(text)
 }

@@ -62,7 +62,8 @@ func IsPublishers(name, value string, own bool) bool {
 
 // IsCarried says whether NATS carries such a header.
 func IsCarried(name, value string) bool {
-	return protocol.CheckHeaders(map[string][]string{name: {value}}) == nil
+	// Brokers add reserved ones to every message: no error is worded for these.
+	return !protocol.ReservedHeader(name) && protocol.CheckHeaders(map[string][]string{name: {value}}) == nil
 }
 
 // Checksum ties the mesh's headers to a body: its CRC-32, in hexadecimal. A program that
