@@ -45,20 +45,20 @@ build: ## build every binary into bin/
 run: build ## start the mesh and send real input through it (ARGS="dir1 dir2" for your own)
 	@bin/waybill demo $(ARGS)
 
-# The tests of the whole mesh take longest, and spend much of that waiting, for brokers
-# and for time to pass: two packages of them at once, in each of which several tests
-# are under way, and beside them one thing after the other, the compilers' work last and
-# with what is left of the machine. All run; one failure fails all.
+# Two things at once, and no more: each test of the whole mesh is several processes, and a
+# broker that gets no processor for seconds is rightly taken for gone. So the modules come
+# first, then two packages of those tests, and beside them only the compilers' work, with
+# what is left of the machine. All run; one failure fails all.
 SIDE_BY_SIDE = $(MAKE) --no-print-directory -k -j2 --output-sync=none
 UNITS       := $(addprefix unit/,$(filter-out test,$(MODULES)))
 
+test: BESIDE = vet lint
 test: fmt-check ## check everything: format, vet, lint, each module's tests on its own
-	@$(SIDE_BY_SIDE) unit/test $(UNITS) vet lint || { echo "FAILED, see above"; exit 1; }; \
-	echo "all passed"
-
 unit: ## test each module, under the race detector where there is a C compiler
-	@$(SIDE_BY_SIDE) unit/test $(UNITS) || { echo "FAILED, see above"; exit 1; }; \
-	echo "all modules passed"
+test unit:
+	@$(SIDE_BY_SIDE) $(UNITS); units=$$?; \
+	$(SIDE_BY_SIDE) unit/test $(BESIDE) && [ $$units = 0 ] || { echo "FAILED, see above"; exit 1; }; \
+	echo "all passed"
 
 # Each module is tested without the workspace: go.work would hide a requirement
 # missing from its go.mod. What go vet has to say is said by the target of that name.
