@@ -13,6 +13,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
 // freshFlow: as many failing messages as the consumer takes at once do not
@@ -232,8 +233,8 @@ func (s *suite) spentOverRestarts(route string, wait time.Duration) bool {
 	spec.MaxRetries, spec.BackoffMs = 3, wait.Milliseconds()
 	w := s.worker(spec)
 	s.publish(route, []byte("x"))
+	d := w.next()
 	for attempt := 1; attempt <= 3; attempt++ {
-		d := w.next()
 		equal(s, "attempt", d.attempt(), attempt)
 		d.end(protocol.Failed)
 		if attempt == 3 {
@@ -243,6 +244,11 @@ func (s *suite) spentOverRestarts(route string, wait time.Duration) bool {
 			return false
 		}
 		s.Restart(s.T)
+		if s.Capabilities.Delay == broker.DelayMesh { // it is the mesh's own by now, and resumes
+			d = w.next()
+		} else {
+			d = w.nextAfterRestart(d)
+		}
 	}
 	letter := s.awaitLetters(route, 1)[0]
 	equal(s, "attempts", letter.Attempts, 3)

@@ -515,7 +515,7 @@ func (s *suite) heldOverRestart(route string, wait time.Duration) bool {
 	s.Restart(s.T)
 	s.publish(route, []byte("C"), protocol.HeaderGroup, "runs")
 	if !s.Capabilities.Resumes {
-		s.groupsAgain(w, route)
+		s.groupsAgain(w, route, first["held"])
 		first["runs"].end(protocol.Acknowledged)
 		return true
 	}
@@ -541,11 +541,11 @@ func (s *suite) heldOverRestart(route string, wait time.Duration) bool {
 
 // groupsAgain is the end of fifoOverRestart where what ran is delivered again:
 // nothing is passed, and the attempts are those of before.
-func (s *suite) groupsAgain(w *worker, route string) {
+func (s *suite) groupsAgain(w *worker, route string, earlier delivery) {
 	s.Helper()
 	got := map[string][]string{}
 	for range 5 {
-		d := w.next()
+		d := w.nextAfterRestart(earlier)
 		group := d.Header.Get(protocol.HeaderGroup)
 		got[group] = append(got[group], fmt.Sprint(string(d.Data), d.attempt()))
 		d.end(protocol.Acknowledged)

@@ -370,3 +370,16 @@ func (w *worker) tell(reply *nats.Msg) {
 		w.s.Logf("replying: %v", err)
 	}
 }
+
+// nextAfterRestart is the next delivery that counts, once the router has stopped that gave
+// an earlier one. On a slow machine a delay ends before that router has, and where
+// deliveries do not resume, what it has delivered then comes again.
+func (w *worker) nextAfterRestart(earlier delivery) delivery {
+	w.s.Helper()
+	for {
+		d := w.next()
+		if w.s.Capabilities.Resumes || d.Header.Get(protocol.HeaderEpoch) != earlier.Header.Get(protocol.HeaderEpoch) {
+			return d
+		}
+	}
+}
