@@ -101,8 +101,7 @@ func TestArtemisPlain(t *testing.T) {
 		}
 	})
 	publish := func(to client.Destination, data []byte) error {
-		_, err := c.Publish(t.Context(), to, data)
-		return err
+		return harness.Refusal(t, c, to, string(data))
 	}
 	const large, size = 12, 300 << 10
 	for range large {

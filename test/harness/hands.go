@@ -2,9 +2,11 @@ package harness
 
 import (
 	"context"
+	"crypto/rand"
 	"testing"
 
 	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // Publish publishes to where a message goes, or ends the test.
@@ -60,4 +62,16 @@ func (m *Mesh) GoesThrough(execution, route, broker string) {
 	}
 	Receive(m.t, "what was published", taken).End <- nil
 	m.AwaitDead(execution, route, 0)
+}
+
+// Refusal is why a publish is refused; nil: it is stored. Where a broker takes long to be
+// asked, the first answers only say that it is not known.
+func Refusal(t testing.TB, c *client.Client, to client.Destination, data string) (err error) {
+	t.Helper()
+	once := client.DedupID(rand.Text())
+	Await(t, "a publish to be stored or refused", func() bool {
+		_, err = c.Publish(t.Context(), to, []byte(data), once)
+		return protocol.CodeOf(err) != protocol.CodeTimeout
+	})
+	return err
 }

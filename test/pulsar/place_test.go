@@ -349,7 +349,7 @@ func (p *place) gone() {
 // partitioned: a topic that somebody has made in partitions is no queue.
 func (p *place) partitioned() {
 	p.server.Admin(p, http.MethodPut, "persistent/"+live.Tenant+"/"+p.space+"/queue:parts:tasks/partitions", 3, nil)
-	_, err := p.client.Publish(p.Context(), client.Queue("parts", "tasks"), []byte("x"))
+	err := harness.Refusal(p, p.client, client.Queue("parts", "tasks"), "x")
 	if protocol.CodeOf(err) != protocol.CodeConflict || !strings.Contains(err.Error(), "queue:parts:tasks is there with 3 partitions") {
 		p.Errorf("a publish to it ends with %v", err)
 	}

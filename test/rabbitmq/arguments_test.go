@@ -175,8 +175,7 @@ func (p *place) queuesThatLose() {
 	p.put("queue:others:ttl", amqp.Publishing{Body: []byte("theirs")})
 	deliveries := p.work("others", "ttl")
 	publish := func(q *others) error {
-		_, err := p.client.Publish(p.Context(), client.Queue("others", q.route), []byte("ours"))
-		return err
+		return harness.Refusal(p, p.client, client.Queue("others", q.route), "ours")
 	}
 	for i := range queuesOfOthers {
 		q := &queuesOfOthers[i]

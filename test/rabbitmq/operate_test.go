@@ -190,16 +190,25 @@ func (p *place) jobsOfStrangers() {
 	}
 }
 
-// largeLetter: what is larger than an answer of NATS is a dead letter that is shown with
-// its size, its headers and the beginning of its payload.
-func (p *place) largeLetter() {
+// What is larger than an answer of NATS is a dead letter that is shown with its size, its
+// headers and the beginning of its payload. Under the race detector that takes many seconds,
+// so no other test runs beside it.
+func TestLargeLetter(t *testing.T) {
 	const size = 9 << 20
+	server := live.SharedRabbitMQ(t)
+	at := server.VirtualHost(t)
+	m := mesh(t, at)
+	p := &place{T: t, mesh: m, server: server, amqp: at, client: m.Connect()}
 	p.work("large", "r")
 	id := uuid.NewString()
 	p.put("queue:large:r", amqp.Publishing{MessageId: id, Headers: amqp.Table{"x-tenant": "acme"}, Body: bytes.Repeat([]byte("0123456789abcdef"), size/16)})
 	p.awaitDepth("queue:large:r.dlq", 1)
 	var letter protocol.DeadLetter
-	r := p.mesh.Run("dlq", "show", p.mesh.Dead("/queue/large/r")[0].MessageID, "--json")
+	var r harness.Command
+	harness.Await(t, "dlq show to be answered", func() bool {
+		r = m.Run("dlq", "show", m.Dead("/queue/large/r")[0].MessageID, "--json")
+		return !strings.Contains(r.Stderr, string(protocol.CodeTimeout))
+	})
 	if err := json.Unmarshal([]byte(r.Stdout), &letter); err != nil || r.Code != 0 {
 		p.Fatalf("dlq show: %v: %+v", err, r.Stderr)
 	}
