@@ -305,7 +305,8 @@ func (p *Publisher) receive(msg *nats.Msg) {
 // finish ends a claimed call. Its place is free after the callback, so that
 // Flush returns after it too.
 func (p *Publisher) finish(c *call, receipt *Receipt, err error) {
-	if err != nil {
+	// Client.Publish and PublishMany retry or return each error themselves.
+	if err != nil && p != p.c.sender {
 		p.failure.CompareAndSwap(nil, &err)
 	}
 	c.end(receipt, err)
