@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package alerts_test tests the alert rules under deploy/alerts.
 package alerts_test
 

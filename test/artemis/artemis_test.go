@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package artemis_test looks at a mesh on a real Artemis with Artemis's own
 // management, with a plain STOMP client and from in between: where messages are at
 // each stage, what strangers may do, which frames are sent, and what becomes of it

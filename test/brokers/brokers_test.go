@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package brokers_test looks at meshes on each of the brokers: on all of them at
 // once, by patterns of names, and on one alone.
 package brokers_test

@@ -1,3 +1,5 @@
+//go:build integration
+
 package brokers_test
 
 import (

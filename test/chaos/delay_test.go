@@ -1,3 +1,5 @@
+//go:build integration
+
 package chaos_test
 
 import (
@@ -9,7 +11,7 @@ import (
 
 // With `delay: mesh` what failed passes from the broker to the mesh: kill -9 of the mesh
 // at any moment loses none of it, and none comes early.
-func TestKilledMeshDelaysWhatABrokerHas(t *testing.T) {
+func TestRabbitMQMeshDelay_SurvivesMeshKill(t *testing.T) {
 	t.Parallel()
 	r := live.SharedRabbitMQ(t)
 	m := harness.Start(t, harness.OnRabbitMQ(t, r.VirtualHost(t), "delay: mesh")...)

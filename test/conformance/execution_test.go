@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"testing"
 	"time"
 
@@ -17,6 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry"
+	"github.com/waybill-mq/waybill/test/harness"
 )
 
 // Executions that are used and purged leave nothing behind: when their
@@ -25,9 +25,7 @@ import (
 func TestClosedExecutionsLeaveNothing(t *testing.T) {
 	t.Parallel()
 	const executions = 128
-	m := &inProcess{data: t.TempDir(), port: -1, log: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})), tombstone: 3 * time.Second}
-	m.start(t)
-	t.Cleanup(func() { m.stop(t) })
+	m := Start(t, Options{Tombstone: 3 * time.Second})
 	before := m.recordsAfter(t, "first", 1)
 	after := m.recordsAfter(t, "run", executions)
 	if after > before { // fewer: a client of before is forgotten by now
@@ -46,7 +44,7 @@ func TestClosedExecutionsLeaveNothing(t *testing.T) {
 
 // recordsAfter uses and purges n executions, waits until they are forgotten and
 // returns how many records the registry has then.
-func (m *inProcess) recordsAfter(t *testing.T, prefix string, n int) uint64 {
+func (m *Mesh) recordsAfter(t *testing.T, prefix string, n int) uint64 {
 	t.Helper()
 	const atOnce = 32
 	nc := m.connect(t)
@@ -76,7 +74,7 @@ func (m *inProcess) recordsAfter(t *testing.T, prefix string, n int) uint64 {
 	return s.CachedInfo().State.Msgs
 }
 
-func (m *inProcess) connect(t *testing.T) *nats.Conn {
+func (m *Mesh) connect(t *testing.T) *nats.Conn {
 	t.Helper()
 	nc, err := mesh.Connect(t.Context(), mesh.ConnectOptions{URL: m.server.URL()})
 	if err != nil {
@@ -88,7 +86,7 @@ func (m *inProcess) connect(t *testing.T) *nats.Conn {
 // useAndPurge has a message ready, one waiting and one dead in an execution, a
 // policy and a subscription, and purges it.
 func useAndPurge(ctx context.Context, c *client.Client, nc *nats.Conn, id string) error {
-	ctx, cancel := context.WithTimeout(ctx, guard)
+	ctx, cancel := context.WithTimeout(ctx, harness.Guard)
 	defer cancel()
 	died := make(chan struct{})
 	w, err := c.Work(ctx, id, "dies", func(context.Context, *client.Delivery) error {
@@ -121,7 +119,7 @@ func useAndPurge(ctx context.Context, c *client.Client, nc *nats.Conn, id string
 // awaitForgotten waits until nothing of any execution is known.
 func awaitForgotten(t *testing.T, nc *nats.Conn) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), guard)
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Guard)
 	defer cancel()
 	look := time.NewTicker(100 * time.Millisecond)
 	defer look.Stop()

@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package foreign_test runs workers in other languages, which were written from
 // docs/protocol.md alone, on real meshes.
 package foreign_test

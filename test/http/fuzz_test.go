@@ -1,3 +1,5 @@
+//go:build integration
+
 package http_test
 
 import (
@@ -73,7 +75,7 @@ func budget(t *testing.T, examples int) []string {
 	return []string{"-n", strconv.Itoa(examples)}
 }
 
-func TestWhateverIsAskedIsAnsweredOrExplained(t *testing.T) {
+func TestOpenAPIFuzz_EmptyMesh(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	fuzzed(t, m, nil, append(budget(t, 5), "--phases", "coverage,fuzzing")...)
@@ -83,7 +85,7 @@ func TestWhateverIsAskedIsAnsweredOrExplained(t *testing.T) {
 }
 
 // With names that are there, requests get further.
-func TestWhateverIsAskedOfWhatIsThereIsAnsweredOrExplained(t *testing.T) {
+func TestOpenAPIFuzz_ExistingResources(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	ids, _ := failing(t, m, "e", "r", 3)

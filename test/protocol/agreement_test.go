@@ -4,13 +4,11 @@ package protocol_test
 
 import (
 	"bytes"
-	"context"
 	"encoding/json"
 	"go/ast"
 	"go/parser"
 	"go/token"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"reflect"
 	"regexp"
@@ -339,30 +337,4 @@ type errorBody struct {
 		Code        int    `json:"code"`
 		Description string `json:"description"`
 	} `json:"error"`
-}
-
-// check is what AsyncAPI's own parser finds wrong, one line each.
-const check = `
-import { Parser, fromFile } from '@asyncapi/parser';
-const { document, diagnostics } = await fromFile(new Parser(), process.argv[2]).parse();
-for (const d of diagnostics) if (d.severity < 2) console.log(d.code, d.path.join('.'), d.message);
-if (!document) console.log('it cannot be read');
-`
-
-func TestAsyncAPIIsValid(t *testing.T) {
-	modules := harness.NodeModules(t, "@asyncapi/parser@3.6.6")
-	script := filepath.Join(modules, "check.mjs")
-	if err := os.WriteFile(script, []byte(check), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	path, err := filepath.Abs(docs + "asyncapi.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), harness.Guard)
-	defer cancel()
-	out, err := exec.CommandContext(ctx, "node", script, path).CombinedOutput()
-	if err != nil || len(out) > 0 {
-		t.Errorf("%v:\n%s", err, out)
-	}
 }

@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package pulsar_test looks at a mesh on a real Pulsar with Pulsar's own admin
 // interface and with a plain client: where messages are at each stage, what strangers
 // may do, and what becomes of it all when the broker is killed.
@@ -12,13 +14,21 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	plog "github.com/apache/pulsar-client-go/pulsar/log"
 	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/goleak"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-func TestMain(m *testing.M) { harness.Main(m) }
+// The Pulsar client leaks a goroutine when a consumer is closed while it reconnects,
+// and another when a subscribe request times out.
+func TestMain(m *testing.M) {
+	harness.Main(m,
+		goleak.IgnoreAnyFunction("github.com/apache/pulsar-client-go/pulsar.(*partitionConsumer).grabConn.func1"),
+		goleak.IgnoreAnyFunction("github.com/apache/pulsar-client-go/pulsar.(*dlqRouter).run"),
+	)
+}
 
 // place is a mesh and the namespace that has its queues.
 type place struct {

@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package rabbitmq_test looks at a mesh on a real RabbitMQ with RabbitMQ's own
 // tools: where messages are at each stage, what strangers may do, and what becomes
 // of it all when the broker goes away.

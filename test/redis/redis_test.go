@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package redis_test looks at a mesh on a real Redis, with a client of Redis beside
 // it: what is on a channel, what is dropped and how that shows, what is refused, and
 // what becomes of it all when Redis goes away.

@@ -1,3 +1,5 @@
+//go:build integration
+
 // Package scale_test measures how the mesh grows: with queues, with what waits,
 // with what is published past somebody who does not take it, and on a disk that
 // is full. In an ordinary run each test is small and looks at what comes out; with

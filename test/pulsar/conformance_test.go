@@ -1,4 +1,6 @@
-package conformance
+//go:build integration
+
+package pulsar_test
 
 import (
 	"fmt"
@@ -16,35 +18,34 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	adapter "github.com/waybill-mq/waybill/services/router/broker/pulsar"
+	"github.com/waybill-mq/waybill/test/conformance"
 )
 
-// TestPulsar: the registry refuses what the configured broker cannot do, so the mesh is
-// told of it by its configuration.
-func TestPulsar(t *testing.T) {
+func TestConformance(t *testing.T) {
 	t.Parallel()
-	brokertest.Run(t, targetOnPulsar(t, config.DelayNative, adapter.Capabilities))
+	brokertest.Run(t, conformanceTarget(t, config.DelayNative, adapter.Capabilities))
 }
 
-// TestPulsarDelayMesh: what failed waits in the mesh, each for its own delay.
-func TestPulsarDelayMesh(t *testing.T) {
+func TestConformance_MeshDelay(t *testing.T) {
 	t.Parallel()
-	runWaiting(t, targetOnPulsar(t, config.DelayMesh, adapter.Capabilities.WithMeshDelay()))
+	conformance.RunMeshDelay(t, conformanceTarget(t, config.DelayMesh, adapter.Capabilities.WithMeshDelay()))
 }
 
-func targetOnPulsar(t *testing.T, delay string, can broker.Capabilities) brokertest.Target {
+// conformanceTarget starts a mesh on a new Pulsar namespace.
+func conformanceTarget(t *testing.T, delay string, capabilities broker.Capabilities) brokertest.Target {
 	t.Helper()
-	p := live.SharedPulsar(t)
-	space := p.Namespace(t)
-	m := startMeshWith(t, config.Document{"adapter": map[string]any{"name": adapter.Name, "config": map[string]any{
-		"url": p.URL(), "admin_url": p.AdminURL(), "tenant": live.Tenant, "namespace": space, "negative_ack_redelivery_delay_ms": int64(1), "delay": delay,
-	}}})
-	return brokertest.Target{
-		URL: m.server.URL(), Broker: adapter.Name, Capabilities: can, Restart: m.restart, Undecided: m.undecided,
-		Sever: func(t *testing.T) { p.Unload(t, space) },
-		Put: func(t *testing.T, queue string, headers map[string]any, body []byte) {
-			putPulsar(t, p.URL(), space, queue, headers, body)
-		},
+	server := live.SharedPulsar(t)
+	namespace := server.Namespace(t)
+	m := conformance.Start(t, conformance.Options{Config: conformance.Adapter(adapter.Name, map[string]any{
+		"url": server.URL(), "admin_url": server.AdminURL(), "tenant": live.Tenant, "namespace": namespace,
+		"negative_ack_redelivery_delay_ms": int64(1), "delay": delay,
+	})})
+	target := m.Target(adapter.Name, capabilities)
+	target.Sever = func(t *testing.T) { server.Unload(t, namespace) }
+	target.Put = func(t *testing.T, queue string, headers map[string]any, body []byte) {
+		putPulsar(t, server.URL(), namespace, queue, headers, body)
 	}
+	return target
 }
 
 // putPulsar publishes as a program does that knows Pulsar alone.

@@ -1,51 +1,48 @@
-package conformance
+//go:build integration
+
+package rabbitmq_test
 
 import (
-	"log/slog"
 	"testing"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
+	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/services/router/broker/rabbitmq"
+	"github.com/waybill-mq/waybill/test/conformance"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-func TestRabbitMQ(t *testing.T) {
+func TestConformance(t *testing.T) {
 	t.Parallel()
-	brokertest.Run(t, targetOnRabbitMQ(t, rabbitmq.Options{}))
+	brokertest.Run(t, conformanceTarget(t, config.DelayNative, rabbitmq.Capabilities))
 }
 
-// TestRabbitMQDelayMesh: what failed waits in the mesh.
-func TestRabbitMQDelayMesh(t *testing.T) {
+func TestConformance_MeshDelay(t *testing.T) {
 	t.Parallel()
-	runWaiting(t, targetOnRabbitMQ(t, rabbitmq.Options{MeshDelay: true}))
+	conformance.RunMeshDelay(t, conformanceTarget(t, config.DelayMesh, rabbitmq.Capabilities.WithMeshDelay()))
 }
 
-// targetOnRabbitMQ is a mesh whose queues are in a virtual host of their own.
-func targetOnRabbitMQ(t *testing.T, o rabbitmq.Options) brokertest.Target {
+// conformanceTarget starts a mesh on a new virtual host.
+func conformanceTarget(t *testing.T, delay string, capabilities broker.Capabilities) brokertest.Target {
 	t.Helper()
-	r := live.SharedRabbitMQ(t)
-	o.URL = r.VirtualHost(t)
-	m := startMeshOn(t, func(log *slog.Logger) (broker.Remote, error) {
-		o.Logger = log
-		return rabbitmq.New(o)
-	}, router.Limits{})
-	return brokertest.Target{
-		URL: m.server.URL(), Broker: rabbitmq.Name, Capabilities: m.capabilities(t), Restart: m.restart, Undecided: m.undecided,
-		Sever: func(t *testing.T) { r.CloseConnections(t, o.URL) },
-		Put: func(t *testing.T, queue string, headers map[string]any, body []byte) {
-			put(t, o.URL, queue, headers, body)
-		},
+	server := live.SharedRabbitMQ(t)
+	address := server.VirtualHost(t)
+	m := conformance.Start(t, conformance.Options{Config: conformance.Adapter(rabbitmq.Name, map[string]any{"amqp_url": address, "delay": delay})})
+	target := m.Target(rabbitmq.Name, capabilities)
+	target.Sever = func(t *testing.T) { server.CloseConnections(t, address) }
+	target.Put = func(t *testing.T, queue string, headers map[string]any, body []byte) {
+		putAMQP(t, address, queue, headers, body)
 	}
+	return target
 }
 
-// put publishes as a program does that knows RabbitMQ alone.
-func put(t *testing.T, address, queue string, headers map[string]any, body []byte) {
+// putAMQP publishes directly to RabbitMQ, as an external producer does.
+func putAMQP(t *testing.T, address, queue string, headers map[string]any, body []byte) {
 	t.Helper()
 	names, err := scope.NewAMQP("")
 	if err != nil {

@@ -1,3 +1,5 @@
+//go:build integration
+
 package artemis_test
 
 import (
@@ -6,14 +8,10 @@ import (
 	"strings"
 	"testing"
 
-	"go.uber.org/goleak"
-
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/artemis"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 )
-
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // open opens a broker and closes it.
 func open(t *testing.T, at string) error {

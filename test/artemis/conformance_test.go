@@ -1,4 +1,6 @@
-package conformance
+//go:build integration
+
+package artemis_test
 
 import (
 	"bytes"
@@ -19,36 +21,35 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/artemis"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/test/conformance"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-func TestArtemis(t *testing.T) {
-	brokertest.Run(t, targetOnArtemis(t, config.DelayNative, artemis.Capabilities))
+// The conformance tests are not parallel: Artemis has no virtual hosts, and each test
+// clears the shared instance when it ends.
+func TestConformance(t *testing.T) {
+	brokertest.Run(t, conformanceTarget(t, config.DelayNative, artemis.Capabilities))
 }
 
-// TestArtemisDelayMesh: what failed waits in the mesh.
-func TestArtemisDelayMesh(t *testing.T) {
-	runWaiting(t, targetOnArtemis(t, config.DelayMesh, artemis.Capabilities.WithMeshDelay()))
+func TestConformance_MeshDelay(t *testing.T) {
+	conformance.RunMeshDelay(t, conformanceTarget(t, config.DelayMesh, artemis.Capabilities.WithMeshDelay()))
 }
 
-func targetOnArtemis(t *testing.T, delay string, can broker.Capabilities) brokertest.Target {
+func conformanceTarget(t *testing.T, delay string, capabilities broker.Capabilities) brokertest.Target {
 	t.Helper()
-	a := live.SharedArtemis(t)
-	// Its own means of closing connections sometimes block it, while one of them is
-	// written to.
-	link := harness.NewProxy(t, a.Address())
-	m := startMeshWith(t, onArtemis(strings.Replace(a.URL(), a.Address(), link.Address(), 1), delay))
-	return brokertest.Target{
-		URL: m.server.URL(), Broker: artemis.Name, Capabilities: can, Restart: m.restart, Undecided: m.undecided,
-		Sever: func(*testing.T) { link.Cut() },
-		Put: func(t *testing.T, queue string, headers map[string]any, body []byte) {
-			putSTOMP(t, a.URL(), queue, headers, body)
-		},
+	server := live.SharedArtemis(t)
+	proxy := harness.NewProxy(t, server.Address())
+	target := startInProcess(t, strings.Replace(server.URL(), server.Address(), proxy.Address(), 1), delay).Target(artemis.Name, capabilities)
+	target.Sever = func(*testing.T) { proxy.Cut() }
+	target.Put = func(t *testing.T, queue string, headers map[string]any, body []byte) {
+		putSTOMP(t, server.URL(), queue, headers, body)
 	}
+	return target
 }
 
-func onArtemis(address, delay string) config.Document {
-	return config.Document{"adapter": map[string]any{"name": artemis.Name, "config": map[string]any{"url": address, "delay": delay}}}
+func startInProcess(t *testing.T, address, delay string) *conformance.Mesh {
+	t.Helper()
+	return conformance.Start(t, conformance.Options{Config: conformance.Adapter(artemis.Name, map[string]any{"url": address, "delay": delay})})
 }
 
 // putSTOMP publishes as a program does that knows STOMP alone.
@@ -90,8 +91,8 @@ func putSTOMP(t *testing.T, address, queue string, headers map[string]any, body 
 // and a name that the broker has for something else is refused.
 func TestArtemisPlain(t *testing.T) {
 	a := live.SharedArtemis(t)
-	m := startMeshWith(t, onArtemis(a.PlainURL(), config.DelayNative))
-	c, err := client.Connect(t.Context(), m.server.URL(), client.DrainWindow(0))
+	m := startInProcess(t, a.PlainURL(), config.DelayNative)
+	c, err := client.Connect(t.Context(), m.URL(), client.DrainWindow(0))
 	if err != nil {
 		t.Fatal(err)
 	}

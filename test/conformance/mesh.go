@@ -1,0 +1,225 @@
+// Package conformance provides the in-process mesh that the broker conformance suite
+// (package brokertest) runs against. This package's tests cover the builtin broker.
+// Each external broker runs the suite from its own package, such as test/rabbitmq.
+package conformance
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net/url"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/natsserver"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/dlq"
+	"github.com/waybill-mq/waybill/services/registry"
+	"github.com/waybill-mq/waybill/services/retry"
+	"github.com/waybill-mq/waybill/services/router"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// Options configures a Mesh.
+type Options struct {
+	// Config is the initial mesh configuration. The default selects the builtin broker.
+	Config config.Document
+	// Instances is the number of instances of each service. The default is 1.
+	Instances int
+	// Tombstone is how long a closed execution stays closed. The default is one day.
+	Tombstone time.Duration
+}
+
+// Adapter returns a configuration that places every queue on the named broker.
+func Adapter(name string, settings map[string]any) config.Document {
+	return config.Document{"adapter": map[string]any{"name": name, "config": settings}}
+}
+
+// startOrder lists the services of a Mesh. They stop in reverse order.
+var startOrder = []string{"registry", "retry", "dlq", "router"}
+
+type service interface {
+	Start(ctx context.Context) error
+	Stop(ctx context.Context) error
+}
+
+// Mesh runs a NATS server and the services in the test process.
+type Mesh struct {
+	opts Options
+	data string
+	port int // -1 before the first start
+	log  *slog.Logger
+
+	server    *natsserver.Server
+	instances map[string][]service // by service name
+}
+
+// Start starts a mesh and waits until it is ready. The mesh stops when the test ends.
+func Start(t *testing.T, opts Options) *Mesh {
+	t.Helper()
+	opts.Instances = max(opts.Instances, 1)
+	m := &Mesh{
+		opts: opts, data: t.TempDir(), port: -1, instances: make(map[string][]service),
+		log: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})),
+	}
+	m.start(t)
+	t.Cleanup(func() { m.stop(t) })
+	return m
+}
+
+// URL returns the address of the NATS server. It does not change across restarts.
+func (m *Mesh) URL() string { return m.server.URL() }
+
+// Target describes the mesh to the conformance suite. Its Sever function restarts
+// NATS; for an external broker, the caller replaces Sever and sets Put.
+func (m *Mesh) Target(brokerName string, capabilities broker.Capabilities) brokertest.Target {
+	return brokertest.Target{
+		URL: m.URL(), Broker: brokerName, Capabilities: capabilities,
+		Restart: m.restart, Undecided: m.suspendRetry, Sever: m.restartNATS,
+	}
+}
+
+// RunMeshDelay runs the suite on a broker configured with `delay: mesh`. An ordinary
+// run covers the cases that involve delayed messages; a soak run covers all cases.
+func RunMeshDelay(t *testing.T, target brokertest.Target) {
+	t.Helper()
+	if harness.Soak(t) > 0 {
+		brokertest.Run(t, target)
+		return
+	}
+	brokertest.RunWaiting(t, target)
+}
+
+func (m *Mesh) start(t *testing.T) {
+	t.Helper()
+	m.startNATS(t)
+	for _, name := range startOrder {
+		m.startService(t, name)
+	}
+	m.awaitReady(t)
+}
+
+func (m *Mesh) stop(t *testing.T) {
+	t.Helper()
+	m.stopServices(t)
+	m.stopNATS(t)
+}
+
+func (m *Mesh) restart(t *testing.T) {
+	t.Helper()
+	m.stop(t)
+	m.start(t)
+}
+
+func (m *Mesh) startService(t *testing.T, name string) {
+	t.Helper()
+	for i := range m.opts.Instances {
+		s, err := m.newInstance(name, fmt.Sprintf("%s-%c", name, 'a'+i))
+		if err == nil {
+			err = s.Start(meshtest.Context(t))
+		}
+		if err != nil {
+			t.Fatalf("start %s: %v", name, err)
+		}
+		m.instances[name] = append(m.instances[name], s)
+	}
+}
+
+func (m *Mesh) newInstance(name, instance string) (service, error) {
+	connect := mesh.ConnectOptions{URL: m.URL()}
+	switch name {
+	case "registry":
+		return registry.New(registry.Options{
+			Mesh: connect, Instance: instance, Logger: m.log, Tombstone: m.opts.Tombstone, Config: registry.ConfigOptions{Seed: m.opts.Config},
+		})
+	case "retry":
+		return retry.New(retry.Options{Mesh: connect, Instance: instance, Logger: m.log})
+	case "dlq":
+		return dlq.New(dlq.Options{Mesh: connect, Instance: instance, Logger: m.log})
+	default:
+		return router.New(router.Options{Mesh: connect, Instance: instance, Logger: m.log, Drain: time.Second, Configured: true})
+	}
+}
+
+func (m *Mesh) stopService(t *testing.T, name string) {
+	t.Helper()
+	for _, s := range m.instances[name] {
+		if err := s.Stop(meshtest.Context(t)); err != nil {
+			t.Errorf("stop %s: %v", name, err)
+		}
+	}
+	delete(m.instances, name)
+}
+
+// stopServices stops every service and leaves NATS running.
+func (m *Mesh) stopServices(t *testing.T) {
+	t.Helper()
+	for _, name := range slices.Backward(startOrder) {
+		m.stopService(t, name)
+	}
+}
+
+// suspendRetry stops the retry service until resume is called.
+func (m *Mesh) suspendRetry(t *testing.T) (resume func()) {
+	t.Helper()
+	m.stopService(t, "retry")
+	return func() { m.startService(t, "retry") }
+}
+
+func (m *Mesh) startNATS(t *testing.T) {
+	t.Helper()
+	server, err := natsserver.Start(meshtest.Context(t), natsserver.Options{DataDir: m.data, Port: m.port, Logger: m.log})
+	if err != nil {
+		t.Fatalf("start NATS: %v", err)
+	}
+	m.server = server
+	address, err := url.Parse(m.URL())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if m.port, err = strconv.Atoi(address.Port()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (m *Mesh) stopNATS(t *testing.T) {
+	t.Helper()
+	if err := m.server.Stop(meshtest.Context(t)); err != nil {
+		t.Errorf("stop NATS: %v", err)
+	}
+}
+
+// restartNATS restarts NATS while the services keep running.
+func (m *Mesh) restartNATS(t *testing.T) {
+	t.Helper()
+	m.stopNATS(t)
+	m.startNATS(t)
+}
+
+// awaitReady waits until every instance reports ready. The services depend on each
+// other, so an instance is not yet ready when its Start method returns.
+func (m *Mesh) awaitReady(t *testing.T) {
+	t.Helper()
+	ctx := meshtest.Context(t)
+	nc := meshtest.Connect(t, m.server)
+	defer nc.Close()
+	for ready := 0; ready < len(startOrder)*m.opts.Instances; {
+		replies, err := mesh.Gather[protocol.Ready](ctx, nc, protocol.SubjectReady, protocol.Empty{}, 20*time.Millisecond)
+		if err != nil || ctx.Err() != nil {
+			t.Fatalf("the mesh did not become ready: %v, %+v", err, replies)
+		}
+		ready = 0
+		for _, reply := range replies {
+			if reply.Ready {
+				ready++
+			}
+		}
+	}
+}

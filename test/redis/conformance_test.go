@@ -1,0 +1,20 @@
+//go:build integration
+
+package redis_test
+
+import (
+	"testing"
+
+	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
+	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/services/router/broker/redis"
+	"github.com/waybill-mq/waybill/test/conformance"
+)
+
+func TestConformance(t *testing.T) {
+	server := live.SharedRedis(t)
+	m := conformance.Start(t, conformance.Options{Config: conformance.Adapter(redis.Name, map[string]any{"redis_url": server.URL()})})
+	target := m.Target(redis.Name, redis.Capabilities)
+	target.Sever = func(t *testing.T) { server.CloseConnections(t) }
+	brokertest.RunPassing(t, target)
+}
