@@ -283,8 +283,7 @@ func (s *settings) quota() {
 	for !full() {
 		published++
 	}
-	// What is published while the broker is looked at is seen at the next look.
-	if published < mostMessages-2 || published > 10*mostMessages {
+	if published < mostMessages-2 || published > mostMessages+2 {
 		s.Errorf("%d messages are taken by a queue of %d", published, mostMessages)
 	}
 	ch := s.channel()
