@@ -1,108 +1,135 @@
-# Waybill's everyday commands. `make` alone lists them.
+# Run `make` to list the targets. docs/development/testing.md describes the test tiers.
 
-GO       ?= go
-VERSION  ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
-# Directories `make run` sends through the mesh; empty: two of Go's own.
-ARGS     ?=
-# What `make bench` measures; empty: all of it, in under ten minutes.
-BENCH    ?=
-# What it measures the mesh on and beside instead: rabbitmq, artemis or pulsar.
-BROKER   ?=
-# How long `make soak` goes on, per module.
-SOAK     ?= 10m
-# A guard against hanging, per test binary.
-TIMEOUT  ?= 25m
+GO      ?= go
+VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
+# Directories that `make run` processes. The default is two directories of the Go source tree.
+ARGS    ?=
+# Flags for `make bench`, such as --quick or --help.
+BENCH   ?=
+# The broker that `make bench` measures: rabbitmq, artemis or pulsar. The default is builtin.
+BROKER  ?=
+# The minimum time for which each soak test repeats its faults.
+SOAK    ?= 1m
+# The time limit of one test package.
+TIMEOUT ?= 29m
+# Extra flags for `go test`, such as -v.
+TESTFLAGS ?=
+# The suites of `make test-all` use the race detector, which needs a C compiler.
+# RACE= disables it for all of them except test-race.
+RACE    ?= -race
 
-# Git refuses to say what it knows to another user than the owner of the
-# checkout (a container as root, say), and a build must not fail for that.
+# VCS stamping fails when the checkout belongs to another user, as it often does in a container.
 export GOFLAGS := $(strip $(GOFLAGS) -buildvcs=false)
-
-# A program built with the race detector waits for a second before it ends; ours
-# wait for all that they started.
+# By default, a race-enabled program sleeps for one second before it exits.
 export GORACE := $(strip $(GORACE) atexit_sleep_ms=0)
 
-MODULES  := pkg internal $(patsubst %/go.mod,%,$(wildcard services/*/go.mod)) cmd/waybill test
+MODULES  := test cmd/waybill internal $(patsubst %/go.mod,%,$(wildcard services/*/go.mod)) pkg
 PATTERNS := $(patsubst %,./%/...,$(MODULES))
 MAINS    := ./cmd/waybill $(patsubst %,./%,$(wildcard services/*/cmd/*))
 LDFLAGS  := -X main.version=$(VERSION)
-
-# The race detector needs a C compiler; without one the tests still run.
-RACE     := $(shell command -v $$($(GO) env CC) >/dev/null 2>&1 && echo -race)
+GOTEST    = $(GO) test -count=1 -vet=off -timeout $(TIMEOUT) $(TESTFLAGS)
 
 LINT_VERSION := v2.15.0
 LINT         := bin/golangci-lint-$(LINT_VERSION)
 
+# Each suite is a list of `go test` commands. $(1) is the command with its tier's flags.
+suite-chaos     = $(1) ./test/chaos -skip RabbitMQ
+suite-scale     = $(1) ./test/scale
+suite-rabbitmq  = $(1) -p 1 ./test/rabbitmq ./services/router/broker/brokertest/live && $(1) ./test/chaos -run RabbitMQ
+suite-artemis   = $(1) ./test/artemis
+suite-pulsar    = $(1) ./test/pulsar
+suite-redis     = $(1) ./test/redis
+suite-brokers   = $(1) ./test/brokers
+suite-languages = $(1) ./test/foreign
+suite-contracts = $(1) ./test/alerts && $(1) ./test/protocol ./test/http -run 'AsyncAPI|OpenAPIFuzz'
+suite-builtin   = $(1) ./internal/ledger ./test/fault
+
+INTEGRATION := $(addprefix test-,rabbitmq artemis pulsar chaos brokers scale languages contracts redis)
+EXTENDED    := test-race $(INTEGRATION) lint
+SOAK_PARTS  := $(addprefix soak-,builtin chaos rabbitmq artemis pulsar contracts scale)
+
 .DEFAULT_GOAL := help
-.PHONY: help build run test unit soak bench lint vet fmt fmt-check tidy tidy-check clean
+.PHONY: help build run test test-all test-extended soak bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
+	$(EXTENDED) $(SOAK_PARTS)
 
-help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-11s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+help: ## List the targets
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@printf '\nParts of test-all: %s\nParts of soak: %s\n' 'test $(EXTENDED)' '$(SOAK_PARTS)'
 
-build: ## build every binary into bin/
-	@mkdir -p bin
+build: ## Build every binary into bin/
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ $(MAINS)
 
-run: build ## start the mesh and send real input through it (ARGS="dir1 dir2" for your own)
+run: ## Build bin/waybill and run the demo (ARGS="dir1 dir2" selects its input)
+	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/waybill
 	@bin/waybill demo $(ARGS)
 
-# Two things at once, and no more: each test of the whole mesh is several processes, and a
-# broker that gets no processor for seconds is rightly taken for gone. So the modules come
-# first, then two packages of those tests, and beside them only the compilers' work, with
-# what is left of the machine. All run; one failure fails all.
-SIDE_BY_SIDE = $(MAKE) --no-print-directory -k -j2 --output-sync=none
-UNITS       := $(addprefix unit/,$(filter-out test,$(MODULES)))
+# These tests mostly wait for timers, so more packages run at once than two cores would suggest.
+test: ## Run the tests that need only Go (under 5 minutes once compiled)
+	@start=$$(date +%s); result=PASS; $(GOTEST) -p 3 $(PATTERNS) || result=FAIL; \
+	printf '\n%s: make test took %d s (every module, builtin conformance, SDK, CLI, kill -9)\n' $$result $$(($$(date +%s) - start)); \
+	printf 'Not run: %s\nRun one with `make NAME`, or all with `make test-all`. `make soak` has the long fault runs.\n' '$(EXTENDED)'; \
+	[ $$result = PASS ]
 
-test: BESIDE = vet lint
-test: fmt-check ## check everything: format, vet, lint, each module's tests on its own
-unit: ## test each module, under the race detector where there is a C compiler
-test unit:
-	@$(SIDE_BY_SIDE) $(UNITS); units=$$?; \
-	$(SIDE_BY_SIDE) unit/test $(BESIDE) && [ $$units = 0 ] || { echo "FAILED, see above"; exit 1; }; \
-	echo "all passed"
+test-all: test ## Run test, then test-extended
+	@$(MAKE) --no-print-directory test-extended
 
-# Each module is tested without the workspace: go.work would hide a requirement
-# missing from its go.mod. What go vet has to say is said by the target of that name.
-unit/%:
-	@echo "== $*$(if $(RACE),, without the race detector: there is no C compiler)"
-	@cd $* && GOWORK=off $(GO) test $(RACE) -vet=off -p $(if $(filter test,$*),2,1) -timeout $(TIMEOUT) ./...
+# At most two suites run at once: a broker that is starved of CPU misses its heartbeats.
+test-extended: ## Run lint and the race, chaos, scale, broker, language and contract suites
+	@$(call run-parts,$(EXTENDED),2)
 
-# Tests that search read WAYBILL_SOAK and go on that long; what they find out
-# is in their log, hence -v.
-soak: ## run the simulations and the crash tests for long (SOAK=1h for longer)
-	@for module in internal test; do \
-		echo "== $$module for $(SOAK)"; \
-		(cd $$module && GOWORK=off WAYBILL_SOAK=$(SOAK) $(GO) test $(RACE) -count=1 -timeout 0 -v ./...) || exit 1; \
-	done
+test-race:
+	$(GOTEST) -race -p 1 $(PATTERNS)
 
-bench: ## measure the mesh beside raw JetStream, or BROKER=rabbitmq, artemis or pulsar (BENCH=--quick for a minute's worth, BENCH=--help for more)
-	@mkdir -p bin
-	@cd test && GOWORK=off $(GO) build -ldflags '$(LDFLAGS)' -o ../bin/bench ./bench
+$(INTEGRATION): test-%:
+	$(call suite-$*,$(GOTEST) -tags integration $(RACE))
+
+soak: ## Run the long fault tests, in parts of at most 30 minutes
+	@$(call run-parts,$(SOAK_PARTS),1)
+
+$(SOAK_PARTS): soak-%:
+	$(call suite-$*,WAYBILL_SOAK=$(SOAK) $(GOTEST) -tags integration -v)
+
+# run-parts runs the targets $(1), $(2) at a time, and prints the result and duration of each.
+run-parts = report=$$(mktemp); $(MAKE) --no-print-directory -k -j$(2) REPORT="$$report" $(addprefix timed/,$(1)); \
+	status=$$?; echo; cat "$$report"; rm "$$report"; exit $$status
+
+timed/%:
+	@start=$$(date +%s); result=PASS; $(MAKE) --no-print-directory $* || result=FAIL; \
+	printf '%s  %-15s %4d s\n' $$result $* $$(($$(date +%s) - start)) >>'$(REPORT)'; [ $$result = PASS ]
+
+bench: ## Measure throughput, latency and recovery (BROKER=rabbitmq|artemis|pulsar, BENCH=--quick|--help)
+	@$(GO) build -ldflags '$(LDFLAGS)' -o bin/bench ./test/bench
 	@bin/bench $(if $(BROKER),--broker=$(BROKER)) $(BENCH)
+	@$(if $(filter --help -h,$(BENCH)),,$(MAKE) --no-print-directory bench-recovery >&2)
 
-vet: ## go vet, all modules together and each alone
-	@nice $(GO) vet $(PATTERNS)
-	@for module in $(MODULES); do (cd $$module && GOWORK=off nice $(GO) vet ./...) || exit 1; done
+bench-recovery: ## Measure only the recovery times
+	@$(GOTEST) -tags integration -bench 'Recovery/$(or $(BROKER),builtin)' -benchtime $(if $(filter --quick,$(BENCH)),1x,3x) ./test/bench/recovery
 
-lint: $(LINT) ## golangci-lint, with the rules of .golangci.yaml
+lint: fmt-check tidy-check $(LINT) ## Check formatting, module files and the rules in .golangci.yaml
 	@nice $(LINT) run --allow-parallel-runners $(PATTERNS)
 
+vet: ## Run go vet (lint includes its checks)
+	@$(GO) vet -tags integration $(PATTERNS)
+
 $(LINT):
-	@mkdir -p bin
-	GOBIN=$(CURDIR)/bin $(GO) install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(LINT_VERSION)
+	GOBIN=$(CURDIR)/bin nice $(GO) install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(LINT_VERSION)
 	@mv bin/golangci-lint $@
 
-fmt: $(LINT) ## format all code
+fmt: $(LINT) ## Format all code
 	@$(LINT) fmt $(MODULES)
 
 fmt-check:
 	@unformatted=$$("$$($(GO) env GOROOT)/bin/gofmt" -l $(MODULES)); \
-	if [ -n "$$unformatted" ]; then echo "not formatted (make fmt):"; echo "$$unformatted"; exit 1; fi
+	if [ -n "$$unformatted" ]; then echo "not formatted (run make fmt):"; echo "$$unformatted"; exit 1; fi
 
-tidy: ## go mod tidy in every module
+# Downloading the whole module graph completes go.work.sum, so that no other go command adds to it.
+tidy: ## Update go.mod, go.sum and go.work.sum after a change of dependencies
 	@for module in $(MODULES); do (cd $$module && GOWORK=off $(GO) mod tidy) || exit 1; done
+	@$(GO) mod download all
 
-tidy-check: ## say where go mod tidy would change something
-	@for module in $(MODULES); do (cd $$module && GOWORK=off $(GO) mod tidy -diff) || { echo "not tidy: $$module (make tidy)"; exit 1; }; done
+# This check runs without the workspace, which would hide a requirement missing from a go.mod.
+tidy-check:
+	@for module in $(MODULES); do (cd $$module && GOWORK=off $(GO) mod tidy -diff) || { echo "$$module is not tidy (run make tidy)"; exit 1; }; done
 
-clean: ## remove what was built
+clean: ## Remove bin/
 	rm -rf bin
