@@ -113,7 +113,6 @@ require (
 )
 
 require (
-	github.com/Shopify/toxiproxy/v2 v2.5.0
 	github.com/alecthomas/kong v1.17.0
 	github.com/apache/pulsar-client-go v0.19.0
 	github.com/compose-spec/compose-go/v2 v2.16.2

@@ -111,8 +111,9 @@ func (p *place) awaitRest(execution, route string, dead int64) {
 	p.mesh.AwaitDead(execution, route, dead)
 }
 
-// faults are what the broker says of a frame that it should not have been sent.
-var faults = regexp.MustCompile(`Sent ERROR frame to STOMP client \S+ (AMQ339|Cannot|no message)`)
+// faults matches every ERROR frame with a message in the broker's log. Artemis logs an
+// ERROR frame without a message when a connection is lost.
+var faults = regexp.MustCompile(`Sent ERROR frame to STOMP client \S+ \S`)
 
 // noErrors: the broker has found fault with no frame.
 func (p *place) noErrors() {

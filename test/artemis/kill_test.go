@@ -16,61 +16,46 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// TestDelays: each message comes back after its own delay and never before, a short
-// one passes a long one, and a broker that is killed meanwhile changes nothing.
+// TestDelays checks that every retry waits for its own delay, that a short delay overtakes
+// a long one, and that scheduled messages survive a broker crash without a duplicate.
 func TestDelays(t *testing.T) {
 	t.Parallel()
 	server := live.StartArtemis(t)
 	p := on(t, server, server.URL())
-	deliveries, _ := p.work("delays", "tasks", client.MaxRetries(9), client.Backoff(time.Second))
-	failed, attempts := map[string]time.Time{}, map[string]int{}
-	next := func(end error) string {
+	deliveries, _ := p.work("delays", "tasks", client.MaxRetries(9), client.Backoff(time.Second), client.Concurrency(1))
+	due := map[string]time.Time{}
+	expect := func(data string, attempt int, result error, delay time.Duration) {
 		t.Helper()
-		d := harness.Receive(t, "a message", deliveries)
-		data := string(d.Data)
-		again := d.Attempt == attempts[data] // the broker was killed before it was settled
-		if !again {
-			attempts[data]++
+		d := harness.Receive(t, data, deliveries)
+		if string(d.Data) != data || d.Attempt != attempt {
+			t.Fatalf("got attempt %d of %s, want attempt %d of %s", d.Attempt, d.Data, attempt, data)
 		}
-		if d.Attempt != attempts[data] {
-			t.Errorf("%s comes as attempt %d, want %d", data, d.Attempt, attempts[data])
+		if early := time.Until(due[data]); early > 0 {
+			t.Errorf("attempt %d of %s was delivered %v early", attempt, data, early)
 		}
-		delay := time.Second << max(d.Attempt-2, 0)
-		if waited := time.Since(failed[data]); d.Attempt > 1 && !again && waited < delay {
-			t.Errorf("attempt %d of %s comes %v early", d.Attempt, data, delay-waited)
-		}
-		failed[data] = time.Now()
-		d.End <- end
-		return data
+		due[data] = time.Now().Add(delay)
+		d.End <- result
 	}
+	const long = 40 * time.Second
 	p.publish(client.Queue("delays", "tasks"), "long")
-	for range 3 {
-		next(errFails)
-	}
-	p.publish(client.Queue("delays", "tasks"), "short") // the other waits for four seconds
-	const slowest = 7                                   // attempts of it, of which the last waits for 32 s
-	for shorts := 0; shorts < 2; {
-		if next(errFails) == "short" {
-			shorts++
-		} else if attempts["long"] == slowest { // else it waits for twice as long now, for a slow machine
-			t.Fatal("the short delay does not pass the long one")
-		}
-	}
-	longs := attempts["long"] + 1
-	harness.Await(t, "both to wait with the broker, or one to be due on a slow machine", func() bool {
-		return server.Queues(t)["delays/tasks"].Scheduled == 2 || len(deliveries) > 0
+	expect("long", 1, client.RetryAfter(errFails, long), long)
+	p.publish(client.Queue("delays", "tasks"), "short")
+	expect("short", 1, errFails, time.Second)
+	expect("short", 2, errFails, 2*time.Second)
+	expect("short", 3, client.RetryAfter(errFails, long), long)
+	harness.Await(t, "the broker to hold only the two scheduled copies", func() bool {
+		q := server.Queues(t)["delays/tasks"]
+		return q.Scheduled == 2 && q.Messages == 2
 	})
+	p.publish(client.Queue("delays", "barrier"), "x") // its confirmation flushes the broker's journal
 	server.Kill(t)
 	server.Start(t)
-	harness.Await(t, "both to be handled", func() bool {
-		for len(deliveries) > 0 {
-			next(nil)
-		}
-		return p.mesh.Queue("delays", "tasks").Counters[protocol.CountAcknowledged] == 2
-	})
+	expect("long", 2, nil, 0)
+	expect("short", 4, nil, 0)
+	harness.Await(t, "the broker's queue to be empty", func() bool { return server.Depth(t, "delays/tasks") == 0 })
 	p.awaitRest("delays", "tasks", 0)
-	if attempts["long"] != longs || attempts["short"] != 3 {
-		t.Errorf("they were handled %v times", attempts)
+	if n := len(deliveries); n > 0 {
+		t.Errorf("got %d duplicate deliveries, want 0", n)
 	}
 }
 
@@ -114,11 +99,10 @@ func TestKilledBroker(t *testing.T) {
 	for range harness.Rounds(t, 3, 20) {
 		for _, moment := range moments {
 			harness.Receive(t, moment.name, tap.heard(moment.is))
-			server.Kill(t)
-			server.Start(t)
-			began := time.Now()
-			l.Progress(50)
-			t.Logf("messages flow %v after the start that followed %s", time.Since(began), moment.name)
+			l.Fault(func() {
+				server.Kill(t)
+				server.Start(t)
+			})
 			if again, ever := server.Connections(t); ever > 2*now {
 				t.Errorf("%d connections are there and %d were made after the start, %d before", again, ever, now)
 			}
@@ -142,16 +126,15 @@ func failingLink(t *testing.T, server *live.Artemis) {
 	now, _ := server.Connections(t)
 	slow := func() { link.Slow(100, 50) }
 	for name, fails := range map[string]func(){"cut": link.Cut, "half open": link.HalfOpen, "slow": slow} {
-		fails()
-		if name == "slow" {
-			l.Progress(20)
-		} else {
-			harness.Await(t, "the broker to be missed while the link is "+name, func() bool { return !p.mesh.Ready() })
-		}
-		link.Mend()
-		began := time.Now()
-		l.Progress(100)
-		t.Logf("messages flow %v after the link was %s", time.Since(began), name)
+		l.Fault(func() {
+			fails()
+			if name == "slow" {
+				l.Progress(20)
+			} else {
+				harness.Await(t, "the broker to be missed while the link is "+name, func() bool { return !p.mesh.Ready() })
+			}
+			link.Mend()
+		})
 	}
 	p.finish(l)
 	p.purgedAway(link)
@@ -206,21 +189,17 @@ func TestPolicy(t *testing.T) { //nolint:tparallel // the second spoils the brok
 	t.Run("Settings", func(t *testing.T) { settings(t, server) })
 }
 
-// ownBound: a message is delivered again and again, since routers lose
-// their connection; it is neither given up nor at a later attempt. A soak does so
-// more often than a broker allows that was not told otherwise.
+// ownBound has the broker close the mesh's connections more often than Artemis's default
+// max-delivery-attempts. The redeliveries must not consume an attempt or drop the message.
 func ownBound(t *testing.T, server *live.Artemis) {
-	rounds := 3
-	if harness.Soak(t) > 0 {
-		rounds = 12
-	}
-	link := harness.NewProxy(t, server.Address())
-	p := on(t, server, strings.Replace(server.URL(), server.Address(), link.Address(), 1))
+	const defaultMaxDeliveries = 10
+	const rounds = defaultMaxDeliveries + 2
+	p := on(t, server, server.URL())
 	deliveries, _ := p.work("bound", "tasks", client.Concurrency(2*rounds)) // each handler runs on
 	p.publish(client.Queue("bound", "tasks"), "x")
 	for range rounds {
 		harness.Receive(t, "the message", deliveries)
-		link.Cut()
+		server.CloseConnections(t)
 	}
 	server.Manage(t, nil, "", "addAddressSettings(java.lang.String,java.lang.String)", "narrow/tasks", `{"maxDeliveryAttempts":1}`)
 	harness.Await(t, "a queue with a bound of its own to be told of", func() bool {

@@ -29,9 +29,7 @@ func finishOn(l *load, amqpURL string) {
 	l.stop()
 	l.running.Wait()
 	harness.Await(l.t, "the mesh is ready", func() bool { return unready(l.t, l.mesh) == "" })
-	queues := l.mesh.AwaitRest(l.execution, harness.Guard)
-	n := l.audit.CheckKept(l.t, l.mesh, l.execution)
-	l.t.Logf("%d messages, %d deliveries", n, l.audit.Runs())
+	l.audit.CheckAtLeastOnce(l.t, l.mesh, l.execution)
 	conn, err := amqp.Dial(amqpURL)
 	if err != nil {
 		l.t.Fatal(err)
@@ -41,7 +39,7 @@ func finishOn(l *load, amqpURL string) {
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	for _, q := range queues {
+	for _, q := range l.mesh.Queues(l.execution) {
 		name := "queue:" + l.execution + ":" + q.Route
 		letters := map[string]bool{}
 		for _, letter := range l.mesh.Dead(q.Queue) {
@@ -62,8 +60,8 @@ func TestFailingLinkToRabbitMQ(t *testing.T) { //nolint:tparallel // one fault a
 	at := r.VirtualHost(t)
 	link := harness.NewLink(t, r.Address())
 	mesh := harness.Start(t, harness.OnRabbitMQ(t, strings.Replace(at, r.Address(), link.Address(), 1))...)
-	shows := func(*load) {
-		harness.Await(t, "the failing link shows in /readyz", func() bool { return strings.Contains(unready(t, mesh), "rabbitmq") })
+	shows := func(l *load) {
+		harness.Await(l.t, "the failing link shows in /readyz", func() bool { return strings.Contains(unready(l.t, mesh), "rabbitmq") })
 	}
 	for _, c := range []struct {
 		name  string
@@ -78,10 +76,11 @@ func TestFailingLinkToRabbitMQ(t *testing.T) { //nolint:tparallel // one fault a
 			l := &load{t: t, mesh: mesh.For(t), execution: c.name, decide: life, lingers: someLinger}
 			l.start()
 			l.progress(300)
-			c.fail()
-			c.until(l)
-			link.Mend()
-			l.progress(300)
+			l.fault(func() {
+				c.fail()
+				c.until(l)
+				link.Mend()
+			})
 			finishOn(l, at)
 		})
 	}
@@ -118,10 +117,11 @@ func TestKilledRabbitMQ(t *testing.T) {
 		l.progress(1 + rand.Int64N(1000))
 		d.publish()
 		harness.Receive(t, "a publish, a settlement and a retry at once", through.moment())
-		r.Kill(t)
-		through.forget()
-		r.Start(t)
-		l.progress(300)
+		l.fault(func() {
+			r.Kill(t)
+			through.forget()
+			r.Start(t)
+		})
 	}
 	finishOn(l, at)
 	d.finish()

@@ -24,15 +24,13 @@ func TestRabbitMQMeshDelay_SurvivesMeshKill(t *testing.T) {
 		kills = brokerKillsInSoak
 	}
 	for range kills {
-		killAndRestart(l)
+		l.fault(func() { killAndRestart(l) })
 		d.publish()
 	}
 	l.progress(300)
 	l.stop()
 	l.running.Wait()
-	m.AwaitRest(l.execution, harness.Guard)
-	n := l.audit.CheckKept(t, m, l.execution)
-	t.Logf("%d messages, %d deliveries", n, l.audit.Runs())
+	l.audit.CheckAtLeastOnce(t, m, l.execution)
 	d.finish()
 	m.Balanced()
 }

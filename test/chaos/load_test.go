@@ -95,7 +95,6 @@ func (l *load) finish() harness.Verdict {
 	l.progress(100)
 	l.stop()
 	l.running.Wait()
-	l.mesh.AwaitRest(l.execution, harness.Guard)
 	v := l.audit.Check(l.t, l.mesh, l.execution)
 	l.mesh.Balanced()
 	l.t.Logf("%+v", v)
@@ -109,6 +108,17 @@ func (l *load) progress(n int64) {
 	harness.Await(l.t, fmt.Sprintf("%d more deliveries handled", n), func() bool { return l.handled.Load() >= target })
 }
 
+// fault calls inject, which must cause one fault and repair it, and waits until messages
+// flow again.
+func (l *load) fault(inject func()) {
+	l.t.Helper()
+	l.audit.Fault(func() {
+		inject()
+		l.progress(200)
+	})
+	l.progress(100)
+}
+
 func route(i int) string { return "step." + strconv.Itoa(i) }
 
 // publish publishes one job after another. Most are published again until there
@@ -119,20 +129,21 @@ func (l *load) publish(ctx context.Context) {
 		job := int(l.jobs.Add(1))
 		to := client.Queue(l.execution, route(job%queues))
 		data := []byte(strconv.Itoa(job))
+		sent := time.Now()
 		if job%8 == 0 {
-			l.attempt(ctx, to, data)
+			l.attempt(ctx, sent, to, data)
 			continue
 		}
-		for !l.attempt(ctx, to, data, client.DedupID(strconv.Itoa(job))) && ctx.Err() == nil {
+		for !l.attempt(ctx, sent, to, data, client.DedupID(strconv.Itoa(job))) && ctx.Err() == nil {
 			pause(ctx, patience)
 		}
 	}
 }
 
-func (l *load) attempt(ctx context.Context, to client.Destination, data []byte, opts ...client.PublishOption) (answered bool) {
+func (l *load) attempt(ctx context.Context, sent time.Time, to client.Destination, data []byte, opts ...client.PublishOption) (answered bool) {
 	receipt, err := l.client.Publish(ctx, to, data, opts...)
 	if err == nil {
-		l.audit.Published(receipt.MessageID)
+		l.audit.Published(receipt.MessageID, sent)
 		return true
 	}
 	switch code := protocol.CodeOf(err); {

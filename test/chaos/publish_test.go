@@ -69,8 +69,12 @@ func publishUntilKilled(t *testing.T, m *harness.Mesh, c *client.Client, answere
 func handleAll(t *testing.T, m *harness.Mesh, c *client.Client, stored int64, answered *sync.Map) {
 	t.Helper()
 	var handled atomic.Int64
+	var seen sync.Map
 	_, err := c.Work(t.Context(), "count", "q", func(_ context.Context, d *client.Delivery) error {
 		handled.Add(1)
+		if _, duplicate := seen.LoadOrStore(d.ID, true); duplicate {
+			t.Errorf("%s was delivered twice", d.ID)
+		}
 		if data, was := answered.LoadAndDelete(d.ID); was && data != string(d.Data) {
 			t.Errorf("%s has %q, published was %q", d.ID, d.Data, data)
 		}

@@ -63,8 +63,8 @@ func TestKillNeitherLosesNorHurriesASchedule(t *testing.T) {
 	mu.Lock()
 	defer mu.Unlock()
 	for name := range answered {
-		if came[name] == 0 {
-			t.Errorf("message %s was answered and never came", name)
+		if came[name] != 1 {
+			t.Errorf("confirmed message %s was delivered %d times, want 1", name, came[name])
 		}
 	}
 }

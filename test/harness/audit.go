@@ -1,25 +1,34 @@
 package harness
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Audit is the book a test keeps beside a mesh: what the mesh has promised and
-// what its workers have seen. At rest both must agree to the message.
+// Audit is a history of publishes and deliveries, recorded by a test's clients. Fault
+// tests judge loss, duplicates and attempt order from it, then check the mesh's reports
+// against it. It is safe for concurrent use.
 type Audit struct {
 	mu       sync.Mutex
 	messages map[string]*message
+	faults   []interval
 }
 
-// message is what is known of one message id.
+// interval lasts from the injection of a fault until the mesh has recovered from it.
+type interval struct{ begin, end time.Time }
+
+// message is the history of one message id.
 type message struct {
-	answered  bool // its publish was answered
+	answered  bool      // its publish was confirmed
+	sent      time.Time // when the first publish attempt began; zero if unconfirmed
+	lastRun   time.Time
 	runs      []run
 	discarded fate
 }
@@ -56,11 +65,22 @@ func (a *Audit) of(id string) *message {
 	return m
 }
 
-// Published notes an answered publish.
-func (a *Audit) Published(id string) {
+// Published records a confirmed publish whose first attempt began at sent.
+func (a *Audit) Published(id string, sent time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.of(id).answered = true
+	m := a.of(id)
+	m.answered, m.sent = true, sent
+}
+
+// Fault calls inject, which must cause one fault and return once messages flow again.
+// CheckAtLeastOnce accepts duplicates only of messages that existed during a fault.
+func (a *Audit) Fault(inject func()) {
+	begin := time.Now()
+	inject()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.faults = append(a.faults, interval{begin, time.Now()})
 }
 
 // Ran notes how a handler ends a delivery, just before it does.
@@ -79,6 +99,7 @@ func (a *Audit) Told(e Event) {
 	m := a.of(e.ID)
 	last := e.Outcome == protocol.Rejected || e.Outcome == protocol.Failed && e.Attempt >= e.MaxRetries
 	m.runs = append(m.runs, run{e.Generation, e.Attempt, e.Outcome, last})
+	m.lastRun = time.Now()
 }
 
 // Discarding notes that a discard of the message is asked for.
@@ -118,11 +139,37 @@ type Verdict struct {
 	Redriven     int // times
 }
 
-// Check compares the book with the mesh at rest: of each answered publish the
-// message is exactly one of acknowledged, dead and discarded, came by it in the
-// way the rules say, and the mesh has counted the same.
+// awaitCompletion waits until the mesh reports the execution idle and verifies that claim
+// against the history. A message that completes only afterwards was hidden from the
+// mesh's counts, which fails the test as a loss does.
+func (a *Audit) awaitCompletion(t testing.TB, m *Mesh, execution string) {
+	t.Helper()
+	m.AwaitRest(execution, 2*Guard)
+	if n := a.unfinished(); n > 0 {
+		poll(time.Minute, func() bool { return a.unfinished() == 0 })
+		t.Errorf("the mesh reported %s idle with %d messages unfinished; %d of them never finished", execution, n, a.unfinished())
+	}
+}
+
+// unfinished counts the messages that are still due a delivery.
+func (a *Audit) unfinished() (n int) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, m := range a.messages {
+		runs, _ := m.once()
+		if len(runs) == 0 || runs[len(runs)-1].outcome != protocol.Acknowledged && !runs[len(runs)-1].last {
+			n++
+		}
+	}
+	return n
+}
+
+// Check waits for the execution to finish. It verifies that every confirmed message ended
+// in exactly one of the states acknowledged, dead and discarded, after a valid sequence of
+// attempts, and that the mesh's counters match the history.
 func (a *Audit) Check(t testing.TB, m *Mesh, execution string) Verdict {
 	t.Helper()
+	a.awaitCompletion(t, m, execution)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	dead := make(map[string][]protocol.DeadLetter)
@@ -145,11 +192,12 @@ func (a *Audit) Check(t testing.TB, m *Mesh, execution string) Verdict {
 	return v
 }
 
-// CheckKept is Check for a mesh on a broker whose connection was lost: what the
-// broker had not heard of comes again, a dead letter too. It returns how many
-// messages it looked at. Nothing is lost, and no try is skipped or spent by that.
-func (a *Audit) CheckKept(t testing.TB, m *Mesh, execution string) (messages int) {
+// CheckAtLeastOnce is Check for an external broker, which redelivers a message if its
+// acknowledgement was lost. It verifies that no message is lost, no attempt is skipped,
+// and every duplicate is explained by a Fault.
+func (a *Audit) CheckAtLeastOnce(t testing.TB, m *Mesh, execution string) {
 	t.Helper()
+	a.awaitCompletion(t, m, execution)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	dead := make(map[string]bool)
@@ -158,12 +206,37 @@ func (a *Audit) CheckKept(t testing.TB, m *Mesh, execution string) (messages int
 			dead[letter.MessageID] = true
 		}
 	}
+	duplicates := 0
 	for id, message := range a.messages {
-		if fault := message.kept(dead[id]); fault != "" {
+		_, repeated := message.once()
+		duplicates += repeated
+		if fault := cmp.Or(message.kept(dead[id]), message.excessDuplicates(a.faults)); fault != "" {
 			t.Errorf("message %s (answered: %v, runs: %v, dead: %v): %s", id, message.answered, message.runs, dead[id], fault)
 		}
 	}
-	return len(a.messages)
+	t.Logf("%d messages, %d faults, %d duplicate deliveries", len(a.messages), len(a.faults), duplicates)
+}
+
+// duplicatesPerFault is how often one fault can repeat an attempt: once because a write was
+// sent again without a confirmation, and once because an acknowledgement was lost.
+const duplicatesPerFault = 2
+
+// excessDuplicates describes an attempt that was delivered more often than the faults
+// during the message's lifetime explain. It returns "" if there is none.
+func (m *message) excessDuplicates(faults []interval) string {
+	exposed := 0
+	for _, f := range faults {
+		if !f.end.Before(m.sent) && !f.begin.After(m.lastRun) {
+			exposed++
+		}
+	}
+	deliveries := make(map[run]int)
+	for _, r := range m.runs {
+		if deliveries[r]++; r.outcome != protocol.Cancelled && deliveries[r] > 1+duplicatesPerFault*exposed {
+			return fmt.Sprintf("duplicate: %v was delivered %d times during %d faults", r, deliveries[r], exposed)
+		}
+	}
+	return ""
 }
 
 func (m *message) kept(dead bool) (fault string) {

@@ -1,8 +1,10 @@
 package harness
 
 import (
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -51,6 +53,28 @@ func TestAuditFinds(t *testing.T) {
 		fault := c.settle(&Verdict{}, letters(c.dead))
 		if (fault == "") != (c.fault == "") || !strings.Contains(fault, c.fault) {
 			t.Errorf("%s: %q, want %q", name, fault, c.fault)
+		}
+	}
+}
+
+func TestAudit_DuplicatesNeedAFault(t *testing.T) {
+	faults := []interval{{time.Unix(10, 0), time.Unix(20, 0)}}
+	for name, c := range map[string]struct {
+		sent, lastRun int64
+		deliveries    int
+		wantExcess    bool
+	}{
+		"single delivery":        {1, 2, 1, false},
+		"before the fault":       {1, 2, 2, true},
+		"across the fault":       {1, 30, 2, false},
+		"during the fault":       {11, 12, 3, false},
+		"too many for one fault": {1, 30, 4, true},
+		"after recovery":         {21, 30, 2, true},
+	} {
+		runs := slices.Repeat([]run{{0, 1, protocol.Acknowledged, false}}, c.deliveries)
+		m := message{sent: time.Unix(c.sent, 0), lastRun: time.Unix(c.lastRun, 0), runs: runs}
+		if got := m.excessDuplicates(faults); (got != "") != c.wantExcess {
+			t.Errorf("%s: got %q, want excess = %v", name, got, c.wantExcess)
 		}
 	}
 }

@@ -1,92 +1,67 @@
 package harness
 
 import (
-	"net/http"
-	"strings"
 	"testing"
-
-	toxiproxy "github.com/Shopify/toxiproxy/v2/client"
-
-	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"time"
 )
 
-// Link is a network between a mesh and a broker that can fail, by Toxiproxy.
-type Link struct {
-	t     testing.TB
-	proxy *toxiproxy.Proxy
-}
+// Link injects network faults between a mesh and a broker. Its methods cannot fail and
+// may be called from any goroutine or subtest.
+type Link struct{ proxy *Proxy }
 
-// NewLink stands in front of the broker at HOST:PORT until the test ends.
+// NewLink proxies connections to the broker at HOST:PORT until the test ends.
 func NewLink(t testing.TB, address string) *Link {
 	t.Helper()
-	client := toxiproxy.NewClient(strings.TrimPrefix(live.Toxiproxy(t), "http://"))
-	proxy, err := client.CreateProxy("broker", "127.0.0.1:0", address)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(http.DefaultClient.CloseIdleConnections)
-	return &Link{t: t, proxy: proxy}
+	return &Link{NewProxy(t, address)}
 }
 
-// Address is HOST:PORT of the way through the link.
-func (l *Link) Address() string { return l.proxy.Listen }
+// Address returns the HOST:PORT that reaches the broker through the link.
+func (l *Link) Address() string { return l.proxy.Address() }
 
-// Cut closes every connection and refuses new ones until Mend.
-func (l *Link) Cut() {
-	l.t.Helper()
-	l.must(l.proxy.Disable())
-}
+// Cut closes every connection and rejects new ones until Mend.
+func (l *Link) Cut() { l.proxy.Part() }
 
-// HalfOpen lets nothing through in either direction and closes nothing, until
-// Mend: what a peer sees whose partner lost its power.
+// HalfOpen drops all data in both directions without closing any connection, as if the
+// peer had lost power.
 func (l *Link) HalfOpen() {
-	l.t.Helper()
-	for _, stream := range []string{"upstream", "downstream"} {
-		l.add("timeout", stream, toxiproxy.Attributes{"timeout": 0})
-	}
+	l.proxy.Swallow(ToMesh)
+	l.proxy.Swallow(FromMesh)
 }
 
-// Slow adds milliseconds to each direction and bounds its bytes a second.
+// Slow adds latency and limits each connection to kilobytes per second, in both directions.
 func (l *Link) Slow(milliseconds, kilobytes int) {
-	l.t.Helper()
-	for _, stream := range []string{"upstream", "downstream"} {
-		l.add("latency", stream, toxiproxy.Attributes{"latency": milliseconds})
-		l.add("bandwidth", stream, toxiproxy.Attributes{"rate": kilobytes})
-	}
+	slow := shaping{latency: time.Duration(milliseconds) * time.Millisecond, rate: kilobytes * 1000}
+	l.proxy.shape(ToMesh, slow)
+	l.proxy.shape(FromMesh, slow)
 }
 
-// Narrow bounds the bytes a second that come from the broker, on each connection.
-func (l *Link) Narrow(kilobytes int) {
-	l.t.Helper()
-	l.add("bandwidth", "downstream", toxiproxy.Attributes{"rate": kilobytes})
-}
+// Narrow limits the data from the broker to kilobytes per second on each connection.
+func (l *Link) Narrow(kilobytes int) { l.proxy.shape(FromMesh, shaping{rate: kilobytes * 1000}) }
 
-// CutAfter closes each connection once so many more bytes have come from the broker.
-func (l *Link) CutAfter(bytes int) {
-	l.t.Helper()
-	l.add("limit_data", "downstream", toxiproxy.Attributes{"bytes": bytes})
-}
+// CutAfter closes each connection after the broker has sent that many more bytes on it.
+func (l *Link) CutAfter(bytes int) { l.proxy.shape(FromMesh, shaping{limit: bytes}) }
 
-// Mend lets everything through again. What a half-open link held back is gone.
+// Mend removes all faults. It closes half-open connections, because they have lost data.
 func (l *Link) Mend() {
-	l.t.Helper()
-	toxics, err := l.proxy.Toxics()
-	l.must(err)
-	for i := range toxics {
-		l.must(l.proxy.RemoveToxic(toxics[i].Name))
+	l.proxy.mu.Lock()
+	if l.proxy.swallow != [2]bool{} {
+		l.proxy.cut()
 	}
-	l.must(l.proxy.Enable())
+	l.proxy.mu.Unlock()
+	l.proxy.Join()
 }
 
-func (l *Link) add(kind, stream string, a toxiproxy.Attributes) {
-	l.t.Helper()
-	_, err := l.proxy.AddToxic(kind+"-"+stream, kind, stream, 1, a)
-	l.must(err)
+// shaping degrades one direction of every connection. The zero value has no effect.
+type shaping struct {
+	latency time.Duration // added to each read
+	rate    int           // bytes per second
+	limit   int           // bytes after which the connection is closed
 }
 
-func (l *Link) must(err error) {
-	l.t.Helper()
-	if err != nil {
-		l.t.Fatalf("the link to the broker: %v", err)
+// delay returns the time that n bytes take to pass.
+func (s shaping) delay(n int) time.Duration {
+	if s.rate == 0 {
+		return s.latency
 	}
+	return s.latency + time.Duration(n)*time.Second/time.Duration(s.rate)
 }

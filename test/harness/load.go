@@ -52,11 +52,12 @@ func BeginLoad(t testing.TB, m *Mesh, execution string, delay time.Duration, opt
 
 func (l *Load) publish(ctx context.Context) {
 	for n := 0; ctx.Err() == nil; n++ {
+		sent := time.Now()
 		try, cancel := context.WithTimeout(ctx, 5*time.Second)
 		r, err := l.client.Publish(try, client.Queue(l.execution, routeOfLoad), []byte(strconv.Itoa(n%10)))
 		cancel()
 		if err == nil {
-			l.audit.Published(r.MessageID)
+			l.audit.Published(r.MessageID, sent)
 			l.published.Add(1)
 		}
 	}
@@ -93,6 +94,17 @@ func (l *Load) Progress(n int64) {
 	})
 }
 
+// Fault calls inject, which must cause one fault and repair it, and waits until messages
+// flow again. Finish rejects duplicates that no Fault explains.
+func (l *Load) Fault(inject func()) {
+	l.t.Helper()
+	l.audit.Fault(func() {
+		inject()
+		l.Progress(50)
+	})
+	l.Progress(50)
+}
+
 func (l *Load) end() {
 	l.stop()
 	l.running.Wait()
@@ -102,6 +114,5 @@ func (l *Load) end() {
 func (l *Load) Finish() {
 	l.t.Helper()
 	l.end()
-	l.mesh.AwaitRest(l.execution, 2*Guard)
-	l.t.Logf("%d messages, %d deliveries", l.audit.CheckKept(l.t, l.mesh, l.execution), l.audit.Runs())
+	l.audit.CheckAtLeastOnce(l.t, l.mesh, l.execution)
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"time"
@@ -48,20 +49,31 @@ func must[A any](m *Mesh, subject string, question any) A {
 	return mustBe(m, subject, question, func(A) bool { return true })
 }
 
-// mustBe is must, repeated until the answer is what it should be: one of a busy machine
-// may leave out a ledger that has no owner for a moment, and a broker that was not
-// reached.
+// mustBe repeats a read-only request while its service is unavailable or the reply is
+// incomplete according to is. Any other error fails the test immediately.
 func mustBe[A any](m *Mesh, subject string, question any, is func(A) bool) A {
 	m.t.Helper()
 	var answer A
 	var err error
 	if !poll(Guard, func() bool {
 		answer, err = ask[A](m.t.Context(), m.nc, subject, question)
+		if err != nil && !isUnavailable(err) {
+			m.t.Fatalf("%s %+v: %v", subject, question, err)
+		}
 		return err == nil && is(answer)
 	}) {
 		m.t.Fatalf("%s %+v: %v, %+v", subject, question, err, answer)
 	}
 	return answer
+}
+
+// isUnavailable reports whether a request failed because NATS, a service or a shard
+// could not be reached, which is expected just after an injected fault.
+func isUnavailable(err error) bool {
+	if coded, ok := errors.AsType[*protocol.Error](err); ok {
+		return coded.Code == protocol.CodeUnavailable || coded.Code == protocol.CodeTimeout
+	}
+	return errors.Is(err, nats.ErrNoResponders) || errors.Is(err, nats.ErrReconnectBufExceeded) || errors.Is(err, context.DeadlineExceeded)
 }
 
 // whole says that pages of a service's instances have something of all its ledgers.
@@ -155,10 +167,11 @@ func (m *Mesh) WaitingInMesh(queue string) (n int64) {
 	return n
 }
 
-// AwaitRest waits until nothing of the execution is ready, in a worker's hands,
-// waiting or on its way: all that is left is dead. The services are asked one
-// after another, so that a message may have moved past all the questions: it is
-// at rest when twice nothing was seen and nothing was counted in between.
+// AwaitRest waits until the mesh reports that the execution has only dead letters left.
+// The services are polled in turn, so it requires two consecutive polls with equal counters.
+//
+// The result is the mesh's own claim and is no evidence that messages were handled. Tests
+// judge loss, duplicates and order from what their clients recorded; see Audit.
 func (m *Mesh) AwaitRest(execution string, within time.Duration) map[string]protocol.QueueInfo {
 	m.t.Helper()
 	var before, now map[string]protocol.QueueInfo

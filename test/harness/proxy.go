@@ -6,6 +6,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 )
 
 // Proxy is a network between a client and a mesh, or a mesh and a broker, that can
@@ -22,6 +23,7 @@ type Proxy struct {
 	refuse  bool
 	stalled [2]bool
 	swallow [2]bool
+	shaping [2]shaping
 	closed  bool
 }
 
@@ -90,7 +92,7 @@ func (p *Proxy) Join() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.refuse = false
-	p.stalled, p.swallow = [2]bool{}, [2]bool{}
+	p.stalled, p.swallow, p.shaping = [2]bool{}, [2]bool{}, [2]shaping{}
 	p.changed.Broadcast()
 }
 
@@ -108,6 +110,13 @@ func (p *Proxy) Swallow(way Direction) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.swallow[way] = true
+}
+
+// shape degrades one direction until Join.
+func (p *Proxy) shape(way Direction, s shaping) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.shaping[way] = s
 }
 
 func (p *Proxy) cut() {
@@ -144,18 +153,18 @@ func (p *Proxy) accept() {
 
 // open connects a client to the mesh, or closes its connection.
 func (p *Proxy) open(client net.Conn) *link {
-	mesh, err := net.Dial("tcp", p.target)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.refuse || p.closed {
+		client.Close()
+		return nil
+	}
+	mesh, err := net.DialTimeout("tcp", p.target, askTimeout)
 	if err != nil {
 		client.Close()
 		return nil
 	}
 	l := &link{client: client, mesh: mesh}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.refuse || p.closed {
-		l.close()
-		return nil
-	}
 	p.links[l] = struct{}{}
 	return l
 }
@@ -163,31 +172,44 @@ func (p *Proxy) open(client net.Conn) *link {
 func (p *Proxy) pump(l *link, way Direction, from io.Reader, to io.Writer, told func(Direction, []byte)) {
 	defer p.gone(l)
 	buffer := make([]byte, 64<<10)
+	counted := 0 // bytes read while a limit was set
 	for {
 		n, err := from.Read(buffer)
-		if n > 0 && p.lets(l, way) {
-			told(way, buffer[:n])
-			if _, err := to.Write(buffer[:n]); err != nil {
-				return
-			}
+		if n == 0 && err != nil {
+			return
 		}
-		if err != nil {
+		shape, pass := p.admit(l, way)
+		if !pass {
+			continue
+		}
+		if shape.limit == 0 {
+			counted = 0
+		} else {
+			n = max(min(n, shape.limit-counted), 0)
+			counted += n
+		}
+		if delay := shape.delay(n); delay > 0 {
+			<-time.After(delay)
+		}
+		told(way, buffer[:n])
+		if _, err := to.Write(buffer[:n]); err != nil || shape.limit > 0 && counted >= shape.limit {
 			return
 		}
 	}
 }
 
-// lets waits while the way is stalled and says whether anything gets through.
-func (p *Proxy) lets(l *link, way Direction) bool {
+// admit waits while the direction is stalled, then reports whether data may pass and
+// how it is shaped.
+func (p *Proxy) admit(l *link, way Direction) (shape shaping, pass bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for p.stalled[way] && !p.closed {
-		if _, there := p.links[l]; !there {
-			return false
+		if _, open := p.links[l]; !open {
+			return shaping{}, false
 		}
 		p.changed.Wait()
 	}
-	return !p.swallow[way]
+	return p.shaping[way], !p.swallow[way]
 }
 
 func (p *Proxy) gone(l *link) {

@@ -24,7 +24,6 @@ type Traffic struct {
 	mu       sync.Mutex
 	sent     map[string]int            // by destination
 	ran      map[string]map[string]int // by destination and message
-	last     map[string]int            // of each group, the last number
 	disorder []string
 
 	publishers sync.WaitGroup
@@ -36,7 +35,7 @@ const groupsOfTraffic = 3
 // Begin has a mesh's queues, in order and not, topics and jobs be used until End.
 func Begin(t testing.TB, m *Mesh) *Traffic {
 	t.Helper()
-	f := &Traffic{t: t, sent: map[string]int{}, ran: map[string]map[string]int{}, last: map[string]int{}, Took: map[string]bool{}}
+	f := &Traffic{t: t, sent: map[string]int{}, ran: map[string]map[string]int{}, Took: map[string]bool{}}
 	c := m.Connect()
 	ctx, cancel := context.WithCancel(t.Context())
 	f.stop = cancel
@@ -102,10 +101,9 @@ func (f *Traffic) inTurn(_ context.Context, d *client.Delivery) error {
 	if d.Attempt == 1 && n%20 == 7 {
 		return errors.New("not yet")
 	}
-	if last, had := f.last[d.Group]; had && n > last+groupsOfTraffic {
-		f.disorder = append(f.disorder, fmt.Sprintf("%d after %d", n, last))
+	if previous := n - groupsOfTraffic; previous >= 0 && f.ran["turns"][strconv.Itoa(previous)] == 0 {
+		f.disorder = append(f.disorder, fmt.Sprintf("%d before %d", n, previous))
 	}
-	f.last[d.Group] = n
 	f.ran["turns"][string(d.Data)]++
 	return nil
 }
@@ -138,8 +136,10 @@ func (f *Traffic) End(twice bool) {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		for name, n := range f.sent {
-			if len(f.ran[name]) < n {
-				return false
+			for i := range n {
+				if f.ran[name][strconv.Itoa(i)] == 0 {
+					return false
+				}
 			}
 		}
 		return true

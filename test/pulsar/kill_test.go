@@ -21,12 +21,11 @@ func TestKilledBroker(t *testing.T) {
 	p := on(t, live.StartPulsar(t), waits)
 	l := harness.BeginLoad(t, p.mesh, "kill", waits*time.Millisecond)
 	l.Progress(100)
-	for n := range harness.Rounds(t, 3, 20) {
-		p.server.Kill(t)
-		p.server.Start(t)
-		started := time.Now()
-		l.Progress(100)
-		t.Logf("messages flow %v after start %d", time.Since(started), n+1)
+	for range harness.Rounds(t, 3, 20) {
+		l.Fault(func() {
+			p.server.Kill(t)
+			p.server.Start(t)
+		})
 	}
 	l.Finish()
 }
@@ -37,9 +36,10 @@ func TestKilledRouter(t *testing.T) {
 	l := harness.BeginLoad(t, p.mesh, "mesh", waits*time.Millisecond)
 	l.Progress(100)
 	for range harness.Rounds(t, 3, 20) {
-		p.mesh.Kill()
-		p.mesh.Restart()
-		l.Progress(100)
+		l.Fault(func() {
+			p.mesh.Kill()
+			p.mesh.Restart()
+		})
 	}
 	l.Finish()
 }

@@ -32,11 +32,14 @@ routes:
 	for range harness.Rounds(t, 3, 20) {
 		for _, name := range []string{"router-1", "retry-1"} {
 			for _, l := range loads {
-				l.Progress(50 + rand.Int64N(50))
+				l.Progress(rand.Int64N(50))
 			}
 			service := m.Instance(name)
-			service.Kill()
-			service.Start()
+			restart := func() {
+				service.Kill()
+				service.Start()
+			}
+			loads[0].Fault(func() { loads[1].Fault(restart) })
 		}
 	}
 	m.AwaitReady()
