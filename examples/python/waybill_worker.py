@@ -39,6 +39,14 @@ ERROR_BYTES = 8192  # the mesh keeps no more of an error
 LOST = (nats.errors.Error, asyncio.TimeoutError, OSError)  # what the client raises when it could not say it now
 
 
+def _guard(callback):
+    """Wraps a request callback so that it drops requests with a reserved or oversized reply subject."""
+    async def guarded(msg):
+        if len(msg.reply.encode()) <= 1024 and not msg.reply.startswith(("wb.", "$")):
+            await callback(msg)
+    return guarded
+
+
 class WaybillError(Exception):
     """The mesh said no. No answer at all has the code UNAVAILABLE too."""
 
@@ -197,13 +205,13 @@ class Mesh:
 
     async def start(self):
         """Returns when the declaration is in force. Raises WaybillError if the mesh refused it or any part of it."""
-        await self.nc.subscribe(f"wb.v1.worker.{self.worker_id}.probe", cb=self._on_probe)
-        await self.nc.subscribe(f"wb.v1.worker.{self.worker_id}.claims", cb=self._on_claims)
+        await self.nc.subscribe(f"wb.v1.worker.{self.worker_id}.probe", cb=_guard(self._on_probe))
+        await self.nc.subscribe(f"wb.v1.worker.{self.worker_id}.claims", cb=_guard(self._on_claims))
         self.inbox = self.nc.new_inbox()
         await self.nc.subscribe(self.inbox, cb=self._on_keepalive_reply)
         for ref in self.functions:
             on_call = functools.partial(self._on_call, ref)
-            self.call_subs.append(await self.nc.subscribe(f"wb.v1.fn.{ref}", queue="fn", cb=on_call))
+            self.call_subs.append(await self.nc.subscribe(f"wb.v1.fn.{ref}", queue="fn", cb=_guard(on_call)))
         refused = await self._hello()
         self.started = True
         for r in refused:

@@ -216,16 +216,16 @@ export class Mesh {
   async start(): Promise<void> {
     const me = `wb.v1.worker.${this.workerId}`;
     this.inbox = `_INBOX.${this.workerId}`;
-    this.nc.subscribe(`${me}.probe`, { callback: (_e, m) => void m.respond() });
-    this.nc.subscribe(`${me}.claims`, { callback: (_e, m) => this.answerClaims(m) });
+    this.nc.subscribe(`${me}.probe`, { callback: guard((m) => void m.respond()) });
+    this.nc.subscribe(`${me}.claims`, { callback: guard((m) => this.answerClaims(m)) });
     this.nc.subscribe(this.inbox, { callback: (_e, m) => {
       if (!m.headers?.code && m.json<{ known?: boolean }>().known === false) void this.renew();
     } });
     for (const [name, f] of this.functions) {
-      const callback = (_e: unknown, m: Msg) => {
+      const callback = guard((m) => {
         const answered = this.answerCall(f, m).finally(() => this.calls.delete(answered));
         this.calls.add(answered);
-      };
+      });
       this.callSubscriptions.push(this.nc.subscribe(`wb.v1.fn.${name}`, { queue: "fn", callback }));
     }
     void this.watch();
@@ -425,6 +425,14 @@ export class Mesh {
 }
 
 const shutdown = new Error("the worker is shutting down");
+
+// guard wraps a request callback so that it drops requests with a reserved or oversized reply subject.
+function guard(callback: (m: Msg) => void): (e: unknown, m: Msg) => void {
+  return (_e, m) => {
+    const reply = m.reply ?? "";
+    if (new TextEncoder().encode(reply).length <= 1024 && !/^(wb\.|\$)/.test(reply)) callback(m);
+  };
+}
 
 // laneAndToken are the last two parts of wb.v1.outcome.<lane>.<token>; empty for
 // anything else.

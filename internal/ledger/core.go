@@ -43,6 +43,8 @@ type Ledger struct {
 	done    func(error) // tells Running
 	backlog atomic.Int64
 	full    atomic.Bool // the log has no room for the commit under way
+
+	commitErr atomic.Pointer[error] // see Running.CommitErr
 }
 
 // env is what a ledger needs of what runs it.

@@ -35,6 +35,8 @@ type Handle interface {
 	Done() <-chan struct{}
 	// Err is why it closed by itself.
 	Err() error
+	// CommitErr returns the reason that the open ledger cannot commit, or nil.
+	CommitErr() error
 }
 
 // KeeperOptions of NewKeeper.
@@ -295,7 +297,7 @@ func (k *Keeper) Holds(name string) bool {
 func (k *Keeper) currentLocked() bool { return time.Since(k.beaten) < k.o.Lease }
 
 // Ready says whether every ledger of the service has an owner that is known to
-// live, and each of this instance's is open; if not, why.
+// live, and each of this instance's is open and can commit; if not, why.
 func (k *Keeper) Ready() (ok bool, why []string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -304,6 +306,9 @@ func (k *Keeper) Ready() (ok bool, why []string) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(k.slots)) {
 		switch open, err := k.slots[name].status(); {
+		case open && err != nil:
+			why = append(why, fmt.Sprintf("%s cannot commit: %v; check that JetStream is healthy and has free space, and that no other client publishes to %s",
+				name, err, Subject(k.o.Service, name)))
 		case open:
 		case err != nil:
 			why = append(why, fmt.Sprintf("%s is not open: %v", name, err))

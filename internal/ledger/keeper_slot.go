@@ -45,11 +45,14 @@ func (s *slot) release(ctx context.Context) {
 	s.cancel()
 }
 
-// status is whether the ledger is open and, if not, why.
+// status reports whether the ledger is open, and why it is closed or cannot commit.
 func (s *slot) status() (open bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.opened != nil, s.err
+	if s.opened != nil {
+		return true, s.opened.CommitErr()
+	}
+	return false, s.err
 }
 
 // handle is the open ledger, nil if it is not.

@@ -128,6 +128,7 @@ func (l *fakeLedger) Stop(context.Context) error {
 }
 func (l *fakeLedger) Forward(uint64)        {}
 func (l *fakeLedger) Done() <-chan struct{} { return l.done }
+func (l *fakeLedger) CommitErr() error      { return nil }
 func (l *fakeLedger) Err() error            { return l.err }
 
 // until waits until ok holds.

@@ -12,8 +12,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 )
 
 const (
@@ -69,10 +71,14 @@ func Subject(service, ledger string) string { return subjectPrefix + service + "
 
 const subjectPrefix = "wb.log."
 
+// commitAckPrefix starts the reply subject of commits. It is reserved, unlike an inbox,
+// because a publish receipt directed there would parse as a JetStream acknowledgement.
+const commitAckPrefix = "wb.ack."
+
 func newNatsStore(conn *nats.Conn, stream, ledger string, post func(func())) *natsStore {
 	return &natsStore{
 		conn: conn, stream: stream, ledger: ledger, post: post,
-		subject: Subject(serviceOf(ledger), ledger), inbox: conn.NewInbox(),
+		subject: Subject(serviceOf(ledger), ledger), inbox: commitAckPrefix + nuid.Next(),
 	}
 }
 
@@ -97,7 +103,7 @@ func (s *natsStore) subscribe(l *Ledger) error {
 		},
 	}
 	for subject, h := range handlers {
-		sub, err := s.conn.Subscribe(subject, h)
+		sub, err := s.conn.Subscribe(subject, subjectguard.Requests(l.log, h))
 		if err != nil {
 			s.unsubscribe()
 			return fmt.Errorf("ledger %s: %w", s.ledger, err)

@@ -26,6 +26,7 @@ type verdict struct {
 func (l *Ledger) resolve(cause error) {
 	f := l.flight
 	f.unknown = true
+	l.commitErr.Store(&cause)
 	l.log.Warn("finding out what became of a commit", "ledger", l.name, "epoch", l.epoch, "after", l.seq, "cause", cause)
 	l.full.Store(noRoom(cause))
 	r := resolver{store: l.store, epoch: l.epoch, frame: f.frame, after: f.expected, full: &l.full}
@@ -67,6 +68,8 @@ func (l *Ledger) absent(v verdict) {
 	}
 	if f.batch != nil {
 		l.stage.batches = append([]*batch{f.batch}, l.stage.batches...)
+	} else {
+		l.commitErr.Store(nil) // the barrier was committed and no batch is left to retry
 	}
 }
 

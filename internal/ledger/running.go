@@ -246,6 +246,15 @@ func (r *Running[E]) Err() error {
 	}
 }
 
+// CommitErr returns the cause while the ledger is retrying a commit that failed or timed
+// out. It returns nil once that commit has succeeded.
+func (r *Running[E]) CommitErr() error {
+	if err := r.ledger.commitErr.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
 // Epoch counts the ledger's owners; it is this one's.
 func (r *Running[E]) Epoch() uint64 { return r.epoch }
 

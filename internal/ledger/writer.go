@@ -213,6 +213,7 @@ func (l *Ledger) committed(seq uint64) {
 	}
 	l.end()
 	l.flight, l.told = nil, Commit{}
+	l.commitErr.Store(nil)
 	l.forward.committed(&f.header, f.forward)
 	if f.batch != nil {
 		l.backlog.Add(-int64(f.batch.counted))

@@ -12,6 +12,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
+
+	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 )
 
 // Service is one instance of a NATS micro service: its subscriptions, and the
@@ -177,7 +179,8 @@ func (s *Service) Raw(name, subject, queue string, h nats.MsgHandler) (*Subscrip
 	return e, nil
 }
 
-// subscribe starts e and appends it to list.
+// subscribe starts e and appends it to list. Every endpoint subscribes here, so no
+// handler receives a message with a reserved reply subject.
 func (s *Service) subscribe(e *Subscription, list *[]*Subscription, h nats.MsgHandler) (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -191,6 +194,7 @@ func (s *Service) subscribe(e *Subscription, list *[]*Subscription, h nats.MsgHa
 			close(e.ended)
 		}()
 	})
+	h = subjectguard.Requests(s.o.Logger, h)
 	if e.queue == "" {
 		e.sub, err = s.nc.Subscribe(e.subject, h)
 	} else {

@@ -7,6 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 )
 
 // Space is what the disk of the store has left, and its size, in
@@ -27,14 +28,14 @@ func (s *Server) TellSpace() error {
 	if err != nil {
 		return err
 	}
-	_, err = nc.Subscribe(protocol.SubjectSpace, func(m *nats.Msg) {
+	_, err = nc.Subscribe(protocol.SubjectSpace, subjectguard.Requests(s.log.log, func(m *nats.Msg) {
 		free, total, err := s.Space()
 		answer, _ := json.Marshal(protocol.Space{Free: free, Total: total})
 		if err != nil {
 			answer = protocol.MarshalErrorBody(protocol.Errorf(protocol.CodeUnsupported, "the disk does not say how much space it has: %v", err))
 		}
 		_ = m.Respond(answer) // they ask again
-	})
+	}))
 	return err
 }
 

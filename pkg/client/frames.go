@@ -66,6 +66,9 @@ func (p *presence) workerOf(subscription string) *Worker {
 // nobody says what NATS would say if nothing had subscribed to the delivery: it
 // comes again.
 func (p *presence) nobody(reply string) {
+	if _, _, ok := protocol.SplitOutcome(reply); !ok {
+		return // not sent by a router
+	}
 	msg := nats.Msg{Subject: reply, Header: nats.Header{protocol.HeaderStatus: {protocol.StatusNoResponders}}}
 	_ = p.c.nc.PublishMsg(&msg) // unanswered, it comes again later
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
@@ -82,7 +83,7 @@ func (f *Function) start(ctx context.Context, subject string) error {
 		return err
 	}
 	var err error
-	if f.sub, err = f.c.nc.QueueSubscribe(subject, protocol.FunctionGroup, f.receive); err != nil {
+	if f.sub, err = f.c.nc.QueueSubscribe(subject, protocol.FunctionGroup, subjectguard.Requests(f.c.log, f.receive)); err != nil {
 		return sendError(err)
 	}
 	return f.c.presence.addFunction(ctx, f) // its keepalive flushes the subscription

@@ -15,6 +15,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/protocol/frame"
+	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 )
 
 const (
@@ -266,7 +267,7 @@ func (p *presence) start() error {
 		protocol.WorkerSubject(p.id, protocol.VerbProbe):  func(m *nats.Msg) { p.respond(m, nil) },
 		protocol.WorkerSubject(p.id, protocol.VerbClaims): p.answerClaims,
 	} {
-		if _, err := p.c.nc.Subscribe(subject, handler); err != nil {
+		if _, err := p.c.nc.Subscribe(subject, subjectguard.Requests(p.c.log, handler)); err != nil {
 			return sendError(err)
 		}
 	}

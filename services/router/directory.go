@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 )
 
 // directory follows the registry: who works on what. Events are hints that
@@ -191,7 +192,20 @@ func (d *directory) apply(w protocol.Worker) {
 	d.applyNewer(w)
 }
 
+// hasValidSubjects reports whether w names only delivery subjects. Worker records also
+// arrive as events, which a client other than the registry could publish.
+func hasValidSubjects(w *protocol.Worker) bool {
+	invalid := func(subject string) bool { return subject != "" && !subjectguard.ValidDelivery(subject) }
+	return !invalid(w.Frames) &&
+		!slices.ContainsFunc(w.Subscriptions, func(s protocol.Subscription) bool { return invalid(s.Deliver) }) &&
+		!slices.ContainsFunc(w.Functions, func(f protocol.ServedFunction) bool { return invalid(f.Deliver) })
+}
+
 func (d *directory) applyNewer(w protocol.Worker) {
+	if !hasValidSubjects(&w) {
+		d.s.log.Warn("ignored a worker record with an invalid delivery subject", "worker", w.Name)
+		return
+	}
 	if e, over := d.ended[w.ID]; over && w.KVRevision <= e.revision {
 		return
 	}

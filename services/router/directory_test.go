@@ -63,3 +63,19 @@ func TestDirectoryRemovesWhoIsNotListed(t *testing.T) {
 		t.Error("one that is neither listed nor alive is still there")
 	}
 }
+
+func TestDirectory_IgnoresForgedDeliverySubjects(t *testing.T) {
+	for _, subject := range []string{"wb.log.router.router-00", "$KV.WAYBILL_LEASES.router", protocol.SubjectDeliver + "x wb.log.dlq.dlq-00"} {
+		for _, w := range []protocol.Worker{
+			{ID: "frames", Frames: subject},
+			{ID: "subscription", Subscriptions: []protocol.Subscription{{Deliver: subject}}},
+			{ID: "function", Functions: []protocol.ServedFunction{{Deliver: subject}}},
+		} {
+			d := testDirectory(t)
+			d.apply(w)
+			if d.worker(w.ID) != nil {
+				t.Errorf("%s subject %q was accepted, want it ignored", w.ID, subject)
+			}
+		}
+	}
+}

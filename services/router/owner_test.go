@@ -18,6 +18,7 @@ type deaf struct{ done chan struct{} }
 func (d *deaf) Forward(uint64)        {}
 func (d *deaf) Done() <-chan struct{} { return d.done }
 func (d *deaf) Err() error            { return nil }
+func (d *deaf) CommitErr() error      { return nil }
 func (d *deaf) Stop(context.Context) error {
 	close(d.done)
 	return nil

@@ -241,3 +241,6 @@ func (o *openLane) Done() <-chan struct{} { return o.running.Done() }
 
 // Err is why it closed.
 func (o *openLane) Err() error { return o.running.Err() }
+
+// CommitErr returns the reason that the shard cannot commit, or nil.
+func (o *openLane) CommitErr() error { return o.running.CommitErr() }

@@ -1,0 +1,51 @@
+// Package subjectguard validates subjects that arrive from other NATS clients.
+//
+// The sender of a request chooses its reply subject, but the receiver publishes the reply
+// with its own permissions. Without validation, a sender could make a service or a worker
+// write to a ledger or call the JetStream API.
+package subjectguard
+
+import (
+	"log/slog"
+	"math/bits"
+	"strings"
+	"sync/atomic"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// MaxLength is the maximum length of a reply or delivery subject, in bytes. NATS closes a
+// connection that sends a protocol line over 4,096 bytes, so an unbounded subject could
+// disconnect the component that forwards it.
+const MaxLength = 1024
+
+// ValidReply reports whether a request may have subject as its reply subject. Subjects that
+// start with "wb." (the mesh) or "$" (NATS APIs such as $JS, $KV, $SRV and $SYS) are
+// reserved. The empty subject, which requests no reply, is valid.
+func ValidReply(subject string) bool {
+	return len(subject) <= MaxLength && !strings.HasPrefix(subject, "wb.") && !strings.HasPrefix(subject, "$")
+}
+
+// ValidDelivery reports whether a router may send deliveries to subject.
+func ValidDelivery(subject string) bool {
+	return len(subject) <= MaxLength && strings.HasPrefix(subject, protocol.SubjectDeliver) && !strings.ContainsAny(subject, " \t\r\n")
+}
+
+// Requests returns a handler that passes messages with a valid reply subject to next and
+// drops the others. To keep a sender from flooding log, it logs only the 1st, 2nd, 4th,
+// 8th... dropped message.
+func Requests(log *slog.Logger, next nats.MsgHandler) nats.MsgHandler {
+	var dropped atomic.Uint64
+	return func(m *nats.Msg) {
+		if ValidReply(m.Reply) {
+			next(m)
+			return
+		}
+		if n := dropped.Add(1); bits.OnesCount64(n) == 1 {
+			log.Warn("dropped a request with a reserved or oversized reply subject; the sender must use an inbox",
+				"subject", m.Subject, "reply", m.Reply, "dropped", n)
+		}
+	}
+}

@@ -1,0 +1,136 @@
+package fault_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nats.go/micro"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+func requireNoError(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// connectRaw returns a plain NATS connection and a context that bounds the test.
+func connectRaw(t *testing.T, m *harness.Mesh) (context.Context, *nats.Conn) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Guard)
+	t.Cleanup(cancel)
+	nc, err := mesh.Connect(ctx, mesh.ConnectOptions{URL: m.URL})
+	requireNoError(t, err)
+	t.Cleanup(nc.Close)
+	return ctx, nc
+}
+
+// requestSubjects returns a subject for every endpoint of every service and worker.
+func requestSubjects(ctx context.Context, t *testing.T, nc *nats.Conn) []string {
+	t.Helper()
+	subjects := []string{"wb.v1.pub.queue.mine.t", "$SRV.PING", "$SRV.INFO", "$SRV.STATS", protocol.SubjectHandover + "retry-00"}
+	for _, service := range []string{"router", "retry", "dlq", "registry", "gateway"} {
+		info, err := mesh.Request[micro.Info](ctx, nc, "$SRV.INFO.waybill-"+service, nil)
+		requireNoError(t, err)
+		for _, e := range info.Endpoints {
+			subjects = append(subjects, strings.NewReplacer("*", "x", ">", "x.y").Replace(e.Subject))
+		}
+	}
+	page, err := mesh.Request[protocol.WorkersPage](ctx, nc, protocol.SubjectWorkers, nil)
+	requireNoError(t, err)
+	for _, w := range page.Workers {
+		subjects = append(subjects, w.Frames, w.Frames+"-unknown",
+			protocol.WorkerSubject(w.ID, protocol.VerbProbe), protocol.WorkerSubject(w.ID, protocol.VerbClaims))
+		for _, f := range w.Functions {
+			subjects = append(subjects, f.Deliver, protocol.FunctionSubject(f.Namespace, f.ID))
+		}
+	}
+	return subjects
+}
+
+func TestReplySubject_ReservedIsNeverUsed(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	ctx, nc := connectRaw(t, m)
+	c := m.Connect()
+	_, err := c.Handle(ctx, "app", "echo", func(_ context.Context, input []byte) ([]byte, error) { return input, nil })
+	requireNoError(t, err)
+	replies := make(chan *nats.Msg, 4096)
+	for _, prefix := range []string{"wb.trap.", "$KV.trap."} {
+		_, err = nc.ChanSubscribe(prefix+">", replies)
+		requireNoError(t, err)
+		for _, subject := range requestSubjects(ctx, t, nc) {
+			requireNoError(t, nc.PublishRequest(subject, prefix+subject, []byte("{}")))
+		}
+	}
+	requireNoError(t, nc.PublishRequest("wb.v1.pub.queue.mine.t", "wb.log.router.router-00", nil))
+	_, err = mesh.Request[protocol.PublishAck](ctx, nc, "wb.v1.pub.queue.mine.t", "valid")
+	requireNoError(t, err)
+	requireNoError(t, c.Close(ctx)) // waits for the worker's handlers
+	requireNoError(t, nc.FlushWithContext(ctx))
+	if n := len(replies); n > 0 {
+		t.Fatalf("got %d replies on reserved subjects, the first on %s; want 0", n, (<-replies).Subject)
+	}
+	m.Kill()
+	m.Restart()
+	if got := m.Queue("mine", "t").Ready; got != 1 {
+		t.Errorf("got %d stored messages, want only the valid one", got)
+	}
+}
+
+// blockShards makes a service's stream refuse all commits until unblock is called.
+func blockShards(ctx context.Context, t *testing.T, nc *nats.Conn, service string) (unblock func()) {
+	t.Helper()
+	js, err := jetstream.New(nc)
+	requireNoError(t, err)
+	stream, err := js.Stream(ctx, ledger.StreamOf(service))
+	requireNoError(t, err)
+	limit := func(size int32) {
+		config := stream.CachedInfo().Config
+		config.MaxMsgSize = size
+		_, err := js.UpdateStream(ctx, config)
+		requireNoError(t, err)
+	}
+	limit(1)
+	return func() { limit(-1) }
+}
+
+func TestReadiness_FailsWhileShardCannotCommit(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	ctx, nc := connectRaw(t, m)
+	fail := func(context.Context, *client.Delivery) error { return errors.New("failed") }
+	work(t, m.Connect(), "e", "r", fail, client.MaxRetries(2), client.Backoff(time.Millisecond))
+	services := []string{"router", "retry", "dlq"} // in the order in which a failing message reaches them
+	unblock := map[string]func(){}
+	for _, service := range services {
+		unblock[service] = blockShards(ctx, t, nc, service)
+	}
+	requireNoError(t, nc.PublishRequest(protocol.PublishQueueSubject("e", "r"), nc.NewInbox(), nil))
+	for _, service := range services {
+		harness.Await(t, service+" reports a shard that cannot commit", func() bool {
+			all, _ := mesh.Gather[protocol.Ready](ctx, nc, protocol.SubjectReady, nil, 0)
+			return slices.ContainsFunc(all, func(r protocol.Ready) bool {
+				return r.Service == service && !r.Ready && strings.Contains(strings.Join(r.Waiting, " "), "cannot commit")
+			})
+		})
+		if m.Ready() {
+			t.Errorf("/readyz returned 200 with a blocked %s shard, want 503", service)
+		}
+		unblock[service]()
+	}
+	m.AwaitDead("e", "r", 1)
+	harness.Await(t, "readiness recovers", m.Ready)
+}
