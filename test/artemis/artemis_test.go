@@ -115,12 +115,15 @@ func (p *place) awaitRest(execution, route string, dead int64) {
 // ERROR frame without a message when a connection is lost.
 var faults = regexp.MustCompile(`Sent ERROR frame to STOMP client \S+ \S`)
 
+// heartbeatTimeout is the error with which Artemis closes a half-open connection.
+const heartbeatTimeout = "AMQ229014"
+
 // noErrors: the broker has found fault with no frame.
 func (p *place) noErrors() {
 	p.Helper()
 	log := p.server.Log(p)
 	for line := range strings.Lines(log[min(p.mark, len(log)):]) {
-		if faults.MatchString(line) {
+		if faults.MatchString(line) && !strings.Contains(line, heartbeatTimeout) {
 			p.Errorf("the broker had to complain: %s", line)
 		}
 	}
