@@ -68,6 +68,7 @@ linters:
           allow:
             - $gostd
             - github.com/waybill-mq/waybill/pkg
+            - github.com/cespare/xxhash/v2 # the shard hash; OpenTelemetry already depends on it
             - github.com/google/uuid
             - github.com/nats-io
             - go.opentelemetry.io/otel

@@ -45,6 +45,25 @@ channels:
       job: {$ref: "#/components/messages/job"}
       stored: {$ref: "#/components/messages/publishAck"}
       refused: {$ref: "#/components/messages/error"}
+  shardInfo:
+    address: wb.v1.router.shards
+    description: Returns the shard count and the router's time. Every router replies; use the first reply.
+    messages:
+      request: {$ref: "#/components/messages/empty"}
+      info: {$ref: "#/components/messages/shardInfo"}
+  publishToShard:
+    address: wb.v1.shard.{shard}.{destination}
+    description: >-
+      Publishes directly to a shard's owner, which keeps pipelined publishes in order. The reply subject is
+      <producer>.<sequence>-<previous>-<expires>.<request id>; see "Pipelined publishing" in protocol.md.
+    parameters:
+      shard: {description: "The destination's shard, in decimal without padding."}
+      destination: {description: "queue.<execution>.<route>, topic.<topic> or job.<queue>."}
+    messages:
+      publication: {$ref: "#/components/messages/publication"}
+      job: {$ref: "#/components/messages/job"}
+      stored: {$ref: "#/components/messages/publishAck"}
+      refused: {$ref: "#/components/messages/error"}
   define:
     address: wb.v1.registry.define
     description: Defines a named queue, or changes it. Answered when it is stored and in force.
@@ -140,6 +159,25 @@ operations:
       messages:
         - {$ref: "#/channels/publishToTopic/messages/stored"}
         - {$ref: "#/channels/publishToTopic/messages/refused"}
+  shardInfo:
+    action: send
+    channel: {$ref: "#/channels/shardInfo"}
+    messages: [{$ref: "#/channels/shardInfo/messages/request"}]
+    reply:
+      channel: {$ref: "#/channels/shardInfo"}
+      messages:
+        - {$ref: "#/channels/shardInfo/messages/info"}
+  publishToShard:
+    action: send
+    channel: {$ref: "#/channels/publishToShard"}
+    messages:
+      - {$ref: "#/channels/publishToShard/messages/publication"}
+      - {$ref: "#/channels/publishToShard/messages/job"}
+    reply:
+      channel: {$ref: "#/channels/publishToShard"}
+      messages:
+        - {$ref: "#/channels/publishToShard/messages/stored"}
+        - {$ref: "#/channels/publishToShard/messages/refused"}
   publishJob:
     action: send
     channel: {$ref: "#/channels/publishJob"}
@@ -243,6 +281,8 @@ components:
       contentType: application/octet-stream
       headers: {$ref: "#/components/schemas/PublicationHeaders"}
       payload: {}
+    shardInfo:
+      payload: {$ref: "#/components/schemas/ShardInfo"}
     publishAck:
       payload: {$ref: "#/components/schemas/PublishAck"}
     hello:
@@ -535,6 +575,13 @@ components:
       required: [known]
       properties:
         known: {type: boolean, description: "false: say hello, with the next revision."}
+
+    ShardInfo:
+      type: object
+      required: [shards, time_ms]
+      properties:
+        shards: {type: integer, description: "The number of router shards."}
+        time_ms: {type: integer, description: "The router's clock, in milliseconds since 1970."}
 
     ClaimsRequest:
       type: object

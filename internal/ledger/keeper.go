@@ -94,6 +94,7 @@ type Keeper struct {
 	mu      sync.Mutex
 	slots   map[string]*slot
 	leaving map[string]*slot // released, until the record says so
+	held    map[string]bool  // ledgers assigned to this instance at the last renewal
 	orphans []string         // ledgers without a living owner, as Ready says it
 	others  int              // living instances beside this one
 	beaten  time.Time        // when the last renewal that succeeded began
@@ -234,6 +235,9 @@ func (k *Keeper) shutdown(ctx context.Context) error {
 	for _, s := range leaving {
 		<-s.done
 	}
+	k.mu.Lock()
+	k.held = nil
+	k.mu.Unlock()
 	if k.kv == nil {
 		return nil
 	}
@@ -292,6 +296,33 @@ func (k *Keeper) Holds(name string) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.slots[name] != nil && k.currentLocked()
+}
+
+// LeaseState is what an instance knows about its lease on a ledger.
+type LeaseState int
+
+const (
+	// LeaseNotHeld means that the ledger is free or belongs to another instance.
+	LeaseNotHeld LeaseState = iota
+	// LeaseExpired means that the renewal is overdue, so the ledger may have a new owner.
+	LeaseExpired
+	// LeaseHeld means that no other instance can have opened the ledger.
+	LeaseHeld
+)
+
+// LeaseState returns the state of the lease on a ledger. Unlike Holds, it counts a
+// ledger that is closing for a planned move as held.
+func (k *Keeper) LeaseState(name string) LeaseState {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	switch {
+	case !k.held[name]:
+		return LeaseNotHeld
+	case !k.currentLocked():
+		return LeaseExpired
+	default:
+		return LeaseHeld
+	}
 }
 
 func (k *Keeper) currentLocked() bool { return time.Since(k.beaten) < k.o.Lease }

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cespare/xxhash/v2"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -35,10 +34,7 @@ const (
 // of a topic's subscribers (<topic>::…) lie in the ledger of the topic, so that
 // a message for all of them is one record. It never changes: a queue would
 // lose its messages.
-func Of(queue string, n int) int {
-	home, _, _ := strings.Cut(strings.TrimPrefix(queue, "/topic/"), "::")
-	return int(xxhash.Sum64String(home) % uint64(n))
-}
+func Of(queue string, n int) int { return protocol.ShardOf(queue, n) }
 
 // OfTopic is the number of the ledger with the queues of a topic's subscribers
 // among n: what Of says of each of them.

@@ -89,6 +89,7 @@ func (k *Keeper) kept() map[string]bool {
 // closed.
 func (k *Keeper) follow(t *leases, surplus []string) {
 	held := t.held(k.o.Instance)
+	k.held = held
 	for name, s := range k.slots {
 		if held[name] && !slices.Contains(surplus, name) {
 			continue

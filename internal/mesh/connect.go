@@ -42,7 +42,6 @@ type ConnectOptions struct {
 const (
 	patience      = 5 * time.Second
 	dialTimeout   = 2 * time.Second
-	pingInterval  = 5 * time.Second // a dead peer is noticed within two
 	reconnectMin  = 50 * time.Millisecond
 	reconnectMax  = time.Second
 	reconnectGrow = 2
@@ -100,8 +99,8 @@ func (o ConnectOptions) options() []nats.Option {
 		nats.MaxReconnects(-1),
 		nats.IgnoreAuthErrorAbort(),
 		nats.CustomReconnectDelay(reconnectDelay),
-		nats.PingInterval(pingInterval),
-		nats.MaxPingsOutstanding(2),
+		nats.PingInterval(protocol.PingInterval),
+		nats.MaxPingsOutstanding(protocol.MaxPingsOutstanding),
 	}
 	if o.InProcess != nil {
 		opts = append(opts, nats.InProcessServer(o.InProcess))

@@ -28,13 +28,13 @@ const maxConcurrent = 256
 // runs in its own goroutine, at most 256 of them, that Stop waits for; ctx
 // ends when Stop's does.
 func Endpoint[Q, R any](s *Service, name, subject string, h func(ctx context.Context, q Q) (R, error)) error {
-	_, err := endpoint(s, name, subject, QueueGroup, h)
+	_, err := endpoint(s, &Subscription{name: name, subject: subject, queue: QueueGroup}, h)
 	return err
 }
 
 // EveryInstance is Endpoint without sharing: each instance answers.
 func EveryInstance[Q, R any](s *Service, name, subject string, h func(ctx context.Context, q Q) (R, error)) error {
-	_, err := endpoint(s, name, subject, "", h)
+	_, err := endpoint(s, &Subscription{name: name, subject: subject}, h)
 	return err
 }
 
@@ -42,11 +42,10 @@ func EveryInstance[Q, R any](s *Service, name, subject string, h func(ctx contex
 // an open ledger: the endpoint ends by its Drain, at the latest with the
 // service.
 func Serve[Q, R any](s *Service, name, subject string, h func(ctx context.Context, q Q) (R, error)) (*Subscription, error) {
-	return endpoint(s, name, subject, "", h)
+	return endpoint(s, &Subscription{name: name, subject: subject, ownerOnly: true}, h)
 }
 
-func endpoint[Q, R any](s *Service, name, subject, queue string, h func(ctx context.Context, q Q) (R, error)) (*Subscription, error) {
-	e := &Subscription{name: name, subject: subject, queue: queue}
+func endpoint[Q, R any](s *Service, e *Subscription, h func(ctx context.Context, q Q) (R, error)) (*Subscription, error) {
 	free := make(chan struct{}, maxConcurrent)
 	err := s.subscribe(e, &s.subs, func(m *nats.Msg) {
 		free <- struct{}{}

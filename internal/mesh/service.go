@@ -33,6 +33,9 @@ type Service struct {
 	cancel   context.CancelFunc
 	requests sync.WaitGroup // handlers that run in goroutines of their own
 
+	pauses  pauseGuard
+	monitor sync.WaitGroup // runs pauses
+
 	mu      sync.Mutex
 	subs    []*Subscription
 	stopped bool
@@ -66,13 +69,41 @@ func NewService(nc *nats.Conn, o ServiceOptions) (*Service, error) {
 	}
 	s := &Service{nc: nc, o: o, id: nuid.Next(), started: time.Now().UTC()}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.pauses.started = time.Now()
+	s.stop.Add("pause guard", func(context.Context) error {
+		s.monitor.Wait() // waitForHandlers has cancelled s.ctx
+		return nil
+	})
 	s.stop.Add("handlers", s.waitForHandlers)
-	s.stop.Add("endpoints", func(ctx context.Context) error { return drain(ctx, s.takeSubs()) })
+	s.stop.Add("endpoints", func(ctx context.Context) error { return DrainAll(ctx, s.takeSubs()) })
 	if err := s.discoverable(); err != nil {
 		s.cancel()
 		return nil, err
 	}
+	s.monitor.Go(func() { s.pauses.run(s.ctx, s.discardBacklog) })
 	return s, nil
+}
+
+// discardBacklog waits while the guarded endpoints discard their buffered requests.
+func (s *Service) discardBacklog(ctx context.Context) bool {
+	s.o.Logger.Warn("process was suspended; discarding buffered requests")
+	s.mu.Lock()
+	subs := slices.DeleteFunc(slices.Clone(s.subs), func(e *Subscription) bool { return !e.guarded() })
+	s.mu.Unlock()
+	return awaitBacklog(ctx, s.nc, subs)
+}
+
+// unlessStale wraps h to discard requests that were buffered during a pause. Only
+// a queue-group request gets an error reply: a request to a shard's owner may also
+// have reached the new owner, whose reply must be the only one.
+func (s *Service) unlessStale(e *Subscription, h nats.MsgHandler) nats.MsgHandler {
+	return func(m *nats.Msg) {
+		if !s.pauses.stale() {
+			h(m)
+		} else if e.queue != "" {
+			s.respondError(m, errPaused)
+		}
+	}
 }
 
 // Instance is the instance's id.
@@ -124,6 +155,7 @@ func (s *Service) takeSubs() []*Subscription {
 // Subscription is one endpoint of a service.
 type Subscription struct {
 	name, subject, queue string
+	ownerOnly            bool // added by Serve
 
 	nc      *nats.Conn
 	sub     *nats.Subscription
@@ -133,13 +165,16 @@ type Subscription struct {
 	counts  counts
 }
 
+// guarded reports whether another instance takes over the endpoint's work while this one is frozen.
+func (e *Subscription) guarded() bool { return e.queue != "" || e.ownerOnly }
+
 // Drain takes no more messages, lets the handler have those that arrived, and
 // returns when it has returned from the last, or with ctx's error. It may be
 // called again.
-func (e *Subscription) Drain(ctx context.Context) error { return drain(ctx, []*Subscription{e}) }
+func (e *Subscription) Drain(ctx context.Context) error { return DrainAll(ctx, []*Subscription{e}) }
 
-// drain drains all at once: each takes a round trip.
-func drain(ctx context.Context, subs []*Subscription) error {
+// DrainAll drains subs concurrently, because each takes a round trip. See Subscription.Drain.
+func DrainAll(ctx context.Context, subs []*Subscription) error {
 	var errs []error
 	for _, e := range subs {
 		err := e.drain()
@@ -186,6 +221,9 @@ func (s *Service) subscribe(e *Subscription, list *[]*Subscription, h nats.MsgHa
 	defer s.mu.Unlock()
 	if s.stopped {
 		return errors.New("the service is stopped: " + e.subject + " is not served")
+	}
+	if e.guarded() {
+		h = s.unlessStale(e, h)
 	}
 	e.nc, e.ended = s.nc, make(chan struct{})
 	e.end = sync.OnceFunc(func() {

@@ -150,6 +150,9 @@ func (o Options) server(name string) *server.Options {
 		// Half of the mesh's messages go to a subject that is used once, a
 		// token or an inbox: a cache of subjects is only filled and swept.
 		NoSublistCache: true,
+		// A frozen service keeps its share of queue-group requests until it is disconnected.
+		PingInterval: protocol.PingInterval,
+		MaxPingsOut:  protocol.MaxPingsOutstanding,
 	}
 }
 

@@ -38,6 +38,7 @@ type Client struct {
 	window    time.Duration
 	link      *gate // open while connected
 	presence  *presence
+	shards    *shardCache
 	crew      crew            // runs all handlers
 	sender    *Publisher      // of Publish and PublishMany
 	tracer    *tracing.Tracer // nil: no spans are made
@@ -69,6 +70,7 @@ func Connect(ctx context.Context, address string, opts ...Option) (*Client, erro
 		closed:     make(chan struct{}),
 	}
 	c.presence = newPresence(c)
+	c.shards = &shardCache{request: c.exchange, fetching: make(chan struct{}, 1)}
 	var err error
 	if c.nc, err = nats.Connect(address, c.natsOptions(ctx, &o)...); err != nil {
 		return nil, protocol.Errorf(protocol.CodeUnavailable, "no mesh answers at %s (%v): start one with `waybill up`, or give the address of another", redact(address), err)
@@ -94,7 +96,8 @@ func (c *Client) natsOptions(ctx context.Context, o *options) []nats.Option {
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = max(min(timeout, time.Until(deadline)), time.Millisecond)
 	}
-	return append(o.nats,
+	defaults := []nats.Option{nats.PingInterval(protocol.PingInterval), nats.MaxPingsOutstanding(protocol.MaxPingsOutstanding)}
+	return append(append(defaults, o.nats...),
 		nats.Name(o.name),
 		nats.Timeout(timeout),
 		nats.MaxReconnects(-1),
@@ -111,6 +114,7 @@ func (c *Client) natsOptions(ctx context.Context, o *options) []nats.Option {
 
 func (c *Client) disconnected(err error) {
 	c.link.shut()
+	c.shards.invalidate()
 	c.presence.lost()
 	c.mu.Lock()
 	closing := c.closing

@@ -24,8 +24,9 @@ func Job(queue, namespace, function string) Destination {
 		}
 	}
 	return Destination{
-		subject: protocol.PublishJobSubject(queue),
-		job:     protocol.FunctionSpec{Namespace: namespace, ID: function},
+		subject:  protocol.PublishJobSubject(queue),
+		shardKey: scope.JobsQueue(queue),
+		job:      protocol.FunctionSpec{Namespace: namespace, ID: function},
 	}
 }
 

@@ -14,9 +14,10 @@ import (
 
 // Destination is where a message goes.
 type Destination struct {
-	subject string
-	job     protocol.FunctionSpec // that it is for
-	err     error
+	subject  string
+	shardKey string                // the argument for protocol.ShardOf
+	job      protocol.FunctionSpec // that it is for
+	err      error
 }
 
 // Queue is a route of an execution. A name the mesh does not allow is refused
@@ -26,7 +27,7 @@ func Queue(execution, route string) Destination {
 	if err != nil {
 		return Destination{err: err}
 	}
-	return Destination{subject: protocol.PublishQueueSubject(execution, route)}
+	return Destination{subject: protocol.PublishQueueSubject(execution, route), shardKey: scope.ScopedName(execution, route)}
 }
 
 // Topic is a topic, which everybody who listens to or observes it receives. A
@@ -37,7 +38,7 @@ func Topic(name string) Destination {
 	if err != nil {
 		return Destination{err: err}
 	}
-	return Destination{subject: protocol.PublishTopicSubject(topic)}
+	return Destination{subject: protocol.PublishTopicSubject(topic), shardKey: topic + "::"}
 }
 
 // Message is what is published.

@@ -23,7 +23,8 @@ type Result struct {
 // Publish publishes one message and returns when it is committed. While the mesh
 // cannot take it, or does not answer, it is published again until ctx ends, or
 // for 10 s if ctx has no deadline; with the same DedupID, one of its own if it was
-// given none, so that it is stored once.
+// given none, so that it is stored once. Retries end one minute after the first
+// attempt with an unknown result, because later ones might not be deduplicated.
 //
 // Its errors are coded. UNAVAILABLE: nothing was stored. TIMEOUT: that is not
 // known, and publishing the message again is safe with a DedupID of yours.
@@ -37,15 +38,20 @@ func (c *Client) Publish(ctx context.Context, to Destination, data []byte, opts 
 
 // PublishMany publishes messages without waiting for each in turn, and returns
 // what became of each, in their order, when all are answered. Messages to one
-// queue keep their order. The error is that of the first message that failed;
-// the others are published all the same.
+// destination keep their order. The error is that of the first message that failed.
+//
+// PublishMany does not retry. After a message fails with UNAVAILABLE, TIMEOUT or
+// QUOTA_EXCEEDED, later messages to that destination are not stored ahead of it, so
+// publishing the failed messages again keeps the order. Set DedupID to make that
+// safe after TIMEOUT. Other errors affect only their own message.
 func (c *Client) PublishMany(ctx context.Context, messages []Message) ([]Result, error) {
 	futures := make([]*Future, len(messages))
 	results := make([]Result, len(messages))
+	batch := &producer{id: c.sender.nextID(), ordered: len(messages) > 1, last: make(map[string]uint64)}
 	var down error // nothing can be sent: do not wait for it with each message
 	for i, m := range messages {
 		if results[i].Err = down; down == nil {
-			futures[i], results[i].Err = c.sender.Publish(ctx, m)
+			futures[i], results[i].Err = c.sender.publishAs(ctx, batch, &m)
 			down = unsendable(ctx, results[i].Err)
 		}
 	}
@@ -63,7 +69,7 @@ func (c *Client) PublishMany(ctx context.Context, messages []Message) ([]Result,
 
 // unsendable is err if the next message would meet the same.
 func unsendable(ctx context.Context, err error) error {
-	if ctx.Err() != nil || protocol.CodeOf(err) == protocol.CodeUnavailable {
+	if code := protocol.CodeOf(err); ctx.Err() != nil || code == protocol.CodeUnavailable || code == protocol.CodeTimeout {
 		return err
 	}
 	return nil

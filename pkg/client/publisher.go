@@ -30,12 +30,18 @@ var errAnswerLost = protocol.Errorf(protocol.CodeTimeout, "the connection was lo
 // Publisher publishes without waiting for each answer: at most a window of
 // messages is unanswered at once, and a publish beyond it waits for a place.
 // One subscription takes all answers; no goroutine is spent on a message.
+//
+// Messages to one destination are stored in the order of the calls. A failed
+// message is not retried and does not stop later ones. To retry failures without
+// changing the order, use Client.PublishMany.
 type Publisher struct {
 	c       *Client
 	inbox   string // with its last dot
 	answers *nats.Subscription
 	like    Receipt // the newest; receive alone has it
 	timeout time.Duration
+
+	ordered, unordered *producer
 
 	calls  []atomic.Pointer[call] // those under way, by place
 	places chan int               // the free ones
@@ -109,6 +115,7 @@ func (c *Client) NewPublisher(opts ...PublisherOption) (*Publisher, error) {
 			return nil, err
 		}
 	}
+	p.ordered, p.unordered = &producer{id: p.nextID(), ordered: true}, &producer{id: p.nextID()}
 	p.places = make(chan int, len(p.calls))
 	for i := range p.calls {
 		p.places <- i
@@ -126,7 +133,7 @@ func (p *Publisher) start() error {
 		return errClosed()
 	}
 	var err error
-	if p.answers, err = p.c.nc.Subscribe(p.inbox+"*", p.receive); err != nil {
+	if p.answers, err = p.c.nc.Subscribe(p.inbox+">", p.receive); err != nil {
 		return sendError(err)
 	}
 	// Bounded by the window already.
@@ -167,17 +174,13 @@ func (f *Future) resolve(r *Receipt, err error) {
 // Publish sends a message and returns at once, or when there is a place in the
 // window. An error means that nothing was sent.
 func (p *Publisher) Publish(ctx context.Context, m Message) (*Future, error) {
-	f := &Future{done: make(chan struct{})}
-	var err error
-	f.call, err = p.begin(ctx, &m, f.resolve)
-	return f, err
+	return p.publishAs(ctx, p.ordered, &m)
 }
 
-// publish is Publish for a message whose span, if it has one, is that of ctx.
-func (p *Publisher) publish(ctx context.Context, m *Message) (*Future, error) {
+func (p *Publisher) publishAs(ctx context.Context, from *producer, m *Message) (*Future, error) {
 	f := &Future{done: make(chan struct{})}
 	var err error
-	f.call, err = p.call(ctx, m, nil, f.resolve)
+	f.call, err = p.begin(ctx, from, m, f.resolve)
 	return f, err
 }
 
@@ -195,55 +198,69 @@ func (p *Publisher) waitOrForget(ctx context.Context, f *Future) (*Receipt, erro
 // PublishFunc is Publish with a callback, which must not block: it is called
 // with the answer, once, unless PublishFunc returns an error.
 func (p *Publisher) PublishFunc(ctx context.Context, m Message, done func(*Receipt, error)) error {
-	_, err := p.begin(ctx, &m, done)
+	_, err := p.begin(ctx, p.ordered, &m, done)
 	return err
 }
 
-func (p *Publisher) begin(ctx context.Context, m *Message, done func(*Receipt, error)) (*call, error) {
+func (p *Publisher) begin(ctx context.Context, from *producer, m *Message, done func(*Receipt, error)) (*call, error) {
 	ctx, span := p.c.tracePublish(ctx, m)
-	c, err := p.call(ctx, m, span, done)
+	c, _, err := p.call(ctx, from, m, span, done)
 	if err != nil {
 		tracing.EndPublish(span, "", err)
 	}
 	return c, err
 }
 
-func (p *Publisher) call(ctx context.Context, m *Message, span trace.Span, done func(*Receipt, error)) (*call, error) {
+// call sends m once and also returns its wire form. If the connection is down, it
+// waits for the next one.
+func (p *Publisher) call(ctx context.Context, from *producer, m *Message, span trace.Span, done func(*Receipt, error)) (*call, *nats.Msg, error) {
 	msg, err := m.encode(ctx)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	place, err := p.place(ctx)
-	if err != nil {
-		return nil, err
-	}
-	c := &call{place: place, number: p.last.Add(1), since: time.Now(), done: done, span: span}
-	p.calls[place].Store(c)
-	msg.Reply = p.replyTo(c, p.c.declined(ctx, msg))
-	if err := p.send(ctx, msg); err != nil && c.claimed.CompareAndSwap(false, true) {
-		p.release(place)
-		return nil, err
-	}
-	return c, nil
-}
-
-// send sends, once: what meets a lost connection waits for the next.
-func (p *Publisher) send(ctx context.Context, msg *nats.Msg) error {
 	for {
-		select {
-		case <-p.stop:
-			return errPublisherClosed()
-		default:
+		place, err := p.place(ctx)
+		if err != nil {
+			return nil, nil, err
 		}
-		err := p.c.nc.PublishMsg(msg)
-		if !errors.Is(err, nats.ErrReconnectBufExceeded) {
-			return sendError(err)
+		info, err := p.c.shards.get(ctx)
+		if err != nil {
+			p.release(place)
+			return nil, nil, err
+		}
+		c := &call{place: place, number: p.last.Add(1), since: time.Now(), done: done, span: span}
+		p.calls[place].Store(c)
+		msg.Subject = protocol.ShardSubject(protocol.ShardOf(m.To.shardKey, info.Shards), m.To.subject)
+		err = from.send(m.To.subject, info.expiry(c.since), func(stamp protocol.PublishStamp) error {
+			msg.Reply = c.replySubject(stamp, p.c.declined(ctx, msg))
+			return p.send(c, msg)
+		})
+		switch {
+		case err == nil:
+			return c, msg, nil
+		case protocol.CodeOf(err) != "":
+			return nil, nil, err
+		case !errors.Is(err, nats.ErrReconnectBufExceeded):
+			return nil, nil, sendError(err)
 		}
 		p.c.disconnectedNow()
-		if err := p.c.connected(ctx); err != nil {
-			return err
-		}
 	}
+}
+
+// send writes msg to the connection and withdraws c if that fails. If a disconnect
+// has already failed c, the message counts as sent and lost.
+func (p *Publisher) send(c *call, msg *nats.Msg) (err error) {
+	select {
+	case <-p.stop:
+		err = errPublisherClosed()
+	default:
+		err = p.c.nc.PublishMsg(msg)
+	}
+	if err != nil && c.claimed.CompareAndSwap(false, true) {
+		p.release(c.place)
+		return err
+	}
+	return nil
 }
 
 // place waits for the connection and a place in the window.
@@ -270,9 +287,8 @@ func errPublisherClosed() error {
 	return protocol.Errorf(protocol.CodeUnavailable, "the publisher is closed: nothing was sent")
 }
 
-func (p *Publisher) replyTo(c *call, declined bool) string {
-	b := make([]byte, 0, 64)
-	b = append(b, p.inbox...)
+func (c *call) replySubject(stamp protocol.PublishStamp, declined bool) string {
+	b := stamp.AppendReply(make([]byte, 0, 192))
 	b = strconv.AppendInt(b, int64(c.place), 36)
 	b = append(b, '-')
 	b = strconv.AppendUint(b, c.number, 36)
@@ -285,7 +301,7 @@ func (p *Publisher) replyTo(c *call, declined bool) string {
 // receive takes an answer. One that comes twice, or too late, finds its call
 // gone.
 func (p *Publisher) receive(msg *nats.Msg) {
-	a, b, _ := strings.Cut(strings.TrimSuffix(msg.Subject[len(p.inbox):], protocol.ReplyDeclined), "-")
+	a, b, _ := strings.Cut(strings.TrimSuffix(msg.Subject[strings.LastIndexByte(msg.Subject, '.')+1:], protocol.ReplyDeclined), "-")
 	place, errPlace := strconv.ParseInt(a, 36, 32)
 	number, errNumber := strconv.ParseUint(b, 36, 64)
 	if errPlace != nil || errNumber != nil || place < 0 || int(place) >= len(p.calls) {
@@ -298,6 +314,8 @@ func (p *Publisher) receive(msg *nats.Msg) {
 	receipt, err := parseReceipt(msg, &p.like)
 	if err == nil {
 		p.like = *receipt
+	} else if protocol.CodeOf(err) == protocol.CodeUnavailable {
+		p.c.shards.invalidate() // the cause may be a wrong estimate of the routers' time
 	}
 	p.finish(c, receipt, err)
 }

@@ -15,7 +15,7 @@ import (
 // words most others repeat.
 func parseReceipt(msg *nats.Msg, like *Receipt) (*Receipt, error) {
 	if headerOf(msg, protocol.HeaderStatus) != "" {
-		return nil, protocol.Errorf(protocol.CodeUnavailable, "nobody takes publishes here: nothing was stored; see with `waybill stats` which services run, start them with `waybill up`")
+		return nil, errNoRouter
 	}
 	// There is an answer for each message: the usual one is read by hand, and
 	// encoding/json has all others.

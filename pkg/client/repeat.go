@@ -6,6 +6,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -14,9 +16,9 @@ const (
 	// the mesh could not take.
 	repeatFirst = 20 * time.Millisecond
 	repeatMost  = time.Second
-	// repeatSilence is how long the first answer may take: the router that had the
-	// publish may be dead. Each further one may take twice as long.
-	repeatSilence = 2 * time.Second
+	// resendInterval is how long a request waits for its reply before it is sent
+	// again. The router that received it may be dead or frozen.
+	resendInterval = 2 * time.Second
 )
 
 // repeating is one message on its way, however often.
@@ -26,7 +28,6 @@ type repeating struct {
 	own     bool // the DedupID is the client's
 	until   time.Time
 	wait    time.Duration // before the next try
-	silence time.Duration // at which an answer is not waited for any more
 	unknown bool          // a try may have been stored
 }
 
@@ -41,7 +42,7 @@ func (c *Client) repeat(ctx context.Context, m Message) (*Receipt, error) {
 }
 
 func (c *Client) repeatTraced(ctx context.Context, m Message) (*Receipt, error) {
-	r := repeating{c: c, m: m, own: m.DedupID == "", wait: repeatFirst, silence: repeatSilence}
+	r := repeating{c: c, m: m, own: m.DedupID == "", wait: repeatFirst}
 	if r.own {
 		r.m.DedupID = c.sender.nextID()
 	}
@@ -61,23 +62,44 @@ func (c *Client) repeatTraced(ctx context.Context, m Message) (*Receipt, error) 
 	}
 }
 
-// try publishes once. Nothing was sent if the sender takes no more.
+// try publishes the message and waits for one reply.
 func (r *repeating) try(ctx context.Context) (*Receipt, error) {
-	until := r.until
-	if at := time.Now().Add(r.silence); r.m.DedupID != "" && at.Before(until) {
-		until = at
-	}
-	ctx, cancel := context.WithDeadline(ctx, until)
+	ctx, cancel := context.WithDeadline(ctx, r.until)
 	defer cancel()
-	f, err := r.c.sender.publish(ctx, &r.m)
+	sender := r.c.sender
+	f := &Future{done: make(chan struct{})}
+	c, msg, err := sender.call(ctx, sender.unordered, &r.m, nil, f.resolve)
 	if err != nil {
 		return nil, err
 	}
-	receipt, err := r.c.sender.waitOrForget(ctx, f)
-	if err != nil && (protocol.CodeOf(err) == protocol.CodeTimeout || protocol.CodeOf(err) == "") {
+	f.call = c
+	resent := r.m.DedupID != "" && r.resend(ctx, f, msg)
+	receipt, err := sender.waitOrForget(ctx, f)
+	if err != nil && (resent || protocol.CodeOf(err) == protocol.CodeTimeout || protocol.CodeOf(err) == "") {
 		r.unknown = true
+		if limit := c.since.Add(protocol.PublishRetryWindow); limit.Before(r.until) {
+			r.until = limit
+		}
 	}
 	return receipt, err
+}
+
+// resend sends msg again until f resolves or ctx ends, and reports whether it sent
+// any copy. The copies share a reply subject: a new owner gets one soon after a
+// failover, and a slow owner's reply to the first still counts.
+func (r *repeating) resend(ctx context.Context, f *Future, msg *nats.Msg) (resent bool) {
+	tick := time.NewTicker(resendInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-f.done:
+			return resent
+		case <-ctx.Done():
+			return resent
+		case <-tick.C:
+			resent = r.c.nc.PublishMsg(msg) == nil || resent
+		}
+	}
 }
 
 // again says whether there is to be another try, and waits until it is time.
@@ -85,11 +107,8 @@ func (r *repeating) again(ctx context.Context, err error) bool {
 	if ctx.Err() != nil || !time.Now().Before(r.until) || r.c.open() != nil {
 		return false
 	}
-	switch code := protocol.CodeOf(err); code {
+	switch protocol.CodeOf(err) {
 	case protocol.CodeTimeout, protocol.CodeUnavailable:
-		if code == protocol.CodeTimeout {
-			r.silence *= 2
-		}
 		if time.Until(r.until) <= r.wait {
 			return false // before its answer the time would be over
 		}

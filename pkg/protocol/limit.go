@@ -26,6 +26,13 @@ const (
 	LoadInterval      = time.Second
 	DedupWindow       = 2 * time.Minute
 
+	// PingInterval is how often the SDK, the services and the embedded NATS server
+	// check that the other end of a connection responds.
+	PingInterval = 3 * time.Second
+	// MaxPingsOutstanding unanswered pings close a connection. A frozen peer is
+	// therefore disconnected after about WorkerSilence.
+	MaxPingsOutstanding = 4
+
 	DefaultMaxPayload = 1 << 20 // bytes
 	MaxHeaderBytes    = 64 << 10
 	MaxErrorText      = 8 << 10 // bytes of error text kept; cut at a rune

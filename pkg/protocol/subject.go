@@ -19,6 +19,13 @@ const (
 	// SubjectPublishJob is followed by the name of a named queue. Request;
 	// answered with a PublishAck once committed. The message has HeaderFunction.
 	SubjectPublishJob = Prefix + "pub.job."
+	// SubjectShard is followed by <shard>.queue.<execution id>.<route>,
+	// <shard>.topic.<topic> or <shard>.job.<queue>. Only the shard's owner serves
+	// it, so pipelined publishes keep their order. The reply subject carries a
+	// PublishStamp.
+	SubjectShard = Prefix + "shard."
+	// SubjectShardInfo is served by every router: Empty → ShardInfo.
+	SubjectShardInfo = Prefix + "router.shards"
 	// SubjectFunction is followed by <namespace>.<function id>.
 	SubjectFunction = Prefix + "fn."
 	// SubjectDeliver is followed by <user>.<subscription id>, or for a worker that

@@ -38,7 +38,7 @@ var documents = []any{
 	protocol.ExecutionCountsPage{}, protocol.ExecutionReopenRequest{}, protocol.ExecutionsPage{}, protocol.ExecutionsRequest{},
 	protocol.FinishedWork{}, protocol.FunctionInfo{}, protocol.FunctionSpec{}, protocol.FunctionsPage{}, protocol.FunctionsRequest{},
 	protocol.Hello{}, protocol.Keepalive{}, protocol.KeepaliveReply{}, protocol.Load{}, protocol.Space{}, protocol.PublishAck{},
-	protocol.Policy{}, protocol.PolicyRequest{},
+	protocol.ShardInfo{}, protocol.Policy{}, protocol.PolicyRequest{},
 	protocol.QueueInfo{}, protocol.QueuesPage{}, protocol.QueuesRequest{}, protocol.Ready{}, protocol.Registered{},
 	protocol.RefusedSubscription{}, protocol.ObserversRequest{}, protocol.ObserversPage{}, protocol.ObserverInfo{}, protocol.ObserverOwner{}, protocol.ObserverRemoveRequest{}, protocol.ObserverRemoved{}, protocol.ForgetRequest{}, protocol.ForgetReply{},
 	protocol.Settings{}, protocol.ObserverSettings{}, protocol.SettingsChange{}, protocol.ObserverSettingsChange{}, protocol.RegisteredSubscription{}, protocol.Stats{}, protocol.LedgerAudit{}, protocol.TrailRequest{}, protocol.TrailReply{}, protocol.LeftOut{}, protocol.Trail{}, protocol.StoryEvent{}, protocol.EntryRequest{}, protocol.EntryState{}, protocol.AuditGap{}, protocol.AuditRoute{}, protocol.AuditHandovers{}, protocol.AuditSpan{}, protocol.Subscription{}, protocol.SubscriptionInfo{},
@@ -71,7 +71,7 @@ func nameOf(document any) string {
 }
 
 func TestEveryDocumentIsKnownToTheTests(t *testing.T) {
-	known := map[string]bool{}
+	known := map[string]bool{"PublishStamp": true} // part of a subject, not JSON
 	for _, document := range documents {
 		known[reflect.TypeOf(document).Name()] = true
 	}

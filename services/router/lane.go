@@ -60,6 +60,7 @@ type lane struct {
 	stallToldAt           int64 // that the connection refuses deliveries is not said again before
 	draining              bool
 
+	producers  producerTable
 	standstill standstill
 	pauses     entryHeap // entries that are not due, by due time
 	verdicts   verdicts

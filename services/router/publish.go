@@ -29,6 +29,7 @@ var (
 	errMoving   = protocol.Errorf(protocol.CodeUnavailable, "the queue's lane is moving to another router: publish again")
 	errOverload = protocol.Errorf(protocol.CodeUnavailable, "the queue's lane has %d MiB to write already: publish again a little later", maxBacklog>>20)
 	errFull     = protocol.Errorf(protocol.CodeUnavailable, "NATS has no room for more messages: give its disk room, start it again if it does not notice, and publish again")
+	errNoLease  = protocol.Errorf(protocol.CodeUnavailable, "the router's lease on the shard has expired; the message was not stored: publish again, and check JetStream if this persists")
 	errDraining = protocol.Errorf(protocol.CodeUnavailable, "this router is shutting down: publish again")
 )
 
@@ -48,6 +49,9 @@ type publication struct {
 	by      broker.Store // that took it, of a topic the first; nil: nothing was stored
 	at      broker.Store // that is taking it
 	span    trace.Span   // of the publish; nil: it came with one, or there is none
+
+	stamp     protocol.PublishStamp // zero for a publish on a plain subject
+	rejection error                 // set if the ingress rejected it; the shard only records its position
 
 	// Of a job:
 	*jobHeaders
@@ -76,6 +80,7 @@ type ingress struct {
 	resolve func(rest string) *route
 	routes  map[string]*route // by what follows prefix
 	passOn  bool              // to the lane's owner, if that is another router
+	lease   leaseGate
 
 	document *filter.Document // of jobs alone: their data
 }
@@ -94,13 +99,33 @@ func (s *Service) topicIngress(prefix string, passOn bool) *ingress {
 // publish takes one publish: it refuses it, passes it on, or gives it to its
 // lane.
 func (in *ingress) publish(m *nats.Msg) {
-	if err := in.admit(m); err != nil {
+	if err := in.admit(m, in.route(m.Subject[len(in.prefix):]), protocol.PublishStamp{}); err != nil {
 		in.s.refuse(m.Reply, err)
 	}
 }
 
-func (in *ingress) admit(m *nats.Msg) error {
+// publishStamped handles a publish on one of the shard subjects of o.
+func (in *ingress) publishStamped(o *openLane, m *nats.Msg) {
 	r := in.route(m.Subject[len(in.prefix):])
+	stamp, err := protocol.ParsePublishStamp(m.Reply)
+	if err = cmp.Or(r.err, err); err == nil && r.slot != o.at {
+		err = protocol.Errorf(protocol.CodeInvalidArgs, "wrong shard in subject %q; the message was not stored: publish it to shard %d", m.Subject, r.slot.index)
+	}
+	if err != nil {
+		in.s.refuse(m.Reply, err)
+		return
+	}
+	if err = in.admit(m, r, stamp); err == nil {
+		return
+	}
+	in.s.refuse(m.Reply, err)
+	if stamp.Sequence != 0 { // otherwise its successor would find a gap
+		o.lane.queued.Add(publicationBytes)
+		o.running.Send(&publication{route: r, stamp: stamp, rejection: err})
+	}
+}
+
+func (in *ingress) admit(m *nats.Msg, r *route, stamp protocol.PublishStamp) error {
 	if r.err != nil {
 		return r.err
 	}
@@ -111,7 +136,7 @@ func (in *ingress) admit(m *nats.Msg) error {
 	if o == nil {
 		return in.pass(r.slot, m)
 	}
-	p := &publication{route: r, reply: m.Reply}
+	p := &publication{route: r, reply: m.Reply, stamp: stamp}
 	if r.named != "" {
 		if err := p.job(m.Header); err != nil {
 			return err
@@ -125,6 +150,9 @@ func (in *ingress) admit(m *nats.Msg) error {
 
 // accept gives a publish to its lane.
 func (in *ingress) accept(o *openLane, p *publication) error {
+	if in.passOn && !o.awaitLease(&in.lease) { // listenAsOwner covers the other subjects
+		return errNoLease
+	}
 	if p.route.named != "" {
 		config, err := in.s.definitions.of(p.route.named)
 		if err == nil {
@@ -280,7 +308,13 @@ func (p *publication) apply(l *lane) {
 		return
 	}
 	l.queued.Add(-p.size - publicationBytes)
-	if err := l.stage(p); err != nil {
+	err := l.producers.admit(p.stamp, p.route, l.wall)
+	if err == nil {
+		if err = l.stage(p); err != nil {
+			l.producers.fail(p.stamp, p.route, err)
+		}
+	}
+	if err != nil && p.rejection == nil {
 		p.refuse(l.s, err)
 	}
 }
@@ -297,8 +331,13 @@ func (p *publication) refuse(s *Service, err error) {
 }
 
 func (l *lane) stage(p *publication) error {
-	if l.draining {
+	switch {
+	case p.rejection != nil:
+		return p.rejection
+	case l.draining:
 		return errDraining
+	case len(l.remotes) > 0 && l.s.keeper.LeaseState(l.slot.name) != ledger.LeaseHeld:
+		return errNoLease // the log rejects a former owner's writes, but a remote broker does not
 	}
 	if p.route.topic != "" {
 		return l.stageTopic(p)
@@ -371,6 +410,7 @@ func (l *lane) Refused(tag any, err error) {
 		l.staging(q, -1, -p.size)
 		l.landed(p, q)
 	}
+	l.producers.fail(p.stamp, p.route, err)
 	p.refuse(l.s, err)
 }
 

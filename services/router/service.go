@@ -367,6 +367,9 @@ func (s *Service) serve(ctx context.Context) error {
 		return err
 	}
 	s.lifecycle.Add("publishes of data", data.Drain)
+	if err := mesh.EveryInstance(s.mesh, "shards", protocol.SubjectShardInfo, s.shardInfo); err != nil {
+		return err
+	}
 	if err := mesh.EveryInstance(s.mesh, "prepare", protocol.SubjectPrepare, s.prepare); err != nil {
 		return err
 	}

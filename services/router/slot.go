@@ -5,6 +5,7 @@ import (
 	"errors"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -24,12 +25,13 @@ type slot struct {
 
 // openLane is a lane this router owns.
 type openLane struct {
-	at      *slot
-	s       *Service
-	lane    *lane
-	running *ledger.Running[event]
-	opened  chan struct{} // closed when running is there, or never will be
-	subs    []*mesh.Subscription
+	at          *slot
+	s           *Service
+	lane        *lane
+	running     *ledger.Running[event]
+	opened      chan struct{} // closed when running is there, or never will be
+	subs        []*mesh.Subscription
+	publishSubs []*mesh.Subscription // the subset of subs that receives publishes
 }
 
 // What others send to a lane's owner, in protocol.SubjectLane.
@@ -61,6 +63,10 @@ func (s *Service) slots() []*slot {
 		return *all
 	}
 	return nil
+}
+
+func (s *Service) shardInfo(context.Context, protocol.Empty) (protocol.ShardInfo, error) {
+	return protocol.ShardInfo{Shards: len(s.slots()), TimeMs: time.Now().UnixMilli()}, nil
 }
 
 // makeSlots makes the places of all lanes, once.
@@ -129,11 +135,14 @@ func (o *openLane) open(ctx context.Context) error {
 	queues, topics := o.s.queueIngress(o.at.subject(verbQueue)+".", false), o.s.topicIngress(o.at.subject(verbTopic)+".", false)
 	jobs := o.s.jobIngress(o.at.subject(verbJob)+".", false)
 	err = errors.Join(
-		o.listen("publish-", queues.prefix+">", queues.publish),
-		o.listen("topic-", topics.prefix+">", topics.publish),
-		o.listen("job-", jobs.prefix+">", jobs.publish),
-		o.listen("enqueue-", o.at.subject(verbEnqueue), o.s.enqueueIngress(false).call),
-		o.listen("data-", o.at.subject(verbData), o.s.dataIngress(false).call),
+		o.listenAsOwner("publish-", queues.prefix+">", queues.publish),
+		o.listenAsOwner("topic-", topics.prefix+">", topics.publish),
+		o.listenAsOwner("job-", jobs.prefix+">", jobs.publish),
+		o.listenAsOwner("enqueue-", o.at.subject(verbEnqueue), o.s.enqueueIngress(false).call),
+		o.listenAsOwner("data-", o.at.subject(verbData), o.s.dataIngress(false).call),
+		o.listenStamped("shard-queue-", protocol.SubjectPublishQueue, o.s.queueIngress),
+		o.listenStamped("shard-topic-", protocol.SubjectPublishTopic, o.s.topicIngress),
+		o.listenStamped("shard-job-", protocol.SubjectPublishJob, o.s.jobIngress),
 		o.listen("follow-", o.at.subject(verbFollow), o.follow),
 		serve(o, protocol.VerbConfigure, o.configure),
 		o.listen("owner-", o.at.subject(askOwner), o.isOwned), // after the others: who is told of the owner may ask it
@@ -204,6 +213,46 @@ func (o *openLane) listen(name, subject string, h nats.MsgHandler) error {
 	return err
 }
 
+// listenAsOwner subscribes to publishes addressed to the shard's owner. Without the
+// lease it drops them and does not reply: the new owner may have received and
+// stored the same publishes, so "not stored" could be false.
+func (o *openLane) listenAsOwner(name, subject string, h nats.MsgHandler) error {
+	var gate leaseGate
+	err := o.listen(name, subject, func(m *nats.Msg) {
+		if o.awaitLease(&gate) {
+			h(m)
+		} else {
+			o.s.refused.Add(1)
+		}
+	})
+	if err == nil {
+		o.publishSubs = append(o.publishSubs, o.subs[len(o.subs)-1])
+	}
+	return err
+}
+
+// listenStamped serves the shard subject that corresponds to a plain publish subject.
+func (o *openLane) listenStamped(name, plain string, newIngress func(prefix string, passOn bool) *ingress) error {
+	in := newIngress(protocol.ShardSubject(o.at.index, plain), false)
+	return o.listenAsOwner(name, in.prefix+">", func(m *nats.Msg) { in.publishStamped(o, m) })
+}
+
+// awaitLease reports whether this router may reply to a publish for the shard. Full
+// storage also blocks lease renewal, and the producer needs to see that error.
+func (o *openLane) awaitLease(gate *leaseGate) bool {
+	return o.running.Full() || gate.wait(func() ledger.LeaseState { return o.s.keeper.LeaseState(o.at.name) })
+}
+
+// drainPublishes ends the publish subscriptions while the ledger is still open, so
+// that buffered publishes get a reply and none also reaches the next owner.
+func (o *openLane) drainPublishes(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
+	defer cancel()
+	if err := mesh.DrainAll(ctx, o.publishSubs); err != nil {
+		o.s.log.Debug("failed to drain publish subscriptions", "shard", o.at.name, "error", err)
+	}
+}
+
 // close withdraws the lane once its ledger has closed, by whatever cause.
 func (o *openLane) close() {
 	<-o.running.Done()
@@ -226,6 +275,7 @@ func (o *openLane) drain(ctx context.Context) {
 // hands go on: their outcomes are for whoever owns the lane then. None is still
 // on its way out of here when the next owner asks the workers what they hold.
 func (o *openLane) Stop(ctx context.Context) error {
+	o.drainPublishes(ctx)
 	err := o.running.Stop(ctx)
 	if !o.s.bulk.IsConnected() {
 		return err

@@ -152,6 +152,7 @@ func TestCutPublisher(t *testing.T) {
 	const messages = 100
 	b := startBetween(t)
 	c := harness.Connect(t, b.proxy.URL())
+	publish(t, c, "warmup", "r", nil) // fetches the shard count while replies still arrive
 	b.proxy.Swallow(harness.FromMesh)
 	unknown := make([]client.Message, messages)
 	for i := range unknown {

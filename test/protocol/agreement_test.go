@@ -44,7 +44,7 @@ var internal = map[string]bool{
 var described = []any{
 	protocol.Bye{}, protocol.Claims{}, protocol.ClaimsRequest{}, protocol.Empty{}, protocol.Error{}, protocol.FinishedWork{}, protocol.FunctionSpec{},
 	protocol.Hello{}, protocol.Keepalive{}, protocol.KeepaliveReply{}, protocol.PublishAck{}, protocol.RefusedSubscription{},
-	protocol.Registered{}, protocol.RegisteredSubscription{}, protocol.SubscriptionSpec{},
+	protocol.ShardInfo{}, protocol.Registered{}, protocol.RegisteredSubscription{}, protocol.SubscriptionSpec{},
 	protocol.DeclaredFunction{}, protocol.ServedFunction{}, protocol.EnqueueRequest{}, protocol.EnqueueReply{}, protocol.DefineRequest{}, protocol.DefineReply{}, protocol.QueueDefinition{},
 }
 
@@ -143,6 +143,7 @@ func TestSubjectsAgree(t *testing.T) {
 		}
 	}
 	program := []string{
+		"SubjectShard", "SubjectShardInfo",
 		"SubjectPublishQueue", "SubjectPublishTopic", "SubjectPublishJob", "SubjectDefine", "SubjectFunction", "SubjectDeliver", "SubjectOutcome", "SubjectKeepalive", "SubjectWorker", "SubjectHello", "SubjectBye",
 	}
 	used := map[string]bool{}

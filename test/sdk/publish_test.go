@@ -37,7 +37,7 @@ func TestPublishReturnsWhatTheMeshAnswered(t *testing.T) {
 		t.Errorf("receipt %+v, want %+v", *got, want)
 	}
 	m := receive(t, asked)
-	if m.Subject != "wb.v1.pub.queue.run.step" || string(m.Data) != "\x00\xff" || m.Header.Get("X-Own") != "ä b" || m.Header.Get("Nats-Msg-Id") != "d" {
+	if m.Subject != "wb.v1.shard.0.queue.run.step" || string(m.Data) != "\x00\xff" || m.Header.Get("X-Own") != "ä b" || m.Header.Get("Nats-Msg-Id") != "d" {
 		t.Errorf("published %s %v %q", m.Subject, m.Header, m.Data)
 	}
 	if parent := m.Header[protocol.HeaderTraceparent]; len(parent) != 1 || !strings.HasPrefix(parent[0], "00-0100") {

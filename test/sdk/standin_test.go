@@ -21,6 +21,9 @@ import (
 // guard is only there so that a fault ends a test instead of hanging it.
 const guard = 3 * time.Minute
 
+// fakeRouterTimeMs is the fake router's clock, decades behind the client's.
+const fakeRouterTimeMs = 1_000_000
+
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // standIn plays the mesh's part on the wire, so that a test can say what a real
@@ -80,7 +83,8 @@ func (s *standIn) listen() {
 		s.respond(m, protocol.Empty{})
 	})
 	s.on(protocol.SubjectKeepalive+"*", func(m *nats.Msg) { s.beats <- m })
-	s.on(protocol.SubjectPublishQueue+">", func(m *nats.Msg) { s.answerPublish()(m) })
+	s.on(protocol.SubjectShardInfo, func(m *nats.Msg) { s.respond(m, protocol.ShardInfo{Shards: 1, TimeMs: fakeRouterTimeMs}) })
+	s.on(protocol.ShardSubject(0, protocol.SubjectPublishQueue)+">", func(m *nats.Msg) { s.answerPublish()(m) })
 	s.flush()
 }
 

@@ -1,6 +1,6 @@
 // Package brokertest is the conformance suite of brokers: what a program sees
-// of a mesh must not depend on where its messages are kept. It speaks the wire
-// only, as a program in any language would.
+// of a mesh must not depend on where its messages are kept. Except for
+// PipelinedOrder, it uses only the wire protocol, as a program in any language would.
 package brokertest
 
 import (
@@ -11,7 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// Target is a running mesh, one of each service, whose queues are on the broker under
+// Target is a running mesh whose queues are on the broker under
 // test.
 type Target struct {
 	// URL of its NATS.
@@ -45,6 +45,8 @@ var together = []testCase{
 	{"PublishRefused", (*suite).publishRefused},
 	{"ReservedHeaders", (*suite).reservedHeaders},
 	{"PublishBursts", (*suite).publishBursts},
+	{"PipelinedOrder", (*suite).pipelinedOrder},
+	{"PublishStamps", (*suite).publishStamps},
 	{"Dedup", (*suite).dedup},
 	{"EitherForm", (*suite).eitherForm},
 	{"OneConsumerPerMessage", (*suite).oneConsumer},

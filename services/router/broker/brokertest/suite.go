@@ -55,7 +55,7 @@ func (s *suite) show() {
 	}
 	for _, q := range asked {
 		for _, subject := range queueSubjects {
-			page, err := mesh.Request[json.RawMessage](ctx, s.nc, subject, q)
+			page, err := mesh.Gather[json.RawMessage](ctx, s.nc, subject, q, 0)
 			s.Logf("%s of %+v: %s %v", subject, q, page, err)
 		}
 	}
@@ -159,18 +159,31 @@ var queueSubjects = []string{protocol.SubjectQueues, protocol.SubjectWaitingQueu
 // it, is away.
 func (s *suite) queues(subject string, q protocol.QueuesRequest) []protocol.QueueInfo {
 	s.Helper()
-	var page protocol.QueuesPage
+	var pages []protocol.QueuesPage
 	s.eventually("an answer on "+subject, func() bool {
 		ctx, cancel := context.WithTimeout(s.Context(), patience)
 		defer cancel()
 		var err error
-		page, err = mesh.Request[protocol.QueuesPage](ctx, s.nc, subject, q)
+		pages, err = mesh.GatherUntil(ctx, s.nc, subject, q, time.Second, coverAllShards)
 		if code := protocol.CodeOf(err); err != nil && code != protocol.CodeUnavailable && code != protocol.CodeTimeout {
 			s.Fatalf("listing queues: %v", err)
 		}
-		return err == nil && page.Ledgers >= page.Total
+		return err == nil && coverAllShards(pages)
 	})
-	return page.Queues
+	var queues []protocol.QueueInfo
+	for _, page := range pages {
+		queues = append(queues, page.Queues...)
+	}
+	return queues
+}
+
+// coverAllShards reports whether the instances that replied own all of their service's shards.
+func coverAllShards(pages []protocol.QueuesPage) bool {
+	shards := 0
+	for _, page := range pages {
+		shards += page.Ledgers
+	}
+	return len(pages) > 0 && shards == pages[0].Total
 }
 
 func add(sum *protocol.QueueInfo, q protocol.QueueInfo) {

@@ -1,0 +1,38 @@
+package client
+
+import (
+	"sync"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// producer numbers a series of publishes so that shard owners can enforce their order.
+type producer struct {
+	id string
+	// ordered is false for independent publishes, for which routers keep no state.
+	ordered bool
+
+	mu       sync.Mutex
+	sequence uint64
+	// last holds the newest sequence number per subject. If it is not nil, each
+	// publish names its predecessor, and the owner rejects publishes after a gap.
+	last map[string]uint64
+}
+
+// send calls publish with the next stamp. The lock keeps concurrent publishes in
+// sequence order on the connection. A publish that was not sent leaves no gap.
+func (p *producer) send(subject string, expiresMs int64, publish func(protocol.PublishStamp) error) error {
+	stamp := protocol.PublishStamp{Producer: p.id, ExpiresMs: expiresMs}
+	if !p.ordered {
+		return publish(stamp)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.sequence++
+	stamp.Sequence, stamp.Previous = p.sequence, p.last[subject]
+	err := publish(stamp)
+	if err == nil && p.last != nil {
+		p.last[subject] = p.sequence
+	}
+	return err
+}

@@ -1,0 +1,89 @@
+package client
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// shardInfoTTL bounds the drift between the routers' clock and the client's estimate of it.
+const shardInfoTTL = 10 * time.Minute
+
+var errNoRouter = protocol.Errorf(protocol.CodeUnavailable, "no router is available for this destination; the message was not stored (check `waybill stats` or run `waybill up`)")
+
+// shardInfo is a router's reply and the local time at which it arrived.
+type shardInfo struct {
+	protocol.ShardInfo
+	received time.Time
+}
+
+// expiry returns the router time at which a publish sent now expires. It uses only
+// the local monotonic clock. A delayed reply makes the expiry earlier, never later.
+func (i *shardInfo) expiry(now time.Time) int64 {
+	return i.TimeMs + (now.Sub(i.received) + protocol.PublishTTL).Milliseconds()
+}
+
+// shardCache fetches the shard count and the routers' time on first use.
+type shardCache struct {
+	request  func(context.Context, *nats.Msg) (*nats.Msg, error)
+	fetching chan struct{} // holds a token during a fetch
+	info     atomic.Pointer[shardInfo]
+}
+
+func (s *shardCache) invalidate() { s.info.Store(nil) }
+
+func (s *shardCache) cached() *shardInfo {
+	if info := s.info.Load(); info != nil && time.Since(info.received) < shardInfoTTL {
+		return info
+	}
+	return nil
+}
+
+func (s *shardCache) get(ctx context.Context) (*shardInfo, error) {
+	if info := s.cached(); info != nil {
+		return info, nil
+	}
+	const timedOut = "no router replied in time; the message was not sent (check `waybill stats`)"
+	ctx, cancel := withAnswerTimeout(ctx)
+	defer cancel()
+	select {
+	case s.fetching <- struct{}{}:
+		defer func() { <-s.fetching }()
+	case <-ctx.Done():
+		return nil, contextError(ctx, timedOut)
+	}
+	if info := s.cached(); info != nil {
+		return info, nil
+	}
+	for timeout := resendInterval; ctx.Err() == nil; timeout = min(2*timeout, answerTimeout) {
+		if info, err := s.fetch(ctx, timeout); protocol.CodeOf(err) != protocol.CodeTimeout {
+			return info, err
+		}
+	}
+	return nil, contextError(ctx, timedOut)
+}
+
+// fetch uses the first reply. Every router replies, so a frozen one causes no delay.
+func (s *shardCache) fetch(ctx context.Context, timeout time.Duration) (*shardInfo, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	reply, err := s.request(ctx, &nats.Msg{Subject: protocol.SubjectShardInfo})
+	if errors.Is(err, nats.ErrNoResponders) {
+		return nil, errNoRouter
+	}
+	if err != nil {
+		return nil, requestError(ctx, protocol.SubjectShardInfo, err)
+	}
+	info := &shardInfo{received: time.Now()}
+	if err := json.Unmarshal(reply.Data, &info.ShardInfo); err != nil || info.Shards < 1 {
+		return nil, protocol.Errorf(protocol.CodeInternal, "invalid reply %.200q on %s; the message was not sent", reply.Data, protocol.SubjectShardInfo)
+	}
+	s.info.Store(info)
+	return info, nil
+}

@@ -1,0 +1,104 @@
+package brokertest
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// pipelinedOrder checks that a batch is delivered in publish order to a queue, an
+// observer and a function. It publishes with the Go SDK, so it also checks that
+// the SDK and the routers agree on each destination's shard.
+func (s *suite) pipelinedOrder() {
+	const messages = 50
+	c, err := client.Connect(s.guarded(), s.URL)
+	if err != nil {
+		s.Fatal(err)
+	}
+	defer func() { equal(s, "Close", c.Close(context.Background()), nil) }()
+	topic := s.topic()
+	queue, observer := s.on("r"), observe(topic, s.execution)
+	queue.Type, observer.Type = protocol.TypeFIFO, protocol.TypeFIFO
+	s.define(`{"type":"fifo","message_group_field":"group"}`)
+	for _, target := range []struct {
+		name   string
+		to     client.Destination
+		worker *worker
+	}{
+		{"queue", client.Queue(s.execution, "r"), s.worker(queue)},
+		{"topic", client.Topic(topic), s.worker(observer)},
+		{"job", client.Job(s.execution, s.execution, "f"), s.server("f")},
+	} {
+		batch := make([]client.Message, messages)
+		for i := range batch {
+			batch[i] = client.Message{To: target.to, Group: "g", Data: fmt.Appendf(nil, `{"group":"g","n":%d}`, i)}
+		}
+		if _, err := c.PublishMany(s.guarded(), batch); err != nil {
+			s.Fatalf("publish to the %s: %v", target.name, err)
+		}
+		misplaced := 0
+		for i := range batch {
+			d := target.worker.next()
+			if string(d.Data) != string(batch[i].Data) {
+				misplaced++
+			}
+			d.end(protocol.Acknowledged)
+		}
+		equal(s, target.name+" messages out of order", misplaced, 0)
+	}
+}
+
+// publishStamps checks which publishes a shard subject accepts.
+func (s *suite) publishStamps() {
+	info := ask[protocol.ShardInfo](s, protocol.SubjectShardInfo, protocol.Empty{})
+	queue := scope.ScopedName(s.execution, "r")
+	producer := nats.NewInbox()
+	replies, err := s.nc.SubscribeSync(producer + ".>")
+	if err != nil {
+		s.Fatal(err)
+	}
+	for _, step := range []struct {
+		name               string
+		sequence, previous uint64
+		skew               time.Duration
+		shardOffset        int
+		header             nats.Header
+		want               protocol.Code
+	}{
+		{name: "unknown predecessor", sequence: 2, previous: 1, want: protocol.CodeUnavailable},
+		{name: "first", sequence: 3},
+		{name: "invalid", sequence: 4, previous: 3, header: nats.Header{protocol.HeaderAttempt: {"1"}}, want: protocol.CodeReservedHeader},
+		{name: "after invalid", sequence: 5, previous: 4},
+		{name: "overtaken", sequence: 1, want: protocol.CodeUnavailable},
+		{name: "expired", sequence: 6, previous: 5, skew: -protocol.DedupWindow, want: protocol.CodeUnavailable},
+		{name: "after expired", sequence: 7, previous: 6, want: protocol.CodeUnavailable},
+		{name: "clock ahead", skew: time.Hour, want: protocol.CodeUnavailable},
+		{name: "wrong shard", shardOffset: 1, want: protocol.CodeInvalidArgs},
+		{name: "malformed stamp", sequence: 8, previous: 8, want: protocol.CodeInvalidArgs},
+	} {
+		stamp := protocol.PublishStamp{
+			Producer: producer, Sequence: step.sequence, Previous: step.previous, ExpiresMs: time.Now().Add(protocol.PublishTTL + step.skew).UnixMilli(),
+		}
+		shard := (protocol.ShardOf(queue, info.Shards) + step.shardOffset) % info.Shards
+		subject := protocol.ShardSubject(shard, protocol.PublishQueueSubject(s.execution, "r"))
+		if err := s.nc.PublishMsg(&nats.Msg{Subject: subject, Reply: string(stamp.AppendReply(nil)) + "id", Header: step.header}); err != nil {
+			s.Fatal(err)
+		}
+		reply, err := replies.NextMsgWithContext(s.guarded())
+		if err != nil {
+			s.Fatalf("%s: %v", step.name, err)
+		}
+		var got protocol.Code
+		if rejection := protocol.ParseErrorBody(reply.Data); rejection != nil {
+			got = rejection.Code
+		}
+		equal(s, step.name, got, step.want)
+	}
+	s.wantReady(queue, 2)
+}

@@ -1,0 +1,36 @@
+package router
+
+import (
+	"context"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
+)
+
+const leasePollInterval = 10 * time.Millisecond
+
+// leaseGate holds back one subscription's publishes while the router's lease is
+// expired, until a renewal shows whether the shard has moved. Waiting avoids
+// failed publishes after a short NATS outage in which no shard moved.
+type leaseGate struct {
+	deadline time.Time // of the wait; zero unless the lease is expired
+}
+
+// wait reports whether this router holds the shard's lease. It blocks for at most
+// one lease period per expiry, however many publishes are buffered.
+func (g *leaseGate) wait(leaseState func() ledger.LeaseState) bool {
+	for {
+		if state := leaseState(); state != ledger.LeaseExpired {
+			g.deadline = time.Time{}
+			return state == ledger.LeaseHeld
+		}
+		if g.deadline.IsZero() {
+			g.deadline = time.Now().Add(ledger.DefaultLease)
+		}
+		if !time.Now().Before(g.deadline) {
+			return false
+		}
+		mesh.Pause(context.Background(), leasePollInterval)
+	}
+}

@@ -1,0 +1,81 @@
+package router
+
+import (
+	"errors"
+	"strconv"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func stampAt(sequence, previous uint64) protocol.PublishStamp {
+	return protocol.PublishStamp{Producer: "p", Sequence: sequence, Previous: previous, ExpiresMs: 1}
+}
+
+func wantAdmit(t *testing.T, table *producerTable, stamp protocol.PublishStamp, queue string, want error) {
+	t.Helper()
+	if got := table.admit(stamp, &route{queue: queue}, 0); !errors.Is(got, want) {
+		t.Fatalf("admit(%+v, %s) = %v, want %v", stamp, queue, got, want)
+	}
+}
+
+func TestProducerTable_RetryableFailureRejectsSuccessors(t *testing.T) {
+	t.Parallel()
+	for code, want := range map[protocol.Code]error{
+		protocol.CodeUnavailable:     &protocol.Error{Code: protocol.CodeUnavailable},
+		protocol.CodeQuotaExceeded:   &protocol.Error{Code: protocol.CodeQuotaExceeded},
+		protocol.CodeTimeout:         errSequenceGap,
+		protocol.CodePayloadTooLarge: nil,
+	} {
+		var table producerTable
+		wantAdmit(t, &table, stampAt(1, 0), "a", nil)
+		wantAdmit(t, &table, stampAt(2, 0), "b", nil)
+		table.fail(stampAt(1, 0), &route{queue: "a"}, protocol.Errorf(code, "failed"))
+		wantAdmit(t, &table, stampAt(3, 1), "a", want)
+		wantAdmit(t, &table, stampAt(4, 3), "a", want)
+		wantAdmit(t, &table, stampAt(5, 2), "b", nil)
+		wantAdmit(t, &table, stampAt(6, 0), "a", nil)
+		wantAdmit(t, &table, stampAt(7, 6), "a", nil)
+	}
+}
+
+func TestProducerTable_EvictsOnlyIdleProducers(t *testing.T) {
+	t.Parallel()
+	var table producerTable
+	wantAdmit(t, &table, stampAt(1, 0), "idle", nil)
+	for i := range uint64(3 * maxProducers) {
+		wantAdmit(t, &table, stampAt(1, 0), strconv.FormatUint(i, 10), nil)
+		wantAdmit(t, &table, stampAt(i+1, i), "active", nil)
+	}
+	wantAdmit(t, &table, stampAt(2, 1), "idle", errSequenceGap)
+}
+
+func TestLeaseGate_WaitsForRenewal(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var gate leaseGate
+		for _, c := range []struct {
+			after ledger.LeaseState // the state after one second
+			wait  time.Duration
+		}{
+			{ledger.LeaseHeld, time.Second},
+			{ledger.LeaseNotHeld, time.Second},
+			{ledger.LeaseExpired, ledger.DefaultLease},
+			{ledger.LeaseExpired, 0}, // the rest of the backlog does not wait again
+		} {
+			start := time.Now()
+			got := gate.wait(func() ledger.LeaseState {
+				if time.Since(start) < time.Second {
+					return ledger.LeaseExpired
+				}
+				return c.after
+			})
+			if want := c.after == ledger.LeaseHeld; got != want || time.Since(start) != c.wait {
+				t.Errorf("state %d: got %t after %v, want %t after %v", c.after, got, time.Since(start), want, c.wait)
+			}
+		}
+	})
+}
