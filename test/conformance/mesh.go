@@ -103,6 +103,7 @@ func (m *Mesh) start(t *testing.T) {
 	for _, name := range startOrder {
 		m.startService(t, name)
 	}
+	m.awaitBalanced(t)
 	m.awaitReady(t)
 }
 
@@ -221,5 +222,28 @@ func (m *Mesh) awaitReady(t *testing.T) {
 				ready++
 			}
 		}
+	}
+}
+
+// awaitBalanced waits until every instance has opened its share of the shards. A
+// new instance reports ready while the others still own all of them.
+func (m *Mesh) awaitBalanced(t *testing.T) {
+	t.Helper()
+	ctx := meshtest.Context(t)
+	nc := meshtest.Connect(t, m.server)
+	defer nc.Close()
+	allReplied := func(pages []protocol.QueuesPage) bool { return len(pages) == m.opts.Instances }
+	for _, subject := range []string{protocol.SubjectQueues, protocol.SubjectWaitingQueues, protocol.SubjectDeadQueues} {
+		meshtest.Eventually(t, "balanced shards on "+subject, func() bool {
+			pages, err := mesh.GatherUntil(ctx, nc, subject, protocol.QueuesRequest{}, time.Second, allReplied)
+			open := 0
+			for _, page := range pages {
+				if page.Ledgers < page.Total/m.opts.Instances {
+					return false
+				}
+				open += page.Ledgers
+			}
+			return err == nil && allReplied(pages) && open == pages[0].Total
+		})
 	}
 }
