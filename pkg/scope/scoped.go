@@ -5,78 +5,68 @@ import (
 	"strings"
 )
 
-// Queue is what the scope needs of something that queues messages. Names are
-// those of package scope; a handler's error decides what becomes of the
-// delivery.
-type Queue interface {
-	Publish(ctx context.Context, name string, message Message) error
-	// Subscribe hands deliveries to handle until the subscription is stopped.
-	Subscribe(ctx context.Context, name string, who Subscriber, handle Handler) (Subscription, error)
+// Queue is the interface that Scoped wraps; *client.Client implements it. Names
+// have the form /queue/<execution>/<route> or /topic/<topic>. The type parameters
+// are the implementation's own types, which the wrapper forwards unchanged. The
+// compiler infers them.
+type Queue[PubOption, Receipt, Handler, SubOption, Subscription any] interface {
+	PublishTo(ctx context.Context, name string, data []byte, opts ...PubOption) (Receipt, error)
+	SubscribeTo(ctx context.Context, name string, who Subscriber, h Handler, opts ...SubOption) (Subscription, error)
 }
 
-// Message is a payload and its headers.
-type Message struct {
-	Headers map[string][]string
-	Data    []byte
-}
-
-// Subscriber says who subscribes.
+// Subscriber identifies a subscription made through a ScopedQueue.
 type Subscriber struct {
-	// Name is for people; Scoped adds the beginning of the execution id.
+	// Name is the display name, including the suffix that SubscriptionName adds.
 	Name string
-	// Execution is the whole execution id, set by Scoped: what must be unique
-	// among executions uses it.
+	// Execution is the complete execution id.
 	Execution string
 }
 
-// Handler handles one delivery.
-type Handler func(ctx context.Context, message Message) error
-
-// Subscription is a subscriber's consumer.
-type Subscription interface {
-	// Stop ends the subscription and waits for its handlers, at most until ctx
-	// ends.
-	Stop(ctx context.Context) error
-}
-
-// Scoped is q as one execution sees it: queue names become the execution's
-// own, both where it publishes and where it subscribes, and its subscriptions
-// carry its id. Topics (/topic/…) are shared and pass as they are. Names that
-// break a rule, or belong to another execution, are refused with INVALID_NAME
-// before q sees them.
-func Scoped(q Queue, execution string) (Queue, error) {
-	if err := CheckExecution(execution); err != nil {
-		return nil, err
-	}
-	return scoped{queue: q, execution: execution}, nil
-}
-
-type scoped struct {
-	queue     Queue
+// ScopedQueue confines a Queue to one execution. It rewrites each route to
+// /queue/<execution>/<route>. Topics (/topic/<topic>) are shared by all executions
+// and are not rewritten. It is safe for concurrent use if the Queue is.
+type ScopedQueue[P, R, H, O, S any] struct {
+	queue     Queue[P, R, H, O, S]
 	execution string
 }
 
-func (s scoped) Publish(ctx context.Context, name string, message Message) error {
-	name, err := s.rewrite(name)
-	if err != nil {
-		return err
-	}
-	return s.queue.Publish(ctx, name, message)
-}
-
-func (s scoped) Subscribe(ctx context.Context, name string, who Subscriber, handle Handler) (Subscription, error) {
-	name, err := s.rewrite(name)
-	if err != nil {
+// Scoped returns q confined to an execution, or INVALID_NAME if the execution id
+// is invalid.
+func Scoped[P, R, H, O, S any](q Queue[P, R, H, O, S], execution string) (*ScopedQueue[P, R, H, O, S], error) {
+	if err := CheckExecution(execution); err != nil {
 		return nil, err
 	}
-	if err := CheckSubscription(who.Name); err != nil {
-		return nil, err
-	}
-	who.Name, who.Execution = SubscriptionName(who.Name, s.execution), s.execution
-	return s.queue.Subscribe(ctx, name, who, handle)
+	return &ScopedQueue[P, R, H, O, S]{queue: q, execution: execution}, nil
 }
 
-func (s scoped) rewrite(name string) (string, error) {
+// Publish publishes to a route of the execution or to a topic. It returns
+// INVALID_NAME if name is invalid or belongs to another execution.
+func (s *ScopedQueue[P, R, H, O, S]) Publish(ctx context.Context, name string, data []byte, opts ...P) (R, error) {
+	name, err := s.rewrite(name)
+	if err != nil {
+		var none R
+		return none, err
+	}
+	return s.queue.PublishTo(ctx, name, data, opts...)
+}
+
+// Subscribe subscribes to a route of the execution or to a topic. The subscription
+// is listed as SubscriptionName(subscriber, execution). Subscribe returns
+// INVALID_NAME if either name is invalid or the queue belongs to another execution.
+func (s *ScopedQueue[P, R, H, O, S]) Subscribe(ctx context.Context, name, subscriber string, h H, opts ...O) (S, error) {
+	name, err := s.rewrite(name)
+	if err == nil {
+		err = CheckSubscription(subscriber)
+	}
+	if err != nil {
+		var none S
+		return none, err
+	}
+	who := Subscriber{Name: SubscriptionName(subscriber, s.execution), Execution: s.execution}
+	return s.queue.SubscribeTo(ctx, name, who, h, opts...)
+}
+
+func (s *ScopedQueue[P, R, H, O, S]) rewrite(name string) (string, error) {
 	if strings.HasPrefix(name, TopicPrefix) {
 		topic, err := Topic(name)
 		return TopicPrefix + topic, err

@@ -17,25 +17,23 @@ type recorder struct {
 	data       []string
 	subscribed []string
 	who        []scope.Subscriber
-	handlers   []scope.Handler
+	handlers   []func() error
 	err        error
 }
 
-func (r *recorder) Publish(_ context.Context, name string, m scope.Message) error {
-	r.published, r.data = append(r.published, name), append(r.data, string(m.Data))
-	return r.err
+func (r *recorder) PublishTo(_ context.Context, name string, data []byte, _ ...string) (int, error) {
+	r.published, r.data = append(r.published, name), append(r.data, string(data))
+	return len(r.published), r.err
 }
 
-func (r *recorder) Subscribe(_ context.Context, name string, who scope.Subscriber, h scope.Handler) (scope.Subscription, error) {
+func (r *recorder) SubscribeTo(_ context.Context, name string, who scope.Subscriber, h func() error, _ ...string) (int, error) {
 	r.subscribed, r.who, r.handlers = append(r.subscribed, name), append(r.who, who), append(r.handlers, h)
-	return r, r.err
+	return len(r.subscribed), r.err
 }
-
-func (r *recorder) Stop(context.Context) error { return r.err }
 
 const execution = "019ce6d0-7b1c-7000-8000-0123456789ab"
 
-func mustScope(t *testing.T, q scope.Queue, execution string) scope.Queue {
+func mustScope(t *testing.T, q *recorder, execution string) *scope.ScopedQueue[string, int, func() error, string, int] {
 	t.Helper()
 	scoped, err := scope.Scoped(q, execution)
 	if err != nil {
@@ -48,7 +46,7 @@ func TestScopedRewritesOnPublish(t *testing.T) {
 	var q recorder
 	scoped := mustScope(t, &q, execution)
 	for _, name := range []string{"scraping.tasks", "/queue/scraping.tasks", "/queue/" + execution + "/scraping.tasks", "/topic/config.reloaded"} {
-		if err := scoped.Publish(t.Context(), name, scope.Message{Data: []byte(name)}); err != nil {
+		if _, err := scoped.Publish(t.Context(), name, []byte(name)); err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
 	}
@@ -65,9 +63,9 @@ func TestScopedRewritesOnSubscribe(t *testing.T) {
 	var q recorder
 	scoped := mustScope(t, &q, execution)
 	refusal := errors.New("handled")
-	handle := func(context.Context, scope.Message) error { return refusal }
+	handle := func() error { return refusal }
 	for _, name := range []string{"scraping.tasks", "/topic/config.reloaded"} {
-		if _, err := scoped.Subscribe(t.Context(), name, scope.Subscriber{Name: "web-scraper"}, handle); err != nil {
+		if _, err := scoped.Subscribe(t.Context(), name, "web-scraper", handle); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -78,7 +76,7 @@ func TestScopedRewritesOnSubscribe(t *testing.T) {
 	if diff := cmp.Diff([]scope.Subscriber{who, who}, q.who); diff != "" {
 		t.Error(diff)
 	}
-	if err := q.handlers[0](t.Context(), scope.Message{}); !errors.Is(err, refusal) {
+	if err := q.handlers[0](); !errors.Is(err, refusal) {
 		t.Errorf("the handler's own answer is %v", err)
 	}
 }
@@ -86,7 +84,7 @@ func TestScopedRewritesOnSubscribe(t *testing.T) {
 func TestScopedKeepsExecutionsApart(t *testing.T) {
 	var q recorder
 	for _, execution := range []string{"E", "E1", "E-1"} {
-		if err := mustScope(t, &q, execution).Publish(t.Context(), "r", scope.Message{}); err != nil {
+		if _, err := mustScope(t, &q, execution).Publish(t.Context(), "r", nil); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -104,14 +102,14 @@ func TestScopedRefusesBeforeTheQueue(t *testing.T) {
 	var q recorder
 	scoped := mustScope(t, &q, "E1")
 	for _, name := range []string{"", "/queue/E2/r", "a b", "r.dlq", "/topic/", "/topic/a b", "*"} {
-		if err := scoped.Publish(t.Context(), name, scope.Message{}); protocol.CodeOf(err) != protocol.CodeInvalidName {
+		if _, err := scoped.Publish(t.Context(), name, nil); protocol.CodeOf(err) != protocol.CodeInvalidName {
 			t.Errorf("publish to %q: %v", name, err)
 		}
-		if _, err := scoped.Subscribe(t.Context(), name, scope.Subscriber{Name: "s"}, nil); protocol.CodeOf(err) != protocol.CodeInvalidName {
+		if _, err := scoped.Subscribe(t.Context(), name, "s", nil); protocol.CodeOf(err) != protocol.CodeInvalidName {
 			t.Errorf("subscribe to %q: %v", name, err)
 		}
 	}
-	if _, err := scoped.Subscribe(t.Context(), "r", scope.Subscriber{Name: "a b"}, nil); protocol.CodeOf(err) != protocol.CodeInvalidName {
+	if _, err := scoped.Subscribe(t.Context(), "r", "a b", nil); protocol.CodeOf(err) != protocol.CodeInvalidName {
 		t.Errorf("subscription a b: %v", err)
 	}
 	if len(q.published)+len(q.subscribed) != 0 {
@@ -122,10 +120,10 @@ func TestScopedRefusesBeforeTheQueue(t *testing.T) {
 func TestScopedReturnsTheQueuesError(t *testing.T) {
 	q := recorder{err: errors.New("broker is away")}
 	scoped := mustScope(t, &q, "E1")
-	if err := scoped.Publish(t.Context(), "r", scope.Message{}); !errors.Is(err, q.err) {
+	if _, err := scoped.Publish(t.Context(), "r", nil); !errors.Is(err, q.err) {
 		t.Errorf("publish: %v", err)
 	}
-	if _, err := scoped.Subscribe(t.Context(), "r", scope.Subscriber{Name: "s"}, nil); !errors.Is(err, q.err) {
+	if _, err := scoped.Subscribe(t.Context(), "r", "s", nil); !errors.Is(err, q.err) {
 		t.Errorf("subscribe: %v", err)
 	}
 }

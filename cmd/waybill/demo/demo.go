@@ -15,6 +15,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // Options of Start.
@@ -43,6 +44,7 @@ type Execution struct {
 	Got  Totals `json:"got"`
 	Want Totals `json:"want"`
 
+	client   *client.Client
 	pipeline *pipeline
 }
 
@@ -82,7 +84,11 @@ func (r *Run) start(ctx context.Context, i int, tree string) error {
 	if err != nil {
 		return err
 	}
-	e := &Execution{ID: id, Tree: tree, pipeline: &pipeline{c: c, execution: id, store: store}}
+	queue, err := scope.Scoped(c, id)
+	if err != nil {
+		return errors.Join(err, c.Close(ctx))
+	}
+	e := &Execution{ID: id, Tree: tree, client: c, pipeline: &pipeline{queue: queue, store: store}}
 	r.executions = append(r.executions, e)
 	return e.pipeline.work(ctx)
 }
@@ -150,7 +156,7 @@ func (r *Run) look(e *Execution) (t Totals, idle bool, err error) {
 func (r *Run) Close(ctx context.Context) error {
 	errs := make([]error, 0, len(r.executions))
 	for _, e := range r.executions {
-		errs = append(errs, e.pipeline.c.Close(ctx))
+		errs = append(errs, e.client.Close(ctx))
 	}
 	return errors.Join(errs...)
 }

@@ -9,7 +9,9 @@ import (
 	"hash/fnv"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -26,9 +28,8 @@ const (
 // pipeline finds Go files, parses them and stores what they declare: one
 // handler a route. Its executions do not know of each other.
 type pipeline struct {
-	c         *client.Client
-	execution string
-	store     string // directory the results go to
+	queue *client.Scoped
+	store string // directory the results go to
 }
 
 // work registers the three handlers.
@@ -36,7 +37,7 @@ func (p *pipeline) work(ctx context.Context) error {
 	for route, handler := range map[string]client.Handler{
 		routeFind: p.find, routeParse: p.parse, routeStore: p.save,
 	} {
-		if _, err := p.c.Work(ctx, p.execution, route, handler, client.Backoff(100*time.Millisecond), client.Concurrency(32)); err != nil {
+		if _, err := p.queue.Subscribe(ctx, route, route, handler, client.Backoff(100*time.Millisecond), client.Concurrency(32)); err != nil {
 			return err
 		}
 	}
@@ -45,23 +46,34 @@ func (p *pipeline) work(ctx context.Context) error {
 
 // begin sends the directory in.
 func (p *pipeline) begin(ctx context.Context, dir string) error {
-	_, err := p.c.Publish(ctx, client.Queue(p.execution, routeFind), []byte(dir))
+	_, err := p.queue.Publish(ctx, routeFind, []byte(dir))
 	return err
 }
 
 // find publishes each Go file below a directory. Ids make a second attempt
 // harmless.
 func (p *pipeline) find(ctx context.Context, d *client.Delivery) error {
-	var files []client.Message
+	var files []string
 	err := goFiles(string(d.Data), func(path string) error {
-		files = append(files, client.Message{To: client.Queue(p.execution, routeParse), Data: []byte(path), DedupID: path})
+		files = append(files, path)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	_, err = p.c.PublishMany(ctx, files)
-	return err
+	const concurrentPublishes = 256
+	for batch := range slices.Chunk(files, concurrentPublishes) {
+		errs := make([]error, len(batch))
+		var publishes sync.WaitGroup
+		for i, path := range batch {
+			publishes.Go(func() { _, errs[i] = p.queue.Publish(ctx, routeParse, []byte(path), client.DedupID(path)) })
+		}
+		publishes.Wait()
+		if err := errors.Join(errs...); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // parse reads one file. One that is no Go will not be any at the next attempt
@@ -79,7 +91,7 @@ func (p *pipeline) parse(ctx context.Context, d *client.Delivery) error {
 	if err != nil {
 		return err
 	}
-	_, err = p.c.Publish(ctx, client.Queue(p.execution, routeStore), body, client.DedupID(path))
+	_, err = p.queue.Publish(ctx, routeStore, body, client.DedupID(path))
 	return err
 }
 

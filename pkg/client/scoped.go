@@ -1,0 +1,50 @@
+package client
+
+import (
+	"context"
+	"strings"
+
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// Scoped is a Client confined to one execution. Create one with
+// scope.Scoped(c, execution).
+type Scoped = scope.ScopedQueue[PublishOption, *Receipt, Handler, WorkOption, *Worker]
+
+// PublishTo implements scope.Queue. It calls Publish for /queue/<execution>/<route>
+// or /topic/<topic>, and returns INVALID_NAME for any other name.
+func (c *Client) PublishTo(ctx context.Context, name string, data []byte, opts ...PublishOption) (*Receipt, error) {
+	if strings.HasPrefix(name, scope.TopicPrefix) {
+		return c.Publish(ctx, Topic(name), data, opts...)
+	}
+	execution, route, err := scope.ParseScoped(name)
+	if err != nil {
+		return nil, err
+	}
+	return c.Publish(ctx, Queue(execution, route), data, opts...)
+}
+
+// SubscribeTo implements scope.Queue. It calls Work for /queue/<execution>/<route>.
+// For /topic/<topic> it calls Observe if opts include ID or Group, and Listen
+// otherwise. It returns INVALID_NAME for any other name.
+func (c *Client) SubscribeTo(ctx context.Context, name string, who scope.Subscriber, h Handler, opts ...WorkOption) (*Worker, error) {
+	// The registry appends the execution suffix itself.
+	subscriber := strings.TrimSuffix(who.Name, scope.SubscriptionName("", who.Execution))
+	opts = append([]WorkOption{Name(subscriber)}, opts...)
+	if !strings.HasPrefix(name, scope.TopicPrefix) {
+		execution, route, err := scope.ParseScoped(name)
+		if err != nil {
+			return nil, err
+		}
+		return c.Work(ctx, execution, route, h, opts...)
+	}
+	opts = append([]WorkOption{InExecution(who.Execution)}, opts...)
+	spec, err := newSpec(h, opts)
+	if err != nil {
+		return nil, err
+	}
+	if spec.ObserverID != "" || spec.Group != "" {
+		return c.Observe(ctx, name, h, opts...)
+	}
+	return c.Listen(ctx, name, h, opts...)
+}
