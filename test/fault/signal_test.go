@@ -1,8 +1,6 @@
 package fault_test
 
 import (
-	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -16,19 +14,17 @@ func TestASecondSignalSaysGoodbye(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	c := m.Connect()
-	began := filepath.Join(t.TempDir(), "began")
-	p := m.Spawn("work", "e", "r", "--drain", "10m", "--exec", "trap '' TERM INT; touch "+began+"; sleep 600")
+	tree := newProcessTree(t)
+	p := m.Spawn("work", "e", "r", "--drain", "10m", "--exec", tree.command)
 	publish(t, c, "e", "r", nil)
-	harness.Await(t, "the message to be handled", func() bool {
-		_, err := os.Stat(began)
-		return err == nil
-	})
+	tree.awaitStart(t)
 	p.Interrupt()
 	harness.Await(t, "it to take no more", func() bool { return strings.Contains(m.Run("subscription", "ls").Stdout, "draining") })
 	p.Interrupt()
 	if code := p.Exit(harness.Guard); code != 128+int(syscall.SIGINT) {
 		t.Errorf("it ended with %d:\n%s", code, p.Output())
 	}
+	tree.awaitExit(t)
 	if q := m.Queue("e", "r"); q.Consumers != 0 || q.Ready != 1 || q.InFlight != 0 {
 		t.Errorf("it left %+v", q)
 	}

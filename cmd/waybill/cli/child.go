@@ -41,16 +41,19 @@ func (c *child) handle(ctx context.Context, d *client.Delivery) error {
 // run runs the command once.
 func (c *child) run(ctx context.Context, input []byte, env []string, stdout io.Writer) error {
 	tail := &tail{limit: protocol.MaxErrorText}
-	cmd := exec.CommandContext(ctx, "sh", "-c", c.command) //nolint:gosec // the operator's own command
-	cmd.Stdin = bytes.NewReader(input)                     // a child that does not read it is no failure
+	cmd, release, err := supervisedShell(ctx, c.command)
+	if err != nil {
+		return outcome(ctx, err, tail)
+	}
+	defer release()
+	cmd.Stdin = bytes.NewReader(input) // a child that does not read it is no failure
 	cmd.Stdout = stdout
 	cmd.Stderr = io.MultiWriter(tail, &shared{mu: &c.mu, w: c.stderr})
 	cmd.Env = slices.Concat(os.Environ(), env, tracing.Environment(ctx))
 	// The child has a group of its own, so that what it started ends with it.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
 	cmd.WaitDelay = killDelay
-	err := cmd.Run()
+	err = cmd.Run()
 	if ctx.Err() != nil && cmd.Process != nil {
 		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // gone already, if it heeded SIGTERM
 	}
