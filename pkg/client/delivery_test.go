@@ -1,0 +1,40 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func TestOutcomeOf_MapsHandlerErrors(t *testing.T) {
+	t.Parallel()
+	failure := errors.New("bad input")
+	for name, tc := range map[string]struct {
+		err      error
+		stopping bool
+		want     ending
+	}{
+		"nil":                   {nil, false, ending{outcome: protocol.Acknowledged}},
+		"error":                 {failure, false, ending{outcome: protocol.Failed, text: "bad input"}},
+		"retry after":           {RetryAfter(failure, time.Minute), false, ending{outcome: protocol.Failed, text: "bad input", after: time.Minute}},
+		"reject":                {Reject(failure), false, ending{outcome: protocol.Rejected, text: "bad input"}},
+		"reject nil":            {Reject(nil), false, ending{outcome: protocol.Rejected, text: "rejected"}},
+		"wrapped reject":        {fmt.Errorf("parse: %w", Reject(failure)), false, ending{outcome: protocol.Rejected, text: "parse: bad input"}},
+		"reject at shutdown":    {Reject(failure), true, ending{outcome: protocol.Rejected, text: "bad input"}},
+		"cancelled":             {context.Canceled, false, ending{outcome: protocol.Failed, text: "context canceled"}},
+		"cancelled at shutdown": {context.Canceled, true, ending{outcome: protocol.Cancelled, text: "context canceled"}},
+	} {
+		ctx, cancel := context.WithCancelCause(t.Context())
+		if tc.stopping {
+			cancel(errShutdown)
+		}
+		if got := outcomeOf(ctx, tc.err); got != tc.want {
+			t.Errorf("%s: got %+v, want %+v", name, got, tc.want)
+		}
+		cancel(nil)
+	}
+}
