@@ -111,6 +111,14 @@ channels:
     messages:
       question: {$ref: "#/components/messages/claimsRequest"}
       claims: {$ref: "#/components/messages/claims"}
+  revalidate:
+    address: wb.v1.revalidate.{shard}
+    description: A worker checks whether deliveries are still assigned to it.
+    parameters:
+      shard: {description: "The shard in the deliveries' reply subjects."}
+    messages:
+      request: {payload: {$ref: "#/components/schemas/RevalidateRequest"}}
+      reply: {payload: {$ref: "#/components/schemas/RevalidateReply"}}
   deliver:
     address: wb.v1.deliver.{user}.{subscription}
     description: >-
@@ -235,6 +243,13 @@ operations:
     reply:
       channel: {$ref: "#/channels/claims"}
       messages: [{$ref: "#/channels/claims/messages/claims"}]
+  revalidate:
+    action: send
+    channel: {$ref: "#/channels/revalidate"}
+    messages: [{$ref: "#/channels/revalidate/messages/request"}]
+    reply:
+      channel: {$ref: "#/channels/revalidate"}
+      messages: [{$ref: "#/channels/revalidate/messages/reply"}]
   handle:
     action: receive
     channel: {$ref: "#/channels/deliver"}
@@ -583,6 +598,20 @@ components:
         shards: {type: integer, description: "The number of router shards."}
         time_ms: {type: integer, description: "The router's clock, in milliseconds since 1970."}
 
+    RevalidateRequest:
+      type: object
+      required: [worker_id, tokens]
+      properties:
+        worker_id: {type: string}
+        tokens: {type: array, items: {type: string}}
+
+    RevalidateReply:
+      type: object
+      description: A token in neither list is undecided; repeat the request.
+      properties:
+        valid: {type: array, items: {type: string}, description: Tokens of deliveries that are assigned to the worker.}
+        revoked: {type: array, items: {type: string}, description: Tokens of deliveries that the worker must abandon.}
+
     ClaimsRequest:
       type: object
       required: [lane, epoch]
@@ -609,7 +638,7 @@ components:
     Outcome:
       type: string
       description: Any other is incomplete, timeout and vanished too.
-      examples: [acknowledged, failed, rejected, cancelled, pending, delivered, expired]
+      examples: [acknowledged, failed, rejected, cancelled, revoked, pending, delivered, expired]
 
     DeliveryHeaders:
       description: Beside the publisher's own.

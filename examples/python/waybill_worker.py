@@ -34,6 +34,7 @@ import nats.errors
 log = logging.getLogger("waybill")
 
 REQUEST_S = 10  # the limit of each request
+LEASE_S = 5  # how long a revalidation reply remains usable
 MINUTE = 60  # how long an outcome is remembered
 ERROR_BYTES = 8192  # the mesh keeps no more of an error
 LOST = (nats.errors.Error, asyncio.TimeoutError, OSError)  # what the client raises when it could not say it now
@@ -90,6 +91,7 @@ class Delivery:
 class Running:
     task: asyncio.Task = None
     expired: bool = False  # stopped for its time limit
+    revoked: bool = False  # no longer assigned to this worker
     handed_back: bool = False  # already answered cancelled: what it says now is of no use
 
 
@@ -271,6 +273,8 @@ class Mesh:
     async def _keep_alive(self):
         while True:
             await asyncio.sleep(self.keepalive_s)
+            for reply, run in self.running.items():
+                self._spawn(self._cancel_if_revoked(reply, run))
             await self._send_keepalive()
 
     async def _send_keepalive(self):
@@ -349,6 +353,26 @@ class Mesh:
         self.epochs[lane] = epoch
         return True
 
+    async def _revalidate(self, reply):
+        """Returns True if the delivery is assigned to this worker, False if it is revoked, None if undecided."""
+        shard, token = reply.split(".")[3:]
+        request = {"worker_id": self.worker_id, "tokens": [token]}
+        for _ in range(5):
+            sent = time.time()
+            with contextlib.suppress(WaybillError):
+                result = await self._request(f"wb.v1.revalidate.{shard}", json.dumps(request).encode())
+                if result.get("revoked"):
+                    return False
+                if result.get("valid") and time.time() - sent < LEASE_S:
+                    return True
+            await asyncio.sleep(1)
+        return None
+
+    async def _cancel_if_revoked(self, reply, run):
+        if await self._revalidate(reply) is False and self.running.get(reply) is run and not run.revoked:
+            run.revoked = True
+            run.task.cancel()
+
     async def _run(self, ref, reply, run, delivery):
         def expire():
             run.expired = True
@@ -356,7 +380,10 @@ class Mesh:
 
         limit = asyncio.get_running_loop().call_later((delivery.timeout_ms or 1800000) / 1000, expire)
         try:
-            await self.handlers[ref](delivery)
+            if await self._revalidate(reply):
+                await self.handlers[ref](delivery)
+            else:
+                run.revoked = True
             outcome = "acknowledged", "", 0
         except Reject as e:
             outcome = "rejected", str(e), 0
@@ -372,7 +399,10 @@ class Mesh:
         finally:
             self.slots[ref] += 1  # before the outcome is said, since that brings the next delivery
             limit.cancel()
-        if not run.handed_back:
+        if run.revoked:
+            self.running.pop(reply, None)
+            await self._say(reply, Finished(0, "revoked", "", 0))
+        elif not run.handed_back:
             await self._finish(reply, *outcome)
 
     async def _finish(self, reply, outcome, error="", retry_after_ms=0):

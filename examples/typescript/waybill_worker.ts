@@ -8,6 +8,7 @@ import {
 } from "@nats-io/transport-node";
 
 const answerTime = 10_000; // ms, for every request
+const leaseTime = 5000; // ms, how long a revalidation reply remains usable
 const remember = 60_000; // ms, outcomes
 const maxError = 8 << 10; // bytes, of an error's text
 
@@ -22,7 +23,7 @@ export class WaybillError extends Error {
 export class Reject extends Error {}
 
 // Delivery is one attempt at one message, or a call of a function, without id. Its signal aborts at the time limit,
-// and when the worker shuts down and does not wait any longer.
+// when the delivery is revoked, and when the worker shuts down and does not wait any longer.
 export interface Delivery {
   id: string;
   attempt: number;
@@ -233,7 +234,12 @@ export class Mesh {
     for (const s of this.subscriptions.values()) {
       if (s.refused) throw new WaybillError(s.refused.code, s.refused.message);
     }
-    this.beat = setInterval(() => void this.sayAlive().catch(() => undefined), this.keepaliveMs);
+    this.beat = setInterval(() => {
+      void this.sayAlive().catch(() => undefined);
+      for (const [reply, run] of this.running) {
+        void this.revalidate(reply).then((valid) => valid === false && this.running.has(reply) && run.abort.abort(revoked));
+      }
+    }, this.keepaliveMs);
   }
 
   // hello declares everything, one declaration after another.
@@ -337,11 +343,28 @@ export class Mesh {
     return false;
   }
 
+  // revalidate returns true if the delivery is assigned to this worker, false if it is
+  // revoked, and undefined if that is undecided.
+  private async revalidate(reply: string): Promise<boolean | undefined> {
+    const { lane, token } = laneAndToken(reply);
+    const request = JSON.stringify({ worker_id: this.workerId, tokens: [token] });
+    for (let i = 0; i < 5; i++) {
+      const sent = Date.now();
+      const result = await this.request<{ valid?: string[]; revoked?: string[] }>(`wb.v1.revalidate.${lane}`, request).catch(() => undefined);
+      if (result?.revoked?.length) return false;
+      if (result?.valid?.length && Date.now() - sent < leaseTime) return true;
+      await pause(1000);
+    }
+    return undefined;
+  }
+
   private async run(s: Subscription, m: Msg, reply: string, run: Running): Promise<void> {
     const { signal } = run.abort;
     const timer = timeLimit(m, run.abort);
     let outcome = "acknowledged", text = "";
     try {
+      if (!(await this.revalidate(reply))) run.abort.abort(revoked);
+      signal.throwIfAborted();
       await s.handler(deliveryOf(m, signal));
     } catch (e) {
       text = textOf(e);
@@ -350,7 +373,10 @@ export class Mesh {
       clearTimeout(timer);
     }
     s.room++; // before the outcome is said, since that brings the next delivery
-    if (!run.handedBack) this.finish(reply, outcome, text);
+    if (run.handedBack) return;
+    if (signal.reason !== revoked) return this.finish(reply, outcome, text);
+    this.running.delete(reply);
+    this.tell(reply, { outcome: "revoked", text: "", at: 0, sent: false });
   }
 
   private finish(reply: string, outcome: string, text: string) {
@@ -424,6 +450,7 @@ export class Mesh {
   }
 }
 
+const revoked = new Error("the delivery is no longer assigned to this worker");
 const shutdown = new Error("the worker is shutting down");
 
 // guard wraps a request callback so that it drops requests with a reserved or oversized reply subject.

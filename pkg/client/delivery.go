@@ -27,6 +27,9 @@ import (
 // ctx is cancelled at the delivery's time limit and when the worker shuts down.
 // A handler that then returns ctx's error hands its message back: at shutdown
 // it costs the message no try.
+//
+// ctx is also cancelled when the delivery is revoked, for example because it was
+// reassigned while this process was paused. The handler's result is then ignored.
 type Handler func(ctx context.Context, d *Delivery) error
 
 // Delivery is one attempt at one message.
@@ -51,6 +54,8 @@ type Delivery struct {
 	limit     time.Duration
 	uncounted atomic.Bool // it no longer counts in the worker's pool
 	watched   watched     // of the overseer alone
+
+	assignment assignment
 }
 
 func newDelivery(spec *protocol.SubscriptionSpec, msg *nats.Msg, j *job) *Delivery {

@@ -48,6 +48,17 @@ func (o *overseer) remove(d *Delivery) {
 	o.unlink(d)
 }
 
+// running returns the deliveries whose handlers are running and have not timed out.
+func (o *overseer) running() []*Delivery {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	var all []*Delivery
+	for d := o.first; d != nil; d = d.watched.next {
+		all = append(all, d)
+	}
+	return all
+}
+
 func (o *overseer) unlink(d *Delivery) {
 	prev, next := d.watched.prev, d.watched.next
 	switch {

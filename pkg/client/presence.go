@@ -43,6 +43,8 @@ type presence struct {
 	memory *memory
 	outbox *outbox
 
+	revalidator *revalidator // set by start
+
 	// talking holds a token while a Hello is under way: the registry sees one
 	// declaration after another.
 	talking chan struct{}
@@ -262,6 +264,7 @@ func (p *presence) start() error {
 		return nil
 	}
 	p.inbox, p.outbox = p.c.nc.NewInbox(), newOutbox(p.c.nc)
+	p.revalidator = newRevalidator(p)
 	for subject, handler := range map[string]nats.MsgHandler{
 		p.inbox: p.keepaliveAnswered,
 		protocol.WorkerSubject(p.id, protocol.VerbProbe):  func(m *nats.Msg) { p.respond(m, nil) },
@@ -275,6 +278,8 @@ func (p *presence) start() error {
 	p.stop = cancel
 	p.ending.Go(func() { p.loop(ctx) })
 	p.ending.Go(func() { p.outbox.run(ctx) })
+	p.ending.Go(func() { p.revalidator.lease.run(ctx, p.c.nc, p.revalidator.wakeup) })
+	p.ending.Go(func() { p.revalidator.run(ctx) })
 	p.started = true
 	return nil
 }
@@ -549,6 +554,9 @@ func (p *presence) warn(warnings []string) {
 func (p *presence) lost() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.started {
+		p.revalidator.lease.expire()
+	}
 	for _, w := range p.workers {
 		w.ready.shut()
 	}

@@ -230,6 +230,12 @@ func (w *Worker) begin(key, lane string, o owner) *job {
 
 // submit has a delivery handled, or hands it back.
 func (w *Worker) submit(d *Delivery) {
+	d.assignment.worker, d.assignment.term = w, w.c.presence.revalidator.lease.term()
+	w.enqueue(d)
+}
+
+// enqueue adds d to the pool, or requeues it if the worker is stopping.
+func (w *Worker) enqueue(d *Delivery) {
 	if w.draining.Load() || !w.pool.submit(d) {
 		w.c.presence.settle(d.job, handedBack(errShutdown.Error()))
 	}
@@ -237,6 +243,10 @@ func (w *Worker) submit(d *Delivery) {
 
 // run handles a delivery on a goroutine of the pool.
 func (w *Worker) run(d *Delivery) {
+	if !w.c.presence.revalidator.admit(d) {
+		w.pool.uncount(false)
+		return
+	}
 	defer w.uncount(d, false)
 	if d.overdue() {
 		w.missed(d)
@@ -245,11 +255,16 @@ func (w *Worker) run(d *Delivery) {
 	ctx, span := w.traceHandler(d)
 	ctx, cancel := d.within(ctx)
 	defer cancel()
+	d.assignment.cancel = cancel
 	w.overseer.add(ctx, d)
 	defer w.overseer.remove(d)
 	end := ending{outcome: protocol.Failed, text: "the handler ended its goroutine (runtime.Goexit)"}
 	defer func() {
 		endHandler(span, end)
+		if d.assignment.ended.Swap(true) {
+			w.c.presence.revalidator.discard(d)
+			return
+		}
 		w.c.presence.settle(d.job, end)
 	}()
 	err := guarded(func() error { return w.handler(ctx, d) })
@@ -296,6 +311,9 @@ func (w *Worker) drain(ctx context.Context) error {
 		}
 		w.pool.close()
 		w.drainErr = w.finish(ctx)
+		if r := w.c.presence.revalidator; r != nil {
+			r.abandon(w)
+		}
 		w.mu.Lock()
 		sub := w.sub
 		w.mu.Unlock()

@@ -38,3 +38,7 @@ const (
 	MaxErrorText      = 8 << 10 // bytes of error text kept; cut at a rune
 	MaxDedupID        = 512
 )
+
+// SuspectThreshold is the number of lost workers after which a message is suspected
+// of crashing them. A worker receives one suspect at a time.
+const SuspectThreshold = 3

@@ -9,6 +9,7 @@ const (
 	Failed       Outcome = "failed"       // try again after a delay, dead-letter when the budget is spent
 	Rejected     Outcome = "rejected"     // the message can never succeed; dead-letter at once
 	Cancelled    Outcome = "cancelled"    // a worker that shuts down hands the delivery back unspent
+	Revoked      Outcome = "revoked"      // abandoned after revalidation; only counted as superseded
 )
 
 // Outcomes that are none of finished work, as any unknown one: the delivery is

@@ -43,6 +43,9 @@ const (
 	// deliveries in frames.
 	SubjectOutcome = Prefix + "outcome."
 	OutcomeFrame   = "frame"
+	// SubjectRevalidate is followed by <shard>. The shard's owner replies to a
+	// RevalidateRequest with a RevalidateReply.
+	SubjectRevalidate = Prefix + "revalidate."
 	// SubjectKeepalive is followed by <worker id>; a Keepalive every
 	// KeepaliveInterval, to the registry and every router.
 	SubjectKeepalive = Prefix + "keepalive."

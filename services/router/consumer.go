@@ -18,6 +18,7 @@ type worker struct {
 	told     ledger.Worker // the same, for the log
 	held     atomic.Int64  // deliveries in its hands, over all lanes
 	seen     atomic.Int64  // its last sign of life
+	suspect  suspectSlot
 }
 
 // consumer is a subscription as a lane dispatches to it.

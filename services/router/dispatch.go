@@ -104,7 +104,7 @@ func (l *lane) deliverNext(q *queue) bool {
 		return false
 	}
 	l.takeNext(q, e)
-	l.deliver(l.begin(e, q, c), m)
+	l.deliver(e, c, m)
 	return true
 }
 
@@ -214,6 +214,9 @@ func (l *lane) begin(e *broker.Entry, q *queue, c *consumer) *delivery {
 		l.deadlines[c.timeout] = limit
 	}
 	limit.add(d)
+	if isSuspect(e) {
+		l.quarantine.track(l, e, c.worker)
+	}
 	return d
 }
 
@@ -284,8 +287,12 @@ func (o *outgoing) own(i int, name, value string) {
 	o.header[name] = o.values[i : i+1 : i+1]
 }
 
-// deliver sends d's message to its worker.
-func (l *lane) deliver(d *delivery, m *broker.Message) {
+// deliver sends e to c's worker, unless the quarantine defers it.
+func (l *lane) deliver(e *broker.Entry, c *consumer, m *broker.Message) {
+	if isSuspect(e) && !l.quarantine.admit(l, e, c) {
+		return
+	}
+	d := l.begin(e, c.q, c)
 	if d.c.frames != "" {
 		l.frames.add(l, d, m)
 		return

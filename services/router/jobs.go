@@ -174,7 +174,7 @@ func (l *lane) deliverJob(q *queue) bool {
 	c := n.pick(l.now)
 	l.takeNext(q, first)
 	if c != nil && n.size == 0 {
-		l.deliver(l.begin(first, q, c), m)
+		l.deliver(first, c, m)
 		return true
 	}
 	first.Slot = nil // its body is read again when its turn comes
@@ -200,7 +200,7 @@ func (l *lane) deliverAside(q *queue, n *line, c *consumer) bool {
 	n.pop()
 	q.jobs.counted(n)
 	l.takenAhead(q, e)
-	l.deliver(l.begin(e, q, c), m)
+	l.deliver(e, c, m)
 	return true
 }
 

@@ -70,6 +70,7 @@ type lane struct {
 	takeover   takeover
 	audits     audits
 	late       late
+	quarantine quarantine
 	strangers  strangers
 	blocks     blocks
 	// diversionsEnded: there is nothing left of the last owner's.
@@ -111,6 +112,7 @@ func newLane(s *Service, at *slot) *lane {
 		deadlines:  make(map[int64]*deadlines),
 		handedBack: make(map[ledger.Key]uint16),
 		topics:     make(map[string]*topic),
+		quarantine: newQuarantine(),
 		pauses:     entryHeap{byDue: true},
 		out:        outgoing{header: make(nats.Header, 16)},
 	}
@@ -210,6 +212,7 @@ func (l *lane) Tick(now time.Time) time.Time {
 	l.blocks.tick(l)
 	l.verdicts.tick(l)
 	l.moves.tick(l)
+	l.quarantine.tick(l)
 	more := l.dispatch()
 	l.flushCounts()
 	l.publishGauges()
@@ -244,7 +247,7 @@ func (l *lane) nextTick() int64 {
 		next = min(next, l.stalledUntil)
 	}
 	next = min(next, l.closedNext(), l.bindings.next(l), l.takeover.next(l), l.audits.next(l), l.verdicts.next(l))
-	next = min(next, l.late.next(l), l.blocks.next(l), l.strangers.next(l), l.moves.next(l))
+	next = min(next, l.late.next(l), l.blocks.next(l), l.strangers.next(l), l.moves.next(l), l.quarantine.next(l))
 	return max(0, next-l.now)
 }
 

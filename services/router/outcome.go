@@ -127,6 +127,8 @@ func (l *lane) conclude(t token, end conclusion) {
 	}
 	d, inHand := e.Slot.(*delivery)
 	switch {
+	case end.outcome == protocol.Revoked:
+		l.superseded(e) // another worker may hold the same token
 	case inHand && d.stage == overdue && t.turn == l.turnOf(e):
 		l.superseded(e)
 		l.late.end(l, d)

@@ -276,6 +276,7 @@ func (s *Service) listen(context.Context) error {
 		{"settings", protocol.SubjectSettingsChanged, s.settingsChanged},
 		{"config", protocol.SubjectConfigChanged, s.definitions.changed},
 		{"load", protocol.SubjectLoad, s.peers.heard},
+		{"suspects", subjectSuspect, suspectAnnouncements(s)},
 	} {
 		if _, err := s.mesh.Raw(sub.name, sub.subject, "", sub.handle); err != nil {
 			return err

@@ -45,7 +45,7 @@ func (l *lane) deliverWanted(q *queue) bool {
 		}
 		q.withdraw(e)
 		l.takenAhead(q, e)
-		l.deliver(l.begin(e, q, c), m)
+		l.deliver(e, c, m)
 		return true
 	}
 	e := q.ready.peek()
@@ -71,7 +71,7 @@ func (l *lane) deliverTo(q *queue, e *broker.Entry, m *broker.Message, t takers)
 	l.takeNext(q, e)
 	switch {
 	case c != nil:
-		l.deliver(l.begin(e, q, c), m)
+		l.deliver(e, c, m)
 	case t == 0:
 		l.leaveOut(e, q)
 	default:
@@ -107,7 +107,7 @@ func (q *queue) sidelined(now int64) (*sideline, *consumer) {
 // withdraw takes e out of what is deliverable; false if it is not there.
 func (q *queue) withdraw(e *broker.Entry) bool {
 	return q.ready.remove(e) || slices.ContainsFunc(q.aside, func(s *sideline) bool { return s.remove(e) }) ||
-		q.jobs != nil && q.jobs.withdraw(e)
+		q.jobs != nil && q.jobs.withdraw(e) || isSuspect(e) && q.lane.quarantine.remove(q, e)
 }
 
 // unsideline puts everything back, to be looked at anew.
@@ -118,6 +118,9 @@ func (q *queue) unsideline() {
 		}
 	}
 	q.aside = nil
+	if q.lane != nil {
+		q.lane.quarantine.requeue(q)
+	}
 	if q.jobs != nil {
 		q.jobs.rejoin(&q.ready)
 	}

@@ -161,6 +161,7 @@ func (o *openLane) open(ctx context.Context) error {
 		serve(o, protocol.VerbAudit, o.audit),
 		serve(o, protocol.VerbEntry, o.entry),
 		o.serveLetters(),
+		serveRevalidation(o),
 	)
 	if err != nil {
 		o.drain(ctx)

@@ -242,18 +242,22 @@ func passing(t *testing.T, m *harness.Mesh) {
 // letter in the end, at its first attempt, and its neighbours are handled.
 func crashes(t *testing.T, m *harness.Mesh) {
 	c := m.Connect()
-	spec := harness.WorkerSpec{URL: m.URL, Execution: kinds[0].execution(), Route: "deadly", Concurrency: 2}
+	spec := harness.WorkerSpec{URL: m.URL, Route: "deadly", Concurrency: 2}
 	deadly := map[string]kind{}
-	for n, k := range kinds {
+	for _, k := range kinds {
 		deadly[publish(t, c, client.Queue(k.execution(), spec.Route), harness.Hold).MessageID] = k
-		if n > 0 {
-			spec.Also = append(spec.Also, k.execution())
-		}
 	}
-	heir := harness.StartWorker(t, spec)
+	startWorkers := func() (workers []*harness.Worker) { // one per broker: a worker receives one suspect at a time
+		for _, k := range kinds {
+			spec.Execution = k.execution()
+			workers = append(workers, harness.StartWorker(t, spec))
+		}
+		return workers
+	}
+	next := startWorkers()
 	for n := range protocol.MaxVanished {
-		w := heir
-		for range kinds {
+		workers := next
+		for _, w := range workers {
 			if e := w.Delivery(); deadly[e.ID].name == "" || e.Attempt != 1 {
 				t.Errorf("worker %d has %+v", n, e)
 			}
@@ -266,8 +270,10 @@ func crashes(t *testing.T, m *harness.Mesh) {
 				return m.Queue(k.execution(), spec.Route).Counters[protocol.CountAcknowledged] == uint64(n+1)
 			})
 		}
-		heir = harness.StartWorker(t, spec)
-		w.Kill()
+		next = startWorkers()
+		for _, w := range workers {
+			w.Kill()
+		}
 	}
 	for id, k := range deadly {
 		if letter := deadLetter(t, m, scope.ScopedName(k.execution(), spec.Route), id); letter.Reason != protocol.ReasonVanished || letter.Attempts != 1 {

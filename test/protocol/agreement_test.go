@@ -42,6 +42,7 @@ var internal = map[string]bool{
 // described are the documents that programs exchange with the mesh: each has a
 // schema of its name.
 var described = []any{
+	protocol.RevalidateRequest{}, protocol.RevalidateReply{},
 	protocol.Bye{}, protocol.Claims{}, protocol.ClaimsRequest{}, protocol.Empty{}, protocol.Error{}, protocol.FinishedWork{}, protocol.FunctionSpec{},
 	protocol.Hello{}, protocol.Keepalive{}, protocol.KeepaliveReply{}, protocol.PublishAck{}, protocol.RefusedSubscription{},
 	protocol.ShardInfo{}, protocol.Registered{}, protocol.RegisteredSubscription{}, protocol.SubscriptionSpec{},
@@ -145,6 +146,7 @@ func TestSubjectsAgree(t *testing.T) {
 	program := []string{
 		"SubjectShard", "SubjectShardInfo",
 		"SubjectPublishQueue", "SubjectPublishTopic", "SubjectPublishJob", "SubjectDefine", "SubjectFunction", "SubjectDeliver", "SubjectOutcome", "SubjectKeepalive", "SubjectWorker", "SubjectHello", "SubjectBye",
+		"SubjectRevalidate",
 	}
 	used := map[string]bool{}
 	for _, channel := range object(t, asyncAPI(t), "channels") {

@@ -43,6 +43,8 @@ type standIn struct {
 	byes    chan protocol.Bye
 	beats   chan *nats.Msg
 	publish func(m *nats.Msg)
+
+	revoked sync.Map // tokens that fail revalidation
 }
 
 func startStandIn(t testing.TB) *standIn {
@@ -76,6 +78,7 @@ func (s *standIn) listen() {
 	s.server, s.nc = srv, nc
 	s.t.Cleanup(func() { nc.Close(); srv.Shutdown(); srv.WaitForShutdown() })
 	s.on(protocol.SubjectHello, s.hello)
+	s.on(protocol.SubjectRevalidate+"*", s.revalidate)
 	s.on(protocol.SubjectBye, func(m *nats.Msg) {
 		var b protocol.Bye
 		s.decode(m, &b)

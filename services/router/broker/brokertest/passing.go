@@ -21,6 +21,8 @@ var passing = []testCase{
 	{"TopicOneTry", (*suite).topicOneTry},
 	{"TopicNoLetters", (*suite).topicNoLetters},
 	{"TopicFiltered", (*suite).topicFiltered},
+	{"PoisonMessage", (*suite).poisonMessage},
+	{"Revalidation", (*suite).revalidation},
 	{"TopicRefused", (*suite).topicRefused},
 }
 
@@ -28,6 +30,7 @@ var passing = []testCase{
 var passingAlone = []testCase{
 	{"TopicSevered", (*suite).topicSevered},
 	{"TopicAfterRestart", (*suite).topicAfterRestart},
+	{"RevalidationKeepsOnlyCopy", (*suite).revalidationKeepsOnlyCopy},
 }
 
 // RunPassing runs the tests of a broker that has topics only.

@@ -65,6 +65,8 @@ var together = []testCase{
 	{"NobodyThere", (*suite).nobodyThere},
 	{"LateListener", (*suite).lateListener},
 	{"Vanished", (*suite).vanished},
+	{"PoisonMessage", (*suite).poisonMessage},
+	{"Revalidation", (*suite).revalidation},
 	{"FirstOutcomeCounts", (*suite).firstOutcome},
 	{"DeadLetter", (*suite).deadLetter},
 	{"Redrive", (*suite).redrive},

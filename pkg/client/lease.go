@@ -1,0 +1,109 @@
+package client
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// leaseTTL is well below protocol.WorkerSilence, after which the routers
+	// reassign a worker's deliveries.
+	leaseTTL     = 5 * time.Second
+	leaseRenewal = time.Second
+)
+
+// lease tracks whether the client has been in continuous contact with NATS. Each
+// uninterrupted period is a term. A delivery received in an earlier term may have
+// waited in a buffer while it was reassigned.
+type lease struct {
+	state  atomic.Pointer[leaseState]
+	wakeup chan struct{}
+}
+
+type leaseState struct {
+	term    uint64
+	renewed time.Time // start of the last successful round trip
+}
+
+// leaseConn is the part of nats.Conn that renews a lease.
+type leaseConn interface {
+	FlushWithContext(ctx context.Context) error
+	Barrier(f func()) error
+}
+
+func newLease() *lease {
+	l := &lease{wakeup: make(chan struct{}, 1)}
+	l.state.Store(&leaseState{renewed: time.Now()})
+	return l
+}
+
+// isFresh checks the wall clock too, because the monotonic clock stops while the
+// machine is suspended.
+func (s *leaseState) isFresh() bool {
+	now := time.Now()
+	return now.Sub(s.renewed) < leaseTTL && now.Unix()-s.renewed.Unix() <= int64(leaseTTL/time.Second)
+}
+
+func (l *lease) term() uint64 { return l.state.Load().term }
+
+// covers reports whether term is the current term and has not expired.
+func (l *lease) covers(term uint64) bool {
+	s := l.state.Load()
+	return s.term == term && s.isFresh()
+}
+
+// expire ends the current term.
+func (l *lease) expire() {
+	for {
+		if s := l.state.Load(); l.state.CompareAndSwap(s, &leaseState{term: s.term}) {
+			return
+		}
+	}
+}
+
+// run renews the lease until ctx ends, and signals renewed after each renewal.
+func (l *lease) run(ctx context.Context, nc leaseConn, renewed chan<- struct{}) {
+	tick := time.NewTicker(leaseRenewal)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		case <-l.wakeup:
+		}
+		if l.renew(ctx, nc) {
+			trySignal(renewed)
+		}
+	}
+}
+
+// renew makes one round trip. It starts a new term if the lease had expired.
+func (l *lease) renew(ctx context.Context, nc leaseConn) bool {
+	ctx, cancel := context.WithTimeout(ctx, leaseTTL)
+	defer cancel()
+	previous := l.state.Load()
+	next := &leaseState{term: previous.term, renewed: time.Now()}
+	if nc.FlushWithContext(ctx) != nil {
+		return false
+	}
+	if !previous.isFresh() {
+		// The flush has only moved buffered deliveries to their subscriptions.
+		// Wait until they have been received under the old term.
+		received := make(chan struct{})
+		if nc.Barrier(func() { close(received) }) != nil || !waitFor(ctx, received, leaseTTL) {
+			return false
+		}
+		next.term++
+	}
+	return l.state.CompareAndSwap(previous, next)
+}
+
+// trySignal wakes the receiver of c unless a signal is already pending.
+func trySignal(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

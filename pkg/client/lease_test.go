@@ -1,0 +1,61 @@
+package client
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// fakeLeaseConn calls its hooks, if set, during the two steps of a renewal.
+type fakeLeaseConn struct{ onFlush, onBarrier func() }
+
+func (c fakeLeaseConn) FlushWithContext(context.Context) error {
+	if c.onFlush != nil {
+		c.onFlush()
+	}
+	return nil
+}
+
+func (c fakeLeaseConn) Barrier(f func()) error {
+	if c.onBarrier != nil {
+		c.onBarrier()
+	}
+	f()
+	return nil
+}
+
+func TestLease_RenewalKeepsTerm(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLease()
+		term := l.term()
+		go l.run(t.Context(), fakeLeaseConn{}, nil)
+		<-time.After(time.Minute)
+		if !l.covers(term) {
+			t.Error("covers() = false after regular renewals, want true")
+		}
+	})
+}
+
+func TestLease_InterruptionEndsTerm(t *testing.T) {
+	freeze := func() { <-time.After(leaseTTL) }
+	for name, interrupt := range map[string]func(ctx context.Context, l *lease){
+		"pause":                     func(context.Context, *lease) { freeze() },
+		"disconnect":                func(_ context.Context, l *lease) { l.expire() },
+		"pause during renewal":      func(ctx context.Context, l *lease) { l.renew(ctx, fakeLeaseConn{onFlush: freeze}) },
+		"disconnect during renewal": func(ctx context.Context, l *lease) { l.renew(ctx, fakeLeaseConn{onFlush: l.expire}) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			l := newLease()
+			interrupt(t.Context(), l)
+			if l.covers(l.term()) {
+				t.Errorf("%s: covers() = true before renewal, want false", name)
+			}
+			buffered := l.term() + 1 // a delivery that the renewal does not wait for gets the new term
+			l.renew(t.Context(), fakeLeaseConn{onBarrier: func() { buffered = l.term() }})
+			if l.covers(buffered) || !l.covers(l.term()) {
+				t.Errorf("%s: covers(buffered) = %v, covers(new) = %v; want false, true", name, l.covers(buffered), l.covers(l.term()))
+			}
+		})
+	}
+}

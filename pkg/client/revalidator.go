@@ -1,0 +1,181 @@
+package client
+
+import (
+	"context"
+	"encoding/json"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+const (
+	// revalidateInterval is how often a running handler's delivery is checked.
+	revalidateInterval = 5 * time.Second
+	revalidateBatch    = 1024 // tokens per request
+)
+
+// assignment is the revalidation state of one delivery.
+type assignment struct {
+	worker  *Worker
+	term    uint64             // lease term in which the delivery was received or last confirmed
+	checkAt time.Time          // next periodic check; zero until the revalidator first finds the handler
+	cancel  context.CancelFunc // cancels the handler; nil until it starts
+	ended   atomic.Bool        // set by the handler's return or by revocation, whichever is first
+}
+
+// revalidator confirms with the shard owners that deliveries are still assigned to
+// this client. It defers the deliveries that the lease does not cover and cancels
+// the handlers of revoked deliveries.
+type revalidator struct {
+	p      *presence
+	lease  *lease
+	wakeup chan struct{}
+
+	mu       sync.Mutex
+	deferred map[*Delivery]struct{}
+}
+
+func newRevalidator(p *presence) *revalidator {
+	return &revalidator{p: p, lease: newLease(), wakeup: make(chan struct{}, 1), deferred: make(map[*Delivery]struct{})}
+}
+
+// admit reports whether d's handler may start. If not, d is submitted again once
+// it has been confirmed.
+func (r *revalidator) admit(d *Delivery) bool {
+	if r.lease.covers(d.assignment.term) {
+		return true
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.deferred[d] = struct{}{}
+	trySignal(r.lease.wakeup)
+	return false
+}
+
+// abandon drops the deferred deliveries of a stopping worker. It does not requeue
+// them, because another worker may hold the same token by now.
+func (r *revalidator) abandon(w *Worker) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for d := range r.deferred {
+		if d.assignment.worker == w {
+			delete(r.deferred, d)
+			r.p.memory.drop(d.job)
+		}
+	}
+}
+
+// run checks the due deliveries after each lease renewal, until ctx ends.
+func (r *revalidator) run(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-r.wakeup:
+		}
+		term := r.lease.term()
+		var requests sync.WaitGroup
+		for shard, deliveries := range r.due(term) {
+			for batch := range slices.Chunk(deliveries, revalidateBatch) {
+				requests.Go(func() { r.check(ctx, shard, term, batch) })
+			}
+		}
+		requests.Wait()
+	}
+}
+
+// due returns the deliveries that need a check, by shard.
+func (r *revalidator) due(term uint64) map[string][]*Delivery {
+	var workers []*Worker
+	r.p.locked(func() { workers = slices.Collect(maps.Values(r.p.subscriptions)) })
+	due, now := make(map[string][]*Delivery), time.Now()
+	for _, w := range workers {
+		for _, d := range w.overseer.running() {
+			a := &d.assignment
+			if a.checkAt.IsZero() {
+				a.checkAt = now.Add(revalidateInterval)
+			}
+			if !a.ended.Load() && (a.term != term || !now.Before(a.checkAt)) {
+				due[d.job.lane] = append(due[d.job.lane], d)
+			}
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for d := range r.deferred {
+		due[d.job.lane] = append(due[d.job.lane], d)
+	}
+	return due
+}
+
+// check revalidates deliveries of one shard. Undecided deliveries remain due.
+func (r *revalidator) check(ctx context.Context, shard string, term uint64, deliveries []*Delivery) {
+	tokens := make([]string, len(deliveries))
+	for i, d := range deliveries {
+		tokens[i] = lastToken(d.job.key)
+	}
+	reply, err := r.request(ctx, shard, tokens)
+	if err != nil {
+		r.p.c.log.Debug("failed to revalidate deliveries", "shard", shard, "error", err)
+		return
+	}
+	for i, d := range deliveries {
+		switch {
+		case slices.Contains(reply.Valid, tokens[i]):
+			d.assignment.term, d.assignment.checkAt = term, time.Now().Add(revalidateInterval)
+			if r.takeDeferred(d) {
+				d.limitTo(d.limit.Milliseconds()) // a new shard owner restarts the timeout too
+				d.assignment.worker.enqueue(d)
+			}
+		case slices.Contains(reply.Revoked, tokens[i]):
+			r.revoke(d)
+		}
+	}
+}
+
+func (r *revalidator) request(ctx context.Context, shard string, tokens []string) (protocol.RevalidateReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, leaseTTL)
+	defer cancel()
+	var reply protocol.RevalidateReply
+	body, err := json.Marshal(protocol.RevalidateRequest{WorkerID: r.p.id, Tokens: tokens})
+	if err != nil {
+		return reply, err
+	}
+	msg, err := r.p.c.request(ctx, &nats.Msg{Subject: protocol.SubjectRevalidate + shard, Data: body})
+	if err == nil {
+		err = json.Unmarshal(msg.Data, &reply)
+	}
+	return reply, err
+}
+
+// takeDeferred removes d from the deferred deliveries and reports whether it was one.
+func (r *revalidator) takeDeferred(d *Delivery) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	_, found := r.deferred[d]
+	delete(r.deferred, d)
+	return found
+}
+
+// revoke discards d if it is deferred and cancels its handler if it is running.
+func (r *revalidator) revoke(d *Delivery) {
+	switch a := &d.assignment; {
+	case r.takeDeferred(d):
+		r.discard(d)
+	case a.cancel != nil && !a.ended.Swap(true):
+		r.p.c.log.Warn("cancelling the handler of a revoked delivery", "message_id", d.ID, "queue", a.worker.source())
+		a.cancel()
+	}
+}
+
+// discard reports d as revoked and deletes its token, which a new delivery may reuse.
+func (r *revalidator) discard(d *Delivery) {
+	r.p.memory.drop(d.job)
+	r.p.tell(&job{key: d.job.key, lane: d.job.lane, ending: ending{outcome: protocol.Revoked}})
+}

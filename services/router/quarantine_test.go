@@ -1,0 +1,42 @@
+package router_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func TestQuarantine_SharesReservationsBetweenRouters(t *testing.T) {
+	t.Parallel()
+	const subject = protocol.SubjectEvent + "router.suspect"
+	f := newFixture(t)
+	f.deciding(func(i protocol.DecideItem) protocol.Decision {
+		return protocol.Decision{Verdict: protocol.VerdictReturn, Attempt: i.Attempt, Vanished: protocol.SuspectThreshold}
+	})
+	f.router("a", nil)
+	announcements, err := f.nc.SubscribeSync(subject)
+	f.must(err)
+	p := f.program(queueOf("r"), nil)
+	f.published("r")
+	first := p.next()
+
+	// Router b announces a suspect once and dies; its reservation lasts 3 s.
+	announced := time.Now()
+	f.must(f.nc.Publish(subject, []byte(p.record.ID+" b")))
+	f.queue("r") // a round trip through router a
+	p.end(first, protocol.Pending)
+	suspect := p.next()
+	if waited := time.Since(announced); waited < 3*time.Second {
+		t.Errorf("suspect delivered %v after another router's reservation, want at least 3s", waited)
+	}
+	for _, want := range []string{"b", "a", "a"} { // router a announces and renews its own
+		m, err := announcements.NextMsg(guard)
+		f.must(err)
+		if got := strings.TrimPrefix(string(m.Data), p.record.ID+" "); got != want {
+			t.Errorf("announcement from %q, want %q", got, want)
+		}
+	}
+	p.end(suspect, protocol.Acknowledged)
+}
