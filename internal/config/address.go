@@ -8,11 +8,13 @@ import (
 	"math"
 	"net"
 	"net/url"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
 // configOf reads the configuration of an adapter of that name over its defaults, which
@@ -25,18 +27,21 @@ func configOf[C any](name string, a protocol.Adapter, c C) (C, bool) {
 	return c, read
 }
 
+// atSignAfterHost matches a URL in which part of a password may have been parsed as the host
+// or path, both of which are printed.
+var atSignAfterHost = regexp.MustCompile(`://.*[/?#].*@`)
+
 // addressOf refuses what is no address of these schemes.
 func addressOf(example string, schemes ...string) func(text string) error {
 	return func(text string) error {
 		at, err := url.Parse(text)
-		if strings.Contains(text, "@") && (err != nil || at.User == nil) {
+		if strings.Contains(text, "@") && (err != nil || at.User == nil || atSignAfterHost.MatchString(text)) {
 			return fmt.Errorf("it is an address such as %s, with / ? # %% and @ written as %%2F %%3F %%23 %%25 and %%40 in its password", example)
 		}
 		if err == nil {
-			password, _ := at.User.Password()
 			switch {
-			case password == hidden:
-				return errors.New("its password is the mask that config show has for one: write the password itself")
+			case redact.IsMasked(text):
+				return errors.New("its password is the mask that config show has for one, or another part is masked: replace each xxxxx with the real value")
 			case strings.Contains(at.Host, ","):
 				return errors.New("it names several hosts: name one, or one that stands for all of them")
 			case at.Port() != "" && !isPort(at.Port()):

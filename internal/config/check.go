@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
 // Problem is what is wrong with a configuration, or, of a warning, what is not
@@ -25,7 +26,7 @@ type Problem struct {
 	Unsupported bool
 }
 
-func (p Problem) String() string { return "key " + cmp.Or(p.Key, "(all)") + ": " + p.Text }
+func (p Problem) String() string { return "key " + redact.Text(cmp.Or(p.Key, "(all)")+": "+p.Text) }
 
 // Result is what Check found.
 type Result struct {
@@ -404,7 +405,7 @@ func shown(value any) string {
 	if err != nil {
 		return fmt.Sprintf("%.64v", value)
 	}
-	return fmt.Sprintf("%.64s", data)
+	return fmt.Sprintf("%.64s", Redacted(data))
 }
 
 // textOf is an error's text without a code: the whole gets one.

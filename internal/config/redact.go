@@ -2,10 +2,10 @@ package config
 
 import (
 	"encoding/json"
-	"net/url"
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
 // Redacted is a JSON value without the passwords in its URLs, and those that are
@@ -25,23 +25,20 @@ func Redacted(data json.RawMessage) json.RawMessage {
 func RedactDifference(d *protocol.ConfigDifference) {
 	for _, value := range []*json.RawMessage{&d.Before, &d.After} {
 		if *value != nil && strings.HasSuffix(d.Key, "."+secretKey) {
-			*value = raw(hidden)
+			*value = raw(redact.Mask)
 		}
 		*value = Redacted(*value)
 	}
 }
 
-const (
-	secretKey = "password"
-	hidden    = "xxxxx" // as net/url has it
-)
+const secretKey = "password"
 
 func redacted(value any) any {
 	switch v := value.(type) {
 	case map[string]any:
 		for key, inner := range v {
 			if _, isText := inner.(string); isText && key == secretKey {
-				v[key] = hidden
+				v[key] = redact.Mask
 				continue
 			}
 			v[key] = redacted(inner)
@@ -51,8 +48,8 @@ func redacted(value any) any {
 			v[i] = redacted(inner)
 		}
 	case string:
-		if u, err := url.Parse(v); err == nil && u.User != nil {
-			return u.Redacted()
+		if strings.Contains(v, "://") {
+			return redact.URL(v)
 		}
 	}
 	return value

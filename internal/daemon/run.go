@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/telemetry"
+	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
 // Service is what all services are.
@@ -39,7 +40,7 @@ func Run(service, version string, f *Flags, stderr io.Writer, construct func(*sl
 		err = run(ctx, service, version, f, f.logger(stderr), construct)
 	}
 	if err != nil {
-		_, _ = fmt.Fprintf(stderr, "waybill-%s: %v\n", service, err)
+		_, _ = fmt.Fprintf(redact.Writer(stderr), "waybill-%s: %v\n", service, err)
 		return 1
 	}
 	return 0

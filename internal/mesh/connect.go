@@ -6,13 +6,12 @@ import (
 	"errors"
 	"log/slog"
 	"math/rand/v2"
-	"net/url"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
 // ConnectOptions say how a service reaches NATS.
@@ -64,7 +63,7 @@ func Connect(ctx context.Context, o ConnectOptions) (*nats.Conn, error) {
 			return nil, protocol.Errorf(protocol.CodeForbidden, "NATS at %s refuses the credentials of %s: %v", o.address(), o.Name, err)
 		}
 		if !Pause(ctx, reconnectDelay(try)) {
-			return nil, protocol.Errorf(protocol.CodeUnavailable, "NATS at %s cannot be reached: %v; is it running there?", o.address(), err)
+			return nil, protocol.Errorf(protocol.CodeUnavailable, "NATS at %s cannot be reached: %v; is it running there?", o.address(), redact.Error(err, o.URL))
 		}
 	}
 }
@@ -73,18 +72,7 @@ func (o ConnectOptions) address() string {
 	if o.InProcess != nil {
 		return "(embedded)"
 	}
-	return redacted(o.URL)
-}
-
-// redacted is a list of URLs without their passwords, as it may be shown.
-func redacted(urls string) string {
-	parts := strings.Split(urls, ",")
-	for i, part := range parts {
-		if u, err := url.Parse(strings.TrimSpace(part)); err == nil {
-			parts[i] = u.Redacted()
-		}
-	}
-	return strings.Join(parts, ",")
+	return redact.URL(o.URL)
 }
 
 func (o ConnectOptions) options() []nats.Option {
@@ -116,7 +104,7 @@ func (o ConnectOptions) options() []nats.Option {
 				log.Warn("NATS connection lost; reconnecting", "error", err)
 			}
 		}),
-		nats.ReconnectHandler(func(nc *nats.Conn) { log.Info("NATS connection is back", "url", nc.ConnectedUrlRedacted()) }),
+		nats.ReconnectHandler(func(nc *nats.Conn) { log.Info("NATS connection is back", "url", redact.URL(nc.ConnectedUrl())) }),
 	)
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
 // What a NATS has to offer, and what it should.
@@ -45,7 +46,7 @@ func (f *Found) Small() bool { return f.MaxPayload < goodPayload }
 // what is missing and how to get it, if it has not.
 func Probe(ctx context.Context, nc *nats.Conn) (*Found, error) {
 	f := &Found{
-		URL: nc.ConnectedUrlRedacted(), Version: nc.ConnectedServerVersion(),
+		URL: redact.URL(nc.ConnectedUrl()), Version: nc.ConnectedServerVersion(),
 		Cluster: nc.ConnectedClusterName(), MaxPayload: nc.MaxPayload(),
 	}
 	if err := f.checkServer(nc); err != nil {

@@ -21,6 +21,7 @@ import (
 	semconv "go.opentelemetry.io/otel/semconv/v1.43.0"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
 // Asked says whether the environment asks for traces: an exporter or the
@@ -59,7 +60,7 @@ func Start(ctx context.Context, service, instance, version string, log *slog.Log
 	if err != nil {
 		return nil, errors.Join(err, exporter.Shutdown(ctx))
 	}
-	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { log.Warn("traces could not be exported", "error", err) }))
+	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { log.Warn("traces could not be exported", "error", redact.Text(err.Error())) }))
 	otel.SetTextMapPropagator(propagation.NewCompositeTextMapPropagator(propagation.TraceContext{}, propagation.Baggage{}))
 	provider := sdk.NewTracerProvider(sdk.WithBatcher(exporter, batches(os.Getenv)...), sdk.WithResource(about))
 	otel.SetTracerProvider(provider)
@@ -67,7 +68,7 @@ func Start(ctx context.Context, service, instance, version string, log *slog.Log
 		ctx, cancel := context.WithTimeout(context.Background(), flushing)
 		defer cancel()
 		if err := provider.Shutdown(ctx); err != nil {
-			log.Warn("the last traces could not be exported", "error", err)
+			log.Warn("the last traces could not be exported", "error", redact.Text(err.Error()))
 		}
 	}, nil
 }

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/url"
 	"os"
 	"path/filepath"
 	"sync"
@@ -16,6 +15,7 @@ import (
 	"go.opentelemetry.io/otel"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
@@ -63,7 +63,7 @@ func Connect(ctx context.Context, address string, opts ...Option) (*Client, erro
 		}
 	}
 	c := &Client{
-		address: redact(address), name: o.name, by: o.publisher(), namespace: o.namespace, log: o.logger, window: o.window,
+		address: redact.URL(address), name: o.name, by: o.publisher(), namespace: o.namespace, log: o.logger, window: o.window,
 		tracer:     tracing.New(o.tracing, library+"/client", libraryVersion()),
 		link:       newGate(),
 		publishers: make(map[*Publisher]struct{}),
@@ -73,7 +73,7 @@ func Connect(ctx context.Context, address string, opts ...Option) (*Client, erro
 	c.shards = &shardCache{request: c.exchange, fetching: make(chan struct{}, 1)}
 	var err error
 	if c.nc, err = nats.Connect(address, c.natsOptions(ctx, &o)...); err != nil {
-		return nil, protocol.Errorf(protocol.CodeUnavailable, "no mesh answers at %s (%v): start one with `waybill up`, or give the address of another", redact(address), err)
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "no mesh answers at %s (%v): start one with `waybill up`, or give the address of another", c.address, redact.Error(err, address))
 	}
 	c.link.open()
 	if c.sender, err = c.NewPublisher(Window(senderWindow)); err != nil {
@@ -134,7 +134,7 @@ func (c *Client) disconnected(err error) {
 func (c *Client) reconnected() {
 	c.link.open()
 	c.presence.again()
-	c.log.Info("connected to the mesh again", "server", c.nc.ConnectedUrlRedacted())
+	c.log.Info("connected to the mesh again", "server", redact.URL(c.nc.ConnectedUrl()))
 }
 
 func (c *Client) natsError(s *nats.Subscription, err error) {
@@ -311,13 +311,4 @@ func defaultName() string {
 		host = "unknown"
 	}
 	return fmt.Sprintf("%s/%s", host, filepath.Base(os.Args[0]))
-}
-
-// redact hides the password of an address that is shown.
-func redact(address string) string {
-	u, err := url.Parse(address)
-	if err != nil {
-		return "the given address"
-	}
-	return u.Redacted()
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
 // Problem is how HTTP answers an error (RFC 9457): the mesh's code and text,
@@ -52,12 +53,23 @@ func newProblem(status int, message string, errs ...error) huma.StatusError {
 		case *Problem:
 			return e
 		case huma.ErrorDetailer:
-			p.Errors = append(p.Errors, e.ErrorDetail())
+			p.Errors = append(p.Errors, redactDetail(e.ErrorDetail()))
 		default:
 			p.Errors = append(p.Errors, &huma.ErrorDetail{Message: err.Error()})
 		}
 	}
 	return p
+}
+
+// redactDetail keeps a validation error from echoing secrets in the request body.
+func redactDetail(detail *huma.ErrorDetail) *huma.ErrorDetail {
+	switch value := detail.Value.(type) {
+	case string:
+		detail.Value = redact.Text(value)
+	case map[string]any, []any, []byte:
+		detail.Value = nil
+	}
+	return detail
 }
 
 // codeOf is the code of what huma refuses with a status; the code's own status

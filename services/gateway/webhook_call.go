@@ -18,6 +18,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
 const (
@@ -64,7 +65,19 @@ func (h *webhooks) call(ctx context.Context, d *webhookDoc, m *client.Delivery) 
 	defer resp.Body.Close()                                      //nolint:errcheck // what matters was read
 	quote, _ := io.ReadAll(io.LimitReader(resp.Body, maxQuoted)) // what came of it
 	_, _ = io.CopyN(io.Discard, resp.Body, maxDrained)
-	return verdictOf(d.Name, resp, quote, time.Now())
+	return verdictOf(d.Name, resp, maskEcho(quote, r.URL), time.Now())
+}
+
+// maskEcho masks the request's query and path in a response body. Error pages often repeat
+// them, and the body is stored in the message's history and traces.
+func maskEcho(body []byte, request *url.URL) []byte {
+	const origin = "http://host"
+	for _, part := range []string{"?" + request.RawQuery, request.EscapedPath()} {
+		if len(part) > 1 {
+			body = bytes.ReplaceAll(body, []byte(part), []byte(strings.TrimPrefix(redact.URL(origin+part), origin)))
+		}
+	}
+	return body
 }
 
 // withoutURL is the error of a call without its URL, which may hold a token.

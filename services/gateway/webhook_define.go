@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
@@ -47,7 +48,7 @@ func (h *webhooks) set(ctx context.Context, q protocol.WebhookSetRequest) (proto
 		return none, err
 	}
 	h.log.Info("a webhook was defined", "webhook", d.Name, "revision", d.Revision)
-	return protocol.WebhookSecret{Webhook: d.Webhook, Secret: secret}, nil
+	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
 }
 
 // secretOf is a new webhook's secret and the keys that are stored for it: none if
@@ -87,7 +88,7 @@ func (h *webhooks) replace(ctx context.Context, q protocol.WebhookSetRequest) (p
 		return none, err
 	}
 	h.log.Info("a webhook was replaced", "webhook", d.Name, "revision", d.Revision)
-	return protocol.WebhookSecret{Webhook: d.Webhook, Secret: secret}, nil
+	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
 }
 
 // rotate gives a webhook another secret; the former one signs a while longer.
@@ -111,7 +112,7 @@ func (h *webhooks) rotate(ctx context.Context, q protocol.WebhookRotateRequest) 
 		return none, err
 	}
 	h.log.Info("a webhook's secret was rotated", "webhook", d.Name, "revision", d.Revision)
-	return protocol.WebhookSecret{Webhook: d.Webhook, Secret: secret}, nil
+	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
 }
 
 func (h *webhooks) show(ctx context.Context, q protocol.WebhookRequest) (protocol.Webhook, error) {
@@ -119,7 +120,7 @@ func (h *webhooks) show(ctx context.Context, q protocol.WebhookRequest) (protoco
 	if err != nil {
 		return protocol.Webhook{}, err
 	}
-	return d.Webhook, nil
+	return d.redacted(), nil
 }
 
 func (h *webhooks) remove(ctx context.Context, q protocol.WebhookRequest) (protocol.Empty, error) {
@@ -153,7 +154,7 @@ func (h *webhooks) list(ctx context.Context, q protocol.WebhooksRequest) (protoc
 		if page.More = len(page.Webhooks) == q.Limit; page.More {
 			break
 		}
-		page.Webhooks = append(page.Webhooks, d.Webhook)
+		page.Webhooks = append(page.Webhooks, d.redacted())
 	}
 	return page, err
 }
@@ -205,6 +206,8 @@ func checkURL(text string) error {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "the url is not that of a web server: it is such as https://example.com/hook")
 	case u.User != nil:
 		return protocol.Errorf(protocol.CodeInvalidArgs, "the url has a user in it, and it is shown to whoever lists webhooks: check the signature instead")
+	case redact.IsMasked(text):
+		return protocol.Errorf(protocol.CodeInvalidArgs, "the url was copied from redacted output: replace each %s with the real value", redact.Mask)
 	case u.Fragment != "":
 		return protocol.Errorf(protocol.CodeInvalidArgs, "the url has a fragment (#), which no server receives: leave it out")
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/document"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
 // WebhookBucket is the KV bucket with a record per webhook, under its name.
@@ -29,6 +30,13 @@ type webhookDoc struct {
 	// Keys sign its calls, the newest first: one, or two while a rotation lasts;
 	// none with a SecretFile.
 	Keys []webhookKey `json:"keys"`
+}
+
+// redacted returns the webhook for use in replies, with the secrets in its URL masked.
+func (d *webhookDoc) redacted() protocol.Webhook {
+	w := d.Webhook
+	w.URL = redact.URL(w.URL)
+	return w
 }
 
 type webhookKey struct {

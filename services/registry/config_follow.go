@@ -92,6 +92,7 @@ func (s *Service) beginConfig(ctx context.Context) error {
 // warnOfSeed says what of the seed does not hold, as somebody has edited it.
 func (s *Service) warnOfSeed(now *configDoc) {
 	for _, d := range config.Diff(now.set, now.set.Merge(s.o.Config.Seed).Merge(s.o.Config.Change)) {
+		config.RedactDifference(&d)
 		s.log.Warn("the stored configuration differs from the file, which counts only where there was none: apply the file to change it",
 			"key", d.Key, "stored", string(d.Before), "file", string(d.After), "revision", now.revision)
 	}

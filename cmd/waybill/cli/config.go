@@ -125,7 +125,7 @@ func (c *configCheckCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.show(configChecked{Set: file.Document.JSON(), Warnings: append([]string{}, file.Warnings...)}, func() {
+	return a.show(configChecked{Set: config.Redacted(file.Document.JSON()), Warnings: append([]string{}, file.Warnings...)}, func() {
 		for _, text := range file.Warnings {
 			a.sayf("%s", text)
 		}
@@ -143,7 +143,7 @@ func (c *configShowCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	redact(&stored)
+	redactConfig(&stored)
 	if a.flags.JSON {
 		return a.show(stored, nil)
 	}
@@ -164,8 +164,8 @@ func (c *configShowCmd) Run(a *app) error {
 	return nil
 }
 
-// redact takes the secrets out of what is shown.
-func redact(stored *protocol.StoredConfig) {
+// redactConfig masks the secrets in stored.
+func redactConfig(stored *protocol.StoredConfig) {
 	stored.Config.Adapter.Config = config.Redacted(stored.Config.Adapter.Config)
 	for name, b := range stored.Config.Brokers {
 		b.Config = config.Redacted(b.Config)

@@ -15,6 +15,7 @@ import (
 	"github.com/willabides/kongplete"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
 // Exit codes, as `waybill help` explains them.
@@ -90,7 +91,7 @@ func Run(ctx context.Context, args []string, version string, stdin io.Reader, st
 	kongplete.Complete(parser) // ends there if a shell asks
 	command, err := parser.Parse(spelled(args))
 	if err != nil {
-		_, _ = fmt.Fprintf(stderr, "waybill: %v\n  next: waybill help, or waybill help COMMAND\n", err)
+		_, _ = fmt.Fprintf(redact.Writer(stderr), "waybill: %v\n  next: waybill help, or waybill help COMMAND\n", err)
 		return ExitUsage
 	}
 	a := &app{ctx: ctx, stdin: stdin, stdout: stdout, stderr: stderr, version: version, flags: &c.globals}
@@ -98,7 +99,7 @@ func Run(ctx context.Context, args []string, version string, stdin io.Reader, st
 		err = a.traced(func() error { return a.atRest(c.Config.Data, func() error { return command.Run(a) }) })
 	}
 	if err != nil && !errors.Is(err, errNoMatch) {
-		_, _ = fmt.Fprintf(stderr, "waybill: %v\n", err)
+		_, _ = fmt.Fprintf(redact.Writer(stderr), "waybill: %v\n", err)
 		if next := a.next(command.Selected().Path(), err); next != "" && !strings.Contains(err.Error(), "next: ") {
 			_, _ = fmt.Fprintf(stderr, "  next: %s\n", next)
 		}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/operate"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
 type statsCmd struct {
@@ -61,7 +62,7 @@ func gatherStats(a *app, nc *nats.Conn) ([]protocol.Stats, operate.Missing, erro
 		return nil, nil, err
 	}
 	if len(all) == 0 {
-		return nil, nil, startOne(protocol.Errorf(protocol.CodeUnavailable, "NATS answers at %s, but no service of a mesh does", a.flags.NATS))
+		return nil, nil, startOne(protocol.Errorf(protocol.CodeUnavailable, "NATS answers at %s, but no service of a mesh does", redact.URL(a.flags.NATS)))
 	}
 	slices.SortFunc(all, compareService)
 	return all, missing, nil

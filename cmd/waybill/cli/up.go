@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/natsserver"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
 type upCmd struct {
@@ -137,8 +138,10 @@ func command(nats, rest string) string {
 	if _, err := exec.LookPath(program); err != nil {
 		program = os.Args[0]
 	}
-	if nats == "nats://"+up.DefaultListen {
+	// A masked URL cannot be pasted, so omit the flag if the environment supplies it.
+	masked := redact.URL(nats)
+	if nats == "nats://"+up.DefaultListen || masked != nats && nats == os.Getenv("WAYBILL_NATS") {
 		return program + " " + rest
 	}
-	return program + " --nats " + nats + " " + rest
+	return program + " --nats " + masked + " " + rest
 }

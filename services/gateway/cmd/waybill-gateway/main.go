@@ -9,6 +9,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/waybill-mq/waybill/internal/daemon"
+	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/services/gateway"
 )
 
@@ -23,7 +24,7 @@ type flags struct {
 
 func main() {
 	var f flags
-	kong.Parse(&f, kong.Name("waybill-gateway"), kong.Description("Serves a mesh over HTTP: publishing, operating, health and metrics; and calls webhooks."), kong.Vars{"version": version})
+	kong.Parse(&f, kong.Name("waybill-gateway"), kong.Description("Serves a mesh over HTTP: publishing, operating, health and metrics; and calls webhooks."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
 	os.Exit(daemon.Run("gateway", version, &f.Flags, os.Stderr, f.service))
 }
 

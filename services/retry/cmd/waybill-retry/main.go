@@ -8,6 +8,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/waybill-mq/waybill/internal/daemon"
+	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/services/retry"
 )
 
@@ -21,7 +22,7 @@ type flags struct {
 
 func main() {
 	var f flags
-	kong.Parse(&f, kong.Name("waybill-retry"), kong.Description("Holds messages that wait for their next attempt, and says when that is."), kong.Vars{"version": version})
+	kong.Parse(&f, kong.Name("waybill-retry"), kong.Description("Holds messages that wait for their next attempt, and says when that is."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
 	os.Exit(daemon.Run("retry", version, &f.Flags, os.Stderr, f.service))
 }
 

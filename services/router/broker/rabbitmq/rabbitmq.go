@@ -16,6 +16,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
@@ -62,7 +63,7 @@ func New(o Options) (broker.Remote, error) {
 	o = o.withDefaults()
 	uri, err := amqp.ParseURI(o.URL)
 	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "amqp_url is no AMQP address, such as %s: %v", DefaultURL, withoutURL(err))
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "amqp_url is no AMQP address, such as %s: %v", DefaultURL, redact.Error(err, o.URL))
 	}
 	names, err := scope.NewAMQP(o.Prefix)
 	if err != nil {
@@ -85,14 +86,6 @@ func New(o Options) (broker.Remote, error) {
 	}
 	b.desks, b.looks = newDesks(desks, b.out), newDesks(looks, b.inside...)
 	return b, nil
-}
-
-// withoutURL is a parser's error without the address, which may have a password.
-func withoutURL(err error) error {
-	if inner := errors.Unwrap(err); inner != nil {
-		return inner
-	}
-	return err
 }
 
 // Durability says what held when a publish was answered: the broker had

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"net/url"
 	"slices"
 	"strings"
 	"sync"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
@@ -49,10 +49,10 @@ var _ broker.Remote = (*Broker)(nil)
 func New(o Options) (broker.Remote, error) {
 	o = o.withDefaults()
 	at, err := client.ParseURL(o.URL)
-	switch _, hidden := errors.AsType[*url.Error](err); { // that one has the address with its password in it
-	case err != nil && !hidden:
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "redis_url of the broker %s is no Redis address, such as %s: %v", o.Name, DefaultURL, err)
-	case hidden, at.Network != "tcp":
+	switch {
+	case err != nil:
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "redis_url of the broker %s is no Redis address, such as %s: %v", o.Name, DefaultURL, redact.Error(err, o.URL))
+	case at.Network != "tcp":
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "redis_url of the broker %s is no Redis address, such as %s", o.Name, DefaultURL)
 	}
 	trust, err := remote.Trust(o.CAFile)
