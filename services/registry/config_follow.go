@@ -47,46 +47,71 @@ func (c *configuration) see(now *configState) {
 	}
 }
 
-// beginConfig reads the configuration. Where nobody has configured anything, what
-// the registry was given for that is what is; what it was given to change it
-// changes at each start.
+// beginConfig reads the stored configuration and applies the startup options: the seed if
+// the mesh is not configured yet, and the change at every start.
 func (s *Service) beginConfig(ctx context.Context) error {
 	for {
-		doc, err := s.store.config(ctx)
-		if err != nil {
+		if err := s.applyStartupConfig(ctx); !errors.Is(err, errMoved) {
 			return err
 		}
-		now := *doc
-		if !doc.Seeded {
-			now.set = now.set.Merge(s.o.Config.Seed)
-			now.Seeded = len(s.o.Config.Seed) > 0
+	}
+}
+
+// applyStartupConfig returns errMoved if another registry stored a revision first.
+func (s *Service) applyStartupConfig(ctx context.Context) error {
+	doc, err := s.store.config(ctx)
+	if err != nil {
+		return err
+	}
+	now := *doc
+	var unusedBrokers []string
+	if s.canReplaceSeed(ctx, doc) {
+		now.set, now.Seeded = config.Document{}, false
+		for _, b := range doc.Brokers {
+			unusedBrokers = append(unusedBrokers, b.ID)
 		}
-		now.set = now.set.Merge(s.o.Config.Change)
-		s.warnOfSeed(&now)
-		before, after := complete(doc), complete(&now)
-		if err := after.result.Err(before.result.Unknown()...); err != nil {
-			return err
-		}
-		if err := s.checkStore(ctx, before, after); err != nil {
-			return err
-		}
-		after.placedAfter(before, nil)
-		if len(config.Diff(doc.set, now.set)) > 0 || doc.Seeded != now.Seeded {
-			now.By, now.At, now.Restores = s.o.Config.By, time.Now().UTC(), 0
-			err = s.store.putConfig(ctx, &now)
-		}
-		if errors.Is(err, errMoved) {
-			continue
-		}
-		if err != nil {
-			return err
-		}
+	}
+	if !now.Seeded && len(s.o.Config.Seed) > 0 {
+		now.set, now.Seeded, now.FromFile = now.set.Merge(s.o.Config.Seed), true, true
+	}
+	now.set = now.set.Merge(s.o.Config.Change)
+	s.warnOfSeed(&now)
+	before, after := complete(doc), complete(&now)
+	if err := after.result.Err(before.result.Unknown()...); err != nil {
+		return err
+	}
+	if err := s.checkStore(ctx, before, after); err != nil {
+		return err
+	}
+	after.placedAfter(before, unusedBrokers)
+	if len(config.Diff(doc.set, now.set)) == 0 && doc.Seeded == now.Seeded {
 		s.configuration.see(after)
-		if now.revision != doc.revision {
-			s.tellConfig(after)
-		}
 		return nil
 	}
+	if verify := s.o.Config.Verify; verify != nil && moves(before, after) {
+		if err := verify(ctx, after.placement()); err != nil {
+			cause := protocol.AsError(err)
+			return protocol.Errorf(cause.Code, "%s; the configuration was not stored: correct it and start again", cause.Message)
+		}
+	}
+	now.By, now.At, now.Restores = s.o.Config.By, time.Now().UTC(), 0
+	if err := s.store.putConfig(ctx, &now); err != nil {
+		return err
+	}
+	s.configuration.see(after)
+	s.tellConfig(after)
+	return nil
+}
+
+// canReplaceSeed reports whether doc came from a file with brokers that no router has used.
+// A standalone registry has no broker drivers and cannot verify the file, so it accepts a
+// corrected one until a router has connected to the brokers and created its stream.
+func (s *Service) canReplaceSeed(ctx context.Context, doc *configDoc) bool {
+	if !doc.FromFile || len(doc.Brokers) == 0 || len(s.o.Config.Seed) == 0 {
+		return false
+	}
+	_, err := s.store.js.Stream(ctx, ledger.StreamOf("router"))
+	return errors.Is(err, jetstream.ErrStreamNotFound)
 }
 
 // warnOfSeed says what of the seed does not hold, as somebody has edited it.

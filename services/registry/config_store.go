@@ -26,6 +26,8 @@ type configDoc struct {
 	Restores uint64    `json:"restores,omitempty"`
 	// Seeded: a file has counted, or somebody has edited it, so that none does.
 	Seeded bool `json:"seeded,omitempty"`
+	// FromFile is true from the time a file seeds the configuration until the first edit.
+	FromFile bool `json:"from_file,omitempty"`
 	// Brokers are those outside of the mesh that have messages of it, also those that
 	// the configuration does not name any more. Placed counts the changes of where
 	// messages are.

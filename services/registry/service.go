@@ -59,6 +59,9 @@ type ConfigOptions struct {
 	Change config.Document
 	// By says in the history who that is; default registry.
 	By string
+	// Verify, if set, is called before Start stores a configuration that changes the brokers
+	// or routes. If it returns an error, Start fails and stores nothing.
+	Verify func(ctx context.Context, p protocol.Placement) error
 }
 
 func (o Options) keepalive() time.Duration { return o.Silence / 3 }

@@ -167,6 +167,20 @@ func (s *Service) configure(ctx context.Context) error {
 	}
 }
 
+// VerifyPlacement connects to the brokers of p and disconnects again. It returns the error
+// with which a router would refuse to start, such as UNAVAILABLE for an unreachable broker.
+func VerifyPlacement(ctx context.Context, p protocol.Placement) error {
+	s, err := New(Options{})
+	if err != nil {
+		return err
+	}
+	err = s.begin(ctx, p)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
+	defer cancel()
+	_ = s.closeBrokers(ctx) // a slow disconnect does not make the placement invalid
+	return err
+}
+
 // wayOut says what to do about a broker without which a router does not start.
 func wayOut(err error) error {
 	if protocol.CodeOf(err) != protocol.CodeUnavailable {

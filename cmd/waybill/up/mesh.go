@@ -224,7 +224,7 @@ func (m *Mesh) both() mesh.ConnectOptions {
 func (m *Mesh) registry() (service, error) {
 	return registry.New(registry.Options{
 		Mesh: m.inside(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger,
-		Config: registry.ConfigOptions{Seed: m.o.Seed, Change: m.o.Change, By: "waybill up"}, Alone: m.alone,
+		Config: registry.ConfigOptions{Seed: m.o.Seed, Change: m.o.Change, By: "waybill up", Verify: router.VerifyPlacement}, Alone: m.alone,
 	})
 }
 
