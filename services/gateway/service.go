@@ -150,6 +150,9 @@ func (s *Service) start(ctx context.Context) (err error) {
 	if err := s.listen(ctx); err != nil {
 		return err
 	}
+	if _, err := s.mesh.Raw("config", protocol.SubjectConfigChanged, "", s.workersChanged); err != nil { // named queues may have changed
+		return err
+	}
 	if _, err := s.mesh.Raw("workers", protocol.SubjectWorkerChanged, "", s.workersChanged); err != nil {
 		return err
 	}

@@ -4,6 +4,7 @@ package diagnosis_test
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"io"
 	"maps"
 	"net/http"
@@ -272,4 +273,22 @@ func TestDiagnosisWithoutNATS(t *testing.T) {
 	}
 	m.RestartNATS()
 	diagnosed(t, m.Mesh, "", "")
+}
+
+func TestDiagnosis_ReportsEachNamedQueue(t *testing.T) {
+	t.Parallel()
+	const queues = 17 // more than there are shards, so that at least two share one
+	var file, want strings.Builder
+	for i := range queues {
+		fmt.Fprintf(&file, "  q%02d: {concurrency: 2}\n", i)
+		fmt.Fprintf(&want, `ok +/jobs/q%02d +1 queue on 1 lane +publish .*\n`, i)
+	}
+	m := harness.Start(t, "--config", harness.Configuration(t, "queue_configs:\n"+file.String()))
+	if got := m.Run("queue", "define", "runtime"); got.Code != 0 {
+		t.Fatalf("queue define: %+v", got)
+	}
+	status, text := diagnose(t, m, "", "")
+	if status != http.StatusOK || !regexp.MustCompile(`^`+want.String()+`ok +/jobs/runtime .*\n$`).MatchString(text) {
+		t.Errorf("got status %d and\n%s\nwant 200 and one line per named queue", status, text)
+	}
 }

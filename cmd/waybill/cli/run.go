@@ -66,7 +66,7 @@ type commands struct {
 	Stats        statsCmd        `cmd:"" help:"What the mesh has counted."`
 	Why          whyCmd          `cmd:"" help:"One message's life, in order: attempts, waits, dead letter, redrives, and where it is."`
 	Reconcile    reconcileCmd    `cmd:"" help:"Compare what the mesh has counted with what it holds; exit 1 if they differ, 4 if not all could be looked at."`
-	Diagnose     diagnoseCmd     `cmd:"" help:"Send a message of its own through every route and topic that is subscribed to, and back; exit 1 if one does not get through."`
+	Diagnose     diagnoseCmd     `cmd:"" help:"Send a message of its own through every named queue and every subscribed route and topic, and back; exit 1 if one does not get through."`
 	Broker       brokerCmd       `cmd:"" help:"The brokers that can keep a mesh's messages."`
 	Bench        benchCmd        `cmd:"" help:"A quick look at how fast this mesh is here: messages of its own, published and handled, for a few seconds."`
 	Completion   completionCmd   `cmd:"" help:"Print what makes a shell complete waybill's commands and flags."`

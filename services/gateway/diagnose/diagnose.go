@@ -47,7 +47,7 @@ type Options struct {
 // Report is what a run found out.
 type Report struct {
 	OK bool `json:"ok"` // every line is
-	// Lines has one for each route, then one for each topic.
+	// Lines has one for each route, then each named queue, then each topic.
 	Lines []Line `json:"lines" nullable:"false"`
 	// Brokers are those outside of the mesh. One that is not used for anything new may
 	// be away with the report OK.
@@ -59,6 +59,8 @@ type Report struct {
 type Line struct {
 	Route string `json:"route,omitempty"`
 	Topic string `json:"topic,omitempty"`
+	// NamedQueue is set, instead of Route or Topic, on the line of a named queue.
+	NamedQueue string `json:"named_queue,omitempty"`
 	// Queues is the number of queues it stands for: of a route one an execution,
 	// of a topic one a subscriber.
 	Queues int `json:"queues"`
@@ -83,7 +85,7 @@ type Line struct {
 // ms is a duration in milliseconds, to the microsecond.
 func ms(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
-// Run tries every route and topic that is subscribed to, and, if there is none,
+// Run tries every named queue and every subscribed route and topic, and, if there is none,
 // one of its own. It fails if it cannot be found out what is subscribed to
 // (UNAVAILABLE, TIMEOUT); what does not get through is in the report.
 func Run(ctx context.Context, o Options) (*Report, error) {
@@ -171,7 +173,7 @@ func (l *Line) at(lane string, broker site) {
 func lines(subjects []*subject, probes []*probe) []Line {
 	byNumber := make([]Line, len(subjects))
 	for i, s := range subjects {
-		byNumber[i] = Line{Route: s.route, Topic: s.topic, Queues: s.queues, Lanes: []string{}, OK: true, Unmet: s.unmet}
+		byNumber[i] = Line{Route: s.route, Topic: s.topic, NamedQueue: s.namedQueue, Queues: s.queues, Lanes: []string{}, OK: true, Unmet: s.unmet}
 	}
 	for _, p := range probes {
 		l := &byNumber[p.subject.number]

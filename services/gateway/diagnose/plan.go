@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strconv"
@@ -24,10 +25,11 @@ import (
 // that keeps messages: there a subscriber that comes and goes leaves nothing.
 const ownRoute = "diagnosis"
 
-// subject is a route or a topic that is to be tried, and where its queues are.
+// subject is a route, named queue or topic that is to be tried, and where its queues are.
 type subject struct {
 	number       int
 	route, topic string
+	namedQueue   string
 	queues       int
 	spots        []spot
 	all          int      // the number of lanes there are
@@ -56,7 +58,7 @@ func find(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 	if err != nil {
 		return nil, err
 	}
-	found := finder{seen: map[string]bool{}, subjects: map[[2]string]*subject{}}
+	found := finder{seen: map[string]bool{}, subjects: map[[3]string]*subject{}}
 	if found.total, err = ledger.Count(ctx, js, "router"); err != nil {
 		return nil, unavailable(err)
 	}
@@ -66,6 +68,9 @@ func find(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 	}
 	found.placement = config.PlacementOfStored(&stored)
 	if found.routing, err = config.NewRouting(&found.placement); err != nil {
+		return nil, err
+	}
+	if err := found.addNamedQueues(stored.Set); err != nil {
 		return nil, err
 	}
 	for offset := 0; ; {
@@ -95,7 +100,7 @@ type finder struct {
 	placement protocol.Placement
 	routing   *config.Routing
 	seen      map[string]bool // queues
-	subjects  map[[2]string]*subject
+	subjects  map[[3]string]*subject
 }
 
 func (f *finder) add(sub *protocol.SubscriptionInfo) {
@@ -103,7 +108,7 @@ func (f *finder) add(sub *protocol.SubscriptionInfo) {
 		return
 	}
 	f.seen[sub.Queue] = true
-	key := [2]string{sub.Route, sub.Topic}
+	key := [3]string{sub.Route, sub.Topic}
 	s := f.subjects[key]
 	if s == nil {
 		s = &subject{route: sub.Route, topic: sub.Topic, all: f.total}
@@ -117,6 +122,22 @@ func (f *finder) add(sub *protocol.SubscriptionInfo) {
 	if e := sub.Effective; e != nil && e.Unmet != "" && len(s.unmet) < mostUnmet {
 		s.unmet = append(s.unmet, e.Unmet)
 	}
+}
+
+// addNamedQueues adds a subject for each named queue that the configuration document defines.
+func (f *finder) addNamedQueues(document json.RawMessage) error {
+	set, err := config.ParseDocument(document)
+	if err != nil {
+		return err
+	}
+	definitions, _ := set["queue_configs"].(map[string]any)
+	for name := range definitions {
+		queue := scope.JobsQueue(name)
+		if at := f.site(f.routing.Of(queue)); !at.topicsOnly {
+			f.subjects[[3]string{2: name}] = &subject{namedQueue: name, queues: 1, all: f.total, spots: []spot{{ledger.Of(queue, f.total), at}}}
+		}
+	}
+	return nil
 }
 
 // mostUnmet bounds what a line says of its queues.
@@ -146,7 +167,7 @@ func (f *finder) list() []*subject {
 		all = append(all, s)
 	}
 	slices.SortFunc(all, func(a, b *subject) int {
-		return cmp.Or(cmp.Compare(a.topic, b.topic), cmp.Compare(a.route, b.route))
+		return cmp.Or(cmp.Compare(a.topic, b.topic), cmp.Compare(a.namedQueue, b.namedQueue), cmp.Compare(a.route, b.route))
 	})
 	for i, s := range all {
 		s.number = i
@@ -187,7 +208,9 @@ func (r *run) plan(subjects []*subject) []*probe {
 // probe is one in a lane, and on a broker: in an execution, or on a topic, whose name
 // is in that lane.
 func (r *run) probe(s *subject, to spot) *probe {
-	p := &probe{subject: s, lane: ledger.Name("router", to.lane), at: to.at, route: cmp.Or(s.route, ownRoute)}
+	// Probes that shared a queue would consume each other's messages.
+	route := cmp.Or(s.route, ownRoute+"-"+strconv.Itoa(s.number))
+	p := &probe{subject: s, lane: ledger.Name("router", to.lane), at: to.at, route: route}
 	for i := 0; ; i++ {
 		name := r.name + "-" + strconv.Itoa(i)
 		if to.at.mark != "" {

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // Text is the report for people, one line a route or topic.
@@ -40,10 +41,13 @@ func brokerText(b *protocol.BrokerInfo) string {
 	return "away    " + what + "  " + oneLine(b.Away)
 }
 
-// what is the route, or the topic as /topic/<topic>.
+// what returns the route, /topic/<topic> or /jobs/<named queue>.
 func (l *Line) what() string {
 	if l.Topic != "" {
 		return "/topic/" + l.Topic
+	}
+	if l.NamedQueue != "" {
+		return scope.JobsQueue(l.NamedQueue)
 	}
 	return l.Route
 }
