@@ -87,13 +87,14 @@ func TrailOf(t *ledger.Trail) protocol.Trail {
 var eventKinds = map[ledger.EventKind]string{
 	ledger.Attempted: protocol.EventAttempt, ledger.Redrove: protocol.EventRedriven,
 	ledger.Released: protocol.EventReleased, ledger.FollowedIt: protocol.EventFollowed,
+	ledger.EnteredDLQ: protocol.EventDeadLettered,
 }
 
 func eventOf(e *ledger.Event) protocol.StoryEvent {
 	told := protocol.StoryEvent{
 		Kind: eventKinds[e.Kind], At: timeOf(e.At), Generation: e.Generation, Attempt: e.Attempt, Outcome: e.Outcome,
 		TookMs: time.Duration(e.Took).Milliseconds(), Worker: e.Worker, WorkerID: e.WorkerID, Subscription: e.Subscription,
-		Error: e.Error, Due: timeOf(e.Due), By: e.By,
+		Error: e.Error, Due: timeOf(e.Due), By: e.By, Reason: e.Reason,
 	}
 	const traceID, spanID = 16, 8
 	if len(e.Trace) >= traceID+spanID {

@@ -19,6 +19,8 @@ type Event struct {
 	Subscription string
 	Error        string // cut at MaxEventError
 	Due          int64  // not again before, ns since the epoch; 0: at once
+	// Reason is set on an EnteredDLQ event.
+	Reason protocol.Reason
 	// By is who asked for what a person asks for, as far as they said.
 	By string
 	// Trace is what a later span refers to this event by; nil if it was not
@@ -35,6 +37,7 @@ const (
 	Redrove    EventKind = 2 // a dead letter sent back
 	Released   EventKind = 3 // let go before its time
 	FollowedIt EventKind = 4 // dead-lettered because of another message's end
+	EnteredDLQ EventKind = 5 // dead-lettered for Event.Reason
 )
 
 const (
@@ -133,7 +136,7 @@ func decodeStory(story []byte) (events []Event, leftOut uint64) {
 // length is more than what the event takes when it is encoded.
 func (e *Event) length() int {
 	return acceptBytes + len(e.Outcome) + len(e.Worker) + len(e.WorkerID) + len(e.Subscription) +
-		len(e.Error) + len(e.By) + len(e.Trace)
+		len(e.Error) + len(e.By) + len(e.Trace) + len(e.Reason)
 }
 
 func appendEvent(b []byte, e *Event) []byte {
@@ -151,6 +154,7 @@ func appendEvent(b []byte, e *Event) []byte {
 	b = appendFixed(b, 11, uint64(e.Due))
 	b = appendString(b, 12, e.By)
 	b = appendString(b, 13, e.Trace)
+	b = appendString(b, 14, e.Reason)
 	return shut(b, start)
 }
 
@@ -193,5 +197,7 @@ func (e *Event) decodeRest(f *fields) {
 		e.By = string(f.slice())
 	case 13:
 		e.Trace = append([]byte(nil), f.slice()...)
+	case 14:
+		e.Reason = protocol.Reason(f.slice())
 	}
 }

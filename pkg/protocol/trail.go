@@ -80,6 +80,8 @@ const (
 	EventRedriven = "redriven" // sent back from the dead letters
 	EventReleased = "released" // let go before its time
 	EventFollowed = "followed" // dead-lettered because of another message's end
+
+	EventDeadLettered = "dead_lettered" // moved to the dead-letter queue for StoryEvent.Reason
 )
 
 // StoryEvent is one thing that happened to a message.
@@ -89,6 +91,7 @@ type StoryEvent struct {
 	Generation   uint32    `json:"generation"`
 	Attempt      uint32    `json:"attempt"`
 	Outcome      Outcome   `json:"outcome,omitempty"`
+	Reason       Reason    `json:"reason,omitempty"`
 	TookMs       int64     `json:"took_ms,omitempty"`
 	Worker       string    `json:"worker,omitempty"`
 	WorkerID     string    `json:"worker_id,omitempty"`

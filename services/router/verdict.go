@@ -302,6 +302,9 @@ func (l *lane) deadLetter(q *queue, e *broker.Entry, meta broker.Meta) bool {
 // giveUp hands an entry over to the dead letters, to those of the mesh if its broker
 // takes no copy of it; false: it has left already, or nobody knows where they are.
 func (l *lane) giveUp(e *broker.Entry, meta broker.Meta) bool {
+	if meta.Reason != protocol.ReasonDiverted { // followLetter records its own event
+		meta.Tell(ledger.Event{Kind: ledger.EnteredDLQ, At: l.wall, Generation: e.Generation, Attempt: e.Attempt, Reason: meta.Reason})
+	}
 	return l.countIf(l.storeOf(e).DeadLetter(e, meta) || l.takeOver(l.remoteWith(e), e, meta), e, ledger.DeadLettered)
 }
 

@@ -46,7 +46,7 @@ func TestWhyTellsAMessagesLife(t *testing.T) {
 	if life.Publisher != "the-worker" || life.Worker != "the-worker" || life.WorkerID == "" {
 		t.Errorf("it was published by %q and acknowledged by %q (%q)", life.Publisher, life.Worker, life.WorkerID)
 	}
-	if life.How != protocol.CountAcknowledged || life.EndedAt.IsZero() || life.LeftOut != 0 || len(life.Events) != 3 {
+	if life.How != protocol.CountAcknowledged || life.EndedAt.IsZero() || life.LeftOut != 0 || len(life.Events) != 4 {
 		t.Fatalf("at its end it is %+v", life)
 	}
 	last := life.PublishedAt
@@ -60,11 +60,14 @@ func TestWhyTellsAMessagesLife(t *testing.T) {
 	if wait := life.Events[0].Due.Sub(life.Events[0].At); wait != 50*time.Millisecond {
 		t.Errorf("it waited %v", wait)
 	}
-	if e := life.Events[2]; e.Kind != protocol.EventRedriven || e.By == "" || e.Generation != 1 || e.At.Before(last) || life.EndedAt.Before(e.At) {
+	if e := life.Events[2]; e.Kind != protocol.EventDeadLettered || e.Reason != protocol.ReasonFailed || e.At.Before(last) {
+		t.Errorf("got event %+v, want dead_lettered with reason failed", e)
+	}
+	if e := life.Events[3]; e.Kind != protocol.EventRedriven || e.By == "" || e.Generation != 1 || e.At.Before(last) || life.EndedAt.Before(e.At) {
 		t.Errorf("the redrive is told as %+v", e)
 	}
 	var overHTTP operate.Story
-	if status := getJSON(t, m.HTTP+"/api/v1/messages/"+id, &overHTTP); status != http.StatusOK || len(overHTTP.Lives) != 1 || len(overHTTP.Lives[0].Events) != 3 {
+	if status := getJSON(t, m.HTTP+"/api/v1/messages/"+id, &overHTTP); status != http.StatusOK || len(overHTTP.Lives) != 1 || len(overHTTP.Lives[0].Events) != 4 {
 		t.Errorf("over HTTP: %d %+v", status, overHTTP)
 	}
 	for _, words := range []string{"published", "attempt 1: failed", "the-worker", "not again before", "redriven by", "published by the-worker", "acknowledged at the-worker"} {

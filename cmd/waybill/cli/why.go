@@ -92,6 +92,8 @@ func happened(e *protocol.StoryEvent) string {
 		return "redriven" + by(e.By) + inTrace(e)
 	case protocol.EventReleased:
 		return "let go before its time" + by(e.By)
+	case protocol.EventDeadLettered:
+		return "dead-lettered (" + string(e.Reason) + ")"
 	case protocol.EventFollowed:
 		return "dead-lettered: " + short(e.Error, 200)
 	default:
