@@ -1,6 +1,7 @@
 package retry
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -100,10 +101,14 @@ func (s *Service) act(ctx context.Context, what string, q protocol.WaitingActReq
 	if err != nil || !known {
 		return protocol.WaitingActReply{}, err
 	}
+	// Routers go first: a FIFO message released from here could fail, pause there and be
+	// released a second time.
+	paused, pausedErr := s.applyToPaused(ctx, first)
 	done, err := books.Act(ctx, s.host, askAct, first)
+	done.Count += paused
 	if err != nil || q.MessageID != "" && done.Count > 0 {
 		return protocol.WaitingActReply{Count: done.Count}, err
 	}
 	far, err := s.actFar(ctx, what, q)
-	return protocol.WaitingActReply{Count: done.Count + far}, err
+	return protocol.WaitingActReply{Count: done.Count + far}, cmp.Or(pausedErr, err)
 }

@@ -229,10 +229,16 @@ func (s *Service) list(ctx context.Context, q protocol.WaitingListRequest) (prot
 		return page, err
 	}
 	limit := cmp.Or(q.Limit, defaultLimit)
-	rows, err := books.PutToAll(ctx, s.host, askList, listRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, After: after, Limit: limit})
+	request := listRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, After: after, Limit: limit}
+	rows, err := books.PutToAll(ctx, s.host, askList, request)
 	if err != nil {
 		return page, err
 	}
+	paused, err := s.listPaused(ctx, request)
+	if err != nil {
+		return page, err
+	}
+	rows = append(rows, paused...)
 	for _, row := range rows {
 		page.Total += row.Total
 	}

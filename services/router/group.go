@@ -270,7 +270,7 @@ func (q *queue) ungroup() {
 // withheld, and have a place to come back to.
 func (l *lane) awayFrom(q *queue) func(yield func(*broker.Entry) bool) {
 	return func(yield func(*broker.Entry) bool) {
-		for _, e := range l.pauses.entries {
+		for _, e := range slices.Concat(l.pauses.entries, l.pausedAdmin.uncommitted()) {
 			if l.queueOf(e) == q && !scheduled(e) && !yield(e) {
 				return
 			}

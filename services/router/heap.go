@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"container/heap"
 	"slices"
 
@@ -60,6 +61,20 @@ func (h *entryHeap) remove(e *broker.Entry) bool {
 	}
 	heap.Remove(h, i)
 	return true
+}
+
+// extract removes and returns the entries that match, in order of key.
+func (h *entryHeap) extract(match func(*broker.Entry) bool) (removed []*broker.Entry) {
+	h.entries = slices.DeleteFunc(h.entries, func(e *broker.Entry) bool {
+		if !match(e) {
+			return false
+		}
+		removed = append(removed, e)
+		return true
+	})
+	heap.Init(h)
+	slices.SortFunc(removed, func(a, b *broker.Entry) int { return cmp.Compare(a.Key, b.Key) })
+	return removed
 }
 
 // merge adds all of other.

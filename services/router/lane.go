@@ -75,6 +75,7 @@ type lane struct {
 	blocks     blocks
 	// diversionsEnded: there is nothing left of the last owner's.
 	diversionsEnded bool
+	pausedAdmin     pausedAdmin
 
 	ahead  int          // bytes of the bodies read before their turn
 	queued atomic.Int64 // bytes of publishes sent to the lane and not staged yet

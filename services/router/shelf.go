@@ -26,6 +26,8 @@ func (o *openLane) serveShelves() error {
 		serve(o, protocol.VerbBrokerWaiting, o.waitingFar),
 		serve(o, protocol.VerbBrokerWaitingAct, o.actOnWaiting),
 		serve(o, protocol.VerbBrokerTrail, o.trailFar),
+		serve(o, books.VerbPausedList, o.listPaused),
+		serve(o, books.VerbPausedOp, o.applyToPaused),
 	)
 }
 

@@ -93,6 +93,7 @@ var together = []testCase{
 	{"Fairness", (*suite).fairness},
 	{"Order", (*suite).order},
 	{"FIFOHolds", (*suite).fifoHolds},
+	{"FIFOBackoffAdmin", (*suite).fifoBackoffAdmin},
 	{"FIFOGroups", (*suite).fifoGroups},
 	{"FIFOKeepsPlace", (*suite).fifoKeepsPlace},
 	{"FIFOWorkersComeAndGo", (*suite).fifoComings},

@@ -1,0 +1,45 @@
+package retry
+
+import (
+	"context"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/waybill-mq/waybill/internal/books"
+)
+
+// routerTimeout bounds a request for paused messages, in case a router hangs.
+const routerTimeout = 20 * time.Second
+
+// listPaused returns one page per router shard of the delayed messages that it holds.
+func (s *Service) listPaused(ctx context.Context, q listRequest) ([]listReply, error) {
+	ctx, stop := context.WithTimeout(ctx, routerTimeout)
+	defer stop()
+	pages, err := books.AskLanes[books.PausedPage](ctx, s.host.Conn, &s.host.Lanes, q.Queue, books.VerbPausedList, books.PausedListRequest{
+		Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, AfterDue: q.After.Due, AfterID: q.After.ID, Limit: q.Limit,
+	})
+	rows := make([]listReply, len(pages))
+	for i, page := range pages {
+		rows[i] = listReply{Total: page.Total, More: page.More}
+		for _, m := range page.Messages {
+			id, err := uuid.Parse(m.MessageID)
+			if err != nil {
+				return nil, err
+			}
+			rows[i].Messages = append(rows[i].Messages, waitingHere{mark{m.Due.UnixNano(), id}, m})
+		}
+	}
+	return rows, err
+}
+
+// applyToPaused releases or cancels the delayed messages that router shards hold.
+func (s *Service) applyToPaused(ctx context.Context, step books.Step) (count int64, err error) {
+	ctx, stop := context.WithTimeout(ctx, routerTimeout)
+	defer stop()
+	replies, err := books.AskLanes[books.StepDone](ctx, s.host.Conn, &s.host.Lanes, step.Queue, books.VerbPausedOp, step)
+	for _, reply := range replies {
+		count += reply.Count
+	}
+	return count, err
+}
