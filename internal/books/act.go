@@ -138,7 +138,7 @@ func (t Target) Step(action, by string, limit int) (first Step, known bool, err 
 		}
 	}
 	if said != 1 {
-		return Step{}, false, protocol.Errorf(protocol.CodeInvalidArgs, "say what to %s: exactly one of message_id, queue, topic and all (of what waits also execution); a message_id may go with a queue or a topic that it is of", action)
+		return Step{}, false, protocol.Errorf(protocol.CodeInvalidArgs, "say what to %s: exactly one of message_id, queue, topic, execution and all; a message_id may go with a queue or a topic that it is of", action)
 	}
 	first = Step{Action: action, By: by, Queue: t.Queue, Topic: t.Topic, Execution: t.Execution, Limit: limit}
 	if t.MessageID != "" {

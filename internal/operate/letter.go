@@ -44,7 +44,7 @@ func orAll(sources []Source) []Source {
 // it, which have passed letters together. Of a source that has no part in what is
 // asked for it takes the number alone.
 func (q *Letters) add(ctx context.Context, nc *nats.Conn, source Source, passed int64, all *protocol.DeadPage) error {
-	ask := protocol.DeadListRequest{Queue: source.Queue, Topic: source.Topic, Offset: max(q.Offset-int(passed), 0)}
+	ask := protocol.DeadListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Offset: max(q.Offset-int(passed), 0)}
 	for {
 		room := room(q.Limit, len(all.Letters))
 		ask.Limit, ask.Payloads = max(room, 1), q.Payloads > 0
@@ -91,7 +91,7 @@ func room(limit, there int) int {
 // all.
 func ActOnLetters(ctx context.Context, nc *nats.Conn, subject string, sources []Source, q protocol.DeadActRequest) (sum protocol.DeadActReply, err error) {
 	for _, source := range orAll(sources) {
-		q.Queue, q.Topic = source.Queue, source.Topic
+		q.Queue, q.Topic, q.Execution = source.Queue, source.Topic, source.Execution
 		reply, err := mesh.Request[protocol.DeadActReply](ctx, nc, subject, q)
 		if err != nil {
 			return sum, err

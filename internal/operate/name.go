@@ -8,8 +8,8 @@ import (
 )
 
 // Source is where messages are looked for: one queue, by its name in the mesh,
-// or all that subscribe to a topic.
-type Source struct{ Queue, Topic string }
+// all that subscribe to a topic, or all queues of an execution.
+type Source struct{ Queue, Topic, Execution string }
 
 // Sources are what a name stands for, in the order in which they are listed. A
 // bare name, without slash and ::, is the named queue and the topic of that name;

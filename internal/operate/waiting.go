@@ -11,10 +11,10 @@ import (
 
 // Waiting are messages that wait, those of a source in order of their due times,
 // at most limit; 0 is all.
-func Waiting(ctx context.Context, nc *nats.Conn, sources []Source, execution string, limit int) (protocol.WaitingPage, error) {
+func Waiting(ctx context.Context, nc *nats.Conn, sources []Source, limit int) (protocol.WaitingPage, error) {
 	all := protocol.WaitingPage{Messages: []protocol.WaitingMessage{}}
 	for _, source := range orAll(sources) {
-		ask := protocol.WaitingListRequest{Queue: source.Queue, Topic: source.Topic, Execution: execution}
+		ask := protocol.WaitingListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution}
 		if err := addWaiting(ctx, nc, ask, limit, &all); err != nil {
 			return all, err
 		}
@@ -49,7 +49,7 @@ func addWaiting(ctx context.Context, nc *nats.Conn, ask protocol.WaitingListRequ
 // name, as ActOnLetters does.
 func ActOnWaiting(ctx context.Context, nc *nats.Conn, subject string, sources []Source, q protocol.WaitingActRequest) (sum protocol.WaitingActReply, err error) {
 	for _, source := range orAll(sources) {
-		q.Queue, q.Topic = source.Queue, source.Topic
+		q.Queue, q.Topic, q.Execution = source.Queue, source.Topic, source.Execution
 		reply, err := mesh.Request[protocol.WaitingActReply](ctx, nc, subject, q)
 		if err != nil {
 			return sum, err

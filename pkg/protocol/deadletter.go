@@ -3,12 +3,13 @@ package protocol
 import "time"
 
 // DeadListRequest lists dead letters, oldest first: of one queue, of all that
-// subscribe to a topic, or, with neither, of all.
+// subscribe to a topic, of one execution, or, with none of these, of all.
 type DeadListRequest struct {
-	Queue  string `json:"queue,omitempty"` // as in Subscription
-	Topic  string `json:"topic,omitempty"`
-	Offset int    `json:"offset,omitempty"`
-	Limit  int    `json:"limit,omitempty"` // default 50, at most 1,000
+	Queue     string `json:"queue,omitempty"` // as in Subscription
+	Topic     string `json:"topic,omitempty"`
+	Execution string `json:"execution,omitempty"`
+	Offset    int    `json:"offset,omitempty"`
+	Limit     int    `json:"limit,omitempty"` // default 50, at most 1,000
 	// Payloads asks for the letters' payloads too.
 	Payloads bool `json:"payloads,omitempty"`
 }
@@ -77,12 +78,14 @@ type DeadPresentReply struct {
 }
 
 // DeadActRequest redrives or discards: one message, the dead letters of a
-// queue, those of all that subscribe to a topic, or all. Exactly one of the fields is set, except that a message may
+// queue, those of all that subscribe to a topic, those of an execution, or all.
+// Exactly one of the fields is set, except that a message may
 // be one of a queue or of a topic's subscribers alone. What arrives after the request is not touched.
 type DeadActRequest struct {
 	MessageID string `json:"message_id,omitempty"`
 	Queue     string `json:"queue,omitempty"`
 	Topic     string `json:"topic,omitempty"`
+	Execution string `json:"execution,omitempty"`
 	All       bool   `json:"all,omitempty"`
 	// By is who asks, for people: at most 128 bytes, kept in the story of what is
 	// redriven.

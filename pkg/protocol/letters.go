@@ -18,6 +18,7 @@ const (
 type BrokerLettersRequest struct {
 	Queue     string `json:"queue,omitempty"`
 	Topic     string `json:"topic,omitempty"`
+	Execution string `json:"execution,omitempty"`
 	MessageID string `json:"message_id,omitempty"`
 	// Known asks for the message only where the owner knows it to be. To look for
 	// it means to read all dead letters.
@@ -54,5 +55,6 @@ type BrokerActRequest struct {
 	Known     bool   `json:"known,omitempty"` // as in BrokerLettersRequest
 	Queue     string `json:"queue,omitempty"`
 	Topic     string `json:"topic,omitempty"`
+	Execution string `json:"execution,omitempty"`
 	By        string `json:"by,omitempty"` // as in DeadActRequest
 }

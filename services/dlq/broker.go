@@ -70,7 +70,7 @@ func orderOf(a *protocol.BrokerLetters, i int) int64 {
 
 // askFar asks the owners of lanes, and for what did not fit into an answer again.
 func (s *Service) askFar(ctx context.Context, q protocol.DeadListRequest, limit int) ([]protocol.BrokerLetters, error) {
-	request := protocol.BrokerLettersRequest{Queue: q.Queue, Topic: q.Topic, Limit: limit, Payloads: q.Payloads}
+	request := protocol.BrokerLettersRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, Limit: limit, Payloads: q.Payloads}
 	ask := func() ([]protocol.BrokerLetters, error) {
 		return books.AskLanes[protocol.BrokerLetters](ctx, s.host.Conn, &s.host.Lanes, q.Queue, protocol.VerbLetters, request)
 	}
@@ -195,7 +195,7 @@ func distinct(all []string) []string {
 // actFar redrives or discards what brokers hold. UNAVAILABLE: what one of them holds
 // was not, since it cannot be asked.
 func (s *Service) actFar(ctx context.Context, what string, q protocol.DeadActRequest) (sum protocol.DeadActReply, err error) {
-	request := protocol.BrokerActRequest{Action: what, MessageID: q.MessageID, Queue: q.Queue, Topic: q.Topic, By: q.By}
+	request := protocol.BrokerActRequest{Action: what, MessageID: q.MessageID, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, By: q.By}
 	for _, request.Known = range []bool{q.MessageID != "", false} {
 		answers, err := books.AskLanes[protocol.DeadActReply](ctx, s.host.Conn, &s.host.Lanes, q.Queue, protocol.VerbLettersAct, request)
 		var away []string

@@ -19,14 +19,14 @@ import (
 // there and not yet redriven or discarded; bodies and failure texts stay in the
 // log and are read when somebody looks.
 type drawer struct {
-	lanes  *books.Lanes
-	tracer *tracing.Tracer // nil: no spans are made
-	ledger *ledger.Ledger
-	newest ledger.Key
-	all    order
-	topics map[string]*order // of a topic's subscribers together
-	byID   map[protocol.MessageID]*letter
-	reader books.Reader
+	lanes   *books.Lanes
+	tracer  *tracing.Tracer // nil: no spans are made
+	ledger  *ledger.Ledger
+	newest  ledger.Key
+	all     order
+	parents map[parent]*order // only those that have dead letters
+	byID    map[protocol.MessageID]*letter
+	reader  books.Reader
 	// leaving are the messages whose letters leave: they are not in the index any
 	// more, and still in the ledger.
 	leaving map[protocol.MessageID]int
@@ -37,16 +37,19 @@ func newDrawer(lanes *books.Lanes, tracer *tracing.Tracer) *drawer {
 	return &drawer{
 		lanes:   lanes,
 		tracer:  tracer,
-		topics:  map[string]*order{},
+		parents: map[parent]*order{},
 		byID:    map[protocol.MessageID]*letter{},
 		leaving: map[protocol.MessageID]int{},
 	}
 }
 
+// parent is the topic or execution that a queue belongs to. It is zero for a named queue.
+type parent struct{ topic, execution string }
+
 // onQueue is what the drawer keeps of a queue, in its Slot.
 type onQueue struct {
 	letters order
-	topic   string // that the queue receives, if it receives one
+	parent  parent
 	moving  int64
 }
 
@@ -54,7 +57,7 @@ func queueSlot(q *ledger.Queue) *onQueue {
 	if slot, ok := q.Slot.(*onQueue); ok {
 		return slot
 	}
-	slot := &onQueue{topic: scope.SubscribedTopic(q.Name)}
+	slot := &onQueue{parent: parent{scope.SubscribedTopic(q.Name), closing.ExecutionOf(q.Name)}}
 	q.Slot = slot
 	return slot
 }
@@ -163,15 +166,13 @@ func (d *drawer) index(l *letter) {
 // rows are those a letter stands in.
 func (d *drawer) rows(l *letter) []*order {
 	slot := queueSlot(l.entry.Queue)
-	if slot.topic == "" {
+	if slot.parent == (parent{}) {
 		return []*order{&d.all, &slot.letters}
 	}
-	topic := d.topics[slot.topic]
-	if topic == nil {
-		topic = &order{}
-		d.topics[slot.topic] = topic
+	if d.parents[slot.parent] == nil {
+		d.parents[slot.parent] = &order{}
 	}
-	return []*order{&d.all, &slot.letters, topic}
+	return []*order{&d.all, &slot.letters, d.parents[slot.parent]}
 }
 
 // present says which letters are in the ledger. One of another queue's that has
@@ -201,6 +202,9 @@ func (d *drawer) remove(l *letter) {
 	for _, row := range d.rows(l) {
 		row.lost()
 	}
+	if p := queueSlot(l.entry.Queue).parent; d.parents[p] != nil && d.parents[p].total() == 0 {
+		delete(d.parents, p)
+	}
 	first := d.byID[l.id]
 	if first != l {
 		for first.twin != l {
@@ -216,12 +220,12 @@ func (d *drawer) remove(l *letter) {
 	d.byID[l.id] = l.twin
 }
 
-// orderOf is the row of the letters of a queue, of a topic's subscribers, or,
-// with neither, of all; nil for what nothing is known of.
-func (d *drawer) orderOf(queue, topic string) *order {
+// orderOf is the row of the letters of a queue, of a topic's subscribers, of an execution, or,
+// with none, of all; nil for what nothing is known of.
+func (d *drawer) orderOf(queue, topic, execution string) *order {
 	switch {
-	case topic != "":
-		return d.topics[topic]
+	case topic != "" || execution != "":
+		return d.parents[parent{topic, execution}]
 	case queue == "":
 		return &d.all
 	}
@@ -247,7 +251,7 @@ func (d *drawer) letterAt(key ledger.Key) *letter {
 
 // heads looks letters up in order.
 func (d *drawer) heads(q headsRequest) headsReply {
-	row := d.orderOf(q.Queue, q.Topic)
+	row := d.orderOf(q.Queue, q.Topic, q.Execution)
 	if row == nil || row.total() == 0 {
 		return headsReply{}
 	}

@@ -32,8 +32,8 @@ type place struct {
 // list reads one page of letters over all ledgers, in order of their last
 // failure and id.
 func (s *Service) list(ctx context.Context, q protocol.DeadListRequest) (protocol.DeadPage, error) {
-	if q.Queue != "" && q.Topic != "" {
-		return protocol.DeadPage{}, protocol.Errorf(protocol.CodeInvalidArgs, "a queue and a topic: list the dead letters of one of them, or of all")
+	if q.Queue != "" && q.Topic != "" || q.Execution != "" && q.Queue+q.Topic != "" {
+		return protocol.DeadPage{}, protocol.Errorf(protocol.CodeInvalidArgs, "queue, topic and execution are mutually exclusive: set at most one")
 	}
 	if q.Offset < 0 || q.Limit < 0 || q.Limit > maxLimit {
 		return protocol.DeadPage{}, protocol.Errorf(protocol.CodeInvalidArgs,
@@ -67,7 +67,7 @@ func (s *Service) places(ctx context.Context, q protocol.DeadListRequest) ([]pla
 			return nil, 0, err
 		}
 	}
-	replies, err := books.PutToAll(ctx, s.host, askHeads, headsRequest{Queue: q.Queue, Topic: q.Topic, From: from, Limit: pass + q.Limit})
+	replies, err := books.PutToAll(ctx, s.host, askHeads, headsRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: from, Limit: pass + q.Limit})
 	if err != nil {
 		return nil, 0, err
 	}
@@ -91,7 +91,7 @@ func (s *Service) places(ctx context.Context, q protocol.DeadListRequest) ([]pla
 // how many are to be passed over from there on: a question of a few numbers to
 // each ledger, instead of a row as long as the offset.
 func (s *Service) search(ctx context.Context, q protocol.DeadListRequest) (from int64, pass int, err error) {
-	all, err := books.PutToAll(ctx, s.host, askHeads, headsRequest{Queue: q.Queue, Topic: q.Topic, From: math.MinInt64})
+	all, err := books.PutToAll(ctx, s.host, askHeads, headsRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: math.MinInt64})
 	if err != nil {
 		return 0, 0, err
 	}
@@ -99,7 +99,7 @@ func (s *Service) search(ctx context.Context, q protocol.DeadListRequest) (from 
 	before := 0
 	for low < high {
 		middle := low + (high-low+1)/2
-		replies, err := books.PutToAll(ctx, s.host, askHeads, headsRequest{Queue: q.Queue, Topic: q.Topic, From: middle})
+		replies, err := books.PutToAll(ctx, s.host, askHeads, headsRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: middle})
 		if err != nil {
 			return 0, 0, err
 		}

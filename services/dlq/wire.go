@@ -20,10 +20,11 @@ var (
 // headsRequest asks for letters in order of their last failure and id, of one
 // queue, one topic or all, that failed at From or later.
 type headsRequest struct {
-	Queue string `json:"queue,omitempty"`
-	Topic string `json:"topic,omitempty"`
-	From  int64  `json:"from"`  // ns since the epoch
-	Limit int    `json:"limit"` // 0: only the numbers
+	Queue     string `json:"queue,omitempty"`
+	Topic     string `json:"topic,omitempty"`
+	Execution string `json:"execution,omitempty"`
+	From      int64  `json:"from"`  // ns since the epoch
+	Limit     int    `json:"limit"` // 0: only the numbers
 }
 
 // headsReply answers headsRequest.

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 
@@ -19,20 +20,23 @@ type messageInput struct {
 
 // Source says whose messages are asked for.
 type Source struct {
-	Queue string `query:"queue" doc:"Only this queue's: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
-	Topic string `query:"topic" doc:"Only those of all that subscribe to this topic."`
+	Queue     string `query:"queue" doc:"Only this queue's: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
+	Topic     string `query:"topic" doc:"Only those of all that subscribe to this topic."`
+	Execution string `query:"execution" doc:"Only this execution's."`
 }
 
-func (f *Source) names() (queue, topic string, err error) {
+// source validates the names and returns their canonical form.
+func (f *Source) source() (source operate.Source, err error) {
+	source.Execution = f.Execution
 	switch {
 	case f.Queue != "" && f.Topic != "":
-		return "", "", protocol.Errorf(protocol.CodeInvalidArgs, "queue and topic: give one of them")
+		return source, protocol.Errorf(protocol.CodeInvalidArgs, "queue and topic: give one of them")
 	case f.Queue != "":
-		queue, err = operate.QueueName(f.Queue)
+		source.Queue, err = operate.QueueName(f.Queue)
 	case f.Topic != "":
-		topic, err = scope.Topic(f.Topic)
+		source.Topic, err = scope.Topic(f.Topic)
 	}
-	return queue, topic, err
+	return source, cmp.Or(err, checkOnly(f.Execution))
 }
 
 type deadLettersInput struct {
@@ -46,24 +50,25 @@ type Selection struct {
 	MessageID string `json:"message_id,omitempty" format:"uuid" doc:"One message."`
 	Queue     string `json:"queue,omitempty" doc:"Those of a queue: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
 	Topic     string `json:"topic,omitempty" doc:"Those of all that subscribe to this topic."`
+	Execution string `json:"execution,omitempty" doc:"Those of an execution."`
 	All       bool   `json:"all,omitempty" doc:"All of all queues."`
 }
 
-// names checks what is set and gives the queue and the topic their names.
-func (s *Selection) names(more ...bool) (queue, topic string, err error) {
+// source checks that exactly one field is set and returns the selected queues.
+func (s *Selection) source() (operate.Source, error) {
 	set := 0
-	for _, is := range append(more, s.MessageID != "", s.Queue != "", s.Topic != "", s.All) {
+	for _, is := range []bool{s.MessageID != "", s.Queue != "", s.Topic != "", s.Execution != "", s.All} {
 		if is {
 			set++
 		}
 	}
 	if set != 1 {
-		return "", "", protocol.Errorf(protocol.CodeInvalidArgs, "the request names %d of the things it can act on: name exactly one; all is {\"all\": true}", set)
+		return operate.Source{}, protocol.Errorf(protocol.CodeInvalidArgs, "the request names %d of the things it can act on: name exactly one; all is {\"all\": true}", set)
 	}
-	return (&Source{s.Queue, s.Topic}).names()
+	return (&Source{s.Queue, s.Topic, s.Execution}).source()
 }
 
-type deadActInput struct{ Body Selection }
+type selectionInput struct{ Body Selection }
 
 func (s *Service) deadLetters(api huma.API) {
 	tags := []string{"dead letters"}
@@ -75,7 +80,7 @@ func (s *Service) deadLetters(api huma.API) {
 		OperationID: "show-dead-letter", Method: http.MethodGet, Path: "/dead-letters/{id}", Tags: tags,
 		Summary: "Show one dead letter, whole",
 	}, s.showDeadLetter)
-	acting[deadActInput, protocol.DeadActRequest, protocol.DeadActReply](s, api, "/dead-letters/", tags, []act{
+	acting(s, api, "/dead-letters/", tags, s.applyToDeadLetters, []act{
 		{"redrive-dead-letters", "redrive", protocol.SubjectDeadRedrive, "Send dead letters back to their queues, with all their tries anew"},
 		{"discard-dead-letters", "discard", protocol.SubjectDeadDiscard, "Remove dead letters for good"},
 	})
@@ -84,40 +89,45 @@ func (s *Service) deadLetters(api huma.API) {
 // act is an operation that does something to messages.
 type act struct{ id, verb, subject, summary string }
 
-// selecting is the input of one, which becomes what the service is asked.
-type selecting[I, Q any] interface {
-	*I
-	request() (Q, error)
-}
+// bulkOperation sends a request for the selected messages and returns the reply and their number.
+type bulkOperation[R any] func(ctx context.Context, subject string, in *Selection, source operate.Source) (R, int64, error)
 
 // acting adds the operations on one kind of messages.
-func acting[I, Q, R any, P selecting[I, Q]](s *Service, api huma.API, path string, tags []string, acts []act) {
+func acting[R any](s *Service, api huma.API, path string, tags []string, apply bulkOperation[R], acts []act) {
 	for _, of := range acts {
 		operation(api, huma.Operation{
 			OperationID: of.id, Method: http.MethodPost, Path: path + of.verb, Tags: tags,
-			Summary: of.summary, Description: "Exactly one field is set. What arrives after the request is not touched; a count of 0 is no error.",
-		}, func(ctx context.Context, in *I) (*answer[R], error) {
-			q, err := P(in).request()
+			Summary: of.summary, Description: "Exactly one field is set. What arrives after the request is not touched; a count of 0 is no error. An unknown queue, topic or execution is NOT_FOUND.",
+		}, func(ctx context.Context, in *selectionInput) (*answer[R], error) {
+			source, err := in.Body.source()
 			if err != nil {
 				return nil, err
 			}
-			return answered(mesh.Request[R](ctx, s.nc, of.subject, q))
+			reply, count, err := apply(ctx, of.subject, &in.Body, source)
+			if err == nil && count == 0 {
+				err = operate.CheckExists(ctx, s.nc, source)
+			}
+			return answered(reply, err)
 		})
 	}
 }
 
-func (in *deadActInput) request() (protocol.DeadActRequest, error) {
-	queue, topic, err := in.Body.names()
-	return protocol.DeadActRequest{MessageID: in.Body.MessageID, Queue: queue, Topic: topic, All: in.Body.All, By: askedByHTTP}, err
+func (s *Service) applyToDeadLetters(ctx context.Context, subject string, in *Selection, source operate.Source) (protocol.DeadActReply, int64, error) {
+	reply, err := operate.ActOnLetters(ctx, s.nc, subject, []operate.Source{source}, protocol.DeadActRequest{MessageID: in.MessageID, All: in.All, By: askedByHTTP})
+	return reply, reply.Count, err
 }
 
 func (s *Service) listDeadLetters(ctx context.Context, in *deadLettersInput) (*answer[protocol.DeadPage], error) {
-	queue, topic, err := in.names()
+	source, err := in.source()
 	if err != nil {
 		return nil, err
 	}
-	q := protocol.DeadListRequest{Queue: queue, Topic: topic, Offset: in.Offset, Limit: in.Limit}
-	return answered(mesh.Request[protocol.DeadPage](ctx, s.nc, protocol.SubjectDeadList, q))
+	q := protocol.DeadListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Offset: in.Offset, Limit: in.Limit}
+	page, err := mesh.Request[protocol.DeadPage](ctx, s.nc, protocol.SubjectDeadList, q)
+	if err == nil && page.Total == 0 && len(page.Away) == 0 {
+		err = operate.CheckExists(ctx, s.nc, source)
+	}
+	return answered(page, err)
 }
 
 func (s *Service) showDeadLetter(ctx context.Context, in *messageInput) (*answer[protocol.DeadLetter], error) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -58,7 +59,7 @@ func (o *openLane) letters(ctx context.Context, q protocol.BrokerLettersRequest)
 	if err != nil {
 		return page, err
 	}
-	far, away, err := o.lettersMeant(ctx, q.Queue, q.Topic, q.Known, id)
+	far, away, err := o.lettersMeant(ctx, q.Queue, q.Topic, q.Execution, q.Known, id)
 	if err != nil {
 		return page, err
 	}
@@ -86,8 +87,9 @@ func (o *openLane) letters(ctx context.Context, q protocol.BrokerLettersRequest)
 
 // lettersMeant are the queues on brokers that are meant, with known only those in which
 // the letter of that id was seen.
-func (o *openLane) lettersMeant(ctx context.Context, queue, topic string, known bool, id protocol.MessageID) ([]farQueue, unasked, error) {
+func (o *openLane) lettersMeant(ctx context.Context, queue, topic, execution string, known bool, id protocol.MessageID) ([]farQueue, unasked, error) {
 	far, err := o.lettersOf(ctx, queue, topic)
+	far = slices.DeleteFunc(far, func(f farQueue) bool { return !books.InExecution(f.queue, execution) })
 	if !known {
 		return far, o.s.absent(), err
 	}
@@ -293,7 +295,7 @@ func (o *openLane) actOnLetters(ctx context.Context, q protocol.BrokerActRequest
 	if err != nil {
 		return reply, err
 	}
-	far, away, err := o.lettersMeant(ctx, q.Queue, q.Topic, q.Known, id)
+	far, away, err := o.lettersMeant(ctx, q.Queue, q.Topic, q.Execution, q.Known, id)
 	if err != nil {
 		return reply, err
 	}

@@ -314,10 +314,13 @@ func (p *place) missingDeadLetters() {
 	deliveries, _ := p.work("missing", "tasks")
 	p.publish(client.Queue("missing", "tasks"), "before")
 	harness.Receive(p, "the one before", deliveries).End <- nil
-	for _, command := range [][]string{{"dlq", "ls", "/queue/missing/tasks"}, {"dlq", "redrive", "/queue/missing/tasks"}, {"dlq", "ls", "/queue/missing/never"}} {
+	for _, command := range [][]string{{"dlq", "ls", "/queue/missing/tasks"}, {"dlq", "redrive", "/queue/missing/tasks"}} {
 		if c := p.mesh.Run(command...); c.Code != 0 {
 			p.Errorf("%v: %+v", command, c)
 		}
+	}
+	if c := p.mesh.Run("dlq", "ls", "/queue/missing/never"); c.Code != 6 {
+		p.Errorf("unknown queue: got %+v, want exit code 6", c)
 	}
 	p.publish(client.Queue("missing", "tasks"), "after")
 	harness.Receive(p, "the one after", deliveries).End <- nil

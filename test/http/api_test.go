@@ -427,3 +427,26 @@ func TestItDescribesItself(t *testing.T) {
 		t.Error("no JSON")
 	}
 }
+
+func TestDeadLetters_SelectByExecution(t *testing.T) {
+	t.Parallel()
+	m := harness.Start(t)
+	_, _ = failing(t, m, "prod", "emails", 2)
+	_, _ = failing(t, m, "other", "emails", 1)
+	if got := dead(t, m, "?execution=prod").Total; got != 2 {
+		t.Errorf("got %d dead letters, want 2", got)
+	}
+	for _, a := range []answer{
+		call(t, m.HTTP, "GET", api+"/dead-letters?queue=prod", ""),
+		call(t, m.HTTP, "GET", api+"/waiting?execution=prdo", ""),
+		send(t, m.HTTP, "POST", api+"/dead-letters/redrive", document{"topic": "prod"}),
+	} {
+		if a.status != http.StatusNotFound || !strings.Contains(string(a.body), "did you mean execution prod") {
+			t.Errorf("got %d %s, want 404 with a suggestion", a.status, a.body)
+		}
+	}
+	discarded := send(t, m.HTTP, "POST", api+"/dead-letters/discard", document{"execution": "prod"})
+	if got := read[protocol.DeadActReply](t, discarded, http.StatusOK).Count; got != 2 {
+		t.Errorf("discarded %d dead letters, want 2", got)
+	}
+}

@@ -81,7 +81,8 @@ func (p *place) names() {
 func (p *place) missingDeadLetters() {
 	deliveries := p.work("missing", "r")
 	for _, args := range [][]string{{"dlq", "ls", "missing/nothing"}, {"dlq", "redrive", "missing/nothing"}, {"dlq", "discard", "missing/nothing"}} {
-		if r := p.mesh.Run(args...); r.Code != 0 {
+		// The CLI checks the name only after the operation has returned an empty result.
+		if r := p.mesh.Run(args...); r.Code != 6 || !strings.Contains(r.Stderr, "unknown queue") {
 			p.Errorf("%v: %+v", args, r)
 		}
 	}

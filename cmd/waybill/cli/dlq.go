@@ -25,9 +25,10 @@ type dlqCmd struct {
 }
 
 type dlqLsCmd struct {
-	Queue  string `arg:"" optional:"" help:"EXECUTION/ROUTE; the NAME of a named queue, or of a topic for all that subscribe to it; TOPIC::observer:ID, TOPIC::@GROUP. Default all."`
-	Limit  int    `default:"50" help:"At most this many; 0 for all."`
-	Offset int    `help:"After this many."`
+	Queue     string `arg:"" optional:"" help:"EXECUTION or EXECUTION/ROUTE; the NAME of a named queue, or of a topic for all that subscribe to it; TOPIC::observer:ID, TOPIC::@GROUP. Default all."`
+	Execution string `help:"List only the dead letters of this execution." placeholder:"ID"`
+	Limit     int    `default:"50" help:"At most this many; 0 for all."`
+	Offset    int    `help:"After this many."`
 
 	watching
 }
@@ -38,25 +39,49 @@ func (c *dlqLsCmd) list(a *app) error {
 	if err := checkLimit(c.Limit); err != nil {
 		return err
 	}
-	sources, err := sources(c.Queue)
+	sources, err := resolveSources(a, c.Queue, c.Execution)
 	if err != nil {
 		return err
 	}
 	page, err := operatedWithin(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.DeadPage, error) {
 		return operate.DeadLetters(ctx, nc, operate.Letters{Sources: sources, Offset: c.Offset, Limit: c.Limit})
 	})
+	if err == nil && page.Total == 0 && len(page.Away) == 0 {
+		err = checkExists(a, sources)
+	}
 	if err != nil {
 		return err
 	}
 	return a.show(page, func() { c.report(a, &page) })
 }
 
-// sources are what a name stands for; none for none, which is everything.
-func sources(name string) ([]operate.Source, error) {
-	if name == "" {
+// resolveSources returns the sources that a name or --execution selects. With neither it
+// returns none, which selects everything.
+func resolveSources(a *app, name, execution string) ([]operate.Source, error) {
+	switch {
+	case name != "" && execution != "":
+		return nil, errExecutionConflict
+	case execution != "":
+		return []operate.Source{{Execution: execution}}, checkOnly(execution)
+	case name == "":
 		return nil, nil
 	}
-	return operate.Sources(name)
+	return operated(a, func(ctx context.Context, nc *nats.Conn) ([]operate.Source, error) {
+		return operate.Resolve(ctx, nc, name)
+	})
+}
+
+var errExecutionConflict = protocol.Errorf(protocol.CodeInvalidArgs, "--execution and something else: give one of them")
+
+// checkExists returns NOT_FOUND with suggestions if none of the sources exists.
+func checkExists(a *app, sources []operate.Source) error {
+	if len(sources) == 0 {
+		return nil
+	}
+	_, err := operated(a, func(ctx context.Context, nc *nats.Conn) (struct{}, error) {
+		return struct{}{}, operate.CheckExists(ctx, nc, sources...)
+	})
+	return err
 }
 
 // sayAway says which brokers were not asked.
@@ -147,8 +172,10 @@ func payloadText(b []byte) string {
 
 // target is what redrive and discard act on.
 type target struct {
-	What string `arg:"" optional:"" name:"queue-or-id" help:"EXECUTION/ROUTE for those of a queue, the NAME of a named queue or of a topic for those of all that subscribe to it, TOPIC::observer:ID or TOPIC::@GROUP, or a message id."`
+	What string `arg:"" optional:"" name:"queue-or-id" help:"EXECUTION for all of its queues, EXECUTION/ROUTE for those of a queue, the NAME of a named queue or of a topic for those of all that subscribe to it, TOPIC::observer:ID or TOPIC::@GROUP, or a message id."`
 	All  bool   `help:"All of all queues."`
+
+	Execution string `help:"All of this execution." placeholder:"ID"`
 }
 
 // chosen is a target that was read: one of a message, sources and all.
@@ -158,19 +185,25 @@ type chosen struct {
 	all     bool
 }
 
-func (t *target) choose() (chosen, error) {
+func (t *target) choose(a *app) (chosen, error) {
 	switch {
+	case t.Execution != "" && (t.All || t.What != ""):
+		return chosen{}, errExecutionConflict
 	case t.All && t.What != "":
 		return chosen{}, protocol.Errorf(protocol.CodeInvalidArgs, "%q and --all: give one of them", t.What)
 	case t.All:
 		return chosen{all: true}, nil
-	case t.What == "":
+	case t.What == "" && t.Execution == "":
 		return chosen{}, protocol.Errorf(protocol.CodeInvalidArgs, "which? EXECUTION/ROUTE, a named queue, a topic, a message id, or --all")
 	}
 	if id, err := uuid.Parse(t.What); err == nil {
 		return chosen{message: id.String()}, nil
 	}
-	sources, err := operate.Sources(t.What)
+	sources, err := resolveSources(a, t.What, t.Execution)
+	if len(sources) > 1 && slices.Contains(sources, operate.Source{Execution: t.What}) {
+		return chosen{}, protocol.Errorf(protocol.CodeInvalidArgs,
+			"%q is ambiguous and nothing was changed: use --execution %[1]s, /jobs/%[1]s or /topic/%[1]s", t.What)
+	}
 	return chosen{sources: sources}, err
 }
 
@@ -181,9 +214,12 @@ func (c *chosen) none(nothing string) string {
 	}
 	var of []string
 	for _, s := range c.sources {
-		if s.Topic != "" {
+		switch {
+		case s.Execution != "":
+			of = append(of, "of the execution "+s.Execution)
+		case s.Topic != "":
 			of = append(of, "of those who subscribe to the topic "+s.Topic)
-		} else {
+		default:
 			of = append(of, "of "+s.Queue)
 		}
 	}
@@ -198,7 +234,7 @@ func notFound(nothing, next string) error {
 
 // act redrives or discards and says how many.
 func (t *target) act(a *app, subject, done string) error {
-	of, err := t.choose()
+	of, err := t.choose(a)
 	if err != nil {
 		return err
 	}
@@ -209,6 +245,9 @@ func (t *target) act(a *app, subject, done string) error {
 		})
 		return err
 	})
+	if err == nil && reply.Count == 0 {
+		err = checkExists(a, of.sources)
+	}
 	if err != nil {
 		return err
 	}

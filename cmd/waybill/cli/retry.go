@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strconv"
 	"time"
@@ -20,7 +19,7 @@ type retryCmd struct {
 }
 
 type retryLsCmd struct {
-	Queue     string `arg:"" optional:"" help:"EXECUTION/ROUTE; the NAME of a named queue, or of a topic for all that subscribe to it; TOPIC::observer:ID, TOPIC::@GROUP. Default all."`
+	Queue     string `arg:"" optional:"" help:"EXECUTION or EXECUTION/ROUTE; the NAME of a named queue, or of a topic for all that subscribe to it; TOPIC::observer:ID, TOPIC::@GROUP. Default all."`
 	Execution string `help:"Only this execution's." placeholder:"ID"`
 	Limit     int    `default:"50" help:"At most this many; 0 for all."`
 
@@ -30,14 +29,17 @@ type retryLsCmd struct {
 func (c *retryLsCmd) Run(a *app) error { return c.watching.run(a, c.list) }
 
 func (c *retryLsCmd) list(a *app) error {
-	if err := errors.Join(checkOnly(c.Execution), checkLimit(c.Limit)); err != nil {
+	if err := checkLimit(c.Limit); err != nil {
 		return err
 	}
-	sources, err := sources(c.Queue)
+	sources, err := resolveSources(a, c.Queue, c.Execution)
 	if err != nil {
 		return err
 	}
-	page, err := waiting(a, sources, c.Execution, c.Limit)
+	page, err := waiting(a, sources, c.Limit)
+	if err == nil && page.Total == 0 && len(page.Away) == 0 {
+		err = checkExists(a, sources)
+	}
 	if err != nil {
 		return err
 	}
@@ -51,9 +53,9 @@ func checkLimit(limit int) error {
 	return nil
 }
 
-func waiting(a *app, sources []operate.Source, execution string, limit int) (protocol.WaitingPage, error) {
+func waiting(a *app, sources []operate.Source, limit int) (protocol.WaitingPage, error) {
 	return operatedWithin(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.WaitingPage, error) {
-		return operate.Waiting(ctx, nc, sources, execution, limit)
+		return operate.Waiting(ctx, nc, sources, limit)
 	})
 }
 
@@ -112,25 +114,24 @@ func why(w *protocol.WaitingMessage) string {
 }
 
 // waitingTarget is what now and cancel act on.
-type waitingTarget struct {
-	target
-
-	Execution string `help:"All of this execution." placeholder:"ID"`
-}
+type waitingTarget struct{ target }
 
 func (t *waitingTarget) act(a *app, subject, done string) error {
-	of, err := t.choose()
+	of, err := t.choose(a)
 	if err != nil {
 		return err
 	}
 	var reply protocol.WaitingActReply
 	err = a.during(done, t.waiting(a, &of), func() (err error) {
 		reply, err = operatedWithin(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.WaitingActReply, error) {
-			q := protocol.WaitingActRequest{MessageID: of.message, Execution: t.Execution, All: of.all, By: whoAsks()}
+			q := protocol.WaitingActRequest{MessageID: of.message, All: of.all, By: whoAsks()}
 			return operate.ActOnWaiting(ctx, nc, subject, of.sources, q)
 		})
 		return err
 	})
+	if err == nil && reply.Count == 0 {
+		err = checkExists(a, of.sources)
+	}
 	if err != nil {
 		return err
 	}
@@ -141,17 +142,9 @@ func (t *waitingTarget) act(a *app, subject, done string) error {
 	return a.show(reply, func() {
 		a.sayf("%s %s", done, plural(reply.Count, "message", "messages"))
 		if reply.Count == 0 {
-			a.hintf("%s; see what waits: %s", t.none(&of, "nothing waits"), next)
+			a.hintf("%s; see what waits: %s", of.none("nothing waits"), next)
 		}
 	})
-}
-
-// none says how what was asked for was read, when there is nothing of it.
-func (t *waitingTarget) none(of *chosen, nothing string) string {
-	if t.Execution != "" {
-		return nothing + " of the execution " + t.Execution
-	}
-	return of.none(nothing)
 }
 
 // waiting counts the messages that are acted on.
@@ -160,22 +153,9 @@ func (t *waitingTarget) waiting(a *app, of *chosen) func(context.Context) (int64
 		return nil
 	}
 	return func(context.Context) (int64, error) {
-		page, err := waiting(a, of.sources, t.Execution, 1)
+		page, err := waiting(a, of.sources, 1)
 		return page.Total, err
 	}
-}
-
-func (t *waitingTarget) choose() (chosen, error) {
-	if t.Execution == "" {
-		return t.target.choose()
-	}
-	if err := checkOnly(t.Execution); err != nil {
-		return chosen{}, err
-	}
-	if t.All || t.What != "" {
-		return chosen{}, protocol.Errorf(protocol.CodeInvalidArgs, "--execution and something else: give one of them")
-	}
-	return chosen{}, nil
 }
 
 type retryNowCmd struct{ waitingTarget }

@@ -163,3 +163,18 @@ func (s *suite) closedOverRestart() {
 	s.forgotten(s.execution)
 	s.forgotten(s.execution + "p")
 }
+
+// deadLettersByExecution checks that an execution selects the dead letters of all its
+// routes and no others.
+func (s *suite) deadLettersByExecution() {
+	for _, route := range []string{"a", "b"} {
+		s.publish(route, []byte(route))
+		s.worker(s.on(route)).next().end(protocol.Rejected)
+		s.awaitLetters(route, 1)
+	}
+	other := s.execution + "-other"
+	equal(s, "listed for another execution", s.dead(protocol.DeadListRequest{Execution: other}).Total, 0)
+	equal(s, "discarded for another execution", s.act(protocol.SubjectDeadDiscard, protocol.DeadActRequest{Execution: other}), 0)
+	equal(s, "listed", len(s.dead(protocol.DeadListRequest{Execution: s.execution}).Letters), 2)
+	equal(s, "discarded", s.act(protocol.SubjectDeadDiscard, protocol.DeadActRequest{Execution: s.execution}), 2)
+}

@@ -69,6 +69,7 @@ var together = []testCase{
 	{"Revalidation", (*suite).revalidation},
 	{"FirstOutcomeCounts", (*suite).firstOutcome},
 	{"DeadLetter", (*suite).deadLetter},
+	{"DeadLettersByExecution", (*suite).deadLettersByExecution},
 	{"Redrive", (*suite).redrive},
 	{"Discard", (*suite).discard},
 	{"Headers", (*suite).headers},
