@@ -30,6 +30,7 @@ func TestOnTheBroker(t *testing.T) { //nolint:tparallel // its parts count what 
 	}{
 		{"Parts", parts}, {"Frames", frames}, {"ConnectionCut", connectionCut}, {"RouterReplaced", routerReplaced},
 		{"FailingLink", failingLink}, {"Moved", moved},
+		{"StalledRetryCopy", stalledRetryCopy}, {"StalledDeadLetter", stalledDeadLetter}, {"TopicAddressDeleted", topicAddressDeleted},
 	} {
 		t.Run(part.name, func(t *testing.T) { part.test(t, shared(t)) })
 	}

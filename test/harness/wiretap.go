@@ -145,6 +145,9 @@ func (c *Call[F, E]) close() {
 // Send says something to the broker in the client's place.
 func (c *Call[F, E]) Send(f F) error { return c.send(atBroker, f) }
 
+// Reply sends a frame to the client on behalf of the broker.
+func (c *Call[F, E]) Reply(f F) error { return c.send(atClient, f) }
+
 func (c *Call[F, E]) send(to int, f F) error {
 	c.sending[to].Lock()
 	defer c.sending[to].Unlock()

@@ -24,7 +24,7 @@ import (
 // holdingQueueGone: when the queue is gone in which a message is to wait, it is
 // made anew, and the message is kept meanwhile.
 func (p *place) holdingQueueGone() {
-	deliveries := p.work("gone", "r", client.Backoff(100*time.Millisecond))
+	deliveries := p.work("gone", "r", client.Backoff(2*time.Second)) // a shorter delay would bypass the new holding queue
 	for range 2 {
 		id := p.publish("gone", "r", "x")
 		first := harness.Receive(p, "the first attempt", deliveries)
@@ -34,7 +34,7 @@ func (p *place) holdingQueueGone() {
 			p.Errorf("attempt %d of %s came, want the second of %s", again.Attempt, again.ID, id)
 		}
 		again.End <- nil
-		if _, err := p.channel().QueueDelete("queue:gone:r.retry.100", false, false, false); err != nil {
+		if _, err := p.channel().QueueDelete("queue:gone:r.retry.2000", false, false, false); err != nil {
 			p.Fatal(err)
 		}
 	}

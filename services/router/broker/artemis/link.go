@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/go-stomp/stomp/v3/frame"
@@ -32,6 +33,7 @@ type link struct {
 	prepare func(ctx context.Context, conn *connection) error
 	finish  func()
 	begin   sync.Once
+	epoch   atomic.Uint64 // counts connections
 
 	mu      sync.Mutex
 	conn    *connection // nil: there is none
@@ -110,6 +112,7 @@ func (l *link) watch(ctx context.Context, conn *connection) error {
 func (l *link) use(conn *connection) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.epoch.Add(1)
 	l.conn, l.err = conn, nil
 	for _, o := range l.waiting {
 		conn.send(o.frame, o.done)

@@ -22,7 +22,9 @@ const (
 	headerPriority   = "priority"
 	headerPersistent = "persistent"
 	headerTimestamp  = "timestamp"
-	// headerOnce names a copy: the broker takes it once, however often it is written.
+	// headerOnce makes the broker drop a repeated dead letter. The broker confirms the repeat
+	// even if it has not enqueued the first one yet (see awaitDeadLetter). Retry copies do not
+	// use the header: the router drops their duplicates on delivery.
 	headerOnce = "_AMQ_DUPL_ID"
 )
 
@@ -66,7 +68,7 @@ func address(b *Broker, w *remote.Writing, f *frame.Frame) error {
 	f.Header.Add(destinationType, kind)
 	f.Header.Add(headerPersistent, "true")
 	f.Header.Add(headerPriority, strconv.Itoa(priority(w)))
-	if w.Kind != remote.Fresh {
+	if w.Kind == remote.Dead {
 		f.Header.Add(headerOnce, fmt.Sprintf("%s/%d/%d", w.Message.ID, w.Meta.Generation, w.Copy))
 	}
 	if w.Kind == remote.Waiting && w.Meta.Due > time.Now().UnixNano() {
@@ -136,6 +138,7 @@ func carries(name, value string) bool {
 // stranger's.
 func decode(f *frame.Frame) remote.Delivery {
 	d := remote.Delivery{Message: &broker.Message{Body: f.Body}, Tag: f.Header.Get(frame.MessageId), Place: placeOf(f)}
+	d.Again = f.Header.Get("redelivered") == "true"
 	if all := headersOf(f); !d.Read(all) {
 		stranger(f, all, d.Message)
 	}

@@ -71,6 +71,9 @@ func (s *side) ends() {
 // Away implements remote.Side.
 func (s *side) Away() error { return s.b.Away() }
 
+// Epoch implements remote.Side.
+func (s *side) Epoch() uint64 { return s.b.desk.link.epoch.Load() }
+
 // Spot implements remote.Side.
 func (s *side) Spot(queue string) (remote.Spot, error) { return s.b.spotOf(queue) }
 
@@ -92,8 +95,33 @@ func (s *side) Write(w *remote.Writing) {
 	s.out.send(f, func(err error) {
 		s.size.Add(-size)
 		s.b.counting.confirm(addressOf(w))
+		if err == nil && w.Kind == remote.Dead && w.Resent {
+			s.b.running.Go(func() { w.Done(s.awaitDeadLetter(w)) })
+			return
+		}
 		w.Done(err)
 	})
+}
+
+// enqueueTimeout bounds the time between the broker registering a duplicate id and enqueuing
+// the message. Artemis 2.44 can take 10 s if the sender's connection drops (AMQ212041).
+const enqueueTimeout = 30 * time.Second
+
+// awaitDeadLetter waits until a re-sent dead letter is visible in its queue, so that the
+// original is not acknowledged while neither can be counted. If the dead letter is still
+// absent after enqueueTimeout, the first copy has already been redriven or discarded.
+func (s *side) awaitDeadLetter(w *remote.Writing) error {
+	at, _ := w.Spot.(*spot)
+	deadline := time.Now().Add(enqueueTimeout)
+	for wait := lookAgain; ; wait = min(2*wait, time.Second) {
+		n, err := s.b.countLetters(s.ctx, at, withID(w.Message.ID))
+		if err != nil || n > 0 || time.Now().After(deadline) {
+			return err
+		}
+		if !remote.Sleep(s.ctx, wait) {
+			return s.ctx.Err()
+		}
+	}
 }
 
 // addressOf is the queue that a message is for, none if it is for a topic's.

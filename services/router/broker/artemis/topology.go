@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"slices"
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -101,6 +102,36 @@ func (s *spot) Establish(ctx context.Context, made remote.Made, topic string) er
 	return s.bind(ctx, topic)
 }
 
+// Verify implements remote.Spot. Only topic subscribers need a check: a direct publish makes
+// the broker recreate its queue.
+func (s *spot) Verify(ctx context.Context, topic string) (bool, error) {
+	if topic == "" {
+		return true, nil
+	}
+	_, address, err := s.b.topicOf(topic)
+	if err != nil {
+		return false, err
+	}
+	answers, err := s.b.ask(ctx, request{resource: onQueue(s.address), attribute: itsAddress}, bindingsOf(address))
+	if err != nil {
+		return false, err
+	}
+	if err = errors.Join(answers[0].err, answers[1].err); notThere(err) {
+		return false, nil
+	}
+	return s.isBound(answers[1]), s.b.Failed("failed to verify queue "+s.address, err)
+}
+
+func bindingsOf(address string) request {
+	return request{resource: "address." + address, attribute: "bindingNames"}
+}
+
+// isBound reports whether the reply to bindingsOf lists the queue's divert.
+func (s *spot) isBound(bindings answer) bool {
+	var names []string
+	return json.Unmarshal(bindings.value, &names) == nil && slices.Contains(names, s.divert())
+}
+
 // EstablishDead implements remote.Spot.
 func (s *spot) EstablishDead(ctx context.Context) error { return s.create(ctx, s.deadletter, false) }
 
@@ -169,7 +200,7 @@ func (s *spot) bind(ctx context.Context, topic string) error {
 		request{resource: onBroker, operation: "createAddress", arguments: []any{address, multicast}},
 		create,
 		request{resource: onDivert(s.divert()), attribute: itsAddress},
-		request{resource: onBroker, operation: "listBindingsForAddress", arguments: []any{address}},
+		bindingsOf(address),
 	)
 	if err == nil && !alreadyThere(answers[0].err) {
 		err = answers[0].err
@@ -177,7 +208,7 @@ func (s *spot) bind(ctx context.Context, topic string) error {
 	if err == nil {
 		err = errors.Join(answers[1].err, answers[2].err, answers[3].err)
 	}
-	if err == nil && (answers[0].err == nil || !strings.Contains(string(answers[3].value), "DivertBinding")) {
+	if err == nil && (answers[0].err == nil || !s.isBound(answers[3])) {
 		err = s.renew(ctx, create)
 	}
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -157,6 +158,12 @@ var (
 func (a *admin) subscribe(ctx context.Context, topic, subscription string, from position) error {
 	err := a.do(ctx, http.MethodPut, pathOf(topic)+"/subscription/"+url.PathEscape(subscription), from, nil)
 	return unless(errAlreadyThere, err)
+}
+
+func (a *admin) hasSubscription(ctx context.Context, at source) (bool, error) {
+	var names []string
+	err := a.do(ctx, http.MethodGet, pathOf(at.topic)+"/subscriptions", nil, &names)
+	return slices.Contains(names, at.subscription), unless(errNotThere, err)
 }
 
 func (a *admin) unsubscribe(ctx context.Context, topic, subscription string) error {

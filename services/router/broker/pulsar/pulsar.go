@@ -58,7 +58,8 @@ type Broker struct {
 	shelves   remote.Turns // to look at dead letters: what one has taken another would miss
 	receiving remote.Turns // to consume what a queue receives of a topic
 
-	thrownAway atomic.Int64 // by the client
+	epoch      atomic.Uint64 // counts disconnected producers; deleting a topic disconnects its producer
+	thrownAway atomic.Int64  // by the client
 
 	ctx     context.Context //nolint:containedctx // the broker's life
 	cancel  context.CancelFunc
@@ -218,6 +219,6 @@ func (b *Broker) Close(ctx context.Context) error {
 
 // Attach makes the store of a lane.
 func (b *Broker) Attach(l *ledger.Ledger, lane broker.Lane) broker.Store {
-	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Setups: 4}
+	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Warnings: &b.SetUp, Setups: 4}
 	return remote.NewStore(host, l, lane, func(ctx context.Context) remote.Side { return &side{b: b, ctx: ctx} })
 }

@@ -25,6 +25,9 @@ var _ remote.Side = (*side)(nil)
 // Away implements remote.Side.
 func (s *side) Away() error { return s.b.Away() }
 
+// Epoch implements remote.Side.
+func (s *side) Epoch() uint64 { return s.b.epoch.Load() }
+
 // Spot implements remote.Side.
 func (s *side) Spot(queue string) (remote.Spot, error) { return s.b.spotOf(queue) }
 

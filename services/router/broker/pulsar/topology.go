@@ -69,6 +69,15 @@ func (s *spot) Establish(ctx context.Context, _ remote.Made, topic string) error
 	return s.b.establish(ctx, s.from, latest)
 }
 
+// Verify implements remote.Spot.
+func (s *spot) Verify(ctx context.Context, topic string) (bool, error) {
+	intact, err := s.b.admin.hasSubscription(ctx, s.own())
+	if intact && topic != "" && s.from.some() {
+		intact, err = s.b.admin.hasSubscription(ctx, s.from)
+	}
+	return intact, s.b.Failed("failed to verify the subscriptions of "+s.topic, err)
+}
+
 // EstablishDead implements remote.Spot.
 func (s *spot) EstablishDead(ctx context.Context) error {
 	return s.b.establish(ctx, source{s.dead, subscription}, earliest)

@@ -201,6 +201,7 @@ func (w *writer) produce() (*producer, error) {
 	p.Producer, err = w.b.client.CreateProducer(pulsar.ProducerOptions{
 		Topic: w.topic, SendTimeout: -1, MaxPendingMessages: 2 * atOnce, DisableBatching: true, MaxReconnectToBroker: new(uint(0)),
 		BackOffPolicyFunc: func() backoff.Policy {
+			w.b.epoch.Add(1)
 			p.lost.Store(true)
 			w.nudge()
 			return newPatience()

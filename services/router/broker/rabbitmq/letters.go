@@ -67,8 +67,25 @@ type shelf struct {
 	dead bool
 }
 
-// browse reads the oldest messages on a shelf, or of these the one with an id.
+// browseAttempts limits how often one request reads a queue.
+const browseAttempts = 3
+
+// browse returns the oldest messages of a queue, or the one with the given id. It repeats a
+// read that a reset of the inspection connection has interrupted (see inspect).
 func (b *Broker) browse(ctx context.Context, at shelf, queue string, most int, id protocol.MessageID) (letters []broker.Letter, err error) {
+	for range browseAttempts {
+		if letters, err = b.browseOnce(ctx, at, queue, most, id); !errors.Is(err, errInterrupted) {
+			break
+		}
+	}
+	return letters, err
+}
+
+// errInterrupted marks a read that lost its channel and whose messages are all back in the
+// queue, so that a second read will not miss any.
+var errInterrupted = errors.New("the read was interrupted")
+
+func (b *Broker) browseOnce(ctx context.Context, at shelf, queue string, most int, id protocol.MessageID) (letters []broker.Letter, err error) {
 	one := id != (protocol.MessageID{})
 	if one {
 		most = maxLetters
@@ -95,9 +112,9 @@ func (b *Broker) read(ctx context.Context, at shelf, most int64, f func(ch *amqp
 	if err != nil || there == 0 {
 		return 0, err
 	}
-	ch, err := b.out.channel(ctx)
+	ch, err := b.inspection.channel(ctx)
 	if err != nil {
-		return 0, b.Failed("a channel could not be opened", err)
+		return 0, errors.Join(b.Failed("a channel could not be opened", err), errInterrupted)
 	}
 	most = min(most, there)
 	// All are taken: what goes back goes behind what went back before, so that some
@@ -187,22 +204,25 @@ const nextWait = 5 * time.Second
 // putBack gives back what was taken and not settled, and waits until the broker
 // counts it again: until then nobody else would find it.
 func (b *Broker) putBack(ctx context.Context, ch *amqp.Channel, at shelf, left int64) error {
-	if !ch.IsClosed() {
-		if err := ch.Close(); err != nil {
-			return b.Failed("messages could not be given back", err)
-		}
+	var lost error
+	if ch.IsClosed() || ch.Close() != nil {
+		lost = b.Failed("failed to read queue "+at.name, amqp.ErrClosed)
 	}
 	looks := backLooks
-	if !at.dead {
+	if !at.dead && lost == nil {
 		looks = passingLooks // what is due there goes by itself
 	}
 	for range looks {
-		there, err := b.depthOf(ctx, at.name)
-		if err != nil || there >= left || !mesh.Pause(ctx, backLook) {
-			return err
+		q, exists, err := b.passive(ctx, at.name)
+		requeued := err == nil && (!exists || int64(q.Messages) >= left)
+		if requeued && lost != nil {
+			return errors.Join(lost, errInterrupted)
+		}
+		if requeued || err != nil || !mesh.Pause(ctx, backLook) {
+			return errors.Join(lost, err)
 		}
 	}
-	return nil // somebody else takes them
+	return lost // somebody else takes them
 }
 
 const (
@@ -296,6 +316,9 @@ func (b *Broker) newActing(ctx context.Context, ch *amqp.Channel, n names, singl
 	}
 	if err := b.restore(ctx, n); err != nil {
 		return nil, err
+	}
+	if err := b.newQueues.wait(ctx, n.queue); err != nil {
+		return nil, b.Failed("failed to write to queue "+n.queue, err)
 	}
 	return &acting{b: b, n: n, ch: ch, single: single, returns: ch.NotifyReturn(make(chan amqp.Return, 2*actOnce))}, nil
 }

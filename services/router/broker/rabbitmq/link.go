@@ -31,6 +31,7 @@ type link struct {
 	b        *Broker
 	role     string
 	channels atomic.Int64
+	epoch    atomic.Uint64 // see remote.Side.Epoch
 
 	mu      sync.Mutex
 	conn    *connection   // nil: there is none
@@ -144,6 +145,7 @@ func cause(err *amqp.Error) error {
 func (l *link) use(conn *connection) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.epoch.Add(1)
 	again := l.err != nil && l.conn == nil
 	l.conn, l.since, l.err, l.blocked = conn, time.Now(), nil, ""
 	l.change()
@@ -274,9 +276,28 @@ func newDesks(n int, links ...*link) chan *desk {
 // ask has f use a channel that nobody else uses meanwhile. UNAVAILABLE: the
 // broker is away.
 func (b *Broker) ask(ctx context.Context, f func(ch *amqp.Channel) error) error {
+	return withChannel(ctx, b.desks, f)
+}
+
+// inspect runs a read-only request on the inspection connection. RabbitMQ closes a connection
+// that touches a quorum queue during its creation or deletion, which also fails the requests
+// for other queues. The request is therefore repeated while the broker is reachable.
+func (b *Broker) inspect(ctx context.Context, f func(ch *amqp.Channel) error) (err error) {
+	for range looksAgain {
+		err = withChannel(ctx, b.inspectors, f)
+		e, ok := errors.AsType[*amqp.Error](err)
+		if err == nil || ok && e.Recover || b.Unheard() != nil || !mesh.Pause(ctx, lookAgain) {
+			break
+		}
+	}
+	return err
+}
+
+// withChannel runs f with exclusive use of one channel from pool.
+func withChannel(ctx context.Context, pool chan *desk, f func(ch *amqp.Channel) error) error {
 	select {
-	case d := <-b.desks:
-		defer func() { b.desks <- d }()
+	case d := <-pool:
+		defer func() { pool <- d }()
 		return d.do(ctx, f)
 	case <-ctx.Done():
 		return ctx.Err()

@@ -27,6 +27,9 @@ const looks = 4
 // some time later, behind what was taken and given back by then.
 func (b *Broker) look(ctx context.Context, queue string) (n int64, err error) {
 	for range looksAgain {
+		if b.newQueues.find(queue) != nil { // nothing has been written to it, and it may have no leader
+			return 0, nil
+		}
 		n, err = b.lookOnce(ctx, queue)
 		known := err == nil || isCode(err, amqp.NotFound) || isCode(err, amqp.ResourceLocked)
 		if known || b.Away() != nil || !mesh.Pause(ctx, lookAgain) {

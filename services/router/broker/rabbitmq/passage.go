@@ -11,6 +11,7 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
 const (
@@ -143,6 +144,10 @@ func (p *passage) takePending() []*outgoing {
 
 // send writes one message. It is pending before the broker can have it.
 func (p *passage) send(o *outgoing) {
+	if o.queues != nil && o.epoch != p.w.link.epoch.Load() { // the bindings were verified on an earlier connection
+		p.w.finish([]*outgoing{o}, remote.ErrNotWritten)
+		return
+	}
 	p.mu.Lock()
 	p.pending = append(p.pending, o)
 	p.mu.Unlock()

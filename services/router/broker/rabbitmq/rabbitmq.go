@@ -25,22 +25,26 @@ import (
 // Broker is one RabbitMQ, or a cluster of it.
 type Broker struct {
 	remote.Identity
+	remote.SetUp
 	trust *tls.Config
 	o     Options
 	log   *slog.Logger
 	names scope.AMQP
 	vhost string
 
-	out       *link   // publishes, topology, looks at queues
-	inside    []*link // looks into queues, each into one at a time
-	mu        sync.Mutex
-	in        []*link // consumers
-	desks     chan *desk
-	looks     chan *desk
-	shelves   remote.Turns // to look at dead letters: what one has taken another would miss
-	declaring remote.Turns // to declare a queue
-	conflicts conflicts
-	away      *remote.Away
+	out        *link   // publishes and topology
+	inspection *link   // counts and browses queues
+	inside     []*link // looks into queues, each into one at a time
+	mu         sync.Mutex
+	in         []*link // consumers
+	desks      chan *desk
+	looks      chan *desk
+	inspectors chan *desk
+	newQueues  newQueues
+	shelves    remote.Turns // to look at dead letters: what one has taken another would miss
+	declaring  remote.Turns // serializes declaring, counting and deleting a queue
+	conflicts  conflicts
+	away       *remote.Away
 
 	cluster   string // what it calls itself
 	ranks     bool   // quorum queues of this version have messages of high priority pass others
@@ -55,6 +59,7 @@ var (
 	_ broker.Remote = (*Broker)(nil)
 	_ broker.Naming = (*Broker)(nil)
 
+	_ broker.Warning   = (*Broker)(nil)
 	_ broker.Comparing = (*Broker)(nil)
 )
 
@@ -81,6 +86,8 @@ func New(o Options) (broker.Remote, error) {
 	}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.out = newLink(b, "publish")
+	b.inspection = newLink(b, "inspect")
+	b.inspectors = newDesks(desks, b.inspection)
 	for range looks {
 		b.inside = append(b.inside, newLink(b, "look"))
 	}
@@ -131,6 +138,7 @@ func (b *Broker) Open(ctx context.Context) error {
 	b.cluster, _ = conn.Properties["cluster_name"].(string)
 	b.out.use(conn)
 	b.running.Go(func() { b.out.keep(b.ctx) })
+	b.running.Go(func() { b.inspection.keep(b.ctx) })
 	for _, l := range b.inside {
 		b.running.Go(func() { l.keep(b.ctx) })
 	}
@@ -151,7 +159,7 @@ func (b *Broker) Unheard() error { return b.out.unheard() }
 
 // Attach makes the store of a lane.
 func (b *Broker) Attach(l *ledger.Ledger, lane broker.Lane) broker.Store {
-	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Setups: desks, Away: b.away}
+	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Warnings: &b.SetUp, Setups: desks, Away: b.away}
 	return remote.NewStore(host, l, lane, func(ctx context.Context) remote.Side { return newSide(b, ctx) })
 }
 

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"strconv"
+	"time"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
@@ -16,6 +17,8 @@ type side struct {
 	b      *Broker
 	out    *writer // of publishes
 	copies *writer // of what failed: a queue that takes nothing holds up neither's others
+
+	outGate, copyGate *gate
 }
 
 var (
@@ -26,6 +29,8 @@ var (
 // newSide has its writers write until ctx ends.
 func newSide(b *Broker, ctx context.Context) *side { //nolint:revive // the context is the lane's life
 	s := &side{b: b, out: newWriter(b.out), copies: newWriter(b.out)}
+	s.outGate = newGate(ctx, &b.running, &b.newQueues, s.out.write)
+	s.copyGate = newGate(ctx, &b.running, &b.newQueues, s.copies.write)
 	b.running.Go(func() { s.out.run(ctx) })
 	b.running.Go(func() { s.copies.run(ctx) })
 	return s
@@ -33,6 +38,9 @@ func newSide(b *Broker, ctx context.Context) *side { //nolint:revive // the cont
 
 // Away implements remote.Side.
 func (s *side) Away() error { return s.b.Away() }
+
+// Epoch implements remote.Side.
+func (s *side) Epoch() uint64 { return s.b.out.epoch.Load() }
 
 // Spot implements remote.Side.
 func (s *side) Spot(queue string) (remote.Spot, error) {
@@ -68,15 +76,15 @@ func (s *side) Encode(w *remote.Writing) error {
 // Write implements remote.Side.
 func (s *side) Write(w *remote.Writing) {
 	o, _ := w.Encoded.(*outgoing)
-	o.done, o.returned = w.Done, false
+	o.done, o.returned, o.epoch, o.message.Expiration = w.Done, false, w.Epoch, ""
 	if err := s.address(w, o); err != nil {
 		o.done(err)
 		return
 	}
 	if w.Kind == remote.Fresh {
-		s.out.write(o)
+		s.outGate.write(o)
 	} else {
-		s.copies.write(o)
+		s.copyGate.write(o)
 	}
 }
 
@@ -94,6 +102,7 @@ func (s *side) address(w *remote.Writing, o *outgoing) (err error) {
 		o.target = target{s.b.deadExchange(), at.dead}
 	case w.Delay > 0:
 		o.key, err = s.b.holding(at.names, w.Delay)
+		o.mainQueue, o.due = at.queue, time.Now().Add(time.Duration(w.Delay)*time.Millisecond)
 	default:
 		o.key = at.queue
 	}
@@ -101,7 +110,7 @@ func (s *side) address(w *remote.Writing, o *outgoing) (err error) {
 }
 
 // Backlog implements remote.Side.
-func (s *side) Backlog() int64 { return s.out.backlog() }
+func (s *side) Backlog() int64 { return s.out.backlog() + s.outGate.size.Load() }
 
 // Take implements remote.Side.
 func (s *side) Take(ctx context.Context, at remote.Spot, sink remote.Sink) remote.Consumption {

@@ -38,6 +38,28 @@ func (s *spot) Establish(ctx context.Context, made remote.Made, topic string) er
 	return s.b.bind(ctx, s.names, topic)
 }
 
+// Verify implements remote.Spot. Only topic subscribers need a check: the broker returns a
+// direct publish whose queue is missing. AMQP cannot read bindings, so Verify repeats them.
+func (s *spot) Verify(ctx context.Context, topic string) (bool, error) {
+	if topic == "" {
+		return true, nil
+	}
+	own, members, err := s.b.exchanges(topic)
+	if err != nil {
+		return false, err
+	}
+	err = s.b.ask(ctx, func(ch *amqp.Channel) error {
+		if err := ch.ExchangeBind(members, "", own, false, nil); err != nil {
+			return err
+		}
+		return ch.QueueBind(s.queue, "", members, false, nil)
+	})
+	if isCode(err, amqp.NotFound) {
+		return false, nil
+	}
+	return err == nil, s.b.Failed("failed to verify queue "+s.queue, err)
+}
+
 // EstablishDead implements remote.Spot.
 func (s *spot) EstablishDead(ctx context.Context) error { return s.b.declareDead(ctx, s.names) }
 

@@ -119,8 +119,18 @@ func (b *Broker) declareDead(ctx context.Context, n names) error {
 // the connection: one declares it at a time.
 func (b *Broker) declareQueue(ctx context.Context, name string, args amqp.Table) error {
 	defer b.declaring.Take(name)()
+	epoch := b.out.epoch.Load()
+	absent, err := b.isAbsent(ctx, name)
+	if err != nil {
+		return b.Failed("failed to declare queue "+name, err)
+	}
+	if absent && args[argumentType] == typeQuorum {
+		q := b.newQueues.add(name)
+		// A declaration that fails may still have created the queue.
+		defer b.running.Go(func() { b.watchNewQueue(ctx, name, q, epoch) })
+	}
 	var declared error
-	err := b.ask(ctx, func(ch *amqp.Channel) error {
+	err = b.ask(ctx, func(ch *amqp.Channel) error {
 		_, declared = ch.QueueDeclare(name, true, false, false, false, args)
 		return declared
 	})
@@ -171,24 +181,20 @@ func (b *Broker) unbind(ctx context.Context, n names, topic string) error {
 func (b *Broker) remove(ctx context.Context, queues ...string) error {
 	errs := make([]error, 0, len(queues))
 	for _, name := range queues {
+		unlock := b.declaring.Take(name)
 		err := b.ask(ctx, func(ch *amqp.Channel) error {
 			_, err := ch.QueueDelete(name, false, false, false)
 			return err
 		})
+		unlock()
 		errs = append(errs, b.Failed("the queue "+name+" could not be deleted", err))
 	}
 	return errors.Join(errs...)
 }
 
-// depthOf is how many messages wait in a queue, as far as the broker knows, 0 in
-// one that is not there.
-func (b *Broker) depthOf(ctx context.Context, queue string) (int64, error) {
-	q, _, err := b.passive(ctx, queue)
-	return int64(q.Messages), err
-}
-
 func (b *Broker) passive(ctx context.Context, queue string) (q amqp.Queue, there bool, err error) {
-	err = b.ask(ctx, func(ch *amqp.Channel) (err error) {
+	defer b.declaring.Take(queue)()
+	err = b.inspect(ctx, func(ch *amqp.Channel) (err error) {
 		q, err = ch.QueueDeclarePassive(queue, true, false, false, false, nil)
 		return err
 	})

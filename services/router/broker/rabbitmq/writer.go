@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"sync"
+	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
@@ -33,7 +34,19 @@ type outgoing struct {
 	message amqp.Publishing
 	done    func(err error)
 
+	epoch     uint64    // of a topic publish: remote.Writing.Epoch
+	due       time.Time // of a retry copy for a holding queue: when its delay ends
+	mainQueue string    // of a retry copy for a holding queue: the queue it returns to
+
 	returned bool
+}
+
+// destinations returns the names of the queues that must receive the message.
+func (o *outgoing) destinations() []string {
+	if o.queues != nil {
+		return o.queues
+	}
+	return []string{o.key}
 }
 
 // outgoingBytes is about what a message takes beside its body.
@@ -172,10 +185,7 @@ func (w *writer) avoid(o *outgoing) {
 	if known {
 		return
 	}
-	queues := o.queues
-	if queues == nil {
-		queues = []string{o.key}
-	}
+	queues := o.destinations()
 	b := w.link.b
 	b.log.Warn("a queue confirms nothing: what is published to it is refused until it answers", "code", protocol.CodeUnavailable, "exchange", o.exchange, "queue", o.key)
 	b.running.Go(func() {

@@ -40,7 +40,8 @@ func (s *Store) copy(e *broker.Entry, meta broker.Meta, kind Kind) bool {
 	c := &copying{v: v, meta: meta}
 	c.out = Writing{
 		Kind: kind, Spot: v.place.spot, Queue: v.place.queue, Made: v.place.made, Message: v.message, Meta: &c.meta, Copy: v.ident.Copy + 1,
-		Done: func(err error) { s.post(func() { s.copied(c, err) }) },
+		Resent: v.again,
+		Done:   func(err error) { s.post(func() { s.copied(c, err) }) },
 	}
 	if h, holds := v.place.spot.(Holding); holds && kind == Waiting {
 		c.out.Delay = h.Delay(&meta, time.Now())
@@ -135,11 +136,11 @@ const ofDead int64 = -1
 // prepare makes sure of where a copy goes, unless that was done and need not be done
 // anew.
 func (p *place) prepare(ctx context.Context, w *Writing) error {
-	which := w.Delay
-	if w.Kind == Dead {
-		which = ofDead
+	which, trusted := w.Delay, madeSure
+	if w.Kind == Dead { // Pulsar confirms and drops a message for a deleted dead-letter queue
+		which, trusted = ofDead, verifyInterval
 	}
-	if at, done := p.sure[which]; done && w.Tries == 0 && time.Since(at) < madeSure {
+	if at, done := p.sure[which]; done && w.Tries == 0 && time.Since(at) < trusted {
 		return nil
 	}
 	err := p.establish(ctx, which)
@@ -168,6 +169,7 @@ func (s *Store) copied(c *copying, err error) {
 	default:
 		s.host.Log.Warn("the copy of a message was not confirmed and is written again; the original stays", "queue", v.place.queue, "message_id", v.entry.ID, "error", err)
 		c.out.Tries++
+		c.out.Resent = true
 		if c.out.Delay > 0 && (errors.Is(err, ErrElsewhere) || c.out.Tries%giveUp == 0) {
 			c.out.Delay++ // what is there is not the mesh's, or does not work at all
 		}
@@ -241,6 +243,7 @@ func (s *Store) goesOn(v *live) bool {
 		return false
 	}
 	s.interruptions.remove(v.ident)
+	v.again = true
 	if !s.copy(&v.entry, c.meta, c.out.Kind) {
 		return false
 	}

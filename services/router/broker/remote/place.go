@@ -30,6 +30,8 @@ type place struct {
 	failed   error             // and why it was not
 	retryAt  time.Time
 
+	verification verification
+
 	demand broker.Demand
 	made   Made
 	taking Consumption
@@ -158,7 +160,9 @@ func (s *Store) Has(queue string) bool { return s.places[queue] != nil }
 
 // isThere says whether the queue may be used: what is put into one that is not noted could
 // be lost from sight with this owner of the lane.
-func (p *place) isThere() bool { return p.declared && p.noted }
+func (p *place) isThere(epoch uint64) bool {
+	return p.declared && p.noted && p.verification.isCurrent(epoch)
+}
 
 // ensure calls f once the queue is there.
 func (s *Store) ensure(p *place, f func(err error)) {
@@ -172,18 +176,24 @@ func (s *Store) ensure(p *place, f func(err error)) {
 
 // proceed has who waits for the queue go on when it is there, and has it be made.
 func (s *Store) proceed(p *place) {
+	epoch := s.side.Epoch()
 	switch {
-	case p.isThere():
+	case p.isThere(epoch):
 		s.answer(p, nil)
 		return
-	case len(p.waiting) == 0 || p.declared || p.making:
+	case len(p.waiting) == 0 || p.making:
+		return
+	case p.declared:
+		if !p.verification.isCurrent(epoch) {
+			s.verify(p)
+		}
 		return
 	}
 	p.making = true
 	made, topic := s.make(p), p.topic
 	s.setup.Do(p.queue, func(ctx context.Context) {
 		err := p.spot.Establish(ctx, made, topic)
-		s.post(func() { s.established(p, made, topic, err) })
+		s.post(func() { s.established(p, made, topic, epoch, err) })
 	})
 }
 
@@ -211,13 +221,14 @@ func (s *Store) make(p *place) Made {
 }
 
 // established answers, unless the queue is to be, or to receive, something else meanwhile.
-func (s *Store) established(p *place, made Made, topic string, err error) {
+func (s *Store) established(p *place, made Made, topic string, epoch uint64, err error) {
 	p.making = false
 	p.declared, p.failed, p.retryAt = err == nil && p.topic == topic && p.made.FIFO == made.FIFO, err, time.Now().Add(againAfter(err))
 	if err != nil {
 		s.answer(p, err)
 		return
 	}
+	s.markVerified(p, epoch)
 	s.proceed(p)
 }
 

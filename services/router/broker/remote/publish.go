@@ -2,7 +2,6 @@ package remote
 
 import (
 	"errors"
-	"slices"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -16,7 +15,13 @@ type publication struct {
 	out    Writing
 	meta   broker.Meta
 	again  bool
+
+	unchecked int   // how many of its queues are still being declared or verified
+	err       error // the failures of those checks
 }
+
+// destination is the queue or the topic of a publish.
+type destination struct{ queue, topic string }
 
 // Remembers says whether a publish would repeat another.
 func (s *Store) Remembers(p broker.Publish) bool { return s.dedups.Remembers(&p) }
@@ -86,25 +91,40 @@ func (s *Store) write(x *publication) {
 		at.waiting = append(at.waiting, x)
 		return
 	}
-	if !slices.ContainsFunc(x.places, func(at *place) bool { return !at.isThere() }) {
+	x.out.Epoch = s.side.Epoch()
+	to := destination{x.Queue, x.Topic}
+	usable := len(s.blocked[to]) == 0
+	for _, at := range x.places {
+		at.verification.used = true
+		usable = usable && at.isThere(x.out.Epoch)
+	}
+	if usable {
 		s.side.Write(&x.out)
 		return
 	}
-	waits := len(x.places)
-	var failed error
-	ready := func(err error) {
-		failed = errors.Join(failed, err)
-		waits--
-		switch {
-		case waits > 0:
-		case failed != nil:
-			s.refuse(x, protocol.AsError(failed))
-		default:
+	x.unchecked = len(x.places)
+	s.blocked[to] = append(s.blocked[to], x)
+	for _, at := range x.places {
+		s.ensure(at, func(err error) {
+			x.unchecked, x.err = x.unchecked-1, errors.Join(x.err, err)
+			s.unblock(to)
+		})
+	}
+}
+
+// unblock writes or refuses the publishes whose queues have been checked, in publish order.
+// With filters, the publishes to one topic wait for different queues.
+func (s *Store) unblock(to destination) {
+	for len(s.blocked[to]) > 0 && s.blocked[to][0].unchecked == 0 {
+		x := s.blocked[to][0]
+		if s.blocked[to] = s.blocked[to][1:]; len(s.blocked[to]) == 0 {
+			delete(s.blocked, to)
+		}
+		if x.err != nil {
+			s.refuse(x, protocol.AsError(x.err))
+		} else {
 			s.side.Write(&x.out)
 		}
-	}
-	for _, at := range x.places {
-		s.ensure(at, ready)
 	}
 }
 

@@ -13,6 +13,9 @@ import (
 type Side interface {
 	// Away says why the broker cannot be used now; nil: it can.
 	Away() error
+	// Epoch returns a number that changes whenever the broker may have lost queues or
+	// bindings, such as on a reconnect. It is called for every publish and must not block.
+	Epoch() uint64
 	// Spot is what the broker has of a queue. An error refuses its name.
 	Spot(queue string) (Spot, error)
 	// Encode makes w ready to be written. An error refuses the message.
@@ -32,6 +35,9 @@ type Spot interface {
 	Name() string
 	// Establish makes it, and has it receive the topic if that is not empty.
 	Establish(ctx context.Context, made Made, topic string) error
+	// Verify reports whether the queue and its binding to topic, if not empty, still exist.
+	// It may skip parts whose absence cannot make the broker drop a confirmed publish.
+	Verify(ctx context.Context, topic string) (intact bool, err error)
 	// EstablishDead makes the place of its dead letters.
 	EstablishDead(ctx context.Context) error
 	Unbind(ctx context.Context, topic string) error
@@ -71,6 +77,8 @@ type Writing struct {
 	Mark    ledger.Key // of Kind Fresh: broker.Publish.Mark
 	Delay   int64      // of Kind Waiting, beside a queue that is Holding: in milliseconds
 	Tries   int        // that have failed
+	Resent  bool       // the broker may already have received this copy
+	Epoch   uint64     // of Kind Fresh: Side.Epoch before its queues were checked
 	// Done is told nil once the broker has it for good, or one of the errors of
 	// this package.
 	Done func(err error)

@@ -22,11 +22,12 @@ var errOverload = protocol.Errorf(protocol.CodeUnavailable, "the broker has %d M
 // Host is the broker that stores belong to.
 type Host struct {
 	Identity
-	Log     *slog.Logger
-	Context context.Context //nolint:containedctx // the broker's life
-	Running *sync.WaitGroup // who is waited for when it ends
-	Setups  int             // how many queues of a lane are made side by side
-	Away    *Away           // nil: the broker counts what waits until it is back
+	Log      *slog.Logger
+	Context  context.Context //nolint:containedctx // the broker's life
+	Running  *sync.WaitGroup // who is waited for when it ends
+	Setups   int             // how many queues of a lane are made side by side
+	Warnings *SetUp          // receives reports of missing queues
+	Away     *Away           // nil: the broker counts what waits until it is back
 }
 
 // Store is what a lane has on the broker. Its methods are called in the lane's
@@ -43,8 +44,9 @@ type Store struct {
 	poster *Poster
 
 	places        map[string]*place
-	removals      map[string]*removal   // by queue
-	unbinding     map[string]*unbinding // by topic
+	removals      map[string]*removal            // by queue
+	unbinding     map[string]*unbinding          // by topic
+	blocked       map[destination][]*publication // waiting for a declaration or verification, oldest first
 	live          map[ledger.Key]*live
 	idents        map[Ident]*live // of the mesh's own messages
 	finished      Memory
@@ -86,15 +88,21 @@ type live struct {
 // NewStore makes the store of a lane. Its side is made with the context that
 // ends when the lane has another owner.
 func NewStore(host Host, l *ledger.Ledger, lane broker.Lane, side func(ctx context.Context) Side) *Store {
+	s := newStore(host, l, lane, side)
+	s.readPlaces()
+	return s
+}
+
+// newStore returns a running store that has not read its queues from the ledger.
+func newStore(host Host, l *ledger.Ledger, lane broker.Lane, side func(ctx context.Context) Side) *Store {
 	s := &Store{
 		host: host, ledger: l, lane: lane, setup: NewSequence(max(1, host.Setups)),
 		places: make(map[string]*place), removals: make(map[string]*removal), unbinding: make(map[string]*unbinding),
-		live: make(map[ledger.Key]*live), idents: make(map[Ident]*live),
+		live: make(map[ledger.Key]*live), idents: make(map[Ident]*live), blocked: make(map[destination][]*publication),
 	}
 	s.ctx, s.cancel = context.WithCancel(host.Context)
 	s.poster = NewPoster(s.ctx, lane, host.Running)
 	s.side = side(s.ctx)
-	s.readPlaces()
 	host.Running.Go(func() { s.setup.Run(s.ctx) })
 	return s
 }

@@ -1,0 +1,80 @@
+//go:build !no_rabbitmq
+
+package rabbitmq
+
+import (
+	"errors"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+)
+
+// testGate returns a gate and a function that checks the messages it has forwarded since the
+// last check, each as "id/routing key/expiration".
+func testGate(t *testing.T) (g *gate, wantForwarded func(want ...string)) {
+	t.Helper()
+	var got []string
+	g = newGate(t.Context(), &sync.WaitGroup{}, &newQueues{}, func(o *outgoing) {
+		got = append(got, o.message.MessageId+"/"+o.key+"/"+o.message.Expiration)
+	})
+	t.Cleanup(g.running.Wait)
+	return g, func(want ...string) {
+		t.Helper()
+		synctest.Wait()
+		if !slices.Equal(got, want) {
+			t.Errorf("got forwarded messages %q, want %q", got, want)
+		}
+		got = nil
+	}
+}
+
+func TestGate_HoldsOnlyAffectedTargetInOrder(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g, wantForwarded := testGate(t)
+		q, topic := g.queues.add("new"), target{exchange: "topic"}
+		g.write(&outgoing{target: topic, queues: []string{"old", "new"}, message: amqp.Publishing{MessageId: "1"}})
+		g.write(&outgoing{target: topic, queues: []string{"old"}, message: amqp.Publishing{MessageId: "2"}})
+		g.write(&outgoing{target: target{key: "old"}})
+		wantForwarded("/old/")
+		g.queues.remove("new", q)
+		wantForwarded("1//", "2//")
+		if got := g.size.Load(); got != 0 {
+			t.Errorf("got %d bytes held, want 0", got)
+		}
+	})
+}
+
+func TestGate_DoesNotLengthenRetryDelay(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g, wantForwarded := testGate(t)
+		g.queues.add("short")
+		long := g.queues.add("long")
+		g.write(&outgoing{target: target{key: "short"}, mainQueue: "main", due: time.Now().Add(time.Second)})
+		g.write(&outgoing{target: target{key: "long"}, mainQueue: "main", due: time.Now().Add(5 * time.Second)})
+		wantForwarded()
+		<-time.After(time.Second)
+		wantForwarded("/main/")
+		g.queues.remove("long", long)
+		wantForwarded("/long/4000")
+	})
+}
+
+func TestGate_FailsMessagesForSuspectQueue(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g, wantForwarded := testGate(t)
+		q, result := g.queues.add("new"), make(chan error, 1)
+		g.write(&outgoing{target: target{key: "new"}, done: func(err error) { result <- err }})
+		close(q.suspect)
+		if err := <-result; !errors.Is(err, errRecovering) {
+			t.Errorf("got %v, want %v", err, errRecovering)
+		}
+		wantForwarded()
+	})
+}

@@ -1,0 +1,176 @@
+//go:build !no_rabbitmq
+
+package rabbitmq
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"time"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+)
+
+const (
+	// durableAge is the age from which a quorum queue survives a broker crash. RabbitMQ
+	// confirms publishes at once, but saves the mapping from the queue's name to its Raft log
+	// only after up to two 500 ms timer periods. After an earlier crash the queue restarts
+	// empty and never elects a leader. See docs/decisions/0017.
+	durableAge = 1600 * time.Millisecond
+	// leaderTimeout is how long a new queue may ignore a request before it counts as leaderless.
+	leaderTimeout = 10 * time.Second
+)
+
+var errRecovering = errors.New("the broker connection was lost just after the queue was created, and the queue is still being checked")
+
+// newQueues tracks the quorum queues that this router has created and that are not yet known
+// to be durable. The router writes no messages to them. It is safe for concurrent use.
+type newQueues struct {
+	byName sync.Map // string to *newQueue
+}
+
+// newQueue is one creation of a queue.
+type newQueue struct {
+	suspect chan struct{} // closed if the broker may have crashed before durableAge
+	done    chan struct{} // closed when tracking ends
+}
+
+// add starts tracking a queue, replacing an earlier creation with the same name.
+func (n *newQueues) add(name string) *newQueue {
+	q := &newQueue{suspect: make(chan struct{}), done: make(chan struct{})}
+	n.byName.Store(name, q)
+	return q
+}
+
+func (n *newQueues) remove(name string, q *newQueue) {
+	n.byName.CompareAndDelete(name, q)
+	close(q.done)
+}
+
+// find returns the first of the named queues that is tracked, or nil.
+func (n *newQueues) find(names ...string) *newQueue {
+	for _, name := range names {
+		if value, ok := n.byName.Load(name); ok {
+			q, _ := value.(*newQueue)
+			return q
+		}
+	}
+	return nil
+}
+
+// wait blocks until none of the named queues is tracked. It returns errRecovering if one of
+// them is suspect.
+func (n *newQueues) wait(ctx context.Context, names ...string) error {
+	for q := n.find(names...); q != nil; q = n.find(names...) {
+		select {
+		case <-q.done:
+		case <-q.suspect:
+			return errRecovering
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+func (q *newQueue) isSuspect() bool {
+	select {
+	case <-q.suspect:
+		return true
+	default:
+		return false
+	}
+}
+
+// isAbsent reports whether declaring the queue would create it.
+func (b *Broker) isAbsent(ctx context.Context, name string) (bool, error) {
+	if q := b.newQueues.find(name); q != nil && q.isSuspect() {
+		return false, errRecovering
+	}
+	err := b.ask(ctx, func(ch *amqp.Channel) error {
+		_, err := ch.QueueDeclarePassive(name, true, false, false, false, nil)
+		return err
+	})
+	switch {
+	case isCode(err, amqp.NotFound): // also returned for an existing queue whose node is down
+		return strings.Contains(err.Error(), "no queue"), nil
+	case isCode(err, amqp.ResourceLocked):
+		return false, nil
+	}
+	return false, err
+}
+
+// watchNewQueue tracks a queue created in epoch until it is durable or deleted. The owner
+// context ends no later than this router's ownership of the queue.
+func (b *Broker) watchNewQueue(owner context.Context, name string, q *newQueue, epoch uint64) {
+	defer b.newQueues.remove(name, q)
+	mesh.Pause(b.ctx, durableAge)
+	// A reply on the same connection proves that the broker has been running throughout.
+	err := b.ask(b.ctx, func(ch *amqp.Channel) error { return ch.Qos(0, 0, false) })
+	if err == nil && b.out.epoch.Load() == epoch {
+		return
+	}
+	close(q.suspect)
+	for owner.Err() == nil && mesh.Pause(b.ctx, againMin) {
+		if b.Unheard() != nil {
+			continue
+		}
+		if err = b.deleteIfLeaderless(owner, name, q); err == nil {
+			return
+		}
+		b.log.Warn("failed to check a new queue after a lost connection; retrying", "queue", name, "error", err)
+		mesh.Pause(owner, askAgain)
+	}
+}
+
+// deleteIfLeaderless deletes a new queue that a broker crash has left empty and without a
+// leader. Its next use creates it again. No confirmed message is lost, because this router
+// has owned the queue since its creation and has not written to it.
+func (b *Broker) deleteIfLeaderless(owner context.Context, name string, q *newQueue) error {
+	if leaderless, err := b.isLeaderless(owner, name); err != nil || !leaderless {
+		return err
+	}
+	state, _, slow, err := b.timed(owner, name)
+	switch {
+	case err != nil, state.Messages > 0, b.newQueues.find(name) != q:
+		return err
+	case slow:
+		return errBusy
+	}
+	b.log.Warn("deleting a new, empty queue that has no leader after a broker crash", "queue", name)
+	defer b.out.epoch.Add(1) // the queue's bindings are deleted with it
+	return b.remove(owner, name)
+}
+
+// isLeaderless reports whether a queue leaves a request unanswered for leaderTimeout. It uses
+// a separate connection, because such a request blocks its channel and later ends the connection.
+func (b *Broker) isLeaderless(ctx context.Context, name string) (bool, error) {
+	conn, err := b.dial(ctx, "probe")
+	if err != nil {
+		return false, err
+	}
+	defer func() { conn.CloseDeadline(time.Now().Add(time.Second)) }() //nolint:errcheck // the socket is closed in any case
+	ch, err := conn.Channel()
+	if err != nil {
+		return false, err
+	}
+	reply := make(chan error, 1)
+	b.running.Go(func() {
+		_, _, err := ch.Get(name, false)
+		reply <- err
+	})
+	select {
+	case err := <-reply:
+		if isCode(err, amqp.NotFound) || isCode(err, amqp.ResourceLocked) {
+			err = nil
+		}
+		return false, err
+	case <-time.After(leaderTimeout):
+		return true, nil
+	case <-ctx.Done():
+		return false, ctx.Err()
+	}
+}

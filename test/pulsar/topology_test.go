@@ -1,0 +1,24 @@
+//go:build integration
+
+package pulsar_test
+
+import (
+	"net/http"
+	"testing"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+func TestTopology_RestoredAfterSubscriptionIsDeleted(t *testing.T) {
+	t.Parallel()
+	p := on(t, live.SharedPulsar(t), delayMs)
+	receive := p.mesh.OfflineObserver(p.client, "orders", "c")
+	harness.Await(t, "the subscription to be deleted once its consumer has closed", func() bool {
+		return p.server.Try(http.MethodDelete, "persistent/"+live.Tenant+"/"+p.space+"/topic:orders/subscription/observer:c", nil, nil) == nil
+	})
+	p.publish(client.Topic("orders"), "may be lost")
+	p.mesh.AwaitBrokerWarning("pulsar", "was missing")
+	receive(p.mesh.PublishNumbers(p.client, client.Topic("orders"), 20))
+}

@@ -1,0 +1,143 @@
+//go:build integration
+
+package rabbitmq_test
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+func startOn(t *testing.T, server *live.RabbitMQ) *place {
+	t.Helper()
+	at := server.VirtualHost(t)
+	m := mesh(t, at)
+	return &place{T: t, mesh: m, server: server, amqp: at, client: m.Connect()}
+}
+
+// RabbitMQ loses only its most recently created queue, so each kind of queue needs its own crash.
+func TestNewQueue_SurvivesBrokerCrash(t *testing.T) { //nolint:tparallel // each subtest kills the broker
+	t.Parallel()
+	server := live.StartRabbitMQ(t)
+	t.Run("Holding", func(t *testing.T) { startOn(t, server).crashAfterFirstRetry() })
+	t.Run("Main", func(t *testing.T) {
+		p := startOn(t, server)
+		id := p.publish("crash", "r", "x")
+		server.Kill(t)
+		server.Start(t)
+		harness.Await(t, "the mesh to reconnect", p.mesh.Ready)
+		d := harness.Receive(t, "the confirmed message", p.work("crash", "r"))
+		d.End <- nil
+		if d.ID != id {
+			t.Errorf("got message %s, want %s", d.ID, id)
+		}
+	})
+}
+
+// crashAfterFirstRetry kills the broker as soon as the holding queue exists.
+func (p *place) crashAfterFirstRetry() {
+	ids := p.mesh.PublishNumbers(p.client, client.Queue("crash", "r"), 100)
+	var handled sync.Map
+	conn := p.connection()
+	harness.Work(p, p.client, "crash", "r", func(_ context.Context, d *client.Delivery) error {
+		if d.Attempt == 1 {
+			return errFails
+		}
+		handled.Store(d.ID, true)
+		return nil
+	}, client.Backoff(2*time.Second))
+	harness.Await(p, "the holding queue", func() bool {
+		ch, err := conn.Channel()
+		if err != nil {
+			conn = p.connection()
+			return false
+		}
+		_, err = ch.QueueDeclarePassive("queue:crash:r.retry.2000", true, false, false, false, nil)
+		return err == nil
+	})
+	harness.Wait(p, 200*time.Millisecond) // RabbitMQ now confirms messages, but has not saved the queue
+	p.server.Kill(p)
+	p.server.Start(p)
+	harness.Await(p, "all 100 messages to be handled", func() bool {
+		return !slices.ContainsFunc(ids, func(id string) bool { _, ok := handled.Load(id); return !ok })
+	})
+	p.mesh.AwaitDead("crash", "r", 0)
+	p.Logf("leaderless queues replaced: %d", strings.Count(p.mesh.Process().Output(), "has no leader after a broker crash"))
+}
+
+func TestTopology_RestoredAfterVirtualHostIsRecreated(t *testing.T) {
+	t.Parallel()
+	p := startOn(t, live.SharedRabbitMQ(t))
+	if _, err := p.client.Observe(t.Context(), "orders", func(context.Context, *client.Delivery) error { return nil }, client.ID("a")); err != nil {
+		t.Fatal(err)
+	}
+	receive := p.mesh.OfflineObserver(p.client, "orders", "c")
+	p.mesh.PublishNumbers(p.client, client.Topic("orders"), 1)
+	p.server.Admin(t, http.MethodDelete, "/api/vhosts/"+p.vhost(), nil, nil)
+	harness.Await(t, "the mesh to lose its connection", func() bool { return !p.mesh.Ready() })
+	p.server.Admin(t, http.MethodPut, "/api/vhosts/"+p.vhost(), struct{}{}, nil)
+	p.server.Admin(t, http.MethodPut, "/api/permissions/"+p.vhost()+"/guest", map[string]string{"configure": ".*", "write": ".*", "read": ".*"}, nil)
+	p.awaitDepth("iii.orders.observer:a.queue", 0)
+	receive(p.mesh.PublishNumbers(p.client, client.Topic("orders"), 20))
+	p.mesh.AwaitBrokerWarning("rabbitmq", "was missing")
+}
+
+type noHook struct{}
+
+func (noHook) Hear([]byte)     {}
+func (noHook) Stale() []string { return nil }
+
+// resetOn returns a byte stream that ends the first connection to carry the text in trigger.
+func resetOn(trigger *atomic.Pointer[string]) harness.Wire[[]byte] {
+	return harness.Wire[[]byte]{
+		Reader: func(from io.Reader) func() ([]byte, error) {
+			buf := make([]byte, 64<<10)
+			return func() ([]byte, error) {
+				n, err := from.Read(buf)
+				if text := trigger.Load(); text != nil && bytes.Contains(buf[:n], []byte(*text)) && trigger.CompareAndSwap(text, nil) {
+					return nil, io.EOF
+				}
+				return buf[:n], err
+			}
+		},
+		Writer: func(to io.Writer) func([]byte) error {
+			return func(data []byte) error { _, err := to.Write(data); return err }
+		},
+	}
+}
+
+func TestHistory_SurvivesInspectionConnectionReset(t *testing.T) {
+	t.Parallel()
+	at, err := url.Parse(live.SharedRabbitMQ(t).VirtualHost(t))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var trigger atomic.Pointer[string]
+	at.Host = harness.NewWiretap(t, at.Host, resetOn(&trigger), func() noHook { return noHook{} }).Address()
+	m := mesh(t, at.String())
+	id := harness.Publish(t, m.Connect(), client.Queue("reset", "r"), "x").MessageID
+	for step, text := range map[string]string{"counting": "queue:reset:r.dlq", "subscribing": "waybill-letters"} {
+		trigger.Store(&text)
+		if got := m.Run("why", id); got.Code != 0 || !strings.Contains(got.Stdout, "in queue:reset:r on rabbitmq") {
+			t.Errorf("reset while %s: got %+v, want the message's location", step, got)
+		}
+		if trigger.Load() != nil {
+			t.Errorf("no connection was reset while %s", step)
+		}
+	}
+	if log := m.Process().Output(); strings.Count(log, "connection=publish") > 1 {
+		t.Errorf("the publish connection was interrupted:\n%s", log)
+	}
+}
