@@ -66,7 +66,8 @@ func (d *Document) read() {
 }
 
 // Member is the text of a member of the input, if that is an object and the
-// member a string or a number; empty otherwise. Equal numbers have equal texts.
+// member a string or a number; empty otherwise. Numbers keep all their digits, and
+// equal numbers have equal texts.
 func (d *Document) Member(name string) string {
 	if !d.IsJSON() {
 		return ""
@@ -83,7 +84,7 @@ func (d *Document) Member(name string) string {
 	case text:
 		return string(d.text(v))
 	case number:
-		return strconv.FormatFloat(d.float(v)+0, 'g', -1, 64)
+		return canonicalNumber(string(d.bytes(n)))
 	default:
 		return ""
 	}

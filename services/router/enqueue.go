@@ -3,6 +3,7 @@ package router
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"math"
 	"strconv"
 	"strings"
@@ -130,7 +131,7 @@ func (p *publication) order(d *protocol.QueueDefinition, document *filter.Docume
 // for anything else.
 func priorityOf(text string) uint8 {
 	n, err := strconv.ParseFloat(text, 64)
-	if err != nil || n < 0 || n != math.Trunc(n) {
+	if errors.Is(err, strconv.ErrSyntax) || n < 0 || n != math.Trunc(n) {
 		return 0
 	}
 	return uint8(min(n, math.MaxUint8))

@@ -55,8 +55,12 @@ func (c *queueDefineCmd) config(a *app) (json.RawMessage, error) {
 		if err != nil {
 			return nil, err
 		}
-		if err := json.Unmarshal(text, &given); err != nil || given == nil {
+		var fields map[string]json.RawMessage // raw, so that numbers are not rounded
+		if err := json.Unmarshal(text, &fields); err != nil || fields == nil {
 			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "--config is no JSON object")
+		}
+		for name, value := range fields {
+			given[name] = value
 		}
 	}
 	maps.Copy(given, c.flags())
