@@ -451,11 +451,12 @@ components:
         args: {description: Of function_id.}
         name: {type: string, description: For people.}
         concurrency: {type: integer, minimum: 0, maximum: 65536, default: 10, description: 0 pauses.}
-        max_retries: {type: integer, minimum: 0, default: 3, description: "Failed deliveries before the dead letter; 0 is the default."}
-        backoff_ms: {type: integer, minimum: 0, default: 1000, description: 0 is the default.}
+        max_retries: {type: integer, minimum: 0, description: "Failed deliveries before the dead letter. Omitted or 0 keeps the queue's value."}
+        backoff_ms: {type: integer, minimum: 0, description: Omitted or 0 keeps the queue's value.}
         timeout_ms: {type: integer, minimum: 0, default: 1800000, description: "Of observe: default 30000. 0 is the default."}
-        type: {type: string, description: "concurrent, standard or fifo.", default: concurrent}
-        on_dead_letter: {type: string, description: "continue, block or divert.", default: continue}
+        type: {type: string, description: "concurrent, standard or fifo. Omitted keeps the queue's value."}
+        on_dead_letter: {type: string, description: "continue, block or divert. Omitted keeps the queue's value."}
+        retention: {type: string, description: "How long an offline observer keeps receiving its topic: forever, or a duration such as 24h."}
         max_priority: {type: integer, minimum: 0, maximum: 255}
         draining: {type: boolean, default: false, description: Nothing more is sent.}
 

@@ -156,6 +156,27 @@ tests:
       - eval_time: 20m
         alertname: WaybillNobodyConsumes
         exp_alerts: []
+  - name: WaybillObserverMissingMessages fires
+    interval: 1m
+    input_series:
+      - {series: 'waybill_missed_total{service="router"}', values: '0x15 1x10'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: WaybillObserverMissingMessages
+        exp_alerts:
+          - exp_labels: {severity: warning, service: router}
+            exp_annotations:
+              summary: 'An offline observer is missing messages because its retention expired.'
+              description: '`waybill observer ls --orphans` shows the missed count. Start the observer with a longer `--retention`, or delete it with `waybill observer rm`.'
+              runbook: docs/guides/operating.md#waybillobservermissingmessages
+  - name: WaybillObserverMissingMessages is quiet
+    interval: 1m
+    input_series:
+      - {series: 'waybill_missed_total{service="router"}', values: '5x40'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: WaybillObserverMissingMessages
+        exp_alerts: []
   - name: WaybillDeadLetters fires
     interval: 1m
     input_series:

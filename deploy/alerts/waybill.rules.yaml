@@ -58,6 +58,13 @@ groups:
           summary: '{{ $value }} queues hold messages and have no consumer.'
           description: '`waybill queue ls` shows them. Start their workers; close executions that are over (`waybill execution close`).'
           runbook: docs/guides/operating.md#waybillnobodyconsumes
+      - alert: WaybillObserverMissingMessages
+        expr: 'increase(waybill_missed_total{service="router"}[15m]) > 0'
+        labels: {severity: warning}
+        annotations:
+          summary: 'An offline observer is missing messages because its retention expired.'
+          description: '`waybill observer ls --orphans` shows the missed count. Start the observer with a longer `--retention`, or delete it with `waybill observer rm`.'
+          runbook: docs/guides/operating.md#waybillobservermissingmessages
       - alert: WaybillDeadLetters
         expr: 'increase(waybill_route_dead_lettered_total[15m]) > 0'
         labels: {severity: warning}

@@ -62,6 +62,7 @@ export interface Policy {
   backoff_ms?: number;
   timeout_ms?: number;
   type?: "concurrent" | "fifo";
+  retention?: string; // observers only: "forever", or a duration such as "24h"
   observer_id?: string;
   group?: string;
   filters?: unknown;

@@ -235,5 +235,6 @@ const (
 	HandedBack // deliveries that a worker which shut down gave back
 	WrittenOff // lost with a damaged part of the log, see Options.AcceptLoss
 	Dropped    // also Discarded: nobody took it, and its broker keeps nothing
+	Missed     // topic messages not stored for an observer whose retention had expired
 	NumCounters
 )

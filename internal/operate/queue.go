@@ -81,6 +81,9 @@ func addQueue(sum, q *protocol.QueueInfo) {
 		sum.DetachedAt = q.DetachedAt
 	}
 	sum.Receiving = sum.Receiving || q.Receiving
+	if q.Retention != "" {
+		sum.Retention, sum.RetentionDefault = q.Retention, q.RetentionDefault
+	}
 	if sum.ReceivesUntil.IsZero() {
 		sum.ReceivesUntil = q.ReceivesUntil
 	}

@@ -50,6 +50,9 @@ func (p *presence) receiveFrame(msg *nats.Msg) {
 		if w == nil {
 			p.nobody(key)
 		} else if j := w.begin(key, lane, o); j != nil {
+			if w.fifo.Load() != d.FIFO {
+				w.fifo.Store(d.FIFO)
+			}
 			w.submit(framedDelivery(&w.spec, d, j))
 		}
 	}

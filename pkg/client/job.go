@@ -84,9 +84,11 @@ func (m *Message) addressJob(msg *nats.Msg) error {
 	return nil
 }
 
-// QueueConfig says how the jobs of a named queue are handled. What is zero is the
-// default of protocol.DefaultQueueDefinition.
+// QueueConfig says how the jobs of a named queue are handled. A zero field keeps the
+// queue's current value; a new queue starts from protocol.DefaultQueueDefinition.
 type QueueConfig struct {
+	// Type is only needed to turn FIFO order off again, with protocol.TypeStandard.
+	Type protocol.QueueType
 	// GroupField makes the queue a FIFO one: the member of a job's data, a JSON
 	// object, that names its group. Jobs of a group are handled in order, one at a
 	// time.
@@ -126,7 +128,7 @@ func (c *Client) Define(ctx context.Context, queue string, config QueueConfig) (
 	return reply.Changed, nil
 }
 
-// raw are the fields of the definition that are not the default.
+// raw are the fields of the definition that are set.
 func (c *QueueConfig) raw() json.RawMessage {
 	given := map[string]any{}
 	if c.GroupField != "" {
@@ -140,7 +142,7 @@ func (c *QueueConfig) raw() json.RawMessage {
 			given[name] = value
 		}
 	}
-	for name, value := range map[string]string{"on_dead_letter": string(c.OnDeadLetter), "priority_field": c.PriorityField} {
+	for name, value := range map[string]string{"type": string(c.Type), "on_dead_letter": string(c.OnDeadLetter), "priority_field": c.PriorityField} {
 		if value != "" {
 			given[name] = value
 		}

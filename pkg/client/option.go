@@ -43,6 +43,7 @@ type workOptions struct {
 	timeout     time.Duration
 
 	kind         protocol.QueueType
+	concurrent   bool
 	onDeadLetter protocol.OnDeadLetter
 	maxPriority  uint8
 
@@ -52,6 +53,7 @@ type workOptions struct {
 	group      string
 	filters    json.RawMessage
 	config     queueConfig
+	retention  protocol.Retention
 }
 
 type handleOptions struct {

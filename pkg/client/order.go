@@ -17,6 +17,16 @@ func FIFO() WorkOption {
 	})
 }
 
+// Concurrent turns FIFO order off for the queue. Omitting FIFO does not: a
+// subscriber that sets no type keeps the queue's current one. Subscribing fails with
+// CONFLICT while another registered subscriber has requested FIFO order.
+func Concurrent() WorkOption {
+	return workFunc(func(o *workOptions) error {
+		o.concurrent = true
+		return nil
+	})
+}
+
 // OnDeadLetter says what becomes of a group of a FIFO queue when one of its
 // messages is dead-lettered. Default protocol.DeadLetterContinue.
 func OnDeadLetter(what protocol.OnDeadLetter) WorkOption {

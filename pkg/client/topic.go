@@ -34,7 +34,7 @@ func (c *Client) Listen(ctx context.Context, topic string, h Handler, opts ...Wo
 // alone, MaxRetries times; an attempt may take as long as the mesh's setting
 // activation_timeout_ms says (protocol.DefaultObserverTimeoutMs) unless Timeout
 // says otherwise. The queue goes on receiving the topic for a while when the
-// observer is gone (subscriber_retention_ms) and then keeps what it holds: who
+// observer is gone (see Retention) and then keeps what it holds: who
 // observes under the same id next finds that.
 //
 // Besides the errors of Work there is OBSERVER_ID_CONFLICT: the id is that of

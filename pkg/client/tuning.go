@@ -14,7 +14,7 @@ type queueConfig struct {
 	Type              protocol.QueueType   `json:"type,omitempty"`
 	GroupField        string               `json:"message_group_field,omitempty"`
 	BackoffType       protocol.BackoffType `json:"backoff_type,omitempty"`
-	DelaySeconds      float64              `json:"delay_seconds,omitempty"`
+	DelaySeconds      *float64             `json:"delay_seconds,omitempty"`
 	VisibilityTimeout float64              `json:"visibility_timeout,omitempty"`
 }
 
@@ -88,7 +88,7 @@ func FirstDelay(d time.Duration) WorkOption {
 		if d < 0 {
 			return protocol.Errorf(protocol.CodeInvalidArgs, "the first delay is %v: it may not be negative", d)
 		}
-		o.config.DelaySeconds = d.Truncate(time.Millisecond).Seconds()
+		o.config.DelaySeconds = new(d.Truncate(time.Millisecond).Seconds())
 		return nil
 	})
 }
@@ -103,5 +103,23 @@ func Visibility(d time.Duration) WorkOption {
 		}
 		o.config.VisibilityTimeout = d.Truncate(time.Millisecond).Seconds()
 		return nil
+	})
+}
+
+// Retention sets how long an observer's queue keeps receiving its topic after its
+// last subscriber goes offline, from 0 to one year. The observer misses messages
+// published after that. The default is the mesh's subscriber_retention_ms (30 s) on
+// builtin and unlimited on other durable brokers. On a broker that stores no
+// messages, Observe returns UNSUPPORTED unless d is 0.
+func Retention(d time.Duration) WorkOption { return withRetention(protocol.Retention(d.String())) }
+
+// RetainForever keeps an offline observer's queue receiving its topic until an
+// operator removes it. The backlog counts against the quotas. See also Retention.
+func RetainForever() WorkOption { return withRetention(protocol.RetentionForever) }
+
+func withRetention(r protocol.Retention) WorkOption {
+	return workFunc(func(o *workOptions) error {
+		o.retention = r
+		return r.Validate()
 	})
 }

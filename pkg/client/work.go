@@ -34,6 +34,7 @@ type Worker struct {
 	cancel   context.CancelCauseFunc
 	overseer overseer
 
+	fifo     atomic.Bool // whether the latest delivery came from a FIFO queue
 	draining atomic.Bool
 	drained  sync.Once
 	drainErr error
@@ -49,7 +50,9 @@ type Worker struct {
 // what can never work, UNAVAILABLE and TIMEOUT when the registry is not there.
 //
 // Any number of workers, in any number of programs, may share a route: each
-// message goes to one of them.
+// message goes to one of them. The queue stores its ordering and retry options, and
+// a worker that omits one inherits the stored value. Work returns CONFLICT if an
+// ordering option contradicts one that another registered worker has set.
 func (c *Client) Work(ctx context.Context, execution, route string, h Handler, opts ...WorkOption) (*Worker, error) {
 	spec, err := workSpec(execution, route, h, opts)
 	if err != nil {
@@ -131,19 +134,28 @@ func newSpec(h Handler, opts []WorkOption) (protocol.SubscriptionSpec, error) {
 			return none, err
 		}
 	}
+	if o.concurrent {
+		if o.kind == protocol.TypeFIFO {
+			return none, protocol.Errorf(protocol.CodeInvalidArgs, "the options request both concurrent and FIFO delivery: remove one of them")
+		}
+		o.kind = protocol.TypeConcurrent
+	}
 	return protocol.SubscriptionSpec{
 		Name: o.name, Execution: o.execution, ObserverID: o.observerID, Group: o.group,
 		Concurrency: o.concurrency, MaxRetries: o.maxRetries,
 		BackoffMs: o.backoff.Milliseconds(), TimeoutMs: o.timeout.Milliseconds(),
 		Type: o.kind, OnDeadLetter: o.onDeadLetter, MaxPriority: o.maxPriority,
-		Filters: o.filters, QueueConfig: o.config.raw(),
+		Filters: o.filters, QueueConfig: o.config.raw(), Retention: o.retention,
 	}, nil
 }
 
+// isFIFO reports whether the worker requested FIFO order or inherited it from its queue.
+func (w *Worker) isFIFO() bool { return w.spec.Type == protocol.TypeFIFO || w.fifo.Load() }
+
 // noTuning refuses what only observers have.
 func noTuning(spec *protocol.SubscriptionSpec) error {
-	if spec.Filters != nil || spec.QueueConfig != nil {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "Filter, Serial, GroupField, BackoffGrows, FirstDelay and Visibility are for Observe: leave them out")
+	if spec.Filters != nil || spec.QueueConfig != nil || spec.Retention != "" {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "Filter, Serial, GroupField, BackoffGrows, FirstDelay, Visibility and Retention are for Observe: leave them out")
 	}
 	return nil
 }
@@ -277,7 +289,7 @@ func (w *Worker) run(d *Delivery) {
 // missed sees to a delivery that came to its turn too late. The mesh has counted
 // the timeout; of an ordered queue it waits to hear that nobody runs it.
 func (w *Worker) missed(d *Delivery) {
-	if w.spec.Type == protocol.TypeFIFO {
+	if w.isFIFO() {
 		w.c.presence.settle(d.job, handedBack("its time was up before it began"))
 		return
 	}
@@ -337,7 +349,7 @@ func (w *Worker) finish(ctx context.Context) error {
 		return nil
 	}
 	held := w.c.presence.memory.held(w)
-	if w.spec.Type == protocol.TypeFIFO {
+	if w.isFIFO() {
 		// Handed back, they would run twice at once.
 		return protocol.Errorf(protocol.CodeTimeout, "%d handlers of %s run on although their context is cancelled; what follows them in their groups waits until they return, or the program ends",
 			len(held), w.source())

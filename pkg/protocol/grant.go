@@ -24,9 +24,11 @@ type Granted struct {
 // Effective is what holds of a subscription, or of a named queue, where its queue is
 // now: not every broker can do all that was asked for.
 type Effective struct {
-	Broker     string `json:"broker,omitempty"` // as it is configured; empty: the mesh itself
-	MaxRetries int    `json:"max_retries"`
-	BackoffMs  int64  `json:"backoff_ms"` // 0: nothing waits there
+	Broker      string    `json:"broker,omitempty"` // as it is configured; empty: the mesh itself
+	Type        QueueType `json:"type,omitempty"`   // empty for TypeConcurrent
+	Concurrency int       `json:"concurrency,omitempty"`
+	MaxRetries  int       `json:"max_retries"`
+	BackoffMs   int64     `json:"backoff_ms"` // 0: nothing waits there
 	// BackoffType is as in Tuning.
 	BackoffType BackoffType `json:"backoff_type,omitempty"`
 	// Unmet says what the broker cannot do of what was asked for when the queue was

@@ -34,7 +34,7 @@ type ObserverState string
 const (
 	ObserverActive    ObserverState = "active"     // somebody takes the messages
 	ObserverNotActive ObserverState = "not_active" // whoever is there takes none: OBSERVER_NOT_ACTIVE, or it drains
-	ObserverRetained  ObserverState = "retained"   // nobody is there, and the queue receives until ReceivesUntil
+	ObserverRetained  ObserverState = "retained"   // nobody is there, and the queue receives until ReceivesUntil, or forever
 	ObserverOrphan    ObserverState = "orphan"     // nobody is there, and the queue keeps what it holds; on a broker it receives on
 )
 

@@ -53,7 +53,11 @@ type QueueInfo struct {
 	Unknown   string `json:"unknown,omitempty"`
 	Bytes     int64  `json:"bytes"`
 	Consumers int    `json:"consumers"`
-	// Type is that of the queue's newest subscription; empty for TypeConcurrent.
+	// Retention is the effective retention of an observer's or group's queue.
+	// RetentionDefault reports that no subscriber has set it.
+	Retention        Retention `json:"retention,omitempty"`
+	RetentionDefault bool      `json:"retention_default,omitempty"`
+	// Type is the queue's effective type; empty for TypeConcurrent.
 	Type QueueType `json:"type,omitempty"`
 	// Groups are the groups of a FIFO queue that hold something, HeldGroups those
 	// of them whose first message waits for its next attempt, BlockedGroups those
@@ -87,6 +91,7 @@ const (
 	CountSuperseded   = "superseded" // a settlement withheld: what it names has moved on
 	CountLost         = "lost"       // a settlement that could not be recorded
 	CountVanished     = "vanished"
+	CountMissed       = "missed" // topic messages not stored for an offline observer whose retention had expired
 	CountRefused      = "refused"
 	CountHandedBack   = "handed_back" // deliveries that a worker which shut down gave back
 	CountTaken        = "taken"       // messages accepted from another ledger

@@ -14,10 +14,12 @@ const (
 // Tuning is what an observer's queue_config says beyond the fields that every
 // subscription has.
 type Tuning struct {
-	// BackoffType is empty for BackoffExponential.
+	// BackoffType is empty if unset. The default is BackoffExponential.
 	BackoffType BackoffType `json:"backoff_type,omitempty"`
 	// DelayMs is how long after its publish a message is first delivered.
 	DelayMs int64 `json:"delay_ms,omitempty"`
+	// NoDelay distinguishes an explicit delay of zero from an unset DelayMs.
+	NoDelay bool `json:"no_delay,omitempty"`
 	// VisibilityMs bounds a delivery beside timeout_ms; 0: it does not.
 	VisibilityMs int64 `json:"visibility_ms,omitempty"`
 	// Serial says that all messages of a queue of TypeFIFO are one group.

@@ -36,6 +36,8 @@ type WebhookSpec struct {
 	BackoffMs   int64     `json:"backoff_ms,omitempty"`
 	TimeoutMs   int64     `json:"timeout_ms,omitempty"` // default DefaultWebhookTimeoutMs
 	Type        QueueType `json:"type,omitempty"`       // of the queue
+	// Retention is how long a topic's queue keeps receiving while no gateway runs the webhook.
+	Retention Retention `json:"retention,omitempty"`
 	// SecretFile names a file in each gateway's directory of secrets, whose lines
 	// sign the calls: then no secret is stored. A gateway that has no such file
 	// does not work for the webhook.

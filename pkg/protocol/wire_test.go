@@ -40,6 +40,7 @@ var documents = []any{
 	protocol.FinishedWork{}, protocol.FunctionInfo{}, protocol.FunctionSpec{}, protocol.FunctionsPage{}, protocol.FunctionsRequest{},
 	protocol.Hello{}, protocol.Keepalive{}, protocol.KeepaliveReply{}, protocol.Load{}, protocol.Space{}, protocol.PublishAck{},
 	protocol.ShardInfo{}, protocol.Policy{}, protocol.PolicyRequest{},
+	protocol.Ordering{}, protocol.QueueOptions{},
 	protocol.QueueInfo{}, protocol.QueuesPage{}, protocol.QueuesRequest{}, protocol.Ready{}, protocol.Registered{},
 	protocol.RefusedSubscription{}, protocol.ObserversRequest{}, protocol.ObserversPage{}, protocol.ObserverInfo{}, protocol.ObserverOwner{}, protocol.ObserverRemoveRequest{}, protocol.ObserverRemoved{}, protocol.ForgetRequest{}, protocol.ForgetReply{},
 	protocol.Settings{}, protocol.ObserverSettings{}, protocol.SettingsChange{}, protocol.ObserverSettingsChange{}, protocol.RegisteredSubscription{}, protocol.Stats{}, protocol.LedgerAudit{}, protocol.TrailRequest{}, protocol.TrailReply{}, protocol.LeftOut{}, protocol.Trail{}, protocol.StoryEvent{}, protocol.EntryRequest{}, protocol.EntryState{}, protocol.AuditGap{}, protocol.AuditRoute{}, protocol.AuditHandovers{}, protocol.AuditSpan{}, protocol.Subscription{}, protocol.SubscriptionInfo{},

@@ -45,8 +45,8 @@ const (
 )
 
 // SubscriptionSpec asks for the deliveries of one route of an execution, or of
-// one topic. Zero values take the defaults of this package, except that
-// Concurrency is a pointer: 0 pauses.
+// one topic. Zero values mean unset: the queue keeps its QueueOptions, or else uses
+// its broker's defaults. Concurrency is a pointer because 0 pauses.
 type SubscriptionSpec struct {
 	Ref string `json:"ref"` // the worker's own name for it, unique in the worker
 	// Execution and Route name the queue of KindWork. A subscription to a topic
@@ -87,9 +87,12 @@ type SubscriptionSpec struct {
 	// OnDeadLetter is for TypeFIFO; default DeadLetterContinue.
 	OnDeadLetter OnDeadLetter `json:"on_dead_letter,omitempty"`
 	// MaxPriority makes the queue one with priorities: of its messages the one
-	// with the highest is handled first, all above MaxPriority being the same. 0
-	// is a queue without, and a FIFO queue has none.
+	// with the highest is handled first, all above MaxPriority being the same. A
+	// FIFO queue has no priorities.
 	MaxPriority uint8 `json:"max_priority,omitempty"`
+	// Retention applies to KindObserve. The default is Settings.SubscriberRetentionMs
+	// on builtin and RetentionForever on other durable brokers.
+	Retention Retention `json:"retention,omitempty"`
 	// Draining keeps the deliveries in hand and asks for no more.
 	Draining bool `json:"draining,omitempty"`
 }
@@ -212,7 +215,7 @@ type Worker struct {
 }
 
 // Subscription is a worker's consumer of a queue, as the router dispatches to
-// it, with every default filled in.
+// it. Options that the worker left unset are zero, except for TimeoutMs.
 type Subscription struct {
 	ID     string `json:"id"`
 	Ref    string `json:"ref"`
@@ -240,16 +243,17 @@ type Subscription struct {
 	// TimeoutDefault: TimeoutMs is the setting activation_timeout_ms as it was at
 	// registration, and follows it.
 	TimeoutDefault bool `json:"timeout_default,omitempty"`
-	// RetriesDefault and ConcurrencyDefault: MaxRetries and Concurrency are the
-	// defaults of the broker that had the queue at registration, and follow it.
-	RetriesDefault     bool `json:"retries_default,omitempty"`
+	// ConcurrencyDefault distinguishes an unset Concurrency from 0, which pauses.
 	ConcurrencyDefault bool `json:"concurrency_default,omitempty"`
-	// Type is empty for TypeConcurrent, OnDeadLetter for DeadLetterContinue.
+
 	Type         QueueType    `json:"type,omitempty"`
 	OnDeadLetter OnDeadLetter `json:"on_dead_letter,omitempty"`
 	MaxPriority  uint8        `json:"max_priority,omitempty"`
 	Draining     bool         `json:"draining,omitempty"`
+	Retention    Retention    `json:"retention,omitempty"`
 	Tuning
+	// QueueOptions is a copy of the queue's options after this subscription's were merged in.
+	QueueOptions QueueOptions `json:"queue_options,omitzero"`
 	// Since is when it was registered, or its policy last changed.
 	Since time.Time `json:"since"`
 }
@@ -299,7 +303,8 @@ type SubscriptionInfo struct {
 	Subscription
 	WorkerName string `json:"worker_name"`
 	Namespace  string `json:"namespace,omitempty"` // of the worker; empty: DefaultNamespace
-	// Effective is there if it was asked for, and a router has said it.
+	// Effective is there if it was asked for, and a router has said it. Concurrency,
+	// MaxRetries and BackoffMs then hold the effective values where they were unset.
 	Effective *Effective `json:"effective,omitempty"`
 }
 
@@ -308,8 +313,9 @@ type PolicyRequest struct {
 	Queue string `json:"queue"` // as in Subscription
 }
 
-// Policy is what the newest subscription of a queue asked for, kept when its
-// worker is gone; the defaults for a queue that never had one.
+// Policy describes the options that a new subscriber of a queue inherits. Unset
+// options are zero if no router is available to resolve them. TimeoutMs is the default
+// for the kind of queue, or the limit in a named queue's definition.
 type Policy struct {
 	MaxRetries int   `json:"max_retries"`
 	BackoffMs  int64 `json:"backoff_ms"`

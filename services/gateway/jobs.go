@@ -53,7 +53,7 @@ func (s *Service) jobs(api huma.API) {
 	}, s.showJobQueue)
 	operation(api, huma.Operation{
 		OperationID: "define-job-queue", Method: http.MethodPut, Path: base + "/{queue}", Tags: tags,
-		Summary: "Define a named queue, or change it", Description: "It is answered when the definition is stored and in force.",
+		Summary: "Define a named queue, or change it", Description: "It is answered when the definition is stored and in force. An omitted field keeps its value; null resets it.",
 	}, s.defineJobQueue)
 	operation(api, huma.Operation{
 		OperationID: "remove-job-queue", Method: http.MethodDelete, Path: base + "/{queue}", Tags: tags,

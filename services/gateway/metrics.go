@@ -216,6 +216,7 @@ var help = map[string]string{
 	protocol.CountSuperseded:   "Settlements withheld because what they name has moved on.",
 	protocol.CountLost:         "Settlements that could not be recorded.",
 	protocol.CountVanished:     "Deliveries whose worker vanished.",
+	protocol.CountMissed:       "Topic messages not stored for an offline observer because its retention had expired.",
 	protocol.CountRefused:      "Publishes that were refused.",
 	protocol.CountHandedBack:   "Deliveries given back by a worker that shut down.",
 	protocol.CountTaken:        "Messages taken over from another ledger.",

@@ -1,11 +1,13 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"net/url"
 	"slices"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -20,6 +22,9 @@ const (
 func (h *webhooks) set(ctx context.Context, q protocol.WebhookSetRequest) (protocol.WebhookSecret, error) {
 	none := protocol.WebhookSecret{}
 	if err := checkWebhook(q.Name, &q.WebhookSpec); err != nil {
+		return none, err
+	}
+	if err := h.checkOrdering(ctx, &q); err != nil {
 		return none, err
 	}
 	if q.Replace {
@@ -49,6 +54,36 @@ func (h *webhooks) set(ctx context.Context, q protocol.WebhookSetRequest) (proto
 	}
 	h.log.Info("a webhook was defined", "webhook", d.Name, "revision", d.Revision)
 	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
+}
+
+// checkOrdering returns CONFLICT if the webhook's type contradicts another subscriber of its queue. The
+// registry enforces the same rule, but gateways subscribe in the background and can only log its refusal.
+func (h *webhooks) checkOrdering(ctx context.Context, q *protocol.WebhookSetRequest) error {
+	if q.Type == "" || q.ObserverID != "" {
+		return nil
+	}
+	requested := protocol.Ordering{Type: protocol.TypeConcurrent}
+	if q.Type == protocol.TypeFIFO {
+		requested.Type = protocol.TypeFIFO
+	}
+	ownName, group := "webhook:"+q.Name, cmp.Or(q.Group, defaultGroup(q.Name))
+	if q.Topic == "" {
+		ownName, group = scope.SubscriptionName(ownName, q.Execution), ""
+	}
+	for list := (protocol.SubscriptionsRequest{Execution: q.Execution, Topic: q.Topic}); ; {
+		page, err := mesh.Request[protocol.SubscriptionsPage](ctx, h.nc, protocol.SubjectSubscription, list)
+		for i := range page.Subscriptions {
+			sub := &page.Subscriptions[i]
+			if sub.Route == q.Route && sub.Group == group && sub.Name != ownName && requested.Conflicts(sub.Ordering()) {
+				return protocol.Errorf(protocol.CodeConflict, "type %s conflicts with the ordering that worker %q set on %s: omit the type, or stop that worker first",
+					q.Type, sub.WorkerName, sub.Queue)
+			}
+		}
+		if err != nil || !page.More {
+			return err
+		}
+		list.Offset += len(page.Subscriptions)
+	}
 }
 
 // secretOf is a new webhook's secret and the keys that are stored for it: none if
@@ -171,7 +206,10 @@ func checkWebhook(name string, w *protocol.WebhookSpec) error {
 	if err := checkSource(w); err != nil {
 		return err
 	}
-	if err := checkSecretFile(w.SecretFile); err != nil {
+	if w.Retention != "" && w.Topic == "" {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "retention applies only to a webhook of a topic: omit it")
+	}
+	if err := cmp.Or(w.Retention.Validate(), checkSecretFile(w.SecretFile)); err != nil {
 		return err
 	}
 	for _, n := range []struct {

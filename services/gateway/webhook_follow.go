@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -27,6 +28,7 @@ const workPause = 5 * time.Second
 type webhooks struct {
 	store   webhookStore
 	secrets secretFiles
+	nc      *nats.Conn
 	client  *client.Client
 	caller  *http.Client
 	calls   *prometheus.CounterVec // by webhook and result
@@ -189,6 +191,13 @@ func workOptions(d *webhookDoc) []client.WorkOption {
 	}
 	if d.Type == protocol.TypeFIFO {
 		opts = append(opts, client.FIFO())
+	} else if d.Type != "" {
+		opts = append(opts, client.Concurrent())
+	}
+	if period, limited := d.Retention.Duration(); limited {
+		opts = append(opts, client.Retention(period))
+	} else if d.Retention == protocol.RetentionForever {
+		opts = append(opts, client.RetainForever())
 	}
 	return opts
 }

@@ -23,24 +23,17 @@ const (
 	localUser   = "local"                           // of everybody, as nobody is authenticated
 )
 
-// defaultPolicy is that of a queue whose subscriptions ask for nothing else.
-func defaultPolicy(queue string) protocol.Policy {
-	p := protocol.Policy{
-		MaxRetries: protocol.DefaultMaxRetries, BackoffMs: protocol.DefaultBackoffMs, TimeoutMs: protocol.DefaultTimeoutMs,
+// defaultTimeoutMs returns the delivery time limit for a subscriber of the queue that sets none.
+func defaultTimeoutMs(queue string) int64 {
+	if n, ok := scope.SubscriberOf(queue); ok && n.Kind != scope.KindListener {
+		return protocol.DefaultObserverTimeoutMs
 	}
-	switch n, _ := scope.SubscriberOf(queue); n.Kind {
-	case scope.KindObserver, scope.KindGroup:
-		p.TimeoutMs = protocol.DefaultObserverTimeoutMs
-	case scope.KindListener:
-		p.MaxRetries = 1
-	default:
-	}
-	return p
+	return protocol.DefaultTimeoutMs
 }
 
-// declare checks a Hello and makes it the worker's record, every default
-// filled in. What stays the same keeps the time since when it stands.
-func declare(h *protocol.Hello, before *protocol.Worker, now time.Time, d defaults) (protocol.Worker, error) {
+// declare validates a registration and builds the worker's record. A subscription
+// whose queue options are unchanged keeps its Since and QueueOptions.
+func declare(h *protocol.Hello, before *protocol.Worker, now time.Time) (protocol.Worker, error) {
 	w := protocol.Worker{
 		ID: h.WorkerID, Name: h.Name, Namespace: cmp.Or(h.Namespace, protocol.DefaultNamespace), User: localUser, SDK: h.SDK, Revision: h.Revision, Since: now, Functions: serve(h),
 	}
@@ -59,7 +52,7 @@ func declare(h *protocol.Hello, before *protocol.Worker, now time.Time, d defaul
 	}
 	refs, observers := make(map[string]bool, len(h.Subscriptions)), make(map[string]bool)
 	for i := range h.Subscriptions {
-		sub, err := subscribe(h, h.Subscriptions[i], d)
+		sub, err := subscribe(h, h.Subscriptions[i])
 		if err != nil {
 			return w, err
 		}
@@ -72,8 +65,8 @@ func declare(h *protocol.Hello, before *protocol.Worker, now time.Time, d defaul
 		}
 		observers[sub.Queue] = true
 		sub.Since = now
-		if old, ok := earlier[sub.ID]; ok && old.Queue == sub.Queue && policyOf(&old) == policyOf(&sub) {
-			sub.Since = old.Since
+		if old, ok := earlier[sub.ID]; ok && old.Queue == sub.Queue && sameOptions(&old, &sub) {
+			sub.Since, sub.QueueOptions = old.Since, old.QueueOptions
 		}
 		w.Subscriptions = append(w.Subscriptions, sub)
 	}
@@ -148,8 +141,8 @@ func checkText(what, text string) error {
 	return nil
 }
 
-// subscribe checks one subscription and fills in its defaults.
-func subscribe(h *protocol.Hello, asked protocol.SubscriptionSpec, d defaults) (protocol.Subscription, error) {
+// subscribe validates one subscription. It leaves unset options for the router to resolve.
+func subscribe(h *protocol.Hello, asked protocol.SubscriptionSpec) (protocol.Subscription, error) {
 	spec := &asked
 	if err := source(spec); err != nil {
 		return protocol.Subscription{}, err
@@ -161,9 +154,9 @@ func subscribe(h *protocol.Hello, asked protocol.SubscriptionSpec, d defaults) (
 	id := subscriptionID(h.WorkerID, spec.Ref)
 	sub := protocol.Subscription{
 		ID: id, Ref: spec.Ref, Worker: h.WorkerID, Kind: cmp.Or(spec.Kind, protocol.KindWork), Execution: spec.Execution,
-		Deliver:     deliverSubject(h, id),
-		Concurrency: protocol.DefaultConcurrency,
-		Draining:    spec.Draining, Tuning: tuning,
+		Deliver:            deliverSubject(h, id),
+		ConcurrencyDefault: spec.Concurrency == nil, MaxRetries: spec.MaxRetries, BackoffMs: spec.BackoffMs,
+		Draining: spec.Draining, Tuning: tuning,
 	}
 	if spec.Concurrency != nil {
 		sub.Concurrency = *spec.Concurrency
@@ -179,12 +172,8 @@ func subscribe(h *protocol.Hello, asked protocol.SubscriptionSpec, d defaults) (
 	if err := subscribe(spec, &sub); err != nil {
 		return sub, err
 	}
-	policy := defaultPolicy(sub.Queue)
-	sub.MaxRetries = cmp.Or(spec.MaxRetries, policy.MaxRetries)
-	sub.BackoffMs = cmp.Or(spec.BackoffMs, policy.BackoffMs)
-	sub.TimeoutMs = cmp.Or(spec.TimeoutMs, policy.TimeoutMs)
+	sub.TimeoutMs = cmp.Or(spec.TimeoutMs, defaultTimeoutMs(sub.Queue))
 	sub.TimeoutDefault = sub.Kind == protocol.KindObserve && spec.TimeoutMs == 0
-	d.complete(spec, &sub)
 	name := cmp.Or(spec.Name, sub.Route, sub.Topic)
 	sub.Name = name
 	if sub.Execution != "" {
@@ -238,6 +227,7 @@ func subscribeTopic(spec *protocol.SubscriptionSpec, sub *protocol.Subscription)
 	case sub.Kind == protocol.KindListen && (spec.ObserverID+spec.Group != "" || spec.MaxRetries > 1 || spec.BackoffMs != 0):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "a listener of %s has one attempt, and neither id nor group: use the kind %s for more", sub.Topic, protocol.KindObserve)
 	case sub.Kind == protocol.KindListen:
+		sub.MaxRetries = 1
 		name = scope.ListenerName(sub.Topic, sub.ID)
 	case spec.Group != "":
 		sub.ObserverID, sub.Group = spec.ObserverID, spec.Group
@@ -274,8 +264,8 @@ func checkNumbers(sub *protocol.Subscription) error {
 		hint       string
 	}{
 		{"concurrency", int64(sub.Concurrency), 0, protocol.MaxConcurrency, "0 pauses"},
-		{"max_retries", int64(sub.MaxRetries), 1, protocol.MaxMaxRetries, "it is the number of failed deliveries before the dead letter"},
-		{"backoff_ms", sub.BackoffMs, 1, maxMillis, "leave it out for the default"},
+		{"max_retries", int64(cmp.Or(sub.MaxRetries, 1)), 1, protocol.MaxMaxRetries, "it is the number of failed deliveries before the dead letter"},
+		{"backoff_ms", cmp.Or(sub.BackoffMs, 1), 1, maxMillis, "leave it out for the default"},
 		{"timeout_ms", sub.TimeoutMs, 1, longest, "leave it out for the default"},
 	} {
 		if n.value < n.low || n.value > n.high {
@@ -286,15 +276,10 @@ func checkNumbers(sub *protocol.Subscription) error {
 	return nil
 }
 
-func policyOf(sub *protocol.Subscription) protocol.Policy {
-	timeout := sub.TimeoutMs
-	if sub.TimeoutDefault { // the mesh's setting, and no wish of the subscription
-		timeout = protocol.DefaultObserverTimeoutMs
-	}
-	return protocol.Policy{
-		MaxRetries: sub.MaxRetries, BackoffMs: sub.BackoffMs, TimeoutMs: timeout,
-		Type: sub.Type, OnDeadLetter: sub.OnDeadLetter, MaxPriority: sub.MaxPriority, Tuning: sub.Tuning,
-	}
+// sameOptions reports whether a and b set the same queue options.
+func sameOptions(a, b *protocol.Subscription) bool {
+	var unset protocol.QueueOptions
+	return unset.Merge(a) == unset.Merge(b) && a.NoDelay == b.NoDelay
 }
 
 // deliverSubject is where deliveries arrive. Of a worker that takes frames, all

@@ -3,6 +3,7 @@ package registry
 import (
 	"context"
 	"encoding/json"
+	"maps"
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/books"
@@ -22,29 +23,41 @@ func (s *Service) define(ctx context.Context, q protocol.DefineRequest) (protoco
 	if err := checkQueueName(q.Queue); err != nil {
 		return protocol.DefineReply{}, err
 	}
-	wanted, err := protocol.ParseQueueDefinition(q.Config)
-	if err != nil {
-		return protocol.DefineReply{}, err
-	}
-	given, err := config.ParseDocument(orEmpty(q.Config))
-	if err != nil {
-		return protocol.DefineReply{}, err
-	}
 	edit, err := s.editConfig(ctx, configEdit{by: "define", change: func(now *configState) (config.Document, error) {
-		if sameDefinition(definitionOf(now.config(), q.Queue), &wanted) {
-			return now.doc.set, nil
-		}
-		return redefined(now.doc.set, q.Queue, config.Document{}.Merge(given)), nil
+		return patchDefinition(now, q)
 	}})
 	if err != nil {
 		return protocol.DefineReply{}, err
 	}
+	wanted := edit.after.config().QueueConfigs[q.Queue]
 	if len(edit.differences) == 0 { // the queue may still be on its way to the lane
 		_, err = s.redefine(ctx, protocol.LaneDefinition{Queue: q.Queue, Config: &wanted, Revision: edit.after.doc.revision})
 	}
 	return protocol.DefineReply{
 		Queue: q.Queue, Changed: len(edit.differences) > 0, Revision: edit.after.doc.revision, Warnings: append(wanted.Warnings(), edit.warnings...),
 	}, err
+}
+
+// patchDefinition returns the configuration with the request's fields applied to the queue's definition. An
+// omitted field keeps its value, and null resets a field to its default.
+func patchDefinition(now *configState, q protocol.DefineRequest) (config.Document, error) {
+	given, err := config.ParseDocument(orEmpty(q.Config))
+	if err != nil {
+		return nil, err
+	}
+	queues, _ := now.doc.set["queue_configs"].(map[string]any)
+	current, _ := queues[q.Queue].(map[string]any)
+	fields := config.Document{}.Merge(current)
+	if kind, isSet := given["type"]; isSet && kind != string(protocol.TypeFIFO) { // these fields apply only to FIFO
+		delete(fields, "message_group_field")
+		delete(fields, "on_dead_letter")
+	}
+	maps.Copy(fields, given)
+	wanted, err := protocol.ParseQueueDefinition(fields.JSON())
+	if err != nil || sameDefinition(definitionOf(now.config(), q.Queue), &wanted) {
+		return now.doc.set, err
+	}
+	return redefined(now.doc.set, q.Queue, config.Document{}.Merge(fields)), nil
 }
 
 func orEmpty(object json.RawMessage) json.RawMessage {

@@ -163,7 +163,7 @@ func (d *directory) size() (workers, subscriptions, functions int) {
 }
 
 // differences warns where a worker's subscription and another of the same
-// queue ask for different policies.
+// queue set an option to different values.
 func (d *directory) differences(w *protocol.Worker) []string {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
@@ -171,7 +171,7 @@ func (d *directory) differences(w *protocol.Worker) []string {
 	for i := range w.Subscriptions {
 		sub := &w.Subscriptions[i]
 		for _, other := range d.byQueue[sub.Queue] {
-			if other.ID != sub.ID && policyOf(other) != policyOf(sub) {
+			if (protocol.QueueOptions{}).Merge(sub).Merge(other) != (protocol.QueueOptions{}).Merge(other).Merge(sub) {
 				warnings = append(warnings, d.differenceLocked(sub, other))
 				break
 			}
@@ -181,17 +181,41 @@ func (d *directory) differences(w *protocol.Worker) []string {
 }
 
 func (d *directory) differenceLocked(sub, other *protocol.Subscription) string {
-	newest, name := sub, "unknown"
-	if other.Since.After(sub.Since) {
-		newest = other
-	}
+	name := "unknown"
 	if w := d.workers[other.Worker]; w != nil {
 		name = w.Name
 	}
-	return fmt.Sprintf("%s asks for %s on %s, but %s of worker %s for %s: the newest subscription's policy holds for the queue, which is %s; give all the same",
-		sub.Name, sayPolicy(sub), sub.Queue, other.Name, name, sayPolicy(other), sayPolicy(newest))
+	return fmt.Sprintf("%s sets (%s) on %s, but %s of worker %s sets (%s): the queue keeps the value set last; use the same values",
+		sub.Name, describeOptions(sub), sub.Queue, other.Name, name, describeOptions(other))
 }
 
-func sayPolicy(sub *protocol.Subscription) string {
-	return fmt.Sprintf("max_retries %d, backoff_ms %d, timeout_ms %d", sub.MaxRetries, sub.BackoffMs, sub.TimeoutMs) + sayOrder(policyOf(sub))
+// describeOptions lists the queue options that sub sets, apart from ordering.
+func describeOptions(sub *protocol.Subscription) string {
+	var parts []string
+	add := func(isSet bool, name string, value any) {
+		if isSet {
+			parts = append(parts, fmt.Sprintf("%s %v", name, value))
+		}
+	}
+	add(sub.MaxRetries > 0, "max_retries", sub.MaxRetries)
+	add(sub.BackoffMs > 0, "backoff_ms", sub.BackoffMs)
+	add(sub.BackoffType != "", "backoff_type", sub.BackoffType)
+	add(sub.DelayMs > 0 || sub.NoDelay, "delay_ms", sub.DelayMs)
+	add(sub.Retention != "", "retention", sub.Retention)
+	return strings.Join(parts, ", ")
+}
+
+// subscribers returns the subscriptions of a queue. Callers must not modify them.
+func (d *directory) subscribers(queue string) []*protocol.Subscription {
+	d.mu.RLock()
+	defer d.mu.RUnlock()
+	return slices.Collect(maps.Values(d.byQueue[queue]))
+}
+
+// hasEnded reports whether a worker deregistered or expired recently.
+func (d *directory) hasEnded(worker string) bool {
+	d.mu.RLock()
+	defer d.mu.RUnlock()
+	_, ended := d.ended[worker]
+	return ended
 }

@@ -1,6 +1,7 @@
 package registry
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -13,12 +14,9 @@ import (
 )
 
 // effective asks the owners of the lanes what holds of subscriptions where their queues
-// are, in the same order. Where nobody says it, or all is as asked for, it is nil.
+// are, in the same order. An element is nil if its shard did not respond.
 func (s *Service) effective(ctx context.Context, subs []protocol.Subscription) ([]*protocol.Effective, error) {
 	all := make([]*protocol.Effective, len(subs))
-	if !hasBrokers(s.configuration.state().config()) {
-		return all, nil
-	}
 	total, err := s.ledgers(ctx, "router")
 	if total == 0 || err != nil {
 		return all, err
@@ -47,8 +45,13 @@ func (s *Service) withEffective(ctx context.Context, all []*protocol.Subscriptio
 		subs[i] = all[i].Subscription
 	}
 	holds, err := s.effective(ctx, subs)
-	for i := range holds {
-		all[i].Effective = holds[i]
+	for i, e := range holds {
+		if e == nil {
+			continue
+		}
+		info := all[i]
+		info.Effective, info.Concurrency = e, e.Concurrency
+		info.MaxRetries, info.BackoffMs = cmp.Or(info.MaxRetries, e.MaxRetries), cmp.Or(info.BackoffMs, e.BackoffMs)
 	}
 	return err
 }
@@ -59,7 +62,8 @@ func (s *Service) effectiveIn(ctx context.Context, lane string, subs []protocol.
 	for _, i := range some {
 		sub := &subs[i]
 		asked := protocol.Subscription{
-			Queue: sub.Queue, Type: sub.Type, MaxRetries: sub.MaxRetries, RetriesDefault: sub.RetriesDefault, BackoffMs: sub.BackoffMs, MaxPriority: sub.MaxPriority,
+			Queue: sub.Queue, Type: sub.Type, MaxRetries: sub.MaxRetries, BackoffMs: sub.BackoffMs, MaxPriority: sub.MaxPriority,
+			Concurrency: sub.Concurrency, ConcurrencyDefault: sub.ConcurrencyDefault, Retention: sub.Retention, QueueOptions: sub.QueueOptions,
 		}
 		asked.BackoffType, asked.DelayMs = sub.BackoffType, sub.DelayMs
 		q.Subscriptions = append(q.Subscriptions, asked)

@@ -75,7 +75,9 @@ func (s *Service) grantDefinition(ctx context.Context, queue string, d *protocol
 		return nil, err
 	}
 	sub := subscriptionOf(queue, d)
-	sub.RetriesDefault = d.MaxRetries == protocol.DefaultMaxRetries
+	if d.MaxRetries == protocol.DefaultMaxRetries {
+		sub.MaxRetries = 0
+	}
 	granted, err := s.grant(ctx, ledger.Name("router", ledger.Of(sub.Queue, total)), []protocol.Subscription{sub})
 	return granted.Warnings, err
 }

@@ -77,7 +77,7 @@ func (s *Service) declare(ctx context.Context, h *protocol.Hello, before *worker
 	now := time.Now().UTC()
 	var err error
 	configured := s.configuration.state().config()
-	if next.Worker, err = declare(h, worker, now, defaultsOf(configured)); err != nil {
+	if next.Worker, err = declare(h, worker, now); err != nil {
 		return nil, nil, err
 	}
 	next.KVRevision = revision
@@ -94,31 +94,8 @@ func (s *Service) declare(ctx context.Context, h *protocol.Hello, before *worker
 	if err != nil {
 		return nil, nil, err
 	}
-	err = each(ctx, next.Subscriptions, func(ctx context.Context, sub *protocol.Subscription) error {
-		// A listener's queue ends with it, and needs no policy then.
-		if !sub.Since.Equal(now) || sub.Kind == protocol.KindListen {
-			return nil
-		}
-		return s.keepPolicy(ctx, sub)
-	})
-	return next, refused, err
-}
-
-// keepPolicy makes the policy of a queue's newest subscription the queue's.
-func (s *Service) keepPolicy(ctx context.Context, sub *protocol.Subscription) error {
-	for {
-		doc, revision, err := s.store.policy(ctx, sub.Queue)
-		if err != nil {
-			return err
-		}
-		if doc.Policy == policyOf(sub) {
-			return nil
-		}
-		doc.Policy, doc.By = policyOf(sub), sub.ID
-		if err := s.store.putPolicy(ctx, sub.Queue, doc, revision); !errors.Is(err, errMoved) {
-			return err
-		}
-	}
+	conflicts, err := optionMerger{store: s.store, known: s.known, worker: &next.Worker}.mergeAll(ctx, now)
+	return next, append(refused, conflicts...), err
 }
 
 // bye ends a worker's registration. That it is not known is no error. Routers

@@ -124,14 +124,27 @@ func (s *Service) functions(_ context.Context, q protocol.FunctionsRequest) (pro
 	return page, nil
 }
 
-// policy is what the newest subscription of a queue asked for, also when it is
-// gone; of a named queue its definition.
+// policy returns the options that a new subscriber of a queue inherits, or a named
+// queue's definition.
 func (s *Service) policy(ctx context.Context, q protocol.PolicyRequest) (protocol.Policy, error) {
 	if name, ok := scope.NamedQueue(q.Queue); ok {
 		return s.definedPolicy(name)
 	}
 	doc, _, err := s.store.policy(ctx, q.Queue)
-	return doc.Policy, err
+	if err != nil {
+		return protocol.Policy{}, err
+	}
+	o := doc.Options
+	p := protocol.Policy{
+		MaxRetries: o.MaxRetries, BackoffMs: o.BackoffMs, TimeoutMs: defaultTimeoutMs(q.Queue),
+		Type: o.Type, OnDeadLetter: o.OnDeadLetter, MaxPriority: o.MaxPriority,
+		Tuning: protocol.Tuning{BackoffType: o.BackoffType, DelayMs: o.DelayMs, Serial: o.Serial, GroupField: o.GroupField},
+	}
+	resolved, err := s.effective(ctx, []protocol.Subscription{{Queue: q.Queue, QueueOptions: o}})
+	if e := resolved[0]; e != nil {
+		p.MaxRetries, p.BackoffMs, p.BackoffType, p.Type = e.MaxRetries, e.BackoffMs, e.BackoffType, e.Type
+	}
+	return p, err
 }
 
 func (s *Service) definedPolicy(queue string) (protocol.Policy, error) {

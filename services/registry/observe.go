@@ -146,12 +146,16 @@ func above0[T int | int64](name string, v json.RawMessage, target *T) error {
 // function they are for.
 func observe(spec *protocol.SubscriptionSpec, sub *protocol.Subscription, h *protocol.Hello) error {
 	if sub.Kind != protocol.KindObserve {
-		if spec.Target != nil || spec.Filters != nil || spec.QueueConfig != nil {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "target, filters and queue_config are for the kind %s, and the subscription of %s is of the kind %s", protocol.KindObserve, sub.Queue, sub.Kind)
+		if spec.Target != nil || spec.Filters != nil || spec.QueueConfig != nil || spec.Retention != "" {
+			return protocol.Errorf(protocol.CodeInvalidArgs, "target, filters, queue_config and retention are for the kind %s, and the subscription of %s is of the kind %s", protocol.KindObserve, sub.Queue, sub.Kind)
 		}
 		return nil
 	}
-	var err error
+	sub.Retention = spec.Retention
+	err := sub.Retention.Validate()
+	if err != nil {
+		return err
+	}
 	if sub.Filters, err = filters(spec, sub); err != nil {
 		return err
 	}

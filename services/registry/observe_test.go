@@ -52,16 +52,16 @@ func TestArgumentsOfOnMessage(t *testing.T) {
 	mustLanes(t, server)
 	nc := meshtest.Connect(t, server)
 	for args, want := range map[string]protocol.Subscription{
-		`{"topic":"news"}`:              {Queue: "news::observer:a", MaxRetries: 3, BackoffMs: 1000},
-		`{"queue":"news","group":null}`: {Queue: "news::observer:a", MaxRetries: 3, BackoffMs: 1000},
+		`{"topic":"news"}`:              {Queue: "news::observer:a"},
+		`{"queue":"news","group":null}`: {Queue: "news::observer:a"},
 		`{"topic":"news","queue": "news","max_retries":1,"backoff_ms":50}`:     {Queue: "news::observer:a", MaxRetries: 1, BackoffMs: 50},
 		`{"topic":"/topic/news","maxRetries":7,"backoffDelayMs":9}`:            {Queue: "news::observer:a", MaxRetries: 7, BackoffMs: 9},
-		`{"topic":"news","group":"g","max_retries":2,"maxRetries":2}`:          {Queue: "news::@g", MaxRetries: 2, BackoffMs: 1000},
-		`{"topic":"orders.created","backoff_ms":9007199254,"queue_config":{}}`: {Queue: "orders.created::observer:a", MaxRetries: 3, BackoffMs: 9007199254},
+		`{"topic":"news","group":"g","max_retries":2,"maxRetries":2}`:          {Queue: "news::@g", MaxRetries: 2},
+		`{"topic":"orders.created","backoff_ms":9007199254,"queue_config":{}}`: {Queue: "orders.created::observer:a", BackoffMs: 9007199254},
 	} {
 		got := observed(t, nc, source(args))
 		if got.Kind != protocol.KindObserve || got.Queue != want.Queue || got.MaxRetries != want.MaxRetries || got.BackoffMs != want.BackoffMs ||
-			got.TimeoutMs != protocol.DefaultObserverTimeoutMs || got.Concurrency != protocol.DefaultConcurrency {
+			got.TimeoutMs != protocol.DefaultObserverTimeoutMs || !got.ConcurrencyDefault {
 			t.Errorf("%s is %+v", args, got)
 		}
 	}

@@ -2,15 +2,18 @@ package registry
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// order takes over in what order a subscription wants its queue's messages. A
-// default is the empty word in the record.
+// order takes over in what order a subscription wants its queue's messages.
+// An unset option stays empty.
 func order(spec *protocol.SubscriptionSpec, sub *protocol.Subscription) error {
 	switch spec.Type {
-	case "", protocol.TypeConcurrent, protocol.TypeStandard:
+	case "":
+	case protocol.TypeConcurrent, protocol.TypeStandard:
+		sub.Type = protocol.TypeConcurrent
 	case protocol.TypeFIFO:
 		sub.Type = protocol.TypeFIFO
 	default:
@@ -24,12 +27,11 @@ func order(spec *protocol.SubscriptionSpec, sub *protocol.Subscription) error {
 			return protocol.Errorf(protocol.CodeInvalidArgs, "on_dead_letter of a subscription of %s is %s, which is for the type %s: only there does a group wait for anything",
 				sub.Queue, spec.OnDeadLetter, protocol.TypeFIFO)
 		}
-		sub.OnDeadLetter = spec.OnDeadLetter
 	default:
 		return protocol.Errorf(protocol.CodeInvalidArgs, "on_dead_letter of a subscription of %s is %.64q: it is %s, %s or %s",
 			sub.Queue, spec.OnDeadLetter, protocol.DeadLetterContinue, protocol.DeadLetterBlock, protocol.DeadLetterDivert)
 	}
-	sub.MaxPriority = spec.MaxPriority
+	sub.OnDeadLetter, sub.MaxPriority = spec.OnDeadLetter, spec.MaxPriority
 	return nil
 }
 
@@ -38,11 +40,11 @@ func orderWarnings(w *protocol.Worker) []string {
 	var warnings []string
 	for i := range w.Subscriptions {
 		sub := &w.Subscriptions[i]
-		if sub.Type == protocol.TypeFIFO && sub.MaxPriority > 0 {
+		if sub.QueueOptions.Type == protocol.TypeFIFO && sub.MaxPriority > 0 {
 			warnings = append(warnings, fmt.Sprintf("%s asks for max_priority %d on %s, which is ignored: a queue of the type %s keeps the order of publishing", sub.Name, sub.MaxPriority, sub.Queue, protocol.TypeFIFO))
 		}
-		if sub.Type != protocol.TypeFIFO && sub.GroupField != "" {
-			warnings = append(warnings, fmt.Sprintf("%s asks for message_group_field %q on %s, which has no effect: only a queue of the type %s has groups", sub.Name, sub.GroupField, sub.Queue, protocol.TypeFIFO))
+		if sub.QueueOptions.Type != protocol.TypeFIFO && sub.GroupField != "" {
+			warnings = append(warnings, fmt.Sprintf("%s asks for message_group_field %q on %s, which has no effect unless the queue's type is %s", sub.Name, sub.GroupField, sub.Queue, protocol.TypeFIFO))
 		}
 		if sub.VisibilityMs >= sub.TimeoutMs {
 			warnings = append(warnings, fmt.Sprintf("%s asks for a visibilityTimeout of %d ms on %s, which has no effect: a delivery has %d ms anyway", sub.Name, sub.VisibilityMs, sub.Queue, sub.TimeoutMs))
@@ -51,17 +53,23 @@ func orderWarnings(w *protocol.Worker) []string {
 	return warnings
 }
 
-// sayOrder is what a policy says of order, for people.
-func sayOrder(p protocol.Policy) string {
-	text := ""
-	if p.Type != "" {
-		text = ", type " + string(p.Type)
+// describeOrdering lists the options that o sets, for error messages.
+func describeOrdering(o protocol.Ordering) string {
+	var parts []string
+	if o.Type != "" {
+		parts = append(parts, "type "+string(o.Type))
 	}
-	if p.OnDeadLetter != "" {
-		text += ", on_dead_letter " + string(p.OnDeadLetter)
+	if o.Serial {
+		parts = append(parts, "serial")
 	}
-	if p.MaxPriority > 0 {
-		text += fmt.Sprintf(", max_priority %d", p.MaxPriority)
+	if o.GroupField != "" {
+		parts = append(parts, fmt.Sprintf("message_group_field %q", o.GroupField))
 	}
-	return text + sayTuning(p.Tuning)
+	if o.OnDeadLetter != "" {
+		parts = append(parts, "on_dead_letter "+string(o.OnDeadLetter))
+	}
+	if o.MaxPriority > 0 {
+		parts = append(parts, fmt.Sprintf("max_priority %d", o.MaxPriority))
+	}
+	return strings.Join(parts, ", ")
 }

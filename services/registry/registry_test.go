@@ -125,7 +125,7 @@ func TestADeclarationBecomesARecord(t *testing.T) {
 		t.Fatalf("event: %+v", changed)
 	}
 	full := changed.Subscriptions[0]
-	if full.Concurrency != 10 || full.MaxRetries != 3 || full.BackoffMs != 1000 || full.TimeoutMs != 1800000 || full.Worker != "w1" || full.Since.IsZero() {
+	if !full.ConcurrencyDefault || full.MaxRetries != 0 || full.BackoffMs != 0 || full.TimeoutMs != 1800000 || full.Worker != "w1" || full.Since.IsZero() {
 		t.Errorf("defaults: %+v", full)
 	}
 	if listed := workers(t, nc); len(listed) != 1 || listed[0].KVRevision != changed.KVRevision {
@@ -540,42 +540,6 @@ func TestSeveralRegistriesAgree(t *testing.T) {
 	}
 }
 
-func TestDifferentPoliciesWarnAndTheNewestIsKept(t *testing.T) {
-	server := meshtest.Server(t)
-	mustStart(t, server, registry.Options{})
-	nc := meshtest.Connect(t, server)
-	policy := func() protocol.Policy {
-		return request[protocol.Policy](t, nc, protocol.SubjectPolicy, protocol.PolicyRequest{Queue: "/queue/" + execution + "/a"})
-	}
-	defaults := protocol.Policy{MaxRetries: 3, BackoffMs: 1000, TimeoutMs: 1800000}
-	if got := policy(); got != defaults {
-		t.Errorf("without subscriptions: %+v", got)
-	}
-	if r := hello(t, nc, one("w1", execution, "a")); len(r.Warnings) != 0 {
-		t.Errorf("the first is warned: %v", r.Warnings)
-	}
-	h := one("w2", execution, "a")
-	h.Subscriptions[0].MaxRetries, h.Subscriptions[0].BackoffMs = 7, 50
-	r := hello(t, nc, h)
-	if len(r.Warnings) != 1 || !strings.Contains(r.Warnings[0], "max_retries 7") || !strings.Contains(r.Warnings[0], "host/w1") {
-		t.Errorf("warnings: %v", r.Warnings)
-	}
-	request[protocol.Empty](t, nc, protocol.SubjectBye, protocol.Bye{WorkerID: "w2"})
-	if got := policy(); got.MaxRetries != 7 || got.BackoffMs != 50 || got.TimeoutMs != defaults.TimeoutMs {
-		t.Errorf("when its worker is gone: %+v", got)
-	}
-	again := one("w1", execution, "a")
-	again.Revision = 2
-	hello(t, nc, again) // declares nothing new
-	if got := policy(); got.MaxRetries != 7 {
-		t.Errorf("a repeated declaration counts as a new one: %+v", got)
-	}
-	hello(t, nc, one("w3", execution, "a"))
-	if got := policy(); got != defaults {
-		t.Errorf("after a new subscription with the defaults: %+v", got)
-	}
-}
-
 func TestFieldsOfALaterVersionSurvive(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
@@ -784,7 +748,7 @@ func TestSubscriptionsToTopics(t *testing.T) {
 	subs := workers(t, nc)[0].Subscriptions
 	observer, group, listener := subs[0], subs[1], subs[2]
 	if observer.Queue != "news::observer:"+observer.ObserverID || len(observer.ObserverID) != 32 || observer.Topic != "news" ||
-		observer.MaxRetries != 3 || observer.BackoffMs != 1000 || observer.TimeoutMs != 30000 || observer.Concurrency != 10 || observer.Name != "news" {
+		observer.MaxRetries != 0 || observer.BackoffMs != 0 || observer.TimeoutMs != 30000 || !observer.ConcurrencyDefault || observer.Name != "news" {
 		t.Errorf("observer: %+v", observer)
 	}
 	if group.Queue != "news::@mail" || group.Name != "mailer:019ce6d0" || group.MaxRetries != 5 {
@@ -798,7 +762,7 @@ func TestSubscriptionsToTopics(t *testing.T) {
 	}
 	policy := request[protocol.Policy](t, nc, protocol.SubjectPolicy, protocol.PolicyRequest{Queue: group.Queue})
 	other := request[protocol.Policy](t, nc, protocol.SubjectPolicy, protocol.PolicyRequest{Queue: "news::@other"})
-	if policy.MaxRetries != 5 || other.MaxRetries != 3 || other.TimeoutMs != 30000 {
+	if policy.MaxRetries != 5 || other.MaxRetries != 0 || other.TimeoutMs != 30000 {
 		t.Errorf("policies: %+v, %+v", policy, other)
 	}
 	h.Revision = 2 // over a reconnect

@@ -55,9 +55,9 @@ type workerDoc struct {
 
 type policyDoc struct {
 	document.Head
-	protocol.Policy
-	// By is the subscription that asked for it.
-	By string `json:"by"`
+	Options protocol.QueueOptions `json:"options"`
+	// Reservations are the orderings requested by recent registrations.
+	Reservations []orderingReservation `json:"reservations"`
 }
 
 // store is the bucket.
@@ -157,7 +157,7 @@ func (s *store) remove(ctx context.Context, d *workerDoc) error {
 	return s.purge(ctx, workerKey+d.ID, d.KVRevision+1)
 }
 
-// policy reads a queue's policy; ok is false if it has none of its own.
+// policy reads a queue's policy; revision is 0 if it has none of its own.
 func (s *store) policy(ctx context.Context, queue string) (d policyDoc, revision uint64, err error) {
 	key, err := keyOfPolicy(queue)
 	if err != nil {
@@ -165,7 +165,7 @@ func (s *store) policy(ctx context.Context, queue string) (d policyDoc, revision
 	}
 	entry, err := s.kv.Get(ctx, key)
 	if errors.Is(err, jetstream.ErrKeyNotFound) {
-		return policyDoc{Policy: defaultPolicy(queue)}, 0, nil
+		return d, 0, nil
 	}
 	if err != nil {
 		return d, 0, unavailable(err)
@@ -185,14 +185,7 @@ func (s *store) putPolicy(ctx context.Context, queue string, d policyDoc, revisi
 	if err != nil {
 		return err
 	}
-	switch {
-	case d.Policy == defaultPolicy(queue) && revision == 0:
-		return nil
-	case d.Policy == defaultPolicy(queue):
-		err = s.purge(ctx, key, revision+1)
-	default:
-		_, err = s.write(ctx, key, data, revision)
-	}
+	_, err = s.write(ctx, key, data, revision)
 	if errors.Is(err, jetstream.ErrKeyExists) || errors.Is(err, jetstream.ErrKeyRevisionMismatch) {
 		return errMoved
 	}

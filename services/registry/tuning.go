@@ -34,11 +34,9 @@ func tune(spec *protocol.SubscriptionSpec) (protocol.Tuning, error) {
 	t.GroupField = c.text("messageGroupField")
 	t.Serial = (spec.Type == "" || spec.Type == protocol.TypeFIFO) && kind == protocol.TypeFIFO && t.GroupField == ""
 	t.BackoffType = protocol.BackoffType(c.word("backoffType", string(protocol.BackoffExponential), string(protocol.BackoffLinear), string(protocol.BackoffFixed)))
-	if t.BackoffType == protocol.BackoffExponential {
-		t.BackoffType = ""
-	}
-	t.DelayMs = c.seconds("delaySeconds", 0)
-	t.VisibilityMs = c.seconds("visibilityTimeout", 1)
+	delay := c.seconds("delaySeconds", 0)
+	t.DelayMs, t.NoDelay = or0(delay), delay != nil && *delay == 0
+	t.VisibilityMs = or0(c.seconds("visibilityTimeout", 1))
 	retries, backoff := c.number("maxRetries", 1, protocol.MaxMaxRetries), c.number("backoffDelayMs", 1, maxMillis)
 	concurrency, priority := c.number("concurrency", 0, protocol.MaxConcurrency), c.number("maxPriority", 1, math.MaxUint8)
 	onDeadLetter := c.word("onDeadLetter", string(protocol.DeadLetterContinue), string(protocol.DeadLetterBlock), string(protocol.DeadLetterDivert))
@@ -127,39 +125,18 @@ func (c *queueTuning) number(name string, low, high int64) *int64 {
 	return &n
 }
 
-// seconds reads seconds as milliseconds, at least lowMs.
-func (c *queueTuning) seconds(name string, lowMs int64) int64 {
+// seconds reads seconds as milliseconds, at least lowMs. It returns nil if the field is unset.
+func (c *queueTuning) seconds(name string, lowMs int64) *int64 {
 	v := c.take(name)
 	if v == nil {
-		return 0
+		return nil
 	}
 	var s float64
 	if json.Unmarshal(v, &s) != nil || s*1000 < float64(lowMs) || s*1000 > float64(maxMillis) {
 		c.refuse(name, v, fmt.Sprintf("a number of seconds from %v to %d", float64(lowMs)/1000, maxMillis/1000))
-		return 0
+		return nil
 	}
-	return int64(math.Round(s * 1000))
-}
-
-// sayTuning is what a policy says of a queue_config's own fields, for people.
-func sayTuning(t protocol.Tuning) string {
-	text := ""
-	if t.BackoffType != "" {
-		text = ", backoff_type " + string(t.BackoffType)
-	}
-	if t.DelayMs > 0 {
-		text += fmt.Sprintf(", delay_ms %d", t.DelayMs)
-	}
-	if t.VisibilityMs > 0 {
-		text += fmt.Sprintf(", visibility_ms %d", t.VisibilityMs)
-	}
-	if t.Serial {
-		text += ", serial"
-	}
-	if t.GroupField != "" {
-		text += fmt.Sprintf(", group_field %q", t.GroupField)
-	}
-	return text
+	return new(int64(math.Round(s * 1000)))
 }
 
 // filters are an observer's filters as they are kept; nil if it wants

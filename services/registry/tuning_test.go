@@ -1,6 +1,7 @@
 package registry_test
 
 import (
+	"crypto/rand"
 	"encoding/json"
 	"strings"
 	"testing"
@@ -18,6 +19,9 @@ func tuned(config string, change ...func(*protocol.SubscriptionSpec)) protocol.H
 	return source(`{"topic":"news","queue_config":`+config+`}`, change...)
 }
 
+// freshID gives an observer a new queue, so that it inherits no options.
+func freshID(spec *protocol.SubscriptionSpec) { spec.ObserverID = rand.Text() }
+
 func TestQueueConfig(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
@@ -32,14 +36,15 @@ func TestQueueConfig(t *testing.T) {
 		Priority    uint8
 		protocol.Tuning
 	}
-	plain := policy{Retries: 3, Backoff: 1000, Concurrency: 10}
+	const unset = -1
+	plain, concurrent := policy{Concurrency: unset}, policy{Concurrency: unset, Type: protocol.TypeConcurrent}
 	with := func(change func(p *policy)) policy {
 		p := plain
 		change(&p)
 		return p
 	}
 	for config, want := range map[string]policy{
-		`null`: plain, `{}`: plain, `{"type":"concurrent"}`: plain, `{"type":"standard","concurrency":null}`: plain,
+		`null`: plain, `{}`: plain, `{"type":"concurrent"}`: concurrent, `{"type":"standard","concurrency":null}`: concurrent,
 		`{"maxRetries":7,"backoffDelayMs":9}`:    with(func(p *policy) { p.Retries, p.Backoff = 7, 9 }),
 		`{"max_retries":7,"backoff_ms":9}`:       with(func(p *policy) { p.Retries, p.Backoff = 7, 9 }),
 		`{"concurrency":0}`:                      with(func(p *policy) { p.Concurrency = 0 }),
@@ -48,22 +53,26 @@ func TestQueueConfig(t *testing.T) {
 		`{"type":"fifo","concurrency":0}`:        with(func(p *policy) { p.Type, p.Serial = protocol.TypeFIFO, true }),
 		`{"delaySeconds":2}`:                     with(func(p *policy) { p.DelayMs = 2000 }),
 		`{"delay_seconds":0.25}`:                 with(func(p *policy) { p.DelayMs = 250 }),
-		`{"delaySeconds":0}`:                     plain,
+		`{"delaySeconds":0}`:                     with(func(p *policy) { p.NoDelay = true }),
 		`{"visibilityTimeout":5}`:                with(func(p *policy) { p.VisibilityMs = 5000 }),
 		`{"backoffType":"fixed"}`:                with(func(p *policy) { p.BackoffType = protocol.BackoffFixed }),
 		`{"backoff_type":"linear"}`:              with(func(p *policy) { p.BackoffType = protocol.BackoffLinear }),
-		`{"backoffType":"exponential"}`:          plain,
+		`{"backoffType":"exponential"}`:          with(func(p *policy) { p.BackoffType = protocol.BackoffExponential }),
 		`{"maxPriority":1}`:                      with(func(p *policy) { p.Priority = 1 }),
 		`{"max_priority":255,"maxPriority":255}`: with(func(p *policy) { p.Priority = 255 }),
 		`{"type":"fifo","message_group_field":"account","concurrency":4,"on_dead_letter":"block"}`: with(func(p *policy) {
 			p.Type, p.GroupField, p.Concurrency, p.Dead = protocol.TypeFIFO, "account", 4, protocol.DeadLetterBlock
 		}),
 	} {
-		sub := observed(t, nc, tuned(config))
+		sub := observed(t, nc, tuned(config, freshID))
+		if sub.ConcurrencyDefault {
+			sub.Concurrency = unset
+		}
 		got := policy{sub.MaxRetries, sub.BackoffMs, sub.Concurrency, sub.Type, sub.OnDeadLetter, sub.MaxPriority, sub.Tuning}
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Errorf("%s: %s", config, diff)
 		}
+		want.NoDelay, want.VisibilityMs = false, 0 // these belong to the subscription, not to the queue
 		if kept := request[protocol.Policy](t, nc, protocol.SubjectPolicy, protocol.PolicyRequest{Queue: sub.Queue}); kept.Tuning != want.Tuning || kept.Type != want.Type {
 			t.Errorf("%s is kept as %+v", config, kept)
 		}
@@ -115,7 +124,7 @@ func TestQueueConfigWarnings(t *testing.T) {
 		`{"visibilityTimeout":29}`:          "",
 		`{"type":"fifo","concurrency":100}`: "",
 	} {
-		h := tuned(config)
+		h := tuned(config, freshID)
 		h.Revision = nextRevision(t, nc)
 		if w := strings.Join(hello(t, nc, h).Warnings, "\n"); (w == "") != (says == "") || !strings.Contains(w, says) {
 			t.Errorf("%s: %q", config, w)

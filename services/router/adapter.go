@@ -34,7 +34,7 @@ var adapters = []adapter{
 func makeRabbitMQ(b protocol.PlacedBroker, log *slog.Logger) (broker.Remote, error) {
 	c, _ := config.RabbitMQOf(b.Adapter)
 	return rabbitmq.New(rabbitmq.Options{
-		Name: b.ID, Shown: b.Name, URL: c.AMQPURL, CAFile: config.CAFileOf(b.Adapter), Prefix: c.Prefix, MaxAttempts: c.MaxAttempts, PrefetchCount: c.PrefetchCount, PriorityField: c.PriorityField, MeshDelay: config.IsMeshDelay(b.Adapter), Logger: log,
+		Name: b.ID, Shown: b.Name, URL: c.AMQPURL, CAFile: config.CAFileOf(b.Adapter), Prefix: c.Prefix, MaxAttempts: c.MaxAttempts, PrefetchCount: c.PrefetchCount, FIFO: c.FIFO(), PriorityField: c.PriorityField, MeshDelay: config.IsMeshDelay(b.Adapter), Logger: log,
 	})
 }
 

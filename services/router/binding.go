@@ -22,14 +22,11 @@ type binding struct {
 	// DetachedAt is since when nobody takes the queue's messages; zero: somebody
 	// does.
 	DetachedAt time.Time `json:"detached_at,omitzero"`
-	// Until is how long the queue goes on receiving its topic then. Notes of
-	// before there was an end to it have none.
+	// Until is how long the queue goes on receiving its topic then. It is zero
+	// if the retention is unlimited.
 	Until time.Time `json:"until,omitzero"`
 	// Ended: the queue keeps what it holds, and receives nothing any more.
 	Ended bool `json:"ended,omitempty"`
-	// Tuning is what holds for messages that are published while nobody has told
-	// what the queue's consumers ask for.
-	Tuning protocol.Tuning `json:"tuning,omitzero"`
 }
 
 // bindingNote is followed by the queue's name.
@@ -100,17 +97,16 @@ func (l *lane) openBindings() {
 		if err := json.Unmarshal(value, q.bound); err != nil {
 			l.s.log.Warn("a note about a topic's queue cannot be read; the queue stays bound", "queue", name, "error", err)
 		}
-		tuned := *q.policy
-		tuned.Tuning = q.bound.Tuning
-		q.policy = &tuned
 		if q.bound.Ended {
+			l.missed.add(q.topic, q.name)
+			q.unbindIfExpired() // the previous owner may not have got that far
 			continue
 		}
 		l.join(q)
 		switch {
 		case q.bound.DetachedAt.IsZero(), q.keepsNothing():
 			b.missing[q] = struct{}{}
-		case !q.isRemote():
+		case q.retention() != protocol.RetentionForever:
 			b.retain(q)
 		}
 	}
@@ -134,6 +130,7 @@ func (l *lane) attended(q *queue) {
 	switch {
 	case q.bound == nil || q.bound.Ended:
 		q.bound = &binding{BoundAt: time.Unix(0, l.wall).UTC()}
+		l.missed.remove(q.topic, q.name)
 		l.join(q)
 	case !q.bound.DetachedAt.IsZero():
 		q.bound.DetachedAt, q.bound.Until = time.Time{}, time.Time{}
@@ -141,14 +138,6 @@ func (l *lane) attended(q *queue) {
 		return
 	}
 	l.noteBinding(q)
-}
-
-// tuned takes note of what q's consumers ask for.
-func (l *lane) tuned(q *queue) {
-	if q.bound != nil && q.bound.Tuning != q.policy.Tuning {
-		q.bound.Tuning = q.policy.Tuning
-		l.noteBinding(q)
-	}
 }
 
 // unattended takes note that q has lost a consumer. The queue of observers
@@ -202,6 +191,7 @@ func (l *lane) unbind(q *queue) {
 	if !q.bound.Ended {
 		l.part(q)
 	}
+	l.missed.remove(q.topic, q.name)
 	q.bound = nil
 	l.unbindRemote(q)
 	l.noteBinding(q)
@@ -209,19 +199,11 @@ func (l *lane) unbind(q *queue) {
 
 // detach begins the time in which q receives its topic without a consumer.
 func (l *lane) detach(q *queue) {
-	settings := l.s.setting()
 	q.bound.DetachedAt = time.Unix(0, l.wall).UTC()
-	if q.isRemote() { // it stays bound until an operator forgets it
-		l.noteBinding(q)
-		return
-	}
-	q.bound.Until = q.bound.DetachedAt.Add(settings.SubscriberRetention())
-	if settings.SubscriberRetentionMs == 0 {
+	l.rebound(q)
+	if q.bound.Until.Equal(q.bound.DetachedAt) { // the retention is zero
 		l.endRetention(q)
-		return
 	}
-	l.bindings.retain(q)
-	l.noteBinding(q)
 }
 
 // endRetention takes q out of its topic. What it holds stays.
@@ -229,6 +211,8 @@ func (l *lane) endRetention(q *queue) {
 	delete(l.bindings.retained, q)
 	q.bound.Ended = true
 	l.part(q)
+	l.missed.add(q.topic, q.name)
+	q.unbindIfExpired()
 	l.noteBinding(q)
 }
 
@@ -249,9 +233,10 @@ func (b *bindings) endRetentions(l *lane) {
 		return
 	}
 	settings := l.s.setting()
-	back := l.wall - (l.now - away) + int64(min(settings.SubscriberRetention(), settings.ObserverGrace()))
 	b.retainedUntil = math.MaxInt64
 	for q := range b.retained {
+		period, _ := q.retention().Duration()
+		back := l.wall - (l.now - away) + int64(min(period, settings.ObserverGrace()))
 		until := max(q.bound.Until.UnixNano(), back)
 		if until > l.wall {
 			b.retainedUntil = min(b.retainedUntil, until)

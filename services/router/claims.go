@@ -198,7 +198,7 @@ func (l *lane) consumerOf(w *worker, q *queue) *consumer {
 			return c
 		}
 	}
-	c := newConsumer(q, w, time.Time{}, sub)
+	c := newConsumer(q, w, sub)
 	c.gone = true
 	return c
 }

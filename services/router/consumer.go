@@ -26,7 +26,6 @@ type consumer struct {
 	protocol.Subscription
 	q        *queue
 	worker   *worker
-	since    time.Time // of the registration; the newest one's policy is the queue's
 	inflight int
 	gone     bool // unsubscribed; what it holds may still come to an end
 
@@ -58,16 +57,16 @@ const (
 	restMax = time.Second
 )
 
-func newConsumer(q *queue, w *worker, since time.Time, s protocol.Subscription) *consumer {
+func newConsumer(q *queue, w *worker, s protocol.Subscription) *consumer {
 	c := &consumer{q: q, worker: w}
-	c.update(since, s)
+	c.update(s)
 	return c
 }
 
 // update takes a new registration over.
-func (c *consumer) update(since time.Time, s protocol.Subscription) {
+func (c *consumer) update(s protocol.Subscription) {
 	c.setFilter(&s)
-	c.Subscription, c.since = s, since
+	c.Subscription = s
 	c.follow()
 }
 
@@ -75,12 +74,8 @@ func (c *consumer) update(since time.Time, s protocol.Subscription) {
 // subscription says nothing.
 func (c *consumer) follow() {
 	c.limitTime()
-	d := c.q.defaults()
-	if c.RetriesDefault {
-		c.MaxRetries = d.MaxRetries
-	}
 	if c.ConcurrencyDefault {
-		c.Concurrency = d.Concurrency
+		c.Concurrency = c.q.defaults().Concurrency
 	}
 	c.retries = uint32(min(c.policy().maxRetries, math.MaxUint32))
 	c.retriesText = strconv.FormatUint(uint64(c.retries), 10)
@@ -104,18 +99,7 @@ func (c *consumer) limitTime() {
 
 // policy is how failures of its deliveries are answered.
 func (c *consumer) policy() policy {
-	p := policy{
-		maxRetries: c.MaxRetries, backoffMs: c.BackoffMs,
-		fifo: c.Type == protocol.TypeFIFO, onDeadLetter: c.OnDeadLetter, maxPriority: c.MaxPriority,
-		Tuning: c.Tuning,
-	}
-	if p.maxRetries < 1 {
-		p.maxRetries = protocol.DefaultMaxRetries
-	}
-	if p.backoffMs < 0 {
-		p.backoffMs = 0
-	}
-	return p
+	return resolvePolicy(c.q.options.Merge(&c.Subscription), c.q.defaults())
 }
 
 // free says whether the consumer takes one more delivery now.
@@ -143,7 +127,7 @@ func (c *consumer) proven() {
 
 // policy is what becomes of a queue's failures: that of the subscription
 // delivered to, or for a delivery whose subscription is not known any more the
-// newest one's.
+// queue's.
 type policy struct {
 	maxRetries int
 	backoffMs  int64

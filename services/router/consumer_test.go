@@ -2,13 +2,12 @@ package router
 
 import (
 	"testing"
-	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 func testConsumer(n int) *consumer {
-	return newConsumer(newQueue("q", &lane{placed: &placement{}}), &worker{id: "w"}, time.Time{}, protocol.Subscription{ID: "s", Concurrency: n})
+	return newConsumer(newQueue("q", &lane{placed: &placement{}}), &worker{id: "w"}, protocol.Subscription{ID: "s", Concurrency: n})
 }
 
 func TestConsumerRests(t *testing.T) {
@@ -53,21 +52,6 @@ func TestOneBurstIsOneRest(t *testing.T) {
 	}
 	if c.bounces != 1 {
 		t.Errorf("%d rests for deliveries that came back together", c.bounces)
-	}
-}
-
-func TestQueuePolicyIsTheNewest(t *testing.T) {
-	q := newQueue("q", &lane{placed: &placement{}})
-	old := newConsumer(q, &worker{}, time.Unix(1, 0), protocol.Subscription{ID: "1", MaxRetries: 1, BackoffMs: 10})
-	recent := newConsumer(q, &worker{}, time.Unix(2, 0), protocol.Subscription{ID: "2", MaxRetries: 2, BackoffMs: 20})
-	q.attach(recent)
-	q.attach(old)
-	if q.policy.maxRetries != 2 {
-		t.Errorf("the policy is %+v", q.policy)
-	}
-	q.detach(recent)
-	if q.policy.maxRetries != 2 {
-		t.Errorf("the policy went with its consumer: %+v", q.policy)
 	}
 }
 

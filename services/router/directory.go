@@ -253,7 +253,7 @@ func (d *directory) applyLocked(w protocol.Worker) {
 
 // server is the worker as one who takes jobs.
 func (r *registration) server() server {
-	return server{worker: r.worker, namespace: cmp.Or(r.record.Namespace, protocol.DefaultNamespace), since: r.record.Since, frames: r.record.Frames, functions: r.jobs}
+	return server{worker: r.worker, namespace: cmp.Or(r.record.Namespace, protocol.DefaultNamespace), frames: r.record.Frames, functions: r.jobs}
 }
 
 // tellJobs sends a lane what a worker takes jobs for, if that is not what it was
@@ -286,8 +286,8 @@ func (d *directory) tell(at *slot, r *registration, before map[int][]protocol.Su
 	if len(subs) == 0 && len(before[at.index]) == 0 {
 		return
 	}
-	w, since, frames := r.worker, r.record.Since, r.record.Frames
-	at.send(call(func(l *lane) { l.follow(w, since, frames, subs) }))
+	w, frames := r.worker, r.record.Frames
+	at.send(call(func(l *lane) { l.follow(w, frames, subs) }))
 }
 
 // attach tells a lane everything, and from then on every change.
@@ -332,23 +332,23 @@ func (d *directory) all() []*worker {
 }
 
 // follow makes a worker's consumers in the lane what the registry says.
-func (l *lane) follow(w *worker, since time.Time, frames string, subs []protocol.Subscription) {
+func (l *lane) follow(w *worker, frames string, subs []protocol.Subscription) {
 	before := l.consumers[w]
 	now := make(map[string]*consumer, len(subs))
 	for _, sub := range subs {
 		c := before[sub.ID]
 		if c == nil || c.Queue != sub.Queue {
-			c = newConsumer(l.queue(sub.Queue), w, since, sub)
+			c = newConsumer(l.queue(sub.Queue), w, sub)
 		} else {
-			c.update(since, sub)
+			c.update(sub)
 			c.proven()
 		}
 		c.frames = frames
 		now[sub.ID] = c
+		c.q.adoptOptions(sub.QueueOptions)
 		c.q.attach(c)
 		c.q.demand()
 		l.attended(c.q)
-		l.tuned(c.q)
 		l.wake(c.q)
 	}
 	for id, c := range before {

@@ -70,6 +70,7 @@ func (l *lane) Forget(name string) bool {
 		q.stays = nil
 		l.noteStays(q)
 	}
+	q.clearOptions()
 	q.lane = nil // routes that lead to it look again
 	delete(l.queues, name)
 	delete(l.named, name)

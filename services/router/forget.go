@@ -70,6 +70,7 @@ func (l *lane) end(name string) (protocol.ForgetReply, error) {
 	}
 	reply.Known = q.bound != nil || q.ledger != nil && q.ledger.Live > 0
 	q.ended = true
+	q.clearOptions()
 	if q.bound != nil {
 		l.unbind(q)
 	}

@@ -41,6 +41,7 @@ func (f *frames) add(l *lane, d *delivery, m *broker.Message) {
 		Subscription: c.ID, Token: f.token, ID: e.ID, Attempt: e.Attempt, Generation: e.Generation,
 		MaxRetries: c.retries, TimeoutMs: c.timeout / int64(time.Millisecond),
 		Priority: m.Priority, Group: m.Group, Headers: m.Headers, Span: l.trace(d, m), Body: m.Body, Declined: l.declined(m),
+		FIFO: d.q.groups != nil,
 	}
 	x := f.frame(l, c.frames, item.Size())
 	x.buf = frame.AppendDelivery(x.buf, &item)

@@ -32,13 +32,17 @@ func (o *openLane) grant(ctx context.Context, q protocol.GrantRequest) (protocol
 }
 
 func (l *lane) grant(sub *protocol.Subscription, granted *protocol.Granted) error {
-	r := l.placeOf(sub.Queue).remote()
+	q := l.placeOf(sub.Queue)
+	r := q.remote()
 	if r == nil {
 		return nil
 	}
 	err := r.refusal(sub)
 	if err == nil {
 		granted.Warnings = append(granted.Warnings, r.warnings(sub)...)
+	}
+	if sub.MaxPriority > 0 && q.defaults().FIFO && q.options.Merge(sub).Type == "" {
+		granted.Warnings = append(granted.Warnings, fmt.Sprintf("max_priority on %s has no effect because the broker's queue_mode is fifo: set the type concurrent", sub.Queue))
 	}
 	return err
 }
@@ -71,16 +75,22 @@ func (r *remote) warnings(sub *protocol.Subscription) []string {
 // effective is what holds of a subscription where its queue is.
 func (l *lane) effective(sub *protocol.Subscription) protocol.Effective {
 	q := l.placeOf(sub.Queue)
-	e := protocol.Effective{MaxRetries: sub.MaxRetries, BackoffMs: sub.BackoffMs, BackoffType: sub.BackoffType}
-	if sub.RetriesDefault {
-		e.MaxRetries = q.defaults().MaxRetries
+	p := resolvePolicy(q.options.Newer(sub.QueueOptions).Merge(sub), q.defaults())
+	e := protocol.Effective{Concurrency: sub.Concurrency, MaxRetries: p.maxRetries, BackoffMs: p.backoffMs, BackoffType: p.BackoffType}
+	if sub.ConcurrencyDefault {
+		e.Concurrency = q.defaults().Concurrency
+	}
+	if p.fifo {
+		e.Type = protocol.TypeFIFO
 	}
 	r := q.remote()
 	if r == nil {
 		return e
 	}
 	e.Broker, e.Warnings = l.placed.nameOf(r.id), r.warnings(sub)
-	if err := r.refusal(sub); err != nil {
+	inherited := *sub
+	inherited.Type = e.Type
+	if err := r.refusal(&inherited); err != nil {
 		e.Unmet = protocol.AsError(err).Message
 	}
 	if !r.can.Retries {

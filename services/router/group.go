@@ -213,7 +213,7 @@ func (q *queue) unhold() {
 	}
 }
 
-// setPolicy makes the queue what its newest subscription asks for.
+// setPolicy applies p to the queue and regroups its messages if the ordering changed.
 func (q *queue) setPolicy(p policy) {
 	q.unsideline()
 	renumbered := q.policy.Serial != p.Serial

@@ -75,7 +75,7 @@ func (l *lane) define(name string, config *protocol.QueueDefinition) {
 	q.setPolicy(q.jobs.policy())
 	for _, c := range q.consumers {
 		served := protocol.DeclaredFunction{FunctionSpec: c.line.function, Concurrency: c.asked}
-		c.update(c.since, q.jobs.subscription(c.worker, c.Subscription.ID, c.Deliver, &served))
+		c.update(q.jobs.subscription(c.worker, c.Subscription.ID, c.Deliver, &served))
 	}
 	q.demand()
 	l.wake(q)

@@ -52,6 +52,7 @@ type lane struct {
 	document   filter.Document // what filters are asked about now
 	copies     []broker.Copy   // scratch of address
 	bindings   bindings
+	missed     missedTracker
 	strays     []*broker.Entry // of listeners that are gone, to be given up
 	counted    []*queue
 
@@ -129,7 +130,9 @@ func (l *lane) Opened(led *ledger.Ledger) {
 	l.seal = newSeal(led.Secret())
 	l.epoch = strconv.FormatUint(led.Epoch(), 10)
 	l.setTime(time.Now())
+	l.missed = newMissedTracker(l.s.log, func(queue string, n uint64) { led.Count(queue, ledger.Missed, n) })
 	l.blocks.open(l)
+	configured := restoreOptions(l)
 	l.openBindings()
 	for e := range led.Entries() {
 		l.replayed(e)
@@ -139,6 +142,9 @@ func (l *lane) Opened(led *ledger.Ledger) {
 		l.move(q)
 	}
 	l.takeover.begin(l)
+	for _, q := range configured {
+		q.applyOptions()
+	}
 }
 
 // replayed puts an entry of an earlier owner in its place. Only one whose due
@@ -206,6 +212,7 @@ func (l *lane) Tick(now time.Time) time.Time {
 	l.tombEnd = l.closed.Tick(now)
 	l.takeover.tick(l)
 	l.bindings.tick(l)
+	l.missed.tick(l.now)
 	l.strayAgain()
 	l.audits.tick(l)
 	l.late.tick(l)
@@ -249,6 +256,7 @@ func (l *lane) nextTick() int64 {
 	}
 	next = min(next, l.closedNext(), l.bindings.next(l), l.takeover.next(l), l.audits.next(l), l.verdicts.next(l))
 	next = min(next, l.late.next(l), l.blocks.next(l), l.strangers.next(l), l.moves.next(l), l.quarantine.next(l))
+	next = min(next, l.missed.next())
 	return max(0, next-l.now)
 }
 

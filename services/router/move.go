@@ -113,12 +113,11 @@ func (l *lane) rebound(q *queue) {
 		return
 	}
 	delete(l.bindings.retained, q)
-	if q.isRemote() {
-		return
+	q.bound.Until = time.Time{}
+	if period, limited := q.retention().Duration(); limited {
+		q.bound.Until = time.Unix(0, l.wall).UTC().Add(period)
+		l.bindings.retain(q)
 	}
-	settings := l.s.setting()
-	q.bound.Until = time.Unix(0, l.wall).UTC().Add(settings.SubscriberRetention())
-	l.bindings.retain(q)
 	l.noteBinding(q)
 }
 

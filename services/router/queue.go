@@ -1,6 +1,8 @@
 package router
 
 import (
+	"slices"
+
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -25,12 +27,13 @@ type queue struct {
 	held readyList
 
 	consumers []*consumer
-	next      int              // whose turn it is
-	filters   []*filter.Filter // what they want of a topic, see refilter
-	lastDue   int64            // of what it delays, see firstDue
-	aside     []*sideline      // what was ready and waits for those who want it
-	jobs      *jobs            // of a named queue; nil in another
-	policy    *policy          // shared by the many that nobody asked anything else of
+	next      int                    // whose turn it is
+	filters   []*filter.Filter       // what they want of a topic, see refilter
+	lastDue   int64                  // of what it delays, see firstDue
+	aside     []*sideline            // what was ready and waits for those who want it
+	jobs      *jobs                  // of a named queue; nil in another
+	options   *protocol.QueueOptions // set explicitly by subscribers; replaced, never modified
+	policy    *policy                // shared by the many that nobody asked anything else of
 
 	inflight    int   // deliveries in workers' hands
 	judging     int   // failed ones whose verdict is awaited
@@ -66,7 +69,7 @@ type queue struct {
 }
 
 func newQueue(name string, l *lane) *queue {
-	q := &queue{name: name, lane: l, policy: &defaultPolicy}
+	q := &queue{name: name, lane: l, options: &noOptions, policy: &defaultPolicy}
 	if n, ok := scope.SubscriberOf(name); ok {
 		q.topic, q.kind = n.Topic, n.Kind
 	}
@@ -99,19 +102,12 @@ func (q *queue) pickOf(now int64, f func(*consumer) bool) *consumer {
 
 // attach makes c the queue's consumer, or takes its changes over.
 func (q *queue) attach(c *consumer) {
-	newest := true
-	known := false
-	for _, other := range q.consumers {
-		known = known || other == c
-		newest = newest && !other.since.After(c.since)
-	}
-	if !known {
+	if !slices.Contains(q.consumers, c) {
 		q.consumers = append(q.consumers, c)
 	}
+	c.follow()
 	q.refilter()
-	if newest {
-		q.setPolicy(c.policy())
-	}
+	q.applyOptions()
 }
 
 // detach removes c; what it holds stays with it.
@@ -170,6 +166,9 @@ func (q *queue) info() protocol.QueueInfo {
 	}
 	if q.bound != nil {
 		i.DetachedAt, i.Receiving = q.bound.DetachedAt, !q.bound.Ended
+		if q.kind != scope.KindListener {
+			i.Retention, i.RetentionDefault = q.retention(), q.options.Retention == ""
+		}
 		if i.Receiving {
 			i.ReceivesUntil = q.bound.Until
 		}

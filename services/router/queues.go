@@ -177,6 +177,7 @@ func told(sum *books.Counts) map[string]uint64 {
 	for _, c := range []ledger.Counter{
 		ledger.Published, ledger.Deduplicated, ledger.Refused, ledger.Delivered, ledger.Acknowledged, ledger.Filtered, ledger.Failed, ledger.Rejected,
 		ledger.Incomplete, ledger.Vanished, ledger.Retried, ledger.DeadLettered, ledger.Superseded, ledger.Lost, ledger.Discarded, ledger.HandedBack,
+		ledger.Missed,
 	} {
 		all[c.String()] = 0
 	}

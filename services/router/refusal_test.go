@@ -114,10 +114,10 @@ func TestBrokersRefuseWhatTheyCannotDo(t *testing.T) {
 		granted, err := mesh.Request[protocol.Granted](f.guarded(), f.nc, lane+protocol.VerbGrant, protocol.GrantRequest{Subscriptions: []protocol.Subscription{sub}})
 		return granted.Warnings, err
 	}
-	plain := protocol.Subscription{MaxRetries: 3, BackoffMs: protocol.DefaultBackoffMs, RetriesDefault: true}
+	plain := protocol.Subscription{}
 	for what, change := range map[string]func(*protocol.Subscription){
 		"fifo":    func(s *protocol.Subscription) { s.Type = protocol.TypeFIFO },
-		"tries":   func(s *protocol.Subscription) { s.RetriesDefault = false },
+		"tries":   func(s *protocol.Subscription) { s.MaxRetries = 3 },
 		"backoff": func(s *protocol.Subscription) { s.BackoffMs++ },
 		"delay":   func(s *protocol.Subscription) { s.DelayMs = 1 },
 	} {

@@ -3,7 +3,6 @@ package router
 import (
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -12,7 +11,6 @@ import (
 type server struct {
 	worker    *worker
 	namespace string
-	since     time.Time
 	frames    string
 	functions []protocol.ServedFunction
 }
@@ -107,13 +105,13 @@ func (l *lane) employ(q *queue, n *line, w *worker, f *protocol.ServedFunction) 
 	sub := q.jobs.subscription(w, id, f.Deliver, &f.DeclaredFunction)
 	if i := n.of(w); i >= 0 {
 		c := n.consumers[i]
-		c.update(at.since, sub)
+		c.update(sub)
 		c.proven()
 		c.frames, c.asked = at.frames, f.Concurrency
 		return
 	}
 	n.looked()
-	c := newConsumer(q, w, at.since, sub)
+	c := newConsumer(q, w, sub)
 	c.line, c.frames, c.asked = n, at.frames, f.Concurrency
 	n.consumers = append(n.consumers, c)
 	q.consumers = append(q.consumers, c)

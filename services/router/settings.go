@@ -99,7 +99,7 @@ func (q *queue) renew() bool {
 	}
 	for _, c := range q.consumers {
 		c.follow()
-		q.attach(c)
 	}
+	q.applyOptions()
 	return true
 }

@@ -258,6 +258,7 @@ func (f *fixture) program(queue string, change func(*protocol.Subscription)) *pr
 	if change != nil {
 		change(&sub)
 	}
+	sub.QueueOptions = protocol.QueueOptions{UpdatedAt: time.Now()}.Merge(&sub)
 	p.record = protocol.Worker{ID: id, Name: "program", Since: time.Now(), Subscriptions: []protocol.Subscription{sub}}
 	p.subscribe(sub.Deliver, func(m *nats.Msg) { p.got <- m })
 	p.subscribe(protocol.WorkerSubject(id, protocol.VerbProbe), func(m *nats.Msg) { f.check(m.Respond(nil)) })

@@ -56,6 +56,7 @@ func (l *lane) stageTopic(p *publication) error {
 	t := l.topics[p.route.topic]
 	tells := l.tells(p.route.topic)
 	if t == nil && tells == nil {
+		l.missed.published(p.route.topic)
 		l.acknowledge(p, broker.Receipt{ID: p.message.ID}, 0)
 		return nil
 	}
@@ -64,6 +65,7 @@ func (l *lane) stageTopic(p *publication) error {
 	}
 	copies := l.address(t, p)
 	if len(p.to) == 0 {
+		l.missed.published(p.route.topic)
 		l.countLeftOut(p)
 		l.acknowledge(p, broker.Receipt{ID: p.message.ID}, len(p.leftOut))
 		return nil
@@ -120,6 +122,7 @@ func (l *lane) endTopic(p *publication) {
 	l.stagingTopic(p, -1)
 	for _, q := range p.to {
 		l.landed(p, q)
+		q.unbindIfExpired()
 	}
 }
 
@@ -129,6 +132,7 @@ func (l *lane) storedTopic(p *publication, r broker.Receipt) {
 	if r.Duplicate {
 		l.ledger.Count("", ledger.Deduplicated, 1)
 	} else {
+		l.missed.published(p.route.topic)
 		l.countLeftOut(p)
 	}
 	l.acknowledge(p, r, len(p.to)+len(p.leftOut))

@@ -19,7 +19,7 @@ func TestTuningIsDeclared(t *testing.T) {
 		}
 		return s.declared(n)
 	}
-	if spec := declare(1, client.Filter(` {} `), client.FirstDelay(0)); spec.Filters != nil || spec.QueueConfig != nil {
+	if spec := declare(1, client.Filter(` {} `)); spec.Filters != nil || spec.QueueConfig != nil {
 		t.Errorf("nothing is declared as %s, %s", spec.Filters, spec.QueueConfig)
 	}
 	spec := declare(2, client.Filter(`{"input.n": {"$gt": 5}}`), client.Serial())

@@ -16,6 +16,7 @@ import (
 type queueDefineCmd struct {
 	Queue         string `arg:"" help:"The named queue, such as turns."`
 	Config        string `help:"The definition as JSON: a file, or - for stdin. The flags beside it win." placeholder:"FILE"`
+	Type          string `help:"Queue type: standard or fifo. Like every omitted option, it keeps its current value by default." placeholder:"TYPE"`
 	GroupField    string `name:"group-field" help:"Handle in order, one at a time, the jobs with the same value in this field of their data: the queue is a fifo one." placeholder:"FIELD"`
 	OnDeadLetter  string `name:"on-dead-letter" help:"Of a fifo queue, when a job of a group is dead-lettered: continue (the default), block or divert." placeholder:"WHAT"`
 	Concurrency   *int   `help:"Jobs at once in the whole mesh. Default 10." placeholder:"N"`
@@ -47,7 +48,7 @@ func (c *queueDefineCmd) Run(a *app) error {
 	})
 }
 
-// config is the definition that was asked for: what is not named is the default.
+// config returns the definition fields set by --config and the flags.
 func (c *queueDefineCmd) config(a *app) (json.RawMessage, error) {
 	given := map[string]any{}
 	if c.Config != "" {
@@ -73,7 +74,7 @@ func (c *queueDefineCmd) flags() map[string]any {
 	if c.GroupField != "" {
 		given["type"], given["message_group_field"] = protocol.TypeFIFO, c.GroupField
 	}
-	for name, text := range map[string]string{"on_dead_letter": c.OnDeadLetter, "priority_field": c.PriorityField} {
+	for name, text := range map[string]string{"type": c.Type, "on_dead_letter": c.OnDeadLetter, "priority_field": c.PriorityField} {
 		if text != "" {
 			given[name] = text
 		}

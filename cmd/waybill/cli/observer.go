@@ -1,7 +1,9 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
+	"strconv"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -32,11 +34,12 @@ func (c *observerLsCmd) list(a *app) error {
 			a.sayf("no observers; %s makes one", command(a.flags.NATS, "observe TOPIC --id ID"))
 			return
 		}
-		g := newGrid("QUEUE", "STATE", "READY", "IN FLIGHT", "WAITING", "DEAD", "MEMBERS", "NOBODY SINCE", "LAST WORKER")
+		g := newGrid("QUEUE", "STATE", "READY", "IN FLIGHT", "WAITING", "DEAD", "MISSED", "RETENTION", "MEMBERS", "NOBODY SINCE", "LAST WORKER")
 		for i := range observers {
 			o := &observers[i]
 			ready, waiting, dead := counts(&o.QueueInfo)
-			g.row(o.Queue, o.State, ready, o.InFlight, waiting, dead, len(o.Members), ago(o.DetachedAt), lastWorker(o))
+			g.row(o.Queue, o.State, ready, o.InFlight, waiting, dead, o.Counters[protocol.CountMissed], cmp.Or(o.Retention, "-"),
+				len(o.Members), ago(o.DetachedAt), lastWorker(o))
 		}
 		g.write(a.stdout)
 		sayUnknown(a, observers, func(o *protocol.ObserverInfo) string { return o.Unknown })
@@ -94,6 +97,7 @@ func reportObserver(a *app, o *protocol.ObserverInfo) {
 	lines := [][2]string{
 		{"queue", o.Queue}, {"topic", o.Topic}, {"state", string(o.State)},
 		{"holds", fmt.Sprintf("%v ready, %d in flight, %v waiting, %v dead", ready, o.InFlight, waiting, dead)},
+		{"retention", string(cmp.Or(o.Retention, "-"))}, {"missed", strconv.FormatUint(o.Counters[protocol.CountMissed], 10)},
 	}
 	if o.Unknown != "" {
 		lines = append(lines, [2]string{unknown, o.Unknown})

@@ -142,8 +142,12 @@ func (c *subscriptionLsCmd) list(a *app) error {
 		g := newGrid("NAME", "QUEUE", "WORKER", "CONCURRENCY", "TRIES", "BACKOFF", "TIMEOUT", "SINCE", "ID")
 		for _, s := range subscriptions {
 			e := effective(s.Effective, s.MaxRetries, s.BackoffMs)
-			g.row(s.Name, s.Queue, short(s.WorkerName, 40), concurrency(&s.Subscription), e.MaxRetries,
-				backoff(&e), milliseconds(s.TimeoutMs), ago(s.Since), s.ID)
+			var attempts, delay any = e.MaxRetries, backoff(&e)
+			if s.Effective == nil { // only a router can resolve the defaults
+				attempts, delay = unknown, unknown
+			}
+			g.row(s.Name, s.Queue, short(s.WorkerName, 40), concurrency(&s.Subscription), attempts,
+				delay, milliseconds(s.TimeoutMs), ago(s.Since), s.ID)
 		}
 		g.write(a.stdout)
 		sayUnmet(a, subscriptions)
@@ -184,6 +188,8 @@ func concurrency(s *protocol.Subscription) any {
 	switch {
 	case s.Draining:
 		return "draining"
+	case s.Concurrency == 0 && s.ConcurrencyDefault:
+		return unknown
 	case s.Concurrency == 0:
 		return "paused"
 	default:

@@ -88,7 +88,7 @@ func (c *retryLsCmd) report(a *app, page *protocol.WaitingPage) {
 // says so.
 func triesOf(a *app, queue string) string {
 	policy, err := ask[protocol.Policy](a, protocol.SubjectPolicy, protocol.PolicyRequest{Queue: queue})
-	if err != nil {
+	if err != nil || policy.MaxRetries == 0 {
 		return ""
 	}
 	return fmt.Sprintf(" of %d", policy.MaxRetries)

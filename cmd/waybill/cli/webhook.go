@@ -28,7 +28,8 @@ type webhookAddCmd struct {
 	MaxRetries  int    `help:"Failed calls before the dead letter. Default 3." placeholder:"N"`
 	BackoffMs   int64  `help:"Delay before the second call in milliseconds; it doubles. Default 1000." placeholder:"MS"`
 	TimeoutMs   int64  `help:"Time limit of one call in milliseconds. Default 30000." placeholder:"MS"`
-	FIFO        bool   `name:"fifo" help:"Handle the messages of a group in order, one at a time."`
+	FIFO        *bool  `name:"fifo" negatable:"" help:"Handle the messages of a group in order, one at a time. Default: keep the queue's current order."`
+	Retention   string `help:"With --topic: keep receiving for this long while no gateway runs, such as 24h, or forever. Default: as for observe." placeholder:"TIME"`
 	Secret      string `help:"Sign calls with this: whsec_ and 24 to 64 bytes in base64. Default a random one, shown once." placeholder:"SECRET" xor:"secret"`
 	SecretFile  string `help:"Sign calls with what is in this file of each gateway's --webhook-secrets; no secret is stored then." placeholder:"NAME" xor:"secret"`
 	Replace     bool   `help:"Define a webhook that is there anew; it keeps its secret."`
@@ -38,10 +39,14 @@ func (c *webhookAddCmd) Run(a *app) error {
 	q := protocol.WebhookSetRequest{Name: c.Name, Secret: c.Secret, Replace: c.Replace, WebhookSpec: protocol.WebhookSpec{
 		URL: c.URL, Topic: c.Topic, ObserverID: c.ID, Group: c.Group,
 		Concurrency: c.Concurrency, MaxRetries: c.MaxRetries, BackoffMs: c.BackoffMs, TimeoutMs: c.TimeoutMs,
-		SecretFile: c.SecretFile,
+		SecretFile: c.SecretFile, Retention: protocol.Retention(c.Retention),
 	}}
-	if c.FIFO {
+	switch {
+	case c.FIFO == nil:
+	case *c.FIFO:
 		q.Type = protocol.TypeFIFO
+	default:
+		q.Type = protocol.TypeConcurrent
 	}
 	if c.Queue != "" {
 		queue, err := operate.QueueName(c.Queue)
@@ -125,16 +130,26 @@ func (c *webhookShowCmd) Run(a *app) error {
 	return a.show(w, func() {
 		for _, line := range [][2]string{
 			{"name", w.Name}, {"handles", webhookSource(&w)}, {"url", w.URL},
-			{"concurrency", strconv.Itoa(cmp.Or(w.Concurrency, protocol.DefaultConcurrency))},
-			{"tries", strconv.Itoa(cmp.Or(w.MaxRetries, protocol.DefaultMaxRetries))},
-			{"backoff", milliseconds(cmp.Or(w.BackoffMs, protocol.DefaultBackoffMs))},
+			{"concurrency", orInherited(w.Concurrency, strconv.Itoa)},
+			{"tries", orInherited(w.MaxRetries, strconv.Itoa)},
+			{"backoff", orInherited(w.BackoffMs, milliseconds)},
 			{"timeout", milliseconds(cmp.Or(w.TimeoutMs, protocol.DefaultWebhookTimeoutMs))},
-			{"type", string(cmp.Or(w.Type, protocol.TypeStandard))}, {"secret", secretPlace(&w)},
+			{"type", string(cmp.Or(w.Type, inherited))}, {"retention", string(cmp.Or(w.Retention, inherited))}, {"secret", secretPlace(&w)},
 			{"made", ago(w.CreatedAt)}, {"changed", ago(w.UpdatedAt)}, {"revision", strconv.FormatUint(w.Revision, 10)},
 		} {
 			a.sayf("%-14s %s", line[0], printable(line[1]))
 		}
 	})
+}
+
+// inherited is printed for an unset option, whose value comes from the queue or its broker.
+const inherited = "inherited"
+
+func orInherited[N int | int64](n N, format func(N) string) string {
+	if n == 0 {
+		return inherited
+	}
+	return format(n)
 }
 
 // secretPlace is where its secret is.

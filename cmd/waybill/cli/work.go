@@ -94,8 +94,8 @@ func (c *handling) handler(a *app) client.Handler {
 // retrying is what becomes of failed deliveries: what is not given, brokers may have
 // defaults of their own for.
 type retrying struct {
-	MaxRetries *int   `help:"Failed deliveries before a message is dead-lettered. Default 3, or what the broker says." placeholder:"N"`
-	BackoffMs  *int64 `aliases:"backoff" help:"Delay before the second attempt in milliseconds; it doubles each time. Default 1000." placeholder:"MS"`
+	MaxRetries *int   `help:"Failed deliveries before a message is dead-lettered. Default: the queue's setting, initially 3 or the broker's default." placeholder:"N"`
+	BackoffMs  *int64 `aliases:"backoff" help:"Delay before the second attempt in milliseconds; it doubles each time. Default: the queue's setting, initially 1000." placeholder:"MS"`
 }
 
 func (c *retrying) options() []client.WorkOption {
@@ -111,18 +111,22 @@ func (c *retrying) options() []client.WorkOption {
 
 // ordering is in what order messages are handled.
 type ordering struct {
-	FIFO         bool   `help:"Handle the messages of a group in order, one at a time; one that fails keeps its place. Messages without a group are one group."`
-	OnDeadLetter string `name:"on-dead-letter" enum:"continue,block,divert" default:"continue" help:"With --fifo, when a message of a group is dead-lettered: continue with the next, block the group until the letter is redriven and handled or discarded, or divert what waits to the dead letters too."`
-	MaxPriority  int    `name:"max-priority" help:"Handle the message with the highest priority first; all above this are the same. Default: no priorities." placeholder:"1-255"`
+	FIFO         *bool   `negatable:"" help:"Handle the messages of a group in order, one at a time; one that fails keeps its place. Messages without a group are one group. Default: keep the queue's current order."`
+	OnDeadLetter *string `name:"on-dead-letter" enum:"continue,block,divert" placeholder:"ACTION" help:"With --fifo, when a message of a group is dead-lettered: continue with the next, block the group until the letter is redriven and handled or discarded, or divert what waits to the dead letters too. Default: the queue's setting, initially continue."`
+	MaxPriority  int     `name:"max-priority" help:"Handle the message with the highest priority first; all above this are the same. Default: the queue's setting, initially no priorities." placeholder:"1-255"`
 }
 
 func (c *ordering) options() []client.WorkOption {
 	var opts []client.WorkOption
-	if c.FIFO {
+	switch {
+	case c.FIFO == nil:
+	case *c.FIFO:
 		opts = append(opts, client.FIFO())
+	default:
+		opts = append(opts, client.Concurrent())
 	}
-	if what := protocol.OnDeadLetter(c.OnDeadLetter); what != protocol.DeadLetterContinue {
-		opts = append(opts, client.OnDeadLetter(what))
+	if c.OnDeadLetter != nil {
+		opts = append(opts, client.OnDeadLetter(protocol.OnDeadLetter(*c.OnDeadLetter)))
 	}
 	if c.MaxPriority != 0 {
 		opts = append(opts, client.MaxPriority(c.MaxPriority))

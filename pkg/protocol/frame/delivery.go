@@ -22,10 +22,14 @@ type Delivery struct {
 	Span         string              // written as one more of Headers, protocol.HeaderSpan, and read as that; empty: none
 	Body         []byte
 	Declined     bool // it has no traceparent, and is not to be sampled
+	FIFO         bool // the queue is FIFO, whether or not this subscriber requested it
 }
 
-// declined is the bit of it in what follows the body.
-const declined = 1
+// Bits of the optional flags that follow the body.
+const (
+	declined = 1 << iota
+	fifo
+)
 
 // BeginDeliveries begins a frame of deliveries of one lane, whose owner has
 // that epoch. The lane is in the frame's reply subject.
@@ -64,8 +68,15 @@ func AppendDelivery(b []byte, d *Delivery) []byte {
 		}
 	}
 	w.bytes(d.Body)
+	var flags uint64
 	if d.Declined {
-		w.number(declined)
+		flags |= declined
+	}
+	if d.FIFO {
+		flags |= fifo
+	}
+	if flags != 0 {
+		w.number(flags)
 	}
 	w.shut(start)
 	return w
@@ -137,7 +148,8 @@ func (d *Delivery) read(r *reader) error {
 	}
 	d.Body = r.bytes()
 	if len(r.rest) > 0 {
-		d.Declined = r.number()&declined != 0
+		flags := r.number()
+		d.Declined, d.FIFO = flags&declined != 0, flags&fifo != 0
 	}
 	if r.bad {
 		return ErrMalformed

@@ -262,6 +262,8 @@ type Prioritized interface {
 // Defaults hold for subscribers of a broker's queues that say nothing.
 type Defaults struct {
 	MaxRetries, Concurrency int
+	// FIFO makes a queue strictly serial unless a subscriber has set its type.
+	FIFO bool
 	// PriorityField is the member of a message's data that is its priority, where
 	// its queue has priorities and its publisher says none; empty: none is.
 	PriorityField string

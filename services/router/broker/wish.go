@@ -11,14 +11,15 @@ type Wish int
 
 // Wishes.
 const (
-	WishQueue   Wish = iota // a queue
-	WishFIFO                // one that keeps the order of each group
-	WishRetries             // more than one try
-	WishBackoff             // a delay of one's own before the next try
-	WishLater               // a publish that is due later
-	WishOnce                // a publish that is stored once however often it is sent
-	WishDLQ                 // an operation on dead letters
-	countWishes             // is none
+	WishQueue     Wish = iota // a queue
+	WishFIFO                  // one that keeps the order of each group
+	WishRetries               // more than one try
+	WishBackoff               // a delay of one's own before the next try
+	WishLater                 // a publish that is due later
+	WishOnce                  // a publish that is stored once however often it is sent
+	WishDLQ                   // an operation on dead letters
+	WishRetention             // storing messages for an offline observer
+	countWishes               // is none
 )
 
 // wishes say of each what it is called, whether it is granted, and what to ask
@@ -35,6 +36,8 @@ var wishes = [countWishes]struct {
 	WishLater:   {"messages that are due later", func(c Capabilities) bool { return c.Schedules }, "publish when the time has come"},
 	WishOnce:    {"publishes that are stored once", func(c Capabilities) bool { return c.Dedup > 0 }, "leave " + protocol.HeaderDedup + " out and let the handler see to it"},
 	WishDLQ:     {"dead letters", func(c Capabilities) bool { return c.DeadLetters }, "keep what fails in the handler"},
+
+	WishRetention: {"retention for offline observers", func(c Capabilities) bool { return !c.TopicsOnly }, "omit the retention"},
 }
 
 // Refusal is UNSUPPORTED if the broker cannot do one of the wishes: it names
@@ -59,14 +62,17 @@ func WishesOf(sub *protocol.Subscription) []Wish {
 	if sub.Type == protocol.TypeFIFO {
 		asked = append(asked, WishFIFO)
 	}
-	if sub.MaxRetries > 1 && !sub.RetriesDefault {
+	if sub.MaxRetries > 1 {
 		asked = append(asked, WishRetries)
 	}
 	if sub.DelayMs > 0 {
 		asked = append(asked, WishLater)
 	}
-	if sub.MaxRetries > 1 && sub.BackoffMs != protocol.DefaultBackoffMs {
+	if sub.MaxRetries != 1 && sub.BackoffMs != 0 && sub.BackoffMs != protocol.DefaultBackoffMs {
 		asked = append(asked, WishBackoff)
+	}
+	if d, _ := sub.Retention.Duration(); d > 0 || sub.Retention == protocol.RetentionForever {
+		asked = append(asked, WishRetention)
 	}
 	return asked
 }

@@ -22,7 +22,7 @@ func (able) Attach(*ledger.Ledger, broker.Lane) broker.Store { return nil }
 func TestRefusal(t *testing.T) {
 	fifo := protocol.Subscription{Type: protocol.TypeFIFO, MaxRetries: 1}
 	patient := protocol.Subscription{MaxRetries: 7, BackoffMs: protocol.DefaultBackoffMs}
-	slow := protocol.Subscription{MaxRetries: protocol.DefaultMaxRetries, RetriesDefault: true, BackoffMs: 60_000}
+	slow := protocol.Subscription{BackoffMs: 60_000}
 	later := protocol.Subscription{MaxRetries: 1, Tuning: protocol.Tuning{DelayMs: 1000}}
 	for name, c := range map[string]struct {
 		asked   []broker.Wish
@@ -48,7 +48,7 @@ func TestRefusal(t *testing.T) {
 	if err := broker.Refusal(able{TopicsOnly: true}, queue...); protocol.CodeOf(err) != protocol.CodeUnsupported || broker.Refusal(able{}, queue...) != nil {
 		t.Errorf("a queue: %v", err)
 	}
-	plain := protocol.Subscription{MaxRetries: protocol.DefaultMaxRetries, RetriesDefault: true, BackoffMs: protocol.DefaultBackoffMs}
+	plain := protocol.Subscription{BackoffMs: protocol.DefaultBackoffMs}
 	if err := broker.Refusal(able{}, broker.WishesOf(&plain)...); err != nil {
 		t.Errorf("a subscription that asks for nothing: %v", err)
 	}
@@ -61,6 +61,15 @@ func TestCapabilitiesAreExplained(t *testing.T) {
 	for i, has := range all.List() {
 		if has.Name == "" || has.Value == "" || has.Text == "" || none[i].Value == has.Value || none[i].Text == "" || none[i].Name != has.Name {
 			t.Errorf("%+v, and without %+v", has, none[i])
+		}
+	}
+}
+
+func TestRetention_RefusedWithoutStorage(t *testing.T) {
+	for retention, want := range map[protocol.Retention]protocol.Code{"": "", "0s": "", "1s": protocol.CodeUnsupported, "forever": protocol.CodeUnsupported} {
+		sub := protocol.Subscription{Queue: "news::observer:a", Retention: retention}
+		if err := broker.Refusal(able{TopicsOnly: true}, broker.WishesOf(&sub)...); protocol.CodeOf(err) != want {
+			t.Errorf("retention %q: got %v, want code %q", retention, err, want)
 		}
 	}
 }

@@ -136,9 +136,9 @@ func (s *suite) jobDefined() {
 	}
 	equal(s, "warnings", len(first.Warnings), warnings)
 	equal(s, "changed again", s.define(`{"max_retries": 5, "max_priority": 5, "poll_interval_ms": 100}`).Changed, false)
-	equal(s, "changed to another", s.define(`{"max_retries": 4, "max_priority": 5}`).Changed, true)
+	equal(s, "changed to another", s.define(`{"max_retries": 4, "poll_interval_ms": null}`).Changed, true)
 	for config, code := range map[string]protocol.Code{
-		`{"max_priority": 9}`: protocol.CodeConflict, `{}`: protocol.CodeConflict,
+		`{"max_priority": 9}`: protocol.CodeConflict, `{"max_priority": null}`: protocol.CodeConflict,
 		`{"type": "fifo"}`: protocol.CodeInvalidArgs, `{"concurrency": 0}`: protocol.CodeInvalidArgs, `{"retries": 1}`: protocol.CodeInvalidArgs, `7`: protocol.CodeInvalidArgs,
 	} {
 		refused := s.tryDefine(s.execution, config)
@@ -356,7 +356,7 @@ func (s *suite) jobTimeout() {
 	equal(s, "failed", q.Counters[protocol.CountFailed], 2)
 	page := s.dead(protocol.DeadListRequest{Queue: scope.JobsQueue(s.execution)})
 	equal(s, "reason", page.Letters[0].Reason, protocol.ReasonTimeout)
-	s.define(`{"max_retries": 1}`)
+	s.define(`{"max_retries": 1, "timeout_ms": null}`)
 	equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{Queue: scope.JobsQueue(s.execution)}), 1)
 	d := w.next()
 	equal(s, "attempt", d.attempt(), 1)

@@ -132,6 +132,10 @@ var together = []testCase{
 	{"FilterRefused", (*suite).filterRefused},
 	{"Serial", (*suite).serial},
 	{"GroupField", (*suite).groupField},
+	{"GroupField_LargeNumbers", (*suite).largeGroupKeys},
+	{"Options_UnsetKeepsFIFO", (*suite).unsetKeepsFIFO},
+	{"Options_DefineKeepsOmittedFields", (*suite).defineKeepsOmittedFields},
+	{"Options_RemovedWithObserver", (*suite).optionsRemovedWithObserver},
 	{"GroupFieldKept", (*suite).groupFieldKept},
 	{"InitialDelay", (*suite).initialDelay},
 	{"DelayedOrder", (*suite).delayedOrder},
@@ -168,6 +172,7 @@ var together = []testCase{
 // another was looking at back later, and behind the rest.
 var alone = []testCase{
 	{"Diverted", (*suite).diverted},
+	{"Retention_CountsMissedMessages", (*suite).retentionCountsMissed}, // before other restarts, which delay expiry
 	{"Severed", (*suite).severed},
 	{"HeldWhileSevered", (*suite).heldWhileSevered},
 	{"EndedWhileSevered", (*suite).endedWhileSevered},
@@ -179,6 +184,7 @@ var alone = []testCase{
 	{"JobsOverRestart", (*suite).jobsOverRestart},
 	{"ScheduledOverRestart", (*suite).scheduledOverRestart},
 	{"FIFOOverRestart", (*suite).fifoOverRestart},
+	{"Options_SurviveRestart", (*suite).optionsSurviveRestart},
 	{"BlockedOverRestart", (*suite).blockedOverRestart},
 	{"FiltersOverRestart", (*suite).filtersOverRestart},
 	{"ClosedOverRestart", (*suite).closedOverRestart},

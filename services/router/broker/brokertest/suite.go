@@ -189,7 +189,7 @@ func coverAllShards(pages []protocol.QueuesPage) bool {
 func add(sum *protocol.QueueInfo, q protocol.QueueInfo) {
 	sum.Topic = q.Topic
 	if !q.DetachedAt.IsZero() {
-		sum.DetachedAt = q.DetachedAt
+		sum.DetachedAt, sum.Receiving, sum.ReceivesUntil, sum.Retention = q.DetachedAt, q.Receiving, q.ReceivesUntil, q.Retention
 	}
 	sum.Ready += q.Ready
 	sum.InFlight += q.InFlight

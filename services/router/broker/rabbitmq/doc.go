@@ -40,6 +40,8 @@ type Options struct {
 	// MaxAttempts and PrefetchCount hold for subscribers that say no max_retries
 	// or concurrency; default protocol.DefaultMaxRetries and DefaultConcurrency.
 	MaxAttempts, PrefetchCount int
+	// FIFO makes a queue strictly serial unless a subscriber has set its type.
+	FIFO bool
 	// PriorityField is the member of a message's data that is its priority;
 	// default none.
 	PriorityField string

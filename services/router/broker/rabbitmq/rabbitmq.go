@@ -115,7 +115,7 @@ func (b *Broker) Capabilities() broker.Capabilities {
 
 // Defaults are those of the options.
 func (b *Broker) Defaults() broker.Defaults {
-	return broker.Defaults{MaxRetries: b.o.MaxAttempts, Concurrency: b.o.PrefetchCount, PriorityField: b.o.PriorityField}
+	return broker.Defaults{MaxRetries: b.o.MaxAttempts, Concurrency: b.o.PrefetchCount, FIFO: b.o.FIFO, PriorityField: b.o.PriorityField}
 }
 
 // Open connects, and follows the connection from then on.

@@ -1,0 +1,43 @@
+package sdk_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/protocol/frame"
+)
+
+func TestOptions_ExplicitDefaultsAreSent(t *testing.T) {
+	s := startStandIn(t)
+	if _, err := s.connect().Observe(t.Context(), "news", done, client.Concurrent(), client.FirstDelay(0), client.Retention(0)); err != nil {
+		t.Fatal(err)
+	}
+	if got := s.declared(1); got.Type != protocol.TypeConcurrent || got.Retention != "0s" || string(got.QueueConfig) != `{"delay_seconds":0}` {
+		t.Errorf("got %+v, want an explicit type, retention and delay", got)
+	}
+}
+
+// Requeuing the message would let another worker run its group at the same time.
+func TestStop_KeepsRunningDeliveryOfInheritedFIFO(t *testing.T) {
+	s := startFramingStandIn(t)
+	outcomes := s.outcomes("lane")
+	started, release := make(chan struct{}, 1), make(chan struct{})
+	w := s.work(s.connect(client.DrainWindow(time.Millisecond)), func(context.Context, *client.Delivery) error {
+		started <- struct{}{}
+		<-release
+		return nil
+	})
+	data := frame.AppendDelivery(frame.BeginDeliveries(nil, 1), &frame.Delivery{Subscription: w.ID(), Token: []byte("a"), Attempt: 1, FIFO: true})
+	if err := s.nc.PublishRequest(framesOf(receive(t, s.hellos).WorkerID, protocol.DeliverFrames), protocol.SubjectOutcome+"lane.whole", data); err != nil {
+		t.Fatal(err)
+	}
+	receive(t, started)
+	wantCode(t, w.Stop(t.Context()), protocol.CodeTimeout)
+	close(release)
+	if got := framedOutcomes(t, outcomes, 1)["a"].Outcome; got != protocol.Acknowledged {
+		t.Errorf("outcome = %s, want %s", got, protocol.Acknowledged)
+	}
+}
