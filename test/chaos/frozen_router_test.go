@@ -4,8 +4,11 @@ package chaos_test
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 
@@ -14,8 +17,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// The messages have no deduplication id, which is equivalent to a freeze that
-// outlasts the deduplication window.
+// A producer retries a publish that gets no reply, so any buffered publish that the
+// router stores after it resumes can be a second copy.
 func TestFrozenRouter_TakesNoPublishesAndStoresNoCopies(t *testing.T) {
 	t.Parallel()
 	const perShard, plain = 10, 64
@@ -29,8 +32,17 @@ func TestFrozenRouter_TakesNoPublishesAndStoresNoCopies(t *testing.T) {
 	frozen := m.Instance("router-1")
 	frozen.Pause()
 	defer frozen.Resume()
-	for shard := range lanes { // waits for the failover
+	resumeAt := time.Now().Add(11 * time.Second) // longer than a request timeout
+	for shard := range lanes {                   // waits for the failover
 		publishUntilStored(t, c, client.Queue("probe", routeIn(shard)), []byte("first"))
+	}
+	for i := range plain { // the frozen router buffers about half of these
+		if err := nc.PublishRequest(protocol.PublishQueueSubject("probe", routeIn(i%lanes)), nats.NewInbox(), []byte("plain")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := nc.FlushTimeout(harness.Guard); err != nil {
+		t.Fatal(err)
 	}
 
 	// Without retries, a single publish that depends on the frozen router fails the batch.
@@ -42,46 +54,58 @@ func TestFrozenRouter_TakesNoPublishesAndStoresNoCopies(t *testing.T) {
 		t.Errorf("publish after the failover: %v", err)
 	}
 
-	// Plain subjects reach the frozen router until NATS disconnects it.
-	for i := range plain {
-		subject, data := protocol.PublishQueueSubject("probe", routeIn(i%lanes)), []byte("plain-"+strconv.Itoa(i))
-		harness.Await(t, "a plain publish is stored", func() bool {
-			reply, err := nc.Request(subject, data, protocol.WorkerSilence)
-			return err == nil && protocol.ParseErrorBody(reply.Data) == nil
-		})
+	harness.Wait(t, time.Until(resumeAt))
+	for shard := range lanes {
+		publishUntilStored(t, c, client.Queue("probe", routeIn(shard)), []byte("resume"))
 	}
 	frozen.Resume()
 	m.AwaitReady()
-
-	copies := drainProbeQueues(t, c)
-	delete(copies, "first")
-	if want := len(batch) + plain; len(copies) != want {
-		t.Errorf("got %d distinct messages, want %d", len(copies), want)
-	}
-	for data, n := range copies {
-		if n != 1 {
-			t.Errorf("message %s: got %d copies, want 1", data, n)
+	for shard := range lanes {
+		stored := drainProbeQueue(t, c, routeIn(shard))
+		if late := stored[slices.Index(stored, "resume")+1:]; len(late) > 0 {
+			t.Errorf("shard %d: got %q stored after the router resumed, want none", shard, late)
 		}
 	}
 }
 
-// drainProbeQueues consumes one queue per shard up to an end marker and counts the
-// deliveries of each payload.
-func drainProbeQueues(t *testing.T, c *client.Client) map[string]int {
+// drainProbeQueue consumes a queue up to an end marker and returns the payloads in order.
+func drainProbeQueue(t *testing.T, c *client.Client, route string) (payloads []string) {
 	t.Helper()
-	copies := make(map[string]int)
-	for shard := range lanes {
-		publishUntilStored(t, c, client.Queue("probe", routeIn(shard)), []byte("end"))
-		delivered := make(chan string, 1024)
-		if _, err := c.Work(t.Context(), "probe", routeIn(shard), func(_ context.Context, d *client.Delivery) error {
-			delivered <- string(d.Data)
-			return nil
-		}, client.FIFO()); err != nil {
-			t.Fatal(err)
-		}
-		for data := harness.Receive(t, "a delivery", delivered); data != "end"; data = harness.Receive(t, "a delivery", delivered) {
-			copies[data]++
-		}
+	publishUntilStored(t, c, client.Queue("probe", route), []byte("end"))
+	delivered := make(chan string, 1024)
+	if _, err := c.Work(t.Context(), "probe", route, func(_ context.Context, d *client.Delivery) error {
+		delivered <- string(d.Data)
+		return nil
+	}, client.FIFO()); err != nil {
+		t.Fatal(err)
 	}
-	return copies
+	for data := harness.Receive(t, "a delivery", delivered); data != "end"; data = harness.Receive(t, "a delivery", delivered) {
+		payloads = append(payloads, data)
+	}
+	return payloads
+}
+
+// With the default ping settings of NATS, the disconnect takes longer than harness.Guard.
+func TestFrozenInstance_LeavesQueueGroups(t *testing.T) {
+	t.Parallel()
+	m := harness.StartSeparate(t, nil)
+	nc, err := nats.Connect(m.URL, nats.Timeout(harness.Guard))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer nc.Close()
+	subjects := map[string]string{
+		"registry-1": protocol.SubjectWorkers, "retry-1": protocol.SubjectDecide,
+		"dlq-1": protocol.SubjectDeadList, "router-1": protocol.PublishQueueSubject("e", "r"),
+	}
+	for name := range subjects {
+		m.Instance(name).Pause()
+		t.Cleanup(m.Instance(name).Resume)
+	}
+	for name, subject := range subjects {
+		harness.Await(t, name+" receives no more requests", func() bool {
+			_, err := nc.Request(subject, nil, time.Second)
+			return errors.Is(err, nats.ErrNoResponders)
+		})
+	}
 }
