@@ -423,6 +423,22 @@ tests:
       - eval_time: 8m
         alertname: WaybillBooksDoNotBalance
         exp_alerts: []
+  - name: WaybillMessagesMissing fires until the loss is accepted
+    interval: 1m
+    input_series:
+      - {series: 'waybill_reconcile_missing_messages', values: '4x5 0x5'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: WaybillMessagesMissing
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: '4 messages are missing from a broker.'
+              description: '`waybill reconcile` names the queues. Check the broker for purges, expiry policies and data loss. Restore the messages, or run `waybill reconcile --accept-loss`.'
+              runbook: docs/guides/operating.md#waybillmessagesmissing
+      - eval_time: 9m
+        alertname: WaybillMessagesMissing
+        exp_alerts: []
   - name: WaybillBooksNotCompared fires
     interval: 1m
     input_series:

@@ -147,6 +147,13 @@ groups:
           summary: 'What was counted and what is held differ in {{ $value }} places.'
           description: '`waybill reconcile` names queue, equation and ledger. Somebody changed the store, or there is a fault in Waybill: keep the data directory and report it.'
           runbook: docs/guides/operating.md#waybillbooksdonotbalance
+      - alert: WaybillMessagesMissing
+        expr: 'waybill_reconcile_missing_messages > 0'
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $value }} messages are missing from a broker.'
+          description: '`waybill reconcile` names the queues. Check the broker for purges, expiry policies and data loss. Restore the messages, or run `waybill reconcile --accept-loss`.'
+          runbook: docs/guides/operating.md#waybillmessagesmissing
       - alert: WaybillBooksNotCompared
         expr: 'time() - waybill_reconcile_timestamp_seconds > 3600 or waybill_reconcile_unseen_ledgers > 0'
         labels: {severity: info}

@@ -12,7 +12,7 @@ import (
 // Equations that hold for every queue in every ledger, at any time.
 const (
 	// EquationKept: what came in left again, or is there.
-	EquationKept = "published + taken = acknowledged + filtered + discarded + sent + written_off + kept"
+	EquationKept = "published + taken + surplus = acknowledged + filtered + discarded + sent + written_off + unverified + kept"
 	// EquationDelivered: every delivery ended in one way.
 	EquationDelivered = "delivered = acknowledged + failed + rejected + incomplete + vanished + handed_back"
 	// EquationRedriven: what leaves the dead letters is redriven; of their ledgers
@@ -34,7 +34,7 @@ func auditQuestion[O Owner[O]]() Question[O, protocol.Empty, protocol.LedgerAudi
 // Audited is an audit as others are told of it.
 func Audited(name string, a *ledger.Audit) protocol.LedgerAudit {
 	told := protocol.LedgerAudit{
-		Ledger: name, Seq: a.Seq, Queues: len(a.Queues),
+		Ledger: name, Seq: a.Seq, LowWatermark: a.LowWatermark, Queues: len(a.Queues),
 		Sending: handovers(a.Sending), Receiving: handovers(a.Receiving),
 	}
 	sums := map[string]*ledger.QueueAudit{}

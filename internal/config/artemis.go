@@ -24,6 +24,7 @@ func artemisKeys() []Key {
 		{Name: "url", Default: DefaultSTOMPURL, Check: addressOf(DefaultSTOMPURL, "stomp", "stomps"), Doc: "Where the STOMP acceptor of Artemis is, with user and password if it asks for them; stomps:// is TLS."},
 		caKey(),
 		delayKey(),
+		externalConsumersKey(),
 	}
 }
 

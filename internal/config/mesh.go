@@ -100,6 +100,7 @@ func rabbitKeys() []Key {
 			Doc: "The member of a message's data that is its priority, a whole number, where its subscriber has max_priority.",
 		},
 		delayKey(),
+		externalConsumersKey(),
 	}
 }
 

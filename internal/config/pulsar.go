@@ -44,6 +44,7 @@ func pulsarKeys() []Key {
 			Doc: "How long every failed message waits before its next try, where delay is native.",
 		},
 		delayKey(),
+		externalConsumersKey(),
 	}
 }
 

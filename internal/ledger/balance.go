@@ -13,10 +13,11 @@ import (
 // Audit is a ledger at one place of its log: what its records amount to, and
 // what is there, looked up one by one and not counted along.
 type Audit struct {
-	Seq       uint64 // the newest frame
-	Queues    []QueueAudit
-	Sending   []Handovers // to other ledgers: those given and not done
-	Receiving []Handovers // from other ledgers: those that have come
+	Seq          uint64 // the newest frame
+	LowWatermark uint64 // the oldest frame that is still needed
+	Queues       []QueueAudit
+	Sending      []Handovers // to other ledgers: those given and not done
+	Receiving    []Handovers // from other ledgers: those that have come
 }
 
 // QueueAudit is a queue's part of an audit.
@@ -45,6 +46,9 @@ type Span struct{ First, Last uint64 }
 // Audit takes the time to look at every entry.
 func (l *Ledger) Audit() Audit {
 	a := Audit{Seq: l.seq, Queues: make([]QueueAudit, 0, len(l.queues))}
+	if f := l.frames.floor(); f != nil {
+		a.LowWatermark = f.seq
+	}
 	all := l.holdings()
 	for name, q := range l.queues {
 		h := all[q]
@@ -96,11 +100,11 @@ func (s *state) holdings() map[*Queue]holding {
 }
 
 // In is what came into a queue, by its counters.
-func In(c *[NumCounters]uint64) int64 { return int64(c[Published] + c[Taken]) }
+func In(c *[NumCounters]uint64) int64 { return int64(c[Published] + c[Taken] + c[Surplus]) }
 
 // Out is what left it.
 func Out(c *[NumCounters]uint64) int64 {
-	return int64(c[Acknowledged] + c[Filtered] + c[Discarded] + c[Sent] + c[WrittenOff])
+	return int64(c[Acknowledged] + c[Filtered] + c[Discarded] + c[Sent] + c[WrittenOff] + c[Unverified])
 }
 
 // writeOff balances the counters again, after a part of the log was given up

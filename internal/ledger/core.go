@@ -323,6 +323,7 @@ var counterNames = [NumCounters]string{
 	Taken: protocol.CountTaken, Sent: protocol.CountSent,
 	HandedBack: protocol.CountHandedBack, WrittenOff: protocol.CountWrittenOff,
 	Dropped: protocol.CountDropped,
+	Surplus: protocol.CountSurplus, Unverified: protocol.CountUnverified, UnverifiedAccepted: protocol.CountUnverifiedAccepted,
 }
 
 // Named are the counters that are not 0, by name.

@@ -230,11 +230,14 @@ const (
 	Lost
 	Vanished
 	Refused
-	Taken      // accepted from another ledger; counted by the ledger
-	Sent       // decided for another ledger; counted by the ledger
-	HandedBack // deliveries that a worker which shut down gave back
-	WrittenOff // lost with a damaged part of the log, see Options.AcceptLoss
-	Dropped    // also Discarded: nobody took it, and its broker keeps nothing
-	Missed     // topic messages not stored for an observer whose retention had expired
+	Taken              // accepted from another ledger; counted by the ledger
+	Sent               // decided for another ledger; counted by the ledger
+	HandedBack         // deliveries that a worker which shut down gave back
+	WrittenOff         // lost from a corrupt log or a remote broker, and accepted by an operator
+	Dropped            // also Discarded: nobody took it, and its broker keeps nothing
+	Missed             // topic messages not stored for an observer whose retention had expired
+	Surplus            // found on a remote broker without having been counted as published
+	Unverified         // absent from a remote broker, possibly without loss
+	UnverifiedAccepted // the part of Unverified that an operator has accepted
 	NumCounters
 )

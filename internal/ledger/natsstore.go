@@ -336,6 +336,22 @@ func newestOf(ctx context.Context, conn *nats.Conn, stream, subject string) (sto
 	return stored{got.Message.Seq, got.Message.Data}, nil
 }
 
+// OldestStored returns the stream sequence of the oldest frame that JetStream stores of the
+// named ledger. It returns 0 if there is no frame or no stream.
+func OldestStored(ctx context.Context, conn *nats.Conn, name string) (uint64, error) {
+	var got struct {
+		Message struct {
+			Seq uint64 `json:"seq"`
+		} `json:"message"`
+	}
+	service := serviceOf(name)
+	err := api(ctx, conn, "STREAM.MSG.GET."+StreamOf(service), map[string]any{"seq": 1, "next_by_subj": Subject(service, name)}, &got)
+	if e, ok := errors.AsType[*apiError](err); ok && (e.ErrCode == errCodeNotFound || e.ErrCode == int(jetstream.JSErrCodeStreamNotFound)) {
+		return 0, nil
+	}
+	return got.Message.Seq, err
+}
+
 // read asks again for ever when the server does not answer; only ctx ends it.
 func (s *natsStore) read(ctx context.Context, from uint64, n int, f func(stored) bool) error {
 	var wait backoff

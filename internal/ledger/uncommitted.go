@@ -37,3 +37,34 @@ func (b *batch) countsOf(queue string, found func(*counters)) {
 		}
 	}
 }
+
+// Unsettled returns the number of the queue's live entries, without those whose settlement
+// is already included in Uncommitted.
+func (l *Ledger) Unsettled(queue string) int64 {
+	q := l.queues[queue]
+	if q == nil || q.Live == 0 {
+		return 0
+	}
+	n := q.Live
+	for _, b := range l.stage.batches {
+		n -= b.settlements(q)
+	}
+	if l.flight != nil && l.flight.batch != nil {
+		n -= l.flight.batch.settlements(q)
+	}
+	return n
+}
+
+func (b *batch) settlements(q *Queue) (n int64) {
+	for i := range b.settled {
+		for _, e := range b.settled[i].entries {
+			if e.Queue == q {
+				n++
+			}
+		}
+	}
+	return n
+}
+
+// AllCommitted reports whether every staged record and count is in the log.
+func (l *Ledger) AllCommitted() bool { return l.idle() }

@@ -59,6 +59,8 @@ func withBroker(all []protocol.BrokerInfo, one *protocol.BrokerInfo) []protocol.
 	sum.InFlight += one.InFlight
 	sum.Dead += one.Dead
 	sum.Busy += one.Busy
+	sum.Missing += one.Missing
+	sum.UnreconciledQueues += one.UnreconciledQueues
 	sum.Warnings = slices.Concat(sum.Warnings, one.Warnings)
 	slices.Sort(sum.Warnings)
 	sum.Warnings = slices.Compact(sum.Warnings)

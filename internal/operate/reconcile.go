@@ -36,10 +36,13 @@ type Reconciliation struct {
 	Unseen []string       `json:"unseen"`
 	Routes []RouteBalance `json:"routes"` // in order of name
 	// Brokers are queues on brokers, in order of name, and Away the brokers that
-	// could not be looked at. Their messages are in no ledger, and their numbers
-	// are no gap: see protocol.AuditOnBroker.
+	// could not be looked at.
 	Brokers []BrokerBalance `json:"brokers,omitempty"`
 	Away    []string        `json:"away,omitempty"`
+	// Missing is the number of messages missing from remote brokers.
+	Missing int64 `json:"missing"`
+	// Inconclusive is the number of remote queues with that status.
+	Inconclusive int `json:"inconclusive"`
 }
 
 // BrokerBalance is what the mesh has counted of a queue on a broker, and what
@@ -50,6 +53,8 @@ type BrokerBalance struct {
 	// Difference is In less Out and Held: what others have put there makes it
 	// negative, what was not counted before a router was killed, either.
 	Difference int64 `json:"difference"`
+	// Status is balanced, inconclusive or missing.
+	Status string `json:"status"`
 }
 
 // Gap is an equation that does not hold.
@@ -74,6 +79,8 @@ type RouteBalance struct {
 	Filtered     int64  `json:"filtered"`
 	Discarded    int64  `json:"discarded"`
 	WrittenOff   int64  `json:"written_off"`
+	Surplus      int64  `json:"surplus,omitempty"`
+	Unverified   int64  `json:"unverified,omitempty"`
 	Live         int64  `json:"live"` // ready, in workers' hands, waiting, dead or on their way
 }
 
@@ -81,7 +88,8 @@ type RouteBalance struct {
 const maxAudits = 4
 
 // Reconcile looks at every ledger, twice. UNAVAILABLE: no service has ever been
-// started on this NATS.
+// started on this NATS. If a remote queue has a new shortfall, Reconcile waits for the
+// broker's uncounted window (normally 15 s), provided that ctx lasts long enough.
 func Reconcile(ctx context.Context, nc *nats.Conn) (Reconciliation, error) {
 	ledgers, err := allLedgers(ctx, nc)
 	if err != nil {
@@ -92,7 +100,15 @@ func Reconcile(ctx context.Context, nc *nats.Conn) (Reconciliation, error) {
 	if err != nil {
 		return r, err
 	}
+	oldest, err := oldestFrames(ctx, nc, first)
+	if err != nil {
+		return r, err
+	}
 	second, err := audit(ctx, nc, ledgers, first)
+	if err != nil {
+		return r, err
+	}
+	newest, err := awaitPending(ctx, nc, ledgers, second)
 	if err != nil {
 		return r, err
 	}
@@ -101,14 +117,15 @@ func Reconcile(ctx context.Context, nc *nats.Conn) (Reconciliation, error) {
 			r.Unseen = append(r.Unseen, l.name)
 		}
 	}
+	r.checkLogs(oldest, second)
 	r.within(first)
 	r.between(first, second)
 	if len(r.Unseen) == 0 {
 		r.alongRoutes(first, second)
 	}
-	r.Routes = balances(first)
-	r.onBrokers(first)
-	r.Balanced = len(r.Gaps) == 0 && r.MoreGaps == 0 && len(r.Unseen) == 0
+	r.Routes = balances(newest)
+	r.onBrokers(newest)
+	r.Balanced = r.Err() == nil
 	return r, nil
 }
 
@@ -124,6 +141,12 @@ func allLedgers(ctx context.Context, nc *nats.Conn) ([]aLedger, error) {
 	for _, of := range [][2]string{{"router", protocol.SubjectLane}, {"retry", protocol.SubjectWaitingLedger}, {"dlq", protocol.SubjectDeadLedger}} {
 		n, err := ledger.Count(ctx, js, of[0])
 		if protocol.CodeOf(err) == protocol.CodeNotFound {
+			// The service never started, unless an owner replies: then its stream was deleted.
+			first := aLedger{name: ledger.Name(of[0], 0)}
+			first.subject = of[1] + first.name + "." + protocol.VerbAudit
+			if _, err := auditOne(ctx, nc, first, time.Time{}); err == nil {
+				all = append(all, first)
+			}
 			continue
 		}
 		if err != nil {
@@ -438,6 +461,8 @@ func balances(audits map[string]*protocol.LedgerAudit) []RouteBalance {
 			b.Filtered += of(protocol.CountFiltered)
 			b.Discarded += of(protocol.CountDiscarded)
 			b.WrittenOff += of(protocol.CountWrittenOff)
+			b.Surplus += of(protocol.CountSurplus)
+			b.Unverified += of(protocol.CountUnverified)
 			sent, taken = sent+of(protocol.CountSent), taken+of(protocol.CountTaken)
 			b.Live += sum.Kept
 		}
@@ -455,7 +480,11 @@ func (r *Reconciliation) onBrokers(audits map[string]*protocol.LedgerAudit) {
 	}
 	for _, a := range audits {
 		for _, one := range a.OnBrokers {
-			r.Brokers = append(r.Brokers, BrokerBalance{AuditOnBroker: one, Difference: one.Difference()})
+			r.Brokers = append(r.Brokers, BrokerBalance{AuditOnBroker: one, Difference: one.Difference(), Status: one.Status()})
+			r.Missing += one.Missing
+			if one.Status() == protocol.AuditInconclusive {
+				r.Inconclusive++
+			}
 			if i, known := at[scope.Template(one.Queue)]; known {
 				r.Routes[i].Live += one.Held
 			}
@@ -480,12 +509,23 @@ func serviceOf(name string) string {
 // ErrGap says that a reconciliation found a gap.
 var ErrGap = errors.New("the books do not balance")
 
-// Err is nil if all is well, ErrGap if there is a gap, and UNAVAILABLE if only
-// something could not be looked at.
+// Err returns the most severe result: ErrGap, ErrMissing, UNAVAILABLE if a shard or broker
+// could not be checked, or ErrInconclusive. It returns nil if everything is balanced.
 func (r *Reconciliation) Err() error {
 	switch {
 	case len(r.Gaps)+r.MoreGaps > 0:
 		return ErrGap
+	case r.Missing > 0:
+		return ErrMissing
+	case r.Inconclusive > 0:
+		return cmp.Or(r.incomplete(), ErrInconclusive)
+	}
+	return r.incomplete()
+}
+
+// incomplete returns UNAVAILABLE if a shard or broker could not be checked.
+func (r *Reconciliation) incomplete() error {
+	switch {
 	case len(r.Unseen) > 0:
 		return protocol.Errorf(protocol.CodeUnavailable, "%d of %d ledgers have no owner that answers: of what they hold nothing is said", len(r.Unseen), r.Ledgers)
 	case len(r.Away) > 0:

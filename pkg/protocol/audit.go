@@ -11,6 +11,8 @@ type LedgerAudit struct {
 	Seq     uint64 `json:"seq"`     // the newest commit
 	Queues  int    `json:"queues"`  // looked at
 	Entries int64  `json:"entries"` // likewise
+	// LowWatermark is the stream sequence of the oldest commit that is still needed.
+	LowWatermark uint64 `json:"low_watermark,omitempty"`
 	// Gaps are queues of which the counters do not say what is there, MaxAuditGaps
 	// at most, and MoreGaps how many more there are.
 	Gaps     []AuditGap `json:"gaps,omitempty"`
@@ -20,15 +22,14 @@ type LedgerAudit struct {
 	Sending   []AuditHandovers      `json:"sending,omitempty"`   // to other ledgers
 	Receiving []AuditHandovers      `json:"receiving,omitempty"` // from other ledgers
 	// OnBrokers are queues with messages, or what is counted of them, on a broker,
-	// MaxAuditGaps at most, those first whose numbers differ most.
+	// MaxAuditGaps at most, the most severe first.
 	OnBrokers []AuditOnBroker `json:"on_brokers,omitempty"`
 	// Away are brokers that could not be looked at.
 	Away []string `json:"away,omitempty"`
 }
 
-// AuditOnBroker is a queue on a broker. What the mesh counts of it and what the
-// broker holds differ by messages that others put there, and by counts of the
-// last moments before a router was killed.
+// AuditOnBroker compares the counters of a queue with the messages on its remote brokers.
+// Broker is empty for a queue that has left its brokers with unverified messages.
 type AuditOnBroker struct {
 	Queue  string `json:"queue"`
 	Broker string `json:"broker"`
@@ -37,6 +38,52 @@ type AuditOnBroker struct {
 	Out int64 `json:"out"`
 	// Held is what is there: ready, in workers' hands, waiting, or dead.
 	Held int64 `json:"held"`
+	// Missing is the unexplained shortfall that has outlasted the broker's uncounted window.
+	Missing int64 `json:"missing,omitempty"`
+	// Pending is the shortfall that has not outlasted the window, which ends in ConfirmInMs.
+	Pending     int64 `json:"pending,omitempty"`
+	ConfirmInMs int64 `json:"confirm_in_ms,omitempty"`
+	// Unverified is the lasting shortfall that an unclean failover or a declared external
+	// consumer can explain, and that no operator has accepted.
+	Unverified int64 `json:"unverified,omitempty"`
+	// Uncertain reports that counter updates may have been lost.
+	Uncertain bool `json:"uncertain,omitempty"`
+	// Approximate reports that messages moved during the comparison.
+	Approximate bool `json:"approximate,omitempty"`
+}
+
+// Results of AuditOnBroker.Status.
+const (
+	AuditBalanced     = "balanced"
+	AuditInconclusive = "inconclusive"
+	AuditMissing      = "missing"
+)
+
+// Status returns the result of the comparison. A surplus is balanced unless the counters are
+// uncertain, because external producers and duplicates cause it without any loss.
+func (a *AuditOnBroker) Status() string {
+	switch {
+	case a.Missing > 0:
+		return AuditMissing
+	case a.Pending > 0, a.Unverified > 0, a.Uncertain && !a.Approximate && a.Difference() != 0:
+		return AuditInconclusive
+	}
+	return AuditBalanced
+}
+
+// VerbAcceptLoss follows SubjectLane with a shard: AcceptLossRequest → AcceptLossReply.
+const VerbAcceptLoss = "accept-loss"
+
+// AcceptLossRequest accepts the missing and unverified messages of remote queues.
+type AcceptLossRequest struct {
+	Queue string `json:"queue,omitempty"` // as in AuditOnBroker; empty selects all queues
+	Actor string `json:"actor,omitempty"` // for the router's log
+}
+
+// AcceptLossReply gives the numbers of messages that were accepted.
+type AcceptLossReply struct {
+	Missing    int64 `json:"missing"`
+	Unverified int64 `json:"unverified"`
 }
 
 // Difference is what is not there although it should be, or, below 0, what is

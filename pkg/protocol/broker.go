@@ -117,6 +117,11 @@ type BrokerInfo struct {
 	// Busy is how many publishes are on their way there, and how many queues are still
 	// to be taken out of their topics.
 	Busy int64 `json:"busy,omitempty"`
+	// UnreconciledQueues is the number of queues whose counters do not confirm that the broker
+	// is empty, and Missing their confirmed shortfall. Both block retirement. They are set
+	// only for a draining broker that reads empty.
+	UnreconciledQueues int   `json:"unreconciled_queues,omitempty"`
+	Missing            int64 `json:"missing,omitempty"`
 	// Warnings are what somebody has set there while the mesh runs so that messages may be
 	// lost, late or not delivered, and what to do about it.
 	Warnings []string `json:"warnings,omitempty"`

@@ -96,8 +96,12 @@ const (
 	CountHandedBack   = "handed_back" // deliveries that a worker which shut down gave back
 	CountTaken        = "taken"       // messages accepted from another ledger
 	CountSent         = "sent"        // messages decided to go to another ledger
-	CountWrittenOff   = "written_off" // messages an operator gave up with a damaged part of the log
+	CountWrittenOff   = "written_off" // messages lost from a corrupt log or a remote broker, and accepted by an operator
 	CountDropped      = "dropped"     // of those discarded, messages that a broker kept for nobody
+
+	CountSurplus            = "surplus"             // messages found on a remote broker that were not counted as published
+	CountUnverified         = "unverified"          // messages absent from a remote broker, possibly without loss
+	CountUnverifiedAccepted = "unverified_accepted" // unverified messages that an operator has accepted
 )
 
 // CountTakeovers is how often the ledgers of a service changed hands, in Stats

@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // DefaultReconcile is how often the gateway reconciles by itself.
@@ -19,10 +20,21 @@ func (s *Service) reconciliation(api huma.API) {
 	operation(api, huma.Operation{
 		OperationID: "reconcile", Method: http.MethodGet, Path: "/system/reconcile", Tags: []string{tagMesh},
 		Summary:     "Compare what the mesh has counted with what it holds",
-		Description: "Every ledger looks at all its messages, twice. The status is 200 also if the books do not balance: `balanced` says so, and `gaps` where.",
+		Description: "Every ledger looks at all its messages, twice. The status is 200 also if the books do not balance: `balanced` says so, and `gaps` where. `missing` counts messages lost from remote brokers, and `inconclusive` the queues that could not be verified. Confirming a new shortfall takes about 15 s.",
 	}, func(ctx context.Context, _ *nothing) (*answer[operate.Reconciliation], error) {
 		return answered(s.reconcile(ctx))
 	})
+	operation(api, huma.Operation{
+		OperationID: "accept-loss", Method: http.MethodPost, Path: "/system/reconcile/accept-loss", Tags: []string{tagMesh},
+		Summary:     "Accept the missing and unverified messages of remote queues",
+		Description: "Missing messages are counted as `written_off` and no longer block the retirement of their broker.",
+	}, func(ctx context.Context, in *acceptLossInput) (*answer[protocol.AcceptLossReply], error) {
+		return answered(operate.AcceptLoss(ctx, s.nc, protocol.AcceptLossRequest{Queue: in.Queue, Actor: askedByHTTP}))
+	})
+}
+
+type acceptLossInput struct {
+	Queue string `query:"queue" doc:"A queue name from the reconciliation. The default is all queues."`
 }
 
 // reconcile reconciles, one at a time, and keeps the result for /metrics.
@@ -74,9 +86,11 @@ func (s *Service) reconcileNow(ctx context.Context) {
 }
 
 var (
-	gapsDesc   = prometheus.NewDesc("waybill_reconcile_gaps", "Gaps between what was counted and what is held, at the last look.", nil, nil)
-	unseenDesc = prometheus.NewDesc("waybill_reconcile_unseen_ledgers", "Ledgers that could not be looked at, at the last look.", nil, nil)
-	lookedDesc = prometheus.NewDesc("waybill_reconcile_timestamp_seconds", "When the books were last compared.", nil, nil)
+	gapsDesc         = prometheus.NewDesc("waybill_reconcile_gaps", "Gaps between what was counted and what is held, at the last look.", nil, nil)
+	unseenDesc       = prometheus.NewDesc("waybill_reconcile_unseen_ledgers", "Ledgers that could not be looked at, at the last look.", nil, nil)
+	missingDesc      = prometheus.NewDesc("waybill_reconcile_missing_messages", "Messages missing from remote brokers at the last reconciliation.", nil, nil)
+	inconclusiveDesc = prometheus.NewDesc("waybill_reconcile_inconclusive_queues", "Remote queues that the last reconciliation could not verify.", nil, nil)
+	lookedDesc       = prometheus.NewDesc("waybill_reconcile_timestamp_seconds", "When the books were last compared.", nil, nil)
 )
 
 func (b *books) collect(out chan<- prometheus.Metric) {
@@ -85,6 +99,8 @@ func (b *books) collect(out chan<- prometheus.Metric) {
 		return
 	}
 	out <- prometheus.MustNewConstMetric(gapsDesc, prometheus.GaugeValue, float64(len(r.Gaps)+r.MoreGaps))
+	out <- prometheus.MustNewConstMetric(missingDesc, prometheus.GaugeValue, float64(r.Missing))
+	out <- prometheus.MustNewConstMetric(inconclusiveDesc, prometheus.GaugeValue, float64(r.Inconclusive))
 	out <- prometheus.MustNewConstMetric(unseenDesc, prometheus.GaugeValue, float64(len(r.Unseen)))
 	out <- prometheus.MustNewConstMetric(lookedDesc, prometheus.GaugeValue, float64(r.At.UnixMilli())/1000)
 }

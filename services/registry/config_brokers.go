@@ -210,11 +210,16 @@ func (s *Service) remains(ctx context.Context, id string, placed uint64) (string
 			}
 			sum.Ready, sum.Waiting, sum.InFlight, sum.Dead = sum.Ready+b.Ready, sum.Waiting+b.Waiting, sum.InFlight+b.InFlight, sum.Dead+b.Dead
 			sum.Busy += b.Busy
+			sum.Missing, sum.UnreconciledQueues = sum.Missing+b.Missing, sum.UnreconciledQueues+b.UnreconciledQueues
 		}
 	}
 	switch {
 	case sum.Holds() > 0:
 		return fmt.Sprintf("it holds %d ready, %d waiting, %d in flight and %d dead messages", sum.Ready, sum.Waiting, sum.InFlight, sum.Dead), nil
+	case sum.Missing > 0:
+		return fmt.Sprintf("%d messages are missing from its queues (restore them, or run `waybill reconcile --accept-loss`)", sum.Missing), nil
+	case sum.UnreconciledQueues > 0:
+		return fmt.Sprintf("the counters of %d queues do not confirm yet that it is empty (see `waybill reconcile`)", sum.UnreconciledQueues), nil
 	case sum.Busy > 0:
 		return "its queues have not left their topics yet, which takes some seconds", nil
 	case !protocol.AllLanes(pages):

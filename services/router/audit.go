@@ -4,100 +4,90 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"strings"
-	"sync"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// audit says what the lane has counted and what is there, in its ledger and on
-// brokers.
+// audit compares the shard's counters with the messages in its ledger and on remote brokers.
 func (o *openLane) audit(ctx context.Context, _ protocol.Empty) (protocol.LedgerAudit, error) {
-	type answer struct {
-		audit ledger.Audit
-		far   []farAudit
-	}
-	a, err := ask(ctx, o, func(l *lane) (a answer) {
-		a.audit = l.ledger.Audit()
-		a.far = l.auditFar(&a.audit)
+	var unavailable []string
+	var queues []protocol.AuditOnBroker
+	local, err := ask(ctx, o, func(l *lane) ledger.Audit {
+		a := l.ledger.Audit()
+		for i := range a.Queues {
+			q := &a.Queues[i]
+			q.OnBroker = l.isFar(q.Name)
+			if n := l.accounts.unverified(q.Name); n > 0 && !q.OnBroker {
+				queues = append(queues, protocol.AuditOnBroker{Queue: q.Name, Unverified: n})
+			}
+			if name := l.accounts.unreached(q.Name); name != "" {
+				q.OnBroker, unavailable = true, append(unavailable, name)
+			}
+			// The closing counts of a queue that has just left its broker may be uncommitted.
+			if ledger.In(&q.Counters) != ledger.Out(&q.Counters)+q.Kept && l.ledger.Uncommitted(q.Name) != [ledger.NumCounters]uint64{} {
+				q.OnBroker = q.OnBroker || l.accounts.expected(q.Name) == 0
+			}
+		}
 		return a
 	})
 	if err != nil {
 		return protocol.LedgerAudit{}, err
 	}
-	told := books.Audited(o.at.name, &a.audit)
-	err = o.addFarAudits(ctx, a.far, &told)
-	return told, err
-}
-
-// farAudit is what is counted of a queue that brokers have.
-type farAudit struct {
-	queue   string
-	in, out int64      // what the ledger keeps is out
-	on      []farQueue // several, while it moves
-}
-
-// auditFar marks the queues that brokers have.
-func (l *lane) auditFar(a *ledger.Audit) []farAudit {
-	on := make(map[string][]farQueue)
-	for _, f := range l.farQueues(func(string) bool { return true }) {
-		on[f.queue] = append(on[f.queue], f)
-	}
-	far := make([]farAudit, 0, len(on))
-	for i := range a.Queues {
-		q := &a.Queues[i]
-		if q.OnBroker = len(on[q.Name]) > 0; !q.OnBroker {
-			continue
+	checks, err := checkQueues(ctx, o, func(string) bool { return true })
+	for _, c := range checks {
+		if c.unavailable != "" {
+			unavailable = append(unavailable, c.unavailable)
 		}
-		c := l.counters(q.Name)
-		within := int64(c[ledger.Sent]) // to wait in the mesh: it comes back as taken
-		far = append(far, farAudit{q.Name, ledger.In(c) - within, ledger.Out(c) - within + q.Kept, on[q.Name]})
+		if r := c.report; r.Missing > 0 || c.unavailable == "" && (r.In != 0 || r.Out != 0 || r.Held != 0) {
+			queues = append(queues, r)
+		}
 	}
-	return far
+	slices.SortFunc(queues, bySeverity)
+	slices.Sort(unavailable)
+	reply := books.Audited(o.at.name, &local)
+	reply.OnBrokers, reply.Away = queues[:min(len(queues), protocol.MaxAuditGaps)], slices.Compact(unavailable)
+	return reply, err
 }
 
-// addFarAudits looks at what the brokers hold.
-func (o *openLane) addFarAudits(ctx context.Context, far []farAudit, told *protocol.LedgerAudit) error {
-	var mu sync.Mutex
-	var looks errgroup.Group
-	looks.SetLimit(looksAtOnce)
-	for _, f := range far {
-		looks.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, lookTimeout)
-			defer cancel()
-			one := protocol.AuditOnBroker{Queue: f.queue, In: f.in, Out: f.out}
-			away := ""
-			for _, at := range f.on {
-				one.Broker = strings.TrimPrefix(one.Broker+", "+at.Name(), ", ")
-				depth, err := at.Depth(ctx, f.queue, at.delays)
-				if err != nil {
-					away = at.Name()
-				}
-				one.Held += at.live + depth.Ready + depth.Waiting + depth.Dead
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			switch {
-			case away != "":
-				if !slices.Contains(told.Away, away) {
-					told.Away = append(told.Away, away)
-				}
-			case one.In != 0 || one.Out != 0 || one.Held != 0: // else what there is waits in the mesh
-				told.OnBrokers = append(told.OnBrokers, one)
-			}
-			return nil
-		})
-	}
-	err := looks.Wait()
-	slices.SortFunc(told.OnBrokers, func(a, b protocol.AuditOnBroker) int {
-		return cmp.Or(cmp.Compare(abs(b.Difference()), abs(a.Difference())), cmp.Compare(a.Queue, b.Queue))
-	})
-	told.OnBrokers = told.OnBrokers[:min(len(told.OnBrokers), protocol.MaxAuditGaps)]
-	return err
+func bySeverity(a, b protocol.AuditOnBroker) int {
+	return cmp.Or(
+		cmp.Compare(b.Missing, a.Missing), cmp.Compare(b.Pending, a.Pending), cmp.Compare(b.Unverified, a.Unverified),
+		cmp.Compare(abs(b.Difference()), abs(a.Difference())), cmp.Compare(a.Queue, b.Queue),
+	)
 }
 
 func abs(n int64) int64 { return max(n, -n) }
+
+// commitSignal is a metadata tag that is closed when its entry is committed.
+type commitSignal chan struct{}
+
+// Noted implements broker.Noted.
+func (c commitSignal) Noted() { close(c) }
+
+// acceptLoss accepts the shard's confirmed shortfalls. It replies once that is committed.
+func (o *openLane) acceptLoss(ctx context.Context, q protocol.AcceptLossRequest) (protocol.AcceptLossReply, error) {
+	var reply protocol.AcceptLossReply
+	committed := make(commitSignal)
+	failed, err := ask(ctx, o, func(l *lane) error {
+		for at := range l.ledger.Counting() {
+			if q.Queue == "" || q.Queue == at.Name {
+				missing, unverified := l.accounts.acceptLoss(at.Name, cmp.Or(q.Actor, "unknown"))
+				reply.Missing, reply.Unverified = reply.Missing+missing, reply.Unverified+unverified
+			}
+		}
+		return l.ledger.PutNote(missingKey, nil, committed) // deletes nothing; the counts are committed with it
+	})
+	if err := cmp.Or(err, failed); err != nil {
+		return protocol.AcceptLossReply{}, err
+	}
+	select {
+	case <-committed:
+		return reply, nil
+	case <-o.running.Done():
+		return reply, errMoving
+	case <-ctx.Done():
+		return reply, ctx.Err()
+	}
+}

@@ -185,10 +185,12 @@ func (l *lane) seeBehind(q *queue, from []*remote, what func(ctx context.Context
 		delays[i] = r.delays(q.name)
 	}
 	all := slices.Clone(from)
+	countersAgree := len(q.stays) == 0 || l.hasEndedAll(q, q.stays[q.stays.first()])
 	l.s.lanes.Go(func() {
+		// A message that the broker has not counted yet would be overtaken by the next segment.
+		is := countersAgree || !hasPendingShortfall(l.slot, q.name)
 		ctx, cancel := context.WithTimeout(context.Background(), lookTimeout)
 		defer cancel()
-		is := true
 		for i, r := range all {
 			depth, err := r.Depth(ctx, q.name, delays[i])
 			is = is && err == nil && what(ctx, r, q.name, depth)

@@ -38,6 +38,9 @@ func (s *Service) listBrokers(ctx context.Context, q protocol.BrokersRequest) (p
 		if q.Count && info.Away == "" {
 			count(ctx, &info, far)
 		}
+		if info.Counted && b.State == protocol.BrokerDraining && info.Holds() == 0 {
+			checkDrained(ctx, s.slots(), &info)
+		}
 		page.Brokers = append(page.Brokers, info)
 	}
 	return page, nil

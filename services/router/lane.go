@@ -74,6 +74,7 @@ type lane struct {
 	quarantine quarantine
 	strangers  strangers
 	blocks     blocks
+	accounts   accounts
 	// diversionsEnded: there is nothing left of the last owner's.
 	diversionsEnded bool
 	pausedAdmin     pausedAdmin
@@ -125,6 +126,7 @@ func (l *lane) Opened(led *ledger.Ledger) {
 	l.ledger, l.store = led, l.s.builtin.Open(led, l)
 	l.arrived = broker.RemoteKey | ledger.Key(led.Epoch()&(1<<(63-keyEpoch)-1))<<keyEpoch
 	l.placed = l.s.placed()
+	l.accounts.open(l)
 	l.attachRemotes()
 	l.resumeStays()
 	l.seal = newSeal(led.Secret())
@@ -223,6 +225,7 @@ func (l *lane) Tick(now time.Time) time.Time {
 	l.quarantine.tick(l)
 	more := l.dispatch()
 	l.flushCounts()
+	l.accounts.recordCleanStop()
 	l.publishGauges()
 	pause := int64(0)
 	if !more {

@@ -317,9 +317,11 @@ func (o *openLane) actOn(ctx context.Context, f *farQueue, id protocol.MessageID
 		reply.Refused += n
 		return err
 	}
+	end := beginAdminOp(o, f.queue)
 	n, err := f.Act(ctx, f.queue, broker.Action{Redrive: q.Action == redrive, ID: id, By: q.By})
 	reply.Count += n
 	o.countActed(f.queue, q.Action, n)
+	end(err != nil && q.Action == discard)
 	return err
 }
 

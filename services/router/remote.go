@@ -496,25 +496,7 @@ func (l *lane) forgetRemote(name string) {
 		r.store.Forget(name)
 	}
 	if far {
-		l.closeBooks(name, ledger.Discarded)
-	}
-}
-
-// closeBooks counts what was on brokers, and is not there any more, as ended in
-// that way, so that the ledger's counters say again what the ledger holds.
-func (l *lane) closeBooks(name string, how ledger.Counter) {
-	kept := int64(0)
-	for e := range l.ledger.EntriesIn(func(q *ledger.Queue) bool { return q.Name == name }) {
-		if !e.Decided {
-			kept++
-		}
-	}
-	c := l.counters(name)
-	switch left := ledger.In(c) - ledger.Out(c) - kept; {
-	case left > 0:
-		l.ledger.Count(name, how, uint64(left))
-	case left < 0:
-		l.ledger.Count(name, ledger.Published, uint64(-left))
+		l.accounts.close(name, "queue purged or deleted")
 	}
 }
 
@@ -550,10 +532,10 @@ func (l *lane) Key() ledger.Key {
 func (l *lane) removeIfEmpty(r *remote, name string) {
 	l.lookAt(r, name, func(depth broker.Depth, err error) {
 		delete(r.looking, name)
-		if err == nil && depth.Ready+depth.Waiting+depth.Dead == 0 && r.store.Live(name)+r.store.Comes(name) == 0 {
+		if err == nil && depth.Ready+depth.Waiting+depth.Dead == 0 && r.store.Live(name)+r.store.Comes(name) == 0 && l.accounts.outstanding(name) == 0 {
 			r.store.Forget(name)
 			if !l.isFar(name) {
-				l.closeBooks(name, ledger.WrittenOff)
+				l.accounts.close(name, "empty queue deleted")
 			}
 		}
 	})
@@ -759,9 +741,14 @@ func (o *openLane) addFar(ctx context.Context, execution string, reply *protocol
 		reply.Live, reply.Unknown = reply.Live+1, protocol.AsError(err).Message
 		return nil
 	}
+	if err != nil {
+		return err
+	}
 	for i := range far {
 		reply.Live += far[i].live + far[i].Ready + far[i].Waiting + far[i].Dead
 	}
+	n, err := outstanding(ctx, o, far)
+	reply.Live += n
 	return err
 }
 
@@ -785,7 +772,9 @@ func (o *openLane) definedFar(ctx context.Context, q *protocol.LaneDefinition, t
 		}
 	}
 	if !purge || len(far) == 0 {
-		return nil
+		n, err := outstanding(ctx, o, far)
+		told.Jobs += n
+		return err
 	}
 	_, err = ask(ctx, o, func(l *lane) bool { return l.purgeFar(name) })
 	return err

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
@@ -50,20 +49,6 @@ func (l *lane) forgetNotes(id string) {
 		}
 	}
 	for _, name := range left {
-		if l.isLeftBehind(name) {
-			l.closeBooks(name, ledger.Discarded)
-		}
+		l.accounts.brokerRetired(name, id)
 	}
-}
-
-// isLeftBehind says whether what is missing of a queue is on no other broker, and not on
-// its way into the log either.
-func (l *lane) isLeftBehind(name string) bool {
-	for _, b := range l.placed.absent {
-		if l.ledger.Note(broker.PlaceNote(b.ID, name)) != nil {
-			return false
-		}
-	}
-	q := l.queues[name]
-	return !l.isFar(name) && (q == nil || q.staged == 0) && l.ledger.Uncommitted(name) == [ledger.NumCounters]uint64{}
 }

@@ -307,6 +307,7 @@ func (s *Service) watch(context.Context) error {
 	s.ending.Go(func() { s.lookForOwners(ctx) })
 	s.ending.Go(func() { s.tendBrokers(ctx) })
 	s.ending.Go(func() { s.keepCensus(ctx) })
+	s.ending.Go(func() { watchUnresolved(ctx, s.slots()) })
 	s.lifecycle.Add("deliveries", s.drain)
 	return nil
 }

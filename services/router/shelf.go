@@ -114,11 +114,13 @@ func (o *openLane) actOnWaiting(ctx context.Context, q protocol.BrokerWaitingAct
 		if away.has(&f) {
 			continue
 		}
+		end := beginAdminOp(o, f.queue)
 		n, err := f.actOnWaiting(ctx, broker.Action{Redrive: q.Action == release, ID: id, By: q.By, Hurry: o.hurrying(f.Name(), q.By)})
 		reply.Count += n
 		if q.Action == cancel {
 			o.countActed(f.queue, discard, n)
 		}
+		end(err != nil && q.Action == cancel && f.Capabilities().Waiting)
 		if err != nil && !away.took(&f, err) {
 			return reply, err
 		}

@@ -159,6 +159,7 @@ func (o *openLane) open(ctx context.Context) error {
 		serve(o, protocol.VerbDefine, o.define),
 		serve(o, protocol.VerbGrant, o.grant),
 		serve(o, protocol.VerbAudit, o.audit),
+		serve(o, protocol.VerbAcceptLoss, o.acceptLoss),
 		serve(o, protocol.VerbEntry, o.entry),
 		o.serveLetters(),
 		serveRevalidation(o),
@@ -277,6 +278,9 @@ func (o *openLane) drain(ctx context.Context) {
 // on its way out of here when the next owner asks the workers what they hold.
 func (o *openLane) Stop(ctx context.Context) error {
 	o.drainPublishes(ctx)
+	if o.s.hasBrokers() && o.s.logs.IsConnected() {
+		o.running.Send(call(func(l *lane) { l.accounts.stopping = true }))
+	}
 	err := o.running.Stop(ctx)
 	if !o.s.bulk.IsConnected() {
 		return err

@@ -168,5 +168,5 @@ func TestOrderOverManyChanges(t *testing.T) {
 	for _, drained := range []string{"stomp", "far"} {
 		harness.Await(t, drained+" to be empty", func() bool { return m.Run("broker", "retire", drained).Code == 0 })
 	}
-	m.Balanced()
+	m.NothingMissing()
 }

@@ -30,6 +30,7 @@ func finishOn(l *load, amqpURL string) {
 	l.running.Wait()
 	harness.Await(l.t, "the mesh is ready", func() bool { return unready(l.t, l.mesh) == "" })
 	l.audit.CheckAtLeastOnce(l.t, l.mesh, l.execution)
+	l.mesh.NothingMissing()
 	conn, err := amqp.Dial(amqpURL)
 	if err != nil {
 		l.t.Fatal(err)

@@ -32,5 +32,5 @@ func TestRabbitMQMeshDelay_SurvivesMeshKill(t *testing.T) {
 	l.running.Wait()
 	l.audit.CheckAtLeastOnce(t, m, l.execution)
 	d.finish()
-	m.Balanced()
+	m.NothingMissing()
 }

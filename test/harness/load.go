@@ -115,4 +115,5 @@ func (l *Load) Finish() {
 	l.t.Helper()
 	l.end()
 	l.audit.CheckAtLeastOnce(l.t, l.mesh, l.execution)
+	l.mesh.NothingMissing()
 }

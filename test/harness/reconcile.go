@@ -25,3 +25,17 @@ func (m *Mesh) Balanced() operate.Reconciliation {
 	}
 	return r
 }
+
+// ExitInconclusive is the exit code of an inconclusive `waybill reconcile`.
+const ExitInconclusive = 8
+
+// NothingMissing fails the test unless reconciliation is balanced or inconclusive. Use it
+// instead of Balanced after killing a router that has queues on a remote broker.
+func (m *Mesh) NothingMissing() operate.Reconciliation {
+	m.t.Helper()
+	r, code := m.Reconcile()
+	if code != 0 && code != ExitInconclusive || r.Missing != 0 || r.Ledgers == 0 {
+		m.t.Errorf("reconcile: got exit code %d, want 0 or %d with nothing missing: %+v", code, ExitInconclusive, r)
+	}
+	return r
+}

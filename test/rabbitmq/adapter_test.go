@@ -182,6 +182,7 @@ func TestKilledWhileItMoves(t *testing.T) {
 	f.More(20)
 	f.End(true)
 	harness.Await(t, "the retirement of what was replaced", func() bool { return len(m.Brokers()) == 2 })
+	m.NothingMissing()
 }
 
 // An active broker has to be there when a mesh starts; one that is drained has not.

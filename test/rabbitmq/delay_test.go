@@ -66,7 +66,7 @@ func TestDelayInTheMeshOverKill(t *testing.T) {
 			t.Errorf("%s: %d, want %d", name, q.Counters[name], want)
 		}
 	}
-	m.Balanced()
+	m.NothingMissing()
 }
 
 // unsettled is how many messages the queues of a virtual host have, delivered ones

@@ -284,7 +284,7 @@ func TestBooksAfterAKill(t *testing.T) {
 		q := m.Queue("books", "r")
 		return q.Ready+q.InFlight+q.Waiting+q.Moving == 0 && q.Dead >= 2*each/10
 	})
-	r := m.Balanced()
+	r := m.NothingMissing()
 	if len(r.Brokers) != 1 || r.Brokers[0].Held < 2*each/10 || r.Brokers[0].Difference < -each || r.Brokers[0].Difference > each {
 		t.Errorf("the queue's numbers are %+v", r.Brokers)
 	}

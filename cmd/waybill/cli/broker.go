@@ -50,6 +50,9 @@ func (*brokerLsCmd) list(a *app) error {
 			if all[i].Away != "" {
 				a.sayf("%s: %s", all[i].Name, printable(all[i].Away))
 			}
+			if all[i].Missing > 0 {
+				a.sayf("%s: retirement is blocked by %s (see `waybill reconcile`)", all[i].Name, plural(all[i].Missing, "missing message", "missing messages"))
+			}
 			for _, text := range all[i].Warnings {
 				a.sayf("warning: %s: %s", all[i].Name, printable(text))
 			}

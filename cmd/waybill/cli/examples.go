@@ -63,7 +63,7 @@ var examples = map[string]string{
 	"config schema":   "waybill config schema > waybill.schema.json",
 
 	"stats":               "waybill stats\nwaybill stats --watch --interval 1s",
-	"reconcile":           "waybill reconcile",
+	"reconcile":           "waybill reconcile\nwaybill reconcile --accept-loss --queue /queue/run-1/parse",
 	"why":                 "waybill why 01a22903-c22f-72ef-812a-e20f3ee053c3\nwaybill why 01a22903-c22f-72ef-812a-e20f3ee053c3 --json",
 	"diagnose":            "waybill diagnose\nwaybill diagnose --json",
 	"broker ls":           "waybill broker ls\nwaybill broker ls --json",

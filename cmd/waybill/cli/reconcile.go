@@ -9,13 +9,19 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 type reconcileCmd struct {
-	Timeout time.Duration `default:"60s" help:"How long it may take." placeholder:"TIME"`
+	Timeout    time.Duration `default:"60s" help:"How long it may take." placeholder:"TIME"`
+	AcceptLoss bool          `help:"Accept the missing and unverified messages of remote queues. This unblocks the retirement of their broker."`
+	Queue      string        `help:"Limit --accept-loss to one queue, named as in the report. Default all queues." placeholder:"NAME"`
 }
 
 func (c *reconcileCmd) Run(a *app) error {
+	if c.Queue != "" && !c.AcceptLoss {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "--queue requires --accept-loss; omit it to reconcile all queues")
+	}
 	nc, err := a.connect()
 	if err != nil {
 		return err
@@ -23,6 +29,15 @@ func (c *reconcileCmd) Run(a *app) error {
 	defer nc.Close()
 	ctx, cancel := context.WithTimeout(a.ctx, c.Timeout)
 	defer cancel()
+	if c.AcceptLoss {
+		accepted, err := operate.AcceptLoss(ctx, nc, protocol.AcceptLossRequest{Queue: c.Queue, Actor: whoAmI()})
+		if err != nil {
+			return a.unreachable(err)
+		}
+		return a.show(accepted, func() {
+			a.sayf("accepted %d missing and %d unverified messages", accepted.Missing, accepted.Unverified)
+		})
+	}
 	r, err := operate.Reconcile(ctx, nc)
 	if err != nil {
 		return a.unreachable(err)
@@ -43,12 +58,15 @@ func reportBalance(a *app, r *operate.Reconciliation) {
 		a.sayf("")
 	}
 	if len(r.Brokers) > 0 {
-		g := newGrid("QUEUE", "BROKER", "IN", "OUT", "HELD", "DIFFERENCE")
+		g := newGrid("QUEUE", "BROKER", "IN", "OUT", "HELD", "DIFFERENCE", "STATUS")
 		for _, b := range r.Brokers {
-			g.row(b.Queue, b.Broker, b.In, b.Out, b.Held, b.Difference)
+			g.row(b.Queue, orDash(b.Broker), b.In, b.Out, b.Held, b.Difference, b.Status)
 		}
 		g.write(a.stdout)
 		a.sayf("")
+	}
+	for i := range r.Brokers {
+		explainStatus(a, &r.Brokers[i])
 	}
 	for _, gap := range r.Gaps {
 		sayGap(a, &gap)
@@ -64,6 +82,23 @@ func reportBalance(a *app, r *operate.Reconciliation) {
 	}
 	if r.Balanced {
 		a.sayf("balanced: %s of %s in %s", plural(r.Messages, "message", "messages"), plural(int64(r.Queues), "queue", "queues"), plural(int64(r.Ledgers), "ledger", "ledgers"))
+	}
+}
+
+// explainStatus prints why a remote queue is not balanced, and the remedy.
+func explainStatus(a *app, b *operate.BrokerBalance) {
+	queue, accept := printable(b.Queue), command(a.flags.NATS, "reconcile --accept-loss")
+	messages := func(n int64) string { return plural(n, "message", "messages") }
+	switch {
+	case b.Missing > 0:
+		a.sayf("missing: %s of %s on %s\n  next: check the broker, then accept the loss with %s", messages(b.Missing), queue, b.Broker, accept)
+	case b.Pending > 0:
+		wait := max(time.Second, (time.Duration(b.ConfirmInMs) * time.Millisecond).Round(time.Second))
+		a.sayf("inconclusive: %s of %s not found, but possibly in transit or held by another consumer\n  next: reconcile again in %s", messages(b.Pending), queue, wait)
+	case b.Unverified > 0:
+		a.sayf("inconclusive: %s of %s not found; an unclean failover or an external consumer can explain this\n  next: accept the difference with %s", messages(b.Unverified), queue, accept)
+	case b.Status == protocol.AuditInconclusive:
+		a.sayf("inconclusive: %s has a surplus of %s after an unclean failover\n  next: reconcile again when the queue has drained", queue, messages(-b.Difference))
 	}
 }
 

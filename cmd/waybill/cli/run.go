@@ -14,6 +14,7 @@ import (
 	"github.com/alecthomas/kong"
 	"github.com/willabides/kongplete"
 
+	"github.com/waybill-mq/waybill/internal/operate"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
@@ -28,13 +29,15 @@ const (
 	ExitTimeout     = 5 // no answer in time (TIMEOUT): it may have happened
 	ExitNotFound    = 6 // there is no such thing (NOT_FOUND, FUNCTION_NOT_FOUND)
 	ExitDiffers     = 7 // waybill demo: its totals differ from the direct walk
+
+	ExitInconclusive = 8 // waybill reconcile: a difference is neither proven to be a loss nor ruled out
 )
 
 const description = `The mesh, and everything an operator asks of it.
 
 Commands other than up, nats, demo, filter, broker capabilities, config check and config schema talk to a running mesh: --nats, or WAYBILL_NATS, says where; config --data DIR to one that is stopped.
 
-Exit codes: 0 done; 1 failed (filter test: no match; config diff: a difference); 2 wrong usage; 3 refused by the mesh, with a code; 4 no mesh or service answers; 5 no answer in time, it may have happened; 6 no such thing; 7 the demo's totals differ.`
+Exit codes: 0 done; 1 failed (filter test: no match; config diff: a difference); 2 wrong usage; 3 refused by the mesh, with a code; 4 no mesh or service answers; 5 no answer in time, it may have happened; 6 no such thing; 7 the demo's totals differ; 8 reconcile is inconclusive.`
 
 type globals struct {
 	NATS string `name:"nats" default:"nats://127.0.0.1:4222" env:"WAYBILL_NATS" help:"Where the mesh's NATS is. Default nats://127.0.0.1:4222." placeholder:"URL"`
@@ -65,7 +68,7 @@ type commands struct {
 	Config       configCmd       `cmd:"" help:"The mesh's configuration: look at it, change it, take a change back."`
 	Stats        statsCmd        `cmd:"" help:"What the mesh has counted."`
 	Why          whyCmd          `cmd:"" help:"One message's life, in order: attempts, waits, dead letter, redrives, and where it is."`
-	Reconcile    reconcileCmd    `cmd:"" help:"Compare what the mesh has counted with what it holds; exit 1 if they differ, 4 if not all could be looked at."`
+	Reconcile    reconcileCmd    `cmd:"" help:"Compare the counters with the stored messages. Exit 1 on a mismatch or missing messages, 4 if incomplete, 8 if inconclusive."`
 	Diagnose     diagnoseCmd     `cmd:"" help:"Send a message of its own through every named queue and every subscribed route and topic, and back; exit 1 if one does not get through."`
 	Broker       brokerCmd       `cmd:"" help:"The brokers that can keep a mesh's messages."`
 	Bench        benchCmd        `cmd:"" help:"A quick look at how fast this mesh is here: messages of its own, published and handled, for a few seconds."`
@@ -159,6 +162,9 @@ func exitCode(err error) int {
 	}
 	if errors.Is(err, errDiffers) {
 		return ExitDiffers
+	}
+	if errors.Is(err, operate.ErrInconclusive) {
+		return ExitInconclusive
 	}
 	switch protocol.CodeOf(err) {
 	case "", protocol.CodeInternal:

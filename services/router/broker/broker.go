@@ -17,6 +17,7 @@ package broker
 import (
 	"context"
 	"iter"
+	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
@@ -132,6 +133,12 @@ type Store interface {
 // PlaceNote is the key of the note in a lane's ledger that a broker of that id has a
 // queue. Stores write it when they first use the queue.
 func PlaceNote(id, queue string) string { return "place/" + id + "\n" + queue }
+
+// QueueOfPlaceNote returns the queue name in key, and whether PlaceNote made the key.
+func QueueOfPlaceNote(key string) (string, bool) {
+	prefix, queue, ok := strings.Cut(key, "\n")
+	return queue, ok && strings.HasPrefix(prefix, "place/")
+}
 
 // KeptNote is the key of the note in a lane's ledger about a message that stays in its
 // place on a broker of that id.
@@ -316,6 +323,21 @@ type RemoteQueues interface {
 	// Forget removes the queue from the broker with all that it holds, waiting
 	// and dead messages too.
 	Forget(queue string)
+	// Activity returns the state of the queue that affects how reliable its depth is.
+	Activity(queue string) Activity
+	// ClearTransit stops expecting delayed messages to return to the queue.
+	ClearTransit(queue string)
+}
+
+// Activity describes the traffic between a shard and one queue on a remote broker.
+type Activity struct {
+	Arrivals  int64 // deliveries received by this shard owner
+	Prefetch  int64 // the most deliveries that can be on the wire
+	Receiving bool  // a delivery arrived recently
+	// Unconfirmed reports a publish with an unknown result within the deduplication window.
+	Unconfirmed bool
+	// Transit is how long delayed messages that are due may be absent from Depth, or 0.
+	Transit time.Duration
 }
 
 // Noted is a tag of a note in the lane's ledger whose store wants to know when it
@@ -360,6 +382,8 @@ type Depth struct {
 	// consumers, or the messages that are delivered and not settled. It is of the same
 	// moment as Ready.
 	Taken int64
+	// Unacked is the number of delivered, unsettled messages, or 0 if the broker does not report it.
+	Unacked int64
 }
 
 // Letter is a dead letter, or another message that a broker holds.

@@ -25,7 +25,7 @@ func (b *Broker) Depth(ctx context.Context, queue string, _ []int64) (broker.Dep
 	if err == nil {
 		n, free, err = b.arrived(ctx, s, n, given)
 	}
-	return broker.Depth{Ready: max(0, n[0]-n[1]-n[2]) + free, Waiting: n[1], Dead: n[3], Taken: n[2]}, b.Failed("the queue "+s.address+" could not be looked at", err)
+	return broker.Depth{Ready: max(0, n[0]-n[1]-n[2]) + free, Waiting: n[1], Dead: n[3], Taken: n[2], Unacked: max(0, n[2]-free)}, b.Failed("the queue "+s.address+" could not be looked at", err)
 }
 
 // hand is session.hand of the one that consumes a queue, if there is one: the broker

@@ -271,6 +271,12 @@ func (s *store) Queues() iter.Seq2[string, []int64] {
 // Has says whether it is one of them.
 func (s *store) Has(queue string) bool { return s.places[queue] != nil }
 
+// Activity returns the zero value: Redis stores no messages to reconcile.
+func (s *store) Activity(string) broker.Activity { return broker.Activity{} }
+
+// ClearTransit does nothing: Redis has no delayed messages.
+func (s *store) ClearTransit(string) {}
+
 // Comes is 0: nothing waits on Redis.
 func (s *store) Comes(string) int { return 0 }
 

@@ -19,8 +19,8 @@ func NewAway(way time.Duration) *Away { return &Away{way: way, queues: make(map[
 
 // awayFrom are those of one queue.
 type awayFrom struct {
-	copies map[Ident]struct{}
-	until  time.Time // when all are back, whatever happens on the way
+	copies map[Ident]time.Time // due times
+	until  time.Time           // when all are back, whatever happens on the way
 }
 
 // maxAway bounds those of a queue. Of so many some are counted by the broker.
@@ -34,12 +34,12 @@ func (a *Away) add(i Ident, delay time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	of := a.queues[i.Queue]
-	if of == nil {
-		of = &awayFrom{copies: make(map[Ident]struct{})}
+	if of == nil || time.Now().After(of.until) {
+		of = &awayFrom{copies: make(map[Ident]time.Time)}
 		a.queues[i.Queue] = of
 	}
 	if len(of.copies) < maxAway {
-		of.copies[i] = struct{}{}
+		of.copies[i] = time.Now().Add(delay)
 	}
 	if until := time.Now().Add(delay + a.way); until.After(of.until) {
 		of.until = until
@@ -74,8 +74,7 @@ func (a *Away) count(queue string) int {
 		return 0
 	}
 	if time.Now().After(of.until) {
-		delete(a.queues, queue)
-		return 0
+		return 0 // the copies stay known: a broker outage can delay them further
 	}
 	return len(of.copies)
 }

@@ -37,6 +37,10 @@ type place struct {
 	taking Consumption
 	came   int // how many deliveries, since this owner of the lane began
 
+	lastArrival     time.Time
+	lastUnconfirmed time.Time // of the last publish with an unknown result
+	inheritedDelays bool      // a previous shard owner may have left delayed messages
+
 	holding map[int64]struct{} // delays for which messages wait, in milliseconds
 	sure    sure
 	tidying bool // its dead letters are about to be looked through
@@ -78,7 +82,7 @@ func (s *Store) readPlaces() {
 		if err := json.Unmarshal(value, &n); err != nil {
 			s.host.Log.Warn("a note about a queue cannot be read", "queue", queue, "error", err)
 		}
-		p.made, p.noted = n.Made, true
+		p.made, p.noted, p.inheritedDelays = n.Made, true, len(n.Holding) > 0
 		for _, ms := range n.Holding {
 			p.holding[ms] = struct{}{}
 		}

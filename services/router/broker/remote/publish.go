@@ -2,6 +2,7 @@ package remote
 
 import (
 	"errors"
+	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -142,6 +143,9 @@ func (s *Store) written(x *publication, err error) {
 		s.refuse(x, s.host.Faultf(protocol.CodeUnavailable, "has not stored the message for %s: %v; look at it on the broker, and publish again", x.name(), err))
 	case errors.Is(err, ErrUnknown):
 		s.dedups.Doubt(&x.Publish)
+		for _, at := range x.places {
+			at.lastUnconfirmed = time.Now()
+		}
 		s.refuse(x, s.host.Faultf(protocol.CodeTimeout, "may have the message or not (%v): publish it again with the same %s", err, protocol.HeaderDedup))
 	default:
 		s.refuse(x, s.host.Faultf(protocol.CodeUnavailable, "has not stored the message (%v): publish it again", err))

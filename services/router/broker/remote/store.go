@@ -135,6 +135,7 @@ func (k sink) Arrived(x Session, batch []Delivery) {
 			return // they come again
 		}
 		k.p.came += len(batch)
+		k.p.lastArrival = time.Now()
 		for i := range batch {
 			if k.p.demand.Window == 0 { // it was on its way here
 				x.GiveBack(batch[i].Tag)
@@ -360,6 +361,9 @@ func (s *Store) settle(e *broker.Entry, how broker.Counter, then func()) {
 	s.forget(v)
 	s.drop(v)
 	s.ledger.Count(v.place.queue, how, 1)
+	if !v.own { // an external message was never counted as published
+		s.ledger.Count(v.place.queue, ledger.Surplus, 1)
+	}
 	if v.own && then == nil {
 		s.acknowledge(v, nil)
 		return

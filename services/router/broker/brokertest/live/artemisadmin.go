@@ -147,6 +147,12 @@ func octets(numbers []any) []byte {
 	return b
 }
 
+// Purge deletes all messages of a queue, including scheduled ones.
+func (a *Artemis) Purge(t testing.TB, queue string) {
+	t.Helper()
+	a.Manage(t, nil, a.bean(t, queue), "removeMessages(java.lang.String)", "")
+}
+
 // bean is how management calls a queue.
 func (a *Artemis) bean(t testing.TB, queue string) string {
 	t.Helper()

@@ -1,0 +1,23 @@
+package config
+
+import (
+	"encoding/json"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// externalConsumersKey returns the key that every durable remote broker accepts.
+func externalConsumersKey() Key {
+	return Key{
+		Name: "external_consumers", Kind: Flag,
+		Doc: "Declares that other programs remove messages from Waybill's queues on this broker. Reconciliation then reports a shortfall as inconclusive instead of missing. Default false.",
+	}
+}
+
+// HasExternalConsumers reports whether the adapter sets external_consumers.
+func HasExternalConsumers(a protocol.Adapter) bool {
+	var c struct {
+		ExternalConsumers bool `json:"external_consumers"`
+	}
+	return json.Unmarshal(a.Config, &c) == nil && c.ExternalConsumers
+}
