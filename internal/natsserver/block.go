@@ -58,7 +58,7 @@ func eachDamaged(stream string, meta []byte, f func(*damagedBlock) error) error 
 		return err
 	}
 	for i, n := range blocks {
-		b := damagedBlock{file: filepath.Join(stream, "msgs", strconv.Itoa(n)+".blk")}
+		b := damagedBlock{file: blockFile(stream, n)}
 		if b.hash, err = blockHash(stream, n); err != nil {
 			return err
 		}

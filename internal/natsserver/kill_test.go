@@ -44,7 +44,7 @@ func child(dir string, answered io.Writer) error {
 	if err != nil {
 		return err
 	}
-	if _, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: "S", Subjects: []string{"s"}}); err != nil {
+	if _, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: "WAYBILL_S", Subjects: []string{"s"}}); err != nil {
 		return err
 	}
 	for i := 0; ; i++ {
@@ -63,7 +63,7 @@ func TestAKilledServerKeepsWhatItAnswered(t *testing.T) {
 	for round := range 5 {
 		last := killAfter(t, dir, 20+17*round)
 		s := mustStart(t, dir)
-		stream, err := mustConnect(t, s).Stream(t.Context(), "S")
+		stream, err := mustConnect(t, s).Stream(t.Context(), "WAYBILL_S")
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"sync"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -58,6 +59,9 @@ type Server struct {
 	name    string
 	dir     string // of the store
 	log     *logger
+
+	stopCheckpoints context.CancelFunc
+	checkpoints     sync.WaitGroup
 }
 
 // Start starts the server and returns when it takes clients. It fails with
@@ -97,8 +101,12 @@ func lockBoth(data, store string) (release func() error, err error) {
 }
 
 func start(ctx context.Context, o Options) (*Server, error) {
-	if err := o.checkStore(); err != nil {
+	marks := newHighWater(o.StoreDir)
+	if err := o.checkStore(marks); err != nil {
 		return nil, err
+	}
+	if err := marks.reset(); err != nil {
+		return nil, fmt.Errorf("resetting the high-water marks: %w", err)
 	}
 	name, err := serverName(o.DataDir)
 	if err != nil {
@@ -115,13 +123,19 @@ func start(ctx context.Context, o Options) (*Server, error) {
 		srv.WaitForShutdown()
 		return nil, err
 	}
-	return &Server{nats: srv, name: name, dir: o.StoreDir, log: log}, nil
+	running, stop := context.WithCancel(context.WithoutCancel(ctx))
+	s := &Server{nats: srv, name: name, dir: o.StoreDir, log: log, stopCheckpoints: stop}
+	s.checkpoints.Go(func() { marks.run(running, o.SyncInterval, log.log) })
+	return s, nil
 }
 
 // checkStore fails for a damaged store, or repairs it if the loss is accepted.
-func (o Options) checkStore() error {
+func (o Options) checkStore(marks *highWater) error {
 	dir := filepath.Join(o.StoreDir, "jetstream")
 	err := checkStore(dir)
+	if err == nil {
+		err = marks.verify()
+	}
 	if err == nil || !o.AcceptLoss {
 		return err
 	}
@@ -208,6 +222,8 @@ func (s *Server) Stop(ctx context.Context) error {
 	go func() {
 		s.nats.Shutdown()
 		s.nats.WaitForShutdown()
+		s.stopCheckpoints()
+		s.checkpoints.Wait()
 		close(done)
 	}()
 	select {
