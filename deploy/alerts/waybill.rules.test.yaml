@@ -370,6 +370,29 @@ tests:
       - eval_time: 8m
         alertname: WaybillDiskNearlyFull
         exp_alerts: []
+  - name: WaybillBacklogNearCapacity fires
+    interval: 1m
+    input_series:
+      - {series: 'waybill_memory_quota_ratio{service="router"}', values: '0.9x20'}
+      - {series: 'waybill_storage_quota_ratio{service="router"}', values: '0.2x20'}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: WaybillBacklogNearCapacity
+        exp_alerts:
+          - exp_labels: {severity: warning, resource: memory}
+            exp_annotations:
+              summary: 'A backlog uses more than 80% of its memory quota.'
+              description: 'Publishes to the fullest queue will soon get QUOTA_EXCEEDED. Find it with `waybill queue ls`, then start workers, discard dead letters, or add memory or storage.'
+              runbook: docs/guides/operating.md#waybillbacklognearcapacity
+  - name: WaybillBacklogNearCapacity is quiet
+    interval: 1m
+    input_series:
+      - {series: 'waybill_memory_quota_ratio{service="router"}', values: '0.8x20'}
+      - {series: 'waybill_storage_quota_ratio{service="router"}', values: '0.2x20'}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: WaybillBacklogNearCapacity
+        exp_alerts: []
   - name: WaybillQuotaNearlyFull fires
     interval: 1m
     input_series:

@@ -140,6 +140,14 @@ groups:
           summary: '{{ $value | humanizePercentage }} of limits.{{ $labels.limit }} are used.'
           description: 'At the limit publishes are refused with QUOTA_EXCEEDED. `waybill queue ls` shows which queue is full: start workers for it, redrive or discard dead letters, or raise the limit.'
           runbook: docs/guides/operating.md#waybillquotanearlyfull
+      - alert: WaybillBacklogNearCapacity
+        expr: 'max by (resource) (label_replace(waybill_memory_quota_ratio, "resource", "memory", "", "") or label_replace(waybill_storage_quota_ratio, "resource", "storage", "", "")) > 0.8'
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A backlog uses more than 80% of its {{ $labels.resource }} quota.'
+          description: 'Publishes to the fullest queue will soon get QUOTA_EXCEEDED. Find it with `waybill queue ls`, then start workers, discard dead letters, or add memory or storage.'
+          runbook: docs/guides/operating.md#waybillbacklognearcapacity
       - alert: WaybillBooksDoNotBalance
         expr: 'waybill_reconcile_gaps > 0'
         labels: {severity: critical}

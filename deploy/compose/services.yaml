@@ -79,7 +79,6 @@ services:
       target: service
       args:
         PROGRAM: ./services/router/cmd/waybill-router
-    command: [--durability, fsync]
 
   # http://127.0.0.1:8000
   gateway:

@@ -15,14 +15,12 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/quota"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-const (
-	defaultBodies = 64 << 20
-	giveUpAfter   = 5 * time.Second // a round trip, cleaning up after a start that failed
-)
+const giveUpAfter = 5 * time.Second // a round trip, cleaning up after a start that failed
 
 // HostOptions of NewHost. The functions are the service's own part.
 type HostOptions[O Owner[O]] struct {
@@ -35,7 +33,8 @@ type HostOptions[O Owner[O]] struct {
 	Ledgers int
 	// Replicas of what is stored; default 1.
 	Replicas int
-	// Bodies bounds the bodies kept in memory, in bytes; default 64 MiB.
+	// Bodies bounds the bodies kept in memory, in bytes; default 64 MiB,
+	// or 1/16 of the memory limit if that is less.
 	Bodies int64
 	// AcceptLoss opens a damaged ledger without what cannot be read.
 	AcceptLoss bool
@@ -80,6 +79,7 @@ type Host[O Owner[O]] struct {
 	o      HostOptions[O]
 	bodies *ledger.Bodies
 	keeper *ledger.Keeper
+	loads  *ledger.LoadReporter
 	stop   mesh.Lifecycle
 	served sync.WaitGroup // goroutines of open ledgers
 
@@ -103,13 +103,13 @@ func NewHost[O Owner[O]](o HostOptions[O]) (*Host[O], error) {
 	if o.Ledgers < 0 || o.Replicas < 0 || o.Bodies < 0 {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "ledgers, replicas and bodies are numbers above 0, or 0 for the default; got %d, %d, %d", o.Ledgers, o.Replicas, o.Bodies)
 	}
-	o.Bodies = cmp.Or(o.Bodies, defaultBodies)
+	o.Bodies = cmp.Or(o.Bodies, quota.CacheSize(quota.MemoryLimit()))
 	o.Mesh.Name = cmp.Or(o.Mesh.Name, "waybill-"+o.Service)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	o.Mesh.Logger = cmp.Or(o.Mesh.Logger, o.Logger)
-	return &Host[O]{o: o, bodies: ledger.NewBodies(o.Bodies), done: make(chan struct{})}, nil
+	return &Host[O]{o: o, bodies: ledger.NewBodies(o.Bodies), loads: ledger.NewLoadReporter(), done: make(chan struct{})}, nil
 }
 
 // Start connects, takes this instance's share of the ledgers, opens them, and
@@ -241,7 +241,7 @@ func (h *Host[O]) newKeeper(conn *nats.Conn) *ledger.Keeper {
 		Open: func(ctx context.Context, name string) (ledger.Handle, error) {
 			book, err := h.Books.Open(ctx, ledger.Options{
 				Conn: conn, Stream: ledger.StreamOf(h.o.Service), Name: name, Owner: h.o.Instance,
-				Bodies: h.bodies, AcceptLoss: h.o.AcceptLoss, Logger: h.o.Logger,
+				Bodies: h.bodies, Reporter: h.loads, Throttle: h.keeper.Throttle(), AcceptLoss: h.o.AcceptLoss, Logger: h.o.Logger,
 			}, h.o.NewOwner())
 			if err != nil {
 				return nil, err
@@ -262,7 +262,12 @@ func (h *Host[O]) background(js jetstream.JetStream) {
 		}
 	})
 	tasks.Go(func() {
-		ReportLoad(ctx, &h.Books, h.Conn, protocol.Load{Service: h.o.Service, Instance: h.o.Instance}, h.o.Logger)
+		load := protocol.Load{Service: h.o.Service, Instance: h.o.Instance, MemoryLimit: quota.MemoryLimit()}
+		h.loads.Run(ctx, h.Conn, h.o.Logger, func() {
+			if err := reportLoad(ctx, &h.Books, h.Conn, load); err != nil {
+				h.o.Logger.Debug("failed to report load", "error", err)
+			}
+		})
 	})
 	h.stop.Add("background", func(context.Context) error {
 		cancel()

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"log/slog"
 	"slices"
 	"strings"
 	"time"
@@ -163,35 +162,26 @@ func totalsOf[O Owner[O]](owner O) Totals {
 	return t
 }
 
-// ReportLoad publishes the load of the open ledgers every LoadInterval until
-// ctx ends. load has the names filled in. A report is a hint: one that cannot be
-// sent is left out.
-func ReportLoad[O Owner[O]](ctx context.Context, b *Books[O], nc *nats.Conn, load protocol.Load, log *slog.Logger) {
-	tick := time.NewTicker(protocol.LoadInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return
-		}
-		if err := report(ctx, b, nc, load); err != nil {
-			log.Debug("the load could not be reported", "error", err)
-		}
+// reportLoad adds the backlog of the open ledgers to load and publishes it.
+func reportLoad[O Owner[O]](ctx context.Context, b *Books[O], nc *nats.Conn, load protocol.Load) error {
+	type shard struct {
+		name            string
+		messages, bytes int64
+		load            protocol.ShardLoad
 	}
-}
-
-func report[O Owner[O]](ctx context.Context, b *Books[O], nc *nats.Conn, load protocol.Load) error {
-	parts, err := each(ctx, b, func(owner O) [2]int64 {
-		messages, bytes := owner.Ledger().Live()
-		return [2]int64{messages, bytes}
+	shards, err := each(ctx, b, func(owner O) shard {
+		l := owner.Ledger()
+		messages, bytes := l.Live()
+		return shard{l.Name(), messages, bytes, protocol.ShardLoad{Usage: l.Usage(time.Now().UnixNano()), Queues: l.LargestQueues()}}
 	})
 	if err != nil {
 		return err
 	}
-	for _, part := range parts {
-		load.Messages += part[0]
-		load.Bytes += part[1]
+	load.Shards = make(map[string]protocol.ShardLoad, len(shards))
+	for _, s := range shards {
+		load.Messages += s.messages
+		load.Bytes += s.bytes
+		load.Shards[s.name] = s.load
 	}
 	body, err := json.Marshal(load)
 	if err != nil {

@@ -7,6 +7,8 @@ import (
 	"runtime/debug"
 	"runtime/metrics"
 	"sync"
+
+	"github.com/waybill-mq/waybill/internal/quota"
 )
 
 const (
@@ -23,10 +25,13 @@ const (
 
 // SpareMemory keeps garbage from doubling a large heap, such as that of a
 // mesh in which a million messages wait, and has a small one collected no more often
-// than is worth it, until stop is called. It does nothing if GOGC is set in the
-// environment: then that holds. It is begun after the start, which should not take
-// longer for it.
+// than is worth it, until stop is called. An explicit GOGC disables that tuning.
+// SpareMemory also sets the runtime's memory limit to quota.MemoryLimit. Call it before
+// the ledgers are replayed, because replay is when memory use peaks.
 func SpareMemory() (stop func()) {
+	if limit := quota.MemoryLimit(); limit > 0 {
+		debug.SetMemoryLimit(limit)
+	}
 	if os.Getenv("GOGC") != "" {
 		return func() {}
 	}

@@ -62,10 +62,10 @@ func run(ctx context.Context, service, version string, f *Flags, log *slog.Logge
 	if err := look(ctx, service, f, log); err != nil {
 		return err
 	}
+	defer SpareMemory()()
 	if err := s.Start(ctx); err != nil {
 		return err
 	}
-	defer SpareMemory()()
 	log.Info("serving", "service", service, "name", f.Name)
 	select {
 	case <-ctx.Done():

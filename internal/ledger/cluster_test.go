@@ -17,7 +17,7 @@ import (
 )
 
 // runCluster starts three servers.
-func runCluster(t *testing.T) []*server.Server {
+func runCluster(t *testing.T, change ...func(*server.Options)) []*server.Server {
 	t.Helper()
 	var routes []*url.URL
 	var ports []int
@@ -36,6 +36,9 @@ func runCluster(t *testing.T) []*server.Server {
 		o := &server.Options{
 			ServerName: fmt.Sprint("n", i), Host: "127.0.0.1", Port: -1, JetStream: true, StoreDir: t.TempDir(), NoSigs: true, NoLog: true,
 			SyncAlways: true, Cluster: server.ClusterOpts{Name: "c", Host: "127.0.0.1", Port: ports[i]}, Routes: routes, MaxPayload: 8 << 20,
+		}
+		for _, f := range change {
+			f(o)
 		}
 		s, err := server.NewServer(o)
 		if err != nil {

@@ -26,6 +26,7 @@ type Ledger struct {
 	log   *slog.Logger
 
 	bodies   *Bodies
+	throttle *Throttle
 	fetcher  fetcher
 	maxBatch int // bytes of a commit's records; as many again are for what is written forward
 

@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-
-	"github.com/waybill-mq/waybill/internal/mesh"
 )
 
 const (
@@ -22,6 +20,9 @@ const (
 	smallFrame = 64 << 10 // bytes
 	// DefaultSweep is how often a stream's size is looked at.
 	DefaultSweep = 2 * time.Second
+	// minSlack and minSweep apply to the smallest stores.
+	minSlack = 256 << 10
+	minSweep = 50 * time.Millisecond
 )
 
 // Janitor keeps a stream of ledgers short: when it is larger than twice what
@@ -37,9 +38,15 @@ type Janitor struct {
 	Locals func() []Forwarder
 	// Slack is in bytes; default DefaultSlack.
 	Slack int64
-	// Every is the time between looks; default DefaultSweep.
+	// Every is the time between sweeps. The default is DefaultSweep, reduced in
+	// proportion to Slack because a small store fills sooner.
 	Every  time.Duration
 	Logger *slog.Logger // default none
+	// Throttle, if set, is refilled after each sweep when Slack is below DefaultSlack.
+	Throttle *Throttle
+
+	behind bool   // the last sweep left the stream oversized
+	target uint64 // the sequence up to which the current compaction rewrites
 }
 
 // Forwarder is an open ledger; a *Running is one.
@@ -54,7 +61,7 @@ func (j *Janitor) Run(ctx context.Context) {
 		log = slog.New(slog.DiscardHandler)
 	}
 	if every == 0 {
-		every = DefaultSweep
+		every = max(minSweep, DefaultSweep*time.Duration(min(j.slack(), DefaultSlack))/DefaultSlack)
 	}
 	t := time.NewTicker(every)
 	defer t.Stop()
@@ -67,11 +74,15 @@ func (j *Janitor) Run(ctx context.Context) {
 		if err := j.Sweep(ctx); err != nil && ctx.Err() == nil {
 			log.Warn("the log was not shortened", "stream", j.Stream, "err", err)
 		}
+		if j.Throttle != nil && j.slack() < DefaultSlack {
+			j.Throttle.refill(time.Now(), j.slack(), j.behind)
+		}
 	}
 }
 
 // Sweep looks once and does what is to be done.
 func (j *Janitor) Sweep(ctx context.Context) error {
+	j.behind = false
 	s, err := streamInfo(ctx, j.Conn, j.Stream, ">")
 	many := s.Messages > frameSlack+s.Bytes/smallFrame
 	if err != nil || !many && s.Bytes <= j.slack() {
@@ -80,36 +91,49 @@ func (j *Janitor) Sweep(ctx context.Context) error {
 	// The floors are read after the stream's end: nothing beyond that end is
 	// purged, whatever they say.
 	live, floor, err := j.floors(ctx, s)
-	if err != nil || !many && s.Bytes <= 2*live+j.slack() {
+	if err != nil {
 		return err
 	}
-	target := s.First + (s.Last-s.First)/2 + 1
-	for _, l := range j.Locals() {
-		l.Forward(target)
+	// Truncating needs no free space and may make a rewrite unnecessary, so it comes first.
+	oversized := func() bool { return s.Messages > frameSlack+s.Bytes/smallFrame || s.Bytes > 2*live+j.slack() }
+	if floor > s.First && (oversized() || s.First < j.target) {
+		if err := api(ctx, j.Conn, "STREAM.PURGE."+j.Stream, map[string]any{"seq": floor}, &struct{}{}); err != nil {
+			return err
+		}
+		if s, err = streamInfo(ctx, j.Conn, j.Stream, ">"); err != nil {
+			return err
+		}
 	}
-	if floor = min(floor, s.Last); floor <= s.First {
+	if j.behind = oversized(); !j.behind {
 		return nil
 	}
-	return api(ctx, j.Conn, "STREAM.PURGE."+j.Stream, map[string]any{"seq": floor}, &struct{}{})
+	// The target stays until every ledger has reached it. Otherwise one stalled ledger
+	// would make the others rewrite their data repeatedly without freeing any space.
+	if s.First >= j.target || j.target > s.Last+1 {
+		j.target = s.First + (s.Last-s.First)/2 + 1
+	}
+	for _, l := range j.Locals() {
+		l.Forward(j.target)
+	}
+	return nil
 }
 
-// SlackOn is how much slack a stream has on a disk of that size: little on a
-// small one.
-func SlackOn(total int64) int64 { return min(DefaultSlack, max(1, total/slackPart)) }
+// SlackOn returns the slack of one stream when all logs together may occupy
+// capacity bytes.
+func SlackOn(capacity int64) int64 { return min(DefaultSlack, max(minSlack, capacity/slackPart)) }
 
-// slackAt is SlackOn for the disk of NATS, if that tells of it.
-func slackAt(ctx context.Context, nc *nats.Conn) int64 {
-	ctx, cancel := context.WithTimeout(ctx, spaceTime)
-	defer cancel()
-	_, total, err := mesh.Space(ctx, nc)
+// measureSlack returns the slack for the storage of NATS, or DefaultSlack if the
+// storage cannot be measured.
+func measureSlack(ctx context.Context, nc *nats.Conn, log *slog.Logger) int64 {
+	space, err := (&SpaceProbe{Conn: nc, Logger: log}).Measure(ctx)
 	if err != nil {
+		if ctx.Err() == nil {
+			log.Warn("failed to measure NATS storage; using the default compaction threshold", "error", err)
+		}
 		return DefaultSlack
 	}
-	return SlackOn(total)
+	return SlackOn(Capacity(space))
 }
-
-// spaceTime is how long NATS may take to tell of its disk.
-const spaceTime = 2 * time.Second
 
 func (j *Janitor) slack() int64 {
 	if j.Slack == 0 {

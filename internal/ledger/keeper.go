@@ -9,6 +9,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -91,6 +92,9 @@ type Keeper struct {
 
 	seen view // used by the beating goroutine, and by Start before it
 
+	storage  atomic.Pointer[StreamStorage]
+	throttle Throttle
+
 	mu      sync.Mutex
 	slots   map[string]*slot
 	leaving map[string]*slot // released, until the record says so
@@ -132,8 +136,13 @@ func (k *Keeper) Start(ctx context.Context) error {
 	working, cancel := context.WithCancel(context.Background())
 	k.cancel = cancel
 	k.working.Go(func() { k.run(working) })
-	janitor := Janitor{Conn: k.o.Conn, Stream: StreamOf(k.o.Service), Locals: k.open, Slack: cmp.Or(k.o.Slack, slackAt(ctx, k.o.Conn)), Logger: k.o.Logger}
-	k.working.Go(func() { janitor.Run(working) })
+	janitor := Janitor{Conn: k.o.Conn, Stream: StreamOf(k.o.Service), Locals: k.open, Slack: k.o.Slack, Throttle: &k.throttle, Logger: k.o.Logger}
+	k.working.Go(func() {
+		if janitor.Slack == 0 {
+			janitor.Slack = measureSlack(working, k.o.Conn, k.o.Logger)
+		}
+		janitor.Run(working)
+	})
 	if err := k.awaitOpen(ctx); err != nil {
 		return errors.Join(err, k.Stop(context.WithoutCancel(ctx)))
 	}
@@ -284,6 +293,19 @@ func (k *Keeper) Alone() bool {
 	defer k.mu.Unlock()
 	return k.others == 0
 }
+
+// StreamStorage describes how NATS stores a service's stream.
+type StreamStorage struct {
+	Memory   bool
+	Replicas int
+}
+
+// Storage returns the stream's actual settings as of the last lease renewal. It must
+// be called after Start.
+func (k *Keeper) Storage() StreamStorage { return *k.storage.Load() }
+
+// Throttle returns the value for Options.Throttle of the keeper's ledgers.
+func (k *Keeper) Throttle() *Throttle { return &k.throttle }
 
 // Total is the number of the service's ledgers; 0 before Start.
 func (k *Keeper) Total() int { return len(k.all) }

@@ -192,6 +192,7 @@ func (k *Keeper) checkTail(ctx context.Context, t *leases) error {
 	if err != nil {
 		return fmt.Errorf("reading the stream of %s: %w", k.o.Service, err)
 	}
+	k.storage.Store(&StreamStorage{Memory: info.Config.Storage == jetstream.MemoryStorage, Replicas: info.Config.Replicas})
 	if info.Config.Storage == jetstream.MemoryStorage { // it may begin anew with NATS
 		t.Tail = 0
 		return nil

@@ -127,6 +127,10 @@ type Options struct {
 	// Bodies bounds the bodies kept in memory; shared by the ledgers of a
 	// process. Nil: 64 MiB of its own.
 	Bodies *Bodies
+	// Reporter, if set, is notified when the ledger's backlog changes significantly.
+	Reporter *LoadReporter
+	// Throttle, if set, paces incoming handovers. See Keeper.Throttle.
+	Throttle *Throttle
 	// AcceptLoss is the operator's word to open a damaged ledger without what
 	// cannot be read. Default false: Open returns a *DamageError.
 	AcceptLoss bool

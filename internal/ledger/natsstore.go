@@ -30,6 +30,10 @@ const (
 	errCodeNoStorage   = 10047 // the disk is
 	errCodeNotStored   = 10077 // the stream is, or writing failed
 
+	errCodeAccountFull    = 10002 // the account has reached its storage limit
+	errCodeSubjectOverlap = 10065 // another stream has one of the subjects
+	errCodeStreamTooLarge = 10122 // max_bytes exceeds the account's limit per stream
+
 	// requestTime is how long a request's answer is waited for.
 	requestTime = 5 * time.Second
 	// readBytes and readFrames bound what one read request brings. A process
@@ -189,7 +193,7 @@ func noRoom(err error) bool {
 		code = int(refused.ErrorCode)
 	}
 	switch code {
-	case errCodeNoResources, errCodeNoStorage, errCodeNotStored:
+	case errCodeNoResources, errCodeNoStorage, errCodeNotStored, errCodeAccountFull:
 		return true
 	}
 	return false

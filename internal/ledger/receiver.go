@@ -39,7 +39,7 @@ const maxBacklog = 64 << 20
 // committed, or was long ago.
 func (l *Ledger) receive(raw []byte, reply func([]byte)) {
 	o := &offer{reply: reply}
-	if l.closing || l.closed || l.backlog.Load() > maxBacklog {
+	if l.closing || l.closed || l.backlog.Load() > maxBacklog || !l.throttle.admit(len(raw)) {
 		o.abandon()
 		return
 	}

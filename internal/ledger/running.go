@@ -33,6 +33,8 @@ type Running[E any] struct {
 	// of the ledger's goroutine:
 	spareEvents []E
 	sparePosts  []func()
+	reporter    *LoadReporter
+	reported    int64 // live bytes when reporter was last notified
 }
 
 // Open takes a ledger over: it reads the log from the floor on, fences the
@@ -48,6 +50,7 @@ func Open[E any](ctx context.Context, o Options, owner Owner[E]) (*Running[E], e
 	}
 	r := &Running[E]{
 		owner: owner, clock: o.Now, ended: make(chan struct{}), wake: make(chan struct{}, 1), timer: time.NewTimer(0),
+		reporter: o.Reporter,
 	}
 	r.store = newNatsStore(o.Conn, o.Stream, o.Name, r.post)
 	t := &takeover{store: r.store, ledger: o.Name, owner: o.Owner, now: o.Now, log: o.Logger, loss: o.AcceptLoss}
@@ -57,6 +60,7 @@ func Open[E any](ctx context.Context, o Options, owner Owner[E]) (*Running[E], e
 	r.ctx, r.cancel = context.WithCancelCause(context.Background())
 	r.ledger = newLedger(o.Name, t.state, r.store, r, o.Bodies, o.Logger)
 	r.ledger.owner, r.epoch = owner, t.state.epoch
+	r.ledger.throttle = o.Throttle
 	r.ledger.lostBefore(t)
 	if err := r.store.subscribe(r.ledger); err != nil {
 		r.cancel(err)
@@ -111,6 +115,7 @@ func (r *Running[E]) run(opened chan struct{}) {
 	close(opened)
 	for !l.closed {
 		wake := r.turn()
+		r.reporter.observe(l.weight, &r.reported)
 		if !l.closed {
 			r.sleep(wake)
 		}

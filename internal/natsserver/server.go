@@ -59,6 +59,7 @@ type Server struct {
 	name    string
 	dir     string // of the store
 	log     *logger
+	conn    *nats.Conn // serves protocol.SubjectSpace
 
 	stopCheckpoints context.CancelFunc
 	checkpoints     sync.WaitGroup
@@ -84,6 +85,9 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 		return nil, errors.Join(err, release())
 	}
 	s.release = release
+	if err := s.serveSpace(); err != nil {
+		return nil, errors.Join(err, s.Stop(context.WithoutCancel(ctx)))
+	}
 	return s, nil
 }
 
@@ -220,6 +224,7 @@ func (s *Server) InProcess() nats.InProcessConnProvider { return s.nats }
 func (s *Server) Stop(ctx context.Context) error {
 	done := make(chan struct{})
 	go func() {
+		s.conn.Close()
 		s.nats.Shutdown()
 		s.nats.WaitForShutdown()
 		s.stopCheckpoints()

@@ -2,6 +2,7 @@ package natsserver
 
 import (
 	"encoding/json"
+	"errors"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -10,9 +11,20 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 )
 
-// Space is what the disk of the store has left, and its size, in
-// bytes. The error wraps errors.ErrUnsupported where the system does not tell.
-func (s *Server) Space() (free, total int64, err error) { return diskSpace(s.dir) }
+// Space returns the disk space and the sync mode of the store. Where the operating
+// system does not report disk space, the disk counts as unlimited.
+func (s *Server) Space() (protocol.Space, error) {
+	free, total, err := diskSpace(s.dir)
+	if errors.Is(err, errors.ErrUnsupported) {
+		free, total, err = allSpace, allSpace, nil
+	}
+	space := protocol.Space{Free: free, Total: total, Sync: protocol.DurabilityInterval}
+	space.Used = int64(s.nats.GlobalAccount().JetStreamUsage().Store)
+	if c := s.nats.JetStreamConfig(); c != nil && c.SyncAlways {
+		space.Sync = protocol.DurabilityFsync
+	}
+	return space, err
+}
 
 // Storing says whether the server can store. It goes on without, all or a stream
 // of it, when it could not write to the disk; only another start changes that.
@@ -21,22 +33,21 @@ func (s *Server) Storing() bool { return s.nats.JetStreamEnabled() && !s.log.unw
 // allSpace is more than a disk has.
 const allSpace = 1 << 60
 
-// TellSpace answers services in other processes, which stop in time, with Space
-// until the server stops.
-func (s *Server) TellSpace() error {
-	nc, err := nats.Connect("", nats.InProcessServer(s.nats), nats.Name("waybill-nats"))
+// serveSpace replies to protocol.SubjectSpace until the server stops.
+func (s *Server) serveSpace() (err error) {
+	s.conn, err = nats.Connect("", nats.InProcessServer(s.nats), nats.Name("waybill-nats"), nats.Timeout(time.Minute))
 	if err != nil {
 		return err
 	}
-	_, err = nc.Subscribe(protocol.SubjectSpace, subjectguard.Requests(s.log.log, func(m *nats.Msg) {
-		free, total, err := s.Space()
-		answer, _ := json.Marshal(protocol.Space{Free: free, Total: total})
+	_, err = s.conn.Subscribe(protocol.SubjectSpace, subjectguard.Requests(s.log.log, func(m *nats.Msg) {
+		space, err := s.Space()
+		answer, _ := json.Marshal(space)
 		if err != nil {
 			answer = protocol.MarshalErrorBody(protocol.Errorf(protocol.CodeUnsupported, "the disk does not say how much space it has: %v", err))
 		}
 		_ = m.Respond(answer) // they ask again
 	}))
-	return err
+	return errors.Join(err, s.conn.FlushTimeout(time.Minute))
 }
 
 // ErrStore is how a program ends whose server has given up its store.

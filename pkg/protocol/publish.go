@@ -17,8 +17,9 @@ type PublishAck struct {
 	Duplicate bool   `json:"duplicate,omitempty"`
 	MessageID string `json:"message_id"` // of the first publish, for a duplicate
 	Broker    string `json:"broker"`
-	// Durability says what held when this was answered: fsync, interval
-	// (written, fsynced later), replicated, memory, none.
+	// Durability describes the weakest stored copy at the time of the reply: fsync
+	// (synced to disk), replicated (written by several servers), interval (written,
+	// not known to be synced), memory, or none (stored nowhere).
 	Durability string `json:"durability"`
 	// Listeners is the number of subscriptions (topic) or consumers (queue)
 	// there were.

@@ -142,10 +142,32 @@ type Ready struct {
 	Notes    []string `json:"notes,omitempty"`   // what is not as it should be, and hinders nobody
 }
 
-// Space is what the disk of NATS has left, and its size, in bytes.
+// Space describes the storage of NATS. Sizes are in bytes.
 type Space struct {
 	Free  int64 `json:"free"`
 	Total int64 `json:"total"`
+	// Used is the size of the mesh's streams.
+	Used int64 `json:"used,omitempty"`
+	// Sync is DurabilityFsync or DurabilityInterval, or empty if the sync mode is unknown.
+	Sync string `json:"sync,omitempty"`
+}
+
+// Usage is the estimated memory and storage of a backlog, in bytes.
+type Usage struct {
+	Memory  int64 `json:"memory"`
+	Storage int64 `json:"storage"`
+}
+
+// Add returns the sum of u and other.
+func (u Usage) Add(other Usage) Usage {
+	return Usage{Memory: u.Memory + other.Memory, Storage: u.Storage + other.Storage}
+}
+
+// ShardLoad is the backlog of one shard.
+type ShardLoad struct {
+	Usage Usage `json:"usage"`
+	// Queues holds the largest queues of a retry or DLQ shard, by name.
+	Queues map[string]Usage `json:"queues,omitempty"`
 }
 
 // Load is an instance's live messages and bytes over the ledgers it owns.
@@ -154,4 +176,8 @@ type Load struct {
 	Instance string `json:"instance"`
 	Messages int64  `json:"messages"`
 	Bytes    int64  `json:"bytes"`
+	// MemoryLimit is the instance's memory limit in bytes, or 0 if it is unknown.
+	MemoryLimit int64 `json:"memory_limit,omitempty"`
+	// Shards holds the shards that the instance owns, by name.
+	Shards map[string]ShardLoad `json:"shards,omitempty"`
 }

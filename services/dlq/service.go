@@ -32,7 +32,8 @@ type Options struct {
 	Ledgers int
 	// Replicas of the log; default 1.
 	Replicas int
-	// Bodies bounds the bodies kept in memory, in bytes; default 64 MiB.
+	// Bodies bounds the bodies kept in memory, in bytes; default 64 MiB,
+	// or 1/16 of the memory limit if that is less.
 	Bodies int64
 	// AcceptLoss opens damaged ledgers without what cannot be read. Default
 	// false: Start fails, naming the damage.

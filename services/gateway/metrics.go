@@ -237,4 +237,6 @@ var help = map[string]string{
 	"queue_bytes_ratio":    "How much of limits.queue_bytes the fullest queue uses; 0 without that limit.",
 	"total_messages_ratio": "How much of limits.total_messages the mesh uses; 0 without that limit.",
 	"total_bytes_ratio":    "How much of limits.total_bytes the mesh uses; 0 without that limit.",
+	"memory_quota_ratio":   "Fraction of the memory quota used by the fullest queue or topic. Publishes to it are refused at 1.",
+	"storage_quota_ratio":  "Fraction of the storage quota used by the fullest queue or topic. Publishes to it are refused at 1.",
 }

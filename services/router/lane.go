@@ -9,6 +9,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/closing"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/quota"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -93,6 +94,8 @@ type lane struct {
 	entries     atomic.Int64
 
 	stagedEntries, stagedBytes int64 // being committed
+
+	usage *quota.Shard
 }
 
 // event is what a lane is sent.
@@ -126,6 +129,7 @@ func (l *lane) Opened(led *ledger.Ledger) {
 	l.ledger, l.store = led, l.s.builtin.Open(led, l)
 	l.arrived = broker.RemoteKey | ledger.Key(led.Epoch()&(1<<(63-keyEpoch)-1))<<keyEpoch
 	l.placed = l.s.placed()
+	l.usage = l.s.quotas.Own(l.slot.name)
 	l.accounts.open(l)
 	l.attachRemotes()
 	l.resumeStays()
@@ -147,6 +151,7 @@ func (l *lane) Opened(led *ledger.Ledger) {
 	for _, q := range configured {
 		q.applyOptions()
 	}
+	l.publishGauges()
 }
 
 // replayed puts an entry of an earlier owner in its place. Only one whose due
@@ -296,6 +301,7 @@ func (l *lane) publishGauges() {
 	messages, bytes := l.ledger.Live()
 	l.entries.Store(messages + l.stagedEntries)
 	l.bytes.Store(bytes + l.stagedBytes)
+	l.usage.Set(l.ledger.Usage(l.wall).Add(ledger.UsageOf(l.stagedEntries, l.stagedBytes)))
 }
 
 // queueOf is the queue of an entry.

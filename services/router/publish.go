@@ -53,6 +53,8 @@ type publication struct {
 	stamp     protocol.PublishStamp // zero for a publish on a plain subject
 	rejection error                 // set if the ingress rejected it; the shard only records its position
 
+	durability string // of the weakest confirmed copy; empty if nothing was stored
+
 	// Of a job:
 	*jobHeaders
 	called  bool   // by protocol.FunctionEnqueue, to be answered with
@@ -349,7 +351,10 @@ func (l *lane) stage(p *publication) error {
 	if err := l.mustBeDefined(q); err != nil {
 		return err
 	}
-	if err := cmp.Or(q.grants(p), l.admits(q, p.size)); err != nil {
+	if err := cmp.Or(q.grants(p), l.admits(p, q)); err != nil {
+		if q.ledger == nil && q.jobs == nil && q.stays == nil && q.options == &noOptions && !l.isFar(q.name) {
+			l.Forget(q.name) // refused publishes to new queues must not use up memory
+		}
 		return err
 	}
 	l.prioritize(p, q)
@@ -382,6 +387,7 @@ func (l *lane) Stored(tag any, r broker.Receipt) {
 	if !ok {
 		return
 	}
+	p.recordDurability(l)
 	l.wrote(p.at, -1)
 	if p.route.topic != "" {
 		l.storedPart(p, r)
@@ -426,7 +432,7 @@ func (l *lane) acknowledge(p *publication, r broker.Receipt, listeners int) {
 		l.answerCall(p, uuid.UUID(r.ID))
 		return
 	}
-	l.answer = l.wordsOf(p).appendAck(l.answer[:0], r, listeners)
+	l.answer = l.wordsOf(p).appendAck(l.answer[:0], r, cmp.Or(p.durability, protocol.DurabilityNone), listeners)
 	if err := l.s.bulk.Publish(p.reply, l.answer); err != nil {
 		l.s.log.Debug("a publish could not be answered", "error", err)
 	}
@@ -434,7 +440,7 @@ func (l *lane) acknowledge(p *publication, r broker.Receipt, listeners int) {
 
 // appendAck appends a protocol.PublishAck. It is written by hand: there is one
 // for each message.
-func (w *words) appendAck(b []byte, r broker.Receipt, listeners int) []byte {
+func (w *words) appendAck(b []byte, r broker.Receipt, durability string, listeners int) []byte {
 	b = append(b, w.stream...)
 	b = strconv.AppendUint(b, r.Seq, 10)
 	if r.Duplicate {
@@ -443,6 +449,8 @@ func (w *words) appendAck(b []byte, r broker.Receipt, listeners int) []byte {
 	b = append(b, `,"message_id":"`...)
 	b = append(b, uuid.UUID(r.ID).String()...)
 	b = append(b, w.broker...)
+	b = append(b, durability...)
+	b = append(b, `","listeners":`...)
 	b = strconv.AppendInt(b, int64(listeners), 10)
 	return append(b, '}')
 }

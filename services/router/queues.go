@@ -147,6 +147,7 @@ func (s *Service) stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, 
 		sum.unattended += t.unattended
 		sum.stalled = max(sum.stalled, t.stalled)
 		sum.messages, sum.bytes = max(sum.messages, t.messages), max(sum.bytes, t.bytes)
+		sum.addBacklog(t.largest)
 	}
 	sum.counters.All[ledger.Superseded] += s.superseded.Load()
 	sum.counters.All[ledger.Refused] += s.refused.Load()
@@ -164,6 +165,7 @@ func (s *Service) stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, 
 	}
 	s.placed().gauges(&stats, &sum.far)
 	maps.Copy(stats.Gauges, s.fullness(sum.messages, sum.bytes))
+	stats.Gauges["memory_quota_ratio"], stats.Gauges["storage_quota_ratio"] = s.quotas.Ratios(sum.largest)
 	if s.space.watched.Load() {
 		stats.Gauges["disk_room_bytes"] = float64(s.space.left.Load())
 	}
@@ -194,6 +196,11 @@ type totals struct {
 	stalled    time.Duration
 	// Of the limits of one queue the fullest queue uses so much.
 	messages, bytes float64
+	largest         protocol.Usage // the largest backlog of a queue or topic
+}
+
+func (t *totals) addBacklog(u protocol.Usage) {
+	t.largest = protocol.Usage{Memory: max(t.largest.Memory, u.Memory), Storage: max(t.largest.Storage, u.Storage)}
 }
 
 // stalled is for how long the same message has been the next one, as far as
@@ -219,11 +226,19 @@ func (l *lane) total() totals {
 		}
 		t.messages = max(t.messages, ratio(at.Live, l.s.o.Limits.QueueMessages))
 		t.bytes = max(t.bytes, ratio(at.Bytes, l.s.o.Limits.QueueBytes))
+		t.addBacklog(ledger.UsageOf(at.Live, at.Bytes).Add(l.s.quotas.Reported(at.Name)))
 		q, ok := at.Slot.(*queue)
 		if !ok {
 			q = l.queues[at.Name]
 		}
 		t.add(l, q, at.Live)
+	}
+	for _, topic := range l.topics {
+		var held protocol.Usage
+		for _, q := range topic.queues {
+			held = held.Add(ledger.UsageOf(q.live())).Add(l.s.quotas.Reported(q.name))
+		}
+		t.addBacklog(held)
 	}
 	for name := range t.far.holds {
 		if l.ledger.Queue(name) == nil {

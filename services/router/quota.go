@@ -1,12 +1,14 @@
 package router
 
 import (
+	"cmp"
 	"encoding/json"
 	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
@@ -20,12 +22,38 @@ type Limits struct {
 	TotalBytes    int64
 }
 
-// admits refuses a publish past a limit with QUOTA_EXCEEDED.
-func (l *lane) admits(q *queue, size int64) error {
-	if err := l.queueAdmits(q, size); err != nil {
+// admits returns QUOTA_EXCEEDED if a publish to the given queues exceeds a quota.
+// A repeat of a stored publish is always admitted: it stores nothing, and a refusal
+// would wrongly report that the message was not stored.
+func (l *lane) admits(p *publication, to ...*queue) error {
+	err := l.checkQuotas(p, to)
+	if err == nil || p.dedup == "" {
 		return err
 	}
-	return l.meshAdmits(1, size)
+	repeat := broker.Publish{Queue: p.route.queue, Topic: p.route.topic, Dedup: p.dedup}
+	if remembers(l.remembering(repeat, l.store), repeat) {
+		return nil
+	}
+	return err
+}
+
+func (l *lane) checkQuotas(p *publication, to []*queue) error {
+	var held, cost protocol.Usage
+	var copies int64 // to be stored in the ledger
+	for _, q := range to {
+		if err := l.queueAdmits(q, p.size); err != nil {
+			return err
+		}
+		held = held.Add(l.s.quotas.Reported(q.name))
+		if q.storeOfPublish(p.due) == broker.Store(l.store) {
+			copies++
+			held, cost = held.Add(ledger.UsageOf(q.live())), ledger.UsageOf(copies, p.size)
+		}
+	}
+	if err := l.usage.Admit(cmp.Or(p.route.queue, p.route.topic), held, cost); err != nil {
+		return err
+	}
+	return l.meshAdmits(int64(len(to)), p.size)
 }
 
 func (l *lane) queueAdmits(q *queue, size int64) error {
@@ -112,12 +140,17 @@ type peer struct {
 // more: its ledgers have other owners by then.
 const peerSilence = 15 * time.Second
 
-// heard takes a Load.
-func (p *peers) heard(m *nats.Msg) {
+// receiveLoad records the load report of another instance.
+func (s *Service) receiveLoad(m *nats.Msg) {
 	var load protocol.Load
-	if json.Unmarshal(m.Data, &load) != nil {
+	if json.Unmarshal(m.Data, &load) != nil || load.Service == serviceName && load.Instance == s.o.Instance {
 		return
 	}
+	s.peers.record(load)
+	s.quotas.Report(load)
+}
+
+func (p *peers) record(load protocol.Load) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.loads == nil {
@@ -126,15 +159,15 @@ func (p *peers) heard(m *nats.Msg) {
 	p.loads[load.Service+"/"+load.Instance] = peer{load, time.Now()}
 }
 
-// sum adds up all but own.
-func (p *peers) sum(own string) (messages, bytes int64) {
+// sum returns the total load of the other instances.
+func (p *peers) sum() (messages, bytes int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for key, x := range p.loads {
 		switch {
 		case time.Since(x.at) > peerSilence:
 			delete(p.loads, key)
-		case key != own:
+		default:
 			messages += x.load.Messages
 			bytes += x.load.Bytes
 		}
@@ -157,13 +190,20 @@ func (s *Service) ownLoad() protocol.Load {
 // load is what the whole mesh holds, as far as it is known here.
 func (s *Service) load() (messages, bytes int64) {
 	own := s.ownLoad()
-	messages, bytes = s.peers.sum(serviceName + "/" + s.o.Instance)
+	messages, bytes = s.peers.sum()
 	return messages + own.Messages, bytes + own.Bytes
 }
 
 // tellLoad publishes ownLoad.
 func (s *Service) tellLoad() {
-	body, err := json.Marshal(s.ownLoad())
+	load := s.ownLoad()
+	load.MemoryLimit, load.Shards = s.o.MemoryLimit, map[string]protocol.ShardLoad{}
+	for _, at := range s.slots() {
+		if o := at.current.Load(); o != nil {
+			load.Shards[at.name] = protocol.ShardLoad{Usage: o.lane.usage.Usage()}
+		}
+	}
+	body, err := json.Marshal(load)
 	if err == nil {
 		err = s.bulk.Publish(protocol.SubjectLoad, body)
 	}

@@ -22,7 +22,7 @@ type frugal struct{}
 
 func (frugal) Name() string                      { return "frugal" }
 func (frugal) Capabilities() broker.Capabilities { return broker.Capabilities{Delay: broker.DelayNone} }
-func (frugal) Durability() string                { return protocol.DurabilityFsync }
+func (frugal) Durability(string) string          { return protocol.DurabilityFsync }
 func (frugal) Open(context.Context) error        { return nil }
 func (frugal) Close(context.Context) error       { return nil }
 func (frugal) Away() error                       { return nil }

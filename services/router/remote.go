@@ -37,13 +37,13 @@ type remote struct {
 // words are what publish answers say of a broker.
 type words struct {
 	stream string // up to the sequence
-	broker string // between the message id and the listeners
+	broker string // between the message id and the durability
 }
 
-func wordsFor(name, durability string) words {
+func wordsFor(name string) words {
 	return words{
 		stream: `{"stream":"WAYBILL_` + name + `","seq":`,
-		broker: `","broker":"` + name + `","durability":"` + durability + `","listeners":`,
+		broker: `","broker":"` + name + `","durability":"`,
 	}
 }
 
@@ -52,7 +52,7 @@ func (l *lane) attachRemotes() {
 	for _, b := range l.placed.brokers {
 		name := l.placed.nameOf(b.id)
 		if r := l.remoteOf(b.id); r != nil && r.remoteBroker == b {
-			r.words = wordsFor(name, b.Durability())
+			r.words = wordsFor(name)
 			continue
 		}
 		store, ok := b.Attach(l.ledger, l).(broker.RemoteStore)
@@ -62,7 +62,7 @@ func (l *lane) attachRemotes() {
 		}
 		b.lanes.Add(1)
 		l.remotes = append(l.remotes, &remote{
-			remoteBroker: b, store: store, words: wordsFor(name, b.Durability()), can: b.Capabilities(),
+			remoteBroker: b, store: store, words: wordsFor(name), can: b.Capabilities(),
 			looking: make(map[string]bool), resting: make(map[string]bool),
 		})
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/quota"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/tracing"
@@ -62,14 +63,17 @@ type Options struct {
 	Lanes int
 	// Replicas of the log; default 1.
 	Replicas int
-	// Durability is the word of publish answers; default fsync.
-	Durability string
-	// Limits bound what may be published; default none.
+	// ExternalSyncAlways declares that an external NATS syncs every write, which it does
+	// not report to clients. The sync mode that an embedded NATS reports takes precedence.
+	ExternalSyncAlways bool
+	// MemoryLimit is the limit in bytes from which the memory quota is derived. The
+	// default is quota.MemoryLimit.
+	MemoryLimit int64
+	// Limits are optional quotas in addition to those derived from memory and storage.
 	Limits Limits
-	// Space says what the disk that everything is stored on has left, and its
-	// size, in bytes. What is published may not use the last of it. Default: what
-	// NATS says, if it is `waybill nats`; any other keeps to bounds of its own.
-	Space func() (free, total int64, err error)
+	// Space measures the storage of a NATS server in this process. By default the
+	// router measures it over its connection.
+	Space func() (protocol.Space, error)
 	// Slack is by how much the log may outgrow twice what is live, in bytes;
 	// default ledger.DefaultSlack, or less on a small disk.
 	Slack int64
@@ -79,7 +83,8 @@ type Options struct {
 	InMemory bool
 	// MaxPayload of a message in bytes; default 1 MiB, less if NATS takes less.
 	MaxPayload int
-	// Bodies bounds the message bodies kept in memory, in bytes; default 64 MiB.
+	// Bodies bounds the message bodies kept in memory, in bytes; default 64 MiB,
+	// or 1/16 of the memory limit if that is less.
 	Bodies int64
 	// Drain is how long Stop waits for outcomes of deliveries in workers'
 	// hands; default 10 s, and never longer than its context.
@@ -117,6 +122,8 @@ type Service struct {
 	presence    *presence
 	peers       peers
 	space       space
+	quotas      *quota.Tracker
+	loads       *ledger.LoadReporter
 	next        next
 
 	draining   atomic.Bool
@@ -134,12 +141,9 @@ type Service struct {
 // New checks the options; nothing runs before Start.
 func New(o Options) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
-	if o.InMemory {
-		o.Durability = protocol.DurabilityMemory
-	}
-	o.Durability = cmp.Or(o.Durability, protocol.DurabilityFsync)
+	o.MemoryLimit = cmp.Or(o.MemoryLimit, quota.MemoryLimit())
 	o.MaxPayload = cmp.Or(o.MaxPayload, protocol.DefaultMaxPayload)
-	o.Bodies = cmp.Or(o.Bodies, 64<<20)
+	o.Bodies = cmp.Or(o.Bodies, quota.CacheSize(o.MemoryLimit))
 	o.Drain = cmp.Or(o.Drain, 10*time.Second)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
@@ -157,8 +161,9 @@ func New(o Options) (*Service, error) {
 	}
 	s.directory, s.definitions, s.presence = newDirectory(s), newDefinitions(s), newPresence(s)
 	s.settings.current = protocol.DefaultSettings()
-	s.builtin = builtin.New(o.Durability, s.nextOf)
-	s.words = wordsFor(s.builtin.Name(), s.builtin.Durability())
+	s.builtin = builtin.New(protocol.DurabilityMemory, s.nextOf) // until the storage is measured
+	s.quotas, s.loads = quota.NewTracker(o.MemoryLimit), ledger.NewLoadReporter()
+	s.words = wordsFor(s.builtin.Name())
 	s.brokers.soon = make(chan struct{}, 1)
 	if err := s.fixedPlacement(); err != nil {
 		return nil, err
@@ -253,6 +258,10 @@ func (s *Service) takeLanes(ctx context.Context) (err error) {
 	if err := mesh.EveryInstance(s.mesh, "ready", protocol.SubjectReady, s.ready); err != nil {
 		return err
 	}
+	// Opening a shard makes the other instances report their load.
+	if _, err := s.mesh.Raw("load", protocol.SubjectLoad, "", s.receiveLoad); err != nil {
+		return err
+	}
 	s.lifecycle.Add("lanes", s.closeLanes)
 	return s.keeper.Start(ctx)
 }
@@ -275,7 +284,6 @@ func (s *Service) listen(context.Context) error {
 		{"workers", protocol.SubjectWorkerChanged, s.directory.changed},
 		{"settings", protocol.SubjectSettingsChanged, s.settingsChanged},
 		{"config", protocol.SubjectConfigChanged, s.definitions.changed},
-		{"load", protocol.SubjectLoad, s.peers.heard},
 		{"suspects", subjectSuspect, suspectAnnouncements(s)},
 	} {
 		if _, err := s.mesh.Raw(sub.name, sub.subject, "", sub.handle); err != nil {
@@ -299,10 +307,10 @@ func (s *Service) watch(context.Context) error {
 	s.ending.Go(func() { s.definitions.run(ctx) })
 	s.ending.Go(func() { s.presence.run(ctx) })
 	s.ending.Go(func() { s.reconnected(ctx, status) })
-	s.ending.Go(func() { s.report(ctx) })
-	if s.lookAtSpace(ctx) {
-		s.ending.Go(func() { s.watchSpace(ctx) })
-	}
+	s.ending.Go(func() { s.loads.Run(ctx, s.bulk, s.log, s.tellLoad) })
+	storage := newStorageMonitor(s)
+	storage.poll(ctx)
+	s.ending.Go(func() { storage.run(ctx) })
 	s.ending.Go(func() { s.learnNext(ctx) })
 	s.ending.Go(func() { s.lookForOwners(ctx) })
 	s.ending.Go(func() { s.tendBrokers(ctx) })
@@ -320,20 +328,6 @@ func (s *Service) reconnected(ctx context.Context, status <-chan nats.Status) {
 			s.presence.restart()
 			s.directory.refreshSoon()
 			s.definitions.readSoon()
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
-// report tells the others this router's load.
-func (s *Service) report(ctx context.Context) {
-	t := time.NewTicker(protocol.LoadInterval)
-	defer t.Stop()
-	for {
-		select {
-		case <-t.C:
-			s.tellLoad()
 		case <-ctx.Done():
 			return
 		}

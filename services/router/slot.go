@@ -125,7 +125,7 @@ func (o *openLane) open(ctx context.Context) error {
 	}
 	o.running, err = ledger.Open[event](ctx, ledger.Options{
 		Conn: o.s.logs, Stream: ledger.StreamOf(serviceName), Name: o.at.name, Owner: o.s.o.Instance,
-		Bodies: o.s.bodies, AcceptLoss: o.s.o.AcceptLoss, Logger: o.s.log,
+		Bodies: o.s.bodies, Reporter: o.s.loads, Throttle: o.s.keeper.Throttle(), AcceptLoss: o.s.o.AcceptLoss, Logger: o.s.log,
 	}, o.lane)
 	opened()
 	if err != nil {

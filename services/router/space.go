@@ -1,12 +1,17 @@
 package router
 
 import (
+	"cmp"
 	"context"
+	"log/slog"
 	"sync/atomic"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/quota"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 )
 
 // space keeps publishes from using the last of the disk: without any nothing
@@ -19,10 +24,6 @@ type space struct {
 
 const (
 	spaceInterval = 200 * time.Millisecond
-	spaceAnswer   = time.Second
-	// The reserve is a quarter of a small disk, and of a large one as much as
-	// is surely enough until the log is next shortened.
-	reserveMost = 256 << 20
 	// recordBytes is about what a message takes in the log beside itself.
 	recordBytes = 256
 )
@@ -33,55 +34,79 @@ func (s *space) admits(size int64) error {
 	if !s.watched.Load() || s.left.Add(-size-recordBytes) > 0 {
 		return nil
 	}
-	return protocol.Errorf(protocol.CodeQuotaExceeded, "the disk is full: it has %d MiB left, which are kept for working off what is stored: make room on it, or start workers for what waits", s.free.Load()>>20)
+	return protocol.Errorf(protocol.CodeQuotaExceeded, "storage is full: the remaining %d MiB are reserved for draining the backlog; the message was not stored (start workers, or give NATS more storage)", s.free.Load()>>20)
 }
 
-// watchSpace looks at the disk from time to time.
-func (s *Service) watchSpace(ctx context.Context) {
-	t := time.NewTicker(spaceInterval)
-	defer t.Stop()
-	for known := true; known; known = s.lookAtSpace(ctx) {
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			return
-		}
+// storageMonitor polls the storage under the ledgers. It keeps the storage reserve,
+// the storage quota and the durability of builtin receipts up to date.
+type storageMonitor struct {
+	measure func(context.Context) (protocol.Space, error)
+	stream  func() ledger.StreamStorage
+	space   *space
+	quotas  *quota.Tracker
+	builtin *builtin.Broker
+	log     *slog.Logger
+	// externalSync is the sync mode that the operator has declared for an external NATS.
+	externalSync string
+	memoryLimit  int64
+
+	sync    string // as reported by an embedded NATS
+	failing bool
+}
+
+func newStorageMonitor(s *Service) *storageMonitor {
+	m := &storageMonitor{
+		measure: (&ledger.SpaceProbe{Conn: s.bulk, Logger: s.log}).Measure, stream: s.keeper.Storage,
+		space: &s.space, quotas: s.quotas, builtin: s.builtin, log: s.log, memoryLimit: s.o.MemoryLimit,
+	}
+	if s.o.Space != nil {
+		m.measure = func(context.Context) (protocol.Space, error) { return s.o.Space() }
+	}
+	if s.o.ExternalSyncAlways {
+		m.externalSync = protocol.DurabilityFsync
+	}
+	return m
+}
+
+func (m *storageMonitor) run(ctx context.Context) {
+	for mesh.Pause(ctx, m.interval()) {
+		m.poll(ctx)
 	}
 }
 
-// lookAtSpace says whether there is any sense in looking again.
-func (s *Service) lookAtSpace(ctx context.Context) bool {
-	look := s.o.Space
-	if look == nil {
-		look = func() (free, total int64, err error) { return s.spaceOfNATS(ctx) }
+// interval is longer for an external NATS with ample space, where polls use the JetStream API.
+func (m *storageMonitor) interval() time.Duration {
+	const ample = 4 << 30
+	if m.sync == "" && m.space.left.Load() > ample {
+		return time.Second
 	}
-	free, total, err := look()
-	switch {
-	case err == nil:
-		s.spaceIs(free, total)
-		return true
-	case protocol.CodeOf(err) == protocol.CodeUnavailable || protocol.CodeOf(err) == protocol.CodeTimeout:
-		return s.space.watched.Load() // a NATS that never told keeps to bounds of its own
-	default:
-		s.log.Warn("the disk does not say how much space it has, and is used to the last of it", "error", err)
-		s.space.watched.Store(false)
-		return false
-	}
+	return spaceInterval
 }
 
-// spaceOfNATS asks a NATS in a process of its own.
-func (s *Service) spaceOfNATS(ctx context.Context) (free, total int64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, spaceAnswer)
-	defer cancel()
-	return mesh.Space(ctx, s.bulk)
+func (m *storageMonitor) poll(ctx context.Context) {
+	measured, err := m.measure(ctx)
+	if err == nil {
+		m.apply(measured)
+	} else if !m.failing && ctx.Err() == nil {
+		m.log.Warn("failed to measure NATS storage; the storage quota is not updated", "error", err)
+	}
+	m.failing = err != nil
+	m.builtin.SetDurability(streamDurability(m.stream(), cmp.Or(m.sync, m.externalSync)))
 }
 
-func (s *Service) spaceIs(free, total int64) {
-	was := !s.space.watched.Load() || s.space.left.Load() > 0
-	s.space.free.Store(free)
-	s.space.left.Store(free - min(reserveMost, total/4))
-	s.space.watched.Store(true)
-	if is := s.space.left.Load() > 0; was && !is {
-		s.log.Warn("the disk is full: publishes are refused until there is room", "free", free, "total", total)
+func (m *storageMonitor) apply(measured protocol.Space) {
+	if measured.Sync != m.sync && measured.Sync == protocol.DurabilityInterval && m.externalSync != "" {
+		m.log.Warn("ignoring --durability fsync: NATS reports that it syncs at an interval")
+	}
+	m.sync = measured.Sync
+	capacity, headroom := ledger.Capacity(measured), ledger.Headroom(measured)
+	if m.stream().Memory {
+		capacity = quota.MemoryStoreSize(m.memoryLimit)
+	}
+	m.quotas.SetStorage(capacity)
+	m.space.free.Store(measured.Free)
+	hadHeadroom := m.space.left.Swap(headroom) > 0
+	if first := !m.space.watched.Swap(true); headroom <= 0 && (first || hadHeadroom) {
+		m.log.Warn("storage is full; publishes are refused", "free", measured.Free, "total", measured.Total)
 	}
 }

@@ -71,11 +71,11 @@ func (l *lane) stageTopic(p *publication) error {
 		return nil
 	}
 	for _, q := range p.to {
-		if err := cmp.Or(q.grants(p), l.queueAdmits(q, p.size)); err != nil {
+		if err := q.grants(p); err != nil {
 			return err
 		}
 	}
-	if err := l.meshAdmits(int64(len(p.to)), p.size); err != nil {
+	if err := l.admits(p, p.to...); err != nil {
 		return err
 	}
 	l.prioritize(p, p.to...)

@@ -46,6 +46,8 @@ func parts(t *testing.T, server *live.Artemis) {
 		all.noErrors()
 	})
 	for name, test := range map[string]func(*place){
+		"Durability": (*place).durability,
+
 		"Stages": (*place).stages, "PlainClient": (*place).plainClient, "Strangers": (*place).strangers, "StrangersHeaders": (*place).strangersHeaders, "Topic": (*place).topic,
 		"MissingDeadLetters": (*place).missingDeadLetters, "ManyDeadLetters": (*place).manyDeadLetters, "FreshFlow": (*place).freshFlow,
 	} {

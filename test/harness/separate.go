@@ -49,16 +49,30 @@ func StartSeparateOn(t testing.TB, data string, copies map[string]int) *Separate
 	t.Helper()
 	m := newSeparate(t, data)
 	m.startNATS("127.0.0.1:0")
+	m.startServices(copies)
+	t.Cleanup(m.show)
+	return m
+}
+
+// StartExternal is StartSeparate on a NATS server that the test runs itself.
+func StartExternal(t testing.TB, url string, copies map[string]int) *Separate {
+	t.Helper()
+	m := newSeparate(t, "")
+	m.URL = url
+	m.startServices(copies)
+	return m
+}
+
+func (m *Separate) startServices(copies map[string]int) {
+	m.t.Helper()
 	m.connect()
 	for _, service := range Services {
 		for i := range max(copies[service], 1) {
 			m.Add(service, fmt.Sprintf("%s-%d", service, i+1))
 		}
 	}
-	t.Cleanup(m.show)
 	m.HTTP = m.instances["gateway-1"].web()
 	m.AwaitReady()
-	return m
 }
 
 func newSeparate(t testing.TB, data string) *Separate {

@@ -44,6 +44,9 @@ func TestOnTheBroker(t *testing.T) {
 func (p *place) stages() {
 	const topic = "queue:stages:tasks"
 	r := p.publish(client.Queue("stages", "tasks"), "x", client.Header("x-tenant", "acme"), client.InGroup("g"))
+	if r.Durability != protocol.DurabilityInterval {
+		p.Errorf("got durability %q from a single bookie, want interval", r.Durability)
+	}
 	if r.Broker != "pulsar" || p.backlog(topic, "waybill") != 1 {
 		p.Errorf("the receipt names the broker %q, the topic has %d", r.Broker, p.backlog(topic, "waybill"))
 	}

@@ -38,9 +38,6 @@ func (c *natsCmd) Run(a *app) error {
 	if err != nil {
 		return started(a, "nats", err)
 	}
-	if err := s.TellSpace(); err != nil {
-		return errors.Join(err, stopNATS(s))
-	}
 	a.sayf("NATS is up: %s, data in %s", s.URL(), c.Data)
 	a.sayf("%s; now start the services: waybill-registry, waybill-retry, waybill-dlq, waybill-router and waybill-gateway, each with --nats %s", sync, s.URL())
 	if err := s.Watch(a.ctx.Done()); err != nil {

@@ -28,11 +28,13 @@ func (c *pubTopicCmd) report(a *app, r *client.Receipt) {
 	switch {
 	case r.Duplicate:
 		a.sayf("%s was published to %s before; nothing was stored", r.MessageID, scope.TopicPrefix+topic)
-	case r.Listeners == 0 && r.Durability == protocol.DurabilityNone:
-		a.sayf("nobody in the mesh subscribes to %s; it went to who is on the broker %s now, and is stored nowhere", scope.TopicPrefix+topic, r.Broker)
+	case r.Listeners == 0 && r.Broker != protocol.BrokerBuiltin:
+		a.sayf("%s has no subscribers in the mesh; nothing was stored on broker %s", scope.TopicPrefix+topic, r.Broker)
 	case r.Listeners == 0:
 		a.sayf("nobody subscribes to %s; nothing was stored", scope.TopicPrefix+topic)
 		a.hintf("somebody does with %s, or %s", command(a.flags.NATS, "observe "+topic+" --id ID"), command(a.flags.NATS, "listen "+topic))
+	case r.Durability == protocol.DurabilityNone:
+		a.sayf("%s published to %s for %s (none: not stored)", r.MessageID, scope.TopicPrefix+topic, plural(int64(r.Listeners), "subscriber", "subscribers"))
 	default:
 		a.sayf("%s published to %s for %s (%s)", r.MessageID, scope.TopicPrefix+topic, plural(int64(r.Listeners), "subscriber", "subscribers"), r.Durability)
 		if due := c.due(); !due.IsZero() {

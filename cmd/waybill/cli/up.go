@@ -38,6 +38,7 @@ func (c *upCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
+	defer daemon.SpareMemory()()
 	m, err := up.Start(a.ctx, o)
 	if err != nil {
 		return started(a, "up", err)
@@ -45,7 +46,6 @@ func (c *upCmd) Run(a *app) error {
 	if err := a.show(placeOf(a, m), func() { announce(a, m) }); err != nil {
 		return errors.Join(err, m.Stop(context.Background()))
 	}
-	defer daemon.SpareMemory()()
 	select {
 	case <-a.ctx.Done():
 		a.hintf("stopping; a second signal ends it at once")

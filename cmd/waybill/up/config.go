@@ -21,7 +21,7 @@ import (
 //	sync: always                # or the time between two fsyncs, such as 2m
 //	drain_timeout: 10s          # how long a shutdown may take
 //	max_payload: 1048576        # bytes of a message
-//	limits:                     # 0, the default, is none
+//	limits:                     # with 0, the default, only the memory and storage quotas apply
 //	  queue_messages: 0         # in one queue
 //	  queue_bytes: 0
 //	  total_messages: 0         # in the mesh: ready, waiting and dead
@@ -42,7 +42,7 @@ func ReadConfig(path string, o *Options) (warnings []string, err error) {
 // Keys are those of the process itself; what is read goes to o.
 func Keys(o *Options) []config.Key {
 	limit := func(name, doc string, target *int64) config.Key {
-		return config.Key{Name: name, Kind: config.Number, Default: int64(0), Most: math.MaxInt64, Doc: doc + "; 0 is no limit.", Take: into(target)}
+		return config.Key{Name: name, Kind: config.Number, Default: int64(0), Most: math.MaxInt64, Doc: doc + "; with 0 only the memory and storage quotas apply.", Take: into(target)}
 	}
 	return []config.Key{
 		{Name: "data", Default: DefaultData, Check: config.NotEmpty, Doc: "Directory that holds everything.", Take: into(&o.Data)},

@@ -1,14 +1,17 @@
 package up
 
-import "github.com/waybill-mq/waybill/internal/ledger"
+import (
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/quota"
+)
 
-// slack is by how much each log may outgrow twice what is live.
+// slack returns the compaction slack of in-memory streams. For streams on disk it
+// returns 0, which makes each service derive the slack from the disk.
 func (m *Mesh) slack() int64 {
-	_, total, err := m.nats.Space()
-	if err != nil {
-		return ledger.DefaultSlack
+	if !m.inMemory {
+		return 0
 	}
-	return ledger.SlackOn(total)
+	return ledger.SlackOn(quota.MemoryStoreSize(quota.MemoryLimit()))
 }
 
 // watchStore ends the mesh when NATS has given up its store.

@@ -34,6 +34,8 @@ type Mesh struct {
 	inMemory bool
 	alone    bool // there is only what has the configuration
 	stop     mesh.Lifecycle
+	// hasRemote reports whether the configuration has a broker other than builtin.
+	hasRemote bool
 
 	watching sync.WaitGroup
 	stopping chan struct{}
@@ -126,6 +128,7 @@ func (m *Mesh) configure(ctx context.Context) error {
 	return m.ask(ctx, func(nc *nats.Conn) error {
 		stored, err := mesh.Request[protocol.StoredConfig](ctx, nc, protocol.SubjectConfig, protocol.ConfigRequest{})
 		m.inMemory = config.BuiltinOf(stored.Config.Adapter).InMemory()
+		m.hasRemote = stored.Config.Adapter.Name != protocol.BrokerBuiltin || len(stored.Config.Brokers) > 0
 		return err
 	})
 }
@@ -239,7 +242,7 @@ func (m *Mesh) dlq() (service, error) {
 func (m *Mesh) router() (service, error) {
 	return router.New(router.Options{
 		Mesh: m.both(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
-		Durability: m.o.Sync.durability(), Limits: m.o.Limits, MaxPayload: m.o.MaxPayload,
+		Limits: m.o.Limits, MaxPayload: m.o.MaxPayload,
 		Configured: true, Space: m.nats.Space, Slack: m.slack(), InMemory: m.inMemory,
 		// What is left of the time is for committing and for the others.
 		Drain: m.o.Drain * 3 / 4,
@@ -308,10 +311,14 @@ func (m *Mesh) Data() string { return m.o.Data }
 
 // Durability says for people what holds when a publish is answered.
 func (m *Mesh) Durability() string {
+	text := m.o.Sync.String()
 	if m.inMemory {
-		return "publishes are in memory alone: what is not handled when this process ends is lost"
+		text = "publishes are in memory alone: what is not handled when this process ends is lost"
 	}
-	return m.o.Sync.String()
+	if m.hasRemote {
+		return "durability depends on the queue's broker and is reported in each receipt; on builtin, " + text
+	}
+	return text
 }
 
 // Listen is the address NATS listens on, as Options.Listen takes it.

@@ -35,7 +35,7 @@ type Options struct {
 	WebhookSecrets string
 	// Sync says when what is answered is on the disk.
 	Sync Sync
-	// Limits bound what may be published; default none.
+	// Limits are optional quotas in addition to those derived from memory and storage.
 	Limits router.Limits
 	// MaxPayload of a message in bytes; default protocol.DefaultMaxPayload.
 	MaxPayload int
@@ -95,14 +95,6 @@ func ParseSync(s string) (Sync, error) {
 func (s *Sync) UnmarshalText(text []byte) (err error) {
 	*s, err = ParseSync(string(text))
 	return err
-}
-
-// durability is the word of publish answers.
-func (s Sync) durability() string {
-	if s == 0 {
-		return protocol.DurabilityFsync
-	}
-	return protocol.DurabilityInterval
 }
 
 // String says it for people.

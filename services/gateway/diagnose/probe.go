@@ -111,7 +111,7 @@ func (p *probe) try(ctx context.Context, c *client.Client) error {
 		p.consumed = at.Sub(began)
 		return nil
 	case <-ctx.Done():
-		return protocol.Errorf(protocol.CodeTimeout, "the message was stored (%s, %s), and in %v no consumer had it", receipt.Broker, cmp.Or(receipt.Durability, protocol.DurabilityNone), probeTime)
+		return protocol.Errorf(protocol.CodeTimeout, "the message was accepted (%s, %s), and in %v no consumer had it", receipt.Broker, cmp.Or(receipt.Durability, protocol.DurabilityNone), probeTime)
 	}
 }
 

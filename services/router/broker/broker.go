@@ -45,8 +45,9 @@ type Broker interface {
 	// Name is how configuration and publish answers call it.
 	Name() string
 	Capabilities() Capabilities
-	// Durability is the word of a publish answer (protocol.DurabilityFsync, …).
-	Durability() string
+	// Durability returns the protocol.Durability value of a publish to queue that the
+	// broker has just confirmed. It does not block and is safe for concurrent use.
+	Durability(queue string) string
 	// Attach makes the broker's side of a lane, from the lane's goroutine. l
 	// is the ledger the lane stands on.
 	Attach(l *ledger.Ledger, lane Lane) Store

@@ -14,7 +14,7 @@ type able broker.Capabilities
 
 func (able) Name() string                                    { return "able" }
 func (a able) Capabilities() broker.Capabilities             { return broker.Capabilities(a) }
-func (able) Durability() string                              { return "" }
+func (able) Durability(string) string                        { return "" }
 func (able) Attach(*ledger.Ledger, broker.Lane) broker.Store { return nil }
 
 // What a broker cannot do is refused by name, with what to do; each wish is

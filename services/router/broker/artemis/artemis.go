@@ -42,6 +42,8 @@ type Broker struct {
 
 	node string // its own name for itself
 
+	durability atomic.Pointer[string]
+
 	// What the acceptor takes off the beginning of a destination.
 	queuePrefix, topicPrefix string
 
@@ -78,9 +80,33 @@ func New(o Options) (broker.Remote, error) {
 	return b, nil
 }
 
-// Durability says what held when a publish was answered: the broker had
-// confirmed it, which it does once it is on disk.
-func (b *Broker) Durability() string { return protocol.DurabilityFsync }
+// Durability returns fsync, interval or memory, according to the broker's journal settings.
+func (b *Broker) Durability(string) string {
+	if durability := b.durability.Load(); durability != nil {
+		return *durability
+	}
+	return protocol.DurabilityMemory
+}
+
+// readDurability reads the journal settings. They change only when the broker
+// restarts, so it is called for each new management connection.
+func (b *Broker) readDurability(ctx context.Context, conn *connection) error {
+	answers, err := b.demand(ctx, conn,
+		request{resource: onBroker, attribute: "persistenceEnabled"},
+		request{resource: onBroker, attribute: "journalSyncNonTransactional"})
+	if err != nil {
+		return err
+	}
+	durability := protocol.DurabilityFsync
+	switch {
+	case string(answers[0].value) != "true":
+		durability = protocol.DurabilityMemory
+	case string(answers[1].value) != "true":
+		durability = protocol.DurabilityInterval
+	}
+	b.durability.Store(&durability)
+	return nil
+}
 
 // Capabilities of Artemis.
 func (b *Broker) Capabilities() broker.Capabilities {

@@ -83,9 +83,9 @@ func (d *desk) open(ctx context.Context, conn *connection) error {
 		return err
 	}
 	d.mu.Lock()
-	defer d.mu.Unlock()
 	d.reply = reply
-	return nil
+	d.mu.Unlock()
+	return d.link.b.readDurability(ctx, conn)
 }
 
 // operation is the frame of a request whose answer nobody waits for.

@@ -87,6 +87,7 @@ func (s *suite) topicNobody() {
 	ack := s.publishTopic(topic, []byte("x"))
 	equal(s, "listeners", ack.Listeners, 0)
 	equal(s, "stream", ack.Stream, "WAYBILL_"+s.Broker)
+	equal(s, "durability", ack.Durability, protocol.DurabilityNone)
 	w := s.worker(observe(topic, "late"))
 	s.stays("nothing delivered", func() bool { return len(w.deliveries) == 0 })
 	equal(s, "listeners", s.publishTopic(topic, []byte("y")).Listeners, 1)

@@ -3,6 +3,8 @@
 package builtin
 
 import (
+	"sync/atomic"
+
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -20,7 +22,7 @@ var Capabilities = broker.Capabilities{
 
 // Broker keeps queues in ledgers.
 type Broker struct {
-	durability string
+	durability atomic.Pointer[string]
 	next       Next
 }
 
@@ -30,14 +32,19 @@ type Next func(lane string) (retry, dlq string)
 
 // New makes the broker; durability is the word of its publish answers.
 func New(durability string, next Next) *Broker {
-	return &Broker{durability: durability, next: next}
+	b := &Broker{next: next}
+	b.SetDurability(durability)
+	return b
 }
 
 // Name is builtin.
 func (b *Broker) Name() string { return Name }
 
 // Durability says what held when a publish was answered.
-func (b *Broker) Durability() string { return b.durability }
+func (b *Broker) Durability(string) string { return *b.durability.Load() }
+
+// SetDurability changes the value that Durability returns.
+func (b *Broker) SetDurability(durability string) { b.durability.Store(&durability) }
 
 // Capabilities are the ledger's.
 func (b *Broker) Capabilities() broker.Capabilities { return Capabilities }

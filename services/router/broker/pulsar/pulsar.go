@@ -60,6 +60,7 @@ type Broker struct {
 
 	epoch      atomic.Uint64 // counts disconnected producers; deleting a topic disconnects its producer
 	thrownAway atomic.Int64  // by the client
+	replicated atomic.Bool   // the namespace's ack quorum is above 1
 
 	ctx     context.Context //nolint:containedctx // the broker's life
 	cancel  context.CancelFunc
@@ -103,9 +104,14 @@ func New(o Options) (broker.Remote, error) {
 	return b, nil
 }
 
-// Durability says what held when a publish was answered: the broker had
-// confirmed it, which it does once its bookies have it on disk.
-func (b *Broker) Durability() string { return protocol.DurabilityFsync }
+// Durability returns replicated if several bookies acknowledge each write, and interval
+// otherwise. Pulsar does not report whether its bookies sync their journals.
+func (b *Broker) Durability(string) string {
+	if b.replicated.Load() {
+		return protocol.DurabilityReplicated
+	}
+	return protocol.DurabilityInterval
+}
 
 // Capabilities of Pulsar.
 func (b *Broker) Capabilities() broker.Capabilities {

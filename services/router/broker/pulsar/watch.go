@@ -107,6 +107,20 @@ type policies struct {
 		Mode   string `json:"inactiveTopicDeleteMode"`
 		Delete bool   `json:"deleteWhileInactive"`
 	} `json:"inactive_topic_policies"`
+	//nolint:tagliatelle // Pulsar's own names
+	Persistence struct {
+		AckQuorum int `json:"bookkeeperAckQuorum"`
+	} `json:"persistence"`
+}
+
+// isReplicated reports whether several bookies acknowledge each write. The namespace's
+// policy overrides the broker's defaults.
+func (p *policies) isReplicated(defaults map[string]string) bool {
+	if p.Persistence.AckQuorum > 0 {
+		return p.Persistence.AckQuorum > 1
+	}
+	quorum, err := strconv.Atoi(defaults["managedLedgerDefaultAckQuorum"])
+	return err == nil && quorum > 1
 }
 
 // caughtUp has the broker remove topics that nothing waits in, with their subscriptions.
@@ -120,6 +134,7 @@ func (b *Broker) wrong(ctx context.Context) (all []string, err error) {
 		return nil, err
 	}
 	set := b.admin.runtime(ctx)
+	b.replicated.Store(p.isReplicated(set))
 	isSet := func(said *int, name string) bool {
 		if said != nil {
 			return *said > 0

@@ -229,6 +229,7 @@ func (b *Broker) accept(ctx context.Context, n names, args amqp.Table, c *Confli
 	if err != nil {
 		return err
 	}
+	b.recordType(n, c.Queue, m.args[argumentType])
 	argument, value := b.loses(n, m)
 	if argument == "" {
 		return nil

@@ -45,6 +45,7 @@ type Broker struct {
 	declaring  remote.Turns // serializes declaring, counting and deleting a queue
 	conflicts  conflicts
 	away       *remote.Away
+	classic    sync.Map // set of the ledger names of classic queues
 
 	cluster   string // what it calls itself
 	ranks     bool   // quorum queues of this version have messages of high priority pass others
@@ -95,9 +96,26 @@ func New(o Options) (broker.Remote, error) {
 	return b, nil
 }
 
-// Durability says what held when a publish was answered: the broker had
-// confirmed it, which it does once it is on disk.
-func (b *Broker) Durability() string { return protocol.DurabilityFsync }
+// Durability returns fsync for a quorum queue and interval for a classic queue, whose
+// messages RabbitMQ may confirm before it syncs them.
+func (b *Broker) Durability(queue string) string {
+	if _, classic := b.classic.Load(queue); classic {
+		return protocol.DurabilityInterval
+	}
+	return protocol.DurabilityFsync
+}
+
+// recordType records the type of the broker queue called name, unless it is one of
+// n's auxiliary queues.
+func (b *Broker) recordType(n names, name string, queueType any) {
+	switch {
+	case name != n.queue:
+	case queueType == typeQuorum:
+		b.classic.Delete(n.ledger)
+	default:
+		b.classic.Store(n.ledger, struct{}{})
+	}
+}
 
 // CheckName implements broker.Naming.
 func (b *Broker) CheckName(queue string) error {

@@ -69,7 +69,13 @@ func (s *spot) Unbind(ctx context.Context, topic string) error {
 }
 
 // Remove implements remote.Spot.
-func (s *spot) Remove(ctx context.Context) error { return s.b.remove(ctx, s.queue, s.dead) }
+func (s *spot) Remove(ctx context.Context) error {
+	err := s.b.remove(ctx, s.queue, s.dead)
+	if err == nil {
+		s.b.classic.Delete(s.ledger)
+	}
+	return err
+}
 
 // Delay implements remote.Holding.
 func (s *spot) Delay(meta *broker.Meta, now time.Time) int64 { return delay(meta, now) }

@@ -78,6 +78,9 @@ func (b *Broker) declare(ctx context.Context, n names, d remote.Made) error {
 // have makes a queue, or uses the one that is there.
 func (b *Broker) have(ctx context.Context, n names, name string, args amqp.Table) error {
 	err := b.declareQueue(ctx, name, args)
+	if err == nil {
+		b.recordType(n, name, args[argumentType])
+	}
 	c, differs := errors.AsType[*ConflictError](err)
 	if !differs {
 		return err

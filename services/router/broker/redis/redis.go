@@ -88,7 +88,7 @@ func scheme(at *client.Options) string {
 }
 
 // Durability says what held when a publish was answered: Redis keeps nothing.
-func (b *Broker) Durability() string { return protocol.DurabilityNone }
+func (b *Broker) Durability(string) string { return protocol.DurabilityNone }
 
 // Capabilities of Redis.
 func (b *Broker) Capabilities() broker.Capabilities { return Capabilities }

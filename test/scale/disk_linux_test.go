@@ -3,8 +3,12 @@
 package scale_test
 
 import (
+	"bufio"
 	"errors"
+	"fmt"
+	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -17,29 +21,49 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// disk is a file system of its own, in memory. Making it takes the rights of
-// root.
-func disk(t *testing.T, size string) (dir string) {
-	t.Helper()
-	dir = filepath.Join(t.TempDir(), "disk")
-	if err := os.Mkdir(dir, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size="+size); err != nil {
-		t.Fatalf("a small disk cannot be mounted on %s: %v: this test needs the rights of root", dir, err)
-	}
-	t.Cleanup(func() {
-		if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil {
-			t.Errorf("unmounting %s: %v", dir, err)
-		}
-	})
-	return dir
+// disk is a small tmpfs. A shell in its own user and mount namespaces holds the
+// mount, which needs no privileges. Other processes reach it through /proc.
+type disk struct {
+	t      *testing.T
+	dir    string
+	input  io.Writer
+	output *bufio.Reader
 }
 
-func enlarge(t *testing.T, dir, size string) {
+func newDisk(t *testing.T, size string) *disk {
 	t.Helper()
-	if err := syscall.Mount("tmpfs", dir, "tmpfs", syscall.MS_REMOUNT, "size="+size); err != nil {
-		t.Fatal(err)
+	const script = `exec 2>&1; while read -r options; do mount --options-source disable -t tmpfs -o "$options" tmpfs "$1" && echo ok; done`
+	mountpoint := t.TempDir()
+	cmd := exec.Command("sh", "-c", script, "sh", mountpoint)
+	cmd.SysProcAttr = &syscall.SysProcAttr{
+		Cloneflags:  syscall.CLONE_NEWUSER | syscall.CLONE_NEWNS,
+		UidMappings: []syscall.SysProcIDMap{{HostID: os.Getuid(), Size: 1}},
+		GidMappings: []syscall.SysProcIDMap{{HostID: os.Getgid(), Size: 1}},
+	}
+	input, errIn := cmd.StdinPipe()
+	output, errOut := cmd.StdoutPipe()
+	if err := errors.Join(errIn, errOut, cmd.Start()); err != nil {
+		t.Fatalf("creating a user namespace: %v (enable unprivileged user namespaces)", err)
+	}
+	t.Cleanup(func() {
+		if err := errors.Join(input.Close(), cmd.Wait()); err != nil {
+			t.Errorf("unmounting the disk: %v", err)
+		}
+	})
+	d := &disk{t: t, dir: fmt.Sprintf("/proc/%d/root%s", cmd.Process.Pid, mountpoint), input: input, output: bufio.NewReader(output)}
+	d.mount("size=" + size)
+	return d
+}
+
+func (d *disk) resize(size string) { d.mount("remount,size=" + size) }
+
+func (d *disk) mount(options string) {
+	d.t.Helper()
+	if _, err := fmt.Fprintln(d.input, options); err != nil {
+		d.t.Fatal(err)
+	}
+	if reply, err := d.output.ReadString('\n'); reply != "ok\n" {
+		d.t.Fatalf("mounting tmpfs with %s: %q, %v (enable unprivileged user namespaces)", options, reply, err)
 	}
 }
 
@@ -148,8 +172,8 @@ func (f *filling) handled(m *harness.Mesh) {
 // is done, and when the disk grows; all that was answered is handled.
 func TestDiskIsFilled(t *testing.T) {
 	alone(t)
-	dir := disk(t, "64m")
-	m := harness.StartOn(t, filepath.Join(dir, "data"))
+	d := newDisk(t, "64m")
+	m := harness.StartOn(t, filepath.Join(d.dir, "data"))
 	f := startFilling(t, m)
 	for round := range 3 {
 		for _, err := range f.fill() {
@@ -160,7 +184,7 @@ func TestDiskIsFilled(t *testing.T) {
 		if round < 2 {
 			f.handled(m)
 		} else {
-			enlarge(t, dir, "256m")
+			d.resize("256m")
 		}
 		f.taken()
 	}
@@ -172,8 +196,8 @@ func TestDiskIsFilled(t *testing.T) {
 // fill the disk together.
 func TestDiskOfANATSOfItsOwnIsFilled(t *testing.T) {
 	alone(t)
-	dir := disk(t, "64m")
-	m := harness.StartSeparateOn(t, filepath.Join(dir, "data"), map[string]int{"router": 2})
+	d := newDisk(t, "64m")
+	m := harness.StartSeparateOn(t, filepath.Join(d.dir, "data"), map[string]int{"router": 2})
 	f := startFilling(t, m.Mesh)
 	for _, err := range f.fill() {
 		if protocol.CodeOf(err) != protocol.CodeQuotaExceeded {
@@ -189,8 +213,8 @@ func TestDiskOfANATSOfItsOwnIsFilled(t *testing.T) {
 // and goes on, or it ends and says why; with room it has all that was answered.
 func TestDiskIsFilledByOthers(t *testing.T) {
 	alone(t)
-	dir := disk(t, "64m")
-	m := harness.StartOn(t, filepath.Join(dir, "data"))
+	d := newDisk(t, "64m")
+	m := harness.StartOn(t, filepath.Join(d.dir, "data"))
 	f := startFilling(t, m)
 	for range 256 {
 		f.publish()
@@ -198,7 +222,7 @@ func TestDiskIsFilledByOthers(t *testing.T) {
 	if refusals := f.flush(); len(refusals) > 0 {
 		t.Fatal(refusals)
 	}
-	hog(t, filepath.Join(dir, "hog"))
+	hog(t, filepath.Join(d.dir, "hog"))
 	for _, err := range f.fill() {
 		switch protocol.CodeOf(err) {
 		case protocol.CodeQuotaExceeded, protocol.CodeUnavailable, protocol.CodeTimeout:
@@ -211,7 +235,7 @@ func TestDiskIsFilledByOthers(t *testing.T) {
 	if code := m.Exit(harness.Guard); code != 1 || !strings.Contains(m.Process().Output(), "NATS could not write to its store") {
 		t.Errorf("the mesh ends with %d", code)
 	}
-	enlarge(t, dir, "256m")
+	d.resize("256m")
 	m.Restart()
 	f.taken()
 	f.handled(m)

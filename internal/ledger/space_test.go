@@ -1,0 +1,78 @@
+package ledger_test
+
+import (
+	"log/slog"
+	"reflect"
+	"testing"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
+)
+
+const storeLimit = 30 << 20
+
+func limitStore(o *server.Options) { o.JetStreamMaxStore = storeLimit }
+
+func TestSpaceProbe_DetectsServerLimit(t *testing.T) {
+	t.Parallel()
+	nc := connect(t, runServer(t, t.TempDir(), limitStore).ClientURL())
+	makeStream(t, nc)
+	checkMeasuredLimit(t, nc)
+}
+
+func TestSpaceProbe_DetectsAccountLimit(t *testing.T) {
+	t.Parallel()
+	s := runServer(t, t.TempDir())
+	err := s.GlobalAccount().UpdateJetStreamLimits(map[string]server.JetStreamAccountLimits{"": {MaxStore: storeLimit, MaxMemory: -1}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	nc := connect(t, s.ClientURL())
+	makeStream(t, nc)
+	checkMeasuredLimit(t, nc)
+}
+
+func TestSpaceProbe_DetectsClusterLimit(t *testing.T) {
+	t.Parallel()
+	nc := patient(t, runCluster(t, limitStore)[0].ClientURL())
+	replicated(t, nc)
+	checkMeasuredLimit(t, nc)
+}
+
+func checkMeasuredLimit(t *testing.T, nc *nats.Conn) {
+	t.Helper()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	const stored = 1 << 20
+	ctx := keeperGuard(t)
+	js, err := jetstream.New(nc)
+	must(err)
+	_, err = mesh.Bucket(ctx, js, jetstream.KeyValueConfig{Bucket: ledger.LeaseBucket})
+	must(err)
+	_, err = js.Publish(ctx, ledger.Subject("test", "test-00"), make([]byte, stored))
+	must(err)
+	leaseConfig := func() jetstream.StreamConfig {
+		stream, err := js.Stream(ctx, "KV_"+ledger.LeaseBucket)
+		must(err)
+		return stream.CachedInfo().Config
+	}
+	before := leaseConfig()
+
+	probe := ledger.SpaceProbe{Conn: nc, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))}
+	got, err := probe.Measure(ctx)
+	must(err)
+	if got.Total > storeLimit || got.Total < storeLimit*99/100 || got.Used/stored != 1 || got.Free != got.Total-got.Used {
+		t.Errorf("got %+v, want a total of %d with %d used", got, storeLimit, stored)
+	}
+	if after := leaseConfig(); !reflect.DeepEqual(after, before) {
+		t.Errorf("the probe changed the lease bucket: got %+v, want %+v", after, before)
+	}
+}

@@ -1,0 +1,114 @@
+package ledger
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Estimated bytes of memory per object, including the owner's indexes. A message is
+// charged for its most expensive state, because it changes state without admission.
+const (
+	memoryPerMessage = 512
+	memoryPerQueue   = 1024
+	memoryPerDedupID = 128
+	memoryPerTrace   = 128
+)
+
+const (
+	// largeQueueDivisor selects the queues with at least 1/32 of a ledger's backlog.
+	largeQueueDivisor = 32
+	// reportThreshold is the change in live bytes that triggers an early load report.
+	reportThreshold = 64 << 10
+	// minReportInterval limits the rate of early load reports.
+	minReportInterval = 20 * time.Millisecond
+)
+
+// UsageOf estimates the usage of messages whose headers and bodies total bytes.
+func UsageOf(messages, bytes int64) protocol.Usage {
+	return protocol.Usage{Memory: messages * memoryPerMessage, Storage: bytes + messages*weightEntry}
+}
+
+// Usage estimates the memory and storage of the ledger's live state at time now,
+// in nanoseconds since the epoch.
+func (l *Ledger) Usage(now int64) protocol.Usage {
+	// Expired ids are deleted only by the next commit, so they must not prevent it.
+	var ids int64
+	for _, b := range l.dedup.buckets {
+		if !expired(b.start, now) {
+			ids += int64(len(b.hashes))
+		}
+	}
+	return protocol.Usage{
+		Memory: l.messages*memoryPerMessage + ids*memoryPerDedupID +
+			int64(len(l.queues))*memoryPerQueue + int64(len(l.traced))*memoryPerTrace,
+		Storage: l.weight + ids*dedupEntryBytes,
+	}
+}
+
+// LargestQueues returns the usage of each queue that holds more than 1/32 of the
+// ledger's messages or bytes.
+func (l *Ledger) LargestQueues() map[string]protocol.Usage {
+	if l.messages == 0 {
+		return nil
+	}
+	largest := map[string]protocol.Usage{}
+	for name, q := range l.queues {
+		if q.Live*largeQueueDivisor > l.messages || q.Bytes*largeQueueDivisor > l.state.bytes {
+			largest[name] = UsageOf(q.Live, q.Bytes)
+		}
+	}
+	return largest
+}
+
+// LoadReporter schedules the load reports of one instance. Besides the periodic
+// report it triggers one when a backlog changes quickly, because a burst can exhaust
+// a small quota within one period, and when any ledger opens, so that a restarted
+// router learns the existing backlog immediately.
+type LoadReporter struct{ changed chan struct{} }
+
+// NewLoadReporter returns a reporter for Options.Reporter.
+func NewLoadReporter() *LoadReporter { return &LoadReporter{changed: make(chan struct{}, 1)} }
+
+func (r *LoadReporter) trigger() {
+	select {
+	case r.changed <- struct{}{}:
+	default:
+	}
+}
+
+// observe triggers a report if a ledger's live bytes differ enough from *reported.
+func (r *LoadReporter) observe(live int64, reported *int64) {
+	if r != nil && max(live-*reported, *reported-live) >= reportThreshold {
+		*reported = live
+		r.trigger()
+	}
+}
+
+// Run calls report at least every protocol.LoadInterval until ctx ends.
+func (r *LoadReporter) Run(ctx context.Context, nc *nats.Conn, log *slog.Logger, report func()) {
+	if sub, err := nc.Subscribe(subjectOpened, func(*nats.Msg) { r.trigger() }); err != nil {
+		log.Warn("failed to subscribe to ledger events", "error", err)
+	} else {
+		defer func() { _ = sub.Unsubscribe() }() // fails only if the connection is closed
+	}
+	tick := time.NewTicker(protocol.LoadInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+		case <-r.changed:
+		case <-ctx.Done():
+			return
+		}
+		began := time.Now()
+		report()
+		// A report scans every queue, so slow reports are made less often.
+		mesh.Pause(ctx, min(minReportInterval+4*time.Since(began), protocol.LoadInterval))
+	}
+}

@@ -1,0 +1,181 @@
+// Package quota derives the default backlog quotas from the memory limit and the
+// storage limit, and decides whether a publish fits them.
+package quota
+
+import (
+	"sync"
+	"sync/atomic"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+const (
+	// memoryDivisor leaves half of the memory limit for caches, buffers and garbage.
+	memoryDivisor = 2
+	// storageDivisor allows for compaction: a log grows to twice its live data, and
+	// is truncated only after that data has been rewritten.
+	storageDivisor = 3
+	// queueFactor limits a queue to this multiple of the unused budget. The first
+	// full queue stops at 3/4 of the budget, the next at 3/4 of the rest, and so on.
+	queueFactor = 3
+	// smallQueueDivisor defines a nearly empty queue as one below 1/256 of the budget.
+	smallQueueDivisor = 256
+)
+
+// budget is the usage and the limit of one resource, in bytes. Limit 0 is unknown.
+type budget struct{ used, limit atomic.Int64 }
+
+// fits reports whether a queue that holds held bytes may add cost bytes.
+func (b *budget) fits(held, cost int64) bool {
+	limit := b.limit.Load()
+	return limit == 0 || held+cost == 0 || b.used.Load()+cost+held/queueFactor <= limit
+}
+
+// fitsOverdraft reports whether a nearly empty queue may exceed the budget, by at
+// most half. A message in handover counts in two shards for a moment. On a small
+// store that would otherwise let one full queue block the others.
+func (b *budget) fitsOverdraft(held, cost int64) bool {
+	limit := b.limit.Load()
+	return held < limit/smallQueueDivisor && b.used.Load()+cost <= limit+limit/2
+}
+
+func (b *budget) ratio(held int64) float64 {
+	limit := b.limit.Load()
+	if limit == 0 {
+		return 0
+	}
+	return float64(b.used.Load()+held/queueFactor) / float64(limit)
+}
+
+// Tracker is one router's view of the backlog of the whole mesh. It tracks usage
+// per shard, so a failover does not count a backlog twice and the backlog of a
+// stopped service still counts. It is safe for concurrent use.
+type Tracker struct {
+	memory, storage budget
+	// reported is the delayed and dead backlog of the largest queues.
+	reported atomic.Pointer[map[string]protocol.Usage]
+
+	mu          sync.Mutex
+	memoryLimit int64
+	shards      map[string]*Shard
+}
+
+// NewTracker returns a tracker for a process with the given memory limit in bytes.
+// A limit of 0 means unknown.
+func NewTracker(memoryLimit int64) *Tracker {
+	t := &Tracker{memoryLimit: memoryLimit, shards: map[string]*Shard{}}
+	t.summarize()
+	return t
+}
+
+// SetStorage sets the number of bytes that the logs may occupy in total.
+func (t *Tracker) SetStorage(capacity int64) { t.storage.limit.Store(max(1, capacity/storageDivisor)) }
+
+// Own returns the usage record of a shard that this process has taken over.
+func (t *Tracker) Own(name string) *Shard {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s := t.shard(name)
+	s.memoryLimit = t.memoryLimit
+	t.summarize()
+	return s
+}
+
+// Report records the load of another instance.
+func (t *Tracker) Report(load protocol.Load) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for name, reported := range load.Shards {
+		s := t.shard(name)
+		s.Set(reported.Usage)
+		s.memoryLimit, s.queues = load.MemoryLimit, reported.Queues
+	}
+	t.summarize()
+}
+
+func (t *Tracker) shard(name string) *Shard {
+	if t.shards[name] == nil {
+		t.shards[name] = &Shard{tracker: t}
+	}
+	return t.shards[name]
+}
+
+// summarize recomputes the totals over all shards. The lowest memory limit applies,
+// because retries, dead letters and failovers can move the backlog to any instance.
+func (t *Tracker) summarize() {
+	limit, queues := t.memoryLimit, map[string]protocol.Usage{}
+	for _, s := range t.shards {
+		limit = lowest(limit, s.memoryLimit)
+		for name, usage := range s.queues {
+			queues[name] = queues[name].Add(usage)
+		}
+	}
+	t.memory.limit.Store(limit / memoryDivisor)
+	t.reported.Store(&queues)
+}
+
+// Reported returns the delayed and dead backlog of a queue, or zero if it is too
+// small to be reported.
+func (t *Tracker) Reported(queue string) protocol.Usage { return (*t.reported.Load())[queue] }
+
+// Ratios returns how close a queue with the given backlog is to the memory quota
+// and to the storage quota. Publishes are refused at 1.
+func (t *Tracker) Ratios(held protocol.Usage) (memory, storage float64) {
+	return t.memory.ratio(held.Memory), t.storage.ratio(held.Storage)
+}
+
+// Shard is the usage of one shard.
+type Shard struct {
+	tracker         *Tracker
+	memory, storage atomic.Int64
+
+	// Guarded by tracker.mu.
+	memoryLimit int64
+	queues      map[string]protocol.Usage
+}
+
+// Usage returns the shard's usage.
+func (s *Shard) Usage() protocol.Usage {
+	return protocol.Usage{Memory: s.memory.Load(), Storage: s.storage.Load()}
+}
+
+// Set replaces the shard's usage, including the costs charged by Admit.
+func (s *Shard) Set(u protocol.Usage) {
+	s.tracker.memory.used.Add(u.Memory - s.memory.Swap(u.Memory))
+	s.tracker.storage.used.Add(u.Storage - s.storage.Swap(u.Storage))
+}
+
+// Admit charges the cost of a publish to a queue or topic whose backlog is held.
+// It returns QUOTA_EXCEEDED, and charges nothing, if the publish does not fit.
+func (s *Shard) Admit(destination string, held, cost protocol.Usage) error {
+	t := s.tracker
+	if !t.memory.fits(held.Memory, cost.Memory) {
+		return t.memory.exceeded("memory", destination, held.Memory, "raise the memory limit (GOMEMLIMIT, cgroup or rlimit)")
+	}
+	if !t.storage.fits(held.Storage, cost.Storage) && !t.storage.fitsOverdraft(held.Storage, cost.Storage) {
+		return t.storage.exceeded("storage", destination, held.Storage, "give NATS more storage")
+	}
+	s.memory.Add(cost.Memory)
+	s.storage.Add(cost.Storage)
+	t.memory.used.Add(cost.Memory)
+	t.storage.used.Add(cost.Storage)
+	return nil
+}
+
+func (b *budget) exceeded(resource, destination string, held int64, remedy string) error {
+	const mib = 1 << 20
+	return protocol.Errorf(protocol.CodeQuotaExceeded,
+		"%s quota reached for %q: its backlog uses %.1f MiB and the mesh %.1f of %.1f MiB; the message was not stored "+
+			"(start workers, discard dead letters, purge unused executions, or %s)",
+		resource, destination, float64(held)/mib, float64(b.used.Load())/mib, float64(b.limit.Load())/mib, remedy)
+}
+
+// lowest returns the lowest positive limit, or 0 if there is none.
+func lowest(limits ...int64) (low int64) {
+	for _, limit := range limits {
+		if limit > 0 && (low == 0 || limit < low) {
+			low = limit
+		}
+	}
+	return low
+}

@@ -1,0 +1,56 @@
+package router
+
+import (
+	"slices"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+)
+
+// durabilityLevels lists the receipt values from weakest to strongest.
+var durabilityLevels = []string{
+	protocol.DurabilityNone, protocol.DurabilityMemory, protocol.DurabilityInterval,
+	protocol.DurabilityReplicated, protocol.DurabilityFsync,
+}
+
+// weaker returns the weaker of two durability levels, or b if a is empty.
+func weaker(a, b string) string {
+	if a == "" || a == b || slices.Index(durabilityLevels, b) < slices.Index(durabilityLevels, a) {
+		return b
+	}
+	return a
+}
+
+// streamDurability returns the durability of a commit to a stream. sync is the
+// server's sync mode, or empty if it is unknown.
+func streamDurability(stream ledger.StreamStorage, sync string) string {
+	switch {
+	case stream.Memory:
+		return protocol.DurabilityMemory
+	case stream.Replicas > 1:
+		return protocol.DurabilityReplicated
+	case sync == protocol.DurabilityFsync:
+		return protocol.DurabilityFsync
+	default:
+		return protocol.DurabilityInterval
+	}
+}
+
+// recordDurability accounts for the copies that store p.at has just confirmed.
+// The receipt reports the weakest copy.
+func (p *publication) recordDurability(l *lane) {
+	r := l.remoteAt(p.at)
+	switch {
+	case p.at == broker.Store(l.store):
+		p.durability = weaker(p.durability, l.s.builtin.Durability(""))
+	case r == nil: // the broker was detached meanwhile, so nothing can be promised
+		p.durability = protocol.DurabilityNone
+	case p.route.topic == "":
+		p.durability = r.Durability(p.route.queue)
+	default:
+		for _, q := range p.to {
+			p.durability = weaker(p.durability, r.Durability(q.name))
+		}
+	}
+}

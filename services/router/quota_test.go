@@ -1,0 +1,94 @@
+package router_test
+
+import (
+	"encoding/json"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router"
+)
+
+// smallMemory allows a backlog of fewer than 128 messages.
+func smallMemory(o *router.Options) { o.MemoryLimit = 128 << 10 }
+
+func (f *fixture) fillQuota(publish func() (protocol.PublishAck, *protocol.Error)) {
+	f.Helper()
+	for range 128 {
+		if _, refused := publish(); refused != nil {
+			if refused.Code != protocol.CodeQuotaExceeded {
+				f.Fatalf("got %v, want QUOTA_EXCEEDED", refused)
+			}
+			return
+		}
+	}
+	f.Fatal("128 publishes were accepted, want QUOTA_EXCEEDED")
+}
+
+func TestDefaultQuota_RefusesOnlyTheFullQueue(t *testing.T) {
+	t.Parallel()
+	for name, limit := range map[string]func(*router.Options){
+		"memory": smallMemory,
+		"storage": func(o *router.Options) {
+			o.Space = func() (protocol.Space, error) { return protocol.Space{Free: 64 << 10, Total: 64 << 10}, nil }
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := newFixture(t)
+			f.router("a", limit)
+			publishWithID := func() {
+				reply, err := f.nc.RequestMsgWithContext(f.guarded(), &nats.Msg{
+					Subject: protocol.PublishQueueSubject("e1", "r"), Header: nats.Header{protocol.HeaderDedup: {"id"}}, Data: []byte("payload"),
+				})
+				f.must(err)
+				if refused := protocol.ParseErrorBody(reply.Data); refused != nil {
+					t.Errorf("got %v, want a receipt", refused)
+				}
+			}
+			publishWithID()
+			f.fillQuota(func() (protocol.PublishAck, *protocol.Error) { return f.publish("r") })
+			publishWithID() // a duplicate needs no quota
+			f.published("other")
+			f.program(queueOf("r"), nil).acknowledgeAll()
+			f.empty("r")
+			f.published("r")
+		})
+	}
+}
+
+func TestDefaultQuota_RefusesOnlyTheFullTopic(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.router("a", smallMemory)
+	for _, queue := range []string{"t::observer:a", "t::observer:b", "t::observer:c"} {
+		f.subscriber("t", queue, protocol.KindObserve)
+	}
+	f.fillQuota(func() (protocol.PublishAck, *protocol.Error) { return f.publishTopic("t", nil) })
+	for range 16 {
+		f.published("other")
+	}
+}
+
+func TestDefaultQuota_CountsDeadLettersAgainstTheirQueue(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.router("a", smallMemory)
+	dead := protocol.Usage{Memory: 48 << 10}
+	load, err := json.Marshal(protocol.Load{Service: "dlq", Instance: "a", Shards: map[string]protocol.ShardLoad{
+		"dlq-00": {Usage: dead, Queues: map[string]protocol.Usage{queueOf("r"): dead}},
+	}})
+	f.must(err)
+	f.must(f.nc.Publish(protocol.SubjectLoad, load))
+	f.await("the load report", func() bool {
+		stats, err := mesh.Request[protocol.Stats](f.guarded(), f.nc, protocol.SubjectStats, protocol.Empty{})
+		f.must(err)
+		return stats.Gauges["memory_quota_ratio"] >= 0.75
+	})
+	if _, refused := f.publish("r"); refused == nil || refused.Code != protocol.CodeQuotaExceeded {
+		t.Errorf("got %v, want QUOTA_EXCEEDED", refused)
+	}
+	f.published("other")
+}
