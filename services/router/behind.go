@@ -33,7 +33,7 @@ func (l *lane) lookBehind(q *queue) {
 	}
 	later := l.laterHere(q, i, from)
 	if !l.nothingHere(q, at, from, later) {
-		q.passedAt = 0
+		q.migration.edit().passedAt = 0
 		return
 	}
 	l.moves.waiting[q] = true
@@ -79,7 +79,7 @@ func (l *lane) laterHere(q *queue, i int, from []*remote) (n int) {
 // nothingHere says whether nothing of those brokers' is on its way here, or there, but so
 // many. What the lane's last owner had comes back in a while.
 func (l *lane) nothingHere(q *queue, at stay, from []*remote, but int) bool {
-	if q.before > 0 || !l.hasEndedAll(q, at) && l.now < l.bindings.since+noticed {
+	if q.migration.get().before > 0 || !l.hasEndedAll(q, at) && l.now < l.bindings.since+noticed {
 		return false
 	}
 	n := -but
@@ -128,11 +128,11 @@ func (l *lane) lookedAlone(q *queue, at stay, from []*remote, empty bool) {
 func (l *lane) seenPassed(q *queue, at stay, is bool) {
 	switch {
 	case !is:
-		q.passedAt = 0
-	case q.passedAt == 0:
-		q.passedAt = l.now
-	case l.now >= q.passedAt+sincePassed:
-		q.passedAt = 0
+		q.migration.edit().passedAt = 0
+	case q.migration.get().passedAt == 0:
+		q.migration.edit().passedAt = l.now
+	case l.now >= q.migration.get().passedAt+sincePassed:
+		q.migration.edit().passedAt = 0
 		l.lookedBehind(q, at, true)
 		return
 	}

@@ -88,7 +88,7 @@ func (l *lane) deliverNext(q *queue) bool {
 	if q.jobs != nil {
 		return l.deliverJob(q)
 	}
-	if len(q.filters) > 0 {
+	if len(q.filtering.get().filters) > 0 {
 		return l.deliverWanted(q)
 	}
 	e := q.ready.peek()

@@ -43,16 +43,16 @@ func (q *queue) refilter() {
 		return // jobs are not filtered
 	}
 	q.unsideline()
-	q.filters = nil
+	q.filtering.edit().filters = nil
 	for _, c := range q.consumers {
 		if c.filter.Everything() && !c.unreadable {
-			q.filters = nil
+			q.filtering.edit().filters = nil
 			return
 		}
-		c.nth = slices.IndexFunc(q.filters, func(f *filter.Filter) bool { return f.String() == c.filter.String() })
+		c.nth = slices.IndexFunc(q.filtering.get().filters, func(f *filter.Filter) bool { return f.String() == c.filter.String() })
 		if c.nth < 0 {
-			c.nth = len(q.filters)
-			q.filters = append(q.filters, c.filter)
+			c.nth = len(q.filtering.get().filters)
+			q.filtering.edit().filters = append(q.filtering.get().filters, c.filter)
 		}
 	}
 }
@@ -62,7 +62,7 @@ func (q *queue) refilter() {
 func (l *lane) toldAll() {
 	l.everyone = true
 	for _, q := range l.queues {
-		if len(q.filters) > 0 {
+		if len(q.filtering.get().filters) > 0 {
 			l.wake(q)
 		}
 	}
@@ -70,16 +70,16 @@ func (l *lane) toldAll() {
 
 // wants says whether one of the consumers wants what is published.
 func (q *queue) wants(d *filter.Document) bool {
-	return len(q.filters) == 0 || slices.ContainsFunc(q.filters, func(f *filter.Filter) bool { return f.Match(d) })
+	return len(q.filtering.get().filters) == 0 || slices.ContainsFunc(q.filtering.get().filters, func(f *filter.Filter) bool { return f.Match(d) })
 }
 
 // isPlain says that the queue receives whatever is published as it is.
 func (q *queue) isPlain() bool {
-	return len(q.filters) == 0 && !q.delays() && q.policy.GroupField == ""
+	return len(q.filtering.get().filters) == 0 && !q.delays() && q.policy.GroupField == ""
 }
 
 // delays says whether what is published now is put off.
-func (q *queue) delays() bool { return q.policy.DelayMs > 0 || q.lastDue > q.lane.wall }
+func (q *queue) delays() bool { return q.policy.DelayMs > 0 || q.filtering.get().lastDue > q.lane.wall }
 
 // address decides which of a topic's queues receive a publish, and what each
 // makes of it. The payload is read at most once.
@@ -126,8 +126,8 @@ func (q *queue) copyOf(d *filter.Document) broker.Copy {
 func (q *queue) firstDue() int64 {
 	due := q.lane.wall + q.policy.DelayMs*int64(time.Millisecond)
 	if q.policy.fifo {
-		due = max(due, q.lastDue)
-		q.lastDue = due
+		due = max(due, q.filtering.get().lastDue)
+		q.filtering.edit().lastDue = due
 	}
 	return due
 }

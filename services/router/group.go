@@ -170,7 +170,7 @@ func (q *queue) remove(e *broker.Entry) {
 		g.first = nil
 	case g.waiting.remove(e):
 	default:
-		q.parked = slices.DeleteFunc(q.parked, func(x *broker.Entry) bool { return x == e })
+		q.migration.edit().parked = slices.DeleteFunc(q.migration.get().parked, func(x *broker.Entry) bool { return x == e })
 	}
 }
 

@@ -39,12 +39,20 @@ func (h *entryHeap) Pop() any {
 	return e
 }
 
+// all returns the entries in heap order. A nil heap is empty.
+func (h *entryHeap) all() []*broker.Entry {
+	if h == nil {
+		return nil
+	}
+	return h.entries
+}
+
 // add puts e in its place.
 func (h *entryHeap) add(e *broker.Entry) { heap.Push(h, e) }
 
 // first is the least entry, nil if there is none.
 func (h *entryHeap) first() *broker.Entry {
-	if len(h.entries) == 0 {
+	if len(h.all()) == 0 {
 		return nil
 	}
 	return h.entries[0]
@@ -55,7 +63,7 @@ func (h *entryHeap) take() { heap.Pop(h) }
 
 // remove takes e out; false if it is not here.
 func (h *entryHeap) remove(e *broker.Entry) bool {
-	i := slices.Index(h.entries, e)
+	i := slices.Index(h.all(), e)
 	if i < 0 {
 		return false
 	}
@@ -79,6 +87,6 @@ func (h *entryHeap) extract(match func(*broker.Entry) bool) (removed []*broker.E
 
 // merge adds all of other.
 func (h *entryHeap) merge(other *entryHeap) {
-	h.entries = append(h.entries, other.entries...)
+	h.entries = append(h.entries, other.all()...)
 	heap.Init(h)
 }

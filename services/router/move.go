@@ -175,8 +175,8 @@ func (m *moves) closed(s *Service) {
 
 // landed says that a publish to a queue is stored, or refused.
 func (l *lane) landed(p *publication, q *queue) {
-	if q.before > 0 && p.since < q.departed {
-		q.before--
+	if q.migration.get().before > 0 && p.since < q.migration.get().departed {
+		q.migration.edit().before--
 	}
 }
 

@@ -23,8 +23,8 @@ func TestNothingPassesWhatIsParked(t *testing.T) {
 	if q.ready.size != 0 {
 		t.Error("it is ready before what came before it")
 	}
-	if len(q.parked) != 2 || q.parked[0] != first || q.parked[1] != second {
-		t.Errorf("there waits %v", q.parked)
+	if len(q.migration.get().parked) != 2 || q.migration.get().parked[0] != first || q.migration.get().parked[1] != second {
+		t.Errorf("there waits %v", q.migration.get().parked)
 	}
 	q.stays = q.stays.end(0)
 	q.unpark()

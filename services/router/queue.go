@@ -27,10 +27,8 @@ type queue struct {
 	held readyList
 
 	consumers []*consumer
-	next      int                    // whose turn it is
-	filters   []*filter.Filter       // what they want of a topic, see refilter
-	lastDue   int64                  // of what it delays, see firstDue
-	aside     []*sideline            // what was ready and waits for those who want it
+	next      int // whose turn it is
+	filtering lazy[filterState]
 	jobs      *jobs                  // of a named queue; nil in another
 	options   *protocol.QueueOptions // set explicitly by subscribers; replaced, never modified
 	policy    *policy                // shared by the many that nobody asked anything else of
@@ -40,11 +38,8 @@ type queue struct {
 	moving      int64 // on their way to another ledger
 	staged      int64 // publishes being committed, and their bytes
 	stagedBytes int64
-	before      int64           // of these on their way to where publishes went before
-	departed    ledger.Key      // the Since of the last place it went to
-	stays       stays           // where they went; none: it has one place
-	parked      []*broker.Entry // published in a stay whose turn has not come
-	passedAt    int64           // Service.clock: since when nothing has come of the stay whose turn it is
+	migration   lazy[migrationState]
+	stays       stays // migration segments; empty if the queue is on one broker
 
 	reading int // entries whose bodies are being read
 	read    int // ready entries whose bodies were read ahead
@@ -61,11 +56,27 @@ type queue struct {
 	ended   bool     // by an operator
 	leaving bool     // to be forgotten
 
+	listed bool // in the lane's round
+
 	head      ledger.Key // the next message when somebody last looked
 	headSince int64      // Service.clock
 
-	listed      bool // in the lane's round
 	nextInRound *queue
+}
+
+// filterState is the part of a queue that only filters and initial delays use.
+type filterState struct {
+	filters []*filter.Filter // the consumers' distinct filters, see refilter
+	lastDue int64            // latest due time given to a message, see firstDue
+	aside   []*sideline      // what was ready and waits for those who want it
+}
+
+// migrationState is the part of a queue that only a migration uses.
+type migrationState struct {
+	before   int64           // staged publishes that go to the previous broker
+	departed ledger.Key      // Since of the newest migration segment
+	parked   []*broker.Entry // published in a stay whose turn has not come
+	passedAt int64           // Service.clock: since when nothing has come of the stay whose turn it is
 }
 
 func newQueue(name string, l *lane) *queue {

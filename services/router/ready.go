@@ -12,7 +12,7 @@ import (
 type readyList struct {
 	fifo []*broker.Entry // from head on in order of key; nil where one was removed
 	head int
-	back entryHeap
+	back *entryHeap // nil until an entry is requeued
 	size int
 }
 
@@ -22,6 +22,9 @@ func (r *readyList) push(e *broker.Entry) {
 	if last := r.last(); last == nil || last.Key < e.Key {
 		r.fifo = append(r.fifo, e)
 		return
+	}
+	if r.back == nil {
+		r.back = new(entryHeap)
 	}
 	r.back.add(e)
 }
@@ -125,7 +128,7 @@ func (r *readyList) find(e *broker.Entry) int {
 // ahead yields entries from the lowest key on, the heap's in no order after
 // the first, until f returns false; then it does too.
 func (r *readyList) ahead(f func(*broker.Entry) bool) bool {
-	for _, e := range r.back.entries {
+	for _, e := range r.back.all() {
 		if !f(e) {
 			return false
 		}
@@ -143,7 +146,11 @@ func (r *readyList) ahead(f func(*broker.Entry) bool) bool {
 func (r *readyList) take(other *readyList) {
 	other.skip()
 	r.fifo, r.head = append(other.fifo[other.head:], r.fifo[r.head:]...), 0
-	r.back.merge(&other.back)
+	if r.back == nil {
+		r.back = other.back
+	} else {
+		r.back.merge(other.back)
+	}
 	r.size += other.size
 	*other = readyList{}
 }

@@ -260,7 +260,7 @@ func (q *queue) demand() {
 		d.Window = 0
 	case q.policy.Serial, q.policy.fifo: // always the same: to change it may change the order
 		d.Window = q.most()
-	case len(q.filters) > 0, q.jobs != nil, q.policy.maxPriority > 0:
+	case len(q.filtering.get().filters) > 0, q.jobs != nil, q.policy.maxPriority > 0:
 		d.Window += lookahead
 	}
 	l.waits(q)
@@ -315,8 +315,8 @@ func (l *lane) received(q *queue, e *broker.Entry, m *broker.Message) {
 	}
 	due := m.PublishedAt + q.policy.DelayMs*int64(time.Millisecond)
 	if q.policy.fifo {
-		due = max(due, q.lastDue)
-		q.lastDue = due
+		due = max(due, q.filtering.get().lastDue)
+		q.filtering.edit().lastDue = due
 	}
 	e.Due = max(e.Due, due)
 }

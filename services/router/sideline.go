@@ -27,7 +27,7 @@ func (t takers) has(c *consumer) bool { return t>>min(c.nth, maxSidelined-1)&1 !
 // takersOf asks each filter once. Those beyond the last number share it.
 func (q *queue) takersOf(d *filter.Document) takers {
 	var t takers
-	for i, f := range q.filters {
+	for i, f := range q.filtering.get().filters {
 		if f.Match(d) {
 			t |= 1 << min(i, maxSidelined-1)
 		}
@@ -62,10 +62,10 @@ func (l *lane) deliverWanted(q *queue) bool {
 // deliverTo delivers the queue's next message to one of its takers.
 func (l *lane) deliverTo(q *queue, e *broker.Entry, m *broker.Message, t takers) bool {
 	wants := func(c *consumer) bool {
-		return t.has(c) && (len(q.filters) <= maxSidelined || c.filter.Match(l.document.Input(m.Body)))
+		return t.has(c) && (len(q.filtering.get().filters) <= maxSidelined || c.filter.Match(l.document.Input(m.Body)))
 	}
 	c := q.pickOf(l.now, wants)
-	if t == 0 && !l.everyone || c == nil && t != 0 && len(q.filters) > maxSidelined {
+	if t == 0 && !l.everyone || c == nil && t != 0 && len(q.filtering.get().filters) > maxSidelined {
 		return false
 	}
 	l.takeNext(q, e)
@@ -82,18 +82,18 @@ func (l *lane) deliverTo(q *queue, e *broker.Entry, m *broker.Message, t takers)
 }
 
 func (q *queue) setAside(e *broker.Entry, t takers) {
-	i := slices.IndexFunc(q.aside, func(s *sideline) bool { return s.takers == t })
+	i := slices.IndexFunc(q.filtering.get().aside, func(s *sideline) bool { return s.takers == t })
 	if i < 0 {
-		i = len(q.aside)
-		q.aside = append(q.aside, &sideline{takers: t, lineup: lineup{most: q.ready.most}})
+		i = len(q.filtering.get().aside)
+		q.filtering.edit().aside = append(q.filtering.get().aside, &sideline{takers: t, lineup: lineup{most: q.ready.most}})
 	}
-	q.aside[i].push(e)
+	q.filtering.get().aside[i].push(e)
 }
 
 // sidelined is a sideline of which a consumer with room wants something, and
 // that consumer.
 func (q *queue) sidelined(now int64) (*sideline, *consumer) {
-	for _, s := range q.aside {
+	for _, s := range q.filtering.get().aside {
 		if s.size == 0 {
 			continue
 		}
@@ -106,18 +106,18 @@ func (q *queue) sidelined(now int64) (*sideline, *consumer) {
 
 // withdraw takes e out of what is deliverable; false if it is not there.
 func (q *queue) withdraw(e *broker.Entry) bool {
-	return q.ready.remove(e) || slices.ContainsFunc(q.aside, func(s *sideline) bool { return s.remove(e) }) ||
+	return q.ready.remove(e) || slices.ContainsFunc(q.filtering.get().aside, func(s *sideline) bool { return s.remove(e) }) ||
 		q.jobs != nil && q.jobs.withdraw(e) || isSuspect(e) && q.lane.quarantine.remove(q, e)
 }
 
 // unsideline puts everything back, to be looked at anew.
 func (q *queue) unsideline() {
-	for _, s := range q.aside {
+	for _, s := range q.filtering.get().aside {
 		for e := s.pop(); e != nil; e = s.pop() {
 			q.ready.push(e)
 		}
 	}
-	q.aside = nil
+	q.filtering.edit().aside = nil
 	if q.lane != nil {
 		q.lane.quarantine.requeue(q)
 	}
@@ -129,7 +129,7 @@ func (q *queue) unsideline() {
 // deliverable is how many entries wait for a consumer.
 func (q *queue) deliverable() int {
 	n := q.ready.size
-	for _, s := range q.aside {
+	for _, s := range q.filtering.get().aside {
 		n += s.size
 	}
 	if q.jobs != nil {
@@ -141,7 +141,7 @@ func (q *queue) deliverable() int {
 // readyAhead yields the entries that come next, about in order, until f
 // returns false; then it does too.
 func (q *queue) readyAhead(f func(*broker.Entry) bool) bool {
-	for _, s := range q.aside {
+	for _, s := range q.filtering.get().aside {
 		isFree := func(c *consumer) bool { return c.free(q.lane.now) && s.takers.has(c) }
 		if s.size > 0 && slices.ContainsFunc(q.consumers, isFree) && !s.ahead(f) {
 			return false

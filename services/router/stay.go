@@ -228,7 +228,8 @@ func (l *lane) depart(q *queue, to broker.Store) {
 			next.From = max(next.From, e.Key+1)
 		}
 	}
-	q.before, q.departed = q.staged, next.Since
+	migration := q.migration.edit()
+	migration.before, migration.departed = q.staged, next.Since
 	l.setStays(q, append(s, next))
 }
 
@@ -240,8 +241,8 @@ func (l *lane) setStays(q *queue, s stays) {
 		}
 		return l.mayHave(q, x.At)
 	})
-	if len(s) == 0 {
-		q.before = 0
+	if len(s) == 0 && q.migration.get().before > 0 {
+		q.migration.edit().before = 0
 	}
 	if slices.Equal(s, q.stays) {
 		return
@@ -266,14 +267,14 @@ func (l *lane) isAbsent(q *queue, id string) bool {
 // review has q's stays be what is known now, and what has not to wait any more be
 // delivered.
 func (l *lane) review(q *queue) {
-	if len(l.remotes)+len(l.placed.absent)+len(q.stays)+len(q.parked) == 0 {
+	if len(l.remotes)+len(l.placed.absent)+len(q.stays)+len(q.migration.get().parked) == 0 {
 		return
 	}
 	if !q.mayBeInOrder() {
 		l.setStays(q, nil)
 	} else {
 		l.setStays(q, append(l.unnoted(q), q.stays...))
-		for i := q.stays.first(); q.stays.wait() && q.before == 0 && q.stays[i].At == l.s.builtin.Name(); i = q.stays.first() {
+		for i := q.stays.first(); q.stays.wait() && q.migration.get().before == 0 && q.stays[i].At == l.s.builtin.Name(); i = q.stays.first() {
 			l.setStays(q, q.stays.end(i)) // all of it is known, and has keys that come first
 		}
 	}
@@ -283,8 +284,11 @@ func (l *lane) review(q *queue) {
 
 // unpark has what was kept be delivered, as far as its turn has come.
 func (q *queue) unpark() {
-	parked := q.parked
-	q.parked = nil
+	parked := q.migration.get().parked
+	if len(parked) == 0 {
+		return
+	}
+	q.migration.edit().parked = nil
 	for _, e := range parked {
 		q.add(e)
 	}
@@ -363,6 +367,6 @@ func (q *queue) park(e *broker.Entry) bool {
 	if !q.lane.waits(q) || q.stayOf(e) <= q.stays.first() {
 		return false
 	}
-	q.parked = append(q.parked, e)
+	q.migration.edit().parked = append(q.migration.get().parked, e)
 	return true
 }
