@@ -71,6 +71,10 @@ func awaitName(ctx context.Context, nc *nats.Conn, service string, f *Flags, log
 }
 
 func isTaken(ctx context.Context, nc *nats.Conn, self protocol.Ready) (bool, error) {
+	// A request is lost if its recipients die, so one attempt must not use the whole wait.
+	const attemptTimeout = 3 * time.Second
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
 	answers, err := mesh.Gather[protocol.Ready](ctx, nc, protocol.SubjectReady, protocol.Empty{}, 0)
 	for _, a := range answers {
 		if a.Service == self.Service && a.Instance == self.Instance {
