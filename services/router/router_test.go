@@ -48,9 +48,13 @@ func TestQuotaOfTheWholeMesh(t *testing.T) {
 	body := []byte(`{"service":"dlq","instance":"dlq-a","messages":4}`)
 	f.must(f.nc.Publish(protocol.SubjectLoad, body))
 	f.await("the dead letters to be counted", func() bool {
-		_, refused := f.publish("full")
-		return refused != nil && refused.Code == protocol.CodeQuotaExceeded
+		stats, err := mesh.Request[protocol.Stats](f.guarded(), f.nc, protocol.SubjectStats, protocol.Empty{})
+		f.must(err)
+		return stats.Gauges["total_messages_ratio"] == 1
 	})
+	if _, refused := f.publish("full"); refused == nil || refused.Code != protocol.CodeQuotaExceeded {
+		t.Fatalf("got %v, want QUOTA_EXCEEDED", refused)
+	}
 	p := f.program(queueOf("r0"), nil)
 	p.end(p.next(), protocol.Acknowledged)
 	f.await("room", func() bool {
