@@ -111,9 +111,6 @@ func TestKilledRabbitMQ(t *testing.T) {
 	l.start()
 	d := startDelays(l)
 	l.progress(300)
-	// RabbitMQ 3.10 forgets a quorum queue, with what it had confirmed, that was made
-	// a moment before it is killed: nobody can do anything about that.
-	harness.Wait(t, 5*time.Second)
 	for range kills {
 		l.progress(1 + rand.Int64N(1000))
 		d.publish()
