@@ -18,7 +18,7 @@ const (
 	// percent of it.
 	leastGarbage = 64 << 20
 	mostGarbage  = 96 << 20
-	largeShare   = 30
+	largeShare   = 25
 
 	goDefault = 100 // GOGC, in percent of what is live
 )

@@ -90,6 +90,9 @@ type ingress struct {
 // maxRoutes bounds what an ingress remembers.
 const maxRoutes = 1 << 16
 
+// maxShardRoutes is the bound for an ingress that serves one shard. A router has many of those.
+const maxShardRoutes = maxRoutes / 16
+
 func (s *Service) queueIngress(prefix string, passOn bool) *ingress {
 	return &ingress{s: s, prefix: prefix, verb: verbQueue, resolve: s.resolveQueue, passOn: passOn, routes: make(map[string]*route)}
 }
@@ -196,7 +199,7 @@ func (in *ingress) route(rest string) *route {
 	if r == nil {
 		rest = strings.Clone(rest) // what it leads to outlives the message
 		r = in.resolve(rest)
-		if len(in.routes) >= maxRoutes {
+		if len(in.routes) >= maxRoutes || !in.passOn && len(in.routes) >= maxShardRoutes {
 			clear(in.routes)
 		}
 		if r.err == nil {
