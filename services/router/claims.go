@@ -32,7 +32,7 @@ func (t *takeover) begin(l *lane) {
 		answered: make(map[*worker]bool), asked: make(map[*worker]int64),
 	}
 	for _, q := range l.queues {
-		if q.held.size > 0 {
+		if q.held.get().size > 0 {
 			t.queues = append(t.queues, q)
 		}
 	}
@@ -64,7 +64,7 @@ func (t *takeover) tick(l *lane) {
 // those that have not. A queue without workers is not known: they may be about
 // to come back.
 func (t *takeover) known(l *lane, q *queue) bool {
-	if q.held.size == 0 {
+	if q.held.get().size == 0 {
 		return true
 	}
 	workers := q.workers()
@@ -104,11 +104,12 @@ func (t *takeover) next(l *lane) int64 {
 
 // release makes what is still withheld deliverable.
 func (q *queue) release(l *lane) {
-	q.held.ahead(func(e *broker.Entry) bool {
+	q.held.edit().ahead(func(e *broker.Entry) bool {
 		e.Slot = nil
 		return true
 	})
 	q.unhold()
+	q.held = lazy[readyList]{}
 	l.wake(q)
 }
 

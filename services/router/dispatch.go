@@ -118,7 +118,7 @@ func (l *lane) takeNext(q *queue, e *broker.Entry) {
 func (l *lane) takenAhead(q *queue, e *broker.Entry) {
 	if _, ahead := e.Slot.(*broker.Message); ahead {
 		l.used(q, e)
-		if q.read < q.aheadMost()/4 && q.reading == 0 {
+		if int(q.read) < q.aheadMost()/4 && q.reading == 0 {
 			l.readAhead(q)
 		}
 	}
@@ -162,7 +162,7 @@ func (l *lane) readAhead(q *queue) {
 	if len(batch) == 0 {
 		return
 	}
-	q.reading += len(batch)
+	q.reading += int32(len(batch))
 	l.store.Load(batch)
 }
 

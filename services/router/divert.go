@@ -36,7 +36,7 @@ func (q *queue) behind(e *broker.Entry) []*broker.Entry {
 		}
 		return true
 	}
-	q.held.ahead(collect)
+	q.held.edit().ahead(collect)
 	q.group(e).waiting.ahead(collect)
 	return all
 }
@@ -120,7 +120,7 @@ func (l *lane) endDiversions() bool {
 // upTo are the group's entries that a diversion reaches, of what was replayed.
 func (q *queue) upTo(group uint64, d diversion) []*broker.Entry {
 	var all []*broker.Entry
-	q.held.ahead(func(e *broker.Entry) bool {
+	q.held.edit().ahead(func(e *broker.Entry) bool {
 		if q.groupOf(e) == group && e.Key > d.letter && e.Key <= d.last {
 			all = append(all, e)
 		}

@@ -192,7 +192,7 @@ func (q *queue) ahead(f func(*broker.Entry) bool) {
 
 // noLongerHeld takes e out of what is withheld.
 func (q *queue) noLongerHeld(e *broker.Entry) {
-	if q.held.remove(e) && q.groups != nil {
+	if q.held.edit().remove(e) && q.groups != nil {
 		q.group(e).held--
 	}
 }
@@ -200,10 +200,10 @@ func (q *queue) noLongerHeld(e *broker.Entry) {
 // unhold makes deliverable what is withheld.
 func (q *queue) unhold() {
 	if q.groups == nil {
-		q.ready.take(&q.held)
+		q.ready.take(q.held.edit())
 		return
 	}
-	for e := q.held.pop(); e != nil; e = q.held.pop() {
+	for e := q.held.edit().pop(); e != nil; e = q.held.edit().pop() {
 		g := q.group(e)
 		g.held--
 		if !q.park(e) {
@@ -241,7 +241,7 @@ func (q *queue) regroup() {
 	ready := q.ready
 	q.ready, q.groups = lineup{}, make(map[uint64]*group)
 	q.lane.blocks.apply(q)
-	q.held.ahead(func(e *broker.Entry) bool {
+	q.held.edit().ahead(func(e *broker.Entry) bool {
 		q.group(e).held++
 		return true
 	})

@@ -156,7 +156,7 @@ func (n *line) pick(now int64) *consumer {
 // jobs of before this owner run, there may be as many as may run at once.
 func (l *lane) deliverJob(q *queue) bool {
 	j := q.jobs
-	if j.definition == nil || q.inflight >= j.definition.Concurrency || q.held.size > 0 {
+	if j.definition == nil || q.inflight >= j.definition.Concurrency || q.held.get().size > 0 {
 		return false
 	}
 	first := q.ready.peek()

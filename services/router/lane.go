@@ -168,7 +168,7 @@ func (l *lane) replayed(e *broker.Entry) {
 		l.later(e)
 	default:
 		e.Slot = held
-		q.held.push(e)
+		q.held.edit().push(e)
 	}
 }
 

@@ -9,9 +9,9 @@ import (
 // lineup is what of a queue may be delivered: the highest priority first, and
 // what has the same in order of key.
 type lineup struct {
-	plain  readyList // of priority 0: all of a queue without priorities
-	levels []*level  // those above that have entries, the highest first
-	most   uint8     // what is above counts as this
+	plain  readyList      // of priority 0: all of a queue without priorities
+	levels lazy[[]*level] // those above that have entries, the highest first
+	most   uint8          // what is above counts as this
 	size   int
 }
 
@@ -35,33 +35,33 @@ func (u *lineup) push(e *broker.Entry) {
 func (u *lineup) level(p uint8) *readyList {
 	i, found := u.find(p)
 	if !found {
-		u.levels = slices.Insert(u.levels, i, &level{priority: p})
+		*u.levels.edit() = slices.Insert(u.levels.get(), i, &level{priority: p})
 	}
-	return &u.levels[i].readyList
+	return &u.levels.get()[i].readyList
 }
 
 func (u *lineup) find(p uint8) (int, bool) {
-	return slices.BinarySearchFunc(u.levels, p, func(v *level, p uint8) int { return int(p) - int(v.priority) })
+	return slices.BinarySearchFunc(u.levels.get(), p, func(v *level, p uint8) int { return int(p) - int(v.priority) })
 }
 
 // peek is the entry that is next, nil if there is none.
 func (u *lineup) peek() *broker.Entry {
-	if len(u.levels) > 0 {
-		return u.levels[0].peek()
+	if len(u.levels.get()) > 0 {
+		return u.levels.get()[0].peek()
 	}
 	return u.plain.peek()
 }
 
 // pop removes what peek shows.
 func (u *lineup) pop() *broker.Entry {
-	if len(u.levels) == 0 {
+	if len(u.levels.get()) == 0 {
 		e := u.plain.pop()
 		if e != nil {
 			u.size--
 		}
 		return e
 	}
-	e := u.levels[0].pop()
+	e := u.levels.get()[0].pop()
 	u.size--
 	u.trim(0)
 	return e
@@ -69,8 +69,8 @@ func (u *lineup) pop() *broker.Entry {
 
 // trim removes a level that has become empty.
 func (u *lineup) trim(i int) {
-	if u.levels[i].size == 0 {
-		u.levels = slices.Delete(u.levels, i, i+1)
+	if u.levels.get()[i].size == 0 {
+		*u.levels.edit() = slices.Delete(u.levels.get(), i, i+1)
 	}
 }
 
@@ -78,7 +78,7 @@ func (u *lineup) trim(i int) {
 func (u *lineup) remove(e *broker.Entry) bool {
 	if p := min(e.Priority, u.most); p > 0 {
 		i, found := u.find(p)
-		if !found || !u.levels[i].remove(e) {
+		if !found || !u.levels.get()[i].remove(e) {
 			return false
 		}
 		u.size--
@@ -94,7 +94,7 @@ func (u *lineup) remove(e *broker.Entry) bool {
 
 // ahead yields entries about in order until f returns false; then it does too.
 func (u *lineup) ahead(f func(*broker.Entry) bool) bool {
-	for _, v := range u.levels {
+	for _, v := range u.levels.get() {
 		if !v.ahead(f) {
 			return false
 		}

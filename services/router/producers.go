@@ -8,7 +8,8 @@ import (
 )
 
 // maxProducers bounds one generation of a producerTable.
-const maxProducers = 1 << 14
+// It stays below the size at which a map of 16,384 slots doubles.
+const maxProducers = 3 << 12
 
 var (
 	errSequenceGap = protocol.Errorf(protocol.CodeUnavailable, "an earlier message to this destination failed or went to the shard's previous owner; this message was not stored: publish again in order, starting with the first failed message")

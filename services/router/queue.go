@@ -24,7 +24,7 @@ type queue struct {
 	groups map[uint64]*group
 	// held are entries of before this owner: withheld until their workers have
 	// said which of them they run.
-	held readyList
+	held lazy[readyList]
 
 	consumers []*consumer
 	next      int // whose turn it is
@@ -41,8 +41,8 @@ type queue struct {
 	migration   lazy[migrationState]
 	stays       stays // migration segments; empty if the queue is on one broker
 
-	reading int // entries whose bodies are being read
-	read    int // ready entries whose bodies were read ahead
+	reading int32 // entries whose bodies are being read
+	read    int32 // ready entries whose bodies were read ahead
 
 	sighted *depthEstimate // of a queue with a limit, on a broker
 
