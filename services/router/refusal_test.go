@@ -75,6 +75,8 @@ func (s *frugalStore) Comes(string) int                            { return 0 }
 func (s *frugalStore) Rest(_ string, done func(bool))              { done(true) }
 func (s *frugalStore) Bind(_, _ string, done func())               { done() }
 func (s *frugalStore) Unbind(_, _ string)                          {}
+func (s *frugalStore) Activity(string) broker.Activity             { return broker.Activity{} }
+func (s *frugalStore) ClearTransit(string)                         {}
 func (s *frugalStore) Forget(queue string)                         { delete(s.queues, queue) }
 func (s *frugalStore) DeadLetter(*broker.Entry, broker.Meta) bool  { return false }
 
