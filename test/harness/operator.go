@@ -145,6 +145,9 @@ func add(sum *protocol.QueueInfo, q protocol.QueueInfo) {
 	sum.Queue, sum.Execution, sum.Route = q.Queue, q.Execution, q.Route
 	sum.Ready += q.Ready
 	sum.InFlight += q.InFlight
+	if q.Type != "" {
+		sum.Type = q.Type
+	}
 	sum.Waiting += q.Waiting
 	sum.Dead += q.Dead
 	sum.Unknown = cmp.Or(sum.Unknown, q.Unknown)
