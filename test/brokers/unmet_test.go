@@ -50,7 +50,7 @@ func TestUnmet(t *testing.T) {
 		"an observer":             {look("observer", "show", "prices::observer:audit"), []string{on(retries, "live")}},
 		"a named queue":           {look("queue", "show", "mail"), []string{backoff.String() + " always", urgent + "far", "broker         far"}},
 		"the diagnosis":           {look("diagnose"), []string{on(slower, "far"), on(retries, "live")}},
-		"a definition over there": {m.Run("queue", "define", "mail", "--max-priority", "9").Stderr, []string{urgent + "far"}},
+		"a definition over there": {m.Run("queue", "define", "mail", "--config", `{"backoff_ms": null}`, "--max-priority", "9").Stderr, []string{urgent + "far"}},
 	} {
 		for _, want := range c.want {
 			if !strings.Contains(c.says, want) {
