@@ -17,6 +17,8 @@ TESTFLAGS ?=
 # The suites of `make test-all` use the race detector, which needs a C compiler.
 # RACE= disables it for all of them except test-race.
 RACE    ?= -race
+# Set to "on" to also race-check the programs that the integration suites start. That makes them much slower.
+RACE_PROGRAMS ?= off
 
 # VCS stamping fails when the checkout belongs to another user, as it often does in a container.
 export GOFLAGS := $(strip $(GOFLAGS) -buildvcs=false)
@@ -50,11 +52,11 @@ SOAK_PARTS  := $(addprefix soak-,builtin chaos rabbitmq artemis pulsar contracts
 
 .DEFAULT_GOAL := help
 .PHONY: help build run test test-all test-extended soak bench bench-recovery vet fmt fmt-check tidy tidy-check clean \
-	$(EXTENDED) $(SOAK_PARTS)
+	$(EXTENDED) $(SOAK_PARTS) soak-race
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
-	@printf '\nParts of test-all: %s\nParts of soak: %s\n' 'test $(EXTENDED)' '$(SOAK_PARTS)'
+	@printf '\nParts of test-all: %s\nParts of soak: %s\n' 'test $(EXTENDED)' '$(SOAK_PARTS) soak-race'
 
 build: ## Build every binary into bin/
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ $(MAINS)
@@ -81,13 +83,16 @@ test-race:
 	$(GOTEST) -race -p 1 $(PATTERNS)
 
 $(INTEGRATION): test-%:
-	$(call suite-$*,$(GOTEST) -tags integration $(RACE))
+	$(call suite-$*,WAYBILL_RACE_PROGRAMS=$(RACE_PROGRAMS) $(GOTEST) -tags integration $(RACE))
 
 soak: ## Run the long fault tests, in parts of at most 30 minutes
-	@$(call run-parts,$(SOAK_PARTS),1)
+	@$(call run-parts,$(SOAK_PARTS) soak-race,1)
 
 $(SOAK_PARTS): soak-%:
 	$(call suite-$*,WAYBILL_SOAK=$(SOAK) $(GOTEST) -tags integration -v)
+
+soak-race:
+	@$(MAKE) --no-print-directory test-chaos RACE_PROGRAMS=on
 
 # run-parts runs the targets $(1), $(2) at a time, and prints the result and duration of each.
 run-parts = report=$$(mktemp); $(MAKE) --no-print-directory -k -j$(2) REPORT="$$report" $(addprefix timed/,$(1)); \
@@ -106,13 +111,13 @@ bench-recovery: ## Measure only the recovery times
 	@$(GOTEST) -tags integration -bench 'Recovery/$(or $(BROKER),builtin)' -benchtime $(if $(filter --quick,$(BENCH)),1x,3x) ./test/bench/recovery
 
 lint: fmt-check tidy-check $(LINT) ## Check formatting, module files and the rules in .golangci.yaml
-	@nice $(LINT) run --allow-parallel-runners $(PATTERNS)
+	@$(LINT) run --allow-parallel-runners $(PATTERNS)
 
 vet: ## Run go vet (lint includes its checks)
 	@$(GO) vet -tags integration $(PATTERNS)
 
 $(LINT):
-	GOBIN=$(CURDIR)/bin nice $(GO) install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(LINT_VERSION)
+	GOBIN=$(CURDIR)/bin $(GO) install github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(LINT_VERSION)
 	@mv bin/golangci-lint $@
 
 fmt: $(LINT) ## Format all code

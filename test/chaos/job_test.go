@@ -12,9 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/nats-io/nats.go"
-
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -123,9 +120,10 @@ func keepsOrder(t *testing.T, m *harness.Separate, queue string, groups int) (ki
 		}
 	}
 	var enqueueing sync.WaitGroup
+	defer enqueueing.Wait()
 	enqueueing.Go(func() { enqueueAll(t, clients[1], queue, groups, c.each) })
 	c.enough(groups / 4)
-	owner := ownerOf(t, m, scope.JobsQueue(queue))
+	owner := m.OwnerOf(scope.JobsQueue(queue))
 	m.Instance(owner).Kill()
 	c.enough(groups)
 	enqueueing.Wait()
@@ -135,27 +133,6 @@ func keepsOrder(t *testing.T, m *harness.Separate, queue string, groups int) (ki
 		return q.Ready+q.InFlight+q.Waiting+q.Moving+q.Dead == 0 && q.Counters[protocol.CountAcknowledged] == uint64(groups*c.each)
 	})
 	return owner
-}
-
-// ownerOf is the router that has a queue.
-func ownerOf(t *testing.T, m *harness.Separate, queue string) string {
-	t.Helper()
-	nc, err := nats.Connect(m.URL, nats.Timeout(harness.Guard))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer nc.Close()
-	pages, err := mesh.Gather[protocol.QueuesPage](t.Context(), nc, protocol.SubjectQueues, protocol.QueuesRequest{Queue: queue}, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, page := range pages {
-		if len(page.Queues) > 0 {
-			return page.Instance
-		}
-	}
-	t.Fatalf("no router has %s", queue)
-	return ""
 }
 
 // enqueueAll enqueues the jobs of all groups, each anew until it is stored.

@@ -312,3 +312,15 @@ func (m *Mesh) queuesOfAll(subject string, question protocol.QueuesRequest, copi
 	}
 	return slices.Collect(maps.Values(found))
 }
+
+// OwnerOf returns the name of the router that owns an existing queue.
+func (m *Separate) OwnerOf(queue string) string {
+	m.t.Helper()
+	for _, page := range gather[protocol.QueuesPage](m.Mesh, protocol.SubjectQueues, protocol.QueuesRequest{Queue: queue}, Guard, m.running("router")) {
+		if len(page.Queues) > 0 {
+			return page.Instance
+		}
+	}
+	m.t.Fatalf("no router owns %s", queue)
+	return ""
+}

@@ -15,7 +15,7 @@ func BuiltWithout(t *testing.T, adapter string) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*Guard)
 	defer cancel()
 	at := filepath.Join(t.TempDir(), "waybill")
-	if out, err := exec.CommandContext(ctx, "go", "build", "-tags", "no_"+adapter, "-o", at, program).CombinedOutput(); err != nil {
+	if out, err := exec.CommandContext(ctx, "go", "build", "-buildvcs=false", "-ldflags=-s -w", "-tags", "no_"+adapter, "-o", at, program).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	out, err := exec.CommandContext(ctx, at, "up", "--data", filepath.Join(t.TempDir(), "data"), "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0",
