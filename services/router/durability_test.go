@@ -1,7 +1,12 @@
 package router_test
 
 import (
+	"errors"
+	"sync"
 	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router"
@@ -43,4 +48,29 @@ func TestReceipt_DescribesStorageInsteadOfOptions(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestStart_MeasuresStorageBeforeShardsAcceptPublishes(t *testing.T) {
+	t.Parallel()
+	f := newFixtureAlone(t)
+	inbox := nats.NewInbox()
+	replies, err := f.nc.SubscribeSync(inbox + ".>")
+	f.must(err)
+	publish := sync.OnceFunc(func() {
+		stamp := protocol.PublishStamp{Producer: inbox, ExpiresMs: time.Now().Add(protocol.PublishTTL).UnixMilli()}
+		subject := protocol.ShardSubject(0, protocol.PublishQueueSubject("e1", "r"))
+		f.check(f.nc.PublishRequest(subject, string(stamp.AppendReply(nil))+"1", nil))
+		if m, err := replies.NextMsgWithContext(f.guarded()); err == nil {
+			t.Errorf("got %s before the first measurement, want no responders", m.Data)
+		} else if !errors.Is(err, nats.ErrNoResponders) {
+			t.Error(err)
+		}
+	})
+	f.router("a", func(o *router.Options) {
+		o.Lanes = 1
+		o.Space = func() (protocol.Space, error) {
+			publish()
+			return protocol.Space{Free: 1 << 30, Total: 1 << 30}, nil
+		}
+	})
 }

@@ -122,6 +122,7 @@ type Service struct {
 	presence    *presence
 	peers       peers
 	space       space
+	storage     *storageMonitor
 	quotas      *quota.Tracker
 	loads       *ledger.LoadReporter
 	next        next
@@ -252,6 +253,7 @@ func (s *Service) takeLanes(ctx context.Context) (err error) {
 		Conn: s.logs, Service: serviceName, Ledgers: s.o.Lanes, Instance: s.o.Instance,
 		Replicas: s.o.Replicas, Open: s.openLane, AcceptLoss: s.o.AcceptLoss, Slack: s.o.Slack, Memory: s.o.InMemory, Logger: s.log,
 	})
+	s.storage = newStorageMonitor(s)
 	if _, err := s.mesh.Raw("answers", s.inbox+".>", "", s.answer); err != nil {
 		return err
 	}
@@ -308,9 +310,8 @@ func (s *Service) watch(context.Context) error {
 	s.ending.Go(func() { s.presence.run(ctx) })
 	s.ending.Go(func() { s.reconnected(ctx, status) })
 	s.ending.Go(func() { s.loads.Run(ctx, s.bulk, s.log, s.tellLoad) })
-	storage := newStorageMonitor(s)
-	storage.poll(ctx)
-	s.ending.Go(func() { storage.run(ctx) })
+	s.storage.prime(ctx)
+	s.ending.Go(func() { s.storage.run(ctx) })
 	s.ending.Go(func() { s.learnNext(ctx) })
 	s.ending.Go(func() { s.lookForOwners(ctx) })
 	s.ending.Go(func() { s.tendBrokers(ctx) })

@@ -102,6 +102,7 @@ func (s *Service) openLane(ctx context.Context, name string) (ledger.Handle, err
 	if at == nil {
 		return nil, errors.New("there is no lane " + name)
 	}
+	s.storage.prime(ctx)
 	o := &openLane{at: at, s: s, lane: newLane(s, at), opened: make(chan struct{})}
 	if err := o.open(ctx); err != nil {
 		return nil, err

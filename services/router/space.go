@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -52,6 +53,7 @@ type storageMonitor struct {
 
 	sync    string // as reported by an embedded NATS
 	failing bool
+	primed  sync.Once
 }
 
 func newStorageMonitor(s *Service) *storageMonitor {
@@ -67,6 +69,10 @@ func newStorageMonitor(s *Service) *storageMonitor {
 	}
 	return m
 }
+
+// prime returns once the first poll has ended. A shard accepts publishes as soon as it
+// opens, so the quota and the durability must be known by then. Call prime before run.
+func (m *storageMonitor) prime(ctx context.Context) { m.primed.Do(func() { m.poll(ctx) }) }
 
 func (m *storageMonitor) run(ctx context.Context) {
 	for mesh.Pause(ctx, m.interval()) {
