@@ -44,6 +44,9 @@ func (c *Client) Publish(ctx context.Context, to Destination, data []byte, opts 
 // QUOTA_EXCEEDED, later messages to that destination are not stored ahead of it, so
 // publishing the failed messages again keeps the order. Set DedupID to make that
 // safe after TIMEOUT. Other errors affect only their own message.
+//
+// A failure on a remote broker is an exception to that order: later messages that
+// the router had already accepted may still be stored. Check each Result.
 func (c *Client) PublishMany(ctx context.Context, messages []Message) ([]Result, error) {
 	futures := make([]*Future, len(messages))
 	results := make([]Result, len(messages))
