@@ -27,6 +27,10 @@ type hearing struct {
 // silence is how long a broker is not asked that has not answered in time.
 const silence = 5 * time.Second
 
+// minSilentWait is how long a request must go unanswered before it counts against the broker.
+// A request that starts just before its caller's deadline says nothing about the broker.
+const minSilentWait = time.Second
+
 // unheard is why the broker is not asked: it is known to be away, and who asks would wait
 // for nothing. One that only takes nothing is asked.
 func (r *remoteBroker) unheard() error {
@@ -58,9 +62,7 @@ func (r *remoteBroker) Depth(ctx context.Context, queue string, delays []int64) 
 	answers, began := make(chan answer, 1), time.Now()
 	asked := r.hearing.ask(func() {
 		depth, err := r.Remote.Depth(ctx, queue, delays)
-		if err == nil {
-			r.hearing.heard.Store(time.Now().UnixNano())
-		}
+		r.hearing.record(err)
 		answers <- answer{depth, err}
 	})
 	if !asked {
@@ -85,7 +87,7 @@ func (r *remoteBroker) missed(ctx context.Context, began time.Time) error {
 	if away := r.Away(); away != nil {
 		return away
 	}
-	if r.hearing.heard.Load() < began.UnixNano() {
+	if r.hearing.heard.Load() < began.UnixNano() && time.Since(began) >= minSilentWait {
 		r.hearing.silent.Store(time.Now().Add(silence).UnixNano())
 	}
 	return r.doesNotAnswer()
@@ -96,7 +98,9 @@ func (r *remoteBroker) Browse(ctx context.Context, queue string, n int, id proto
 	if err := r.unheard(); err != nil {
 		return nil, err
 	}
-	return r.Remote.Browse(ctx, queue, n, id)
+	deadLetters, err := r.Remote.Browse(ctx, queue, n, id)
+	r.hearing.record(err)
+	return deadLetters, err
 }
 
 // Act is the broker's, if it is there.
@@ -104,12 +108,22 @@ func (r *remoteBroker) Act(ctx context.Context, queue string, a broker.Action) (
 	if err := r.unheard(); err != nil {
 		return 0, err
 	}
-	return r.Remote.Act(ctx, queue, a)
+	n, err := r.Remote.Act(ctx, queue, a)
+	r.hearing.record(err)
+	return n, err
 }
 
 // Close is the broker's, and waits for who still asks it.
 func (r *remoteBroker) Close(ctx context.Context) error {
 	return errors.Join(r.Remote.Close(ctx), r.hearing.end(ctx))
+}
+
+// record takes the result of a broker request. Any success closes the circuit breaker.
+func (h *hearing) record(err error) {
+	if err == nil {
+		h.heard.Store(time.Now().UnixNano())
+		h.silent.Store(0)
+	}
 }
 
 // ask has f ask in a goroutine of its own; false: the broker is closed.

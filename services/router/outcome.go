@@ -202,7 +202,12 @@ func (l *lane) ended(d *delivery, end conclusion) {
 		l.count(d.q, ledger.Delivered)
 		d.endSpan(protocol.Cancelled, "")
 		l.count(d.q, ledger.HandedBack)
+		q, deregistered := d.q, d.c.gone
 		l.putBack(d)
+		if deregistered && q.inflight == 0 {
+			// The deregistration overtook this outcome. Without consumers, remote messages return to their broker.
+			q.demand()
+		}
 		return
 	}
 	d.c.proven()
