@@ -2,7 +2,7 @@
 version: "2"
 
 run:
-  timeout: 15m
+  timeout: 30m
   build-tags: [integration]
   modules-download-mode: readonly
 
@@ -122,7 +122,7 @@ linters:
       min-complexity: 25
     goconst:
       min-occurrences: 5
-      ignore-string-values: ["^$"]
+      ignore-string-values: ["^$", "^true$"]
     gocritic:
       enabled-tags: [diagnostic, performance, style]
       disabled-checks:
@@ -207,7 +207,7 @@ linters:
           - tagliatelle     # documents of other systems
           - unparam
       - path: (^|/)(brokertest|test)/ # test code in ordinary files
-        linters: [errcheck, forcetypeassert, gosec, goconst, noctx]
+        linters: [errcheck, forcetypeassert, gosec, goconst, noctx, prealloc]
       - path: (^|/)examples/ # they read as a newcomer's main does: log.Fatal, and nothing to clean up after it
         linters: [depguard, gocritic]
         text: import 'log'|exitAfterDefer

@@ -67,7 +67,7 @@ run: ## Build bin/waybill and run the demo (ARGS="dir1 dir2" selects its input)
 
 # These tests mostly wait for timers, so more packages run at once than two cores would suggest.
 test: ## Run the tests that need only Go (under 5 minutes once compiled)
-	@start=$$(date +%s); result=PASS; $(GOTEST) -p 3 $(PATTERNS) || result=FAIL; \
+	@start=$$(date +%s); result=PASS; $(GOTEST) -p 4 $(PATTERNS) || result=FAIL; \
 	printf '\n%s: make test took %d s (every module, builtin conformance, SDK, CLI, kill -9)\n' $$result $$(($$(date +%s) - start)); \
 	printf 'Not run: %s\nRun one with `make NAME`, or all with `make test-all`. `make soak` has the long fault runs.\n' '$(EXTENDED)'; \
 	[ $$result = PASS ]

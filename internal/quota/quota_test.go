@@ -88,7 +88,7 @@ func TestProcLimit_ReturnsLowestLimit(t *testing.T) {
 		files map[string]string
 		want  int64
 	}{
-		"physical":      {map[string]string{"proc/self/limits": "Max data size  unlimited  unlimited  bytes\n"}, 8 << 30},
+		"physical":      {map[string]string{"proc/self/limits": "Max data size  unlimited  unlimited  bytes\n"}, 8 << 30}, //nolint:dupword // the soft and the hard limit
 		"data":          {map[string]string{"proc/self/limits": "Max data size  671088640  unlimited  bytes\n"}, 640 << 20},
 		"address space": {map[string]string{"proc/self/limits": "Max address space  2147483648  unlimited  bytes\n"}, 768 << 20},
 		"cgroup v2 ancestor": {map[string]string{

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -97,7 +98,7 @@ func (c *Client) natsOptions(ctx context.Context, o *options) []nats.Option {
 		timeout = max(min(timeout, time.Until(deadline)), time.Millisecond)
 	}
 	defaults := []nats.Option{nats.PingInterval(protocol.PingInterval), nats.MaxPingsOutstanding(protocol.MaxPingsOutstanding)}
-	return append(append(defaults, o.nats...),
+	return append(slices.Concat(defaults, o.nats),
 		nats.Name(o.name),
 		nats.Timeout(timeout),
 		nats.MaxReconnects(-1),

@@ -23,7 +23,7 @@ var (
 	hostList     = regexp.MustCompile(`^` + hostPattern + `(,` + hostPattern + `)*$`)
 	longSegment  = regexp.MustCompile(`[^/]{20,}`)
 	urlInText    = regexp.MustCompile(schemePattern + `\S*[^\s"'\x60:;,.)\]}]`)
-	maskedPart   = regexp.MustCompile(`[:/=#?&]` + Mask + `([@&/?#]|$)`)
+	maskedPart   = regexp.MustCompile(`[:/=#?&]` + Mask + `([@&/?#]|$)`) //nolint:gocritic // the repetition comes from Mask
 )
 
 // URL returns address, a URL or a comma-separated list of URLs, with these parts masked:

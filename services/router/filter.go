@@ -52,7 +52,8 @@ func (q *queue) refilter() {
 		c.nth = slices.IndexFunc(q.filtering.get().filters, func(f *filter.Filter) bool { return f.String() == c.filter.String() })
 		if c.nth < 0 {
 			c.nth = len(q.filtering.get().filters)
-			q.filtering.edit().filters = append(q.filtering.get().filters, c.filter)
+			filtering := q.filtering.edit()
+			filtering.filters = append(filtering.filters, c.filter)
 		}
 	}
 }

@@ -85,7 +85,8 @@ func (q *queue) setAside(e *broker.Entry, t takers) {
 	i := slices.IndexFunc(q.filtering.get().aside, func(s *sideline) bool { return s.takers == t })
 	if i < 0 {
 		i = len(q.filtering.get().aside)
-		q.filtering.edit().aside = append(q.filtering.get().aside, &sideline{takers: t, lineup: lineup{most: q.ready.most}})
+		filtering := q.filtering.edit()
+		filtering.aside = append(filtering.aside, &sideline{takers: t, lineup: lineup{most: q.ready.most}})
 	}
 	q.filtering.get().aside[i].push(e)
 }

@@ -367,6 +367,7 @@ func (q *queue) park(e *broker.Entry) bool {
 	if !q.lane.waits(q) || q.stayOf(e) <= q.stays.first() {
 		return false
 	}
-	q.migration.edit().parked = append(q.migration.get().parked, e)
+	migration := q.migration.edit()
+	migration.parked = append(migration.parked, e)
 	return true
 }

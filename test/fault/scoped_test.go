@@ -48,12 +48,14 @@ func TestScopedClient_IsolatesQueuesAndSharesTopics(t *testing.T) {
 	for i := range got {
 		got[i] = harness.Receive(t, "a delivery", received)
 	}
-	if slices.Sort(got); !slices.Equal(got, want) {
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
 		t.Errorf("deliveries = %q, want %q", got, want)
 	}
 	want = []string{"config:E1", "config:E2", "scraper:E1", "scraper:E2"}
 	got = regexp.MustCompile(`(scraper|config):\S+`).FindAllString(m.Run("subscription", "ls").Stdout, -1)
-	if slices.Sort(got); !slices.Equal(got, want) {
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
 		t.Errorf("subscriptions = %q, want %q", got, want)
 	}
 }

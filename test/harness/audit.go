@@ -232,7 +232,8 @@ func (m *message) excessDuplicates(faults []interval) string {
 	}
 	deliveries := make(map[run]int)
 	for _, r := range m.runs {
-		if deliveries[r]++; r.outcome != protocol.Cancelled && deliveries[r] > 1+duplicatesPerFault*exposed {
+		deliveries[r]++
+		if r.outcome != protocol.Cancelled && deliveries[r] > 1+duplicatesPerFault*exposed {
 			return fmt.Sprintf("duplicate: %v was delivered %d times during %d faults", r, deliveries[r], exposed)
 		}
 	}

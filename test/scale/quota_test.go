@@ -90,7 +90,10 @@ func fillQuota(t *testing.T, m *harness.Mesh, message client.Message, limit int)
 		err := publisher.PublishFunc(t.Context(), message, func(_ *client.Receipt, err error) {
 			if err == nil {
 				stored.Add(1)
-			} else if refused.Store(true); protocol.CodeOf(err) != protocol.CodeQuotaExceeded {
+				return
+			}
+			refused.Store(true)
+			if protocol.CodeOf(err) != protocol.CodeQuotaExceeded {
 				t.Errorf("got %v, want QUOTA_EXCEEDED", err)
 			}
 		})

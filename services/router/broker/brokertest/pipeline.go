@@ -1,6 +1,7 @@
 package brokertest
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"time"
@@ -45,7 +46,7 @@ func (s *suite) pipelinedOrder() {
 		misplaced := 0
 		for i := range batch {
 			d := target.worker.next()
-			if string(d.Data) != string(batch[i].Data) {
+			if !bytes.Equal(d.Data, batch[i].Data) {
 				misplaced++
 			}
 			d.end(protocol.Acknowledged)
