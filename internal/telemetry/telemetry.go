@@ -49,7 +49,7 @@ func Start(ctx context.Context, service, instance, version string, log *slog.Log
 	if !Asked(os.Getenv) {
 		return nothing, nil
 	}
-	if err := cmp.Or(checkSampler(os.Getenv), checkBatches(os.Getenv)); err != nil {
+	if err := cmp.Or(checkSampler(os.Getenv), checkBatches(os.Getenv), checkOTLP(os.Getenv)); err != nil {
 		return nil, err
 	}
 	exporter, err := autoexport.NewSpanExporter(ctx)
