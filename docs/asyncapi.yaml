@@ -505,7 +505,7 @@ components:
       required: [queue]
       properties:
         queue: {type: string, description: "Dot-separated tokens of [A-Za-z0-9_-], at most 200 bytes."}
-        config: {description: A QueueDefinition; what is left out is the default.}
+        config: {description: A QueueDefinition. An omitted field keeps its value; null resets it to the default.}
 
     DefineReply:
       type: object

@@ -22,7 +22,7 @@ type JobQueue struct {
 type definitionInput struct {
 	JobQueue
 
-	Body map[string]json.RawMessage `doc:"As protocol.md has it; what is left out is the default."`
+	Body map[string]json.RawMessage `doc:"The queue definition (see protocol.md). An omitted field keeps its value; null resets it to the default."`
 }
 
 type removeQueueInput struct {
