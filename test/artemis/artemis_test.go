@@ -115,15 +115,16 @@ func (p *place) awaitRest(execution, route string, dead int64) {
 // ERROR frame without a message when a connection is lost.
 var faults = regexp.MustCompile(`Sent ERROR frame to STOMP client \S+ \S`)
 
-// heartbeatTimeout is the error with which Artemis closes a half-open connection.
-const heartbeatTimeout = "AMQ229014"
+// connectionLost matches the errors that injected faults cause: a heartbeat timeout
+// (AMQ229014) and a closed socket.
+var connectionLost = regexp.MustCompile(`AMQ229014|Connection reset|Broken pipe`)
 
 // noErrors: the broker has found fault with no frame.
 func (p *place) noErrors() {
 	p.Helper()
 	log := p.server.Log(p)
 	for line := range strings.Lines(log[min(p.mark, len(log)):]) {
-		if faults.MatchString(line) && !strings.Contains(line, heartbeatTimeout) {
+		if faults.MatchString(line) && !connectionLost.MatchString(line) {
 			p.Errorf("the broker had to complain: %s", line)
 		}
 	}
