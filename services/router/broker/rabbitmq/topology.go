@@ -196,7 +196,11 @@ func (b *Broker) remove(ctx context.Context, queues ...string) error {
 }
 
 func (b *Broker) passive(ctx context.Context, queue string) (q amqp.Queue, there bool, err error) {
-	defer b.declaring.Take(queue)()
+	unlock, err := b.declaring.TakeContext(ctx, queue)
+	if err != nil {
+		return q, true, b.Failed("failed to inspect queue "+queue, err)
+	}
+	defer unlock()
 	err = b.inspect(ctx, func(ch *amqp.Channel) (err error) {
 		q, err = ch.QueueDeclarePassive(queue, true, false, false, false, nil)
 		return err

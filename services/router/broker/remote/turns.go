@@ -1,6 +1,9 @@
 package remote
 
-import "sync"
+import (
+	"context"
+	"sync"
+)
 
 // Turns keep those apart who do something with the same queue.
 type Turns struct {
@@ -9,31 +12,52 @@ type Turns struct {
 }
 
 type turn struct {
-	sync.Mutex
+	held  chan struct{} // contains one element while locked
 	users int
 }
 
 // Take waits for one's turn, and returns what ends it.
 func (s *Turns) Take(name string) func() {
+	return s.take(name, nil)
+}
+
+// TakeContext locks name and returns the unlock function, or ctx's error if ctx ends first.
+func (s *Turns) TakeContext(ctx context.Context, name string) (func(), error) {
+	if unlock := s.take(name, ctx.Done()); unlock != nil {
+		return unlock, nil
+	}
+	return nil, ctx.Err()
+}
+
+// take returns nil if cancel is closed before the lock is acquired.
+func (s *Turns) take(name string, cancel <-chan struct{}) func() {
 	s.mu.Lock()
 	if s.inUse == nil {
 		s.inUse = make(map[string]*turn)
 	}
 	one := s.inUse[name]
 	if one == nil {
-		one = &turn{}
+		one = &turn{held: make(chan struct{}, 1)}
 		s.inUse[name] = one
 	}
 	one.users++
 	s.mu.Unlock()
-	one.Lock()
-	return func() {
-		one.Unlock()
+	leave := func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		one.users--
 		if one.users == 0 {
 			delete(s.inUse, name)
 		}
+	}
+	select {
+	case one.held <- struct{}{}:
+		return func() {
+			<-one.held
+			leave()
+		}
+	case <-cancel:
+		leave()
+		return nil
 	}
 }
