@@ -400,6 +400,7 @@ func (s *Store) unbound(topic string, at *unbinding) {
 	}
 	delete(s.unbinding, topic)
 	for _, x := range at.waiting {
+		s.blockedBytes -= x.size()
 		s.write(x)
 	}
 }

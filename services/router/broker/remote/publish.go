@@ -21,6 +21,12 @@ type publication struct {
 	err       error // the failures of those checks
 }
 
+// size estimates the bytes of memory that a waiting publish holds.
+func (x *publication) size() int64 {
+	const overhead = 512 // also bounds the number of empty messages
+	return overhead + int64(len(x.Message.Body))
+}
+
 // destination is the queue or the topic of a publish.
 type destination struct{ queue, topic string }
 
@@ -32,7 +38,7 @@ func (s *Store) Publish(p broker.Publish) error {
 	if err := s.side.Away(); err != nil {
 		return err
 	}
-	if s.side.Backlog() > maxBacklog {
+	if s.side.Backlog()+s.blockedBytes > maxBacklog {
 		return errOverload
 	}
 	to, err := s.placesOf(&p)
@@ -90,6 +96,7 @@ func spotsOf(places []*place) []Spot {
 func (s *Store) write(x *publication) {
 	if at := s.unbinding[x.Topic]; at != nil {
 		at.waiting = append(at.waiting, x)
+		s.blockedBytes += x.size()
 		return
 	}
 	x.out.Epoch = s.side.Epoch()
@@ -105,6 +112,7 @@ func (s *Store) write(x *publication) {
 	}
 	x.unchecked = len(x.places)
 	s.blocked[to] = append(s.blocked[to], x)
+	s.blockedBytes += x.size()
 	for _, at := range x.places {
 		s.ensure(at, func(err error) {
 			x.unchecked, x.err = x.unchecked-1, errors.Join(x.err, err)
@@ -118,6 +126,7 @@ func (s *Store) write(x *publication) {
 func (s *Store) unblock(to destination) {
 	for len(s.blocked[to]) > 0 && s.blocked[to][0].unchecked == 0 {
 		x := s.blocked[to][0]
+		s.blockedBytes -= x.size()
 		if s.blocked[to] = s.blocked[to][1:]; len(s.blocked[to]) == 0 {
 			delete(s.blocked, to)
 		}

@@ -47,6 +47,7 @@ type Store struct {
 	removals      map[string]*removal            // by queue
 	unbinding     map[string]*unbinding          // by topic
 	blocked       map[destination][]*publication // waiting for a declaration or verification, oldest first
+	blockedBytes  int64                          // size of the publishes in blocked and unbinding
 	live          map[ledger.Key]*live
 	idents        map[Ident]*live // of the mesh's own messages
 	finished      Memory

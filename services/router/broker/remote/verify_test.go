@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -105,6 +106,28 @@ func TestVerify_FailureRefusesPublish(t *testing.T) {
 		f.wantWritten("2")
 		if f.shard.refused != 1 {
 			t.Errorf("got %d refused publishes, want 1", f.shard.refused)
+		}
+	})
+}
+
+func TestVerify_BlockedPublishesCountTowardsBacklog(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t)
+		f.addQueue("q")
+		f.conn.epoch++
+		p := broker.Publish{Queue: "q", Message: &broker.Message{Body: make([]byte, maxBacklog/64)}}
+		for range 64 {
+			if err := f.Publish(p); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if err := f.Publish(p); !errors.Is(err, errOverload) {
+			t.Errorf("during verification: got %v, want %v", err, errOverload)
+		}
+		f.advance(0)
+		if err := f.Publish(p); err != nil || f.blockedBytes != 0 {
+			t.Errorf("after verification: got %v and %d blocked bytes, want nil and 0", err, f.blockedBytes)
 		}
 	})
 }
