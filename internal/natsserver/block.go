@@ -96,7 +96,7 @@ func plain(stream string, meta []byte) bool {
 
 // blocksOf are the numbers of a stream's blocks, in order.
 func blocksOf(stream string) ([]int, error) {
-	files, err := filepath.Glob(filepath.Join(stream, "msgs", "*.blk"))
+	files, err := globIn(stream, "msgs/*.blk")
 	if err != nil {
 		return nil, err
 	}
@@ -112,7 +112,7 @@ func blocksOf(stream string) ([]int, error) {
 
 // empty says whether nothing was ever stored in the stream.
 func empty(stream string) bool {
-	files, err := filepath.Glob(filepath.Join(stream, "msgs", "*.blk"))
+	files, err := globIn(stream, "msgs/*.blk")
 	return err == nil && !slices.ContainsFunc(files, func(file string) bool {
 		info, err := os.Stat(file)
 		return err != nil || info.Size() > 0

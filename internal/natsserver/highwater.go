@@ -152,7 +152,7 @@ func (w *highWater) run(ctx context.Context, interval time.Duration, log *slog.L
 
 // checkpoint advances the marks and replaces their file atomically.
 func (w *highWater) checkpoint() error {
-	streams, err := filepath.Glob(w.streamDir("*WAYBILL_*"))
+	streams, err := globIn(w.streamDir(""), "*WAYBILL_*")
 	if err != nil {
 		return err
 	}

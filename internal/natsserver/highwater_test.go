@@ -2,6 +2,7 @@ package natsserver_test
 
 import (
 	"errors"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
@@ -132,4 +133,39 @@ func TestHighWater_IgnoresLossOfUnsyncedWrites(t *testing.T) {
 	powerCut := crashCopy(t, dir)
 	check(t, cut(firstBlock(powerCut, registryStream), 20))
 	mustStart(t, powerCut)
+}
+
+func TestStoreCheck_HandlesGlobCharactersInPath(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "data[1]")
+	o := natsserver.Options{DataDir: dir, Port: -1}
+	s, err := natsserver.Start(t.Context(), o)
+	check(t, err)
+	storeThree(t, s, registryStream)
+	mustStop(t, s)
+	awaitThirdMarked(t, dir)
+	sum := filepath.Join(firstBlock(dir, registryStream), "..", "..", "meta.sum")
+	check(t, os.Remove(sum))
+	_, err = natsserver.Start(t.Context(), o)
+	if got, ok := errors.AsType[*natsserver.StoreError](err); !ok || got.File != sum {
+		t.Fatalf("got %v, want a StoreError for %s", err, sum)
+	}
+}
+
+func TestAcceptLoss_WarningDoesNotClaimUnchangedStore(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	check(t, os.MkdirAll(filepath.Dir(marksFile(dir)), 0o700))
+	check(t, os.WriteFile(marksFile(dir), []byte(`{"WAYBILL_DLQ":{"block":1,"sequence":3}}`), 0o600))
+	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
+	check(t, err)
+	s, err := natsserver.Start(t.Context(), natsserver.Options{DataDir: dir, Port: -1, AcceptLoss: true, Logger: slog.New(slog.NewTextHandler(log, nil))})
+	check(t, err)
+	mustStop(t, s)
+	check(t, log.Close())
+	data, err := os.ReadFile(log.Name())
+	check(t, err)
+	if got := string(data); !strings.Contains(got, "1.blk") || strings.Contains(got, "nothing was changed") {
+		t.Errorf("got log %q, want the damaged file and no claim that nothing was changed", got)
+	}
 }

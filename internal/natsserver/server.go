@@ -145,6 +145,9 @@ func (o Options) checkStore(marks *highWater) error {
 	}
 	aside := filepath.Join(o.StoreDir, "damaged")
 	if o.Logger != nil {
+		if damage, ok := errors.AsType[*StoreError](err); ok { // its message describes a refused start
+			err = fmt.Errorf("%s: %s", damage.File, damage.What)
+		}
 		o.Logger.Warn("the store is damaged; going on without what cannot be read, as told", "error", err, "kept_in", aside)
 	}
 	return repairStore(dir, aside)

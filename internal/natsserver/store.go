@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -38,7 +39,7 @@ func checkStore(dir string) error {
 // eachStream calls f with every stream's directory and its description, or what
 // is wrong with that, until f fails.
 func eachStream(dir string, f func(stream string, meta []byte, err error) error) error {
-	streams, err := filepath.Glob(filepath.Join(dir, "*", "streams", "*"))
+	streams, err := globIn(dir, "*/streams/*")
 	if err != nil {
 		return err
 	}
@@ -87,4 +88,13 @@ func read(file string) ([]byte, error) {
 		return nil, &StoreError{File: file, What: "the file is missing"}
 	}
 	return b, err
+}
+
+// globIn returns the paths under dir that match pattern. Metacharacters in dir are literal.
+func globIn(dir, pattern string) ([]string, error) {
+	paths, err := fs.Glob(os.DirFS(dir), pattern)
+	for i := range paths {
+		paths[i] = filepath.Join(dir, paths[i])
+	}
+	return paths, err
 }
