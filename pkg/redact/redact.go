@@ -23,6 +23,7 @@ var (
 	hostList     = regexp.MustCompile(`^` + hostPattern + `(,` + hostPattern + `)*$`)
 	longSegment  = regexp.MustCompile(`[^/]{20,}`)
 	urlInText    = regexp.MustCompile(schemePattern + `\S*[^\s"'\x60:;,.)\]}]`)
+	wordWithAt   = regexp.MustCompile(`[^\s"'\x60]\S*@\S*[^\s"'\x60:;,.)}]`)
 	maskedPart   = regexp.MustCompile(`[:/=#?&]` + Mask + `([@&/?#]|$)`) //nolint:gocritic // the repetition comes from Mask
 )
 
@@ -123,13 +124,28 @@ func Error(err error, address string) error {
 func Text(text string) string { return urlInText.ReplaceAllStringFunc(text, URL) }
 
 // Writer returns a writer that applies Text to each write and passes the result to w.
+// In "unexpected argument" errors it also masks addresses without a scheme, such as token@host:4222.
 func Writer(w io.Writer) io.Writer { return writer{w} }
 
 type writer struct{ to io.Writer }
 
 func (w writer) Write(p []byte) (int, error) {
-	if _, err := io.WriteString(w.to, Text(string(p))); err != nil {
+	text := Text(string(p))
+	if strings.Contains(text, "unexpected argument") { // elsewhere, name@host is not a secret
+		text = wordWithAt.ReplaceAllStringFunc(text, maskSchemeless)
+	}
+	if _, err := io.WriteString(w.to, text); err != nil {
 		return 0, err
 	}
 	return len(p), nil
+}
+
+// maskSchemeless masks a word that contains "@", unless it is a URL, which Text has already
+// masked, or the queue of a consumer group (topic::@group).
+func maskSchemeless(word string) string {
+	beforeAt, _, _ := strings.Cut(word, "@")
+	if strings.Contains(beforeAt, "://") || strings.HasSuffix(beforeAt, "::") {
+		return word
+	}
+	return URL(word)
 }

@@ -74,3 +74,15 @@ func FuzzURL_NeverShowsPassword(f *testing.F) {
 		}
 	})
 }
+
+func TestWriter_MasksAddressesWithoutScheme(t *testing.T) {
+	t.Parallel()
+	for _, argument := range []string{"S3cret@127.0.0.1:1", `"u:S3cret@host",`, "S3cret@[::1]:1", "nats://u:S3cret@h", "news::@group", `"@file"`} {
+		text := "unexpected argument " + argument + "\n"
+		var got strings.Builder
+		_, err := redact.Writer(&got).Write([]byte(text))
+		if want := strings.ReplaceAll(text, "S3cret", redact.Mask); err != nil || got.String() != want {
+			t.Errorf("got %q, %v, want %q", &got, err, want)
+		}
+	}
+}
