@@ -55,6 +55,11 @@ const (
 func assignmentOf(l *lane, w *worker, text string) assignment {
 	t, ok := l.seal.open(text)
 	if !ok {
+		// A NATS restart erases an in-memory store, including the signing key. Unless a remote
+		// broker can redeliver the message, the worker holds the only copy.
+		if len(l.remotes) == 0 && l.s.builtin.Durability("") == protocol.DurabilityMemory {
+			return assignmentValid
+		}
 		return assignmentRevoked
 	}
 	e := l.entry(t.key)
