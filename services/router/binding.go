@@ -27,6 +27,8 @@ type binding struct {
 	Until time.Time `json:"until,omitzero"`
 	// Ended: the queue keeps what it holds, and receives nothing any more.
 	Ended bool `json:"ended,omitempty"`
+	// MissedBefore is the part of the missed counter that belongs to a deleted queue of the same name.
+	MissedBefore uint64 `json:"missed_before,omitempty"`
 }
 
 // bindingNote is followed by the queue's name.
@@ -126,10 +128,11 @@ func (l *lane) attended(q *queue) {
 	}
 	delete(l.bindings.missing, q)
 	delete(l.bindings.retained, q)
+	missedBefore := q.missedBefore()
 	q.ended = false
 	switch {
 	case q.bound == nil || q.bound.Ended:
-		q.bound = &binding{BoundAt: time.Unix(0, l.wall).UTC()}
+		q.bound = &binding{BoundAt: time.Unix(0, l.wall).UTC(), MissedBefore: missedBefore}
 		l.missed.remove(q.topic, q.name)
 		l.join(q)
 	case !q.bound.DetachedAt.IsZero():

@@ -191,6 +191,9 @@ func (q *queue) info() protocol.QueueInfo {
 	} else if q.ledger != nil {
 		i.Counters = ledger.Shown(&q.ledger.Counters)
 	}
+	if n := i.Counters[protocol.CountMissed]; n > 0 {
+		i.Counters[protocol.CountMissed] = n - min(n, q.missedBefore())
+	}
 	if q.ledger != nil {
 		i.Ready = max(0, q.ledger.Live+far-q.moving-i.InFlight)
 		i.Bytes = q.ledger.Bytes

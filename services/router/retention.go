@@ -5,6 +5,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -31,6 +32,19 @@ func (q *queue) unbindIfExpired() {
 	}
 	if r := q.remote(); r != nil {
 		r.store.Unbind(q.name, q.topic)
+	}
+}
+
+// missedBefore returns the misses of a deleted queue of the same name. The ledger keeps a deleted
+// queue's counters for forgetAfter, so a queue recreated within that time inherits them.
+func (q *queue) missedBefore() uint64 {
+	switch {
+	case q.bound != nil:
+		return q.bound.MissedBefore
+	case q.ended && q.lane != nil:
+		return q.lane.counters(q.name)[ledger.Missed]
+	default:
+		return 0
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -173,4 +175,25 @@ func TestActivationTimeoutFollowsItsSetting(t *testing.T) {
 		return p.next().Header.Get(protocol.HeaderTimeout) == "100"
 	})
 	f.await("its time to be up", func() bool { return f.queueNamed(observerOfNews).Counters[protocol.CountFailed] > 0 })
+}
+
+func TestMissed_ResetsWhenObserverIsRecreated(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.router("a", nil)
+	f.set(retaining(0))
+	missed := func() uint64 { return f.queueNamed(observerOfNews).Counters[protocol.CountMissed] }
+	subject := protocol.SubjectLane + ledger.Name("router", ledger.OfTopic("news", lanes)) + "." + protocol.VerbForget
+	for range 2 {
+		observer := f.observer()
+		if got := missed(); got != 0 {
+			t.Fatalf("new observer: got %d missed messages, want 0", got)
+		}
+		observer.leaves()
+		f.await("the retention to expire", func() bool { return !f.queueNamed(observerOfNews).Receiving })
+		f.listeners("news", "x")
+		f.await("one missed message", func() bool { return missed() == 1 })
+		_, err := mesh.Request[protocol.ForgetReply](f.guarded(), f.nc, subject, protocol.ForgetRequest{Queue: observerOfNews})
+		f.must(err)
+	}
 }
