@@ -150,6 +150,7 @@ func (l *lane) lookedBehind(q *queue, at stay, over bool) {
 		l.setStays(q, q.stays.end(i))
 	}
 	l.review(q)
+	q.dropInheritedFIFO()
 	q.demand()
 }
 

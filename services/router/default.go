@@ -8,8 +8,23 @@ import (
 // ownDefaults hold where no broker says anything else.
 var ownDefaults = broker.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency}
 
-// defaults hold for the queue's subscribers that say nothing.
+// defaults returns the values of options that no subscriber has set. After a migration, the
+// previous broker's FIFO default applies until its backlog has drained.
 func (q *queue) defaults() broker.Defaults {
+	d := q.brokerDefaults()
+	d.FIFO = d.FIFO || q.stays.hasFIFOBacklog()
+	return d
+}
+
+// dropInheritedFIFO makes the queue concurrent once a previous broker's FIFO default no longer applies.
+func (q *queue) dropInheritedFIFO() {
+	if q.policy.fifo && q.options.Type == "" && !q.defaults().FIFO && q.renew() {
+		q.lane.wake(q)
+	}
+}
+
+// brokerDefaults returns the defaults of the queue's current broker.
+func (q *queue) brokerDefaults() broker.Defaults {
 	if r := q.remote(); r != nil {
 		if b, has := r.Remote.(broker.Defaulting); has {
 			return b.Defaults()

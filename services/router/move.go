@@ -69,6 +69,7 @@ func (l *lane) move(q *queue) {
 		l.moveTo(q, to)
 	}
 	l.review(q)
+	q.dropInheritedFIFO()
 	l.unbindElsewhere(q)
 	if len(q.consumers) > 0 || q.jobs != nil {
 		q.demand()

@@ -6,6 +6,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 )
 
 func TestResolvePolicy_UsesBrokerDefaultsOnlyWhenUnset(t *testing.T) {
@@ -24,5 +25,23 @@ func TestResolvePolicy_UsesBrokerDefaultsOnlyWhenUnset(t *testing.T) {
 	}
 	if p := resolvePolicy(noOptions, ownDefaults); p != defaultPolicy {
 		t.Errorf("builtin: got %+v, want %+v", p, defaultPolicy)
+	}
+}
+
+func TestMigration_KeepsDefaultFIFOUntilBacklogDrains(t *testing.T) {
+	q := newQueue("q", &lane{s: &Service{builtin: builtin.New("", nil)}, placed: &placement{}})
+	q.attach(&consumer{q: q})
+	q.stays = stays{{At: "rabbit", FIFO: true}, {At: builtin.Name, Since: 1}}
+	inherited := resolvePolicy(noOptions, q.defaults())
+	q.policy = &inherited
+	if q.dropInheritedFIFO(); !q.policy.fifo || !q.policy.Serial {
+		t.Errorf("with a backlog: got %+v, want serial FIFO", q.policy)
+	}
+	if q.stays = q.stays.end(0); q.defaults().FIFO {
+		t.Error("after draining: got a FIFO default, want concurrent")
+	}
+	q.stays = nil
+	if q.dropInheritedFIFO(); q.policy.fifo {
+		t.Errorf("after the migration: got %+v, want concurrent", q.policy)
 	}
 }

@@ -21,6 +21,8 @@ type stay struct {
 	// before its end; 0: nobody knows.
 	Until int64 `json:"until,omitempty"`
 	Over  bool  `json:"over,omitempty"` // nothing that was published in it is left
+	// FIFO records that the broker's default type was FIFO when the queue migrated away.
+	FIFO bool `json:"fifo,omitempty"`
 }
 
 // stays are those of a queue that is in order, or of which nobody has said whether it is,
@@ -53,6 +55,11 @@ func (s stays) first() int {
 
 // wait says whether there are any that nothing may be delivered from yet.
 func (s stays) wait() bool { return s.first() < len(s)-1 }
+
+// hasFIFOBacklog reports whether a segment published under a FIFO default has yet to drain.
+func (s stays) hasFIFOBacklog() bool {
+	return slices.ContainsFunc(s, func(x stay) bool { return x.FIFO && !x.Over })
+}
 
 // returns says whether the place of the i-th is that of a later one too.
 func (s stays) returns(i int) bool {
@@ -219,6 +226,7 @@ func (l *lane) depart(q *queue, to broker.Store) {
 	if len(s) > 0 {
 		last := &s[len(s)-1]
 		last.Until = ledger.In(l.counters(q.name)) + q.staged
+		last.FIFO = q.brokerDefaults().FIFO
 		r := l.remoteAt(q.store)
 		last.Over = r != nil && (r.can.TopicsOnly || q.staged == 0 && !r.store.Has(q.name))
 	}
