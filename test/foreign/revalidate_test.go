@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -24,7 +23,7 @@ func TestResumedWorker_AbandonsReassignedDeliveries(t *testing.T) {
 		harness.Await(t, "both deliveries to be in flight", func() bool { return m.Queue(l.name, "jobs").InFlight == 2 })
 		m.Spawn("work", l.name, "jobs", "--count", "2").Exit(harness.Guard)
 		d.Resume()
-		harness.Await(t, "both deliveries to be abandoned", func() bool { return m.Counted(protocol.CountSuperseded) >= 2 })
+		d.await("the running handler to be cancelled", func(e event) bool { return e.Event == "cancelled" && e.Name == "running" })
 		publish(t, c, jobs, order{Do: "ok", Name: "new"})
 		d.ended("new", 1)
 		if got := d.starts("buffered"); got != 0 {

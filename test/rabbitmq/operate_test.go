@@ -219,9 +219,14 @@ func TestLargeLetter(t *testing.T) {
 	}
 }
 
-// books: what is counted and what the broker holds is compared, and what a
-// stranger put there shows; what is scheduled waits in the mesh.
-func (p *place) books() {
+// This test has its own mesh, because other tests delete messages on the broker and
+// reconciliation reports those as missing.
+func TestReconcile_ShowsExternalMessagesAsSurplus(t *testing.T) {
+	t.Parallel()
+	server := live.SharedRabbitMQ(t)
+	address := server.VirtualHost(t)
+	m := mesh(t, address)
+	p := &place{T: t, mesh: m, server: server, amqp: address, client: m.Connect()}
 	deliveries := p.work("books", "r", client.MaxRetries(1))
 	for range 3 {
 		p.publish("books", "r", "x")
@@ -235,7 +240,7 @@ func (p *place) books() {
 	harness.Await(p, "the queue's numbers", func() bool {
 		r, code := p.mesh.Reconcile()
 		if code != 0 {
-			p.Fatalf("the books do not balance: %+v", r.Gaps)
+			p.Fatalf("reconcile: got exit code %d, want 0: %+v", code, r)
 		}
 		for _, b := range r.Brokers {
 			if b.Queue == "/queue/books/later" {

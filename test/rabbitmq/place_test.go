@@ -37,7 +37,7 @@ func TestOnTheBroker(t *testing.T) {
 		"HoldingQueueGone": (*place).holdingQueueGone, "HoldingQueueOfOthers": (*place).holdingQueueOfOthers, "Delays": (*place).delays, "DelaysOfPriorities": (*place).delaysOfPriorities, "LongestDelay": (*place).longestDelay,
 		"HeadersPassedOn": (*place).headersPassedOn, "TwinLetters": (*place).twinLetters, "TwinKeepsItsTries": (*place).twinKeepsItsTries,
 		"LettersWrittenTwice": (*place).lettersTwice, "LettersInOrder": (*place).lettersInOrder, "LettersOnPages": (*place).lettersOnPages,
-		"Orphans": (*place).orphans, "Lives": (*place).lives, "Numbers": (*place).numbers, "JobsOfStrangers": (*place).jobsOfStrangers, "Books": (*place).books, "Windows": (*place).windows,
+		"Orphans": (*place).orphans, "Lives": (*place).lives, "Numbers": (*place).numbers, "JobsOfStrangers": (*place).jobsOfStrangers, "Windows": (*place).windows,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -38,8 +38,12 @@ async def obey(mesh, delivery):
                 except asyncio.CancelledError:
                     pass  # a handler that does not heed its time limit
         case "hold":
-            while not os.path.exists(order["until"]):
-                await asyncio.sleep(0.02)
+            try:
+                while not os.path.exists(order["until"]):
+                    await asyncio.sleep(0.02)
+            except asyncio.CancelledError:
+                tell(event="cancelled", **told)
+                raise
         case "publish":
             try:
                 answer = await mesh.publish_queue(

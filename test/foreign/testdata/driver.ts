@@ -24,6 +24,7 @@ async function obey(d: Delivery): Promise<unknown> {
       break;
     case "hold":
       while (!existsSync(order.until!)) {
+        if (d.signal.aborted) tell({ event: "cancelled", ...told });
         d.signal.throwIfAborted();
         await pause(20);
       }
