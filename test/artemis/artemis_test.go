@@ -10,6 +10,7 @@ import (
 	"errors"
 	"net/url"
 	"regexp"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -109,6 +110,23 @@ func (p *place) handle(execution, route string, h client.Handler, opts ...client
 func (p *place) awaitRest(execution, route string, dead int64) {
 	p.Helper()
 	p.mesh.AwaitDead(execution, route, dead)
+}
+
+// awaitDrained waits until the broker's queue is empty after a connection cut. Artemis
+// sometimes leaves a message assigned to a closed consumer until it restarts, and no client
+// can acknowledge it. Only messages that the router logged as such may remain.
+func (p *place) awaitDrained(queue string) {
+	p.Helper()
+	warning := regexp.MustCompile(`handled from memory".* queue=` + regexp.QuoteMeta(queue) + ` messages=(\d+)`)
+	harness.Await(p, queue+" to be empty", func() bool {
+		var stranded int64
+		for _, match := range warning.FindAllStringSubmatch(p.mesh.Process().Output(), -1) {
+			n, _ := strconv.ParseInt(match[1], 10, 64)
+			stranded += n
+		}
+		q, exists := p.server.Queues(p)[queue]
+		return exists && q.Messages == q.Delivering && q.Messages <= stranded
+	})
 }
 
 // faults matches every ERROR frame with a message in the broker's log. Artemis logs an

@@ -120,7 +120,7 @@ func (p *place) copyInterrupted(tap *wiretap, execution, lost string) {
 	}
 	second.End <- nil
 	p.awaitRest(execution, "tasks", 0)
-	harness.Await(p, "the queue to be empty", func() bool { return p.server.Depth(p, execution+"/tasks") == 0 })
+	p.awaitDrained(execution+"/tasks")
 	if q := p.mesh.Queue(execution, "tasks"); q.Counters[protocol.CountDelivered] != 2 || q.Counters[protocol.CountRetried] != 1 {
 		p.Errorf("counted are %v", q.Counters)
 	}
@@ -146,7 +146,7 @@ func (p *place) publishUnconfirmed(tap *wiretap) {
 	deliveries, _ := p.work("doubt", "tasks")
 	harness.Receive(p, "the message", deliveries).End <- nil
 	p.awaitRest("doubt", "tasks", 0)
-	harness.Await(p, "the queue to be empty", func() bool { return p.server.Depth(p, "doubt/tasks") == 0 })
+	p.awaitDrained("doubt/tasks")
 	if q := p.mesh.Queue("doubt", "tasks"); q.Counters[protocol.CountDelivered] != 1 || q.Counters[protocol.CountPublished] != 1 {
 		p.Errorf("counted are %v", q.Counters)
 	}

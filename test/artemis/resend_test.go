@@ -87,8 +87,7 @@ func stalledRetryCopy(t *testing.T, server *live.Artemis) {
 	for seen := map[string]bool{}; len(seen) < messages; {
 		seen[harness.Receive(t, "all 30 messages", handled)] = true
 	}
-	empty := func() bool { return server.Depth(t, "stalled/retry") == 0 }
-	harness.Await(t, "the queue to be empty", empty)
+	p.awaitDrained("stalled/retry")
 	acknowledged := tap.heard(func(f *frame.Frame) bool { return f.Command == frame.ACK })
 	s.release(t)
 	harness.Receive(t, "the late copy to be acknowledged", acknowledged)
