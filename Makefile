@@ -79,8 +79,12 @@ test-all: test ## Run test, then test-extended
 test-extended: ## Run lint and the race, chaos, scale, broker, language and contract suites
 	@$(call run-parts,$(EXTENDED),2)
 
+# These tests are slow under the race detector and repeat code that others cover there (the two-instance
+# conformance run, the ledger's fault tests). `make test` runs them without it, and soak-race with it.
+SLOW_UNDER_RACE := '^(TestBuiltin|TestSimulation)$$'
+
 test-race:
-	$(GOTEST) -race -p 1 $(PATTERNS)
+	$(GOTEST) -race -p 1 -skip $(SLOW_UNDER_RACE) $(PATTERNS)
 
 $(INTEGRATION): test-%:
 	$(call suite-$*,WAYBILL_RACE_PROGRAMS=$(RACE_PROGRAMS) $(GOTEST) -tags integration $(RACE))
@@ -92,6 +96,7 @@ $(SOAK_PARTS): soak-%:
 	$(call suite-$*,WAYBILL_SOAK=$(SOAK) $(GOTEST) -tags integration -v)
 
 soak-race:
+	$(GOTEST) -race -run $(SLOW_UNDER_RACE) ./test/conformance ./internal/ledger
 	@$(MAKE) --no-print-directory test-chaos RACE_PROGRAMS=on
 
 # run-parts runs the targets $(1), $(2) at a time, and prints the result and duration of each.

@@ -17,14 +17,19 @@ import (
 // last check, each as "id/routing key/expiration".
 func testGate(t *testing.T) (g *gate, wantForwarded func(want ...string)) {
 	t.Helper()
+	var mu sync.Mutex
 	var got []string
 	g = newGate(t.Context(), &sync.WaitGroup{}, &newQueues{}, func(o *outgoing) {
+		mu.Lock()
+		defer mu.Unlock()
 		got = append(got, o.message.MessageId+"/"+o.key+"/"+o.message.Expiration)
 	})
 	t.Cleanup(g.running.Wait)
 	return g, func(want ...string) {
 		t.Helper()
 		synctest.Wait()
+		mu.Lock()
+		defer mu.Unlock()
 		if !slices.Equal(got, want) {
 			t.Errorf("got forwarded messages %q, want %q", got, want)
 		}
