@@ -120,7 +120,7 @@ func (p *place) copyInterrupted(tap *wiretap, execution, lost string) {
 	}
 	second.End <- nil
 	p.awaitRest(execution, "tasks", 0)
-	p.awaitDrained(execution+"/tasks")
+	p.awaitDrained(execution + "/tasks")
 	if q := p.mesh.Queue(execution, "tasks"); q.Counters[protocol.CountDelivered] != 2 || q.Counters[protocol.CountRetried] != 1 {
 		p.Errorf("counted are %v", q.Counters)
 	}
