@@ -34,14 +34,16 @@ func TestMigration_KeepsDefaultFIFOUntilBacklogDrains(t *testing.T) {
 	q.stays = stays{{At: "rabbit", FIFO: true}, {At: builtin.Name, Since: 1}}
 	inherited := resolvePolicy(noOptions, q.defaults())
 	q.policy = &inherited
-	if q.dropInheritedFIFO(); !q.policy.fifo || !q.policy.Serial {
+	q.dropInheritedFIFO()
+	if !q.policy.fifo || !q.policy.Serial {
 		t.Errorf("with a backlog: got %+v, want serial FIFO", q.policy)
 	}
 	if q.stays = q.stays.end(0); q.defaults().FIFO {
 		t.Error("after draining: got a FIFO default, want concurrent")
 	}
 	q.stays = nil
-	if q.dropInheritedFIFO(); q.policy.fifo {
+	q.dropInheritedFIFO()
+	if q.policy.fifo {
 		t.Errorf("after the migration: got %+v, want concurrent", q.policy)
 	}
 }
