@@ -161,6 +161,7 @@ func TestImpossibleExecutions(t *testing.T) {
 	c := m.Connect()
 	h := newHandle()
 	work(t, c, "a", "r", h.run)
+	harness.Await(t, "the router to list the queue", func() bool { return m.Queue("a", "r").Consumers == 1 })
 	before := m.Queues("")
 	for _, execution := range impossible {
 		_, err := c.Publish(t.Context(), client.Queue(execution, "r"), nil)
