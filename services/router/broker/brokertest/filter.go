@@ -381,7 +381,9 @@ func (s *suite) delayedOrder() {
 	}
 	for i := range messages {
 		d := w.next()
-		equal(s, "message", string(d.Data), strconv.Itoa(i))
+		if got := string(d.Data); got != strconv.Itoa(i) || d.attempt() != 1 {
+			s.Fatalf("got message %s at attempt %d, want message %d at attempt 1", got, d.attempt(), i)
+		}
 		d.end(protocol.Acknowledged)
 	}
 	s.settled(observerQueue(topic, "a"), 0)

@@ -23,9 +23,15 @@ func (s *suite) topic() string {
 	return topic
 }
 
-// observe is an observer that fails fast. An id that begins with @ is a group.
+// observe returns an observer subscription with a 1 ms backoff. An id that starts with
+// "@" names a consumer group.
+//
+// Cases hold deliveries while they publish or restart the mesh, which can outlast the
+// default observer timeout of 30 s on a loaded machine. The subscription therefore uses
+// the suite's timeout, and cases that test delivery timeouts set their own.
 func observe(topic, id string) protocol.SubscriptionSpec {
 	spec := protocol.SubscriptionSpec{Ref: topic + "/" + id, Kind: protocol.KindObserve, Topic: topic, ObserverID: id, BackoffMs: 1}
+	spec.TimeoutMs = guard.Milliseconds()
 	if id != "" && id[0] == '@' {
 		spec.ObserverID, spec.Group = "", id[1:]
 	}
