@@ -14,10 +14,10 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// AskLanes asks the owner of a queue's lane, or with "" those of all lanes, about
+// AskShards asks the owner of a queue's lane, or with "" those of all lanes, about
 // what brokers hold. For lanes without an owner there is one more answer, which has
 // nothing but "away", if the mesh has brokers.
-func AskLanes[R any](ctx context.Context, conn *nats.Conn, in *Lanes, queue, verb string, q any) ([]R, error) {
+func AskShards[R any](ctx context.Context, conn *nats.Conn, in *Shards, queue, verb string, q any) ([]R, error) {
 	if !in.Known() {
 		return nil, nil
 	}
@@ -25,15 +25,15 @@ func AskLanes[R any](ctx context.Context, conn *nats.Conn, in *Lanes, queue, ver
 	if err != nil {
 		return nil, err
 	}
-	lanes := in.All()
+	shards := in.All()
 	if queue != "" {
-		lanes = []string{in.Of(queue)}
+		shards = []string{in.Of(queue)}
 	}
-	answers := make([]*R, len(lanes))
+	answers := make([]*R, len(shards))
 	group, asking := errgroup.WithContext(ctx)
-	for i, lane := range lanes {
+	for i, shard := range shards {
 		group.Go(func() (err error) {
-			answers[i], err = askLane[R](asking, conn, protocol.SubjectLane+lane+"."+verb, body)
+			answers[i], err = askShard[R](asking, conn, protocol.SubjectLane+shard+"."+verb, body)
 			return err
 		})
 	}
@@ -44,7 +44,7 @@ func AskLanes[R any](ctx context.Context, conn *nats.Conn, in *Lanes, queue, ver
 			all = append(all, *r)
 		}
 	}
-	if err != nil || len(all) == len(lanes) {
+	if err != nil || len(all) == len(shards) {
 		return all, err
 	}
 	instead, err := ownerless[R](ctx, conn)
@@ -87,7 +87,7 @@ func Unasked(away []string) error {
 	return protocol.Errorf(protocol.CodeUnavailable, "not every broker can be asked: %s", strings.Join(slices.Compact(away), "; "))
 }
 
-func askLane[R any](ctx context.Context, nc *nats.Conn, subject string, body []byte) (*R, error) {
+func askShard[R any](ctx context.Context, nc *nats.Conn, subject string, body []byte) (*R, error) {
 	m, err := nc.RequestWithContext(ctx, subject, body)
 	if errors.Is(err, nats.ErrNoResponders) {
 		return nil, nil //nolint:nilnil // it has no owner

@@ -73,7 +73,7 @@ func page(sums map[string]*protocol.ExecutionCounts, limit int) protocol.Executi
 type Closer[O any] interface {
 	Owner[O]
 	// Tombs are the closed executions its ledger knows of.
-	Tombs() *closing.Closed
+	Tombstones() *closing.Closed
 }
 
 // CloseQuestion is what the registry tells the owner of a ledger.
@@ -82,7 +82,7 @@ func CloseQuestion[O Closer[O]]() Question[O, protocol.CloseRequest, protocol.Cl
 		Verb: protocol.VerbClose,
 		Reply: func(ctx context.Context, book *Book[O], q protocol.CloseRequest) (protocol.CloseReply, error) {
 			a, err := Await(ctx, book, func(owner O, answer func(closeAnswer)) {
-				err := owner.Tombs().Tell(q, func(r protocol.CloseReply) { answer(closeAnswer{reply: r}) })
+				err := owner.Tombstones().Tell(q, func(r protocol.CloseReply) { answer(closeAnswer{reply: r}) })
 				if err != nil {
 					answer(closeAnswer{err: err})
 				}

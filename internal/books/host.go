@@ -71,7 +71,7 @@ type Host[O Owner[O]] struct {
 	// Books are the open ledgers.
 	Books Books[O]
 	// Lanes says where messages go from here.
-	Lanes Lanes
+	Shards Shards
 	// Mesh and Conn are there after Start.
 	Mesh *mesh.Service
 	Conn *nats.Conn
@@ -257,7 +257,7 @@ func (h *Host[O]) background(js jetstream.JetStream) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var tasks sync.WaitGroup
 	tasks.Go(func() {
-		if err := h.Lanes.Learn(ctx, js); err == nil {
+		if err := h.Shards.Learn(ctx, js); err == nil {
 			h.Books.Wake()
 		}
 	})
@@ -286,7 +286,7 @@ func (h *Host[O]) closeLedgers(ctx context.Context) error {
 func (h *Host[O]) answer() error {
 	return errors.Join(
 		mesh.EveryInstance(h.Mesh, "stats", protocol.SubjectStats, h.stats),
-		mesh.Endpoint(h.Mesh, "trail", protocol.TrailSubject(h.o.Service), NewTrails(h.Conn, h.o.Service).Find),
+		mesh.Endpoint(h.Mesh, "trail", protocol.HistorySubject(h.o.Service), NewHistories(h.Conn, h.o.Service).Find),
 		mesh.EveryInstance(h.Mesh, "executions", h.o.Executions, func(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionCountsPage, error) {
 			page, err := Executions(ctx, &h.Books, q, h.o.Fill)
 			page.Instance, page.Total = h.o.Instance, h.keeper.Total()
@@ -302,11 +302,11 @@ func (h *Host[O]) answer() error {
 
 func (h *Host[O]) ready() protocol.Ready {
 	open, waiting := h.keeper.Ready()
-	if !h.Lanes.Known() {
+	if !h.Shards.Known() {
 		waiting = append(waiting, "no router has started on this NATS yet, so there is nowhere to send messages to")
 	}
 	return protocol.Ready{
-		Service: h.o.Service, Instance: h.o.Instance, Ready: open && h.Lanes.Known(), Waiting: waiting,
+		Service: h.o.Service, Instance: h.o.Instance, Ready: open && h.Shards.Known(), Waiting: waiting,
 	}
 }
 

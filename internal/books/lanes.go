@@ -11,22 +11,22 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 )
 
-const lanesRetry = 250 * time.Millisecond
+const shardsRetry = 250 * time.Millisecond
 
 // Lanes says which lane a queue belongs to. The number of lanes is settled for
 // good when the first router starts, which may be after this service has.
-type Lanes struct{ total atomic.Int64 }
+type Shards struct{ total atomic.Int64 }
 
-// KnownLanes are so many, for who has counted them.
-func KnownLanes(total int) *Lanes {
-	l := &Lanes{}
+// KnownShards are so many, for who has counted them.
+func KnownShards(total int) *Shards {
+	l := &Shards{}
 	l.total.Store(int64(total))
 	return l
 }
 
 // Learn returns when the number is known, or with ctx's error.
-func (l *Lanes) Learn(ctx context.Context, js jetstream.JetStream) error {
-	again := time.NewTicker(lanesRetry)
+func (l *Shards) Learn(ctx context.Context, js jetstream.JetStream) error {
+	again := time.NewTicker(shardsRetry)
 	defer again.Stop()
 	for {
 		n, err := ledger.Count(ctx, js, "router")
@@ -43,10 +43,10 @@ func (l *Lanes) Learn(ctx context.Context, js jetstream.JetStream) error {
 }
 
 // Known says whether Of can answer.
-func (l *Lanes) Known() bool { return l.total.Load() > 0 }
+func (l *Shards) Known() bool { return l.total.Load() > 0 }
 
 // All are the ledgers of all lanes, none before their number is known.
-func (l *Lanes) All() []string {
+func (l *Shards) All() []string {
 	all := make([]string, l.total.Load())
 	for i := range all {
 		all[i] = ledger.Name("router", i)
@@ -55,6 +55,6 @@ func (l *Lanes) All() []string {
 }
 
 // Of is the ledger of the queue's lane; Known must be true.
-func (l *Lanes) Of(queue string) string {
+func (l *Shards) Of(queue string) string {
 	return ledger.Name("router", ledger.Of(queue, int(l.total.Load())))
 }

@@ -23,14 +23,14 @@ type Trails struct {
 	free    chan struct{}
 }
 
-// NewTrails searches the log of a service on conn.
-func NewTrails(conn *nats.Conn, service string) *Trails {
+// NewHistories searches the log of a service on conn.
+func NewHistories(conn *nats.Conn, service string) *Trails {
 	return &Trails{service: service, conn: conn, free: make(chan struct{}, maxSearches)}
 }
 
 // Find reads the log. An id that no message can have has no trail.
-func (t *Trails) Find(ctx context.Context, q protocol.TrailRequest) (protocol.TrailReply, error) {
-	reply := protocol.TrailReply{Service: t.service, Trails: []protocol.Trail{}}
+func (t *Trails) Find(ctx context.Context, q protocol.HistoryRequest) (protocol.HistoryReply, error) {
+	reply := protocol.HistoryReply{Service: t.service, Trails: []protocol.Trail{}}
 	id, err := uuid.Parse(q.MessageID)
 	if err != nil || id == uuid.Nil {
 		return reply, nil
@@ -44,7 +44,7 @@ func (t *Trails) Find(ctx context.Context, q protocol.TrailRequest) (protocol.Tr
 	found, since, err := ledger.Search(ctx, t.conn, t.service, id)
 	reply.Since = timeOf(since)
 	for _, one := range found {
-		reply.Trails = append(reply.Trails, TrailOf(one))
+		reply.Trails = append(reply.Trails, HistoryOf(one))
 	}
 	if err == nil {
 		reply.LeftOut = leftOut(ctx, t.conn, found)
@@ -59,8 +59,8 @@ func timeOf(ns int64) time.Time {
 	return time.Unix(0, ns).UTC()
 }
 
-// TrailOf is a trail as others are told of it.
-func TrailOf(t *ledger.Trail) protocol.Trail {
+// HistoryOf is a trail as others are told of it.
+func HistoryOf(t *ledger.Trail) protocol.Trail {
 	m, meta := t.Message, &t.Meta
 	told := protocol.Trail{
 		Ledger: t.Ledger, Key: uint64(t.Key), Queue: meta.Queue, PublishedAt: timeOf(m.PublishedAt), Publisher: protocol.PublisherName(m.Publisher), SizeBytes: len(m.Body),
@@ -76,8 +76,8 @@ func TrailOf(t *ledger.Trail) protocol.Trail {
 	if parent := m.Headers[protocol.HeaderTraceparent]; len(parent) > 0 {
 		told.Traceparent = parent[0]
 	}
-	events, leftOut := ledger.StoryOf(m, meta)
-	told.LeftOut, told.Events = leftOut, make([]protocol.StoryEvent, 0, len(events))
+	events, leftOut := ledger.HistoryOf(m, meta)
+	told.LeftOut, told.Events = leftOut, make([]protocol.HistoryEvent, 0, len(events))
 	for i := range events {
 		told.Events = append(told.Events, eventOf(&events[i]))
 	}
@@ -90,8 +90,8 @@ var eventKinds = map[ledger.EventKind]string{
 	ledger.EnteredDLQ: protocol.EventDeadLettered,
 }
 
-func eventOf(e *ledger.Event) protocol.StoryEvent {
-	told := protocol.StoryEvent{
+func eventOf(e *ledger.Event) protocol.HistoryEvent {
+	told := protocol.HistoryEvent{
 		Kind: eventKinds[e.Kind], At: timeOf(e.At), Generation: e.Generation, Attempt: e.Attempt, Outcome: e.Outcome,
 		TookMs: time.Duration(e.Took).Milliseconds(), Worker: e.Worker, WorkerID: e.WorkerID, Subscription: e.Subscription,
 		Error: e.Error, Due: timeOf(e.Due), By: e.By, Reason: e.Reason,

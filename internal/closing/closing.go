@@ -33,10 +33,10 @@ type Owner interface {
 // Closed are the closed executions of one ledger. They are used in the ledger's
 // goroutine.
 type Closed struct {
-	ledger *ledger.Ledger
-	owner  Owner
-	tombs  map[string]*tomb
-	ending time.Time // when the first tombstone ends, or may; zero: none does
+	ledger     *ledger.Ledger
+	owner      Owner
+	tombstones map[string]*tomb
+	ending     time.Time // when the first tombstone ends, or may; zero: none does
 }
 
 // tomb is a closed execution.
@@ -58,21 +58,21 @@ type note struct {
 // Open takes up what the ledger knows. It is called at the end of
 // Owner.Opened.
 func (c *Closed) Open(l *ledger.Ledger, owner Owner) {
-	c.ledger, c.owner, c.tombs = l, owner, map[string]*tomb{}
+	c.ledger, c.owner, c.tombstones = l, owner, map[string]*tomb{}
 	for key, value := range l.Notes() {
 		execution, ok := strings.CutPrefix(key, noteKey)
 		var n note
 		if !ok || json.Unmarshal(value, &n) != nil {
 			continue
 		}
-		c.tombs[execution] = &tomb{execution: execution, note: n, queues: map[string]struct{}{}}
+		c.tombstones[execution] = &tomb{execution: execution, note: n, queues: map[string]struct{}{}}
 		c.end(n)
 	}
-	if len(c.tombs) == 0 {
+	if len(c.tombstones) == 0 {
 		return
 	}
 	c.meetAll()
-	for _, t := range c.tombs {
+	for _, t := range c.tombstones {
 		if t.note.Purged && c.live(t) > 0 {
 			owner.Purge(t.execution)
 		}
@@ -98,10 +98,10 @@ func (c *Closed) Meet(queue string) {
 
 // of is the tomb of the queue's execution, nil if that is not closed.
 func (c *Closed) of(queue string) *tomb {
-	if len(c.tombs) == 0 {
+	if len(c.tombstones) == 0 {
 		return nil
 	}
-	return c.tombs[ExecutionOf(queue)]
+	return c.tombstones[ExecutionOf(queue)]
 }
 
 // ExecutionOf is the execution a queue belongs to, "" for one of none.
@@ -147,14 +147,14 @@ func (c *Closed) Tell(q protocol.CloseRequest, answer func(protocol.CloseReply))
 	if err := check(q); err != nil {
 		return err
 	}
-	t := c.tombs[q.Execution]
+	t := c.tombstones[q.Execution]
 	if q.State == protocol.ExecutionOpen {
 		return c.reopen(t, answer)
 	}
 	known := t != nil
 	if !known {
 		t = &tomb{execution: q.Execution, queues: map[string]struct{}{}}
-		c.tombs[q.Execution] = t
+		c.tombstones[q.Execution] = t
 		c.meetAll()
 	}
 	next := note{Purged: t.note.Purged || q.State == protocol.ExecutionPurged, Until: q.Until}
@@ -200,7 +200,7 @@ func (c *Closed) reopen(t *tomb, answer func(protocol.CloseReply)) error {
 	if err := c.put(t, nil); err != nil {
 		return err
 	}
-	delete(c.tombs, t.execution)
+	delete(c.tombstones, t.execution)
 	t.answer(answer, c)
 	return nil
 }
@@ -280,10 +280,10 @@ func (c *Closed) Tick(now time.Time) time.Time {
 		return c.ending
 	}
 	c.ending = time.Time{}
-	for execution, t := range c.tombs {
+	for execution, t := range c.tombstones {
 		over := t.note.Until != 0 && !time.Unix(0, t.note.Until).After(now)
 		if over && c.put(t, nil) == nil {
-			delete(c.tombs, execution)
+			delete(c.tombstones, execution)
 			continue
 		}
 		c.end(t.note)

@@ -320,7 +320,7 @@ var counterNames = [NumCounters]string{
 	Retried: protocol.CountRetried, DeadLettered: protocol.CountDeadLettered,
 	Redriven: protocol.CountRedriven, Discarded: protocol.CountDiscarded,
 	Superseded: protocol.CountSuperseded, Lost: protocol.CountLost,
-	Vanished: protocol.CountVanished, Refused: protocol.CountRefused, Missed: protocol.CountMissed,
+	Vanished: protocol.CountWorkerLost, Refused: protocol.CountRefused, Missed: protocol.CountMissed,
 	Taken: protocol.CountTaken, Sent: protocol.CountSent,
 	HandedBack: protocol.CountHandedBack, WrittenOff: protocol.CountWrittenOff,
 	Dropped: protocol.CountDropped,

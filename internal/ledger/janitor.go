@@ -30,7 +30,7 @@ const (
 // what lies in the older half, and purges the stream behind the lowest floor
 // of all its ledgers. Each process runs one for each stream it has ledgers on;
 // several do no harm, since floors only rise.
-type Janitor struct {
+type Compactor struct {
 	// Conn is any connection; Stream holds the ledgers.
 	Conn   *nats.Conn
 	Stream string
@@ -55,7 +55,7 @@ type Forwarder interface {
 }
 
 // Run works until ctx ends. What fails is logged and tried again.
-func (j *Janitor) Run(ctx context.Context) {
+func (j *Compactor) Run(ctx context.Context) {
 	log, every := j.Logger, j.Every
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
@@ -81,7 +81,7 @@ func (j *Janitor) Run(ctx context.Context) {
 }
 
 // Sweep looks once and does what is to be done.
-func (j *Janitor) Sweep(ctx context.Context) error {
+func (j *Compactor) Sweep(ctx context.Context) error {
 	j.behind = false
 	s, err := streamInfo(ctx, j.Conn, j.Stream, ">")
 	many := s.Messages > frameSlack+s.Bytes/smallFrame
@@ -135,7 +135,7 @@ func measureSlack(ctx context.Context, nc *nats.Conn, log *slog.Logger) int64 {
 	return SlackOn(Capacity(space))
 }
 
-func (j *Janitor) slack() int64 {
+func (j *Compactor) slack() int64 {
 	if j.Slack == 0 {
 		return DefaultSlack
 	}
@@ -144,7 +144,7 @@ func (j *Janitor) slack() int64 {
 
 // floors reads what the stream's ledgers say in their newest frames: how much
 // of them is live, and the lowest sequence that is needed.
-func (j *Janitor) floors(ctx context.Context, s streamState) (live int64, floor uint64, err error) {
+func (j *Compactor) floors(ctx context.Context, s streamState) (live int64, floor uint64, err error) {
 	floor = s.Last
 	for subject := range s.Subjects {
 		newest, err := newestOf(ctx, j.Conn, j.Stream, subject)

@@ -24,7 +24,7 @@ func TestTheLogStaysShort(t *testing.T) {
 		l.Count("stuck", ledger.Failed, 1)
 	})
 	idle.publish(1, "idle")
-	j := &ledger.Janitor{
+	j := &ledger.Compactor{
 		Conn: nc, Stream: streamName, Slack: 1 << 20, Every: 20 * time.Millisecond,
 		Locals: func() []ledger.Forwarder { return []ledger.Forwarder{busy, idle} },
 	}
@@ -112,7 +112,7 @@ func TestAnEmptiedLogIsShortened(t *testing.T) {
 		}
 	})
 	l.until(t, "settlements", func() bool { return l.commits(ledger.KindSettle) == messages })
-	j := &ledger.Janitor{
+	j := &ledger.Compactor{
 		Conn: nc, Stream: streamName, Slack: 1 << 20,
 		Locals: func() []ledger.Forwarder { return []ledger.Forwarder{l} },
 	}

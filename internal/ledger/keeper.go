@@ -136,12 +136,12 @@ func (k *Keeper) Start(ctx context.Context) error {
 	working, cancel := context.WithCancel(context.Background())
 	k.cancel = cancel
 	k.working.Go(func() { k.run(working) })
-	janitor := Janitor{Conn: k.o.Conn, Stream: StreamOf(k.o.Service), Locals: k.open, Slack: k.o.Slack, Throttle: &k.throttle, Logger: k.o.Logger}
+	compactor := Compactor{Conn: k.o.Conn, Stream: StreamOf(k.o.Service), Locals: k.open, Slack: k.o.Slack, Throttle: &k.throttle, Logger: k.o.Logger}
 	k.working.Go(func() {
-		if janitor.Slack == 0 {
-			janitor.Slack = measureSlack(working, k.o.Conn, k.o.Logger)
+		if compactor.Slack == 0 {
+			compactor.Slack = measureSlack(working, k.o.Conn, k.o.Logger)
 		}
-		janitor.Run(working)
+		compactor.Run(working)
 	})
 	if err := k.awaitOpen(ctx); err != nil {
 		return errors.Join(err, k.Stop(context.WithoutCancel(ctx)))

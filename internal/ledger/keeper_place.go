@@ -21,7 +21,7 @@ import (
 // its metadata.
 
 const (
-	defaultLanes    = 16 // the ledgers of router
+	defaultShards   = 16 // the ledgers of router
 	defaultLedgers  = 4  // of the others
 	defaultReplicas = 1
 
@@ -146,7 +146,7 @@ func storageOf(o KeeperOptions) jetstream.StorageType {
 // ledgersOf is how many ledgers a service begins with.
 func ledgersOf(o KeeperOptions) int {
 	if o.Ledgers == 0 && o.Service == "router" {
-		return defaultLanes
+		return defaultShards
 	}
 	return cmp.Or(o.Ledgers, defaultLedgers)
 }

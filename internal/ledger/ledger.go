@@ -24,7 +24,7 @@ type Message struct {
 	Headers     map[string][]string
 	Body        []byte
 	Publisher   string // as its publish named it, see protocol.PublisherOf; empty: not at all
-	Story       []byte // what happened before this ledger accepted it, see StoryOf
+	Story       []byte // what happened before this ledger accepted it, see HistoryOf
 	Extra       []byte // encoded fields this version does not know, kept
 }
 

@@ -368,7 +368,7 @@ func (o *simOwner) Loaded(e *Entry, m *Message, meta Meta, err error) {
 	if string(m.Body) != o.p.w.oracle.bodies[e.ID] || m.ID != e.ID || meta.Queue != e.Queue.Name || meta.Attempt != e.Attempt {
 		panic(fmt.Sprintf("%s: entry %d loaded as %+v %+v", o.p.ledger, e.Key, m, meta))
 	}
-	if events, leftOut := StoryOf(m, &meta); uint64(len(events))+leftOut != uint64(meta.Attempt-1+meta.Generation) {
+	if events, leftOut := HistoryOf(m, &meta); uint64(len(events))+leftOut != uint64(meta.Attempt-1+meta.Generation) {
 		panic(fmt.Sprintf("%s: entry %d, which is at attempt %d of generation %d, has a story of %d events and %d left out", o.p.ledger, e.Key, meta.Attempt, meta.Generation, len(events), leftOut))
 	}
 }

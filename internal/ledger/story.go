@@ -56,9 +56,9 @@ func (m *Meta) Tell(e Event) {
 	m.Story = shorten(appendEvent(story, &e))
 }
 
-// StoryOf is all that is kept of what happened to a message, oldest first, and
+// HistoryOf is all that is kept of what happened to a message, oldest first, and
 // how many older events are not. What cannot be read is not in it.
-func StoryOf(m *Message, meta *Meta) (events []Event, leftOut uint64) {
+func HistoryOf(m *Message, meta *Meta) (events []Event, leftOut uint64) {
 	return decodeStory(JoinStories(m.Story, meta.Story))
 }
 

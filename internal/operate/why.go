@@ -92,7 +92,7 @@ func Why(ctx context.Context, nc *nats.Conn, id string) (Story, error) {
 
 // leaveOut takes what the services say of subscriptions that it did not reach:
 // one may not know of a queue that another has it in.
-func (s *Story) leaveOut(replies []protocol.TrailReply, reached map[string]protocol.Trail) {
+func (s *Story) leaveOut(replies []protocol.HistoryReply, reached map[string]protocol.Trail) {
 	for _, r := range replies {
 		for _, one := range r.LeftOut {
 			_, there := reached[one.Queue]
@@ -112,14 +112,14 @@ func (s *Story) lookOnBrokers(ctx context.Context, nc *nats.Conn, best map[strin
 	if err != nil {
 		return err
 	}
-	lanes, err := ledger.Count(ctx, js, "router")
+	shards, err := ledger.Count(ctx, js, "router")
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	answers, err := books.AskLanes[protocol.BrokerTrail](ctx, nc, books.KnownLanes(lanes), "", protocol.VerbBrokerTrail, protocol.TrailRequest{MessageID: s.MessageID})
+	answers, err := books.AskShards[protocol.BrokerHistory](ctx, nc, books.KnownShards(shards), "", protocol.VerbBrokerHistory, protocol.HistoryRequest{MessageID: s.MessageID})
 	if protocol.CodeOf(err) == protocol.CodeUnavailable { // what the logs have is told all the same
 		s.Away, err = alsoAway(s.Away, []string{protocol.AsError(err).Message}), nil
 	}
@@ -158,12 +158,12 @@ func unknownMessage(id uuid.UUID, since time.Time) error {
 	return protocol.Errorf(protocol.CodeNotFound, "no log has %s: nobody published it here, of those who subscribe to its topic nobody wanted it, or it has ended on a broker, which keeps no trace", id)
 }
 
-func trails(ctx context.Context, nc *nats.Conn, id string, unseen *[]string) ([]protocol.TrailReply, error) {
-	replies, errs := make([]protocol.TrailReply, len(logServices)), make([]error, len(logServices))
+func trails(ctx context.Context, nc *nats.Conn, id string, unseen *[]string) ([]protocol.HistoryReply, error) {
+	replies, errs := make([]protocol.HistoryReply, len(logServices)), make([]error, len(logServices))
 	var asking sync.WaitGroup
 	for i, service := range logServices {
 		asking.Go(func() {
-			replies[i], errs[i] = mesh.Request[protocol.TrailReply](ctx, nc, protocol.TrailSubject(service), protocol.TrailRequest{MessageID: id})
+			replies[i], errs[i] = mesh.Request[protocol.HistoryReply](ctx, nc, protocol.HistorySubject(service), protocol.HistoryRequest{MessageID: id})
 		})
 	}
 	asking.Wait()
@@ -223,13 +223,13 @@ func lifeOf(ctx context.Context, nc *nats.Conn, t protocol.Trail) Life {
 	case service == "dlq":
 		l.State = protocol.StateDead
 	default:
-		l.inLane(ctx, nc)
+		l.inShard(ctx, nc)
 	}
 	return l
 }
 
-// inLane asks the lane's owner. While there is none it is ready at most.
-func (l *Life) inLane(ctx context.Context, nc *nats.Conn) {
+// inShard asks the lane's owner. While there is none it is ready at most.
+func (l *Life) inShard(ctx context.Context, nc *nats.Conn) {
 	l.State = protocol.StateReady
 	state, err := mesh.Request[protocol.EntryState](ctx, nc, protocol.SubjectLane+l.Ledger+"."+protocol.VerbEntry, protocol.EntryRequest{Key: l.Key})
 	if err != nil {

@@ -27,19 +27,19 @@ func lastToken(subject string) string { return subject[strings.LastIndexByte(sub
 
 // receiveFrame takes the deliveries of a frame.
 func (p *presence) receiveFrame(msg *nats.Msg) {
-	lane, _, ok := protocol.SplitOutcome(msg.Reply)
+	shard, _, ok := protocol.SplitOutcome(msg.Reply)
 	if !ok {
 		p.c.log.Warn("ignored deliveries without an outcome subject", "subject", msg.Subject)
 		return
 	}
-	prefix := protocol.SubjectOutcome + lane + "."
+	prefix := protocol.SubjectOutcome + shard + "."
 	epoch, all := frame.Deliveries(msg.Data)
 	o := owner{epoch: epoch, frames: true}
 	var w *Worker
 	subscription := "" // w's
 	for d, err := range all {
 		if err != nil {
-			p.c.log.Warn("ignored deliveries that cannot be read", "lane", lane, "error", err)
+			p.c.log.Warn("ignored deliveries that cannot be read", "lane", shard, "error", err)
 			return
 		}
 		if d.Subscription != subscription {
@@ -49,7 +49,7 @@ func (p *presence) receiveFrame(msg *nats.Msg) {
 		key := prefix + string(d.Token)
 		if w == nil {
 			p.nobody(key)
-		} else if j := w.begin(key, lane, o); j != nil {
+		} else if j := w.begin(key, shard, o); j != nil {
 			if w.fifo.Load() != d.FIFO {
 				w.fifo.Store(d.FIFO)
 			}

@@ -29,8 +29,8 @@ type memory struct {
 	bytes          int
 	count          uint64 // of endings ever
 	// sent is the number up to which the server is known to have the outcomes.
-	sent  uint64
-	lanes map[string]owner // the newest seen
+	sent   uint64
+	shards map[string]owner // the newest seen
 }
 
 // owner is what is known of a lane's.
@@ -42,7 +42,7 @@ type owner struct {
 // job is a delivery that runs, or how it ended, which does not change any more.
 type job struct {
 	key    string // the subject its outcome is published on
-	lane   string
+	shard  string
 	worker *Worker // who runs it; nil once it has ended
 	ending
 	at     time.Time
@@ -60,7 +60,7 @@ func (j *job) afterMs() int64 {
 }
 
 func newMemory() *memory {
-	return &memory{known: make(map[string]*job), lanes: make(map[string]owner)}
+	return &memory{known: make(map[string]*job), shards: make(map[string]owner)}
 }
 
 // seen is what the memory says of a delivery that arrives.
@@ -76,16 +76,16 @@ const (
 // begin notes a delivery as running. If it is known already nothing changes,
 // and the job is the one that is known; except that one that was handed back
 // may run now. An epoch of 0 is not looked at.
-func (m *memory) begin(key, lane string, o owner, w *Worker) (seen, *job) {
+func (m *memory) begin(key, shard string, o owner, w *Worker) (seen, *job) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if o.epoch > 0 && !m.isNewest(lane, o) {
+	if o.epoch > 0 && !m.isNewest(shard, o) {
 		return seenFormer, nil
 	}
 	j := m.known[key]
 	switch {
 	case j == nil, j.worker == nil && j.outcome == protocol.Cancelled:
-		j = &job{key: key, lane: lane, worker: w}
+		j = &job{key: key, shard: shard, worker: w}
 		m.known[key] = j
 		m.running++
 		return seenNew, j
@@ -97,10 +97,10 @@ func (m *memory) begin(key, lane string, o owner, w *Worker) (seen, *job) {
 }
 
 // takesFrames says whether the lane's owner takes outcomes in frames.
-func (m *memory) takesFrames(lane string) bool {
+func (m *memory) takesFrames(shard string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.lanes[lane].frames
+	return m.shards[shard].frames
 }
 
 // finish notes a running delivery's outcome; false if it has one already.
@@ -181,32 +181,32 @@ func (m *memory) unconfirmed() []*job {
 }
 
 // newer notes a lane's owner, unless a later one was seen.
-func (m *memory) newer(lane string, o owner) {
+func (m *memory) newer(shard string, o owner) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.isNewest(lane, o)
+	m.isNewest(shard, o)
 }
 
 // isNewest notes a lane's owner; false if a later one was seen, so that this
 // one is a former. Locked.
-func (m *memory) isNewest(lane string, o owner) bool {
-	switch known := m.lanes[lane]; {
+func (m *memory) isNewest(shard string, o owner) bool {
+	switch known := m.shards[shard]; {
 	case o.epoch < known.epoch:
 		return false
 	case o.epoch > known.epoch, o.frames && !known.frames:
-		m.lanes[lane] = o
+		m.shards[shard] = o
 	}
 	return true
 }
 
 // claims are the lane's deliveries: all that run, and the newest finished ones
 // that fit in about limit bytes.
-func (m *memory) claims(lane string, limit int) protocol.Claims {
+func (m *memory) claims(shard string, limit int) protocol.Claims {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	var c protocol.Claims
 	var finished []*job
-	prefix := protocol.SubjectOutcome + lane + "."
+	prefix := protocol.SubjectOutcome + shard + "."
 	for key, j := range m.known {
 		if token, ok := strings.CutPrefix(key, prefix); ok && j.worker != nil {
 			c.Running = append(c.Running, token)

@@ -21,7 +21,7 @@ type outbox struct {
 
 	sending sync.Mutex // before mu
 	mu      sync.Mutex
-	lanes   map[string]*letters
+	shards  map[string]*letters
 	full    []*letters // those that hold something
 }
 
@@ -32,12 +32,12 @@ type letters struct {
 }
 
 func newOutbox(nc *nats.Conn) *outbox {
-	return &outbox{nc: nc, wake: make(chan struct{}, 1), lanes: make(map[string]*letters)}
+	return &outbox{nc: nc, wake: make(chan struct{}, 1), shards: make(map[string]*letters)}
 }
 
 // put leaves an outcome to be sent soon.
-func (o *outbox) put(lane string, outcome *frame.Outcome) {
-	if o.append(lane, outcome) >= outboxBytes {
+func (o *outbox) put(shard string, outcome *frame.Outcome) {
+	if o.append(shard, outcome) >= outboxBytes {
 		o.flush()
 		return
 	}
@@ -48,13 +48,13 @@ func (o *outbox) put(lane string, outcome *frame.Outcome) {
 }
 
 // append says how much there is for the lane.
-func (o *outbox) append(lane string, outcome *frame.Outcome) int {
+func (o *outbox) append(shard string, outcome *frame.Outcome) int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	x := o.lanes[lane]
+	x := o.shards[shard]
 	if x == nil {
-		x = &letters{subject: protocol.SubjectOutcome + lane + "." + protocol.OutcomeFrame}
-		o.lanes[lane] = x
+		x = &letters{subject: protocol.SubjectOutcome + shard + "." + protocol.OutcomeFrame}
+		o.shards[shard] = x
 	}
 	if len(x.frame) == 0 {
 		o.full = append(o.full, x)

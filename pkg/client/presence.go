@@ -575,9 +575,9 @@ func (p *presence) settle(j *job, end ending) {
 // tell publishes how a job ended. What cannot be sent is remembered, and sent
 // when the connection is back.
 func (p *presence) tell(j *job) {
-	if p.memory.takesFrames(j.lane) {
-		token := j.key[len(protocol.SubjectOutcome)+len(j.lane)+1:]
-		p.outbox.put(j.lane, &frame.Outcome{Token: token, Outcome: j.outcome, Text: j.text, RetryAfterMs: j.afterMs()})
+	if p.memory.takesFrames(j.shard) {
+		token := j.key[len(protocol.SubjectOutcome)+len(j.shard)+1:]
+		p.outbox.put(j.shard, &frame.Outcome{Token: token, Outcome: j.outcome, Text: j.text, RetryAfterMs: j.afterMs()})
 		return
 	}
 	if j.outcome == protocol.Acknowledged {
@@ -600,8 +600,8 @@ func (p *presence) answerClaims(msg *nats.Msg) {
 		p.c.log.Warn("ignored a request that is not understood", "subject", msg.Subject, "error", err)
 		return
 	}
-	p.memory.newer(q.Lane, owner{epoch: q.Epoch, frames: q.Frames})
-	claims, err := json.Marshal(p.memory.claims(q.Lane, int(p.c.nc.MaxPayload()/2)))
+	p.memory.newer(q.Shard, owner{epoch: q.Epoch, frames: q.Frames})
+	claims, err := json.Marshal(p.memory.claims(q.Shard, int(p.c.nc.MaxPayload()/2)))
 	if err != nil {
 		p.c.log.Error("could not answer what this worker holds", "error", err)
 		return
@@ -639,7 +639,7 @@ func (p *presence) close(ctx context.Context) error {
 		drainSubscription(ctx, deliveries)
 	}
 	p.outbox.flush()
-	p.bye(ctx)
+	p.deregister(ctx)
 	p.stop()
 	p.ending.Wait()
 	return err
@@ -670,7 +670,7 @@ func drainAll(ctx context.Context, workers []*Worker, functions []*Function) err
 }
 
 // bye ends the registration after all outcomes are with the server.
-func (p *presence) bye(ctx context.Context) {
+func (p *presence) deregister(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), courtesy)
 	defer cancel()
 	if !p.c.link.isOpen.Load() || p.c.nc.FlushWithContext(ctx) != nil {
@@ -678,13 +678,13 @@ func (p *presence) bye(ctx context.Context) {
 	}
 	p.left.Store(true)
 	p.mu.Lock()
-	bye := protocol.Bye{WorkerID: p.id, Revision: p.revision}
+	deregister := protocol.Bye{WorkerID: p.id, Revision: p.revision}
 	p.mu.Unlock()
-	body, err := json.Marshal(bye)
+	body, err := json.Marshal(deregister)
 	if err != nil {
 		return
 	}
-	if _, err := p.c.request(ctx, &nats.Msg{Subject: protocol.SubjectBye, Data: body}); err != nil {
+	if _, err := p.c.request(ctx, &nats.Msg{Subject: protocol.SubjectDeregister, Data: body}); err != nil {
 		p.c.log.Debug("could not say goodbye to the registry", "error", err)
 	}
 }

@@ -102,14 +102,14 @@ func (r *revalidator) due(term uint64) map[string][]*Delivery {
 				a.checkAt = now.Add(revalidateInterval)
 			}
 			if !a.ended.Load() && (a.term != term || !now.Before(a.checkAt)) {
-				due[d.job.lane] = append(due[d.job.lane], d)
+				due[d.job.shard] = append(due[d.job.shard], d)
 			}
 		}
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for d := range r.deferred {
-		due[d.job.lane] = append(due[d.job.lane], d)
+		due[d.job.shard] = append(due[d.job.shard], d)
 	}
 	return due
 }
@@ -177,5 +177,5 @@ func (r *revalidator) revoke(d *Delivery) {
 // discard reports d as revoked and deletes its token, which a new delivery may reuse.
 func (r *revalidator) discard(d *Delivery) {
 	r.p.memory.drop(d.job)
-	r.p.tell(&job{key: d.job.key, lane: d.job.lane, ending: ending{outcome: protocol.Revoked}})
+	r.p.tell(&job{key: d.job.key, shard: d.job.shard, ending: ending{outcome: protocol.Revoked}})
 }

@@ -212,7 +212,7 @@ func (c *Client) subscribeDeliveries(subject string, h nats.MsgHandler) (*nats.S
 
 // receive takes a delivery from the connection and never waits.
 func (w *Worker) receive(msg *nats.Msg) {
-	lane, _, ok := protocol.SplitOutcome(msg.Reply)
+	shard, _, ok := protocol.SplitOutcome(msg.Reply)
 	if !ok {
 		w.c.log.Warn("ignored a delivery without an outcome subject", "subject", msg.Subject)
 		return
@@ -221,18 +221,18 @@ func (w *Worker) receive(msg *nats.Msg) {
 	if err != nil {
 		epoch = 0 // nothing is said of the owner
 	}
-	if j := w.begin(msg.Reply, lane, owner{epoch: epoch}); j != nil {
+	if j := w.begin(msg.Reply, shard, owner{epoch: epoch}); j != nil {
 		w.submit(newDelivery(&w.spec, msg, j))
 	}
 }
 
 // begin notes a delivery; nil if it is not to run.
-func (w *Worker) begin(key, lane string, o owner) *job {
-	switch state, j := w.c.presence.memory.begin(key, lane, o, w); state {
+func (w *Worker) begin(key, shard string, o owner) *job {
+	switch state, j := w.c.presence.memory.begin(key, shard, o, w); state {
 	case seenNew:
 		return j
 	case seenFormer:
-		w.c.log.Debug("ignored a delivery of a former owner", "lane", lane, "epoch", o.epoch)
+		w.c.log.Debug("ignored a delivery of a former owner", "lane", shard, "epoch", o.epoch)
 	case seenFinished:
 		w.c.presence.tell(j)
 	case seenRunning: // its handler's outcome will do

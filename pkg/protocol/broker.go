@@ -79,18 +79,18 @@ type BrokersPage struct {
 	Instance string `json:"instance"`
 	Number   uint64 `json:"number"` // Placement.Number
 	// Lanes are how many the router has, of Total.
-	Lanes   int          `json:"lanes"`
+	Shards  int          `json:"lanes"`
 	Total   int          `json:"total"`
 	Brokers []BrokerInfo `json:"brokers"`
 }
 
-// AllLanes says whether pages are of routers that have all lanes between them.
-func AllLanes(pages []BrokersPage) bool {
-	lanes := 0
+// AllShards says whether pages are of routers that have all lanes between them.
+func AllShards(pages []BrokersPage) bool {
+	shards := 0
 	for i := range pages {
-		lanes += pages[i].Lanes
+		shards += pages[i].Shards
 	}
-	return len(pages) > 0 && lanes >= pages[0].Total
+	return len(pages) > 0 && shards >= pages[0].Total
 }
 
 // BrokerInfo is a broker for people.
@@ -157,8 +157,8 @@ const (
 	// VerbBrokerWaitingAct follows SubjectLane with a lane: BrokerWaitingAct →
 	// WaitingActReply.
 	VerbBrokerWaitingAct = "broker-waiting-act"
-	// VerbBrokerTrail follows SubjectLane with a lane: TrailRequest → BrokerTrail.
-	VerbBrokerTrail = "broker-trail"
+	// VerbBrokerHistory follows SubjectLane with a lane: HistoryRequest → BrokerHistory.
+	VerbBrokerHistory = "broker-trail"
 )
 
 // BrokerWaitingAct releases or cancels messages that wait on brokers.
@@ -167,8 +167,8 @@ type BrokerWaitingAct struct {
 	WaitingActRequest
 }
 
-// BrokerTrail answers TrailRequest with what brokers hold of a message.
-type BrokerTrail struct {
+// BrokerHistory answers HistoryRequest with what brokers hold of a message.
+type BrokerHistory struct {
 	Trails []Trail `json:"trails"`
 	// Unseen are queues, by their names on the brokers, with messages that are not
 	// looked at since they are being consumed.

@@ -114,9 +114,9 @@ type ConfigChanged struct {
 	Revision uint64 `json:"revision"`
 }
 
-// LaneDefinition tells the owner of a lane how a named queue of it is defined
-// from now on; it is answered, with LaneDefined, once the lane does so.
-type LaneDefinition struct {
+// ShardDefinition tells the owner of a lane how a named queue of it is defined
+// from now on; it is answered, with ShardDefined, once the lane does so.
+type ShardDefinition struct {
 	Queue string `json:"queue"`
 	// Config is nil for a queue that is not defined any more: the lane refuses
 	// jobs for it from then on, and with Purge discards those it has.
@@ -128,9 +128,9 @@ type LaneDefinition struct {
 	Revision uint64 `json:"revision,omitempty"`
 }
 
-// LaneDefined answers LaneDefinition: the jobs that the lane has of the queue,
+// ShardDefined answers ShardDefinition: the jobs that the lane has of the queue,
 // and how many it has discarded now.
-type LaneDefined struct {
+type ShardDefined struct {
 	Jobs      int64 `json:"jobs"`
 	Discarded int64 `json:"discarded,omitempty"`
 }

@@ -49,7 +49,7 @@ const (
 	ReasonFailed     Reason = "failed"     // every allowed delivery failed
 	ReasonTimeout    Reason = "timeout"    // the last allowed delivery got no answer in time
 	ReasonRejected   Reason = "rejected"   // a handler rejected it
-	ReasonVanished   Reason = "vanished"   // its workers vanished MaxVanished times
+	ReasonWorkerLost Reason = "vanished"   // its workers vanished MaxVanished times
 	ReasonIncomplete Reason = "incomplete" // MaxVanished answers that were no outcome
 	ReasonDiverted   Reason = "diverted"   // one before it in its group was dead-lettered, see DeadLetterDivert
 	ReasonBroker     Reason = "broker"     // the broker gave it up, by a limit or policy of its own

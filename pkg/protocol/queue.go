@@ -90,7 +90,7 @@ const (
 	CountDiscarded    = "discarded"
 	CountSuperseded   = "superseded" // a settlement withheld: what it names has moved on
 	CountLost         = "lost"       // a settlement that could not be recorded
-	CountVanished     = "vanished"
+	CountWorkerLost   = "vanished"
 	CountMissed       = "missed" // topic messages not stored for an offline observer whose retention had expired
 	CountRefused      = "refused"
 	CountHandedBack   = "handed_back" // deliveries that a worker which shut down gave back

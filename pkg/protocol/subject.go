@@ -71,7 +71,7 @@ const (
 // group) says so; the others are shared by the instances of the service.
 const (
 	SubjectHello        = Prefix + "registry.hello"         // Hello → Registered
-	SubjectBye          = Prefix + "registry.bye"           // Bye → Empty
+	SubjectDeregister   = Prefix + "registry.bye"           // Bye → Empty
 	SubjectWorkers      = Prefix + "registry.workers"       // WorkersRequest → WorkersPage
 	SubjectSubscription = Prefix + "registry.subscriptions" // SubscriptionsRequest → SubscriptionsPage
 	SubjectFunctions    = Prefix + "registry.functions"     // FunctionsRequest → FunctionsPage
@@ -138,7 +138,7 @@ const (
 	// VerbConfigure follows SubjectLane with a lane: Settings, answered with Empty
 	// once the lane does as they say.
 	VerbConfigure = "configure"
-	// VerbDefine follows SubjectLane with a lane: LaneDefinition → LaneDefined.
+	// VerbDefine follows SubjectLane with a lane: ShardDefinition → ShardDefined.
 	VerbDefine = "define"
 	// VerbForget follows SubjectLane with a lane: ForgetRequest → ForgetReply.
 	VerbForget = "forget"
@@ -192,23 +192,23 @@ func DeliverSubject(user, subscription string) string {
 	return SubjectDeliver + user + "." + subscription
 }
 
-// TrailSubject is where the log of a service, router, retry or dlq, is searched
-// for a message: TrailRequest → TrailReply. It may take as long as reading the
+// HistorySubject is where the log of a service, router, retry or dlq, is searched
+// for a message: HistoryRequest → HistoryReply. It may take as long as reading the
 // whole log.
-func TrailSubject(service string) string { return Prefix + service + ".trail" }
+func HistorySubject(service string) string { return Prefix + service + ".trail" }
 
 // WorkerSubject is the subject a worker answers a verb on.
 func WorkerSubject(worker, verb string) string { return SubjectWorker + worker + "." + verb }
 
 // SplitOutcome takes the reply subject of a delivery apart. ok is false for
 // any other subject.
-func SplitOutcome(subject string) (lane, token string, ok bool) {
+func SplitOutcome(subject string) (shard, token string, ok bool) {
 	rest, found := strings.CutPrefix(subject, SubjectOutcome)
 	if !found {
 		return "", "", false
 	}
-	lane, token, ok = strings.Cut(rest, ".")
-	return lane, token, ok && lane != "" && token != "" && !strings.Contains(token, ".")
+	shard, token, ok = strings.Cut(rest, ".")
+	return shard, token, ok && shard != "" && token != "" && !strings.Contains(token, ".")
 }
 
 // DeadPresentSubject is where a lane asks the owner of a ledger of dead letters

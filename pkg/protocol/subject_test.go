@@ -19,7 +19,7 @@ func TestSubjects(t *testing.T) {
 		protocol.SubjectOutcome + "router-03.token":                    "wb.v1.outcome.router-03.token",
 		protocol.SubjectKeepalive + "w1":                               "wb.v1.keepalive.w1",
 		protocol.SubjectHello:                                          "wb.v1.registry.hello",
-		protocol.SubjectBye:                                            "wb.v1.registry.bye",
+		protocol.SubjectDeregister:                                     "wb.v1.registry.bye",
 		protocol.SubjectWorkers:                                        "wb.v1.registry.workers",
 		protocol.SubjectSubscription:                                   "wb.v1.registry.subscriptions",
 		protocol.SubjectFunctions:                                      "wb.v1.registry.functions",
@@ -46,16 +46,16 @@ func TestSubjects(t *testing.T) {
 }
 
 func TestSplitOutcome(t *testing.T) {
-	lane, token, ok := protocol.SplitOutcome("wb.v1.outcome.router-03.AbC_-9")
-	if !ok || lane != "router-03" || token != "AbC_-9" {
-		t.Errorf("got %q, %q, %t", lane, token, ok)
+	shard, token, ok := protocol.SplitOutcome("wb.v1.outcome.router-03.AbC_-9")
+	if !ok || shard != "router-03" || token != "AbC_-9" {
+		t.Errorf("got %q, %q, %t", shard, token, ok)
 	}
 	for _, subject := range []string{
 		"", "wb.v1.outcome", "wb.v1.outcome.", "wb.v1.outcome.router-03", "wb.v1.outcome.router-03.", "wb.v1.outcome..token",
 		"wb.v1.outcome.router-03.a.b", "wb.v2.outcome.router-03.token", "wb.v1.deliver.router-03.token", "x.wb.v1.outcome.router-03.token",
 	} {
-		if lane, token, ok := protocol.SplitOutcome(subject); ok {
-			t.Errorf("%q is taken for an outcome of %q, %q", subject, lane, token)
+		if shard, token, ok := protocol.SplitOutcome(subject); ok {
+			t.Errorf("%q is taken for an outcome of %q, %q", subject, shard, token)
 		}
 	}
 }
@@ -64,12 +64,12 @@ func FuzzSplitOutcome(f *testing.F) {
 	f.Add("wb.v1.outcome.router-03.token")
 	f.Add("wb.v1.outcome..")
 	f.Fuzz(func(t *testing.T, subject string) {
-		lane, token, ok := protocol.SplitOutcome(subject)
+		shard, token, ok := protocol.SplitOutcome(subject)
 		if !ok {
 			return
 		}
-		if lane == "" || token == "" || strings.Contains(lane+token, ".") || protocol.SubjectOutcome+lane+"."+token != subject {
-			t.Errorf("%q is split into %q and %q", subject, lane, token)
+		if shard == "" || token == "" || strings.Contains(shard+token, ".") || protocol.SubjectOutcome+shard+"."+token != subject {
+			t.Errorf("%q is split into %q and %q", subject, shard, token)
 		}
 	})
 }

@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// TrailRequest asks a service for what its log has of a message.
-type TrailRequest struct {
+// HistoryRequest asks a service for what its log has of a message.
+type HistoryRequest struct {
 	MessageID string `json:"message_id"`
 }
 
-// TrailReply answers TrailRequest.
-type TrailReply struct {
+// HistoryReply answers HistoryRequest.
+type HistoryReply struct {
 	Service string `json:"service"`
 	// Since is the time of the oldest commit in the log: what ended before may be
 	// in it no more.
@@ -70,8 +70,8 @@ type Trail struct {
 	State string `json:"state,omitempty"`
 	Place string `json:"place,omitempty"`
 
-	Events  []StoryEvent `json:"events"` // oldest first
-	LeftOut uint64       `json:"left_out,omitempty"`
+	Events  []HistoryEvent `json:"events"` // oldest first
+	LeftOut uint64         `json:"left_out,omitempty"`
 }
 
 // Kinds of events in a message's story.
@@ -81,11 +81,11 @@ const (
 	EventReleased = "released" // let go before its time
 	EventFollowed = "followed" // dead-lettered because of another message's end
 
-	EventDeadLettered = "dead_lettered" // moved to the dead-letter queue for StoryEvent.Reason
+	EventDeadLettered = "dead_lettered" // moved to the dead-letter queue for HistoryEvent.Reason
 )
 
-// StoryEvent is one thing that happened to a message.
-type StoryEvent struct {
+// HistoryEvent is one thing that happened to a message.
+type HistoryEvent struct {
 	Kind         string    `json:"kind"`
 	At           time.Time `json:"at"`
 	Generation   uint32    `json:"generation"`

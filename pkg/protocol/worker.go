@@ -174,7 +174,7 @@ type KeepaliveReply struct {
 
 // ClaimsRequest asks a worker what it holds of a lane.
 type ClaimsRequest struct {
-	Lane  string `json:"lane"`
+	Shard string `json:"lane"`
 	Epoch uint64 `json:"epoch"`
 	// Frames says that the lane's owner takes outcomes in frames.
 	Frames bool `json:"frames,omitempty"`

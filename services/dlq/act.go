@@ -74,7 +74,7 @@ func (d *drawer) decide(l *letter, s books.Step, by trace.SpanContext, b *books.
 	d.leaving[e.ID]++
 	meta := again(e, spans)
 	meta.Tell(ledger.Event{Kind: ledger.Redrove, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, By: s.By, Trace: redriveOf(spans)})
-	staged := d.ledger.Decide(e, d.lanes.Of(e.Queue.Name), meta, b)
+	staged := d.ledger.Decide(e, d.shards.Of(e.Queue.Name), meta, b)
 	if staged {
 		d.ledger.CountWith(e.Queue, ledger.Redriven)
 	}
@@ -104,7 +104,7 @@ func (s *Service) act(ctx context.Context, what string, q protocol.DeadActReques
 	if err != nil || !known {
 		return protocol.DeadActReply{}, err
 	}
-	if what == redrive && !s.host.Lanes.Known() {
+	if what == redrive && !s.host.Shards.Known() {
 		return protocol.DeadActReply{}, protocol.Errorf(protocol.CodeUnavailable, "no router has started yet: there is nowhere to redrive to")
 	}
 	ctx, span := s.tracer.Act(ctx, what)

@@ -12,7 +12,7 @@ import (
 var askClose = books.CloseQuestion[*drawer]()
 
 // Tombs are the closed executions the drawer knows of.
-func (d *drawer) Tombs() *closing.Closed { return &d.closed }
+func (d *drawer) Tombstones() *closing.Closed { return &d.closed }
 
 // Purge drops the dead letters of an execution.
 func (d *drawer) Purge(execution string) {

@@ -19,7 +19,7 @@ import (
 // there and not yet redriven or discarded; bodies and failure texts stay in the
 // log and are read when somebody looks.
 type drawer struct {
-	lanes   *books.Lanes
+	shards  *books.Shards
 	tracer  *tracing.Tracer // nil: no spans are made
 	ledger  *ledger.Ledger
 	newest  ledger.Key
@@ -33,9 +33,9 @@ type drawer struct {
 	closed  closing.Closed
 }
 
-func newDrawer(lanes *books.Lanes, tracer *tracing.Tracer) *drawer {
+func newDrawer(shards *books.Shards, tracer *tracing.Tracer) *drawer {
 	return &drawer{
-		lanes:   lanes,
+		shards:  shards,
 		tracer:  tracer,
 		parents: map[parent]*order{},
 		byID:    map[protocol.MessageID]*letter{},

@@ -59,7 +59,7 @@ func New(o Options) (*Service, error) {
 	host, err := books.NewHost(books.HostOptions[*drawer]{
 		Service: serviceName, Mesh: o.Mesh, Instance: o.Instance, Version: o.Version, Logger: o.Logger,
 		Ledgers: o.Ledgers, Replicas: o.Replicas, Bodies: o.Bodies, AcceptLoss: o.AcceptLoss, Slack: o.Slack, InMemory: o.InMemory,
-		NewOwner: func() *drawer { return newDrawer(&s.host.Lanes, s.tracer) },
+		NewOwner: func() *drawer { return newDrawer(&s.host.Shards, s.tracer) },
 		Ledger:   protocol.SubjectDeadLedger,
 		Serve:    s.serve,
 		Queues:   protocol.SubjectDeadQueues, Executions: protocol.SubjectDeadExecutions,

@@ -215,7 +215,7 @@ var help = map[string]string{
 	protocol.CountDiscarded:    "Messages thrown away: by an operator, with their execution, or with the listener they were for.",
 	protocol.CountSuperseded:   "Settlements withheld because what they name has moved on.",
 	protocol.CountLost:         "Settlements that could not be recorded.",
-	protocol.CountVanished:     "Deliveries whose worker vanished.",
+	protocol.CountWorkerLost:   "Deliveries whose worker vanished.",
 	protocol.CountMissed:       "Topic messages not stored for an offline observer because its retention had expired.",
 	protocol.CountRefused:      "Publishes that were refused.",
 	protocol.CountHandedBack:   "Deliveries given back by a worker that shut down.",

@@ -39,9 +39,9 @@ func has(t *testing.T, nc *nats.Conn, h protocol.Hello) (bool, string) {
 	return false, r.Refused[0].Error.Message
 }
 
-func bye(t *testing.T, nc *nats.Conn, worker string) {
+func deregister(t *testing.T, nc *nats.Conn, worker string) {
 	t.Helper()
-	request[protocol.Empty](t, nc, protocol.SubjectBye, protocol.Bye{WorkerID: worker})
+	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: worker})
 }
 
 // An id that was left behind is kept for the program of the same name in the
@@ -49,10 +49,10 @@ func bye(t *testing.T, nc *nats.Conn, worker string) {
 func TestAnIDIsKeptForWhoLeftItBehind(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	mustLanes(t, server)
+	mustShards(t, server)
 	nc := meshtest.Connect(t, server)
 	has(t, nc, named("w1", "billing", "shop"))
-	bye(t, nc, "w1")
+	deregister(t, nc, "w1")
 	for _, other := range []protocol.Hello{named("w2", "billing", ""), named("w3", "mail", "shop")} {
 		ok, why := has(t, nc, other)
 		if ok || !strings.Contains(why, "worker billing in namespace shop") || !strings.Contains(why, "until 20") {
@@ -71,11 +71,11 @@ func TestGraceIsASettingOfItsOwn(t *testing.T) {
 	t.Parallel()
 	server := meshtest.Server(t)
 	mustStart(t, server, withGrace(time.Second))
-	mustLanes(t, server)
+	mustShards(t, server)
 	nc := meshtest.Connect(t, server)
 	has(t, nc, named("w1", "billing", ""))
 	left := time.Now()
-	bye(t, nc, "w1")
+	deregister(t, nc, "w1")
 	if ok, _ := has(t, nc, named("w2", "mail", "")); ok && time.Since(left) < time.Second {
 		t.Error("within the grace it is another's")
 	}
@@ -94,7 +94,7 @@ func TestGraceIsASettingOfItsOwn(t *testing.T) {
 func TestAnIDThatIsGivenUpIsFree(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	mustLanes(t, server)
+	mustShards(t, server)
 	nc := meshtest.Connect(t, server)
 	h := named("w1", "billing", "")
 	has(t, nc, h)
@@ -111,10 +111,10 @@ func TestGraceOutlivesTheRegistry(t *testing.T) {
 	t.Parallel()
 	server := meshtest.Server(t)
 	r := mustStart(t, server, withGrace(2*time.Second))
-	mustLanes(t, server)
+	mustShards(t, server)
 	nc := meshtest.Connect(t, server)
 	has(t, nc, named("w1", "billing", ""))
-	bye(t, nc, "w1")
+	deregister(t, nc, "w1")
 	left := time.Now()
 	mustStop(t, r)
 	awaitUntil(t, left.Add(2*time.Second))
@@ -144,13 +144,13 @@ func TestGraceBeginsAgainWhenNATSIsBack(t *testing.T) {
 	o := withGrace(grace)
 	o.Silence = silence
 	mustStart(t, first, o)
-	mustLanes(t, first)
+	mustShards(t, first)
 	nc := meshtest.Connect(t, first)
 	has(t, nc, named("w1", "billing", ""))
 	live := named("w2", "mail", "")
 	live.Subscriptions[0].ObserverID = "live"
 	has(t, nc, live)
-	bye(t, nc, "w1")
+	deregister(t, nc, "w1")
 	second, back := mustRestart(t, first, dir, grace+time.Second)
 	fresh := meshtest.Connect(t, second)
 	meshtest.Eventually(t, "the registry is back", func() bool {
@@ -177,7 +177,7 @@ func TestObserversHaveTheirGraceAfterAStart(t *testing.T) {
 	o := withGrace(grace)
 	o.Silence = silence
 	r := mustStart(t, server, o)
-	mustLanes(t, server)
+	mustShards(t, server)
 	nc := meshtest.Connect(t, server)
 	has(t, nc, named("w1", "billing", ""))
 	hello(t, nc, one("w2", execution, "r"))
@@ -212,24 +212,24 @@ func awaitUntil(t *testing.T, until time.Time) {
 func TestOnlyLanesThatChangeAreAsked(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	lane := mustLanes(t, server)
+	shard := mustShards(t, server)
 	nc := meshtest.Connect(t, server)
 	h := observing("w1", "news", "a")
 	for revision := range uint64(3) {
 		h.Revision = revision + 1
 		hello(t, nc, h)
-		if _, n := lane.last(); n != 1 {
+		if _, n := shard.last(); n != 1 {
 			t.Errorf("after hello %d lanes were asked %d times", h.Revision, n)
 		}
 	}
 	h.Revision, h.Subscriptions[0].MaxRetries = 4, 7
 	hello(t, nc, h)
-	if w, n := lane.last(); n != 2 || w.Subscriptions[0].MaxRetries != 7 {
+	if w, n := shard.last(); n != 2 || w.Subscriptions[0].MaxRetries != 7 {
 		t.Errorf("after a change lanes were asked %d times", n)
 	}
 	h.Revision, h.Subscriptions = 5, nil
 	hello(t, nc, h)
-	if w, n := lane.last(); n != 3 || len(w.Subscriptions) != 0 {
+	if w, n := shard.last(); n != 3 || len(w.Subscriptions) != 0 {
 		t.Errorf("after the end lanes were asked %d times", n)
 	}
 }

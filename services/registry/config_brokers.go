@@ -195,7 +195,7 @@ func (s *Service) checkRetired(ctx context.Context, before, after *configState, 
 func (s *Service) remains(ctx context.Context, id string, placed uint64) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, countTime)
 	defer cancel()
-	pages, err := mesh.GatherUntil(ctx, s.nc, protocol.SubjectBrokers, protocol.BrokersRequest{Count: true, ID: id}, countStall, protocol.AllLanes)
+	pages, err := mesh.GatherUntil(ctx, s.nc, protocol.SubjectBrokers, protocol.BrokersRequest{Count: true, ID: id}, countStall, protocol.AllShards)
 	if err != nil {
 		return "", err
 	}
@@ -222,7 +222,7 @@ func (s *Service) remains(ctx context.Context, id string, placed uint64) (string
 		return fmt.Sprintf("the counters of %d queues do not confirm yet that it is empty (see `waybill reconcile`)", sum.UnreconciledQueues), nil
 	case sum.Busy > 0:
 		return "its queues have not left their topics yet, which takes some seconds", nil
-	case !protocol.AllLanes(pages):
+	case !protocol.AllShards(pages):
 		return "some lanes have no router at the moment", nil
 	}
 	return "", nil

@@ -153,25 +153,25 @@ func (s *Service) confirmConfig(ctx context.Context, edit *configEdited, purge b
 	}
 	defined := s.confirmDefinitions(ctx, edit, purge)
 	asking.Wait()
-	if err := errors.Join(ofLanes(errs), defined); err != nil {
+	if err := errors.Join(ofShards(errs), defined); err != nil {
 		return protocol.Errorf(protocol.CodeUnavailable, "the configuration is stored, as revision %d, and will hold; not yet: %s", settings.Revision, oneLine(err))
 	}
 	return nil
 }
 
-// ofLanes is what lanes, by their number, answered; what several did is said once.
-func ofLanes(errs []error) error {
-	lanes := map[string][]string{}
+// ofShards is what lanes, by their number, answered; what several did is said once.
+func ofShards(errs []error) error {
+	shards := map[string][]string{}
 	for i, err := range errs {
 		if err != nil {
-			lane := ledger.Name("router", i)
-			text := strings.ReplaceAll(err.Error(), "lane "+lane, "the lane")
-			lanes[text] = append(lanes[text], lane)
+			shard := ledger.Name("router", i)
+			text := strings.ReplaceAll(err.Error(), "lane "+shard, "the lane")
+			shards[text] = append(shards[text], shard)
 		}
 	}
-	all := make([]error, 0, len(lanes))
-	for _, text := range slices.Sorted(maps.Keys(lanes)) {
-		all = append(all, fmt.Errorf("%s: %s", strings.Join(lanes[text], ", "), text))
+	all := make([]error, 0, len(shards))
+	for _, text := range slices.Sorted(maps.Keys(shards)) {
+		all = append(all, fmt.Errorf("%s: %s", strings.Join(shards[text], ", "), text))
 	}
 	return errors.Join(all...)
 }
@@ -180,10 +180,10 @@ func ofLanes(errs []error) error {
 func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", "; ") }
 
 // confirmSettings asks a lane's owner until it confirms.
-func (s *Service) confirmSettings(ctx context.Context, lane string, settings protocol.Settings) error {
-	return s.untilConfirmed(ctx, lane, func(try context.Context) error {
-		_, err := mesh.Request[protocol.Empty](try, s.nc, protocol.SubjectLane+lane+"."+protocol.VerbConfigure, settings)
-		if protocol.CodeOf(err) == protocol.CodeUnavailable && s.ownedByEarlier(ctx, lane) {
+func (s *Service) confirmSettings(ctx context.Context, shard string, settings protocol.Settings) error {
+	return s.untilConfirmed(ctx, shard, func(try context.Context) error {
+		_, err := mesh.Request[protocol.Empty](try, s.nc, protocol.SubjectLane+shard+"."+protocol.VerbConfigure, settings)
+		if protocol.CodeOf(err) == protocol.CodeUnavailable && s.ownedByEarlier(ctx, shard) {
 			return nil
 		}
 		return err
@@ -193,13 +193,13 @@ func (s *Service) confirmSettings(ctx context.Context, lane string, settings pro
 // ownedByEarlier says whether the lane's owner is of a version that cannot be
 // asked to confirm, and follows the events. One that can be asked answers that
 // before it says that it is the owner.
-func (s *Service) ownedByEarlier(ctx context.Context, lane string) bool {
+func (s *Service) ownedByEarlier(ctx context.Context, shard string) bool {
 	ctx, cancel := context.WithTimeout(ctx, confirmTime)
 	defer cancel()
-	if _, err := s.nc.RequestWithContext(ctx, protocol.SubjectLane+lane+"."+protocol.VerbOwner, nil); err != nil {
+	if _, err := s.nc.RequestWithContext(ctx, protocol.SubjectLane+shard+"."+protocol.VerbOwner, nil); err != nil {
 		return false
 	}
-	_, err := s.nc.RequestWithContext(ctx, protocol.SubjectLane+lane+"."+protocol.VerbConfigure, nil)
+	_, err := s.nc.RequestWithContext(ctx, protocol.SubjectLane+shard+"."+protocol.VerbConfigure, nil)
 	return errors.Is(err, nats.ErrNoResponders)
 }
 

@@ -18,15 +18,15 @@ import (
 )
 
 // configure and define note what the lanes are told.
-func (l *lane) configure(m *nats.Msg) {
+func (l *shard) configure(m *nats.Msg) {
 	var now protocol.Settings
 	if json.Unmarshal(m.Data, &now) == nil {
 		l.answer(m, func() { l.configured = max(l.configured, now.Revision) })
 	}
 }
 
-func (l *lane) define(m *nats.Msg) {
-	var told protocol.LaneDefinition
+func (l *shard) define(m *nats.Msg) {
+	var told protocol.ShardDefinition
 	if json.Unmarshal(m.Data, &told) == nil {
 		l.answer(m, func() {
 			if !told.Check {
@@ -37,7 +37,7 @@ func (l *lane) define(m *nats.Msg) {
 }
 
 // answer notes and answers, unless the lanes are away.
-func (l *lane) answer(m *nats.Msg, note func()) {
+func (l *shard) answer(m *nats.Msg, note func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.away {
@@ -83,7 +83,7 @@ func TestConfigurationIsSeededOnceAndEdited(t *testing.T) {
 	server := meshtest.Server(t)
 	file := `{"subscriber_retention_ms":1000,"queue_configs":{"mail":{"max_retries":7}},"adapter":{"name":"builtin","config":{"save_interval_ms":100}}}`
 	r := mustStart(t, server, seeded(t, file))
-	l := mustLanes(t, server)
+	l := mustShards(t, server)
 	nc := meshtest.Connect(t, server)
 	begun := configOf(t, nc)
 	if begun.By != "waybill up" || begun.Config.SubscriberRetentionMs != 1000 || begun.Config.QueueConfigs["mail"].MaxRetries != 7 ||
@@ -156,7 +156,7 @@ func TestSettingsOfEarlierAreConfigured(t *testing.T) {
 func TestEditsThatCannotBeChangeNothing(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	l := mustLanes(t, server)
+	l := mustShards(t, server)
 	nc := meshtest.Connect(t, server)
 	before := mustEdit(t, nc, `{"queue_configs":{"prio":{"max_priority":5}}}`)
 	for change, want := range map[string]struct {
@@ -204,7 +204,7 @@ func TestEditsThatCannotBeChangeNothing(t *testing.T) {
 // router no longer than few; the first one is what is stored.
 func TestPagesOfQueuesAreReadOnce(t *testing.T) {
 	server := meshtest.Server(t)
-	mustLanes(t, server)
+	mustShards(t, server)
 	mustStart(t, server, registry.Options{})
 	nc := meshtest.Connect(t, server)
 	edited := mustEdit(t, nc, `{"queue_configs":{"a":{},"b":{},"c":{}}}`)
@@ -236,7 +236,7 @@ func TestEditsAtTheSameTime(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{Instance: "a"})
 	mustStart(t, server, registry.Options{Instance: "b"})
-	mustLanes(t, server)
+	mustShards(t, server)
 	nc := meshtest.Connect(t, server)
 	base := mustEdit(t, nc, `{"subscriber_retention_ms":1}`).Revision
 	const editors = 8
@@ -287,7 +287,7 @@ func TestEditsBesideEarlierRouters(t *testing.T) {
 // mustOwners serves the lanes as routers did before they could be configured.
 func mustOwners(t *testing.T, s *natsserver.Server) {
 	t.Helper()
-	l := mustLanes(t, s)
+	l := mustShards(t, s)
 	nc := meshtest.Connect(t, s)
 	l.nc.Close()
 	if _, err := nc.Subscribe(protocol.SubjectLane+"*.owner", func(m *nats.Msg) { m.Respond(nil) }); err != nil {
@@ -298,17 +298,17 @@ func mustOwners(t *testing.T, s *natsserver.Server) {
 	}
 }
 
-func (l *lane) lastConfigured() uint64 {
+func (l *shard) lastConfigured() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.configured
 }
 
-func (l *lane) lastDefined() protocol.LaneDefinition {
+func (l *shard) lastDefined() protocol.ShardDefinition {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.defined) == 0 {
-		return protocol.LaneDefinition{}
+		return protocol.ShardDefinition{}
 	}
 	return l.defined[len(l.defined)-1]
 }

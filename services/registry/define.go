@@ -31,7 +31,7 @@ func (s *Service) define(ctx context.Context, q protocol.DefineRequest) (protoco
 	}
 	wanted := edit.after.config().QueueConfigs[q.Queue]
 	if len(edit.differences) == 0 { // the queue may still be on its way to the lane
-		_, err = s.redefine(ctx, protocol.LaneDefinition{Queue: q.Queue, Config: &wanted, Revision: edit.after.doc.revision})
+		_, err = s.redefine(ctx, protocol.ShardDefinition{Queue: q.Queue, Config: &wanted, Revision: edit.after.doc.revision})
 	}
 	return protocol.DefineReply{
 		Queue: q.Queue, Changed: len(edit.differences) > 0, Revision: edit.after.doc.revision, Warnings: append(wanted.Warnings(), edit.warnings...),
@@ -137,7 +137,7 @@ func regroups(now, wanted *protocol.QueueDefinition) bool {
 
 // checkEmpty refuses a queue that holds jobs: CONFLICT, with what to do.
 func (s *Service) checkEmpty(ctx context.Context, queue, cure string) error {
-	has, err := s.redefine(ctx, protocol.LaneDefinition{Queue: queue, Check: true})
+	has, err := s.redefine(ctx, protocol.ShardDefinition{Queue: queue, Check: true})
 	if err != nil {
 		return err
 	}
@@ -156,14 +156,14 @@ func (s *Service) checkEmpty(ctx context.Context, queue, cure string) error {
 
 // redefine tells the owner of a queue's lane, until one has confirmed it: a lane
 // that moves has none for a moment.
-func (s *Service) redefine(ctx context.Context, q protocol.LaneDefinition) (told protocol.LaneDefined, err error) {
-	total, err := s.lanes(ctx)
+func (s *Service) redefine(ctx context.Context, q protocol.ShardDefinition) (told protocol.ShardDefined, err error) {
+	total, err := s.shards(ctx)
 	if err != nil {
 		return told, err
 	}
-	lane := ledger.Name("router", ledger.Of(scope.JobsQueue(q.Queue), total))
-	err = s.untilConfirmed(ctx, lane, func(ctx context.Context) error {
-		told, err = mesh.Request[protocol.LaneDefined](ctx, s.nc, protocol.SubjectLane+lane+"."+protocol.VerbDefine, q)
+	shard := ledger.Name("router", ledger.Of(scope.JobsQueue(q.Queue), total))
+	err = s.untilConfirmed(ctx, shard, func(ctx context.Context) error {
+		told, err = mesh.Request[protocol.ShardDefined](ctx, s.nc, protocol.SubjectLane+shard+"."+protocol.VerbDefine, q)
 		return err
 	})
 	return told, err

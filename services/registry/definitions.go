@@ -152,7 +152,7 @@ func (s *Service) confirmDefinitions(ctx context.Context, edit *configEdited, pu
 }
 
 func (s *Service) confirmDefinition(ctx context.Context, now *configState, queue string, purge bool) (discarded int64, err error) {
-	told, err := s.redefine(ctx, protocol.LaneDefinition{Queue: queue, Config: definitionOf(now.config(), queue), Purge: purge, Revision: now.doc.revision})
+	told, err := s.redefine(ctx, protocol.ShardDefinition{Queue: queue, Config: definitionOf(now.config(), queue), Purge: purge, Revision: now.doc.revision})
 	if err != nil || !purge || definitionOf(now.config(), queue) != nil {
 		return told.Discarded, err
 	}

@@ -21,16 +21,16 @@ func (s *Service) effective(ctx context.Context, subs []protocol.Subscription) (
 	if total == 0 || err != nil {
 		return all, err
 	}
-	byLane := make(map[int][]int)
+	byShard := make(map[int][]int)
 	for i := range subs {
-		lane := ledger.Of(subs[i].Queue, total)
-		byLane[lane] = append(byLane[lane], i)
+		shard := ledger.Of(subs[i].Queue, total)
+		byShard[shard] = append(byShard[shard], i)
 	}
 	var asking errgroup.Group
-	for lane, at := range byLane {
+	for shard, at := range byShard {
 		asking.Go(func() error {
 			for some := range slices.Chunk(at, pageWeight) {
-				s.effectiveIn(ctx, ledger.Name("router", lane), subs, some, all)
+				s.effectiveIn(ctx, ledger.Name("router", shard), subs, some, all)
 			}
 			return nil
 		})
@@ -57,7 +57,7 @@ func (s *Service) withEffective(ctx context.Context, all []*protocol.Subscriptio
 }
 
 // effectiveIn asks one lane for some of the subscriptions.
-func (s *Service) effectiveIn(ctx context.Context, lane string, subs []protocol.Subscription, some []int, all []*protocol.Effective) {
+func (s *Service) effectiveIn(ctx context.Context, shard string, subs []protocol.Subscription, some []int, all []*protocol.Effective) {
 	q := protocol.GrantRequest{Effective: true}
 	for _, i := range some {
 		sub := &subs[i]
@@ -68,7 +68,7 @@ func (s *Service) effectiveIn(ctx context.Context, lane string, subs []protocol.
 		asked.BackoffType, asked.DelayMs = sub.BackoffType, sub.DelayMs
 		q.Subscriptions = append(q.Subscriptions, asked)
 	}
-	granted, err := s.askGrant(ctx, lane, q)
+	granted, err := s.askGrant(ctx, shard, q)
 	if err != nil || len(granted.Effective) != len(some) { // one of an earlier version
 		return
 	}

@@ -78,15 +78,15 @@ func TestATombstoneEnds(t *testing.T) {
 func TestWhoCannotForgetIsToldAgain(t *testing.T) {
 	t.Parallel()
 	server := meshtest.Server(t)
-	lane := mustLanes(t, server)
+	shard := mustShards(t, server)
 	mustStart(t, server, registry.Options{})
 	var told atomic.Int64
-	forgotten := make(chan struct{}, lanes*1000)
-	if _, err := lane.nc.Subscribe(protocol.SubjectLane+"*."+protocol.VerbClose, func(m *nats.Msg) {
+	forgotten := make(chan struct{}, shards*1000)
+	if _, err := shard.nc.Subscribe(protocol.SubjectLane+"*."+protocol.VerbClose, func(m *nats.Msg) {
 		var q protocol.CloseRequest
 		var r protocol.CloseReply
 		if json.Unmarshal(m.Data, &q) == nil && q.Forget {
-			if r.Queues = 1; told.Add(1) > 50*lanes { // more than a close waits for
+			if r.Queues = 1; told.Add(1) > 50*shards { // more than a close waits for
 				r.Queues = 0
 				forgotten <- struct{}{}
 			}
@@ -106,5 +106,5 @@ func TestWhoCannotForgetIsToldAgain(t *testing.T) {
 	if closed.State != protocol.ExecutionGone {
 		t.Errorf("closed: %+v", closed)
 	}
-	meshtest.Eventually(t, "both to have forgotten", func() bool { return len(forgotten) >= lanes })
+	meshtest.Eventually(t, "both to have forgotten", func() bool { return len(forgotten) >= shards })
 }

@@ -30,16 +30,16 @@ func (s *Service) granted(ctx context.Context, w *protocol.Worker, changed time.
 	if total == 0 || err != nil {
 		return nil, err
 	}
-	byLane := make(map[int][]protocol.Subscription)
+	byShard := make(map[int][]protocol.Subscription)
 	for _, sub := range w.Subscriptions {
 		if sub.Kind != protocol.KindListen && sub.Since.Equal(changed) {
 			i := ledger.Of(sub.Queue, total)
-			byLane[i] = append(byLane[i], sub)
+			byShard[i] = append(byShard[i], sub)
 		}
 	}
 	answers := make([]protocol.Granted, total)
 	asking, ctx := errgroup.WithContext(ctx)
-	for i, subs := range byLane {
+	for i, subs := range byShard {
 		asking.Go(func() (err error) {
 			answers[i], err = s.grant(ctx, ledger.Name("router", i), subs)
 			return err
@@ -53,18 +53,18 @@ func (s *Service) granted(ctx context.Context, w *protocol.Worker, changed time.
 	return warnings, err
 }
 
-func (s *Service) grant(ctx context.Context, lane string, subs []protocol.Subscription) (protocol.Granted, error) {
-	granted, err := s.askGrant(ctx, lane, protocol.GrantRequest{Subscriptions: subs})
+func (s *Service) grant(ctx context.Context, shard string, subs []protocol.Subscription) (protocol.Granted, error) {
+	granted, err := s.askGrant(ctx, shard, protocol.GrantRequest{Subscriptions: subs})
 	if code := protocol.CodeOf(err); code == protocol.CodeUnsupported || code == protocol.CodeInvalidName {
 		return granted, err
 	}
 	return granted, nil
 }
 
-func (s *Service) askGrant(ctx context.Context, lane string, q protocol.GrantRequest) (protocol.Granted, error) {
+func (s *Service) askGrant(ctx context.Context, shard string, q protocol.GrantRequest) (protocol.Granted, error) {
 	ctx, cancel := context.WithTimeout(ctx, confirmTime)
 	defer cancel()
-	return mesh.Request[protocol.Granted](ctx, s.nc, protocol.SubjectLane+lane+"."+protocol.VerbGrant, q)
+	return mesh.Request[protocol.Granted](ctx, s.nc, protocol.SubjectLane+shard+"."+protocol.VerbGrant, q)
 }
 
 // grantDefinition refuses a definition that the queue's broker cannot do, and warns of

@@ -100,7 +100,7 @@ func (s *Service) declare(ctx context.Context, h *protocol.Hello, before *worker
 
 // bye ends a worker's registration. That it is not known is no error. Routers
 // that do not confirm it in time find out by themselves.
-func (s *Service) bye(ctx context.Context, b protocol.Bye) (protocol.Empty, error) {
+func (s *Service) deregister(ctx context.Context, b protocol.Bye) (protocol.Empty, error) {
 	if err := scope.CheckToken(b.WorkerID); err != nil {
 		return protocol.Empty{}, err
 	}
@@ -130,7 +130,7 @@ func (s *Service) bye(ctx context.Context, b protocol.Bye) (protocol.Empty, erro
 }
 
 func (s *Service) confirmEnd(ctx context.Context, doc, end *workerDoc) {
-	ctx, cancel := context.WithTimeout(ctx, byeTime)
+	ctx, cancel := context.WithTimeout(ctx, deregisterTime)
 	defer cancel()
 	if err := s.confirm(ctx, doc, end); err != nil {
 		s.log.Debug("a worker's end is not confirmed yet", "worker", doc.ID, "error", err)

@@ -15,12 +15,12 @@ import (
 )
 
 const (
-	// helloTime bounds how long a declaration waits for the routers, byeTime
+	// helloTime bounds how long a declaration waits for the routers, deregisterTime
 	// how long an end does: they find out by themselves.
-	helloTime    = 8 * time.Second
-	byeTime      = 2 * time.Second
-	confirmTime  = time.Second
-	confirmAgain = 50 * time.Millisecond
+	helloTime      = 8 * time.Second
+	deregisterTime = 2 * time.Second
+	confirmTime    = time.Second
+	confirmAgain   = 50 * time.Millisecond
 )
 
 // confirm returns when the routers that own the lanes of the worker's topics,
@@ -108,25 +108,25 @@ func (s *Service) confirmQueues(ctx context.Context, now *workerDoc, queues []st
 	if len(queues) == 0 {
 		return nil
 	}
-	total, err := s.lanes(ctx)
+	total, err := s.shards(ctx)
 	if err != nil {
 		return err
 	}
-	lanes := map[string]bool{}
+	shards := map[string]bool{}
 	for _, queue := range queues {
-		lanes[ledger.Name("router", ledger.Of(queue, total))] = true
+		shards[ledger.Name("router", ledger.Of(queue, total))] = true
 	}
 	var asking sync.WaitGroup
-	errs := make([]error, len(lanes))
-	for i, lane := range slices.Collect(maps.Keys(lanes)) {
-		asking.Go(func() { errs[i] = s.confirmLane(ctx, lane, now) })
+	errs := make([]error, len(shards))
+	for i, shard := range slices.Collect(maps.Keys(shards)) {
+		asking.Go(func() { errs[i] = s.confirmShard(ctx, shard, now) })
 	}
 	asking.Wait()
 	return errors.Join(errs...)
 }
 
 // lanes is how many lanes there are, once a router has ever started.
-func (s *Service) lanes(ctx context.Context) (int, error) {
+func (s *Service) shards(ctx context.Context) (int, error) {
 	total, err := s.ledgers(ctx, "router")
 	for total == 0 && err == nil {
 		if !mesh.Pause(ctx, confirmAgain) {
@@ -150,17 +150,17 @@ func topicQueues(docs ...*workerDoc) []string {
 	return queues
 }
 
-// confirmLane asks the lane's owner until it confirms.
-func (s *Service) confirmLane(ctx context.Context, lane string, doc *workerDoc) error {
-	return s.untilConfirmed(ctx, lane, func(ctx context.Context) error {
-		_, err := mesh.Request[protocol.Empty](ctx, s.nc, protocol.SubjectLane+lane+".follow", s.changed(doc))
+// confirmShard asks the lane's owner until it confirms.
+func (s *Service) confirmShard(ctx context.Context, shard string, doc *workerDoc) error {
+	return s.untilConfirmed(ctx, shard, func(ctx context.Context) error {
+		_, err := mesh.Request[protocol.Empty](ctx, s.nc, protocol.SubjectLane+shard+".follow", s.changed(doc))
 		return err
 	})
 }
 
 // untilConfirmed asks the lane's owner until it answers: a lane that moves has
 // none for a moment.
-func (s *Service) untilConfirmed(ctx context.Context, lane string, ask func(ctx context.Context) error) error {
+func (s *Service) untilConfirmed(ctx context.Context, shard string, ask func(ctx context.Context) error) error {
 	why := "try again"
 	for {
 		try, cancel := context.WithTimeout(ctx, confirmTime)
@@ -175,7 +175,7 @@ func (s *Service) untilConfirmed(ctx context.Context, lane string, ask func(ctx 
 		case code != protocol.CodeUnavailable && code != protocol.CodeTimeout:
 			return err
 		case !mesh.Pause(ctx, confirmAgain):
-			return protocol.Errorf(protocol.CodeUnavailable, "no router has confirmed what lane %s is to do, and one will: %s", lane, why)
+			return protocol.Errorf(protocol.CodeUnavailable, "no router has confirmed what lane %s is to do, and one will: %s", shard, why)
 		}
 	}
 }

@@ -49,7 +49,7 @@ func refusal(t *testing.T, nc *nats.Conn, h protocol.Hello) protocol.Code {
 func TestArgumentsOfOnMessage(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	mustLanes(t, server)
+	mustShards(t, server)
 	nc := meshtest.Connect(t, server)
 	for args, want := range map[string]protocol.Subscription{
 		`{"topic":"news"}`:              {Queue: "news::observer:a"},
@@ -88,7 +88,7 @@ func TestArgumentsOfOnMessage(t *testing.T) {
 func TestSourcesThatContradictThemselves(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	mustLanes(t, server)
+	mustShards(t, server)
 	nc := meshtest.Connect(t, server)
 	const args = `{"topic":"news"}`
 	hello(t, nc, protocol.Hello{WorkerID: "w9", Name: "w9", Revision: 1, Functions: []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "x", ID: "orders::created"}}}})
@@ -150,7 +150,7 @@ func TestOnMessageIsPrivate(t *testing.T) {
 func TestTargets(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	lane := mustLanes(t, server)
+	shard := mustShards(t, server)
 	nc := meshtest.Connect(t, server)
 	h := source(`{"topic":"news"}`, func(s *protocol.SubscriptionSpec) { s.Target = &protocol.FunctionSpec{ID: "orders::process"} })
 	h.Namespace = "mine"
@@ -158,19 +158,19 @@ func TestTargets(t *testing.T) {
 	if len(r.Warnings) != 1 || !strings.Contains(r.Warnings[0], string(protocol.CodeObserverNotActive)) || !strings.Contains(r.Warnings[0], "orders::process") {
 		t.Errorf("warnings: %q", r.Warnings)
 	}
-	if w, _ := lane.last(); !w.Subscriptions[0].Inactive || !w.Subscriptions[0].Draining {
+	if w, _ := shard.last(); !w.Subscriptions[0].Inactive || !w.Subscriptions[0].Draining {
 		t.Errorf("before its function is served: %+v", w)
 	}
 	h.Revision, h.Functions = 2, []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "default", ID: "orders::process"}}}
 	hello(t, nc, h)
-	if w, _ := lane.last(); !w.Subscriptions[0].Inactive {
+	if w, _ := shard.last(); !w.Subscriptions[0].Inactive {
 		t.Errorf("with the function of another namespace: %+v", w)
 	}
 	h.Revision, h.Functions = 3, []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "mine", ID: "orders::process"}}}
 	if r := hello(t, nc, h); len(r.Warnings) > 0 {
 		t.Errorf("warnings: %q", r.Warnings)
 	}
-	w, _ := lane.last()
+	w, _ := shard.last()
 	if sub := w.Subscriptions[0]; sub.Inactive || sub.Draining || sub.Target == nil || sub.Target.Namespace != "mine" {
 		t.Errorf("with its function: %+v", sub)
 	}

@@ -56,11 +56,11 @@ func (s *Service) empty(ctx context.Context, q *protocol.ObserverRemoveRequest, 
 		return 0, err
 	}
 	removed.Discarded += cancelled.Count
-	lane, err := s.laneOf(ctx, q.Queue)
+	shard, err := s.shardOf(ctx, q.Queue)
 	if err != nil {
 		return 0, err
 	}
-	forgotten, err := mesh.Request[protocol.ForgetReply](ctx, s.nc, protocol.SubjectLane+lane+"."+protocol.VerbForget, protocol.ForgetRequest{Queue: q.Queue})
+	forgotten, err := mesh.Request[protocol.ForgetReply](ctx, s.nc, protocol.SubjectLane+shard+"."+protocol.VerbForget, protocol.ForgetRequest{Queue: q.Queue})
 	if err != nil {
 		return 0, err
 	}
@@ -71,9 +71,9 @@ func (s *Service) empty(ctx context.Context, q *protocol.ObserverRemoveRequest, 
 	return forgotten.Left + cancelled.Count, err
 }
 
-// laneOf is the lane a queue belongs to. UNAVAILABLE: no router was ever
+// shardOf is the lane a queue belongs to. UNAVAILABLE: no router was ever
 // started.
-func (s *Service) laneOf(ctx context.Context, queue string) (string, error) {
+func (s *Service) shardOf(ctx context.Context, queue string) (string, error) {
 	total, err := s.ledgers(ctx, "router")
 	if err != nil {
 		return "", err

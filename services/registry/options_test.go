@@ -22,7 +22,7 @@ func startRegistries(t *testing.T, n int) *nats.Conn {
 	for range n {
 		mustStart(t, server, registry.Options{Silence: meshtest.Patience})
 	}
-	mustLanes(t, server)
+	mustShards(t, server)
 	return meshtest.Connect(t, server)
 }
 
@@ -58,7 +58,7 @@ func TestQueueOptions_ChangeOnlyWhenExplicit(t *testing.T) {
 		t.Errorf("got warnings %q, want the other worker and its value", warnings)
 	}
 	join("first", all) // a repeated registration is not a change
-	request[protocol.Empty](t, nc, protocol.SubjectBye, protocol.Bye{WorkerID: "first"})
+	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: "first"})
 	join("later", `{}`)
 	want.Type, want.OnDeadLetter, want.Tuning = protocol.TypeConcurrent, protocol.DeadLetterContinue, protocol.Tuning{BackoffType: protocol.BackoffExponential}
 	join("reset", `{"type":"standard","on_dead_letter":"continue","backoff_type":"exponential","delay_seconds":0}`)
@@ -84,7 +84,7 @@ func TestOrdering_ConflictIsRefused(t *testing.T) {
 				t.Errorf("worker %s: refused = %+v, want CONFLICT for the new subscription", h.WorkerID, r)
 			}
 		}
-		request[protocol.Empty](t, nc, protocol.SubjectBye, protocol.Bye{WorkerID: name})
+		request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: name})
 		if r := hello(t, nc, other).Refused; len(r) != 0 {
 			t.Errorf("%s: refused after the holder left: %+v", name, r)
 		}

@@ -236,7 +236,7 @@ func TestByeEndsARegistration(t *testing.T) {
 	hello(t, nc, one("w1", execution, "a"))
 	there := next()
 	for range 2 { // a second changes nothing
-		request[protocol.Empty](t, nc, protocol.SubjectBye, protocol.Bye{WorkerID: "w1"})
+		request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: "w1"})
 	}
 	gone := next()
 	if !gone.Gone || gone.ID != "w1" || gone.KVRevision <= there.KVRevision {
@@ -262,7 +262,7 @@ func TestByeOvertakesADeclaration(t *testing.T) {
 		mustStart(t, server, registry.Options{Instance: name})
 	}
 	nc := meshtest.Connect(t, server)
-	request[protocol.Empty](t, nc, protocol.SubjectBye, protocol.Bye{WorkerID: "w1", Revision: 3})
+	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: "w1", Revision: 3})
 	for revision := range uint64(4) {
 		late := one("w1", execution, "a")
 		late.Revision = revision
@@ -291,7 +291,7 @@ func TestManyComeAndGo(t *testing.T) {
 				h := one(fmt.Sprintf("w%d-%d", i, j), execution, "a")
 				_, err := mesh.Request[protocol.Registered](ctx, nc, protocol.SubjectHello, h)
 				if err == nil {
-					_, err = mesh.Request[protocol.Empty](ctx, nc, protocol.SubjectBye, protocol.Bye{WorkerID: h.WorkerID, Revision: h.Revision})
+					_, err = mesh.Request[protocol.Empty](ctx, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: h.WorkerID, Revision: h.Revision})
 				}
 				if err != nil {
 					t.Error(err)
@@ -525,7 +525,7 @@ func TestSeveralRegistriesAgree(t *testing.T) {
 	hello(t, nc, one("w1", execution, "a"))
 	hello(t, nc, one("w2", execution, "b"))
 	meshtest.Eventually(t, "both know two workers", func() bool { return slices.Equal(counts(), []float64{2, 2}) })
-	request[protocol.Empty](t, nc, protocol.SubjectBye, protocol.Bye{WorkerID: "w1"})
+	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: "w1"})
 	meshtest.Eventually(t, "both know one worker", func() bool { return slices.Equal(counts(), []float64{1, 1}) })
 	var ready []protocol.Ready
 	meshtest.Eventually(t, "both to say whether they are ready", func() bool { // one that is slow to is not waited for
@@ -657,7 +657,7 @@ func TestStartAndStopAgainAndAgain(t *testing.T) {
 
 // lane stands in for the router that owns every lane: it confirms what it is
 // told, unless it is away.
-type lane struct {
+type shard struct {
 	nc *nats.Conn
 
 	mu   sync.Mutex
@@ -665,21 +665,21 @@ type lane struct {
 	told []protocol.Worker
 
 	configured uint64 // the newest revision
-	defined    []protocol.LaneDefinition
+	defined    []protocol.ShardDefinition
 }
 
-const lanes = 2
+const shards = 2
 
-func mustLanes(t *testing.T, s *natsserver.Server) *lane {
+func mustShards(t *testing.T, s *natsserver.Server) *shard {
 	t.Helper()
-	l := &lane{nc: meshtest.Connect(t, s)}
+	l := &shard{nc: meshtest.Connect(t, s)}
 	js, err := jetstream.New(l.nc)
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, err = js.CreateStream(meshtest.Context(t), jetstream.StreamConfig{
 		Name: "WAYBILL_ROUTER", Subjects: []string{"wb.log.router.*"},
-		Metadata: map[string]string{"waybill.ledgers": strconv.Itoa(lanes), "waybill.hash": "xxh64"},
+		Metadata: map[string]string{"waybill.ledgers": strconv.Itoa(shards), "waybill.hash": "xxh64"},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -697,7 +697,7 @@ func mustLanes(t *testing.T, s *natsserver.Server) *lane {
 	return l
 }
 
-func (l *lane) follow(m *nats.Msg) {
+func (l *shard) follow(m *nats.Msg) {
 	var changed protocol.WorkerChanged
 	if json.Unmarshal(m.Data, &changed) != nil {
 		return
@@ -712,14 +712,14 @@ func (l *lane) follow(m *nats.Msg) {
 	m.Respond([]byte("{}"))
 }
 
-func (l *lane) goes(away bool) {
+func (l *shard) goes(away bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.away = away
 }
 
 // last is the last record it was told.
-func (l *lane) last() (w protocol.Worker, n int) {
+func (l *shard) last() (w protocol.Worker, n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if n = len(l.told); n > 0 {
@@ -738,7 +738,7 @@ func observing(worker, topic, id string) protocol.Hello {
 func TestSubscriptionsToTopics(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	mustLanes(t, server)
+	mustShards(t, server)
 	nc := meshtest.Connect(t, server)
 	h := observing("w1", "/topic/news", "")
 	h.Subscriptions = append(h.Subscriptions,
@@ -781,9 +781,9 @@ func TestSubscriptionsToTopics(t *testing.T) {
 func TestSubscriptionsAreConfirmedByTheLane(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	lane := mustLanes(t, server)
+	shard := mustShards(t, server)
 	nc := meshtest.Connect(t, server)
-	lane.goes(true)
+	shard.goes(true)
 	answered := make(chan error, 1)
 	go func() {
 		_, err := mesh.Request[protocol.Registered](meshtest.Context(t), nc, protocol.SubjectHello, observing("w1", "news", "a"))
@@ -795,19 +795,19 @@ func TestSubscriptionsAreConfirmedByTheLane(t *testing.T) {
 		t.Fatalf("answered before the lane has confirmed: %v", err)
 	default:
 	}
-	lane.goes(false)
+	shard.goes(false)
 	if err := <-answered; err != nil {
 		t.Fatal(err)
 	}
-	if w, _ := lane.last(); w.ID != "w1" || len(w.Subscriptions) != 1 || w.KVRevision == 0 {
+	if w, _ := shard.last(); w.ID != "w1" || len(w.Subscriptions) != 1 || w.KVRevision == 0 {
 		t.Errorf("the lane was told %+v", w)
 	}
 	hello(t, nc, one("w2", execution, "a"))
-	if _, n := lane.last(); n != 1 {
+	if _, n := shard.last(); n != 1 {
 		t.Error("a lane was asked about a worker without topics")
 	}
-	request[protocol.Empty](t, nc, protocol.SubjectBye, protocol.Bye{WorkerID: "w1"})
-	if w, n := lane.last(); n != 2 || !w.Gone {
+	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: "w1"})
+	if w, n := shard.last(); n != 2 || !w.Gone {
 		t.Errorf("after the end: %+v", w)
 	}
 }
@@ -817,7 +817,7 @@ func TestAnObserverIDBelongsToOneWorker(t *testing.T) {
 	for _, name := range []string{"a", "b"} {
 		mustStart(t, server, registry.Options{Instance: name})
 	}
-	mustLanes(t, server)
+	mustShards(t, server)
 	nc, dying := meshtest.Connect(t, server), meshtest.Connect(t, server)
 	if _, err := dying.Subscribe(protocol.WorkerSubject("w0", protocol.VerbProbe), func(m *nats.Msg) { m.Respond(nil) }); err != nil {
 		t.Fatal(err)
@@ -858,7 +858,7 @@ func TestAnObserverIDBelongsToOneWorker(t *testing.T) {
 	if r := hello(t, nc, same); len(r.Subscriptions) != 1 {
 		t.Errorf("the same program, started again: %+v", r)
 	}
-	request[protocol.Empty](t, nc, protocol.SubjectBye, protocol.Bye{WorkerID: "w21"})
+	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: "w21"})
 	other.Revision = 3
 	if r := hello(t, nc, other); len(r.Refused) != 1 || !strings.Contains(r.Refused[0].Error.Message, "until") {
 		t.Errorf("another program has what was left behind: %+v", r)
@@ -891,7 +891,7 @@ func TestWhatWasRemovedStaysSoAfterACrash(t *testing.T) {
 	for left.Revision = range uint64(70) { // more than the bucket has room for
 		hello(t, nc, left)
 	}
-	request[protocol.Empty](t, nc, protocol.SubjectBye, protocol.Bye{WorkerID: "left", Revision: left.Revision})
+	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: "left", Revision: left.Revision})
 	request[protocol.Execution](t, nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: "open"})
 	request[protocol.Empty](t, nc, protocol.SubjectExecutionReopen, protocol.ExecutionReopenRequest{Execution: "open"})
 	if err := os.CopyFS(crashed, os.DirFS(dir)); err != nil {

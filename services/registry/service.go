@@ -191,7 +191,7 @@ func (s *Service) serve() error {
 	_, told := s.mesh.Raw("workers-changed", protocol.SubjectWorkerChanged, "", s.told)
 	return errors.Join(err, told, s.provide(),
 		mesh.Endpoint(s.mesh, "hello", protocol.SubjectHello, s.hello),
-		mesh.Endpoint(s.mesh, "bye", protocol.SubjectBye, s.bye),
+		mesh.Endpoint(s.mesh, "bye", protocol.SubjectDeregister, s.deregister),
 		mesh.Endpoint(s.mesh, "workers", protocol.SubjectWorkers, s.workers),
 		mesh.Endpoint(s.mesh, "subscriptions", protocol.SubjectSubscription, s.subscriptions),
 		mesh.Endpoint(s.mesh, "functions", protocol.SubjectFunctions, s.functions),

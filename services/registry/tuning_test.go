@@ -25,7 +25,7 @@ func freshID(spec *protocol.SubscriptionSpec) { spec.ObserverID = rand.Text() }
 func TestQueueConfig(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	mustLanes(t, server)
+	mustShards(t, server)
 	nc := meshtest.Connect(t, server)
 	type policy struct {
 		Retries     int
@@ -95,7 +95,7 @@ func TestQueueConfig(t *testing.T) {
 func TestQueueConfigIsBeaten(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	mustLanes(t, server)
+	mustShards(t, server)
 	nc := meshtest.Connect(t, server)
 	sub := observed(t, nc, source(`{"topic":"news","max_retries":2,"backoffDelayMs":20,"queue_config":{"maxRetries":7,"backoffDelayMs":70}}`))
 	if sub.MaxRetries != 2 || sub.BackoffMs != 20 {
@@ -115,7 +115,7 @@ func TestQueueConfigIsBeaten(t *testing.T) {
 func TestQueueConfigWarnings(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	mustLanes(t, server)
+	mustShards(t, server)
 	nc := meshtest.Connect(t, server)
 	for config, says := range map[string]string{
 		`{"message_group_field":"a"}`:       "message_group_field",
@@ -136,7 +136,7 @@ func TestQueueConfigWarnings(t *testing.T) {
 func TestFiltersAreChecked(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	mustLanes(t, server)
+	mustShards(t, server)
 	nc := meshtest.Connect(t, server)
 	filtered := func(filter string) protocol.Hello {
 		return source(`{"topic":"news"}`, func(s *protocol.SubscriptionSpec) { s.Filters = json.RawMessage(filter) })

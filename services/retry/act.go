@@ -28,7 +28,7 @@ func actOn(ctx context.Context, book *books.Book[*shelf], s books.Step) (books.S
 	if s.Action != now && s.Action != cancel {
 		return books.StepDone{}, protocol.Errorf(protocol.CodeInvalidArgs, "action %.64q is none of %s and %s", s.Action, now, cancel)
 	}
-	known, err := books.Ask(ctx, book, func(shelf *shelf) bool { return shelf.lanes.Known() })
+	known, err := books.Ask(ctx, book, func(shelf *shelf) bool { return shelf.shards.Known() })
 	switch {
 	case err != nil:
 		return books.StepDone{}, err

@@ -20,7 +20,7 @@ func (s *Service) addFar(ctx context.Context, q protocol.WaitingListRequest, pag
 	if page.Next == "" {
 		q.Limit = limit - len(page.Messages)
 	}
-	answers, err := books.AskLanes[protocol.WaitingPage](ctx, s.host.Conn, &s.host.Lanes, q.Queue, protocol.VerbBrokerWaiting, q)
+	answers, err := books.AskShards[protocol.WaitingPage](ctx, s.host.Conn, &s.host.Shards, q.Queue, protocol.VerbBrokerWaiting, q)
 	if err != nil {
 		return err
 	}
@@ -45,7 +45,7 @@ func compareWaiting(a, b protocol.WaitingMessage) int {
 // them does not, since it cannot be asked.
 func (s *Service) actFar(ctx context.Context, what string, q protocol.WaitingActRequest) (sum int64, err error) {
 	request := protocol.BrokerWaitingAct{Action: what, WaitingActRequest: q}
-	answers, err := books.AskLanes[protocol.WaitingActReply](ctx, s.host.Conn, &s.host.Lanes, q.Queue, protocol.VerbBrokerWaitingAct, request)
+	answers, err := books.AskShards[protocol.WaitingActReply](ctx, s.host.Conn, &s.host.Shards, q.Queue, protocol.VerbBrokerWaitingAct, request)
 	var away []string
 	for _, a := range answers {
 		sum, away = sum+a.Count, append(away, a.Away...)

@@ -12,7 +12,7 @@ import (
 var askClose = books.CloseQuestion[*shelf]()
 
 // Tombs are the closed executions the shelf knows of.
-func (s *shelf) Tombs() *closing.Closed { return &s.closed }
+func (s *shelf) Tombstones() *closing.Closed { return &s.closed }
 
 // Purge drops what waits of an execution.
 func (s *shelf) Purge(execution string) {

@@ -16,7 +16,7 @@ const routerTimeout = 20 * time.Second
 func (s *Service) listPaused(ctx context.Context, q listRequest) ([]listReply, error) {
 	ctx, stop := context.WithTimeout(ctx, routerTimeout)
 	defer stop()
-	pages, err := books.AskLanes[books.PausedPage](ctx, s.host.Conn, &s.host.Lanes, q.Queue, books.VerbPausedList, books.PausedListRequest{
+	pages, err := books.AskShards[books.PausedPage](ctx, s.host.Conn, &s.host.Shards, q.Queue, books.VerbPausedList, books.PausedListRequest{
 		Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, AfterDue: q.After.Due, AfterID: q.After.ID, Limit: q.Limit,
 	})
 	rows := make([]listReply, len(pages))
@@ -37,7 +37,7 @@ func (s *Service) listPaused(ctx context.Context, q listRequest) ([]listReply, e
 func (s *Service) applyToPaused(ctx context.Context, step books.Step) (count int64, err error) {
 	ctx, stop := context.WithTimeout(ctx, routerTimeout)
 	defer stop()
-	replies, err := books.AskLanes[books.StepDone](ctx, s.host.Conn, &s.host.Lanes, step.Queue, books.VerbPausedOp, step)
+	replies, err := books.AskShards[books.StepDone](ctx, s.host.Conn, &s.host.Shards, step.Queue, books.VerbPausedOp, step)
 	for _, reply := range replies {
 		count += reply.Count
 	}

@@ -60,7 +60,7 @@ func New(o Options) (*Service, error) {
 	host, err := books.NewHost(books.HostOptions[*shelf]{
 		Service: serviceName, Mesh: o.Mesh, Instance: o.Instance, Version: o.Version, Logger: o.Logger,
 		Ledgers: o.Ledgers, Replicas: o.Replicas, Bodies: o.Bodies, AcceptLoss: o.AcceptLoss, Slack: o.Slack, InMemory: o.InMemory,
-		NewOwner: func() *shelf { return newShelf(&s.host.Lanes, s.tracer) },
+		NewOwner: func() *shelf { return newShelf(&s.host.Shards, s.tracer) },
 		Ledger:   protocol.SubjectWaitingLedger,
 		Serve:    s.serve,
 		Queues:   protocol.SubjectWaitingQueues, Executions: protocol.SubjectRetryExecutions,

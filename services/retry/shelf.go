@@ -29,7 +29,7 @@ const (
 // lane of its queue when it is due, and never before: a clock that goes back
 // only makes it wait.
 type shelf struct {
-	lanes  *books.Lanes
+	shards *books.Shards
 	tracer *tracing.Tracer // nil: no spans are made
 	ledger *ledger.Ledger
 	far    dueOrder
@@ -40,8 +40,8 @@ type shelf struct {
 	closed closing.Closed
 }
 
-func newShelf(lanes *books.Lanes, tracer *tracing.Tracer) *shelf {
-	return &shelf{lanes: lanes, tracer: tracer}
+func newShelf(shards *books.Shards, tracer *tracing.Tracer) *shelf {
+	return &shelf{shards: shards, tracer: tracer}
 }
 
 // onQueue is what the shelf keeps of a queue, in its Slot.
@@ -128,7 +128,7 @@ func (s *shelf) Tick(now time.Time) time.Time {
 
 // sendDue sends what is due, and says when something will be.
 func (s *shelf) sendDue(now time.Time) time.Time {
-	if !s.lanes.Known() {
+	if !s.shards.Known() {
 		return time.Time{} // the host wakes its ledgers when it learns them
 	}
 	for range releaseAtOnce {
@@ -164,7 +164,7 @@ func (s *shelf) release(e *ledger.Entry, tag any) bool {
 func (s *shelf) send(e *ledger.Entry, meta ledger.Meta, tag any) bool {
 	meta.Due = 0
 	s.waited(e)
-	return s.ledger.Decide(e, s.lanes.Of(e.Queue.Name), meta, tag)
+	return s.ledger.Decide(e, s.shards.Of(e.Queue.Name), meta, tag)
 }
 
 // readAhead brings what is due soon near.

@@ -52,8 +52,8 @@ func TestClockThatJumps(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var lanes books.Lanes
-	if err := lanes.Learn(ctx, js); err != nil {
+	var shards books.Shards
+	if err := shards.Learn(ctx, js); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: "WAYBILL_RETRY", Subjects: []string{"wb.log.retry.*"}, AllowDirect: true}); err != nil {
@@ -62,7 +62,7 @@ func TestClockThatJumps(t *testing.T) {
 	var shelves books.Books[*shelf]
 	book, err := shelves.Open(ctx, ledger.Options{
 		Conn: conn, Stream: "WAYBILL_RETRY", Name: "retry-00", Now: func() time.Time { return start },
-	}, newShelf(&lanes, nil))
+	}, newShelf(&shards, nil))
 	if err != nil {
 		t.Fatal(err)
 	}

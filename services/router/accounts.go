@@ -20,7 +20,7 @@ const (
 // accounts holds the reconciliation state of a shard's remote queues, and makes every
 // adjustment to their counters. Its methods run in the shard's goroutine.
 type accounts struct {
-	shard    *lane
+	shard    *shard
 	queues   map[string]*account
 	stopping bool // the shard is being released, and the clean stop is not recorded yet
 }
@@ -42,7 +42,7 @@ type account struct {
 
 // open restores the accounts after a failover. Counts of remote queues are committed up
 // to a second late, so they are uncertain unless the previous owner stopped cleanly.
-func (as *accounts) open(l *lane) {
+func (as *accounts) open(l *shard) {
 	as.shard, as.queues = l, make(map[string]*account)
 	clean := string(l.ledger.Note(cleanStopKey)) == strconv.FormatUint(l.ledger.Epoch()-1, 10)
 	for key, value := range l.ledger.Notes() {

@@ -26,7 +26,7 @@ func TestTakersNamespacesNeedFunctions(t *testing.T) {
 		return protocol.StoredConfig{Config: protocol.Config{RunJobsIn: "worker", Adapter: protocol.Adapter{Name: "builtin"}}}
 	})
 	start := func() error {
-		s, err := router.New(router.Options{Mesh: mesh.ConnectOptions{URL: f.url}, Configured: true, Lanes: 1, Logger: f.log})
+		s, err := router.New(router.Options{Mesh: mesh.ConnectOptions{URL: f.url}, Configured: true, Shards: 1, Logger: f.log})
 		f.must(err)
 		err = s.Start(f.guarded())
 		f.must(s.Stop(f.guarded()))

@@ -11,10 +11,10 @@ import (
 )
 
 // audit compares the shard's counters with the messages in its ledger and on remote brokers.
-func (o *openLane) audit(ctx context.Context, _ protocol.Empty) (protocol.LedgerAudit, error) {
+func (o *openShard) audit(ctx context.Context, _ protocol.Empty) (protocol.LedgerAudit, error) {
 	var unavailable []string
 	var queues []protocol.AuditOnBroker
-	local, err := ask(ctx, o, func(l *lane) ledger.Audit {
+	local, err := ask(ctx, o, func(l *shard) ledger.Audit {
 		a := l.ledger.Audit()
 		for i := range a.Queues {
 			q := &a.Queues[i]
@@ -67,10 +67,10 @@ type commitSignal chan struct{}
 func (c commitSignal) Noted() { close(c) }
 
 // acceptLoss accepts the shard's confirmed shortfalls. It replies once that is committed.
-func (o *openLane) acceptLoss(ctx context.Context, q protocol.AcceptLossRequest) (protocol.AcceptLossReply, error) {
+func (o *openShard) acceptLoss(ctx context.Context, q protocol.AcceptLossRequest) (protocol.AcceptLossReply, error) {
 	var reply protocol.AcceptLossReply
 	committed := make(commitSignal)
-	failed, err := ask(ctx, o, func(l *lane) error {
+	failed, err := ask(ctx, o, func(l *shard) error {
 		for at := range l.ledger.Counting() {
 			if q.Queue == "" || q.Queue == at.Name {
 				missing, unverified := l.accounts.acceptLoss(at.Name, cmp.Or(q.Actor, "unknown"))

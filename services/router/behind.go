@@ -24,7 +24,7 @@ const (
 // holds nothing of it. It is known that it does not when it says so while nobody takes
 // anything from it, and nothing of it is here. If the queue has come back there, it
 // delivers what was published then once it has nothing else.
-func (l *lane) lookBehind(q *queue) {
+func (l *shard) lookBehind(q *queue) {
 	i := q.stays.first()
 	at, from := q.stays[i], l.remotesOf(q.stays[i].At)
 	if len(from) == 0 { // it is the mesh, or could not be reached yet, or is left
@@ -51,7 +51,7 @@ func (l *lane) lookBehind(q *queue) {
 }
 
 // remotesOf are what the lane has at a broker: two, while it is left for another connection.
-func (l *lane) remotesOf(id string) (all []*remote) {
+func (l *shard) remotesOf(id string) (all []*remote) {
 	for _, r := range l.remotes {
 		if r.id == id {
 			all = append(all, r)
@@ -62,7 +62,7 @@ func (l *lane) remotesOf(id string) (all []*remote) {
 
 // laterHere is how many messages are here of those brokers' that were published in a stay after
 // the i-th.
-func (l *lane) laterHere(q *queue, i int, from []*remote) (n int) {
+func (l *shard) laterHere(q *queue, i int, from []*remote) (n int) {
 	if !q.stays.returns(i) {
 		return 0
 	}
@@ -78,7 +78,7 @@ func (l *lane) laterHere(q *queue, i int, from []*remote) (n int) {
 
 // nothingHere says whether nothing of those brokers' is on its way here, or there, but so
 // many. What the lane's last owner had comes back in a while.
-func (l *lane) nothingHere(q *queue, at stay, from []*remote, but int) bool {
+func (l *shard) nothingHere(q *queue, at stay, from []*remote, but int) bool {
 	if q.migration.get().before > 0 || !l.hasEndedAll(q, at) && l.now < l.bindings.since+noticed {
 		return false
 	}
@@ -92,12 +92,12 @@ func (l *lane) nothingHere(q *queue, at stay, from []*remote, but int) bool {
 // hasEndedAll says whether, by the counters, all has that was published until the end of a
 // stay: they miss what a killed owner had not written yet. Nothing ends that was published
 // after it.
-func (l *lane) hasEndedAll(q *queue, at stay) bool {
+func (l *shard) hasEndedAll(q *queue, at stay) bool {
 	return at.Until > 0 && ledger.Out(l.counters(q.name)) >= at.Until
 }
 
 // lookAlone looks once more with nobody taking anything.
-func (l *lane) lookAlone(q *queue, at stay, from []*remote) {
+func (l *shard) lookAlone(q *queue, at stay, from []*remote) {
 	left, still := len(from), true
 	for _, r := range from {
 		r.resting[q.name] = true
@@ -117,7 +117,7 @@ func (l *lane) lookAlone(q *queue, at stay, from []*remote) {
 }
 
 // lookedAlone has the stay be over, or its broker be taken from again.
-func (l *lane) lookedAlone(q *queue, at stay, from []*remote, empty bool) {
+func (l *shard) lookedAlone(q *queue, at stay, from []*remote, empty bool) {
 	for _, r := range from {
 		delete(r.resting, q.name)
 	}
@@ -125,7 +125,7 @@ func (l *lane) lookedAlone(q *queue, at stay, from []*remote, empty bool) {
 }
 
 // seenPassed has the stay be over when nothing of it has come for a while.
-func (l *lane) seenPassed(q *queue, at stay, is bool) {
+func (l *shard) seenPassed(q *queue, at stay, is bool) {
 	switch {
 	case !is:
 		q.migration.edit().passedAt = 0
@@ -140,9 +140,9 @@ func (l *lane) seenPassed(q *queue, at stay, is bool) {
 }
 
 // lookedBehind has the stay be over if it is, and the queue go on.
-func (l *lane) lookedBehind(q *queue, at stay, over bool) {
+func (l *shard) lookedBehind(q *queue, at stay, over bool) {
 	l.lookLater(q)
-	if q.lane != l { // it is forgotten
+	if q.shard != l { // it is forgotten
 		return
 	}
 	i := q.stays.first()
@@ -154,7 +154,7 @@ func (l *lane) lookedBehind(q *queue, at stay, over bool) {
 	q.demand()
 }
 
-func (l *lane) lookLater(q *queue) {
+func (l *shard) lookLater(q *queue) {
 	if _, waits := l.moves.waiting[q]; waits {
 		l.moves.waiting[q] = false
 	}
@@ -180,14 +180,14 @@ func isPassed(ctx context.Context, r *remote, queue string, d broker.Depth) bool
 }
 
 // seeBehind asks the brokers themselves.
-func (l *lane) seeBehind(q *queue, from []*remote, what func(ctx context.Context, r *remote, queue string, d broker.Depth) bool, f func(is bool)) {
+func (l *shard) seeBehind(q *queue, from []*remote, what func(ctx context.Context, r *remote, queue string, d broker.Depth) bool, f func(is bool)) {
 	delays := make([][]int64, len(from))
 	for i, r := range from {
 		delays[i] = r.delays(q.name)
 	}
 	all := slices.Clone(from)
 	countersAgree := len(q.stays) == 0 || l.hasEndedAll(q, q.stays[q.stays.first()])
-	l.s.lanes.Go(func() {
+	l.s.shards.Go(func() {
 		// A message that the broker has not counted yet would be overtaken by the next segment.
 		is := countersAgree || !hasPendingShortfall(l.slot, q.name)
 		ctx, cancel := context.WithTimeout(context.Background(), lookTimeout)

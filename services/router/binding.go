@@ -85,7 +85,7 @@ type bindingAt struct {
 }
 
 // openBindings reads the notes of earlier owners.
-func (l *lane) openBindings() {
+func (l *shard) openBindings() {
 	b := &l.bindings
 	b.missing, b.since = make(map[*queue]struct{}), l.now
 	b.retained = make(map[*queue]struct{})
@@ -122,7 +122,7 @@ func (l *lane) openBindings() {
 }
 
 // attended binds q, which has a consumer, to its topic.
-func (l *lane) attended(q *queue) {
+func (l *shard) attended(q *queue) {
 	if q.topic == "" {
 		return
 	}
@@ -146,7 +146,7 @@ func (l *lane) attended(q *queue) {
 // unattended takes note that q has lost a consumer. The queue of observers
 // receives its topic for a while, as the settings say at this moment, unless its
 // broker keeps nothing; a listener's ends with its listener.
-func (l *lane) unattended(q *queue) {
+func (l *shard) unattended(q *queue) {
 	if q.bound == nil || len(q.consumers) > 0 {
 		return
 	}
@@ -167,7 +167,7 @@ func (l *lane) unattended(q *queue) {
 
 // leaveUnattended takes q, which has moved to a broker that keeps nothing, out of its
 // topic, if it is known that nobody takes its messages; false: it is not.
-func (l *lane) leaveUnattended(q *queue) bool {
+func (l *shard) leaveUnattended(q *queue) bool {
 	_, missing := l.bindings.missing[q]
 	leaves := !missing && q.keepsNothing() && len(q.consumers) == 0
 	if leaves {
@@ -178,7 +178,7 @@ func (l *lane) leaveUnattended(q *queue) bool {
 
 // leave takes q out of its topic. It is still known while it may hold something where
 // it was before.
-func (l *lane) leave(q *queue) {
+func (l *shard) leave(q *queue) {
 	holds := func(r *remote) bool { return l.isElsewhere(q, r) }
 	if slices.ContainsFunc(l.remotes, holds) || q.ledger != nil && q.ledger.Live > 0 {
 		l.endRetention(q)
@@ -188,7 +188,7 @@ func (l *lane) leave(q *queue) {
 }
 
 // unbind takes q out of its topic for good.
-func (l *lane) unbind(q *queue) {
+func (l *shard) unbind(q *queue) {
 	delete(l.bindings.missing, q)
 	delete(l.bindings.retained, q)
 	if !q.bound.Ended {
@@ -201,7 +201,7 @@ func (l *lane) unbind(q *queue) {
 }
 
 // detach begins the time in which q receives its topic without a consumer.
-func (l *lane) detach(q *queue) {
+func (l *shard) detach(q *queue) {
 	q.bound.DetachedAt = time.Unix(0, l.wall).UTC()
 	l.rebound(q)
 	if q.bound.Until.Equal(q.bound.DetachedAt) { // the retention is zero
@@ -210,7 +210,7 @@ func (l *lane) detach(q *queue) {
 }
 
 // endRetention takes q out of its topic. What it holds stays.
-func (l *lane) endRetention(q *queue) {
+func (l *shard) endRetention(q *queue) {
 	delete(l.bindings.retained, q)
 	q.bound.Ended = true
 	l.part(q)
@@ -227,7 +227,7 @@ func (b *bindings) retain(q *queue) {
 
 // endRetentions ends those whose time is up. Who could not come back, because
 // the lane or NATS was away, has some time for it first.
-func (b *bindings) endRetentions(l *lane) {
+func (b *bindings) endRetentions(l *shard) {
 	if len(b.retained) == 0 || l.wall < b.retainedUntil {
 		return
 	}
@@ -249,7 +249,7 @@ func (b *bindings) endRetentions(l *lane) {
 	}
 }
 
-func (l *lane) noteBinding(q *queue) {
+func (l *shard) noteBinding(q *queue) {
 	var value []byte // nil deletes the note
 	if q.bound != nil {
 		var err error
@@ -266,7 +266,7 @@ func (l *lane) noteBinding(q *queue) {
 }
 
 // tick lets go of what has not come back and forgets what is over.
-func (b *bindings) tick(l *lane) {
+func (b *bindings) tick(l *shard) {
 	b.giveUp(l)
 	b.endRetentions(l)
 	b.answerReady() // a broker may be away since
@@ -282,7 +282,7 @@ func (b *bindings) tick(l *lane) {
 
 // giveUp gives up those that nobody has told of in time. Observers have their
 // grace for it.
-func (b *bindings) giveUp(l *lane) {
+func (b *bindings) giveUp(l *shard) {
 	if len(b.missing) == 0 || l.now < b.since+probeSilence || !l.s.directory.readSince(b.since) {
 		return
 	}
@@ -295,7 +295,7 @@ func (b *bindings) giveUp(l *lane) {
 	}
 }
 
-func (b *bindings) next(l *lane) int64 {
+func (b *bindings) next(l *shard) int64 {
 	next := l.now + int64(idle)
 	if len(b.missing) > 0 {
 		next = max(b.since+probeSilence, l.now+int64(time.Second))
@@ -316,7 +316,7 @@ func (b *bindings) next(l *lane) int64 {
 	return next
 }
 
-func (l *lane) forgetLater(q *queue) {
+func (l *shard) forgetLater(q *queue) {
 	if q.leaving {
 		return
 	}
@@ -326,7 +326,7 @@ func (l *lane) forgetLater(q *queue) {
 
 // forget drops a listener's queue that is empty and unbound; its counters go
 // to those of no queue. It says whether there is nothing more to do for it.
-func (l *lane) forget(x leaving) bool {
+func (l *shard) forget(x leaving) bool {
 	q := x.q
 	if !q.over() {
 		q.leaving = false
@@ -341,7 +341,7 @@ func (l *lane) forget(x leaving) bool {
 
 // follow brings a worker's record to this router and answers when the lane has
 // taken it over, and stored what is to outlive it.
-func (o *openLane) follow(m *nats.Msg) {
+func (o *openShard) follow(m *nats.Msg) {
 	var changed protocol.WorkerChanged
 	if err := json.Unmarshal(m.Data, &changed); err != nil || changed.Worker.ID == "" {
 		o.s.respond(m.Reply, protocol.Errorf(protocol.CodeInvalidArgs, "the request is no worker's record: %v", err))
@@ -354,7 +354,7 @@ func (o *openLane) follow(m *nats.Msg) {
 		queues[changed.Worker.Subscriptions[i].Queue] = true
 	}
 	o.s.set(changed.Settings)
-	if !o.s.directory.confirm(o.at, changed.Worker, func(l *lane) {
+	if !o.s.directory.confirm(o.at, changed.Worker, func(l *shard) {
 		l.bindings.await(waiter{concerns: func(q *queue) bool { return queues[q.name] }, tells: true, answer: answer})
 	}) {
 		answer(errMoving)

@@ -62,7 +62,7 @@ func groupNameOf(e *broker.Entry) groupName {
 func (n groupName) note() string { return fmt.Sprintf("%s%016x%s", blockNote, n.group, n.queue) }
 
 // open reads the notes, before anything is replayed.
-func (b *blocks) open(l *lane) {
+func (b *blocks) open(l *shard) {
 	b.all = make(map[groupName]*block)
 	for key, value := range l.ledger.Notes() {
 		rest, found := strings.CutPrefix(key, blockNote)
@@ -95,7 +95,7 @@ func (b *blocks) saw(e *broker.Entry, here, moving bool) {
 }
 
 // add makes e's group wait for it; e is about to be dead-lettered.
-func (b *blocks) add(l *lane, q *queue, e *broker.Entry) {
+func (b *blocks) add(l *shard, q *queue, e *broker.Entry) {
 	if b.of(e) != nil {
 		return // it was redriven, and dies again
 	}
@@ -109,7 +109,7 @@ func (b *blocks) add(l *lane, q *queue, e *broker.Entry) {
 }
 
 // remove lets a group go on.
-func (b *blocks) remove(l *lane, name groupName) {
+func (b *blocks) remove(l *shard, name groupName) {
 	delete(b.all, name)
 	if err := l.ledger.PutNote(name.note(), nil, nil); err != nil {
 		l.s.log.Error("a group's block is not forgotten", "queue", name.queue, "error", err)
@@ -122,14 +122,14 @@ func (b *blocks) remove(l *lane, name groupName) {
 }
 
 // handled lets the group go on that waited for e, which is done.
-func (b *blocks) handled(l *lane, e *broker.Entry) {
+func (b *blocks) handled(l *shard, e *broker.Entry) {
 	if b.of(e) != nil {
 		b.remove(l, groupNameOf(e))
 	}
 }
 
 // removeAll lets all groups of a queue go on.
-func (b *blocks) removeAll(l *lane, queue string) {
+func (b *blocks) removeAll(l *shard, queue string) {
 	for name := range b.all {
 		if name.queue == queue {
 			b.remove(l, name)
@@ -147,7 +147,7 @@ func (b *blocks) apply(q *queue) {
 }
 
 // tick asks what has become of the letters that are not here.
-func (b *blocks) tick(l *lane) {
+func (b *blocks) tick(l *shard) {
 	if len(b.all) == 0 || l.now < b.askAt {
 		return
 	}
@@ -177,7 +177,7 @@ func (b *blocks) tick(l *lane) {
 	}
 }
 
-func (b *blocks) next(l *lane) int64 {
+func (b *blocks) next(l *shard) int64 {
 	if len(b.all) == 0 {
 		return l.now + int64(idle)
 	}
@@ -186,7 +186,7 @@ func (b *blocks) next(l *lane) int64 {
 
 // answered lets the groups go on whose letters are nowhere any more. What has
 // changed since the question says nothing.
-func (b *blocks) answered(l *lane, number uint64, m *nats.Msg) {
+func (b *blocks) answered(l *shard, number uint64, m *nats.Msg) {
 	var reply protocol.DeadPresentReply
 	if number != b.number || m.Header.Get(protocol.HeaderStatus) != "" ||
 		json.Unmarshal(m.Data, &reply) != nil || len(reply.Present) != len(b.asked) {

@@ -15,11 +15,11 @@ import (
 func (s *Service) listBrokers(ctx context.Context, q protocol.BrokersRequest) (protocol.BrokersPage, error) {
 	p := s.placed()
 	page := protocol.BrokersPage{Instance: s.o.Instance, Number: p.Number, Total: len(s.slots()), Brokers: []protocol.BrokerInfo{}}
-	far, err := gather(ctx, s, func(l *lane) []farQueue { return l.farQueues(func(string) bool { return true }) })
+	far, err := gather(ctx, s, func(l *shard) []farQueue { return l.farQueues(func(string) bool { return true }) })
 	if err != nil {
 		return page, err
 	}
-	page.Lanes = len(far)
+	page.Shards = len(far)
 	if q.ID == "" || q.ID == s.builtin.Name() {
 		page.Brokers = append(page.Brokers, s.builtinInfo(p))
 	}
@@ -28,7 +28,7 @@ func (s *Service) listBrokers(ctx context.Context, q protocol.BrokersRequest) (p
 			continue
 		}
 		info := p.info(b)
-		busy, err := gather(ctx, s, func(l *lane) int64 { return l.busyAt(b.ID) })
+		busy, err := gather(ctx, s, func(l *shard) int64 { return l.busyAt(b.ID) })
 		if err != nil {
 			return page, err
 		}
@@ -95,11 +95,11 @@ func (p *placement) routesTo(id string) (patterns []string) {
 const everything = "**"
 
 // count looks at all queues of a broker's.
-func count(ctx context.Context, info *protocol.BrokerInfo, lanes [][]farQueue) {
+func count(ctx context.Context, info *protocol.BrokerInfo, shards [][]farQueue) {
 	var mu sync.Mutex
 	var looks errgroup.Group
 	looks.SetLimit(looksAtOnce)
-	for _, queues := range lanes {
+	for _, queues := range shards {
 		for _, f := range queues {
 			if f.id != info.ID {
 				continue

@@ -113,7 +113,7 @@ func calledWith(h nats.Header, trace bool) nats.Header {
 }
 
 // answerCall answers a call whose message is stored.
-func (l *lane) answerCall(p *publication, id uuid.UUID) {
+func (l *shard) answerCall(p *publication, id uuid.UUID) {
 	body, err := []byte("null"), error(nil)
 	if p.route.named != "" {
 		body, err = p.receiptOf(id)

@@ -77,7 +77,7 @@ func (s *Service) takeCensus(ctx context.Context) {
 		s.census.seen.Store(nil)
 		return
 	}
-	lanes, err := gather(ctx, s, (*lane).countedFarQueues)
+	shards, err := gather(ctx, s, (*shard).countedFarQueues)
 	if err != nil {
 		return
 	}
@@ -89,7 +89,7 @@ func (s *Service) takeCensus(ctx context.Context) {
 		now    = make(map[spot]sight)
 	)
 	looks.SetLimit(looksAtOnce)
-	for _, queues := range lanes {
+	for _, queues := range shards {
 		for _, q := range queues {
 			looks.Go(func() error {
 				at := spot{q.id, q.queue}
@@ -134,7 +134,7 @@ func (f *farQueue) within(ctx context.Context) (broker.Depth, error) {
 }
 
 // countedFarQueues are the lane's queues on brokers that keep messages.
-func (l *lane) countedFarQueues() (all []counted) {
+func (l *shard) countedFarQueues() (all []counted) {
 	for _, f := range l.farQueues(isCounted) {
 		if f.Capabilities().TopicsOnly {
 			continue
@@ -158,7 +158,7 @@ type farTotals struct {
 }
 
 // totalFar adds up what was seen.
-func (l *lane) totalFar() farTotals {
+func (l *shard) totalFar() farTotals {
 	t := farTotals{brokers: map[string]protocol.BrokerStats{}, holds: map[string]int64{}}
 	for _, r := range l.remotes {
 		for queue := range r.store.Queues() {
@@ -174,7 +174,7 @@ func (l *lane) totalFar() farTotals {
 }
 
 // add adds what was seen of a queue.
-func (t *farTotals) add(l *lane, r *remote, queue string) {
+func (t *farTotals) add(l *shard, r *remote, queue string) {
 	if r.leaving || r.can.TopicsOnly { // another has the same queue, or nothing is kept
 		return
 	}

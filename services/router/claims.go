@@ -26,7 +26,7 @@ type takeover struct {
 
 const claimsAgain = 500 * time.Millisecond
 
-func (t *takeover) begin(l *lane) {
+func (t *takeover) begin(l *shard) {
 	*t = takeover{
 		until:    l.now + int64(protocol.WorkerSilence),
 		answered: make(map[*worker]bool), asked: make(map[*worker]int64),
@@ -41,7 +41,7 @@ func (t *takeover) begin(l *lane) {
 
 // tick asks the workers that have not answered and releases the queues of
 // those that all have.
-func (t *takeover) tick(l *lane) {
+func (t *takeover) tick(l *shard) {
 	if !l.endDiversions() || !t.active {
 		return
 	}
@@ -63,7 +63,7 @@ func (t *takeover) tick(l *lane) {
 // known says whether every worker of the queue has said what it runs, and asks
 // those that have not. A queue without workers is not known: they may be about
 // to come back.
-func (t *takeover) known(l *lane, q *queue) bool {
+func (t *takeover) known(l *shard, q *queue) bool {
 	if q.held.get().size == 0 {
 		return true
 	}
@@ -86,7 +86,7 @@ func (t *takeover) known(l *lane, q *queue) bool {
 // for is not known until it is read.
 func (q *queue) workers() []*worker {
 	if q.jobs != nil {
-		return slices.Collect(maps.Keys(q.lane.servers))
+		return slices.Collect(maps.Keys(q.shard.servers))
 	}
 	workers := make([]*worker, len(q.consumers))
 	for i, c := range q.consumers {
@@ -95,7 +95,7 @@ func (q *queue) workers() []*worker {
 	return workers
 }
 
-func (t *takeover) next(l *lane) int64 {
+func (t *takeover) next(l *shard) int64 {
 	if !t.active {
 		return l.now + int64(idle)
 	}
@@ -103,7 +103,7 @@ func (t *takeover) next(l *lane) int64 {
 }
 
 // release makes what is still withheld deliverable.
-func (q *queue) release(l *lane) {
+func (q *queue) release(l *shard) {
 	q.held.edit().ahead(func(e *broker.Entry) bool {
 		e.Slot = nil
 		return true
@@ -113,8 +113,8 @@ func (q *queue) release(l *lane) {
 	l.wake(q)
 }
 
-func (l *lane) askClaims(w *worker) {
-	q := protocol.ClaimsRequest{Lane: l.slot.name, Epoch: l.ledger.Epoch(), Frames: true}
+func (l *shard) askClaims(w *worker) {
+	q := protocol.ClaimsRequest{Shard: l.slot.name, Epoch: l.ledger.Epoch(), Frames: true}
 	if err := l.s.ask(protocol.WorkerSubject(w.id, protocol.VerbClaims), l.claimsInbox(w), q); err != nil {
 		l.s.log.Debug("a worker could not be asked what it runs", "worker", w.id, "error", err)
 	}
@@ -123,7 +123,7 @@ func (l *lane) askClaims(w *worker) {
 // claimed takes a worker's answer: what it has finished counts, what it runs
 // is in its hands, and what it should have but does not know was lost on the
 // way and is delivered again.
-func (l *lane) claimed(id string, asked int64, m *nats.Msg) {
+func (l *shard) claimed(id string, asked int64, m *nats.Msg) {
 	var claims protocol.Claims
 	if m.Header.Get(protocol.HeaderStatus) != "" || json.Unmarshal(m.Data, &claims) != nil {
 		return
@@ -156,7 +156,7 @@ func (l *lane) claimed(id string, asked int64, m *nats.Msg) {
 
 // awaits says whether the outcome of the token's delivery is not known yet.
 // Workers tell again and again what they have finished.
-func (l *lane) awaits(t token) bool {
+func (l *shard) awaits(t token) bool {
 	e := l.entry(t.key)
 	if e == nil || e.Decided || e.Slot == settled || t != l.tokenOf(e) {
 		return false
@@ -167,7 +167,7 @@ func (l *lane) awaits(t token) bool {
 
 // resumed notes that w runs a delivery of an earlier owner. Its time limit
 // begins again: when it began is not known.
-func (l *lane) resumed(w *worker, t token) {
+func (l *shard) resumed(w *worker, t token) {
 	e := l.entry(t.key)
 	if e == nil || e.Decided || t != l.tokenOf(e) {
 		return
@@ -189,7 +189,7 @@ func (l *lane) resumed(w *worker, t token) {
 
 // consumerOf is w's consumer of q. One that has unsubscribed since is made up,
 // and so is one of a job, which may be for any function: it takes nothing more.
-func (l *lane) consumerOf(w *worker, q *queue) *consumer {
+func (l *shard) consumerOf(w *worker, q *queue) *consumer {
 	sub := protocol.Subscription{Worker: w.id, Queue: q.name, MaxRetries: q.policy.maxRetries, BackoffMs: q.policy.backoffMs}
 	if q.jobs != nil {
 		sub = q.jobs.subscription(w, "", "", nil)
@@ -214,7 +214,7 @@ const (
 	auditMargin = 5 * time.Second // a younger delivery may still be on its way
 )
 
-func (a *audits) tick(l *lane) {
+func (a *audits) tick(l *shard) {
 	if l.now < a.at {
 		return
 	}
@@ -230,7 +230,7 @@ func (a *audits) tick(l *lane) {
 	}
 }
 
-func (a *audits) next(l *lane) int64 {
+func (a *audits) next(l *shard) int64 {
 	if l.held.Load() == 0 {
 		return l.now + int64(idle)
 	}
@@ -238,7 +238,7 @@ func (a *audits) next(l *lane) int64 {
 }
 
 // compare puts back what w does not know of.
-func (a *audits) compare(l *lane, w *worker, asked int64, known map[token]bool) {
+func (a *audits) compare(l *shard, w *worker, asked int64, known map[token]bool) {
 	for _, d := range l.inHand(w) {
 		if d.started < asked-int64(auditMargin) && !known[l.tokenOf(d.e)] {
 			l.about(d.e).Warn("a delivery was lost on its way and is sent again", "worker", w.id)

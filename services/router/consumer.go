@@ -85,7 +85,7 @@ func (c *consumer) follow() {
 func (c *consumer) limitTime() {
 	ms := c.TimeoutMs
 	if c.TimeoutDefault {
-		ms = c.q.lane.s.setting().Observers.ActivationTimeoutMs
+		ms = c.q.shard.s.setting().Observers.ActivationTimeoutMs
 	}
 	if ms <= 0 {
 		ms = protocol.DefaultTimeoutMs

@@ -7,7 +7,7 @@ import (
 )
 
 func testConsumer(n int) *consumer {
-	return newConsumer(newQueue("q", &lane{placed: &placement{}}), &worker{id: "w"}, protocol.Subscription{ID: "s", Concurrency: n})
+	return newConsumer(newQueue("q", &shard{placed: &placement{}}), &worker{id: "w"}, protocol.Subscription{ID: "s", Concurrency: n})
 }
 
 func TestConsumerRests(t *testing.T) {
@@ -56,7 +56,7 @@ func TestOneBurstIsOneRest(t *testing.T) {
 }
 
 func TestPickTakesTurns(t *testing.T) {
-	q := newQueue("q", &lane{placed: &placement{}})
+	q := newQueue("q", &shard{placed: &placement{}})
 	var cs []*consumer
 	for range 3 {
 		c := testConsumer(2)

@@ -19,7 +19,7 @@ func (q *queue) defaults() broker.Defaults {
 // dropInheritedFIFO makes the queue concurrent once a previous broker's FIFO default no longer applies.
 func (q *queue) dropInheritedFIFO() {
 	if q.policy.fifo && q.options.Type == "" && !q.defaults().FIFO && q.renew() {
-		q.lane.wake(q)
+		q.shard.wake(q)
 	}
 }
 
@@ -44,10 +44,10 @@ func (p policy) on(q *queue) policy {
 // remote is the broker that what is published to the queue goes to; nil: it is
 // the mesh's own.
 func (q *queue) remote() *remote {
-	if q.lane == nil {
+	if q.shard == nil {
 		return nil
 	}
-	return q.lane.remoteAt(q.store)
+	return q.shard.remoteAt(q.store)
 }
 
 // hasPriorities says whether the queue is one on a broker with priorities. Who
@@ -62,7 +62,7 @@ func (q *queue) hasPriorities() bool {
 
 // prioritize gives a publish without a priority the one that its data says, if
 // one of its queues has priorities and its broker a field for them.
-func (l *lane) prioritize(p *publication, queues ...*queue) {
+func (l *shard) prioritize(p *publication, queues ...*queue) {
 	for _, q := range queues {
 		if p.message.Priority > 0 {
 			return

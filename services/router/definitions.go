@@ -167,7 +167,7 @@ func (d *definitions) takeLocked(name string, now definition) {
 }
 
 func (d *definitions) tell(name string, config *protocol.QueueDefinition) {
-	d.s.slotOf(scope.JobsQueue(name)).send(call(func(l *lane) { l.define(name, config) }))
+	d.s.slotOf(scope.JobsQueue(name)).send(call(func(l *shard) { l.define(name, config) }))
 }
 
 // take takes one definition from whoever makes it.
@@ -207,19 +207,19 @@ func (s *Service) slotOf(queue string) *slot {
 
 // define takes what a named queue of the lane is to be from whoever makes it so,
 // and answers when the lane does so.
-func (o *openLane) define(ctx context.Context, q protocol.LaneDefinition) (protocol.LaneDefined, error) {
+func (o *openShard) define(ctx context.Context, q protocol.ShardDefinition) (protocol.ShardDefined, error) {
 	if err := scope.CheckQueue(q.Queue); err != nil {
-		return protocol.LaneDefined{}, err
+		return protocol.ShardDefined{}, err
 	}
 	if q.Config != nil {
 		if err := q.Config.Validate(); err != nil {
-			return protocol.LaneDefined{}, err
+			return protocol.ShardDefined{}, err
 		}
 	}
 	if !q.Check {
 		o.s.definitions.take(q.Queue, definition{config: q.Config, revision: q.Revision})
 	}
-	told, err := ask(ctx, o, func(l *lane) protocol.LaneDefined { return l.defined(&q) })
+	told, err := ask(ctx, o, func(l *shard) protocol.ShardDefined { return l.defined(&q) })
 	if err == nil {
 		err = o.definedFar(ctx, &q, &told)
 	}
@@ -228,7 +228,7 @@ func (o *openLane) define(ctx context.Context, q protocol.LaneDefinition) (proto
 
 // defined answers how many jobs of a queue the lane has, once those are
 // discarded that are to be.
-func (l *lane) defined(q *protocol.LaneDefinition) (told protocol.LaneDefined) {
+func (l *shard) defined(q *protocol.ShardDefinition) (told protocol.ShardDefined) {
 	at := l.ledger.Queue(scope.JobsQueue(q.Queue))
 	if at == nil {
 		return told

@@ -21,7 +21,7 @@ type adoption struct {
 // wait hands an entry over to wait for meta.Due, where its broker's configuration
 // says. One that is too large for the one of broker and mesh waits in the other, and if for
 // both where it is. False: it has left already, or cannot be kept.
-func (l *lane) wait(e *broker.Entry, meta broker.Meta) bool {
+func (l *shard) wait(e *broker.Entry, meta broker.Meta) bool {
 	at := l.storeOf(e)
 	if r := l.delayer(e); r != nil {
 		return l.takeOver(r, e, meta) || at.Retry(e, meta) || at.Return(e, meta)
@@ -31,7 +31,7 @@ func (l *lane) wait(e *broker.Entry, meta broker.Meta) bool {
 
 // takeOver has the mesh have an entry of a broker's, to wait or, with a reason, among the
 // dead letters. False: it is none of a broker's, or has left already, or cannot be kept.
-func (l *lane) takeOver(r *remote, e *broker.Entry, meta broker.Meta) bool {
+func (l *shard) takeOver(r *remote, e *broker.Entry, meta broker.Meta) bool {
 	if r == nil {
 		return false
 	}
@@ -41,7 +41,7 @@ func (l *lane) takeOver(r *remote, e *broker.Entry, meta broker.Meta) bool {
 
 // delayer is the broker that has an entry whose delays pass in the mesh; nil: it has
 // none such.
-func (l *lane) delayer(e *broker.Entry) *remote {
+func (l *shard) delayer(e *broker.Entry) *remote {
 	r := l.remoteWith(e)
 	if r == nil || r.can.Delay != broker.DelayMesh {
 		return nil
@@ -49,7 +49,7 @@ func (l *lane) delayer(e *broker.Entry) *remote {
 	return r
 }
 
-func (l *lane) adopt(e *broker.Entry, m *broker.Message, meta broker.Meta, kept func()) bool {
+func (l *shard) adopt(e *broker.Entry, m *broker.Message, meta broker.Meta, kept func()) bool {
 	once := adoptionOf(e)
 	repeated := l.ledger.Remembers(once)
 	err := l.ledger.Adopt(m, meta, &once, &adoption{meta, kept})
@@ -95,7 +95,7 @@ func adoptionOf(e *broker.Entry) ledger.Dedup {
 }
 
 // committed settles the broker's, and sends the mesh's on to where it is to be.
-func (a *adoption) committed(l *lane, c *ledger.Commit) {
+func (a *adoption) committed(l *shard, c *ledger.Commit) {
 	a.kept()
 	if c.Duplicate {
 		return
@@ -120,7 +120,7 @@ const large = 256 << 10
 
 // wasAdopted settles an entry that the broker delivers again though the mesh has
 // taken it over: it waits there, or has gone on from there.
-func (l *lane) wasAdopted(e *broker.Entry) bool {
+func (l *shard) wasAdopted(e *broker.Entry) bool {
 	r := l.delayer(e)
 	if r == nil && e.Size >= large {
 		r = l.remoteWith(e)

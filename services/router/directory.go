@@ -29,7 +29,7 @@ type directory struct {
 
 	mu      sync.Mutex
 	workers map[string]*registration
-	lanes   map[*slot]bool // attached
+	shards  map[*slot]bool // attached
 	ended   map[string]ending
 	applied uint64 // counts changes, so that a read knows what is newer than it
 	read    int64  // when the last reading of everything began (Service.clock); 0: there was none
@@ -39,7 +39,7 @@ type directory struct {
 type registration struct {
 	worker  *worker
 	record  protocol.Worker
-	byLane  map[int][]protocol.Subscription // of record, by the lane of their queues
+	byShard map[int][]protocol.Subscription // of record, by the lane of their queues
 	jobs    []protocol.ServedFunction       // of record, those it takes jobs for
 	applied uint64
 }
@@ -62,7 +62,7 @@ const (
 func newDirectory(s *Service) *directory {
 	return &directory{
 		s: s, again: make(chan struct{}, 1),
-		workers: make(map[string]*registration), lanes: make(map[*slot]bool), ended: make(map[string]ending),
+		workers: make(map[string]*registration), shards: make(map[*slot]bool), ended: make(map[string]ending),
 	}
 }
 
@@ -120,7 +120,7 @@ func (d *directory) refresh(ctx context.Context) error {
 	maps.DeleteFunc(d.ended, func(_ string, e ending) bool { return time.Since(e.at) > rememberEnding })
 	d.mu.Unlock()
 	if !d.known.Swap(true) {
-		d.wakeLanes()
+		d.wakeShards()
 	}
 	return nil
 }
@@ -146,12 +146,12 @@ func (d *directory) removeOthers(there map[string]bool, began uint64) {
 	}
 }
 
-// wakeLanes lets lanes see that the registry is known now.
-func (d *directory) wakeLanes() {
+// wakeShards lets lanes see that the registry is known now.
+func (d *directory) wakeShards() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for at := range d.lanes {
-		at.send(call((*lane).toldAll))
+	for at := range d.shards {
+		at.send(call((*shard).toldAll))
 	}
 }
 
@@ -175,10 +175,10 @@ func (d *directory) readSince(then int64) bool {
 
 // confirm takes a record and has the lane do f once it has taken it over;
 // false if the lane is not told what the directory knows (any more, or yet).
-func (d *directory) confirm(at *slot, w protocol.Worker, f func(l *lane)) bool {
+func (d *directory) confirm(at *slot, w protocol.Worker, f func(l *shard)) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if !d.lanes[at] {
+	if !d.shards[at] {
 		return false
 	}
 	d.applyNewer(w)
@@ -239,13 +239,13 @@ func (d *directory) applyLocked(w protocol.Worker) {
 		r.worker.seen.Store(d.s.clock(time.Now()))
 		d.workers[w.ID] = r
 	}
-	before, served := r.byLane, r.server()
-	r.record, r.byLane, r.jobs, r.applied = w, d.byLane(w), takesJobs(&w), d.applied
+	before, served := r.byShard, r.server()
+	r.record, r.byShard, r.jobs, r.applied = w, d.byShard(w), takesJobs(&w), d.applied
 	if w.Gone {
 		delete(d.workers, w.ID)
 		d.s.presence.left(r.worker)
 	}
-	for at := range d.lanes {
+	for at := range d.shards {
 		d.tell(at, r, before)
 		d.tellJobs(at, r, &served)
 	}
@@ -263,51 +263,51 @@ func (d *directory) tellJobs(at *slot, r *registration, before *server) {
 	if before != nil && before.frames == now.frames && slices.Equal(before.functions, now.functions) || before == nil && len(now.functions) == 0 {
 		return
 	}
-	at.send(call(func(l *lane) { l.serve(now) }))
+	at.send(call(func(l *shard) { l.serve(now) }))
 }
 
-// byLane sorts a worker's subscriptions by the lanes of their queues.
-func (d *directory) byLane(w protocol.Worker) map[int][]protocol.Subscription {
+// byShard sorts a worker's subscriptions by the lanes of their queues.
+func (d *directory) byShard(w protocol.Worker) map[int][]protocol.Subscription {
 	if w.Gone {
 		return nil
 	}
 	n := len(d.s.slots())
-	byLane := make(map[int][]protocol.Subscription)
+	byShard := make(map[int][]protocol.Subscription)
 	for _, sub := range w.Subscriptions {
 		i := ledger.Of(sub.Queue, n)
-		byLane[i] = append(byLane[i], sub)
+		byShard[i] = append(byShard[i], sub)
 	}
-	return byLane
+	return byShard
 }
 
 // tell sends a lane what a worker has in it, if it has or had anything.
 func (d *directory) tell(at *slot, r *registration, before map[int][]protocol.Subscription) {
-	subs := r.byLane[at.index]
+	subs := r.byShard[at.index]
 	if len(subs) == 0 && len(before[at.index]) == 0 {
 		return
 	}
 	w, frames := r.worker, r.record.Frames
-	at.send(call(func(l *lane) { l.follow(w, frames, subs) }))
+	at.send(call(func(l *shard) { l.follow(w, frames, subs) }))
 }
 
 // attach tells a lane everything, and from then on every change.
 func (d *directory) attach(at *slot) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.lanes[at] = true
+	d.shards[at] = true
 	for _, r := range d.workers {
 		d.tell(at, r, nil)
 		d.tellJobs(at, r, nil)
 	}
 	if d.known.Load() {
-		at.send(call((*lane).toldAll))
+		at.send(call((*shard).toldAll))
 	}
 }
 
 func (d *directory) detach(at *slot) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	delete(d.lanes, at)
+	delete(d.shards, at)
 }
 
 // worker is the worker of that id, nil if it is not known.
@@ -332,7 +332,7 @@ func (d *directory) all() []*worker {
 }
 
 // follow makes a worker's consumers in the lane what the registry says.
-func (l *lane) follow(w *worker, frames string, subs []protocol.Subscription) {
+func (l *shard) follow(w *worker, frames string, subs []protocol.Subscription) {
 	before := l.consumers[w]
 	now := make(map[string]*consumer, len(subs))
 	for _, sub := range subs {

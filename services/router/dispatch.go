@@ -26,7 +26,7 @@ const (
 )
 
 // wake puts the queue into the round if it may have something to dispatch.
-func (l *lane) wake(q *queue) {
+func (l *shard) wake(q *queue) {
 	if q.listed || q.deliverable() == 0 || len(q.consumers) == 0 && q.jobs == nil {
 		return
 	}
@@ -40,7 +40,7 @@ func (l *lane) wake(q *queue) {
 }
 
 // nextQueue takes the first queue out of the round.
-func (l *lane) nextQueue() *queue {
+func (l *shard) nextQueue() *queue {
 	q := l.roundFirst
 	if q == nil {
 		return nil
@@ -55,7 +55,7 @@ func (l *lane) nextQueue() *queue {
 
 // dispatch delivers one message of each queue in turn, so that none waits for
 // another's backlog. It says whether there is more to do at once.
-func (l *lane) dispatch() bool {
+func (l *shard) dispatch() bool {
 	if l.draining || l.now < l.stalledUntil || l.roundFirst == nil {
 		return false
 	}
@@ -81,7 +81,7 @@ func (l *lane) dispatch() bool {
 
 // deliverNext delivers the queue's next message, if there is one, it is in
 // memory, and a consumer has room.
-func (l *lane) deliverNext(q *queue) bool {
+func (l *shard) deliverNext(q *queue) bool {
 	if q.judging >= l.verdicts.most() {
 		return false
 	}
@@ -109,13 +109,13 @@ func (l *lane) deliverNext(q *queue) bool {
 }
 
 // takeNext takes e, which is the queue's next, out of what is ready.
-func (l *lane) takeNext(q *queue, e *broker.Entry) {
+func (l *shard) takeNext(q *queue, e *broker.Entry) {
 	q.ready.pop()
 	l.takenAhead(q, e)
 }
 
 // takenAhead reads more of the queue if e was read before its turn.
-func (l *lane) takenAhead(q *queue, e *broker.Entry) {
+func (l *shard) takenAhead(q *queue, e *broker.Entry) {
 	if _, ahead := e.Slot.(*broker.Message); ahead {
 		l.used(q, e)
 		if int(q.read) < q.aheadMost()/4 && q.reading == 0 {
@@ -125,7 +125,7 @@ func (l *lane) takenAhead(q *queue, e *broker.Entry) {
 }
 
 // body is the entry's message; nil when it has to be read first.
-func (l *lane) body(q *queue, e *broker.Entry) *broker.Message {
+func (l *shard) body(q *queue, e *broker.Entry) *broker.Message {
 	switch s := e.Slot.(type) {
 	case *broker.Message:
 		return s
@@ -141,7 +141,7 @@ func (l *lane) body(q *queue, e *broker.Entry) *broker.Message {
 
 // readAhead reads the bodies of the entries that come next, as far as they are
 // in nobody's memory. Those in memory may lie between them.
-func (l *lane) readAhead(q *queue) {
+func (l *shard) readAhead(q *queue) {
 	var batch []*broker.Entry
 	most, room := q.aheadMost(), min(readBytes, aheadBytes-l.ahead)
 	looked := 0
@@ -168,7 +168,7 @@ func (l *lane) readAhead(q *queue) {
 
 // Read takes a body that was read. A damaged one stays where it is: it is
 // the operator's to decide, and the others go on.
-func (l *lane) Read(e *broker.Entry, m *broker.Message, err error) {
+func (l *shard) Read(e *broker.Entry, m *broker.Message, err error) {
 	q := l.queueOf(e)
 	q.reading--
 	defer l.wake(q)
@@ -195,13 +195,13 @@ func (l *lane) Read(e *broker.Entry, m *broker.Message, err error) {
 }
 
 // used takes e, which was read ahead, out of that account.
-func (l *lane) used(q *queue, e *broker.Entry) {
+func (l *shard) used(q *queue, e *broker.Entry) {
 	q.read--
 	l.ahead -= int(e.Size)
 }
 
 // begin opens a delivery of e to c.
-func (l *lane) begin(e *broker.Entry, q *queue, c *consumer) *delivery {
+func (l *shard) begin(e *broker.Entry, q *queue, c *consumer) *delivery {
 	d := l.newDelivery(e, q)
 	d.c, d.started = c, l.now
 	c.inflight++
@@ -220,7 +220,7 @@ func (l *lane) begin(e *broker.Entry, q *queue, c *consumer) *delivery {
 	return d
 }
 
-func (l *lane) newDelivery(e *broker.Entry, q *queue) *delivery {
+func (l *shard) newDelivery(e *broker.Entry, q *queue) *delivery {
 	d := l.spare.take()
 	d.e, d.q = e, q
 	e.Slot = d
@@ -230,7 +230,7 @@ func (l *lane) newDelivery(e *broker.Entry, q *queue) *delivery {
 
 // release ends d's time in its worker's hands. Everybody who might use the
 // room is woken.
-func (l *lane) release(d *delivery) {
+func (l *shard) release(d *delivery) {
 	l.stopClock(d)
 	d.c.inflight--
 	d.c.worker.held.Add(-1)
@@ -240,7 +240,7 @@ func (l *lane) release(d *delivery) {
 }
 
 // stopClock ends d's time limit.
-func (l *lane) stopClock(d *delivery) {
+func (l *shard) stopClock(d *delivery) {
 	limit := d.due
 	d.remove()
 	if limit.n == 0 && len(l.deadlines) > manyLimits {
@@ -250,7 +250,7 @@ func (l *lane) stopClock(d *delivery) {
 
 // putBack returns a delivery that was not run, or not to its end, to its
 // place in the queue. Nothing is recorded: it cost nothing.
-func (l *lane) putBack(d *delivery) {
+func (l *shard) putBack(d *delivery) {
 	e, q := d.e, d.q
 	l.release(d)
 	l.free(e)
@@ -288,7 +288,7 @@ func (o *outgoing) own(i int, name, value string) {
 }
 
 // deliver sends e to c's worker, unless the quarantine defers it.
-func (l *lane) deliver(e *broker.Entry, c *consumer, m *broker.Message) {
+func (l *shard) deliver(e *broker.Entry, c *consumer, m *broker.Message) {
 	if isSuspect(e) && !l.quarantine.admit(l, e, c) {
 		return
 	}
@@ -301,7 +301,7 @@ func (l *lane) deliver(e *broker.Entry, c *consumer, m *broker.Message) {
 }
 
 // deliverAlone sends it as a message of its own.
-func (l *lane) deliverAlone(d *delivery, m *broker.Message) {
+func (l *shard) deliverAlone(d *delivery, m *broker.Message) {
 	o, e, c := &l.out, d.e, d.c
 	clear(o.header)
 	maps.Copy(o.header, m.Headers)
@@ -345,20 +345,20 @@ func (l *lane) deliverAlone(d *delivery, m *broker.Message) {
 
 // unsendable gives a delivery up whose message was published when NATS took
 // more: it must not stop the others.
-func (l *lane) unsendable(d *delivery, err error) {
+func (l *shard) unsendable(d *delivery, err error) {
 	l.about(d.e).Warn("a message cannot be sent to a worker, and is given up", "error", err)
 	l.release(d)
 	l.judge(d, protocol.Rejected, "the message cannot be sent to a worker: "+err.Error())
 }
 
 // pause keeps e from being delivered before it is due.
-func (l *lane) pause(e *broker.Entry) {
+func (l *shard) pause(e *broker.Entry) {
 	e.Slot = paused
 	l.pauses.add(e)
 }
 
 // resume ends the rests and pauses whose time has come.
-func (l *lane) resume() {
+func (l *shard) resume() {
 	for e := l.pauses.first(); e != nil && e.Due <= l.wall; e = l.pauses.first() {
 		l.pauses.take()
 		e.Slot = nil
@@ -377,7 +377,7 @@ func (l *lane) resume() {
 }
 
 // rested is when something about a resting consumer changes next.
-func (l *lane) rested(c *consumer) int64 {
+func (l *shard) rested(c *consumer) int64 {
 	if l.now < c.quietUntil {
 		return c.quietUntil
 	}
@@ -385,7 +385,7 @@ func (l *lane) rested(c *consumer) int64 {
 }
 
 // rest gives c a rest.
-func (l *lane) rest(c *consumer) {
+func (l *shard) rest(c *consumer) {
 	if l.now >= c.provenAt {
 		l.resting = append(l.resting, c)
 	}

@@ -43,7 +43,7 @@ func (q *queue) behind(e *broker.Entry) []*broker.Entry {
 
 // divert dead-letters e with meta, and what waits behind it in its group. It
 // says whether e was.
-func (l *lane) divert(q *queue, e *broker.Entry, meta broker.Meta) bool {
+func (l *shard) divert(q *queue, e *broker.Entry, meta broker.Meta) bool {
 	behind := q.behind(e)
 	l.divertArrivals(q, e)
 	if len(behind) == 0 {
@@ -67,7 +67,7 @@ func (l *lane) divert(q *queue, e *broker.Entry, meta broker.Meta) bool {
 }
 
 // followLetter dead-letters entries because of another's end.
-func (l *lane) followLetter(entries []*broker.Entry, why string) {
+func (l *shard) followLetter(entries []*broker.Entry, why string) {
 	for _, e := range entries {
 		l.unplace(e)
 		e.Slot = settled
@@ -84,7 +84,7 @@ func (l *lane) followLetter(entries []*broker.Entry, why string) {
 }
 
 // diverted says that all of it is staged.
-func (l *lane) diverted(key string) {
+func (l *shard) diverted(key string) {
 	if err := l.ledger.PutNote(key, nil, nil); err != nil {
 		l.s.log.Error("a diversion is not forgotten", "note", key, "error", err)
 	}
@@ -93,7 +93,7 @@ func (l *lane) diverted(key string) {
 // endDiversions ends what the lane's last owner has begun, as soon as it is known
 // where to; false before. A letter that is live was not decided: nothing follows
 // it then.
-func (l *lane) endDiversions() bool {
+func (l *shard) endDiversions() bool {
 	if l.diversionsEnded {
 		return true
 	}

@@ -39,7 +39,7 @@ func streamDurability(stream ledger.StreamStorage, sync string) string {
 
 // recordDurability accounts for the copies that store p.at has just confirmed.
 // The receipt reports the weakest copy.
-func (p *publication) recordDurability(l *lane) {
+func (p *publication) recordDurability(l *shard) {
 	r := l.remoteAt(p.at)
 	switch {
 	case p.at == broker.Store(l.store):

@@ -67,7 +67,7 @@ func TestStart_MeasuresStorageBeforeShardsAcceptPublishes(t *testing.T) {
 		}
 	})
 	f.router("a", func(o *router.Options) {
-		o.Lanes = 1
+		o.Shards = 1
 		o.Space = func() (protocol.Space, error) {
 			publish()
 			return protocol.Space{Free: 1 << 30, Total: 1 << 30}, nil

@@ -183,7 +183,7 @@ func (p *publication) receiptOf(id uuid.UUID) ([]byte, error) {
 
 // mustBeDefined refuses a job for a queue that is not defined (any more). The
 // lane may not have been told yet.
-func (l *lane) mustBeDefined(q *queue) error {
+func (l *shard) mustBeDefined(q *queue) error {
 	if q.jobs == nil || q.jobs.definition != nil {
 		return nil
 	}

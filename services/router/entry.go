@@ -9,11 +9,11 @@ import (
 )
 
 // entry says where a message is.
-func (o *openLane) entry(ctx context.Context, q protocol.EntryRequest) (protocol.EntryState, error) {
-	return ask(ctx, o, func(l *lane) protocol.EntryState { return l.stateOf(ledger.Key(q.Key)) })
+func (o *openShard) entry(ctx context.Context, q protocol.EntryRequest) (protocol.EntryState, error) {
+	return ask(ctx, o, func(l *shard) protocol.EntryState { return l.stateOf(ledger.Key(q.Key)) })
 }
 
-func (l *lane) stateOf(key ledger.Key) protocol.EntryState {
+func (l *shard) stateOf(key ledger.Key) protocol.EntryState {
 	e := l.entry(key)
 	if e == nil {
 		return protocol.EntryState{}

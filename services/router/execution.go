@@ -17,7 +17,7 @@ import (
 // Purge drops what the lane has of an execution. A handler that runs meanwhile
 // runs on, and its outcome is superseded; what has ended and is being judged or
 // recorded is dropped when that is known.
-func (l *lane) Purge(execution string) {
+func (l *shard) Purge(execution string) {
 	of := func(q *ledger.Queue) bool { return closing.ExecutionOf(q.Name) == execution }
 	for e := range l.entriesIn(of) {
 		l.drop(e)
@@ -27,7 +27,7 @@ func (l *lane) Purge(execution string) {
 
 // drop discards an entry of a purged execution, or of a queue that has ended,
 // unless something else about it is under way.
-func (l *lane) drop(e *broker.Entry) (dropped bool) {
+func (l *shard) drop(e *broker.Entry) (dropped bool) {
 	if e.Decided || e.Slot == settled {
 		return false
 	}
@@ -49,10 +49,10 @@ func (l *lane) drop(e *broker.Entry) (dropped bool) {
 
 // Known are the queues that the lane keeps something of: those with consumers
 // too.
-func (l *lane) Known() iter.Seq[string] { return maps.Keys(l.queues) }
+func (l *shard) Known() iter.Seq[string] { return maps.Keys(l.queues) }
 
 // Forget gives up what the lane keeps of a queue, unless somebody works on it.
-func (l *lane) Forget(name string) bool {
+func (l *shard) Forget(name string) bool {
 	q := l.queues[name]
 	if q == nil {
 		return true
@@ -71,7 +71,7 @@ func (l *lane) Forget(name string) bool {
 		l.noteStays(q)
 	}
 	q.clearOptions()
-	q.lane = nil // routes that lead to it look again
+	q.shard = nil // routes that lead to it look again
 	delete(l.queues, name)
 	delete(l.named, name)
 	delete(l.accounts.queues, name)
@@ -79,9 +79,9 @@ func (l *lane) Forget(name string) bool {
 }
 
 // tell tells the lane what an execution is now.
-func (o *openLane) tell(ctx context.Context, q protocol.CloseRequest) (protocol.CloseReply, error) {
+func (o *openShard) tell(ctx context.Context, q protocol.CloseRequest) (protocol.CloseReply, error) {
 	answers := make(chan closeAnswer, 1)
-	sent := o.running.Send(call(func(l *lane) {
+	sent := o.running.Send(call(func(l *shard) {
 		err := l.closed.Tell(q, func(r protocol.CloseReply) { answers <- closeAnswer{reply: r} })
 		if err != nil {
 			answers <- closeAnswer{err: err}
@@ -114,7 +114,7 @@ type closeAnswer struct {
 
 // executions adds up what this router's lanes have by execution.
 func (s *Service) executions(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionCountsPage, error) {
-	found, err := gather(ctx, s, func(l *lane) []protocol.QueueInfo { return l.list(protocol.QueuesRequest{}) })
+	found, err := gather(ctx, s, func(l *shard) []protocol.QueueInfo { return l.list(protocol.QueuesRequest{}) })
 	if err != nil {
 		return protocol.ExecutionCountsPage{}, err
 	}
@@ -145,9 +145,9 @@ func (s *Service) withFar(ctx context.Context, queues []protocol.QueueInfo, page
 }
 
 // closedNext is when the lane's next tombstone ends, on the service's clock.
-func (l *lane) closedNext() int64 {
-	if l.tombEnd.IsZero() {
+func (l *shard) closedNext() int64 {
+	if l.tombstoneEnd.IsZero() {
 		return l.now + int64(idle)
 	}
-	return l.now + int64(l.tombEnd.Sub(time.Unix(0, l.wall)))
+	return l.now + int64(l.tombstoneEnd.Sub(time.Unix(0, l.wall)))
 }

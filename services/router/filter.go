@@ -30,7 +30,7 @@ func (c *consumer) setFilter(s *protocol.Subscription) {
 	f, err := filter.Compile(s.Filters)
 	if err != nil {
 		c.unreadable = true
-		c.q.lane.s.log.Error("an observer's filter cannot be read; nothing is delivered to it: upgrade this router", "subscription", s.ID, "queue", s.Queue, "error", err)
+		c.q.shard.s.log.Error("an observer's filter cannot be read; nothing is delivered to it: upgrade this router", "subscription", s.ID, "queue", s.Queue, "error", err)
 		return
 	}
 	c.filter = f
@@ -60,7 +60,7 @@ func (q *queue) refilter() {
 
 // toldAll says that the lane knows everyone there is: from now on what none of a
 // queue's consumers wants can be left out. Before, another might.
-func (l *lane) toldAll() {
+func (l *shard) toldAll() {
 	l.everyone = true
 	for _, q := range l.queues {
 		if len(q.filtering.get().filters) > 0 {
@@ -80,11 +80,13 @@ func (q *queue) isPlain() bool {
 }
 
 // delays says whether what is published now is put off.
-func (q *queue) delays() bool { return q.policy.DelayMs > 0 || q.filtering.get().lastDue > q.lane.wall }
+func (q *queue) delays() bool {
+	return q.policy.DelayMs > 0 || q.filtering.get().lastDue > q.shard.wall
+}
 
 // address decides which of a topic's queues receive a publish, and what each
 // makes of it. The payload is read at most once.
-func (l *lane) address(t *topic, p *publication) []broker.Copy {
+func (l *shard) address(t *topic, p *publication) []broker.Copy {
 	if !slices.ContainsFunc(t.queues, func(q *queue) bool { return !q.isPlain() }) {
 		p.to = t.queues
 		return t.copies
@@ -125,7 +127,7 @@ func (q *queue) copyOf(d *filter.Document) broker.Copy {
 // firstDue is when what is published now is first delivered. In a FIFO queue that
 // is never before what was published earlier, whatever becomes of the delay.
 func (q *queue) firstDue() int64 {
-	due := q.lane.wall + q.policy.DelayMs*int64(time.Millisecond)
+	due := q.shard.wall + q.policy.DelayMs*int64(time.Millisecond)
 	if q.policy.fifo {
 		due = max(due, q.filtering.get().lastDue)
 		q.filtering.edit().lastDue = due
@@ -134,7 +136,7 @@ func (q *queue) firstDue() int64 {
 }
 
 // countLeftOut counts a publish for the queues that do not receive it.
-func (l *lane) countLeftOut(p *publication) {
+func (l *shard) countLeftOut(p *publication) {
 	for _, q := range p.leftOut {
 		l.count(q, ledger.Published)
 		l.count(q, ledger.Filtered)
@@ -142,7 +144,7 @@ func (l *lane) countLeftOut(p *publication) {
 }
 
 // leaveOut acknowledges an entry that no consumer wants.
-func (l *lane) leaveOut(e *broker.Entry, q *queue) {
+func (l *shard) leaveOut(e *broker.Entry, q *queue) {
 	delete(l.handedBack, e.Key)
 	l.settle(e, q, ledger.Filtered)
 }

@@ -18,7 +18,7 @@ func TestForeignProviderIsRefused(t *testing.T) {
 	f := newFixture(t)
 	f.router("a", nil)
 	start := func() error {
-		r, err := router.New(router.Options{Mesh: mesh.ConnectOptions{URL: f.url}, Instance: "b", Lanes: lanes})
+		r, err := router.New(router.Options{Mesh: mesh.ConnectOptions{URL: f.url}, Instance: "b", Shards: shards})
 		f.must(err)
 		if err := r.Start(f.guarded()); err != nil {
 			return err

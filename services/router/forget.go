@@ -15,13 +15,13 @@ type forgotten struct {
 
 // forgetQueue ends an observer's queue on an operator's word. It is answered
 // when the log has it.
-func (o *openLane) forgetQueue(ctx context.Context, r protocol.ForgetRequest) (protocol.ForgetReply, error) {
+func (o *openShard) forgetQueue(ctx context.Context, r protocol.ForgetRequest) (protocol.ForgetReply, error) {
 	ready, dead, err := o.heldFar(ctx, r.Queue)
 	if err != nil {
 		return protocol.ForgetReply{}, err
 	}
 	answers := make(chan forgotten, 1)
-	sent := o.running.Send(call(func(l *lane) {
+	sent := o.running.Send(call(func(l *shard) {
 		reply, err := l.end(r.Queue)
 		l.bindings.answer(func(lost error) {
 			if err == nil {
@@ -46,7 +46,7 @@ func (o *openLane) forgetQueue(ctx context.Context, r protocol.ForgetRequest) (p
 }
 
 // heldFar is what brokers hold of a queue, which goes with it.
-func (o *openLane) heldFar(ctx context.Context, queue string) (ready, dead int64, err error) {
+func (o *openShard) heldFar(ctx context.Context, queue string) (ready, dead int64, err error) {
 	far, err := o.held(ctx, func(name string) bool { return name == queue })
 	for i := range far {
 		ready, dead = ready+far[i].Ready, dead+far[i].Dead
@@ -55,7 +55,7 @@ func (o *openLane) heldFar(ctx context.Context, queue string) (ready, dead int64
 }
 
 // end takes an observer's queue out of its topic and discards what it holds.
-func (l *lane) end(name string) (protocol.ForgetReply, error) {
+func (l *shard) end(name string) (protocol.ForgetReply, error) {
 	reply := protocol.ForgetReply{}
 	n, ok := scope.SubscriberOf(name)
 	if !ok || n.Kind == scope.KindListener {

@@ -34,7 +34,7 @@ type openFrame struct {
 }
 
 // add puts d into its worker's frame.
-func (f *frames) add(l *lane, d *delivery, m *broker.Message) {
+func (f *frames) add(l *shard, d *delivery, m *broker.Message) {
 	e, c := d.e, d.c
 	f.token = l.seal.append(f.token[:0], l.tokenOf(e))
 	item := frame.Delivery{
@@ -50,7 +50,7 @@ func (f *frames) add(l *lane, d *delivery, m *broker.Message) {
 }
 
 // frame is the subject's open frame, with room for so many bytes.
-func (f *frames) frame(l *lane, subject string, size int) *openFrame {
+func (f *frames) frame(l *shard, subject string, size int) *openFrame {
 	x := f.open[subject]
 	if x != nil && len(x.buf)+size <= frameBytes {
 		return x
@@ -68,7 +68,7 @@ func (f *frames) frame(l *lane, subject string, size int) *openFrame {
 }
 
 // flush sends all that is open.
-func (f *frames) flush(l *lane) {
+func (f *frames) flush(l *shard) {
 	for _, x := range f.order {
 		f.send(l, x)
 		clear(x.deliveries)
@@ -83,7 +83,7 @@ func (f *frames) flush(l *lane) {
 }
 
 // send sends a frame; what cannot be sent goes back.
-func (f *frames) send(l *lane, x *openFrame) {
+func (f *frames) send(l *shard, x *openFrame) {
 	f.token = l.seal.append(append(f.token[:0], l.reply...), frameToken(x.number, l.ledger.Epoch()))
 	err := l.s.bulk.PublishMsg(&nats.Msg{Subject: x.subject, Reply: string(f.token), Data: x.buf})
 	switch {
@@ -109,7 +109,7 @@ func frameToken(number, epoch uint64) token {
 func (t token) isFrame() bool { return t.attempt == 0 }
 
 // bounced puts the deliveries of a frame back that nobody was there to take.
-func (f *frames) bounced(l *lane, t token) {
+func (f *frames) bounced(l *shard, t token) {
 	if t != frameToken(uint64(t.key), l.ledger.Epoch()) {
 		return
 	}

@@ -28,7 +28,7 @@ func (p *program) takeFrames(subject string) {
 }
 
 func (p *program) unpack(m *nats.Msg) {
-	lane, _, _ := protocol.SplitOutcome(m.Reply)
+	shard, _, _ := protocol.SplitOutcome(m.Reply)
 	epoch, all := frame.Deliveries(m.Data)
 	for d, err := range all {
 		if err != nil || epoch == 0 || d.Subscription != p.record.Subscriptions[0].ID {
@@ -36,7 +36,7 @@ func (p *program) unpack(m *nats.Msg) {
 			return
 		}
 		p.got <- &nats.Msg{
-			Subject: m.Subject, Reply: protocol.SubjectOutcome + lane + "." + string(d.Token), Data: d.Body,
+			Subject: m.Subject, Reply: protocol.SubjectOutcome + shard + "." + string(d.Token), Data: d.Body,
 			Header: nats.Header{protocol.HeaderAttempt: {strconv.FormatUint(uint64(d.Attempt), 10)}, protocol.HeaderMessageID: {d.ID.String()}},
 		}
 	}
@@ -46,13 +46,13 @@ func (p *program) unpack(m *nats.Msg) {
 func (p *program) endAll(outcomes map[*nats.Msg]protocol.Outcome) {
 	p.f.Helper()
 	var b []byte
-	var lane string
+	var shard string
 	for m, o := range outcomes {
 		var token string
-		lane, token, _ = protocol.SplitOutcome(m.Reply)
+		shard, token, _ = protocol.SplitOutcome(m.Reply)
 		b = frame.AppendOutcome(b, &frame.Outcome{Token: token, Outcome: o, Text: "why"})
 	}
-	p.f.must(p.nc.Publish(protocol.SubjectOutcome+lane+"."+protocol.OutcomeFrame, b))
+	p.f.must(p.nc.Publish(protocol.SubjectOutcome+shard+"."+protocol.OutcomeFrame, b))
 }
 
 func TestFramesOfDeliveriesAndOutcomes(t *testing.T) {
@@ -102,7 +102,7 @@ func TestFrameThatNobodyTakes(t *testing.T) {
 		p.end(p.next(), protocol.Acknowledged)
 	}
 	q := f.empty("r")
-	if q.Counters[protocol.CountAcknowledged] != 5 || q.Counters[protocol.CountVanished] != 0 {
+	if q.Counters[protocol.CountAcknowledged] != 5 || q.Counters[protocol.CountWorkerLost] != 0 {
 		t.Errorf("counted %v", q.Counters)
 	}
 }
@@ -136,9 +136,9 @@ func TestMalformedOutcomesChangeNothing(t *testing.T) {
 	f.published("r")
 	p := f.framed(queueOf("r"), nil)
 	m := p.next()
-	lane, token, _ := protocol.SplitOutcome(m.Reply)
+	shard, token, _ := protocol.SplitOutcome(m.Reply)
 	for _, b := range [][]byte{nil, {}, {9}, []byte("junk"), append(frame.AppendOutcome(nil, &frame.Outcome{Token: token + "x"}), 0xff)} {
-		f.must(p.nc.Publish(protocol.SubjectOutcome+lane+"."+protocol.OutcomeFrame, b))
+		f.must(p.nc.Publish(protocol.SubjectOutcome+shard+"."+protocol.OutcomeFrame, b))
 	}
 	p.end(m, protocol.Acknowledged)
 	if q := f.empty("r"); q.Counters[protocol.CountAcknowledged] != 1 || q.Counters[protocol.CountDelivered] != 1 {

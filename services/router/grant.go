@@ -10,12 +10,12 @@ import (
 
 // grant says whether the brokers that have, or would have, the queues of
 // subscriptions can do what these ask for.
-func (o *openLane) grant(ctx context.Context, q protocol.GrantRequest) (protocol.Granted, error) {
+func (o *openShard) grant(ctx context.Context, q protocol.GrantRequest) (protocol.Granted, error) {
 	type answer struct {
 		granted protocol.Granted
 		err     error
 	}
-	a, err := ask(ctx, o, func(l *lane) (a answer) {
+	a, err := ask(ctx, o, func(l *shard) (a answer) {
 		for i := range q.Subscriptions {
 			if q.Effective {
 				a.granted.Effective = append(a.granted.Effective, l.effective(&q.Subscriptions[i]))
@@ -31,7 +31,7 @@ func (o *openLane) grant(ctx context.Context, q protocol.GrantRequest) (protocol
 	return a.granted, err
 }
 
-func (l *lane) grant(sub *protocol.Subscription, granted *protocol.Granted) error {
+func (l *shard) grant(sub *protocol.Subscription, granted *protocol.Granted) error {
 	q := l.placeOf(sub.Queue)
 	r := q.remote()
 	if r == nil {
@@ -73,7 +73,7 @@ func (r *remote) warnings(sub *protocol.Subscription) []string {
 }
 
 // effective is what holds of a subscription where its queue is.
-func (l *lane) effective(sub *protocol.Subscription) protocol.Effective {
+func (l *shard) effective(sub *protocol.Subscription) protocol.Effective {
 	q := l.placeOf(sub.Queue)
 	p := resolvePolicy(q.options.Newer(sub.QueueOptions).Merge(sub), q.defaults())
 	e := protocol.Effective{Concurrency: sub.Concurrency, MaxRetries: p.maxRetries, BackoffMs: p.backoffMs, BackoffType: p.BackoffType}
@@ -107,7 +107,7 @@ func (l *lane) effective(sub *protocol.Subscription) protocol.Effective {
 }
 
 // placeOf is the queue of that name, or what it would be.
-func (l *lane) placeOf(name string) *queue {
+func (l *shard) placeOf(name string) *queue {
 	if q := l.queues[name]; q != nil {
 		return q
 	}

@@ -84,7 +84,7 @@ func (q *queue) groupOfNumber(id uint64) *group {
 func (q *queue) add(e *broker.Entry) {
 	if q.groups == nil {
 		q.ready.push(e)
-		q.lane.wake(q)
+		q.shard.wake(q)
 		return
 	}
 	g := q.group(e)
@@ -111,7 +111,7 @@ func (q *queue) offer(g *group) {
 	if e := g.turn(); e != nil {
 		g.next = e
 		q.ready.push(e)
-		q.lane.wake(q)
+		q.shard.wake(q)
 		return
 	}
 	if g.isEmpty() {
@@ -217,15 +217,15 @@ func (q *queue) unhold() {
 func (q *queue) setPolicy(p policy) {
 	q.unsideline()
 	renumbered := q.policy.Serial != p.Serial
-	if len(q.lane.blocks.all) > 0 && (!p.fifo || p.onDeadLetter != protocol.DeadLetterBlock || renumbered) {
-		q.lane.blocks.removeAll(q.lane, q.name)
+	if len(q.shard.blocks.all) > 0 && (!p.fifo || p.onDeadLetter != protocol.DeadLetterBlock || renumbered) {
+		q.shard.blocks.removeAll(q.shard, q.name)
 	}
 	if q.groups != nil && (!p.fifo || renumbered) {
 		q.ungroup()
 	}
 	asked := p
 	q.policy = &asked
-	q.lane.review(q) // what is grouped then may have to wait for what is elsewhere
+	q.shard.review(q) // what is grouped then may have to wait for what is elsewhere
 	if p.fifo {
 		p.maxPriority = 0
 	}
@@ -240,12 +240,12 @@ func (q *queue) setPolicy(p policy) {
 func (q *queue) regroup() {
 	ready := q.ready
 	q.ready, q.groups = lineup{}, make(map[uint64]*group)
-	q.lane.blocks.apply(q)
+	q.shard.blocks.apply(q)
 	q.held.edit().ahead(func(e *broker.Entry) bool {
 		q.group(e).held++
 		return true
 	})
-	for e := range q.lane.awayFrom(q) {
+	for e := range q.shard.awayFrom(q) {
 		q.take(e)
 	}
 	ready.limit(0)
@@ -263,12 +263,12 @@ func (q *queue) ungroup() {
 			q.ready.push(e)
 		}
 	}
-	q.lane.wake(q)
+	q.shard.wake(q)
 }
 
 // awayFrom yields the entries of a queue that are neither deliverable nor
 // withheld, and have a place to come back to.
-func (l *lane) awayFrom(q *queue) func(yield func(*broker.Entry) bool) {
+func (l *shard) awayFrom(q *queue) func(yield func(*broker.Entry) bool) {
 	return func(yield func(*broker.Entry) bool) {
 		for _, e := range slices.Concat(l.pauses.entries, l.pausedAdmin.uncommitted()) {
 			if l.queueOf(e) == q && !scheduled(e) && !yield(e) {

@@ -19,11 +19,11 @@ const (
 )
 
 // inbox is the reply subject of a lane's question.
-func (l *lane) inbox(what string, number uint64) string {
+func (l *shard) inbox(what string, number uint64) string {
 	return l.s.inbox + "." + what + "." + l.slot.name + "." + strconv.FormatUint(number, 10)
 }
 
-func (l *lane) claimsInbox(w *worker) string {
+func (l *shard) claimsInbox(w *worker) string {
 	return l.s.inbox + "." + askClaims + "." + l.slot.name + "." + strconv.FormatInt(l.now, 10) + "-" + w.id
 }
 
@@ -47,16 +47,16 @@ func (s *Service) answer(m *nats.Msg) {
 		s.presence.answered(who, m)
 	case askVerdicts:
 		if number, err := strconv.ParseUint(detail, 10, 64); err == nil {
-			s.slot(who).send(call(func(l *lane) { l.verdicts.answered(l, number, m) }))
+			s.slot(who).send(call(func(l *shard) { l.verdicts.answered(l, number, m) }))
 		}
 	case askLetters:
 		if number, err := strconv.ParseUint(detail, 10, 64); err == nil {
-			s.slot(who).send(call(func(l *lane) { l.blocks.answered(l, number, m) }))
+			s.slot(who).send(call(func(l *shard) { l.blocks.answered(l, number, m) }))
 		}
 	case askClaims:
 		when, worker, _ := strings.Cut(detail, "-")
 		if asked, err := strconv.ParseInt(when, 10, 64); err == nil {
-			s.slot(who).send(call(func(l *lane) { l.claimed(worker, asked, m) }))
+			s.slot(who).send(call(func(l *shard) { l.claimed(worker, asked, m) }))
 		}
 	}
 }

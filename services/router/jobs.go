@@ -44,7 +44,7 @@ func functionOf(m *broker.Message) protocol.FunctionSpec {
 
 // nameless gives up a message that somebody has put straight into a named queue
 // and that is no job.
-func (l *lane) nameless(e *broker.Entry) {
+func (l *shard) nameless(e *broker.Entry) {
 	meta := l.storeOf(e).Meta(e)
 	meta.Reason, meta.Error = protocol.ReasonRejected, "the message names no function in the header "+protocol.HeaderFunction+": enqueue a job instead, or discard it"
 	meta.LastFailure, meta.FirstFailure, meta.Due = l.wall, l.wall, 0
@@ -61,7 +61,7 @@ func headerOf(m *broker.Message, name string) string {
 
 // define makes a named queue what its definition says; nil: it has none any more.
 // What it holds then waits for another.
-func (l *lane) define(name string, config *protocol.QueueDefinition) {
+func (l *shard) define(name string, config *protocol.QueueDefinition) {
 	queue := scope.JobsQueue(name)
 	if config == nil && l.queues[queue] == nil {
 		return
@@ -132,7 +132,7 @@ func (q *queue) line(f protocol.FunctionSpec) *line {
 	if n == nil {
 		n = &line{function: f}
 		q.jobs.lines[f] = n
-		q.lane.staff(q, n)
+		q.shard.staff(q, n)
 	}
 	return n
 }
@@ -154,7 +154,7 @@ func (n *line) pick(now int64) *consumer {
 
 // deliverJob is deliverNext for a named queue. As long as it is not known which
 // jobs of before this owner run, there may be as many as may run at once.
-func (l *lane) deliverJob(q *queue) bool {
+func (l *shard) deliverJob(q *queue) bool {
 	j := q.jobs
 	if j.definition == nil || q.inflight >= j.definition.Concurrency || q.held.get().size > 0 {
 		return false
@@ -191,7 +191,7 @@ func before(a, b *broker.Entry, in *lineup) bool {
 }
 
 // deliverAside delivers the first job of a line to c.
-func (l *lane) deliverAside(q *queue, n *line, c *consumer) bool {
+func (l *shard) deliverAside(q *queue, n *line, c *consumer) bool {
 	e := n.peek()
 	m := l.body(q, e)
 	if m == nil {

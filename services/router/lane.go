@@ -19,7 +19,7 @@ import (
 // lane is the owner of one of the router's ledgers: it dispatches the queues
 // whose names hash to it. All of it happens in the ledger's goroutine, so there
 // are no locks; everybody else sends events.
-type lane struct {
+type shard struct {
 	s     *Service
 	slot  *slot
 	reply string // what its deliveries' reply subjects begin with
@@ -62,20 +62,20 @@ type lane struct {
 	stallToldAt           int64 // that the connection refuses deliveries is not said again before
 	draining              bool
 
-	producers  producerTable
-	standstill standstill
-	pauses     entryHeap // entries that are not due, by due time
-	verdicts   verdicts
-	schedule   schedule
-	closed     closing.Closed
-	tombEnd    time.Time // when the next of them ends; zero: none does
-	takeover   takeover
-	audits     audits
-	late       late
-	quarantine quarantine
-	strangers  strangers
-	blocks     blocks
-	accounts   accounts
+	producers    producerTable
+	standstill   standstill
+	pauses       entryHeap // entries that are not due, by due time
+	verdicts     verdicts
+	schedule     schedule
+	closed       closing.Closed
+	tombstoneEnd time.Time // when the next of them ends; zero: none does
+	takeover     takeover
+	audits       audits
+	late         late
+	quarantine   quarantine
+	strangers    strangers
+	blocks       blocks
+	accounts     accounts
 	// diversionsEnded: there is nothing left of the last owner's.
 	diversionsEnded bool
 	pausedAdmin     pausedAdmin
@@ -99,15 +99,15 @@ type lane struct {
 }
 
 // event is what a lane is sent.
-type event interface{ apply(l *lane) }
+type event interface{ apply(l *shard) }
 
 // call is an event that is rare enough for a closure.
-type call func(l *lane)
+type call func(l *shard)
 
-func (c call) apply(l *lane) { c(l) }
+func (c call) apply(l *shard) { c(l) }
 
-func newLane(s *Service, at *slot) *lane {
-	return &lane{
+func newShard(s *Service, at *slot) *shard {
+	return &shard{
 		s: s, slot: at, draining: s.draining.Load(),
 		reply:      protocol.SubjectOutcome + at.name + ".",
 		queues:     make(map[string]*queue),
@@ -125,7 +125,7 @@ func newLane(s *Service, at *slot) *lane {
 }
 
 // Opened takes over what the ledger holds.
-func (l *lane) Opened(led *ledger.Ledger) {
+func (l *shard) Opened(led *ledger.Ledger) {
 	l.ledger, l.store = led, l.s.builtin.Open(led, l)
 	l.arrived = broker.RemoteKey | ledger.Key(led.Epoch()&(1<<(63-keyEpoch)-1))<<keyEpoch
 	l.placed = l.s.placed()
@@ -156,7 +156,7 @@ func (l *lane) Opened(led *ledger.Ledger) {
 
 // replayed puts an entry of an earlier owner in its place. Only one whose due
 // time has come can be in a worker's hands.
-func (l *lane) replayed(e *broker.Entry) {
+func (l *shard) replayed(e *broker.Entry) {
 	q := l.queueOf(e)
 	l.blocks.saw(e, !e.Decided, e.Decided)
 	switch {
@@ -173,7 +173,7 @@ func (l *lane) replayed(e *broker.Entry) {
 }
 
 // Handle takes events in order.
-func (l *lane) Handle(events []event) {
+func (l *shard) Handle(events []event) {
 	l.setTime(time.Now())
 	for _, e := range events {
 		e.apply(l)
@@ -182,7 +182,7 @@ func (l *lane) Handle(events []event) {
 
 // Committed passes the ledger's report to the store, which tells the lane in
 // the terms all brokers share.
-func (l *lane) Committed(c *ledger.Commit) {
+func (l *shard) Committed(c *ledger.Commit) {
 	if _, ok := c.Tag.(bound); ok {
 		l.bindings.noted()
 		return
@@ -201,22 +201,22 @@ func (l *lane) Committed(c *ledger.Commit) {
 }
 
 // Loaded passes what was read on to the store in the same way.
-func (l *lane) Loaded(e *ledger.Entry, m *ledger.Message, _ ledger.Meta, err error) {
+func (l *shard) Loaded(e *ledger.Entry, m *ledger.Message, _ ledger.Meta, err error) {
 	l.store.Loaded(e, m, err)
 }
 
 // Incoming accepts what retry and dlq hand over: a quota stops publishes, never
 // what was accepted once.
-func (l *lane) Incoming(*ledger.Message, *ledger.Meta) error { return nil }
+func (l *shard) Incoming(*ledger.Message, *ledger.Meta) error { return nil }
 
 // Tick does what time and the turn's events have made due.
-func (l *lane) Tick(now time.Time) time.Time {
+func (l *shard) Tick(now time.Time) time.Time {
 	l.setTime(now)
 	l.standstill.look(l.now)
 	l.expire()
 	l.resume()
 	l.schedule.tick(l)
-	l.tombEnd = l.closed.Tick(now)
+	l.tombstoneEnd = l.closed.Tick(now)
 	l.takeover.tick(l)
 	l.bindings.tick(l)
 	l.missed.tick(l.now)
@@ -240,13 +240,13 @@ func (l *lane) Tick(now time.Time) time.Time {
 	return now.Add(time.Duration(pause))
 }
 
-func (l *lane) setTime(now time.Time) { l.now, l.wall = l.s.clock(now), now.UnixNano() }
+func (l *shard) setTime(now time.Time) { l.now, l.wall = l.s.clock(now), now.UnixNano() }
 
 // idle is how long a lane sleeps when nothing is due.
 const idle = 10 * time.Second
 
 // nextTick is how long from now the next thing is due.
-func (l *lane) nextTick() int64 {
+func (l *shard) nextTick() int64 {
 	next := l.now + int64(idle)
 	for _, d := range l.deadlines {
 		if d.first != nil {
@@ -270,7 +270,7 @@ func (l *lane) nextTick() int64 {
 
 // Closed ends the lane. Publishers whose records were certainly not written
 // are told so; of those being written nobody knows.
-func (l *lane) Closed(_ error, tags []any) {
+func (l *shard) Closed(_ error, tags []any) {
 	for _, tag := range tags {
 		if p, ok := tag.(*publication); ok {
 			p.refuse(l.s, errMoving)
@@ -297,7 +297,7 @@ func (l *lane) Closed(_ error, tags []any) {
 }
 
 // publishGauges shows others the lane's size.
-func (l *lane) publishGauges() {
+func (l *shard) publishGauges() {
 	messages, bytes := l.ledger.Live()
 	l.entries.Store(messages + l.stagedEntries)
 	l.bytes.Store(bytes + l.stagedBytes)
@@ -305,8 +305,8 @@ func (l *lane) publishGauges() {
 }
 
 // queueOf is the queue of an entry.
-func (l *lane) queueOf(e *broker.Entry) *queue {
-	if q, ok := e.Queue.Slot.(*queue); ok && q.lane != nil {
+func (l *shard) queueOf(e *broker.Entry) *queue {
+	if q, ok := e.Queue.Slot.(*queue); ok && q.shard != nil {
 		return q
 	}
 	q := l.queue(e.Queue.Name)
@@ -318,15 +318,15 @@ func (l *lane) queueOf(e *broker.Entry) *queue {
 }
 
 // queueAt is the queue a route leads to, which the route remembers.
-func (l *lane) queueAt(r *route) *queue {
-	if r.known == nil || r.known.lane != l {
+func (l *shard) queueAt(r *route) *queue {
+	if r.known == nil || r.known.shard != l {
 		r.known = l.queue(r.queue)
 	}
 	return r.known
 }
 
 // queue is the queue of that name, made when it is first asked for.
-func (l *lane) queue(name string) *queue {
+func (l *shard) queue(name string) *queue {
 	q := l.queues[name]
 	if q == nil {
 		q = newQueue(name, l)
@@ -344,7 +344,7 @@ func (l *lane) queue(name string) *queue {
 }
 
 // count counts for a queue; the turn's counts go to the ledger together.
-func (l *lane) count(q *queue, c ledger.Counter) {
+func (l *shard) count(q *queue, c ledger.Counter) {
 	if q.counts == nil {
 		q.counts = l.spareCounts.take()
 		l.counted = append(l.counted, q)
@@ -354,9 +354,9 @@ func (l *lane) count(q *queue, c ledger.Counter) {
 
 // countWith counts for the queue of an entry about which a record was staged
 // just now: a restart has both or neither.
-func (l *lane) countWith(e *broker.Entry, c ledger.Counter) { l.ledger.CountWith(e.Queue, c) }
+func (l *shard) countWith(e *broker.Entry, c ledger.Counter) { l.ledger.CountWith(e.Queue, c) }
 
-func (l *lane) flushCounts() {
+func (l *shard) flushCounts() {
 	for _, q := range l.counted {
 		l.ledger.CountAll(q.name, (*[ledger.NumCounters]uint64)(q.counts))
 		*q.counts = counts{}
@@ -368,10 +368,10 @@ func (l *lane) flushCounts() {
 }
 
 // Post runs f in the lane's goroutine.
-func (l *lane) Post(f func()) bool { return l.slot.send(call(func(*lane) { f() })) }
+func (l *shard) Post(f func()) bool { return l.slot.send(call(func(*shard) { f() })) }
 
 // Arrived makes a new entry deliverable.
-func (l *lane) Arrived(e *broker.Entry, m *broker.Message) {
+func (l *shard) Arrived(e *broker.Entry, m *broker.Message) {
 	q := l.queueOf(e)
 	if isRemote(e) {
 		if l.wasAdopted(e) {
@@ -401,7 +401,7 @@ func (l *lane) Arrived(e *broker.Entry, m *broker.Message) {
 }
 
 // Returned makes an entry deliverable again once its pause is over.
-func (l *lane) Returned(e *broker.Entry) {
+func (l *shard) Returned(e *broker.Entry) {
 	q := l.queueOf(e)
 	l.free(e)
 	switch {
@@ -419,13 +419,13 @@ func (l *lane) Returned(e *broker.Entry) {
 }
 
 // Settled lets what waited for the end of e go on.
-func (l *lane) Settled(e *broker.Entry) {
+func (l *shard) Settled(e *broker.Entry) {
 	l.queueOf(e).end(e)
 	l.blocks.handled(l, e)
 }
 
 // Left forgets an entry that is on its way to another ledger.
-func (l *lane) Left(e *broker.Entry) {
+func (l *shard) Left(e *broker.Entry) {
 	q := l.queueOf(e)
 	l.free(e)
 	delete(l.handedBack, e.Key)
@@ -436,20 +436,20 @@ func (l *lane) Left(e *broker.Entry) {
 }
 
 // Handed counts an entry's arrival there.
-func (l *lane) Handed(e *broker.Entry) {
+func (l *shard) Handed(e *broker.Entry) {
 	l.queueOf(e).moving--
 	l.blocks.saw(e, false, false)
 }
 
 // Withdrawn implements broker.Lane. A group that waits for its dead letter goes on unless
 // that is found.
-func (l *lane) Withdrawn(e *broker.Entry) {
+func (l *shard) Withdrawn(e *broker.Entry) {
 	l.count(l.queueOf(e), ledger.Superseded)
 	l.blocks.saw(e, false, false)
 }
 
 // Lost gives up a delivery whose settlement the broker would not take.
-func (l *lane) Lost(e *broker.Entry) {
+func (l *shard) Lost(e *broker.Entry) {
 	d, ok := e.Slot.(*delivery)
 	switch {
 	case !ok:
@@ -470,13 +470,13 @@ func (l *lane) Lost(e *broker.Entry) {
 }
 
 // Ended implements broker.Lane.
-func (l *lane) Ended(e *broker.Entry) bool {
+func (l *shard) Ended(e *broker.Entry) bool {
 	d, ok := e.Slot.(*delivery)
 	return ok && (d.stage == judged || d.stage == recording)
 }
 
 // Leaves implements broker.Lane. In order what comes behind it waits for its end.
-func (l *lane) Leaves(e *broker.Entry) {
+func (l *shard) Leaves(e *broker.Entry) {
 	q := l.queueOf(e)
 	l.blocks.saw(e, true, false)
 	q.take(e)
@@ -484,7 +484,7 @@ func (l *lane) Leaves(e *broker.Entry) {
 }
 
 // free ends the entry's delivery, if it has one.
-func (l *lane) free(e *broker.Entry) {
+func (l *shard) free(e *broker.Entry) {
 	if d, ok := e.Slot.(*delivery); ok {
 		if d.stage != running {
 			l.open.Add(-1)

@@ -24,7 +24,7 @@ const (
 
 // add notes a delivery whose time is up. Its worker has room for another: the
 // call that is late does not count for its concurrency.
-func (t *late) add(l *lane, d *delivery) {
+func (t *late) add(l *shard, d *delivery) {
 	d.text = overdueText(d.due.limit)
 	d.stage = overdue
 	l.stopClock(d)
@@ -35,7 +35,7 @@ func (t *late) add(l *lane, d *delivery) {
 }
 
 // end says that the call has ended: the message may be tried again now.
-func (t *late) end(l *lane, d *delivery) {
+func (t *late) end(l *shard, d *delivery) {
 	t.deliveries = slices.DeleteFunc(t.deliveries, func(x *delivery) bool { return x == d })
 	d.c.worker.held.Add(-1)
 	d.q.inflight--
@@ -55,7 +55,7 @@ func (t *late) of(w *worker) []*delivery {
 }
 
 // tick asks the workers whether they run them still.
-func (t *late) tick(l *lane) {
+func (t *late) tick(l *shard) {
 	if len(t.deliveries) == 0 || l.now < t.askAt {
 		return
 	}
@@ -69,7 +69,7 @@ func (t *late) tick(l *lane) {
 	}
 }
 
-func (t *late) next(l *lane) int64 {
+func (t *late) next(l *shard) int64 {
 	if len(t.deliveries) == 0 {
 		return l.now + int64(idle)
 	}
@@ -77,7 +77,7 @@ func (t *late) next(l *lane) int64 {
 }
 
 // compare ends those that w, asked then, does not know of.
-func (t *late) compare(l *lane, w *worker, asked int64, known map[token]bool) {
+func (t *late) compare(l *shard, w *worker, asked int64, known map[token]bool) {
 	for _, d := range t.of(w) {
 		if d.started < asked-lateMargin && !known[l.tokenOf(d.e)] {
 			t.end(l, d)

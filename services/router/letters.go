@@ -30,7 +30,7 @@ const (
 )
 
 // serveLetters answers what the dlq service asks of brokers.
-func (o *openLane) serveLetters() error {
+func (o *openShard) serveLetters() error {
 	return errors.Join(
 		serve(o, protocol.VerbLetters, o.letters),
 		serve(o, protocol.VerbLettersAct, o.actOnLetters),
@@ -52,7 +52,7 @@ func wanted(queue, topic string) func(string) bool {
 }
 
 // letters reads dead letters from brokers.
-func (o *openLane) letters(ctx context.Context, q protocol.BrokerLettersRequest) (protocol.BrokerLetters, error) {
+func (o *openShard) letters(ctx context.Context, q protocol.BrokerLettersRequest) (protocol.BrokerLetters, error) {
 	page := protocol.BrokerLetters{Letters: []protocol.DeadLetter{}}
 	var all []ordered
 	id, err := idOf(q.MessageID)
@@ -87,7 +87,7 @@ func (o *openLane) letters(ctx context.Context, q protocol.BrokerLettersRequest)
 
 // lettersMeant are the queues on brokers that are meant, with known only those in which
 // the letter of that id was seen.
-func (o *openLane) lettersMeant(ctx context.Context, queue, topic, execution string, known bool, id protocol.MessageID) ([]farQueue, unasked, error) {
+func (o *openShard) lettersMeant(ctx context.Context, queue, topic, execution string, known bool, id protocol.MessageID) ([]farQueue, unasked, error) {
 	far, err := o.lettersOf(ctx, queue, topic)
 	far = slices.DeleteFunc(far, func(f farQueue) bool { return !books.InExecution(f.queue, execution) })
 	if !known {
@@ -127,12 +127,12 @@ func inOrder(letters []protocol.DeadLetter) []ordered {
 // lettersOf are the queues on brokers that may have dead letters. Who asks for those of
 // a queue or a topic by its name is told if its broker cannot have any, and no other has
 // had it.
-func (o *openLane) lettersOf(ctx context.Context, queue, topic string) ([]farQueue, error) {
+func (o *openShard) lettersOf(ctx context.Context, queue, topic string) ([]farQueue, error) {
 	type answer struct {
 		without *remote
 		far     []farQueue
 	}
-	a, err := ask(ctx, o, func(l *lane) answer {
+	a, err := ask(ctx, o, func(l *shard) answer {
 		return answer{l.withoutLetters(queue, topic), l.farQueues(wanted(queue, topic))}
 	})
 	if err != nil {
@@ -149,7 +149,7 @@ func (o *openLane) lettersOf(ctx context.Context, queue, topic string) ([]farQue
 }
 
 // withoutLetters is the broker of what is asked for if it has no dead letters.
-func (l *lane) withoutLetters(queue, topic string) *remote {
+func (l *shard) withoutLetters(queue, topic string) *remote {
 	if len(l.remotes) == 0 || queue == "" && topic == "" {
 		return nil
 	}
@@ -286,7 +286,7 @@ func fitting[L any](letters []L) []L {
 
 // actOnLetters redrives or discards dead letters on brokers, those that are
 // there now. Those of a closed execution are not redriven.
-func (o *openLane) actOnLetters(ctx context.Context, q protocol.BrokerActRequest) (protocol.DeadActReply, error) {
+func (o *openShard) actOnLetters(ctx context.Context, q protocol.BrokerActRequest) (protocol.DeadActReply, error) {
 	var reply protocol.DeadActReply
 	if q.Action != redrive && q.Action != discard {
 		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "action %.64q is none of %s and %s", q.Action, redrive, discard)
@@ -311,7 +311,7 @@ func (o *openLane) actOnLetters(ctx context.Context, q protocol.BrokerActRequest
 	return reply, nil
 }
 
-func (o *openLane) actOn(ctx context.Context, f *farQueue, id protocol.MessageID, q *protocol.BrokerActRequest, reply *protocol.DeadActReply) error {
+func (o *openShard) actOn(ctx context.Context, f *farQueue, id protocol.MessageID, q *protocol.BrokerActRequest, reply *protocol.DeadActReply) error {
 	if f.refused && q.Action == redrive {
 		n, err := f.meant(ctx, id)
 		reply.Refused += n
@@ -336,7 +336,7 @@ func (f *farQueue) meant(ctx context.Context, id protocol.MessageID) (int64, err
 }
 
 // countActed counts what was done with a queue's letters.
-func (o *openLane) countActed(queue, action string, n int64) {
+func (o *openShard) countActed(queue, action string, n int64) {
 	if n == 0 {
 		return
 	}
@@ -344,5 +344,5 @@ func (o *openLane) countActed(queue, action string, n int64) {
 	if action == discard {
 		counter = ledger.Discarded
 	}
-	o.running.Send(call(func(l *lane) { l.ledger.Count(queue, counter, uint64(n)) }))
+	o.running.Send(call(func(l *shard) { l.ledger.Count(queue, counter, uint64(n)) }))
 }

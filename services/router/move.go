@@ -40,7 +40,7 @@ type unbinding struct {
 }
 
 // place has the lane keep messages where p says. What an older one says comes too late.
-func (l *lane) place(p *placement) {
+func (l *shard) place(p *placement) {
 	if p.order <= l.placed.order {
 		return
 	}
@@ -64,7 +64,7 @@ func (l *lane) place(p *placement) {
 }
 
 // move has a queue's publishes go where they are to.
-func (l *lane) move(q *queue) {
+func (l *shard) move(q *queue) {
 	if to := l.storeFor(q); to != q.store {
 		l.moveTo(q, to)
 	}
@@ -76,7 +76,7 @@ func (l *lane) move(q *queue) {
 	}
 }
 
-func (l *lane) moveTo(q *queue, to broker.Store) {
+func (l *shard) moveTo(q *queue, to broker.Store) {
 	if q.mayBeInOrder() {
 		l.depart(q, to)
 	}
@@ -89,7 +89,7 @@ func (l *lane) moveTo(q *queue, to broker.Store) {
 }
 
 // remoteAt is whose store it is; nil: the mesh's own.
-func (l *lane) remoteAt(s broker.Store) *remote {
+func (l *shard) remoteAt(s broker.Store) *remote {
 	for _, r := range l.remotes {
 		if broker.Store(r.store) == s {
 			return r
@@ -99,7 +99,7 @@ func (l *lane) remoteAt(s broker.Store) *remote {
 }
 
 // isElsewhere says whether a broker has had the queue that is not the one it is on.
-func (l *lane) isElsewhere(q *queue, r *remote) bool {
+func (l *shard) isElsewhere(q *queue, r *remote) bool {
 	if broker.Store(r.store) == q.store || !r.store.Has(q.name) {
 		return false
 	}
@@ -109,7 +109,7 @@ func (l *lane) isElsewhere(q *queue, r *remote) bool {
 
 // rebound has the time that a queue receives its topic without a consumer begin anew
 // where that ends.
-func (l *lane) rebound(q *queue) {
+func (l *shard) rebound(q *queue) {
 	if q.bound.DetachedAt.IsZero() {
 		return
 	}
@@ -123,7 +123,7 @@ func (l *lane) rebound(q *queue) {
 }
 
 // unbindElsewhere ends that a queue receives its topic where it is not any more.
-func (l *lane) unbindElsewhere(q *queue) {
+func (l *shard) unbindElsewhere(q *queue) {
 	if q.bound == nil || q.topic == "" {
 		return
 	}
@@ -150,7 +150,7 @@ func (m *moves) hold(p *publication) bool {
 }
 
 // noted is the tag of a note about stays.
-type noted struct{ l *lane }
+type noted struct{ l *shard }
 
 // Noted has what waits be published.
 func (n noted) Noted() {
@@ -175,14 +175,14 @@ func (m *moves) closed(s *Service) {
 }
 
 // landed says that a publish to a queue is stored, or refused.
-func (l *lane) landed(p *publication, q *queue) {
+func (l *shard) landed(p *publication, q *queue) {
 	if q.migration.get().before > 0 && p.since < q.migration.get().departed {
 		q.migration.edit().before--
 	}
 }
 
 // tick looks whether what new places wait for is over.
-func (m *moves) tick(l *lane) {
+func (m *moves) tick(l *shard) {
 	if l.now < m.lookAt || len(m.waiting)+len(m.unbinding) == 0 && !m.leaving {
 		return
 	}
@@ -206,7 +206,7 @@ func (m *moves) tick(l *lane) {
 	}
 }
 
-func (m *moves) next(l *lane) int64 {
+func (m *moves) next(l *shard) int64 {
 	if len(m.waiting) > 0 || len(m.unbinding) > 0 || m.leaving {
 		return max(m.lookAt, l.now)
 	}
@@ -215,7 +215,7 @@ func (m *moves) next(l *lane) int64 {
 
 // remembering is where a publish goes that is to go to a store: if another has taken the
 // same before, under its id, that answers it.
-func (l *lane) remembering(p broker.Publish, to broker.Store) broker.Store {
+func (l *shard) remembering(p broker.Publish, to broker.Store) broker.Store {
 	if p.Dedup == "" || len(l.remotes) == 0 || remembers(to, p) {
 		return to
 	}
@@ -236,7 +236,7 @@ func remembers(s broker.Store, p broker.Publish) bool {
 }
 
 // wrote keeps account of publishes that are on their way to a store.
-func (l *lane) wrote(at broker.Store, n int) {
+func (l *shard) wrote(at broker.Store, n int) {
 	for _, r := range l.remotes {
 		if broker.Store(r.store) == at {
 			r.writing += n
@@ -245,7 +245,7 @@ func (l *lane) wrote(at broker.Store, n int) {
 }
 
 // unbindAt unbinds when the time has come; true: there is nothing more to do.
-func (l *lane) unbindAt(u unbinding, at int64) bool {
+func (l *shard) unbindAt(u unbinding, at int64) bool {
 	switch {
 	case !slices.Contains(l.remotes, u.r) || !l.isElsewhere(u.q, u.r):
 		return true // it is there again, or the broker is not
@@ -257,7 +257,7 @@ func (l *lane) unbindAt(u unbinding, at int64) bool {
 }
 
 // busyAt is how much there is to be done at a broker beside its messages.
-func (l *lane) busyAt(id string) (n int64) {
+func (l *shard) busyAt(id string) (n int64) {
 	for _, r := range l.remotes {
 		if r.id == id {
 			n += int64(r.writing)
@@ -272,7 +272,7 @@ func (l *lane) busyAt(id string) (n int64) {
 }
 
 // letGo leaves the brokers of which nothing is in hand any more.
-func (l *lane) letGo() {
+func (l *shard) letGo() {
 	l.moves.leaving = false
 	before := len(l.remotes)
 	l.remotes = slices.DeleteFunc(l.remotes, func(r *remote) bool {
@@ -287,7 +287,7 @@ func (l *lane) letGo() {
 			l.Lost(e)
 		}
 		r.store.Close()
-		r.lanes.Add(-1)
+		r.shards.Add(-1)
 		l.bindings.bound(func(x bindingAt) bool { return x.r == r })
 		return true
 	})

@@ -12,7 +12,7 @@ import (
 // What comes after a queue's old places are empty, and before what waited for that goes
 // on, does not pass it.
 func TestNothingPassesWhatIsParked(t *testing.T) {
-	l := &lane{s: &Service{builtin: builtin.New("", nil)}, placed: &placement{}}
+	l := &shard{s: &Service{builtin: builtin.New("", nil)}, placed: &placement{}}
 	q := newQueue("q", l)
 	q.policy = &policy{fifo: true}
 	q.groups = make(map[uint64]*group)

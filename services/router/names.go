@@ -12,11 +12,11 @@ import (
 // checkNames refuses a placement that moves queues of subscribers to a broker which has
 // no names for them: nothing could be published to their topics any more, for nobody.
 func (s *Service) checkNames(ctx context.Context, p *placement) error {
-	refused, err := gather(ctx, s, func(l *lane) error { return l.checkNames(p) })
+	refused, err := gather(ctx, s, func(l *shard) error { return l.checkNames(p) })
 	return cmp.Or(err, cmp.Or(refused...))
 }
 
-func (l *lane) checkNames(p *placement) error {
+func (l *shard) checkNames(p *placement) error {
 	for name, q := range l.queues {
 		id := p.routing.Of(name)
 		if q.bound == nil && len(q.consumers) == 0 || id == l.placed.routing.Of(name) {

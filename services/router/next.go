@@ -37,7 +37,7 @@ func (s *Service) learnNext(ctx context.Context) {
 			return
 		}
 	}
-	s.eachLane(func(*lane) {})
+	s.eachShard(func(*shard) {})
 }
 
 func learn(ctx context.Context, js jetstream.JetStream, service string, n *atomic.Int64) {
@@ -53,8 +53,8 @@ func learn(ctx context.Context, js jetstream.JetStream, service string, n *atomi
 
 // nextOf names the ledgers that a lane's messages leave to. All dead letters of
 // a queue are in one ledger, as the queue is in one lane.
-func (s *Service) nextOf(lane string) (retry, dlq string) {
-	at := s.slot(lane)
+func (s *Service) nextOf(shard string) (retry, dlq string) {
+	at := s.slot(shard)
 	if at == nil || !s.next.known() {
 		return "", ""
 	}

@@ -62,16 +62,16 @@ func (q *queue) persistOptions() {
 		value, err = json.Marshal(q.options)
 	}
 	if err == nil {
-		err = q.lane.ledger.PutNote(optionsKey+q.name, value, nil)
+		err = q.shard.ledger.PutNote(optionsKey+q.name, value, nil)
 	}
 	if err != nil {
-		q.lane.s.log.Error("failed to persist queue options", "queue", q.name, "error", err)
+		q.shard.s.log.Error("failed to persist queue options", "queue", q.name, "error", err)
 	}
 }
 
 // restoreOptions loads the persisted options and returns their queues. The caller applies the options after
 // it has replayed the queues' messages.
-func restoreOptions(l *lane) []*queue {
+func restoreOptions(l *shard) []*queue {
 	var restored []*queue
 	for key, value := range l.ledger.Notes() {
 		name, found := strings.CutPrefix(key, optionsKey)

@@ -29,7 +29,7 @@ func TestResolvePolicy_UsesBrokerDefaultsOnlyWhenUnset(t *testing.T) {
 }
 
 func TestMigration_KeepsDefaultFIFOUntilBacklogDrains(t *testing.T) {
-	q := newQueue("q", &lane{s: &Service{builtin: builtin.New("", nil)}, placed: &placement{}})
+	q := newQueue("q", &shard{s: &Service{builtin: builtin.New("", nil)}, placed: &placement{}})
 	q.attach(&consumer{q: q})
 	q.stays = stays{{At: "rabbit", FIFO: true}, {At: builtin.Name, Since: 1}}
 	inherited := resolvePolicy(noOptions, q.defaults())

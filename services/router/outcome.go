@@ -20,7 +20,7 @@ import (
 // outcome is a worker's answer to a delivery.
 type outcome nats.Msg
 
-func (o *outcome) apply(l *lane) {
+func (o *outcome) apply(l *shard) {
 	m := (*nats.Msg)(o)
 	last := m.Subject[len(l.reply):]
 	if last == protocol.OutcomeFrame {
@@ -39,7 +39,7 @@ func (o *outcome) apply(l *lane) {
 }
 
 // concludeAll applies a frame of outcomes.
-func (l *lane) concludeAll(b []byte) {
+func (l *shard) concludeAll(b []byte) {
 	for o, err := range frame.Outcomes(b) {
 		if err != nil {
 			l.s.log.Warn("outcomes cannot be read", "lane", l.slot.name, "error", err)
@@ -119,7 +119,7 @@ func errorText(s string) string {
 // conclude applies an outcome to what its token names, if that is still to be
 // decided: the first outcome of an attempt counts, later ones and those of
 // earlier attempts are superseded.
-func (l *lane) conclude(t token, end conclusion) {
+func (l *shard) conclude(t token, end conclusion) {
 	e := l.entry(t.key)
 	if e == nil || e.Decided || e.Generation != t.generation || e.Attempt != t.attempt {
 		l.superseded(e)
@@ -151,7 +151,7 @@ func (l *lane) conclude(t token, end conclusion) {
 }
 
 // superseded counts an outcome that has no effect.
-func (l *lane) superseded(e *broker.Entry) {
+func (l *shard) superseded(e *broker.Entry) {
 	if e == nil {
 		l.s.superseded.Add(1)
 		return
@@ -160,7 +160,7 @@ func (l *lane) superseded(e *broker.Entry) {
 }
 
 // acknowledged settles e, which w says it has done; nil: not known.
-func (l *lane) acknowledged(e *broker.Entry, w *worker) {
+func (l *shard) acknowledged(e *broker.Entry, w *worker) {
 	q, took := l.queueOf(e), int64(0)
 	if d, ok := e.Slot.(*delivery); ok {
 		w, took = d.c.worker, l.now-d.started
@@ -182,7 +182,7 @@ func (l *lane) acknowledged(e *broker.Entry, w *worker) {
 
 // settle ends e, and counts how. What has to wait for that does so until it is recorded: a
 // settlement that is lost must not bring back what its followers have passed.
-func (l *lane) settle(e *broker.Entry, q *queue, how ledger.Counter) {
+func (l *shard) settle(e *broker.Entry, q *queue, how ledger.Counter) {
 	e.Slot = settled
 	if q.groups == nil {
 		l.storeOf(e).Settle(e, how)
@@ -193,7 +193,7 @@ func (l *lane) settle(e *broker.Entry, q *queue, how ledger.Counter) {
 }
 
 // ended takes the end of a delivery that was not acknowledged.
-func (l *lane) ended(d *delivery, end conclusion) {
+func (l *shard) ended(d *delivery, end conclusion) {
 	d.c.worker.seen.Store(l.now)
 	if end.outcome == protocol.Cancelled {
 		// Its worker is shutting down: others first.
@@ -215,13 +215,13 @@ func (l *lane) ended(d *delivery, end conclusion) {
 	l.judgeEnd(d, end)
 }
 
-func (l *lane) judgeEnd(d *delivery, end conclusion) {
+func (l *shard) judgeEnd(d *delivery, end conclusion) {
 	d.afterMs = end.afterMs
 	l.judge(d, end.outcome, end.text)
 }
 
 // bounced puts a delivery back that nobody was there to take.
-func (l *lane) bounced(t token) {
+func (l *shard) bounced(t token) {
 	if t.isFrame() {
 		l.frames.bounced(l, t)
 		return
@@ -241,7 +241,7 @@ func (l *lane) bounced(t token) {
 
 // expire ends the deliveries whose time is up, unless their outcomes may be here
 // unread.
-func (l *lane) expire() {
+func (l *shard) expire() {
 	if l.now < l.standstill.until {
 		return
 	}
@@ -262,7 +262,7 @@ func overdueText(limit int64) string {
 }
 
 // vanished ends the deliveries of a worker that is gone.
-func (l *lane) vanished(w *worker) {
+func (l *shard) workerLost(w *worker) {
 	for _, d := range l.inHand(w) {
 		if !d.c.gone {
 			l.rest(d.c)
@@ -276,7 +276,7 @@ func (l *lane) vanished(w *worker) {
 }
 
 // inHand are the deliveries in w's hands.
-func (l *lane) inHand(w *worker) []*delivery {
+func (l *shard) inHand(w *worker) []*delivery {
 	if w.held.Load() == 0 {
 		return nil
 	}
@@ -293,7 +293,7 @@ func (l *lane) inHand(w *worker) []*delivery {
 }
 
 // unplace takes an entry that is in nobody's hands out of the list it is in.
-func (l *lane) unplace(e *broker.Entry) {
+func (l *shard) unplace(e *broker.Entry) {
 	q := l.queueOf(e)
 	switch s := e.Slot.(type) {
 	case place:

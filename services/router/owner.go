@@ -119,7 +119,7 @@ func (s *Service) bereave(at *slot) {
 }
 
 // isOwned answers who asks for the owner.
-func (o *openLane) isOwned(m *nats.Msg) {
+func (o *openShard) isOwned(m *nats.Msg) {
 	if err := m.Respond(nil); err != nil {
 		o.s.log.Debug("who asked for a lane's owner could not be answered", "lane", o.at.name, "error", err)
 	}

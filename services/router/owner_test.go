@@ -39,7 +39,7 @@ func TestPublishesToALaneWithoutAnOwnerAreRefused(t *testing.T) {
 	f.must(gone.Start(f.guarded()))
 	t.Cleanup(func() { f.must(gone.Stop(context.Background())) })
 	f.router("b", nil)
-	f.await("the router has its share", func() bool { return f.lanes("b") == 2 })
+	f.await("the router has its share", func() bool { return f.shards("b") == 2 })
 	route := f.routeOf(gone.Owned()[0])
 	want := protocol.CodeTimeout // the first is passed on, and nobody knows to whom
 	for range 10 {
@@ -49,7 +49,7 @@ func TestPublishesToALaneWithoutAnOwnerAreRefused(t *testing.T) {
 		want = protocol.CodeUnavailable
 	}
 	f.must(gone.Stop(context.Background()))
-	f.await("the router has all", func() bool { return f.lanes("b") == 4 })
+	f.await("the router has all", func() bool { return f.shards("b") == 4 })
 	f.published(route)
 }
 
@@ -59,7 +59,7 @@ func TestAnyRouterTakesAnyPublish(t *testing.T) {
 	f := newFixture(t)
 	f.router("a", nil)
 	f.router("b", nil)
-	f.await("both have their share", func() bool { return f.lanes("a") == 2 && f.lanes("b") == 2 })
+	f.await("both have their share", func() bool { return f.shards("a") == 2 && f.shards("b") == 2 })
 	f.await("every lane is open", func() bool {
 		ready, err := mesh.Gather[protocol.Ready](f.guarded(), f.nc, protocol.SubjectReady, protocol.Empty{}, 100*time.Millisecond)
 		return err == nil && len(ready) == 2 && ready[0].Ready && ready[1].Ready
@@ -80,10 +80,10 @@ func TestAnyRouterTakesAnyPublish(t *testing.T) {
 const asksForOwners = 250 * time.Millisecond
 
 // routeOf is a route of e1 in that lane of four.
-func (f *fixture) routeOf(lane string) string {
+func (f *fixture) routeOf(shard string) string {
 	for i := 0; ; i++ {
 		route := "r" + strconv.Itoa(i)
-		if ledger.Name("router", ledger.Of(queueOf(route), 4)) == lane {
+		if ledger.Name("router", ledger.Of(queueOf(route), 4)) == shard {
 			return route
 		}
 	}

@@ -26,8 +26,8 @@ type onCommit func()
 // Noted implements broker.Noted.
 func (f onCommit) Noted() { f() }
 
-func (o *openLane) listPaused(ctx context.Context, q books.PausedListRequest) (books.PausedPage, error) {
-	page, err := ask(ctx, o, func(l *lane) books.PausedPage { return l.pausedAdmin.list(l, &q) })
+func (o *openShard) listPaused(ctx context.Context, q books.PausedListRequest) (books.PausedPage, error) {
+	page, err := ask(ctx, o, func(l *shard) books.PausedPage { return l.pausedAdmin.list(l, &q) })
 	if fit := fitting(page.Messages); len(fit) < len(page.Messages) {
 		page.Messages, page.More = fit, true
 	}
@@ -35,12 +35,12 @@ func (o *openLane) listPaused(ctx context.Context, q books.PausedListRequest) (b
 }
 
 // applyToPaused releases or cancels paused messages and returns when that is committed.
-func (o *openLane) applyToPaused(ctx context.Context, step books.Step) (books.StepDone, error) {
+func (o *openShard) applyToPaused(ctx context.Context, step books.Step) (books.StepDone, error) {
 	if step.Action != release && step.Action != cancel {
 		return books.StepDone{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", step.Action, release, cancel)
 	}
 	committed := make(chan int64, 1)
-	stageErr, err := ask(ctx, o, func(l *lane) error { return l.pausedAdmin.apply(l, &step, committed) })
+	stageErr, err := ask(ctx, o, func(l *shard) error { return l.pausedAdmin.apply(l, &step, committed) })
 	if err := cmp.Or(err, stageErr); err != nil {
 		return books.StepDone{}, err
 	}
@@ -54,7 +54,7 @@ func (o *openLane) applyToPaused(ctx context.Context, step books.Step) (books.St
 	}
 }
 
-func (*pausedAdmin) list(l *lane, q *books.PausedListRequest) (page books.PausedPage) {
+func (*pausedAdmin) list(l *shard, q *books.PausedListRequest) (page books.PausedPage) {
 	compare := func(a, b *broker.Entry) int {
 		return cmp.Or(cmp.Compare(a.Due, b.Due), bytes.Compare(a.ID[:], b.ID[:]))
 	}
@@ -96,7 +96,7 @@ func describePaused(store broker.Store, e *broker.Entry) protocol.WaitingMessage
 }
 
 // apply stages the step and sends the number of affected messages once it is committed.
-func (a *pausedAdmin) apply(l *lane, step *books.Step, committed chan<- int64) error {
+func (a *pausedAdmin) apply(l *shard, step *books.Step, committed chan<- int64) error {
 	released, cancelled := 0, 0
 	for _, e := range l.pauses.extract(func(e *broker.Entry) bool {
 		return (step.ID == protocol.MessageID{} || step.ID == e.ID) && books.Within(e.Queue.Name, step.Queue, step.Topic, step.Execution)
@@ -126,7 +126,7 @@ func (a *pausedAdmin) apply(l *lane, step *books.Step, committed chan<- int64) e
 
 // release stages that e is due. As after a failed delivery, the entry is in the recording
 // stage until lane.Returned makes it deliverable.
-func (a *pausedAdmin) release(l *lane, e *broker.Entry, actor string) bool {
+func (a *pausedAdmin) release(l *shard, e *broker.Entry, actor string) bool {
 	store := l.storeOf(e)
 	meta := store.Meta(e)
 	meta.Due = 0

@@ -57,7 +57,7 @@ func TestPublishMany_KeepsOrderWhileShardsMove(t *testing.T) {
 			stored = append(stored, f.publishBatch(c, "r")...)
 		}
 		stopping.Wait()
-		f.await("all shards have moved", func() bool { return f.lanes(name) == 4 })
+		f.await("all shards have moved", func() bool { return f.shards(name) == 4 })
 	}
 	if !slices.IsSorted(stored) {
 		t.Error("messages were stored out of order")

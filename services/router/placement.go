@@ -58,7 +58,7 @@ type remoteBroker struct {
 	known   sightings
 	hearing hearing
 
-	lanes     atomic.Int64 // that have a store on it
+	shards    atomic.Int64 // that have a store on it
 	awaySince atomic.Int64 // since when, ns since the epoch; 0: it is not
 	prepared  time.Time    // when somebody last asked whether it could be used
 }
@@ -299,7 +299,7 @@ func (s *Service) use(p *placement) {
 	s.brokers.order++
 	p.order = s.brokers.order
 	s.brokers.now.Store(p)
-	s.eachLane(func(l *lane) { l.place(p) })
+	s.eachShard(func(l *shard) { l.place(p) })
 }
 
 // make connects to what a placement needs. Active brokers have to be there; of the
@@ -418,7 +418,7 @@ func (s *Service) tidyBrokers(ctx context.Context) {
 	p := s.placed()
 	s.brokers.open = slices.DeleteFunc(s.brokers.open, func(r *remoteBroker) bool {
 		r.noteAway()
-		if slices.Contains(p.brokers, r) || r.lanes.Load() > 0 || time.Since(r.prepared) < preparedKept {
+		if slices.Contains(p.brokers, r) || r.shards.Load() > 0 || time.Since(r.prepared) < preparedKept {
 			return false
 		}
 		ctx, cancel := context.WithTimeout(ctx, closeTimeout)

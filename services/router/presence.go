@@ -83,7 +83,7 @@ func (p *presence) look(now int64) {
 		}
 		if p.isGone(w, now) {
 			p.forget(w)
-			p.s.eachLane(func(l *lane) { l.vanished(w) })
+			p.s.eachShard(func(l *shard) { l.workerLost(w) })
 			continue
 		}
 		if now-w.seen.Load() >= int64(probeEvery) {

@@ -110,7 +110,7 @@ func (in *ingress) publish(m *nats.Msg) {
 }
 
 // publishStamped handles a publish on one of the shard subjects of o.
-func (in *ingress) publishStamped(o *openLane, m *nats.Msg) {
+func (in *ingress) publishStamped(o *openShard, m *nats.Msg) {
 	r := in.route(m.Subject[len(in.prefix):])
 	stamp, err := protocol.ParsePublishStamp(m.Reply)
 	if err = cmp.Or(r.err, err); err == nil && r.slot != o.at {
@@ -125,7 +125,7 @@ func (in *ingress) publishStamped(o *openLane, m *nats.Msg) {
 	}
 	in.s.refuse(m.Reply, err)
 	if stamp.Sequence != 0 { // otherwise its successor would find a gap
-		o.lane.queued.Add(publicationBytes)
+		o.shard.queued.Add(publicationBytes)
 		o.running.Send(&publication{route: r, stamp: stamp, rejection: err})
 	}
 }
@@ -154,7 +154,7 @@ func (in *ingress) admit(m *nats.Msg, r *route, stamp protocol.PublishStamp) err
 }
 
 // accept gives a publish to its lane.
-func (in *ingress) accept(o *openLane, p *publication) error {
+func (in *ingress) accept(o *openShard, p *publication) error {
 	if in.passOn && !o.awaitLease(&in.lease) { // listenAsOwner covers the other subjects
 		return errNoLease
 	}
@@ -177,17 +177,17 @@ func (in *ingress) accept(o *openLane, p *publication) error {
 }
 
 // take gives the lane a publish, unless it has too many already.
-func (o *openLane) take(p *publication) error {
+func (o *openShard) take(p *publication) error {
 	if o.running.Full() {
 		return errFull
 	}
 	size := p.size + publicationBytes
-	if int64(o.running.Backlog())+o.lane.queued.Add(size) > maxBacklog {
-		o.lane.queued.Add(-size)
+	if int64(o.running.Backlog())+o.shard.queued.Add(size) > maxBacklog {
+		o.shard.queued.Add(-size)
 		return errOverload
 	}
 	if !o.running.Send(p) {
-		o.lane.queued.Add(-size)
+		o.shard.queued.Add(-size)
 		return errMoving
 	}
 	return nil
@@ -308,7 +308,7 @@ func (p *publication) headers(h nats.Header, now time.Time) error {
 }
 
 // apply stages the publish, or refuses it.
-func (p *publication) apply(l *lane) {
+func (p *publication) apply(l *shard) {
 	if l.moves.hold(p) {
 		return
 	}
@@ -335,7 +335,7 @@ func (p *publication) refuse(s *Service, err error) {
 	s.refuse(p.reply, err)
 }
 
-func (l *lane) stage(p *publication) error {
+func (l *shard) stage(p *publication) error {
 	switch {
 	case p.rejection != nil:
 		return p.rejection
@@ -375,7 +375,7 @@ func (l *lane) stage(p *publication) error {
 
 // staging keeps account of publishes on their way into the log: limits count
 // them.
-func (l *lane) staging(q *queue, messages, bytes int64) {
+func (l *shard) staging(q *queue, messages, bytes int64) {
 	q.staged += messages
 	q.stagedBytes += bytes
 	l.entries.Add(messages)
@@ -385,7 +385,7 @@ func (l *lane) staging(q *queue, messages, bytes int64) {
 }
 
 // Stored answers a publish that is in the log.
-func (l *lane) Stored(tag any, r broker.Receipt) {
+func (l *shard) Stored(tag any, r broker.Receipt) {
 	p, ok := tag.(*publication)
 	if !ok {
 		return
@@ -406,7 +406,7 @@ func (l *lane) Stored(tag any, r broker.Receipt) {
 }
 
 // Refused answers a publish that a broker did not take.
-func (l *lane) Refused(tag any, err error) {
+func (l *shard) Refused(tag any, err error) {
 	p, ok := tag.(*publication)
 	if !ok {
 		return
@@ -424,7 +424,7 @@ func (l *lane) Refused(tag any, err error) {
 }
 
 // acknowledge answers a publish.
-func (l *lane) acknowledge(p *publication, r broker.Receipt, listeners int) {
+func (l *shard) acknowledge(p *publication, r broker.Receipt, listeners int) {
 	if p.span != nil {
 		tracing.EndPublish(p.span, uuid.UUID(r.ID).String(), nil)
 	}

@@ -70,7 +70,7 @@ func newQuarantine() quarantine {
 }
 
 // admit reports whether the suspect e may be delivered to c now. If not, it defers e.
-func (x *quarantine) admit(l *lane, e *broker.Entry, c *consumer) bool {
+func (x *quarantine) admit(l *shard, e *broker.Entry, c *consumer) bool {
 	if c.worker.suspect.reserve(l.now) {
 		return true
 	}
@@ -83,7 +83,7 @@ func (x *quarantine) admit(l *lane, e *broker.Entry, c *consumer) bool {
 }
 
 // track reserves w's slot on every router while the suspect e is in flight to w.
-func (x *quarantine) track(l *lane, e *broker.Entry, w *worker) {
+func (x *quarantine) track(l *shard, e *broker.Entry, w *worker) {
 	x.inFlight[e] = w
 	w.suspect.renew(l.now)
 	if err := l.s.bulk.Publish(subjectSuspect, []byte(w.id+" "+l.s.o.Instance)); err != nil {
@@ -108,13 +108,13 @@ func (x *quarantine) remove(q *queue, e *broker.Entry) bool {
 func (x *quarantine) requeue(q *queue) {
 	for _, e := range x.deferred[q] {
 		q.ready.push(e)
-		q.lane.wake(q)
+		q.shard.wake(q)
 	}
 	delete(x.deferred, q)
 }
 
 // tick releases or renews reservations and retries one deferred suspect per queue.
-func (x *quarantine) tick(l *lane) {
+func (x *quarantine) tick(l *shard) {
 	for e, w := range x.inFlight {
 		if d, ok := e.Slot.(*delivery); !ok || d.stage != running && d.stage != overdue {
 			delete(x.inFlight, e)
@@ -145,7 +145,7 @@ func (x *quarantine) scheduleRetry(now int64) {
 }
 
 // next returns the time at which tick is due.
-func (x *quarantine) next(l *lane) int64 {
+func (x *quarantine) next(l *shard) int64 {
 	switch {
 	case len(x.deferred) > 0:
 		return x.retryAt

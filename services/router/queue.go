@@ -14,7 +14,7 @@ import (
 // queue is one queue of a lane, from the first message or consumer on.
 type queue struct {
 	name   string
-	lane   *lane
+	shard  *shard
 	ledger *broker.Queue // nil before the first message
 	store  broker.Store  // where publishes go; of an entry see lane.storeOf
 
@@ -79,8 +79,8 @@ type migrationState struct {
 	passedAt int64           // Service.clock: since when nothing has come of the stay whose turn it is
 }
 
-func newQueue(name string, l *lane) *queue {
-	q := &queue{name: name, lane: l, options: &noOptions, policy: &defaultPolicy}
+func newQueue(name string, l *shard) *queue {
+	q := &queue{name: name, shard: l, options: &noOptions, policy: &defaultPolicy}
 	if n, ok := scope.SubscriberOf(name); ok {
 		q.topic, q.kind = n.Topic, n.Kind
 	}
@@ -139,7 +139,7 @@ func (q *queue) detach(c *consumer) {
 func (q *queue) window() int {
 	n := 0
 	if q.jobs != nil {
-		if d := q.jobs.definition; d != nil && len(q.lane.serving) > 0 {
+		if d := q.jobs.definition; d != nil && len(q.shard.serving) > 0 {
 			n = d.Concurrency
 		}
 		return n
@@ -186,8 +186,8 @@ func (q *queue) info() protocol.QueueInfo {
 	}
 	far := int64(q.far())
 	i.Ready = max(0, far-i.InFlight)
-	if q.lane != nil && q.lane.isFar(q.name) {
-		i.Counters = q.lane.countedFar(q.name)
+	if q.shard != nil && q.shard.isFar(q.name) {
+		i.Counters = q.shard.countedFar(q.name)
 	} else if q.ledger != nil {
 		i.Counters = ledger.Shown(&q.ledger.Counters)
 	}

@@ -39,8 +39,8 @@ type queueCheck struct {
 }
 
 // checkQueues checks the shard's remote queues that match. match runs in the shard's goroutine.
-func checkQueues(ctx context.Context, o *openLane, match func(queue string) bool) ([]*queueCheck, error) {
-	remote, err := ask(ctx, o, func(l *lane) []farQueue { return l.farQueues(match) })
+func checkQueues(ctx context.Context, o *openShard, match func(queue string) bool) ([]*queueCheck, error) {
+	remote, err := ask(ctx, o, func(l *shard) []farQueue { return l.farQueues(match) })
 	if err != nil {
 		return nil, err
 	}
@@ -64,8 +64,8 @@ func checkQueues(ctx context.Context, o *openLane, match func(queue string) bool
 	return checks, nil
 }
 
-func (c *queueCheck) run(ctx context.Context, o *openLane) error {
-	_, err := ask(ctx, o, func(l *lane) bool {
+func (c *queueCheck) run(ctx context.Context, o *openShard) error {
+	_, err := ask(ctx, o, func(l *shard) bool {
 		c.before, c.unavailable = l.accounts.state(c.queue), l.accounts.unreached(c.queue)
 		return true
 	})
@@ -76,7 +76,7 @@ func (c *queueCheck) run(ctx context.Context, o *openLane) error {
 	if c.unavailable == "" && c.before.Prefetch > 0 && c.report.Difference() > 0 && !mesh.Pause(ctx, arrivalGrace) {
 		return ctx.Err()
 	}
-	_, err = ask(ctx, o, func(l *lane) bool {
+	_, err = ask(ctx, o, func(l *shard) bool {
 		l.accounts.observe(c)
 		c.report.Unverified = l.accounts.unverified(c.queue)
 		return true
@@ -176,7 +176,7 @@ func checkUnresolved(ctx context.Context, shards []*slot) {
 		if o == nil || !o.s.hasBrokers() {
 			continue
 		}
-		if _, err := checkQueues(ctx, o, o.lane.accounts.needsSample); err != nil {
+		if _, err := checkQueues(ctx, o, o.shard.accounts.needsSample); err != nil {
 			o.s.log.Debug("failed to check remote queues", "shard", at.name, "error", err)
 		}
 	}
@@ -190,7 +190,7 @@ func checkDrained(ctx context.Context, shards []*slot, info *protocol.BrokerInfo
 			continue
 		}
 		checks, err := checkQueues(ctx, o, func(queue string) bool {
-			return slices.ContainsFunc(o.lane.remotes, func(r *remote) bool { return r.id == info.ID && r.store.Has(queue) })
+			return slices.ContainsFunc(o.shard.remotes, func(r *remote) bool { return r.id == info.ID && r.store.Has(queue) })
 		})
 		if err != nil {
 			info.Counted = false
@@ -218,7 +218,7 @@ func hasPendingShortfall(at *slot, queue string) bool {
 
 // outstanding returns the number of messages that the counters still expect of queues, if
 // all of them read empty. Otherwise it returns 0.
-func outstanding(ctx context.Context, o *openLane, queues []farHeld) (int64, error) {
+func outstanding(ctx context.Context, o *openShard, queues []farHeld) (int64, error) {
 	names := make(map[string]bool)
 	for i := range queues {
 		if q := &queues[i]; q.live+q.Ready+q.Waiting+q.Dead > 0 {
@@ -226,7 +226,7 @@ func outstanding(ctx context.Context, o *openLane, queues []farHeld) (int64, err
 		}
 		names[queues[i].queue] = true
 	}
-	return ask(ctx, o, func(l *lane) (n int64) {
+	return ask(ctx, o, func(l *shard) (n int64) {
 		for name := range names {
 			n += l.accounts.outstanding(name)
 		}
@@ -236,14 +236,14 @@ func outstanding(ctx context.Context, o *openLane, queues []farHeld) (int64, err
 
 // beginAdminOp suspends the checks of a queue until end is called. If a discard fails, the
 // broker may have removed messages that were never counted.
-func beginAdminOp(o *openLane, queue string) (end func(discardFailed bool)) {
+func beginAdminOp(o *openShard, queue string) (end func(discardFailed bool)) {
 	var a *account
-	o.running.Send(call(func(l *lane) {
+	o.running.Send(call(func(l *shard) {
 		a = l.accounts.of(queue)
 		a.adminOps++
 	}))
 	return func(discardFailed bool) {
-		o.running.Send(call(func(*lane) {
+		o.running.Send(call(func(*shard) {
 			a.adminOps--
 			a.version++
 			if discardFailed {

@@ -43,7 +43,7 @@ func seemsEmpty(q protocol.QueueInfo) bool {
 
 func (s *Service) lookAtQueues(ctx context.Context, r protocol.QueuesRequest) (protocol.QueuesPage, error) {
 	page := protocol.QueuesPage{Instance: s.o.Instance}
-	found, err := gather(ctx, s, func(l *lane) []protocol.QueueInfo { return l.list(r) })
+	found, err := gather(ctx, s, func(l *shard) []protocol.QueueInfo { return l.list(r) })
 	if err != nil {
 		return page, err
 	}
@@ -64,13 +64,13 @@ func (s *Service) lookAtQueues(ctx context.Context, r protocol.QueuesRequest) (p
 }
 
 // share is what this router answers for, of all lanes.
-func (s *Service) share(lanes int) protocol.Share {
-	return protocol.Share{Ledgers: lanes, Total: len(s.slots())}
+func (s *Service) share(shards int) protocol.Share {
+	return protocol.Share{Ledgers: shards, Total: len(s.slots())}
 }
 
 // list describes the lane's queues that are asked for: those that something is
 // known of.
-func (l *lane) list(r protocol.QueuesRequest) []protocol.QueueInfo {
+func (l *shard) list(r protocol.QueuesRequest) []protocol.QueueInfo {
 	if r.Queue != "" {
 		if at := l.ledger.Queue(r.Queue); at != nil {
 			return []protocol.QueueInfo{l.describe(at)}
@@ -102,7 +102,7 @@ func (q *queue) isListed() bool {
 
 // describe is what is known of a queue, which the lane may not have met since
 // it was opened.
-func (l *lane) describe(at *ledger.Queue) protocol.QueueInfo {
+func (l *shard) describe(at *ledger.Queue) protocol.QueueInfo {
 	if q := l.queues[at.Name]; q != nil {
 		q.ledger, at.Slot = at, q
 		return q.info()
@@ -112,13 +112,13 @@ func (l *lane) describe(at *ledger.Queue) protocol.QueueInfo {
 
 // gather asks every lane that is open here. One that closes meanwhile is left
 // out: its next owner answers for it.
-func gather[R any](ctx context.Context, s *Service, f func(l *lane) R) ([]R, error) {
+func gather[R any](ctx context.Context, s *Service, f func(l *shard) R) ([]R, error) {
 	type answer struct{ r R }
 	answers := make(chan answer, len(s.slots()))
 	var all []R
 	for _, at := range s.slots() {
 		o := at.current.Load()
-		if o == nil || !o.running.Send(call(func(l *lane) { answers <- answer{f(l)} })) {
+		if o == nil || !o.running.Send(call(func(l *shard) { answers <- answer{f(l)} })) {
 			continue
 		}
 		select {
@@ -134,7 +134,7 @@ func gather[R any](ctx context.Context, s *Service, f func(l *lane) R) ([]R, err
 
 // stats answers SubjectStats.
 func (s *Service) stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, error) {
-	found, err := gather(ctx, s, (*lane).total)
+	found, err := gather(ctx, s, (*shard).total)
 	if err != nil {
 		return protocol.Stats{}, err
 	}
@@ -217,7 +217,7 @@ func (q *queue) stalled(now int64) time.Duration {
 	return time.Duration(now - q.headSince)
 }
 
-func (l *lane) total() totals {
+func (l *shard) total() totals {
 	t := totals{counters: books.Counted(l.ledger), far: l.totalFar()}
 	t.stalled = t.far.stalled
 	for at := range l.ledger.Queues() {
@@ -250,7 +250,7 @@ func (l *lane) total() totals {
 
 // add adds a queue of which the ledger holds so much; nil: the lane has not met it
 // since it was opened.
-func (t *totals) add(l *lane, q *queue, live int64) {
+func (t *totals) add(l *shard, q *queue, live int64) {
 	t.queues++
 	if q == nil {
 		return

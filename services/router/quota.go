@@ -25,7 +25,7 @@ type Limits struct {
 // admits returns QUOTA_EXCEEDED if a publish to the given queues exceeds a quota.
 // A repeat of a stored publish is always admitted: it stores nothing, and a refusal
 // would wrongly report that the message was not stored.
-func (l *lane) admits(p *publication, to ...*queue) error {
+func (l *shard) admits(p *publication, to ...*queue) error {
 	err := l.checkQuotas(p, to)
 	if err == nil || p.dedup == "" {
 		return err
@@ -37,7 +37,7 @@ func (l *lane) admits(p *publication, to ...*queue) error {
 	return err
 }
 
-func (l *lane) checkQuotas(p *publication, to []*queue) error {
+func (l *shard) checkQuotas(p *publication, to []*queue) error {
 	var held, cost protocol.Usage
 	var copies int64 // to be stored in the ledger
 	for _, q := range to {
@@ -56,7 +56,7 @@ func (l *lane) checkQuotas(p *publication, to []*queue) error {
 	return l.meshAdmits(int64(len(to)), p.size)
 }
 
-func (l *lane) queueAdmits(q *queue, size int64) error {
+func (l *shard) queueAdmits(q *queue, size int64) error {
 	lim := l.s.o.Limits
 	messages, bytes := q.live()
 	if lim.QueueMessages > 0 && q.isRemote() {
@@ -75,7 +75,7 @@ func (l *lane) queueAdmits(q *queue, size int64) error {
 }
 
 // remoteDepth estimates the depth of a remote queue and starts a poll if one is due.
-func (l *lane) remoteDepth(q *queue) int64 {
+func (l *shard) remoteDepth(q *queue) int64 {
 	if q.sighted == nil {
 		q.sighted = &depthEstimate{}
 	}
@@ -89,7 +89,7 @@ func (l *lane) remoteDepth(q *queue) int64 {
 }
 
 // meshAdmits refuses n messages that have one body.
-func (l *lane) meshAdmits(n, size int64) error {
+func (l *shard) meshAdmits(n, size int64) error {
 	if err := l.s.space.admits(size); err != nil {
 		return err
 	}
@@ -180,8 +180,8 @@ func (s *Service) ownLoad() protocol.Load {
 	load := protocol.Load{Service: serviceName, Instance: s.o.Instance}
 	for _, at := range s.slots() {
 		if o := at.current.Load(); o != nil {
-			load.Messages += o.lane.entries.Load()
-			load.Bytes += o.lane.bytes.Load()
+			load.Messages += o.shard.entries.Load()
+			load.Bytes += o.shard.bytes.Load()
 		}
 	}
 	return load
@@ -200,7 +200,7 @@ func (s *Service) tellLoad() {
 	load.MemoryLimit, load.Shards = s.o.MemoryLimit, map[string]protocol.ShardLoad{}
 	for _, at := range s.slots() {
 		if o := at.current.Load(); o != nil {
-			load.Shards[at.name] = protocol.ShardLoad{Usage: o.lane.usage.Usage()}
+			load.Shards[at.name] = protocol.ShardLoad{Usage: o.shard.usage.Usage()}
 		}
 	}
 	body, err := json.Marshal(load)

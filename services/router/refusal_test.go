@@ -26,8 +26,8 @@ func (frugal) Durability(string) string          { return protocol.DurabilityFsy
 func (frugal) Open(context.Context) error        { return nil }
 func (frugal) Close(context.Context) error       { return nil }
 func (frugal) Away() error                       { return nil }
-func (frugal) Attach(_ *ledger.Ledger, lane broker.Lane) broker.Store {
-	return &frugalStore{lane: lane, queues: make(map[string][]int64)}
+func (frugal) Attach(_ *ledger.Ledger, shard broker.Shard) broker.Store {
+	return &frugalStore{shard: shard, queues: make(map[string][]int64)}
 }
 
 // Depth says that something waits in every queue.
@@ -44,13 +44,13 @@ func (frugal) Act(context.Context, string, broker.Action) (int64, error) {
 }
 
 type frugalStore struct {
-	lane   broker.Lane
+	shard  broker.Shard
 	queues map[string][]int64
 }
 
 func (s *frugalStore) Publish(p broker.Publish) error {
 	s.queues[p.Queue] = nil
-	s.lane.Post(func() { s.lane.Stored(p.Tag, broker.Receipt{ID: p.Message.ID}) })
+	s.shard.Post(func() { s.shard.Stored(p.Tag, broker.Receipt{ID: p.Message.ID}) })
 	return nil
 }
 
@@ -86,7 +86,7 @@ func (s *frugalStore) DeadLetter(*broker.Entry, broker.Meta) bool  { return fals
 func TestBrokersRefuseWhatTheyCannotDo(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.router("a", func(o *router.Options) { o.Lanes, o.Brokers, o.Adapter = 1, []broker.Remote{frugal{}}, "frugal" })
+	f.router("a", func(o *router.Options) { o.Shards, o.Brokers, o.Adapter = 1, []broker.Remote{frugal{}}, "frugal" })
 	refused := func(what string, err error) {
 		t.Helper()
 		if protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), "frugal") || !strings.Contains(err.Error(), ": ") {
@@ -110,10 +110,10 @@ func TestBrokersRefuseWhatTheyCannotDo(t *testing.T) {
 	refused("a time", publish(protocol.HeaderDeliverAt, time.Now().Add(time.Hour).Format(time.RFC3339)))
 	refused("an id", publish(protocol.HeaderDedup, "once"))
 
-	lane := protocol.SubjectLane + ledger.Name("router", 0) + "."
+	shard := protocol.SubjectLane + ledger.Name("router", 0) + "."
 	grant := func(sub protocol.Subscription) ([]string, error) {
 		sub.Queue = "/queue/run/r"
-		granted, err := mesh.Request[protocol.Granted](f.guarded(), f.nc, lane+protocol.VerbGrant, protocol.GrantRequest{Subscriptions: []protocol.Subscription{sub}})
+		granted, err := mesh.Request[protocol.Granted](f.guarded(), f.nc, shard+protocol.VerbGrant, protocol.GrantRequest{Subscriptions: []protocol.Subscription{sub}})
 		return granted.Warnings, err
 	}
 	plain := protocol.Subscription{}
@@ -142,14 +142,14 @@ func TestBrokersRefuseWhatTheyCannotDo(t *testing.T) {
 		protocol.VerbLettersAct:       protocol.BrokerActRequest{Action: "redrive", Queue: "/queue/run/r"},
 		protocol.VerbBrokerWaitingAct: protocol.BrokerWaitingAct{Action: "release", WaitingActRequest: protocol.WaitingActRequest{Queue: "/queue/run/r"}},
 	} {
-		_, err := mesh.Request[protocol.Empty](f.guarded(), f.nc, lane+verb, q)
+		_, err := mesh.Request[protocol.Empty](f.guarded(), f.nc, shard+verb, q)
 		refused(verb, err)
 	}
-	page, err := mesh.Request[protocol.BrokerLetters](f.guarded(), f.nc, lane+protocol.VerbLetters, protocol.BrokerLettersRequest{Limit: 1})
+	page, err := mesh.Request[protocol.BrokerLetters](f.guarded(), f.nc, shard+protocol.VerbLetters, protocol.BrokerLettersRequest{Limit: 1})
 	if err != nil || page.Total != 0 {
 		t.Errorf("all dead letters there are: %+v, %v", page, err)
 	}
-	waiting, err := mesh.Request[protocol.WaitingPage](f.guarded(), f.nc, lane+protocol.VerbBrokerWaiting, protocol.WaitingListRequest{Limit: 1})
+	waiting, err := mesh.Request[protocol.WaitingPage](f.guarded(), f.nc, shard+protocol.VerbBrokerWaiting, protocol.WaitingListRequest{Limit: 1})
 	if err != nil || waiting.Total != 1 || len(waiting.Messages) != 0 {
 		t.Errorf("what waits: %+v, %v", waiting, err)
 	}

@@ -48,7 +48,7 @@ func wordsFor(name string) words {
 }
 
 // attachRemotes has a store on each of the placement's brokers.
-func (l *lane) attachRemotes() {
+func (l *shard) attachRemotes() {
 	for _, b := range l.placed.brokers {
 		name := l.placed.nameOf(b.id)
 		if r := l.remoteOf(b.id); r != nil && r.remoteBroker == b {
@@ -60,7 +60,7 @@ func (l *lane) attachRemotes() {
 			l.s.log.Error("a broker's store is none", "broker", b.id)
 			continue
 		}
-		b.lanes.Add(1)
+		b.shards.Add(1)
 		l.remotes = append(l.remotes, &remote{
 			remoteBroker: b, store: store, words: wordsFor(name), can: b.Capabilities(),
 			looking: make(map[string]bool), resting: make(map[string]bool),
@@ -74,7 +74,7 @@ func (l *lane) attachRemotes() {
 }
 
 // remoteOf is the broker of an id that is not left; nil: there is none.
-func (l *lane) remoteOf(id string) *remote {
+func (l *shard) remoteOf(id string) *remote {
 	for _, r := range l.remotes {
 		if r.id == id && !r.leaving {
 			return r
@@ -83,16 +83,16 @@ func (l *lane) remoteOf(id string) *remote {
 	return nil
 }
 
-func (l *lane) closeRemotes() {
+func (l *shard) closeRemotes() {
 	for _, r := range l.remotes {
 		r.store.Close()
-		r.lanes.Add(-1)
+		r.shards.Add(-1)
 	}
 	l.remotes = nil
 }
 
 // drain takes nothing more.
-func (l *lane) drain() {
+func (l *shard) drain() {
 	l.draining = true
 	for _, q := range l.queues {
 		q.demand()
@@ -100,7 +100,7 @@ func (l *lane) drain() {
 }
 
 // storeFor is where what is published to a queue goes.
-func (l *lane) storeFor(q *queue) broker.Store {
+func (l *shard) storeFor(q *queue) broker.Store {
 	if len(l.remotes) == 0 {
 		return l.store
 	}
@@ -122,10 +122,10 @@ func (q *queue) keepsNothing() bool {
 func isRemote(e *broker.Entry) bool { return e.Key&broker.RemoteKey != 0 }
 
 // isRemote says whether what is published to the queue goes to a broker.
-func (q *queue) isRemote() bool { return q.lane != nil && q.store != broker.Store(q.lane.store) }
+func (q *queue) isRemote() bool { return q.shard != nil && q.store != broker.Store(q.shard.store) }
 
 // storeOf is what keeps an entry.
-func (l *lane) storeOf(e *broker.Entry) broker.Store {
+func (l *shard) storeOf(e *broker.Entry) broker.Store {
 	if !isRemote(e) {
 		return l.store
 	}
@@ -136,7 +136,7 @@ func (l *lane) storeOf(e *broker.Entry) broker.Store {
 }
 
 // remoteWith is the broker that has an entry; nil: none has.
-func (l *lane) remoteWith(e *broker.Entry) *remote {
+func (l *shard) remoteWith(e *broker.Entry) *remote {
 	if !isRemote(e) {
 		return nil
 	}
@@ -163,7 +163,7 @@ func (gone) Retry(*broker.Entry, broker.Meta) bool      { return false }
 func (gone) DeadLetter(*broker.Entry, broker.Meta) bool { return false }
 
 // entry is the live entry of that key, nil if there is none.
-func (l *lane) entry(k ledger.Key) *broker.Entry {
+func (l *shard) entry(k ledger.Key) *broker.Entry {
 	if k&broker.RemoteKey == 0 {
 		return l.ledger.Entry(k)
 	}
@@ -176,7 +176,7 @@ func (l *lane) entry(k ledger.Key) *broker.Entry {
 }
 
 // entriesIn are the live entries of some queues, wherever they are.
-func (l *lane) entriesIn(in func(q *ledger.Queue) bool) iter.Seq[*broker.Entry] {
+func (l *shard) entriesIn(in func(q *ledger.Queue) bool) iter.Seq[*broker.Entry] {
 	return func(yield func(*broker.Entry) bool) {
 		for e := range l.ledger.EntriesIn(in) {
 			if !yield(e) {
@@ -194,32 +194,32 @@ func (l *lane) entriesIn(in func(q *ledger.Queue) bool) iter.Seq[*broker.Entry] 
 }
 
 // entriesOf are those of one queue.
-func (l *lane) entriesOf(q *queue) iter.Seq[*broker.Entry] {
+func (l *shard) entriesOf(q *queue) iter.Seq[*broker.Entry] {
 	return l.entriesIn(func(at *ledger.Queue) bool { return at.Name == q.name })
 }
 
 // far is how many of the queue's messages a broker has delivered here.
 func (q *queue) far() int {
 	n := 0
-	if q.lane == nil {
+	if q.shard == nil {
 		return 0
 	}
-	for _, r := range q.lane.remotes {
+	for _, r := range q.shard.remotes {
 		n += r.store.Live(q.name)
 	}
 	return n
 }
 
 // isFar says whether a broker may hold messages of the queue.
-func (l *lane) isFar(name string) bool {
+func (l *shard) isFar(name string) bool {
 	return slices.ContainsFunc(l.remotes, func(r *remote) bool { return r.store.Has(name) })
 }
 
 // countedFar are the counters of a queue of a broker's. No record of its messages
 // is waited for, so that some of them are on their way to the log.
-func (l *lane) countedFar(name string) map[string]uint64 { return ledger.Shown(l.counters(name)) }
+func (l *shard) countedFar(name string) map[string]uint64 { return ledger.Shown(l.counters(name)) }
 
-func (l *lane) counters(name string) *[ledger.NumCounters]uint64 {
+func (l *shard) counters(name string) *[ledger.NumCounters]uint64 {
 	sum := l.ledger.Uncommitted(name)
 	if at := l.ledger.Queue(name); at != nil {
 		for i, n := range at.Counters {
@@ -235,7 +235,7 @@ func (l *lane) counters(name string) *[ledger.NumCounters]uint64 {
 }
 
 // traced is what is kept of an entry's trace in memory.
-func (l *lane) traced(e *broker.Entry) (spans string, lastFailure int64) {
+func (l *shard) traced(e *broker.Entry) (spans string, lastFailure int64) {
 	if !isRemote(e) {
 		return l.ledger.Traced(e)
 	}
@@ -250,7 +250,7 @@ const lookahead = 256
 // demand tells the brokers that have messages of the queue what its consumers
 // ask for. What nobody is there for goes back.
 func (q *queue) demand() {
-	l := q.lane
+	l := q.shard
 	if len(l.remotes) == 0 {
 		return
 	}
@@ -285,7 +285,7 @@ func (q *queue) most() int {
 }
 
 // giveBack returns to its broker what is in nobody's hands, if it is one of these.
-func (l *lane) giveBack(q *queue, of func(r *remote) bool) {
+func (l *shard) giveBack(q *queue, of func(r *remote) bool) {
 	for _, r := range l.remotes {
 		if !of(r) {
 			continue
@@ -306,7 +306,7 @@ func (l *lane) giveBack(q *queue, of func(r *remote) bool) {
 }
 
 // received has an entry of a broker's say what its queue makes of its message.
-func (l *lane) received(q *queue, e *broker.Entry, m *broker.Message) {
+func (l *shard) received(q *queue, e *broker.Entry, m *broker.Message) {
 	if field := q.policy.GroupField; field != "" {
 		e.Group = ledger.GroupOf(l.document.Input(m.Body).Member(field))
 	}
@@ -322,14 +322,14 @@ func (l *lane) received(q *queue, e *broker.Entry, m *broker.Message) {
 }
 
 // staysInOrder says that a delayed entry waits where it is, lest it is passed.
-func (l *lane) staysInOrder(e *broker.Entry) bool { return isRemote(e) && l.queueOf(e).groups != nil }
+func (l *shard) staysInOrder(e *broker.Entry) bool { return isRemote(e) && l.queueOf(e).groups != nil }
 
 // maxDiverted bounds the groups of which it is remembered that a letter was
 // followed: they are forgotten together.
 const maxDiverted = 1 << 14
 
 // divertArrivals has what a broker still holds of e's group follow it too.
-func (l *lane) divertArrivals(q *queue, e *broker.Entry) {
+func (l *shard) divertArrivals(q *queue, e *broker.Entry) {
 	if !isRemote(e) {
 		return
 	}
@@ -341,7 +341,7 @@ func (l *lane) divertArrivals(q *queue, e *broker.Entry) {
 
 // follows says whether an entry was published before a dead letter of its group
 // that it is to follow.
-func (l *lane) follows(q *queue, e *broker.Entry, m *broker.Message) bool {
+func (l *shard) follows(q *queue, e *broker.Entry, m *broker.Message) bool {
 	if len(l.divertedUntil) == 0 || !isRemote(e) || q.groups == nil || e.Generation > 0 {
 		return false
 	}
@@ -351,13 +351,13 @@ func (l *lane) follows(q *queue, e *broker.Entry, m *broker.Message) bool {
 // storeOfPublish is where a publish goes: what is not due waits in the mesh.
 func (q *queue) storeOfPublish(due int64) broker.Store {
 	if due > 0 {
-		return q.lane.store
+		return q.shard.store
 	}
 	return q.store
 }
 
 // wordsOf are those of who took a publish, or would have: nothing was stored of it.
-func (l *lane) wordsOf(p *publication) *words {
+func (l *shard) wordsOf(p *publication) *words {
 	by := p.by
 	if by == nil && len(l.remotes) > 0 && p.route.topic != "" {
 		if r := l.remoteOf(l.placed.routing.OfTopic(p.route.topic)); r != nil {
@@ -374,7 +374,7 @@ func (l *lane) wordsOf(p *publication) *words {
 
 // tells is the broker that a publish to a topic goes to though nobody here wants it:
 // others may. nil: none does.
-func (l *lane) tells(topic string) *remote {
+func (l *shard) tells(topic string) *remote {
 	if len(l.remotes) == 0 {
 		return nil
 	}
@@ -393,7 +393,7 @@ type part struct {
 
 // publishTopic stores a publish for its topic's queues. What goes to brokers is
 // stored first, and the rest once that is.
-func (l *lane) publishTopic(p *publication, copies []broker.Copy) error {
+func (l *shard) publishTopic(p *publication, copies []broker.Copy) error {
 	if len(l.remotes) == 0 {
 		p.by = l.store
 		return l.publishPart(p, part{l.store, copies})
@@ -423,13 +423,13 @@ func (l *lane) publishTopic(p *publication, copies []broker.Copy) error {
 	return l.nextPart(p)
 }
 
-func (l *lane) nextPart(p *publication) error {
+func (l *shard) nextPart(p *publication) error {
 	next := p.parts[0]
 	p.parts = p.parts[1:]
 	return l.publishPart(p, next)
 }
 
-func (l *lane) publishPart(p *publication, x part) error {
+func (l *shard) publishPart(p *publication, x part) error {
 	p.at = x.store
 	err := x.store.Publish(broker.Publish{
 		Message: &p.message, Topic: p.route.topic, To: x.to, Due: p.due, Spans: p.spans(l.s.tracer), Dedup: p.dedup, Mark: p.mark, Tag: p,
@@ -441,7 +441,7 @@ func (l *lane) publishPart(p *publication, x part) error {
 }
 
 // storedPart goes on with what is not stored yet.
-func (l *lane) storedPart(p *publication, r broker.Receipt) {
+func (l *shard) storedPart(p *publication, r broker.Receipt) {
 	if len(p.parts) == 0 {
 		l.storedTopic(p, r)
 		return
@@ -454,7 +454,7 @@ func (l *lane) storedPart(p *publication, r broker.Receipt) {
 
 // bindRemote has a broker's queue receive its topic. What asks whether that is
 // so is answered when it is.
-func (l *lane) bindRemote(q *queue) {
+func (l *shard) bindRemote(q *queue) {
 	r := l.remoteAt(q.store)
 	if r == nil {
 		return
@@ -467,14 +467,14 @@ func (l *lane) bindRemote(q *queue) {
 	r.store.Bind(q.name, q.topic, func() { l.bindings.bound(func(x bindingAt) bool { return x == this }) })
 }
 
-func (l *lane) unbindRemote(q *queue) {
+func (l *shard) unbindRemote(q *queue) {
 	for _, r := range l.remotes {
 		r.store.Unbind(q.name, q.topic)
 	}
 }
 
 // purgeRemotes removes the queues of an execution.
-func (l *lane) purgeRemotes(execution string) {
+func (l *shard) purgeRemotes(execution string) {
 	for _, r := range l.remotes {
 		var all []string
 		for name := range r.store.Queues() {
@@ -489,7 +489,7 @@ func (l *lane) purgeRemotes(execution string) {
 }
 
 // forgetRemote removes a queue from the brokers that have it, with all it holds.
-func (l *lane) forgetRemote(name string) {
+func (l *shard) forgetRemote(name string) {
 	far := false
 	for _, r := range l.remotes {
 		far = far || r.store.Has(name)
@@ -502,7 +502,7 @@ func (l *lane) forgetRemote(name string) {
 
 // emptying says whether a broker has the queue. One that holds nothing any more
 // is removed, which takes a moment.
-func (l *lane) emptying(name string) bool {
+func (l *shard) emptying(name string) bool {
 	far := false
 	for _, r := range l.remotes {
 		if !r.store.Has(name) {
@@ -524,12 +524,12 @@ const lookTimeout = 5 * time.Second
 const keyEpoch = 40
 
 // Key is one for an entry that has arrived from a broker.
-func (l *lane) Key() ledger.Key {
+func (l *shard) Key() ledger.Key {
 	l.arrived++
 	return l.arrived
 }
 
-func (l *lane) removeIfEmpty(r *remote, name string) {
+func (l *shard) removeIfEmpty(r *remote, name string) {
 	l.lookAt(r, name, func(depth broker.Depth, err error) {
 		delete(r.looking, name)
 		if err == nil && depth.Ready+depth.Waiting+depth.Dead == 0 && r.store.Live(name)+r.store.Comes(name) == 0 && l.accounts.outstanding(name) == 0 {
@@ -542,9 +542,9 @@ func (l *lane) removeIfEmpty(r *remote, name string) {
 }
 
 // lookAt has f called with what the broker has of a queue.
-func (l *lane) lookAt(r *remote, name string, f func(broker.Depth, error)) {
+func (l *shard) lookAt(r *remote, name string, f func(broker.Depth, error)) {
 	delays := r.delays(name)
-	l.s.lanes.Go(func() {
+	l.s.shards.Go(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), lookTimeout)
 		defer cancel()
 		depth, err := r.Depth(ctx, name, delays)
@@ -564,7 +564,7 @@ func (r *remote) delays(name string) []int64 {
 // askFar looks for a group's dead letter on the broker that has it; false: the dlq
 // service is to be asked. The group goes on when it is not there any more, nor among
 // what the broker has to deliver yet: it may have been redriven.
-func (l *lane) askFar(name groupName, x *block) bool {
+func (l *shard) askFar(name groupName, x *block) bool {
 	if !l.isFar(name.queue) {
 		return false
 	}
@@ -577,7 +577,7 @@ func (l *lane) askFar(name groupName, x *block) bool {
 	if q := l.queues[name.queue]; q != nil && q.far() < q.most() {
 		coming = l.farQueues(func(queue string) bool { return queue == name.queue })
 	}
-	l.s.lanes.Go(func() {
+	l.s.shards.Go(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), lookTimeout)
 		defer cancel()
 		there := false
@@ -613,7 +613,7 @@ type farQueue struct {
 }
 
 // farQueues are the lane's that are wanted.
-func (l *lane) farQueues(wanted func(queue string) bool) (all []farQueue) {
+func (l *shard) farQueues(wanted func(queue string) bool) (all []farQueue) {
 	for _, r := range l.remotes {
 		for queue, delays := range r.store.Queues() {
 			if wanted(queue) {
@@ -649,8 +649,8 @@ const looksHeld = 5
 
 // held looks at queues on brokers, which have to answer. What the lane gives back
 // meanwhile would count in both places, and what it takes in none: then it looks again.
-func (o *openLane) held(ctx context.Context, wanted func(queue string) bool) (all []farHeld, err error) {
-	list := func(l *lane) []farQueue { return l.farQueues(wanted) }
+func (o *openShard) held(ctx context.Context, wanted func(queue string) bool) (all []farHeld, err error) {
+	list := func(l *shard) []farQueue { return l.farQueues(wanted) }
 	before, err := ask(ctx, o, list)
 	for range looksHeld {
 		all = all[:0]
@@ -693,7 +693,7 @@ func (s *Service) lookFar(ctx context.Context, queues []protocol.QueueInfo) erro
 	for i := range queues {
 		at[queues[i].Queue] = &queues[i]
 	}
-	found, err := gather(ctx, s, func(l *lane) []farQueue {
+	found, err := gather(ctx, s, func(l *shard) []farQueue {
 		return l.farQueues(func(queue string) bool { return at[queue] != nil })
 	})
 	if err != nil {
@@ -732,7 +732,7 @@ func (s *Service) hasBrokers() bool { return len(s.placed().brokers) > 0 }
 
 // addFar adds what brokers hold of an execution. What a lane has of it twice, since
 // it is on its way, only keeps it open a little longer.
-func (o *openLane) addFar(ctx context.Context, execution string, reply *protocol.CloseReply) error {
+func (o *openShard) addFar(ctx context.Context, execution string, reply *protocol.CloseReply) error {
 	if !o.s.hasBrokers() {
 		return nil
 	}
@@ -754,7 +754,7 @@ func (o *openLane) addFar(ctx context.Context, execution string, reply *protocol
 
 // definedFar adds what brokers hold of a named queue, and removes it if it is to
 // be.
-func (o *openLane) definedFar(ctx context.Context, q *protocol.LaneDefinition, told *protocol.LaneDefined) error {
+func (o *openShard) definedFar(ctx context.Context, q *protocol.ShardDefinition, told *protocol.ShardDefined) error {
 	if !o.s.hasBrokers() {
 		return nil
 	}
@@ -776,12 +776,12 @@ func (o *openLane) definedFar(ctx context.Context, q *protocol.LaneDefinition, t
 		told.Jobs += n
 		return err
 	}
-	_, err = ask(ctx, o, func(l *lane) bool { return l.purgeFar(name) })
+	_, err = ask(ctx, o, func(l *shard) bool { return l.purgeFar(name) })
 	return err
 }
 
 // purgeFar discards what a broker has of a queue, and the queue with it.
-func (l *lane) purgeFar(name string) bool {
+func (l *shard) purgeFar(name string) bool {
 	for _, r := range l.remotes {
 		for e := range r.store.Entries() {
 			if e.Queue.Name == name {

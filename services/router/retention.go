@@ -19,7 +19,7 @@ func (q *queue) retention() protocol.Retention {
 	case q.isRemote():
 		return protocol.RetentionForever
 	default:
-		settings := q.lane.s.setting()
+		settings := q.shard.s.setting()
 		return protocol.Retention(settings.SubscriberRetention().String())
 	}
 }
@@ -41,8 +41,8 @@ func (q *queue) missedBefore() uint64 {
 	switch {
 	case q.bound != nil:
 		return q.bound.MissedBefore
-	case q.ended && q.lane != nil:
-		return q.lane.counters(q.name)[ledger.Missed]
+	case q.ended && q.shard != nil:
+		return q.shard.counters(q.name)[ledger.Missed]
 	default:
 		return 0
 	}

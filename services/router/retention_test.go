@@ -183,7 +183,7 @@ func TestMissed_ResetsWhenObserverIsRecreated(t *testing.T) {
 	f.router("a", nil)
 	f.set(retaining(0))
 	missed := func() uint64 { return f.queueNamed(observerOfNews).Counters[protocol.CountMissed] }
-	subject := protocol.SubjectLane + ledger.Name("router", ledger.OfTopic("news", lanes)) + "." + protocol.VerbForget
+	subject := protocol.SubjectLane + ledger.Name("router", ledger.OfTopic("news", shards)) + "." + protocol.VerbForget
 	for range 2 {
 		observer := f.observer()
 		if got := missed(); got != 0 {

@@ -19,7 +19,7 @@ func (m *moves) retire(before, now *placement) {
 
 // forgetRetired forgets what is noted of brokers that are retired and left: another may
 // come to have the same id.
-func (l *lane) forgetRetired() {
+func (l *shard) forgetRetired() {
 	l.moves.retired = slices.DeleteFunc(l.moves.retired, func(id string) bool {
 		if slices.ContainsFunc(l.remotes, func(r *remote) bool { return r.id == id }) {
 			return false
@@ -33,7 +33,7 @@ func (l *lane) forgetRetired() {
 
 // forgetNotes forgets what is noted of a broker's queues. What it was left with counts
 // as discarded.
-func (l *lane) forgetNotes(id string) {
+func (l *shard) forgetNotes(id string) {
 	var keys, left []string
 	for key := range l.ledger.Notes() {
 		if strings.HasPrefix(key, broker.PlaceNote(id, "")) || strings.HasPrefix(key, broker.KeptNote(id, "")) {

@@ -9,10 +9,10 @@ import (
 )
 
 // serveRevalidation subscribes to the workers' revalidation requests for a shard.
-func serveRevalidation(o *openLane) error {
+func serveRevalidation(o *openShard) error {
 	sub, err := mesh.Serve(o.s.mesh, "revalidate-"+o.at.name, protocol.SubjectRevalidate+o.at.name,
 		func(ctx context.Context, r protocol.RevalidateRequest) (protocol.RevalidateReply, error) {
-			return ask(ctx, o, func(l *lane) protocol.RevalidateReply { return revalidate(l, r) })
+			return ask(ctx, o, func(l *shard) protocol.RevalidateReply { return revalidate(l, r) })
 		})
 	if err == nil {
 		o.subs = append(o.subs, sub)
@@ -21,7 +21,7 @@ func serveRevalidation(o *openLane) error {
 }
 
 // revalidate reports which of a worker's deliveries are still assigned to it.
-func revalidate(l *lane, r protocol.RevalidateRequest) protocol.RevalidateReply {
+func revalidate(l *shard, r protocol.RevalidateRequest) protocol.RevalidateReply {
 	var reply protocol.RevalidateReply
 	if !l.s.keeper.Holds(l.slot.name) || !l.everyone {
 		return reply // the shard's state may be stale or incomplete
@@ -52,7 +52,7 @@ const (
 )
 
 // assignmentOf revalidates one token for w, which is nil if the worker is not registered.
-func assignmentOf(l *lane, w *worker, text string) assignment {
+func assignmentOf(l *shard, w *worker, text string) assignment {
 	t, ok := l.seal.open(text)
 	if !ok {
 		// A NATS restart erases an in-memory store, including the signing key. Unless a remote
@@ -83,7 +83,7 @@ func assignmentOf(l *lane, w *worker, text string) assignment {
 // isOnlyCopy reports whether a previous shard owner may have delivered t from a
 // broker that stores no messages. Such a message is never redelivered, so
 // revoking the delivery would lose it.
-func isOnlyCopy(l *lane, w *worker, t token) bool {
+func isOnlyCopy(l *shard, w *worker, t token) bool {
 	if t.key&broker.RemoteKey == 0 || t.key>>keyEpoch == l.arrived>>keyEpoch {
 		return false
 	}

@@ -13,7 +13,7 @@ func TestRevalidate_KeepsDeliveryFromErasedMemoryStore(t *testing.T) {
 		protocol.DurabilityMemory: assignmentValid,
 		protocol.DurabilityFsync:  assignmentRevoked,
 	} {
-		l := &lane{s: &Service{builtin: builtin.New(durability, nil)}, seal: newSeal([16]byte{2})}
+		l := &shard{s: &Service{builtin: builtin.New(durability, nil)}, seal: newSeal([16]byte{2})}
 		if got := assignmentOf(l, nil, old); got != want {
 			t.Errorf("%s: got assignment %d, want %d", durability, got, want)
 		}

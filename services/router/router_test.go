@@ -269,7 +269,7 @@ func TestWorkerThatLeavesWithWorkInHand(t *testing.T) {
 	f.await("the old answer to be withheld", func() bool { return f.queue("r").Counters[protocol.CountSuperseded] == 1 })
 	p.end(first, protocol.Acknowledged) // but what is done is done
 	q := f.empty("r")
-	if q.Counters[protocol.CountVanished] != 1 || q.Counters[protocol.CountAcknowledged] != 1 || q.Counters[protocol.CountFailed] != 0 {
+	if q.Counters[protocol.CountWorkerLost] != 1 || q.Counters[protocol.CountAcknowledged] != 1 || q.Counters[protocol.CountFailed] != 0 {
 		t.Errorf("counted %v", q.Counters)
 	}
 	other.end(second, protocol.Rejected)
@@ -311,10 +311,10 @@ func TestTwoRoutersShareTheLanes(t *testing.T) {
 	}
 	want := f.publishAround(programs, 100)
 	b := f.router("b", nil)
-	f.await("the second to have its share", func() bool { return f.lanes("b") == 2 && f.lanes("a") == 2 })
+	f.await("the second to have its share", func() bool { return f.shards("b") == 2 && f.shards("a") == 2 })
 	want = append(want, f.publishAround(programs, 100)...)
 	f.must(b.Stop(context.Background()))
-	f.await("the first to have all", func() bool { return f.lanes("a") == 4 })
+	f.await("the first to have all", func() bool { return f.shards("a") == 4 })
 	want = append(want, f.publishAround(programs, 100)...)
 	f.must(a.Stop(context.Background()))
 	f.router("c", nil)
@@ -360,7 +360,7 @@ func (f *fixture) tryPublish(route string) (string, error) {
 }
 
 // lanes is the number of lanes a router owns.
-func (f *fixture) lanes(instance string) int {
+func (f *fixture) shards(instance string) int {
 	f.Helper()
 	all, err := mesh.Gather[protocol.Stats](f.guarded(), f.nc, protocol.SubjectStats, protocol.Empty{}, 100*time.Millisecond)
 	f.must(err)

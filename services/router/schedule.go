@@ -10,7 +10,7 @@ type schedule struct {
 }
 
 // later keeps an entry that is not due from being delivered.
-func (l *lane) later(e *broker.Entry) {
+func (l *shard) later(e *broker.Entry) {
 	if scheduled(e) && !l.staysInOrder(e) && l.sendAway(e) {
 		return
 	}
@@ -29,13 +29,13 @@ func scheduled(e *broker.Entry) bool {
 // overtakes says whether an entry that was put off, and is due by the time it is
 // committed, would pass those of its group that were put off before it, and are away:
 // it goes the same way.
-func (l *lane) overtakes(e *broker.Entry) bool {
+func (l *shard) overtakes(e *broker.Entry) bool {
 	return e.Due > 0 && scheduled(e) && !isRemote(e) && l.queueOf(e).groups != nil
 }
 
 // sendAway records that a scheduled entry waits elsewhere; false if nobody
 // knows yet where.
-func (l *lane) sendAway(e *broker.Entry) bool {
+func (l *shard) sendAway(e *broker.Entry) bool {
 	store := l.storeOf(e)
 	if !isRemote(e) && !l.s.next.known() || !l.wait(e, store.Meta(e)) {
 		return false
@@ -45,7 +45,7 @@ func (l *lane) sendAway(e *broker.Entry) bool {
 }
 
 // tick sends away what had to wait here, once it is known where to.
-func (s *schedule) tick(l *lane) {
+func (s *schedule) tick(l *shard) {
 	if s.known || !l.s.next.known() {
 		return
 	}

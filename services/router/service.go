@@ -60,7 +60,7 @@ type Options struct {
 	// due, always are.
 	Adapter string
 	// Lanes is the number made at the first start of the mesh; default 16.
-	Lanes int
+	Shards int
 	// Replicas of the log; default 1.
 	Replicas int
 	// ExternalSyncAlways declares that an external NATS syncs every write, which it does
@@ -133,7 +133,7 @@ type Service struct {
 
 	lifecycle mesh.Lifecycle
 	ending    sync.WaitGroup // the watches
-	lanes     sync.WaitGroup // what each open lane leaves to be done
+	shards    sync.WaitGroup // what each open lane leaves to be done
 	stopOnce  sync.Once
 	done      chan struct{}
 	err       error
@@ -149,7 +149,7 @@ func New(o Options) (*Service, error) {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	if o.MaxPayload < 1 || o.Lanes < 0 || o.Drain < 0 {
+	if o.MaxPayload < 1 || o.Shards < 0 || o.Drain < 0 {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the router's limits and times are not negative")
 	}
 	if err := scope.CheckToken(o.Instance); err != nil {
@@ -185,7 +185,7 @@ func (s *Service) Start(ctx context.Context) (err error) {
 			err = errors.Join(err, s.Stop(ctx))
 		}
 	}()
-	for _, step := range []func(context.Context) error{s.connect, s.checkProvider, s.openBrokers, s.configure, s.takeLanes, s.listen, s.watch, s.serve} {
+	for _, step := range []func(context.Context) error{s.connect, s.checkProvider, s.openBrokers, s.configure, s.takeShards, s.listen, s.watch, s.serve} {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -238,9 +238,9 @@ func closeConn(nc *nats.Conn) error {
 	return nil
 }
 
-// takeLanes opens this router's share of the lanes. They dispatch once the
+// takeShards opens this router's share of the lanes. They dispatch once the
 // registry has told who works on them.
-func (s *Service) takeLanes(ctx context.Context) (err error) {
+func (s *Service) takeShards(ctx context.Context) (err error) {
 	s.mesh, err = mesh.NewService(s.bulk, mesh.ServiceOptions{
 		Name: serviceName, Instance: s.o.Instance, Version: s.o.Version, Logger: s.log,
 	})
@@ -250,8 +250,8 @@ func (s *Service) takeLanes(ctx context.Context) (err error) {
 	s.lifecycle.Add("endpoints", s.mesh.Stop)
 	s.bodies = ledger.NewBodies(s.o.Bodies)
 	s.keeper = ledger.NewKeeper(ledger.KeeperOptions{
-		Conn: s.logs, Service: serviceName, Ledgers: s.o.Lanes, Instance: s.o.Instance,
-		Replicas: s.o.Replicas, Open: s.openLane, AcceptLoss: s.o.AcceptLoss, Slack: s.o.Slack, Memory: s.o.InMemory, Logger: s.log,
+		Conn: s.logs, Service: serviceName, Ledgers: s.o.Shards, Instance: s.o.Instance,
+		Replicas: s.o.Replicas, Open: s.openShard, AcceptLoss: s.o.AcceptLoss, Slack: s.o.Slack, Memory: s.o.InMemory, Logger: s.log,
 	})
 	s.storage = newStorageMonitor(s)
 	if _, err := s.mesh.Raw("answers", s.inbox+".>", "", s.answer); err != nil {
@@ -264,14 +264,14 @@ func (s *Service) takeLanes(ctx context.Context) (err error) {
 	if _, err := s.mesh.Raw("load", protocol.SubjectLoad, "", s.receiveLoad); err != nil {
 		return err
 	}
-	s.lifecycle.Add("lanes", s.closeLanes)
+	s.lifecycle.Add("lanes", s.closeShards)
 	return s.keeper.Start(ctx)
 }
 
-// closeLanes gives the lanes away and waits until nothing of them is left here.
-func (s *Service) closeLanes(ctx context.Context) error {
+// closeShards gives the lanes away and waits until nothing of them is left here.
+func (s *Service) closeShards(ctx context.Context) error {
 	err := s.keeper.Stop(ctx)
-	s.lanes.Wait()
+	s.shards.Wait()
 	return err
 }
 
@@ -379,7 +379,7 @@ func (s *Service) serve(ctx context.Context) error {
 	if err := mesh.EveryInstance(s.mesh, "executions", protocol.SubjectRouterExecutions, s.executions); err != nil {
 		return err
 	}
-	if err := mesh.Endpoint(s.mesh, "trail", protocol.TrailSubject(serviceName), books.NewTrails(s.bulk, serviceName).Find); err != nil {
+	if err := mesh.Endpoint(s.mesh, "trail", protocol.HistorySubject(serviceName), books.NewHistories(s.bulk, serviceName).Find); err != nil {
 		return err
 	}
 	if err := mesh.EveryInstance(s.mesh, "stats", protocol.SubjectStats, s.stats); err != nil {
@@ -416,7 +416,7 @@ func (s *Service) clock(now time.Time) int64 { return int64(now.Sub(s.started)) 
 // the lanes are theirs the sooner, and outcomes find the lane's owner.
 func (s *Service) drain(ctx context.Context) error {
 	s.draining.Store(true)
-	s.eachLane((*lane).drain)
+	s.eachShard((*shard).drain)
 	if !s.keeper.Alone() {
 		return nil
 	}
@@ -440,7 +440,7 @@ func (s *Service) drain(ctx context.Context) error {
 func (s *Service) inHand() (n int64) {
 	for _, at := range s.slots() {
 		if o := at.current.Load(); o != nil {
-			n += o.lane.held.Load() + o.lane.open.Load()
+			n += o.shard.held.Load() + o.shard.open.Load()
 		}
 	}
 	return n
@@ -450,7 +450,7 @@ func (s *Service) inHand() (n int64) {
 func (s *Service) inWorkersHands() (n int64) {
 	for _, at := range s.slots() {
 		if o := at.current.Load(); o != nil {
-			n += o.lane.held.Load()
+			n += o.shard.held.Load()
 		}
 	}
 	return n

@@ -31,7 +31,7 @@ func takesJobs(w *protocol.Worker) []protocol.ServedFunction {
 
 // serve makes a worker one who takes jobs for these functions, and no others.
 // Queues that have such jobs are looked at once.
-func (l *lane) serve(now server) {
+func (l *shard) serve(now server) {
 	w, before := now.worker, l.servers[now.worker]
 	for _, f := range before.functions {
 		if !slices.ContainsFunc(now.functions, func(x protocol.ServedFunction) bool { return x.FunctionSpec == f.FunctionSpec }) && l.s.takes(&before, f.FunctionSpec) {
@@ -67,7 +67,7 @@ func (l *lane) serve(now server) {
 
 // dismiss takes a worker from the jobs for a function; what it holds of them
 // stays with it.
-func (l *lane) dismiss(w *worker, f protocol.FunctionSpec) {
+func (l *shard) dismiss(w *worker, f protocol.FunctionSpec) {
 	delete(l.serving[f], w)
 	if len(l.serving[f]) == 0 {
 		delete(l.serving, f)
@@ -99,7 +99,7 @@ func (n *line) looked() {
 }
 
 // employ makes a worker one who takes the line's jobs.
-func (l *lane) employ(q *queue, n *line, w *worker, f *protocol.ServedFunction) {
+func (l *shard) employ(q *queue, n *line, w *worker, f *protocol.ServedFunction) {
 	at := l.servers[w]
 	id := f.Deliver[strings.LastIndexByte(f.Deliver, '.')+1:]
 	sub := q.jobs.subscription(w, id, f.Deliver, &f.DeclaredFunction)
@@ -119,7 +119,7 @@ func (l *lane) employ(q *queue, n *line, w *worker, f *protocol.ServedFunction) 
 }
 
 // staff finds everybody who serves a new line's function.
-func (l *lane) staff(q *queue, n *line) {
+func (l *shard) staff(q *queue, n *line) {
 	for w, f := range l.serving[n.function] {
 		l.employ(q, n, w, f)
 	}

@@ -32,7 +32,7 @@ func (s *Service) set(now *protocol.Settings) {
 	if now.Placed > s.placed().Number {
 		s.placementChanged()
 	}
-	s.eachLane((*lane).settingsChanged)
+	s.eachShard((*shard).settingsChanged)
 }
 
 func (s *settings) take(now protocol.Settings) bool {
@@ -57,13 +57,13 @@ func (s *Service) settingsChanged(m *nats.Msg) {
 
 // configure takes settings and answers once the lane does as they say, and keeps its
 // messages where they are to be.
-func (o *openLane) configure(ctx context.Context, now protocol.Settings) (protocol.Empty, error) {
+func (o *openShard) configure(ctx context.Context, now protocol.Settings) (protocol.Empty, error) {
 	o.s.set(&now)
 	if err := o.s.follow(ctx, now.Placed); err != nil {
 		return protocol.Empty{}, err
 	}
 	done := make(chan error, 1)
-	_, err := ask(ctx, o, func(l *lane) protocol.Empty {
+	_, err := ask(ctx, o, func(l *shard) protocol.Empty {
 		l.place(o.s.placed())
 		l.bindings.answer(func(err error) { done <- err })
 		return protocol.Empty{}
@@ -83,7 +83,7 @@ func (o *openLane) configure(ctx context.Context, now protocol.Settings) (protoc
 
 // settingsChanged has the next deliveries begin as the settings and the brokers
 // say.
-func (l *lane) settingsChanged() {
+func (l *shard) settingsChanged() {
 	for _, q := range l.queues {
 		if q.renew() {
 			q.demand()

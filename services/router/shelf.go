@@ -21,20 +21,20 @@ const (
 )
 
 // serveShelves answers for what brokers hold besides dead letters.
-func (o *openLane) serveShelves() error {
+func (o *openShard) serveShelves() error {
 	return errors.Join(
 		serve(o, protocol.VerbBrokerWaiting, o.waitingFar),
 		serve(o, protocol.VerbBrokerWaitingAct, o.actOnWaiting),
-		serve(o, protocol.VerbBrokerTrail, o.trailFar),
+		serve(o, protocol.VerbBrokerHistory, o.trailFar),
 		serve(o, books.VerbPausedList, o.listPaused),
 		serve(o, books.VerbPausedOp, o.applyToPaused),
 	)
 }
 
 // waitingIn are the queues whose waiting messages are meant.
-func (o *openLane) waitingIn(ctx context.Context, queue, topic, execution string) ([]farQueue, error) {
+func (o *openShard) waitingIn(ctx context.Context, queue, topic, execution string) ([]farQueue, error) {
 	named := wanted(queue, topic)
-	far, err := ask(ctx, o, func(l *lane) []farQueue {
+	far, err := ask(ctx, o, func(l *shard) []farQueue {
 		return l.farQueues(func(name string) bool {
 			return named(name) && (execution == "" || closing.ExecutionOf(name) == execution)
 		})
@@ -44,7 +44,7 @@ func (o *openLane) waitingIn(ctx context.Context, queue, topic, execution string
 
 // waitingFar reads what waits on brokers. Of one that cannot show it only the
 // number is told.
-func (o *openLane) waitingFar(ctx context.Context, q protocol.WaitingListRequest) (protocol.WaitingPage, error) {
+func (o *openShard) waitingFar(ctx context.Context, q protocol.WaitingListRequest) (protocol.WaitingPage, error) {
 	page := protocol.WaitingPage{Messages: []protocol.WaitingMessage{}}
 	far, err := o.waitingIn(ctx, q.Queue, q.Topic, q.Execution)
 	if err != nil {
@@ -97,7 +97,7 @@ func waitsFar(l *broker.Letter) protocol.WaitingMessage {
 }
 
 // actOnWaiting lets messages that wait on brokers go, or discards them.
-func (o *openLane) actOnWaiting(ctx context.Context, q protocol.BrokerWaitingAct) (reply protocol.WaitingActReply, err error) {
+func (o *openShard) actOnWaiting(ctx context.Context, q protocol.BrokerWaitingAct) (reply protocol.WaitingActReply, err error) {
 	if q.Action != release && q.Action != cancel {
 		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "action %.64q is none of %s and %s", q.Action, release, cancel)
 	}
@@ -130,10 +130,10 @@ func (o *openLane) actOnWaiting(ctx context.Context, q protocol.BrokerWaitingAct
 }
 
 // hurrying has the lane note that messages of a broker's are due.
-func (o *openLane) hurrying(name, by string) func(ctx context.Context, all []broker.Letter) error {
+func (o *openShard) hurrying(name, by string) func(ctx context.Context, all []broker.Letter) error {
 	return func(ctx context.Context, all []broker.Letter) error {
 		said := make(chan error, 1)
-		told, err := ask(ctx, o, func(l *lane) bool {
+		told, err := ask(ctx, o, func(l *shard) bool {
 			r := l.remoteOf(name)
 			if r == nil {
 				return false
@@ -177,8 +177,8 @@ func (f *farQueue) actOnWaiting(ctx context.Context, a broker.Action) (int64, er
 }
 
 // trailFar looks for a message on the brokers, and in the lane's hands.
-func (o *openLane) trailFar(ctx context.Context, q protocol.TrailRequest) (protocol.BrokerTrail, error) {
-	reply := protocol.BrokerTrail{Trails: []protocol.Trail{}}
+func (o *openShard) trailFar(ctx context.Context, q protocol.HistoryRequest) (protocol.BrokerHistory, error) {
+	reply := protocol.BrokerHistory{Trails: []protocol.Trail{}}
 	id, err := idOf(q.MessageID)
 	if err != nil || id == (protocol.MessageID{}) {
 		return reply, err
@@ -187,14 +187,14 @@ func (o *openLane) trailFar(ctx context.Context, q protocol.TrailRequest) (proto
 		here []*ledger.Trail
 		far  []farQueue
 	}
-	found, err := ask(ctx, o, func(l *lane) answer {
+	found, err := ask(ctx, o, func(l *shard) answer {
 		return answer{l.trailsOfLive(id), l.farQueues(func(string) bool { return true })}
 	})
 	if err != nil {
 		return reply, err
 	}
 	for _, t := range found.here {
-		reply.Trails = append(reply.Trails, books.TrailOf(t))
+		reply.Trails = append(reply.Trails, books.HistoryOf(t))
 	}
 	away := o.s.absent()
 	for _, f := range found.far {
@@ -210,7 +210,7 @@ func (o *openLane) trailFar(ctx context.Context, q protocol.TrailRequest) (proto
 }
 
 // trailsOfLive are those of what brokers have delivered to the lane.
-func (l *lane) trailsOfLive(id protocol.MessageID) (all []*ledger.Trail) {
+func (l *shard) trailsOfLive(id protocol.MessageID) (all []*ledger.Trail) {
 	for _, r := range l.remotes {
 		s := r.store
 		for e := range s.Entries() {
@@ -223,14 +223,14 @@ func (l *lane) trailsOfLive(id protocol.MessageID) (all []*ledger.Trail) {
 }
 
 // lookFor looks where a queue's messages may be on its broker.
-func (o *openLane) lookFor(ctx context.Context, f *farQueue, id protocol.MessageID, reply *protocol.BrokerTrail) error {
+func (o *openShard) lookFor(ctx context.Context, f *farQueue, id protocol.MessageID, reply *protocol.BrokerHistory) error {
 	depth, err := f.Depth(ctx, f.queue, f.delays)
 	if err != nil {
 		return err
 	}
 	add := func(state string, letters []broker.Letter, err error) error {
 		for i := range letters {
-			t := books.TrailOf(&ledger.Trail{Ledger: o.at.name, Message: letters[i].Message, Meta: letters[i].Meta})
+			t := books.HistoryOf(&ledger.Trail{Ledger: o.at.name, Message: letters[i].Message, Meta: letters[i].Meta})
 			t.State, t.Place, t.SizeBytes = state, letters[i].Place+" on "+f.Name(), letters[i].SizeBytes()
 			reply.Trails = append(reply.Trails, t)
 		}

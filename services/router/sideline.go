@@ -36,7 +36,7 @@ func (q *queue) takersOf(d *filter.Document) takers {
 }
 
 // deliverWanted is deliverNext for a queue whose consumers have filters.
-func (l *lane) deliverWanted(q *queue) bool {
+func (l *shard) deliverWanted(q *queue) bool {
 	if s, c := q.sidelined(l.now); s != nil {
 		e := s.peek()
 		m := l.body(q, e)
@@ -60,7 +60,7 @@ func (l *lane) deliverWanted(q *queue) bool {
 }
 
 // deliverTo delivers the queue's next message to one of its takers.
-func (l *lane) deliverTo(q *queue, e *broker.Entry, m *broker.Message, t takers) bool {
+func (l *shard) deliverTo(q *queue, e *broker.Entry, m *broker.Message, t takers) bool {
 	wants := func(c *consumer) bool {
 		return t.has(c) && (len(q.filtering.get().filters) <= maxSidelined || c.filter.Match(l.document.Input(m.Body)))
 	}
@@ -108,7 +108,7 @@ func (q *queue) sidelined(now int64) (*sideline, *consumer) {
 // withdraw takes e out of what is deliverable; false if it is not there.
 func (q *queue) withdraw(e *broker.Entry) bool {
 	return q.ready.remove(e) || slices.ContainsFunc(q.filtering.get().aside, func(s *sideline) bool { return s.remove(e) }) ||
-		q.jobs != nil && q.jobs.withdraw(e) || isSuspect(e) && q.lane.quarantine.remove(q, e)
+		q.jobs != nil && q.jobs.withdraw(e) || isSuspect(e) && q.shard.quarantine.remove(q, e)
 }
 
 // unsideline puts everything back, to be looked at anew.
@@ -119,8 +119,8 @@ func (q *queue) unsideline() {
 		}
 	}
 	q.filtering.edit().aside = nil
-	if q.lane != nil {
-		q.lane.quarantine.requeue(q)
+	if q.shard != nil {
+		q.shard.quarantine.requeue(q)
 	}
 	if q.jobs != nil {
 		q.jobs.rejoin(&q.ready)
@@ -143,12 +143,12 @@ func (q *queue) deliverable() int {
 // returns false; then it does too.
 func (q *queue) readyAhead(f func(*broker.Entry) bool) bool {
 	for _, s := range q.filtering.get().aside {
-		isFree := func(c *consumer) bool { return c.free(q.lane.now) && s.takers.has(c) }
+		isFree := func(c *consumer) bool { return c.free(q.shard.now) && s.takers.has(c) }
 		if s.size > 0 && slices.ContainsFunc(q.consumers, isFree) && !s.ahead(f) {
 			return false
 		}
 	}
-	if q.jobs != nil && !q.jobs.ahead(q.lane.now, f) {
+	if q.jobs != nil && !q.jobs.ahead(q.shard.now, f) {
 		return false
 	}
 	return q.ready.ahead(f)

@@ -18,16 +18,16 @@ import (
 type slot struct {
 	name    string
 	index   int
-	current atomic.Pointer[openLane]
+	current atomic.Pointer[openShard]
 
 	passed passed
 }
 
-// openLane is a lane this router owns.
-type openLane struct {
+// openShard is a lane this router owns.
+type openShard struct {
 	at          *slot
 	s           *Service
-	lane        *lane
+	shard       *shard
 	running     *ledger.Running[event]
 	opened      chan struct{} // closed when running is there, or never will be
 	subs        []*mesh.Subscription
@@ -88,46 +88,46 @@ func (s *Service) slot(name string) *slot {
 	return nil
 }
 
-// eachLane has every lane that is open here do f.
-func (s *Service) eachLane(f func(l *lane)) {
+// eachShard has every lane that is open here do f.
+func (s *Service) eachShard(f func(l *shard)) {
 	for _, at := range s.slots() {
 		at.send(call(f))
 	}
 }
 
-// openLane takes a lane over: the keeper asks for it.
-func (s *Service) openLane(ctx context.Context, name string) (ledger.Handle, error) {
+// openShard takes a lane over: the keeper asks for it.
+func (s *Service) openShard(ctx context.Context, name string) (ledger.Handle, error) {
 	s.makeSlots(s.keeper.Total())
 	at := s.slot(name)
 	if at == nil {
 		return nil, errors.New("there is no lane " + name)
 	}
 	s.storage.prime(ctx)
-	o := &openLane{at: at, s: s, lane: newLane(s, at), opened: make(chan struct{})}
+	o := &openShard{at: at, s: s, shard: newShard(s, at), opened: make(chan struct{})}
 	if err := o.open(ctx); err != nil {
 		return nil, err
 	}
 	at.current.Store(o)
-	at.send(call(func(l *lane) { l.place(s.placed()) })) // it may have changed meanwhile
+	at.send(call(func(l *shard) { l.place(s.placed()) })) // it may have changed meanwhile
 	s.definitions.attach(at)
 	s.directory.attach(at)
-	s.lanes.Go(o.close)
+	s.shards.Go(o.close)
 	return o, nil
 }
 
 // open opens the ledger. Outcomes are listened to before: those that arrive
 // while it is replayed are for this owner already.
-func (o *openLane) open(ctx context.Context) error {
+func (o *openShard) open(ctx context.Context) error {
 	opened := sync.OnceFunc(func() { close(o.opened) })
 	defer opened()
-	err := o.listen("outcome-", o.lane.reply+"*", o.outcome)
+	err := o.listen("outcome-", o.shard.reply+"*", o.outcome)
 	if err != nil {
 		return err
 	}
 	o.running, err = ledger.Open[event](ctx, ledger.Options{
 		Conn: o.s.logs, Stream: ledger.StreamOf(serviceName), Name: o.at.name, Owner: o.s.o.Instance,
 		Bodies: o.s.bodies, Reporter: o.s.loads, Throttle: o.s.keeper.Throttle(), AcceptLoss: o.s.o.AcceptLoss, Logger: o.s.log,
-	}, o.lane)
+	}, o.shard)
 	opened()
 	if err != nil {
 		o.drain(ctx)
@@ -173,7 +173,7 @@ func (o *openLane) open(ctx context.Context) error {
 }
 
 // serve answers what is asked of the lane's owner.
-func serve[Q, R any](o *openLane, verb string, h func(context.Context, Q) (R, error)) error {
+func serve[Q, R any](o *openShard, verb string, h func(context.Context, Q) (R, error)) error {
 	sub, err := mesh.Serve(o.s.mesh, verb+"-"+o.at.name, o.at.subject(verb), h)
 	if err == nil {
 		o.subs = append(o.subs, sub)
@@ -182,10 +182,10 @@ func serve[Q, R any](o *openLane, verb string, h func(context.Context, Q) (R, er
 }
 
 // ask has f look something up in the lane.
-func ask[R any](ctx context.Context, o *openLane, f func(l *lane) R) (R, error) {
+func ask[R any](ctx context.Context, o *openShard, f func(l *shard) R) (R, error) {
 	var none R
 	answers := make(chan R, 1)
-	if !o.running.Send(call(func(l *lane) { answers <- f(l) })) {
+	if !o.running.Send(call(func(l *shard) { answers <- f(l) })) {
 		return none, errMoving
 	}
 	select {
@@ -198,7 +198,7 @@ func ask[R any](ctx context.Context, o *openLane, f func(l *lane) R) (R, error) 
 	}
 }
 
-func (o *openLane) outcome(m *nats.Msg) {
+func (o *openShard) outcome(m *nats.Msg) {
 	<-o.opened
 	if o.running != nil {
 		o.running.Send((*outcome)(m))
@@ -208,7 +208,7 @@ func (o *openLane) outcome(m *nats.Msg) {
 // listen subscribes for the lane. Neither of its subjects is shared: a lane
 // has one owner, and NATS reports "no responders" only to a subscription of
 // its own.
-func (o *openLane) listen(name, subject string, h nats.MsgHandler) error {
+func (o *openShard) listen(name, subject string, h nats.MsgHandler) error {
 	sub, err := o.s.mesh.Raw(name+o.at.name, subject, "", h)
 	if err == nil {
 		o.subs = append(o.subs, sub)
@@ -219,7 +219,7 @@ func (o *openLane) listen(name, subject string, h nats.MsgHandler) error {
 // listenAsOwner subscribes to publishes addressed to the shard's owner. Without the
 // lease it drops them and does not reply: the new owner may have received and
 // stored the same publishes, so "not stored" could be false.
-func (o *openLane) listenAsOwner(name, subject string, h nats.MsgHandler) error {
+func (o *openShard) listenAsOwner(name, subject string, h nats.MsgHandler) error {
 	var gate leaseGate
 	err := o.listen(name, subject, func(m *nats.Msg) {
 		if o.awaitLease(&gate) {
@@ -235,20 +235,20 @@ func (o *openLane) listenAsOwner(name, subject string, h nats.MsgHandler) error 
 }
 
 // listenStamped serves the shard subject that corresponds to a plain publish subject.
-func (o *openLane) listenStamped(name, plain string, newIngress func(prefix string, passOn bool) *ingress) error {
+func (o *openShard) listenStamped(name, plain string, newIngress func(prefix string, passOn bool) *ingress) error {
 	in := newIngress(protocol.ShardSubject(o.at.index, plain), false)
 	return o.listenAsOwner(name, in.prefix+">", func(m *nats.Msg) { in.publishStamped(o, m) })
 }
 
 // awaitLease reports whether this router may reply to a publish for the shard. Full
 // storage also blocks lease renewal, and the producer needs to see that error.
-func (o *openLane) awaitLease(gate *leaseGate) bool {
+func (o *openShard) awaitLease(gate *leaseGate) bool {
 	return o.running.Full() || gate.wait(func() ledger.LeaseState { return o.s.keeper.LeaseState(o.at.name) })
 }
 
 // drainPublishes ends the publish subscriptions while the ledger is still open, so
 // that buffered publishes get a reply and none also reaches the next owner.
-func (o *openLane) drainPublishes(ctx context.Context) {
+func (o *openShard) drainPublishes(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
 	if err := mesh.DrainAll(ctx, o.publishSubs); err != nil {
@@ -257,7 +257,7 @@ func (o *openLane) drainPublishes(ctx context.Context) {
 }
 
 // close withdraws the lane once its ledger has closed, by whatever cause.
-func (o *openLane) close() {
+func (o *openShard) close() {
 	<-o.running.Done()
 	o.at.current.CompareAndSwap(o, nil)
 	o.s.directory.detach(o.at)
@@ -266,7 +266,7 @@ func (o *openLane) close() {
 	o.drain(ctx)
 }
 
-func (o *openLane) drain(ctx context.Context) {
+func (o *openShard) drain(ctx context.Context) {
 	for _, sub := range o.subs {
 		if err := sub.Drain(ctx); err != nil {
 			o.s.log.Debug("a lane's subscription did not end", "lane", o.at.name, "error", err)
@@ -277,10 +277,10 @@ func (o *openLane) drain(ctx context.Context) {
 // Stop commits what is staged and gives the lane away. Deliveries in workers'
 // hands go on: their outcomes are for whoever owns the lane then. None is still
 // on its way out of here when the next owner asks the workers what they hold.
-func (o *openLane) Stop(ctx context.Context) error {
+func (o *openShard) Stop(ctx context.Context) error {
 	o.drainPublishes(ctx)
 	if o.s.hasBrokers() && o.s.logs.IsConnected() {
-		o.running.Send(call(func(l *lane) { l.accounts.stopping = true }))
+		o.running.Send(call(func(l *shard) { l.accounts.stopping = true }))
 	}
 	err := o.running.Stop(ctx)
 	if !o.s.bulk.IsConnected() {
@@ -290,13 +290,13 @@ func (o *openLane) Stop(ctx context.Context) error {
 }
 
 // Forward writes forward what lies below a sequence of the log.
-func (o *openLane) Forward(target uint64) { o.running.Forward(target) }
+func (o *openShard) Forward(target uint64) { o.running.Forward(target) }
 
 // Done is closed when the lane has closed.
-func (o *openLane) Done() <-chan struct{} { return o.running.Done() }
+func (o *openShard) Done() <-chan struct{} { return o.running.Done() }
 
 // Err is why it closed.
-func (o *openLane) Err() error { return o.running.Err() }
+func (o *openShard) Err() error { return o.running.Err() }
 
 // CommitErr returns the reason that the shard cannot commit, or nil.
-func (o *openLane) CommitErr() error { return o.running.CommitErr() }
+func (o *openShard) CommitErr() error { return o.running.CommitErr() }

@@ -222,7 +222,7 @@ func (f *fixture) taken(service string) []ledger.Meta {
 func (f *fixture) router(name string, change func(*router.Options)) *router.Service {
 	f.Helper()
 	o := router.Options{
-		Mesh: mesh.ConnectOptions{URL: f.url}, Instance: name, Lanes: 4, Logger: f.log, Drain: time.Second,
+		Mesh: mesh.ConnectOptions{URL: f.url}, Instance: name, Shards: 4, Logger: f.log, Drain: time.Second,
 	}
 	if change != nil {
 		change(&o)

@@ -130,7 +130,7 @@ func (s stays) shorten(counts func(x stay) bool) stays {
 const stayNote = "moving/" // followed by the queue's name
 
 // noteStays notes them. Nothing is published in the lane before that is in the log.
-func (l *lane) noteStays(q *queue) {
+func (l *shard) noteStays(q *queue) {
 	var value []byte
 	var err error
 	if len(q.stays) > 0 {
@@ -147,7 +147,7 @@ func (l *lane) noteStays(q *queue) {
 }
 
 // resumeStays has queues be where they were with the lane's last owner.
-func (l *lane) resumeStays() {
+func (l *shard) resumeStays() {
 	for key, value := range l.ledger.Notes() {
 		name, found := strings.CutPrefix(key, stayNote)
 		if !found {
@@ -186,7 +186,7 @@ func readStays(value []byte) (stays, error) {
 }
 
 // storeAt is what the lane has at a place; nil: nothing.
-func (l *lane) storeAt(id string) broker.Store {
+func (l *shard) storeAt(id string) broker.Store {
 	if r := l.remoteOf(id); r != nil {
 		return r.store
 	}
@@ -197,7 +197,7 @@ func (l *lane) storeAt(id string) broker.Store {
 }
 
 // idOf is the id of a store's broker; empty: it is left.
-func (l *lane) idOf(s broker.Store) string {
+func (l *shard) idOf(s broker.Store) string {
 	if r := l.remoteAt(s); r != nil {
 		return r.id
 	}
@@ -214,7 +214,7 @@ func (q *queue) mayBeInOrder() bool {
 }
 
 // depart begins a stay elsewhere.
-func (l *lane) depart(q *queue, to broker.Store) {
+func (l *shard) depart(q *queue, to broker.Store) {
 	here, there := l.idOf(q.store), l.idOf(to)
 	s := slices.Clone(q.stays)
 	if len(s) == 0 && here != "" {
@@ -242,7 +242,7 @@ func (l *lane) depart(q *queue, to broker.Store) {
 }
 
 // setStays has q's stays be these, as far as they make a difference.
-func (l *lane) setStays(q *queue, s stays) {
+func (l *shard) setStays(q *queue, s stays) {
 	s = s.shorten(func(x stay) bool {
 		if x.At == l.s.builtin.Name() {
 			return !x.Over
@@ -260,21 +260,21 @@ func (l *lane) setStays(q *queue, s stays) {
 }
 
 // mayHave says whether a broker may have anything of a queue.
-func (l *lane) mayHave(q *queue, id string) bool {
+func (l *shard) mayHave(q *queue, id string) bool {
 	has := func(r *remote) bool { return r.id == id && r.store.Has(q.name) }
 	return slices.ContainsFunc(l.remotes, has) || l.isAbsent(q, id)
 }
 
 // isAbsent says whether a broker that could not be reached yet has had the queue: nobody
 // knows what it holds.
-func (l *lane) isAbsent(q *queue, id string) bool {
+func (l *shard) isAbsent(q *queue, id string) bool {
 	is := func(b absent) bool { return b.ID == id }
 	return slices.ContainsFunc(l.placed.absent, is) && l.ledger.Note(broker.PlaceNote(id, q.name)) != nil
 }
 
 // review has q's stays be what is known now, and what has not to wait any more be
 // delivered.
-func (l *lane) review(q *queue) {
+func (l *shard) review(q *queue) {
 	if len(l.remotes)+len(l.placed.absent)+len(q.stays)+len(q.migration.get().parked) == 0 {
 		return
 	}
@@ -304,7 +304,7 @@ func (q *queue) unpark() {
 
 // unnoted are stays that nobody has noted, before those that somebody has: the queue was
 // not in order then, or nobody looked after it.
-func (l *lane) unnoted(q *queue) (s stays) {
+func (l *shard) unnoted(q *queue) (s stays) {
 	add := func(id string) {
 		is := func(x stay) bool { return x.At == id }
 		if !slices.ContainsFunc(s, is) && !slices.ContainsFunc(q.stays, is) {
@@ -330,9 +330,9 @@ func (l *lane) unnoted(q *queue) (s stays) {
 // stayOf is in which of q's stays an entry was published; -1: that does not count.
 func (q *queue) stayOf(e *broker.Entry) int {
 	if !isRemote(e) {
-		return q.stays.ofKey(q.lane.s.builtin.Name(), e.Key)
+		return q.stays.ofKey(q.shard.s.builtin.Name(), e.Key)
 	}
-	r := q.lane.remoteWith(e)
+	r := q.shard.remoteWith(e)
 	if r == nil {
 		return -1
 	}
@@ -351,7 +351,7 @@ func (q *queue) isLater(r *remote) bool {
 
 // waits says whether something of a queue in order is not delivered yet, because what was
 // published before is elsewhere.
-func (l *lane) waits(q *queue) bool {
+func (l *shard) waits(q *queue) bool {
 	waits := q.policy.fifo && q.stays.wait()
 	if waits {
 		l.moves.wait(q)
@@ -372,7 +372,7 @@ func (m *moves) wait(q *queue) {
 
 // park keeps an entry from being delivered while it has to wait; false: it has not.
 func (q *queue) park(e *broker.Entry) bool {
-	if !q.lane.waits(q) || q.stayOf(e) <= q.stays.first() {
+	if !q.shard.waits(q) || q.stayOf(e) <= q.stays.first() {
 		return false
 	}
 	migration := q.migration.edit()

@@ -66,7 +66,7 @@ type stranger struct {
 
 // add notes a job that has nobody, if another may have somebody for it. In order
 // none is given back: there is one consumer, and others would pass it.
-func (s *strangers) add(l *lane, e *broker.Entry) {
+func (s *strangers) add(l *shard, e *broker.Entry) {
 	if !l.s.takersOwn || !isRemote(e) || l.queueOf(e).groups != nil {
 		return
 	}
@@ -78,7 +78,7 @@ func (s *strangers) add(l *lane, e *broker.Entry) {
 }
 
 // tick gives back those whose time is up, after one change or a while.
-func (s *strangers) tick(l *lane) {
+func (s *strangers) tick(l *shard) {
 	if len(s.waiting) == 0 || !s.changed && l.now < s.soonest {
 		s.changed = false
 		return
@@ -94,7 +94,7 @@ func (s *strangers) tick(l *lane) {
 	}
 }
 
-func (s *strangers) next(l *lane) int64 {
+func (s *strangers) next(l *shard) int64 {
 	switch {
 	case len(s.waiting) == 0:
 		return l.now + int64(idle)
@@ -106,7 +106,7 @@ func (s *strangers) next(l *lane) int64 {
 
 // toOthers gives a job back to its broker that stands aside for a function which
 // still nobody has.
-func (l *lane) toOthers(e *broker.Entry) {
+func (l *shard) toOthers(e *broker.Entry) {
 	r, ok := l.storeOf(e).(broker.RemoteStore)
 	if !ok || e.Slot != nil {
 		return // it has left, or is in somebody's hands

@@ -35,13 +35,13 @@ func newSeal(secret [16]byte) seal {
 }
 
 // tokenOf is the token of the entry's next delivery, or of the one under way.
-func (l *lane) tokenOf(e *broker.Entry) token {
+func (l *shard) tokenOf(e *broker.Entry) token {
 	return token{key: e.Key, generation: e.Generation, attempt: e.Attempt, turn: l.turnOf(e)}
 }
 
 // turnOf is in memory in part only: after a restart a worker may know a token
 // for one it handed back, and does so again.
-func (l *lane) turnOf(e *broker.Entry) uint16 {
+func (l *shard) turnOf(e *broker.Entry) uint16 {
 	turn := uint16(e.Vanished + e.Incomplete) // both end at protocol.MaxVanished
 	if len(l.handedBack) > 0 {
 		turn += l.handedBack[e.Key]

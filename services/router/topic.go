@@ -19,7 +19,7 @@ type topic struct {
 }
 
 // join makes q one of its topic's queues.
-func (l *lane) join(q *queue) {
+func (l *shard) join(q *queue) {
 	t := l.topics[q.topic]
 	if t == nil {
 		t = &topic{}
@@ -32,7 +32,7 @@ func (l *lane) join(q *queue) {
 }
 
 // part takes q out of its topic.
-func (l *lane) part(q *queue) {
+func (l *shard) part(q *queue) {
 	t := l.topics[q.topic]
 	i := slices.Index(t.queues, q)
 	t.queues = slices.Delete(slices.Clone(t.queues), i, i+1)
@@ -52,7 +52,7 @@ func (s *Service) resolveTopic(rest string) *route {
 
 // stageTopic stages a publish for every queue of its topic that wants it.
 // Nobody there, or nobody who does, is a success at once: nothing is stored.
-func (l *lane) stageTopic(p *publication) error {
+func (l *shard) stageTopic(p *publication) error {
 	t := l.topics[p.route.topic]
 	tells := l.tells(p.route.topic)
 	if t == nil && tells == nil {
@@ -91,7 +91,7 @@ func (l *lane) stageTopic(p *publication) error {
 }
 
 // tell publishes to a topic on a broker for whoever receives it there.
-func (l *lane) tell(p *publication, r *remote) error {
+func (l *shard) tell(p *publication, r *remote) error {
 	if err := grants(r, p); err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func (l *lane) tell(p *publication, r *remote) error {
 
 // stagingTopic keeps account as staging does: each queue has a message more or
 // less, and the mesh a body.
-func (l *lane) stagingTopic(p *publication, sign int64) {
+func (l *shard) stagingTopic(p *publication, sign int64) {
 	for _, q := range p.to {
 		q.staged += sign
 		q.stagedBytes += sign * p.size
@@ -118,7 +118,7 @@ func (l *lane) stagingTopic(p *publication, sign int64) {
 }
 
 // endTopic ends that account.
-func (l *lane) endTopic(p *publication) {
+func (l *shard) endTopic(p *publication) {
 	l.stagingTopic(p, -1)
 	for _, q := range p.to {
 		l.landed(p, q)
@@ -127,7 +127,7 @@ func (l *lane) endTopic(p *publication) {
 }
 
 // storedTopic answers a publish to a topic that is in the log.
-func (l *lane) storedTopic(p *publication, r broker.Receipt) {
+func (l *shard) storedTopic(p *publication, r broker.Receipt) {
 	l.endTopic(p)
 	if r.Duplicate {
 		l.ledger.Count("", ledger.Deduplicated, 1)
@@ -145,7 +145,7 @@ func (q *queue) over() bool { return q.bound == nil && (q.ended || q.kind == sco
 // stray is an entry of a listener that is not there any more. What it has not
 // handled is discarded; what somebody redrives to it since is given up again,
 // and says why.
-func (l *lane) stray(e *broker.Entry, q *queue) {
+func (l *shard) stray(e *broker.Entry, q *queue) {
 	l.forgetLater(q)
 	if e.Generation == 0 {
 		l.drop(e)
@@ -164,7 +164,7 @@ func (l *lane) stray(e *broker.Entry, q *queue) {
 
 // strayAgain gives up what could not be given up before the ledgers of dead
 // letters were known.
-func (l *lane) strayAgain() {
+func (l *shard) strayAgain() {
 	if len(l.strays) == 0 || !l.s.next.known() {
 		return
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router"
 )
 
-const lanes = 4 // of the fixture's routers
+const shards = 4 // of the fixture's routers
 
 // follow brings a worker's record to the lane of a topic, as a registry does.
 func (f *fixture) follow(topic string, w protocol.Worker) {
@@ -22,7 +22,7 @@ func (f *fixture) follow(topic string, w protocol.Worker) {
 	f.mu.Lock()
 	w.KVRevision = f.revision
 	f.mu.Unlock()
-	subject := protocol.SubjectLane + ledger.Name("router", ledger.OfTopic(topic, lanes)) + ".follow"
+	subject := protocol.SubjectLane + ledger.Name("router", ledger.OfTopic(topic, shards)) + ".follow"
 	f.await("the lane to confirm", func() bool {
 		_, err := mesh.Request[protocol.Empty](f.guarded(), f.nc, subject, protocol.WorkerChanged{Worker: w})
 		return err == nil
@@ -68,7 +68,7 @@ func TestTopicsOverTwoRouters(t *testing.T) {
 	f := newFixture(t)
 	f.router("a", nil)
 	f.router("b", nil)
-	f.await("both to have lanes", func() bool { return f.lanes("a") == lanes/2 && f.lanes("b") == lanes/2 })
+	f.await("both to have lanes", func() bool { return f.shards("a") == shards/2 && f.shards("b") == shards/2 })
 	for i := range 8 {
 		topic := "news." + strconv.Itoa(i)
 		if i == 7 {
@@ -175,7 +175,7 @@ func TestOlderRecordsAreNotFollowed(t *testing.T) {
 	now := p.record
 	now.Subscriptions = nil
 	f.follow("news", now)
-	subject := protocol.SubjectLane + ledger.Name("router", ledger.OfTopic("news", lanes)) + ".follow"
+	subject := protocol.SubjectLane + ledger.Name("router", ledger.OfTopic("news", shards)) + ".follow"
 	_, err := mesh.Request[protocol.Empty](f.guarded(), f.nc, subject, protocol.WorkerChanged{Worker: old})
 	f.must(err)
 	if ack, refused := f.publishTopic("news", nil); refused != nil || ack.Listeners != 0 {

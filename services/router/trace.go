@@ -35,7 +35,7 @@ func (p *publication) trace(t *tracing.Tracer) {
 
 // declined says that m is not to be sampled though it has no traceparent that
 // says so: whether it is traced was decided when it was published.
-func (l *lane) declined(m *broker.Message) bool {
+func (l *shard) declined(m *broker.Message) bool {
 	return l.s.tracer != nil && len(m.Headers[protocol.HeaderTraceparent]) == 0
 }
 
@@ -70,7 +70,7 @@ func (q *queue) place() *tracing.Place {
 
 // trace begins the span of a delivery of a message that is traced, and returns
 // what to tell the worker of it: a HeaderSpan, empty if there is none.
-func (l *lane) trace(d *delivery, m *broker.Message) string {
+func (l *shard) trace(d *delivery, m *broker.Message) string {
 	if l.s.tracer == nil || !tracing.Sampled(m.Headers) {
 		return ""
 	}
@@ -111,7 +111,7 @@ func (d *delivery) spanned(meta *broker.Meta) {
 
 // waited tells of a pause between two attempts that was spent here, in the
 // message's place in its queue.
-func (l *lane) waited(e *broker.Entry) {
+func (l *shard) waited(e *broker.Entry) {
 	if l.s.tracer == nil {
 		return
 	}
@@ -123,7 +123,7 @@ func (l *lane) waited(e *broker.Entry) {
 }
 
 // about is the log for lines about an entry, with its message and its trace.
-func (l *lane) about(e *broker.Entry) *slog.Logger {
+func (l *shard) about(e *broker.Entry) *slog.Logger {
 	log := l.s.log.With("queue", e.Queue.Name, "message_id", e.ID)
 	sc := trace.SpanContext{}
 	if d, ok := e.Slot.(*delivery); ok && d.span != nil {

@@ -56,7 +56,7 @@ type question struct {
 }
 
 // judge gives a delivery that ended to the retry service.
-func (l *lane) judge(d *delivery, what protocol.Outcome, text string) {
+func (l *shard) judge(d *delivery, what protocol.Outcome, text string) {
 	d.stage, d.outcome, d.text, d.at = judged, what, text, l.wall
 	d.endSpan(what, text)
 	if d.c != nil {
@@ -68,7 +68,7 @@ func (l *lane) judge(d *delivery, what protocol.Outcome, text string) {
 }
 
 // tick asks for what waits, once the registry is known: its policies matter.
-func (v *verdicts) tick(l *lane) {
+func (v *verdicts) tick(l *shard) {
 	for i := range slices.Backward(v.asked) {
 		if l.now >= v.asked[i].until {
 			v.failed(l, i, "no answer in time")
@@ -108,7 +108,7 @@ func (v *verdicts) all() []*delivery {
 	return all
 }
 
-func (v *verdicts) ask(l *lane) {
+func (v *verdicts) ask(l *shard) {
 	n := min(len(v.waiting), verdictBatch)
 	v.number++
 	q := question{number: v.number, deliveries: slices.Clone(v.waiting[:n]), until: l.now + int64(verdictTimeout)}
@@ -121,7 +121,7 @@ func (v *verdicts) ask(l *lane) {
 }
 
 // next is when tick has to be called.
-func (v *verdicts) next(l *lane) int64 {
+func (v *verdicts) next(l *shard) int64 {
 	next := l.now + int64(idle)
 	if len(v.waiting) > 0 && len(v.asked) < v.once() {
 		next = max(v.until, l.now+int64(verdictMinWait))
@@ -169,7 +169,7 @@ func (d *delivery) policy() policy {
 }
 
 // failed puts a question back, to be asked again a little later.
-func (v *verdicts) failed(l *lane, i int, why string) {
+func (v *verdicts) failed(l *shard, i int, why string) {
 	if v.wait == 0 {
 		l.s.log.Warn("the retry service does not answer; failed deliveries wait", "lane", l.slot.name, "error", why)
 	}
@@ -181,7 +181,7 @@ func (v *verdicts) failed(l *lane, i int, why string) {
 
 // answered executes an answer of the retry service. One to a question that was
 // given up, and is asked again, changes nothing.
-func (v *verdicts) answered(l *lane, number uint64, m *nats.Msg) {
+func (v *verdicts) answered(l *shard, number uint64, m *nats.Msg) {
 	i := slices.IndexFunc(v.asked, func(q question) bool { return q.number == number })
 	if i < 0 {
 		return
@@ -214,7 +214,7 @@ func readDecisions(m *nats.Msg, want int) ([]protocol.Decision, error) {
 }
 
 // execute records what becomes of a delivery.
-func (l *lane) execute(d *delivery, v protocol.Decision) {
+func (l *shard) execute(d *delivery, v protocol.Decision) {
 	e, q, what := d.e, d.q, d.outcome
 	q.judging--
 	if l.closed.Purged(q.name) {
@@ -269,7 +269,7 @@ func (l *lane) execute(d *delivery, v protocol.Decision) {
 
 // feasible is what the broker that has an entry can do of a verdict: where nothing is
 // tried again, and nothing is kept that failed, a failure is a message's end.
-func (l *lane) feasible(e *broker.Entry, v protocol.Verdict) protocol.Verdict {
+func (l *shard) feasible(e *broker.Entry, v protocol.Verdict) protocol.Verdict {
 	r := l.remoteWith(e)
 	if r == nil {
 		return v
@@ -285,7 +285,7 @@ func (l *lane) feasible(e *broker.Entry, v protocol.Verdict) protocol.Verdict {
 
 // deadLetter gives a message up. What that means for its group is recorded with
 // it, first.
-func (l *lane) deadLetter(q *queue, e *broker.Entry, meta broker.Meta) bool {
+func (l *shard) deadLetter(q *queue, e *broker.Entry, meta broker.Meta) bool {
 	if q.groups == nil {
 		return l.giveUp(e, meta)
 	}
@@ -301,7 +301,7 @@ func (l *lane) deadLetter(q *queue, e *broker.Entry, meta broker.Meta) bool {
 
 // giveUp hands an entry over to the dead letters, to those of the mesh if its broker
 // takes no copy of it; false: it has left already, or nobody knows where they are.
-func (l *lane) giveUp(e *broker.Entry, meta broker.Meta) bool {
+func (l *shard) giveUp(e *broker.Entry, meta broker.Meta) bool {
 	if meta.Reason != protocol.ReasonDiverted { // followLetter records its own event
 		meta.Tell(ledger.Event{Kind: ledger.EnteredDLQ, At: l.wall, Generation: e.Generation, Attempt: e.Attempt, Reason: meta.Reason})
 	}
@@ -309,7 +309,7 @@ func (l *lane) giveUp(e *broker.Entry, meta broker.Meta) bool {
 }
 
 // countIf counts what was staged, if it was.
-func (l *lane) countIf(staged bool, e *broker.Entry, c ledger.Counter) bool {
+func (l *shard) countIf(staged bool, e *broker.Entry, c ledger.Counter) bool {
 	if staged {
 		l.countWith(e, c)
 	}
@@ -317,7 +317,7 @@ func (l *lane) countIf(staged bool, e *broker.Entry, c ledger.Counter) bool {
 }
 
 // countEnd counts a delivery, and how it ended.
-func (l *lane) countEnd(e *broker.Entry, what protocol.Outcome) {
+func (l *shard) countEnd(e *broker.Entry, what protocol.Outcome) {
 	l.countWith(e, ledger.Delivered)
 	switch what {
 	case protocol.Failed, protocol.Timeout:

@@ -276,10 +276,10 @@ func crashes(t *testing.T, m *harness.Mesh) {
 		}
 	}
 	for id, k := range deadly {
-		if letter := deadLetter(t, m, scope.ScopedName(k.execution(), spec.Route), id); letter.Reason != protocol.ReasonVanished || letter.Attempts != 1 {
+		if letter := deadLetter(t, m, scope.ScopedName(k.execution(), spec.Route), id); letter.Reason != protocol.ReasonWorkerLost || letter.Attempts != 1 {
 			t.Errorf("on %s the dead letter is %+v", k.broker(), letter)
 		}
-		if n := m.Queue(k.execution(), spec.Route).Counters; n[protocol.CountVanished] != protocol.MaxVanished || n[protocol.CountFailed] != 0 {
+		if n := m.Queue(k.execution(), spec.Route).Counters; n[protocol.CountWorkerLost] != protocol.MaxVanished || n[protocol.CountFailed] != 0 {
 			t.Errorf("on %s counted are %v", k.broker(), n)
 		}
 	}

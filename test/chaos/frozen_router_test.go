@@ -33,11 +33,11 @@ func TestFrozenRouter_TakesNoPublishesAndStoresNoCopies(t *testing.T) {
 	frozen.Pause()
 	defer frozen.Resume()
 	resumeAt := time.Now().Add(11 * time.Second) // longer than a request timeout
-	for shard := range lanes {                   // waits for the failover
+	for shard := range shards {                  // waits for the failover
 		publishUntilStored(t, c, client.Queue("probe", routeIn(shard)), []byte("first"))
 	}
 	for i := range plain { // the frozen router buffers about half of these
-		if err := nc.PublishRequest(protocol.PublishQueueSubject("probe", routeIn(i%lanes)), nats.NewInbox(), []byte("plain")); err != nil {
+		if err := nc.PublishRequest(protocol.PublishQueueSubject("probe", routeIn(i%shards)), nats.NewInbox(), []byte("plain")); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -46,21 +46,21 @@ func TestFrozenRouter_TakesNoPublishesAndStoresNoCopies(t *testing.T) {
 	}
 
 	// Without retries, a single publish that depends on the frozen router fails the batch.
-	batch := make([]client.Message, lanes*perShard)
+	batch := make([]client.Message, shards*perShard)
 	for i := range batch {
-		batch[i] = client.Message{To: client.Queue("probe", routeIn(i%lanes)), Data: []byte(strconv.Itoa(i))}
+		batch[i] = client.Message{To: client.Queue("probe", routeIn(i%shards)), Data: []byte(strconv.Itoa(i))}
 	}
 	if _, err := c.PublishMany(t.Context(), batch); err != nil {
 		t.Errorf("publish after the failover: %v", err)
 	}
 
 	harness.Wait(t, time.Until(resumeAt))
-	for shard := range lanes {
+	for shard := range shards {
 		publishUntilStored(t, c, client.Queue("probe", routeIn(shard)), []byte("resume"))
 	}
 	frozen.Resume()
 	m.AwaitReady()
-	for shard := range lanes {
+	for shard := range shards {
 		stored := drainProbeQueue(t, c, routeIn(shard))
 		if late := stored[slices.Index(stored, "resume")+1:]; len(late) > 0 {
 			t.Errorf("shard %d: got %q stored after the router resumed, want none", shard, late)

@@ -224,7 +224,7 @@ func TestJobsWaitOverAKill(t *testing.T) {
 		return m.QueueNamed(scope.JobsQueue("late")).Counters[protocol.CountAcknowledged] == n+1
 	})
 	q = m.QueueNamed(scope.JobsQueue("late"))
-	if q.Counters[protocol.CountFailed]+q.Counters[protocol.CountVanished]+q.Counters[protocol.CountIncomplete] != 0 {
+	if q.Counters[protocol.CountFailed]+q.Counters[protocol.CountWorkerLost]+q.Counters[protocol.CountIncomplete] != 0 {
 		t.Errorf("jobs have cost something: %v", q.Counters)
 	}
 }

@@ -107,8 +107,8 @@ func TestKilledRoutersKeepOrder(t *testing.T) {
 			router := m.Instance("router-" + strconv.Itoa(1+rand.IntN(3)))
 			if i%3 == 2 {
 				router.Pause()
-				for lane := range lanes { // also those it had
-					publishUntilStored(t, o.client, client.Queue("probe", routeIn(lane)), nil)
+				for shard := range shards { // also those it had
+					publishUntilStored(t, o.client, client.Queue("probe", routeIn(shard)), nil)
 				}
 				o.progress(1 + rand.IntN(30))
 				router.Resume()

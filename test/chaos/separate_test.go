@@ -18,7 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-const lanes = 16
+const shards = 16
 
 // two of each service.
 var two = map[string]int{"registry": 2, "retry": 2, "dlq": 2, "router": 2, "gateway": 2}
@@ -37,7 +37,7 @@ func TestKilledInstancesLoseNothing(t *testing.T) {
 			i := m.Instance(name)
 			i.Kill()
 			if i.Service == "router" {
-				gone := lanesGoOn(t, l.client)
+				gone := shardsGoOn(t, l.client)
 				t.Logf("lanes went on %v after %s was killed", gone.Round(time.Millisecond), name)
 			}
 			l.progress(200)
@@ -56,24 +56,24 @@ func TestKilledInstancesLoseNothing(t *testing.T) {
 	}
 }
 
-// lanesGoOn is how long it takes until every lane has answered a publish. Those
+// shardsGoOn is how long it takes until every lane has answered a publish. Those
 // to lanes without an owner are refused, not left without an answer, but for
 // those that NATS still gives to the killed router itself.
-func lanesGoOn(t *testing.T, c *client.Client) time.Duration {
+func shardsGoOn(t *testing.T, c *client.Client) time.Duration {
 	t.Helper()
 	began := time.Now()
 	var publishing sync.WaitGroup
-	for lane := range lanes {
-		publishing.Go(func() { laneGoesOn(t, c, lane, began) })
+	for shard := range shards {
+		publishing.Go(func() { shardGoesOn(t, c, shard, began) })
 	}
 	publishing.Wait()
 	return time.Since(began)
 }
 
-func laneGoesOn(t *testing.T, c *client.Client, lane int, began time.Time) {
+func shardGoesOn(t *testing.T, c *client.Client, shard int, began time.Time) {
 	t.Helper()
 	const brief, patient, unanswered = 500 * time.Millisecond, harness.Guard, 2
-	to := client.Queue("probe", routeIn(lane))
+	to := client.Queue("probe", routeIn(shard))
 	for lost := 0; t.Context().Err() == nil && time.Since(began) < harness.Guard; {
 		within := brief
 		if lost >= unanswered {
@@ -89,19 +89,19 @@ func laneGoesOn(t *testing.T, c *client.Client, lane int, began time.Time) {
 			lost++
 		}
 		if lost > unanswered {
-			t.Errorf("lane %d: publishes are not answered: %v", lane, err)
+			t.Errorf("lane %d: publishes are not answered: %v", shard, err)
 			return
 		}
 		pause(t.Context(), patience)
 	}
-	t.Errorf("lane %d does not go on", lane)
+	t.Errorf("lane %d does not go on", shard)
 }
 
 // routeIn is a route of the execution probe that lies in the lane.
-func routeIn(lane int) string {
+func routeIn(shard int) string {
 	for i := 0; ; i++ {
 		route := "r" + strconv.Itoa(i)
-		if ledger.Of(scope.ScopedName("probe", route), lanes) == lane {
+		if ledger.Of(scope.ScopedName("probe", route), shards) == shard {
 			return route
 		}
 	}
@@ -185,7 +185,7 @@ func TestALongHandlerOutlivesItsRouters(t *testing.T) {
 		q := m.Queue("e", "long")
 		return q.Counters[protocol.CountAcknowledged] == 1 && q.InFlight+q.Ready == 0
 	})
-	if q := m.Queue("e", "long"); runs.Load() != 1 || q.Dead+q.Waiting != 0 || q.Counters[protocol.CountVanished] != 0 {
+	if q := m.Queue("e", "long"); runs.Load() != 1 || q.Dead+q.Waiting != 0 || q.Counters[protocol.CountWorkerLost] != 0 {
 		t.Errorf("the handler ran %d times: %+v", runs.Load(), q)
 	}
 }
@@ -219,7 +219,7 @@ func TestRollingRestartLosesNothing(t *testing.T) {
 		i.End()
 		if i.Service == "router" {
 			left := time.Since(began)
-			t.Logf("%s left in %v, its lanes went on %v later", i.Name, left.Round(time.Millisecond), lanesGoOn(t, l.client).Round(time.Millisecond))
+			t.Logf("%s left in %v, its lanes went on %v later", i.Name, left.Round(time.Millisecond), shardsGoOn(t, l.client).Round(time.Millisecond))
 		}
 		i.Start()
 		if i.Name == "gateway-1" {
@@ -259,8 +259,8 @@ func addsUp(t *testing.T, m *harness.Separate, v harness.Verdict) {
 		seen[q.Queue] = true
 		acknowledged += int(q.Counters[protocol.CountAcknowledged])
 	}
-	if acknowledged != v.Acknowledged || len(listed) != queues+lanes {
-		t.Errorf("waybill queue ls lists %d queues with %d acknowledged, want %d with %d", len(listed), acknowledged, queues+lanes, v.Acknowledged)
+	if acknowledged != v.Acknowledged || len(listed) != queues+shards {
+		t.Errorf("waybill queue ls lists %d queues with %d acknowledged, want %d with %d", len(listed), acknowledged, queues+shards, v.Acknowledged)
 	}
 	if lists := m.WorkerLists(20); len(lists) != 1 {
 		t.Errorf("the registries do not agree on the workers: %v", lists)
@@ -324,7 +324,7 @@ func TestAStoppedServiceGivesNobodyUp(t *testing.T) {
 	publishUntilStored(t, c, client.Queue("e", "other"), nil)
 	close(finish)
 	harness.Await(t, "the message is settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 1 })
-	if q := m.Queue("e", "r"); len(began) != 0 || q.Counters[protocol.CountVanished] != 0 || silent.MatchString(registry.Output()) {
+	if q := m.Queue("e", "r"); len(began) != 0 || q.Counters[protocol.CountWorkerLost] != 0 || silent.MatchString(registry.Output()) {
 		t.Errorf("the worker was given up: %+v\n%s", q, registry.Output())
 	}
 }

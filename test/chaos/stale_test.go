@@ -25,13 +25,13 @@ func TestARouterThatStoodStillDeliversNothing(t *testing.T) {
 	c := m.Connect()
 	w := newPlainWorker(t, m.URL)
 	const each = 3
-	for lane := range lanes {
+	for shard := range shards {
 		for range each {
-			publishUntilStored(t, c, client.Queue("stale", routeIn(lane)), nil)
+			publishUntilStored(t, c, client.Queue("stale", routeIn(shard)), nil)
 		}
 	}
 	var held []*nats.Msg
-	for range lanes {
+	for range shards {
 		held = append(held, harness.Receive(t, "a delivery of each lane", w.deliveries))
 	}
 	still := m.Instance("router-1")
@@ -39,10 +39,10 @@ func TestARouterThatStoodStillDeliversNothing(t *testing.T) {
 	for _, d := range held { // the one that stands still will read those of its lanes, and have room for more
 		w.acknowledge(d)
 	}
-	for lane := range lanes {
-		publishUntilStored(t, c, client.Queue("probe", routeIn(lane)), nil)
+	for shard := range shards {
+		publishUntilStored(t, c, client.Queue("probe", routeIn(shard)), nil)
 	}
-	for len(w.handled) < lanes*each {
+	for len(w.handled) < shards*each {
 		w.acknowledge(harness.Receive(t, "the deliveries of the other", w.deliveries))
 	}
 	still.Resume()
@@ -86,9 +86,9 @@ func newPlainWorker(t *testing.T, url string) *plainWorker {
 	w.answer(protocol.VerbClaims, []byte("{}"))
 	hello := protocol.Hello{WorkerID: w.id, Name: "plain", Revision: 1}
 	one := 1
-	for lane := range lanes {
+	for shard := range shards {
 		hello.Subscriptions = append(hello.Subscriptions, protocol.SubscriptionSpec{
-			Ref: strconv.Itoa(lane), Execution: "stale", Route: routeIn(lane), Concurrency: &one,
+			Ref: strconv.Itoa(shard), Execution: "stale", Route: routeIn(shard), Concurrency: &one,
 		})
 	}
 	r, err := mesh.Request[protocol.Registered](t.Context(), nc, protocol.SubjectHello, hello)
@@ -144,11 +144,11 @@ func (w *plainWorker) keepAlive(every time.Duration) {
 // acknowledge ends a delivery, and notes whose it is.
 func (w *plainWorker) acknowledge(d *nats.Msg) {
 	w.t.Helper()
-	lane, _, _ := protocol.SplitOutcome(d.Reply)
+	shard, _, _ := protocol.SplitOutcome(d.Reply)
 	epoch := d.Header.Get(protocol.HeaderEpoch)
-	switch newest := w.newest[lane]; {
+	switch newest := w.newest[shard]; {
 	case len(epoch) > len(newest), len(epoch) == len(newest) && epoch > newest:
-		w.newest[lane] = epoch
+		w.newest[shard] = epoch
 	case epoch != newest:
 		w.former++
 	}

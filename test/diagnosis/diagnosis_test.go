@@ -92,7 +92,7 @@ type line struct {
 	Route   string   `json:"route"`
 	Topic   string   `json:"topic"`
 	Queues  int      `json:"queues"`
-	Lanes   []string `json:"lanes"`
+	Shards  []string `json:"lanes"`
 	OK      bool     `json:"ok"`
 	Publish float64  `json:"publish_ms"`
 	Consume float64  `json:"consume_ms"`
@@ -185,7 +185,7 @@ func TestDiagnosisForMachines(t *testing.T) {
 		var names []string
 		for _, l := range r.Lines {
 			names = append(names, l.Route+l.Topic)
-			if !l.OK || l.Error != nil || len(l.Lanes) == 0 || l.Publish <= 0 || l.Consume <= 0 {
+			if !l.OK || l.Error != nil || len(l.Shards) == 0 || l.Publish <= 0 || l.Consume <= 0 {
 				t.Errorf("%s: a line of a mesh that works is %+v", how, l)
 			}
 		}

@@ -76,7 +76,7 @@ func TestWorkerCutOff(t *testing.T) {
 	b.proxy.Join()
 	b.second.answer <- nil
 	n := b.settled()
-	if n[protocol.CountAcknowledged] != 1 || n[protocol.CountVanished] != 1 {
+	if n[protocol.CountAcknowledged] != 1 || n[protocol.CountWorkerLost] != 1 {
 		t.Errorf("counted %v", n)
 	}
 	// It may be told more than once, as nobody knows whether it came the first time.
@@ -106,7 +106,7 @@ func TestSilentNetwork(t *testing.T) {
 	b.second.answer <- nil
 	b.first.answer <- nil // into the silence; it arrives when that ends
 	b.proxy.Join()
-	if n := b.settled(); n[protocol.CountAcknowledged] != 1 || n[protocol.CountVanished] != 1 {
+	if n := b.settled(); n[protocol.CountAcknowledged] != 1 || n[protocol.CountWorkerLost] != 1 {
 		t.Errorf("counted %v", n)
 	}
 }

@@ -73,7 +73,7 @@ func TestPausedMesh(t *testing.T) {
 	same(t, h.next(t), next, 1, 0)
 	h.answer <- nil
 	q := m.AwaitRest("e", harness.Guard)["/queue/e/r"]
-	if q.Counters[protocol.CountVanished] != 0 || q.Counters[protocol.CountAcknowledged] != 2 || q.Dead != 0 {
+	if q.Counters[protocol.CountWorkerLost] != 0 || q.Counters[protocol.CountAcknowledged] != 2 || q.Dead != 0 {
 		t.Errorf("%+v", q)
 	}
 	h.none(t)

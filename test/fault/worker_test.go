@@ -37,7 +37,7 @@ func TestKilledWorker(t *testing.T) {
 	}
 	h.answer <- nil
 	counters := m.AwaitRest("e", harness.Guard)["/queue/e/r"].Counters
-	if counters[protocol.CountVanished] != 1 || counters[protocol.CountFailed] != 1 || counters[protocol.CountAcknowledged] != 1 {
+	if counters[protocol.CountWorkerLost] != 1 || counters[protocol.CountFailed] != 1 || counters[protocol.CountAcknowledged] != 1 {
 		t.Errorf("counted %v", counters)
 	}
 }
@@ -60,7 +60,7 @@ func TestTerminatedWorkerHandsBack(t *testing.T) {
 	same(t, h.next(t), id, 1, 0)
 	h.answer <- nil
 	counters := m.AwaitRest("e", harness.Guard)["/queue/e/r"].Counters
-	if counters[protocol.CountVanished]+counters[protocol.CountFailed] != 0 || counters[protocol.CountAcknowledged] != 1 {
+	if counters[protocol.CountWorkerLost]+counters[protocol.CountFailed] != 0 || counters[protocol.CountAcknowledged] != 1 {
 		t.Errorf("counted %v", counters)
 	}
 }

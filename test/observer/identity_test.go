@@ -173,7 +173,7 @@ func TestAnIDTakenOverWhileTheOldWorkerStillAnswers(t *testing.T) {
 	}
 	q := balanced(t, m, queueOf("a"))
 	d.once("three")
-	if q.Counters[protocol.CountAcknowledged] != 3 || q.Counters[protocol.CountDelivered] != 3 || q.Counters[protocol.CountVanished] != 0 {
+	if q.Counters[protocol.CountAcknowledged] != 3 || q.Counters[protocol.CountDelivered] != 3 || q.Counters[protocol.CountWorkerLost] != 0 {
 		t.Errorf("%v", q.Counters)
 	}
 }

@@ -100,7 +100,7 @@ func TestAGroupEmptiedAndFilledAgain(t *testing.T) {
 	d.await(60)
 	q := balanced(t, m, group)
 	d.once(append(append(sent, more...), none...)...)
-	if q.Counters[protocol.CountAcknowledged] != 60 || q.Counters[protocol.CountVanished] != 0 {
+	if q.Counters[protocol.CountAcknowledged] != 60 || q.Counters[protocol.CountWorkerLost] != 0 {
 		t.Errorf("%v", q.Counters)
 	}
 }

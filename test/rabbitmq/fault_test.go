@@ -243,7 +243,7 @@ func TestQueueWithoutLeader(t *testing.T) {
 	p := &place{T: t, mesh: m, server: server, amqp: at, client: m.Connect()}
 	const stuck = "stuck"
 	p.publish("leader", stuck, "1")
-	neighbour := sameLane("leader", stuck)
+	neighbour := sameShard("leader", stuck)
 	p.publish("leader", neighbour, "1")
 	name := "'" + p.vhost() + "_queue:leader:" + stuck + "'"
 	p.server.Control(p, "eval", "sys:suspend(whereis("+name+")).")
@@ -268,13 +268,13 @@ func TestQueueWithoutLeader(t *testing.T) {
 	})
 }
 
-// sameLane is a route whose queue is in the lane of another's.
-func sameLane(execution, route string) string {
-	const lanes = 16
-	lane := ledger.Of(scope.ScopedName(execution, route), lanes)
+// sameShard is a route whose queue is in the lane of another's.
+func sameShard(execution, route string) string {
+	const shards = 16
+	shard := ledger.Of(scope.ScopedName(execution, route), shards)
 	for n := 0; ; n++ {
 		other := "r" + strconv.Itoa(n)
-		if ledger.Of(scope.ScopedName(execution, other), lanes) == lane {
+		if ledger.Of(scope.ScopedName(execution, other), shards) == shard {
 			return other
 		}
 	}

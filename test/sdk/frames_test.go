@@ -37,7 +37,7 @@ func (s *standIn) deliverFrame(worker, subscription string, all ...delivery) {
 			Generation: 2, MaxRetries: 3, TimeoutMs: d.timeout.Milliseconds(), Priority: 4, Group: "g", Headers: headers, Body: []byte(d.data),
 		})
 	}
-	m := &nats.Msg{Subject: framesOf(worker, protocol.DeliverFrames), Reply: protocol.SubjectOutcome + all[0].lane + ".whole", Data: b}
+	m := &nats.Msg{Subject: framesOf(worker, protocol.DeliverFrames), Reply: protocol.SubjectOutcome + all[0].shard + ".whole", Data: b}
 	if err := s.nc.PublishMsg(m); err != nil {
 		s.t.Fatal(err)
 	}
@@ -79,10 +79,10 @@ func TestDeliveriesAndOutcomesInFrames(t *testing.T) {
 	})
 	worker := receive(t, s.hellos).WorkerID
 	s.deliverFrame(worker, w.ID(),
-		delivery{lane: "lane", token: "a", data: "ok", attempt: 2, timeout: time.Minute, headers: map[string]string{"x": "y"}},
-		delivery{lane: "lane", token: "b", data: "fail"},
-		delivery{lane: "lane", token: "c", data: "reject"},
-		delivery{lane: "lane", token: "a", data: "ok"}) // again
+		delivery{shard: "lane", token: "a", data: "ok", attempt: 2, timeout: time.Minute, headers: map[string]string{"x": "y"}},
+		delivery{shard: "lane", token: "b", data: "fail"},
+		delivery{shard: "lane", token: "c", data: "reject"},
+		delivery{shard: "lane", token: "a", data: "ok"}) // again
 	got := framedOutcomes(t, told, 3)
 	for token, want := range map[string]frame.Outcome{
 		"a": {Token: "a", Outcome: protocol.Acknowledged},
@@ -131,19 +131,19 @@ func TestAnOwnerWithoutFramesIsToldOneByOne(t *testing.T) {
 		return nil
 	})
 	worker := receive(t, s.hellos).WorkerID
-	s.deliverFrame(worker, w.ID(), delivery{lane: "lane", token: "a", epoch: 3})
+	s.deliverFrame(worker, w.ID(), delivery{shard: "lane", token: "a", epoch: 3})
 	receive(t, begun)
-	q, err := json.Marshal(protocol.ClaimsRequest{Lane: "lane", Epoch: 4})
+	q, err := json.Marshal(protocol.ClaimsRequest{Shard: "lane", Epoch: 4})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := s.nc.Request(protocol.WorkerSubject(worker, protocol.VerbClaims), q, guard); err != nil {
 		t.Fatal(err)
 	}
-	s.deliverFrame(worker, w.ID(), delivery{lane: "lane", token: "b", epoch: 3}) // of the former owner
+	s.deliverFrame(worker, w.ID(), delivery{shard: "lane", token: "b", epoch: 3}) // of the former owner
 	close(end)
 	wantOutcome(t, receive(t, told), "a", protocol.Acknowledged)
-	s.deliverFrame(worker, w.ID(), delivery{lane: "lane", token: "c", epoch: 5})
+	s.deliverFrame(worker, w.ID(), delivery{shard: "lane", token: "c", epoch: 5})
 	receive(t, begun)
 	if got := framedOutcomes(t, told, 1); got["c"].Outcome != protocol.Acknowledged {
 		t.Errorf("the later owner was told %v", got)
@@ -157,7 +157,7 @@ func TestADeliveryToNobodyIsSaidToBeOne(t *testing.T) {
 	told := s.outcomes("lane")
 	s.work(s.connect(), func(context.Context, *client.Delivery) error { return nil })
 	worker := receive(t, s.hellos).WorkerID
-	s.deliverFrame(worker, "another", delivery{lane: "lane", token: "a"})
+	s.deliverFrame(worker, "another", delivery{shard: "lane", token: "a"})
 	m := receive(t, told)
 	if _, token, _ := protocol.SplitOutcome(m.Subject); token != "a" || m.Header.Get(protocol.HeaderStatus) != protocol.StatusNoResponders {
 		t.Errorf("%s %v", m.Subject, m.Header)
@@ -174,7 +174,7 @@ func TestOutcomesInFramesOfALostConnectionAreToldAgain(t *testing.T) {
 		return nil
 	})
 	worker := receive(t, s.hellos).WorkerID
-	s.deliverFrame(worker, w.ID(), delivery{lane: "lane", token: "a"})
+	s.deliverFrame(worker, w.ID(), delivery{shard: "lane", token: "a"})
 	receive(t, begun)
 	s.cut()
 	close(end)

@@ -58,9 +58,9 @@ func TestAnOrderedDeliveryThatIsOverdueIsHandedBack(t *testing.T) {
 		<-release
 		return nil
 	}, client.FIFO(), client.Concurrency(1))
-	s.deliver(w, delivery{lane: "lane", token: "a", data: "a"})
+	s.deliver(w, delivery{shard: "lane", token: "a", data: "a"})
 	receive(t, begun)
-	s.deliver(w, delivery{lane: "lane", token: "b", data: "b", timeout: time.Millisecond})
+	s.deliver(w, delivery{shard: "lane", token: "b", data: "b", timeout: time.Millisecond})
 	s.flush()
 	probe(t, s) // it has arrived
 	passes(2 * time.Millisecond)
@@ -81,7 +81,7 @@ func TestAnOrderedHandlerThatRunsOnKeepsItsMessage(t *testing.T) {
 		<-stuck
 		return nil
 	}, client.FIFO())
-	s.deliver(w, delivery{lane: "lane", token: "a", data: "a"})
+	s.deliver(w, delivery{shard: "lane", token: "a", data: "a"})
 	receive(t, begun)
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()

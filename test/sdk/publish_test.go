@@ -389,7 +389,7 @@ func TestClosingUnderLoad(t *testing.T) {
 			}()
 		}
 		for i := range 100 {
-			s.deliver(w, delivery{lane: "lane", token: token(i)})
+			s.deliver(w, delivery{shard: "lane", token: token(i)})
 		}
 		go w.Stop(context.Background())
 		if err := c.Close(t.Context()); err != nil {

@@ -40,11 +40,11 @@ func TestRevalidation_ReconnectStartsOnlyValidDeliveries(t *testing.T) {
 	}, client.Concurrency(1))
 	// The client repeats the outcome of a duplicate at once, which shows that it has
 	// received the deliveries before it.
-	s.deliver(w, delivery{lane: "shard", token: "marker"})
+	s.deliver(w, delivery{shard: "shard", token: "marker"})
 	receive(t, started)
 	receive(t, outcomes)
 	for _, name := range []string{"running", "stale", "valid", "marker"} {
-		s.deliver(w, delivery{lane: "shard", token: name, data: name, timeout: time.Hour})
+		s.deliver(w, delivery{shard: "shard", token: name, data: name, timeout: time.Hour})
 	}
 	receive(t, started)
 	receive(t, outcomes)
@@ -77,6 +77,6 @@ func TestRevalidation_CancelsRevokedHandlerWhileConnected(t *testing.T) {
 		return ctx.Err()
 	})
 	s.revoked.Store("a", true)
-	s.deliver(w, delivery{lane: "shard", token: "a", timeout: time.Hour})
+	s.deliver(w, delivery{shard: "shard", token: "a", timeout: time.Hour})
 	wantOutcome(t, receive(t, outcomes), "a", protocol.Revoked)
 }

@@ -79,7 +79,7 @@ func (s *standIn) listen() {
 	s.t.Cleanup(func() { nc.Close(); srv.Shutdown(); srv.WaitForShutdown() })
 	s.on(protocol.SubjectHello, s.hello)
 	s.on(protocol.SubjectRevalidate+"*", s.revalidate)
-	s.on(protocol.SubjectBye, func(m *nats.Msg) {
+	s.on(protocol.SubjectDeregister, func(m *nats.Msg) {
 		var b protocol.Bye
 		s.decode(m, &b)
 		s.byes <- b
@@ -233,10 +233,10 @@ func (s *standIn) leave() {
 }
 
 // outcomes subscribes to what a lane is told.
-func (s *standIn) outcomes(lane string) chan *nats.Msg {
+func (s *standIn) outcomes(shard string) chan *nats.Msg {
 	s.t.Helper()
 	told := make(chan *nats.Msg, 4096)
-	if _, err := s.nc.ChanSubscribe(protocol.SubjectOutcome+lane+".*", told); err != nil {
+	if _, err := s.nc.ChanSubscribe(protocol.SubjectOutcome+shard+".*", told); err != nil {
 		s.t.Fatal(err)
 	}
 	s.flush()
@@ -245,18 +245,18 @@ func (s *standIn) outcomes(lane string) chan *nats.Msg {
 
 // delivery is one message as a router sends it.
 type delivery struct {
-	lane, token string
-	epoch       uint64
-	attempt     int
-	timeout     time.Duration
-	headers     map[string]string
-	data        string
+	shard, token string
+	epoch        uint64
+	attempt      int
+	timeout      time.Duration
+	headers      map[string]string
+	data         string
 }
 
 func (s *standIn) deliver(w *client.Worker, d delivery) {
 	s.t.Helper()
 	m := nats.NewMsg(protocol.DeliverSubject("local", w.ID()))
-	m.Reply = protocol.SubjectOutcome + d.lane + "." + d.token
+	m.Reply = protocol.SubjectOutcome + d.shard + "." + d.token
 	m.Header = nats.Header{
 		protocol.HeaderMessageID:  {"0199-" + d.token},
 		protocol.HeaderAttempt:    {strconv.Itoa(max(d.attempt, 1))},

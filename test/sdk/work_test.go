@@ -54,7 +54,7 @@ func TestWhatAHandlerReturnsIsTheOutcome(t *testing.T) {
 		if name == "late" {
 			limit = 300 * time.Millisecond
 		}
-		s.deliver(w, delivery{lane: "lane", token: name, data: name, timeout: limit})
+		s.deliver(w, delivery{shard: "lane", token: name, data: name, timeout: limit})
 		got := receive(t, told)
 		wantOutcome(t, got, name, want.outcome)
 		if !strings.Contains(string(got.Data), want.text) {
@@ -84,7 +84,7 @@ func TestALongErrorTextIsCutAtARune(t *testing.T) {
 	w := s.work(s.connect(), func(context.Context, *client.Delivery) error {
 		return errors.New("x" + strings.Repeat("ä", protocol.MaxErrorText) + "\xff")
 	})
-	s.deliver(w, delivery{lane: "lane", token: "t"})
+	s.deliver(w, delivery{shard: "lane", token: "t"})
 	got := string(receive(t, told).Data)
 	if len(got) > protocol.MaxErrorText || len(got) < protocol.MaxErrorText-1 || strings.ToValidUTF8(got, "") != got {
 		t.Fatalf("%d bytes, ends %q", len(got), got[len(got)-4:])
@@ -107,7 +107,7 @@ func TestADeliverySaysWhatItIs(t *testing.T) {
 		}
 		return nil
 	})
-	s.deliver(w, delivery{lane: "lane", token: "t", attempt: 2, data: "\x00\xff", headers: map[string]string{
+	s.deliver(w, delivery{shard: "lane", token: "t", attempt: 2, data: "\x00\xff", headers: map[string]string{
 		"X-Own": "ä b", "x-correlation-id": "c", protocol.HeaderGeneration: "4",
 		protocol.HeaderTraceparent: "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
 	}})
@@ -146,7 +146,7 @@ func TestConcurrencyIsNeverExceededNorWasted(t *testing.T) {
 		if i < limit {
 			data = "first"
 		}
-		s.deliver(w, delivery{lane: "lane", token: token(i), data: data})
+		s.deliver(w, delivery{shard: "lane", token: token(i), data: data})
 	}
 	for range jobs {
 		receive(t, told)
@@ -169,9 +169,9 @@ func TestAnOverdueHandlerNoLongerCounts(t *testing.T) {
 		}
 		return nil
 	}, client.Concurrency(1))
-	s.deliver(w, delivery{lane: "lane", token: "a", data: "stuck", timeout: time.Second})
+	s.deliver(w, delivery{shard: "lane", token: "a", data: "stuck", timeout: time.Second})
 	receive(t, begun)
-	s.deliver(w, delivery{lane: "lane", token: "b", timeout: guard})
+	s.deliver(w, delivery{shard: "lane", token: "b", timeout: guard})
 	wantOutcome(t, receive(t, told), "b", protocol.Acknowledged)
 	close(release)
 	wantOutcome(t, receive(t, told), "a", protocol.Acknowledged) // late: the router's to judge
@@ -189,10 +189,10 @@ func TestWhatIsOverdueBeforeItBeginsDoesNotRun(t *testing.T) {
 		<-release
 		return nil
 	}, client.Concurrency(1))
-	s.deliver(w, delivery{lane: "lane", token: "a", data: "a"})
+	s.deliver(w, delivery{shard: "lane", token: "a", data: "a"})
 	receive(t, begun)
-	s.deliver(w, delivery{lane: "lane", token: "b", data: "b", timeout: time.Millisecond})
-	s.deliver(w, delivery{lane: "lane", token: "c", data: "c"})
+	s.deliver(w, delivery{shard: "lane", token: "b", data: "b", timeout: time.Millisecond})
+	s.deliver(w, delivery{shard: "lane", token: "c", data: "c"})
 	s.flush()
 	probe(t, s) // it has arrived
 	passes(2 * time.Millisecond)
@@ -221,7 +221,7 @@ func TestADeliveryThatComesTwiceRunsOnce(t *testing.T) {
 		<-release
 		return errors.New("no disk")
 	})
-	d := delivery{lane: "lane", token: "t"}
+	d := delivery{shard: "lane", token: "t"}
 	s.deliver(w, d)
 	s.deliver(w, d) // while it runs: nothing
 	close(release)
@@ -238,10 +238,10 @@ func TestAFormerOwnersDeliveryIsIgnored(t *testing.T) {
 	s := startStandIn(t)
 	told := s.outcomes("*")
 	w := s.work(s.connect(), func(context.Context, *client.Delivery) error { return nil })
-	s.deliver(w, delivery{lane: "lane", token: "a", epoch: 7})
-	s.deliver(w, delivery{lane: "lane", token: "b", epoch: 6})
-	s.deliver(w, delivery{lane: "other", token: "c", epoch: 1})
-	s.deliver(w, delivery{lane: "lane", token: "d", epoch: 8})
+	s.deliver(w, delivery{shard: "lane", token: "a", epoch: 7})
+	s.deliver(w, delivery{shard: "lane", token: "b", epoch: 6})
+	s.deliver(w, delivery{shard: "other", token: "c", epoch: 1})
+	s.deliver(w, delivery{shard: "lane", token: "d", epoch: 8})
 	got := map[string]bool{}
 	for range 3 {
 		_, token, _ := protocol.SplitOutcome(receive(t, told).Subject)
@@ -265,13 +265,13 @@ func TestClaimsSayWhatRunsAndWhatEnded(t *testing.T) {
 		return errors.New("no disk")
 	})
 	h := until(t, s.hellos, func(protocol.Hello) bool { return true })
-	s.deliver(w, delivery{lane: "lane", token: "ended"})
+	s.deliver(w, delivery{shard: "lane", token: "ended"})
 	receive(t, told)
-	s.deliver(w, delivery{lane: "lane", token: "runs", data: "long"})
-	s.deliver(w, delivery{lane: "other", token: "elsewhere", data: "long"})
+	s.deliver(w, delivery{shard: "lane", token: "runs", data: "long"})
+	s.deliver(w, delivery{shard: "other", token: "elsewhere", data: "long"})
 	receive(t, begun)
 	receive(t, begun)
-	q, _ := json.Marshal(protocol.ClaimsRequest{Lane: "lane", Epoch: 3})
+	q, _ := json.Marshal(protocol.ClaimsRequest{Shard: "lane", Epoch: 3})
 	answer, err := s.nc.Request(protocol.WorkerSubject(h.WorkerID, protocol.VerbClaims), q, guard)
 	if err != nil {
 		t.Fatal(err)
@@ -281,7 +281,7 @@ func TestClaimsSayWhatRunsAndWhatEnded(t *testing.T) {
 		t.Fatalf("claims %s, want %s", answer.Data, want)
 	}
 	// The owner that asked has epoch 3; an older one is refused from now on.
-	s.deliver(w, delivery{lane: "lane", token: "old", epoch: 2})
+	s.deliver(w, delivery{shard: "lane", token: "old", epoch: 2})
 	if _, err := s.nc.Request(protocol.WorkerSubject(h.WorkerID, protocol.VerbProbe), nil, guard); err != nil {
 		t.Fatal(err)
 	}
@@ -358,9 +358,9 @@ func TestAWarningAt80PercentNamesTheSetting(t *testing.T) {
 		}
 		return ctx.Err()
 	})
-	s.deliver(w, delivery{lane: "lane", token: "quick", timeout: time.Hour})
+	s.deliver(w, delivery{shard: "lane", token: "quick", timeout: time.Hour})
 	wantOutcome(t, receive(t, told), "quick", protocol.Acknowledged)
-	s.deliver(w, delivery{lane: "lane", token: "slow", data: "slow", timeout: 2 * time.Second})
+	s.deliver(w, delivery{shard: "lane", token: "slow", data: "slow", timeout: 2 * time.Second})
 	wantOutcome(t, receive(t, told), "slow", protocol.Acknowledged)
 }
 
@@ -384,16 +384,16 @@ func TestStopLetsHandlersFinishAndHandsBackTheRest(t *testing.T) {
 		<-release
 		return ctx.Err() // not cancelled within the window
 	}, client.Concurrency(1))
-	s.deliver(w, delivery{lane: "lane", token: "a"})
+	s.deliver(w, delivery{shard: "lane", token: "a"})
 	receive(t, begun)
-	s.deliver(w, delivery{lane: "lane", token: "b"})
+	s.deliver(w, delivery{shard: "lane", token: "b"})
 	s.flush()
 	probe(t, s)
 	stopped := make(chan error, 1)
 	go func() { stopped <- w.Stop(context.Background()) }()
 	draining := until(t, s.hellos, func(h protocol.Hello) bool { return h.Subscriptions[0].Draining })
 	wantOutcome(t, receive(t, told), "b", protocol.Cancelled)
-	s.deliver(w, delivery{lane: "lane", token: "c"}) // crossed the announcement
+	s.deliver(w, delivery{shard: "lane", token: "c"}) // crossed the announcement
 	wantOutcome(t, receive(t, told), "c", protocol.Cancelled)
 	close(release)
 	wantOutcome(t, receive(t, told), "a", protocol.Acknowledged)
@@ -421,19 +421,19 @@ func TestWhatWasHandedBackRunsWhenItComesAgain(t *testing.T) {
 		<-ctx.Done()
 		return ctx.Err()
 	})
-	s.deliver(w, delivery{lane: "lane", token: "t"})
+	s.deliver(w, delivery{shard: "lane", token: "t"})
 	receive(t, begun)
 	if err := w.Stop(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	wantOutcome(t, receive(t, told), "t", protocol.Cancelled)
 	w = s.work(c, func(context.Context, *client.Delivery) error { return nil })
-	s.deliver(w, delivery{lane: "lane", token: "t"})
+	s.deliver(w, delivery{shard: "lane", token: "t"})
 	wantOutcome(t, receive(t, told), "t", protocol.Acknowledged)
-	s.deliver(w, delivery{lane: "lane", token: "t"})
+	s.deliver(w, delivery{shard: "lane", token: "t"})
 	wantOutcome(t, receive(t, told), "t", protocol.Acknowledged)
 	h := until(t, s.hellos, func(protocol.Hello) bool { return true })
-	q, _ := json.Marshal(protocol.ClaimsRequest{Lane: "lane", Epoch: 1})
+	q, _ := json.Marshal(protocol.ClaimsRequest{Shard: "lane", Epoch: 1})
 	answer, err := s.nc.Request(protocol.WorkerSubject(h.WorkerID, protocol.VerbClaims), q, guard)
 	if err != nil {
 		t.Fatal(err)
@@ -474,7 +474,7 @@ func TestAfterTheWindowHandlersAreCancelledAndHandedBackUnspent(t *testing.T) {
 		}
 	})
 	for _, d := range []string{"heeds", "finishes", "fails", "ignores"} {
-		s.deliver(w, delivery{lane: "lane", token: d, data: d})
+		s.deliver(w, delivery{shard: "lane", token: d, data: d})
 		receive(t, begun)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
@@ -508,7 +508,7 @@ func TestOutcomesOfALostConnectionAreToldAgain(t *testing.T) {
 		<-release
 		return client.Reject(errors.New("no Go"))
 	})
-	s.deliver(w, delivery{lane: "lane", token: "t"})
+	s.deliver(w, delivery{shard: "lane", token: "t"})
 	receive(t, begun)
 	s.cut()
 	close(release)

@@ -84,7 +84,7 @@ func lines(l *operate.Life) []line {
 	return append(all, end(l))
 }
 
-func happened(e *protocol.StoryEvent) string {
+func happened(e *protocol.HistoryEvent) string {
 	switch e.Kind {
 	case protocol.EventAttempt:
 		return attempted(e)
@@ -101,7 +101,7 @@ func happened(e *protocol.StoryEvent) string {
 	}
 }
 
-func attempted(e *protocol.StoryEvent) string {
+func attempted(e *protocol.HistoryEvent) string {
 	text := fmt.Sprintf("attempt %d", e.Attempt)
 	if e.Generation > 0 {
 		text += fmt.Sprintf(" after redrive %d", e.Generation)
@@ -129,7 +129,7 @@ func by(name string) string {
 	return " by " + name
 }
 
-func inTrace(e *protocol.StoryEvent) string {
+func inTrace(e *protocol.HistoryEvent) string {
 	if e.TraceID == "" {
 		return ""
 	}

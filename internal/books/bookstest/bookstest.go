@@ -27,9 +27,9 @@ type Mesh struct {
 	URL  string
 	Conn *nats.Conn
 
-	t     testing.TB
-	lanes books.Books[*lane]
-	total int
+	t      testing.TB
+	shards books.Books[*shard]
+	total  int
 
 	mu       sync.Mutex
 	arrivals []Arrival
@@ -73,7 +73,7 @@ func (m *Mesh) StartRouter(n int) {
 	keeper := ledger.NewKeeper(ledger.KeeperOptions{
 		Conn: conn, Service: "router", Ledgers: n, Instance: "test",
 		Open: func(ctx context.Context, name string) (ledger.Handle, error) {
-			return m.lanes.Open(ctx, ledger.Options{Conn: conn, Stream: ledger.StreamOf("router"), Name: name, Owner: "test"}, newLane(m, name))
+			return m.shards.Open(ctx, ledger.Options{Conn: conn, Stream: ledger.StreamOf("router"), Name: name, Owner: "test"}, newShard(m, name))
 		},
 	})
 	must(m.t, keeper.Start(ctx))
@@ -85,17 +85,17 @@ func (m *Mesh) StartRouter(n int) {
 // comes from the lane of its queue.
 func (m *Mesh) Hand(parcels ...Parcel) {
 	m.t.Helper()
-	perLane := map[string][]Parcel{}
+	perShard := map[string][]Parcel{}
 	for _, p := range parcels {
 		name := ledger.Name("router", ledger.Of(p.Meta.Queue, m.total))
-		perLane[name] = append(perLane[name], p)
+		perShard[name] = append(perShard[name], p)
 	}
-	for name, parcels := range perLane {
-		book := m.lanes.Get(name)
+	for name, parcels := range perShard {
+		book := m.shards.Get(name)
 		if book == nil {
 			m.t.Fatalf("the lane %s is not open", name)
 		}
-		err, failed := books.Await(meshtest.Context(m.t), book, func(l *lane, answer func(error)) { l.hand(parcels, answer) })
+		err, failed := books.Await(meshtest.Context(m.t), book, func(l *shard, answer func(error)) { l.hand(parcels, answer) })
 		must(m.t, failed)
 		must(m.t, err)
 	}

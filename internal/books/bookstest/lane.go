@@ -9,7 +9,7 @@ import (
 )
 
 // lane is the owner of a router's ledger, as far as handing over needs one.
-type lane struct {
+type shard struct {
 	mesh    *Mesh
 	ledger  *ledger.Ledger
 	handing map[ledger.Key]*handing
@@ -34,11 +34,11 @@ type accepting struct {
 	parcel Parcel
 }
 
-func newLane(m *Mesh, _ string) *lane {
-	return &lane{mesh: m, handing: map[ledger.Key]*handing{}, coming: map[copyOf]ledger.Meta{}}
+func newShard(m *Mesh, _ string) *shard {
+	return &shard{mesh: m, handing: map[ledger.Key]*handing{}, coming: map[copyOf]ledger.Meta{}}
 }
 
-func (l *lane) hand(parcels []Parcel, answer func(error)) {
+func (l *shard) hand(parcels []Parcel, answer func(error)) {
 	h := &handing{left: len(parcels), answer: answer}
 	for _, p := range parcels {
 		err := l.ledger.Accept(p.Message, []ledger.Meta{{Queue: p.Meta.Queue, Attempt: 1}}, nil, accepting{h, p})
@@ -50,16 +50,16 @@ func (l *lane) hand(parcels []Parcel, answer func(error)) {
 }
 
 // Ledger is the lane's.
-func (l *lane) Ledger() *ledger.Ledger { return l.ledger }
+func (l *shard) Ledger() *ledger.Ledger { return l.ledger }
 
 // Moving is not counted.
-func (l *lane) Moving(*ledger.Queue) int64 { return 0 }
+func (l *shard) Moving(*ledger.Queue) int64 { return 0 }
 
 // Opened finds an empty ledger.
-func (l *lane) Opened(opened *ledger.Ledger) { l.ledger = opened }
+func (l *shard) Opened(opened *ledger.Ledger) { l.ledger = opened }
 
 // Handle runs what the test asks.
-func (l *lane) Handle(calls []books.Call[*lane]) {
+func (l *shard) Handle(calls []books.Call[*shard]) {
 	for _, call := range calls {
 		call(l)
 	}
@@ -67,7 +67,7 @@ func (l *lane) Handle(calls []books.Call[*lane]) {
 
 // Committed takes a parcel from its acceptance to its end, and reports what
 // came back.
-func (l *lane) Committed(c *ledger.Commit) {
+func (l *shard) Committed(c *ledger.Commit) {
 	switch c.Kind {
 	case ledger.KindAccept:
 		if a, ok := c.Tag.(accepting); ok {
@@ -94,16 +94,16 @@ func (l *lane) Committed(c *ledger.Commit) {
 }
 
 // Incoming remembers the whole state a message comes back with.
-func (l *lane) Incoming(m *ledger.Message, meta *ledger.Meta) error {
+func (l *shard) Incoming(m *ledger.Message, meta *ledger.Meta) error {
 	l.coming[copyOf{m.ID, meta.Queue}] = *meta
 	return nil
 }
 
 // Loaded is never asked for.
-func (l *lane) Loaded(*ledger.Entry, *ledger.Message, ledger.Meta, error) {}
+func (l *shard) Loaded(*ledger.Entry, *ledger.Message, ledger.Meta, error) {}
 
 // Tick has nothing to do.
-func (l *lane) Tick(time.Time) time.Time { return time.Time{} }
+func (l *shard) Tick(time.Time) time.Time { return time.Time{} }
 
 // Closed has nothing to do.
-func (l *lane) Closed(error, []any) {}
+func (l *shard) Closed(error, []any) {}

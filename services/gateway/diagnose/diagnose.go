@@ -65,7 +65,7 @@ type Line struct {
 	// of a topic one a subscriber.
 	Queues int `json:"queues"`
 	// Lanes are those of its queues that were tried.
-	Lanes []string `json:"lanes" nullable:"false"`
+	Shards []string `json:"lanes" nullable:"false"`
 	// Broker is what took the message that was published last.
 	Broker string `json:"broker,omitempty"`
 	// On are the brokers outside of the mesh that its queues are on.
@@ -123,7 +123,7 @@ func Known(ctx context.Context, nc *nats.Conn) (*Report, error) {
 	report := &Report{Lines: lines(subjects, nil)}
 	for i, s := range subjects {
 		for _, to := range s.spots {
-			report.Lines[i].at(ledger.Name("router", to.lane), to.at)
+			report.Lines[i].at(ledger.Name("router", to.shard), to.at)
 		}
 	}
 	return report, nil
@@ -159,9 +159,9 @@ type run struct {
 }
 
 // at notes where a queue of it is.
-func (l *Line) at(lane string, broker site) {
-	if !slices.Contains(l.Lanes, lane) {
-		l.Lanes = append(l.Lanes, lane)
+func (l *Line) at(shard string, broker site) {
+	if !slices.Contains(l.Shards, shard) {
+		l.Shards = append(l.Shards, shard)
 	}
 	if broker.mark != "" && !slices.Contains(l.On, broker.name) {
 		l.On = append(l.On, broker.name)
@@ -173,11 +173,11 @@ func (l *Line) at(lane string, broker site) {
 func lines(subjects []*subject, probes []*probe) []Line {
 	byNumber := make([]Line, len(subjects))
 	for i, s := range subjects {
-		byNumber[i] = Line{Route: s.route, Topic: s.topic, NamedQueue: s.namedQueue, Queues: s.queues, Lanes: []string{}, OK: true, Unmet: s.unmet}
+		byNumber[i] = Line{Route: s.route, Topic: s.topic, NamedQueue: s.namedQueue, Queues: s.queues, Shards: []string{}, OK: true, Unmet: s.unmet}
 	}
 	for _, p := range probes {
 		l := &byNumber[p.subject.number]
-		l.at(p.lane, p.at)
+		l.at(p.shard, p.at)
 		if p.broker != "" {
 			l.Broker = p.broker
 		}

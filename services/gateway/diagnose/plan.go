@@ -38,8 +38,8 @@ type subject struct {
 
 // spot is a lane, and the broker where it keeps the messages.
 type spot struct {
-	lane int
-	at   site
+	shard int
+	at    site
 }
 
 // site is a broker, or the mesh itself.
@@ -162,7 +162,7 @@ func (f *finder) list() []*subject {
 	all := make([]*subject, 0, len(f.subjects))
 	for _, s := range f.subjects {
 		slices.SortFunc(s.spots, func(a, b spot) int {
-			return cmp.Or(cmp.Compare(a.lane, b.lane), cmp.Compare(a.at.name, b.at.name))
+			return cmp.Or(cmp.Compare(a.shard, b.shard), cmp.Compare(a.at.name, b.at.name))
 		})
 		all = append(all, s)
 	}
@@ -185,8 +185,8 @@ func (f *finder) own() *subject {
 	} else {
 		s.route = ownRoute
 	}
-	for lane := range f.total {
-		s.spots = append(s.spots, spot{lane, at})
+	for shard := range f.total {
+		s.spots = append(s.spots, spot{shard, at})
 	}
 	return s
 }
@@ -210,7 +210,7 @@ func (r *run) plan(subjects []*subject) []*probe {
 func (r *run) probe(s *subject, to spot) *probe {
 	// Probes that shared a queue would consume each other's messages.
 	route := cmp.Or(s.route, ownRoute+"-"+strconv.Itoa(s.number))
-	p := &probe{subject: s, lane: ledger.Name("router", to.lane), at: to.at, route: route}
+	p := &probe{subject: s, shard: ledger.Name("router", to.shard), at: to.at, route: route}
 	for i := 0; ; i++ {
 		name := r.name + "-" + strconv.Itoa(i)
 		if to.at.mark != "" {
@@ -220,11 +220,11 @@ func (r *run) probe(s *subject, to spot) *probe {
 		case s.topic != "" && (to.at.topicsOnly || to.at.mark == ""):
 			// Each has its own: what is published to a topic is for all who are there.
 			name += "." + strconv.Itoa(s.number)
-			if p.topic = name; ledger.OfTopic(name, s.all) == to.lane {
+			if p.topic = name; ledger.OfTopic(name, s.all) == to.shard {
 				return p
 			}
 		default:
-			if p.execution = name; ledger.Of(scope.ScopedName(name, p.route), s.all) == to.lane {
+			if p.execution = name; ledger.Of(scope.ScopedName(name, p.route), s.all) == to.shard {
 				return p
 			}
 		}

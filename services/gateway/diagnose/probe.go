@@ -14,7 +14,7 @@ import (
 // probe is one message, there and back.
 type probe struct {
 	subject          *subject
-	lane             string
+	shard            string
 	at               site
 	execution, topic string // one of them
 	route            string // with the execution

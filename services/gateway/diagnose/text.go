@@ -62,7 +62,7 @@ func (l *Line) text(width int) string {
 
 // extent says what the line stands for.
 func (l *Line) extent() string {
-	text := fmt.Sprintf("%d %s on %d %s", l.Queues, plural(l.Queues, "queue"), len(l.Lanes), plural(len(l.Lanes), "lane"))
+	text := fmt.Sprintf("%d %s on %d %s", l.Queues, plural(l.Queues, "queue"), len(l.Shards), plural(len(l.Shards), "lane"))
 	if len(l.On) > 0 {
 		text += ", on " + strings.Join(l.On, ", ")
 	}

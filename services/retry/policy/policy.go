@@ -47,7 +47,7 @@ func decide(item protocol.DecideItem) protocol.Decision {
 	case protocol.Cancelled:
 		return same
 	case protocol.Vanished:
-		return vanished(same)
+		return workerLost(same)
 	default:
 		// pending, delivered, expired, and what a later version may say: no
 		// outcome of finished work.
@@ -74,10 +74,10 @@ func spend(d protocol.Decision, item protocol.DecideItem, reason protocol.Reason
 	return d
 }
 
-func vanished(d protocol.Decision) protocol.Decision {
+func workerLost(d protocol.Decision) protocol.Decision {
 	d.Vanished = increment(d.Vanished)
 	if d.Vanished >= protocol.MaxVanished {
-		return dead(d, protocol.ReasonVanished)
+		return dead(d, protocol.ReasonWorkerLost)
 	}
 	return d
 }

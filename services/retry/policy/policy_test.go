@@ -29,9 +29,9 @@ const at = int64(1_700_000_000_000_000_000)
 func after(d time.Duration) int64 { return at + int64(d) }
 
 func TestOutcomes(t *testing.T) {
-	item := func(outcome protocol.Outcome, attempt, vanished, incomplete uint32) protocol.DecideItem {
+	item := func(outcome protocol.Outcome, attempt, workerLost, incomplete uint32) protocol.DecideItem {
 		return protocol.DecideItem{
-			Outcome: outcome, At: at, Attempt: attempt, Vanished: vanished, Incomplete: incomplete,
+			Outcome: outcome, At: at, Attempt: attempt, Vanished: workerLost, Incomplete: incomplete,
 			MaxRetries: 3, BackoffMs: 100,
 		}
 	}
@@ -61,7 +61,7 @@ func TestOutcomes(t *testing.T) {
 		{"vanished comes back at once, counted", item(protocol.Vanished, 2, 3, 4),
 			protocol.Decision{Verdict: protocol.VerdictReturn, Attempt: 2, Vanished: 4, Incomplete: 4}},
 		{"the 20th vanishing is the last", item(protocol.Vanished, 1, 19, 0),
-			protocol.Decision{Verdict: protocol.VerdictDeadLetter, Attempt: 1, Vanished: 20, Reason: protocol.ReasonVanished}},
+			protocol.Decision{Verdict: protocol.VerdictDeadLetter, Attempt: 1, Vanished: 20, Reason: protocol.ReasonWorkerLost}},
 		{"pending is incomplete", item(protocol.Pending, 1, 0, 0),
 			protocol.Decision{Verdict: protocol.VerdictReturn, Attempt: 1, Incomplete: 1, Due: after(100 * time.Millisecond)}},
 		{"delivered too, after a longer pause", item(protocol.Delivered, 1, 0, 1),

@@ -50,7 +50,7 @@ type Broker interface {
 	Durability(queue string) string
 	// Attach makes the broker's side of a lane, from the lane's goroutine. l
 	// is the ledger the lane stands on.
-	Attach(l *ledger.Ledger, lane Lane) Store
+	Attach(l *ledger.Ledger, shard Shard) Store
 }
 
 // Publish is a message to be stored in a queue, or in all queues that receive
@@ -186,7 +186,7 @@ type Answers interface {
 }
 
 // Lane is what a Store tells the dispatcher, in the lane's goroutine.
-type Lane interface {
+type Shard interface {
 	Keys
 	Answers
 	// Post runs f in the lane's goroutine, soon; false once the lane is

@@ -12,10 +12,10 @@ import (
 // able is a broker with these capabilities and nothing else.
 type able broker.Capabilities
 
-func (able) Name() string                                    { return "able" }
-func (a able) Capabilities() broker.Capabilities             { return broker.Capabilities(a) }
-func (able) Durability(string) string                        { return "" }
-func (able) Attach(*ledger.Ledger, broker.Lane) broker.Store { return nil }
+func (able) Name() string                                     { return "able" }
+func (a able) Capabilities() broker.Capabilities              { return broker.Capabilities(a) }
+func (able) Durability(string) string                         { return "" }
+func (able) Attach(*ledger.Ledger, broker.Shard) broker.Store { return nil }
 
 // What a broker cannot do is refused by name, with what to do; each wish is
 // granted by its own capability.

@@ -172,9 +172,9 @@ func (b *Broker) Away() error {
 }
 
 // Attach makes the store of a lane.
-func (b *Broker) Attach(l *ledger.Ledger, lane broker.Lane) broker.Store {
+func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.Store {
 	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Warnings: &b.SetUp, Setups: 4}
-	return remote.NewStore(host, l, lane, func(ctx context.Context) remote.Side { return newSide(b, ctx) })
+	return remote.NewStore(host, l, shard, func(ctx context.Context) remote.Side { return newSide(b, ctx) })
 }
 
 // lossLevel is how loudly it is told that a connection is lost: of those that are

@@ -39,7 +39,7 @@ func (s *suite) counters() {
 		protocol.CountPublished: 5, protocol.CountDelivered: 10, protocol.CountAcknowledged: 4,
 		protocol.CountFailed: 3, protocol.CountRejected: 1, protocol.CountIncomplete: 1, protocol.CountHandedBack: 1,
 		protocol.CountRetried: 2, protocol.CountDeadLettered: 2, protocol.CountRedriven: 1, protocol.CountDiscarded: 1,
-		protocol.CountVanished: 0, protocol.CountFiltered: 0, protocol.CountLost: 0,
+		protocol.CountWorkerLost: 0, protocol.CountFiltered: 0, protocol.CountLost: 0,
 	} {
 		equal(s, name, q.Counters[name], want)
 	}

@@ -87,7 +87,7 @@ func (s *suite) filtersOnly() {
 func (s *suite) filtersChange() {
 	topic := s.topic()
 	first := s.worker(filtered(topic, "a", `{"input":{"$eq":"odd"}}`))
-	first.bye()
+	first.deregister()
 	for i := range 6 {
 		s.publishTopic(topic, []byte([]string{`"even"`, `"odd"`}[i%2]))
 	}
@@ -235,7 +235,7 @@ func (s *suite) filtersOrder() {
 	topic := s.topic()
 	spec := filtered(topic, "a", `{"input":{"$gte":2}}`)
 	spec.Type = protocol.TypeFIFO
-	s.worker(spec).bye()
+	s.worker(spec).deregister()
 	for i := range 6 {
 		s.publishTopic(topic, []byte(strconv.Itoa(i%4)))
 	}
@@ -320,7 +320,7 @@ func (s *suite) groupFieldKept() {
 	topic := s.topic()
 	spec := tuned(topic, "a", `{"type":"fifo","message_group_field":"g","maxRetries":2,"backoffDelayMs":1}`)
 	spec.BackoffMs = 0
-	s.worker(spec).bye()
+	s.worker(spec).deregister()
 	publish := func(g string, n int) { s.publishTopic(topic, []byte(fmt.Sprintf(`{"g":%q,"n":%d}`, g, n))) }
 	publish("a", 0)
 	publish("a", 1)
@@ -472,7 +472,7 @@ func (s *suite) observedPriority() {
 	}
 	topic := s.topic()
 	spec := tuned(topic, "a", `{"maxPriority":9,"concurrency":1}`)
-	s.worker(spec).bye()
+	s.worker(spec).deregister()
 	for _, p := range []string{"0", "3", "9", "200", "3"} {
 		s.publishTopic(topic, []byte(p), protocol.HeaderPriority, p)
 	}

@@ -24,7 +24,7 @@ func (s *suite) visit(spec protocol.SubscriptionSpec) {
 	s.Helper()
 	visitor := s.worker(spec)
 	s.await("r", "two consumers", func(q protocol.QueueInfo) bool { return q.Consumers == 2 })
-	visitor.bye()
+	visitor.deregister()
 	s.await("r", "one consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
 }
 
@@ -57,7 +57,7 @@ func (s *suite) optionsRemovedWithObserver() {
 	topic := s.topic()
 	queue := groupQueue(topic, "g")
 	leave := func(w *worker) {
-		w.bye()
+		w.deregister()
 		s.eventually("the subscriber to leave", func() bool { return s.queueNamed(queue).Consumers == 0 })
 	}
 	leave(s.worker(tuned(topic, "@g", `{"type":"fifo"}`)))
@@ -111,7 +111,7 @@ func (s *suite) retentionCountsMissed() {
 	short.Concurrency, forever.Concurrency = new(0), new(0)
 	w := s.worker(short, forever)
 	s.publishTopic(topic, []byte("backlog"))
-	w.bye()
+	w.deregister()
 	expired := groupQueue(topic, "short")
 	s.eventually("the retention to expire", func() bool {
 		q := s.queueNamed(expired)

@@ -131,7 +131,7 @@ func (s *suite) fifoComings() {
 			i++
 		}
 		s.await("r", "these to be acknowledged", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountAcknowledged] == uint64(i) })
-		w.bye()
+		w.deregister()
 	}
 	s.awaitEmpty("r", 0)
 }
@@ -194,9 +194,9 @@ func (w *worker) forget(d delivery) {
 	delete(w.running, token)
 }
 
-// fifoVanished: the group of a worker that is gone goes on with the same
+// fifoWorkerLost: the group of a worker that is gone goes on with the same
 // message.
-func (s *suite) fifoVanished() {
+func (s *suite) fifoWorkerLost() {
 	w := s.worker(s.fifo("r"))
 	s.publish("r", []byte("A"))
 	s.publish("r", []byte("B"))

@@ -202,7 +202,7 @@ func (s *suite) notForWorkers() {
 	q := s.awaitEmpty("r", 0)
 	equal(s, "incomplete", q.Counters[protocol.CountIncomplete], uint64(len(outcomes)))
 	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
-	equal(s, "vanished", q.Counters[protocol.CountVanished], 0)
+	equal(s, "vanished", q.Counters[protocol.CountWorkerLost], 0)
 }
 
 // incompleteForEver: but not without end, nor hot. Its pauses double up to half
@@ -231,7 +231,7 @@ func (s *suite) cancelled() {
 	equal(s, "attempt", d.attempt(), 1)
 	other := s.worker(s.on("r"))
 	d.end(protocol.Cancelled)
-	w.bye()
+	w.deregister()
 	d = other.next()
 	equal(s, "attempt", d.attempt(), 1)
 	d.end(protocol.Acknowledged)
@@ -281,7 +281,7 @@ func (s *suite) nobodyThere() {
 	d.end(protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
 	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
-	equal(s, "vanished", q.Counters[protocol.CountVanished], 0)
+	equal(s, "vanished", q.Counters[protocol.CountWorkerLost], 0)
 	equal(s, "delivered", q.Counters[protocol.CountDelivered], 1)
 }
 
@@ -303,7 +303,7 @@ func (s *suite) lateListener() {
 }
 
 // vanished: a worker that is killed in mid-handler costs no attempt.
-func (s *suite) vanished() {
+func (s *suite) workerLost() {
 	w := s.worker(s.on("r"))
 	s.publish("r", []byte("x"))
 	w.next()
@@ -314,7 +314,7 @@ func (s *suite) vanished() {
 	d.end(protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
 	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
-	equal(s, "vanished", q.Counters[protocol.CountVanished], 1)
+	equal(s, "vanished", q.Counters[protocol.CountWorkerLost], 1)
 }
 
 // firstOutcome: of two answers to one delivery the first counts, and one for a
@@ -324,8 +324,8 @@ func (s *suite) firstOutcome() {
 	s.publish("r", []byte("x"))
 	d := w.next()
 	forged := bytes.Repeat([]byte("A"), len(d.Reply)-len(protocol.SubjectOutcome)-len("router-00."))
-	lane, _, _ := protocol.SplitOutcome(d.Reply)
-	if err := w.nc.Publish(protocol.SubjectOutcome+lane+"."+string(forged), nil); err != nil {
+	shard, _, _ := protocol.SplitOutcome(d.Reply)
+	if err := w.nc.Publish(protocol.SubjectOutcome+shard+"."+string(forged), nil); err != nil {
 		s.Fatal(err)
 	}
 	d.end(protocol.Rejected)

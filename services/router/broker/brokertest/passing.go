@@ -139,7 +139,7 @@ func (s *suite) topicMissed() {
 			equal(s, "payload", string(d.Data), strconv.Itoa(i+1))
 			d.end(protocol.Acknowledged)
 		}
-		w.bye()
+		w.deregister()
 		equal(s, "listeners", s.publishTopic(topic, []byte("missed")).Listeners, 0)
 	}
 }

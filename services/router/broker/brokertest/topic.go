@@ -178,7 +178,7 @@ func (s *suite) observerReturns() {
 	first := s.worker(observe(topic, "a"))
 	s.publishTopic(topic, []byte("0"))
 	first.next().end(protocol.Acknowledged)
-	first.bye()
+	first.deregister()
 	for i := range 5 {
 		equal(s, "listeners", s.publishTopic(topic, fmt.Append(nil, i+1)).Listeners, 1)
 	}
@@ -209,7 +209,7 @@ func (s *suite) observerRemoved() {
 		d := w.next()
 		equal(s, "subject", d.Subject, protocol.DeliverSubject("local", w.ids[topic+"/b"]))
 		d.end(protocol.Acknowledged)
-		w.bye()
+		w.deregister()
 		s.publishTopic(topic, []byte("y"))
 		equal(s, "deliveries", len(w.deliveries), 0)
 		equal(s, "delivered to the observer that was removed", s.wantReady(observerQueue(topic, "a"), 2).Counters[protocol.CountDelivered], 0)
@@ -263,8 +263,8 @@ func (s *suite) group() {
 	}
 	s.settled(groupQueue(topic, "g"), 0)
 	equal(s, "handled", handled.Load(), 60)
-	members[0].bye()
-	members[1].bye()
+	members[0].deregister()
+	members[1].deregister()
 	for range 20 {
 		s.publishTopic(topic, []byte("x"))
 		single.next().end(protocol.Acknowledged)
@@ -294,7 +294,7 @@ func (s *suite) groupMemberKilled() {
 	}
 	q := s.settled(groupQueue(topic, "g"), 0)
 	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
-	equal(s, "vanished", q.Counters[protocol.CountVanished], 10)
+	equal(s, "vanished", q.Counters[protocol.CountWorkerLost], 10)
 }
 
 // listener: one attempt. What fails is dead for that listener alone, and says
@@ -346,7 +346,7 @@ func (s *suite) listenerGone() {
 	s.eventually("a dead letter", func() bool { return s.queueNamed(queue).Dead == 1 })
 	w.next() // in its hands when it leaves
 	before := s.counted(protocol.CountDiscarded)
-	w.bye()
+	w.deregister()
 	equal(s, "listeners", s.publishTopic(topic, []byte("y")).Listeners, 0)
 	s.eventually("what it held to be discarded", func() bool { return s.counted(protocol.CountDiscarded) >= before+4 })
 	s.eventually("its queue to be forgotten", func() bool { return s.queueNamed(queue).Counters[protocol.CountPublished] == 0 })
@@ -442,7 +442,7 @@ func (s *suite) topicDeadLetters() {
 func (s *suite) topicOverRestart() {
 	topic := s.topic()
 	away := s.worker(observe(topic, "away"))
-	away.bye()
+	away.deregister()
 	there, raw := s.worker(observe(topic, "there")), s.worker(listenTo(topic))
 	s.publishTopic(topic, []byte("before"))
 	there.next().end(protocol.Acknowledged)

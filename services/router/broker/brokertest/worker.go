@@ -298,10 +298,10 @@ func (w *worker) die() {
 }
 
 // bye ends the registration.
-func (w *worker) bye() {
+func (w *worker) deregister() {
 	w.s.Helper()
 	w.stop()
-	ask[protocol.Empty](w.s, protocol.SubjectBye, protocol.Bye{WorkerID: w.id})
+	ask[protocol.Empty](w.s, protocol.SubjectDeregister, protocol.Bye{WorkerID: w.id})
 }
 
 // each answers every delivery with what f returns until the test ends.

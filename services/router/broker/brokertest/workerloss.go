@@ -49,7 +49,7 @@ func (s *suite) crashQueues() []*crashQueue {
 func (q *crashQueue) crash() {
 	lost := q.worker
 	q.worker = q.start()
-	lost.bye()
+	lost.deregister()
 	lost.die()
 }
 
@@ -92,7 +92,7 @@ func (s *suite) poisonMessage() {
 			d.end(protocol.Acknowledged)
 		}
 		s.balanced(q.name, messages+1, messages+1, 0)
-		equal(s, q.name+": deliveries with a lost worker", s.queueNamed(q.name).Counters[protocol.CountVanished], messages*protocol.SuspectThreshold+1)
+		equal(s, q.name+": deliveries with a lost worker", s.queueNamed(q.name).Counters[protocol.CountWorkerLost], messages*protocol.SuspectThreshold+1)
 	}
 }
 

@@ -28,7 +28,7 @@ type Broker struct {
 
 // Next names the ledgers that a lane's messages leave to. It is "" while it is
 // not known: nothing leaves then.
-type Next func(lane string) (retry, dlq string)
+type Next func(shard string) (retry, dlq string)
 
 // New makes the broker; durability is the word of its publish answers.
 func New(durability string, next Next) *Broker {
@@ -51,9 +51,9 @@ func (b *Broker) Capabilities() broker.Capabilities { return Capabilities }
 
 // Attach makes the store of a lane; Lane.Stored and the others are called from
 // Committed and Loaded, which the lane passes on from its ledger.
-func (b *Broker) Attach(l *ledger.Ledger, lane broker.Lane) broker.Store { return b.Open(l, lane) }
+func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.Store { return b.Open(l, shard) }
 
 // Open is Attach with the type that takes the ledger's own reports.
-func (b *Broker) Open(l *ledger.Ledger, lane broker.Lane) *Store {
-	return &Store{ledger: l, lane: lane, next: b.next}
+func (b *Broker) Open(l *ledger.Ledger, shard broker.Shard) *Store {
+	return &Store{ledger: l, shard: shard, next: b.next}
 }

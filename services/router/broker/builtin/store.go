@@ -9,7 +9,7 @@ import (
 // Store is a lane's ledger seen as a broker.
 type Store struct {
 	ledger *ledger.Ledger
-	lane   broker.Lane
+	shard  broker.Shard
 	next   Next
 	metas  []ledger.Meta // the ledger copies what it is given
 }
@@ -85,14 +85,14 @@ func (s *Store) Committed(c *ledger.Commit) {
 	case ledger.KindAccept:
 		s.accepted(c)
 	case ledger.KindRestate:
-		s.lane.Returned(c.Entries[0])
+		s.shard.Returned(c.Entries[0])
 	case ledger.KindDecide:
-		s.lane.Left(c.Entries[0])
+		s.shard.Left(c.Entries[0])
 	case ledger.KindDone:
-		s.lane.Handed(c.Entries[0])
+		s.shard.Handed(c.Entries[0])
 	case ledger.KindSettle:
 		if c.Tag != nil {
-			s.lane.Settled(c.Entries[0])
+			s.shard.Settled(c.Entries[0])
 		}
 	case ledger.KindNote:
 	}
@@ -103,15 +103,15 @@ func (s *Store) Committed(c *ledger.Commit) {
 // the publisher wait for the dispatch.
 func (s *Store) accepted(c *ledger.Commit) {
 	if c.Tag != nil {
-		s.lane.Stored(c.Tag, broker.Receipt{Seq: c.Seq, Duplicate: c.Duplicate, ID: c.ID})
+		s.shard.Stored(c.Tag, broker.Receipt{Seq: c.Seq, Duplicate: c.Duplicate, ID: c.ID})
 	}
 	if c.Duplicate {
 		return
 	}
 	for _, e := range c.Entries {
-		s.lane.Arrived(e, c.Message)
+		s.shard.Arrived(e, c.Message)
 	}
 }
 
 // Loaded passes a message that was read on to the lane.
-func (s *Store) Loaded(e *broker.Entry, m *broker.Message, err error) { s.lane.Read(e, m, err) }
+func (s *Store) Loaded(e *broker.Entry, m *broker.Message, err error) { s.shard.Read(e, m, err) }

@@ -224,7 +224,7 @@ func (b *Broker) Close(ctx context.Context) error {
 }
 
 // Attach makes the store of a lane.
-func (b *Broker) Attach(l *ledger.Ledger, lane broker.Lane) broker.Store {
+func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.Store {
 	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Warnings: &b.SetUp, Setups: 4}
-	return remote.NewStore(host, l, lane, func(ctx context.Context) remote.Side { return &side{b: b, ctx: ctx} })
+	return remote.NewStore(host, l, shard, func(ctx context.Context) remote.Side { return &side{b: b, ctx: ctx} })
 }

@@ -49,7 +49,7 @@ func outward(m *broker.Message, meta *broker.Meta) (amqp.Publishing, error) {
 		name string
 		n    int64
 	}{
-		{protocol.HeaderGeneration, int64(meta.Generation)}, {remote.HeaderVanished, int64(meta.Vanished)}, {remote.HeaderIncomplete, int64(meta.Incomplete)},
+		{protocol.HeaderGeneration, int64(meta.Generation)}, {remote.HeaderWorkerLost, int64(meta.Vanished)}, {remote.HeaderIncomplete, int64(meta.Incomplete)},
 		{remote.HeaderDue, meta.Due}, {remote.HeaderFirst, meta.FirstFailure}, {remote.HeaderLast, meta.LastFailure},
 	} {
 		if x.n != 0 {
@@ -58,7 +58,7 @@ func outward(m *broker.Message, meta *broker.Meta) (amqp.Publishing, error) {
 	}
 	for _, x := range [...]struct{ name, text string }{
 		{remote.HeaderReason, string(meta.Reason)}, {remote.HeaderError, meta.Error}, {remote.HeaderSource, meta.Source}, {remote.HeaderSpans, meta.Spans},
-		{protocol.HeaderGroup, m.Group}, {remote.HeaderStory, string(ledger.JoinStories(m.Story, meta.Story))},
+		{protocol.HeaderGroup, m.Group}, {remote.HeaderHistory, string(ledger.JoinStories(m.Story, meta.Story))},
 	} {
 		if x.text != "" {
 			h[x.name] = x.text
@@ -158,7 +158,7 @@ func inward(d *amqp.Delivery) (m *broker.Message, meta broker.Meta, own bool) {
 	if m.ID, own = ownID(d); own {
 		m.PublishedAt, _ = integer(d.Headers[remote.HeaderPublished])
 		m.Headers = userHeaders(d.Headers, true)
-		m.Group, m.Story = text(d.Headers[protocol.HeaderGroup]), []byte(text(d.Headers[remote.HeaderStory]))
+		m.Group, m.Story = text(d.Headers[protocol.HeaderGroup]), []byte(text(d.Headers[remote.HeaderHistory]))
 		if n := number(d.Headers[protocol.HeaderPriority]); n > 0 {
 			m.Priority = uint8(min(n, 255))
 		}
@@ -195,7 +195,7 @@ func likeness(d *amqp.Delivery) protocol.MessageID {
 func readMeta(h amqp.Table, meta *broker.Meta) {
 	meta.Attempt = max(1, number(h[protocol.HeaderAttempt]))
 	meta.Generation = number(h[protocol.HeaderGeneration])
-	meta.Vanished, meta.Incomplete = number(h[remote.HeaderVanished]), number(h[remote.HeaderIncomplete])
+	meta.Vanished, meta.Incomplete = number(h[remote.HeaderWorkerLost]), number(h[remote.HeaderIncomplete])
 	meta.Due, _ = integer(h[remote.HeaderDue])
 	meta.FirstFailure, _ = integer(h[remote.HeaderFirst])
 	meta.LastFailure, _ = integer(h[remote.HeaderLast])

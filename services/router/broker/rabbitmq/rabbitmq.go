@@ -176,9 +176,9 @@ func (b *Broker) Away() error { return b.out.away() }
 func (b *Broker) Unheard() error { return b.out.unheard() }
 
 // Attach makes the store of a lane.
-func (b *Broker) Attach(l *ledger.Ledger, lane broker.Lane) broker.Store {
+func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.Store {
 	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Warnings: &b.SetUp, Setups: desks, Away: b.away}
-	return remote.NewStore(host, l, lane, func(ctx context.Context) remote.Side { return newSide(b, ctx) })
+	return remote.NewStore(host, l, shard, func(ctx context.Context) remote.Side { return newSide(b, ctx) })
 }
 
 // longestWay is how long a message whose delay has passed is on its way to its

@@ -160,7 +160,9 @@ func (b *Broker) Away() error {
 }
 
 // Attach makes the store of a lane.
-func (b *Broker) Attach(l *ledger.Ledger, lane broker.Lane) broker.Store { return newStore(b, l, lane) }
+func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.Store {
+	return newStore(b, l, shard)
+}
 
 // Depth is nothing: Redis holds no message.
 func (b *Broker) Depth(context.Context, string, []int64) (broker.Depth, error) {

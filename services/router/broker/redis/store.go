@@ -31,7 +31,7 @@ var errOverload = protocol.Errorf(protocol.CodeUnavailable, "Redis has %d MiB to
 type store struct {
 	b      *Broker
 	ledger *ledger.Ledger
-	lane   broker.Lane
+	shard  broker.Shard
 	ctx    context.Context //nolint:containedctx // the lane's life
 	cancel context.CancelFunc
 	poster *remote.Poster
@@ -64,12 +64,12 @@ type live struct {
 	place   *place
 }
 
-func newStore(b *Broker, l *ledger.Ledger, lane broker.Lane) *store {
+func newStore(b *Broker, l *ledger.Ledger, shard broker.Shard) *store {
 	s := &store{
-		b: b, ledger: l, lane: lane, places: make(map[string]*place), topics: make(map[string]map[string]*place), live: make(map[ledger.Key]*live),
+		b: b, ledger: l, shard: shard, places: make(map[string]*place), topics: make(map[string]map[string]*place), live: make(map[ledger.Key]*live),
 	}
 	s.ctx, s.cancel = context.WithCancel(b.ctx)
-	s.poster = remote.NewPoster(s.ctx, lane, &b.running)
+	s.poster = remote.NewPoster(s.ctx, shard, &b.running)
 	return s
 }
 
@@ -93,7 +93,7 @@ func (s *store) Publish(p broker.Publish) error {
 	if err != nil {
 		return err
 	}
-	if s.dedups.Repeats(&p, s.lane) {
+	if s.dedups.Repeats(&p, s.shard) {
 		return nil
 	}
 	s.b.writer.write(outgoing{channel: channelOf(p.Topic), body: body, done: func(err error) {
@@ -107,8 +107,8 @@ func (s *store) published(p *broker.Publish, err error) {
 	case err == nil:
 		s.stored++
 		r := broker.Receipt{Seq: s.stored, ID: p.Message.ID}
-		s.lane.Stored(p.Tag, r)
-		s.dedups.Stored(p, r, s.lane)
+		s.shard.Stored(p.Tag, r)
+		s.dedups.Stored(p, r, s.shard)
 	case isRefusal(err):
 		s.refuse(p, protocol.Errorf(protocol.CodeUnavailable, "Redis does not take the message for topic %s: %v", p.Topic, err))
 	default:
@@ -117,8 +117,8 @@ func (s *store) published(p *broker.Publish, err error) {
 }
 
 func (s *store) refuse(p *broker.Publish, err error) {
-	s.lane.Refused(p.Tag, err)
-	s.dedups.Refused(p, err, s.lane)
+	s.shard.Refused(p.Tag, err)
+	s.dedups.Refused(p, err, s.shard)
 }
 
 // Remembers says whether a publish would repeat another.
@@ -157,11 +157,11 @@ func (s *store) arrive(p *place, m *broker.Message, meta broker.Meta) {
 	s.ledger.Count(p.queue, ledger.Published, 1)
 	meta.Queue = p.queue
 	v := &live{message: m, meta: meta, place: p}
-	v.entry = broker.Entry{Key: s.lane.Key(), ID: m.ID, Queue: &p.ghost, Size: uint32(len(m.Body)), Priority: m.Priority, Group: ledger.GroupOf(m.Group)}
+	v.entry = broker.Entry{Key: s.shard.Key(), ID: m.ID, Queue: &p.ghost, Size: uint32(len(m.Body)), Priority: m.Priority, Group: ledger.GroupOf(m.Group)}
 	v.state()
 	s.live[v.entry.Key] = v
 	p.live++
-	s.lane.Arrived(&v.entry, m)
+	s.shard.Arrived(&v.entry, m)
 }
 
 // dropped counts a message that nobody was there for.
@@ -319,7 +319,7 @@ func (s *store) Message(e *broker.Entry) *broker.Message {
 func (s *store) Load(entries []*broker.Entry) {
 	s.poster.Post(func() {
 		for _, e := range entries {
-			s.lane.Read(e, s.Message(e), nil)
+			s.shard.Read(e, s.Message(e), nil)
 		}
 	})
 }
@@ -353,7 +353,7 @@ func (s *store) Settle(e *broker.Entry, how broker.Counter) {
 // SettleNow is Settle, and tells the lane.
 func (s *store) SettleNow(e *broker.Entry, how broker.Counter) {
 	s.Settle(e, how)
-	s.poster.Post(func() { s.lane.Settled(e) })
+	s.poster.Post(func() { s.shard.Settled(e) })
 }
 
 // Return keeps the entry, in memory as it was.
@@ -366,7 +366,7 @@ func (s *store) Return(e *broker.Entry, meta broker.Meta) bool {
 	s.poster.Post(func() {
 		if s.live[e.Key] == v {
 			v.state()
-			s.lane.Returned(e)
+			s.shard.Returned(e)
 		}
 	})
 	return true
@@ -384,8 +384,8 @@ func (s *store) Leave(e *broker.Entry, keep func(kept func()) bool) bool {
 	return v != nil && keep(func() {
 		if s.remove(v) {
 			e.Decided = true
-			s.lane.Left(e)
-			s.lane.Handed(e)
+			s.shard.Left(e)
+			s.shard.Handed(e)
 		}
 	})
 }

@@ -195,8 +195,8 @@ func (s *Store) gone(v *live) {
 	s.drop(v)
 	s.acknowledge(v, nil)
 	v.entry.Decided = true
-	s.lane.Left(&v.entry)
-	s.lane.Handed(&v.entry)
+	s.shard.Left(&v.entry)
+	s.shard.Handed(&v.entry)
 }
 
 // comesBack notes the copy, unless it is back already.
@@ -225,10 +225,10 @@ func (s *Store) interrupted(c *copying) {
 	if v.own {
 		s.interruptions.put(v.ident, c, interruptedSpan)
 	} else {
-		s.lane.Withdrawn(&v.entry)
+		s.shard.Withdrawn(&v.entry)
 	}
 	s.goesBack(v)
-	s.lane.Lost(&v.entry)
+	s.shard.Lost(&v.entry)
 }
 
 // interruptedSpan is for how long a broker may be away, and its messages be known
@@ -247,7 +247,7 @@ func (s *Store) goesOn(v *live) bool {
 	if !s.copy(&v.entry, c.meta, c.out.Kind) {
 		return false
 	}
-	s.lane.Leaves(&v.entry)
+	s.shard.Leaves(&v.entry)
 	return true
 }
 

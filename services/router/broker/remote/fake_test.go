@@ -57,7 +57,7 @@ func (f *fixture) advance(d time.Duration) {
 }
 
 type fakeShard struct {
-	broker.Lane
+	broker.Shard
 	posted                 chan func()
 	entry                  *broker.Entry
 	arrived, left, refused int

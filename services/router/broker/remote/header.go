@@ -19,7 +19,7 @@ import (
 const (
 	HeaderPublished  = "Waybill-Published-At"
 	HeaderChecksum   = "Waybill-Checksum"
-	HeaderVanished   = "Waybill-Vanished"
+	HeaderWorkerLost = "Waybill-Vanished"
 	HeaderIncomplete = "Waybill-Incomplete"
 	HeaderDue        = "Waybill-Due"
 	HeaderFirst      = "Waybill-First-Failure"
@@ -28,7 +28,7 @@ const (
 	HeaderError      = protocol.HeaderError
 	HeaderSource     = "Waybill-Source"
 	HeaderSpans      = "Waybill-Spans"
-	HeaderStory      = "Waybill-Story"
+	HeaderHistory    = "Waybill-Story"
 	HeaderQueue      = "Waybill-Queue" // of a dead letter
 	HeaderCopy       = "Waybill-Copy"  // Writing.Copy
 	HeaderMark       = "Waybill-Mark"  // Writing.Mark
@@ -40,8 +40,8 @@ var ofJobs = map[string]bool{protocol.HeaderFunction: true, protocol.HeaderNames
 // ofMesh are the headers that only the mesh sets.
 var ofMesh = map[string]bool{
 	protocol.HeaderAttempt: true, protocol.HeaderGeneration: true, protocol.HeaderGroup: true, HeaderChecksum: true,
-	HeaderPublished: true, HeaderVanished: true, HeaderIncomplete: true, HeaderDue: true, HeaderFirst: true, HeaderLast: true, HeaderReason: true,
-	HeaderError: true, HeaderSource: true, HeaderSpans: true, HeaderStory: true, HeaderQueue: true, HeaderCopy: true, HeaderMark: true,
+	HeaderPublished: true, HeaderWorkerLost: true, HeaderIncomplete: true, HeaderDue: true, HeaderFirst: true, HeaderLast: true, HeaderReason: true,
+	HeaderError: true, HeaderSource: true, HeaderSpans: true, HeaderHistory: true, HeaderQueue: true, HeaderCopy: true, HeaderMark: true,
 }
 
 // IsMesh says whether a header is one of those that the mesh keeps with a message.

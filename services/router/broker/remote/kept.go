@@ -78,12 +78,12 @@ func (r *returned) Noted() {
 	}
 	if v.lost { // likewise, and is known by its note then
 		r.s.goesBack(v)
-		r.s.lane.Lost(&v.entry)
+		r.s.shard.Lost(&v.entry)
 		return
 	}
 	v.meta = r.meta
 	v.state()
-	r.s.lane.Returned(&v.entry)
+	r.s.shard.Returned(&v.entry)
 }
 
 // Hurry notes that messages which wait on the broker do not have to any more, and calls

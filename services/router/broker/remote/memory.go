@@ -100,7 +100,7 @@ func keyOf(p *broker.Publish) dedupKey { return dedupKey{p.Queue, p.Topic, p.Ded
 
 // Repeats says whether p was published already, and has it answered like the
 // first. Otherwise it is the first.
-func (d *Dedups) Repeats(p *broker.Publish, lane broker.Lane) bool {
+func (d *Dedups) Repeats(p *broker.Publish, shard broker.Shard) bool {
 	if p.Dedup == "" {
 		return false
 	}
@@ -114,7 +114,7 @@ func (d *Dedups) Repeats(p *broker.Publish, lane broker.Lane) bool {
 		return false
 	case first.stored:
 		tag := p.Tag
-		lane.Post(func() { lane.Stored(tag, first.receipt) })
+		shard.Post(func() { shard.Stored(tag, first.receipt) })
 	default:
 		first.waiting = append(first.waiting, p.Tag)
 	}
@@ -144,7 +144,7 @@ func (d *Dedups) Remembers(p *broker.Publish) bool {
 }
 
 // Stored answers those that wait for the first.
-func (d *Dedups) Stored(p *broker.Publish, r broker.Receipt, lane broker.Lane) {
+func (d *Dedups) Stored(p *broker.Publish, r broker.Receipt, shard broker.Shard) {
 	if p.Dedup == "" {
 		return
 	}
@@ -155,13 +155,13 @@ func (d *Dedups) Stored(p *broker.Publish, r broker.Receipt, lane broker.Lane) {
 	r.Duplicate = true
 	first.receipt, first.stored = r, true
 	for _, tag := range first.waiting {
-		lane.Stored(tag, r)
+		shard.Stored(tag, r)
 	}
 	first.waiting = nil
 }
 
 // Refused has the next one be tried.
-func (d *Dedups) Refused(p *broker.Publish, err error, lane broker.Lane) {
+func (d *Dedups) Refused(p *broker.Publish, err error, shard broker.Shard) {
 	if p.Dedup == "" {
 		return
 	}
@@ -173,7 +173,7 @@ func (d *Dedups) Refused(p *broker.Publish, err error, lane broker.Lane) {
 		d.all.remove(keyOf(p))
 	}
 	for _, tag := range first.waiting {
-		lane.Refused(tag, err)
+		shard.Refused(tag, err)
 	}
 	first.waiting = nil
 }

@@ -12,7 +12,7 @@ import (
 // things at once.
 type Poster struct {
 	ctx     context.Context //nolint:containedctx // the store's life
-	lane    broker.Lane
+	shard   broker.Shard
 	running *sync.WaitGroup // who waits for what it starts
 
 	mu    sync.Mutex
@@ -20,8 +20,8 @@ type Poster struct {
 }
 
 // NewPoster makes one for a store whose lane is its until ctx ends.
-func NewPoster(ctx context.Context, lane broker.Lane, running *sync.WaitGroup) *Poster {
-	return &Poster{ctx: ctx, lane: lane, running: running}
+func NewPoster(ctx context.Context, shard broker.Shard, running *sync.WaitGroup) *Poster {
+	return &Poster{ctx: ctx, shard: shard, running: running}
 }
 
 // Post has the lane do f, together with what else is posted by then.
@@ -30,14 +30,14 @@ func (p *Poster) Post(f func()) {
 	p.calls = append(p.calls, f)
 	first := len(p.calls) == 1
 	p.mu.Unlock()
-	if first && !p.lane.Post(p.drain) {
+	if first && !p.shard.Post(p.drain) {
 		p.running.Go(p.later)
 	}
 }
 
 // later posts once the lane is open, unless it is closed.
 func (p *Poster) later() {
-	for Sleep(p.ctx, postAgain) && !p.lane.Post(p.drain) {
+	for Sleep(p.ctx, postAgain) && !p.shard.Post(p.drain) {
 	}
 }
 

@@ -61,7 +61,7 @@ func (s *Store) Publish(p broker.Publish) error {
 	if err := s.side.Encode(&x.out); err != nil {
 		return err
 	}
-	if s.dedups.Repeats(&p, s.lane) {
+	if s.dedups.Repeats(&p, s.shard) {
 		return nil
 	}
 	s.write(x)
@@ -185,11 +185,11 @@ func (s *Store) accepted(x *publication) {
 		s.ledger.Count(to.Queue, ledger.Published, 1)
 	}
 	r := broker.Receipt{Seq: s.stored, ID: x.Message.ID}
-	s.lane.Stored(x.Tag, r)
-	s.dedups.Stored(&x.Publish, r, s.lane)
+	s.shard.Stored(x.Tag, r)
+	s.dedups.Stored(&x.Publish, r, s.shard)
 }
 
 func (s *Store) refuse(x *publication, err error) {
-	s.lane.Refused(x.Tag, err)
-	s.dedups.Refused(&x.Publish, err, s.lane)
+	s.shard.Refused(x.Tag, err)
+	s.dedups.Refused(&x.Publish, err, s.shard)
 }

@@ -36,7 +36,7 @@ type Store struct {
 	host   Host
 	side   Side
 	ledger *ledger.Ledger
-	lane   broker.Lane
+	shard  broker.Shard
 	ctx    context.Context //nolint:containedctx // the lane's life
 	cancel context.CancelFunc
 	setup  *Sequence
@@ -88,21 +88,21 @@ type live struct {
 
 // NewStore makes the store of a lane. Its side is made with the context that
 // ends when the lane has another owner.
-func NewStore(host Host, l *ledger.Ledger, lane broker.Lane, side func(ctx context.Context) Side) *Store {
-	s := newStore(host, l, lane, side)
+func NewStore(host Host, l *ledger.Ledger, shard broker.Shard, side func(ctx context.Context) Side) *Store {
+	s := newStore(host, l, shard, side)
 	s.readPlaces()
 	return s
 }
 
 // newStore returns a running store that has not read its queues from the ledger.
-func newStore(host Host, l *ledger.Ledger, lane broker.Lane, side func(ctx context.Context) Side) *Store {
+func newStore(host Host, l *ledger.Ledger, shard broker.Shard, side func(ctx context.Context) Side) *Store {
 	s := &Store{
-		host: host, ledger: l, lane: lane, setup: NewSequence(max(1, host.Setups)),
+		host: host, ledger: l, shard: shard, setup: NewSequence(max(1, host.Setups)),
 		places: make(map[string]*place), removals: make(map[string]*removal), unbinding: make(map[string]*unbinding),
 		live: make(map[ledger.Key]*live), idents: make(map[Ident]*live), blocked: make(map[destination][]*publication),
 	}
 	s.ctx, s.cancel = context.WithCancel(host.Context)
-	s.poster = NewPoster(s.ctx, lane, host.Running)
+	s.poster = NewPoster(s.ctx, shard, host.Running)
 	s.side = side(s.ctx)
 	host.Running.Go(func() { s.setup.Run(s.ctx) })
 	return s
@@ -166,7 +166,7 @@ func (s *Store) arrive(p *place, x Session, d *Delivery) {
 		s.recall(v)
 	}
 	v.entry = broker.Entry{
-		Key: s.lane.Key(), ID: m.ID, Queue: &p.ghost, Size: sizeOf(m), Priority: m.Priority,
+		Key: s.shard.Key(), ID: m.ID, Queue: &p.ghost, Size: sizeOf(m), Priority: m.Priority,
 		Group: ledger.GroupOf(m.Group), Generation: meta.Generation,
 	}
 	v.state()
@@ -180,7 +180,7 @@ func (s *Store) arrive(p *place, x Session, d *Delivery) {
 		return
 	}
 	if !s.goesOn(v) {
-		s.lane.Arrived(&v.entry, m)
+		s.shard.Arrived(&v.entry, m)
 	}
 }
 
@@ -197,7 +197,7 @@ func (s *Store) known(v *live) bool {
 		at.x, at.tag, at.lost, at.again = v.x, v.tag, false, true
 	case reissued:
 		s.forget(at)
-		s.lane.Lost(&at.entry)
+		s.shard.Lost(&at.entry)
 		return false
 	case at != nil || s.finished.Has(v.ident):
 		v.x.Settle(v.tag, nil)
@@ -230,14 +230,14 @@ func (s *Store) lost(x Session) {
 		v.lost = true
 		if !s.ends(v) {
 			s.goesBack(v)
-			s.lane.Lost(&v.entry)
+			s.shard.Lost(&v.entry)
 		}
 	}
 }
 
 // ends says whether a message's handler has ended, so that it stays what it is if the
 // broker has it back: it is not to be run again.
-func (s *Store) ends(v *live) bool { return v.leaving || v.own && s.lane.Ended(&v.entry) }
+func (s *Store) ends(v *live) bool { return v.leaving || v.own && s.shard.Ended(&v.entry) }
 
 // goesBack forgets an entry that the broker has again.
 func (s *Store) goesBack(v *live) {
@@ -327,7 +327,7 @@ func (s *Store) Message(e *broker.Entry) *broker.Message {
 func (s *Store) Load(entries []*broker.Entry) {
 	s.post(func() {
 		for _, e := range entries {
-			s.lane.Read(e, s.Message(e), nil)
+			s.shard.Read(e, s.Message(e), nil)
 		}
 	})
 }
@@ -348,7 +348,7 @@ func (s *Store) Settle(e *broker.Entry, how broker.Counter) { s.settle(e, how, n
 
 // SettleNow tells the lane.
 func (s *Store) SettleNow(e *broker.Entry, how broker.Counter) {
-	s.settle(e, how, func() { s.lane.Settled(e) })
+	s.settle(e, how, func() { s.shard.Settled(e) })
 }
 
 // settle counts at once: an acknowledgement that the broker does not take is

@@ -51,7 +51,7 @@ func (t *Texts) Mesh(w *Writing) {
 		name  string
 		value uint32
 	}{
-		{protocol.HeaderGeneration, meta.Generation}, {HeaderVanished, meta.Vanished}, {HeaderIncomplete, meta.Incomplete},
+		{protocol.HeaderGeneration, meta.Generation}, {HeaderWorkerLost, meta.Vanished}, {HeaderIncomplete, meta.Incomplete},
 		{HeaderCopy, w.Copy}, {protocol.HeaderPriority, uint32(m.Priority)},
 	} {
 		if n.value != 0 {
@@ -75,7 +75,7 @@ func (t *Texts) Mesh(w *Writing) {
 	}
 	for _, x := range []struct{ name, value string }{
 		{HeaderReason, string(meta.Reason)}, {HeaderError, meta.Error}, {HeaderSource, meta.Source}, {HeaderSpans, meta.Spans},
-		{protocol.HeaderGroup, m.Group}, {HeaderStory, string(ledger.JoinStories(m.Story, meta.Story))}, {HeaderQueue, queue},
+		{protocol.HeaderGroup, m.Group}, {HeaderHistory, string(ledger.JoinStories(m.Story, meta.Story))}, {HeaderQueue, queue},
 	} {
 		if x.value != "" {
 			t.Add(x.name, x.value)
@@ -105,13 +105,13 @@ func (d *Delivery) Read(all map[string]string) bool {
 	}
 	readMore(all)
 	m.ID, m.PublishedAt = id, published
-	m.Group, m.Story = all[protocol.HeaderGroup], []byte(all[HeaderStory])
+	m.Group, m.Story = all[protocol.HeaderGroup], []byte(all[HeaderHistory])
 	m.Priority = uint8(min(Number(all[protocol.HeaderPriority]), 255))
 	m.Headers = Publishers(all, true)
 	d.Copy, d.Mark = Number(all[HeaderCopy]), Mark(all[HeaderMark])
 	meta.Attempt = max(1, Number(all[protocol.HeaderAttempt]))
 	meta.Generation = Number(all[protocol.HeaderGeneration])
-	meta.Vanished, meta.Incomplete = Number(all[HeaderVanished]), Number(all[HeaderIncomplete])
+	meta.Vanished, meta.Incomplete = Number(all[HeaderWorkerLost]), Number(all[HeaderIncomplete])
 	meta.Due, meta.FirstFailure, meta.LastFailure = When(all[HeaderDue]), When(all[HeaderFirst]), When(all[HeaderLast])
 	meta.Reason = protocol.Reason(all[HeaderReason])
 	meta.Error, meta.Source, meta.Spans = all[HeaderError], all[HeaderSource], all[HeaderSpans]
