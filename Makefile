@@ -42,7 +42,7 @@ suite-artemis   = $(1) ./test/artemis
 suite-pulsar    = $(1) ./test/pulsar
 suite-redis     = $(1) ./test/redis
 suite-brokers   = $(1) ./test/brokers
-suite-languages = $(1) ./test/foreign
+suite-languages = $(1) ./test/polyglot
 suite-contracts = $(1) ./test/alerts && $(1) ./test/protocol ./test/http -run 'AsyncAPI|OpenAPIFuzz'
 suite-builtin   = $(1) ./internal/ledger ./test/fault
 

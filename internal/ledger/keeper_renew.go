@@ -10,7 +10,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/document"
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -168,12 +168,12 @@ func (k *Keeper) read(ctx context.Context, t *leases) (revision uint64, err erro
 	if err != nil {
 		return 0, err
 	}
-	return entry.Revision(), document.Unmarshal(entry.Value(), t)
+	return entry.Revision(), kvdoc.Unmarshal(entry.Value(), t)
 }
 
 // write writes the record, unless another was faster.
 func (k *Keeper) write(ctx context.Context, t *leases, revision uint64) error {
-	data, err := document.Marshal(t)
+	data, err := kvdoc.Marshal(t)
 	if err != nil {
 		return err
 	}

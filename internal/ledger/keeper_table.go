@@ -5,14 +5,14 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/document"
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 )
 
 // leases is the record of who keeps which ledger of a service: one document
 // that every instance rewrites, by compare and set, once a beat. So each
 // decision is made on the whole picture, and two cannot be made on the same.
 type leases struct {
-	document.Head
+	kvdoc.Head
 	// Tail is the highest last sequence of the stream that was ever seen. A
 	// stream that ends before it has lost what was committed.
 	Tail uint64 `json:"tail"`

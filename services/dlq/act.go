@@ -7,8 +7,8 @@ import (
 	"github.com/google/uuid"
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
@@ -19,12 +19,12 @@ const stepSize = 8192
 
 // act does one step. A letter leaves the index as its decision is staged, so
 // of two redrives, or a redrive and a discard, only one has it.
-func (d *drawer) act(s books.Step, by trace.SpanContext, answer func(books.StepDone)) {
+func (d *drawer) act(s shardhost.Step, by trace.SpanContext, answer func(shardhost.StepDone)) {
 	if s.Until == 0 {
 		s.Until = d.newest
 	}
 	letters, refused, more := d.pick(s)
-	b := books.NewBatch(s, more, func(done books.StepDone) {
+	b := shardhost.NewBatch(s, more, func(done shardhost.StepDone) {
 		done.Refused = refused
 		answer(done)
 	})
@@ -36,9 +36,9 @@ func (d *drawer) act(s books.Step, by trace.SpanContext, answer func(books.StepD
 
 // pick are the letters of a step. Those of a closed execution cannot be
 // redriven: they stay, and are counted refused.
-func (d *drawer) pick(s books.Step) (letters []*letter, refused int64, more bool) {
+func (d *drawer) pick(s shardhost.Step) (letters []*letter, refused int64, more bool) {
 	stays := func(l *letter) bool {
-		if s.ID != uuid.Nil && !books.Within(l.entry.Queue.Name, s.Queue, s.Topic, "") {
+		if s.ID != uuid.Nil && !shardhost.Within(l.entry.Queue.Name, s.Queue, s.Topic, "") {
 			return true
 		}
 		if s.Action != redrive || d.closed.Refuses(l.entry.Queue.Name) == nil {
@@ -64,7 +64,7 @@ func (d *drawer) pick(s books.Step) (letters []*letter, refused int64, more bool
 }
 
 // decide stages the end of a letter here.
-func (d *drawer) decide(l *letter, s books.Step, by trace.SpanContext, b *books.Batch) bool {
+func (d *drawer) decide(l *letter, s shardhost.Step, by trace.SpanContext, b *shardhost.Batch) bool {
 	e := l.entry
 	d.remove(l)
 	spans := d.acted(by, s.Action, e)
@@ -86,17 +86,17 @@ func again(e *ledger.Entry, spans string) ledger.Meta {
 	return ledger.Meta{Queue: e.Queue.Name, Generation: e.Generation + 1, Attempt: 1, Spans: spans}
 }
 
-func actOn(ctx context.Context, book *books.Book[*drawer], s books.Step) (books.StepDone, error) {
+func actOn(ctx context.Context, book *shardhost.Book[*drawer], s shardhost.Step) (shardhost.StepDone, error) {
 	if s.Action != redrive && s.Action != discard {
-		return books.StepDone{}, protocol.Errorf(protocol.CodeInvalidArgs, "action %.64q is none of %s and %s", s.Action, redrive, discard)
+		return shardhost.StepDone{}, protocol.Errorf(protocol.CodeInvalidArgs, "action %.64q is none of %s and %s", s.Action, redrive, discard)
 	}
 	by := trace.SpanContextFromContext(ctx)
-	return books.Await(ctx, book, func(d *drawer, answer func(books.StepDone)) { d.act(s, by, answer) })
+	return shardhost.Await(ctx, book, func(d *drawer, answer func(shardhost.StepDone)) { d.act(s, by, answer) })
 }
 
 // act redrives or discards for a caller, in every ledger.
 func (s *Service) act(ctx context.Context, what string, q protocol.DeadActRequest) (protocol.DeadActReply, error) {
-	target := books.Target{MessageID: q.MessageID, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, All: q.All}
+	target := shardhost.Target{MessageID: q.MessageID, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, All: q.All}
 	first, known, err := target.Step(what, q.By, stepSize)
 	if err == nil && !known {
 		err = s.refusalOf(ctx, q.Queue, q.Topic)
@@ -108,7 +108,7 @@ func (s *Service) act(ctx context.Context, what string, q protocol.DeadActReques
 		return protocol.DeadActReply{}, protocol.Errorf(protocol.CodeUnavailable, "no router has started yet: there is nowhere to redrive to")
 	}
 	ctx, span := s.tracer.Act(ctx, what)
-	done, err := books.Act(ctx, s.host, askAct, first)
+	done, err := shardhost.Act(ctx, s.host, askAct, first)
 	if err == nil {
 		var far protocol.DeadActReply
 		far, err = s.actFar(ctx, what, q)

@@ -5,7 +5,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/books"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -72,7 +72,7 @@ func orderOf(a *protocol.BrokerLetters, i int) int64 {
 func (s *Service) askFar(ctx context.Context, q protocol.DeadListRequest, limit int) ([]protocol.BrokerLetters, error) {
 	request := protocol.BrokerLettersRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, Limit: limit, Payloads: q.Payloads}
 	ask := func() ([]protocol.BrokerLetters, error) {
-		return books.AskShards[protocol.BrokerLetters](ctx, s.host.Conn, &s.host.Shards, q.Queue, protocol.VerbLetters, request)
+		return shardhost.AskShards[protocol.BrokerLetters](ctx, s.host.Conn, &s.host.Shards, q.Queue, protocol.VerbLetters, request)
 	}
 	answers, err := ask()
 	for grew := true; grew && err == nil; {
@@ -158,13 +158,13 @@ func weave(places []place, far farLetters) []place {
 func (s *Service) showFar(ctx context.Context, id string) ([]protocol.DeadLetter, error) {
 	var all []protocol.DeadLetter
 	for _, known := range []bool{true, false} {
-		answers, err := books.AskShards[protocol.BrokerLetters](ctx, s.host.Conn, &s.host.Shards, "", protocol.VerbLetters, protocol.BrokerLettersRequest{MessageID: id, Known: known})
+		answers, err := shardhost.AskShards[protocol.BrokerLetters](ctx, s.host.Conn, &s.host.Shards, "", protocol.VerbLetters, protocol.BrokerLettersRequest{MessageID: id, Known: known})
 		var away []string
 		for _, a := range answers {
 			all, away = append(all, a.Letters...), append(away, a.Away...)
 		}
 		if err == nil && len(all) == 0 {
-			err = books.Unasked(away)
+			err = shardhost.Unasked(away)
 		}
 		if err != nil || len(all) > 0 {
 			return all, err
@@ -197,7 +197,7 @@ func distinct(all []string) []string {
 func (s *Service) actFar(ctx context.Context, what string, q protocol.DeadActRequest) (sum protocol.DeadActReply, err error) {
 	request := protocol.BrokerActRequest{Action: what, MessageID: q.MessageID, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, By: q.By}
 	for _, request.Known = range []bool{q.MessageID != "", false} {
-		answers, err := books.AskShards[protocol.DeadActReply](ctx, s.host.Conn, &s.host.Shards, q.Queue, protocol.VerbLettersAct, request)
+		answers, err := shardhost.AskShards[protocol.DeadActReply](ctx, s.host.Conn, &s.host.Shards, q.Queue, protocol.VerbLettersAct, request)
 		var away []string
 		for _, a := range answers {
 			sum.Count += a.Count
@@ -205,7 +205,7 @@ func (s *Service) actFar(ctx context.Context, what string, q protocol.DeadActReq
 			away = append(away, a.Away...)
 		}
 		if err == nil && (q.MessageID == "" || sum.Count+sum.Refused == 0) {
-			err = books.Unasked(away)
+			err = shardhost.Unasked(away)
 		}
 		if err != nil || sum.Count+sum.Refused > 0 || !request.Known {
 			return sum, err

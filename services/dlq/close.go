@@ -4,20 +4,20 @@ import (
 	"iter"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/books"
-	"github.com/waybill-mq/waybill/internal/closing"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/tombstone"
 )
 
-var askClose = books.CloseQuestion[*drawer]()
+var askClose = shardhost.CloseQuestion[*drawer]()
 
 // Tombs are the closed executions the drawer knows of.
-func (d *drawer) Tombstones() *closing.Closed { return &d.closed }
+func (d *drawer) Tombstones() *tombstone.Closed { return &d.closed }
 
 // Purge drops the dead letters of an execution.
 func (d *drawer) Purge(execution string) {
 	for q := range d.ledger.Queues() {
-		if closing.ExecutionOf(q.Name) != execution {
+		if tombstone.ExecutionOf(q.Name) != execution {
 			continue
 		}
 		for _, l := range slices.Clone(queueSlot(q).letters.letters) {

@@ -4,16 +4,16 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/books/bookstest"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // tell tells the owners of all ledgers what an execution is, as the registry
 // does, and says how many of its letters are left.
-func tell(t *testing.T, m *bookstest.Mesh, q protocol.CloseRequest) (left int64) {
+func tell(t *testing.T, m *shardhosttest.Mesh, q protocol.CloseRequest) (left int64) {
 	t.Helper()
 	for i := range 4 {
 		left += request[protocol.CloseReply](t, m, protocol.SubjectDeadLedger+ledger.Name("dlq", i)+"."+protocol.VerbClose, q).Live

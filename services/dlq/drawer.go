@@ -7,9 +7,9 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/books"
-	"github.com/waybill-mq/waybill/internal/closing"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/tracing"
@@ -19,21 +19,21 @@ import (
 // there and not yet redriven or discarded; bodies and failure texts stay in the
 // log and are read when somebody looks.
 type drawer struct {
-	shards  *books.Shards
+	shards  *shardhost.Shards
 	tracer  *tracing.Tracer // nil: no spans are made
 	ledger  *ledger.Ledger
 	newest  ledger.Key
 	all     order
 	parents map[parent]*order // only those that have dead letters
 	byID    map[protocol.MessageID]*letter
-	reader  books.Reader
+	reader  shardhost.Reader
 	// leaving are the messages whose letters leave: they are not in the index any
 	// more, and still in the ledger.
 	leaving map[protocol.MessageID]int
-	closed  closing.Closed
+	closed  tombstone.Closed
 }
 
-func newDrawer(shards *books.Shards, tracer *tracing.Tracer) *drawer {
+func newDrawer(shards *shardhost.Shards, tracer *tracing.Tracer) *drawer {
 	return &drawer{
 		shards:  shards,
 		tracer:  tracer,
@@ -57,7 +57,7 @@ func queueSlot(q *ledger.Queue) *onQueue {
 	if slot, ok := q.Slot.(*onQueue); ok {
 		return slot
 	}
-	slot := &onQueue{parent: parent{scope.SubscribedTopic(q.Name), closing.ExecutionOf(q.Name)}}
+	slot := &onQueue{parent: parent{scope.SubscribedTopic(q.Name), tombstone.ExecutionOf(q.Name)}}
 	q.Slot = slot
 	return slot
 }
@@ -89,7 +89,7 @@ func (d *drawer) Opened(l *ledger.Ledger) {
 }
 
 // Handle runs what others ask.
-func (d *drawer) Handle(calls []books.Call[*drawer]) {
+func (d *drawer) Handle(calls []shardhost.Call[*drawer]) {
 	for _, call := range calls {
 		call(d)
 	}
@@ -130,7 +130,7 @@ func (d *drawer) Committed(c *ledger.Commit) {
 		}
 	}
 	d.closed.Committed(c.Tag)
-	if b, ok := c.Tag.(*books.Batch); ok {
+	if b, ok := c.Tag.(*shardhost.Batch); ok {
 		b.Committed()
 	}
 }
@@ -192,8 +192,8 @@ func (d *drawer) present(q protocol.DeadPresentRequest) protocol.DeadPresentRepl
 	return reply
 }
 
-func whichPresent(ctx context.Context, book *books.Book[*drawer], q protocol.DeadPresentRequest) (protocol.DeadPresentReply, error) {
-	return books.Ask(ctx, book, func(d *drawer) protocol.DeadPresentReply { return d.present(q) })
+func whichPresent(ctx context.Context, book *shardhost.Book[*drawer], q protocol.DeadPresentRequest) (protocol.DeadPresentReply, error) {
+	return shardhost.Ask(ctx, book, func(d *drawer) protocol.DeadPresentReply { return d.present(q) })
 }
 
 // remove takes a letter out of the index for good.
@@ -266,6 +266,6 @@ func (d *drawer) heads(q headsRequest) headsReply {
 	return reply
 }
 
-func readHeads(ctx context.Context, book *books.Book[*drawer], q headsRequest) (headsReply, error) {
-	return books.Ask(ctx, book, func(d *drawer) headsReply { return d.heads(q) })
+func readHeads(ctx context.Context, book *shardhost.Book[*drawer], q headsRequest) (headsReply, error) {
+	return shardhost.Ask(ctx, book, func(d *drawer) headsReply { return d.heads(q) })
 }

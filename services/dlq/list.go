@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -67,7 +67,7 @@ func (s *Service) places(ctx context.Context, q protocol.DeadListRequest) ([]pla
 			return nil, 0, err
 		}
 	}
-	replies, err := books.PutToAll(ctx, s.host, askHeads, headsRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: from, Limit: pass + q.Limit})
+	replies, err := shardhost.PutToAll(ctx, s.host, askHeads, headsRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: from, Limit: pass + q.Limit})
 	if err != nil {
 		return nil, 0, err
 	}
@@ -91,7 +91,7 @@ func (s *Service) places(ctx context.Context, q protocol.DeadListRequest) ([]pla
 // how many are to be passed over from there on: a question of a few numbers to
 // each ledger, instead of a row as long as the offset.
 func (s *Service) search(ctx context.Context, q protocol.DeadListRequest) (from int64, pass int, err error) {
-	all, err := books.PutToAll(ctx, s.host, askHeads, headsRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: math.MinInt64})
+	all, err := shardhost.PutToAll(ctx, s.host, askHeads, headsRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: math.MinInt64})
 	if err != nil {
 		return 0, 0, err
 	}
@@ -99,7 +99,7 @@ func (s *Service) search(ctx context.Context, q protocol.DeadListRequest) (from 
 	before := 0
 	for low < high {
 		middle := low + (high-low+1)/2
-		replies, err := books.PutToAll(ctx, s.host, askHeads, headsRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: middle})
+		replies, err := shardhost.PutToAll(ctx, s.host, askHeads, headsRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: middle})
 		if err != nil {
 			return 0, 0, err
 		}
@@ -146,7 +146,7 @@ func (s *Service) letters(ctx context.Context, places []place, payloads bool) ([
 			continue
 		}
 		group.Go(func() (err error) {
-			read[i], err = books.Put(ctx, s.host, s.host.Name(i), askRead, readRequest{Keys: keys[i], Payloads: payloads})
+			read[i], err = shardhost.Put(ctx, s.host, s.host.Name(i), askRead, readRequest{Keys: keys[i], Payloads: payloads})
 			return err
 		})
 	}

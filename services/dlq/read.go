@@ -5,8 +5,8 @@ import (
 	"encoding/json"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -129,11 +129,11 @@ func instant(ns int64) time.Time {
 }
 
 // readPage reads letters until the keys or pageBytes end.
-func readPage(ctx context.Context, book *books.Book[*drawer], q readRequest) (readReply, error) {
+func readPage(ctx context.Context, book *shardhost.Book[*drawer], q readRequest) (readReply, error) {
 	reply := readReply{Letters: []*protocol.DeadLetter{}}
 	room := pageBytes
 	for len(q.Keys) > 0 {
-		letters, err := books.Await(ctx, book, func(d *drawer, answer func([]*protocol.DeadLetter)) { d.read(q, answer) })
+		letters, err := shardhost.Await(ctx, book, func(d *drawer, answer func([]*protocol.DeadLetter)) { d.read(q, answer) })
 		if err != nil {
 			return reply, err
 		}

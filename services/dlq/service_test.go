@@ -13,20 +13,20 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/waybill-mq/waybill/internal/books/bookstest"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/dlq"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func start(t *testing.T, m *bookstest.Mesh, instance string) *dlq.Service {
+func start(t *testing.T, m *shardhosttest.Mesh, instance string) *dlq.Service {
 	t.Helper()
 	s, err := dlq.New(dlq.Options{
-		Mesh: mesh.ConnectOptions{URL: m.URL}, Instance: instance, Version: "1.2.3", Logger: bookstest.Logger(),
+		Mesh: mesh.ConnectOptions{URL: m.URL}, Instance: instance, Version: "1.2.3", Logger: shardhosttest.Logger(),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -47,9 +47,9 @@ func stop(t *testing.T, s *dlq.Service) {
 	}
 }
 
-func running(t *testing.T) *bookstest.Mesh {
+func running(t *testing.T) *shardhosttest.Mesh {
 	t.Helper()
-	m := bookstest.Start(t)
+	m := shardhosttest.Start(t)
 	m.StartRouter(4)
 	start(t, m, "one")
 	meshtest.Eventually(t, "ready", func() bool {
@@ -58,7 +58,7 @@ func running(t *testing.T) *bookstest.Mesh {
 	return m
 }
 
-func request[R any](t *testing.T, m *bookstest.Mesh, subject string, q any) R {
+func request[R any](t *testing.T, m *shardhosttest.Mesh, subject string, q any) R {
 	t.Helper()
 	r, err := mesh.Request[R](meshtest.Context(t), m.Conn, subject, q)
 	if err != nil {
@@ -71,10 +71,10 @@ func request[R any](t *testing.T, m *bookstest.Mesh, subject string, q any) R {
 var epoch = time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)
 
 // dead is a letter that failed last at epoch + at.
-func dead(queue string, at time.Duration) bookstest.Parcel {
-	return bookstest.Parcel{
+func dead(queue string, at time.Duration) shardhosttest.Parcel {
+	return shardhosttest.Parcel{
 		Dest:    ledger.Name("dlq", ledger.Of(queue, 4)),
-		Message: bookstest.Message([]byte("body"), map[string][]string{"x-own": {"value"}}),
+		Message: shardhosttest.Message([]byte("body"), map[string][]string{"x-own": {"value"}}),
 		Meta: ledger.Meta{
 			Queue: queue, Attempt: 3, FirstFailure: epoch.UnixNano(), LastFailure: epoch.Add(at).UnixNano(),
 			Reason: protocol.ReasonFailed, Error: "because", Source: "sub:1",
@@ -82,8 +82,8 @@ func dead(queue string, at time.Duration) bookstest.Parcel {
 	}
 }
 
-func many(n, queues int) []bookstest.Parcel {
-	var parcels []bookstest.Parcel
+func many(n, queues int) []shardhosttest.Parcel {
+	var parcels []shardhosttest.Parcel
 	for i := range n {
 		// Failures arrive out of their order, and some at the same time.
 		parcels = append(parcels, dead(queueOf(i%queues), time.Duration(i*7919%n/2)*time.Second))
@@ -94,7 +94,7 @@ func many(n, queues int) []bookstest.Parcel {
 func queueOf(i int) string { return fmt.Sprintf("/queue/e%d/route.a", i) }
 
 // listed reads all letters, page by page.
-func listed(t *testing.T, m *bookstest.Mesh, queue string, limit int) []protocol.DeadLetter {
+func listed(t *testing.T, m *shardhosttest.Mesh, queue string, limit int) []protocol.DeadLetter {
 	t.Helper()
 	var all []protocol.DeadLetter
 	for {
@@ -109,12 +109,12 @@ func listed(t *testing.T, m *bookstest.Mesh, queue string, limit int) []protocol
 	}
 }
 
-func count(t *testing.T, m *bookstest.Mesh) int64 {
+func count(t *testing.T, m *shardhosttest.Mesh) int64 {
 	t.Helper()
 	return request[protocol.DeadPage](t, m, protocol.SubjectDeadList, protocol.DeadListRequest{Limit: 1}).Total
 }
 
-func act(t *testing.T, m *bookstest.Mesh, subject string, q protocol.DeadActRequest) int64 {
+func act(t *testing.T, m *shardhosttest.Mesh, subject string, q protocol.DeadActRequest) int64 {
 	t.Helper()
 	return request[protocol.DeadActReply](t, m, subject, q).Count
 }
@@ -293,7 +293,7 @@ func TestDiscardForgets(t *testing.T) {
 // ledgers those are.
 func TestLettersOfOneMessage(t *testing.T) {
 	m := running(t)
-	message := bookstest.Message([]byte("one body"), nil)
+	message := shardhosttest.Message([]byte("one body"), nil)
 	for i := range 6 {
 		p := dead(queueOf(i), time.Duration(i*5%6)*time.Hour) // the second failed last
 		p.Message = message
@@ -419,7 +419,7 @@ func TestRedriveIsBoundedByWhatWasThere(t *testing.T) {
 }
 
 func TestLettersOutliveTheService(t *testing.T) {
-	m := bookstest.Start(t)
+	m := shardhosttest.Start(t)
 	m.StartRouter(4)
 	s := start(t, m, "one")
 	meshtest.Eventually(t, "ready", func() bool {
@@ -440,7 +440,7 @@ func TestLettersOutliveTheService(t *testing.T) {
 }
 
 func TestAnyInstanceAnswersForAll(t *testing.T) {
-	m := bookstest.Start(t)
+	m := shardhosttest.Start(t)
 	m.StartRouter(4)
 	first := start(t, m, "one")
 	start(t, m, "two")
@@ -468,7 +468,7 @@ func TestAnyInstanceAnswersForAll(t *testing.T) {
 // A second process under the same name takes the ledgers from the first, which
 // is as good as a first that died without a word.
 func TestTakenOverWhileRedriving(t *testing.T) {
-	m := bookstest.Start(t)
+	m := shardhosttest.Start(t)
 	m.StartRouter(4)
 	start(t, m, "one")
 	const n = 3000

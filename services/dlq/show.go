@@ -7,8 +7,8 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -58,8 +58,8 @@ func notText(headers map[string][]string) map[string][][]byte {
 	return found
 }
 
-func showWhole(ctx context.Context, book *books.Book[*drawer], q showRequest) (showReply, error) {
-	found, err := books.Await(ctx, book, func(d *drawer, answer func(shown)) { d.show(q.ID, answer) })
+func showWhole(ctx context.Context, book *shardhost.Book[*drawer], q showRequest) (showReply, error) {
+	found, err := shardhost.Await(ctx, book, func(d *drawer, answer func(shown)) { d.show(q.ID, answer) })
 	if err == nil {
 		err = found.err
 	}
@@ -73,7 +73,7 @@ func (s *Service) show(ctx context.Context, q protocol.DeadShowRequest) (protoco
 	if err != nil {
 		return protocol.DeadLetter{}, unknown(q.MessageID)
 	}
-	replies, err := books.PutToAll(ctx, s.host, askShow, showRequest{ID: id})
+	replies, err := shardhost.PutToAll(ctx, s.host, askShow, showRequest{ID: id})
 	if err != nil {
 		return protocol.DeadLetter{}, err
 	}

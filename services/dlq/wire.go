@@ -1,12 +1,12 @@
 package dlq
 
 import (
-	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-type question[Q, R any] = books.Question[*drawer, Q, R]
+type question[Q, R any] = shardhost.Question[*drawer, Q, R]
 
 // The questions to the owner of a ledger, on protocol.SubjectDeadLedger.
 var (
@@ -14,7 +14,7 @@ var (
 	askRead    = question[readRequest, readReply]{Verb: "read", Reply: readPage}
 	askShow    = question[showRequest, showReply]{Verb: "show", Reply: showWhole}
 	askPresent = question[protocol.DeadPresentRequest, protocol.DeadPresentReply]{Verb: protocol.VerbPresent, Reply: whichPresent}
-	askAct     = question[books.Step, books.StepDone]{Verb: "act", Reply: actOn}
+	askAct     = question[shardhost.Step, shardhost.StepDone]{Verb: "act", Reply: actOn}
 )
 
 // headsRequest asks for letters in order of their last failure and id, of one

@@ -6,7 +6,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -27,6 +27,6 @@ func (s *Service) brokers(api huma.API) {
 }
 
 func (s *Service) listBrokers(ctx context.Context, in *brokersInput) (*answer[brokerList], error) {
-	all, err := operate.Brokers(ctx, s.nc, in.Count)
+	all, err := admin.Brokers(ctx, s.nc, in.Count)
 	return answered(brokerList{all}, err)
 }

@@ -7,8 +7,8 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/operate"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -26,13 +26,13 @@ type Source struct {
 }
 
 // source validates the names and returns their canonical form.
-func (f *Source) source() (source operate.Source, err error) {
+func (f *Source) source() (source admin.Source, err error) {
 	source.Execution = f.Execution
 	switch {
 	case f.Queue != "" && f.Topic != "":
 		return source, protocol.Errorf(protocol.CodeInvalidArgs, "queue and topic: give one of them")
 	case f.Queue != "":
-		source.Queue, err = operate.QueueName(f.Queue)
+		source.Queue, err = admin.QueueName(f.Queue)
 	case f.Topic != "":
 		source.Topic, err = scope.Topic(f.Topic)
 	}
@@ -55,7 +55,7 @@ type Selection struct {
 }
 
 // source checks that exactly one field is set and returns the selected queues.
-func (s *Selection) source() (operate.Source, error) {
+func (s *Selection) source() (admin.Source, error) {
 	set := 0
 	for _, is := range []bool{s.MessageID != "", s.Queue != "", s.Topic != "", s.Execution != "", s.All} {
 		if is {
@@ -63,7 +63,7 @@ func (s *Selection) source() (operate.Source, error) {
 		}
 	}
 	if set != 1 {
-		return operate.Source{}, protocol.Errorf(protocol.CodeInvalidArgs, "the request names %d of the things it can act on: name exactly one; all is {\"all\": true}", set)
+		return admin.Source{}, protocol.Errorf(protocol.CodeInvalidArgs, "the request names %d of the things it can act on: name exactly one; all is {\"all\": true}", set)
 	}
 	return (&Source{s.Queue, s.Topic, s.Execution}).source()
 }
@@ -90,7 +90,7 @@ func (s *Service) deadLetters(api huma.API) {
 type act struct{ id, verb, subject, summary string }
 
 // bulkOperation sends a request for the selected messages and returns the reply and their number.
-type bulkOperation[R any] func(ctx context.Context, subject string, in *Selection, source operate.Source) (R, int64, error)
+type bulkOperation[R any] func(ctx context.Context, subject string, in *Selection, source admin.Source) (R, int64, error)
 
 // acting adds the operations on one kind of messages.
 func acting[R any](s *Service, api huma.API, path string, tags []string, apply bulkOperation[R], acts []act) {
@@ -105,15 +105,15 @@ func acting[R any](s *Service, api huma.API, path string, tags []string, apply b
 			}
 			reply, count, err := apply(ctx, of.subject, &in.Body, source)
 			if err == nil && count == 0 {
-				err = operate.CheckExists(ctx, s.nc, source)
+				err = admin.CheckExists(ctx, s.nc, source)
 			}
 			return answered(reply, err)
 		})
 	}
 }
 
-func (s *Service) applyToDeadLetters(ctx context.Context, subject string, in *Selection, source operate.Source) (protocol.DeadActReply, int64, error) {
-	reply, err := operate.ActOnLetters(ctx, s.nc, subject, []operate.Source{source}, protocol.DeadActRequest{MessageID: in.MessageID, All: in.All, By: askedByHTTP})
+func (s *Service) applyToDeadLetters(ctx context.Context, subject string, in *Selection, source admin.Source) (protocol.DeadActReply, int64, error) {
+	reply, err := admin.ActOnLetters(ctx, s.nc, subject, []admin.Source{source}, protocol.DeadActRequest{MessageID: in.MessageID, All: in.All, By: askedByHTTP})
 	return reply, reply.Count, err
 }
 
@@ -125,7 +125,7 @@ func (s *Service) listDeadLetters(ctx context.Context, in *deadLettersInput) (*a
 	q := protocol.DeadListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Offset: in.Offset, Limit: in.Limit}
 	page, err := mesh.Request[protocol.DeadPage](ctx, s.nc, protocol.SubjectDeadList, q)
 	if err == nil && page.Total == 0 && len(page.Away) == 0 {
-		err = operate.CheckExists(ctx, s.nc, source)
+		err = admin.CheckExists(ctx, s.nc, source)
 	}
 	return answered(page, err)
 }

@@ -6,8 +6,8 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/operate"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -41,8 +41,8 @@ func (s *Service) executions(api huma.API) {
 	}
 }
 
-func (s *Service) listExecutions(ctx context.Context, in *Page) (*answer[operate.ExecutionPage], error) {
-	return answered(operate.Executions(ctx, s.nc, protocol.ExecutionsRequest{After: in.After, Limit: in.Limit}))
+func (s *Service) listExecutions(ctx context.Context, in *Page) (*answer[admin.ExecutionPage], error) {
+	return answered(admin.Executions(ctx, s.nc, protocol.ExecutionsRequest{After: in.After, Limit: in.Limit}))
 }
 
 func (s *Service) closer(purge bool) func(context.Context, string) (protocol.Execution, error) {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -17,7 +17,7 @@ import (
 type statsAnswer struct {
 	Services []protocol.Stats `json:"services" nullable:"false"`
 	// Missing are parts of the services that have not answered in time.
-	Missing operate.Missing `json:"missing,omitempty"`
+	Missing admin.Missing `json:"missing,omitempty"`
 }
 
 type nothing struct{}
@@ -36,7 +36,7 @@ func (s *Service) health(api huma.API) {
 }
 
 func (s *Service) listStats(ctx context.Context, _ *nothing) (*answer[statsAnswer], error) {
-	all, missing, err := operate.Stats(ctx, s.nc)
+	all, missing, err := admin.Stats(ctx, s.nc)
 	slices.SortFunc(all, func(a, b protocol.Stats) int {
 		return cmp.Or(strings.Compare(a.Service, b.Service), strings.Compare(a.Instance, b.Instance))
 	})

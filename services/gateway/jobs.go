@@ -7,8 +7,8 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/operate"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -71,8 +71,8 @@ func (s *Service) listJobQueues(ctx context.Context, in *Page) (*answer[protocol
 	return answered(mesh.Request[protocol.DefinitionsPage](ctx, s.nc, protocol.SubjectDefinitions, q))
 }
 
-func (s *Service) showJobQueue(ctx context.Context, in *JobQueue) (*answer[*operate.NamedQueue], error) {
-	return answered(operate.ShowNamed(ctx, s.nc, in.Queue))
+func (s *Service) showJobQueue(ctx context.Context, in *JobQueue) (*answer[*admin.NamedQueue], error) {
+	return answered(admin.ShowNamed(ctx, s.nc, in.Queue))
 }
 
 func (s *Service) defineJobQueue(ctx context.Context, in *definitionInput) (*answer[protocol.DefineReply], error) {

@@ -13,8 +13,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/operate"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -89,7 +89,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	for s, value := range counters {
 		emit(out, s, "_total", prometheus.CounterValue, float64(c.hold(s, value, time.Now())))
 	}
-	for name, b := range operate.BrokerStats(all) {
+	for name, b := range admin.BrokerStats(all) {
 		emitBroker(out, name, b)
 	}
 	for s, value := range gauges {
@@ -118,7 +118,7 @@ func (c *collector) ask() (stats []protocol.Stats, ready map[string]float64) {
 			c.log.Warn("some services did not tell whether they are ready", "error", err)
 		}
 	})
-	stats, missing, err := operate.Stats(ctx, c.nc)
+	stats, missing, err := admin.Stats(ctx, c.nc)
 	if err = cmp.Or(err, missing.Err()); err != nil {
 		c.log.Warn("some services did not tell their counters", "error", err)
 	}

@@ -6,7 +6,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -31,18 +31,18 @@ func (s *Service) queues(api huma.API) {
 	}, s.listQueues)
 }
 
-func (s *Service) listQueues(ctx context.Context, in *queuesInput) (*answer[operate.QueuePage], error) {
+func (s *Service) listQueues(ctx context.Context, in *queuesInput) (*answer[admin.QueuePage], error) {
 	q := protocol.QueuesRequest{Execution: in.Execution, After: in.After, Limit: in.Limit}
 	err := checkOnly(in.Execution)
 	if err != nil {
 		return nil, err
 	}
 	if in.Queue != "" {
-		if q.Queue, err = operate.QueueName(in.Queue); err != nil {
+		if q.Queue, err = admin.QueueName(in.Queue); err != nil {
 			return nil, err
 		}
 	}
-	return answered(operate.Queues(ctx, s.nc, q))
+	return answered(admin.Queues(ctx, s.nc, q))
 }
 
 // checkOnly refuses what is no execution's id, if one is given: nothing would be

@@ -9,7 +9,7 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -21,7 +21,7 @@ func (s *Service) reconciliation(api huma.API) {
 		OperationID: "reconcile", Method: http.MethodGet, Path: "/system/reconcile", Tags: []string{tagMesh},
 		Summary:     "Compare what the mesh has counted with what it holds",
 		Description: "Every ledger looks at all its messages, twice. The status is 200 also if the books do not balance: `balanced` says so, and `gaps` where. `missing` counts messages lost from remote brokers, and `inconclusive` the queues that could not be verified. Confirming a new shortfall takes about 15 s.",
-	}, func(ctx context.Context, _ *nothing) (*answer[operate.Reconciliation], error) {
+	}, func(ctx context.Context, _ *nothing) (*answer[admin.Reconciliation], error) {
 		return answered(s.reconcile(ctx))
 	})
 	operation(api, huma.Operation{
@@ -29,7 +29,7 @@ func (s *Service) reconciliation(api huma.API) {
 		Summary:     "Accept the missing and unverified messages of remote queues",
 		Description: "Missing messages are counted as `written_off` and no longer block the retirement of their broker.",
 	}, func(ctx context.Context, in *acceptLossInput) (*answer[protocol.AcceptLossReply], error) {
-		return answered(operate.AcceptLoss(ctx, s.nc, protocol.AcceptLossRequest{Queue: in.Queue, Actor: askedByHTTP}))
+		return answered(admin.AcceptLoss(ctx, s.nc, protocol.AcceptLossRequest{Queue: in.Queue, Actor: askedByHTTP}))
 	})
 }
 
@@ -38,14 +38,14 @@ type acceptLossInput struct {
 }
 
 // reconcile reconciles, one at a time, and keeps the result for /metrics.
-func (s *Service) reconcile(ctx context.Context) (operate.Reconciliation, error) {
+func (s *Service) reconcile(ctx context.Context) (admin.Reconciliation, error) {
 	select {
 	case s.books.one <- struct{}{}:
 		defer func() { <-s.books.one }()
 	case <-ctx.Done():
-		return operate.Reconciliation{}, ctx.Err()
+		return admin.Reconciliation{}, ctx.Err()
 	}
-	r, err := operate.Reconcile(ctx, s.nc)
+	r, err := admin.Reconcile(ctx, s.nc)
 	if err == nil {
 		s.books.last.Store(&r)
 	}
@@ -55,7 +55,7 @@ func (s *Service) reconcile(ctx context.Context) (operate.Reconciliation, error)
 // books are the last reconciliation, and whether one is under way.
 type books struct {
 	one  chan struct{}
-	last atomic.Pointer[operate.Reconciliation]
+	last atomic.Pointer[admin.Reconciliation]
 }
 
 // reconcileAgain reconciles from time to time until ctx ends.

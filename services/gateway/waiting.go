@@ -6,8 +6,8 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/operate"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -30,8 +30,8 @@ func (s *Service) waiting(api huma.API) {
 	})
 }
 
-func (s *Service) applyToDelayed(ctx context.Context, subject string, in *Selection, source operate.Source) (protocol.WaitingActReply, int64, error) {
-	reply, err := operate.ActOnWaiting(ctx, s.nc, subject, []operate.Source{source}, protocol.WaitingActRequest{MessageID: in.MessageID, All: in.All, By: askedByHTTP})
+func (s *Service) applyToDelayed(ctx context.Context, subject string, in *Selection, source admin.Source) (protocol.WaitingActReply, int64, error) {
+	reply, err := admin.ActOnWaiting(ctx, s.nc, subject, []admin.Source{source}, protocol.WaitingActRequest{MessageID: in.MessageID, All: in.All, By: askedByHTTP})
 	return reply, reply.Count, err
 }
 
@@ -43,7 +43,7 @@ func (s *Service) listWaiting(ctx context.Context, in *waitingInput) (*answer[pr
 	q := protocol.WaitingListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, After: in.After, Limit: in.Limit}
 	page, err := mesh.Request[protocol.WaitingPage](ctx, s.nc, protocol.SubjectWaitingList, q)
 	if err == nil && page.Total == 0 && len(page.Away) == 0 {
-		err = operate.CheckExists(ctx, s.nc, source)
+		err = admin.CheckExists(ctx, s.nc, source)
 	}
 	return answered(page, err)
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/document"
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
@@ -25,7 +25,7 @@ const maxWebhooks = 1000
 
 // webhookDoc is a webhook as it is stored.
 type webhookDoc struct {
-	document.Head
+	kvdoc.Head
 	protocol.Webhook
 	// Keys sign its calls, the newest first: one, or two while a rotation lasts;
 	// none with a SecretFile.
@@ -73,7 +73,7 @@ func (s webhookStore) read(ctx context.Context, name string) (*webhookDoc, error
 
 func readWebhook(entry jetstream.KeyValueEntry) (*webhookDoc, error) {
 	d := &webhookDoc{}
-	if err := document.Unmarshal(entry.Value(), d); err != nil {
+	if err := kvdoc.Unmarshal(entry.Value(), d); err != nil {
 		return nil, err
 	}
 	d.Revision = entry.Revision()
@@ -83,7 +83,7 @@ func readWebhook(entry jetstream.KeyValueEntry) (*webhookDoc, error) {
 // write writes a webhook over the revision it was read at, 0 if there was none,
 // and sets the new one. CONFLICT: that has changed.
 func (s webhookStore) write(ctx context.Context, d *webhookDoc) error {
-	data, err := document.Marshal(d)
+	data, err := kvdoc.Marshal(d)
 	if err != nil {
 		return err
 	}

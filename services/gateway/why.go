@@ -6,7 +6,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 )
 
 // askedByHTTP is who asks, in the stories of messages: nobody says more.
@@ -22,7 +22,7 @@ func (s *Service) why(api huma.API) {
 		Summary: "One message's life, in each queue it came to",
 		Description: "The logs of all services are read, which takes the longer the more they hold. " +
 			"What happened to a message is kept with it: its last 32 failed attempts, redrives and releases.",
-	}, func(ctx context.Context, in *whyInput) (*answer[operate.Story], error) {
-		return answered(operate.Why(ctx, s.nc, in.ID))
+	}, func(ctx context.Context, in *whyInput) (*answer[admin.Story], error) {
+		return answered(admin.Why(ctx, s.nc, in.ID))
 	})
 }

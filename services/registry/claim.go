@@ -12,7 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/waybill-mq/waybill/internal/document"
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -21,7 +21,7 @@ import (
 // worker's record, so that of two workers only one has the id, and stays when
 // the observer is gone.
 type claimDoc struct {
-	document.Head
+	kvdoc.Head
 	Topic      string    `json:"topic"`
 	ObserverID string    `json:"observer_id"`
 	Worker     string    `json:"worker"`              // empty: nobody observes under it now

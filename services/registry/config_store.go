@@ -9,7 +9,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/document"
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -19,7 +19,7 @@ const configKey = "settings"
 
 // configDoc is one revision of it. What was set are the fields beside its own.
 type configDoc struct {
-	document.Head
+	kvdoc.Head
 	// By is empty in what a version wrote that knew the settings alone.
 	By       string    `json:"changed_by,omitempty"`
 	At       time.Time `json:"changed_at,omitzero"`
@@ -40,7 +40,7 @@ type configDoc struct {
 
 func readConfig(entry jetstream.KeyValueEntry) (*configDoc, error) {
 	d := &configDoc{revision: entry.Revision()}
-	if err := document.Unmarshal(entry.Value(), d); err != nil {
+	if err := kvdoc.Unmarshal(entry.Value(), d); err != nil {
 		return nil, err
 	}
 	if d.At.IsZero() {
@@ -98,7 +98,7 @@ func (s *store) putConfig(ctx context.Context, doc *configDoc) error {
 		return err
 	}
 	doc.SetRest(fields)
-	data, err := document.Marshal(doc)
+	data, err := kvdoc.Marshal(doc)
 	if err != nil {
 		return err
 	}

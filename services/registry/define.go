@@ -6,10 +6,10 @@ import (
 	"maps"
 	"strings"
 
-	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -146,7 +146,7 @@ func (s *Service) checkEmpty(ctx context.Context, queue, cure string) error {
 		return err
 	}
 	if len(waiting.Away) > 0 {
-		return books.Unasked(waiting.Away)
+		return shardhost.Unasked(waiting.Away)
 	}
 	if n := has.Jobs + waiting.Total; n > 0 {
 		return protocol.Errorf(protocol.CodeConflict, "the queue %s holds %d jobs: %s", queue, n, cure)

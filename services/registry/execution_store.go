@@ -7,7 +7,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/document"
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -16,7 +16,7 @@ const executionKey = "execution."
 
 // executionDoc is the record of a closed execution.
 type executionDoc struct {
-	document.Head
+	kvdoc.Head
 	protocol.Execution
 	// Forgotten: it is gone, and no ledger knows anything of it any more.
 	Forgotten bool `json:"forgotten,omitempty"`
@@ -26,7 +26,7 @@ type executionDoc struct {
 
 func readExecution(entry jetstream.KeyValueEntry) (*executionDoc, error) {
 	d := &executionDoc{revision: entry.Revision()}
-	return d, document.Unmarshal(entry.Value(), d)
+	return d, kvdoc.Unmarshal(entry.Value(), d)
 }
 
 // execution reads an execution's record; nil if it is not closed.
@@ -44,7 +44,7 @@ func (s *store) execution(ctx context.Context, id string) (*executionDoc, error)
 // putExecution writes an execution's record over the revision it was read at,
 // and sets the new one. It is errMoved if that has changed.
 func (s *store) putExecution(ctx context.Context, d *executionDoc) error {
-	data, err := document.Marshal(d)
+	data, err := kvdoc.Marshal(d)
 	if err != nil {
 		return err
 	}

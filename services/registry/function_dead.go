@@ -5,8 +5,8 @@ import (
 	"encoding/json"
 	"unicode/utf8"
 
-	"github.com/waybill-mq/waybill/internal/books"
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -20,11 +20,11 @@ const (
 )
 
 // sourcesOf are what a function is to look at.
-func sourcesOf(r *protocol.TargetRequest) (name string, sources []operate.Source, err error) {
+func sourcesOf(r *protocol.TargetRequest) (name string, sources []admin.Source, err error) {
 	if name, err = r.Target(); err != nil {
 		return name, nil, err
 	}
-	sources, err = operate.Sources(name)
+	sources, err = admin.Sources(name)
 	return name, sources, err
 }
 
@@ -33,7 +33,7 @@ func (s *Service) redriveTarget(ctx context.Context, q protocol.TargetRequest) (
 	if err != nil {
 		return protocol.RedriveReply{}, err
 	}
-	reply, err := operate.ActOnLetters(ctx, s.nc, protocol.SubjectDeadRedrive, sources, protocol.DeadActRequest{By: askedByFunction})
+	reply, err := admin.ActOnLetters(ctx, s.nc, protocol.SubjectDeadRedrive, sources, protocol.DeadActRequest{By: askedByFunction})
 	return protocol.RedriveReply{Queue: name, Redriven: reply.Count}, err
 }
 
@@ -55,7 +55,7 @@ func (s *Service) actOnMessage(ctx context.Context, subject string, q protocol.M
 	if err != nil {
 		return protocol.MessageReply{}, err
 	}
-	reply, err := operate.ActOnLetters(ctx, s.nc, subject, sources, protocol.DeadActRequest{MessageID: q.MessageID, By: askedByFunction})
+	reply, err := admin.ActOnLetters(ctx, s.nc, subject, sources, protocol.DeadActRequest{MessageID: q.MessageID, By: askedByFunction})
 	return protocol.MessageReply{Queue: name, MessageID: q.MessageID, Redriven: reply.Count}, err
 }
 
@@ -64,16 +64,16 @@ func (s *Service) deadMessages(ctx context.Context, q protocol.DeadMessagesReque
 	if err != nil {
 		return nil, err
 	}
-	if q.Offset < 0 || q.Limit < 0 || q.Limit > operate.MaxPage {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "offset %d, limit %d: an offset is at least 0, a limit from 1 to %d", q.Offset, q.Limit, operate.MaxPage)
+	if q.Offset < 0 || q.Limit < 0 || q.Limit > admin.MaxPage {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "offset %d, limit %d: an offset is at least 0, a limit from 1 to %d", q.Offset, q.Limit, admin.MaxPage)
 	}
 	if q.Limit == 0 {
 		q.Limit = deadMessagesPage
 	}
 	room := int(s.nc.MaxPayload() / 2)
-	page, err := operate.DeadLetters(ctx, s.nc, operate.Letters{Sources: sources, Offset: q.Offset, Limit: q.Limit, Payloads: room})
+	page, err := admin.DeadLetters(ctx, s.nc, admin.Letters{Sources: sources, Offset: q.Offset, Limit: q.Limit, Payloads: room})
 	if err == nil {
-		err = books.Unasked(page.Away)
+		err = shardhost.Unasked(page.Away)
 	}
 	if err != nil {
 		return nil, err

@@ -5,9 +5,9 @@ import (
 	"context"
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/internal/operate"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -26,7 +26,7 @@ func (s *Service) listTopics(ctx context.Context, _ protocol.Empty) ([]protocol.
 	if err != nil {
 		return nil, err
 	}
-	topics, err := operate.Topics(ctx, s.nc, now.kindOf)
+	topics, err := admin.Topics(ctx, s.nc, now.kindOf)
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +44,7 @@ func (s *Service) topicStats(ctx context.Context, q protocol.TargetRequest) (pro
 	if err != nil {
 		return protocol.TopicStats{}, err
 	}
-	stats, err := operate.TopicStats(ctx, s.nc, sources)
+	stats, err := admin.TopicStats(ctx, s.nc, sources)
 	if err != nil {
 		return stats, err
 	}
@@ -63,7 +63,7 @@ func (s *Service) topicStats(ctx context.Context, q protocol.TargetRequest) (pro
 
 // noDeadLetters is what a broker says of dead letters that cannot have any; "": they can
 // be wherever these are.
-func (s *Service) noDeadLetters(ctx context.Context, now *configState, sources []operate.Source) string {
+func (s *Service) noDeadLetters(ctx context.Context, now *configState, sources []admin.Source) string {
 	for _, source := range sources {
 		queue := source.Queue
 		if queue == "" {
@@ -94,7 +94,7 @@ func (s *Service) deadTopics(ctx context.Context, q protocol.DeadTopicsRequest) 
 	if err != nil {
 		return nil, err
 	}
-	dead, err := operate.DeadTopics(ctx, s.nc, now.kindOf)
+	dead, err := admin.DeadTopics(ctx, s.nc, now.kindOf)
 	if err != nil || !q.IncludeEmpty {
 		return dead, err
 	}

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -32,7 +32,7 @@ func (s *Service) observers(ctx context.Context, q protocol.ObserversRequest) (p
 			return page, err
 		}
 	}
-	queues, err := operate.Queues(ctx, s.nc, protocol.QueuesRequest{
+	queues, err := admin.Queues(ctx, s.nc, protocol.QueuesRequest{
 		Queue: q.Queue, Topic: q.Topic, Subscribers: true, After: q.After, Limit: min(limit, observersPage),
 	})
 	if err := cmp.Or(err, queues.Missing.Err()); err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/document"
+	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -42,7 +42,7 @@ var errMoved = errors.New("the record has changed meanwhile")
 // workerDoc is a worker's record as it is stored. One that says Gone is on its
 // way out: it tells every registry, and is removed.
 type workerDoc struct {
-	document.Head
+	kvdoc.Head
 	protocol.Worker
 	// Resting are subscriptions that the worker declared of executions which
 	// are gone.
@@ -54,7 +54,7 @@ type workerDoc struct {
 }
 
 type policyDoc struct {
-	document.Head
+	kvdoc.Head
 	Options protocol.QueueOptions `json:"options"`
 	// Reservations are the orderings requested by recent registrations.
 	Reservations []orderingReservation `json:"reservations"`
@@ -124,7 +124,7 @@ func (s *store) worker(ctx context.Context, id string) (*workerDoc, error) {
 
 func readWorker(entry jetstream.KeyValueEntry) (*workerDoc, error) {
 	d := &workerDoc{}
-	if err := document.Unmarshal(entry.Value(), d); err != nil {
+	if err := kvdoc.Unmarshal(entry.Value(), d); err != nil {
 		return nil, err
 	}
 	d.KVRevision = entry.Revision()
@@ -134,7 +134,7 @@ func readWorker(entry jetstream.KeyValueEntry) (*workerDoc, error) {
 // put writes a worker's record over the revision it was read at, 0 if there
 // was none, and sets the new one. It is errMoved if that has changed.
 func (s *store) put(ctx context.Context, d *workerDoc) error {
-	data, err := document.Marshal(d)
+	data, err := kvdoc.Marshal(d)
 	if err != nil {
 		return err
 	}
@@ -170,7 +170,7 @@ func (s *store) policy(ctx context.Context, queue string) (d policyDoc, revision
 	if err != nil {
 		return d, 0, unavailable(err)
 	}
-	err = document.Unmarshal(entry.Value(), &d)
+	err = kvdoc.Unmarshal(entry.Value(), &d)
 	return d, entry.Revision(), err
 }
 
@@ -181,7 +181,7 @@ func (s *store) putPolicy(ctx context.Context, queue string, d policyDoc, revisi
 	if err != nil {
 		return err
 	}
-	data, err := document.Marshal(&d)
+	data, err := kvdoc.Marshal(&d)
 	if err != nil {
 		return err
 	}
@@ -211,14 +211,14 @@ func (s *store) claim(ctx context.Context, queue string) (d claimDoc, revision u
 	if err != nil {
 		return d, 0, unavailable(err)
 	}
-	err = document.Unmarshal(entry.Value(), &d)
+	err = kvdoc.Unmarshal(entry.Value(), &d)
 	return d, entry.Revision(), err
 }
 
 // putClaim writes a claim over the revision it was read at. It is errMoved if
 // that has changed.
 func (s *store) putClaim(ctx context.Context, queue string, d *claimDoc, revision uint64) error {
-	data, err := document.Marshal(d)
+	data, err := kvdoc.Marshal(d)
 	if err != nil {
 		return err
 	}

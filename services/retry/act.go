@@ -7,8 +7,8 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -22,30 +22,30 @@ const (
 // at all that waits there, and lists are answered in between.
 const stepSize = 16384
 
-var askAct = books.Question[*shelf, books.Step, books.StepDone]{Verb: "act", Reply: actOn}
+var askAct = shardhost.Question[*shelf, shardhost.Step, shardhost.StepDone]{Verb: "act", Reply: actOn}
 
-func actOn(ctx context.Context, book *books.Book[*shelf], s books.Step) (books.StepDone, error) {
+func actOn(ctx context.Context, book *shardhost.Book[*shelf], s shardhost.Step) (shardhost.StepDone, error) {
 	if s.Action != now && s.Action != cancel {
-		return books.StepDone{}, protocol.Errorf(protocol.CodeInvalidArgs, "action %.64q is none of %s and %s", s.Action, now, cancel)
+		return shardhost.StepDone{}, protocol.Errorf(protocol.CodeInvalidArgs, "action %.64q is none of %s and %s", s.Action, now, cancel)
 	}
-	known, err := books.Ask(ctx, book, func(shelf *shelf) bool { return shelf.shards.Known() })
+	known, err := shardhost.Ask(ctx, book, func(shelf *shelf) bool { return shelf.shards.Known() })
 	switch {
 	case err != nil:
-		return books.StepDone{}, err
+		return shardhost.StepDone{}, err
 	case s.Action == now && !known:
-		return books.StepDone{}, protocol.Errorf(protocol.CodeUnavailable, "no router has started yet: there is nowhere to send messages to")
+		return shardhost.StepDone{}, protocol.Errorf(protocol.CodeUnavailable, "no router has started yet: there is nowhere to send messages to")
 	}
-	return books.Await(ctx, book, func(shelf *shelf, answer func(books.StepDone)) { shelf.act(s, answer) })
+	return shardhost.Await(ctx, book, func(shelf *shelf, answer func(shardhost.StepDone)) { shelf.act(s, answer) })
 }
 
 // act does one step. A message leaves the shelf as its record is staged, so of
 // a person's word, another's, and its time, only one has it.
-func (s *shelf) act(step books.Step, answer func(books.StepDone)) {
+func (s *shelf) act(step shardhost.Step, answer func(shardhost.StepDone)) {
 	if step.Until == 0 {
 		step.Until = s.newest
 	}
 	taken, more := s.takeOff(step)
-	b := books.NewBatch(step, more, answer)
+	b := shardhost.NewBatch(step, more, answer)
 	for _, e := range taken {
 		if step.Action == now {
 			b.Stage(s.hurry(e, step.By, b))
@@ -73,10 +73,10 @@ func (s *shelf) discard(e *ledger.Entry, tag any) bool {
 }
 
 // takeOff takes the messages of a step off the shelf.
-func (s *shelf) takeOff(step books.Step) (taken []*ledger.Entry, more bool) {
+func (s *shelf) takeOff(step shardhost.Step) (taken []*ledger.Entry, more bool) {
 	limit := min(max(step.Limit, 1), stepSize)
 	take := func(e *ledger.Entry) bool {
-		if e.Key > step.Until || step.ID != uuid.Nil && e.ID != step.ID || !books.Within(e.Queue.Name, step.Queue, step.Topic, step.Execution) {
+		if e.Key > step.Until || step.ID != uuid.Nil && e.ID != step.ID || !shardhost.Within(e.Queue.Name, step.Queue, step.Topic, step.Execution) {
 			return false
 		}
 		if len(taken) == limit {
@@ -96,7 +96,7 @@ func (s *shelf) takeOff(step books.Step) (taken []*ledger.Entry, more bool) {
 
 // act releases or cancels for a caller, in every ledger.
 func (s *Service) act(ctx context.Context, what string, q protocol.WaitingActRequest) (protocol.WaitingActReply, error) {
-	target := books.Target{MessageID: q.MessageID, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, All: q.All}
+	target := shardhost.Target{MessageID: q.MessageID, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, All: q.All}
 	first, known, err := target.Step(what, q.By, stepSize)
 	if err != nil || !known {
 		return protocol.WaitingActReply{}, err
@@ -104,7 +104,7 @@ func (s *Service) act(ctx context.Context, what string, q protocol.WaitingActReq
 	// Routers go first: a FIFO message released from here could fail, pause there and be
 	// released a second time.
 	paused, pausedErr := s.applyToPaused(ctx, first)
-	done, err := books.Act(ctx, s.host, askAct, first)
+	done, err := shardhost.Act(ctx, s.host, askAct, first)
 	done.Count += paused
 	if err != nil || q.MessageID != "" && done.Count > 0 {
 		return protocol.WaitingActReply{Count: done.Count}, err

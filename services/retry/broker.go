@@ -5,7 +5,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/books"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -20,7 +20,7 @@ func (s *Service) addFar(ctx context.Context, q protocol.WaitingListRequest, pag
 	if page.Next == "" {
 		q.Limit = limit - len(page.Messages)
 	}
-	answers, err := books.AskShards[protocol.WaitingPage](ctx, s.host.Conn, &s.host.Shards, q.Queue, protocol.VerbBrokerWaiting, q)
+	answers, err := shardhost.AskShards[protocol.WaitingPage](ctx, s.host.Conn, &s.host.Shards, q.Queue, protocol.VerbBrokerWaiting, q)
 	if err != nil {
 		return err
 	}
@@ -45,13 +45,13 @@ func compareWaiting(a, b protocol.WaitingMessage) int {
 // them does not, since it cannot be asked.
 func (s *Service) actFar(ctx context.Context, what string, q protocol.WaitingActRequest) (sum int64, err error) {
 	request := protocol.BrokerWaitingAct{Action: what, WaitingActRequest: q}
-	answers, err := books.AskShards[protocol.WaitingActReply](ctx, s.host.Conn, &s.host.Shards, q.Queue, protocol.VerbBrokerWaitingAct, request)
+	answers, err := shardhost.AskShards[protocol.WaitingActReply](ctx, s.host.Conn, &s.host.Shards, q.Queue, protocol.VerbBrokerWaitingAct, request)
 	var away []string
 	for _, a := range answers {
 		sum, away = sum+a.Count, append(away, a.Away...)
 	}
 	if err == nil && (q.MessageID == "" || sum == 0) {
-		err = books.Unasked(away)
+		err = shardhost.Unasked(away)
 	}
 	return sum, err
 }

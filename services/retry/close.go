@@ -4,21 +4,21 @@ import (
 	"iter"
 	"math"
 
-	"github.com/waybill-mq/waybill/internal/books"
-	"github.com/waybill-mq/waybill/internal/closing"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/tombstone"
 )
 
-var askClose = books.CloseQuestion[*shelf]()
+var askClose = shardhost.CloseQuestion[*shelf]()
 
 // Tombs are the closed executions the shelf knows of.
-func (s *shelf) Tombstones() *closing.Closed { return &s.closed }
+func (s *shelf) Tombstones() *tombstone.Closed { return &s.closed }
 
 // Purge drops what waits of an execution.
 func (s *shelf) Purge(execution string) {
 	for more := true; more; {
 		var taken []*ledger.Entry
-		taken, more = s.takeOff(books.Step{Execution: execution, Until: math.MaxUint64, Limit: stepSize})
+		taken, more = s.takeOff(shardhost.Step{Execution: execution, Until: math.MaxUint64, Limit: stepSize})
 		for _, e := range taken {
 			s.discard(e, nil)
 		}

@@ -4,14 +4,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/books/bookstest"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // tell tells the owner of a ledger what an execution is, as the registry does.
-func tell(t *testing.T, m *bookstest.Mesh, name string, q protocol.CloseRequest) protocol.CloseReply {
+func tell(t *testing.T, m *shardhosttest.Mesh, name string, q protocol.CloseRequest) protocol.CloseReply {
 	t.Helper()
 	return request[protocol.CloseReply](t, m, protocol.SubjectWaitingLedger+name+"."+protocol.VerbClose, q)
 }
@@ -19,11 +19,11 @@ func tell(t *testing.T, m *bookstest.Mesh, name string, q protocol.CloseRequest)
 // What waits of a purged execution is dropped, and so is what is handed over
 // later, also after a restart; what waits of its neighbours goes on.
 func TestPurgedExecutionWaitsForNothing(t *testing.T) {
-	m := bookstest.Start(t)
+	m := shardhosttest.Start(t)
 	m.StartRouter(2)
 	s := start(t, m, "one")
-	there := func(d time.Duration) []bookstest.Parcel {
-		var parcels []bookstest.Parcel
+	there := func(d time.Duration) []shardhosttest.Parcel {
+		var parcels []shardhosttest.Parcel
 		for range 20 {
 			parcels = append(parcels, waiting("retry-00", "/queue/e1/route.a", d), waiting("retry-00", "/queue/e1/route.b", d))
 		}
@@ -61,7 +61,7 @@ func TestPurgedExecutionWaitsForNothing(t *testing.T) {
 
 // A tombstone ends by itself.
 func TestTombstonesEnd(t *testing.T) {
-	m := bookstest.Start(t)
+	m := shardhosttest.Start(t)
 	m.StartRouter(2)
 	start(t, m, "one")
 	tell(t, m, "retry-00", protocol.CloseRequest{

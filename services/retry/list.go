@@ -12,8 +12,8 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -81,11 +81,11 @@ type waitingHere struct {
 	Message protocol.WaitingMessage `json:"message"`
 }
 
-var askList = books.Question[*shelf, listRequest, listReply]{Verb: "list", Reply: listOn}
+var askList = shardhost.Question[*shelf, listRequest, listReply]{Verb: "list", Reply: listOn}
 
-func listOn(ctx context.Context, book *books.Book[*shelf], q listRequest) (listReply, error) {
+func listOn(ctx context.Context, book *shardhost.Book[*shelf], q listRequest) (listReply, error) {
 	q.Limit = min(max(q.Limit, 1), maxLimit)
-	return books.Await(ctx, book, func(s *shelf, answer func(listReply)) { s.list(q, answer) })
+	return shardhost.Await(ctx, book, func(s *shelf, answer func(listReply)) { s.list(q, answer) })
 }
 
 // list finds the first that wait, and reads why. Only those it shows are
@@ -94,7 +94,7 @@ func (s *shelf) list(q listRequest, answer func(listReply)) {
 	reply := listReply{Messages: []waitingHere{}}
 	first := make([]*ledger.Entry, 0, q.Limit+1)
 	look := func(e *ledger.Entry) {
-		if !books.Within(e.Queue.Name, q.Queue, q.Topic, q.Execution) {
+		if !shardhost.Within(e.Queue.Name, q.Queue, q.Topic, q.Execution) {
 			return
 		}
 		reply.Total++
@@ -230,7 +230,7 @@ func (s *Service) list(ctx context.Context, q protocol.WaitingListRequest) (prot
 	}
 	limit := cmp.Or(q.Limit, defaultLimit)
 	request := listRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, After: after, Limit: limit}
-	rows, err := books.PutToAll(ctx, s.host, askList, request)
+	rows, err := shardhost.PutToAll(ctx, s.host, askList, request)
 	if err != nil {
 		return page, err
 	}

@@ -9,16 +9,16 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/books/bookstest"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-func running(t *testing.T) *bookstest.Mesh {
+func running(t *testing.T) *shardhosttest.Mesh {
 	t.Helper()
-	m := bookstest.Start(t)
+	m := shardhosttest.Start(t)
 	m.StartRouter(4)
 	start(t, m, "one")
 	meshtest.Eventually(t, "ready", func() bool {
@@ -29,8 +29,8 @@ func running(t *testing.T) *bookstest.Mesh {
 
 // row are n parcels of some queues over all ledgers that are due an hour from
 // now and later, in no order.
-func row(n, queues int) []bookstest.Parcel {
-	var parcels []bookstest.Parcel
+func row(n, queues int) []shardhosttest.Parcel {
+	var parcels []shardhosttest.Parcel
 	for i := range n {
 		queue := queueOf(i % queues)
 		parcels = append(parcels, waiting(ledger.Name("retry", i%4), queue, time.Hour+time.Duration(i*7919%n/2)*time.Second))
@@ -39,7 +39,7 @@ func row(n, queues int) []bookstest.Parcel {
 }
 
 // listed reads all pages.
-func listed(t *testing.T, m *bookstest.Mesh, q protocol.WaitingListRequest) []protocol.WaitingMessage {
+func listed(t *testing.T, m *shardhosttest.Mesh, q protocol.WaitingListRequest) []protocol.WaitingMessage {
 	t.Helper()
 	var all []protocol.WaitingMessage
 	for {
@@ -55,7 +55,7 @@ func listed(t *testing.T, m *bookstest.Mesh, q protocol.WaitingListRequest) []pr
 	}
 }
 
-func act(t *testing.T, m *bookstest.Mesh, subject string, q protocol.WaitingActRequest) int64 {
+func act(t *testing.T, m *shardhosttest.Mesh, subject string, q protocol.WaitingActRequest) int64 {
 	t.Helper()
 	return request[protocol.WaitingActReply](t, m, subject, q).Count
 }
@@ -92,12 +92,12 @@ func TestPagesHaveEachMessageOnceInOrder(t *testing.T) {
 	m.Hand(parcels...)
 	for _, c := range []struct {
 		q    protocol.WaitingListRequest
-		want func(p bookstest.Parcel) bool
+		want func(p shardhosttest.Parcel) bool
 	}{
-		{protocol.WaitingListRequest{Limit: 7}, func(bookstest.Parcel) bool { return true }},
-		{protocol.WaitingListRequest{Limit: 1000}, func(bookstest.Parcel) bool { return true }},
-		{protocol.WaitingListRequest{Queue: queueOf(3), Limit: 10}, func(p bookstest.Parcel) bool { return p.Meta.Queue == queueOf(3) }},
-		{protocol.WaitingListRequest{Execution: "e4"}, func(p bookstest.Parcel) bool { return p.Meta.Queue == queueOf(4) }},
+		{protocol.WaitingListRequest{Limit: 7}, func(shardhosttest.Parcel) bool { return true }},
+		{protocol.WaitingListRequest{Limit: 1000}, func(shardhosttest.Parcel) bool { return true }},
+		{protocol.WaitingListRequest{Queue: queueOf(3), Limit: 10}, func(p shardhosttest.Parcel) bool { return p.Meta.Queue == queueOf(3) }},
+		{protocol.WaitingListRequest{Execution: "e4"}, func(p shardhosttest.Parcel) bool { return p.Meta.Queue == queueOf(4) }},
 	} {
 		var want []string
 		for _, p := range parcels {
@@ -193,7 +193,7 @@ func TestCancelForgetsAndCounts(t *testing.T) {
 func TestEachWaitingMessageGoesOneWay(t *testing.T) {
 	m := running(t)
 	const n = 600
-	var parcels []bookstest.Parcel
+	var parcels []shardhosttest.Parcel
 	for i := range n {
 		parcels = append(parcels, waiting(ledger.Name("retry", i%4), queueOf(i%5), time.Duration(i)*2*time.Millisecond))
 	}
@@ -256,7 +256,7 @@ func TestWaitingStepsAreBoundedByTheFirst(t *testing.T) {
 }
 
 func TestAnyRetryInstanceAnswersForAll(t *testing.T) {
-	m := bookstest.Start(t)
+	m := shardhosttest.Start(t)
 	m.StartRouter(4)
 	first := start(t, m, "one")
 	start(t, m, "two")

@@ -6,7 +6,7 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/books"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 )
 
 // routerTimeout bounds a request for paused messages, in case a router hangs.
@@ -16,7 +16,7 @@ const routerTimeout = 20 * time.Second
 func (s *Service) listPaused(ctx context.Context, q listRequest) ([]listReply, error) {
 	ctx, stop := context.WithTimeout(ctx, routerTimeout)
 	defer stop()
-	pages, err := books.AskShards[books.PausedPage](ctx, s.host.Conn, &s.host.Shards, q.Queue, books.VerbPausedList, books.PausedListRequest{
+	pages, err := shardhost.AskShards[shardhost.PausedPage](ctx, s.host.Conn, &s.host.Shards, q.Queue, shardhost.VerbPausedList, shardhost.PausedListRequest{
 		Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, AfterDue: q.After.Due, AfterID: q.After.ID, Limit: q.Limit,
 	})
 	rows := make([]listReply, len(pages))
@@ -34,10 +34,10 @@ func (s *Service) listPaused(ctx context.Context, q listRequest) ([]listReply, e
 }
 
 // applyToPaused releases or cancels the delayed messages that router shards hold.
-func (s *Service) applyToPaused(ctx context.Context, step books.Step) (count int64, err error) {
+func (s *Service) applyToPaused(ctx context.Context, step shardhost.Step) (count int64, err error) {
 	ctx, stop := context.WithTimeout(ctx, routerTimeout)
 	defer stop()
-	replies, err := books.AskShards[books.StepDone](ctx, s.host.Conn, &s.host.Shards, step.Queue, books.VerbPausedOp, step)
+	replies, err := shardhost.AskShards[shardhost.StepDone](ctx, s.host.Conn, &s.host.Shards, step.Queue, shardhost.VerbPausedOp, step)
 	for _, reply := range replies {
 		count += reply.Count
 	}

@@ -10,8 +10,8 @@ import (
 
 	"go.opentelemetry.io/otel"
 
-	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
@@ -49,7 +49,7 @@ type Options struct {
 
 // Service is one instance of the retry service.
 type Service struct {
-	host   *books.Host[*shelf]
+	host   *shardhost.Host[*shelf]
 	tracer *tracing.Tracer // nil: no spans are made
 }
 
@@ -57,7 +57,7 @@ type Service struct {
 // an Instance that is no subject token, INVALID_ARGS for numbers below 0.
 func New(o Options) (*Service, error) {
 	s := &Service{tracer: tracing.New(otel.GetTracerProvider(), library, o.Version)}
-	host, err := books.NewHost(books.HostOptions[*shelf]{
+	host, err := shardhost.NewHost(shardhost.HostOptions[*shelf]{
 		Service: serviceName, Mesh: o.Mesh, Instance: o.Instance, Version: o.Version, Logger: o.Logger,
 		Ledgers: o.Ledgers, Replicas: o.Replicas, Bodies: o.Bodies, AcceptLoss: o.AcceptLoss, Slack: o.Slack, InMemory: o.InMemory,
 		NewOwner: func() *shelf { return newShelf(&s.host.Shards, s.tracer) },
@@ -95,11 +95,11 @@ func (s *Service) Start(ctx context.Context) error {
 }
 
 // serve answers what other instances ask of a ledger that is open here.
-func (s *Service) serve(book *books.Book[*shelf]) ([]*mesh.Subscription, error) {
-	var served books.Subscriptions
-	served.Add(books.Serve(s.host, book, askList))
-	served.Add(books.Serve(s.host, book, askAct))
-	served.Add(books.Serve(s.host, book, askClose))
+func (s *Service) serve(book *shardhost.Book[*shelf]) ([]*mesh.Subscription, error) {
+	var served shardhost.Subscriptions
+	served.Add(shardhost.Serve(s.host, book, askList))
+	served.Add(shardhost.Serve(s.host, book, askAct))
+	served.Add(shardhost.Serve(s.host, book, askClose))
 	return served.All, served.Err()
 }
 

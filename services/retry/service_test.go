@@ -14,20 +14,20 @@ import (
 	"github.com/nats-io/nats.go"
 	"go.uber.org/goleak"
 
-	"github.com/waybill-mq/waybill/internal/books/bookstest"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/retry"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func newService(t *testing.T, m *bookstest.Mesh, instance string) *retry.Service {
+func newService(t *testing.T, m *shardhosttest.Mesh, instance string) *retry.Service {
 	t.Helper()
 	s, err := retry.New(retry.Options{
-		Mesh: mesh.ConnectOptions{URL: m.URL}, Instance: instance, Version: "1.2.3", Logger: bookstest.Logger(),
+		Mesh: mesh.ConnectOptions{URL: m.URL}, Instance: instance, Version: "1.2.3", Logger: shardhosttest.Logger(),
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -35,7 +35,7 @@ func newService(t *testing.T, m *bookstest.Mesh, instance string) *retry.Service
 	return s
 }
 
-func start(t *testing.T, m *bookstest.Mesh, instance string) *retry.Service {
+func start(t *testing.T, m *shardhosttest.Mesh, instance string) *retry.Service {
 	t.Helper()
 	s := newService(t, m, instance)
 	if err := s.Start(meshtest.Context(t)); err != nil {
@@ -54,7 +54,7 @@ func stop(t *testing.T, s *retry.Service) {
 	}
 }
 
-func request[R any](t *testing.T, m *bookstest.Mesh, subject string, q any) R {
+func request[R any](t *testing.T, m *shardhosttest.Mesh, subject string, q any) R {
 	t.Helper()
 	r, err := mesh.Request[R](meshtest.Context(t), m.Conn, subject, q)
 	if err != nil {
@@ -64,11 +64,11 @@ func request[R any](t *testing.T, m *bookstest.Mesh, subject string, q any) R {
 }
 
 // waiting is a parcel that is due after a while.
-func waiting(dest, queue string, after time.Duration) bookstest.Parcel {
+func waiting(dest, queue string, after time.Duration) shardhosttest.Parcel {
 	now := time.Now()
-	return bookstest.Parcel{
+	return shardhosttest.Parcel{
 		Dest:    dest,
-		Message: bookstest.Message([]byte("body of "+queue), map[string][]string{"x-own": {"value"}}),
+		Message: shardhosttest.Message([]byte("body of "+queue), map[string][]string{"x-own": {"value"}}),
 		Meta: ledger.Meta{
 			Queue: queue, Attempt: 2, Vanished: 3, Incomplete: 4, Due: now.Add(after).UnixNano(),
 			FirstFailure: now.UnixNano(), LastFailure: now.UnixNano(), Error: "because", Source: "sub",
@@ -79,7 +79,7 @@ func waiting(dest, queue string, after time.Duration) bookstest.Parcel {
 func queueOf(i int) string { return fmt.Sprintf("/queue/e%d/route.a", i) }
 
 func TestDecideAnswersABatchInOrder(t *testing.T) {
-	m := bookstest.Start(t)
+	m := shardhosttest.Start(t)
 	start(t, m, "one")
 	at := time.Now().UnixNano()
 	q := protocol.DecideRequest{
@@ -110,7 +110,7 @@ func TestDecideAnswersABatchInOrder(t *testing.T) {
 }
 
 func TestWaitsUntilDueAndComesBackWhole(t *testing.T) {
-	m := bookstest.Start(t)
+	m := shardhosttest.Start(t)
 	m.StartRouter(2)
 	start(t, m, "one")
 	p := waiting("retry-00", queueOf(1), 300*time.Millisecond)
@@ -133,12 +133,12 @@ func TestWaitsUntilDueAndComesBackWhole(t *testing.T) {
 }
 
 func TestNoneOfManyIsEarlyOrLost(t *testing.T) {
-	m := bookstest.Start(t)
+	m := shardhosttest.Start(t)
 	m.StartRouter(4)
 	start(t, m, "one")
 	const n = 600
 	due := map[protocol.MessageID]int64{}
-	var parcels []bookstest.Parcel
+	var parcels []shardhosttest.Parcel
 	for i := range n {
 		p := waiting(ledger.Name("retry", i%4), queueOf(i%7), time.Duration(i*7919%1000)*time.Millisecond)
 		due[p.Message.ID] = p.Meta.Due
@@ -165,7 +165,7 @@ func TestNoneOfManyIsEarlyOrLost(t *testing.T) {
 }
 
 func TestWhatWaitsOutlivesTheService(t *testing.T) {
-	m := bookstest.Start(t)
+	m := shardhosttest.Start(t)
 	m.StartRouter(2)
 	s := start(t, m, "one")
 	soon, late := waiting("retry-00", queueOf(1), 50*time.Millisecond), waiting("retry-01", queueOf(2), time.Hour)
@@ -192,10 +192,10 @@ func TestWhatWaitsOutlivesTheService(t *testing.T) {
 }
 
 func TestAnotherInstanceGoesOn(t *testing.T) {
-	m := bookstest.Start(t)
+	m := shardhosttest.Start(t)
 	m.StartRouter(2)
 	first := start(t, m, "one")
-	var parcels []bookstest.Parcel
+	var parcels []shardhosttest.Parcel
 	for i := range 40 {
 		parcels = append(parcels, waiting(ledger.Name("retry", i%4), queueOf(i), 500*time.Millisecond))
 	}
@@ -215,10 +215,10 @@ func TestAnotherInstanceGoesOn(t *testing.T) {
 // A second process under the same name takes the ledgers from the first, which
 // is as good as a first that died without a word.
 func TestTakenOverWithoutAWord(t *testing.T) {
-	m := bookstest.Start(t)
+	m := shardhosttest.Start(t)
 	m.StartRouter(2)
 	start(t, m, "one")
-	var parcels []bookstest.Parcel
+	var parcels []shardhosttest.Parcel
 	for i := range 200 {
 		parcels = append(parcels, waiting(ledger.Name("retry", i%4), queueOf(i), time.Duration(i*3)*time.Millisecond))
 	}
@@ -234,7 +234,7 @@ func TestTakenOverWithoutAWord(t *testing.T) {
 }
 
 func TestTellsWhatItHolds(t *testing.T) {
-	m := bookstest.Start(t)
+	m := shardhosttest.Start(t)
 	s := start(t, m, "one")
 	ready := request[protocol.Ready](t, m, protocol.SubjectReady, protocol.Empty{})
 	if ready.Ready || len(ready.Waiting) != 1 {
@@ -295,7 +295,7 @@ func nextLoad(t *testing.T, loads *nats.Subscription) (load protocol.Load) {
 }
 
 func TestStartsAndStopsInAnyOrder(t *testing.T) {
-	m := bookstest.Start(t)
+	m := shardhosttest.Start(t)
 	m.StartRouter(1)
 	for i := range 6 {
 		s := newService(t, m, "one")

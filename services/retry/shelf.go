@@ -3,9 +3,9 @@ package retry
 import (
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/books"
-	"github.com/waybill-mq/waybill/internal/closing"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
@@ -29,18 +29,18 @@ const (
 // lane of its queue when it is due, and never before: a clock that goes back
 // only makes it wait.
 type shelf struct {
-	shards *books.Shards
+	shards *shardhost.Shards
 	tracer *tracing.Tracer // nil: no spans are made
 	ledger *ledger.Ledger
 	far    dueOrder
 	near   dueOrder
 	bytes  int64 // of near
 	newest ledger.Key
-	reader books.Reader
-	closed closing.Closed
+	reader shardhost.Reader
+	closed tombstone.Closed
 }
 
-func newShelf(shards *books.Shards, tracer *tracing.Tracer) *shelf {
+func newShelf(shards *shardhost.Shards, tracer *tracing.Tracer) *shelf {
 	return &shelf{shards: shards, tracer: tracer}
 }
 
@@ -79,7 +79,7 @@ func (s *shelf) Opened(l *ledger.Ledger) {
 }
 
 // Handle runs what others ask.
-func (s *shelf) Handle(calls []books.Call[*shelf]) {
+func (s *shelf) Handle(calls []shardhost.Call[*shelf]) {
 	for _, call := range calls {
 		call(s)
 	}
@@ -112,7 +112,7 @@ func (s *shelf) Committed(c *ledger.Commit) {
 	default:
 	}
 	s.closed.Committed(c.Tag)
-	if b, ok := c.Tag.(*books.Batch); ok {
+	if b, ok := c.Tag.(*shardhost.Batch); ok {
 		b.Committed()
 	}
 }

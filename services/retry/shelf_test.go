@@ -5,17 +5,17 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/books"
-	"github.com/waybill-mq/waybill/internal/books/bookstest"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
 
 	"github.com/nats-io/nats.go/jetstream"
 )
 
 // clock is one that a test sets.
-type clock struct{ book *books.Book[*shelf] }
+type clock struct{ book *shardhost.Book[*shelf] }
 
 // at has the shelf look at its messages at a time, and returns how many are
 // left and when it wants to look again.
@@ -25,7 +25,7 @@ func (c clock) at(t *testing.T, now time.Time) (left int, next time.Duration) {
 		left int
 		next time.Time
 	}
-	a, err := books.Ask(meshtest.Context(t), c.book, func(s *shelf) answer {
+	a, err := shardhost.Ask(meshtest.Context(t), c.book, func(s *shelf) answer {
 		next := s.Tick(now)
 		return answer{len(s.near) + len(s.far), next}
 	})
@@ -38,7 +38,7 @@ func (c clock) at(t *testing.T, now time.Time) (left int, next time.Duration) {
 // TestClockThatJumps has a shelf whose own clock stands still, so that only the
 // test's times count.
 func TestClockThatJumps(t *testing.T) {
-	m := bookstest.Start(t)
+	m := shardhosttest.Start(t)
 	m.StartRouter(2)
 	ctx := meshtest.Context(t)
 	start := time.Now()
@@ -52,14 +52,14 @@ func TestClockThatJumps(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var shards books.Shards
+	var shards shardhost.Shards
 	if err := shards.Learn(ctx, js); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: "WAYBILL_RETRY", Subjects: []string{"wb.log.retry.*"}, AllowDirect: true}); err != nil {
 		t.Fatal(err)
 	}
-	var shelves books.Books[*shelf]
+	var shelves shardhost.Books[*shelf]
 	book, err := shelves.Open(ctx, ledger.Options{
 		Conn: conn, Stream: "WAYBILL_RETRY", Name: "retry-00", Now: func() time.Time { return start },
 	}, newShelf(&shards, nil))
@@ -74,9 +74,9 @@ func TestClockThatJumps(t *testing.T) {
 		}
 	})
 
-	m.Hand(bookstest.Parcel{
+	m.Hand(shardhosttest.Parcel{
 		Dest:    "retry-00",
-		Message: bookstest.Message(nil, nil),
+		Message: shardhosttest.Message(nil, nil),
 		Meta:    ledger.Meta{Queue: "/queue/e/r", Attempt: 2, Due: start.Add(time.Minute).UnixNano()},
 	})
 	for _, step := range []struct {

@@ -5,8 +5,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -46,7 +46,7 @@ func (o *openShard) audit(ctx context.Context, _ protocol.Empty) (protocol.Ledge
 	}
 	slices.SortFunc(queues, bySeverity)
 	slices.Sort(unavailable)
-	reply := books.Audited(o.at.name, &local)
+	reply := shardhost.Audited(o.at.name, &local)
 	reply.OnBrokers, reply.Away = queues[:min(len(queues), protocol.MaxAuditGaps)], slices.Compact(unavailable)
 	return reply, err
 }

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/books"
-	"github.com/waybill-mq/waybill/internal/closing"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
@@ -18,7 +18,7 @@ import (
 // runs on, and its outcome is superseded; what has ended and is being judged or
 // recorded is dropped when that is known.
 func (l *shard) Purge(execution string) {
-	of := func(q *ledger.Queue) bool { return closing.ExecutionOf(q.Name) == execution }
+	of := func(q *ledger.Queue) bool { return tombstone.ExecutionOf(q.Name) == execution }
 	for e := range l.entriesIn(of) {
 		l.drop(e)
 	}
@@ -118,7 +118,7 @@ func (s *Service) executions(ctx context.Context, q protocol.ExecutionsRequest) 
 	if err != nil {
 		return protocol.ExecutionCountsPage{}, err
 	}
-	page := books.ByExecution(slices.Concat(found...), q)
+	page := shardhost.ByExecution(slices.Concat(found...), q)
 	if s.hasBrokers() {
 		if page, err = s.withFar(ctx, slices.Concat(found...), page); err != nil {
 			return page, err
@@ -134,12 +134,12 @@ func (s *Service) withFar(ctx context.Context, queues []protocol.QueueInfo, page
 	for i := range page.Executions {
 		listed[page.Executions[i].Execution] = true
 	}
-	queues = slices.DeleteFunc(queues, func(q protocol.QueueInfo) bool { return !listed[closing.ExecutionOf(q.Queue)] })
+	queues = slices.DeleteFunc(queues, func(q protocol.QueueInfo) bool { return !listed[tombstone.ExecutionOf(q.Queue)] })
 	if err := s.lookFar(ctx, queues); err != nil {
 		return page, err
 	}
 	more := page.More
-	page = books.ByExecution(queues, protocol.ExecutionsRequest{Limit: max(1, len(listed))})
+	page = shardhost.ByExecution(queues, protocol.ExecutionsRequest{Limit: max(1, len(listed))})
 	page.More = more
 	return page, nil
 }

@@ -13,8 +13,8 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -89,7 +89,7 @@ func (o *openShard) letters(ctx context.Context, q protocol.BrokerLettersRequest
 // the letter of that id was seen.
 func (o *openShard) lettersMeant(ctx context.Context, queue, topic, execution string, known bool, id protocol.MessageID) ([]farQueue, unasked, error) {
 	far, err := o.lettersOf(ctx, queue, topic)
-	far = slices.DeleteFunc(far, func(f farQueue) bool { return !books.InExecution(f.queue, execution) })
+	far = slices.DeleteFunc(far, func(f farQueue) bool { return !shardhost.InExecution(f.queue, execution) })
 	if !known {
 		return far, o.s.absent(), err
 	}

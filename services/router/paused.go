@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
@@ -26,8 +26,8 @@ type onCommit func()
 // Noted implements broker.Noted.
 func (f onCommit) Noted() { f() }
 
-func (o *openShard) listPaused(ctx context.Context, q books.PausedListRequest) (books.PausedPage, error) {
-	page, err := ask(ctx, o, func(l *shard) books.PausedPage { return l.pausedAdmin.list(l, &q) })
+func (o *openShard) listPaused(ctx context.Context, q shardhost.PausedListRequest) (shardhost.PausedPage, error) {
+	page, err := ask(ctx, o, func(l *shard) shardhost.PausedPage { return l.pausedAdmin.list(l, &q) })
 	if fit := fitting(page.Messages); len(fit) < len(page.Messages) {
 		page.Messages, page.More = fit, true
 	}
@@ -35,33 +35,33 @@ func (o *openShard) listPaused(ctx context.Context, q books.PausedListRequest) (
 }
 
 // applyToPaused releases or cancels paused messages and returns when that is committed.
-func (o *openShard) applyToPaused(ctx context.Context, step books.Step) (books.StepDone, error) {
+func (o *openShard) applyToPaused(ctx context.Context, step shardhost.Step) (shardhost.StepDone, error) {
 	if step.Action != release && step.Action != cancel {
-		return books.StepDone{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", step.Action, release, cancel)
+		return shardhost.StepDone{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", step.Action, release, cancel)
 	}
 	committed := make(chan int64, 1)
 	stageErr, err := ask(ctx, o, func(l *shard) error { return l.pausedAdmin.apply(l, &step, committed) })
 	if err := cmp.Or(err, stageErr); err != nil {
-		return books.StepDone{}, err
+		return shardhost.StepDone{}, err
 	}
 	select {
 	case n := <-committed:
-		return books.StepDone{Count: n}, nil
+		return shardhost.StepDone{Count: n}, nil
 	case <-o.running.Done():
-		return books.StepDone{}, errMoving
+		return shardhost.StepDone{}, errMoving
 	case <-ctx.Done():
-		return books.StepDone{}, ctx.Err()
+		return shardhost.StepDone{}, ctx.Err()
 	}
 }
 
-func (*pausedAdmin) list(l *shard, q *books.PausedListRequest) (page books.PausedPage) {
+func (*pausedAdmin) list(l *shard, q *shardhost.PausedListRequest) (page shardhost.PausedPage) {
 	compare := func(a, b *broker.Entry) int {
 		return cmp.Or(cmp.Compare(a.Due, b.Due), bytes.Compare(a.ID[:], b.ID[:]))
 	}
 	cursor := &broker.Entry{Due: q.AfterDue, ID: q.AfterID}
 	var entries []*broker.Entry
 	for _, e := range l.pauses.entries {
-		if !books.Within(e.Queue.Name, q.Queue, q.Topic, q.Execution) {
+		if !shardhost.Within(e.Queue.Name, q.Queue, q.Topic, q.Execution) {
 			continue
 		}
 		page.Total++
@@ -96,10 +96,10 @@ func describePaused(store broker.Store, e *broker.Entry) protocol.WaitingMessage
 }
 
 // apply stages the step and sends the number of affected messages once it is committed.
-func (a *pausedAdmin) apply(l *shard, step *books.Step, committed chan<- int64) error {
+func (a *pausedAdmin) apply(l *shard, step *shardhost.Step, committed chan<- int64) error {
 	released, cancelled := 0, 0
 	for _, e := range l.pauses.extract(func(e *broker.Entry) bool {
-		return (step.ID == protocol.MessageID{} || step.ID == e.ID) && books.Within(e.Queue.Name, step.Queue, step.Topic, step.Execution)
+		return (step.ID == protocol.MessageID{} || step.ID == e.ID) && shardhost.Within(e.Queue.Name, step.Queue, step.Topic, step.Execution)
 	}) {
 		l.waited(e)
 		switch {

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -82,12 +82,12 @@ func (l *shard) list(r protocol.QueuesRequest) []protocol.QueueInfo {
 	}
 	var infos []protocol.QueueInfo
 	for at := range l.ledger.Queues() {
-		if books.Wanted(at.Name, &r) {
+		if shardhost.Wanted(at.Name, &r) {
 			infos = append(infos, l.describe(at))
 		}
 	}
 	for name, q := range l.queues {
-		if l.ledger.Queue(name) == nil && (q.isListed() || l.isFar(name)) && books.Wanted(name, &r) {
+		if l.ledger.Queue(name) == nil && (q.isListed() || l.isFar(name)) && shardhost.Wanted(name, &r) {
 			infos = append(infos, q.info())
 		}
 	}
@@ -174,7 +174,7 @@ func (s *Service) stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, 
 
 // told are the counters of a router, also those that are 0: who watches one has
 // to find it before it counts.
-func told(sum *books.Counts) map[string]uint64 {
+func told(sum *shardhost.Counts) map[string]uint64 {
 	all := make(map[string]uint64)
 	for _, c := range []ledger.Counter{
 		ledger.Published, ledger.Deduplicated, ledger.Refused, ledger.Delivered, ledger.Acknowledged, ledger.Filtered, ledger.Failed, ledger.Rejected,
@@ -188,7 +188,7 @@ func told(sum *books.Counts) map[string]uint64 {
 }
 
 type totals struct {
-	counters   books.Counts
+	counters   shardhost.Counts
 	queues     int
 	unattended int // queues with messages and no consumer
 	moving     int64
@@ -218,7 +218,7 @@ func (q *queue) stalled(now int64) time.Duration {
 }
 
 func (l *shard) total() totals {
-	t := totals{counters: books.Counted(l.ledger), far: l.totalFar()}
+	t := totals{counters: shardhost.Counted(l.ledger), far: l.totalFar()}
 	t.stalled = t.far.stalled
 	for at := range l.ledger.Queues() {
 		if scope.OfDiagnosis(at.Name) {

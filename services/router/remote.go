@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/waybill-mq/waybill/internal/closing"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -478,7 +478,7 @@ func (l *shard) purgeRemotes(execution string) {
 	for _, r := range l.remotes {
 		var all []string
 		for name := range r.store.Queues() {
-			if closing.ExecutionOf(name) == execution {
+			if tombstone.ExecutionOf(name) == execution {
 				all = append(all, name)
 			}
 		}
@@ -736,7 +736,7 @@ func (o *openShard) addFar(ctx context.Context, execution string, reply *protoco
 	if !o.s.hasBrokers() {
 		return nil
 	}
-	far, err := o.held(ctx, func(queue string) bool { return closing.ExecutionOf(queue) == execution })
+	far, err := o.held(ctx, func(queue string) bool { return tombstone.ExecutionOf(queue) == execution })
 	if errors.Is(err, errAway) {
 		reply.Live, reply.Unknown = reply.Live+1, protocol.AsError(err).Message
 		return nil

@@ -17,10 +17,10 @@ import (
 	"github.com/nats-io/nuid"
 	"go.opentelemetry.io/otel"
 
-	"github.com/waybill-mq/waybill/internal/books"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/quota"
+	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/tracing"
@@ -379,7 +379,7 @@ func (s *Service) serve(ctx context.Context) error {
 	if err := mesh.EveryInstance(s.mesh, "executions", protocol.SubjectRouterExecutions, s.executions); err != nil {
 		return err
 	}
-	if err := mesh.Endpoint(s.mesh, "trail", protocol.HistorySubject(serviceName), books.NewHistories(s.bulk, serviceName).Find); err != nil {
+	if err := mesh.Endpoint(s.mesh, "trail", protocol.HistorySubject(serviceName), shardhost.NewHistories(s.bulk, serviceName).Find); err != nil {
 		return err
 	}
 	if err := mesh.EveryInstance(s.mesh, "stats", protocol.SubjectStats, s.stats); err != nil {

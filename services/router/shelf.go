@@ -6,9 +6,9 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/books"
-	"github.com/waybill-mq/waybill/internal/closing"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -26,8 +26,8 @@ func (o *openShard) serveShelves() error {
 		serve(o, protocol.VerbBrokerWaiting, o.waitingFar),
 		serve(o, protocol.VerbBrokerWaitingAct, o.actOnWaiting),
 		serve(o, protocol.VerbBrokerHistory, o.trailFar),
-		serve(o, books.VerbPausedList, o.listPaused),
-		serve(o, books.VerbPausedOp, o.applyToPaused),
+		serve(o, shardhost.VerbPausedList, o.listPaused),
+		serve(o, shardhost.VerbPausedOp, o.applyToPaused),
 	)
 }
 
@@ -36,7 +36,7 @@ func (o *openShard) waitingIn(ctx context.Context, queue, topic, execution strin
 	named := wanted(queue, topic)
 	far, err := ask(ctx, o, func(l *shard) []farQueue {
 		return l.farQueues(func(name string) bool {
-			return named(name) && (execution == "" || closing.ExecutionOf(name) == execution)
+			return named(name) && (execution == "" || tombstone.ExecutionOf(name) == execution)
 		})
 	})
 	return slices.DeleteFunc(far, func(f farQueue) bool { return f.Capabilities().TopicsOnly }), err
@@ -194,7 +194,7 @@ func (o *openShard) trailFar(ctx context.Context, q protocol.HistoryRequest) (pr
 		return reply, err
 	}
 	for _, t := range found.here {
-		reply.Trails = append(reply.Trails, books.HistoryOf(t))
+		reply.Trails = append(reply.Trails, shardhost.HistoryOf(t))
 	}
 	away := o.s.absent()
 	for _, f := range found.far {
@@ -230,7 +230,7 @@ func (o *openShard) lookFor(ctx context.Context, f *farQueue, id protocol.Messag
 	}
 	add := func(state string, letters []broker.Letter, err error) error {
 		for i := range letters {
-			t := books.HistoryOf(&ledger.Trail{Ledger: o.at.name, Message: letters[i].Message, Meta: letters[i].Meta})
+			t := shardhost.HistoryOf(&ledger.Trail{Ledger: o.at.name, Message: letters[i].Message, Meta: letters[i].Meta})
 			t.State, t.Place, t.SizeBytes = state, letters[i].Place+" on "+f.Name(), letters[i].SizeBytes()
 			reply.Trails = append(reply.Trails, t)
 		}

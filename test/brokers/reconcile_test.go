@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
@@ -86,7 +86,7 @@ func fill(t *testing.T, m *harness.Mesh, k kind) []string {
 	return []string{"/queue/" + e + "/ready", "/queue/" + e + "/delayed", "/queue/" + e + "/dead", k.topic() + "::observer:offline"}
 }
 
-func wantReconcile(t *testing.T, m *harness.Mesh, code int, missing map[string]int64) operate.Reconciliation {
+func wantReconcile(t *testing.T, m *harness.Mesh, code int, missing map[string]int64) admin.Reconciliation {
 	t.Helper()
 	r, gotCode := m.Reconcile()
 	got := make(map[string]int64)

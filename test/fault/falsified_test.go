@@ -12,7 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"google.golang.org/protobuf/encoding/protowire"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -95,14 +95,14 @@ func TestFalsifiedRecordIsNamed(t *testing.T) {
 	if code != 1 || r.Balanced {
 		t.Errorf("the falsified books balance (exit code %d)", code)
 	}
-	named := func(what string, is func(g operate.Gap) bool) {
+	named := func(what string, is func(g admin.Gap) bool) {
 		if !slices.ContainsFunc(r.Gaps, is) {
 			t.Errorf("no gap names %s: %+v", what, r.Gaps)
 		}
 	}
-	named(counted, func(g operate.Gap) bool { return g.Queue == counted && strings.HasPrefix(g.Where, "router-") })
-	named(settled, func(g operate.Gap) bool { return g.Queue == settled && g.Left-g.Right == -1 })
-	named("the handover", func(g operate.Gap) bool {
+	named(counted, func(g admin.Gap) bool { return g.Queue == counted && strings.HasPrefix(g.Where, "router-") })
+	named(settled, func(g admin.Gap) bool { return g.Queue == settled && g.Left-g.Right == -1 })
+	named("the handover", func(g admin.Gap) bool {
 		return strings.HasPrefix(g.Where, "router-") && strings.Contains(g.Where, "→ dlq-")
 	})
 	if said := m.Run("reconcile"); !strings.Contains(said.Stdout, counted) || strings.Contains(said.Stdout, "balanced:") {

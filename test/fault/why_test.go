@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -66,7 +66,7 @@ func TestWhyTellsAMessagesLife(t *testing.T) {
 	if e := life.Events[3]; e.Kind != protocol.EventRedriven || e.By == "" || e.Generation != 1 || e.At.Before(last) || life.EndedAt.Before(e.At) {
 		t.Errorf("the redrive is told as %+v", e)
 	}
-	var overHTTP operate.Story
+	var overHTTP admin.Story
 	if status := getJSON(t, m.HTTP+"/api/v1/messages/"+id, &overHTTP); status != http.StatusOK || len(overHTTP.Lives) != 1 || len(overHTTP.Lives[0].Events) != 4 {
 		t.Errorf("over HTTP: %d %+v", status, overHTTP)
 	}
@@ -130,7 +130,7 @@ func TestWhyOfTopicsAndTheUnknown(t *testing.T) {
 	}
 }
 
-func story(t *testing.T, m *harness.Mesh, id string) (s operate.Story) {
+func story(t *testing.T, m *harness.Mesh, id string) (s admin.Story) {
 	t.Helper()
 	said := m.Run("why", id, "--json")
 	if err := json.Unmarshal([]byte(said.Stdout), &s); err != nil || said.Code != 0 {
@@ -139,7 +139,7 @@ func story(t *testing.T, m *harness.Mesh, id string) (s operate.Story) {
 	return s
 }
 
-func onlyLife(t *testing.T, m *harness.Mesh, id string) operate.Life {
+func onlyLife(t *testing.T, m *harness.Mesh, id string) admin.Life {
 	t.Helper()
 	s := story(t, m, id)
 	if len(s.Lives) != 1 || s.Lives[0].Queue != "/queue/e/r" || len(s.Unseen) > 0 {

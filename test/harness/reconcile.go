@@ -3,11 +3,11 @@ package harness
 import (
 	"encoding/json"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 )
 
 // Reconcile is what `waybill reconcile` says, and its exit code.
-func (m *Mesh) Reconcile() (r operate.Reconciliation, code int) {
+func (m *Mesh) Reconcile() (r admin.Reconciliation, code int) {
 	m.t.Helper()
 	said := m.Run("reconcile", "--json")
 	if err := json.Unmarshal([]byte(said.Stdout), &r); err != nil {
@@ -17,7 +17,7 @@ func (m *Mesh) Reconcile() (r operate.Reconciliation, code int) {
 }
 
 // Balanced fails the test unless what was counted agrees with what there is.
-func (m *Mesh) Balanced() operate.Reconciliation {
+func (m *Mesh) Balanced() admin.Reconciliation {
 	m.t.Helper()
 	r, code := m.Reconcile()
 	if code != 0 || !r.Balanced || r.Ledgers == 0 {
@@ -31,7 +31,7 @@ const ExitInconclusive = 8
 
 // NothingMissing fails the test unless reconciliation is balanced or inconclusive. Use it
 // instead of Balanced after killing a router that has queues on a remote broker.
-func (m *Mesh) NothingMissing() operate.Reconciliation {
+func (m *Mesh) NothingMissing() admin.Reconciliation {
 	m.t.Helper()
 	r, code := m.Reconcile()
 	if code != 0 && code != ExitInconclusive || r.Missing != 0 || r.Ledgers == 0 {

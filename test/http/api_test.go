@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -224,7 +224,7 @@ func TestListsArePaged(t *testing.T) {
 	harness.Await(t, "what waits has arrived", func() bool { return m.Queue("run-0", "r").Waiting == 1 && m.Queue("run-1", "r").Waiting == 1 })
 	var got []string
 	for after := ""; ; {
-		page := read[operate.QueuePage](t, call(t, m.HTTP, "GET", api+"/queues?limit=3&after="+after, ""), http.StatusOK)
+		page := read[admin.QueuePage](t, call(t, m.HTTP, "GET", api+"/queues?limit=3&after="+after, ""), http.StatusOK)
 		if len(page.Queues) > 3 {
 			t.Fatalf("%d on a page of 3", len(page.Queues))
 		}
@@ -244,7 +244,7 @@ func TestListsArePaged(t *testing.T) {
 	}
 	var executions []string
 	for after := ""; ; {
-		page := read[operate.ExecutionPage](t, call(t, m.HTTP, "GET", api+"/executions?limit=2&after="+after, ""), http.StatusOK)
+		page := read[admin.ExecutionPage](t, call(t, m.HTTP, "GET", api+"/executions?limit=2&after="+after, ""), http.StatusOK)
 		for _, e := range page.Executions {
 			executions = append(executions, e.Execution)
 			after = e.Execution
@@ -274,7 +274,7 @@ func TestAnExecutionIsClosedPurgedAndReopened(t *testing.T) {
 	read[protocol.PublishAck](t, publish(), http.StatusOK)
 	read[protocol.Execution](t, call(t, m.HTTP, "POST", api+"/executions/e/purge", ""), http.StatusOK)
 	harness.Await(t, "nothing is left", func() bool {
-		page := read[operate.ExecutionPage](t, call(t, m.HTTP, "GET", api+"/executions", ""), http.StatusOK)
+		page := read[admin.ExecutionPage](t, call(t, m.HTTP, "GET", api+"/executions", ""), http.StatusOK)
 		return len(page.Executions) == 1 && page.Executions[0].State == protocol.ExecutionGone
 	})
 	problem(t, call(t, m.HTTP, "POST", api+"/executions/none/reopen", ""), http.StatusNotFound, protocol.CodeNotFound)

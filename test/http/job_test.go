@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -39,7 +39,7 @@ func TestJobs(t *testing.T) {
 		t.Errorf("%+v after %+v", again, ack)
 	}
 	harness.Await(t, "the queue holds a job that nobody serves", func() bool {
-		shown := read[operate.NamedQueue](t, call(t, m.HTTP, "GET", tasks, ""), http.StatusOK)
+		shown := read[admin.NamedQueue](t, call(t, m.HTTP, "GET", tasks, ""), http.StatusOK)
 		return shown.Config.MaxRetries == 1 && shown.Holds.Ready == 1
 	})
 	problem(t, call(t, m.HTTP, "DELETE", tasks, ""), http.StatusConflict, protocol.CodeConflict)
@@ -56,7 +56,7 @@ func TestJobs(t *testing.T) {
 		t.Errorf("%s, want %s", have, want)
 	}
 	harness.Await(t, "it is done", func() bool {
-		return read[operate.QueuePage](t, call(t, m.HTTP, "GET", api+"/queues?queue=tasks", ""), http.StatusOK).Queues[0].Counters[protocol.CountAcknowledged] == 1
+		return read[admin.QueuePage](t, call(t, m.HTTP, "GET", api+"/queues?queue=tasks", ""), http.StatusOK).Queues[0].Counters[protocol.CountAcknowledged] == 1
 	})
 
 	read[protocol.PublishAck](t, call(t, m.HTTP, "POST", tasks+"/jobs?function=no::body", ``), http.StatusOK)

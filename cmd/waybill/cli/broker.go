@@ -9,7 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router"
 )
@@ -62,7 +62,7 @@ func (*brokerLsCmd) list(a *app) error {
 
 func brokers(a *app, count bool) ([]protocol.BrokerInfo, error) {
 	return operatedWithin(a, countTime, func(ctx context.Context, nc *nats.Conn) ([]protocol.BrokerInfo, error) {
-		return operate.Brokers(ctx, nc, count)
+		return admin.Brokers(ctx, nc, count)
 	})
 }
 

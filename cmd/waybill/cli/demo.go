@@ -11,7 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/cmd/waybill/demo"
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -119,7 +119,7 @@ func deadLetters(a *app, executions []*demo.Execution) ([]protocol.DeadLetter, e
 	var letters []protocol.DeadLetter
 	for _, e := range executions {
 		for _, route := range []string{"parse", "store"} {
-			name, err := operate.QueueName(e.ID + "/" + route)
+			name, err := admin.QueueName(e.ID + "/" + route)
 			if err != nil {
 				return nil, err
 			}

@@ -13,7 +13,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -44,7 +44,7 @@ func (c *dlqLsCmd) list(a *app) error {
 		return err
 	}
 	page, err := operatedWithin(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.DeadPage, error) {
-		return operate.DeadLetters(ctx, nc, operate.Letters{Sources: sources, Offset: c.Offset, Limit: c.Limit})
+		return admin.DeadLetters(ctx, nc, admin.Letters{Sources: sources, Offset: c.Offset, Limit: c.Limit})
 	})
 	if err == nil && page.Total == 0 && len(page.Away) == 0 {
 		err = checkExists(a, sources)
@@ -57,29 +57,29 @@ func (c *dlqLsCmd) list(a *app) error {
 
 // resolveSources returns the sources that a name or --execution selects. With neither it
 // returns none, which selects everything.
-func resolveSources(a *app, name, execution string) ([]operate.Source, error) {
+func resolveSources(a *app, name, execution string) ([]admin.Source, error) {
 	switch {
 	case name != "" && execution != "":
 		return nil, errExecutionConflict
 	case execution != "":
-		return []operate.Source{{Execution: execution}}, checkOnly(execution)
+		return []admin.Source{{Execution: execution}}, checkOnly(execution)
 	case name == "":
 		return nil, nil
 	}
-	return operated(a, func(ctx context.Context, nc *nats.Conn) ([]operate.Source, error) {
-		return operate.Resolve(ctx, nc, name)
+	return operated(a, func(ctx context.Context, nc *nats.Conn) ([]admin.Source, error) {
+		return admin.Resolve(ctx, nc, name)
 	})
 }
 
 var errExecutionConflict = protocol.Errorf(protocol.CodeInvalidArgs, "--execution and something else: give one of them")
 
 // checkExists returns NOT_FOUND with suggestions if none of the sources exists.
-func checkExists(a *app, sources []operate.Source) error {
+func checkExists(a *app, sources []admin.Source) error {
 	if len(sources) == 0 {
 		return nil
 	}
 	_, err := operated(a, func(ctx context.Context, nc *nats.Conn) (struct{}, error) {
-		return struct{}{}, operate.CheckExists(ctx, nc, sources...)
+		return struct{}{}, admin.CheckExists(ctx, nc, sources...)
 	})
 	return err
 }
@@ -181,7 +181,7 @@ type target struct {
 // chosen is a target that was read: one of a message, sources and all.
 type chosen struct {
 	message string
-	sources []operate.Source
+	sources []admin.Source
 	all     bool
 }
 
@@ -200,7 +200,7 @@ func (t *target) choose(a *app) (chosen, error) {
 		return chosen{message: id.String()}, nil
 	}
 	sources, err := resolveSources(a, t.What, t.Execution)
-	if len(sources) > 1 && slices.Contains(sources, operate.Source{Execution: t.What}) {
+	if len(sources) > 1 && slices.Contains(sources, admin.Source{Execution: t.What}) {
 		return chosen{}, protocol.Errorf(protocol.CodeInvalidArgs,
 			"%q is ambiguous and nothing was changed: use --execution %[1]s, /jobs/%[1]s or /topic/%[1]s", t.What)
 	}
@@ -241,7 +241,7 @@ func (t *target) act(a *app, subject, done string) error {
 	var reply protocol.DeadActReply
 	err = a.during(done, of.dead(a), func() (err error) {
 		reply, err = operatedWithin(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.DeadActReply, error) {
-			return operate.ActOnLetters(ctx, nc, subject, of.sources, protocol.DeadActRequest{MessageID: of.message, All: of.all, By: whoAsks()})
+			return admin.ActOnLetters(ctx, nc, subject, of.sources, protocol.DeadActRequest{MessageID: of.message, All: of.all, By: whoAsks()})
 		})
 		return err
 	})
@@ -273,7 +273,7 @@ func (c *chosen) dead(a *app) func(context.Context) (int64, error) {
 	}
 	return func(context.Context) (int64, error) {
 		page, err := operated(a, func(ctx context.Context, nc *nats.Conn) (protocol.DeadPage, error) {
-			return operate.DeadLetters(ctx, nc, operate.Letters{Sources: c.sources, Limit: 1})
+			return admin.DeadLetters(ctx, nc, admin.Letters{Sources: c.sources, Limit: 1})
 		})
 		return page.Total, err
 	}

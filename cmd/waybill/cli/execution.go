@@ -5,7 +5,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -22,7 +22,7 @@ type executionLsCmd struct{ watching }
 func (c *executionLsCmd) Run(a *app) error { return c.watching.run(a, c.list) }
 
 func (c *executionLsCmd) list(a *app) error {
-	page, err := operated(a, operate.AllExecutions)
+	page, err := operated(a, admin.AllExecutions)
 	if err != nil {
 		return err
 	}
@@ -43,7 +43,7 @@ func (c *executionLsCmd) list(a *app) error {
 			g.row(e.Execution, state, e.Queues, ready, e.InFlight, waiting, dead, e.Moving, e.Consumers)
 		}
 		g.write(a.stdout)
-		sayUnknown(a, all, func(e *operate.ExecutionInfo) string { return e.Unknown })
+		sayUnknown(a, all, func(e *admin.ExecutionInfo) string { return e.Unknown })
 	})
 }
 
@@ -102,7 +102,7 @@ func unheardOf(a *app, id string) bool {
 	if scope.CheckExecution(id) != nil {
 		return false
 	}
-	known, err := operated(a, func(ctx context.Context, nc *nats.Conn) (bool, error) { return operate.Knows(ctx, nc, id) })
+	known, err := operated(a, func(ctx context.Context, nc *nats.Conn) (bool, error) { return admin.Knows(ctx, nc, id) })
 	return err == nil && !known
 }
 

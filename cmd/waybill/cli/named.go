@@ -9,7 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -97,8 +97,8 @@ type queueShowCmd struct {
 }
 
 func (c *queueShowCmd) Run(a *app) error {
-	q, err := operated(a, func(ctx context.Context, nc *nats.Conn) (*operate.NamedQueue, error) {
-		return operate.ShowNamed(ctx, nc, c.Queue)
+	q, err := operated(a, func(ctx context.Context, nc *nats.Conn) (*admin.NamedQueue, error) {
+		return admin.ShowNamed(ctx, nc, c.Queue)
 	})
 	if err != nil {
 		return err
@@ -106,7 +106,7 @@ func (c *queueShowCmd) Run(a *app) error {
 	return a.show(q, func() { reportNamed(a, q) })
 }
 
-func reportNamed(a *app, q *operate.NamedQueue) {
+func reportNamed(a *app, q *admin.NamedQueue) {
 	d, holds := &q.Config, &q.Holds
 	ready, waiting, dead := counts(holds)
 	e := effective(q.Effective, d.MaxRetries, d.BackoffMs)

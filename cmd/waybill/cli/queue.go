@@ -9,7 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -77,7 +77,7 @@ func sayUnknown[T any](a *app, all []T, of func(*T) string) {
 }
 
 // sayMissing says of which parts of the services nothing is listed.
-func sayMissing(a *app, parts operate.Missing) {
+func sayMissing(a *app, parts admin.Missing) {
 	for _, text := range parts {
 		a.sayf("missing: %s", text)
 	}
@@ -108,9 +108,9 @@ func order(q *protocol.QueueInfo) string {
 }
 
 // queues is what the services know of the queues together.
-func queues(a *app, execution string) (operate.QueuePage, error) {
-	return operated(a, func(ctx context.Context, nc *nats.Conn) (operate.QueuePage, error) {
-		return operate.AllQueues(ctx, nc, execution)
+func queues(a *app, execution string) (admin.QueuePage, error) {
+	return operated(a, func(ctx context.Context, nc *nats.Conn) (admin.QueuePage, error) {
+		return admin.AllQueues(ctx, nc, execution)
 	})
 }
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -30,7 +30,7 @@ func (c *reconcileCmd) Run(a *app) error {
 	ctx, cancel := context.WithTimeout(a.ctx, c.Timeout)
 	defer cancel()
 	if c.AcceptLoss {
-		accepted, err := operate.AcceptLoss(ctx, nc, protocol.AcceptLossRequest{Queue: c.Queue, Actor: whoAmI()})
+		accepted, err := admin.AcceptLoss(ctx, nc, protocol.AcceptLossRequest{Queue: c.Queue, Actor: whoAmI()})
 		if err != nil {
 			return a.unreachable(err)
 		}
@@ -38,7 +38,7 @@ func (c *reconcileCmd) Run(a *app) error {
 			a.sayf("accepted %d missing and %d unverified messages", accepted.Missing, accepted.Unverified)
 		})
 	}
-	r, err := operate.Reconcile(ctx, nc)
+	r, err := admin.Reconcile(ctx, nc)
 	if err != nil {
 		return a.unreachable(err)
 	}
@@ -48,7 +48,7 @@ func (c *reconcileCmd) Run(a *app) error {
 	return r.Err()
 }
 
-func reportBalance(a *app, r *operate.Reconciliation) {
+func reportBalance(a *app, r *admin.Reconciliation) {
 	if len(r.Routes) > 0 {
 		g := newGrid("ROUTE", "PUBLISHED", "ACKNOWLEDGED", "FILTERED", "DISCARDED", "WRITTEN OFF", "LIVE")
 		for _, b := range r.Routes {
@@ -86,7 +86,7 @@ func reportBalance(a *app, r *operate.Reconciliation) {
 }
 
 // explainStatus prints why a remote queue is not balanced, and the remedy.
-func explainStatus(a *app, b *operate.BrokerBalance) {
+func explainStatus(a *app, b *admin.BrokerBalance) {
 	queue, accept := printable(b.Queue), command(a.flags.NATS, "reconcile --accept-loss")
 	messages := func(n int64) string { return plural(n, "message", "messages") }
 	switch {
@@ -102,7 +102,7 @@ func explainStatus(a *app, b *operate.BrokerBalance) {
 	}
 }
 
-func sayGap(a *app, g *operate.Gap) {
+func sayGap(a *app, g *admin.Gap) {
 	what := g.Where
 	if name := g.Queue + g.Route; name != "" {
 		what += ", " + name

@@ -8,7 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -53,9 +53,9 @@ func checkLimit(limit int) error {
 	return nil
 }
 
-func waiting(a *app, sources []operate.Source, limit int) (protocol.WaitingPage, error) {
+func waiting(a *app, sources []admin.Source, limit int) (protocol.WaitingPage, error) {
 	return operatedWithin(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.WaitingPage, error) {
-		return operate.Waiting(ctx, nc, sources, limit)
+		return admin.Waiting(ctx, nc, sources, limit)
 	})
 }
 
@@ -125,7 +125,7 @@ func (t *waitingTarget) act(a *app, subject, done string) error {
 	err = a.during(done, t.waiting(a, &of), func() (err error) {
 		reply, err = operatedWithin(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.WaitingActReply, error) {
 			q := protocol.WaitingActRequest{MessageID: of.message, All: of.all, By: whoAsks()}
-			return operate.ActOnWaiting(ctx, nc, subject, of.sources, q)
+			return admin.ActOnWaiting(ctx, nc, subject, of.sources, q)
 		})
 		return err
 	})

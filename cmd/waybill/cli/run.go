@@ -14,7 +14,7 @@ import (
 	"github.com/alecthomas/kong"
 	"github.com/willabides/kongplete"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
@@ -163,7 +163,7 @@ func exitCode(err error) int {
 	if errors.Is(err, errDiffers) {
 		return ExitDiffers
 	}
-	if errors.Is(err, operate.ErrInconclusive) {
+	if errors.Is(err, admin.ErrInconclusive) {
 		return ExitInconclusive
 	}
 	switch protocol.CodeOf(err) {

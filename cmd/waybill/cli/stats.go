@@ -9,7 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
@@ -54,10 +54,10 @@ func (c *statsCmd) report(a *app, all []protocol.Stats, s *sample) {
 	}
 }
 
-func gatherStats(a *app, nc *nats.Conn) ([]protocol.Stats, operate.Missing, error) {
+func gatherStats(a *app, nc *nats.Conn) ([]protocol.Stats, admin.Missing, error) {
 	ctx, cancel := context.WithTimeout(a.ctx, askTimeout)
 	defer cancel()
-	all, missing, err := operate.Stats(ctx, nc)
+	all, missing, err := admin.Stats(ctx, nc)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -150,7 +150,7 @@ func tabulateRoutes(a *app, all []protocol.Stats) {
 
 // tabulateBrokers is a table with a line for each broker outside of the mesh.
 func tabulateBrokers(a *app, all []protocol.Stats) {
-	sums := operate.BrokerStats(all)
+	sums := admin.BrokerStats(all)
 	if len(sums) == 0 {
 		return
 	}

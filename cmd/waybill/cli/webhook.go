@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"strconv"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -49,7 +49,7 @@ func (c *webhookAddCmd) Run(a *app) error {
 		q.Type = protocol.TypeConcurrent
 	}
 	if c.Queue != "" {
-		queue, err := operate.QueueName(c.Queue)
+		queue, err := admin.QueueName(c.Queue)
 		if err != nil {
 			return err
 		}

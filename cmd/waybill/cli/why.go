@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -25,7 +25,7 @@ func (c *whyCmd) Run(a *app) error {
 	defer nc.Close()
 	ctx, cancel := context.WithTimeout(a.ctx, c.Timeout)
 	defer cancel()
-	story, err := operate.Why(ctx, nc, c.ID)
+	story, err := admin.Why(ctx, nc, c.ID)
 	if err != nil {
 		return a.unreachable(err)
 	}
@@ -33,7 +33,7 @@ func (c *whyCmd) Run(a *app) error {
 }
 
 // tell tells a message's life in each queue, line by line in order.
-func tell(a *app, s *operate.Story) {
+func tell(a *app, s *admin.Story) {
 	a.sayf("message %s", s.MessageID)
 	for i := range s.Lives {
 		l := &s.Lives[i]
@@ -65,7 +65,7 @@ type line struct {
 	text string
 }
 
-func lines(l *operate.Life) []line {
+func lines(l *admin.Life) []line {
 	published := "published" + by(l.Publisher) + ", " + plural(int64(l.SizeBytes), "byte", "bytes")
 	if l.Group != "" {
 		published += ", group " + l.Group
@@ -137,7 +137,7 @@ func inTrace(e *protocol.HistoryEvent) string {
 }
 
 // end is how it ended, or where it is.
-func end(l *operate.Life) line {
+func end(l *admin.Life) line {
 	switch {
 	case l.How != "":
 		return line{l.EndedAt, ended(l)}
@@ -156,7 +156,7 @@ func end(l *operate.Life) line {
 }
 
 // ended is how it ended, and at whose hands.
-func ended(l *operate.Life) string {
+func ended(l *admin.Life) string {
 	text := l.How
 	if l.Worker != "" || l.WorkerID != "" {
 		text += fmt.Sprintf(" at %s (%s), attempt %d", l.Worker, l.WorkerID, l.Attempt)
@@ -167,7 +167,7 @@ func ended(l *operate.Life) string {
 	return text
 }
 
-func state(l *operate.Life) string {
+func state(l *admin.Life) string {
 	switch l.State {
 	case protocol.StateMoving:
 		return "on its way to " + l.Dest

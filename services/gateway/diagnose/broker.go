@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/operate"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -16,7 +16,7 @@ const brokersTime = 5 * time.Second
 func brokers(ctx context.Context, o Options) []protocol.BrokerInfo {
 	ctx, cancel := context.WithTimeout(ctx, brokersTime)
 	defer cancel()
-	all, err := operate.Brokers(ctx, o.NC, false)
+	all, err := admin.Brokers(ctx, o.NC, false)
 	if err != nil {
 		o.Logger.Warn("it is not known which brokers there are", "error", err)
 	}

@@ -1,0 +1,128 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Errors of Reconciliation.Err about queues on remote brokers.
+var (
+	ErrMissing      = errors.New("messages are missing from a broker")
+	ErrInconclusive = errors.New("reconciliation is inconclusive")
+)
+
+const (
+	// pendingPoll is the interval between audits of a shard that has a pending shortfall.
+	pendingPoll = time.Second
+	// pendingMargin is the time allowed for the last audits after a window has ended.
+	pendingMargin = 5 * time.Second
+)
+
+// awaitPending repeats the audits that have a pending shortfall until it disappears or is
+// confirmed, and returns the newest audits. It does not wait for a window that outlasts ctx.
+func awaitPending(ctx context.Context, nc *nats.Conn, ledgers []aLedger, audits map[string]*protocol.LedgerAudit) (map[string]*protocol.LedgerAudit, error) {
+	limit := time.Now().Add(time.Hour)
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = deadline.Add(-pendingMargin)
+	}
+	audits = maps.Clone(audits)
+	pending, end := pendingAudits(audits, limit)
+	if end = end.Add(pendingMargin); end.Before(limit) {
+		limit = end // shortfalls that appear later do not extend the wait
+	}
+	for len(pending) > 0 && mesh.Pause(ctx, pendingPoll) {
+		newer, err := audit(ctx, nc, ledgers, pending)
+		if err != nil {
+			return nil, err
+		}
+		maps.Copy(audits, newer)
+		pending, _ = pendingAudits(newer, limit)
+	}
+	return audits, nil
+}
+
+// pendingAudits returns the audits with a window that ends before limit, and the last such end.
+func pendingAudits(audits map[string]*protocol.LedgerAudit, limit time.Time) (pending map[string]*protocol.LedgerAudit, last time.Time) {
+	pending = make(map[string]*protocol.LedgerAudit)
+	for name, a := range audits {
+		for _, q := range a.OnBrokers {
+			end := time.Now().Add(time.Duration(q.ConfirmInMs) * time.Millisecond)
+			if q.Pending == 0 || end.After(limit) {
+				continue
+			}
+			pending[name] = a
+			if end.After(last) {
+				last = end
+			}
+		}
+	}
+	return pending, last
+}
+
+// oldestFrames returns the oldest stream sequence that JetStream stores of each audited ledger.
+func oldestFrames(ctx context.Context, nc *nats.Conn, audits map[string]*protocol.LedgerAudit) (map[string]uint64, error) {
+	oldest := make(map[string]uint64, len(audits))
+	for name := range audits {
+		seq, err := ledger.OldestStored(ctx, nc, name)
+		if err != nil {
+			return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to read the log of %s: %v (check JetStream, then try again)", name, err)
+		}
+		oldest[name] = seq
+	}
+	return oldest, nil
+}
+
+// checkLogs reports the ledgers whose stream was purged or deleted under their owner. The
+// audits must be newer than oldest, or a concurrent compaction would look like a loss.
+func (r *Reconciliation) checkLogs(oldest map[string]uint64, audits map[string]*protocol.LedgerAudit) {
+	for _, name := range slices.Sorted(maps.Keys(audits)) {
+		if a := audits[name]; oldest[name] == 0 || oldest[name] > a.LowWatermark {
+			r.gap(Gap{
+				Where: name, Equation: "JetStream stores the log from its low watermark on", Left: int64(oldest[name]), Right: int64(a.LowWatermark),
+				Look: fmt.Sprintf("the stream %s, which was purged or deleted: up to %d messages are missing from storage", ledger.StreamOf(serviceOf(name)), a.Entries),
+			})
+		}
+	}
+}
+
+// AcceptLoss reconciles, and then accepts the missing and unverified messages of q.Queue, or
+// of all queues. It returns NOT_FOUND if a named queue has none, and UNAVAILABLE, without
+// accepting anything, if a shard or broker could not be checked.
+func AcceptLoss(ctx context.Context, nc *nats.Conn, q protocol.AcceptLossRequest) (protocol.AcceptLossReply, error) {
+	var sum protocol.AcceptLossReply
+	r, err := Reconcile(ctx, nc)
+	if err != nil {
+		return sum, err
+	}
+	if err := r.incomplete(); err != nil {
+		return sum, err
+	}
+	ledgers, err := allLedgers(ctx, nc)
+	if err != nil {
+		return sum, err
+	}
+	for _, l := range ledgers {
+		if serviceOf(l.name) != "router" {
+			continue
+		}
+		reply, err := mesh.Request[protocol.AcceptLossReply](ctx, nc, protocol.SubjectLane+l.name+"."+protocol.VerbAcceptLoss, q)
+		if err != nil {
+			return sum, err
+		}
+		sum.Missing, sum.Unverified = sum.Missing+reply.Missing, sum.Unverified+reply.Unverified
+	}
+	if q.Queue != "" && sum == (protocol.AcceptLossReply{}) {
+		return sum, protocol.Errorf(protocol.CodeNotFound, "queue %.300q has no confirmed loss (use a queue name that `waybill reconcile` reports)", q.Queue)
+	}
+	return sum, nil
+}
