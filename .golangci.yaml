@@ -1,4 +1,4 @@
-# Everything is on; each exception below says why.
+# All linters are enabled by default. Each exception below gives its reason.
 version: "2"
 
 run:
@@ -23,35 +23,35 @@ linters:
     - exhaustruct
     - gomodguard
     - wsl
-    - gomodguard_v2 # depguard says which imports are allowed
-    - cyclop        # gocognit and funlen say how large a function may be
+    - gomodguard_v2 # depguard controls the allowed imports
+    - cyclop        # gocognit and funlen limit function size
     - gocyclo
     - maintidx
-    # Taste that gofmt does not have, and neither do we.
+    # Style rules beyond gofmt that this project does not follow.
     - embeddedstructfieldcheck
-    - funcorder     # files are ordered for reading, from the caller down
-    - lll           # an error text stays on one line, so that it can be searched for
+    - funcorder     # files are ordered top-down, callers first
+    - lll           # error messages stay on one line so that they are searchable
     - nlreturn
     - noinlineerr   # if err := f(); err != nil keeps the error where it is handled
     - tagalign
     - varnamelen    # short names for short scopes
     - wsl_v5
-    # Against what this project does on purpose.
-    - containedctx     # a service's life is a context it holds between Start and Stop
-    - contextcheck     # takes the context a goroutine's owner gives it for an orphan
-    - dupl             # the services are alike by design: know one, know all
+    # Rules that conflict with deliberate project conventions.
+    - containedctx     # services hold a context between Start and Stop
+    - contextcheck     # false positives for contexts supplied by a goroutine's owner
+    - dupl             # the services intentionally share one structure
     - err113           # coded errors (protocol.Errorf) are the sentinels
     - exhaustruct_v5   # zero values are the documented defaults
     - gochecknoglobals # tables of names and codes are package variables
-    - gosmopolitan     # payloads and names of any script are test cases
-    - ireturn          # seams between services and brokers are interfaces
-    - mnd              # a number with a comment beside it is no mystery
-    - nonamedreturns   # results are named where two of a type would be confused
-    - paralleltest     # many tests start a real server; packages already run side by side
+    - gosmopolitan     # tests use payloads and names in non-Latin scripts
+    - ireturn          # services and brokers are connected through interfaces
+    - mnd              # numeric literals are explained by comments
+    - nonamedreturns   # named results distinguish values of the same type
+    - paralleltest     # many tests start a real server, and packages already run in parallel
     - testableexamples # examples that need a running mesh have no fixed output
-    - testpackage      # codecs and policies are tested from inside, the rest from outside
-    - thelper          # a conformance suite's cases take a *testing.T and are no helpers
-    - wrapcheck        # errors get their code at the edges, once
+    - testpackage      # codecs and policies need white-box tests
+    - thelper          # conformance test cases take a *testing.T but are not helpers
+    - wrapcheck        # errors get their code once, at the API boundary
   settings:
     depguard:
       rules:
@@ -62,7 +62,7 @@ linters:
             - { pkg: "math/rand$", desc: "use math/rand/v2" }
             - { pkg: "log$", desc: "use log/slog" }
             - { pkg: "github.com/pkg/errors", desc: "use errors and fmt" }
-        what-users-import: # few dependencies, none of ours but pkg
+        public-packages: # pkg has few dependencies and imports no other Waybill module
           list-mode: strict
           files: ["${base-path}/pkg/**", "!$test"]
           allow:
@@ -72,48 +72,48 @@ linters:
             - github.com/google/uuid
             - github.com/nats-io
             - go.opentelemetry.io/otel
-        # Services meet on the wire only.
-        router-alone:
+        # Services must not import each other.
+        router-isolation:
           list-mode: lax
           files: ["${base-path}/services/router/**"]
           allow: [github.com/waybill-mq/waybill/services/router]
-          deny: [{ pkg: github.com/waybill-mq/waybill/services, desc: services meet on the wire }]
-        retry-alone:
+          deny: [{ pkg: github.com/waybill-mq/waybill/services, desc: services communicate only over NATS }]
+        retry-isolation:
           list-mode: lax
           files: ["${base-path}/services/retry/**"]
           allow: [github.com/waybill-mq/waybill/services/retry]
-          deny: [{ pkg: github.com/waybill-mq/waybill/services, desc: services meet on the wire }]
-        dlq-alone:
+          deny: [{ pkg: github.com/waybill-mq/waybill/services, desc: services communicate only over NATS }]
+        dlq-isolation:
           list-mode: lax
           files: ["${base-path}/services/dlq/**"]
           allow: [github.com/waybill-mq/waybill/services/dlq]
-          deny: [{ pkg: github.com/waybill-mq/waybill/services, desc: services meet on the wire }]
-        registry-alone:
+          deny: [{ pkg: github.com/waybill-mq/waybill/services, desc: services communicate only over NATS }]
+        registry-isolation:
           list-mode: lax
           files: ["${base-path}/services/registry/**"]
           allow: [github.com/waybill-mq/waybill/services/registry]
-          deny: [{ pkg: github.com/waybill-mq/waybill/services, desc: services meet on the wire }]
-        gateway-alone:
+          deny: [{ pkg: github.com/waybill-mq/waybill/services, desc: services communicate only over NATS }]
+        gateway-isolation:
           list-mode: lax
           files: ["${base-path}/services/gateway/**"]
           allow: [github.com/waybill-mq/waybill/services/gateway]
-          deny: [{ pkg: github.com/waybill-mq/waybill/services, desc: services meet on the wire }]
+          deny: [{ pkg: github.com/waybill-mq/waybill/services, desc: services communicate only over NATS }]
     dogsled:
       max-blank-identifiers: 3
     errcheck:
       check-type-assertions: true
     exhaustive:
-      default-signifies-exhaustive: true # a default is the answer to values of a newer version
+      default-signifies-exhaustive: true # a default case handles values added by newer versions
     forbidigo:
       analyze-types: true
       forbid:
         - pattern: ^time\.Sleep$
-          msg: wait for an event, a timer in a select with ctx.Done(), or poll with a deadline
+          msg: wait for an event, select on a timer and ctx.Done(), or poll with a deadline
         - pattern: ^testing\.(T|B|F|common)\.Skip(f|Now)?$
-          msg: a test that cannot run fails and says what it needs
+          msg: do not skip; fail the test and name the missing prerequisite
         - pattern: ^(print|println)$
         - pattern: ^fmt\.Print(f|ln)?$
-          msg: write to the writer you were given
+          msg: write to an injected io.Writer
     funlen:
       lines: 80
       statements: -1
@@ -129,26 +129,26 @@ linters:
         - hugeParam     # options and records are values
         - rangeValCopy
         - unnamedResult
-        - whyNoLint     # nolintlint asks for the reason
+        - whyNoLint     # nolintlint already requires an explanation
     gomoddirectives:
-      replace-local: true # the modules of this repository find each other without a release
+      replace-local: true # the modules of this repository depend on each other's unreleased code
     gosec:
       excludes:
-        - G104 # errcheck
-        - G304 # paths come from the operator's own settings
-        - G115 # lengths and counters that were checked when they were read
+        - G104 # covered by errcheck
+        - G304 # paths come from the operator's configuration
+        - G115 # lengths and counters are range-checked when they are read
     govet:
       enable-all: true
       disable:
-        - fieldalignment # fields are ordered for the reader
-        - shadow         # err in an inner scope is an inner error
+        - fieldalignment # fields are ordered for readability
+        - shadow         # shadowing err in an inner scope is idiomatic
     inamedparam:
       skip-single-param: true
     nolintlint:
       require-explanation: true
       require-specific: true
     perfsprint:
-      errorf: false    # fmt.Errorf and protocol.Errorf read alike
+      errorf: false    # keep fmt.Errorf consistent with protocol.Errorf
       strconcat: false
     revive:
       rules:
@@ -183,7 +183,7 @@ linters:
     staticcheck:
       checks:
         - all
-        - -QF1008 # an embedded field's name may help the reader
+        - -QF1008 # naming an embedded field can improve readability
     tagliatelle:
       case:
         rules:
@@ -194,21 +194,21 @@ linters:
     rules:
       - path: _test\.go
         linters:
-          - errcheck        # a test that ignores an error checks its effect
+          - errcheck        # tests check the effect of a call instead of its error
           - errchkjson
           - exhaustive
-          - forcetypeassert # a panic is a failed test
+          - forcetypeassert # a panic fails the test
           - gocognit
           - goconst
           - gosec           # weak randomness and open file modes are fine in a test
           - nilnil
           - noctx
           - prealloc
-          - tagliatelle     # documents of other systems
+          - tagliatelle     # JSON formats of other systems
           - unparam
-      - path: (^|/)(brokertest|test)/ # test code in ordinary files
+      - path: (^|/)(brokertest|test)/ # test support code outside _test.go files
         linters: [errcheck, forcetypeassert, gosec, goconst, noctx, prealloc]
-      - path: (^|/)examples/ # they read as a newcomer's main does: log.Fatal, and nothing to clean up after it
+      - path: (^|/)examples/ # examples use log.Fatal for brevity and need no cleanup
         linters: [depguard, gocritic]
         text: import 'log'|exitAfterDefer
 

@@ -1,50 +1,51 @@
-# The wire that programs see; protocol.md is the same for people. Tests check it
-# against pkg/protocol and its golden documents.
+# Machine-readable description of the client protocol; protocol.md is the prose version. Tests validate this file
+# against pkg/protocol and its golden files.
 asyncapi: 3.0.0
 info:
   title: Waybill
   version: "1.0.0"
   license: {name: Apache-2.0}
   description: |
-    Publish to a mesh and work for it over NATS. Documents only gain fields: ignore those you do not know. An answer
-    that is an error is an Error. Written from the side of a program: send is what it sends.
+    The NATS protocol for publishing to a Waybill mesh and running workers. Later versions only add fields, so clients
+    must ignore unknown fields. Error replies use the ErrorBody schema. Operations are described from the client's point
+    of view: `send` means that the client sends the message.
 defaultContentType: application/json
 
 servers:
   mesh:
     host: 127.0.0.1:4222
     protocol: nats
-    description: The NATS of `waybill up`.
+    description: The NATS server started by `waybill up`.
 
 channels:
   publishToQueue:
     address: wb.v1.pub.queue.{execution}.{route}
-    description: Publishes a message to a route of an execution. Answered when it is stored.
+    description: Publishes a message to a route of an execution. The reply is sent after the message is stored.
     parameters:
       execution: {$ref: "#/components/parameters/execution"}
       route: {description: "Dot-separated tokens of [A-Za-z0-9_-], at most 200 bytes, not ending in .dlq, -dlq or .retry.<number>."}
     messages:
-      publication: {$ref: "#/components/messages/publication"}
-      stored: {$ref: "#/components/messages/publishAck"}
-      refused: {$ref: "#/components/messages/error"}
+      publish: {$ref: "#/components/messages/publish"}
+      ack: {$ref: "#/components/messages/publishAck"}
+      error: {$ref: "#/components/messages/error"}
   publishToTopic:
     address: wb.v1.pub.topic.{topic}
-    description: Publishes a message to everybody who subscribes to a topic. Nobody is a success too.
+    description: Publishes a message to all subscribers of a topic. The publish succeeds even if there are none.
     parameters:
-      topic: {description: "As a route; single colons are allowed in tokens."}
+      topic: {description: "Same format as a route, except that tokens may contain single colons."}
     messages:
-      publication: {$ref: "#/components/messages/publication"}
-      stored: {$ref: "#/components/messages/publishAck"}
-      refused: {$ref: "#/components/messages/error"}
+      publish: {$ref: "#/components/messages/publish"}
+      ack: {$ref: "#/components/messages/publishAck"}
+      error: {$ref: "#/components/messages/error"}
   publishJob:
     address: wb.v1.pub.job.{queue}
-    description: Enqueues a job for a function in a named queue. Answered when it is stored.
+    description: Enqueues a job for a function in a named queue. The reply is sent after the job is stored.
     parameters:
-      queue: {description: "The name of a queue that is defined, or default."}
+      queue: {description: "The name of a defined queue, or `default`."}
     messages:
       job: {$ref: "#/components/messages/job"}
-      stored: {$ref: "#/components/messages/publishAck"}
-      refused: {$ref: "#/components/messages/error"}
+      ack: {$ref: "#/components/messages/publishAck"}
+      error: {$ref: "#/components/messages/error"}
   shardInfo:
     address: wb.v1.router.shards
     description: Returns the shard count and the router's time. Every router replies; use the first reply.
@@ -60,36 +61,36 @@ channels:
       shard: {description: "The destination's shard, in decimal without padding."}
       destination: {description: "queue.<execution>.<route>, topic.<topic> or job.<queue>."}
     messages:
-      publication: {$ref: "#/components/messages/publication"}
+      publish: {$ref: "#/components/messages/publish"}
       job: {$ref: "#/components/messages/job"}
-      stored: {$ref: "#/components/messages/publishAck"}
-      refused: {$ref: "#/components/messages/error"}
+      ack: {$ref: "#/components/messages/publishAck"}
+      error: {$ref: "#/components/messages/error"}
   define:
     address: wb.v1.registry.define
-    description: Defines a named queue, or changes it. Answered when it is stored and in force.
+    description: Creates or updates a named queue. The reply is sent after the definition is stored and in effect.
     messages:
       define: {$ref: "#/components/messages/define"}
-      defined: {$ref: "#/components/messages/defined"}
-      refused: {$ref: "#/components/messages/error"}
-  hello:
-    address: wb.v1.registry.hello
-    description: Declares everything a worker wants; a later hello replaces it whole.
+      defineReply: {$ref: "#/components/messages/defineReply"}
+      error: {$ref: "#/components/messages/error"}
+  register:
+    address: wb.v1.registry.register
+    description: Declares all subscriptions and functions of a worker, replacing its previous registration.
     messages:
-      hello: {$ref: "#/components/messages/hello"}
-      registered: {$ref: "#/components/messages/registered"}
-      refused: {$ref: "#/components/messages/error"}
-  bye:
-    address: wb.v1.registry.bye
-    description: Ends a worker's registration, after its last outcome.
+      register: {$ref: "#/components/messages/register"}
+      registerReply: {$ref: "#/components/messages/registerReply"}
+      error: {$ref: "#/components/messages/error"}
+  deregister:
+    address: wb.v1.registry.deregister
+    description: Ends a worker's registration. Send this request after the worker's last outcome.
     messages:
-      bye: {$ref: "#/components/messages/bye"}
+      deregister: {$ref: "#/components/messages/deregister"}
       done: {$ref: "#/components/messages/empty"}
-      refused: {$ref: "#/components/messages/error"}
+      error: {$ref: "#/components/messages/error"}
   keepalive:
     address: wb.v1.keepalive.{worker}
     description: >-
-      Published every keepalive_ms with a reply subject. Only a registry that does not know the worker, or its revision,
-      answers: then it says hello again.
+      A worker publishes a keepalive with a reply subject every keepalive_ms. The registry replies only if it does not
+      recognize the worker or its revision. The worker must then register again.
     parameters:
       worker: {$ref: "#/components/parameters/worker"}
     messages:
@@ -97,20 +98,21 @@ channels:
       unknown: {$ref: "#/components/messages/keepaliveReply"}
   probe:
     address: wb.v1.worker.{worker}.probe
-    description: Asks whether the worker's connection is there.
+    description: Checks whether the worker is still connected.
     parameters:
       worker: {$ref: "#/components/parameters/worker"}
     messages:
-      probe: {$ref: "#/components/messages/nothing"}
-  claims:
-    address: wb.v1.worker.{worker}.claims
+      probe: {$ref: "#/components/messages/noPayload"}
+  inflight:
+    address: wb.v1.worker.{worker}.inflight
     description: >-
-      A router asks what the worker runs, and has finished lately, of a lane. One that holds nothing answers {}.
+      A router requests the worker's running and recently completed deliveries for one shard. A worker that has none
+      replies with {}.
     parameters:
       worker: {$ref: "#/components/parameters/worker"}
     messages:
-      question: {$ref: "#/components/messages/claimsRequest"}
-      claims: {$ref: "#/components/messages/claims"}
+      request: {$ref: "#/components/messages/inflightRequest"}
+      inflight: {$ref: "#/components/messages/inflight"}
   revalidate:
     address: wb.v1.revalidate.{shard}
     description: A worker checks whether deliveries are still assigned to it.
@@ -122,51 +124,51 @@ channels:
   deliver:
     address: wb.v1.deliver.{user}.{subscription}
     description: >-
-      Deliveries of one subscription; the subject is `deliver` in the answer to hello. The reply subject of each is that of the
-      channel outcome.
+      Carries the deliveries of one subscription. The registration reply returns this subject as `deliver`. Each
+      delivery's reply subject belongs to the outcome channel.
     parameters:
-      user: {description: "Given by the registry."}
-      subscription: {description: "The subscription's id, given by the registry."}
+      user: {description: "Assigned by the registry."}
+      subscription: {description: "The subscription id, assigned by the registry."}
     messages:
       delivery: {$ref: "#/components/messages/delivery"}
   outcome:
-    address: wb.v1.outcome.{lane}.{token}
-    description: Where a delivery's outcome is published. It is not answered.
+    address: wb.v1.outcome.{shard}.{token}
+    description: Receives the outcome of a delivery. There is no reply.
     parameters:
-      lane: {description: "The lane, whose highest epoch a worker remembers."}
-      token: {description: "Names the delivery; unguessable."}
+      shard: {description: "The shard of the delivery. A worker tracks the highest epoch of each shard."}
+      token: {description: "An unguessable token that identifies the delivery."}
     messages:
       outcome: {$ref: "#/components/messages/outcome"}
   call:
     address: wb.v1.fn.{namespace}.{function}
-    description: Calls a function. Those who serve it subscribe with the queue group fn.
+    description: Calls a function. Workers that serve the function subscribe with the queue group `fn`.
     parameters:
-      namespace: {description: "[A-Za-z0-9_-]{1,64}, mostly default."}
+      namespace: {description: "[A-Za-z0-9_-]{1,64}; usually `default`."}
       function: {description: "The function's id, such as text::upper."}
     messages:
-      input: {$ref: "#/components/messages/anything"}
-      output: {$ref: "#/components/messages/anything"}
+      input: {$ref: "#/components/messages/anyPayload"}
+      output: {$ref: "#/components/messages/anyPayload"}
       failed: {$ref: "#/components/messages/error"}
 
 operations:
   publishToQueue:
     action: send
     channel: {$ref: "#/channels/publishToQueue"}
-    messages: [{$ref: "#/channels/publishToQueue/messages/publication"}]
+    messages: [{$ref: "#/channels/publishToQueue/messages/publish"}]
     reply:
       channel: {$ref: "#/channels/publishToQueue"}
       messages:
-        - {$ref: "#/channels/publishToQueue/messages/stored"}
-        - {$ref: "#/channels/publishToQueue/messages/refused"}
+        - {$ref: "#/channels/publishToQueue/messages/ack"}
+        - {$ref: "#/channels/publishToQueue/messages/error"}
   publishToTopic:
     action: send
     channel: {$ref: "#/channels/publishToTopic"}
-    messages: [{$ref: "#/channels/publishToTopic/messages/publication"}]
+    messages: [{$ref: "#/channels/publishToTopic/messages/publish"}]
     reply:
       channel: {$ref: "#/channels/publishToTopic"}
       messages:
-        - {$ref: "#/channels/publishToTopic/messages/stored"}
-        - {$ref: "#/channels/publishToTopic/messages/refused"}
+        - {$ref: "#/channels/publishToTopic/messages/ack"}
+        - {$ref: "#/channels/publishToTopic/messages/error"}
   shardInfo:
     action: send
     channel: {$ref: "#/channels/shardInfo"}
@@ -179,13 +181,13 @@ operations:
     action: send
     channel: {$ref: "#/channels/publishToShard"}
     messages:
-      - {$ref: "#/channels/publishToShard/messages/publication"}
+      - {$ref: "#/channels/publishToShard/messages/publish"}
       - {$ref: "#/channels/publishToShard/messages/job"}
     reply:
       channel: {$ref: "#/channels/publishToShard"}
       messages:
-        - {$ref: "#/channels/publishToShard/messages/stored"}
-        - {$ref: "#/channels/publishToShard/messages/refused"}
+        - {$ref: "#/channels/publishToShard/messages/ack"}
+        - {$ref: "#/channels/publishToShard/messages/error"}
   publishJob:
     action: send
     channel: {$ref: "#/channels/publishJob"}
@@ -193,8 +195,8 @@ operations:
     reply:
       channel: {$ref: "#/channels/publishJob"}
       messages:
-        - {$ref: "#/channels/publishJob/messages/stored"}
-        - {$ref: "#/channels/publishJob/messages/refused"}
+        - {$ref: "#/channels/publishJob/messages/ack"}
+        - {$ref: "#/channels/publishJob/messages/error"}
   define:
     action: send
     channel: {$ref: "#/channels/define"}
@@ -202,26 +204,26 @@ operations:
     reply:
       channel: {$ref: "#/channels/define"}
       messages:
-        - {$ref: "#/channels/define/messages/defined"}
-        - {$ref: "#/channels/define/messages/refused"}
-  hello:
+        - {$ref: "#/channels/define/messages/defineReply"}
+        - {$ref: "#/channels/define/messages/error"}
+  register:
     action: send
-    channel: {$ref: "#/channels/hello"}
-    messages: [{$ref: "#/channels/hello/messages/hello"}]
+    channel: {$ref: "#/channels/register"}
+    messages: [{$ref: "#/channels/register/messages/register"}]
     reply:
-      channel: {$ref: "#/channels/hello"}
+      channel: {$ref: "#/channels/register"}
       messages:
-        - {$ref: "#/channels/hello/messages/registered"}
-        - {$ref: "#/channels/hello/messages/refused"}
-  bye:
+        - {$ref: "#/channels/register/messages/registerReply"}
+        - {$ref: "#/channels/register/messages/error"}
+  deregister:
     action: send
-    channel: {$ref: "#/channels/bye"}
-    messages: [{$ref: "#/channels/bye/messages/bye"}]
+    channel: {$ref: "#/channels/deregister"}
+    messages: [{$ref: "#/channels/deregister/messages/deregister"}]
     reply:
-      channel: {$ref: "#/channels/bye"}
+      channel: {$ref: "#/channels/deregister"}
       messages:
-        - {$ref: "#/channels/bye/messages/done"}
-        - {$ref: "#/channels/bye/messages/refused"}
+        - {$ref: "#/channels/deregister/messages/done"}
+        - {$ref: "#/channels/deregister/messages/error"}
   keepalive:
     action: send
     channel: {$ref: "#/channels/keepalive"}
@@ -229,20 +231,20 @@ operations:
     reply:
       channel: {$ref: "#/channels/keepalive"}
       messages: [{$ref: "#/channels/keepalive/messages/unknown"}]
-  answerProbe:
+  replyToProbe:
     action: receive
     channel: {$ref: "#/channels/probe"}
     messages: [{$ref: "#/channels/probe/messages/probe"}]
     reply:
       channel: {$ref: "#/channels/probe"}
       messages: [{$ref: "#/channels/probe/messages/probe"}]
-  answerClaims:
+  reportInFlight:
     action: receive
-    channel: {$ref: "#/channels/claims"}
-    messages: [{$ref: "#/channels/claims/messages/question"}]
+    channel: {$ref: "#/channels/inflight"}
+    messages: [{$ref: "#/channels/inflight/messages/request"}]
     reply:
-      channel: {$ref: "#/channels/claims"}
-      messages: [{$ref: "#/channels/claims/messages/claims"}]
+      channel: {$ref: "#/channels/inflight"}
+      messages: [{$ref: "#/channels/inflight/messages/inflight"}]
   revalidate:
     action: send
     channel: {$ref: "#/channels/revalidate"}
@@ -279,12 +281,12 @@ operations:
 components:
   parameters:
     execution: {description: "The execution's id: [A-Za-z0-9_-]{1,64}."}
-    worker: {description: "The worker's id: [A-Za-z0-9_-]{1,64}, best 22 random characters of [A-Za-z0-9]; a secret between it and the mesh."}
+    worker: {description: "The worker id: [A-Za-z0-9_-]{1,64}. Use 22 random characters of [A-Za-z0-9] and keep the id secret."}
 
   messages:
-    nothing:
+    noPayload:
       payload: {type: string, maxLength: 0}
-    anything:
+    anyPayload:
       contentType: application/octet-stream
       payload: {}
     empty:
@@ -292,36 +294,36 @@ components:
     error:
       headers: {$ref: "#/components/schemas/ServiceErrorHeaders"}
       payload: {$ref: "#/components/schemas/ErrorBody"}
-    publication:
+    publish:
       contentType: application/octet-stream
-      headers: {$ref: "#/components/schemas/PublicationHeaders"}
+      headers: {$ref: "#/components/schemas/PublishHeaders"}
       payload: {}
     shardInfo:
       payload: {$ref: "#/components/schemas/ShardInfo"}
     publishAck:
       payload: {$ref: "#/components/schemas/PublishAck"}
-    hello:
-      payload: {$ref: "#/components/schemas/Hello"}
-    registered:
-      payload: {$ref: "#/components/schemas/Registered"}
-    bye:
-      payload: {$ref: "#/components/schemas/Bye"}
+    register:
+      payload: {$ref: "#/components/schemas/RegisterRequest"}
+    registerReply:
+      payload: {$ref: "#/components/schemas/RegisterReply"}
+    deregister:
+      payload: {$ref: "#/components/schemas/DeregisterRequest"}
     keepalive:
       payload: {$ref: "#/components/schemas/Keepalive"}
     keepaliveReply:
       payload: {$ref: "#/components/schemas/KeepaliveReply"}
-    claimsRequest:
-      payload: {$ref: "#/components/schemas/ClaimsRequest"}
-    claims:
-      payload: {$ref: "#/components/schemas/Claims"}
+    inflightRequest:
+      payload: {$ref: "#/components/schemas/InFlightRequest"}
+    inflight:
+      payload: {$ref: "#/components/schemas/InFlightReport"}
     job:
       contentType: application/json
-      summary: The function's input, any JSON.
+      summary: The function's input, which can be any JSON value.
       headers: {$ref: "#/components/schemas/JobHeaders"}
       payload: {}
     define:
       payload: {$ref: "#/components/schemas/DefineRequest"}
-    defined:
+    defineReply:
       payload: {$ref: "#/components/schemas/DefineReply"}
     delivery:
       contentType: application/octet-stream
@@ -329,7 +331,7 @@ components:
       payload: {}
     outcome:
       contentType: text/plain
-      summary: The error's text; of no meaning for acknowledged.
+      summary: The error text. It is ignored if the outcome is `acknowledged`.
       headers: {$ref: "#/components/schemas/OutcomeHeaders"}
       payload: {type: string}
 
@@ -339,7 +341,7 @@ components:
 
     Code:
       type: string
-      description: Known by docs/errors.md; an unknown one counts as INTERNAL.
+      description: An error code from docs/errors.md. Treat an unknown code as INTERNAL.
       examples:
         - CONFLICT
         - EXECUTION_CLOSED
@@ -366,10 +368,10 @@ components:
       required: [code, message]
       properties:
         code: {$ref: "#/components/schemas/Code"}
-        message: {type: string, description: What is wrong and what to do.}
+        message: {type: string, description: "Describes the error and how to resolve it."}
 
     ErrorBody:
-      description: An answer that is an error.
+      description: The body of an error reply.
       type: object
       required: [code, message, error]
       properties:
@@ -377,88 +379,88 @@ components:
         message: {type: string}
         error:
           type: object
-          description: As JetStream clients know it.
+          description: The same error in the format that JetStream clients expect.
           properties:
-            code: {type: integer, description: HTTP-like.}
+            code: {type: integer, description: "An HTTP-style status code."}
             description: {type: string}
 
     ServiceErrorHeaders:
-      description: Of errors that services answer. Status is NATS's own; 503 says that nobody was there.
+      description: Headers of an error reply. NATS itself sets Status; 503 means that there were no responders.
       type: object
       properties:
         Nats-Service-Error: {type: string}
         Nats-Service-Error-Code: {type: string}
         Status: {type: string}
 
-    PublicationHeaders:
-      description: Others are the publisher's own and are delivered as they are, except reserved names, which are refused.
+    PublishHeaders:
+      description: Other headers are delivered unchanged. A publish that uses a reserved header name is rejected.
       type: object
       properties:
-        Nats-Msg-Id: {type: string, maxLength: 512, description: Deduplicates for two minutes.}
-        Waybill-Delay-Ms: {type: string, pattern: "^[0-9]+$", description: Milliseconds after it arrived. Not with Waybill-Deliver-At.}
-        Waybill-Deliver-At: {type: string, description: "RFC 3339 with its zone, or milliseconds since 1970."}
+        Nats-Msg-Id: {type: string, maxLength: 512, description: "Deduplication id. The deduplication window is two minutes."}
+        Waybill-Delay-Ms: {type: string, pattern: "^[0-9]+$", description: "Delivery delay in milliseconds, measured from arrival. Cannot be combined with Waybill-Deliver-At."}
+        Waybill-Deliver-At: {type: string, description: "Delivery time, as RFC 3339 with a time zone or as Unix milliseconds."}
         Waybill-Group: {type: string, minLength: 1, maxLength: 256}
         Waybill-Priority: {type: string, pattern: "^[0-9]{1,3}$"}
         traceparent: {type: string}
         tracestate: {type: string}
         baggage: {type: string, maxLength: 8192}
-        x-correlation-id: {type: string, description: Nothing in the mesh reads it.}
+        x-correlation-id: {type: string, description: "Passed through; the mesh does not interpret it."}
 
     PublishAck:
       type: object
       required: [stream, seq, message_id, broker, durability, listeners]
       properties:
         stream: {type: string, description: "WAYBILL_<broker>"}
-        seq: {type: integer, minimum: 0, description: Rises within a queue; 0 if nothing was stored.}
+        seq: {type: integer, minimum: 0, description: "Increases within a queue; 0 if nothing was stored."}
         duplicate: {type: boolean, default: false}
-        message_id: {type: string, description: Of the first publish if it is a duplicate.}
+        message_id: {type: string, description: "The message id. For a duplicate, the id of the original message."}
         broker: {type: string}
         durability: {type: string, description: "fsync, interval, replicated, memory or none."}
         listeners: {type: integer, minimum: 0}
 
-    Hello:
+    RegisterRequest:
       type: object
       required: [worker_id, name, revision]
       properties:
         worker_id: {type: string, pattern: "^[A-Za-z0-9_-]{1,64}$"}
-        name: {type: string, maxLength: 256, description: "For people, such as host/program; who observes is known by it."}
-        namespace: {type: string, pattern: "^[A-Za-z0-9_-]{1,64}$", description: The one name is a name in., default: default}
+        name: {type: string, maxLength: 256, description: "A human-readable name, such as host/program. It identifies the owner of an observer."}
+        namespace: {type: string, pattern: "^[A-Za-z0-9_-]{1,64}$", description: "The namespace of the worker name.", default: default}
         sdk: {type: string, maxLength: 256}
-        revision: {type: integer, minimum: 0, description: "Rises with each hello of the worker, also one said again."}
-        frames: {type: boolean, description: "The worker takes several deliveries in one message, on the answer's deliver."}
-        outcomes: {type: array, items: {type: string}, description: "Those the worker says; information."}
+        revision: {type: integer, minimum: 0, description: "Must increase with each registration request, including retries."}
+        frames: {type: boolean, description: "Whether the worker accepts frames, which batch deliveries. They arrive on the reply's `deliver` subject."}
+        outcomes: {type: array, items: {type: string}, description: "The outcomes that the worker can report. Informational only."}
         subscriptions: {type: array, maxItems: 4096, items: {$ref: "#/components/schemas/SubscriptionSpec"}}
         functions: {type: array, maxItems: 4096, items: {$ref: "#/components/schemas/DeclaredFunction"}}
-        jobs: {type: boolean, description: "The worker takes jobs for its functions, on the subjects that the answer names."}
+        jobs: {type: boolean, description: "Whether the worker accepts jobs for its functions. The reply lists the delivery subjects."}
 
     SubscriptionSpec:
       type: object
       required: [ref]
       properties:
-        ref: {type: string, minLength: 1, maxLength: 256, description: "The worker's own name for it, unique in the worker."}
+        ref: {type: string, minLength: 1, maxLength: 256, description: "A reference chosen by the worker, unique among its subscriptions."}
         kind: {type: string, description: "work, listen or observe.", default: work}
         execution: {type: string}
-        route: {type: string, description: Of work.}
-        topic: {type: string, description: Of listen and observe.}
-        observer_id: {type: string, description: "Of observe: who comes back under it finds its backlog."}
-        group: {type: string, description: "Of observe: all that name it share one queue."}
+        route: {type: string, description: "The route, for kind `work`."}
+        topic: {type: string, description: "The topic, for kinds `listen` and `observe`."}
+        observer_id: {type: string, description: "Observers only. A durable id; an observer that reconnects with it resumes its backlog."}
+        group: {type: string, description: "Observers only. The consumer group; its members share one queue."}
         target:
           allOf: [{$ref: "#/components/schemas/FunctionSpec"}]
-          description: "Of observe: not active while the worker does not serve it."
-        filters: {description: "Of observe: which messages it wants."}
-        queue_config: {description: "Of observe: tunes its queue."}
-        function_id: {type: string, description: "queue::on-message, another way to observe."}
-        args: {description: Of function_id.}
-        name: {type: string, description: For people.}
-        concurrency: {type: integer, minimum: 0, maximum: 65536, default: 10, description: 0 pauses.}
-        max_retries: {type: integer, minimum: 0, description: "Failed deliveries before the dead letter. Omitted or 0 keeps the queue's value."}
+          description: Observers only. The observer is inactive unless the worker serves this function.
+        filters: {description: "Observers only. Selects the messages to receive."}
+        queue_config: {description: "Observers only. Options for the observer's queue."}
+        function_id: {type: string, description: "Set to queue::on-message as an alternative way to declare an observer."}
+        args: {description: "The arguments for function_id."}
+        name: {type: string, description: "A human-readable name."}
+        concurrency: {type: integer, minimum: 0, maximum: 65536, default: 10, description: "Maximum deliveries in flight; 0 pauses the subscription."}
+        max_retries: {type: integer, minimum: 0, description: "Failed attempts before a message is dead-lettered. Omitted or 0 keeps the queue's value."}
         backoff_ms: {type: integer, minimum: 0, description: Omitted or 0 keeps the queue's value.}
-        timeout_ms: {type: integer, minimum: 0, default: 1800000, description: "Of observe: default 30000. 0 is the default."}
+        timeout_ms: {type: integer, minimum: 0, default: 1800000, description: "Handler timeout; 0 selects the default, which is 30000 for observers."}
         type: {type: string, description: "concurrent, standard or fifo. Omitted keeps the queue's value."}
         on_dead_letter: {type: string, description: "continue, block or divert. Omitted keeps the queue's value."}
         retention: {type: string, description: "How long an offline observer keeps receiving its topic: forever, or a duration such as 24h."}
         max_priority: {type: integer, minimum: 0, maximum: 255}
-        draining: {type: boolean, default: false, description: Nothing more is sent.}
+        draining: {type: boolean, default: false, description: "If true, the mesh sends no new deliveries."}
 
     FunctionSpec:
       type: object
@@ -473,7 +475,7 @@ components:
       properties:
         namespace: {type: string}
         id: {type: string}
-        concurrency: {type: integer, minimum: 0, maximum: 65536, default: 0, description: "Jobs in the worker's hands at once; 0: as many as their queues allow."}
+        concurrency: {type: integer, minimum: 0, maximum: 65536, default: 0, description: "Maximum jobs in flight on this worker. If 0, only the queues' limits apply."}
 
     ServedFunction:
       type: object
@@ -481,22 +483,22 @@ components:
       properties:
         namespace: {type: string}
         id: {type: string}
-        concurrency: {type: integer, minimum: 0, description: As declared.}
-        deliver: {type: string, description: "The subject that jobs for it arrive on: subscribe to it."}
+        concurrency: {type: integer, minimum: 0, description: "The concurrency that the worker declared."}
+        deliver: {type: string, description: "The subject to subscribe to for this function's jobs."}
 
     QueueDefinition:
-      description: How the jobs of a named queue are handled.
+      description: The options of a named queue.
       type: object
       properties:
         type: {type: string, description: "standard or fifo.", default: standard}
-        message_group_field: {type: string, description: "Of fifo: the member of the data that names the group."}
-        concurrency: {type: integer, minimum: 1, maximum: 65536, default: 10, description: Jobs at once in the whole mesh.}
-        max_retries: {type: integer, minimum: 1, default: 3, description: Failed deliveries before the dead letter.}
+        message_group_field: {type: string, description: "FIFO queues only. The payload field that holds the message group."}
+        concurrency: {type: integer, minimum: 1, maximum: 65536, default: 10, description: "Maximum jobs in flight across the mesh."}
+        max_retries: {type: integer, minimum: 1, default: 3, description: "Failed attempts before a job is dead-lettered."}
         backoff_ms: {type: integer, minimum: 1, default: 1000}
         timeout_ms: {type: integer, minimum: 1, default: 1800000}
-        max_priority: {type: integer, minimum: 0, maximum: 255, description: 0 is none. It cannot be changed.}
-        priority_field: {type: string, description: The member of the data that is its priority.}
-        on_dead_letter: {type: string, description: "Of fifo: continue, block or divert."}
+        max_priority: {type: integer, minimum: 0, maximum: 255, description: "The highest priority; 0 disables priorities. It cannot be changed."}
+        priority_field: {type: string, description: "The payload field that holds the priority."}
+        on_dead_letter: {type: string, description: "FIFO queues only: continue, block or divert."}
         poll_interval_ms: {type: integer, minimum: 0, description: Has no effect.}
         redeliver_on_engine_restart: {type: boolean, description: Has no effect.}
 
@@ -512,8 +514,8 @@ components:
       required: [queue, changed]
       properties:
         queue: {type: string}
-        changed: {type: boolean, description: "false: it was defined so before."}
-        revision: {type: integer, minimum: 0, description: Of the configuration.}
+        changed: {type: boolean, description: "False if the queue already had this definition."}
+        revision: {type: integer, minimum: 0, description: "The configuration revision."}
         warnings: {type: array, items: {type: string}}
 
     EnqueueRequest:
@@ -524,8 +526,8 @@ components:
         queue: {type: string}
         namespace: {type: string, default: default}
         function_id: {type: string}
-        data: {description: "Any JSON; the function's input."}
-        messageReceiptId: {type: string, maxLength: 256, description: Default the message id.}
+        data: {description: "The function's input, which can be any JSON value."}
+        messageReceiptId: {type: string, maxLength: 256, description: "Defaults to the message id."}
         traceparent: {type: string}
         baggage: {type: string}
 
@@ -536,23 +538,25 @@ components:
         messageReceiptId: {type: string}
 
     JobHeaders:
-      description: Beside those of a publication, of which Waybill-Group and Waybill-Priority are left out where the queue takes them from the data.
+      description: >-
+        Headers of a job, in addition to PublishHeaders. Omit Waybill-Group and Waybill-Priority if the queue reads them
+        from the payload.
       type: object
       required: [Waybill-Function]
       properties:
         Waybill-Function: {type: string, description: The function's id.}
         Waybill-Namespace: {type: string, default: default}
-        Waybill-Receipt: {type: string, maxLength: 256, description: The enqueuer's own name for the job.}
+        Waybill-Receipt: {type: string, maxLength: 256, description: "A job id chosen by the producer."}
 
-    Registered:
+    RegisterReply:
       type: object
       required: [user, keepalive_ms]
       properties:
         user: {type: string}
         keepalive_ms: {type: integer, minimum: 1}
-        deliver: {type: string, description: "For a worker that takes frames: one subject, with a wildcard, for all its subscriptions."}
+        deliver: {type: string, description: "A wildcard subject that covers all subscriptions. Set only if the worker accepts frames."}
         subscriptions: {type: array, items: {$ref: "#/components/schemas/RegisteredSubscription"}}
-        functions: {type: array, items: {$ref: "#/components/schemas/ServedFunction"}, description: "Of a worker that takes jobs."}
+        functions: {type: array, items: {$ref: "#/components/schemas/ServedFunction"}, description: "Set only if the worker accepts jobs."}
         warnings: {type: array, items: {type: string}}
         refused: {type: array, items: {$ref: "#/components/schemas/RefusedSubscription"}}
 
@@ -573,31 +577,31 @@ components:
         ref: {type: string}
         error: {$ref: "#/components/schemas/Error"}
 
-    Bye:
+    DeregisterRequest:
       type: object
       required: [worker_id]
       properties:
         worker_id: {type: string}
-        revision: {type: integer, minimum: 0, description: Of the last hello; one up to it that comes later is refused.}
+        revision: {type: integer, minimum: 0, description: "The latest registration revision. Late registrations up to this revision are rejected."}
 
     Keepalive:
       type: object
       properties:
-        revision: {type: integer, minimum: 0, description: Of the last hello.}
+        revision: {type: integer, minimum: 0, description: "The latest registration revision."}
         in_flight: {type: integer, minimum: 0}
 
     KeepaliveReply:
       type: object
       required: [known]
       properties:
-        known: {type: boolean, description: "false: say hello, with the next revision."}
+        known: {type: boolean, description: "If false, the worker must register again with the next revision."}
 
     ShardInfo:
       type: object
       required: [shards, time_ms]
       properties:
         shards: {type: integer, description: "The number of router shards."}
-        time_ms: {type: integer, description: "The router's clock, in milliseconds since 1970."}
+        time_ms: {type: integer, description: "The router's clock, in Unix milliseconds."}
 
     RevalidateRequest:
       type: object
@@ -613,55 +617,57 @@ components:
         valid: {type: array, items: {type: string}, description: Tokens of deliveries that are assigned to the worker.}
         revoked: {type: array, items: {type: string}, description: Tokens of deliveries that the worker must abandon.}
 
-    ClaimsRequest:
+    InFlightRequest:
       type: object
-      required: [lane, epoch]
+      required: [shard, epoch]
       properties:
-        lane: {type: string}
-        epoch: {type: integer, minimum: 0, description: Counts as seen for the lane.}
-        frames: {type: boolean, description: The lane's owner takes outcomes in frames.}
+        shard: {type: string}
+        epoch: {type: integer, minimum: 0, description: "The shard's epoch. The worker records it as it does for a delivery."}
+        frames: {type: boolean, description: "Whether the shard's owner accepts outcomes in frames."}
 
-    Claims:
+    InFlightReport:
       type: object
       properties:
-        running: {type: array, items: {type: string}, description: Tokens of deliveries whose handlers run.}
-        finished: {type: array, items: {$ref: "#/components/schemas/FinishedWork"}}
+        running: {type: array, items: {type: string}, description: "Tokens of deliveries whose handlers are running."}
+        completed: {type: array, items: {$ref: "#/components/schemas/CompletedDelivery"}}
 
-    FinishedWork:
+    CompletedDelivery:
       type: object
       required: [token, outcome]
       properties:
         token: {type: string}
         outcome: {$ref: "#/components/schemas/Outcome"}
         error: {type: string}
-        retry_after_ms: {type: integer, minimum: 0, description: As Waybill-Retry-After-Ms.}
+        retry_after_ms: {type: integer, minimum: 0, description: "Same as the Waybill-Retry-After-Ms header."}
 
     Outcome:
       type: string
-      description: Any other is incomplete, timeout and vanished too.
+      description: >-
+        The outcome of a delivery. Any other value, including timeout and worker_lost, counts as incomplete.
       examples: [acknowledged, failed, rejected, cancelled, revoked, pending, delivered, expired]
 
     DeliveryHeaders:
-      description: Beside the publisher's own.
+      description: Headers that the mesh adds to the producer's headers.
       type: object
       required: [Waybill-Message-Id, x-delivery-attempt]
       properties:
-        Waybill-Message-Id: {type: string, description: The same through retries and redrives.}
+        Waybill-Message-Id: {type: string, description: "The message id, which is stable across retries and redrives."}
         x-delivery-attempt: {type: string, pattern: "^[1-9][0-9]*$"}
         Waybill-Max-Retries: {type: string, pattern: "^[0-9]+$"}
         Waybill-Timeout-Ms: {type: string, pattern: "^[0-9]+$"}
-        Waybill-Generation: {type: string, pattern: "^[0-9]+$", description: How often it was redriven; absent for 0.}
-        Waybill-Epoch: {type: string, pattern: "^[0-9]+$", description: Below the highest seen for the lane it is ignored.}
-        Waybill-Span: {type: string, pattern: "^[0-9a-f]{16}$", description: "The mesh's own span of the delivery, in the trace of traceparent."}
+        Waybill-Generation: {type: string, pattern: "^[0-9]+$", description: "The number of redrives; omitted if 0."}
+        Waybill-Epoch: {type: string, pattern: "^[0-9]+$", description: "The shard's epoch. Ignore a delivery whose epoch is below the highest seen for its shard."}
+        Waybill-Span: {type: string, pattern: "^[0-9a-f]{16}$", description: "The id of the mesh's delivery span, in the trace given by traceparent."}
         Waybill-Group: {type: string}
         Waybill-Priority: {type: string}
 
     OutcomeHeaders:
-      description: Without Waybill-Outcome and Nats-Service-Error it is acknowledged; with the latter alone it has failed.
+      description: >-
+        Without Waybill-Outcome, the outcome is `failed` if Nats-Service-Error is set and `acknowledged` otherwise.
       type: object
       properties:
         Waybill-Outcome: {$ref: "#/components/schemas/Outcome"}
-        Waybill-Retry-After-Ms: {type: string, pattern: "^[0-9]+$", description: "With failed: not tried again before that."}
-        Waybill-Error: {type: string, description: The error's text on one line; the body wins.}
+        Waybill-Retry-After-Ms: {type: string, pattern: "^[0-9]+$", description: "Minimum delay before the next attempt. Applies only to `failed`."}
+        Waybill-Error: {type: string, description: "The error text on one line. The body takes precedence."}
         Nats-Service-Error: {type: string}
         Nats-Service-Error-Code: {type: string}

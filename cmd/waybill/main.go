@@ -1,4 +1,4 @@
-// Command waybill runs a mesh and asks things of it.
+// Command waybill runs and operates a Waybill mesh.
 package main
 
 import (

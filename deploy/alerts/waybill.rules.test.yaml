@@ -12,9 +12,9 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: 'The gateway has no connection to NATS.'
-              description: 'Without NATS nothing moves. Look whether NATS runs and can be reached; publishers are refused or wait, nothing that was answered is lost.'
+              description: 'No messages can be published or delivered without NATS. Check that NATS is running and reachable. Publishes fail or wait in the meantime; acknowledged messages are not lost.'
               runbook: docs/guides/operating.md#waybilldisconnected
-  - name: WaybillDisconnected is quiet
+  - name: WaybillDisconnected does not fire
     interval: 1m
     input_series:
       - {series: 'waybill_nats_connected', values: '1x10'}
@@ -34,10 +34,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, service: registry}
             exp_annotations:
-              summary: 'No registry answers.'
-              description: 'Start one. Without a router nothing is delivered; without retry failures wait undecided; without dlq dead letters wait where they are; without the registry no worker can join.'
+              summary: 'No registry instance is responding.'
+              description: 'Start an instance. Delivery requires the router, retry decisions require the retry service, dead-lettering requires the dlq service, and worker registration requires the registry.'
               runbook: docs/guides/operating.md#waybillservicemissing
-  - name: WaybillServiceMissing is quiet
+  - name: WaybillServiceMissing does not fire
     interval: 1m
     input_series:
       - {series: 'waybill_instances{service="router"}', values: '1x10'}
@@ -59,10 +59,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, service: router}
             exp_annotations:
-              summary: 'Not every router is ready.'
-              description: '/readyz and `waybill stats` say what it waits for: often a ledger that is damaged, or a NATS with too little room.'
+              summary: 'At least one router instance is not ready.'
+              description: '/readyz and `waybill stats` show the reason. Common causes are a corrupt ledger and insufficient NATS storage.'
               runbook: docs/guides/operating.md#waybillservicenotready
-  - name: WaybillServiceNotReady is quiet
+  - name: WaybillServiceNotReady does not fire
     interval: 1m
     input_series:
       - {series: 'waybill_instances{service="router"}', values: '2x10'}
@@ -71,90 +71,90 @@ tests:
       - eval_time: 8m
         alertname: WaybillServiceNotReady
         exp_alerts: []
-  - name: WaybillBrokerAway fires
+  - name: WaybillBrokerDown fires
     interval: 1m
     input_series:
       - {series: 'waybill_broker_up{broker="orders"}', values: '1x2 0x10'}
       - {series: 'waybill_broker_up{broker="legacy"}', values: '1x13'}
     alert_rule_test:
       - eval_time: 8m
-        alertname: WaybillBrokerAway
+        alertname: WaybillBrokerDown
         exp_alerts:
           - exp_labels: {severity: critical, broker: orders}
             exp_annotations:
-              summary: 'The broker orders is away.'
-              description: 'Publishes to what is routed to it are refused, what it holds waits there, and how much that is is not known. `waybill broker ls` says why, and its address; the routers connect again by themselves.'
-              runbook: docs/guides/operating.md#waybillbrokeraway
-  - name: WaybillBrokerAway is quiet
+              summary: 'Broker orders is unavailable.'
+              description: 'Publishes to this broker are rejected, its messages are not delivered, and its queue depths are unknown. `waybill broker ls` shows its address and the error. Routers reconnect automatically.'
+              runbook: docs/guides/operating.md#waybillbrokerdown
+  - name: WaybillBrokerDown does not fire
     interval: 1m
     input_series:
       - {series: 'waybill_broker_up{broker="orders"}', values: '1x5 0 1x10'}
     alert_rule_test:
       - eval_time: 6m
-        alertname: WaybillBrokerAway
+        alertname: WaybillBrokerDown
         exp_alerts: []
-  - name: WaybillBacklogGrows fires
+  - name: WaybillBacklogGrowing fires
     interval: 1m
     input_series:
-      - {series: 'waybill_ready{service="router"}', values: '2000+100x40'}
+      - {series: 'waybill_messages_ready{service="router"}', values: '2000+100x40'}
     alert_rule_test:
       - eval_time: 35m
-        alertname: WaybillBacklogGrows
+        alertname: WaybillBacklogGrowing
         exp_alerts:
           - exp_labels: {severity: warning, service: router}
             exp_annotations:
-              summary: 'The backlog grows.'
-              description: 'More is published than handled. `waybill queue ls` shows where; start more workers, or raise their concurrency.'
-              runbook: docs/guides/operating.md#waybillbackloggrows
-  - name: WaybillBacklogGrows is quiet
+              summary: 'The backlog is growing.'
+              description: 'Messages are published faster than they are handled. Find the queue with `waybill queue ls`, then add workers or raise their concurrency.'
+              runbook: docs/guides/operating.md#waybillbackloggrowing
+  - name: WaybillBacklogGrowing does not fire
     interval: 1m
     input_series:
-      - {series: 'waybill_ready{service="router"}', values: '2000-10x40'}
+      - {series: 'waybill_messages_ready{service="router"}', values: '2000-10x40'}
     alert_rule_test:
       - eval_time: 35m
-        alertname: WaybillBacklogGrows
+        alertname: WaybillBacklogGrowing
         exp_alerts: []
-  - name: WaybillBacklogStalls fires
+  - name: WaybillQueueStalled fires
     interval: 1m
     input_series:
       - {series: 'waybill_stalled_seconds{service="router"}', values: '0+60x20'}
     alert_rule_test:
       - eval_time: 15m
-        alertname: WaybillBacklogStalls
+        alertname: WaybillQueueStalled
         exp_alerts:
           - exp_labels: {severity: warning, service: router}
             exp_annotations:
-              summary: 'In some queue the same message has been the next one for five minutes.'
-              description: 'Its workers are all busy, or hang, or there are none: `waybill queue ls` shows queues that hold something and have nothing in flight or no consumers.'
-              runbook: docs/guides/operating.md#waybillbacklogstalls
-  - name: WaybillBacklogStalls is quiet
+              summary: 'The message at the head of a queue has not changed for five minutes.'
+              description: 'The workers of the queue are busy, hung or absent. In `waybill queue ls`, look for queues with a backlog and either no messages in flight or no consumers.'
+              runbook: docs/guides/operating.md#waybillqueuestalled
+  - name: WaybillQueueStalled does not fire
     interval: 1m
     input_series:
       - {series: 'waybill_stalled_seconds{service="router"}', values: '2x20'}
     alert_rule_test:
       - eval_time: 15m
-        alertname: WaybillBacklogStalls
+        alertname: WaybillQueueStalled
         exp_alerts: []
-  - name: WaybillNobodyConsumes fires
+  - name: WaybillNoConsumers fires
     interval: 1m
     input_series:
-      - {series: 'waybill_unattended_queues{service="router"}', values: '1x40'}
+      - {series: 'waybill_queues_without_consumers{service="router"}', values: '1x40'}
     alert_rule_test:
       - eval_time: 20m
-        alertname: WaybillNobodyConsumes
+        alertname: WaybillNoConsumers
         exp_alerts:
           - exp_labels: {severity: warning, service: router}
             exp_annotations:
-              summary: '1 queues hold messages and have no consumer.'
-              description: '`waybill queue ls` shows them. Start their workers; close executions that are over (`waybill execution close`).'
-              runbook: docs/guides/operating.md#waybillnobodyconsumes
-  - name: WaybillNobodyConsumes is quiet
+              summary: '1 queues have messages but no consumers.'
+              description: 'Find them with `waybill queue ls`. Start their workers, or close finished executions with `waybill execution close`.'
+              runbook: docs/guides/operating.md#waybillnoconsumers
+  - name: WaybillNoConsumers does not fire
     interval: 1m
     input_series:
-      - {series: 'waybill_unattended_queues{service="router"}', values: '0x40'}
+      - {series: 'waybill_queues_without_consumers{service="router"}', values: '0x40'}
     alert_rule_test:
       - eval_time: 20m
-        alertname: WaybillNobodyConsumes
+        alertname: WaybillNoConsumers
         exp_alerts: []
   - name: WaybillObserverMissingMessages fires
     interval: 1m
@@ -169,7 +169,7 @@ tests:
               summary: 'An offline observer is missing messages because its retention expired.'
               description: '`waybill observer ls --orphans` shows the missed count. Start the observer with a longer `--retention`, or delete it with `waybill observer rm`.'
               runbook: docs/guides/operating.md#waybillobservermissingmessages
-  - name: WaybillObserverMissingMessages is quiet
+  - name: WaybillObserverMissingMessages does not fire
     interval: 1m
     input_series:
       - {series: 'waybill_missed_total{service="router"}', values: '5x40'}
@@ -188,9 +188,9 @@ tests:
           - exp_labels: {severity: warning, route: parse}
             exp_annotations:
               summary: 'parse has new dead letters.'
-              description: '`waybill dlq ls` shows them with their errors, `waybill why ID` the life of one. Mend the cause, then `waybill dlq redrive`.'
+              description: '`waybill dlq ls` lists the dead letters with their errors, and `waybill history ID` shows the history of a message. Fix the cause, then run `waybill dlq redrive`.'
               runbook: docs/guides/operating.md#waybilldeadletters
-  - name: WaybillDeadLetters is quiet
+  - name: WaybillDeadLetters does not fire
     interval: 1m
     input_series:
       - {series: 'waybill_route_dead_lettered_total{route="parse"}', values: '7x20'}
@@ -198,28 +198,28 @@ tests:
       - eval_time: 18m
         alertname: WaybillDeadLetters
         exp_alerts: []
-  - name: WaybillManyFail fires
+  - name: WaybillHighFailureRate fires
     interval: 1m
     input_series:
       - {series: 'waybill_route_failed_total{route="parse"}', values: '0+5x40'}
       - {series: 'waybill_route_delivered_total{route="parse"}', values: '0+10x40'}
     alert_rule_test:
       - eval_time: 30m
-        alertname: WaybillManyFail
+        alertname: WaybillHighFailureRate
         exp_alerts:
           - exp_labels: {severity: warning, route: parse}
             exp_annotations:
-              summary: 'More than a fifth of the deliveries of parse fail.'
-              description: 'The workers'' logs, or `waybill retry ls`, have the errors. What fails is tried again; it becomes a dead letter when its tries are spent.'
-              runbook: docs/guides/operating.md#waybillmanyfail
-  - name: WaybillManyFail is quiet
+              summary: 'More than 20% of deliveries on parse are failing.'
+              description: 'Check the worker logs or `waybill delayed ls` for the errors. Failed messages are retried, and are dead-lettered when their attempts are exhausted.'
+              runbook: docs/guides/operating.md#waybillhighfailurerate
+  - name: WaybillHighFailureRate does not fire
     interval: 1m
     input_series:
       - {series: 'waybill_route_failed_total{route="parse"}', values: '0+1x40'}
       - {series: 'waybill_route_delivered_total{route="parse"}', values: '0+10x40'}
     alert_rule_test:
       - eval_time: 30m
-        alertname: WaybillManyFail
+        alertname: WaybillHighFailureRate
         exp_alerts: []
   - name: WaybillSuperseded fires
     interval: 1m
@@ -231,10 +231,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: info, service: router}
             exp_annotations:
-              summary: 'Answers of workers came too late to count.'
-              description: 'Handlers take longer than their time limit, or lose their connection: the messages were given to others meanwhile. Raise the subscription''s timeout, or look at the network.'
+              summary: 'Workers reported outcomes too late, and the outcomes were ignored.'
+              description: 'Handlers exceeded their timeout or workers lost their connection, so the messages were reassigned. Raise the subscription timeout or check the network.'
               runbook: docs/guides/operating.md#waybillsuperseded
-  - name: WaybillSuperseded is quiet
+  - name: WaybillSuperseded does not fire
     interval: 1m
     input_series:
       - {series: 'waybill_superseded_total{service="router"}', values: '5x20'}
@@ -252,10 +252,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, service: router}
             exp_annotations:
-              summary: 'Something could not be recorded, or a damaged log was opened without what it had.'
-              description: 'The services'' logs name the queue and the message, or the ledger. `waybill reconcile` says what is missing.'
+              summary: 'A write could not be recorded, or a corrupt ledger was opened with data loss.'
+              description: 'The service logs identify the queue and message, or the ledger. Run `waybill reconcile` to list the missing data.'
               runbook: docs/guides/operating.md#waybilllost
-  - name: WaybillLost is quiet
+  - name: WaybillLost does not fire
     interval: 1m
     input_series:
       - {series: 'waybill_lost_total{service="router"}', values: '3x20'}
@@ -273,10 +273,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, service: retry}
             exp_annotations:
-              summary: 'What waits for its time is late.'
-              description: 'The retry service has no processor, or no router takes what is due. Nothing is lost; look at the load and at /readyz.'
+              summary: 'Delayed messages are overdue.'
+              description: 'The retry service is short of CPU, or no router is accepting due messages. No messages are lost. Check the CPU load and /readyz.'
               runbook: docs/guides/operating.md#waybillretryoverdue
-  - name: WaybillRetryOverdue is quiet
+  - name: WaybillRetryOverdue does not fire
     interval: 1m
     input_series:
       - {series: 'waybill_overdue_seconds{service="retry"}', values: '0.01x10'}
@@ -287,46 +287,46 @@ tests:
   - name: WaybillHandoverStuck fires
     interval: 1m
     input_series:
-      - {series: 'waybill_moving{service="dlq"}', values: '4x20'}
+      - {series: 'waybill_messages_in_handover{service="dlq"}', values: '4x20'}
     alert_rule_test:
       - eval_time: 12m
         alertname: WaybillHandoverStuck
         exp_alerts:
           - exp_labels: {severity: warning, service: dlq}
             exp_annotations:
-              summary: 'Messages that dlq has decided to hand over do not get there.'
-              description: 'The service that is to take them is away or its ledgers have no owner: /readyz, `waybill stats`. They stay where they are, safe, until it is back.'
+              summary: 'Handovers from dlq are not completing.'
+              description: 'The receiving service is unavailable or its shards have no owner. Check /readyz and `waybill stats`. The messages remain stored until the service recovers.'
               runbook: docs/guides/operating.md#waybillhandoverstuck
-  - name: WaybillHandoverStuck is quiet
+  - name: WaybillHandoverStuck does not fire
     interval: 1m
     input_series:
-      - {series: 'waybill_moving{service="dlq"}', values: '0 3 0 2 0 0 0 1 0 0 0 0 0 0 0 0 0 0'}
+      - {series: 'waybill_messages_in_handover{service="dlq"}', values: '0 3 0 2 0 0 0 1 0 0 0 0 0 0 0 0 0 0'}
     alert_rule_test:
       - eval_time: 12m
         alertname: WaybillHandoverStuck
         exp_alerts: []
-  - name: WaybillLedgersMove fires
+  - name: WaybillFrequentFailovers fires
     interval: 1m
     input_series:
-      - {series: 'waybill_takeovers_total{service="dlq"}', values: '0+4x20'}
-      - {series: 'waybill_ledgers{service="dlq"}', values: '4x20'}
+      - {series: 'waybill_failovers_total{service="dlq"}', values: '0+4x20'}
+      - {series: 'waybill_shards{service="dlq"}', values: '4x20'}
     alert_rule_test:
       - eval_time: 18m
-        alertname: WaybillLedgersMove
+        alertname: WaybillFrequentFailovers
         exp_alerts:
           - exp_labels: {severity: warning, service: dlq}
             exp_annotations:
-              summary: 'The ledgers of dlq change hands again and again.'
-              description: 'Instances come and go, or do not get to beat in time: look for restarts, for a starved processor, and at the clocks.'
-              runbook: docs/guides/operating.md#waybillledgersmove
-  - name: WaybillLedgersMove is quiet
+              summary: 'The dlq shards are failing over repeatedly.'
+              description: 'Instances are restarting or missing heartbeats. Check for restarts, CPU starvation and clock skew.'
+              runbook: docs/guides/operating.md#waybillfrequentfailovers
+  - name: WaybillFrequentFailovers does not fire
     interval: 1m
     input_series:
-      - {series: 'waybill_takeovers_total{service="dlq"}', values: '0x5 4x15'}
-      - {series: 'waybill_ledgers{service="dlq"}', values: '4x20'}
+      - {series: 'waybill_failovers_total{service="dlq"}', values: '0x5 4x15'}
+      - {series: 'waybill_shards{service="dlq"}', values: '4x20'}
     alert_rule_test:
       - eval_time: 18m
-        alertname: WaybillLedgersMove
+        alertname: WaybillFrequentFailovers
         exp_alerts: []
   - name: WaybillPublishesRefused fires
     interval: 1m
@@ -338,10 +338,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, service: router}
             exp_annotations:
-              summary: 'Publishes are refused.'
-              description: 'A quota or the disk is full, an execution is closed, or a publisher sends what it may not. The publisher is told the code; docs/errors.md has the cure for each.'
+              summary: 'Publishes are being rejected.'
+              description: 'A quota or the disk is full, an execution is closed, or a producer is sending invalid messages. The producer receives an error code; docs/errors.md gives the remedy for each code.'
               runbook: docs/guides/operating.md#waybillpublishesrefused
-  - name: WaybillPublishesRefused is quiet
+  - name: WaybillPublishesRefused does not fire
     interval: 1m
     input_series:
       - {series: 'waybill_refused_total{service="router"}', values: '9x20'}
@@ -352,20 +352,20 @@ tests:
   - name: WaybillDiskNearlyFull fires
     interval: 1m
     input_series:
-      - {series: 'waybill_disk_room_bytes{service="router"}', values: '5e8x10'}
+      - {series: 'waybill_disk_available_bytes{service="router"}', values: '5e8x10'}
     alert_rule_test:
       - eval_time: 8m
         alertname: WaybillDiskNearlyFull
         exp_alerts:
           - exp_labels: {severity: critical, service: router}
             exp_annotations:
-              summary: 'Publishes may take less than 1 GB more of the disk.'
-              description: 'Make room, or work off what is stored: start workers, redrive or discard dead letters. When nothing is left publishes are refused, and the rest goes on.'
+              summary: 'Less than 1 GB of disk space remains for new messages.'
+              description: 'Free disk space, or reduce the backlog by starting workers and by redriving or discarding dead letters. When the space runs out, publishes are rejected but other operations continue.'
               runbook: docs/guides/operating.md#waybilldisknearlyfull
-  - name: WaybillDiskNearlyFull is quiet
+  - name: WaybillDiskNearlyFull does not fire
     interval: 1m
     input_series:
-      - {series: 'waybill_disk_room_bytes{service="router"}', values: '5e10x10'}
+      - {series: 'waybill_disk_available_bytes{service="router"}', values: '5e10x10'}
     alert_rule_test:
       - eval_time: 8m
         alertname: WaybillDiskNearlyFull
@@ -384,7 +384,7 @@ tests:
               summary: 'A backlog uses more than 80% of its memory quota.'
               description: 'Publishes to the fullest queue will soon get QUOTA_EXCEEDED. Find it with `waybill queue ls`, then start workers, discard dead letters, or add memory or storage.'
               runbook: docs/guides/operating.md#waybillbacklognearcapacity
-  - name: WaybillBacklogNearCapacity is quiet
+  - name: WaybillBacklogNearCapacity does not fire
     interval: 1m
     input_series:
       - {series: 'waybill_memory_quota_ratio{service="router"}', values: '0.8x20'}
@@ -407,14 +407,14 @@ tests:
           - exp_labels: {severity: warning, limit: queue_messages}
             exp_annotations:
               summary: '90% of limits.queue_messages are used.'
-              description: 'At the limit publishes are refused with QUOTA_EXCEEDED. `waybill queue ls` shows which queue is full: start workers for it, redrive or discard dead letters, or raise the limit.'
+              description: 'At the limit, publishes are rejected with QUOTA_EXCEEDED. Find the full queue with `waybill queue ls`, then start workers, redrive or discard dead letters, or raise the limit.'
               runbook: docs/guides/operating.md#waybillquotanearlyfull
           - exp_labels: {severity: warning, limit: total_bytes}
             exp_annotations:
               summary: '85% of limits.total_bytes are used.'
-              description: 'At the limit publishes are refused with QUOTA_EXCEEDED. `waybill queue ls` shows which queue is full: start workers for it, redrive or discard dead letters, or raise the limit.'
+              description: 'At the limit, publishes are rejected with QUOTA_EXCEEDED. Find the full queue with `waybill queue ls`, then start workers, redrive or discard dead letters, or raise the limit.'
               runbook: docs/guides/operating.md#waybillquotanearlyfull
-  - name: WaybillQuotaNearlyFull is quiet
+  - name: WaybillQuotaNearlyFull does not fire
     interval: 1m
     input_series:
       - {series: 'waybill_queue_messages_ratio{service="router"}', values: '0.8x20'}
@@ -425,26 +425,26 @@ tests:
       - eval_time: 15m
         alertname: WaybillQuotaNearlyFull
         exp_alerts: []
-  - name: WaybillBooksDoNotBalance fires
+  - name: WaybillReconcileMismatch fires
     interval: 1m
     input_series:
       - {series: 'waybill_reconcile_gaps', values: '1x10'}
     alert_rule_test:
       - eval_time: 8m
-        alertname: WaybillBooksDoNotBalance
+        alertname: WaybillReconcileMismatch
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: 'What was counted and what is held differ in 1 places.'
-              description: '`waybill reconcile` names queue, equation and ledger. Somebody changed the store, or there is a fault in Waybill: keep the data directory and report it.'
-              runbook: docs/guides/operating.md#waybillbooksdonotbalance
-  - name: WaybillBooksDoNotBalance is quiet
+              summary: 'Reconciliation found 1 mismatches between counters and stored messages.'
+              description: '`waybill reconcile` shows the queue, equation and ledger. The cause is an external change to the store or a bug in Waybill. Keep the data directory and report the problem.'
+              runbook: docs/guides/operating.md#waybillreconcilemismatch
+  - name: WaybillReconcileMismatch does not fire
     interval: 1m
     input_series:
       - {series: 'waybill_reconcile_gaps', values: '0x10'}
     alert_rule_test:
       - eval_time: 8m
-        alertname: WaybillBooksDoNotBalance
+        alertname: WaybillReconcileMismatch
         exp_alerts: []
   - name: WaybillMessagesMissing fires until the loss is accepted
     interval: 1m
@@ -462,24 +462,24 @@ tests:
       - eval_time: 9m
         alertname: WaybillMessagesMissing
         exp_alerts: []
-  - name: WaybillBooksNotCompared fires
+  - name: WaybillReconcileStale fires
     interval: 1m
     input_series:
       - {series: 'waybill_reconcile_timestamp_seconds', values: '0x80'}
     alert_rule_test:
       - eval_time: 75m
-        alertname: WaybillBooksNotCompared
+        alertname: WaybillReconcileStale
         exp_alerts:
           - exp_labels: {severity: info}
             exp_annotations:
-              summary: 'The books have not been compared for an hour, or not all of them.'
-              description: 'The gateway does so by itself: its log says why it cannot. `waybill reconcile` does it now.'
-              runbook: docs/guides/operating.md#waybillbooksnotcompared
-  - name: WaybillBooksNotCompared is quiet
+              summary: 'Reconciliation has not run for an hour, or did not cover all shards.'
+              description: 'The gateway reconciles periodically; check its log for errors. Run `waybill reconcile` to reconcile now.'
+              runbook: docs/guides/operating.md#waybillreconcilestale
+  - name: WaybillReconcileStale does not fire
     interval: 1m
     input_series:
       - {series: 'waybill_reconcile_timestamp_seconds', values: '0+60x80'}
     alert_rule_test:
       - eval_time: 75m
-        alertname: WaybillBooksNotCompared
+        alertname: WaybillReconcileStale
         exp_alerts: []

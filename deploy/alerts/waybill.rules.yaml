@@ -1,4 +1,4 @@
-# Alerts on a mesh, for Prometheus; docs/guides/operating.md says more of each metric.
+# Prometheus alerting rules for Waybill. docs/guides/operating.md describes each metric.
 groups:
   - name: waybill
     rules:
@@ -8,56 +8,56 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: 'The gateway has no connection to NATS.'
-          description: 'Without NATS nothing moves. Look whether NATS runs and can be reached; publishers are refused or wait, nothing that was answered is lost.'
+          description: 'No messages can be published or delivered without NATS. Check that NATS is running and reachable. Publishes fail or wait in the meantime; acknowledged messages are not lost.'
           runbook: docs/guides/operating.md#waybilldisconnected
       - alert: WaybillServiceMissing
         expr: 'absent(waybill_instances{service="router"}) or absent(waybill_instances{service="retry"}) or absent(waybill_instances{service="dlq"}) or absent(waybill_instances{service="registry"})'
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: 'No {{ $labels.service }} answers.'
-          description: 'Start one. Without a router nothing is delivered; without retry failures wait undecided; without dlq dead letters wait where they are; without the registry no worker can join.'
+          summary: 'No {{ $labels.service }} instance is responding.'
+          description: 'Start an instance. Delivery requires the router, retry decisions require the retry service, dead-lettering requires the dlq service, and worker registration requires the registry.'
           runbook: docs/guides/operating.md#waybillservicemissing
       - alert: WaybillServiceNotReady
         expr: 'waybill_instances_ready < waybill_instances'
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: 'Not every {{ $labels.service }} is ready.'
-          description: '/readyz and `waybill stats` say what it waits for: often a ledger that is damaged, or a NATS with too little room.'
+          summary: 'At least one {{ $labels.service }} instance is not ready.'
+          description: '/readyz and `waybill stats` show the reason. Common causes are a corrupt ledger and insufficient NATS storage.'
           runbook: docs/guides/operating.md#waybillservicenotready
-      - alert: WaybillBrokerAway
+      - alert: WaybillBrokerDown
         expr: 'waybill_broker_up == 0'
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: 'The broker {{ $labels.broker }} is away.'
-          description: 'Publishes to what is routed to it are refused, what it holds waits there, and how much that is is not known. `waybill broker ls` says why, and its address; the routers connect again by themselves.'
-          runbook: docs/guides/operating.md#waybillbrokeraway
-      - alert: WaybillBacklogGrows
-        expr: 'waybill_ready{service="router"} > 1000 and deriv(waybill_ready{service="router"}[15m]) > 0'
+          summary: 'Broker {{ $labels.broker }} is unavailable.'
+          description: 'Publishes to this broker are rejected, its messages are not delivered, and its queue depths are unknown. `waybill broker ls` shows its address and the error. Routers reconnect automatically.'
+          runbook: docs/guides/operating.md#waybillbrokerdown
+      - alert: WaybillBacklogGrowing
+        expr: 'waybill_messages_ready{service="router"} > 1000 and deriv(waybill_messages_ready{service="router"}[15m]) > 0'
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: 'The backlog grows.'
-          description: 'More is published than handled. `waybill queue ls` shows where; start more workers, or raise their concurrency.'
-          runbook: docs/guides/operating.md#waybillbackloggrows
-      - alert: WaybillBacklogStalls
+          summary: 'The backlog is growing.'
+          description: 'Messages are published faster than they are handled. Find the queue with `waybill queue ls`, then add workers or raise their concurrency.'
+          runbook: docs/guides/operating.md#waybillbackloggrowing
+      - alert: WaybillQueueStalled
         expr: 'waybill_stalled_seconds{service="router"} > 300'
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'In some queue the same message has been the next one for five minutes.'
-          description: 'Its workers are all busy, or hang, or there are none: `waybill queue ls` shows queues that hold something and have nothing in flight or no consumers.'
-          runbook: docs/guides/operating.md#waybillbacklogstalls
-      - alert: WaybillNobodyConsumes
-        expr: 'waybill_unattended_queues{service="router"} > 0'
+          summary: 'The message at the head of a queue has not changed for five minutes.'
+          description: 'The workers of the queue are busy, hung or absent. In `waybill queue ls`, look for queues with a backlog and either no messages in flight or no consumers.'
+          runbook: docs/guides/operating.md#waybillqueuestalled
+      - alert: WaybillNoConsumers
+        expr: 'waybill_queues_without_consumers{service="router"} > 0'
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value }} queues hold messages and have no consumer.'
-          description: '`waybill queue ls` shows them. Start their workers; close executions that are over (`waybill execution close`).'
-          runbook: docs/guides/operating.md#waybillnobodyconsumes
+          summary: '{{ $value }} queues have messages but no consumers.'
+          description: 'Find them with `waybill queue ls`. Start their workers, or close finished executions with `waybill execution close`.'
+          runbook: docs/guides/operating.md#waybillnoconsumers
       - alert: WaybillObserverMissingMessages
         expr: 'increase(waybill_missed_total{service="router"}[15m]) > 0'
         labels: {severity: warning}
@@ -70,67 +70,67 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.route }} has new dead letters.'
-          description: '`waybill dlq ls` shows them with their errors, `waybill why ID` the life of one. Mend the cause, then `waybill dlq redrive`.'
+          description: '`waybill dlq ls` lists the dead letters with their errors, and `waybill history ID` shows the history of a message. Fix the cause, then run `waybill dlq redrive`.'
           runbook: docs/guides/operating.md#waybilldeadletters
-      - alert: WaybillManyFail
+      - alert: WaybillHighFailureRate
         expr: 'rate(waybill_route_failed_total[10m]) > 0.2 * rate(waybill_route_delivered_total[10m])'
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: 'More than a fifth of the deliveries of {{ $labels.route }} fail.'
-          description: 'The workers'' logs, or `waybill retry ls`, have the errors. What fails is tried again; it becomes a dead letter when its tries are spent.'
-          runbook: docs/guides/operating.md#waybillmanyfail
+          summary: 'More than 20% of deliveries on {{ $labels.route }} are failing.'
+          description: 'Check the worker logs or `waybill delayed ls` for the errors. Failed messages are retried, and are dead-lettered when their attempts are exhausted.'
+          runbook: docs/guides/operating.md#waybillhighfailurerate
       - alert: WaybillSuperseded
         expr: 'increase(waybill_superseded_total[15m]) > 10'
         labels: {severity: info}
         annotations:
-          summary: 'Answers of workers came too late to count.'
-          description: 'Handlers take longer than their time limit, or lose their connection: the messages were given to others meanwhile. Raise the subscription''s timeout, or look at the network.'
+          summary: 'Workers reported outcomes too late, and the outcomes were ignored.'
+          description: 'Handlers exceeded their timeout or workers lost their connection, so the messages were reassigned. Raise the subscription timeout or check the network.'
           runbook: docs/guides/operating.md#waybillsuperseded
       - alert: WaybillLost
         expr: 'increase(waybill_lost_total[1h]) > 0'
         labels: {severity: critical}
         annotations:
-          summary: 'Something could not be recorded, or a damaged log was opened without what it had.'
-          description: 'The services'' logs name the queue and the message, or the ledger. `waybill reconcile` says what is missing.'
+          summary: 'A write could not be recorded, or a corrupt ledger was opened with data loss.'
+          description: 'The service logs identify the queue and message, or the ledger. Run `waybill reconcile` to list the missing data.'
           runbook: docs/guides/operating.md#waybilllost
       - alert: WaybillRetryOverdue
         expr: 'waybill_overdue_seconds{service="retry"} > 5'
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: 'What waits for its time is late.'
-          description: 'The retry service has no processor, or no router takes what is due. Nothing is lost; look at the load and at /readyz.'
+          summary: 'Delayed messages are overdue.'
+          description: 'The retry service is short of CPU, or no router is accepting due messages. No messages are lost. Check the CPU load and /readyz.'
           runbook: docs/guides/operating.md#waybillretryoverdue
       - alert: WaybillHandoverStuck
-        expr: 'min_over_time(waybill_moving[10m]) > 0 and max_over_time(waybill_moving[10m]) == min_over_time(waybill_moving[10m])'
+        expr: 'min_over_time(waybill_messages_in_handover[10m]) > 0 and max_over_time(waybill_messages_in_handover[10m]) == min_over_time(waybill_messages_in_handover[10m])'
         labels: {severity: warning}
         annotations:
-          summary: 'Messages that {{ $labels.service }} has decided to hand over do not get there.'
-          description: 'The service that is to take them is away or its ledgers have no owner: /readyz, `waybill stats`. They stay where they are, safe, until it is back.'
+          summary: 'Handovers from {{ $labels.service }} are not completing.'
+          description: 'The receiving service is unavailable or its shards have no owner. Check /readyz and `waybill stats`. The messages remain stored until the service recovers.'
           runbook: docs/guides/operating.md#waybillhandoverstuck
-      - alert: WaybillLedgersMove
-        expr: 'increase(waybill_takeovers_total[15m]) > on (service) 3 * (waybill_lanes or waybill_ledgers)'
+      - alert: WaybillFrequentFailovers
+        expr: 'increase(waybill_failovers_total[15m]) > on (service) 3 * waybill_shards'
         labels: {severity: warning}
         annotations:
-          summary: 'The ledgers of {{ $labels.service }} change hands again and again.'
-          description: 'Instances come and go, or do not get to beat in time: look for restarts, for a starved processor, and at the clocks.'
-          runbook: docs/guides/operating.md#waybillledgersmove
+          summary: 'The {{ $labels.service }} shards are failing over repeatedly.'
+          description: 'Instances are restarting or missing heartbeats. Check for restarts, CPU starvation and clock skew.'
+          runbook: docs/guides/operating.md#waybillfrequentfailovers
       - alert: WaybillPublishesRefused
         expr: 'increase(waybill_refused_total[5m]) > 0'
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: 'Publishes are refused.'
-          description: 'A quota or the disk is full, an execution is closed, or a publisher sends what it may not. The publisher is told the code; docs/errors.md has the cure for each.'
+          summary: 'Publishes are being rejected.'
+          description: 'A quota or the disk is full, an execution is closed, or a producer is sending invalid messages. The producer receives an error code; docs/errors.md gives the remedy for each code.'
           runbook: docs/guides/operating.md#waybillpublishesrefused
       - alert: WaybillDiskNearlyFull
-        expr: 'waybill_disk_room_bytes < 1e9'
+        expr: 'waybill_disk_available_bytes < 1e9'
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: 'Publishes may take less than 1 GB more of the disk.'
-          description: 'Make room, or work off what is stored: start workers, redrive or discard dead letters. When nothing is left publishes are refused, and the rest goes on.'
+          summary: 'Less than 1 GB of disk space remains for new messages.'
+          description: 'Free disk space, or reduce the backlog by starting workers and by redriving or discarding dead letters. When the space runs out, publishes are rejected but other operations continue.'
           runbook: docs/guides/operating.md#waybilldisknearlyfull
       - alert: WaybillQuotaNearlyFull
         expr: 'max by (limit) (label_replace(waybill_queue_messages_ratio, "limit", "queue_messages", "", "") or label_replace(waybill_queue_bytes_ratio, "limit", "queue_bytes", "", "") or label_replace(waybill_total_messages_ratio, "limit", "total_messages", "", "") or label_replace(waybill_total_bytes_ratio, "limit", "total_bytes", "", "")) > 0.8'
@@ -138,7 +138,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $value | humanizePercentage }} of limits.{{ $labels.limit }} are used.'
-          description: 'At the limit publishes are refused with QUOTA_EXCEEDED. `waybill queue ls` shows which queue is full: start workers for it, redrive or discard dead letters, or raise the limit.'
+          description: 'At the limit, publishes are rejected with QUOTA_EXCEEDED. Find the full queue with `waybill queue ls`, then start workers, redrive or discard dead letters, or raise the limit.'
           runbook: docs/guides/operating.md#waybillquotanearlyfull
       - alert: WaybillBacklogNearCapacity
         expr: 'max by (resource) (label_replace(waybill_memory_quota_ratio, "resource", "memory", "", "") or label_replace(waybill_storage_quota_ratio, "resource", "storage", "", "")) > 0.8'
@@ -148,13 +148,13 @@ groups:
           summary: 'A backlog uses more than 80% of its {{ $labels.resource }} quota.'
           description: 'Publishes to the fullest queue will soon get QUOTA_EXCEEDED. Find it with `waybill queue ls`, then start workers, discard dead letters, or add memory or storage.'
           runbook: docs/guides/operating.md#waybillbacklognearcapacity
-      - alert: WaybillBooksDoNotBalance
+      - alert: WaybillReconcileMismatch
         expr: 'waybill_reconcile_gaps > 0'
         labels: {severity: critical}
         annotations:
-          summary: 'What was counted and what is held differ in {{ $value }} places.'
-          description: '`waybill reconcile` names queue, equation and ledger. Somebody changed the store, or there is a fault in Waybill: keep the data directory and report it.'
-          runbook: docs/guides/operating.md#waybillbooksdonotbalance
+          summary: 'Reconciliation found {{ $value }} mismatches between counters and stored messages.'
+          description: '`waybill reconcile` shows the queue, equation and ledger. The cause is an external change to the store or a bug in Waybill. Keep the data directory and report the problem.'
+          runbook: docs/guides/operating.md#waybillreconcilemismatch
       - alert: WaybillMessagesMissing
         expr: 'waybill_reconcile_missing_messages > 0'
         labels: {severity: critical}
@@ -162,10 +162,10 @@ groups:
           summary: '{{ $value }} messages are missing from a broker.'
           description: '`waybill reconcile` names the queues. Check the broker for purges, expiry policies and data loss. Restore the messages, or run `waybill reconcile --accept-loss`.'
           runbook: docs/guides/operating.md#waybillmessagesmissing
-      - alert: WaybillBooksNotCompared
-        expr: 'time() - waybill_reconcile_timestamp_seconds > 3600 or waybill_reconcile_unseen_ledgers > 0'
+      - alert: WaybillReconcileStale
+        expr: 'time() - waybill_reconcile_timestamp_seconds > 3600 or waybill_reconcile_unchecked_shards > 0'
         labels: {severity: info}
         annotations:
-          summary: 'The books have not been compared for an hour, or not all of them.'
-          description: 'The gateway does so by itself: its log says why it cannot. `waybill reconcile` does it now.'
-          runbook: docs/guides/operating.md#waybillbooksnotcompared
+          summary: 'Reconciliation has not run for an hour, or did not cover all shards.'
+          description: 'The gateway reconciles periodically; check its log for errors. Run `waybill reconcile` to reconcile now.'
+          runbook: docs/guides/operating.md#waybillreconcilestale

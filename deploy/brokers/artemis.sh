@@ -1,9 +1,8 @@
 #!/usr/bin/env bash
-# A real Apache ActiveMQ Artemis on this machine, without Docker: on loopback ports
-# of its own, with the broker.xml beside this script.
+# Runs Apache ActiveMQ Artemis locally without Docker, on dedicated loopback ports, using artemis/broker.xml.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+script_dir=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 stomp=${STOMP_PORT:-25695}
 plain=${STOMP_PLAIN_PORT:-25696}
 http=${HTTP_PORT:-25697}
@@ -11,59 +10,58 @@ core=${CORE_PORT:-25698}
 version=2.44.0
 server=$cache/waybill-tests/artemis-$version
 user=waybill:waybill
-model=$server/instance # the files of a server, from which those of each are copied
+template=$server/instance # copied to create each broker instance
 
 settings() {
-	echo "STOMP_PORT, STOMP_PLAIN_PORT, HTTP_PORT and CORE_PORT are
-its ports ($stomp $plain $http $core); HEAP bounds its memory (${HEAP:-256M}), JAVA_OPTIONS are more of
-Java's; BROKER_CONFIG has lines of broker properties to add to broker.xml."
+	echo "STOMP_PORT, STOMP_PLAIN_PORT, HTTP_PORT and CORE_PORT set the ports ($stomp $plain $http $core).
+HEAP limits the Java heap (${HEAP:-256M}). JAVA_OPTIONS sets other JVM options.
+BROKER_CONFIG adds broker properties on top of broker.xml."
 }
-more_verbs() { echo "  ctl ...   the artemis command of this server, as in: ctl queue stat"; }
-more() {
+extra_usage() { echo "  ctl ...   run the artemis CLI against this server, for example: ctl queue stat"; }
+extra_command() {
 	[ "${1:-}" = ctl ] || usage
 	exec "$dir/instance/bin/artemis" "${@:2}" --url "tcp://127.0.0.1:$core" --user "${user%:*}" --password "${user#*:}"
 }
 
 install_server() {
 	[ -x "$server/bin/artemis" ] || download
-	[ -x "$model/bin/artemis" ] || create_model
+	[ -x "$template/bin/artemis" ] || create_template
 }
 
 download() {
-	{ command -v java && command -v mvn && command -v tar; } >/dev/null || debian default-jre-headless maven
-	local got=$server.new
-	rm -rf "$got"
-	mkdir -p "$got"
-	mvn -B -q -Dstyle.color=never dependency:copy "-Dartifact=org.apache.activemq:apache-artemis:$version:tar.gz:bin" "-DoutputDirectory=$got" >&2
-	tar -xzf "$got/apache-artemis-$version-bin.tar.gz" -C "$got"
-	mv "$got/apache-artemis-$version" "$server"
-	rm -rf "$got"
+	{ command -v java && command -v mvn && command -v tar; } >/dev/null || apt_install default-jre-headless maven
+	local staging=$server.new
+	rm -rf "$staging"
+	mkdir -p "$staging"
+	mvn -B -q -Dstyle.color=never dependency:copy "-Dartifact=org.apache.activemq:apache-artemis:$version:tar.gz:bin" "-DoutputDirectory=$staging" >&2
+	tar -xzf "$staging/apache-artemis-$version-bin.tar.gz" -C "$staging"
+	mv "$staging/apache-artemis-$version" "$server"
+	rm -rf "$staging"
 }
 
 serve() {
 	local instance=$dir/instance
 	rm -f "$dir/server.pid" "$dir/log"
 	[ -x "$instance/bin/artemis" ] || create "$instance"
-	cp "$here/artemis/broker.xml" "$instance/etc/broker.xml"
+	cp "$script_dir/artemis/broker.xml" "$instance/etc/broker.xml"
 	configuration >"$instance/etc/broker.properties"
 	JAVA_ARGS="$(java_arguments)" "$instance/bin/artemis" run --properties "$instance/etc/broker.properties" >>"$dir/log" 2>&1 &
 	children+=($!)
 	echo $! >"$dir/server.pid"
 }
 
-# create_model makes the files of a server, which takes seconds; their broker.xml is not
-# used.
-create_model() {
-	rm -rf "$model.new"
-	"$server/bin/artemis" create "$model.new" --silent --name waybill --user "${user%:*}" --password "${user#*:}" --role amq --require-login \
+# create_template creates a broker instance once, because that takes several seconds. Its broker.xml is not used.
+create_template() {
+	rm -rf "$template.new"
+	"$server/bin/artemis" create "$template.new" --silent --name waybill --user "${user%:*}" --password "${user#*:}" --role amq --require-login \
 		--nio --no-autotune --host 127.0.0.1 --http-host 127.0.0.1 --http-port 8161 --relax-jolokia >&2
-	mv "$model.new" "$model"
+	mv "$template.new" "$template"
 }
 
-# create makes those of this one.
+# create copies the template to the given directory and adjusts its paths and HTTP port.
 create() {
-	cp -R "$model" "$1"
-	sed -i "s|$model.new|$1|g; s|:8161|:$http|g" "$1"/bin/* "$1"/etc/*
+	cp -R "$template" "$1"
+	sed -i "s|$template.new|$1|g; s|:8161|:$http|g" "$1"/bin/* "$1"/etc/*
 }
 
 java_arguments() {
@@ -73,7 +71,7 @@ java_arguments() {
 	echo "-Djolokia.policyLocation=classpath:jolokia-access.xml -Dlog4j2.disableJmx=true --add-opens java.base/jdk.internal.misc=ALL-UNNAMED"
 }
 
-# A second STOMP acceptor that knows no prefixes, and one for the command.
+# configuration adds a second STOMP acceptor without prefixes and a CORE acceptor for the CLI.
 configuration() {
 	acceptor plain "$plain" STOMP
 	acceptor core "$core" CORE
@@ -89,12 +87,12 @@ acceptorConfigurations.$1.params.protocols=$3
 CONF
 }
 
-# The server says so last, when management answers too.
-ready() { grep -q 'AMQ241004' "$dir/log" 2>/dev/null && listening "$plain" && greets; }
+# Artemis logs AMQ241004 last, once the management API is available.
+ready() { grep -q 'AMQ241004' "$dir/log" 2>/dev/null && listening "$plain" && stomp_responds; }
 
-# greets says whether STOMP is answered. The first login takes seconds on a busy machine,
-# which a client may not wait for.
-greets() (
+# stomp_responds reports whether the broker replies to a STOMP login. The first login can take several seconds on a busy
+# machine, which could exceed a client's timeout.
+stomp_responds() (
 	exec 3<>"/dev/tcp/127.0.0.1/$stomp" &&
 		printf 'CONNECT\naccept-version:1.2\nhost:127.0.0.1\nlogin:%s\npasscode:%s\n\n\0' "${user%:*}" "${user#*:}" >&3 &&
 		read -r -d '' -t 60 <&3 || exit 1

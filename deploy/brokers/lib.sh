@@ -1,11 +1,16 @@
-# What the scripts of this directory share. Each sources it, says how its server
-# is installed (install_server), run in the background (serve) and found ready
-# (ready), and where it listens (address), and ends with: main "$@"
+# Shared code of the broker scripts. Each script sources this file, defines the following functions, and ends with
+# main "$@":
+#
+#   install_server  installs the server
+#   serve           starts the server in the background
+#   ready           succeeds once the server is ready
+#   address         prints the server's URLs
+#   settings        prints help for the script's environment variables
 set -euo pipefail
 
 broker=$(basename "$0" .sh)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}
-# Everything of one server, its data included.
+# dir holds the server's configuration, logs and data.
 dir=${BROKER_DIR:-$cache/waybill-brokers/$broker}
 
 fail() {
@@ -15,16 +20,17 @@ fail() {
 
 usage() {
 	cat >&2 <<TEXT
-usage: $0 VERB
-  install   get the server, if it is not there
-  start     run it in the background and wait until it is ready
-  stop      end it
-  kill      end it with SIGKILL
-  address   where it listens
-  run       run it here, until SIGTERM; once it is ready, say where it listens
-  hold      run it here until standard input ends, then remove what is its
-$(more_verbs)
-BROKER_DIR ($dir) has everything of one server. $(settings)
+usage: $0 COMMAND
+  install   install the server if it is missing
+  start     start the server in the background and wait until it is ready
+  stop      stop the server
+  kill      kill the server with SIGKILL
+  address   print the server's URLs
+  run       run in the foreground until SIGTERM, and print the URLs when ready
+  hold      like run, but exit and delete the data when standard input closes
+$(extra_usage)
+BROKER_DIR sets the directory for the server's files ($dir).
+$(settings)
 TEXT
 	exit 2
 }
@@ -33,15 +39,15 @@ main() {
 	case ${1:-} in
 	install | start | stop | address | run | hold) "$1" ;;
 	kill) crash ;;
-	*) more "$@" ;;
+	*) extra_command "$@" ;;
 	esac
 }
 
-# What a script may have besides.
-more_verbs() { :; }
-more() { usage; }
+# A script overrides these functions to add commands.
+extra_usage() { :; }
+extra_command() { usage; }
 
-# install lets one process at a time install anything.
+# install runs install_server under a lock shared by all broker scripts.
 install() {
 	mkdir -p "$cache/waybill-tests"
 	(
@@ -50,10 +56,10 @@ install() {
 	) 9>>"$cache/waybill-tests/lock"
 }
 
-# debian installs packages, and starts no service that they bring.
-debian() {
-	command -v apt-get >/dev/null || fail "needs $*, which this script gets on Debian and its kin only"
-	[ "$(id -u)" = 0 ] || fail "needs $*: install them, or have root run $0 install"
+# apt_install installs Debian packages without starting their services.
+apt_install() {
+	command -v apt-get >/dev/null || fail "missing packages: $* (automatic installation requires a Debian-based system)"
+	[ "$(id -u)" = 0 ] || fail "missing packages: $* (install them, or run '$0 install' as root)"
 	export DEBIAN_FRONTEND=noninteractive
 	apt-get update -qq
 	RUNLEVEL=1 apt-get install -y -qq --no-install-recommends "$@" >/dev/null
@@ -68,32 +74,31 @@ start() {
 	fi
 	await_ready alive run || {
 		tail -n 20 "$dir/output" >&2
-		fail "does not start; $dir/output has all that it said"
+		fail "failed to start; see $dir/output for the full output"
 	}
 	address
 }
 
 stop() {
 	signal TERM run
-	await_end
+	await_exit
 }
 
 crash() {
 	signal KILL server
-	await_end
+	await_exit
 }
 
-# await_end waits for run, which ends after its server: before that, start would take
-# what is ending for what is there.
-await_end() {
+# await_exit waits for the run process, which exits after the server. Without this wait, a subsequent start could
+# mistake the exiting process for a running server.
+await_exit() {
 	while alive run; do sleep 0.1; done
 }
 
-# hold is run, tied to the life of the process at the other end of standard
-# input: however that ends, so does this.
+# hold is like run, but exits when standard input closes. This stops the server however the parent process exits.
 hold() {
 	exec 8<&0 </dev/null
-	trap 'signal KILL server; scratch=yes; exit 0' USR1
+	trap 'signal KILL server; delete_data=yes; exit 0' USR1
 	(
 		while read -r <&8; do :; done
 		kill -s USR1 $$
@@ -102,42 +107,42 @@ hold() {
 	run
 }
 
-# run starts the server and ends with it.
+# run starts the server and waits for it to exit.
 run() {
 	install
 	mkdir -p "$dir"
 	echo $$ >"$dir/run.pid"
-	trap quit EXIT
+	trap cleanup EXIT
 	trap 'exit 0' TERM INT
 	serve
-	await_ready kill -0 "${children[-1]}" || fail "does not get ready"
+	await_ready kill -0 "${children[-1]}" || fail "server did not become ready"
 	address
 	wait "${children[-1]}" || true
 }
 
-children=() # in the order of their start; the server is the last
-scratch=    # whether nobody needs the data any more
+children=() # process ids in start order; the server is last
+delete_data= # if set, delete the data on exit
 
-quit() {
+cleanup() {
 	local i
 	for ((i = ${#children[@]} - 1; i >= 0; i--)); do
 		kill "${children[i]}" 2>/dev/null && wait "${children[i]}" || true
 	done
-	rm -f "$dir/run.pid" "$dir/server.pid" # their numbers will be others'
-	[ -z "$scratch" ] || rm -rf "$dir"
+	rm -f "$dir/run.pid" "$dir/server.pid" # the process ids may be reused
+	[ -z "$delete_data" ] || rm -rf "$dir"
 }
 
-# alive says whether the process is there whose id is in a file: run is this
-# script's, server the server's own.
+# alive reports whether the process in the named pid file exists: "run" for this script, "server" for the broker.
 alive() { kill -0 "$(cat "$dir/$1.pid" 2>/dev/null || echo none)" 2>/dev/null; }
 
-# What has just ended needs none.
+# signal sends a signal to the process in the named pid file. It succeeds even if the process has exited.
 signal() { kill -s "$1" "$(cat "$dir/$2.pid" 2>/dev/null)" 2>/dev/null || true; }
 
-# await_ready waits while a command succeeds, five minutes at most.
+# await_ready waits up to five minutes for the server to become ready. It fails early if the given liveness command
+# fails.
 await_ready() {
-	local looks
-	for ((looks = 0; looks < 3000; looks++)); do
+	local polls
+	for ((polls = 0; polls < 3000; polls++)); do
 		if ready; then return 0; fi
 		"$@" 2>/dev/null || return 1
 		sleep 0.1
@@ -145,5 +150,5 @@ await_ready() {
 	return 1
 }
 
-# listening says whether a port here takes connections.
+# listening reports whether a loopback port accepts connections.
 listening() { (exec 3<>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }

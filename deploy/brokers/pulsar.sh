@@ -1,9 +1,8 @@
 #!/usr/bin/env bash
-# A real Apache Pulsar standalone on this machine, without Docker: on loopback ports
-# of its own, with the configuration beside this script.
+# Runs Apache Pulsar standalone locally without Docker, on dedicated loopback ports, using pulsar/standalone.conf.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+script_dir=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 binary=${PULSAR_PORT:-25700}
 http=${HTTP_PORT:-25701}
 bookie=${BOOKIE_PORT:-25702}
@@ -11,20 +10,20 @@ version=4.2.4
 libraries=$cache/waybill-tests/pulsar-$version
 
 settings() {
-	echo "PULSAR_PORT, HTTP_PORT and BOOKIE_PORT are
-its ports ($binary $http $bookie); HEAP and DIRECT bound its memory (${HEAP:-512m}, ${DIRECT:-384m}),
-JAVA_OPTIONS are more of Java's; BROKER_CONFIG has lines to add to standalone.conf."
+	echo "PULSAR_PORT, HTTP_PORT and BOOKIE_PORT set the ports ($binary $http $bookie).
+HEAP and DIRECT limit heap and direct memory (${HEAP:-512m}, ${DIRECT:-384m}).
+JAVA_OPTIONS sets other JVM options. BROKER_CONFIG adds lines to standalone.conf."
 }
 
-# The server is a directory of libraries.
+# install_server downloads the broker's JAR files into one directory.
 install_server() {
 	[ ! -d "$libraries" ] || return 0
-	{ command -v java && command -v mvn; } >/dev/null || debian default-jre-headless maven
-	local got=$libraries.new
-	rm -rf "$got"
-	mvn -B -q -Dstyle.color=never -s "$here/pulsar/settings.xml" -f "$here/pulsar/pom.xml" dependency:copy-dependencies \
-		-DincludeScope=runtime "-DoutputDirectory=$got" >&2
-	mv "$got" "$libraries"
+	{ command -v java && command -v mvn; } >/dev/null || apt_install default-jre-headless maven
+	local staging=$libraries.new
+	rm -rf "$staging"
+	mvn -B -q -Dstyle.color=never -s "$script_dir/pulsar/settings.xml" -f "$script_dir/pulsar/pom.xml" dependency:copy-dependencies \
+		-DincludeScope=runtime "-DoutputDirectory=$staging" >&2
+	mv "$staging" "$libraries"
 }
 
 serve() {
@@ -32,7 +31,7 @@ serve() {
 	mkdir -p "$dir/meta" "$dir/bookie"
 	configuration >"$dir/standalone.conf"
 	cd "$dir"
-	# shellcheck disable=SC2046 # many words
+	# shellcheck disable=SC2046 # word splitting is intended
 	java $(java_arguments) -cp "$libraries/*" org.apache.pulsar.PulsarStandaloneStarter --config "$dir/standalone.conf" \
 		--no-functions-worker --no-stream-storage --advertised-address 127.0.0.1 --metadata-dir "$dir/meta" \
 		--bookkeeper-dir "$dir/bookie" --bookkeeper-port "$bookie" --num-bookies 1 >>"$dir/log" 2>&1 &
@@ -41,13 +40,13 @@ serve() {
 }
 
 configuration() {
-	cat "$here/pulsar/standalone.conf"
+	cat "$script_dir/pulsar/standalone.conf"
 	printf '%s\n' "brokerServicePort=$binary" "webServicePort=$http" "${BROKER_CONFIG:-}"
 }
 
 java_arguments() {
 	echo "-Xms128m -Xmx${HEAP:-512m} -XX:MaxDirectMemorySize=${DIRECT:-384m} ${JAVA_OPTIONS:--XX:+UseSerialGC -XX:TieredStopAtLevel=1}"
-	echo "-XX:+ExitOnOutOfMemoryError -Dpulsar.allocator.exit_on_oom=true -Dlog4j2.configurationFile=$here/pulsar/log4j2.xml -Dlog4j2.disableJmx=true"
+	echo "-XX:+ExitOnOutOfMemoryError -Dpulsar.allocator.exit_on_oom=true -Dlog4j2.configurationFile=$script_dir/pulsar/log4j2.xml -Dlog4j2.disableJmx=true"
 	echo "-Dio.netty.leakDetectionLevel=disabled -Dio.netty.tryReflectionSetAccessible=true -Dio.netty.recycler.maxCapacityPerThread=4096"
 	local metadata=org.apache.pulsar.metadata.bookkeeper.PulsarMetadata
 	echo "-Dbookkeeper.metadata.bookie.drivers=${metadata}BookieDriver -Dbookkeeper.metadata.client.drivers=${metadata}ClientDriver"
@@ -58,13 +57,13 @@ java_arguments() {
 	done
 }
 
-# The namespace is there last. Whoever asks for a token does not say.
+# Pulsar creates the default namespace last. A server that requires a token returns 401, which also counts as ready.
 ready() {
-	listening "$binary" && case "$(answer /admin/v2/namespaces/public/default)" in 200 | 401) ;; *) false ;; esac 2>/dev/null
+	listening "$binary" && case "$(http_status /admin/v2/namespaces/public/default)" in 200 | 401) ;; *) false ;; esac 2>/dev/null
 }
 
-# answer is the status with which the server answers a question.
-answer() {
+# http_status prints the HTTP status code of a GET request for the given path.
+http_status() {
 	exec 4<>"/dev/tcp/127.0.0.1/$http" || return 0
 	printf 'GET %s HTTP/1.0\r\n\r\n' "$1" >&4
 	local line

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# A real RabbitMQ on this machine, without Docker: one node on loopback ports of
-# its own, beside any other RabbitMQ that may run here.
+# Runs one RabbitMQ node locally without Docker. It uses dedicated loopback ports, so it can run next to another
+# RabbitMQ.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 amqp=${AMQP_PORT:-25690}
@@ -9,20 +9,19 @@ epmd=${EPMD_PORT:-25692}
 distribution=${DISTRIBUTION_PORT:-25693}
 
 settings() {
-	echo "AMQP_PORT, MANAGEMENT_PORT, EPMD_PORT and DISTRIBUTION_PORT are its ports
-($amqp $management $epmd $distribution); BROKER_CONFIG has lines to add to rabbitmq.conf."
+	echo "AMQP_PORT, MANAGEMENT_PORT, EPMD_PORT and DISTRIBUTION_PORT set the ports
+($amqp $management $epmd $distribution). BROKER_CONFIG adds lines to rabbitmq.conf."
 }
-more_verbs() { echo "  ctl ...   rabbitmqctl of this server"; }
-more() {
+extra_usage() { echo "  ctl ...   run rabbitmqctl against this server"; }
+extra_command() {
 	[ "${1:-}" = ctl ] || usage
 	environment
 	exec /usr/lib/rabbitmq/bin/rabbitmqctl "${@:2}"
 }
 
-install_server() { [ -x /usr/lib/rabbitmq/bin/rabbitmq-server ] || debian rabbitmq-server; }
+install_server() { [ -x /usr/lib/rabbitmq/bin/rabbitmq-server ] || apt_install rabbitmq-server; }
 
-# The program itself is run and not the one on the path, which would change the
-# user and the environment.
+# serve runs the server directly, because the wrapper on PATH would change the user and the environment.
 serve() {
 	environment
 	mkdir -p "$dir/home" "$RABBITMQ_MNESIA_BASE"
@@ -30,7 +29,7 @@ serve() {
 	echo '[rabbitmq_management].' >"$RABBITMQ_ENABLED_PLUGINS_FILE"
 	configuration >"$RABBITMQ_CONFIG_FILE"
 	advanced >"$RABBITMQ_ADVANCED_CONFIG_FILE"
-	# A node that finds no epmd starts one that outlives it.
+	# Start epmd explicitly. Otherwise the node starts one that keeps running after the node exits.
 	if ! listening "$epmd"; then
 		epmd -port "$epmd" -address 127.0.0.1 >/dev/null 2>&1 &
 		children+=($!)
@@ -39,7 +38,7 @@ serve() {
 	children+=($!)
 }
 
-# Both ports answer, and the node has said that it is through: it listens before.
+# RabbitMQ opens its ports before startup is complete, so check the log as well.
 ready() { listening "$amqp" && listening "$management" && grep -q 'Server startup complete' "$dir/log" 2>/dev/null; }
 
 address() {
@@ -48,7 +47,7 @@ address() {
 }
 
 environment() {
-	export HOME=$dir/home # of the cookie that nodes and rabbitmqctl share
+	export HOME=$dir/home # location of the Erlang cookie shared with rabbitmqctl
 	export ERL_EPMD_PORT=$epmd ERL_EPMD_ADDRESS=127.0.0.1
 	export RABBITMQ_NODENAME=waybill-$amqp@localhost RABBITMQ_DIST_PORT=$distribution
 	export RABBITMQ_MNESIA_BASE=$dir/mnesia RABBITMQ_LOG_BASE=$dir RABBITMQ_LOGS=-
@@ -56,7 +55,7 @@ environment() {
 	export RABBITMQ_CONFIG_FILE=$dir/rabbitmq.conf RABBITMQ_ADVANCED_CONFIG_FILE=$dir/advanced.config
 	export RABBITMQ_CONF_ENV_FILE=$dir/rabbitmq-env.conf RABBITMQ_ENABLED_PLUGINS_FILE=$dir/enabled_plugins
 	export RABBITMQ_GENERATED_CONFIG_DIR=$dir/config RABBITMQ_PLUGINS_EXPAND_DIR=$dir/plugins
-	# Two schedulers that do not spin: tests share the machine with it.
+	# Use two schedulers and no busy-waiting, because tests share the machine.
 	export RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS="+S 2:2 +sbwt none +sbwtdcpu none +sbwtdio none -kernel inet_dist_use_interface {127,0,0,1}"
 }
 
@@ -74,9 +73,8 @@ ${BROKER_CONFIG:-}
 CONF
 }
 
-# What RabbitMQ looks at every minute, or tries again after three, it does in
-# seconds here: a handler that is longer than consumer_timeout, and a message that
-# could not go back to its queue while that was starting.
+# advanced shortens two timers for tests: the consumer_timeout check (one minute by default), and the retry of a
+# dead-lettered message whose target queue was still starting (three minutes by default).
 advanced() {
 	echo '[{rabbit, [{channel_tick_interval, 1000}, {dead_letter_worker_publisher_confirm_timeout, 3000}]}].'
 }

@@ -1,18 +1,17 @@
 #!/usr/bin/env bash
-# A real Redis on this machine, without Docker: on a loopback port of its own. It
-# keeps nothing on the disk.
+# Runs Redis locally without Docker, on a dedicated loopback port and with persistence disabled.
 . "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 port=${REDIS_PORT:-25699}
 
-settings() { echo "REDIS_PORT is its port ($port); BROKER_CONFIG has lines to add to redis.conf."; }
-more_verbs() { echo "  cli ...   redis-cli of this server"; }
-more() {
+settings() { echo "REDIS_PORT sets the port ($port). BROKER_CONFIG adds lines to redis.conf."; }
+extra_usage() { echo "  cli ...   run redis-cli against this server"; }
+extra_command() {
 	[ "${1:-}" = cli ] || usage
 	exec redis-cli -p "$port" "${@:2}"
 }
 
-install_server() { command -v redis-server >/dev/null || debian redis-server; }
+install_server() { command -v redis-server >/dev/null || apt_install redis-server; }
 
 serve() {
 	rm -f "$dir/log"

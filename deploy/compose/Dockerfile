@@ -1,5 +1,4 @@
-# The programs of Waybill in images, static and without root. Build them from the
-# root of the repository:
+# Builds static, non-root Waybill images. Run from the repository root:
 #   docker build -f deploy/compose/Dockerfile --build-arg VERSION=$(git describe --tags --always) -t waybill .
 #   docker build -f deploy/compose/Dockerfile --target service --build-arg PROGRAM=./services/router/cmd/waybill-router -t waybill-router .
 FROM golang:1.26.0-alpine3.22 AS build
@@ -10,14 +9,14 @@ COPY . .
 RUN --mount=type=cache,target=/root/.cache/go-build --mount=type=cache,target=/go/pkg/mod \
 	CGO_ENABLED=0 go build -buildvcs=false -trimpath -ldflags "-X main.version=$VERSION" -o /program "$PROGRAM"
 
-# One service and nothing else.
+# Minimal image with a single service.
 FROM scratch AS service
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /program /program
 USER 10001:10001
 ENTRYPOINT ["/program"]
 
-# The all-in-one, which is the command line too.
+# All-in-one image, which also provides the CLI.
 FROM alpine:3.22.1 AS waybill
 RUN adduser -D -u 10001 waybill && install -d -o waybill /data
 COPY --from=build /program /usr/local/bin/waybill

@@ -1,5 +1,5 @@
-# An OpenTelemetry collector that takes the mesh's traces and shows them in its
-# log; replace the exporter by that of where traces are kept.
+# An OpenTelemetry collector that logs Waybill's traces. Replace the debug exporter to send them to your tracing
+# backend.
 extensions:
   health_check:
     endpoint: 0.0.0.0:13133

@@ -1,12 +1,11 @@
-# A mesh all in one, with an OpenTelemetry collector, and on a broker if you like:
+# Runs all Waybill services in one container, with an OpenTelemetry collector and an optional broker:
 #
-#   export COMPOSE_PROFILES=artemis   # or pulsar, rabbitmq or redis; without it messages are in the mesh's own store
-#   read -rs BROKER_PASSWORD && export BROKER_PASSWORD   # of letters, digits, - _ and .: it goes into a URL
+#   export COMPOSE_PROFILES=artemis   # or pulsar, rabbitmq or redis; leave unset for the built-in store
+#   read -rs BROKER_PASSWORD && export BROKER_PASSWORD   # used in a URL: only letters, digits, "-", "_" and "."
 #   docker compose -f deploy/compose/compose.yaml up --build --wait
 #   waybill queue ls
 #
-# The mesh answers on loopback only, so it has the host's network; the others
-# are published on loopback.
+# Waybill listens only on loopback, so it uses the host network. The other containers publish their ports on loopback.
 name: waybill
 
 services:
@@ -75,7 +74,7 @@ services:
       - bin/apply-config-from-env.py conf/standalone.conf && exec bin/pulsar standalone --no-functions-worker --no-stream-storage --advertised-address 127.0.0.1
     environment:
       PULSAR_MEM: -Xms256m -Xmx1g -XX:MaxDirectMemorySize=512m
-      brokerServicePort: ${BROKER_PORT:-6650} # who asks for it is told so
+      brokerServicePort: ${BROKER_PORT:-6650} # the port advertised to clients in lookups
     ports:
       - "127.0.0.1:${BROKER_PORT:-6650}:${BROKER_PORT:-6650}"
       - "127.0.0.1:${CONSOLE_PORT:-8080}:8080"
@@ -93,7 +92,7 @@ services:
   rabbitmq:
     image: rabbitmq:4.0.5-alpine
     profiles: [rabbitmq]
-    hostname: rabbitmq # its data belongs to this name
+    hostname: rabbitmq # RabbitMQ ties its data directory to the host name
     env_file: rabbitmq.env
     ports:
       - "127.0.0.1:${BROKER_PORT:-5672}:5672"
@@ -113,8 +112,7 @@ services:
     profiles: [redis]
     user: redis
     env_file: redis.env
-    # It is told its password by its environment, which is in no list of processes, and
-    # keeps nothing.
+    # Pass the password through the environment to keep it out of process listings. Persistence is disabled.
     command: [sh, -c, "printf 'requirepass %s\\nsave \"\"\\n' \"$$REDIS_PASSWORD\" | exec redis-server -"]
     ports:
       - "127.0.0.1:${BROKER_PORT:-6379}:6379"
@@ -129,7 +127,7 @@ services:
 
   collector:
     build:
-      # The collector's own image has nothing to ask it with how it is.
+      # The official collector image has no tool for running a health check.
       dockerfile_inline: |
         FROM otel/opentelemetry-collector:0.119.0 AS collector
         FROM alpine:3.22.1

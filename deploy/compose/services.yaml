@@ -1,10 +1,10 @@
-# A mesh with a container for each service, around one NATS.
+# Runs each Waybill service in its own container, with one shared NATS server.
 #
 #   docker compose -f deploy/compose/services.yaml up --build --wait
 #   docker compose -f deploy/compose/services.yaml up --wait --scale router=2
 #   waybill queue ls
 #
-# Everything answers on loopback only, so all have the host's network.
+# The services listen only on loopback, so all containers use the host network.
 name: waybill-services
 
 x-service: &service
@@ -70,7 +70,7 @@ services:
       args:
         PROGRAM: ./services/dlq/cmd/waybill-dlq
 
-  # waybill nats answers when it is on the disk: the router may say so.
+  # `waybill nats` syncs each write to disk before acknowledging it, so the router can report fsync durability.
   router:
     <<: *service
     build:

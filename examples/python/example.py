@@ -1,4 +1,4 @@
-"""Thumbnails: work a route, observe a topic, and serve a function, until Ctrl-C.
+"""Example worker that consumes a route, observes a topic and serves a function until Ctrl-C.
 
     waybill up                                  # in one terminal
     pip install nats-py && python example.py    # in another
@@ -15,14 +15,14 @@ import waybill_worker as waybill
 async def make_thumbnail(delivery):
     picture = json.loads(delivery.data)
     if "url" not in picture:
-        raise waybill.Reject("there is no url")  # a dead letter at once
-    if delivery.attempt < picture.get("works_at_try", 1):
-        raise OSError(f"{picture['url']} does not answer")  # tried again, later and later
-    print(f"made a thumbnail of {picture['url']} at try {delivery.attempt} of {delivery.max_retries}", flush=True)
+        raise waybill.Reject("missing url")  # dead-lettered immediately
+    if delivery.attempt < picture.get("succeeds_on_attempt", 1):
+        raise OSError(f"{picture['url']} is unreachable")  # retried with backoff
+    print(f"made a thumbnail of {picture['url']} on attempt {delivery.attempt} of {delivery.max_retries}", flush=True)
 
 
 async def count(delivery):
-    print(f"one more upload: {delivery.data.decode()}", flush=True)
+    print(f"new upload: {delivery.data.decode()}", flush=True)
 
 
 async def publish_gallery(delivery):
@@ -39,21 +39,21 @@ async def main():
     await mesh.start()
 
     await mesh.publish_queue("run-1", "thumbnails", json.dumps({"url": "a.png"}).encode(), dedup_id="a.png")
-    await mesh.publish_queue("run-1", "thumbnails", json.dumps({"url": "b.png", "works_at_try": 2}).encode())
+    await mesh.publish_queue("run-1", "thumbnails", json.dumps({"url": "b.png", "succeeds_on_attempt": 2}).encode())
     await mesh.publish_queue("run-1", "thumbnails", b"{}")
     await mesh.publish_topic("uploads", b"a.png")
 
-    # One gallery of an owner after another, in order; those of different owners beside each other.
+    # Each owner's galleries are processed in order. Different owners are processed concurrently.
     await mesh.define("galleries", type="fifo", message_group_field="owner", max_retries=5)
     for name in "spring", "summer":
         await mesh.enqueue("galleries", "gallery::publish", {"name": name, "owner": "ann"})
-    answer = await mesh.call("gallery::publish", {"name": "now", "owner": "bob"})
-    print(json.dumps(answer), flush=True)
+    result = await mesh.call("gallery::publish", {"name": "now", "owner": "bob"})
+    print(json.dumps(result), flush=True)
 
-    told = asyncio.Event()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, told.set)
-    await told.wait()
+    shutdown = asyncio.Event()
+    for signum in (signal.SIGINT, signal.SIGTERM):
+        asyncio.get_running_loop().add_signal_handler(signum, shutdown.set)
+    await shutdown.wait()
     await mesh.stop()
 
 

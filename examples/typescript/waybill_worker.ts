@@ -1,5 +1,4 @@
-// Publish to a Waybill mesh and work for it, with @nats-io/transport-node and
-// nothing else. Written from docs/protocol.md.
+// A Waybill client and worker that depends only on @nats-io/transport-node. It implements docs/protocol.md.
 
 import { randomInt } from "node:crypto";
 import { hostname } from "node:os";
@@ -7,23 +6,23 @@ import {
   connect as connectNats, errors, headers as newHeaders, type Msg, type MsgHdrs, type NatsConnection, type NodeConnectionOptions,
 } from "@nats-io/transport-node";
 
-const answerTime = 10_000; // ms, for every request
-const leaseTime = 5000; // ms, how long a revalidation reply remains usable
-const remember = 60_000; // ms, outcomes
-const maxError = 8 << 10; // bytes, of an error's text
+const requestTimeoutMs = 10_000;
+const leaseMs = 5000; // how long a revalidation reply remains usable
+const outcomeRetentionMs = 60_000; // how long outcomes are kept for in-flight reports
+const maxErrorBytes = 8 << 10; // the mesh truncates longer error texts
 
-// WaybillError is a refusal, with its code; TIMEOUT and UNAVAILABLE may be tried again.
+// WaybillError is an error with a protocol error code. TIMEOUT and UNAVAILABLE are retryable.
 export class WaybillError extends Error {
   constructor(readonly code: string, message: string) {
     super(`${code}: ${message}`);
   }
 }
 
-// Reject is thrown by a handler: the message can never succeed.
+// A handler throws Reject to dead-letter the message immediately.
 export class Reject extends Error {}
 
-// Delivery is one attempt at one message, or a call of a function, without id. Its signal aborts at the time limit,
-// when the delivery is revoked, and when the worker shuts down and does not wait any longer.
+// Delivery is one attempt at a message, or a function call, which has no id. Its signal aborts when the handler times
+// out, when the delivery is revoked, or when the drain timeout expires during shutdown.
 export interface Delivery {
   id: string;
   attempt: number;
@@ -35,15 +34,15 @@ export interface Delivery {
   signal: AbortSignal;
 }
 
-// Handler returns: acknowledged. It throws Reject: rejected. It throws anything
-// else: failed. What a function's handler returns is the answer of a call, as
-// JSON, and nobody's after a job.
+// Handler processes a delivery. Returning acknowledges the message, throwing Reject dead-letters it, and throwing any
+// other error fails the attempt. A function handler's return value is sent as the JSON reply to a call and is discarded
+// for a job.
 export type Handler = (d: Delivery) => Promise<unknown>;
 
-// FunctionName says which function, by default in the namespace default.
+// FunctionName identifies a function. The namespace defaults to "default".
 export interface FunctionName { id: string; namespace?: string }
 
-// QueueConfig is the definition of a named queue, as it stands on the wire.
+// QueueConfig holds the options of a named queue under their protocol names.
 export interface QueueConfig {
   type?: "standard" | "fifo";
   message_group_field?: string;
@@ -55,7 +54,7 @@ export interface QueueConfig {
   priority_field?: string;
 }
 
-// Policy is what a subscription says beside its name, as it stands in hello.
+// Policy holds the options of a subscription under their protocol names.
 export interface Policy {
   concurrency?: number;
   max_retries?: number;
@@ -84,29 +83,29 @@ export interface PublishAck {
   listeners: number;
 }
 
-interface Refused { ref: string; error: { code: string; message: string } }
-interface Registered {
+interface RefusedSubscription { ref: string; error: { code: string; message: string } }
+interface RegisterReply {
   keepalive_ms: number;
   subscriptions?: { ref: string; deliver: string }[];
   functions?: { namespace: string; id: string; deliver?: string }[];
-  refused?: Refused[];
+  refused?: RefusedSubscription[];
   warnings?: string[];
 }
-interface Subscription { spec: Record<string, unknown>; handler: Handler; room: number; deliver: string; refused?: Refused["error"] }
-interface Running { done: Promise<void>; abort: AbortController; handedBack: boolean }
+interface Subscription { spec: Record<string, unknown>; handler: Handler; capacity: number; deliver: string; refused?: RefusedSubscription["error"] }
+interface Running { done: Promise<void>; abort: AbortController; requeued: boolean }
 interface Finished { outcome: string; text: string; at: number; sent: boolean }
 
-const pause = (ms: number) => new Promise<void>((done) => setTimeout(done, ms).unref());
+const sleep = (ms: number) => new Promise<void>((done) => setTimeout(done, ms).unref());
 
-// connect connects, and reconnects for ever.
+// connect opens a connection that reconnects indefinitely.
 export async function connect(servers = "nats://127.0.0.1:4222", options: NodeConnectionOptions = {}): Promise<Mesh> {
   const name = options.name ?? `${hostname()}/${process.argv[1]?.split("/").pop() ?? "node"}`;
   const nc = await connectNats({ ...options, servers, name, maxReconnectAttempts: -1, reconnectTimeWait: 100 });
   return new Mesh(nc, name);
 }
 
-// Mesh is a connection: publish, enqueue and call; work, observe, listen and serve
-// followed by start.
+// Mesh is a connection to a Waybill mesh. To run a worker, declare handlers with work, observe, listen or serve, and
+// then call start.
 export class Mesh {
   private readonly workerId = Array.from({ length: 22 }, () =>
     "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"[randomInt(62)]).join("");
@@ -114,17 +113,17 @@ export class Mesh {
   private readonly functions = new Map<string, Subscription>(); // by <namespace>.<id>
   private readonly calls = new Set<Promise<void>>();
   private callSubscriptions: { unsubscribe(): void }[] = [];
-  // Deliveries by their reply subjects, and the highest epoch of each lane.
+  // Deliveries by their reply subjects, and the highest epoch of each shard.
   private readonly running = new Map<string, Running>();
   private readonly finished = new Map<string, Finished>(); // oldest first
   private readonly epochs = new Map<string, number>();
   private revision = 0;
   private draining = false;
   private keepaliveMs = 5000;
-  private talking: Promise<unknown> = Promise.resolve();
+  private lastRegistration: Promise<unknown> = Promise.resolve();
   private renewing = false;
   private inbox = "";
-  private beat?: NodeJS.Timeout;
+  private keepaliveTimer?: NodeJS.Timeout;
 
   constructor(private readonly nc: NatsConnection, private readonly name: string) {}
 
@@ -138,8 +137,7 @@ export class Mesh {
     return this.publish(`wb.v1.pub.topic.${topic}`, data, o);
   }
 
-  // enqueue leaves a job in a named queue until somebody who serves the function
-  // takes it. data is any JSON value, and its input.
+  // enqueue adds a job for a function to a named queue. data is the function's input and can be any JSON value.
   enqueue(queue: string, f: FunctionName, data: unknown, o: PublishOptions & { receipt?: string } = {}): Promise<PublishAck> {
     const h = newHeaders();
     h.set("Waybill-Function", f.id);
@@ -148,15 +146,14 @@ export class Mesh {
     return this.publish(`wb.v1.pub.job.${queue}`, JSON.stringify(data), o, h);
   }
 
-  // define defines a named queue, or changes it, and says whether it was another
-  // before.
+  // define creates or updates a named queue and reports whether its definition changed.
   async define(queue: string, config: QueueConfig): Promise<boolean> {
     const r = await this.request<{ changed: boolean; warnings?: string[] }>("wb.v1.registry.define", JSON.stringify({ queue, config }));
-    for (const warning of r.warnings ?? []) console.error("the registry warns:", warning);
+    for (const warning of r.warnings ?? []) console.error("registry warning:", warning);
     return r.changed;
   }
 
-  // call is a function's answer to any JSON value.
+  // call invokes a function with a JSON value and returns its result.
   call<T>(f: FunctionName, data: unknown): Promise<T> {
     return this.request(`wb.v1.fn.${f.namespace ?? "default"}.${f.id}`, JSON.stringify(data));
   }
@@ -171,22 +168,22 @@ export class Mesh {
   }
 
   private async request<T>(subject: string, data: string | Uint8Array, h?: MsgHdrs): Promise<T> {
-    let answer: Msg;
+    let response: Msg;
     try {
-      answer = await this.nc.request(subject, data, { timeout: answerTime, headers: h });
+      response = await this.nc.request(subject, data, { timeout: requestTimeoutMs, headers: h });
     } catch (e) {
       const cause = e instanceof Error && e.cause ? e.cause : e;
-      if (cause instanceof errors.NoRespondersError) throw new WaybillError("UNAVAILABLE", `nobody answers ${subject}; nothing was done`);
-      throw new WaybillError("TIMEOUT", `no answer from ${subject}; it may have been done: ${cause}`);
+      if (cause instanceof errors.NoRespondersError) throw new WaybillError("UNAVAILABLE", `no responders on ${subject}; the request was not executed`);
+      throw new WaybillError("TIMEOUT", `no reply on ${subject}; the request may have been executed: ${cause}`);
     }
-    const body = JSON.parse(answer.string() || "{}");
+    const body = JSON.parse(response.string() || "{}");
     if (body?.error && body.code) throw new WaybillError(body.code, body.message);
     return body as T;
   }
 
   // Work
 
-  // work handles a route's messages from start on.
+  // work declares a handler for a route's messages. Deliveries begin after start.
   work(execution: string, route: string, handler: Handler, policy: Policy = {}) {
     this.add({ execution, route, ...policy }, handler);
   }
@@ -196,124 +193,123 @@ export class Mesh {
     this.add({ kind: "observe", topic, ...policy }, handler);
   }
 
-  // listen handles what is published to a topic from now on, in one attempt each.
+  // listen handles messages published to a topic while the worker is connected. Each message gets one attempt.
   listen(topic: string, handler: Handler, policy: Policy = {}) {
     this.add({ kind: "listen", topic, ...policy }, handler);
   }
 
-  // serve answers calls of a function, and takes jobs for it: so many at once of
-  // each queue that has some.
+  // serve handles calls and jobs for a function. concurrency limits the jobs in flight per queue.
   serve(f: FunctionName, handler: Handler, concurrency = 10) {
     const spec = { namespace: f.namespace ?? "default", id: f.id, concurrency };
-    // How many queues have jobs for it only the mesh knows.
-    this.functions.set(`${spec.namespace}.${spec.id}`, { spec, handler, room: Infinity, deliver: "" });
+    // There is no local limit, because the number of queues is unknown here.
+    this.functions.set(`${spec.namespace}.${spec.id}`, { spec, handler, capacity: Infinity, deliver: "" });
   }
 
   private add(spec: Record<string, unknown>, handler: Handler) {
     const ref = String(this.subscriptions.size + 1);
-    this.subscriptions.set(ref, { spec: { ref, ...spec }, handler, room: Number(spec.concurrency ?? 10), deliver: "" });
+    this.subscriptions.set(ref, { spec: { ref, ...spec }, handler, capacity: Number(spec.concurrency ?? 10), deliver: "" });
   }
 
-  // start returns when the mesh knows this worker; it throws what is refused.
+  // start registers the worker. It throws a WaybillError if the mesh rejects the registration or any subscription.
   async start(): Promise<void> {
-    const me = `wb.v1.worker.${this.workerId}`;
+    const prefix = `wb.v1.worker.${this.workerId}`;
     this.inbox = `_INBOX.${this.workerId}`;
-    this.nc.subscribe(`${me}.probe`, { callback: guard((m) => void m.respond()) });
-    this.nc.subscribe(`${me}.claims`, { callback: guard((m) => this.answerClaims(m)) });
+    this.nc.subscribe(`${prefix}.probe`, { callback: guard((m) => void m.respond()) });
+    this.nc.subscribe(`${prefix}.inflight`, { callback: guard((m) => this.reportInFlight(m)) });
     this.nc.subscribe(this.inbox, { callback: (_e, m) => {
       if (!m.headers?.code && m.json<{ known?: boolean }>().known === false) void this.renew();
     } });
     for (const [name, f] of this.functions) {
       const callback = guard((m) => {
-        const answered = this.answerCall(f, m).finally(() => this.calls.delete(answered));
-        this.calls.add(answered);
+        const pending = this.handleCall(f, m).finally(() => this.calls.delete(pending));
+        this.calls.add(pending);
       });
       this.callSubscriptions.push(this.nc.subscribe(`wb.v1.fn.${name}`, { queue: "fn", callback }));
     }
-    void this.watch();
-    await this.hello();
+    void this.watchReconnects();
+    await this.register();
     for (const s of this.subscriptions.values()) {
       if (s.refused) throw new WaybillError(s.refused.code, s.refused.message);
     }
-    this.beat = setInterval(() => {
-      void this.sayAlive().catch(() => undefined);
+    this.keepaliveTimer = setInterval(() => {
+      void this.sendKeepalive().catch(() => undefined);
       for (const [reply, run] of this.running) {
         void this.revalidate(reply).then((valid) => valid === false && this.running.has(reply) && run.abort.abort(revoked));
       }
     }, this.keepaliveMs);
   }
 
-  // hello declares everything, one declaration after another.
-  private hello(): Promise<void> {
-    const said = this.talking.then(() => this.sayHello());
-    this.talking = said.catch(() => undefined);
-    return said;
+  // register sends the full registration. Concurrent calls are serialized.
+  private register(): Promise<void> {
+    const registration = this.lastRegistration.then(() => this.sendRegistration());
+    this.lastRegistration = registration.catch(() => undefined);
+    return registration;
   }
 
-  private async sayHello(): Promise<void> {
+  private async sendRegistration(): Promise<void> {
     this.revision++;
-    const r = await this.request<Registered>("wb.v1.registry.hello", JSON.stringify({
+    const r = await this.request<RegisterReply>("wb.v1.registry.register", JSON.stringify({
       worker_id: this.workerId, name: this.name, sdk: "example-typescript", revision: this.revision,
       subscriptions: [...this.subscriptions.values()].map((s) => ({ ...s.spec, draining: this.draining })),
       functions: this.draining ? [] : [...this.functions.values()].map((f) => f.spec), jobs: !this.draining,
     }));
     this.keepaliveMs = r.keepalive_ms;
-    for (const warning of r.warnings ?? []) console.error("the registry warns:", warning);
+    for (const warning of r.warnings ?? []) console.error("registry warning:", warning);
     for (const { ref, error } of r.refused ?? []) this.subscriptions.get(ref)!.refused = error;
     for (const { ref, deliver } of r.subscriptions ?? []) {
       const s = this.subscriptions.get(ref)!;
       s.refused = undefined;
-      this.arriveOn(s, deliver);
+      this.subscribeDeliveries(s, deliver);
     }
     for (const { namespace, id, deliver } of r.functions ?? []) {
-      if (deliver) this.arriveOn(this.functions.get(`${namespace}.${id}`)!, deliver); // a mesh that knows of no jobs gives none
+      if (deliver) this.subscribeDeliveries(this.functions.get(`${namespace}.${id}`)!, deliver); // absent if the mesh does not support jobs
     }
-    await this.sayAlive();
+    await this.sendKeepalive();
   }
 
-  private arriveOn(s: Subscription, deliver: string) {
+  private subscribeDeliveries(s: Subscription, deliver: string) {
     if (s.deliver === deliver) return;
     s.deliver = deliver;
     this.nc.subscribe(deliver, { callback: (_e, m) => this.receive(s, m) });
   }
 
-  // sayAlive sends a keepalive. Outcomes that went before it on the connection
-  // have reached the server when it is flushed.
-  private async sayAlive(): Promise<void> {
+  // sendKeepalive sends a keepalive and flushes the connection, which confirms that earlier outcomes reached the
+  // server.
+  private async sendKeepalive(): Promise<void> {
     const before = [...this.finished.values()];
     this.nc.publish(`wb.v1.keepalive.${this.workerId}`, JSON.stringify({ revision: this.revision, in_flight: this.running.size }), { reply: this.inbox });
     await this.nc.flush();
-    for (const end of before) end.sent = true;
-    this.forgetOld();
+    for (const result of before) result.sent = true;
+    this.pruneFinished();
   }
 
-  private forgetOld() {
-    for (const [reply, end] of this.finished) {
-      if (Date.now() - end.at < remember) return;
-      if (end.sent) this.finished.delete(reply); // else it may have been lost with the connection
+  private pruneFinished() {
+    for (const [reply, result] of this.finished) {
+      if (Date.now() - result.at < outcomeRetentionMs) return;
+      if (result.sent) this.finished.delete(reply); // keep unconfirmed outcomes so that they can be resent
     }
   }
 
-  // watch tells the mesh again what it may have missed when a lost connection is back.
-  private async watch(): Promise<void> {
+  // watchReconnects resends unconfirmed outcomes and registers again after each reconnect.
+  private async watchReconnects(): Promise<void> {
     for await (const s of this.nc.status()) {
       if (s.type !== "reconnect") continue;
-      for (const [reply, end] of this.finished) if (!end.sent) this.tell(reply, end);
+      for (const [reply, result] of this.finished) if (!result.sent) this.sendOutcome(reply, result);
       void this.renew();
     }
   }
 
-  // renew says hello again until it is taken.
+  // renew repeats the registration until it is accepted.
   private async renew(): Promise<void> {
     if (this.renewing) return;
     this.renewing = true;
     for (let wait = 250; !this.nc.isClosed(); wait = Math.min(2 * wait, 10_000)) {
       try {
-        await this.hello();
+        await this.register();
         break;
       } catch (e) {
-        console.error("hello was not taken:", e instanceof Error ? e.message : e);
-        await pause(wait);
+        console.error("registration failed:", e instanceof Error ? e.message : e);
+        await sleep(wait);
       }
     }
     this.renewing = false;
@@ -323,104 +319,104 @@ export class Mesh {
 
   private receive(s: Subscription, m: Msg) {
     const reply = m.reply ?? "";
-    const { lane, token } = laneAndToken(reply);
-    if (!token || this.isFormer(lane, number(m, "Waybill-Epoch")) || this.running.has(reply)) return;
-    const end = this.finished.get(reply);
-    if (end && end.outcome !== "cancelled") return this.tell(reply, end);
-    // The mesh keeps to the concurrency, but does not count handlers that outstay
-    // their time limit: we do. What they leave no room for is handed back.
-    if (this.draining || s.room <= 0) return this.finish(reply, "cancelled", this.draining ? shutdown.message : "the worker has no room");
-    s.room--;
+    const { shard, token } = shardAndToken(reply);
+    if (!token || this.isStaleEpoch(shard, numericHeader(m, "Waybill-Epoch")) || this.running.has(reply)) return;
+    const result = this.finished.get(reply);
+    if (result && result.outcome !== "cancelled") return this.sendOutcome(reply, result);
+    // The mesh enforces the concurrency limit but does not count handlers that keep running after their timeout.
+    // Requeue deliveries that exceed the limit.
+    if (this.draining || s.capacity <= 0) return this.finish(reply, "cancelled", this.draining ? shutdown.message : "the worker is at its concurrency limit");
+    s.capacity--;
     this.finished.delete(reply);
-    const run: Running = { abort: new AbortController(), done: Promise.resolve(), handedBack: false };
+    const run: Running = { abort: new AbortController(), done: Promise.resolve(), requeued: false };
     this.running.set(reply, run);
     run.done = this.run(s, m, reply, run);
   }
 
-  // isFormer says whether a lane's owner is a former one; otherwise it notes the epoch.
-  private isFormer(lane: string, epoch: number): boolean {
-    if (epoch < (this.epochs.get(lane) ?? 0)) return true;
-    this.epochs.set(lane, epoch);
+  // isStaleEpoch reports whether epoch belongs to a former owner of the shard. Otherwise it records the epoch.
+  private isStaleEpoch(shard: string, epoch: number): boolean {
+    if (epoch < (this.epochs.get(shard) ?? 0)) return true;
+    this.epochs.set(shard, epoch);
     return false;
   }
 
   // revalidate returns true if the delivery is assigned to this worker, false if it is
   // revoked, and undefined if that is undecided.
   private async revalidate(reply: string): Promise<boolean | undefined> {
-    const { lane, token } = laneAndToken(reply);
+    const { shard, token } = shardAndToken(reply);
     const request = JSON.stringify({ worker_id: this.workerId, tokens: [token] });
     for (let i = 0; i < 5; i++) {
       const sent = Date.now();
-      const result = await this.request<{ valid?: string[]; revoked?: string[] }>(`wb.v1.revalidate.${lane}`, request).catch(() => undefined);
+      const result = await this.request<{ valid?: string[]; revoked?: string[] }>(`wb.v1.revalidate.${shard}`, request).catch(() => undefined);
       if (result?.revoked?.length) return false;
-      if (result?.valid?.length && Date.now() - sent < leaseTime) return true;
-      await pause(1000);
+      if (result?.valid?.length && Date.now() - sent < leaseMs) return true;
+      await sleep(1000);
     }
     return undefined;
   }
 
   private async run(s: Subscription, m: Msg, reply: string, run: Running): Promise<void> {
     const { signal } = run.abort;
-    const timer = timeLimit(m, run.abort);
+    const timer = startTimeout(m, run.abort);
     let outcome = "acknowledged", text = "";
     try {
       if (!(await this.revalidate(reply))) run.abort.abort(revoked);
       signal.throwIfAborted();
-      await s.handler(deliveryOf(m, signal));
+      await s.handler(toDelivery(m, signal));
     } catch (e) {
-      text = textOf(e);
+      text = errorMessage(e);
       outcome = e instanceof Reject ? "rejected" : signal.reason === shutdown ? "cancelled" : "failed";
     } finally {
       clearTimeout(timer);
     }
-    s.room++; // before the outcome is said, since that brings the next delivery
-    if (run.handedBack) return;
+    s.capacity++; // free the slot first, because the outcome triggers the next delivery
+    if (run.requeued) return;
     if (signal.reason !== revoked) return this.finish(reply, outcome, text);
     this.running.delete(reply);
-    this.tell(reply, { outcome: "revoked", text: "", at: 0, sent: false });
+    this.sendOutcome(reply, { outcome: "revoked", text: "", at: 0, sent: false });
   }
 
   private finish(reply: string, outcome: string, text: string) {
     this.running.delete(reply);
-    const end = { outcome, text: cut(text), at: Date.now(), sent: false };
-    this.finished.delete(reply); // so that it is the newest
-    this.finished.set(reply, end);
-    this.tell(reply, end);
+    const result = { outcome, text: truncateError(text), at: Date.now(), sent: false };
+    this.finished.delete(reply); // reinsert to keep the map ordered by age
+    this.finished.set(reply, result);
+    this.sendOutcome(reply, result);
   }
 
-  private tell(reply: string, end: Finished) {
-    if (end.outcome === "acknowledged") return this.nc.publish(reply);
+  private sendOutcome(reply: string, result: Finished) {
+    if (result.outcome === "acknowledged") return this.nc.publish(reply);
     const h = newHeaders();
-    h.set("Waybill-Outcome", end.outcome);
-    this.nc.publish(reply, end.text, { headers: h });
+    h.set("Waybill-Outcome", result.outcome);
+    this.nc.publish(reply, result.text, { headers: h });
   }
 
-  private answerClaims(m: Msg) {
-    const question = m.json<{ lane: string; epoch: number }>();
-    this.isFormer(question.lane, question.epoch);
-    this.forgetOld();
-    let room = this.nc.info!.max_payload / 2 - 64; // the answer is to be under half of that
-    const fits = (item: unknown) => (room -= Buffer.byteLength(JSON.stringify(item)) + 1) >= 0;
-    const ofLane = (reply: string) => laneAndToken(reply).lane === question.lane;
-    const running = [...this.running.keys()].filter(ofLane).map((reply) => laneAndToken(reply).token).filter(fits);
-    const finished = [...this.finished].reverse().filter(([reply]) => ofLane(reply)) // the latest are the likeliest to be lost
-      .map(([reply, end]) => ({ token: laneAndToken(reply).token, outcome: end.outcome, error: end.text })).filter(fits);
-    m.respond(JSON.stringify({ running, finished }));
+  private reportInFlight(m: Msg) {
+    const request = m.json<{ shard: string; epoch: number }>();
+    this.isStaleEpoch(request.shard, request.epoch);
+    this.pruneFinished();
+    let capacity = this.nc.info!.max_payload / 2 - 64; // keep the reply under half of the maximum payload
+    const fits = (item: unknown) => (capacity -= Buffer.byteLength(JSON.stringify(item)) + 1) >= 0;
+    const inShard = (reply: string) => shardAndToken(reply).shard === request.shard;
+    const running = [...this.running.keys()].filter(inShard).map((reply) => shardAndToken(reply).token).filter(fits);
+    const finished = [...this.finished].reverse().filter(([reply]) => inShard(reply)) // the newest are the most likely to be lost
+      .map(([reply, result]) => ({ token: shardAndToken(reply).token, outcome: result.outcome, error: result.text })).filter(fits);
+    m.respond(JSON.stringify({ running, completed: finished }));
   }
 
-  // Answer calls
+  // Handle calls
 
-  private async answerCall(f: Subscription, m: Msg): Promise<void> {
+  private async handleCall(f: Subscription, m: Msg): Promise<void> {
     const abort = new AbortController();
-    const timer = timeLimit(m, abort);
+    const timer = startTimeout(m, abort);
     try {
-      m.respond(JSON.stringify((await f.handler(deliveryOf(m, abort.signal))) ?? null));
+      m.respond(JSON.stringify((await f.handler(toDelivery(m, abort.signal))) ?? null));
     } catch (e) {
       const code = e instanceof WaybillError ? e.code : "FUNCTION_FAILED";
       const h = newHeaders();
       h.set("Nats-Service-Error", code);
       h.set("Nats-Service-Error-Code", "502");
-      m.respond(JSON.stringify({ code, message: textOf(e), error: { code: 502, description: `${code}: ${textOf(e)}` } }), { headers: h });
+      m.respond(JSON.stringify({ code, message: errorMessage(e), error: { code: 502, description: `${code}: ${errorMessage(e)}` } }), { headers: h });
     } finally {
       clearTimeout(timer);
     }
@@ -428,24 +424,23 @@ export class Mesh {
 
   // Stop
 
-  // stop lets handlers finish, hands back what they do not finish within so many
-  // milliseconds, and disconnects.
-  async stop(window = 25_000): Promise<void> {
+  // stop waits up to timeoutMs for running handlers, requeues the unfinished deliveries, and disconnects.
+  async stop(timeoutMs = 25_000): Promise<void> {
     this.draining = true;
     if (this.inbox) {
-      await this.hello().catch(() => undefined); // the registry finds out by itself
+      await this.register().catch(() => undefined); // best effort; the registry detects the shutdown anyway
       for (const s of this.callSubscriptions) s.unsubscribe();
       const ended = () => Promise.allSettled([...[...this.running.values()].map((r) => r.done), ...this.calls]);
-      await Promise.race([ended(), pause(window)]);
+      await Promise.race([ended(), sleep(timeoutMs)]);
       for (const r of this.running.values()) r.abort.abort(shutdown);
-      await Promise.race([ended(), pause(1000)]);
+      await Promise.race([ended(), sleep(1000)]);
       for (const [reply, run] of this.running) {
-        run.handedBack = true; // what its handler says after that is nobody's
+        run.requeued = true; // ignore the handler's result
         this.finish(reply, "cancelled", shutdown.message);
       }
-      clearInterval(this.beat);
+      clearInterval(this.keepaliveTimer);
       await this.nc.flush();
-      await this.request("wb.v1.registry.bye", JSON.stringify({ worker_id: this.workerId, revision: this.revision })).catch(() => undefined);
+      await this.request("wb.v1.registry.deregister", JSON.stringify({ worker_id: this.workerId, revision: this.revision })).catch(() => undefined);
     }
     await this.nc.close();
   }
@@ -462,36 +457,35 @@ function guard(callback: (m: Msg) => void): (e: unknown, m: Msg) => void {
   };
 }
 
-// laneAndToken are the last two parts of wb.v1.outcome.<lane>.<token>; empty for
-// anything else.
-function laneAndToken(reply: string): { lane: string; token: string } {
-  const [, lane = "", token = ""] = /^wb\.v1\.outcome\.([^.]+)\.([^.]+)$/.exec(reply) ?? [];
-  return { lane, token };
+// shardAndToken parses wb.v1.outcome.<shard>.<token>. It returns empty strings for any other subject.
+function shardAndToken(reply: string): { shard: string; token: string } {
+  const [, shard = "", token = ""] = /^wb\.v1\.outcome\.([^.]+)\.([^.]+)$/.exec(reply) ?? [];
+  return { shard, token };
 }
 
-function number(m: Msg, name: string): number {
+function numericHeader(m: Msg, name: string): number {
   return Number(m.headers?.get(name) || 0);
 }
 
-function deliveryOf(m: Msg, signal: AbortSignal): Delivery {
+function toDelivery(m: Msg, signal: AbortSignal): Delivery {
   return {
-    id: m.headers?.get("Waybill-Message-Id") ?? "", attempt: number(m, "x-delivery-attempt"), maxRetries: number(m, "Waybill-Max-Retries"),
-    generation: number(m, "Waybill-Generation"), headers: m.headers ?? newHeaders(), data: m.data, text: m.string(), signal,
+    id: m.headers?.get("Waybill-Message-Id") ?? "", attempt: numericHeader(m, "x-delivery-attempt"), maxRetries: numericHeader(m, "Waybill-Max-Retries"),
+    generation: numericHeader(m, "Waybill-Generation"), headers: m.headers ?? newHeaders(), data: m.data, text: m.string(), signal,
   };
 }
 
-// timeLimit aborts when the time limit of a delivery or a call is over.
-function timeLimit(m: Msg, abort: AbortController): NodeJS.Timeout | undefined {
-  const limit = number(m, "Waybill-Timeout-Ms");
+// startTimeout aborts a delivery or call when its timeout expires.
+function startTimeout(m: Msg, abort: AbortController): NodeJS.Timeout | undefined {
+  const limit = numericHeader(m, "Waybill-Timeout-Ms");
   if (limit <= 0) return undefined;
-  return setTimeout(() => abort.abort(new Error(`the time limit of ${limit} ms has passed`)), Math.min(limit, 2 ** 31 - 1));
+  return setTimeout(() => abort.abort(new Error(`handler timed out after ${limit} ms`)), Math.min(limit, 2 ** 31 - 1));
 }
 
-function textOf(e: unknown): string {
+function errorMessage(e: unknown): string {
   return e instanceof Error ? e.message : String(e);
 }
 
-// cut is a text's beginning that the mesh keeps.
-function cut(text: string): string {
-  return new TextDecoder().decode(new TextEncoder().encode(text).slice(0, maxError));
+// truncateError shortens an error text to the length that the mesh stores.
+function truncateError(text: string): string {
+  return new TextDecoder().decode(new TextEncoder().encode(text).slice(0, maxErrorBytes));
 }

@@ -11,41 +11,40 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// ExecutionInfo is an execution with what is in it.
+// ExecutionInfo holds the state and message counts of an execution.
 type ExecutionInfo struct {
 	protocol.ExecutionCounts
 
 	State protocol.ExecutionState `json:"state"`
-	Until time.Time               `json:"until,omitzero"` // of one that is gone: when the id is free again
+	Until time.Time               `json:"until,omitzero"` // for a deleted execution, when its ID becomes reusable
 }
 
-// ExecutionPage is a page of executions, in order of id.
+// ExecutionPage is a page of executions sorted by ID.
 type ExecutionPage struct {
 	Executions []ExecutionInfo `json:"executions"`
 	More       bool            `json:"more,omitempty"`
-	Missing    Missing         `json:"missing,omitempty"` // as in QueuePage
+	Missing    Missing         `json:"missing,omitempty"` // shards that did not reply
 }
 
-// Executions is what the services know of executions together, those that are
-// closed included: the page after q.After. UNAVAILABLE: a service does not
-// answer.
+// Executions returns the page of executions after q.After, including closed ones, with counts
+// summed over all services. It returns UNAVAILABLE if a service does not reply.
 func Executions(ctx context.Context, nc *nats.Conn, q protocol.ExecutionsRequest) (ExecutionPage, error) {
 	q.Limit = pageLimit(q.Limit)
-	parts, missing, err := askAll(ctx, []source[ExecutionInfo]{
-		gathered(nc, "router", protocol.SubjectRouterExecutions, q, counted),
-		gathered(nc, "retry", protocol.SubjectRetryExecutions, q, counted),
-		gathered(nc, "dlq", protocol.SubjectDeadExecutions, q, counted),
-		{"registry", func(ctx context.Context) ([]part[ExecutionInfo], error) { return closed(ctx, nc, q) }},
+	parts, missing, err := fetchAll(ctx, []source[ExecutionInfo]{
+		gatherSource(nc, "router", protocol.SubjectRouterExecutions, q, executionCountsPart),
+		gatherSource(nc, "retry", protocol.SubjectRetryExecutions, q, executionCountsPart),
+		gatherSource(nc, "dlq", protocol.SubjectDLQExecutions, q, executionCountsPart),
+		{"registry", func(ctx context.Context) ([]part[ExecutionInfo], error) { return closedExecutions(ctx, nc, q) }},
 	})
 	if err != nil {
 		return ExecutionPage{}, err
 	}
 	page := ExecutionPage{Missing: missing}
-	page.Executions, page.More = merged(parts, func(e *ExecutionInfo) string { return e.Execution }, addExecution, q.Limit)
+	page.Executions, page.More = mergeParts(parts, func(e *ExecutionInfo) string { return e.Execution }, addExecution, q.Limit)
 	return page, nil
 }
 
-// AllExecutions are all of them, as one page.
+// AllExecutions returns all executions as a single page.
 func AllExecutions(ctx context.Context, nc *nats.Conn) (ExecutionPage, error) {
 	all := ExecutionPage{Executions: []ExecutionInfo{}}
 	for q := (protocol.ExecutionsRequest{}); ; {
@@ -53,7 +52,7 @@ func AllExecutions(ctx context.Context, nc *nats.Conn) (ExecutionPage, error) {
 		if err != nil {
 			return all, err
 		}
-		all.Missing = all.Missing.with(page.Missing)
+		all.Missing = all.Missing.merge(page.Missing)
 		all.Executions = append(all.Executions, page.Executions...)
 		if !page.More || len(page.Executions) == 0 {
 			return all, nil
@@ -62,10 +61,9 @@ func AllExecutions(ctx context.Context, nc *nats.Conn) (ExecutionPage, error) {
 	}
 }
 
-// Knows says whether anything is known of an execution: a queue of it, or that
-// it was closed.
-func Knows(ctx context.Context, nc *nats.Conn, id string) (bool, error) {
-	page, err := Executions(ctx, nc, protocol.ExecutionsRequest{After: before(id), Limit: 1})
+// ExecutionExists reports whether the execution has a queue or is recorded as closed.
+func ExecutionExists(ctx context.Context, nc *nats.Conn, id string) (bool, error) {
+	page, err := Executions(ctx, nc, protocol.ExecutionsRequest{After: cursorBefore(id), Limit: 1})
 	known := len(page.Executions) > 0 && page.Executions[0].Execution == id
 	if !known && err == nil {
 		err = page.Missing.Err()
@@ -73,14 +71,15 @@ func Knows(ctx context.Context, nc *nats.Conn, id string) (bool, error) {
 	return known, err
 }
 
-// before is a text between an id and all ids before it.
-func before(id string) string {
+// cursorBefore returns a string that sorts before id and after every smaller ID.
+func cursorBefore(id string) string {
 	last := len(id) - 1
 	return id[:last] + string(id[last]-1) + "\x7f"
 }
 
-// closed are the executions that are not open, without counts.
-func closed(ctx context.Context, nc *nats.Conn, q protocol.ExecutionsRequest) ([]part[ExecutionInfo], error) {
+// closedExecutions requests the executions that are not open from the registry. The result has no
+// counts.
+func closedExecutions(ctx context.Context, nc *nats.Conn, q protocol.ExecutionsRequest) ([]part[ExecutionInfo], error) {
 	page, err := mesh.Request[protocol.ExecutionsPage](ctx, nc, protocol.SubjectExecutions, q)
 	if err != nil {
 		return nil, err
@@ -94,8 +93,8 @@ func closed(ctx context.Context, nc *nats.Conn, q protocol.ExecutionsRequest) ([
 	return []part[ExecutionInfo]{p}, nil
 }
 
-func counted(page protocol.ExecutionCountsPage) part[ExecutionInfo] {
-	p := part[ExecutionInfo]{more: page.More, share: page.Share}
+func executionCountsPart(page protocol.ExecutionCountsPage) part[ExecutionInfo] {
+	p := part[ExecutionInfo]{more: page.More, share: page.ShardCoverage}
 	for _, c := range page.Executions {
 		p.items = append(p.items, ExecutionInfo{ExecutionCounts: c, State: protocol.ExecutionOpen})
 	}
@@ -109,10 +108,10 @@ func addExecution(sum, e *ExecutionInfo) {
 	sum.Queues = max(sum.Queues, e.Queues)
 	sum.Ready += e.Ready
 	sum.InFlight += e.InFlight
-	sum.Waiting += e.Waiting
+	sum.Delayed += e.Delayed
 	sum.Dead += e.Dead
-	sum.Unknown = cmp.Or(sum.Unknown, e.Unknown)
-	sum.Moving += e.Moving
+	sum.PartialReason = cmp.Or(sum.PartialReason, e.PartialReason)
+	sum.InHandover += e.InHandover
 	sum.Bytes += e.Bytes
 	sum.Consumers += e.Consumers
 }

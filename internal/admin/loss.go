@@ -30,7 +30,7 @@ const (
 
 // awaitPending repeats the audits that have a pending shortfall until it disappears or is
 // confirmed, and returns the newest audits. It does not wait for a window that outlasts ctx.
-func awaitPending(ctx context.Context, nc *nats.Conn, ledgers []aLedger, audits map[string]*protocol.LedgerAudit) (map[string]*protocol.LedgerAudit, error) {
+func awaitPending(ctx context.Context, nc *nats.Conn, ledgers []auditTarget, audits map[string]*protocol.LedgerAudit) (map[string]*protocol.LedgerAudit, error) {
 	limit := time.Now().Add(time.Hour)
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = deadline.Add(-pendingMargin)
@@ -40,7 +40,7 @@ func awaitPending(ctx context.Context, nc *nats.Conn, ledgers []aLedger, audits 
 	if end = end.Add(pendingMargin); end.Before(limit) {
 		limit = end // shortfalls that appear later do not extend the wait
 	}
-	for len(pending) > 0 && mesh.Pause(ctx, pendingPoll) {
+	for len(pending) > 0 && mesh.Sleep(ctx, pendingPoll) {
 		newer, err := audit(ctx, nc, ledgers, pending)
 		if err != nil {
 			return nil, err
@@ -87,9 +87,9 @@ func oldestFrames(ctx context.Context, nc *nats.Conn, audits map[string]*protoco
 func (r *Reconciliation) checkLogs(oldest map[string]uint64, audits map[string]*protocol.LedgerAudit) {
 	for _, name := range slices.Sorted(maps.Keys(audits)) {
 		if a := audits[name]; oldest[name] == 0 || oldest[name] > a.LowWatermark {
-			r.gap(Gap{
-				Where: name, Equation: "JetStream stores the log from its low watermark on", Left: int64(oldest[name]), Right: int64(a.LowWatermark),
-				Look: fmt.Sprintf("the stream %s, which was purged or deleted: up to %d messages are missing from storage", ledger.StreamOf(serviceOf(name)), a.Entries),
+			r.addGap(Gap{
+				Location: name, Equation: "JetStream stores the log from its low watermark on", Left: int64(oldest[name]), Right: int64(a.LowWatermark),
+				Hint: fmt.Sprintf("the stream %s, which was purged or deleted: up to %d messages are missing from storage", ledger.StreamName(serviceOf(name)), a.Entries),
 			})
 		}
 	}
@@ -115,7 +115,7 @@ func AcceptLoss(ctx context.Context, nc *nats.Conn, q protocol.AcceptLossRequest
 		if serviceOf(l.name) != "router" {
 			continue
 		}
-		reply, err := mesh.Request[protocol.AcceptLossReply](ctx, nc, protocol.SubjectLane+l.name+"."+protocol.VerbAcceptLoss, q)
+		reply, err := mesh.Request[protocol.AcceptLossReply](ctx, nc, protocol.SubjectRouterShard+l.name+"."+protocol.VerbAcceptLoss, q)
 		if err != nil {
 			return sum, err
 		}

@@ -7,13 +7,13 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Source is where messages are looked for: one queue, by its name in the mesh,
-// all that subscribe to a topic, or all queues of an execution.
+// Source selects messages by queue (its full name in the mesh), by topic (all subscriber queues) or
+// by execution (all of its queues).
 type Source struct{ Queue, Topic, Execution string }
 
-// Sources are what a name stands for, in the order in which they are listed. A
-// bare name, without slash and ::, is the named queue and the topic of that name;
-// /topic/NAME is the topic alone, and anything else a queue as QueueName has it.
+// Sources returns the sources that name refers to, in listing order. A bare name, which has no "/"
+// or "::", refers to both the named queue and the topic. /topic/NAME refers to the topic only. Any
+// other name is parsed by QueueName.
 func Sources(name string) ([]Source, error) {
 	if topic, ok := strings.CutPrefix(name, scope.TopicPrefix); ok {
 		return []Source{{Topic: topic}}, scope.CheckTopic(topic)
@@ -23,17 +23,17 @@ func Sources(name string) ([]Source, error) {
 		return []Source{{Queue: queue}}, err
 	}
 	topic := Source{Topic: name}
-	if scope.CheckQueue(name) != nil { // a topic may have colons
+	if scope.CheckQueue(name) != nil { // topic names may contain colons
 		return []Source{topic}, scope.CheckTopic(name)
 	}
 	return []Source{{Queue: scope.JobsQueue(name)}, topic}, nil
 }
 
-// QueueName is a queue's name in the mesh: that of NAME, a named queue, of
-// EXECUTION/ROUTE, or of what has its name already: /jobs/NAME,
-// /queue/EXECUTION/ROUTE, and an observer's or a group's queue.
+// QueueName returns the full name of a queue in the mesh. It accepts NAME for a named queue,
+// EXECUTION/ROUTE, and the full forms /jobs/NAME, /queue/EXECUTION/ROUTE and the queue name of an
+// observer or consumer group.
 func QueueName(s string) (string, error) {
-	if _, ok := scope.SubscriberOf(s); ok {
+	if _, ok := scope.ParseSubscriber(s); ok {
 		return s, nil
 	}
 	if name, ok := strings.CutPrefix(s, scope.JobsPrefix); ok || !strings.ContainsAny(s, "/:") {
@@ -41,15 +41,15 @@ func QueueName(s string) (string, error) {
 	}
 	execution, route, ok := strings.Cut(strings.TrimPrefix(s, scope.QueuePrefix), "/")
 	if !ok {
-		return "", protocol.Errorf(protocol.CodeInvalidArgs, "%.300q is neither a message id nor a queue: a queue is NAME, EXECUTION/ROUTE, TOPIC::observer:ID or TOPIC::@GROUP", s)
+		return "", protocol.Errorf(protocol.CodeInvalidArgs, "%.300q is neither a message ID nor a queue name (use NAME, EXECUTION/ROUTE, TOPIC::observer:ID or TOPIC::@GROUP)", s)
 	}
 	name := scope.ScopedName(execution, route)
 	_, _, err := scope.ParseScoped(name)
 	return name, err
 }
 
-// bareName is what a queue belongs to: the topic it receives, or its name as a
-// named queue; a queue of an execution is itself.
+// bareName returns the topic of a subscriber queue, the short name of a named queue, or the full
+// name of any other queue.
 func bareName(q *protocol.QueueInfo) string {
 	if q.Topic != "" {
 		return q.Topic

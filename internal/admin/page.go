@@ -1,5 +1,5 @@
-// Package admin is what every door for operators needs: what the services
-// know, added up, and the ways to name what is operated on.
+// Package admin is the client for operator requests that the CLI and the gateway share. It resolves
+// queue, topic and execution names and aggregates the replies of all service instances.
 package admin
 
 import (
@@ -16,47 +16,47 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// MaxPage is the most that is on a page, and the default.
+// MaxPage is the maximum and default number of items per page.
 const MaxPage = 1000
 
-// pageTime is how long one page of a list may take; a list has as many as it has.
-const pageTime = 30 * time.Second
+// pageTimeout bounds the request for one page. A whole listing has no time limit.
+const pageTimeout = 30 * time.Second
 
-// pageOf asks for one page of a list.
-func pageOf[P any](ctx context.Context, nc *nats.Conn, subject string, q any) (P, error) {
-	ctx, cancel := context.WithTimeout(ctx, pageTime)
+// requestPage requests one page of a list.
+func requestPage[P any](ctx context.Context, nc *nats.Conn, subject string, q any) (P, error) {
+	ctx, cancel := context.WithTimeout(ctx, pageTimeout)
 	defer cancel()
 	return mesh.Request[P](ctx, nc, subject, q)
 }
 
-// part is what one instance has on a page, in order of name.
+// part is one instance's contribution to a page, sorted by name.
 type part[T any] struct {
 	items []T
 	more  bool
-	share protocol.Share
+	share protocol.ShardCoverage
 }
 
-// source asks all instances of a service for their parts of a page.
+// source fetches the parts of a page from all instances of a service.
 type source[T any] struct {
 	service string
-	ask     func(ctx context.Context) ([]part[T], error)
+	fetch   func(ctx context.Context) ([]part[T], error)
 }
 
-// stall is how long instances of a version are waited for that does not say what they
-// answer for.
-const stall = 250 * time.Millisecond
+// gatherTimeout is how long to wait for further replies when shard coverage does not show whether
+// all instances have replied.
+const gatherTimeout = 250 * time.Millisecond
 
-// gathered is a source whose instances answer subject with P.
-func gathered[P, T any](nc *nats.Conn, service, subject string, q any, partOf func(P) part[T]) source[T] {
+// gatherSource returns a source whose instances reply on subject with a P.
+func gatherSource[P, T any](nc *nats.Conn, service, subject string, q any, partOf func(P) part[T]) source[T] {
 	return source[T]{service, func(ctx context.Context) ([]part[T], error) {
 		var parts []part[T]
 		_, err := mesh.GatherWhile(ctx, nc, subject, q, func(pages []P) time.Duration {
 			parts = append(parts, partOf(pages[len(pages)-1]))
-			switch missing, known := missingOf(parts); {
+			switch missing, known := countMissingShards(parts); {
 			case !known:
-				return stall
+				return gatherTimeout
 			case missing > 0:
-				return countStall
+				return slowReplyTimeout
 			default:
 				return 0
 			}
@@ -65,9 +65,9 @@ func gathered[P, T any](nc *nats.Conn, service, subject string, q any, partOf fu
 	}}
 }
 
-// missingOf is how many of a service's ledgers nobody has answered for, if all who have say
-// what they answer for.
-func missingOf[T any](parts []part[T]) (missing int, known bool) {
+// countMissingShards returns the number of shards that no part covers. known is false if a part
+// does not report its shard coverage.
+func countMissingShards[T any](parts []part[T]) (missing int, known bool) {
 	for _, p := range parts {
 		if p.share.Total == 0 {
 			return 0, false
@@ -75,25 +75,25 @@ func missingOf[T any](parts []part[T]) (missing int, known bool) {
 		missing = max(missing, p.share.Total)
 	}
 	for _, p := range parts {
-		missing -= p.share.Ledgers
+		missing -= p.share.Shards
 	}
 	return missing, true
 }
 
-// Missing says which parts of the services nobody has answered for in time: what these
-// have is not listed, and not counted.
+// Missing describes the shards that did not reply in time. Their contents are neither listed nor
+// counted.
 type Missing []string
 
-// Err is UNAVAILABLE if any is missing.
+// Err returns UNAVAILABLE if any shard is missing.
 func (m Missing) Err() error {
 	if len(m) == 0 {
 		return nil
 	}
-	return protocol.Errorf(protocol.CodeUnavailable, "%s: try again; `waybill stats` shows who answers", m[0])
+	return protocol.Errorf(protocol.CodeUnavailable, "%s (try again, or run `waybill stats` to see which services are running)", m[0])
 }
 
-// with adds what is not there yet.
-func (m Missing) with(more Missing) Missing {
+// merge appends the entries of more that m does not contain yet.
+func (m Missing) merge(more Missing) Missing {
 	for _, text := range more {
 		if !slices.Contains(m, text) {
 			m = append(m, text)
@@ -102,20 +102,20 @@ func (m Missing) with(more Missing) Missing {
 	return m
 }
 
-// askAll asks the services at once, since each answer takes a while to be
-// complete. A service of which nobody answers is UNAVAILABLE.
-func askAll[T any](ctx context.Context, sources []source[T]) ([]part[T], Missing, error) {
+// fetchAll queries the sources concurrently, because each waits for multiple replies. It returns
+// UNAVAILABLE if no instance of a service replies.
+func fetchAll[T any](ctx context.Context, sources []source[T]) ([]part[T], Missing, error) {
 	parts, errs := make([][]part[T], len(sources)), make([]error, len(sources))
-	var asking sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, s := range sources {
-		asking.Go(func() {
-			parts[i], errs[i] = s.ask(ctx)
+		wg.Go(func() {
+			parts[i], errs[i] = s.fetch(ctx)
 			if errs[i] == nil && len(parts[i]) == 0 || protocol.CodeOf(errs[i]) == protocol.CodeUnavailable {
-				errs[i] = protocol.Errorf(protocol.CodeUnavailable, "the %s service does not answer; `waybill stats` shows which do", s.service)
+				errs[i] = protocol.Errorf(protocol.CodeUnavailable, "the %s service is unavailable (run `waybill stats` to see which services are running)", s.service)
 			}
 		})
 	}
-	asking.Wait()
+	wg.Wait()
 	missing := make(Missing, 0, len(sources))
 	for i, s := range sources {
 		missing = append(missing, missingFrom(s.service, parts[i])...)
@@ -123,16 +123,16 @@ func askAll[T any](ctx context.Context, sources []source[T]) ([]part[T], Missing
 	return slices.Concat(parts...), missing, cmp.Or(errs...)
 }
 
-// merged adds up the parts of a page in order of name, at most limit, and no
-// further than every part reaches.
-func merged[T any](parts []part[T], name func(*T) string, add func(sum, one *T), limit int) (items []T, more bool) {
-	reach := ""
+// mergeParts sums the items of all parts by name and returns at most limit of them in order. It
+// stops at the smallest last name of any truncated part, because later sums could be incomplete.
+func mergeParts[T any](parts []part[T], name func(*T) string, add func(sum, one *T), limit int) (items []T, more bool) {
+	bound := ""
 	for _, p := range parts {
 		if !p.more || len(p.items) == 0 {
 			continue
 		}
-		if last := name(&p.items[len(p.items)-1]); reach == "" || last < reach {
-			reach = last
+		if last := name(&p.items[len(p.items)-1]); bound == "" || last < bound {
+			bound = last
 		}
 	}
 	sums := map[string]*T{}
@@ -140,7 +140,7 @@ func merged[T any](parts []part[T], name func(*T) string, add func(sum, one *T),
 		for i := range p.items {
 			one := p.items[i]
 			switch key := name(&one); {
-			case reach != "" && key > reach:
+			case bound != "" && key > bound:
 			case sums[key] == nil:
 				sums[key] = &one
 			default:
@@ -155,10 +155,10 @@ func merged[T any](parts []part[T], name func(*T) string, add func(sum, one *T),
 	if len(items) > limit {
 		return items[:limit], true
 	}
-	return items, reach != ""
+	return items, bound != ""
 }
 
-// pageLimit is how much is on a page that asks for n.
+// pageLimit returns the effective page size for a requested size n.
 func pageLimit(n int) int {
 	if n <= 0 {
 		return MaxPage

@@ -10,43 +10,44 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// QueuePage is a page of queues with what is in them, in order of name.
+// QueuePage is a page of queues and their message counts, sorted by name.
 type QueuePage struct {
 	Queues []protocol.QueueInfo `json:"queues"`
 	More   bool                 `json:"more,omitempty"`
-	// Missing are parts of the services that have not answered in time: what these have
-	// is not listed, and not counted.
+	// Missing describes the shards that did not reply in time. Their contents are neither listed
+	// nor counted.
 	Missing Missing `json:"missing,omitempty"`
 }
 
-// Queues is what router, retry and dlq know of queues together: the page after
-// q.After. UNAVAILABLE: one of them does not answer.
+// Queues returns the page of queues after q.After, with counts summed over the router, retry and
+// dlq services. It returns UNAVAILABLE if a service does not reply.
 func Queues(ctx context.Context, nc *nats.Conn, q protocol.QueuesRequest) (QueuePage, error) {
 	q.Limit = pageLimit(q.Limit)
-	parts, missing, err := askAll(ctx, []source[protocol.QueueInfo]{
-		gathered(nc, "router", protocol.SubjectQueues, q, queuesOf),
-		gathered(nc, "retry", protocol.SubjectWaitingQueues, q, queuesOf),
-		gathered(nc, "dlq", protocol.SubjectDeadQueues, q, queuesOf),
+	parts, missing, err := fetchAll(ctx, []source[protocol.QueueInfo]{
+		gatherSource(nc, "router", protocol.SubjectQueues, q, queuesOf),
+		gatherSource(nc, "retry", protocol.SubjectDelayedQueues, q, queuesOf),
+		gatherSource(nc, "dlq", protocol.SubjectDLQQueues, q, queuesOf),
 	})
 	if err != nil {
 		return QueuePage{}, err
 	}
 	page := QueuePage{Missing: missing}
-	page.Queues, page.More = merged(parts, func(q *protocol.QueueInfo) string { return q.Queue }, addQueue, q.Limit)
+	page.Queues, page.More = mergeParts(parts, func(q *protocol.QueueInfo) string { return q.Queue }, addQueue, q.Limit)
 	return page, nil
 }
 
 func queuesOf(p protocol.QueuesPage) part[protocol.QueueInfo] {
-	return part[protocol.QueueInfo]{p.Queues, p.More, p.Share}
+	return part[protocol.QueueInfo]{p.Queues, p.More, p.ShardCoverage}
 }
 
-// AllQueues are all queues, or with execution those of it, as one page.
+// AllQueues returns all queues as a single page. A non-empty execution selects only the queues of
+// that execution.
 func AllQueues(ctx context.Context, nc *nats.Conn, execution string) (QueuePage, error) {
 	return allPages(ctx, nc, protocol.QueuesRequest{Execution: execution}, nil)
 }
 
-// allPages are the queues that q asks for, up to the first that wanted, if it is
-// given, is false for.
+// allPages returns all queues that match q. If wanted is not nil, it stops at the first queue for
+// which wanted returns false.
 func allPages(ctx context.Context, nc *nats.Conn, q protocol.QueuesRequest, wanted func(*protocol.QueueInfo) bool) (QueuePage, error) {
 	all := QueuePage{Queues: []protocol.QueueInfo{}}
 	for {
@@ -54,7 +55,7 @@ func allPages(ctx context.Context, nc *nats.Conn, q protocol.QueuesRequest, want
 		if err != nil {
 			return all, err
 		}
-		all.Missing = all.Missing.with(page.Missing)
+		all.Missing = all.Missing.merge(page.Missing)
 		for i := range page.Queues {
 			if wanted != nil && !wanted(&page.Queues[i]) {
 				return all, nil
@@ -68,13 +69,13 @@ func allPages(ctx context.Context, nc *nats.Conn, q protocol.QueuesRequest, want
 	}
 }
 
-// whole is all that q asks for; UNAVAILABLE if any of it is missing.
-func whole(ctx context.Context, nc *nats.Conn, q protocol.QueuesRequest, wanted func(*protocol.QueueInfo) bool) ([]protocol.QueueInfo, error) {
+// completeQueues is like allPages, but returns UNAVAILABLE if any shard is missing.
+func completeQueues(ctx context.Context, nc *nats.Conn, q protocol.QueuesRequest, wanted func(*protocol.QueueInfo) bool) ([]protocol.QueueInfo, error) {
 	page, err := allPages(ctx, nc, q, wanted)
 	return page.Queues, cmp.Or(err, page.Missing.Err())
 }
 
-// addQueue adds one service's counts of a queue to the others'.
+// addQueue adds one service's counts for a queue to sum.
 func addQueue(sum, q *protocol.QueueInfo) {
 	sum.Topic = cmp.Or(sum.Topic, q.Topic)
 	if sum.DetachedAt.IsZero() {
@@ -84,15 +85,15 @@ func addQueue(sum, q *protocol.QueueInfo) {
 	if q.Retention != "" {
 		sum.Retention, sum.RetentionDefault = q.Retention, q.RetentionDefault
 	}
-	if sum.ReceivesUntil.IsZero() {
-		sum.ReceivesUntil = q.ReceivesUntil
+	if sum.RetainedUntil.IsZero() {
+		sum.RetainedUntil = q.RetainedUntil
 	}
 	sum.Ready += q.Ready
 	sum.InFlight += q.InFlight
-	sum.Waiting += q.Waiting
+	sum.Delayed += q.Delayed
 	sum.Dead += q.Dead
-	sum.Unknown = cmp.Or(sum.Unknown, q.Unknown)
-	sum.Moving += q.Moving
+	sum.PartialReason = cmp.Or(sum.PartialReason, q.PartialReason)
+	sum.InHandover += q.InHandover
 	sum.Bytes += q.Bytes
 	sum.Consumers += q.Consumers
 	sum.Type = cmp.Or(sum.Type, q.Type)

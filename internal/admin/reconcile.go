@@ -20,58 +20,56 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Reconciliation says whether what the mesh has counted agrees with what it
-// holds. It may be made while messages flow: each ledger is looked at in one
-// place of its log, and what is said of two ledgers holds whatever happened
-// between the looks at them.
+// Reconciliation reports whether the mesh's counters agree with the messages it stores. It is valid
+// under load: each ledger is audited at a single log position, and the checks across ledgers hold
+// regardless of what happened between their audits.
 type Reconciliation struct {
 	Balanced bool      `json:"balanced"`
 	At       time.Time `json:"at"`
-	Ledgers  int       `json:"ledgers"`
+	Ledgers  int       `json:"shards"`
 	Queues   int       `json:"queues"`
-	Messages int64     `json:"messages"` // looked at
+	Messages int64     `json:"messages"` // number of entries audited
 	Gaps     []Gap     `json:"gaps"`
 	MoreGaps int       `json:"more_gaps,omitempty"`
-	// Unseen are ledgers whose owners did not answer: of these nothing is said.
-	Unseen []string       `json:"unseen"`
-	Routes []RouteBalance `json:"routes"` // in order of name
-	// Brokers are queues on brokers, in order of name, and Away the brokers that
-	// could not be looked at.
-	Brokers []BrokerBalance `json:"brokers,omitempty"`
-	Away    []string        `json:"away,omitempty"`
+	// Unchecked lists the shards whose owners did not reply.
+	Unchecked []string       `json:"unchecked"`
+	Routes    []RouteBalance `json:"routes"` // sorted by name
+	// Brokers lists the queues on remote brokers, sorted by name. UnavailableBrokers lists the
+	// brokers that could not be checked.
+	Brokers            []BrokerBalance `json:"brokers,omitempty"`
+	UnavailableBrokers []string        `json:"unavailable_brokers,omitempty"`
 	// Missing is the number of messages missing from remote brokers.
 	Missing int64 `json:"missing"`
 	// Inconclusive is the number of remote queues with that status.
 	Inconclusive int `json:"inconclusive"`
 }
 
-// BrokerBalance is what the mesh has counted of a queue on a broker, and what
-// the broker holds.
+// BrokerBalance compares the mesh's counters for a remote queue with the number of messages on the
+// broker.
 type BrokerBalance struct {
 	protocol.AuditOnBroker
 
-	// Difference is In less Out and Held: what others have put there makes it
-	// negative, what was not counted before a router was killed, either.
+	// Difference is In - Out - Held. External messages make it negative. Counts lost when a router
+	// was killed can move it in either direction.
 	Difference int64 `json:"difference"`
 	// Status is balanced, inconclusive or missing.
 	Status string `json:"status"`
 }
 
-// Gap is an equation that does not hold.
+// Gap describes an accounting equation that does not hold.
 type Gap struct {
-	Where    string            `json:"where"`           // the ledger, or the two it is between
-	Queue    string            `json:"queue,omitempty"` // or
+	Location string            `json:"location"`        // the ledger, or both ledgers of a handover
+	Queue    string            `json:"queue,omitempty"` // at most one of Queue and Route is set
 	Route    string            `json:"route,omitempty"`
 	Equation string            `json:"equation"`
 	Left     int64             `json:"left"`
 	Right    int64             `json:"right"`
 	Counters map[string]uint64 `json:"counters,omitempty"`
-	Look     string            `json:"look"` // where to look
+	Hint     string            `json:"hint"` // where to investigate
 }
 
-// RouteBalance is what became of a route's messages. While messages flow, the
-// services are looked at one after the other and Live may be off by those that
-// moved meanwhile.
+// RouteBalance counts a route's messages by outcome. Services are audited at different times, so
+// under load Live can be off by the messages that moved in between.
 type RouteBalance struct {
 	Route        string `json:"route"`
 	Published    int64  `json:"published"`
@@ -81,21 +79,22 @@ type RouteBalance struct {
 	WrittenOff   int64  `json:"written_off"`
 	Surplus      int64  `json:"surplus,omitempty"`
 	Unverified   int64  `json:"unverified,omitempty"`
-	Live         int64  `json:"live"` // ready, in workers' hands, waiting, dead or on their way
+	Live         int64  `json:"live"` // ready, in flight, delayed, dead or in handover
 }
 
-// maxAudits are under way at once: each has a ledger look at all it holds.
+// maxAudits limits concurrent audits, because each scans all entries of a ledger.
 const maxAudits = 4
 
-// Reconcile looks at every ledger, twice. UNAVAILABLE: no service has ever been
-// started on this NATS. If a remote queue has a new shortfall, Reconcile waits for the
-// broker's uncounted window (normally 15 s), provided that ctx lasts long enough.
+// Reconcile audits every ledger twice and compares the results. It returns UNAVAILABLE if no
+// service has ever been started on this NATS server. If a remote queue has a new shortfall,
+// Reconcile waits for the broker's uncounted window (normally 15 s), provided that ctx lasts long
+// enough.
 func Reconcile(ctx context.Context, nc *nats.Conn) (Reconciliation, error) {
 	ledgers, err := allLedgers(ctx, nc)
 	if err != nil {
 		return Reconciliation{}, err
 	}
-	r := Reconciliation{At: time.Now().UTC(), Ledgers: len(ledgers), Gaps: []Gap{}, Unseen: []string{}, Routes: []RouteBalance{}}
+	r := Reconciliation{At: time.Now().UTC(), Ledgers: len(ledgers), Gaps: []Gap{}, Unchecked: []string{}, Routes: []RouteBalance{}}
 	first, err := audit(ctx, nc, ledgers, nil)
 	if err != nil {
 		return r, err
@@ -114,35 +113,35 @@ func Reconcile(ctx context.Context, nc *nats.Conn) (Reconciliation, error) {
 	}
 	for _, l := range ledgers {
 		if first[l.name] == nil || second[l.name] == nil {
-			r.Unseen = append(r.Unseen, l.name)
+			r.Unchecked = append(r.Unchecked, l.name)
 		}
 	}
 	r.checkLogs(oldest, second)
-	r.within(first)
-	r.between(first, second)
-	if len(r.Unseen) == 0 {
-		r.alongRoutes(first, second)
+	r.checkShards(first)
+	r.checkHandovers(first, second)
+	if len(r.Unchecked) == 0 {
+		r.checkRoutes(first, second)
 	}
 	r.Routes = balances(newest)
-	r.onBrokers(newest)
+	r.checkBrokers(newest)
 	r.Balanced = r.Err() == nil
 	return r, nil
 }
 
-// aLedger is one to be looked at.
-type aLedger struct{ name, subject string }
+// auditTarget is a ledger and the subject of its audit endpoint.
+type auditTarget struct{ name, subject string }
 
-func allLedgers(ctx context.Context, nc *nats.Conn) ([]aLedger, error) {
+func allLedgers(ctx context.Context, nc *nats.Conn) ([]auditTarget, error) {
 	js, err := jetstream.New(nc)
 	if err != nil {
 		return nil, err
 	}
-	var all []aLedger
-	for _, of := range [][2]string{{"router", protocol.SubjectLane}, {"retry", protocol.SubjectWaitingLedger}, {"dlq", protocol.SubjectDeadLedger}} {
+	var all []auditTarget
+	for _, of := range [][2]string{{"router", protocol.SubjectRouterShard}, {"retry", protocol.SubjectRetryShard}, {"dlq", protocol.SubjectDLQShard}} {
 		n, err := ledger.Count(ctx, js, of[0])
 		if protocol.CodeOf(err) == protocol.CodeNotFound {
 			// The service never started, unless an owner replies: then its stream was deleted.
-			first := aLedger{name: ledger.Name(of[0], 0)}
+			first := auditTarget{name: ledger.Name(of[0], 0)}
 			first.subject = of[1] + first.name + "." + protocol.VerbAudit
 			if _, err := auditOne(ctx, nc, first, time.Time{}); err == nil {
 				all = append(all, first)
@@ -154,22 +153,22 @@ func allLedgers(ctx context.Context, nc *nats.Conn) ([]aLedger, error) {
 		}
 		for i := range n {
 			name := ledger.Name(of[0], i)
-			all = append(all, aLedger{name, of[1] + name + "." + protocol.VerbAudit})
+			all = append(all, auditTarget{name, of[1] + name + "." + protocol.VerbAudit})
 		}
 	}
 	if len(all) == 0 {
-		return nil, protocol.Errorf(protocol.CodeUnavailable, "no mesh has ever been started on this NATS")
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "no Waybill service has ever been started on this NATS server")
 	}
 	return all, nil
 }
 
-const auditAgain = 250 * time.Millisecond
+const auditRetryInterval = 250 * time.Millisecond
 
-// audit asks the owners of ledgers, and for some seconds again those that have
-// none. Of what is not in seen, if that is there, nobody is asked.
-func audit(ctx context.Context, nc *nats.Conn, ledgers []aLedger, seen map[string]*protocol.LedgerAudit) (map[string]*protocol.LedgerAudit, error) {
-	answers := make([]*protocol.LedgerAudit, len(ledgers))
-	until := time.Now().Add(ownerTime)
+// audit requests an audit of each ledger, retrying for ownerTimeout while a ledger has no owner. If
+// seen is not nil, only the ledgers in seen are audited.
+func audit(ctx context.Context, nc *nats.Conn, ledgers []auditTarget, seen map[string]*protocol.LedgerAudit) (map[string]*protocol.LedgerAudit, error) {
+	replies := make([]*protocol.LedgerAudit, len(ledgers))
+	until := time.Now().Add(ownerTimeout)
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(maxAudits)
 	for i, l := range ledgers {
@@ -178,32 +177,32 @@ func audit(ctx context.Context, nc *nats.Conn, ledgers []aLedger, seen map[strin
 		}
 		group.Go(func() error {
 			a, err := auditOne(ctx, nc, l, until)
-			if errors.Is(err, errUnseen) {
+			if errors.Is(err, errNoOwner) {
 				return nil
 			}
-			answers[i] = &a
+			replies[i] = &a
 			return err
 		})
 	}
 	err := group.Wait()
 	found := map[string]*protocol.LedgerAudit{}
 	for i, l := range ledgers {
-		if answers[i] != nil {
-			found[l.name] = answers[i]
+		if replies[i] != nil {
+			found[l.name] = replies[i]
 		}
 	}
 	return found, err
 }
 
-// ownerTime is how long ledgers may be without an owner.
-const ownerTime = 10 * time.Second
+// ownerTimeout is how long an audit waits for a ledger to get an owner.
+const ownerTimeout = 10 * time.Second
 
-// errUnseen: a ledger has no owner that answers.
-var errUnseen = errors.New("unseen")
+// errNoOwner indicates that no owner replied for a ledger.
+var errNoOwner = errors.New("ledger has no owner")
 
-func auditOne(ctx context.Context, nc *nats.Conn, l aLedger, until time.Time) (protocol.LedgerAudit, error) {
-	again := time.NewTicker(auditAgain)
-	defer again.Stop()
+func auditOne(ctx context.Context, nc *nats.Conn, l auditTarget, until time.Time) (protocol.LedgerAudit, error) {
+	ticker := time.NewTicker(auditRetryInterval)
+	defer ticker.Stop()
 	for {
 		a, err := mesh.Request[protocol.LedgerAudit](ctx, nc, l.subject, protocol.Empty{})
 		switch {
@@ -214,20 +213,20 @@ func auditOne(ctx context.Context, nc *nats.Conn, l aLedger, until time.Time) (p
 		case protocol.CodeOf(err) != protocol.CodeUnavailable:
 			return a, err
 		case time.Now().After(until):
-			return a, errUnseen
+			return a, errNoOwner
 		}
 		select {
-		case <-again.C:
+		case <-ticker.C:
 		case <-ctx.Done():
 			return a, err
 		}
 	}
 }
 
-// maxGaps bounds a reconciliation.
+// maxGaps limits the number of gaps that a reconciliation lists.
 const maxGaps = 1000
 
-func (r *Reconciliation) gap(g Gap) {
+func (r *Reconciliation) addGap(g Gap) {
 	if len(r.Gaps) >= maxGaps {
 		r.MoreGaps++
 		return
@@ -235,35 +234,36 @@ func (r *Reconciliation) gap(g Gap) {
 	r.Gaps = append(r.Gaps, g)
 }
 
-// within takes what each ledger says of its queues.
-func (r *Reconciliation) within(audits map[string]*protocol.LedgerAudit) {
+// checkShards collects the totals and gaps that each ledger reports for its own queues.
+func (r *Reconciliation) checkShards(audits map[string]*protocol.LedgerAudit) {
 	for _, name := range slices.Sorted(maps.Keys(audits)) {
 		a := audits[name]
 		r.Queues += a.Queues
 		r.Messages += a.Entries
 		r.MoreGaps += a.MoreGaps
 		for _, g := range a.Gaps {
-			r.gap(Gap{
-				Where: name, Queue: g.Queue, Equation: g.Equation, Left: g.Left, Right: g.Right, Counters: g.Counters,
-				Look: fmt.Sprintf("the records of %s up to sequence %d (subject %s)", name, a.Seq, ledger.Subject(serviceOf(name), name)),
+			r.addGap(Gap{
+				Location: name, Queue: g.Queue, Equation: g.Equation, Left: g.Left, Right: g.Right, Counters: g.Counters,
+				Hint: fmt.Sprintf("the records of %s up to sequence %d (subject %s)", name, a.Seq, ledger.Subject(serviceOf(name), name)),
 			})
 		}
 	}
 }
 
-// between compares what ledgers handed over with what others took. What one
-// says was done had been taken before; nothing is taken that was not given.
-func (r *Reconciliation) between(first, second map[string]*protocol.LedgerAudit) {
+// checkHandovers compares senders with receivers. A handover that the sender had completed in the
+// first audit must have been received by the second, and every received handover must have been
+// sent.
+func (r *Reconciliation) checkHandovers(first, second map[string]*protocol.LedgerAudit) {
 	for _, name := range slices.Sorted(maps.Keys(first)) {
 		for _, sent := range first[name].Sending {
 			to := second[sent.Ledger]
 			if to == nil {
 				continue
 			}
-			if missing := notThere(sent, received(to, name)); len(missing) > 0 {
-				r.gap(Gap{
-					Where: name + " → " + sent.Ledger, Equation: "what is handed over has come", Left: count(missing), Right: 0,
-					Look: fmt.Sprintf("handovers %v, which %s takes for done and %s has never had", missing, name, sent.Ledger),
+			if missing := missingHandovers(sent, received(to, name)); len(missing) > 0 {
+				r.addGap(Gap{
+					Location: name + " → " + sent.Ledger, Equation: "every completed handover was received", Left: count(missing), Right: 0,
+					Hint: fmt.Sprintf("handovers %v, which %s marked as done but %s never received", missing, name, sent.Ledger),
 				})
 			}
 		}
@@ -273,9 +273,9 @@ func (r *Reconciliation) between(first, second map[string]*protocol.LedgerAudit)
 				continue
 			}
 			if given, highest := nextOf(from, name), highestOf(got); highest >= given {
-				r.gap(Gap{
-					Where: got.Ledger + " → " + name, Equation: "what has come was handed over", Left: int64(highest), Right: int64(given) - 1,
-					Look: fmt.Sprintf("handover %d, which %s has and %s never gave", highest, name, got.Ledger),
+				r.addGap(Gap{
+					Location: got.Ledger + " → " + name, Equation: "every received handover was sent", Left: int64(highest), Right: int64(given) - 1,
+					Hint: fmt.Sprintf("handover %d, which %s received but %s never sent", highest, name, got.Ledger),
 				})
 			}
 		}
@@ -308,8 +308,9 @@ func highestOf(h protocol.AuditHandovers) uint64 {
 	return highest
 }
 
-// notThere are the numbers that are done at the sender and have not come.
-func notThere(sent, got protocol.AuditHandovers) (missing []protocol.AuditSpan) {
+// missingHandovers returns the handover numbers that the sender has completed but the receiver has
+// not recorded.
+func missingHandovers(sent, got protocol.AuditHandovers) (missing []protocol.AuditSpan) {
 	known := append(slices.Clone(sent.Spans), got.Spans...)
 	if got.Below > 1 {
 		known = append(known, protocol.AuditSpan{First: 1, Last: got.Below - 1})
@@ -332,15 +333,15 @@ func count(spans []protocol.AuditSpan) (n int64) {
 	return n
 }
 
-// flow is what one kind of service has sent along a route and another has taken.
+// flow describes the handovers of a route in one direction between services.
 type flow struct {
 	from     []string
 	equation string
 	sent     func(sums) int64
-	taken    func(sums) int64
+	received func(sums) int64
 }
 
-// sums are a route's, by service.
+// sums holds the totals of one route, keyed by service.
 type sums map[string]*protocol.AuditRoute
 
 func (s sums) of(service, counter string) int64 {
@@ -350,7 +351,7 @@ func (s sums) of(service, counter string) int64 {
 	return int64(s[service].Counters[counter])
 }
 
-// onBroker says whether some of the route's messages are in no ledger.
+// onBroker reports whether some of the route's messages are stored on a remote broker.
 func (s sums) onBroker() bool {
 	for _, sum := range s {
 		if sum.OnBroker {
@@ -360,35 +361,39 @@ func (s sums) onBroker() bool {
 	return false
 }
 
-func (s sums) moving(services ...string) (n int64) {
+func (s sums) inHandover(services ...string) (n int64) {
 	for _, service := range services {
 		if s[service] != nil {
-			n += s[service].Moving
+			n += s[service].InHandover
 		}
 	}
 	return n
 }
 
-// How many are dead-lettered does not come into them: some may have been on a broker that
-// nothing is known of any more.
+// flows lists the handover equations. They omit the dead-lettered counter, because it can include
+// messages on a broker that is no longer configured.
 var flows = []flow{
 	{
 		from:     []string{"router"},
-		equation: "router sent = retry taken + dlq taken, but for those on their way",
-		sent:     func(s sums) int64 { return s.of("router", protocol.CountSent) },
-		taken:    func(s sums) int64 { return s.of("retry", protocol.CountTaken) + s.of("dlq", protocol.CountTaken) },
+		equation: "router sent = retry received + dlq received, except messages in handover",
+		sent:     func(s sums) int64 { return s.of("router", protocol.CountHandoversSent) },
+		received: func(s sums) int64 {
+			return s.of("retry", protocol.CountHandoversReceived) + s.of("dlq", protocol.CountHandoversReceived)
+		},
 	},
 	{
 		from:     []string{"retry", "dlq"},
-		equation: "retry sent + dlq sent = router taken, but for those on their way",
-		sent:     func(s sums) int64 { return s.of("retry", protocol.CountSent) + s.of("dlq", protocol.CountSent) },
-		taken:    func(s sums) int64 { return s.of("router", protocol.CountTaken) },
+		equation: "retry sent + dlq sent = router received, except messages in handover",
+		sent: func(s sums) int64 {
+			return s.of("retry", protocol.CountHandoversSent) + s.of("dlq", protocol.CountHandoversSent)
+		},
+		received: func(s sums) int64 { return s.of("router", protocol.CountHandoversReceived) },
 	},
 }
 
-// alongRoutes compares what was sent with what was taken, route by route. Where
-// an operator wrote something off it is not known what was lost.
-func (r *Reconciliation) alongRoutes(first, second map[string]*protocol.LedgerAudit) {
+// checkRoutes compares sent and received handovers per route. It skips routes with written-off
+// messages, because it is unknown which records were lost.
+func (r *Reconciliation) checkRoutes(first, second map[string]*protocol.LedgerAudit) {
 	one, two := byRoute(first), byRoute(second)
 	for _, route := range slices.Sorted(maps.Keys(one)) {
 		a, b := one[route], two[route]
@@ -399,18 +404,18 @@ func (r *Reconciliation) alongRoutes(first, second map[string]*protocol.LedgerAu
 			if a.onBroker() || b.onBroker() {
 				continue
 			}
-			if least := f.sent(a) - a.moving(f.from...); f.taken(b) < least {
-				r.gap(Gap{Route: route, Where: "between the services", Equation: f.equation, Left: least, Right: f.taken(b), Look: "the counters of the route's queues, with --json"})
+			if minSent := f.sent(a) - a.inHandover(f.from...); f.received(b) < minSent {
+				r.addGap(Gap{Route: route, Location: "between the services", Equation: f.equation, Left: minSent, Right: f.received(b), Hint: "the counters of the route's queues (use --json)"})
 			}
-			if f.taken(a) > f.sent(b) {
-				r.gap(Gap{Route: route, Where: "between the services", Equation: f.equation, Left: f.sent(b), Right: f.taken(a), Look: "the counters of the route's queues, with --json"})
+			if f.received(a) > f.sent(b) {
+				r.addGap(Gap{Route: route, Location: "between the services", Equation: f.equation, Left: f.sent(b), Right: f.received(a), Hint: "the counters of the route's queues (use --json)"})
 			}
 		}
 	}
 }
 
-// byRoute adds the ledgers of each service up. If one has too many routes to
-// tell them apart, all of them are one.
+// byRoute sums the audits per route and service. If any ledger has too many routes to report
+// separately, all routes are merged into protocol.OtherRoutes.
 func byRoute(audits map[string]*protocol.LedgerAudit) map[string]sums {
 	together := false
 	for _, a := range audits {
@@ -441,19 +446,19 @@ func (s sums) add(service string, part protocol.AuditRoute) {
 	for name, n := range part.Counters {
 		sum.Counters[name] += n
 	}
-	sum.Kept += part.Kept
-	sum.Moving += part.Moving
+	sum.Owned += part.Owned
+	sum.InHandover += part.InHandover
 	sum.OnBroker = sum.OnBroker || part.OnBroker
 }
 
-// balances say what became of each route's messages. One on its way is counted
-// where it is decided until the next owner has it.
+// balances returns the outcome counts of each route. A message in handover counts as live exactly
+// once, from the sender's decision until the receiver accepts it.
 func balances(audits map[string]*protocol.LedgerAudit) []RouteBalance {
 	routes := byRoute(audits)
 	all := make([]RouteBalance, 0, len(routes))
 	for _, name := range slices.Sorted(maps.Keys(routes)) {
 		b := RouteBalance{Route: name}
-		sent, taken := int64(0), int64(0)
+		sent, received := int64(0), int64(0)
 		for service, sum := range routes[name] {
 			of := func(counter string) int64 { return routes[name].of(service, counter) }
 			b.Published += of(protocol.CountPublished)
@@ -463,17 +468,17 @@ func balances(audits map[string]*protocol.LedgerAudit) []RouteBalance {
 			b.WrittenOff += of(protocol.CountWrittenOff)
 			b.Surplus += of(protocol.CountSurplus)
 			b.Unverified += of(protocol.CountUnverified)
-			sent, taken = sent+of(protocol.CountSent), taken+of(protocol.CountTaken)
-			b.Live += sum.Kept
+			sent, received = sent+of(protocol.CountHandoversSent), received+of(protocol.CountHandoversReceived)
+			b.Live += sum.Owned
 		}
-		b.Live += sent - taken
+		b.Live += sent - received
 		all = append(all, b)
 	}
 	return all
 }
 
-// onBrokers tells of the queues on brokers.
-func (r *Reconciliation) onBrokers(audits map[string]*protocol.LedgerAudit) {
+// checkBrokers adds the audit results of the queues on remote brokers.
+func (r *Reconciliation) checkBrokers(audits map[string]*protocol.LedgerAudit) {
 	at := make(map[string]int, len(r.Routes))
 	for i := range r.Routes {
 		at[r.Routes[i].Route] = i
@@ -486,28 +491,28 @@ func (r *Reconciliation) onBrokers(audits map[string]*protocol.LedgerAudit) {
 				r.Inconclusive++
 			}
 			if i, known := at[scope.Template(one.Queue)]; known {
-				r.Routes[i].Live += one.Held
+				r.Routes[i].Live += one.Stored
 			}
 		}
-		for _, name := range a.Away {
-			if !slices.Contains(r.Away, name) {
-				r.Away = append(r.Away, name)
+		for _, name := range a.UnavailableBrokers {
+			if !slices.Contains(r.UnavailableBrokers, name) {
+				r.UnavailableBrokers = append(r.UnavailableBrokers, name)
 			}
 		}
 	}
-	slices.Sort(r.Away)
+	slices.Sort(r.UnavailableBrokers)
 	slices.SortFunc(r.Brokers, func(a, b BrokerBalance) int {
 		return cmp.Or(strings.Compare(a.Queue, b.Queue), strings.Compare(a.Broker, b.Broker))
 	})
 }
 
-// serviceOf is the service that a ledger belongs to.
+// serviceOf returns the service part of a ledger name.
 func serviceOf(name string) string {
 	return name[:max(strings.LastIndexByte(name, '-'), 0)]
 }
 
-// ErrGap says that a reconciliation found a gap.
-var ErrGap = errors.New("the books do not balance")
+// ErrGap indicates that a reconciliation found a gap.
+var ErrGap = errors.New("counters do not match the stored messages")
 
 // Err returns the most severe result: ErrGap, ErrMissing, UNAVAILABLE if a shard or broker
 // could not be checked, or ErrInconclusive. It returns nil if everything is balanced.
@@ -526,10 +531,10 @@ func (r *Reconciliation) Err() error {
 // incomplete returns UNAVAILABLE if a shard or broker could not be checked.
 func (r *Reconciliation) incomplete() error {
 	switch {
-	case len(r.Unseen) > 0:
-		return protocol.Errorf(protocol.CodeUnavailable, "%d of %d ledgers have no owner that answers: of what they hold nothing is said", len(r.Unseen), r.Ledgers)
-	case len(r.Away) > 0:
-		return protocol.Errorf(protocol.CodeUnavailable, "of what is on the broker %s nothing is said: it is away", strings.Join(r.Away, ", "))
+	case len(r.Unchecked) > 0:
+		return protocol.Errorf(protocol.CodeUnavailable, "reconciliation incomplete: %d of %d shards did not respond", len(r.Unchecked), r.Ledgers)
+	case len(r.UnavailableBrokers) > 0:
+		return protocol.Errorf(protocol.CodeUnavailable, "reconciliation incomplete: broker %s is unavailable", strings.Join(r.UnavailableBrokers, ", "))
 	}
 	return nil
 }

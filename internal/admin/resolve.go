@@ -49,7 +49,7 @@ func (s Source) isUnknown(ctx context.Context, nc *nats.Conn) bool {
 	case s == Source{}, s.Queue == scope.JobsQueue(protocol.DefaultQueue):
 		return false
 	case s.Queue == "" && s.Topic == "":
-		known, err := Knows(ctx, nc, s.Execution)
+		known, err := ExecutionExists(ctx, nc, s.Execution)
 		return err == nil && !known
 	}
 	page, err := Queues(ctx, nc, protocol.QueuesRequest{Queue: s.Queue, Topic: s.Topic, Limit: 1})

@@ -13,28 +13,27 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// statsStall is how long one that has ledgers of which nothing is told yet may take longer
-// than another.
-const statsStall = 2 * time.Second
+// statsTimeout is how long to wait for further replies while some shards are not covered.
+const statsTimeout = 2 * time.Second
 
-// Stats is what each instance of each service has counted. Of a service of which nobody
-// answers nothing is known to be missing.
+// Stats returns the statistics of every service instance. A service with no replying instance is
+// not reported in Missing.
 func Stats(ctx context.Context, nc *nats.Conn) ([]protocol.Stats, Missing, error) {
 	var missing Missing
 	all, err := mesh.GatherWhile(ctx, nc, protocol.SubjectStats, protocol.Empty{}, func(all []protocol.Stats) time.Duration {
 		if missing = missingStats(all); len(missing) > 0 {
-			return statsStall
+			return statsTimeout
 		}
-		return stall
+		return gatherTimeout
 	})
 	return all, missing, err
 }
 
-// missingStats are the ledgers that nobody has told of.
+// missingStats describes the shards that no reply covers.
 func missingStats(all []protocol.Stats) (missing Missing) {
 	services := map[string][]part[struct{}]{}
 	for i := range all {
-		services[all[i].Service] = append(services[all[i].Service], part[struct{}]{share: all[i].Share})
+		services[all[i].Service] = append(services[all[i].Service], part[struct{}]{share: all[i].ShardCoverage})
 	}
 	for _, service := range slices.Sorted(maps.Keys(services)) {
 		missing = append(missing, missingFrom(service, services[service])...)
@@ -42,11 +41,11 @@ func missingStats(all []protocol.Stats) (missing Missing) {
 	return missing
 }
 
-// missingFrom says how many of a service's ledgers nobody has answered for.
+// missingFrom describes how many shards of a service no part covers, or returns nil.
 func missingFrom[T any](service string, parts []part[T]) Missing {
-	n, _ := missingOf(parts)
+	n, _ := countMissingShards(parts)
 	if n <= 0 {
 		return nil
 	}
-	return Missing{fmt.Sprintf("nobody of the %s service has answered for %d of its %d ledgers", service, n, parts[0].share.Total)}
+	return Missing{fmt.Sprintf("the %s service did not respond for %d of its %d shards", service, n, parts[0].share.Total)}
 }

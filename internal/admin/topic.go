@@ -13,15 +13,14 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Topics are the topics that somebody has subscribed to and the named queues of
-// which there is something, in order of name. kindOf is the kind of the broker that a
-// queue is on.
+// Topics returns the topics that have subscriber queues and the named queues that are in use,
+// sorted by name. kindOf returns the type of the broker that stores a queue.
 func Topics(ctx context.Context, nc *nats.Conn, kindOf func(queue string) string) ([]protocol.TopicSummary, error) {
-	subscribers, err := whole(ctx, nc, protocol.QueuesRequest{Subscribers: true}, nil)
+	subscribers, err := completeQueues(ctx, nc, protocol.QueuesRequest{Subscribers: true}, nil)
 	if err != nil {
 		return nil, err
 	}
-	named, err := whole(ctx, nc, protocol.QueuesRequest{After: scope.JobsPrefix}, func(q *protocol.QueueInfo) bool {
+	named, err := completeQueues(ctx, nc, protocol.QueuesRequest{After: scope.JobsPrefix}, func(q *protocol.QueueInfo) bool {
 		return strings.HasPrefix(q.Queue, scope.JobsPrefix)
 	})
 	if err != nil {
@@ -48,48 +47,48 @@ func Topics(ctx context.Context, nc *nats.Conn, kindOf func(queue string) string
 	return topics, nil
 }
 
-// DeadTopics are the topics, named queues and queues of executions that have
-// dead letters, in order of name. kindOf is as for Topics.
-func DeadTopics(ctx context.Context, nc *nats.Conn, kindOf func(queue string) string) ([]protocol.DeadTopic, error) {
-	queues, err := whole(ctx, nc, protocol.QueuesRequest{}, nil)
+// DeadTopics returns the topics, named queues and execution queues that have dead letters, sorted
+// by name. kindOf returns the type of the broker that stores a queue.
+func DeadTopics(ctx context.Context, nc *nats.Conn, kindOf func(queue string) string) ([]protocol.DLQTopic, error) {
+	queues, err := completeQueues(ctx, nc, protocol.QueuesRequest{}, nil)
 	if err != nil {
 		return nil, err
 	}
-	byName := map[string]*protocol.DeadTopic{}
+	byName := map[string]*protocol.DLQTopic{}
 	for i := range queues {
 		q := &queues[i]
-		if q.Dead == 0 && q.Unknown == "" {
+		if q.Dead == 0 && q.PartialReason == "" {
 			continue
 		}
 		name := bareName(q)
 		if byName[name] == nil {
-			byName[name] = &protocol.DeadTopic{Topic: name}
+			byName[name] = &protocol.DLQTopic{Topic: name}
 		}
 		topic := byName[name]
-		topic.BrokerType, topic.Unknown = kindOf(q.Queue), cmp.Or(topic.Unknown, q.Unknown)
+		topic.BrokerType, topic.PartialReason = kindOf(q.Queue), cmp.Or(topic.PartialReason, q.PartialReason)
 		topic.Messages += q.Dead
 	}
-	dead := []protocol.DeadTopic{}
+	dead := []protocol.DLQTopic{}
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		dead = append(dead, *byName[name])
 	}
 	return dead, nil
 }
 
-// TopicStats adds up the queues of sources; what is not there is 0.
+// TopicStats sums the counts of all queues in sources. A source that does not exist counts as zero.
 func TopicStats(ctx context.Context, nc *nats.Conn, sources []Source) (protocol.TopicStats, error) {
 	var stats protocol.TopicStats
 	for _, source := range sources {
-		queues, err := whole(ctx, nc, protocol.QueuesRequest{Queue: source.Queue, Topic: source.Topic}, nil)
+		queues, err := completeQueues(ctx, nc, protocol.QueuesRequest{Queue: source.Queue, Topic: source.Topic}, nil)
 		if err != nil {
 			return stats, err
 		}
 		for i := range queues {
 			q := &queues[i]
-			stats.Depth += q.Ready + q.InFlight + q.Waiting + q.Moving
+			stats.Depth += q.Ready + q.InFlight + q.Delayed + q.InHandover
 			stats.Consumers += q.Consumers
 			stats.Dead += q.Dead
-			stats.Unknown = cmp.Or(stats.Unknown, q.Unknown)
+			stats.PartialReason = cmp.Or(stats.PartialReason, q.PartialReason)
 			stats.Delivered += q.Counters[protocol.CountDelivered]
 			stats.Failed += q.Counters[protocol.CountFailed]
 		}

@@ -1,4 +1,4 @@
-// Package bind says which addresses a process may listen on.
+// Package bind restricts the addresses that a process may listen on.
 package bind
 
 import (
@@ -7,10 +7,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Loopback says whether host, a name or an address without a port, is this
-// machine's own loopback. Of names only "localhost" is: any other may resolve
-// to something else tomorrow.
-func Loopback(host string) bool {
+// IsLoopback reports whether host, a name or an IP address without a port, is a loopback address.
+// The only accepted name is "localhost", because any other name could later resolve differently.
+func IsLoopback(host string) bool {
 	if host == "localhost" {
 		return true
 	}
@@ -18,12 +17,12 @@ func Loopback(host string) bool {
 	return ip != nil && ip.IsLoopback()
 }
 
-// Check refuses, with FORBIDDEN, a host that others can reach: everybody there
-// could read and publish, since callers are not authenticated.
+// Check returns FORBIDDEN unless host is a loopback address. Callers are not authenticated, so
+// anyone who could reach another address could read and publish messages.
 func Check(what, host string) error {
-	if Loopback(host) {
+	if IsLoopback(host) {
 		return nil
 	}
 	return protocol.Errorf(protocol.CodeForbidden,
-		"%s may not listen on %q: callers are not authenticated, so it would be open to everybody who reaches it; listen on 127.0.0.1 and put an authenticating proxy in front", what, host)
+		"%s cannot listen on %q: callers are not authenticated, so only loopback addresses are allowed; listen on 127.0.0.1 behind an authenticating proxy", what, host)
 }

@@ -10,16 +10,16 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Builtin is the configuration of the adapter that needs no broker.
+// Builtin is the configuration of the builtin adapter, which needs no external broker.
 type Builtin struct {
 	StoreMethod string `json:"store_method"`
 	FilePath    string `json:"file_path"`
 }
 
-// InMemory says whether messages are kept in memory alone.
+// InMemory reports whether messages are stored only in memory.
 func (b Builtin) InMemory() bool { return b.StoreMethod == StoreMemory }
 
-// RabbitMQ is the configuration of that adapter.
+// RabbitMQ is the configuration of the RabbitMQ adapter.
 type RabbitMQ struct {
 	AMQPURL       string `json:"amqp_url"`
 	Prefix        string `json:"prefix"`
@@ -29,16 +29,18 @@ type RabbitMQ struct {
 	PriorityField string `json:"priority_field"`
 }
 
-// FIFO says whether subscribers that say no type have their messages in order.
-// A mode that is not known is standard.
+// FIFO reports whether subscribers that do not set a queue type default to FIFO. An unknown mode is
+// treated as standard.
 func (r RabbitMQ) FIFO() bool { return r.QueueMode == string(protocol.TypeFIFO) }
 
-// RabbitMQOf reads it; false if another adapter is chosen.
+// RabbitMQOf returns the RabbitMQ configuration of a. It reports false if a is another kind of
+// adapter or cannot be decoded.
 func RabbitMQOf(a protocol.Adapter) (RabbitMQ, bool) {
-	return configOf(AdapterRabbitMQ, a, RabbitMQ{AMQPURL: DefaultAMQPURL, MaxAttempts: protocol.DefaultMaxRetries, PrefetchCount: protocol.DefaultConcurrency})
+	return decodeConfig(AdapterRabbitMQ, a, RabbitMQ{AMQPURL: DefaultAMQPURL, MaxAttempts: protocol.DefaultMaxRetries, PrefetchCount: protocol.DefaultConcurrency})
 }
 
-// BuiltinOf reads it; the zero value if another adapter is chosen.
+// BuiltinOf returns the builtin configuration of a, or the zero value if a is another kind of
+// adapter.
 func BuiltinOf(a protocol.Adapter) Builtin {
 	var b Builtin
 	if a.Name == AdapterBuiltin && json.Unmarshal(a.Config, &b) != nil {
@@ -47,18 +49,18 @@ func BuiltinOf(a protocol.Adapter) Builtin {
 	return b
 }
 
-// rabbitPlace is the virtual host and the prefix that names begin with.
-func rabbitPlace(config json.RawMessage) (string, error) {
+// rabbitLocation identifies a RabbitMQ broker by its server, virtual host and name prefix.
+func rabbitLocation(config json.RawMessage) (string, error) {
 	c, _ := RabbitMQOf(protocol.Adapter{Name: AdapterRabbitMQ, Config: config})
-	server, path, err := serverOf("amqp_url", c.AMQPURL, "5672", "5671")
+	server, path, err := splitURL("amqp_url", c.AMQPURL, "5672", "5671")
 	if err != nil {
 		return "", err
 	}
-	host := strings.TrimPrefix(strings.TrimPrefix(path, "/"), "/") // the default one is called /, which is the same as none
+	host := strings.TrimPrefix(strings.TrimPrefix(path, "/"), "/") // the default virtual host "/" is equivalent to none
 	return fmt.Sprintf("%s/%s (%s)", server, host, rabbitPrefix(config)), nil
 }
 
-// rabbitPrefix is what the names of observers' queues begin with.
+// rabbitPrefix returns the configured prefix of queue names.
 func rabbitPrefix(config json.RawMessage) string {
 	c, _ := RabbitMQOf(protocol.Adapter{Name: AdapterRabbitMQ, Config: config})
 	return cmp.Or(c.Prefix, scope.DefaultAMQPPrefix)

@@ -7,37 +7,36 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// kind is what this version knows of one kind of adapter. How its broker is made is
-// in the router's table of adapters, which has a row for each but the built-in one.
-type kind struct {
+// adapterKind describes one kind of adapter. The router's adapter table holds the constructor of
+// every kind except builtin.
+type adapterKind struct {
 	name string
-	keys []Key // of its config
-	// example is a whole entry, for people.
+	keys []Key // the keys under config
+	// example is a complete entry, shown in error messages.
 	example string
-	// place says where the messages of a broker with this config are, for people
-	// and without secrets: brokers with the same place are the same one. nil: in
-	// the mesh.
-	place func(config json.RawMessage) (string, error)
-	// names says what the names of its queues begin with that no execution has; nil:
-	// nothing of its config is in them.
-	names func(config json.RawMessage) string
-	// topicsOnly: it has no queues.
+	// location returns a human-readable identity of the broker, without secrets. Two configurations
+	// with the same location refer to the same broker. It is nil for builtin.
+	location func(config json.RawMessage) (string, error)
+	// namePrefix returns the prefix of queues that belong to no execution. It is nil if queue names
+	// do not depend on the configuration.
+	namePrefix func(config json.RawMessage) string
+	// topicsOnly is set if the broker supports topics but not queues.
 	topicsOnly bool
 }
 
-// adapters are the kinds there are, one row for each.
-func adapters() []kind {
-	return []kind{
+// adapters returns all kinds of adapter.
+func adapters() []adapterKind {
+	return []adapterKind{
 		{name: AdapterBuiltin, keys: builtinKeys(), example: `{name: builtin}`},
-		{name: AdapterRabbitMQ, keys: rabbitKeys(), place: rabbitPlace, names: rabbitPrefix, example: `{name: rabbitmq, config: {amqp_url: "amqp://host:5672/vhost"}}`},
-		{name: AdapterArtemis, keys: artemisKeys(), place: artemisPlace, example: `{name: artemis, config: {url: "stomp://host:61613"}}`},
-		{name: AdapterPulsar, keys: pulsarKeys(), place: pulsarPlace, example: `{name: pulsar, config: {url: "pulsar://host:6650", admin_url: "http://host:8080"}}`},
-		{name: AdapterRedis, keys: redisKeys(), place: redisPlace, topicsOnly: true, example: `{name: redis, config: {redis_url: "redis://host:6379"}}`},
+		{name: AdapterRabbitMQ, keys: rabbitKeys(), location: rabbitLocation, namePrefix: rabbitPrefix, example: `{name: rabbitmq, config: {amqp_url: "amqp://host:5672/vhost"}}`},
+		{name: AdapterArtemis, keys: artemisKeys(), location: artemisLocation, example: `{name: artemis, config: {url: "stomp://host:61613"}}`},
+		{name: AdapterPulsar, keys: pulsarKeys(), location: pulsarLocation, example: `{name: pulsar, config: {url: "pulsar://host:6650", admin_url: "http://host:8080"}}`},
+		{name: AdapterRedis, keys: redisKeys(), location: redisLocation, topicsOnly: true, example: `{name: redis, config: {redis_url: "redis://host:6379"}}`},
 	}
 }
 
-// adapterKeys are the keys of each kind of which wanted says so.
-func adapterKeys(wanted func(k *kind) bool) map[string][]Key {
+// adapterKeys returns the config keys of each kind that wanted accepts, by kind name.
+func adapterKeys(wanted func(k *adapterKind) bool) map[string][]Key {
 	all := map[string][]Key{}
 	for _, k := range adapters() {
 		if wanted(&k) {
@@ -47,7 +46,7 @@ func adapterKeys(wanted func(k *kind) bool) map[string][]Key {
 	return all
 }
 
-// exampleOf is a whole entry of that kind.
+// exampleOf returns an example entry for the named kind of adapter.
 func exampleOf(name string) string {
 	for _, k := range adapters() {
 		if k.name == name {
@@ -57,38 +56,37 @@ func exampleOf(name string) string {
 	return ""
 }
 
-// anyKind and outside say which kinds a key may name.
-func anyKind(*kind) bool { return true }
+func isAnyKind(*adapterKind) bool { return true }
 
-func outside(k *kind) bool { return k.place != nil }
+func isRemoteKind(k *adapterKind) bool { return k.location != nil }
 
-// IsTopicsOnly says whether an adapter of that name has topics and no queues.
+// IsTopicsOnly reports whether the named kind of adapter supports topics but not queues.
 func IsTopicsOnly(name string) bool {
-	return slices.ContainsFunc(adapters(), func(k kind) bool { return k.name == name && k.topicsOnly })
+	return slices.ContainsFunc(adapters(), func(k adapterKind) bool { return k.name == name && k.topicsOnly })
 }
 
-// IsOutside says whether messages of an adapter are on a broker outside of the mesh.
-func IsOutside(a protocol.Adapter) bool {
-	return slices.ContainsFunc(adapters(), func(k kind) bool { return k.name == a.Name && outside(&k) })
+// IsRemote reports whether a stores its messages on a broker other than builtin.
+func IsRemote(a protocol.Adapter) bool {
+	return slices.ContainsFunc(adapters(), func(k adapterKind) bool { return k.name == a.Name && isRemoteKind(&k) })
 }
 
-// PlaceOf says where an adapter's messages are: brokers with the same place are the
-// same one. It has no secrets in it.
-func PlaceOf(a protocol.Adapter) (string, error) {
+// BrokerLocation returns the identity of a remote adapter's broker, without secrets. Adapters with
+// the same location refer to the same broker.
+func BrokerLocation(a protocol.Adapter) (string, error) {
 	for _, k := range adapters() {
-		if k.name == a.Name && outside(&k) {
-			return k.place(a.Config)
+		if k.name == a.Name && isRemoteKind(&k) {
+			return k.location(a.Config)
 		}
 	}
-	return "", protocol.Errorf(protocol.CodeInvalidArgs, "%.64q is no broker outside of the mesh", a.Name)
+	return "", protocol.Errorf(protocol.CodeInvalidArgs, "%.64q is not a remote broker", a.Name)
 }
 
-// SameNames says whether queues of two adapters of one kind are called the same, if they
-// are on the same broker.
-func SameNames(a, b protocol.Adapter) bool {
+// SameQueueNames reports whether two adapters of the same kind would give their queues the same
+// names on one broker.
+func SameQueueNames(a, b protocol.Adapter) bool {
 	for _, k := range adapters() {
-		if k.name == a.Name && k.names != nil {
-			return k.names(a.Config) == k.names(b.Config)
+		if k.name == a.Name && k.namePrefix != nil {
+			return k.namePrefix(a.Config) == k.namePrefix(b.Config)
 		}
 	}
 	return true

@@ -17,9 +17,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
-// configOf reads the configuration of an adapter of that name over its defaults, which
-// are the answer with false if another is chosen.
-func configOf[C any](name string, a protocol.Adapter, c C) (C, bool) {
+// decodeConfig decodes the config of a over the defaults in c. It reports false if a is not of the
+// named kind or cannot be decoded.
+func decodeConfig[C any](name string, a protocol.Adapter, c C) (C, bool) {
 	if a.Name != name {
 		return c, false
 	}
@@ -31,26 +31,26 @@ func configOf[C any](name string, a protocol.Adapter, c C) (C, bool) {
 // or path, both of which are printed.
 var atSignAfterHost = regexp.MustCompile(`://.*[/?#].*@`)
 
-// addressOf refuses what is no address of these schemes.
-func addressOf(example string, schemes ...string) func(text string) error {
+// urlValidator returns a Key.Check function that accepts only URLs with one of the given schemes.
+func urlValidator(example string, schemes ...string) func(text string) error {
 	return func(text string) error {
 		at, err := url.Parse(text)
 		if strings.Contains(text, "@") && (err != nil || at.User == nil || atSignAfterHost.MatchString(text)) {
-			return fmt.Errorf("it is an address such as %s, with / ? # %% and @ written as %%2F %%3F %%23 %%25 and %%40 in its password", example)
+			return fmt.Errorf("must be a URL such as %s, with / ? # %% and @ in the password escaped as %%2F %%3F %%23 %%25 and %%40", example)
 		}
 		if err == nil {
 			switch {
 			case redact.IsMasked(text):
-				return errors.New("its password is the mask that config show has for one, or another part is masked: replace each xxxxx with the real value")
+				return errors.New("URL contains a mask from config show: replace each xxxxx with the real value")
 			case strings.Contains(at.Host, ","):
-				return errors.New("it names several hosts: name one, or one that stands for all of them")
+				return errors.New("URL lists several hosts: use a single host or a load balancer")
 			case at.Port() != "" && !isPort(at.Port()):
-				return fmt.Errorf("its port is %s: a port is a number from 1 to %d", at.Port(), math.MaxUint16)
+				return fmt.Errorf("invalid port %s: must be a number from 1 to %d", at.Port(), math.MaxUint16)
 			case at.Hostname() != "" && slices.Contains(schemes, at.Scheme):
 				return nil
 			}
 		}
-		return fmt.Errorf("it is an address such as %s", example)
+		return fmt.Errorf("must be a URL such as %s", example)
 	}
 }
 
@@ -59,13 +59,12 @@ func isPort(text string) bool {
 	return err == nil && n > 0 && n <= math.MaxUint16
 }
 
-// serverOf splits the address that is the value of a key: scheme, host and port are the
-// server. An address that names no port means the one of plain connections, or of those
-// over TLS.
-func serverOf(key, address, plain, tls string) (server, path string, err error) {
+// splitURL splits the URL in a key's value into the server (scheme, host and port) and the path. If
+// the URL has no port, the default is plain or tls, depending on the scheme.
+func splitURL(key, address, plain, tls string) (server, path string, err error) {
 	at, err := url.Parse(address)
 	if err != nil {
-		return "", "", protocol.Errorf(protocol.CodeInvalidArgs, "%s is no address", key)
+		return "", "", protocol.Errorf(protocol.CodeInvalidArgs, "%s is not a valid URL", key)
 	}
 	port := plain
 	if isTLS[at.Scheme] {

@@ -6,31 +6,33 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// DefaultSTOMPURL is where Artemis is by default.
+// DefaultSTOMPURL is the default Artemis URL.
 const DefaultSTOMPURL = "stomp://localhost:61613"
 
-// Artemis is the configuration of that adapter.
+// Artemis is the configuration of the Artemis adapter.
 type Artemis struct {
 	URL string `json:"url"`
 }
 
-// ArtemisOf reads it; false if another adapter is chosen.
+// ArtemisOf returns the Artemis configuration of a. It reports false if a is another kind of
+// adapter or cannot be decoded.
 func ArtemisOf(a protocol.Adapter) (Artemis, bool) {
-	return configOf(AdapterArtemis, a, Artemis{URL: DefaultSTOMPURL})
+	return decodeConfig(AdapterArtemis, a, Artemis{URL: DefaultSTOMPURL})
 }
 
 func artemisKeys() []Key {
 	return []Key{
-		{Name: "url", Default: DefaultSTOMPURL, Check: addressOf(DefaultSTOMPURL, "stomp", "stomps"), Doc: "Where the STOMP acceptor of Artemis is, with user and password if it asks for them; stomps:// is TLS."},
+		{Name: "url", Default: DefaultSTOMPURL, Check: urlValidator(DefaultSTOMPURL, "stomp", "stomps"), Doc: "URL of the Artemis STOMP acceptor, with user and password if required. Use stomps:// for TLS."},
 		caKey(),
 		delayKey(),
 		externalConsumersKey(),
 	}
 }
 
-// artemisPlace is the broker: its names have no prefix.
-func artemisPlace(config json.RawMessage) (string, error) {
+// artemisLocation identifies an Artemis broker by its server only, because its queue names have no
+// prefix.
+func artemisLocation(config json.RawMessage) (string, error) {
 	c, _ := ArtemisOf(protocol.Adapter{Name: AdapterArtemis, Config: config})
-	server, _, err := serverOf("url", c.URL, "61613", "61613")
+	server, _, err := splitURL("url", c.URL, "61613", "61613")
 	return server, err
 }

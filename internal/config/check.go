@@ -15,30 +15,29 @@ import (
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
-// Problem is what is wrong with a configuration, or, of a warning, what is not
-// as it seems.
+// Problem is an error or a warning about a configuration key.
 type Problem struct {
-	Key  string // its path, such as queue_configs.mail.concurrency
+	Key  string // the key's path, such as queue_configs.mail.concurrency
 	Text string
-	// Unknown: this version does not know the key.
+	// Unknown is set if this version does not recognize the key.
 	Unknown bool
-	// Unsupported: it is what a broker cannot do.
+	// Unsupported is set if the key requires a feature that its broker lacks.
 	Unsupported bool
 }
 
 func (p Problem) String() string { return "key " + redact.Text(cmp.Or(p.Key, "(all)")+": "+p.Text) }
 
-// Result is what Check found.
+// Result is the result of Check.
 type Result struct {
-	// Config is what holds, with the defaults. It is meaningless with Problems
-	// other than unknown keys.
+	// Config is the effective configuration, including defaults. It is invalid if there are
+	// Problems other than unknown keys.
 	Config   protocol.Config
 	Problems []Problem
 	Warnings []Problem
 }
 
-// Err is INVALID_ARGS naming every problem that is not among those known before, or
-// UNSUPPORTED if brokers cannot do what each is about; nil if there is none.
+// Err returns an error that lists the problems not in before, or nil if there are none. Its code is
+// UNSUPPORTED if all of them are Unsupported, and INVALID_ARGS otherwise.
 func (r *Result) Err(before ...Problem) error {
 	var texts []string
 	code := protocol.CodeUnsupported
@@ -54,15 +53,15 @@ func (r *Result) Err(before ...Problem) error {
 	if texts == nil {
 		return nil
 	}
-	return protocol.Errorf(code, "the configuration cannot be: %s", strings.Join(texts, "; "))
+	return protocol.Errorf(code, "invalid configuration: %s", strings.Join(texts, "; "))
 }
 
-// Unknown are the problems that are keys of another version.
+// Unknown returns the problems about unrecognized keys, which may come from another version.
 func (r *Result) Unknown() []Problem {
 	return slices.DeleteFunc(slices.Clone(r.Problems), func(p Problem) bool { return !p.Unknown })
 }
 
-// WarningTexts are the warnings for people.
+// WarningTexts returns the warnings as strings.
 func (r *Result) WarningTexts() []string {
 	texts := make([]string, len(r.Warnings))
 	for i, w := range r.Warnings {
@@ -71,34 +70,34 @@ func (r *Result) WarningTexts() []string {
 	return texts
 }
 
-// Check looks at a document and completes it with the defaults.
+// Check validates a document and applies the defaults.
 func Check(d Document) *Result {
 	c := &checker{}
-	whole := c.section(Keys(), "", map[string]any(d))
+	result := c.section(Keys(), "", map[string]any(d))
 	r := &Result{Problems: c.problems, Warnings: c.warnings}
-	data, err := json.Marshal(whole)
+	data, err := json.Marshal(result)
 	if err == nil {
 		err = json.Unmarshal(data, &r.Config)
 	}
 	if err != nil && len(r.Problems) == 0 {
 		r.Problems = append(r.Problems, Problem{Text: err.Error()})
 	}
-	r.together()
+	r.checkCrossKey()
 	return r
 }
 
-// together looks at what several keys say between them.
-func (r *Result) together() {
+// checkCrossKey validates the constraints that involve several keys.
+func (r *Result) checkCrossKey() {
 	if r.Config.RunJobsIn == RunInWorker && r.Config.Adapter.Name != AdapterRabbitMQ {
 		r.Problems = append(r.Problems, Problem{Key: "run_jobs_in", Text: fmt.Sprintf(
-			"%s is for the adapter %s, which lets who takes a job give it back: the adapter is %s, so it is %s", RunInWorker, AdapterRabbitMQ, r.Config.Adapter.Name, RunInEnqueuer)})
+			"%s requires the %s adapter, which lets a worker requeue a job; with adapter %s it must be %s", RunInWorker, AdapterRabbitMQ, r.Config.Adapter.Name, RunInEnqueuer)})
 	}
 	r.checkBrokers()
 	r.checkQueues()
 	for _, name := range slices.Sorted(maps.Keys(r.Config.QueueConfigs)) {
 		q, at := r.Config.QueueConfigs[name], join("queue_configs", name)
-		if err := q.Validate(); err != nil && !r.refused(at) {
-			r.Problems = append(r.Problems, Problem{Key: at, Text: textOf(err)})
+		if err := q.Validate(); err != nil && !r.hasProblemUnder(at) {
+			r.Problems = append(r.Problems, Problem{Key: at, Text: errorMessage(err)})
 		}
 		for _, text := range q.Warnings() {
 			r.Warnings = append(r.Warnings, Problem{Key: at, Text: text})
@@ -106,81 +105,82 @@ func (r *Result) together() {
 	}
 }
 
-// refused says whether there is a problem with a key in at.
-func (r *Result) refused(at string) bool {
+// hasProblemUnder reports whether a key nested under the path at has a problem.
+func (r *Result) hasProblemUnder(at string) bool {
 	return slices.ContainsFunc(r.Problems, func(p Problem) bool { return strings.HasPrefix(p.Key, at+".") })
 }
 
-// checker walks a document along the keys.
+// checker validates a document against a table of keys.
 type checker struct {
 	problems, warnings []Problem
-	// take has Key.Take called for the keys that belong to the process, which are
-	// left out of what section returns.
-	take bool
-	// set keeps what was set alone, without the defaults.
-	set bool
-	// part: other keys may be elsewhere, what is chosen by a Choice too.
-	part bool
+	// applySetters enables calls to Key.Set. Keys with a Set function are always omitted from the
+	// result.
+	applySetters bool
+	// skipDefaults limits the result to the keys that were set.
+	skipDefaults bool
+	// partial allows the name of a Choice to be set outside this document.
+	partial bool
 }
 
-func (c *checker) refusef(at, format string, args ...any) {
+func (c *checker) errorf(at, format string, args ...any) {
 	c.problems = append(c.problems, Problem{Key: at, Text: fmt.Sprintf(format, args...)})
 }
 
-// section checks a section and completes it.
+// section validates a section and returns it with defaults applied.
 func (c *checker) section(keys []Key, at string, given map[string]any) map[string]any {
-	whole := c.known(keys, at, given)
-	c.unknown(keys, at, given)
-	return whole
+	result := c.checkKnown(keys, at, given)
+	c.rejectUnknown(keys, at, given)
+	return result
 }
 
-// known completes the keys that are known.
-func (c *checker) known(keys []Key, at string, given map[string]any) map[string]any {
-	whole := make(map[string]any, len(keys))
+// checkKnown validates the recognized keys of a section and returns them with defaults applied.
+func (c *checker) checkKnown(keys []Key, at string, given map[string]any) map[string]any {
+	result := make(map[string]any, len(keys))
 	for i := range keys {
 		k := &keys[i]
 		value, isSet := given[k.Name]
 		if !isSet && k.Required {
-			c.refusef(join(at, k.Name), "it is missing: %s", k.Doc)
+			c.errorf(join(at, k.Name), "required key is missing: %s", k.Doc)
 			continue
 		}
-		if !isSet && (c.set || k.Take != nil) {
+		if !isSet && (c.skipDefaults || k.Set != nil) {
 			continue
 		}
 		value = c.value(k, join(at, k.Name), value, isSet)
-		if inner, isMap := value.(map[string]any); isMap && len(inner) == 0 && c.set {
-			continue // nothing in it is set
+		if inner, isMap := value.(map[string]any); isMap && len(inner) == 0 && c.skipDefaults {
+			continue // the section sets no keys
 		}
 		if value != nil {
-			whole[k.Name] = value
+			result[k.Name] = value
 		}
 	}
-	return whole
+	return result
 }
 
-// unknown refuses the others.
-func (c *checker) unknown(keys []Key, at string, given map[string]any) {
+// rejectUnknown records a problem for each unrecognized key of a section.
+func (c *checker) rejectUnknown(keys []Key, at string, given map[string]any) {
 	for _, name := range slices.Sorted(maps.Keys(given)) {
-		if named(keys, name) == nil {
-			c.problems = append(c.problems, Problem{Key: join(at, name), Unknown: true, Text: "it is not known here; known are " + namesOf(keys)})
+		if findKey(keys, name) == nil {
+			c.problems = append(c.problems, Problem{Key: join(at, name), Unknown: true, Text: "unknown key; valid keys are " + formatKeyNames(keys)})
 		}
 	}
 }
 
-// value checks and completes the value of one key; nil if nothing holds.
+// value validates one key's value and applies defaults. It returns nil if the key has no valid
+// value.
 func (c *checker) value(k *Key, at string, value any, isSet bool) any {
 	switch k.Kind {
 	case Section, Named, Choice:
 		given, isMap := value.(map[string]any)
 		if value != nil && !isMap {
-			c.refusef(at, "it takes %s", k.takes())
+			c.errorf(at, "must be %s", k.describeType())
 			return nil
 		}
-		return c.within(k, at, given)
+		return c.nested(k, at, given)
 	case List:
 		given, isList := value.([]any)
 		if value != nil && !isList {
-			c.refusef(at, "it takes %s", k.takes())
+			c.errorf(at, "must be %s", k.describeType())
 			return nil
 		}
 		return c.list(k, at, given)
@@ -192,7 +192,7 @@ func (c *checker) value(k *Key, at string, value any, isSet bool) any {
 	}
 }
 
-func (c *checker) within(k *Key, at string, given map[string]any) any {
+func (c *checker) nested(k *Key, at string, given map[string]any) any {
 	if k.Warn != nil && given != nil {
 		if text := k.Warn(given); text != "" {
 			c.warnings = append(c.warnings, Problem{Key: at, Text: text})
@@ -208,124 +208,123 @@ func (c *checker) within(k *Key, at string, given map[string]any) any {
 	}
 }
 
-// entries checks the entries of a Named.
+// entries validates the entries of a Named.
 func (c *checker) entries(k *Key, at string, given map[string]any) any {
-	if given == nil && k.Always == nil {
+	if given == nil && k.Implicit == nil {
 		return nil
 	}
-	whole := make(map[string]any, len(given)+len(k.Always))
+	result := make(map[string]any, len(given)+len(k.Implicit))
 	entry := k.entry()
 	for _, name := range slices.Sorted(maps.Keys(given)) {
 		if err := k.Check(name); err != nil {
-			c.refusef(join(at, name), "%s", textOf(err))
+			c.errorf(join(at, name), "%s", errorMessage(err))
 			continue
 		}
 		if value := c.value(entry, join(at, name), given[name], true); value != nil {
-			whole[name] = value
+			result[name] = value
 		}
 	}
-	for _, name := range k.Always {
-		if whole[name] == nil && !c.set {
-			whole[name] = c.section(k.Keys, join(at, name), nil)
+	for _, name := range k.Implicit {
+		if result[name] == nil && !c.skipDefaults {
+			result[name] = c.section(k.Keys, join(at, name), nil)
 		}
 	}
-	return whole
+	return result
 }
 
-// list checks the entries of a List; nil if there is none.
+// list validates the entries of a List. It returns nil if the list is not set.
 func (c *checker) list(k *Key, at string, given []any) any {
 	if given == nil {
 		return nil
 	}
-	whole := make([]any, 0, len(given))
+	result := make([]any, 0, len(given))
 	for i, item := range given {
 		if value := c.value(k.entry(), join(at, strconv.Itoa(i)), item, true); value != nil {
-			whole = append(whole, value)
+			result = append(result, value)
 		}
 	}
-	return whole
+	return result
 }
 
-// choice checks a name and the keys that go with it.
+// choice validates the name of a Choice and the keys that the name selects.
 func (c *checker) choice(k *Key, at string, given map[string]any) any {
-	if given[choiceName] == nil && given != nil && c.part {
-		return c.chosenElsewhere(k, at, given)
+	if given[choiceName] == nil && given != nil && c.partial {
+		return c.unnamedChoice(k, at, given)
 	}
-	whole := make(map[string]any, len(given))
+	result := make(map[string]any, len(given))
 	name, isText := k.Default, true
 	if value, isSet := given[choiceName]; isSet {
 		name, isText = value.(string)
 	}
 	text, _ := name.(string)
-	resolved, known := k.resolved(text)
+	resolved, known := k.resolveAlias(text)
 	if !isText || !known {
-		is := "it is missing"
+		is := "missing value"
 		if value, isSet := given[choiceName]; isSet {
-			is = "it is " + shown(value)
+			is = "invalid value " + formatValue(value)
 		}
-		c.refusef(join(at, choiceName), "%s: it is %s, as in %s", is, oneOf(k.choices()), exampleOf(fitting(k, given)))
+		c.errorf(join(at, choiceName), "%s: must be %s, for example %s", is, oneOf(k.choices()), exampleOf(bestChoice(k, given)))
 		return nil
 	}
-	if !c.set {
-		whole[choiceName] = resolved
+	if !c.skipDefaults {
+		result[choiceName] = resolved
 	} else if isSet := given[choiceName] != nil; isSet {
-		whole[choiceName] = text
+		result[choiceName] = text
 	}
 	keys := Key{Kind: Section, Keys: k.Choices[resolved]}
-	if value, isSet := given[choiceConfig]; isSet || !c.set {
+	if value, isSet := given[choiceConfig]; isSet || !c.skipDefaults {
 		before := len(c.problems)
-		whole[choiceConfig] = c.value(&keys, join(at, choiceConfig), value, isSet)
+		result[choiceConfig] = c.value(&keys, join(at, choiceConfig), value, isSet)
 		if given[choiceName] == nil {
-			otherwise(c.problems[before:], resolved, fitting(k, given))
+			suggestChoice(c.problems[before:], resolved, bestChoice(k, given))
 		}
 	}
-	maps.Copy(whole, c.known(k.Keys, at, given))
-	c.unknown(k.beside(), at, given)
-	return whole
+	maps.Copy(result, c.checkKnown(k.Keys, at, given))
+	c.rejectUnknown(k.topLevelKeys(), at, given)
+	return result
 }
 
-// otherwise says of what does not fit a choice that nobody has named that it fits
-// another.
-func otherwise(problems []Problem, chosen, fits string) {
+// suggestChoice appends a hint to problems if the keys of an unnamed Choice fit another choice
+// better than the default.
+func suggestChoice(problems []Problem, chosen, fits string) {
 	if fits == chosen {
 		return
 	}
 	for i := range problems {
-		problems[i].Text += "; it is of " + fits + ": give the name too, as in " + exampleOf(fits)
+		problems[i].Text += "; the key belongs to " + fits + ": also set the name, for example " + exampleOf(fits)
 	}
 }
 
-// chosenElsewhere checks the keys that go with a name by that which they fit best.
-func (c *checker) chosenElsewhere(k *Key, at string, given map[string]any) any {
-	one := &checker{set: c.set, part: true}
-	whole := one.choice(k, at, asChosen(given, fitting(k, given)))
+// unnamedChoice validates a Choice without a name against the choice that its keys fit best.
+func (c *checker) unnamedChoice(k *Key, at string, given map[string]any) any {
+	one := &checker{skipDefaults: c.skipDefaults, partial: true}
+	result := one.choice(k, at, withChoiceName(given, bestChoice(k, given)))
 	c.problems = append(c.problems, one.problems...)
-	if of, isMap := whole.(map[string]any); isMap {
+	if of, isMap := result.(map[string]any); isMap {
 		delete(of, choiceName)
 	}
-	return whole
+	return result
 }
 
-// fitting is the choice whose keys those that are given fit best; the default, if no
-// other is better.
-func fitting(k *Key, given map[string]any) (best string) {
+// bestChoice returns the choice that the given keys fit best. The default wins ties.
+func bestChoice(k *Key, given map[string]any) (best string) {
 	names := slices.Sorted(maps.Keys(k.Choices))
 	if name, is := k.Default.(string); is {
 		names = slices.Insert(names, 0, name)
 	}
-	least := math.MaxInt
+	lowest := math.MaxInt
 	for _, name := range names {
-		one := &checker{part: true}
-		one.choice(k, "", asChosen(given, name))
-		if n := one.misfit(); n < least {
-			best, least = name, n
+		one := &checker{partial: true}
+		one.choice(k, "", withChoiceName(given, name))
+		if n := one.mismatchScore(); n < lowest {
+			best, lowest = name, n
 		}
 	}
 	return best
 }
 
-// asChosen is a Choice with that name.
-func asChosen(given map[string]any, name string) map[string]any {
+// withChoiceName returns a copy of given with the Choice's name set.
+func withChoiceName(given map[string]any, name string) map[string]any {
 	all := maps.Clone(given)
 	if all == nil {
 		all = map[string]any{}
@@ -334,8 +333,9 @@ func asChosen(given map[string]any, name string) map[string]any {
 	return all
 }
 
-// misfit says how badly keys fit; one that is not known counts above all.
-func (c *checker) misfit() int {
+// mismatchScore measures how badly the checked keys fit. An unknown key outweighs all other
+// problems.
+func (c *checker) mismatchScore() int {
 	n := len(c.problems)
 	for _, p := range c.problems {
 		if p.Unknown {
@@ -345,10 +345,10 @@ func (c *checker) misfit() int {
 	return n
 }
 
-// scalar checks one value.
+// scalar validates a Text, Number or Flag value.
 func (c *checker) scalar(k *Key, at string, value any) any {
 	if err := k.checkScalar(value); err != nil {
-		c.refusef(at, "%s", textOf(err))
+		c.errorf(at, "%s", errorMessage(err))
 		return nil
 	}
 	if k.Warn != nil {
@@ -356,12 +356,12 @@ func (c *checker) scalar(k *Key, at string, value any) any {
 			c.warnings = append(c.warnings, Problem{Key: at, Text: text})
 		}
 	}
-	if k.Take == nil {
+	if k.Set == nil {
 		return value
 	}
-	if c.take {
-		if err := k.Take(value); err != nil {
-			c.refusef(at, "%s", textOf(err))
+	if c.applySetters {
+		if err := k.Set(value); err != nil {
+			c.errorf(at, "%s", errorMessage(err))
 		}
 	}
 	return nil
@@ -369,16 +369,16 @@ func (c *checker) scalar(k *Key, at string, value any) any {
 
 func (k *Key) checkScalar(value any) error {
 	if value == nil {
-		return errors.New("it has no value: leave the key out for the default")
+		return errors.New("missing value (omit the key to use the default)")
 	}
 	switch k.Kind {
 	case Number:
-		if n, is := value.(int64); !is || n < k.Least || n > k.Most {
-			return fmt.Errorf("it is %s: it is %s", shown(value), k.takes())
+		if n, is := value.(int64); !is || n < k.Min || n > k.Max {
+			return fmt.Errorf("invalid value %s: must be %s", formatValue(value), k.describeType())
 		}
 	case Flag:
 		if _, is := value.(bool); !is {
-			return fmt.Errorf("it is %s: it is %s", shown(value), k.takes())
+			return fmt.Errorf("invalid value %s: must be %s", formatValue(value), k.describeType())
 		}
 	default:
 		return k.checkText(value)
@@ -390,17 +390,17 @@ func (k *Key) checkText(value any) error {
 	text, is := value.(string)
 	switch {
 	case !is:
-		return fmt.Errorf("it is %s: it takes %s; put text in quotes", shown(value), k.takes())
+		return fmt.Errorf("invalid value %s: must be %s (put strings in quotes)", formatValue(value), k.describeType())
 	case len(k.Allowed) > 0 && !slices.Contains(k.Allowed, text):
-		return fmt.Errorf("it is %s: it is %s", shown(value), k.takes())
+		return fmt.Errorf("invalid value %s: must be %s", formatValue(value), k.describeType())
 	case k.Check != nil:
 		return k.Check(text)
 	}
 	return nil
 }
 
-// shown is a value for people, not all of a long one.
-func shown(value any) string {
+// formatValue formats a value for an error message, redacted and truncated to 64 characters.
+func formatValue(value any) string {
 	data, err := json.Marshal(value)
 	if err != nil {
 		return fmt.Sprintf("%.64v", value)
@@ -408,8 +408,9 @@ func shown(value any) string {
 	return fmt.Sprintf("%.64s", Redacted(data))
 }
 
-// textOf is an error's text without a code: the whole gets one.
-func textOf(err error) string {
+// errorMessage returns an error's text without its code, because the combined error has its own
+// code.
+func errorMessage(err error) string {
 	if e, ok := errors.AsType[*protocol.Error](err); ok {
 		return e.Message
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// A file as people have it who come from elsewhere.
+// file is a configuration in the list form that users migrating from other systems have.
 const file = `
 - adapter:
     config:
@@ -33,7 +33,7 @@ const file = `
     plain:
 `
 
-func TestFile(t *testing.T) {
+func TestParse_ListFormFile(t *testing.T) {
 	read, err := config.Parse("f.yaml", []byte(file), nil)
 	if err != nil {
 		t.Fatal(err)
@@ -47,24 +47,24 @@ func TestFile(t *testing.T) {
 		},
 	}
 	if diff := cmp.Diff(want, read.Document); diff != "" {
-		t.Errorf("it is read as (-want +got)\n%s", diff)
+		t.Errorf("document mismatch (-want +got):\n%s", diff)
 	}
-	for i, says := range []string{"f.yaml, line 5, key adapter.config.save_interval_ms: ", "f.yaml, line 10, key queue_configs.harness-turn: poll_interval_ms"} {
-		if len(read.Warnings) != 2 || !strings.HasPrefix(read.Warnings[i], says) {
-			t.Fatalf("the warnings are %q", read.Warnings)
+	for i, want := range []string{"f.yaml, line 5, key adapter.config.save_interval_ms: ", "f.yaml, line 10, key queue_configs.harness-turn: poll_interval_ms"} {
+		if len(read.Warnings) != 2 || !strings.HasPrefix(read.Warnings[i], want) {
+			t.Fatalf("unexpected warnings: %q", read.Warnings)
 		}
 	}
 	effective := config.Check(read.Document).Config
 	d := protocol.DefaultQueueDefinition()
 	if effective.QueueConfigs["plain"] != d || effective.QueueConfigs["default"] != d || effective.QueueConfigs["harness-turn"].MaxRetries != d.MaxRetries {
-		t.Errorf("the queues are %+v", effective.QueueConfigs)
+		t.Errorf("got queues %+v, want the defaults applied", effective.QueueConfigs)
 	}
 }
 
-func TestDefaults(t *testing.T) {
+func TestCheck_Defaults(t *testing.T) {
 	r := config.Check(nil)
 	if len(r.Problems)+len(r.Warnings) > 0 {
-		t.Fatalf("nothing set is %v, %v", r.Problems, r.Warnings)
+		t.Fatalf("empty document: got problems %v and warnings %v, want none", r.Problems, r.Warnings)
 	}
 	want := protocol.Config{
 		Adapter:               protocol.Adapter{Name: "builtin", Config: json.RawMessage(`{"save_interval_ms":5000,"store_method":"file_based"}`)},
@@ -78,14 +78,14 @@ func TestDefaults(t *testing.T) {
 	for _, alias := range []string{"in_memory", "file_based", "builtin"} {
 		r := config.Check(config.Document{"adapter": map[string]any{"name": alias}})
 		if r.Config.Adapter.Name != "builtin" || config.BuiltinOf(r.Config.Adapter).InMemory() || (len(r.Warnings) == 1) != (alias == "in_memory") {
-			t.Errorf("%s is %+v, %v", alias, r.Config.Adapter, r.Warnings)
+			t.Errorf("alias %s: got %+v with warnings %v", alias, r.Config.Adapter, r.Warnings)
 		}
 	}
 }
 
-// RabbitMQ's keys have their defaults, a mode that is not known is told of and
-// changes nothing, and only there a job may run where it is taken.
-func TestRabbitMQsKeys(t *testing.T) {
+// RabbitMQ's keys have defaults, an unknown queue_mode only causes a warning, and run_jobs_in may
+// be worker.
+func TestCheck_RabbitMQKeys(t *testing.T) {
 	adapter := func(settings map[string]any) config.Document {
 		return config.Document{"adapter": map[string]any{"name": "rabbitmq", "config": settings}, "run_jobs_in": "worker"}
 	}
@@ -93,7 +93,7 @@ func TestRabbitMQsKeys(t *testing.T) {
 	got, is := config.RabbitMQOf(r.Config.Adapter)
 	want := config.RabbitMQ{AMQPURL: "amqp://localhost:5672", Prefix: "iii", MaxAttempts: 3, PrefetchCount: 10, QueueMode: "standard"}
 	if !is || got != want || len(r.Problems)+len(r.Warnings) > 0 || r.Config.RunJobsIn != "worker" {
-		t.Errorf("nothing set is %+v, %v, %v", got, r.Problems, r.Warnings)
+		t.Errorf("defaults: got %+v, problems %v, warnings %v", got, r.Problems, r.Warnings)
 	}
 	for mode, c := range map[string]struct {
 		fifo   bool
@@ -102,18 +102,18 @@ func TestRabbitMQsKeys(t *testing.T) {
 		r := config.Check(adapter(map[string]any{"queue_mode": mode}))
 		got, _ := config.RabbitMQOf(r.Config.Adapter)
 		if r.Err() != nil || got.FIFO() != c.fifo || len(r.Warnings) != c.warned {
-			t.Errorf("the mode %s is fifo: %v, %v, %v", mode, got.FIFO(), r.Problems, r.Warnings)
+			t.Errorf("queue_mode %s: got FIFO %v, problems %v, warnings %v", mode, got.FIFO(), r.Problems, r.Warnings)
 		}
 	}
 	for key, value := range map[string]any{"max_attempts": int64(0), "prefetch_count": int64(0), "priority_field": "", "queue_mode": int64(3)} {
 		if r := config.Check(adapter(map[string]any{key: value})); r.Err() == nil {
-			t.Errorf("%s: %v is taken", key, value)
+			t.Errorf("%s: %v was accepted, want an error", key, value)
 		}
 	}
 }
 
-// What a change says may be right only beside what is there.
-func TestChanges(t *testing.T) {
+// A change that is invalid by itself can be valid once it is merged.
+func TestParseChange_ValidatesMergedDocument(t *testing.T) {
 	url := map[string]any{"amqp_url": "amqp://localhost"}
 	into := config.Document{
 		"adapter":       map[string]any{"name": "rabbitmq", "config": url},
@@ -124,8 +124,8 @@ func TestChanges(t *testing.T) {
 		"routes: [{pattern: /queue/x/**, broker: a}]":                  "",
 		"brokers: {a: {state: draining}}":                              "",
 		"run_jobs_in: worker":                                          "",
-		"routes: [{pattern: /queue/x/**, broker: b}]":                  "line 1, key routes.0.broker: no broker is called",
-		"adapter: {name: builtin}\nrun_jobs_in: worker":                "line 2, key run_jobs_in: worker is for",
+		"routes: [{pattern: /queue/x/**, broker: b}]":                  "line 1, key routes.0.broker: unknown broker",
+		"adapter: {name: builtin}\nrun_jobs_in: worker":                "line 2, key run_jobs_in: worker requires",
 		"brokers: {a: {state: draining, config: {uri: u}}}":            "key brokers.a.config.uri",
 		"brokers: {a: {config: {url: 'stomp://other:61613'}}}":         "",
 		"adapter: {config: {prefetch_count: 5}}":                       "",
@@ -137,74 +137,73 @@ func TestChanges(t *testing.T) {
 			t.Errorf("%q: %v, want %q", text, err, want)
 		}
 		if _, err := config.Parse("f.yaml", []byte(text), nil); err == nil {
-			t.Errorf("%q is right by itself", text)
+			t.Errorf("%q is valid without the base document, want an error", text)
 		}
 	}
 }
 
-// The form of a change can be looked at by itself.
-func TestForm(t *testing.T) {
+func TestParsePartial_ValidatesFormatOnly(t *testing.T) {
 	for text, want := range map[string]string{
 		"routes: [{pattern: /queue/x/**, broker: a}]":            "",
 		"routes: [{pattern: queue, broker: a}]":                  "line 1, key routes.0.pattern",
 		"brokers: {a: {state: draining}}":                        "",
 		"brokers: {a: {state: gone}}":                            "key brokers.a.state",
 		"brokers: {a: {config: {amqp_url: 'amqp://elsewhere'}}}": "",
-		"brokers: {a: {config: {amqp_url: 'http://elsewhere'}}}": "key brokers.a.config.amqp_url: it is an address",
-		"brokers: {a: {config: {amqp_url: 'amqp://u:xxxxx@h'}}}": "key brokers.a.config.amqp_url: its password is the mask",
+		"brokers: {a: {config: {amqp_url: 'http://elsewhere'}}}": "key brokers.a.config.amqp_url: must be a URL",
+		"brokers: {a: {config: {amqp_url: 'amqp://u:xxxxx@h'}}}": "key brokers.a.config.amqp_url: URL contains a mask",
 		"adapter: {config: {url: 'stomp://elsewhere:61613'}}":    "",
-		"adapter: {config: {uri: x}}":                            "key adapter.config.uri: it is not known here",
+		"adapter: {config: {uri: x}}":                            "key adapter.config.uri: unknown key",
 		"run_jobs_in: worker":                                    "",
 		"queue_configs: {mail: {type: fifo}}":                    "",
 		"queue_configs: {mail: {type: lifo}}":                    "key queue_configs.mail.type",
 	} {
-		file, err := config.ParseForm("f.yaml", []byte(text), nil)
+		file, err := config.ParsePartial("f.yaml", []byte(text), nil)
 		if want == "" && (err != nil || len(file.Document) != 1) || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
 			t.Errorf("%q: %v, want %q", text, err, want)
 		}
 	}
 }
 
-func TestMistakes(t *testing.T) {
+func TestParse_ReportsInvalidKeys(t *testing.T) {
 	for text, want := range map[string]string{
-		"adapter: {name: memory}":                                         "line 1, key adapter.name: it is \"memory\": it is artemis, builtin, pulsar, rabbitmq, redis, file_based or in_memory",
-		"adapter: {name: 3}":                                              "line 1, key adapter.name: it is 3",
-		"adapter: {config: {url: 'stomp://a:61613'}}":                     "key adapter.config.url: it is not known here; known are file_path, save_interval_ms, store_method; it is of artemis: give the name too, as in {name: artemis, config: {url: \"stomp://host:61613\"}}",
-		"adapter: {name: stomp, config: {url: 'stomp://a:1'}}":            "key adapter.name: it is \"stomp\": it is artemis, builtin, pulsar, rabbitmq, redis, file_based or in_memory, as in {name: artemis, config: {url: ",
-		"brokers: {b: {config: {url: 'stomp://a:61613'}}}":                "key brokers.b.name: it is missing: it is artemis, pulsar, rabbitmq or redis, as in {name: artemis, config: {url: \"stomp://host:61613\"}}",
-		"brokers: {b: {config: {admin_url: 'http://a:1'}}}":               "as in {name: pulsar, config: {url: \"pulsar://host:6650\", admin_url: ",
-		"adapter: {name: rabbitmq, config: {amqp_url: 'amqp://a:99999'}}": "key adapter.config.amqp_url: its port is 99999: a port is a number from 1 to 65535",
-		"brokers: {b: {config: {redis_url: 'redis://a:1'}}}":              "as in {name: redis, ",
-		"brokers: {b: {state: draining, config: {prefix: x}}}":            "as in {name: rabbitmq, config: {amqp_url: ",
-		"adapter:\n  config:\n    redis_url: x":                           "line 3, key adapter.config.redis_url: it is not known here; known are file_path, save_interval_ms, store_method",
-		"adapter: {config: {store_method: disk}}":                         "key adapter.config.store_method: it is \"disk\": it is file_based or in_memory",
-		"adapter: {nam: builtin}":                                         "key adapter.nam: it is not known here",
-		"adapter: builtin":                                                "key adapter: it takes keys and values",
-		"subscriber_retention_ms: -1":                                     "it is a whole number from 0 to",
-		"subscriber_retention_ms: 1.5":                                    "it is 1.5: it is a whole number",
-		"subscriber_retention_ms: '5'":                                    "it is \"5\": it is a whole number",
-		"subscriber_retention_ms:":                                        "it has no value",
-		"subscriber_retention_ms: 99999999999999999999":                   "it is 100000000000000000000: it is a whole number",
-		"run_jobs_in: worker":                                             "key run_jobs_in: worker is for the adapter rabbitmq",
-		"run_jobs_in: both":                                               "it is enqueuer or worker",
+		"adapter: {name: memory}":                                         "line 1, key adapter.name: invalid value \"memory\": must be artemis, builtin, pulsar, rabbitmq, redis, file_based or in_memory",
+		"adapter: {name: 3}":                                              "line 1, key adapter.name: invalid value 3",
+		"adapter: {config: {url: 'stomp://a:61613'}}":                     "key adapter.config.url: unknown key; valid keys are file_path, save_interval_ms, store_method; the key belongs to artemis: also set the name, for example {name: artemis, config: {url: \"stomp://host:61613\"}}",
+		"adapter: {name: stomp, config: {url: 'stomp://a:1'}}":            "key adapter.name: invalid value \"stomp\": must be artemis, builtin, pulsar, rabbitmq, redis, file_based or in_memory, for example {name: artemis, config: {url: ",
+		"brokers: {b: {config: {url: 'stomp://a:61613'}}}":                "key brokers.b.name: missing value: must be artemis, pulsar, rabbitmq or redis, for example {name: artemis, config: {url: \"stomp://host:61613\"}}",
+		"brokers: {b: {config: {admin_url: 'http://a:1'}}}":               "for example {name: pulsar, config: {url: \"pulsar://host:6650\", admin_url: ",
+		"adapter: {name: rabbitmq, config: {amqp_url: 'amqp://a:99999'}}": "key adapter.config.amqp_url: invalid port 99999: must be a number from 1 to 65535",
+		"brokers: {b: {config: {redis_url: 'redis://a:1'}}}":              "for example {name: redis, ",
+		"brokers: {b: {state: draining, config: {prefix: x}}}":            "for example {name: rabbitmq, config: {amqp_url: ",
+		"adapter:\n  config:\n    redis_url: x":                           "line 3, key adapter.config.redis_url: unknown key; valid keys are file_path, save_interval_ms, store_method",
+		"adapter: {config: {store_method: disk}}":                         "key adapter.config.store_method: invalid value \"disk\": must be file_based or in_memory",
+		"adapter: {nam: builtin}":                                         "key adapter.nam: unknown key",
+		"adapter: builtin":                                                "key adapter: must be a mapping",
+		"subscriber_retention_ms: -1":                                     "must be an integer from 0 to",
+		"subscriber_retention_ms: 1.5":                                    "invalid value 1.5: must be an integer",
+		"subscriber_retention_ms: '5'":                                    "invalid value \"5\": must be an integer",
+		"subscriber_retention_ms:":                                        "missing value",
+		"subscriber_retention_ms: 99999999999999999999":                   "invalid value 100000000000000000000: must be an integer",
+		"run_jobs_in: worker":                                             "key run_jobs_in: worker requires the rabbitmq adapter",
+		"run_jobs_in: both":                                               "must be enqueuer or worker",
 		"queue_configs: {'': {}}":                                         "key queue_configs.",
 		"queue_configs: {' a': {}}":                                       "key queue_configs. a",
 		"queue_configs: {a.dlq: {}}":                                      "key queue_configs.a.dlq",
 		"queue_configs:\n  a:\n    type: fifo\n":                          "line 2, key queue_configs.a: message_group_field",
-		"queue_configs: {a: {max_retry: 1}}":                              "key queue_configs.a.max_retry: it is not known here; known are backoff_ms, concurrency",
-		"queue_configs: {a: {redeliver_on_engine_restart: 1}}":            "it is true or false",
-		"queue_configs: [a]":                                              "key queue_configs: it takes keys and values",
+		"queue_configs: {a: {max_retry: 1}}":                              "key queue_configs.a.max_retry: unknown key; valid keys are backoff_ms, concurrency",
+		"queue_configs: {a: {redeliver_on_engine_restart: 1}}":            "must be true or false",
+		"queue_configs: [a]":                                              "key queue_configs: must be a mapping",
 		"observers: {activation_timeout_ms: 0}":                           "from 1 to 1800000",
 		"a: 1\nb: 2\n":                                                    "line 2, key b",
-		"run_jobs_in: 2024-01-01":                                         "put text in quotes",
+		"run_jobs_in: 2024-01-01":                                         "put strings in quotes",
 		"queue_configs: {a: {}, a: {}}":                                   "already defined",
-		"- {}\n- {}":                                                      "line 1: it takes keys and values",
-		"x":                                                               "line 1: it takes keys and values",
+		"- {}\n- {}":                                                      "line 1: must be a mapping",
+		"x":                                                               "line 1: must be a mapping",
 		"{":                                                               "f.yaml: ",
-		"1: 2":                                                            "line 1, key 1: a key is text",
-		"queue_configs:\n  1: {}":                                         "line 2, key queue_configs.1: a key is text",
-		"queue_configs: {null: {}}":                                       "key queue_configs.null: a key is text",
-		"run_jobs_in: enqueuer\n---\ndata: d":                             "line 2: another document",
+		"1: 2":                                                            "line 1, key 1: key must be a string",
+		"queue_configs:\n  1: {}":                                         "line 2, key queue_configs.1: key must be a string",
+		"queue_configs: {null: {}}":                                       "key queue_configs.null: key must be a string",
+		"run_jobs_in: enqueuer\n---\ndata: d":                             "line 2: unexpected second YAML document",
 		"run_jobs_in: enqueuer\n---\n{":                                   "f.yaml: ",
 	} {
 		_, err := config.Parse("f.yaml", []byte(text), nil)
@@ -214,56 +213,57 @@ func TestMistakes(t *testing.T) {
 	}
 }
 
-// What the keys take of a queue is what the mesh takes.
-func TestQueuesAreAsTheProtocolSays(t *testing.T) {
+// The queue_configs keys have the same defaults and accept the same values as
+// protocol.ParseQueueDefinition.
+func TestQueueKeys_MatchProtocol(t *testing.T) {
 	keys := config.Keys()
 	queue := keys[slices.IndexFunc(keys, func(k config.Key) bool { return k.Name == "queue_configs" })].Keys
 	defaults, err := json.Marshal(protocol.DefaultQueueDefinition())
 	if err != nil {
 		t.Fatal(err)
 	}
-	holds, err := config.ParseDocument(defaults)
+	defaultDoc, err := config.ParseDocument(defaults)
 	if err != nil {
 		t.Fatal(err)
 	}
 	known := map[string]bool{}
 	for _, k := range queue {
 		known[k.Name] = true
-		if is, want := fmt.Sprint(k.Default), fmt.Sprint(holds[k.Name]); is != want {
-			t.Errorf("the default of %s is %s, of the protocol %s", k.Name, is, want)
+		if is, want := fmt.Sprint(k.Default), fmt.Sprint(defaultDoc[k.Name]); is != want {
+			t.Errorf("default of %s: got %s, want the protocol's %s", k.Name, is, want)
 		}
 		for _, value := range []any{-1, 0, 1, 2, 255, 256, 65536, 65537, 1000000, 1000001, 31536000000, 31536000001, true, "x", "fifo", "standard", "concurrent", "block", "divert", "continue", strings.Repeat("x", 257), 1.5, []any{}} {
-			agree(t, k.Name, value)
+			checkAgreesWithProtocol(t, k.Name, value)
 		}
 	}
-	agree(t, "frob", 1)
+	checkAgreesWithProtocol(t, "frob", 1)
 	for field := range reflect.TypeFor[protocol.QueueDefinition]().Fields() {
 		if name, _, _ := strings.Cut(field.Tag.Get("json"), ","); !known[name] {
-			t.Errorf("there is no key %s", name)
+			t.Errorf("missing key for field %s", name)
 		}
 	}
 }
 
-func agree(t *testing.T, key string, value any) {
+func checkAgreesWithProtocol(t *testing.T, key string, value any) {
 	t.Helper()
 	body, err := json.Marshal(map[string]any{key: value})
 	if err != nil {
 		t.Fatal(err)
 	}
-	want, refused := protocol.ParseQueueDefinition(body)
+	want, parseErr := protocol.ParseQueueDefinition(body)
 	document, err := config.ParseDocument([]byte(`{"queue_configs":{"q":` + string(body) + `}}`))
 	if err != nil {
 		t.Fatal(err)
 	}
 	r := config.Check(document)
-	if (r.Err() == nil) != (refused == nil) {
-		t.Errorf("%s: %v, of the protocol %v", body, r.Err(), refused)
-	} else if got := r.Config.QueueConfigs["q"]; refused == nil && got != want {
-		t.Errorf("%s is %+v, of the protocol %+v", body, got, want)
+	if (r.Err() == nil) != (parseErr == nil) {
+		t.Errorf("%s: got error %v, but the protocol returns %v", body, r.Err(), parseErr)
+	} else if got := r.Config.QueueConfigs["q"]; parseErr == nil && got != want {
+		t.Errorf("%s: got %+v, want the protocol's %+v", body, got, want)
 	}
 }
 
-func TestMergeAndDiff(t *testing.T) {
+func TestDocument_MergeAndDiff(t *testing.T) {
 	parse := func(text string) config.Document {
 		d, err := config.ParseDocument([]byte(text))
 		if err != nil {
@@ -283,7 +283,7 @@ func TestMergeAndDiff(t *testing.T) {
 		before := parse(c.before)
 		after := before.Merge(parse(c.change))
 		if want := parse(c.after); !cmp.Equal(after, want) {
-			t.Errorf("%s with %s is %v", c.before, c.change, after)
+			t.Errorf("merging %s with %s: got %v", c.before, c.change, after)
 		}
 		if !cmp.Equal(before, parse(c.before)) {
 			t.Errorf("merging changed %s", c.before)
@@ -293,12 +293,12 @@ func TestMergeAndDiff(t *testing.T) {
 			keys = append(keys, d.Key)
 		}
 		if got := strings.Join(keys, " "); got != c.keys {
-			t.Errorf("%s with %s differs in %s", c.before, c.change, got)
+			t.Errorf("merging %s with %s: got changed keys %s", c.before, c.change, got)
 		}
 	}
 }
 
-func TestEnvironment(t *testing.T) {
+func TestReadEnv_SetsAndValidatesKeys(t *testing.T) {
 	read := func(variables map[string]string) (config.Document, error) {
 		return config.ReadEnv(func(name string) (string, bool) { v, ok := variables[name]; return v, ok }, nil)
 	}
@@ -322,15 +322,15 @@ func TestEnvironment(t *testing.T) {
 	}
 }
 
-func TestPasswordsAreNotShown(t *testing.T) {
+func TestRedacted_MasksURLPasswords(t *testing.T) {
 	shown := string(config.Redacted(json.RawMessage(`{"a":{"amqp_url":"amqp://me:secret@host:5672/v"},"b":["x://y:secret@z"],"c":"plain"}`)))
 	if strings.Contains(shown, "secret") || !strings.Contains(shown, "me:xxxxx@host:5672/v") || !strings.Contains(shown, "plain") {
-		t.Errorf("shown is %s", shown)
+		t.Errorf("got %s, want only the passwords masked", shown)
 	}
 }
 
-// Whatever a file is, it is refused with a code, or what it sets can be stored and
-// read again, and be the same.
+// Any input is either rejected with INVALID_ARGS or yields a valid document that survives a JSON
+// round trip.
 func FuzzParse(f *testing.F) {
 	f.Add([]byte(file))
 	f.Add([]byte("adapter: &a {name: builtin}\nobservers:\n  <<: *a\n"))
@@ -347,30 +347,29 @@ func FuzzParse(f *testing.F) {
 		}
 		stored, err := config.ParseDocument(read.Document.JSON())
 		if err != nil || !cmp.Equal(stored, read.Document) {
-			t.Fatalf("stored it is %v, %v, not %v", stored, err, read.Document)
+			t.Fatalf("round trip: got %v, %v, want %v", stored, err, read.Document)
 		}
 		if r := config.Check(stored); r.Err() != nil {
-			t.Fatalf("it was taken, and is refused: %v", r.Err())
+			t.Fatalf("Parse accepted a document that Check rejects: %v", r.Err())
 		}
 	})
 }
 
-// What a refusal shows as an example is right as it stands.
-func TestExamplesOfBrokers(t *testing.T) {
+func TestParse_SuggestedExamplesAreValid(t *testing.T) {
 	for _, kind := range []string{config.AdapterRabbitMQ, config.AdapterArtemis, config.AdapterPulsar, config.AdapterRedis} {
 		_, err := config.Parse("f.yaml", []byte("adapter: {name: x, config: {"+exampleKey[kind]+": 1}}"), nil)
-		_, entry, found := strings.Cut(err.Error(), ", as in ")
+		_, entry, found := strings.Cut(err.Error(), ", for example ")
 		if entry, _, _ = strings.Cut(entry, "; "); !found || !strings.Contains(entry, kind) {
 			t.Errorf("of %s: %v", kind, err)
 			continue
 		}
 		if file, err := config.Parse("f.yaml", []byte("adapter: "+entry), nil); err != nil || len(file.Warnings) > 0 {
-			t.Errorf("the example %s: %v", entry, err)
+			t.Errorf("example %s is invalid: %v", entry, err)
 		}
 	}
 }
 
-// exampleKey is a key that a kind alone has.
+// exampleKey maps each kind of adapter to a key that identifies it.
 var exampleKey = map[string]string{
 	config.AdapterRabbitMQ: "amqp_url", config.AdapterArtemis: "url", config.AdapterPulsar: "tenant", config.AdapterRedis: "redis_url",
 }

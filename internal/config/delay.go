@@ -6,21 +6,21 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Where what failed on a broker waits for its next try.
+// Values of the delay key, which selects where failed messages are held until their retry.
 const (
-	DelayNative = "native" // at the broker
+	DelayNative = "native" // on the broker
 	DelayMesh   = "mesh"
 )
 
-// delayKey is of every broker that keeps messages.
+// delayKey returns the delay key, which every durable remote broker accepts.
 func delayKey() Key {
 	return Key{
 		Name: "delay", Default: DelayNative, Allowed: []string{DelayMesh, DelayNative},
-		Doc: "Where what failed waits for its next try: native is at the broker, by its own means, mesh in the mesh, from where it is delivered then.",
+		Doc: "Where failed messages are held until their retry: on the broker, using its own delay mechanism (native), or in the mesh, which then delivers them (mesh).",
 	}
 }
 
-// IsMeshDelay says whether what failed on an adapter's broker waits in the mesh.
+// IsMeshDelay reports whether the adapter's failed messages are held in the mesh until their retry.
 func IsMeshDelay(a protocol.Adapter) bool {
 	var c struct {
 		Delay string `json:"delay"`

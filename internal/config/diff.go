@@ -10,23 +10,22 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Diff is what differs between two documents, by key, in the order of the
-// alphabet. A key that is not set has no value.
+// Diff returns the differences between two documents, sorted by key. An unset key has a nil value.
 func Diff(before, after Document) []protocol.ConfigDifference {
-	return differences("", map[string]any(before), map[string]any(after))
+	return diffValues("", map[string]any(before), map[string]any(after))
 }
 
-func differences(at string, before, after any) []protocol.ConfigDifference {
+func diffValues(at string, before, after any) []protocol.ConfigDifference {
 	was, wasMap := before.(map[string]any)
 	is, isMap := after.(map[string]any)
 	if !wasMap && !isMap || before != nil && !wasMap || after != nil && !isMap {
 		if reflect.DeepEqual(before, after) {
 			return nil
 		}
-		return []protocol.ConfigDifference{{Key: at, Before: raw(before), After: raw(after)}}
+		return []protocol.ConfigDifference{{Key: at, Before: mustMarshal(before), After: mustMarshal(after)}}
 	}
-	if at != "" && len(was) == 0 && len(is) == 0 && wasMap != isMap { // an entry with nothing in it
-		return []protocol.ConfigDifference{{Key: at, Before: raw(before), After: raw(after)}}
+	if at != "" && len(was) == 0 && len(is) == 0 && wasMap != isMap { // an empty entry was added or removed
+		return []protocol.ConfigDifference{{Key: at, Before: mustMarshal(before), After: mustMarshal(after)}}
 	}
 	var all []protocol.ConfigDifference
 	names := maps.Clone(was)
@@ -35,24 +34,23 @@ func differences(at string, before, after any) []protocol.ConfigDifference {
 	}
 	maps.Copy(names, is)
 	for _, name := range slices.Sorted(maps.Keys(names)) {
-		all = append(all, differences(join(at, name), was[name], is[name])...)
+		all = append(all, diffValues(join(at, name), was[name], is[name])...)
 	}
 	return all
 }
 
-func raw(value any) json.RawMessage {
+func mustMarshal(value any) json.RawMessage {
 	if value == nil {
 		return nil
 	}
 	data, err := json.Marshal(value)
-	if err != nil { // nothing in a document can fail
+	if err != nil { // a document holds only encodable values
 		panic(err)
 	}
 	return data
 }
 
-// Overlap says whether two lists of differences concern the same key, or one
-// that is in it.
+// Overlap reports whether a and b change the same key, or a key and one nested in it.
 func Overlap(a, b []protocol.ConfigDifference) bool {
 	return slices.ContainsFunc(a, func(x protocol.ConfigDifference) bool {
 		return slices.ContainsFunc(b, func(y protocol.ConfigDifference) bool {

@@ -1,8 +1,7 @@
-// Package config is the configuration of a mesh: its keys with their defaults
-// and bounds, and the files, variables and documents that set them.
+// Package config defines the configuration keys of a mesh, with their defaults and bounds, and
+// reads them from files, environment variables and JSON documents.
 //
-// A Document is what somebody has set, a tree of the values of JSON. Check says
-// what is wrong with it and what holds with the defaults. The keys are one
-// table, from which files are read, variables named and the JSON schema made,
-// so that these cannot disagree.
+// A Document holds the explicitly set keys. Check validates a Document and applies the defaults.
+// File parsing, environment variable names and the JSON Schema all derive from one table of keys,
+// so they cannot diverge.
 package config

@@ -10,73 +10,72 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Document is what somebody has set of a configuration: a tree of map[string]any,
-// []any, string, int64, float64, bool and nil.
+// Document holds the explicitly set keys of a configuration, without defaults. It is a tree of
+// map[string]any, []any, string, int64, float64, bool and nil.
 type Document map[string]any
 
-// ParseDocument reads a JSON object; INVALID_ARGS if it is none.
+// ParseDocument parses a JSON object. It returns INVALID_ARGS for any other input.
 func ParseDocument(data []byte) (Document, error) {
 	d := json.NewDecoder(bytes.NewReader(data))
 	d.UseNumber()
 	var tree map[string]any
 	if err := d.Decode(&tree); err != nil || d.More() {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the configuration is %.64q: it is a JSON object", data)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid configuration %.64q: must be a JSON object", data)
 	}
-	plain, err := plainMap(tree)
+	plain, err := normalizeMap(tree)
 	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the configuration: %v", err)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid configuration: %v", err)
 	}
 	return plain, nil
 }
 
-// JSON is the document as it is sent and stored.
+// JSON returns the encoding in which the document is sent and stored.
 func (d Document) JSON() json.RawMessage {
 	if d == nil {
 		return json.RawMessage("{}")
 	}
 	data, err := json.Marshal(map[string]any(d))
-	if err != nil { // nothing in it can fail
+	if err != nil { // a document holds only encodable values
 		panic(err)
 	}
 	return data
 }
 
-// Merge is the document with a change: an object of it changes the keys that it
-// has, null takes a key out, and anything else stands in its place (a JSON merge
-// patch). Where the change names another adapter, nothing is left of the
-// configuration of the one before.
+// Merge returns the result of applying change to d as a JSON merge patch: objects are merged
+// recursively, null removes a key, and any other value replaces the old one. If change selects a
+// different kind of adapter, the previous adapter's config is dropped.
 func (d Document) Merge(change Document) Document {
 	base := maps.Clone(map[string]any(d))
 	for _, k := range Keys() {
 		if value, isSet := base[k.Name]; isSet {
-			base[k.Name] = k.rechosen(value, change[k.Name])
+			base[k.Name] = k.dropStaleConfig(value, change[k.Name])
 		}
 	}
-	return mergedMap(base, change)
+	return mergeMap(base, change)
 }
 
-// rechosen is the value of a key without the configurations that belong to what a
-// change has chosen something else for.
-func (k *Key) rechosen(value, change any) any {
+// dropStaleConfig returns value without the config of each Choice for which change selects a
+// different name.
+func (k *Key) dropStaleConfig(value, change any) any {
 	switch of, isMap := value.(map[string]any); {
-	case k.Kind == Choice && k.chosen(value) != k.chosen(merged(value, change)):
-		return merged(value, map[string]any{choiceConfig: nil})
+	case k.Kind == Choice && k.selectedChoice(value) != k.selectedChoice(mergeValue(value, change)):
+		return mergeValue(value, map[string]any{choiceConfig: nil})
 	case k.Kind == Named && k.Choices != nil && isMap:
 		of = maps.Clone(of)
 		changes, _ := change.(map[string]any)
 		for name, inner := range of {
-			of[name] = k.entry().rechosen(inner, changes[name])
+			of[name] = k.entry().dropStaleConfig(inner, changes[name])
 		}
 		return of
 	}
 	return value
 }
 
-func merged(into, change any) any {
+func mergeValue(into, change any) any {
 	switch changes, isMap := change.(map[string]any); {
 	case isMap:
 		old, _ := into.(map[string]any)
-		return mergedMap(old, changes)
+		return mergeMap(old, changes)
 	case change == nil:
 		return into
 	default:
@@ -84,7 +83,7 @@ func merged(into, change any) any {
 	}
 }
 
-func mergedMap(old, changes map[string]any) map[string]any {
+func mergeMap(old, changes map[string]any) map[string]any {
 	out := make(map[string]any, len(old)+len(changes))
 	maps.Copy(out, old)
 	for key, value := range changes {
@@ -92,71 +91,71 @@ func mergedMap(old, changes map[string]any) map[string]any {
 			delete(out, key)
 			continue
 		}
-		out[key] = merged(out[key], value)
+		out[key] = mergeValue(out[key], value)
 	}
 	return out
 }
 
-// chosen is the choice in force: the default if none was made, "" if what was is
-// none.
-func (k *Key) chosen(value any) string {
+// selectedChoice returns the choice that value selects, or the default if value has no name. It
+// returns "" for an unknown name.
+func (k *Key) selectedChoice(value any) string {
 	of, _ := value.(map[string]any)
 	name, isText := of[choiceName].(string)
 	if !isText {
 		name, _ = k.Default.(string)
 	}
-	resolved, known := k.resolved(name)
+	resolved, known := k.resolveAlias(name)
 	if !known {
 		return ""
 	}
 	return resolved
 }
 
-// plain is a decoded value as documents have it.
-func plain(value any) (any, error) {
+// normalize converts a decoded YAML or JSON value to the types that a Document allows.
+func normalize(value any) (any, error) {
 	switch v := value.(type) {
 	case nil, string, bool, int64:
 		return v, nil
 	case int:
 		return int64(v), nil
 	case uint64:
-		return nil, fmt.Errorf("%d is too large a number", v)
+		return nil, fmt.Errorf("number %d is too large", v)
 	case float64:
-		return whole(v), nil
+		return normalizeFloat(v), nil
 	case json.Number:
 		if n, err := v.Int64(); err == nil {
 			return n, nil
 		}
 		f, err := v.Float64()
 		if err != nil {
-			return nil, fmt.Errorf("%s is too large a number", v)
+			return nil, fmt.Errorf("number %s is too large", v)
 		}
-		return whole(f), nil
+		return normalizeFloat(f), nil
 	case map[string]any:
-		return plainMapAny(v)
+		return normalizeMapAny(v)
 	case []any:
 		out := make([]any, len(v))
 		for i, inner := range v {
 			var err error
-			if out[i], err = plain(inner); err != nil {
+			if out[i], err = normalize(inner); err != nil {
 				return nil, err
 			}
 		}
 		return out, nil
 	default:
-		return nil, fmt.Errorf("%v is no value of a configuration: put text in quotes", v)
+		return nil, fmt.Errorf("unsupported value %v (put strings in quotes)", v)
 	}
 }
 
-func plainMapAny(m map[string]any) (any, error) {
-	out, err := plainMap(m)
+func normalizeMapAny(m map[string]any) (any, error) {
+	out, err := normalizeMap(m)
 	return out, err
 }
 
-func plainMap(m map[string]any) (map[string]any, error) {
+func normalizeMap(m map[string]any) (map[string]any, error) {
 	out := make(map[string]any, len(m))
 	for key, inner := range m {
-		value, err := plain(inner)
+		value, err := normalize(inner)
 		if err != nil {
 			return nil, err
 		}
@@ -165,8 +164,8 @@ func plainMap(m map[string]any) (map[string]any, error) {
 	return out, nil
 }
 
-// whole is a number as an int64 if it is one.
-func whole(f float64) any {
+// normalizeFloat returns f as an int64 if it is exactly an integer, and unchanged otherwise.
+func normalizeFloat(f float64) any {
 	if f == math.Trunc(f) && math.Abs(f) < 1<<53 {
 		return int64(f)
 	}

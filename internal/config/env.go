@@ -9,32 +9,33 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Variable is the environment variable that sets a key: WAYBILL_ and its path.
-func Variable(key string) string {
+// EnvVar returns the name of the environment variable that sets a key: WAYBILL_ followed by the
+// key's path in upper case.
+func EnvVar(key string) string {
 	return "WAYBILL_" + strings.ToUpper(strings.ReplaceAll(key, ".", "_"))
 }
 
-// ReadEnv reads what the environment sets of the mesh's keys, and of further ones.
-// INVALID_ARGS names the variable and what it may be.
-func ReadEnv(lookup func(string) (string, bool), further []Key) (Document, error) {
-	e := &environment{lookup: lookup, variables: map[string]string{}}
-	given := e.section(append(Keys(), further...), "")
-	c := &checker{take: true, set: true}
-	set := Document(c.section(append(Keys(), further...), "", given))
+// ReadEnv reads the mesh's keys and extraKeys from the environment. For an invalid value it returns
+// INVALID_ARGS with the variable's name and the allowed values.
+func ReadEnv(lookup func(string) (string, bool), extraKeys []Key) (Document, error) {
+	e := &envReader{lookup: lookup, variables: map[string]string{}}
+	given := e.section(append(Keys(), extraKeys...), "")
+	c := &checker{applySetters: true, skipDefaults: true}
+	set := Document(c.section(append(Keys(), extraKeys...), "", given))
 	if e.err == nil && len(c.problems) > 0 {
 		p := c.problems[0]
-		e.err = protocol.Errorf(protocol.CodeInvalidArgs, "the variable %s, %s", e.variables[p.Key], p)
+		e.err = protocol.Errorf(protocol.CodeInvalidArgs, "environment variable %s, %s", e.variables[p.Key], p)
 	}
 	return set, e.err
 }
 
-type environment struct {
+type envReader struct {
 	lookup    func(string) (string, bool)
-	variables map[string]string // by key
+	variables map[string]string // variable names by key path
 	err       error
 }
 
-func (e *environment) section(keys []Key, at string) map[string]any {
+func (e *envReader) section(keys []Key, at string) map[string]any {
 	given := map[string]any{}
 	for i := range keys {
 		if value := e.value(&keys[i], join(at, keys[i].Name)); value != nil {
@@ -44,7 +45,7 @@ func (e *environment) section(keys []Key, at string) map[string]any {
 	return given
 }
 
-func (e *environment) value(k *Key, at string) any {
+func (e *envReader) value(k *Key, at string) any {
 	switch k.Kind {
 	case Section:
 		return orNil(e.section(k.Keys, at))
@@ -57,12 +58,12 @@ func (e *environment) value(k *Key, at string) any {
 	}
 }
 
-// choiceKeys are the keys of a Choice, whatever is chosen.
+// choiceKeys returns the keys of a Choice, with the union of all choices' keys under config.
 func (k *Key) choiceKeys() []Key {
 	var all []Key
 	for _, name := range slices.Sorted(maps.Keys(k.Choices)) {
 		for _, inner := range k.Choices[name] {
-			if named(all, inner.Name) == nil {
+			if findKey(all, inner.Name) == nil {
 				all = append(all, inner)
 			}
 		}
@@ -77,10 +78,10 @@ func orNil(given map[string]any) any {
 	return given
 }
 
-// scalar is the value of a variable; one of the wrong kind stays text, and is
-// refused as that.
-func (e *environment) scalar(k *Key, at string) any {
-	name := Variable(at)
+// scalar returns the parsed value of a key's environment variable. It returns nil if the variable
+// is unset or cannot be parsed, and records the first parse error.
+func (e *envReader) scalar(k *Key, at string) any {
+	name := EnvVar(at)
 	text, isSet := e.lookup(name)
 	if !isSet {
 		return nil
@@ -101,16 +102,16 @@ func (e *environment) scalar(k *Key, at string) any {
 		return text
 	}
 	if e.err == nil {
-		e.err = protocol.Errorf(protocol.CodeInvalidArgs, "the variable %s is %.64q: it is %s", name, text, k.takes())
+		e.err = protocol.Errorf(protocol.CodeInvalidArgs, "environment variable %s: invalid value %.64q: must be %s", name, text, k.describeType())
 	}
 	return nil
 }
 
-// Variables are the variables there are, each with the path of its key.
-func Variables(further []Key) map[string]string {
+// EnvVars returns a map whose keys are the names of all supported environment variables.
+func EnvVars(extraKeys []Key) map[string]string {
 	all := map[string]string{}
-	note := func(name string) (string, bool) { all[name] = ""; return "", false }
-	e := &environment{lookup: note, variables: map[string]string{}}
-	e.section(append(Keys(), further...), "")
+	record := func(name string) (string, bool) { all[name] = ""; return "", false }
+	e := &envReader{lookup: record, variables: map[string]string{}}
+	e.section(append(Keys(), extraKeys...), "")
 	return all
 }

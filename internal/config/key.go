@@ -6,59 +6,60 @@ import (
 	"strings"
 )
 
-// Kind is what a key takes.
+// Kind is the type of a key's value.
 type Kind int
 
-// The kinds.
+// Kinds of keys.
 const (
 	Text    Kind = iota
-	Number       // a whole number from Least to Most
+	Number       // an integer from Min to Max
 	Flag         // true or false
-	Section      // Keys
-	Named        // names of the user's choice, each with Keys or a Choice
-	Choice       // a name, one of Choices, and config: the keys of that choice; and Keys
-	List         // in order, each with Keys
+	Section      // a mapping with fixed Keys
+	Named        // a mapping with user-defined names; each entry has Keys or is a Choice
+	Choice       // a name from Choices, a config with that choice's keys, and Keys
+	List         // a sequence whose entries have Keys
 )
 
-// Key is a key of the configuration.
+// Key describes a configuration key.
 type Key struct {
 	Name string
 	Kind Kind
 	Doc  string
-	// Default is what holds where the key is not set; nil: nothing does.
+	// Default is the value used when the key is not set. Nil means no default.
 	Default any
-	// Required: it has to be set where what it is in is.
+	// Required means that the key must be set whenever its parent is.
 	Required bool
-	// Least and Most bound a Number.
-	Least, Most int64
-	// Allowed are the values of a Text; none: any.
+	// Min and Max are the inclusive bounds of a Number.
+	Min, Max int64
+	// Allowed lists the valid values of a Text. If it is empty, any value is valid.
 	Allowed []string
-	// Check refuses a value, or a name of a Named, with what it has to be.
+	// Check validates a Text value, or an entry name of a Named. Its error describes the
+	// requirement.
 	Check func(text string) error
-	// Warn says of a value that is accepted what is not as it seems, if anything.
+	// Warn returns a warning about a valid but misleading value, or "".
 	Warn func(value any) string
-	// Keys are those of a Section, of each entry of a Named or a List, and those of a
-	// Choice beside its name and config.
+	// Keys are the nested keys of a Section or of each entry of a Named or List. For a Choice, they
+	// are the keys other than name and config.
 	Keys []Key
-	// Choices are those of a Choice, or of each entry of a Named that is one, by
-	// name. Aliases are other names of them.
+	// Choices maps each name of a Choice to its config keys. If set on a Named, every entry is a
+	// Choice. Aliases maps alternative names to names in Choices.
 	Choices map[string][]Key
 	Aliases map[string]string
-	// Always are entries of a Named that are there without being set.
-	Always []string
-	// Take takes the value of a key that belongs to the process which reads the
-	// file: it is no part of the document. It is given a string, an int64 or a bool.
-	Take func(value any) error
+	// Implicit lists the entries of a Named that exist even if they are not set.
+	Implicit []string
+	// Set receives the value of a key that configures the reading process rather than the mesh.
+	// Such keys are omitted from the Document. The value is a string, an int64 or a bool.
+	Set func(value any) error
 }
 
-// Names of the keys of a Choice.
+// Names of the keys that every Choice has.
 const (
 	choiceName   = "name"
 	choiceConfig = "config"
 )
 
-// named finds a key by its name.
-func named(keys []Key, name string) *Key {
+// findKey returns the key with the given name, or nil.
+func findKey(keys []Key, name string) *Key {
 	for i := range keys {
 		if keys[i].Name == name {
 			return &keys[i]
@@ -67,8 +68,8 @@ func named(keys []Key, name string) *Key {
 	return nil
 }
 
-// namesOf are the keys' names, for people.
-func namesOf(keys []Key) string {
+// formatKeyNames returns the sorted, comma-separated names of keys.
+func formatKeyNames(keys []Key) string {
 	names := make([]string, len(keys))
 	for i := range keys {
 		names[i] = keys[i].Name
@@ -77,7 +78,7 @@ func namesOf(keys []Key) string {
 	return strings.Join(names, ", ")
 }
 
-// entry is what each entry of a Named or a List is.
+// entry returns the Key that describes each entry of a Named or List.
 func (k *Key) entry() *Key {
 	e := &Key{Kind: Section, Keys: k.Keys}
 	if k.Choices != nil {
@@ -86,12 +87,12 @@ func (k *Key) entry() *Key {
 	return e
 }
 
-// beside are all keys of a Choice.
-func (k *Key) beside() []Key {
+// topLevelKeys returns the keys directly under a Choice, including name and config.
+func (k *Key) topLevelKeys() []Key {
 	return append([]Key{{Name: choiceConfig}, {Name: choiceName}}, k.Keys...)
 }
 
-// choices are the names a Choice takes, aliases last.
+// choices returns the valid names of a Choice, with aliases last.
 func (k *Key) choices() []string {
 	names := make([]string, 0, len(k.Choices)+len(k.Aliases))
 	for name := range k.Choices {
@@ -106,8 +107,8 @@ func (k *Key) choices() []string {
 	return append(names, aliases...)
 }
 
-// resolved is the choice that a name stands for; false if there is none.
-func (k *Key) resolved(name string) (string, bool) {
+// resolveAlias returns the choice that name refers to and whether that choice exists.
+func (k *Key) resolveAlias(name string) (string, bool) {
 	if alias, is := k.Aliases[name]; is {
 		name = alias
 	}
@@ -115,15 +116,15 @@ func (k *Key) resolved(name string) (string, bool) {
 	return name, known
 }
 
-// takes is what the key takes, for people.
-func (k *Key) takes() string {
+// describeType describes the key's valid values for error messages.
+func (k *Key) describeType() string {
 	switch k.Kind {
 	case Number:
-		return fmt.Sprintf("a whole number from %d to %d", k.Least, k.Most)
+		return fmt.Sprintf("an integer from %d to %d", k.Min, k.Max)
 	case Flag:
 		return "true or false"
 	case Section, Choice, Named:
-		return "keys and values"
+		return "a mapping"
 	case List:
 		return "a list"
 	case Text:
@@ -131,10 +132,10 @@ func (k *Key) takes() string {
 	if len(k.Allowed) > 0 {
 		return oneOf(k.Allowed)
 	}
-	return "text"
+	return "a string"
 }
 
-// oneOf is "a, b or c".
+// oneOf formats words as "a, b or c".
 func oneOf(words []string) string {
 	last := len(words) - 1
 	if last < 1 {
@@ -143,7 +144,7 @@ func oneOf(words []string) string {
 	return strings.Join(words[:last], ", ") + " or " + words[last]
 }
 
-// join appends a key's name to the path of the one it is in.
+// join appends a key's name to its parent's path.
 func join(at, name string) string {
 	if at == "" {
 		return name

@@ -9,10 +9,10 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Where the jobs of named queues run.
+// Values of run_jobs_in, which selects the namespace that runs the jobs of named queues.
 const (
-	RunInEnqueuer = "enqueuer" // in the namespace they were enqueued in
-	RunInWorker   = "worker"   // in that of whoever takes them
+	RunInEnqueuer = "enqueuer" // the namespace in which the job was enqueued
+	RunInWorker   = "worker"   // the namespace of the worker that receives the job
 )
 
 // Values of adapter.config.store_method.
@@ -21,43 +21,43 @@ const (
 	StoreMemory = "in_memory"
 )
 
-// Names of adapters.
+// Adapter names.
 const (
-	AdapterBuiltin  = "builtin" // which needs no broker
+	AdapterBuiltin  = "builtin" // needs no external broker
 	AdapterRabbitMQ = "rabbitmq"
 	AdapterArtemis  = "artemis"
 	AdapterPulsar   = "pulsar"
 	AdapterRedis    = "redis"
 )
 
-// maxMillis is a year.
+// maxMillis is one year in milliseconds.
 const maxMillis = 365 * 24 * 60 * 60 * 1000
 
-// Keys are those of a mesh.
+// Keys returns the configuration keys of a mesh.
 func Keys() []Key {
 	return []Key{
 		*adapterKey(),
 		{
-			Name: "subscriber_retention_ms", Kind: Number, Default: int64(protocol.DefaultSubscriberRetentionMs), Most: maxMillis,
-			Doc: "How long the queue of an observer or a group goes on receiving its topic when nobody observes any more; 0 ends it at once.",
+			Name: "subscriber_retention_ms", Kind: Number, Default: int64(protocol.DefaultSubscriberRetentionMs), Max: maxMillis,
+			Doc: "How long the queue of an observer or consumer group keeps receiving messages after its last subscriber leaves, in milliseconds. 0 stops it immediately.",
 		},
 		{
 			Name: "run_jobs_in", Default: RunInEnqueuer, Allowed: []string{RunInEnqueuer, RunInWorker},
-			Doc: "The namespace whose function runs a job: the one it was enqueued in, or that of whoever takes it, which needs rabbitmq.",
+			Doc: "Namespace whose function runs a job: the one the job was enqueued in (enqueuer) or that of the receiving worker (worker, requires rabbitmq).",
 		},
-		{Name: "queue_configs", Kind: Named, Keys: queueKeys(), Always: []string{protocol.DefaultQueue}, Check: scope.CheckQueue, Doc: "Named queues, by name."},
-		{Name: "brokers", Kind: Named, Choices: adapterKeys(outside), Keys: brokerKeys(), Check: checkBrokerName, Doc: "Brokers beside the adapter, by name. Routes say what is kept on them."},
-		{Name: "routes", Kind: List, Keys: routeKeys(), Doc: "Which queues and topics are on which broker: the first whose pattern matches. What none names is on the adapter."},
-		{Name: "observers", Kind: Section, Keys: observerKeys(), Doc: "What holds for observers."},
+		{Name: "queue_configs", Kind: Named, Keys: queueKeys(), Implicit: []string{protocol.DefaultQueue}, Check: scope.CheckQueue, Doc: "Named queue definitions, keyed by queue name."},
+		{Name: "brokers", Kind: Named, Choices: adapterKeys(isRemoteKind), Keys: brokerKeys(), Check: checkBrokerName, Doc: "Additional brokers, keyed by name. Use routes to place queues and topics on them."},
+		{Name: "routes", Kind: List, Keys: routeKeys(), Doc: "Rules that place queues and topics on brokers. The first matching pattern wins; unmatched names use the adapter."},
+		{Name: "observers", Kind: Section, Keys: observerKeys(), Doc: "Settings for all observers."},
 	}
 }
 
 func adapterKey() *Key {
 	return &Key{
-		Name: "adapter", Kind: Choice, Default: AdapterBuiltin, Doc: "Where messages are kept that no route names a broker for.",
-		Choices: adapterKeys(anyKind),
+		Name: "adapter", Kind: Choice, Default: AdapterBuiltin, Doc: "Default broker for queues and topics that match no route.",
+		Choices: adapterKeys(isAnyKind),
 		Aliases: map[string]string{StoreMemory: AdapterBuiltin, StoreFile: AdapterBuiltin},
-		Warn:    oldNames,
+		Warn:    warnLegacyAlias,
 	}
 }
 
@@ -65,50 +65,50 @@ func builtinKeys() []Key {
 	return []Key{
 		{
 			Name: "store_method", Default: StoreFile, Allowed: []string{StoreFile, StoreMemory},
-			Doc: "On disk, or in memory alone: what is in memory is lost when NATS ends.",
+			Doc: "Whether messages are stored on disk or only in memory. In-memory messages are lost when NATS stops.",
 		},
 		{
 			Name: "file_path", Check: NotEmpty,
-			Doc: "Where the store of waybill up lies, below its data directory unless it is a path from the root; settled at the first start. Default: the data directory itself.",
+			Doc: "Store directory of waybill up. A relative path is resolved against the data directory. Fixed at the first start. Default: the data directory.",
 		},
 		{
-			Name: "save_interval_ms", Kind: Number, Default: int64(5000), Least: 1, Most: maxMillis, Doc: "Accepted: there is no snapshot, the log is its own.",
-			Warn: always("it has no effect: each publish is stored as it comes, and the log is compacted by its size"),
+			Name: "save_interval_ms", Kind: Number, Default: int64(5000), Min: 1, Max: maxMillis, Doc: "Accepted for compatibility and ignored: Waybill writes a log instead of snapshots.",
+			Warn: warnAlways("has no effect: each publish is stored immediately and the log is compacted by size"),
 		},
 	}
 }
 
 func rabbitKeys() []Key {
 	return []Key{
-		{Name: "amqp_url", Default: DefaultAMQPURL, Check: addressOf(DefaultAMQPURL, "amqp", "amqps"), Doc: "Where RabbitMQ is; amqps:// is TLS."},
+		{Name: "amqp_url", Default: DefaultAMQPURL, Check: urlValidator(DefaultAMQPURL, "amqp", "amqps"), Doc: "RabbitMQ URL. Use amqps:// for TLS."},
 		caKey(),
-		{Name: "prefix", Default: scope.DefaultAMQPPrefix, Check: scope.CheckAMQPPrefix, Doc: "What the names of observers' and groups' queues, of named queues and of exchanges begin with."},
+		{Name: "prefix", Default: scope.DefaultAMQPPrefix, Check: scope.CheckAMQPPrefix, Doc: "Name prefix of exchanges and of the queues of observers, consumer groups and named queues."},
 		{
-			Name: "max_attempts", Kind: Number, Default: int64(protocol.DefaultMaxRetries), Least: 1, Most: protocol.MaxMaxRetries,
-			Doc: "The tries of a message whose subscriber says no max_retries.",
+			Name: "max_attempts", Kind: Number, Default: int64(protocol.DefaultMaxRetries), Min: 1, Max: protocol.MaxMaxRetries,
+			Doc: "Maximum delivery attempts for subscribers that do not set max_retries.",
 		},
 		{
-			Name: "prefetch_count", Kind: Number, Default: int64(protocol.DefaultConcurrency), Least: 1, Most: protocol.MaxConcurrency,
-			Doc: "How many messages a subscriber has at once that says no concurrency; in order it is one.",
+			Name: "prefetch_count", Kind: Number, Default: int64(protocol.DefaultConcurrency), Min: 1, Max: protocol.MaxConcurrency,
+			Doc: "Maximum in-flight messages for subscribers that do not set concurrency. FIFO subscribers default to 1.",
 		},
 		{
-			Name: "queue_mode", Default: string(protocol.TypeStandard), Doc: "The type of subscribers that say none: standard or fifo; anything else is standard.",
-			Warn: unlessOneOf("it is not known, and is as good as "+string(protocol.TypeStandard), string(protocol.TypeStandard), string(protocol.TypeFIFO)),
+			Name: "queue_mode", Default: string(protocol.TypeStandard), Doc: "Queue type for subscribers that do not set one: standard or fifo. Any other value is treated as standard.",
+			Warn: warnUnlessOneOf("unknown value is treated as "+string(protocol.TypeStandard), string(protocol.TypeStandard), string(protocol.TypeFIFO)),
 		},
 		{
-			Name: "priority_field", Check: member,
-			Doc: "The member of a message's data that is its priority, a whole number, where its subscriber has max_priority.",
+			Name: "priority_field", Check: checkFieldName,
+			Doc: "Payload field that holds a message's integer priority. Applies to subscribers that set max_priority.",
 		},
 		delayKey(),
 		externalConsumersKey(),
 	}
 }
 
-// DefaultAMQPURL is where RabbitMQ is by default.
+// DefaultAMQPURL is the default RabbitMQ URL.
 const DefaultAMQPURL = "amqp://localhost:5672"
 
-// unlessOneOf warns of any value but these.
-func unlessOneOf(text string, known ...string) func(any) string {
+// warnUnlessOneOf returns a Key.Warn function that returns text for any value not in known.
+func warnUnlessOneOf(text string, known ...string) func(any) string {
 	return func(given any) string {
 		if word, _ := given.(string); slices.Contains(known, word) {
 			return ""
@@ -120,12 +120,12 @@ func unlessOneOf(text string, known ...string) func(any) string {
 func observerKeys() []Key {
 	return []Key{
 		{
-			Name: "activation_timeout_ms", Kind: Number, Default: int64(protocol.DefaultObserverTimeoutMs), Least: 1, Most: protocol.MaxObserverTimeoutMs,
-			Doc: "The time limit of a delivery to an observer that asks for none of its own.",
+			Name: "activation_timeout_ms", Kind: Number, Default: int64(protocol.DefaultObserverTimeoutMs), Min: 1, Max: protocol.MaxObserverTimeoutMs,
+			Doc: "Delivery timeout for observers that do not set their own, in milliseconds.",
 		},
 		{
-			Name: "observer_grace_ms", Kind: Number, Default: int64(protocol.DefaultObserverGraceMs), Most: maxMillis,
-			Doc: "How long the id of an observer whose worker is gone is kept for it.",
+			Name: "observer_grace_ms", Kind: Number, Default: int64(protocol.DefaultObserverGraceMs), Max: maxMillis,
+			Doc: "How long an observer ID stays reserved after its worker disconnects, in milliseconds.",
 		},
 	}
 }
@@ -133,33 +133,34 @@ func observerKeys() []Key {
 func queueKeys() []Key {
 	d := protocol.DefaultQueueDefinition()
 	return []Key{
-		{Name: "type", Default: string(d.Type), Allowed: []string{string(protocol.TypeStandard), string(protocol.TypeFIFO)}, Doc: "fifo runs the jobs of a group in order."},
-		{Name: "message_group_field", Check: member, Doc: "The member of a job's data that names its group; fifo needs it."},
-		{Name: "concurrency", Kind: Number, Default: int64(d.Concurrency), Least: 1, Most: protocol.MaxConcurrency, Doc: "Jobs at once, in the whole mesh."},
-		{Name: "max_retries", Kind: Number, Default: int64(d.MaxRetries), Least: 1, Most: protocol.MaxMaxRetries, Doc: "Failed deliveries before the dead letter."},
-		{Name: "backoff_ms", Kind: Number, Default: d.BackoffMs, Least: 1, Most: maxMillis, Doc: "The pause before the second attempt; it doubles."},
-		{Name: "timeout_ms", Kind: Number, Default: d.TimeoutMs, Least: 1, Most: maxMillis, Doc: "The time limit of an attempt."},
-		{Name: "max_priority", Kind: Number, Most: math.MaxUint8, Doc: "Makes it a queue with priorities; it cannot be changed."},
-		{Name: "priority_field", Check: member, Doc: "The member of a job's data that is its priority, a whole number."},
-		{Name: "on_dead_letter", Allowed: []string{string(protocol.DeadLetterContinue), string(protocol.DeadLetterBlock), string(protocol.DeadLetterDivert)}, Doc: "What becomes of a fifo group after a dead letter."},
-		{Name: "poll_interval_ms", Kind: Number, Most: maxMillis, Doc: "Accepted: nothing is polled."},
-		{Name: "redeliver_on_engine_restart", Kind: Flag, Doc: "Accepted: what a restart interrupted always comes again."},
+		{Name: "type", Default: string(d.Type), Allowed: []string{string(protocol.TypeStandard), string(protocol.TypeFIFO)}, Doc: "Queue type. A fifo queue runs the jobs of each message group in order."},
+		{Name: "message_group_field", Check: checkFieldName, Doc: "Payload field that holds a job's message group. Required for fifo queues."},
+		{Name: "concurrency", Kind: Number, Default: int64(d.Concurrency), Min: 1, Max: protocol.MaxConcurrency, Doc: "Maximum number of jobs that run concurrently across the mesh."},
+		{Name: "max_retries", Kind: Number, Default: int64(d.MaxRetries), Min: 1, Max: protocol.MaxMaxRetries, Doc: "Number of failed attempts after which a job is dead-lettered."},
+		{Name: "backoff_ms", Kind: Number, Default: d.BackoffMs, Min: 1, Max: maxMillis, Doc: "Delay before the second attempt, in milliseconds. It doubles with each further attempt."},
+		{Name: "timeout_ms", Kind: Number, Default: d.TimeoutMs, Min: 1, Max: maxMillis, Doc: "Timeout of each attempt, in milliseconds."},
+		{Name: "max_priority", Kind: Number, Max: math.MaxUint8, Doc: "Highest priority. Setting it enables priorities; it cannot be changed later."},
+		{Name: "priority_field", Check: checkFieldName, Doc: "Payload field that holds a job's integer priority."},
+		{Name: "on_dead_letter", Allowed: []string{string(protocol.DeadLetterContinue), string(protocol.DeadLetterBlock), string(protocol.DeadLetterDivert)}, Doc: "How a fifo message group proceeds after one of its jobs is dead-lettered."},
+		{Name: "poll_interval_ms", Kind: Number, Max: maxMillis, Doc: "Accepted for compatibility and ignored: Waybill does not poll."},
+		{Name: "redeliver_on_engine_restart", Kind: Flag, Doc: "Accepted for compatibility and ignored: jobs interrupted by a restart are always redelivered."},
 	}
 }
 
-// oldNames warns of an alias that says more than it means.
-func oldNames(adapter any) string {
+// warnLegacyAlias warns that the adapter name in_memory does not by itself select in-memory
+// storage.
+func warnLegacyAlias(adapter any) string {
 	of, _ := adapter.(map[string]any)
 	settings, _ := of[choiceConfig].(map[string]any)
 	if of[choiceName] == StoreMemory && settings["store_method"] == nil {
-		return fmt.Sprintf("%s is an old name of %s, which stores on disk unless config.store_method says %s", StoreMemory, AdapterBuiltin, StoreMemory)
+		return fmt.Sprintf("%s is a legacy alias of %s, which stores on disk unless config.store_method is %s", StoreMemory, AdapterBuiltin, StoreMemory)
 	}
 	return ""
 }
 
-func always(text string) func(any) string { return func(any) string { return text } }
+func warnAlways(text string) func(any) string { return func(any) string { return text } }
 
-// NotEmpty refuses text that is empty.
+// NotEmpty returns an error if text is empty.
 func NotEmpty(text string) error {
 	if text == "" {
 		return errEmpty
@@ -167,12 +168,12 @@ func NotEmpty(text string) error {
 	return nil
 }
 
-var errEmpty = fmt.Errorf("it is empty: leave the key out for the default")
+var errEmpty = fmt.Errorf("must not be empty (omit the key to use the default)")
 
-// member checks the name of a member of messages' data.
-func member(text string) error {
+// checkFieldName validates the name of a payload field.
+func checkFieldName(text string) error {
 	if text == "" || len(text) > protocol.MaxGroup {
-		return fmt.Errorf("it is the name of a member of the data, 1 to %d bytes", protocol.MaxGroup)
+		return fmt.Errorf("must be a payload field name of 1 to %d bytes", protocol.MaxGroup)
 	}
 	return nil
 }

@@ -12,86 +12,88 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Places are the brokers outside of the mesh that a configuration has, knowing those
-// there were. A broker is known again by its place. One that the configuration does not
-// name any more stays, draining, until somebody takes it out of the list: it may
-// hold messages. One that it calls retired does not.
-func Places(c *protocol.Config, before []protocol.PlacedBroker) []protocol.PlacedBroker {
+// ResolveBrokers returns the remote brokers of a configuration, given the previous list. Brokers
+// are matched by location and keep their IDs. A broker that was removed from the configuration may
+// still hold messages, so it stays in the list as draining. A broker configured as retired is
+// omitted.
+func ResolveBrokers(c *protocol.Config, before []protocol.PlacedBroker) []protocol.PlacedBroker {
 	var now []protocol.PlacedBroker
-	for _, b := range configured(c) {
-		place, err := PlaceOf(b.Adapter)
+	for _, b := range configuredBrokers(c) {
+		location, err := BrokerLocation(b.Adapter)
 		if err != nil {
-			continue // the configuration is refused
+			continue // Check rejects this configuration
 		}
-		p := protocol.PlacedBroker{Name: b.name, Adapter: b.Adapter, State: b.State, Place: place}
-		if old := atPlace(before, place); old != nil {
+		p := protocol.PlacedBroker{Name: b.name, Adapter: b.Adapter, State: b.State, Address: location}
+		if old := findByLocation(before, location); old != nil {
 			p.ID = old.ID
 		} else {
 			p.ID = b.name
-			if isTaken(before, b.name) || isTaken(now, b.name) {
-				p.ID = distinct(b.name, place)
+			if isIDTaken(before, b.name) || isIDTaken(now, b.name) {
+				p.ID = uniqueName(b.name, location)
 			}
 		}
 		now = append(now, p)
 	}
 	current := slices.Clone(now)
 	for _, b := range before {
-		if atPlace(now, b.Place) != nil || isRetired(c, b.Place) {
+		if findByLocation(now, b.Address) != nil || isRetired(c, b.Address) {
 			continue
 		}
 		b.State, b.Replaced = protocol.BrokerDraining, true
 		if slices.ContainsFunc(current, func(p protocol.PlacedBroker) bool { return p.Name == b.Name }) {
-			b.Name = distinct(b.Name, b.Place)
+			b.Name = uniqueName(b.Name, b.Address)
 		}
 		now = append(now, b)
 	}
 	return now
 }
 
-func atPlace(all []protocol.PlacedBroker, place string) *protocol.PlacedBroker {
+func findByLocation(all []protocol.PlacedBroker, location string) *protocol.PlacedBroker {
 	for i := range all {
-		if all[i].Place == place {
+		if all[i].Address == location {
 			return &all[i]
 		}
 	}
 	return nil
 }
 
-func isTaken(all []protocol.PlacedBroker, id string) bool {
+func isIDTaken(all []protocol.PlacedBroker, id string) bool {
 	return slices.ContainsFunc(all, func(p protocol.PlacedBroker) bool { return p.ID == id })
 }
 
-func isRetired(c *protocol.Config, place string) bool {
+func isRetired(c *protocol.Config, location string) bool {
 	for _, b := range c.Brokers {
-		if at, err := PlaceOf(b.Adapter); err == nil && b.State == protocol.BrokerRetired && at == place {
+		if at, err := BrokerLocation(b.Adapter); err == nil && b.State == protocol.BrokerRetired && at == location {
 			return true
 		}
 	}
 	return false
 }
 
-// SameBroker is CONFLICT: each of two entries would take the other's queues for its own.
-func SameBroker(a, b *protocol.PlacedBroker) error {
-	return protocol.Errorf(protocol.CodeConflict, "%s (%s) and %s (%s) are one and the same broker: name it once", a.Name, a.Place, b.Name, b.Place)
+// DuplicateBrokerError returns the CONFLICT error for two entries that refer to the same broker.
+// Each would treat the other's queues as its own.
+func DuplicateBrokerError(a, b *protocol.PlacedBroker) error {
+	return protocol.Errorf(protocol.CodeConflict, "%s (%s) and %s (%s) are the same broker; configure it only once", a.Name, a.Address, b.Name, b.Address)
 }
 
-// distinct is a name that tells a place from another of that name.
-func distinct(name, place string) string {
+// uniqueName appends a hash of location to name, to distinguish brokers that have the same name.
+func uniqueName(name, location string) string {
 	h := fnv.New32a()
-	h.Write([]byte(place))
+	h.Write([]byte(location))
 	return fmt.Sprintf("%s-%06x", name, h.Sum32()&0xffffff)
 }
 
-// PlacementOf says what routers are to do about a configuration with these places.
-func PlacementOf(c *protocol.Config, places []protocol.PlacedBroker) protocol.Placement {
-	p := protocol.Placement{Brokers: places, Adapter: AdapterBuiltin, Routes: make([]protocol.Route, len(c.Routes))}
+// PlacementOf returns the placement that routers apply for a configuration and its resolved
+// brokers.
+func PlacementOf(c *protocol.Config, brokers []protocol.PlacedBroker) protocol.Placement {
+	p := protocol.Placement{Brokers: brokers, Adapter: AdapterBuiltin, Routes: make([]protocol.Route, len(c.Routes))}
 	ids := map[string]string{}
-	for _, b := range places {
+	for _, b := range brokers {
 		if !b.Replaced {
 			ids[b.Name] = b.ID
 		}
 	}
-	if IsOutside(c.Adapter) {
+	if IsRemote(c.Adapter) {
 		p.Adapter = ids[c.Adapter.Name]
 	}
 	for i, route := range c.Routes {
@@ -103,44 +105,44 @@ func PlacementOf(c *protocol.Config, places []protocol.PlacedBroker) protocol.Pl
 	return p
 }
 
-// PlacementOfStored is what a stored configuration says; a registry of an earlier
-// version says the adapter alone.
+// PlacementOfStored returns the placement of a stored configuration. It derives the placement if
+// the record, written by an earlier registry version, has none.
 func PlacementOfStored(stored *protocol.StoredConfig) protocol.Placement {
 	if stored.Placement.Adapter != "" {
 		return stored.Placement
 	}
-	return PlacementOf(&stored.Config, Places(&stored.Config, nil))
+	return PlacementOf(&stored.Config, ResolveBrokers(&stored.Config, nil))
 }
 
-// Routing says on which broker a queue is.
+// Routing maps queues and topics to brokers.
 type Routing struct {
-	adapter string
-	routes  []routed
-	marked  map[string]string // ids by the marks of the diagnosis
+	adapter           string
+	routes            []compiledRoute
+	idByDiagnosticTag map[string]string // broker IDs
 }
 
-type routed struct {
+type compiledRoute struct {
 	pattern *regexp.Regexp
 	id      string
 }
 
-// NewRouting is that of a placement.
+// NewRouting compiles the routes of a placement.
 func NewRouting(p *protocol.Placement) (*Routing, error) {
-	r := &Routing{adapter: p.Adapter, marked: make(map[string]string, len(p.Brokers))}
+	r := &Routing{adapter: p.Adapter, idByDiagnosticTag: make(map[string]string, len(p.Brokers))}
 	for _, b := range p.Brokers {
-		r.marked[scope.DiagnosisMark(b.ID)] = b.ID
+		r.idByDiagnosticTag[scope.DiagnosticTag(b.ID)] = b.ID
 	}
 	for _, route := range p.Routes {
 		if err := checkPattern(route.Pattern); err != nil {
-			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the pattern %.64q: %v", route.Pattern, err)
+			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid route pattern %.64q: %v", route.Pattern, err)
 		}
-		r.routes = append(r.routes, routed{compiled(route.Pattern), route.Broker})
+		r.routes = append(r.routes, compiledRoute{compilePattern(route.Pattern), route.Broker})
 	}
 	return r, nil
 }
 
-// compiled is a pattern as an expression.
-func compiled(pattern string) *regexp.Regexp {
+// compilePattern converts a route pattern to a regular expression.
+func compilePattern(pattern string) *regexp.Regexp {
 	const many, one = `.*`, `[^/.]*`
 	parts := strings.Split(pattern, "**")
 	for i, part := range parts {
@@ -149,38 +151,40 @@ func compiled(pattern string) *regexp.Regexp {
 	return regexp.MustCompile("^" + strings.Join(parts, many) + "$")
 }
 
-// Of is the id of the broker that a queue of that ledger name is on; AdapterBuiltin:
-// none, it is in the mesh. The queue of a subscriber is where its topic is. What the
-// diagnosis tries says itself where it is to be.
-func (r *Routing) Of(queue string) string {
-	if scope.OfDiagnosis(queue) {
+// BrokerForQueue returns the ID of the broker for a queue, given the queue's ledger name. It
+// returns AdapterBuiltin for a queue that is stored in the mesh. A subscriber's queue uses the
+// broker of its topic. A diagnostic queue ignores the routes, because its name identifies the
+// broker.
+func (r *Routing) BrokerForQueue(queue string) string {
+	if scope.IsDiagnostic(queue) {
 		execution, _, _ := strings.Cut(strings.TrimPrefix(queue, scope.QueuePrefix), "/")
 		topic, _, _ := strings.Cut(execution, "::")
-		return r.ofDiagnosis(topic)
+		return r.brokerForDiagnostic(topic)
 	}
 	if len(r.routes) == 0 {
 		return r.adapter
 	}
 	if topic := scope.SubscribedTopic(queue); topic != "" {
-		return r.OfTopic(topic)
+		return r.BrokerForTopic(topic)
 	}
-	return r.of(queue)
+	return r.match(queue)
 }
 
-// OfTopic is that of a topic.
-func (r *Routing) OfTopic(topic string) string {
-	if scope.OfDiagnosis(topic) {
-		return r.ofDiagnosis(topic)
+// BrokerForTopic returns the ID of the broker for a topic.
+func (r *Routing) BrokerForTopic(topic string) string {
+	if scope.IsDiagnostic(topic) {
+		return r.brokerForDiagnostic(topic)
 	}
-	return r.of("/topic/" + topic)
+	return r.match("/topic/" + topic)
 }
 
-// ofDiagnosis is that of an execution or topic of the diagnosis.
-func (r *Routing) ofDiagnosis(name string) string {
-	return cmp.Or(r.marked[scope.DiagnosedMark(name)], AdapterBuiltin)
+// brokerForDiagnostic returns the ID of the broker that the name of a diagnostic execution or topic
+// identifies.
+func (r *Routing) brokerForDiagnostic(name string) string {
+	return cmp.Or(r.idByDiagnosticTag[scope.ParseDiagnosticTag(name)], AdapterBuiltin)
 }
 
-func (r *Routing) of(name string) string {
+func (r *Routing) match(name string) string {
 	for _, route := range r.routes {
 		if route.pattern.MatchString(name) {
 			return route.id

@@ -7,15 +7,14 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Where Pulsar and its admin interface are by default, and how long a failed message
-// waits there.
+// Defaults for the Pulsar service URL, admin URL and redelivery delay.
 const (
 	DefaultPulsarURL      = "pulsar://localhost:6650"
 	DefaultPulsarAdminURL = "http://localhost:8080"
 	DefaultPulsarDelayMs  = 1000
 )
 
-// Pulsar is the configuration of that adapter.
+// Pulsar is the configuration of the Pulsar adapter.
 type Pulsar struct {
 	URL       string `json:"url"`
 	AdminURL  string `json:"admin_url"`
@@ -24,9 +23,10 @@ type Pulsar struct {
 	DelayMs   int64  `json:"negative_ack_redelivery_delay_ms"`
 }
 
-// PulsarOf reads it; false if another adapter is chosen.
+// PulsarOf returns the Pulsar configuration of a. It reports false if a is another kind of adapter
+// or cannot be decoded.
 func PulsarOf(a protocol.Adapter) (Pulsar, bool) {
-	return configOf(AdapterPulsar, a, Pulsar{
+	return decodeConfig(AdapterPulsar, a, Pulsar{
 		URL: DefaultPulsarURL, AdminURL: DefaultPulsarAdminURL, DelayMs: DefaultPulsarDelayMs,
 		Tenant: scope.DefaultPulsarTenant, Namespace: scope.DefaultPulsarNamespace,
 	})
@@ -34,24 +34,24 @@ func PulsarOf(a protocol.Adapter) (Pulsar, bool) {
 
 func pulsarKeys() []Key {
 	return []Key{
-		{Name: "url", Default: DefaultPulsarURL, Check: addressOf(DefaultPulsarURL, "pulsar", "pulsar+ssl"), Doc: "Where Pulsar is, as pulsar://token:TOKEN@… if it asks for a token; pulsar+ssl:// is TLS."},
-		{Name: "admin_url", Default: DefaultPulsarAdminURL, Check: addressOf(DefaultPulsarAdminURL, "http", "https"), Doc: "Where its admin interface is, which is asked with the same token."},
+		{Name: "url", Default: DefaultPulsarURL, Check: urlValidator(DefaultPulsarURL, "pulsar", "pulsar+ssl"), Doc: "Pulsar service URL. Use pulsar://token:TOKEN@… for token authentication and pulsar+ssl:// for TLS."},
+		{Name: "admin_url", Default: DefaultPulsarAdminURL, Check: urlValidator(DefaultPulsarAdminURL, "http", "https"), Doc: "URL of the Pulsar admin API. Requests use the token from url."},
 		caKey(),
-		{Name: "tenant", Default: scope.DefaultPulsarTenant, Check: scope.CheckToken, Doc: "The tenant of the namespace."},
-		{Name: "namespace", Default: scope.DefaultPulsarNamespace, Check: scope.CheckToken, Doc: "The namespace that topics are in, which has to be there."},
+		{Name: "tenant", Default: scope.DefaultPulsarTenant, Check: scope.CheckToken, Doc: "Pulsar tenant that owns the namespace."},
+		{Name: "namespace", Default: scope.DefaultPulsarNamespace, Check: scope.CheckToken, Doc: "Pulsar namespace for the topics. It must already exist."},
 		{
-			Name: "negative_ack_redelivery_delay_ms", Kind: Number, Default: int64(DefaultPulsarDelayMs), Least: 1, Most: maxMillis,
-			Doc: "How long every failed message waits before its next try, where delay is native.",
+			Name: "negative_ack_redelivery_delay_ms", Kind: Number, Default: int64(DefaultPulsarDelayMs), Min: 1, Max: maxMillis,
+			Doc: "Delay before every retry, in milliseconds. Applies when delay is native.",
 		},
 		delayKey(),
 		externalConsumersKey(),
 	}
 }
 
-// pulsarPlace is the namespace.
-func pulsarPlace(config json.RawMessage) (string, error) {
+// pulsarLocation identifies a Pulsar broker by its server, tenant and namespace.
+func pulsarLocation(config json.RawMessage) (string, error) {
 	c, _ := PulsarOf(protocol.Adapter{Name: AdapterPulsar, Config: config})
-	server, _, err := serverOf("url", c.URL, "6650", "6651")
+	server, _, err := splitURL("url", c.URL, "6650", "6651")
 	if err != nil {
 		return "", err
 	}

@@ -16,67 +16,66 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// File is what was read.
+// File is a parsed configuration file.
 type File struct {
-	// Document is what it sets of the mesh's configuration.
+	// Document holds the mesh keys that the file sets.
 	Document Document
-	// Own are the keys in it that belong to the process.
-	Own      []string
-	Warnings []string // for people, with file, line and key
+	// ProcessKeys lists the keys in the file that configure the reading process.
+	ProcessKeys []string
+	Warnings    []string // each includes the file, line and key
 }
 
-// ReadFile reads a YAML file with keys of the mesh and further ones, of the
-// process that reads it. The keys may also be those of the only element of a
-// list. INVALID_ARGS names file, line and key of every mistake, and what may be
-// there.
-func ReadFile(path string, further []Key) (*File, error) {
+// ReadFile reads a YAML file that contains mesh keys and extraKeys, the keys of the reading
+// process. The top level is a mapping, or a list with exactly one mapping. An INVALID_ARGS error
+// reports the file, line, key and allowed values of every problem.
+func ReadFile(path string, extraKeys []Key) (*File, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the configuration cannot be read: %v", err)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "failed to read configuration: %v", err)
 	}
-	return Parse(path, text, further)
+	return Parse(path, text, extraKeys)
 }
 
-// Parse reads what is in a file of that name.
-func Parse(path string, text []byte, further []Key) (*File, error) {
-	return ParseChange(path, text, further, nil)
+// Parse is like ReadFile but takes the file's contents. It uses path only in messages.
+func Parse(path string, text []byte, extraKeys []Key) (*File, error) {
+	return ParseChange(path, text, extraKeys, nil)
 }
 
-// ParseChange is Parse of what is to be merged into a document: what it says is right
-// if that is right then. What is wrong in the document already is no matter.
-func ParseChange(path string, text []byte, further []Key, into Document) (*File, error) {
+// ParseChange is like Parse for a change that will be merged into an existing document. It
+// validates the merged result and ignores problems that the document already had.
+func ParseChange(path string, text []byte, extraKeys []Key, into Document) (*File, error) {
 	r := &reader{path: path, lines: map[string]int{}}
 	given, err := r.tree(text)
 	if err != nil {
 		return nil, err
 	}
-	c := &checker{take: true, set: true}
-	keys := append(Keys(), further...)
+	c := &checker{applySetters: true, skipDefaults: true}
+	keys := append(Keys(), extraKeys...)
 	set := Document(c.section(keys, "", given))
 	var before []Problem
-	if into != nil && !hasNull(given) { // a key without a value is a mistake, and no removal
-		c = &checker{take: true, set: true}
+	if into != nil && !hasNull(given) { // a key without a value is an error, not a removal
+		c = &checker{applySetters: true, skipDefaults: true}
 		c.section(keys, "", into.Merge(given))
-		set, before = without(given, further), Check(into).Problems
+		set, before = omitKeys(given, extraKeys), Check(into).Problems
 	}
 	if len(c.problems) == 0 {
 		c.problems = Check(into.Merge(set)).Problems
 	}
 	c.problems = slices.DeleteFunc(c.problems, func(p Problem) bool { return slices.Contains(before, p) })
-	return r.file(set, given, further, c.problems, Check(set).Warnings)
+	return r.file(set, given, extraKeys, c.problems, Check(set).Warnings)
 }
 
-// ParseForm is Parse of some of a configuration's keys, for whoever does not know the
-// others: what they say of each other is not looked at.
-func ParseForm(path string, text []byte, further []Key) (*File, error) {
+// ParsePartial is like Parse for a partial configuration. It validates each key but not the
+// constraints between keys.
+func ParsePartial(path string, text []byte, extraKeys []Key) (*File, error) {
 	r := &reader{path: path, lines: map[string]int{}}
 	given, err := r.tree(text)
 	if err != nil {
 		return nil, err
 	}
-	c := &checker{take: true, set: true, part: true}
-	set := c.section(append(Keys(), further...), "", given)
-	return r.file(set, given, further, c.problems, c.warnings)
+	c := &checker{applySetters: true, skipDefaults: true, partial: true}
+	set := c.section(append(Keys(), extraKeys...), "", given)
+	return r.file(set, given, extraKeys, c.problems, c.warnings)
 }
 
 func hasNull(value any) bool {
@@ -89,8 +88,8 @@ func hasNull(value any) bool {
 	return value == nil
 }
 
-// without is what is given but for those keys.
-func without(given map[string]any, keys []Key) Document {
+// omitKeys returns a copy of given without the specified keys.
+func omitKeys(given map[string]any, keys []Key) Document {
 	d := Document(maps.Clone(given))
 	for i := range keys {
 		delete(d, keys[i].Name)
@@ -98,34 +97,34 @@ func without(given map[string]any, keys []Key) Document {
 	return d
 }
 
-// reader knows where keys are in a file.
+// reader parses a YAML file and records the line of each key.
 type reader struct {
 	path  string
-	lines map[string]int // by path of the key
+	lines map[string]int // by key path
 }
 
-// file is what was read, or what is wrong with it.
-func (r *reader) file(set Document, given map[string]any, further []Key, problems, warnings []Problem) (*File, error) {
+// file builds the parsed File, or an error that lists the problems with their lines.
+func (r *reader) file(set Document, given map[string]any, extraKeys []Key, problems, warnings []Problem) (*File, error) {
 	file := &File{Document: set}
-	for i := range further {
-		if _, isSet := given[further[i].Name]; isSet {
-			file.Own = append(file.Own, further[i].Name)
+	for i := range extraKeys {
+		if _, isSet := given[extraKeys[i].Name]; isSet {
+			file.ProcessKeys = append(file.ProcessKeys, extraKeys[i].Name)
 		}
 	}
 	for _, w := range warnings {
-		file.Warnings = append(file.Warnings, r.located(w))
+		file.Warnings = append(file.Warnings, r.formatProblem(w))
 	}
 	if len(problems) == 0 {
 		return file, nil
 	}
 	texts := make([]string, len(problems))
 	for i, p := range problems {
-		texts[i] = r.located(p)
+		texts[i] = r.formatProblem(p)
 	}
 	return nil, protocol.Errorf(protocol.CodeInvalidArgs, "%s", strings.Join(texts, "\n"))
 }
 
-// tree is the file's tree of values; nothing for an empty file.
+// tree returns the file's values. An empty file yields an empty map.
 func (r *reader) tree(text []byte) (map[string]any, error) {
 	document, err := r.document(text)
 	if err != nil {
@@ -143,45 +142,45 @@ func (r *reader) tree(text []byte) (map[string]any, error) {
 		return given, nil
 	}
 	if root.Kind != yaml.MappingNode {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "%s, line %d: it takes keys and values, or a list of one element with them", r.path, root.Line)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "%s, line %d: must be a mapping, or a list with exactly one mapping", r.path, root.Line)
 	}
-	if err := r.note("", root); err != nil {
+	if err := r.recordLines("", root); err != nil {
 		return nil, err
 	}
 	if err := root.Decode(&given); err != nil {
-		return nil, r.broken(err)
+		return nil, r.wrapYAMLError(err)
 	}
-	tree, err := plainMap(given)
+	tree, err := normalizeMap(given)
 	if err != nil {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "%s: %v", r.path, err)
 	}
 	return tree, nil
 }
 
-// document is the only YAML document of a file, without content for an empty one.
+// document returns the file's single YAML document, which has no content if the file is empty.
 func (r *reader) document(text []byte) (document yaml.Node, err error) {
 	d := yaml.NewDecoder(bytes.NewReader(text))
 	if err := d.Decode(&document); err != nil && !errors.Is(err, io.EOF) {
-		return document, r.broken(err)
+		return document, r.wrapYAMLError(err)
 	}
 	var another yaml.Node
 	switch err := d.Decode(&another); {
 	case err == nil:
-		return document, protocol.Errorf(protocol.CodeInvalidArgs, "%s, line %d: another document begins here: a configuration is one", r.path, another.Line)
+		return document, protocol.Errorf(protocol.CodeInvalidArgs, "%s, line %d: unexpected second YAML document: a configuration file must contain only one", r.path, another.Line)
 	case !errors.Is(err, io.EOF):
-		return document, r.broken(err)
+		return document, r.wrapYAMLError(err)
 	default:
 		return document, nil
 	}
 }
 
-// note notes the lines of the keys in a mapping, and of the entries of a list.
-func (r *reader) note(at string, n *yaml.Node) error {
+// recordLines recursively records the line of each mapping key and list entry.
+func (r *reader) recordLines(at string, n *yaml.Node) error {
 	if n.Kind == yaml.SequenceNode {
 		for i, entry := range n.Content {
 			key := join(at, strconv.Itoa(i))
 			r.lines[key] = entry.Line
-			if err := r.note(key, entry); err != nil {
+			if err := r.recordLines(key, entry); err != nil {
 				return err
 			}
 		}
@@ -194,18 +193,18 @@ func (r *reader) note(at string, n *yaml.Node) error {
 		name := n.Content[i]
 		key := join(at, name.Value)
 		if tag := name.ShortTag(); name.Kind == yaml.ScalarNode && tag != "!!str" && tag != "!!merge" {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "%s, line %d, key %s: a key is text: put it in quotes", r.path, name.Line, key)
+			return protocol.Errorf(protocol.CodeInvalidArgs, "%s, line %d, key %s: key must be a string (put it in quotes)", r.path, name.Line, key)
 		}
 		r.lines[key] = name.Line
-		if err := r.note(key, n.Content[i+1]); err != nil {
+		if err := r.recordLines(key, n.Content[i+1]); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// located is a problem with its place in the file.
-func (r *reader) located(p Problem) string {
+// formatProblem prefixes p with the file name and the line of its key or nearest ancestor.
+func (r *reader) formatProblem(p Problem) string {
 	for at := p.Key; ; at = at[:strings.LastIndexByte(at, '.')] {
 		if line := r.lines[at]; line > 0 {
 			return fmt.Sprintf("%s, line %d, %s", r.path, line, p)
@@ -216,8 +215,8 @@ func (r *reader) located(p Problem) string {
 	}
 }
 
-// broken is an error of the YAML library as ours.
-func (r *reader) broken(err error) error {
+// wrapYAMLError converts an error of the YAML library to INVALID_ARGS.
+func (r *reader) wrapYAMLError(err error) error {
 	text := strings.TrimPrefix(err.Error(), "yaml: ")
 	if types, ok := errors.AsType[*yaml.TypeError](err); ok && len(types.Errors) > 0 {
 		text = strings.Join(types.Errors, "; ")

@@ -8,8 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
-// Redacted is a JSON value without the passwords in its URLs, and those that are
-// values of their own.
+// Redacted returns a JSON value with its password fields and URL passwords masked.
 func Redacted(data json.RawMessage) json.RawMessage {
 	if len(data) == 0 {
 		return data
@@ -18,14 +17,14 @@ func Redacted(data json.RawMessage) json.RawMessage {
 	if json.Unmarshal(data, &value) != nil || !strings.Contains(string(data), "://") && !strings.Contains(string(data), secretKey) {
 		return data
 	}
-	return raw(redacted(value))
+	return mustMarshal(redacted(value))
 }
 
-// RedactDifference takes the secrets out of a difference.
+// RedactDifference masks the secrets in d.
 func RedactDifference(d *protocol.ConfigDifference) {
 	for _, value := range []*json.RawMessage{&d.Before, &d.After} {
 		if *value != nil && strings.HasSuffix(d.Key, "."+secretKey) {
-			*value = raw(redact.Mask)
+			*value = mustMarshal(redact.Mask)
 		}
 		*value = Redacted(*value)
 	}

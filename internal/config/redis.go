@@ -6,29 +6,31 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// DefaultRedisURL is where Redis is by default.
+// DefaultRedisURL is the default Redis URL.
 const DefaultRedisURL = "redis://localhost:6379"
 
-// Redis is the configuration of that adapter.
+// Redis is the configuration of the Redis adapter.
 type Redis struct {
 	URL string `json:"redis_url"`
 }
 
-// RedisOf reads it; false if another adapter is chosen.
+// RedisOf returns the Redis configuration of a. It reports false if a is another kind of adapter or
+// cannot be decoded.
 func RedisOf(a protocol.Adapter) (Redis, bool) {
-	return configOf(AdapterRedis, a, Redis{URL: DefaultRedisURL})
+	return decodeConfig(AdapterRedis, a, Redis{URL: DefaultRedisURL})
 }
 
 func redisKeys() []Key {
 	return []Key{
-		{Name: "redis_url", Default: DefaultRedisURL, Check: addressOf(DefaultRedisURL, "redis", "rediss"), Doc: "Where Redis is, with user and password if it asks for them; rediss:// is TLS."},
+		{Name: "redis_url", Default: DefaultRedisURL, Check: urlValidator(DefaultRedisURL, "redis", "rediss"), Doc: "Redis URL, with user and password if required. Use rediss:// for TLS."},
 		caKey(),
 	}
 }
 
-// redisPlace is the server: channels are the same in all of its databases.
-func redisPlace(config json.RawMessage) (string, error) {
+// redisLocation identifies a Redis broker by its server only, because all databases share the same
+// channels.
+func redisLocation(config json.RawMessage) (string, error) {
 	c, _ := RedisOf(protocol.Adapter{Name: AdapterRedis, Config: config})
-	server, _, err := serverOf("redis_url", c.URL, "6379", "6379")
+	server, _, err := splitURL("redis_url", c.URL, "6379", "6379")
 	return server, err
 }

@@ -8,29 +8,28 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-func TestRedisKeys(t *testing.T) {
-	c := config.Check(parsed(t, "adapter: {name: redis}"))
+func TestCheck_RedisKeys(t *testing.T) {
+	c := config.Check(mustParse(t, "adapter: {name: redis}"))
 	got, is := config.RedisOf(c.Config.Adapter)
-	place, err := config.PlaceOf(c.Config.Adapter)
-	if !is || c.Err() != nil || err != nil || got.URL != "redis://localhost:6379" || place != "redis://localhost:6379" {
-		t.Errorf("nothing set is %+v at %s: %v, %v", got, place, c.Err(), err)
+	location, err := config.BrokerLocation(c.Config.Adapter)
+	if !is || c.Err() != nil || err != nil || got.URL != "redis://localhost:6379" || location != "redis://localhost:6379" {
+		t.Errorf("defaults: got %+v at %s: %v, %v", got, location, c.Err(), err)
 	}
 	for text, want := range map[string]string{
-		"adapter: {name: redis, config: {redis_url: 'http://h'}}":                                   "key adapter.config.redis_url: it is an address such as redis://",
-		"adapter: {name: redis, config: {delay: mesh}}":                                             "key adapter.config.delay: it is not known here",
-		"brokers: {a: {name: redis}, b: {name: redis, config: {redis_url: 'redis://localhost/7'}}}": "key brokers.b.config: its messages are where those of brokers.a are",
-		"adapter: {name: rabbitmq, config: {delay: broker}}":                                        "key adapter.config.delay: it is \"broker\": it is mesh or native",
+		"adapter: {name: redis, config: {redis_url: 'http://h'}}":                                   "key adapter.config.redis_url: must be a URL such as redis://",
+		"adapter: {name: redis, config: {delay: mesh}}":                                             "key adapter.config.delay: unknown key",
+		"brokers: {a: {name: redis}, b: {name: redis, config: {redis_url: 'redis://localhost/7'}}}": "key brokers.b.config: refers to the same broker as brokers.a",
+		"adapter: {name: rabbitmq, config: {delay: broker}}":                                        "key adapter.config.delay: invalid value \"broker\": must be mesh or native",
 	} {
 		if _, err := config.Parse("f.yaml", []byte(text), nil); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s\n  is refused with %v, want %s", text, err, want)
+			t.Errorf("%s\n  got error %v, want %s", text, err, want)
 		}
 	}
 }
 
-// A named queue is refused where its broker has topics only, but for the default one
-// that nobody has asked for.
-func TestNamedQueuesNeedABrokerWithQueues(t *testing.T) {
-	for text, refused := range map[string]string{
+// The unmodified default queue is exempt, because it exists implicitly.
+func TestCheck_RejectsNamedQueuesOnTopicOnlyBroker(t *testing.T) {
+	for text, parseErr := range map[string]string{
 		"adapter: {name: redis}":                                                                                        "",
 		"adapter: {name: redis}\nqueue_configs: {default: {}}":                                                          "",
 		"adapter: {name: redis}\nqueue_configs: {default: {concurrency: 2}}":                                            "queue_configs.default",
@@ -40,23 +39,22 @@ func TestNamedQueuesNeedABrokerWithQueues(t *testing.T) {
 		"adapter: {name: redis}\nqueue_configs: {mail: {}}\nroutes: [{pattern: /jobs/**, broker: builtin}]":             "",
 	} {
 		_, err := config.Parse("f.yaml", []byte(text), nil)
-		if (err != nil) != (refused != "") || err != nil && !strings.Contains(err.Error(), "key "+refused+": unsupported") {
-			t.Errorf("%s\n  is refused with %v", text, err)
+		if (err != nil) != (parseErr != "") || err != nil && !strings.Contains(err.Error(), "key "+parseErr+": unsupported") {
+			t.Errorf("%s\n  unexpected result: %v", text, err)
 		}
 	}
 	r := config.Check(config.Document{"adapter": map[string]any{"name": "redis"}, "queue_configs": map[string]any{"mail": map[string]any{}}})
 	if protocol.CodeOf(r.Err()) != protocol.CodeUnsupported {
-		t.Errorf("an edit is refused with %v", r.Err())
+		t.Errorf("got %v, want UNSUPPORTED", r.Err())
 	}
 }
 
-// Where what failed waits is a setting of each broker that keeps messages.
-func TestDelay(t *testing.T) {
+func TestIsMeshDelay_ReadsDelayKey(t *testing.T) {
 	for text, want := range map[string]bool{
 		"adapter: {name: rabbitmq}": false, "adapter: {name: rabbitmq, config: {delay: native}}": false,
 		"adapter: {name: rabbitmq, config: {delay: mesh}}": true, "adapter: {name: artemis, config: {delay: mesh}}": true, "adapter: {name: redis}": false, "adapter: {}": false,
 	} {
-		if c := config.Check(parsed(t, text)); c.Err() != nil || config.IsMeshDelay(c.Config.Adapter) != want {
+		if c := config.Check(mustParse(t, text)); c.Err() != nil || config.IsMeshDelay(c.Config.Adapter) != want {
 			t.Errorf("%s: %v, %v", text, config.IsMeshDelay(c.Config.Adapter), c.Err())
 		}
 	}

@@ -5,16 +5,16 @@ import (
 	"slices"
 )
 
-// typeKey is what JSON schema calls a kind.
+// JSON Schema keywords and type names.
 const (
 	typeKey    = "type"
 	typeObject = "object"
 	typeNull   = "null"
 )
 
-// Schema is the JSON schema of a configuration file with these further keys.
-func Schema(further []Key) map[string]any {
-	schema := section(append(Keys(), further...))
+// Schema returns the JSON Schema of a configuration file with the mesh's keys and extraKeys.
+func Schema(extraKeys []Key) map[string]any {
+	schema := sectionSchema(append(Keys(), extraKeys...))
 	schema["title"] = "Waybill's configuration"
 	return map[string]any{
 		"$schema": "https://json-schema.org/draft/2020-12/schema",
@@ -27,7 +27,7 @@ func Schema(further []Key) map[string]any {
 	}
 }
 
-func section(keys []Key) map[string]any {
+func sectionSchema(keys []Key) map[string]any {
 	properties := make(map[string]any, len(keys))
 	var required []any
 	for i := range keys {
@@ -49,11 +49,11 @@ func (k *Key) schema() map[string]any {
 	case Text:
 		schema[typeKey] = "string"
 	case Number:
-		schema = map[string]any{typeKey: "integer", "minimum": k.Least, "maximum": k.Most}
+		schema = map[string]any{typeKey: "integer", "minimum": k.Min, "maximum": k.Max}
 	case Flag:
 		schema[typeKey] = "boolean"
 	case Section:
-		schema = section(k.Keys)
+		schema = sectionSchema(k.Keys)
 	case Named:
 		schema = map[string]any{typeKey: []any{typeObject, typeNull}, "additionalProperties": k.entry().schema()}
 	case List:
@@ -73,7 +73,7 @@ func (k *Key) schema() map[string]any {
 	return schema
 }
 
-// choiceSchema has the keys of config depend on the name.
+// choiceSchema returns a schema in which the keys of config depend on name.
 func (k *Key) choiceSchema() map[string]any {
 	each := make([]any, 0, len(k.Choices))
 	for _, choice := range slices.Sorted(maps.Keys(k.Choices)) {
@@ -89,7 +89,7 @@ func (k *Key) choiceSchema() map[string]any {
 		}
 		each = append(each, map[string]any{
 			"if":   is,
-			"then": map[string]any{"properties": map[string]any{choiceConfig: section(k.Choices[choice])}},
+			"then": map[string]any{"properties": map[string]any{choiceConfig: sectionSchema(k.Choices[choice])}},
 		})
 	}
 	name := map[string]any{"enum": k.choices()}

@@ -7,37 +7,36 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Sources are what a process was started with.
+// Sources holds the configuration that a process was started with.
 type Sources struct {
-	// Seed is the file's, for a mesh that has no configuration yet; nil without a
-	// file.
+	// Seed comes from the file and applies only to a mesh that has no configuration yet. It is nil
+	// if there is no file.
 	Seed Document
-	// Change is the environment's and the flags', which change the configuration
-	// at each start.
+	// Change comes from the environment and the flags. It is applied at every start.
 	Change   Document
-	Warnings []string // for people
+	Warnings []string
 }
 
-// Read reads a file, unless its name is empty, the environment over it, and the
-// flags over that. Keys of the process itself, further, are taken in that order.
-func Read(path string, further []Key, flags Document) (*Sources, error) {
+// Read reads the file at path (unless path is empty), the environment and the flags, in increasing
+// order of precedence. The process's own extraKeys are set in the same order.
+func Read(path string, extraKeys []Key, flags Document) (*Sources, error) {
 	s := &Sources{}
 	if path != "" {
-		file, err := ReadFile(path, further)
+		file, err := ReadFile(path, extraKeys)
 		if err != nil {
 			return nil, err
 		}
 		s.Seed, s.Warnings = file.Document, file.Warnings
 	}
-	environment, err := ReadEnv(os.LookupEnv, further)
+	environment, err := ReadEnv(os.LookupEnv, extraKeys)
 	s.Change = environment.Merge(flags)
 	return s, err
 }
 
-// SettingsDocument is what a change of the settings sets.
+// SettingsDocument converts a settings change to a Document.
 func SettingsDocument(change protocol.SettingsChange) Document {
 	data, err := json.Marshal(change)
-	if err != nil { // nothing in it can fail
+	if err != nil { // SettingsChange is always encodable
 		panic(err)
 	}
 	set, err := ParseDocument(data)

@@ -1,5 +1,5 @@
-// Package daemon is what the programs of the single services share: their
-// flags, and a run from the first look at NATS to the last commit.
+// Package daemon provides the flags, startup checks and shutdown sequence shared by the standalone
+// service programs.
 package daemon
 
 import (
@@ -11,31 +11,31 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Flags are every service's, with the tags of kong.
+// Flags holds the command-line flags of every service, with kong struct tags.
 type Flags struct {
-	NATS     string        `name:"nats" default:"nats://127.0.0.1:4222" env:"WAYBILL_NATS" help:"URLs of NATS, separated by commas." placeholder:"URL"`
-	Wait     time.Duration `default:"5s" help:"How long to look for NATS at the start, before giving up. A connection that is lost later is looked for until it is back." placeholder:"DURATION"`
-	Name     string        `env:"WAYBILL_NAME" help:"Name of this instance: its own among those that run at a time, and the same when it starts again. Default: a random one." placeholder:"NAME"`
-	Drain    time.Duration `default:"10s" help:"How long a shutdown waits for what is under way." placeholder:"DURATION"`
-	Check    bool          `help:"Start nothing: ask the instance of this name that runs, or any if no name is given, whether it is ready. The exit code is 0 if it is; else 1, with what it waits for."`
-	Log      string        `default:"text" enum:"text,json" help:"How the log is written, on stderr: text or json."`
-	LogLevel slog.Level    `default:"info" help:"Least level that is logged: debug, info, warn, error."`
+	NATS     string        `name:"nats" default:"nats://127.0.0.1:4222" env:"WAYBILL_NATS" help:"Comma-separated NATS URLs." placeholder:"URL"`
+	Wait     time.Duration `default:"5s" help:"How long to wait for NATS at startup. A connection lost later is retried indefinitely." placeholder:"DURATION"`
+	Name     string        `env:"WAYBILL_NAME" help:"Instance name. It must be unique among running instances and stable across restarts. Default: random." placeholder:"NAME"`
+	Drain    time.Duration `name:"drain-timeout" default:"10s" help:"How long a shutdown waits for in-flight work." placeholder:"DURATION"`
+	Check    bool          `help:"Check the readiness of the running instance with this --name (or of any instance) instead of starting. Exit 0 if it is ready; otherwise print the reason and exit 1."`
+	Log      string        `name:"log-format" default:"text" enum:"text,json" help:"Format of the log on stderr: text or json."`
+	LogLevel slog.Level    `default:"info" help:"Minimum log level: debug, info, warn or error."`
 }
 
-// Stored are the flags of services that keep something in NATS.
-type Stored struct {
-	Replicas int `default:"1" help:"Copies that NATS keeps of what is stored, over as many of its servers; it is settled at the first start." placeholder:"N"`
+// StorageFlags holds the flags of services that store data in NATS.
+type StorageFlags struct {
+	Replicas int `default:"1" help:"Number of NATS servers that store a copy of the data. Fixed at the first start." placeholder:"N"`
 }
 
-// Ledgers are the flags of services with ledgers.
-type Ledgers struct {
-	Stored
-	AcceptLoss bool `help:"Go on with a damaged log without what cannot be read."`
+// LedgerFlags holds the flags of services that own ledgers.
+type LedgerFlags struct {
+	StorageFlags
+	AcceptLoss bool `help:"Start even if a log is damaged, dropping the unreadable data."`
 }
 
-// Connect says how NATS is reached.
-func (f *Flags) Connect() mesh.ConnectOptions {
-	return mesh.ConnectOptions{URL: f.NATS, Patience: f.Wait}
+// ConnectOptions returns the NATS connection options that the flags select.
+func (f *Flags) ConnectOptions() mesh.ConnectOptions {
+	return mesh.ConnectOptions{URL: f.NATS, Timeout: f.Wait}
 }
 
 func (f *Flags) logger(w io.Writer) *slog.Logger {
@@ -46,9 +46,9 @@ func (f *Flags) logger(w io.Writer) *slog.Logger {
 	return slog.New(slog.NewTextHandler(w, o))
 }
 
-func (f *Flags) check() error {
+func (f *Flags) validate() error {
 	if f.Wait <= 0 || f.Drain <= 0 {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "--wait and --drain are times above 0; they are %v and %v", f.Wait, f.Drain)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "--wait and --drain-timeout must be positive; got %v and %v", f.Wait, f.Drain)
 	}
 	return nil
 }

@@ -12,23 +12,23 @@ import (
 )
 
 const (
-	// How much garbage there may be: as much as is live, which is Go's default, but
-	// at least leastGarbage, as a small heap would be collected many times a second;
-	// and at most mostGarbage, or in a heap so large that this is less largeShare
-	// percent of it.
-	leastGarbage = 64 << 20
-	mostGarbage  = 96 << 20
-	largeShare   = 25
+	// The garbage allowed between collections equals the live heap, as with Go's default, within
+	// two bounds. The lower bound, minGarbage, keeps a small heap from being collected many times a
+	// second. The upper bound is maxGarbage or largeHeapPercent of the live heap, whichever is
+	// larger.
+	minGarbage       = 64 << 20
+	maxGarbage       = 96 << 20
+	largeHeapPercent = 25
 
-	goDefault = 100 // GOGC, in percent of what is live
+	defaultGCPercent = 100 // the default GOGC
 )
 
-// SpareMemory keeps garbage from doubling a large heap, such as that of a
-// mesh in which a million messages wait, and has a small one collected no more often
-// than is worth it, until stop is called. An explicit GOGC disables that tuning.
-// SpareMemory also sets the runtime's memory limit to quota.MemoryLimit. Call it before
-// the ledgers are replayed, because replay is when memory use peaks.
-func SpareMemory() (stop func()) {
+// TuneGC adjusts the GC target to the live heap until stop is called. It keeps garbage from
+// doubling a large heap, such as one with a million queued messages, and avoids frequent
+// collections of a small one. An explicit GOGC disables this tuning. TuneGC also sets the runtime's
+// memory limit to quota.MemoryLimit. Call it before the ledgers are replayed, because replay is
+// when memory use peaks.
+func TuneGC() (stop func()) {
 	if limit := quota.MemoryLimit(); limit > 0 {
 		debug.SetMemoryLimit(limit)
 	}
@@ -36,23 +36,23 @@ func SpareMemory() (stop func()) {
 		return func() {}
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	var sparing sync.WaitGroup
-	sparing.Go(func() { spareMemory(ctx) })
+	var wg sync.WaitGroup
+	wg.Go(func() { runGCTuner(ctx) })
 	return func() {
 		cancel()
-		sparing.Wait()
+		wg.Wait()
 	}
 }
 
-// spareMemory looks after each collection: a heap that has grown since would be let
-// grow by its former share.
-func spareMemory(ctx context.Context) {
-	defer debug.SetGCPercent(goDefault)
+// runGCTuner recomputes the GC percentage after every collection. A stale percentage would allow a
+// heap that has grown too much garbage.
+func runGCTuner(ctx context.Context) {
+	defer debug.SetGCPercent(defaultGCPercent)
 	collected := make(chan struct{}, 1)
-	for share := goDefault; ; {
-		if next := garbageShare(liveHeap()); next*10 < share*9 || next*10 > share*11 {
+	for percent := defaultGCPercent; ; {
+		if next := gcPercent(liveHeap()); next*10 < percent*9 || next*10 > percent*11 {
 			debug.SetGCPercent(next)
-			share = next
+			percent = next
 		}
 		notifyCollected(collected)
 		select {
@@ -63,7 +63,7 @@ func spareMemory(ctx context.Context) {
 	}
 }
 
-// notifyCollected has the next collection told.
+// notifyCollected signals collected after the next garbage collection.
 func notifyCollected(collected chan<- struct{}) {
 	runtime.AddCleanup(new([64]byte), func(collected chan<- struct{}) {
 		select {
@@ -73,16 +73,16 @@ func notifyCollected(collected chan<- struct{}) {
 	}, collected)
 }
 
-// garbageShare is how much garbage there may be, in percent of what is live.
-func garbageShare(live uint64) int {
+// gcPercent returns the GOGC value for a live heap of the given size in bytes.
+func gcPercent(live uint64) int {
 	if live == 0 {
-		return goDefault // never collected yet
+		return defaultGCPercent // no collection has run yet
 	}
-	most := max(mostGarbage, live/100*largeShare)
-	return int(min(max(live, leastGarbage), most) * 100 / live)
+	limit := max(maxGarbage, live/100*largeHeapPercent)
+	return int(min(max(live, minGarbage), limit) * 100 / live)
 }
 
-// liveHeap is what was live when memory was last collected, in bytes.
+// liveHeap returns the size of the live heap at the last collection, in bytes.
 func liveHeap() uint64 {
 	sample := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
 	metrics.Read(sample)

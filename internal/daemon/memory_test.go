@@ -2,18 +2,18 @@ package daemon
 
 import "testing"
 
-// A heap that grows may not have less garbage than before: it would be collected
-// over and over at that size.
-func TestGarbageGrowsWithTheHeap(t *testing.T) {
-	const mib, rounding = 1 << 20, 1.05 // shares are whole percents
+// The allowed garbage must not shrink as the heap grows, or a heap of that size would be collected
+// repeatedly.
+func TestGCPercent_GarbageGrowsWithHeap(t *testing.T) {
+	const mib, rounding = 1 << 20, 1.05 // GOGC is a whole percentage
 	for live, before := uint64(mib), 0.0; live < 4<<30; live += mib {
-		garbage := float64(live) / 100 * float64(garbageShare(live))
+		garbage := float64(live) / 100 * float64(gcPercent(live))
 		if garbage*rounding < before {
-			t.Fatalf("with %d MiB live %.0f MiB of garbage are let be, with 1 MiB less %.0f", live/mib, garbage/mib, before/mib)
+			t.Fatalf("%d MiB live allows %.0f MiB of garbage, but 1 MiB less allows %.0f", live/mib, garbage/mib, before/mib)
 		}
 		before = garbage
-		if garbage < leastGarbage/rounding || garbage > max(mostGarbage, float64(live)*largeShare/100)*rounding {
-			t.Fatalf("with %d MiB live %.0f MiB of garbage are let be", live/mib, garbage/mib)
+		if garbage < minGarbage/rounding || garbage > max(maxGarbage, float64(live)*largeHeapPercent/100)*rounding {
+			t.Fatalf("%d MiB live allows %.0f MiB of garbage, which is out of bounds", live/mib, garbage/mib)
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
-// Service is what all services are.
+// Service is the lifecycle interface that every service implements.
 type Service interface {
 	Start(ctx context.Context) error
 	Stop(ctx context.Context) error
@@ -22,20 +22,20 @@ type Service interface {
 	Err() error
 }
 
-// committing is what a shutdown may take beyond the drain.
-const committing = 10 * time.Second
+// commitTimeout is the time that a shutdown may take for final commits after the drain timeout.
+const commitTimeout = 10 * time.Second
 
-// Run runs a service until SIGINT or SIGTERM, or until it ends by itself, and
-// returns the program's exit code: 1, with the reason on stderr, for anything
-// but an orderly end. A second signal ends the program at once. With f.Check it
-// only asks a service that runs already.
+// Run runs a service until SIGINT or SIGTERM, or until the service stops by itself. It returns the
+// exit code: 0 after a clean shutdown, or 1 after writing the error to stderr. A second signal
+// terminates the program immediately. If f.Check is set, Run only checks the readiness of a running
+// instance.
 func Run(service, version string, f *Flags, stderr io.Writer, construct func(*slog.Logger) (Service, error)) (code int) {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	context.AfterFunc(ctx, stop) // the next one is the system's
+	context.AfterFunc(ctx, stop) // restore the default handling for a second signal
 	var err error
 	if f.Check {
-		err = ask(ctx, service, f)
+		err = checkReady(ctx, service, f)
 	} else {
 		err = run(ctx, service, version, f, f.logger(stderr), construct)
 	}
@@ -47,7 +47,7 @@ func Run(service, version string, f *Flags, stderr io.Writer, construct func(*sl
 }
 
 func run(ctx context.Context, service, version string, f *Flags, log *slog.Logger, construct func(*slog.Logger) (Service, error)) (err error) {
-	if err := f.check(); err != nil {
+	if err := f.validate(); err != nil {
 		return err
 	}
 	flush, err := telemetry.Start(ctx, "waybill-"+service, f.Name, version, log)
@@ -59,10 +59,10 @@ func run(ctx context.Context, service, version string, f *Flags, log *slog.Logge
 	if err != nil {
 		return err
 	}
-	if err := look(ctx, service, f, log); err != nil {
+	if err := preflight(ctx, service, f, log); err != nil {
 		return err
 	}
-	defer SpareMemory()()
+	defer TuneGC()()
 	if err := s.Start(ctx); err != nil {
 		return err
 	}
@@ -70,9 +70,9 @@ func run(ctx context.Context, service, version string, f *Flags, log *slog.Logge
 	select {
 	case <-ctx.Done():
 		log.Info("stopping", "service", service)
-	case <-s.Done(): // it cannot go on
+	case <-s.Done(): // the service failed
 	}
-	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), f.Drain+committing)
+	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), f.Drain+commitTimeout)
 	defer cancel()
 	return errors.Join(s.Stop(bounded), s.Err())
 }

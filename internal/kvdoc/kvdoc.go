@@ -1,7 +1,6 @@
-// Package kvdoc encodes the JSON documents that services keep in KV buckets,
-// so that several versions of a service can share them: a field that this
-// version does not know is kept when the record is rewritten, and a record
-// says which version may write it.
+// Package kvdoc encodes the JSON records that services store in KV buckets so that different
+// versions of a service can share them. Unknown fields survive a rewrite, and each record names the
+// lowest version that may rewrite it.
 package kvdoc
 
 import (
@@ -11,39 +10,38 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Version is the version that writes records now. It rises only when an older
-// writer would spoil what a newer one means.
+// Version is the current writer version. Increase it only if an older writer would corrupt the
+// meaning of a newer record.
 const Version = 1
 
-// Head is embedded in every record.
-type Head struct {
+// Header is embedded in every record.
+type Header struct {
 	// MinWriter is the lowest Version that may rewrite the record.
 	MinWriter int `json:"min_writer"`
-	// unknown fields, as they were read
+	// unknown holds the fields that the record's type does not define.
 	unknown map[string]json.RawMessage
 }
 
-func (h *Head) head() *Head { return h }
+func (h *Header) header() *Header { return h }
 
-// Rest are the fields of the record that its type does not have.
-func (h *Head) Rest() map[string]json.RawMessage { return h.unknown }
+// UnknownFields returns the decoded fields that the record's type does not define.
+func (h *Header) UnknownFields() map[string]json.RawMessage { return h.unknown }
 
-// SetRest has the record written with these fields beside those of its type.
-func (h *Head) SetRest(fields map[string]json.RawMessage) { h.unknown = fields }
+// SetUnknownFields sets extra fields for Marshal to write along with the record's own.
+func (h *Header) SetUnknownFields(fields map[string]json.RawMessage) { h.unknown = fields }
 
-// Record is a pointer to a struct that embeds Head.
-type Record interface{ head() *Head }
+// Record is a pointer to a struct that embeds Header.
+type Record interface{ header() *Header }
 
-// Unmarshal reads a record. It fails with UNSUPPORTED if this version may not
-// rewrite it.
+// Unmarshal decodes a record. It returns UNSUPPORTED if this version may not rewrite it.
 func Unmarshal(data []byte, r Record) error {
 	if err := json.Unmarshal(data, r); err != nil {
-		return protocol.Errorf(protocol.CodeInternal, "a stored record is not the JSON it should be: %v", err)
+		return protocol.Errorf(protocol.CodeInternal, "failed to decode stored record: %v", err)
 	}
-	h := r.head()
+	h := r.header()
 	if h.MinWriter > Version {
 		return protocol.Errorf(protocol.CodeUnsupported,
-			"a stored record was written by a newer version of Waybill (records %d, this one knows %d): run that version", h.MinWriter, Version)
+			"stored record was written by a newer version of Waybill (record format %d, supported format %d); run that version", h.MinWriter, Version)
 	}
 	h.unknown = nil
 	if err := json.Unmarshal(data, &h.unknown); err != nil {
@@ -57,9 +55,9 @@ func Unmarshal(data []byte, r Record) error {
 	return nil
 }
 
-// Marshal writes a record with the fields it was read with.
+// Marshal encodes a record, including the unknown fields that it was decoded with.
 func Marshal(r Record) ([]byte, error) {
-	h := r.head()
+	h := r.header()
 	h.MinWriter = max(h.MinWriter, Version)
 	if len(h.unknown) == 0 {
 		return json.Marshal(r)

@@ -7,13 +7,13 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-type thing struct {
-	kvdoc.Head
+type testRecord struct {
+	kvdoc.Header
 	Name string `json:"name"`
 }
 
-func TestFieldsOfALaterVersionAreKept(t *testing.T) {
-	var v thing
+func TestMarshal_PreservesUnknownFields(t *testing.T) {
+	var v testRecord
 	if err := kvdoc.Unmarshal([]byte(`{"min_writer":1,"name":"a","colour":{"rgb":[1,2]}}`), &v); err != nil {
 		t.Fatal(err)
 	}
@@ -24,19 +24,19 @@ func TestFieldsOfALaterVersionAreKept(t *testing.T) {
 	}
 }
 
-func TestARecordOfItsOwnVersionIsPlain(t *testing.T) {
-	got, err := kvdoc.Marshal(&thing{Name: "a"})
+func TestMarshal_SetsMinWriter(t *testing.T) {
+	got, err := kvdoc.Marshal(&testRecord{Name: "a"})
 	if err != nil || string(got) != `{"min_writer":1,"name":"a"}` {
 		t.Errorf("got %s, %v", got, err)
 	}
 }
 
-func TestWhatMayNotBeWrittenIsRefused(t *testing.T) {
+func TestUnmarshal_RejectsNewerOrMalformedRecord(t *testing.T) {
 	for data, code := range map[string]protocol.Code{
 		`{"min_writer":2,"name":"a"}`: protocol.CodeUnsupported,
 		`{"min_writer":`:              protocol.CodeInternal,
 	} {
-		if err := kvdoc.Unmarshal([]byte(data), &thing{}); protocol.CodeOf(err) != code {
+		if err := kvdoc.Unmarshal([]byte(data), &testRecord{}); protocol.CodeOf(err) != code {
 			t.Errorf("%s: got %v, want %s", data, err, code)
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 )
 
-// flow is an owner that settles what it accepts, and tells.
+// flow is an owner that settles every accepted message and closes done after total settlements.
 type flow struct {
 	*owner
 	settled *atomic.Int64
@@ -41,8 +41,8 @@ func (f *flow) Committed(c *ledger.Commit) {
 	}
 }
 
-// BenchmarkCommit publishes and settles messages of 128 bytes on several
-// ledgers of one stream, with fsync before each answer.
+// BenchmarkCommit publishes and settles 128-byte messages on several ledgers of one stream, with an
+// fsync before each acknowledgment.
 func BenchmarkCommit(b *testing.B) {
 	for _, ledgers := range []int{1, 16} {
 		for _, queues := range []int{1, 1000} {
@@ -94,8 +94,7 @@ func benchCommit(b *testing.B, ledgers, queues int) {
 	}
 }
 
-// BenchmarkOpen takes over a ledger with a million waiting messages, and tells
-// what they take in memory.
+// BenchmarkOpen recovers a ledger with a million live messages and reports the memory per entry.
 func BenchmarkOpen(b *testing.B) {
 	const waiting = 1_000_000
 	s := runServer(b, b.TempDir(), func(o *server.Options) { o.SyncAlways = false })
@@ -133,8 +132,7 @@ func heap() uint64 {
 	return m.HeapAlloc
 }
 
-// BenchmarkHandover decides messages in one ledger and has them handed over to
-// another.
+// BenchmarkHandover measures handovers from one ledger to another.
 func BenchmarkHandover(b *testing.B) {
 	nc := connect(b, runServer(b, b.TempDir()).ClientURL())
 	makeStream(b, nc)
@@ -157,8 +155,8 @@ func BenchmarkHandover(b *testing.B) {
 	to.stop()
 }
 
-// BenchmarkLoad reads messages that are not in memory, in order and a thousand
-// at a time, as a backlog is read ahead.
+// BenchmarkLoad loads uncached messages in order, a thousand at a time, like the read-ahead of a
+// backlog.
 func BenchmarkLoad(b *testing.B) {
 	nc := connect(b, runServer(b, b.TempDir()).ClientURL())
 	makeStream(b, nc)
@@ -167,7 +165,7 @@ func BenchmarkLoad(b *testing.B) {
 	l.publish(waiting, "q")
 	l.stop()
 	for b.Loop() {
-		l = openLedger(b, nc, "test-00", func(o *ledger.Options) { o.Bodies = ledger.NewBodies(16 << 20) })
+		l = openLedger(b, nc, "test-00", func(o *ledger.Options) { o.BodyCache = ledger.NewBodyCache(16 << 20) })
 		var entries []*ledger.Entry
 		l.do(func(led *ledger.Ledger) {
 			for e := range led.Entries() {

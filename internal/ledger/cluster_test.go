@@ -51,33 +51,33 @@ func runCluster(t *testing.T, change ...func(*server.Options)) []*server.Server 
 	return servers
 }
 
-// TestLeaderChanges moves the leader of a replicated log under load, again and
-// again: what was answered is there, once.
-func TestLeaderChanges(t *testing.T) {
+// TestCommit_SurvivesLeaderChanges repeatedly changes the leader of a replicated stream under load.
+// Every acknowledged publish must be stored exactly once.
+func TestCommit_SurvivesLeaderChanges(t *testing.T) {
 	servers := runCluster(t)
-	nc := patient(t, servers[0].ClientURL())
-	replicated(t, nc)
+	nc := connectWithRetry(t, servers[0].ClientURL())
+	makeReplicatedStream(t, nc)
 	l := openLedger(t, nc, "test-00")
 	load := startPublishing(l)
 	for range 4 {
-		n := len(l.answered())
+		n := len(l.acceptedIDs())
 		l.until(t, "publishes", func() bool { return l.commits(ledger.KindAccept) >= n+50 })
 		stepDown(t, nc)
 	}
-	n := len(l.answered())
+	n := len(l.acceptedIDs())
 	l.until(t, "publishes", func() bool { return l.commits(ledger.KindAccept) >= n+50 })
 	load.end()
 	l.stop()
-	l.check2(nc, l.answered())
+	l.reopenAndCheck(nc, l.acceptedIDs())
 }
 
-// stepDown has the leader give up. A leader that leaves may take its answer
-// with it, so it is asked again.
+// stepDown makes the stream's leader step down. It retries because the reply can be lost in the
+// leader change.
 func stepDown(t *testing.T, nc *nats.Conn) {
 	t.Helper()
 	for ctx := t.Context(); ; {
-		try, stop := context.WithTimeout(ctx, 3*time.Second)
-		_, err := nc.RequestWithContext(try, "$JS.API.STREAM.LEADER.STEPDOWN."+streamName, nil)
+		attempt, stop := context.WithTimeout(ctx, 3*time.Second)
+		_, err := nc.RequestWithContext(attempt, "$JS.API.STREAM.LEADER.STEPDOWN."+streamName, nil)
 		stop()
 		switch {
 		case err == nil, errors.Is(err, nats.ErrNoResponders):
@@ -88,20 +88,20 @@ func stepDown(t *testing.T, nc *nats.Conn) {
 	}
 }
 
-// replicated makes the stream once the servers have found each other.
-func replicated(t *testing.T, nc *nats.Conn) {
+// makeReplicatedStream creates the test stream, retrying until the cluster has formed.
+func makeReplicatedStream(t *testing.T, nc *nats.Conn) {
 	t.Helper()
 	js, err := jetstream.New(nc)
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), guard)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		try, stop := context.WithTimeout(ctx, time.Second)
-		_, err := js.CreateStream(try, jetstream.StreamConfig{
+		attempt, stop := context.WithTimeout(ctx, time.Second)
+		_, err := js.CreateStream(attempt, jetstream.StreamConfig{
 			Name: streamName, Subjects: []string{"wb.log.test.*"}, Replicas: 3, AllowDirect: true, DenyDelete: true,
 		})
 		stop()

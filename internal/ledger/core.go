@@ -15,8 +15,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Ledger is an open ledger as its owner sees it. Its methods are called from
-// the ledger's goroutine only, that is from the Owner's methods.
+// Ledger is the owner's view of an open ledger. Its methods must only be called in the ledger's
+// goroutine, that is, from the methods of Owner.
 type Ledger struct {
 	*state
 	name  string
@@ -25,38 +25,38 @@ type Ledger struct {
 	owner hooks
 	log   *slog.Logger
 
-	bodies   *Bodies
+	bodies   *BodyCache
 	throttle *Throttle
 	fetcher  fetcher
-	maxBatch int // bytes of a commit's records; as many again are for what is written forward
+	maxBatch int // record bytes per commit; compaction may add as many again
 
-	stage   stage
-	flight  *flight // the commit under way; nil: none
-	serial  uint64  // counts the commits
-	told    Commit  // scratch of tell
-	outbox  map[string]*outbox
-	arrival map[arrival][]*offer // handovers staged
-	asked   []*reading           // to be loaded
-	forward forward
-	closing bool
-	closed  bool
-	err     error
-	done    func(error) // tells Running
-	backlog atomic.Int64
-	full    atomic.Bool // the log has no room for the commit under way
+	stage         stage
+	pending       *pendingCommit // the commit in progress, or nil
+	serial        uint64         // number of commits started
+	commitScratch Commit         // reused by notifyOwner
+	outbox        map[string]*outbox
+	inbound       map[handoverID][]*inboundBatch // batches waiting for each staged handover
+	loadQueue     []*loadRequest                 // entries to load
+	compaction    compaction
+	closing       bool
+	closed        bool
+	err           error
+	done          func(error) // called when the ledger closes
+	backlog       atomic.Int64
+	full          atomic.Bool // the pending commit is blocked by full storage
 
 	commitErr atomic.Pointer[error] // see Running.CommitErr
 }
 
-// env is what a ledger needs of what runs it.
+// env abstracts the clock and goroutines, so that a ledger can be simulated.
 type env interface {
 	now() time.Time
-	// spawn calls work outside of the ledger's goroutine, then what it
-	// returned inside. work's context ends with the ledger.
+	// spawn runs work outside the ledger's goroutine and then runs the returned function inside it.
+	// The context of work ends when the ledger closes.
 	spawn(work func(context.Context) func())
 }
 
-// hooks is Owner without its events.
+// hooks is Owner without the generic Handle method.
 type hooks interface {
 	Opened(l *Ledger)
 	Committed(c *Commit)
@@ -66,34 +66,35 @@ type hooks interface {
 	Closed(err error, tags []any)
 }
 
-// batchIn is how many bytes of records a commit has where a frame has so many.
-func batchIn(frame int) int { return frame/2 - headroom }
+// maxBatchSize returns the record bytes allowed per commit for a given maximum frame size.
+func maxBatchSize(frame int) int { return frame/2 - headroom }
 
-// shareOf is how many of them one message may take.
-func shareOf(batch int) int { return batch - batch/8 }
+// maxMessageInBatch returns the bytes of a batch that a single message may use.
+func maxMessageInBatch(batch int) int { return batch - batch/8 }
 
-// Largest is how many bytes a message may take in a ledger, with its headers, on a
-// NATS that takes messages of so many bytes. A larger one is refused with
-// PAYLOAD_TOO_LARGE.
-func Largest(natsPayload int64) int { return shareOf(batchIn(frameOn(natsPayload))) }
+// MaxMessageSize returns the maximum size in bytes of a message, including headers, on a NATS
+// server whose max_payload is natsPayload. Larger messages are rejected with PAYLOAD_TOO_LARGE.
+func MaxMessageSize(natsPayload int64) int {
+	return maxMessageInBatch(maxBatchSize(maxFrameSize(natsPayload)))
+}
 
-func newLedger(name string, s *state, st store, e env, bodies *Bodies, log *slog.Logger) *Ledger {
+func newLedger(name string, s *state, st store, e env, bodies *BodyCache, log *slog.Logger) *Ledger {
 	l := &Ledger{
 		state: s, name: name, env: e, store: st, log: log, bodies: bodies,
 		fetcher:  fetcher{store: st, ledger: name, bodies: bodies},
-		maxBatch: batchIn(st.maxFrame()),
+		maxBatch: maxBatchSize(st.maxFrame()),
 		outbox:   map[string]*outbox{},
-		arrival:  map[arrival][]*offer{},
+		inbound:  map[handoverID][]*inboundBatch{},
 		done:     func(error) {},
 	}
 	l.stage.init()
 	return l
 }
 
-// opened tells the owner, and takes up what the last owner had decided.
-func (l *Ledger) opened() {
+// start resumes the unfinished handovers of the previous owner and calls Owner.Opened.
+func (l *Ledger) start() {
 	for _, s := range l.senders {
-		l.stage.numbers[s.dest] = s.last + l.stage.leap
+		l.stage.numbers[s.dest] = s.last + l.stage.numberGap
 	}
 	var decided []*Entry
 	for _, e := range l.entries {
@@ -103,56 +104,56 @@ func (l *Ledger) opened() {
 	}
 	slices.SortFunc(decided, func(a, b *Entry) int { return cmp.Compare(a.out.number, b.out.number) })
 	for _, e := range decided {
-		l.post(e)
+		l.enqueueHandover(e)
 	}
 	l.owner.Opened(l)
 }
 
-// turn does what there is to do and returns when the next turn is due at the
-// latest.
+// turn runs one iteration of the event loop. It returns the deadline for the next one, or zero if
+// there is none.
 func (l *Ledger) turn() time.Time {
 	if l.closed {
 		return time.Time{}
 	}
 	now := l.env.now()
-	l.report()
+	l.flushCallbacks()
 	wake := l.owner.Tick(now)
-	l.report()
-	wake = sooner(wake, l.courier(now))
-	l.writeForward()
-	wake = sooner(wake, l.write(now))
-	if l.closing && l.idle() && !l.forward.mending {
+	l.flushCallbacks()
+	wake = earliest(wake, l.relayHandovers(now))
+	l.advanceCompaction()
+	wake = earliest(wake, l.write(now))
+	if l.closing && l.idle() && !l.compaction.repairing {
 		l.close(nil)
 	}
 	return wake
 }
 
-// report answers what needs no commit: publishes that are duplicates, and
-// messages that were asked for.
-func (l *Ledger) report() {
-	for len(l.stage.answers) > 0 || len(l.asked) > 0 {
-		answers, asked := l.stage.answers, l.asked
-		l.stage.answers, l.asked = nil, nil
+// flushCallbacks processes the work that needs no commit: it reports duplicate publishes and starts
+// the queued loads.
+func (l *Ledger) flushCallbacks() {
+	for len(l.stage.duplicates) > 0 || len(l.loadQueue) > 0 {
+		answers, queued := l.stage.duplicates, l.loadQueue
+		l.stage.duplicates, l.loadQueue = nil, nil
 		for i := range answers {
 			l.owner.Committed(&answers[i])
 		}
-		l.load(asked)
+		l.load(queued)
 	}
 }
 
-// idle says that nothing is staged and nothing under way.
+// idle reports whether nothing is staged and no commit is in progress.
 func (l *Ledger) idle() bool {
-	return l.flight == nil && l.stage.empty()
+	return l.pending == nil && l.stage.empty()
 }
 
-// close ends the ledger. What is staged is certainly not written.
+// close closes the ledger. Staged records are guaranteed not to be written.
 func (l *Ledger) close(err error) {
 	if l.closed {
 		return
 	}
-	l.report()
+	l.flushCallbacks()
 	l.closed, l.err = true, err
-	for _, offers := range l.arrival {
+	for _, offers := range l.inbound {
 		for _, o := range offers {
 			o.abandon()
 		}
@@ -160,91 +161,93 @@ func (l *Ledger) close(err error) {
 	l.owner.Closed(err, l.stage.tags())
 	for _, e := range l.entries {
 		l.dropBody(e)
-		l.dropOut(e)
+		l.dropHandoverMeta(e)
 	}
 	l.done(err)
 }
 
-func sooner(a, b time.Time) time.Time {
+func earliest(a, b time.Time) time.Time {
 	if a.IsZero() || !b.IsZero() && b.Before(a) {
 		return b
 	}
 	return a
 }
 
-// Name is the ledger's name.
+// Name returns the ledger's name.
 func (l *Ledger) Name() string { return l.name }
 
-// Epoch counts the ledger's owners; it is this one's.
+// Epoch returns the current owner's epoch. The epoch increases each time the ledger is opened.
 func (l *Ledger) Epoch() uint64 { return l.epoch }
 
-// Secret is the ledger's own random number, the same for every owner.
+// Secret returns the ledger's random secret, which is the same for every owner.
 func (l *Ledger) Secret() Secret { return l.secret.value }
 
-// Live counts the live messages, decided ones included, and the bytes of their
-// headers and bodies: a message that was accepted for several queues is one for
-// each of them, with the bytes of one.
+// Live returns the number of live entries, including decided ones, and the size of their headers
+// and bodies. A message accepted for several queues counts once per queue, but its bytes count only
+// once.
 func (l *Ledger) Live() (messages, bytes int64) { return l.messages, l.state.bytes }
 
-// Entry finds a live entry; nil when there is none.
+// Entry returns the live entry with key k, or nil.
 func (l *Ledger) Entry(k Key) *Entry { return l.entries[k] }
 
-// Entries are the live entries in order of Key.
+// Entries iterates over the live entries in key order.
 func (l *Ledger) Entries() iter.Seq[*Entry] {
 	return func(yield func(*Entry) bool) {
 		for _, e := range l.inOrder() {
-			if !e.flags.is(gone) && !yield(e) {
+			if !e.flags.has(flagRemoved) && !yield(e) {
 				return
 			}
 		}
 	}
 }
 
-// EntriesIn are the live entries of the queues that in chooses, in no order.
+// EntriesIn iterates, in no particular order, over the live entries of the queues for which in
+// returns true.
 func (l *Ledger) EntriesIn(in func(q *Queue) bool) iter.Seq[*Entry] {
 	return func(yield func(*Entry) bool) {
 		for _, e := range l.entries {
-			if !e.flags.is(gone) && in(e.Queue) && !yield(e) {
+			if !e.flags.has(flagRemoved) && in(e.Queue) && !yield(e) {
 				return
 			}
 		}
 	}
 }
 
-// Queue finds a queue; nil when nothing was ever in it, or it was forgotten.
-// The queue "" counts what belongs to no queue.
+// Queue returns the named queue, or nil if it was never used or has been deleted. The queue ""
+// holds the counters that belong to no queue.
 func (l *Ledger) Queue(name string) *Queue { return l.queues[name] }
 
-// Queues are the queues, in no order, without those that only count.
+// Queues iterates over the queues in no particular order. It skips the pseudo-queues that only hold
+// counters.
 func (l *Ledger) Queues() iter.Seq[*Queue] {
 	return func(yield func(*Queue) bool) {
 		for name, q := range l.queues {
-			if !onlyCounts(name) && !yield(q) {
+			if !isCounterOnly(name) && !yield(q) {
 				return
 			}
 		}
 	}
 }
 
-// Counting are all that have counters: queues, what is left of those that were
-// forgotten, under scope.Folded names, and "".
-func (l *Ledger) Counting() iter.Seq[*Queue] { return maps.Values(l.queues) }
+// CounterQueues is like Queues, but includes the pseudo-queues that only hold counters: the
+// aggregates of deleted queues and the queue "".
+func (l *Ledger) CounterQueues() iter.Seq[*Queue] { return maps.Values(l.queues) }
 
-func onlyCounts(name string) bool { return name == "" || scope.IsFolded(name) }
+func isCounterOnly(name string) bool { return name == "" || scope.IsAggregate(name) }
 
-// Note is the value of an owner's note; nil when there is none. It is not to
-// be changed.
-func (l *Ledger) Note(key string) []byte {
-	if n := l.notes[key]; n != nil {
+// Metadata returns the value of a metadata entry, or nil if there is none. The caller must not
+// modify the value.
+func (l *Ledger) Metadata(key string) []byte {
+	if n := l.metadata[key]; n != nil {
 		return n.value
 	}
 	return nil
 }
 
-// Notes are the owner's notes, in no order.
-func (l *Ledger) Notes() iter.Seq2[string, []byte] {
+// AllMetadata iterates over the metadata entries in no particular order.
+func (l *Ledger) AllMetadata() iter.Seq2[string, []byte] {
 	return func(yield func(string, []byte) bool) {
-		for key, n := range maps.All(l.notes) {
+		for key, n := range maps.All(l.metadata) {
 			if !yield(key, n.value) {
 				return
 			}
@@ -252,19 +255,19 @@ func (l *Ledger) Notes() iter.Seq2[string, []byte] {
 	}
 }
 
-// Meta is what stays in memory of an entry's meta: all but Reason, Error,
-// Source and LastFailure, which Load has.
+// Meta returns the in-memory part of an entry's Meta. It omits Reason, Error, Source and
+// LastFailure, which require Load.
 func (l *Ledger) Meta(e *Entry) Meta {
 	return Meta{
 		Queue: e.Queue.Name, Generation: e.Generation, Attempt: e.Attempt,
-		Vanished: e.Vanished, Incomplete: e.Incomplete,
-		Due: e.Due, FirstFailure: e.FirstFailure, Group: e.ownGroup(), Spans: l.traced[e.Key].spans, Story: l.stories[e.Key], Extra: l.extras[e.Key],
+		WorkerLost: e.WorkerLost, Incomplete: e.Incomplete,
+		Due: e.Due, FirstFailure: e.FirstFailure, Group: e.ownGroup(), Spans: l.traced[e.Key].spans, History: l.histories[e.Key], Extra: l.extras[e.Key],
 	}
 }
 
-// Traced is Meta.Spans of an entry, with the Meta.LastFailure that they were
-// recorded with; empty for one that is not traced.
-func (l *Ledger) Traced(e *Entry) (spans string, lastFailure int64) {
+// TraceState returns an entry's Meta.Spans and the Meta.LastFailure recorded with them. It returns
+// zero values if the entry is not traced.
+func (l *Ledger) TraceState(e *Entry) (spans string, lastFailure int64) {
 	if len(l.traced) == 0 {
 		return "", 0
 	}
@@ -272,7 +275,8 @@ func (l *Ledger) Traced(e *Entry) (spans string, lastFailure int64) {
 	return t.spans, t.lastFailure
 }
 
-// Message is the entry's message if it is in memory, else nil: see Load.
+// Message returns the entry's message if it is cached, and nil otherwise. Use Load to read an
+// uncached message.
 func (l *Ledger) Message(e *Entry) *Message {
 	if e.body == nil {
 		return nil
@@ -280,10 +284,10 @@ func (l *Ledger) Message(e *Entry) *Message {
 	return e.body.message
 }
 
-// keepBody keeps a message in memory while it has room.
-func (l *Ledger) keepBody(m *Message, size uint32, overhead int64, entries []*Entry) {
-	b := &body{message: m, cost: int64(size) + int64(len(m.Story)) + overhead}
-	if !l.bodies.keep(b.cost) {
+// cacheBody caches a message for entries if the cache has free space.
+func (l *Ledger) cacheBody(m *Message, size uint32, overhead int64, entries []*Entry) {
+	b := &body{message: m, cost: int64(size) + int64(len(m.History)) + overhead}
+	if !l.bodies.reserve(b.cost) {
 		return
 	}
 	for _, e := range entries {
@@ -304,7 +308,7 @@ func (l *Ledger) dropBody(e *Entry) {
 	}
 }
 
-// String is the counter's name on the wire.
+// String returns the counter's wire name.
 func (c Counter) String() string {
 	if c < NumCounters {
 		return counterNames[c]
@@ -320,15 +324,15 @@ var counterNames = [NumCounters]string{
 	Retried: protocol.CountRetried, DeadLettered: protocol.CountDeadLettered,
 	Redriven: protocol.CountRedriven, Discarded: protocol.CountDiscarded,
 	Superseded: protocol.CountSuperseded, Lost: protocol.CountLost,
-	Vanished: protocol.CountWorkerLost, Refused: protocol.CountRefused, Missed: protocol.CountMissed,
-	Taken: protocol.CountTaken, Sent: protocol.CountSent,
-	HandedBack: protocol.CountHandedBack, WrittenOff: protocol.CountWrittenOff,
+	WorkerLost: protocol.CountWorkerLost, Refused: protocol.CountRefused, Missed: protocol.CountMissed,
+	HandoversReceived: protocol.CountHandoversReceived, HandoversSent: protocol.CountHandoversSent,
+	Requeued: protocol.CountRequeued, WrittenOff: protocol.CountWrittenOff,
 	Dropped: protocol.CountDropped,
 	Surplus: protocol.CountSurplus, Unverified: protocol.CountUnverified, UnverifiedAccepted: protocol.CountUnverifiedAccepted,
 }
 
-// Named are the counters that are not 0, by name.
-func Named(c *[NumCounters]uint64) map[string]uint64 {
+// CountersByName returns the nonzero counters, keyed by wire name.
+func CountersByName(c *[NumCounters]uint64) map[string]uint64 {
 	named := make(map[string]uint64)
 	for i, n := range c {
 		if n > 0 {
@@ -338,16 +342,16 @@ func Named(c *[NumCounters]uint64) map[string]uint64 {
 	return named
 }
 
-// Shown are those of them that say something of a queue, and not of where its
-// messages are kept; nil if there are none.
-func Shown(c *[NumCounters]uint64) map[string]uint64 {
+// PublicCounters is like CountersByName, but omits the handover counters, which only describe
+// internal storage. It returns nil if all other counters are zero.
+func PublicCounters(c *[NumCounters]uint64) map[string]uint64 {
 	shown := *c
-	shown[Taken], shown[Sent] = 0, 0
+	shown[HandoversReceived], shown[HandoversSent] = 0, 0
 	if shown == [NumCounters]uint64{} {
 		return nil
 	}
-	return Named(&shown)
+	return CountersByName(&shown)
 }
 
-// maxRecipients of one Accept.
+// maxRecipients is the maximum number of queues in one call to Accept.
 const maxRecipients = math.MaxUint16

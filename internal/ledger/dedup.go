@@ -7,62 +7,63 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Dedup is the 128-bit hash of a queue or topic and a publisher's id.
-type Dedup [16]byte
+// DedupKey is a 128-bit hash of a queue or topic name and a publisher's deduplication ID.
+type DedupKey [16]byte
 
-// DedupOf hashes a queue's or topic's name and the id a publisher gave. The
-// hash is one that nobody can find two inputs of, since a publish that meets
-// another's would be dropped.
-func DedupOf(queue, id string) Dedup {
+// NewDedupKey hashes a queue or topic name and a deduplication ID. The hash is collision resistant,
+// because a collision would drop a publish.
+func NewDedupKey(queue, id string) DedupKey {
 	b := make([]byte, 0, 256)
 	b = append(b, queue...)
 	b = append(b, 0)
 	b = append(b, id...)
 	sum := sha256.Sum256(b)
-	return Dedup(sum[:16])
+	return DedupKey(sum[:16])
 }
 
 const (
-	// dedupBucket is the grain in which publish ids are forgotten.
+	// dedupBucket is the granularity at which deduplication keys expire.
 	dedupBucket = int64(10 * time.Second)
 	dedupWindow = int64(protocol.DedupWindow)
-	// maxDedup is how many publish ids a ledger remembers at once.
+	// maxDedup is the maximum number of deduplication keys per ledger.
 	maxDedup = 1_000_000
 )
 
-// dedups are the publish ids of the last DedupWindow, by the time of the
-// records that stated them.
-type dedups struct {
-	seen    map[Dedup]dedupState
-	buckets []dedupTime // oldest first
+// dedupIndex holds the deduplication keys of the last protocol.DedupWindow, bucketed by commit
+// time.
+type dedupIndex struct {
+	seen    map[DedupKey]dedupState
+	buckets []dedupBucketKeys // oldest first
 }
 
 type dedupState struct {
 	id     protocol.MessageID
 	seq    uint64
-	bucket int64 // start, ns
+	bucket int64 // bucket start in Unix nanoseconds
 	at     *frame
 }
 
-type dedupTime struct {
+type dedupBucketKeys struct {
 	start  int64
-	hashes []Dedup
+	hashes []DedupKey
 }
 
 func bucketOf(t int64) int64 { return t - t%dedupBucket }
 
 func expired(bucket, now int64) bool { return bucket+dedupBucket+dedupWindow <= now }
 
-// find is for a record that will have the time now or a later one.
-func (d *dedups) find(h Dedup, now int64) (dedupState, bool) {
+// find looks up a key that has not expired at now. The record being staged is committed at now or
+// later.
+func (d *dedupIndex) find(h DedupKey, now int64) (dedupState, bool) {
 	s, ok := d.seen[h]
 	return s, ok && !expired(s.bucket, now)
 }
 
-// put states an id in frame at; a table states again what was known.
-func (d *dedups) put(e dedupEntry, bucket int64, at *frame) {
+// put adds a key and pins frame at for it. If the key exists, as after compaction, its pin moves to
+// at.
+func (d *dedupIndex) put(e dedupEntry, bucket int64, at *frame) {
 	if d.seen == nil {
-		d.seen = make(map[Dedup]dedupState)
+		d.seen = make(map[DedupKey]dedupState)
 	}
 	old, known := d.seen[e.hash]
 	if known {
@@ -76,8 +77,8 @@ func (d *dedups) put(e dedupEntry, bucket int64, at *frame) {
 	}
 }
 
-// bucket finds or makes a bucket; it is nearly always the last.
-func (d *dedups) bucket(start int64) *dedupTime {
+// bucket returns the bucket for start and creates it if needed. It is almost always the last one.
+func (d *dedupIndex) bucket(start int64) *dedupBucketKeys {
 	i := len(d.buckets)
 	for i > 0 && d.buckets[i-1].start > start {
 		i--
@@ -85,14 +86,14 @@ func (d *dedups) bucket(start int64) *dedupTime {
 	if i > 0 && d.buckets[i-1].start == start {
 		return &d.buckets[i-1]
 	}
-	d.buckets = append(d.buckets, dedupTime{})
+	d.buckets = append(d.buckets, dedupBucketKeys{})
 	copy(d.buckets[i+1:], d.buckets[i:])
-	d.buckets[i] = dedupTime{start: start}
+	d.buckets[i] = dedupBucketKeys{start: start}
 	return &d.buckets[i]
 }
 
-// expire forgets what is older than the window at time now.
-func (d *dedups) expire(now int64) {
+// expire deletes the keys that are older than the window at time now.
+func (d *dedupIndex) expire(now int64) {
 	for len(d.buckets) > 0 && expired(d.buckets[0].start, now) {
 		for _, h := range d.buckets[0].hashes {
 			if s := d.seen[h]; s.bucket == d.buckets[0].start && s.at != nil {
@@ -100,7 +101,7 @@ func (d *dedups) expire(now int64) {
 				delete(d.seen, h)
 			}
 		}
-		d.buckets[0] = dedupTime{}
+		d.buckets[0] = dedupBucketKeys{}
 		d.buckets = d.buckets[1:]
 	}
 }

@@ -1,23 +1,24 @@
-// Package ledger is the durable, fenced, group-committed log that the router,
-// retry and dlq services stand on.
+// Package ledger implements the durable, fenced, group-committed log that the router, retry and dlq
+// services use for storage.
 //
-// A ledger is an append-only log of records, kept on one subject of a JetStream
-// stream, and a pure state machine over them. Several ledgers share a stream.
+// A ledger is an append-only log of records on one subject of a JetStream stream, plus a
+// deterministic state machine over those records. Several ledgers share a stream.
 //
-// A commit is one frame of all records that wait, published as one message:
-// atomic because it is one message, synced once, and fenced by the log itself,
-// since it names the sequence it must follow. So a ledger has one writer.
-// Another takes over by writing a record with a higher epoch; from then on the
-// older one's commits are refused.
+// A commit publishes all staged records as one frame. The frame is a single JetStream message, so
+// it is atomic and synced once. It also names the sequence that it must follow, which limits a
+// ledger to one writer. A new owner writes a record with a higher epoch, after which JetStream
+// rejects the previous owner's commits (recovery.go).
 //
-// What became of a commit whose answer was lost is found out before anything
-// else is written (resolve.go). A message leaves for another ledger in three
-// steps: decided here, accepted there, done here. The steps are numbered per
-// pair of ledgers, so that repeating one has no effect (courier.go,
-// receiver.go). Messages still live in old frames are written forward, so that
-// the log behind them can be purged (forward.go, janitor.go).
+// If the acknowledgment of a commit is lost, the ledger determines whether the commit was written
+// before it writes anything else (resolve.go).
 //
-// The goroutine of Running is the only one that touches a ledger. Everything
-// slow (reading, handing over, resolving) is done outside of it and its result
-// brought back in.
+// A handover moves a message to another ledger in three steps: the sender commits a decide record,
+// the receiver commits an accept record, and the sender commits a done record. Handovers are
+// numbered per pair of ledgers, which makes retries idempotent (outbox.go, receiver.go).
+//
+// Compaction rewrites the live state of old frames into new ones, so that the stream can be
+// truncated up to the low watermark (compaction.go, compactor.go).
+//
+// Only the goroutine started by Open accesses a ledger's state. Slow operations, such as reads,
+// handovers and commit resolution, run in other goroutines and post their results back.
 package ledger

@@ -22,7 +22,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 )
 
-// process is a nats-server in a process of its own.
+// process is a NATS server running in a child process.
 type process struct {
 	t    *testing.T
 	port int
@@ -60,24 +60,24 @@ func (p *process) start() {
 	}
 }
 
-// kill is kill -9.
+// kill sends SIGKILL and waits for the process to exit.
 func (p *process) kill() {
 	_ = p.cmd.Process.Kill()
-	_ = p.cmd.Wait() // says that it was killed
+	_ = p.cmd.Wait() // always reports the kill signal
 	_ = p.in.Close()
 }
 
 func (p *process) url() string { return fmt.Sprintf("nats://127.0.0.1:%d", p.port) }
 
-// patient connects to a server that may not be there yet.
-func patient(t *testing.T, address string) *nats.Conn {
+// connectWithRetry connects to a server that may still be starting.
+func connectWithRetry(t *testing.T, address string) *nats.Conn {
 	t.Helper()
-	nc, err := nats.Connect(address, nats.Timeout(guard), nats.ReconnectBufSize(-1), nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond), nats.RetryOnFailedConnect(true))
+	nc, err := nats.Connect(address, nats.Timeout(testTimeout), nats.ReconnectBufSize(-1), nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond), nats.RetryOnFailedConnect(true))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(nc.Close)
-	deadline := time.NewTimer(guard)
+	deadline := time.NewTimer(testTimeout)
 	defer deadline.Stop()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
@@ -91,15 +91,14 @@ func patient(t *testing.T, address string) *nats.Conn {
 	return nc
 }
 
-// answered publishes in the background, a few at a time, until stopped; it
-// returns the ids whose publishes were answered.
+// publisher publishes a message every millisecond in the background until end is called.
 type publisher struct {
-	l    *live
+	l    *testLedger
 	stop chan struct{}
 	done chan struct{}
 }
 
-func startPublishing(l *live) *publisher {
+func startPublishing(l *testLedger) *publisher {
 	p := &publisher{l: l, stop: make(chan struct{}), done: make(chan struct{})}
 	go func() {
 		defer close(p.done)
@@ -125,27 +124,27 @@ func (p *publisher) end() {
 	<-p.done
 }
 
-// check compares what was answered with what is in the ledger.
-func (l *live) check(want map[uuid.UUID]bool) {
+// check verifies that the ledger holds every ID in want and has no duplicates.
+func (l *testLedger) check(want map[uuid.UUID]bool) {
 	l.t.Helper()
 	l.do(func(led *ledger.Ledger) {
 		have := map[uuid.UUID]bool{}
 		for e := range led.Entries() {
 			if have[e.ID] {
-				l.t.Errorf("%s is there twice", e.ID)
+				l.t.Errorf("message %s is stored twice", e.ID)
 			}
 			have[e.ID] = true
 		}
 		for id := range want {
 			if !have[id] {
-				l.t.Errorf("%s was answered and is lost", id)
+				l.t.Errorf("message %s was acknowledged but is not stored", id)
 			}
 		}
-		l.t.Logf("%d answered, %d stored", len(want), len(have))
+		l.t.Logf("%d acknowledged, %d stored", len(want), len(have))
 	})
 }
 
-func (o *owner) answered() map[uuid.UUID]bool {
+func (o *owner) acceptedIDs() map[uuid.UUID]bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	ids := map[uuid.UUID]bool{}
@@ -157,46 +156,46 @@ func (o *owner) answered() map[uuid.UUID]bool {
 	return ids
 }
 
-// TestTheServerIsKilled kills the server again and again under load. The
-// ledger lives on; what was answered is there, once.
-func TestTheServerIsKilled(t *testing.T) {
+// TestCommit_SurvivesServerKill repeatedly kills the server under load. The ledger must stay open
+// and store every acknowledged publish exactly once.
+func TestCommit_SurvivesServerKill(t *testing.T) {
 	p := startProcess(t)
-	nc := patient(t, p.url())
+	nc := connectWithRetry(t, p.url())
 	makeStream(t, nc)
 	l := openLedger(t, nc, "test-00")
 	load := startPublishing(l)
 	for range 5 {
-		n := len(l.answered())
+		n := len(l.acceptedIDs())
 		l.until(t, "publishes", func() bool { return l.commits(ledger.KindAccept) >= n+50 })
 		p.kill()
 		p.start()
 	}
-	n := len(l.answered())
+	n := len(l.acceptedIDs())
 	l.until(t, "publishes", func() bool { return l.commits(ledger.KindAccept) >= n+50 })
 	load.end()
 	l.stop()
-	want := l.answered()
-	l.check2(nc, want)
+	want := l.acceptedIDs()
+	l.reopenAndCheck(nc, want)
 }
 
-// check2 opens the ledger again and checks it.
-func (l *live) check2(nc *nats.Conn, want map[uuid.UUID]bool) {
+// reopenAndCheck reopens the ledger and calls check.
+func (l *testLedger) reopenAndCheck(nc *nats.Conn, want map[uuid.UUID]bool) {
 	l.t.Helper()
 	again := openLedger(l.t, nc, "test-00")
 	again.check(want)
 	again.stop()
 }
 
-// proxy stands between a client and the server, and cuts.
+// proxy is a TCP proxy that can drop server replies and cut connections.
 type proxy struct {
-	t      *testing.T
-	to     string
-	l      net.Listener
-	wg     sync.WaitGroup
-	mu     sync.Mutex
-	conns  []net.Conn
-	deaf   bool // what the server says is dropped
-	closed bool
+	t           *testing.T
+	to          string
+	l           net.Listener
+	wg          sync.WaitGroup
+	mu          sync.Mutex
+	conns       []net.Conn
+	dropReplies bool
+	closed      bool
 }
 
 func startProxy(t *testing.T, to string) *proxy {
@@ -228,23 +227,23 @@ func (p *proxy) accept() {
 		}
 		p.mu.Lock()
 		p.conns = append(p.conns, c, s)
-		p.deaf = false
+		p.dropReplies = false
 		if p.closed {
 			_, _ = c.Close(), s.Close()
 		}
 		p.mu.Unlock()
 		p.wg.Go(func() { _, _ = io.Copy(s, c); _ = s.Close() })
-		p.wg.Go(func() { p.back(c, s) })
+		p.wg.Go(func() { p.copyReplies(c, s) })
 	}
 }
 
-// back carries the server's words, unless it is deaf.
-func (p *proxy) back(c, s net.Conn) {
+// copyReplies copies data from server s to client c unless dropReplies is set.
+func (p *proxy) copyReplies(c, s net.Conn) {
 	buf := make([]byte, 64<<10)
 	for {
 		n, err := s.Read(buf)
 		p.mu.Lock()
-		deaf := p.deaf
+		deaf := p.dropReplies
 		p.mu.Unlock()
 		if n > 0 && !deaf {
 			_, err = c.Write(buf[:n])
@@ -256,11 +255,11 @@ func (p *proxy) back(c, s net.Conn) {
 	}
 }
 
-// silence drops all answers from now on, until the next connection.
-func (p *proxy) silence() {
+// startDroppingReplies drops all data from the server until the next connection.
+func (p *proxy) startDroppingReplies() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.deaf = true
+	p.dropReplies = true
 }
 
 func (p *proxy) cut() {
@@ -281,33 +280,32 @@ func (p *proxy) close() {
 	p.wg.Wait()
 }
 
-// TestAnswersAreLost cuts the connection in the middle of commits whose answers
-// were dropped: each is found to be in the log or not, and nothing is stored
-// twice.
-func TestAnswersAreLost(t *testing.T) {
+// TestCommit_LostAcksDoNotDuplicate drops commit acknowledgments and then cuts the connection.
+// Every commit must be resolved without storing a message twice.
+func TestCommit_LostAcksDoNotDuplicate(t *testing.T) {
 	s := runServer(t, t.TempDir())
 	direct := connect(t, s.ClientURL())
 	stream := makeStream(t, direct)
 	p := startProxy(t, s.ClientURL())
-	nc := patient(t, "nats://"+p.l.Addr().String())
+	nc := connectWithRetry(t, "nats://"+p.l.Addr().String())
 	l := openLedger(t, nc, "test-00")
 	load := startPublishing(l)
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 20 {
-		n := len(l.answered())
+		n := len(l.acceptedIDs())
 		l.until(t, "publishes", func() bool { return l.commits(ledger.KindAccept) >= n+1+rng.IntN(30) })
-		p.silence()
+		p.startDroppingReplies()
 		stored := streamLast(t, stream)
-		for tries := 0; tries < 20 && streamLast(t, stream) == stored; tries++ {
-			continue // a commit lands whose answer is dropped
+		for attempts := 0; attempts < 20 && streamLast(t, stream) == stored; attempts++ {
+			continue // wait for a commit whose acknowledgment is dropped
 		}
 		p.cut()
 	}
-	n := len(l.answered())
+	n := len(l.acceptedIDs())
 	l.until(t, "publishes", func() bool { return l.commits(ledger.KindAccept) >= n+20 })
 	load.end()
 	l.stop()
-	l.check2(direct, l.answered())
+	l.reopenAndCheck(direct, l.acceptedIDs())
 }
 
 func streamLast(t *testing.T, s jetstream.Stream) uint64 {
@@ -319,8 +317,7 @@ func streamLast(t *testing.T, s jetstream.Stream) uint64 {
 	return info.State.LastSeq
 }
 
-// TestStopWithoutAServer gives up when its context ends.
-func TestStopWithoutAServer(t *testing.T) {
+func TestStop_TimesOutWithoutServer(t *testing.T) {
 	s := runServer(t, t.TempDir())
 	nc := connect(t, s.ClientURL())
 	makeStream(t, nc)
@@ -332,9 +329,9 @@ func TestStopWithoutAServer(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := l.Stop(ctx); !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatalf("it stopped with %v", err)
+		t.Fatalf("Stop returned %v, want context.DeadlineExceeded", err)
 	}
 	if l.Send(func(*ledger.Ledger) {}) {
-		t.Error("it takes events after its end")
+		t.Error("Send returned true after Stop, want false")
 	}
 }

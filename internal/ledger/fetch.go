@@ -8,140 +8,140 @@ import (
 	"slices"
 )
 
-// place is where a record lies: its frame's sequence and its index there. It
-// changes when the record is written forward, so nothing but reading may use
-// it.
-type place struct {
+// logPosition locates a record by frame sequence and index within the frame. Compaction changes it,
+// so it must only be used for reading.
+type logPosition struct {
 	seq   uint64
 	index uint32
 }
 
-// want is one entry's part of a record that is to be read.
-type want struct {
-	place
-	nth   uint16 // of the record's recipients
-	entry int    // the caller's number of it
+// readRequest identifies the part of a record to read for one entry.
+type readRequest struct {
+	logPosition
+	nth   uint16 // index among the record's recipients
+	entry int    // caller-defined index of the entry
 }
 
-// wantMessage is where the entry's message lies, and its meta unless it was
-// restated since.
-func (e *Entry) wantMessage(i int) want { return want{place{e.at.seq, e.index}, e.nth, i} }
+// messageRequest returns the request for the record that holds the entry's message. That record
+// also holds the current Meta unless it was updated later.
+func (e *Entry) messageRequest(i int) readRequest {
+	return readRequest{logPosition{e.at.seq, e.index}, e.nth, i}
+}
 
-// wantMeta is where the entry's whole meta lies.
-func (e *Entry) wantMeta(i int) want {
-	if e.stated != nil {
-		return want{place{e.stated.seq, e.statedIndex}, 0, i}
+// metaRequest returns the request for the record that holds the entry's current Meta.
+func (e *Entry) metaRequest(i int) readRequest {
+	if e.metaAt != nil {
+		return readRequest{logPosition{e.metaAt.seq, e.metaIndex}, 0, i}
 	}
-	return e.wantMessage(i)
+	return e.messageRequest(i)
 }
 
-// run is a piece of the log to be read at once: n of the ledger's frames.
-type run struct {
+// readRange is a range of n consecutive frames of the ledger, read in one request.
+type readRange struct {
 	from uint64
 	n    int
 }
 
-// errMoved says that a frame is not there any more: what was live in it has
-// been written forward.
-var errMoved = errors.New("ledger: the frame is no longer in the log")
+// errFramePurged indicates that a frame is no longer in the log, normally because compaction has
+// rewritten its live records.
+var errFramePurged = errors.New("ledger: the frame is no longer in the log")
 
-// maxRun bounds the frames that are read at once.
-const maxRun = 64
+// maxReadRange is the maximum number of frames in a readRange.
+const maxReadRange = 64
 
-// runs sorts what is wanted and says how to read it: neighbouring frames
-// together, also across a few that are not needed.
-func (s *state) runs(wants []want) []run {
-	slices.SortFunc(wants, func(a, b want) int {
+// planReads sorts requests by position and groups nearby frames into ranges. A range may include a
+// few frames that were not requested.
+func (s *state) planReads(requests []readRequest) []readRange {
+	slices.SortFunc(requests, func(a, b readRequest) int {
 		return cmp.Or(cmp.Compare(a.seq, b.seq), cmp.Compare(a.index, b.index))
 	})
-	var list []run
-	for _, w := range wants {
+	var list []readRange
+	for _, w := range requests {
 		if len(list) > 0 {
 			last := &list[len(list)-1]
-			if n := s.frames.span(last.from, w.seq); n <= last.n+3 && n <= maxRun {
+			if n := s.frames.span(last.from, w.seq); n <= last.n+3 && n <= maxReadRange {
 				last.n = max(last.n, n)
 				continue
 			}
 		}
-		list = append(list, run{w.seq, 1})
+		list = append(list, readRange{w.seq, 1})
 	}
 	return list
 }
 
-// fetcher reads records by place.
+// fetcher reads records by log position.
 type fetcher struct {
 	store  store
 	ledger string
-	bodies *Bodies
+	bodies *BodyCache
 }
 
-// fetch calls f with what was wanted, or fail with why not: a *DamageError,
-// errMoved, or the context's error. What f is given is valid during the call
-// only.
-func (t *fetcher) fetch(ctx context.Context, wants []want, runs []run, f func(want, content) error, fail func(want, error)) {
+// fetch calls f with the content of each request, or fail with a *CorruptionError, errFramePurged
+// or the context's error. The content is only valid during the call.
+func (t *fetcher) fetch(ctx context.Context, requests []readRequest, runs []readRange, f func(readRequest, content) error, fail func(readRequest, error)) {
 	for i, r := range runs {
-		n := len(wants)
+		n := len(requests)
 		if i+1 < len(runs) {
-			n = slices.IndexFunc(wants, func(w want) bool { return w.seq >= runs[i+1].from })
+			n = slices.IndexFunc(requests, func(w readRequest) bool { return w.seq >= runs[i+1].from })
 		}
-		t.run(ctx, r, wants[:n], f, fail)
-		wants = wants[n:]
+		t.fetchRange(ctx, r, requests[:n], f, fail)
+		requests = requests[n:]
 	}
 }
 
-func (t *fetcher) run(ctx context.Context, r run, wants []want, f func(want, content) error, fail func(want, error)) {
-	take := func(s stored) bool {
+func (t *fetcher) fetchRange(ctx context.Context, r readRange, requests []readRequest, f func(readRequest, content) error, fail func(readRequest, error)) {
+	take := func(s storedFrame) bool {
 		n := 0
-		for n < len(wants) && wants[n].seq == s.seq {
+		for n < len(requests) && requests[n].seq == s.seq {
 			n++
 		}
 		if n > 0 {
 			t.bodies.putFrame(frameKey{t.ledger, s.seq}, s.data)
-			t.pick(s, wants[:n], f, fail)
-			wants = wants[n:]
+			t.extract(s, requests[:n], f, fail)
+			requests = requests[n:]
 		}
-		return len(wants) > 0
+		return len(requests) > 0
 	}
 	if data := t.bodies.frame(frameKey{t.ledger, r.from}); r.n == 1 && data != nil {
-		take(stored{r.from, data})
+		take(storedFrame{r.from, data})
 		return
 	}
 	err := t.store.read(ctx, r.from, r.n, take)
-	for _, w := range wants {
-		fail(w, cmp.Or(err, errMoved))
+	for _, w := range requests {
+		fail(w, cmp.Or(err, errFramePurged))
 	}
 }
 
-// pick takes what is wanted from one frame.
-func (t *fetcher) pick(s stored, wants []want, f func(want, content) error, fail func(want, error)) {
+// extract serves the requests that refer to frame s.
+func (t *fetcher) extract(s storedFrame, requests []readRequest, f func(readRequest, content) error, fail func(readRequest, error)) {
 	_, records, err := decodeFrame(s.data)
 	if err == nil {
 		err = eachRecord(records, func(i uint32, raw []byte) error {
-			for len(wants) > 0 && wants[0].index == i {
-				c, err := contentOf(raw, wants[0].nth)
+			for len(requests) > 0 && requests[0].index == i {
+				c, err := contentOf(raw, requests[0].nth)
 				if err == nil {
-					err = f(wants[0], c)
+					err = f(requests[0], c)
 				}
 				if err != nil {
 					return err
 				}
-				wants = wants[1:]
+				requests = requests[1:]
 			}
 			return nil
 		})
 	}
-	if err == nil && len(wants) > 0 {
-		err = fmt.Errorf("it has no record %d", wants[0].index)
+	if err == nil && len(requests) > 0 {
+		err = fmt.Errorf("frame has no record %d", requests[0].index)
 	}
-	for _, w := range wants {
-		fail(w, &DamageError{Ledger: t.ledger, Seq: s.seq, What: err.Error()})
+	for _, w := range requests {
+		fail(w, &CorruptionError{Ledger: t.ledger, Seq: s.seq, Detail: err.Error()})
 	}
 }
 
-// content is what a record says of one entry.
+// content is the encoded data that a record holds for one entry.
 type content struct {
-	message []byte // encoded; nil in a restate or decide
-	meta    []byte // encoded
+	message []byte // nil in update and decide records
+	meta    []byte
 }
 
 func contentOf(raw []byte, nth uint16) (c content, err error) {

@@ -11,30 +11,30 @@ import (
 const (
 	frameVersion = 1
 	fieldRecord  = 15
-	// headroom is kept in front of a batch's records for the frame's header.
+	// headroom is the space reserved for the frame header in front of a batch's records.
 	headroom = 320
-	// MaxName is the longest name of a ledger, in bytes.
+	// MaxName is the maximum length of a ledger name in bytes.
 	MaxName = 128
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// header is what a frame says of itself.
+// header is the header of a frame.
 type header struct {
-	ledger   string
-	epoch    uint64
-	first    uint64 // ordinal of the first record
-	count    uint64 // ordinals taken
-	time     int64  // ns since the epoch
-	floor    uint64 // first ordinal of the oldest frame that is needed
-	floorSeq uint64 // its sequence; 0: this frame's
-	live     uint64 // bytes of live state, about
+	ledger          string
+	epoch           uint64
+	first           uint64 // ordinal of the first record
+	count           uint64 // number of ordinals used
+	time            int64  // Unix nanoseconds
+	lowWatermark    uint64 // first ordinal of the oldest frame that is still needed
+	lowWatermarkSeq uint64 // sequence of that frame; 0 means this frame
+	live            uint64 // approximate bytes of live state
 }
 
-// crcBytes is the length of the checksum's field.
+// crcBytes is the encoded size of the checksum field.
 const crcBytes = 5
 
-func appendHead(b []byte, h *header) []byte {
+func appendFrameHeader(b []byte, h *header) []byte {
 	b = protowire.AppendTag(b, 1, protowire.Fixed32Type)
 	b = append(b, 0, 0, 0, 0)
 	b = appendUint(b, 2, frameVersion)
@@ -43,8 +43,8 @@ func appendHead(b []byte, h *header) []byte {
 	b = appendUint(b, 5, h.first)
 	b = appendUint(b, 6, h.count)
 	b = appendFixed(b, 7, uint64(h.time))
-	b = appendUint(b, 8, h.floor)
-	b = appendUint(b, 9, h.floorSeq)
+	b = appendUint(b, 8, h.lowWatermark)
+	b = appendUint(b, 9, h.lowWatermarkSeq)
 	return appendUint(b, 10, h.live)
 }
 
@@ -54,13 +54,13 @@ func sealFrame(frame []byte) []byte {
 	return frame
 }
 
-// decodeFrame checks a frame and returns its header and the rest: its records.
+// decodeFrame verifies a frame and returns its header and encoded records.
 func decodeFrame(b []byte) (h header, records []byte, err error) {
 	if len(b) < crcBytes || b[0] != 1<<3|byte(protowire.Fixed32Type) {
 		return h, nil, fmt.Errorf("not a frame")
 	}
 	if sum := crc32.Checksum(b[crcBytes:], castagnoli); sum != binary.LittleEndian.Uint32(b[1:]) {
-		return h, nil, fmt.Errorf("its checksum is wrong")
+		return h, nil, fmt.Errorf("frame checksum mismatch")
 	}
 	var version uint64
 	f := walk(b[crcBytes:])
@@ -75,7 +75,7 @@ func decodeFrame(b []byte) (h header, records []byte, err error) {
 		return h, nil, f.err
 	}
 	if version != frameVersion {
-		return h, nil, fmt.Errorf("its format is version %d, this is version %d: open the ledger with a later one", version, frameVersion)
+		return h, nil, fmt.Errorf("unsupported frame format version %d, want %d: open the ledger with a later version of Waybill", version, frameVersion)
 	}
 	return h, records, nil
 }
@@ -95,19 +95,18 @@ func (h *header) decode(f *fields, version *uint64) {
 	case 7:
 		h.time = int64(f.uint())
 	case 8:
-		h.floor = f.uint()
+		h.lowWatermark = f.uint()
 	case 9:
-		h.floorSeq = f.uint()
+		h.lowWatermarkSeq = f.uint()
 	case 10:
 		h.live = f.uint()
 	}
 }
 
-// next is the ordinal after the frame.
+// next returns the first ordinal after the frame.
 func (h *header) next() uint64 { return h.first + h.count }
 
-// eachRecord calls f with every record's encoding and place in the frame,
-// until it returns an error.
+// eachRecord calls f with the index and encoding of each record. It stops at the first error.
 func eachRecord(records []byte, f func(index uint32, raw []byte) error) error {
 	w := walk(records)
 	for i := uint32(0); w.next(); {

@@ -2,14 +2,14 @@ package ledger
 
 import "sort"
 
-// frame is a frame of the log that may be needed. What is live pins the frame
-// that states it; the oldest pinned frame is the floor.
+// frame tracks a frame of the log that may still be needed. Live state pins the frame that stores
+// it, and the oldest pinned frame is the low watermark.
 type frame struct {
-	seq   uint64 // in the log
-	first uint64 // ordinal
+	seq   uint64 // stream sequence
+	first uint64 // first ordinal
 	pins  int
-	// bodies counts the entries of each record that has several: they have one
-	// message together.
+	// bodies counts, by record index, the live entries that share the message of a multi-recipient
+	// record.
 	bodies map[uint32]int
 }
 
@@ -19,7 +19,7 @@ func (f *frame) unpin() {
 	}
 }
 
-// frames are the frames from the floor on, in order.
+// frames lists the frames from the low watermark on, in order.
 type frames struct {
 	list []*frame
 	head int
@@ -29,8 +29,8 @@ func (s *frames) push(f *frame) { s.list = append(s.list, f) }
 
 func (s *frames) live() []*frame { return s.list[s.head:] }
 
-// trim drops what is below the floor and calls gone with it. The newest frame
-// stays in any case: a ledger's subject must never become empty.
+// trim removes the frames below the low watermark and calls gone for each. It always keeps the
+// newest frame, because fencing requires that a ledger's subject is never empty.
 func (s *frames) trim(gone func(*frame)) {
 	for s.head < len(s.list)-1 && s.list[s.head].pins == 0 {
 		gone(s.list[s.head])
@@ -43,15 +43,15 @@ func (s *frames) trim(gone func(*frame)) {
 	}
 }
 
-// floor is the oldest frame that is needed; nil before the first.
-func (s *frames) floor() *frame {
+// lowWatermark returns the oldest frame that is still needed, or nil if there are no frames.
+func (s *frames) lowWatermark() *frame {
 	if s.head == len(s.list) {
 		return nil
 	}
 	return s.list[s.head]
 }
 
-// span is how many frames there are from sequence from to sequence to.
+// span returns the number of frames between the sequences from and to, inclusive.
 func (s *frames) span(from, to uint64) int {
 	l := s.live()
 	at := func(seq uint64) int {

@@ -12,11 +12,11 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-var goldenNew = flag.Bool("ledger.golden", false, "write golden files that do not exist yet; none is ever changed")
+var goldenNew = flag.Bool("ledger.golden", false, "write missing golden files; existing files are never changed")
 
 var (
 	goldenID   = protocol.MessageID{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16}
-	goldenHash = Dedup{0xd, 0xe, 0xd}
+	goldenHash = DedupKey{0xd, 0xe, 0xd}
 	// unknownField is field 99 with the varint 7, as a later version might add.
 	unknownField  = []byte{0x98, 0x06, 0x07}
 	goldenMessage = &Message{
@@ -24,23 +24,23 @@ var (
 		Headers: map[string][]string{"trace": {"a\x00b\xff", ""}}, Body: []byte("body\x00\xff"), Extra: unknownField,
 	}
 	goldenMeta = Meta{
-		Queue: "/queue/e/r", Generation: 1, Attempt: 2, Vanished: 3, Incomplete: 4, Due: 5, FirstFailure: -6, LastFailure: 7,
+		Queue: "/queue/e/r", Generation: 1, Attempt: 2, WorkerLost: 3, Incomplete: 4, Due: 5, FirstFailure: -6, LastFailure: 7,
 		Reason: protocol.ReasonFailed, Error: "an error", Source: "a subscription", Extra: unknownField,
 	}
 )
 
-// goldenRecords has a record of each kind, with every field it may have.
+// goldenRecords returns encoded records that cover every kind and field.
 func goldenRecords() map[string][]byte {
 	of := func(r record) []byte { return appendRecord(nil, &r) }
 	var all counters
-	for i := range Refused + 1 { // those of the first version
+	for i := range Refused + 1 { // the counters of the first format version
 		all[i] = uint64(i) * 100
 	}
-	story := appendEvent(nil, &Event{
-		Kind: Attempted, At: -8, Generation: 1, Attempt: 2, Outcome: protocol.Failed, Took: 300, Worker: "w", WorkerID: "id",
-		Subscription: "s", Error: "e", Due: 9, By: "b", Trace: []byte{0, 1},
+	history := appendEvent(nil, &Event{
+		Kind: EventAttempt, At: -8, Generation: 1, Attempt: 2, Outcome: protocol.Failed, Duration: 300, Worker: "w", WorkerID: "id",
+		Subscription: "s", Error: "e", Due: 9, Actor: "b", Trace: []byte{0, 1},
 	})
-	story = appendUint(story, 2, 3)
+	history = appendUint(history, 2, 3)
 	encodedMessage := appendMessage(nil, goldenMessage)[1+lengthBytes:]
 	encodedMeta := appendMeta(nil, 7, &goldenMeta)[1+lengthBytes:]
 	return map[string][]byte{
@@ -48,59 +48,59 @@ func goldenRecords() map[string][]byte {
 		"accept": appendAccept(nil, goldenMessage, []Meta{goldenMeta, {Queue: "/topic/t", Attempt: 1}}, nil, &goldenHash),
 		"accept-handover": appendAccept(nil, &Message{ID: goldenID}, []Meta{{}},
 			&origin{sender: "router-00", number: 300, watermark: 299}, nil),
-		"carry": appendCarry(nil, encodedMessage, []carried{
+		"rewrite": appendRewrite(nil, encodedMessage, []encodedRecipient{
 			{key: 70, meta: encodedMeta}, {key: 71, meta: nil, out: &handover{dest: "dlq-01", number: 3}},
 		}),
-		"restate-spans": of(record{kind: KindRestate, key: 6, meta: &Meta{Queue: "/queue/e/r", Attempt: 2, LastFailure: 7, Spans: "a trace's id, and a span"}}),
-		"restate-group": of(record{kind: KindRestate, key: 3, meta: &Meta{Queue: "q", Attempt: 1, Group: 0x0102030405060708}}),
-		"restate":       of(record{kind: KindRestate, key: 1 << 40, meta: &goldenMeta}),
-		"decide":        of(record{kind: KindDecide, key: 5, meta: &goldenMeta, dest: "retry-02", number: 9}),
-		"settle":        of(record{kind: KindSettle, keys: []Key{9, 3, 1 << 50, 4}}),
-		"done":          of(record{kind: KindDone, keys: []Key{1}}),
-		"note":          of(record{kind: KindNote, name: "k", value: []byte("v")}),
-		"note-empty":    of(record{kind: KindNote, name: "k", value: []byte{}}),
-		"note-delete":   of(record{kind: KindNote, name: "k"}),
-		"counts":        of(record{kind: kindCounts, name: "/queue/e/r", counts: &counters{Delivered: 2, Refused: 300}}),
-		"barrier":       of(record{kind: kindBarrier, value: []byte("mark")}),
-		"forget":        of(record{kind: kindForget, name: "/queue/e/r"}),
-		"secret":        of(record{kind: kindSecret, value: goldenID[:]}),
-		"sender":        of(record{kind: kindSender, name: "dlq-00", number: 12}),
-		"receiver":      of(record{kind: kindReceiver, name: "router-01", number: 12, keys: []Key{14, 20}}),
-		"counters":      of(record{kind: kindCounters, name: "/queue/e/r", counts: &all}),
-		"dedup":         of(record{kind: kindDedup, number: 1_700_000_000, seen: []dedupEntry{{goldenHash, goldenID, 77}, {Dedup{1}, goldenID, 78}}}),
-		"accept-story":  appendAccept(nil, &Message{ID: goldenID, Story: story}, []Meta{{Queue: "q", Spans: "s", Story: story}}, nil, nil),
-		"forget-into":   of(record{kind: kindForget, name: "/queue/e/r", dest: "/queue//r", counts: &counters{Delivered: 2}}),
-		"settle-how":    of(record{kind: KindSettle, keys: []Key{9}, how: Discarded}),
-		"settle-by": of(record{kind: KindSettle, keys: []Key{9, 8, 7}, how: Acknowledged, ends: &endings{
+		"update-spans":       of(record{kind: KindUpdate, key: 6, meta: &Meta{Queue: "/queue/e/r", Attempt: 2, LastFailure: 7, Spans: "a trace's id, and a span"}}),
+		"update-group":       of(record{kind: KindUpdate, key: 3, meta: &Meta{Queue: "q", Attempt: 1, Group: 0x0102030405060708}}),
+		"update":             of(record{kind: KindUpdate, key: 1 << 40, meta: &goldenMeta}),
+		"decide":             of(record{kind: KindDecide, key: 5, meta: &goldenMeta, dest: "retry-02", number: 9}),
+		"settle":             of(record{kind: KindSettle, keys: []Key{9, 3, 1 << 50, 4}}),
+		"done":               of(record{kind: KindDone, keys: []Key{1}}),
+		"metadata":           of(record{kind: KindMetadata, name: "k", value: []byte("v")}),
+		"metadata-empty":     of(record{kind: KindMetadata, name: "k", value: []byte{}}),
+		"metadata-delete":    of(record{kind: KindMetadata, name: "k"}),
+		"counts":             of(record{kind: kindCounts, name: "/queue/e/r", counts: &counters{Delivered: 2, Refused: 300}}),
+		"barrier":            of(record{kind: kindBarrier, value: []byte("mark")}),
+		"delete-queue":       of(record{kind: kindDeleteQueue, name: "/queue/e/r"}),
+		"secret":             of(record{kind: kindSecret, value: goldenID[:]}),
+		"sender":             of(record{kind: kindSender, name: "dlq-00", number: 12}),
+		"receiver":           of(record{kind: kindReceiver, name: "router-01", number: 12, keys: []Key{14, 20}}),
+		"counters":           of(record{kind: kindCounters, name: "/queue/e/r", counts: &all}),
+		"dedup":              of(record{kind: kindDedup, number: 1_700_000_000, dedupEntries: []dedupEntry{{goldenHash, goldenID, 77}, {DedupKey{1}, goldenID, 78}}}),
+		"accept-history":     appendAccept(nil, &Message{ID: goldenID, History: history}, []Meta{{Queue: "q", Spans: "s", History: history}}, nil, nil),
+		"delete-queue-into":  of(record{kind: kindDeleteQueue, name: "/queue/e/r", dest: "/queue//r", counts: &counters{Delivered: 2}}),
+		"settle-final-state": of(record{kind: KindSettle, keys: []Key{9}, finalState: Discarded}),
+		"settle-by": of(record{kind: KindSettle, keys: []Key{9, 8, 7}, finalState: Acknowledged, settlement: &settlementInfo{
 			workers: []Worker{{ID: "id", Name: "n"}, {ID: "other"}}, runs: []uint64{1, 2, 2, 1}, took: []uint64{0, 300, 1},
 		}}),
 		"accept-publisher": appendAccept(nil, &Message{ID: goldenID, Publisher: "a/b"}, []Meta{{Queue: "q"}}, nil, nil),
 		"accept-adopted":   appendAccept(nil, &Message{ID: goldenID}, []Meta{{Queue: "q", Attempt: 2, Due: 5}}, &origin{}, &goldenHash),
-		"counts-later":     of(record{kind: kindCounts, name: "q", counts: &counters{Taken: 1, Sent: 2, HandedBack: 3, WrittenOff: 4}}),
+		"counts-later":     of(record{kind: kindCounts, name: "q", counts: &counters{HandoversReceived: 1, HandoversSent: 2, Requeued: 3, WrittenOff: 4}}),
 	}
 }
 
-// goldenFrames are whole frames, and what goes between ledgers.
+// goldenFrames returns encoded frames and handover messages.
 func goldenFrames() map[string][]byte {
-	h := header{ledger: "router-03", epoch: 7, first: 1000, count: 2, time: 1_700_000_000_000_000_000, floor: 900, floorSeq: 55, live: 12345}
-	frame := appendHead(nil, &h)
+	h := header{ledger: "router-03", epoch: 7, first: 1000, count: 2, time: 1_700_000_000_000_000_000, lowWatermark: 900, lowWatermarkSeq: 55, live: 12345}
+	frame := appendFrameHeader(nil, &h)
 	frame = append(frame, goldenRecords()["accept"]...)
-	first := header{ledger: "a", epoch: 1, first: 1, count: 1, floor: 1}
-	l := &letter{sender: "router-03", watermark: 8, items: []letterItem{
+	first := header{ledger: "a", epoch: 1, first: 1, count: 1, lowWatermark: 1}
+	l := &handoverBatch{sender: "router-03", watermark: 8, items: []handoverItem{
 		{number: 9, message: goldenMessage, meta: &goldenMeta}, {number: 10, message: &Message{ID: goldenID}, meta: &Meta{}},
 	}}
 	return map[string][]byte{
 		"frame":       sealFrame(frame),
-		"frame-first": sealFrame(append(appendHead(nil, &first), goldenRecords()["epoch"]...)),
+		"frame-first": sealFrame(append(appendFrameHeader(nil, &first), goldenRecords()["epoch"]...)),
 		"batch":       l.encode(),
-		"answer":      encodeAnswer([]refusal{{number: 9, code: "QUOTA_EXCEEDED", text: "full"}}),
-		"answer-all":  encodeAnswer(nil),
+		"reply":       encodeHandoverReply([]refusal{{number: 9, code: "QUOTA_EXCEEDED", text: "full"}}),
+		"reply-all":   encodeHandoverReply(nil),
 	}
 }
 
-// TestGolden has what an earlier build wrote be what this one writes, byte for
-// byte. The files are append-only.
-func TestGolden(t *testing.T) {
+// TestGolden_EncodingUnchanged verifies that the encoding matches the golden files byte for byte.
+// Golden files may be added but never changed.
+func TestGolden_EncodingUnchanged(t *testing.T) {
 	all := goldenFrames()
 	for name, b := range goldenRecords() {
 		all["record-"+name] = b
@@ -115,34 +115,35 @@ func TestGolden(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !bytes.Equal(b, want) {
-			t.Errorf("%s is now written as\n%x\nand was\n%x", name, b, want)
+			t.Errorf("%s: got encoding\n%x\nwant\n%x", name, b, want)
 		}
 	}
 }
 
-// TestGoldenRead reads every file there is, those of earlier builds too.
-func TestGoldenRead(t *testing.T) {
+// TestGolden_RecordsRoundTrip decodes and re-encodes every golden record, including those written
+// by earlier builds.
+func TestGolden_RecordsRoundTrip(t *testing.T) {
 	files, err := filepath.Glob(filepath.Join("testdata", "v1", "record-*.bin"))
 	if err != nil || len(files) < 19 {
-		t.Fatalf("%d golden records: %v", len(files), err)
+		t.Fatalf("found %d golden records, want at least 19 (error: %v)", len(files), err)
 	}
 	for _, path := range files {
 		b, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
 		}
-		r, err := decodeRecord(b[1+lengthBytes:], plain)
+		r, err := decodeRecord(b[1+lengthBytes:], noIntern)
 		if err != nil {
 			t.Errorf("%s: %v", path, err)
 			continue
 		}
 		if again := encodeAgain(t, &r); !bytes.Equal(again, b) {
-			t.Errorf("%s: read and written again it is\n%x\nnot\n%x", path, again, b)
+			t.Errorf("%s: got re-encoding\n%x\nwant\n%x", path, again, b)
 		}
 	}
 }
 
-// encodeAgain writes a record that was read.
+// encodeAgain re-encodes a decoded record.
 func encodeAgain(t *testing.T, r *record) []byte {
 	t.Helper()
 	switch r.kind {
@@ -156,36 +157,35 @@ func encodeAgain(t *testing.T, r *record) []byte {
 			metas[i] = r.to[i].meta
 		}
 		return appendAccept(nil, m, metas, r.origin, r.dedup)
-	case kindCarry:
-		to := make([]carried, len(r.to))
+	case kindRewrite:
+		to := make([]encodedRecipient, len(r.to))
 		for i := range to {
-			to[i] = carried{key: r.to[i].key, meta: r.to[i].raw}
+			to[i] = encodedRecipient{key: r.to[i].key, meta: r.to[i].raw}
 			if r.to[i].dest != "" {
 				to[i].out = &handover{dest: r.to[i].dest, number: r.to[i].number}
 			}
 		}
-		return appendCarry(nil, r.raw, to)
+		return appendRewrite(nil, r.raw, to)
 	}
 	return appendRecord(nil, r)
 }
 
-func TestMessageRoundTrip(t *testing.T) {
+func TestMessage_RoundTrip(t *testing.T) {
 	m, err := decodeMessage(appendMessage(nil, goldenMessage)[1+lengthBytes:])
 	if err != nil || !reflect.DeepEqual(m, goldenMessage) {
 		t.Errorf("%+v %v", m, err)
 	}
-	glance, err := glance(appendMessage(nil, goldenMessage)[1+lengthBytes:])
-	if err != nil || glance != goldenMessage.brief() || glance.id != goldenID || glance.group == 0 || glance.priority == 0 {
-		t.Errorf("at a glance it is %+v, %v", glance, err)
+	got, err := decodeSummary(appendMessage(nil, goldenMessage)[1+lengthBytes:])
+	if err != nil || got != goldenMessage.summarize() || got.id != goldenID || got.group == 0 || got.priority == 0 {
+		t.Errorf("decodeSummary returned %+v, %v; want the summary of goldenMessage", got, err)
 	}
-	meta, err := decodeMeta(appendMeta(nil, 7, &goldenMeta)[1+lengthBytes:], plain)
+	meta, err := decodeMeta(appendMeta(nil, 7, &goldenMeta)[1+lengthBytes:], noIntern)
 	if err != nil || !reflect.DeepEqual(meta, goldenMeta) {
 		t.Errorf("%+v %v", meta, err)
 	}
 }
 
-// TestAFlippedBitIsFound flips every bit of a frame.
-func TestAFlippedBitIsFound(t *testing.T) {
+func TestDecodeFrame_DetectsBitFlips(t *testing.T) {
 	frame := goldenFrames()["frame"]
 	if _, _, err := decodeFrame(frame); err != nil {
 		t.Fatal(err)
@@ -194,44 +194,44 @@ func TestAFlippedBitIsFound(t *testing.T) {
 		b := bytes.Clone(frame)
 		b[i/8] ^= 1 << (i % 8)
 		if _, _, err := decodeFrame(b); err == nil {
-			t.Errorf("bit %d flipped, and not found", i)
+			t.Errorf("decodeFrame accepted a frame with bit %d flipped", i)
 		}
 	}
 }
 
-func TestALaterVersionIsRefused(t *testing.T) {
+func TestDecodeFrame_RejectsNewerFormat(t *testing.T) {
 	for name, b := range map[string][]byte{
-		"a frame":  sealFrame(append(appendHead(nil, &header{ledger: "a"}), 0x10, 2)),
-		"a record": sealFrame(append(appendHead(nil, &header{ledger: "a"}), appendRecord(nil, &record{kind: 99})...)),
+		"a frame":  sealFrame(append(appendFrameHeader(nil, &header{ledger: "a"}), 0x10, 2)),
+		"a record": sealFrame(append(appendFrameHeader(nil, &header{ledger: "a"}), appendRecord(nil, &record{kind: 99})...)),
 	} {
 		_, records, err := decodeFrame(b)
 		if err == nil {
-			_, err = decodeRecords(nil, records, plain)
+			_, err = decodeRecords(nil, records, noIntern)
 		}
 		if err == nil || !strings.Contains(err.Error(), "later") {
-			t.Errorf("%s of a later version: %v", name, err)
+			t.Errorf("%s of a later version: got %v, want an error that recommends a later version", name, err)
 		}
 	}
 }
 
-// FuzzFrame has nothing that is read make the decoder panic, and what it takes
-// be written again as it was meant.
+// FuzzFrame verifies that decoding and applying arbitrary frames does not panic and that
+// re-encoding preserves record kinds.
 func FuzzFrame(f *testing.F) {
 	for _, b := range goldenFrames() {
 		f.Add(b)
 	}
 	for _, b := range goldenRecords() {
-		f.Add(sealFrame(append(appendHead(nil, &header{ledger: "a", count: 1}), b...)))
+		f.Add(sealFrame(append(appendFrameHeader(nil, &header{ledger: "a", count: 1}), b...)))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if len(b) > crcBytes { // let most of it pass the checksum
+		if len(b) > crcBytes { // fix the checksum so that the input reaches the record decoder
 			b = sealFrame(bytes.Clone(b))
 		}
 		_, records, err := decodeFrame(b)
 		if err != nil {
 			return
 		}
-		list, err := decodeRecords(nil, records, plain)
+		list, err := decodeRecords(nil, records, noIntern)
 		if err != nil {
 			return
 		}
@@ -239,7 +239,7 @@ func FuzzFrame(f *testing.F) {
 		s.begin(&header{first: 1}, 1)
 		for i := range list {
 			s.apply(&list[i])
-			again, err := decodeRecord(plainAgain(&list[i]), plain)
+			again, err := decodeRecord(plainAgain(&list[i]), noIntern)
 			if err == nil && again.kind != list[i].kind {
 				t.Errorf("kind %d became %d", list[i].kind, again.kind)
 			}
@@ -249,21 +249,21 @@ func FuzzFrame(f *testing.F) {
 }
 
 func plainAgain(r *record) []byte {
-	if r.kind == KindAccept || r.kind == kindCarry {
+	if r.kind == KindAccept || r.kind == kindRewrite {
 		return nil
 	}
 	return appendRecord(nil, r)[1+lengthBytes:]
 }
 
-// FuzzBatch does the same for what other ledgers send.
+// FuzzBatch verifies that decoding arbitrary handover batches and replies does not panic.
 func FuzzBatch(f *testing.F) {
 	f.Add(goldenFrames()["batch"])
-	f.Add(goldenFrames()["answer"])
+	f.Add(goldenFrames()["reply"])
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if batch, err := decodeBatch(b); err == nil && (batch.sender == "" || batch.watermark == 0) {
-			t.Error("a batch without a sender")
+			t.Error("decodeBatch accepted a batch without a sender or watermark")
 		}
-		if a, err := decodeAnswer(b); err == nil {
+		if a, err := decodeHandoverReply(b); err == nil {
 			a.accepted(1)
 		}
 	})

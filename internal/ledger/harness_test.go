@@ -16,10 +16,10 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 )
 
-// guard is how long a test waits for what must come.
-const guard = 3 * time.Minute
+// testTimeout bounds every wait for an expected event.
+const testTimeout = 3 * time.Minute
 
-// runServer starts a real nats-server on dir, which it stops at the test's end.
+// runServer starts a NATS server that stores its data in dir and stops when the test ends.
 func runServer(t testing.TB, dir string, change ...func(*server.Options)) *server.Server {
 	t.Helper()
 	o := &server.Options{Host: "127.0.0.1", Port: -1, JetStream: true, StoreDir: dir, NoSigs: true, NoLog: true, SyncAlways: true, MaxPayload: 8 << 20}
@@ -32,7 +32,7 @@ func runServer(t testing.TB, dir string, change ...func(*server.Options)) *serve
 	}
 	s.Start()
 	t.Cleanup(func() { stopServer(s) })
-	if !s.ReadyForConnections(guard) {
+	if !s.ReadyForConnections(testTimeout) {
 		t.Fatal("the server is not ready")
 	}
 	return s
@@ -43,10 +43,10 @@ func stopServer(s *server.Server) {
 	s.WaitForShutdown()
 }
 
-// connect makes a connection of the ledger's own kind.
+// connect returns a connection without a reconnect buffer, as ledgers require.
 func connect(t testing.TB, url string) *nats.Conn {
 	t.Helper()
-	nc, err := nats.Connect(url, nats.Timeout(guard), nats.ReconnectBufSize(-1), nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond))
+	nc, err := nats.Connect(url, nats.Timeout(testTimeout), nats.ReconnectBufSize(-1), nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,14 +54,14 @@ func connect(t testing.TB, url string) *nats.Conn {
 	return nc
 }
 
-// makeStream makes the stream that the tests' ledgers lie on.
+// makeStream creates the stream for the test ledgers.
 func makeStream(t testing.TB, nc *nats.Conn) jetstream.Stream {
 	t.Helper()
 	js, err := jetstream.New(nc)
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), guard)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	s, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{
 		Name: streamName, Subjects: []string{"wb.log.test.*"}, AllowDirect: true, DenyDelete: true,
@@ -74,7 +74,7 @@ func makeStream(t testing.TB, nc *nats.Conn) jetstream.Stream {
 
 const streamName = "WAYBILL_TEST"
 
-// owner is the tests' Owner: its events are functions, run with the ledger.
+// owner is a ledger.Owner that records its callbacks and runs functions as events.
 type owner struct {
 	mu        sync.Mutex
 	ledger    *ledger.Ledger
@@ -84,7 +84,7 @@ type owner struct {
 	closeTags []any
 	loaded    []loadedMessage
 	refuse    error
-	changed   chan struct{} // a signal after each change
+	changed   chan struct{} // signaled after each recorded callback
 }
 
 type loadedMessage struct {
@@ -144,10 +144,10 @@ func (o *owner) Closed(err error, tags []any) {
 	o.signal()
 }
 
-// until waits for a condition of the owner's.
+// until waits until cond, which runs with o.mu held, returns true.
 func (o *owner) until(t testing.TB, what string, cond func() bool) {
 	t.Helper()
-	deadline := time.NewTimer(guard)
+	deadline := time.NewTimer(testTimeout)
 	defer deadline.Stop()
 	for {
 		o.mu.Lock()
@@ -159,12 +159,12 @@ func (o *owner) until(t testing.TB, what string, cond func() bool) {
 		select {
 		case <-o.changed:
 		case <-deadline.C:
-			t.Fatalf("waiting for %s", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
 
-// commits is how many records of a kind were reported.
+// commits returns the number of committed records of kind k.
 func (o *owner) commits(k ledger.Kind) (n int) {
 	for i := range o.committed {
 		if o.committed[i].Kind == k {
@@ -174,14 +174,14 @@ func (o *owner) commits(k ledger.Kind) (n int) {
 	return n
 }
 
-// live is a ledger being run by a test.
-type live struct {
+// testLedger is an open ledger and its test owner.
+type testLedger struct {
 	*ledger.Running[event]
 	*owner
 	t testing.TB
 }
 
-func openLedger(t testing.TB, nc *nats.Conn, name string, change ...func(*ledger.Options)) *live {
+func openLedger(t testing.TB, nc *nats.Conn, name string, change ...func(*ledger.Options)) *testLedger {
 	t.Helper()
 	l, err := tryOpen(t, nc, name, change...)
 	if err != nil {
@@ -190,20 +190,20 @@ func openLedger(t testing.TB, nc *nats.Conn, name string, change ...func(*ledger
 	return l
 }
 
-func tryOpen(t testing.TB, nc *nats.Conn, name string, change ...func(*ledger.Options)) (*live, error) {
+func tryOpen(t testing.TB, nc *nats.Conn, name string, change ...func(*ledger.Options)) (*testLedger, error) {
 	t.Helper()
 	o := ledger.Options{Conn: nc, Stream: streamName, Name: name, Owner: "test", Logger: slog.New(slog.NewTextHandler(testLog{t}, nil))}
 	for _, f := range change {
 		f(&o)
 	}
 	own := newOwner()
-	ctx, cancel := context.WithTimeout(context.Background(), guard)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	r, err := ledger.Open(ctx, o, own)
 	if err != nil {
 		return nil, err
 	}
-	l := &live{r, own, t}
+	l := &testLedger{r, own, t}
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
@@ -220,7 +220,7 @@ func (w testLog) Write(b []byte) (int, error) {
 }
 
 // do runs f in the ledger's goroutine and waits for it.
-func (l *live) do(f func(*ledger.Ledger)) {
+func (l *testLedger) do(f func(*ledger.Ledger)) {
 	l.t.Helper()
 	done := make(chan struct{})
 	if !l.Send(func(led *ledger.Ledger) { f(led); close(done) }) {
@@ -233,9 +233,9 @@ func (l *live) do(f func(*ledger.Ledger)) {
 	}
 }
 
-func (l *live) stop() {
+func (l *testLedger) stop() {
 	l.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), guard)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	if err := l.Stop(ctx); err != nil {
 		l.t.Fatal(err)
@@ -251,7 +251,7 @@ func message(body string) *ledger.Message {
 }
 
 // publish stores n messages and returns their entries.
-func (l *live) publish(n int, queue string) []*ledger.Entry {
+func (l *testLedger) publish(n int, queue string) []*ledger.Entry {
 	l.t.Helper()
 	var before int
 	l.do(func(led *ledger.Ledger) {

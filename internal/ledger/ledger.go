@@ -9,51 +9,49 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Key names an entry in its ledger for good: the ordinal of the record that
-// first accepted it. It is the entry's order too; it is kept when the entry is
-// written forward.
+// Key identifies an entry within its ledger. It is the ordinal of the record that accepted the
+// entry, so keys are in arrival order. Compaction preserves keys.
 type Key uint64
 
-// Message is what does not change in a message's life. It belongs to the
-// ledger once given to Accept, and is not changed by anybody after that.
+// Message holds the immutable part of a message. It must not be modified after it is passed to
+// Accept.
 type Message struct {
 	ID          protocol.MessageID
-	PublishedAt int64 // ns since the epoch
+	PublishedAt int64 // Unix nanoseconds
 	Priority    uint8
 	Group       string
 	Headers     map[string][]string
 	Body        []byte
-	Publisher   string // as its publish named it, see protocol.PublisherOf; empty: not at all
-	Story       []byte // what happened before this ledger accepted it, see HistoryOf
-	Extra       []byte // encoded fields this version does not know, kept
+	Publisher   string // self-reported publisher name; may be empty
+	History     []byte // encoded events from before this ledger accepted the message; see HistoryOf
+	Extra       []byte // encoded unknown fields, preserved for newer versions
 }
 
-// Meta is what does.
+// Meta holds a message's mutable delivery state, such as its attempt, due time and last failure.
 type Meta struct {
-	Queue        string // the queue's ledger name, see package scope
+	Queue        string // full queue name; see package scope
 	Generation   uint32
-	Attempt      uint32 // of the next delivery, 1-based
-	Vanished     uint32
+	Attempt      uint32 // 1-based number of the next delivery
+	WorkerLost   uint32
 	Incomplete   uint32
-	Due          int64 // not before, ns since the epoch; 0: at once
-	FirstFailure int64 // ns since the epoch; 0: never failed
+	Due          int64 // earliest delivery in Unix nanoseconds; 0 means immediately
+	FirstFailure int64 // Unix nanoseconds; 0 if the message never failed
 	LastFailure  int64
 	Reason       protocol.Reason
 	Error        string
-	Source       string // the subscription of the last failure
-	// Spans are those of the message's trace that what comes next refers to, as
-	// its owners encode them; empty for a message that is not traced. They stay
-	// in memory.
-	Spans string
-	Story []byte // what happened since this ledger accepted it, see Tell
-	// Group is the GroupOf that counts in this queue instead of the message's; 0:
-	// the message's does. It is said when the message is accepted, and stays.
+	Source       string // subscription of the last failure
+	// Spans holds the trace spans that later spans link to, in an encoding defined by the owners.
+	// It is empty if the message is not traced. It stays in memory.
+	Spans   string
+	History []byte // encoded events since this ledger accepted the message; see AddEvent
+	// Group, if not 0, overrides the GroupHash of the message's group in this queue. It is set when
+	// the message is accepted and cannot change.
 	Group uint64
 	Extra []byte
 }
 
-// Entry is a live message of a ledger as it stays in memory. It is read and
-// changed by the ledger alone; an owner keeps what it needs in Slot.
+// Entry is the in-memory state of a live message in one queue. Only the ledger modifies it, except
+// for OwnerState.
 type Entry struct {
 	Key        Key
 	ID         protocol.MessageID
@@ -61,149 +59,145 @@ type Entry struct {
 	Due        int64
 	Generation uint32
 	Attempt    uint32
-	Vanished   uint32
+	WorkerLost uint32
 	Incomplete uint32
-	// FirstFailure is the only time of Meta that stays in memory.
+	// FirstFailure stays in memory, unlike Meta.LastFailure.
 	FirstFailure int64
-	Group        uint64 // Meta.Group, or GroupOf the message's
+	Group        uint64 // Meta.Group if set, otherwise the GroupHash of Message.Group
 	Size         uint32 // bytes of headers and body
-	Priority     uint8  // the message's
-	Decided      bool   // handed over, or on its way: never to be delivered
+	Priority     uint8  // copy of Message.Priority
+	Decided      bool   // the entry is in handover and must not be delivered
 	flags        flags
-	nth          uint16 // of the recipients of the record in at
-	Slot         any    // the owner's own
+	nth          uint16 // index among the recipients of the record in at
+	OwnerState   any    // reserved for the owner
 
-	at          *frame // the frame whose accept or carry states it
-	stated      *frame // the frame of its latest restate or decide since then
-	index       uint32 // of the record in at
-	statedIndex uint32 // of the record in stated
-	body        *body  // nil: not in memory
-	out         *handover
+	at        *frame // frame with the entry's accept or rewrite record
+	metaAt    *frame // frame with the newest update or decide record after at, or nil
+	index     uint32 // record index within at
+	metaIndex uint32 // record index within metaAt
+	body      *body  // nil if the message is not cached
+	out       *handover
 }
 
 type flags uint8
 
 const (
-	leaving flags = 1 << iota // a record that takes it away is staged
-	gone                      // settled or done: only somebody's pointer is left
-	bare                      // its Meta has nothing but what Entry holds
-	grouped                   // its Group is Meta.Group
-	shared                    // its message may be another entry's too, see frame.bodies
+	flagRemoving      flags = 1 << iota // a settle or decide record is staged
+	flagRemoved                         // settled or done, and no longer in the ledger
+	flagMetaInMemory                    // the complete Meta is available without a read
+	flagGroupOverride                   // Group comes from Meta.Group
+	flagSharedBody                      // other entries may share the message; see frame.bodies
 )
 
-func (f flags) is(one flags) bool { return f&one != 0 }
+func (f flags) has(one flags) bool { return f&one != 0 }
 
-// handover is where a decided entry is going.
+// handover holds the destination and progress of a decided entry.
 type handover struct {
-	dest     string
-	number   uint64
-	meta     *Meta // whole; nil: to be read
-	progress progress
+	dest   string
+	number uint64
+	meta   *Meta // complete Meta; nil if it must be read from the log
+	state  handoverState
 }
 
-// Queue is what a ledger knows of one queue.
+// Queue holds a ledger's state for one queue.
 type Queue struct {
-	Name     string
-	Live     int64 // entries, decided ones included
-	Bytes    int64
-	Counters [NumCounters]uint64
-	Slot     any // the owner's own
+	Name       string
+	Live       int64 // number of entries, including decided ones
+	Bytes      int64
+	Counters   [NumCounters]uint64
+	OwnerState any // reserved for the owner
 
-	counted *frame // states the counters, with the frames after it
-	tallied uint64 // the last batch that counts for it
-	tally   int    // where in there
+	countersAt *frame // oldest frame needed to restore Counters
+	deltaBatch uint64 // serial of the last batch with a delta for this queue
+	deltaIndex int    // index into that batch's deltas
 }
 
-// Options of Open.
+// Options configures Open.
 type Options struct {
-	// Conn is a connection of the ledger's own kind (ConnOptions): without a
-	// reconnect buffer, or the client itself would send old commits later.
+	// Conn must have its reconnect buffer disabled. Otherwise the NATS client would resend old
+	// commits after reconnecting.
 	Conn *nats.Conn
-	// Stream holds the log; Name is the ledger, one subject token, such as
-	// router-03.
+	// Stream is the stream that holds the log. Name is the ledger's name, a single subject token
+	// such as router-03.
 	Stream, Name string
-	// Owner is the instance, for people.
+	// Owner is the name of the instance. It is recorded for diagnostics only.
 	Owner string
-	// Bodies bounds the bodies kept in memory; shared by the ledgers of a
-	// process. Nil: 64 MiB of its own.
-	Bodies *Bodies
+	// BodyCache limits the message bodies kept in memory and is shared by the ledgers of a process.
+	// If it is nil, the ledger uses a private cache of 64 MiB.
+	BodyCache *BodyCache
 	// Reporter, if set, is notified when the ledger's backlog changes significantly.
 	Reporter *LoadReporter
-	// Throttle, if set, paces incoming handovers. See Keeper.Throttle.
+	// Throttle, if set, paces incoming handovers. See LeaseManager.Throttle.
 	Throttle *Throttle
-	// AcceptLoss is the operator's word to open a damaged ledger without what
-	// cannot be read. Default false: Open returns a *DamageError.
+	// AcceptLoss opens a corrupt ledger by skipping the unreadable records. If it is false, Open
+	// returns a *CorruptionError.
 	AcceptLoss bool
 	Logger     *slog.Logger
-	// Now is the clock; default time.Now.
+	// Now returns the current time. The default is time.Now.
 	Now func() time.Time
 }
 
-// Owner is what a service does with a ledger it owns. Every method is called
-// from the ledger's one goroutine, and only there may an owner call the
-// methods of Ledger.
+// Owner is the service logic attached to an open ledger. All methods are called from the ledger's
+// goroutine, and only they may call the methods of Ledger.
 type Owner[E any] interface {
-	// Opened is called once, after replay and before all else. The ledger's
-	// live entries are in l.Entries, in order of Key.
+	// Opened is called once, after replay and before any other method. l.Entries returns the
+	// recovered entries.
 	Opened(l *Ledger)
-	// Handle takes what was sent with Send, in order.
+	// Handle receives the events passed to Running.Send, in order.
 	Handle(events []E)
-	// Committed reports one staged record that is now in the log and applied.
-	// c is valid during the call only. Entries written forward are not
-	// reported: nothing changed.
+	// Committed is called for each staged record after it is committed and applied. c is only valid
+	// during the call. Records rewritten by compaction are not reported.
 	Committed(c *Commit)
-	// Loaded reports a message asked for with Ledger.Load, and all of its
-	// meta. m is nil if the entry was settled meanwhile; err is a *DamageError
-	// if it cannot be read.
+	// Loaded delivers the message and complete Meta requested with Ledger.Load. m is nil if the
+	// entry was removed in the meantime. err is a *CorruptionError if the entry cannot be read.
 	Loaded(e *Entry, m *Message, meta Meta, err error)
-	// Incoming is asked before a message handed over by another ledger is
-	// accepted; it may change meta, or refuse with a coded error, which
-	// leaves the message with its sender, who offers it again later.
+	// Incoming is called before a handover from another ledger is accepted. It may modify meta. If
+	// it returns an error, the message stays with the sender, which retries later.
 	Incoming(m *Message, meta *Meta) error
-	// Tick is called after each turn and when the time it returned last has
-	// come; zero: not before something happens.
+	// Tick is called in every turn of the event loop. It returns the time by which it must be
+	// called again, or zero to wait for the next event.
 	Tick(now time.Time) time.Time
-	// Closed is the last call: err is nil after Stop, ErrStale when another
-	// owner took over. tags are those of records that were staged and
-	// certainly not written; what was being written has no answer.
+	// Closed is the last call. err is nil after Stop and ErrStale after another owner has opened
+	// the ledger. tags belong to the staged records that were certainly not written. The outcome of
+	// a commit in progress is unknown and is not reported.
 	Closed(err error, tags []any)
 }
 
-// Commit describes one record that was committed.
+// Commit describes one committed record.
 type Commit struct {
 	Kind      Kind
-	Entries   []*Entry // accept: one per recipient, in order; else the one
-	Message   *Message // accept: the message
-	Seq       uint64   // the log's sequence
-	Handover  bool     // accept: it was handed over by another ledger
-	Duplicate bool     // accept: nothing was stored, ID and Seq are the first one's
+	Entries   []*Entry // one per recipient, in order, for KindAccept; otherwise the affected entry
+	Message   *Message // set for KindAccept
+	Seq       uint64   // stream sequence of the frame
+	Handover  bool     // KindAccept: the message was handed over or adopted
+	Duplicate bool     // KindAccept: nothing was stored; ID and Seq refer to the original
 	ID        protocol.MessageID
 	Tag       any
 }
 
-// Kind is a record's kind. The numbers are on disk: they are never reused.
+// Kind is the type of a record. The values are stored on disk and must never be reused.
 type Kind uint8
 
-// Kinds that are reported to an owner.
+// Record kinds that are reported to the owner.
 const (
-	KindAccept  Kind = 2
-	KindRestate Kind = 4 // meta changed, the entry stays
-	KindDecide  Kind = 5 // meta changed, the entry is on its way to another ledger
-	KindSettle  Kind = 6 // gone; Entries has it for the last time
-	KindDone    Kind = 7 // a decided entry's handover is finished; gone
-	KindNote    Kind = 8
+	KindAccept   Kind = 2
+	KindUpdate   Kind = 4 // changes an entry's Meta
+	KindDecide   Kind = 5 // changes an entry's Meta and starts its handover
+	KindSettle   Kind = 6 // removes an entry
+	KindDone     Kind = 7 // removes an entry whose handover has finished
+	KindMetadata Kind = 8
 )
 
-// Kinds of the ledger's own.
+// Record kinds that are internal to the ledger.
 const (
-	kindEpoch   Kind = 1  // another owner begins
-	kindCarry   Kind = 3  // an entry's whole state, written forward
-	kindCounts  Kind = 9  // what to add to a queue's counters
-	kindBarrier Kind = 10 // nothing; it proves that an earlier frame is absent
-	kindForget  Kind = 11 // an empty queue's counters are added to others
+	kindEpoch       Kind = 1  // starts a new owner's epoch
+	kindRewrite     Kind = 3  // an entry's complete state, rewritten by compaction
+	kindCounts      Kind = 9  // increments a queue's counters
+	kindBarrier     Kind = 10 // no-op that prevents an unconfirmed frame from being written
+	kindDeleteQueue Kind = 11 // deletes an empty queue and aggregates its counters
 
-	// Tables state a part of the state whole, so that the frames it grew from
-	// are not needed any more.
+	// A table record is a snapshot of one part of the state. It supersedes the earlier records for
+	// that part.
 	kindSecret   Kind = 16
 	kindSender   Kind = 17
 	kindReceiver Kind = 18
@@ -211,14 +205,13 @@ const (
 	kindDedup    Kind = 20
 )
 
-// Counter is a counter kept per queue in the ledger, so that it survives a
-// restart. Its name on the wire is String. The numbers are on disk: new ones
-// are added at the end.
+// Counter identifies a per-queue counter that is stored in the ledger and survives restarts. The
+// values are stored on disk, so new counters must be added at the end.
 type Counter uint8
 
-// Counters of a queue, as protocol names them.
+// The counters of a queue. Package protocol defines their wire names.
 const (
-	Published Counter = iota // counted by Accept without a handover
+	Published Counter = iota // counted by Accept
 	Deduplicated
 	Delivered
 	Acknowledged
@@ -232,13 +225,13 @@ const (
 	Discarded
 	Superseded
 	Lost
-	Vanished
+	WorkerLost
 	Refused
-	Taken              // accepted from another ledger; counted by the ledger
-	Sent               // decided for another ledger; counted by the ledger
-	HandedBack         // deliveries that a worker which shut down gave back
+	HandoversReceived  // accepted from another ledger; counted by the ledger
+	HandoversSent      // decided for another ledger; counted by the ledger
+	Requeued           // deliveries returned by a worker that shut down
 	WrittenOff         // lost from a corrupt log or a remote broker, and accepted by an operator
-	Dropped            // also Discarded: nobody took it, and its broker keeps nothing
+	Dropped            // had no consumer on a broker that stores nothing; also counted as Discarded
 	Missed             // topic messages not stored for an observer whose retention had expired
 	Surplus            // found on a remote broker without having been counted as published
 	Unverified         // absent from a remote broker, possibly without loss

@@ -5,111 +5,110 @@ import (
 	"errors"
 )
 
-// reading is an entry that is being read.
-type reading struct {
+// loadRequest tracks the loading of one entry.
+type loadRequest struct {
 	entry   *Entry
 	message *Message
 	meta    Meta
 	err     error
 
-	from  want // where the meta is read
-	tries int
+	from     readRequest // position of the Meta being read
+	attempts int
 }
 
-// loadTries is how often an entry is looked for before it is called lost. It
-// is found at once unless it is written forward again and again meanwhile.
-const loadTries = 8
+// maxLoadAttempts is how often a load is retried before the entry is reported as lost. Retries are
+// only needed if the entry is rewritten or updated during the read.
+const maxLoadAttempts = 8
 
-// Load reads messages that are not in memory, and entries' whole meta.
-// Owner.Loaded is called for each, later: in this turn for what is in memory.
-// All that is asked for in a turn is read together, neighbours in the log at
-// once.
+// Load requests the message and complete Meta of each entry. The results are passed to Owner.Loaded
+// after Load returns, within the same turn if they are in memory. All loads of a turn are batched,
+// so that nearby frames are read together.
 func (l *Ledger) Load(entries ...*Entry) {
 	for _, e := range entries {
-		l.asked = append(l.asked, &reading{entry: e})
+		l.loadQueue = append(l.loadQueue, &loadRequest{entry: e})
 	}
 }
 
-// load reports what is in memory and reads the rest.
-func (l *Ledger) load(asked []*reading) {
-	var list []*reading
-	var wants []want
-	for _, x := range asked {
+// load reports the entries that are in memory and starts reading the rest.
+func (l *Ledger) load(queued []*loadRequest) {
+	var list []*loadRequest
+	var requests []readRequest
+	for _, x := range queued {
 		e := x.entry
 		switch {
-		case e.flags.is(gone):
+		case e.flags.has(flagRemoved):
 			l.owner.Loaded(e, nil, Meta{}, nil)
-		case e.body != nil && e.flags.is(bare):
+		case e.body != nil && e.flags.has(flagMetaInMemory):
 			l.owner.Loaded(e, e.body.message, l.Meta(e), nil)
 		default:
 			n := len(list)
-			x.from = e.wantMeta(n)
-			if wants = append(wants, x.from); e.stated != nil {
-				wants = append(wants, e.wantMessage(n))
+			x.from = e.metaRequest(n)
+			if requests = append(requests, x.from); e.metaAt != nil {
+				requests = append(requests, e.messageRequest(n))
 			}
 			list = append(list, x)
 		}
 	}
 	if len(list) > 0 {
-		l.read(list, wants)
+		l.read(list, requests)
 	}
 }
 
-func (l *Ledger) read(list []*reading, wants []want) {
-	runs := l.runs(wants)
+func (l *Ledger) read(list []*loadRequest, requests []readRequest) {
+	runs := l.planReads(requests)
 	l.env.spawn(func(ctx context.Context) func() {
-		l.fetcher.fetch(ctx, wants, runs,
-			func(w want, c content) error { return list[w.entry].fill(w, c) },
-			func(w want, err error) { list[w.entry].err = err })
-		return func() { l.wasRead(list) }
+		l.fetcher.fetch(ctx, requests, runs,
+			func(w readRequest, c content) error { return list[w.entry].fill(w, c) },
+			func(w readRequest, err error) { list[w.entry].err = err })
+		return func() { l.onLoaded(list) }
 	})
 }
 
-// fill takes what a record says.
-func (x *reading) fill(w want, c content) (err error) {
+// fill decodes the content of a record into x.
+func (x *loadRequest) fill(w readRequest, c content) (err error) {
 	if c.message != nil && x.message == nil {
 		if x.message, err = decodeMessage(c.message); err != nil {
 			return err
 		}
 	}
-	if w.place == x.from.place {
-		x.meta, err = decodeMeta(c.meta, plain)
+	if w.logPosition == x.from.logPosition {
+		x.meta, err = decodeMeta(c.meta, noIntern)
 	}
 	return err
 }
 
-// wasRead reports what was read, unless it has moved or changed meanwhile:
-// then it is read again.
-func (l *Ledger) wasRead(list []*reading) {
-	var lost []*reading
+// onLoaded reports the loaded entries to the owner. It requeues those that were rewritten or
+// updated during the read.
+func (l *Ledger) onLoaded(list []*loadRequest) {
+	var lost []*loadRequest
 	for _, x := range list {
 		e := x.entry
 		switch {
 		case l.closed:
 			return
-		case e.flags.is(gone):
+		case e.flags.has(flagRemoved):
 			l.owner.Loaded(e, nil, Meta{}, nil)
-		case x.tries < loadTries && (errors.Is(x.err, errMoved) || e.wantMeta(x.from.entry) != x.from):
-			l.asked = append(l.asked, &reading{entry: e, tries: x.tries + 1})
-		case errors.Is(x.err, errMoved):
+		case x.attempts < maxLoadAttempts && (errors.Is(x.err, errFramePurged) || e.metaRequest(x.from.entry) != x.from):
+			l.loadQueue = append(l.loadQueue, &loadRequest{entry: e, attempts: x.attempts + 1})
+		case errors.Is(x.err, errFramePurged):
 			lost = append(lost, x)
 		case x.err != nil:
 			l.owner.Loaded(e, nil, Meta{}, x.err)
 		default:
 			if e.body == nil {
-				l.keepBody(x.message, e.Size, messageOverhead, []*Entry{e})
+				l.cacheBody(x.message, e.Size, messageOverhead, []*Entry{e})
 			}
 			l.owner.Loaded(e, x.message, x.meta, nil)
 		}
 	}
 	if len(lost) > 0 {
-		l.notFound(lost)
+		l.handleMissingFrames(lost)
 	}
 }
 
-// notFound sees to entries whose frames are not in the log. If another owner
-// has taken over, it has purged them; else they are lost.
-func (l *Ledger) notFound(list []*reading) {
+// handleMissingFrames handles entries whose frames are not in the log. If there is a newer owner,
+// it has purged them and this ledger closes. Otherwise they are reported as corrupt.
+func (l *Ledger) handleMissingFrames(list []*loadRequest) {
 	l.env.spawn(func(ctx context.Context) func() {
 		newest, err := l.store.newest(ctx)
 		return func() {
@@ -122,20 +121,20 @@ func (l *Ledger) notFound(list []*reading) {
 			}
 			for _, x := range list {
 				e := x.entry
-				if e.flags.is(gone) {
+				if e.flags.has(flagRemoved) {
 					l.owner.Loaded(e, nil, Meta{}, nil)
 					continue
 				}
-				l.owner.Loaded(e, nil, Meta{}, &DamageError{
+				l.owner.Loaded(e, nil, Meta{}, &CorruptionError{
 					Ledger: l.name, Seq: e.at.seq, First: uint64(e.Key), Last: uint64(e.Key),
-					What: "the stream does not give out the frame it is in",
+					Detail: "the frame that holds the record is missing from the stream",
 				})
 			}
 		}
 	})
 }
 
-func (l *Ledger) isStale(newest stored) bool {
+func (l *Ledger) isStale(newest storedFrame) bool {
 	h, _, err := decodeFrame(newest.data)
 	return err == nil && h.epoch > l.epoch
 }

@@ -11,8 +11,8 @@ import (
 	"go.uber.org/goleak"
 )
 
-// EnvServer makes the test binary a nats-server with "<port> <directory>", so
-// that it can be killed.
+// EnvServer names an environment variable that, if set to "<port> <directory>", makes the test
+// binary run as a NATS server that tests can kill.
 const EnvServer = "LEDGER_TEST_SERVER"
 
 func TestMain(m *testing.M) {
@@ -23,7 +23,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// serve runs until the test that started it ends.
+// serve runs a NATS server until standard input is closed.
 func serve(port, dir string) {
 	o := &server.Options{Host: "127.0.0.1", JetStream: true, StoreDir: dir, NoSigs: true, NoLog: true, SyncAlways: true, MaxPayload: 8 << 20}
 	if _, err := fmt.Sscan(port, &o.Port); err != nil {

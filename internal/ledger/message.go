@@ -9,7 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// size is what a message weighs in quotas: the bytes of its headers and body.
+// size returns the bytes of the headers and body, which is the size that counts toward quotas.
 func (m *Message) size() uint32 {
 	n := len(m.Body)
 	for name, values := range m.Headers {
@@ -21,30 +21,30 @@ func (m *Message) size() uint32 {
 	return uint32(n)
 }
 
-// GroupOf is what an entry keeps of its message's group; 0 for the group "". Two
-// groups of the same number are one to whoever keeps them in order.
-func GroupOf(group string) uint64 {
+// GroupHash returns the hash that an entry stores for its message group, or 0 for the empty group.
+// Groups with the same hash are ordered as one group.
+func GroupHash(group string) uint64 {
 	if group == "" {
 		return 0
 	}
 	return max(xxhash.Sum64String(group), 1)
 }
 
-// brief is what an entry keeps of its message.
-type brief struct {
+// summary holds the message fields that are copied into an Entry.
+type summary struct {
 	id       protocol.MessageID
 	size     uint32
 	group    uint64
 	priority uint8
 }
 
-func (m *Message) brief() brief {
-	return brief{id: m.ID, size: m.size(), group: GroupOf(m.Group), priority: m.Priority}
+func (m *Message) summarize() summary {
+	return summary{id: m.ID, size: m.size(), group: GroupHash(m.Group), priority: m.Priority}
 }
 
-// appendMessage writes field 2, which a message is of all that has one.
+// appendMessage appends m as field 2, its number in both Record and Item.
 func appendMessage(b []byte, m *Message) []byte {
-	b, start := open(b, 2)
+	b, start := beginNested(b, 2)
 	b = appendPresent(b, 1, m.ID[:])
 	b = appendFixed(b, 2, uint64(m.PublishedAt))
 	b = appendUint(b, 3, uint64(m.Priority))
@@ -53,22 +53,22 @@ func appendMessage(b []byte, m *Message) []byte {
 		b = appendHeader(b, name, values)
 	}
 	b = appendString(b, 6, m.Body)
-	b = appendString(b, 7, m.Story)
+	b = appendString(b, 7, m.History)
 	b = appendString(b, 8, m.Publisher)
 	b = append(b, m.Extra...)
-	return shut(b, start)
+	return endNested(b, start)
 }
 
 func appendHeader(b []byte, name string, values []string) []byte {
-	b, start := open(b, 5)
+	b, start := beginNested(b, 5)
 	b = appendPresent(b, 1, name)
 	for _, v := range values {
 		b = appendPresent(b, 2, v)
 	}
-	return shut(b, start)
+	return endNested(b, start)
 }
 
-// decodeMessage copies all it keeps: what it read from may be reused.
+// decodeMessage decodes a message. The result does not alias b.
 func decodeMessage(b []byte) (*Message, error) {
 	m := &Message{}
 	f := walk(b)
@@ -87,7 +87,7 @@ func decodeMessage(b []byte) (*Message, error) {
 		case 6:
 			m.Body = bytes.Clone(f.slice())
 		case 7:
-			m.Story = bytes.Clone(f.slice())
+			m.History = bytes.Clone(f.slice())
 		case 8:
 			m.Publisher = string(f.slice())
 		default:
@@ -119,8 +119,8 @@ func (m *Message) decodeHeader(f *fields) {
 	m.Headers[name] = values
 }
 
-// glance reads of an encoded message what an entry keeps.
-func glance(b []byte) (m brief, err error) {
+// decodeSummary decodes only the summary of an encoded message.
+func decodeSummary(b []byte) (m summary, err error) {
 	f := walk(b)
 	for f.next() {
 		switch f.num {
@@ -129,7 +129,7 @@ func glance(b []byte) (m brief, err error) {
 		case 3:
 			m.priority = uint8(f.uint())
 		case 4:
-			m.group = GroupOf(string(f.slice()))
+			m.group = GroupHash(string(f.slice()))
 		case 5:
 			h := walk(f.slice())
 			for h.next() {
@@ -146,11 +146,11 @@ func glance(b []byte) (m brief, err error) {
 }
 
 func appendMeta(b []byte, num protowire.Number, m *Meta) []byte {
-	b, start := open(b, num)
+	b, start := beginNested(b, num)
 	b = appendString(b, 1, m.Queue)
 	b = appendUint(b, 2, uint64(m.Generation))
 	b = appendUint(b, 3, uint64(m.Attempt))
-	b = appendUint(b, 4, uint64(m.Vanished))
+	b = appendUint(b, 4, uint64(m.WorkerLost))
 	b = appendUint(b, 5, uint64(m.Incomplete))
 	b = appendFixed(b, 6, uint64(m.Due))
 	b = appendFixed(b, 7, uint64(m.FirstFailure))
@@ -159,14 +159,13 @@ func appendMeta(b []byte, num protowire.Number, m *Meta) []byte {
 	b = appendString(b, 10, m.Error)
 	b = appendString(b, 11, m.Source)
 	b = appendString(b, 12, m.Spans)
-	b = appendString(b, 13, m.Story)
+	b = appendString(b, 13, m.History)
 	b = appendFixed(b, 14, m.Group)
 	b = append(b, m.Extra...)
-	return shut(b, start)
+	return endNested(b, start)
 }
 
-// interner gives the one string that is kept for bytes that come again and
-// again.
+// interner converts bytes to a string, reusing an existing string where possible.
 type interner func([]byte) string
 
 func decodeMeta(b []byte, intern interner) (m Meta, err error) {
@@ -180,7 +179,7 @@ func decodeMeta(b []byte, intern interner) (m Meta, err error) {
 		case 3:
 			m.Attempt = f.uint32()
 		case 4:
-			m.Vanished = f.uint32()
+			m.WorkerLost = f.uint32()
 		case 5:
 			m.Incomplete = f.uint32()
 		case 6:
@@ -198,7 +197,7 @@ func decodeMeta(b []byte, intern interner) (m Meta, err error) {
 		case 12:
 			m.Spans = string(f.slice())
 		case 13:
-			m.Story = bytes.Clone(f.slice())
+			m.History = bytes.Clone(f.slice())
 		case 14:
 			m.Group = f.uint()
 		default:
@@ -208,10 +207,10 @@ func decodeMeta(b []byte, intern interner) (m Meta, err error) {
 	return m, f.err
 }
 
-// bare says whether an entry holds all there is in m.
-func (m *Meta) bare() bool {
-	return m.LastFailure == 0 && m.Reason == "" && m.Error == "" && m.Source == "" && len(m.Story) == 0 && m.Group == 0 && len(m.Extra) == 0
+// fitsInEntry reports whether m can be restored from an entry without reading the log.
+func (m *Meta) fitsInEntry() bool {
+	return m.LastFailure == 0 && m.Reason == "" && m.Error == "" && m.Source == "" && len(m.History) == 0 && m.Group == 0 && len(m.Extra) == 0
 }
 
-// plain is the interner that keeps nothing.
-func plain(b []byte) string { return string(b) }
+// noIntern is an interner that always allocates.
+func noIntern(b []byte) string { return string(b) }

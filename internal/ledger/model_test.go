@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// reference is a ledger as simple as can be: what is live and what was counted.
+// reference is a minimal model of a ledger's entries, counters and metadata.
 type reference struct {
 	live     map[Key]refEntry
 	counters map[string]*counters
@@ -30,7 +30,7 @@ func (r *reference) queue(name string) *counters {
 	return r.counters[name]
 }
 
-// model drives one ledger beside its reference.
+// model applies the same operations to a ledger and its reference.
 type model struct {
 	*proc
 	w       *world
@@ -50,7 +50,7 @@ func newModel(seed uint64) *model {
 	return m
 }
 
-// settle lets everything finish.
+// settle runs the simulation until it is idle.
 func (m *model) settle() {
 	for range 100_000 {
 		m.w.step()
@@ -58,10 +58,10 @@ func (m *model) settle() {
 			return
 		}
 	}
-	panic("it does not settle down: " + m.w.busy())
+	panic("simulation did not become idle: " + m.w.busy())
 }
 
-// modelOwner keeps the reference up to date with what is reported.
+// modelOwner updates the reference from the ledger's callbacks.
 type modelOwner struct {
 	*simOwner
 	m *model
@@ -79,12 +79,12 @@ func (o *modelOwner) Committed(c *Commit) {
 			delete(o.m.ref.live, e.Key)
 		case KindDone:
 			delete(o.m.ref.live, e.Key)
-		case KindRestate, KindDecide:
+		case KindUpdate, KindDecide:
 			x := o.m.ref.live[e.Key]
 			x.meta = c.Tag.(Meta)
 			if c.Kind == KindDecide {
 				x.decided = "sim-01"
-				o.m.ref.queue(e.Queue.Name)[Sent]++
+				o.m.ref.queue(e.Queue.Name)[HandoversSent]++
 				o.m.ref.queue(e.Queue.Name)[Retried]++
 			}
 			o.m.ref.live[e.Key] = x
@@ -99,9 +99,9 @@ func (o *modelOwner) Loaded(e *Entry, msg *Message, meta Meta, err error) {
 	}
 }
 
-// TestModel stages random records and compares the ledger with the reference,
-// also after a takeover.
-func TestModel(t *testing.T) {
+// TestLedger_MatchesModel applies random operations, including recovery, and compares the ledger
+// with the reference.
+func TestLedger_MatchesModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		m := newModel(rapid.Uint64().Draw(rt, "seed"))
 		defer func() {
@@ -110,8 +110,8 @@ func TestModel(t *testing.T) {
 			}
 		}()
 		rt.Repeat(map[string]func(*rapid.T){
-			"publish": m.publish, "settle": m.settleOne, "restate": m.restate, "decide": m.decide,
-			"count": m.count, "note": m.note, "load": m.load, "forward": m.forward, "reopen": m.reopen,
+			"publish": m.publish, "settle": m.settleOne, "update": m.update, "decide": m.decide,
+			"count": m.count, "metadata": m.putMetadata, "load": m.load, "compact": m.compact, "reopen": m.reopen,
 			"": m.compare,
 		})
 	})
@@ -152,11 +152,11 @@ func (m *model) settleOne(rt *rapid.T) {
 	m.turn()
 }
 
-func (m *model) restate(rt *rapid.T) {
+func (m *model) update(rt *rapid.T) {
 	e, meta := m.entry(rt), drawMeta(rt)
 	meta.Queue = e.Queue.Name
 	meta.Group = e.ownGroup()
-	m.l.Restate(e, meta, meta)
+	m.l.UpdateMeta(e, meta, meta)
 	m.turn()
 }
 
@@ -175,9 +175,9 @@ func (m *model) count(rt *rapid.T) {
 	m.ref.queue(name)[Delivered] += n
 }
 
-func (m *model) note(rt *rapid.T) {
+func (m *model) putMetadata(rt *rapid.T) {
 	key, value := rapid.StringN(1, 2, 8).Draw(rt, "key"), rapid.StringN(0, 8, 32).Draw(rt, "value")
-	if err := m.l.PutNote(key, []byte(value), nil); err != nil {
+	if err := m.l.PutMetadata(key, []byte(value), nil); err != nil {
 		rt.Fatal(err)
 	}
 	m.ref.notes[key] = value
@@ -188,13 +188,13 @@ func (m *model) load(rt *rapid.T) {
 	m.turn()
 }
 
-func (m *model) forward(rt *rapid.T) {
-	m.l.forwardTo(rapid.Uint64Range(1, uint64(len(m.w.all))).Draw(rt, "target"))
+func (m *model) compact(rt *rapid.T) {
+	m.l.compactTo(rapid.Uint64Range(1, uint64(len(m.w.all))).Draw(rt, "target"))
 	m.settle()
 	m.w.purge()
 }
 
-// reopen has a new owner read the log; the old one does not know.
+// reopen crashes the owner and recovers the ledger in a new process.
 func (m *model) reopen(*rapid.T) {
 	m.settle()
 	m.crash()
@@ -205,43 +205,43 @@ func (m *model) reopen(*rapid.T) {
 	m.l.owner = owner
 }
 
-// compare waits until all is committed and handed over, then compares.
+// compare waits for all commits and handovers and then compares the ledger with the reference.
 func (m *model) compare(rt *rapid.T) {
 	m.settle()
 	if have, want := slices.Collect(maps.Keys(m.l.entries)), slices.Collect(maps.Keys(m.ref.live)); len(have) != len(want) {
-		rt.Fatalf("%d are live, want %d", len(have), len(want))
+		rt.Fatalf("got %d live entries, want %d", len(have), len(want))
 	}
 	for k, want := range m.ref.live {
 		e := m.l.Entry(k)
 		if e == nil || e.Decided != (want.decided != "") || e.Queue.Name != want.meta.Queue || e.Attempt != want.meta.Attempt || e.Due != want.meta.Due {
 			rt.Fatalf("entry %d is %+v, want %+v", k, e, want)
 		}
-		if spans, at := m.l.Traced(e); spans != want.meta.Spans || spans != "" && at != want.meta.LastFailure {
-			rt.Fatalf("entry %d is traced as %q at %d, want %+v", k, spans, at, want.meta)
+		if spans, at := m.l.TraceState(e); spans != want.meta.Spans || spans != "" && at != want.meta.LastFailure {
+			rt.Fatalf("entry %d has spans %q and last failure %d, want those of %+v", k, spans, at, want.meta)
 		}
 	}
 	for name, want := range m.ref.counters {
 		if q := m.l.Queue(name); *want != (counters{}) && (q == nil || counters(q.Counters) != *want) {
-			rt.Fatalf("queue %s counts %v, want %v", name, q, *want)
+			rt.Fatalf("queue %s: got %v, want counters %v", name, q, *want)
 		}
 	}
 	for key, want := range m.ref.notes {
-		if got := m.l.Note(key); got == nil || string(got) != want {
-			rt.Fatalf("note %q is %q, want %q", key, got, want)
+		if got := m.l.Metadata(key); got == nil || string(got) != want {
+			rt.Fatalf("metadata entry %q is %q, want %q", key, got, want)
 		}
 	}
 	m.w.checkPins(m.proc)
 }
 
-// TestWindow compares a receiver's window with a set of all numbers seen.
-func TestWindow(t *testing.T) {
+// TestReceiver_WindowMatchesSet compares a receiver's window with the set of all received numbers.
+func TestReceiver_WindowMatchesSet(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := &receiver{low: 1, seen: map[uint64]struct{}{}}
 		all, settled := map[uint64]bool{}, uint64(1)
 		for range rapid.IntRange(0, 200).Draw(rt, "handovers") {
 			n := rapid.Uint64Range(settled, settled+30).Draw(rt, "number")
 			if w.has(n) != all[n] {
-				rt.Fatalf("%d: seen %v, want %v", n, w.has(n), all[n])
+				rt.Fatalf("has(%d) = %v, want %v", n, w.has(n), all[n])
 			}
 			w.add(n, settled)
 			all[n] = true
@@ -250,16 +250,16 @@ func TestWindow(t *testing.T) {
 			}
 			for k := range w.seen {
 				if k < w.low {
-					rt.Fatalf("%d is kept below %d", k, w.low)
+					rt.Fatalf("seen contains %d, which is below low (%d)", k, w.low)
 				}
 			}
 		}
 	})
 }
 
-// TestEntryStaysSmall: a million waiting messages are a million of these.
-func TestEntryStaysSmall(t *testing.T) {
+// Every live message has an Entry in memory, so its size determines the cost of a backlog.
+func TestEntry_FitsSizeClass(t *testing.T) {
 	if n := unsafe.Sizeof(Entry{}); n > 144 {
-		t.Errorf("an entry takes %d bytes, more than its size class, 144", n)
+		t.Errorf("Entry has %d bytes, want at most 144 (its allocation size class)", n)
 	}
 }

@@ -23,38 +23,38 @@ const (
 	headerSequence = "Nats-Sequence"
 	headerStatus   = "Status"
 
-	errCodeFenced   = 10071 // wrong last sequence, said with the one there is
-	errCodeNotFound = 10037 // no message
+	errCodeFenced   = 10071 // wrong last sequence; the description includes the actual one
+	errCodeNotFound = 10037 // message not found
 
-	errCodeNoResources = 10023 // the server is at its limit
-	errCodeNoStorage   = 10047 // the disk is
-	errCodeNotStored   = 10077 // the stream is, or writing failed
+	errCodeNoResources = 10023 // the server has reached a resource limit
+	errCodeNoStorage   = 10047 // the server's storage is full
+	errCodeNotStored   = 10077 // the stream is full, or the write failed
 
 	errCodeAccountFull    = 10002 // the account has reached its storage limit
 	errCodeSubjectOverlap = 10065 // another stream has one of the subjects
 	errCodeStreamTooLarge = 10122 // max_bytes exceeds the account's limit per stream
 
-	// requestTime is how long a request's answer is waited for.
-	requestTime = 5 * time.Second
-	// readBytes and readFrames bound what one read request brings. A process
-	// has maxReads of them under way: a server ends a connection that it has
-	// more than 64 MiB for (its max_pending), and all its ledgers with it.
+	// requestTimeout bounds a single NATS request.
+	requestTimeout = 5 * time.Second
+	// readBytes and readFrames limit the size of one read, and maxReads limits the concurrent reads
+	// of a process. The server closes a connection that has more than 64 MiB pending (max_pending),
+	// which would affect all ledgers on it.
 	readBytes  = 16 << 20
 	readFrames = 512
 	maxReads   = 3
-	// maxFrame is the longest frame there is, whatever the server takes.
+	// maxFrame is the maximum frame size, regardless of the server's max_payload.
 	maxFrame = 4 << 20
-	// frameOverhead is what a published frame takes beside its own bytes.
+	// frameOverhead is the part of max_payload that is reserved for NATS headers.
 	frameOverhead = 4 << 10
 
-	// subjectOpened tells that a ledger was opened; its payload is the name.
+	// subjectOpened announces that a ledger was opened. The payload is its name.
 	subjectOpened = protocol.SubjectEvent + "ledger.opened"
 )
 
-// reads are the read requests under way in the process.
-var reads = make(chan struct{}, maxReads)
+// readSlots is a semaphore that limits the concurrent reads of the process.
+var readSlots = make(chan struct{}, maxReads)
 
-// natsStore is a ledger's store on JetStream.
+// natsStore implements store on JetStream.
 type natsStore struct {
 	conn    *nats.Conn
 	stream  string
@@ -64,13 +64,13 @@ type natsStore struct {
 	inbox   string
 	subs    []*nats.Subscription
 
-	// Of the ledger's goroutine:
+	// The following fields are used only in the ledger's goroutine.
 	serial     uint64
-	pending    func(uint64, error) // the last publish's; nil when it was answered
-	reconnects uint64              // when it was published
+	pending    func(uint64, error) // callback of the last publish; nil once called
+	reconnects uint64              // reconnect count at the last publish
 }
 
-// Subject is where a ledger's frames are published.
+// Subject returns the subject on which a ledger's frames are published.
 func Subject(service, ledger string) string { return subjectPrefix + service + "." + ledger }
 
 const subjectPrefix = "wb.log."
@@ -86,7 +86,7 @@ func newNatsStore(conn *nats.Conn, stream, ledger string, post func(func())) *na
 	}
 }
 
-// serviceOf is the part of a ledger's name before its number.
+// serviceOf returns the service part of a ledger name.
 func serviceOf(ledger string) string {
 	for i := len(ledger) - 1; i > 0; i-- {
 		if ledger[i] == '-' {
@@ -96,14 +96,15 @@ func serviceOf(ledger string) string {
 	return ledger
 }
 
-// subscribe takes answers to commits, handovers, and news of other ledgers.
+// subscribe subscribes to commit acknowledgments, incoming handovers and announcements of opened
+// ledgers, and then announces this ledger.
 func (s *natsStore) subscribe(l *Ledger) error {
 	handlers := map[string]nats.MsgHandler{
-		s.inbox + ".*":                      s.answer,
-		protocol.SubjectHandover + s.ledger: func(m *nats.Msg) { s.handed(l, m) },
+		s.inbox + ".*":                      s.onAck,
+		protocol.SubjectHandover + s.ledger: func(m *nats.Msg) { s.onHandover(l, m) },
 		subjectOpened: func(m *nats.Msg) {
 			dest := string(m.Data)
-			s.post(func() { l.reopened(dest) })
+			s.post(func() { l.resetHandoverBackoff(dest) })
 		},
 	}
 	for subject, h := range handlers {
@@ -113,25 +114,26 @@ func (s *natsStore) subscribe(l *Ledger) error {
 			return fmt.Errorf("ledger %s: %w", s.ledger, err)
 		}
 		s.subs = append(s.subs, sub)
-		_ = sub.SetPendingLimits(-1, -1) // fails on a closed subscription only
+		_ = sub.SetPendingLimits(-1, -1) // fails only if the subscription is closed
 	}
-	_ = s.conn.Publish(subjectOpened, []byte(s.ledger)) // a hint: without it others try later
+	_ = s.conn.Publish(subjectOpened, []byte(s.ledger)) // best effort; senders also retry on a timer
 	return nil
 }
 
 func (s *natsStore) unsubscribe() {
 	for _, sub := range s.subs {
-		_ = sub.Unsubscribe() // fails when the connection is closed: then it is gone anyway
+		_ = sub.Unsubscribe() // fails only if the connection is closed
 	}
 }
 
-func (s *natsStore) handed(l *Ledger, m *nats.Msg) {
+func (s *natsStore) onHandover(l *Ledger, m *nats.Msg) {
 	s.post(func() {
-		l.receive(m.Data, func(answer []byte) { _ = m.Respond(answer) }) // unanswered, it is sent again
+		l.receive(m.Data, func(answer []byte) { _ = m.Respond(answer) }) // the sender retries if the reply is lost
 	})
 }
 
-// message is the only way to write to the log: fenced.
+// message returns the NATS message for a frame, fenced by the expected sequence. All writes to the
+// log must use it.
 func (s *natsStore) message(expected uint64, frame []byte) *nats.Msg {
 	m := nats.NewMsg(s.subject)
 	m.Header.Set(headerExpected, strconv.FormatUint(expected, 10))
@@ -147,28 +149,28 @@ func (s *natsStore) publish(expected uint64, frame []byte, done func(uint64, err
 	m := s.message(expected, frame)
 	m.Reply = s.inbox + "." + strconv.FormatUint(serial, 10)
 	if err := s.conn.PublishMsg(m); err != nil {
-		s.post(func() { s.answered(serial, 0, err) })
+		s.post(func() { s.completePublish(serial, 0, err) })
 	}
 }
 
-// broken says that the connection is not the one the last commit went out on.
-func (s *natsStore) broken() bool {
+// connectionLost reports whether the connection was interrupted since the last publish.
+func (s *natsStore) connectionLost() bool {
 	return !s.conn.IsConnected() || s.conn.Stats().Reconnects != s.reconnects
 }
 
-// answer is called by the connection with the answer to a commit.
-func (s *natsStore) answer(m *nats.Msg) {
+// onAck handles a commit acknowledgment in the NATS client's goroutine.
+func (s *natsStore) onAck(m *nats.Msg) {
 	serial, err := strconv.ParseUint(m.Subject[len(s.inbox)+1:], 10, 64)
 	if err != nil {
 		return
 	}
 	seq, err := parseAck(m)
-	s.post(func() { s.answered(serial, seq, err) })
+	s.post(func() { s.completePublish(serial, seq, err) })
 }
 
-// answered is called in the ledger's goroutine. Only the last commit's answer
-// is of interest.
-func (s *natsStore) answered(serial, seq uint64, err error) {
+// completePublish runs in the ledger's goroutine and reports the result of the latest publish.
+// Results of earlier publishes are ignored.
+func (s *natsStore) completePublish(serial, seq uint64, err error) {
 	if done := s.pending; serial == s.serial && done != nil {
 		s.pending = nil
 		done(seq, err)
@@ -183,9 +185,8 @@ type apiError struct {
 
 func (e *apiError) Error() string { return fmt.Sprintf("JetStream: %s (%d)", e.Description, e.ErrCode) }
 
-// noRoom says whether the log did not take a commit because NATS, its disk or
-// the stream is full.
-func noRoom(err error) bool {
+// isStorageFull reports whether a write failed because the server, disk, account or stream is full.
+func isStorageFull(err error) bool {
 	code := 0
 	if refused, ok := errors.AsType[*apiError](err); ok {
 		code = refused.ErrCode
@@ -199,7 +200,7 @@ func noRoom(err error) bool {
 	return false
 }
 
-var errNoResponders = errors.New("ledger: no stream takes the frame")
+var errNoResponders = errors.New("ledger: no stream responded to the commit")
 
 func parseAck(m *nats.Msg) (uint64, error) {
 	if m.Header.Get(headerStatus) != "" {
@@ -210,22 +211,22 @@ func parseAck(m *nats.Msg) (uint64, error) {
 		Error *apiError `json:"error"`
 	}
 	if err := json.Unmarshal(m.Data, &ack); err != nil {
-		return 0, fmt.Errorf("ledger: an answer that is none: %w", err)
+		return 0, fmt.Errorf("ledger: malformed commit acknowledgment: %w", err)
 	}
 	if ack.Error != nil {
 		if ack.Error.ErrCode == errCodeFenced {
-			return 0, fenced(ack.Error)
+			return 0, parseFencedError(ack.Error)
 		}
 		return 0, ack.Error
 	}
 	if ack.Seq == 0 {
-		return 0, errors.New("ledger: an answer without a sequence")
+		return 0, errors.New("ledger: commit acknowledgment has no sequence")
 	}
 	return ack.Seq, nil
 }
 
-// fenced reads the sequence out of "wrong last sequence: 42".
-func fenced(e *apiError) error {
+// parseFencedError extracts the sequence from a description such as "wrong last sequence: 42".
+func parseFencedError(e *apiError) error {
 	_, number, _ := strings.Cut(e.Description, ": ")
 	last, err := strconv.ParseUint(number, 10, 64)
 	if err != nil {
@@ -235,7 +236,7 @@ func fenced(e *apiError) error {
 }
 
 func (s *natsStore) append(ctx context.Context, expected uint64, frame []byte) (uint64, error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTime)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	m, err := s.conn.RequestMsgWithContext(ctx, s.message(expected, frame))
 	if err != nil {
@@ -244,17 +245,17 @@ func (s *natsStore) append(ctx context.Context, expected uint64, frame []byte) (
 	return parseAck(m)
 }
 
-func (s *natsStore) newest(ctx context.Context) (stored, error) {
+func (s *natsStore) newest(ctx context.Context) (storedFrame, error) {
 	newest, err := newestOf(ctx, s.conn, s.stream, s.subject)
 	if err != nil || newest.seq > 0 {
 		return newest, err
 	}
-	// One that is damaged is not found either, but counted.
+	// JetStream reports a corrupt frame as not found, but still counts it for the subject.
 	info, err := streamInfo(ctx, s.conn, s.stream, s.subject)
 	if err == nil && len(info.Subjects) > 0 {
 		err = errUnreadable
 	}
-	return stored{}, err
+	return storedFrame{}, err
 }
 
 func (s *natsStore) missing(ctx context.Context, after uint64) ([]uint64, error) {
@@ -274,29 +275,29 @@ func (s *natsStore) missing(ctx context.Context, after uint64) ([]uint64, error)
 	}
 }
 
-// streamState is the part of a stream's information that is of use here.
+// streamState is the subset of JetStream's stream state that this package uses.
 type streamState struct {
-	Messages int64             `json:"messages"` // frames
+	Messages int64             `json:"messages"` // number of frames
 	Bytes    int64             `json:"bytes"`
 	First    uint64            `json:"first_seq"`
 	Last     uint64            `json:"last_seq"`
 	Deleted  []uint64          `json:"deleted"`
-	Subjects map[string]uint64 `json:"subjects"` // messages of each
+	Subjects map[string]uint64 `json:"subjects"` // frames per subject
 }
 
-// streamInfo is what the stream's leader knows of it, and of the subjects that
-// filter matches.
+// streamInfo requests the stream's state from its leader, with counts for the subjects that match
+// filter.
 func streamInfo(ctx context.Context, conn *nats.Conn, stream, filter string) (streamState, error) {
 	var info struct {
 		State streamState `json:"state"`
 	}
-	err := api(ctx, conn, "STREAM.INFO."+stream, map[string]any{"subjects_filter": filter, "deleted_details": true}, &info)
+	err := jetStreamRequest(ctx, conn, "STREAM.INFO."+stream, map[string]any{"subjects_filter": filter, "deleted_details": true}, &info)
 	return info.State, err
 }
 
-// api makes a request of JetStream's API.
-func api(ctx context.Context, conn *nats.Conn, verb string, body, answer any) error {
-	ctx, cancel := context.WithTimeout(ctx, requestTime)
+// jetStreamRequest sends a request to the JetStream API and decodes the reply.
+func jetStreamRequest(ctx context.Context, conn *nats.Conn, verb string, body, answer any) error {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	data, err := json.Marshal(body)
 	if err != nil {
@@ -318,26 +319,26 @@ func api(ctx context.Context, conn *nats.Conn, verb string, body, answer any) er
 	return json.Unmarshal(m.Data, answer)
 }
 
-// newestOf asks the stream's leader for a subject's newest frame; its sequence
-// is 0 when there is none.
-func newestOf(ctx context.Context, conn *nats.Conn, stream, subject string) (stored, error) {
+// newestOf requests a subject's newest frame from the stream's leader. The sequence is 0 if there
+// is no frame.
+func newestOf(ctx context.Context, conn *nats.Conn, stream, subject string) (storedFrame, error) {
 	var got struct {
 		Message struct {
 			Seq  uint64 `json:"seq"`
 			Data []byte `json:"data"`
 		} `json:"message"`
 	}
-	err := api(ctx, conn, "STREAM.MSG.GET."+stream, map[string]any{"last_by_subj": subject}, &got)
+	err := jetStreamRequest(ctx, conn, "STREAM.MSG.GET."+stream, map[string]any{"last_by_subj": subject}, &got)
 	refused, ok := errors.AsType[*apiError](err)
 	switch {
 	case ok && refused.ErrCode == errCodeNotFound:
-		return stored{}, nil
+		return storedFrame{}, nil
 	case err != nil:
-		return stored{}, err
+		return storedFrame{}, err
 	case got.Message.Seq == 0:
-		return stored{}, errors.New("ledger: an answer without a message")
+		return storedFrame{}, errors.New("ledger: JetStream reply has no message")
 	}
-	return stored{got.Message.Seq, got.Message.Data}, nil
+	return storedFrame{got.Message.Seq, got.Message.Data}, nil
 }
 
 // OldestStored returns the stream sequence of the oldest frame that JetStream stores of the
@@ -349,15 +350,15 @@ func OldestStored(ctx context.Context, conn *nats.Conn, name string) (uint64, er
 		} `json:"message"`
 	}
 	service := serviceOf(name)
-	err := api(ctx, conn, "STREAM.MSG.GET."+StreamOf(service), map[string]any{"seq": 1, "next_by_subj": Subject(service, name)}, &got)
+	err := jetStreamRequest(ctx, conn, "STREAM.MSG.GET."+StreamName(service), map[string]any{"seq": 1, "next_by_subj": Subject(service, name)}, &got)
 	if e, ok := errors.AsType[*apiError](err); ok && (e.ErrCode == errCodeNotFound || e.ErrCode == int(jetstream.JSErrCodeStreamNotFound)) {
 		return 0, nil
 	}
 	return got.Message.Seq, err
 }
 
-// read asks again for ever when the server does not answer; only ctx ends it.
-func (s *natsStore) read(ctx context.Context, from uint64, n int, f func(stored) bool) error {
+// read retries failed requests until ctx ends.
+func (s *natsStore) read(ctx context.Context, from uint64, n int, f func(storedFrame) bool) error {
 	var wait backoff
 	for n > 0 {
 		took, last, err := s.readSome(ctx, from, min(n, readFrames), f)
@@ -376,22 +377,22 @@ func (s *natsStore) read(ctx context.Context, from uint64, n int, f func(stored)
 	return nil
 }
 
-// readSome makes one request. last is the sequence of the last frame it brought;
-// 0 when f wants no more.
-func (s *natsStore) readSome(ctx context.Context, from uint64, n int, f func(stored) bool) (took int, last uint64, err error) {
+// readSome sends one read request. It returns the number of frames received and the sequence of the
+// last one, or 0 if f returned false.
+func (s *natsStore) readSome(ctx context.Context, from uint64, n int, f func(storedFrame) bool) (took int, last uint64, err error) {
 	select {
-	case reads <- struct{}{}:
-		defer func() { <-reads }()
+	case readSlots <- struct{}{}:
+		defer func() { <-readSlots }()
 	case <-ctx.Done():
 		return 0, 0, context.Cause(ctx)
 	}
-	ctx, cancel := context.WithTimeout(ctx, requestTime)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	sub, err := s.conn.SubscribeSync(s.conn.NewInbox())
 	if err != nil {
 		return 0, 0, err
 	}
-	defer func() { _ = sub.Unsubscribe() }() // fails when the connection is closed only
+	defer func() { _ = sub.Unsubscribe() }() // fails only if the connection is closed
 	_ = sub.SetPendingLimits(-1, -1)
 	request := fmt.Sprintf(`{"seq":%d,"batch":%d,"max_bytes":%d,"next_by_subj":%q}`, from, n, readBytes, s.subject)
 	if err := s.conn.PublishRequest("$JS.API.DIRECT.GET."+s.stream, sub.Subject, []byte(request)); err != nil {
@@ -406,21 +407,21 @@ func (s *natsStore) readSome(ctx context.Context, from uint64, n int, f func(sto
 		case status == "204" || status == "404":
 			return took, last, nil
 		case status != "":
-			return took, last, fmt.Errorf("ledger: reading the log: %s %s", status, m.Header.Get("Description"))
+			return took, last, fmt.Errorf("ledger: failed to read the log: %s %s", status, m.Header.Get("Description"))
 		}
 		seq, err := strconv.ParseUint(m.Header.Get(headerSequence), 10, 64)
 		if err != nil {
 			return took, last, err
 		}
 		took, last = took+1, seq
-		if !f(stored{seq, m.Data}) {
+		if !f(storedFrame{seq, m.Data}) {
 			return took, 0, nil
 		}
 	}
 }
 
-func (s *natsStore) offer(ctx context.Context, dest string, batch []byte) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTime)
+func (s *natsStore) sendHandover(ctx context.Context, dest string, batch []byte) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	m, err := s.conn.RequestWithContext(ctx, protocol.SubjectHandover+dest, batch)
 	switch {
@@ -444,8 +445,8 @@ func (s *natsStore) sleep(ctx context.Context, d time.Duration) error {
 }
 
 func (s *natsStore) maxFrame() int {
-	return frameOn(s.conn.MaxPayload())
+	return maxFrameSize(s.conn.MaxPayload())
 }
 
-// frameOn is how large a frame may be on a NATS that takes messages of so many bytes.
-func frameOn(natsPayload int64) int { return min(maxFrame, int(natsPayload)-frameOverhead) }
+// maxFrameSize returns the maximum frame size on a server whose max_payload is natsPayload.
+func maxFrameSize(natsPayload int64) int { return min(maxFrame, int(natsPayload)-frameOverhead) }

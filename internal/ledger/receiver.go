@@ -4,68 +4,67 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// arrival names a handover.
-type arrival struct {
+// handoverID identifies an incoming handover.
+type handoverID struct {
 	sender string
 	number uint64
 }
 
-// offer is a batch that another ledger handed over and that is not answered
-// yet: some of it is being committed.
-type offer struct {
+// inboundBatch tracks a batch from another ledger until its items are committed and the reply is
+// sent.
+type inboundBatch struct {
 	reply    func([]byte)
-	waiting  int
+	pending  int
 	refusals []refusal
 }
 
-// item is one message of a batch.
+// item is one message of an incoming batch.
 type item struct {
 	number  uint64
 	message *Message
 	meta    Meta
 }
 
-type batchOf struct {
+type decodedBatch struct {
 	sender    string
 	watermark uint64
 	items     []item
 }
 
-// maxBacklog is how many bytes may wait for commits before handovers are
-// refused for now.
+// maxBacklog is the number of uncommitted bytes above which handovers are temporarily refused.
 const maxBacklog = 64 << 20
 
-// receive takes a batch of handovers. It is answered once all it brings is
-// committed, or was long ago.
+// receive stages a batch of handovers. It replies once every item has been committed, refused or
+// recognized as a duplicate.
 func (l *Ledger) receive(raw []byte, reply func([]byte)) {
-	o := &offer{reply: reply}
+	o := &inboundBatch{reply: reply}
 	if l.closing || l.closed || l.backlog.Load() > maxBacklog || !l.throttle.admit(len(raw)) {
 		o.abandon()
 		return
 	}
 	b, err := decodeBatch(raw)
 	if err != nil {
-		l.log.Warn("a malformed handover", "ledger", l.name, "sender", b.sender, "err", err)
-		o.refuse(0, protocol.Errorf(protocol.CodeInvalidArgs, "a malformed handover: %v", err))
-		o.answer()
+		l.log.Warn("received malformed handover", "shard", l.name, "sender", b.sender, "error", err)
+		o.refuse(0, protocol.Errorf(protocol.CodeInvalidArgs, "malformed handover: %v", err))
+		o.sendReply()
 		return
 	}
-	o.waiting = 1 // until all items are looked at
+	o.pending = 1 // prevents a reply until all items are staged
 	for i := range b.items {
-		l.take(&b, &b.items[i], o)
+		l.receiveItem(&b, &b.items[i], o)
 	}
-	o.settled()
+	o.itemDone()
 }
 
-func (l *Ledger) take(b *batchOf, it *item, o *offer) {
+func (l *Ledger) receiveItem(b *decodedBatch, it *item, o *inboundBatch) {
 	w := l.receivers[b.sender]
 	if w != nil && w.has(it.number) {
-		return // a repeat: accepted
+		return // duplicate of a committed handover, which counts as accepted
 	}
-	key := arrival{b.sender, it.number}
-	if waiting, ok := l.arrival[key]; ok {
-		o.waiting++
-		l.arrival[key] = append(waiting, o)
+	key := handoverID{b.sender, it.number}
+	if waiting, ok := l.inbound[key]; ok {
+		o.pending++
+		l.inbound[key] = append(waiting, o)
 		return
 	}
 	low := b.watermark
@@ -73,10 +72,10 @@ func (l *Ledger) take(b *batchOf, it *item, o *offer) {
 		low = max(low, w.low)
 	}
 	if it.number >= low+MaxOutstanding {
-		o.refuse(it.number, protocol.Errorf(protocol.CodeLimitExceeded, "%d is too far ahead of %d", it.number, low))
+		o.refuse(it.number, protocol.Errorf(protocol.CodeLimitExceeded, "handover %d is too far ahead of the oldest unfinished handover %d", it.number, low))
 		return
 	}
-	it.message.Story, it.meta.Story = JoinStories(it.message.Story, it.meta.Story), nil
+	it.message.History, it.meta.History = JoinHistories(it.message.History, it.meta.History), nil
 	if err := l.owner.Incoming(it.message, &it.meta); err != nil {
 		o.refuse(it.number, protocol.AsError(err))
 		return
@@ -86,47 +85,47 @@ func (l *Ledger) take(b *batchOf, it *item, o *offer) {
 		o.refuse(it.number, protocol.AsError(err))
 		return
 	}
-	o.waiting++
-	l.arrival[key] = []*offer{o}
+	o.pending++
+	l.inbound[key] = []*inboundBatch{o}
 }
 
-// arrived answers those who wait for a handover that is committed now.
-func (l *Ledger) arrived(from *origin) {
-	key := arrival{from.sender, from.number}
-	waiting := l.arrival[key]
-	delete(l.arrival, key)
+// onHandoverCommitted notifies the batches that are waiting for a handover.
+func (l *Ledger) onHandoverCommitted(from *origin) {
+	key := handoverID{from.sender, from.number}
+	waiting := l.inbound[key]
+	delete(l.inbound, key)
 	for _, o := range waiting {
-		o.settled()
+		o.itemDone()
 	}
 }
 
-func (o *offer) refuse(number uint64, err *protocol.Error) {
+func (o *inboundBatch) refuse(number uint64, err *protocol.Error) {
 	o.refusals = append(o.refusals, refusal{number: number, code: string(err.Code), text: err.Message})
 }
 
-// settled is called once for each item that waits; the last answers.
-func (o *offer) settled() {
-	o.waiting--
-	if o.waiting == 0 {
-		o.answer()
+// itemDone marks one pending item as finished and replies after the last one.
+func (o *inboundBatch) itemDone() {
+	o.pending--
+	if o.pending == 0 {
+		o.sendReply()
 	}
 }
 
-func (o *offer) answer() {
+func (o *inboundBatch) sendReply() {
 	if o.reply != nil {
-		o.reply(encodeAnswer(o.refusals))
+		o.reply(encodeHandoverReply(o.refusals))
 		o.reply = nil
 	}
 }
 
-// abandon refuses the whole batch for now: what of it is committed is known
-// when it comes again.
-func (o *offer) abandon() {
-	o.refuse(0, protocol.Errorf(protocol.CodeUnavailable, "the ledger is closing or has too much to do"))
-	o.answer()
+// abandon refuses the whole batch. Items that are committed anyway are recognized as duplicates
+// when the sender retries.
+func (o *inboundBatch) abandon() {
+	o.refuse(0, protocol.Errorf(protocol.CodeUnavailable, "ledger is closing or overloaded"))
+	o.sendReply()
 }
 
-func decodeBatch(raw []byte) (b batchOf, err error) {
+func decodeBatch(raw []byte) (b decodedBatch, err error) {
 	items := 0
 	for f := walk(raw); f.next(); {
 		if f.num == 4 {
@@ -161,7 +160,7 @@ func decodeBatch(raw []byte) (b batchOf, err error) {
 	return b, nil
 }
 
-var errBatch = protocol.Errorf(protocol.CodeInvalidArgs, "its version, sender or watermark is missing or not known")
+var errBatch = protocol.Errorf(protocol.CodeInvalidArgs, "batch has an unsupported version or lacks a sender or watermark")
 
 func decodeItem(raw []byte) (it item, err error) {
 	f := walk(raw)
@@ -172,7 +171,7 @@ func decodeItem(raw []byte) (it item, err error) {
 		case 2:
 			it.message, err = decodeMessage(f.slice())
 		case 3:
-			it.meta, err = decodeMeta(f.slice(), plain)
+			it.meta, err = decodeMeta(f.slice(), noIntern)
 		}
 	}
 	switch {
@@ -186,4 +185,4 @@ func decodeItem(raw []byte) (it item, err error) {
 	return it, nil
 }
 
-var errItem = protocol.Errorf(protocol.CodeInvalidArgs, "an item without a number or a message")
+var errItem = protocol.Errorf(protocol.CodeInvalidArgs, "batch item lacks a number or message")

@@ -10,58 +10,58 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// record is one step of a ledger's history. What apply does with it is the
-// same whether it was just committed or read.
+// record is one state transition in a ledger's log. state.apply treats it the same whether it was
+// just committed or is being replayed.
 type record struct {
-	kind   Kind
-	raw    []byte // the encoded message (accept, carry), when it was read
-	brief         // of the message
+	kind Kind
+	raw  []byte // encoded message of a decoded accept or rewrite record
+	summary
 	to     []recipient
-	origin *origin // nil: published, not handed over
-	dedup  *Dedup
+	origin *origin // nil for a publish
+	dedup  *DedupKey
 
-	key    Key
-	meta   *Meta
-	dest   string
-	number uint64
-	keys   []Key
-	how    Counter // settle: what the end is counted as; 0: not said
-	ends   *endings
-	name   string
-	value  []byte // nil: absent
-	counts *counters
-	seen   []dedupEntry
+	key          Key
+	meta         *Meta
+	dest         string
+	number       uint64
+	keys         []Key
+	finalState   Counter // outcome counter of a settle record; 0 if unspecified
+	settlement   *settlementInfo
+	name         string
+	value        []byte // nil means absent
+	counts       *counters
+	dedupEntries []dedupEntry
 }
 
 type recipient struct {
 	key    Key
 	meta   Meta
-	raw    []byte // the encoded meta, when it was read
+	raw    []byte // encoded Meta; set only by decoding
 	dest   string
 	number uint64
 }
 
-// origin says which handover a message came by.
+// origin identifies the handover that delivered a message.
 type origin struct {
 	sender            string
 	number, watermark uint64
 }
 
-// outside: it came by none, and from no ledger. See Adopt.
-func (o *origin) outside() bool { return o.sender == "" }
+// isAdopted reports whether the message came from Adopt rather than from another ledger.
+func (o *origin) isAdopted() bool { return o.sender == "" }
 
 type counters [NumCounters]uint64
 
-// dedupEntry is what is remembered of a publish that carried an id.
+// dedupEntry identifies the original publish for a deduplication key.
 type dedupEntry struct {
-	hash Dedup
+	hash DedupKey
 	id   protocol.MessageID
 	seq  uint64
 }
 
 const dedupEntryBytes = 40
 
-// ordinals is how many ordinals the record takes.
+// ordinals returns the number of ordinals that the record uses.
 func (r *record) ordinals() uint64 {
 	if r.kind == KindAccept {
 		return uint64(len(r.to))
@@ -69,16 +69,17 @@ func (r *record) ordinals() uint64 {
 	return 1
 }
 
-// appendAccept is apart from appendRecord because it is the hot path.
-func appendAccept(b []byte, m *Message, metas []Meta, o *origin, dedup *Dedup) []byte {
-	b, start := open(b, fieldRecord)
+// appendAccept encodes an accept record. It is separate from appendRecord because it is on the hot
+// path.
+func appendAccept(b []byte, m *Message, metas []Meta, o *origin, dedup *DedupKey) []byte {
+	b, start := beginNested(b, fieldRecord)
 	b = appendUint(b, 1, uint64(KindAccept))
 	b = appendMessage(b, m)
 	for i := range metas {
 		var to int
-		b, to = open(b, 3)
+		b, to = beginNested(b, 3)
 		b = appendMeta(b, 2, &metas[i])
-		b = shut(b, to)
+		b = endNested(b, to)
 	}
 	if o != nil {
 		b = appendOrigin(b, o)
@@ -86,47 +87,47 @@ func appendAccept(b []byte, m *Message, metas []Meta, o *origin, dedup *Dedup) [
 	if dedup != nil {
 		b = appendPresent(b, 5, dedup[:])
 	}
-	return shut(b, start)
+	return endNested(b, start)
 }
 
 func appendOrigin(b []byte, o *origin) []byte {
-	b, start := open(b, 4)
+	b, start := beginNested(b, 4)
 	b = appendString(b, 1, o.sender)
 	b = appendUint(b, 2, o.number)
 	b = appendUint(b, 3, o.watermark)
-	return shut(b, start)
+	return endNested(b, start)
 }
 
-// carried is one recipient of a carry: its encoded meta as it was read.
-type carried struct {
+// encodedRecipient is a recipient of a rewrite record, with its Meta still encoded.
+type encodedRecipient struct {
 	key  Key
 	meta []byte
 	out  *handover
 }
 
-// appendCarry writes forward what was read, byte for byte, so that fields of
-// a later version come along.
-func appendCarry(b, message []byte, to []carried) []byte {
-	b, start := open(b, fieldRecord)
-	b = appendUint(b, 1, uint64(kindCarry))
+// appendRewrite encodes a rewrite record. It copies the message and Meta bytes verbatim to preserve
+// fields added by newer versions.
+func appendRewrite(b, message []byte, to []encodedRecipient) []byte {
+	b, start := beginNested(b, fieldRecord)
+	b = appendUint(b, 1, uint64(kindRewrite))
 	b = appendPresent(b, 2, message)
 	for i := range to {
 		var pos int
-		b, pos = open(b, 3)
+		b, pos = beginNested(b, 3)
 		b = appendUint(b, 1, uint64(to[i].key))
 		b = appendPresent(b, 2, to[i].meta)
 		if out := to[i].out; out != nil {
 			b = appendString(b, 3, out.dest)
 			b = appendUint(b, 4, out.number)
 		}
-		b = shut(b, pos)
+		b = endNested(b, pos)
 	}
-	return shut(b, start)
+	return endNested(b, start)
 }
 
-// appendRecord writes any record but an accept and a carry.
+// appendRecord encodes any record other than an accept or rewrite record.
 func appendRecord(b []byte, r *record) []byte {
-	b, start := open(b, fieldRecord)
+	b, start := beginNested(b, fieldRecord)
 	b = appendUint(b, 1, uint64(r.kind))
 	b = appendUint(b, 6, uint64(r.key))
 	if r.meta != nil {
@@ -140,27 +141,27 @@ func appendRecord(b []byte, r *record) []byte {
 	if r.counts != nil {
 		b = appendCounters(b, r.counts)
 	}
-	b = appendUint(b, 14, uint64(r.how))
-	b = appendEndings(b, r.ends)
-	return shut(b, start)
+	b = appendUint(b, 14, uint64(r.finalState))
+	b = appendSettlementInfo(b, r.settlement)
+	return endNested(b, start)
 }
 
 func appendKeys(b []byte, keys []Key) []byte {
 	if len(keys) == 0 {
 		return b
 	}
-	b, start := open(b, 10)
+	b, start := beginNested(b, 10)
 	last := Key(0)
 	for _, k := range keys {
 		b = protowire.AppendVarint(b, protowire.EncodeZigZag(int64(k-last)))
 		last = k
 	}
-	return shut(b, start)
+	return endNested(b, start)
 }
 
 func appendValue(b []byte, r *record) []byte {
 	if r.kind == kindDedup {
-		return appendSeen(b, r.seen)
+		return appendDedupEntries(b, r.dedupEntries)
 	}
 	if r.value == nil {
 		return b
@@ -168,29 +169,28 @@ func appendValue(b []byte, r *record) []byte {
 	return appendPresent(b, 12, r.value)
 }
 
-func appendSeen(b []byte, seen []dedupEntry) []byte {
-	b, start := open(b, 12)
+func appendDedupEntries(b []byte, seen []dedupEntry) []byte {
+	b, start := beginNested(b, 12)
 	for i := range seen {
 		b = append(b, seen[i].hash[:]...)
 		b = append(b, seen[i].id[:]...)
 		b = binary.LittleEndian.AppendUint64(b, seen[i].seq)
 	}
-	return shut(b, start)
+	return endNested(b, start)
 }
 
 func appendCounters(b []byte, c *counters) []byte {
-	b, start := open(b, 13)
+	b, start := beginNested(b, 13)
 	for i, n := range c {
 		if n > 0 {
 			b = protowire.AppendVarint(b, uint64(i))
 			b = protowire.AppendVarint(b, n)
 		}
 	}
-	return shut(b, start)
+	return endNested(b, start)
 }
 
-// decodeRecord reads one record. What it returns lies partly in b; r.raw and a
-// recipient's raw say where.
+// decodeRecord decodes one record. The raw fields of the record and its recipients alias b.
 func decodeRecord(b []byte, intern interner) (r record, err error) {
 	f := walk(b)
 	for f.next() {
@@ -199,13 +199,13 @@ func decodeRecord(b []byte, intern interner) (r record, err error) {
 			r.kind = Kind(f.uint32())
 		case 2:
 			r.raw = f.slice()
-			r.brief, err = glance(r.raw)
+			r.summary, err = decodeSummary(r.raw)
 		case 3:
 			err = r.decodeRecipient(f.slice(), intern)
 		case 4:
 			r.origin, err = decodeOrigin(f.slice(), intern)
 		case 5:
-			h := Dedup(f.fixed(len(Dedup{})))
+			h := DedupKey(f.fixed(len(DedupKey{})))
 			r.dedup = &h
 		case 7:
 			r.meta = new(Meta)
@@ -243,12 +243,12 @@ func (r *record) decodePlain(f *fields, intern interner) {
 	case 13:
 		r.counts = decodeCounters(f)
 	case 14:
-		r.how = Counter(f.uint())
+		r.finalState = Counter(f.uint())
 	case 15, 16, 17:
-		if r.ends == nil {
-			r.ends = &endings{}
+		if r.settlement == nil {
+			r.settlement = &settlementInfo{}
 		}
-		r.ends.decode(f)
+		r.settlement.decode(f)
 	}
 }
 
@@ -302,7 +302,7 @@ func decodeKeys(f *fields) []Key {
 	return keys
 }
 
-// decodeCounters leaves out the counters of a later version.
+// decodeCounters decodes counter pairs and ignores counters added by newer versions.
 func decodeCounters(f *fields) *counters {
 	c := &counters{}
 	pairs := f.uints(nil)
@@ -314,42 +314,41 @@ func decodeCounters(f *fields) *counters {
 	return c
 }
 
-// check refuses a record that states nothing, or that this version does not
-// know: either way the history cannot be followed beyond it.
+// check rejects an incomplete record or one of an unknown kind. Replay cannot continue past either.
 func (r *record) check() error {
 	switch r.kind {
-	case KindAccept, kindCarry:
+	case KindAccept, kindRewrite:
 		if r.raw == nil || len(r.to) == 0 {
-			return fmt.Errorf("an accepted message is incomplete")
+			return fmt.Errorf("accept record lacks a message or recipients")
 		}
 	case kindDedup:
-		return r.decodeSeen()
+		return r.decodeDedupEntries()
 	case kindSecret:
 		if len(r.value) != len(Secret{}) {
-			return fmt.Errorf("the secret has %d bytes", len(r.value))
+			return fmt.Errorf("secret record has an invalid length of %d bytes", len(r.value))
 		}
 	case kindCounts, kindCounters:
 		if r.counts == nil {
-			return fmt.Errorf("counters without numbers")
+			return fmt.Errorf("counter record has no values")
 		}
-	case KindRestate, KindDecide:
+	case KindUpdate, KindDecide:
 		if r.meta == nil {
-			return fmt.Errorf("a change of a message without what it became")
+			return fmt.Errorf("update or decide record has no meta")
 		}
-	case KindSettle, KindDone, KindNote, kindEpoch, kindBarrier, kindForget, kindSender, kindReceiver:
+	case KindSettle, KindDone, KindMetadata, kindEpoch, kindBarrier, kindDeleteQueue, kindSender, kindReceiver:
 	default:
-		return fmt.Errorf("a record of kind %d, which this version does not know: open the ledger with a later one", r.kind)
+		return fmt.Errorf("unknown record kind %d: open the ledger with a later version of Waybill", r.kind)
 	}
 	return nil
 }
 
-func (r *record) decodeSeen() error {
+func (r *record) decodeDedupEntries() error {
 	if len(r.value)%dedupEntryBytes != 0 {
-		return fmt.Errorf("a table of publish ids has %d bytes", len(r.value))
+		return fmt.Errorf("dedup record has an invalid length of %d bytes", len(r.value))
 	}
 	for b := r.value; len(b) > 0; b = b[dedupEntryBytes:] {
-		r.seen = append(r.seen, dedupEntry{
-			hash: Dedup(b[:16]), id: protocol.MessageID(b[16:32]), seq: binary.LittleEndian.Uint64(b[32:]),
+		r.dedupEntries = append(r.dedupEntries, dedupEntry{
+			hash: DedupKey(b[:16]), id: protocol.MessageID(b[16:32]), seq: binary.LittleEndian.Uint64(b[32:]),
 		})
 	}
 	r.value = nil

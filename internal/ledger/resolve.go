@@ -10,60 +10,60 @@ import (
 	"github.com/nats-io/nuid"
 )
 
-// verdict is what became of a commit whose answer was lost.
-type verdict struct {
-	landed  bool   // it is in the log, at seq
-	seq     uint64 // of it, or of the barrier
+// commitResult is the outcome of a commit whose acknowledgment was lost.
+type commitResult struct {
+	written bool   // the commit is in the log at seq
+	seq     uint64 // sequence of the commit or of the barrier
 	barrier header
-	mark    []byte // the barrier's
-	err     error  // ErrStale, or the context's
+	mark    []byte // unique value of the barrier
+	err     error  // ErrStale or the context's error
 }
 
-// resolve finds out what became of the commit under way. A commit can land
-// after its writer gave up, so neither waiting nor reading alone decides. But
-// only one frame can follow the newest: either it is the lost commit, or it is
-// a barrier written for that purpose, and then the commit never comes.
+// resolve determines whether the pending commit was written. A commit can still reach the log after
+// a timeout, so neither waiting nor reading is conclusive. However, only one frame can follow the
+// newest one. resolve therefore tries to write a barrier there: either the commit has taken that
+// position, or the barrier takes it and the commit can never be written.
 func (l *Ledger) resolve(cause error) {
-	f := l.flight
-	f.unknown = true
+	f := l.pending
+	f.resolving = true
 	l.commitErr.Store(&cause)
-	l.log.Warn("finding out what became of a commit", "ledger", l.name, "epoch", l.epoch, "after", l.seq, "cause", cause)
-	l.full.Store(noRoom(cause))
+	l.log.Warn("resolving unconfirmed commit", "shard", l.name, "epoch", l.epoch, "after_seq", l.seq, "error", cause)
+	l.full.Store(isStorageFull(cause))
 	r := resolver{store: l.store, epoch: l.epoch, frame: f.frame, after: f.expected, full: &l.full}
 	r.header = f.header
 	r.header.count = 1
 	l.env.spawn(func(ctx context.Context) func() {
 		v := r.run(ctx)
-		return func() { l.resolved(v) }
+		return func() { l.onResolved(v) }
 	})
 }
 
-func (l *Ledger) resolved(v verdict) {
+func (l *Ledger) onResolved(v commitResult) {
 	l.full.Store(false)
 	switch {
 	case l.closed:
 	case v.err != nil:
 		l.close(v.err)
-	case v.landed:
-		l.log.Info("the commit is in the log", "ledger", l.name, "seq", v.seq)
-		l.committed(v.seq)
+	case v.written:
+		l.log.Info("unconfirmed commit was written", "shard", l.name, "seq", v.seq)
+		l.applyCommit(v.seq)
 	default:
-		l.log.Info("the commit is not in the log, and is sent again", "ledger", l.name)
-		l.absent(v)
+		l.log.Info("unconfirmed commit was not written; resending", "shard", l.name)
+		l.retryCommit(v)
 	}
 }
 
-// absent applies the barrier and sends the lost commit's records again.
-func (l *Ledger) absent(v verdict) {
-	f := l.flight
+// retryCommit applies the barrier and stages the records of the unwritten commit again.
+func (l *Ledger) retryCommit(v commitResult) {
+	f := l.pending
 	l.begin(&v.barrier, v.seq)
 	l.apply(&record{kind: kindBarrier, value: v.mark})
 	l.end()
-	l.flight = nil
-	l.forward.committed(&v.barrier, f.forward)
+	l.pending = nil
+	l.compaction.committed(&v.barrier, f.compacts)
 	for i := range f.head {
-		if f.head[i].kind == kindForget {
-			l.stage.forget = append(l.stage.forget, f.head[i].name)
+		if f.head[i].kind == kindDeleteQueue {
+			l.stage.deleteQueues = append(l.stage.deleteQueues, f.head[i].name)
 		}
 	}
 	if f.batch != nil {
@@ -73,23 +73,23 @@ func (l *Ledger) absent(v verdict) {
 	}
 }
 
-// resolver works outside of the ledger's goroutine.
+// resolver resolves an unconfirmed commit outside the ledger's goroutine.
 type resolver struct {
 	store  store
 	epoch  uint64
-	frame  []byte // lost
-	after  uint64 // the sequence it was to follow
-	header header // of a barrier in its place
+	frame  []byte // the unconfirmed frame
+	after  uint64 // sequence that the frame was to follow
+	header header // header for a barrier at the same position
 	tried  []barrier
-	full   *atomic.Bool // said while the log has no room
+	full   *atomic.Bool // set while storage is full
 }
 
 type barrier struct {
 	frame, mark []byte
 }
 
-// run asks until it knows.
-func (r *resolver) run(ctx context.Context) verdict {
+// run retries until the outcome is known or ctx ends.
+func (r *resolver) run(ctx context.Context) commitResult {
 	var wait backoff
 	for {
 		v, err := r.attempt(ctx)
@@ -97,78 +97,78 @@ func (r *resolver) run(ctx context.Context) verdict {
 			return v
 		}
 		if ctx.Err() != nil {
-			return verdict{err: context.Cause(ctx)}
+			return commitResult{err: context.Cause(ctx)}
 		}
-		if noRoom(err) {
+		if isStorageFull(err) {
 			r.full.Store(true)
 		}
 		if err := r.store.sleep(ctx, wait.next()); err != nil {
-			return verdict{err: err}
+			return commitResult{err: err}
 		}
 	}
 }
 
-var errOpen = errors.New("not known yet")
+var errUnresolved = errors.New("commit outcome is not yet known")
 
-func (r *resolver) attempt(ctx context.Context) (verdict, error) {
+func (r *resolver) attempt(ctx context.Context) (commitResult, error) {
 	newest, err := r.store.newest(ctx)
 	if err != nil {
-		return verdict{}, err
+		return commitResult{}, err
 	}
 	if newest.seq < r.after {
-		return verdict{}, errOpen // asked of a server that is behind
+		return commitResult{}, errUnresolved // the replying server is lagging
 	}
 	if newest.seq > r.after {
-		return r.recognise(newest)
+		return r.classify(newest)
 	}
 	b := r.barrier()
 	seq, err := r.store.append(ctx, r.after, b.frame)
 	if err != nil {
-		return verdict{}, err // whatever it says: the newest frame tells
+		return commitResult{}, err // the next attempt checks the newest frame, whatever the error
 	}
-	return r.passed(b, seq), nil
+	return r.barrierResult(b, seq), nil
 }
 
-// recognise says what the frame is that followed.
-func (r *resolver) recognise(newest stored) (verdict, error) {
+// classify determines the outcome from the newest frame, which is past r.after.
+func (r *resolver) classify(newest storedFrame) (commitResult, error) {
 	if bytes.Equal(newest.data, r.frame) {
-		return verdict{landed: true, seq: newest.seq}, nil
+		return commitResult{written: true, seq: newest.seq}, nil
 	}
 	for _, b := range r.tried {
 		if bytes.Equal(newest.data, b.frame) {
-			return r.passed(b, newest.seq), nil
+			return r.barrierResult(b, newest.seq), nil
 		}
 	}
 	h, _, err := decodeFrame(newest.data)
 	if err == nil && h.epoch > r.epoch {
-		return verdict{err: ErrStale}, nil
+		return commitResult{err: ErrStale}, nil
 	}
-	return verdict{}, errOpen
+	return commitResult{}, errUnresolved
 }
 
-func (r *resolver) passed(b barrier, seq uint64) verdict {
-	return verdict{seq: seq, barrier: r.header, mark: b.mark}
+func (r *resolver) barrierResult(b barrier, seq uint64) commitResult {
+	return commitResult{seq: seq, barrier: r.header, mark: b.mark}
 }
 
-// barrier makes one that cannot be mistaken for another.
+// barrier returns a new, unique barrier frame and adds it to r.tried.
 func (r *resolver) barrier() barrier {
 	mark := []byte(nuid.Next())
-	frame := appendHead(nil, &r.header)
+	frame := appendFrameHeader(nil, &r.header)
 	frame = appendRecord(frame, &record{kind: kindBarrier, value: mark})
 	b := barrier{frame: sealFrame(frame), mark: mark}
 	r.tried = append(r.tried, b)
 	return b
 }
 
-// backoff grows from 20 ms to a second.
+// backoff is an exponential delay from 20 ms to 1 s.
 type backoff struct{ last time.Duration }
 
 const (
-	backoffFirst = 20 * time.Millisecond
-	backoffMost  = time.Second
+	minBackoff = 20 * time.Millisecond
+	maxBackoff = time.Second
 )
 
 func (b *backoff) next() time.Duration {
-	b.last = min(max(2*b.last, backoffFirst), backoffMost)
+	b.last = min(max(2*b.last, minBackoff), maxBackoff)
 	return b.last
 }

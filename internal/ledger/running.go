@@ -9,8 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Running is an open ledger as the rest of the program sees it. Its methods
-// may be called from any goroutine.
+// Running is a handle to an open ledger. Its methods are safe for concurrent use.
 type Running[E any] struct {
 	ledger *Ledger
 	epoch  uint64
@@ -19,30 +18,30 @@ type Running[E any] struct {
 	store  *natsStore
 	cancel context.CancelCauseFunc
 	ctx    context.Context
-	work   sync.WaitGroup // what was spawned
+	work   sync.WaitGroup // goroutines started by spawn
 	ended  chan struct{}
-	err    error // after ended
+	err    error // valid once ended is closed
 	timer  *time.Timer
 
 	mu     sync.Mutex
 	events []E
-	posts  []func() // to be called in the ledger's goroutine
+	posts  []func() // functions to run in the ledger's goroutine
 	closed bool
 	wake   chan struct{}
 
-	// of the ledger's goroutine:
+	// The following fields are used only in the ledger's goroutine.
 	spareEvents []E
 	sparePosts  []func()
 	reporter    *LoadReporter
 	reported    int64 // live bytes when reporter was last notified
 }
 
-// Open takes a ledger over: it reads the log from the floor on, fences the
-// last owner off, and starts the ledger's goroutine. It returns after
-// Owner.Opened has. The stream must exist.
+// Open takes ownership of a ledger. It replays the log from the low watermark, fences the previous
+// owner and starts the ledger's goroutine. It returns after Owner.Opened has returned. The stream
+// must exist.
 //
-// Errors: a *DamageError when something is missing or cannot be read, and the
-// context's; UNAVAILABLE with it, when NATS did not answer.
+// Open returns a *CorruptionError if records are missing or unreadable. It retries failed NATS
+// requests until ctx ends and then returns the context's error.
 func Open[E any](ctx context.Context, o Options, owner Owner[E]) (*Running[E], error) {
 	o = o.withDefaults()
 	if err := o.check(); err != nil {
@@ -53,15 +52,15 @@ func Open[E any](ctx context.Context, o Options, owner Owner[E]) (*Running[E], e
 		reporter: o.Reporter,
 	}
 	r.store = newNatsStore(o.Conn, o.Stream, o.Name, r.post)
-	t := &takeover{store: r.store, ledger: o.Name, owner: o.Owner, now: o.Now, log: o.Logger, loss: o.AcceptLoss}
+	t := &recovery{store: r.store, ledger: o.Name, owner: o.Owner, now: o.Now, log: o.Logger, acceptLoss: o.AcceptLoss}
 	if err := t.run(ctx); err != nil {
 		return nil, err
 	}
 	r.ctx, r.cancel = context.WithCancelCause(context.Background())
-	r.ledger = newLedger(o.Name, t.state, r.store, r, o.Bodies, o.Logger)
+	r.ledger = newLedger(o.Name, t.state, r.store, r, o.BodyCache, o.Logger)
 	r.ledger.owner, r.epoch = owner, t.state.epoch
 	r.ledger.throttle = o.Throttle
-	r.ledger.lostBefore(t)
+	r.ledger.recordAcceptedLoss(t)
 	if err := r.store.subscribe(r.ledger); err != nil {
 		r.cancel(err)
 		return nil, err
@@ -70,7 +69,7 @@ func Open[E any](ctx context.Context, o Options, owner Owner[E]) (*Running[E], e
 	opened := make(chan struct{})
 	go r.run(opened)
 	<-opened
-	o.Logger.Info("ledger open", "ledger", o.Name, "epoch", epoch, "messages", messages, "seq", seq)
+	o.Logger.Info("ledger recovered", "shard", o.Name, "epoch", epoch, "messages", messages, "seq", seq)
 	return r, nil
 }
 
@@ -81,37 +80,37 @@ func (o Options) withDefaults() Options {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	if o.Bodies == nil {
-		o.Bodies = NewBodies(DefaultBodies)
+	if o.BodyCache == nil {
+		o.BodyCache = NewBodyCache(DefaultBodyCacheSize)
 	}
 	return o
 }
 
 func (o Options) check() error {
 	if o.Conn == nil || o.Stream == "" || o.Name == "" || len(o.Name) > MaxName {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "a ledger needs a connection, a stream and a name of at most %d bytes", MaxName)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "opening a ledger requires a connection, a stream and a name of at most %d bytes", MaxName)
 	}
 	return nil
 }
 
-// lostBefore counts what an open with AcceptLoss left out, and leaves the
-// damage behind, so that the next open does not meet it. Numbers of handovers
-// may be among what was lost: none is given twice.
-func (l *Ledger) lostBefore(t *takeover) {
-	if t.damaged == 0 {
+// recordAcceptedLoss counts the records that recovery skipped and compacts past the corruption, so
+// that the next Open succeeds without AcceptLoss. It also skips a range of handover numbers,
+// because the lost records may have used some.
+func (l *Ledger) recordAcceptedLoss(t *recovery) {
+	if t.corruptSeq == 0 {
 		return
 	}
-	l.stage.leap = lostOrdinals
+	l.stage.numberGap = lostOrdinals
 	l.Count("", Lost, t.lost)
 	l.writeOff()
-	l.forwardTo(t.damaged + 1)
-	l.forward.mending = true
+	l.compactTo(t.corruptSeq + 1)
+	l.compaction.repairing = true
 }
 
 func (r *Running[E]) run(opened chan struct{}) {
 	defer close(r.ended)
 	l := r.ledger
-	l.opened()
+	l.start()
 	close(opened)
 	for !l.closed {
 		wake := r.turn()
@@ -123,11 +122,12 @@ func (r *Running[E]) run(opened chan struct{}) {
 	r.err = l.err
 	r.cancel(errStopped)
 	r.store.unsubscribe()
-	r.shut()
+	r.markClosed()
 	r.work.Wait()
 }
 
-// turn handles what came in, then lets the ledger do what is due.
+// turn runs the posted functions, passes the events to the owner and then runs the ledger's own
+// turn.
 func (r *Running[E]) turn() time.Time {
 	events, posts := r.take()
 	for i := range posts {
@@ -164,17 +164,16 @@ func (r *Running[E]) sleep(until time.Time) {
 	}
 }
 
-// shut makes Send say no, and lets nothing more be posted.
-func (r *Running[E]) shut() {
+// markClosed makes Send and post drop all further input.
+func (r *Running[E]) markClosed() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.closed, r.events, r.posts = true, nil, nil
 	r.timer.Stop()
 }
 
-// Send gives the owner an event; Handle gets it. It never blocks. false: the
-// ledger is closed, and the event is dropped. (Events that were sent before
-// and not handled are dropped too.)
+// Send queues an event for Owner.Handle without blocking. It returns false and drops the event if
+// the ledger is closed. Events that are still queued when the ledger closes are also dropped.
 func (r *Running[E]) Send(e E) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -182,37 +181,37 @@ func (r *Running[E]) Send(e E) bool {
 		return false
 	}
 	r.events = append(r.events, e)
-	r.ring()
+	r.wakeUp()
 	return true
 }
 
-// post has f called in the ledger's goroutine.
+// post queues f to run in the ledger's goroutine.
 func (r *Running[E]) post(f func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.closed {
 		r.posts = append(r.posts, f)
-		r.ring()
+		r.wakeUp()
 	}
 }
 
-func (r *Running[E]) ring() {
+func (r *Running[E]) wakeUp() {
 	select {
 	case r.wake <- struct{}{}:
 	default:
 	}
 }
 
-// now and spawn make r the ledger's env.
+// now and spawn implement env.
 func (r *Running[E]) now() time.Time { return r.clock() }
 
 func (r *Running[E]) spawn(work func(context.Context) func()) {
 	r.work.Go(func() { r.post(work(r.ctx)) })
 }
 
-// Stop commits what is staged and closes the ledger; one that was opened with
-// AcceptLoss leaves the damage behind first. When ctx ends first, what
-// is not committed by then is left: the error is the context's.
+// Stop commits the staged records and closes the ledger. A ledger opened with AcceptLoss first
+// compacts past the corruption. If ctx ends first, Stop abandons the uncommitted records and
+// returns the context's error.
 func (r *Running[E]) Stop(ctx context.Context) error {
 	r.post(func() { r.ledger.closing = true })
 	select {
@@ -227,21 +226,21 @@ func (r *Running[E]) Stop(ctx context.Context) error {
 	return r.err
 }
 
-// Forward asks the ledger to write forward what lies below a sequence of the
-// log, so that the log can be purged up to there.
-func (r *Running[E]) Forward(target uint64) {
-	r.post(func() { r.ledger.forwardTo(target) })
+// Compact schedules a rewrite of the live state below the stream sequence target, so that the log
+// can be truncated there. It does not wait.
+func (r *Running[E]) Compact(target uint64) {
+	r.post(func() { r.ledger.compactTo(target) })
 }
 
-// Name is the ledger's name.
+// Name returns the ledger's name.
 func (r *Running[E]) Name() string { return r.ledger.name }
 
-// Done is closed when the ledger is: after Stop, or when it lost the log to
-// another owner.
+// Done returns a channel that is closed when the ledger has closed, either by Stop or because
+// another owner fenced it.
 func (r *Running[E]) Done() <-chan struct{} { return r.ended }
 
-// Err is why the ledger closed: nil after Stop, ErrStale after another owner
-// took over. It is nil while the ledger is open.
+// Err returns the reason that the ledger closed: nil after Stop, or ErrStale if another owner
+// fenced it. It returns nil while the ledger is open.
 func (r *Running[E]) Err() error {
 	select {
 	case <-r.ended:
@@ -260,11 +259,11 @@ func (r *Running[E]) CommitErr() error {
 	return nil
 }
 
-// Epoch counts the ledger's owners; it is this one's.
+// Epoch returns the current owner's epoch. The epoch increases each time the ledger is opened.
 func (r *Running[E]) Epoch() uint64 { return r.epoch }
 
-// Full says that the log takes no commit for want of room. It goes on trying.
+// Full reports whether commits are failing because storage is full. The ledger keeps retrying.
 func (r *Running[E]) Full() bool { return r.ledger.full.Load() }
 
-// Backlog is the number of bytes that are staged and not committed.
+// Backlog returns the number of bytes that are staged but not yet committed.
 func (r *Running[E]) Backlog() int { return int(r.ledger.backlog.Load()) }

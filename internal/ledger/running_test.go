@@ -7,7 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 )
 
-func TestPublishSettleReopen(t *testing.T) {
+func TestOpen_RestoresUnsettledEntries(t *testing.T) {
 	nc := connect(t, runServer(t, t.TempDir()).ClientURL())
 	makeStream(t, nc)
 	l := openLedger(t, nc, "test-00")
@@ -50,7 +50,7 @@ func TestPublishSettleReopen(t *testing.T) {
 	}
 }
 
-func TestAnotherOwnerFences(t *testing.T) {
+func TestOpen_FencesPreviousOwner(t *testing.T) {
 	nc := connect(t, runServer(t, t.TempDir()).ClientURL())
 	makeStream(t, nc)
 	a := openLedger(t, nc, "test-00")
@@ -61,7 +61,7 @@ func TestAnotherOwnerFences(t *testing.T) {
 	})
 	<-a.Done()
 	if !errors.Is(a.Err(), ledger.ErrStale) {
-		t.Fatalf("the old owner ended with %v", a.Err())
+		t.Fatalf("previous owner closed with %v, want ErrStale", a.Err())
 	}
 	b.do(func(led *ledger.Ledger) {
 		if n, _ := led.Live(); n != 3 {
@@ -70,7 +70,7 @@ func TestAnotherOwnerFences(t *testing.T) {
 	})
 }
 
-func TestHandover(t *testing.T) {
+func TestHandover_TransfersMessageAndMeta(t *testing.T) {
 	nc := connect(t, runServer(t, t.TempDir()).ClientURL())
 	makeStream(t, nc)
 	a := openLedger(t, nc, "test-00")
@@ -86,7 +86,7 @@ func TestHandover(t *testing.T) {
 	})
 	a.until(t, "decisions", func() bool { return a.commits(ledger.KindDecide) == 100 })
 	a.stop()
-	// Its successor goes on with it, and the other ledger comes only now.
+	// The next owner resumes the handovers, and the destination opens only now.
 	a = openLedger(t, nc, "test-00")
 	b := openLedger(t, nc, "test-01")
 	a.until(t, "handovers", func() bool { return a.commits(ledger.KindDone) == 100 })

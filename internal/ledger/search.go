@@ -12,56 +12,55 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Trail is what the log of a service has of one entry.
-type Trail struct {
-	Ledger   string
-	Key      Key
-	Message  *Message
-	Meta     Meta  // the newest
-	Accepted int64 // ns since the epoch; 0: before what the log has
-	Dest     string
-	Decided  int64   // that it goes to Dest; 0: before what the log has, or not
-	Ended    int64   // settled, or handed over; 0: not
-	How      Counter // that counts the settlement; 0: not said
-	By       Worker  // who settled it; the zero value: not known
-	Took     time.Duration
+// EntryHistory summarizes the records of one entry in a service's log.
+type EntryHistory struct {
+	Ledger     string
+	Key        Key
+	Message    *Message
+	Meta       Meta  // most recent Meta
+	AcceptedAt int64 // Unix nanoseconds; 0 if the accept record was purged
+	Dest       string
+	DecidedAt  int64   // start of the handover to Dest; 0 if there is none or the record was purged
+	EndedAt    int64   // time of the settlement or finished handover; 0 while live
+	FinalState Counter // outcome of the settlement; 0 if unspecified
+	SettledBy  Worker  // zero if unknown
+	Duration   time.Duration
 }
 
-// Live says whether the entry is the ledger's still.
-func (t *Trail) Live() bool { return t.Ended == 0 }
+// Live reports whether the entry is still in its ledger.
+func (t *EntryHistory) Live() bool { return t.EndedAt == 0 }
 
-// Search reads a service's whole log, which its owners go on writing, for a
-// message, and says since when the log has everything: what ended before that
-// may be in it no more. It reads one message of the log after the other and
-// takes its time.
-func Search(ctx context.Context, conn *nats.Conn, service string, id protocol.MessageID) (trails []*Trail, since int64, err error) {
-	s := &search{id: id, open: map[string][]*Trail{}}
-	log := newNatsStore(conn, StreamOf(service), service+"-", nil)
+// Search scans a service's entire log for a message while the owners keep writing. It also returns
+// the time since which the log is complete; entries that ended earlier may have been purged. The
+// scan is sequential and can be slow.
+func Search(ctx context.Context, conn *nats.Conn, service string, id protocol.MessageID) (histories []*EntryHistory, since int64, err error) {
+	s := &search{id: id, open: map[string][]*EntryHistory{}}
+	log := newNatsStore(conn, StreamName(service), service+"-", nil)
 	log.subject = Subject(service, ">")
 	var failed error
-	err = log.read(ctx, 1, math.MaxInt, func(at stored) bool {
+	err = log.read(ctx, 1, math.MaxInt, func(at storedFrame) bool {
 		failed = s.frame(at)
 		return failed == nil
 	})
 	if failed != nil {
 		err = failed
 	}
-	return s.trails, s.since, err
+	return s.histories, s.since, err
 }
 
 type search struct {
-	id     protocol.MessageID
-	trails []*Trail
-	open   map[string][]*Trail // by ledger
-	since  int64
+	id        protocol.MessageID
+	histories []*EntryHistory
+	open      map[string][]*EntryHistory // histories of live entries, by ledger
+	since     int64
 }
 
-// frame takes the next frame. One that cannot be read is for those who open the
-// ledger to judge.
-func (s *search) frame(at stored) error {
+// frame processes the next frame. It skips a corrupt frame, because reporting corruption is left to
+// Open.
+func (s *search) frame(at storedFrame) error {
 	h, records, err := decodeFrame(at.data)
 	if err != nil {
-		return nil //nolint:nilerr // see above
+		return nil //nolint:nilerr // corrupt frames are skipped
 	}
 	if s.since == 0 {
 		s.since = h.time
@@ -69,7 +68,7 @@ func (s *search) frame(at stored) error {
 	if len(s.open[h.ledger]) == 0 && !bytes.Contains(at.data, s.id[:]) {
 		return nil
 	}
-	list, err := decodeRecords(nil, records, plain)
+	list, err := decodeRecords(nil, records, noIntern)
 	if err != nil {
 		return err
 	}
@@ -85,7 +84,7 @@ func (s *search) frame(at stored) error {
 
 func (s *search) record(h *header, ordinal uint64, r *record) error {
 	switch r.kind {
-	case KindAccept, kindCarry:
+	case KindAccept, kindRewrite:
 		if r.id != s.id {
 			return nil
 		}
@@ -94,50 +93,50 @@ func (s *search) record(h *header, ordinal uint64, r *record) error {
 			return err
 		}
 		for i := range r.to {
-			s.placed(h, ordinal+uint64(i), r, &r.to[i], m)
+			s.recordEntry(h, ordinal+uint64(i), r, &r.to[i], m)
 		}
-	case KindRestate, KindDecide:
+	case KindUpdate, KindDecide:
 		if t := s.find(h.ledger, r.key); t != nil {
 			t.Meta = *r.meta
 			if r.kind == KindDecide {
-				t.Dest, t.Decided = r.dest, h.time
+				t.Dest, t.DecidedAt = r.dest, h.time
 			}
 		}
 	case KindSettle, KindDone:
 		for i, k := range r.keys {
 			if t := s.find(h.ledger, k); t != nil {
-				t.Ended, t.How = h.time, r.how
-				t.By, t.Took = r.ends.of(i)
-				s.open[h.ledger] = slices.DeleteFunc(s.open[h.ledger], func(x *Trail) bool { return x == t })
+				t.EndedAt, t.FinalState = h.time, r.finalState
+				t.SettledBy, t.Duration = r.settlement.lookup(i)
+				s.open[h.ledger] = slices.DeleteFunc(s.open[h.ledger], func(x *EntryHistory) bool { return x == t })
 			}
 		}
-	default: // the others are not about a message
+	default: // other kinds do not refer to a message
 	}
 	return nil
 }
 
-// placed takes what an accept or a carry states of an entry.
-func (s *search) placed(h *header, ordinal uint64, r *record, to *recipient, m *Message) {
+// recordEntry updates an entry's history from an accept or rewrite record.
+func (s *search) recordEntry(h *header, ordinal uint64, r *record, to *recipient, m *Message) {
 	key := Key(ordinal)
-	if r.kind == kindCarry {
+	if r.kind == kindRewrite {
 		key = to.key
 	}
 	t := s.find(h.ledger, key)
 	if t == nil {
-		t = &Trail{Ledger: h.ledger, Key: key}
-		s.trails = append(s.trails, t)
+		t = &EntryHistory{Ledger: h.ledger, Key: key}
+		s.histories = append(s.histories, t)
 		s.open[h.ledger] = append(s.open[h.ledger], t)
 	}
 	t.Message, t.Meta = m, to.meta
 	if r.kind == KindAccept {
-		t.Accepted = h.time
+		t.AcceptedAt = h.time
 	}
 	if to.dest != "" {
 		t.Dest = to.dest
 	}
 }
 
-func (s *search) find(ledger string, k Key) *Trail {
+func (s *search) find(ledger string, k Key) *EntryHistory {
 	for _, t := range s.open[ledger] {
 		if t.Key == k {
 			return t

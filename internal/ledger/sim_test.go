@@ -18,13 +18,13 @@ import (
 )
 
 var (
-	simSeed  = flag.Uint64("ledger.seed", 0, "replay the one simulated history with this seed")
+	simSeed  = flag.Uint64("ledger.seed", 0, "run only the simulated history with this seed")
 	simCount = flag.Int("ledger.histories", 400, "simulated histories")
 )
 
-// TestSimulation runs random histories of several ledgers that hand over to
-// each other, with crashes, owners that are paused and wake up stale, lost
-// answers, late frames, and purges. WAYBILL_SOAK=<duration> runs it that long.
+// TestSimulation runs random histories of several ledgers that exchange handovers, with crashes,
+// paused owners that resume after being fenced, lost acknowledgments, late frames and purges. Set
+// WAYBILL_SOAK to a duration to run it for that long.
 func TestSimulation(t *testing.T) {
 	if *simSeed != 0 {
 		simulate(t, *simSeed)
@@ -73,11 +73,11 @@ func simulate(t *testing.T, seed uint64) {
 	for range length {
 		w.step()
 	}
-	w.settleDown()
+	w.quiesce()
 	w.check()
 }
 
-// step lets one thing happen.
+// step performs one random action.
 func (w *world) step() {
 	w.steps++
 	w.ensureOwners()
@@ -91,7 +91,7 @@ func (w *world) step() {
 			w.arrive(w.rng.IntN(len(w.wire)))
 		}
 	case n < 900:
-		w.carryCall()
+		w.deliverHandover()
 	case n < 1000-w.rate:
 		w.clock += int64(w.rng.IntN(30)) * int64(time.Millisecond)
 	default:
@@ -103,28 +103,28 @@ func (w *world) step() {
 	}
 }
 
-// fault is a thing that ought not to happen, or seldom does.
+// fault injects a random fault or rare event.
 func (w *world) fault() {
 	n := w.rng.IntN(100)
-	if w.tidy && w.chance(0.7) {
+	if w.compactionHeavy && w.chance(0.7) {
 		n = 40 + w.rng.IntN(45)
 	}
 	switch {
 	case n < 15:
 		w.pick().crash()
 	case n < 25:
-		w.begin(w.names[w.rng.IntN(len(w.names))]) // the old owner goes on
+		w.begin(w.names[w.rng.IntN(len(w.names))]) // the previous owner keeps running
 	case n < 40:
 		p := w.pick()
 		p.paused = !p.paused
-		w.notef("%s#%d paused %v", p.ledger, p.id, p.paused)
+		w.tracef("%s#%d paused %v", p.ledger, p.id, p.paused)
 	case n < 60:
 		w.purge()
 	case n < 85:
 		if p := w.pick(); p.l != nil && len(w.all) > 0 {
 			target := 1 + w.rng.Uint64N(uint64(len(w.all)))
-			w.notef("%s#%d forward to %d", p.ledger, p.id, target)
-			p.l.forwardTo(target)
+			w.tracef("%s#%d compacts to %d", p.ledger, p.id, target)
+			p.l.compactTo(target)
 		}
 	case n < 92:
 		w.clock += int64(6 * time.Second)
@@ -132,7 +132,7 @@ func (w *world) fault() {
 		w.clock += int64(90+w.rng.IntN(50)) * int64(time.Second)
 	default:
 		if p := w.pick(); p.l != nil {
-			w.notef("%s#%d stops", p.ledger, p.id)
+			w.tracef("%s#%d stops", p.ledger, p.id)
 			p.l.closing = true
 		}
 	}
@@ -140,7 +140,7 @@ func (w *world) fault() {
 
 func (w *world) pick() *proc { return w.procs[w.rng.IntN(len(w.procs))] }
 
-// ensureOwners starts an owner for a ledger that has none, in time.
+// ensureOwners eventually starts an owner for each ledger that has none.
 func (w *world) ensureOwners() {
 	if w.manual {
 		return
@@ -178,8 +178,9 @@ func (w *world) runOne() {
 	}
 }
 
-// carryCall delivers a handover to whoever thinks it owns the ledger.
-func (w *world) carryCall() {
+// deliverHandover delivers a random handover batch to every process that has the destination ledger
+// open.
+func (w *world) deliverHandover() {
 	if len(w.calls) == 0 {
 		return
 	}
@@ -201,13 +202,13 @@ func (w *world) carryCall() {
 	}
 }
 
-// settleDown ends the faults and lets everything finish.
-func (w *world) settleDown() {
+// quiesce disables faults and runs the simulation until it is idle.
+func (w *world) quiesce() {
 	w.faults = false
 	for _, p := range w.procs {
 		p.paused = false
 	}
-	forward := w.chance(0.5)
+	compact := w.chance(0.5)
 	for range 400_000 {
 		w.step()
 		if w.steps%200 != 0 {
@@ -217,21 +218,21 @@ func (w *world) settleDown() {
 			w.nudge()
 		}
 		if w.quiet() {
-			if !forward {
+			if !compact {
 				return
 			}
-			forward = false
+			compact = false
 			for _, p := range w.procs {
-				p.l.forwardTo(uint64(len(w.all)))
+				p.l.compactTo(uint64(len(w.all)))
 				p.wake = w.clock
 			}
 			w.purge()
 		}
 	}
-	panic("it does not settle down: " + w.busy())
+	panic("simulation did not become idle: " + w.busy())
 }
 
-// nudge has stale owners find out.
+// nudge makes every idle owner commit, so that stale owners detect that they are fenced.
 func (w *world) nudge() {
 	for _, p := range w.procs {
 		if p.l != nil && p.l.idle() {
@@ -243,7 +244,7 @@ func (w *world) nudge() {
 
 func (w *world) quiet() bool { return w.busy() == "" }
 
-// busy says what is still going on.
+// busy describes the remaining activity, or returns "" if the simulation is idle.
 func (w *world) busy() string {
 	if len(w.wire) > 0 {
 		return "frames on the wire"
@@ -254,41 +255,41 @@ func (w *world) busy() string {
 	for _, p := range w.procs {
 		switch {
 		case p.l == nil || !p.l.idle():
-			return p.ledger + " has something staged"
+			return p.ledger + " is recovering or has uncommitted records"
 		case len(p.posts) > 0 || len(p.coros) > 0:
-			return p.ledger + " waits for something"
-		case p.l.forward.target > 0 || p.l.forward.ready:
-			return p.ledger + " writes forward"
+			return p.ledger + " has pending background work"
+		case p.l.compaction.target > 0 || p.l.compaction.ready:
+			return p.ledger + " is compacting"
 		}
 		for _, b := range p.l.outbox {
 			if len(b.slots) > 0 {
-				return p.ledger + " hands over"
+				return p.ledger + " has pending handovers"
 			}
 		}
 	}
 	return ""
 }
 
-// oracle knows what was promised.
+// oracle records the results reported to owners, against which the final state is checked.
 type oracle struct {
 	procs   int
 	counter uint64
 	bodies  map[uuid.UUID]string
 	copies  map[copyOf]*copyState
-	gone    map[keyOf]ending // by commits that were reported
-	dedups  map[string]Dedup
+	gone    map[keyOf]logEvent // entries reported as decided, settled or done
+	dedups  map[string]DedupKey
 }
 
-// copyOf is one recipient of one message, wherever it is.
+// copyOf identifies the copy of a message for one queue, across all ledgers.
 type copyOf struct {
 	id    uuid.UUID
 	queue string
 }
 
 type copyState struct {
-	answered bool // its publish was
-	leaves   bool // somebody staged its end
-	ended    bool // and was told that it is committed
+	acked        bool // the publish was reported as committed
+	settleStaged bool // a settlement was staged
+	ended        bool // the settlement was reported as committed
 }
 
 type keyOf struct {
@@ -296,19 +297,19 @@ type keyOf struct {
 	key    Key
 }
 
-// ending is where in the log an entry was decided, settled or done.
-type ending struct {
+// logEvent is the log position at which an entry was decided, settled or done.
+type logEvent struct {
 	kind Kind
 	seq  uint64
 }
 
 func newOracle() *oracle {
 	return &oracle{
-		bodies: map[uuid.UUID]string{}, copies: map[copyOf]*copyState{}, gone: map[keyOf]ending{}, dedups: map[string]Dedup{},
+		bodies: map[uuid.UUID]string{}, copies: map[copyOf]*copyState{}, gone: map[keyOf]logEvent{}, dedups: map[string]DedupKey{},
 	}
 }
 
-// simOwner does random things with a ledger, and believes nothing.
+// simOwner stages random operations and validates every callback.
 type simOwner struct {
 	p       *proc
 	entries []*Entry
@@ -318,12 +319,13 @@ func (o *simOwner) key(e *Entry) keyOf { return keyOf{o.p.ledger, e.Key} }
 
 func (o *simOwner) Opened(l *Ledger) {
 	for e := range l.Entries() {
-		o.see(e)
+		o.checkLive(e)
 	}
 }
 
-// see checks an entry that is live.
-func (o *simOwner) see(e *Entry) {
+// checkLive verifies that a live entry was not resurrected and makes it available to random
+// operations.
+func (o *simOwner) checkLive(e *Entry) {
 	g, was := o.p.w.oracle.gone[o.key(e)]
 	if was && g.seq <= o.p.l.seq && (g.kind != KindDecide || !e.Decided) {
 		panic(fmt.Sprintf("%s#%d: entry %d is live again after kind %d at %d", o.p.ledger, o.p.id, e.Key, g.kind, g.seq))
@@ -339,19 +341,19 @@ func (o *simOwner) Committed(c *Commit) {
 		s := or.copies[copyOf{e.ID, e.Queue.Name}]
 		switch c.Kind {
 		case KindAccept:
-			o.see(e)
+			o.checkLive(e)
 			if !c.Handover {
-				s.answered = true
+				s.acked = true
 			}
 		case KindSettle:
 			s.ended = true
-			or.gone[o.key(e)] = ending{KindSettle, c.Seq}
+			or.gone[o.key(e)] = logEvent{KindSettle, c.Seq}
 		case KindDecide, KindDone:
-			or.gone[o.key(e)] = ending{c.Kind, c.Seq}
+			or.gone[o.key(e)] = logEvent{c.Kind, c.Seq}
 		}
 	}
 	if c.Duplicate && or.bodies[c.ID] == "" {
-		panic("a duplicate of nothing")
+		panic("duplicate refers to an unknown message")
 	}
 }
 
@@ -360,7 +362,7 @@ func (o *simOwner) Loaded(e *Entry, m *Message, meta Meta, err error) {
 		panic(fmt.Sprintf("loading %d: %v", e.Key, err))
 	}
 	if m == nil {
-		if !e.flags.is(gone) {
+		if !e.flags.has(flagRemoved) {
 			panic("nothing loaded")
 		}
 		return
@@ -368,8 +370,8 @@ func (o *simOwner) Loaded(e *Entry, m *Message, meta Meta, err error) {
 	if string(m.Body) != o.p.w.oracle.bodies[e.ID] || m.ID != e.ID || meta.Queue != e.Queue.Name || meta.Attempt != e.Attempt {
 		panic(fmt.Sprintf("%s: entry %d loaded as %+v %+v", o.p.ledger, e.Key, m, meta))
 	}
-	if events, leftOut := HistoryOf(m, &meta); uint64(len(events))+leftOut != uint64(meta.Attempt-1+meta.Generation) {
-		panic(fmt.Sprintf("%s: entry %d, which is at attempt %d of generation %d, has a story of %d events and %d left out", o.p.ledger, e.Key, meta.Attempt, meta.Generation, len(events), leftOut))
+	if events, omitted := HistoryOf(m, &meta); uint64(len(events))+omitted != uint64(meta.Attempt-1+meta.Generation) {
+		panic(fmt.Sprintf("%s: entry %d at attempt %d of generation %d has %d history events and %d omitted", o.p.ledger, e.Key, meta.Attempt, meta.Generation, len(events), omitted))
 	}
 }
 
@@ -380,7 +382,7 @@ func (o *simOwner) Incoming(m *Message, meta *Meta) error {
 	if o.p.w.faults && o.p.w.chance(0.1) {
 		return protocol.Errorf(protocol.CodeQuotaExceeded, "not now")
 	}
-	meta.Vanished++
+	meta.WorkerLost++
 	return nil
 }
 
@@ -406,7 +408,7 @@ func (o *simOwner) one() {
 				tag = "told"
 			}
 			if l.Settle(e, Acknowledged, tag) {
-				w.oracle.copies[copyOf{e.ID, e.Queue.Name}].leaves = true
+				w.oracle.copies[copyOf{e.ID, e.Queue.Name}].settleStaged = true
 			}
 		})
 	case n < 70:
@@ -414,8 +416,8 @@ func (o *simOwner) one() {
 			m := l.Meta(e)
 			m.Attempt++
 			m.Error = strings.Repeat("x", w.rng.IntN(60))
-			m.Tell(Event{Kind: Attempted, Attempt: e.Attempt, Error: m.Error})
-			l.Restate(e, m, nil)
+			m.AddEvent(Event{Kind: EventAttempt, Attempt: e.Attempt, Error: m.Error})
+			l.UpdateMeta(e, m, nil)
 		})
 	case n < 88:
 		o.with(func(e *Entry) {
@@ -424,7 +426,7 @@ func (o *simOwner) one() {
 				m := l.Meta(e)
 				m.Generation++
 				m.Reason = protocol.ReasonFailed
-				m.Tell(Event{Kind: Redrove, Generation: m.Generation})
+				m.AddEvent(Event{Kind: EventRedriven, Generation: m.Generation})
 				if l.Decide(e, dest, m, nil) {
 					l.CountWith(e.Queue, Retried)
 				}
@@ -435,11 +437,11 @@ func (o *simOwner) one() {
 		if w.chance(0.3) {
 			value = nil
 		}
-		_ = l.PutNote(fmt.Sprint("note", w.rng.IntN(3)), value, nil)
+		_ = l.PutMetadata(fmt.Sprint("note", w.rng.IntN(3)), value, nil)
 	case n < 93:
 		l.Count(queueName(w.rng.IntN(3)), Delivered, 1)
 	case n < 94:
-		l.ForgetQueue(queueName(w.rng.IntN(3)))
+		l.DeleteQueue(queueName(w.rng.IntN(3)))
 	default:
 		o.with(func(e *Entry) { l.Load(e) })
 	}
@@ -447,12 +449,12 @@ func (o *simOwner) one() {
 
 func queueName(i int) string { return fmt.Sprintf("/queue/e/%d", i) }
 
-// with does something with a random live entry.
+// with calls f with a random undecided entry, if there is one.
 func (o *simOwner) with(f func(*Entry)) {
 	for len(o.entries) > 0 {
 		i := o.p.w.rng.IntN(len(o.entries))
 		e := o.entries[i]
-		if e.flags.is(gone) || e.Decided {
+		if e.flags.has(flagRemoved) || e.Decided {
 			o.entries[i] = o.entries[len(o.entries)-1]
 			o.entries = o.entries[:len(o.entries)-1]
 			continue
@@ -476,9 +478,9 @@ func (o *simOwner) publish() {
 	if w.chance(0.2) {
 		metas = []Meta{{Queue: queueName(0), Attempt: 1}, {Queue: queueName(1), Attempt: 1}, {Queue: queueName(2), Attempt: 1, Extra: []byte{0x98, 0x06, 0x01}}}
 	}
-	var d *Dedup
+	var d *DedupKey
 	if w.chance(0.2) {
-		h := DedupOf(metas[0].Queue, strconv.Itoa(w.rng.IntN(20)))
+		h := NewDedupKey(metas[0].Queue, strconv.Itoa(w.rng.IntN(20)))
 		d = &h
 	}
 	if err := o.p.l.Accept(m, metas, d, m.ID); err != nil {
@@ -489,7 +491,7 @@ func (o *simOwner) publish() {
 	}
 }
 
-// check compares what is with what was promised.
+// check verifies the final state against the oracle.
 func (w *world) check() {
 	live := map[copyOf]string{}
 	for _, p := range w.procs {
@@ -506,24 +508,24 @@ func (w *world) check() {
 		}
 	}
 	for c, s := range w.oracle.copies {
-		if _, is := live[c]; s.answered && !s.leaves && !is {
+		if _, is := live[c]; s.acked && !s.settleStaged && !is {
 			panic(fmt.Sprintf("%v is lost", c))
 		}
 	}
 	w.checkDedup()
 }
 
-// checkDedup finds two publishes with one id within the window.
+// checkDedup verifies that no deduplication key was stored twice within the window.
 func (w *world) checkDedup() {
 	type where struct {
 		ledger string
-		hash   Dedup
+		hash   DedupKey
 	}
 	last := map[where]int64{}
 	for _, f := range w.all {
 		h, records, err := decodeFrame(f.data)
 		must(err)
-		list, err := decodeRecords(nil, records, plain)
+		list, err := decodeRecords(nil, records, noIntern)
 		must(err)
 		for i := range list {
 			if r := &list[i]; r.kind == KindAccept && r.dedup != nil {
@@ -543,13 +545,13 @@ func must(err error) {
 	}
 }
 
-// checkLog replays a ledger's log from the start and from legal points of
-// purge, and reads every live entry where the ledger says it is.
+// checkLog verifies that replaying from the start and from valid truncation points yields the live
+// state, and then checks pins, contents and counters.
 func (w *world) checkLog(p *proc) {
 	want := snapshot(p.l.state)
-	floor := p.l.forward.stated
+	watermark := p.l.compaction.loggedWatermark
 	points := []uint64{1}
-	for from := uint64(2); from <= floor; from++ {
+	for from := uint64(2); from <= watermark; from++ {
 		if w.all[from-1].ledger == p.ledger {
 			points = append(points, from)
 		}
@@ -561,7 +563,7 @@ func (w *world) checkLog(p *proc) {
 	for _, from := range points {
 		s := w.replay(p.ledger, from)
 		if got := snapshot(s); got != want {
-			panic(fmt.Sprintf("%s: the state replayed from %d (floor %d) differs\n--- replayed\n%s--- live\n%s", p.ledger, from, floor, got, want))
+			panic(fmt.Sprintf("%s: the state replayed from %d (low watermark %d) differs\n--- replayed\n%s--- live\n%s", p.ledger, from, watermark, got, want))
 		}
 	}
 	w.checkPins(p)
@@ -569,19 +571,19 @@ func (w *world) checkLog(p *proc) {
 	checkBalance(p)
 }
 
-// checkBalance has what came into each queue be what left it and what is there.
+// checkBalance verifies for each queue that the messages in equal those out plus those owned.
 func checkBalance(p *proc) {
 	for _, q := range p.l.Audit().Queues {
-		if in, out := In(&q.Counters), Out(&q.Counters); in != out+q.Kept {
-			panic(fmt.Sprintf("%s: %d came into %s, %d left it, and %d are there: %v", p.ledger, in, q.Name, out, q.Kept, q.Counters))
+		if in, out := TotalIn(&q.Counters), TotalOut(&q.Counters); in != out+q.Owned {
+			panic(fmt.Sprintf("%s: %d messages entered %s, but %d left and %d are owned: %v", p.ledger, in, q.Name, out, q.Owned, q.Counters))
 		}
-		if q.Counters[Retried] != q.Counters[Sent] {
-			panic(fmt.Sprintf("%s: of %s %d were sent, %d are counted with that", p.ledger, q.Name, q.Counters[Sent], q.Counters[Retried]))
+		if q.Counters[Retried] != q.Counters[HandoversSent] {
+			panic(fmt.Sprintf("%s: queue %s has %d handovers sent but %d retries counted with them", p.ledger, q.Name, q.Counters[HandoversSent], q.Counters[Retried]))
 		}
 	}
 }
 
-// replay applies the whole log of a ledger from a sequence on.
+// replay applies a ledger's frames, including purged ones, starting at sequence from.
 func (w *world) replay(ledger string, from uint64) *state {
 	s := newState()
 	next := uint64(0)
@@ -598,7 +600,7 @@ func (w *world) replay(ledger string, from uint64) *state {
 		next = h.next()
 		list, err := decodeRecords(nil, records, s.intern)
 		must(err)
-		must(countAgrees(&h, list))
+		must(checkRecordCount(&h, list))
 		s.begin(&h, seq)
 		for i := range list {
 			s.apply(&list[i])
@@ -608,18 +610,18 @@ func (w *world) replay(ledger string, from uint64) *state {
 	return s
 }
 
-// checkPins counts what pins each frame.
+// checkPins recomputes the pin counts and sizes and compares them with the state.
 func (w *world) checkPins(p *proc) {
 	pins := map[*frame]int{}
 	s := p.l.state
 	for _, e := range s.entries {
 		pins[e.at]++
-		pins[e.stated]++
+		pins[e.metaAt]++
 	}
 	for _, q := range s.queues {
-		pins[q.counted]++
+		pins[q.countersAt]++
 	}
-	for _, n := range s.notes {
+	for _, n := range s.metadata {
 		pins[n.at]++
 	}
 	for _, t := range s.senders {
@@ -634,8 +636,8 @@ func (w *world) checkPins(p *proc) {
 	pins[s.secret.at]++
 	delete(pins, nil)
 	for f, n := range pins {
-		if f.pins != n || f.seq < s.frames.floor().seq {
-			panic(fmt.Sprintf("%s: frame %d has %d pins, %d things pin it (floor %d)", p.ledger, f.seq, f.pins, n, s.frames.floor().seq))
+		if f.pins != n || f.seq < s.frames.lowWatermark().seq {
+			panic(fmt.Sprintf("%s: frame %d has %d pins, want %d (low watermark %d)", p.ledger, f.seq, f.pins, n, s.frames.lowWatermark().seq))
 		}
 	}
 	var weight, bytes int64
@@ -655,23 +657,23 @@ func (w *world) checkPins(p *proc) {
 		}
 	}
 	if weight += bytes; bytes != s.bytes {
-		panic(fmt.Sprintf("%s has %d bytes, its messages %d", p.ledger, s.bytes, bytes))
+		panic(fmt.Sprintf("%s has %d bytes, want %d", p.ledger, s.bytes, bytes))
 	}
 	for _, q := range s.queues {
-		if q.counted != nil {
+		if q.countersAt != nil {
 			weight += weightQueue + int64(len(q.Name))
 		}
 	}
-	for _, n := range s.notes {
+	for _, n := range s.metadata {
 		weight += int64(len(n.key) + len(n.value))
 	}
 	if weight != s.weight {
-		panic(fmt.Sprintf("%s weighs %d, its parts %d", p.ledger, s.weight, weight))
+		panic(fmt.Sprintf("%s has weight %d, want %d", p.ledger, s.weight, weight))
 	}
 }
 
-// checkContents reads every entry's message and meta by place, and compares
-// them with the last that the whole log says of it.
+// checkContents reads each entry's message and Meta by log position and compares them with the
+// latest values in the complete log.
 func (w *world) checkContents(p *proc) {
 	messages, metas := map[Key]string{}, map[Key]string{}
 	for _, f := range w.all {
@@ -682,14 +684,14 @@ func (w *world) checkContents(p *proc) {
 		must(err)
 		ordinal := h.first
 		must(eachRecord(records, func(_ uint32, raw []byte) error {
-			r, err := decodeRecord(raw, plain)
+			r, err := decodeRecord(raw, noIntern)
 			must(err)
 			switch r.kind {
 			case KindAccept:
 				for i := range r.to {
 					messages[Key(ordinal+uint64(i))], metas[Key(ordinal+uint64(i))] = string(r.raw), string(r.to[i].raw)
 				}
-			case KindRestate, KindDecide:
+			case KindUpdate, KindDecide:
 				c, err := contentOf(raw, 0)
 				must(err)
 				metas[r.key] = string(c.meta)
@@ -699,14 +701,14 @@ func (w *world) checkContents(p *proc) {
 		}))
 	}
 	var list []*Entry
-	var wants []want
+	var requests []readRequest
 	for _, e := range p.l.inOrder() {
-		wants = append(wants, e.wantMessage(2*len(list)), e.wantMeta(2*len(list)+1))
+		requests = append(requests, e.messageRequest(2*len(list)), e.metaRequest(2*len(list)+1))
 		list = append(list, e)
 	}
-	runs := p.l.runs(wants)
+	runs := p.l.planReads(requests)
 	p.start(func() func() {
-		p.l.fetcher.fetch(context.Background(), wants, runs, func(wt want, c content) error {
+		p.l.fetcher.fetch(context.Background(), requests, runs, func(wt readRequest, c content) error {
 			e := list[wt.entry/2]
 			if wt.entry%2 == 0 && string(c.message) != messages[e.Key] {
 				panic(fmt.Sprintf("%s: message of %d differs", p.ledger, e.Key))
@@ -715,7 +717,7 @@ func (w *world) checkContents(p *proc) {
 				panic(fmt.Sprintf("%s: meta of %d differs", p.ledger, e.Key))
 			}
 			return nil
-		}, func(_ want, err error) { panic(err) })
+		}, func(_ readRequest, err error) { panic(err) })
 		return func() {}
 	})
 	for len(p.coros) > 0 {

@@ -11,27 +11,27 @@ import (
 	"time"
 )
 
-// world is a deterministic simulation: a log with the server's semantics, a
-// network that delays and loses, and processes that own ledgers, crash, pause
-// and come back. One seed is one history.
+// world is a deterministic simulation of a log with JetStream semantics, a network that delays and
+// drops messages, and ledger owners that crash, pause and restart. The seed determines the whole
+// history.
 type world struct {
-	rng    *rand.Rand
-	clock  int64
-	all    []simFrame // the stream, from sequence 1 on, purged ones too
-	first  uint64     // the first sequence that is not purged
-	wire   []*simPublish
-	calls  []*simOffer
-	procs  []*proc
-	names  []string
-	faults bool
-	rate   int  // of 1000 steps, how many are faults
-	tidy   bool // most faults are purges and writing forward
-	manual bool // processes begin and wake by hand
-	oracle *oracle
-	steps  int
-	trace  []string // the last things that happened
+	rng             *rand.Rand
+	clock           int64
+	all             []simFrame // all frames from sequence 1, including purged ones
+	first           uint64     // the first sequence that is not purged
+	wire            []*simPublish
+	calls           []*simOffer
+	procs           []*proc
+	names           []string
+	faults          bool
+	rate            int  // faults per 1000 steps
+	compactionHeavy bool // most faults are purges and compactions
+	manual          bool // the test starts and resumes processes itself
+	oracle          *oracle
+	steps           int
+	trace           []string // recent events, printed on failure
 
-	current *coro // the one that runs
+	current *coro // the running coroutine
 }
 
 type simFrame struct {
@@ -39,12 +39,12 @@ type simFrame struct {
 	data   []byte
 }
 
-// simPublish is a frame on its way to the log. It outlives its writer.
+// simPublish is a frame in transit to the log. It can arrive after its writer has crashed.
 type simPublish struct {
 	ledger   string
 	expected uint64
 	data     []byte
-	answer   func(uint64, error) // called when the answer arrives; it may be lost
+	answer   func(uint64, error) // not called if the acknowledgment is lost
 }
 
 type simOffer struct {
@@ -60,20 +60,20 @@ func newWorld(seed uint64, ledgers int) *world {
 	}
 	w.oracle = newOracle()
 	w.rate = []int{15, 15, 60, 120}[seed/3%4]
-	w.tidy = w.rate > 15
+	w.compactionHeavy = w.rate > 15
 	return w
 }
 
 func (w *world) chance(p float64) bool { return w.rng.Float64() < p }
 
-func (w *world) notef(format string, args ...any) {
+func (w *world) tracef(format string, args ...any) {
 	w.trace = append(w.trace, fmt.Sprintf("%d: ", w.steps)+fmt.Sprintf(format, args...))
 	if len(w.trace) > 400 {
 		w.trace = w.trace[200:]
 	}
 }
 
-// lastOf is the sequence of a ledger's newest frame that is not purged; 0: none.
+// lastOf returns the sequence of a ledger's newest unpurged frame, or 0.
 func (w *world) lastOf(ledger string) uint64 {
 	for i := len(w.all); uint64(i) >= w.first; i-- {
 		if w.all[i-1].ledger == ledger {
@@ -83,14 +83,13 @@ func (w *world) lastOf(ledger string) uint64 {
 	return 0
 }
 
-// store takes a frame as JetStream does: if the expected sequence is that of
-// the subject's last message.
+// store appends a frame if its expected sequence is the subject's last one, as JetStream does.
 func (w *world) store(p *simPublish) (uint64, error) {
 	if w.lastOf(p.ledger) != p.expected {
 		return 0, &fencedError{}
 	}
 	w.all = append(w.all, simFrame{p.ledger, p.data})
-	w.notef("log %d: frame of %s after %d", len(w.all), p.ledger, p.expected)
+	w.tracef("log %d: frame of %s after %d", len(w.all), p.ledger, p.expected)
 	return uint64(len(w.all)), nil
 }
 
@@ -99,13 +98,13 @@ func (w *world) arrive(i int) {
 	p := w.wire[i]
 	w.wire = slices.Delete(w.wire, i, i+1)
 	if w.faults && w.chance(0.03) {
-		w.notef("a frame of %s is lost", p.ledger)
+		w.tracef("a frame of %s is lost", p.ledger)
 		return
 	}
 	seq, err := w.store(p)
 	switch {
 	case w.faults && w.chance(0.05):
-		w.notef("the answer to a frame of %s is lost: %d %v", p.ledger, seq, err)
+		w.tracef("the acknowledgment for a frame of %s is lost: %d %v", p.ledger, seq, err)
 	case w.faults && w.chance(0.02):
 		p.answer(0, errors.New("wrong last sequence (10164)"))
 	default:
@@ -113,7 +112,7 @@ func (w *world) arrive(i int) {
 	}
 }
 
-// purge drops what no ledger needs, as the janitor does.
+// purge truncates the log at the lowest low watermark, like Compactor.
 func (w *world) purge() {
 	low := uint64(len(w.all)) + 1
 	for _, name := range w.names {
@@ -125,45 +124,45 @@ func (w *world) purge() {
 		if err != nil {
 			panic(err)
 		}
-		if h.floorSeq == 0 {
+		if h.lowWatermarkSeq == 0 {
 			return
 		}
-		low = min(low, h.floorSeq)
+		low = min(low, h.lowWatermarkSeq)
 	}
 	if low > w.first && low <= uint64(len(w.all)) {
-		w.notef("purge to %d", low)
+		w.tracef("purge to %d", low)
 		w.first = low
 	}
 }
 
-// proc is one process's ownership of one ledger.
+// proc is a simulated process that owns one ledger.
 type proc struct {
 	w      *world
 	ledger string
 	id     int
-	l      *Ledger // nil while it takes over
+	l      *Ledger // nil during recovery
 	owner  *simOwner
 	posts  []func()
 	coros  []*coro
-	wake   int64 // 0: nothing is due
+	wake   int64 // time of the next turn; 0 if none is due
 	paused bool
 	dead   bool
-	reads  int // frames it was given
-	bodies *Bodies
+	reads  int // number of frames read
+	bodies *BodyCache
 }
 
-// coro is work outside of a ledger's goroutine. It runs between two calls to
-// yield, when the world lets it.
+// coro simulates a goroutine other than the ledger's. It runs from one yield to the next when the
+// world schedules it.
 type coro struct {
 	resume func() (struct{}, bool)
 	stop   func()
 	yield  func(struct{}) bool
-	until  int64 // it sleeps
+	until  int64 // time until which it sleeps
 }
 
 type crashed struct{}
 
-// start runs f as a coroutine of p. What it returns is posted.
+// start runs f as a coroutine of p and posts the function that it returns.
 func (p *proc) start(f func() func()) {
 	c := &coro{}
 	c.resume, c.stop = iter.Pull(func(yield func(struct{}) bool) {
@@ -181,7 +180,7 @@ func (p *proc) start(f func() func()) {
 	p.coros = append(p.coros, c)
 }
 
-// run lets a coroutine go on until it waits again.
+// run resumes a coroutine until its next yield.
 func (p *proc) run(c *coro) {
 	p.w.current = c
 	if _, more := c.resume(); !more {
@@ -189,9 +188,9 @@ func (p *proc) run(c *coro) {
 	}
 }
 
-// crash ends a process at once. What it sent is still on the wire.
+// crash ends the process immediately. Messages that it has sent stay on the wire.
 func (p *proc) crash() {
-	p.w.notef("%s#%d crashes", p.ledger, p.id)
+	p.w.tracef("%s#%d crashes", p.ledger, p.id)
 	p.dead = true
 	for _, c := range p.coros {
 		c.stop()
@@ -200,14 +199,14 @@ func (p *proc) crash() {
 	p.w.procs = slices.DeleteFunc(p.w.procs, func(q *proc) bool { return q == p })
 }
 
-// The env of a ledger.
+// now and spawn implement env.
 func (p *proc) now() time.Time { return time.Unix(0, p.w.clock) }
 
 func (p *proc) spawn(work func(context.Context) func()) {
 	p.start(func() func() { return work(context.Background()) })
 }
 
-// The store of a ledger.
+// The following methods implement store.
 
 func (p *proc) publish(expected uint64, frame []byte, done func(uint64, error)) {
 	p.w.wire = append(p.w.wire, &simPublish{
@@ -220,7 +219,7 @@ func (p *proc) publish(expected uint64, frame []byte, done func(uint64, error)) 
 	})
 }
 
-func (p *proc) broken() bool { return false }
+func (p *proc) connectionLost() bool { return false }
 
 var errTimeout = errors.New("simulated timeout")
 
@@ -234,8 +233,8 @@ func (p *proc) append(_ context.Context, expected uint64, frame []byte) (uint64,
 		ledger: p.ledger, expected: expected, data: slices.Clone(frame),
 		answer: func(seq uint64, err error) { got = &answer{seq, err} },
 	})
-	for tries := 0; got == nil; tries++ {
-		if tries > 30 {
+	for attempts := 0; got == nil; attempts++ {
+		if attempts > 30 {
 			return 0, errTimeout
 		}
 		p.pause()
@@ -243,7 +242,7 @@ func (p *proc) append(_ context.Context, expected uint64, frame []byte) (uint64,
 	return got.seq, got.err
 }
 
-// pause lets the world go on, in a coroutine.
+// pause yields from the current coroutine to the simulation.
 func (p *proc) pause() {
 	if !p.w.current.yield(struct{}{}) {
 		panic(crashed{})
@@ -252,21 +251,20 @@ func (p *proc) pause() {
 
 func (p *proc) missing(context.Context, uint64) ([]uint64, error) { return nil, nil }
 
-func (p *proc) newest(context.Context) (stored, error) {
+func (p *proc) newest(context.Context) (storedFrame, error) {
 	p.pause()
 	if p.w.faults && p.w.chance(0.05) {
-		return stored{}, errTimeout
+		return storedFrame{}, errTimeout
 	}
 	last := p.w.lastOf(p.ledger)
 	if last == 0 {
-		return stored{}, nil
+		return storedFrame{}, nil
 	}
-	return stored{last, p.w.all[last-1].data}, nil
+	return storedFrame{last, p.w.all[last-1].data}, nil
 }
 
-// read may be answered by a replica that is behind, and the log may be purged
-// while it goes on.
-func (p *proc) read(_ context.Context, from uint64, n int, f func(stored) bool) error {
+// read simulates lagging replicas and purges during a read.
+func (p *proc) read(_ context.Context, from uint64, n int, f func(storedFrame) bool) error {
 	p.pause()
 	end := uint64(len(p.w.all))
 	if p.w.faults && p.w.chance(0.1) && end > 0 {
@@ -277,7 +275,7 @@ func (p *proc) read(_ context.Context, from uint64, n int, f func(stored) bool) 
 			continue
 		}
 		p.reads++
-		if !f(stored{seq, p.w.all[seq-1].data}) {
+		if !f(storedFrame{seq, p.w.all[seq-1].data}) {
 			return nil
 		}
 		n--
@@ -288,11 +286,11 @@ func (p *proc) read(_ context.Context, from uint64, n int, f func(stored) bool) 
 	return nil
 }
 
-func (p *proc) offer(_ context.Context, dest string, batch []byte) ([]byte, error) {
+func (p *proc) sendHandover(_ context.Context, dest string, batch []byte) ([]byte, error) {
 	var got []byte
 	p.w.calls = append(p.w.calls, &simOffer{dest: dest, data: slices.Clone(batch), answer: func(b []byte) { got = b }})
-	for tries := 0; got == nil; tries++ {
-		if tries > 60 {
+	for attempts := 0; got == nil; attempts++ {
+		if attempts > 60 {
 			return nil, errTimeout
 		}
 		p.pause()
@@ -308,13 +306,13 @@ func (p *proc) sleep(_ context.Context, d time.Duration) error {
 
 func (p *proc) maxFrame() int { return 8 << 10 }
 
-// begin starts a process that takes the ledger over.
+// begin starts a process that recovers the named ledger.
 func (w *world) begin(name string) *proc {
 	w.oracle.procs++
-	p := &proc{w: w, ledger: name, id: w.oracle.procs, bodies: NewBodies(int64(w.rng.IntN(20_000)))}
-	w.notef("%s#%d begins", name, p.id)
+	p := &proc{w: w, ledger: name, id: w.oracle.procs, bodies: NewBodyCache(int64(w.rng.IntN(20_000)))}
+	w.tracef("%s#%d begins", name, p.id)
 	w.procs = append(w.procs, p)
-	t := &takeover{store: p, ledger: name, owner: "sim", now: p.now, log: slog.New(slog.DiscardHandler)}
+	t := &recovery{store: p, ledger: name, owner: "sim", now: p.now, log: slog.New(slog.DiscardHandler)}
 	p.start(func() func() {
 		err := t.run(context.Background())
 		return func() { p.tookOver(t, err) }
@@ -322,18 +320,18 @@ func (w *world) begin(name string) *proc {
 	return p
 }
 
-func (p *proc) tookOver(t *takeover, err error) {
+func (p *proc) tookOver(t *recovery, err error) {
 	if err != nil {
 		panic(fmt.Sprintf("%s#%d cannot open: %v", p.ledger, p.id, err))
 	}
-	p.w.notef("%s#%d owns epoch %d", p.ledger, p.id, t.state.epoch)
+	p.w.tracef("%s#%d owns epoch %d", p.ledger, p.id, t.state.epoch)
 	p.owner = &simOwner{p: p}
 	p.l = newLedger(p.ledger, t.state, p, p, p.bodies, slog.New(slog.DiscardHandler))
 	p.l.owner = p.owner
-	p.l.opened()
+	p.l.start()
 }
 
-// turn is what Running.turn does.
+// turn simulates Running.turn.
 func (p *proc) turn() {
 	posts := p.posts
 	p.posts = nil
@@ -354,7 +352,7 @@ func (p *proc) turn() {
 		p.wake = wake.UnixNano()
 	}
 	if p.l.closed {
-		p.w.notef("%s#%d closed: %v", p.ledger, p.id, p.l.err)
+		p.w.tracef("%s#%d closed: %v", p.ledger, p.id, p.l.err)
 		p.crash()
 	}
 }

@@ -31,10 +31,10 @@ const (
 
 // Headroom returns the bytes that publishes may still use. It excludes a reserve
 // for settlements, leases and registrations: a quarter of the store, at most 256 MiB.
-func Headroom(s protocol.Space) int64 { return s.Free - min(maxReserve, s.Total/4) }
+func Headroom(s protocol.DiskSpace) int64 { return s.Free - min(maxReserve, s.Total/4) }
 
 // Capacity returns the bytes that the logs may occupy in total.
-func Capacity(s protocol.Space) int64 { return s.Used + Headroom(s) }
+func Capacity(s protocol.DiskSpace) int64 { return s.Used + Headroom(s) }
 
 // SpaceProbe measures the storage of a NATS server. It is not safe for concurrent use.
 type SpaceProbe struct {
@@ -47,15 +47,15 @@ type SpaceProbe struct {
 	reconnects  uint64
 }
 
-// Measure returns the disk space of an embedded server, or the space left under the
-// server and account limits of an external one. A Keeper must have been started.
-func (p *SpaceProbe) Measure(ctx context.Context) (protocol.Space, error) {
+// Measure returns the disk space of an embedded server, or the space left under the server and
+// account limits of an external one. A LeaseManager must have been started.
+func (p *SpaceProbe) Measure(ctx context.Context) (protocol.DiskSpace, error) {
 	if n := p.Conn.Stats().Reconnects; n != p.reconnects {
 		p.reconnects, p.embedded, p.expires = n, false, time.Time{} // the server may have changed
 	}
 	bounded, cancel := context.WithTimeout(ctx, spaceTimeout)
 	defer cancel()
-	space, err := mesh.Request[protocol.Space](bounded, p.Conn, protocol.SubjectSpace, protocol.Empty{})
+	space, err := mesh.Request[protocol.DiskSpace](bounded, p.Conn, protocol.SubjectSpace, protocol.Empty{})
 	if err == nil || p.embedded {
 		p.embedded = true
 		return space, err
@@ -63,19 +63,19 @@ func (p *SpaceProbe) Measure(ctx context.Context) (protocol.Space, error) {
 	return p.measureExternal(ctx)
 }
 
-func (p *SpaceProbe) measureExternal(ctx context.Context) (space protocol.Space, err error) {
+func (p *SpaceProbe) measureExternal(ctx context.Context) (space protocol.DiskSpace, err error) {
 	var logs struct {
 		Streams []jetstream.StreamInfo `json:"streams"`
 		Missing []string               `json:"missing"`
 	}
-	if err := api(ctx, p.Conn, "STREAM.LIST", map[string]string{"subject": subjectPrefix + ">"}, &logs); err != nil {
+	if err := jetStreamRequest(ctx, p.Conn, "STREAM.LIST", map[string]string{"subject": subjectPrefix + ">"}, &logs); err != nil {
 		return space, fmt.Errorf("listing the ledger streams: %w", err)
 	}
 	if len(logs.Streams) == 0 || len(logs.Missing) > 0 {
 		return space, fmt.Errorf("listing the ledger streams: found %d, unavailable %q", len(logs.Streams), logs.Missing)
 	}
 	var account jetstream.AccountInfo
-	if err := api(ctx, p.Conn, "INFO", struct{}{}, &account); err != nil {
+	if err := jetStreamRequest(ctx, p.Conn, "INFO", struct{}{}, &account); err != nil {
 		return space, fmt.Errorf("reading the account limits: %w", err)
 	}
 	p.refreshServerLimit(ctx)
@@ -109,7 +109,7 @@ func (p *SpaceProbe) refreshServerLimit(ctx context.Context) {
 
 // limitToAccount applies an account's limit. NATS counts usage over all replicas;
 // a tiered limit applies per replica and an untiered one to their sum.
-func limitToAccount(space protocol.Space, account *jetstream.AccountInfo, replicas int64) protocol.Space {
+func limitToAccount(space protocol.DiskSpace, account *jetstream.AccountInfo, replicas int64) protocol.DiskSpace {
 	limit, used := account.Limits.MaxStore/replicas, account.Store
 	if tier, ok := account.Tiers["R"+strconv.FormatInt(replicas, 10)]; ok {
 		limit, used = tier.Limits.MaxStore, tier.Store
@@ -131,7 +131,7 @@ func serverLimit(ctx context.Context, nc *nats.Conn) (int64, error) {
 	var info struct {
 		Config map[string]json.RawMessage `json:"config"`
 	}
-	if err := api(ctx, nc, "STREAM.INFO."+stream, struct{}{}, &info); err != nil {
+	if err := jetStreamRequest(ctx, nc, "STREAM.INFO."+stream, struct{}{}, &info); err != nil {
 		return 0, err
 	}
 	update := map[string]any{}
@@ -143,7 +143,7 @@ func serverLimit(ctx context.Context, nc *nats.Conn) (int64, error) {
 	for tooLarge > fits*precision {
 		size := math.Sqrt(fits * tooLarge)
 		update["max_bytes"] = int64(size)
-		err := api(ctx, nc, "STREAM.UPDATE."+stream, update, &struct{}{})
+		err := jetStreamRequest(ctx, nc, "STREAM.UPDATE."+stream, update, &struct{}{})
 		refused, ok := errors.AsType[*apiError](err)
 		switch {
 		case ok && refused.ErrCode == errCodeSubjectOverlap:

@@ -38,8 +38,8 @@ func TestSpaceProbe_DetectsAccountLimit(t *testing.T) {
 
 func TestSpaceProbe_DetectsClusterLimit(t *testing.T) {
 	t.Parallel()
-	nc := patient(t, runCluster(t, limitStore)[0].ClientURL())
-	replicated(t, nc)
+	nc := connectWithRetry(t, runCluster(t, limitStore)[0].ClientURL())
+	makeReplicatedStream(t, nc)
 	checkMeasuredLimit(t, nc)
 }
 
@@ -52,10 +52,10 @@ func checkMeasuredLimit(t *testing.T, nc *nats.Conn) {
 		}
 	}
 	const stored = 1 << 20
-	ctx := keeperGuard(t)
+	ctx := testContext(t)
 	js, err := jetstream.New(nc)
 	must(err)
-	_, err = mesh.Bucket(ctx, js, jetstream.KeyValueConfig{Bucket: ledger.LeaseBucket})
+	_, err = mesh.EnsureBucket(ctx, js, jetstream.KeyValueConfig{Bucket: ledger.LeaseBucket})
 	must(err)
 	_, err = js.Publish(ctx, ledger.Subject("test", "test-00"), make([]byte, stored))
 	must(err)

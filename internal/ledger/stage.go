@@ -10,87 +10,88 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// stage holds what waits to be committed. Records are encoded as they are
-// staged, into the batch that becomes the next frame.
+// stage holds the uncommitted changes. Records are encoded as they are staged, directly into the
+// batch that becomes a frame.
 type stage struct {
-	batches []*batch          // in order; only the last takes more
-	numbers map[string]uint64 // the last handover given to each ledger
-	leap    uint64            // handovers left out, after a loss
-	dedup   map[Dedup]*[]any  // publish ids staged, with the tags of their repeats
-	answers []Commit          // duplicates to be reported
+	batches    []*batch            // in commit order; only the last one accepts records
+	numbers    map[string]uint64   // last handover number assigned per destination
+	numberGap  uint64              // handover numbers to skip after an accepted loss
+	dedup      map[DedupKey]*[]any // staged deduplication keys, with the tags of their duplicates
+	duplicates []Commit            // duplicate publishes to report
 
-	counts   map[string]*counters
-	counting time.Time // since when there are counts; zero: there are none
-	serial   uint64    // counts the batches
-	forget   []string  // queues
+	counts       map[string]*counters
+	countsSince  time.Time // when the oldest staged count was added; zero if there is none
+	serial       uint64    // number of batches created
+	deleteQueues []string
 }
 
-// batch is the records of a commit.
+// batch holds the records of one commit.
 type batch struct {
-	buf     []byte // headroom, then the encoded records
-	records []staged
-	to      []recipient // the records' recipients lie here
-	settled [len(ends)]settled
-	done    []*Entry
-	tallies []tally
-	tallied int // bytes they take at most
-	serial  uint64
-	eager   bool      // something in it is waited for
-	since   time.Time // when the first that is not waited for came
-	sealed  bool
-	counted int // bytes, in the backlog
+	buf          []byte // headroom, then the encoded records
+	records      []stagedRecord
+	to           []recipient // backing array for the records' recipients
+	settled      [len(settleCounters)]settlementGroup
+	done         []*Entry
+	deltas       []counterDelta
+	extraBytes   int // upper bound on the size of the deltas and settlement info
+	serial       uint64
+	eager        bool      // commit immediately because a caller is waiting
+	since        time.Time // when the first lazily committed record was staged
+	sealed       bool
+	backlogBytes int // bytes added to Ledger.backlog
 }
 
-// settled are entries that end in one way.
-type settled struct {
+// settlementGroup holds the entries that are settled with the same outcome.
+type settlementGroup struct {
 	entries []*Entry
 	tags    []any
-	enders  []ender
+	workers []settledBy
 }
 
-// ends are the counters that a settlement may be counted by.
-var ends = [...]Counter{Acknowledged, Filtered, Discarded}
+// settleCounters lists the valid outcomes of a settlement.
+var settleCounters = [...]Counter{Acknowledged, Filtered, Discarded}
 
-// tally is what a commit adds to a queue's counters because of its records:
-// either all of it is in the log or nothing.
-type tally struct {
+// counterDelta holds the increments to a queue's counters that are committed atomically with a
+// batch's records.
+type counterDelta struct {
 	queue  string
 	counts counters
 }
 
-// tallyBytes is more than what a tally takes beside its queue's name.
-const tallyBytes = 128
+// counterDeltaBytes is an upper bound on the encoded size of a counterDelta, excluding the queue
+// name.
+const counterDeltaBytes = 128
 
-// staged is a record and whom to tell of it.
-type staged struct {
+// stagedRecord is a record and the data needed to report it to the owner.
+type stagedRecord struct {
 	record
-	message *Message // accept
-	entries []*Entry // settle, done
-	tags    []any    // settle
+	message *Message // set for accept records
+	entries []*Entry // set for settle and done records
+	tags    []any    // set for settle records
 	tag     any
 }
 
 const (
-	// lazyTime and lazyRecords bound how long and how many settlements wait
-	// for company.
-	lazyTime    = 50 * time.Millisecond
-	lazyRecords = 512
-	// countTime is how long counts wait for company.
-	countTime = time.Second
+	// maxSettleDelay and maxLazySettlements limit how long and how many untagged settlements are
+	// buffered before they trigger a commit.
+	maxSettleDelay     = 50 * time.Millisecond
+	maxLazySettlements = 512
+	// maxCountDelay limits how long counter increments are buffered before they trigger a commit.
+	maxCountDelay = time.Second
 )
 
 func (s *stage) init() {
 	s.numbers = map[string]uint64{}
-	s.dedup = map[Dedup]*[]any{}
+	s.dedup = map[DedupKey]*[]any{}
 	s.counts = map[string]*counters{}
 }
 
 func (s *stage) empty() bool {
-	return len(s.batches) == 0 && s.counting.IsZero() && len(s.forget) == 0
+	return len(s.batches) == 0 && s.countsSince.IsZero() && len(s.deleteQueues) == 0
 }
 
-// room is the batch that takes n more bytes.
-func (l *Ledger) room(n int) *batch {
+// batchFor returns a batch with space for n more bytes, starting a new one if needed.
+func (l *Ledger) batchFor(n int) *batch {
 	s := &l.stage
 	if k := len(s.batches); k > 0 {
 		b := s.batches[k-1]
@@ -101,7 +102,7 @@ func (l *Ledger) room(n int) *batch {
 	return s.begin()
 }
 
-// begin is one more batch.
+// begin appends a new batch and returns it.
 func (s *stage) begin() *batch {
 	b := newBatch()
 	s.serial++
@@ -110,7 +111,7 @@ func (s *stage) begin() *batch {
 	return b
 }
 
-// keys is how many settlements the batch has.
+// keys returns the number of settled and done entries in the batch.
 func (b *batch) keys() int {
 	n := len(b.done)
 	for i := range b.settled {
@@ -119,71 +120,71 @@ func (b *batch) keys() int {
 	return n
 }
 
-// length is about what the batch takes in a frame.
+// length estimates the encoded size of the batch.
 func (b *batch) length() int {
-	return len(b.buf) - headroom + keyBytes*b.keys() + b.tallied
+	return len(b.buf) - headroom + keyBytes*b.keys() + b.extraBytes
 }
 
-// batches of all ledgers are used again, as long as there is use for them.
-var batches sync.Pool
+// batchPool recycles batches across all ledgers.
+var batchPool sync.Pool
 
 func newBatch() *batch {
-	if b, ok := batches.Get().(*batch); ok {
+	if b, ok := batchPool.Get().(*batch); ok {
 		return b
 	}
 	return &batch{buf: make([]byte, headroom, 16<<10)}
 }
 
-// reuse takes a batch back when its commit is applied.
+// reuse returns the batch to the pool after its commit is applied.
 func (b *batch) reuse() {
 	clear(b.records)
 	clear(b.to)
 	clear(b.done)
-	clear(b.tallies)
+	clear(b.deltas)
 	kept := batch{
-		buf: b.buf[:headroom], records: b.records[:0], to: b.to[:0], done: b.done[:0], tallies: b.tallies[:0],
+		buf: b.buf[:headroom], records: b.records[:0], to: b.to[:0], done: b.done[:0], deltas: b.deltas[:0],
 	}
 	for i, s := range b.settled {
 		clear(s.entries)
 		clear(s.tags)
-		clear(s.enders)
-		kept.settled[i] = settled{s.entries[:0], s.tags[:0], s.enders[:0]}
+		clear(s.workers)
+		kept.settled[i] = settlementGroup{s.entries[:0], s.tags[:0], s.workers[:0]}
 	}
 	*b = kept
-	batches.Put(b)
+	batchPool.Put(b)
 }
 
-// add appends a record that the batch's buffer already has.
-func (l *Ledger) add(b *batch, r staged, before int) {
+// add registers a record that has been encoded into b.buf from offset before on.
+func (l *Ledger) add(b *batch, r stagedRecord, before int) {
 	b.records = append(b.records, r)
 	b.eager = true
-	b.counted += len(b.buf) - before
+	b.backlogBytes += len(b.buf) - before
 	l.backlog.Add(int64(len(b.buf) - before))
 }
 
-// Accept stages a message for each of metas' queues; every recipient becomes
-// an entry of its own. With dedup, a publish of the same hash within
-// DedupWindow is a duplicate: nothing is stored, and Committed says so.
+// Accept stages a message with one entry for each element of metas. If dedup is not nil and the
+// same key was accepted within protocol.DedupWindow, nothing is stored and Owner.Committed reports
+// a duplicate.
 //
-// PAYLOAD_TOO_LARGE: it does not fit a commit. LIMIT_EXCEEDED: more publishes
-// with an id, or more recipients, than a ledger keeps. Nothing is staged then.
-func (l *Ledger) Accept(m *Message, metas []Meta, dedup *Dedup, tag any) error {
-	return l.acceptOnce(m, metas, nil, dedup, tag)
+// Accept returns PAYLOAD_TOO_LARGE if the message does not fit into a commit, and LIMIT_EXCEEDED if
+// there are too many deduplication keys or recipients. Nothing is staged on error.
+func (l *Ledger) Accept(m *Message, metas []Meta, dedup *DedupKey, tag any) error {
+	return l.acceptDeduplicated(m, metas, nil, dedup, tag)
 }
 
-// Adopt is Accept for one queue of a message that is the mesh's already and was kept
-// outside of the ledgers: it is counted as taken over, not as published.
-func (l *Ledger) Adopt(m *Message, meta Meta, dedup *Dedup, tag any) error {
-	return l.acceptOnce(m, []Meta{meta}, &origin{}, dedup, tag)
+// Adopt is like Accept for a single queue, but for a message that was published earlier and stored
+// outside the ledgers. It counts as a received handover instead of a publish.
+func (l *Ledger) Adopt(m *Message, meta Meta, dedup *DedupKey, tag any) error {
+	return l.acceptDeduplicated(m, []Meta{meta}, &origin{}, dedup, tag)
 }
 
-func (l *Ledger) acceptOnce(m *Message, metas []Meta, o *origin, dedup *Dedup, tag any) error {
-	if dedup != nil && l.repeated(*dedup, tag) {
+func (l *Ledger) acceptDeduplicated(m *Message, metas []Meta, o *origin, dedup *DedupKey, tag any) error {
+	if dedup != nil && l.handleDuplicate(*dedup, tag) {
 		return nil
 	}
 	if dedup != nil && len(l.dedup.seen)+len(l.stage.dedup) >= maxDedup {
 		return protocol.Errorf(protocol.CodeLimitExceeded,
-			"%d publishes with an id within %s are remembered already: publish without %s, or slower",
+			"limit of %d deduplication IDs within %s reached; publish without %s or at a lower rate",
 			maxDedup, protocol.DedupWindow, protocol.HeaderDedup)
 	}
 	if err := l.accept(m, metas, o, dedup, tag); err != nil {
@@ -195,59 +196,59 @@ func (l *Ledger) acceptOnce(m *Message, metas []Meta, o *origin, dedup *Dedup, t
 	return nil
 }
 
-// Remembers says whether a publish of that hash would be a duplicate.
-func (l *Ledger) Remembers(h Dedup) bool {
+// IsDuplicate reports whether Accept would treat a publish with key h as a duplicate.
+func (l *Ledger) IsDuplicate(h DedupKey) bool {
 	_, staged := l.stage.dedup[h]
 	_, known := l.dedup.find(h, max(l.time, l.env.now().UnixNano()))
 	return staged || known
 }
 
-// repeated sees to a publish whose id is known.
-func (l *Ledger) repeated(h Dedup, tag any) bool {
+// handleDuplicate reports whether h is a known key. If so, it arranges for tag to be reported as a
+// duplicate once the original is committed.
+func (l *Ledger) handleDuplicate(h DedupKey, tag any) bool {
 	if waiting, ok := l.stage.dedup[h]; ok {
 		*waiting = append(*waiting, tag)
 		return true
 	}
 	known, ok := l.dedup.find(h, max(l.time, l.env.now().UnixNano()))
 	if ok {
-		l.stage.answers = append(l.stage.answers, Commit{
+		l.stage.duplicates = append(l.stage.duplicates, Commit{
 			Kind: KindAccept, Duplicate: true, ID: known.id, Seq: known.seq, Tag: tag,
 		})
 	}
 	return ok
 }
 
-func (l *Ledger) accept(m *Message, metas []Meta, o *origin, dedup *Dedup, tag any) error {
-	brief := m.brief()
+func (l *Ledger) accept(m *Message, metas []Meta, o *origin, dedup *DedupKey, tag any) error {
+	brief := m.summarize()
 	if len(metas) == 0 || len(metas) > maxRecipients {
-		return protocol.Errorf(protocol.CodeLimitExceeded, "a message for %d queues at once: 1 to %d are possible", len(metas), maxRecipients)
+		return protocol.Errorf(protocol.CodeLimitExceeded, "message has %d recipient queues, want 1 to %d", len(metas), maxRecipients)
 	}
-	n := int(brief.size) + acceptBytes*(1+len(m.Headers)) + len(m.Group) + len(m.Publisher) + len(m.Story) + len(m.Extra)
+	n := int(brief.size) + acceptBytes*(1+len(m.Headers)) + len(m.Group) + len(m.Publisher) + len(m.History) + len(m.Extra)
 	for i := range metas {
 		n += metas[i].length()
 	}
-	if limit := shareOf(l.maxBatch); n > limit {
-		return protocol.Errorf(protocol.CodePayloadTooLarge, "the message takes %d bytes with its headers, more than the %d that one commit carries", n, limit)
+	if limit := maxMessageInBatch(l.maxBatch); n > limit {
+		return protocol.Errorf(protocol.CodePayloadTooLarge, "message of %d bytes including headers exceeds the commit limit of %d bytes", n, limit)
 	}
-	b := l.room(n)
+	b := l.batchFor(n)
 	before := len(b.buf)
 	b.buf = appendAccept(b.buf, m, metas, o, dedup)
 	to := b.recipients(len(metas))
 	for i := range metas {
 		to[i].meta = metas[i]
 	}
-	r := record{kind: KindAccept, brief: brief, to: to, origin: o, dedup: dedup}
-	l.add(b, staged{record: r, message: m, tag: tag}, before)
+	r := record{kind: KindAccept, summary: brief, to: to, origin: o, dedup: dedup}
+	l.add(b, stagedRecord{record: r, message: m, tag: tag}, before)
 	return nil
 }
 
-// acceptBytes is more than what a message, and each header, takes beside its
-// own bytes.
+// acceptBytes is an upper bound on the encoding overhead of a message and of each header.
 const acceptBytes = 96
 
-// length is at least what the meta takes when it is encoded.
+// length returns an upper bound on the encoded size of m.
 func (m *Meta) length() int {
-	return acceptBytes + len(m.Queue) + len(m.Reason) + len(m.Error) + len(m.Source) + len(m.Spans) + len(m.Story) + len(m.Extra)
+	return acceptBytes + len(m.Queue) + len(m.Reason) + len(m.Error) + len(m.Source) + len(m.Spans) + len(m.History) + len(m.Extra)
 }
 
 func (b *batch) recipients(n int) []recipient {
@@ -258,67 +259,68 @@ func (b *batch) recipients(n int) []recipient {
 	return b.to[k : k+n : k+n]
 }
 
-// Restate stages a change of the entry's meta; the entry stays. A nil Story or
-// Extra means the entry's own. false: the entry is gone, decided, or a record that
-// takes it away is staged.
-func (l *Ledger) Restate(e *Entry, meta Meta, tag any) bool {
-	if !l.takes(e) {
+// UpdateMeta stages a change to the entry's Meta. A nil History or Extra keeps the current value.
+// It returns false if the entry is settled or decided, or if either is already staged.
+func (l *Ledger) UpdateMeta(e *Entry, meta Meta, tag any) bool {
+	if !l.isMutable(e) {
 		return false
 	}
-	l.change(&record{kind: KindRestate, key: e.Key, meta: l.whole(e, meta)}, tag)
+	l.stageRecord(&record{kind: KindUpdate, key: e.Key, meta: l.completeMeta(e, meta)}, tag)
 	return true
 }
 
-// Decide stages that the entry goes to the ledger dest with that meta. Once it
-// is committed the entry is never delivered again; it is handed over, for as
-// long as that takes, and then gone (KindDone). false: as for Restate.
+// Decide stages a handover of the entry to the ledger dest with the given Meta. Once this is
+// committed, the entry must not be delivered again. The ledger retries the handover until it
+// succeeds and then reports KindDone. Decide returns false if the entry is settled or decided, or
+// if either is already staged.
 func (l *Ledger) Decide(e *Entry, dest string, meta Meta, tag any) bool {
-	if !l.takes(e) {
+	if !l.isMutable(e) {
 		return false
 	}
-	e.flags |= leaving
-	l.change(&record{
-		kind: KindDecide, key: e.Key, meta: l.whole(e, meta), dest: dest, number: l.stage.number(dest),
+	e.flags |= flagRemoving
+	l.stageRecord(&record{
+		kind: KindDecide, key: e.Key, meta: l.completeMeta(e, meta), dest: dest, number: l.stage.number(dest),
 	}, tag)
 	return true
 }
 
-// number is that of the next handover to a ledger.
+// number assigns the next handover number for dest.
 func (s *stage) number(dest string) uint64 {
 	n, ok := s.numbers[dest]
 	if !ok {
-		n = s.leap
+		n = s.numberGap
 	}
 	s.numbers[dest] = n + 1
 	return n + 1
 }
 
-func (l *Ledger) takes(e *Entry) bool {
-	return !e.Decided && !e.flags.is(leaving) && !e.flags.is(gone)
+func (l *Ledger) isMutable(e *Entry) bool {
+	return !e.Decided && !e.flags.has(flagRemoving) && !e.flags.has(flagRemoved)
 }
 
-// whole is what is recorded of a meta: an entry stays in its group.
-func (l *Ledger) whole(e *Entry, meta Meta) *Meta {
+// completeMeta returns the Meta to store for e. It fills in a nil Extra or History, truncates the
+// error text and keeps the entry's group.
+func (l *Ledger) completeMeta(e *Entry, meta Meta) *Meta {
 	if meta.Extra == nil {
 		meta.Extra = l.extras[e.Key]
 	}
-	if meta.Story == nil {
-		meta.Story = l.stories[e.Key]
+	if meta.History == nil {
+		meta.History = l.histories[e.Key]
 	}
-	meta.Error, meta.Group = clip(meta.Error, protocol.MaxErrorText), e.ownGroup()
+	meta.Error, meta.Group = truncate(meta.Error, protocol.MaxErrorText), e.ownGroup()
 	return &meta
 }
 
-// ownGroup is Meta.Group.
+// ownGroup returns the entry's Meta.Group.
 func (e *Entry) ownGroup() uint64 {
-	if e.flags.is(grouped) {
+	if e.flags.has(flagGroupOverride) {
 		return e.Group
 	}
 	return 0
 }
 
-// clip cuts a text at n bytes, between runes.
-func clip(s string, n int) string {
+// truncate shortens s to at most n bytes without splitting a rune.
+func truncate(s string, n int) string {
 	if len(s) <= n {
 		return s
 	}
@@ -328,38 +330,38 @@ func clip(s string, n int) string {
 	return s[:n]
 }
 
-func (l *Ledger) change(r *record, tag any) {
+func (l *Ledger) stageRecord(r *record, tag any) {
 	n := acceptBytes + len(r.dest) + len(r.name) + len(r.value)
 	if r.meta != nil {
 		n += r.meta.length()
 	}
-	b := l.room(n)
+	b := l.batchFor(n)
 	before := len(b.buf)
 	b.buf = appendRecord(b.buf, r)
-	l.add(b, staged{record: *r, tag: tag}, before)
+	l.add(b, stagedRecord{record: *r, tag: tag}, before)
 }
 
-// Settle stages the entry's end, and counts it: how is Acknowledged, Filtered
-// or Discarded. With a nil tag it waits for company, at most 50 ms: a lost one
-// only redelivers. false: as for Restate.
-func (l *Ledger) Settle(e *Entry, how Counter, tag any) bool {
-	if !l.takes(e) {
+// Settle stages the removal of the entry and increments finalState, which must be Acknowledged,
+// Filtered or Discarded. With a nil tag the commit may be deferred by up to 50 ms, because losing
+// the record only causes a redelivery. Settle returns false if the entry is settled or decided, or
+// if either is already staged.
+func (l *Ledger) Settle(e *Entry, finalState Counter, tag any) bool {
+	if !l.isMutable(e) {
 		return false
 	}
-	e.flags |= leaving
-	b := l.lazy()
-	s := &b.settled[slices.Index(ends[:], how)]
+	e.flags |= flagRemoving
+	b := l.lazyBatch()
+	s := &b.settled[slices.Index(settleCounters[:], finalState)]
 	s.entries = append(s.entries, e)
 	s.tags = append(s.tags, tag)
-	s.enders = append(s.enders, ender{})
-	b.count(e.Queue, how)
-	b.eager = b.eager || tag != nil || b.keys() >= lazyRecords
+	s.workers = append(s.workers, settledBy{})
+	b.count(e.Queue, finalState)
+	b.eager = b.eager || tag != nil || b.keys() >= maxLazySettlements
 	return true
 }
 
-// CountWith adds to a queue's counter in the commit of the record that was
-// staged last: they are in the log together, or neither is. With nothing
-// staged it is Count.
+// CountWith increments a queue's counter atomically with the most recently staged record. If no
+// record is staged, it behaves like Count.
 func (l *Ledger) CountWith(q *Queue, c Counter) {
 	if k := len(l.stage.batches); k > 0 && !l.stage.batches[k-1].sealed {
 		l.stage.batches[k-1].count(q, c)
@@ -369,96 +371,97 @@ func (l *Ledger) CountWith(q *Queue, c Counter) {
 }
 
 func (b *batch) count(q *Queue, c Counter) {
-	if q.tallied != b.serial {
-		q.tallied, q.tally = b.serial, len(b.tallies)
-		b.tallies = append(b.tallies, tally{queue: q.Name})
-		b.tallied += tallyBytes + len(q.Name)
+	if q.deltaBatch != b.serial {
+		q.deltaBatch, q.deltaIndex = b.serial, len(b.deltas)
+		b.deltas = append(b.deltas, counterDelta{queue: q.Name})
+		b.extraBytes += counterDeltaBytes + len(q.Name)
 	}
-	b.tallies[q.tally].counts[c]++
+	b.deltas[q.deltaIndex].counts[c]++
 }
 
-// lazy is the batch that takes one more key.
-func (l *Ledger) lazy() *batch {
-	b := l.room(keyBytes)
+// lazyBatch returns a batch with space for one more key and starts its commit timer.
+func (l *Ledger) lazyBatch() *batch {
+	b := l.batchFor(keyBytes)
 	if b.since.IsZero() {
 		b.since = l.env.now()
 	}
 	return b
 }
 
-// keyBytes is more than what one key takes.
+// keyBytes is an upper bound on the encoded size of a key.
 const keyBytes = 10
 
-// finish stages that a decided entry's handover is done.
-func (l *Ledger) finish(e *Entry) {
-	b := l.lazy()
+// stageDone stages the removal of an entry whose handover was accepted.
+func (l *Ledger) stageDone(e *Entry) {
+	b := l.lazyBatch()
 	b.done = append(b.done, e)
-	b.eager = b.eager || b.keys() >= lazyRecords
+	b.eager = b.eager || b.keys() >= maxLazySettlements
 }
 
-// MaxNote is the longest note, in bytes: all notes are in memory.
-const MaxNote = 64 << 10
+// MaxMetadataSize limits the key and value of a metadata entry, in bytes. All metadata entries stay
+// in memory.
+const MaxMetadataSize = 64 << 10
 
-// PutNote stages a note of the owner's; a nil value deletes it. LIMIT_EXCEEDED:
-// it is longer than MaxNote.
-func (l *Ledger) PutNote(key string, value []byte, tag any) error {
-	if n := len(key) + len(value); n > MaxNote {
-		return protocol.Errorf(protocol.CodeLimitExceeded, "a note of %d bytes: at most %d are possible", n, MaxNote)
+// PutMetadata stages a write of a metadata entry. A nil value deletes the entry. It returns
+// LIMIT_EXCEEDED if the entry is larger than MaxMetadataSize.
+func (l *Ledger) PutMetadata(key string, value []byte, tag any) error {
+	if n := len(key) + len(value); n > MaxMetadataSize {
+		return protocol.Errorf(protocol.CodeLimitExceeded, "metadata entry of %d bytes exceeds the limit of %d bytes", n, MaxMetadataSize)
 	}
-	l.change(&record{kind: KindNote, name: key, value: bytes.Clone(value)}, tag)
+	l.stageRecord(&record{kind: KindMetadata, name: key, value: bytes.Clone(value)}, tag)
 	return nil
 }
 
-// Count adds to a queue's counter. It rides along with the next commit, and
-// waits for one at most a second.
+// Count adds n to a queue's counter. The increment is included in the next commit, which starts
+// within one second.
 func (l *Ledger) Count(queue string, c Counter, n uint64) {
 	if n > 0 {
-		l.counting(queue)[c] += n
+		l.stagedCounters(queue)[c] += n
 	}
 }
 
-// CountAll adds to several of a queue's counters, as Count does to one.
+// CountAll is like Count for all counters of a queue.
 func (l *Ledger) CountAll(queue string, counts *[NumCounters]uint64) {
-	k := l.counting(queue)
+	k := l.stagedCounters(queue)
 	for c, n := range counts {
 		k[c] += n
 	}
 }
 
-// counting is where a queue's counts are collected.
-func (l *Ledger) counting(queue string) *counters {
+// stagedCounters returns the queue's staged increments and starts their commit timer.
+func (l *Ledger) stagedCounters(queue string) *counters {
 	k := l.stage.counts[queue]
 	if k == nil {
 		k = &counters{}
 		l.stage.counts[queue] = k
 	}
-	if l.stage.counting.IsZero() {
-		l.stage.counting = l.env.now()
+	if l.stage.countsSince.IsZero() {
+		l.stage.countsSince = l.env.now()
 	}
 	return k
 }
 
-// ForgetQueue drops an empty queue and adds its counters to those of
-// scope.Folded, so that the sums stay what they are, unless the mesh tried out itself
-// in it. One that holds something when the next commit is made is kept.
-func (l *Ledger) ForgetQueue(name string) {
+// DeleteQueue stages the deletion of an empty queue. Its counters are added to the queue's
+// aggregate so that totals are preserved, unless it is a diagnostic queue. The queue is kept if it
+// has entries at the next commit.
+func (l *Ledger) DeleteQueue(name string) {
 	if q := l.queues[name]; q != nil && q.Live == 0 {
-		l.stage.forget = append(l.stage.forget, name)
+		l.stage.deleteQueues = append(l.stage.deleteQueues, name)
 	}
 }
 
-// seal closes a batch: what was collected becomes records at its end.
+// seal closes a batch and encodes its buffered settlements and counter increments as records.
 func (l *Ledger) seal(b *batch) {
 	if b.sealed {
 		return
 	}
 	b.sealed = true
 	for i, s := range b.settled {
-		l.sealKeys(b, KindSettle, ends[i], s)
+		l.sealKeys(b, KindSettle, settleCounters[i], s)
 	}
-	l.sealKeys(b, KindDone, 0, settled{entries: b.done})
-	for i := range b.tallies {
-		l.sealCount(b, b.tallies[i].queue, &b.tallies[i].counts)
+	l.sealKeys(b, KindDone, 0, settlementGroup{entries: b.done})
+	for i := range b.deltas {
+		l.sealCount(b, b.deltas[i].queue, &b.deltas[i].counts)
 	}
 	l.sealCounts(b)
 }
@@ -466,11 +469,11 @@ func (l *Ledger) seal(b *batch) {
 func (l *Ledger) sealCount(b *batch, queue string, counts *counters) {
 	r := record{kind: kindCounts, name: queue, counts: counts}
 	b.buf = appendRecord(b.buf, &r)
-	b.records = append(b.records, staged{record: r})
+	b.records = append(b.records, stagedRecord{record: r})
 }
 
-// sealCounts adds what was counted by itself. What does not fit waits for the
-// next commit.
+// sealCounts adds the increments from Count to b. Those that do not fit are left for the next
+// commit.
 func (l *Ledger) sealCounts(b *batch) {
 	limit := len(b.buf) + l.maxBatch/4
 	for name, c := range l.stage.counts {
@@ -480,10 +483,10 @@ func (l *Ledger) sealCounts(b *batch) {
 		l.sealCount(b, name, c)
 		delete(l.stage.counts, name)
 	}
-	l.stage.counting = time.Time{}
+	l.stage.countsSince = time.Time{}
 }
 
-func (l *Ledger) sealKeys(b *batch, kind Kind, how Counter, s settled) {
+func (l *Ledger) sealKeys(b *batch, kind Kind, finalState Counter, s settlementGroup) {
 	if len(s.entries) == 0 {
 		return
 	}
@@ -491,12 +494,12 @@ func (l *Ledger) sealKeys(b *batch, kind Kind, how Counter, s settled) {
 	for i, e := range s.entries {
 		keys[i] = e.Key
 	}
-	r := record{kind: kind, keys: keys, how: how, ends: endsOf(s.enders)}
+	r := record{kind: kind, keys: keys, finalState: finalState, settlement: newSettlementInfo(s.workers)}
 	b.buf = appendRecord(b.buf, &r)
-	b.records = append(b.records, staged{record: r, entries: s.entries, tags: s.tags})
+	b.records = append(b.records, stagedRecord{record: r, entries: s.entries, tags: s.tags})
 }
 
-// tags are those of all that is staged and not under way.
+// tags returns the tags of all staged records, excluding the commit in progress.
 func (s *stage) tags() []any {
 	var tags []any
 	add := func(tag any) {

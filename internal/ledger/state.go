@@ -6,49 +6,48 @@ import (
 	"slices"
 )
 
-// state is what a ledger's history amounts to. apply is the only thing that
-// changes it, and looks at nothing but the state and the record: no clock, no
-// log. So the state read from a log is the state its writer had.
+// state is the result of applying a ledger's records. apply depends only on the state and the
+// record, never on a clock or I/O, so replay reproduces the writer's state exactly.
 //
-// The state from a log that was purged up to the floor equals the state from
-// the whole log. What is live is stated by a frame that it pins, or was stated
-// again, whole, by a later one.
+// Replaying from the low watermark yields the same state as replaying the whole log, because all
+// live state either pins the frame that stores it or has been completely rewritten in a later
+// frame.
 type state struct {
-	epoch     uint64
-	last      uint64 // the newest record's ordinal
-	seq       uint64 // the newest frame's sequence
-	time      int64  // the newest frame's
-	entries   map[Key]*Entry
-	extras    map[Key][]byte // Meta.Extra of entries that have it
-	stories   map[Key][]byte // Meta.Story, of those not decided
-	traced    map[Key]traced // entries that have Meta.Spans
-	queues    map[string]*Queue
-	notes     map[string]*note
-	senders   map[string]*sender
-	receivers map[string]*receiver
-	secret    secret
-	dedup     dedups
-	frames    frames
-	tables    map[*frame][]table // what each frame states, entries and publish ids apart
-	messages  int64
-	bytes     int64  // of the messages
-	weight    int64  // of everything live, about
-	claimed   uint64 // the weight that the newest frame says
+	epoch        uint64
+	last         uint64 // ordinal of the newest record
+	seq          uint64 // sequence of the newest frame
+	time         int64  // time of the newest frame
+	entries      map[Key]*Entry
+	extras       map[Key][]byte     // Meta.Extra of entries that have it
+	histories    map[Key][]byte     // Meta.History of undecided entries
+	traced       map[Key]traceState // entries that have Meta.Spans
+	queues       map[string]*Queue
+	metadata     map[string]*metadataEntry
+	senders      map[string]*sender
+	receivers    map[string]*receiver
+	secret       secret
+	dedup        dedupIndex
+	frames       frames
+	tables       map[*frame][]table // tables stored in each frame
+	messages     int64
+	bytes        int64  // size of all live messages
+	weight       int64  // approximate size of all live state
+	loggedWeight uint64 // weight in the newest frame's header
 
-	// While a frame is applied:
+	// The following fields are valid while a frame is being applied.
 	frame   *frame
-	ordinal uint64 // of the record
-	index   uint32 // of the record in the frame
+	ordinal uint64 // ordinal of the current record
+	index   uint32 // index of the current record in the frame
 	touched []*Entry
 }
 
-// table is a part of the state that is written forward as a whole.
+// table is a part of the state that compaction rewrites from memory as a single record.
 type table interface {
 	pinned() *frame
 	record() record
 }
 
-// What live things weigh beside their bytes.
+// Approximate storage overhead per live object, in bytes.
 const (
 	weightEntry  = 120
 	weightQueue  = 80
@@ -59,21 +58,21 @@ func newState() *state {
 	return &state{
 		entries:   map[Key]*Entry{},
 		extras:    map[Key][]byte{},
-		stories:   map[Key][]byte{},
-		traced:    map[Key]traced{},
+		histories: map[Key][]byte{},
+		traced:    map[Key]traceState{},
 		queues:    map[string]*Queue{},
-		notes:     map[string]*note{},
+		metadata:  map[string]*metadataEntry{},
 		senders:   map[string]*sender{},
 		receivers: map[string]*receiver{},
 		tables:    map[*frame][]table{},
 	}
 }
 
-// begin starts a frame. Its records follow with apply, then end.
+// begin starts applying a frame. The caller then calls apply for each record, followed by end.
 func (s *state) begin(h *header, seq uint64) {
 	s.frame = &frame{seq: seq, first: h.first}
 	s.frames.push(s.frame)
-	s.epoch, s.time, s.seq, s.claimed = h.epoch, h.time, seq, h.live
+	s.epoch, s.time, s.seq, s.loggedWeight = h.epoch, h.time, seq, h.live
 	s.ordinal, s.index = h.first, 0
 	s.dedup.expire(h.time)
 }
@@ -83,27 +82,27 @@ func (s *state) end() {
 	s.frames.trim(func(f *frame) { delete(s.tables, f) })
 }
 
-// apply takes the next record of the frame begun. The entries it concerns are
-// in touched until the next.
+// apply applies the next record of the current frame. Until the next call, s.touched holds the
+// affected entries.
 func (s *state) apply(r *record) {
 	s.touched = s.touched[:0]
 	switch r.kind {
 	case KindAccept:
 		s.accept(r)
-	case kindCarry:
-		s.carry(r)
-	case KindRestate:
-		s.restate(r)
+	case kindRewrite:
+		s.applyRewrite(r)
+	case KindUpdate:
+		s.applyUpdate(r)
 	case KindDecide:
 		s.decide(r)
 	case KindSettle, KindDone:
 		s.settle(r)
-	case KindNote:
-		s.putNote(r)
+	case KindMetadata:
+		s.putMetadata(r)
 	case kindCounts:
 		s.count(r.name, r.counts)
-	case kindForget:
-		s.forget(r)
+	case kindDeleteQueue:
+		s.applyDeleteQueue(r)
 	default:
 		s.applyTable(r)
 	}
@@ -117,7 +116,7 @@ func (s *state) applyTable(r *record) {
 		s.secret.value = Secret(r.value)
 		s.pinTable(&s.secret.at, &s.secret)
 	case kindSender:
-		s.sent(r.name, r.number)
+		s.recordHandover(r.name, r.number)
 	case kindReceiver:
 		w := s.receiver(r.name, r.number)
 		w.low, w.seen = r.number, make(map[uint64]struct{}, len(r.keys))
@@ -130,30 +129,30 @@ func (s *state) applyTable(r *record) {
 		q.Counters = *r.counts
 		s.pinQueue(q)
 	case kindDedup:
-		for _, e := range r.seen {
+		for _, e := range r.dedupEntries {
 			s.dedup.put(e, int64(r.number), s.frame)
 		}
-	default: // an epoch and a barrier change nothing
+	default: // epoch and barrier records do not change the state
 	}
 }
 
-// accept makes an entry of each recipient. An entry's key is its ordinal.
+// accept creates an entry for each recipient, keyed by its ordinal.
 func (s *state) accept(r *record) {
 	for i := range r.to {
-		e := newEntry(Key(s.ordinal+uint64(i)), &r.brief)
+		e := newEntry(Key(s.ordinal+uint64(i)), &r.summary)
 		e.nth = uint16(i)
 		s.add(e, &r.to[i].meta, len(r.to))
 		if r.origin == nil {
 			e.Queue.Counters[Published]++
 		} else {
-			e.Queue.Counters[Taken]++
+			e.Queue.Counters[HandoversReceived]++
 		}
-		s.counting(e.Queue)
+		s.pinCounters(e.Queue)
 	}
 	if r.dedup != nil {
 		s.dedup.put(dedupEntry{hash: *r.dedup, id: r.id, seq: s.frame.seq}, bucketOf(s.time), s.frame)
 	}
-	if o := r.origin; o != nil && !o.outside() {
+	if o := r.origin; o != nil && !o.isAdopted() {
 		w := s.receiver(o.sender, o.watermark)
 		w.add(o.number, o.watermark)
 		if w.at == nil {
@@ -162,27 +161,26 @@ func (s *state) accept(r *record) {
 	}
 }
 
-func newEntry(k Key, m *brief) *Entry {
+func newEntry(k Key, m *summary) *Entry {
 	return &Entry{Key: k, ID: m.id, Size: m.size, Group: m.group, Priority: m.priority}
 }
 
-// add takes a new entry in, one of several recipients of its record.
+// add inserts a new entry from a record with the given number of recipients.
 func (s *state) add(e *Entry, meta *Meta, recipients int) {
 	s.entries[e.Key] = e
 	s.messages++
 	s.weight += weightEntry
 	s.setMeta(e, meta)
-	s.place(e)
-	s.weigh(e, recipients)
+	s.pinEntry(e)
+	s.addSize(e, recipients)
 	s.touched = append(s.touched, e)
 }
 
-// weigh counts the message of an entry that was placed: once for all
-// recipients of a record.
-func (s *state) weigh(e *Entry, recipients int) {
-	e.flags &^= shared
+// addSize adds the size of a pinned entry's message to the totals, once per record.
+func (s *state) addSize(e *Entry, recipients int) {
+	e.flags &^= flagSharedBody
 	if recipients > 1 {
-		e.flags |= shared
+		e.flags |= flagSharedBody
 		if e.at.bodies == nil {
 			e.at.bodies = map[uint32]int{}
 		}
@@ -195,9 +193,9 @@ func (s *state) weigh(e *Entry, recipients int) {
 	s.weight += int64(e.Size)
 }
 
-// unweigh undoes weigh, while the entry is still where it was placed.
-func (s *state) unweigh(e *Entry) {
-	if e.flags.is(shared) {
+// removeSize reverses addSize. It must be called before the entry's position changes.
+func (s *state) removeSize(e *Entry) {
+	if e.flags.has(flagSharedBody) {
 		e.at.bodies[e.index]--
 		if e.at.bodies[e.index] > 0 {
 			return
@@ -208,60 +206,60 @@ func (s *state) unweigh(e *Entry) {
 	s.weight -= int64(e.Size)
 }
 
-// carry states entries whole: those it finds are moved to this frame, those it
-// does not find were accepted in a frame that is purged.
-func (s *state) carry(r *record) {
+// applyRewrite moves existing entries to the current frame. It creates the entries that do not
+// exist, whose accept records were purged before replay.
+func (s *state) applyRewrite(r *record) {
 	for i := range r.to {
 		to := &r.to[i]
 		e := s.entries[to.key]
 		if e == nil {
-			e = newEntry(to.key, &r.brief)
+			e = newEntry(to.key, &r.summary)
 			s.add(e, &to.meta, len(r.to))
 		} else {
 			s.setMeta(e, &to.meta)
-			s.unweigh(e)
-			s.place(e)
-			s.weigh(e, len(r.to))
+			s.removeSize(e)
+			s.pinEntry(e)
+			s.addSize(e, len(r.to))
 			s.touched = append(s.touched, e)
 		}
 		e.nth = uint16(i)
 		if to.dest != "" && !e.Decided {
-			s.leave(e, to.dest, to.number)
+			s.markDecided(e, to.dest, to.number)
 		}
 	}
 }
 
-func (s *state) restate(r *record) {
+func (s *state) applyUpdate(r *record) {
 	if e := s.entries[r.key]; e != nil {
 		s.setMeta(e, r.meta)
-		s.placeStated(e)
+		s.pinMeta(e)
 		s.touched = append(s.touched, e)
 	}
 }
 
 func (s *state) decide(r *record) {
-	s.sent(r.dest, r.number)
+	s.recordHandover(r.dest, r.number)
 	q := s.queue(r.meta.Queue)
-	q.Counters[Sent]++
-	s.counting(q)
+	q.Counters[HandoversSent]++
+	s.pinCounters(q)
 	if e := s.entries[r.key]; e != nil {
 		s.setMeta(e, r.meta)
-		s.placeStated(e)
-		s.leave(e, r.dest, r.number)
+		s.pinMeta(e)
+		s.markDecided(e, r.dest, r.number)
 		s.touched = append(s.touched, e)
 	}
 }
 
-func (s *state) leave(e *Entry, dest string, number uint64) {
-	sender := s.sent(dest, number)
+func (s *state) markDecided(e *Entry, dest string, number uint64) {
+	sender := s.recordHandover(dest, number)
 	e.Decided = true
-	delete(s.stories, e.Key) // nothing is added to it here any more
+	delete(s.histories, e.Key) // no more events are added in this ledger
 	e.out = &handover{dest: sender.dest, number: number}
 }
 
-// sent notes that a number was given. The frame that gave the last one states
-// it.
-func (s *state) sent(dest string, number uint64) *sender {
+// recordHandover records that a handover number was assigned. The sender table pins the frame with
+// the highest number.
+func (s *state) recordHandover(dest string, number uint64) *sender {
 	t := s.senders[dest]
 	if t == nil {
 		t = &sender{dest: dest}
@@ -283,8 +281,8 @@ func (s *state) receiver(name string, low uint64) *receiver {
 	return w
 }
 
-// settle removes entries. It counts nothing: what a queue's counters say must
-// not depend on whether an entry's accept is still in the log.
+// settle removes entries. It does not change counters, because they must not depend on whether an
+// entry's accept record is still in the log.
 func (s *state) settle(r *record) {
 	for _, k := range r.keys {
 		e := s.entries[k]
@@ -297,35 +295,35 @@ func (s *state) settle(r *record) {
 }
 
 func (s *state) remove(e *Entry) {
-	s.unweigh(e)
+	s.removeSize(e)
 	e.at.unpin()
-	e.stated.unpin()
-	e.at, e.stated = nil, nil
-	e.flags |= gone
+	e.metaAt.unpin()
+	e.at, e.metaAt = nil, nil
+	e.flags |= flagRemoved
 	e.Queue.Live--
 	e.Queue.Bytes -= int64(e.Size)
 	delete(s.entries, e.Key)
 	delete(s.extras, e.Key)
-	delete(s.stories, e.Key)
+	delete(s.histories, e.Key)
 	s.untrace(e)
 	s.messages--
 	s.weight -= weightEntry
 }
 
-func (s *state) putNote(r *record) {
-	n := s.notes[r.name]
+func (s *state) putMetadata(r *record) {
+	n := s.metadata[r.name]
 	if r.value == nil {
 		if n != nil {
 			n.at.unpin()
 			n.at = nil
-			delete(s.notes, r.name)
+			delete(s.metadata, r.name)
 			s.weight -= int64(len(n.key) + len(n.value))
 		}
 		return
 	}
 	if n == nil {
-		n = &note{key: r.name}
-		s.notes[r.name] = n
+		n = &metadataEntry{key: r.name}
+		s.metadata[r.name] = n
 		s.weight += int64(len(n.key))
 	}
 	s.weight += int64(len(r.value) - len(n.value))
@@ -338,13 +336,12 @@ func (s *state) count(name string, add *counters) {
 	for i, n := range add {
 		q.Counters[i] += n
 	}
-	s.counting(q)
+	s.pinCounters(q)
 }
 
-// forget drops an empty queue. What it has counted goes to the queue "", and
-// is said in the record: the queue's own counters may be purged by then. One
-// that is not empty stays as it is.
-func (s *state) forget(r *record) {
+// applyDeleteQueue deletes a queue if it is empty and adds its counters to the queue r.dest. The
+// record carries the counters because the frames that stored them may be purged before replay.
+func (s *state) applyDeleteQueue(r *record) {
 	q := s.queues[r.name]
 	if q != nil && q.Live > 0 {
 		return
@@ -355,15 +352,15 @@ func (s *state) forget(r *record) {
 	if q == nil {
 		return
 	}
-	if q.counted != nil {
-		q.counted.unpin()
-		q.counted = nil
+	if q.countersAt != nil {
+		q.countersAt.unpin()
+		q.countersAt = nil
 		s.weight -= weightQueue + int64(len(q.Name))
 	}
 	delete(s.queues, r.name)
 }
 
-// queue finds or makes a queue.
+// queue returns the named queue and creates it if needed.
 func (s *state) queue(name string) *Queue {
 	q := s.queues[name]
 	if q == nil {
@@ -373,19 +370,19 @@ func (s *state) queue(name string) *Queue {
 	return q
 }
 
-// counting pins the first frame that changed the queue's counters since they
-// were last stated whole.
-func (s *state) counting(q *Queue) {
-	if q.counted == nil {
+// pinCounters pins the current frame for the queue's counters unless an earlier frame is already
+// pinned.
+func (s *state) pinCounters(q *Queue) {
+	if q.countersAt == nil {
 		s.pinQueue(q)
 	}
 }
 
 func (s *state) pinQueue(q *Queue) {
-	if q.counted == nil {
+	if q.countersAt == nil {
 		s.weight += weightQueue + int64(len(q.Name))
 	}
-	s.pinTable(&q.counted, q)
+	s.pinTable(&q.countersAt, q)
 }
 
 func (s *state) setMeta(e *Entry, m *Meta) {
@@ -400,28 +397,29 @@ func (s *state) setMeta(e *Entry, m *Meta) {
 	}
 	e.Due, e.FirstFailure = m.Due, m.FirstFailure
 	e.Generation, e.Attempt = m.Generation, m.Attempt
-	e.Vanished, e.Incomplete = m.Vanished, m.Incomplete
-	e.flags &^= bare
-	if m.bare() {
-		e.flags |= bare
+	e.WorkerLost, e.Incomplete = m.WorkerLost, m.Incomplete
+	e.flags &^= flagMetaInMemory
+	if m.fitsInEntry() {
+		e.flags |= flagMetaInMemory
 	}
 	if m.Group != 0 {
 		e.Group = m.Group
-		e.flags |= grouped
+		e.flags |= flagGroupOverride
 	}
-	setRare(s.extras, e.Key, m.Extra)
+	setOptional(s.extras, e.Key, m.Extra)
 	if !e.Decided {
-		setRare(s.stories, e.Key, m.Story)
+		setOptional(s.histories, e.Key, m.History)
 	}
 	s.untrace(e)
 	if m.Spans != "" {
-		s.traced[e.Key] = traced{spans: m.Spans, lastFailure: m.LastFailure}
+		s.traced[e.Key] = traceState{spans: m.Spans, lastFailure: m.LastFailure}
 		s.weight += weightTraced + int64(len(m.Spans))
 	}
 }
 
-// setRare sets what few entries have.
-func setRare(of map[Key][]byte, k Key, value []byte) {
+// setOptional stores a copy of value in a sparse per-entry map, or deletes the key if value is
+// empty.
+func setOptional(of map[Key][]byte, k Key, value []byte) {
 	if len(value) > 0 {
 		of[k] = bytes.Clone(value)
 	} else if len(of) > 0 {
@@ -429,9 +427,8 @@ func setRare(of map[Key][]byte, k Key, value []byte) {
 	}
 }
 
-// traced is what stays in memory of an entry's meta beside what Entry holds, if
-// its message is traced.
-type traced struct {
+// traceState holds the Meta fields that stay in memory for a traced entry.
+type traceState struct {
 	spans       string
 	lastFailure int64
 }
@@ -457,21 +454,21 @@ func (s *state) pinTable(at **frame, t table) {
 	s.tables[s.frame] = append(s.tables[s.frame], t)
 }
 
-// place says that this record states the entry whole.
-func (s *state) place(e *Entry) {
+// pinEntry makes the current record the source of the entry's message and Meta.
+func (s *state) pinEntry(e *Entry) {
 	s.pin(&e.at)
 	e.index = s.index
-	e.stated.unpin()
-	e.stated = nil
+	e.metaAt.unpin()
+	e.metaAt = nil
 }
 
-// placeStated says that this record states the entry's meta.
-func (s *state) placeStated(e *Entry) {
-	s.pin(&e.stated)
-	e.statedIndex = s.index
+// pinMeta makes the current record the source of the entry's Meta.
+func (s *state) pinMeta(e *Entry) {
+	s.pin(&e.metaAt)
+	e.metaIndex = s.index
 }
 
-// intern gives the string that is kept for a name which is often repeated.
+// intern converts b to a string, reusing the string of a known queue or destination.
 func (s *state) intern(b []byte) string {
 	if q := s.queues[string(b)]; q != nil {
 		return q.Name
@@ -482,7 +479,7 @@ func (s *state) intern(b []byte) string {
 	return string(b)
 }
 
-// inOrder lists the live entries by key.
+// inOrder returns the live entries sorted by key.
 func (s *state) inOrder() []*Entry {
 	list := make([]*Entry, 0, len(s.entries))
 	for _, e := range s.entries {

@@ -1,7 +1,7 @@
 package ledger
 
-// Uncommitted is what was counted for a queue and is not in its Counters yet: a
-// queue that is not the ledger's own has no record to wait for.
+// Uncommitted returns the increments for a queue that are not yet in its Counters. Remote queues
+// need this because they have no record whose commit could be awaited.
 func (l *Ledger) Uncommitted(queue string) (sum [NumCounters]uint64) {
 	add := func(c *counters) {
 		for i, n := range c {
@@ -14,19 +14,19 @@ func (l *Ledger) Uncommitted(queue string) (sum [NumCounters]uint64) {
 	for _, b := range l.stage.batches {
 		b.countsOf(queue, add)
 	}
-	if l.flight != nil && l.flight.batch != nil {
-		l.flight.batch.countsOf(queue, add)
+	if l.pending != nil && l.pending.batch != nil {
+		l.pending.batch.countsOf(queue, add)
 	}
 	return sum
 }
 
-// countsOf finds what a batch counts for a queue: in its records once it is
-// sealed.
+// countsOf calls found with each of the batch's increments for a queue. A sealed batch holds them
+// as records.
 func (b *batch) countsOf(queue string, found func(*counters)) {
 	if !b.sealed {
-		for i := range b.tallies {
-			if b.tallies[i].queue == queue {
-				found(&b.tallies[i].counts)
+		for i := range b.deltas {
+			if b.deltas[i].queue == queue {
+				found(&b.deltas[i].counts)
 			}
 		}
 		return
@@ -49,8 +49,8 @@ func (l *Ledger) Unsettled(queue string) int64 {
 	for _, b := range l.stage.batches {
 		n -= b.settlements(q)
 	}
-	if l.flight != nil && l.flight.batch != nil {
-		n -= l.flight.batch.settlements(q)
+	if l.pending != nil && l.pending.batch != nil {
+		n -= l.pending.batch.settlements(q)
 	}
 	return n
 }

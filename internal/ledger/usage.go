@@ -29,8 +29,8 @@ const (
 	minReportInterval = 20 * time.Millisecond
 )
 
-// UsageOf estimates the usage of messages whose headers and bodies total bytes.
-func UsageOf(messages, bytes int64) protocol.Usage {
+// EstimateUsage estimates the usage of messages whose headers and bodies total bytes.
+func EstimateUsage(messages, bytes int64) protocol.Usage {
 	return protocol.Usage{Memory: messages * memoryPerMessage, Storage: bytes + messages*weightEntry}
 }
 
@@ -60,7 +60,7 @@ func (l *Ledger) LargestQueues() map[string]protocol.Usage {
 	largest := map[string]protocol.Usage{}
 	for name, q := range l.queues {
 		if q.Live*largeQueueDivisor > l.messages || q.Bytes*largeQueueDivisor > l.state.bytes {
-			largest[name] = UsageOf(q.Live, q.Bytes)
+			largest[name] = EstimateUsage(q.Live, q.Bytes)
 		}
 	}
 	return largest
@@ -109,6 +109,6 @@ func (r *LoadReporter) Run(ctx context.Context, nc *nats.Conn, log *slog.Logger,
 		began := time.Now()
 		report()
 		// A report scans every queue, so slow reports are made less often.
-		mesh.Pause(ctx, min(minReportInterval+4*time.Since(began), protocol.LoadInterval))
+		mesh.Sleep(ctx, min(minReportInterval+4*time.Since(began), protocol.LoadInterval))
 	}
 }

@@ -8,11 +8,10 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// The encoding is that of Protocol Buffers, written by hand so that nothing is
-// reflected and nothing allocated that is not kept. format.proto describes it.
-// A nested message's length is a varint padded to lengthBytes, which every
-// decoder takes: so it is filled in afterwards, and nothing is measured first.
-// It can say up to 256 MiB, which no frame reaches.
+// The ledger uses the Protocol Buffers encoding described in format.proto. The codec is handwritten
+// to avoid reflection and temporary allocations. The length of a nested message is a varint padded
+// to lengthBytes, which is valid protobuf and can be filled in afterward without a sizing pass. It
+// allows up to 256 MiB, which exceeds the maximum frame size.
 const lengthBytes = 4
 
 func appendUint(b []byte, num protowire.Number, v uint64) []byte {
@@ -36,20 +35,20 @@ func appendString[S ~string | ~[]byte](b []byte, num protowire.Number, v S) []by
 	return appendPresent(b, num, v)
 }
 
-// appendPresent writes v also when it is empty.
+// appendPresent appends v even if it is empty.
 func appendPresent[S ~string | ~[]byte](b []byte, num protowire.Number, v S) []byte {
 	b = protowire.AppendTag(b, num, protowire.BytesType)
 	b = protowire.AppendVarint(b, uint64(len(v)))
 	return append(b, v...)
 }
 
-// open begins a nested message; shut, with the position open returned, ends it.
-func open(b []byte, num protowire.Number) ([]byte, int) {
+// beginNested starts a nested message and returns the offset to pass to endNested.
+func beginNested(b []byte, num protowire.Number) ([]byte, int) {
 	b = protowire.AppendTag(b, num, protowire.BytesType)
 	return append(b, 0, 0, 0, 0), len(b) + lengthBytes
 }
 
-func shut(b []byte, start int) []byte {
+func endNested(b []byte, start int) []byte {
 	n := len(b) - start
 	for i := range lengthBytes {
 		b[start-lengthBytes+i] = byte(n>>(7*i)) & 0x7f
@@ -62,8 +61,8 @@ func shut(b []byte, start int) []byte {
 
 var errWire = errors.New("malformed field")
 
-// fields walks the fields of an encoded message. After next, num and one of
-// number and bytes hold the field; raw is all of it.
+// fields iterates over the fields of an encoded message. After next, num is the field number,
+// number or bytes is the value, and raw is the whole encoded field.
 type fields struct {
 	rest   []byte
 	num    int
@@ -119,8 +118,8 @@ func (f *fields) fail(err error) bool {
 	return false
 }
 
-// uint is the field's number. A field of another type than the one expected
-// makes the walk fail, in the methods below too.
+// uint returns the field's numeric value. Like the other accessors, it sets f.err if the field has
+// the wrong wire type.
 func (f *fields) uint() uint64 {
 	if f.typ == protowire.BytesType {
 		f.fail(fmt.Errorf("%w %d", errWire, f.num))
@@ -136,7 +135,7 @@ func (f *fields) uint32() uint32 {
 	return uint32(v)
 }
 
-// slice is the field's bytes, inside of what is walked.
+// slice returns the field's bytes, which alias the input.
 func (f *fields) slice() []byte {
 	if f.typ != protowire.BytesType {
 		f.fail(fmt.Errorf("%w %d", errWire, f.num))
@@ -144,7 +143,7 @@ func (f *fields) slice() []byte {
 	return f.bytes
 }
 
-// fixed is the field's bytes, which must be n.
+// fixed returns the field's bytes and sets f.err unless their length is n.
 func (f *fields) fixed(n int) []byte {
 	v := f.slice()
 	if len(v) != n {
@@ -154,7 +153,7 @@ func (f *fields) fixed(n int) []byte {
 	return v
 }
 
-// uints appends the field's packed varints.
+// uints appends the field's packed varints to to.
 func (f *fields) uints(to []uint64) []uint64 {
 	b := f.slice()
 	for len(b) > 0 {

@@ -7,94 +7,95 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// flight is the commit under way.
-type flight struct {
-	batch    *batch   // nil: only head
-	head     []record // written forward: applied first
-	forward  bool     // all that was ready is in head
-	header   header
-	frame    []byte
-	began    time.Time
-	unknown  bool // what became of it is being found out
-	serial   uint64
-	expected uint64
+// pendingCommit is a commit in progress.
+type pendingCommit struct {
+	batch     *batch   // nil if the frame only has head records
+	head      []record // compaction and queue deletion records, applied first
+	compacts  bool     // head includes the current compaction round
+	header    header
+	frame     []byte
+	began     time.Time
+	resolving bool // the outcome is unknown and is being resolved
+	serial    uint64
+	expected  uint64
 }
 
 const (
-	// answerTime is how long a commit's answer is waited for.
-	answerTime = 2 * time.Second
-	// brokenTime is how often the connection is looked at meanwhile.
-	brokenTime = 100 * time.Millisecond
+	// commitTimeout is how long to wait for the acknowledgment of a commit.
+	commitTimeout = 2 * time.Second
+	// connCheckInterval is how often the connection is checked during a commit.
+	connCheckInterval = 100 * time.Millisecond
 )
 
-// write begins the next commit if one is due, and says when to look again.
+// write starts the next commit if one is due and returns the time of the next check.
 func (l *Ledger) write(now time.Time) time.Time {
-	if l.flight != nil {
-		return l.watch(now)
+	if l.pending != nil {
+		return l.checkPending(now)
 	}
-	due := l.due()
+	due := l.nextCommitTime()
 	if due.IsZero() || due.After(now) {
 		return due
 	}
 	l.commit(now)
-	if l.flight == nil {
+	if l.pending == nil {
 		return time.Time{}
 	}
-	return now.Add(brokenTime)
+	return now.Add(connCheckInterval)
 }
 
-// watch gives up waiting for an answer that does not come.
-func (l *Ledger) watch(now time.Time) time.Time {
-	f := l.flight
-	if f.unknown {
+// checkPending starts resolving the pending commit if it timed out or the connection was lost. It
+// returns the time of the next check.
+func (l *Ledger) checkPending(now time.Time) time.Time {
+	f := l.pending
+	if f.resolving {
 		return time.Time{}
 	}
-	if now.Sub(f.began) >= answerTime {
-		l.resolve(errNoAnswer)
+	if now.Sub(f.began) >= commitTimeout {
+		l.resolve(errCommitTimeout)
 		return time.Time{}
 	}
-	if l.store.broken() {
-		l.resolve(errBroken)
+	if l.store.connectionLost() {
+		l.resolve(errConnectionLost)
 		return time.Time{}
 	}
-	return now.Add(brokenTime)
+	return now.Add(connCheckInterval)
 }
 
 var (
-	errNoAnswer = errors.New("no answer to a commit")
-	errBroken   = errors.New("the connection was lost during a commit")
+	errCommitTimeout  = errors.New("commit was not acknowledged in time")
+	errConnectionLost = errors.New("the connection was lost during a commit")
 )
 
-// due is when the next commit is to begin; zero: nothing waits.
-func (l *Ledger) due() time.Time {
+// nextCommitTime returns when the next commit is due, or zero if there is nothing to commit.
+func (l *Ledger) nextCommitTime() time.Time {
 	s := &l.stage
 	at := time.Time{}
 	if len(s.batches) > 0 {
 		b := s.batches[0]
 		if b.eager || b.sealed || len(s.batches) > 1 || l.closing {
-			return epochStart
+			return immediately
 		}
-		at = b.since.Add(lazyTime)
+		at = b.since.Add(maxSettleDelay)
 	}
-	if len(s.forget) > 0 || l.forward.ready || l.closing && !s.empty() {
-		return epochStart
+	if len(s.deleteQueues) > 0 || l.compaction.ready || l.closing && !s.empty() {
+		return immediately
 	}
-	if !s.counting.IsZero() {
-		at = sooner(at, s.counting.Add(countTime))
+	if !s.countsSince.IsZero() {
+		at = earliest(at, s.countsSince.Add(maxCountDelay))
 	}
 	return at
 }
 
-// epochStart is a time that has always come.
-var epochStart = time.Unix(0, 1)
+// immediately is a nonzero time that is always in the past.
+var immediately = time.Unix(0, 1)
 
-// commit publishes the next frame: what is written forward, then a batch.
+// commit publishes the next frame, which consists of the head records followed by a batch.
 func (l *Ledger) commit(now time.Time) {
 	s := &l.stage
-	f := &flight{began: now, expected: l.seq}
+	f := &pendingCommit{began: now, expected: l.seq}
 	if len(s.batches) > 0 {
 		f.batch = s.batches[0]
-	} else if !s.counting.IsZero() {
+	} else if !s.countsSince.IsZero() {
 		f.batch = s.begin()
 	}
 	size := 0
@@ -105,41 +106,41 @@ func (l *Ledger) commit(now time.Time) {
 	space := l.store.maxFrame() - headroom
 	switch {
 	case f.batch == nil:
-	case l.forward.crowded(space - size):
-		f.batch = nil // what is written forward goes alone; the batch is next
+	case l.compaction.exceeds(space - size):
+		f.batch = nil // commit the compaction round alone and the batch next
 	default:
 		space -= size
 		s.batches = append(s.batches[:0], s.batches[1:]...)
 	}
-	f.forward = l.forward.ready
-	head := l.head(space)
+	f.compacts = l.compaction.ready
+	head := l.writeHead(space)
 	if f.head = head.records; f.batch == nil && len(f.head) == 0 {
 		return
 	}
-	l.launch(f, head.buf)
+	l.publishFrame(f, head.buf)
 }
 
-// head is the records that state what is already applied. They come first in
-// the frame, since they are true of the state before it.
-func (l *Ledger) head(space int) *headWriter {
+// writeHead encodes the queue deletions and the compaction round. They come first in the frame
+// because they describe the state before it.
+func (l *Ledger) writeHead(space int) *headWriter {
 	w := &headWriter{l: l, limit: space}
-	for _, name := range l.stage.forget {
+	for _, name := range l.stage.deleteQueues {
 		q := l.queues[name]
 		switch {
 		case q == nil || q.Live > 0:
-		case scope.OfDiagnosis(name):
-			w.add(record{kind: kindForget, name: name}) // its counters are nobody's
+		case scope.IsDiagnostic(name):
+			w.add(record{kind: kindDeleteQueue, name: name}) // drop the counters of diagnostic queues
 		default:
 			counts := counters(q.Counters)
-			w.add(record{kind: kindForget, name: name, dest: scope.Folded(name), counts: &counts})
+			w.add(record{kind: kindDeleteQueue, name: name, dest: scope.AggregateName(name), counts: &counts})
 		}
 	}
-	l.stage.forget = nil
-	w.forward(&l.forward)
+	l.stage.deleteQueues = nil
+	w.writeCompaction(&l.compaction)
 	return w
 }
 
-func (l *Ledger) launch(f *flight, head []byte) {
+func (l *Ledger) publishFrame(f *pendingCommit, head []byte) {
 	f.header = l.nextHeader()
 	for i := range f.head {
 		f.header.count += f.head[i].ordinals()
@@ -152,27 +153,27 @@ func (l *Ledger) launch(f *flight, head []byte) {
 	f.frame = assemble(&f.header, head, f.batch)
 	l.serial++
 	f.serial = l.serial
-	l.flight = f
-	l.store.publish(f.expected, f.frame, func(seq uint64, err error) { l.answered(f, seq, err) })
+	l.pending = f
+	l.store.publish(f.expected, f.frame, func(seq uint64, err error) { l.onCommitAck(f, seq, err) })
 }
 
-// nextHeader is that of the frame that follows what is applied.
+// nextHeader returns the header for the frame that follows the applied state.
 func (l *Ledger) nextHeader() header {
 	h := header{
 		ledger: l.name, epoch: l.epoch, first: l.last + 1,
 		time: max(l.time, l.env.now().UnixNano()), live: uint64(l.weight),
 	}
-	if f := l.frames.floor(); f != nil {
-		h.floor, h.floorSeq = f.first, f.seq
+	if f := l.frames.lowWatermark(); f != nil {
+		h.lowWatermark, h.lowWatermarkSeq = f.first, f.seq
 	}
 	return h
 }
 
-// assemble makes the frame. A batch has room in front for the header, so that
-// its records are not copied unless something comes before them.
+// assemble builds the frame. A batch reserves space for the header, so its records are only copied
+// if there are head records.
 func assemble(h *header, head []byte, b *batch) []byte {
 	var space [headroom]byte
-	top := appendHead(space[:0], h)
+	top := appendFrameHeader(space[:0], h)
 	if b == nil {
 		return sealFrame(append(top, head...))
 	}
@@ -186,120 +187,120 @@ func assemble(h *header, head []byte, b *batch) []byte {
 	return sealFrame(b.buf[start:])
 }
 
-// answered takes the answer to a commit. Only a positive one says all; errFenced
-// too leaves open whether the frame is in the log.
-func (l *Ledger) answered(f *flight, seq uint64, err error) {
-	if l.flight != f || f.unknown || l.closed {
+// onCommitAck handles the result of a publish. Only success is conclusive. After any error, even a
+// *fencedError, the frame may be in the log.
+func (l *Ledger) onCommitAck(f *pendingCommit, seq uint64, err error) {
+	if l.pending != f || f.resolving || l.closed {
 		return
 	}
 	if err != nil {
 		l.resolve(err)
 		return
 	}
-	l.committed(seq)
+	l.applyCommit(seq)
 }
 
-// committed applies the commit under way, which is in the log at seq.
-func (l *Ledger) committed(seq uint64) {
-	f := l.flight
+// applyCommit applies the pending commit, which was written at seq.
+func (l *Ledger) applyCommit(seq uint64) {
+	f := l.pending
 	l.begin(&f.header, seq)
 	for i := range f.head {
 		l.apply(&f.head[i])
 	}
 	if f.batch != nil {
 		for i := range f.batch.records {
-			l.settleRecord(&f.batch.records[i])
+			l.applyAndNotify(&f.batch.records[i])
 		}
 	}
 	l.end()
-	l.flight, l.told = nil, Commit{}
+	l.pending, l.commitScratch = nil, Commit{}
 	l.commitErr.Store(nil)
-	l.forward.committed(&f.header, f.forward)
+	l.compaction.committed(&f.header, f.compacts)
 	if f.batch != nil {
-		l.backlog.Add(-int64(f.batch.counted))
+		l.backlog.Add(-int64(f.batch.backlogBytes))
 		f.batch.reuse()
 	}
 }
 
-// settleRecord applies a committed record and tells whom it concerns.
-func (l *Ledger) settleRecord(r *staged) {
+// applyAndNotify applies a committed record and reports it to the owner and any waiting senders.
+func (l *Ledger) applyAndNotify(r *stagedRecord) {
 	l.apply(&r.record)
 	switch r.kind {
 	case KindAccept:
-		l.accepted(r)
-	case KindRestate, KindDecide:
-		l.changed(r)
+		l.onAccepted(r)
+	case KindUpdate, KindDecide:
+		l.onChanged(r)
 	case KindSettle, KindDone:
-		l.ended(r)
-	case KindNote:
-		l.tell(Commit{Kind: KindNote, Seq: l.seq, Tag: r.tag})
-	default: // nobody waits for the others
+		l.onRemoved(r)
+	case KindMetadata:
+		l.notifyOwner(Commit{Kind: KindMetadata, Seq: l.seq, Tag: r.tag})
+	default: // other kinds are not reported
 	}
 }
 
-// tell reports to the owner, which keeps nothing of it: a commit tells of
-// thousands of records.
-func (l *Ledger) tell(c Commit) {
-	l.told = c
-	l.owner.Committed(&l.told)
+// notifyOwner calls Owner.Committed. It reuses one Commit value to avoid an allocation for each of
+// the thousands of records in a frame.
+func (l *Ledger) notifyOwner(c Commit) {
+	l.commitScratch = c
+	l.owner.Committed(&l.commitScratch)
 }
 
-func (l *Ledger) accepted(r *staged) {
+func (l *Ledger) onAccepted(r *stagedRecord) {
 	overhead := int64(messageOverhead)
 	if r.origin == nil {
 		overhead = publishOverhead
 	}
-	l.keepBody(r.message, r.size, overhead, l.touched)
-	l.tell(Commit{
+	l.cacheBody(r.message, r.size, overhead, l.touched)
+	l.notifyOwner(Commit{
 		Kind: KindAccept, Entries: l.touched, Message: r.message, ID: r.id,
 		Seq: l.seq, Handover: r.origin != nil, Tag: r.tag,
 	})
 	if r.dedup != nil {
-		l.acceptedOnce(r)
+		l.notifyDuplicates(r)
 	}
-	if r.origin != nil && !r.origin.outside() {
-		l.arrived(r.origin)
+	if r.origin != nil && !r.origin.isAdopted() {
+		l.onHandoverCommitted(r.origin)
 	}
 }
 
-// acceptedOnce answers the repeats that came while the first was under way.
-func (l *Ledger) acceptedOnce(r *staged) {
+// notifyDuplicates reports the duplicate publishes that arrived while the original was uncommitted.
+func (l *Ledger) notifyDuplicates(r *stagedRecord) {
 	waiting := l.stage.dedup[*r.dedup]
 	delete(l.stage.dedup, *r.dedup)
 	if waiting == nil {
 		return
 	}
 	for _, tag := range *waiting {
-		l.tell(Commit{Kind: KindAccept, Duplicate: true, ID: r.id, Seq: l.seq, Tag: tag})
+		l.notifyOwner(Commit{Kind: KindAccept, Duplicate: true, ID: r.id, Seq: l.seq, Tag: tag})
 	}
 }
 
-func (l *Ledger) changed(r *staged) {
+func (l *Ledger) onChanged(r *stagedRecord) {
 	if len(l.touched) == 0 {
 		return
 	}
 	e := l.touched[0]
 	if r.kind == KindDecide {
-		if l.bodies.keep(metaOverhead) {
+		if l.bodies.reserve(metaOverhead) {
 			e.out.meta = r.meta
 		}
-		l.post(e)
+		l.enqueueHandover(e)
 	}
-	l.tell(Commit{Kind: r.kind, Entries: l.touched, ID: e.ID, Seq: l.seq, Tag: r.tag})
+	l.notifyOwner(Commit{Kind: r.kind, Entries: l.touched, ID: e.ID, Seq: l.seq, Tag: r.tag})
 }
 
-func (l *Ledger) ended(r *staged) {
+func (l *Ledger) onRemoved(r *stagedRecord) {
 	for i, e := range r.entries {
-		if !e.flags.is(gone) {
+		if !e.flags.has(flagRemoved) {
 			continue
 		}
 		l.dropBody(e)
 		c := Commit{Kind: r.kind, Entries: r.entries[i : i+1], ID: e.ID, Seq: l.seq}
 		if r.kind == KindDone {
-			l.delivered(e)
+			l.dequeueHandover(e)
 		} else {
 			c.Tag = r.tags[i]
 		}
-		l.tell(c)
+		l.notifyOwner(c)
 	}
 }

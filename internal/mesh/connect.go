@@ -14,56 +14,53 @@ import (
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
-// ConnectOptions say how a service reaches NATS.
+// ConnectOptions configures a service's NATS connection.
 type ConnectOptions struct {
-	// URL of NATS; default nats://127.0.0.1:4222. Ignored with InProcess.
+	// URL is the NATS URL. The default is nats://127.0.0.1:4222. It is ignored if InProcess is set.
 	URL string
-	// InProcess, if set, connects to an embedded server without a socket: one
-	// request is answered sooner. Bulk goes over TCP all the same, since it
-	// pipelines better.
+	// InProcess, if set, connects to an embedded server without a socket. This lowers request
+	// latency, but TCP pipelines better and should be used for bulk traffic.
 	InProcess nats.InProcessConnProvider
-	// Name of the connection, for people, e.g. waybill-router.
+	// Name is the human-readable connection name, such as waybill-router.
 	Name string
-	// Logger of connection events; default none.
+	// Logger receives connection events. If nil, they are discarded.
 	Logger *slog.Logger
-	// NoBuffer gives a connection that never sends after a reconnect what was
-	// published before it; publishing while disconnected fails at once. Ledgers
-	// need it.
+	// NoBuffer disables the reconnect buffer. Publishing while disconnected fails immediately, and
+	// no earlier publish is sent after a reconnect. Ledgers require this.
 	NoBuffer bool
-	// Patience is how long Connect looks for a NATS that is not there, since it
-	// may be starting too; default 5 s.
-	Patience time.Duration
-	// Options are applied last and may replace what is set here, except the
-	// handlers of errors and of lost and found connections.
+	// Timeout is how long Connect retries, since NATS may still be starting. The default is 5 s.
+	Timeout time.Duration
+	// Options are applied last and override the settings above. They cannot replace the error,
+	// disconnect and reconnect handlers.
 	Options []nats.Option
 }
 
 const (
-	patience      = 5 * time.Second
-	dialTimeout   = 2 * time.Second
-	reconnectMin  = 50 * time.Millisecond
-	reconnectMax  = time.Second
-	reconnectGrow = 2
+	defaultConnectTimeout = 5 * time.Second
+	dialTimeout           = 2 * time.Second
+	reconnectMin          = 50 * time.Millisecond
+	reconnectMax          = time.Second
+	reconnectFactor       = 2
 )
 
-// Connect connects, and from then on reconnects for ever. It fails with
-// UNAVAILABLE, naming the address, if NATS cannot be reached within Patience or
-// before ctx ends, and with FORBIDDEN at once if NATS refuses the credentials.
+// Connect returns a NATS connection that reconnects indefinitely. It returns UNAVAILABLE, with the
+// address, if NATS is unreachable until the timeout or until ctx ends. It returns FORBIDDEN
+// immediately if NATS rejects the credentials.
 func Connect(ctx context.Context, o ConnectOptions) (*nats.Conn, error) {
 	o.URL = cmp.Or(o.URL, nats.DefaultURL)
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(o.Patience, patience))
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(o.Timeout, defaultConnectTimeout))
 	defer cancel()
 	opts := o.options()
-	for try := 1; ; try++ {
+	for attempt := 1; ; attempt++ {
 		nc, err := nats.Connect(o.URL, opts...)
 		if err == nil {
 			return nc, nil
 		}
 		if errors.Is(err, nats.ErrAuthorization) || errors.Is(err, nats.ErrAuthExpired) {
-			return nil, protocol.Errorf(protocol.CodeForbidden, "NATS at %s refuses the credentials of %s: %v", o.address(), o.Name, err)
+			return nil, protocol.Errorf(protocol.CodeForbidden, "NATS at %s rejected the credentials of %s: %v", o.address(), o.Name, err)
 		}
-		if !Pause(ctx, reconnectDelay(try)) {
-			return nil, protocol.Errorf(protocol.CodeUnavailable, "NATS at %s cannot be reached: %v; is it running there?", o.address(), redact.Error(err, o.URL))
+		if !Sleep(ctx, reconnectDelay(attempt)) {
+			return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to connect to NATS at %s: %v (check that it is running)", o.address(), redact.Error(err, o.URL))
 		}
 	}
 }
@@ -104,12 +101,12 @@ func (o ConnectOptions) options() []nats.Option {
 				log.Warn("NATS connection lost; reconnecting", "error", err)
 			}
 		}),
-		nats.ReconnectHandler(func(nc *nats.Conn) { log.Info("NATS connection is back", "url", redact.URL(nc.ConnectedUrl())) }),
+		nats.ReconnectHandler(func(nc *nats.Conn) { log.Info("NATS connection restored", "url", redact.URL(nc.ConnectedUrl())) }),
 	)
 }
 
-// logAsync reports what NATS reports of no call in particular. A slow consumer
-// lost messages, which is worth knowing whatever else holds.
+// logAsync logs an asynchronous NATS error. A slow consumer error is logged with the number of
+// dropped messages.
 func logAsync(log *slog.Logger, sub *nats.Subscription, err error) {
 	subject, dropped := "", 0
 	if sub != nil {
@@ -117,27 +114,27 @@ func logAsync(log *slog.Logger, sub *nats.Subscription, err error) {
 		dropped, _ = sub.Dropped()
 	}
 	if errors.Is(err, nats.ErrSlowConsumer) {
-		log.Warn("a subscription is too slow, messages were dropped", "subject", subject, "dropped", dropped)
+		log.Warn("slow consumer; messages were dropped", "subject", subject, "dropped", dropped)
 		return
 	}
-	log.Warn("NATS reports an error", "subject", subject, "error", err)
+	log.Warn("asynchronous NATS error", "subject", subject, "error", err)
 }
 
-// reconnectDelay grows from reconnectMin to reconnectMax, with half of it
-// random, so that a restarted server is not met by everybody at once.
+// reconnectDelay returns an exponential backoff from reconnectMin to reconnectMax. Half of the
+// delay is jitter, so that clients do not all reconnect to a restarted server at once.
 func reconnectDelay(attempt int) time.Duration {
 	d := reconnectMin
 	for range attempt - 1 {
-		if d *= reconnectGrow; d >= reconnectMax {
+		if d *= reconnectFactor; d >= reconnectMax {
 			d = reconnectMax
 			break
 		}
 	}
-	return d/2 + rand.N(d/2) //nolint:gosec // spreads reconnects, is no secret
+	return d/2 + rand.N(d/2) //nolint:gosec // jitter needs no cryptographic randomness
 }
 
-// Pause waits for d; false if ctx ended first.
-func Pause(ctx context.Context, d time.Duration) bool {
+// Sleep waits for d. It reports false if ctx ended first.
+func Sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

@@ -14,7 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-func TestAServerThatIsNotThereIsNamed(t *testing.T) {
+func TestConnect_ErrorNamesUnreachableServer(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -31,7 +31,7 @@ func TestAServerThatIsNotThereIsNamed(t *testing.T) {
 	}
 }
 
-func TestConnectingInProcess(t *testing.T) {
+func TestConnect_InProcess(t *testing.T) {
 	s := meshtest.Server(t)
 	nc, err := mesh.Connect(meshtest.Context(t), mesh.ConnectOptions{InProcess: s.InProcess()})
 	if err != nil {
@@ -43,7 +43,7 @@ func TestConnectingInProcess(t *testing.T) {
 	}
 }
 
-func TestNothingIsSentLaterWithoutABuffer(t *testing.T) {
+func TestConnect_NoBufferFailsPublishWhileDisconnected(t *testing.T) {
 	s := meshtest.Server(t)
 	nc, err := mesh.Connect(meshtest.Context(t), mesh.ConnectOptions{URL: s.URL(), NoBuffer: true})
 	if err != nil {

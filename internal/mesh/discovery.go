@@ -14,26 +14,26 @@ import (
 )
 
 var (
-	semver     = regexp.MustCompile(`^(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)(-[0-9A-Za-z-]+(\.[0-9A-Za-z-]+)*)?(\+[0-9A-Za-z-]+(\.[0-9A-Za-z-]+)*)?$`)
-	notInBuild = regexp.MustCompile(`[^0-9A-Za-z-]+`)
+	semver            = regexp.MustCompile(`^(0|[1-9]\d*)\.(0|[1-9]\d*)\.(0|[1-9]\d*)(-[0-9A-Za-z-]+(\.[0-9A-Za-z-]+)*)?(\+[0-9A-Za-z-]+(\.[0-9A-Za-z-]+)*)?$`)
+	invalidBuildChars = regexp.MustCompile(`[^0-9A-Za-z-]+`)
 )
 
-// discoverable answers NATS micro's three questions, each asked of everybody,
-// of the services of a name, and of one instance.
-func (s *Service) discoverable() error {
-	answers := map[micro.Verb]func() any{
+// serveDiscovery subscribes to the NATS micro PING, INFO and STATS subjects at all three scopes:
+// all services, this service and this instance.
+func (s *Service) serveDiscovery() error {
+	replies := map[micro.Verb]func() any{
 		micro.PingVerb:  func() any { return micro.Ping{ServiceIdentity: s.identity(), Type: micro.PingResponseType} },
 		micro.InfoVerb:  func() any { return s.info() },
 		micro.StatsVerb: func() any { return s.stats() },
 	}
-	for verb, answer := range answers {
+	for verb, reply := range replies {
 		for _, who := range [][2]string{{"", ""}, {s.identity().Name, ""}, {s.identity().Name, s.id}} {
 			subject, err := micro.ControlSubject(verb, who[0], who[1])
 			if err != nil {
 				return err
 			}
 			e := &Subscription{name: verb.String(), subject: subject}
-			if err := s.subscribe(e, &s.verbs, func(m *nats.Msg) { s.respondJSON(m, answer()) }); err != nil {
+			if err := s.subscribe(e, &s.discoverySubs, func(m *nats.Msg) { s.respondJSON(m, reply()) }); err != nil {
 				return err
 			}
 		}
@@ -74,23 +74,23 @@ func (s *Service) stats() micro.Stats {
 	return stats
 }
 
-// counts are an endpoint's numbers for micro tools.
-type counts struct {
-	requests, errors, busy atomic.Int64
-	lastError              atomic.Pointer[string]
+// endpointStats holds the counters reported in STATS replies.
+type endpointStats struct {
+	requests, errors, processingTime atomic.Int64
+	lastError                        atomic.Pointer[string]
 }
 
-func (c *counts) failed(err error) {
+func (c *endpointStats) recordError(err error) {
 	text := err.Error()
 	c.errors.Add(1)
 	c.lastError.Store(&text)
 }
 
-func (c *counts) stats(e *Subscription) *micro.EndpointStats {
+func (c *endpointStats) stats(e *Subscription) *micro.EndpointStats {
 	st := &micro.EndpointStats{
 		Name: e.name, Subject: e.subject, QueueGroup: e.queue,
 		NumRequests: int(c.requests.Load()), NumErrors: int(c.errors.Load()),
-		ProcessingTime: time.Duration(c.busy.Load()),
+		ProcessingTime: time.Duration(c.processingTime.Load()),
 	}
 	if st.NumRequests > 0 {
 		st.AverageProcessingTime = st.ProcessingTime / time.Duration(st.NumRequests)
@@ -101,28 +101,27 @@ func (c *counts) stats(e *Subscription) *micro.EndpointStats {
 	return st
 }
 
-// counted counts the calls of h. It does not time them: at a hundred thousand
-// a second that would cost more than it tells.
-func (e *Subscription) counted(h nats.MsgHandler) nats.MsgHandler {
+// countCalls wraps h to count its calls. It does not time them, which would be too costly at
+// 100,000 calls per second.
+func (e *Subscription) countCalls(h nats.MsgHandler) nats.MsgHandler {
 	return func(m *nats.Msg) {
 		e.counts.requests.Add(1)
 		h(m)
 	}
 }
 
-// respondJSON answers m. An answer that NATS cannot carry is PAYLOAD_TOO_LARGE;
-// one that cannot be sent has nobody to be told: the asker's own deadline tells
-// it.
-func (s *Service) respondJSON(m *nats.Msg, answer any) {
-	body, err := json.Marshal(answer)
+// respondJSON replies to m, or sends PAYLOAD_TOO_LARGE if the reply exceeds the NATS limit. Other
+// send failures are only logged; the requester then times out.
+func (s *Service) respondJSON(m *nats.Msg, reply any) {
+	body, err := json.Marshal(reply)
 	if err == nil {
 		err = m.Respond(body)
 	}
 	if errors.Is(err, nats.ErrMaxPayload) {
-		err = m.RespondMsg(ErrorAnswer(protocol.Errorf(protocol.CodePayloadTooLarge,
-			"the answer takes %d bytes, more than this NATS carries (%d): ask for less, or raise its max_payload", len(body), s.nc.MaxPayload())))
+		err = m.RespondMsg(ErrorReply(protocol.Errorf(protocol.CodePayloadTooLarge,
+			"reply of %d bytes exceeds the NATS max_payload of %d; request less data or raise max_payload", len(body), s.nc.MaxPayload())))
 	}
 	if err != nil {
-		s.o.Logger.Debug("an answer could not be sent", "subject", m.Subject, "error", err)
+		s.o.Logger.Debug("failed to send reply", "subject", m.Subject, "error", err)
 	}
 }

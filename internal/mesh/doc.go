@@ -1,4 +1,3 @@
-// Package mesh is what every service needs to be one of the mesh: a
-// connection, endpoints that NATS micro tools can see, requests to the other
-// services, and a lifecycle.
+// Package mesh provides the infrastructure shared by all services: the NATS connection, endpoints
+// that are discoverable with NATS micro tools, requests to other services, and shutdown.
 package mesh

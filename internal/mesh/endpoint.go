@@ -17,52 +17,53 @@ import (
 // QueueGroup is the queue group that the instances of a service share.
 const QueueGroup = "q"
 
-// maxConcurrent requests of one endpoint run at once; what comes beyond waits
-// in the connection's buffer.
+// maxConcurrent limits the concurrent requests of one endpoint. Further requests stay in the
+// connection's buffer.
 const maxConcurrent = 256
 
-// Endpoint answers a JSON request on subject, shared by the service's
-// instances. A handler's coded error is answered as its code; any other, and
-// a panic, as INTERNAL. A request that is not JSON is INVALID_ARGS, fields
-// that Q does not have are ignored, and an empty body is a zero Q. Each request
-// runs in its own goroutine, at most 256 of them, that Stop waits for; ctx
-// ends when Stop's does.
+// Endpoint serves JSON requests on subject, load-balanced across the service's instances.
+//
+// A coded error from h is returned to the requester with its code. Any other error or a panic
+// becomes INTERNAL. Malformed JSON yields INVALID_ARGS, unknown fields are ignored, and an empty
+// body is a zero Q.
+//
+// Each request runs in its own goroutine, at most 256 at a time. Stop waits for these goroutines
+// and cancels their context when its own context ends.
 func Endpoint[Q, R any](s *Service, name, subject string, h func(ctx context.Context, q Q) (R, error)) error {
 	_, err := endpoint(s, &Subscription{name: name, subject: subject, queue: QueueGroup}, h)
 	return err
 }
 
-// EveryInstance is Endpoint without sharing: each instance answers.
-func EveryInstance[Q, R any](s *Service, name, subject string, h func(ctx context.Context, q Q) (R, error)) error {
+// BroadcastEndpoint is like Endpoint, but every instance receives and replies to each request.
+func BroadcastEndpoint[Q, R any](s *Service, name, subject string, h func(ctx context.Context, q Q) (R, error)) error {
 	_, err := endpoint(s, &Subscription{name: name, subject: subject}, h)
 	return err
 }
 
-// Serve is EveryInstance for what this instance alone has for a while, such as
-// an open ledger: the endpoint ends by its Drain, at the latest with the
-// service.
+// Serve is like BroadcastEndpoint for a resource that only this instance currently owns, such as an
+// open ledger. The endpoint lasts until it is drained or the service stops.
 func Serve[Q, R any](s *Service, name, subject string, h func(ctx context.Context, q Q) (R, error)) (*Subscription, error) {
 	return endpoint(s, &Subscription{name: name, subject: subject, ownerOnly: true}, h)
 }
 
 func endpoint[Q, R any](s *Service, e *Subscription, h func(ctx context.Context, q Q) (R, error)) (*Subscription, error) {
-	free := make(chan struct{}, maxConcurrent)
+	slots := make(chan struct{}, maxConcurrent)
 	err := s.subscribe(e, &s.subs, func(m *nats.Msg) {
-		free <- struct{}{}
+		slots <- struct{}{}
 		e.running.Add(1)
 		s.requests.Go(func() {
 			defer e.running.Done()
-			defer func() { <-free }()
+			defer func() { <-slots }()
 			start := time.Now()
-			answer, err := handle(inTrace(s.ctx, m), m.Data, h)
+			reply, err := handle(extractTrace(s.ctx, m), m.Data, h)
 			e.counts.requests.Add(1)
-			e.counts.busy.Add(int64(time.Since(start)))
+			e.counts.processingTime.Add(int64(time.Since(start)))
 			if err != nil {
-				e.counts.failed(err)
+				e.counts.recordError(err)
 				s.respondError(m, err)
 				return
 			}
-			s.respondJSON(m, answer)
+			s.respondJSON(m, reply)
 		})
 	})
 	return e, err
@@ -71,36 +72,35 @@ func endpoint[Q, R any](s *Service, e *Subscription, h func(ctx context.Context,
 func handle[Q, R any](ctx context.Context, body []byte, h func(ctx context.Context, q Q) (R, error)) (r R, err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			err = fmt.Errorf("the handler panicked: %v\n%s", p, debug.Stack())
+			err = fmt.Errorf("handler panicked: %v\n%s", p, debug.Stack())
 		}
 	}()
 	var q Q
 	if len(body) > 0 {
 		if err := json.Unmarshal(body, &q); err != nil {
-			return r, protocol.Errorf(protocol.CodeInvalidArgs, "the request is not the expected JSON: %v", err)
+			return r, protocol.Errorf(protocol.CodeInvalidArgs, "invalid JSON request: %v", err)
 		}
 	}
 	return h(ctx, q)
 }
 
-// respondError answers m with err. What is not a coded error is a fault of the
-// service: its text is for the log, and the asker learns only that.
+// respondError replies to m with err. An error without a code is an internal failure: it is logged,
+// and the requester receives only a generic message.
 func (s *Service) respondError(m *nats.Msg, err error) {
 	if protocol.CodeOf(err) == "" {
-		s.o.Logger.Error("a request failed", "subject", m.Subject, "error", err)
+		s.o.Logger.Error("request failed", "subject", m.Subject, "error", err)
 	}
-	if err := m.RespondMsg(ErrorAnswer(err)); err != nil {
-		s.o.Logger.Debug("an answer could not be sent", "subject", m.Subject, "error", err)
+	if err := m.RespondMsg(ErrorReply(err)); err != nil {
+		s.o.Logger.Debug("failed to send reply", "subject", m.Subject, "error", err)
 	}
 }
 
-// ErrorAnswer is the answer that stands for err: the body of package protocol
-// and the headers of NATS micro. An error without a code is INTERNAL, and its
-// text stays here.
-func ErrorAnswer(err error) *nats.Msg {
+// ErrorReply returns the reply for err, with the protocol's error body and the NATS micro error
+// headers. An error without a code becomes INTERNAL, and its text is omitted.
+func ErrorReply(err error) *nats.Msg {
 	e := protocol.AsError(err)
 	if protocol.CodeOf(err) == "" {
-		e = protocol.Errorf(protocol.CodeInternal, "the service failed on this request; its log says why")
+		e = protocol.Errorf(protocol.CodeInternal, "internal error while handling the request; see the service's log")
 	}
 	oneLine := strings.NewReplacer("\r", " ", "\n", " ").Replace(e.Error())
 	return &nats.Msg{

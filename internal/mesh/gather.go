@@ -12,43 +12,43 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// defaultStall is long beside the spread of answers in one site.
-const defaultStall = 250 * time.Millisecond
+// defaultIdleTimeout is much longer than the usual gap between replies within one site.
+const defaultIdleTimeout = 250 * time.Millisecond
 
-// Gather asks every instance and collects answers until none has come for
-// stall (default 250 ms) after the last one, or ctx ends. Nobody there is no
-// answers and no error; answers that are errors, and ctx ending before the
-// first one (TIMEOUT), are joined in the error beside what did arrive.
-func Gather[R any](ctx context.Context, nc *nats.Conn, subject string, q any, stall time.Duration) ([]R, error) {
-	return GatherUntil(ctx, nc, subject, q, stall, func([]R) bool { return false })
+// Gather sends a request to every instance and collects replies until ctx ends or none has arrived
+// for idleTimeout (default 250 ms). If there are no responders, it returns no replies and no error.
+// Error replies are joined into the returned error, alongside the successful replies. If ctx
+// expires before the first reply, the error is TIMEOUT.
+func Gather[R any](ctx context.Context, nc *nats.Conn, subject string, q any, idleTimeout time.Duration) ([]R, error) {
+	return GatherUntil(ctx, nc, subject, q, idleTimeout, func([]R) bool { return false })
 }
 
-// GatherUntil is Gather that is done as soon as the answers are enough.
-func GatherUntil[R any](ctx context.Context, nc *nats.Conn, subject string, q any, stall time.Duration, enough func([]R) bool) ([]R, error) {
-	if stall <= 0 {
-		stall = defaultStall
+// GatherUntil is like Gather but returns as soon as enough reports true.
+func GatherUntil[R any](ctx context.Context, nc *nats.Conn, subject string, q any, idleTimeout time.Duration, enough func([]R) bool) ([]R, error) {
+	if idleTimeout <= 0 {
+		idleTimeout = defaultIdleTimeout
 	}
-	return GatherWhile(ctx, nc, subject, q, func(answers []R) time.Duration {
-		if enough(answers) {
+	return GatherWhile(ctx, nc, subject, q, func(replies []R) time.Duration {
+		if enough(replies) {
 			return 0
 		}
-		return stall
+		return idleTimeout
 	})
 }
 
-// GatherWhile is Gather that is told after each answer how long to wait for another; 0: no
-// longer.
+// GatherWhile is like Gather but calls wait after each reply to get the timeout for the next. It
+// returns when wait returns 0.
 func GatherWhile[R any](ctx context.Context, nc *nats.Conn, subject string, q any, wait func([]R) time.Duration) ([]R, error) {
 	body, err := json.Marshal(q)
 	if err != nil {
-		return nil, fmt.Errorf("encoding the request to %s: %w", subject, err)
+		return nil, fmt.Errorf("failed to encode request to %s: %w", subject, err)
 	}
 	inbox := nc.NewInbox()
 	sub, err := nc.SubscribeSync(inbox)
 	if err != nil {
 		return nil, requestError(subject, err)
 	}
-	defer sub.Unsubscribe() //nolint:errcheck // fails only with the connection gone, and then there is nothing left to undo
+	defer sub.Unsubscribe() //nolint:errcheck // fails only if the connection is closed, which also ends the subscription
 	if err := nc.PublishRequest(subject, inbox, body); err != nil {
 		return nil, requestError(subject, err)
 	}
@@ -57,44 +57,44 @@ func GatherWhile[R any](ctx context.Context, nc *nats.Conn, subject string, q an
 
 func collect[R any](ctx context.Context, sub *nats.Subscription, subject string, wait func([]R) time.Duration) ([]R, error) {
 	var (
-		answers []R
+		replies []R
 		errs    []error
 	)
-	stall := defaultStall
+	idleTimeout := defaultIdleTimeout
 	for first := true; ; first = false {
-		msg, err := next(ctx, sub, stall, first)
+		msg, err := nextReply(ctx, sub, idleTimeout, first)
 		switch {
-		case errors.Is(err, nats.ErrNoResponders), err == nil && isNobody(msg):
-			return answers, errors.Join(errs...)
+		case errors.Is(err, nats.ErrNoResponders), err == nil && isNoRespondersStatus(msg):
+			return replies, errors.Join(errs...)
 		case err == nil:
 			var r R
-			if err := decodeAnswer(msg, &r); err != nil {
+			if err := decodeReply(msg, &r); err != nil {
 				errs = append(errs, err)
 				continue
 			}
-			answers = append(answers, r)
-			if stall = wait(answers); stall <= 0 {
-				return answers, errors.Join(errs...)
+			replies = append(replies, r)
+			if idleTimeout = wait(replies); idleTimeout <= 0 {
+				return replies, errors.Join(errs...)
 			}
 		case first:
 			return nil, requestError(subject, err)
 		default:
-			return answers, errors.Join(errs...)
+			return replies, errors.Join(errs...)
 		}
 	}
 }
 
-// next waits for an answer: the first as long as ctx allows, others for stall.
-func next(ctx context.Context, sub *nats.Subscription, stall time.Duration, first bool) (*nats.Msg, error) {
+// nextReply waits for a reply. Only ctx limits the first reply; idleTimeout also limits later ones.
+func nextReply(ctx context.Context, sub *nats.Subscription, idleTimeout time.Duration, first bool) (*nats.Msg, error) {
 	if !first {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, stall)
+		ctx, cancel = context.WithTimeout(ctx, idleTimeout)
 		defer cancel()
 	}
 	return sub.NextMsgWithContext(ctx)
 }
 
-// isNobody says whether the server itself answers that nobody listens.
-func isNobody(msg *nats.Msg) bool {
+// isNoRespondersStatus reports whether msg is the server's "no responders" status message.
+func isNoRespondersStatus(msg *nats.Msg) bool {
 	return len(msg.Data) == 0 && msg.Header.Get(protocol.HeaderStatus) != ""
 }

@@ -10,9 +10,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// ReadInput reads the input of the function of that id, a JSON object without
-// fields that into does not have; none is an empty one. INVALID_ARGS names what
-// is wrong.
+// ReadInput decodes the input of function id into into. The input must be a JSON object without
+// unknown fields; empty input counts as an empty object. Invalid input yields INVALID_ARGS.
 func ReadInput(id string, input []byte, into any) error {
 	if len(input) == 0 {
 		return nil
@@ -24,18 +23,18 @@ func ReadInput(id string, input []byte, into any) error {
 		if _, end := d.Token(); errors.Is(end, io.EOF) {
 			return nil
 		}
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the input of %s is more than one JSON object", id)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid input for %s: must be a single JSON object", id)
 	}
-	wrong, isType := errors.AsType[*json.UnmarshalTypeError](err)
+	typeErr, isType := errors.AsType[*json.UnmarshalTypeError](err)
 	switch field, unknown := strings.CutPrefix(err.Error(), "json: unknown field "); {
 	case unknown:
-		return protocol.Errorf(protocol.CodeInvalidArgs, "%s has no argument %.100s: leave it out, or see whether it is misspelt", id, field)
-	case isType && wrong.Field == "":
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the input of %s is a JSON %s: it is an object", id, wrong.Value)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "%s has no argument %.100s; remove it or check its spelling", id, field)
+	case isType && typeErr.Field == "":
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid input for %s: got a JSON %s, must be an object", id, typeErr.Value)
 	case isType:
-		name := wrong.Field[strings.LastIndex(wrong.Field, ".")+1:]
-		return protocol.Errorf(protocol.CodeInvalidArgs, "%s of %s is a JSON %s: it is of the type %s", name, id, wrong.Value, wrong.Type)
+		name := typeErr.Field[strings.LastIndex(typeErr.Field, ".")+1:]
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid argument %s for %s: got a JSON %s, must be of type %s", name, id, typeErr.Value, typeErr.Type)
 	default:
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the input of %s cannot be read: %v", id, err)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "failed to parse input for %s: %v", id, err)
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"sync"
 )
 
-// Lifecycle runs named cleanups last in, first out, once, bounded by a
-// context. Its zero value is ready. It is safe for concurrent use.
+// Lifecycle runs named cleanup functions once, in reverse order of registration. The zero value is
+// ready to use. It is safe for concurrent use.
 type Lifecycle struct {
 	mu       sync.Mutex
 	cleanups []cleanup
@@ -22,16 +22,16 @@ type cleanup struct {
 	stop func(context.Context) error
 }
 
-// Add adds a cleanup. One added after Stop never runs.
+// Add registers a cleanup function. A function added after Stop never runs.
 func (l *Lifecycle) Add(name string, stop func(context.Context) error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.cleanups = append(l.cleanups, cleanup{name, stop})
 }
 
-// Stop runs every cleanup, also after one failed or ctx ended: each has to
-// look at ctx itself. The errors are joined, each with its cleanup's name. A
-// further call waits for the first and returns the same.
+// Stop runs every cleanup function, even if one fails or ctx ends, so each function must check ctx
+// itself. It returns the joined errors, each prefixed with its cleanup's name. Later calls wait for
+// the first and return the same error.
 func (l *Lifecycle) Stop(ctx context.Context) error {
 	l.once.Do(func() {
 		l.mu.Lock()

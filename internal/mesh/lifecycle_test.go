@@ -9,7 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 )
 
-func TestCleanupsRunLastInFirstOutOnce(t *testing.T) {
+func TestLifecycle_RunsCleanupsOnceInReverseOrder(t *testing.T) {
 	var l mesh.Lifecycle
 	var order []string
 	broken := errors.New("broken")

@@ -38,7 +38,7 @@ func (g *pauseGuard) staleAt(uptime time.Duration) bool {
 // run advances the heartbeat until ctx ends. After a pause it first calls
 // awaitBacklog, which reports whether all buffered requests have been discarded.
 func (g *pauseGuard) run(ctx context.Context, awaitBacklog func(context.Context) bool) {
-	for Pause(ctx, pauseCheckInterval) {
+	for Sleep(ctx, pauseCheckInterval) {
 		if now := time.Since(g.started); !g.staleAt(now) || awaitBacklog(ctx) {
 			g.heartbeat.Store(int64(now))
 		}
@@ -59,7 +59,7 @@ func awaitBacklog(ctx context.Context, nc *nats.Conn, subs []*Subscription) bool
 		pending, _, _ := e.sub.Pending()
 		delivered, _ := e.sub.Delivered()
 		for last := delivered + int64(pending); pending > 0 && delivered <= last; {
-			if !Pause(ctx, backlogPollInterval) {
+			if !Sleep(ctx, backlogPollInterval) {
 				return false
 			}
 			pending, _, _ = e.sub.Pending()

@@ -13,23 +13,23 @@ import (
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
-// What a NATS has to offer, and what it should.
+// Requirements and recommendations for the NATS server.
 const (
-	apiLevel     = 1         // of NATS 2.11, the first that answers reads of many messages at once
-	leastPayload = 256 << 10 // below it a ledger's frames are too small to be worth it
-	goodPayload  = 8 << 20   // a frame and the largest payloads with room to spare
+	minAPILevel        = 1         // NATS 2.11, the first version with batched direct gets
+	minPayload         = 256 << 10 // smaller ledger frames would be inefficient
+	recommendedPayload = 8 << 20   // comfortably fits a frame and the largest payloads
 )
 
-// Found is what a NATS was found to be.
-type Found struct {
-	URL        string // without its password
+// ServerInfo describes the NATS server that Probe checked.
+type ServerInfo struct {
+	URL        string // with the password masked
 	Version    string
-	Cluster    string // its name; "" if the server is alone
+	Cluster    string // the cluster name; "" for a standalone server
 	MaxPayload int64  // in bytes
 }
 
-// LogValue is how it is logged.
-func (f *Found) LogValue() slog.Value {
+// LogValue implements slog.LogValuer.
+func (f *ServerInfo) LogValue() slog.Value {
 	cluster := f.Cluster
 	if cluster == "" {
 		cluster = "none"
@@ -38,14 +38,14 @@ func (f *Found) LogValue() slog.Value {
 		slog.String("cluster", cluster), slog.Int64("max_payload", f.MaxPayload))
 }
 
-// Small says whether frames, and the largest payloads, are smaller than they
-// could be.
-func (f *Found) Small() bool { return f.MaxPayload < goodPayload }
+// HasSmallMaxPayload reports whether max_payload is below the recommended size, which limits ledger
+// frames and message payloads.
+func (f *ServerInfo) HasSmallMaxPayload() bool { return f.MaxPayload < recommendedPayload }
 
-// Probe looks whether NATS has what a service needs. It is UNSUPPORTED, naming
-// what is missing and how to get it, if it has not.
-func Probe(ctx context.Context, nc *nats.Conn) (*Found, error) {
-	f := &Found{
+// Probe checks that NATS has the features that a service needs. If one is missing, it returns
+// UNSUPPORTED with the feature and the remedy.
+func Probe(ctx context.Context, nc *nats.Conn) (*ServerInfo, error) {
+	f := &ServerInfo{
 		URL: redact.URL(nc.ConnectedUrl()), Version: nc.ConnectedServerVersion(),
 		Cluster: nc.ConnectedClusterName(), MaxPayload: nc.MaxPayload(),
 	}
@@ -56,18 +56,18 @@ func Probe(ctx context.Context, nc *nats.Conn) (*Found, error) {
 	return f, err
 }
 
-func (f *Found) checkServer(nc *nats.Conn) error {
+func (f *ServerInfo) checkServer(nc *nats.Conn) error {
 	if !nc.HeadersSupported() {
-		return f.lacks("message headers", "run NATS 2.11 or later")
+		return f.missingFeature("message headers", "upgrade to NATS 2.11 or later")
 	}
-	if f.MaxPayload < leastPayload {
-		return f.lacks(fmt.Sprintf("room for messages (max_payload is %d bytes)", f.MaxPayload),
-			fmt.Sprintf("raise max_payload in its configuration to %d, at least %d", goodPayload, leastPayload))
+	if f.MaxPayload < minPayload {
+		return f.missingFeature(fmt.Sprintf("support for large messages (max_payload is %d bytes)", f.MaxPayload),
+			fmt.Sprintf("raise max_payload in the server configuration to %d (minimum %d)", recommendedPayload, minPayload))
 	}
 	return nil
 }
 
-func (f *Found) checkJetStream(ctx context.Context, nc *nats.Conn) error {
+func (f *ServerInfo) checkJetStream(ctx context.Context, nc *nats.Conn) error {
 	js, err := jetstream.New(nc)
 	if err != nil {
 		return err
@@ -75,19 +75,19 @@ func (f *Found) checkJetStream(ctx context.Context, nc *nats.Conn) error {
 	account, err := js.AccountInfo(ctx)
 	switch {
 	case errors.Is(err, jetstream.ErrJetStreamNotEnabled), errors.Is(err, nats.ErrNoResponders):
-		return f.lacks("JetStream", "start it with -js, or with a jetstream block in its configuration")
+		return f.missingFeature("JetStream", "start the server with -js or add a jetstream block to its configuration")
 	case errors.Is(err, jetstream.ErrJetStreamNotEnabledForAccount):
-		return f.lacks("JetStream for this account", "enable it for the account these credentials belong to")
+		return f.missingFeature("JetStream for this account", "enable JetStream for the account that these credentials belong to")
 	case err != nil:
-		return protocol.Errorf(protocol.CodeUnavailable, "JetStream of NATS at %s does not answer: %v; may these credentials use $JS.API.>?", f.URL, err)
-	case account.API.Level < apiLevel:
-		return f.lacks("reads of many messages at once", "run NATS 2.11 or later")
+		return protocol.Errorf(protocol.CodeUnavailable, "JetStream at %s is not responding: %v (check that these credentials may use $JS.API.>)", f.URL, err)
+	case account.API.Level < minAPILevel:
+		return f.missingFeature("batched direct gets", "upgrade to NATS 2.11 or later")
 	case account.Limits.MaxStore == 0 && len(account.Tiers) == 0:
-		return f.lacks("file storage", "allow this account to store on disk")
+		return f.missingFeature("file storage", "allow this account to use file storage")
 	}
 	return nil
 }
 
-func (f *Found) lacks(what, cure string) error {
-	return protocol.Errorf(protocol.CodeUnsupported, "NATS %s at %s has no %s, which the mesh needs: %s", f.Version, f.URL, what, cure)
+func (f *ServerInfo) missingFeature(what, remedy string) error {
+	return protocol.Errorf(protocol.CodeUnsupported, "NATS %s at %s has no %s, which Waybill requires: %s", f.Version, f.URL, what, remedy)
 }

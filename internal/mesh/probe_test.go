@@ -12,7 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// stockNATS is a NATS as somebody else may have configured it.
+// stockNATS starts a NATS server with the given options and connects to it.
 func stockNATS(t *testing.T, o *server.Options) *nats.Conn {
 	t.Helper()
 	o.Host, o.Port, o.NoSigs, o.StoreDir = "127.0.0.1", server.RANDOM_PORT, true, t.TempDir()
@@ -30,7 +30,7 @@ func stockNATS(t *testing.T, o *server.Options) *nats.Conn {
 	return nc
 }
 
-func TestWhatANATSLacksIsNamed(t *testing.T) {
+func TestProbe_ReportsMissingFeature(t *testing.T) {
 	for name, c := range map[string]struct {
 		options server.Options
 		lacks   string
@@ -43,17 +43,17 @@ func TestWhatANATSLacksIsNamed(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			found, err := mesh.Probe(meshtest.Context(t), stockNATS(t, &c.options))
 			if c.lacks == "" && err != nil || c.lacks != "" && (protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), c.lacks)) {
-				t.Errorf("%v, want a lack of %q", err, c.lacks)
+				t.Errorf("got %v, want missing feature %q", err, c.lacks)
 			}
-			if !found.Small() || found.Version != server.VERSION {
+			if !found.HasSmallMaxPayload() || found.Version != server.VERSION {
 				t.Errorf("found %+v", found)
 			}
 		})
 	}
 }
 
-func TestAPasswordIsNotTold(t *testing.T) {
-	_, err := mesh.Connect(meshtest.Context(t), mesh.ConnectOptions{URL: "nats://me:secret@127.0.0.1:1,nats://me:secret@127.0.0.1:2", Patience: 1})
+func TestConnect_RedactsPassword(t *testing.T) {
+	_, err := mesh.Connect(meshtest.Context(t), mesh.ConnectOptions{URL: "nats://me:secret@127.0.0.1:1,nats://me:secret@127.0.0.1:2", Timeout: 1})
 	if protocol.CodeOf(err) != protocol.CodeUnavailable || strings.Contains(err.Error(), "secret") || !strings.Contains(err.Error(), "127.0.0.1:2") {
 		t.Errorf("got %v", err)
 	}

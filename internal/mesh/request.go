@@ -11,64 +11,64 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Request asks one instance. Nobody there, or no connection, is UNAVAILABLE;
-// no answer before ctx's deadline is TIMEOUT; an error answer is its
-// *protocol.Error. A cancelled ctx is ctx's error.
+// Request sends a request to one instance and decodes the reply. It returns UNAVAILABLE if there
+// are no responders or no connection, TIMEOUT if ctx's deadline passes, and ctx's error if ctx is
+// canceled. An error reply is returned as a *protocol.Error.
 func Request[R any](ctx context.Context, nc *nats.Conn, subject string, q any) (R, error) {
 	var r R
 	body, err := json.Marshal(q)
 	if err != nil {
-		return r, fmt.Errorf("encoding the request to %s: %w", subject, err)
+		return r, fmt.Errorf("failed to encode request to %s: %w", subject, err)
 	}
-	msg, err := nc.RequestMsgWithContext(ctx, traced(ctx, subject, body))
+	msg, err := nc.RequestMsgWithContext(ctx, newTracedMsg(ctx, subject, body))
 	if err != nil {
 		return r, requestError(subject, err)
 	}
-	err = decodeAnswer(msg, &r)
+	err = decodeReply(msg, &r)
 	return r, err
 }
 
 func requestError(subject string, err error) error {
 	switch {
 	case errors.Is(err, nats.ErrNoResponders):
-		return nobody{protocol.Errorf(protocol.CodeUnavailable, "nobody answers on %s: is the mesh running, and that service ready?", subject)}
+		return noRespondersError{protocol.Errorf(protocol.CodeUnavailable, "no responders on %s (check that the mesh is running and the service is ready)", subject)}
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, nats.ErrTimeout):
-		return protocol.Errorf(protocol.CodeTimeout, "no answer on %s in time", subject)
+		return protocol.Errorf(protocol.CodeTimeout, "request on %s timed out", subject)
 	case errors.Is(err, nats.ErrMaxPayload):
-		return protocol.Errorf(protocol.CodePayloadTooLarge, "the request on %s is larger than NATS takes here: make it smaller, or raise its max_payload", subject)
+		return protocol.Errorf(protocol.CodePayloadTooLarge, "request on %s exceeds the NATS max_payload; reduce its size or raise max_payload", subject)
 	case errors.Is(err, context.Canceled):
 		return fmt.Errorf("request on %s: %w", subject, err)
 	default:
-		return nobody{protocol.Errorf(protocol.CodeUnavailable, "the request on %s could not be sent: %v", subject, err)}
+		return noRespondersError{protocol.Errorf(protocol.CodeUnavailable, "failed to send request on %s: %v", subject, err)}
 	}
 }
 
-// nobody is an error that no service has answered with.
-type nobody struct{ error }
+// noRespondersError marks a request that reached no service.
+type noRespondersError struct{ error }
 
-func (n nobody) Unwrap() error { return n.error }
+func (n noRespondersError) Unwrap() error { return n.error }
 
-// IsNobody says whether a request has found nobody, rather than been answered with an
-// error.
-func IsNobody(err error) bool {
-	_, is := errors.AsType[nobody](err)
+// IsNoResponders reports whether err means that a request reached no service, as opposed to
+// receiving an error reply.
+func IsNoResponders(err error) bool {
+	_, is := errors.AsType[noRespondersError](err)
 	return is
 }
 
-// decodeAnswer reads an answer's document into r, or its error.
-func decodeAnswer(msg *nats.Msg, r any) error {
-	if err := answerError(msg); err != nil {
+// decodeReply decodes a reply into r, or returns the error that the reply carries.
+func decodeReply(msg *nats.Msg, r any) error {
+	if err := replyError(msg); err != nil {
 		return err
 	}
 	if err := json.Unmarshal(msg.Data, r); err != nil {
-		return protocol.Errorf(protocol.CodeInternal, "the answer from %s is not the expected JSON: %v", msg.Subject, err)
+		return protocol.Errorf(protocol.CodeInternal, "invalid JSON reply from %s: %v", msg.Subject, err)
 	}
 	return nil
 }
 
-// answerError is the error an answer stands for, nil if it is none. The body
-// has the code; the headers are all that a stock NATS micro service sends.
-func answerError(msg *nats.Msg) error {
+// replyError returns the error that a reply carries, or nil. Waybill services send the code in the
+// body; a stock NATS micro service sends only error headers.
+func replyError(msg *nats.Msg) error {
 	if e := protocol.ParseErrorBody(msg.Data); e != nil {
 		return e
 	}

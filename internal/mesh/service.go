@@ -16,51 +16,47 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 )
 
-// Service is one instance of a NATS micro service: its subscriptions, and the
-// answers to what stock tools ask of it (nats micro ls, info, stats).
+// Service is one instance of a NATS micro service. It owns the endpoint subscriptions and replies
+// to discovery requests (nats micro ls, info and stats).
 //
-// The library's own micro.Service is not used because it hides the
-// subscriptions of its endpoints: nobody could wait until what has arrived is
-// answered, as a graceful stop must, and every message would take a lock. The
-// documents on the wire are the library's.
+// Service is wire-compatible with micro.Service but does not use it. That type hides its
+// subscriptions, so a graceful stop could not wait for buffered requests, and it takes a lock for
+// every message.
 type Service struct {
 	nc      *nats.Conn
 	o       ServiceOptions
 	id      string
 	started time.Time
 
-	ctx      context.Context // of handlers; ends when Stop gives them up
+	ctx      context.Context // passed to handlers; canceled by Stop
 	cancel   context.CancelFunc
-	requests sync.WaitGroup // handlers that run in goroutines of their own
+	requests sync.WaitGroup // handler goroutines
 
 	pauses  pauseGuard
-	monitor sync.WaitGroup // runs pauses
+	monitor sync.WaitGroup // the goroutine that runs pauses
 
-	mu      sync.Mutex
-	subs    []*Subscription
-	stopped bool
-	verbs   []*Subscription
-	stop    Lifecycle
+	mu            sync.Mutex
+	subs          []*Subscription
+	stopped       bool
+	discoverySubs []*Subscription
+	stop          Lifecycle
 }
 
-// ServiceOptions of NewService.
+// ServiceOptions configures NewService.
 type ServiceOptions struct {
-	// Name is router, retry, dlq, registry or gateway; the micro service is
-	// waybill-<name>.
+	// Name is router, retry, dlq, registry or gateway. The micro service is named waybill-<name>.
 	Name string
-	// Instance tells this instance from the others of the service; default a
-	// random one.
+	// Instance identifies this instance within the service. The default is random.
 	Instance string
-	// Version of the program; default 0.0.0. What is not a semantic version
-	// becomes the build part of 0.0.0.
+	// Version is the program's version. The default is 0.0.0. A value that is not a semantic
+	// version becomes the build metadata of 0.0.0.
 	Version string
-	// Logger; default none.
+	// Logger receives the service's logs. If nil, they are discarded.
 	Logger *slog.Logger
 }
 
-// NewService makes the service visible to NATS micro tools; its endpoints are
-// added with Endpoint, EveryInstance and Raw. It fails if the connection is
-// closed.
+// NewService returns a service that is discoverable with NATS micro tools. Add endpoints with
+// Endpoint, BroadcastEndpoint, Serve and Raw. NewService fails if the connection is closed.
 func NewService(nc *nats.Conn, o ServiceOptions) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
 	o.Version = semanticVersion(o.Version)
@@ -71,12 +67,12 @@ func NewService(nc *nats.Conn, o ServiceOptions) (*Service, error) {
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.pauses.started = time.Now()
 	s.stop.Add("pause guard", func(context.Context) error {
-		s.monitor.Wait() // waitForHandlers has cancelled s.ctx
+		s.monitor.Wait() // waitForHandlers has canceled s.ctx
 		return nil
 	})
 	s.stop.Add("handlers", s.waitForHandlers)
 	s.stop.Add("endpoints", func(ctx context.Context) error { return DrainAll(ctx, s.takeSubs()) })
-	if err := s.discoverable(); err != nil {
+	if err := s.serveDiscovery(); err != nil {
 		s.cancel()
 		return nil, err
 	}
@@ -106,27 +102,25 @@ func (s *Service) unlessStale(e *Subscription, h nats.MsgHandler) nats.MsgHandle
 	}
 }
 
-// Instance is the instance's id.
+// Instance returns the instance ID.
 func (s *Service) Instance() string { return s.o.Instance }
 
-// Flush returns when NATS has taken every subscription made so far: from then
-// on no request finds nobody there. It fails if that takes until ctx ends, or
-// 10 s.
+// Flush waits until NATS has registered all subscriptions made so far, after which requests to them
+// cannot fail with "no responders". It fails after 10 s or when ctx ends.
 func (s *Service) Flush(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, flushTimeout) // the library refuses a context without a deadline
+	ctx, cancel := context.WithTimeout(ctx, flushTimeout) // FlushWithContext requires a deadline
 	defer cancel()
 	return s.nc.FlushWithContext(ctx)
 }
 
 const flushTimeout = 10 * time.Second
 
-// Stop stops taking requests, answers those that have arrived, and waits for
-// them, at most until ctx ends; their own context ends then. The connection
-// stays open. A further call waits for the first.
+// Stop stops accepting requests and waits for those already received. If ctx ends first, it cancels
+// the handlers' context. The connection stays open. Later calls wait for the first.
 func (s *Service) Stop(ctx context.Context) error { return s.stop.Stop(ctx) }
 
-// waitForHandlers ends the handlers' context when they have returned or ctx
-// has ended, and returns when they have.
+// waitForHandlers waits for all handlers to return. It cancels their context afterwards, or as soon
+// as ctx ends.
 func (s *Service) waitForHandlers(ctx context.Context) error {
 	done := make(chan struct{})
 	go func() {
@@ -144,12 +138,12 @@ func (s *Service) waitForHandlers(ctx context.Context) error {
 	}
 }
 
-// takeSubs ends the time in which subscriptions can be added and returns them.
+// takeSubs prevents further subscriptions and returns the existing ones.
 func (s *Service) takeSubs() []*Subscription {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.stopped = true
-	return append(slices.Clone(s.subs), s.verbs...)
+	return append(slices.Clone(s.subs), s.discoverySubs...)
 }
 
 // Subscription is one endpoint of a service.
@@ -159,18 +153,17 @@ type Subscription struct {
 
 	nc      *nats.Conn
 	sub     *nats.Subscription
-	running sync.WaitGroup // handlers in goroutines of their own
+	running sync.WaitGroup // handler goroutines
 	ended   chan struct{}  // closed after the last handler returned
 	end     func()
-	counts  counts
+	counts  endpointStats
 }
 
 // guarded reports whether another instance takes over the endpoint's work while this one is frozen.
 func (e *Subscription) guarded() bool { return e.queue != "" || e.ownerOnly }
 
-// Drain takes no more messages, lets the handler have those that arrived, and
-// returns when it has returned from the last, or with ctx's error. It may be
-// called again.
+// Drain stops receiving messages and waits until the handler has processed those already received.
+// It returns ctx's error if ctx ends first. It may be called more than once.
 func (e *Subscription) Drain(ctx context.Context) error { return DrainAll(ctx, []*Subscription{e}) }
 
 // DrainAll drains subs concurrently, because each takes a round trip. See Subscription.Drain.
@@ -192,8 +185,8 @@ func DrainAll(ctx context.Context, subs []*Subscription) error {
 	return errors.Join(errs...)
 }
 
-// drain begins the end of the subscription. Without a connection nothing more
-// can arrive, and waiting for the server to say so would only take long.
+// drain starts draining the subscription. While disconnected it unsubscribes instead, because no
+// more messages can arrive and draining would wait for the server.
 func (e *Subscription) drain() error {
 	if e.nc.IsConnected() {
 		return e.sub.Drain()
@@ -201,14 +194,13 @@ func (e *Subscription) drain() error {
 	return e.sub.Unsubscribe()
 }
 
-// Raw subscribes h to subject, shared over queue unless that is empty, as an
-// endpoint that micro tools see. h is called for one message after the other,
-// in order, and has to be quick; it answers, or not, as it likes. The
-// subscription ends with the service, or before by its Drain. It fails after
-// Stop.
+// Raw subscribes h to subject, in the given queue group unless queue is empty, and lists the
+// endpoint in discovery replies. Messages are passed to h one at a time and in order, so h must be
+// fast. Replying is up to h. The subscription lasts until it is drained or the service stops. Raw
+// fails after Stop.
 func (s *Service) Raw(name, subject, queue string, h nats.MsgHandler) (*Subscription, error) {
 	e := &Subscription{name: name, subject: subject, queue: queue}
-	if err := s.subscribe(e, &s.subs, e.counted(h)); err != nil {
+	if err := s.subscribe(e, &s.subs, e.countCalls(h)); err != nil {
 		return nil, err
 	}
 	return e, nil
@@ -220,14 +212,14 @@ func (s *Service) subscribe(e *Subscription, list *[]*Subscription, h nats.MsgHa
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopped {
-		return errors.New("the service is stopped: " + e.subject + " is not served")
+		return errors.New("cannot subscribe to " + e.subject + ": service is stopped")
 	}
 	if e.guarded() {
 		h = s.unlessStale(e, h)
 	}
 	e.nc, e.ended = s.nc, make(chan struct{})
 	e.end = sync.OnceFunc(func() {
-		go func() { // whoever drains waits for it
+		go func() { // Drain waits for this goroutine
 			e.running.Wait()
 			close(e.ended)
 		}()
@@ -242,15 +234,15 @@ func (s *Service) subscribe(e *Subscription, list *[]*Subscription, h nats.MsgHa
 		return err
 	}
 	e.sub.SetClosedHandler(func(string) { e.end() })
-	if !e.sub.IsValid() { // closed before it had a handler to tell
+	if !e.sub.IsValid() { // closed before the handler was set
 		e.end()
 	}
-	*list = append(slices.DeleteFunc(*list, (*Subscription).over), e)
+	*list = append(slices.DeleteFunc(*list, (*Subscription).isClosed), e)
 	return nil
 }
 
-// over says whether the subscription has ended.
-func (e *Subscription) over() bool {
+// isClosed reports whether the subscription has ended and its handlers have returned.
+func (e *Subscription) isClosed() bool {
 	select {
 	case <-e.ended:
 		return true
@@ -259,13 +251,13 @@ func (e *Subscription) over() bool {
 	}
 }
 
-// semanticVersion makes v acceptable where NATS micro asks for one.
+// semanticVersion converts v to a semantic version, as NATS micro requires.
 func semanticVersion(v string) string {
 	v = strings.TrimPrefix(v, "v")
 	if semver.MatchString(v) {
 		return v
 	}
-	build := notInBuild.ReplaceAllString(v, "-")
+	build := invalidBuildChars.ReplaceAllString(v, "-")
 	if build == "" {
 		return "0.0.0"
 	}

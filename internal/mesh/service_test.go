@@ -19,45 +19,45 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-type question struct {
+type testRequest struct {
 	N int `json:"n"`
 }
 
-type answer struct {
+type testReply struct {
 	N    int    `json:"n"`
 	From string `json:"from,omitempty"`
 }
 
-func double(_ context.Context, q question) (answer, error) { return answer{N: 2 * q.N}, nil }
+func double(_ context.Context, q testRequest) (testReply, error) { return testReply{N: 2 * q.N}, nil }
 
-func TestARequestIsAnswered(t *testing.T) {
+func TestEndpoint_RepliesToRequest(t *testing.T) {
 	nc := meshtest.Connect(t, meshtest.Server(t))
 	s := mustService(t, nc, "router")
 	if err := mesh.Endpoint(s, "double", "wb.test.double", double); err != nil {
 		t.Fatal(err)
 	}
-	got, err := mesh.Request[answer](meshtest.Context(t), nc, "wb.test.double", map[string]any{"n": 21, "added_later": true})
+	got, err := mesh.Request[testReply](meshtest.Context(t), nc, "wb.test.double", map[string]any{"n": 21, "added_later": true})
 	if err != nil || got.N != 42 {
 		t.Errorf("got %+v, %v", got, err)
 	}
-	if got, err := mesh.Request[answer](meshtest.Context(t), nc, "wb.test.double", nil); err != nil || got.N != 0 {
+	if got, err := mesh.Request[testReply](meshtest.Context(t), nc, "wb.test.double", nil); err != nil || got.N != 0 {
 		t.Errorf("null: got %+v, %v", got, err)
 	}
 }
 
-func TestErrorsKeepTheirCode(t *testing.T) {
+func TestEndpoint_PreservesErrorCodes(t *testing.T) {
 	nc := meshtest.Connect(t, meshtest.Server(t))
 	s := mustService(t, nc, "router")
 	fail := func(name string, err error) {
 		t.Helper()
-		h := func(context.Context, question) (answer, error) { return answer{}, err }
+		h := func(context.Context, testRequest) (testReply, error) { return testReply{}, err }
 		if err := mesh.Endpoint(s, name, "wb.test."+name, h); err != nil {
 			t.Fatal(err)
 		}
 	}
 	fail("coded", fmt.Errorf("wrapped: %w", protocol.Errorf(protocol.CodeConflict, "two\nlines")))
 	fail("secret", errors.New("password is hunter2"))
-	panics := func(context.Context, question) (answer, error) { panic("boom") }
+	panics := func(context.Context, testRequest) (testReply, error) { panic("boom") }
 	if err := mesh.Endpoint(s, "panics", "wb.test.panics", panics); err != nil {
 		t.Fatal(err)
 	}
@@ -67,7 +67,7 @@ func TestErrorsKeepTheirCode(t *testing.T) {
 		"wb.test.panics":  {Code: protocol.CodeInternal},
 		"wb.test.nowhere": {Code: protocol.CodeUnavailable},
 	} {
-		_, err := mesh.Request[answer](meshtest.Context(t), nc, subject, question{})
+		_, err := mesh.Request[testReply](meshtest.Context(t), nc, subject, testRequest{})
 		if !errors.Is(err, want) || strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("%s: got %v, want %v", subject, err, want)
 		}
@@ -84,63 +84,66 @@ func TestErrorsKeepTheirCode(t *testing.T) {
 	}
 }
 
-// What is too large for NATS is not sent, and is no service that is away.
-func TestARequestThatIsTooLarge(t *testing.T) {
+// An oversized request must not be reported as an unavailable service.
+func TestRequest_PayloadTooLarge(t *testing.T) {
 	server := meshtest.Server(t)
 	nc := meshtest.Connect(t, server)
 	_, err := mesh.Request[protocol.Empty](meshtest.Context(t), nc, "any", strings.Repeat("x", int(nc.MaxPayload())))
-	if protocol.CodeOf(err) != protocol.CodePayloadTooLarge || mesh.IsNobody(err) {
-		t.Errorf("it ends with %v", err)
+	if protocol.CodeOf(err) != protocol.CodePayloadTooLarge || mesh.IsNoResponders(err) {
+		t.Errorf("got %v, want PAYLOAD_TOO_LARGE", err)
 	}
 }
 
-func TestAHandlerThatStallsIsGivenUp(t *testing.T) {
+func TestRequest_StalledHandlerTimesOut(t *testing.T) {
 	nc := meshtest.Connect(t, meshtest.Server(t))
 	s, err := mesh.NewService(nc, mesh.ServiceOptions{Name: "router"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	stalls := func(ctx context.Context, _ question) (answer, error) { <-ctx.Done(); return answer{}, ctx.Err() }
+	stalls := func(ctx context.Context, _ testRequest) (testReply, error) {
+		<-ctx.Done()
+		return testReply{}, ctx.Err()
+	}
 	if err := mesh.Endpoint(s, "stalls", "wb.test.stalls", stalls); err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if _, err := mesh.Request[answer](ctx, nc, "wb.test.stalls", question{}); protocol.CodeOf(err) != protocol.CodeTimeout {
-		t.Errorf("no answer: got %v, want TIMEOUT", err)
+	if _, err := mesh.Request[testReply](ctx, nc, "wb.test.stalls", testRequest{}); protocol.CodeOf(err) != protocol.CodeTimeout {
+		t.Errorf("stalled handler: got %v, want TIMEOUT", err)
 	}
 	ctx, cancel = context.WithCancel(t.Context())
 	cancel()
-	if _, err := mesh.Request[answer](ctx, nc, "wb.test.stalls", question{}); !errors.Is(err, context.Canceled) {
+	if _, err := mesh.Request[testReply](ctx, nc, "wb.test.stalls", testRequest{}); !errors.Is(err, context.Canceled) {
 		t.Errorf("cancelled: got %v", err)
 	}
 	if err := s.Stop(ctx); !errors.Is(err, context.Canceled) {
-		t.Errorf("stopping without patience: got %v", err)
+		t.Errorf("Stop with a canceled context: got %v, want context.Canceled", err)
 	}
 }
 
-func TestEveryInstanceIsGathered(t *testing.T) {
+func TestGather_CollectsFromAllInstances(t *testing.T) {
 	server := meshtest.Server(t)
-	asker := meshtest.Connect(t, server)
-	if got, err := mesh.Gather[answer](meshtest.Context(t), asker, "wb.test.who", nil, 0); err != nil || len(got) != 0 {
-		t.Errorf("nobody there: got %v, %v", got, err)
+	requester := meshtest.Connect(t, server)
+	if got, err := mesh.Gather[testReply](meshtest.Context(t), requester, "wb.test.who", nil, 0); err != nil || len(got) != 0 {
+		t.Errorf("no responders: got %v, %v, want no replies and no error", got, err)
 	}
 	for _, name := range []string{"a", "b", "c"} {
 		s := mustService(t, meshtest.Connect(t, server), "router")
-		who := func(context.Context, question) (answer, error) { return answer{From: name}, nil }
+		who := func(context.Context, testRequest) (testReply, error) { return testReply{From: name}, nil }
 		if name == "c" {
-			who = func(context.Context, question) (answer, error) {
-				return answer{}, protocol.Errorf(protocol.CodeUnavailable, "not yet")
+			who = func(context.Context, testRequest) (testReply, error) {
+				return testReply{}, protocol.Errorf(protocol.CodeUnavailable, "not yet")
 			}
 		}
-		if err := mesh.EveryInstance(s, "who", "wb.test.who", who); err != nil {
+		if err := mesh.BroadcastEndpoint(s, "who", "wb.test.who", who); err != nil {
 			t.Fatal(err)
 		}
 		mustFlush(t, s)
 	}
-	got, err := mesh.Gather[answer](meshtest.Context(t), asker, "wb.test.who", nil, time.Second)
+	got, err := mesh.Gather[testReply](meshtest.Context(t), requester, "wb.test.who", nil, time.Second)
 	if len(got) != 2 || got[0].From == got[1].From {
-		t.Errorf("got %v, want one answer of a and one of b", got)
+		t.Errorf("got %v, want one reply each from a and b", got)
 	}
 	if protocol.CodeOf(err) != protocol.CodeUnavailable {
 		t.Errorf("got error %v, want c's", err)
@@ -154,7 +157,7 @@ func mustFlush(t *testing.T, s *mesh.Service) {
 	}
 }
 
-func TestMicroToolsSeeTheService(t *testing.T) {
+func TestDiscovery_ServesPingInfoAndStats(t *testing.T) {
 	server := meshtest.Server(t)
 	s := mustService(t, meshtest.Connect(t, server), "router")
 	if err := mesh.Endpoint(s, "double", "wb.test.double", double); err != nil {
@@ -164,39 +167,39 @@ func TestMicroToolsSeeTheService(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustFlush(t, s)
-	asker := meshtest.Connect(t, server)
-	if _, err := mesh.Request[answer](meshtest.Context(t), asker, "wb.test.double", question{N: 1}); err != nil {
+	requester := meshtest.Connect(t, server)
+	if _, err := mesh.Request[testReply](meshtest.Context(t), requester, "wb.test.double", testRequest{N: 1}); err != nil {
 		t.Fatal(err)
 	}
 	var ping micro.Ping
-	ask(t, asker, "$SRV.PING", &ping)
+	requestJSON(t, requester, "$SRV.PING", &ping)
 	if ping.Name != "waybill-router" || ping.Version != "1.2.3" || ping.Type != micro.PingResponseType || ping.Metadata["instance"] != "one" {
 		t.Errorf("ping: %+v", ping)
 	}
 	var info micro.Info
-	ask(t, asker, "$SRV.INFO.waybill-router", &info)
+	requestJSON(t, requester, "$SRV.INFO.waybill-router", &info)
 	if len(info.Endpoints) != 2 || info.Endpoints[1].Subject != "wb.test.pub.>" || info.Type != micro.InfoResponseType {
 		t.Errorf("info: %+v", info)
 	}
 	var stats micro.Stats
-	ask(t, asker, "$SRV.STATS.waybill-router."+ping.ID, &stats)
+	requestJSON(t, requester, "$SRV.STATS.waybill-router."+ping.ID, &stats)
 	if len(stats.Endpoints) != 2 || stats.Endpoints[0].NumRequests != 1 || stats.Type != micro.StatsResponseType {
 		t.Errorf("stats: %+v", stats)
 	}
 }
 
-func ask(t *testing.T, nc *nats.Conn, subject string, answer any) {
+func requestJSON(t *testing.T, nc *nats.Conn, subject string, reply any) {
 	t.Helper()
 	msg, err := nc.Request(subject, nil, time.Minute)
 	if err != nil {
 		t.Fatalf("%s: %v", subject, err)
 	}
-	if err := json.Unmarshal(msg.Data, answer); err != nil {
+	if err := json.Unmarshal(msg.Data, reply); err != nil {
 		t.Fatalf("%s: %v", subject, err)
 	}
 }
 
-func TestAnyVersionIsShownToMicroTools(t *testing.T) {
+func TestDiscovery_NormalizesVersion(t *testing.T) {
 	nc := meshtest.Connect(t, meshtest.Server(t))
 	for given, want := range map[string]string{
 		"": "0.0.0", "v1.2.3-rc.1": "1.2.3-rc.1", "dev": "0.0.0+dev", "deadbeef dirty": "0.0.0+deadbeef-dirty",
@@ -206,7 +209,7 @@ func TestAnyVersionIsShownToMicroTools(t *testing.T) {
 			t.Fatal(err)
 		}
 		var ping micro.Ping
-		ask(t, nc, "$SRV.PING", &ping)
+		requestJSON(t, nc, "$SRV.PING", &ping)
 		if ping.Version != want {
 			t.Errorf("%q is shown as %q, want %q", given, ping.Version, want)
 		}
@@ -216,25 +219,25 @@ func TestAnyVersionIsShownToMicroTools(t *testing.T) {
 	}
 }
 
-func TestStopAnswersWhatHasArrived(t *testing.T) {
+func TestStop_CompletesReceivedRequests(t *testing.T) {
 	server := meshtest.Server(t)
 	s := mustService(t, meshtest.Connect(t, server), "router")
 	began, release := make(chan struct{}), make(chan struct{})
 	var once sync.Once
-	slow := func(context.Context, question) (answer, error) {
+	slow := func(context.Context, testRequest) (testReply, error) {
 		once.Do(func() { close(began) })
 		<-release
-		return answer{N: 1}, nil
+		return testReply{N: 1}, nil
 	}
 	if err := mesh.Endpoint(s, "slow", "wb.test.slow", slow); err != nil {
 		t.Fatal(err)
 	}
 	mustFlush(t, s)
-	asker := meshtest.Connect(t, server)
-	answered := make(chan error, 1)
+	requester := meshtest.Connect(t, server)
+	replied := make(chan error, 1)
 	go func() {
-		_, err := mesh.Request[answer](meshtest.Context(t), asker, "wb.test.slow", nil)
-		answered <- err
+		_, err := mesh.Request[testReply](meshtest.Context(t), requester, "wb.test.slow", nil)
+		replied <- err
 	}()
 	<-began
 	stopped := make(chan error, 1)
@@ -243,10 +246,10 @@ func TestStopAnswersWhatHasArrived(t *testing.T) {
 	if err := <-stopped; err != nil {
 		t.Error(err)
 	}
-	if err := <-answered; err != nil {
-		t.Errorf("what had arrived was answered with %v", err)
+	if err := <-replied; err != nil {
+		t.Errorf("request received before Stop failed: %v", err)
 	}
-	if _, err := mesh.Request[answer](meshtest.Context(t), asker, "wb.test.slow", nil); protocol.CodeOf(err) != protocol.CodeUnavailable {
+	if _, err := mesh.Request[testReply](meshtest.Context(t), requester, "wb.test.slow", nil); protocol.CodeOf(err) != protocol.CodeUnavailable {
 		t.Errorf("after Stop: got %v, want UNAVAILABLE", err)
 	}
 	if err := mesh.Endpoint(s, "late", "wb.test.late", slow); err == nil {
@@ -254,7 +257,7 @@ func TestStopAnswersWhatHasArrived(t *testing.T) {
 	}
 }
 
-func TestARawSubscriptionDrains(t *testing.T) {
+func TestRaw_DrainHandlesBufferedMessages(t *testing.T) {
 	server := meshtest.Server(t)
 	s := mustService(t, meshtest.Connect(t, server), "router")
 	var handled atomic.Int64
@@ -263,13 +266,13 @@ func TestARawSubscriptionDrains(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustFlush(t, s)
-	asker := meshtest.Connect(t, server)
+	requester := meshtest.Connect(t, server)
 	for range 1000 {
-		if err := asker.Publish("wb.test.raw", []byte("x")); err != nil {
+		if err := requester.Publish("wb.test.raw", []byte("x")); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := asker.FlushWithContext(meshtest.Context(t)); err != nil {
+	if err := requester.FlushWithContext(meshtest.Context(t)); err != nil {
 		t.Fatal(err)
 	}
 	if err := raw.Drain(meshtest.Context(t)); err != nil {
@@ -283,43 +286,43 @@ func TestARawSubscriptionDrains(t *testing.T) {
 	}
 }
 
-func TestAServedEndpointDrainsItsRequests(t *testing.T) {
+func TestServe_DrainWaitsForHandlers(t *testing.T) {
 	server := meshtest.Server(t)
 	s := mustService(t, meshtest.Connect(t, server), "dlq")
 	began, release := make(chan struct{}), make(chan struct{})
-	served, err := mesh.Serve(s, "show", "wb.test.show", func(context.Context, question) (answer, error) {
+	served, err := mesh.Serve(s, "show", "wb.test.show", func(context.Context, testRequest) (testReply, error) {
 		close(began)
 		<-release
-		return answer{N: 1}, nil
+		return testReply{N: 1}, nil
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	mustFlush(t, s)
-	answered := make(chan error, 1)
-	asker := meshtest.Connect(t, server)
+	replied := make(chan error, 1)
+	requester := meshtest.Connect(t, server)
 	go func() {
-		_, err := mesh.Request[answer](meshtest.Context(t), asker, "wb.test.show", nil)
-		answered <- err
+		_, err := mesh.Request[testReply](meshtest.Context(t), requester, "wb.test.show", nil)
+		replied <- err
 	}()
 	<-began
-	impatient, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+	shortCtx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if err := served.Drain(impatient); !errors.Is(err, context.DeadlineExceeded) {
+	if err := served.Drain(shortCtx); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("Drain did not wait for the request: %v", err)
 	}
 	close(release)
 	if err := served.Drain(meshtest.Context(t)); err != nil {
 		t.Error(err)
 	}
-	if err := <-answered; err != nil {
+	if err := <-replied; err != nil {
 		t.Error(err)
 	}
 }
 
-func TestStartAndStopUnderLoad(t *testing.T) {
+func TestService_StartsAndStopsUnderLoad(t *testing.T) {
 	server := meshtest.Server(t)
-	asker := meshtest.Connect(t, server)
+	requester := meshtest.Connect(t, server)
 	done := make(chan struct{})
 	var load sync.WaitGroup
 	for range 4 {
@@ -330,7 +333,7 @@ func TestStartAndStopUnderLoad(t *testing.T) {
 					return
 				default:
 				}
-				_, err := mesh.Request[answer](meshtest.Context(t), asker, "wb.test.double", question{N: 1})
+				_, err := mesh.Request[testReply](meshtest.Context(t), requester, "wb.test.double", testRequest{N: 1})
 				if err != nil && protocol.CodeOf(err) != protocol.CodeUnavailable {
 					t.Error(err)
 				}
@@ -358,7 +361,7 @@ func TestStartAndStopUnderLoad(t *testing.T) {
 	load.Wait()
 }
 
-func TestStoppingWithoutAConnection(t *testing.T) {
+func TestStop_SucceedsOnClosedConnection(t *testing.T) {
 	server := meshtest.Server(t)
 	nc := meshtest.Connect(t, server)
 	s := mustService(t, nc, "router")
@@ -370,6 +373,6 @@ func TestStoppingWithoutAConnection(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := mesh.NewService(nc, mesh.ServiceOptions{Name: "router"}); err == nil {
-		t.Error("a service was made on a closed connection")
+		t.Error("NewService succeeded on a closed connection")
 	}
 }

@@ -8,15 +8,15 @@ import (
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
-// traced is a request with the trace of ctx, if there is one.
-func traced(ctx context.Context, subject string, body []byte) *nats.Msg {
+// newTracedMsg returns a request whose headers carry the trace context of ctx, if any.
+func newTracedMsg(ctx context.Context, subject string, body []byte) *nats.Msg {
 	msg := &nats.Msg{Subject: subject, Data: body, Header: nats.Header{}}
 	tracing.Inject(ctx, tracing.Headers(msg.Header))
 	return msg
 }
 
-// inTrace is ctx in the trace of a request, if it has one.
-func inTrace(ctx context.Context, msg *nats.Msg) context.Context {
+// extractTrace returns ctx with the trace context from msg's headers, if any.
+func extractTrace(ctx context.Context, msg *nats.Msg) context.Context {
 	if len(msg.Header) == 0 {
 		return ctx
 	}

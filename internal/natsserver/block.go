@@ -17,40 +17,38 @@ import (
 	"github.com/minio/highwayhash"
 )
 
-// What the server does with a block of messages that it cannot read is to cut
-// it off there and go on. After a crash that is right for the last record of
-// the last block, which nobody was told of; anywhere else it would drop what
-// was stored, for ever. So blocks are read before the server is let at them.
+// The server truncates a message block at the first record that it cannot read. That is correct for
+// the last record of the last block after a crash, which was never acknowledged. Anywhere else it
+// permanently drops stored data, so blocks are verified before the server starts.
 //
-// A record is, in little-endian: its length (4, the highest bit says that it
-// has headers), sequence (8), time (8), the subject's length (2), the subject,
-// the headers' length (4) and the headers if it has any, the body, and a
-// HighwayHash (8) of all but the lengths.
+// A record is little-endian and has these fields (sizes in bytes): length (4; the highest bit is
+// set if there are headers), sequence (8), timestamp (8), subject length (2), subject, optional
+// header length (4) and headers, body, and a HighwayHash (8) of everything except the lengths.
 const (
-	recordHead = 22
-	recordHash = 8
-	recordMost = 32 << 20 // bytes; the server takes none longer
-	hasHeaders = 1 << 31
+	recordHeaderSize = 22
+	recordHashSize   = 8
+	maxRecordSize    = 32 << 20 // the server's limit, in bytes
+	hasHeaders       = 1 << 31
 )
 
-// checkBlocks reads every block of a stream.
+// checkBlocks verifies every block of a stream.
 func checkBlocks(stream string, meta []byte) error {
-	return eachDamaged(stream, meta, func(b *damagedBlock) error {
-		return &StoreError{File: b.file, What: fmt.Sprintf("the record at byte %d is not what was written", b.bad)}
+	return eachDamagedBlock(stream, meta, func(b *damagedBlock) error {
+		return &StoreError{File: b.file, Reason: fmt.Sprintf("the record at byte %d is corrupt", b.badOffset)}
 	})
 }
 
-// damagedBlock is a block with a record that cannot be read.
+// damagedBlock is a block that contains an unreadable record.
 type damagedBlock struct {
-	file string
-	data []byte
-	bad  int // where the first such record begins
-	hash hash.Hash64
+	file      string
+	data      []byte
+	badOffset int // offset of the first unreadable record
+	hash      hash.Hash64
 }
 
-// eachDamaged calls f with each damaged block of a stream, until it fails.
-func eachDamaged(stream string, meta []byte, f func(*damagedBlock) error) error {
-	if !plain(stream, meta) {
+// eachDamagedBlock calls f with each damaged block of a stream. It stops at the first error.
+func eachDamagedBlock(stream string, meta []byte, f func(*damagedBlock) error) error {
+	if !isPlaintext(stream, meta) {
 		return nil
 	}
 	blocks, err := blocksOf(stream)
@@ -63,17 +61,17 @@ func eachDamaged(stream string, meta []byte, f func(*damagedBlock) error) error 
 			return err
 		}
 		b.data, err = os.ReadFile(b.file)
-		if errors.Is(err, os.ErrNotExist) { // it was only listed
+		if errors.Is(err, os.ErrNotExist) { // deleted since it was listed
 			continue
 		}
 		if err != nil {
-			return &StoreError{File: b.file, What: err.Error()}
+			return &StoreError{File: b.file, Reason: err.Error()}
 		}
-		bad, ok := firstBad(b.hash, b.data)
-		if ok || (i == len(blocks)-1 && tornTail(b.hash, b.data[bad:])) {
+		bad, ok := firstBadRecord(b.hash, b.data)
+		if ok || (i == len(blocks)-1 && isTornTail(b.hash, b.data[bad:])) {
 			continue
 		}
-		b.bad = bad
+		b.badOffset = bad
 		if err := f(&b); err != nil {
 			return err
 		}
@@ -81,9 +79,9 @@ func eachDamaged(stream string, meta []byte, f func(*damagedBlock) error) error 
 	return nil
 }
 
-// plain says whether the stream's blocks can be read as they are. Those of the
-// mesh can; somebody else's stream may be compressed or encrypted.
-func plain(stream string, meta []byte) bool {
+// isPlaintext reports whether the stream's blocks are neither compressed nor encrypted. That is
+// true of Waybill's streams, but not necessarily of other applications'.
+func isPlaintext(stream string, meta []byte) bool {
 	var config struct {
 		Compression string `json:"compression"`
 	}
@@ -94,7 +92,7 @@ func plain(stream string, meta []byte) bool {
 	return errors.Is(err, os.ErrNotExist)
 }
 
-// blocksOf are the numbers of a stream's blocks, in order.
+// blocksOf returns a stream's block numbers in ascending order.
 func blocksOf(stream string) ([]int, error) {
 	files, err := globIn(stream, "msgs/*.blk")
 	if err != nil {
@@ -110,8 +108,8 @@ func blocksOf(stream string) ([]int, error) {
 	return blocks, nil
 }
 
-// empty says whether nothing was ever stored in the stream.
-func empty(stream string) bool {
+// isEmptyStream reports whether the stream has no block data.
+func isEmptyStream(stream string) bool {
 	files, err := globIn(stream, "msgs/*.blk")
 	return err == nil && !slices.ContainsFunc(files, func(file string) bool {
 		info, err := os.Stat(file)
@@ -119,17 +117,17 @@ func empty(stream string) bool {
 	})
 }
 
-// blockHash is the hash of records in a block; each block has its own.
+// blockHash returns the hash that checksums a block's records. Each block uses its own key.
 func blockHash(stream string, block int) (hash.Hash64, error) {
 	key := sha256.Sum256(fmt.Appendf(nil, "%s-%d", filepath.Base(stream), block))
 	return highwayhash.NewDigest64(key[:])
 }
 
-// firstBad is where the first record begins that cannot be read; ok if there
-// is none.
-func firstBad(h hash.Hash64, data []byte) (at int, ok bool) {
+// firstBadRecord returns the offset of the first unreadable record. If all records are valid, ok is
+// true.
+func firstBadRecord(h hash.Hash64, data []byte) (at int, ok bool) {
 	for at < len(data) {
-		n := record(h, data[at:])
+		n := recordLength(h, data[at:])
 		if n == 0 {
 			return at, false
 		}
@@ -138,42 +136,42 @@ func firstBad(h hash.Hash64, data []byte) (at int, ok bool) {
 	return at, true
 }
 
-// tornTail says whether data, which begins with a record that cannot be read,
-// is what a crash leaves of the last write: no whole record follows.
-func tornTail(h hash.Hash64, data []byte) bool {
+// isTornTail reports whether data, which starts with an unreadable record, is a write that a crash
+// interrupted. That is the case if no valid record follows.
+func isTornTail(h hash.Hash64, data []byte) bool {
 	for at := 1; at < len(data); at++ {
-		if record(h, data[at:]) > 0 {
+		if recordLength(h, data[at:]) > 0 {
 			return false
 		}
 	}
 	return true
 }
 
-// record is the length of the record that data begins with, 0 if it is none.
-func record(h hash.Hash64, data []byte) int {
-	if len(data) < recordHead+recordHash {
+// recordLength returns the length of the valid record at the start of data, or 0 if there is none.
+func recordLength(h hash.Hash64, data []byte) int {
+	if len(data) < recordHeaderSize+recordHashSize {
 		return 0
 	}
 	length := binary.LittleEndian.Uint32(data)
 	n := int(length &^ hasHeaders)
 	subject := int(binary.LittleEndian.Uint16(data[20:]))
-	lead := recordHead + subject
+	lead := recordHeaderSize + subject
 	if length&hasHeaders != 0 {
 		lead += 4
 	}
-	if n > len(data) || n > recordMost || lead+recordHash > n || bytes.ContainsFunc(data[recordHead:recordHead+subject], notInSubject) {
+	if n > len(data) || n > maxRecordSize || lead+recordHashSize > n || bytes.ContainsFunc(data[recordHeaderSize:recordHeaderSize+subject], isInvalidSubjectRune) {
 		return 0
 	}
 	h.Reset()
 	h.Write(data[4:20])
-	h.Write(data[recordHead : recordHead+subject])
-	h.Write(data[lead : n-recordHash])
-	if !bytes.Equal(h.Sum(nil), data[n-recordHash:n]) {
+	h.Write(data[recordHeaderSize : recordHeaderSize+subject])
+	h.Write(data[lead : n-recordHashSize])
+	if !bytes.Equal(h.Sum(nil), data[n-recordHashSize:n]) {
 		return 0
 	}
 	return n
 }
 
-// notInSubject is what no subject has. It spares the hashing of what is only
-// taken for a record.
-func notInSubject(r rune) bool { return r <= ' ' || r == 0x7f }
+// isInvalidSubjectRune reports whether r cannot occur in a subject. This cheap check avoids hashing
+// bytes that only resemble a record.
+func isInvalidSubjectRune(r rune) bool { return r <= ' ' || r == 0x7f }

@@ -2,5 +2,5 @@ package natsserver
 
 import "github.com/nats-io/nats-server/v2/server"
 
-// JetStream is how the server inside stores.
+// JetStream returns the embedded server's JetStream configuration.
 func (s *Server) JetStream() *server.JetStreamConfig { return s.nats.JetStreamConfig() }

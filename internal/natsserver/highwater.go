@@ -95,8 +95,8 @@ func (w *highWater) verifyStream(stream string, mark highWaterMark) error {
 		return nil
 	}
 	return &StoreError{
-		File: blockFile(stream, mark.Block),
-		What: fmt.Sprintf("the file is truncated or missing and ends before sequence %d, its recorded high-water mark", mark.Sequence),
+		File:   blockFile(stream, mark.Block),
+		Reason: fmt.Sprintf("the file is truncated or missing and ends before sequence %d, its recorded high-water mark", mark.Sequence),
 	}
 }
 
@@ -113,7 +113,7 @@ func (w *highWater) lastSequence(stream string, block int) (last uint64, err err
 	w.buf.Reset()
 	_, err = w.buf.ReadFrom(f)
 	data := w.buf.Bytes()
-	for n := record(h, data); n > 0; n = record(h, data) {
+	for n := recordLength(h, data); n > 0; n = recordLength(h, data) {
 		last = max(last, binary.LittleEndian.Uint64(data[4:])&^sequenceFlags)
 		data = data[n:]
 	}

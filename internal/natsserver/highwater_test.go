@@ -62,8 +62,8 @@ func crashCopy(t *testing.T, dir string) string {
 func TestHighWater_RefusesTruncatedStore(t *testing.T) {
 	t.Parallel()
 	for stream, damage := range map[string]func(block string) error{
-		registryStream:        func(block string) error { return cut(block, 20) },
-		"KV_WAYBILL_WEBHOOKS": func(block string) error { return cut(block, 133) }, // exactly one record
+		registryStream:        func(block string) error { return truncateBy(block, 20) },
+		"KV_WAYBILL_WEBHOOKS": func(block string) error { return truncateBy(block, 133) }, // exactly one record
 		"WAYBILL_ROUTER":      os.Remove,
 		"WAYBILL_DLQ":         func(block string) error { return os.RemoveAll(filepath.Dir(filepath.Dir(block))) },
 	} {
@@ -108,7 +108,7 @@ func TestHighWater_RecoversFromCrash(t *testing.T) {
 	}
 
 	tornMarks := crashCopy(t, dir)
-	check(t, cut(marksFile(tornMarks), 5))
+	check(t, truncateBy(marksFile(tornMarks), 5))
 	mustStart(t, tornMarks)
 
 	check(t, stream.Purge(meshtest.Context(t), jetstream.WithPurgeSubject("s.c")))
@@ -131,7 +131,7 @@ func TestHighWater_IgnoresLossOfUnsyncedWrites(t *testing.T) {
 	check(t, err)
 
 	powerCut := crashCopy(t, dir)
-	check(t, cut(firstBlock(powerCut, registryStream), 20))
+	check(t, truncateBy(firstBlock(powerCut, registryStream), 20))
 	mustStart(t, powerCut)
 }
 

@@ -18,19 +18,19 @@ import (
 	"github.com/waybill-mq/waybill/internal/natsserver"
 )
 
-// childDir makes the test binary a server that stores messages there, and
-// writes the sequence of each that was answered, until it is killed.
+// childDir is the environment variable that makes the test binary run a server in the given
+// directory. The child publishes messages and prints each acknowledged sequence until it is killed.
 const childDir = "WAYBILL_TEST_CHILD_DIR"
 
 func TestMain(m *testing.M) {
 	if dir := os.Getenv(childDir); dir != "" {
-		fmt.Fprintln(os.Stderr, child(dir, os.Stdout))
+		fmt.Fprintln(os.Stderr, runChild(dir, os.Stdout))
 		os.Exit(1)
 	}
 	goleak.VerifyTestMain(m)
 }
 
-func child(dir string, answered io.Writer) error {
+func runChild(dir string, acked io.Writer) error {
 	ctx := context.Background()
 	s, err := natsserver.Start(ctx, natsserver.Options{DataDir: dir, Port: -1})
 	if err != nil {
@@ -52,13 +52,13 @@ func child(dir string, answered io.Writer) error {
 		if err != nil {
 			return err
 		}
-		if _, err := fmt.Fprintln(answered, ack.Sequence); err != nil {
+		if _, err := fmt.Fprintln(acked, ack.Sequence); err != nil {
 			return err
 		}
 	}
 }
 
-func TestAKilledServerKeepsWhatItAnswered(t *testing.T) {
+func TestServer_AckedMessagesSurviveKill(t *testing.T) {
 	dir := t.TempDir()
 	for round := range 5 {
 		last := killAfter(t, dir, 20+17*round)
@@ -68,14 +68,14 @@ func TestAKilledServerKeepsWhatItAnswered(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := stream.CachedInfo().State.LastSeq; got < last {
-			t.Errorf("the stream ends at %d, %d was answered", got, last)
+			t.Errorf("got last sequence %d, want at least the acknowledged %d", got, last)
 		}
 		mustStop(t, s)
 	}
 }
 
-// killAfter runs a child, kills it after n answers, and returns the last
-// sequence it had answered.
+// killAfter runs a child process, kills it after n acknowledgments, and returns the last
+// acknowledged sequence.
 func killAfter(t *testing.T, dir string, n int) (last uint64) {
 	t.Helper()
 	self, err := os.Executable()
@@ -94,11 +94,11 @@ func killAfter(t *testing.T, dir string, n int) (last uint64) {
 	}
 	lines := bufio.NewScanner(out)
 	for i := 0; lines.Scan(); i++ {
-		answered, err := strconv.ParseUint(lines.Text(), 10, 64)
+		acked, err := strconv.ParseUint(lines.Text(), 10, 64)
 		if err != nil {
-			break // the line the kill cut
+			break // the kill truncated this line
 		}
-		last = answered
+		last = acked
 		if i == n {
 			if err := cmd.Process.Kill(); err != nil {
 				t.Fatal(err)
@@ -106,7 +106,7 @@ func killAfter(t *testing.T, dir string, n int) (last uint64) {
 		}
 	}
 	if err := cmd.Wait(); err == nil {
-		t.Fatal("the child ended by itself")
+		t.Fatal("the child exited before it was killed")
 	}
 	return last
 }

@@ -14,19 +14,19 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// lock makes dir this process's own until release, or until the process ends
-// however it ends: the kernel holds the lock. The file stays; it only says who
-// holds it, for people.
+// lock takes an exclusive lock on dir. The kernel holds the lock until release is called or the
+// process exits for any reason. The lock file is never removed; it only records the holder's PID
+// for error messages.
 func lock(dir string) (release func() error, err error) {
 	if dir == "" {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "a data directory is needed: name one with --data")
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "a data directory is required; set one with --data")
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("making the data directory: %w", err)
+		return nil, fmt.Errorf("failed to create data directory: %w", err)
 	}
 	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("locking the data directory: %w", err)
+		return nil, fmt.Errorf("failed to lock data directory: %w", err)
 	}
 	err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 	if err == nil {
@@ -49,7 +49,7 @@ func writeHolder(f *os.File) error {
 
 func lockError(dir string, f *os.File, err error) error {
 	if !errors.Is(err, syscall.EWOULDBLOCK) {
-		return fmt.Errorf("locking the data directory %s: %w", dir, err)
+		return fmt.Errorf("failed to lock data directory %s: %w", dir, err)
 	}
 	holder := make([]byte, 32)
 	n, _ := f.ReadAt(holder, 0)
@@ -58,5 +58,5 @@ func lockError(dir string, f *os.File, err error) error {
 		pid = "unknown"
 	}
 	return protocol.Errorf(protocol.CodeConflict,
-		"the data directory %s belongs to a running process (pid %s): stop that one, or give this one another directory with --data", dir, pid)
+		"data directory %s is in use by another process (pid %s); stop that process or choose another directory with --data", dir, pid)
 }

@@ -9,22 +9,22 @@ import (
 	"sync/atomic"
 )
 
-// logger is the server's log as ours. The server's notices are debug messages
-// here: who embeds it reports what matters. A fatal message, which the server
-// expects to end the process, is kept for Start to return.
+// logger adapts the NATS server's log to slog. Notices are logged at debug level, because the
+// embedding program reports the important events. The server expects a fatal message to exit the
+// process; logger records it for Start to return instead.
 type logger struct {
 	log *slog.Logger
 
-	mu    sync.Mutex
-	first string // fatal message
+	mu         sync.Mutex
+	firstFatal string
 
-	unwritable atomic.Bool // a stream cannot be written any more
+	unwritable atomic.Bool // a stream can no longer be written
 }
 
-// unwritable is in the message that a stream's file could not be written, on a
-// full disk for example. The server goes on, and that stream takes nothing until
-// the server is started again.
-const unwritable = "critical write error"
+// writeErrorMarker appears in the message that the server logs when it cannot write a stream's
+// file, for example on a full disk. The server keeps running, but the stream rejects writes until a
+// restart.
+const writeErrorMarker = "critical write error"
 
 func newLogger(log *slog.Logger) *logger {
 	if log == nil {
@@ -33,36 +33,36 @@ func newLogger(log *slog.Logger) *logger {
 	return &logger{log: log}
 }
 
-func (l *logger) Noticef(format string, v ...any) { l.say(slog.LevelDebug, format, v) }
-func (l *logger) Debugf(format string, v ...any)  { l.say(slog.LevelDebug, format, v) }
-func (l *logger) Tracef(format string, v ...any)  { l.say(slog.LevelDebug, format, v) }
-func (l *logger) Warnf(format string, v ...any)   { l.say(slog.LevelWarn, format, v) }
+func (l *logger) Noticef(format string, v ...any) { l.logf(slog.LevelDebug, format, v) }
+func (l *logger) Debugf(format string, v ...any)  { l.logf(slog.LevelDebug, format, v) }
+func (l *logger) Tracef(format string, v ...any)  { l.logf(slog.LevelDebug, format, v) }
+func (l *logger) Warnf(format string, v ...any)   { l.logf(slog.LevelWarn, format, v) }
 
 func (l *logger) Errorf(format string, v ...any) {
-	if strings.Contains(format, unwritable) {
+	if strings.Contains(format, writeErrorMarker) {
 		l.unwritable.Store(true)
 	}
-	l.say(slog.LevelError, format, v)
+	l.logf(slog.LevelError, format, v)
 }
 
 func (l *logger) Fatalf(format string, v ...any) {
-	l.say(slog.LevelError, format, v)
+	l.logf(slog.LevelError, format, v)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.first == "" {
-		l.first = fmt.Sprintf(format, v...)
+	if l.firstFatal == "" {
+		l.firstFatal = fmt.Sprintf(format, v...)
 	}
 }
 
-func (l *logger) say(level slog.Level, format string, v []any) {
+func (l *logger) logf(level slog.Level, format string, v []any) {
 	if l.log.Enabled(context.Background(), level) {
-		l.log.Log(context.Background(), level, "nats-server says", "text", fmt.Sprintf(format, v...))
+		l.log.Log(context.Background(), level, "nats-server log", "text", fmt.Sprintf(format, v...))
 	}
 }
 
-// fatal is the first fatal message, "" if there was none.
+// fatal returns the first fatal message, or "" if there was none.
 func (l *logger) fatal() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.first
+	return l.firstFatal
 }

@@ -20,44 +20,42 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// DefaultMaxPayload lets a ledger's frame be one message.
+// DefaultMaxPayload is large enough for a ledger frame to fit in one message.
 const DefaultMaxPayload = 8 << 20
 
-// Options of Start.
+// Options configures Start.
 type Options struct {
-	// DataDir belongs to one process at a time (DataDir/lock). It is made if it is
-	// not there.
+	// DataDir is created if necessary and locked for exclusive use through DataDir/lock.
 	DataDir string
-	// StoreDir has JetStream in StoreDir/jetstream, and belongs to one process like
-	// DataDir, which is the default.
+	// StoreDir holds the JetStream data in StoreDir/jetstream and is locked like DataDir. The
+	// default is DataDir.
 	StoreDir string
-	// Host to listen on; default 127.0.0.1. One that is not loopback is refused.
+	// Host is the loopback address to listen on. The default is 127.0.0.1.
 	Host string
-	// Port to listen on; default 4222, -1 is any free one.
+	// Port is the port to listen on. The default is 4222; -1 selects a free port.
 	Port int
-	// SyncInterval is the time between two fsyncs. 0 fsyncs before each
-	// answer, so that a power cut loses nothing that was answered.
+	// SyncInterval is the time between fsyncs. If it is 0, every write is synced before it is
+	// acknowledged, so a power failure loses no acknowledged data.
 	SyncInterval time.Duration
-	// MaxPayload in bytes; default DefaultMaxPayload.
+	// MaxPayload is the message size limit in bytes. The default is DefaultMaxPayload.
 	MaxPayload int32
-	// AcceptLoss is the operator's word to start on a damaged store without
-	// what cannot be read, which is removed. Default false: Start fails.
+	// AcceptLoss allows starting on a damaged store by removing the unreadable data. By default,
+	// Start fails.
 	AcceptLoss bool
-	// WholeDisk lets what is stored take the disk to its end: who starts the server
-	// looks at Space and stops in time. Default: the server takes three quarters
-	// of what is free at its start, and beyond that also refuses what would make
-	// room.
-	WholeDisk bool
-	// Logger of the server's own messages; default none.
+	// UseWholeDisk removes the server's storage limit. The caller must then monitor Space and stop
+	// writing in time. By default, the server uses three quarters of the space that is free at
+	// startup. At that limit it also rejects the writes that would free space.
+	UseWholeDisk bool
+	// Logger receives the server's log. If nil, the log is discarded.
 	Logger *slog.Logger
 }
 
 // Server is a running embedded NATS server.
 type Server struct {
 	nats    *server.Server
-	release func() error // the data directory's lock
+	release func() error // releases the directory locks
 	name    string
-	dir     string // of the store
+	dir     string // the store directory
 	log     *logger
 	conn    *nats.Conn // serves protocol.SubjectSpace
 
@@ -65,11 +63,10 @@ type Server struct {
 	checkpoints     sync.WaitGroup
 }
 
-// Start starts the server and returns when it takes clients. It fails with
-// CONFLICT, naming the holder's pid, when the data directory belongs to
-// another running process; with *StoreError when what is stored there cannot be
-// recovered, leaving every file as it was; with UNAVAILABLE when the address is
-// taken; and with ctx's error when ctx ends first.
+// Start starts the server and returns when it accepts clients. It returns CONFLICT, with the
+// holder's PID, if another process has locked the data directory; a *StoreError, without modifying
+// any file, if the store is damaged; UNAVAILABLE if the address is in use; and ctx's error if ctx
+// ends first.
 func Start(ctx context.Context, o Options) (*Server, error) {
 	o.Host = cmp.Or(o.Host, "127.0.0.1")
 	if err := bind.Check("NATS", o.Host); err != nil {
@@ -91,7 +88,7 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 	return s, nil
 }
 
-// lockBoth locks a data directory, and the one of the store if that is another.
+// lockBoth locks the data directory and, if it is different, the store directory.
 func lockBoth(data, store string) (release func() error, err error) {
 	one, err := lock(data)
 	if err != nil || store == data {
@@ -110,7 +107,7 @@ func start(ctx context.Context, o Options) (*Server, error) {
 		return nil, err
 	}
 	if err := marks.reset(); err != nil {
-		return nil, fmt.Errorf("resetting the high-water marks: %w", err)
+		return nil, fmt.Errorf("failed to reset high-water marks: %w", err)
 	}
 	name, err := serverName(o.DataDir)
 	if err != nil {
@@ -118,11 +115,11 @@ func start(ctx context.Context, o Options) (*Server, error) {
 	}
 	srv, err := server.NewServer(o.server(name))
 	if err != nil {
-		return nil, fmt.Errorf("the embedded NATS server refuses its options: %w", err)
+		return nil, fmt.Errorf("invalid options for the embedded NATS server: %w", err)
 	}
 	log := newLogger(o.Logger)
 	srv.SetLoggerV2(log, false, false, false)
-	if err := await(ctx, srv, log); err != nil {
+	if err := startServer(ctx, srv, log); err != nil {
 		srv.Shutdown()
 		srv.WaitForShutdown()
 		return nil, err
@@ -133,7 +130,7 @@ func start(ctx context.Context, o Options) (*Server, error) {
 	return s, nil
 }
 
-// checkStore fails for a damaged store, or repairs it if the loss is accepted.
+// checkStore returns an error if the store is damaged, or repairs the store if AcceptLoss is set.
 func (o Options) checkStore(marks *highWater) error {
 	dir := filepath.Join(o.StoreDir, "jetstream")
 	err := checkStore(dir)
@@ -143,33 +140,33 @@ func (o Options) checkStore(marks *highWater) error {
 	if err == nil || !o.AcceptLoss {
 		return err
 	}
-	aside := filepath.Join(o.StoreDir, "damaged")
+	backupDir := filepath.Join(o.StoreDir, "damaged")
 	if o.Logger != nil {
 		if damage, ok := errors.AsType[*StoreError](err); ok { // its message describes a refused start
-			err = fmt.Errorf("%s: %s", damage.File, damage.What)
+			err = fmt.Errorf("%s: %s", damage.File, damage.Reason)
 		}
-		o.Logger.Warn("the store is damaged; going on without what cannot be read, as told", "error", err, "kept_in", aside)
+		o.Logger.Warn("store is damaged; dropping unreadable data because of --accept-loss", "error", err, "backup_dir", backupDir)
 	}
-	return repairStore(dir, aside)
+	return repairStore(dir, backupDir)
 }
 
 func (o Options) server(name string) *server.Options {
-	var most int64 // the server's own default
-	if o.WholeDisk {
-		most = allSpace
+	var maxStore int64 // 0 selects the server's default
+	if o.UseWholeDisk {
+		maxStore = unlimitedSpace
 	}
 	return &server.Options{
 		ServerName:        name,
 		Host:              o.Host,
 		Port:              o.Port,
 		MaxPayload:        cmp.Or(o.MaxPayload, DefaultMaxPayload),
-		NoSigs:            true, // signals belong to the program
+		NoSigs:            true, // the embedding program handles signals
 		JetStream:         true,
 		StoreDir:          o.StoreDir, // the server adds /jetstream
-		JetStreamMaxStore: most,
+		JetStreamMaxStore: maxStore,
 		SyncAlways:        o.SyncInterval == 0, SyncInterval: o.SyncInterval,
-		// Half of the mesh's messages go to a subject that is used once, a
-		// token or an inbox: a cache of subjects is only filled and swept.
+		// Half of the mesh's messages go to single-use subjects (tokens and inboxes), so the
+		// subject cache would only churn.
 		NoSublistCache: true,
 		// A frozen service keeps its share of queue-group requests until it is disconnected.
 		PingInterval: protocol.PingInterval,
@@ -177,16 +174,15 @@ func (o Options) server(name string) *server.Options {
 	}
 }
 
-// await runs the server's start, which returns when it takes clients or has
-// said to its log why it cannot. A start is not cut short: the server must not be
-// shut down before it has come to its end.
-func await(ctx context.Context, srv *server.Server, log *logger) error {
+// startServer starts srv and returns when it accepts clients or has logged a fatal error. It checks
+// ctx only afterwards, because the server must not be shut down while it is starting.
+func startServer(ctx context.Context, srv *server.Server, log *logger) error {
 	srv.Start()
 	if text := log.fatal(); text != "" {
-		return protocol.Errorf(protocol.CodeUnavailable, "NATS cannot start: %s; if its address is taken, free it or choose another with --listen", text)
+		return protocol.Errorf(protocol.CodeUnavailable, "failed to start NATS: %s (if the address is in use, free it or choose another with --listen)", text)
 	}
 	if !srv.ReadyForConnections(readyTimeout) {
-		return protocol.Errorf(protocol.CodeUnavailable, "NATS has started and takes no connections")
+		return protocol.Errorf(protocol.CodeUnavailable, "NATS started but is not accepting connections")
 	}
 	if err := ctx.Err(); err != nil {
 		return fmt.Errorf("starting NATS: %w", err)
@@ -194,11 +190,11 @@ func await(ctx context.Context, srv *server.Server, log *logger) error {
 	return nil
 }
 
-// readyTimeout is a guard only: a server that has started listens.
+// readyTimeout is only a safeguard: the server is normally listening when its Start returns.
 const readyTimeout = 5 * time.Second
 
-// serverName is the name the server was given at its first start on the data
-// directory.
+// serverName returns the server name stored in the data directory, generating it on the first
+// start.
 func serverName(dir string) (string, error) {
 	file := filepath.Join(dir, "server-name")
 	name, err := os.ReadFile(file)
@@ -212,18 +208,18 @@ func serverName(dir string) (string, error) {
 	return fresh, os.WriteFile(file, []byte(fresh), 0o600)
 }
 
-// URL is where clients connect, with the port that was taken.
+// URL returns the client URL, with the port that the server actually listens on.
 func (s *Server) URL() string { return s.nats.ClientURL() }
 
-// Name is the server's name, the same at every start on a data directory.
+// Name returns the server's name, which is stable across restarts on the same data directory.
 func (s *Server) Name() string { return s.name }
 
-// InProcess connects without a socket.
+// InProcess returns a provider of connections that need no socket.
 func (s *Server) InProcess() nats.InProcessConnProvider { return s.nats }
 
-// Stop closes every connection and the store, waits, and gives the data
-// directory back. If ctx ends first it returns ctx's error and the directory
-// stays locked until the process ends: the store is still open.
+// Stop closes all connections and the store, then unlocks the data directory. If ctx ends first,
+// Stop returns ctx's error. The store may still be open then, so the directory stays locked until
+// the process exits.
 func (s *Server) Stop(ctx context.Context) error {
 	done := make(chan struct{})
 	go func() {

@@ -66,7 +66,7 @@ func mustStore(t *testing.T, s *natsserver.Server, messages int) {
 	}
 }
 
-func TestWhatIsAnsweredSurvivesARestart(t *testing.T) {
+func TestServer_AckedMessagesSurviveRestart(t *testing.T) {
 	dir := t.TempDir()
 	first := mustStart(t, dir)
 	mustStore(t, first, 10)
@@ -85,9 +85,9 @@ func TestWhatIsAnsweredSurvivesARestart(t *testing.T) {
 	}
 }
 
-// No kill of a process shows what a power cut takes: what is asked of the disk
-// before each answer is.
-func TestEachAnswerIsSyncedUnlessThereIsAnInterval(t *testing.T) {
+// Killing a process cannot simulate a power failure, so this test checks the sync configuration
+// instead.
+func TestServer_SyncsAlwaysWithoutInterval(t *testing.T) {
 	if c := mustStart(t, t.TempDir()).JetStream(); !c.SyncAlways {
 		t.Errorf("without an interval: %+v", c)
 	}
@@ -101,7 +101,7 @@ func TestEachAnswerIsSyncedUnlessThereIsAnInterval(t *testing.T) {
 	}
 }
 
-func TestTwoCannotShareADirectory(t *testing.T) {
+func TestStart_RejectsLockedDirectory(t *testing.T) {
 	dir := t.TempDir()
 	mustStart(t, dir)
 	_, err := natsserver.Start(t.Context(), natsserver.Options{DataDir: dir, Port: -1})
@@ -115,7 +115,7 @@ func TestTwoCannotShareADirectory(t *testing.T) {
 	}
 }
 
-func TestAddressesThatAreRefused(t *testing.T) {
+func TestStart_RejectsInvalidOptions(t *testing.T) {
 	taken := mustStart(t, t.TempDir())
 	_, port, _ := strings.Cut(strings.TrimPrefix(taken.URL(), "nats://"), ":")
 	n, err := strconv.Atoi(port)
@@ -138,14 +138,14 @@ func TestAddressesThatAreRefused(t *testing.T) {
 			if protocol.CodeOf(err) != c.code {
 				t.Fatalf("got %v, want %s", err, c.code)
 			}
-			if c.o.DataDir != "" { // and the directory is free again
+			if c.o.DataDir != "" { // the failed start must release the directory
 				mustStart(t, c.o.DataDir)
 			}
 		})
 	}
 }
 
-func TestAStartThatIsCancelledLeavesNothingBehind(t *testing.T) {
+func TestStart_CancellationReleasesDirectory(t *testing.T) {
 	dir := t.TempDir()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -157,7 +157,7 @@ func TestAStartThatIsCancelledLeavesNothingBehind(t *testing.T) {
 	mustStart(t, dir)
 }
 
-func TestMessagesUpToTheLimitPass(t *testing.T) {
+func TestServer_DefaultMaxPayload(t *testing.T) {
 	s := mustStart(t, t.TempDir())
 	js := mustConnect(t, s)
 	if got := js.Conn().MaxPayload(); got != natsserver.DefaultMaxPayload {
@@ -165,7 +165,7 @@ func TestMessagesUpToTheLimitPass(t *testing.T) {
 	}
 }
 
-func TestADamagedStoreIsNamedAndLeftAlone(t *testing.T) {
+func TestStoreCheck_ReportsDamageWithoutModifyingFiles(t *testing.T) {
 	for name, damage := range map[string]func(stream string) (file string, err error){
 		"description missing": func(stream string) (string, error) {
 			return filepath.Join(stream, "meta.inf"), os.Remove(filepath.Join(stream, "meta.inf"))
@@ -174,13 +174,13 @@ func TestADamagedStoreIsNamedAndLeftAlone(t *testing.T) {
 			return filepath.Join(stream, "meta.sum"), os.Remove(filepath.Join(stream, "meta.sum"))
 		},
 		"description changed": func(stream string) (string, error) {
-			return filepath.Join(stream, "meta.inf"), flip(filepath.Join(stream, "meta.inf"), 10)
+			return filepath.Join(stream, "meta.inf"), corruptByte(filepath.Join(stream, "meta.inf"), 10)
 		},
 		"a message changed": func(stream string) (string, error) {
-			return filepath.Join(stream, "msgs", "1.blk"), flip(filepath.Join(stream, "msgs", "1.blk"), 100)
+			return filepath.Join(stream, "msgs", "1.blk"), corruptByte(filepath.Join(stream, "msgs", "1.blk"), 100)
 		},
 		"a length changed": func(stream string) (string, error) {
-			return filepath.Join(stream, "msgs", "1.blk"), flip(filepath.Join(stream, "msgs", "1.blk"), 2)
+			return filepath.Join(stream, "msgs", "1.blk"), corruptByte(filepath.Join(stream, "msgs", "1.blk"), 2)
 		},
 		"a piece cut out": func(stream string) (string, error) {
 			file := filepath.Join(stream, "msgs", "1.blk")
@@ -218,9 +218,8 @@ func TestADamagedStoreIsNamedAndLeftAlone(t *testing.T) {
 	}
 }
 
-// TestACrashIsNoDamage takes the store as a crash at any moment may leave it:
-// copied while it is written to, its last block cut at any byte.
-func TestACrashIsNoDamage(t *testing.T) {
+// The test simulates crashes by copying the store during writes and truncating its last block.
+func TestStoreCheck_AcceptsTornWrite(t *testing.T) {
 	dir := t.TempDir()
 	s := mustStart(t, dir)
 	js := mustConnect(t, s)
@@ -256,7 +255,7 @@ func TestACrashIsNoDamage(t *testing.T) {
 			t.Fatal(err)
 		}
 		if i%2 == 1 && len(blocks) == 1 {
-			if err := cut(blocks[0], int64(i)); err != nil {
+			if err := truncateBy(blocks[0], int64(i)); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -270,11 +269,11 @@ func TestACrashIsNoDamage(t *testing.T) {
 	writing.Wait()
 }
 
-func TestAStreamThatWasBeingMadeIsNoDamage(t *testing.T) {
+func TestStoreCheck_AcceptsPartiallyCreatedStream(t *testing.T) {
 	for name, crash := range map[string]func(stream string) error{
 		"no checksum":    func(stream string) error { return os.Remove(filepath.Join(stream, "meta.sum")) },
 		"no description": func(stream string) error { return os.Remove(filepath.Join(stream, "meta.inf")) },
-		"half of it":     func(stream string) error { return cut(filepath.Join(stream, "meta.inf"), 50) },
+		"half of it":     func(stream string) error { return truncateBy(filepath.Join(stream, "meta.inf"), 50) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -289,8 +288,8 @@ func TestAStreamThatWasBeingMadeIsNoDamage(t *testing.T) {
 	}
 }
 
-// cut takes the last n bytes off a file, or all it has.
-func cut(file string, n int64) error {
+// truncateBy removes up to n bytes from the end of a file.
+func truncateBy(file string, n int64) error {
 	info, err := os.Stat(file)
 	if err != nil {
 		return err
@@ -298,8 +297,8 @@ func cut(file string, n int64) error {
 	return os.Truncate(file, max(info.Size()-n, 0))
 }
 
-// flip changes one byte of a file.
-func flip(file string, offset int) error {
+// corruptByte changes one byte of a file.
+func corruptByte(file string, offset int) error {
 	b, err := os.ReadFile(file)
 	if err != nil {
 		return err
@@ -308,7 +307,7 @@ func flip(file string, offset int) error {
 	return os.WriteFile(file, b, 0o600)
 }
 
-// snapshot is every file below dir with its content.
+// snapshot returns the paths and contents of all files under dir.
 func snapshot(t *testing.T, dir string) string {
 	t.Helper()
 	var all strings.Builder

@@ -13,12 +13,12 @@ import (
 
 // Space returns the disk space and the sync mode of the store. Where the operating
 // system does not report disk space, the disk counts as unlimited.
-func (s *Server) Space() (protocol.Space, error) {
+func (s *Server) Space() (protocol.DiskSpace, error) {
 	free, total, err := diskSpace(s.dir)
 	if errors.Is(err, errors.ErrUnsupported) {
-		free, total, err = allSpace, allSpace, nil
+		free, total, err = unlimitedSpace, unlimitedSpace, nil
 	}
-	space := protocol.Space{Free: free, Total: total, Sync: protocol.DurabilityInterval}
+	space := protocol.DiskSpace{Free: free, Total: total, Sync: protocol.DurabilityInterval}
 	space.Used = int64(s.nats.GlobalAccount().JetStreamUsage().Store)
 	if c := s.nats.JetStreamConfig(); c != nil && c.SyncAlways {
 		space.Sync = protocol.DurabilityFsync
@@ -26,12 +26,12 @@ func (s *Server) Space() (protocol.Space, error) {
 	return space, err
 }
 
-// Storing says whether the server can store. It goes on without, all or a stream
-// of it, when it could not write to the disk; only another start changes that.
-func (s *Server) Storing() bool { return s.nats.JetStreamEnabled() && !s.log.unwritable.Load() }
+// IsWritable reports whether the server can still store messages. After a disk write fails, the
+// server keeps running with JetStream or one stream disabled until it is restarted.
+func (s *Server) IsWritable() bool { return s.nats.JetStreamEnabled() && !s.log.unwritable.Load() }
 
-// allSpace is more than a disk has.
-const allSpace = 1 << 60
+// unlimitedSpace exceeds the size of any disk.
+const unlimitedSpace = 1 << 60
 
 // serveSpace replies to protocol.SubjectSpace until the server stops.
 func (s *Server) serveSpace() (err error) {
@@ -41,27 +41,27 @@ func (s *Server) serveSpace() (err error) {
 	}
 	_, err = s.conn.Subscribe(protocol.SubjectSpace, subjectguard.Requests(s.log.log, func(m *nats.Msg) {
 		space, err := s.Space()
-		answer, _ := json.Marshal(space)
+		reply, _ := json.Marshal(space)
 		if err != nil {
-			answer = protocol.MarshalErrorBody(protocol.Errorf(protocol.CodeUnsupported, "the disk does not say how much space it has: %v", err))
+			reply = protocol.MarshalErrorBody(protocol.Errorf(protocol.CodeUnsupported, "failed to read disk space: %v", err))
 		}
-		_ = m.Respond(answer) // they ask again
+		_ = m.Respond(reply) // the requester retries
 	}))
 	return errors.Join(err, s.conn.FlushTimeout(time.Minute))
 }
 
-// ErrStore is how a program ends whose server has given up its store.
-var ErrStore = protocol.Errorf(protocol.CodeUnavailable, "NATS could not write to its store and has given it up: if the disk is full make room on it, then start again; nothing that was answered is lost")
+// ErrStore is the error with which a program exits after its server has disabled the store.
+var ErrStore = protocol.Errorf(protocol.CodeUnavailable, "NATS disabled its store after a write error; free disk space if the disk is full, then restart (no acknowledged data was lost)")
 
-// storeInterval is how often the store is looked at.
-const storeInterval = 500 * time.Millisecond
+// storeCheckInterval is how often Watch checks the store.
+const storeCheckInterval = 500 * time.Millisecond
 
-// Watch returns ErrStore when the server has given up its store, which it does
-// for good, and nil when stopping is closed.
+// Watch blocks until the server disables its store, which is permanent, and then returns ErrStore.
+// It returns nil when stopping is closed.
 func (s *Server) Watch(stopping <-chan struct{}) error {
-	t := time.NewTicker(storeInterval)
+	t := time.NewTicker(storeCheckInterval)
 	defer t.Stop()
-	for s.Storing() {
+	for s.IsWritable() {
 		select {
 		case <-t.C:
 		case <-stopping:

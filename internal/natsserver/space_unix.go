@@ -9,6 +9,6 @@ func diskSpace(dir string) (free, total int64, err error) {
 	if err := syscall.Statfs(dir, &disk); err != nil {
 		return 0, 0, err
 	}
-	block := int64(disk.Bsize) //nolint:unconvert // it is of another type on other systems
+	block := int64(disk.Bsize) //nolint:unconvert // the field's type varies by platform
 	return int64(disk.Bavail) * block, int64(disk.Blocks) * block, nil
 }

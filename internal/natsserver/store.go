@@ -13,20 +13,19 @@ import (
 	"github.com/minio/highwayhash"
 )
 
-// StoreError says that something stored is damaged. Nothing was changed.
+// StoreError reports that the store is damaged. No file was modified.
 type StoreError struct {
-	File string // the damaged or missing file, or its directory
-	What string
+	File   string // the damaged or missing file, or its directory
+	Reason string
 }
 
 func (e *StoreError) Error() string {
-	return fmt.Sprintf("the store is damaged: %s: %s; nothing was changed: restore the data directory from a backup, or start with the loss accepted to go on without what cannot be read", e.File, e.What)
+	return fmt.Sprintf("the store is damaged: %s: %s; nothing was changed (restore the data directory from a backup, or start with --accept-loss to drop the unreadable data)", e.File, e.Reason)
 }
 
-// checkStore looks for what the server would silently pass over, before it
-// starts: a stream whose description is missing or damaged is, to the server,
-// no stream, and would be made anew, empty; a block that cannot be read would be
-// cut off.
+// checkStore detects, before the server starts, damage that the server would silently ignore. A
+// stream with missing or corrupt metadata would be recreated empty, and an unreadable block would
+// be truncated.
 func checkStore(dir string) error {
 	return eachStream(dir, func(stream string, meta []byte, err error) error {
 		if err != nil {
@@ -36,8 +35,8 @@ func checkStore(dir string) error {
 	})
 }
 
-// eachStream calls f with every stream's directory and its description, or what
-// is wrong with that, until f fails.
+// eachStream calls f with each stream's directory and its metadata, or the error from reading the
+// metadata. It stops at the first error from f.
 func eachStream(dir string, f func(stream string, meta []byte, err error) error) error {
 	streams, err := globIn(dir, "*/streams/*")
 	if err != nil {
@@ -47,8 +46,8 @@ func eachStream(dir string, f func(stream string, meta []byte, err error) error)
 		if strings.HasPrefix(filepath.Base(stream), ".") { // being deleted
 			continue
 		}
-		meta, err := readDescription(stream)
-		if err != nil && empty(stream) { // a crash came while it was made
+		meta, err := readStreamMeta(stream)
+		if err != nil && isEmptyStream(stream) { // the server crashed while creating the stream
 			continue
 		}
 		if err := f(stream, meta, err); err != nil {
@@ -58,15 +57,15 @@ func eachStream(dir string, f func(stream string, meta []byte, err error) error)
 	return nil
 }
 
-// readDescription reads meta.inf and compares it with its checksum in meta.sum,
-// as the server does.
-func readDescription(stream string) ([]byte, error) {
+// readStreamMeta reads meta.inf and verifies it against the checksum in meta.sum, as the server
+// does.
+func readStreamMeta(stream string) ([]byte, error) {
 	file := filepath.Join(stream, "meta.inf")
-	meta, err := read(file)
+	meta, err := readStoreFile(file)
 	if err != nil {
 		return nil, err
 	}
-	want, err := read(filepath.Join(stream, "meta.sum"))
+	want, err := readStoreFile(filepath.Join(stream, "meta.sum"))
 	if err != nil {
 		return nil, err
 	}
@@ -75,17 +74,17 @@ func readDescription(stream string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	hash.Write(meta) //nolint:errcheck // a hash takes everything
+	hash.Write(meta) //nolint:errcheck // writing to a hash cannot fail
 	if hex.EncodeToString(hash.Sum(nil)) != string(want) {
-		return nil, &StoreError{File: file, What: "the stream's description does not have the checksum in meta.sum"}
+		return nil, &StoreError{File: file, Reason: "the stream metadata does not match the checksum in meta.sum"}
 	}
 	return meta, nil
 }
 
-func read(file string) ([]byte, error) {
+func readStoreFile(file string) ([]byte, error) {
 	b, err := os.ReadFile(file)
 	if errors.Is(err, os.ErrNotExist) {
-		return nil, &StoreError{File: file, What: "the file is missing"}
+		return nil, &StoreError{File: file, Reason: "the file is missing"}
 	}
 	return b, err
 }

@@ -11,65 +11,66 @@ import (
 
 // Equations that hold for every queue in every ledger, at any time.
 const (
-	// EquationKept: what came in left again, or is there.
-	EquationKept = "published + taken + surplus = acknowledged + filtered + discarded + sent + written_off + unverified + kept"
-	// EquationDelivered: every delivery ended in one way.
-	EquationDelivered = "delivered = acknowledged + failed + rejected + incomplete + vanished + handed_back"
-	// EquationRedriven: what leaves the dead letters is redriven; of their ledgers
-	// alone.
-	EquationRedriven = "redriven = sent"
+	// EquationOwned states that every message that entered the ledger has left it or is still
+	// stored.
+	EquationOwned = "published + handovers_received + surplus = acknowledged + filtered + discarded + handovers_sent + written_off + unverified + owned"
+	// EquationDelivered states that every delivery has exactly one outcome.
+	EquationDelivered = "delivered = acknowledged + failed + rejected + incomplete + worker_lost + requeued"
+	// EquationRedriven states that a DLQ shard only hands over redriven messages. It does not apply
+	// to other shards.
+	EquationRedriven = "redriven = handovers_sent"
 )
 
-// auditQuestion has an owner look at all it has.
-func auditQuestion[O Owner[O]]() Question[O, protocol.Empty, protocol.LedgerAudit] {
-	return Question[O, protocol.Empty, protocol.LedgerAudit]{
+// auditRequest returns the request that audits all entries of a shard.
+func auditRequest[O Owner[O]]() Request[O, protocol.Empty, protocol.LedgerAudit] {
+	return Request[O, protocol.Empty, protocol.LedgerAudit]{
 		Verb: protocol.VerbAudit,
-		Reply: func(ctx context.Context, book *Book[O], _ protocol.Empty) (protocol.LedgerAudit, error) {
-			audit, err := Ask(ctx, book, func(owner O) ledger.Audit { return owner.Ledger().Audit() })
-			return Audited(book.Name(), &audit), err
+		Handle: func(ctx context.Context, shard *Shard[O], _ protocol.Empty) (protocol.LedgerAudit, error) {
+			audit, err := Query(ctx, shard, func(owner O) ledger.Audit { return owner.Ledger().Audit() })
+			return NewAuditReply(shard.Name(), &audit), err
 		},
 	}
 }
 
-// Audited is an audit as others are told of it.
-func Audited(name string, a *ledger.Audit) protocol.LedgerAudit {
-	told := protocol.LedgerAudit{
+// NewAuditReply converts the audit of the named ledger to its wire form.
+func NewAuditReply(name string, a *ledger.Audit) protocol.LedgerAudit {
+	result := protocol.LedgerAudit{
 		Ledger: name, Seq: a.Seq, LowWatermark: a.LowWatermark, Queues: len(a.Queues),
 		Sending: handovers(a.Sending), Receiving: handovers(a.Receiving),
 	}
 	sums := map[string]*ledger.QueueAudit{}
 	for i := range a.Queues {
 		q := &a.Queues[i]
-		told.Entries += q.Kept + q.Moving
-		told.Gaps = append(told.Gaps, gaps(name, q)...)
-		if q.Name != "" && !scope.OfDiagnosis(q.Name) {
+		result.Entries += q.Owned + q.InHandover
+		result.Gaps = append(result.Gaps, gaps(name, q)...)
+		if q.Name != "" && !scope.IsDiagnostic(q.Name) {
 			addRoute(sums, q)
 		}
 	}
-	if n := len(told.Gaps); n > protocol.MaxAuditGaps {
-		told.Gaps, told.MoreGaps = told.Gaps[:protocol.MaxAuditGaps:protocol.MaxAuditGaps], n-protocol.MaxAuditGaps
+	if n := len(result.Gaps); n > protocol.MaxAuditGaps {
+		result.Gaps, result.MoreGaps = result.Gaps[:protocol.MaxAuditGaps:protocol.MaxAuditGaps], n-protocol.MaxAuditGaps
 	}
-	told.Routes = routes(sums)
-	return told
+	result.Routes = routes(sums)
+	return result
 }
 
-// gaps are the equations that do not hold for a queue of a ledger.
+// gaps returns the equations that do not hold for a queue of the named ledger.
 func gaps(name string, q *ledger.QueueAudit) (found []protocol.AuditGap) {
 	c := &q.Counters
 	check := func(equation string, left, right int64) {
 		if left != right {
 			found = append(found, protocol.AuditGap{
-				Queue: q.Name, Equation: equation, Left: left, Right: right, Kept: q.Kept, Counters: ledger.Named(c),
+				Queue: q.Name, Equation: equation, Left: left, Right: right, Owned: q.Owned, Counters: ledger.CountersByName(c),
 			})
 		}
 	}
 	if !q.OnBroker {
-		check(EquationKept, ledger.In(c), ledger.Out(c)+q.Kept)
+		check(EquationOwned, ledger.TotalIn(c), ledger.TotalOut(c)+q.Owned)
 	}
 	check(EquationDelivered, int64(c[ledger.Delivered]), int64(c[ledger.Acknowledged]+c[ledger.Failed]+c[ledger.Rejected]+
-		c[ledger.Incomplete]+c[ledger.Vanished]+c[ledger.HandedBack]))
-	if c[ledger.Redriven] > 0 && strings.HasPrefix(name, "dlq-") { // a lane counts what was redriven on a broker
-		check(EquationRedriven, int64(c[ledger.Redriven]), int64(c[ledger.Sent]))
+		c[ledger.Incomplete]+c[ledger.WorkerLost]+c[ledger.Requeued]))
+	if c[ledger.Redriven] > 0 && strings.HasPrefix(name, "dlq-") { // router shards count redrives on remote brokers, which have no handover
+		check(EquationRedriven, int64(c[ledger.Redriven]), int64(c[ledger.HandoversSent]))
 	}
 	return found
 }
@@ -82,36 +83,37 @@ func addRoute(sums map[string]*ledger.QueueAudit, q *ledger.QueueAudit) {
 		sums[name] = sum
 	}
 	addTo(&sum.Counters, &q.Counters)
-	sum.Kept += q.Kept
-	sum.Moving += q.Moving
+	sum.Owned += q.Owned
+	sum.InHandover += q.InHandover
 	sum.OnBroker = sum.OnBroker || q.OnBroker
 }
 
-// routes are the sums, all in one if there are more than MaxStatsRoutes.
+// routes converts the per-route sums to their wire form. If there are more than
+// protocol.MaxStatsRoutes, it merges them all into protocol.OtherRoutes.
 func routes(sums map[string]*ledger.QueueAudit) map[string]protocol.AuditRoute {
 	if len(sums) > protocol.MaxStatsRoutes {
 		var all ledger.QueueAudit
 		for _, sum := range sums {
 			addTo(&all.Counters, &sum.Counters)
-			all.Kept, all.Moving, all.OnBroker = all.Kept+sum.Kept, all.Moving+sum.Moving, all.OnBroker || sum.OnBroker
+			all.Owned, all.InHandover, all.OnBroker = all.Owned+sum.Owned, all.InHandover+sum.InHandover, all.OnBroker || sum.OnBroker
 		}
 		sums = map[string]*ledger.QueueAudit{protocol.OtherRoutes: &all}
 	}
-	told := make(map[string]protocol.AuditRoute, len(sums))
+	result := make(map[string]protocol.AuditRoute, len(sums))
 	for name, sum := range sums {
-		told[name] = protocol.AuditRoute{Counters: ledger.Named(&sum.Counters), Kept: sum.Kept, Moving: sum.Moving, OnBroker: sum.OnBroker}
+		result[name] = protocol.AuditRoute{Counters: ledger.CountersByName(&sum.Counters), Owned: sum.Owned, InHandover: sum.InHandover, OnBroker: sum.OnBroker}
 	}
-	return told
+	return result
 }
 
 func handovers(all []ledger.Handovers) []protocol.AuditHandovers {
-	told := make([]protocol.AuditHandovers, 0, len(all))
+	result := make([]protocol.AuditHandovers, 0, len(all))
 	for _, h := range all {
 		spans := make([]protocol.AuditSpan, 0, len(h.Spans))
 		for _, s := range h.Spans {
 			spans = append(spans, protocol.AuditSpan(s))
 		}
-		told = append(told, protocol.AuditHandovers{Ledger: h.Ledger, Below: h.Below, Spans: spans})
+		result = append(result, protocol.AuditHandovers{Ledger: h.Ledger, Below: h.Below, Spans: spans})
 	}
-	return told
+	return result
 }

@@ -14,10 +14,10 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// AskShards asks the owner of a queue's lane, or with "" those of all lanes, about
-// what brokers hold. For lanes without an owner there is one more answer, which has
-// nothing but "away", if the mesh has brokers.
-func AskShards[R any](ctx context.Context, conn *nats.Conn, in *Shards, queue, verb string, q any) ([]R, error) {
+// QueryRouterShards sends a request about remote brokers to the router shard of queue, or to all
+// router shards if queue is "". If a shard has no owner and the mesh has remote brokers, the result
+// has one extra reply that only lists those brokers as unavailable.
+func QueryRouterShards[R any](ctx context.Context, conn *nats.Conn, in *RouterShards, queue, verb string, q any) ([]R, error) {
 	if !in.Known() {
 		return nil, nil
 	}
@@ -27,19 +27,19 @@ func AskShards[R any](ctx context.Context, conn *nats.Conn, in *Shards, queue, v
 	}
 	shards := in.All()
 	if queue != "" {
-		shards = []string{in.Of(queue)}
+		shards = []string{in.ForQueue(queue)}
 	}
-	answers := make([]*R, len(shards))
-	group, asking := errgroup.WithContext(ctx)
+	replies := make([]*R, len(shards))
+	group, groupCtx := errgroup.WithContext(ctx)
 	for i, shard := range shards {
 		group.Go(func() (err error) {
-			answers[i], err = askShard[R](asking, conn, protocol.SubjectLane+shard+"."+verb, body)
+			replies[i], err = requestShard[R](groupCtx, conn, protocol.SubjectRouterShard+shard+"."+verb, body)
 			return err
 		})
 	}
 	err = group.Wait()
 	var all []R
-	for _, r := range answers {
+	for _, r := range replies {
 		if r != nil {
 			all = append(all, *r)
 		}
@@ -47,53 +47,53 @@ func AskShards[R any](ctx context.Context, conn *nats.Conn, in *Shards, queue, v
 	if err != nil || len(all) == len(shards) {
 		return all, err
 	}
-	instead, err := ownerless[R](ctx, conn)
-	return append(all, instead...), err
+	fallback, err := unownedShardReply[R](ctx, conn)
+	return append(all, fallback...), err
 }
 
-// ownerless answers in the stead of lanes that have no owner: what brokers hold of their
-// queues is not known, which is not nothing. The registry knows whether there are any;
-// without it too, what the mesh holds itself can still be worked on.
-func ownerless[R any](ctx context.Context, conn *nats.Conn) ([]R, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+// unownedShardReply returns a substitute reply for shards without an owner. It reports every remote
+// broker as unavailable, so that unknown contents are not mistaken for empty queues. If the
+// registry is down too, it returns no reply, so that operations on builtin queues still work.
+func unownedShardReply[R any](ctx context.Context, conn *nats.Conn) ([]R, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	stored, err := mesh.Request[protocol.StoredConfig](ctx, conn, protocol.SubjectConfig, protocol.ConfigRequest{})
-	if err != nil && !mesh.IsNobody(err) {
+	if err != nil && !mesh.IsNoResponders(err) {
 		return nil, err
 	}
 	brokers := stored.Placement.Brokers
 	if len(brokers) == 0 {
 		return nil, nil
 	}
-	away := make([]string, len(brokers))
+	unavailable := make([]string, len(brokers))
 	for i := range brokers {
-		away[i] = "the broker " + brokers[i].Name + " is asked through a router, and some queues have none now: start one, or try again when another has taken over"
+		unavailable[i] = "the broker " + brokers[i].Name + " is unreachable because some router shards have no owner; start a router or retry after failover"
 	}
-	said, err := json.Marshal(map[string][]string{"away": away})
+	data, err := json.Marshal(map[string][]string{"unavailable_brokers": unavailable})
 	if err != nil {
 		return nil, err
 	}
-	answer := make([]R, 1)
-	return answer, json.Unmarshal(said, &answer[0])
+	reply := make([]R, 1)
+	return reply, json.Unmarshal(data, &reply[0])
 }
 
-// Unasked is UNAVAILABLE with what is said of brokers that cannot be asked; nil: there
-// are none.
-func Unasked(away []string) error {
-	if len(away) == 0 {
+// BrokersUnavailableError returns an UNAVAILABLE error that joins the given reasons, or nil if
+// there are none.
+func BrokersUnavailableError(unavailable []string) error {
+	if len(unavailable) == 0 {
 		return nil
 	}
-	slices.Sort(away)
-	return protocol.Errorf(protocol.CodeUnavailable, "not every broker can be asked: %s", strings.Join(slices.Compact(away), "; "))
+	slices.Sort(unavailable)
+	return protocol.Errorf(protocol.CodeUnavailable, "some brokers are unavailable: %s", strings.Join(slices.Compact(unavailable), "; "))
 }
 
-func askShard[R any](ctx context.Context, nc *nats.Conn, subject string, body []byte) (*R, error) {
+func requestShard[R any](ctx context.Context, nc *nats.Conn, subject string, body []byte) (*R, error) {
 	m, err := nc.RequestWithContext(ctx, subject, body)
 	if errors.Is(err, nats.ErrNoResponders) {
-		return nil, nil //nolint:nilnil // it has no owner
+		return nil, nil //nolint:nilnil // the shard has no owner
 	}
 	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeUnavailable, "who has the queue on the broker does not answer: %v", err)
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "the router shard that owns the remote queue did not reply: %v", err)
 	}
 	if e := protocol.ParseErrorBody(m.Data); e != nil {
 		return nil, e

@@ -9,20 +9,19 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Counts are sums of counters: all of them, and those of queues by what the
-// queues are, see scope.Template.
+// Counts holds counter sums, in total and per route as defined by scope.Template.
 type Counts struct {
 	All       [ledger.NumCounters]uint64
 	Routes    map[string]*[ledger.NumCounters]uint64
-	Takeovers uint64 // how often the ledgers changed hands
+	Failovers uint64 // number of ownership changes, summed over the ledgers
 }
 
-// Counted are those of a ledger. Those of queues that were forgotten are among
-// them; those of the mesh's own trials are not.
-func Counted(l *ledger.Ledger) Counts {
-	c := Counts{Routes: map[string]*[ledger.NumCounters]uint64{}, Takeovers: l.Epoch()}
-	for q := range l.Counting() {
-		if scope.OfDiagnosis(q.Name) {
+// LedgerCounts returns the counter sums of a ledger. It includes deleted queues and excludes
+// diagnostic queues.
+func LedgerCounts(l *ledger.Ledger) Counts {
+	c := Counts{Routes: map[string]*[ledger.NumCounters]uint64{}, Failovers: l.Epoch()}
+	for q := range l.CounterQueues() {
+		if scope.IsDiagnostic(q.Name) {
 			continue
 		}
 		addTo(&c.All, &q.Counters)
@@ -45,10 +44,10 @@ func (c *Counts) route(name string) *[ledger.NumCounters]uint64 {
 	return sum
 }
 
-// Add adds other's.
+// Add adds the counters of other to c.
 func (c *Counts) Add(other *Counts) {
 	addTo(&c.All, &other.All)
-	c.Takeovers += other.Takeovers
+	c.Failovers += other.Failovers
 	for name, counters := range other.Routes {
 		addTo(c.route(name), counters)
 	}
@@ -60,26 +59,26 @@ func addTo(sum, counters *[ledger.NumCounters]uint64) {
 	}
 }
 
-// Named are the sums over all, as protocol.Stats has them.
-func (c *Counts) Named() map[string]uint64 {
-	named := ledger.Named(&c.All)
-	named[protocol.CountTakeovers] = c.Takeovers
+// ByName returns the totals in the form of protocol.Stats.Counters.
+func (c *Counts) ByName() map[string]uint64 {
+	named := ledger.CountersByName(&c.All)
+	named[protocol.CountFailovers] = c.Failovers
 	return named
 }
 
-// Told are the sums of routes as protocol.Stats has them.
-func (c *Counts) Told() map[string]map[string]uint64 {
-	told := make(map[string]map[string]uint64, len(c.Routes))
+// ByRoute returns the per-route sums in the form of protocol.Stats.Routes.
+func (c *Counts) ByRoute() map[string]map[string]uint64 {
+	result := make(map[string]map[string]uint64, len(c.Routes))
 	var rest [ledger.NumCounters]uint64
 	for i, name := range slices.Sorted(maps.Keys(c.Routes)) {
 		if i >= protocol.MaxStatsRoutes {
 			addTo(&rest, c.Routes[name])
 			continue
 		}
-		told[name] = ledger.Named(c.Routes[name])
+		result[name] = ledger.CountersByName(c.Routes[name])
 	}
 	if len(c.Routes) > protocol.MaxStatsRoutes {
-		told[protocol.OtherRoutes] = ledger.Named(&rest)
+		result[protocol.OtherRoutes] = ledger.CountersByName(&rest)
 	}
-	return told
+	return result
 }

@@ -10,19 +10,19 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Executions adds up the queues of the open ledgers by execution.
-func Executions[O Owner[O]](ctx context.Context, b *Books[O], q protocol.ExecutionsRequest, fill func(info *protocol.QueueInfo, idle int64)) (protocol.ExecutionCountsPage, error) {
-	found, err := each(ctx, b, func(owner O) []protocol.QueueInfo { return queuesOf(owner, protocol.QueuesRequest{}, fill) })
+// Executions sums the queues of the open shards by execution.
+func Executions[O Owner[O]](ctx context.Context, b *Set[O], q protocol.ExecutionsRequest, fill func(info *protocol.QueueInfo, idle int64)) (protocol.ExecutionCountsPage, error) {
+	found, err := queryAll(ctx, b, func(owner O) []protocol.QueueInfo { return queuesOf(owner, protocol.QueuesRequest{}, fill) })
 	if err != nil {
 		return protocol.ExecutionCountsPage{}, err
 	}
 	page := ByExecution(slices.Concat(found...), q)
-	page.Ledgers = len(found)
+	page.Shards = len(found)
 	return page, nil
 }
 
-// ByExecution adds up queues by execution; those of none are left out. A queue
-// of several ledgers counts once.
+// ByExecution sums queues by execution and skips the queues that belong to none. A queue that spans
+// several shards counts as one queue.
 func ByExecution(queues []protocol.QueueInfo, q protocol.ExecutionsRequest) protocol.ExecutionCountsPage {
 	slices.SortFunc(queues, func(a, b protocol.QueueInfo) int { return cmp.Compare(a.Queue, b.Queue) })
 	sums := map[string]*protocol.ExecutionCounts{}
@@ -44,10 +44,10 @@ func ByExecution(queues []protocol.QueueInfo, q protocol.ExecutionsRequest) prot
 		}
 		sum.Ready += info.Ready
 		sum.InFlight += info.InFlight
-		sum.Waiting += info.Waiting
+		sum.Delayed += info.Delayed
 		sum.Dead += info.Dead
-		sum.Unknown = cmp.Or(sum.Unknown, info.Unknown)
-		sum.Moving += info.Moving
+		sum.PartialReason = cmp.Or(sum.PartialReason, info.PartialReason)
+		sum.InHandover += info.InHandover
 		sum.Bytes += info.Bytes
 		sum.Consumers += int64(info.Consumers)
 	}
@@ -69,22 +69,23 @@ func page(sums map[string]*protocol.ExecutionCounts, limit int) protocol.Executi
 	return p
 }
 
-// Closer is an Owner that knows closed executions.
+// Closer is an Owner that tracks closed executions.
 type Closer[O any] interface {
 	Owner[O]
-	// Tombs are the closed executions its ledger knows of.
-	Tombstones() *tombstone.Closed
+	// Tombstones returns the closed executions of the owner's ledger.
+	Tombstones() *tombstone.Set
 }
 
-// CloseQuestion is what the registry tells the owner of a ledger.
-func CloseQuestion[O Closer[O]]() Question[O, protocol.CloseRequest, protocol.CloseReply] {
-	return Question[O, protocol.CloseRequest, protocol.CloseReply]{
+// CloseExecutionRequest returns the request with which the registry sends an execution's state to a
+// shard.
+func CloseExecutionRequest[O Closer[O]]() Request[O, protocol.CloseRequest, protocol.CloseReply] {
+	return Request[O, protocol.CloseRequest, protocol.CloseReply]{
 		Verb: protocol.VerbClose,
-		Reply: func(ctx context.Context, book *Book[O], q protocol.CloseRequest) (protocol.CloseReply, error) {
-			a, err := Await(ctx, book, func(owner O, answer func(closeAnswer)) {
-				err := owner.Tombstones().Tell(q, func(r protocol.CloseReply) { answer(closeAnswer{reply: r}) })
+		Handle: func(ctx context.Context, shard *Shard[O], q protocol.CloseRequest) (protocol.CloseReply, error) {
+			a, err := Await(ctx, shard, func(owner O, reply func(closeResult)) {
+				err := owner.Tombstones().Apply(q, func(r protocol.CloseReply) { reply(closeResult{reply: r}) })
 				if err != nil {
-					answer(closeAnswer{err: err})
+					reply(closeResult{err: err})
 				}
 			})
 			if err == nil {
@@ -95,7 +96,7 @@ func CloseQuestion[O Closer[O]]() Question[O, protocol.CloseRequest, protocol.Cl
 	}
 }
 
-type closeAnswer struct {
+type closeResult struct {
 	reply protocol.CloseReply
 	err   error
 }

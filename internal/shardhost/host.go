@@ -20,71 +20,72 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-const giveUpAfter = 5 * time.Second // a round trip, cleaning up after a start that failed
+const roundTripTimeout = 5 * time.Second // bounds a flush, or the cleanup after a failed start
 
-// HostOptions of NewHost. The functions are the service's own part.
+// HostOptions configures a Host. The function fields supply the service-specific behavior.
 type HostOptions[O Owner[O]] struct {
 	Service  string // retry or dlq
 	Mesh     mesh.ConnectOptions
-	Instance string // one subject token; default a random one
+	Instance string // a single subject token; random by default
 	Version  string
-	Logger   *slog.Logger // default none
-	// Ledgers is the number made at the service's first start; default 4.
+	Logger   *slog.Logger // nil discards logs
+	// Ledgers is the number of shards created at the service's first start. The default is 4.
 	Ledgers int
-	// Replicas of what is stored; default 1.
+	// Replicas is the JetStream replication factor. The default is 1.
 	Replicas int
-	// Bodies bounds the bodies kept in memory, in bytes; default 64 MiB,
-	// or 1/16 of the memory limit if that is less.
-	Bodies int64
-	// AcceptLoss opens a damaged ledger without what cannot be read.
+	// BodyCacheSize limits the message bodies kept in memory, in bytes. The default is 64 MiB, or
+	// 1/16 of the memory limit if that is less.
+	BodyCacheSize int64
+	// AcceptLoss opens a corrupt ledger by skipping the unreadable records.
 	AcceptLoss bool
-	// Slack is by how much the log may outgrow twice what is live, in bytes;
-	// default ledger.DefaultSlack, or less on a small disk.
+	// Slack is the number of bytes by which the log may exceed twice its live size before
+	// compaction. The default is ledger.DefaultSlack, or less on a small disk.
 	Slack int64
-	// InMemory has everything kept in memory alone, if this is its first start: what
-	// is stored is lost when NATS ends.
+	// InMemory creates the stream with memory storage at the service's first start. All messages
+	// are then lost when NATS stops.
 	InMemory bool
 
-	// NewOwner makes the owner of a ledger that is about to be opened.
+	// NewOwner returns the owner for a ledger that is about to be opened.
 	NewOwner func() O
-	// Ledger is the subject, followed by <ledger>.<verb>, of questions to the
-	// owner of one ledger.
-	Ledger string
-	// Serve adds the endpoints of an open ledger, which end with it.
-	Serve func(book *Book[O]) ([]*mesh.Subscription, error)
-	// Queues is the subject that lists queues, and Fill puts the number of
-	// messages that lie in one where the service's messages belong.
-	Queues string
-	// Executions is the subject that adds them up by execution.
-	Executions string
-	Fill       func(info *protocol.QueueInfo, idle int64)
-	// Gauge is what the service calls its messages in Stats.
+	// ShardSubject is the subject prefix of requests to a shard's owner. It is followed by
+	// <shard>.<verb>.
+	ShardSubject string
+	// Serve adds the endpoints of an open shard. They are removed when the shard closes.
+	Serve func(shard *Shard[O]) ([]*mesh.Subscription, error)
+	// QueuesSubject is the subject that lists queues.
+	QueuesSubject string
+	// ExecutionsSubject is the subject that sums queues by execution. For both listings, Fill
+	// stores the number of a queue's messages that are not in handover in the service's field of
+	// info.
+	ExecutionsSubject string
+	Fill              func(info *protocol.QueueInfo, idle int64)
+	// Gauge is the name of the gauge that counts the service's messages in protocol.Stats.
 	Gauge string
-	// Late is for how long something has been due at an owner; nil: nothing is
-	// ever due.
-	Late func(owner O) time.Duration
+	// Overdue returns how long the owner's oldest message has been past its due time. It is nil for
+	// a service without due times.
+	Overdue func(owner O) time.Duration
 }
 
-// Host runs what is alike in services that hold messages in ledgers of their
-// own: connections, the ledgers, and what they tell of them.
+// Host runs the parts that ledger-backed services share: connections, shard ownership and the
+// reporting endpoints.
 type Host[O Owner[O]] struct {
-	// Books are the open ledgers.
-	Books Books[O]
-	// Lanes says where messages go from here.
-	Shards Shards
-	// Mesh and Conn are there after Start.
+	// Owned holds the shards that are open on this instance.
+	Owned Set[O]
+	// Routers maps queues to the router shards that receive their handovers.
+	Routers RouterShards
+	// Mesh and Conn are set by Start.
 	Mesh *mesh.Service
 	Conn *nats.Conn
 
 	o      HostOptions[O]
-	bodies *ledger.Bodies
-	keeper *ledger.Keeper
+	bodies *ledger.BodyCache
+	leases *ledger.LeaseManager
 	loads  *ledger.LoadReporter
 	stop   mesh.Lifecycle
-	served sync.WaitGroup // goroutines of open ledgers
+	served sync.WaitGroup // goroutines that drain the endpoints of closed shards
 
 	mu       sync.Mutex
-	begun    chan struct{} // closed when Start has returned; nil before Start
+	started  chan struct{} // closed when Start has returned; nil before Start
 	cancel   context.CancelFunc
 	stopping bool
 
@@ -93,46 +94,46 @@ type Host[O Owner[O]] struct {
 	err  error
 }
 
-// NewHost makes a host, which does nothing until Start. It is INVALID_NAME or
-// INVALID_ARGS if the options make no sense.
+// NewHost returns a host that is idle until Start. It returns INVALID_NAME or INVALID_ARGS if the
+// options are invalid.
 func NewHost[O Owner[O]](o HostOptions[O]) (*Host[O], error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
 	if err := scope.CheckToken(o.Instance); err != nil {
 		return nil, err
 	}
-	if o.Ledgers < 0 || o.Replicas < 0 || o.Bodies < 0 {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "ledgers, replicas and bodies are numbers above 0, or 0 for the default; got %d, %d, %d", o.Ledgers, o.Replicas, o.Bodies)
+	if o.Ledgers < 0 || o.Replicas < 0 || o.BodyCacheSize < 0 {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "shard count, replicas and body cache size must not be negative (0 selects the default): got %d, %d, %d", o.Ledgers, o.Replicas, o.BodyCacheSize)
 	}
-	o.Bodies = cmp.Or(o.Bodies, quota.CacheSize(quota.MemoryLimit()))
+	o.BodyCacheSize = cmp.Or(o.BodyCacheSize, quota.CacheSize(quota.MemoryLimit()))
 	o.Mesh.Name = cmp.Or(o.Mesh.Name, "waybill-"+o.Service)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	o.Mesh.Logger = cmp.Or(o.Mesh.Logger, o.Logger)
-	return &Host[O]{o: o, bodies: ledger.NewBodies(o.Bodies), loads: ledger.NewLoadReporter(), done: make(chan struct{})}, nil
+	return &Host[O]{o: o, bodies: ledger.NewBodyCache(o.BodyCacheSize), loads: ledger.NewLoadReporter(), done: make(chan struct{})}, nil
 }
 
-// Start connects, takes this instance's share of the ledgers, opens them, and
-// answers for them; endpoints adds the service's own answers. It is called
-// once, and leaves nothing behind if it fails or a Stop ends it: CONFLICT then.
+// Start connects to NATS, opens this instance's share of the shards and starts serving requests. It
+// calls endpoints to add the service's own endpoints. If Start fails, it releases all resources. It
+// returns CONFLICT if the host was already started or stopped.
 func (h *Host[O]) Start(ctx context.Context, endpoints func() error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	begun := make(chan struct{})
+	started := make(chan struct{})
 	h.mu.Lock()
-	if h.begun != nil || h.stopping {
+	if h.started != nil || h.stopping {
 		h.mu.Unlock()
-		return protocol.Errorf(protocol.CodeConflict, "the %s service was started or stopped before: make a new one", h.o.Service)
+		return protocol.Errorf(protocol.CodeConflict, "the %s service was already started or stopped; create a new one", h.o.Service)
 	}
-	h.begun, h.cancel = begun, cancel
+	h.started, h.cancel = started, cancel
 	h.mu.Unlock()
 
 	err := h.start(ctx, endpoints)
-	close(begun)
+	close(started)
 	if err == nil {
 		return nil
 	}
-	ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), giveUpAfter)
+	ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), roundTripTimeout)
 	defer cancel()
 	return errors.Join(err, h.Stop(ctx))
 }
@@ -141,7 +142,7 @@ func (h *Host[O]) start(ctx context.Context, endpoints func() error) (err error)
 	if h.Conn, err = h.connect(ctx, h.o.Mesh); err != nil {
 		return err
 	}
-	conn, err := h.connect(ctx, bulk(h.o.Mesh))
+	conn, err := h.connect(ctx, ledgerConnOptions(h.o.Mesh))
 	if err != nil {
 		return err
 	}
@@ -155,41 +156,41 @@ func (h *Host[O]) start(ctx context.Context, endpoints func() error) (err error)
 	if err != nil {
 		return err
 	}
-	h.keeper = h.newKeeper(conn)
+	h.leases = h.newLeaseManager(conn)
 	h.stop.Add("ledgers", h.closeLedgers)
-	h.background(js)
+	h.startBackground(js)
 	h.stop.Add("endpoints", h.Mesh.Stop)
-	err = mesh.EveryInstance(h.Mesh, "ready", protocol.SubjectReady, func(context.Context, protocol.Empty) (protocol.Ready, error) {
+	err = mesh.BroadcastEndpoint(h.Mesh, "ready", protocol.SubjectReady, func(context.Context, protocol.Empty) (protocol.Ready, error) {
 		return h.ready(), nil
 	})
 	if err != nil {
 		return err
 	}
-	if err := h.keeper.Start(ctx); err != nil {
+	if err := h.leases.Start(ctx); err != nil {
 		return err
 	}
-	if err := errors.Join(h.answer(), endpoints()); err != nil {
+	if err := errors.Join(h.addCommonEndpoints(), endpoints()); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, giveUpAfter)
+	ctx, cancel := context.WithTimeout(ctx, roundTripTimeout)
 	defer cancel()
-	return h.Mesh.Flush(ctx) // from here on it is heard
+	return h.Mesh.Flush(ctx) // ensure that the server has registered the subscriptions
 }
 
-// Stop answers what has arrived, commits what is staged, frees the ledgers for
-// others and disconnects, at most until ctx ends. It ends a Start under way. A
-// further call waits for the first.
+// Stop handles the requests already received, commits staged records, releases the shards and
+// disconnects. It gives up when ctx ends. Stop cancels a Start in progress, and further calls wait
+// for the first.
 func (h *Host[O]) Stop(ctx context.Context) error {
 	h.mu.Lock()
 	h.stopping = true
-	begun := h.begun
+	started := h.started
 	if h.cancel != nil {
 		h.cancel()
 	}
 	h.mu.Unlock()
-	if begun != nil {
+	if started != nil {
 		select {
-		case <-begun:
+		case <-started:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -202,14 +203,14 @@ func (h *Host[O]) Stop(ctx context.Context) error {
 	return err
 }
 
-// Done is closed when the host has stopped.
+// Done returns a channel that is closed when the host has stopped.
 func (h *Host[O]) Done() <-chan struct{} { return h.done }
 
-// Err is how it stopped; it may be called after Done.
+// Err returns the result of Stop. It must only be called after Done is closed.
 func (h *Host[O]) Err() error { return h.err }
 
-// Total is the number of the service's ledgers, wherever they are open.
-func (h *Host[O]) Total() int { return h.keeper.Total() }
+// Total returns the number of the service's shards across all instances.
+func (h *Host[O]) Total() int { return h.leases.Total() }
 
 func (h *Host[O]) connect(ctx context.Context, o mesh.ConnectOptions) (*nats.Conn, error) {
 	conn, err := mesh.Connect(ctx, o)
@@ -223,9 +224,9 @@ func (h *Host[O]) connect(ctx context.Context, o mesh.ConnectOptions) (*nats.Con
 	return conn, nil
 }
 
-// bulk is for the ledgers: without a reconnect buffer, and over TCP where that
-// is possible, since it pipelines better than an in-process connection.
-func bulk(o mesh.ConnectOptions) mesh.ConnectOptions {
+// ledgerConnOptions returns the options for the ledgers' connection. It disables the reconnect
+// buffer and prefers TCP, which pipelines better than an in-process connection.
+func ledgerConnOptions(o mesh.ConnectOptions) mesh.ConnectOptions {
 	o.Name += "-ledgers"
 	o.NoBuffer = true
 	if o.URL != "" {
@@ -234,37 +235,37 @@ func bulk(o mesh.ConnectOptions) mesh.ConnectOptions {
 	return o
 }
 
-func (h *Host[O]) newKeeper(conn *nats.Conn) *ledger.Keeper {
-	return ledger.NewKeeper(ledger.KeeperOptions{
+func (h *Host[O]) newLeaseManager(conn *nats.Conn) *ledger.LeaseManager {
+	return ledger.NewLeaseManager(ledger.LeaseOptions{
 		Conn: conn, Service: h.o.Service, Ledgers: h.o.Ledgers, Instance: h.o.Instance,
 		Replicas: h.o.Replicas, AcceptLoss: h.o.AcceptLoss, Slack: h.o.Slack, Memory: h.o.InMemory, Logger: h.o.Logger,
 		Open: func(ctx context.Context, name string) (ledger.Handle, error) {
-			book, err := h.Books.Open(ctx, ledger.Options{
-				Conn: conn, Stream: ledger.StreamOf(h.o.Service), Name: name, Owner: h.o.Instance,
-				Bodies: h.bodies, Reporter: h.loads, Throttle: h.keeper.Throttle(), AcceptLoss: h.o.AcceptLoss, Logger: h.o.Logger,
+			shard, err := h.Owned.Open(ctx, ledger.Options{
+				Conn: conn, Stream: ledger.StreamName(h.o.Service), Name: name, Owner: h.o.Instance,
+				BodyCache: h.bodies, Reporter: h.loads, Throttle: h.leases.Throttle(), AcceptLoss: h.o.AcceptLoss, Logger: h.o.Logger,
 			}, h.o.NewOwner())
 			if err != nil {
 				return nil, err
 			}
-			return h.serve(ctx, book)
+			return h.serve(ctx, shard)
 		},
 	})
 }
 
-// background learns where messages go and reports the load, until the host is
-// stopped.
-func (h *Host[O]) background(js jetstream.JetStream) {
+// startBackground starts the goroutines that discover the router shards and report load. They run
+// until the host stops.
+func (h *Host[O]) startBackground(js jetstream.JetStream) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var tasks sync.WaitGroup
 	tasks.Go(func() {
-		if err := h.Shards.Learn(ctx, js); err == nil {
-			h.Books.Wake()
+		if err := h.Routers.Discover(ctx, js); err == nil {
+			h.Owned.Wake()
 		}
 	})
 	tasks.Go(func() {
 		load := protocol.Load{Service: h.o.Service, Instance: h.o.Instance, MemoryLimit: quota.MemoryLimit()}
 		h.loads.Run(ctx, h.Conn, h.o.Logger, func() {
-			if err := reportLoad(ctx, &h.Books, h.Conn, load); err != nil {
+			if err := reportLoad(ctx, &h.Owned, h.Conn, load); err != nil {
 				h.o.Logger.Debug("failed to report load", "error", err)
 			}
 		})
@@ -277,62 +278,62 @@ func (h *Host[O]) background(js jetstream.JetStream) {
 }
 
 func (h *Host[O]) closeLedgers(ctx context.Context) error {
-	err := h.keeper.Stop(ctx)
+	err := h.leases.Stop(ctx)
 	h.served.Wait()
 	return err
 }
 
-// answer adds the endpoints that every such service has.
-func (h *Host[O]) answer() error {
+// addCommonEndpoints adds the endpoints that all ledger-backed services provide.
+func (h *Host[O]) addCommonEndpoints() error {
 	return errors.Join(
-		mesh.EveryInstance(h.Mesh, "stats", protocol.SubjectStats, h.stats),
-		mesh.Endpoint(h.Mesh, "trail", protocol.HistorySubject(h.o.Service), NewHistories(h.Conn, h.o.Service).Find),
-		mesh.EveryInstance(h.Mesh, "executions", h.o.Executions, func(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionCountsPage, error) {
-			page, err := Executions(ctx, &h.Books, q, h.o.Fill)
-			page.Instance, page.Total = h.o.Instance, h.keeper.Total()
+		mesh.BroadcastEndpoint(h.Mesh, "stats", protocol.SubjectStats, h.stats),
+		mesh.Endpoint(h.Mesh, "history", protocol.HistorySubject(h.o.Service), NewHistorySearcher(h.Conn, h.o.Service).Find),
+		mesh.BroadcastEndpoint(h.Mesh, "executions", h.o.ExecutionsSubject, func(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionCountsPage, error) {
+			page, err := Executions(ctx, &h.Owned, q, h.o.Fill)
+			page.Instance, page.Total = h.o.Instance, h.leases.Total()
 			return page, err
 		}),
-		mesh.EveryInstance(h.Mesh, "queues", h.o.Queues, func(ctx context.Context, q protocol.QueuesRequest) (protocol.QueuesPage, error) {
-			page, err := Queues(ctx, &h.Books, q, h.o.Fill)
-			page.Instance, page.Total = h.o.Instance, h.keeper.Total()
+		mesh.BroadcastEndpoint(h.Mesh, "queues", h.o.QueuesSubject, func(ctx context.Context, q protocol.QueuesRequest) (protocol.QueuesPage, error) {
+			page, err := Queues(ctx, &h.Owned, q, h.o.Fill)
+			page.Instance, page.Total = h.o.Instance, h.leases.Total()
 			return page, err
 		}),
 	)
 }
 
 func (h *Host[O]) ready() protocol.Ready {
-	open, waiting := h.keeper.Ready()
-	if !h.Shards.Known() {
-		waiting = append(waiting, "no router has started on this NATS yet, so there is nowhere to send messages to")
+	open, waiting := h.leases.Ready()
+	if !h.Routers.Known() {
+		waiting = append(waiting, "no router has started on this NATS server yet, so messages cannot be handed over")
 	}
 	return protocol.Ready{
-		Service: h.o.Service, Instance: h.o.Instance, Ready: open && h.Shards.Known(), Waiting: waiting,
+		Service: h.o.Service, Instance: h.o.Instance, Ready: open && h.Routers.Known(), NotReady: waiting,
 	}
 }
 
 func (h *Host[O]) stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, error) {
-	sum, err := Sum(ctx, &h.Books)
-	late, errLate := h.late(ctx)
+	sum, err := Sum(ctx, &h.Owned)
+	overdue, errOverdue := h.maxOverdue(ctx)
 	return protocol.Stats{
-		Share:   protocol.Share{Ledgers: sum.Ledgers, Total: h.keeper.Total()},
-		Service: h.o.Service, Instance: h.o.Instance, Version: h.o.Version,
-		Counters: sum.Counts.Named(), Routes: sum.Counts.Told(),
+		ShardCoverage: protocol.ShardCoverage{Shards: sum.Ledgers, Total: h.leases.Total()},
+		Service:       h.o.Service, Instance: h.o.Instance, Version: h.o.Version,
+		Counters: sum.Counts.ByName(), Routes: sum.Counts.ByRoute(),
 		Gauges: map[string]float64{
-			h.o.Gauge:         float64(sum.Messages - sum.Moving),
-			"moving":          float64(sum.Moving),
-			"bytes":           float64(sum.Bytes),
-			"queues":          float64(sum.Queues),
-			"ledgers":         float64(sum.Ledgers),
-			"overdue_seconds": late.Seconds(),
+			h.o.Gauge:              float64(sum.Messages - sum.InHandover),
+			"messages_in_handover": float64(sum.InHandover),
+			"stored_bytes":         float64(sum.Bytes),
+			"queues":               float64(sum.Queues),
+			"shards":               float64(sum.Ledgers),
+			"overdue_seconds":      overdue.Seconds(),
 		},
-	}, errors.Join(err, errLate)
+	}, errors.Join(err, errOverdue)
 }
 
-// late is for how long the oldest has been due.
-func (h *Host[O]) late(ctx context.Context) (time.Duration, error) {
-	if h.o.Late == nil {
+// maxOverdue returns the largest overdue time of any open shard.
+func (h *Host[O]) maxOverdue(ctx context.Context) (time.Duration, error) {
+	if h.o.Overdue == nil {
 		return 0, nil
 	}
-	all, err := each(ctx, &h.Books, h.o.Late)
+	all, err := queryAll(ctx, &h.Owned, h.o.Overdue)
 	return slices.Max(append(all, 0)), err
 }

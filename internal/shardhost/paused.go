@@ -4,10 +4,10 @@ import "github.com/waybill-mq/waybill/pkg/protocol"
 
 // A paused message is a delayed message that stays in its router shard, such as a FIFO
 // message in backoff. The retry service reaches paused messages with these verbs, which
-// follow protocol.SubjectLane and a shard name.
+// follow protocol.SubjectRouterShard and a shard name.
 const (
 	VerbPausedList = "paused-list" // PausedListRequest → PausedPage
-	VerbPausedOp   = "paused-op"   // Step → StepDone; one step covers all selected messages
+	VerbPausedOp   = "paused-op"   // Step → AdminBatchResult; one step covers all selected messages
 )
 
 // PausedListRequest lists a shard's paused messages by due time and id, starting after
@@ -23,7 +23,7 @@ type PausedListRequest struct {
 
 // PausedPage is the reply to PausedListRequest.
 type PausedPage struct {
-	Messages []protocol.WaitingMessage `json:"messages"`
+	Messages []protocol.DelayedMessage `json:"messages"`
 	Total    int64                     `json:"total"` // on all pages
 	More     bool                      `json:"more,omitempty"`
 }

@@ -2,31 +2,32 @@ package shardhost
 
 import "github.com/waybill-mq/waybill/internal/ledger"
 
-// Reader reads messages from the log for people who look at them. It is used in
-// the ledger's goroutine; the owner passes on what Owner.Loaded is told.
+// Reader loads messages from the log for inspection. It must be used in the ledger's goroutine, and
+// the owner must pass its Loaded calls on to Reader.Loaded.
 type Reader struct {
-	waiting map[ledger.Key][]Read
+	waiting map[ledger.Key][]ReadFunc
 }
 
-// Read is told what was read of an entry; m is nil if it is gone, or with err.
-type Read func(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error)
+// ReadFunc receives the result of loading an entry. m is nil if the entry was removed or err is not
+// nil.
+type ReadFunc func(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error)
 
-// Load reads entries, together: neighbours in the log are read at once.
-func (r *Reader) Load(l *ledger.Ledger, entries []*ledger.Entry, got Read) {
+// Load loads the entries as one batch and calls got for each of them.
+func (r *Reader) Load(l *ledger.Ledger, entries []*ledger.Entry, got ReadFunc) {
 	if r.waiting == nil {
-		r.waiting = map[ledger.Key][]Read{}
+		r.waiting = map[ledger.Key][]ReadFunc{}
 	}
-	var ask []*ledger.Entry
+	var toLoad []*ledger.Entry
 	for _, e := range entries {
 		if len(r.waiting[e.Key]) == 0 {
-			ask = append(ask, e)
+			toLoad = append(toLoad, e)
 		}
 		r.waiting[e.Key] = append(r.waiting[e.Key], got)
 	}
-	l.Load(ask...)
+	l.Load(toLoad...)
 }
 
-// Loaded gives what was read to all who wait for it.
+// Loaded passes a load result to all callbacks that are waiting for the entry.
 func (r *Reader) Loaded(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error) {
 	waiting := r.waiting[e.Key]
 	delete(r.waiting, e.Key)

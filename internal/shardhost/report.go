@@ -17,35 +17,34 @@ import (
 
 const defaultQueues = 1000
 
-// each asks every open ledger. One that closes meanwhile is left out: its
-// next owner answers for it.
-func each[R any, O Owner[O]](ctx context.Context, b *Books[O], f func(owner O) R) ([]R, error) {
-	var answers []R
-	for _, book := range b.All() {
-		r, err := Ask(ctx, book, f)
+// queryAll runs f on every open shard. It skips a shard that closes in the meantime, because the
+// next owner reports it.
+func queryAll[R any, O Owner[O]](ctx context.Context, b *Set[O], f func(owner O) R) ([]R, error) {
+	var replies []R
+	for _, shard := range b.All() {
+		r, err := Query(ctx, shard, f)
 		switch {
 		case err == nil:
-			answers = append(answers, r)
+			replies = append(replies, r)
 		case ctx.Err() != nil:
 			return nil, err
 		}
 	}
-	return answers, nil
+	return replies, nil
 }
 
-// Queues lists the queues of the open ledgers that hold something or have
-// counted something; fill puts the number of messages that lie there, and are
-// not on their way elsewhere, into the field the service has for them.
-func Queues[O Owner[O]](ctx context.Context, b *Books[O], q protocol.QueuesRequest, fill func(info *protocol.QueueInfo, idle int64)) (protocol.QueuesPage, error) {
+// Queues lists the queues of the open shards that have messages or nonzero counters. fill stores
+// the number of messages that are not in handover in the service's field of info.
+func Queues[O Owner[O]](ctx context.Context, b *Set[O], q protocol.QueuesRequest, fill func(info *protocol.QueueInfo, idle int64)) (protocol.QueuesPage, error) {
 	var page protocol.QueuesPage
-	found, err := each(ctx, b, func(owner O) []protocol.QueueInfo { return queuesOf(owner, q, fill) })
+	found, err := queryAll(ctx, b, func(owner O) []protocol.QueueInfo { return queuesOf(owner, q, fill) })
 	if err != nil {
 		return page, err
 	}
-	// Sorting is left to this goroutine, since the ledgers have messages to send.
-	page.Ledgers, page.Queues = len(found), slices.Concat(found...)
+	// Sort here to avoid blocking the ledger goroutines.
+	page.Shards, page.Queues = len(found), slices.Concat(found...)
 	slices.SortFunc(page.Queues, func(a, b protocol.QueueInfo) int { return cmp.Compare(a.Queue, b.Queue) })
-	page.Queues = fold(page.Queues)
+	page.Queues = mergeQueueInfos(page.Queues)
 	limit := q.Limit
 	if limit <= 0 {
 		limit = defaultQueues
@@ -61,8 +60,8 @@ func Queues[O Owner[O]](ctx context.Context, b *Books[O], q protocol.QueuesReque
 	return page, nil
 }
 
-// fold adds up what several ledgers have of a queue.
-func fold(infos []protocol.QueueInfo) []protocol.QueueInfo {
+// mergeQueueInfos merges adjacent entries for the same queue. infos must be sorted by queue.
+func mergeQueueInfos(infos []protocol.QueueInfo) []protocol.QueueInfo {
 	folded := infos[:0]
 	for _, info := range infos {
 		last := len(folded) - 1
@@ -71,9 +70,9 @@ func fold(infos []protocol.QueueInfo) []protocol.QueueInfo {
 			continue
 		}
 		sum := &folded[last]
-		sum.Waiting += info.Waiting
+		sum.Delayed += info.Delayed
 		sum.Dead += info.Dead
-		sum.Moving += info.Moving
+		sum.InHandover += info.InHandover
 		sum.Bytes += info.Bytes
 		for name, n := range info.Counters {
 			if sum.Counters == nil {
@@ -95,7 +94,7 @@ func queuesOf[O Owner[O]](owner O, req protocol.QueuesRequest, fill func(info *p
 	}
 	var infos []protocol.QueueInfo
 	for q := range owner.Ledger().Queues() {
-		if Wanted(q.Name, &req) {
+		if MatchesRequest(q.Name, &req) {
 			infos = appendInfo(infos, owner, q, fill)
 		}
 	}
@@ -103,16 +102,16 @@ func queuesOf[O Owner[O]](owner O, req protocol.QueuesRequest, fill func(info *p
 }
 
 func appendInfo[O Owner[O]](infos []protocol.QueueInfo, owner O, q *ledger.Queue, fill func(info *protocol.QueueInfo, idle int64)) []protocol.QueueInfo {
-	info := protocol.QueueInfo{Queue: q.Name, Moving: owner.Moving(q), Bytes: q.Bytes, Counters: ledger.Shown(&q.Counters)}
+	info := protocol.QueueInfo{Queue: q.Name, InHandover: owner.InHandover(q), Bytes: q.Bytes, Counters: ledger.PublicCounters(&q.Counters)}
 	if q.Live == 0 && info.Counters == nil {
 		return infos
 	}
-	fill(&info, q.Live-info.Moving)
+	fill(&info, q.Live-info.InHandover)
 	return append(infos, info)
 }
 
-// Wanted says whether a request for several queues is for this one too.
-func Wanted(queue string, q *protocol.QueuesRequest) bool {
+// MatchesRequest reports whether a queue listing request selects the queue.
+func MatchesRequest(queue string, q *protocol.QueuesRequest) bool {
 	if queue <= q.After || !InExecution(queue, q.Execution) {
 		return false
 	}
@@ -123,26 +122,26 @@ func Wanted(queue string, q *protocol.QueuesRequest) bool {
 	return topic != "" && (q.Topic == "" || q.Topic == topic)
 }
 
-// InExecution says whether a queue belongs to an execution; every queue does to
-// the one named "".
+// InExecution reports whether a queue belongs to an execution. The execution "" matches every
+// queue.
 func InExecution(queue, execution string) bool {
 	return execution == "" || strings.HasPrefix(queue, scope.QueuePrefix+execution+"/")
 }
 
-// Totals are the sums over the open ledgers.
+// Totals holds sums over the open shards.
 type Totals struct {
-	Messages, Moving, Bytes int64
-	Queues, Ledgers         int
-	Counts                  Counts
+	Messages, InHandover, Bytes int64
+	Queues, Ledgers             int
+	Counts                      Counts
 }
 
-// Sum adds up the open ledgers.
-func Sum[O Owner[O]](ctx context.Context, b *Books[O]) (Totals, error) {
-	parts, err := each(ctx, b, totalsOf[O])
+// Sum returns the totals of the open shards.
+func Sum[O Owner[O]](ctx context.Context, b *Set[O]) (Totals, error) {
+	parts, err := queryAll(ctx, b, totalsOf[O])
 	sum := Totals{Ledgers: len(parts)}
 	for _, part := range parts {
 		sum.Messages += part.Messages
-		sum.Moving += part.Moving
+		sum.InHandover += part.InHandover
 		sum.Bytes += part.Bytes
 		sum.Queues += part.Queues
 		sum.Counts.Add(&part.Counts)
@@ -151,10 +150,10 @@ func Sum[O Owner[O]](ctx context.Context, b *Books[O]) (Totals, error) {
 }
 
 func totalsOf[O Owner[O]](owner O) Totals {
-	t := Totals{Counts: Counted(owner.Ledger())}
+	t := Totals{Counts: LedgerCounts(owner.Ledger())}
 	t.Messages, t.Bytes = owner.Ledger().Live()
 	for q := range owner.Ledger().Queues() {
-		t.Moving += owner.Moving(q)
+		t.InHandover += owner.InHandover(q)
 		if q.Live > 0 {
 			t.Queues++
 		}
@@ -163,13 +162,13 @@ func totalsOf[O Owner[O]](owner O) Totals {
 }
 
 // reportLoad adds the backlog of the open ledgers to load and publishes it.
-func reportLoad[O Owner[O]](ctx context.Context, b *Books[O], nc *nats.Conn, load protocol.Load) error {
+func reportLoad[O Owner[O]](ctx context.Context, b *Set[O], nc *nats.Conn, load protocol.Load) error {
 	type shard struct {
 		name            string
 		messages, bytes int64
 		load            protocol.ShardLoad
 	}
-	shards, err := each(ctx, b, func(owner O) shard {
+	shards, err := queryAll(ctx, b, func(owner O) shard {
 		l := owner.Ledger()
 		messages, bytes := l.Live()
 		return shard{l.Name(), messages, bytes, protocol.ShardLoad{Usage: l.Usage(time.Now().UnixNano()), Queues: l.LargestQueues()}}

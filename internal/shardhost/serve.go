@@ -8,48 +8,47 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 )
 
-// served is an open ledger with endpoints of its own.
-type served[O Owner[O]] struct {
-	*Book[O]
+// servedShard is an open shard and its endpoints.
+type servedShard[O Owner[O]] struct {
+	*Shard[O]
 	endpoints []*mesh.Subscription
 }
 
-// serve adds a ledger's endpoints. They end with the
-// ledger, also when it closes itself: its next owner has them then, and a
-// question must not be answered by both.
-func (h *Host[O]) serve(ctx context.Context, book *Book[O]) (ledger.Handle, error) {
-	endpoints, err := h.endpoints(book)
-	s := &served[O]{Book: book, endpoints: endpoints}
+// serve adds a shard's endpoints and drains them when the shard closes for any reason. Otherwise
+// both this instance and the next owner would reply to a request.
+func (h *Host[O]) serve(ctx context.Context, shard *Shard[O]) (ledger.Handle, error) {
+	endpoints, err := h.endpoints(shard)
+	s := &servedShard[O]{Shard: shard, endpoints: endpoints}
 	if err != nil {
 		return nil, errors.Join(err, s.Stop(ctx))
 	}
 	h.served.Go(func() {
-		<-book.Done()
-		ctx, cancel := context.WithTimeout(context.Background(), giveUpAfter)
+		<-shard.Done()
+		ctx, cancel := context.WithTimeout(context.Background(), roundTripTimeout)
 		defer cancel()
 		if err := s.drain(ctx); err != nil {
-			h.o.Logger.Warn("the endpoints of a closed ledger did not end in time", "ledger", book.Name(), "error", err)
+			h.o.Logger.Warn("failed to drain endpoints of closed shard", "shard", shard.Name(), "error", err)
 		}
 	})
 	return s, nil
 }
 
-func (h *Host[O]) endpoints(book *Book[O]) ([]*mesh.Subscription, error) {
-	audit, err := Serve(h, book, auditQuestion[O]())
+func (h *Host[O]) endpoints(shard *Shard[O]) ([]*mesh.Subscription, error) {
+	audit, err := Serve(h, shard, auditRequest[O]())
 	if err != nil || h.o.Serve == nil {
 		return []*mesh.Subscription{audit}, err
 	}
-	own, err := h.o.Serve(book)
+	own, err := h.o.Serve(shard)
 	return append(own, audit), err
 }
 
-// Subscriptions collects what a service serves for a ledger.
+// Subscriptions collects the endpoints of a shard and the errors from adding them.
 type Subscriptions struct {
 	All  []*mesh.Subscription
 	errs []error
 }
 
-// Add takes what Serve returned.
+// Add records the result of a call to Serve.
 func (s *Subscriptions) Add(one *mesh.Subscription, err error) {
 	if err != nil {
 		s.errs = append(s.errs, err)
@@ -58,15 +57,15 @@ func (s *Subscriptions) Add(one *mesh.Subscription, err error) {
 	s.All = append(s.All, one)
 }
 
-// Err is what could not be served.
+// Err returns the joined errors passed to Add.
 func (s *Subscriptions) Err() error { return errors.Join(s.errs...) }
 
-// Stop answers what has arrived, then closes the ledger.
-func (s *served[O]) Stop(ctx context.Context) error {
-	return errors.Join(s.drain(ctx), s.Book.Stop(ctx))
+// Stop handles the requests already received and then closes the shard.
+func (s *servedShard[O]) Stop(ctx context.Context) error {
+	return errors.Join(s.drain(ctx), s.Shard.Stop(ctx))
 }
 
-func (s *served[O]) drain(ctx context.Context) error {
+func (s *servedShard[O]) drain(ctx context.Context) error {
 	errs := make([]error, 0, len(s.endpoints))
 	for _, e := range s.endpoints {
 		errs = append(errs, e.Drain(ctx))

@@ -1,6 +1,5 @@
-// Package telemetry sets OpenTelemetry up in a program, as the OTEL_ variables
-// of its environment say: the exporter, the sampler, the batches, the resource.
-// Without them there is no SDK, and nothing is spent on traces.
+// Package telemetry configures OpenTelemetry's exporter, sampler, batching and resource from the
+// OTEL_ environment variables. Without them, no SDK is installed and tracing has no cost.
 package telemetry
 
 import (
@@ -24,9 +23,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
-// Asked says whether the environment asks for traces: an exporter or the
-// address of a collector is set, and the SDK is not disabled.
-func Asked(getenv func(string) string) bool {
+// Enabled reports whether the environment enables tracing: an exporter or a collector endpoint is
+// set and the SDK is not disabled.
+func Enabled(getenv func(string) string) bool {
 	if strings.EqualFold(getenv("OTEL_SDK_DISABLED"), "true") {
 		return false
 	}
@@ -36,73 +35,74 @@ func Asked(getenv func(string) string) bool {
 	return cmp.Or(getenv("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"), getenv("OTEL_EXPORTER_OTLP_ENDPOINT")) != ""
 }
 
-// flushing bounds how long a program's end waits for its last spans to be taken.
-const flushing = 5 * time.Second
+// flushTimeout limits how long an exiting program waits to export its remaining spans.
+const flushTimeout = 5 * time.Second
 
-// Start makes the program's spans go where the environment says. The function
-// it returns sends those that wait, within 5 s, and is called at the program's
-// end. INVALID_ARGS: a variable has a value that is none.
+// Start installs the tracer provider that the environment configures. Call the returned function
+// before exiting; it exports the buffered spans within 5 s. Start returns INVALID_ARGS if a
+// variable has an invalid value.
 //
-// service is the program's name and instance its own, for OTEL_SERVICE_NAME and
-// OTEL_RESOURCE_ATTRIBUTES to override; empty ones are left out.
+// The service and instance names become resource attributes, which OTEL_SERVICE_NAME and
+// OTEL_RESOURCE_ATTRIBUTES override. An empty instance is omitted.
 func Start(ctx context.Context, service, instance, version string, log *slog.Logger) (flush func(), err error) {
-	if !Asked(os.Getenv) {
-		return nothing, nil
+	if !Enabled(os.Getenv) {
+		return noop, nil
 	}
 	if err := cmp.Or(checkSampler(os.Getenv), checkBatches(os.Getenv), checkOTLP(os.Getenv)); err != nil {
 		return nil, err
 	}
 	exporter, err := autoexport.NewSpanExporter(ctx)
 	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the OTEL_ variables say how traces are exported: %v", err)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid trace exporter settings in OTEL_ variables: %v", err)
 	}
-	about, err := describe(ctx, service, instance, version)
+	res, err := newResource(ctx, service, instance, version)
 	if err != nil {
 		return nil, errors.Join(err, exporter.Shutdown(ctx))
 	}
-	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { log.Warn("traces could not be exported", "error", redact.Text(err.Error())) }))
+	otel.SetErrorHandler(otel.ErrorHandlerFunc(func(err error) { log.Warn("failed to export traces", "error", redact.Text(err.Error())) }))
 	otel.SetTextMapPropagator(propagation.NewCompositeTextMapPropagator(propagation.TraceContext{}, propagation.Baggage{}))
-	provider := sdk.NewTracerProvider(sdk.WithBatcher(exporter, batches(os.Getenv)...), sdk.WithResource(about))
+	provider := sdk.NewTracerProvider(sdk.WithBatcher(exporter, batchOptions(os.Getenv)...), sdk.WithResource(res))
 	otel.SetTracerProvider(provider)
 	return func() {
-		ctx, cancel := context.WithTimeout(context.Background(), flushing)
+		ctx, cancel := context.WithTimeout(context.Background(), flushTimeout)
 		defer cancel()
 		if err := provider.Shutdown(ctx); err != nil {
-			log.Warn("the last traces could not be exported", "error", redact.Text(err.Error()))
+			log.Warn("failed to flush traces at shutdown", "error", redact.Text(err.Error()))
 		}
 	}, nil
 }
 
-func nothing() {}
+func noop() {}
 
-// Batches hold a second's spans of a busy program, and few requests carry them.
+// The default sizes let a busy program buffer one second of spans and export them in few requests.
 const (
 	queuedSpans = 16384
 	batchSpans  = 2048
-	mostSpans   = 1_000_000 // that either may be set to: the SDK makes room for them at once
+	maxSpans    = 1_000_000 // upper bound of both sizes, because the SDK preallocates its buffers
 )
 
-// checkBatches refuses a size of batches at which the SDK panics.
+// checkBatches rejects queue and batch sizes that would make the SDK panic.
 func checkBatches(getenv func(string) string) error {
 	for _, name := range []string{"OTEL_BSP_MAX_QUEUE_SIZE", "OTEL_BSP_MAX_EXPORT_BATCH_SIZE"} {
 		n, err := strconv.Atoi(cmp.Or(getenv(name), "1"))
-		if err != nil || n < 1 || n > mostSpans {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "%s is %q: it is a number of spans, 1 to %d", name, getenv(name), mostSpans)
+		if err != nil || n < 1 || n > maxSpans {
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %q: must be a number of spans from 1 to %d", name, getenv(name), maxSpans)
 		}
 	}
 	return nil
 }
 
-// batches are larger than the SDK's own, unless the environment says how large.
-func batches(getenv func(string) string) []sdk.BatchSpanProcessorOption {
+// batchOptions returns larger queue and batch sizes than the SDK's defaults, unless the environment
+// sets either.
+func batchOptions(getenv func(string) string) []sdk.BatchSpanProcessorOption {
 	if getenv("OTEL_BSP_MAX_QUEUE_SIZE") != "" || getenv("OTEL_BSP_MAX_EXPORT_BATCH_SIZE") != "" {
 		return nil
 	}
 	return []sdk.BatchSpanProcessorOption{sdk.WithMaxQueueSize(queuedSpans), sdk.WithMaxExportBatchSize(batchSpans)}
 }
 
-// describe is what is said of the program with all its spans.
-func describe(ctx context.Context, service, instance, version string) (*resource.Resource, error) {
+// newResource returns the resource attributes that are attached to all of the program's spans.
+func newResource(ctx context.Context, service, instance, version string) (*resource.Resource, error) {
 	attributes := []resource.Option{
 		resource.WithTelemetrySDK(),
 		resource.WithAttributes(semconv.ServiceName(service), semconv.ServiceVersion(version)),
@@ -110,15 +110,15 @@ func describe(ctx context.Context, service, instance, version string) (*resource
 	if instance != "" {
 		attributes = append(attributes, resource.WithAttributes(semconv.ServiceInstanceID(instance)))
 	}
-	about, err := resource.New(ctx, append(attributes, resource.WithFromEnv())...)
+	res, err := resource.New(ctx, append(attributes, resource.WithFromEnv())...)
 	if err != nil {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "OTEL_RESOURCE_ATTRIBUTES: %v", err)
 	}
-	return about, nil
+	return res, nil
 }
 
-// checkSampler refuses a sampler that the SDK would replace by one that samples
-// all.
+// checkSampler rejects invalid sampler settings, for which the SDK would fall back to sampling
+// everything.
 func checkSampler(getenv func(string) string) error {
 	name, arg := strings.ToLower(strings.TrimSpace(getenv("OTEL_TRACES_SAMPLER"))), getenv("OTEL_TRACES_SAMPLER_ARG")
 	switch name {
@@ -127,10 +127,10 @@ func checkSampler(getenv func(string) string) error {
 	case "traceidratio", "parentbased_traceidratio":
 		ratio, err := strconv.ParseFloat(arg, 64)
 		if arg != "" && (err != nil || !(ratio >= 0 && ratio <= 1)) {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "OTEL_TRACES_SAMPLER_ARG is %q: it is the share that is sampled, 0 to 1", arg)
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid OTEL_TRACES_SAMPLER_ARG %q: must be a sampling ratio from 0 to 1", arg)
 		}
 		return nil
 	default:
-		return protocol.Errorf(protocol.CodeInvalidArgs, "OTEL_TRACES_SAMPLER is %q: it is one of always_on, always_off, traceidratio, parentbased_always_on, parentbased_always_off, parentbased_traceidratio", name)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid OTEL_TRACES_SAMPLER %q: must be one of always_on, always_off, traceidratio, parentbased_always_on, parentbased_always_off, parentbased_traceidratio", name)
 	}
 }

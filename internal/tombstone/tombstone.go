@@ -1,6 +1,5 @@
-// Package tombstone is what a ledger's owner knows of closed executions: a
-// tombstone for each, kept as a note in the ledger, so that every owner refuses
-// and drops alike, whatever was restarted.
+// Package tombstone tracks closed executions within a ledger. Each tombstone is stored as a ledger
+// metadata entry, so every owner rejects and drops the same messages across restarts and failovers.
 package tombstone
 
 import (
@@ -14,97 +13,95 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// noteKey is followed by the execution's id.
-const noteKey = "closed/"
+// keyPrefix precedes the execution ID in a tombstone's metadata key.
+const keyPrefix = "closed/"
 
-// Owner is the owner of a ledger, as its closed executions see it.
+// Owner is the part of a ledger's owner that a Set needs.
 type Owner interface {
-	// Purge drops what lies here of an execution, as far as it can be now; it
-	// may be asked again.
+	// Purge drops those messages of an execution that can be dropped now. It may be called
+	// repeatedly.
 	Purge(execution string)
-	// Known are the queues that the owner keeps something of, beside those of
-	// the ledger.
-	Known() iter.Seq[string]
-	// Forget gives up what the owner keeps of an empty queue. False: somebody
-	// still uses it.
-	Forget(queue string) bool
+	// KnownQueues returns the queues for which the owner has state outside the ledger.
+	KnownQueues() iter.Seq[string]
+	// DeleteQueue deletes the owner's state for an empty queue. It returns false if the queue is
+	// still in use.
+	DeleteQueue(queue string) bool
 }
 
-// Closed are the closed executions of one ledger. They are used in the ledger's
-// goroutine.
-type Closed struct {
+// Set holds the closed executions of one ledger. It must only be used in the ledger's goroutine.
+type Set struct {
 	ledger     *ledger.Ledger
 	owner      Owner
-	tombstones map[string]*tomb
-	ending     time.Time // when the first tombstone ends, or may; zero: none does
+	tombstones map[string]*tombstone
+	nextExpiry time.Time // earliest possible tombstone expiry; zero if none expires
 }
 
-// tomb is a closed execution.
-type tomb struct {
+// tombstone marks a closed execution.
+type tombstone struct {
 	execution string
-	note      note
-	queues    map[string]struct{} // that are not forgotten
+	state     storedState
+	queues    map[string]struct{} // queues that are not yet deleted
 	arrived   uint64
-	staged    int // notes that are being committed
+	staged    int // number of uncommitted metadata writes
 	waiting   []func(protocol.CloseReply)
 }
 
-// note is what the ledger keeps.
-type note struct {
+// storedState is the part of a tombstone that is stored in the ledger.
+type storedState struct {
 	Purged bool  `json:"purged,omitempty"`
-	Until  int64 `json:"until,omitempty"` // ns since the epoch; 0: as long as something is left
+	Until  int64 `json:"until,omitempty"` // expiry in Unix nanoseconds; 0 means no expiry yet
 }
 
-// Open takes up what the ledger knows. It is called at the end of
-// Owner.Opened.
-func (c *Closed) Open(l *ledger.Ledger, owner Owner) {
-	c.ledger, c.owner, c.tombstones = l, owner, map[string]*tomb{}
-	for key, value := range l.Notes() {
-		execution, ok := strings.CutPrefix(key, noteKey)
-		var n note
+// Open loads the tombstones from the ledger and resumes unfinished purges. Call it at the end of
+// ledger.Owner.Opened.
+func (c *Set) Open(l *ledger.Ledger, owner Owner) {
+	c.ledger, c.owner, c.tombstones = l, owner, map[string]*tombstone{}
+	for key, value := range l.AllMetadata() {
+		execution, ok := strings.CutPrefix(key, keyPrefix)
+		var n storedState
 		if !ok || json.Unmarshal(value, &n) != nil {
 			continue
 		}
-		c.tombstones[execution] = &tomb{execution: execution, note: n, queues: map[string]struct{}{}}
-		c.end(n)
+		c.tombstones[execution] = &tombstone{execution: execution, state: n, queues: map[string]struct{}{}}
+		c.scheduleExpiry(n)
 	}
 	if len(c.tombstones) == 0 {
 		return
 	}
-	c.meetAll()
+	c.trackAllQueues()
 	for _, t := range c.tombstones {
-		if t.note.Purged && c.live(t) > 0 {
+		if t.state.Purged && c.live(t) > 0 {
 			owner.Purge(t.execution)
 		}
 	}
 }
 
-// meetAll finds the queues of closed executions.
-func (c *Closed) meetAll() {
+// trackAllQueues associates all existing queues with their tombstones.
+func (c *Set) trackAllQueues() {
 	for q := range c.ledger.Queues() {
-		c.Meet(q.Name)
+		c.TrackQueue(q.Name)
 	}
-	for name := range c.owner.Known() {
-		c.Meet(name)
+	for name := range c.owner.KnownQueues() {
+		c.TrackQueue(name)
 	}
 }
 
-// Meet notes a queue that was not known before.
-func (c *Closed) Meet(queue string) {
-	if t := c.of(queue); t != nil {
+// TrackQueue associates a new queue with the tombstone of its execution, if any.
+func (c *Set) TrackQueue(queue string) {
+	if t := c.lookup(queue); t != nil {
 		t.queues[queue] = struct{}{}
 	}
 }
 
-// of is the tomb of the queue's execution, nil if that is not closed.
-func (c *Closed) of(queue string) *tomb {
+// lookup returns the tombstone of the queue's execution, or nil if it is not closed.
+func (c *Set) lookup(queue string) *tombstone {
 	if len(c.tombstones) == 0 {
 		return nil
 	}
 	return c.tombstones[ExecutionOf(queue)]
 }
 
-// ExecutionOf is the execution a queue belongs to, "" for one of none.
+// ExecutionOf returns the execution that a queue belongs to, or "" if there is none.
 func ExecutionOf(queue string) string {
 	rest, ok := strings.CutPrefix(queue, scope.QueuePrefix)
 	if !ok {
@@ -114,135 +111,134 @@ func ExecutionOf(queue string) string {
 	return execution
 }
 
-// Refuses is EXECUTION_CLOSED for a queue of a closed execution.
-func (c *Closed) Refuses(queue string) error {
-	t := c.of(queue)
+// CheckOpen returns EXECUTION_CLOSED if the queue belongs to a closed execution.
+func (c *Set) CheckOpen(queue string) error {
+	t := c.lookup(queue)
 	if t == nil {
 		return nil
 	}
-	return protocol.Errorf(protocol.CodeExecutionClosed, "the execution %s is closed and takes no messages: publish to another, or let it take messages again (waybill execution reopen %s)", t.execution, t.execution)
+	return protocol.Errorf(protocol.CodeExecutionClosed, "execution %s is closed and accepts no messages; publish to another execution or reopen it (waybill execution reopen %s)", t.execution, t.execution)
 }
 
-// Purged says whether what is there of the queue is to be dropped.
-func (c *Closed) Purged(queue string) bool {
-	t := c.of(queue)
-	return t != nil && t.note.Purged
+// IsPurged reports whether the queue's execution was purged, so its messages must be dropped.
+func (c *Set) IsPurged(queue string) bool {
+	t := c.lookup(queue)
+	return t != nil && t.state.Purged
 }
 
-// Arrived notes a message that was accepted; true: it is to be dropped.
-func (c *Closed) Arrived(queue string) (drop bool) {
-	t := c.of(queue)
+// RecordArrival counts an accepted message and reports whether it must be dropped.
+func (c *Set) RecordArrival(queue string) (drop bool) {
+	t := c.lookup(queue)
 	if t == nil {
 		return false
 	}
 	t.arrived++
 	t.queues[queue] = struct{}{}
-	return t.note.Purged
+	return t.state.Purged
 }
 
-// Tell takes what the registry says of an execution, and answers when the
-// ledger has it. It refuses what is none: a tombstone for the execution ""
-// would be one for every topic.
-func (c *Closed) Tell(q protocol.CloseRequest, answer func(protocol.CloseReply)) error {
+// Apply applies an execution state sent by the registry and calls respond once it is committed. It
+// validates q first, because a tombstone for the execution "" would match every topic.
+func (c *Set) Apply(q protocol.CloseRequest, respond func(protocol.CloseReply)) error {
 	if err := check(q); err != nil {
 		return err
 	}
 	t := c.tombstones[q.Execution]
 	if q.State == protocol.ExecutionOpen {
-		return c.reopen(t, answer)
+		return c.reopen(t, respond)
 	}
 	known := t != nil
 	if !known {
-		t = &tomb{execution: q.Execution, queues: map[string]struct{}{}}
+		t = &tombstone{execution: q.Execution, queues: map[string]struct{}{}}
 		c.tombstones[q.Execution] = t
-		c.meetAll()
+		c.trackAllQueues()
 	}
-	next := note{Purged: t.note.Purged || q.State == protocol.ExecutionPurged, Until: q.Until}
-	if !known || next != t.note {
+	next := storedState{Purged: t.state.Purged || q.State == protocol.ExecutionPurged, Until: q.Until}
+	if !known || next != t.state {
 		if err := c.put(t, &next); err != nil {
 			return err
 		}
-		t.note = next
-		c.end(next)
+		t.state = next
+		c.scheduleExpiry(next)
 	}
 	if next.Purged && c.live(t) > 0 {
 		c.owner.Purge(t.execution)
 	}
-	if q.Forget {
-		c.forget(t)
+	if q.Delete {
+		c.deleteEmptyQueues(t)
 	}
-	t.answer(answer, c)
+	t.replyWhenCommitted(respond, c)
 	return nil
 }
 
 func check(q protocol.CloseRequest) error {
 	switch q.State {
-	case protocol.ExecutionOpen, protocol.ExecutionClosed, protocol.ExecutionPurged, protocol.ExecutionGone:
+	case protocol.ExecutionOpen, protocol.ExecutionClosed, protocol.ExecutionPurged, protocol.ExecutionDeleted:
 		return scope.CheckExecution(q.Execution)
 	}
-	return protocol.Errorf(protocol.CodeInvalidArgs, "an execution is not told to be %.64q", q.State)
+	return protocol.Errorf(protocol.CodeInvalidArgs, "invalid execution state %.64q", q.State)
 }
 
-// answer answers once all notes of the tomb are committed.
-func (t *tomb) answer(answer func(protocol.CloseReply), c *Closed) {
+// replyWhenCommitted calls respond once all metadata writes of t are committed.
+func (t *tombstone) replyWhenCommitted(respond func(protocol.CloseReply), c *Set) {
 	if t.staged > 0 {
-		t.waiting = append(t.waiting, answer)
+		t.waiting = append(t.waiting, respond)
 		return
 	}
-	answer(c.reply(t))
+	respond(c.reply(t))
 }
 
-func (c *Closed) reopen(t *tomb, answer func(protocol.CloseReply)) error {
+func (c *Set) reopen(t *tombstone, respond func(protocol.CloseReply)) error {
 	if t == nil {
-		answer(protocol.CloseReply{Epoch: c.ledger.Epoch()})
+		respond(protocol.CloseReply{Epoch: c.ledger.Epoch()})
 		return nil
 	}
 	if err := c.put(t, nil); err != nil {
 		return err
 	}
 	delete(c.tombstones, t.execution)
-	t.answer(answer, c)
+	t.replyWhenCommitted(respond, c)
 	return nil
 }
 
-// put stages the tomb's note, nil for its end.
-func (c *Closed) put(t *tomb, n *note) (err error) {
+// put stages a write of the tombstone's state, or its deletion if n is nil.
+func (c *Set) put(t *tombstone, n *storedState) (err error) {
 	var value []byte
 	if n != nil {
 		if value, err = json.Marshal(n); err != nil {
 			return err
 		}
 	}
-	if err := c.ledger.PutNote(noteKey+t.execution, value, t); err != nil {
+	if err := c.ledger.PutMetadata(keyPrefix+t.execution, value, t); err != nil {
 		return err
 	}
 	t.staged++
 	return nil
 }
 
-// Committed takes the tag of a note that is in the log; false: it is not one of
-// a tombstone.
-func (c *Closed) Committed(tag any) bool {
-	t, ok := tag.(*tomb)
+// Committed handles the tag of a committed metadata write. It returns false if the tag does not
+// belong to a tombstone.
+func (c *Set) Committed(tag any) bool {
+	t, ok := tag.(*tombstone)
 	if !ok {
 		return false
 	}
 	t.staged--
 	if t.staged == 0 {
-		for _, answer := range t.waiting {
-			answer(c.reply(t))
+		for _, respond := range t.waiting {
+			respond(c.reply(t))
 		}
 		t.waiting = nil
 	}
 	return true
 }
 
-func (c *Closed) reply(t *tomb) protocol.CloseReply {
+func (c *Set) reply(t *tombstone) protocol.CloseReply {
 	return protocol.CloseReply{Live: c.live(t), Queues: int64(len(t.queues)), Arrived: t.arrived, Epoch: c.ledger.Epoch()}
 }
 
-// live is the number of messages there are of the execution.
-func (c *Closed) live(t *tomb) (n int64) {
+// live returns the number of live messages in the execution's queues.
+func (c *Set) live(t *tombstone) (n int64) {
 	for name := range t.queues {
 		if q := c.ledger.Queue(name); q != nil {
 			n += q.Live
@@ -251,42 +247,41 @@ func (c *Closed) live(t *tomb) (n int64) {
 	return n
 }
 
-// forget forgets the queues that are empty and that nobody uses. What the
-// ledger forgets is gone with its next commit, and seen to be when it is asked
-// again.
-func (c *Closed) forget(t *tomb) {
+// deleteEmptyQueues deletes the execution's queues that are empty and unused. The ledger deletes a
+// queue with its next commit, so a later call removes it from t.queues.
+func (c *Set) deleteEmptyQueues(t *tombstone) {
 	for name := range t.queues {
 		q := c.ledger.Queue(name)
 		switch {
-		case q != nil && q.Live > 0, !c.owner.Forget(name):
+		case q != nil && q.Live > 0, !c.owner.DeleteQueue(name):
 		case q != nil:
-			c.ledger.ForgetQueue(name)
+			c.ledger.DeleteQueue(name)
 		default:
 			delete(t.queues, name)
 		}
 	}
 }
 
-// end notes when a tombstone ends.
-func (c *Closed) end(n note) {
-	if end := time.Unix(0, n.Until); n.Until != 0 && (c.ending.IsZero() || end.Before(c.ending)) {
-		c.ending = end
+// scheduleExpiry moves nextExpiry up to the expiry of n if that is earlier.
+func (c *Set) scheduleExpiry(n storedState) {
+	if end := time.Unix(0, n.Until); n.Until != 0 && (c.nextExpiry.IsZero() || end.Before(c.nextExpiry)) {
+		c.nextExpiry = end
 	}
 }
 
-// Tick ends tombstones whose time is over, and says when the next is.
-func (c *Closed) Tick(now time.Time) time.Time {
-	if c.ending.IsZero() || c.ending.After(now) {
-		return c.ending
+// Tick deletes expired tombstones and returns the next expiry, or zero if there is none.
+func (c *Set) Tick(now time.Time) time.Time {
+	if c.nextExpiry.IsZero() || c.nextExpiry.After(now) {
+		return c.nextExpiry
 	}
-	c.ending = time.Time{}
+	c.nextExpiry = time.Time{}
 	for execution, t := range c.tombstones {
-		over := t.note.Until != 0 && !time.Unix(0, t.note.Until).After(now)
-		if over && c.put(t, nil) == nil {
+		expired := t.state.Until != 0 && !time.Unix(0, t.state.Until).After(now)
+		if expired && c.put(t, nil) == nil {
 			delete(c.tombstones, execution)
 			continue
 		}
-		c.end(t.note)
+		c.scheduleExpiry(t.state)
 	}
-	return c.ending
+	return c.nextExpiry
 }

@@ -22,70 +22,70 @@ import (
 
 const (
 	dialTimeout = 5 * time.Second
-	// answerTimeout bounds what is asked of the mesh with a context that has no
-	// deadline.
-	answerTimeout = 10 * time.Second
+	// defaultRequestTimeout applies to requests whose context has no deadline.
+	defaultRequestTimeout = 10 * time.Second
 )
 
-// Client is a connection to a mesh. Its methods may be called from any
-// goroutine. It reconnects by itself, for ever.
+// Client is a connection to a mesh. It is safe for concurrent use and reconnects automatically,
+// without a limit on attempts.
 type Client struct {
-	nc        *nats.Conn
-	address   string // as Connect was told, without a password
-	name      string
-	by        string // ends the inboxes of publishers: a dot, and what says who publishes
-	namespace string
-	log       *slog.Logger
-	window    time.Duration
-	link      *gate // open while connected
-	presence  *presence
-	shards    *shardCache
-	crew      crew            // runs all handlers
-	sender    *Publisher      // of Publish and PublishMany
-	tracer    *tracing.Tracer // nil: no spans are made
-	places    sync.Map        // by subject: *tracing.Place
-	placed    atomic.Int64    // how many there are
+	nc               *nats.Conn
+	address          string // the address passed to Connect, with secrets masked
+	name             string
+	inboxSuffix      string // appended to publisher inboxes; identifies a named client
+	namespace        string
+	log              *slog.Logger
+	drainTimeout     time.Duration
+	online           *gate // open while connected
+	session          *session
+	shards           *shardCache
+	pool             workerPool      // runs all handlers
+	sender           *Publisher      // used by Publish and PublishMany
+	tracer           *tracing.Tracer // nil if tracing is disabled
+	destinations     sync.Map        // maps publish subjects to *tracing.Destination
+	destinationCount atomic.Int64    // number of entries in destinations
 
 	mu         sync.Mutex
 	publishers map[*Publisher]struct{}
 	closing    bool
-	closed     chan struct{} // Close has finished
+	closed     chan struct{} // closed when Close has finished
 	closeErr   error
 }
 
-// Connect connects to the mesh's NATS at address, for example
-// nats://127.0.0.1:4222. It fails with UNAVAILABLE if that cannot be reached
-// before ctx ends, 5 s at most, and with INVALID_ARGS for a bad option.
+// Connect connects to the mesh's NATS server at address, for example nats://127.0.0.1:4222. It
+// returns UNAVAILABLE if the server cannot be reached within 5 s or before the deadline of ctx, and
+// INVALID_ARGS if an option is invalid.
 func Connect(ctx context.Context, address string, opts ...Option) (*Client, error) {
-	o := options{name: defaultName(), namespace: protocol.DefaultNamespace, logger: slog.Default(), window: DefaultDrainWindow, tracing: otel.GetTracerProvider()}
+	o := options{name: defaultName(), namespace: protocol.DefaultNamespace, logger: slog.Default(), drainTimeout: DefaultDrainTimeout, tracing: otel.GetTracerProvider()}
 	for _, opt := range opts {
 		if err := opt.connect(&o); err != nil {
 			return nil, err
 		}
 	}
 	c := &Client{
-		address: redact.URL(address), name: o.name, by: o.publisher(), namespace: o.namespace, log: o.logger, window: o.window,
+		address: redact.URL(address), name: o.name, inboxSuffix: o.inboxSuffix(), namespace: o.namespace, log: o.logger, drainTimeout: o.drainTimeout,
 		tracer:     tracing.New(o.tracing, library+"/client", libraryVersion()),
-		link:       newGate(),
+		online:     newGate(),
 		publishers: make(map[*Publisher]struct{}),
 		closed:     make(chan struct{}),
 	}
-	c.presence = newPresence(c)
+	c.session = newSession(c)
 	c.shards = &shardCache{request: c.exchange, fetching: make(chan struct{}, 1)}
 	var err error
 	if c.nc, err = nats.Connect(address, c.natsOptions(ctx, &o)...); err != nil {
-		return nil, protocol.Errorf(protocol.CodeUnavailable, "no mesh answers at %s (%v): start one with `waybill up`, or give the address of another", c.address, redact.Error(err, address))
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to connect to the mesh at %s (%v): check the address or start a mesh with `waybill up`", c.address, redact.Error(err, address))
 	}
-	c.link.open()
-	if c.sender, err = c.NewPublisher(Window(senderWindow)); err != nil {
+	c.online.open()
+	if c.sender, err = c.NewPublisher(MaxPending(senderMaxPending)); err != nil {
 		c.nc.Close()
 		return nil, err
 	}
 	return c, nil
 }
 
-// publisher is Client.by.
-func (o *options) publisher() string {
+// inboxSuffix returns the suffix of publisher inboxes. It contains the client's name if the Name
+// option was set.
+func (o *options) inboxSuffix() string {
 	if !o.named {
 		return "."
 	}
@@ -104,19 +104,19 @@ func (c *Client) natsOptions(ctx context.Context, o *options) []nats.Option {
 		nats.MaxReconnects(-1),
 		nats.ReconnectWait(100*time.Millisecond),
 		nats.ReconnectJitter(200*time.Millisecond, 200*time.Millisecond),
-		// What could not be sent is not sent later behind the caller's back:
-		// publishes wait for the connection, outcomes are remembered.
+		// Disable buffering, so that a failed send is never transmitted later. Publishes wait for
+		// the connection, and the session resends outcomes.
 		nats.ReconnectBufSize(-1),
-		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) { c.disconnected(err) }),
-		nats.ReconnectHandler(func(*nats.Conn) { c.reconnected() }),
-		nats.ErrorHandler(func(_ *nats.Conn, s *nats.Subscription, err error) { c.natsError(s, err) }),
+		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) { c.onDisconnect(err) }),
+		nats.ReconnectHandler(func(*nats.Conn) { c.onReconnect() }),
+		nats.ErrorHandler(func(_ *nats.Conn, s *nats.Subscription, err error) { c.onNATSError(s, err) }),
 	)
 }
 
-func (c *Client) disconnected(err error) {
-	c.link.shut()
+func (c *Client) onDisconnect(err error) {
+	c.online.shut()
 	c.shards.invalidate()
-	c.presence.lost()
+	c.session.onDisconnect()
 	c.mu.Lock()
 	closing := c.closing
 	publishers := make([]*Publisher, 0, len(c.publishers))
@@ -128,29 +128,31 @@ func (c *Client) disconnected(err error) {
 		p.connectionLost()
 	}
 	if !closing {
-		c.log.Warn("lost the connection to the mesh; reconnecting", "error", err)
+		c.log.Warn("connection to the mesh lost; reconnecting", "error", err)
 	}
 }
 
-func (c *Client) reconnected() {
-	c.link.open()
-	c.presence.again()
-	c.log.Info("connected to the mesh again", "server", redact.URL(c.nc.ConnectedUrl()))
+func (c *Client) onReconnect() {
+	c.online.open()
+	c.session.requestRegistration()
+	c.log.Info("reconnected to the mesh", "server", redact.URL(c.nc.ConnectedUrl()))
 }
 
-func (c *Client) natsError(s *nats.Subscription, err error) {
+func (c *Client) onNATSError(s *nats.Subscription, err error) {
 	subject := ""
 	if s != nil {
 		subject = s.Subject
 	}
-	c.log.Error("the connection reported an error", "subject", subject, "error", err)
+	c.log.Error("NATS connection error", "subject", subject, "error", err)
 }
 
-// Close hands everything back and disconnects. No more deliveries are taken;
-// handlers finish within the drain window (or until ctx ends, if that is
-// sooner), then their contexts are cancelled and what they hold is handed back
-// unspent; publishes under way are waited for. The error says what could not be
-// finished. Closing again waits for the first Close.
+// Close shuts the client down gracefully and disconnects. It stops accepting deliveries and waits
+// for running handlers until the drain timeout expires or ctx is done. It then cancels the
+// remaining handlers, requeues their messages without consuming an attempt, and waits for pending
+// publishes.
+//
+// The error describes any work that did not finish. Later calls wait for the first and return its
+// result.
 func (c *Client) Close(ctx context.Context) error {
 	c.mu.Lock()
 	first := !c.closing
@@ -164,8 +166,8 @@ func (c *Client) Close(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
-	c.closeErr = errors.Join(c.presence.close(ctx), c.closePublishers(ctx))
-	c.crew.close()
+	c.closeErr = errors.Join(c.session.close(ctx), c.closePublishers(ctx))
+	c.pool.close()
 	c.nc.Close()
 	close(c.closed)
 	return c.closeErr
@@ -185,8 +187,8 @@ func (c *Client) closePublishers(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// open refuses with UNAVAILABLE once Close was called.
-func (c *Client) open() error {
+// checkOpen returns UNAVAILABLE if Close has been called.
+func (c *Client) checkOpen() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closing {
@@ -196,19 +198,19 @@ func (c *Client) open() error {
 }
 
 func errClosed() error {
-	return protocol.Errorf(protocol.CodeUnavailable, "the client is closed: connect another")
+	return protocol.Errorf(protocol.CodeUnavailable, "the client is closed")
 }
 
-// connected waits for the connection, so that what is sent next has not been
-// sent before.
-func (c *Client) connected(ctx context.Context) error {
-	if c.link.isOpen.Load() {
+// waitConnected blocks until the client is connected. If it fails, the caller knows that nothing
+// was sent.
+func (c *Client) waitConnected(ctx context.Context) error {
+	if c.online.isOpen.Load() {
 		return nil
 	}
-	ctx, cancel := withAnswerTimeout(ctx)
+	ctx, cancel := withDefaultTimeout(ctx)
 	defer cancel()
 	select {
-	case <-c.link.passing():
+	case <-c.online.opening():
 		return nil
 	case <-c.closed:
 		return errClosed()
@@ -217,51 +219,51 @@ func (c *Client) connected(ctx context.Context) error {
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return ctx.Err()
 	}
-	return protocol.Errorf(protocol.CodeUnavailable, "not connected to the mesh at %s: nothing was sent; see whether `waybill up` is running there", c.address)
+	return protocol.Errorf(protocol.CodeUnavailable, "not connected to the mesh at %s; nothing was sent (check that `waybill up` is running)", c.address)
 }
 
-// disconnectedNow makes the next connected wait: a send met the lost connection
-// before its event did.
-func (c *Client) disconnectedNow() {
-	c.link.shut()
+// markDisconnected makes waitConnected block. It is called when a send detects a lost connection
+// before the disconnect handler has run.
+func (c *Client) markDisconnected() {
+	c.online.shut()
 	if c.nc.IsConnected() {
-		c.link.open()
+		c.online.open()
 	}
 }
 
-// request asks the mesh, at most until ctx ends, and returns the answer or its
-// coded error.
+// request sends msg and returns the reply. It converts connection errors and error replies to coded
+// errors.
 func (c *Client) request(ctx context.Context, msg *nats.Msg) (*nats.Msg, error) {
-	ctx, cancel := withAnswerTimeout(ctx)
+	ctx, cancel := withDefaultTimeout(ctx)
 	defer cancel()
-	answer, err := c.exchange(ctx, msg)
+	reply, err := c.exchange(ctx, msg)
 	if err != nil {
 		return nil, requestError(ctx, msg.Subject, err)
 	}
-	return answer, answerError(answer, protocol.CodeInternal)
+	return reply, replyError(reply, protocol.CodeInternal)
 }
 
-// exchange sends a request, once, and returns its answer; errors are those of
-// the connection, or coded already.
+// exchange sends msg once and returns the reply. Errors from the NATS connection are returned
+// without a protocol code.
 func (c *Client) exchange(ctx context.Context, msg *nats.Msg) (*nats.Msg, error) {
 	for {
-		if err := c.connected(ctx); err != nil {
+		if err := c.waitConnected(ctx); err != nil {
 			return nil, err
 		}
-		answer, err := c.nc.RequestMsgWithContext(ctx, msg)
+		reply, err := c.nc.RequestMsgWithContext(ctx, msg)
 		if !errors.Is(err, nats.ErrReconnectBufExceeded) {
-			return answer, err
+			return reply, err
 		}
-		c.disconnectedNow()
+		c.markDisconnected()
 	}
 }
 
-// withAnswerTimeout gives ctx a deadline if it has none.
-func withAnswerTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
+// withDefaultTimeout applies defaultRequestTimeout to ctx if ctx has no deadline.
+func withDefaultTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
 	}
-	return context.WithTimeout(ctx, answerTimeout)
+	return context.WithTimeout(ctx, defaultRequestTimeout)
 }
 
 func requestError(ctx context.Context, subject string, err error) error {
@@ -269,41 +271,40 @@ func requestError(ctx context.Context, subject string, err error) error {
 	case protocol.CodeOf(err) != "":
 		return err
 	case errors.Is(err, nats.ErrNoResponders):
-		return protocol.Errorf(protocol.CodeUnavailable, "nobody answers %s: see with `waybill stats` which services run, start them with `waybill up`", subject)
+		return protocol.Errorf(protocol.CodeUnavailable, "no service is available for %s (check `waybill stats` or run `waybill up`)", subject)
 	case errors.Is(ctx.Err(), context.Canceled):
 		return ctx.Err()
 	case errors.Is(err, nats.ErrTimeout), errors.Is(err, context.DeadlineExceeded):
-		return protocol.Errorf(protocol.CodeTimeout, "no answer from %s in time", subject)
+		return protocol.Errorf(protocol.CodeTimeout, "request to %s timed out", subject)
 	default:
 		return sendError(err)
 	}
 }
 
-// sendError codes what the connection says of a message it did not send; nil
-// for nil.
+// sendError converts a NATS send error to a coded error. It returns nil if err is nil.
 func sendError(err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, nats.ErrMaxPayload):
-		return protocol.Errorf(protocol.CodePayloadTooLarge, "the message is larger than the mesh takes: send a reference to the data instead")
+		return protocol.Errorf(protocol.CodePayloadTooLarge, "the message exceeds the maximum payload size: send a reference to the data instead")
 	case errors.Is(err, nats.ErrConnectionClosed):
 		return errClosed()
 	default:
-		return protocol.Errorf(protocol.CodeUnavailable, "the message was not sent: %v", err)
+		return protocol.Errorf(protocol.CodeUnavailable, "failed to send the message: %v", err)
 	}
 }
 
-// answerError is the error an answer carries, nil if it carries none; fallback
-// is the code of one that has none.
-func answerError(answer *nats.Msg, fallback protocol.Code) error {
-	if headerOf(answer, protocol.HeaderServiceErrorCode) == "" && headerOf(answer, protocol.HeaderServiceError) == "" {
+// replyError returns the error in a reply, or nil if the reply is not an error. An error without a
+// code gets the code fallback.
+func replyError(reply *nats.Msg, fallback protocol.Code) error {
+	if headerOf(reply, protocol.HeaderServiceErrorCode) == "" && headerOf(reply, protocol.HeaderServiceError) == "" {
 		return nil
 	}
-	if e := protocol.ParseErrorBody(answer.Data); e != nil {
+	if e := protocol.ParseErrorBody(reply.Data); e != nil {
 		return e
 	}
-	return protocol.Errorf(fallback, "%s", headerOf(answer, protocol.HeaderServiceError))
+	return protocol.Errorf(fallback, "%s", headerOf(reply, protocol.HeaderServiceError))
 }
 
 func defaultName() string {

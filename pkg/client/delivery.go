@@ -17,68 +17,67 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol/frame"
 )
 
-// Handler does the work of one delivery. What it returns settles the delivery:
+// Handler processes one delivery. Its return value settles the delivery:
 //
-//   - nil: acknowledged, the message is done;
-//   - Reject(err): rejected, the message is dead-lettered at once;
-//   - any other error, or a panic: failed, the message comes again after a delay
-//     until its tries are used up, then it is dead-lettered with the error's text.
+//   - nil acknowledges the message.
+//   - Reject(err) dead-letters the message immediately.
+//   - Any other error, or a panic, fails the attempt. The message is retried with backoff until its
+//     attempts are exhausted, and is then dead-lettered with the error's text.
 //
-// ctx is cancelled at the delivery's time limit and when the worker shuts down.
-// A handler that then returns ctx's error hands its message back: at shutdown
-// it costs the message no try.
+// ctx is canceled when the delivery times out and when the worker shuts down. If the handler
+// returns ctx's error during shutdown, the message is requeued without consuming an attempt.
 //
-// ctx is also cancelled when the delivery is revoked, for example because it was
-// reassigned while this process was paused. The handler's result is then ignored.
+// ctx is also canceled when the delivery is revoked, for example because it was reassigned while
+// this process was paused. The handler's result is then ignored.
 type Handler func(ctx context.Context, d *Delivery) error
 
-// Delivery is one attempt at one message.
+// Delivery is one attempt to process a message.
 type Delivery struct {
-	// ID names the message, the same in every attempt and after redrives.
+	// ID identifies the message. It stays the same across attempts and redrives.
 	ID         string
 	Execution  string
 	Route      string
-	Topic      string // instead of the route
-	Attempt    int    // 1 at first, and again after a redrive
-	MaxRetries int    // attempts that may fail before the dead letter
-	Generation int    // how often the message was redriven
+	Topic      string // set instead of Route for a topic message
+	Attempt    int    // starts at 1 and is reset by a redrive
+	MaxRetries int    // failed attempts before the message is dead-lettered
+	Generation int    // number of times the message was redriven
 	Group      string
 	Priority   uint8
 	Data       []byte
 
-	msg       *nats.Msg // its headers
-	own       nats.Msg  // msg of one that came in a frame
-	declined  bool      // it is not sampled, and no header says so
-	job       *job
-	deadline  time.Time // zero: none
-	limit     time.Duration
-	uncounted atomic.Bool // it no longer counts in the worker's pool
-	watched   watched     // of the overseer alone
+	msg          *nats.Msg // holds the headers
+	framedMsg    nats.Msg  // backs msg if the delivery arrived in a frame
+	unsampled    bool      // the frame marked the message as not sampled
+	record       *deliveryRecord
+	deadline     time.Time // zero if there is no timeout
+	limit        time.Duration
+	slotReleased atomic.Bool // the delivery no longer counts against the concurrency limit
+	watch        watchEntry  // owned by the watchdog
 
 	assignment assignment
 }
 
-func newDelivery(spec *protocol.SubscriptionSpec, msg *nats.Msg, j *job) *Delivery {
+func newDelivery(spec *protocol.SubscriptionSpec, msg *nats.Msg, j *deliveryRecord) *Delivery {
 	d := &Delivery{
 		ID:         headerOf(msg, protocol.HeaderMessageID),
 		Execution:  spec.Execution,
 		Route:      spec.Route,
 		Topic:      spec.Topic,
-		Attempt:    max(number(msg, protocol.HeaderAttempt), 1),
-		MaxRetries: number(msg, protocol.HeaderMaxRetries),
-		Generation: number(msg, protocol.HeaderGeneration),
+		Attempt:    max(intHeader(msg, protocol.HeaderAttempt), 1),
+		MaxRetries: intHeader(msg, protocol.HeaderMaxRetries),
+		Generation: intHeader(msg, protocol.HeaderGeneration),
 		Group:      headerOf(msg, protocol.HeaderGroup),
-		Priority:   uint8(min(number(msg, protocol.HeaderPriority), 255)),
+		Priority:   uint8(min(intHeader(msg, protocol.HeaderPriority), 255)),
 		Data:       msg.Data,
 		msg:        msg,
-		job:        j,
+		record:     j,
 	}
-	d.limitTo(int64(number(msg, protocol.HeaderTimeout)))
+	d.startTimeout(int64(intHeader(msg, protocol.HeaderTimeout)))
 	return d
 }
 
-// framedDelivery is one that came in a frame.
-func framedDelivery(spec *protocol.SubscriptionSpec, f *frame.Delivery, j *job) *Delivery {
+// framedDelivery converts a delivery that arrived in a frame.
+func framedDelivery(spec *protocol.SubscriptionSpec, f *frame.Delivery, j *deliveryRecord) *Delivery {
 	d := &Delivery{
 		ID:         f.ID.String(),
 		Execution:  spec.Execution,
@@ -90,28 +89,28 @@ func framedDelivery(spec *protocol.SubscriptionSpec, f *frame.Delivery, j *job) 
 		Group:      f.Group,
 		Priority:   f.Priority,
 		Data:       f.Body,
-		own:        nats.Msg{Header: f.Headers},
-		declined:   f.Declined,
-		job:        j,
+		framedMsg:  nats.Msg{Header: f.Headers},
+		unsampled:  f.Unsampled,
+		record:     j,
 	}
-	d.msg = &d.own
-	d.limitTo(f.TimeoutMs)
+	d.msg = &d.framedMsg
+	d.startTimeout(f.TimeoutMs)
 	return d
 }
 
-// limitTo begins the delivery's time, which has no limit if ms is 0.
-func (d *Delivery) limitTo(ms int64) {
+// startTimeout sets the deadline to ms milliseconds from now. It does nothing if ms is 0.
+func (d *Delivery) startTimeout(ms int64) {
 	if ms > 0 {
 		d.limit = time.Duration(ms) * time.Millisecond
 		d.deadline = time.Now().Add(d.limit)
 	}
 }
 
-// Header is the value of one of the publisher's headers, "" if there is none.
-// Names are matched as they were published, case and all.
+// Header returns the value of a message header, or "" if it is absent. Names are case-sensitive.
 func (d *Delivery) Header(name string) string { return headerOf(d.msg, name) }
 
-// Headers are the publisher's headers; Group and Priority have their own fields.
+// Headers returns a copy of the headers set by the publisher. The group and priority are excluded,
+// because they have their own fields.
 func (d *Delivery) Headers() map[string]string {
 	headers := make(map[string]string, len(d.msg.Header))
 	for name, values := range d.msg.Header {
@@ -122,18 +121,18 @@ func (d *Delivery) Headers() map[string]string {
 	return headers
 }
 
-// within is ctx, bounded by the delivery's time limit.
-func (d *Delivery) within(ctx context.Context) (context.Context, context.CancelFunc) {
+// withDeadline returns a child of ctx that is canceled when the delivery times out.
+func (d *Delivery) withDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
 	if d.deadline.IsZero() {
 		return context.WithCancel(ctx)
 	}
-	return context.WithDeadlineCause(ctx, d.deadline, overdueError{d.limit})
+	return context.WithDeadlineCause(ctx, d.deadline, timeoutError{d.limit})
 }
 
-func (d *Delivery) overdue() bool { return !d.deadline.IsZero() && !time.Now().Before(d.deadline) }
+func (d *Delivery) isOverdue() bool { return !d.deadline.IsZero() && !time.Now().Before(d.deadline) }
 
-// number is a header's number, 0 if it is absent or none.
-func number(msg *nats.Msg, name string) int {
+// intHeader returns the integer value of a header, or 0 if it is absent or invalid.
+func intHeader(msg *nats.Msg, name string) int {
 	v := headerOf(msg, name)
 	if v == "" {
 		return 0
@@ -145,94 +144,94 @@ func number(msg *nats.Msg, name string) int {
 	return n
 }
 
-// Reject says that the message can never succeed: it is dead-lettered at once,
-// with err's text.
-func Reject(err error) error { return &rejection{err} }
+// Reject marks err as permanent. When a Handler returns the result, the message is dead-lettered
+// immediately with err's text.
+func Reject(err error) error { return &rejectError{err} }
 
-type rejection struct{ err error }
+type rejectError struct{ err error }
 
-func (r *rejection) Error() string {
+func (r *rejectError) Error() string {
 	if r.err == nil {
 		return "rejected"
 	}
 	return r.err.Error()
 }
 
-func (r *rejection) Unwrap() error { return r.err }
+func (r *rejectError) Unwrap() error { return r.err }
 
-func isRejection(err error) bool {
-	_, ok := errors.AsType[*rejection](err)
+func isReject(err error) bool {
+	_, ok := errors.AsType[*rejectError](err)
 	return ok
 }
 
-// RetryAfter says that the delivery failed and the message is not to be tried
-// again before d has passed, nor before the delay that its subscription's
-// Backoff gives it. No more than the longest such delay is waited: an hour, or a
-// longer Backoff.
-func RetryAfter(err error, d time.Duration) error { return &postponement{err, d} }
+// RetryAfter wraps err with a minimum retry delay. When a Handler returns the result, the attempt
+// fails and the message is retried after d or the subscription's backoff, whichever is longer. The
+// delay is capped at one hour, or at Backoff if that is longer.
+func RetryAfter(err error, d time.Duration) error { return &retryAfterError{err, d} }
 
-type postponement struct {
+type retryAfterError struct {
 	err   error
 	after time.Duration
 }
 
-func (p *postponement) Error() string {
+func (p *retryAfterError) Error() string {
 	if p.err == nil {
-		return "not now"
+		return "retry requested"
 	}
 	return p.err.Error()
 }
 
-func (p *postponement) Unwrap() error { return p.err }
+func (p *retryAfterError) Unwrap() error { return p.err }
 
-// ending is how a delivery ended.
-type ending struct {
+// settlement is the result of a delivery.
+type settlement struct {
 	outcome protocol.Outcome
 	text    string
-	after   time.Duration // at least, before the next attempt
+	after   time.Duration // minimum delay before the next attempt
 }
 
-func handedBack(text string) ending { return ending{outcome: protocol.Cancelled, text: text} }
+func requeued(text string) settlement { return settlement{outcome: protocol.Cancelled, text: text} }
 
 func isInactive(err error) bool {
 	_, ok := errors.AsType[inactiveError](err)
 	return ok
 }
 
-// errShutdown is why a handler's context is cancelled at shutdown.
+// errShutdown is the cause of a handler's cancellation at shutdown.
 var errShutdown = errors.New("the worker is shutting down")
 
-// overdueError is why a handler's context is cancelled at its time limit.
-type overdueError struct{ limit time.Duration }
+// timeoutError is the cause of a handler's cancellation when its delivery times out.
+type timeoutError struct{ limit time.Duration }
 
-func (e overdueError) Error() string {
-	return fmt.Sprintf("the time limit of %v has passed (timeout_ms of the subscription, client.Timeout)", e.limit)
+func (e timeoutError) Error() string {
+	return fmt.Sprintf("delivery timed out after %v (set by the subscription's timeout_ms or client.Timeout)", e.limit)
 }
 
-func (overdueError) Is(target error) bool { return target == context.DeadlineExceeded }
+func (timeoutError) Is(target error) bool { return target == context.DeadlineExceeded }
 
-// outcomeOf is what a handler's error says, with the error's text.
-func outcomeOf(ctx context.Context, err error) ending {
+// outcomeOf converts a handler's error to a settlement.
+func outcomeOf(ctx context.Context, err error) settlement {
 	switch cause := context.Cause(ctx); {
 	case err == nil:
-		return ending{outcome: protocol.Acknowledged}
+		return settlement{outcome: protocol.Acknowledged}
 	case isInactive(err):
-		return handedBack(errorText(err.Error()))
-	case isRejection(err):
-		return ending{outcome: protocol.Rejected, text: errorText(err.Error())}
+		return requeued(errorText(err.Error()))
+	case isReject(err):
+		return settlement{outcome: protocol.Rejected, text: errorText(err.Error())}
 	case errors.Is(cause, errShutdown) && (errors.Is(err, context.Canceled) || errors.Is(err, errShutdown)):
-		return handedBack(errorText(err.Error()))
+		return requeued(errorText(err.Error()))
 	case errors.Is(cause, context.DeadlineExceeded) && errors.Is(err, context.DeadlineExceeded):
-		return ending{outcome: protocol.Failed, text: errorText(err.Error() + ": " + cause.Error())}
+		return settlement{outcome: protocol.Failed, text: errorText(err.Error() + ": " + cause.Error())}
 	}
-	end := ending{outcome: protocol.Failed, text: errorText(err.Error())}
-	if p, ok := errors.AsType[*postponement](err); ok {
+	end := settlement{outcome: protocol.Failed, text: errorText(err.Error())}
+	if p, ok := errors.AsType[*retryAfterError](err); ok {
 		end.after = p.after
 	}
 	return end
 }
 
-// errorText cuts a text to what the mesh keeps, at a rune, and makes it valid.
+// errorText replaces invalid UTF-8 in s and truncates it to protocol.MaxErrorText bytes at a rune
+// boundary.
 func errorText(s string) string {
 	s = strings.ToValidUTF8(s, "\uFFFD")
 	if len(s) <= protocol.MaxErrorText {
@@ -245,8 +244,8 @@ func errorText(s string) string {
 	return s[:cut]
 }
 
-// guarded calls f; a panic becomes an error with its stack.
-func guarded(f func() error) (err error) {
+// callRecovering calls f and converts a panic to an error that includes the stack trace.
+func callRecovering(f func() error) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("panic: %v\n%s", r, debug.Stack())

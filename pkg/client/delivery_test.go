@@ -16,17 +16,17 @@ func TestOutcomeOf_MapsHandlerErrors(t *testing.T) {
 	for name, tc := range map[string]struct {
 		err      error
 		stopping bool
-		want     ending
+		want     settlement
 	}{
-		"nil":                   {nil, false, ending{outcome: protocol.Acknowledged}},
-		"error":                 {failure, false, ending{outcome: protocol.Failed, text: "bad input"}},
-		"retry after":           {RetryAfter(failure, time.Minute), false, ending{outcome: protocol.Failed, text: "bad input", after: time.Minute}},
-		"reject":                {Reject(failure), false, ending{outcome: protocol.Rejected, text: "bad input"}},
-		"reject nil":            {Reject(nil), false, ending{outcome: protocol.Rejected, text: "rejected"}},
-		"wrapped reject":        {fmt.Errorf("parse: %w", Reject(failure)), false, ending{outcome: protocol.Rejected, text: "parse: bad input"}},
-		"reject at shutdown":    {Reject(failure), true, ending{outcome: protocol.Rejected, text: "bad input"}},
-		"cancelled":             {context.Canceled, false, ending{outcome: protocol.Failed, text: "context canceled"}},
-		"cancelled at shutdown": {context.Canceled, true, ending{outcome: protocol.Cancelled, text: "context canceled"}},
+		"nil":                   {nil, false, settlement{outcome: protocol.Acknowledged}},
+		"error":                 {failure, false, settlement{outcome: protocol.Failed, text: "bad input"}},
+		"retry after":           {RetryAfter(failure, time.Minute), false, settlement{outcome: protocol.Failed, text: "bad input", after: time.Minute}},
+		"reject":                {Reject(failure), false, settlement{outcome: protocol.Rejected, text: "bad input"}},
+		"reject nil":            {Reject(nil), false, settlement{outcome: protocol.Rejected, text: "rejected"}},
+		"wrapped reject":        {fmt.Errorf("parse: %w", Reject(failure)), false, settlement{outcome: protocol.Rejected, text: "parse: bad input"}},
+		"reject at shutdown":    {Reject(failure), true, settlement{outcome: protocol.Rejected, text: "bad input"}},
+		"cancelled":             {context.Canceled, false, settlement{outcome: protocol.Failed, text: "context canceled"}},
+		"cancelled at shutdown": {context.Canceled, true, settlement{outcome: protocol.Cancelled, text: "context canceled"}},
 	} {
 		ctx, cancel := context.WithCancelCause(t.Context())
 		if tc.stopping {

@@ -1,6 +1,5 @@
-// Package client is the Go SDK of Waybill: publish to the queues of an
-// execution, work them with handlers that just return an outcome, and call
-// functions.
+// Package client is the Go SDK for Waybill. It publishes messages, consumes them with handlers
+// whose return value settles each delivery, and calls functions.
 //
 //	c, err := client.Connect(ctx, "nats://127.0.0.1:4222")
 //	…
@@ -9,9 +8,9 @@
 //	_, err = c.Publish(ctx, client.Queue("run-7", "parse"), []byte("a.go"))
 //
 //	w, err := c.Work(ctx, "run-7", "parse", func(ctx context.Context, d *client.Delivery) error {
-//		return parse(ctx, d.Data) // nil: done; client.Reject(err): never; else: again
+//		// nil acknowledges, client.Reject dead-letters, other errors retry.
+//		return parse(ctx, d.Data)
 //	})
 //
-// Errors are coded: protocol.CodeOf tells what kind one is, and its text says
-// what to do about it.
+// Errors carry a code such as UNAVAILABLE or TIMEOUT, which protocol.CodeOf returns.
 package client

@@ -7,22 +7,22 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// mostGrace is how long handlers may take to heed that they are cancelled.
-const mostGrace = 5 * time.Second
+// maxCancelGrace limits how long a shutdown waits for canceled handlers to return.
+const maxCancelGrace = 5 * time.Second
 
-// drainTimes are how long handlers may finish, and how long after that they may
-// take to heed that they are cancelled. Both end before ctx does.
-func drainTimes(ctx context.Context, window time.Duration) (finish, grace time.Duration) {
+// drainTimes returns how long handlers may run before they are canceled, and how long they then
+// have to return. Both periods end before the deadline of ctx.
+func drainTimes(ctx context.Context, timeout time.Duration) (finish, grace time.Duration) {
 	deadline, ok := ctx.Deadline()
 	if !ok {
-		return window, mostGrace
+		return timeout, maxCancelGrace
 	}
 	left := max(time.Until(deadline), 0)
-	grace = min(left/10, mostGrace)
-	return min(window, left-2*grace), grace
+	grace = min(left/10, maxCancelGrace)
+	return min(timeout, left-2*grace), grace
 }
 
-// waitFor is false when ended is not closed within d, or before ctx ends.
+// waitFor reports whether ended is closed before d elapses and before ctx is done.
 func waitFor(ctx context.Context, ended <-chan struct{}, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -41,14 +41,13 @@ func waitFor(ctx context.Context, ended <-chan struct{}, d time.Duration) bool {
 	}
 }
 
-// drainSubscription ends a subscription after what has arrived for it was
-// handled.
+// drainSubscription unsubscribes after the messages already received have been processed.
 func drainSubscription(ctx context.Context, sub *nats.Subscription) {
 	closed := make(chan struct{})
 	sub.SetClosedHandler(func(string) { close(closed) })
 	if sub.Drain() != nil {
-		_ = sub.Unsubscribe() // not connected: the server has forgotten it
+		_ = sub.Unsubscribe() // disconnected, so the server has already dropped the subscription
 		return
 	}
-	waitFor(ctx, closed, mostGrace)
+	waitFor(ctx, closed, maxCancelGrace)
 }

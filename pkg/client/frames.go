@@ -9,8 +9,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol/frame"
 )
 
-// receive takes what arrives for any of the client's workers, and never waits.
-func (p *presence) receive(msg *nats.Msg) {
+// receive dispatches a delivery or a frame of deliveries to the client's workers. It never blocks.
+func (p *session) receive(msg *nats.Msg) {
 	last := lastToken(msg.Subject)
 	if last == protocol.DeliverFrames {
 		p.receiveFrame(msg)
@@ -20,26 +20,26 @@ func (p *presence) receive(msg *nats.Msg) {
 		w.receive(msg)
 		return
 	}
-	p.nobody(msg.Reply)
+	p.replyNoResponders(msg.Reply)
 }
 
 func lastToken(subject string) string { return subject[strings.LastIndexByte(subject, '.')+1:] }
 
-// receiveFrame takes the deliveries of a frame.
-func (p *presence) receiveFrame(msg *nats.Msg) {
+// receiveFrame dispatches each delivery in a frame.
+func (p *session) receiveFrame(msg *nats.Msg) {
 	shard, _, ok := protocol.SplitOutcome(msg.Reply)
 	if !ok {
-		p.c.log.Warn("ignored deliveries without an outcome subject", "subject", msg.Subject)
+		p.c.log.Warn("ignoring deliveries without an outcome subject", "subject", msg.Subject)
 		return
 	}
 	prefix := protocol.SubjectOutcome + shard + "."
 	epoch, all := frame.Deliveries(msg.Data)
-	o := owner{epoch: epoch, frames: true}
+	o := shardOwner{epoch: epoch, frames: true}
 	var w *Worker
-	subscription := "" // w's
+	subscription := "" // the subscription id of w
 	for d, err := range all {
 		if err != nil {
-			p.c.log.Warn("ignored deliveries that cannot be read", "lane", shard, "error", err)
+			p.c.log.Warn("ignoring malformed delivery frame", "shard", shard, "error", err)
 			return
 		}
 		if d.Subscription != subscription {
@@ -48,7 +48,7 @@ func (p *presence) receiveFrame(msg *nats.Msg) {
 		}
 		key := prefix + string(d.Token)
 		if w == nil {
-			p.nobody(key)
+			p.replyNoResponders(key)
 		} else if j := w.begin(key, shard, o); j != nil {
 			if w.fifo.Load() != d.FIFO {
 				w.fifo.Store(d.FIFO)
@@ -58,20 +58,20 @@ func (p *presence) receiveFrame(msg *nats.Msg) {
 	}
 }
 
-// workerOf is whose subscription that is; nil while the registry's answer that
-// tells is on its way.
-func (p *presence) workerOf(subscription string) *Worker {
+// workerOf returns the worker of a subscription. It returns nil until the registry's reply with the
+// subscription id has been applied.
+func (p *session) workerOf(subscription string) *Worker {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.subscriptions[subscription]
 }
 
-// nobody says what NATS would say if nothing had subscribed to the delivery: it
-// comes again.
-func (p *presence) nobody(reply string) {
+// replyNoResponders sends the status that NATS sends for a subject without subscribers, which makes
+// the router redeliver the message.
+func (p *session) replyNoResponders(reply string) {
 	if _, _, ok := protocol.SplitOutcome(reply); !ok {
 		return // not sent by a router
 	}
 	msg := nats.Msg{Subject: reply, Header: nats.Header{protocol.HeaderStatus: {protocol.StatusNoResponders}}}
-	_ = p.c.nc.PublishMsg(&msg) // unanswered, it comes again later
+	_ = p.c.nc.PublishMsg(&msg) // on failure, the router redelivers the message later
 }

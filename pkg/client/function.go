@@ -15,19 +15,19 @@ import (
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
-// FunctionHandler answers one call. An error with a code keeps it
-// (protocol.Errorf); any other reaches the caller as FUNCTION_FAILED with its
-// text. ctx is cancelled when the caller no longer waits, and at shutdown.
+// FunctionHandler handles one function call. An error created with protocol.Errorf keeps its code,
+// context.DeadlineExceeded is reported as TIMEOUT, and any other error as FUNCTION_FAILED with the
+// error's text. ctx is canceled when the caller's deadline passes and at shutdown.
 type FunctionHandler func(ctx context.Context, input []byte) (output []byte, err error)
 
-// Function is a function this client serves.
+// Function is a function that this client serves.
 type Function struct {
 	c       *Client
 	spec    protocol.FunctionSpec
 	handler FunctionHandler
-	pool    *pool[*functionCall]
+	limiter *limiter[*functionCall]
 	sub     *nats.Subscription
-	jobs    *Worker // of named queues
+	jobs    *Worker // handles the jobs from named queues
 
 	ctx      context.Context
 	cancel   context.CancelCauseFunc
@@ -37,13 +37,13 @@ type Function struct {
 
 type functionCall struct {
 	msg      *nats.Msg
-	deadline time.Time // zero: none
+	deadline time.Time // zero if the caller set no timeout
 }
 
-// Handle serves a function, and returns once it can be called. Clients that
-// serve the same function share its calls, and its jobs: those that named queues
-// keep for it (Enqueue). A job's handler settles it as a Handler does, and finds
-// what it is a delivery of with JobOf.
+// Handle registers h as the function id in namespace and returns when the function can be called.
+// Calls, and jobs added with Enqueue, are distributed among all clients that serve the function.
+// For a job, the error returned by h settles the delivery as it does for a Handler, and
+// JobFromContext returns that delivery.
 func (c *Client) Handle(ctx context.Context, namespace, id string, h FunctionHandler, opts ...HandleOption) (*Function, error) {
 	if h == nil {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the handler is nil")
@@ -60,8 +60,8 @@ func (c *Client) Handle(ctx context.Context, namespace, id string, h FunctionHan
 	}
 	f := &Function{c: c, spec: protocol.FunctionSpec{Namespace: namespace, ID: id}, handler: h}
 	f.ctx, f.cancel = context.WithCancelCause(context.Background())
-	f.pool = newPool(&c.crew, o.concurrency, f.run)
-	f.takeJobs(o.concurrency)
+	f.limiter = newLimiter(&c.pool, o.concurrency, f.run)
+	f.initJobWorker(o.concurrency)
 	if err := f.start(ctx, subject); err != nil {
 		return nil, errors.Join(err, f.drain(ctx))
 	}
@@ -79,45 +79,45 @@ func functionSubject(namespace, id string) (string, error) {
 }
 
 func (f *Function) start(ctx context.Context, subject string) error {
-	if err := f.c.open(); err != nil {
+	if err := f.c.checkOpen(); err != nil {
 		return err
 	}
 	var err error
 	if f.sub, err = f.c.nc.QueueSubscribe(subject, protocol.FunctionGroup, subjectguard.Requests(f.c.log, f.receive)); err != nil {
 		return sendError(err)
 	}
-	return f.c.presence.addFunction(ctx, f) // its keepalive flushes the subscription
+	return f.c.session.addFunction(ctx, f) // the keepalive sent here also flushes the subscription
 }
 
-// receive takes a call from the connection and never waits.
+// receive queues an incoming call. It never blocks.
 func (f *Function) receive(msg *nats.Msg) {
 	call := &functionCall{msg: msg}
-	if ms := number(msg, protocol.HeaderTimeout); ms > 0 {
+	if ms := intHeader(msg, protocol.HeaderTimeout); ms > 0 {
 		call.deadline = time.Now().Add(time.Duration(ms) * time.Millisecond)
 	}
-	if !f.pool.submit(call) {
-		f.fail(msg, protocol.Errorf(protocol.CodeUnavailable, "the function's worker is shutting down: call again"))
+	if !f.limiter.submit(call) {
+		f.fail(msg, protocol.Errorf(protocol.CodeUnavailable, "the function's worker is shutting down: retry the call"))
 	}
 }
 
 func (f *Function) run(call *functionCall) {
-	defer f.pool.uncount(false)
-	ctx, cancel := call.within(tracing.Extract(f.ctx, tracing.Headers(call.msg.Header)))
+	defer f.limiter.release(false)
+	ctx, cancel := call.withDeadline(tracing.Extract(f.ctx, tracing.Headers(call.msg.Header)))
 	defer cancel()
 	if ctx.Err() != nil {
-		return // the caller has given up
+		return // the caller's deadline has passed
 	}
 	var output []byte
-	err := errors.New("the handler ended its goroutine (runtime.Goexit)")
+	err := errors.New("the handler called runtime.Goexit")
 	defer func() { f.respond(call.msg, output, err) }()
-	err = guarded(func() (err error) {
+	err = callRecovering(func() (err error) {
 		output, err = f.handler(ctx, call.msg.Data)
 		return err
 	})
 }
 
-// within is ctx, bounded by how long the caller waits.
-func (c *functionCall) within(ctx context.Context) (context.Context, context.CancelFunc) {
+// withDeadline returns a child of ctx with the caller's deadline.
+func (c *functionCall) withDeadline(ctx context.Context) (context.Context, context.CancelFunc) {
 	if c.deadline.IsZero() {
 		return context.WithCancel(ctx)
 	}
@@ -130,7 +130,7 @@ func (f *Function) respond(msg *nats.Msg, output []byte, err error) {
 		return
 	}
 	if err := msg.Respond(output); errors.Is(err, nats.ErrMaxPayload) {
-		f.fail(msg, protocol.Errorf(protocol.CodePayloadTooLarge, "the function's answer of %d bytes is larger than the mesh takes", len(output)))
+		f.fail(msg, protocol.Errorf(protocol.CodePayloadTooLarge, "the function's result of %d bytes exceeds the maximum payload size", len(output)))
 	}
 }
 
@@ -139,22 +139,23 @@ func functionError(err error) *protocol.Error {
 		return coded
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		return protocol.Errorf(protocol.CodeTimeout, "the function ran out of time: %s", errorText(err.Error()))
+		return protocol.Errorf(protocol.CodeTimeout, "the function timed out: %s", errorText(err.Error()))
 	}
 	return protocol.Errorf(protocol.CodeFunctionFailed, "%s", errorText(err.Error()))
 }
 
 func (f *Function) fail(msg *nats.Msg, e *protocol.Error) {
-	answer := nats.NewMsg(msg.Reply)
-	answer.Header[protocol.HeaderServiceError] = []string{oneLine(e.Message)}
-	answer.Header[protocol.HeaderServiceErrorCode] = []string{strconv.Itoa(e.Code.Status())}
-	answer.Data = protocol.MarshalErrorBody(e)
-	if err := msg.RespondMsg(answer); err != nil {
-		f.c.log.Debug("could not answer a call", "function", f.spec.ID, "error", err)
+	reply := nats.NewMsg(msg.Reply)
+	reply.Header[protocol.HeaderServiceError] = []string{oneLine(e.Message)}
+	reply.Header[protocol.HeaderServiceErrorCode] = []string{strconv.Itoa(e.Code.Status())}
+	reply.Data = protocol.MarshalErrorBody(e)
+	if err := msg.RespondMsg(reply); err != nil {
+		f.c.log.Debug("failed to reply to function call", "function", f.spec.ID, "error", err)
 	}
 }
 
-// oneLine is a text's first line, short enough for a header.
+// oneLine truncates s for use in a header: at its first control character, or after about 256
+// bytes.
 func oneLine(s string) string {
 	for i, r := range s {
 		if r < ' ' || i >= 256 {
@@ -164,12 +165,12 @@ func oneLine(s string) string {
 	return s
 }
 
-// Stop takes the function back: no more calls are taken, those under way finish
-// within the client's drain window (or until ctx ends), then they are
-// cancelled. Stopping again returns the same.
+// Stop deregisters the function and stops accepting calls. Running calls may finish until the
+// client's drain timeout expires or ctx is done, and are then canceled. Later calls to Stop return
+// the same result.
 func (f *Function) Stop(ctx context.Context) error {
 	f.jobs.draining.Store(true)
-	f.c.presence.removeFunction(ctx, f)
+	f.c.session.removeFunction(ctx, f)
 	return f.drain(ctx)
 }
 
@@ -178,55 +179,56 @@ func (f *Function) drain(ctx context.Context) error {
 		if f.sub != nil {
 			drainSubscription(ctx, f.sub)
 		}
-		f.pool.close()
+		f.limiter.close()
 		var jobs sync.WaitGroup
 		var jobsErr error
 		jobs.Go(func() { jobsErr = f.jobs.drain(ctx) })
 		err := f.finish(ctx)
 		jobs.Wait()
 		f.drainErr = errors.Join(err, jobsErr)
-		f.c.presence.forgetJobs(f)
+		f.c.session.unbindJobs(f)
 	})
 	return f.drainErr
 }
 
-// finish lets calls end within the window, then cancels them.
+// finish waits for running calls until the drain timeout expires and then cancels them.
 func (f *Function) finish(ctx context.Context) error {
-	window, grace := drainTimes(ctx, f.c.window)
+	timeout, grace := drainTimes(ctx, f.c.drainTimeout)
 	defer f.cancel(errShutdown)
-	if waitFor(ctx, f.pool.ended, window) {
+	if waitFor(ctx, f.limiter.ended, timeout) {
 		return nil
 	}
 	f.cancel(errShutdown)
-	if waitFor(ctx, f.pool.ended, grace) {
+	if waitFor(ctx, f.limiter.ended, grace) {
 		return nil
 	}
-	return protocol.Errorf(protocol.CodeTimeout, "calls of %s run on although their context is cancelled", f.spec.ID)
+	return protocol.Errorf(protocol.CodeTimeout, "calls of %s are still running after their context was canceled", f.spec.ID)
 }
 
-// Call calls a function and returns its output. FUNCTION_NOT_FOUND: nobody
-// serves it; FUNCTION_FAILED: its handler failed, with the handler's text;
-// TIMEOUT: no answer before ctx ended (10 s for a ctx without a deadline), and
-// the function may have run; or the code the function answered with.
+// Call calls a function and returns its output. If ctx has no deadline, the timeout is 10 s.
+//
+// Call returns FUNCTION_NOT_FOUND if no worker serves the function, and TIMEOUT if no reply arrives
+// in time, in which case the function may have run. If the handler fails, Call returns its coded
+// error, or FUNCTION_FAILED with the error's text.
 func (c *Client) Call(ctx context.Context, namespace, id string, input []byte) ([]byte, error) {
 	subject, err := functionSubject(namespace, id)
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := withAnswerTimeout(ctx)
+	ctx, cancel := withDefaultTimeout(ctx)
 	defer cancel()
 	msg := &nats.Msg{Subject: subject, Data: input}
 	if deadline, ok := ctx.Deadline(); ok {
 		setHeader(msg, protocol.HeaderTimeout, strconv.FormatInt(max(time.Until(deadline).Milliseconds(), 1), 10))
 	}
 	injectTrace(ctx, msg)
-	answer, err := c.exchange(ctx, msg)
+	reply, err := c.exchange(ctx, msg)
 	switch {
 	case errors.Is(err, nats.ErrNoResponders):
-		return nil, protocol.Errorf(protocol.CodeFunctionNotFound, "nobody serves function %s in namespace %s: start its worker", id, namespace)
+		return nil, protocol.Errorf(protocol.CodeFunctionNotFound, "no worker serves function %s in namespace %s: start its worker", id, namespace)
 	case err != nil:
 		return nil, requestError(ctx, subject, err)
 	default:
-		return answer.Data, answerError(answer, protocol.CodeFunctionFailed)
+		return reply.Data, replyError(reply, protocol.CodeFunctionFailed)
 	}
 }

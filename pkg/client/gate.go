@@ -7,7 +7,7 @@ import (
 
 // gate lets goroutines wait until it is open.
 type gate struct {
-	isOpen atomic.Bool // to look without waiting
+	isOpen atomic.Bool // allows checking without blocking
 
 	mu     sync.Mutex
 	opened chan struct{} // closed while the gate is open
@@ -31,8 +31,8 @@ func (g *gate) shut() {
 	}
 }
 
-// passing is closed when the gate is open.
-func (g *gate) passing() <-chan struct{} {
+// opening returns a channel that is closed when the gate is open.
+func (g *gate) opening() <-chan struct{} {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.opened

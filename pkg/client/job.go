@@ -13,10 +13,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
-// Job is a function that a named queue of the mesh keeps jobs for: what is
-// published there is the function's input, and waits until somebody who serves
-// the function (Handle) takes it. A name the mesh does not allow is refused with
-// INVALID_NAME when something is published to it.
+// Job returns the destination for jobs of a function in a named queue. The payload is the
+// function's input. A job stays queued until a client serves the function with Handle. If a name is
+// invalid, publishing to the destination returns INVALID_NAME.
 func Job(queue, namespace, function string) Destination {
 	for _, err := range []error{scope.CheckQueue(queue), scope.CheckNamespace(namespace), scope.CheckFunction(function)} {
 		if err != nil {
@@ -30,35 +29,36 @@ func Job(queue, namespace, function string) Destination {
 	}
 }
 
-// Enqueue leaves a job for a function of the client's namespace in a named queue
-// and returns when it is committed. data is the function's input. Errors are
-// those of Publish; NOT_FOUND: there is no such queue, Define it; UNSUPPORTED: the
-// mesh is of a version that has none.
+// Enqueue adds a job to a named queue and returns when it is committed. function is a function in
+// the client's namespace, and data is its input.
+//
+// In addition to the errors of Publish, Enqueue returns NOT_FOUND if the queue does not exist (see
+// Define), and UNSUPPORTED if the mesh's version has no named queues.
 func (c *Client) Enqueue(ctx context.Context, queue, function string, data []byte, opts ...PublishOption) (*Receipt, error) {
 	return c.Publish(ctx, Job(queue, c.namespace, function), data, opts...)
 }
 
-// unserved is an error of a publish, or what it means of a job.
-func (c *Client) unserved(ctx context.Context, to Destination, err error) error {
-	if to.job.ID == "" || protocol.CodeOf(err) != protocol.CodeUnavailable || !c.hasRouters(ctx, to.subject) {
+// explainJobError converts UNAVAILABLE to UNSUPPORTED if the routers are running but do not accept
+// jobs. It returns other errors unchanged.
+func (c *Client) explainJobError(ctx context.Context, to Destination, err error) error {
+	if to.job.ID == "" || protocol.CodeOf(err) != protocol.CodeUnavailable || !c.routersLackSubject(ctx, to.subject) {
 		return err
 	}
-	return protocol.Errorf(protocol.CodeUnsupported, "the routers of this mesh are of a version without named queues: upgrade them, or publish to a route or a topic instead")
+	return protocol.Errorf(protocol.CodeUnsupported, "the routers of this mesh do not support named queues: upgrade them, or publish to a route or topic instead")
 }
 
-// hasRouters says whether there are routers and none takes what is published on a
-// subject.
-func (c *Client) hasRouters(ctx context.Context, subject string) bool {
+// routersLackSubject reports whether routers are running but none of them subscribes to subject.
+func (c *Client) routersLackSubject(ctx context.Context, subject string) bool {
 	ctx, cancel := context.WithTimeout(ctx, routersTimeout)
 	defer cancel()
 	if _, err := c.nc.RequestWithContext(ctx, protocol.SubjectQueues, []byte("{}")); err != nil {
 		return false
 	}
-	_, err := c.nc.RequestWithContext(ctx, subject, nil) // it is no job: nobody stores it
+	_, err := c.nc.RequestWithContext(ctx, subject, nil) // not a valid job, so it is never stored
 	return errors.Is(err, nats.ErrNoResponders)
 }
 
-// routersTimeout bounds the search for routers that do not answer.
+// routersTimeout limits the requests of routersLackSubject.
 const routersTimeout = time.Second
 
 // JobReceipt sets Message.JobReceipt.
@@ -66,11 +66,11 @@ func JobReceipt(receipt string) PublishOption {
 	return func(m *Message) { m.JobReceipt = receipt }
 }
 
-// addressJob says what function a job is for.
-func (m *Message) addressJob(msg *nats.Msg) error {
+// setJobHeaders sets the function, namespace and receipt headers of a job.
+func (m *Message) setJobHeaders(msg *nats.Msg) error {
 	if m.To.job.ID == "" {
 		if m.JobReceipt != "" {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "the message has the receipt of a job and goes to no function: publish it to client.Job(queue, namespace, function)")
+			return protocol.Errorf(protocol.CodeInvalidArgs, "JobReceipt is only valid for jobs: publish to client.Job(queue, namespace, function)")
 		}
 		return nil
 	}
@@ -84,109 +84,108 @@ func (m *Message) addressJob(msg *nats.Msg) error {
 	return nil
 }
 
-// QueueConfig says how the jobs of a named queue are handled. A zero field keeps the
-// queue's current value; a new queue starts from protocol.DefaultQueueDefinition.
+// QueueConfig configures a named queue. A zero field keeps the queue's current value; a new queue
+// starts from protocol.DefaultQueueDefinition.
 type QueueConfig struct {
 	// Type is only needed to turn FIFO order off again, with protocol.TypeStandard.
 	Type protocol.QueueType
-	// GroupField makes the queue a FIFO one: the member of a job's data, a JSON
-	// object, that names its group. Jobs of a group are handled in order, one at a
-	// time.
+	// GroupField enables FIFO order. It names the field of a job's JSON data that holds its group.
+	// The jobs of a group are handled in order, one at a time.
 	GroupField   string
-	OnDeadLetter protocol.OnDeadLetter // of a FIFO queue
-	Concurrency  int                   // jobs at once in the whole mesh
-	MaxRetries   int                   // failed deliveries before the dead letter
-	Backoff      time.Duration         // before the second attempt; it doubles
-	Timeout      time.Duration         // of an attempt
-	// MaxPriority makes the queue one with priorities, 1 to 255; PriorityField is
-	// the member of a job's data that is its priority. MaxPriority cannot be
-	// changed.
+	OnDeadLetter protocol.OnDeadLetter // applies only to a FIFO queue
+	Concurrency  int                   // maximum concurrent jobs across the mesh
+	MaxRetries   int                   // failed attempts before a job is dead-lettered
+	Backoff      time.Duration         // delay before the second attempt; doubles each time
+	Timeout      time.Duration         // per attempt
+	// MaxPriority, from 1 to 255, enables priorities and cannot be changed later. PriorityField
+	// names the field of a job's data that holds its priority.
 	MaxPriority   int
 	PriorityField string
 }
 
-// Define defines a named queue, or changes it, and returns when the definition
-// is stored and in force; changed is false if the queue was so before.
-// INVALID_ARGS names the field that is not what it has to be; CONFLICT: somebody
-// else changed the queue at the same time, or MaxPriority differs.
+// Define creates or updates a named queue and returns when the definition is stored and in effect.
+// changed reports whether the definition differs from the previous one.
+//
+// Define returns INVALID_ARGS if a field is invalid, and CONFLICT if the queue was changed
+// concurrently or has a different MaxPriority.
 func (c *Client) Define(ctx context.Context, queue string, config QueueConfig) (changed bool, err error) {
 	body, err := json.Marshal(protocol.DefineRequest{Queue: queue, Config: config.raw()})
 	if err != nil {
 		return false, protocol.AsError(err)
 	}
-	answer, err := c.request(ctx, &nats.Msg{Subject: protocol.SubjectDefine, Data: body})
+	msg, err := c.request(ctx, &nats.Msg{Subject: protocol.SubjectDefine, Data: body})
 	if err != nil {
 		return false, err
 	}
 	var reply protocol.DefineReply
-	if err := json.Unmarshal(answer.Data, &reply); err != nil {
-		return false, protocol.Errorf(protocol.CodeInternal, "the registry's answer is not understood: %v", err)
+	if err := json.Unmarshal(msg.Data, &reply); err != nil {
+		return false, protocol.Errorf(protocol.CodeInternal, "invalid reply from the registry: %v", err)
 	}
 	for _, warning := range reply.Warnings {
-		c.log.Warn("the registry warns", "queue", queue, "warning", warning)
+		c.log.Warn("registry warning", "queue", queue, "warning", warning)
 	}
 	return reply.Changed, nil
 }
 
-// raw are the fields of the definition that are set.
+// raw encodes the non-zero fields of c as JSON.
 func (c *QueueConfig) raw() json.RawMessage {
-	given := map[string]any{}
+	isSet := map[string]any{}
 	if c.GroupField != "" {
-		given["type"], given["message_group_field"] = protocol.TypeFIFO, c.GroupField
+		isSet["type"], isSet["message_group_field"] = protocol.TypeFIFO, c.GroupField
 	}
 	for name, value := range map[string]int64{
 		"concurrency": int64(c.Concurrency), "max_retries": int64(c.MaxRetries), "max_priority": int64(c.MaxPriority),
 		"backoff_ms": c.Backoff.Milliseconds(), "timeout_ms": c.Timeout.Milliseconds(),
 	} {
 		if value != 0 {
-			given[name] = value
+			isSet[name] = value
 		}
 	}
 	for name, value := range map[string]string{"type": string(c.Type), "on_dead_letter": string(c.OnDeadLetter), "priority_field": c.PriorityField} {
 		if value != "" {
-			given[name] = value
+			isSet[name] = value
 		}
 	}
-	raw, err := json.Marshal(given)
+	raw, err := json.Marshal(isSet)
 	if err != nil {
-		return nil // of words and numbers there is none
+		return nil // unreachable: the map holds only strings and integers
 	}
 	return raw
 }
 
-// JobOf is the delivery of the job that a function runs for, from its handler's
-// context; nil in a direct call.
-func JobOf(ctx context.Context) *Delivery {
+// JobFromContext returns the delivery of the job that a FunctionHandler is running. It returns nil
+// for a direct call.
+func JobFromContext(ctx context.Context) *Delivery {
 	d, _ := ctx.Value(jobKey{}).(*Delivery)
 	return d
 }
 
 type jobKey struct{}
 
-// takeJobs makes the worker that handles a function's jobs, as the function
-// handles calls: what it returns settles the job, and its output is dropped.
-func (f *Function) takeJobs(concurrency int) {
+// initJobWorker creates the worker that runs the function's handler for jobs. The handler's error
+// settles the job, and its output is discarded.
+func (f *Function) initJobWorker(concurrency int) {
 	spec := protocol.SubscriptionSpec{
 		Concurrency: &concurrency,
-		// A job may be one of an ordered queue, and is never in two hands.
+		// A job may come from a FIFO queue, so it must never run twice concurrently.
 		Type: protocol.TypeFIFO,
 	}
 	f.jobs = f.c.newWorker(spec, func(ctx context.Context, d *Delivery) error {
 		_, err := f.handler(context.WithValue(ctx, jobKey{}, d), d.Data)
 		return err
 	})
-	f.jobs.function, f.jobs.place = f.spec.ID, tracing.PlaceOf(f.spec.ID)
+	f.jobs.function, f.jobs.destination = f.spec.ID, tracing.NewDestination(f.spec.ID)
 }
 
-// attach takes note of where the registry has jobs for the function arrive.
-func (f *Function) attach(served *protocol.ServedFunction, together bool) error {
+// attach records the delivery subject that the registry assigned to the function's jobs.
+func (f *Function) attach(served *protocol.ServedFunction, sharedSubject bool) error {
 	if served.Deliver == "" {
 		return nil
 	}
-	return f.jobs.attach(&protocol.RegisteredSubscription{ID: lastToken(served.Deliver), Deliver: served.Deliver}, together)
+	return f.jobs.attach(&protocol.RegisteredSubscription{ID: lastToken(served.Deliver), Deliver: served.Deliver}, sharedSubject)
 }
 
-// current is the function as it is to be declared.
-func (f *Function) current() protocol.DeclaredFunction {
-	return protocol.DeclaredFunction{FunctionSpec: f.spec, Concurrency: f.jobs.pool.limit}
+// declaration returns the function's entry in a registration request.
+func (f *Function) declaration() protocol.DeclaredFunction {
+	return protocol.DeclaredFunction{FunctionSpec: f.spec, Concurrency: f.jobs.limiter.limit}
 }

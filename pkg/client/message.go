@@ -12,16 +12,16 @@ import (
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
-// Destination is where a message goes.
+// Destination identifies where a message is published. Create one with Queue, Topic or Job.
 type Destination struct {
 	subject  string
 	shardKey string                // the argument for protocol.ShardOf
-	job      protocol.FunctionSpec // that it is for
+	job      protocol.FunctionSpec // set only for jobs
 	err      error
 }
 
-// Queue is a route of an execution. A name the mesh does not allow is refused
-// with INVALID_NAME when something is published to it.
+// Queue returns the destination for a route of an execution. If a name is invalid, publishing to
+// the destination returns INVALID_NAME.
 func Queue(execution, route string) Destination {
 	route, err := scope.Route(execution, route)
 	if err != nil {
@@ -30,9 +30,8 @@ func Queue(execution, route string) Destination {
 	return Destination{subject: protocol.PublishQueueSubject(execution, route), shardKey: scope.ScopedName(execution, route)}
 }
 
-// Topic is a topic, which everybody who listens to or observes it receives. A
-// name the mesh does not allow is refused with INVALID_NAME when something is
-// published to it.
+// Topic returns the destination for a topic. Every listener and observer of the topic receives a
+// copy of each message. If the name is invalid, publishing to the destination returns INVALID_NAME.
 func Topic(name string) Destination {
 	topic, err := scope.Topic(name)
 	if err != nil {
@@ -41,36 +40,36 @@ func Topic(name string) Destination {
 	return Destination{subject: protocol.PublishTopicSubject(topic), shardKey: topic + "::"}
 }
 
-// Message is what is published.
+// Message is a message to publish.
 type Message struct {
 	To   Destination
 	Data []byte
-	// Headers are delivered as they are. Names beginning Nats- or Waybill-, and
-	// those a broker would obey, are refused with RESERVED_HEADER.
+	// Headers are delivered unchanged. Names that start with Nats- or Waybill-, and names that a
+	// broker would interpret, are rejected with RESERVED_HEADER.
 	Headers map[string]string
-	// DedupID makes a second publish with the same id to the same queue or topic, within
-	// two minutes, have no effect: its receipt is the first one's.
+	// DedupID makes publishing idempotent. A second publish with the same id to the same queue or
+	// topic within two minutes is not stored and returns the receipt of the first.
 	DedupID string
-	// DeliverAt and Delay schedule the message: it is not delivered before that
-	// time, or that long after it was published, rounded up to milliseconds. At
-	// most one is set; at most ten years ahead (protocol.MaxSchedule).
+	// DeliverAt and Delay schedule the message for a time, or for a duration after the publish,
+	// rounded up to milliseconds. Set at most one of them. The limit is ten years
+	// (protocol.MaxSchedule).
 	DeliverAt time.Time
 	Delay     time.Duration
-	// Group is the message's group: in a FIFO queue its messages are handled in
-	// order, one at a time. At most protocol.MaxGroup bytes.
+	// Group is the ordering key, at most protocol.MaxGroup bytes. A FIFO queue delivers the
+	// messages of a group in order, one at a time.
 	Group string
-	// Priority is handled first the higher it is, in a queue with priorities
-	// (MaxPriority).
+	// Priority orders the messages of a priority queue (see MaxPriority). Higher values are
+	// delivered first.
 	Priority uint8
-	// JobReceipt is the publisher's own name for a job, delivered with it; at most
+	// JobReceipt is a caller-defined identifier that is delivered with a job, at most
 	// protocol.MaxReceipt bytes.
 	JobReceipt string
 }
 
-// PublishOption adds to a message.
+// PublishOption sets a field of the Message being published.
 type PublishOption func(m *Message)
 
-// Header adds a header.
+// Header sets an entry of Message.Headers.
 func Header(name, value string) PublishOption {
 	return func(m *Message) {
 		if m.Headers == nil {
@@ -85,7 +84,7 @@ func DedupID(id string) PublishOption {
 	return func(m *Message) { m.DedupID = id }
 }
 
-// DeliverAt sets Message.DeliverAt. A time that has passed is now.
+// DeliverAt sets Message.DeliverAt. A time in the past means immediate delivery.
 func DeliverAt(t time.Time) PublishOption {
 	return func(m *Message) { m.DeliverAt = t }
 }
@@ -95,8 +94,8 @@ func Delay(d time.Duration) PublishOption {
 	return func(m *Message) { m.Delay = d }
 }
 
-// InGroup sets Message.Group.
-func InGroup(group string) PublishOption {
+// MessageGroup sets Message.Group, the ordering key in a FIFO queue.
+func MessageGroup(group string) PublishOption {
 	return func(m *Message) { m.Group = group }
 }
 
@@ -105,8 +104,8 @@ func Priority(n uint8) PublishOption {
 	return func(m *Message) { m.Priority = n }
 }
 
-// encode checks the message and forms what goes on the wire. A trace of ctx
-// goes along, unless the message has one of its own.
+// encode validates m and converts it to a NATS message. It adds the trace context of ctx unless m
+// already has one.
 func (m *Message) encode(ctx context.Context) (*nats.Msg, error) {
 	if m.To.err != nil {
 		return nil, m.To.err
@@ -126,16 +125,16 @@ func (m *Message) encode(ctx context.Context) (*nats.Msg, error) {
 	}
 	if m.DedupID != "" {
 		if len(m.DedupID) > protocol.MaxDedupID {
-			return nil, protocol.Errorf(protocol.CodeLimitExceeded, "the dedup id has %d bytes, more than %d: send a hash of it", len(m.DedupID), protocol.MaxDedupID)
+			return nil, protocol.Errorf(protocol.CodeLimitExceeded, "the dedup id is %d bytes long, exceeding the limit of %d: use a hash of it", len(m.DedupID), protocol.MaxDedupID)
 		}
 		if err := setText(msg, protocol.HeaderDedup, m.DedupID); err != nil {
 			return nil, err
 		}
 	}
-	if err := m.addressJob(msg); err != nil {
+	if err := m.setJobHeaders(msg); err != nil {
 		return nil, err
 	}
-	if err := m.schedule(msg); err != nil {
+	if err := m.setScheduleHeaders(msg); err != nil {
 		return nil, err
 	}
 	if m.Group != "" {
@@ -149,21 +148,21 @@ func (m *Message) encode(ctx context.Context) (*nats.Msg, error) {
 	if m.Priority > 0 {
 		setHeader(msg, protocol.HeaderPriority, strconv.Itoa(int(m.Priority)))
 	}
-	if !tracing.Declined(ctx) || hasBaggage(ctx) {
+	if !tracing.IsUnsampled(ctx) || hasBaggage(ctx) {
 		injectTrace(ctx, msg)
 	}
 	return msg, nil
 }
 
-// schedule says when the message is to be delivered, if not at once.
-func (m *Message) schedule(msg *nats.Msg) error {
+// setScheduleHeaders validates DeliverAt and Delay and sets the corresponding header.
+func (m *Message) setScheduleHeaders(msg *nats.Msg) error {
 	switch {
 	case m.Delay < 0:
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the delay is %v: it may not be negative", m.Delay)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid delay %v: must not be negative", m.Delay)
 	case m.Delay > 0 && !m.DeliverAt.IsZero():
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the message has a delay and a time of delivery: set one of them")
+		return protocol.Errorf(protocol.CodeInvalidArgs, "both Delay and DeliverAt are set: use only one")
 	case m.Delay > protocol.MaxSchedule:
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the delay is %v, more than ten years: the mesh keeps no message that long", m.Delay)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid delay %v: must be at most ten years", m.Delay)
 	case m.Delay > 0:
 		up := m.Delay + time.Millisecond - 1
 		setHeader(msg, protocol.HeaderDelayMs, strconv.FormatInt(up.Milliseconds(), 10))
@@ -176,7 +175,7 @@ func (m *Message) schedule(msg *nats.Msg) error {
 	return nil
 }
 
-// setText sets a header whose value is of the publisher's choosing.
+// setText validates a caller-supplied header value and sets it.
 func setText(msg *nats.Msg, name, value string) error {
 	if err := protocol.CheckHeaderValue(name, value); err != nil {
 		return err
@@ -192,8 +191,8 @@ func setHeader(msg *nats.Msg, name, value string) {
 	msg.Header[name] = []string{value}
 }
 
-// headerOf is the header's value, "" if there is none. Names are matched as
-// they are written: NATS headers keep their case.
+// headerOf returns a header's first value, or "" if it is absent. NATS header names are
+// case-sensitive.
 func headerOf(msg *nats.Msg, name string) string {
 	if v := msg.Header[name]; len(v) > 0 {
 		return v[0]

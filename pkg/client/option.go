@@ -12,32 +12,31 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// DefaultDrainWindow is how long Close and Worker.Stop let handlers finish
-// before their contexts are cancelled.
-const DefaultDrainWindow = 25 * time.Second
+// DefaultDrainTimeout is the default for DrainTimeout.
+const DefaultDrainTimeout = 25 * time.Second
 
-// Option changes how Connect connects.
+// Option configures Connect.
 type Option interface{ connect(o *options) error }
 
-// WorkOption changes how a route is worked, or a topic listened to or observed.
+// WorkOption configures a subscription created by Work, Listen or Observe.
 type WorkOption interface{ work(o *workOptions) error }
 
-// HandleOption changes how a function is served.
+// HandleOption configures a function served with Handle.
 type HandleOption interface{ handle(o *handleOptions) error }
 
 type options struct {
-	name      string
-	named     bool // by the program itself
-	namespace string
-	logger    *slog.Logger
-	window    time.Duration
-	nats      []nats.Option
-	tracing   trace.TracerProvider
+	name         string
+	named        bool // the Name option was set
+	namespace    string
+	logger       *slog.Logger
+	drainTimeout time.Duration
+	nats         []nats.Option
+	tracing      trace.TracerProvider
 }
 
 type workOptions struct {
 	name        string
-	concurrency *int // nil: as the mesh says
+	concurrency *int // nil uses the mesh's default
 	maxRetries  int
 	backoff     time.Duration
 	timeout     time.Duration
@@ -47,7 +46,7 @@ type workOptions struct {
 	onDeadLetter protocol.OnDeadLetter
 	maxPriority  uint8
 
-	// Of subscriptions to a topic.
+	// Options of topic subscriptions.
 	execution  string
 	observerID string
 	group      string
@@ -68,19 +67,17 @@ type workFunc func(o *workOptions) error
 
 func (f workFunc) work(o *workOptions) error { return f(o) }
 
-// NameOption is a name for people: of a program to Connect, of a subscription
-// to Work.
+// NameOption is the option returned by Name. It is both an Option and a WorkOption.
 type NameOption string
 
-// Name names the program (Connect; default host/program) or the subscription
-// (Work; default the route) in listings. A program that is given a name is told
-// of as the publisher of what it publishes (`waybill why`), which each of its
-// messages carries.
+// Name sets the name shown in listings. With Connect it names the client (default host/program),
+// and with Work the subscription (default the route). If a client has an explicit name, each
+// message that it publishes carries the name, and `waybill history` shows it as the publisher.
 func Name(name string) NameOption { return NameOption(name) }
 
 func (n NameOption) connect(o *options) error {
 	if n == "" {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the client's name is empty: leave client.Name out for the default")
+		return protocol.Errorf(protocol.CodeInvalidArgs, "the client name is empty: omit client.Name to use the default")
 	}
 	o.name, o.named = string(n), true
 	return nil
@@ -88,14 +85,14 @@ func (n NameOption) connect(o *options) error {
 
 func (n NameOption) work(o *workOptions) error {
 	if n == "" {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the subscription's name is empty: leave client.Name out for the default, the route")
+		return protocol.Errorf(protocol.CodeInvalidArgs, "the subscription name is empty: omit client.Name to use the route as the name")
 	}
 	o.name = string(n)
 	return nil
 }
 
-// Namespace is the one the program's name is a name in, and that of functions
-// which name none. Default protocol.DefaultNamespace.
+// Namespace sets the namespace of the client's name. It is also the default namespace for Enqueue
+// and ObserveFunction. The default is protocol.DefaultNamespace.
 func Namespace(namespace string) Option {
 	return connectFunc(func(o *options) error {
 		o.namespace = namespace
@@ -103,32 +100,31 @@ func Namespace(namespace string) Option {
 	})
 }
 
-// Logger sets where the client logs. Default slog.Default(). Payloads are
-// never logged.
+// Logger sets the client's logger. The default is slog.Default(). Payloads are never logged.
 func Logger(l *slog.Logger) Option {
 	return connectFunc(func(o *options) error {
 		if l == nil {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "the logger is nil: leave client.Logger out for the default")
+			return protocol.Errorf(protocol.CodeInvalidArgs, "the logger is nil: omit client.Logger to use the default")
 		}
 		o.logger = l
 		return nil
 	})
 }
 
-// DrainWindow is how long Close and Worker.Stop let handlers finish before
-// their contexts are cancelled. Default DefaultDrainWindow; 0 cancels at once.
-func DrainWindow(d time.Duration) Option {
+// DrainTimeout sets how long Close and Worker.Stop wait for running handlers before canceling their
+// contexts. The default is DefaultDrainTimeout (25 s), and 0 cancels them immediately.
+func DrainTimeout(d time.Duration) Option {
 	return connectFunc(func(o *options) error {
 		if d < 0 {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "the drain window is %v: it may not be negative", d)
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid drain timeout %v: must not be negative", d)
 		}
-		o.window = d
+		o.drainTimeout = d
 		return nil
 	})
 }
 
-// NATS passes options to the NATS connection: credentials, TLS, a dialer. The
-// client sets reconnection and the connection's handlers itself.
+// NATS passes options such as credentials, TLS settings or a dialer to the NATS connection. The
+// client overrides the reconnect options and the connection's event handlers.
 func NATS(opts ...nats.Option) Option {
 	return connectFunc(func(o *options) error {
 		o.nats = append(o.nats, opts...)
@@ -136,18 +132,18 @@ func NATS(opts ...nats.Option) Option {
 	})
 }
 
-// ConcurrencyOption is how many handlers run at once.
+// ConcurrencyOption is the option returned by Concurrency. It is both a WorkOption and a
+// HandleOption.
 type ConcurrencyOption int
 
-// Concurrency is how many deliveries of a subscription (Work), or calls of a
-// function (Handle), are handled at once in this client. Default
-// protocol.DefaultConcurrency, or of a subscription what the broker of its queue
-// is configured with. Work takes 0, which pauses the subscription.
+// Concurrency limits how many deliveries of a subscription, or calls of a function, this client
+// handles concurrently. The default is protocol.DefaultConcurrency, unless the queue's broker is
+// configured with another default. For a subscription, 0 pauses delivery.
 func Concurrency(n int) ConcurrencyOption { return ConcurrencyOption(n) }
 
 func (n ConcurrencyOption) work(o *workOptions) error {
 	if n < 0 || n > protocol.MaxConcurrency {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "concurrency is %d: it is 0 (paused) to %d", n, protocol.MaxConcurrency)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid concurrency %d: must be 0 (paused) to %d", n, protocol.MaxConcurrency)
 	}
 	o.concurrency = new(int(n))
 	return nil
@@ -155,45 +151,45 @@ func (n ConcurrencyOption) work(o *workOptions) error {
 
 func (n ConcurrencyOption) handle(o *handleOptions) error {
 	if n < 1 || n > protocol.MaxConcurrency {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "concurrency of a function is %d: it is 1 to %d", n, protocol.MaxConcurrency)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid function concurrency %d: must be 1 to %d", n, protocol.MaxConcurrency)
 	}
 	o.concurrency = int(n)
 	return nil
 }
 
-// MaxRetries is the number of failed deliveries before a message is
-// dead-lettered. Default protocol.DefaultMaxRetries, or what the broker of the
-// queue is configured with; at least 1.
+// MaxRetries sets the number of failed attempts after which a message is dead-lettered. It includes
+// the first attempt, so n must be at least 1. The default is protocol.DefaultMaxRetries, unless the
+// queue's broker is configured with another default.
 func MaxRetries(n int) WorkOption {
 	return workFunc(func(o *workOptions) error {
 		if n < 1 || n > protocol.MaxMaxRetries {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "max_retries is %d: it counts failed deliveries and is 1 to %d", n, protocol.MaxMaxRetries)
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid max_retries %d: must be 1 to %d (it includes the first attempt)", n, protocol.MaxMaxRetries)
 		}
 		o.maxRetries = n
 		return nil
 	})
 }
 
-// Backoff is the delay before the second attempt; it doubles with each further
-// one, to at most an hour or itself. Default protocol.DefaultBackoffMs; whole
-// milliseconds, at least 1.
+// Backoff sets the delay before the second attempt. The delay doubles with each further attempt, up
+// to one hour or d, whichever is longer. The resolution and minimum are one millisecond. The
+// default is protocol.DefaultBackoffMs.
 func Backoff(d time.Duration) WorkOption {
 	return workFunc(func(o *workOptions) error {
 		if d < time.Millisecond {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "the backoff is %v: it is at least 1ms", d)
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid backoff %v: must be at least 1ms", d)
 		}
 		o.backoff = d
 		return nil
 	})
 }
 
-// Timeout is how long a delivery may take, from the moment the mesh sends it.
-// The handler's context is cancelled then, and the attempt has failed. Default
-// protocol.DefaultTimeoutMs; whole milliseconds, at least 1.
+// Timeout limits the duration of an attempt, measured from when the mesh sends the delivery. On
+// expiry, the handler's context is canceled and the attempt fails. The resolution and minimum are
+// one millisecond. The default is protocol.DefaultTimeoutMs.
 func Timeout(d time.Duration) WorkOption {
 	return workFunc(func(o *workOptions) error {
 		if d < time.Millisecond {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "the timeout is %v: it is at least 1ms", d)
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid timeout %v: must be at least 1ms", d)
 		}
 		o.timeout = d
 		return nil

@@ -2,14 +2,13 @@ package client
 
 import "github.com/waybill-mq/waybill/pkg/protocol"
 
-// FIFO handles the messages of one group (InGroup) in order, one at a time; those
-// without a group are one group. A message that fails keeps its place, and its
-// group waits for it: no message overtakes another of its group, and no two of a
-// group are handled at once. Different groups are handled at once, as many as
-// Concurrency says.
+// FIFO delivers the messages of each group (see MessageGroup) in order, one at a time. Messages
+// without a group form a single group. A failed message blocks its group until it is retried, so
+// later messages never overtake it. Different groups are handled concurrently, up to the
+// Concurrency limit.
 //
-// A handler that goes on past its Timeout keeps its group waiting until it
-// returns: it should heed its context.
+// A handler that runs past its Timeout blocks its group until it returns, so handlers should honor
+// their context.
 func FIFO() WorkOption {
 	return workFunc(func(o *workOptions) error {
 		o.kind = protocol.TypeFIFO
@@ -27,8 +26,8 @@ func Concurrent() WorkOption {
 	})
 }
 
-// OnDeadLetter says what becomes of a group of a FIFO queue when one of its
-// messages is dead-lettered. Default protocol.DeadLetterContinue.
+// OnDeadLetter sets how a FIFO queue treats the rest of a group after one of its messages is
+// dead-lettered. The default is protocol.DeadLetterContinue.
 func OnDeadLetter(what protocol.OnDeadLetter) WorkOption {
 	return workFunc(func(o *workOptions) error {
 		switch what {
@@ -36,19 +35,18 @@ func OnDeadLetter(what protocol.OnDeadLetter) WorkOption {
 			o.onDeadLetter = what
 			return nil
 		default:
-			return protocol.Errorf(protocol.CodeInvalidArgs, "on_dead_letter is %q: it is %s, %s or %s", what,
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid on_dead_letter %q: must be %s, %s or %s", what,
 				protocol.DeadLetterContinue, protocol.DeadLetterBlock, protocol.DeadLetterDivert)
 		}
 	})
 }
 
-// MaxPriority makes the queue one with priorities: of its messages those with
-// the highest (Priority) are handled first, all above n being the same. 1 to
-// 255; a FIFO queue ignores it.
+// MaxPriority enables priorities: messages with a higher Priority are delivered first, and
+// priorities above n are treated as n. n must be 1 to 255. A FIFO queue ignores this option.
 func MaxPriority(n int) WorkOption {
 	return workFunc(func(o *workOptions) error {
 		if n < 1 || n > 255 {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "max_priority is %d: it is 1 to 255", n)
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid max_priority %d: must be 1 to 255", n)
 		}
 		o.maxPriority = uint8(n)
 		return nil

@@ -10,32 +10,32 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol/frame"
 )
 
-// outboxBytes is when an outbox is emptied without waiting for its goroutine.
+// outboxBytes is the batch size at which put flushes synchronously.
 const outboxBytes = 64 << 10
 
-// outbox sends outcomes to lanes that take them in frames: those that end while
-// others are being sent go together.
+// outbox batches outcomes for shards that accept frames. Outcomes that are added during a send go
+// into the next frame.
 type outbox struct {
 	nc   *nats.Conn
 	wake chan struct{}
 
-	sending sync.Mutex // before mu
+	sending sync.Mutex // acquired before mu
 	mu      sync.Mutex
-	shards  map[string]*letters
-	full    []*letters // those that hold something
+	shards  map[string]*outcomeBatch
+	pending []*outcomeBatch // the non-empty batches
 }
 
-// letters are one lane's outcomes.
-type letters struct {
+// outcomeBatch buffers the outcomes for one shard.
+type outcomeBatch struct {
 	subject      string
 	frame, spare []byte
 }
 
 func newOutbox(nc *nats.Conn) *outbox {
-	return &outbox{nc: nc, wake: make(chan struct{}, 1), shards: make(map[string]*letters)}
+	return &outbox{nc: nc, wake: make(chan struct{}, 1), shards: make(map[string]*outcomeBatch)}
 }
 
-// put leaves an outcome to be sent soon.
+// put queues an outcome for sending.
 func (o *outbox) put(shard string, outcome *frame.Outcome) {
 	if o.append(shard, outcome) >= outboxBytes {
 		o.flush()
@@ -47,23 +47,23 @@ func (o *outbox) put(shard string, outcome *frame.Outcome) {
 	}
 }
 
-// append says how much there is for the lane.
+// append adds an outcome to the shard's batch and returns the batch's size in bytes.
 func (o *outbox) append(shard string, outcome *frame.Outcome) int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	x := o.shards[shard]
 	if x == nil {
-		x = &letters{subject: protocol.SubjectOutcome + shard + "." + protocol.OutcomeFrame}
+		x = &outcomeBatch{subject: protocol.SubjectOutcome + shard + "." + protocol.OutcomeFrame}
 		o.shards[shard] = x
 	}
 	if len(x.frame) == 0 {
-		o.full = append(o.full, x)
+		o.pending = append(o.pending, x)
 	}
 	x.frame = frame.AppendOutcome(x.frame, outcome)
 	return len(x.frame)
 }
 
-// run sends what is put until ctx ends.
+// run sends queued outcomes until ctx is done.
 func (o *outbox) run(ctx context.Context) {
 	for {
 		select {
@@ -75,8 +75,8 @@ func (o *outbox) run(ctx context.Context) {
 	}
 }
 
-// flush returns when everything put before is with the connection. What cannot
-// be sent is remembered by others, and sent when the connection is back.
+// flush writes all queued outcomes to the connection. It ignores send errors, because the session
+// resends unconfirmed outcomes after a reconnect.
 func (o *outbox) flush() {
 	o.sending.Lock()
 	defer o.sending.Unlock()
@@ -85,16 +85,17 @@ func (o *outbox) flush() {
 	}
 }
 
-// next takes a lane's outcomes, which are then its spare.
-func (o *outbox) next() *letters {
+// next returns a pending batch with its outcomes moved to the spare buffer, or nil if there is
+// none.
+func (o *outbox) next() *outcomeBatch {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	n := len(o.full)
+	n := len(o.pending)
 	if n == 0 {
 		return nil
 	}
-	x := o.full[n-1]
-	o.full = o.full[:n-1]
+	x := o.pending[n-1]
+	o.pending = o.pending[:n-1]
 	x.frame, x.spare = x.spare[:0], x.frame
 	return x
 }

@@ -17,98 +17,98 @@ import (
 )
 
 const (
-	defaultWindow = 4096
-	maxWindow     = 1 << 20
-	sweepInterval = 250 * time.Millisecond
+	defaultMaxPending = 4096
+	maxPendingLimit   = 1 << 20
+	sweepInterval     = 250 * time.Millisecond
 )
 
-const unknownOutcome = "whether it was stored is not known: publish it again with the same DedupID to be sure"
+const unknownOutcome = "the message may have been stored; retry with the same DedupID to avoid a duplicate"
 
-// errAnswerLost ends publishes whose answers went to a connection that is no more.
-var errAnswerLost = protocol.Errorf(protocol.CodeTimeout, "the connection was lost before the answer to the publish: %s", unknownOutcome)
+// errReplyLost fails the publishes that were pending when the connection was lost.
+var errReplyLost = protocol.Errorf(protocol.CodeTimeout, "the connection was lost before the publish was acknowledged: %s", unknownOutcome)
 
-// Publisher publishes without waiting for each answer: at most a window of
-// messages is unanswered at once, and a publish beyond it waits for a place.
-// One subscription takes all answers; no goroutine is spent on a message.
+// Publisher publishes messages asynchronously. When MaxPending publishes are awaiting
+// acknowledgement, further publishes block. It uses one subscription for all replies and no
+// goroutine per message.
 //
-// Messages to one destination are stored in the order of the calls. A failed
-// message is not retried and does not stop later ones. To retry failures without
-// changing the order, use Client.PublishMany.
+// Messages to one destination are stored in the order of the calls. A failed message is not retried
+// and does not stop later ones. To retry failures without changing the order, use
+// Client.PublishMany.
 type Publisher struct {
-	c       *Client
-	inbox   string // with its last dot
-	answers *nats.Subscription
-	like    Receipt // the newest; receive alone has it
-	timeout time.Duration
+	c           *Client
+	inbox       string // ends with a dot
+	replies     *nats.Subscription
+	lastReceipt Receipt // accessed only by receive
+	timeout     time.Duration
 
 	ordered, unordered *producer
 
-	calls  []atomic.Pointer[call] // those under way, by place
-	places chan int               // the free ones
-	last   atomic.Uint64          // number of the newest call
-	ids    atomic.Uint64          // given by nextID
+	calls     []atomic.Pointer[call] // pending calls, indexed by slot
+	freeSlots chan int               // unused indexes of calls
+	last      atomic.Uint64          // number of the latest call
+	ids       atomic.Uint64          // counter for nextID
 
-	flushing chan struct{} // holds a token while a Flush runs
-	answered chan struct{} // something was answered
-	waiting  atomic.Bool   // a Flush listens to answered
-	failure  atomic.Pointer[error]
+	flushing  chan struct{} // holds a token while a Flush runs
+	slotFreed chan struct{} // signaled when a call completes
+	waiting   atomic.Bool   // a Flush is waiting on slotFreed
+	failure   atomic.Pointer[error]
 
-	stop    chan struct{} // closed: nothing more is sent
+	stop    chan struct{} // closed to reject new publishes
 	closing sync.Once
 	closed  error
-	quit    chan struct{} // closed: everything is answered
+	quit    chan struct{} // closed to stop the sweeper
 	sweeper sync.WaitGroup
 }
 
-// call is one unanswered publish. Who claims it ends it.
+// call is one pending publish. The goroutine that sets claimed completes it.
 type call struct {
-	place   int
+	slot    int
 	number  uint64
 	since   time.Time
 	done    func(*Receipt, error)
-	span    trace.Span // nil: none
+	span    trace.Span // nil if not traced
 	claimed atomic.Bool
 }
 
-// end tells the call's span how it ended.
+// end ends the call's span.
 func (c *call) end(receipt *Receipt, err error) { endPublish(c.span, receipt, err) }
 
-// PublisherOption changes a Publisher.
+// PublisherOption configures a Publisher.
 type PublisherOption func(p *Publisher) error
 
-// Window is how many messages may be unanswered. Default 4,096, at most
-// 1,048,576.
-func Window(n int) PublisherOption {
+// MaxPending limits the number of publishes awaiting acknowledgement. The default is 4,096 and the
+// maximum is 1,048,576.
+func MaxPending(n int) PublisherOption {
 	return func(p *Publisher) error {
-		if n < 1 || n > maxWindow {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "the window is %d: it is 1 to %d", n, maxWindow)
+		if n < 1 || n > maxPendingLimit {
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid MaxPending %d: must be 1 to %d", n, maxPendingLimit)
 		}
 		p.calls = make([]atomic.Pointer[call], n)
 		return nil
 	}
 }
 
-// AnswerTimeout is how long an answer is waited for before the publish fails
-// with TIMEOUT. Default 10 s.
-func AnswerTimeout(d time.Duration) PublisherOption {
+// AckTimeout sets how long a publish waits for its acknowledgement before it fails with TIMEOUT.
+// The default is 10 s.
+func AckTimeout(d time.Duration) PublisherOption {
 	return func(p *Publisher) error {
 		if d <= 0 {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "the answer timeout is %v: it is above 0", d)
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid AckTimeout %v: must be positive", d)
 		}
 		p.timeout = d
 		return nil
 	}
 }
 
-// NewPublisher starts a Publisher. Close ends it; so does the client's Close.
+// NewPublisher returns a new Publisher. It runs until it or the client is closed.
 func (c *Client) NewPublisher(opts ...PublisherOption) (*Publisher, error) {
 	p := &Publisher{
-		c: c, timeout: answerTimeout, inbox: c.nc.NewInbox() + c.by,
-		calls:    make([]atomic.Pointer[call], defaultWindow),
-		flushing: make(chan struct{}, 1),
-		answered: make(chan struct{}, 1),
-		stop:     make(chan struct{}),
-		quit:     make(chan struct{}),
+		c: c, timeout: defaultRequestTimeout, inbox: c.nc.NewInbox() + c.inboxSuffix,
+		calls:     make([]atomic.Pointer[call], defaultMaxPending),
+		flushing:  make(chan struct{}, 1),
+		slotFreed: make(chan struct{}, 1),
+		stop:      make(chan struct{}),
+		quit:      make(chan struct{}),
 	}
 	for _, opt := range opts {
 		if err := opt(p); err != nil {
@@ -116,9 +116,9 @@ func (c *Client) NewPublisher(opts ...PublisherOption) (*Publisher, error) {
 		}
 	}
 	p.ordered, p.unordered = &producer{id: p.nextID(), ordered: true}, &producer{id: p.nextID()}
-	p.places = make(chan int, len(p.calls))
+	p.freeSlots = make(chan int, len(p.calls))
 	for i := range p.calls {
-		p.places <- i
+		p.freeSlots <- i
 	}
 	if err := p.start(); err != nil {
 		return nil, err
@@ -133,11 +133,11 @@ func (p *Publisher) start() error {
 		return errClosed()
 	}
 	var err error
-	if p.answers, err = p.c.nc.Subscribe(p.inbox+">", p.receive); err != nil {
+	if p.replies, err = p.c.nc.Subscribe(p.inbox+">", p.receive); err != nil {
 		return sendError(err)
 	}
-	// Bounded by the window already.
-	if err := p.answers.SetPendingLimits(-1, -1); err != nil {
+	// MaxPending already limits the number of replies.
+	if err := p.replies.SetPendingLimits(-1, -1); err != nil {
 		return sendError(err)
 	}
 	p.c.publishers[p] = struct{}{}
@@ -145,7 +145,7 @@ func (p *Publisher) start() error {
 	return nil
 }
 
-// Future is a publish whose answer is still to come.
+// Future is the pending result of an asynchronous publish.
 type Future struct {
 	call    *call
 	done    chan struct{}
@@ -153,16 +153,17 @@ type Future struct {
 	err     error
 }
 
-// Done is closed when the answer is there.
+// Done returns a channel that is closed when the result is available.
 func (f *Future) Done() <-chan struct{} { return f.done }
 
-// Wait returns the answer. When ctx ends first, the publish goes on.
+// Wait blocks until the result is available and returns it. If ctx is done first, Wait returns an
+// error, but the publish is not canceled.
 func (f *Future) Wait(ctx context.Context) (*Receipt, error) {
 	select {
 	case <-f.done:
 		return f.receipt, f.err
 	case <-ctx.Done():
-		return nil, contextError(ctx, "no answer to the publish in time: "+unknownOutcome)
+		return nil, contextError(ctx, "publish timed out: "+unknownOutcome)
 	}
 }
 
@@ -171,8 +172,8 @@ func (f *Future) resolve(r *Receipt, err error) {
 	close(f.done)
 }
 
-// Publish sends a message and returns at once, or when there is a place in the
-// window. An error means that nothing was sent.
+// Publish sends a message without waiting for its acknowledgement. It blocks while MaxPending
+// publishes are pending. An error means that the message was not sent.
 func (p *Publisher) Publish(ctx context.Context, m Message) (*Future, error) {
 	return p.publishAs(ctx, p.ordered, &m)
 }
@@ -184,19 +185,18 @@ func (p *Publisher) publishAs(ctx context.Context, from *producer, m *Message) (
 	return f, err
 }
 
-// waitOrForget is Wait; when ctx ends first, nobody waits for the answer any
-// more.
-func (p *Publisher) waitOrForget(ctx context.Context, f *Future) (*Receipt, error) {
+// waitOrAbandon is like f.Wait, but releases the call's slot if ctx is done first.
+func (p *Publisher) waitOrAbandon(ctx context.Context, f *Future) (*Receipt, error) {
 	receipt, err := f.Wait(ctx)
 	if ctx.Err() != nil && f.call.claimed.CompareAndSwap(false, true) {
 		f.call.end(nil, err)
-		p.release(f.call.place)
+		p.release(f.call.slot)
 	}
 	return receipt, err
 }
 
-// PublishFunc is Publish with a callback, which must not block: it is called
-// with the answer, once, unless PublishFunc returns an error.
+// PublishFunc is like Publish but passes the result to done, which must not block. done is called
+// exactly once, unless PublishFunc returns an error.
 func (p *Publisher) PublishFunc(ctx context.Context, m Message, done func(*Receipt, error)) error {
 	_, err := p.begin(ctx, p.ordered, &m, done)
 	return err
@@ -219,20 +219,20 @@ func (p *Publisher) call(ctx context.Context, from *producer, m *Message, span t
 		return nil, nil, err
 	}
 	for {
-		place, err := p.place(ctx)
+		slot, err := p.acquireSlot(ctx)
 		if err != nil {
 			return nil, nil, err
 		}
 		info, err := p.c.shards.get(ctx)
 		if err != nil {
-			p.release(place)
+			p.release(slot)
 			return nil, nil, err
 		}
-		c := &call{place: place, number: p.last.Add(1), since: time.Now(), done: done, span: span}
-		p.calls[place].Store(c)
+		c := &call{slot: slot, number: p.last.Add(1), since: time.Now(), done: done, span: span}
+		p.calls[slot].Store(c)
 		msg.Subject = protocol.ShardSubject(protocol.ShardOf(m.To.shardKey, info.Shards), m.To.subject)
 		err = from.send(m.To.subject, info.expiry(c.since), func(stamp protocol.PublishStamp) error {
-			msg.Reply = c.replySubject(stamp, p.c.declined(ctx, msg))
+			msg.Reply = c.replySubject(stamp, p.c.isUnsampled(ctx, msg))
 			return p.send(c, msg)
 		})
 		switch {
@@ -243,7 +243,7 @@ func (p *Publisher) call(ctx context.Context, from *producer, m *Message, span t
 		case !errors.Is(err, nats.ErrReconnectBufExceeded):
 			return nil, nil, sendError(err)
 		}
-		p.c.disconnectedNow()
+		p.c.markDisconnected()
 	}
 }
 
@@ -257,71 +257,70 @@ func (p *Publisher) send(c *call, msg *nats.Msg) (err error) {
 		err = p.c.nc.PublishMsg(msg)
 	}
 	if err != nil && c.claimed.CompareAndSwap(false, true) {
-		p.release(c.place)
+		p.release(c.slot)
 		return err
 	}
 	return nil
 }
 
-// place waits for the connection and a place in the window.
-func (p *Publisher) place(ctx context.Context) (int, error) {
+// acquireSlot waits for the connection and a free slot.
+func (p *Publisher) acquireSlot(ctx context.Context) (int, error) {
 	select {
 	case <-p.stop:
 		return 0, errPublisherClosed()
 	default:
 	}
-	if err := p.c.connected(ctx); err != nil {
+	if err := p.c.waitConnected(ctx); err != nil {
 		return 0, err
 	}
 	select {
-	case i := <-p.places:
+	case i := <-p.freeSlots:
 		return i, nil
 	case <-p.stop:
 		return 0, errPublisherClosed()
 	case <-ctx.Done():
-		return 0, contextError(ctx, "no place in the publisher's window in time: nothing was sent")
+		return 0, contextError(ctx, "timed out waiting for pending publishes (MaxPending); the message was not sent")
 	}
 }
 
 func errPublisherClosed() error {
-	return protocol.Errorf(protocol.CodeUnavailable, "the publisher is closed: nothing was sent")
+	return protocol.Errorf(protocol.CodeUnavailable, "the publisher is closed; the message was not sent")
 }
 
-func (c *call) replySubject(stamp protocol.PublishStamp, declined bool) string {
+func (c *call) replySubject(stamp protocol.PublishStamp, unsampled bool) string {
 	b := stamp.AppendReply(make([]byte, 0, 192))
-	b = strconv.AppendInt(b, int64(c.place), 36)
+	b = strconv.AppendInt(b, int64(c.slot), 36)
 	b = append(b, '-')
 	b = strconv.AppendUint(b, c.number, 36)
-	if declined {
-		b = append(b, protocol.ReplyDeclined...)
+	if unsampled {
+		b = append(b, protocol.ReplyUnsampled...)
 	}
 	return string(b)
 }
 
-// receive takes an answer. One that comes twice, or too late, finds its call
-// gone.
+// receive completes the call that a reply belongs to. It ignores duplicate and late replies.
 func (p *Publisher) receive(msg *nats.Msg) {
-	a, b, _ := strings.Cut(strings.TrimSuffix(msg.Subject[strings.LastIndexByte(msg.Subject, '.')+1:], protocol.ReplyDeclined), "-")
-	place, errPlace := strconv.ParseInt(a, 36, 32)
+	a, b, _ := strings.Cut(strings.TrimSuffix(msg.Subject[strings.LastIndexByte(msg.Subject, '.')+1:], protocol.ReplyUnsampled), "-")
+	slot, errSlot := strconv.ParseInt(a, 36, 32)
 	number, errNumber := strconv.ParseUint(b, 36, 64)
-	if errPlace != nil || errNumber != nil || place < 0 || int(place) >= len(p.calls) {
+	if errSlot != nil || errNumber != nil || slot < 0 || int(slot) >= len(p.calls) {
 		return
 	}
-	c := p.calls[place].Load()
+	c := p.calls[slot].Load()
 	if c == nil || c.number != number || !c.claimed.CompareAndSwap(false, true) {
 		return
 	}
-	receipt, err := parseReceipt(msg, &p.like)
+	receipt, err := parseReceipt(msg, &p.lastReceipt)
 	if err == nil {
-		p.like = *receipt
+		p.lastReceipt = *receipt
 	} else if protocol.CodeOf(err) == protocol.CodeUnavailable {
 		p.c.shards.invalidate() // the cause may be a wrong estimate of the routers' time
 	}
 	p.finish(c, receipt, err)
 }
 
-// finish ends a claimed call. Its place is free after the callback, so that
-// Flush returns after it too.
+// finish completes a claimed call. It releases the slot after the callback, so that Flush also
+// waits for the callback.
 func (p *Publisher) finish(c *call, receipt *Receipt, err error) {
 	// Client.Publish and PublishMany retry or return each error themselves.
 	if err != nil && p != p.c.sender {
@@ -329,26 +328,26 @@ func (p *Publisher) finish(c *call, receipt *Receipt, err error) {
 	}
 	c.end(receipt, err)
 	c.done(receipt, err)
-	p.release(c.place)
+	p.release(c.slot)
 }
 
-func (p *Publisher) release(place int) {
-	p.calls[place].Store(nil)
-	p.places <- place
+func (p *Publisher) release(slot int) {
+	p.calls[slot].Store(nil)
+	p.freeSlots <- slot
 	if p.waiting.Load() {
 		select {
-		case p.answered <- struct{}{}:
+		case p.slotFreed <- struct{}{}:
 		default:
 		}
 	}
 }
 
-// connectionLost fails what is unanswered.
+// connectionLost fails all pending calls.
 func (p *Publisher) connectionLost() {
-	p.fail(time.Now(), errAnswerLost)
+	p.fail(time.Now(), errReplyLost)
 }
 
-// fail ends the calls sent before that time.
+// fail completes the calls sent before the given time with err.
 func (p *Publisher) fail(before time.Time, err error) {
 	for i := range p.calls {
 		if c := p.calls[i].Load(); c != nil && c.since.Before(before) && c.claimed.CompareAndSwap(false, true) {
@@ -357,7 +356,7 @@ func (p *Publisher) fail(before time.Time, err error) {
 	}
 }
 
-// sweep ends calls whose answer does not come.
+// sweep periodically fails the calls that have exceeded the ack timeout.
 func (p *Publisher) sweep() {
 	tick := time.NewTicker(sweepInterval)
 	defer tick.Stop()
@@ -366,22 +365,21 @@ func (p *Publisher) sweep() {
 		case <-p.quit:
 			return
 		case now := <-tick.C:
-			p.fail(now.Add(-p.timeout), protocol.Errorf(protocol.CodeTimeout, "no answer to the publish within %v: %s", p.timeout, unknownOutcome))
+			p.fail(now.Add(-p.timeout), protocol.Errorf(protocol.CodeTimeout, "publish timed out after %v: %s", p.timeout, unknownOutcome))
 		}
 	}
 }
 
-// Flush returns when everything published before it is answered. Its error is
-// that of the first publish that failed since the Flush before, or the end of
-// ctx.
+// Flush waits until all earlier publishes have completed. It returns the first publish error since
+// the previous Flush, or an error if ctx is done first.
 func (p *Publisher) Flush(ctx context.Context) error {
 	select {
-	case p.flushing <- struct{}{}: // also after ctx has ended: if nothing is unanswered, all is well
+	case p.flushing <- struct{}{}: // tried first, so that Flush succeeds with a done ctx if nothing is pending
 	default:
 		select {
 		case p.flushing <- struct{}{}:
 		case <-ctx.Done():
-			return contextError(ctx, "another Flush of the publisher goes on")
+			return contextError(ctx, "timed out waiting for another Flush of the publisher")
 		}
 	}
 	defer func() { <-p.flushing }()
@@ -389,11 +387,11 @@ func (p *Publisher) Flush(ctx context.Context) error {
 	defer p.waiting.Store(false)
 	last := p.last.Load()
 	for i := range p.calls {
-		for p.owes(i, last) {
+		for p.isPending(i, last) {
 			select {
-			case <-p.answered:
+			case <-p.slotFreed:
 			case <-ctx.Done():
-				return contextError(ctx, "some publishes were not answered in time: "+unknownOutcome)
+				return contextError(ctx, "flush timed out with a publish pending: "+unknownOutcome)
 			}
 		}
 	}
@@ -403,15 +401,14 @@ func (p *Publisher) Flush(ctx context.Context) error {
 	return nil
 }
 
-// owes says whether the call at the place, one of those up to last, is still
-// unanswered.
-func (p *Publisher) owes(place int, last uint64) bool {
-	c := p.calls[place].Load()
+// isPending reports whether slot holds a call whose number is at most last.
+func (p *Publisher) isPending(slot int, last uint64) bool {
+	c := p.calls[slot].Load()
 	return c != nil && c.number <= last
 }
 
-// Close flushes and ends the publisher. What is not answered before ctx ends
-// fails. Closing again returns what the first Close did.
+// Close flushes and stops the publisher. Publishes that are still pending when ctx is done fail
+// with TIMEOUT. Later calls return the result of the first.
 func (p *Publisher) Close(ctx context.Context) error {
 	p.closing.Do(func() { p.closed = p.close(ctx) })
 	return p.closed
@@ -422,9 +419,9 @@ func (p *Publisher) close(ctx context.Context) error {
 	err := p.Flush(ctx)
 	close(p.quit)
 	p.sweeper.Wait()
-	p.fail(time.Now(), protocol.Errorf(protocol.CodeTimeout, "the publisher was closed before the answer: %s", unknownOutcome))
+	p.fail(time.Now(), protocol.Errorf(protocol.CodeTimeout, "the publisher was closed before the publish was acknowledged: %s", unknownOutcome))
 	p.c.mu.Lock()
 	delete(p.c.publishers, p)
 	p.c.mu.Unlock()
-	return errors.Join(err, sendError(p.answers.Unsubscribe()))
+	return errors.Join(err, sendError(p.replies.Unsubscribe()))
 }

@@ -11,42 +11,41 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// parseReceipt reads a publish's answer. like is an earlier receipt, whose
-// words most others repeat.
-func parseReceipt(msg *nats.Msg, like *Receipt) (*Receipt, error) {
+// parseReceipt decodes the reply to a publish. It reuses equal strings from previous to avoid
+// allocations.
+func parseReceipt(msg *nats.Msg, previous *Receipt) (*Receipt, error) {
 	if headerOf(msg, protocol.HeaderStatus) != "" {
 		return nil, errNoRouter
 	}
-	// There is an answer for each message: the usual one is read by hand, and
-	// encoding/json has all others.
-	if r := readReceipt(msg.Data, like); r != nil {
+	// This runs once per message, so try the fast parser before encoding/json.
+	if r := readReceipt(msg.Data, previous); r != nil {
 		return r, nil
 	}
-	var answer struct {
+	var reply struct {
 		Receipt
 		Error json.RawMessage `json:"error"`
 	}
-	if err := json.Unmarshal(msg.Data, &answer); err != nil {
-		return nil, protocol.Errorf(protocol.CodeInternal, "the answer to a publish is not understood: %v", err)
+	if err := json.Unmarshal(msg.Data, &reply); err != nil {
+		return nil, protocol.Errorf(protocol.CodeInternal, "invalid reply to a publish: %v", err)
 	}
-	if len(answer.Error) == 0 {
-		return &answer.Receipt, nil
+	if len(reply.Error) == 0 {
+		return &reply.Receipt, nil
 	}
 	if e := protocol.ParseErrorBody(msg.Data); e != nil {
 		return nil, e
 	}
-	return nil, protocol.Errorf(protocol.CodeInternal, "the publish was refused: %s", answer.Error)
+	return nil, protocol.Errorf(protocol.CodeInternal, "the publish was rejected: %s", reply.Error)
 }
 
-// readReceipt reads an object without white space, whose fields are those of a
-// Receipt and whose strings are plain; nil for anything else.
-func readReceipt(b []byte, like *Receipt) *Receipt {
+// readReceipt is the fast path of parseReceipt. It returns nil unless b is a compact JSON object
+// with only Receipt fields and unescaped ASCII strings.
+func readReceipt(b []byte, previous *Receipt) *Receipt {
 	r := &Receipt{}
 	before := byte('{')
 	for len(b) > 0 && b[0] == before {
 		var name, value []byte
 		var ok bool
-		if name, value, b, ok = cutField(b[1:]); !ok || !setField(r, name, value, like) {
+		if name, value, b, ok = cutField(b[1:]); !ok || !setField(r, name, value, previous) {
 			return nil
 		}
 		if len(b) == 1 && b[0] == '}' {
@@ -57,22 +56,22 @@ func readReceipt(b []byte, like *Receipt) *Receipt {
 	return nil
 }
 
-// setField is false for a field, or a value, that a Receipt does not have.
-func setField(r *Receipt, name, value []byte, like *Receipt) bool {
+// setField sets one field of r. It returns false for an unknown field or invalid value.
+func setField(r *Receipt, name, value []byte, previous *Receipt) bool {
 	switch string(name) {
 	case "stream":
-		return setWord(&r.Stream, value, like.Stream)
+		return setString(&r.Stream, value, previous.Stream)
 	case "seq":
 		return setNumber(&r.Seq, value)
 	case "duplicate":
 		r.Duplicate = string(value) == "true"
 		return r.Duplicate
 	case "message_id":
-		return setWord(&r.MessageID, value, "")
+		return setString(&r.MessageID, value, "")
 	case "broker":
-		return setWord(&r.Broker, value, like.Broker)
+		return setString(&r.Broker, value, previous.Broker)
 	case "durability":
-		return setWord(&r.Durability, value, like.Durability)
+		return setString(&r.Durability, value, previous.Durability)
 	case "listeners":
 		var n uint64
 		ok := setNumber(&n, value)
@@ -83,13 +82,14 @@ func setField(r *Receipt, name, value []byte, like *Receipt) bool {
 	}
 }
 
-// setWord sets a string, without memory of its own if it is like another.
-func setWord(to *string, value []byte, like string) bool {
+// setString stores a quoted value in *to. It reuses previous if that is equal, to avoid an
+// allocation.
+func setString(to *string, value []byte, previous string) bool {
 	if value[0] != '"' {
 		return false
 	}
-	if word := value[1 : len(value)-1]; string(word) == like {
-		*to = like
+	if word := value[1 : len(value)-1]; string(word) == previous {
+		*to = previous
 	} else {
 		*to = string(word)
 	}
@@ -102,8 +102,7 @@ func setNumber(to *uint64, value []byte) (ok bool) {
 	return err == nil
 }
 
-// cutField takes a name and its value, a string with its quotes or anything
-// else up to the next field, off an object's rest.
+// cutField splits the leading name and value off b. A string value keeps its quotes.
 func cutField(b []byte) (name, value, rest []byte, ok bool) {
 	quoted, b, ok := cutString(b)
 	if !ok || len(b) < 2 || b[0] != ':' {
@@ -121,8 +120,8 @@ func cutField(b []byte) (name, value, rest []byte, ok bool) {
 	return name, b[:n], b[n:], true
 }
 
-// cutString takes a string, with its quotes, off b; not ok if it has characters
-// that are escaped, or not ASCII.
+// cutString splits a leading quoted string off b. It fails if the string contains escapes or
+// non-ASCII characters.
 func cutString(b []byte) (quoted, rest []byte, ok bool) {
 	if len(b) == 0 || b[0] != '"' {
 		return nil, nil, false

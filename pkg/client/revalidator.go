@@ -33,7 +33,7 @@ type assignment struct {
 // this client. It defers the deliveries that the lease does not cover and cancels
 // the handlers of revoked deliveries.
 type revalidator struct {
-	p      *presence
+	p      *session
 	lease  *lease
 	wakeup chan struct{}
 
@@ -41,7 +41,7 @@ type revalidator struct {
 	deferred map[*Delivery]struct{}
 }
 
-func newRevalidator(p *presence) *revalidator {
+func newRevalidator(p *session) *revalidator {
 	return &revalidator{p: p, lease: newLease(), wakeup: make(chan struct{}, 1), deferred: make(map[*Delivery]struct{})}
 }
 
@@ -66,7 +66,7 @@ func (r *revalidator) abandon(w *Worker) {
 	for d := range r.deferred {
 		if d.assignment.worker == w {
 			delete(r.deferred, d)
-			r.p.memory.drop(d.job)
+			r.p.tracker.drop(d.record)
 		}
 	}
 }
@@ -96,20 +96,20 @@ func (r *revalidator) due(term uint64) map[string][]*Delivery {
 	r.p.locked(func() { workers = slices.Collect(maps.Values(r.p.subscriptions)) })
 	due, now := make(map[string][]*Delivery), time.Now()
 	for _, w := range workers {
-		for _, d := range w.overseer.running() {
+		for _, d := range w.watchdog.running() {
 			a := &d.assignment
 			if a.checkAt.IsZero() {
 				a.checkAt = now.Add(revalidateInterval)
 			}
 			if !a.ended.Load() && (a.term != term || !now.Before(a.checkAt)) {
-				due[d.job.shard] = append(due[d.job.shard], d)
+				due[d.record.shard] = append(due[d.record.shard], d)
 			}
 		}
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for d := range r.deferred {
-		due[d.job.shard] = append(due[d.job.shard], d)
+		due[d.record.shard] = append(due[d.record.shard], d)
 	}
 	return due
 }
@@ -118,7 +118,7 @@ func (r *revalidator) due(term uint64) map[string][]*Delivery {
 func (r *revalidator) check(ctx context.Context, shard string, term uint64, deliveries []*Delivery) {
 	tokens := make([]string, len(deliveries))
 	for i, d := range deliveries {
-		tokens[i] = lastToken(d.job.key)
+		tokens[i] = lastToken(d.record.key)
 	}
 	reply, err := r.request(ctx, shard, tokens)
 	if err != nil {
@@ -130,7 +130,7 @@ func (r *revalidator) check(ctx context.Context, shard string, term uint64, deli
 		case slices.Contains(reply.Valid, tokens[i]):
 			d.assignment.term, d.assignment.checkAt = term, time.Now().Add(revalidateInterval)
 			if r.takeDeferred(d) {
-				d.limitTo(d.limit.Milliseconds()) // a new shard owner restarts the timeout too
+				d.startTimeout(d.limit.Milliseconds()) // a new shard owner restarts the timeout too
 				d.assignment.worker.enqueue(d)
 			}
 		case slices.Contains(reply.Revoked, tokens[i]):
@@ -176,6 +176,6 @@ func (r *revalidator) revoke(d *Delivery) {
 
 // discard reports d as revoked and deletes its token, which a new delivery may reuse.
 func (r *revalidator) discard(d *Delivery) {
-	r.p.memory.drop(d.job)
-	r.p.tell(&job{key: d.job.key, shard: d.job.shard, ending: ending{outcome: protocol.Revoked}})
+	r.p.tracker.drop(d.record)
+	r.p.sendOutcome(&deliveryRecord{key: d.record.key, shard: d.record.shard, settlement: settlement{outcome: protocol.Revoked}})
 }

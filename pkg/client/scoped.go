@@ -24,12 +24,12 @@ func (c *Client) PublishTo(ctx context.Context, name string, data []byte, opts .
 	return c.Publish(ctx, Queue(execution, route), data, opts...)
 }
 
-// SubscribeTo implements scope.Queue. It calls Work for /queue/<execution>/<route>.
-// For /topic/<topic> it calls Observe if opts include ID or Group, and Listen
+// SubscribeTo implements scope.Queue. It calls Work for /queue/<execution>/<route>. For
+// /topic/<topic> it calls Observe if opts include ObserverID or ConsumerGroup, and Listen
 // otherwise. It returns INVALID_NAME for any other name.
-func (c *Client) SubscribeTo(ctx context.Context, name string, who scope.Subscriber, h Handler, opts ...WorkOption) (*Worker, error) {
+func (c *Client) SubscribeTo(ctx context.Context, name string, identity scope.Subscriber, h Handler, opts ...WorkOption) (*Worker, error) {
 	// The registry appends the execution suffix itself.
-	subscriber := strings.TrimSuffix(who.Name, scope.SubscriptionName("", who.Execution))
+	subscriber := strings.TrimSuffix(identity.Name, scope.SubscriptionName("", identity.Execution))
 	opts = append([]WorkOption{Name(subscriber)}, opts...)
 	if !strings.HasPrefix(name, scope.TopicPrefix) {
 		execution, route, err := scope.ParseScoped(name)
@@ -38,7 +38,7 @@ func (c *Client) SubscribeTo(ctx context.Context, name string, who scope.Subscri
 		}
 		return c.Work(ctx, execution, route, h, opts...)
 	}
-	opts = append([]WorkOption{InExecution(who.Execution)}, opts...)
+	opts = append([]WorkOption{InExecution(identity.Execution)}, opts...)
 	spec, err := newSpec(h, opts)
 	if err != nil {
 		return nil, err

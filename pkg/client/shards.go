@@ -50,7 +50,7 @@ func (s *shardCache) get(ctx context.Context) (*shardInfo, error) {
 		return info, nil
 	}
 	const timedOut = "no router replied in time; the message was not sent (check `waybill stats`)"
-	ctx, cancel := withAnswerTimeout(ctx)
+	ctx, cancel := withDefaultTimeout(ctx)
 	defer cancel()
 	select {
 	case s.fetching <- struct{}{}:
@@ -61,7 +61,7 @@ func (s *shardCache) get(ctx context.Context) (*shardInfo, error) {
 	if info := s.cached(); info != nil {
 		return info, nil
 	}
-	for timeout := resendInterval; ctx.Err() == nil; timeout = min(2*timeout, answerTimeout) {
+	for timeout := resendInterval; ctx.Err() == nil; timeout = min(2*timeout, defaultRequestTimeout) {
 		if info, err := s.fetch(ctx, timeout); protocol.CodeOf(err) != protocol.CodeTimeout {
 			return info, err
 		}

@@ -11,15 +11,14 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Listen asks for a copy of each message that is published to a topic while
-// this listener is there, and returns once the mesh stores them for it. Each
-// copy has one attempt: if the handler fails, or takes longer than the Timeout
-// (default protocol.DefaultTimeoutMs), it is dead-lettered for this listener
-// alone. What the listener has not handled when it stops, or its program ends,
-// is discarded. Use Observe for messages that are to wait and to be tried again.
+// Listen creates a non-durable subscription to a topic and returns once the mesh stores messages
+// for it. Each message gets one attempt. If the handler fails or exceeds its Timeout (default
+// protocol.DefaultTimeoutMs), the message is dead-lettered for this listener only. Unhandled
+// messages are discarded when the listener stops or its process exits. Use Observe for durability
+// and retries.
 //
-// Errors are those of Work. It takes the options Name, Concurrency, Timeout and
-// InExecution.
+// Listen accepts the options Name, Concurrency, Timeout and InExecution, and returns the same
+// errors as Work.
 func (c *Client) Listen(ctx context.Context, topic string, h Handler, opts ...WorkOption) (*Worker, error) {
 	spec, err := topicSpec(protocol.KindListen, topic, h, opts)
 	if err != nil {
@@ -28,17 +27,16 @@ func (c *Client) Listen(ctx context.Context, topic string, h Handler, opts ...Wo
 	return c.subscribe(ctx, spec, h)
 }
 
-// Observe asks for a copy of each message of a topic, from a durable queue of
-// its own (ID) or one that it shares with others (Group), and returns once the
-// mesh stores them in it. A message that fails is tried again for this observer
-// alone, MaxRetries times; an attempt may take as long as the mesh's setting
-// activation_timeout_ms says (protocol.DefaultObserverTimeoutMs) unless Timeout
-// says otherwise. The queue goes on receiving the topic for a while when the
-// observer is gone (see Retention) and then keeps what it holds: who
-// observes under the same id next finds that.
+// Observe creates a durable subscription to a topic and returns once the mesh stores messages for
+// it. The observer has its own queue (see ObserverID) or shares one (see ConsumerGroup). A failed
+// message is retried for this observer only, up to MaxRetries attempts. Timeout defaults to the
+// mesh's activation_timeout_ms setting (initially protocol.DefaultObserverTimeoutMs).
 //
-// Besides the errors of Work there is OBSERVER_ID_CONFLICT: the id is that of
-// another worker, which is there, or was a short time ago.
+// After the observer disconnects, its queue keeps receiving the topic for the Retention period. The
+// queued messages are kept for the next observer with the same id.
+//
+// In addition to the errors of Work, Observe returns OBSERVER_ID_CONFLICT if another worker holds
+// the id or held it recently.
 func (c *Client) Observe(ctx context.Context, topic string, h Handler, opts ...WorkOption) (*Worker, error) {
 	spec, err := observerSpec(topic, h, opts)
 	if err != nil {
@@ -47,17 +45,16 @@ func (c *Client) Observe(ctx context.Context, topic string, h Handler, opts ...W
 	return c.subscribe(ctx, spec, h)
 }
 
-// ObserveFunction is Observe with a function of this client, served with
-// Handle, for a handler: it is called with the payload, and what it returns
-// beside its error is nobody's. While the client does not serve the function
-// the observer is not active: messages wait, unspent, until it does. An empty
-// namespace is the client's own.
+// ObserveFunction is like Observe, but its handler is a function that this client serves with
+// Handle. The function receives the payload, and its output is discarded. While the client does not
+// serve the function, the observer is inactive and messages stay queued without consuming attempts.
+// An empty namespace means the client's namespace.
 func (c *Client) ObserveFunction(ctx context.Context, topic, namespace, id string, opts ...WorkOption) (*Worker, error) {
 	target := protocol.FunctionSpec{Namespace: cmp.Or(namespace, c.namespace), ID: id}
 	if _, err := functionSubject(target.Namespace, target.ID); err != nil {
 		return nil, err
 	}
-	h := c.presence.through(target)
+	h := c.session.functionHandler(target)
 	spec, err := observerSpec(topic, h, opts)
 	if err != nil {
 		return nil, err
@@ -74,8 +71,9 @@ func observerSpec(topic string, h Handler, opts []WorkOption) (protocol.Subscrip
 	return spec, err
 }
 
-// through is a handler that calls the function, if it is served.
-func (p *presence) through(target protocol.FunctionSpec) Handler {
+// functionHandler returns a Handler that calls target, or requeues the delivery if target is not
+// being served.
+func (p *session) functionHandler(target protocol.FunctionSpec) Handler {
 	return func(ctx context.Context, d *Delivery) error {
 		f := p.function(target)
 		if f == nil {
@@ -86,8 +84,8 @@ func (p *presence) through(target protocol.FunctionSpec) Handler {
 	}
 }
 
-// function is the one of that name that is served, nil if none is.
-func (p *presence) function(target protocol.FunctionSpec) *Function {
+// function returns the served function that matches target, or nil.
+func (p *session) function(target protocol.FunctionSpec) *Function {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, f := range p.functions {
@@ -98,7 +96,7 @@ func (p *presence) function(target protocol.FunctionSpec) *Function {
 	return nil
 }
 
-// inactiveError hands back what an observer got that is not active.
+// inactiveError requeues a delivery to an observer whose function is not being served.
 type inactiveError struct{ target protocol.FunctionSpec }
 
 func (e inactiveError) Error() string {
@@ -114,38 +112,38 @@ func topicSpec(kind protocol.Kind, topic string, h Handler, opts []WorkOption) (
 	if spec.Topic, err = scope.Topic(topic); err != nil {
 		return spec, err
 	}
-	if err := noTuning(&spec); kind == protocol.KindListen && err != nil {
+	if err := rejectObserverOptions(&spec); kind == protocol.KindListen && err != nil {
 		return spec, err
 	}
 	if kind == protocol.KindListen && (spec.MaxRetries != 0 || spec.BackoffMs != 0 || spec.ObserverID+spec.Group != "") {
-		return spec, protocol.Errorf(protocol.CodeInvalidArgs, "a listener has one attempt, and neither id nor group: leave MaxRetries, Backoff, ID and Group out, or use Observe")
+		return spec, protocol.Errorf(protocol.CodeInvalidArgs, "MaxRetries, Backoff, ObserverID and ConsumerGroup do not apply to a listener: omit them or use Observe")
 	}
 	return spec, nil
 }
 
-// ID is the id an observer's queue belongs to. One worker at a time has an id,
-// and keeps it over a restart if it comes back under the same Name in the same
-// Namespace: it finds the queue, and all that it has missed. Default a UUID,
-// which is the observer's as long as it runs: its queue stays behind, an orphan.
-func ID(id string) WorkOption {
+// ObserverID sets the id of an observer's durable queue. Only one worker can hold an id at a time.
+// A worker that restarts with the same Name and Namespace reclaims its id and receives the messages
+// queued meanwhile. The default is a random UUID, which leaves an orphaned queue when the observer
+// stops.
+func ObserverID(id string) WorkOption {
 	return workFunc(func(o *workOptions) error {
 		o.observerID = id
 		return scope.CheckObserver(id)
 	})
 }
 
-// Group shares one queue among all observers of the topic that name the group,
-// in whatever program: each message goes to one of them.
-func Group(name string) WorkOption {
+// ConsumerGroup makes the observer share one durable queue with all observers of the topic that use
+// the same name, in any process. Each message is delivered to one member of the group.
+func ConsumerGroup(name string) WorkOption {
 	return workFunc(func(o *workOptions) error {
 		o.group = name
 		return scope.CheckGroup(name)
 	})
 }
 
-// InExecution says that a subscription to a topic belongs to an execution,
-// which then stands in its name. It receives the same messages: topics are
-// everybody's.
+// InExecution assigns a topic subscription to an execution, whose id then appears in the
+// subscription's name. The subscription receives the same messages, because topics are shared by
+// all executions.
 func InExecution(execution string) WorkOption {
 	return workFunc(func(o *workOptions) error {
 		o.execution = execution
@@ -153,11 +151,10 @@ func InExecution(execution string) WorkOption {
 	})
 }
 
-// ObserverID is the id of the observer that this is; empty if it is none, or one
-// of a group.
+// ObserverID returns the observer's id. It is empty for other subscriptions, and for a consumer
+// group member that set no id.
 func (w *Worker) ObserverID() string { return w.spec.ObserverID }
 
-// Dispose removes the subscription: it is Stop. Nothing is delivered any more
-// once it returns. An observer's queue stays, and goes on receiving the topic
-// for the retention; its id is free.
+// Dispose is an alias for Stop. No messages are delivered after it returns. An observer's id is
+// released, and its queue remains and keeps receiving the topic for the retention period.
 func (w *Worker) Dispose(ctx context.Context) error { return w.Stop(ctx) }

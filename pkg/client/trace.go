@@ -15,14 +15,13 @@ import (
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
-// TracerProvider sets where spans go: one for each publish, one for each
-// delivery that is handled. Default is OpenTelemetry's global provider as it is
-// when Connect is called; without an SDK behind it no spans are made, and the
-// traces of contexts and messages are passed on all the same.
+// TracerProvider sets the provider for the client's spans, one per publish and one per handled
+// delivery. The default is OpenTelemetry's global provider at the time of Connect. If no SDK is
+// configured, the client creates no spans but still propagates trace context.
 func TracerProvider(p trace.TracerProvider) Option {
 	return connectFunc(func(o *options) error {
 		if p == nil {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "the tracer provider is nil: leave client.TracerProvider out for OpenTelemetry's global one")
+			return protocol.Errorf(protocol.CodeInvalidArgs, "the tracer provider is nil: omit client.TracerProvider to use OpenTelemetry's global provider")
 		}
 		o.tracing = p
 		return nil
@@ -31,8 +30,7 @@ func TracerProvider(p trace.TracerProvider) Option {
 
 const library = "github.com/waybill-mq/waybill/pkg"
 
-// libraryVersion is the version of this module in the program, "" if it does
-// not say.
+// libraryVersion returns this module's version from the build information, or "" if it is unknown.
 func libraryVersion() string {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
@@ -46,15 +44,15 @@ func libraryVersion() string {
 	return ""
 }
 
-// tracePublish begins the span of a publish; nil if there is none to make. The
-// returned context's trace goes along with the message.
+// tracePublish starts the span of a publish. The span is nil if the publish is not traced. The
+// returned context holds the trace to propagate with the message.
 func (c *Client) tracePublish(ctx context.Context, m *Message) (context.Context, trace.Span) {
 	if c.tracer == nil || m.To.err != nil || m.Headers[protocol.HeaderTraceparent] != "" {
 		return ctx, nil
 	}
-	ctx, span := c.tracer.Publish(ctx, c.placeOf(m.To), len(m.Data))
+	ctx, span := c.tracer.Publish(ctx, c.spanDestination(m.To), len(m.Data))
 	if span == nil && hasBaggage(ctx) && !trace.SpanContextFromContext(ctx).IsValid() {
-		return tracing.Decline(ctx), nil
+		return tracing.MarkUnsampled(ctx), nil
 	}
 	return ctx, span
 }
@@ -68,57 +66,58 @@ func endPublish(span trace.Span, receipt *Receipt, err error) {
 	tracing.EndPublish(span, id, err)
 }
 
-// maxPlaces bounds the destinations whose names for spans are remembered.
-const maxPlaces = 4096
+// maxCachedDestinations limits the cache of span destinations.
+const maxCachedDestinations = 4096
 
-// placeOf is the destination as spans name it.
-func (c *Client) placeOf(d Destination) *tracing.Place {
-	if p, ok := c.places.Load(d.subject); ok {
-		return p.(*tracing.Place) //nolint:errcheck,forcetypeassert // nothing else is stored
+// spanDestination returns the cached tracing destination for d.
+func (c *Client) spanDestination(d Destination) *tracing.Destination {
+	if p, ok := c.destinations.Load(d.subject); ok {
+		return p.(*tracing.Destination) //nolint:errcheck,forcetypeassert // nothing else is stored
 	}
-	p := d.place()
-	if c.placed.Add(1) > maxPlaces {
-		c.places.Clear()
-		c.placed.Store(1)
+	p := d.spanDestination()
+	if c.destinationCount.Add(1) > maxCachedDestinations {
+		c.destinations.Clear()
+		c.destinationCount.Store(1)
 	}
-	c.places.Store(d.subject, p)
+	c.destinations.Store(d.subject, p)
 	return p
 }
 
-func (d Destination) place() *tracing.Place {
+func (d Destination) spanDestination() *tracing.Destination {
 	if topic, ok := strings.CutPrefix(d.subject, protocol.SubjectPublishTopic); ok {
-		return tracing.PlaceOf(scope.TopicPrefix + topic)
+		return tracing.NewDestination(scope.TopicPrefix + topic)
 	}
 	if queue, ok := strings.CutPrefix(d.subject, protocol.SubjectPublishJob); ok {
-		return tracing.PlaceOf(scope.JobsQueue(queue))
+		return tracing.NewDestination(scope.JobsQueue(queue))
 	}
 	execution, route, _ := strings.Cut(strings.TrimPrefix(d.subject, protocol.SubjectPublishQueue), ".")
-	return tracing.PlaceOf(scope.ScopedName(execution, route))
+	return tracing.NewDestination(scope.ScopedName(execution, route))
 }
 
-// declined says that a publish from ctx, which carries no trace, is not to be
-// sampled by those who take it.
-func (c *Client) declined(ctx context.Context, msg *nats.Msg) bool {
-	return headerOf(msg, protocol.HeaderTraceparent) == "" && (c.tracer != nil || tracing.Declined(ctx))
+// isUnsampled reports whether msg, which has no trace context, must be marked so that the router
+// does not sample it either.
+func (c *Client) isUnsampled(ctx context.Context, msg *nats.Msg) bool {
+	return headerOf(msg, protocol.HeaderTraceparent) == "" && (c.tracer != nil || tracing.IsUnsampled(ctx))
 }
 
-// traceHandler begins the span of a handler; nil if there is none to make.
+// traceHandler returns the handler's context and starts its span. The span is nil if the delivery
+// is not traced.
 func (w *Worker) traceHandler(d *Delivery) (context.Context, trace.Span) {
-	turn := int(w.turn.Add(1)) % len(w.parents)
-	if d.declined {
-		return w.declined[turn], nil
+	turn := int(w.nextParent.Add(1)) % len(w.parents)
+	if d.unsampled {
+		return w.unsampledParents[turn], nil
 	}
 	ctx := tracing.Extract(w.parents[turn], tracing.Headers(d.msg.Header))
 	if w.c.tracer == nil {
 		return ctx, nil
 	}
-	return w.c.tracer.Process(ctx, d.msg.Header, w.place, tracing.Message{
+	return w.c.tracer.Process(ctx, d.msg.Header, w.destination, tracing.Message{
 		ID: d.ID, Size: len(d.Data), Attempt: uint32(d.Attempt), Generation: uint32(d.Generation),
 	})
 }
 
-// endHandler ends its span.
-func endHandler(span trace.Span, end ending) {
+// endHandler ends a handler's span, which may be nil.
+func endHandler(span trace.Span, end settlement) {
 	if span != nil {
 		tracing.EndDelivery(span, end.outcome, end.text)
 	}
@@ -135,13 +134,14 @@ func injectTrace(ctx context.Context, msg *nats.Msg) {
 	tracing.Inject(ctx, tracing.Headers(msg.Header))
 }
 
-// hasBaggage says whether ctx has what needs a trace to travel with.
+// hasBaggage reports whether ctx has baggage, which is only propagated together with a trace
+// context.
 func hasBaggage(ctx context.Context) bool { return baggage.FromContext(ctx).Len() > 0 }
 
-// about is the log for lines about a delivery, with its message and its trace.
-func (w *Worker) about(ctx context.Context, d *Delivery) *slog.Logger {
+// deliveryLogger returns a logger with the message and trace attributes of d.
+func (w *Worker) deliveryLogger(ctx context.Context, d *Delivery) *slog.Logger {
 	log := w.c.log.With("message_id", d.ID, "attempt", d.Attempt)
-	if sc := trace.SpanContextFromContext(ctx); sc.IsValid() && !tracing.Declined(ctx) {
+	if sc := trace.SpanContextFromContext(ctx); sc.IsValid() && !tracing.IsUnsampled(ctx) {
 		log = log.With("trace_id", sc.TraceID().String(), "span_id", sc.SpanID().String())
 	}
 	return log

@@ -15,44 +15,44 @@ import (
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
-// Worker handles the deliveries of one route of an execution, or of one topic.
+// Worker handles the deliveries of one subscription to a route or topic.
 type Worker struct {
-	c       *Client
-	ref     string
-	spec    protocol.SubscriptionSpec
-	handler Handler
-	pool    *pool[*Delivery]
-	place   *tracing.Place
-	ready   *gate
+	c           *Client
+	ref         string
+	spec        protocol.SubscriptionSpec
+	handler     Handler
+	limiter     *limiter[*Delivery]
+	destination *tracing.Destination
+	ready       *gate
 
-	// parents are the contexts that handlers' contexts stem from, in turn: under
-	// one alone thousands would wait for their place. Cancelled at shutdown.
-	parents  []context.Context
-	declined []context.Context // the same, for messages that are not sampled
-	function string            // whose jobs these are; empty: none's
-	turn     atomic.Uint32
-	cancel   context.CancelCauseFunc
-	overseer overseer
+	// parents are used round-robin as the parents of handler contexts, because thousands of
+	// handlers would contend for the lock of a single parent. They are canceled at shutdown.
+	parents          []context.Context
+	unsampledParents []context.Context // parents, marked as not sampled
+	function         string            // function id if the worker handles jobs
+	nextParent       atomic.Uint32
+	cancel           context.CancelCauseFunc
+	watchdog         watchdog
 
 	fifo     atomic.Bool // whether the latest delivery came from a FIFO queue
 	draining atomic.Bool
 	drained  sync.Once
 	drainErr error
 
-	mu      sync.Mutex
-	id      string             // the subscription's, from the registry
-	sub     *nats.Subscription // of the subject the registry gave
-	refused error              // why the registry has not taken it, if so
+	mu        sync.Mutex
+	id        string             // subscription id assigned by the registry
+	sub       *nats.Subscription // set only if the subscription has its own delivery subject
+	rejection error              // set while the registry rejects the subscription
 }
 
-// Work asks for the deliveries of a route of an execution and returns once the
-// mesh has registered it. Errors are coded: INVALID_NAME or INVALID_ARGS for
-// what can never work, UNAVAILABLE and TIMEOUT when the registry is not there.
+// Work subscribes h to a route of an execution and returns once the subscription is registered. It
+// returns INVALID_NAME or INVALID_ARGS for invalid arguments, and UNAVAILABLE or TIMEOUT if the
+// registry cannot be reached.
 //
-// Any number of workers, in any number of programs, may share a route: each
-// message goes to one of them. The queue stores its ordering and retry options, and
-// a worker that omits one inherits the stored value. Work returns CONFLICT if an
-// ordering option contradicts one that another registered worker has set.
+// Any number of workers, in any number of programs, may share a route: each message goes to one of
+// them. The queue stores its ordering and retry options, and a worker that omits one inherits the
+// stored value. Work returns CONFLICT if an ordering option contradicts one that another registered
+// worker has set.
 func (c *Client) Work(ctx context.Context, execution, route string, h Handler, opts ...WorkOption) (*Worker, error) {
 	spec, err := workSpec(execution, route, h, opts)
 	if err != nil {
@@ -61,13 +61,13 @@ func (c *Client) Work(ctx context.Context, execution, route string, h Handler, o
 	return c.subscribe(ctx, spec, h)
 }
 
-// subscribe declares a subscription and returns when the mesh has taken it.
+// subscribe creates a worker for spec and returns once it is registered.
 func (c *Client) subscribe(ctx context.Context, spec protocol.SubscriptionSpec, h Handler) (*Worker, error) {
 	w := c.newWorker(spec, h)
-	w.place = tracing.PlaceOf(w.source())
-	w.ref = c.presence.nextRef()
+	w.destination = tracing.NewDestination(w.source())
+	w.ref = c.session.nextRef()
 	w.spec.Ref = w.ref
-	if err := c.presence.addWorker(ctx, w); err != nil {
+	if err := c.session.addWorker(ctx, w); err != nil {
 		w.draining.Store(true)
 		return nil, errors.Join(err, w.drain(ctx))
 	}
@@ -76,22 +76,23 @@ func (c *Client) subscribe(ctx context.Context, spec protocol.SubscriptionSpec, 
 
 func (c *Client) newWorker(spec protocol.SubscriptionSpec, h Handler) *Worker {
 	w := &Worker{c: c, spec: spec, handler: h, ready: newGate()}
-	w.overseer.w = w
-	usual, most := protocol.DefaultConcurrency, protocol.MaxConcurrency // the mesh bounds it
+	w.watchdog.w = w
+	expected, limit := protocol.DefaultConcurrency, protocol.MaxConcurrency // the router enforces the actual limit
 	if spec.Concurrency != nil {
-		usual, most = *spec.Concurrency, *spec.Concurrency
+		expected, limit = *spec.Concurrency, *spec.Concurrency
 	}
-	w.parents, w.cancel = parents(usual)
+	w.parents, w.cancel = newParentContexts(expected)
 	for _, ctx := range w.parents {
-		w.declined = append(w.declined, tracing.Decline(ctx))
+		w.unsampledParents = append(w.unsampledParents, tracing.MarkUnsampled(ctx))
 	}
-	w.pool = newPool(&c.crew, most, w.run)
+	w.limiter = newLimiter(&c.pool, limit, w.run)
 	return w
 }
 
-// parents are enough contexts for so many handlers, and what cancels them all.
-func parents(handlers int) ([]context.Context, context.CancelCauseFunc) {
-	const children = 128 // of each, about
+// newParentContexts returns enough parent contexts for the given number of handlers, and a function
+// that cancels them all.
+func newParentContexts(handlers int) ([]context.Context, context.CancelCauseFunc) {
+	const children = 128 // approximate number of handlers per parent
 	n := max(handlers/children, 1)
 	all := make([]context.Context, 0, n)
 	cancels := make([]context.CancelCauseFunc, 0, n)
@@ -112,9 +113,9 @@ func workSpec(execution, route string, h Handler, opts []WorkOption) (protocol.S
 		return spec, err
 	}
 	if spec.ObserverID+spec.Group+spec.Execution != "" {
-		return spec, protocol.Errorf(protocol.CodeInvalidArgs, "ID, Group and InExecution are for subscriptions to a topic: leave them out of Work")
+		return spec, protocol.Errorf(protocol.CodeInvalidArgs, "ObserverID, ConsumerGroup and InExecution apply only to topic subscriptions: omit them from Work")
 	}
-	if err := noTuning(&spec); err != nil {
+	if err := rejectObserverOptions(&spec); err != nil {
 		return spec, err
 	}
 	spec.Execution = execution
@@ -122,7 +123,7 @@ func workSpec(execution, route string, h Handler, opts []WorkOption) (protocol.S
 	return spec, err
 }
 
-// newSpec is what the options say of a subscription of any kind.
+// newSpec validates h and converts opts to a subscription spec.
 func newSpec(h Handler, opts []WorkOption) (protocol.SubscriptionSpec, error) {
 	none := protocol.SubscriptionSpec{}
 	if h == nil {
@@ -152,56 +153,57 @@ func newSpec(h Handler, opts []WorkOption) (protocol.SubscriptionSpec, error) {
 // isFIFO reports whether the worker requested FIFO order or inherited it from its queue.
 func (w *Worker) isFIFO() bool { return w.spec.Type == protocol.TypeFIFO || w.fifo.Load() }
 
-// noTuning refuses what only observers have.
-func noTuning(spec *protocol.SubscriptionSpec) error {
+// rejectObserverOptions returns INVALID_ARGS if spec has options that only observers support.
+func rejectObserverOptions(spec *protocol.SubscriptionSpec) error {
 	if spec.Filters != nil || spec.QueueConfig != nil || spec.Retention != "" {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "Filter, Serial, GroupField, BackoffGrows, FirstDelay, Visibility and Retention are for Observe: leave them out")
+		return protocol.Errorf(protocol.CodeInvalidArgs, "Filter, Serial, GroupField, BackoffType, InitialDelay, VisibilityTimeout and Retention apply only to Observe: omit them")
 	}
 	return nil
 }
 
-// ID is the subscription's id, as `waybill subscription ls` shows it.
+// ID returns the subscription id, as shown by `waybill subscription ls`.
 func (w *Worker) ID() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.id
 }
 
-// Ready returns when the mesh knows this worker: at once after Work, and again
-// after a lost connection is back.
+// Ready blocks until the worker is registered. It returns immediately after Work, and blocks after
+// a disconnect until the worker has registered again. It returns TIMEOUT if the deadline of ctx
+// passes first.
 func (w *Worker) Ready(ctx context.Context) error {
 	select {
-	case <-w.ready.passing():
+	case <-w.ready.opening():
 		return nil
 	case <-ctx.Done():
-		return contextError(ctx, "the mesh has not registered the worker in time")
+		return contextError(ctx, "timed out waiting for the worker to be registered")
 	}
 }
 
-// attach takes note of what the registry has given it. A registry that gives no
-// subject for all subscriptions together gives each its own.
-func (w *Worker) attach(r *protocol.RegisteredSubscription, together bool) error {
-	w.c.presence.note(w, r.ID)
+// attach records the subscription id assigned by the registry. Unless the client has a shared
+// delivery subject, it also subscribes to the subscription's own subject.
+func (w *Worker) attach(r *protocol.RegisteredSubscription, sharedSubject bool) error {
+	w.c.session.bindSubscription(w, r.ID)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.id, w.refused = r.ID, nil
-	if together || w.sub != nil && w.sub.Subject == r.Deliver {
+	w.id, w.rejection = r.ID, nil
+	if sharedSubject || w.sub != nil && w.sub.Subject == r.Deliver {
 		return nil
 	}
 	sub, err := w.c.subscribeDeliveries(r.Deliver, w.receive)
 	if err != nil {
 		return err
 	}
-	former := w.sub
+	previous := w.sub
 	w.sub = sub
-	if former != nil {
-		return sendError(former.Drain())
+	if previous != nil {
+		return sendError(previous.Drain())
 	}
 	return nil
 }
 
-// subscribeDeliveries takes all that comes: the concurrency, which the router
-// keeps, bounds it.
+// subscribeDeliveries subscribes without pending limits. The router bounds the number of deliveries
+// by the subscription's concurrency.
 func (c *Client) subscribeDeliveries(subject string, h nats.MsgHandler) (*nats.Subscription, error) {
 	sub, err := c.nc.Subscribe(subject, h)
 	if err != nil {
@@ -210,120 +212,124 @@ func (c *Client) subscribeDeliveries(subject string, h nats.MsgHandler) (*nats.S
 	return sub, sendError(sub.SetPendingLimits(-1, -1))
 }
 
-// receive takes a delivery from the connection and never waits.
+// receive queues a single delivery. It never blocks.
 func (w *Worker) receive(msg *nats.Msg) {
 	shard, _, ok := protocol.SplitOutcome(msg.Reply)
 	if !ok {
-		w.c.log.Warn("ignored a delivery without an outcome subject", "subject", msg.Subject)
+		w.c.log.Warn("ignoring delivery without an outcome subject", "subject", msg.Subject)
 		return
 	}
 	epoch, err := strconv.ParseUint(headerOf(msg, protocol.HeaderEpoch), 10, 64)
 	if err != nil {
-		epoch = 0 // nothing is said of the owner
+		epoch = 0 // the owner's epoch is unknown
 	}
-	if j := w.begin(msg.Reply, shard, owner{epoch: epoch}); j != nil {
+	if j := w.begin(msg.Reply, shard, shardOwner{epoch: epoch}); j != nil {
 		w.submit(newDelivery(&w.spec, msg, j))
 	}
 }
 
-// begin notes a delivery; nil if it is not to run.
-func (w *Worker) begin(key, shard string, o owner) *job {
-	switch state, j := w.c.presence.memory.begin(key, shard, o, w); state {
-	case seenNew:
+// begin records an incoming delivery. It returns nil for a duplicate or stale delivery, which must
+// not run.
+func (w *Worker) begin(key, shard string, o shardOwner) *deliveryRecord {
+	switch state, j := w.c.session.tracker.begin(key, shard, o, w); state {
+	case statusNew:
 		return j
-	case seenFormer:
-		w.c.log.Debug("ignored a delivery of a former owner", "lane", shard, "epoch", o.epoch)
-	case seenFinished:
-		w.c.presence.tell(j)
-	case seenRunning: // its handler's outcome will do
+	case statusStaleOwner:
+		w.c.log.Debug("ignoring delivery from a previous shard owner", "shard", shard, "epoch", o.epoch)
+	case statusFinished:
+		w.c.session.sendOutcome(j)
+	case statusRunning: // the running handler will send the outcome
 	}
 	return nil
 }
 
-// submit has a delivery handled, or hands it back.
+// submit records the current lease term in d and enqueues it.
 func (w *Worker) submit(d *Delivery) {
-	d.assignment.worker, d.assignment.term = w, w.c.presence.revalidator.lease.term()
+	d.assignment.worker, d.assignment.term = w, w.c.session.revalidator.lease.term()
 	w.enqueue(d)
 }
 
-// enqueue adds d to the pool, or requeues it if the worker is stopping.
+// enqueue adds d to the limiter, or requeues it if the worker is stopping.
 func (w *Worker) enqueue(d *Delivery) {
-	if w.draining.Load() || !w.pool.submit(d) {
-		w.c.presence.settle(d.job, handedBack(errShutdown.Error()))
+	if w.draining.Load() || !w.limiter.submit(d) {
+		w.c.session.settle(d.record, requeued(errShutdown.Error()))
 	}
 }
 
-// run handles a delivery on a goroutine of the pool.
+// run calls the handler for d and settles the delivery.
 func (w *Worker) run(d *Delivery) {
-	if !w.c.presence.revalidator.admit(d) {
-		w.pool.uncount(false)
+	if !w.c.session.revalidator.admit(d) {
+		w.limiter.release(false)
 		return
 	}
-	defer w.uncount(d, false)
-	if d.overdue() {
-		w.missed(d)
+	defer w.releaseSlot(d, false)
+	if d.isOverdue() {
+		w.dropExpired(d)
 		return
 	}
 	ctx, span := w.traceHandler(d)
-	ctx, cancel := d.within(ctx)
+	ctx, cancel := d.withDeadline(ctx)
 	defer cancel()
 	d.assignment.cancel = cancel
-	w.overseer.add(ctx, d)
-	defer w.overseer.remove(d)
-	end := ending{outcome: protocol.Failed, text: "the handler ended its goroutine (runtime.Goexit)"}
+	w.watchdog.add(ctx, d)
+	defer w.watchdog.remove(d)
+	end := settlement{outcome: protocol.Failed, text: "the handler called runtime.Goexit"}
 	defer func() {
 		endHandler(span, end)
 		if d.assignment.ended.Swap(true) {
-			w.c.presence.revalidator.discard(d)
+			w.c.session.revalidator.discard(d)
 			return
 		}
-		w.c.presence.settle(d.job, end)
+		w.c.session.settle(d.record, end)
 	}()
-	err := guarded(func() error { return w.handler(ctx, d) })
+	err := callRecovering(func() error { return w.handler(ctx, d) })
 	end = outcomeOf(ctx, err)
 	if end.outcome != protocol.Acknowledged && w.c.log.Enabled(ctx, slog.LevelDebug) {
-		w.about(ctx, d).DebugContext(ctx, "a delivery was not acknowledged", "outcome", end.outcome)
+		w.deliveryLogger(ctx, d).DebugContext(ctx, "delivery not acknowledged", "outcome", end.outcome)
 	}
 }
 
-// missed sees to a delivery that came to its turn too late. The mesh has counted
-// the timeout; of an ordered queue it waits to hear that nobody runs it.
-func (w *Worker) missed(d *Delivery) {
+// dropExpired handles a delivery that timed out before its handler started. The mesh has already
+// counted the timeout, but a FIFO queue blocks the group until the worker confirms that the handler
+// is not running.
+func (w *Worker) dropExpired(d *Delivery) {
 	if w.isFIFO() {
-		w.c.presence.settle(d.job, handedBack("its time was up before it began"))
+		w.c.session.settle(d.record, requeued("the delivery timed out before its handler started"))
 		return
 	}
-	w.c.presence.memory.drop(d.job)
+	w.c.session.tracker.drop(d.record)
 }
 
-func (w *Worker) uncount(d *Delivery, overdue bool) {
-	if d.uncounted.CompareAndSwap(false, true) {
-		w.pool.uncount(overdue)
+func (w *Worker) releaseSlot(d *Delivery, overdue bool) {
+	if d.slotReleased.CompareAndSwap(false, true) {
+		w.limiter.release(overdue)
 	}
 }
 
-// Stop hands the route back: no more deliveries are taken, handlers finish
-// within the client's drain window (or until ctx ends, if that is sooner), then
-// their contexts are cancelled and what they hold is handed back unspent. The
-// error says what could not be finished. Stopping again returns the same.
+// Stop ends the subscription gracefully. It stops accepting deliveries and waits for running
+// handlers until the client's drain timeout expires or ctx is done. It then cancels the remaining
+// handlers and requeues their messages without consuming an attempt.
+//
+// The error describes any handlers that did not finish. Later calls return the same result.
 func (w *Worker) Stop(ctx context.Context) error {
 	if !w.draining.Swap(true) {
-		w.c.presence.declare(ctx)
+		w.c.session.tryRegister(ctx)
 	}
 	err := w.drain(ctx)
-	w.c.presence.removeWorker(ctx, w)
+	w.c.session.removeWorker(ctx, w)
 	return err
 }
 
-// drain ends the handlers and the subscription. The mesh was told before.
+// drain stops the handlers and the NATS subscription. The caller must have announced the drain to
+// the registry.
 func (w *Worker) drain(ctx context.Context) error {
 	w.drained.Do(func() {
-		for _, d := range w.pool.takeBack() {
-			w.c.presence.settle(d.job, handedBack(errShutdown.Error()))
+		for _, d := range w.limiter.takeQueued() {
+			w.c.session.settle(d.record, requeued(errShutdown.Error()))
 		}
-		w.pool.close()
+		w.limiter.close()
 		w.drainErr = w.finish(ctx)
-		if r := w.c.presence.revalidator; r != nil {
+		if r := w.c.session.revalidator; r != nil {
 			r.abandon(w)
 		}
 		w.mu.Lock()
@@ -336,32 +342,32 @@ func (w *Worker) drain(ctx context.Context) error {
 	return w.drainErr
 }
 
-// finish lets handlers end within the window, then cancels them, then hands
-// back what those hold that do not heed it.
+// finish waits for handlers until the drain timeout expires and then cancels them. It requeues the
+// messages of handlers that ignore the cancellation.
 func (w *Worker) finish(ctx context.Context) error {
-	window, grace := drainTimes(ctx, w.c.window)
+	timeout, grace := drainTimes(ctx, w.c.drainTimeout)
 	defer w.cancel(errShutdown)
-	if waitFor(ctx, w.pool.ended, window) {
+	if waitFor(ctx, w.limiter.ended, timeout) {
 		return nil
 	}
 	w.cancel(errShutdown)
-	if waitFor(ctx, w.pool.ended, grace) {
+	if waitFor(ctx, w.limiter.ended, grace) {
 		return nil
 	}
-	held := w.c.presence.memory.held(w)
+	held := w.c.session.tracker.runningOn(w)
 	if w.isFIFO() {
-		// Handed back, they would run twice at once.
-		return protocol.Errorf(protocol.CodeTimeout, "%d handlers of %s run on although their context is cancelled; what follows them in their groups waits until they return, or the program ends",
+		// Requeuing would let a FIFO message run twice concurrently.
+		return protocol.Errorf(protocol.CodeTimeout, "%d handlers of %s are still running after cancellation; their groups are blocked until they return or the process exits",
 			len(held), w.source())
 	}
 	for _, j := range held {
-		w.c.presence.settle(j, handedBack(errShutdown.Error()))
+		w.c.session.settle(j, requeued(errShutdown.Error()))
 	}
-	return protocol.Errorf(protocol.CodeTimeout, "%d handlers of %s run on although their context is cancelled; their messages were handed back",
+	return protocol.Errorf(protocol.CodeTimeout, "%d handlers of %s are still running after cancellation; their messages were requeued",
 		len(held), w.source())
 }
 
-// source is where its deliveries come from, for people.
+// source returns the queue, topic or function name for logs and errors.
 func (w *Worker) source() string {
 	if w.function != "" {
 		return w.function
@@ -372,23 +378,23 @@ func (w *Worker) source() string {
 	return scope.ScopedName(w.spec.Execution, w.spec.Route)
 }
 
-// refuse notes that the registry has not taken the subscription.
-func (w *Worker) refuse(why error) {
+// reject records that the registry rejected the subscription.
+func (w *Worker) reject(reason error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.refused = why
+	w.rejection = reason
 	w.ready.shut()
 }
 
-// refusal is why the registry has not taken it, nil if it has.
-func (w *Worker) refusal() error {
+// rejectionError returns the registry's reason for rejecting the subscription, or nil.
+func (w *Worker) rejectionError() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.refused
+	return w.rejection
 }
 
-// current is the worker's specification as it is to be declared.
-func (w *Worker) current() protocol.SubscriptionSpec {
+// declaration returns the worker's entry in a registration request.
+func (w *Worker) declaration() protocol.SubscriptionSpec {
 	spec := w.spec
 	spec.Draining = w.draining.Load()
 	return spec

@@ -14,50 +14,50 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Compile reads a filter. What it refuses is INVALID_FILTER; the message names
-// the clause and says what may stand there.
+// Compile parses a filter. For an invalid filter it returns an INVALID_FILTER error that names the
+// clause and the expected form.
 func Compile(raw []byte) (*Filter, error) {
 	var compact bytes.Buffer
 	if err := json.Compact(&compact, raw); err != nil {
-		return nil, notAFilter(raw)
+		return nil, invalidFilterError(raw)
 	}
 	c := &compiler{}
 	if !c.d.Roots(compact.Bytes()).IsJSON() {
-		return nil, notAFilter(raw)
+		return nil, invalidFilterError(raw)
 	}
 	if compact.Len() > MaxBytes {
-		return nil, protocol.Errorf(protocol.CodeInvalidFilter, "the filter has %d bytes without white space and may have %d: compare fewer or shorter values", compact.Len(), MaxBytes)
+		return nil, protocol.Errorf(protocol.CodeInvalidFilter, "the filter is %d bytes without white space, exceeding the limit of %d: use fewer or shorter values", compact.Len(), MaxBytes)
 	}
-	root, err := c.filter(place{}, 0, 1, false)
+	root, err := c.filter(clausePath{}, 0, 1, false)
 	if err != nil {
 		return nil, err
 	}
 	return &Filter{root: root, raw: compact.Bytes()}, nil
 }
 
-// notAFilter says what is there instead of an object.
-func notAFilter(raw []byte) error {
+// invalidFilterError returns the error for input that is not a JSON object.
+func invalidFilterError(raw []byte) error {
 	var t tape
 	if t.parse(raw) {
-		return protocol.Errorf(protocol.CodeInvalidFilter, "a filter is an object of paths and operators, such as {\"input.priority\": {\"$eq\": \"high\"}}, not %s", t.nodes[0].kind)
+		return protocol.Errorf(protocol.CodeInvalidFilter, "a filter must be an object of paths and operators, such as {\"input.priority\": {\"$eq\": \"high\"}}, not %s", t.nodes[0].kind)
 	}
-	return protocol.Errorf(protocol.CodeInvalidFilter, "the filter is not JSON in UTF-8: mend it around byte %d", t.at)
+	return protocol.Errorf(protocol.CodeInvalidFilter, "the filter is not JSON in UTF-8: error near byte %d", t.at)
 }
 
-// compiler reads a filter from its own document.
+// compiler compiles a filter from its parsed JSON.
 type compiler struct {
 	d         Document
 	operators int
 }
 
-// place is where the compiler is, for messages.
-type place []string
+// clausePath is the location of a clause, for error messages.
+type clausePath []string
 
-func (p place) in(format string, args ...any) place {
+func (p clausePath) child(format string, args ...any) clausePath {
 	return append(slices.Clip(p), fmt.Sprintf(format, args...))
 }
 
-func (p place) errorf(format string, args ...any) error {
+func (p clausePath) errorf(format string, args ...any) error {
 	at := "the filter"
 	if len(p) > 0 {
 		at = strings.Join(p, " ")
@@ -65,15 +65,15 @@ func (p place) errorf(format string, args ...any) error {
 	return protocol.Errorf(protocol.CodeInvalidFilter, "%s: %s", at, fmt.Sprintf(format, args...))
 }
 
-// each calls f for the members of an object, and refuses one that is there
-// twice: the first would silently not count.
-func (c *compiler) each(at place, n uint32, f func(key string, v uint32) error) error {
+// each calls f for each member of an object. It rejects duplicate keys, because the earlier one
+// would be silently ignored.
+func (c *compiler) each(at clausePath, n uint32, f func(key string, v uint32) error) error {
 	seen := map[string]bool{}
 	nodes := c.d.tape.nodes
 	for k := n + 1; k < nodes[n].next; k = nodes[k+1].next {
 		key := string(c.d.text(&nodes[k]))
 		if seen[key] {
-			return at.errorf("%q stands there twice; say both in one, or in $and", key)
+			return at.errorf("duplicate key %q: merge the two or use $and", key)
 		}
 		seen[key] = true
 		if err := f(key, k+1); err != nil {
@@ -85,75 +85,75 @@ func (c *compiler) each(at place, n uint32, f func(key string, v uint32) error) 
 
 func (c *compiler) kind(n uint32) kind { return c.d.tape.nodes[n].kind }
 
-// filter compiles a filter; depth is its level. Within $any (element) its root
-// is @.
-func (c *compiler) filter(at place, n uint32, depth int, element bool) (group, error) {
+// filter compiles a filter object at the given depth. element is true inside $any, where paths
+// start at @.
+func (c *compiler) filter(at clausePath, n uint32, depth int, element bool) (group, error) {
 	if k := c.kind(n); k != object {
-		return nil, at.errorf("takes a filter, which is an object, not %s", k)
+		return nil, at.errorf("expected a filter object, not %s", k)
 	}
 	if depth > MaxDepth {
-		return nil, at.errorf("is nested deeper than %d levels ($or, $not and $any each add one)", MaxDepth)
+		return nil, at.errorf("nested deeper than %d levels ($or, $not and $any each add one)", MaxDepth)
 	}
 	var g group
 	err := c.each(at, n, func(key string, v uint32) error {
-		made, err := c.clause(at.in("%s", key), key, v, depth, element)
-		g = append(g, made)
+		compiled, err := c.clause(at.child("%s", key), key, v, depth, element)
+		g = append(g, compiled)
 		return err
 	})
 	return g, err
 }
 
-func (c *compiler) clause(at place, key string, v uint32, depth int, element bool) (clause, error) {
+func (c *compiler) clause(at clausePath, key string, v uint32, depth int, element bool) (clause, error) {
 	switch key {
 	case "$and":
 		groups, err := c.filters(at, v, depth, element)
-		return all(groups), err
+		return andClause(groups), err
 	case "$or":
 		groups, err := c.filters(at, v, depth+1, element)
-		return some(groups), err
+		return orClause(groups), err
 	case "$not":
 		g, err := c.filter(at, v, depth+1, element)
-		return not{g}, err
+		return notClause{g}, err
 	}
 	if strings.HasPrefix(key, "$") {
-		return nil, at.errorf("is not known here; a filter has paths, $and, $or and $not")
+		return nil, at.errorf("unknown key; expected a path, $and, $or or $not")
 	}
 	p, err := parsePath(at, key, element)
 	if err != nil {
 		return nil, err
 	}
 	if k := c.kind(v); k != object {
-		return nil, at.errorf("takes an object of operators such as {\"$eq\": %s}, not %s", c.d.bytes(v), k)
+		return nil, at.errorf("expected an object of operators such as {\"$eq\": %s}, not %s", c.d.bytes(v), k)
 	}
 	p.tests, err = c.tests(at, v, depth)
 	if err == nil && len(p.tests) == 0 {
-		err = at.errorf("has no operator; to ask whether it is there write {\"$exists\": true}")
+		err = at.errorf("missing operator; to test for presence use {\"$exists\": true}")
 	}
 	return p, err
 }
 
 // filters compiles the operand of $and and $or.
-func (c *compiler) filters(at place, n uint32, depth int, element bool) ([]group, error) {
+func (c *compiler) filters(at clausePath, n uint32, depth int, element bool) ([]group, error) {
 	if k := c.kind(n); k != array {
-		return nil, at.errorf("takes an array of filters, not %s", k)
+		return nil, at.errorf("expected an array of filters, not %s", k)
 	}
 	nodes := c.d.tape.nodes
 	var groups []group
 	for e := n + 1; e < nodes[n].next; e = nodes[e].next {
-		g, err := c.filter(at.in("[%d]", len(groups)), e, depth, element)
+		g, err := c.filter(at.child("[%d]", len(groups)), e, depth, element)
 		if err != nil {
 			return nil, err
 		}
 		groups = append(groups, g)
 	}
 	if len(groups) == 0 {
-		return nil, at.errorf("takes at least one filter")
+		return nil, at.errorf("expected at least one filter")
 	}
 	return groups, nil
 }
 
-// parsePath reads root(.segment)*, in which \. is a dot and \\ a backslash.
-func parsePath(at place, name string, element bool) (*path, error) {
+// parsePath parses root(.segment)*, where \. escapes a dot and \\ a backslash.
+func parsePath(at clausePath, name string, element bool) (*path, error) {
 	parts, err := split(at, name)
 	if err != nil {
 		return nil, err
@@ -163,24 +163,24 @@ func parsePath(at place, name string, element bool) (*path, error) {
 	case element && p.root == "@":
 		p.root = ""
 	case element:
-		return nil, at.errorf("a path within $any begins with @, which is the element")
+		return nil, at.errorf("path inside $any must begin with @, the array element")
 	case !slices.Contains(roots, p.root):
-		return nil, at.errorf("a path begins with one of %s", strings.Join(roots, ", "))
+		return nil, at.errorf("path must begin with one of %s", strings.Join(roots, ", "))
 	}
 	if len(parts)-1 > MaxSegments {
-		return nil, at.errorf("has %d segments after its root and may have %d", len(parts)-1, MaxSegments)
+		return nil, at.errorf("path has %d segments after its root, exceeding the limit of %d", len(parts)-1, MaxSegments)
 	}
 	for _, s := range parts[1:] {
 		if s == "" {
-			return nil, at.errorf("has an empty segment: a path is a root and names with one dot between them")
+			return nil, at.errorf("path has an empty segment: separate names with a single dot")
 		}
 		p.segments = append(p.segments, segment{name: s, index: index(s)})
 	}
 	return p, nil
 }
 
-// split takes a path apart at its dots.
-func split(at place, name string) ([]string, error) {
+// split splits a path at its unescaped dots.
+func split(at clausePath, name string) ([]string, error) {
 	var parts []string
 	var part strings.Builder
 	for i := 0; i < len(name); i++ {
@@ -191,7 +191,7 @@ func split(at place, name string) ([]string, error) {
 		case '\\':
 			i++
 			if i == len(name) || name[i] != '.' && name[i] != '\\' {
-				return nil, at.errorf(`a backslash in a path stands before a dot or another backslash; in JSON it is itself written \\`)
+				return nil, at.errorf(`a backslash in a path must precede a dot or another backslash; in JSON, write it as \\`)
 			}
 			part.WriteByte(name[i])
 		default:
@@ -201,7 +201,7 @@ func split(at place, name string) ([]string, error) {
 	return append(parts, part.String()), nil
 }
 
-// index is the number that a canonical decimal writes, -1 for anything else.
+// index parses a canonical non-negative decimal. It returns -1 for any other string.
 func index(s string) int {
 	n, err := strconv.Atoi(s)
 	if err != nil || n < 0 || strconv.Itoa(n) != s {
@@ -211,30 +211,30 @@ func index(s string) int {
 }
 
 // tests compiles an object of operators.
-func (c *compiler) tests(at place, n uint32, depth int) ([]test, error) {
+func (c *compiler) tests(at clausePath, n uint32, depth int) ([]test, error) {
 	var tests []test
 	err := c.each(at, n, func(operator string, v uint32) error {
 		compile, known := operators[operator]
 		if !known {
-			return at.in("%s", operator).errorf("is no operator; there are %s", strings.Join(slices.Sorted(maps.Keys(operators)), ", "))
+			return at.child("%s", operator).errorf("unknown operator; expected one of %s", strings.Join(slices.Sorted(maps.Keys(operators)), ", "))
 		}
 		c.operators++
 		if c.operators > MaxOperators {
-			return at.errorf("is the operator after the %dth, which is all that a filter may have; $in takes up to %d values", MaxOperators, MaxMembers)
+			return at.errorf("the filter exceeds the limit of %d operators; $in accepts up to %d values", MaxOperators, MaxMembers)
 		}
-		w := written{operator: operator, operand: string(c.d.bytes(v))}
-		t, err := compile(c, at.in("%s", operator), w, v, depth)
+		w := operatorText{operator: operator, operand: string(c.d.bytes(v))}
+		t, err := compile(c, at.child("%s", operator), w, v, depth)
 		tests = append(tests, t)
 		return err
 	})
 	return tests, err
 }
 
-// operators compile the operators by name.
-var operators map[string]func(*compiler, place, written, uint32, int) (test, error)
+// operators maps each operator to its compile function.
+var operators map[string]func(*compiler, clausePath, operatorText, uint32, int) (test, error)
 
 func init() { //nolint:gochecknoinits // $any compiles operators itself
-	operators = map[string]func(*compiler, place, written, uint32, int) (test, error){
+	operators = map[string]func(*compiler, clausePath, operatorText, uint32, int) (test, error){
 		"$eq":     (*compiler).equals,
 		"$ne":     (*compiler).equals,
 		"$in":     (*compiler).isIn,
@@ -244,66 +244,66 @@ func init() { //nolint:gochecknoinits // $any compiles operators itself
 		"$lt":     (*compiler).ordered,
 		"$lte":    (*compiler).ordered,
 		"$exists": (*compiler).exists,
-		"$prefix": (*compiler).begins,
+		"$prefix": (*compiler).hasPrefix,
 		"$any":    (*compiler).anyElement,
 	}
 }
 
-func (c *compiler) equals(at place, w written, n uint32, _ int) (test, error) {
+func (c *compiler) equals(at clausePath, w operatorText, n uint32, _ int) (test, error) {
 	l, err := c.literal(at, n, 0)
-	return &equals{written: w, literal: l, negated: w.operator == "$ne"}, err
+	return &equals{operatorText: w, literal: l, negated: w.operator == "$ne"}, err
 }
 
-func (c *compiler) isIn(at place, w written, n uint32, _ int) (test, error) {
+func (c *compiler) isIn(at clausePath, w operatorText, n uint32, _ int) (test, error) {
 	if k := c.kind(n); k != array {
-		return nil, at.errorf("takes an array of values, not %s", k)
+		return nil, at.errorf("expected an array of values, not %s", k)
 	}
 	l, err := c.literal(at, n, -1)
 	if err == nil && len(l.elements) > MaxMembers {
-		err = at.errorf("has %d values and may have %d; put the rest into another in $or ($nin: in $and)", len(l.elements), MaxMembers)
+		err = at.errorf("%d values exceed the limit of %d; split them with $or (for $nin, with $and)", len(l.elements), MaxMembers)
 	}
-	return &isIn{written: w, literals: l.elements, negated: w.operator == "$nin"}, err
+	return &isIn{operatorText: w, literals: l.elements, negated: w.operator == "$nin"}, err
 }
 
-func (c *compiler) ordered(at place, w written, n uint32, _ int) (test, error) {
+func (c *compiler) ordered(at clausePath, w operatorText, n uint32, _ int) (test, error) {
 	if k := c.kind(n); k != number && k != text {
-		return nil, at.errorf("takes a number or a string, not %s", k)
+		return nil, at.errorf("expected a number or a string, not %s", k)
 	}
 	l, err := c.literal(at, n, 0)
 	return &ordered{
-		written: w, literal: l,
+		operatorText: w, literal: l,
 		less: w.operator == "$lt" || w.operator == "$lte",
 		eq:   w.operator == "$lte" || w.operator == "$gte",
 		more: w.operator == "$gt" || w.operator == "$gte",
 	}, err
 }
 
-func (c *compiler) exists(at place, w written, n uint32, _ int) (test, error) {
+func (c *compiler) exists(at clausePath, w operatorText, n uint32, _ int) (test, error) {
 	k := c.kind(n)
 	if k != boolTrue && k != boolFalse {
-		return nil, at.errorf("takes true or false, not %s", k)
+		return nil, at.errorf("expected true or false, not %s", k)
 	}
-	return &exists{written: w, wanted: k == boolTrue}, nil
+	return &exists{operatorText: w, wanted: k == boolTrue}, nil
 }
 
-func (c *compiler) begins(at place, w written, n uint32, _ int) (test, error) {
+func (c *compiler) hasPrefix(at clausePath, w operatorText, n uint32, _ int) (test, error) {
 	if k := c.kind(n); k != text {
-		return nil, at.errorf("takes a string, not %s", k)
+		return nil, at.errorf("expected a string, not %s", k)
 	}
 	l, err := c.literal(at, n, 0)
-	return &begins{written: w, prefix: l.text}, err
+	return &hasPrefix{operatorText: w, prefix: l.text}, err
 }
 
-// anyElement takes operators for the element, or a filter about @.
-func (c *compiler) anyElement(at place, w written, n uint32, depth int) (test, error) {
+// anyElement compiles $any, whose operand is either an object of operators or a filter on @.
+func (c *compiler) anyElement(at clausePath, w operatorText, n uint32, depth int) (test, error) {
 	if k := c.kind(n); k != object {
-		return nil, at.errorf("takes an object of operators, or a filter about @, not %s", k)
+		return nil, at.errorf("expected an object of operators or a filter on @, not %s", k)
 	}
 	depth++
 	if depth > MaxDepth {
-		return nil, at.errorf("is nested deeper than %d levels ($or, $not and $any each add one)", MaxDepth)
+		return nil, at.errorf("nested deeper than %d levels ($or, $not and $any each add one)", MaxDepth)
 	}
-	t := &anyElement{written: w}
+	t := &anyElement{operatorText: w}
 	var err error
 	if c.isOperators(n) {
 		t.tests, err = c.tests(at, n, depth)
@@ -313,8 +313,8 @@ func (c *compiler) anyElement(at place, w written, n uint32, depth int) (test, e
 	return t, err
 }
 
-// isOperators says whether an object is one of operators, as its first member
-// has it.
+// isOperators reports whether an object holds operators rather than clauses, judging by its first
+// key.
 func (c *compiler) isOperators(n uint32) bool {
 	nodes := c.d.tape.nodes
 	if nodes[n].next == n+1 {
@@ -324,13 +324,12 @@ func (c *compiler) isOperators(n uint32) bool {
 	return strings.HasPrefix(first, "$") && first != "$and" && first != "$or" && first != "$not"
 }
 
-// literal compiles a value that is compared; depth is how many containers it
-// is in.
-func (c *compiler) literal(at place, n uint32, depth int) (literal, error) {
+// literal compiles a comparison operand. depth is the number of enclosing arrays and objects.
+func (c *compiler) literal(at clausePath, n uint32, depth int) (literal, error) {
 	v := &c.d.tape.nodes[n]
 	l := literal{kind: v.kind}
 	if (v.kind == array || v.kind == object) && depth >= MaxLiteralDepth {
-		return l, at.errorf("has a value nested deeper than %d levels", MaxLiteralDepth)
+		return l, at.errorf("value is nested deeper than %d levels", MaxLiteralDepth)
 	}
 	var err error
 	switch v.kind {
@@ -347,24 +346,24 @@ func (c *compiler) literal(at place, n uint32, depth int) (literal, error) {
 	return l, err
 }
 
-// number is a literal's number.
-func (c *compiler) number(at place, n uint32) (float64, error) {
+// number parses a numeric literal and checks its range.
+func (c *compiler) number(at clausePath, n uint32) (float64, error) {
 	written := string(c.d.bytes(n))
 	f, err := strconv.ParseFloat(written, 64)
-	if err != nil || math.Abs(f) > MaxNumber || math.Abs(f) == MaxNumber && isAbove(written) {
-		return 0, at.errorf("%s is beyond ±2^53, up to which doubles are exact: compare such values as strings", written)
+	if err != nil || math.Abs(f) > MaxNumber || math.Abs(f) == MaxNumber && exceedsMaxNumber(written) {
+		return 0, at.errorf("%s is beyond ±2^53, the exact range of a double: compare such values as strings", written)
 	}
 	return f, nil
 }
 
-// isAbove says whether a number that as a double is the largest or smallest
-// allowed one was rounded to it from beyond.
-func isAbove(written string) bool {
+// exceedsMaxNumber reports whether the exact magnitude of a literal exceeds MaxNumber. It detects
+// values that float64 rounds down to the limit.
+func exceedsMaxNumber(written string) bool {
 	exact, ok := new(big.Float).SetPrec(4 * MaxBytes).SetString(written)
 	return !ok || exact.Abs(exact).Cmp(big.NewFloat(MaxNumber)) > 0
 }
 
-func (c *compiler) elements(at place, n uint32, depth int) ([]literal, error) {
+func (c *compiler) elements(at clausePath, n uint32, depth int) ([]literal, error) {
 	nodes := c.d.tape.nodes
 	var elements []literal
 	for e := n + 1; e < nodes[n].next; e = nodes[e].next {
@@ -377,7 +376,7 @@ func (c *compiler) elements(at place, n uint32, depth int) ([]literal, error) {
 	return elements, nil
 }
 
-func (c *compiler) members(at place, n uint32, depth int) ([]member, error) {
+func (c *compiler) members(at clausePath, n uint32, depth int) ([]member, error) {
 	var members []member
 	err := c.each(at, n, func(key string, v uint32) error {
 		l, err := c.literal(at, v, depth+1)

@@ -10,13 +10,12 @@ import (
 // roots are the names with which a path may begin.
 var roots = []string{"input", "output", "error", "caller", "metadata"}
 
-// keepNodes is how much of its index a document keeps for the next payload.
-const keepNodes = 1 << 14
+// maxRetainedNodes is the largest index capacity that a Document reuses for the next payload.
+const maxRetainedNodes = 1 << 14
 
-// Document is what filters are evaluated on. It is parsed when a filter first
-// looks at it, once for all of them, and can be used for one payload after
-// the other without allocating. The zero value is a document that is not
-// JSON. Not for use by several goroutines at once.
+// Document is the input to filter evaluation. It is parsed lazily, once for all filters, and can be
+// reused for successive payloads without allocating. The zero value is a document that is not JSON.
+// A Document is not safe for concurrent use.
 type Document struct {
 	raw     []byte
 	tape    tape
@@ -33,12 +32,12 @@ const (
 	notJSON
 )
 
-// Input makes the document one whose only root is input, which is payload.
-// The payload must not change while filters are evaluated.
+// Input resets d to a document with payload as its only root, input, and returns d. The caller must
+// not modify payload while d is in use.
 func (d *Document) Input(payload []byte) *Document { return d.reset(payload, true) }
 
-// Roots makes the document the JSON object raw, whose members are the roots;
-// other members are nobody's business.
+// Roots resets d to the JSON object raw, whose members are the roots, and returns d. Other members
+// are ignored.
 func (d *Document) Roots(raw []byte) *Document { return d.reset(raw, false) }
 
 func (d *Document) reset(raw []byte, isInput bool) *Document {
@@ -46,8 +45,8 @@ func (d *Document) reset(raw []byte, isInput bool) *Document {
 	return d
 }
 
-// IsJSON says whether the document can be read. One that cannot matches only
-// the empty filter.
+// IsJSON reports whether the document is valid JSON. An invalid document matches only the empty
+// filter.
 func (d *Document) IsJSON() bool {
 	if d.state == notRead {
 		d.read()
@@ -56,7 +55,7 @@ func (d *Document) IsJSON() bool {
 }
 
 func (d *Document) read() {
-	if cap(d.tape.nodes) > keepNodes {
+	if cap(d.tape.nodes) > maxRetainedNodes {
 		d.tape.nodes = nil
 	}
 	d.state = notJSON
@@ -65,9 +64,8 @@ func (d *Document) read() {
 	}
 }
 
-// Member is the text of a member of the input, if that is an object and the
-// member a string or a number; empty otherwise. Numbers keep all their digits, and
-// equal numbers have equal texts.
+// Member returns the text of a string or number field of the input object, or "" if there is no
+// such field. Numbers keep all their digits, and equal numbers have equal texts.
 func (d *Document) Member(name string) string {
 	if !d.IsJSON() {
 		return ""
@@ -90,7 +88,7 @@ func (d *Document) Member(name string) string {
 	}
 }
 
-// root is the value of a root; none if there is none.
+// root returns the node of the named root, or none.
 func (d *Document) root(name string) uint32 {
 	switch {
 	case !d.isInput:
@@ -102,7 +100,7 @@ func (d *Document) root(name string) uint32 {
 	}
 }
 
-// at follows a path from a value; none if there is nothing.
+// at returns the node at path below node n, or none.
 func (d *Document) at(n uint32, path []segment) uint32 {
 	for _, s := range path {
 		if n == none {
@@ -120,7 +118,8 @@ func (d *Document) at(n uint32, path []segment) uint32 {
 	return n
 }
 
-// member is the value of an object's last key of that name.
+// member returns the value node for a key of object n, or none. If the key is repeated, the last
+// one wins.
 func (d *Document) member(n uint32, name string) uint32 {
 	nodes, found := d.tape.nodes, none
 	for key := n + 1; key < nodes[n].next; key = nodes[key+1].next {
@@ -131,7 +130,7 @@ func (d *Document) member(n uint32, name string) uint32 {
 	return found
 }
 
-// element is an array's element; none for an index below 0 or beyond the end.
+// element returns an element of array n, or none if index is out of range.
 func (d *Document) element(n uint32, index int) uint32 {
 	nodes := d.tape.nodes
 	for e := n + 1; index >= 0 && e < nodes[n].next; e = nodes[e].next {
@@ -143,7 +142,7 @@ func (d *Document) element(n uint32, index int) uint32 {
 	return none
 }
 
-// isText says whether a string is s, which most are not by their length.
+// isText reports whether the string node n equals s.
 func (d *Document) isText(n *node, s string) bool {
 	if n.escaped {
 		return string(d.text(n)) == s
@@ -151,7 +150,7 @@ func (d *Document) isText(n *node, s string) bool {
 	return int(n.end-n.start) == len(s) && string(d.tape.raw[n.start:n.end]) == s
 }
 
-// text is a string's text, until the next call.
+// text returns the unescaped contents of a string node. The result is valid until the next call.
 func (d *Document) text(n *node) []byte {
 	raw := d.tape.raw[n.start:n.end]
 	if !n.escaped {
@@ -161,13 +160,13 @@ func (d *Document) text(n *node) []byte {
 	return d.scratch
 }
 
-// float is a number as a double; infinite if it is too large for one.
+// float returns the value of a number node, or an infinity if it overflows float64.
 func (d *Document) float(n *node) float64 {
 	f, _ := strconv.ParseFloat(string(d.tape.raw[n.start:n.end]), 64)
 	return f
 }
 
-// bytes is a value as it is written.
+// bytes returns the raw JSON of node n.
 func (d *Document) bytes(n uint32) []byte {
 	v := d.tape.nodes[n]
 	if v.kind == text {
@@ -178,8 +177,8 @@ func (d *Document) bytes(n uint32) []byte {
 
 var plainEscapes = map[byte]byte{'"': '"', '\\': '\\', '/': '/', 'b': '\b', 'f': '\f', 'n': '\n', 'r': '\r', 't': '\t'}
 
-// appendUnescaped undoes the escapes of a string that parse has checked. Half
-// of a surrogate pair is U+FFFD.
+// appendUnescaped appends the unescaped form of a string that parse has validated. An unpaired
+// surrogate becomes U+FFFD.
 func appendUnescaped(dst, raw []byte) []byte {
 	for {
 		i := bytes.IndexByte(raw, '\\')
@@ -194,14 +193,15 @@ func appendUnescaped(dst, raw []byte) []byte {
 		r, _ := hex4(raw[1:])
 		raw = raw[5:]
 		if utf16.IsSurrogate(r) {
-			r, raw = secondHalf(r, raw)
+			r, raw = decodeSurrogatePair(r, raw)
 		}
 		dst = utf8.AppendRune(dst, r)
 	}
 }
 
-// secondHalf completes a surrogate pair with the escape that follows it.
-func secondHalf(first rune, raw []byte) (rune, []byte) {
+// decodeSurrogatePair combines first with the escape at the start of raw and returns the remaining
+// input.
+func decodeSurrogatePair(first rune, raw []byte) (rune, []byte) {
 	if len(raw) >= 6 && raw[0] == '\\' && raw[1] == 'u' {
 		second, _ := hex4(raw[2:])
 		if r := utf16.DecodeRune(first, second); r != utf8.RuneError {

@@ -5,22 +5,22 @@ import (
 	"unicode/utf8"
 )
 
-// shownBytes is how much of a value a reason shows.
-const shownBytes = 120
+// maxShownBytes limits the length of a value quoted in a Reason.
+const maxShownBytes = 120
 
-// Reason is why one clause of a filter matches a document, or does not.
+// Reason explains why one clause of a filter does or does not match a document.
 type Reason struct {
-	Clause  string   `json:"clause"` // as it is written: a path with one operator, or $and, $or, $not
+	Clause  string   `json:"clause"` // a path with one operator, or $and, $or or $not
 	Matches bool     `json:"matches"`
-	Why     string   `json:"why,omitempty"`     // what the document has there
-	Reasons []Reason `json:"reasons,omitempty"` // of the clauses within
+	Why     string   `json:"reason,omitempty"`  // describes the document's value at the path
+	Reasons []Reason `json:"reasons,omitempty"` // results of the nested clauses
 }
 
-// Explain is Match clause by clause. All clauses together must match; each is
-// evaluated, also after one that does not. The empty filter has none.
+// Explain evaluates every clause of f, without short-circuiting, and returns the results. The
+// filter matches if all of them match. Explain returns nil for the empty filter.
 func (f *Filter) Explain(d *Document) []Reason {
 	switch {
-	case f.Everything():
+	case f.MatchesAll():
 		return nil
 	case !d.IsJSON():
 		return []Reason{{Clause: "the document", Why: "is not JSON, which only the empty filter matches"}}
@@ -37,54 +37,54 @@ func (g group) explain(d *Document, element uint32) []Reason {
 	return rs
 }
 
-// explain has a reason for each operator.
+// explain returns one Reason per operator.
 func (p *path) explain(d *Document, element uint32) []Reason {
 	n := p.find(d, element)
 	rs := make([]Reason, 0, len(p.tests))
 	for _, t := range p.tests {
-		rs = append(rs, Reason{Clause: fmt.Sprintf("%s %s", p.name, t), Matches: t.passes(d, n), Why: t.why(d, n)})
+		rs = append(rs, Reason{Clause: fmt.Sprintf("%s %s", p.name, t), Matches: t.passes(d, n), Why: t.describe(d, n)})
 	}
 	return rs
 }
 
-func (a all) explain(d *Document, element uint32) []Reason {
-	return []Reason{{Clause: "$and", Matches: a.holds(d, element), Reasons: each(a, d, element)}}
+func (a andClause) explain(d *Document, element uint32) []Reason {
+	return []Reason{{Clause: "$and", Matches: a.eval(d, element), Reasons: explainGroups(a, d, element)}}
 }
 
-func (s some) explain(d *Document, element uint32) []Reason {
-	return []Reason{{Clause: "$or", Matches: s.holds(d, element), Reasons: each(s, d, element)}}
+func (s orClause) explain(d *Document, element uint32) []Reason {
+	return []Reason{{Clause: "$or", Matches: s.eval(d, element), Reasons: explainGroups(s, d, element)}}
 }
 
-func (n not) explain(d *Document, element uint32) []Reason {
-	return []Reason{{Clause: "$not", Matches: n.holds(d, element), Reasons: n.group.explain(d, element)}}
+func (n notClause) explain(d *Document, element uint32) []Reason {
+	return []Reason{{Clause: "$not", Matches: n.eval(d, element), Reasons: n.group.explain(d, element)}}
 }
 
-// each explains the filters of $and and $or. One with several clauses, or
-// none, is shown as a whole.
-func each(groups []group, d *Document, element uint32) []Reason {
+// explainGroups explains the operands of $and or $or. An operand that does not yield exactly one
+// Reason is wrapped in a Reason labeled with its index.
+func explainGroups(groups []group, d *Document, element uint32) []Reason {
 	var rs []Reason
 	for i, g := range groups {
 		inner := g.explain(d, element)
 		if len(inner) != 1 {
-			inner = []Reason{{Clause: fmt.Sprintf("[%d]", i), Matches: g.holds(d, element), Reasons: inner}}
+			inner = []Reason{{Clause: fmt.Sprintf("[%d]", i), Matches: g.eval(d, element), Reasons: inner}}
 		}
 		rs = append(rs, inner...)
 	}
 	return rs
 }
 
-// why says what an operator has found.
-func (written) why(d *Document, n uint32) string {
+// describe describes the value that the operator was applied to.
+func (operatorText) describe(d *Document, n uint32) string {
 	if n == none {
 		return "is absent"
 	}
 	return "is " + shorten(d.bytes(n))
 }
 
-// why says which element has passed.
-func (t *anyElement) why(d *Document, n uint32) string {
+// describe names the first matching array element.
+func (t *anyElement) describe(d *Document, n uint32) string {
 	if n == none || d.tape.nodes[n].kind != array {
-		return t.written.why(d, n)
+		return t.operatorText.describe(d, n)
 	}
 	elements := 0
 	for e := n + 1; e < d.tape.nodes[n].next; e = d.tape.nodes[e].next {
@@ -93,15 +93,15 @@ func (t *anyElement) why(d *Document, n uint32) string {
 		}
 		elements++
 	}
-	return fmt.Sprintf("none of %d elements does", elements)
+	return fmt.Sprintf("none of %d elements matches", elements)
 }
 
-// shorten cuts a value between two characters.
+// shorten truncates b to maxShownBytes at a rune boundary.
 func shorten(b []byte) string {
-	if len(b) <= shownBytes {
+	if len(b) <= maxShownBytes {
 		return string(b)
 	}
-	cut := shownBytes
+	cut := maxShownBytes
 	for !utf8.RuneStart(b[cut]) {
 		cut--
 	}

@@ -2,47 +2,46 @@ package filter
 
 import "encoding/json"
 
-// The limits of a filter. Or, Not and Any each begin a deeper level; And does
-// not.
+// Limits of a filter. $or, $not and $any each add a nesting level; $and does not.
 const (
-	MaxDepth        = 8       // levels, the outermost being the first
-	MaxOperators    = 64      // under all paths together
-	MaxSegments     = 16      // of a path after its root
-	MaxBytes        = 8192    // without insignificant white space
-	MaxMembers      = 256     // of $in and $nin
-	MaxNumber       = 1 << 53 // of a literal, whatever its sign
-	MaxLiteralDepth = 32      // containers within each other
+	MaxDepth        = 8       // nesting levels, including the outermost
+	MaxOperators    = 64      // operators in the whole filter
+	MaxSegments     = 16      // path segments after the root
+	MaxBytes        = 8192    // size without insignificant white space
+	MaxMembers      = 256     // values of $in and $nin
+	MaxNumber       = 1 << 53 // magnitude of a numeric literal
+	MaxLiteralDepth = 32      // nested arrays and objects in a literal
 )
 
-// Filter is a compiled filter. The zero value matches everything. It may be
-// used by several goroutines, each with its own document.
+// Filter is a compiled filter. The zero value matches every document. A Filter is safe for
+// concurrent use if each goroutine has its own Document.
 type Filter struct {
 	root group
 	raw  json.RawMessage
 }
 
-// group is what {…} says: all of its clauses hold.
+// group is a filter object. It matches if all its clauses match.
 type group []clause
 
 // clause is one member of a filter: a path with its tests, or $and, $or, $not.
 type clause interface {
-	// holds evaluates the clause; element is what @ stands for.
-	holds(d *Document, element uint32) bool
-	// explain is holds with the reasons.
+	// eval reports whether the clause matches. element is the node that @ refers to.
+	eval(d *Document, element uint32) bool
+	// explain evaluates the clause and returns the reasons for its result.
 	explain(d *Document, element uint32) []Reason
 }
 
-// Everything says that there is nothing in the filter that could fail; it
-// then matches what is no JSON too, and the document need not be read.
-func (f *Filter) Everything() bool { return f == nil || len(f.root) == 0 }
+// MatchesAll reports whether f is nil or empty. Such a filter matches every document, even invalid
+// JSON, without parsing it.
+func (f *Filter) MatchesAll() bool { return f == nil || len(f.root) == 0 }
 
-// Match evaluates the filter. It never fails: what cannot be compared does not
-// match, and nothing but the empty filter matches a document that is not JSON.
+// Match reports whether d matches f. Values of incomparable types do not match, and a document that
+// is not JSON matches only the empty filter.
 func (f *Filter) Match(d *Document) bool {
-	return f.Everything() || d.IsJSON() && f.root.holds(d, none)
+	return f.MatchesAll() || d.IsJSON() && f.root.eval(d, none)
 }
 
-// MarshalJSON is the filter as it was compiled, without white space.
+// MarshalJSON returns the filter's source without insignificant white space.
 func (f *Filter) MarshalJSON() ([]byte, error) {
 	if f == nil || f.raw == nil {
 		return []byte("{}"), nil
@@ -50,33 +49,34 @@ func (f *Filter) MarshalJSON() ([]byte, error) {
 	return f.raw, nil
 }
 
-// String is its JSON.
+// String returns the filter as compact JSON.
 func (f *Filter) String() string {
 	b, _ := f.MarshalJSON()
 	return string(b)
 }
 
-func (g group) holds(d *Document, element uint32) bool {
+func (g group) eval(d *Document, element uint32) bool {
 	for _, c := range g {
-		if !c.holds(d, element) {
+		if !c.eval(d, element) {
 			return false
 		}
 	}
 	return true
 }
 
-// path is a clause about one value.
+// path is a clause that tests one value.
 type path struct {
-	name     string // as it was written
+	name     string // the path's source text
 	root     string // "" for @
 	segments []segment
 	tests    []test
 }
 
-// segment is a member's name and, if it is a canonical decimal, an index.
+// segment is one step of a path: an object key, which is also an array index if it is a canonical
+// decimal.
 type segment struct {
 	name  string
-	index int // -1 if it is none
+	index int // -1 if name is not an index
 }
 
 func (p *path) find(d *Document, element uint32) uint32 {
@@ -87,7 +87,7 @@ func (p *path) find(d *Document, element uint32) uint32 {
 	return d.at(from, p.segments)
 }
 
-func (p *path) holds(d *Document, element uint32) bool {
+func (p *path) eval(d *Document, element uint32) bool {
 	n := p.find(d, element)
 	for _, t := range p.tests {
 		if !t.passes(d, n) {
@@ -97,31 +97,31 @@ func (p *path) holds(d *Document, element uint32) bool {
 	return true
 }
 
-// all is $and.
-type all []group
+// andClause implements $and.
+type andClause []group
 
-func (a all) holds(d *Document, element uint32) bool {
+func (a andClause) eval(d *Document, element uint32) bool {
 	for _, g := range a {
-		if !g.holds(d, element) {
+		if !g.eval(d, element) {
 			return false
 		}
 	}
 	return true
 }
 
-// some is $or.
-type some []group
+// orClause implements $or.
+type orClause []group
 
-func (s some) holds(d *Document, element uint32) bool {
+func (s orClause) eval(d *Document, element uint32) bool {
 	for _, g := range s {
-		if g.holds(d, element) {
+		if g.eval(d, element) {
 			return true
 		}
 	}
 	return false
 }
 
-// not is $not.
-type not struct{ group }
+// notClause implements $not.
+type notClause struct{ group }
 
-func (n not) holds(d *Document, element uint32) bool { return !n.group.holds(d, element) }
+func (n notClause) eval(d *Document, element uint32) bool { return !n.group.eval(d, element) }

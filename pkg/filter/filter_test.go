@@ -31,7 +31,7 @@ func matches(t *testing.T, raw, payload string) bool {
 	return compile(t, raw).Match(new(filter.Document).Input([]byte(payload)))
 }
 
-// vectors are the right answers that every implementation of the language has.
+// vectors holds the conformance cases that every implementation of the language must pass.
 type vectors struct {
 	Document json.RawMessage `json:"document"`
 	Cases    []struct {
@@ -54,7 +54,7 @@ func readVectors(t testing.TB) vectors {
 	return v
 }
 
-func TestVectors(t *testing.T) {
+func TestMatch_Vectors(t *testing.T) {
 	v := readVectors(t)
 	if len(v.Cases) < 60 {
 		t.Fatalf("only %d cases", len(v.Cases))
@@ -67,18 +67,18 @@ func TestVectors(t *testing.T) {
 		}
 		d := new(filter.Document).Roots(v.Document)
 		if err == nil && f.Match(d) != c.Matches {
-			t.Errorf("%s: matches is %v\n%+v", c.Filter, !c.Matches, f.Explain(d))
+			t.Errorf("%s: Match() = %v\n%+v", c.Filter, !c.Matches, f.Explain(d))
 		}
 	}
 }
 
-// What the vectors leave open, on the input {"s": …}.
-func TestMatch(t *testing.T) {
+// These cases are not covered by the vectors.
+func TestMatch_EdgeCases(t *testing.T) {
 	for _, c := range []struct {
 		filter, payload string
 		want            bool
 	}{
-		// No coercion, and what is absent is not null.
+		// There is no type coercion, and an absent value is not null.
 		{`{"input.v":{"$eq":null}}`, `{}`, false},
 		{`{"input.v":{"$ne":null}}`, `{}`, true},
 		{`{"input.v":{"$exists":false}}`, `{"v":null}`, false},
@@ -101,7 +101,7 @@ func TestMatch(t *testing.T) {
 		{`{"input.v":{"$lt":"aa"}}`, `{"v":"a"}`, true},
 		{`{"input.v":{"$prefix":""}}`, `{"v":""}`, true},
 		{`{"input.v":{"$prefix":"ab"}}`, `{"v":"a"}`, false},
-		// Escapes are one way of writing a character.
+		// Escaped and literal characters are equal.
 		{`{"input.v":{"$eq":"naïve\n"}}`, `{"v":"na\u00efve\n"}`, true},
 		{`{"input.v":{"$eq":"na\u00efve"}}`, `{"v":"naïve"}`, true},
 		{`{"input.v":{"$eq":"😀"}}`, `{"v":"\ud83d\ude00"}`, true},
@@ -110,11 +110,11 @@ func TestMatch(t *testing.T) {
 		{`{"input.v":{"$eq":1}}`, `{"\u0076":1}`, true},
 		{`{"input.ü":{"$eq":1}}`, `{"ü":1}`, true},
 		{`{"input.a\\\\b":{"$eq":1}}`, `{"a\\b":1}`, true},
-		// The last of equal keys counts, as for most who read JSON.
+		// The last duplicate key wins, as in most JSON parsers.
 		{`{"input.v":{"$eq":2}}`, `{"v":1,"v":2}`, true},
 		{`{"input":{"$eq":{"v":2}}}`, `{"v":1,"v":2}`, true},
 		{`{"input":{"$eq":{"v":2,"w":1}}}`, `{"v":1,"v":2}`, false},
-		// Segments that index.
+		// Array indexes.
 		{`{"input.1":{"$eq":"b"}}`, `["a","b"]`, true},
 		{`{"input.01":{"$exists":true}}`, `["a","b"]`, false},
 		{`{"input.01":{"$exists":true}}`, `{"01":1}`, true},
@@ -124,7 +124,7 @@ func TestMatch(t *testing.T) {
 		{`{"input.99999999999999999999":{"$exists":true}}`, `{"99999999999999999999":1}`, true},
 		{`{"input.items.sku":{"$exists":true}}`, `{"items":[{"sku":1}]}`, false},
 		{`{"input.v.x":{"$exists":true}}`, `{"v":"x"}`, false},
-		// The root itself, and roots that are not there.
+		// The root itself, and absent roots.
 		{`{"input":{"$eq":5}}`, `5`, true},
 		{`{"input":{"$exists":true}}`, ` null `, true},
 		{`{"metadata.trace":{"$exists":false}}`, `{"metadata":{"trace":1}}`, true},
@@ -147,17 +147,16 @@ func TestMatch(t *testing.T) {
 		{`{"input":{"$any":{}}}`, `{"0":1}`, false},
 	} {
 		if got := matches(t, c.filter, c.payload); got != c.want {
-			t.Errorf("%s on %s is %v", c.filter, c.payload, got)
+			t.Errorf("%s on %s: got %v", c.filter, c.payload, got)
 		}
 		if got := referenceMatch([]byte(c.filter), []byte(`{"input":`+c.payload+`}`)); got != c.want {
-			t.Errorf("the reference has %v for %s on %s", got, c.filter, c.payload)
+			t.Errorf("reference returned %v for %s on %s", got, c.filter, c.payload)
 		}
 	}
 }
 
-// A payload that is not JSON is matched by nothing but the empty filter, also
-// not by filters that ask for what is not there.
-func TestNotJSON(t *testing.T) {
+// Even filters that test for absence must not match a payload that is not JSON.
+func TestMatch_NonJSONMatchesOnlyEmptyFilter(t *testing.T) {
 	for _, payload := range []string{"", " ", "high", "{", `{"a":1}x`, `{"a":01}`, `{'a':1}`, `[1,]`, `{"a":1,}`, "\"\xff\"", "\"\x01\"", `"\x"`, `"\u12"`, `"`, "nul", "-", "1.", "1e", "\xef\xbb\xbf{}", "NaN", "[1}", `{"a"}`, `{1:2}`} {
 		if !matches(t, `{}`, payload) {
 			t.Errorf("the empty filter does not match %q", payload)
@@ -169,34 +168,33 @@ func TestNotJSON(t *testing.T) {
 		}
 	}
 	if matches := compile(t, `{"input":{"$exists":false}}`).Match(new(filter.Document).Roots([]byte(`[]`))); matches {
-		t.Error("a document that is no object of roots matches")
+		t.Error("a document that is not an object matched")
 	}
 }
 
-// What is refused, and what the message says about it.
-func TestRefused(t *testing.T) {
+func TestCompile_RejectsInvalidFilters(t *testing.T) {
 	deep := strings.Repeat("[", 33) + strings.Repeat("]", 33)
-	for _, c := range []struct{ filter, says string }{
+	for _, c := range []struct{ filter, wantText string }{
 		{``, "not JSON"},
 		{`{"input.n":{"$eq":1}`, "not JSON"},
 		{`[]`, "not an array"},
-		{`{"input.p":"high"}`, `input.p: takes an object of operators such as {"$eq": "high"}`},
-		{`{"input.p":{}}`, "input.p: has no operator"},
-		{`{"p":{"$eq":1}}`, "p: a path begins with one of input, output, error, caller, metadata"},
-		{`{"$or":[{"input.a":{"$eq":1}},{"input.b":{"$like":1}}]}`, "$or [1] input.b $like: is no operator"},
-		{`{"$nor":[{}]}`, "$nor: is not known here"},
-		{`{"$eq":1}`, "$eq: is not known here"},
-		{`{"input.a":{"$gt":null}}`, "input.a $gt: takes a number or a string, not null"},
-		{`{"input.a":{"$exists":1}}`, "input.a $exists: takes true or false"},
-		{`{"input.a":{"$prefix":1}}`, "input.a $prefix: takes a string"},
-		{`{"input.a":{"$any":[]}}`, "input.a $any: takes an object"},
-		{`{"input.a":{"$any":{"$eq":1,"@":{"$eq":1}}}}`, "input.a $any @: is no operator"},
-		{`{"input.a":{"$any":{"@":{"$eq":1},"$eq":1}}}`, "input.a $any $eq: is not known here"},
-		{`{"input.a":{"$any":{"@x":{"$eq":1}}}}`, "input.a $any @x: a path within $any begins with @"},
+		{`{"input.p":"high"}`, `input.p: expected an object of operators such as {"$eq": "high"}`},
+		{`{"input.p":{}}`, "input.p: missing operator"},
+		{`{"p":{"$eq":1}}`, "p: path must begin with one of input, output, error, caller, metadata"},
+		{`{"$or":[{"input.a":{"$eq":1}},{"input.b":{"$like":1}}]}`, "$or [1] input.b $like: unknown operator"},
+		{`{"$nor":[{}]}`, "$nor: unknown key"},
+		{`{"$eq":1}`, "$eq: unknown key"},
+		{`{"input.a":{"$gt":null}}`, "input.a $gt: expected a number or a string, not null"},
+		{`{"input.a":{"$exists":1}}`, "input.a $exists: expected true or false"},
+		{`{"input.a":{"$prefix":1}}`, "input.a $prefix: expected a string"},
+		{`{"input.a":{"$any":[]}}`, "input.a $any: expected an object"},
+		{`{"input.a":{"$any":{"$eq":1,"@":{"$eq":1}}}}`, "input.a $any @: unknown operator"},
+		{`{"input.a":{"$any":{"@":{"$eq":1},"$eq":1}}}`, "input.a $any $eq: unknown key"},
+		{`{"input.a":{"$any":{"@x":{"$eq":1}}}}`, "input.a $any @x: path inside $any must begin with @"},
 		{`{"input..a":{"$eq":1}}`, "empty segment"},
 		{`{"input.":{"$eq":1}}`, "empty segment"},
-		{`{"input.a":{"$eq":1},"input.a":{"$eq":2}}`, `"input.a" stands there twice`},
-		{`{"input.a":{"$eq":1,"$eq":2}}`, `"$eq" stands there twice`},
+		{`{"input.a":{"$eq":1},"input.a":{"$eq":2}}`, `duplicate key "input.a"`},
+		{`{"input.a":{"$eq":1,"$eq":2}}`, `duplicate key "$eq"`},
 		{`{"input.a":{"$eq":9007199254740993}}`, "beyond ±2^53"},
 		{`{"input.a":{"$in":[[-9007199254740992.5]]}}`, "beyond ±2^53"},
 		{`{"input.a":{"$lt":1e400}}`, "beyond ±2^53"},
@@ -204,17 +202,16 @@ func TestRefused(t *testing.T) {
 		{`{"input.a":{"$in":[` + deep + `]}}`, "nested deeper than 32"},
 		{`{"$not":` + strings.Repeat(`{"$or":[`, 8) + `{}` + strings.Repeat(`]}`, 8) + `}`, "nested deeper than 8"},
 		{`{"input":` + strings.Repeat(`{"$any":`, 8) + `{}` + strings.Repeat(`}`, 8) + `}`, "nested deeper than 8"},
-		{`{"input.a":{"$eq":"` + strings.Repeat("x", 8192) + `"}}`, "may have 8192"},
+		{`{"input.a":{"$eq":"` + strings.Repeat("x", 8192) + `"}}`, "limit of 8192"},
 	} {
 		_, err := filter.Compile([]byte(c.filter))
-		if protocol.CodeOf(err) != protocol.CodeInvalidFilter || !strings.Contains(fmt.Sprint(err), c.says) {
-			t.Errorf("%.120s: %v, want it to say %q", c.filter, err, c.says)
+		if protocol.CodeOf(err) != protocol.CodeInvalidFilter || !strings.Contains(fmt.Sprint(err), c.wantText) {
+			t.Errorf("%.120s: got %v, want an error containing %q", c.filter, err, c.wantText)
 		}
 	}
 }
 
-// The largest of everything is still taken.
-func TestLimits(t *testing.T) {
+func TestCompile_AcceptsValuesAtLimits(t *testing.T) {
 	deep := strings.Repeat("[", 32) + strings.Repeat("]", 32)
 	operators := make([]string, filter.MaxOperators)
 	for i := range operators {
@@ -234,27 +231,26 @@ func TestLimits(t *testing.T) {
 		compile(t, f)
 	}
 	if _, err := filter.Compile([]byte(strings.TrimSuffix(atMost, "}") + `,"$not":{"input.q":{"$eq":1}}}`)); protocol.CodeOf(err) != protocol.CodeInvalidFilter {
-		t.Errorf("an operator too many: %v", err)
+		t.Errorf("too many operators: got %v, want INVALID_FILTER", err)
 	}
 }
 
-// The zero value and nil match everything, and read nothing.
-func TestEverything(t *testing.T) {
+func TestMatchesAll_EmptyFilters(t *testing.T) {
 	var f *filter.Filter
 	for _, f := range []*filter.Filter{f, {}, compile(t, " {} ")} {
-		if !f.Everything() || !f.Match(new(filter.Document)) || f.Explain(new(filter.Document)) != nil || f.String() != "{}" {
-			t.Errorf("%v is not everything", f)
+		if !f.MatchesAll() || !f.Match(new(filter.Document)) || f.Explain(new(filter.Document)) != nil || f.String() != "{}" {
+			t.Errorf("%v does not behave as the empty filter", f)
 		}
 	}
-	if compile(t, `{"$and":[{}]}`).Everything() {
-		t.Error("a filter with a clause is everything")
+	if compile(t, `{"$and":[{}]}`).MatchesAll() {
+		t.Error("MatchesAll() = true for a filter with a clause, want false")
 	}
 	if got := compile(t, `{ "input" : { "$exists" : true } }`).String(); got != `{"input":{"$exists":true}}` {
 		t.Error(got)
 	}
 }
 
-func TestExplain(t *testing.T) {
+func TestExplain_ReportsEachClause(t *testing.T) {
 	f := compile(t, `{"input.p":{"$eq":"high","$exists":true},"$or":[{"input.n":{"$gt":4}},{"input.t":{"$any":{"$eq":"b"}},"input.u":{"$any":{}}},{}],"$not":{"$and":[{"input.q":{"$in":[1]}}]}}`)
 	got := f.Explain(new(filter.Document).Input([]byte(`{"p":"low","t":["a","b"],"u":[],"n":5}`)))
 	want := []filter.Reason{
@@ -264,7 +260,7 @@ func TestExplain(t *testing.T) {
 			{Clause: "input.n $gt 4", Matches: true, Why: "is 5"},
 			{Clause: "[1]", Reasons: []filter.Reason{
 				{Clause: `input.t $any {"$eq":"b"}`, Matches: true, Why: `element 1 is "b"`},
-				{Clause: "input.u $any {}", Why: "none of 0 elements does"},
+				{Clause: "input.u $any {}", Why: "none of 0 elements matches"},
 			}},
 			{Clause: "[2]", Matches: true},
 		}},
@@ -280,8 +276,7 @@ func TestExplain(t *testing.T) {
 	}
 }
 
-// One document is used for many payloads, and evaluating allocates nothing.
-func TestNoAllocations(t *testing.T) {
+func TestMatch_DoesNotAllocate(t *testing.T) {
 	f := compile(t, `{"input.priority":{"$in":["low","h\u0069gh"]},"input.n":{"$gt":4.5},"input.items":{"$any":{"@.qty":{"$gt":8}}},"input.s":{"$prefix":"na"}}`)
 	var d filter.Document
 	payload := []byte(`{"priority":"high","n":5,"items":[{"qty":2},{"qty":9}],"s":"na\u00efve"}`)
@@ -294,7 +289,7 @@ func TestNoAllocations(t *testing.T) {
 	}
 }
 
-// anyJSON draws a small document whose names and values recur, as JSON.
+// anyJSON generates a small JSON value from a limited set of keys and values.
 func anyJSON(t *rapid.T, depth int) string {
 	kinds := 5
 	if depth > 0 {
@@ -324,7 +319,7 @@ func draws(t *rapid.T, f func() string) []string {
 	return drawn
 }
 
-// members leaves out those whose key is there already.
+// members joins object members, omitting duplicate keys.
 func members(all []string) string {
 	seen, kept := map[string]bool{}, []string(nil)
 	for _, m := range all {
@@ -392,14 +387,13 @@ func anyTest(t *rapid.T, depth int) string {
 	return `"` + operator + `":` + operand
 }
 
-// Whatever the filter and the document: the answer is the plain one's, and
-// that of the explanation; and JSON is what encoding/json takes for it.
-func TestAgreesWithTheReference(t *testing.T) {
+// Match must agree with the reference implementation and with Explain.
+func TestMatch_AgreesWithReference(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		raw, document := anyFilter(t, "input", 2), `{"input":`+anyJSON(t, 3)+`}`
 		f, err := filter.Compile([]byte(raw))
 		if err != nil {
-			if protocol.CodeOf(err) == protocol.CodeInvalidFilter && strings.Contains(err.Error(), "after the 64th") {
+			if protocol.CodeOf(err) == protocol.CodeInvalidFilter && strings.Contains(err.Error(), "limit of 64 operators") {
 				return
 			}
 			t.Fatalf("%s: %v", raw, err)
@@ -416,18 +410,18 @@ func checkAgrees(t failer, f *filter.Filter, raw, document string) {
 	d := new(filter.Document).Roots([]byte(document))
 	got, want := f.Match(d), referenceMatch([]byte(raw), []byte(document))
 	if got != want {
-		t.Fatalf("%s on %s: %v, the reference has %v", raw, document, got, want)
+		t.Fatalf("%s on %s: got %v, reference returned %v", raw, document, got, want)
 	}
 	explained := true
 	for _, r := range f.Explain(d) {
 		explained = explained && r.Matches
 	}
 	if explained != got {
-		t.Fatalf("%s on %s: %v, explained as %v", raw, document, got, explained)
+		t.Fatalf("%s on %s: Match returned %v, Explain returned %v", raw, document, got, explained)
 	}
 }
 
-// isDeep says whether encoding/json gives up on it for its depth.
+// isDeep reports whether raw may exceed the nesting limit of encoding/json.
 func isDeep(raw []byte) bool {
 	return bytes.Count(raw, []byte("["))+bytes.Count(raw, []byte("{")) > 9000
 }
@@ -440,7 +434,7 @@ func FuzzMatch(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw, document string) {
 		d := new(filter.Document).Roots([]byte(document))
 		if isObject := json.Valid([]byte(document)) && utf8.ValidString(document) && strings.HasPrefix(strings.TrimSpace(document), "{"); d.IsJSON() != isObject && !isDeep([]byte(document)) {
-			t.Fatalf("%q: JSON is %v", document, !isObject)
+			t.Fatalf("%q: IsJSON() = %v", document, !isObject)
 		}
 		compiled, err := filter.Compile([]byte(raw))
 		if err != nil {
@@ -450,7 +444,7 @@ func FuzzMatch(f *testing.F) {
 			return
 		}
 		if strings.ContainsAny(raw, "\x01\x02") || strings.Contains(raw, `\u000`) || isDeep([]byte(document)) {
-			return // what the reference stands for in paths, and cannot read
+			return // the reference uses these bytes as placeholders and cannot parse deep documents
 		}
 		checkAgrees(t, compiled, raw, document)
 	})

@@ -2,13 +2,13 @@ package filter
 
 import "slices"
 
-// literal is a JSON value of a filter.
+// literal is a JSON value in a filter.
 type literal struct {
 	kind     kind
 	number   float64
 	text     string
-	elements []literal // of an array
-	members  []member  // of an object, in the order of the alphabet, each key once
+	elements []literal // set for an array
+	members  []member  // set for an object; sorted by key, without duplicates
 }
 
 type member struct {
@@ -16,8 +16,7 @@ type member struct {
 	value literal
 }
 
-// value is a document's value that is compared with several literals: its
-// text or number is read once.
+// value is a decoded document node. Decoding once allows cheap comparison with several literals.
 type value struct {
 	node   uint32
 	kind   kind
@@ -37,8 +36,8 @@ func (d *Document) value(n uint32) value {
 	}
 }
 
-// equal is deep equality: numbers as doubles, objects whatever their order,
-// nothing equal to a value of another type.
+// equal reports whether v and l are deeply equal. Numbers are compared as float64, key order is
+// ignored, and values of different types are never equal.
 func (d *Document) equal(v value, l *literal) bool {
 	if v.kind != l.kind {
 		return false
@@ -68,8 +67,8 @@ func (d *Document) equalElements(n uint32, l *literal) bool {
 	return i == len(l.elements)
 }
 
-// equalMembers looks at each key of the document once, however often it has
-// it: the last counts.
+// equalMembers compares object n with l. If the document repeats a key, only its last value is
+// compared.
 func (d *Document) equalMembers(n uint32, l *literal) bool {
 	nodes, values := d.tape.nodes, make([]uint32, len(l.members))
 	for key := n + 1; key < nodes[n].next; key = nodes[key+1].next {
@@ -87,12 +86,12 @@ func (d *Document) equalMembers(n uint32, l *literal) bool {
 	return true
 }
 
-// find is where an object has a key.
+// find returns the index of key in l.members and whether it is present.
 func (l *literal) find(key []byte) (int, bool) {
 	return slices.BinarySearchFunc(l.members, key, func(m member, key []byte) int { return -compare(key, m.key) })
 }
 
-// compare orders strings by code point, which is the order of UTF-8's bytes.
+// compare orders strings by code point, which equals UTF-8 byte order.
 func compare(a []byte, b string) int {
 	switch {
 	case string(a) < b:

@@ -2,19 +2,19 @@ package filter
 
 import "strings"
 
-// test is an operator with its operand, under a path.
+// test is an operator with its operand.
 type test interface {
-	// passes evaluates it on a value, none if it is absent.
+	// passes evaluates the test on node n, which is none for an absent value.
 	passes(d *Document, n uint32) bool
-	// why says what it has found there.
-	why(d *Document, n uint32) string
-	// String is the test as it is written.
+	// describe describes node n for a Reason.
+	describe(d *Document, n uint32) string
+	// String returns the test's source text.
 	String() string
 }
 
-// equals is $eq, and $ne when it is negated.
+// equals implements $eq and, if negated, $ne.
 type equals struct {
-	written
+	operatorText
 	literal literal
 	negated bool
 }
@@ -24,9 +24,9 @@ func (t *equals) passes(d *Document, n uint32) bool {
 	return is != t.negated
 }
 
-// isIn is $in, and $nin when it is negated.
+// isIn implements $in and, if negated, $nin.
 type isIn struct {
-	written
+	operatorText
 	literals []literal
 	negated  bool
 }
@@ -45,10 +45,10 @@ func (t *isIn) contains(d *Document, v value) bool {
 	return false
 }
 
-// ordered is $gt, $gte, $lt and $lte: what the comparison with the literal may
-// come to.
+// ordered implements $gt, $gte, $lt and $lte. less, eq and more select the comparison results that
+// pass.
 type ordered struct {
-	written
+	operatorText
 	literal        literal
 	less, eq, more bool
 }
@@ -69,21 +69,21 @@ func (t *ordered) passes(d *Document, n uint32) bool {
 	return order < 0 && t.less || order == 0 && t.eq || order > 0 && t.more
 }
 
-// exists is $exists.
+// exists implements $exists.
 type exists struct {
-	written
+	operatorText
 	wanted bool
 }
 
 func (t *exists) passes(_ *Document, n uint32) bool { return (n != none) == t.wanted }
 
-// begins is $prefix.
-type begins struct {
-	written
+// hasPrefix implements $prefix.
+type hasPrefix struct {
+	operatorText
 	prefix string
 }
 
-func (t *begins) passes(d *Document, n uint32) bool {
+func (t *hasPrefix) passes(d *Document, n uint32) bool {
 	if n == none || d.tape.nodes[n].kind != text {
 		return false
 	}
@@ -91,10 +91,10 @@ func (t *begins) passes(d *Document, n uint32) bool {
 	return len(s) >= len(t.prefix) && string(s[:len(t.prefix)]) == t.prefix
 }
 
-// anyElement is $any: an element passes all tests, and all of the group holds
-// for it as @.
+// anyElement implements $any. It passes if an array element passes all tests and matches group as
+// @.
 type anyElement struct {
-	written
+	operatorText
 	tests []test
 	group group
 }
@@ -117,10 +117,10 @@ func (t *anyElement) matches(d *Document, e uint32) bool {
 			return false
 		}
 	}
-	return t.group.holds(d, e)
+	return t.group.eval(d, e)
 }
 
-// written is an operator as it was written.
-type written struct{ operator, operand string }
+// operatorText is the source text of an operator and its operand.
+type operatorText struct{ operator, operand string }
 
-func (w written) String() string { return strings.TrimSpace(w.operator + " " + w.operand) }
+func (w operatorText) String() string { return strings.TrimSpace(w.operator + " " + w.operand) }

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// The language once more, on decoded values, as slowly and as plainly as it
-// can be said. Filters must be ones that Compile takes.
+// This file is a simple reference implementation of the filter language on decoded values. It
+// assumes that Compile accepts the filter.
 
 func referenceMatch(filter, document []byte) bool {
 	var f map[string]any
@@ -19,10 +19,10 @@ func referenceMatch(filter, document []byte) bool {
 	return ok && referenceGroup(f, d)
 }
 
-// absent is what is not there, which null is not.
+// absent represents a missing value, which differs from null.
 type absent struct{}
 
-// decode is a document with all numbers as doubles; nil if it is not JSON.
+// decode decodes raw with all numbers as float64. It returns nil for invalid JSON.
 func decode(raw []byte) any {
 	d := json.NewDecoder(strings.NewReader(string(raw)))
 	d.UseNumber()

@@ -2,7 +2,7 @@ package filter
 
 import "unicode/utf8"
 
-// kind is what a JSON value is.
+// kind is the type of a JSON value.
 type kind uint8
 
 const (
@@ -21,26 +21,25 @@ func (k kind) String() string {
 
 // node is one value of a document, or one key of an object.
 type node struct {
-	start, end uint32 // of its bytes; a string's without the quotes
-	next       uint32 // the node after it and all that it contains; while it is open, what contains it
+	start, end uint32 // byte range, excluding a string's quotes
+	next       uint32 // index of the node after this subtree; while a container is open, its parent
 	kind       kind
-	escaped    bool // a string with a backslash in it
+	escaped    bool // the string contains a backslash
 }
 
-// none is no node: an absent value, or what contains the outermost one.
+// none is the node index of an absent value and of the outermost value's parent.
 const none = ^uint32(0)
 
-// tape is a document's values in the order in which they are written; the
-// children of an object are its keys and values in turn. It needs no more
-// stack for a document that is nested deeper.
+// tape is a flat index of a document's values in source order. The children of an object alternate
+// between keys and values. Parsing is iterative, so deep nesting does not grow the stack.
 type tape struct {
 	raw   []byte
 	nodes []node
-	at    int    // where in raw it is
-	open  uint32 // the container that is not closed yet
+	at    int    // current offset in raw
+	open  uint32 // innermost open container
 }
 
-// parse reads raw. It is false if that is not one JSON value in UTF-8.
+// parse indexes raw and reports whether it is a single JSON value in UTF-8.
 func (t *tape) parse(raw []byte) bool {
 	t.raw, t.nodes, t.at, t.open = raw, t.nodes[:0], 0, none
 	if !utf8.Valid(raw) {
@@ -60,8 +59,8 @@ func (t *tape) parse(raw []byte) bool {
 	}
 }
 
-// value reads a scalar, or the opening of a container up to its first value;
-// ended says that a whole value is behind it.
+// value reads a scalar, or the start of a container up to its first value. ended reports whether a
+// complete value was read.
 func (t *tape) value() (ended, ok bool) {
 	t.space()
 	switch c := t.peek(); c {
@@ -101,8 +100,8 @@ func (t *tape) end() {
 	t.open, n.next, n.end = n.next, uint32(len(t.nodes)), uint32(t.at)
 }
 
-// after reads what follows a value: the ends of containers, and a comma with
-// the next key. more says that another value follows.
+// after reads the closing brackets, comma and key that follow a value. more reports whether another
+// value follows.
 func (t *tape) after() (more, ok bool) {
 	for {
 		t.space()
@@ -141,7 +140,7 @@ func (t *tape) key() bool {
 
 func (t *tape) push(n node) { t.nodes = append(t.nodes, n) }
 
-// peek is the byte at the place, 0 at the end.
+// peek returns the current byte, or 0 at the end of input.
 func (t *tape) peek() byte {
 	if t.at < len(t.raw) {
 		return t.raw[t.at]
@@ -160,7 +159,7 @@ func (t *tape) space() {
 	}
 }
 
-// scalar pushes what is between from and to.
+// scalar appends a node for the bytes between from and to.
 func (t *tape) scalar(k kind, from, to int, escaped bool) bool {
 	t.push(node{start: uint32(from), end: uint32(to), next: uint32(len(t.nodes) + 1), kind: k, escaped: escaped})
 	return true
@@ -175,8 +174,7 @@ func (t *tape) word(w string, k kind) bool {
 	return t.scalar(k, from, t.at, false)
 }
 
-// text reads a string; its escapes are checked here and undone when somebody
-// wants it.
+// text reads a string. It validates escapes but leaves decoding them to Document.text.
 func (t *tape) text() bool {
 	from, escaped := t.at+1, false
 	for i := from; i < len(t.raw); i++ {
@@ -198,7 +196,7 @@ func (t *tape) text() bool {
 	return false
 }
 
-// escapeLen is the length of the escape after a backslash, 0 if it is none.
+// escapeLen returns the length of the escape that follows a backslash, or 0 if it is invalid.
 func escapeLen(b []byte) int {
 	if len(b) == 0 {
 		return 0
@@ -264,7 +262,7 @@ func (t *tape) number() bool {
 	return t.scalar(number, from, t.at, false)
 }
 
-// digits reads at least one.
+// digits skips a run of digits and reports whether there was at least one.
 func (t *tape) digits() bool {
 	from := t.at
 	for '0' <= t.peek() && t.peek() <= '9' {

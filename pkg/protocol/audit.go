@@ -1,31 +1,30 @@
 package protocol
 
-// VerbAudit follows SubjectLane, SubjectWaitingLedger and SubjectDeadLedger with
-// a ledger: Empty → LedgerAudit of its owner, who looks at every message it has.
+// VerbAudit requests an audit from the owner of a router, retry or DLQ shard: Empty →
+// LedgerAudit. The owner checks every message in the shard's ledger.
 const VerbAudit = "audit"
 
-// LedgerAudit is a ledger at one place of its log: what its counters say, and
-// what is there.
+// LedgerAudit compares a ledger's counters with its stored messages at one log position.
 type LedgerAudit struct {
 	Ledger  string `json:"ledger"`
-	Seq     uint64 `json:"seq"`     // the newest commit
-	Queues  int    `json:"queues"`  // looked at
-	Entries int64  `json:"entries"` // likewise
+	Seq     uint64 `json:"seq"`     // sequence of the newest commit
+	Queues  int    `json:"queues"`  // number of queues checked
+	Entries int64  `json:"entries"` // number of entries checked
 	// LowWatermark is the stream sequence of the oldest commit that is still needed.
 	LowWatermark uint64 `json:"low_watermark,omitempty"`
-	// Gaps are queues of which the counters do not say what is there, MaxAuditGaps
-	// at most, and MoreGaps how many more there are.
+	// Gaps lists up to MaxAuditGaps queues whose counters disagree with their contents. MoreGaps is
+	// the number of further gaps.
 	Gaps     []AuditGap `json:"gaps,omitempty"`
 	MoreGaps int        `json:"more_gaps,omitempty"`
-	// Routes are sums as in Stats.Routes.
+	// Routes holds totals by route, with the same keys as Stats.Routes.
 	Routes    map[string]AuditRoute `json:"routes,omitempty"`
 	Sending   []AuditHandovers      `json:"sending,omitempty"`   // to other ledgers
 	Receiving []AuditHandovers      `json:"receiving,omitempty"` // from other ledgers
-	// OnBrokers are queues with messages, or what is counted of them, on a broker,
-	// MaxAuditGaps at most, the most severe first.
+	// OnBrokers lists up to MaxAuditGaps queues that have messages or counters on a remote broker,
+	// the most severe first.
 	OnBrokers []AuditOnBroker `json:"on_brokers,omitempty"`
-	// Away are brokers that could not be looked at.
-	Away []string `json:"away,omitempty"`
+	// UnavailableBrokers lists the brokers that could not be queried.
+	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 }
 
 // AuditOnBroker compares the counters of a queue with the messages on its remote brokers.
@@ -33,11 +32,12 @@ type LedgerAudit struct {
 type AuditOnBroker struct {
 	Queue  string `json:"queue"`
 	Broker string `json:"broker"`
-	// In is what the mesh has put there, Out what it has ended.
+	// In is the number of messages that the mesh wrote to the broker. Out is the number that it
+	// removed.
 	In  int64 `json:"in"`
 	Out int64 `json:"out"`
-	// Held is what is there: ready, in workers' hands, waiting, or dead.
-	Held int64 `json:"held"`
+	// Stored is the number of ready, in-flight, delayed and dead messages on the broker.
+	Stored int64 `json:"stored"`
 	// Missing is the unexplained shortfall that has outlasted the broker's uncounted window.
 	Missing int64 `json:"missing,omitempty"`
 	// Pending is the shortfall that has not outlasted the window, which ends in ConfirmInMs.
@@ -71,7 +71,8 @@ func (a *AuditOnBroker) Status() string {
 	return AuditBalanced
 }
 
-// VerbAcceptLoss follows SubjectLane with a shard: AcceptLossRequest → AcceptLossReply.
+// VerbAcceptLoss requests that a router shard accept a confirmed loss: AcceptLossRequest →
+// AcceptLossReply.
 const VerbAcceptLoss = "accept-loss"
 
 // AcceptLossRequest accepts the missing and unverified messages of remote queues.
@@ -86,43 +87,44 @@ type AcceptLossReply struct {
 	Unverified int64 `json:"unverified"`
 }
 
-// Difference is what is not there although it should be, or, below 0, what is
-// there and nobody has counted.
-func (a *AuditOnBroker) Difference() int64 { return a.In - a.Out - a.Held }
+// Difference returns In - Out - Stored. A positive result is a shortfall, and a negative result is
+// a surplus of uncounted messages.
+func (a *AuditOnBroker) Difference() int64 { return a.In - a.Out - a.Stored }
 
-// MaxAuditGaps bounds LedgerAudit.Gaps.
+// MaxAuditGaps is the maximum length of LedgerAudit.Gaps.
 const MaxAuditGaps = 100
 
-// AuditGap is a queue that does not balance.
+// AuditGap describes a queue whose counters violate an equation. Left and Right are the values of
+// its two sides.
 type AuditGap struct {
 	Queue    string            `json:"queue"`
-	Equation string            `json:"equation"` // one of the names in Equations
+	Equation string            `json:"equation"` // text of the violated equation
 	Left     int64             `json:"left"`
 	Right    int64             `json:"right"`
-	Kept     int64             `json:"kept"`
+	Owned    int64             `json:"owned"`
 	Counters map[string]uint64 `json:"counters"`
 }
 
-// AuditRoute is what a ledger has of a route.
+// AuditRoute holds one ledger's totals for a route.
 type AuditRoute struct {
-	Counters map[string]uint64 `json:"counters"`
-	Kept     int64             `json:"kept,omitempty"`   // messages that are the ledger's
-	Moving   int64             `json:"moving,omitempty"` // on their way to another, which may have them already
-	// OnBroker: some of its messages are, or were, on a broker, and not handed
-	// over between ledgers.
+	Counters   map[string]uint64 `json:"counters"`
+	Owned      int64             `json:"owned,omitempty"`       // messages that the ledger owns
+	InHandover int64             `json:"in_handover,omitempty"` // messages in handover; the receiver may already have them
+	// OnBroker reports that some of the route's messages are or were on a remote broker, and
+	// therefore bypassed handovers between ledgers.
 	OnBroker bool `json:"on_broker,omitempty"`
 }
 
-// AuditHandovers are the numbers of handovers to or from one other ledger: those
-// that are not done, below the number that is next, or those that have come
-// beside all below the lowest that has not.
+// AuditHandovers describes the handover numbers exchanged with one other ledger. For a sender,
+// Below is the next number and Spans are the unfinished handovers below it. For a receiver, Below
+// is the lowest number not yet received and Spans are the numbers received above it.
 type AuditHandovers struct {
 	Ledger string      `json:"ledger"`
 	Below  uint64      `json:"below"`
 	Spans  []AuditSpan `json:"spans,omitempty"`
 }
 
-// AuditSpan is a row of numbers, both ends included.
+// AuditSpan is an inclusive range of handover numbers.
 type AuditSpan struct {
 	First uint64 `json:"first"`
 	Last  uint64 `json:"last"`

@@ -2,89 +2,90 @@ package protocol
 
 import "time"
 
-// BrokerState says what a broker is used for.
+// BrokerState is the lifecycle state of a broker.
 type BrokerState string
 
-// States of brokers.
+// Broker states.
 const (
-	BrokerActive   BrokerState = "active"   // it takes what routes name it for
-	BrokerDraining BrokerState = "draining" // it takes nothing new, and is worked off
-	BrokerRetired  BrokerState = "retired"  // it is not used any more
+	BrokerActive   BrokerState = "active"   // accepts the messages routed to it
+	BrokerDraining BrokerState = "draining" // accepts no new messages but delivers its backlog
+	BrokerRetired  BrokerState = "retired"  // no longer used
 )
 
-// Broker is a broker of the configuration, beside the adapter.
+// Broker is a named broker in Config.Brokers.
 type Broker struct {
 	Adapter
 	State BrokerState `json:"state"`
 }
 
-// Route says on which broker the queues and topics are whose names match. Names are
-// /queue/<execution>/<route>, /topic/<topic> and /jobs/<queue>; in a pattern * is
-// anything but / and ., ** is anything.
+// Route assigns the queues and topics whose names match Pattern to a broker. Names have the form
+// /queue/<execution>/<route>, /topic/<topic> or /jobs/<queue>. In a pattern, * matches any
+// characters except "/" and ".", and ** matches any characters.
 type Route struct {
 	Pattern string `json:"pattern"`
 	Broker  string `json:"broker"`
 }
 
-// PlacedBroker is a broker outside of the mesh that has messages of it.
+// PlacedBroker is a remote broker in a Placement.
 type PlacedBroker struct {
-	// ID never changes: the mesh's notes about the broker name it.
+	// ID is the permanent identifier under which ledgers store metadata about the broker.
 	ID string `json:"id"`
-	// Name is what people call it.
+	// Name is the display name.
 	Name    string      `json:"name"`
 	Adapter Adapter     `json:"adapter"`
 	State   BrokerState `json:"state"` // active or draining
-	// Place is where it is, without secrets: what has the same is the same broker.
-	Place string `json:"place"`
-	// Replaced: no key of the configuration names it any more. It is retired once it
+	// Address is the broker's location without credentials. Equal addresses identify the same
+	// broker.
+	Address string `json:"address"`
+	// Replaced reports that the configuration no longer refers to the broker. It is retired once it
 	// is empty.
 	Replaced bool `json:"replaced,omitempty"`
 }
 
-// Placement says on which brokers messages are. BrokerBuiltin is the mesh itself.
+// Placement maps queues and topics to brokers. BrokerBuiltin denotes the mesh's own storage.
 type Placement struct {
-	// Number rises with each change.
-	Number  uint64         `json:"number"`
-	Brokers []PlacedBroker `json:"brokers,omitempty"`
-	// Routes name brokers by their ids, and so does Adapter, for what no route names.
+	// Revision increases with each change.
+	Revision uint64         `json:"revision"`
+	Brokers  []PlacedBroker `json:"brokers,omitempty"`
+	// Routes refer to brokers by ID. Adapter is the ID of the broker for names that match no route.
 	Routes  []Route `json:"routes,omitempty"`
 	Adapter string  `json:"adapter"`
 }
 
-// Prepared answers a Placement that a router could work by: it is connected to
-// all of its brokers that are active.
-type Prepared struct {
+// PrepareReply confirms that a router can apply a Placement and is connected to all of its active
+// brokers.
+type PrepareReply struct {
 	Instance string `json:"instance"`
-	// Same are those of them that the router found to be one and the same.
-	Same []SameBroker `json:"same,omitempty"`
+	// Duplicates lists the pairs of brokers that the router found to be identical.
+	Duplicates []DuplicateBroker `json:"duplicates,omitempty"`
 }
 
-// SameBroker is two brokers of a Placement, by their ids, that are one: its messages are
-// in the same queues, whatever its address.
-type SameBroker struct {
+// DuplicateBroker holds the IDs of two brokers in a Placement that reach the same queues, possibly
+// through different addresses.
+type DuplicateBroker struct {
 	ID    string `json:"id"`
 	Other string `json:"other"`
 }
 
-// BrokersRequest asks routers for the brokers there are. Count has them look at
-// how much each holds of their lanes.
+// BrokersRequest lists the brokers that a router knows. If Count is set, the router also counts
+// each broker's messages for the shards that it owns.
 type BrokersRequest struct {
 	Count bool `json:"count,omitempty"`
-	// ID asks for one alone.
+	// ID selects a single broker.
 	ID string `json:"id,omitempty"`
 }
 
-// BrokersPage is one router's answer.
+// BrokersPage is one router's reply to BrokersRequest.
 type BrokersPage struct {
 	Instance string `json:"instance"`
-	Number   uint64 `json:"number"` // Placement.Number
-	// Lanes are how many the router has, of Total.
-	Shards  int          `json:"lanes"`
+	Revision uint64 `json:"revision"` // Placement.Revision
+	// Shards is the number of shards that the router owns, out of Total.
+	Shards  int          `json:"shards"`
 	Total   int          `json:"total"`
 	Brokers []BrokerInfo `json:"brokers"`
 }
 
-// AllShards says whether pages are of routers that have all lanes between them.
+// AllShards reports whether pages together cover every router shard.
 func AllShards(pages []BrokersPage) bool {
 	shards := 0
 	for i := range pages {
@@ -93,86 +94,86 @@ func AllShards(pages []BrokersPage) bool {
 	return len(pages) > 0 && shards >= pages[0].Total
 }
 
-// BrokerInfo is a broker for people.
+// BrokerInfo describes a broker for operators.
 type BrokerInfo struct {
 	ID       string      `json:"id"`
 	Name     string      `json:"name"`
 	Kind     string      `json:"kind"`
 	State    BrokerState `json:"state"`
-	Place    string      `json:"place,omitempty"`    // where it is
+	Address  string      `json:"address,omitempty"`  // location without credentials
 	Replaced bool        `json:"replaced,omitempty"` // see PlacedBroker
-	Routes   []string    `json:"routes,omitempty"`   // patterns; ** of the adapter
-	// Away is why it cannot be used, since Since.
-	Away  string    `json:"away,omitempty"`
-	Since time.Time `json:"since,omitzero"`
-	// Queues are those that were used there and not forgotten, of which it holds
-	// Ready messages, Waiting for another try, InFlight in the hands of routers and
-	// Dead. They were not counted without Counted.
+	Routes   []string    `json:"routes,omitempty"`   // patterns; "**" for the default adapter
+	// UnavailableReason explains why the broker cannot be used. Since is the start of the outage.
+	UnavailableReason string    `json:"unavailable_reason,omitempty"`
+	Since             time.Time `json:"since,omitzero"`
+	// Counted reports whether the following counts were collected. Queues is the number of queues
+	// that were used on the broker and not deleted. Ready, Delayed, InFlight and Dead count their
+	// messages; InFlight counts those that routers hold.
 	Counted  bool  `json:"counted"`
 	Queues   int   `json:"queues"`
 	Ready    int64 `json:"ready"`
-	Waiting  int64 `json:"waiting"`
+	Delayed  int64 `json:"delayed"`
 	InFlight int64 `json:"in_flight"`
 	Dead     int64 `json:"dead"`
-	// Busy is how many publishes are on their way there, and how many queues are still
-	// to be taken out of their topics.
-	Busy int64 `json:"busy,omitempty"`
+	// PendingOps is the number of unconfirmed publishes plus the number of queues that remain to be
+	// unbound from their topics.
+	PendingOps int64 `json:"pending_ops,omitempty"`
 	// UnreconciledQueues is the number of queues whose counters do not confirm that the broker
 	// is empty, and Missing their confirmed shortfall. Both block retirement. They are set
 	// only for a draining broker that reads empty.
 	UnreconciledQueues int   `json:"unreconciled_queues,omitempty"`
 	Missing            int64 `json:"missing,omitempty"`
-	// Warnings are what somebody has set there while the mesh runs so that messages may be
-	// lost, late or not delivered, and what to do about it.
+	// Warnings describe broker settings, changed while the mesh was running, that can lose, delay
+	// or block messages. Each includes a remedy.
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// Holds is how many messages it is known to have.
-func (b *BrokerInfo) Holds() int64 { return b.Ready + b.Waiting + b.InFlight + b.Dead }
+// Stored returns the number of messages that the broker is known to hold.
+func (b *BrokerInfo) Stored() int64 { return b.Ready + b.Delayed + b.InFlight + b.Dead }
 
-// BrokerStats is a broker as a router last saw it: the messages it holds of the router's
-// queues, those in the hands of routers not included.
+// BrokerStats holds a router's last polled message counts for its queues on one broker. Messages
+// that routers hold are excluded.
 type BrokerStats struct {
-	Up      bool  `json:"up"` // it can be used
+	Up      bool  `json:"up"` // the broker is available
 	Ready   int64 `json:"ready"`
-	Waiting int64 `json:"waiting"` // for another try
+	Delayed int64 `json:"delayed"` // messages awaiting a retry
 	Dead    int64 `json:"dead"`
-	// Unknown is how many queues could not be looked at the last time, or have not been
-	// yet: of these the numbers are those of before, or none.
-	Unknown int64 `json:"unknown,omitempty"`
+	// UnpolledQueues is the number of queues whose last poll failed or that have not been polled
+	// yet. They contribute their previous counts, if any.
+	UnpolledQueues int64 `json:"unpolled_queues,omitempty"`
 }
 
-// Plus is a broker as two routers see it, each with queues of its own.
-func (b BrokerStats) Plus(o BrokerStats) BrokerStats {
-	return BrokerStats{b.Up && o.Up, b.Ready + o.Ready, b.Waiting + o.Waiting, b.Dead + o.Dead, b.Unknown + o.Unknown}
+// Add combines the stats of two routers that own different queues. Up is true only if it is true
+// for both.
+func (b BrokerStats) Add(o BrokerStats) BrokerStats {
+	return BrokerStats{b.Up && o.Up, b.Ready + o.Ready, b.Delayed + o.Delayed, b.Dead + o.Dead, b.UnpolledQueues + o.UnpolledQueues}
 }
 
-// What a queue holds on a broker is looked at, and acted on, through the owner of
-// its lane. Where nobody has a broker nobody answers.
+// Verbs under SubjectRouterShard that inspect and change messages on remote brokers. They have no
+// responders if the mesh has no remote broker.
 const (
-	// VerbBrokerWaiting follows SubjectLane with a lane: WaitingListRequest →
-	// WaitingPage, of what waits on brokers for its next try. It is one page of
-	// Limit messages of each queue at most.
-	VerbBrokerWaiting = "broker-waiting"
-	// VerbBrokerWaitingAct follows SubjectLane with a lane: BrokerWaitingAct →
-	// WaitingActReply.
-	VerbBrokerWaitingAct = "broker-waiting-act"
-	// VerbBrokerHistory follows SubjectLane with a lane: HistoryRequest → BrokerHistory.
-	VerbBrokerHistory = "broker-trail"
+	// VerbDelayedList lists messages that await a retry on remote brokers: DelayedListRequest →
+	// DelayedPage. The reply is a single page with at most Limit messages per queue.
+	VerbDelayedList = "delayed-list"
+	// VerbDelayedOp releases or cancels delayed messages: BrokerDelayedOpRequest →
+	// DelayedOpReply.
+	VerbDelayedOp = "delayed-op"
+	// VerbBrokerHistory searches remote brokers for a message: HistoryRequest → BrokerHistory.
+	VerbBrokerHistory = "broker-history"
 )
 
-// BrokerWaitingAct releases or cancels messages that wait on brokers.
-type BrokerWaitingAct struct {
+// BrokerDelayedOpRequest releases or cancels delayed messages on remote brokers.
+type BrokerDelayedOpRequest struct {
 	Action string `json:"action"` // release or cancel
-	WaitingActRequest
+	DelayedOpRequest
 }
 
-// BrokerHistory answers HistoryRequest with what brokers hold of a message.
+// BrokerHistory is the reply to a HistoryRequest for messages on remote brokers.
 type BrokerHistory struct {
-	Trails []Trail `json:"trails"`
-	// Unseen are queues, by their names on the brokers, with messages that are not
-	// looked at since they are being consumed.
-	Unseen []string `json:"unseen,omitempty"`
-	// Away says which brokers could not be asked, and why.
-	Away []string `json:"away,omitempty"`
+	Histories []History `json:"histories"`
+	// UncheckedQueues holds the broker-side names of queues whose messages were not searched
+	// because they are being consumed.
+	UncheckedQueues []string `json:"unchecked_queues,omitempty"`
+	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
+	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 }

@@ -5,109 +5,109 @@ import (
 	"time"
 )
 
-// Config is what holds in a mesh: its configuration, completed with the defaults.
-// It is one document, which the registry keeps with its history.
+// Config is the effective configuration of a mesh, with defaults applied. The registry stores it as
+// one document, together with its history.
 type Config struct {
 	Adapter               Adapter                    `json:"adapter"`
-	SubscriberRetentionMs int64                      `json:"subscriber_retention_ms"` // as Settings has it
+	SubscriberRetentionMs int64                      `json:"subscriber_retention_ms"` // see Settings
 	QueueConfigs          map[string]QueueDefinition `json:"queue_configs"`           // named queues
-	RunJobsIn             string                     `json:"run_jobs_in"`             // the namespace whose function runs a job
+	RunJobsIn             string                     `json:"run_jobs_in"`             // namespace of the functions that run jobs
 	Observers             ObserverSettings           `json:"observers"`
-	Brokers               map[string]Broker          `json:"brokers,omitempty"` // beside the adapter, by name
-	Routes                []Route                    `json:"routes,omitempty"`  // the first that matches counts
+	Brokers               map[string]Broker          `json:"brokers,omitempty"` // brokers other than Adapter, by name
+	Routes                []Route                    `json:"routes,omitempty"`  // the first match wins
 }
 
-// Adapter says where messages are kept.
+// Adapter selects and configures a broker driver.
 type Adapter struct {
 	Name string `json:"name"`
-	// Config is the adapter's own, a JSON object.
+	// Config is a JSON object with driver-specific options.
 	Config json.RawMessage `json:"config,omitempty"`
 }
 
-// Settings are those of the configuration, of that revision.
+// Settings returns the settings in c, labeled with revision.
 func (c *Config) Settings(revision uint64) Settings {
 	return Settings{Observers: c.Observers, SubscriberRetentionMs: c.SubscriberRetentionMs, Revision: revision}
 }
 
-// ConfigRequest reads the configuration as it is, or was at a Revision. NOT_FOUND:
-// that is not among those kept.
+// ConfigRequest reads the configuration at Revision, or the current one if Revision is 0. It fails
+// with NOT_FOUND if the revision is not in the history.
 type ConfigRequest struct {
 	Revision uint64 `json:"revision,omitempty"`
 }
 
-// StoredConfig answers ConfigRequest.
+// StoredConfig is the reply to ConfigRequest.
 type StoredConfig struct {
 	ConfigRevision
 	Config Config `json:"config"`
-	// Set is what was set of it, a JSON object: the rest are defaults.
+	// Set is a JSON object with the explicitly set keys. All other values are defaults.
 	Set json.RawMessage `json:"set"`
-	// Placement is what it means for routers.
+	// Placement is the mapping of queues to brokers that results from Config.
 	Placement Placement `json:"placement"`
 }
 
-// ConfigRevision is one state of the configuration.
+// ConfigRevision describes one version of the configuration.
 type ConfigRevision struct {
-	// Revision rises with each change, not always by one; 0: nobody has
-	// configured anything.
+	// Revision increases with each change, not always by one. It is 0 if the mesh has never been
+	// configured.
 	Revision uint64    `json:"revision"`
 	At       time.Time `json:"at,omitzero"`
-	By       string    `json:"by,omitempty"` // who changed it, as they said
-	// Restores is the revision that was rolled back to.
+	Actor    string    `json:"actor,omitempty"` // self-reported author of the change
+	// Restores is the revision that a rollback restored, or 0.
 	Restores uint64 `json:"restores,omitempty"`
-	// Differences are to the revision before.
+	// Differences lists the changes from the previous revision.
 	Differences []ConfigDifference `json:"differences,omitempty"`
 }
 
-// ConfigDifference is one key that differs. A value that is not there was, or is,
-// not set.
+// ConfigDifference describes one changed key. An absent Before or After means that the key was
+// unset.
 type ConfigDifference struct {
-	Key    string          `json:"key"` // its path, such as queue_configs.mail.concurrency
+	Key    string          `json:"key"` // path such as queue_configs.mail.concurrency
 	Before json.RawMessage `json:"before,omitempty"`
 	After  json.RawMessage `json:"after,omitempty"`
 }
 
-// ConfigEdit changes the configuration, wholly or not at all: by Change or to what
-// it was at Restore. INVALID_ARGS names the key of what cannot be; CONFLICT: it is
-// not at Expect, or somebody else changed the same key meanwhile.
+// ConfigEdit atomically applies Change or restores the revision Restore.
+//
+// It fails with INVALID_ARGS, naming the key, if a value is invalid. It fails with CONFLICT if the
+// current revision is not IfRevision or the same key was changed concurrently.
 type ConfigEdit struct {
-	// Change is a JSON merge patch: an object changes the keys that it has, null
-	// takes a key out.
+	// Change is a JSON merge patch. An object updates the keys that it contains, and null removes a
+	// key.
 	Change json.RawMessage `json:"change,omitempty"`
-	// Replace has Change stand in place of everything that was set.
+	// Replace makes Change replace all explicitly set keys.
 	Replace bool `json:"replace,omitempty"`
-	// Restore is a revision of the history.
+	// Restore is the revision to roll back to.
 	Restore uint64 `json:"restore,omitempty"`
-	// Expect is the revision the change was made for; nil: whichever.
-	Expect *uint64 `json:"expect,omitempty"`
-	// By says who changes it, for the history, at most MaxConfigBy bytes.
-	By string `json:"by,omitempty"`
-	// Check only looks whether it could be.
+	// IfRevision, if not nil, is the revision that must be current.
+	IfRevision *uint64 `json:"if_revision,omitempty"`
+	// Actor is recorded in the history as the author. It is limited to MaxConfigActor bytes.
+	Actor string `json:"actor,omitempty"`
+	// Check validates the edit without applying it.
 	Check bool `json:"check,omitempty"`
-	// Purge lets queues that are removed lose the jobs they have.
+	// Purge allows the removal of named queues that hold jobs, and discards those jobs.
 	Purge bool `json:"purge,omitempty"`
-	// Abandon are the names of brokers that may be retired although they hold
-	// messages, or cannot be looked at. Of those that the configuration does not
-	// name any more it retires them.
+	// Abandon names brokers that may be retired even if they hold messages or are unavailable.
+	// Those that the configuration no longer refers to are retired by this edit.
 	Abandon []string `json:"abandon,omitempty"`
 }
 
-// MaxConfigBy is the longest ConfigEdit.By.
-const MaxConfigBy = 128
+// MaxConfigActor is the maximum length of ConfigEdit.Actor, in bytes.
+const MaxConfigActor = 128
 
-// ConfigEdited answers ConfigEdit once the whole mesh works as it says. Without
-// Differences, there was nothing to change.
-type ConfigEdited struct {
+// ConfigEditReply is the reply to ConfigEdit, sent after the whole mesh has applied the change.
+// Differences is empty if nothing changed.
+type ConfigEditReply struct {
 	ConfigRevision
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// ConfigHistoryRequest lists the newest revisions, at most Limit (default all that
-// are kept).
+// ConfigHistoryRequest lists up to Limit of the newest revisions. The default is all stored
+// revisions.
 type ConfigHistoryRequest struct {
 	Limit int `json:"limit,omitempty"`
 }
 
-// ConfigHistory answers ConfigHistoryRequest, newest first.
+// ConfigHistory is the reply to ConfigHistoryRequest. The newest revision comes first.
 type ConfigHistory struct {
 	Revisions []ConfigRevision `json:"revisions"`
 }

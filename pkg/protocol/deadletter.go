@@ -2,36 +2,36 @@ package protocol
 
 import "time"
 
-// DeadListRequest lists dead letters, oldest first: of one queue, of all that
-// subscribe to a topic, of one execution, or, with none of these, of all.
-type DeadListRequest struct {
+// DLQListRequest lists dead letters, oldest first. It selects one queue, the subscribers of a topic
+// or one execution. Without a selector it lists all dead letters.
+type DLQListRequest struct {
 	Queue     string `json:"queue,omitempty"` // as in Subscription
 	Topic     string `json:"topic,omitempty"`
 	Execution string `json:"execution,omitempty"`
 	Offset    int    `json:"offset,omitempty"`
 	Limit     int    `json:"limit,omitempty"` // default 50, at most 1,000
-	// Payloads asks for the letters' payloads too.
+	// Payloads includes payloads in the reply.
 	Payloads bool `json:"payloads,omitempty"`
 }
 
-// DeadPage answers DeadListRequest. Headers, and payloads that were not asked
-// for, are left out: show has them. Letters may be fewer than Limit, so that a page stays below 1 MiB:
-// the next one begins at Offset + len(Letters).
-type DeadPage struct {
-	Letters []DeadLetter `json:"letters"`
-	Total   int64        `json:"total"`
-	// Away says which brokers could not be asked, and why: what they have is not listed
-	// and not counted.
-	Away []string `json:"away,omitempty"`
+// DLQPage is the reply to DLQListRequest. It omits headers, and omits payloads unless they were
+// requested; DLQShowRequest returns both. To stay below 1 MiB, a page may hold fewer than Limit
+// dead letters. The next page starts at Offset + len(DeadLetters).
+type DLQPage struct {
+	DeadLetters []DeadLetter `json:"dead_letters"`
+	Total       int64        `json:"total"`
+	// UnavailableBrokers lists the brokers that could not be queried, each with the reason. Their
+	// dead letters are neither listed nor counted.
+	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 }
 
-// DeadShowRequest asks for one dead letter, whole.
-type DeadShowRequest struct {
+// DLQShowRequest reads one dead letter with its headers and payload.
+type DLQShowRequest struct {
 	MessageID string `json:"message_id"`
 }
 
-// DeadLetter is a message that was given up, and why. Times are those of the
-// failures, at the router that saw them.
+// DeadLetter is a dead-lettered message and the cause of its failure. Failure times come from the
+// clock of the router that observed the failure.
 type DeadLetter struct {
 	MessageID    string              `json:"message_id"`
 	Queue        string              `json:"queue"`
@@ -50,54 +50,55 @@ type DeadLetter struct {
 	Group        string              `json:"group,omitempty"`
 	Priority     uint8               `json:"priority,omitempty"`
 	Headers      map[string][]string `json:"headers,omitempty"`
-	// HeadersBase64 has, byte for byte, the headers whose values are not UTF-8;
-	// in Headers, which is JSON text, these have U+FFFD for what is not.
+	// HeadersBase64 holds the exact bytes of header values that are not valid UTF-8. In Headers,
+	// their invalid bytes are replaced with U+FFFD.
 	HeadersBase64 map[string][][]byte `json:"headers_base64,omitempty"`
 	Payload       []byte              `json:"payload,omitempty"` // base64 in JSON
-	// Truncated says that Payload is only the beginning of SizeBytes: others have put more
-	// into a broker's queue than an answer holds.
+	// Truncated reports that Payload is only a prefix of the SizeBytes bytes, because an external
+	// producer wrote a message that is too large for a reply.
 	Truncated bool `json:"truncated,omitempty"`
 }
 
-// DeadPresentRequest asks the owner of a ledger of dead letters which of them
-// are there, on DeadPresentSubject.
-type DeadPresentRequest struct {
-	Letters []LetterName `json:"letters"`
+// DLQExistsRequest checks which of the given dead letters a DLQ shard holds. It is sent to
+// DLQExistsSubject.
+type DLQExistsRequest struct {
+	DeadLetters []DeadLetterRef `json:"dead_letters"`
 }
 
-// LetterName names a dead letter.
-type LetterName struct {
+// DeadLetterRef identifies a dead letter.
+type DeadLetterRef struct {
 	Queue     string `json:"queue"`
 	MessageID string `json:"message_id"`
 }
 
-// DeadPresentReply answers DeadPresentRequest, in its order: whether the ledger
-// holds the letter, one on its way out included.
-type DeadPresentReply struct {
-	Present []bool `json:"present"`
+// DLQExistsReply has one element for each dead letter in a DLQExistsRequest, in the same order. A
+// dead letter that is being handed over still exists.
+type DLQExistsReply struct {
+	Exists []bool `json:"exists"`
 }
 
-// DeadActRequest redrives or discards: one message, the dead letters of a
-// queue, those of all that subscribe to a topic, those of an execution, or all.
-// Exactly one of the fields is set, except that a message may
-// be one of a queue or of a topic's subscribers alone. What arrives after the request is not touched.
-type DeadActRequest struct {
+// DLQOpRequest selects dead letters to redrive or discard: one message, a queue, the subscribers of
+// a topic, an execution, or all. Exactly one selector must be set, except that Queue or Topic may
+// narrow MessageID. Dead letters that arrive after the request are not affected.
+type DLQOpRequest struct {
 	MessageID string `json:"message_id,omitempty"`
 	Queue     string `json:"queue,omitempty"`
 	Topic     string `json:"topic,omitempty"`
 	Execution string `json:"execution,omitempty"`
 	All       bool   `json:"all,omitempty"`
-	// By is who asks, for people: at most 128 bytes, kept in the story of what is
-	// redriven.
-	By string `json:"by,omitempty"`
+	// Actor identifies the requester in the history of redriven messages. It is limited to 128
+	// bytes.
+	Actor string `json:"actor,omitempty"`
 }
 
-// DeadActReply says how many were redriven or discarded; 0 is no error.
-type DeadActReply struct {
+// DLQOpReply gives the number of dead letters that were redriven or discarded. A count of 0 is not
+// an error.
+type DLQOpReply struct {
 	Count int64 `json:"count"`
-	// Refused letters stay: their executions are closed (EXECUTION_CLOSED). A
-	// redrive of which all are refused is that error.
+	// Refused is the number of dead letters that were not redriven because their executions are
+	// closed. If all are refused, the request fails with EXECUTION_CLOSED.
 	Refused int64 `json:"refused,omitempty"`
-	// Away, of an owner of a lane alone, says which brokers could not be asked, and why.
-	Away []string `json:"away,omitempty"`
+	// UnavailableBrokers lists the brokers that could not be queried, each with the reason. Only
+	// router shards set it.
+	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 }

@@ -10,36 +10,34 @@ import (
 	"strings"
 )
 
-// QueueDefinition says how the jobs of a named queue are handled. All numbers
-// hold for the queue in the whole mesh.
+// QueueDefinition configures a named queue. Its limits apply across the whole mesh.
+// DefaultQueueDefinition returns the defaults.
 type QueueDefinition struct {
-	// Type is TypeStandard or TypeFIFO, which handles the jobs of one group in
-	// order, one at a time.
+	// Type is TypeStandard or TypeFIFO. A FIFO queue runs the jobs of each group in order, one at a
+	// time.
 	Type QueueType `json:"type"`
-	// MessageGroupField is the member of a job's data that names its group, of
-	// TypeFIFO: a non-empty string or a number.
+	// MessageGroupField names the field of a job's data that holds its group, a non-empty string or
+	// a number. TypeFIFO requires it.
 	MessageGroupField string `json:"message_group_field,omitempty"`
-	Concurrency       int    `json:"concurrency"` // jobs at once
-	MaxRetries        int    `json:"max_retries"` // failed deliveries before the dead letter
-	BackoffMs         int64  `json:"backoff_ms"`  // before the second attempt; it doubles
-	TimeoutMs         int64  `json:"timeout_ms"`  // of one attempt
-	// MaxPriority makes the queue one with priorities, 1 to 255; 0: it has none.
-	// It cannot be changed.
+	Concurrency       int    `json:"concurrency"` // maximum number of jobs in flight
+	MaxRetries        int    `json:"max_retries"` // failed attempts before a job is dead-lettered
+	BackoffMs         int64  `json:"backoff_ms"`  // delay before the second attempt; doubles after each failure
+	TimeoutMs         int64  `json:"timeout_ms"`  // time limit of one attempt
+	// MaxPriority is the highest priority, from 1 to 255, or 0 to disable priorities. It cannot be
+	// changed later.
 	MaxPriority int `json:"max_priority,omitempty"`
-	// PriorityField is the member of a job's data that is its priority: a whole
-	// number from 0 on, what is above 255 counting as that.
+	// PriorityField names the field of a job's data that holds its priority, a non-negative
+	// integer. Values above 255 count as 255.
 	PriorityField string `json:"priority_field,omitempty"`
-	// PollIntervalMs and RedeliverOnEngineRestart are accepted and have no
-	// effect: nothing is polled, and what a restart interrupted always comes
-	// again.
+	// PollIntervalMs and RedeliverOnEngineRestart are accepted but have no effect. The mesh does
+	// not poll, and always redelivers jobs that a restart interrupted.
 	PollIntervalMs           int64 `json:"poll_interval_ms,omitempty"`
 	RedeliverOnEngineRestart bool  `json:"redeliver_on_engine_restart,omitempty"`
-	// OnDeadLetter is for TypeFIFO; default DeadLetterContinue.
+	// OnDeadLetter applies to TypeFIFO. The default is DeadLetterContinue.
 	OnDeadLetter OnDeadLetter `json:"on_dead_letter,omitempty"`
 }
 
-// DefaultQueueDefinition is that of a queue of whose definition everything is
-// left out.
+// DefaultQueueDefinition returns a definition with every field at its default.
 func DefaultQueueDefinition() QueueDefinition {
 	return QueueDefinition{
 		Type: TypeStandard, Concurrency: DefaultConcurrency,
@@ -47,8 +45,8 @@ func DefaultQueueDefinition() QueueDefinition {
 	}
 }
 
-// UnmarshalJSON reads what another version may have written: what is left out is
-// the default, and what is not known is passed over.
+// UnmarshalJSON decodes a stored definition. Missing fields take their defaults and unknown fields
+// are ignored. Use ParseQueueDefinition for user input.
 func (d *QueueDefinition) UnmarshalJSON(b []byte) error {
 	type plain QueueDefinition
 	p := plain(DefaultQueueDefinition())
@@ -57,7 +55,7 @@ func (d *QueueDefinition) UnmarshalJSON(b []byte) error {
 	return err
 }
 
-// definitionFields are what each field is read into.
+// definitionFields maps each JSON field name to its decoding target.
 var definitionFields = map[string]func(d *QueueDefinition) any{
 	"type":                        func(d *QueueDefinition) any { return &d.Type },
 	"message_group_field":         func(d *QueueDefinition) any { return &d.MessageGroupField },
@@ -72,9 +70,8 @@ var definitionFields = map[string]func(d *QueueDefinition) any{
 	"on_dead_letter":              func(d *QueueDefinition) any { return &d.OnDeadLetter },
 }
 
-// ParseQueueDefinition reads a definition that somebody has written, a JSON
-// object; what is left out or null is the default. INVALID_ARGS names the field
-// that is not known or not what it has to be.
+// ParseQueueDefinition parses and validates a user-supplied JSON object. Missing and null fields
+// take their defaults. It returns INVALID_ARGS, naming the field, if a field is unknown or invalid.
 func ParseQueueDefinition(b []byte) (QueueDefinition, error) {
 	d := DefaultQueueDefinition()
 	if len(b) == 0 {
@@ -82,14 +79,14 @@ func ParseQueueDefinition(b []byte) (QueueDefinition, error) {
 	}
 	var given map[string]json.RawMessage
 	if err := json.Unmarshal(b, &given); err != nil {
-		return d, Errorf(CodeInvalidArgs, "the definition of a queue is %.64s: it is a JSON object", b)
+		return d, Errorf(CodeInvalidArgs, "invalid queue definition %.64s: must be a JSON object", b)
 	}
 	for _, name := range slices.Sorted(maps.Keys(given)) {
 		field := definitionFields[name]
 		if field == nil {
-			return d, Errorf(CodeInvalidArgs, "the definition of a queue has no field %.64q: there are %s", name, strings.Join(slices.Sorted(maps.Keys(definitionFields)), ", "))
+			return d, Errorf(CodeInvalidArgs, "unknown field %.64q in queue definition: valid fields are %s", name, strings.Join(slices.Sorted(maps.Keys(definitionFields)), ", "))
 		}
-		if err := d.read(name, given[name], field(&d)); err != nil {
+		if err := d.decodeField(name, given[name], field(&d)); err != nil {
 			return d, err
 		}
 	}
@@ -97,18 +94,18 @@ func ParseQueueDefinition(b []byte) (QueueDefinition, error) {
 	return d, err
 }
 
-func (d *QueueDefinition) read(name string, value json.RawMessage, into any) error {
+func (d *QueueDefinition) decodeField(name string, value json.RawMessage, into any) error {
 	if err := json.Unmarshal(value, into); err != nil {
-		return definitionError(name, string(value), d.allowed(name))
+		return definitionError(name, string(value), d.allowedValues(name))
 	}
 	if text, isText := into.(*string); isText && *text == "" && string(value) != "null" {
-		return definitionError(name, string(value), d.allowed(name))
+		return definitionError(name, string(value), d.allowedValues(name))
 	}
 	return nil
 }
 
-// allowed is what a field may be, for people.
-func (*QueueDefinition) allowed(name string) string {
+// allowedValues describes the valid values of a field for error messages.
+func (*QueueDefinition) allowedValues(name string) string {
 	switch name {
 	case "type":
 		return fmt.Sprintf("%s or %s", TypeStandard, TypeFIFO)
@@ -117,13 +114,13 @@ func (*QueueDefinition) allowed(name string) string {
 	case "redeliver_on_engine_restart":
 		return "true or false"
 	case "message_group_field", "priority_field":
-		return fmt.Sprintf("the name of a member of the jobs' data, 1 to %d bytes", MaxGroup)
+		return fmt.Sprintf("the name of a field in the job data, 1 to %d bytes", MaxGroup)
 	}
 	low, high := definitionRange(name)
 	return fmt.Sprintf("a whole number from %d to %d", low, high)
 }
 
-// definitionRange are the bounds of a number.
+// definitionRange returns the inclusive bounds of a numeric field.
 func definitionRange(name string) (low, high int64) {
 	switch name {
 	case "concurrency":
@@ -142,14 +139,14 @@ func definitionRange(name string) (low, high int64) {
 }
 
 func definitionError(name, value, allowed string) error {
-	return Errorf(CodeInvalidArgs, "%s of a queue is %.64s: it is %s", name, value, allowed)
+	return Errorf(CodeInvalidArgs, "invalid queue %s %.64s: must be %s", name, value, allowed)
 }
 
-// Validate refuses what no queue can be: INVALID_ARGS, naming the field and what
-// it may be.
+// Validate returns INVALID_ARGS, naming the field and its valid values, if the definition is
+// invalid.
 func (d *QueueDefinition) Validate() error {
 	if d.Type != TypeStandard && d.Type != TypeFIFO {
-		return definitionError("type", fmt.Sprintf("%q", d.Type), d.allowed("type"))
+		return definitionError("type", fmt.Sprintf("%q", d.Type), d.allowedValues("type"))
 	}
 	for _, n := range []struct {
 		name  string
@@ -159,16 +156,16 @@ func (d *QueueDefinition) Validate() error {
 		{"timeout_ms", d.TimeoutMs}, {"max_priority", int64(d.MaxPriority)}, {"poll_interval_ms", d.PollIntervalMs},
 	} {
 		if low, high := definitionRange(n.name); n.value < low || n.value > high {
-			return definitionError(n.name, strconv.FormatInt(n.value, 10), d.allowed(n.name))
+			return definitionError(n.name, strconv.FormatInt(n.value, 10), d.allowedValues(n.name))
 		}
 	}
 	for name, field := range map[string]string{"message_group_field": d.MessageGroupField, "priority_field": d.PriorityField} {
 		if len(field) > MaxGroup || strings.TrimSpace(field) != field {
-			return definitionError(name, fmt.Sprintf("%.64q", field), d.allowed(name))
+			return definitionError(name, fmt.Sprintf("%.64q", field), d.allowedValues(name))
 		}
 	}
 	if d.Type == TypeFIFO && d.MessageGroupField == "" {
-		return Errorf(CodeInvalidArgs, "message_group_field of a queue is missing: a queue of the type %s needs it, the member of the jobs' data that names their group", TypeFIFO)
+		return Errorf(CodeInvalidArgs, "message_group_field is missing: a %s queue requires the name of the job data field that holds the group", TypeFIFO)
 	}
 	return d.validateOnDeadLetter()
 }
@@ -181,24 +178,24 @@ func (d *QueueDefinition) validateOnDeadLetter() error {
 		if d.Type == TypeFIFO {
 			return nil
 		}
-		return Errorf(CodeInvalidArgs, "on_dead_letter of a queue is %q, which is for the type %s: only there does a group wait for anything", d.OnDeadLetter, TypeFIFO)
+		return Errorf(CodeInvalidArgs, "on_dead_letter %q requires queue type %s", d.OnDeadLetter, TypeFIFO)
 	default:
-		return definitionError("on_dead_letter", fmt.Sprintf("%.64q", d.OnDeadLetter), d.allowed("on_dead_letter"))
+		return definitionError("on_dead_letter", fmt.Sprintf("%.64q", d.OnDeadLetter), d.allowedValues("on_dead_letter"))
 	}
 }
 
-// Warnings are for people, about fields that have no effect.
+// Warnings returns a message for each field that is set but has no effect.
 func (d *QueueDefinition) Warnings() []string {
 	var all []string
 	for _, w := range []struct {
 		is   bool
 		text string
 	}{
-		{d.PollIntervalMs > 0, "poll_interval_ms has no effect: nothing is polled, jobs are delivered when they come and retries when they are due"},
-		{d.RedeliverOnEngineRestart, "redeliver_on_engine_restart has no effect: what a restart interrupted always comes again, and costs no try"},
-		{d.Type != TypeFIFO && d.MessageGroupField != "", "message_group_field has no effect: only a queue of the type fifo has groups"},
-		{d.Type == TypeFIFO && d.MaxPriority > 0, "max_priority has no effect: a queue of the type fifo keeps the order of enqueueing"},
-		{d.MaxPriority == 0 && d.PriorityField != "", "priority_field has no effect: a queue has priorities if max_priority is 1 to 255"},
+		{d.PollIntervalMs > 0, "poll_interval_ms has no effect: jobs are delivered on arrival and retries when due, without polling"},
+		{d.RedeliverOnEngineRestart, "redeliver_on_engine_restart has no effect: interrupted jobs are always redelivered, without consuming an attempt"},
+		{d.Type != TypeFIFO && d.MessageGroupField != "", "message_group_field has no effect: only fifo queues have groups"},
+		{d.Type == TypeFIFO && d.MaxPriority > 0, "max_priority has no effect: fifo queues deliver in enqueue order"},
+		{d.MaxPriority == 0 && d.PriorityField != "", "priority_field has no effect: set max_priority (1 to 255) to enable priorities"},
 	} {
 		if w.is {
 			all = append(all, w.text)

@@ -26,13 +26,13 @@ func TestParseQueueDefinition(t *testing.T) {
 		}),
 	} {
 		if got, err := protocol.ParseQueueDefinition([]byte(text)); err != nil || got != want {
-			t.Errorf("%s is %+v, %v; want %+v", text, got, err, want)
+			t.Errorf("%s: got %+v, %v; want %+v", text, got, err, want)
 		}
 	}
 }
 
-// A refusal names the field, and what it may be.
-func TestParseQueueDefinitionRefuses(t *testing.T) {
+// Each error must name the field and its valid values.
+func TestParseQueueDefinition_RejectsInvalid(t *testing.T) {
 	for text, words := range map[string][]string{
 		`[]`: {"JSON object"}, `{`: {"JSON object"},
 		`{"concurency": 1}`:                    {"concurency", "concurrency", "message_group_field"},
@@ -61,14 +61,13 @@ func TestParseQueueDefinitionRefuses(t *testing.T) {
 		}
 		for _, word := range words {
 			if !strings.Contains(err.Error(), word) {
-				t.Errorf("%s: %q does not say %q", text, err, word)
+				t.Errorf("%s: error %q does not contain %q", text, err, word)
 			}
 		}
 	}
 }
 
-// Each field of a definition can be written by a person.
-func TestEveryFieldOfADefinitionIsRead(t *testing.T) {
+func TestParseQueueDefinition_AcceptsEveryField(t *testing.T) {
 	for _, field := range reflect.VisibleFields(reflect.TypeFor[protocol.QueueDefinition]()) {
 		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
 		if _, err := protocol.ParseQueueDefinition([]byte(`{"` + name + `": null}`)); err != nil {
@@ -77,7 +76,7 @@ func TestEveryFieldOfADefinitionIsRead(t *testing.T) {
 	}
 }
 
-func TestDefinitionWarnings(t *testing.T) {
+func TestQueueDefinition_Warnings(t *testing.T) {
 	for text, want := range map[string]string{
 		`{}`: "", `{"type": "fifo", "message_group_field": "g"}`: "", `{"max_priority": 3, "priority_field": "p"}`: "",
 		`{"poll_interval_ms": 1}`: "poll_interval_ms", `{"redeliver_on_engine_restart": true}`: "redeliver_on_engine_restart",

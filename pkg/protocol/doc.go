@@ -1,9 +1,11 @@
-// Package protocol is Waybill's wire in one place: every subject, every
-// header, every error code and every JSON document that crosses between a
-// program and the mesh, or between two services of it.
+// Package protocol defines Waybill's wire protocol: the NATS subjects, headers, error codes and
+// JSON documents that clients and services exchange.
 //
-// The wire is versioned by subject (wb.v1.…) and grows only by added fields. A
-// reader ignores what it does not know; a record that is read, changed and
-// written again keeps it. testdata/wire/v1 holds golden documents; it is
-// append-only, so a later version is shown to read what an earlier one wrote.
+// In this documentation, "A → B" means that a request of type A receives a reply of type B, or an
+// error body that [ParseErrorBody] decodes. Fields whose names end in Ms are in milliseconds.
+//
+// The protocol is versioned by subject prefix (wb.v1.) and changes only by adding fields. Readers
+// ignore unknown fields, and preserve them when they rewrite a stored record. The fixtures in
+// testdata/wire/v1 are never changed after a release, so tests verify that later versions can read
+// what earlier ones wrote.
 package protocol

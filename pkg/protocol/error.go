@@ -9,11 +9,10 @@ import (
 	"slices"
 )
 
-// Code is what an error is known by on the wire; docs/errors.md has the cure
-// for each.
+// Code identifies a class of error on the wire. docs/errors.md lists the remedy for each code.
 type Code string
 
-// The codes.
+// Error codes.
 const (
 	CodeInvalidArgs        Code = "INVALID_ARGS"
 	CodeInvalidName        Code = "INVALID_NAME"
@@ -36,8 +35,8 @@ const (
 	CodeInternal           Code = "INTERNAL"
 )
 
-// status is the HTTP-like number of a code, used by JetStream's error object,
-// by NATS micro and by the gateway.
+// status maps each code to the HTTP status used in JetStream error objects, NATS micro headers and
+// gateway responses.
 var status = map[Code]int{
 	CodeInvalidArgs: 400, CodeInvalidName: 400, CodeInvalidFilter: 400,
 	CodeReservedHeader: 400, CodePayloadTooLarge: 413, CodeQuotaExceeded: 429,
@@ -47,10 +46,10 @@ var status = map[Code]int{
 	CodeUnavailable: 503, CodeUnsupported: 501, CodeInternal: 500,
 }
 
-// Codes lists every code in the order of the alphabet.
+// Codes returns all error codes in alphabetical order.
 func Codes() []Code { return slices.Sorted(maps.Keys(status)) }
 
-// Status is the HTTP-like number of the code; 500 for one that is not known.
+// Status returns the HTTP status for c, or 500 if c is unknown.
 func (c Code) Status() int {
 	if s, ok := status[c]; ok {
 		return s
@@ -58,7 +57,7 @@ func (c Code) Status() int {
 	return 500
 }
 
-// Error is a coded error. Its JSON form is {"code","message"}.
+// Error is an error with a Code. Its JSON form has the fields code and message.
 type Error struct {
 	Code    Code   `json:"code"`
 	Message string `json:"message"`
@@ -66,19 +65,21 @@ type Error struct {
 
 func (e *Error) Error() string { return string(e.Code) + ": " + e.Message }
 
-// Is makes errors.Is match any Error of the same code.
+// Is reports whether target is an *Error with the same code and either an empty or an equal
+// message.
 func (e *Error) Is(target error) bool {
 	t, ok := target.(*Error)
 	return ok && t.Code == e.Code && (t.Message == "" || t.Message == e.Message)
 }
 
-// Errorf makes a coded error.
+// Errorf returns an Error with the given code and a formatted message.
 func Errorf(code Code, format string, args ...any) *Error {
 	return &Error{Code: code, Message: fmt.Sprintf(format, args...)}
 }
 
-// AsError finds the coded error in err's chain; a deadline that passed becomes
-// TIMEOUT and any other error INTERNAL, with its text. It is nil for nil.
+// AsError returns the first *Error in err's chain. If there is none, it converts
+// context.DeadlineExceeded to TIMEOUT and any other error to INTERNAL, keeping the text. It returns
+// nil if err is nil.
 func AsError(err error) *Error {
 	if err == nil {
 		return nil
@@ -92,7 +93,7 @@ func AsError(err error) *Error {
 	return &Error{Code: CodeInternal, Message: err.Error()}
 }
 
-// CodeOf is the code of the coded error in err's chain, "" if there is none.
+// CodeOf returns the code of the first *Error in err's chain, or "" if there is none.
 func CodeOf(err error) Code {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e.Code
@@ -100,8 +101,8 @@ func CodeOf(err error) Code {
 	return ""
 }
 
-// errorBody is how an error answers a request: our own fields, and JetStream's
-// error object so that a JetStream client library's publish reports it.
+// errorBody is the body of an error reply. It includes a JetStream error object so that JetStream
+// client libraries report a failed publish.
 type errorBody struct {
 	Error   *jsError `json:"error"`
 	Code    Code     `json:"code"`
@@ -114,7 +115,7 @@ type jsError struct {
 	Description string `json:"description"`
 }
 
-// MarshalErrorBody is the body an endpoint answers an error with.
+// MarshalErrorBody encodes e as the body of an error reply.
 func MarshalErrorBody(e *Error) []byte {
 	b, err := json.Marshal(errorBody{
 		Error: &jsError{Code: e.Code.Status(), Description: e.Error()},
@@ -126,8 +127,7 @@ func MarshalErrorBody(e *Error) []byte {
 	return b
 }
 
-// ParseErrorBody reads the error from an answer's body; nil when the body is
-// not an error.
+// ParseErrorBody decodes the error in a reply body. It returns nil if the body is not an error.
 func ParseErrorBody(body []byte) *Error {
 	var b errorBody
 	if isJSON := json.Unmarshal(body, &b) == nil; isJSON && b.Error != nil && b.Code != "" {

@@ -16,9 +16,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// docs/errors.md and the code list the same codes and numbers, and each has a
-// meaning and a cure.
-func TestCodesAgreeWithTheirPage(t *testing.T) {
+// docs/errors.md must list every code with its status, meaning and remedy.
+func TestCodes_MatchDocumentation(t *testing.T) {
 	page, err := os.ReadFile("../../docs/errors.md")
 	if err != nil {
 		t.Fatal(err)
@@ -31,7 +30,7 @@ func TestCodesAgreeWithTheirPage(t *testing.T) {
 			t.Fatal(err)
 		}
 		if len(strings.TrimSpace(cells[3])) < 10 || len(strings.TrimSpace(cells[4])) < 10 {
-			t.Errorf("%s has no meaning or no cure", cells[1])
+			t.Errorf("%s has no documented meaning or remedy", cells[1])
 		}
 		documented[cells[1]] = status
 	}
@@ -40,23 +39,23 @@ func TestCodesAgreeWithTheirPage(t *testing.T) {
 		coded[string(code)] = code.Status()
 	}
 	if diff := cmp.Diff(documented, coded); diff != "" {
-		t.Errorf("the page and the code differ (-page +code):\n%s", diff)
+		t.Errorf("documented codes differ (-docs +code):\n%s", diff)
 	}
 }
 
-func TestUnknownCodeIsAFault(t *testing.T) {
+func TestCodeStatus_UnknownIs500(t *testing.T) {
 	if got := protocol.Code("OF_A_LATER_VERSION").Status(); got != 500 {
 		t.Errorf("status %d", got)
 	}
 }
 
-func TestErrorsMatchByCode(t *testing.T) {
+func TestError_MatchesByCode(t *testing.T) {
 	err := fmt.Errorf("publish: %w", protocol.Errorf(protocol.CodeQuotaExceeded, "queue %s is full", "q"))
 	if !errors.Is(err, &protocol.Error{Code: protocol.CodeQuotaExceeded}) {
-		t.Error("does not match its own code")
+		t.Error("errors.Is with the same code = false, want true")
 	}
 	if !errors.Is(err, &protocol.Error{Code: protocol.CodeQuotaExceeded, Message: "queue q is full"}) {
-		t.Error("does not match its own code and text")
+		t.Error("errors.Is with the same code and message = false, want true")
 	}
 	for _, other := range []error{
 		&protocol.Error{Code: protocol.CodeLimitExceeded}, &protocol.Error{Code: protocol.CodeQuotaExceeded, Message: "other"}, errors.New("queue q is full"),
@@ -66,16 +65,16 @@ func TestErrorsMatchByCode(t *testing.T) {
 		}
 	}
 	if code := protocol.CodeOf(err); code != protocol.CodeQuotaExceeded {
-		t.Errorf("its code is %q", code)
+		t.Errorf("CodeOf = %q, want QUOTA_EXCEEDED", code)
 	}
 	if got := err.Error(); got != "publish: QUOTA_EXCEEDED: queue q is full" {
-		t.Errorf("its text is %q", got)
+		t.Errorf("unexpected error text %q", got)
 	}
 }
 
-func TestErrorsWithoutACode(t *testing.T) {
+func TestAsError_UncodedErrors(t *testing.T) {
 	if protocol.AsError(nil) != nil || protocol.CodeOf(nil) != "" || protocol.CodeOf(errors.New("x")) != "" {
-		t.Error("a code where there is none")
+		t.Error("got a code for a nil or uncoded error, want none")
 	}
 	coded := protocol.Errorf(protocol.CodeConflict, "taken")
 	for err, want := range map[error]protocol.Code{
@@ -89,8 +88,8 @@ func TestErrorsWithoutACode(t *testing.T) {
 	}
 }
 
-// An error's body has our own fields and JetStream's error object.
-func TestErrorBody(t *testing.T) {
+// The body must contain both Waybill's fields and a JetStream error object.
+func TestErrorBody_RoundTrip(t *testing.T) {
 	body := protocol.MarshalErrorBody(protocol.Errorf(protocol.CodeReservedHeader, `header "CC" is reserved`))
 	want := map[string]any{
 		"code": "RESERVED_HEADER", "message": `header "CC" is reserved`,
@@ -111,20 +110,20 @@ func TestErrorBody(t *testing.T) {
 	}
 }
 
-func TestParseErrorBodyOfALaterVersion(t *testing.T) {
+func TestParseErrorBody_IgnoresUnknownFields(t *testing.T) {
 	body := `{"error":{"code":418,"err_code":99999,"description":"d","later":1},"code":"LATER","message":"m","cure":"c"}`
 	if diff := cmp.Diff(&protocol.Error{Code: "LATER", Message: "m"}, protocol.ParseErrorBody([]byte(body))); diff != "" {
 		t.Error(diff)
 	}
 }
 
-func TestParseErrorBodyOfWhatIsNone(t *testing.T) {
+func TestParseErrorBody_NilForNonErrors(t *testing.T) {
 	for _, body := range []string{
 		"", "null", "1", `"x"`, "[]", "{}", "{", `{"code":"X","message":"m"}`, `{"error":{"code":500}}`, `{"error":null,"code":"X"}`,
 		`{"error":"the last failure's text","code":"X","message":"m"}`, `{"stream":"WAYBILL_builtin","seq":1}`, `{"error":{},"code":1}`,
 	} {
 		if e := protocol.ParseErrorBody([]byte(body)); e != nil {
-			t.Errorf("%s is taken for %v", body, e)
+			t.Errorf("ParseErrorBody(%s) = %v, want nil", body, e)
 		}
 	}
 }
@@ -139,7 +138,7 @@ func FuzzParseErrorBody(f *testing.F) {
 			return
 		}
 		if diff := cmp.Diff(e, protocol.ParseErrorBody(protocol.MarshalErrorBody(e))); e.Code == "" || diff != "" {
-			t.Errorf("%q becomes %v, then %s", body, e, diff)
+			t.Errorf("%q parsed as %v but changed in a round trip: %s", body, e, diff)
 		}
 	})
 }

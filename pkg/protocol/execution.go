@@ -2,105 +2,105 @@ package protocol
 
 import "time"
 
-// ExecutionState says what may still happen to an execution.
+// ExecutionState is the lifecycle state of an execution.
 type ExecutionState string
 
-// States of executions. One that nobody closed is open, and has no record.
+// Execution states. An execution that was never closed is open and has no stored record.
 const (
 	ExecutionOpen ExecutionState = "open"
-	// ExecutionClosed takes no publishes; what is there is finished and retried.
+	// ExecutionClosed rejects publishes. Existing messages are still delivered and retried.
 	ExecutionClosed ExecutionState = "closed"
-	// ExecutionPurged takes no publishes; what is there is dropped.
+	// ExecutionPurged rejects publishes and discards existing messages.
 	ExecutionPurged ExecutionState = "purged"
-	// ExecutionGone was closed or purged and is empty: nothing is left but the
-	// tombstone that refuses publishes until Execution.Until.
-	ExecutionGone ExecutionState = "gone"
+	// ExecutionDeleted is a closed or purged execution that is empty. Only a tombstone remains,
+	// which rejects publishes until Execution.Until.
+	ExecutionDeleted ExecutionState = "deleted"
 )
 
-// TombstoneTime is how long a closed execution that is empty refuses late
-// publishes. After it the id may be used again.
+// TombstoneTime is how long an empty closed execution keeps rejecting publishes. Afterwards its ID
+// can be reused.
 const TombstoneTime = 24 * time.Hour
 
-// ExecutionCloseRequest closes an execution, or purges it: then what is there
-// is dropped. Repeating it has no effect; a purge of a closed one is one.
+// ExecutionCloseRequest closes an execution. With Purge it also discards the execution's messages,
+// even if the execution is already closed. The request is idempotent.
 type ExecutionCloseRequest struct {
 	Execution string `json:"execution"`
 	Purge     bool   `json:"purge,omitempty"`
 }
 
-// ExecutionReopenRequest lets a closed execution take publishes again. What was
-// dropped is not brought back.
+// ExecutionReopenRequest makes a closed execution accept publishes again. Discarded messages are
+// not restored.
 type ExecutionReopenRequest struct {
 	Execution string `json:"execution"`
 }
 
-// Execution is a closed execution. From the answer to a close on, no publish is
-// taken anywhere.
+// Execution describes a closed execution. Once a close request has returned, no shard accepts
+// publishes for it.
 type Execution struct {
 	Execution string         `json:"execution"`
 	State     ExecutionState `json:"state"`
 	ClosedAt  time.Time      `json:"closed_at"`
-	Until     time.Time      `json:"until,omitzero"` // gone: when the id may be used again
-	// Left is the number of messages there were when it was answered, in all
-	// services; only in the answer to a close.
-	Left int64 `json:"left,omitempty"`
-	// Unknown is why there may be more of them: a broker that has some cannot be asked.
-	Unknown string `json:"unknown,omitempty"`
+	Until     time.Time      `json:"until,omitzero"` // for ExecutionDeleted, when the ID can be reused
+	// Remaining is the number of messages left in all services. It is set only in the reply to a
+	// close request.
+	Remaining int64 `json:"remaining,omitempty"`
+	// PartialReason, if set, explains why Remaining may be too low: a broker that holds messages is
+	// unavailable.
+	PartialReason string `json:"partial_reason,omitempty"`
 }
 
-// ExecutionsRequest lists executions in order of id, after After, at most Limit
-// (default 1,000).
+// ExecutionsRequest lists up to Limit executions (default 1,000) in ID order, starting after After.
 type ExecutionsRequest struct {
 	After string `json:"after,omitempty"`
 	Limit int    `json:"limit,omitempty"`
 }
 
-// ExecutionsPage are the closed executions that the registry knows of.
+// ExecutionsPage is a page of the closed executions in the registry.
 type ExecutionsPage struct {
 	Executions []Execution `json:"executions"`
 	More       bool        `json:"more,omitempty"`
 }
 
-// ExecutionCountsPage is what one instance of router, retry or dlq has of
-// executions in the ledgers it owns.
+// ExecutionCountsPage holds per-execution counts for the shards that one router, retry or DLQ
+// instance owns.
 type ExecutionCountsPage struct {
-	Share
+	ShardCoverage
 	Instance   string            `json:"instance"`
 	Executions []ExecutionCounts `json:"executions"`
 	More       bool              `json:"more,omitempty"`
 }
 
-// ExecutionCounts are the sums over an execution's queues; those of several
-// services add up, except Queues.
+// ExecutionCounts holds totals over an execution's queues. Counts from different services can be
+// summed, except for Queues.
 type ExecutionCounts struct {
-	Execution string `json:"execution"`
-	Queues    int64  `json:"queues"`
-	Ready     int64  `json:"ready"`
-	InFlight  int64  `json:"in_flight"`
-	Waiting   int64  `json:"waiting"`
-	Dead      int64  `json:"dead"`
-	Unknown   string `json:"unknown,omitempty"` // as in QueueInfo
-	Moving    int64  `json:"moving"`
-	Bytes     int64  `json:"bytes"`
-	Consumers int64  `json:"consumers"`
+	Execution     string `json:"execution"`
+	Queues        int64  `json:"queues"`
+	Ready         int64  `json:"ready"`
+	InFlight      int64  `json:"in_flight"`
+	Delayed       int64  `json:"delayed"`
+	Dead          int64  `json:"dead"`
+	PartialReason string `json:"partial_reason,omitempty"` // as in QueueInfo
+	InHandover    int64  `json:"in_handover"`
+	Bytes         int64  `json:"bytes"`
+	Consumers     int64  `json:"consumers"`
 }
 
-// CloseRequest tells the owner of one ledger what an execution is now. It is
-// answered when the ledger has recorded it, and may be repeated.
+// CloseRequest sends an execution's new state to the owner of a shard. The owner replies after
+// committing the state. The request is idempotent.
 type CloseRequest struct {
 	Execution string         `json:"execution"`
 	State     ExecutionState `json:"state"`           // open, closed or purged
-	Until     int64          `json:"until,omitempty"` // when the tombstone ends, ns since the epoch; 0: not yet known
-	Forget    bool           `json:"forget,omitempty"`
+	Until     int64          `json:"until,omitempty"` // tombstone expiry in Unix nanoseconds; 0 if not yet known
+	Delete    bool           `json:"delete,omitempty"`
 }
 
-// CloseReply is what the ledger has of the execution.
+// CloseReply describes an execution's remaining contents in one shard.
 type CloseReply struct {
-	Live    int64  `json:"live"`    // messages, those on their way elsewhere too
-	Queues  int64  `json:"queues"`  // that are not forgotten
-	Arrived uint64 `json:"arrived"` // messages since the ledger was opened or the execution closed
-	Epoch   uint64 `json:"epoch"`   // of the ledger
-	// Unknown is why it is not known how many messages there are; Live is one at least
-	// then.
-	Unknown string `json:"unknown,omitempty"`
+	Live    int64  `json:"live"`    // messages, including those in handover
+	Queues  int64  `json:"queues"`  // queues not yet deleted
+	Arrived uint64 `json:"arrived"` // messages received since the ledger opened or the execution closed
+	Epoch   uint64 `json:"epoch"`   // the ledger's epoch
+	// PartialReason, if set, explains why the number of messages is unknown. Live is then at least
+	// 1.
+	PartialReason string `json:"partial_reason,omitempty"`
 }

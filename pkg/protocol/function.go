@@ -2,10 +2,9 @@ package protocol
 
 import "encoding/json"
 
-// The mesh's own functions. Those of a project answer in every namespace, the
-// provider's in DefaultNamespace alone. Their inputs are JSON objects without
-// other fields than they know; the types of the inputs and outputs are below,
-// EnqueueRequest and DefineRequest elsewhere.
+// IDs of the built-in functions. ProjectFunctions are available in every namespace, and
+// ProviderFunctions only in DefaultNamespace. Inputs are JSON objects, and unknown fields are
+// rejected.
 const (
 	FunctionDefine         = "queue::define"               // DefineRequest → DefineReply
 	FunctionPublish        = "iii::durable::publish"       // DataRequest → null
@@ -13,61 +12,62 @@ const (
 	FunctionRedriveMessage = "iii::queue::redrive_message" // MessageRequest → MessageReply
 	FunctionDiscardMessage = "iii::queue::discard_message" // MessageRequest → MessageReply
 
-	FunctionListTopics  = "engine::queue::list_topics"  // Empty → []TopicSummary
-	FunctionTopicStats  = "engine::queue::topic_stats"  // TargetRequest → TopicStats
-	FunctionDLQTopics   = "engine::queue::dlq_topics"   // DeadTopicsRequest → []DeadTopic
-	FunctionDLQMessages = "engine::queue::dlq_messages" // DeadMessagesRequest → []DeadMessage
-	FunctionInfoOf      = "engine::functions::info"     // FunctionInfoRequest → FunctionDetail
-	FunctionWorkersList = "engine::workers::list"       // WorkersListRequest → WorkersList
+	FunctionListTopics    = "engine::queue::list_topics"  // Empty → []TopicSummary
+	FunctionTopicStats    = "engine::queue::topic_stats"  // TargetRequest → TopicStats
+	FunctionDLQTopics     = "engine::queue::dlq_topics"   // DLQTopicsRequest → []DLQTopic
+	FunctionDLQMessages   = "engine::queue::dlq_messages" // DLQMessagesRequest → []DLQMessage
+	FunctionFunctionsInfo = "engine::functions::info"     // FunctionInfoRequest → FunctionDetail
+	FunctionWorkersList   = "engine::workers::list"       // WorkersListRequest → WorkersList
 )
 
-// What is not called: observers of the feeds receive an event with each change,
-// FunctionOnEngineChange is the mesh's own. A call of one is FORBIDDEN.
+// Reserved function IDs. Calling them fails with FORBIDDEN. Observers of a feed receive an event
+// for each change. FunctionOnEngineChange is internal to the mesh.
 const (
 	FeedFunctions          = "engine::on-functions-changed" // FunctionsEvent
 	FeedWorkers            = "engine::on-workers-changed"   // WorkersEvent
 	FunctionOnEngineChange = "queue::on-engine-change"
 )
 
-// Topics that the registry publishes the events of the feeds to.
+// Topics on which the registry publishes feed events.
 const (
 	TopicFunctionsChanged = "waybill-functions-changed"
 	TopicWorkersChanged   = "waybill-workers-changed"
 )
 
-// The names the mesh has among the workers of FunctionWorkersList: MeshWorker
-// serves the functions of a project, ProviderWorker the provider's.
+// Names under which the mesh appears in the result of FunctionWorkersList. MeshWorker serves
+// ProjectFunctions, and ProviderWorker serves ProviderFunctions.
 const (
 	MeshWorker     = "queue"
 	ProviderWorker = "queue-engine"
 )
 
-// BrokerBuiltin is the broker of a mesh that has no other.
+// BrokerBuiltin is the name of the default broker, which stores messages in the mesh's own ledgers.
 const BrokerBuiltin = "builtin"
 
-// ProjectFunctions answer in every namespace.
+// ProjectFunctions returns the IDs of the built-in functions that are available in every namespace.
 func ProjectFunctions() []string {
 	return []string{FunctionPublish, FunctionDiscardMessage, FunctionRedrive, FunctionRedriveMessage, FunctionDefine}
 }
 
-// ProviderFunctions answer in DefaultNamespace alone.
+// ProviderFunctions returns the IDs of the built-in functions that are available only in
+// DefaultNamespace.
 func ProviderFunctions() []string {
 	return []string{
-		FunctionInfoOf, FunctionDLQMessages, FunctionDLQTopics, FunctionEnqueue,
+		FunctionFunctionsInfo, FunctionDLQMessages, FunctionDLQTopics, FunctionEnqueue,
 		FunctionListTopics, FunctionTopicStats, FunctionWorkersList,
 	}
 }
 
-// IsOwn says whether a function is the mesh's: nobody else serves it, and it
-// takes no jobs.
-func (f FunctionSpec) IsOwn() bool {
-	where, own := ownFunctions[f.ID]
+// IsReserved reports whether f belongs to the mesh. Workers cannot serve a reserved function, and
+// jobs cannot target it.
+func (f FunctionSpec) IsReserved() bool {
+	where, own := reservedFunctions[f.ID]
 	return own && (where == "" || where == f.Namespace)
 }
 
-// ownFunctions are all of the mesh, with the namespace of those that are in one
-// alone.
-var ownFunctions = func() map[string]string {
+// reservedFunctions maps each reserved ID to its namespace, or to "" if it is reserved in all
+// namespaces.
+var reservedFunctions = func() map[string]string {
 	own := map[string]string{FunctionOnMessage: "", FeedFunctions: "", FeedWorkers: "", FunctionOnEngineChange: ""}
 	for _, id := range ProjectFunctions() {
 		own[id] = ""
@@ -78,19 +78,22 @@ var ownFunctions = func() map[string]string {
 	return own
 }()
 
-// TargetRequest names a queue or a topic; the two fields mean the same, and one
-// is given. A bare name is the named queue and all that subscribe to the topic of
-// that name; /jobs/NAME and /topic/NAME are one of them, and a subscriber's queue
-// and /queue/EXECUTION/ROUTE are themselves.
+// TargetRequest selects a queue or topic. Queue and Topic are synonyms, and exactly one must be
+// set.
+//
+// A bare name selects both the named queue and the subscribers of the topic with that name.
+// /jobs/NAME and /topic/NAME select only one of the two. A subscriber's queue name or
+// /queue/EXECUTION/ROUTE selects that queue.
 type TargetRequest struct {
 	Queue string `json:"queue,omitempty"`
 	Topic string `json:"topic,omitempty"`
 }
 
-// Target is the name that is given. INVALID_ARGS: none is, or both are.
+// Target returns the selected name. It returns INVALID_ARGS unless exactly one of Queue and Topic
+// is set.
 func (r *TargetRequest) Target() (string, error) {
 	if (r.Queue == "") == (r.Topic == "") {
-		return "", Errorf(CodeInvalidArgs, "queue is %.64q and topic is %.64q: they mean the same, give one of them", r.Queue, r.Topic)
+		return "", Errorf(CodeInvalidArgs, "got queue %.64q and topic %.64q: they are synonyms, set exactly one of them", r.Queue, r.Topic)
 	}
 	return r.Queue + r.Topic, nil
 }
@@ -101,97 +104,95 @@ type DataRequest struct {
 	Data json.RawMessage `json:"data,omitempty"`
 }
 
-// RedriveReply says how many dead letters of what was named, Queue, were sent
-// back.
+// RedriveReply gives the number of redriven dead letters. Queue is the requested target.
 type RedriveReply struct {
 	Queue    string `json:"queue"`
 	Redriven int64  `json:"redriven"`
 }
 
-// MessageRequest names a message among the dead letters of a queue or a topic.
+// MessageRequest selects one dead letter of a queue or topic.
 type MessageRequest struct {
 	TargetRequest
 	MessageID string `json:"message_id"`
 }
 
-// MessageReply says of how many dead letters Redriven the message was: sent
-// back, or discarded. An unknown id is 0.
+// MessageReply is the reply to MessageRequest. Redriven is the number of dead letters that were
+// redriven or discarded, and is 0 for an unknown ID.
 type MessageReply struct {
 	Queue     string `json:"queue"`
 	MessageID string `json:"message_id"`
 	Redriven  int64  `json:"redriven"`
 }
 
-// TopicSummary is a topic that somebody has subscribed to, or a named queue.
+// TopicSummary describes a named queue or a topic that has subscribers.
 type TopicSummary struct {
 	Name       string `json:"name"`
 	BrokerType string `json:"broker_type"`
-	// Subscribers are the queues that receive the topic and the workers that take
-	// jobs of the named queue.
+	// Subscribers is the number of queues subscribed to the topic plus the number of workers that
+	// consume the named queue.
 	Subscribers int `json:"subscriber_count"`
 }
 
-// TopicStats are all 0 for what is not there.
+// TopicStats holds the counts for a topic or queue. All counts are 0 if it does not exist.
 type TopicStats struct {
-	Depth     int64 `json:"depth"` // stored and neither done nor dead
+	Depth     int64 `json:"depth"` // stored messages, excluding dead letters
 	Consumers int   `json:"consumer_count"`
 	Dead      int64 `json:"dlq_depth"`
-	// Config is the definition of a named queue; null for anything else.
+	// Config is the definition of a named queue, and null for other targets.
 	Config    *QueueDefinition `json:"config"`
 	Delivered uint64           `json:"delivered"` // since the queues were first used
 	Failed    uint64           `json:"failed"`
-	// NoDeadLetters is why there are none, of a topic whose broker has none.
-	NoDeadLetters string `json:"no_dead_letters,omitempty"`
-	// Unknown is as in QueueInfo.
-	Unknown string `json:"unknown,omitempty"`
+	// DLQUnsupported, if set, explains that the topic's broker does not support dead letters.
+	DLQUnsupported string `json:"dlq_unsupported,omitempty"`
+	// PartialReason, if set, explains why the counts are incomplete. See QueueInfo.
+	PartialReason string `json:"partial_reason,omitempty"`
 }
 
-// DeadTopicsRequest asks where dead letters are.
-type DeadTopicsRequest struct {
-	// IncludeEmpty asks for topics and named queues without any, too.
+// DLQTopicsRequest lists the topics and queues that have dead letters.
+type DLQTopicsRequest struct {
+	// IncludeEmpty also lists topics and named queues without dead letters.
 	IncludeEmpty bool `json:"include_empty,omitempty"`
 }
 
-// DeadTopic is a topic, a named queue, or a queue of an execution with its dead
-// letters.
-type DeadTopic struct {
+// DLQTopic gives the number of dead letters of a topic, a named queue or an execution's queue.
+type DLQTopic struct {
 	Topic      string `json:"topic"`
 	BrokerType string `json:"broker_type"`
 	Messages   int64  `json:"message_count"`
-	// Unknown is as in QueueInfo.
-	Unknown string `json:"unknown,omitempty"`
+	// PartialReason, if set, explains why the count is incomplete. See QueueInfo.
+	PartialReason string `json:"partial_reason,omitempty"`
 }
 
-// DeadMessagesRequest asks for dead letters, oldest first.
-type DeadMessagesRequest struct {
+// DLQMessagesRequest lists the dead letters of a target, oldest first.
+type DLQMessagesRequest struct {
 	TargetRequest
 	Offset int `json:"offset,omitempty"`
 	Limit  int `json:"limit,omitempty"` // default 50, at most 1,000
 }
 
-// DeadMessage is a dead letter.
-type DeadMessage struct {
+// DLQMessage is a dead letter in the result of FunctionDLQMessages.
+type DLQMessage struct {
 	ID string `json:"id"`
-	// Payload is the JSON value that was published; what is no JSON is a string,
-	// in base64 if it is no text either.
+	// Payload is the published JSON value. Other text is returned as a JSON string, and binary data
+	// as a base64 string.
 	Payload  json.RawMessage `json:"payload"`
 	Error    string          `json:"error"`
-	FailedAt int64           `json:"failed_at"` // ms since the epoch
-	Retries  uint32          `json:"retries"`   // deliveries of it
+	FailedAt int64           `json:"failed_at"` // Unix milliseconds
+	Retries  uint32          `json:"retries"`   // number of deliveries
 	Size     int             `json:"size_bytes"`
-	// Truncated: there was no room in the answer for the payload, which is null,
-	// and for all of the error.
+	// Truncated reports that the reply size limit was reached. Payload is then null and Error may
+	// be shortened.
 	Truncated bool `json:"truncated,omitempty"`
 }
 
-// FunctionInfoRequest asks about a function, by default in DefaultNamespace.
+// FunctionInfoRequest looks up a function. Namespace defaults to DefaultNamespace.
 type FunctionInfoRequest struct {
 	FunctionID string `json:"function_id"`
 	Namespace  string `json:"namespace,omitempty"`
 }
 
-// FunctionDetail is a function and the names of the workers that serve it; the
-// mesh's own is served by MeshWorker or ProviderWorker.
+// FunctionDetail describes a function and names the workers that serve it. Built-in functions are
+// served by MeshWorker or ProviderWorker.
 type FunctionDetail struct {
 	FunctionID string   `json:"function_id"`
 	Namespace  string   `json:"namespace"`
@@ -199,46 +200,46 @@ type FunctionDetail struct {
 	Workers    []string `json:"workers"`
 }
 
-// WorkersListRequest asks for workers, optionally of one namespace.
+// WorkersListRequest lists workers, optionally in one namespace.
 type WorkersListRequest struct {
 	Namespace string `json:"namespace,omitempty"`
 }
 
-// WorkersList has the workers that are there, in order of namespace and name,
-// the mesh among them.
+// WorkersList holds the connected workers, including the mesh itself, ordered by namespace and
+// name.
 type WorkersList struct {
 	Workers []ListedWorker `json:"workers"`
 }
 
-// ListedWorker is a worker for other workers: its id stays its own.
+// ListedWorker describes a worker to other workers. It omits the worker ID, which is private.
 type ListedWorker struct {
 	Name        string   `json:"name"`
 	Namespace   string   `json:"namespace"`
 	Status      string   `json:"status"`                    // connected
-	ConnectedAt int64    `json:"connected_at_ms,omitempty"` // ms since the epoch; not of the mesh
-	Functions   []string `json:"functions"`                 // their ids; of all namespaces
+	ConnectedAt int64    `json:"connected_at_ms,omitempty"` // Unix milliseconds; absent for the mesh itself
+	Functions   []string `json:"functions"`                 // function IDs in all namespaces
 	Count       int      `json:"function_count"`
 }
 
-// WorkerName is a worker by the name it has given itself.
+// WorkerName identifies a worker by its self-assigned name.
 type WorkerName struct {
 	Name      string `json:"name"`
 	Namespace string `json:"namespace"`
 }
 
-// WorkersEvent says that a worker has come or gone.
+// WorkersEvent reports that a worker joined or left.
 type WorkersEvent struct {
 	Change string     `json:"change"` // joined or left
 	Worker WorkerName `json:"worker"`
 }
 
-// What WorkersEvent.Change says.
+// Values of WorkersEvent.Change.
 const (
 	WorkerJoined = "joined"
 	WorkerLeft   = "left"
 )
 
-// FunctionsEvent says that a worker serves other functions than before.
+// FunctionsEvent reports a change in the functions that a worker serves.
 type FunctionsEvent struct {
 	Worker  WorkerName     `json:"worker"`
 	Added   []FunctionSpec `json:"added,omitempty"`

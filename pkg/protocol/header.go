@@ -4,87 +4,81 @@ import (
 	"strings"
 )
 
-// Headers of the mesh. All others belong to the publisher and pass unchanged.
+// Headers that the mesh defines. All other headers belong to the publisher and are delivered
+// unchanged.
 const (
-	// HeaderAttempt is the 1-based attempt of a delivery. The mesh alone sets
-	// it: a published one is refused.
+	// HeaderAttempt is the 1-based attempt number of a delivery. Only the mesh sets it; a publish
+	// that contains it is rejected.
 	HeaderAttempt = "x-delivery-attempt"
-	// HeaderMessageID names the message, the same through retries and redrives.
+	// HeaderMessageID is the message ID, which is stable across retries and redrives.
 	HeaderMessageID = "Waybill-Message-Id"
-	// HeaderGeneration says how often the message was redriven; absent for 0.
+	// HeaderGeneration is the number of times the message was redriven. It is absent for 0.
 	HeaderGeneration = "Waybill-Generation"
 	// HeaderTimeout is the delivery's time limit in milliseconds.
 	HeaderTimeout = "Waybill-Timeout-Ms"
-	// HeaderMaxRetries is the number of failed deliveries the message is
-	// allowed, so that a handler can say "try 2 of 3".
+	// HeaderMaxRetries is the number of failed attempts after which the message is dead-lettered.
 	HeaderMaxRetries = "Waybill-Max-Retries"
-	// HeaderEpoch is the epoch of the lane's owner. A worker refuses a
-	// delivery whose epoch is below the highest it has seen for that lane.
+	// HeaderEpoch is the epoch of the shard's owner. A worker ignores a delivery whose epoch is
+	// below the highest that it has seen for that shard.
 	HeaderEpoch = "Waybill-Epoch"
-	// HeaderOutcome is a reply's Outcome. A reply without it and without an
-	// error header is acknowledged.
+	// HeaderOutcome is the Outcome in a reply to a delivery. A reply with neither this header nor
+	// an error header acknowledges the delivery.
 	HeaderOutcome = "Waybill-Outcome"
-	// HeaderError is a reply's error text on one line; a body, if there is
-	// one, is the whole text and wins.
+	// HeaderError is a single-line error text in a reply. A non-empty reply body holds the full
+	// text and takes precedence.
 	HeaderError = "Waybill-Error"
 
-	// HeaderRetryAfter, in a reply whose Outcome is Failed, is a number of
-	// milliseconds: the message is not tried again before they have passed, or
-	// its longest delay (MaxBackoffCap, or a longer backoff_ms).
+	// HeaderRetryAfter is the minimum retry delay, in milliseconds, in a reply whose Outcome is
+	// Failed. It is capped at the larger of MaxBackoffCap and backoff_ms.
 	HeaderRetryAfter = "Waybill-Retry-After-Ms"
 
 	// HeaderDedup deduplicates a publish within its queue or topic for
 	// DedupWindow.
 	HeaderDedup = "Nats-Msg-Id"
-	// HeaderDeliverAt and HeaderDelayMs schedule a publish: it is not delivered
-	// before that time (RFC 3339 with its zone, or milliseconds since 1970), or
-	// that many milliseconds after it arrived. At most one of them is given;
-	// neither is delivered.
+	// HeaderDeliverAt and HeaderDelayMs schedule a publish. HeaderDeliverAt is the earliest
+	// delivery time, in RFC 3339 with a time zone or in Unix milliseconds. HeaderDelayMs is a delay
+	// from arrival. At most one may be set, and neither is delivered to the worker.
 	HeaderDeliverAt = "Waybill-Deliver-At"
 	HeaderDelayMs   = "Waybill-Delay-Ms"
-	// HeaderGroup is the group of a message, any text of at most MaxGroup bytes:
-	// a FIFO queue handles a group's messages in order, one at a time.
-	// HeaderPriority, 0 to 255, is handled first the higher it is, in a queue
-	// with priorities. Both are delivered as they were published.
+	// HeaderGroup is the message group, any text of at most MaxGroup bytes. A FIFO queue delivers
+	// each group's messages in order, one at a time. HeaderPriority is a priority from 0 to 255; a
+	// priority queue delivers higher values first. Both headers are delivered unchanged.
 	HeaderGroup    = "Waybill-Group"
 	HeaderPriority = "Waybill-Priority"
-	// HeaderServiceError and HeaderServiceErrorCode are what NATS micro
-	// services answer errors with; in a reply to a delivery they mean failed.
+	// HeaderServiceError and HeaderServiceErrorCode are the error headers of NATS micro. In a reply
+	// to a delivery they mean Failed.
 	HeaderServiceError     = "Nats-Service-Error"
 	HeaderServiceErrorCode = "Nats-Service-Error-Code"
 	// HeaderStatus is set by the NATS server (503: no responders).
 	HeaderStatus = "Status"
-	// StatusNoResponders is its value for a request that nobody took. A worker
-	// says it of a delivery to a subscription that it does not know (yet).
+	// StatusNoResponders is the HeaderStatus of a request that had no subscriber. A worker also
+	// replies with it to a delivery for an unknown subscription.
 	StatusNoResponders = "503"
 
-	// HeaderCorrelation is for publishers to use as they like: nothing in the
-	// mesh reads it.
+	// HeaderCorrelation is an application-defined correlation ID. The mesh does not interpret it.
 	HeaderCorrelation = "x-correlation-id"
 
-	// HeaderSpan is the id of the mesh's own span of a delivery, 16 hexadecimal
-	// digits, in the trace that HeaderTraceparent names: what a worker does with
-	// the delivery is a part of it. Absent if there is none.
+	// HeaderSpan is the ID of the mesh's delivery span, as 16 hexadecimal digits, within the trace
+	// in HeaderTraceparent. Workers use it as the parent of their own spans. It is absent if the
+	// mesh recorded no span.
 	HeaderSpan = "Waybill-Span"
 
-	// ReplyDeclined ends the reply subject of a publish without a traceparent
-	// whose publisher makes spans and has decided that it is not sampled: nobody
-	// decides again, and the message needs no header to say so.
-	ReplyDeclined = "~"
+	// ReplyUnsampled is a suffix for the reply subject of a publish without a traceparent. It marks
+	// the message as not sampled by the publisher, so that the mesh does not sample it again, and
+	// avoids the cost of a header.
+	ReplyUnsampled = "~"
 
-	// HeaderTraceparent, HeaderTracestate and HeaderBaggage are the publisher's
-	// trace, as W3C Trace Context and W3C Baggage have it. They travel unchanged;
-	// see CleanTrace.
+	// HeaderTraceparent, HeaderTracestate and HeaderBaggage carry the publisher's W3C Trace Context
+	// and W3C Baggage. They are delivered unchanged, subject to SanitizeTrace.
 	HeaderTraceparent = "traceparent"
 	HeaderTracestate  = "tracestate"
 	HeaderBaggage     = "baggage"
 )
 
-// reservedExact are header names a broker or the mesh would obey, in lower
-// case.
+// reservedExact holds the lowercase names of headers that the mesh or a broker interprets.
 var reservedExact = map[string]bool{
 	HeaderAttempt: true,
-	"status":      true, // NATS reads it as a server's answer
+	"status":      true, // NATS treats it as a server status
 	// AMQP 0-9-1 (RabbitMQ).
 	"cc": true, "bcc": true, "x-death": true, "x-first-death-exchange": true,
 	"x-first-death-queue": true, "x-first-death-reason": true,
@@ -99,9 +93,9 @@ var reservedExact = map[string]bool{
 
 var reservedPrefix = []string{"nats-", "waybill-", "amq_", "amq-", "_amq_", "_amq-", "jms", "x-opt-", "x-match"}
 
-// ReservedHeader says whether a publisher may not set the header, in any case
-// of its letters. Those of the mesh that are the publisher's to set are allowed:
-// HeaderDedup, HeaderDeliverAt, HeaderDelayMs, HeaderGroup and HeaderPriority.
+// ReservedHeader reports whether publishers are forbidden to set the header. The comparison ignores
+// case. HeaderDedup, HeaderDeliverAt, HeaderDelayMs, HeaderGroup and HeaderPriority are not
+// reserved.
 func ReservedHeader(name string) bool {
 	lower := strings.ToLower(name)
 	switch lower {
@@ -119,18 +113,18 @@ func ReservedHeader(name string) bool {
 	return false
 }
 
-// CheckHeaders refuses what may not be published: a reserved name
-// (RESERVED_HEADER), a repeated or malformed name or a value that would not
-// arrive as it is (INVALID_ARGS), and headers over MaxHeaderBytes
-// (LIMIT_EXCEEDED).
+// CheckHeaders validates the headers of a publish. It returns:
+//   - RESERVED_HEADER for a reserved name
+//   - INVALID_ARGS for a repeated or malformed name, or a value that NATS would alter
+//   - LIMIT_EXCEEDED if the headers exceed MaxHeaderBytes
 func CheckHeaders(headers map[string][]string) error {
 	size := 0
 	for name, values := range headers {
 		if ReservedHeader(name) {
-			return Errorf(CodeReservedHeader, "header %q is reserved: rename it (names beginning Nats- or Waybill-, and those a broker obeys, may not be published)", name)
+			return Errorf(CodeReservedHeader, "header %q is reserved: rename it (names that start with Nats- or Waybill-, and broker control headers, cannot be published)", name)
 		}
-		if name == "" || strings.ContainsFunc(name, malformed) {
-			return Errorf(CodeInvalidArgs, "header name %q is malformed: it takes letters, digits and !#$%%&'*+-.^_`|~ only", name)
+		if name == "" || strings.ContainsFunc(name, invalidNameRune) {
+			return Errorf(CodeInvalidArgs, "header name %q is malformed: use only letters, digits and !#$%%&'*+-.^_`|~", name)
 		}
 		if len(values) != 1 {
 			return Errorf(CodeInvalidArgs, "header %q has %d values: send one", name, len(values))
@@ -141,25 +135,24 @@ func CheckHeaders(headers map[string][]string) error {
 		size += len(name) + len(values[0]) + 4
 	}
 	if size > MaxHeaderBytes {
-		return Errorf(CodeLimitExceeded, "headers take %d bytes, more than %d", size, MaxHeaderBytes)
+		return Errorf(CodeLimitExceeded, "headers of %d bytes exceed the limit of %d", size, MaxHeaderBytes)
 	}
 	return nil
 }
 
-// CheckHeaderValue refuses a header's value that would not arrive as it is:
-// INVALID_ARGS.
+// CheckHeaderValue returns INVALID_ARGS if NATS cannot transmit value unchanged.
 func CheckHeaderValue(name, value string) error {
 	if strings.ContainsAny(value, "\r\n\x00") {
-		return Errorf(CodeInvalidArgs, "the value of header %q has CR, LF or NUL: encode it", name)
+		return Errorf(CodeInvalidArgs, "the value of header %q contains CR, LF or NUL: encode it", name)
 	}
 	if strings.Trim(value, " \t") != value {
-		return Errorf(CodeInvalidArgs, "the value of header %q begins or ends with white space, which NATS does not carry: encode it", name)
+		return Errorf(CodeInvalidArgs, "the value of header %q begins or ends with white space, which NATS strips: encode it", name)
 	}
 	return nil
 }
 
-// malformed says whether a header's name cannot have r. The rest are the
-// characters of an HTTP field name; clients of NATS refuse to send others.
-func malformed(r rune) bool {
+// invalidNameRune reports whether r is not allowed in an HTTP field name. NATS clients refuse to
+// send such header names.
+func invalidNameRune(r rune) bool {
 	return r <= ' ' || r > '~' || strings.ContainsRune(`"(),/:;<=>?@[\]{}`, r)
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// reserved names, as the systems that obey them write them.
+// reserved lists reserved header names in their conventional spelling.
 var reserved = []string{
 	"x-delivery-attempt", "Status",
 	"Waybill-Message-Id", "Waybill-Generation", "Waybill-Timeout-Ms", "Waybill-Max-Retries", "Waybill-Epoch", "Waybill-Outcome",
@@ -22,7 +22,7 @@ var reserved = []string{
 	"subscription", "message-id", "ack", "id", "expires", "priority", "redelivered", "session", "reply-to", "browser",
 }
 
-func TestReservedHeadersInEachCase(t *testing.T) {
+func TestReservedHeader_CaseInsensitive(t *testing.T) {
 	cases := map[string]func(string) string{
 		"as it is": func(s string) string { return s },
 		"lower":    strings.ToLower,
@@ -54,7 +54,7 @@ func TestReservedHeadersInEachCase(t *testing.T) {
 	}
 }
 
-func TestHeadersThatBelongToThePublisher(t *testing.T) {
+func TestCheckHeaders_AcceptsPublisherHeaders(t *testing.T) {
 	headers := map[string][]string{}
 	for _, name := range []string{
 		"Nats-Msg-Id", "nats-msg-id", "x-correlation-id", "traceparent", "tracestate", "baggage", "Content-Type", "correlation-id", "x-tenant",
@@ -71,7 +71,7 @@ func TestHeadersThatBelongToThePublisher(t *testing.T) {
 	}
 }
 
-func TestHeadersThatAreRefused(t *testing.T) {
+func TestCheckHeaders_RejectsInvalid(t *testing.T) {
 	cases := []struct {
 		what    string
 		headers map[string][]string
@@ -104,12 +104,11 @@ func TestHeadersThatAreRefused(t *testing.T) {
 		}
 	}
 	if err := protocol.CheckHeaders(map[string][]string{"a": {strings.Repeat("v", protocol.MaxHeaderBytes-len("a")-4)}}); err != nil {
-		t.Errorf("exactly as many bytes as may be: %v", err)
+		t.Errorf("headers of exactly MaxHeaderBytes: got %v, want nil", err)
 	}
 }
 
-// What passes the check can neither begin another header nor be read as one
-// that is obeyed.
+// An accepted header must not be able to inject another header or be read as a reserved one.
 func FuzzCheckHeaders(f *testing.F) {
 	f.Add("x-tenant", "a")
 	f.Add("Nats-Rollup", "all")
@@ -119,7 +118,7 @@ func FuzzCheckHeaders(f *testing.F) {
 		err := protocol.CheckHeaders(map[string][]string{name: {value}})
 		if err != nil {
 			if protocol.CodeOf(err) == "" {
-				t.Errorf("%q: %q is refused without a code: %v", name, value, err)
+				t.Errorf("header %q: %q was rejected without an error code: %v", name, value, err)
 			}
 			return
 		}

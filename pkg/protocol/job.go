@@ -2,19 +2,16 @@ package protocol
 
 import "encoding/json"
 
-// A job is a message for a function. It waits in a named queue, which belongs to
-// the whole mesh and has a QueueDefinition, until somebody who serves the
-// function takes it.
+// A job is a message addressed to a function. It stays in a named queue until a worker that serves
+// the function consumes it. Named queues are mesh-wide and are configured by a QueueDefinition.
 
-// Headers of a job, beside those of every message. They are delivered with it.
+// Headers that only jobs have. They are included in each delivery.
 const (
-	// HeaderFunction is the id of the job's function, HeaderNamespace the
-	// namespace it is served in (absent: DefaultNamespace). Whoever publishes on
-	// SubjectPublishJob sets them; in any other publish they are refused.
+	// HeaderFunction is the ID of the job's function, and HeaderNamespace is its namespace (default
+	// DefaultNamespace). They are accepted only in a publish to SubjectPublishJob.
 	HeaderFunction  = "Waybill-Function"
 	HeaderNamespace = "Waybill-Namespace"
-	// HeaderReceipt is the enqueuer's own name for the job, at most MaxReceipt
-	// bytes.
+	// HeaderReceipt is a caller-chosen job ID of at most MaxReceipt bytes.
 	HeaderReceipt = "Waybill-Receipt"
 )
 
@@ -25,121 +22,118 @@ const FunctionEnqueue = "engine::queue::enqueue"
 // DefaultQueue is the name of the queue that needs no definition.
 const DefaultQueue = "default"
 
-// MaxReceipt is the longest receipt of a job, in bytes.
+// MaxReceipt is the maximum length of a job's receipt ID, in bytes.
 const MaxReceipt = 256
 
-// EnqueueRequest asks for a job. Data is any JSON value, and what the function is
-// given.
+// EnqueueRequest enqueues a job. Data is any JSON value and becomes the function's input.
 type EnqueueRequest struct {
 	Queue string `json:"queue"`
-	// Namespace is that of the function; default DefaultNamespace.
+	// Namespace is the function's namespace. The default is DefaultNamespace.
 	Namespace  string          `json:"namespace,omitempty"`
 	FunctionID string          `json:"function_id"`
 	Data       json.RawMessage `json:"data"`
-	// ReceiptID is the enqueuer's own name for the job, and the answer. Default
-	// the message id.
-	ReceiptID string `json:"messageReceiptId,omitempty"` //nolint:tagliatelle // others call it so
-	// Traceparent and Baggage are the trace the job belongs to, instead of those
-	// in the request's headers.
+	// ReceiptID is a caller-chosen job ID that the reply echoes. The default is the message ID.
+	ReceiptID string `json:"messageReceiptId,omitempty"` //nolint:tagliatelle // the field name is part of the function's public contract
+	// Traceparent and Baggage override the trace context in the request headers.
 	Traceparent string `json:"traceparent,omitempty"`
 	Baggage     string `json:"baggage,omitempty"`
 }
 
-// EnqueueReply says that the job is stored.
+// EnqueueReply confirms that a job is stored.
 type EnqueueReply struct {
-	ReceiptID string `json:"messageReceiptId"` //nolint:tagliatelle // others call it so
+	ReceiptID string `json:"messageReceiptId"` //nolint:tagliatelle // the field name is part of the function's public contract
 }
 
-// DefineRequest defines a named queue, or changes it. Config is a
-// QueueDefinition of which anything may be left out; absent: all of it.
+// DefineRequest creates or updates a named queue. Config is a partial QueueDefinition; omitted
+// fields take their defaults.
 type DefineRequest struct {
 	Queue  string          `json:"queue"`
 	Config json.RawMessage `json:"config,omitempty"`
 }
 
-// DefineReply says that the queue works as asked for, and will after a restart.
+// DefineReply confirms that a definition is stored and in effect.
 type DefineReply struct {
 	Queue string `json:"queue"`
-	// Changed is false if it was defined so before.
+	// Changed is false if the queue already had this definition.
 	Changed bool `json:"changed"`
-	// Revision is that of the configuration that has the definition.
+	// Revision is the configuration revision that contains the definition.
 	Revision uint64 `json:"revision,omitempty"`
-	// Warnings are about fields that have no effect.
+	// Warnings describe fields that have no effect.
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// QueueRemoveRequest removes the definition of a named queue. CONFLICT: it holds
-// jobs, waiting ones too, and Purge does not say to discard them.
+// QueueRemoveRequest removes the definition of a named queue. It fails with CONFLICT if the queue
+// holds jobs, including delayed ones, unless Purge is set to discard them.
 type QueueRemoveRequest struct {
 	Queue string `json:"queue"`
 	Purge bool   `json:"purge,omitempty"`
 }
 
-// QueueRemoved answers QueueRemoveRequest.
-type QueueRemoved struct {
+// QueueRemoveReply is the reply to QueueRemoveRequest.
+type QueueRemoveReply struct {
 	Queue     string `json:"queue"`
-	Removed   bool   `json:"removed"` // false: there was no such definition
+	Removed   bool   `json:"removed"` // false if the queue was not defined
 	Discarded int64  `json:"discarded,omitempty"`
 	Revision  uint64 `json:"revision,omitempty"`
 }
 
-// DefinitionsRequest lists named queues in order of name, after After, at most
-// Limit (default 1,000), or exactly one.
+// DefinitionsRequest lists up to Limit named queues (default 1,000) in name order, starting after
+// After. Queue selects a single queue.
 type DefinitionsRequest struct {
 	Queue string `json:"queue,omitempty"`
 	After string `json:"after,omitempty"`
 	Limit int    `json:"limit,omitempty"`
-	// Effective asks what holds of each where the queue is, too.
+	// Effective includes each queue's effective policy in the reply.
 	Effective bool `json:"effective,omitempty"`
 }
 
-// DefinitionsPage answers DefinitionsRequest. The definitions are those of
-// Revision of the configuration: pages of different ones are of different times.
+// DefinitionsPage is the reply to DefinitionsRequest. Revision is the configuration revision that
+// was read. It differs between pages if the configuration changed in between.
 type DefinitionsPage struct {
 	Revision uint64         `json:"revision"`
 	Queues   []DefinedQueue `json:"queues"`
 	More     bool           `json:"more,omitempty"`
 }
 
-// DefinedQueue is a named queue.
+// DefinedQueue is a named queue and its definition.
 type DefinedQueue struct {
 	Queue  string          `json:"queue"`
 	Config QueueDefinition `json:"config"`
-	// Effective is there if it was asked for, and a router has said it.
-	Effective *Effective `json:"effective,omitempty"`
+	// Effective is set if it was requested and a router provided it.
+	Effective *EffectivePolicy `json:"effective,omitempty"`
 }
 
-// ConfigChanged is the event of a change of the configuration.
+// ConfigChanged is the event published after a configuration change.
 type ConfigChanged struct {
 	Revision uint64 `json:"revision"`
 }
 
-// ShardDefinition tells the owner of a lane how a named queue of it is defined
-// from now on; it is answered, with ShardDefined, once the lane does so.
-type ShardDefinition struct {
+// ShardDefineRequest sends a named queue's new definition to the owner of its shard. The owner
+// replies with ShardDefineReply after applying it.
+type ShardDefineRequest struct {
 	Queue string `json:"queue"`
-	// Config is nil for a queue that is not defined any more: the lane refuses
-	// jobs for it from then on, and with Purge discards those it has.
+	// Config is nil if the definition was removed. The shard then rejects new jobs for the queue
+	// and, if Purge is set, discards the stored ones.
 	Config *QueueDefinition `json:"config,omitempty"`
 	Purge  bool             `json:"purge,omitempty"`
-	// Check asks for the answer alone, and changes nothing.
+	// Check returns the reply without changing anything.
 	Check bool `json:"check,omitempty"`
-	// Revision orders the definitions; 0: of none that is stored.
+	// Revision orders definitions. It is 0 for a definition that is not stored.
 	Revision uint64 `json:"revision,omitempty"`
 }
 
-// ShardDefined answers ShardDefinition: the jobs that the lane has of the queue,
-// and how many it has discarded now.
-type ShardDefined struct {
+// ShardDefineReply gives the number of the queue's jobs in the shard and the number that the
+// request discarded.
+type ShardDefineReply struct {
 	Jobs      int64 `json:"jobs"`
 	Discarded int64 `json:"discarded,omitempty"`
 }
 
-// UnservedFunction is a function that jobs of a queue wait for.
+// UnservedFunction is a function that has queued jobs but no worker.
 type UnservedFunction struct {
 	FunctionSpec
 	Jobs int64 `json:"jobs"`
-	// Looks is how often the router has looked for somebody who serves it: when
-	// the first job came, and when somebody came or went since.
-	Looks int64 `json:"looks"`
+	// Lookups counts the router's searches for a worker. It searches when the first job arrives and
+	// whenever a worker joins or leaves.
+	Lookups int64 `json:"lookups"`
 }

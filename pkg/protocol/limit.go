@@ -2,27 +2,27 @@ package protocol
 
 import "time"
 
-// Defaults and limits of the wire.
+// Protocol defaults and limits.
 const (
-	DefaultMaxRetries  = 3       // failed deliveries before the dead letter
+	DefaultMaxRetries  = 3       // failed attempts before a message is dead-lettered
 	DefaultBackoffMs   = 1000    // base of the retry delay, milliseconds
-	DefaultConcurrency = 10      // deliveries at once per subscription
+	DefaultConcurrency = 10      // concurrent deliveries per subscription
 	DefaultTimeoutMs   = 1800000 // a delivery's time limit on a queue: 30 minutes
-	// DefaultObserverTimeoutMs is the time limit of a delivery to an observer,
-	// MaxObserverTimeoutMs the longest.
+	// DefaultObserverTimeoutMs and MaxObserverTimeoutMs are the default and maximum time limits of
+	// a delivery to an observer.
 	DefaultObserverTimeoutMs = 30000
 	MaxObserverTimeoutMs     = DefaultTimeoutMs
-	// DefaultObserverGraceMs and DefaultSubscriberRetentionMs are of Settings.
+	// DefaultObserverGraceMs and DefaultSubscriberRetentionMs are the defaults for Settings.
 	DefaultObserverGraceMs       = 30000
 	DefaultSubscriberRetentionMs = 30000
 	MaxConcurrency               = 65536
 	MaxMaxRetries                = 1000000
 
-	MaxBackoffCap = time.Hour // the delay's cap, unless backoff_ms itself is larger
-	MaxVanished   = 20        // vanishings (or incompletes) before the dead letter
+	MaxBackoffCap   = time.Hour // maximum retry delay, unless backoff_ms is larger
+	MaxRedeliveries = 20        // lost workers, or incomplete outcomes, before a message is dead-lettered
 
 	KeepaliveInterval = 5 * time.Second
-	WorkerSilence     = 15 * time.Second // silent for longer: vanished
+	KeepaliveTimeout  = 15 * time.Second // a worker without a keepalive for this long is lost
 	LoadInterval      = time.Second
 	DedupWindow       = 2 * time.Minute
 
@@ -30,12 +30,12 @@ const (
 	// check that the other end of a connection responds.
 	PingInterval = 3 * time.Second
 	// MaxPingsOutstanding unanswered pings close a connection. A frozen peer is
-	// therefore disconnected after about WorkerSilence.
+	// therefore disconnected after about KeepaliveTimeout.
 	MaxPingsOutstanding = 4
 
 	DefaultMaxPayload = 1 << 20 // bytes
 	MaxHeaderBytes    = 64 << 10
-	MaxErrorText      = 8 << 10 // bytes of error text kept; cut at a rune
+	MaxErrorText      = 8 << 10 // bytes of error text stored; truncated at a rune boundary
 	MaxDedupID        = 512
 )
 

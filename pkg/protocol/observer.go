@@ -2,16 +2,16 @@ package protocol
 
 import "time"
 
-// FunctionOnMessage is the function whose observers are the subscribers of
-// topics. It is the mesh's own: a call of it is FORBIDDEN.
+// FunctionOnMessage is the reserved function whose observers are topic subscribers. Calling it
+// fails with FORBIDDEN.
 const FunctionOnMessage = "queue::on-message"
 
-// DefaultNamespace is that of workers and functions that name none.
+// DefaultNamespace is the namespace of workers and functions that do not specify one.
 const DefaultNamespace = "default"
 
-// ObserversRequest lists observers and groups in order of their queues, after
-// After, at most Limit (default 1,000): of one topic, exactly one queue, or all;
-// with Orphans those alone that nobody takes messages of.
+// ObserversRequest lists up to Limit observers and consumer groups (default 1,000) in queue name
+// order, starting after After. Topic or Queue narrows the list. Orphans selects only those without
+// consumers.
 type ObserversRequest struct {
 	Topic   string `json:"topic,omitempty"`
 	Queue   string `json:"queue,omitempty"` // as in Subscription
@@ -20,71 +20,71 @@ type ObserversRequest struct {
 	Limit   int    `json:"limit,omitempty"`
 }
 
-// ObserversPage answers ObserversRequest. It may have fewer than were asked for;
-// if there are others, the next page is that after Next.
+// ObserversPage is the reply to ObserversRequest. It may hold fewer than Limit items. If Next is
+// set, pass it as After to get the next page.
 type ObserversPage struct {
 	Observers []ObserverInfo `json:"observers"`
 	Next      string         `json:"next,omitempty"`
 }
 
-// ObserverState is what becomes of what is published to the topic.
+// ObserverState describes whether an observer receives and consumes its topic.
 type ObserverState string
 
-// The states.
+// Observer states.
 const (
-	ObserverActive    ObserverState = "active"     // somebody takes the messages
-	ObserverNotActive ObserverState = "not_active" // whoever is there takes none: OBSERVER_NOT_ACTIVE, or it drains
-	ObserverRetained  ObserverState = "retained"   // nobody is there, and the queue receives until ReceivesUntil, or forever
-	ObserverOrphan    ObserverState = "orphan"     // nobody is there, and the queue keeps what it holds; on a broker it receives on
+	ObserverActive    ObserverState = "active"     // a worker consumes the queue
+	ObserverNotActive ObserverState = "not_active" // workers are connected but draining or OBSERVER_NOT_ACTIVE
+	ObserverRetained  ObserverState = "retained"   // no worker; the queue receives messages until RetainedUntil, or forever
+	ObserverOrphan    ObserverState = "orphan"     // no worker; the queue keeps its backlog, and keeps receiving on a remote broker
 )
 
-// ObserverInfo is an observer or a group: its queue, who takes its messages, and
-// whom its id belongs to.
+// ObserverInfo describes an observer or consumer group: its queue, its subscriptions and the owner
+// of its ID.
 type ObserverInfo struct {
 	QueueInfo
 	ObserverID string             `json:"observer_id,omitempty"`
 	Group      string             `json:"group,omitempty"`
 	State      ObserverState      `json:"state"`
 	Members    []SubscriptionInfo `json:"members,omitempty"`
-	Owner      *ObserverOwner     `json:"owner,omitempty"` // not of a group
+	Owner      *ObserverOwner     `json:"owner,omitempty"` // nil for a consumer group
 }
 
-// ObserverOwner is the worker that has an observer's id, or had it last.
+// ObserverOwner is the current or last worker to hold an observer ID.
 type ObserverOwner struct {
-	WorkerName string    `json:"worker_name"`
-	Namespace  string    `json:"namespace"`
-	Since      time.Time `json:"since"`
-	LeftAt     time.Time `json:"left_at,omitzero"` // zero: it has it now
-	// KeptUntil is how long the id is kept for the worker that has left it behind.
-	KeptUntil time.Time `json:"kept_until,omitzero"`
+	WorkerName     string    `json:"worker_name"`
+	Namespace      string    `json:"namespace"`
+	Since          time.Time `json:"since"`
+	DisconnectedAt time.Time `json:"disconnected_at,omitzero"` // zero while the worker holds the ID
+	// ReservedUntil is when the ID stops being reserved for the disconnected worker.
+	ReservedUntil time.Time `json:"reserved_until,omitzero"`
 }
 
-// ObserverRemoveRequest removes an observer or a group that nobody observes as
-// any more, with all that its queue holds: what is ready, what waits, and its
-// dead letters. CONFLICT: somebody does. NOT_FOUND: there is none.
+// ObserverRemoveRequest deletes an observer or consumer group with its ready, delayed and dead
+// messages. It fails with CONFLICT if a worker is still subscribed, and with NOT_FOUND if the
+// observer does not exist.
 type ObserverRemoveRequest struct {
 	Queue string `json:"queue"` // as in Subscription
-	By    string `json:"by,omitempty"`
+	Actor string `json:"actor,omitempty"`
 }
 
-// ObserverRemoved says what was discarded with it.
-type ObserverRemoved struct {
+// ObserverRemoveReply gives the numbers of messages that were deleted with an observer.
+type ObserverRemoveReply struct {
 	Queue       string `json:"queue"`
-	Discarded   int64  `json:"discarded"`    // messages that were ready or waited
-	DeadLetters int64  `json:"dead_letters"` // besides
+	Discarded   int64  `json:"discarded"`    // ready and delayed messages
+	DeadLetters int64  `json:"dead_letters"` // not included in Discarded
 }
 
-// ForgetRequest asks a lane's owner, on SubjectLane + lane + VerbForget, to end
-// an observer's queue that nobody takes messages of, and discard what it holds.
-type ForgetRequest struct {
+// DeleteQueueRequest deletes an observer's queue that has no consumers and discards its messages.
+// It is sent to a router shard with VerbDeleteQueue.
+type DeleteQueueRequest struct {
 	Queue string `json:"queue"`
 }
 
-// ForgetReply answers ForgetRequest.
-type ForgetReply struct {
-	Known     bool  `json:"known"`     // the lane had something of it
-	Discarded int64 `json:"discarded"` // now
-	Left      int64 `json:"left"`      // messages that it cannot discard yet
-	// DeadLetters are those that a broker had, and that went with its queue.
+// DeleteQueueReply is the reply to DeleteQueueRequest.
+type DeleteQueueReply struct {
+	Known     bool  `json:"known"`     // the queue existed in the shard
+	Discarded int64 `json:"discarded"` // messages discarded by this request
+	Remaining int64 `json:"remaining"` // messages that cannot be discarded yet
+	// DeadLetters is the number of dead letters deleted with the queue on a remote broker.
 	DeadLetters int64 `json:"dead_letters,omitempty"`
 }

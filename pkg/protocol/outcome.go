@@ -1,57 +1,55 @@
 package protocol
 
-// Outcome says how a delivery ended, in HeaderOutcome.
+// Outcome is the result of a delivery, sent in HeaderOutcome.
 type Outcome string
 
-// Outcomes a worker answers.
+// Outcomes that a worker sends.
 const (
-	Acknowledged Outcome = "acknowledged" // the work is done
-	Failed       Outcome = "failed"       // try again after a delay, dead-letter when the budget is spent
-	Rejected     Outcome = "rejected"     // the message can never succeed; dead-letter at once
-	Cancelled    Outcome = "cancelled"    // a worker that shuts down hands the delivery back unspent
+	Acknowledged Outcome = "acknowledged" // the message was handled
+	Failed       Outcome = "failed"       // retry after a delay, or dead-letter if no attempts remain
+	Rejected     Outcome = "rejected"     // the message can never succeed; dead-letter it immediately
+	Cancelled    Outcome = "cancelled"    // requeue without consuming an attempt, as on shutdown
 	Revoked      Outcome = "revoked"      // abandoned after revalidation; only counted as superseded
 )
 
-// Outcomes that are none of finished work, as any unknown one: the delivery is
-// incomplete and the message is delivered again.
+// Non-final outcomes. Like unknown outcomes, they mark the delivery as incomplete, and the message
+// is redelivered.
 const (
 	Pending   Outcome = "pending"
 	Delivered Outcome = "delivered"
 	Expired   Outcome = "expired"
 )
 
-// Outcomes that no worker sends: the router concludes them and tells the retry
-// service.
+// Outcomes that the router determines and reports to the retry service. Workers do not send them.
 const (
-	Timeout  Outcome = "timeout"
-	Vanished Outcome = "vanished"
+	Timeout    Outcome = "timeout"
+	WorkerLost Outcome = "worker_lost"
 )
 
-// Verdict is what the retry service tells the router to do with a delivery
-// that was not acknowledged. The set is frozen; a router says which it can
-// execute (DecideRequest.Verdicts).
-type Verdict string
+// RetryAction is the retry service's decision on an unacknowledged delivery. The set of actions is
+// fixed. A router lists those that it supports in DecideRequest.Actions.
+type RetryAction string
 
-// The verdicts.
+// Retry actions.
 const (
-	VerdictSettle     Verdict = "settle"      // nothing more is owed
-	VerdictRetryAt    Verdict = "retry_at"    // the retry service keeps the message until it is due
-	VerdictHold       Verdict = "hold"        // the message keeps its place and waits until it is due
-	VerdictDeadLetter Verdict = "dead_letter" // the message is given up
-	VerdictReturn     Verdict = "return"      // deliver again from where it is, unspent, once it is due
+	ActionSettle     RetryAction = "settle"      // remove the message; no further delivery
+	ActionRetryAt    RetryAction = "retry_at"    // hand the message to the retry service until it is due
+	ActionHold       RetryAction = "hold"        // keep the message in its queue position until it is due
+	ActionDeadLetter RetryAction = "dead_letter" // dead-letter the message
+	ActionReturn     RetryAction = "return"      // redeliver in place when due, without consuming an attempt
 )
 
-// Reason says why a message is a dead letter.
+// Reason is the cause of a dead letter.
 type Reason string
 
-// The reasons.
+// Dead-letter reasons.
 const (
-	ReasonFailed     Reason = "failed"     // every allowed delivery failed
-	ReasonTimeout    Reason = "timeout"    // the last allowed delivery got no answer in time
-	ReasonRejected   Reason = "rejected"   // a handler rejected it
-	ReasonWorkerLost Reason = "vanished"   // its workers vanished MaxVanished times
-	ReasonIncomplete Reason = "incomplete" // MaxVanished answers that were no outcome
-	ReasonDiverted   Reason = "diverted"   // one before it in its group was dead-lettered, see DeadLetterDivert
-	ReasonBroker     Reason = "broker"     // the broker gave it up, by a limit or policy of its own
-	ReasonGone       Reason = "gone"       // redriven to a listener that is not there any more
+	ReasonFailed       Reason = "failed"        // all attempts failed
+	ReasonTimeout      Reason = "timeout"       // the last attempt timed out
+	ReasonRejected     Reason = "rejected"      // a handler rejected the message
+	ReasonWorkerLost   Reason = "worker_lost"   // its worker was lost MaxRedeliveries times
+	ReasonIncomplete   Reason = "incomplete"    // MaxRedeliveries deliveries were incomplete
+	ReasonDiverted     Reason = "diverted"      // an earlier message in its group was dead-lettered; see DeadLetterDivert
+	ReasonBroker       Reason = "broker"        // the broker dead-lettered it under its own limit or policy
+	ReasonListenerGone Reason = "listener_gone" // it was redriven to a listener that no longer exists
 )

@@ -5,28 +5,26 @@ import (
 	"strings"
 )
 
-// ReplyBy begins the token of a publish's reply subject that says who publishes:
-// it costs the wire next to nothing, and any NATS client can have it in the
-// prefix of its inboxes.
-const ReplyBy = "by="
+// ReplyPublisherPrefix starts the reply subject token that names a message's publisher. This is
+// cheaper than a header, and any NATS client can add the token to its inbox prefix.
+const ReplyPublisherPrefix = "by="
 
-// MaxPublisher is the longest name of a publisher that is kept, in bytes, as
-// PublisherToken writes it.
+// MaxPublisher is the maximum length of an encoded publisher name, in bytes.
 const MaxPublisher = 96
 
-// PublisherToken is the token for a name: what no subject has is written as %
-// and two hexadecimal digits, and a name that is too long is cut.
+// PublisherToken returns the reply subject token for a publisher name. It percent-encodes unsafe
+// bytes and truncates the encoded name to MaxPublisher bytes.
 func PublisherToken(name string) string {
 	var b strings.Builder
-	b.WriteString(ReplyBy)
+	b.WriteString(ReplyPublisherPrefix)
 	for i := range len(name) {
 		c := name[i]
 		const digits = "0123456789ABCDEF"
 		need := 1
-		if !plainInToken(c) {
+		if !isTokenSafe(c) {
 			need = 3
 		}
-		if b.Len()-len(ReplyBy)+need > MaxPublisher {
+		if b.Len()-len(ReplyPublisherPrefix)+need > MaxPublisher {
 			break
 		}
 		if need == 1 {
@@ -38,14 +36,14 @@ func PublisherToken(name string) string {
 	return b.String()
 }
 
-func plainInToken(c byte) bool {
+func isTokenSafe(c byte) bool {
 	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || strings.IndexByte("-_/:@+=", c) >= 0
 }
 
-// PublisherOf is what a publish's reply subject says of its publisher, as it is
-// written there; empty if it says nothing, or too much.
+// PublisherOf returns the encoded publisher name in a reply subject, or "" if the name is absent or
+// longer than MaxPublisher.
 func PublisherOf(reply string) string {
-	_, rest, found := strings.Cut(reply, "."+ReplyBy)
+	_, rest, found := strings.Cut(reply, "."+ReplyPublisherPrefix)
 	if !found {
 		return ""
 	}
@@ -56,7 +54,7 @@ func PublisherOf(reply string) string {
 	return name
 }
 
-// PublisherName is the name that PublisherOf wrote.
+// PublisherName decodes a name returned by PublisherOf. It returns a malformed name unchanged.
 func PublisherName(written string) string {
 	name, err := url.PathUnescape(written)
 	if err != nil {

@@ -7,9 +7,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// A publisher's name is the same behind its reply subject, as far as that has
-// room for it, and the token is one that NATS takes.
-func TestPublishersAreNamedByTheirReplySubjects(t *testing.T) {
+// A name must survive encoding, up to MaxPublisher bytes, and its token must be valid in a NATS
+// subject.
+func TestPublisherToken_RoundTrip(t *testing.T) {
 	for name, want := range map[string]string{
 		"orders-api":                  "orders-api",
 		"host.example/program":        "host.example/program",
@@ -21,18 +21,18 @@ func TestPublishersAreNamedByTheirReplySubjects(t *testing.T) {
 	} {
 		token := protocol.PublisherToken(name)
 		if strings.ContainsAny(token, " \t.*>~") {
-			t.Errorf("the token of %q is %q", name, token)
+			t.Errorf("PublisherToken(%q) = %q, want a valid subject token", name, token)
 		}
 		if got := protocol.PublisherName(protocol.PublisherOf("_INBOX.abc." + token + ".1-2~")); got != want {
-			t.Errorf("%q is told as %q", name, got)
+			t.Errorf("name %q decoded as %q", name, got)
 		}
 	}
 	for _, reply := range []string{"", "_INBOX.abc.1-2", "_INBOX.abc.by=x", "by=x.1", "_INBOX.by=" + strings.Repeat("x", 200) + ".1"} {
 		if got := protocol.PublisherOf(reply); got != "" {
-			t.Errorf("%q says that %q publishes", reply, got)
+			t.Errorf("PublisherOf(%q) = %q, want empty", reply, got)
 		}
 	}
 	if got := protocol.PublisherName("%zz"); got != "%zz" {
-		t.Errorf("what cannot be read is told as %q", got)
+		t.Errorf("malformed name decoded as %q, want it unchanged", got)
 	}
 }

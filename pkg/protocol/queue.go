@@ -2,10 +2,9 @@ package protocol
 
 import "time"
 
-// QueuesRequest lists queues in order of name, after After, at most Limit
-// (default 1,000), optionally of one execution, of one topic's subscribers, of
-// all topics' (Subscribers), or exactly one queue. Each instance answers for the
-// ledgers it owns.
+// QueuesRequest lists up to Limit queues (default 1,000) in name order, starting after After. It
+// can select an execution, the subscribers of one Topic, the Subscribers of all topics, or one
+// Queue. Each instance replies for the shards that it owns.
 type QueuesRequest struct {
 	Topic       string `json:"topic,omitempty"`
 	Subscribers bool   `json:"subscribers,omitempty"`
@@ -15,135 +14,131 @@ type QueuesRequest struct {
 	Limit       int    `json:"limit,omitempty"`
 }
 
-// QueuesPage answers QueuesRequest.
+// QueuesPage is one instance's reply to QueuesRequest.
 type QueuesPage struct {
-	Share
+	ShardCoverage
 	Instance string      `json:"instance"`
 	Queues   []QueueInfo `json:"queues"`
 	More     bool        `json:"more,omitempty"`
 }
 
-// Share is for how many of its service's ledgers an instance answers. One of an earlier
-// version says nothing.
-type Share struct {
-	Ledgers int `json:"ledgers,omitempty"`
-	Total   int `json:"total,omitempty"` // that the service has
+// ShardCoverage gives the number of shards that an instance's reply covers. Callers use it to
+// detect incomplete results.
+type ShardCoverage struct {
+	Shards int `json:"shards,omitempty"`
+	Total  int `json:"total,omitempty"` // all shards of the service
 }
 
-// QueueInfo is what one service knows of a queue; the counts of several
-// services add up.
+// QueueInfo is one service's view of a queue. Counts from different services can be summed.
 type QueueInfo struct {
 	Queue     string `json:"queue"` // as in Subscription
 	Execution string `json:"execution,omitempty"`
 	Route     string `json:"route,omitempty"`
-	Topic     string `json:"topic,omitempty"` // of an observer's, a group's or a listener's queue
-	// DetachedAt is since when nobody takes the messages of an observer's or a
-	// group's queue. Receiving says whether it receives its topic; if nobody comes
-	// back it does until ReceivesUntil.
+	Topic     string `json:"topic,omitempty"` // set for the queue of an observer, consumer group or listener
+	// DetachedAt is when an observer's or consumer group's queue lost its last consumer. Receiving
+	// reports whether the queue still receives its topic. Unless a consumer returns, it stops at
+	// RetainedUntil.
 	DetachedAt    time.Time `json:"detached_at,omitzero"`
 	Receiving     bool      `json:"receiving,omitempty"`
-	ReceivesUntil time.Time `json:"receives_until,omitzero"`
-	Ready         int64     `json:"ready"`     // stored and in no worker's hands
-	InFlight      int64     `json:"in_flight"` // in a worker's hands
-	Waiting       int64     `json:"waiting"`   // for their next attempt
+	RetainedUntil time.Time `json:"retained_until,omitzero"`
+	Ready         int64     `json:"ready"`     // stored and awaiting delivery
+	InFlight      int64     `json:"in_flight"` // delivered and not yet settled
+	Delayed       int64     `json:"delayed"`   // awaiting a retry or scheduled time
 	Dead          int64     `json:"dead"`
-	Moving        int64     `json:"moving"` // decided, on their way to another service
-	// Unknown is why Ready, Waiting and Dead have only what is in the mesh: a broker
-	// has messages of the queue, and cannot be asked. Empty: they are all.
-	Unknown   string `json:"unknown,omitempty"`
-	Bytes     int64  `json:"bytes"`
-	Consumers int    `json:"consumers"`
+	InHandover    int64     `json:"in_handover"` // being handed over to another service
+	// PartialReason is set if a broker that holds messages of the queue is unavailable. Ready,
+	// Delayed and Dead then count only the messages stored in the mesh.
+	PartialReason string `json:"partial_reason,omitempty"`
+	Bytes         int64  `json:"bytes"`
+	Consumers     int    `json:"consumers"`
 	// Retention is the effective retention of an observer's or group's queue.
 	// RetentionDefault reports that no subscriber has set it.
 	Retention        Retention `json:"retention,omitempty"`
 	RetentionDefault bool      `json:"retention_default,omitempty"`
 	// Type is the queue's effective type; empty for TypeConcurrent.
 	Type QueueType `json:"type,omitempty"`
-	// Groups are the groups of a FIFO queue that hold something, HeldGroups those
-	// of them whose first message waits for its next attempt, BlockedGroups those
-	// that wait for a dead letter (DeadLetterBlock).
+	// Groups is the number of non-empty groups in a FIFO queue. HeldGroups counts those whose first
+	// message awaits a retry, and BlockedGroups those blocked by a dead letter (DeadLetterBlock).
 	Groups        int `json:"groups,omitempty"`
 	HeldGroups    int `json:"held_groups,omitempty"`
 	BlockedGroups int `json:"blocked_groups,omitempty"`
-	// Named is the name of a named queue. Unserved are the functions that jobs of
-	// it wait for, those with most jobs first, 100 at most.
+	// Named is the name of a named queue. Unserved lists up to 100 functions that have jobs but no
+	// worker, those with the most jobs first.
 	Named    string             `json:"named,omitempty"`
 	Unserved []UnservedFunction `json:"unserved,omitempty"`
-	// Counters of the queue since it was first used.
+	// Counters holds the queue's totals since it was first used.
 	Counters map[string]uint64 `json:"counters,omitempty"`
 }
 
-// Counters, by name. Counter names are the same in Stats, QueueInfo and
-// /metrics (waybill_<name>_total).
+// Counter names, as used in Stats, QueueInfo and /metrics (waybill_<name>_total).
 const (
-	CountPublished    = "published"
-	CountDeduplicated = "deduplicated"
-	CountDelivered    = "delivered" // deliveries that came to an end in a worker's hands
-	CountAcknowledged = "acknowledged"
-	CountFiltered     = "filtered"
-	CountFailed       = "failed"
-	CountRejected     = "rejected"
-	CountIncomplete   = "incomplete"
-	CountRetried      = "retried"
-	CountDeadLettered = "dead_lettered"
-	CountRedriven     = "redriven"
-	CountDiscarded    = "discarded"
-	CountSuperseded   = "superseded" // a settlement withheld: what it names has moved on
-	CountLost         = "lost"       // a settlement that could not be recorded
-	CountWorkerLost   = "vanished"
-	CountMissed       = "missed" // topic messages not stored for an offline observer whose retention had expired
-	CountRefused      = "refused"
-	CountHandedBack   = "handed_back" // deliveries that a worker which shut down gave back
-	CountTaken        = "taken"       // messages accepted from another ledger
-	CountSent         = "sent"        // messages decided to go to another ledger
-	CountWrittenOff   = "written_off" // messages lost from a corrupt log or a remote broker, and accepted by an operator
-	CountDropped      = "dropped"     // of those discarded, messages that a broker kept for nobody
+	CountPublished         = "published"
+	CountDeduplicated      = "deduplicated"
+	CountDelivered         = "delivered" // deliveries to a worker that have ended
+	CountAcknowledged      = "acknowledged"
+	CountFiltered          = "filtered"
+	CountFailed            = "failed"
+	CountRejected          = "rejected"
+	CountIncomplete        = "incomplete"
+	CountRetried           = "retried"
+	CountDeadLettered      = "dead_lettered"
+	CountRedriven          = "redriven"
+	CountDiscarded         = "discarded"
+	CountSuperseded        = "superseded" // settlements ignored because the delivery was no longer current
+	CountLost              = "lost"       // settlements that could not be recorded
+	CountWorkerLost        = "worker_lost"
+	CountMissed            = "missed" // topic messages not stored for an offline observer whose retention had expired
+	CountRefused           = "refused"
+	CountRequeued          = "requeued"           // deliveries returned by a worker that was shutting down
+	CountHandoversReceived = "handovers_received" // messages received from another ledger
+	CountHandoversSent     = "handovers_sent"     // messages committed for handover to another ledger
+	CountWrittenOff        = "written_off"        // messages lost from a corrupt log or a remote broker, and accepted by an operator
+	CountDropped           = "dropped"            // discarded messages that a non-durable broker could not deliver in time
 
 	CountSurplus            = "surplus"             // messages found on a remote broker that were not counted as published
 	CountUnverified         = "unverified"          // messages absent from a remote broker, possibly without loss
 	CountUnverifiedAccepted = "unverified_accepted" // unverified messages that an operator has accepted
 )
 
-// CountTakeovers is how often the ledgers of a service changed hands, in Stats
-// alone.
-const CountTakeovers = "takeovers"
+// CountFailovers counts changes of shard ownership in a service. It appears in Stats but not in
+// QueueInfo.
+const CountFailovers = "failovers"
 
-// Stats is one instance's answer on SubjectStats.
+// Stats is one instance's reply on SubjectStats.
 type Stats struct {
-	Share
+	ShardCoverage
 	Service  string             `json:"service"`
 	Instance string             `json:"instance"`
 	Version  string             `json:"version"`
 	Counters map[string]uint64  `json:"counters"`
 	Gauges   map[string]float64 `json:"gauges"`
-	// Routes are those of the counters that belong to queues, by what the queues
-	// are: a route, <topic>::observer:<id>, <topic>::@<group>, <topic>::listen; all
-	// executions of a route together. Beyond MaxStatsRoutes the rest is under
-	// OtherRoutes.
+	// Routes holds the queue counters by route, summed over all executions. A key is a route,
+	// <topic>::observer:<id>, <topic>::@<group> or <topic>::listen. Routes beyond MaxStatsRoutes
+	// are summed under OtherRoutes.
 	Routes map[string]map[string]uint64 `json:"routes,omitempty"`
-	// Brokers are those outside of the mesh as a router sees them, by name. Gauges have
-	// what they hold too.
+	// Brokers holds a router's view of the remote brokers, by name. Their messages are also
+	// included in Gauges.
 	Brokers map[string]BrokerStats `json:"brokers,omitempty"`
 }
 
 const (
-	// MaxStatsRoutes bounds Stats.Routes.
+	// MaxStatsRoutes is the maximum number of routes listed in Stats.Routes.
 	MaxStatsRoutes = 1024
-	// OtherRoutes is no name of a route.
+	// OtherRoutes is the key for routes beyond MaxStatsRoutes. It is not a valid route name.
 	OtherRoutes = "(other)"
 )
 
-// Ready is one instance's answer on SubjectReady.
+// Ready is one instance's reply on SubjectReady.
 type Ready struct {
 	Service  string   `json:"service"`
 	Instance string   `json:"instance"`
 	Ready    bool     `json:"ready"`
-	Waiting  []string `json:"waiting,omitempty"` // what it is not ready for
-	Notes    []string `json:"notes,omitempty"`   // what is not as it should be, and hinders nobody
+	NotReady []string `json:"not_ready,omitempty"` // reasons why the instance is not ready
+	Warnings []string `json:"warnings,omitempty"`  // problems that do not affect readiness
 }
 
 // Space describes the storage of NATS. Sizes are in bytes.
-type Space struct {
+type DiskSpace struct {
 	Free  int64 `json:"free"`
 	Total int64 `json:"total"`
 	// Used is the size of the mesh's streams.
@@ -170,7 +165,7 @@ type ShardLoad struct {
 	Queues map[string]Usage `json:"queues,omitempty"`
 }
 
-// Load is an instance's live messages and bytes over the ledgers it owns.
+// Load gives the live messages and bytes in the shards that an instance owns.
 type Load struct {
 	Service  string `json:"service"`
 	Instance string `json:"instance"`

@@ -1,44 +1,41 @@
 package protocol
 
-// DecideRequest asks the retry service what to do with deliveries that were
-// not acknowledged. Answers come in the order of the items. Deciding changes
-// nothing, so a request may be repeated.
+// DecideRequest requests an action from the retry service for each unacknowledged delivery. The
+// reply lists decisions in the order of Items. The request has no side effects and can be repeated.
 type DecideRequest struct {
-	Verdicts []Verdict    `json:"verdicts"` // what the asking router can execute
-	Items    []DecideItem `json:"items"`
+	Actions []RetryAction `json:"actions"` // actions that the router supports
+	Items   []DecideItem  `json:"items"`
 }
 
-// DecideItem is one delivery that was not acknowledged.
+// DecideItem describes one unacknowledged delivery.
 type DecideItem struct {
 	MessageID  string  `json:"message_id,omitempty"`
 	Outcome    Outcome `json:"outcome"`
-	At         int64   `json:"at"` // when it ended, ns since the epoch
+	At         int64   `json:"at"` // end of the delivery, in Unix nanoseconds
 	Attempt    uint32  `json:"attempt"`
-	Vanished   uint32  `json:"vanished,omitempty"`   // before this one
-	Incomplete uint32  `json:"incomplete,omitempty"` // before this one
+	WorkerLost uint32  `json:"worker_lost,omitempty"` // count before this delivery
+	Incomplete uint32  `json:"incomplete,omitempty"`  // count before this delivery
 	MaxRetries int     `json:"max_retries"`
 	BackoffMs  int64   `json:"backoff_ms"`
-	// BackoffType is empty for BackoffExponential, which is what an unknown one
-	// counts as.
+	// BackoffType is treated as BackoffExponential if it is empty or unknown.
 	BackoffType BackoffType `json:"backoff_type,omitempty"`
-	// FIFO says that the message may not be overtaken: it is held in its place
-	// instead of waiting elsewhere.
+	// FIFO reports that the message must keep its queue position during the retry delay.
 	FIFO bool `json:"fifo,omitempty"`
-	// RetryAfterMs is how long the worker asks to wait at least (HeaderRetryAfter).
+	// RetryAfterMs is the minimum delay that the worker requested (HeaderRetryAfter).
 	RetryAfterMs int64 `json:"retry_after_ms,omitempty"`
 }
 
-// DecideReply answers DecideRequest.
+// DecideReply is the reply to DecideRequest.
 type DecideReply struct {
 	Items []Decision `json:"items"`
 }
 
-// Decision is the verdict on one delivery and the message's numbers after it.
+// Decision holds the action for one delivery and the message's updated counts.
 type Decision struct {
-	Verdict    Verdict `json:"verdict"`
-	Due        int64   `json:"due,omitempty"` // retry_at, hold, return: not before, ns since the epoch
-	Attempt    uint32  `json:"attempt"`       // of the next delivery
-	Vanished   uint32  `json:"vanished,omitempty"`
-	Incomplete uint32  `json:"incomplete,omitempty"`
-	Reason     Reason  `json:"reason,omitempty"` // dead_letter
+	Action     RetryAction `json:"action"`
+	Due        int64       `json:"due,omitempty"` // earliest redelivery in Unix nanoseconds, for retry_at, hold and return
+	Attempt    uint32      `json:"attempt"`       // attempt number of the next delivery
+	WorkerLost uint32      `json:"worker_lost,omitempty"`
+	Incomplete uint32      `json:"incomplete,omitempty"`
+	Reason     Reason      `json:"reason,omitempty"` // set for dead_letter
 }

@@ -9,13 +9,13 @@ import (
 // MaxSchedule is how far ahead a message may be scheduled: ten years.
 const MaxSchedule = 3653 * 24 * time.Hour
 
-// TakeSchedule takes HeaderDeliverAt and HeaderDelayMs, however they are
-// written, out of a publish's headers and says when it is to be delivered; zero
-// for at once, which a time that has passed is too. now is when it arrived.
+// ExtractSchedule removes HeaderDeliverAt and HeaderDelayMs from headers, ignoring case, and
+// returns the delivery time of a message that arrived at now. It returns the zero time if the
+// message is due immediately.
 //
-// INVALID_ARGS: both are given, or one twice; it is no time; it is further away
-// than MaxSchedule.
-func TakeSchedule(headers map[string][]string, now time.Time) (time.Time, error) {
+// It returns INVALID_ARGS if both headers are set, one is repeated or malformed, or the time is
+// more than MaxSchedule ahead.
+func ExtractSchedule(headers map[string][]string, now time.Time) (time.Time, error) {
 	var due time.Time
 	given := false
 	for name, values := range headers {
@@ -24,7 +24,7 @@ func TakeSchedule(headers map[string][]string, now time.Time) (time.Time, error)
 			continue
 		}
 		if given || len(values) != 1 {
-			return due, Errorf(CodeInvalidArgs, "%s and %s say when the message is to be delivered: send one of them, once", HeaderDeliverAt, HeaderDelayMs)
+			return due, Errorf(CodeInvalidArgs, "conflicting schedule headers: send only one of %s and %s, once", HeaderDeliverAt, HeaderDelayMs)
 		}
 		given = true
 		var err error
@@ -41,11 +41,11 @@ func TakeSchedule(headers map[string][]string, now time.Time) (time.Time, error)
 	return CheckSchedule(due, now)
 }
 
-// CheckSchedule is due, or zero if that is not after now. INVALID_ARGS: it is
-// further away than MaxSchedule.
+// CheckSchedule returns due, or the zero time if due is not after now. It returns INVALID_ARGS if
+// due is more than MaxSchedule ahead.
 func CheckSchedule(due, now time.Time) (time.Time, error) {
 	if due.After(now.Add(MaxSchedule)) {
-		return time.Time{}, Errorf(CodeInvalidArgs, "%s is more than ten years away: the mesh keeps no message that long", due.Format(time.RFC3339))
+		return time.Time{}, Errorf(CodeInvalidArgs, "delivery time %s is more than ten years ahead", due.Format(time.RFC3339))
 	}
 	if !due.After(now) {
 		return time.Time{}, nil
@@ -59,7 +59,7 @@ func parseDeliverAt(s string) (time.Time, error) {
 	}
 	due, err := time.Parse(time.RFC3339Nano, s)
 	if err != nil {
-		return due, Errorf(CodeInvalidArgs, "%s is %.64q: it is a time with its zone (RFC 3339, such as 2026-03-04T05:06:07Z), or milliseconds since 1970", HeaderDeliverAt, s)
+		return due, Errorf(CodeInvalidArgs, "invalid %s %.64q: use RFC 3339 with a time zone (such as 2026-03-04T05:06:07Z) or milliseconds since 1970", HeaderDeliverAt, s)
 	}
 	return due, nil
 }
@@ -67,10 +67,10 @@ func parseDeliverAt(s string) (time.Time, error) {
 func parseDelay(s string, now time.Time) (time.Time, error) {
 	ms, err := strconv.ParseInt(s, 10, 64)
 	if err != nil || ms < 0 || s[0] < '0' || s[0] > '9' {
-		return now, Errorf(CodeInvalidArgs, "%s is %.64q: it is a whole number of milliseconds, 0 or more", HeaderDelayMs, s)
+		return now, Errorf(CodeInvalidArgs, "invalid %s %.64q: must be a whole number of milliseconds, 0 or more", HeaderDelayMs, s)
 	}
 	if ms > MaxSchedule.Milliseconds() {
-		return now, Errorf(CodeInvalidArgs, "%s is %d, more than ten years: the mesh keeps no message that long", HeaderDelayMs, ms)
+		return now, Errorf(CodeInvalidArgs, "invalid %s %d: the delay is more than ten years", HeaderDelayMs, ms)
 	}
 	return now.Add(time.Duration(ms) * time.Millisecond), nil
 }

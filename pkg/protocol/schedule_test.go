@@ -8,12 +8,12 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-func TestTakeSchedule(t *testing.T) {
+func TestExtractSchedule_ParsesHeaders(t *testing.T) {
 	now := time.Date(2026, 3, 4, 5, 6, 7, 8_000_000, time.UTC)
 	refused := time.Unix(0, 1)
 	for _, c := range []struct {
 		name, value string
-		want        time.Time // zero: at once
+		want        time.Time // zero means immediately
 	}{
 		{"Waybill-Delay-Ms", "1500", now.Add(1500 * time.Millisecond)},
 		{"WAYBILL-DELAY-MS", "1", now.Add(time.Millisecond)},
@@ -33,7 +33,7 @@ func TestTakeSchedule(t *testing.T) {
 		{"Waybill-Deliver-At", "1772600768008.5", refused},
 	} {
 		headers := map[string][]string{"x-own": {"1"}, c.name: {c.value}}
-		got, err := protocol.TakeSchedule(headers, now)
+		got, err := protocol.ExtractSchedule(headers, now)
 		if c.want.Equal(refused) {
 			if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 				t.Errorf("%s %q: got %v and %v, want INVALID_ARGS", c.name, c.value, got, err)
@@ -44,7 +44,7 @@ func TestTakeSchedule(t *testing.T) {
 			t.Errorf("%s %q: got %v and %v, want %v", c.name, c.value, got, err, c.want)
 		}
 		if !maps.EqualFunc(headers, map[string][]string{"x-own": {"1"}}, func(a, b []string) bool { return a[0] == b[0] }) {
-			t.Errorf("%s %q: left %v", c.name, c.value, headers)
+			t.Errorf("%s %q: remaining headers are %v, want only x-own", c.name, c.value, headers)
 		}
 	}
 	for _, headers := range []map[string][]string{
@@ -53,7 +53,7 @@ func TestTakeSchedule(t *testing.T) {
 		{protocol.HeaderDelayMs: {"1", "2"}},
 		{protocol.HeaderDelayMs: {}},
 	} {
-		if _, err := protocol.TakeSchedule(headers, now); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+		if _, err := protocol.ExtractSchedule(headers, now); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%v: got %v, want INVALID_ARGS", headers, err)
 		}
 	}

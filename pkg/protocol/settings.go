@@ -2,43 +2,42 @@ package protocol
 
 import "time"
 
-// Settings hold for the whole mesh. They are one document, which the registry
-// keeps and routers follow.
+// Settings holds mesh-wide options. The registry stores them and sends changes to the routers.
 type Settings struct {
 	Observers ObserverSettings `json:"observers"`
-	// SubscriberRetentionMs is how long the queue of an observer or a group goes
-	// on receiving its topic when nobody observes any more; 0 ends it at once. A
-	// change is for those who leave after it.
+	// SubscriberRetentionMs is how long the queue of an observer or consumer group keeps receiving
+	// its topic after its last consumer leaves. With 0 it stops immediately. A change affects only
+	// consumers that leave afterwards.
 	SubscriberRetentionMs int64 `json:"subscriber_retention_ms"`
-	// Revision orders the changes; 0: nobody has set anything.
+	// Revision orders changes. It is 0 if the mesh has never been configured.
 	Revision uint64 `json:"revision,omitempty"`
-	// Placed is the Placement's number that goes with them.
-	Placed uint64 `json:"placed,omitempty"`
+	// PlacementRevision is the Placement.Revision that belongs to these settings.
+	PlacementRevision uint64 `json:"placement_revision,omitempty"`
 }
 
-// ObserverSettings are about observers.
+// ObserverSettings holds the mesh-wide options for observers.
 type ObserverSettings struct {
-	// ActivationTimeoutMs is the time limit of a delivery to an observer that has
-	// not asked for one of its own; at most MaxObserverTimeoutMs.
+	// ActivationTimeoutMs is the default time limit of a delivery to an observer. The maximum is
+	// MaxObserverTimeoutMs.
 	ActivationTimeoutMs int64 `json:"activation_timeout_ms"`
-	// ObserverGraceMs is how long the id of an observer whose worker is gone is
-	// kept for the worker of the same name and namespace.
+	// ObserverGraceMs is how long a disconnected worker's observer ID stays reserved for a worker
+	// with the same name and namespace.
 	ObserverGraceMs int64 `json:"observer_grace_ms"`
 }
 
-// SettingsChange changes the settings that it names.
+// SettingsChange is a partial update of Settings. Nil fields are left unchanged.
 type SettingsChange struct {
 	Observers             ObserverSettingsChange `json:"observers,omitzero"`
 	SubscriberRetentionMs *int64                 `json:"subscriber_retention_ms,omitempty"`
 }
 
-// ObserverSettingsChange is of ObserverSettings.
+// ObserverSettingsChange is a partial update of ObserverSettings.
 type ObserverSettingsChange struct {
 	ActivationTimeoutMs *int64 `json:"activation_timeout_ms,omitempty"`
 	ObserverGraceMs     *int64 `json:"observer_grace_ms,omitempty"`
 }
 
-// DefaultSettings hold where nobody has set anything.
+// DefaultSettings returns the settings of an unconfigured mesh.
 func DefaultSettings() Settings {
 	return Settings{
 		Observers: ObserverSettings{
@@ -48,7 +47,7 @@ func DefaultSettings() Settings {
 	}
 }
 
-// Apply is s with the change. INVALID_ARGS: a time is not one that may be.
+// Apply returns s with the change applied. It returns INVALID_ARGS if a value is out of range.
 func (c SettingsChange) Apply(s Settings) (Settings, error) {
 	for _, one := range []struct {
 		name      string
@@ -64,23 +63,23 @@ func (c SettingsChange) Apply(s Settings) (Settings, error) {
 			continue
 		}
 		if *one.value < one.low || *one.value > one.high {
-			return s, Errorf(CodeInvalidArgs, "%s is %d: it is from %d to %d", one.name, *one.value, one.low, one.high)
+			return s, Errorf(CodeInvalidArgs, "invalid %s %d: must be from %d to %d", one.name, *one.value, one.low, one.high)
 		}
 		*one.target = *one.value
 	}
 	return s, nil
 }
 
-// ActivationTimeout is ActivationTimeoutMs as a duration.
+// ActivationTimeout returns ActivationTimeoutMs as a duration.
 func (s *Settings) ActivationTimeout() time.Duration { return ms(s.Observers.ActivationTimeoutMs) }
 
-// ObserverGrace is ObserverGraceMs as a duration.
+// ObserverGrace returns ObserverGraceMs as a duration.
 func (s *Settings) ObserverGrace() time.Duration { return ms(s.Observers.ObserverGraceMs) }
 
-// SubscriberRetention is SubscriberRetentionMs as a duration.
+// SubscriberRetention returns SubscriberRetentionMs as a duration.
 func (s *Settings) SubscriberRetention() time.Duration { return ms(s.SubscriberRetentionMs) }
 
 func ms(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
 
-// maxSettingMs of times without a reason to be shorter: a year.
+// maxSettingMs is one year, the limit for durations that have no tighter one.
 const maxSettingMs = int64(365 * 24 * time.Hour / time.Millisecond)

@@ -25,7 +25,7 @@ type ShardInfo struct {
 	// Shards is the number of router shards. It is fixed for the life of a mesh.
 	Shards int `json:"shards"`
 	// TimeMs is the router's clock in milliseconds since 1970. Producers derive
-	// PublishStamp.ExpiresMs from it, so their own clocks need not be synchronised.
+	// PublishStamp.ExpiresMs from it, so their own clocks need not be synchronized.
 	TimeMs int64 `json:"time_ms"`
 }
 

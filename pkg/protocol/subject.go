@@ -8,16 +8,16 @@ const Version = "v1"
 // Prefix begins every subject of the mesh.
 const Prefix = "wb." + Version + "."
 
-// Subjects programs publish to and are called on.
+// Subjects that clients and workers use.
 const (
-	// SubjectPublishQueue is followed by <execution id>.<route>; the route may
-	// have several tokens. Request; answered with a PublishAck once committed.
+	// SubjectPublishQueue is followed by <execution id>.<route>, where the route may have several
+	// tokens. The reply is a PublishAck, sent after the commit.
 	SubjectPublishQueue = Prefix + "pub.queue."
-	// SubjectPublishTopic is followed by <topic>. Request; answered with a
-	// PublishAck once committed, also when nobody subscribes.
+	// SubjectPublishTopic is followed by <topic>. The reply is a PublishAck, sent after the commit,
+	// even if the topic has no subscribers.
 	SubjectPublishTopic = Prefix + "pub.topic."
-	// SubjectPublishJob is followed by the name of a named queue. Request;
-	// answered with a PublishAck once committed. The message has HeaderFunction.
+	// SubjectPublishJob is followed by the name of a named queue. The message must have
+	// HeaderFunction. The reply is a PublishAck, sent after the commit.
 	SubjectPublishJob = Prefix + "pub.job."
 	// SubjectShard is followed by <shard>.queue.<execution id>.<route>,
 	// <shard>.topic.<topic> or <shard>.job.<queue>. Only the shard's owner serves
@@ -28,133 +28,133 @@ const (
 	SubjectShardInfo = Prefix + "router.shards"
 	// SubjectFunction is followed by <namespace>.<function id>.
 	SubjectFunction = Prefix + "fn."
-	// SubjectDeliver is followed by <user>.<subscription id>, or for a worker that
-	// takes frames by <user>.<the worker's>.<subscription id>, and <user>.<the
-	// worker's>.frames. A worker subscribes to the subjects the registry gave it
-	// (Registered.Deliver, RegisteredSubscription.Deliver).
+	// SubjectDeliver is followed by <user>.<subscription id>. For a worker that accepts frames it
+	// is followed by <user>.<worker token>.<subscription id> or <user>.<worker token>.frames.
+	// Workers subscribe to the subjects in RegisterReply.Deliver and RegisteredSubscription.Deliver
+	// instead of building them.
 	SubjectDeliver = Prefix + "deliver."
-	// DeliverFrames is the last token of a subject that frames of deliveries
-	// arrive on (package frame).
+	// DeliverFrames is the last token of the subject for delivery frames (see package frame).
 	DeliverFrames = "frames"
-	// SubjectOutcome is followed by <lane>.<token>. It is the reply subject of
-	// a delivery. Whoever owns the lane when the answer comes takes it, even if
-	// another router sent the delivery. In place of a token stands OutcomeFrame
-	// for a frame of outcomes, to an owner that takes them: one that sent
-	// deliveries in frames.
+	// SubjectOutcome is followed by <shard>.<token> and is the reply subject of a delivery. The
+	// shard's current owner receives the outcome, even if another router sent the delivery. A frame
+	// of outcomes uses OutcomeFrame as the token, and may be sent only to an owner that supports
+	// frames.
 	SubjectOutcome = Prefix + "outcome."
 	OutcomeFrame   = "frame"
 	// SubjectRevalidate is followed by <shard>. The shard's owner replies to a
 	// RevalidateRequest with a RevalidateReply.
 	SubjectRevalidate = Prefix + "revalidate."
-	// SubjectKeepalive is followed by <worker id>; a Keepalive every
-	// KeepaliveInterval, to the registry and every router.
+	// SubjectKeepalive is followed by <worker id>. Each worker publishes a Keepalive on it every
+	// KeepaliveInterval. The registry and all routers subscribe.
 	SubjectKeepalive = Prefix + "keepalive."
-	// SubjectWorker is followed by <worker id>.<verb>: what a worker answers.
+	// SubjectWorker is followed by <worker id>.<verb> and carries requests to a worker.
 	SubjectWorker = Prefix + "worker."
 )
 
-// FunctionGroup is the queue group of those who serve a function: each call
-// goes to one of them.
+// FunctionGroup is the NATS queue group of the workers that serve a function, so that each call
+// reaches one of them.
 const FunctionGroup = "fn"
 
-// Verbs a worker answers under SubjectWorker.
+// Verbs that a worker serves under SubjectWorker.
 const (
-	// VerbProbe asks only whether the worker's connection is there; the answer
-	// is empty. Nobody there is NATS's "no responders".
+	// VerbProbe checks that the worker is connected. The reply is empty. If the worker is
+	// disconnected, NATS replies with "no responders".
 	VerbProbe = "probe"
-	// VerbClaims asks which deliveries of a lane the worker runs or has
-	// finished (ClaimsRequest, Claims).
-	VerbClaims = "claims"
+	// VerbInFlight requests the worker's running and recently completed deliveries for one shard:
+	// InFlightRequest → InFlightReport.
+	VerbInFlight = "inflight"
 )
 
-// Subjects of the services. A subject served by every instance (no queue
-// group) says so; the others are shared by the instances of the service.
+// Subjects of the services. One instance of the service handles each request, except where the
+// comment specifies every instance.
 const (
-	SubjectHello        = Prefix + "registry.hello"         // Hello → Registered
-	SubjectDeregister   = Prefix + "registry.bye"           // Bye → Empty
+	SubjectRegister     = Prefix + "registry.register"      // RegisterRequest → RegisterReply
+	SubjectDeregister   = Prefix + "registry.deregister"    // DeregisterRequest → Empty
 	SubjectWorkers      = Prefix + "registry.workers"       // WorkersRequest → WorkersPage
 	SubjectSubscription = Prefix + "registry.subscriptions" // SubscriptionsRequest → SubscriptionsPage
 	SubjectFunctions    = Prefix + "registry.functions"     // FunctionsRequest → FunctionsPage
 	SubjectPolicy       = Prefix + "registry.policy"        // PolicyRequest → Policy
 
 	SubjectObservers      = Prefix + "registry.observers"       // ObserversRequest → ObserversPage
-	SubjectObserverRemove = Prefix + "registry.observer.remove" // ObserverRemoveRequest → ObserverRemoved
+	SubjectObserverRemove = Prefix + "registry.observer.remove" // ObserverRemoveRequest → ObserverRemoveReply
 
 	SubjectSettings       = Prefix + "registry.settings"        // Empty → Settings
 	SubjectSettingsChange = Prefix + "registry.settings.change" // SettingsChange → Settings
 
 	SubjectConfig        = Prefix + "registry.config"         // ConfigRequest → StoredConfig
-	SubjectConfigEdit    = Prefix + "registry.config.change"  // ConfigEdit → ConfigEdited
+	SubjectConfigEdit    = Prefix + "registry.config.change"  // ConfigEdit → ConfigEditReply
 	SubjectConfigHistory = Prefix + "registry.config.history" // ConfigHistoryRequest → ConfigHistory
 
 	SubjectDefine      = Prefix + "registry.define"       // DefineRequest → DefineReply
 	SubjectDefinitions = Prefix + "registry.definitions"  // DefinitionsRequest → DefinitionsPage
-	SubjectQueueRemove = Prefix + "registry.queue.remove" // QueueRemoveRequest → QueueRemoved
+	SubjectQueueRemove = Prefix + "registry.queue.remove" // QueueRemoveRequest → QueueRemoveReply
 
-	SubjectExecutions      = Prefix + "registry.executions"       // ExecutionsRequest → ExecutionsPage, the closed ones
+	SubjectExecutions      = Prefix + "registry.executions"       // ExecutionsRequest → ExecutionsPage of closed executions
 	SubjectExecutionClose  = Prefix + "registry.execution.close"  // ExecutionCloseRequest → Execution
 	SubjectExecutionReopen = Prefix + "registry.execution.reopen" // ExecutionReopenRequest → Empty
 
-	SubjectRouterExecutions = Prefix + "router.executions" // every router: ExecutionsRequest → ExecutionCountsPage of its ledgers
-	SubjectRetryExecutions  = Prefix + "retry.executions"  // every retry instance: the same
-	SubjectDeadExecutions   = Prefix + "dlq.executions"    // every dlq instance: the same
+	SubjectRouterExecutions = Prefix + "router.executions" // every router: ExecutionsRequest → ExecutionCountsPage
+	SubjectRetryExecutions  = Prefix + "retry.executions"  // every retry instance: ExecutionsRequest → ExecutionCountsPage
+	SubjectDLQExecutions    = Prefix + "dlq.executions"    // every DLQ instance: ExecutionsRequest → ExecutionCountsPage
 
-	SubjectQueues = Prefix + "router.queues" // every router: QueuesRequest → QueuesPage of its lanes
+	SubjectQueues = Prefix + "router.queues" // every router: QueuesRequest → QueuesPage
 
-	SubjectPrepare = Prefix + "router.prepare" // every router: Placement → Prepared, if it could work by it
+	SubjectPrepare = Prefix + "router.prepare" // every router: Placement → PrepareReply
 	SubjectBrokers = Prefix + "router.brokers" // every router: BrokersRequest → BrokersPage
 
 	SubjectDecide        = Prefix + "retry.decide" // DecideRequest → DecideReply
-	SubjectWaitingQueues = Prefix + "retry.queues" // every retry: QueuesRequest → QueuesPage, field Waiting
+	SubjectDelayedQueues = Prefix + "retry.queues" // every retry instance: QueuesRequest → QueuesPage with Delayed counts
 
-	SubjectWaitingList   = Prefix + "retry.list"   // WaitingListRequest → WaitingPage
-	SubjectWaitingNow    = Prefix + "retry.now"    // WaitingActRequest → WaitingActReply: due at once
-	SubjectWaitingCancel = Prefix + "retry.cancel" // WaitingActRequest → WaitingActReply: discarded
+	SubjectDelayedList    = Prefix + "retry.list"    // DelayedListRequest → DelayedPage
+	SubjectDelayedRelease = Prefix + "retry.release" // DelayedOpRequest → DelayedOpReply; makes messages due now
+	SubjectDelayedCancel  = Prefix + "retry.cancel"  // DelayedOpRequest → DelayedOpReply; discards messages
 
-	SubjectDeadQueues  = Prefix + "dlq.queues"  // every dlq: QueuesRequest → QueuesPage, field Dead
-	SubjectDeadList    = Prefix + "dlq.list"    // DeadListRequest → DeadPage
-	SubjectDeadShow    = Prefix + "dlq.show"    // DeadShowRequest → DeadLetter
-	SubjectDeadRedrive = Prefix + "dlq.redrive" // DeadActRequest → DeadActReply
-	SubjectDeadDiscard = Prefix + "dlq.discard" // DeadActRequest → DeadActReply
+	SubjectDLQQueues  = Prefix + "dlq.queues"  // every DLQ instance: QueuesRequest → QueuesPage with Dead counts
+	SubjectDLQList    = Prefix + "dlq.list"    // DLQListRequest → DLQPage
+	SubjectDLQShow    = Prefix + "dlq.show"    // DLQShowRequest → DeadLetter
+	SubjectDLQRedrive = Prefix + "dlq.redrive" // DLQOpRequest → DLQOpReply
+	SubjectDLQDiscard = Prefix + "dlq.discard" // DLQOpRequest → DLQOpReply
 
 	SubjectStats = Prefix + "stats" // every instance of every service: Empty → Stats
 	SubjectReady = Prefix + "ready" // every instance of every service: Empty → Ready
 )
 
-// Subjects between services, of the mesh alone.
+// Internal subjects and verbs, used only between services.
 const (
-	// SubjectLane is followed by <lane>.pub.<execution>.<route> or
-	// <lane>.topic.<topic> or <lane>.job.<queue>, or <lane>.enqueue and <lane>.data for
-	// calls of FunctionEnqueue and FunctionPublish: a publish passed on to the router that owns the lane,
-	// with the publisher's own reply subject; and by <lane>.follow: a
-	// WorkerChanged that is answered, with Empty, once the lane delivers as the
-	// record says and has stored what is to outlive it; and by <lane>.owner
-	// (VerbOwner), which that router answers with nothing.
-	SubjectLane = Prefix + "lane."
-	VerbOwner   = "owner"
-	// VerbClose follows SubjectLane, SubjectWaitingLedger and SubjectDeadLedger
-	// with a ledger: CloseRequest → CloseReply of its owner.
+	// SubjectRouterShard is followed by <shard name>.<verb> and reaches the router that owns the
+	// shard. Routers also use it to forward publishes, with the publisher's reply subject. The
+	// verbs for these are pub.<execution>.<route>, topic.<topic>, job.<queue>, enqueue
+	// (FunctionEnqueue) and data (FunctionPublish). VerbOwner checks that the shard has an owner,
+	// which sends an empty reply.
+	SubjectRouterShard = Prefix + "router.shard."
+	VerbOwner          = "owner"
+	// VerbClose sends an execution's state to a router, retry or DLQ shard: CloseRequest →
+	// CloseReply.
 	VerbClose = "close"
-	// VerbConfigure follows SubjectLane with a lane: Settings, answered with Empty
-	// once the lane does as they say.
+	// VerbConfigure sends new settings to a router shard: Settings → Empty. The owner replies
+	// after applying them.
 	VerbConfigure = "configure"
-	// VerbDefine follows SubjectLane with a lane: ShardDefinition → ShardDefined.
+	// VerbSyncWorker sends a changed worker record to a router shard: WorkerChanged → Empty.
+	// The owner replies after it has applied the record and stored any durable subscription.
+	VerbSyncWorker = "sync-worker"
+	// VerbDefine sends a named queue's definition to a router shard: ShardDefineRequest →
+	// ShardDefineReply.
 	VerbDefine = "define"
-	// VerbForget follows SubjectLane with a lane: ForgetRequest → ForgetReply.
-	VerbForget = "forget"
-	// SubjectHandover is followed by <ledger>: a batch of handovers to the
-	// owner of that ledger, in the ledger's own encoding.
+	// VerbDeleteQueue deletes an observer's queue in a router shard: DeleteQueueRequest →
+	// DeleteQueueReply.
+	VerbDeleteQueue = "delete-queue"
+	// SubjectHandover is followed by <ledger>. It carries a batch of handovers, in the ledger's
+	// binary encoding, to that ledger's owner.
 	SubjectHandover = Prefix + "handover."
-	// SubjectDeadLedger is followed by <ledger>.<verb>: what one dlq instance
-	// asks of the owner of a dlq ledger, in documents of that service alone.
-	SubjectDeadLedger = Prefix + "dlq.ledger."
-	// SubjectWaitingLedger is the same between retry instances.
-	SubjectWaitingLedger = Prefix + "retry.ledger."
-	// SubjectSpace answers an Empty with Space: a NATS that is one of the mesh's
-	// own programs.
+	// SubjectDLQShard is followed by <shard name>.<verb> and reaches the owner of a DLQ shard. Most
+	// of its verbs are private to the DLQ service.
+	SubjectDLQShard = Prefix + "dlq.shard."
+	// SubjectRetryShard is followed by <shard name>.<verb> and reaches the owner of a retry shard.
+	SubjectRetryShard = Prefix + "retry.shard."
+	// SubjectSpace is served by Waybill's embedded NATS server: Empty → DiskSpace.
 	SubjectSpace = Prefix + "nats.space"
-	// SubjectEvent is followed by <service>.<what>. Events are hints; state is
-	// read.
+	// SubjectEvent is followed by <service>.<event>. Events are only hints; the stored state is
+	// authoritative.
 	SubjectEvent = Prefix + "event."
 	// SubjectWorkerChanged carries a WorkerChanged for each change.
 	SubjectWorkerChanged = SubjectEvent + "registry.worker"
@@ -163,45 +163,42 @@ const (
 	// SubjectConfigChanged carries a ConfigChanged after each change of the
 	// configuration.
 	SubjectConfigChanged = SubjectEvent + "registry.config"
-	// SubjectLeases is followed by <service>; an instance of it says, with an
-	// empty message, that it has come, or that it has given ledgers free.
+	// SubjectLeases is followed by <service>. An instance publishes an empty message on it when it
+	// starts or releases ledgers.
 	SubjectLeases = SubjectEvent + "leases."
-	// SubjectLoad carries a Load of each instance that owns ledgers, every
-	// LoadInterval.
+	// SubjectLoad carries a Load from each instance that owns shards, every LoadInterval.
 	SubjectLoad = SubjectEvent + "mesh.load"
 )
 
-// PublishQueueSubject is the subject a message for a route of an execution is
-// published on. It does not check the names; package scope does.
+// PublishQueueSubject returns the subject for publishing to a route of an execution. It does not
+// validate the names; use package scope for that.
 func PublishQueueSubject(execution, route string) string {
 	return SubjectPublishQueue + execution + "." + route
 }
 
-// PublishTopicSubject is the subject a message for a topic is published on.
+// PublishTopicSubject returns the subject for publishing to a topic.
 func PublishTopicSubject(topic string) string { return SubjectPublishTopic + topic }
 
-// PublishJobSubject is the subject a job for a named queue is published on.
+// PublishJobSubject returns the subject for publishing a job to a named queue.
 func PublishJobSubject(queue string) string { return SubjectPublishJob + queue }
 
-// FunctionSubject is the subject a function is called on.
+// FunctionSubject returns the subject for calling a function.
 func FunctionSubject(namespace, id string) string { return SubjectFunction + namespace + "." + id }
 
-// DeliverSubject is the subject a subscription's deliveries arrive on. Only the
-// registry forms it.
+// DeliverSubject returns the subject for a subscription's deliveries. Only the registry calls it.
 func DeliverSubject(user, subscription string) string {
 	return SubjectDeliver + user + "." + subscription
 }
 
-// HistorySubject is where the log of a service, router, retry or dlq, is searched
-// for a message: HistoryRequest → HistoryReply. It may take as long as reading the
-// whole log.
-func HistorySubject(service string) string { return Prefix + service + ".trail" }
+// HistorySubject returns the subject for searching the log of a service (router, retry or dlq) for
+// a message: HistoryRequest → HistoryReply. A search may read the whole log.
+func HistorySubject(service string) string { return Prefix + service + ".history" }
 
-// WorkerSubject is the subject a worker answers a verb on.
+// WorkerSubject returns the subject on which a worker serves a verb.
 func WorkerSubject(worker, verb string) string { return SubjectWorker + worker + "." + verb }
 
-// SplitOutcome takes the reply subject of a delivery apart. ok is false for
-// any other subject.
+// SplitOutcome returns the shard and token in a delivery's reply subject. It reports false for any
+// other subject.
 func SplitOutcome(subject string) (shard, token string, ok bool) {
 	rest, found := strings.CutPrefix(subject, SubjectOutcome)
 	if !found {
@@ -211,11 +208,11 @@ func SplitOutcome(subject string) (shard, token string, ok bool) {
 	return shard, token, ok && shard != "" && token != "" && !strings.Contains(token, ".")
 }
 
-// DeadPresentSubject is where a lane asks the owner of a ledger of dead letters
-// for those that groups of its queues wait for: DeadPresentRequest.
-func DeadPresentSubject(ledger string) string {
-	return SubjectDeadLedger + ledger + "." + VerbPresent
+// DLQExistsSubject returns the subject for a DLQExistsRequest to a DLQ shard. Routers use it to
+// check the dead letters that block FIFO groups.
+func DLQExistsSubject(ledger string) string {
+	return SubjectDLQShard + ledger + "." + VerbExists
 }
 
-// VerbPresent is the verb of DeadPresentSubject.
-const VerbPresent = "present"
+// VerbExists is the verb of DLQExistsSubject.
+const VerbExists = "exists"

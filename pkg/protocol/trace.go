@@ -2,8 +2,8 @@ package protocol
 
 import "strings"
 
-// What travels of a message's context, as W3C Baggage and W3C Trace Context
-// bound it. Of a longer list the first members travel, each whole.
+// Limits on propagated trace context, from W3C Baggage and W3C Trace Context. Longer lists are
+// truncated at a member boundary.
 const (
 	MaxBaggage           = 8192 // bytes
 	MaxBaggageMembers    = 64
@@ -11,56 +11,55 @@ const (
 	MaxTracestateMembers = 32
 )
 
-// CleanTrace drops in place what must not travel of a message's context: a
-// traceparent that W3C Trace Context would not accept, a tracestate without a
-// traceparent, and the members of tracestate and baggage beyond their bounds.
-// What is left passes unchanged; no publish is refused for it.
-func CleanTrace(headers map[string][]string) {
+// SanitizeTrace removes invalid trace context from headers: a malformed traceparent, a tracestate
+// without a traceparent, and tracestate and baggage members beyond their limits. Invalid trace
+// context never causes a publish to be rejected.
+func SanitizeTrace(headers map[string][]string) {
 	if values, ok := headers[HeaderTraceparent]; ok && (len(values) != 1 || !validTraceparent(values[0])) {
 		delete(headers, HeaderTraceparent)
 	}
 	if _, ok := headers[HeaderTraceparent]; !ok {
 		delete(headers, HeaderTracestate)
 	}
-	cutHeader(headers, HeaderTracestate, MaxTracestate, MaxTracestateMembers)
-	cutHeader(headers, HeaderBaggage, MaxBaggage, MaxBaggageMembers)
+	truncateHeader(headers, HeaderTracestate, MaxTracestate, MaxTracestateMembers)
+	truncateHeader(headers, HeaderBaggage, MaxBaggage, MaxBaggageMembers)
 }
 
-// CutBaggage is a baggage header's value without the members that do not
-// travel.
-func CutBaggage(value string) string { return cutList(value, MaxBaggage, MaxBaggageMembers) }
+// TruncateBaggage returns the leading members of a baggage value that fit in MaxBaggage and
+// MaxBaggageMembers.
+func TruncateBaggage(value string) string { return truncateList(value, MaxBaggage, MaxBaggageMembers) }
 
-func cutHeader(headers map[string][]string, name string, most, members int) {
+func truncateHeader(headers map[string][]string, name string, maxBytes, members int) {
 	values, ok := headers[name]
-	if !ok || len(values) == 1 && fits(values[0], most, members) {
+	if !ok || len(values) == 1 && fits(values[0], maxBytes, members) {
 		return
 	}
-	if value := cutList(strings.Join(values, ","), most, members); value != "" {
+	if value := truncateList(strings.Join(values, ","), maxBytes, members); value != "" {
 		headers[name] = []string{value}
 		return
 	}
 	delete(headers, name)
 }
 
-func fits(list string, most, members int) bool {
-	return len(list) <= most && strings.Count(list, ",") < members
+func fits(list string, maxBytes, members int) bool {
+	return len(list) <= maxBytes && strings.Count(list, ",") < members
 }
 
-// cutList is the beginning of a comma-separated list, in whole members, that has
-// at most so many bytes and members.
-func cutList(list string, most, members int) string {
+// truncateList returns the longest prefix of whole members of a comma-separated list that fits both
+// limits.
+func truncateList(list string, maxBytes, members int) string {
 	all := strings.Split(list, ",")
 	n, size := 0, -1
-	for n < len(all) && n < members && size+1+len(all[n]) <= most {
+	for n < len(all) && n < members && size+1+len(all[n]) <= maxBytes {
 		size += 1 + len(all[n])
 		n++
 	}
 	return strings.Join(all[:n], ",")
 }
 
-// validTraceparent says whether value is <version>-<trace id>-<parent id>-<flags>
-// in lower-case hexadecimal, neither id all zeros. Version 00 ends there; a
-// later one may go on after another dash; ff is none.
+// validTraceparent reports whether value is <version>-<trace id>-<parent id>-<flags> in lowercase
+// hexadecimal, with non-zero IDs. Versions after 00 may append fields after another dash. Version
+// ff is invalid.
 func validTraceparent(value string) bool {
 	const length = len("00-0123456789abcdef0123456789abcdef-0123456789abcdef-01")
 	if len(value) < length || len(value) > length && (value[:2] == "00" || value[length] != '-') {

@@ -16,7 +16,7 @@ const (
 	traceparent = "00-" + traceID + "-" + parentID + "-01"
 )
 
-func TestCleanTraceKeepsWhatIsValid(t *testing.T) {
+func TestSanitizeTrace_KeepsValidHeaders(t *testing.T) {
 	for _, parent := range []string{
 		traceparent,
 		"00-" + traceID + "-" + parentID + "-00",
@@ -27,14 +27,14 @@ func TestCleanTraceKeepsWhatIsValid(t *testing.T) {
 			"traceparent": {parent}, "tracestate": {"vendor=1"}, "baggage": {strings.Repeat("b", protocol.MaxBaggage)}, "x-tenant": {"a"},
 		}
 		before := maps.Clone(headers)
-		protocol.CleanTrace(headers)
+		protocol.SanitizeTrace(headers)
 		if diff := cmp.Diff(before, headers); diff != "" {
 			t.Errorf("%s: %s", parent, diff)
 		}
 	}
 }
 
-func TestCleanTraceDropsWhatIsNot(t *testing.T) {
+func TestSanitizeTrace_DropsInvalidTraceparent(t *testing.T) {
 	for _, parent := range []string{
 		"", "garbage", traceparent[:54], traceparent + "0", traceparent + "-more",
 		"ff-" + traceID + "-" + parentID + "-01",
@@ -50,58 +50,58 @@ func TestCleanTraceDropsWhatIsNot(t *testing.T) {
 		"00-" + traceID[:31] + "g-" + parentID + "-01",
 	} {
 		headers := map[string][]string{"traceparent": {parent}, "tracestate": {"vendor=1"}, "baggage": {"a=1"}, "x-tenant": {"a"}}
-		protocol.CleanTrace(headers)
+		protocol.SanitizeTrace(headers)
 		if diff := cmp.Diff(map[string][]string{"baggage": {"a=1"}, "x-tenant": {"a"}}, headers); diff != "" {
 			t.Errorf("%q: %s", parent, diff)
 		}
 	}
 }
 
-func TestCleanTraceOfOddHeaders(t *testing.T) {
+func TestSanitizeTrace_DropsMalformedHeaders(t *testing.T) {
 	for what, headers := range map[string]map[string][]string{
-		"two parents":         {"traceparent": {traceparent, traceparent}, "tracestate": {"a=1"}},
-		"no parent":           {"tracestate": {"a=1"}},
-		"empty parent":        {"traceparent": {}, "tracestate": {"a=1"}},
-		"a member too long":   {"baggage": {strings.Repeat("b", protocol.MaxBaggage+1)}},
-		"baggage of no value": {"baggage": {}},
-		"nothing":             nil,
+		"two parents":      {"traceparent": {traceparent, traceparent}, "tracestate": {"a=1"}},
+		"no parent":        {"tracestate": {"a=1"}},
+		"empty parent":     {"traceparent": {}, "tracestate": {"a=1"}},
+		"oversized member": {"baggage": {strings.Repeat("b", protocol.MaxBaggage+1)}},
+		"empty baggage":    {"baggage": {}},
+		"nothing":          nil,
 	} {
-		protocol.CleanTrace(headers)
+		protocol.SanitizeTrace(headers)
 		if len(headers) != 0 {
-			t.Errorf("%s: %v is left", what, headers)
+			t.Errorf("%s: got headers %v, want none", what, headers)
 		}
 	}
 }
 
-func TestListsOfATraceAreCutInWholeMembers(t *testing.T) {
+func TestSanitizeTrace_TruncatesAtMemberBoundary(t *testing.T) {
 	list := func(members, bytes int) string {
 		return strings.TrimSuffix(strings.Repeat("k="+strings.Repeat("v", bytes-3)+",", members), ",")
 	}
 	for what, c := range map[string]struct{ name, value, want string }{
-		"baggage at its bounds":      {"baggage", list(64, 128), list(64, 128)},
-		"a member too many":          {"baggage", list(65, 10), list(64, 10)},
-		"bytes too many":             {"baggage", list(10, 1000), list(8, 1000)},
-		"tracestate at its bounds":   {"tracestate", list(32, 16), list(32, 16)},
-		"a tracestate's member more": {"tracestate", list(33, 8), list(32, 8)},
-		"a tracestate too long":      {"tracestate", list(4, 200), list(2, 200)},
+		"baggage at the limits":       {"baggage", list(64, 128), list(64, 128)},
+		"too many baggage members":    {"baggage", list(65, 10), list(64, 10)},
+		"bytes too many":              {"baggage", list(10, 1000), list(8, 1000)},
+		"tracestate at the limits":    {"tracestate", list(32, 16), list(32, 16)},
+		"too many tracestate members": {"tracestate", list(33, 8), list(32, 8)},
+		"tracestate too long":         {"tracestate", list(4, 200), list(2, 200)},
 	} {
 		headers := map[string][]string{"traceparent": {traceparent}, c.name: {c.value}}
-		protocol.CleanTrace(headers)
+		protocol.SanitizeTrace(headers)
 		if diff := cmp.Diff([]string{c.want}, headers[c.name]); diff != "" {
 			t.Errorf("%s: %s", what, diff)
 		}
 	}
-	if got := protocol.CutBaggage(list(65, 10)); got != list(64, 10) {
-		t.Errorf("baggage is cut to %q", got)
+	if got := protocol.TruncateBaggage(list(65, 10)); got != list(64, 10) {
+		t.Errorf("TruncateBaggage = %q, want the first 64 members", got)
 	}
 }
 
-func FuzzCleanTrace(f *testing.F) {
+func FuzzSanitizeTrace(f *testing.F) {
 	f.Add(traceparent)
 	f.Add("01-" + traceID + "-" + parentID + "-01-more")
 	f.Fuzz(func(t *testing.T, parent string) {
 		headers := map[string][]string{"traceparent": {parent}}
-		protocol.CleanTrace(headers)
+		protocol.SanitizeTrace(headers)
 		if len(headers) == 0 {
 			return
 		}

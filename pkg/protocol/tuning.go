@@ -1,31 +1,30 @@
 package protocol
 
-// BackoffType says how the delay before another try grows.
+// BackoffType determines how the retry delay grows.
 type BackoffType string
 
-// How it grows, backoff_ms being the first delay. None grows beyond the larger
-// of an hour and backoff_ms.
+// Backoff types. The first delay is backoff_ms, and no delay exceeds the larger of one hour and
+// backoff_ms.
 const (
-	BackoffExponential BackoffType = "exponential" // it doubles with each failure; the default
-	BackoffLinear      BackoffType = "linear"      // it is backoff_ms longer with each failure
-	BackoffFixed       BackoffType = "fixed"       // it stays the same
+	BackoffExponential BackoffType = "exponential" // doubles after each failure (the default)
+	BackoffLinear      BackoffType = "linear"      // grows by backoff_ms after each failure
+	BackoffFixed       BackoffType = "fixed"       // stays constant
 )
 
-// Tuning is what an observer's queue_config says beyond the fields that every
-// subscription has.
+// Tuning holds the options from an observer's queue_config that have no field of their own in
+// SubscriptionSpec.
 type Tuning struct {
 	// BackoffType is empty if unset. The default is BackoffExponential.
 	BackoffType BackoffType `json:"backoff_type,omitempty"`
-	// DelayMs is how long after its publish a message is first delivered.
+	// DelayMs is the delay between a message's publish and its first delivery.
 	DelayMs int64 `json:"delay_ms,omitempty"`
 	// NoDelay distinguishes an explicit delay of zero from an unset DelayMs.
 	NoDelay bool `json:"no_delay,omitempty"`
-	// VisibilityMs bounds a delivery beside timeout_ms; 0: it does not.
+	// VisibilityMs is a delivery time limit in addition to timeout_ms. 0 disables it.
 	VisibilityMs int64 `json:"visibility_ms,omitempty"`
-	// Serial says that all messages of a queue of TypeFIFO are one group.
+	// Serial treats all messages of a FIFO queue as one group.
 	Serial bool `json:"serial,omitempty"`
-	// GroupField is the member of the payload, a JSON object, whose value is the
-	// group of a message in a queue of TypeFIFO. A message that has no non-empty
-	// string or number there is in the group that its publisher names.
+	// GroupField names the field of a JSON payload that holds the message's group in a FIFO queue.
+	// If the field is not a non-empty string or a number, the publisher's HeaderGroup applies.
 	GroupField string `json:"group_field,omitempty"`
 }

@@ -20,51 +20,50 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// The fixtures under testdata/wire/v1 are what some version wrote, one file a
-// document: <document>.json and <document>.<n>.json hold every field there was
-// when they were written, <document>.minimal.json the fewest that another
-// language may send, <document>.future.json fields and values that this version
-// does not know. A file is never changed or removed once it is released.
+// fixtures holds one JSON document per file. A released file must never be changed or removed.
+//   - <type>.json and <type>.<n>.json have every field that existed when they were written.
+//   - <type>.minimal.json has the fewest fields that a client may send.
+//   - <type>.future.json has fields and values that this version does not know.
 const fixtures = "testdata/wire/v1"
 
-var newFixtures = flag.Bool("wire.new", false, "write a fixture for each document with fields that no fixture has")
+var newFixtures = flag.Bool("wire.new", false, "write a fixture for each type that has fields missing from its fixtures")
 
-// documents are all JSON documents of the wire.
+// documents lists every JSON type of the protocol.
 var documents = []any{
 	protocol.RevalidateRequest{}, protocol.RevalidateReply{},
 	protocol.AcceptLossRequest{}, protocol.AcceptLossReply{},
-	protocol.BrokerActRequest{}, protocol.BrokerLetters{}, protocol.BrokerLettersRequest{}, protocol.BrokerHistory{}, protocol.BrokerWaitingAct{}, protocol.AuditOnBroker{}, protocol.Effective{}, protocol.GrantRequest{}, protocol.Granted{}, protocol.Bye{}, protocol.Claims{}, protocol.ClaimsRequest{}, protocol.DeadActReply{}, protocol.DeadActRequest{},
-	protocol.DeadLetter{}, protocol.DeadListRequest{}, protocol.DeadPage{}, protocol.DeadPresentRequest{}, protocol.DeadPresentReply{}, protocol.LetterName{}, protocol.DeadShowRequest{}, protocol.DecideItem{},
+	protocol.BrokerDLQOpRequest{}, protocol.BrokerDLQPage{}, protocol.BrokerDLQListRequest{}, protocol.BrokerHistory{}, protocol.BrokerDelayedOpRequest{}, protocol.AuditOnBroker{}, protocol.EffectivePolicy{}, protocol.ValidateRequest{}, protocol.ValidateReply{}, protocol.DeregisterRequest{}, protocol.InFlightReport{}, protocol.InFlightRequest{}, protocol.DLQOpReply{}, protocol.DLQOpRequest{},
+	protocol.DeadLetter{}, protocol.DLQListRequest{}, protocol.DLQPage{}, protocol.DLQExistsRequest{}, protocol.DLQExistsReply{}, protocol.DeadLetterRef{}, protocol.DLQShowRequest{}, protocol.DecideItem{},
 	protocol.DecideReply{}, protocol.DecideRequest{}, protocol.Decision{}, protocol.Empty{}, protocol.Error{},
 	protocol.CloseReply{}, protocol.CloseRequest{}, protocol.Execution{}, protocol.ExecutionCloseRequest{}, protocol.ExecutionCounts{},
 	protocol.ExecutionCountsPage{}, protocol.ExecutionReopenRequest{}, protocol.ExecutionsPage{}, protocol.ExecutionsRequest{},
-	protocol.FinishedWork{}, protocol.FunctionInfo{}, protocol.FunctionSpec{}, protocol.FunctionsPage{}, protocol.FunctionsRequest{},
-	protocol.Hello{}, protocol.Keepalive{}, protocol.KeepaliveReply{}, protocol.Load{}, protocol.Space{}, protocol.Usage{}, protocol.ShardLoad{}, protocol.PublishAck{},
+	protocol.CompletedDelivery{}, protocol.FunctionInfo{}, protocol.FunctionSpec{}, protocol.FunctionsPage{}, protocol.FunctionsRequest{},
+	protocol.RegisterRequest{}, protocol.Keepalive{}, protocol.KeepaliveReply{}, protocol.Load{}, protocol.DiskSpace{}, protocol.Usage{}, protocol.ShardLoad{}, protocol.PublishAck{},
 	protocol.ShardInfo{}, protocol.Policy{}, protocol.PolicyRequest{},
 	protocol.Ordering{}, protocol.QueueOptions{},
-	protocol.QueueInfo{}, protocol.QueuesPage{}, protocol.QueuesRequest{}, protocol.Ready{}, protocol.Registered{},
-	protocol.RefusedSubscription{}, protocol.ObserversRequest{}, protocol.ObserversPage{}, protocol.ObserverInfo{}, protocol.ObserverOwner{}, protocol.ObserverRemoveRequest{}, protocol.ObserverRemoved{}, protocol.ForgetRequest{}, protocol.ForgetReply{},
-	protocol.Settings{}, protocol.ObserverSettings{}, protocol.SettingsChange{}, protocol.ObserverSettingsChange{}, protocol.RegisteredSubscription{}, protocol.Stats{}, protocol.LedgerAudit{}, protocol.HistoryRequest{}, protocol.HistoryReply{}, protocol.LeftOut{}, protocol.Trail{}, protocol.HistoryEvent{}, protocol.EntryRequest{}, protocol.EntryState{}, protocol.AuditGap{}, protocol.AuditRoute{}, protocol.AuditHandovers{}, protocol.AuditSpan{}, protocol.Subscription{}, protocol.SubscriptionInfo{},
+	protocol.QueueInfo{}, protocol.QueuesPage{}, protocol.QueuesRequest{}, protocol.Ready{}, protocol.RegisterReply{},
+	protocol.RefusedSubscription{}, protocol.ObserversRequest{}, protocol.ObserversPage{}, protocol.ObserverInfo{}, protocol.ObserverOwner{}, protocol.ObserverRemoveRequest{}, protocol.ObserverRemoveReply{}, protocol.DeleteQueueRequest{}, protocol.DeleteQueueReply{},
+	protocol.Settings{}, protocol.ObserverSettings{}, protocol.SettingsChange{}, protocol.ObserverSettingsChange{}, protocol.RegisteredSubscription{}, protocol.Stats{}, protocol.LedgerAudit{}, protocol.HistoryRequest{}, protocol.HistoryReply{}, protocol.FilteredSubscription{}, protocol.History{}, protocol.HistoryEvent{}, protocol.EntryRequest{}, protocol.EntryState{}, protocol.AuditGap{}, protocol.AuditRoute{}, protocol.AuditHandovers{}, protocol.AuditSpan{}, protocol.Subscription{}, protocol.SubscriptionInfo{},
 	protocol.SubscriptionSpec{}, protocol.Tuning{}, protocol.SubscriptionsPage{}, protocol.SubscriptionsRequest{}, protocol.Worker{},
-	protocol.WaitingActReply{}, protocol.WaitingActRequest{}, protocol.WaitingListRequest{}, protocol.WaitingMessage{}, protocol.WaitingPage{},
+	protocol.DelayedOpReply{}, protocol.DelayedOpRequest{}, protocol.DelayedListRequest{}, protocol.DelayedMessage{}, protocol.DelayedPage{},
 	protocol.WorkerChanged{}, protocol.WorkersPage{}, protocol.WorkersRequest{},
 	protocol.Webhook{}, protocol.WebhookRequest{}, protocol.WebhookRotateRequest{}, protocol.WebhookSecret{}, protocol.WebhookSetRequest{}, protocol.WebhookSpec{},
 	protocol.QueueDefinition{}, protocol.EnqueueRequest{}, protocol.EnqueueReply{}, protocol.DefineRequest{}, protocol.DefineReply{}, protocol.QueueRemoveRequest{},
-	protocol.QueueRemoved{}, protocol.DefinitionsRequest{}, protocol.DefinitionsPage{}, protocol.DefinedQueue{}, protocol.ConfigChanged{}, protocol.ShardDefinition{},
-	protocol.ShardDefined{}, protocol.UnservedFunction{}, protocol.ServedFunction{}, protocol.DeclaredFunction{},
+	protocol.QueueRemoveReply{}, protocol.DefinitionsRequest{}, protocol.DefinitionsPage{}, protocol.DefinedQueue{}, protocol.ConfigChanged{}, protocol.ShardDefineRequest{},
+	protocol.ShardDefineReply{}, protocol.UnservedFunction{}, protocol.ServedFunction{}, protocol.DeclaredFunction{},
 	protocol.WebhooksPage{}, protocol.WebhooksRequest{},
 	protocol.TargetRequest{}, protocol.DataRequest{}, protocol.RedriveReply{}, protocol.MessageRequest{}, protocol.MessageReply{}, protocol.TopicSummary{}, protocol.TopicStats{},
-	protocol.DeadTopicsRequest{}, protocol.DeadTopic{}, protocol.DeadMessagesRequest{}, protocol.DeadMessage{}, protocol.FunctionInfoRequest{}, protocol.FunctionDetail{},
+	protocol.DLQTopicsRequest{}, protocol.DLQTopic{}, protocol.DLQMessagesRequest{}, protocol.DLQMessage{}, protocol.FunctionInfoRequest{}, protocol.FunctionDetail{},
 	protocol.WorkersListRequest{}, protocol.WorkersList{}, protocol.ListedWorker{}, protocol.WorkerName{}, protocol.WorkersEvent{}, protocol.FunctionsEvent{},
-	protocol.Config{}, protocol.Adapter{}, protocol.ConfigRequest{}, protocol.StoredConfig{}, protocol.ConfigRevision{}, protocol.ConfigDifference{}, protocol.ConfigEdit{}, protocol.ConfigEdited{},
+	protocol.Config{}, protocol.Adapter{}, protocol.ConfigRequest{}, protocol.StoredConfig{}, protocol.ConfigRevision{}, protocol.ConfigDifference{}, protocol.ConfigEdit{}, protocol.ConfigEditReply{},
 	protocol.ConfigHistoryRequest{}, protocol.ConfigHistory{},
-	protocol.Broker{}, protocol.Route{}, protocol.Placement{}, protocol.PlacedBroker{}, protocol.Prepared{}, protocol.SameBroker{}, protocol.Share{}, protocol.BrokersRequest{}, protocol.BrokersPage{}, protocol.BrokerInfo{}, protocol.BrokerStats{},
+	protocol.Broker{}, protocol.Route{}, protocol.Placement{}, protocol.PlacedBroker{}, protocol.PrepareReply{}, protocol.DuplicateBroker{}, protocol.ShardCoverage{}, protocol.BrokersRequest{}, protocol.BrokersPage{}, protocol.BrokerInfo{}, protocol.BrokerStats{},
 }
 
-// nameOf is a document's name in file names: publish_ack for PublishAck.
-func nameOf(document any) string {
+// fixtureName returns the file name prefix for a type, such as publish_ack for PublishAck.
+func fixtureName(document any) string {
 	var b strings.Builder
-	for i, r := range reflect.TypeOf(document).Name() {
+	for i, r := range strings.ReplaceAll(reflect.TypeOf(document).Name(), "DLQ", "Dlq") {
 		if unicode.IsUpper(r) && i > 0 {
 			b.WriteByte('_')
 		}
@@ -73,7 +72,7 @@ func nameOf(document any) string {
 	return b.String()
 }
 
-func TestEveryDocumentIsKnownToTheTests(t *testing.T) {
+func TestFixtures_CoverEveryType(t *testing.T) {
 	known := map[string]bool{"PublishStamp": true} // part of a subject, not JSON
 	for _, document := range documents {
 		known[reflect.TypeOf(document).Name()] = true
@@ -96,17 +95,17 @@ func TestEveryDocumentIsKnownToTheTests(t *testing.T) {
 				return true
 			}
 			if _, isStruct := spec.Type.(*ast.StructType); isStruct && spec.Name.IsExported() && !known[spec.Name.Name] {
-				t.Errorf("%s: add %s to the documents of wire_test.go", source, spec.Name.Name)
+				t.Errorf("%s: add %s to documents in wire_test.go", source, spec.Name.Name)
 			}
 			return false
 		})
 	}
 }
 
-func TestFixturesReadAndKeepTheirMeaning(t *testing.T) {
+func TestFixtures_RoundTrip(t *testing.T) {
 	byName := map[string]reflect.Type{}
 	for _, document := range documents {
-		byName[nameOf(document)] = reflect.TypeOf(document)
+		byName[fixtureName(document)] = reflect.TypeOf(document)
 	}
 	files, err := os.ReadDir(fixtures)
 	if err != nil {
@@ -117,16 +116,16 @@ func TestFixturesReadAndKeepTheirMeaning(t *testing.T) {
 			name, _, _ := strings.Cut(file.Name(), ".")
 			document, ok := byName[name]
 			if !ok {
-				t.Fatalf("no document is called %s: a document that was on the wire once is read for ever", name)
+				t.Fatalf("fixture %s has no type; released types must remain decodable", name)
 			}
 			wire := readFixture(t, file.Name())
 			first := decode(t, document, wire)
 			again := encode(t, first)
 			if diff := cmp.Diff(first, decode(t, document, again)); diff != "" {
-				t.Errorf("decoding what was encoded differs (-first +again):\n%s", diff)
+				t.Errorf("round trip changed the value (-before +after):\n%s", diff)
 			}
 			if !strings.HasSuffix(file.Name(), ".future.json") {
-				requireWithin(t, name, generic(t, wire), generic(t, again))
+				requireSubset(t, name, decodeGeneric(t, wire), decodeGeneric(t, again))
 			}
 		})
 	}
@@ -145,7 +144,7 @@ func decode(t *testing.T, document reflect.Type, wire []byte) any {
 	t.Helper()
 	value := reflect.New(document)
 	if err := json.Unmarshal(wire, value.Interface()); err != nil {
-		t.Fatalf("%s does not decode: %v\n%s", document, err, wire)
+		t.Fatalf("failed to decode %s: %v\n%s", document, err, wire)
 	}
 	return value.Elem().Interface()
 }
@@ -159,10 +158,10 @@ func encode(t *testing.T, document any) []byte {
 	return wire
 }
 
-func generic(t *testing.T, wire []byte) any {
+func decodeGeneric(t *testing.T, wire []byte) any {
 	t.Helper()
 	decoder := json.NewDecoder(strings.NewReader(string(wire)))
-	decoder.UseNumber() // 64-bit numbers stay what they are
+	decoder.UseNumber() // preserves 64-bit integers
 	var value any
 	if err := decoder.Decode(&value); err != nil {
 		t.Fatal(err)
@@ -170,48 +169,47 @@ func generic(t *testing.T, wire []byte) any {
 	return value
 }
 
-// requireWithin fails unless everything in want is in got as well.
-func requireWithin(t *testing.T, at string, want, got any) {
+// requireSubset fails the test unless got contains every field and value of want.
+func requireSubset(t *testing.T, at string, want, got any) {
 	t.Helper()
 	switch want := want.(type) {
 	case map[string]any:
 		object, ok := got.(map[string]any)
 		if !ok {
-			t.Errorf("%s was an object and is %v", at, got)
+			t.Errorf("%s: got %v, want an object", at, got)
 		}
 		for key, value := range want {
 			if _, there := object[key]; !there {
 				t.Errorf("%s.%s is lost", at, key)
 				continue
 			}
-			requireWithin(t, at+"."+key, value, object[key])
+			requireSubset(t, at+"."+key, value, object[key])
 		}
 	case []any:
 		array, ok := got.([]any)
 		if !ok || len(array) != len(want) {
-			t.Errorf("%s was %v and is %v", at, want, got)
+			t.Errorf("%s: want %v, got %v", at, want, got)
 			return
 		}
 		for i := range want {
-			requireWithin(t, fmt.Sprintf("%s[%d]", at, i), want[i], array[i])
+			requireSubset(t, fmt.Sprintf("%s[%d]", at, i), want[i], array[i])
 		}
 	default:
 		if want != got {
-			t.Errorf("%s was %v and is %v", at, want, got)
+			t.Errorf("%s: want %v, got %v", at, want, got)
 		}
 	}
 }
 
-// A field that is added needs a fixture that has it: what is not recorded may
-// be renamed unnoticed.
-func TestEveryFieldIsInAFixture(t *testing.T) {
+// Every field needs a fixture, or it could be renamed without a test failing.
+func TestFixtures_CoverEveryField(t *testing.T) {
 	for _, document := range documents {
-		t.Run(nameOf(document), func(t *testing.T) {
+		t.Run(fixtureName(document), func(t *testing.T) {
 			value := reflect.New(reflect.TypeOf(document)).Elem()
 			fill(value, "")
 			wanted := encode(t, value.Interface())
-			missing := fields("", generic(t, wanted))
-			files, err := filepath.Glob(filepath.Join(fixtures, nameOf(document)+".*"))
+			missing := fieldPaths("", decodeGeneric(t, wanted))
+			files, err := filepath.Glob(filepath.Join(fixtures, fixtureName(document)+".*"))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -219,16 +217,16 @@ func TestEveryFieldIsInAFixture(t *testing.T) {
 				if strings.HasSuffix(file, ".future.json") {
 					continue
 				}
-				for field := range fields("", generic(t, readFixture(t, filepath.Base(file)))) {
+				for field := range fieldPaths("", decodeGeneric(t, readFixture(t, filepath.Base(file)))) {
 					delete(missing, field)
 				}
 			}
 			switch {
 			case len(missing) == 0 && len(files) > 0:
 			case *newFixtures:
-				writeFixture(t, nameOf(document), wanted)
+				writeFixture(t, fixtureName(document), wanted)
 			default:
-				t.Errorf("no fixture has %v: go test ./protocol -run %s -wire.new writes it, then commit it", missing, t.Name())
+				t.Errorf("no fixture has %v: run go test ./protocol -run %s -wire.new and commit the result", missing, t.Name())
 			}
 		})
 	}
@@ -260,9 +258,9 @@ func writeFixture(t *testing.T, name string, wire []byte) {
 	}
 }
 
-// fields are the paths of all fields in a document; the keys of a map of
-// headers, counters or gauges are not fields.
-func fields(at string, value any) map[string]bool {
+// fieldPaths returns the paths of all fields in a document, excluding the keys of header, counter
+// and gauge maps.
+func fieldPaths(at string, value any) map[string]bool {
 	found := map[string]bool{}
 	switch value := value.(type) {
 	case map[string]any:
@@ -271,13 +269,13 @@ func fields(at string, value any) map[string]bool {
 			if key == "headers" || key == "counters" || key == "gauges" {
 				continue
 			}
-			for field := range fields(at+"."+key, inner) {
+			for field := range fieldPaths(at+"."+key, inner) {
 				found[field] = true
 			}
 		}
 	case []any:
 		for _, inner := range value {
-			for field := range fields(at, inner) {
+			for field := range fieldPaths(at, inner) {
 				found[field] = true
 			}
 		}
@@ -285,16 +283,16 @@ func fields(at string, value any) map[string]bool {
 	return found
 }
 
-// samples are what a field of that name may look like.
+// samples holds realistic values by field name.
 var samples = map[string]string{
 	"code": "NOT_FOUND", "deliver": "wb.v1.deliver.local.s7Hq2Vd0Kc5mWz1XbN9fRt", "durability": "fsync", "broker": "builtin",
 	"execution": "019ce6d0-7b1c-7000-8000-0123456789ab", "headers": "x-tenant", "counters": "published", "gauges": "queues",
 	"message_id": "019ce6d1-0000-7abc-8def-0123456789ab", "name": "web-scraper:019ce6d0", "outcome": "failed", "outcomes": "acknowledged", "kind": "observe", "topic": "orders.created", "observer_id": "billing-1", "group": "billing",
 	"queue": "/queue/019ce6d0-7b1c-7000-8000-0123456789ab/scraping.tasks", "reason": "failed", "route": "scraping.tasks",
-	"stream": "WAYBILL_builtin", "verdict": "retry_at", "verdicts": "dead_letter", "user": "local", "lane": "router-03", "service": "router",
+	"stream": "WAYBILL_builtin", "action": "retry_at", "actions": "dead_letter", "user": "local", "shard": "router-03", "service": "router",
 }
 
-// fill gives every field a value that is not its zero.
+// fill sets every field of value to a non-zero value.
 func fill(value reflect.Value, name string) {
 	sample := samples[name]
 	if sample == "" {
@@ -334,6 +332,6 @@ func fill(value reflect.Value, name string) {
 	case value.CanFloat():
 		value.SetFloat(float64(len(name)) + 0.5)
 	default:
-		panic("a field of a kind that the wire has not had: " + value.Type().String())
+		panic("unsupported field type: " + value.Type().String())
 	}
 }

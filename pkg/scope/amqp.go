@@ -7,16 +7,19 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// AMQP names queues and exchanges on RabbitMQ. An execution's queue is
-// queue:<execution>:<route>, a topic's exchange topic:<topic>; with the prefix
-// iii, an observer's queue is iii.<topic>.observer:<id>.queue and a group's
-// iii.<topic>.@<group>.queue; a named queue is iii.__fn_queue::<name>.queue, and
-// its dead letters are in iii.__fn_queue::<name>::dlq.queue. Their dead letters end in .dlq instead, those of
-// an execution's queue in .dlq as well, and retries wait in
-// <queue>.retry.<milliseconds>.
+// AMQP is the naming Strategy for RabbitMQ. With the default prefix iii, the names are:
 //
-// The parts that users name match [a-zA-Z0-9_\-.:]+; a queue's name leaves
-// room for its .retry. place in the 255 bytes that AMQP takes.
+//	route           queue:<execution>:<route>
+//	topic exchange  topic:<topic>
+//	observer        iii.<topic>.observer:<id>.queue
+//	consumer group  iii.<topic>.@<group>.queue
+//	named queue     iii.__fn_queue::<name>.queue
+//
+// A dead-letter queue ends in .dlq instead of .queue, except that of a named queue, which is
+// iii.__fn_queue::<name>::dlq.queue. Delayed retries are held in <queue>.retry.<milliseconds>.
+//
+// User-supplied parts match [a-zA-Z0-9_\-.:]+. Queue names are limited so that the retry suffix
+// fits in AMQP's maximum of 255 bytes.
 type AMQP struct{ prefix string }
 
 const (
@@ -26,19 +29,17 @@ const (
 	amqpMember   = ".queue"
 	amqpJobs     = "__fn_queue::" // between the prefix and a named queue's name
 	amqpJobDead  = "::dlq"
-	amqpReserved = "amq." // what names begin with that RabbitMQ keeps for itself
-	amqpLongest  = 255
-	// amqpRoom is kept free behind a queue's name: .retry. and the most
-	// digits milliseconds can have.
-	amqpRoom = len(delayDot) + 19
+	amqpReserved = "amq." // RabbitMQ reserves names with this prefix
+	amqpMaxName  = 255
+	// amqpRetrySuffixLen is the maximum length of .retry.<milliseconds>.
+	amqpRetrySuffixLen = len(retryInfix) + 19
 )
 
-// DefaultAMQPPrefix begins the names of observers' and groups' queues.
+// DefaultAMQPPrefix is the default prefix of observer, consumer group and named queues.
 const DefaultAMQPPrefix = "iii"
 
-// NewAMQP is the strategy for RabbitMQ with a prefix for observers' and
-// groups' queues; "" is DefaultAMQPPrefix. The prefix follows the rules of a
-// queue's name, and is not amq.
+// NewAMQP returns the RabbitMQ strategy with the given queue prefix, or with DefaultAMQPPrefix if
+// prefix is empty. The prefix must pass CheckAMQPPrefix.
 func NewAMQP(prefix string) (AMQP, error) {
 	if prefix == "" {
 		prefix = DefaultAMQPPrefix
@@ -46,10 +47,11 @@ func NewAMQP(prefix string) (AMQP, error) {
 	return AMQP{prefix: prefix + "."}, CheckAMQPPrefix(prefix)
 }
 
-// CheckAMQPPrefix refuses a prefix with INVALID_NAME that NewAMQP refuses.
+// CheckAMQPPrefix returns INVALID_NAME if prefix is not a valid queue name or is reserved by
+// RabbitMQ.
 func CheckAMQPPrefix(prefix string) error {
 	if strings.HasPrefix(prefix+".", amqpReserved) {
-		return protocol.Errorf(protocol.CodeInvalidName, "a prefix is not amq: RabbitMQ keeps names that begin with %s for itself", amqpReserved)
+		return protocol.Errorf(protocol.CodeInvalidName, "invalid prefix: RabbitMQ reserves names that begin with %s", amqpReserved)
 	}
 	return CheckQueue(prefix)
 }
@@ -60,26 +62,26 @@ func (a AMQP) Format(n Name) (string, error) {
 		return "", err
 	}
 	if n.Kind == KindListener {
-		return "", unsupported(amqpName, "raw subscriptions")
+		return "", unsupported(amqpName, "listeners")
 	}
 	base, end := a.base(n)
-	if most := amqpLongest - amqpRoom; len(base+end) > most {
-		return "", tooLong(amqpName, base+end, most)
+	if limit := amqpMaxName - amqpRetrySuffixLen; len(base+end) > limit {
+		return "", tooLong(amqpName, base+end, limit)
 	}
 	switch {
 	case n.Dead && n.Kind == KindJobs:
 		return base + amqpJobDead + end, nil
 	case n.Dead:
-		return base + deadDot, nil
+		return base + dlqDotSuffix, nil
 	case n.DelayMs != 0:
-		return base + end + delayDot + strconv.FormatInt(n.DelayMs, 10), nil
+		return base + end + retryInfix + strconv.FormatInt(n.DelayMs, 10), nil
 	default:
 		return base + end, nil
 	}
 }
 
-// base is a queue's name in two parts, the second of which its dead letters
-// have not.
+// base splits a queue's name into the part that it shares with its dead-letter queue and its
+// suffix.
 func (a AMQP) base(n Name) (base, end string) {
 	switch n.Kind {
 	case KindQueue:
@@ -87,9 +89,9 @@ func (a AMQP) base(n Name) (base, end string) {
 	case KindJobs:
 		return a.prefix + amqpJobs + n.Route, amqpMember
 	case KindObserver:
-		return a.prefix + n.Topic + "." + observerMark + n.Member, amqpMember
+		return a.prefix + n.Topic + "." + observerPrefix + n.Member, amqpMember
 	case KindGroup:
-		return a.prefix + n.Topic + "." + groupMark + n.Member, amqpMember
+		return a.prefix + n.Topic + "." + groupPrefix + n.Member, amqpMember
 	default:
 		return amqpTopic + n.Topic, ""
 	}
@@ -102,7 +104,7 @@ func (a AMQP) read(name string) Name {
 	if rest, ok := strings.CutPrefix(name, a.prefix+amqpJobs); ok {
 		return readJobs(rest)
 	}
-	name, dead := strings.CutSuffix(name, deadDot)
+	name, dead := strings.CutSuffix(name, dlqDotSuffix)
 	name, delay := cutDelay(name)
 	n := a.readQueue(name, dead)
 	n.Dead, n.DelayMs = dead, delay
@@ -121,10 +123,10 @@ func (a AMQP) readQueue(name string, dead bool) Name {
 	if !dead {
 		rest = strings.TrimSuffix(rest, amqpMember)
 	}
-	if n, ok := cutMember(KindGroup, rest, "."+groupMark); ok {
+	if n, ok := cutMember(KindGroup, rest, "."+groupPrefix); ok {
 		return n
 	}
-	n, _ := cutMember(KindObserver, rest, "."+observerMark)
+	n, _ := cutMember(KindObserver, rest, "."+observerPrefix)
 	return n
 }
 

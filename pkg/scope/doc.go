@@ -1,11 +1,9 @@
-// Package scope keeps executions apart by name.
+// Package scope isolates executions from each other by naming.
 //
-// Several executions of one pipeline run at the same time and use the same
-// routes. A route of an execution is a queue of its own, /queue/<execution
-// id>/<route>; a topic, /topic/<topic>, belongs to all of them. The package
-// checks names, turns what users write into the one form that is stored, wraps
-// a queue interface so that a program need not think of it (Scoped), and gives
-// each broker names it can take (Strategy).
+// Concurrent executions of a pipeline use the same routes, so each route of an execution is a
+// separate queue, /queue/<execution>/<route>. A topic, /topic/<topic>, is shared by all executions.
 //
-// Every refusal is an INVALID_NAME that says which rule was broken.
+// The package validates and normalizes names, confines a queue client to one execution (Scoped),
+// and maps names to those of each broker (Strategy). Validation errors have the code INVALID_NAME
+// and state the violated rule.
 package scope

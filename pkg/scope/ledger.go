@@ -2,13 +2,20 @@ package scope
 
 import "strings"
 
-// Ledger names queues in the embedded transport: /queue/<execution>/<route>,
-// /topic/<topic>, <topic>::observer:<id>, <topic>::@<group> and
-// <topic>::listen:<subscription>, and /jobs/<name> for a named queue. Dead letters and waiting retries are kept in ledgers of their own under their queue's
-// name, so they have no names here.
+// Ledger is the naming Strategy for the builtin broker. The names are:
+//
+//	route           /queue/<execution>/<route>
+//	topic           /topic/<topic>
+//	observer        <topic>::observer:<id>
+//	consumer group  <topic>::@<group>
+//	listener        <topic>::listen:<subscription>
+//	named queue     /jobs/<name>
+//
+// Dead letters and delayed messages have no separate names. They are stored in other ledgers under
+// their queue's name.
 type Ledger struct{}
 
-const ledgerName = "the embedded transport"
+const ledgerName = "the builtin broker"
 
 // Format implements Strategy.
 func (Ledger) Format(n Name) (string, error) {
@@ -19,17 +26,17 @@ func (Ledger) Format(n Name) (string, error) {
 	case n.Dead:
 		return "", unsupported(ledgerName, "dead letters")
 	case n.DelayMs != 0:
-		return "", unsupported(ledgerName, "waiting retries")
+		return "", unsupported(ledgerName, "delayed retries")
 	case n.Kind == KindQueue:
 		return ScopedName(n.Execution, n.Route), nil
 	case n.Kind == KindJobs:
 		return JobsPrefix + n.Route, nil
 	case n.Kind == KindObserver:
-		return n.Topic + memberMark + observerMark + n.Member, nil
+		return n.Topic + memberSeparator + observerPrefix + n.Member, nil
 	case n.Kind == KindGroup:
-		return n.Topic + memberMark + groupMark + n.Member, nil
+		return n.Topic + memberSeparator + groupPrefix + n.Member, nil
 	case n.Kind == KindListener:
-		return n.Topic + memberMark + listenMark + n.Member, nil
+		return n.Topic + memberSeparator + listenerPrefix + n.Member, nil
 	default:
 		return TopicPrefix + n.Topic, nil
 	}
@@ -49,28 +56,29 @@ func (Ledger) read(name string) Name {
 	if queue, ok := strings.CutPrefix(name, JobsPrefix); ok {
 		return JobsName(queue)
 	}
-	if n, ok := cutMember(KindGroup, name, memberMark+groupMark); ok {
+	if n, ok := cutMember(KindGroup, name, memberSeparator+groupPrefix); ok {
 		return n
 	}
-	if n, ok := cutMember(KindListener, name, memberMark+listenMark); ok {
+	if n, ok := cutMember(KindListener, name, memberSeparator+listenerPrefix); ok {
 		return n
 	}
-	n, _ := cutMember(KindObserver, name, memberMark+observerMark)
+	n, _ := cutMember(KindObserver, name, memberSeparator+observerPrefix)
 	return n
 }
 
-// SubscriberOf says whose queue of a topic this is in the embedded transport, an
-// observer's, a group's or a listener's; false for any other queue.
-func SubscriberOf(queue string) (Name, bool) {
-	if !strings.Contains(queue, memberMark) {
+// ParseSubscriber parses the ledger name of an observer, consumer group or listener queue. It
+// returns false for any other name.
+func ParseSubscriber(queue string) (Name, bool) {
+	if !strings.Contains(queue, memberSeparator) {
 		return Name{}, false
 	}
 	n, err := (Ledger{}).Parse(queue)
 	return n, err == nil
 }
 
-// SubscribedTopic is the topic that such a queue receives; "" for any other.
+// SubscribedTopic returns the topic of an observer, consumer group or listener queue, or "" for any
+// other queue.
 func SubscribedTopic(queue string) string {
-	n, _ := SubscriberOf(queue)
+	n, _ := ParseSubscriber(queue)
 	return n.Topic
 }

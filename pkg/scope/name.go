@@ -8,107 +8,103 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Longest names, in bytes.
+// Maximum name lengths in bytes.
 const (
-	MaxToken = 64  // an execution id, a namespace, a worker's or a user's id
-	MaxName  = 200 // a route, a topic, a queue's name, an id, a function id
+	MaxToken = 64  // execution ids, namespaces, worker ids and user ids
+	MaxName  = 200 // routes, topics, queue names, observer ids and function ids
 )
 
-// grammar says how one kind of name may look: tokens of letters, digits, _
-// and -, and what may stand between and in them.
+// grammar defines the valid form of one kind of name. Every name consists of tokens of letters,
+// digits, _ and -.
 type grammar struct {
-	what   string // how an error text calls it
-	max    int    // bytes
-	dots   bool   // several tokens, separated by dots
-	colons bool   // : in a token
-	double bool   // :: as well
-	places bool   // may end like a broker's place for dead letters or retries
+	label            string // kind of name, for error messages
+	max              int    // maximum length in bytes
+	dots             bool   // allows several tokens separated by dots
+	colons           bool   // allows : in a token
+	doubleColons     bool   // allows ::
+	reservedSuffixes bool   // allows the suffixes of dead-letter and retry queues
 }
 
 var (
-	executionGrammar    = grammar{what: "execution id", max: MaxToken, places: true}
-	tokenGrammar        = grammar{what: "id", max: MaxToken, places: true}
-	namespaceGrammar    = grammar{what: "namespace", max: MaxToken, places: true}
-	routeGrammar        = grammar{what: "route", max: MaxName, dots: true}
-	queueGrammar        = grammar{what: "queue name", max: MaxName, dots: true}
-	topicGrammar        = grammar{what: "topic", max: MaxName, dots: true, colons: true}
-	observerGrammar     = grammar{what: "observer id", max: MaxName, dots: true, colons: true}
-	groupGrammar        = grammar{what: "group", max: MaxName, dots: true, colons: true}
-	subscriptionGrammar = grammar{what: "subscription name", max: MaxName, dots: true, colons: true, places: true}
-	functionGrammar     = grammar{what: "function id", max: MaxName, dots: true, colons: true, double: true, places: true}
+	executionGrammar    = grammar{label: "execution id", max: MaxToken, reservedSuffixes: true}
+	tokenGrammar        = grammar{label: "id", max: MaxToken, reservedSuffixes: true}
+	namespaceGrammar    = grammar{label: "namespace", max: MaxToken, reservedSuffixes: true}
+	routeGrammar        = grammar{label: "route", max: MaxName, dots: true}
+	queueGrammar        = grammar{label: "queue name", max: MaxName, dots: true}
+	topicGrammar        = grammar{label: "topic", max: MaxName, dots: true, colons: true}
+	observerGrammar     = grammar{label: "observer id", max: MaxName, dots: true, colons: true}
+	groupGrammar        = grammar{label: "group", max: MaxName, dots: true, colons: true}
+	subscriptionGrammar = grammar{label: "subscription name", max: MaxName, dots: true, colons: true, reservedSuffixes: true}
+	functionGrammar     = grammar{label: "function id", max: MaxName, dots: true, colons: true, doubleColons: true, reservedSuffixes: true}
 )
 
-// CheckExecution refuses what is no execution id: [A-Za-z0-9_-]{1,64}.
+// CheckExecution returns INVALID_NAME unless id matches [A-Za-z0-9_-]{1,64}.
 func CheckExecution(id string) error { return executionGrammar.check(id) }
 
-// CheckToken refuses what cannot be one token of a subject, such as a worker's
-// or a user's id: [A-Za-z0-9_-]{1,64}.
+// CheckToken validates a single subject token, such as a worker or user id. It returns INVALID_NAME
+// unless token matches [A-Za-z0-9_-]{1,64}.
 func CheckToken(token string) error { return tokenGrammar.check(token) }
 
-// CheckNamespace refuses what is no namespace of functions:
-// [A-Za-z0-9_-]{1,64}.
+// CheckNamespace returns INVALID_NAME unless namespace matches [A-Za-z0-9_-]{1,64}.
 func CheckNamespace(namespace string) error { return namespaceGrammar.check(namespace) }
 
-// CheckRoute refuses what is no route: dot-separated tokens of [A-Za-z0-9_-],
-// at most MaxName bytes, not ending in .dlq, -dlq or .retry.<number>. Route
-// takes the other ways to write one as well.
+// CheckRoute returns INVALID_NAME unless route consists of dot-separated tokens of [A-Za-z0-9_-],
+// has at most MaxName bytes, and does not end in .dlq, -dlq or .retry.<number>. To accept prefixed
+// forms as well, use Route.
 func CheckRoute(route string) error { return routeGrammar.check(route) }
 
-// CheckQueue refuses what is no name of a named queue; the rules are those of
-// a route.
+// CheckQueue validates the name of a named queue by the rules of CheckRoute.
 func CheckQueue(name string) error { return queueGrammar.check(name) }
 
-// CheckTopic refuses what is no topic: the rules of a route, except that a
-// token may have single colons. No token begins with observer:, which marks
-// the queues of observers.
+// CheckTopic validates a topic by the rules of CheckRoute, except that tokens may contain single
+// colons. No token may begin with "observer:", which is reserved for observer queues.
 func CheckTopic(topic string) error {
 	if err := topicGrammar.check(topic); err != nil {
 		return err
 	}
-	if strings.HasPrefix(topic, observerMark) || strings.Contains(topic, "."+observerMark) {
-		return topicGrammar.refuse(topic, "has a token that begins with observer:, which marks the queues of observers")
+	if strings.HasPrefix(topic, observerPrefix) || strings.Contains(topic, "."+observerPrefix) {
+		return topicGrammar.invalid(topic, "has a token that begins with observer:, which is reserved for observer queues")
 	}
 	return nil
 }
 
-// CheckObserver refuses what is no observer id: the rules of a route, except
-// that a token may have single colons.
+// CheckObserver validates an observer id by the rules of CheckRoute, except that tokens may contain
+// single colons.
 func CheckObserver(id string) error { return observerGrammar.check(id) }
 
-// CheckGroup refuses what is no consumer group; the rules are those of an
-// observer id.
+// CheckGroup validates a consumer group name by the rules of CheckObserver.
 func CheckGroup(group string) error { return groupGrammar.check(group) }
 
-// CheckSubscription refuses what is no name of a subscription: the rules of an
-// observer id, and any ending.
+// CheckSubscription validates a subscription name by the rules of CheckObserver, except that any
+// suffix is allowed.
 func CheckSubscription(name string) error { return subscriptionGrammar.check(name) }
 
-// CheckFunction refuses what is no function id: dot-separated tokens of
-// [A-Za-z0-9_-] and colons, at most MaxName bytes.
+// CheckFunction returns INVALID_NAME unless id consists of dot-separated tokens of [A-Za-z0-9_:-]
+// and has at most MaxName bytes.
 func CheckFunction(id string) error { return functionGrammar.check(id) }
 
 func (g grammar) check(name string) error {
-	if at := g.stray(name); at >= 0 {
+	if at := g.indexInvalid(name); at >= 0 {
 		r, _ := utf8.DecodeRuneInString(name[at:])
-		return g.refuse(name, fmt.Sprintf("has %q at byte %d: %s", r, at, g.alphabet()))
+		return g.invalid(name, fmt.Sprintf("has %q at byte %d: %s", r, at, g.alphabet()))
 	}
 	switch {
 	case name == "":
-		return g.refuse(name, "is empty")
+		return g.invalid(name, "is empty")
 	case len(name) > g.max:
-		return g.refuse(name, fmt.Sprintf("is %d bytes long, more than %d", len(name), g.max))
+		return g.invalid(name, fmt.Sprintf("is %d bytes long, more than %d", len(name), g.max))
 	case name[0] == '.', name[len(name)-1] == '.', strings.Contains(name, ".."):
-		return g.refuse(name, "has an empty token: a dot stands between two others")
-	case g.colons && !g.double && strings.Contains(name, "::"):
-		return g.refuse(name, "has ::, which only a function id may")
-	case !g.places && endsLikeAPlace(name):
-		return g.refuse(name, "ends in .dlq, -dlq or .retry.<number>, where a broker keeps another queue's dead letters or retries")
+		return g.invalid(name, "has an empty token: dots must separate non-empty tokens")
+	case g.colons && !g.doubleColons && strings.Contains(name, "::"):
+		return g.invalid(name, "contains ::, which is allowed only in function ids")
+	case !g.reservedSuffixes && hasReservedSuffix(name):
+		return g.invalid(name, "ends in .dlq, -dlq or .retry.<number>, which are reserved for dead-letter and retry queues")
 	}
 	return nil
 }
 
-// stray is the place of the first byte that the name may not have, or -1.
-func (g grammar) stray(name string) int {
+// indexInvalid returns the index of the first disallowed byte in name, or -1.
+func (g grammar) indexInvalid(name string) int {
 	for i := range len(name) {
 		c := name[i]
 		switch {
@@ -124,24 +120,24 @@ func (g grammar) stray(name string) int {
 func (g grammar) alphabet() string {
 	switch {
 	case g.colons:
-		return "it is made of letters, digits, _, -, : and dots between tokens"
+		return "use only letters, digits, _, -, : and dots between tokens"
 	case g.dots:
-		return "it is made of letters, digits, _, - and dots between tokens"
+		return "use only letters, digits, _, - and dots between tokens"
 	default:
-		return "it is made of letters, digits, _ and -"
+		return "use only letters, digits, _ and -"
 	}
 }
 
-func (g grammar) refuse(name, fault string) error {
-	return protocol.Errorf(protocol.CodeInvalidName, "%s %s %s", g.what, quoted(name), fault)
+func (g grammar) invalid(name, fault string) error {
+	return protocol.Errorf(protocol.CodeInvalidName, "%s %s %s", g.label, quoted(name), fault)
 }
 
-// endsLikeAPlace says whether a broker's own place could have the name.
-func endsLikeAPlace(name string) bool {
-	if strings.HasSuffix(name, deadDot) || strings.HasSuffix(name, deadDash) {
+// hasReservedSuffix reports whether name ends like a dead-letter or retry queue.
+func hasReservedSuffix(name string) bool {
+	if strings.HasSuffix(name, dlqDotSuffix) || strings.HasSuffix(name, dlqDashSuffix) {
 		return true
 	}
-	_, digits, found := cutLast(name, delayDot)
+	_, digits, found := cutLast(name, retryInfix)
 	return found && isNumber(digits)
 }
 
@@ -157,14 +153,13 @@ func isNumber(s string) bool {
 	return s != "" && strings.Trim(s, "0123456789") == ""
 }
 
-// quoted shows a name in an error text, whatever it is made of, cut to a
-// length that fits one.
+// quoted quotes name for an error message, truncating it to 80 bytes.
 func quoted(name string) string {
-	const most = 80
-	if len(name) <= most {
+	const limit = 80
+	if len(name) <= limit {
 		return fmt.Sprintf("%q", name)
 	}
-	cut := most
+	cut := limit
 	for cut > 0 && !utf8.RuneStart(name[cut]) {
 		cut--
 	}

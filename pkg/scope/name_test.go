@@ -12,8 +12,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// pieces are what hostile names are put together from: every mark that a
-// strategy or a broker gives a meaning to.
+// pieces are the fragments of adversarial names. They include every marker that has a meaning to a
+// strategy or broker.
 var pieces = []string{
 	"a", "B", "0", "_", "-", "x1", "dlq", "DLQ", "retry", "5", "queue", "topic", "iii", "group", "observer", "observer:x",
 	"observer:", "-dlq", ".dlq", ".retry.5", ".retry.", ".queue", "partition-0", "-partition-7", "exchange",
@@ -28,25 +28,25 @@ func hostile() *rapid.Generator[string] {
 	return rapid.OneOf(assembled, assembled, rapid.String(), long)
 }
 
-// The rules as expressions, beside the checks that read byte by byte.
+// The naming rules as regular expressions, independent of the implementation.
 var (
-	tokenRule    = regexp.MustCompile(`\A[A-Za-z0-9_-]{1,64}\z`)
-	routeRule    = regexp.MustCompile(`\A[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*\z`)
-	topicRule    = regexp.MustCompile(`\A[A-Za-z0-9_:-]+(\.[A-Za-z0-9_:-]+)*\z`)
-	doubleRule   = regexp.MustCompile(`::`)
-	placeRule    = regexp.MustCompile(`(\.dlq|-dlq|\.retry\.\d+)\z`)
-	observerRule = regexp.MustCompile(`(\A|\.)observer:`)
+	tokenRule          = regexp.MustCompile(`\A[A-Za-z0-9_-]{1,64}\z`)
+	routeRule          = regexp.MustCompile(`\A[A-Za-z0-9_-]+(\.[A-Za-z0-9_-]+)*\z`)
+	topicRule          = regexp.MustCompile(`\A[A-Za-z0-9_:-]+(\.[A-Za-z0-9_:-]+)*\z`)
+	doubleRule         = regexp.MustCompile(`::`)
+	reservedSuffixRule = regexp.MustCompile(`(\.dlq|-dlq|\.retry\.\d+)\z`)
+	observerRule       = regexp.MustCompile(`(\A|\.)observer:`)
 )
 
 func isRoute(s string) bool {
-	return len(s) <= scope.MaxName && routeRule.MatchString(s) && !placeRule.MatchString(s)
+	return len(s) <= scope.MaxName && routeRule.MatchString(s) && !reservedSuffixRule.MatchString(s)
 }
 
 func isID(s string) bool {
-	return len(s) <= scope.MaxName && topicRule.MatchString(s) && !placeRule.MatchString(s) && !doubleRule.MatchString(s)
+	return len(s) <= scope.MaxName && topicRule.MatchString(s) && !reservedSuffixRule.MatchString(s) && !doubleRule.MatchString(s)
 }
 
-func TestNamesAgainstTheirRules(t *testing.T) {
+func TestCheck_MatchesRegexpRules(t *testing.T) {
 	rules := []struct {
 		what  string
 		check func(string) error
@@ -70,29 +70,29 @@ func TestNamesAgainstTheirRules(t *testing.T) {
 			name := hostile().Draw(t, "name")
 			err := rule.check(name)
 			if valid := rule.valid(name); valid != (err == nil) {
-				t.Fatalf("%s %q: valid is %t, the check says %v", rule.what, name, valid, err)
+				t.Fatalf("%s %q: want valid = %t, got error %v", rule.what, name, valid, err)
 			}
 			if err == nil {
 				return
 			}
 			if code := protocol.CodeOf(err); code != protocol.CodeInvalidName {
-				t.Fatalf("%q is refused with %q", name, code)
+				t.Fatalf("%q: got code %q, want INVALID_NAME", name, code)
 			}
 			if text := err.Error(); !strings.Contains(text, rule.what) || len(text) > 500 || !utf8.ValidString(text) || strings.ContainsAny(text, "\n\x00") {
-				t.Fatalf("the refusal does not fit on a line or does not say what it is about: %q", text)
+				t.Fatalf("error %q must be one short line that names the kind of name", text)
 			}
 		}))
 	}
 }
 
-func TestRefusalSaysWhichRule(t *testing.T) {
+func TestCheck_ErrorNamesViolatedRule(t *testing.T) {
 	cases := []struct {
-		name string
-		err  error
-		says string
+		name     string
+		err      error
+		wantText string
 	}{
 		{"empty", scope.CheckRoute(""), `route "" is empty`},
-		{"space", scope.CheckRoute("a b"), `route "a b" has ' ' at byte 1: it is made of letters`},
+		{"space", scope.CheckRoute("a b"), `route "a b" has ' ' at byte 1: use only letters`},
 		{"wildcard", scope.CheckExecution("*"), `execution id "*" has '*' at byte 0`},
 		{"umlaut", scope.CheckTopic("bär"), `'ä' at byte 1`},
 		{"newline", scope.CheckRoute("a\r\nb"), `"a\r\nb"`},
@@ -101,29 +101,29 @@ func TestRefusalSaysWhichRule(t *testing.T) {
 		{"leading dot", scope.CheckRoute(".a"), "empty token"},
 		{"trailing dot", scope.CheckRoute("a."), "empty token"},
 		{"colon in a route", scope.CheckRoute("a:b"), `has ':' at byte 1`},
-		{"double colon", scope.CheckTopic("a::b"), "only a function id"},
+		{"double colon", scope.CheckTopic("a::b"), "only in function ids"},
 		{"dead letters", scope.CheckRoute("a.dlq"), ".retry.<number>"},
 		{"Pulsar's dead letters", scope.CheckTopic("a-dlq"), ".retry.<number>"},
 		{"retry", scope.CheckRoute("a.retry.1000"), ".retry.<number>"},
-		{"observer's mark", scope.CheckTopic("a.observer:b"), "marks the queues of observers"},
+		{"observer's mark", scope.CheckTopic("a.observer:b"), "reserved for observer queues"},
 		{"long execution", scope.CheckExecution(strings.Repeat("e", 65)), "is 65 bytes long, more than 64"},
 		{"long route", scope.CheckRoute(strings.Repeat("r", 201)), `r"… is 201 bytes long, more than 200`},
 		{"long and not ASCII", scope.CheckRoute(strings.Repeat("r", 79) + "ä"), `r"… has 'ä'`},
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
-			if c.err == nil || !strings.Contains(c.err.Error(), c.says) {
-				t.Fatalf("got %v, want it to say %q", c.err, c.says)
+			if c.err == nil || !strings.Contains(c.err.Error(), c.wantText) {
+				t.Fatalf("got %v, want an error containing %q", c.err, c.wantText)
 			}
 		})
 	}
 }
 
-func TestNamesThatMayBe(t *testing.T) {
+func TestCheck_AcceptsValidNames(t *testing.T) {
 	for _, err := range []error{
 		scope.CheckExecution(strings.Repeat("e", 64)),
 		scope.CheckExecution("019ce6d0-7b1c-7000-8000-0123456789ab"),
-		scope.CheckExecution("E-dlq"), // nothing follows an execution id directly
+		scope.CheckExecution("E-dlq"), // reserved suffixes do not apply to execution ids
 		scope.CheckRoute(strings.Repeat("r", 200)),
 		scope.CheckRoute("scraping.tasks"),
 		scope.CheckRoute("retry.5"),
@@ -141,8 +141,7 @@ func TestNamesThatMayBe(t *testing.T) {
 	}
 }
 
-// Names that begin like the diagnosis' are its own.
-func TestReservedNames(t *testing.T) {
+func TestCheckReserved_RejectsDiagnosticPrefix(t *testing.T) {
 	for name, free := range map[string]bool{
 		"run-1": true, "waybill-diagnosis": true, "my-waybill-diagnosis-x": true, "": true,
 		"waybill-diagnosis-67c6f0a1-ABCDEFG234-0": true, "waybill-diagnosis-67c6f0a1-ABCDEFG234-12.3": true,

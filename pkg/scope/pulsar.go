@@ -6,14 +6,20 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Pulsar names topics on Pulsar, where a queue is a topic with a shared
-// subscription: persistent://<tenant>/<namespace>/queue:<execution>:<route>,
-// …/topic:<topic>, …/observer:<topic>@<id>, …/group:<topic>@<group> and …/jobs:<named queue>, with
-// -dlq behind it for dead letters. No slash is in the last part, which Pulsar
-// does not allow there. Retries wait in the queue itself.
+// Pulsar is the naming Strategy for Pulsar, where a queue is a topic with a shared subscription.
+// Each name starts with persistent://<tenant>/<namespace>/ and continues without slashes, which
+// Pulsar does not allow there:
 //
-// -partition- in a name is written -partition=, which no user's name has: Pulsar and its
-// clients take a topic with the former for a part of another.
+//	route           queue:<execution>:<route>
+//	topic           topic:<topic>
+//	observer        observer:<topic>@<id>
+//	consumer group  group:<topic>@<group>
+//	named queue     jobs:<name>
+//
+// A dead-letter topic has the suffix -dlq. Delayed retries stay in the queue itself.
+//
+// Pulsar treats a topic that contains -partition- as a partition of another topic, so that string
+// is escaped as -partition=, which no valid user name contains.
 type Pulsar struct{ prefix string }
 
 const (
@@ -27,14 +33,14 @@ const (
 	pulsarEscaped   = "-partition="
 )
 
-// Where names are on a Pulsar that was not told otherwise.
+// Pulsar's default tenant and namespace.
 const (
 	DefaultPulsarTenant    = "public"
 	DefaultPulsarNamespace = "default"
 )
 
-// NewPulsar is the strategy for one namespace of Pulsar; "" is the default of
-// each. Both are single tokens, without -partition-.
+// NewPulsar returns the strategy for a Pulsar namespace. Empty arguments select the defaults. Both
+// must pass CheckToken and must not contain -partition-.
 func NewPulsar(tenant, namespace string) (Pulsar, error) {
 	if tenant == "" {
 		tenant = DefaultPulsarTenant
@@ -43,7 +49,7 @@ func NewPulsar(tenant, namespace string) (Pulsar, error) {
 		namespace = DefaultPulsarNamespace
 	}
 	if space := tenant + "/" + namespace; strings.Contains(space, pulsarPartition) {
-		return Pulsar{}, protocol.Errorf(protocol.CodeInvalidName, "%s has %s in it, so that Pulsar's client takes its topics for parts of others: use another namespace", quoted(space), pulsarPartition)
+		return Pulsar{}, protocol.Errorf(protocol.CodeInvalidName, "%s contains %s, which Pulsar clients treat as a partition suffix: use another namespace", quoted(space), pulsarPartition)
 	}
 	return Pulsar{prefix: "persistent://" + tenant + "/" + namespace + "/"}, firstError(CheckToken(tenant), CheckToken(namespace))
 }
@@ -54,14 +60,14 @@ func (p Pulsar) Format(n Name) (string, error) {
 		return "", err
 	}
 	if n.Kind == KindListener {
-		return "", unsupported(pulsarName, "raw subscriptions")
+		return "", unsupported(pulsarName, "listeners")
 	}
 	if n.DelayMs != 0 {
-		return "", unsupported(pulsarName, "waiting retries")
+		return "", unsupported(pulsarName, "delayed retries")
 	}
 	local := pulsarLocal(n)
 	if n.Dead {
-		local += deadDash
+		local += dlqDashSuffix
 	}
 	return p.prefix + strings.ReplaceAll(local, pulsarPartition, pulsarEscaped), nil
 }
@@ -73,7 +79,7 @@ func pulsarLocal(n Name) string {
 	case KindJobs:
 		return pulsarJobs + n.Route
 	case KindObserver:
-		return observerMark + n.Topic + pulsarMember + n.Member
+		return observerPrefix + n.Topic + pulsarMember + n.Member
 	case KindGroup:
 		return pulsarGroup + n.Topic + pulsarMember + n.Member
 	default:
@@ -86,7 +92,7 @@ func (p Pulsar) Parse(name string) (Name, error) { return parse(p, pulsarName, n
 
 func (p Pulsar) read(name string) Name {
 	local := strings.ReplaceAll(strings.TrimPrefix(name, p.prefix), pulsarEscaped, pulsarPartition)
-	local, dead := strings.CutSuffix(local, deadDash)
+	local, dead := strings.CutSuffix(local, dlqDashSuffix)
 	n := pulsarRead(local)
 	n.Dead = dead
 	return n

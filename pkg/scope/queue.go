@@ -6,16 +6,16 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// What the names of queues and of topics begin with.
+// Prefixes of queue and topic names.
 const (
 	QueuePrefix = "/queue/"
 	TopicPrefix = "/topic/"
-	JobsPrefix  = "/jobs/" // of a named queue
+	JobsPrefix  = "/jobs/" // named queues
 )
 
-// Route is the route that name means to an execution. A bare route, the route
-// behind QueuePrefix and the execution's own scoped name all mean the same, so
-// that a prefix is never put on twice. Another execution's queue is refused.
+// Route normalizes name to a bare route of execution. It accepts <route>, /queue/<route> and
+// /queue/<execution>/<route>, so that a prefix is never applied twice. It returns INVALID_NAME for
+// an invalid name or another execution's queue.
 func Route(execution, name string) (string, error) {
 	if err := CheckExecution(execution); err != nil {
 		return "", err
@@ -24,7 +24,7 @@ func Route(execution, name string) (string, error) {
 	if owner, rest, scoped := strings.Cut(route, "/"); prefixed && scoped {
 		if owner != execution {
 			return "", protocol.Errorf(protocol.CodeInvalidName,
-				"queue %s belongs to execution %s: execution %s names its own routes, or topics (%s…) to reach others",
+				"queue %s belongs to execution %s: execution %s can use only its own routes, or topics (%s…) to reach other executions",
 				quoted(name), quoted(owner), quoted(execution), TopicPrefix)
 		}
 		route = rest
@@ -32,35 +32,33 @@ func Route(execution, name string) (string, error) {
 	return route, CheckRoute(route)
 }
 
-// Topic is the topic that name means: a bare topic or one behind TopicPrefix.
+// Topic removes an optional TopicPrefix from name and validates the result.
 func Topic(name string) (string, error) {
 	topic := strings.TrimPrefix(name, TopicPrefix)
 	return topic, CheckTopic(topic)
 }
 
-// JobsQueue is the name of a named queue in the mesh: /jobs/<name>. It does not
-// check it.
+// JobsQueue returns /jobs/<name>, the full name of a named queue. It does not validate name.
 func JobsQueue(name string) string { return JobsPrefix + name }
 
-// NamedQueue is the inverse of JobsQueue; false for any other queue.
+// NamedQueue is the inverse of JobsQueue. It returns false if queue is not a valid named queue.
 func NamedQueue(queue string) (name string, ok bool) {
 	name, ok = strings.CutPrefix(queue, JobsPrefix)
 	return name, ok && CheckQueue(name) == nil
 }
 
-// ScopedName is the name of an execution's queue: /queue/<execution>/<route>.
-// It does not check either.
+// ScopedName returns /queue/<execution>/<route>. It does not validate its arguments.
 func ScopedName(execution, route string) string {
 	return QueuePrefix + execution + "/" + route
 }
 
-// ParseScoped is the inverse of ScopedName; it refuses what is no name of an
-// execution's queue.
+// ParseScoped is the inverse of ScopedName. It returns INVALID_NAME if name is not a valid queue of
+// an execution.
 func ParseScoped(name string) (execution, route string, err error) {
 	rest, prefixed := strings.CutPrefix(name, QueuePrefix)
 	execution, route, scoped := strings.Cut(rest, "/")
 	if !prefixed || !scoped {
-		return "", "", protocol.Errorf(protocol.CodeInvalidName, "%s is no queue of an execution: %s<execution>/<route> is", quoted(name), QueuePrefix)
+		return "", "", protocol.Errorf(protocol.CodeInvalidName, "%s is not an execution's queue: expected %s<execution>/<route>", quoted(name), QueuePrefix)
 	}
 	if err := CheckExecution(execution); err != nil {
 		return "", "", err
@@ -71,10 +69,9 @@ func ParseScoped(name string) (execution, route string, err error) {
 	return execution, route, nil
 }
 
-// SubscriptionName is what people read: web-scraper in an execution that
-// begins with 019ce6d0 is web-scraper:019ce6d0, and a shorter execution id
-// stands whole. It is no identity, since ids made in the same minute may begin
-// alike.
+// SubscriptionName returns a display name made of name and the first eight characters of the
+// execution id, such as web-scraper:019ce6d0. The result is not unique, because ids created in the
+// same minute may share that prefix.
 func SubscriptionName(name, execution string) string {
 	return name + ":" + execution[:min(8, len(execution))]
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-func TestRoute(t *testing.T) {
+func TestRoute_NormalizesNames(t *testing.T) {
 	cases := []struct{ execution, name, route string }{
 		{"E1", "scraping.tasks", "scraping.tasks"},
 		{"E1", "/queue/scraping.tasks", "scraping.tasks"},
@@ -27,8 +27,8 @@ func TestRoute(t *testing.T) {
 	}
 }
 
-func TestRouteRefuses(t *testing.T) {
-	cases := []struct{ execution, name, says string }{
+func TestRoute_RejectsInvalidNames(t *testing.T) {
+	cases := []struct{ execution, name, wantText string }{
 		{"E1", "/queue/E2/r", `belongs to execution "E2"`},
 		{"E1", "/queue/E10/r", `belongs to execution "E10"`},
 		{"E10", "/queue/E1/r", `belongs to execution "E1"`},
@@ -49,15 +49,14 @@ func TestRouteRefuses(t *testing.T) {
 	}
 	for _, c := range cases {
 		_, err := scope.Route(c.execution, c.name)
-		if protocol.CodeOf(err) != protocol.CodeInvalidName || !strings.Contains(err.Error(), c.says) {
-			t.Errorf("Route(%q, %q): %v; want INVALID_NAME saying %q", c.execution, c.name, err, c.says)
+		if protocol.CodeOf(err) != protocol.CodeInvalidName || !strings.Contains(err.Error(), c.wantText) {
+			t.Errorf("Route(%q, %q): got %v, want INVALID_NAME containing %q", c.execution, c.name, err, c.wantText)
 		}
 	}
 }
 
-// However a name is written, it becomes the same scoped name, and a scoped
-// name stays what it is.
-func TestRoutePrefixIsNeverDoubled(t *testing.T) {
+// Every accepted form of a route must normalize to the same scoped name.
+func TestRoute_NeverDoublesPrefix(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		execution, name := token().Draw(t, "execution"), hostile().Draw(t, "name")
 		route, err := scope.Route(execution, name)
@@ -66,8 +65,8 @@ func TestRoutePrefixIsNeverDoubled(t *testing.T) {
 		}
 		scoped := scope.ScopedName(execution, route)
 		for _, form := range []string{route, scope.QueuePrefix + route, scoped} {
-			if again, err := scope.Route(execution, form); err != nil || again != route {
-				t.Fatalf("%q is %q, and %q is %q, %v", name, route, form, again, err)
+			if roundTrip, err := scope.Route(execution, form); err != nil || roundTrip != route {
+				t.Fatalf("Route(%q) = %q, but Route(%q) = %q, %v", name, route, form, roundTrip, err)
 			}
 		}
 		if e, r, err := scope.ParseScoped(scoped); err != nil || e != execution || r != route {
@@ -76,15 +75,15 @@ func TestRoutePrefixIsNeverDoubled(t *testing.T) {
 	})
 }
 
-func TestParseScopedRefuses(t *testing.T) {
+func TestParseScoped_RejectsInvalidNames(t *testing.T) {
 	for _, name := range []string{"", "r", "/queue/r", "/queue//r", "/queue/E/", "/queue/E/a/b", "/queue/E/r.dlq", "/queue/*/r", "/topic/t", "queue/E/r", "/queue/E/a b"} {
 		if e, r, err := scope.ParseScoped(name); protocol.CodeOf(err) != protocol.CodeInvalidName {
-			t.Errorf("%q is taken for %q, %q, %v", name, e, r, err)
+			t.Errorf("ParseScoped(%q) = %q, %q, %v; want INVALID_NAME", name, e, r, err)
 		}
 	}
 }
 
-func TestTopic(t *testing.T) {
+func TestTopic_NormalizesAndValidates(t *testing.T) {
 	for name, want := range map[string]string{"t": "t", "/topic/orders.created": "orders.created", "a:b": "a:b"} {
 		if topic, err := scope.Topic(name); err != nil || topic != want {
 			t.Errorf("Topic(%q) = %q, %v", name, topic, err)
@@ -97,14 +96,14 @@ func TestTopic(t *testing.T) {
 	}
 }
 
-func TestSubscriptionName(t *testing.T) {
+func TestSubscriptionName_AppendsExecutionPrefix(t *testing.T) {
 	for execution, want := range map[string]string{
 		"019ce6d0-7b1c-7000-8000-0123456789ab": "web-scraper:019ce6d0",
 		"12345678":                             "web-scraper:12345678",
 		"E1":                                   "web-scraper:E1",
 	} {
 		if got := scope.SubscriptionName("web-scraper", execution); got != want {
-			t.Errorf("in %s: %q, want %q", execution, got, want)
+			t.Errorf("execution %s: got %q, want %q", execution, got, want)
 		}
 	}
 }

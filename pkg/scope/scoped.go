@@ -11,7 +11,7 @@ import (
 // compiler infers them.
 type Queue[PubOption, Receipt, Handler, SubOption, Subscription any] interface {
 	PublishTo(ctx context.Context, name string, data []byte, opts ...PubOption) (Receipt, error)
-	SubscribeTo(ctx context.Context, name string, who Subscriber, h Handler, opts ...SubOption) (Subscription, error)
+	SubscribeTo(ctx context.Context, name string, identity Subscriber, h Handler, opts ...SubOption) (Subscription, error)
 }
 
 // Subscriber identifies a subscription made through a ScopedQueue.
@@ -62,8 +62,8 @@ func (s *ScopedQueue[P, R, H, O, S]) Subscribe(ctx context.Context, name, subscr
 		var none S
 		return none, err
 	}
-	who := Subscriber{Name: SubscriptionName(subscriber, s.execution), Execution: s.execution}
-	return s.queue.SubscribeTo(ctx, name, who, h, opts...)
+	identity := Subscriber{Name: SubscriptionName(subscriber, s.execution), Execution: s.execution}
+	return s.queue.SubscribeTo(ctx, name, identity, h, opts...)
 }
 
 func (s *ScopedQueue[P, R, H, O, S]) rewrite(name string) (string, error) {

@@ -11,7 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// recorder is a queue that only remembers what it was asked.
+// recorder is a fake Queue that records its calls.
 type recorder struct {
 	published  []string
 	data       []string
@@ -26,8 +26,8 @@ func (r *recorder) PublishTo(_ context.Context, name string, data []byte, _ ...s
 	return len(r.published), r.err
 }
 
-func (r *recorder) SubscribeTo(_ context.Context, name string, who scope.Subscriber, h func() error, _ ...string) (int, error) {
-	r.subscribed, r.who, r.handlers = append(r.subscribed, name), append(r.who, who), append(r.handlers, h)
+func (r *recorder) SubscribeTo(_ context.Context, name string, identity scope.Subscriber, h func() error, _ ...string) (int, error) {
+	r.subscribed, r.who, r.handlers = append(r.subscribed, name), append(r.who, identity), append(r.handlers, h)
 	return len(r.subscribed), r.err
 }
 
@@ -42,7 +42,7 @@ func mustScope(t *testing.T, q *recorder, execution string) *scope.ScopedQueue[s
 	return scoped
 }
 
-func TestScopedRewritesOnPublish(t *testing.T) {
+func TestScoped_RewritesOnPublish(t *testing.T) {
 	var q recorder
 	scoped := mustScope(t, &q, execution)
 	for _, name := range []string{"scraping.tasks", "/queue/scraping.tasks", "/queue/" + execution + "/scraping.tasks", "/topic/config.reloaded"} {
@@ -55,11 +55,11 @@ func TestScopedRewritesOnPublish(t *testing.T) {
 		t.Error(diff)
 	}
 	if q.data[0] != "scraping.tasks" {
-		t.Errorf("the message changed on its way: %q", q.data[0])
+		t.Errorf("got payload %q, want it unchanged", q.data[0])
 	}
 }
 
-func TestScopedRewritesOnSubscribe(t *testing.T) {
+func TestScoped_RewritesOnSubscribe(t *testing.T) {
 	var q recorder
 	scoped := mustScope(t, &q, execution)
 	refusal := errors.New("handled")
@@ -72,16 +72,16 @@ func TestScopedRewritesOnSubscribe(t *testing.T) {
 	if diff := cmp.Diff([]string{"/queue/" + execution + "/scraping.tasks", "/topic/config.reloaded"}, q.subscribed); diff != "" {
 		t.Error(diff)
 	}
-	who := scope.Subscriber{Name: "web-scraper:019ce6d0", Execution: execution}
-	if diff := cmp.Diff([]scope.Subscriber{who, who}, q.who); diff != "" {
+	identity := scope.Subscriber{Name: "web-scraper:019ce6d0", Execution: execution}
+	if diff := cmp.Diff([]scope.Subscriber{identity, identity}, q.who); diff != "" {
 		t.Error(diff)
 	}
 	if err := q.handlers[0](); !errors.Is(err, refusal) {
-		t.Errorf("the handler's own answer is %v", err)
+		t.Errorf("handler returned %v, want its original error", err)
 	}
 }
 
-func TestScopedKeepsExecutionsApart(t *testing.T) {
+func TestScoped_IsolatesExecutions(t *testing.T) {
 	var q recorder
 	for _, execution := range []string{"E", "E1", "E-1"} {
 		if _, err := mustScope(t, &q, execution).Publish(t.Context(), "r", nil); err != nil {
@@ -93,7 +93,7 @@ func TestScopedKeepsExecutionsApart(t *testing.T) {
 	}
 }
 
-func TestScopedRefusesBeforeTheQueue(t *testing.T) {
+func TestScoped_ValidatesBeforeForwarding(t *testing.T) {
 	for _, execution := range []string{"", "*", ">", "a.b", "a/b"} {
 		if _, err := scope.Scoped(&recorder{}, execution); protocol.CodeOf(err) != protocol.CodeInvalidName {
 			t.Errorf("execution %q: %v", execution, err)
@@ -113,12 +113,12 @@ func TestScopedRefusesBeforeTheQueue(t *testing.T) {
 		t.Errorf("subscription a b: %v", err)
 	}
 	if len(q.published)+len(q.subscribed) != 0 {
-		t.Errorf("the queue saw %q and %q", q.published, q.subscribed)
+		t.Errorf("invalid names reached the queue: published %q, subscribed %q", q.published, q.subscribed)
 	}
 }
 
-func TestScopedReturnsTheQueuesError(t *testing.T) {
-	q := recorder{err: errors.New("broker is away")}
+func TestScoped_ReturnsQueueError(t *testing.T) {
+	q := recorder{err: errors.New("broker unavailable")}
 	scoped := mustScope(t, &q, "E1")
 	if _, err := scoped.Publish(t.Context(), "r", nil); !errors.Is(err, q.err) {
 		t.Errorf("publish: %v", err)

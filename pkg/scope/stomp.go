@@ -2,11 +2,16 @@ package scope
 
 import "strings"
 
-// STOMP names destinations on Artemis: /queue/<execution>/<route>,
-// /topic/<topic>, /queue/@observer/<topic>/<id>, /queue/@group/<topic>/<group> and
-// /queue/@jobs/<named queue>;
-// dead letters are in the same with .dlq behind it. Retries wait in the queue
-// itself, scheduled by the broker.
+// STOMP is the naming Strategy for Artemis. The names are:
+//
+//	route           /queue/<execution>/<route>
+//	topic           /topic/<topic>
+//	observer        /queue/@observer/<topic>/<id>
+//	consumer group  /queue/@group/<topic>/<group>
+//	named queue     /queue/@jobs/<name>
+//
+// A dead-letter queue has the suffix .dlq. Delayed retries are scheduled by the broker in the queue
+// itself.
 type STOMP struct{}
 
 const (
@@ -22,14 +27,14 @@ func (STOMP) Format(n Name) (string, error) {
 		return "", err
 	}
 	if n.Kind == KindListener {
-		return "", unsupported(stompName, "raw subscriptions")
+		return "", unsupported(stompName, "listeners")
 	}
 	if n.DelayMs != 0 {
-		return "", unsupported(stompName, "waiting retries")
+		return "", unsupported(stompName, "delayed retries")
 	}
 	end := ""
 	if n.Dead {
-		end = deadDot
+		end = dlqDotSuffix
 	}
 	switch n.Kind {
 	case KindQueue:
@@ -52,7 +57,7 @@ func (STOMP) read(name string) Name {
 	if topic, ok := strings.CutPrefix(name, TopicPrefix); ok {
 		return TopicName(topic)
 	}
-	name, dead := strings.CutSuffix(name, deadDot)
+	name, dead := strings.CutSuffix(name, dlqDotSuffix)
 	n := stompQueue(name)
 	n.Dead = dead
 	return n

@@ -7,72 +7,72 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Kind is what a broker name stands for.
+// Kind is the type of object that a Name identifies.
 type Kind string
 
 // Kinds of names.
 const (
 	KindQueue    Kind = "queue"    // a route of an execution
-	KindTopic    Kind = "topic"    // what is published to
-	KindObserver Kind = "observer" // an observer's queue of a topic
-	KindGroup    Kind = "group"    // the queue a group shares of a topic
-	KindListener Kind = "listener" // the passing queue of a raw subscription to a topic
-	KindJobs     Kind = "jobs"     // a named queue of the whole mesh
+	KindTopic    Kind = "topic"    // a topic
+	KindObserver Kind = "observer" // an observer's queue
+	KindGroup    Kind = "group"    // a consumer group's shared queue
+	KindListener Kind = "listener" // a listener's non-durable queue
+	KindJobs     Kind = "jobs"     // a named queue, shared by all executions
 )
 
-// Name is what a name on a broker stands for: a queue, a topic, or a place
-// beside a queue for its dead letters or for retries that wait.
+// Name identifies a queue, a topic, or a queue's dead-letter or retry queue, independently of the
+// broker.
 type Name struct {
 	Kind      Kind
-	Execution string // of a queue
-	Route     string // of a queue; the name of a named queue
-	Topic     string // of a topic, an observer, a group or a listener
-	Member    string // the observer's id, the group's name or the listener's subscription
-	Dead      bool   // the queue's dead letters
-	DelayMs   int64  // retries of the queue that wait this long, in milliseconds
+	Execution string // set for KindQueue
+	Route     string // the route for KindQueue; the queue name for KindJobs
+	Topic     string // set for topics, observers, groups and listeners
+	Member    string // observer id, group name or listener subscription id
+	Dead      bool   // selects the dead-letter queue
+	DelayMs   int64  // selects the retry queue for this delay in milliseconds
 }
 
-// QueueName names a route of an execution.
+// QueueName returns the Name of a route of an execution.
 func QueueName(execution, route string) Name {
 	return Name{Kind: KindQueue, Execution: execution, Route: route}
 }
 
-// JobsName names a named queue.
+// JobsName returns the Name of a named queue.
 func JobsName(queue string) Name { return Name{Kind: KindJobs, Route: queue} }
 
-// TopicName names a topic.
+// TopicName returns the Name of a topic.
 func TopicName(topic string) Name { return Name{Kind: KindTopic, Topic: topic} }
 
-// ObserverName names the queue of an observer.
+// ObserverName returns the Name of an observer's queue.
 func ObserverName(topic, id string) Name {
 	return Name{Kind: KindObserver, Topic: topic, Member: id}
 }
 
-// GroupName names the queue of a group.
+// GroupName returns the Name of a consumer group's queue.
 func GroupName(topic, group string) Name {
 	return Name{Kind: KindGroup, Topic: topic, Member: group}
 }
 
-// ListenerName names the queue of a raw subscription, by the subscription's id.
-// Brokers have their own means for it; only a ledger has the name.
+// ListenerName returns the Name of a listener's queue, given its subscription id. Only the Ledger
+// strategy can format it; remote brokers have their own mechanisms for listeners.
 func ListenerName(topic, subscription string) Name {
 	return Name{Kind: KindListener, Topic: topic, Member: subscription}
 }
 
-// DeadLetters names the place of n's dead letters.
+// DeadLetters returns the Name of n's dead-letter queue.
 func (n Name) DeadLetters() Name {
 	n.Dead = true
 	return n
 }
 
-// Delayed names the place where retries of n wait for the time.
+// Delayed returns the Name of the queue that holds n's retries with the given delay.
 func (n Name) Delayed(milliseconds int64) Name {
 	n.DelayMs = milliseconds
 	return n
 }
 
-// Check refuses with INVALID_NAME what names nothing: a part that breaks its
-// rules or belongs to another kind, or a place beside what has none.
+// Check returns INVALID_NAME if a field of n is invalid or does not apply to its kind. Dead and
+// DelayMs are mutually exclusive and do not apply to topics.
 func (n Name) Check() error {
 	var err error
 	only := Name{Kind: n.Kind}
@@ -96,16 +96,16 @@ func (n Name) Check() error {
 		only.Topic, only.Member = n.Topic, n.Member
 		err = firstError(CheckTopic(n.Topic), CheckToken(n.Member))
 	default:
-		return protocol.Errorf(protocol.CodeInvalidName, "a name of kind %s: queue, topic, observer, group, listener and jobs are kinds", quoted(string(n.Kind)))
+		return protocol.Errorf(protocol.CodeInvalidName, "invalid name kind %s: must be queue, topic, observer, group, listener or jobs", quoted(string(n.Kind)))
 	}
 	if err != nil {
 		return err
 	}
-	if beside := n.Dead != (n.DelayMs > 0); beside && n.Kind != KindTopic {
+	if auxiliary := n.Dead != (n.DelayMs > 0); auxiliary && n.Kind != KindTopic {
 		only.Dead, only.DelayMs = n.Dead, n.DelayMs
 	}
 	if n != only {
-		return protocol.Errorf(protocol.CodeInvalidName, "a %s's name has parts that do not belong together: %+v", n.Kind, n)
+		return protocol.Errorf(protocol.CodeInvalidName, "invalid combination of fields in %s name: %+v", n.Kind, n)
 	}
 	return nil
 }
@@ -119,40 +119,39 @@ func firstError(errs ...error) error {
 	return nil
 }
 
-// Strategy maps names to what one broker calls them. Format and Parse are
-// each other's inverse, so no two names are the same on the broker; both
-// refuse with INVALID_NAME, and Format with UNSUPPORTED what the broker has no
-// place for.
+// Strategy maps Names to the names used on one broker. Format and Parse are inverses, so distinct
+// Names never collide on the broker. Both return INVALID_NAME for an invalid name. Format returns
+// UNSUPPORTED if the broker has no such queue.
 type Strategy interface {
 	Format(name Name) (string, error)
 	Parse(name string) (Name, error)
 }
 
-// Endings and marks. User names cannot have the endings, nor @, so what the
-// mesh makes is always told apart.
+// Suffixes and markers of generated names. User names cannot contain @ or end in these suffixes, so
+// they never collide with generated names.
 const (
-	deadDot      = ".dlq"
-	deadDash     = "-dlq"
-	delayDot     = ".retry."
-	observerMark = "observer:"
-	groupMark    = "@"
-	listenMark   = "listen:"
-	memberMark   = "::" // in a ledger, between a topic and what has a queue of it
+	dlqDotSuffix    = ".dlq"
+	dlqDashSuffix   = "-dlq"
+	retryInfix      = ".retry."
+	observerPrefix  = "observer:"
+	groupPrefix     = "@"
+	listenerPrefix  = "listen:"
+	memberSeparator = "::" // separates the topic from the subscriber in a ledger name
 )
 
-// parse reads a broker's name and accepts only the one spelling that Format
-// gives.
+// parse decodes a broker name with read and accepts it only if Format reproduces it exactly.
 func parse(s Strategy, broker, name string, read func(string) Name) (Name, error) {
 	n := read(name)
-	if again, err := s.Format(n); err != nil || again != name {
-		return Name{}, protocol.Errorf(protocol.CodeInvalidName, "%s is not one of the mesh's names on %s", quoted(name), broker)
+	if roundTrip, err := s.Format(n); err != nil || roundTrip != name {
+		return Name{}, protocol.Errorf(protocol.CodeInvalidName, "%s is not a Waybill name on %s", quoted(name), broker)
 	}
 	return n, nil
 }
 
-// cutDelay takes .retry.<milliseconds> off a name; 0 when it is not there.
+// cutDelay removes a .retry.<milliseconds> suffix from name. The delay is 0 if there is no such
+// suffix.
 func cutDelay(name string) (rest string, milliseconds int64) {
-	rest, digits, found := cutLast(name, delayDot)
+	rest, digits, found := cutLast(name, retryInfix)
 	if !found {
 		return name, 0
 	}
@@ -163,17 +162,17 @@ func cutDelay(name string) (rest string, milliseconds int64) {
 	return rest, milliseconds
 }
 
-// tooLong refuses a name that a broker has no room for.
-func tooLong(broker, name string, most int) error {
-	return protocol.Errorf(protocol.CodeInvalidName, "%s is %d bytes long on %s, which takes %d: shorten the user's part of it", quoted(name), len(name), broker, most)
+// tooLong returns the error for a name that exceeds a broker's length limit.
+func tooLong(broker, name string, limit int) error {
+	return protocol.Errorf(protocol.CodeInvalidName, "%s is %d bytes long on %s, which allows at most %d: use a shorter name", quoted(name), len(name), broker, limit)
 }
 
-// unsupported refuses a place that a broker does not have.
-func unsupported(broker, place string) error {
-	return protocol.Errorf(protocol.CodeUnsupported, "%s has no place of its own for %s", broker, place)
+// unsupported returns the error for a kind of queue that a broker does not have.
+func unsupported(broker, feature string) error {
+	return protocol.Errorf(protocol.CodeUnsupported, "%s has no separate queue for %s", broker, feature)
 }
 
-// cutMember splits a topic from what follows a mark.
+// cutMember splits s at mark into a topic and a member.
 func cutMember(kind Kind, s, mark string) (Name, bool) {
 	topic, member, found := strings.Cut(s, mark)
 	return Name{Kind: kind, Topic: topic, Member: member}, found

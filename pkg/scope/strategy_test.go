@@ -23,8 +23,8 @@ func strategies(t testing.TB) map[string]scope.Strategy {
 	return map[string]scope.Strategy{"ledger": scope.Ledger{}, "amqp": amqp, "stomp": scope.STOMP{}, "pulsar": pulsar}
 }
 
-// The names as they are on each broker; what stands here never changes.
-func TestGoldenNames(t *testing.T) {
+// These names exist on brokers and must never change.
+func TestStrategy_GoldenNames(t *testing.T) {
 	queue := scope.QueueName("019ce6d0", "scraping.tasks")
 	topic := scope.TopicName("orders.created")
 	observer := scope.ObserverName("orders.created", "orders-process")
@@ -81,7 +81,7 @@ func TestGoldenNames(t *testing.T) {
 	for broker, strategy := range strategies(t) {
 		for name, want := range golden[broker] {
 			if got, err := strategy.Format(name); err != nil || got != want {
-				t.Errorf("%s: %+v is %q, %v; want %q", broker, name, got, err, want)
+				t.Errorf("%s: Format(%+v) = %q, %v; want %q", broker, name, got, err, want)
 			}
 			if got, err := strategy.Parse(want); err != nil || got != name {
 				t.Errorf("%s: %q parses as %+v, %v; want %+v", broker, want, got, err, name)
@@ -92,7 +92,7 @@ func TestGoldenNames(t *testing.T) {
 
 func token() *rapid.Generator[string] { return rapid.StringMatching(`[A-Za-z0-9_-]{1,12}`) }
 
-// valid names are made to be valid, out of words that look like marks.
+// valid generates valid names from words that resemble reserved markers.
 func valid() *rapid.Generator[scope.Name] {
 	words := []string{"a", "b-1", "dlq", "retry", "5", "queue", "topic", "observer", "group", "iii", "partition-0", "E_"}
 	ends := rapid.SampledFrom([]string{"end", "queue", "retry", "observer", "x-dlq-y"})
@@ -114,8 +114,8 @@ func valid() *rapid.Generator[scope.Name] {
 	})
 }
 
-// wild names are put together from anything at all.
-func wild() *rapid.Generator[scope.Name] {
+// arbitraryName generates names with arbitrary, mostly invalid fields.
+func arbitraryName() *rapid.Generator[scope.Name] {
 	part := rapid.OneOf(rapid.Just(""), hostile())
 	return rapid.Custom(func(t *rapid.T) scope.Name {
 		return scope.Name{
@@ -127,7 +127,7 @@ func wild() *rapid.Generator[scope.Name] {
 	})
 }
 
-func TestEveryValidNameHasAPlaceOnEveryBroker(t *testing.T) {
+func TestStrategy_FormatsEveryValidName(t *testing.T) {
 	for broker, strategy := range strategies(t) {
 		t.Run(broker, rapid.MakeCheck(func(t *rapid.T) {
 			name := valid().Draw(t, "name")
@@ -136,36 +136,36 @@ func TestEveryValidNameHasAPlaceOnEveryBroker(t *testing.T) {
 				t.Fatalf("%+v: %v", name, err)
 			}
 			if back, err := strategy.Parse(text); err != nil || back != name {
-				t.Fatalf("%+v is %q, which is %+v, %v", name, text, back, err)
+				t.Fatalf("Format(%+v) = %q, which parses as %+v, %v", name, text, back, err)
 			}
 		}))
 	}
 }
 
-// What is formatted is parsed to the same name: so no two names share a place,
-// and no user's name is another's place for dead letters or retries.
-func TestFormatAndParseAreInverse(t *testing.T) {
+// The round trip proves that no two names collide, including the names of dead-letter and retry
+// queues.
+func TestStrategy_ParseInvertsFormat(t *testing.T) {
 	for broker, strategy := range strategies(t) {
 		t.Run(broker, rapid.MakeCheck(func(t *rapid.T) {
-			name := rapid.OneOf(wild(), valid(),
+			name := rapid.OneOf(arbitraryName(), valid(),
 				rapid.Map(valid(), scope.Name.DeadLetters),
 				rapid.Map(valid(), func(n scope.Name) scope.Name { return n.Delayed(1500) }),
 			).Draw(t, "name")
 			text, err := strategy.Format(name)
 			if err != nil {
 				if code := protocol.CodeOf(err); code != protocol.CodeInvalidName && code != protocol.CodeUnsupported {
-					t.Fatalf("%+v is refused with %q", name, code)
+					t.Fatalf("Format(%+v): unexpected code %q", name, code)
 				}
 				return
 			}
 			if back, err := strategy.Parse(text); err != nil || back != name {
-				t.Fatalf("%+v is %q, which is %+v, %v", name, text, back, err)
+				t.Fatalf("Format(%+v) = %q, which parses as %+v, %v", name, text, back, err)
 			}
 		}))
 	}
 }
 
-func TestParseTakesOneSpelling(t *testing.T) {
+func TestStrategy_ParsesOnlyCanonicalNames(t *testing.T) {
 	for broker, strategy := range strategies(t) {
 		t.Run(broker, rapid.MakeCheck(func(t *rapid.T) {
 			start := rapid.SampledFrom([]string{"", "/queue/", "/topic/", "/queue/@group/", "/queue/@observer/", "queue:", "topic:", "iii.",
@@ -187,31 +187,31 @@ func checkParse(t interface {
 		}
 		return
 	}
-	if again, err := strategy.Format(name); err != nil || again != text {
-		t.Fatalf("%q is %+v, which is %q, %v", text, name, again, err)
+	if roundTrip, err := strategy.Format(name); err != nil || roundTrip != text {
+		t.Fatalf("Parse(%q) = %+v, which formats as %q, %v", text, name, roundTrip, err)
 	}
 }
 
-func TestNamesThatCannotBe(t *testing.T) {
+func TestStrategy_RejectsInvalidNames(t *testing.T) {
 	queue := scope.QueueName("E", "r")
 	mixed := queue
 	mixed.Topic = "t"
 	for what, name := range map[string]scope.Name{
-		"no kind":                   {},
-		"wildcard":                  scope.QueueName("*", "r"),
-		"another's dead letters":    scope.QueueName("E", "r.dlq"),
-		"another's retries":         scope.QueueName("E", "r.retry.1000"),
-		"hash":                      scope.QueueName("E", "a#"),
-		"umlaut":                    scope.TopicName("ä"),
-		"mark in a topic":           scope.TopicName("a@b"),
-		"parts of two kinds":        mixed,
-		"dead and delayed":          queue.DeadLetters().Delayed(1),
-		"negative delay":            queue.Delayed(-1),
-		"dead letters of a topic":   scope.TopicName("t").DeadLetters(),
-		"observer in the topic":     scope.ObserverName("t.observer:x", "y"),
-		"an observer without an id": scope.ObserverName("t", ""),
-		"a named queue's place":     scope.JobsName("q.dlq"),
-		"a listener with a topic":   scope.ListenerName("t", "x::y"),
+		"no kind":                          {},
+		"wildcard":                         scope.QueueName("*", "r"),
+		"dead-letter suffix":               scope.QueueName("E", "r.dlq"),
+		"retry suffix":                     scope.QueueName("E", "r.retry.1000"),
+		"hash":                             scope.QueueName("E", "a#"),
+		"umlaut":                           scope.TopicName("ä"),
+		"mark in a topic":                  scope.TopicName("a@b"),
+		"parts of two kinds":               mixed,
+		"dead and delayed":                 queue.DeadLetters().Delayed(1),
+		"negative delay":                   queue.Delayed(-1),
+		"dead letters of a topic":          scope.TopicName("t").DeadLetters(),
+		"observer in the topic":            scope.ObserverName("t.observer:x", "y"),
+		"an observer without an id":        scope.ObserverName("t", ""),
+		"named queue with reserved suffix": scope.JobsName("q.dlq"),
+		"a listener with a topic":          scope.ListenerName("t", "x::y"),
 	} {
 		for broker, strategy := range strategies(t) {
 			if text, err := strategy.Format(name); protocol.CodeOf(err) != protocol.CodeInvalidName {
@@ -221,7 +221,7 @@ func TestNamesThatCannotBe(t *testing.T) {
 	}
 }
 
-func TestPlacesABrokerHasNot(t *testing.T) {
+func TestStrategy_ReportsUnsupportedNames(t *testing.T) {
 	queue, all := scope.QueueName("E", "r"), strategies(t)
 	listener := scope.ListenerName("t", "id")
 	for broker, names := range map[string][]scope.Name{
@@ -238,7 +238,7 @@ func TestPlacesABrokerHasNot(t *testing.T) {
 	}
 }
 
-func TestAMQPLength(t *testing.T) {
+func TestAMQP_EnforcesLengthLimit(t *testing.T) {
 	amqp := strategies(t)["amqp"]
 	for _, n := range []int{158, 159} {
 		name := scope.QueueName(strings.Repeat("e", 64), strings.Repeat("r", n))
@@ -250,7 +250,7 @@ func TestAMQPLength(t *testing.T) {
 	}
 }
 
-func TestPulsarPartitions(t *testing.T) {
+func TestPulsar_EscapesPartitionInfix(t *testing.T) {
 	pulsar := strategies(t)["pulsar"]
 	for _, name := range []scope.Name{
 		scope.QueueName("E", "a-partition-0"), scope.TopicName("t-partition-12"), scope.ObserverName("t", "x-partition-3"),
@@ -261,15 +261,15 @@ func TestPulsarPartitions(t *testing.T) {
 			t.Errorf("%+v: %q, %v", name, text, err)
 		}
 		if back, err := pulsar.Parse(text); err != nil || back != name {
-			t.Errorf("%q is read as %+v, %v", text, back, err)
+			t.Errorf("Parse(%q) = %+v, %v", text, back, err)
 		}
 	}
 	if _, err := scope.NewPulsar("", "a-partition-b"); protocol.CodeOf(err) != protocol.CodeInvalidName {
-		t.Errorf("such a namespace: %v", err)
+		t.Errorf("namespace with -partition-: got %v, want INVALID_NAME", err)
 	}
 }
 
-func TestStrategiesRefuseABadPrefix(t *testing.T) {
+func TestStrategy_RejectsInvalidPrefix(t *testing.T) {
 	for _, prefix := range []string{"amq", "amq.x"} {
 		if _, err := scope.NewAMQP(prefix); protocol.CodeOf(err) != protocol.CodeInvalidName {
 			t.Errorf("AMQP prefix %q: %v", prefix, err)
@@ -291,18 +291,17 @@ func TestStrategiesRefuseABadPrefix(t *testing.T) {
 		t.Fatal(err)
 	}
 	if text, err := own.Format(scope.GroupName("t", "g")); err != nil || text != "acme.eu.t.@g.queue" {
-		t.Errorf("with a prefix of its own: %q, %v", text, err)
+		t.Errorf("custom prefix: got %q, %v", text, err)
 	}
 }
 
-// The queues of a topic's subscribers, and no others, lead back to the topic.
-func TestSubscribedTopic(t *testing.T) {
+func TestSubscribedTopic_MatchesOnlySubscriberQueues(t *testing.T) {
 	for queue, topic := range map[string]string{
 		"orders.created::observer:billing": "orders.created", "t::@g": "t", "t:::@:g": "t:", "t::listen:x-dlq": "t",
 		"t::observer:a:b.c": "t", "/queue/E/r": "", "/topic/t": "", "t": "", "": "", "t::x": "", "t::observer:": "",
 	} {
 		if got := scope.SubscribedTopic(queue); got != topic {
-			t.Errorf("%q receives %q, want %q", queue, got, topic)
+			t.Errorf("SubscribedTopic(%q) = %q, want %q", queue, got, topic)
 		}
 	}
 }

@@ -2,23 +2,23 @@ package scope
 
 import "strings"
 
-// Template names what a queue of the embedded transport is one of, whichever
-// execution or passing listener it belongs to: its route; its own name, if it is
-// an observer's or a group's; <topic>::listen, if it is a listener's.
+// Template returns a ledger queue name without its execution or listener id. The result is the
+// route for an execution's queue, <topic>::listen for a listener's queue, and the unchanged name
+// for any other queue.
 func Template(queue string) string {
 	if rest, ok := strings.CutPrefix(queue, QueuePrefix); ok {
 		_, route, _ := strings.Cut(rest, "/")
 		return route
 	}
-	if i := strings.Index(queue, memberMark+listenMark); i >= 0 {
-		return strings.TrimSuffix(queue[:i+len(memberMark+listenMark)], ":")
+	if i := strings.Index(queue, memberSeparator+listenerPrefix); i >= 0 {
+		return strings.TrimSuffix(queue[:i+len(memberSeparator+listenerPrefix)], ":")
 	}
 	return queue
 }
 
-// Folded is the name under which the counters of queues that are forgotten stay,
-// added up by Template. No queue has it.
-func Folded(queue string) string { return ScopedName("", Template(queue)) }
+// AggregateName returns the name under which the counters of deleted queues with the same Template
+// are summed. It is never the name of a real queue.
+func AggregateName(queue string) string { return ScopedName("", Template(queue)) }
 
-// IsFolded tells such a name from that of a queue.
-func IsFolded(name string) bool { return strings.HasPrefix(name, QueuePrefix+"/") }
+// IsAggregate reports whether name is a result of AggregateName.
+func IsAggregate(name string) bool { return strings.HasPrefix(name, QueuePrefix+"/") }

@@ -11,11 +11,11 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Headers carry a context with the case of their names as it is: the mesh's
-// are in lower case, as W3C has them.
+// Headers is a propagation.TextMapCarrier with case-sensitive names. Waybill's trace headers are
+// lower case, as in the W3C specification.
 type Headers map[string][]string
 
-// Get is the header's first value.
+// Get returns the header's first value, or "" if it is absent.
 func (h Headers) Get(name string) string {
 	if values := h[name]; len(values) > 0 {
 		return values[0]
@@ -23,17 +23,17 @@ func (h Headers) Get(name string) string {
 	return ""
 }
 
-// Set replaces the header. Baggage over what travels is cut to it.
+// Set replaces a header. It truncates baggage to the size that the mesh propagates.
 func (h Headers) Set(name, value string) {
 	if name == protocol.HeaderBaggage {
-		if value = protocol.CutBaggage(value); value == "" {
+		if value = protocol.TruncateBaggage(value); value == "" {
 			return
 		}
 	}
 	h[name] = []string{value}
 }
 
-// Keys are the names.
+// Keys returns the header names.
 func (h Headers) Keys() []string {
 	names := make([]string, 0, len(h))
 	for name := range h {
@@ -42,26 +42,25 @@ func (h Headers) Keys() []string {
 	return names
 }
 
-// DeclinedParent is the traceparent of what nobody has brought a trace for and a
-// sampler has not chosen, where one is needed to say so. No sampler by ratio
-// chooses its id either.
-const DeclinedParent = "00-ffffffffffffffffffffffffffffffff-ffffffffffffffff-00"
+// UnsampledParent is a placeholder traceparent for a message that had no trace and was not chosen
+// by the sampler. Its trace id is the maximum, so ratio-based samplers do not choose it either.
+const UnsampledParent = "00-ffffffffffffffffffffffffffffffff-ffffffffffffffff-00"
 
-var declined = Parent(map[string][]string{protocol.HeaderTraceparent: {DeclinedParent}})
+var unsampled = Parent(map[string][]string{protocol.HeaderTraceparent: {UnsampledParent}})
 
-// Decline is ctx in no trace: what is done in it is not sampled.
-func Decline(ctx context.Context) context.Context {
-	return trace.ContextWithRemoteSpanContext(ctx, declined)
+// MarkUnsampled returns a copy of ctx whose parent is UnsampledParent, so that work done in it is
+// not sampled.
+func MarkUnsampled(ctx context.Context) context.Context {
+	return trace.ContextWithRemoteSpanContext(ctx, unsampled)
 }
 
-// Declined says whether ctx stems from one that Decline has made, and from no
-// trace since.
-func Declined(ctx context.Context) bool {
-	return trace.SpanContextFromContext(ctx).TraceID() == declined.TraceID()
+// IsUnsampled reports whether ctx derives from MarkUnsampled and has not joined a trace since.
+func IsUnsampled(ctx context.Context) bool {
+	return trace.SpanContextFromContext(ctx).TraceID() == unsampled.TraceID()
 }
 
-// Inject adds the trace and baggage of ctx to headers, if it has a trace and
-// they do not.
+// Inject adds the trace context and baggage of ctx to h. It does nothing if ctx has no trace or h
+// already has one.
 func Inject(ctx context.Context, h Headers) {
 	sc := trace.SpanContextFromContext(ctx)
 	if !sc.IsValid() || h.Get(protocol.HeaderTraceparent) != "" {
@@ -74,8 +73,8 @@ func Inject(ctx context.Context, h Headers) {
 	propagation.Baggage{}.Inject(ctx, h)
 }
 
-// Extract is ctx with the trace and baggage of headers, if they have a trace.
-// Of a delivery it is the trace at the span of that attempt.
+// Extract returns a copy of ctx with the trace context and baggage in h, or ctx itself if h has no
+// valid trace. For a delivery, the parent is the span of that attempt.
 func Extract(ctx context.Context, h Headers) context.Context {
 	if h.Get(protocol.HeaderTraceparent) == "" {
 		return ctx
@@ -103,8 +102,8 @@ const (
 	envBaggage = "BAGGAGE"
 )
 
-// FromEnvironment is ctx with the trace that the process was started in, if
-// there is one.
+// FromEnvironment returns a copy of ctx with the trace in the TRACEPARENT, TRACESTATE and BAGGAGE
+// variables, if there is one.
 func FromEnvironment(ctx context.Context, getenv func(string) string) context.Context {
 	h := Headers{}
 	for name, env := range map[string]string{
@@ -114,12 +113,12 @@ func FromEnvironment(ctx context.Context, getenv func(string) string) context.Co
 			h[name] = []string{v}
 		}
 	}
-	protocol.CleanTrace(h)
+	protocol.SanitizeTrace(h)
 	return Extract(ctx, h)
 }
 
-// Environment is ctx's trace as variables for a process that is started in it.
-// Those without a value are there too, so that it does not inherit another's.
+// Environment returns the trace of ctx as environment variables for a child process. It includes
+// empty variables, so that the child does not inherit another trace.
 func Environment(ctx context.Context) []string {
 	h := Headers{}
 	Inject(ctx, h)
@@ -130,24 +129,24 @@ func Environment(ctx context.Context) []string {
 	}
 }
 
-// sampledAt is where the flags of a traceparent end.
-const sampledAt = len("00-0123456789abcdef0123456789abcdef-0123456789abcdef-0")
+// sampledIndex is the index of the last flags digit in a traceparent.
+const sampledIndex = len("00-0123456789abcdef0123456789abcdef-0123456789abcdef-0")
 
-// Sampled says whether headers, which CleanTrace has seen, have a trace that is
-// recorded.
+// Sampled reports whether headers carry a sampled trace. The headers must have passed through
+// protocol.SanitizeTrace.
 func Sampled(headers map[string][]string) bool {
 	values := headers[protocol.HeaderTraceparent]
-	if len(values) != 1 || len(values[0]) <= sampledAt {
+	if len(values) != 1 || len(values[0]) <= sampledIndex {
 		return false
 	}
-	c := values[0][sampledAt]
+	c := values[0][sampledIndex]
 	if c >= 'a' {
 		c -= 'a' - 10
 	}
 	return c&1 == 1
 }
 
-// Parent is the span that headers name, the zero context if they name none.
+// Parent returns the span context in headers, or the zero value if there is none.
 func Parent(headers map[string][]string) trace.SpanContext {
 	h := Headers(headers)
 	if h.Get(protocol.HeaderTracestate) == "" {
@@ -159,13 +158,13 @@ func Parent(headers map[string][]string) trace.SpanContext {
 	return trace.SpanContextFromContext(ctx)
 }
 
-// parse reads a traceparent of the usual form, at a fraction of the propagator's
-// cost; of any other it says nothing.
+// parse is a fast path for the common form of a traceparent. It returns false for any other form,
+// which the caller passes to the propagator.
 func parse(value string) (trace.SpanContext, bool) {
-	if len(value) != sampledAt+1 || value[:3] != "00-" || value[35] != '-' || value[52:sampledAt] != "-0" || value[sampledAt]|1 != '1' {
+	if len(value) != sampledIndex+1 || value[:3] != "00-" || value[35] != '-' || value[52:sampledIndex] != "-0" || value[sampledIndex]|1 != '1' {
 		return trace.SpanContext{}, false
 	}
-	c := trace.SpanContextConfig{TraceFlags: trace.TraceFlags(value[sampledAt] & 1), Remote: true}
+	c := trace.SpanContextConfig{TraceFlags: trace.TraceFlags(value[sampledIndex] & 1), Remote: true}
 	if !decode(c.TraceID[:], value[3:35]) || !decode(c.SpanID[:], value[36:52]) {
 		return trace.SpanContext{}, false
 	}
@@ -180,29 +179,29 @@ func decode(to []byte, digits string) bool {
 	return err == nil && !strings.ContainsAny(digits, "ABCDEF")
 }
 
-// traceparent is a span as headers have it.
+// traceparent formats sc as a traceparent header value.
 func traceparent(sc trace.SpanContext) string {
 	id, span := sc.TraceID(), sc.SpanID()
-	var b [sampledAt + 1]byte
+	var b [sampledIndex + 1]byte
 	copy(b[:], "00-")
 	hex.Encode(b[3:], id[:])
 	b[35] = '-'
 	hex.Encode(b[36:], span[:])
 	copy(b[52:], "-0")
-	b[sampledAt] = '0' + byte(sc.TraceFlags()&trace.FlagsSampled)
+	b[sampledIndex] = '0' + byte(sc.TraceFlags()&trace.FlagsSampled)
 	return string(b[:])
 }
 
-// refBytes is how long a span is in Meta.Spans of a ledger.
+// refBytes is the size of an encoded span reference in a ledger's Meta.Spans.
 const refBytes = 24
 
-// Ref is a span as a ledger keeps it: the trace's id and the span's.
+// Ref encodes the trace id and span id of sc for storage in a ledger.
 func Ref(sc trace.SpanContext) string {
 	id, span := sc.TraceID(), sc.SpanID()
 	return string(append(id[:], span[:]...))
 }
 
-// Refs are the spans that a ledger kept, all of recorded traces.
+// Refs decodes concatenated results of Ref. All returned contexts are marked as sampled.
 func Refs(spans string) []trace.SpanContext {
 	var all []trace.SpanContext
 	for ; len(spans) >= refBytes; spans = spans[refBytes:] {

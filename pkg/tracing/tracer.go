@@ -13,13 +13,12 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Tracer makes spans of messages. A nil one makes none; so do its methods for
-// what is not sampled, and return a nil span.
+// Tracer creates spans for messages. A nil Tracer means that tracing is disabled. Methods that
+// start a span return a nil span if it is not sampled.
 type Tracer struct{ tracer trace.Tracer }
 
-// New makes a tracer that says it is the named library; nil if the provider
-// makes no spans, as OpenTelemetry's own does in a program that has not set up
-// an SDK.
+// New returns a Tracer for the named instrumentation library. It returns nil if p creates no spans,
+// as is the case for OpenTelemetry's global provider without an SDK.
 func New(p trace.TracerProvider, name, version string) *Tracer {
 	t := p.Tracer(name, trace.WithInstrumentationVersion(version))
 	if !makesSpans(t) {
@@ -28,54 +27,53 @@ func New(p trace.TracerProvider, name, version string) *Tracer {
 	return &Tracer{tracer: t}
 }
 
-// makesSpans says whether a tracer does more than pass contexts on: then a span
-// has an id of its own, sampled or not. The one that is asked for is not, and
-// never ended.
+// makesSpans reports whether t creates spans rather than only propagating contexts. A real span has
+// its own id even if it is not sampled. The probe span is unsampled and never ended.
 func makesSpans(t trace.Tracer) bool {
 	parent := trace.NewSpanContext(trace.SpanContextConfig{TraceID: trace.TraceID{1}, SpanID: trace.SpanID{1}, Remote: true})
-	_, span := t.Start(trace.ContextWithRemoteSpanContext(context.Background(), parent), "probe") //nolint:spancheck // what is not ended is not exported
+	_, span := t.Start(trace.ContextWithRemoteSpanContext(context.Background(), parent), "probe") //nolint:spancheck // the probe must not be exported
 	return span.SpanContext().SpanID() != parent.SpanID()                                         //nolint:spancheck // likewise
 }
 
-// operation is something that is done to a message.
+// operation describes one kind of span.
 type operation struct {
-	name  string
-	named int // its place in Place.names
-	kind  []trace.SpanStartOption
-	what  []attribute.KeyValue
+	name       string
+	nameIndex  int // index into Destination.names
+	kind       []trace.SpanStartOption
+	attributes []attribute.KeyValue
 }
 
-// operations are all names of them, in the order of Place.names.
-var operations = []string{"publish", "deliver", "process", "wait", "dead_letter", "redrive", "discard"}
+// operations lists the operation names in the order of Destination.names.
+var operations = []string{"publish", "deliver", "process", "delay", "dead_letter", "redrive", "discard"}
 
-func operate(name string, kind trace.SpanKind, what ...attribute.KeyValue) *operation {
+func newOperation(name string, kind trace.SpanKind, what ...attribute.KeyValue) *operation {
 	return &operation{
-		name: name, named: slices.Index(operations, name),
-		kind: []trace.SpanStartOption{trace.WithSpanKind(kind)}, what: append(what, semconv.MessagingOperationName(name)),
+		name: name, nameIndex: slices.Index(operations, name),
+		kind: []trace.SpanStartOption{trace.WithSpanKind(kind)}, attributes: append(what, semconv.MessagingOperationName(name)),
 	}
 }
 
 var (
-	publish  = operate("publish", trace.SpanKindProducer, semconv.MessagingOperationTypeSend)
-	deliver  = operate("deliver", trace.SpanKindConsumer, semconv.MessagingOperationTypeProcess)
-	handle   = operate("process", trace.SpanKindInternal)
-	process  = operate("process", trace.SpanKindConsumer, semconv.MessagingOperationTypeProcess)
-	wait     = operate("wait", trace.SpanKindInternal)
-	dead     = operate("dead_letter", trace.SpanKindInternal)
-	redrive  = operate("redrive", trace.SpanKindProducer, semconv.MessagingOperationTypeSend)
-	discard  = operate("discard", trace.SpanKindInternal, semconv.MessagingOperationTypeSettle)
-	operates = map[string]*operation{"redrive": redrive, "discard": discard}
+	publish         = newOperation("publish", trace.SpanKindProducer, semconv.MessagingOperationTypeSend)
+	deliver         = newOperation("deliver", trace.SpanKindConsumer, semconv.MessagingOperationTypeProcess)
+	handle          = newOperation("process", trace.SpanKindInternal)
+	process         = newOperation("process", trace.SpanKindConsumer, semconv.MessagingOperationTypeProcess)
+	wait            = newOperation("delay", trace.SpanKindInternal)
+	dead            = newOperation("dead_letter", trace.SpanKindInternal)
+	redrive         = newOperation("redrive", trace.SpanKindProducer, semconv.MessagingOperationTypeSend)
+	discard         = newOperation("discard", trace.SpanKindInternal, semconv.MessagingOperationTypeSettle)
+	adminOperations = map[string]*operation{"redrive": redrive, "discard": discard}
 )
 
-// Message is what spans say of a message. What is zero is not said.
+// Message holds the message attributes of a span. Zero values are omitted.
 type Message struct {
 	ID         string
-	Size       int // of its body, in bytes
+	Size       int // payload size in bytes
 	Attempt    uint32
 	Generation uint32
 }
 
-// Attributes of the mesh's own.
+// Waybill-specific attribute keys.
 const (
 	keyAttempt    = attribute.Key("waybill.message.attempt")
 	keyGeneration = attribute.Key("waybill.message.generation")
@@ -98,9 +96,9 @@ func (m *Message) append(to []attribute.KeyValue) []attribute.KeyValue {
 	return to
 }
 
-// start begins a span; nil if it is not recorded. Most are not, where a share is
-// sampled: what is said of the message is said after that is known.
-func (t *Tracer) start(ctx context.Context, o *operation, at *Place, m *Message, links []trace.Link, opts ...trace.SpanStartOption) (context.Context, trace.Span) {
+// start starts a span and returns nil if it is not recorded. It builds the attributes only after
+// the sampling decision, because most spans are usually dropped.
+func (t *Tracer) start(ctx context.Context, o *operation, at *Destination, m *Message, links []trace.Link, opts ...trace.SpanStartOption) (context.Context, trace.Span) {
 	if len(links) > 0 {
 		opts = append(opts, trace.WithLinks(links...))
 	}
@@ -109,24 +107,24 @@ func (t *Tracer) start(ctx context.Context, o *operation, at *Place, m *Message,
 	} else {
 		opts = append(opts, o.kind...)
 	}
-	ctx, span := t.tracer.Start(ctx, at.names[o.named], opts...)
+	ctx, span := t.tracer.Start(ctx, at.names[o.nameIndex], opts...)
 	if !span.IsRecording() {
 		return ctx, nil
 	}
-	held := hold(span)
-	*held.attributes = m.append(append(append(*held.attributes, at.attributes...), o.what...))
-	return ctx, held
+	buffered := newBufferedSpan(span)
+	*buffered.attributes = m.append(append(append(*buffered.attributes, at.attributes...), o.attributes...))
+	return ctx, buffered
 }
 
-// from is a context below a span that somebody else has made.
-func from(parent trace.SpanContext) context.Context {
+// remoteContext returns a context whose parent is the given remote span.
+func remoteContext(parent trace.SpanContext) context.Context {
 	return trace.ContextWithRemoteSpanContext(context.Background(), parent)
 }
 
-// Publish begins the span of a publish, in the trace of ctx. The context is to
-// be injected into the message, also when the span is nil: if it has no trace
-// then, the sampler has declined to begin one.
-func (t *Tracer) Publish(ctx context.Context, to *Place, size int) (context.Context, trace.Span) {
+// Publish starts the span of a publish in the trace of ctx. Inject the returned context into the
+// message even if the span is nil. If that context has no trace, the sampler chose not to start
+// one.
+func (t *Tracer) Publish(ctx context.Context, to *Destination, size int) (context.Context, trace.Span) {
 	if parent := trace.SpanContextFromContext(ctx); parent.IsValid() && !parent.IsSampled() {
 		return ctx, nil
 	}
@@ -138,9 +136,9 @@ func (t *Tracer) Publish(ctx context.Context, to *Place, size int) (context.Cont
 	return within, span
 }
 
-// PublishFor begins the span of a publish that came without one, and adds it to
-// the message's headers, which may be nil.
-func (t *Tracer) PublishFor(headers map[string][]string, to *Place, size int) (map[string][]string, trace.Span) {
+// PublishFor starts a publish span for a message that arrived without a trace, and returns headers
+// with its traceparent added. headers may be nil.
+func (t *Tracer) PublishFor(headers map[string][]string, to *Destination, size int) (map[string][]string, trace.Span) {
 	_, span := t.Publish(context.Background(), to, size)
 	if span == nil {
 		return headers, nil
@@ -152,8 +150,7 @@ func (t *Tracer) PublishFor(headers map[string][]string, to *Place, size int) (m
 	return headers, span
 }
 
-// EndPublish ends the span of a publish, refused with err or stored under id.
-// span may be nil.
+// EndPublish ends the span of a publish with err or, on success, the message id. span may be nil.
 func EndPublish(span trace.Span, id string, err error) {
 	if span == nil {
 		return
@@ -166,9 +163,9 @@ func EndPublish(span trace.Span, id string, err error) {
 	span.End()
 }
 
-// Deliver begins the span of an attempt, from the message's headers, which are
-// sampled. It is linked to the spans that the ledger kept, and to the publish.
-func (t *Tracer) Deliver(headers map[string][]string, spans string, at *Place, m Message) trace.Span {
+// Deliver starts the span of an attempt. headers must carry a sampled trace. The span links to the
+// publish and to spans, the references stored in the ledger.
+func (t *Tracer) Deliver(headers map[string][]string, spans string, at *Destination, m Message) trace.Span {
 	parent := Parent(headers)
 	links := []trace.Link{{SpanContext: parent}}
 	for _, sc := range Refs(spans) {
@@ -176,12 +173,12 @@ func (t *Tracer) Deliver(headers map[string][]string, spans string, at *Place, m
 			links = append(links, trace.Link{SpanContext: sc})
 		}
 	}
-	_, span := t.start(from(parent), deliver, at, &m, links)
+	_, span := t.start(remoteContext(parent), deliver, at, &m, links)
 	return span
 }
 
-// EndDelivery ends the span of an attempt, or of its handler, with its outcome
-// and the text of its error. Only acknowledged and cancelled are no errors.
+// EndDelivery ends the span of an attempt or handler with its outcome and error text. All outcomes
+// except protocol.Acknowledged and protocol.Cancelled set the error status.
 func EndDelivery(span trace.Span, outcome protocol.Outcome, text string) {
 	span.SetAttributes(keyOutcome.String(string(outcome)))
 	switch outcome {
@@ -194,10 +191,10 @@ func EndDelivery(span trace.Span, outcome protocol.Outcome, text string) {
 	span.End()
 }
 
-// Process begins the span of a handler, of a delivery with these headers. Below
-// the mesh's own span of the attempt it is a part of that; where the mesh makes
-// none it stands for the attempt. ctx has what Extract found.
-func (t *Tracer) Process(ctx context.Context, headers map[string][]string, at *Place, m Message) (context.Context, trace.Span) {
+// Process starts the span of a handler. ctx must be the result of Extract for headers. If the
+// router created a span for the attempt, the new span is its internal child. Otherwise it is a
+// consumer span that represents the attempt.
+func (t *Tracer) Process(ctx context.Context, headers map[string][]string, at *Destination, m Message) (context.Context, trace.Span) {
 	parent := trace.SpanContextFromContext(ctx)
 	switch {
 	case parent.IsValid() && !parent.IsSampled():
@@ -211,32 +208,32 @@ func (t *Tracer) Process(ctx context.Context, headers map[string][]string, at *P
 	}
 }
 
-// Waited tells of a message's time between since and now, by the spans that the
-// ledger kept of it: it is a part of the attempt that failed.
-func (t *Tracer) Waited(spans string, at *Place, m Message, since time.Time) {
+// RecordDelay records a span for the time that a message was delayed, from since until now. Its
+// parent is the failed attempt, the first reference in spans.
+func (t *Tracer) RecordDelay(spans string, at *Destination, m Message, since time.Time) {
 	if t == nil || len(spans) < refBytes {
 		return
 	}
-	if _, span := t.start(from(Refs(spans)[0]), wait, at, &m, nil, trace.WithTimestamp(since)); span != nil {
+	if _, span := t.start(remoteContext(Refs(spans)[0]), wait, at, &m, nil, trace.WithTimestamp(since)); span != nil {
 		span.End()
 	}
 }
 
-// Dead tells of a message that was given up at since, and is a dead letter now.
-func (t *Tracer) Dead(spans string, at *Place, m Message, since time.Time, reason protocol.Reason) {
+// RecordDeadLetter records a span for dead-lettering a message, from since until now. Its parent is
+// the first reference in spans.
+func (t *Tracer) RecordDeadLetter(spans string, at *Destination, m Message, since time.Time, reason protocol.Reason) {
 	if t == nil || len(spans) < refBytes {
 		return
 	}
-	if _, span := t.start(from(Refs(spans)[0]), dead, at, &m, nil, trace.WithTimestamp(since)); span != nil {
+	if _, span := t.start(remoteContext(Refs(spans)[0]), dead, at, &m, nil, trace.WithTimestamp(since)); span != nil {
 		fail(span, string(reason), "")
 		span.SetAttributes(keyReason.String(string(reason)))
 		span.End()
 	}
 }
 
-// Act begins the span of an operator's action on any number of messages, in the
-// trace of ctx.
-func (t *Tracer) Act(ctx context.Context, action string) (context.Context, trace.Span) {
+// StartAdmin starts the span of an admin operation on any number of messages, in the trace of ctx.
+func (t *Tracer) StartAdmin(ctx context.Context, action string) (context.Context, trace.Span) {
 	if t == nil {
 		return ctx, nil
 	}
@@ -248,9 +245,8 @@ func (t *Tracer) Act(ctx context.Context, action string) (context.Context, trace
 	return ctx, span
 }
 
-// EndAct ends the span of an action that took place for so many messages. span
-// may be nil.
-func EndAct(span trace.Span, count int64, err error) {
+// EndAdmin ends the span of an admin operation that affected count messages. span may be nil.
+func EndAdmin(span trace.Span, count int64, err error) {
 	if span == nil {
 		return
 	}
@@ -261,16 +257,16 @@ func EndAct(span trace.Span, count int64, err error) {
 	span.End()
 }
 
-// Acted tells of an action, redrive or discard, on one message, below the
-// action's span, and returns what the ledger is to keep of the message's spans:
-// what comes next refers to the failure and to this.
-func (t *Tracer) Acted(action trace.SpanContext, name, spans string, at *Place, m Message) string {
-	o := operates[name]
+// RecordAdmin records a redrive or discard of one message as a child of action. It returns the span
+// references to store in the ledger, so that later spans link to both the failure and this
+// operation.
+func (t *Tracer) RecordAdmin(action trace.SpanContext, name, spans string, at *Destination, m Message) string {
+	o := adminOperations[name]
 	if t == nil || o == nil || !action.IsSampled() || len(spans) < refBytes {
 		return spans
 	}
 	failure := Refs(spans)[0]
-	_, span := t.start(from(action), o, at, &m, []trace.Link{{SpanContext: failure}})
+	_, span := t.start(remoteContext(action), o, at, &m, []trace.Link{{SpanContext: failure}})
 	if span == nil {
 		return spans
 	}
@@ -278,8 +274,7 @@ func (t *Tracer) Acted(action trace.SpanContext, name, spans string, at *Place, 
 	return Ref(failure) + Ref(span.SpanContext())
 }
 
-// maxStatus bounds what a span says of an error, in bytes: a handler's text may
-// be long.
+// maxStatus limits the error text in a span's status, in bytes.
 const maxStatus = 256
 
 func fail(span trace.Span, kind, text string) {

@@ -20,7 +20,7 @@ const (
 	parent  = "00-" + traceID + "-" + spanID + "-01"
 )
 
-func TestNothingIsSpentWithoutSDK(t *testing.T) {
+func TestTracer_NoOverheadWithoutSDK(t *testing.T) {
 	for what, p := range map[string]trace.TracerProvider{"the global one": otel.GetTracerProvider(), "a noop": noop.NewTracerProvider()} {
 		if tracing.New(p, "test", "") != nil {
 			t.Errorf("%s makes spans", what)
@@ -44,35 +44,34 @@ func TestNothingIsSpentWithoutSDK(t *testing.T) {
 	}
 }
 
-func TestTheSpanOfADeliveryIsTheParent(t *testing.T) {
+func TestExtract_UsesDeliverySpanAsParent(t *testing.T) {
 	h := tracing.Headers{protocol.HeaderTraceparent: {parent}, protocol.HeaderBaggage: {"a=1"}, protocol.HeaderSpan: {"00f067aa0ba902b7"}}
 	ctx := tracing.Extract(t.Context(), h)
 	if sc := trace.SpanContextFromContext(ctx); sc.TraceID().String() != traceID || sc.SpanID().String() != "00f067aa0ba902b7" || !sc.IsSampled() {
-		t.Errorf("the context is in %v", sc)
+		t.Errorf("unexpected span context %v", sc)
 	}
 	h[protocol.HeaderSpan] = []string{"garbage"}
 	if sc := trace.SpanContextFromContext(tracing.Extract(t.Context(), h)); sc.SpanID().String() != spanID {
-		t.Errorf("the context is in %v", sc)
+		t.Errorf("unexpected span context %v", sc)
 	}
 	again := tracing.Headers{}
 	tracing.Inject(ctx, again)
 	if got := again.Get(protocol.HeaderTraceparent); got != "00-"+traceID+"-00f067aa0ba902b7-01" || again.Get(protocol.HeaderBaggage) != "a=1" {
-		t.Errorf("injected is %v", again)
+		t.Errorf("unexpected injected headers %v", again)
 	}
 }
 
-// However it is read, a traceparent means what the propagator says.
-func TestATraceparentIsReadAsThePropagatorReadsIt(t *testing.T) {
+func TestParent_MatchesPropagator(t *testing.T) {
 	for _, value := range []string{
 		parent, parent[:len(parent)-1] + "0", parent[:len(parent)-2] + "03", parent[:len(parent)-2] + "ff", parent[:len(parent)-2] + "0g",
 		strings.ToUpper(parent), "00-" + strings.Repeat("0", 32) + "-" + spanID + "-01", "00-" + traceID + "-" + strings.Repeat("0", 16) + "-01",
-		"01-" + parent[3:] + "-more", "ff" + parent[2:], parent + "-more", strings.Replace(parent, "-", "_", 2), tracing.DeclinedParent, "", "garbage",
+		"01-" + parent[3:] + "-more", "ff" + parent[2:], parent + "-more", strings.Replace(parent, "-", "_", 2), tracing.UnsampledParent, "", "garbage",
 		strings.Replace(parent, "a", "x", 1), strings.Replace(parent, "a", "A", 1),
 	} {
 		h := tracing.Headers{protocol.HeaderTraceparent: {value}}
 		want := trace.SpanContextFromContext(propagation.TraceContext{}.Extract(t.Context(), h))
 		if got := tracing.Parent(h); !got.Equal(want) {
-			t.Errorf("%q is %v, want %v", value, got, want)
+			t.Errorf("Parent(%q) = %v, want %v", value, got, want)
 		}
 		h[protocol.HeaderTracestate] = []string{"vendor=1"}
 		want = trace.SpanContextFromContext(propagation.TraceContext{}.Extract(t.Context(), h))
@@ -82,18 +81,18 @@ func TestATraceparentIsReadAsThePropagatorReadsIt(t *testing.T) {
 	}
 }
 
-func TestSpansAreKeptAndReadAgain(t *testing.T) {
+func TestRefs_RoundTrip(t *testing.T) {
 	sc := tracing.Parent(map[string][]string{protocol.HeaderTraceparent: {parent}})
 	refs := tracing.Refs(tracing.Ref(sc) + tracing.Ref(sc) + "cut off")
 	if len(refs) != 2 || refs[1].TraceID() != sc.TraceID() || refs[1].SpanID() != sc.SpanID() || !refs[0].IsSampled() {
 		t.Errorf("%v", refs)
 	}
 	if len(tracing.Refs("")) > 0 {
-		t.Error("nothing is kept, and read")
+		t.Error("Refs returned spans for empty input")
 	}
 }
 
-func TestTheEnvironmentCarriesATrace(t *testing.T) {
+func TestEnvironment_PropagatesTrace(t *testing.T) {
 	env := map[string]string{"TRACEPARENT": parent, "TRACESTATE": "v=1", "BAGGAGE": "a=1"}
 	ctx := tracing.FromEnvironment(context.Background(), func(name string) string { return env[name] })
 	for _, line := range tracing.Environment(ctx) {
@@ -104,10 +103,10 @@ func TestTheEnvironmentCarriesATrace(t *testing.T) {
 		}
 	}
 	if len(env) > 0 {
-		t.Errorf("a child is not told %v", env)
+		t.Errorf("child environment lacks %v", env)
 	}
 	none := tracing.FromEnvironment(context.Background(), func(string) string { return "garbage" })
 	if trace.SpanContextFromContext(none).IsValid() {
-		t.Error("garbage is a trace")
+		t.Error("an invalid TRACEPARENT produced a valid trace")
 	}
 }

@@ -9,19 +9,19 @@ import (
 	"github.com/waybill-mq/waybill/internal/tombstone"
 )
 
-var askClose = shardhost.CloseQuestion[*drawer]()
+var closeRPC = shardhost.CloseExecutionRequest[*dlqShard]()
 
-// Tombs are the closed executions the drawer knows of.
-func (d *drawer) Tombstones() *tombstone.Closed { return &d.closed }
+// Tombstones returns the shard's set of closed executions.
+func (d *dlqShard) Tombstones() *tombstone.Set { return &d.closed }
 
 // Purge drops the dead letters of an execution.
-func (d *drawer) Purge(execution string) {
+func (d *dlqShard) Purge(execution string) {
 	for q := range d.ledger.Queues() {
 		if tombstone.ExecutionOf(q.Name) != execution {
 			continue
 		}
-		for _, l := range slices.Clone(queueSlot(q).letters.letters) {
-			if !l.gone {
+		for _, l := range slices.Clone(stateOf(q).index.items) {
+			if !l.removed {
 				d.remove(l)
 				d.discard(l.entry, nil)
 			}
@@ -29,17 +29,17 @@ func (d *drawer) Purge(execution string) {
 	}
 }
 
-// Known: the drawer keeps nothing of a queue that the ledger does not know.
-func (d *drawer) Known() iter.Seq[string] { return func(func(string) bool) {} }
+// KnownQueues yields no queues, because the shard tracks only queues that are in its ledger.
+func (d *dlqShard) KnownQueues() iter.Seq[string] { return func(func(string) bool) {} }
 
-// Forget gives a queue up: what the drawer keeps goes with the ledger's.
-func (d *drawer) Forget(string) bool { return true }
+// DeleteQueue always reports true, because the shard's state for a queue is deleted with the ledger's.
+func (d *dlqShard) DeleteQueue(string) bool { return true }
 
-// discard ends a letter for good.
-func (d *drawer) discard(e *ledger.Entry, tag any) bool {
+// discard permanently deletes a dead letter and reports whether the deletion was staged.
+func (d *dlqShard) discard(e *ledger.Entry, tag any) bool {
 	if !d.ledger.Settle(e, ledger.Discarded, tag) {
 		return false
 	}
-	d.leaving[e.ID]++
+	d.pendingRemoval[e.ID]++
 	return true
 }

@@ -17,81 +17,80 @@ import (
 const (
 	defaultLimit = 50
 	maxLimit     = 1000
-	// fewEnough letters to be passed over one by one; beyond it the place to
-	// begin is searched for.
-	fewEnough = 1000
+	// maxLinearOffset is the largest offset that is skipped item by item. Larger offsets use a
+	// binary search.
+	maxLinearOffset = 1000
 )
 
-// place is a letter and the ledger it is in.
-type place struct {
-	head
+// deadLetterRef identifies a dead letter and the shard that stores it.
+type deadLetterRef struct {
+	sortKey
 	ledger int
-	far    *protocol.DeadLetter // of a broker instead
+	remote *protocol.DeadLetter // set instead if the dead letter is on a remote broker
 }
 
-// list reads one page of letters over all ledgers, in order of their last
-// failure and id.
-func (s *Service) list(ctx context.Context, q protocol.DeadListRequest) (protocol.DeadPage, error) {
+// list returns one page of dead letters from all shards, ordered by last failure and id.
+func (s *Service) list(ctx context.Context, q protocol.DLQListRequest) (protocol.DLQPage, error) {
 	if q.Queue != "" && q.Topic != "" || q.Execution != "" && q.Queue+q.Topic != "" {
-		return protocol.DeadPage{}, protocol.Errorf(protocol.CodeInvalidArgs, "queue, topic and execution are mutually exclusive: set at most one")
+		return protocol.DLQPage{}, protocol.Errorf(protocol.CodeInvalidArgs, "queue, topic and execution are mutually exclusive: set at most one")
 	}
 	if q.Offset < 0 || q.Limit < 0 || q.Limit > maxLimit {
-		return protocol.DeadPage{}, protocol.Errorf(protocol.CodeInvalidArgs,
-			"offset %d, limit %d: an offset is at least 0, a limit at most %d", q.Offset, q.Limit, maxLimit)
+		return protocol.DLQPage{}, protocol.Errorf(protocol.CodeInvalidArgs,
+			"invalid offset %d or limit %d: neither may be negative, and limit must be at most %d", q.Offset, q.Limit, maxLimit)
 	}
 	q.Limit = cmp.Or(q.Limit, defaultLimit)
-	far, without := s.readFar(ctx, q, 0)
+	remote, remoteErr := s.readRemote(ctx, q, 0)
 	switch {
-	case without != nil && protocol.CodeOf(without) != protocol.CodeUnsupported:
-		return protocol.DeadPage{}, without
-	case far.total > 0:
-		return s.listBoth(ctx, q)
+	case remoteErr != nil && protocol.CodeOf(remoteErr) != protocol.CodeUnsupported:
+		return protocol.DLQPage{}, remoteErr
+	case remote.total > 0:
+		return s.listMerged(ctx, q)
 	}
-	places, total, err := s.places(ctx, q)
+	refs, total, err := s.findRefs(ctx, q)
 	if err == nil && total == 0 {
-		err = without // there were none either before its broker could have none
+		err = remoteErr // the broker has no DLQ, and no dead letters predate the migration to it
 	}
 	if err != nil {
-		return protocol.DeadPage{}, err
+		return protocol.DLQPage{}, err
 	}
-	letters, err := s.letters(ctx, places, q.Payloads)
-	return protocol.DeadPage{Letters: letters, Total: total, Away: far.away}, err
+	letters, err := s.readRefs(ctx, refs, q.Payloads)
+	return protocol.DLQPage{DeadLetters: letters, Total: total, UnavailableBrokers: remote.unavailable}, err
 }
 
-// places are the letters of a page.
-func (s *Service) places(ctx context.Context, q protocol.DeadListRequest) ([]place, int64, error) {
-	from, pass := int64(math.MinInt64), q.Offset
-	if q.Offset > fewEnough {
+// findRefs returns references to the dead letters of a page, and the total number of matches.
+func (s *Service) findRefs(ctx context.Context, q protocol.DLQListRequest) ([]deadLetterRef, int64, error) {
+	from, skip := int64(math.MinInt64), q.Offset
+	if q.Offset > maxLinearOffset {
 		var err error
-		if from, pass, err = s.search(ctx, q); err != nil {
+		if from, skip, err = s.search(ctx, q); err != nil {
 			return nil, 0, err
 		}
 	}
-	replies, err := shardhost.PutToAll(ctx, s.host, askHeads, headsRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: from, Limit: pass + q.Limit})
+	replies, err := shardhost.Broadcast(ctx, s.host, sortKeysRPC, sortKeysRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: from, Limit: skip + q.Limit})
 	if err != nil {
 		return nil, 0, err
 	}
-	var places []place
+	var refs []deadLetterRef
 	total, before := 0, 0
 	for i, reply := range replies {
 		total += reply.Total
 		before += reply.Before
-		for _, h := range reply.Heads {
-			places = append(places, place{head: h, ledger: i})
+		for _, h := range reply.Keys {
+			refs = append(refs, deadLetterRef{sortKey: h, ledger: i})
 		}
 	}
-	slices.SortFunc(places, func(a, b place) int {
+	slices.SortFunc(refs, func(a, b deadLetterRef) int {
 		return cmp.Or(cmp.Compare(a.FailedAt, b.FailedAt), bytes.Compare(a.ID[:], b.ID[:]), cmp.Compare(a.ledger, b.ledger))
 	})
-	begin := min(max(q.Offset-before, 0), len(places))
-	return places[begin:min(begin+q.Limit, len(places))], int64(total), nil
+	begin := min(max(q.Offset-before, 0), len(refs))
+	return refs[begin:min(begin+q.Limit, len(refs))], int64(total), nil
 }
 
-// search finds the latest time before which at most offset letters failed, and
-// how many are to be passed over from there on: a question of a few numbers to
-// each ledger, instead of a row as long as the offset.
-func (s *Service) search(ctx context.Context, q protocol.DeadListRequest) (from int64, pass int, err error) {
-	all, err := shardhost.PutToAll(ctx, s.host, askHeads, headsRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: math.MinInt64})
+// search returns the latest time before which at most q.Offset dead letters failed, and the number
+// to skip from that time on. The binary search fetches only counts from each shard instead of
+// q.Offset sort keys.
+func (s *Service) search(ctx context.Context, q protocol.DLQListRequest) (from int64, skip int, err error) {
+	all, err := shardhost.Broadcast(ctx, s.host, sortKeysRPC, sortKeysRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: math.MinInt64})
 	if err != nil {
 		return 0, 0, err
 	}
@@ -99,7 +98,7 @@ func (s *Service) search(ctx context.Context, q protocol.DeadListRequest) (from 
 	before := 0
 	for low < high {
 		middle := low + (high-low+1)/2
-		replies, err := shardhost.PutToAll(ctx, s.host, askHeads, headsRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: middle})
+		replies, err := shardhost.Broadcast(ctx, s.host, sortKeysRPC, sortKeysRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, From: middle})
 		if err != nil {
 			return 0, 0, err
 		}
@@ -116,8 +115,8 @@ func (s *Service) search(ctx context.Context, q protocol.DeadListRequest) (from 
 	return low, q.Offset - before, nil
 }
 
-// bounds are the first and the last failure there is.
-func bounds(replies []headsReply) (first, last int64) {
+// bounds returns the earliest and latest failure times in replies, or zeros if they are all empty.
+func bounds(replies []sortKeysReply) (first, last int64) {
 	first, last = math.MaxInt64, math.MinInt64
 	for _, reply := range replies {
 		if reply.Total > 0 {
@@ -130,12 +129,12 @@ func bounds(replies []headsReply) (first, last int64) {
 	return first, last
 }
 
-// letters reads what is at places, in their order: fewer when the page is full,
-// and without those that have gone meanwhile.
-func (s *Service) letters(ctx context.Context, places []place, payloads bool) ([]protocol.DeadLetter, error) {
+// readRefs reads the referenced dead letters in order. It omits those removed in the meantime and
+// stops when the page is full.
+func (s *Service) readRefs(ctx context.Context, refs []deadLetterRef, payloads bool) ([]protocol.DeadLetter, error) {
 	keys := make([][]ledger.Key, s.host.Total())
-	for _, p := range places {
-		if p.far == nil {
+	for _, p := range refs {
+		if p.remote == nil {
 			keys[p.ledger] = append(keys[p.ledger], p.Key)
 		}
 	}
@@ -146,23 +145,23 @@ func (s *Service) letters(ctx context.Context, places []place, payloads bool) ([
 			continue
 		}
 		group.Go(func() (err error) {
-			read[i], err = shardhost.Put(ctx, s.host, s.host.Name(i), askRead, readRequest{Keys: keys[i], Payloads: payloads})
+			read[i], err = shardhost.SendRequest(ctx, s.host, s.host.Name(i), readRPC, readRequest{Keys: keys[i], Payloads: payloads})
 			return err
 		})
 	}
 	if err := group.Wait(); err != nil {
 		return nil, err
 	}
-	return merge(places, read), nil
+	return merge(refs, read), nil
 }
 
-// merge puts what the ledgers read into the order of places, until one of them
-// has no more or the page is full.
-func merge(places []place, read []readReply) []protocol.DeadLetter {
+// merge arranges the shards' replies in the order of refs. It stops when a truncated reply is
+// exhausted or the page is full.
+func merge(refs []deadLetterRef, read []readReply) []protocol.DeadLetter {
 	page := []protocol.DeadLetter{}
-	room := pageBytes
-	for _, p := range places {
-		letter := p.far
+	remaining := maxPageBytes
+	for _, p := range refs {
+		letter := p.remote
 		if letter == nil {
 			row := &read[p.ledger]
 			if len(row.Letters) == 0 {
@@ -174,7 +173,7 @@ func merge(places []place, read []readReply) []protocol.DeadLetter {
 		if letter == nil {
 			continue
 		}
-		if room -= sizeOf(letter); room < 0 && len(page) > 0 {
+		if remaining -= sizeOf(letter); remaining < 0 && len(page) > 0 {
 			return page
 		}
 		page = append(page, *letter)

@@ -12,24 +12,23 @@ import (
 )
 
 const (
-	// readAtOnce bounds the bodies of one read, in bytes, and readLetters their
-	// number: bodies pass through memory although a list does not show them, and
-	// error texts may fill a page before the keys end.
-	readAtOnce  = 4 << 20
-	readLetters = 64
-	// pageBytes bounds the letters of one answer, well under 1 MiB.
-	pageBytes = 768 << 10
+	// maxReadBytes and maxReadCount limit one read from the log. Payloads are loaded even if the
+	// list omits them, and error texts can fill a page before all keys are read.
+	maxReadBytes = 4 << 20
+	maxReadCount = 64
+	// maxPageBytes keeps a reply well below 1 MiB.
+	maxPageBytes = 768 << 10
 )
 
-// Loaded gives a letter to all who wait for it.
-func (d *drawer) Loaded(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error) {
+// Loaded passes a message read from the log to the callers waiting for it.
+func (d *dlqShard) Loaded(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error) {
 	d.reader.Loaded(e, m, meta, err)
 }
 
-// load reads letters, together.
-func (d *drawer) load(letters []*letter, got func(l *letter, m *ledger.Message, meta ledger.Meta, err error)) {
+// load reads dead letters from the log in one batch and calls got for each.
+func (d *dlqShard) load(letters []*deadLetter, got func(l *deadLetter, m *ledger.Message, meta ledger.Meta, err error)) {
 	entries := make([]*ledger.Entry, len(letters))
-	byKey := make(map[ledger.Key]*letter, len(letters))
+	byKey := make(map[ledger.Key]*deadLetter, len(letters))
 	for i, l := range letters {
 		entries[i], byKey[l.entry.Key] = l.entry, l
 	}
@@ -38,25 +37,25 @@ func (d *drawer) load(letters []*letter, got func(l *letter, m *ledger.Message, 
 	})
 }
 
-// read reads the first of the keys, as many as are read at once, and answers
-// one letter each, nil for one that is gone.
-func (d *drawer) read(q readRequest, answer func([]*protocol.DeadLetter)) {
-	keys, there := d.atOnce(q.Keys)
-	read := make(map[ledger.Key]*protocol.DeadLetter, len(there))
-	left := len(there)
+// read reads as many of the keys as fit into one batch. It responds with one element per key, nil
+// for a removed dead letter.
+func (d *dlqShard) read(q readRequest, respond func([]*protocol.DeadLetter)) {
+	keys, found := d.nextReadBatch(q.Keys)
+	read := make(map[ledger.Key]*protocol.DeadLetter, len(found))
+	left := len(found)
 	reply := func() {
 		letters := make([]*protocol.DeadLetter, len(keys))
 		for i, key := range keys {
 			letters[i] = read[key]
 		}
-		answer(letters)
+		respond(letters)
 	}
 	if left == 0 {
 		reply()
 		return
 	}
-	d.load(there, func(l *letter, m *ledger.Message, meta ledger.Meta, err error) {
-		read[l.entry.Key] = listed(l, m, meta, q.Payloads, err)
+	d.load(found, func(l *deadLetter, m *ledger.Message, meta ledger.Meta, err error) {
+		read[l.entry.Key] = listEntry(l, m, meta, q.Payloads, err)
 		left--
 		if left == 0 {
 			reply()
@@ -64,33 +63,33 @@ func (d *drawer) read(q readRequest, answer func([]*protocol.DeadLetter)) {
 	})
 }
 
-// atOnce are the first of the keys that may be read together, at least one, and
-// those letters that are there.
-func (d *drawer) atOnce(keys []ledger.Key) (first []ledger.Key, there []*letter) {
+// nextReadBatch returns the longest prefix of keys that fits into one read, at least one key, and
+// the dead letters that still exist for it.
+func (d *dlqShard) nextReadBatch(keys []ledger.Key) (first []ledger.Key, found []*deadLetter) {
 	size := 0
 	for i, key := range keys {
-		l := d.letterAt(key)
+		l := d.lookup(key)
 		if l == nil {
 			continue
 		}
 		size += int(l.entry.Size)
-		if len(there) == readLetters || size > readAtOnce && len(there) > 0 {
-			return keys[:i], there
+		if len(found) == maxReadCount || size > maxReadBytes && len(found) > 0 {
+			return keys[:i], found
 		}
-		there = append(there, l)
+		found = append(found, l)
 	}
-	return keys, there
+	return keys, found
 }
 
-// listed is a letter as a list shows it. One that cannot be read is shown with
-// the reason: it must not hide the others.
-func listed(l *letter, m *ledger.Message, meta ledger.Meta, payload bool, err error) *protocol.DeadLetter {
+// listEntry returns a dead letter as it appears in a list. An unreadable dead letter is listed with
+// the read error, so that it does not fail the whole page.
+func listEntry(l *deadLetter, m *ledger.Message, meta ledger.Meta, payload bool, err error) *protocol.DeadLetter {
 	if m == nil && err == nil {
 		return nil
 	}
 	if err != nil {
 		m = &ledger.Message{}
-		meta.Error = "this letter cannot be read from the log: " + err.Error()
+		meta.Error = "failed to read dead letter from the log: " + err.Error()
 	}
 	letter := describe(l, m, meta)
 	if payload {
@@ -99,7 +98,7 @@ func listed(l *letter, m *ledger.Message, meta ledger.Meta, payload bool, err er
 	return letter
 }
 
-func describe(l *letter, m *ledger.Message, meta ledger.Meta) *protocol.DeadLetter {
+func describe(l *deadLetter, m *ledger.Message, meta ledger.Meta) *protocol.DeadLetter {
 	letter := &protocol.DeadLetter{
 		MessageID:    l.id.String(),
 		Queue:        meta.Queue,
@@ -108,38 +107,38 @@ func describe(l *letter, m *ledger.Message, meta ledger.Meta) *protocol.DeadLett
 		Error:        meta.Error,
 		Attempts:     meta.Attempt,
 		Generation:   meta.Generation,
-		PublishedAt:  instant(m.PublishedAt),
-		FirstFailure: instant(meta.FirstFailure),
-		LastFailure:  instant(meta.LastFailure),
+		PublishedAt:  unixTime(m.PublishedAt),
+		FirstFailure: unixTime(meta.FirstFailure),
+		LastFailure:  unixTime(meta.LastFailure),
 		SizeBytes:    len(m.Body),
 		Group:        m.Group,
 		Priority:     m.Priority,
 	}
-	// A queue that belongs to no execution has neither.
+	// Execution and Route stay empty for a queue outside an execution.
 	letter.Execution, letter.Route, _ = scope.ParseScoped(meta.Queue)
 	letter.Topic = scope.SubscribedTopic(meta.Queue)
 	return letter
 }
 
-func instant(ns int64) time.Time {
+func unixTime(ns int64) time.Time {
 	if ns == 0 {
 		return time.Time{}
 	}
 	return time.Unix(0, ns).UTC()
 }
 
-// readPage reads letters until the keys or pageBytes end.
-func readPage(ctx context.Context, book *shardhost.Book[*drawer], q readRequest) (readReply, error) {
+// handleRead reads dead letters until all keys are read or the reply reaches maxPageBytes.
+func handleRead(ctx context.Context, shard *shardhost.Shard[*dlqShard], q readRequest) (readReply, error) {
 	reply := readReply{Letters: []*protocol.DeadLetter{}}
-	room := pageBytes
+	remaining := maxPageBytes
 	for len(q.Keys) > 0 {
-		letters, err := shardhost.Await(ctx, book, func(d *drawer, answer func([]*protocol.DeadLetter)) { d.read(q, answer) })
+		letters, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func([]*protocol.DeadLetter)) { d.read(q, respond) })
 		if err != nil {
 			return reply, err
 		}
 		q.Keys = q.Keys[len(letters):]
 		for _, letter := range letters {
-			if room -= sizeOf(letter); room < 0 && len(reply.Letters) > 0 {
+			if remaining -= sizeOf(letter); remaining < 0 && len(reply.Letters) > 0 {
 				return reply, nil
 			}
 			reply.Letters = append(reply.Letters, letter)
@@ -148,11 +147,11 @@ func readPage(ctx context.Context, book *shardhost.Book[*drawer], q readRequest)
 	return reply, nil
 }
 
-// sizeOf is what a letter takes in an answer.
+// sizeOf returns the encoded size of a dead letter in a reply.
 func sizeOf(letter *protocol.DeadLetter) int {
 	body, err := json.Marshal(letter)
 	if err != nil {
-		return pageBytes
+		return maxPageBytes
 	}
 	return len(body) + 1
 }

@@ -40,14 +40,14 @@ func start(t *testing.T, m *shardhosttest.Mesh, instance string) *dlq.Service {
 
 func stop(t *testing.T, s *dlq.Service) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), meshtest.Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), meshtest.Timeout)
 	defer cancel()
 	if err := s.Stop(ctx); err != nil {
 		t.Error(err)
 	}
 }
 
-func running(t *testing.T) *shardhosttest.Mesh {
+func startMesh(t *testing.T) *shardhosttest.Mesh {
 	t.Helper()
 	m := shardhosttest.Start(t)
 	m.StartRouter(4)
@@ -67,13 +67,13 @@ func request[R any](t *testing.T, m *shardhosttest.Mesh, subject string, q any) 
 	return r
 }
 
-// epoch is when the letters of these tests begin to fail.
+// epoch is the base time for failures in these tests.
 var epoch = time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)
 
-// dead is a letter that failed last at epoch + at.
-func dead(queue string, at time.Duration) shardhosttest.Parcel {
-	return shardhosttest.Parcel{
-		Dest:    ledger.Name("dlq", ledger.Of(queue, 4)),
+// newTestDeadLetter returns a dead letter whose last failure was at epoch + at.
+func newTestDeadLetter(queue string, at time.Duration) shardhosttest.TestMessage {
+	return shardhosttest.TestMessage{
+		Dest:    ledger.Name("dlq", ledger.ShardIndex(queue, 4)),
 		Message: shardhosttest.Message([]byte("body"), map[string][]string{"x-own": {"value"}}),
 		Meta: ledger.Meta{
 			Queue: queue, Attempt: 3, FirstFailure: epoch.UnixNano(), LastFailure: epoch.Add(at).UnixNano(),
@@ -82,55 +82,55 @@ func dead(queue string, at time.Duration) shardhosttest.Parcel {
 	}
 }
 
-func many(n, queues int) []shardhosttest.Parcel {
-	var parcels []shardhosttest.Parcel
+func newTestDeadLetters(n, queues int) []shardhosttest.TestMessage {
+	var messages []shardhosttest.TestMessage
 	for i := range n {
-		// Failures arrive out of their order, and some at the same time.
-		parcels = append(parcels, dead(queueOf(i%queues), time.Duration(i*7919%n/2)*time.Second))
+		// Failure times are out of order, and some are equal.
+		messages = append(messages, newTestDeadLetter(queueOf(i%queues), time.Duration(i*7919%n/2)*time.Second))
 	}
-	return parcels
+	return messages
 }
 
 func queueOf(i int) string { return fmt.Sprintf("/queue/e%d/route.a", i) }
 
-// listed reads all letters, page by page.
-func listed(t *testing.T, m *shardhosttest.Mesh, queue string, limit int) []protocol.DeadLetter {
+// listAll reads every page of dead letters.
+func listEntry(t *testing.T, m *shardhosttest.Mesh, queue string, limit int) []protocol.DeadLetter {
 	t.Helper()
 	var all []protocol.DeadLetter
 	for {
-		page := request[protocol.DeadPage](t, m, protocol.SubjectDeadList, protocol.DeadListRequest{Queue: queue, Offset: len(all), Limit: limit})
-		if len(page.Letters) == 0 {
+		page := request[protocol.DLQPage](t, m, protocol.SubjectDLQList, protocol.DLQListRequest{Queue: queue, Offset: len(all), Limit: limit})
+		if len(page.DeadLetters) == 0 {
 			if int(page.Total) != len(all) {
-				t.Fatalf("the pages have %d letters of %d", len(all), page.Total)
+				t.Fatalf("pages contain %d dead letters, want %d", len(all), page.Total)
 			}
 			return all
 		}
-		all = append(all, page.Letters...)
+		all = append(all, page.DeadLetters...)
 	}
 }
 
 func count(t *testing.T, m *shardhosttest.Mesh) int64 {
 	t.Helper()
-	return request[protocol.DeadPage](t, m, protocol.SubjectDeadList, protocol.DeadListRequest{Limit: 1}).Total
+	return request[protocol.DLQPage](t, m, protocol.SubjectDLQList, protocol.DLQListRequest{Limit: 1}).Total
 }
 
-func act(t *testing.T, m *shardhosttest.Mesh, subject string, q protocol.DeadActRequest) int64 {
+func applyOp(t *testing.T, m *shardhosttest.Mesh, subject string, q protocol.DLQOpRequest) int64 {
 	t.Helper()
-	return request[protocol.DeadActReply](t, m, subject, q).Count
+	return request[protocol.DLQOpReply](t, m, subject, q).Count
 }
 
-func TestShowsWhatWasHandedOver(t *testing.T) {
-	m := running(t)
+func TestShow_ReturnsFullMessage(t *testing.T) {
+	m := startMesh(t)
 	headers := map[string][]string{"x-correlation-id": {"mine"}, "Ünicode": {"ä \t\x01"}, "empty": {""}}
 	for name, body := range map[string][]byte{
 		"empty": {}, "null": []byte("null"), "binary": {0, 255, 10, 13}, "large": bytes.Repeat([]byte{7}, 1<<20),
 	} {
 		t.Run(name, func(t *testing.T) {
-			p := dead(queueOf(1), time.Hour)
+			p := newTestDeadLetter(queueOf(1), time.Hour)
 			p.Message.Body, p.Message.Headers = body, headers
 			p.Meta.Generation, p.Meta.Reason, p.Meta.Error = 2, protocol.ReasonTimeout, "line 1\nline 2"
-			m.Hand(p)
-			got := request[protocol.DeadLetter](t, m, protocol.SubjectDeadShow, protocol.DeadShowRequest{MessageID: p.Message.ID.String()})
+			m.HandOver(p)
+			got := request[protocol.DeadLetter](t, m, protocol.SubjectDLQShow, protocol.DLQShowRequest{MessageID: p.Message.ID.String()})
 			if !bytes.Equal(got.Payload, body) || !maps.EqualFunc(got.Headers, headers, slices.Equal) {
 				t.Errorf("got %d bytes with headers %q, want %d with %q", len(got.Payload), got.Headers, len(body), headers)
 			}
@@ -148,12 +148,12 @@ func TestShowsWhatWasHandedOver(t *testing.T) {
 	}
 }
 
-func TestPagesHaveEachLetterOnceInOrder(t *testing.T) {
-	m := running(t)
+func TestList_PaginatesInOrder(t *testing.T) {
+	m := startMesh(t)
 	const n = 120
-	m.Hand(many(n, 7)...)
+	m.HandOver(newTestDeadLetters(n, 7)...)
 	for _, limit := range []int{0, 1, 7, 1000} {
-		all := listed(t, m, "", limit)
+		all := listEntry(t, m, "", limit)
 		seen := map[string]bool{}
 		for i, letter := range all {
 			if seen[letter.MessageID] {
@@ -161,74 +161,74 @@ func TestPagesHaveEachLetterOnceInOrder(t *testing.T) {
 			}
 			seen[letter.MessageID] = true
 			if i > 0 && letter.LastFailure.Before(all[i-1].LastFailure) {
-				t.Errorf("limit %d: letter %d failed before the one in front of it", limit, i)
+				t.Errorf("limit %d: dead letter %d is out of order", limit, i)
 			}
 			if letter.Payload != nil || letter.Headers != nil {
-				t.Errorf("limit %d: a list has payload or headers", limit)
+				t.Errorf("limit %d: list includes payload or headers", limit)
 			}
 		}
 		if len(all) != n {
-			t.Errorf("limit %d: %d letters, want %d", limit, len(all), n)
+			t.Errorf("limit %d: got %d dead letters, want %d", limit, len(all), n)
 		}
 	}
-	of := listed(t, m, queueOf(3), 5)
+	of := listEntry(t, m, queueOf(3), 5)
 	for _, letter := range of {
 		if letter.Queue != queueOf(3) || letter.Error != "because" || letter.Attempts != 3 {
 			t.Errorf("got %+v", letter)
 		}
 	}
 	if len(of) != (n+6-3)/7 {
-		t.Errorf("the queue has %d letters", len(of))
+		t.Errorf("unexpected number of dead letters in the queue: %d", len(of))
 	}
-	if none := listed(t, m, "/queue/e1/nothing.here", 0); len(none) != 0 {
-		t.Errorf("an unknown queue has %d letters", len(none))
+	if none := listEntry(t, m, "/queue/e1/nothing.here", 0); len(none) != 0 {
+		t.Errorf("unknown queue has %d dead letters, want 0", len(none))
 	}
 }
 
-func TestDeepPagesAreThoseOfTheWholeRow(t *testing.T) {
-	m := running(t)
+func TestList_LargeOffsets(t *testing.T) {
+	m := startMesh(t)
 	const n = 3000
-	m.Hand(many(n, 16)...)
-	all := listed(t, m, "", 1000)
+	m.HandOver(newTestDeadLetters(n, 16)...)
+	all := listEntry(t, m, "", 1000)
 	if len(all) != n {
-		t.Fatalf("%d letters, want %d", len(all), n)
+		t.Fatalf("got %d dead letters, want %d", len(all), n)
 	}
 	for _, offset := range []int{999, 1000, 1001, 1500, 2222, 2990, 2999, 3000, 9999} {
-		page := request[protocol.DeadPage](t, m, protocol.SubjectDeadList, protocol.DeadListRequest{Offset: offset, Limit: 20})
+		page := request[protocol.DLQPage](t, m, protocol.SubjectDLQList, protocol.DLQListRequest{Offset: offset, Limit: 20})
 		want := all[min(offset, n):min(offset+20, n)]
 		same := func(a, b protocol.DeadLetter) bool { return a.MessageID == b.MessageID }
-		if !slices.EqualFunc(page.Letters, want, same) || page.Total != n {
-			t.Errorf("offset %d: a page of %d other letters of %d", offset, len(page.Letters), page.Total)
+		if !slices.EqualFunc(page.DeadLetters, want, same) || page.Total != n {
+			t.Errorf("offset %d: page (%d dead letters, total %d) differs from the full list", offset, len(page.DeadLetters), page.Total)
 		}
 	}
 }
 
-func TestPagesStaySmall(t *testing.T) {
-	m := running(t)
-	parcels := many(300, 5)
-	for i := range parcels {
-		parcels[i].Meta.Error = strings.Repeat("\x01", protocol.MaxErrorText) // six bytes each in JSON
+func TestList_LimitsPageSize(t *testing.T) {
+	m := startMesh(t)
+	messages := newTestDeadLetters(300, 5)
+	for i := range messages {
+		messages[i].Meta.Error = strings.Repeat("\x01", protocol.MaxErrorText) // six bytes each in JSON
 	}
-	m.Hand(parcels...)
-	answer, err := m.Conn.RequestWithContext(meshtest.Context(t), protocol.SubjectDeadList, []byte(`{"limit":1000}`))
+	m.HandOver(messages...)
+	respond, err := m.Conn.RequestWithContext(meshtest.Context(t), protocol.SubjectDLQList, []byte(`{"limit":1000}`))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(answer.Data) > 1<<20 {
-		t.Errorf("a page has %d bytes", len(answer.Data))
+	if len(respond.Data) > 1<<20 {
+		t.Errorf("page has %d bytes, want at most 1 MiB", len(respond.Data))
 	}
-	if all := listed(t, m, "", 1000); len(all) != len(parcels) {
-		t.Errorf("%d letters, want %d", len(all), len(parcels))
+	if all := listEntry(t, m, "", 1000); len(all) != len(messages) {
+		t.Errorf("got %d dead letters, want %d", len(all), len(messages))
 	}
 }
 
-func TestRedriveStartsOver(t *testing.T) {
-	m := running(t)
-	one := dead(queueOf(1), 0)
-	one.Message.Body, one.Meta.Generation, one.Meta.Vanished, one.Meta.Incomplete = []byte{}, 4, 5, 6
-	m.Hand(one, dead(queueOf(1), 1), dead(queueOf(2), 2))
+func TestRedrive_ResetsAttempts(t *testing.T) {
+	m := startMesh(t)
+	one := newTestDeadLetter(queueOf(1), 0)
+	one.Message.Body, one.Meta.Generation, one.Meta.WorkerLost, one.Meta.Incomplete = []byte{}, 4, 5, 6
+	m.HandOver(one, newTestDeadLetter(queueOf(1), 1), newTestDeadLetter(queueOf(2), 2))
 	id := one.Message.ID.String()
-	if n := act(t, m, protocol.SubjectDeadRedrive, protocol.DeadActRequest{MessageID: id}); n != 1 {
+	if n := applyOp(t, m, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: id}); n != 1 {
 		t.Errorf("redrove %d, want 1", n)
 	}
 	got := m.Await(1)[0]
@@ -239,163 +239,163 @@ func TestRedriveStartsOver(t *testing.T) {
 		!maps.EqualFunc(got.Message.Headers, one.Message.Headers, slices.Equal) || got.Message.PublishedAt != one.Message.PublishedAt {
 		t.Errorf("got %+v, want %+v", got.Message, one.Message)
 	}
-	for _, q := range []protocol.DeadActRequest{{MessageID: id}, {MessageID: "no-such-id"}, {Queue: "/queue/none/here"}} {
-		if n := act(t, m, protocol.SubjectDeadRedrive, q); n != 0 {
+	for _, q := range []protocol.DLQOpRequest{{MessageID: id}, {MessageID: "no-such-id"}, {Queue: "/queue/none/here"}} {
+		if n := applyOp(t, m, protocol.SubjectDLQRedrive, q); n != 0 {
 			t.Errorf("%+v redrove %d, want 0", q, n)
 		}
 	}
-	if n := act(t, m, protocol.SubjectDeadRedrive, protocol.DeadActRequest{Queue: queueOf(2)}); n != 1 {
-		t.Errorf("redrove %d of the queue, want 1", n)
+	if n := applyOp(t, m, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: queueOf(2)}); n != 1 {
+		t.Errorf("redrive by queue: got %d, want 1", n)
 	}
-	if n := act(t, m, protocol.SubjectDeadRedrive, protocol.DeadActRequest{All: true}); n != 1 {
-		t.Errorf("redrove %d of all, want the one that was left", n)
+	if n := applyOp(t, m, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{All: true}); n != 1 {
+		t.Errorf("redrive all: got %d, want 1", n)
 	}
 	m.Await(3)
 	if n := count(t, m); n != 0 {
-		t.Errorf("%d letters are left", n)
+		t.Errorf("%d dead letters remain, want 0", n)
 	}
-	meshtest.Eventually(t, "counted, and nothing on its way", func() bool {
+	meshtest.Eventually(t, "redrives are counted and handovers are complete", func() bool {
 		stats := request[protocol.Stats](t, m, protocol.SubjectStats, protocol.Empty{})
-		return stats.Counters[protocol.CountRedriven] == 3 && stats.Gauges["moving"] == 0 && stats.Gauges["dead"] == 0
+		return stats.Counters[protocol.CountRedriven] == 3 && stats.Gauges["messages_in_handover"] == 0 && stats.Gauges["messages_dead"] == 0
 	})
 }
 
-func TestDiscardForgets(t *testing.T) {
-	m := running(t)
-	one := dead(queueOf(1), 0)
-	m.Hand(one, dead(queueOf(1), 1), dead(queueOf(2), 2), dead(queueOf(3), 3))
+func TestDiscard_DeletesDeadLetters(t *testing.T) {
+	m := startMesh(t)
+	one := newTestDeadLetter(queueOf(1), 0)
+	m.HandOver(one, newTestDeadLetter(queueOf(1), 1), newTestDeadLetter(queueOf(2), 2), newTestDeadLetter(queueOf(3), 3))
 	id := one.Message.ID.String()
 	for i, want := range []int64{1, 0} {
-		if n := act(t, m, protocol.SubjectDeadDiscard, protocol.DeadActRequest{MessageID: id}); n != want {
-			t.Errorf("discarding it, time %d: %d, want %d", i+1, n, want)
+		if n := applyOp(t, m, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{MessageID: id}); n != want {
+			t.Errorf("discard %d: got %d, want %d", i+1, n, want)
 		}
 	}
-	_, err := mesh.Request[protocol.DeadLetter](meshtest.Context(t), m.Conn, protocol.SubjectDeadShow, protocol.DeadShowRequest{MessageID: id})
+	_, err := mesh.Request[protocol.DeadLetter](meshtest.Context(t), m.Conn, protocol.SubjectDLQShow, protocol.DLQShowRequest{MessageID: id})
 	if protocol.CodeOf(err) != protocol.CodeNotFound {
-		t.Errorf("showing it: %v, want NOT_FOUND", err)
+		t.Errorf("show after discard: got %v, want NOT_FOUND", err)
 	}
-	if n := act(t, m, protocol.SubjectDeadDiscard, protocol.DeadActRequest{Queue: queueOf(2)}); n != 1 {
-		t.Errorf("discarded %d of the queue, want 1", n)
+	if n := applyOp(t, m, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Queue: queueOf(2)}); n != 1 {
+		t.Errorf("discard by queue: got %d, want 1", n)
 	}
-	if n := act(t, m, protocol.SubjectDeadDiscard, protocol.DeadActRequest{All: true}); n != 2 {
-		t.Errorf("discarded %d of all, want 2", n)
+	if n := applyOp(t, m, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{All: true}); n != 2 {
+		t.Errorf("discard all: got %d, want 2", n)
 	}
 	if n, back := count(t, m), len(m.Arrivals()); n != 0 || back != 0 {
-		t.Errorf("%d letters are left and %d came back", n, back)
+		t.Errorf("%d dead letters remain and %d were redriven, want 0 and 0", n, back)
 	}
-	page := request[protocol.QueuesPage](t, m, protocol.SubjectDeadQueues, protocol.QueuesRequest{Queue: queueOf(1)})
+	page := request[protocol.QueuesPage](t, m, protocol.SubjectDLQQueues, protocol.QueuesRequest{Queue: queueOf(1)})
 	if len(page.Queues) != 1 || page.Queues[0].Counters[protocol.CountDiscarded] != 2 || page.Queues[0].Dead != 0 {
 		t.Errorf("got %+v, want two discarded", page.Queues)
 	}
 }
 
-// A message that several queues gave up has a letter in each, in whatever
-// ledgers those are.
-func TestLettersOfOneMessage(t *testing.T) {
-	m := running(t)
+// A message that failed in several queues has one dead letter per queue, possibly on different
+// shards.
+func TestDeadLetters_SameMessageInSeveralQueues(t *testing.T) {
+	m := startMesh(t)
 	message := shardhosttest.Message([]byte("one body"), nil)
 	for i := range 6 {
-		p := dead(queueOf(i), time.Duration(i*5%6)*time.Hour) // the second failed last
+		p := newTestDeadLetter(queueOf(i), time.Duration(i*5%6)*time.Hour) // the second failed last
 		p.Message = message
-		m.Hand(p)
+		m.HandOver(p)
 	}
 	id := message.ID.String()
 	shown := func() string {
-		return request[protocol.DeadLetter](t, m, protocol.SubjectDeadShow, protocol.DeadShowRequest{MessageID: id}).Queue
+		return request[protocol.DeadLetter](t, m, protocol.SubjectDLQShow, protocol.DLQShowRequest{MessageID: id}).Queue
 	}
 	if got := shown(); got != queueOf(1) {
-		t.Errorf("shown is the letter of %s, want that of %s, which failed last", got, queueOf(1))
+		t.Errorf("show returned queue %s, want %s, which failed last", got, queueOf(1))
 	}
-	if n := act(t, m, protocol.SubjectDeadDiscard, protocol.DeadActRequest{Queue: queueOf(1)}); n != 1 {
-		t.Errorf("discarded %d of the queue, want 1", n)
+	if n := applyOp(t, m, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Queue: queueOf(1)}); n != 1 {
+		t.Errorf("discard by queue: got %d, want 1", n)
 	}
 	if got := shown(); got != queueOf(2) {
-		t.Errorf("shown is the letter of %s, want that of %s", got, queueOf(2))
+		t.Errorf("show returned queue %s, want %s", got, queueOf(2))
 	}
-	if n := act(t, m, protocol.SubjectDeadRedrive, protocol.DeadActRequest{MessageID: id}); n != 5 {
-		t.Errorf("redrove %d, want the 5 that are left", n)
+	if n := applyOp(t, m, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: id}); n != 5 {
+		t.Errorf("redrove %d, want the remaining 5", n)
 	}
 	back := map[string]bool{}
 	for _, a := range m.Await(5) {
 		back[a.Meta.Queue] = true
 	}
 	if len(back) != 5 || back[queueOf(1)] {
-		t.Errorf("they came back to %v", back)
+		t.Errorf("redriven to %v, want the 5 remaining queues", back)
 	}
 }
 
-func TestRefusesUnclearRequests(t *testing.T) {
-	m := running(t)
-	m.Hand(dead(queueOf(1), 0))
-	for _, q := range []protocol.DeadActRequest{{}, {Queue: queueOf(1), All: true}, {MessageID: "x", Queue: "y", Topic: "z"}} {
-		for _, subject := range []string{protocol.SubjectDeadRedrive, protocol.SubjectDeadDiscard} {
-			_, err := mesh.Request[protocol.DeadActReply](meshtest.Context(t), m.Conn, subject, q)
+func TestRequests_RejectInvalidArguments(t *testing.T) {
+	m := startMesh(t)
+	m.HandOver(newTestDeadLetter(queueOf(1), 0))
+	for _, q := range []protocol.DLQOpRequest{{}, {Queue: queueOf(1), All: true}, {MessageID: "x", Queue: "y", Topic: "z"}} {
+		for _, subject := range []string{protocol.SubjectDLQRedrive, protocol.SubjectDLQDiscard} {
+			_, err := mesh.Request[protocol.DLQOpReply](meshtest.Context(t), m.Conn, subject, q)
 			if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 				t.Errorf("%s %+v: got %v, want INVALID_ARGS", subject, q, err)
 			}
 		}
 	}
-	for _, q := range []protocol.DeadListRequest{{Offset: -1}, {Limit: -1}, {Limit: 1001}} {
-		_, err := mesh.Request[protocol.DeadPage](meshtest.Context(t), m.Conn, protocol.SubjectDeadList, q)
+	for _, q := range []protocol.DLQListRequest{{Offset: -1}, {Limit: -1}, {Limit: 1001}} {
+		_, err := mesh.Request[protocol.DLQPage](meshtest.Context(t), m.Conn, protocol.SubjectDLQList, q)
 		if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%+v: got %v, want INVALID_ARGS", q, err)
 		}
 	}
-	act := protocol.SubjectDeadLedger + ledger.Name("dlq", ledger.Of(queueOf(1), 4)) + ".act"
+	act := protocol.SubjectDLQShard + ledger.Name("dlq", ledger.ShardIndex(queueOf(1), 4)) + ".op"
 	_, err := mesh.Request[protocol.Empty](meshtest.Context(t), m.Conn, act, map[string]any{"action": "whatever", "limit": 9})
 	if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
-		t.Errorf("an action that is none: got %v, want INVALID_ARGS", err)
+		t.Errorf("unknown action: got %v, want INVALID_ARGS", err)
 	}
 	if n := count(t, m); n != 1 {
-		t.Errorf("%d letters, want 1", n)
+		t.Errorf("got %d dead letters, want 1", n)
 	}
 }
 
-// Two redrives and a discard of the same letters, at once.
-func TestEachLetterGoesOneWay(t *testing.T) {
-	m := running(t)
+// Two redrives and a discard of the same dead letters run concurrently.
+func TestConcurrentOps_ApplyOncePerDeadLetter(t *testing.T) {
+	m := startMesh(t)
 	const n = 2000
-	m.Hand(many(n, 9)...)
+	m.HandOver(newTestDeadLetters(n, 9)...)
 	var (
-		asked  sync.WaitGroup
+		wg     sync.WaitGroup
 		counts [3]int64
 	)
-	for i, subject := range []string{protocol.SubjectDeadRedrive, protocol.SubjectDeadRedrive, protocol.SubjectDeadDiscard} {
-		asked.Go(func() {
-			reply, err := mesh.Request[protocol.DeadActReply](meshtest.Context(t), m.Conn, subject, protocol.DeadActRequest{All: true})
+	for i, subject := range []string{protocol.SubjectDLQRedrive, protocol.SubjectDLQRedrive, protocol.SubjectDLQDiscard} {
+		wg.Go(func() {
+			reply, err := mesh.Request[protocol.DLQOpReply](meshtest.Context(t), m.Conn, subject, protocol.DLQOpRequest{All: true})
 			if err != nil {
 				t.Error(err)
 			}
 			counts[i] = reply.Count
 		})
 	}
-	asked.Wait()
+	wg.Wait()
 	if counts[0]+counts[1]+counts[2] != n {
-		t.Errorf("counted %v of %d", counts, n)
+		t.Errorf("got counts %v, want a sum of %d", counts, n)
 	}
 	redriven := int(counts[0] + counts[1])
 	seen := map[protocol.MessageID]bool{}
 	for _, a := range m.Await(redriven) {
 		seen[a.Message.ID] = true
 	}
-	meshtest.Eventually(t, "nothing is on its way", func() bool {
-		return request[protocol.Stats](t, m, protocol.SubjectStats, protocol.Empty{}).Gauges["moving"] == 0
+	meshtest.Eventually(t, "handovers are complete", func() bool {
+		return request[protocol.Stats](t, m, protocol.SubjectStats, protocol.Empty{}).Gauges["messages_in_handover"] == 0
 	})
 	if back := len(m.Arrivals()); back != redriven || len(seen) != redriven {
-		t.Errorf("%d came back, %d of them different, want %d", back, len(seen), redriven)
+		t.Errorf("%d messages arrived (%d distinct), want %d", back, len(seen), redriven)
 	}
 }
 
-// A redrive of letters that fail again at once, while it runs, takes those that
-// were there and ends. Each comes back one generation later.
-func TestRedriveIsBoundedByWhatWasThere(t *testing.T) {
-	m := running(t)
+// A redrive applies only to the dead letters that existed when it began, even if they fail again
+// while it runs. Each redrive increments the generation.
+func TestRedrive_IgnoresNewDeadLetters(t *testing.T) {
+	m := startMesh(t)
 	const n, rounds = 12, 3
-	m.Hand(many(n, 4)...)
+	m.HandOver(newTestDeadLetters(n, 4)...)
 	for round := range rounds {
 		redriven := make(chan int64, 1)
 		go func() {
-			reply, err := mesh.Request[protocol.DeadActReply](meshtest.Context(t), m.Conn, protocol.SubjectDeadRedrive, protocol.DeadActRequest{All: true})
+			reply, err := mesh.Request[protocol.DLQOpReply](meshtest.Context(t), m.Conn, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{All: true})
 			if err != nil {
 				t.Error(err)
 			}
@@ -403,106 +403,105 @@ func TestRedriveIsBoundedByWhatWasThere(t *testing.T) {
 		}()
 		for failed := n * round; failed < n*(round+1); failed++ {
 			back := m.Await(failed + 1)[failed]
-			again := dead(back.Meta.Queue, time.Hour)
+			again := newTestDeadLetter(back.Meta.Queue, time.Hour)
 			again.Message, again.Meta.Generation = back.Message, back.Meta.Generation
-			m.Hand(again)
+			m.HandOver(again)
 		}
 		if got := <-redriven; got != n {
-			t.Errorf("round %d redrove %d, want the %d that were there", round, got, n)
+			t.Errorf("round %d redrove %d, want %d", round, got, n)
 		}
 	}
-	for _, letter := range listed(t, m, "", 1000) {
+	for _, letter := range listEntry(t, m, "", 1000) {
 		if letter.Generation != rounds {
-			t.Errorf("%s is of generation %d, want %d", letter.MessageID, letter.Generation, rounds)
+			t.Errorf("%s has generation %d, want %d", letter.MessageID, letter.Generation, rounds)
 		}
 	}
 }
 
-func TestLettersOutliveTheService(t *testing.T) {
+func TestDeadLetters_SurviveRestart(t *testing.T) {
 	m := shardhosttest.Start(t)
 	m.StartRouter(4)
 	s := start(t, m, "one")
 	meshtest.Eventually(t, "ready", func() bool {
 		return request[protocol.Ready](t, m, protocol.SubjectReady, protocol.Empty{}).Ready
 	})
-	m.Hand(many(60, 5)...)
-	before := listed(t, m, "", 7)
-	act(t, m, protocol.SubjectDeadDiscard, protocol.DeadActRequest{MessageID: before[10].MessageID})
-	act(t, m, protocol.SubjectDeadRedrive, protocol.DeadActRequest{MessageID: before[20].MessageID})
+	m.HandOver(newTestDeadLetters(60, 5)...)
+	before := listEntry(t, m, "", 7)
+	applyOp(t, m, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{MessageID: before[10].MessageID})
+	applyOp(t, m, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: before[20].MessageID})
 	want := slices.Delete(slices.Delete(slices.Clone(before), 20, 21), 10, 11)
 	stop(t, s)
 	start(t, m, "one")
-	after := listed(t, m, "", 7)
+	after := listEntry(t, m, "", 7)
 	if !slices.EqualFunc(after, want, func(a, b protocol.DeadLetter) bool { return fmt.Sprint(a) == fmt.Sprint(b) }) {
-		t.Errorf("%d letters before, %d after, or others", len(want), len(after))
+		t.Errorf("dead letters differ after restart: %d before, %d after", len(want), len(after))
 	}
 	m.Await(1)
 }
 
-func TestAnyInstanceAnswersForAll(t *testing.T) {
+func TestService_AnyInstanceServesAllShards(t *testing.T) {
 	m := shardhosttest.Start(t)
 	m.StartRouter(4)
 	first := start(t, m, "one")
 	start(t, m, "two")
-	meshtest.Eventually(t, "both have ledgers", func() bool {
+	meshtest.Eventually(t, "both instances own shards", func() bool {
 		stats, err := mesh.Gather[protocol.Stats](meshtest.Context(t), m.Conn, protocol.SubjectStats, protocol.Empty{}, 0)
-		return err == nil && len(stats) == 2 && stats[0].Gauges["ledgers"] == 2 && stats[1].Gauges["ledgers"] == 2
+		return err == nil && len(stats) == 2 && stats[0].Gauges["shards"] == 2 && stats[1].Gauges["shards"] == 2
 	})
 	const n = 80
-	m.Hand(many(n, 11)...)
-	for range 6 { // by whichever of them
-		if all := listed(t, m, "", 30); len(all) != n {
-			t.Fatalf("%d letters, want %d", len(all), n)
+	m.HandOver(newTestDeadLetters(n, 11)...)
+	for range 6 { // either instance may serve a request
+		if all := listEntry(t, m, "", 30); len(all) != n {
+			t.Fatalf("got %d dead letters, want %d", len(all), n)
 		}
 	}
 	stop(t, first)
-	if all := listed(t, m, "", 30); len(all) != n {
-		t.Fatalf("with one instance gone: %d letters, want %d", len(all), n)
+	if all := listEntry(t, m, "", 30); len(all) != n {
+		t.Fatalf("after stopping one instance: got %d dead letters, want %d", len(all), n)
 	}
-	if got := act(t, m, protocol.SubjectDeadRedrive, protocol.DeadActRequest{All: true}); got != n {
+	if got := applyOp(t, m, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{All: true}); got != n {
 		t.Errorf("redrove %d, want %d", got, n)
 	}
 	m.Await(n)
 }
 
-// A second process under the same name takes the ledgers from the first, which
-// is as good as a first that died without a word.
-func TestTakenOverWhileRedriving(t *testing.T) {
+// A second instance with the same name takes the shards from the first, which simulates a crash.
+func TestRedrive_SurvivesFailover(t *testing.T) {
 	m := shardhosttest.Start(t)
 	m.StartRouter(4)
 	start(t, m, "one")
 	const n = 3000
-	m.Hand(many(n, 13)...)
+	m.HandOver(newTestDeadLetters(n, 13)...)
 	var redriving sync.WaitGroup
 	redriving.Go(func() {
-		// Its answer may be lost with the owner: what counts is what is there.
-		_, err := mesh.Request[protocol.DeadActReply](meshtest.Context(t), m.Conn, protocol.SubjectDeadRedrive, protocol.DeadActRequest{All: true})
+		// The reply may be lost in the failover, so only the final state is checked.
+		_, err := mesh.Request[protocol.DLQOpReply](meshtest.Context(t), m.Conn, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{All: true})
 		if err != nil {
-			t.Logf("the redrive that was cut off: %v", err)
+			t.Logf("interrupted redrive: %v", err)
 		}
 	})
 	start(t, m, "one")
 	redriving.Wait()
-	meshtest.Eventually(t, "the rest is redriven", func() bool {
-		_, err := mesh.Request[protocol.DeadActReply](meshtest.Context(t), m.Conn, protocol.SubjectDeadRedrive, protocol.DeadActRequest{All: true})
+	meshtest.Eventually(t, "the remaining dead letters are redriven", func() bool {
+		_, err := mesh.Request[protocol.DLQOpReply](meshtest.Context(t), m.Conn, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{All: true})
 		return err == nil && len(m.Arrivals()) >= n
 	})
 	seen := map[protocol.MessageID]bool{}
 	for _, a := range m.Arrivals() {
 		if seen[a.Message.ID] {
-			t.Errorf("%s came back twice", a.Message.ID)
+			t.Errorf("%s was redriven twice", a.Message.ID)
 		}
 		seen[a.Message.ID] = true
 	}
 }
 
-// What an instance asks of the owner of a ledger, as it is on the wire: an
-// instance of another version asks it too.
-func TestStepsAreBoundedByTheFirst(t *testing.T) {
-	m := running(t)
+// The test uses the wire format of shard requests, because instances of other versions send them
+// too.
+func TestBatches_IgnoreLaterArrivals(t *testing.T) {
+	m := startMesh(t)
 	const n = 30
-	m.Hand(many(n, 1)...)
-	subject := protocol.SubjectDeadLedger + ledger.Name("dlq", ledger.Of(queueOf(0), 4)) + ".act"
+	m.HandOver(newTestDeadLetters(n, 1)...)
+	subject := protocol.SubjectDLQShard + ledger.Name("dlq", ledger.ShardIndex(queueOf(0), 4)) + ".op"
 	type done struct {
 		Count int64  `json:"count"`
 		Until uint64 `json:"until"`
@@ -512,13 +511,13 @@ func TestStepsAreBoundedByTheFirst(t *testing.T) {
 	for until, more := uint64(0), true; more; {
 		got := request[done](t, m, subject, map[string]any{"action": "discard", "queue": queueOf(0), "until": until, "limit": 7})
 		if got.Count > 7 || until != 0 && got.Until != until {
-			t.Fatalf("a step of 7 from %d: got %+v", until, got)
+			t.Fatalf("batch of 7 until key %d: got %+v", until, got)
 		}
 		total += got.Count
 		until, more = got.Until, got.More
-		m.Hand(dead(queueOf(0), -time.Hour)) // it is the first in the row, and too late
+		m.HandOver(newTestDeadLetter(queueOf(0), -time.Hour)) // sorts first, but arrives after the first batch
 	}
 	if left := count(t, m); total != n || left != (n+6)/7 {
-		t.Errorf("discarded %d and left %d, want %d and the %d that came meanwhile", total, left, n, (n+6)/7)
+		t.Errorf("discarded %d and left %d, want %d and the %d later arrivals", total, left, n, (n+6)/7)
 	}
 }

@@ -12,37 +12,38 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// shown is a letter whole, or why it cannot be.
-type shown struct {
+// showResult holds a complete dead letter or the error from reading it. It is zero if none exists.
+type showResult struct {
 	letter *protocol.DeadLetter
 	err    error
 }
 
-// show reads the letter of a message that failed last.
-func (d *drawer) show(id protocol.MessageID, answer func(shown)) {
+// show reads the message's most recently failed dead letter.
+func (d *dlqShard) show(id protocol.MessageID, respond func(showResult)) {
 	last := d.byID[id]
 	if last == nil {
-		answer(shown{})
+		respond(showResult{})
 		return
 	}
-	for l := last.twin; l != nil; l = l.twin {
+	for l := last.next; l != nil; l = l.next {
 		if l.failedAt > last.failedAt {
 			last = l
 		}
 	}
-	d.load([]*letter{last}, func(l *letter, m *ledger.Message, meta ledger.Meta, err error) {
+	d.load([]*deadLetter{last}, func(l *deadLetter, m *ledger.Message, meta ledger.Meta, err error) {
 		if m == nil || err != nil {
-			answer(shown{err: err})
+			respond(showResult{err: err})
 			return
 		}
 		letter := describe(l, m, meta)
-		letter.Headers, letter.HeadersBase64, letter.Payload = m.Headers, notText(m.Headers), m.Body
-		answer(shown{letter: letter})
+		letter.Headers, letter.HeadersBase64, letter.Payload = m.Headers, binaryHeaders(m.Headers), m.Body
+		respond(showResult{letter: letter})
 	})
 }
 
-// notText are the headers whose values JSON cannot hold as text.
-func notText(headers map[string][]string) map[string][][]byte {
+// binaryHeaders returns the headers with values that are not valid UTF-8 and therefore cannot be
+// JSON strings.
+func binaryHeaders(headers map[string][]string) map[string][][]byte {
 	var found map[string][][]byte
 	for name, values := range headers {
 		if !slices.ContainsFunc(values, func(v string) bool { return !utf8.ValidString(v) }) {
@@ -58,40 +59,40 @@ func notText(headers map[string][]string) map[string][][]byte {
 	return found
 }
 
-func showWhole(ctx context.Context, book *shardhost.Book[*drawer], q showRequest) (showReply, error) {
-	found, err := shardhost.Await(ctx, book, func(d *drawer, answer func(shown)) { d.show(q.ID, answer) })
+func handleShow(ctx context.Context, shard *shardhost.Shard[*dlqShard], q showRequest) (showReply, error) {
+	found, err := shardhost.Await(ctx, shard, func(d *dlqShard, respond func(showResult)) { d.show(q.ID, respond) })
 	if err == nil {
 		err = found.err
 	}
 	return showReply{Letter: found.letter}, err
 }
 
-// show asks every ledger for a message. Of several letters, one in each queue
-// that gave the message up, it shows the one that failed last.
-func (s *Service) show(ctx context.Context, q protocol.DeadShowRequest) (protocol.DeadLetter, error) {
+// show looks up a message on every shard and remote broker. If the message was dead-lettered in
+// several queues, show returns the most recent failure.
+func (s *Service) show(ctx context.Context, q protocol.DLQShowRequest) (protocol.DeadLetter, error) {
 	id, err := uuid.Parse(q.MessageID)
 	if err != nil {
-		return protocol.DeadLetter{}, unknown(q.MessageID)
+		return protocol.DeadLetter{}, notFoundError(q.MessageID)
 	}
-	replies, err := shardhost.PutToAll(ctx, s.host, askShow, showRequest{ID: id})
+	replies, err := shardhost.Broadcast(ctx, s.host, showRPC, showRequest{ID: id})
 	if err != nil {
 		return protocol.DeadLetter{}, err
 	}
 	replies = slices.DeleteFunc(replies, func(r showReply) bool { return r.Letter == nil })
-	far, err := s.showFar(ctx, q.MessageID)
+	remote, err := s.showRemote(ctx, q.MessageID)
 	if err != nil && len(replies) == 0 {
 		return protocol.DeadLetter{}, err
 	}
-	for i := range far {
-		replies = append(replies, showReply{Letter: &far[i]})
+	for i := range remote {
+		replies = append(replies, showReply{Letter: &remote[i]})
 	}
 	if len(replies) == 0 {
-		return protocol.DeadLetter{}, unknown(q.MessageID)
+		return protocol.DeadLetter{}, notFoundError(q.MessageID)
 	}
 	last := slices.MaxFunc(replies, func(a, b showReply) int { return a.Letter.LastFailure.Compare(b.Letter.LastFailure) })
 	return *last.Letter, nil
 }
 
-func unknown(id string) error {
-	return protocol.Errorf(protocol.CodeNotFound, "no dead letter has the id %.64q: it was redriven or discarded, or never died; list those there are (waybill dlq ls)", id)
+func notFoundError(id string) error {
+	return protocol.Errorf(protocol.CodeNotFound, "dead letter %.64q not found: it was redriven, discarded or never dead-lettered (see waybill dlq ls)", id)
 }

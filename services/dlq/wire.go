@@ -6,68 +6,66 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-type question[Q, R any] = shardhost.Question[*drawer, Q, R]
+type rpc[Q, R any] = shardhost.Request[*dlqShard, Q, R]
 
-// The questions to the owner of a ledger, on protocol.SubjectDeadLedger.
+// Requests served by the owner of a DLQ shard.
 var (
-	askHeads   = question[headsRequest, headsReply]{Verb: "heads", Reply: readHeads}
-	askRead    = question[readRequest, readReply]{Verb: "read", Reply: readPage}
-	askShow    = question[showRequest, showReply]{Verb: "show", Reply: showWhole}
-	askPresent = question[protocol.DeadPresentRequest, protocol.DeadPresentReply]{Verb: protocol.VerbPresent, Reply: whichPresent}
-	askAct     = question[shardhost.Step, shardhost.StepDone]{Verb: "act", Reply: actOn}
+	sortKeysRPC = rpc[sortKeysRequest, sortKeysReply]{Verb: "sort-keys", Handle: handleSortKeys}
+	readRPC     = rpc[readRequest, readReply]{Verb: "read", Handle: handleRead}
+	showRPC     = rpc[showRequest, showReply]{Verb: "show", Handle: handleShow}
+	existsRPC   = rpc[protocol.DLQExistsRequest, protocol.DLQExistsReply]{Verb: protocol.VerbExists, Handle: handleExists}
+	opRPC       = rpc[shardhost.AdminBatch, shardhost.AdminBatchResult]{Verb: "op", Handle: handleOp}
 )
 
-// headsRequest asks for letters in order of their last failure and id, of one
-// queue, one topic or all, that failed at From or later.
-type headsRequest struct {
+// sortKeysRequest selects the dead letters of a queue, topic or execution, or all of them, that
+// failed at or after From. Results are ordered by last failure and id.
+type sortKeysRequest struct {
 	Queue     string `json:"queue,omitempty"`
 	Topic     string `json:"topic,omitempty"`
 	Execution string `json:"execution,omitempty"`
-	From      int64  `json:"from"`  // ns since the epoch
-	Limit     int    `json:"limit"` // 0: only the numbers
+	From      int64  `json:"from"`  // Unix nanoseconds
+	Limit     int    `json:"limit"` // 0 returns only the counts and bounds
 }
 
-// headsReply answers headsRequest.
-type headsReply struct {
-	Total  int    `json:"total"`
-	Before int    `json:"before"` // how many failed before From
-	First  int64  `json:"first"`  // when the first of all failed; 0 if there is none
-	Last   int64  `json:"last"`
-	Heads  []head `json:"heads,omitempty"`
+// sortKeysReply is the reply to a sortKeysRequest.
+type sortKeysReply struct {
+	Total  int       `json:"total"`
+	Before int       `json:"before"` // number that failed before From
+	First  int64     `json:"first"`  // earliest failure time; 0 if Total is 0
+	Last   int64     `json:"last"`
+	Keys   []sortKey `json:"sort_keys,omitempty"`
 }
 
-// head is what orders a letter, and its key in the ledger.
-type head struct {
+// sortKey holds a dead letter's sort order and its key in the ledger.
+type sortKey struct {
 	Key      ledger.Key         `json:"key"`
-	FailedAt int64              `json:"failed_at"` // ns since the epoch
+	FailedAt int64              `json:"failed_at"` // Unix nanoseconds
 	ID       protocol.MessageID `json:"id"`
 }
 
-// readRequest asks for letters by key, without headers, and with payloads if it
-// says so.
+// readRequest requests dead letters by key. Headers are omitted, and payloads are optional.
 type readRequest struct {
 	Keys     []ledger.Key `json:"keys"`
 	Payloads bool         `json:"payloads,omitempty"`
 }
 
-// readReply has the letters in the order of the keys, and none for one that is
-// gone. It may end before the keys do, so that it stays small.
+// readReply holds the dead letters in the order of the keys, with nil for each removed one. It may
+// be truncated to limit its size.
 type readReply struct {
-	Letters []*protocol.DeadLetter `json:"letters"`
+	Letters []*protocol.DeadLetter `json:"dead_letters"`
 }
 
-// showRequest asks for the letter of a message, whole.
+// showRequest requests a message's dead letter with its headers and payload.
 type showRequest struct {
 	ID protocol.MessageID `json:"id"`
 }
 
-// showReply has the letter that failed last of those of the message, none if
-// there are none.
+// showReply holds the message's most recently failed dead letter, or nil if it has none.
 type showReply struct {
-	Letter *protocol.DeadLetter `json:"letter,omitempty"`
+	Letter *protocol.DeadLetter `json:"dead_letter,omitempty"`
 }
 
-// What is done with letters.
+// Operations on dead letters.
 const (
 	redrive = "redrive"
 	discard = "discard"

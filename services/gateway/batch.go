@@ -11,19 +11,19 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Envelope is a message as JSON, with all that is said of it.
+// Envelope is the JSON form of a message in a batch publish, with its destination and options.
 type Envelope struct {
-	Execution     string            `json:"execution,omitempty" doc:"With route: the queue it goes to."`
+	Execution     string            `json:"execution,omitempty" doc:"The destination execution. Requires route."`
 	Route         string            `json:"route,omitempty"`
-	Topic         string            `json:"topic,omitempty" doc:"Instead of execution and route."`
+	Topic         string            `json:"topic,omitempty" doc:"The destination topic. Excludes execution and route."`
 	Payload       string            `json:"payload,omitempty" doc:"The payload, if it is text."`
-	PayloadBase64 []byte            `json:"payload_base64,omitempty" doc:"Instead of payload: any bytes."`
-	Headers       map[string]string `json:"headers,omitempty" doc:"Headers of the message, delivered as they are, case and all."`
-	DedupID       string            `json:"dedup_id,omitempty" minLength:"1" doc:"A second publish with this id, to the same queue or topic within two minutes, has no effect."`
-	DelayMs       int64             `json:"delay_ms,omitempty" minimum:"0" doc:"Deliver it this many milliseconds after now."`
-	DeliverAt     time.Time         `json:"deliver_at,omitzero" doc:"Deliver it at this time."`
+	PayloadBase64 []byte            `json:"payload_base64,omitempty" doc:"A binary payload. Excludes payload."`
+	Headers       map[string]string `json:"headers,omitempty" doc:"Message headers. They are delivered unchanged, including their case."`
+	DedupID       string            `json:"dedup_id,omitempty" minLength:"1" doc:"Deduplication id. Another publish with this id to the same queue or topic within two minutes is ignored."`
+	DelayMs       int64             `json:"delay_ms,omitempty" minimum:"0" doc:"Delay before delivery, in milliseconds."`
+	DeliverAt     time.Time         `json:"deliver_at,omitzero" doc:"Scheduled delivery time."`
 	Group         string            `json:"group,omitempty" minLength:"1" doc:"The message's group, for FIFO queues."`
-	Priority      uint8             `json:"priority,omitempty" maximum:"255" doc:"The higher, the sooner, in a queue with priorities."`
+	Priority      uint8             `json:"priority,omitempty" maximum:"255" doc:"In a priority queue, higher values are delivered first."`
 }
 
 type batchInput struct {
@@ -32,48 +32,48 @@ type batchInput struct {
 	}
 }
 
-// batchAnswer says what became of each message, in their order.
-type batchAnswer struct {
+// batchResponse holds one result per message, in request order.
+type batchResponse struct {
 	Results []batchResult `json:"results" nullable:"false"`
-	Failed  int           `json:"failed" doc:"How many of them were not stored, or not known to be."`
+	Failed  int           `json:"failed" doc:"Number of messages that were not stored or whose outcome is unknown."`
 }
 
-// batchResult has one of its fields.
+// batchResult holds either an acknowledgment or an error.
 type batchResult struct {
 	Ack   *protocol.PublishAck `json:"ack,omitempty"`
 	Error *protocol.Error      `json:"error,omitempty"`
 }
 
-func (s *Service) batch(api huma.API) {
-	operation(api, huma.Operation{
+func (s *Service) registerBatch(api huma.API) {
+	addOperation(api, huma.Operation{
 		OperationID: "publish-batch", Method: http.MethodPost, Path: "/messages", Tags: []string{"publish"},
 		Summary:      "Publish messages to queues and topics",
-		Description:  "Each message is stored or refused for itself: the status is 200, and the results say which. Messages to one queue keep their order.",
+		Description:  "Each message is stored or refused independently. The status is 200, and `results` has the outcome of each message. Messages to the same queue keep their order.",
 		MaxBodyBytes: s.nc.MaxPayload(),
 	}, s.publishBatch)
 }
 
-func (s *Service) publishBatch(ctx context.Context, in *batchInput) (*answer[batchAnswer], error) {
-	out := batchAnswer{Results: make([]batchResult, len(in.Body.Messages))}
-	messages, places := []client.Message{}, []int{}
+func (s *Service) publishBatch(ctx context.Context, in *batchInput) (*response[batchResponse], error) {
+	out := batchResponse{Results: make([]batchResult, len(in.Body.Messages))}
+	messages, indexes := []client.Message{}, []int{}
 	for i := range in.Body.Messages {
 		m, err := in.Body.Messages[i].message()
 		if err != nil {
 			out.Results[i].Error = protocol.AsError(err)
 			continue
 		}
-		messages, places = append(messages, m), append(places, i)
+		messages, indexes = append(messages, m), append(indexes, i)
 	}
-	results, _ := s.client.PublishMany(ctx, messages) // each has its error
+	results, _ := s.client.PublishMany(ctx, messages) // errors are reported per message
 	for i, r := range results {
-		out.Results[places[i]] = batchResult{Ack: r.Receipt, Error: protocol.AsError(r.Err)}
+		out.Results[indexes[i]] = batchResult{Ack: r.Receipt, Error: protocol.AsError(r.Err)}
 	}
 	for _, r := range out.Results {
 		if r.Error != nil {
 			out.Failed++
 		}
 	}
-	return answered(out, nil)
+	return respond(out, nil)
 }
 
 func (e *Envelope) message() (client.Message, error) {
@@ -81,12 +81,12 @@ func (e *Envelope) message() (client.Message, error) {
 	to := client.Topic(e.Topic)
 	switch {
 	case e.Topic != "" && e.Execution+e.Route != "":
-		return none, protocol.Errorf(protocol.CodeInvalidArgs, "a message goes to an execution and a route, or to a topic: give one of these")
+		return none, protocol.Errorf(protocol.CodeInvalidArgs, "topic cannot be combined with execution or route: set one destination")
 	case e.Topic == "":
 		to = client.Queue(e.Execution, e.Route)
 	}
 	if e.Payload != "" && len(e.PayloadBase64) > 0 {
-		return none, protocol.Errorf(protocol.CodeInvalidArgs, "a message has a payload or a payload_base64: give one of them")
+		return none, protocol.Errorf(protocol.CodeInvalidArgs, "payload and payload_base64 are mutually exclusive: set at most one")
 	}
 	data := e.PayloadBase64
 	if len(data) == 0 {

@@ -11,22 +11,22 @@ import (
 )
 
 type brokersInput struct {
-	Count bool `query:"count" default:"true" doc:"Look at how much each holds, which takes a while with many queues."`
+	Count bool `query:"count" default:"true" doc:"Count the messages on each broker. This is slow if there are many queues."`
 }
 
-// brokerList is what brokers there are.
+// brokerList is the response of list-brokers.
 type brokerList struct {
 	Brokers []protocol.BrokerInfo `json:"brokers" nullable:"false"`
 }
 
-func (s *Service) brokers(api huma.API) {
-	operation(api, huma.Operation{
+func (s *Service) registerBrokers(api huma.API) {
+	addOperation(api, huma.Operation{
 		OperationID: "list-brokers", Method: http.MethodGet, Path: "/brokers", Tags: []string{tagMesh},
-		Summary: "List the brokers that messages are on, with their states, routes and what they hold",
+		Summary: "List brokers with their states, routes and message counts",
 	}, s.listBrokers)
 }
 
-func (s *Service) listBrokers(ctx context.Context, in *brokersInput) (*answer[brokerList], error) {
+func (s *Service) listBrokers(ctx context.Context, in *brokersInput) (*response[brokerList], error) {
 	all, err := admin.Brokers(ctx, s.nc, in.Count)
-	return answered(brokerList{all}, err)
+	return respond(brokerList{all}, err)
 }

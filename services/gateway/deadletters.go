@@ -13,16 +13,16 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// messageInput names a message.
+// messageInput identifies a message.
 type messageInput struct {
 	ID string `path:"id" format:"uuid" doc:"The message's id."`
 }
 
-// Source says whose messages are asked for.
+// Source holds the query parameters that filter a list of messages.
 type Source struct {
-	Queue     string `query:"queue" doc:"Only this queue's: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
-	Topic     string `query:"topic" doc:"Only those of all that subscribe to this topic."`
-	Execution string `query:"execution" doc:"Only this execution's."`
+	Queue     string `query:"queue" doc:"Filter by queue: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
+	Topic     string `query:"topic" doc:"Filter by topic, including all its subscribers."`
+	Execution string `query:"execution" doc:"Filter by execution."`
 }
 
 // source validates the names and returns their canonical form.
@@ -30,106 +30,106 @@ func (f *Source) source() (source admin.Source, err error) {
 	source.Execution = f.Execution
 	switch {
 	case f.Queue != "" && f.Topic != "":
-		return source, protocol.Errorf(protocol.CodeInvalidArgs, "queue and topic: give one of them")
+		return source, protocol.Errorf(protocol.CodeInvalidArgs, "queue and topic are mutually exclusive: set at most one")
 	case f.Queue != "":
 		source.Queue, err = admin.QueueName(f.Queue)
 	case f.Topic != "":
 		source.Topic, err = scope.Topic(f.Topic)
 	}
-	return source, cmp.Or(err, checkOnly(f.Execution))
+	return source, cmp.Or(err, checkOptionalExecution(f.Execution))
 }
 
 type deadLettersInput struct {
 	Source
-	Part
+	OffsetPage
 }
 
-// Selection is what an operation acts on: exactly one field is set, so that
-// nothing is hit by leaving something out.
+// Selection selects the messages of a bulk operation. Exactly one field must be set, so that an
+// omitted field cannot select everything by accident.
 type Selection struct {
-	MessageID string `json:"message_id,omitempty" format:"uuid" doc:"One message."`
-	Queue     string `json:"queue,omitempty" doc:"Those of a queue: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
-	Topic     string `json:"topic,omitempty" doc:"Those of all that subscribe to this topic."`
-	Execution string `json:"execution,omitempty" doc:"Those of an execution."`
-	All       bool   `json:"all,omitempty" doc:"All of all queues."`
+	MessageID string `json:"message_id,omitempty" format:"uuid" doc:"Select one message."`
+	Queue     string `json:"queue,omitempty" doc:"Select a queue: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
+	Topic     string `json:"topic,omitempty" doc:"Select all subscribers of a topic."`
+	Execution string `json:"execution,omitempty" doc:"Select all queues of an execution."`
+	All       bool   `json:"all,omitempty" doc:"Select all queues."`
 }
 
 // source checks that exactly one field is set and returns the selected queues.
 func (s *Selection) source() (admin.Source, error) {
 	set := 0
-	for _, is := range []bool{s.MessageID != "", s.Queue != "", s.Topic != "", s.Execution != "", s.All} {
-		if is {
+	for _, isSet := range []bool{s.MessageID != "", s.Queue != "", s.Topic != "", s.Execution != "", s.All} {
+		if isSet {
 			set++
 		}
 	}
 	if set != 1 {
-		return admin.Source{}, protocol.Errorf(protocol.CodeInvalidArgs, "the request names %d of the things it can act on: name exactly one; all is {\"all\": true}", set)
+		return admin.Source{}, protocol.Errorf(protocol.CodeInvalidArgs, "the request sets %d selectors: set exactly one, or use {\"all\": true} to select everything", set)
 	}
 	return (&Source{s.Queue, s.Topic, s.Execution}).source()
 }
 
 type selectionInput struct{ Body Selection }
 
-func (s *Service) deadLetters(api huma.API) {
+func (s *Service) registerDeadLetters(api huma.API) {
 	tags := []string{"dead letters"}
-	operation(api, huma.Operation{
+	addOperation(api, huma.Operation{
 		OperationID: "list-dead-letters", Method: http.MethodGet, Path: "/dead-letters", Tags: tags,
 		Summary: "List dead letters, oldest first, without payloads and headers",
 	}, s.listDeadLetters)
-	operation(api, huma.Operation{
+	addOperation(api, huma.Operation{
 		OperationID: "show-dead-letter", Method: http.MethodGet, Path: "/dead-letters/{id}", Tags: tags,
-		Summary: "Show one dead letter, whole",
+		Summary: "Show a dead letter with its payload and headers",
 	}, s.showDeadLetter)
-	acting(s, api, "/dead-letters/", tags, s.applyToDeadLetters, []act{
-		{"redrive-dead-letters", "redrive", protocol.SubjectDeadRedrive, "Send dead letters back to their queues, with all their tries anew"},
-		{"discard-dead-letters", "discard", protocol.SubjectDeadDiscard, "Remove dead letters for good"},
+	addBulkOperations(s, api, "/dead-letters/", tags, s.applyToDeadLetters, []bulkRoute{
+		{"redrive-dead-letters", "redrive", protocol.SubjectDLQRedrive, "Redrive dead letters to their queues and reset their attempts"},
+		{"discard-dead-letters", "discard", protocol.SubjectDLQDiscard, "Permanently delete dead letters"},
 	})
 }
 
-// act is an operation that does something to messages.
-type act struct{ id, verb, subject, summary string }
+// bulkRoute describes the HTTP route of a bulk operation.
+type bulkRoute struct{ id, verb, subject, summary string }
 
 // bulkOperation sends a request for the selected messages and returns the reply and their number.
 type bulkOperation[R any] func(ctx context.Context, subject string, in *Selection, source admin.Source) (R, int64, error)
 
-// acting adds the operations on one kind of messages.
-func acting[R any](s *Service, api huma.API, path string, tags []string, apply bulkOperation[R], acts []act) {
-	for _, of := range acts {
-		operation(api, huma.Operation{
-			OperationID: of.id, Method: http.MethodPost, Path: path + of.verb, Tags: tags,
-			Summary: of.summary, Description: "Exactly one field is set. What arrives after the request is not touched; a count of 0 is no error. An unknown queue, topic or execution is NOT_FOUND.",
-		}, func(ctx context.Context, in *selectionInput) (*answer[R], error) {
+// addBulkOperations registers one POST operation under path for each route.
+func addBulkOperations[R any](s *Service, api huma.API, path string, tags []string, apply bulkOperation[R], routes []bulkRoute) {
+	for _, route := range routes {
+		addOperation(api, huma.Operation{
+			OperationID: route.id, Method: http.MethodPost, Path: path + route.verb, Tags: tags,
+			Summary: route.summary, Description: "Set exactly one field. Messages that arrive after the request are not affected, and a count of 0 is not an error. An unknown queue, topic or execution returns NOT_FOUND.",
+		}, func(ctx context.Context, in *selectionInput) (*response[R], error) {
 			source, err := in.Body.source()
 			if err != nil {
 				return nil, err
 			}
-			reply, count, err := apply(ctx, of.subject, &in.Body, source)
+			reply, count, err := apply(ctx, route.subject, &in.Body, source)
 			if err == nil && count == 0 {
 				err = admin.CheckExists(ctx, s.nc, source)
 			}
-			return answered(reply, err)
+			return respond(reply, err)
 		})
 	}
 }
 
-func (s *Service) applyToDeadLetters(ctx context.Context, subject string, in *Selection, source admin.Source) (protocol.DeadActReply, int64, error) {
-	reply, err := admin.ActOnLetters(ctx, s.nc, subject, []admin.Source{source}, protocol.DeadActRequest{MessageID: in.MessageID, All: in.All, By: askedByHTTP})
+func (s *Service) applyToDeadLetters(ctx context.Context, subject string, in *Selection, source admin.Source) (protocol.DLQOpReply, int64, error) {
+	reply, err := admin.ApplyDLQOp(ctx, s.nc, subject, []admin.Source{source}, protocol.DLQOpRequest{MessageID: in.MessageID, All: in.All, Actor: actorHTTP})
 	return reply, reply.Count, err
 }
 
-func (s *Service) listDeadLetters(ctx context.Context, in *deadLettersInput) (*answer[protocol.DeadPage], error) {
+func (s *Service) listDeadLetters(ctx context.Context, in *deadLettersInput) (*response[protocol.DLQPage], error) {
 	source, err := in.source()
 	if err != nil {
 		return nil, err
 	}
-	q := protocol.DeadListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Offset: in.Offset, Limit: in.Limit}
-	page, err := mesh.Request[protocol.DeadPage](ctx, s.nc, protocol.SubjectDeadList, q)
-	if err == nil && page.Total == 0 && len(page.Away) == 0 {
+	q := protocol.DLQListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Offset: in.Offset, Limit: in.Limit}
+	page, err := mesh.Request[protocol.DLQPage](ctx, s.nc, protocol.SubjectDLQList, q)
+	if err == nil && page.Total == 0 && len(page.UnavailableBrokers) == 0 {
 		err = admin.CheckExists(ctx, s.nc, source)
 	}
-	return answered(page, err)
+	return respond(page, err)
 }
 
-func (s *Service) showDeadLetter(ctx context.Context, in *messageInput) (*answer[protocol.DeadLetter], error) {
-	return answered(mesh.Request[protocol.DeadLetter](ctx, s.nc, protocol.SubjectDeadShow, protocol.DeadShowRequest{MessageID: in.ID}))
+func (s *Service) showDeadLetter(ctx context.Context, in *messageInput) (*response[protocol.DeadLetter], error) {
+	return respond(mesh.Request[protocol.DeadLetter](ctx, s.nc, protocol.SubjectDLQShow, protocol.DLQShowRequest{MessageID: in.ID}))
 }

@@ -18,14 +18,14 @@ import (
 )
 
 const (
-	// maxDiagnoses run at once; further ones wait for their turn.
-	maxDiagnoses = 4
-	// diagnosisWriteTimeout is beyond a diagnosis that tidies up for long.
-	diagnosisWriteTimeout = 2 * writeTimeout
+	// maxConcurrentDiagnostics limits parallel diagnostic runs. Further requests wait.
+	maxConcurrentDiagnostics = 4
+	// diagnosticWriteTimeout leaves time for a run with a slow cleanup.
+	diagnosticWriteTimeout = 2 * writeTimeout
 )
 
 type diagnosticInput struct {
-	Format string `query:"format" enum:"text,json" doc:"json is the same as accepting application/json."`
+	Format string `query:"format" enum:"text,json" doc:"Response format. json is equivalent to Accept: application/json."`
 	Accept string `header:"Accept"`
 }
 
@@ -35,45 +35,45 @@ type diagnosticOutput struct {
 	Body        []byte
 }
 
-func (s *Service) diagnostic(api huma.API) {
+func (s *Service) registerDiagnostic(api huma.API) {
 	report := &huma.Response{
-		Description: "One line for each route and topic that is subscribed to.",
+		Description: "One line for each named queue and each subscribed route and topic.",
 		Content: map[string]*huma.MediaType{
 			"text/plain":       {Schema: &huma.Schema{Type: huma.TypeString}},
 			"application/json": {Schema: api.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[diagnose.Report](), true, "")},
 		},
 	}
 	failed := *report
-	failed.Description = "As with 200, and some messages do not get through; or a problem, if it is not known who subscribes to what."
+	failed.Description = "The same report if a probe failed, or problem details if the subscriptions could not be listed."
 	failed.Content = map[string]*huma.MediaType{
 		"text/plain": report.Content["text/plain"], "application/json": report.Content["application/json"],
 		problemJSON: {Schema: api.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[Problem](), true, "")},
 	}
-	operation(api, huma.Operation{
+	addOperation(api, huma.Operation{
 		OperationID: "mq-diagnostic", Method: http.MethodPost, Path: "/system/mq-diagnostic", Tags: []string{tagMesh},
-		Summary:     "Send a message of its own through every route and topic that is subscribed to, and back",
-		Description: "On executions and topics of its own, on the same lanes: no handler is called, and nothing is left.",
+		Summary:     "Test message delivery on every subscribed route and topic",
+		Description: "Probes use temporary executions and topics on the same shards. No user handler is called, and the probes are removed afterwards.",
 		Responses:   map[string]*huma.Response{"200": report, "503": &failed},
-		Middlewares: huma.Middlewares{patiently},
+		Middlewares: huma.Middlewares{extendWriteDeadline},
 	}, s.diagnose)
 }
 
-// patiently gives the answer more time than others have.
-func patiently(ctx huma.Context, next func(huma.Context)) {
+// extendWriteDeadline is middleware that raises the write timeout to diagnosticWriteTimeout.
+func extendWriteDeadline(ctx huma.Context, next func(huma.Context)) {
 	_, w := humago.Unwrap(ctx)
-	// A writer that takes no deadline has none.
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(diagnosisWriteTimeout))
+	// A writer that does not support deadlines has none to extend.
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(diagnosticWriteTimeout))
 	next(ctx)
 }
 
 func (s *Service) diagnose(ctx context.Context, in *diagnosticInput) (*diagnosticOutput, error) {
 	select {
-	case s.diagnoses <- struct{}{}:
-		defer func() { <-s.diagnoses }()
+	case s.diagnosticSlots <- struct{}{}:
+		defer func() { <-s.diagnosticSlots }()
 	case <-ctx.Done():
-		return nil, protocol.Errorf(protocol.CodeTimeout, "%d diagnoses are under way: ask again when they are done", maxDiagnoses)
+		return nil, protocol.Errorf(protocol.CodeTimeout, "%d diagnostics are already running: try again when they finish", maxConcurrentDiagnostics)
 	}
-	report, err := s.tryAll(ctx)
+	report, err := s.runDiagnostic(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -89,69 +89,71 @@ func (s *Service) diagnose(ctx context.Context, in *diagnosticInput) (*diagnosti
 }
 
 const (
-	// What there is to try is asked for again when workers have changed, but is
-	// not asked for more than a twentieth of the time, and after a while in any case.
-	learnEvery = time.Minute
-	learnPause = 5 * time.Second
-	learnPart  = 20
-	learnTime  = 10 * time.Second // an answer may take
+	// The cached diagnostic targets are refreshed when workers change, and at least every
+	// maxRefreshInterval. The pause between refreshes is at least minRefreshInterval and
+	// refreshCostFactor times the duration of the last refresh.
+	maxRefreshInterval = time.Minute
+	minRefreshInterval = 5 * time.Second
+	refreshCostFactor  = 20
+	refreshTimeout     = 10 * time.Second
 )
 
 func (s *Service) workersChanged(*nats.Msg) {
 	select {
-	case s.changed <- struct{}{}:
+	case s.targetsChanged <- struct{}{}:
 	default:
 	}
 }
 
-// learn keeps in mind what there is to try, for when nobody can be asked, and
-// says whether it could be.
-func (s *Service) learn(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, learnTime)
+// refreshTargets caches the diagnostic targets for use during an outage, and reports whether it
+// succeeded.
+func (s *Service) refreshTargets(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
 	defer cancel()
-	known, err := diagnose.Known(ctx, s.nc)
+	known, err := diagnose.ListTargets(ctx, s.nc)
 	if err != nil {
 		return false
 	}
-	s.diagnosed.Store(known)
+	s.lastReport.Store(known)
 	return true
 }
 
-// learnAgain learns when there may be something new.
-func (s *Service) learnAgain(ctx context.Context, known bool, took time.Duration) {
+// refreshTargetsLoop refreshes the diagnostic targets after changes and failed refreshes, until ctx
+// ends.
+func (s *Service) refreshTargetsLoop(ctx context.Context, known bool, took time.Duration) {
 	for {
-		mesh.Pause(ctx, max(learnPause, learnPart*took))
+		mesh.Sleep(ctx, max(minRefreshInterval, refreshCostFactor*took))
 		if known {
 			s.awaitChange(ctx)
 		}
 		if ctx.Err() != nil {
 			return
 		}
-		began := time.Now()
-		known = s.learn(ctx)
-		took = time.Since(began)
+		started := time.Now()
+		known = s.refreshTargets(ctx)
+		took = time.Since(started)
 	}
 }
 
-// awaitChange returns when workers have changed, after learnEvery in any case.
+// awaitChange waits until the workers or the configuration change, or at most maxRefreshInterval.
 func (s *Service) awaitChange(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, learnEvery)
+	ctx, cancel := context.WithTimeout(ctx, maxRefreshInterval)
 	defer cancel()
 	select {
-	case <-s.changed:
+	case <-s.targetsChanged:
 	case <-ctx.Done():
 	}
 }
 
-// tryAll runs a diagnosis. When nobody can be asked what there is to try, it is
-// what was last known, and all of it has failed.
-func (s *Service) tryAll(ctx context.Context) (*diagnose.Report, error) {
+// runDiagnostic runs a diagnostic. If the subscriptions cannot be listed, it reports the last known
+// targets as failed.
+func (s *Service) runDiagnostic(ctx context.Context) (*diagnose.Report, error) {
 	report, err := diagnose.Run(ctx, diagnose.Options{NC: s.nc, Connect: s.connectClient, Logger: s.log})
 	if err == nil {
-		s.diagnosed.Store(report)
+		s.lastReport.Store(report)
 		return report, nil
 	}
-	if earlier := s.diagnosed.Load(); earlier != nil {
+	if earlier := s.lastReport.Load(); earlier != nil {
 		return diagnose.Unreachable(earlier, err), nil
 	}
 	return nil, err

@@ -16,36 +16,36 @@ type executionInput struct {
 	Execution string `path:"execution" doc:"The execution's id."`
 }
 
-func (s *Service) executions(api huma.API) {
-	operation(api, huma.Operation{
+func (s *Service) registerExecutions(api huma.API) {
+	addOperation(api, huma.Operation{
 		OperationID: "list-executions", Method: http.MethodGet, Path: "/executions", Tags: []string{"executions"},
-		Summary: "List executions with what is in them, those that are closed included, in order of id",
+		Summary: "List open and closed executions with their message counts, ordered by id",
 	}, s.listExecutions)
-	for _, of := range []struct {
+	for _, route := range []struct {
 		id, verb, summary string
 		do                func(context.Context, string) (protocol.Execution, error)
 	}{
-		{"close-execution", "close", "Take no more messages for an execution; what is there is finished", s.closer(false)},
-		{"purge-execution", "purge", "Close an execution and drop what is there: ready, waiting and dead", s.closer(true)},
-		{"reopen-execution", "reopen", "Let a closed execution take messages again", s.reopenExecution},
+		{"close-execution", "close", "Close an execution: refuse new messages and finish existing ones", s.closeHandler(false)},
+		{"purge-execution", "purge", "Close an execution and delete its ready, delayed and dead-lettered messages", s.closeHandler(true)},
+		{"reopen-execution", "reopen", "Reopen a closed execution so that it accepts messages again", s.reopenExecution},
 	} {
-		operation(api, huma.Operation{
-			OperationID: of.id, Method: http.MethodPost, Path: "/executions/{execution}/" + of.verb, Tags: []string{"executions"},
-			Summary: of.summary,
-		}, func(ctx context.Context, in *executionInput) (*answer[protocol.Execution], error) {
+		addOperation(api, huma.Operation{
+			OperationID: route.id, Method: http.MethodPost, Path: "/executions/{execution}/" + route.verb, Tags: []string{"executions"},
+			Summary: route.summary,
+		}, func(ctx context.Context, in *executionInput) (*response[protocol.Execution], error) {
 			if err := scope.CheckExecution(in.Execution); err != nil {
 				return nil, err
 			}
-			return answered(of.do(ctx, in.Execution))
+			return respond(route.do(ctx, in.Execution))
 		})
 	}
 }
 
-func (s *Service) listExecutions(ctx context.Context, in *Page) (*answer[admin.ExecutionPage], error) {
-	return answered(admin.Executions(ctx, s.nc, protocol.ExecutionsRequest{After: in.After, Limit: in.Limit}))
+func (s *Service) listExecutions(ctx context.Context, in *Page) (*response[admin.ExecutionPage], error) {
+	return respond(admin.Executions(ctx, s.nc, protocol.ExecutionsRequest{After: in.After, Limit: in.Limit}))
 }
 
-func (s *Service) closer(purge bool) func(context.Context, string) (protocol.Execution, error) {
+func (s *Service) closeHandler(purge bool) func(context.Context, string) (protocol.Execution, error) {
 	return func(ctx context.Context, execution string) (protocol.Execution, error) {
 		return mesh.Request[protocol.Execution](ctx, s.nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
 	}

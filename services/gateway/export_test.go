@@ -1,6 +1,6 @@
 package gateway
 
-// What the fuzz tests read.
+// Functions exported for the fuzz tests.
 var (
 	RetryAfter   = retryAfter
 	CheckWebhook = checkWebhook

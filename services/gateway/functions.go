@@ -11,7 +11,7 @@ import (
 )
 
 type functionsInput struct {
-	Namespace string `query:"namespace" doc:"Only this namespace's."`
+	Namespace string `query:"namespace" doc:"Filter by namespace."`
 }
 
 type functionInput struct {
@@ -20,28 +20,28 @@ type functionInput struct {
 	RawBody   []byte
 }
 
-// functionOutput is what a function returned, byte for byte.
+// functionOutput holds the unmodified output of a function.
 type functionOutput struct {
 	ContentType string `header:"Content-Type"`
 	Body        []byte
 }
 
-func (s *Service) functions(api huma.API) {
+func (s *Service) registerFunctions(api huma.API) {
 	tags := []string{"functions"}
-	operation(api, huma.Operation{
+	addOperation(api, huma.Operation{
 		OperationID: "list-functions", Method: http.MethodGet, Path: "/functions", Tags: tags,
 		Summary: "List the functions that workers serve",
-	}, func(ctx context.Context, in *functionsInput) (*answer[protocol.FunctionsPage], error) {
-		return answered(mesh.Request[protocol.FunctionsPage](ctx, s.nc, protocol.SubjectFunctions, protocol.FunctionsRequest{Namespace: in.Namespace}))
+	}, func(ctx context.Context, in *functionsInput) (*response[protocol.FunctionsPage], error) {
+		return respond(mesh.Request[protocol.FunctionsPage](ctx, s.nc, protocol.SubjectFunctions, protocol.FunctionsRequest{Namespace: in.Namespace}))
 	})
 	const path = "/functions/{namespace}/{function}"
 	bytes := map[string]*huma.MediaType{octets: {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
-	operation(api, huma.Operation{
+	addOperation(api, huma.Operation{
 		OperationID: "call-function", Method: http.MethodPost, Path: path, Tags: tags, MaxBodyBytes: s.nc.MaxPayload(),
-		Summary: "Call a function", Description: "Its input is the body, its output the answer, byte for byte.",
-		Responses: map[string]*huma.Response{"200": {Description: "What the function returned.", Content: bytes}},
+		Summary: "Call a function", Description: "The request body is the function's input and the response body is its output. Both are passed unchanged.",
+		Responses: map[string]*huma.Response{"200": {Description: "The function's output.", Content: bytes}},
 	}, s.callFunction)
-	api.OpenAPI().Paths[apiPrefix+path].Post.RequestBody.Required = false // an input may be empty
+	api.OpenAPI().Paths[apiPrefix+path].Post.RequestBody.Required = false // the input may be empty
 }
 
 const octets = "application/octet-stream"

@@ -42,7 +42,7 @@ func mustStart(t *testing.T, s *natsserver.Server) *gateway.Service {
 	return g
 }
 
-// client keeps no connection, so that none is left when the test ends.
+// client disables keep-alives, so that no connection outlives a test.
 var client = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 
 func get(t *testing.T, g *gateway.Service, path string, change ...func(*http.Request)) (int, string) {
@@ -66,22 +66,22 @@ func get(t *testing.T, g *gateway.Service, path string, change ...func(*http.Req
 	return resp.StatusCode, string(body)
 }
 
-// standIn is an instance of a service that answers what the gateway asks.
-type standIn struct {
+// fakeService is a service instance that replies to readiness and stats requests.
+type fakeService struct {
 	ready atomic.Pointer[protocol.Ready]
 	stats atomic.Pointer[protocol.Stats]
 	mesh  *mesh.Service
 	nc    *nats.Conn
 }
 
-func mustStandIn(t *testing.T, server *natsserver.Server, service string) *standIn {
+func startFakeService(t *testing.T, server *natsserver.Server, service string) *fakeService {
 	t.Helper()
 	nc, err := mesh.Connect(meshtest.Context(t), mesh.ConnectOptions{URL: server.URL(), Name: service})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(nc.Close)
-	s := &standIn{nc: nc}
+	s := &fakeService{nc: nc}
 	s.ready.Store(&protocol.Ready{Service: service, Instance: "i", Ready: true})
 	s.stats.Store(&protocol.Stats{Service: service, Instance: "i"})
 	s.mesh, err = mesh.NewService(nc, mesh.ServiceOptions{Name: service})
@@ -93,11 +93,11 @@ func mustStandIn(t *testing.T, server *natsserver.Server, service string) *stand
 			t.Error(err)
 		}
 	})
-	err = mesh.EveryInstance(s.mesh, "ready", protocol.SubjectReady, func(context.Context, protocol.Empty) (protocol.Ready, error) { return *s.ready.Load(), nil })
+	err = mesh.BroadcastEndpoint(s.mesh, "ready", protocol.SubjectReady, func(context.Context, protocol.Empty) (protocol.Ready, error) { return *s.ready.Load(), nil })
 	if err != nil {
 		t.Fatal(err)
 	}
-	err = mesh.EveryInstance(s.mesh, "stats", protocol.SubjectStats, func(context.Context, protocol.Empty) (protocol.Stats, error) { return *s.stats.Load(), nil })
+	err = mesh.BroadcastEndpoint(s.mesh, "stats", protocol.SubjectStats, func(context.Context, protocol.Empty) (protocol.Stats, error) { return *s.stats.Load(), nil })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -107,7 +107,7 @@ func mustStandIn(t *testing.T, server *natsserver.Server, service string) *stand
 	return s
 }
 
-func TestReadyWhenEveryServiceIs(t *testing.T) {
+func TestReadyz_RequiresAllServices(t *testing.T) {
 	server := meshtest.Server(t)
 	g := mustStart(t, server)
 	if status, body := get(t, g, "/healthz"); status != http.StatusOK || body != "ok\n" {
@@ -115,35 +115,35 @@ func TestReadyWhenEveryServiceIs(t *testing.T) {
 	}
 	status, body := get(t, g, "/readyz")
 	if status != http.StatusServiceUnavailable {
-		t.Errorf("alone: %d %s", status, body)
+		t.Errorf("without other services: %d %s", status, body)
 	}
 	for _, service := range []string{"router", "retry", "dlq", "registry"} {
-		if !strings.Contains(body, service+": no instance answers") {
-			t.Errorf("%s is not named as missing in %s", service, body)
+		if !strings.Contains(body, service+": no instance responded") {
+			t.Errorf("%s is not reported as missing in %s", service, body)
 		}
 	}
-	all := map[string]*standIn{}
+	all := map[string]*fakeService{}
 	for _, service := range []string{"router", "retry", "dlq", "registry"} {
-		all[service] = mustStandIn(t, server, service)
+		all[service] = startFakeService(t, server, service)
 	}
 	if status, body := get(t, g, "/readyz"); status != http.StatusOK || body != "ready\n" {
-		t.Errorf("with all: %d %s", status, body)
+		t.Errorf("with all services: %d %s", status, body)
 	}
-	all["router"].ready.Store(&protocol.Ready{Service: "router", Instance: "i", Waiting: []string{"router-03 is being opened"}})
+	all["router"].ready.Store(&protocol.Ready{Service: "router", Instance: "i", NotReady: []string{"router-03 is being opened"}})
 	if status, body := get(t, g, "/readyz"); status != http.StatusServiceUnavailable || body != "not ready:\n- router i: router-03 is being opened\n" {
-		t.Errorf("one is waiting: %d %s", status, body)
+		t.Errorf("with a router that is not ready: %d %s", status, body)
 	}
 	status, body = get(t, g, "/readyz", func(r *http.Request) { r.Header.Set("Accept", "application/json") })
 	var readiness gateway.Readiness
 	if err := json.Unmarshal([]byte(body), &readiness); err != nil || status != http.StatusServiceUnavailable {
 		t.Fatalf("as JSON: %d %s, %v", status, body, err)
 	}
-	if readiness.Ready || len(readiness.Waiting) != 1 || len(readiness.Services) != 5 {
+	if readiness.Ready || len(readiness.NotReady) != 1 || len(readiness.Services) != 5 {
 		t.Errorf("as JSON: %+v", readiness)
 	}
 }
 
-func TestNotReadyWithoutNATS(t *testing.T) {
+func TestReadyz_FailsWithoutNATS(t *testing.T) {
 	server := meshtest.Server(t)
 	g := mustStart(t, server)
 	if err := server.Stop(meshtest.Context(t)); err != nil {
@@ -159,24 +159,24 @@ func TestNotReadyWithoutNATS(t *testing.T) {
 		}
 	}
 	if status, _ := get(t, g, "/healthz"); status != http.StatusOK {
-		t.Errorf("healthz: %d; the process is up all the same", status)
+		t.Errorf("healthz: got %d, want 200 without NATS", status)
 	}
 	if _, body := get(t, g, "/metrics"); !strings.Contains(body, "waybill_nats_connected 0") {
 		t.Errorf("metrics: %s", body)
 	}
 }
 
-func TestMetricsAddUpInstances(t *testing.T) {
+func TestMetrics_SumInstances(t *testing.T) {
 	server := meshtest.Server(t)
 	g := mustStart(t, server)
-	one, two := mustStandIn(t, server, "router"), mustStandIn(t, server, "router")
-	published := func(s *standIn, n uint64) {
+	runner, two := startFakeService(t, server, "router"), startFakeService(t, server, "router")
+	published := func(s *fakeService, n uint64) {
 		s.stats.Store(&protocol.Stats{
 			Service: "router", Instance: "i",
 			Counters: map[string]uint64{"published": n, "superseded": 1, "bad name!": 1},
-			Gauges:   map[string]float64{"lanes": 8, "instances": 99},
+			Gauges:   map[string]float64{"shards": 8, "instances": 99},
 			Brokers: map[string]protocol.BrokerStats{
-				"there": {Up: true, Ready: 3, Waiting: 2, Dead: 1}, "away": {Up: n != 7, Ready: 5},
+				"up": {Up: true, Ready: 3, Delayed: 2, Dead: 1}, "down": {Up: n != 7, Ready: 5},
 			},
 		})
 	}
@@ -185,31 +185,31 @@ func TestMetricsAddUpInstances(t *testing.T) {
 		status, body := get(t, g, "/metrics")
 		for _, line := range lines {
 			if status != http.StatusOK || !strings.Contains(body, "\n"+line+"\n") {
-				t.Errorf("%d, %s is not in\n%s", status, line, body)
+				t.Errorf("status %d: %s is missing from\n%s", status, line, body)
 			}
 		}
 		if strings.Contains(body, "bad") {
-			t.Error("a malformed name came through")
+			t.Error("an invalid metric name was exported")
 		}
-		if strings.Contains(body, `waybill_broker_up{broker="away"} 0`) == strings.Contains(body, `waybill_broker_ready{broker="away"}`) {
-			t.Error("what a broker holds that is away is known, or not known of one that is there")
+		if strings.Contains(body, `waybill_broker_up{broker="down"} 0`) == strings.Contains(body, `waybill_broker_messages_ready{broker="down"}`) {
+			t.Error("broker depths must be exported if and only if the broker is up")
 		}
 	}
-	published(one, 5)
+	published(runner, 5)
 	published(two, 7)
 	expect(`waybill_published_total{service="router"} 12`, `waybill_superseded_total{service="router"} 2`,
-		`waybill_lanes{service="router"} 16`, `waybill_instances{service="router"} 2`, `waybill_instances{service="gateway"} 1`,
-		`waybill_broker_up{broker="there"} 1`, `waybill_broker_ready{broker="there"} 6`, `waybill_broker_waiting{broker="there"} 4`,
-		`waybill_broker_dead{broker="there"} 2`, `waybill_broker_unknown_queues{broker="there"} 0`,
-		`waybill_broker_up{broker="away"} 0`, `# HELP waybill_broker_up Whether every router can use the broker.`,
+		`waybill_shards{service="router"} 16`, `waybill_instances{service="router"} 2`, `waybill_instances{service="gateway"} 1`,
+		`waybill_broker_up{broker="up"} 1`, `waybill_broker_messages_ready{broker="up"} 6`, `waybill_broker_messages_delayed{broker="up"} 4`,
+		`waybill_broker_messages_dead{broker="up"} 2`, `waybill_broker_unpolled_queues{broker="up"} 0`,
+		`waybill_broker_up{broker="down"} 0`, `# HELP waybill_broker_up Whether every router can use the broker.`,
 		`waybill_nats_connected 1`, `# TYPE waybill_published_total counter`, `# HELP waybill_published_total Messages published and committed.`)
-	published(two, 0) // its ledgers are on their way to another
+	published(two, 0) // its shards are failing over
 	expect(`waybill_published_total{service="router"} 12`)
-	published(one, 20)
+	published(runner, 20)
 	expect(`waybill_published_total{service="router"} 20`)
 }
 
-func TestOnlyLoopbackIsServed(t *testing.T) {
+func TestHTTP_RejectsNonLoopbackHost(t *testing.T) {
 	g := mustStart(t, meshtest.Server(t))
 	_, port, err := net.SplitHostPort(g.Address())
 	if err != nil {
@@ -226,7 +226,7 @@ func TestOnlyLoopbackIsServed(t *testing.T) {
 		}
 	}
 	if status, _ := get(t, g, "/elsewhere"); status != http.StatusNotFound {
-		t.Errorf("an unknown path: %d", status)
+		t.Errorf("unknown path: got %d, want 404", status)
 	}
 	resp, err := client.Post("http://"+g.Address()+"/healthz", "text/plain", nil)
 	if err != nil {
@@ -238,7 +238,7 @@ func TestOnlyLoopbackIsServed(t *testing.T) {
 	}
 }
 
-func TestAddressesThatAreRefused(t *testing.T) {
+func TestListen_RejectsInvalidAddresses(t *testing.T) {
 	server := meshtest.Server(t)
 	taken := mustStart(t, server)
 	for listen, code := range map[string]protocol.Code{
@@ -254,38 +254,38 @@ func TestAddressesThatAreRefused(t *testing.T) {
 		}
 	}
 	if _, err := gateway.New(gateway.Options{Instance: "a b"}); protocol.CodeOf(err) != protocol.CodeInvalidName {
-		t.Errorf("a bad instance: %v", err)
+		t.Errorf("invalid instance name: got %v, want INVALID_NAME", err)
 	}
 }
 
-func TestStopFinishesRequests(t *testing.T) {
+func TestStop_FinishesActiveRequests(t *testing.T) {
 	server := meshtest.Server(t)
 	for range 5 {
 		g := mustStart(t, server)
-		var asking sync.WaitGroup
+		var wg sync.WaitGroup
 		for range 4 {
-			asking.Go(func() {
+			wg.Go(func() {
 				resp, err := client.Get("http://" + g.Address() + "/readyz")
 				if err != nil {
-					if !notTaken(err) {
+					if !isConnRefused(err) {
 						t.Error(err)
 					}
 					return
 				}
 				if _, err := io.Copy(io.Discard, resp.Body); err != nil {
-					t.Errorf("a request under way was cut off: %v", err)
+					t.Errorf("an active request was interrupted: %v", err)
 				}
 				_ = resp.Body.Close()
 			})
 		}
 		for range 3 {
-			asking.Go(func() {
+			wg.Go(func() {
 				if err := g.Stop(meshtest.Context(t)); err != nil {
 					t.Error(err)
 				}
 			})
 		}
-		asking.Wait()
+		wg.Wait()
 		<-g.Done()
 		if err := g.Err(); err != nil {
 			t.Error(err)
@@ -293,15 +293,15 @@ func TestStopFinishesRequests(t *testing.T) {
 	}
 }
 
-// notTaken says whether err is that of a connection that was not taken any
-// more, as it may be once Stop has begun.
-func notTaken(err error) bool {
+// isConnRefused reports whether err means that the server did not accept the connection, which is
+// expected once Stop has begun.
+func isConnRefused(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, io.EOF)
 }
 
-// While NATS is away what has to be asked for is refused at once, and what tells
-// of it does.
-func TestWithoutNATSNothingIsWaitedFor(t *testing.T) {
+// During a NATS outage, operations that need other services fail immediately, and the readiness
+// endpoint reports the outage.
+func TestAPI_FailsFastWithoutNATS(t *testing.T) {
 	server := meshtest.Server(t)
 	g := mustStart(t, server)
 	if err := server.Stop(meshtest.Context(t)); err != nil {
@@ -316,7 +316,7 @@ func TestWithoutNATSNothingIsWaitedFor(t *testing.T) {
 			t.Fatalf("ready: %s", text)
 		}
 	}
-	for _, path := range []string{"/system/reconcile", "/dead-letters", "/queues", "/waiting", "/executions", "/workers", "/stats", "/webhooks", "/functions"} {
+	for _, path := range []string{"/system/reconcile", "/dead-letters", "/queues", "/delayed", "/executions", "/workers", "/stats", "/webhooks", "/functions"} {
 		status, text := get(t, g, "/api/v1"+path)
 		var p gateway.Problem
 		if err := json.Unmarshal([]byte(text), &p); err != nil || status != http.StatusServiceUnavailable || p.Status != status || p.Code != protocol.CodeUnavailable || !strings.Contains(p.Detail, "NATS") {

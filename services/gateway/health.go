@@ -13,32 +13,32 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// statsAnswer is what every instance counts.
-type statsAnswer struct {
+// statsResponse holds the statistics of every service instance.
+type statsResponse struct {
 	Services []protocol.Stats `json:"services" nullable:"false"`
-	// Missing are parts of the services that have not answered in time.
+	// Missing lists the parts of the mesh that did not respond in time.
 	Missing admin.Missing `json:"missing,omitempty"`
 }
 
-type nothing struct{}
+type empty struct{}
 
-func (s *Service) health(api huma.API) {
-	operation(api, huma.Operation{
+func (s *Service) registerHealth(api huma.API) {
+	addOperation(api, huma.Operation{
 		OperationID: "stats", Method: http.MethodGet, Path: "/stats", Tags: []string{tagMesh},
-		Summary: "What each instance of each service has counted, and has now",
+		Summary: "Get the counters and gauges of every service instance",
 	}, s.listStats)
-	operation(api, huma.Operation{
+	addOperation(api, huma.Operation{
 		OperationID: "ready", Method: http.MethodGet, Path: "/ready", Tags: []string{tagMesh},
-		Summary: "Whether the mesh is ready, and what it waits for; the status is 200 either way, unlike that of /readyz",
-	}, func(ctx context.Context, _ *nothing) (*answer[Readiness], error) {
-		return answered(s.readiness(ctx), nil)
+		Summary: "Get the readiness of the mesh; unlike /readyz, the status is always 200",
+	}, func(ctx context.Context, _ *empty) (*response[Readiness], error) {
+		return respond(s.readiness(ctx), nil)
 	})
 }
 
-func (s *Service) listStats(ctx context.Context, _ *nothing) (*answer[statsAnswer], error) {
+func (s *Service) listStats(ctx context.Context, _ *empty) (*response[statsResponse], error) {
 	all, missing, err := admin.Stats(ctx, s.nc)
 	slices.SortFunc(all, func(a, b protocol.Stats) int {
 		return cmp.Or(strings.Compare(a.Service, b.Service), strings.Compare(a.Instance, b.Instance))
 	})
-	return answered(statsAnswer{all, missing}, err)
+	return respond(statsResponse{all, missing}, err)
 }

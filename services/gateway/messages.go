@@ -12,46 +12,44 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// headerPrefix begins the request headers that become headers of the message,
-// without it and in lower case.
+// headerPrefix marks request headers that become message headers. The prefix is removed and the
+// name is converted to lower case.
 const headerPrefix = "Waybill-Header-"
 
-// passed are the request headers that become headers of the message under
-// their own names.
-var passed = []string{
+// passthroughHeaders lists the request headers that become message headers under the same name.
+var passthroughHeaders = []string{
 	"content-type", protocol.HeaderCorrelation, protocol.HeaderTraceparent, protocol.HeaderTracestate, protocol.HeaderBaggage,
 }
 
-// once are the request headers, in lower case, of which a message takes one:
-// which of two is meant nobody knows.
-var once = map[string]bool{
+// singleValueHeaders lists, in lower case, the request headers that would be ambiguous if repeated.
+var singleValueHeaders = map[string]bool{
 	"nats-msg-id": true, "waybill-delay-ms": true, "waybill-deliver-at": true, "waybill-group": true, "waybill-priority": true,
 	"content-type": true, protocol.HeaderCorrelation: true,
 }
 
-// ofMesh says whether a request header, of those that a message takes once, is
-// one by which the mesh does something.
-func ofMesh(name string) bool {
+// isControlHeader reports whether a request header controls deduplication, scheduling or ordering.
+func isControlHeader(name string) bool {
 	name = strings.ToLower(name)
-	return once[name] && name != "content-type" && name != protocol.HeaderCorrelation
+	return singleValueHeaders[name] && name != "content-type" && name != protocol.HeaderCorrelation
 }
 
-// Publication is a message whose payload is the request's body.
+// Publication is a publish request whose body is the payload.
 type Publication struct {
-	DedupID   string `header:"Nats-Msg-Id" doc:"A second publish with this id, to the same queue or topic within two minutes, has no effect."`
-	DelayMs   int64  `header:"Waybill-Delay-Ms" minimum:"0" doc:"Deliver it this many milliseconds after now."`
-	DeliverAt string `header:"Waybill-Deliver-At" doc:"Deliver it at this time: RFC 3339 with its zone, or milliseconds since 1970."`
+	DedupID   string `header:"Nats-Msg-Id" doc:"Deduplication id. Another publish with this id to the same queue or topic within two minutes is ignored."`
+	DelayMs   int64  `header:"Waybill-Delay-Ms" minimum:"0" doc:"Delay before delivery, in milliseconds."`
+	DeliverAt string `header:"Waybill-Deliver-At" doc:"Scheduled delivery time, as RFC 3339 with a time zone or as Unix milliseconds."`
 	Group     string `header:"Waybill-Group" doc:"The message's group, for FIFO queues."`
-	Priority  int    `header:"Waybill-Priority" minimum:"0" maximum:"255" doc:"The higher, the sooner, in a queue with priorities."`
+	Priority  int    `header:"Waybill-Priority" minimum:"0" maximum:"255" doc:"In a priority queue, higher values are delivered first."`
 	RawBody   []byte
 
 	headers map[string]string
 }
 
-// Resolve reads the message's headers.
+// Resolve implements huma.Resolver. It validates the request headers and collects the message
+// headers.
 func (in *Publication) Resolve(ctx huma.Context) []error {
 	in.headers = map[string]string{}
-	for _, name := range passed {
+	for _, name := range passthroughHeaders {
 		if value := ctx.Header(name); value != "" {
 			in.headers[name] = value
 		}
@@ -60,11 +58,11 @@ func (in *Publication) Resolve(ctx huma.Context) []error {
 	given := map[string]int{}
 	ctx.EachHeader(func(name, value string) {
 		given[name]++
-		if given[name] > 1 && once[strings.ToLower(name)] {
-			errs = append(errs, problemOf(protocol.Errorf(protocol.CodeInvalidArgs, "the header %s is given twice: send one", name)))
+		if given[name] > 1 && singleValueHeaders[strings.ToLower(name)] {
+			errs = append(errs, problemOf(protocol.Errorf(protocol.CodeInvalidArgs, "duplicate header %s: send it only once", name)))
 		}
-		if value == "" && ofMesh(name) {
-			errs = append(errs, problemOf(protocol.Errorf(protocol.CodeInvalidArgs, "the header %s is empty: give it a value, or leave it out", name)))
+		if value == "" && isControlHeader(name) {
+			errs = append(errs, problemOf(protocol.Errorf(protocol.CodeInvalidArgs, "header %s is empty: set a value or omit it", name)))
 		}
 		name, ours := strings.CutPrefix(name, headerPrefix)
 		if !ours {
@@ -72,7 +70,7 @@ func (in *Publication) Resolve(ctx huma.Context) []error {
 		}
 		name = strings.ToLower(name)
 		if _, twice := in.headers[name]; twice {
-			errs = append(errs, problemOf(protocol.Errorf(protocol.CodeInvalidArgs, "header %.200q is given twice: a message's header has one value", name)))
+			errs = append(errs, problemOf(protocol.Errorf(protocol.CodeInvalidArgs, "duplicate header %.200q: a message header has only one value", name)))
 		}
 		in.headers[name] = value
 	})
@@ -88,18 +86,20 @@ func (in *Publication) message(to client.Destination) (client.Message, error) {
 	}, err
 }
 
-// delay is that of milliseconds, whose number may be too large for one.
+// delay converts milliseconds to a duration. To avoid overflow, it clamps the value to twice
+// protocol.MaxSchedule, which is still invalid.
 func delay(ms int64) time.Duration {
 	return time.Duration(min(ms, 2*protocol.MaxSchedule.Milliseconds())) * time.Millisecond
 }
 
-// parseTime reads a time as HeaderDeliverAt has it; "" is none.
+// parseTime parses a value of protocol.HeaderDeliverAt. It returns the zero time for the empty
+// string.
 func parseTime(text string) (time.Time, error) {
 	if text == "" {
 		return time.Time{}, nil
 	}
 	headers := map[string][]string{protocol.HeaderDeliverAt: {text}}
-	at, err := protocol.TakeSchedule(headers, time.Now())
+	at, err := protocol.ExtractSchedule(headers, time.Now())
 	return at, err
 }
 
@@ -114,43 +114,43 @@ type publishTopicInput struct {
 	Publication
 }
 
-const publishDescription = "The payload is the body, byte for byte, of any content type. Request headers `Waybill-Header-<name>` become headers of the message " +
-	"(without the prefix, in lower case); `content-type`, `x-correlation-id`, `traceparent`, `tracestate` and `baggage` do under their own names. " +
-	"It is answered when the message is stored."
+const publishDescription = "The request body is stored unchanged as the payload and may have any content type. Request headers `Waybill-Header-<name>` become message headers " +
+	"(in lower case, without the prefix); `content-type`, `x-correlation-id`, `traceparent`, `tracestate` and `baggage` keep their names. " +
+	"The response is sent once the message is stored."
 
-func (s *Service) messages(api huma.API) {
+func (s *Service) registerMessages(api huma.API) {
 	tags := []string{"publish"}
-	most := s.nc.MaxPayload()
-	operation(api, huma.Operation{
+	limit := s.nc.MaxPayload()
+	addOperation(api, huma.Operation{
 		OperationID: "publish-to-queue", Method: http.MethodPost, Path: "/queues/{execution}/{route}/messages", Tags: tags,
-		Summary: "Publish to a route of an execution", Description: publishDescription, MaxBodyBytes: most,
-	}, func(ctx context.Context, in *publishQueueInput) (*answer[protocol.PublishAck], error) {
+		Summary: "Publish to a route of an execution", Description: publishDescription, MaxBodyBytes: limit,
+	}, func(ctx context.Context, in *publishQueueInput) (*response[protocol.PublishAck], error) {
 		return s.publish(ctx, client.Queue(in.Execution, in.Route), &in.Publication)
 	})
-	operation(api, huma.Operation{
+	addOperation(api, huma.Operation{
 		OperationID: "publish-to-topic", Method: http.MethodPost, Path: "/topics/{topic}/messages", Tags: tags,
-		Summary: "Publish to a topic", Description: publishDescription + " Nobody subscribing is no error: listeners is 0.", MaxBodyBytes: most,
-	}, func(ctx context.Context, in *publishTopicInput) (*answer[protocol.PublishAck], error) {
+		Summary: "Publish to a topic", Description: publishDescription + " Publishing to a topic without subscribers succeeds, and `listeners` is 0.", MaxBodyBytes: limit,
+	}, func(ctx context.Context, in *publishTopicInput) (*response[protocol.PublishAck], error) {
 		return s.publish(ctx, client.Topic(in.Topic), &in.Publication)
 	})
 	for _, path := range []string{"/queues/{execution}/{route}/messages", "/topics/{topic}/messages"} {
-		api.OpenAPI().Paths[apiPrefix+path].Post.RequestBody.Required = false // a payload may be empty
+		api.OpenAPI().Paths[apiPrefix+path].Post.RequestBody.Required = false // the payload may be empty
 	}
 }
 
-func (s *Service) publish(ctx context.Context, to client.Destination, in *Publication) (*answer[protocol.PublishAck], error) {
+func (s *Service) publish(ctx context.Context, to client.Destination, in *Publication) (*response[protocol.PublishAck], error) {
 	m, err := in.message(to)
 	if err != nil {
 		return nil, err
 	}
-	s.inSpan(ctx, &m)
-	return s.published(ctx, m)
+	s.stripTraceHeaders(ctx, &m)
+	return s.publishMessage(ctx, m)
 }
 
-func (s *Service) published(ctx context.Context, m client.Message) (*answer[protocol.PublishAck], error) {
+func (s *Service) publishMessage(ctx context.Context, m client.Message) (*response[protocol.PublishAck], error) {
 	results, err := s.client.PublishMany(ctx, []client.Message{m})
 	if err != nil {
 		return nil, err
 	}
-	return &answer[protocol.PublishAck]{*results[0].Receipt}, nil
+	return &response[protocol.PublishAck]{*results[0].Receipt}, nil
 }

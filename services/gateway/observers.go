@@ -13,50 +13,50 @@ import (
 type observersInput struct {
 	Page
 
-	Topic   string `query:"topic" doc:"Only this topic's."`
-	Orphans bool   `query:"orphans" doc:"Only those that nobody observes as."`
+	Topic   string `query:"topic" doc:"Filter by topic."`
+	Orphans bool   `query:"orphans" doc:"List only observers and groups without subscribers."`
 }
 
-// observerInput names an observer or a group.
+// observerInput identifies an observer or a consumer group.
 type observerInput struct {
 	Queue string `path:"queue" maxLength:"600" doc:"TOPIC::observer:ID or TOPIC::@GROUP."`
 }
 
-func (s *Service) observers(api huma.API) {
+func (s *Service) registerObservers(api huma.API) {
 	tags := []string{"observers"}
-	operation(api, huma.Operation{
+	addOperation(api, huma.Operation{
 		OperationID: "list-observers", Method: http.MethodGet, Path: "/observers", Tags: tags,
-		Summary:     "List the observers and groups of topics: what they hold, who takes it, and since when nobody does",
-		Description: "In order of queue. A page may have fewer than were asked for; the next one is after the field next, if that is there.",
+		Summary:     "List observers and consumer groups with their message counts, members and state",
+		Description: "Results are ordered by queue. A page may be shorter than `limit`. If the response has `next`, pass it as `after` to get the following page.",
 	}, s.listObservers)
-	operation(api, huma.Operation{
+	addOperation(api, huma.Operation{
 		OperationID: "show-observer", Method: http.MethodGet, Path: "/observers/{queue}", Tags: tags,
-		Summary: "Show one observer or group",
+		Summary: "Show an observer or consumer group",
 	}, s.showObserver)
-	operation(api, huma.Operation{
+	addOperation(api, huma.Operation{
 		OperationID: "remove-observer", Method: http.MethodDelete, Path: "/observers/{queue}", Tags: tags,
-		Summary:     "Remove an observer or a group that nobody observes as any more",
-		Description: "All that its queue holds is discarded, its dead letters included. CONFLICT: somebody observes as it.",
+		Summary:     "Remove an observer or consumer group that has no subscribers",
+		Description: "All messages in its queue are discarded, including dead letters. Returns CONFLICT if a worker is still subscribed.",
 	}, s.removeObserver)
 }
 
-func (s *Service) listObservers(ctx context.Context, in *observersInput) (*answer[protocol.ObserversPage], error) {
+func (s *Service) listObservers(ctx context.Context, in *observersInput) (*response[protocol.ObserversPage], error) {
 	q := protocol.ObserversRequest{Topic: in.Topic, Orphans: in.Orphans, After: in.After, Limit: in.Limit}
-	return answered(mesh.Request[protocol.ObserversPage](ctx, s.nc, protocol.SubjectObservers, q))
+	return respond(mesh.Request[protocol.ObserversPage](ctx, s.nc, protocol.SubjectObservers, q))
 }
 
-func (s *Service) showObserver(ctx context.Context, in *observerInput) (*answer[protocol.ObserverInfo], error) {
+func (s *Service) showObserver(ctx context.Context, in *observerInput) (*response[protocol.ObserverInfo], error) {
 	page, err := mesh.Request[protocol.ObserversPage](ctx, s.nc, protocol.SubjectObservers, protocol.ObserversRequest{Queue: in.Queue})
 	if err != nil {
 		return nil, err
 	}
 	if len(page.Observers) == 0 {
-		return nil, protocol.Errorf(protocol.CodeNotFound, "there is no observer or group with the queue %s", in.Queue)
+		return nil, protocol.Errorf(protocol.CodeNotFound, "no observer or group has the queue %s", in.Queue)
 	}
-	return answered(page.Observers[0], nil)
+	return respond(page.Observers[0], nil)
 }
 
-func (s *Service) removeObserver(ctx context.Context, in *observerInput) (*answer[protocol.ObserverRemoved], error) {
+func (s *Service) removeObserver(ctx context.Context, in *observerInput) (*response[protocol.ObserverRemoveReply], error) {
 	q := protocol.ObserverRemoveRequest{Queue: in.Queue}
-	return answered(mesh.Request[protocol.ObserverRemoved](ctx, s.nc, protocol.SubjectObserverRemove, q))
+	return respond(mesh.Request[protocol.ObserverRemoveReply](ctx, s.nc, protocol.SubjectObserverRemove, q))
 }

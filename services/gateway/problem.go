@@ -11,28 +11,28 @@ import (
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
-// Problem is how HTTP answers an error (RFC 9457): the mesh's code and text,
-// and what is wrong where in a request.
-type Problem struct { //nolint:errname // what RFC 9457 calls it
-	Title  string              `json:"title" doc:"The status in words."`
+// Problem is an HTTP error response in RFC 9457 format. It holds the Waybill error code and
+// message, and any validation errors.
+type Problem struct { //nolint:errname // the name follows RFC 9457
+	Title  string              `json:"title" doc:"The HTTP status text."`
 	Status int                 `json:"status" doc:"The HTTP status."`
-	Code   protocol.Code       `json:"code" doc:"What the error is known by; docs/errors.md has the cure for each."`
-	Detail string              `json:"detail" doc:"What is wrong, and what to do."`
-	Errors []*huma.ErrorDetail `json:"errors,omitempty" doc:"What is wrong where in the request."`
+	Code   protocol.Code       `json:"code" doc:"The Waybill error code. See docs/errors.md for remedies."`
+	Detail string              `json:"detail" doc:"The cause of the error and its remedy."`
+	Errors []*huma.ErrorDetail `json:"errors,omitempty" doc:"Validation errors with their locations in the request."`
 }
 
-// Error is the detail.
+// Error returns the detail message.
 func (p *Problem) Error() string { return p.Detail }
 
-// GetStatus is the HTTP status.
+// GetStatus returns the HTTP status code.
 func (p *Problem) GetStatus() int { return p.Status }
 
-// ContentType is that of problems, for any JSON.
+// ContentType always returns application/problem+json.
 func (p *Problem) ContentType(string) string { return problemJSON }
 
 const problemJSON = "application/problem+json"
 
-// problemOf is the problem that an error is answered with; nil for nil.
+// problemOf converts err to a Problem. It returns nil if err is nil.
 func problemOf(err error) *Problem {
 	e := protocol.AsError(err)
 	if e == nil {
@@ -42,13 +42,12 @@ func problemOf(err error) *Problem {
 	return &Problem{Title: http.StatusText(status), Status: status, Code: e.Code, Detail: e.Message}
 }
 
-// newProblem is the problem of a request that never reached its operation: huma
-// says a status, which has a code.
+// newProblem returns the Problem for a request that huma rejected before it reached its operation.
 func newProblem(status int, message string, errs ...error) huma.StatusError {
 	code := codeOf(status)
 	p := problemOf(protocol.Errorf(code, "%s", message))
 	for _, err := range errs {
-		switch e := err.(type) { //nolint:errorlint // huma makes them itself, unwrapped
+		switch e := err.(type) { //nolint:errorlint // huma never wraps these errors
 		case nil:
 		case *Problem:
 			return e
@@ -72,8 +71,8 @@ func redactDetail(detail *huma.ErrorDetail) *huma.ErrorDetail {
 	return detail
 }
 
-// codeOf is the code of what huma refuses with a status; the code's own status
-// is answered.
+// codeOf maps a status from huma to an error code. The response uses the status of that code, which
+// may differ.
 func codeOf(status int) protocol.Code {
 	switch {
 	case status == http.StatusRequestEntityTooLarge:
@@ -89,20 +88,21 @@ func codeOf(status int) protocol.Code {
 	}
 }
 
-// replaceErrors makes huma answer problems; a variable is the one way it has.
+// replaceErrors makes huma return errors as Problem values. Huma supports this only through a
+// global variable.
 var replaceErrors = sync.OnceFunc(func() { huma.NewError = newProblem })
 
-// answerProblem answers with a problem outside of huma.
-func answerProblem(w http.ResponseWriter, p *Problem) {
+// writeProblem writes p as the response of a handler outside huma.
+func writeProblem(w http.ResponseWriter, p *Problem) {
 	body, err := json.Marshal(p)
 	if err != nil {
-		answerText(w, http.StatusInternalServerError, "the answer could not be encoded\n")
+		writeText(w, http.StatusInternalServerError, "failed to encode the response\n")
 		return
 	}
 	w.Header().Set("Content-Type", problemJSON)
 	w.WriteHeader(p.Status)
-	_, _ = w.Write(append(body, '\n')) // the asker has gone; there is nobody to tell
+	_, _ = w.Write(append(body, '\n')) // fails only if the client has disconnected
 }
 
-// answerError answers with a problem of err.
-func answerError(w http.ResponseWriter, err error) { answerProblem(w, problemOf(err)) }
+// writeError writes err as a Problem.
+func writeError(w http.ResponseWriter, err error) { writeProblem(w, problemOf(err)) }

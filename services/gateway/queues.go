@@ -11,29 +11,29 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Page says which part of a list in order of name is asked for.
+// Page holds the pagination parameters of a list ordered by name.
 type Page struct {
-	After string `query:"after" maxLength:"600" doc:"Go on after this name, the last of the page before. Default: from the beginning."`
-	Limit int    `query:"limit" minimum:"1" maximum:"1000" default:"1000" doc:"At most this many."`
+	After string `query:"after" maxLength:"600" doc:"The last name of the previous page. Omit it for the first page."`
+	Limit int    `query:"limit" minimum:"1" maximum:"1000" default:"1000" doc:"Maximum number of results."`
 }
 
 type queuesInput struct {
 	Page
 
-	Execution string `query:"execution" doc:"Only this execution's."`
-	Queue     string `query:"queue" doc:"Only this queue: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
+	Execution string `query:"execution" doc:"Filter by execution."`
+	Queue     string `query:"queue" doc:"Filter by queue: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
 }
 
-func (s *Service) queues(api huma.API) {
-	operation(api, huma.Operation{
+func (s *Service) registerQueues(api huma.API) {
+	addOperation(api, huma.Operation{
 		OperationID: "list-queues", Method: http.MethodGet, Path: "/queues", Tags: []string{"queues"},
-		Summary: "List queues with what is in them, in order of name",
+		Summary: "List queues with their message counts, ordered by name",
 	}, s.listQueues)
 }
 
-func (s *Service) listQueues(ctx context.Context, in *queuesInput) (*answer[admin.QueuePage], error) {
+func (s *Service) listQueues(ctx context.Context, in *queuesInput) (*response[admin.QueuePage], error) {
 	q := protocol.QueuesRequest{Execution: in.Execution, After: in.After, Limit: in.Limit}
-	err := checkOnly(in.Execution)
+	err := checkOptionalExecution(in.Execution)
 	if err != nil {
 		return nil, err
 	}
@@ -42,12 +42,12 @@ func (s *Service) listQueues(ctx context.Context, in *queuesInput) (*answer[admi
 			return nil, err
 		}
 	}
-	return answered(admin.Queues(ctx, s.nc, q))
+	return respond(admin.Queues(ctx, s.nc, q))
 }
 
-// checkOnly refuses what is no execution's id, if one is given: nothing would be
-// listed, as of one that is empty.
-func checkOnly(execution string) error {
+// checkOptionalExecution validates an execution id unless it is empty. Without the check, an
+// invalid id would look like an empty execution.
+func checkOptionalExecution(execution string) error {
 	if execution == "" {
 		return nil
 	}

@@ -13,27 +13,26 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// needed are the services without which the mesh is not ready.
-var needed = []string{"router", "retry", "dlq", "registry"}
+// requiredServices lists the services that must be running for the mesh to be ready.
+var requiredServices = []string{"router", "retry", "dlq", "registry"}
 
-// gatherTimeout bounds the wait for the services' answers.
+// gatherTimeout limits the wait for replies from the services.
 const gatherTimeout = 3 * time.Second
 
-// Readiness is /readyz as JSON.
+// Readiness is the JSON response of /readyz.
 type Readiness struct {
 	Ready bool `json:"ready"`
-	// Waiting is what it is not ready for, one line each.
-	Waiting []string `json:"waiting"`
-	// Notes are what is not as it should be and hinders nobody, such as a broker that is
-	// worked off and cannot be reached.
-	Notes []string `json:"notes,omitempty"`
-	// Services are the instances that answered.
+	// NotReady lists the reasons why the mesh is not ready.
+	NotReady []string `json:"not_ready"`
+	// Warnings lists problems that do not affect readiness, such as an unreachable draining broker.
+	Warnings []string `json:"warnings,omitempty"`
+	// Services lists the instances that responded.
 	Services []protocol.Ready `json:"services"`
 }
 
-// readyz answers 200 when every service is there and each instance that is
-// there is ready, else 503 and what is missing: as JSON if that is accepted,
-// else as lines of text.
+// readyz responds with 200 if every required service is running and all instances are ready, and
+// otherwise with 503 and the reasons. The body is JSON if the client accepts it, and text
+// otherwise.
 func (s *Service) readyz(w http.ResponseWriter, r *http.Request) {
 	readiness := s.readiness(r.Context())
 	status := http.StatusOK
@@ -41,17 +40,17 @@ func (s *Service) readyz(w http.ResponseWriter, r *http.Request) {
 		status = http.StatusServiceUnavailable
 	}
 	if strings.Contains(r.Header.Get("Accept"), "json") {
-		answerJSON(w, status, readiness)
+		writeJSON(w, status, readiness)
 		return
 	}
 	text := "ready\n"
 	if !readiness.Ready {
-		text = "not ready:\n" + listed(readiness.Waiting)
+		text = "not ready:\n" + bulletList(readiness.NotReady)
 	}
-	answerText(w, status, text+listed(readiness.Notes))
+	writeText(w, status, text+bulletList(readiness.Warnings))
 }
 
-func listed(lines []string) string {
+func bulletList(lines []string) string {
 	var text strings.Builder
 	for _, line := range lines {
 		text.WriteString("- " + line + "\n")
@@ -60,47 +59,48 @@ func listed(lines []string) string {
 }
 
 func (s *Service) readiness(ctx context.Context) Readiness {
-	r := Readiness{Waiting: []string{}, Services: []protocol.Ready{}}
+	r := Readiness{NotReady: []string{}, Services: []protocol.Ready{}}
 	if !s.nc.IsConnected() {
-		r.Waiting = append(r.Waiting, "NATS is not connected; reconnecting")
+		r.NotReady = append(r.NotReady, "NATS is not connected; reconnecting")
 		return r
 	}
 	ctx, cancel := context.WithTimeout(ctx, gatherTimeout)
 	defer cancel()
-	answers, err := mesh.Gather[protocol.Ready](ctx, s.nc, protocol.SubjectReady, protocol.Empty{}, 0)
+	replies, err := mesh.Gather[protocol.Ready](ctx, s.nc, protocol.SubjectReady, protocol.Empty{}, 0)
 	if err != nil {
-		r.Waiting = append(r.Waiting, err.Error())
+		r.NotReady = append(r.NotReady, err.Error())
 	}
-	slices.SortFunc(answers, func(a, b protocol.Ready) int {
+	slices.SortFunc(replies, func(a, b protocol.Ready) int {
 		return cmp.Or(strings.Compare(a.Service, b.Service), strings.Compare(a.Instance, b.Instance))
 	})
-	r.Services = append(r.Services, answers...)
-	r.Waiting = append(r.Waiting, missing(answers)...)
-	for _, a := range answers {
-		for _, note := range a.Notes {
-			r.Notes = append(r.Notes, fmt.Sprintf("%s %s: %s", a.Service, a.Instance, note))
+	r.Services = append(r.Services, replies...)
+	r.NotReady = append(r.NotReady, notReadyReasons(replies)...)
+	for _, a := range replies {
+		for _, warning := range a.Warnings {
+			r.Warnings = append(r.Warnings, fmt.Sprintf("%s %s: %s", a.Service, a.Instance, warning))
 		}
 	}
-	r.Ready = len(r.Waiting) == 0
+	r.Ready = len(r.NotReady) == 0
 	return r
 }
 
-// missing says which services are not there, and what those that are wait for.
-func missing(answers []protocol.Ready) []string {
+// notReadyReasons returns the reasons reported by instances that are not ready, followed by the
+// required services that did not respond.
+func notReadyReasons(replies []protocol.Ready) []string {
 	var lines []string
-	there := map[string]bool{}
-	for _, a := range answers {
-		there[a.Service] = true
-		if !a.Ready && len(a.Waiting) == 0 {
+	responded := map[string]bool{}
+	for _, a := range replies {
+		responded[a.Service] = true
+		if !a.Ready && len(a.NotReady) == 0 {
 			lines = append(lines, fmt.Sprintf("%s %s is not ready", a.Service, a.Instance))
 		}
-		for _, what := range a.Waiting {
-			lines = append(lines, fmt.Sprintf("%s %s: %s", a.Service, a.Instance, what))
+		for _, detail := range a.NotReady {
+			lines = append(lines, fmt.Sprintf("%s %s: %s", a.Service, a.Instance, detail))
 		}
 	}
-	for _, service := range needed {
-		if !there[service] {
-			lines = append(lines, service+": no instance answers; start one, or look into its log")
+	for _, service := range requiredServices {
+		if !responded[service] {
+			lines = append(lines, service+": no instance responded; start one or check its log")
 		}
 	}
 	return lines

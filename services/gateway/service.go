@@ -1,6 +1,6 @@
-// Package gateway is the mesh's door for HTTP: publishing, what operators do,
-// whether it is up and ready, and its metrics. It owns nothing; it asks the
-// other services.
+// Package gateway implements the HTTP gateway. It serves publishing, administration, health checks
+// and metrics by sending requests to the other services, and it delivers webhooks. It stores no
+// messages.
 package gateway
 
 import (
@@ -31,31 +31,31 @@ import (
 
 const serviceName = "gateway"
 
-// DefaultListen is where the gateway listens if nothing else is said.
+// DefaultListen is the default HTTP listen address.
 const DefaultListen = "127.0.0.1:8000"
 
-// Options of New.
+// Options configures a Service.
 type Options struct {
 	Mesh mesh.ConnectOptions
-	// Instance tells this instance from the others: one subject token. Default
-	// a random one.
+	// Instance is the unique name of this instance and must be a single subject token. The default
+	// is a random name.
 	Instance string
 	Version  string
-	Logger   *slog.Logger // default none
-	// Listen is <host>:<port> for HTTP; port 0 is any free one; default
-	// DefaultListen. A host that is not loopback is refused.
+	Logger   *slog.Logger // nil disables logging
+	// Listen is the HTTP address as host:port. The host must be a loopback address, and port 0
+	// selects a free port. The default is DefaultListen.
 	Listen string
-	// Reconcile is how often the books are compared for /metrics; default
-	// DefaultReconcile, below 0 never.
+	// Reconcile is the interval between background reconciliations for /metrics. A negative value
+	// disables them. The default is DefaultReconcile.
 	Reconcile time.Duration
-	// Drain is how long Stop lets calls of webhooks finish before they are cut
-	// off and their messages handed back; default client.DefaultDrainWindow.
+	// Drain is how long Stop waits for active webhook calls before it cancels them and requeues
+	// their messages. The default is client.DefaultDrainTimeout.
 	Drain time.Duration
-	// WebhookSecrets is the directory with the files that webhooks name for their
-	// secrets; default none.
+	// WebhookSecrets is the directory of webhook secret files. If it is empty, webhooks cannot use
+	// secret files.
 	WebhookSecrets string
-	// Replicas of the bucket of webhooks, made at the first start on this NATS;
-	// default 1.
+	// Replicas is the replication factor of the webhook bucket. It takes effect only when the
+	// bucket is created. The default is 1.
 	Replicas int
 }
 
@@ -64,18 +64,18 @@ type Service struct {
 	o   Options
 	log *slog.Logger
 
-	tracer  *tracing.Tracer // nil: no spans are made
+	tracer  *tracing.Tracer // nil if tracing is disabled
 	nc      *nats.Conn
-	client  *client.Client // publishes, and works for webhooks
+	client  *client.Client // publishes messages and subscribes for webhooks
 	mesh    *mesh.Service
 	address string
 
-	books    books
-	webhooks *webhooks
+	reconciled reconcileCache
+	webhooks   *webhookManager
 
-	diagnoses chan struct{}                   // holds a token of each diagnosis under way
-	diagnosed atomic.Pointer[diagnose.Report] // the last that found out what there is to try
-	changed   chan struct{}                   // that may not be what there is now
+	diagnosticSlots chan struct{}                   // semaphore for diagnostic runs
+	lastReport      atomic.Pointer[diagnose.Report] // last known diagnostic targets
+	targetsChanged  chan struct{}                   // signals that lastReport may be stale
 
 	stop mesh.Lifecycle
 	done chan struct{}
@@ -83,14 +83,14 @@ type Service struct {
 	err  error
 }
 
-// New makes a service, which does nothing until Start. It is INVALID_NAME for
-// an Instance that is no subject token, INVALID_ARGS for a Listen that is no
-// address, FORBIDDEN for one that others can reach.
+// New returns a service that is ready to start. It returns INVALID_NAME if Instance is not a valid
+// subject token, INVALID_ARGS if Listen is malformed, and FORBIDDEN if Listen is not a loopback
+// address.
 func New(o Options) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
 	o.Listen = cmp.Or(o.Listen, DefaultListen)
 	o.Reconcile = cmp.Or(o.Reconcile, DefaultReconcile)
-	o.Drain = cmp.Or(o.Drain, client.DefaultDrainWindow)
+	o.Drain = cmp.Or(o.Drain, client.DefaultDrainTimeout)
 	o.Replicas = cmp.Or(o.Replicas, 1)
 	o.Mesh.Name = cmp.Or(o.Mesh.Name, "waybill-"+serviceName)
 	if o.Logger == nil {
@@ -103,18 +103,17 @@ func New(o Options) (*Service, error) {
 	}
 	host, _, err := net.SplitHostPort(o.Listen)
 	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "HTTP cannot listen on %q: give <host>:<port>, such as %s", o.Listen, DefaultListen)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid HTTP listen address %q: use <host>:<port>, such as %s", o.Listen, DefaultListen)
 	}
 	if err := bind.Check("HTTP", host); err != nil {
 		return nil, err
 	}
-	return &Service{o: o, tracer: tracing.New(otel.GetTracerProvider(), library, o.Version), log: log, done: make(chan struct{}), diagnoses: make(chan struct{}, maxDiagnoses), changed: make(chan struct{}, 1), books: books{one: make(chan struct{}, 1)}}, nil
+	return &Service{o: o, tracer: tracing.New(otel.GetTracerProvider(), tracerName, o.Version), log: log, done: make(chan struct{}), diagnosticSlots: make(chan struct{}, maxConcurrentDiagnostics), targetsChanged: make(chan struct{}, 1), reconciled: reconcileCache{running: make(chan struct{}, 1)}}, nil
 }
 
-// Start connects and listens. It fails with UNAVAILABLE if NATS cannot be
-// reached before ctx ends or the address is taken; nothing is left behind then.
-// It does not wait for the other services: /readyz tells of them. It is called
-// once.
+// Start connects to NATS and begins serving HTTP. If NATS is not reachable before ctx ends or the
+// address is in use, it releases all resources and returns UNAVAILABLE. It does not wait for the
+// other services; /readyz reports their state. Start must be called only once.
 func (s *Service) Start(ctx context.Context) error {
 	if err := s.start(ctx); err != nil {
 		return errors.Join(err, s.Stop(context.WithoutCancel(ctx)))
@@ -127,7 +126,7 @@ func (s *Service) start(ctx context.Context) (err error) {
 		return err
 	}
 	s.stop.Add("connection", func(context.Context) error { s.nc.Close(); return nil })
-	if err := s.join(ctx); err != nil {
+	if err := s.startClient(ctx); err != nil {
 		return err
 	}
 	s.mesh, err = mesh.NewService(s.nc, mesh.ServiceOptions{
@@ -138,13 +137,13 @@ func (s *Service) start(ctx context.Context) (err error) {
 	}
 	s.stop.Add("endpoints", s.mesh.Stop)
 	err = errors.Join(
-		mesh.EveryInstance(s.mesh, "stats", protocol.SubjectStats, s.stats),
-		mesh.EveryInstance(s.mesh, "ready", protocol.SubjectReady, s.ready),
+		mesh.BroadcastEndpoint(s.mesh, "stats", protocol.SubjectStats, s.stats),
+		mesh.BroadcastEndpoint(s.mesh, "ready", protocol.SubjectReady, s.ready),
 	)
 	if err != nil {
 		return err
 	}
-	if err := s.followWebhooks(ctx); err != nil {
+	if err := s.startWebhooks(ctx); err != nil {
 		return err
 	}
 	if err := s.listen(ctx); err != nil {
@@ -156,17 +155,17 @@ func (s *Service) start(ctx context.Context) (err error) {
 	if _, err := s.mesh.Raw("workers", protocol.SubjectWorkerChanged, "", s.workersChanged); err != nil {
 		return err
 	}
-	began := time.Now()
-	known := s.learn(ctx)
-	took := time.Since(began)
-	s.background(func(ctx context.Context) { s.learnAgain(ctx, known, took) })
+	started := time.Now()
+	known := s.refreshTargets(ctx)
+	took := time.Since(started)
+	s.background(func(ctx context.Context) { s.refreshTargetsLoop(ctx, known, took) })
 	if s.o.Reconcile > 0 {
-		s.background(s.reconcileAgain)
+		s.background(s.reconcileLoop)
 	}
 	return s.mesh.Flush(ctx)
 }
 
-// background runs work until Stop, which waits for it.
+// background runs work in a goroutine that Stop cancels and waits for.
 func (s *Service) background(work func(context.Context)) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
@@ -181,29 +180,29 @@ func (s *Service) background(work func(context.Context)) {
 	})
 }
 
-// join connects for publishing.
-func (s *Service) join(ctx context.Context) (err error) {
+// startClient connects the client that is used for publishing and webhooks.
+func (s *Service) startClient(ctx context.Context) (err error) {
 	if s.client, err = s.connectClient(ctx); err == nil {
 		s.stop.Add("client", s.client.Close)
 	}
 	return err
 }
 
-// connectClient connects as any program of the mesh's users does.
+// connectClient returns a new SDK client with the gateway's connection options.
 func (s *Service) connectClient(ctx context.Context) (*client.Client, error) {
 	o := s.o.Mesh
 	opts := o.Options
 	if o.InProcess != nil {
 		opts = append(slices.Clip(opts), nats.InProcessServer(o.InProcess))
 	}
-	return client.Connect(ctx, cmp.Or(o.URL, nats.DefaultURL), client.Name(o.Name), client.Logger(s.log), client.DrainWindow(s.o.Drain), client.NATS(slices.Clone(opts)...))
+	return client.Connect(ctx, cmp.Or(o.URL, nats.DefaultURL), client.Name(o.Name), client.Logger(s.log), client.DrainTimeout(s.o.Drain), client.NATS(slices.Clone(opts)...))
 }
 
-// listen takes the address and serves it in a goroutine that Stop waits for.
+// listen binds the HTTP address and serves it in a goroutine that Stop waits for.
 func (s *Service) listen(ctx context.Context) error {
 	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", s.o.Listen)
 	if err != nil {
-		return protocol.Errorf(protocol.CodeUnavailable, "HTTP cannot listen on %s: %v; free it, or choose another with --http", s.o.Listen, err)
+		return protocol.Errorf(protocol.CodeUnavailable, "failed to listen for HTTP on %s: %v; free the address or choose another with --http", s.o.Listen, err)
 	}
 	s.address = l.Addr().String()
 	s.log.Info("serving HTTP", "url", "http://"+s.address)
@@ -217,7 +216,7 @@ func (s *Service) listen(ctx context.Context) error {
 	}()
 	s.stop.Add("HTTP", func(ctx context.Context) error {
 		err := server.Shutdown(ctx)
-		if err != nil { // requests that are slower than ctx are cut off
+		if err != nil { // ctx ended; abort the remaining requests
 			err = errors.Join(err, server.Close())
 		}
 		<-served
@@ -226,12 +225,11 @@ func (s *Service) listen(ctx context.Context) error {
 	return nil
 }
 
-// Address is where HTTP is served, with the port that was taken; "" before
-// Start.
+// Address returns the bound HTTP address, including the actual port. It is empty before Start.
 func (s *Service) Address() string { return s.address }
 
-// Stop answers the requests under way and disconnects, at most until ctx ends.
-// A further call waits for the first.
+// Stop finishes active requests and disconnects. It waits at most until ctx ends. Later calls wait
+// for the first.
 func (s *Service) Stop(ctx context.Context) error {
 	err := s.stop.Stop(ctx)
 	s.finish(err)
@@ -245,11 +243,10 @@ func (s *Service) finish(err error) {
 	})
 }
 
-// Done is closed when the service has stopped, by Stop or because it cannot
-// serve HTTP any more.
+// Done returns a channel that is closed after Stop or when the HTTP server fails.
 func (s *Service) Done() <-chan struct{} { return s.done }
 
-// Err is how it stopped; it may be called after Done.
+// Err returns the error that the service stopped with, if any. It is valid after Done is closed.
 func (s *Service) Err() error { return s.err }
 
 func (s *Service) stats(context.Context, protocol.Empty) (protocol.Stats, error) {

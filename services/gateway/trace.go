@@ -11,14 +11,14 @@ import (
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
-// library is how the gateway's spans call it.
-const library = "github.com/waybill-mq/waybill/services/gateway"
+// tracerName is the instrumentation scope of the gateway's spans.
+const tracerName = "github.com/waybill-mq/waybill/services/gateway"
 
-// contextHeaders are those of a trace.
+// contextHeaders lists the W3C trace context headers.
 var contextHeaders = []string{protocol.HeaderTraceparent, protocol.HeaderTracestate, protocol.HeaderBaggage}
 
-// inTrace serves each request in the trace that its headers name.
-func inTrace(next http.Handler) http.Handler {
+// withTraceContext adds the trace context from each request's headers to the request's context.
+func withTraceContext(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h := tracing.Headers{}
 		for _, name := range contextHeaders {
@@ -26,7 +26,7 @@ func inTrace(next http.Handler) http.Handler {
 				h[name] = []string{value}
 			}
 		}
-		protocol.CleanTrace(h)
+		protocol.SanitizeTrace(h)
 		if len(h) > 0 {
 			r = r.WithContext(tracing.Extract(r.Context(), h))
 		}
@@ -34,9 +34,10 @@ func inTrace(next http.Handler) http.Handler {
 	})
 }
 
-// inSpan leaves a message's trace to the span of its publish, which the client
-// makes below the request's; without spans it is the request's own.
-func (s *Service) inSpan(ctx context.Context, m *client.Message) {
+// stripTraceHeaders removes the request's trace headers from m, so that the client injects its
+// publish span, a child of the request's span. If tracing is disabled, the message keeps the
+// request's headers.
+func (s *Service) stripTraceHeaders(ctx context.Context, m *client.Message) {
 	if s.tracer == nil || !trace.SpanContextFromContext(ctx).IsValid() {
 		return
 	}

@@ -22,16 +22,16 @@ import (
 )
 
 const (
-	dialTimeout  = 5 * time.Second
-	idleTargets  = 64       // connections kept to a target
-	maxDrained   = 64 << 10 // bytes of an answer that are read so that its connection can be used again
-	maxQuoted    = 512      // bytes of an answer that stand in the error of a failure
-	targetHeader = 64 << 10
+	dialTimeout            = 5 * time.Second
+	maxIdleConnsPerHost    = 64
+	maxDrainBytes          = 64 << 10 // response bytes read so that the connection can be reused
+	maxExcerptBytes        = 512      // response bytes included in an error message
+	maxResponseHeaderBytes = 64 << 10
 )
 
-// newCaller is the client that calls webhooks. It follows no redirects: where
-// messages go is the operator's to say.
-func newCaller() *http.Client {
+// newWebhookClient returns the HTTP client for webhook calls. It does not follow redirects, so
+// messages go only to the URL that the operator configured.
+func newWebhookClient() *http.Client {
 	return &http.Client{
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Transport: &http.Transport{
@@ -40,32 +40,32 @@ func newCaller() *http.Client {
 			TLSHandshakeTimeout:    dialTimeout,
 			ForceAttemptHTTP2:      true,
 			DisableCompression:     true,
-			MaxIdleConnsPerHost:    idleTargets,
+			MaxIdleConnsPerHost:    maxIdleConnsPerHost,
 			IdleConnTimeout:        idleTimeout,
-			MaxResponseHeaderBytes: targetHeader,
+			MaxResponseHeaderBytes: maxResponseHeaderBytes,
 		},
 	}
 }
 
-// call hands a delivery to a webhook. Its result is that of a client.Handler.
-func (h *webhooks) call(ctx context.Context, d *webhookDoc, m *client.Delivery) error {
+// call posts a delivery to a webhook and returns a client.Handler result.
+func (h *webhookManager) call(ctx context.Context, d *webhookDoc, m *client.Delivery) error {
 	keys, err := h.keysOf(d)
 	if err != nil {
 		return fmt.Errorf("webhook %s: %w", d.Name, err)
 	}
 	r, err := h.request(ctx, d, keys, m, time.Now())
 	if err != nil {
-		return client.Reject(err) // it can never be sent
+		return client.Reject(err) // a retry cannot succeed
 	}
-	resp, err := h.caller.Do(r)
+	resp, err := h.httpClient.Do(r)
 	h.count(ctx, d.Name, resp)
 	if err != nil {
 		return fmt.Errorf("webhook %s: %w", d.Name, withoutURL(err))
 	}
-	defer resp.Body.Close()                                      //nolint:errcheck // what matters was read
-	quote, _ := io.ReadAll(io.LimitReader(resp.Body, maxQuoted)) // what came of it
-	_, _ = io.CopyN(io.Discard, resp.Body, maxDrained)
-	return verdictOf(d.Name, resp, maskEcho(quote, r.URL), time.Now())
+	defer resp.Body.Close()                                              //nolint:errcheck // the body was already read
+	excerpt, _ := io.ReadAll(io.LimitReader(resp.Body, maxExcerptBytes)) // a partial body is sufficient
+	_, _ = io.CopyN(io.Discard, resp.Body, maxDrainBytes)
+	return handlerResult(d.Name, resp, maskEcho(excerpt, r.URL), time.Now())
 }
 
 // maskEcho masks the request's query and path in a response body. Error pages often repeat
@@ -80,7 +80,7 @@ func maskEcho(body []byte, request *url.URL) []byte {
 	return body
 }
 
-// withoutURL is the error of a call without its URL, which may hold a token.
+// withoutURL strips the request URL from err, because the URL may contain a token.
 func withoutURL(err error) error {
 	if e, ok := errors.AsType[*url.Error](err); ok {
 		return e.Err
@@ -88,21 +88,21 @@ func withoutURL(err error) error {
 	return err
 }
 
-// count counts a call, answered or not, by what came of it.
-func (h *webhooks) count(ctx context.Context, name string, resp *http.Response) {
+// count records the result of a call. A nil resp means that no response was received.
+func (h *webhookManager) count(ctx context.Context, name string, resp *http.Response) {
 	result := protocol.Failed
 	switch {
 	case resp != nil:
-		result = resultOf(resp.StatusCode)
-	case errors.Is(ctx.Err(), context.Canceled): // the gateway shuts down
+		result = outcomeOf(resp.StatusCode)
+	case errors.Is(ctx.Err(), context.Canceled): // the gateway is shutting down
 		result = protocol.Cancelled
 	}
 	h.calls.WithLabelValues(name, string(result)).Inc()
 }
 
-// resultOf is what a status says of the delivery: 2xx is acknowledged; 4xx but
-// 429 is rejected; all else failed, a redirect too, which is not followed.
-func resultOf(status int) protocol.Outcome {
+// outcomeOf maps an HTTP status to an outcome: 2xx is acknowledged, 4xx except 429 is rejected, and
+// any other status, including a redirect, is failed.
+func outcomeOf(status int) protocol.Outcome {
 	switch {
 	case status >= 200 && status < 300:
 		return protocol.Acknowledged
@@ -113,11 +113,11 @@ func resultOf(status int) protocol.Outcome {
 	}
 }
 
-// verdictOf is what an answer says of the delivery. One that failed is not to be
-// tried again before the Retry-After of a 429 or 5xx.
-func verdictOf(name string, resp *http.Response, quote []byte, now time.Time) error {
-	err := fmt.Errorf("webhook %s answered %s%s", name, resp.Status, quoted(quote))
-	switch resultOf(resp.StatusCode) {
+// handlerResult converts a response to a client.Handler result. The Retry-After header of a 429 or
+// 5xx response delays the next attempt.
+func handlerResult(name string, resp *http.Response, excerpt []byte, now time.Time) error {
+	err := fmt.Errorf("webhook %s returned %s%s", name, resp.Status, formatExcerpt(excerpt))
+	switch outcomeOf(resp.StatusCode) {
 	case protocol.Acknowledged:
 		return nil
 	case protocol.Rejected:
@@ -130,7 +130,7 @@ func verdictOf(name string, resp *http.Response, quote []byte, now time.Time) er
 	}
 }
 
-func quoted(body []byte) string {
+func formatExcerpt(body []byte) string {
 	text := strings.TrimSpace(strings.ToValidUTF8(string(body), "\uFFFD"))
 	if text == "" {
 		return ""
@@ -138,12 +138,13 @@ func quoted(body []byte) string {
 	return ": " + text
 }
 
-// retryAfter reads a Retry-After, seconds or a date; 0 for none.
+// retryAfter parses a Retry-After header, in seconds or as a date. It returns 0 if the header is
+// empty or invalid.
 func retryAfter(header string, now time.Time) time.Duration {
 	header = strings.TrimSpace(header)
 	if seconds, err := strconv.ParseInt(header, 10, 64); err == nil {
-		const most = int64(protocol.MaxSchedule / time.Second)
-		return time.Duration(max(min(seconds, most), 0)) * time.Second
+		const limit = int64(protocol.MaxSchedule / time.Second)
+		return time.Duration(max(min(seconds, limit), 0)) * time.Second
 	}
 	at, err := http.ParseTime(header)
 	if err != nil {
@@ -152,9 +153,9 @@ func retryAfter(header string, now time.Time) time.Duration {
 	return max(min(at.Sub(now), protocol.MaxSchedule), 0)
 }
 
-// request is the call of one delivery at one time: the payload as it is, the
-// message's headers with headerPrefix, and what is known of the delivery.
-func (h *webhooks) request(ctx context.Context, d *webhookDoc, keys []webhookKey, m *client.Delivery, at time.Time) (*http.Request, error) {
+// request builds the signed HTTP request for a delivery. It contains the unchanged payload, the
+// message headers with headerPrefix, and the delivery's metadata.
+func (h *webhookManager) request(ctx context.Context, d *webhookDoc, keys []webhookKey, m *client.Delivery, at time.Time) (*http.Request, error) {
 	signed, err := signatures(keys, m.ID, at, m.Data)
 	if err != nil {
 		return nil, err
@@ -166,7 +167,7 @@ func (h *webhooks) request(ctx context.Context, d *webhookDoc, keys []webhookKey
 	for name, value := range m.Headers() {
 		r.Header.Set(headerPrefix+name, value)
 	}
-	for _, name := range passed {
+	for _, name := range passthroughHeaders {
 		if value := m.Header(name); value != "" {
 			r.Header.Del(headerPrefix + name)
 			r.Header.Set(name, value)
@@ -181,10 +182,10 @@ func (h *webhooks) request(ctx context.Context, d *webhookDoc, keys []webhookKey
 		"webhook-signature":       signed,
 		protocol.HeaderMessageID:  m.ID,
 		protocol.HeaderAttempt:    strconv.Itoa(m.Attempt),
-		protocol.HeaderMaxRetries: number(m.MaxRetries),
-		protocol.HeaderGeneration: number(m.Generation),
+		protocol.HeaderMaxRetries: formatNonZero(m.MaxRetries),
+		protocol.HeaderGeneration: formatNonZero(m.Generation),
 		protocol.HeaderGroup:      m.Group,
-		protocol.HeaderPriority:   number(int(m.Priority)),
+		protocol.HeaderPriority:   formatNonZero(int(m.Priority)),
 		"Waybill-Webhook":         d.Name,
 		"Waybill-Execution":       m.Execution,
 		"Waybill-Route":           m.Route,
@@ -197,18 +198,18 @@ func (h *webhooks) request(ctx context.Context, d *webhookDoc, keys []webhookKey
 	return r, checkSendable(r.Header)
 }
 
-// checkSendable refuses what NATS carries in a header and HTTP does not.
+// checkSendable rejects header values that are valid in NATS but not in HTTP.
 func checkSendable(headers http.Header) error {
 	for name, values := range headers {
 		if strings.ContainsFunc(values[0], func(c rune) bool { return c < ' ' && c != '\t' || c == 0x7f }) {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "the message cannot be sent over HTTP: its header %s has a control character", name)
+			return protocol.Errorf(protocol.CodeInvalidArgs, "cannot send the message over HTTP: header %s contains a control character", name)
 		}
 	}
 	return nil
 }
 
-// number is n for a header, "" for 0.
-func number(n int) string {
+// formatNonZero formats n in decimal, or returns the empty string for 0.
+func formatNonZero(n int) string {
 	if n == 0 {
 		return ""
 	}

@@ -15,11 +15,11 @@ import (
 
 const (
 	maxURL       = 2048              // bytes
-	maxBackoffMs = 30 * 24 * 3600000 // a month
+	maxBackoffMs = 30 * 24 * 3600000 // 30 days
 )
 
-// set defines a webhook, or replaces it.
-func (h *webhooks) set(ctx context.Context, q protocol.WebhookSetRequest) (protocol.WebhookSecret, error) {
+// set creates or replaces a webhook.
+func (h *webhookManager) set(ctx context.Context, q protocol.WebhookSetRequest) (protocol.WebhookSecret, error) {
 	none := protocol.WebhookSecret{}
 	if err := checkWebhook(q.Name, &q.WebhookSpec); err != nil {
 		return none, err
@@ -39,10 +39,10 @@ func (h *webhooks) set(ctx context.Context, q protocol.WebhookSetRequest) (proto
 		return none, err
 	}
 	if slices.ContainsFunc(all, func(d *webhookDoc) bool { return d.Name == q.Name }) {
-		return none, protocol.Errorf(protocol.CodeConflict, "there is a webhook %s already: replace it, or take another name", q.Name)
+		return none, protocol.Errorf(protocol.CodeConflict, "webhook %s already exists: replace it or choose another name", q.Name)
 	}
 	if len(all) >= maxWebhooks {
-		return none, protocol.Errorf(protocol.CodeLimitExceeded, "there are %d webhooks, and no more are taken: remove one", len(all))
+		return none, protocol.Errorf(protocol.CodeLimitExceeded, "the limit of %d webhooks is reached: remove one first", len(all))
 	}
 	now := time.Now().UTC()
 	d := &webhookDoc{
@@ -52,13 +52,13 @@ func (h *webhooks) set(ctx context.Context, q protocol.WebhookSetRequest) (proto
 	if err := h.store.write(ctx, d); err != nil {
 		return none, err
 	}
-	h.log.Info("a webhook was defined", "webhook", d.Name, "revision", d.Revision)
+	h.log.Info("webhook created", "webhook", d.Name, "revision", d.Revision)
 	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
 }
 
 // checkOrdering returns CONFLICT if the webhook's type contradicts another subscriber of its queue. The
 // registry enforces the same rule, but gateways subscribe in the background and can only log its refusal.
-func (h *webhooks) checkOrdering(ctx context.Context, q *protocol.WebhookSetRequest) error {
+func (h *webhookManager) checkOrdering(ctx context.Context, q *protocol.WebhookSetRequest) error {
 	if q.Type == "" || q.ObserverID != "" {
 		return nil
 	}
@@ -86,12 +86,12 @@ func (h *webhooks) checkOrdering(ctx context.Context, q *protocol.WebhookSetRequ
 	}
 }
 
-// secretOf is a new webhook's secret and the keys that are stored for it: none if
-// they are in a file, which has to be there.
-func (h *webhooks) secretOf(q *protocol.WebhookSetRequest) (string, []webhookKey, error) {
+// secretOf returns a new webhook's secret and the keys to store. If the webhook uses a secret file,
+// secretOf only verifies the file.
+func (h *webhookManager) secretOf(q *protocol.WebhookSetRequest) (string, []webhookKey, error) {
 	if q.SecretFile != "" {
 		if q.Secret != "" {
-			return "", nil, protocol.Errorf(protocol.CodeInvalidArgs, "a secret and a secret_file are given: a webhook has one of them")
+			return "", nil, protocol.Errorf(protocol.CodeInvalidArgs, "secret and secret_file are mutually exclusive: set at most one")
 		}
 		_, err := h.secrets.keys(q.SecretFile)
 		return "", nil, err
@@ -100,19 +100,19 @@ func (h *webhooks) secretOf(q *protocol.WebhookSetRequest) (string, []webhookKey
 	return secret, []webhookKey{{Secret: secret}}, err
 }
 
-func (h *webhooks) replace(ctx context.Context, q protocol.WebhookSetRequest) (protocol.WebhookSecret, error) {
+func (h *webhookManager) replace(ctx context.Context, q protocol.WebhookSetRequest) (protocol.WebhookSecret, error) {
 	none := protocol.WebhookSecret{}
 	if q.Secret != "" {
-		return none, protocol.Errorf(protocol.CodeInvalidArgs, "a webhook that is replaced keeps its secret: rotate it to give it another")
+		return none, protocol.Errorf(protocol.CodeInvalidArgs, "cannot set a secret when replacing a webhook: rotate the secret instead")
 	}
 	d, err := h.store.read(ctx, q.Name)
 	if err != nil {
 		return none, err
 	}
 	if q.Revision != 0 && q.Revision != d.Revision {
-		return none, protocol.Errorf(protocol.CodeConflict, "webhook %s has revision %d, not %d: look at it, and replace it again", q.Name, d.Revision, q.Revision)
+		return none, protocol.Errorf(protocol.CodeConflict, "webhook %s is at revision %d, not %d: read it and replace it again", q.Name, d.Revision, q.Revision)
 	}
-	secret := "" // it keeps what it has, unless that was or is now in a file
+	secret := "" // the secret is kept unless the old or new definition uses a secret file
 	if q.SecretFile != "" || d.SecretFile != "" {
 		if secret, d.Keys, err = h.secretOf(&q); err != nil {
 			return none, err
@@ -122,61 +122,61 @@ func (h *webhooks) replace(ctx context.Context, q protocol.WebhookSetRequest) (p
 	if err := h.store.write(ctx, d); err != nil {
 		return none, err
 	}
-	h.log.Info("a webhook was replaced", "webhook", d.Name, "revision", d.Revision)
+	h.log.Info("webhook replaced", "webhook", d.Name, "revision", d.Revision)
 	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
 }
 
-// rotate gives a webhook another secret; the former one signs a while longer.
-func (h *webhooks) rotate(ctx context.Context, q protocol.WebhookRotateRequest) (protocol.WebhookSecret, error) {
+// rotate sets a new secret. The previous secret also signs calls for protocol.WebhookOverlap.
+func (h *webhookManager) rotate(ctx context.Context, q protocol.WebhookRotateRequest) (protocol.WebhookSecret, error) {
 	none := protocol.WebhookSecret{}
 	secret, err := newSecret(q.Secret)
 	if err != nil {
 		return none, err
 	}
-	d, err := h.named(ctx, q.Name)
+	d, err := h.get(ctx, q.Name)
 	if err != nil {
 		return none, err
 	}
 	if d.SecretFile != "" {
-		return none, protocol.Errorf(protocol.CodeInvalidArgs, "the secret of webhook %s is in the file %s of each gateway: put another line above the one that is there, and take that out when the receiver has changed over", d.Name, d.SecretFile)
+		return none, protocol.Errorf(protocol.CodeInvalidArgs, "cannot rotate webhook %s: its secret is in the file %s on each gateway; add the new secret as the first line, and remove the old one once the receiver has switched", d.Name, d.SecretFile)
 	}
 	now := time.Now().UTC()
-	former := webhookKey{Secret: d.Keys[0].Secret, Until: now.Add(protocol.WebhookOverlap)}
-	d.Keys, d.UpdatedAt = []webhookKey{{Secret: secret}, former}, now
+	previous := webhookKey{Secret: d.Keys[0].Secret, Until: now.Add(protocol.WebhookOverlap)}
+	d.Keys, d.UpdatedAt = []webhookKey{{Secret: secret}, previous}, now
 	if err := h.store.write(ctx, d); err != nil {
 		return none, err
 	}
-	h.log.Info("a webhook's secret was rotated", "webhook", d.Name, "revision", d.Revision)
+	h.log.Info("webhook secret rotated", "webhook", d.Name, "revision", d.Revision)
 	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
 }
 
-func (h *webhooks) show(ctx context.Context, q protocol.WebhookRequest) (protocol.Webhook, error) {
-	d, err := h.named(ctx, q.Name)
+func (h *webhookManager) show(ctx context.Context, q protocol.WebhookRequest) (protocol.Webhook, error) {
+	d, err := h.get(ctx, q.Name)
 	if err != nil {
 		return protocol.Webhook{}, err
 	}
 	return d.redacted(), nil
 }
 
-func (h *webhooks) remove(ctx context.Context, q protocol.WebhookRequest) (protocol.Empty, error) {
-	d, err := h.named(ctx, q.Name)
+func (h *webhookManager) remove(ctx context.Context, q protocol.WebhookRequest) (protocol.Empty, error) {
+	d, err := h.get(ctx, q.Name)
 	if err == nil {
 		err = h.store.remove(ctx, d)
 	}
 	if err == nil {
-		h.log.Info("a webhook was removed", "webhook", d.Name)
+		h.log.Info("webhook removed", "webhook", d.Name)
 	}
 	return protocol.Empty{}, err
 }
 
-func (h *webhooks) named(ctx context.Context, name string) (*webhookDoc, error) {
+func (h *webhookManager) get(ctx context.Context, name string) (*webhookDoc, error) {
 	if err := scope.CheckToken(name); err != nil {
 		return nil, err
 	}
 	return h.store.read(ctx, name)
 }
 
-func (h *webhooks) list(ctx context.Context, q protocol.WebhooksRequest) (protocol.WebhooksPage, error) {
+func (h *webhookManager) list(ctx context.Context, q protocol.WebhooksRequest) (protocol.WebhooksPage, error) {
 	page := protocol.WebhooksPage{Webhooks: []protocol.Webhook{}}
 	if q.Limit <= 0 || q.Limit > maxWebhooks {
 		q.Limit = maxWebhooks
@@ -194,8 +194,7 @@ func (h *webhooks) list(ctx context.Context, q protocol.WebhooksRequest) (protoc
 	return page, err
 }
 
-// checkWebhook refuses what could never be worked for, and gives names their
-// one form.
+// checkWebhook validates a webhook and converts its route or topic to canonical form.
 func checkWebhook(name string, w *protocol.WebhookSpec) error {
 	if err := scope.CheckToken(name); err != nil {
 		return err
@@ -213,47 +212,46 @@ func checkWebhook(name string, w *protocol.WebhookSpec) error {
 		return err
 	}
 	for _, n := range []struct {
-		field    string
-		is, most int64
+		field      string
+		value, max int64
 	}{
 		{"concurrency", int64(w.Concurrency), protocol.MaxConcurrency},
 		{"max_retries", int64(w.MaxRetries), protocol.MaxMaxRetries},
 		{"backoff_ms", w.BackoffMs, maxBackoffMs},
 		{"timeout_ms", w.TimeoutMs, protocol.DefaultTimeoutMs},
 	} {
-		if n.is < 0 || n.is > n.most {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "%s is %d: it is 1 to %d, or left out for the default", n.field, n.is, n.most)
+		if n.value < 0 || n.value > n.max {
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %d: must be from 1 to %d, or omitted for the default", n.field, n.value, n.max)
 		}
 	}
 	switch w.Type {
 	case "", protocol.TypeConcurrent, protocol.TypeStandard, protocol.TypeFIFO:
 		return nil
 	default:
-		return protocol.Errorf(protocol.CodeInvalidArgs, "type is %.64q: it is %s or %s", w.Type, protocol.TypeStandard, protocol.TypeFIFO)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid type %.64q: must be %s or %s", w.Type, protocol.TypeStandard, protocol.TypeFIFO)
 	}
 }
 
-// checkURL refuses what cannot be posted to, or would show a password wherever
-// the webhook is shown.
+// checkURL rejects URLs that cannot receive a POST or that would expose credentials in listings.
 func checkURL(text string) error {
 	u, err := url.Parse(text)
 	switch {
 	case len(text) > maxURL:
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the url has %d bytes, more than %d", len(text), maxURL)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "url is too long: %d bytes, the limit is %d", len(text), maxURL)
 	case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the url is not that of a web server: it is such as https://example.com/hook")
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid url: must be an HTTP or HTTPS URL, such as https://example.com/hook")
 	case u.User != nil:
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the url has a user in it, and it is shown to whoever lists webhooks: check the signature instead")
+		return protocol.Errorf(protocol.CodeInvalidArgs, "url must not contain user credentials, because webhook listings show it: verify the signature instead")
 	case redact.IsMasked(text):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "the url was copied from redacted output: replace each %s with the real value", redact.Mask)
 	case u.Fragment != "":
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the url has a fragment (#), which no server receives: leave it out")
+		return protocol.Errorf(protocol.CodeInvalidArgs, "url must not contain a fragment (#), because it is never sent to the server")
 	}
 	return nil
 }
 
 func checkSource(w *protocol.WebhookSpec) (err error) {
-	if err := scope.CheckReserved(w.Execution + w.Topic); err != nil { // it has one of them
+	if err := scope.CheckReserved(w.Execution + w.Topic); err != nil { // only one of them is set in a valid webhook
 		return err
 	}
 	switch {
@@ -261,7 +259,7 @@ func checkSource(w *protocol.WebhookSpec) (err error) {
 		w.Route, err = scope.Route(w.Execution, w.Route)
 		return err
 	case w.Topic == "" || w.Execution+w.Route != "" || w.ObserverID != "" && w.Group != "":
-		return protocol.Errorf(protocol.CodeInvalidArgs, "a webhook handles the messages of an execution and a route, or those of a topic, as an observer_id or a group: give one of these")
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid webhook source: set either execution and route, or topic with at most one of observer_id and group")
 	}
 	if w.Topic, err = scope.Topic(w.Topic); err != nil {
 		return err

@@ -24,7 +24,7 @@ func FuzzRetryAfter(f *testing.F) {
 			t.Errorf("%q is %v", text, after)
 		}
 		if at, err := http.ParseTime(text); err == nil && at.After(now) && at.Sub(now) < protocol.MaxSchedule && after != at.Sub(now) {
-			t.Errorf("%q is %v, not until %v", text, after, at)
+			t.Errorf("%q: got %v, want the time until %v", text, after, at)
 		}
 	})
 }
@@ -44,10 +44,10 @@ func FuzzWebhook(f *testing.F) {
 		}
 		r, err := http.NewRequestWithContext(t.Context(), http.MethodPost, w.URL, http.NoBody)
 		if err != nil || r.URL.User != nil || r.URL.Host == "" {
-			t.Errorf("%q was taken: %v", w.URL, err)
+			t.Errorf("invalid URL %q was accepted: %v", w.URL, err)
 		}
 		if err := gateway.CheckWebhook(name, &w); err != nil {
-			t.Errorf("taken once, then refused: %v", err)
+			t.Errorf("accepted once, then rejected: %v", err)
 		}
 	})
 }
@@ -59,10 +59,10 @@ func FuzzSecret(f *testing.F) {
 	f.Fuzz(func(t *testing.T, secret string) {
 		key, err := gateway.SecretKey(secret)
 		if err == nil && (len(key) < 24 || len(key) > 64) {
-			t.Errorf("%q is a key of %d bytes", secret, len(key))
+			t.Errorf("%q was accepted with a key of %d bytes", secret, len(key))
 		}
 		if err != nil && len(secret) > 12 && strings.Contains(err.Error(), secret) {
-			t.Errorf("the error repeats the secret: %v", err)
+			t.Errorf("error contains the secret: %v", err)
 		}
 	})
 }

@@ -10,28 +10,27 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Bounds of a file of secrets.
+// Limits of a secret file.
 const (
 	maxSecretName  = 128     // bytes
 	maxSecretFile  = 4 << 10 // bytes
 	maxSecretLines = 4
 )
 
-// secretFiles is the directory that has this gateway's secrets; empty: it has
-// none. A file has one secret a line, and calls are signed with each, so that
-// another is put in beside the former and this taken out later. It is read with
-// each call, so that a change counts from the next one on.
+// secretFiles is the path of this gateway's secrets directory, or empty if it has none. A file
+// contains one secret per line, and calls are signed with all of them, which allows rotation. The
+// file is read for every call, so changes take effect immediately.
 type secretFiles string
 
-// keys are those in a file. INVALID_ARGS: there is none that can be used. What is
-// in the file is never repeated.
+// keys returns the keys in a secret file. It returns INVALID_ARGS if the file is missing or
+// invalid. Errors never include the file's contents.
 func (dir secretFiles) keys(name string) ([]webhookKey, error) {
 	if dir == "" {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "this gateway has no directory of secrets: start it with --webhook-secrets DIR, or leave secret_file out for a secret that the mesh stores")
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "this gateway has no secrets directory: start it with --webhook-secrets DIR, or omit secret_file to store the secret in the mesh")
 	}
 	text, err := readSecrets(filepath.Join(string(dir), name))
 	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the secrets of this gateway have no file %s that can be read (%v): put it into the directory of each gateway's --webhook-secrets", name, err)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "failed to read secret file %s (%v): add it to the --webhook-secrets directory of every gateway", name, err)
 	}
 	var keys []webhookKey
 	for line := range strings.Lines(text) {
@@ -40,48 +39,48 @@ func (dir secretFiles) keys(name string) ([]webhookKey, error) {
 			continue
 		}
 		if _, err := secretKey(secret); err != nil || len(keys) == maxSecretLines {
-			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the file %s among this gateway's secrets has to have 1 to %d lines, each %s followed by %d to %d bytes in base64", name, maxSecretLines, secretPrefix, secretLeast, secretMost)
+			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid secret file %s: must have 1 to %d lines, each %s followed by %d to %d bytes in base64", name, maxSecretLines, secretPrefix, minSecretBytes, maxSecretBytes)
 		}
 		keys = append(keys, webhookKey{Secret: secret})
 	}
 	if len(keys) == 0 {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the file %s among this gateway's secrets is empty: put a secret into it", name)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "secret file %s is empty: add a secret", name)
 	}
 	return keys, nil
 }
 
-// readSecrets reads a file that is no larger than it may be.
+// readSecrets reads at most maxSecretFile bytes of a file.
 func readSecrets(path string) (string, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return "", reason(err)
+		return "", withoutPath(err)
 	}
-	defer f.Close() //nolint:errcheck // it was read
+	defer f.Close() //nolint:errcheck // read-only file
 	text, err := io.ReadAll(io.LimitReader(f, maxSecretFile))
-	return string(text), reason(err)
+	return string(text), withoutPath(err)
 }
 
-// reason is err without the path, which is the gateway's own; nil for nil.
-func reason(err error) error {
+// withoutPath strips the file path from err, so that clients do not see the gateway's directories.
+func withoutPath(err error) error {
 	if e, ok := errors.AsType[*os.PathError](err); ok {
 		return e.Err
 	}
 	return err
 }
 
-// checkSecretFile refuses a name that could lead out of the directory.
+// checkSecretFile rejects names that could escape the secrets directory.
 func checkSecretFile(name string) error {
 	plain := func(r rune) bool {
 		return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("._-", r)
 	}
 	if len(name) > maxSecretName || strings.HasPrefix(name, ".") || strings.ContainsFunc(name, func(r rune) bool { return !plain(r) }) {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "secret_file is %.64q: it is the name of a file, not a path, of A-Z a-z 0-9 . _ -, does not begin with a dot and has at most %d bytes", name, maxSecretName)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid secret_file %.64q: must be a file name, not a path, of A-Z a-z 0-9 . _ -, without a leading dot and of at most %d bytes", name, maxSecretName)
 	}
 	return nil
 }
 
-// keysOf sign a webhook's calls.
-func (h *webhooks) keysOf(d *webhookDoc) ([]webhookKey, error) {
+// keysOf returns a webhook's signing keys.
+func (h *webhookManager) keysOf(d *webhookDoc) ([]webhookKey, error) {
 	if d.SecretFile == "" {
 		return d.Keys, nil
 	}

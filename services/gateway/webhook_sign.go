@@ -12,15 +12,15 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// A webhook's calls are signed as Standard Webhooks says.
+// Webhook calls are signed according to the Standard Webhooks specification.
 const (
-	secretPrefix = "whsec_"
-	secretBytes  = 32
-	secretLeast  = 24
-	secretMost   = 64
+	secretPrefix   = "whsec_"
+	secretBytes    = 32
+	minSecretBytes = 24
+	maxSecretBytes = 64
 )
 
-// newSecret is the given secret, or a random one for "".
+// newSecret validates and returns the given secret, or generates a random one if it is empty.
 func newSecret(given string) (string, error) {
 	if given == "" {
 		b := make([]byte, secretBytes)
@@ -31,17 +31,17 @@ func newSecret(given string) (string, error) {
 	return given, err
 }
 
-// secretKey is what a secret stands for. The error does not repeat it.
+// secretKey decodes a secret into an HMAC key. The error does not include the secret.
 func secretKey(secret string) ([]byte, error) {
 	encoded, prefixed := strings.CutPrefix(secret, secretPrefix)
 	key, err := base64.StdEncoding.DecodeString(encoded)
-	if !prefixed || err != nil || len(key) < secretLeast || len(key) > secretMost {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the secret is not %s followed by %d to %d bytes in base64: leave it out for a random one", secretPrefix, secretLeast, secretMost)
+	if !prefixed || err != nil || len(key) < minSecretBytes || len(key) > maxSecretBytes {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid secret: must be %s followed by %d to %d bytes in base64; omit it to generate one", secretPrefix, minSecretBytes, maxSecretBytes)
 	}
 	return key, nil
 }
 
-// signatures of a call, one for each key that still signs.
+// signatures returns the webhook-signature header, with one signature per unexpired key.
 func signatures(keys []webhookKey, id string, at time.Time, payload []byte) (string, error) {
 	var all []string
 	for _, k := range keys {

@@ -16,19 +16,18 @@ import (
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
-// WebhookBucket is the KV bucket with a record per webhook, under its name.
+// WebhookBucket is the KV bucket that stores webhooks by name.
 const WebhookBucket = "WAYBILL_WEBHOOKS"
 
-// maxWebhooks bounds how many there are: each is a subscription of every
-// gateway.
+// maxWebhooks limits the number of webhooks, because each is a subscription on every gateway.
 const maxWebhooks = 1000
 
-// webhookDoc is a webhook as it is stored.
+// webhookDoc is the stored form of a webhook.
 type webhookDoc struct {
-	kvdoc.Head
+	kvdoc.Header
 	protocol.Webhook
-	// Keys sign its calls, the newest first: one, or two while a rotation lasts;
-	// none with a SecretFile.
+	// Keys lists the signing keys, newest first. It has two elements after a rotation, and none if
+	// SecretFile is set.
 	Keys []webhookKey `json:"keys"`
 }
 
@@ -41,32 +40,32 @@ func (d *webhookDoc) redacted() protocol.Webhook {
 
 type webhookKey struct {
 	Secret string    `json:"secret"`
-	Until  time.Time `json:"until,omitzero"` // of one that was replaced
+	Until  time.Time `json:"until,omitzero"` // expiry of a rotated key
 }
 
-// webhookStore is the bucket.
+// webhookStore provides access to the webhook bucket.
 type webhookStore struct{ kv jetstream.KeyValue }
 
-// openWebhooks makes the bucket if it is not there.
+// openWebhooks opens the webhook bucket, creating it if necessary.
 func openWebhooks(ctx context.Context, nc *nats.Conn, replicas int) (webhookStore, error) {
 	js, err := jetstream.New(nc)
 	if err != nil {
 		return webhookStore{}, err
 	}
-	kv, err := mesh.Bucket(ctx, js, jetstream.KeyValueConfig{
+	kv, err := mesh.EnsureBucket(ctx, js, jetstream.KeyValueConfig{
 		Bucket: WebhookBucket, Description: "Waybill: webhooks", History: 1, Replicas: replicas,
 	})
 	return webhookStore{kv}, err
 }
 
-// read reads a webhook. NOT_FOUND: there is none.
+// read returns a webhook, or NOT_FOUND if it does not exist.
 func (s webhookStore) read(ctx context.Context, name string) (*webhookDoc, error) {
 	entry, err := s.kv.Get(ctx, name)
 	if errors.Is(err, jetstream.ErrKeyNotFound) {
-		return nil, protocol.Errorf(protocol.CodeNotFound, "there is no webhook %s: `waybill webhook ls` lists those there are", name)
+		return nil, protocol.Errorf(protocol.CodeNotFound, "webhook %s not found (see `waybill webhook ls`)", name)
 	}
 	if err != nil {
-		return nil, noWebhooks(err)
+		return nil, bucketError(err)
 	}
 	return readWebhook(entry)
 }
@@ -80,8 +79,8 @@ func readWebhook(entry jetstream.KeyValueEntry) (*webhookDoc, error) {
 	return d, nil
 }
 
-// write writes a webhook over the revision it was read at, 0 if there was none,
-// and sets the new one. CONFLICT: that has changed.
+// write stores a webhook and updates d.Revision. It returns CONFLICT unless the stored revision
+// equals d.Revision, which is 0 for a new webhook.
 func (s webhookStore) write(ctx context.Context, d *webhookDoc) error {
 	data, err := kvdoc.Marshal(d)
 	if err != nil {
@@ -95,38 +94,38 @@ func (s webhookStore) write(ctx context.Context, d *webhookDoc) error {
 	}
 	switch {
 	case errors.Is(err, jetstream.ErrKeyExists), errors.Is(err, jetstream.ErrKeyRevisionMismatch):
-		return protocol.Errorf(protocol.CodeConflict, "webhook %s was defined by somebody else meanwhile: look at it, and replace it if it is to change", d.Name)
+		return protocol.Errorf(protocol.CodeConflict, "webhook %s was modified concurrently: read it, and replace it if necessary", d.Name)
 	case err != nil:
-		return noWebhooks(err)
+		return bucketError(err)
 	}
 	d.Revision = revision
 	return nil
 }
 
-// remove removes a webhook at the revision it was read at.
+// remove deletes a webhook. It returns CONFLICT unless the stored revision equals d.Revision.
 func (s webhookStore) remove(ctx context.Context, d *webhookDoc) error {
 	err := s.kv.Purge(ctx, d.Name, jetstream.LastRevision(d.Revision))
 	if errors.Is(err, jetstream.ErrKeyRevisionMismatch) {
-		return protocol.Errorf(protocol.CodeConflict, "webhook %s was changed meanwhile: look at it, and remove it again", d.Name)
+		return protocol.Errorf(protocol.CodeConflict, "webhook %s was modified concurrently: read it and remove it again", d.Name)
 	}
-	return noWebhooks(err)
+	return bucketError(err)
 }
 
-// all are the webhooks in order of name.
+// all returns the webhooks ordered by name.
 func (s webhookStore) all(ctx context.Context) ([]*webhookDoc, error) {
 	w, err := s.kv.WatchAll(ctx, jetstream.IgnoreDeletes())
 	if err != nil {
-		return nil, noWebhooks(err)
+		return nil, bucketError(err)
 	}
-	defer w.Stop() //nolint:errcheck // fails only with the connection gone
+	defer w.Stop() //nolint:errcheck // fails only if the connection is closed
 	var all []*webhookDoc
 	for {
 		select {
 		case <-ctx.Done():
-			return nil, protocol.Errorf(protocol.CodeTimeout, "the bucket of webhooks did not answer in time")
+			return nil, protocol.Errorf(protocol.CodeTimeout, "timed out reading the webhook bucket")
 		case entry, open := <-w.Updates():
 			if !open {
-				return nil, protocol.Errorf(protocol.CodeUnavailable, "the bucket of webhooks stopped answering: try again")
+				return nil, protocol.Errorf(protocol.CodeUnavailable, "reading the webhook bucket was interrupted: try again")
 			}
 			if entry == nil {
 				slices.SortFunc(all, func(a, b *webhookDoc) int { return strings.Compare(a.Name, b.Name) })
@@ -141,10 +140,10 @@ func (s webhookStore) all(ctx context.Context) ([]*webhookDoc, error) {
 	}
 }
 
-// noWebhooks codes an error of the bucket; nil for nil.
-func noWebhooks(err error) error {
+// bucketError converts a bucket error to UNAVAILABLE. It returns nil if err is nil.
+func bucketError(err error) error {
 	if err == nil {
 		return nil
 	}
-	return protocol.Errorf(protocol.CodeUnavailable, "the bucket of webhooks does not answer (%v): is NATS there, with JetStream? Try again", err)
+	return protocol.Errorf(protocol.CodeUnavailable, "the webhook bucket is not responding (%v): check that NATS is running with JetStream, and try again", err)
 }

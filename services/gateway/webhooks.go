@@ -11,21 +11,21 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// followWebhooks opens the bucket, works for what is in it until Stop, and
-// serves what the CLI asks.
-func (s *Service) followWebhooks(ctx context.Context) error {
+// startWebhooks opens the webhook bucket, delivers webhooks until Stop, and serves the NATS
+// endpoints that manage them.
+func (s *Service) startWebhooks(ctx context.Context) error {
 	store, err := openWebhooks(ctx, s.nc, s.o.Replicas)
 	if err != nil {
 		return err
 	}
-	h := &webhooks{store: store, secrets: secretFiles(s.o.WebhookSecrets), nc: s.nc, client: s.client, caller: newCaller(), calls: newCalls(), log: s.log, running: map[string]*webhook{}}
+	h := &webhookManager{store: store, secrets: secretFiles(s.o.WebhookSecrets), nc: s.nc, client: s.client, httpClient: newWebhookClient(), calls: newWebhookCallCounter(), log: s.log, running: map[string]*webhookRunner{}}
 	s.webhooks = h
 	following, end := context.WithCancel(context.WithoutCancel(ctx))
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		h.follow(following)
-		h.caller.CloseIdleConnections()
+		h.watch(following)
+		h.httpClient.CloseIdleConnections()
 	}()
 	s.stop.Add("webhooks", func(context.Context) error { // bounded by Options.Drain
 		end()
@@ -47,17 +47,17 @@ type webhookInput struct {
 
 type webhookAddInput struct{ Body NewWebhook }
 
-// NewWebhook is a webhook and, if it is to have one of its own, its secret.
+// NewWebhook is the request body that creates a webhook.
 type NewWebhook struct {
 	Name string `json:"name" doc:"[A-Za-z0-9_-]{1,64}"`
 	protocol.WebhookSpec
 
-	Secret string `json:"secret,omitempty" doc:"Signs its calls: whsec_ and 24 to 64 bytes in base64. Default a random one."`
+	Secret string `json:"secret,omitempty" doc:"The signing secret: whsec_ followed by 24 to 64 bytes in base64. The default is a random secret."`
 }
 
 type webhookReplaceInput struct {
 	Name     string `path:"name" doc:"The webhook's name."`
-	Revision uint64 `query:"revision" doc:"Replace it only if it has this revision."`
+	Revision uint64 `query:"revision" doc:"Replace the webhook only if it is at this revision."`
 	Body     protocol.WebhookSpec
 }
 
@@ -66,50 +66,50 @@ type webhookRotateInput struct {
 	Body *NewSecret
 }
 
-// NewSecret is a secret of the operator's choice.
+// NewSecret is the optional request body that rotates a webhook's secret.
 type NewSecret struct {
-	Secret string `json:"secret,omitempty" doc:"whsec_ and 24 to 64 bytes in base64. Default a random one."`
+	Secret string `json:"secret,omitempty" doc:"The new secret: whsec_ followed by 24 to 64 bytes in base64. The default is a random secret."`
 }
 
-func (s *Service) webhookOperations(api huma.API) {
+func (s *Service) registerWebhooks(api huma.API) {
 	h, tags := s.webhooks, []string{"webhooks"}
-	operation(api, huma.Operation{
-		OperationID: "list-webhooks", Method: http.MethodGet, Path: "/webhooks", Tags: tags, Summary: "List webhooks, in order of name",
-	}, func(ctx context.Context, in *Page) (*answer[protocol.WebhooksPage], error) {
-		return answered(h.list(ctx, protocol.WebhooksRequest{After: in.After, Limit: in.Limit}))
+	addOperation(api, huma.Operation{
+		OperationID: "list-webhooks", Method: http.MethodGet, Path: "/webhooks", Tags: tags, Summary: "List webhooks, ordered by name",
+	}, func(ctx context.Context, in *Page) (*response[protocol.WebhooksPage], error) {
+		return respond(h.list(ctx, protocol.WebhooksRequest{After: in.After, Limit: in.Limit}))
 	})
-	operation(api, huma.Operation{
+	addOperation(api, huma.Operation{
 		OperationID: "add-webhook", Method: http.MethodPost, Path: "/webhooks", Tags: tags, DefaultStatus: http.StatusCreated,
-		Summary: "Have messages handled by an HTTP POST", Description: "The secret that signs its calls is shown in this answer and never again.",
-	}, func(ctx context.Context, in *webhookAddInput) (*answer[protocol.WebhookSecret], error) {
-		return answered(h.set(ctx, protocol.WebhookSetRequest{Name: in.Body.Name, WebhookSpec: in.Body.WebhookSpec, Secret: in.Body.Secret}))
+		Summary: "Create a webhook that delivers messages by HTTP POST", Description: "The signing secret is returned only in this response.",
+	}, func(ctx context.Context, in *webhookAddInput) (*response[protocol.WebhookSecret], error) {
+		return respond(h.set(ctx, protocol.WebhookSetRequest{Name: in.Body.Name, WebhookSpec: in.Body.WebhookSpec, Secret: in.Body.Secret}))
 	})
-	operation(api, huma.Operation{
+	addOperation(api, huma.Operation{
 		OperationID: "show-webhook", Method: http.MethodGet, Path: "/webhooks/{name}", Tags: tags, Summary: "Show a webhook",
-	}, func(ctx context.Context, in *webhookInput) (*answer[protocol.Webhook], error) {
-		return answered(h.show(ctx, protocol.WebhookRequest{Name: in.Name}))
+	}, func(ctx context.Context, in *webhookInput) (*response[protocol.Webhook], error) {
+		return respond(h.show(ctx, protocol.WebhookRequest{Name: in.Name}))
 	})
-	operation(api, huma.Operation{
+	addOperation(api, huma.Operation{
 		OperationID: "replace-webhook", Method: http.MethodPut, Path: "/webhooks/{name}", Tags: tags,
-		Summary: "Define a webhook anew; it keeps its secret",
-	}, func(ctx context.Context, in *webhookReplaceInput) (*answer[protocol.WebhookSecret], error) {
-		return answered(h.set(ctx, protocol.WebhookSetRequest{Name: in.Name, WebhookSpec: in.Body, Replace: true, Revision: in.Revision}))
+		Summary: "Replace a webhook's definition and keep its secret",
+	}, func(ctx context.Context, in *webhookReplaceInput) (*response[protocol.WebhookSecret], error) {
+		return respond(h.set(ctx, protocol.WebhookSetRequest{Name: in.Name, WebhookSpec: in.Body, Replace: true, Revision: in.Revision}))
 	})
-	operation(api, huma.Operation{
+	addOperation(api, huma.Operation{
 		OperationID: "remove-webhook", Method: http.MethodDelete, Path: "/webhooks/{name}", Tags: tags,
-		Summary: "Remove a webhook; what its queue holds stays there",
-	}, func(ctx context.Context, in *webhookInput) (*nothing, error) {
+		Summary: "Remove a webhook and keep the messages in its queue",
+	}, func(ctx context.Context, in *webhookInput) (*empty, error) {
 		_, err := h.remove(ctx, protocol.WebhookRequest{Name: in.Name})
 		return nil, err
 	})
-	operation(api, huma.Operation{
+	addOperation(api, huma.Operation{
 		OperationID: "rotate-webhook-secret", Method: http.MethodPost, Path: "/webhooks/{name}/rotate", Tags: tags,
-		Summary: "Give a webhook another secret; calls are signed with both for a day",
-	}, func(ctx context.Context, in *webhookRotateInput) (*answer[protocol.WebhookSecret], error) {
+		Summary: "Rotate a webhook's secret; both secrets sign calls for one day",
+	}, func(ctx context.Context, in *webhookRotateInput) (*response[protocol.WebhookSecret], error) {
 		q := protocol.WebhookRotateRequest{Name: in.Name}
 		if in.Body != nil {
 			q.Secret = in.Body.Secret
 		}
-		return answered(h.rotate(ctx, q))
+		return respond(h.rotate(ctx, q))
 	})
 }

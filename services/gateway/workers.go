@@ -11,36 +11,36 @@ import (
 )
 
 type subscriptionsInput struct {
-	Part
+	OffsetPage
 
-	Execution string `query:"execution" doc:"Only this execution's."`
+	Execution string `query:"execution" doc:"Filter by execution."`
 }
 
-// Part says which part of a list without names of its own is asked for.
-type Part struct {
-	Offset int `query:"offset" minimum:"0" maximum:"1000000000" doc:"After this many."`
-	Limit  int `query:"limit" minimum:"1" maximum:"1000" default:"50" doc:"At most this many."`
+// OffsetPage holds the pagination parameters of a list that is addressed by offset.
+type OffsetPage struct {
+	Offset int `query:"offset" minimum:"0" maximum:"1000000000" doc:"Number of results to skip."`
+	Limit  int `query:"limit" minimum:"1" maximum:"1000" default:"50" doc:"Maximum number of results."`
 }
 
-func (s *Service) subscriptions(api huma.API) {
-	operation(api, huma.Operation{
+func (s *Service) registerSubscriptions(api huma.API) {
+	addOperation(api, huma.Operation{
 		OperationID: "list-subscriptions", Method: http.MethodGet, Path: "/subscriptions", Tags: []string{"workers"},
-		Summary: "List who works on which queue, and how",
+		Summary: "List subscriptions with their workers, queues and options",
 	}, s.listSubscriptions)
 }
 
-func (s *Service) listSubscriptions(ctx context.Context, in *subscriptionsInput) (*answer[protocol.SubscriptionsPage], error) {
+func (s *Service) listSubscriptions(ctx context.Context, in *subscriptionsInput) (*response[protocol.SubscriptionsPage], error) {
 	q := protocol.SubscriptionsRequest{Execution: in.Execution, Offset: in.Offset, Limit: in.Limit, Effective: true}
-	return answered(mesh.Request[protocol.SubscriptionsPage](ctx, s.nc, protocol.SubjectSubscription, q))
+	return respond(mesh.Request[protocol.SubscriptionsPage](ctx, s.nc, protocol.SubjectSubscription, q))
 }
 
-func (s *Service) workers(api huma.API) {
-	operation(api, huma.Operation{
+func (s *Service) registerWorkers(api huma.API) {
+	addOperation(api, huma.Operation{
 		OperationID: "list-workers", Method: http.MethodGet, Path: "/workers", Tags: []string{"workers"},
-		Summary: "List workers with all they take and serve, in order of id",
+		Summary: "List workers with their subscriptions and functions, ordered by id",
 	}, s.listWorkers)
 }
 
-func (s *Service) listWorkers(ctx context.Context, in *Page) (*answer[protocol.WorkersPage], error) {
-	return answered(mesh.Request[protocol.WorkersPage](ctx, s.nc, protocol.SubjectWorkers, protocol.WorkersRequest{After: in.After, Limit: in.Limit}))
+func (s *Service) listWorkers(ctx context.Context, in *Page) (*response[protocol.WorkersPage], error) {
+	return respond(mesh.Request[protocol.WorkersPage](ctx, s.nc, protocol.SubjectWorkers, protocol.WorkersRequest{After: in.After, Limit: in.Limit}))
 }

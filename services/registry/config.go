@@ -12,74 +12,73 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// configEdit is a change of the configuration.
+// configEdit is a request to change the configuration.
 type configEdit struct {
 	by       string
-	restores uint64   // the revision that is to be again
-	expect   *uint64  // the revision it is for; nil: whichever
-	check    bool     // change nothing
-	purge    bool     // queues that are removed lose their jobs
-	abandon  []string // names of brokers that may be retired with what they hold
-	left     []string // ids of brokers that are retired, and empty
-	// change makes what was set what is to be, in a tree of its own.
+	restores uint64   // revision that is being restored, if any
+	expect   *uint64  // required current revision; nil accepts any
+	dryRun   bool     // validate only
+	purge    bool     // discard the jobs of removed queues
+	abandon  []string // names of brokers that may be retired although they hold messages
+	retire   []string // ids of empty brokers to retire
+	// change returns the new document. It must not modify the current one.
 	change func(now *configState) (config.Document, error)
 }
 
-// configEdited is what became of it.
-type configEdited struct {
-	before, after *configState // the same if nothing was to change
+// editResult is the result of a configEdit.
+type editResult struct {
+	before, after *configState // identical if nothing changed
 	differences   []protocol.ConfigDifference
-	discarded     int64    // jobs of queues that are gone
-	warnings      []string // for what of queues has no effect on their brokers
+	discarded     int64    // jobs discarded from removed queues
+	warnings      []string // queue options that have no effect on their brokers
 }
 
 // configState is the configuration at one revision.
 type configState struct {
-	doc    *configDoc
-	result *config.Result
-	places []protocol.PlacedBroker // the brokers outside of the mesh
+	doc     *configDoc
+	result  *config.Result
+	brokers []protocol.PlacedBroker // remote brokers
 }
 
-func complete(doc *configDoc) *configState {
+func newConfigState(doc *configDoc) *configState {
 	c := &configState{doc: doc, result: config.Check(doc.set)}
-	c.places = config.Places(c.config(), doc.Brokers)
+	c.brokers = config.ResolveBrokers(c.config(), doc.Brokers)
 	return c
 }
 
-// config is what holds.
+// config returns the effective configuration, including defaults.
 func (c *configState) config() *protocol.Config { return &c.result.Config }
 
-// revision is the state for people.
+// revision returns the revision's metadata.
 func (c *configState) revision() protocol.ConfigRevision {
-	return protocol.ConfigRevision{Revision: c.doc.revision, At: c.doc.At, By: c.doc.By, Restores: c.doc.Restores}
+	return protocol.ConfigRevision{Revision: c.doc.revision, At: c.doc.At, Actor: c.doc.By, Restores: c.doc.Restores}
 }
 
-// editConfig changes the configuration. The change is looked at as a whole, and
-// by whoever has to agree; stored over the revision it was made for; and over
-// when every lane works so. What cannot be changes nothing.
+// editConfig validates an edit as a whole, including with the affected routers, and stores it with
+// a compare-and-swap. It returns once every shard has applied the edit. An invalid edit changes
+// nothing.
 //
-// Another edit at the same time is no matter, unless it is of the same keys: that
-// is CONFLICT.
-func (s *Service) editConfig(ctx context.Context, e configEdit) (configEdited, error) {
-	var first *configState // as it was when the edit began
+// A concurrent edit causes CONFLICT only if it changes the same keys.
+func (s *Service) editConfig(ctx context.Context, e configEdit) (editResult, error) {
+	var first *configState // state at the first attempt
 	for {
-		edit, err := s.prepared(ctx, e, first)
-		if err != nil || e.check {
+		edit, err := s.prepareEdit(ctx, e, first)
+		if err != nil || e.dryRun {
 			return edit, err
 		}
 		if first == nil {
 			first = edit.before
 		}
 		if edit.after != edit.before {
-			if err := s.store.putConfig(ctx, edit.after.doc); errors.Is(err, errMoved) {
+			if err := s.store.putConfig(ctx, edit.after.doc); errors.Is(err, errRevisionConflict) {
 				continue
 			} else if err != nil {
 				return edit, err
 			}
-			s.configuration.see(edit.after)
-			s.tellConfig(edit.after)
+			s.configuration.update(edit.after)
+			s.broadcastConfig(edit.after)
 		}
-		if s.o.Alone {
+		if s.o.Offline {
 			return edit, nil
 		}
 		err = s.confirmConfig(ctx, &edit, e.purge)
@@ -87,23 +86,24 @@ func (s *Service) editConfig(ctx context.Context, e configEdit) (configEdited, e
 	}
 }
 
-// prepared is an edit that can be made.
-func (s *Service) prepared(ctx context.Context, e configEdit, first *configState) (configEdited, error) {
+// prepareEdit applies an edit to the stored configuration and validates the result without storing
+// it.
+func (s *Service) prepareEdit(ctx context.Context, e configEdit, first *configState) (editResult, error) {
 	doc, err := s.store.config(ctx)
 	if err != nil {
-		return configEdited{}, err
+		return editResult{}, err
 	}
 	if e.expect != nil && *e.expect != doc.revision {
-		return configEdited{}, conflict(doc, "the edit is for revision %d", *e.expect)
+		return editResult{}, revisionConflictError(doc, "the edit expects revision %d", *e.expect)
 	}
-	edit := configEdited{before: complete(doc)}
+	edit := editResult{before: newConfigState(doc)}
 	set, err := e.change(edit.before)
 	if err != nil {
 		return edit, err
 	}
 	if first != nil && first.doc.revision != doc.revision {
 		if wanted, err := e.change(first); err == nil && config.Overlap(config.Diff(first.doc.set, wanted), config.Diff(first.doc.set, doc.set)) {
-			return edit, conflict(doc, "that changed the same, at the same time")
+			return edit, revisionConflictError(doc, "that revision changed the same keys concurrently")
 		}
 	}
 	edit.differences = config.Diff(doc.set, set)
@@ -111,9 +111,9 @@ func (s *Service) prepared(ctx context.Context, e configEdit, first *configState
 	if by == "" {
 		by = "unknown"
 	}
-	edit.after = complete(&configDoc{Head: doc.Head, By: by, At: time.Now().UTC(), Restores: e.restores, Seeded: true, set: set, revision: doc.revision})
-	edit.after.placedAfter(edit.before, append(edit.before.idsOf(e.abandon), e.left...))
-	if len(edit.differences) == 0 && !moves(edit.before, edit.after) {
+	edit.after = newConfigState(&configDoc{Header: doc.Header, By: by, At: time.Now().UTC(), Restores: e.restores, Seeded: true, set: set, revision: doc.revision})
+	edit.after.updatePlacement(edit.before, append(edit.before.idsOf(e.abandon), e.retire...))
+	if len(edit.differences) == 0 && !changesPlacement(edit.before, edit.after) {
 		edit.after = edit.before
 		return edit, nil
 	}
@@ -123,11 +123,11 @@ func (s *Service) prepared(ctx context.Context, e configEdit, first *configState
 	if err := s.checkStore(ctx, edit.before, edit.after); err != nil {
 		return edit, err
 	}
-	if s.o.Alone {
-		err := s.checkAlone(ctx, &edit, e.abandon)
+	if s.o.Offline {
+		err := s.checkOffline(ctx, &edit, e.abandon)
 		return edit, err
 	}
-	if len(e.left) == 0 {
+	if len(e.retire) == 0 {
 		if err := s.checkBrokers(ctx, edit.before, edit.after, e.abandon); err != nil {
 			return edit, err
 		}
@@ -136,30 +136,30 @@ func (s *Service) prepared(ctx context.Context, e configEdit, first *configState
 	return edit, err
 }
 
-// checkAlone refuses what cannot be done while no other service runs.
-func (s *Service) checkAlone(ctx context.Context, edit *configEdited, abandon []string) error {
-	if queues := edit.queues(); len(queues) > 0 {
-		return protocol.Errorf(protocol.CodeUnavailable, "the queue %s cannot be defined, changed or removed while the mesh is stopped: leave queue_configs out, and do that when it runs", queues[0])
+// checkOffline rejects edits that require other services to be running.
+func (s *Service) checkOffline(ctx context.Context, edit *editResult, abandon []string) error {
+	if queues := edit.changedQueues(); len(queues) > 0 {
+		return protocol.Errorf(protocol.CodeUnavailable, "cannot define, change or remove queue %s while the mesh is stopped: omit queue_configs and apply it once the mesh is running", queues[0])
 	}
 	return s.checkRetired(ctx, edit.before, edit.after, abandon)
 }
 
-func conflict(doc *configDoc, format string, args ...any) error {
+func revisionConflictError(doc *configDoc, format string, args ...any) error {
 	by := doc.By
 	if by == "" {
 		by = "an earlier version"
 	}
-	return protocol.Errorf(protocol.CodeConflict, "the configuration is at revision %d, made by %s at %s: "+format+"; read it, and change that",
+	return protocol.Errorf(protocol.CodeConflict, "the configuration is at revision %d, stored by %s at %s: "+format+"; read the configuration and edit it again",
 		append([]any{doc.revision, by, doc.At.Format(time.RFC3339)}, args...)...)
 }
 
-// checkStore refuses what cannot be changed while messages are kept as they are.
+// checkStore rejects a switch to in-memory storage if the mesh already stores messages on disk.
 func (s *Service) checkStore(ctx context.Context, before, after *configState) error {
 	was, now := config.BuiltinOf(before.config().Adapter), config.BuiltinOf(after.config().Adapter)
 	if was.InMemory() || !now.InMemory() {
 		return nil
 	}
-	stream, err := s.store.js.Stream(ctx, ledger.StreamOf("router"))
+	stream, err := s.store.js.Stream(ctx, ledger.StreamName("router"))
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		return nil
 	}
@@ -169,5 +169,5 @@ func (s *Service) checkStore(ctx context.Context, before, after *configState) er
 	if stream.CachedInfo().Config.Storage == jetstream.MemoryStorage {
 		return nil
 	}
-	return protocol.Errorf(protocol.CodeConflict, "adapter.config.store_method: the messages of this mesh are on disk since its first start, and would be left behind: start another mesh with %s, on an empty data directory", config.StoreMemory)
+	return protocol.Errorf(protocol.CodeConflict, "cannot change adapter.config.store_method: this mesh stores its messages on disk, and they would be abandoned; to use %s, start a new mesh on an empty data directory", config.StoreMemory)
 }

@@ -8,17 +8,17 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// readConfig answers with the configuration, read anew.
+// readConfig returns a revision of the configuration from the bucket, bypassing the cache.
 func (s *Service) readConfig(ctx context.Context, q protocol.ConfigRequest) (protocol.StoredConfig, error) {
 	doc, err := s.configAt(ctx, q.Revision)
 	if err != nil {
 		return protocol.StoredConfig{}, err
 	}
-	state := complete(doc)
+	state := newConfigState(doc)
 	return protocol.StoredConfig{ConfigRevision: state.revision(), Config: *state.config(), Set: doc.set.JSON(), Placement: state.placement()}, nil
 }
 
-// configAt reads a revision, the newest for 0.
+// configAt reads the given revision, or the newest if revision is 0.
 func (s *Service) configAt(ctx context.Context, revision uint64) (*configDoc, error) {
 	if revision == 0 {
 		return s.store.config(ctx)
@@ -30,20 +30,20 @@ func (s *Service) configAt(ctx context.Context, revision uint64) (*configDoc, er
 		}
 	}
 	if err == nil {
-		err = protocol.Errorf(protocol.CodeNotFound, "the configuration has no revision %d among the last %d, which are kept", revision, history)
+		err = protocol.Errorf(protocol.CodeNotFound, "configuration revision %d not found: only the last %d revisions are kept", revision, maxRevisions)
 	}
 	return nil, err
 }
 
-// configHistory lists the revisions that are kept, newest first.
+// configHistory lists the retained revisions, newest first.
 func (s *Service) configHistory(ctx context.Context, q protocol.ConfigHistoryRequest) (protocol.ConfigHistory, error) {
 	h := protocol.ConfigHistory{Revisions: []protocol.ConfigRevision{}}
 	all, err := s.store.configHistory(ctx)
 	for i := len(all) - 1; i >= 0 && (q.Limit <= 0 || len(h.Revisions) < q.Limit); i-- {
-		revision := complete(all[i]).revision()
+		revision := newConfigState(all[i]).revision()
 		if i > 0 {
 			revision.Differences = config.Diff(all[i-1].set, all[i].set)
-		} else if len(all) < history { // else the one before is not known any more
+		} else if len(all) < maxRevisions { // otherwise the previous revision is no longer retained
 			revision.Differences = config.Diff(nil, all[i].set)
 		}
 		h.Revisions = append(h.Revisions, revision)
@@ -51,50 +51,50 @@ func (s *Service) configHistory(ctx context.Context, q protocol.ConfigHistoryReq
 	return h, err
 }
 
-// changeConfig answers a ConfigEdit.
-func (s *Service) changeConfig(ctx context.Context, q protocol.ConfigEdit) (protocol.ConfigEdited, error) {
-	ctx, cancel := context.WithTimeout(ctx, editTime)
+// changeConfig handles a request to edit the configuration.
+func (s *Service) changeConfig(ctx context.Context, q protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, editTimeout)
 	defer cancel()
-	e := configEdit{by: q.By, expect: q.Expect, check: q.Check, purge: q.Purge, restores: q.Restore, abandon: q.Abandon}
+	e := configEdit{by: q.Actor, expect: q.IfRevision, dryRun: q.Check, purge: q.Purge, restores: q.Restore, abandon: q.Abandon}
 	var err error
-	if e.change, err = s.changing(ctx, q); err != nil {
-		return protocol.ConfigEdited{}, err
+	if e.change, err = s.parseChange(ctx, q); err != nil {
+		return protocol.ConfigEditReply{}, err
 	}
 	edit, err := s.editConfig(ctx, e)
 	if err != nil {
-		return protocol.ConfigEdited{}, err
+		return protocol.ConfigEditReply{}, err
 	}
-	answer := protocol.ConfigEdited{ConfigRevision: edit.after.revision(), Warnings: edit.after.result.WarningTexts()}
-	answer.Differences = edit.differences
-	answer.Warnings = append(answer.Warnings, brokerWarnings(&edit)...)
+	reply := protocol.ConfigEditReply{ConfigRevision: edit.after.revision(), Warnings: edit.after.result.WarningTexts()}
+	reply.Differences = edit.differences
+	reply.Warnings = append(reply.Warnings, brokerWarnings(&edit)...)
 	if !q.Check {
-		edit.warnings = append(edit.warnings, s.unmet(ctx, &edit)...)
+		edit.warnings = append(edit.warnings, s.unsupportedWarnings(ctx, &edit)...)
 	}
-	answer.Warnings = append(answer.Warnings, slices.Compact(slices.Sorted(slices.Values(edit.warnings)))...)
+	reply.Warnings = append(reply.Warnings, slices.Compact(slices.Sorted(slices.Values(edit.warnings)))...)
 	if edit.before.config().RunJobsIn != edit.after.config().RunJobsIn {
-		answer.Warnings = append(answer.Warnings, "key run_jobs_in: routers read it when they start")
+		reply.Warnings = append(reply.Warnings, "key run_jobs_in: takes effect when the routers restart")
 	}
 	was, now := config.BuiltinOf(edit.before.config().Adapter), config.BuiltinOf(edit.after.config().Adapter)
 	if was.InMemory() && !now.InMemory() {
-		answer.Warnings = append(answer.Warnings, "key adapter.config.store_method: it holds from the next start of NATS on, with which what is in memory is lost")
+		reply.Warnings = append(reply.Warnings, "key adapter.config.store_method: takes effect at the next start of NATS, which loses the messages in memory")
 	}
 	if was.FilePath != now.FilePath {
-		answer.Warnings = append(answer.Warnings, "key adapter.config.file_path: it has no effect any more: the store is where it was put at the first start")
+		reply.Warnings = append(reply.Warnings, "key adapter.config.file_path: has no effect, because the store's location is fixed at the first start")
 	}
-	return answer, nil
+	return reply, nil
 }
 
-// changing is what a ConfigEdit changes.
-func (s *Service) changing(ctx context.Context, q protocol.ConfigEdit) (func(*configState) (config.Document, error), error) {
-	if len(q.By) > protocol.MaxConfigBy {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "by has %d bytes: it says who changes the configuration, in at most %d", len(q.By), protocol.MaxConfigBy)
+// parseChange validates an edit request and returns the function that applies it.
+func (s *Service) parseChange(ctx context.Context, q protocol.ConfigEdit) (func(*configState) (config.Document, error), error) {
+	if len(q.Actor) > protocol.MaxConfigActor {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "by is too long: %d bytes, the limit is %d", len(q.Actor), protocol.MaxConfigActor)
 	}
 	if q.Restore == 0 {
 		change, err := config.ParseDocument(q.Change)
-		return merging(change, q.Replace), err
+		return mergePatch(change, q.Replace), err
 	}
 	if len(q.Change) > 0 {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "both change and restore are there: an edit has one of them")
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "change and restore are mutually exclusive: set at most one")
 	}
 	doc, err := s.configAt(ctx, q.Restore)
 	if err != nil {
@@ -103,8 +103,9 @@ func (s *Service) changing(ctx context.Context, q protocol.ConfigEdit) (func(*co
 	return func(*configState) (config.Document, error) { return doc.set, nil }, nil
 }
 
-// merging is a change by a merge patch, of what was set or of nothing.
-func merging(change config.Document, replace bool) func(*configState) (config.Document, error) {
+// mergePatch returns a function that applies change as a JSON merge patch to the current document,
+// or to an empty one if replace is true.
+func mergePatch(change config.Document, replace bool) func(*configState) (config.Document, error) {
 	return func(now *configState) (config.Document, error) {
 		if replace {
 			return config.Document{}.Merge(change), nil

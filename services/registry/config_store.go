@@ -13,29 +13,30 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// configKey is the record of what was set of the configuration. It is older than
-// the rest of the configuration: it was that of the settings alone.
+// configKey is the bucket key of the configuration. Its name dates from when the record held only
+// the settings.
 const configKey = "settings"
 
-// configDoc is one revision of it. What was set are the fields beside its own.
+// configDoc is one stored revision of the configuration. The explicitly set keys are stored at the
+// top level, next to the metadata fields.
 type configDoc struct {
-	kvdoc.Head
-	// By is empty in what a version wrote that knew the settings alone.
+	kvdoc.Header
+	// By is the author of the revision. It is empty in records written by older versions.
 	By       string    `json:"changed_by,omitempty"`
 	At       time.Time `json:"changed_at,omitzero"`
 	Restores uint64    `json:"restores,omitempty"`
-	// Seeded: a file has counted, or somebody has edited it, so that none does.
+	// Seeded is true once a seed file was applied or the configuration was edited. Seed files are
+	// ignored from then on.
 	Seeded bool `json:"seeded,omitempty"`
 	// FromFile is true from the time a file seeds the configuration until the first edit.
 	FromFile bool `json:"from_file,omitempty"`
-	// Brokers are those outside of the mesh that have messages of it, also those that
-	// the configuration does not name any more. Placed counts the changes of where
-	// messages are.
-	Brokers []protocol.PlacedBroker `json:"placed_brokers,omitempty"`
-	Placed  uint64                  `json:"placed,omitempty"`
+	// Brokers lists the remote brokers that may hold messages, including those that are no longer
+	// configured. PlacementRevision counts the changes of the placement.
+	Brokers           []protocol.PlacedBroker `json:"placed_brokers,omitempty"`
+	PlacementRevision uint64                  `json:"placement_revision,omitempty"`
 
 	set      config.Document
-	revision uint64 // in the bucket; 0: nothing was ever set
+	revision uint64 // KV revision; 0 if the record does not exist
 }
 
 func readConfig(entry jetstream.KeyValueEntry) (*configDoc, error) {
@@ -46,7 +47,7 @@ func readConfig(entry jetstream.KeyValueEntry) (*configDoc, error) {
 	if d.At.IsZero() {
 		d.At = entry.Created()
 	}
-	rest, err := json.Marshal(d.Rest())
+	rest, err := json.Marshal(d.UnknownFields())
 	if err != nil {
 		return nil, err
 	}
@@ -66,7 +67,7 @@ func (s *store) config(ctx context.Context) (*configDoc, error) {
 	return readConfig(entry)
 }
 
-// configHistory are the revisions that are kept, oldest first.
+// configHistory returns the retained revisions, oldest first.
 func (s *store) configHistory(ctx context.Context) ([]*configDoc, error) {
 	entries, err := s.kv.History(ctx, configKey)
 	if errors.Is(err, jetstream.ErrKeyNotFound) {
@@ -89,26 +90,25 @@ func (s *store) configHistory(ctx context.Context) ([]*configDoc, error) {
 	return docs, nil
 }
 
-// putConfig writes a revision after the one of doc.revision, and sets the new
-// one. It is errMoved if there is a newer. The bucket keeps the earlier ones:
-// they are the history.
+// putConfig stores doc and updates doc.revision. It returns errRevisionConflict if a newer revision
+// exists. The bucket retains earlier revisions as the history.
 func (s *store) putConfig(ctx context.Context, doc *configDoc) error {
 	var fields map[string]json.RawMessage
 	if err := json.Unmarshal(doc.set.JSON(), &fields); err != nil {
 		return err
 	}
-	doc.SetRest(fields)
+	doc.SetUnknownFields(fields)
 	data, err := kvdoc.Marshal(doc)
 	if err != nil {
 		return err
 	}
-	if most := s.js.Conn().MaxPayload() / 2; int64(len(data)) > most {
-		return protocol.Errorf(protocol.CodeLimitExceeded, "the configuration takes %d bytes, more than half of what this NATS carries at once (%d): define fewer queues, or raise its max_payload", len(data), s.js.Conn().MaxPayload())
+	if limit := s.js.Conn().MaxPayload() / 2; int64(len(data)) > limit {
+		return protocol.Errorf(protocol.CodeLimitExceeded, "the configuration is too large: %d bytes is more than half of the NATS max_payload (%d); define fewer queues or raise max_payload", len(data), s.js.Conn().MaxPayload())
 	}
-	revision, err := s.putOver(ctx, data, doc.revision)
+	revision, err := s.putConfigAt(ctx, data, doc.revision)
 	switch {
 	case errors.Is(err, jetstream.ErrKeyExists), errors.Is(err, jetstream.ErrKeyRevisionMismatch):
-		return errMoved
+		return errRevisionConflict
 	case err != nil:
 		return unavailable(err)
 	}
@@ -116,9 +116,9 @@ func (s *store) putConfig(ctx context.Context, doc *configDoc) error {
 	return nil
 }
 
-func (s *store) putOver(ctx context.Context, data []byte, over uint64) (uint64, error) {
-	if over == 0 {
+func (s *store) putConfigAt(ctx context.Context, data []byte, expected uint64) (uint64, error) {
+	if expected == 0 {
 		return s.kv.Create(ctx, configKey, data)
 	}
-	return s.kv.Update(ctx, configKey, data, over)
+	return s.kv.Update(ctx, configKey, data, expected)
 }

@@ -17,34 +17,35 @@ import (
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
-// configure and define note what the lanes are told.
-func (l *shard) configure(m *nats.Msg) {
+// configure records the highest settings revision that the fake router receives.
+func (l *fakeRouter) configure(m *nats.Msg) {
 	var now protocol.Settings
 	if json.Unmarshal(m.Data, &now) == nil {
-		l.answer(m, func() { l.configured = max(l.configured, now.Revision) })
+		l.respond(m, func() { l.configured = max(l.configured, now.Revision) })
 	}
 }
 
-func (l *shard) define(m *nats.Msg) {
-	var told protocol.ShardDefinition
-	if json.Unmarshal(m.Data, &told) == nil {
-		l.answer(m, func() {
-			if !told.Check {
-				l.defined = append(l.defined, told)
+func (l *fakeRouter) define(m *nats.Msg) {
+	var definition protocol.ShardDefineRequest
+	if json.Unmarshal(m.Data, &definition) == nil {
+		l.respond(m, func() {
+			if !definition.Check {
+				l.defined = append(l.defined, definition)
 			}
 		})
 	}
 }
 
-// answer notes and answers, unless the lanes are away.
-func (l *shard) answer(m *nats.Msg, note func()) {
+// respond calls record and replies with success, or replies with an error while the router is
+// unavailable.
+func (l *fakeRouter) respond(m *nats.Msg, record func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.away {
+	if l.unavailable {
 		m.Respond(protocol.MarshalErrorBody(protocol.Errorf(protocol.CodeInternal, "broken")))
 		return
 	}
-	note()
+	record()
 	m.Respond([]byte("{}"))
 }
 
@@ -53,14 +54,14 @@ func configOf(t *testing.T, nc *nats.Conn) protocol.StoredConfig {
 	return request[protocol.StoredConfig](t, nc, protocol.SubjectConfig, protocol.Empty{})
 }
 
-func edit(t *testing.T, nc *nats.Conn, e protocol.ConfigEdit) (protocol.ConfigEdited, error) {
+func edit(t *testing.T, nc *nats.Conn, e protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
 	t.Helper()
-	return mesh.Request[protocol.ConfigEdited](meshtest.Context(t), nc, protocol.SubjectConfigEdit, e)
+	return mesh.Request[protocol.ConfigEditReply](meshtest.Context(t), nc, protocol.SubjectConfigEdit, e)
 }
 
-func mustEdit(t *testing.T, nc *nats.Conn, change string) protocol.ConfigEdited {
+func mustEdit(t *testing.T, nc *nats.Conn, change string) protocol.ConfigEditReply {
 	t.Helper()
-	edited, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(change), By: "ops"})
+	edited, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(change), Actor: "ops"})
 	if err != nil {
 		t.Fatalf("%s: %v", change, err)
 	}
@@ -76,26 +77,25 @@ func seeded(t *testing.T, text string) registry.Options {
 	return registry.Options{Config: registry.ConfigOptions{Seed: document, By: "waybill up"}}
 }
 
-// What a registry is started with holds where nobody has configured anything; what
-// is edited later stays, over a restart with the same file, until it is rolled
-// back.
-func TestConfigurationIsSeededOnceAndEdited(t *testing.T) {
+// The seed applies only to an unconfigured mesh. Later edits survive a restart with the same seed
+// until they are rolled back.
+func TestConfig_SeedEditAndRollback(t *testing.T) {
 	server := meshtest.Server(t)
 	file := `{"subscriber_retention_ms":1000,"queue_configs":{"mail":{"max_retries":7}},"adapter":{"name":"builtin","config":{"save_interval_ms":100}}}`
 	r := mustStart(t, server, seeded(t, file))
-	l := mustShards(t, server)
+	l := startFakeRouter(t, server)
 	nc := meshtest.Connect(t, server)
 	begun := configOf(t, nc)
-	if begun.By != "waybill up" || begun.Config.SubscriberRetentionMs != 1000 || begun.Config.QueueConfigs["mail"].MaxRetries != 7 ||
+	if begun.Actor != "waybill up" || begun.Config.SubscriberRetentionMs != 1000 || begun.Config.QueueConfigs["mail"].MaxRetries != 7 ||
 		begun.Config.QueueConfigs["mail"].Concurrency != protocol.DefaultConcurrency || begun.Config.QueueConfigs["default"].TimeoutMs != protocol.DefaultTimeoutMs {
-		t.Fatalf("it begins with %+v", begun)
+		t.Fatalf("initial configuration: %+v", begun)
 	}
 	edited := mustEdit(t, nc, `{"subscriber_retention_ms":2000,"queue_configs":{"mail":{"concurrency":2}}}`)
-	if edited.Revision <= begun.Revision || len(edited.Differences) != 2 || edited.By != "ops" || len(edited.Warnings) != 1 {
-		t.Errorf("the edit is answered with %+v", edited)
+	if edited.Revision <= begun.Revision || len(edited.Differences) != 2 || edited.Actor != "ops" || len(edited.Warnings) != 1 {
+		t.Errorf("edit reply: %+v", edited)
 	}
-	if told := l.lastDefined(); l.lastConfigured() != edited.Revision || told.Queue != "mail" || told.Config.Concurrency != 2 || told.Config.MaxRetries != 7 || told.Revision != edited.Revision {
-		t.Errorf("answered before the lanes were told: %+v", told)
+	if definition := l.lastDefined(); l.lastConfigured() != edited.Revision || definition.Queue != "mail" || definition.Config.Concurrency != 2 || definition.Config.MaxRetries != 7 || definition.Revision != edited.Revision {
+		t.Errorf("edit returned before the shards applied it: %+v", definition)
 	}
 	mustStop(t, r)
 	mustStart(t, server, seeded(t, file))
@@ -103,27 +103,26 @@ func TestConfigurationIsSeededOnceAndEdited(t *testing.T) {
 		t.Errorf("after a restart with the file: %+v", now)
 	}
 	if got := settingsOf(t, nc); got.SubscriberRetentionMs != 2000 || got.Revision != edited.Revision {
-		t.Errorf("the settings of it are %+v", got)
+		t.Errorf("settings after restart: %+v", got)
 	}
-	restored, err := edit(t, nc, protocol.ConfigEdit{Restore: begun.Revision, Expect: &edited.Revision, By: "ops"})
+	restored, err := edit(t, nc, protocol.ConfigEdit{Restore: begun.Revision, IfRevision: &edited.Revision, Actor: "ops"})
 	if err != nil || restored.Restores != begun.Revision {
-		t.Fatalf("rolled back: %+v, %v", restored, err)
+		t.Fatalf("rollback: %+v, %v", restored, err)
 	}
 	if now := configOf(t, nc); !cmp.Equal(now.Config, begun.Config) {
-		t.Errorf("rolled back it is %s", cmp.Diff(begun.Config, now.Config))
+		t.Errorf("configuration after rollback (-want +got): %s", cmp.Diff(begun.Config, now.Config))
 	}
 	history := request[protocol.ConfigHistory](t, nc, protocol.SubjectConfigHistory, protocol.Empty{})
 	if len(history.Revisions) != 3 || history.Revisions[0].Revision != restored.Revision || len(history.Revisions[2].Differences) != 4 {
-		t.Errorf("the history is %+v", history)
+		t.Errorf("history: %+v", history)
 	}
 	if then := request[protocol.StoredConfig](t, nc, protocol.SubjectConfig, protocol.ConfigRequest{Revision: edited.Revision}); then.Config.SubscriberRetentionMs != 2000 {
-		t.Errorf("at revision %d it was %+v", edited.Revision, then)
+		t.Errorf("revision %d: %+v", edited.Revision, then)
 	}
 }
 
-// The settings that a version before stored are part of the configuration, and a
-// file still counts.
-func TestSettingsOfEarlierAreConfigured(t *testing.T) {
+// Settings stored by an older version become part of the configuration and do not prevent seeding.
+func TestConfig_ReadsLegacySettings(t *testing.T) {
 	server := meshtest.Server(t)
 	r := mustStart(t, server, registry.Options{})
 	nc := meshtest.Connect(t, server)
@@ -144,24 +143,24 @@ func TestSettingsOfEarlierAreConfigured(t *testing.T) {
 	mustStop(t, mustStart(t, server, flags))
 	mustStart(t, server, seeded(t, `{"subscriber_retention_ms":1000}`))
 	if got := settingsOf(t, nc); got.SubscriberRetentionMs != 1000 || got.Observers.ActivationTimeoutMs != 9000 {
-		t.Errorf("they are %+v", got)
+		t.Errorf("settings: %+v", got)
 	}
 	mustEdit(t, nc, `{"observers":{"activation_timeout_ms":8000}}`)
 	entry, err := kv.Get(meshtest.Context(t), "settings")
 	if err != nil || !strings.Contains(string(entry.Value()), `"of_a_later_one":{"x":1}`) {
-		t.Errorf("what another version has set is lost: %s, %v", entry.Value(), err)
+		t.Errorf("unknown key was not preserved: %s, %v", entry.Value(), err)
 	}
 }
 
-func TestEditsThatCannotBeChangeNothing(t *testing.T) {
+func TestConfigEdit_InvalidEditChangesNothing(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	l := mustShards(t, server)
+	l := startFakeRouter(t, server)
 	nc := meshtest.Connect(t, server)
 	before := mustEdit(t, nc, `{"queue_configs":{"prio":{"max_priority":5}}}`)
 	for change, want := range map[string]struct {
-		code protocol.Code
-		says string
+		code     protocol.Code
+		contains string
 	}{
 		`{"frob":1}`:                                                            {protocol.CodeInvalidArgs, "key frob"},
 		`{"adapter":{"name":"memory"}}`:                                         {protocol.CodeInvalidArgs, "artemis, builtin, pulsar, rabbitmq, redis, file_based or in_memory"},
@@ -174,37 +173,37 @@ func TestEditsThatCannotBeChangeNothing(t *testing.T) {
 		`{"subscriber_retention_ms":1,"queue_configs":{"q":{"concurrency":0}}}`: {protocol.CodeInvalidArgs, "key queue_configs.q.concurrency"},
 		`[]`: {protocol.CodeInvalidArgs, "JSON object"},
 	} {
-		if _, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(change)}); protocol.CodeOf(err) != want.code || !strings.Contains(err.Error(), want.says) {
+		if _, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(change)}); protocol.CodeOf(err) != want.code || !strings.Contains(err.Error(), want.contains) {
 			t.Errorf("%s: %v", change, err)
 		}
 	}
 	stale := before.Revision - 1
-	if _, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(`{"subscriber_retention_ms":1}`), Expect: &stale}); protocol.CodeOf(err) != protocol.CodeConflict || !strings.Contains(err.Error(), "ops") {
-		t.Errorf("an edit of another revision: %v", err)
+	if _, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(`{"subscriber_retention_ms":1}`), IfRevision: &stale}); protocol.CodeOf(err) != protocol.CodeConflict || !strings.Contains(err.Error(), "ops") {
+		t.Errorf("edit of a stale revision: got %v, want CONFLICT", err)
 	}
 	if _, err := edit(t, nc, protocol.ConfigEdit{Restore: 999}); protocol.CodeOf(err) != protocol.CodeNotFound {
-		t.Errorf("a revision that never was: %v", err)
+		t.Errorf("restore of an unknown revision: got %v, want NOT_FOUND", err)
 	}
 	if checked, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(`{"subscriber_retention_ms":1}`), Check: true}); err != nil || len(checked.Differences) != 1 {
-		t.Errorf("only checked: %+v, %v", checked, err)
+		t.Errorf("dry run: %+v, %v", checked, err)
 	}
 	if now := configOf(t, nc); now.Revision != before.Revision {
-		t.Errorf("the configuration is %+v", now)
+		t.Errorf("configuration changed: %+v", now)
 	}
-	l.goes(true)
+	l.setUnavailable(true)
 	if _, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(`{"subscriber_retention_ms":77}`)}); protocol.CodeOf(err) != protocol.CodeUnavailable || !strings.Contains(err.Error(), "router-0") {
-		t.Errorf("no lane confirms: %v", err)
+		t.Errorf("without shard confirmation: got %v, want UNAVAILABLE", err)
 	}
 	if now := configOf(t, nc); now.Config.SubscriberRetentionMs != 77 {
-		t.Errorf("what the lanes have not confirmed is %+v", now)
+		t.Errorf("unconfirmed edit was not stored: %+v", now)
 	}
 }
 
-// Pages of queues are of one reading of the configuration, so that many take a
-// router no longer than few; the first one is what is stored.
-func TestPagesOfQueuesAreReadOnce(t *testing.T) {
+// Only the first page reads the configuration from the bucket, so that paging through many queues
+// stays fast.
+func TestListDefinitions_ReadsConfigOnce(t *testing.T) {
 	server := meshtest.Server(t)
-	mustShards(t, server)
+	startFakeRouter(t, server)
 	mustStart(t, server, registry.Options{})
 	nc := meshtest.Connect(t, server)
 	edited := mustEdit(t, nc, `{"queue_configs":{"a":{},"b":{},"c":{}}}`)
@@ -216,27 +215,27 @@ func TestPagesOfQueuesAreReadOnce(t *testing.T) {
 	for after, more := "", true; more; {
 		page := request[protocol.DefinitionsPage](t, nc, protocol.SubjectDefinitions, protocol.DefinitionsRequest{After: after, Limit: 1})
 		if len(page.Queues) != 1 || page.Revision != edited.Revision {
-			t.Fatalf("the page after %q is %+v", after, page)
+			t.Fatalf("page after %q: %+v", after, page)
 		}
 		after, more = page.Queues[0].Queue, page.More
 		names = append(names, after)
 	}
 	if strings.Join(names, " ") != "a b c default" {
-		t.Errorf("the queues are %v", names)
+		t.Errorf("got queues %v", names)
 	}
-	// What the registry asked for came before its answers.
+	// The registry's reads precede its replies, so all of them have arrived.
 	if n, _, err := reads.Pending(); err != nil || n != 1 {
-		t.Errorf("the configuration was read %d times, %v", n, err)
+		t.Errorf("configuration was read %d times, want 1 (error: %v)", n, err)
 	}
 }
 
-// Of edits of one key for one revision, one wins and the others are told; edits
-// of different keys do not meet.
-func TestEditsAtTheSameTime(t *testing.T) {
+// Of concurrent edits that expect the same revision, one succeeds and the others get CONFLICT.
+// Edits of different keys all succeed.
+func TestConfigEdit_Concurrent(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{Instance: "a"})
 	mustStart(t, server, registry.Options{Instance: "b"})
-	mustShards(t, server)
+	startFakeRouter(t, server)
 	nc := meshtest.Connect(t, server)
 	base := mustEdit(t, nc, `{"subscriber_retention_ms":1}`).Revision
 	const editors = 8
@@ -248,7 +247,7 @@ func TestEditsAtTheSameTime(t *testing.T) {
 		go func() {
 			change := func(key string, expect *uint64) error {
 				body, _ := json.Marshal(map[string]any{"queue_configs": map[string]any{key: map[string]any{"max_retries": i + 1}}})
-				_, err := mesh.Request[protocol.ConfigEdited](t.Context(), nc, protocol.SubjectConfigEdit, protocol.ConfigEdit{Change: body, Expect: expect})
+				_, err := mesh.Request[protocol.ConfigEditReply](t.Context(), nc, protocol.SubjectConfigEdit, protocol.ConfigEdit{Change: body, IfRevision: expect})
 				return err
 			}
 			shared := change("shared", &base)
@@ -259,38 +258,38 @@ func TestEditsAtTheSameTime(t *testing.T) {
 	for range editors {
 		o := <-outcomes
 		if o.own != nil {
-			t.Errorf("an edit of a key of its own: %v", o.own)
+			t.Errorf("edit of a separate key: %v", o.own)
 		}
 		switch {
 		case o.shared == nil:
 			won++
 		case protocol.CodeOf(o.shared) != protocol.CodeConflict:
-			t.Errorf("an edit of the same key: %v", o.shared)
+			t.Errorf("edit of the shared key: got %v, want CONFLICT", o.shared)
 		}
 	}
 	if now := configOf(t, nc); won != 1 || len(now.Config.QueueConfigs) != editors+2 {
-		t.Errorf("%d have won, and there are %d queues", won, len(now.Config.QueueConfigs))
+		t.Errorf("%d edits succeeded, want 1; got %d queues", won, len(now.Config.QueueConfigs))
 	}
 }
 
-// A lane whose owner is of a version that cannot be asked holds nothing up.
-func TestEditsBesideEarlierRouters(t *testing.T) {
+// A router that cannot confirm configuration changes does not block edits.
+func TestConfigEdit_WithLegacyRouters(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	mustOwners(t, server)
+	startLegacyShards(t, server)
 	nc := meshtest.Connect(t, server)
 	if edited := mustEdit(t, nc, `{"subscriber_retention_ms":1}`); edited.Revision == 0 {
-		t.Errorf("answered with %+v", edited)
+		t.Errorf("edit reply: %+v", edited)
 	}
 }
 
-// mustOwners serves the lanes as routers did before they could be configured.
-func mustOwners(t *testing.T, s *natsserver.Server) {
+// startLegacyShards simulates routers that own shards but do not serve configuration requests.
+func startLegacyShards(t *testing.T, s *natsserver.Server) {
 	t.Helper()
-	l := mustShards(t, s)
+	l := startFakeRouter(t, s)
 	nc := meshtest.Connect(t, s)
 	l.nc.Close()
-	if _, err := nc.Subscribe(protocol.SubjectLane+"*.owner", func(m *nats.Msg) { m.Respond(nil) }); err != nil {
+	if _, err := nc.Subscribe(protocol.SubjectRouterShard+"*.owner", func(m *nats.Msg) { m.Respond(nil) }); err != nil {
 		t.Fatal(err)
 	}
 	if err := nc.FlushWithContext(meshtest.Context(t)); err != nil {
@@ -298,17 +297,17 @@ func mustOwners(t *testing.T, s *natsserver.Server) {
 	}
 }
 
-func (l *shard) lastConfigured() uint64 {
+func (l *fakeRouter) lastConfigured() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.configured
 }
 
-func (l *shard) lastDefined() protocol.ShardDefinition {
+func (l *fakeRouter) lastDefined() protocol.ShardDefineRequest {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.defined) == 0 {
-		return protocol.ShardDefinition{}
+		return protocol.ShardDefineRequest{}
 	}
 	return l.defined[len(l.defined)-1]
 }

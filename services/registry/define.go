@@ -14,11 +14,10 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// define defines a named queue, or changes it. It is answered when that is
-// stored and the router that owns the queue's lane does as it says. Of two
-// changes of one queue at the same time the second is CONFLICT.
+// define creates or updates a named queue. It returns once the definition is stored and the queue's
+// router shard has applied it. The later of two concurrent changes to a queue gets CONFLICT.
 func (s *Service) define(ctx context.Context, q protocol.DefineRequest) (protocol.DefineReply, error) {
-	ctx, cancel := context.WithTimeout(ctx, helloTime)
+	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
 	if err := checkQueueName(q.Queue); err != nil {
 		return protocol.DefineReply{}, err
@@ -30,8 +29,8 @@ func (s *Service) define(ctx context.Context, q protocol.DefineRequest) (protoco
 		return protocol.DefineReply{}, err
 	}
 	wanted := edit.after.config().QueueConfigs[q.Queue]
-	if len(edit.differences) == 0 { // the queue may still be on its way to the lane
-		_, err = s.redefine(ctx, protocol.ShardDefinition{Queue: q.Queue, Config: &wanted, Revision: edit.after.doc.revision})
+	if len(edit.differences) == 0 { // the shard may not have applied an earlier identical definition yet
+		_, err = s.sendDefinition(ctx, protocol.ShardDefineRequest{Queue: q.Queue, Config: &wanted, Revision: edit.after.doc.revision})
 	}
 	return protocol.DefineReply{
 		Queue: q.Queue, Changed: len(edit.differences) > 0, Revision: edit.after.doc.revision, Warnings: append(wanted.Warnings(), edit.warnings...),
@@ -57,7 +56,7 @@ func patchDefinition(now *configState, q protocol.DefineRequest) (config.Documen
 	if err != nil || sameDefinition(definitionOf(now.config(), q.Queue), &wanted) {
 		return now.doc.set, err
 	}
-	return redefined(now.doc.set, q.Queue, config.Document{}.Merge(fields)), nil
+	return withDefinition(now.doc.set, q.Queue, config.Document{}.Merge(fields)), nil
 }
 
 func orEmpty(object json.RawMessage) json.RawMessage {
@@ -67,8 +66,8 @@ func orEmpty(object json.RawMessage) json.RawMessage {
 	return object
 }
 
-// redefined is a document with another definition of a queue; nil takes it out.
-func redefined(set config.Document, queue string, definition config.Document) config.Document {
+// withDefinition returns set with the queue's definition replaced, or removed if definition is nil.
+func withDefinition(set config.Document, queue string, definition config.Document) config.Document {
 	if all, _ := set["queue_configs"].(map[string]any); all[queue] != nil {
 		set = set.Merge(config.Document{"queue_configs": map[string]any{queue: nil}})
 	}
@@ -78,11 +77,11 @@ func redefined(set config.Document, queue string, definition config.Document) co
 	return set.Merge(config.Document{"queue_configs": map[string]any{queue: map[string]any(definition)}})
 }
 
-// checkQueueName refuses what is no name of a named queue. Who gives none, or one
-// in spaces, has made another mistake than to choose a bad name.
+// checkQueueName validates the name of a named queue. A blank or padded name returns INVALID_ARGS
+// and not INVALID_NAME, because it indicates a malformed request.
 func checkQueueName(name string) error {
 	if strings.TrimSpace(name) != name || name == "" {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the name of a queue is %.64q: it is not blank, and has no space around it", name)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid queue name %.64q: must not be blank or have leading or trailing whitespace", name)
 	}
 	if err := scope.CheckQueue(name); err != nil {
 		return err
@@ -90,7 +89,7 @@ func checkQueueName(name string) error {
 	return scope.CheckReserved(name)
 }
 
-// definitionOf is a queue's definition, nil if it has none.
+// definitionOf returns a queue's definition, or nil if the queue is not defined.
 func definitionOf(c *protocol.Config, queue string) *protocol.QueueDefinition {
 	if d, defined := c.QueueConfigs[queue]; defined {
 		return &d
@@ -102,25 +101,25 @@ func sameDefinition(a, b *protocol.QueueDefinition) bool {
 	return a == b || a != nil && b != nil && *a == *b
 }
 
-// checkChange refuses what may not change while a queue is there.
+// checkChange rejects a change of max_priority, which is fixed while a queue exists.
 func checkChange(queue string, now, wanted *protocol.QueueDefinition) error {
 	if now == nil || wanted == nil || now.MaxPriority == wanted.MaxPriority {
 		return nil
 	}
-	return protocol.Errorf(protocol.CodeConflict, "max_priority of the queue %s is %d and cannot become %d: remove the queue and define it anew, or define another", queue, now.MaxPriority, wanted.MaxPriority)
+	return protocol.Errorf(protocol.CodeConflict, "cannot change max_priority of queue %s from %d to %d: remove and redefine the queue, or define another", queue, now.MaxPriority, wanted.MaxPriority)
 }
 
-// removeQueue removes the definition of a named queue that holds nothing, or of
-// which all is to be discarded. What is dead of it stays.
-func (s *Service) removeQueue(ctx context.Context, q protocol.QueueRemoveRequest) (protocol.QueueRemoved, error) {
-	ctx, cancel := context.WithTimeout(ctx, helloTime)
+// removeQueue removes the definition of a named queue. The queue must be empty unless q.Purge is
+// set. Its dead letters are kept.
+func (s *Service) removeQueue(ctx context.Context, q protocol.QueueRemoveRequest) (protocol.QueueRemoveReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
-	reply := protocol.QueueRemoved{Queue: q.Queue}
+	reply := protocol.QueueRemoveReply{Queue: q.Queue}
 	if err := checkQueueName(q.Queue); err != nil {
 		return reply, err
 	}
 	edit, err := s.editConfig(ctx, configEdit{by: "queue remove", purge: q.Purge, change: func(now *configState) (config.Document, error) {
-		return redefined(now.doc.set, q.Queue, nil), nil
+		return withDefinition(now.doc.set, q.Queue, nil), nil
 	}})
 	if err != nil {
 		return reply, err
@@ -129,42 +128,43 @@ func (s *Service) removeQueue(ctx context.Context, q protocol.QueueRemoveRequest
 	return reply, nil
 }
 
-// regroups says whether jobs would be in other groups than they were given.
-func regroups(now, wanted *protocol.QueueDefinition) bool {
+// changesGrouping reports whether a new definition would assign existing jobs to different FIFO
+// groups.
+func changesGrouping(now, wanted *protocol.QueueDefinition) bool {
 	return now != nil && wanted != nil && wanted.Type == protocol.TypeFIFO &&
 		(now.Type != protocol.TypeFIFO || now.MessageGroupField != wanted.MessageGroupField)
 }
 
-// checkEmpty refuses a queue that holds jobs: CONFLICT, with what to do.
-func (s *Service) checkEmpty(ctx context.Context, queue, cure string) error {
-	has, err := s.redefine(ctx, protocol.ShardDefinition{Queue: queue, Check: true})
+// checkEmpty returns CONFLICT, with the given remedy, if a queue holds jobs.
+func (s *Service) checkEmpty(ctx context.Context, queue, remedy string) error {
+	has, err := s.sendDefinition(ctx, protocol.ShardDefineRequest{Queue: queue, Check: true})
 	if err != nil {
 		return err
 	}
-	waiting, err := mesh.Request[protocol.WaitingPage](ctx, s.nc, protocol.SubjectWaitingList, protocol.WaitingListRequest{Queue: scope.JobsQueue(queue), Limit: 1})
+	delayed, err := mesh.Request[protocol.DelayedPage](ctx, s.nc, protocol.SubjectDelayedList, protocol.DelayedListRequest{Queue: scope.JobsQueue(queue), Limit: 1})
 	if err != nil {
 		return err
 	}
-	if len(waiting.Away) > 0 {
-		return shardhost.Unasked(waiting.Away)
+	if len(delayed.UnavailableBrokers) > 0 {
+		return shardhost.BrokersUnavailableError(delayed.UnavailableBrokers)
 	}
-	if n := has.Jobs + waiting.Total; n > 0 {
-		return protocol.Errorf(protocol.CodeConflict, "the queue %s holds %d jobs: %s", queue, n, cure)
+	if n := has.Jobs + delayed.Total; n > 0 {
+		return protocol.Errorf(protocol.CodeConflict, "queue %s holds %d jobs: %s", queue, n, remedy)
 	}
 	return nil
 }
 
-// redefine tells the owner of a queue's lane, until one has confirmed it: a lane
-// that moves has none for a moment.
-func (s *Service) redefine(ctx context.Context, q protocol.ShardDefinition) (told protocol.ShardDefined, err error) {
-	total, err := s.shards(ctx)
+// sendDefinition sends a definition to the owner of the queue's shard and retries until it is
+// confirmed.
+func (s *Service) sendDefinition(ctx context.Context, q protocol.ShardDefineRequest) (reply protocol.ShardDefineReply, err error) {
+	total, err := s.awaitShardCount(ctx)
 	if err != nil {
-		return told, err
+		return reply, err
 	}
-	shard := ledger.Name("router", ledger.Of(scope.JobsQueue(q.Queue), total))
+	shard := ledger.Name("router", ledger.ShardIndex(scope.JobsQueue(q.Queue), total))
 	err = s.untilConfirmed(ctx, shard, func(ctx context.Context) error {
-		told, err = mesh.Request[protocol.ShardDefined](ctx, s.nc, protocol.SubjectLane+shard+"."+protocol.VerbDefine, q)
+		reply, err = mesh.Request[protocol.ShardDefineReply](ctx, s.nc, protocol.SubjectRouterShard+shard+"."+protocol.VerbDefine, q)
 		return err
 	})
-	return told, err
+	return reply, err
 }

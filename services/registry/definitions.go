@@ -15,7 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// listDefinitions lists the named queues in order of name.
+// listDefinitions lists the named queues, ordered by name.
 func (s *Service) listDefinitions(ctx context.Context, q protocol.DefinitionsRequest) (protocol.DefinitionsPage, error) {
 	page := protocol.DefinitionsPage{Queues: []protocol.DefinedQueue{}}
 	limit, err := pageSize(q.Limit)
@@ -35,7 +35,7 @@ func (s *Service) listDefinitions(ctx context.Context, q protocol.DefinitionsReq
 	} else {
 		names := slices.Sorted(maps.Keys(queues))
 		from := sort.Search(len(names), func(i int) bool { return names[i] > q.After })
-		to := min(from+min(limit, pageWeight), len(names))
+		to := min(from+min(limit, maxPageItems), len(names))
 		for _, name := range names[from:to] {
 			page.Queues = append(page.Queues, protocol.DefinedQueue{Queue: name, Config: queues[name]})
 		}
@@ -44,25 +44,25 @@ func (s *Service) listDefinitions(ctx context.Context, q protocol.DefinitionsReq
 	if !q.Effective {
 		return page, nil
 	}
-	return page, s.definedEffective(ctx, page.Queues)
+	return page, s.addEffectiveToQueues(ctx, page.Queues)
 }
 
-// definedEffective adds what holds of named queues where they are.
-func (s *Service) definedEffective(ctx context.Context, queues []protocol.DefinedQueue) error {
+// addEffectiveToQueues sets each queue's effective policy on its broker.
+func (s *Service) addEffectiveToQueues(ctx context.Context, queues []protocol.DefinedQueue) error {
 	subs := make([]protocol.Subscription, len(queues))
 	for i := range queues {
 		subs[i] = subscriptionOf(queues[i].Queue, &queues[i].Config)
 	}
-	all, err := s.effective(ctx, subs)
+	all, err := s.effectivePolicies(ctx, subs)
 	for i := range queues {
 		queues[i].Effective = all[i]
 	}
 	return err
 }
 
-// configForPage is the configuration, read anew for a first page alone: whoever
-// pages begins again if the later ones are of another revision, and to read
-// thousands of queues anew for each page would take longer than they wait.
+// configForPage reads the configuration from the bucket for the first page and uses the cache for
+// later pages. Reading thousands of queues for every page would exceed the client's timeout, and
+// clients start over if the revision changes.
 func (s *Service) configForPage(ctx context.Context, after string) (*configState, error) {
 	if after != "" {
 		return s.configuration.state(), nil
@@ -74,17 +74,17 @@ func (s *Service) configForPage(ctx context.Context, after string) (*configState
 	if known := s.configuration.state(); known != nil && known.doc.revision == doc.revision {
 		return known, nil
 	}
-	now := complete(doc)
-	s.configuration.see(now)
+	now := newConfigState(doc)
+	s.configuration.update(now)
 	return now, nil
 }
 
-// checkDefinitions refuses changes of queues that their lanes cannot make.
-func (s *Service) checkDefinitions(ctx context.Context, edit *configEdited, purge bool) error {
-	asking, ctx := errgroup.WithContext(ctx)
-	asking.SetLimit(tellAtOnce)
+// checkDefinitions rejects queue changes that the shards or brokers cannot apply.
+func (s *Service) checkDefinitions(ctx context.Context, edit *editResult, purge bool) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(maxConcurrentDefinitions)
 	var refused error
-	queues := edit.queues()
+	queues := edit.changedQueues()
 	warnings := make([][]string, len(queues))
 	for i, queue := range queues {
 		now, wanted := definitionOf(edit.before.config(), queue), definitionOf(edit.after.config(), queue)
@@ -92,29 +92,29 @@ func (s *Service) checkDefinitions(ctx context.Context, edit *configEdited, purg
 			break
 		}
 		if wanted != nil && hasBrokers(edit.after.config()) {
-			asking.Go(func() (err error) {
-				warnings[i], err = s.grantDefinition(ctx, queue, wanted)
+			group.Go(func() (err error) {
+				warnings[i], err = s.validateDefinition(ctx, queue, wanted)
 				return err
 			})
 		}
 		switch {
 		case wanted == nil && !purge:
-			asking.Go(func() error {
-				return s.checkEmpty(ctx, queue, "let them be done first, or say that they are to be discarded (purge)")
+			group.Go(func() error {
+				return s.checkEmpty(ctx, queue, "wait until they finish, or discard them (purge)")
 			})
-		case regroups(now, wanted):
-			asking.Go(func() error {
-				return s.checkEmpty(ctx, queue, "they were given their groups when they came, so let them be done before type or message_group_field change")
+		case changesGrouping(now, wanted):
+			group.Go(func() error {
+				return s.checkEmpty(ctx, queue, "their groups were assigned at enqueue time, so wait until they finish before changing type or message_group_field")
 			})
 		}
 	}
-	err := asking.Wait()
+	err := group.Wait()
 	edit.warnings = slices.Concat(warnings...)
 	return cmp.Or(refused, err)
 }
 
-// queues are those with another definition than before, or none any more.
-func (e *configEdited) queues() []string {
+// changedQueues returns the sorted names of the queues that were added, changed or removed.
+func (e *editResult) changedQueues() []string {
 	var all []string
 	before, after := e.before.config(), e.after.config()
 	for queue := range before.QueueConfigs {
@@ -131,31 +131,31 @@ func (e *configEdited) queues() []string {
 	return all
 }
 
-// tellAtOnce is how many queues' lanes are told at a time.
-const tellAtOnce = 64
+// maxConcurrentDefinitions limits the parallel shard requests of one edit.
+const maxConcurrentDefinitions = 64
 
-// confirmDefinitions returns when the lanes of queues that changed work so.
-func (s *Service) confirmDefinitions(ctx context.Context, edit *configEdited, purge bool) error {
-	telling, ctx := errgroup.WithContext(ctx)
-	telling.SetLimit(tellAtOnce)
+// confirmDefinitions waits until the shards have applied all changed definitions.
+func (s *Service) confirmDefinitions(ctx context.Context, edit *editResult, purge bool) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(maxConcurrentDefinitions)
 	var discarded atomic.Int64
-	for _, queue := range edit.queues() {
-		telling.Go(func() error {
+	for _, queue := range edit.changedQueues() {
+		group.Go(func() error {
 			n, err := s.confirmDefinition(ctx, edit.after, queue, purge)
 			discarded.Add(n)
 			return err
 		})
 	}
-	err := telling.Wait()
+	err := group.Wait()
 	edit.discarded = discarded.Load()
 	return err
 }
 
 func (s *Service) confirmDefinition(ctx context.Context, now *configState, queue string, purge bool) (discarded int64, err error) {
-	told, err := s.redefine(ctx, protocol.ShardDefinition{Queue: queue, Config: definitionOf(now.config(), queue), Purge: purge, Revision: now.doc.revision})
+	reply, err := s.sendDefinition(ctx, protocol.ShardDefineRequest{Queue: queue, Config: definitionOf(now.config(), queue), Purge: purge, Revision: now.doc.revision})
 	if err != nil || !purge || definitionOf(now.config(), queue) != nil {
-		return told.Discarded, err
+		return reply.Discarded, err
 	}
-	waiting, err := mesh.Request[protocol.WaitingActReply](ctx, s.nc, protocol.SubjectWaitingCancel, protocol.WaitingActRequest{Queue: scope.JobsQueue(queue)})
-	return told.Discarded + waiting.Count, err
+	delayed, err := mesh.Request[protocol.DelayedOpReply](ctx, s.nc, protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Queue: scope.JobsQueue(queue)})
+	return reply.Discarded + delayed.Count, err
 }

@@ -13,39 +13,39 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// effective asks the owners of the lanes what holds of subscriptions where their queues
-// are, in the same order. An element is nil if its shard did not respond.
-func (s *Service) effective(ctx context.Context, subs []protocol.Subscription) ([]*protocol.Effective, error) {
-	all := make([]*protocol.Effective, len(subs))
-	total, err := s.ledgers(ctx, "router")
+// effectivePolicies requests the effective policy of each subscription from its router shard. An
+// element of the result is nil if its shard did not respond.
+func (s *Service) effectivePolicies(ctx context.Context, subs []protocol.Subscription) ([]*protocol.EffectivePolicy, error) {
+	all := make([]*protocol.EffectivePolicy, len(subs))
+	total, err := s.shardCount(ctx, "router")
 	if total == 0 || err != nil {
 		return all, err
 	}
 	byShard := make(map[int][]int)
 	for i := range subs {
-		shard := ledger.Of(subs[i].Queue, total)
+		shard := ledger.ShardIndex(subs[i].Queue, total)
 		byShard[shard] = append(byShard[shard], i)
 	}
-	var asking errgroup.Group
+	var group errgroup.Group
 	for shard, at := range byShard {
-		asking.Go(func() error {
-			for some := range slices.Chunk(at, pageWeight) {
-				s.effectiveIn(ctx, ledger.Name("router", shard), subs, some, all)
+		group.Go(func() error {
+			for indexes := range slices.Chunk(at, maxPageItems) {
+				s.queryEffective(ctx, ledger.Name("router", shard), subs, indexes, all)
 			}
 			return nil
 		})
 	}
-	return all, asking.Wait()
+	return all, group.Wait()
 }
 
-// withEffective adds to subscriptions what holds of them.
-func (s *Service) withEffective(ctx context.Context, all []*protocol.SubscriptionInfo) error {
+// addEffective sets the effective policy of each subscription and fills in its defaults.
+func (s *Service) addEffective(ctx context.Context, all []*protocol.SubscriptionInfo) error {
 	subs := make([]protocol.Subscription, len(all))
 	for i := range all {
 		subs[i] = all[i].Subscription
 	}
-	holds, err := s.effective(ctx, subs)
-	for i, e := range holds {
+	policies, err := s.effectivePolicies(ctx, subs)
+	for i, e := range policies {
 		if e == nil {
 			continue
 		}
@@ -56,34 +56,35 @@ func (s *Service) withEffective(ctx context.Context, all []*protocol.Subscriptio
 	return err
 }
 
-// effectiveIn asks one lane for some of the subscriptions.
-func (s *Service) effectiveIn(ctx context.Context, shard string, subs []protocol.Subscription, some []int, all []*protocol.Effective) {
-	q := protocol.GrantRequest{Effective: true}
-	for _, i := range some {
+// queryEffective requests from one shard the policies of the subscriptions at the given indexes and
+// stores them in all.
+func (s *Service) queryEffective(ctx context.Context, shard string, subs []protocol.Subscription, indexes []int, all []*protocol.EffectivePolicy) {
+	q := protocol.ValidateRequest{Effective: true}
+	for _, i := range indexes {
 		sub := &subs[i]
-		asked := protocol.Subscription{
+		query := protocol.Subscription{
 			Queue: sub.Queue, Type: sub.Type, MaxRetries: sub.MaxRetries, BackoffMs: sub.BackoffMs, MaxPriority: sub.MaxPriority,
 			Concurrency: sub.Concurrency, ConcurrencyDefault: sub.ConcurrencyDefault, Retention: sub.Retention, QueueOptions: sub.QueueOptions,
 		}
-		asked.BackoffType, asked.DelayMs = sub.BackoffType, sub.DelayMs
-		q.Subscriptions = append(q.Subscriptions, asked)
+		query.BackoffType, query.DelayMs = sub.BackoffType, sub.DelayMs
+		q.Subscriptions = append(q.Subscriptions, query)
 	}
-	granted, err := s.askGrant(ctx, shard, q)
-	if err != nil || len(granted.Effective) != len(some) { // one of an earlier version
+	reply, err := s.requestValidation(ctx, shard, q)
+	if err != nil || len(reply.Effective) != len(indexes) { // older routers return no policies
 		return
 	}
-	for k, i := range some {
-		all[i] = &granted.Effective[k]
+	for k, i := range indexes {
+		all[i] = &reply.Effective[k]
 	}
 }
 
-// mostUnmet bounds what an edit tells.
-const mostUnmet = 20
+// maxUnsupportedWarnings limits the warnings in the reply to an edit.
+const maxUnsupportedWarnings = 20
 
-// unmet is what registered subscriptions and named queues ask for and do not get where
-// an edit has led them, which is in the log too.
-func (s *Service) unmet(ctx context.Context, edit *configEdited) []string {
-	if !moves(edit.before, edit.after) {
+// unsupportedWarnings logs and returns the features that subscriptions and named queues request but
+// their brokers lack after an edit.
+func (s *Service) unsupportedWarnings(ctx context.Context, edit *editResult) []string {
+	if !changesPlacement(edit.before, edit.after) {
 		return nil
 	}
 	var subs []protocol.Subscription
@@ -93,28 +94,28 @@ func (s *Service) unmet(ctx context.Context, edit *configEdited) []string {
 	for name, d := range edit.after.config().QueueConfigs {
 		subs = append(subs, subscriptionOf(name, &d))
 	}
-	all, err := s.effective(ctx, subs)
+	all, err := s.effectivePolicies(ctx, subs)
 	if err != nil {
-		s.log.Warn("whether the brokers can do what is asked of them could not be found out", "error", err)
+		s.log.Warn("failed to check broker capabilities", "error", err)
 	}
-	told := map[string]bool{}
+	unique := map[string]bool{}
 	for _, e := range all {
 		if e == nil {
 			continue
 		}
 		for _, text := range e.Warnings {
-			told[text] = true
+			unique[text] = true
 		}
-		if e.Unmet != "" {
-			told[e.Unmet] = true
+		if e.Unsupported != "" {
+			unique[e.Unsupported] = true
 		}
 	}
-	warnings := slices.Sorted(maps.Keys(told))
+	warnings := slices.Sorted(maps.Keys(unique))
 	for _, text := range warnings {
-		s.log.Warn("a queue is where not all of what is asked for can be done", "what", text)
+		s.log.Warn("broker does not support a requested queue feature", "warning", text)
 	}
-	if more := len(warnings) - mostUnmet; more > 0 {
-		warnings = append(warnings[:mostUnmet], fmt.Sprintf("and %d more of the kind (waybill subscription ls, waybill diagnose)", more))
+	if more := len(warnings) - maxUnsupportedWarnings; more > 0 {
+		warnings = append(warnings[:maxUnsupportedWarnings], fmt.Sprintf("and %d more similar warnings (waybill subscription ls, waybill diagnose)", more))
 	}
 	return warnings
 }

@@ -13,34 +13,33 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// closeTimeout bounds a close that is asked for; what is left of it then is done
-// later.
+// closeTimeout limits a close request. finalizeLoop completes any remaining work.
 const closeTimeout = 20 * time.Second
 
-// executions are the closed executions as the bucket has them.
-type executions struct {
+// closedExecutions caches the records of closed executions.
+type closedExecutions struct {
 	mu   sync.Mutex
 	docs map[string]*executionDoc
-	// told is the number of ledgers of each service, once it is known.
-	told map[string]int
-	// busy are those that are being closed, reopened or looked after here.
-	busy map[string]chan struct{}
+	// shardCounts caches the number of shards of each service.
+	shardCounts map[string]int
+	// locks holds a channel for each execution that is being closed, reopened or finalized.
+	locks map[string]chan struct{}
 }
 
-// turn waits until nobody else here closes, reopens or looks after an execution, and
-// keeps others from it until done: what one of them tells the ledgers must not come
-// after what the other was answered.
-func (x *executions) turn(ctx context.Context, id string) (done func(), err error) {
+// lock acquires this registry's lock for an execution and returns the function that releases it.
+// The lock keeps one operation's broadcasts from reaching the shards after a later operation has
+// returned.
+func (x *closedExecutions) lock(ctx context.Context, id string) (done func(), err error) {
 	own := make(chan struct{})
 	for {
 		x.mu.Lock()
-		other := x.busy[id]
+		other := x.locks[id]
 		if other == nil {
-			x.busy[id] = own
+			x.locks[id] = own
 		}
 		x.mu.Unlock()
 		if other == nil {
-			return func() { x.leave(id, own) }, nil
+			return func() { x.unlock(id, own) }, nil
 		}
 		select {
 		case <-other:
@@ -50,22 +49,22 @@ func (x *executions) turn(ctx context.Context, id string) (done func(), err erro
 	}
 }
 
-func (x *executions) leave(id string, own chan struct{}) {
+func (x *closedExecutions) unlock(id string, own chan struct{}) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	delete(x.busy, id)
+	delete(x.locks, id)
 	close(own)
 }
 
-// current says whether a record is what is known of its execution.
-func (x *executions) current(doc *executionDoc) bool {
+// isCurrent reports whether doc is the cached record of its execution.
+func (x *closedExecutions) isCurrent(doc *executionDoc) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.docs[doc.Execution.Execution] == doc
 }
 
-// see takes a record, if it is newer than what is known.
-func (x *executions) see(id string, revision uint64, doc *executionDoc) {
+// update stores doc, or deletes the record if doc is nil, unless the cached record is newer.
+func (x *closedExecutions) update(id string, revision uint64, doc *executionDoc) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if old := x.docs[id]; old != nil && old.revision > revision {
@@ -79,8 +78,8 @@ func (x *executions) see(id string, revision uint64, doc *executionDoc) {
 	x.docs[id] = doc
 }
 
-// all are the records in order of id.
-func (x *executions) all() []*executionDoc {
+// all returns the records, ordered by id.
+func (x *closedExecutions) all() []*executionDoc {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	all := make([]*executionDoc, 0, len(x.docs))
@@ -91,7 +90,7 @@ func (x *executions) all() []*executionDoc {
 	return all
 }
 
-// executionsPage answers SubjectExecutions.
+// executionsPage lists the closed executions, ordered by id.
 func (s *Service) executionsPage(_ context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionsPage, error) {
 	page := protocol.ExecutionsPage{Executions: []protocol.Execution{}}
 	limit, err := pageSize(q.Limit)
@@ -111,14 +110,13 @@ func (s *Service) executionsPage(_ context.Context, q protocol.ExecutionsRequest
 	return page, nil
 }
 
-// closeExecution closes an execution: it is answered when every ledger of the
-// mesh refuses what is new, and, of a purge, what was there is dropped as far as
-// that was possible in time.
+// closeExecution closes an execution and returns once every shard refuses new messages for it. A
+// purge also waits, up to closeTimeout, for the existing messages to be dropped.
 func (s *Service) closeExecution(ctx context.Context, q protocol.ExecutionCloseRequest) (protocol.Execution, error) {
 	if err := scope.CheckExecution(q.Execution); err != nil {
 		return protocol.Execution{}, err
 	}
-	done, err := s.closed.turn(ctx, q.Execution)
+	done, err := s.closed.lock(ctx, q.Execution)
 	if err != nil {
 		return protocol.Execution{}, err
 	}
@@ -129,29 +127,29 @@ func (s *Service) closeExecution(ctx context.Context, q protocol.ExecutionCloseR
 	}
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
-	if doc.State == protocol.ExecutionGone {
+	if doc.State == protocol.ExecutionDeleted {
 		return doc.Execution, nil
 	}
-	sum, err := s.tellClosed(ctx, doc)
+	sum, err := s.broadcastClosed(ctx, doc)
 	if err != nil {
 		return protocol.Execution{}, err
 	}
-	for doc.State == protocol.ExecutionPurged && sum.Live > 0 && sum.Unknown == "" && mesh.Pause(ctx, tellAgain) {
-		if sum, err = s.tellClosed(ctx, doc); err != nil {
+	for doc.State == protocol.ExecutionPurged && sum.Live > 0 && sum.PartialReason == "" && mesh.Sleep(ctx, broadcastRetryInterval) {
+		if sum, err = s.broadcastClosed(ctx, doc); err != nil {
 			return protocol.Execution{}, err
 		}
 	}
-	answer := doc.Execution
-	answer.Left, answer.Unknown = sum.Live, sum.Unknown
+	reply := doc.Execution
+	reply.Remaining, reply.PartialReason = sum.Live, sum.PartialReason
 	if sum.Live == 0 {
-		if buried, err := s.bury(ctx, doc); err == nil && buried != nil {
-			answer = buried.Execution
+		if finalized, err := s.finalize(ctx, doc); err == nil && finalized != nil {
+			reply = finalized.Execution
 		}
 	}
-	return answer, nil
+	return reply, nil
 }
 
-// recordClose writes that an execution is closed, or purged.
+// recordClose stores an execution's closed or purged state.
 func (s *Service) recordClose(ctx context.Context, q protocol.ExecutionCloseRequest) (*executionDoc, error) {
 	for {
 		doc, err := s.store.execution(ctx, q.Execution)
@@ -163,13 +161,13 @@ func (s *Service) recordClose(ctx context.Context, q protocol.ExecutionCloseRequ
 			doc = &executionDoc{Execution: protocol.Execution{
 				Execution: q.Execution, State: protocol.ExecutionClosed, ClosedAt: time.Now().UTC(),
 			}}
-		case doc.State == protocol.ExecutionGone, doc.State == protocol.ExecutionPurged, !q.Purge:
+		case doc.State == protocol.ExecutionDeleted, doc.State == protocol.ExecutionPurged, !q.Purge:
 			return doc, nil
 		}
 		if q.Purge {
 			doc.State = protocol.ExecutionPurged
 		}
-		if err := s.putExecution(ctx, doc); !errors.Is(err, errMoved) {
+		if err := s.putExecution(ctx, doc); !errors.Is(err, errRevisionConflict) {
 			return doc, err
 		}
 	}
@@ -179,16 +177,16 @@ func (s *Service) putExecution(ctx context.Context, doc *executionDoc) error {
 	if err := s.store.putExecution(ctx, doc); err != nil {
 		return err
 	}
-	s.closed.see(doc.Execution.Execution, doc.revision, doc)
+	s.closed.update(doc.Execution.Execution, doc.revision, doc)
 	return nil
 }
 
-// reopenExecution lets a closed execution take publishes again.
+// reopenExecution makes a closed execution accept publishes again.
 func (s *Service) reopenExecution(ctx context.Context, q protocol.ExecutionReopenRequest) (protocol.Empty, error) {
 	if err := scope.CheckExecution(q.Execution); err != nil {
 		return protocol.Empty{}, err
 	}
-	done, err := s.closed.turn(ctx, q.Execution)
+	done, err := s.closed.lock(ctx, q.Execution)
 	if err != nil {
 		return protocol.Empty{}, err
 	}
@@ -198,23 +196,23 @@ func (s *Service) reopenExecution(ctx context.Context, q protocol.ExecutionReope
 		return protocol.Empty{}, err
 	}
 	if doc == nil {
-		return protocol.Empty{}, protocol.Errorf(protocol.CodeNotFound, "the execution %s is not closed", q.Execution)
+		return protocol.Empty{}, protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed", q.Execution)
 	}
 	return protocol.Empty{}, s.reopen(ctx, doc)
 }
 
-// reopen removes the record first: whoever looks at closed executions meanwhile
-// must not close it again.
+// reopen reopens an execution on all shards. It deletes the record first, so that a concurrent
+// finalizeLoop does not close the execution again.
 func (s *Service) reopen(ctx context.Context, doc *executionDoc) error {
 	id := doc.Execution.Execution
 	if err := s.store.dropExecution(ctx, id); err != nil {
 		return err
 	}
-	s.closed.see(id, doc.revision, nil)
+	s.closed.update(id, doc.revision, nil)
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
-	if _, err := s.tell(ctx, protocol.CloseRequest{Execution: id, State: protocol.ExecutionOpen}); err != nil {
-		return errors.Join(err, s.putExecution(context.WithoutCancel(ctx), &executionDoc{Head: doc.Head, Execution: doc.Execution}))
+	if _, err := s.broadcast(ctx, protocol.CloseRequest{Execution: id, State: protocol.ExecutionOpen}); err != nil {
+		return errors.Join(err, s.putExecution(context.WithoutCancel(ctx), &executionDoc{Header: doc.Header, Execution: doc.Execution}))
 	}
-	return s.rise(ctx, id)
+	return s.resumeSubscriptions(ctx, id)
 }

@@ -11,17 +11,17 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// executionKey is followed by the id of a closed execution.
+// executionKey is the key prefix for closed executions.
 const executionKey = "execution."
 
 // executionDoc is the record of a closed execution.
 type executionDoc struct {
-	kvdoc.Head
+	kvdoc.Header
 	protocol.Execution
-	// Forgotten: it is gone, and no ledger knows anything of it any more.
-	Forgotten bool `json:"forgotten,omitempty"`
+	// Finalized is true once no shard has any queue of the deleted execution.
+	Finalized bool `json:"finalized,omitempty"`
 
-	revision uint64 // in the bucket; 0: not there
+	revision uint64 // KV revision; 0 if not stored yet
 }
 
 func readExecution(entry jetstream.KeyValueEntry) (*executionDoc, error) {
@@ -29,11 +29,11 @@ func readExecution(entry jetstream.KeyValueEntry) (*executionDoc, error) {
 	return d, kvdoc.Unmarshal(entry.Value(), d)
 }
 
-// execution reads an execution's record; nil if it is not closed.
+// execution reads an execution's record. It returns nil if the execution is not closed.
 func (s *store) execution(ctx context.Context, id string) (*executionDoc, error) {
 	entry, err := s.kv.Get(ctx, executionKey+id)
 	if errors.Is(err, jetstream.ErrKeyNotFound) {
-		return nil, nil //nolint:nilnil // no record is no error
+		return nil, nil //nolint:nilnil // a missing record is not an error
 	}
 	if err != nil {
 		return nil, unavailable(err)
@@ -41,8 +41,8 @@ func (s *store) execution(ctx context.Context, id string) (*executionDoc, error)
 	return readExecution(entry)
 }
 
-// putExecution writes an execution's record over the revision it was read at,
-// and sets the new one. It is errMoved if that has changed.
+// putExecution stores d and updates d.revision. It returns errRevisionConflict if the record
+// changed since it was read.
 func (s *store) putExecution(ctx context.Context, d *executionDoc) error {
 	data, err := kvdoc.Marshal(d)
 	if err != nil {
@@ -50,7 +50,7 @@ func (s *store) putExecution(ctx context.Context, d *executionDoc) error {
 	}
 	revision, err := s.write(ctx, executionKey+d.Execution.Execution, data, d.revision)
 	if errors.Is(err, jetstream.ErrKeyExists) || errors.Is(err, jetstream.ErrKeyRevisionMismatch) {
-		return errMoved
+		return errRevisionConflict
 	}
 	if err != nil {
 		return unavailable(err)
@@ -59,8 +59,8 @@ func (s *store) putExecution(ctx context.Context, d *executionDoc) error {
 	return nil
 }
 
-// dropExecution removes an execution's record: a marker tells every registry,
-// and is removed too.
+// dropExecution deletes an execution's record. The delete marker notifies the other registries and
+// is then purged.
 func (s *store) dropExecution(ctx context.Context, id string) error {
 	if err := s.kv.Delete(ctx, executionKey+id); err != nil {
 		return unavailable(err)
@@ -73,40 +73,41 @@ func (s *store) dropPolicies(ctx context.Context, id string) error {
 	return unavailable(s.stream.Purge(ctx, jetstream.WithPurgeSubject("$KV."+Bucket+"."+policyKey+id+".>")))
 }
 
-// rest takes the subscriptions of an execution that is gone out of what workers
-// have, and lays them by: they are theirs again if it is reopened before they
-// declare anew.
-func (s *Service) rest(ctx context.Context, execution string) error {
-	return s.rewrite(ctx, func(doc *workerDoc) bool {
-		return move(&doc.Subscriptions, &doc.Resting, execution)
+// suspendSubscriptions deactivates all subscriptions of a deleted execution. They are restored if
+// the execution is reopened before their worker registers again.
+func (s *Service) suspendSubscriptions(ctx context.Context, execution string) error {
+	return s.updateWorkers(ctx, func(doc *workerDoc) bool {
+		return moveSubscriptions(&doc.Subscriptions, &doc.Suspended, execution)
 	})
 }
 
-// rise undoes rest.
-func (s *Service) rise(ctx context.Context, execution string) error {
-	return s.rewrite(ctx, func(doc *workerDoc) bool {
-		return move(&doc.Resting, &doc.Subscriptions, execution)
+// resumeSubscriptions restores the suspended subscriptions of an execution.
+func (s *Service) resumeSubscriptions(ctx context.Context, execution string) error {
+	return s.updateWorkers(ctx, func(doc *workerDoc) bool {
+		return moveSubscriptions(&doc.Suspended, &doc.Subscriptions, execution)
 	})
 }
 
-// move moves the subscriptions of an execution, if there are any.
-func move(from, to *[]protocol.Subscription, execution string) bool {
-	var stay, leave []protocol.Subscription
+// moveSubscriptions moves an execution's subscriptions between two lists and reports whether there
+// were any.
+func moveSubscriptions(from, to *[]protocol.Subscription, execution string) bool {
+	var kept, moved []protocol.Subscription
 	for _, sub := range *from {
 		if sub.Execution == execution {
-			leave = append(leave, sub)
+			moved = append(moved, sub)
 			continue
 		}
-		stay = append(stay, sub)
+		kept = append(kept, sub)
 	}
-	*from, *to = stay, append(slices.Clip(*to), leave...)
-	return len(leave) > 0
+	*from, *to = kept, append(slices.Clip(*to), moved...)
+	return len(moved) > 0
 }
 
-// rewrite changes the records of workers where change says that it did.
-func (s *Service) rewrite(ctx context.Context, change func(doc *workerDoc) bool) error {
-	for _, doc := range s.known.all() {
-		for doc != nil && !doc.Gone {
+// updateWorkers calls change on a copy of every worker record, and stores the copies for which it
+// returns true.
+func (s *Service) updateWorkers(ctx context.Context, change func(doc *workerDoc) bool) error {
+	for _, doc := range s.cache.all() {
+		for doc != nil && !doc.Removed {
 			next := *doc
 			if !change(&next) {
 				break
@@ -116,7 +117,7 @@ func (s *Service) rewrite(ctx context.Context, change func(doc *workerDoc) bool)
 				s.announce(&next)
 				break
 			}
-			if !errors.Is(err, errMoved) {
+			if !errors.Is(err, errRevisionConflict) {
 				return err
 			}
 			if doc, err = s.store.worker(ctx, doc.ID); err != nil {
@@ -127,15 +128,15 @@ func (s *Service) rewrite(ctx context.Context, change func(doc *workerDoc) bool)
 	return nil
 }
 
-// worked are the executions that workers have subscriptions of.
-func (d *directory) worked() map[string]bool {
+// subscribedExecutions returns the set of executions that have subscriptions.
+func (d *workerCache) subscribedExecutions() map[string]bool {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
-	worked := map[string]bool{}
+	subscribed := map[string]bool{}
 	for _, doc := range d.workers {
 		for i := range doc.Subscriptions {
-			worked[doc.Subscriptions[i].Execution] = true
+			subscribed[doc.Subscriptions[i].Execution] = true
 		}
 	}
-	return worked
+	return subscribed
 }

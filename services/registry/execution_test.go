@@ -15,13 +15,12 @@ import (
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
-// Several registries know the same executions closed; subscriptions of one that
-// is gone are laid by, and are back when it is reopened. With no ledgers
-// anywhere, a closed execution is gone at once.
-func TestSeveralRegistriesCloseTogether(t *testing.T) {
+// All registries see a closed execution. Its subscriptions are suspended when it is deleted and
+// restored when it is reopened. Without shards, a closed execution is deleted immediately.
+func TestCloseExecution_VisibleToAllRegistries(t *testing.T) {
 	server := meshtest.Server(t)
 	for _, name := range []string{"a", "b"} {
-		mustStart(t, server, registry.Options{Instance: name, Silence: time.Minute})
+		mustStart(t, server, registry.Options{Instance: name, KeepaliveTimeout: time.Minute})
 	}
 	nc := meshtest.Connect(t, server)
 	subscriptions := func() []float64 {
@@ -36,59 +35,59 @@ func TestSeveralRegistriesCloseTogether(t *testing.T) {
 		return all
 	}
 	closed := func() (states []protocol.ExecutionState) {
-		for range 4 { // either may answer
+		for range 4 { // either registry may respond
 			for _, e := range request[protocol.ExecutionsPage](t, nc, protocol.SubjectExecutions, protocol.ExecutionsRequest{}).Executions {
 				states = append(states, e.State)
 			}
 		}
 		return slices.Compact(states)
 	}
-	hello(t, nc, one("w1", execution, "a"))
-	hello(t, nc, one("w2", "other", "a"))
-	meshtest.Eventually(t, "both know two subscriptions", func() bool { return slices.Equal(subscriptions(), []float64{2, 2}) })
+	register(t, nc, routeRequest("w1", execution, "a"))
+	register(t, nc, routeRequest("w2", "other", "a"))
+	meshtest.Eventually(t, "both registries have two subscriptions", func() bool { return slices.Equal(subscriptions(), []float64{2, 2}) })
 	for _, purge := range []bool{false, true} { // repeating it has no effect
 		got := request[protocol.Execution](t, nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
-		if got.State != protocol.ExecutionGone || got.ClosedAt.IsZero() || time.Until(got.Until) < 23*time.Hour {
+		if got.State != protocol.ExecutionDeleted || got.ClosedAt.IsZero() || time.Until(got.Until) < 23*time.Hour {
 			t.Errorf("closing: got %+v", got)
 		}
 	}
-	meshtest.Eventually(t, "both know it is gone", func() bool { return slices.Equal(closed(), []protocol.ExecutionState{protocol.ExecutionGone}) })
-	meshtest.Eventually(t, "its subscription rests", func() bool { return slices.Equal(subscriptions(), []float64{1, 1}) })
+	meshtest.Eventually(t, "both registries report the execution as deleted", func() bool { return slices.Equal(closed(), []protocol.ExecutionState{protocol.ExecutionDeleted}) })
+	meshtest.Eventually(t, "the subscription is suspended", func() bool { return slices.Equal(subscriptions(), []float64{1, 1}) })
 	request[protocol.Empty](t, nc, protocol.SubjectExecutionReopen, protocol.ExecutionReopenRequest{Execution: execution})
-	meshtest.Eventually(t, "its subscription is back", func() bool { return slices.Equal(subscriptions(), []float64{2, 2}) })
+	meshtest.Eventually(t, "the subscription is restored", func() bool { return slices.Equal(subscriptions(), []float64{2, 2}) })
 	meshtest.Eventually(t, "none is closed", func() bool { return len(closed()) == 0 })
 }
 
-// A tombstone ends, and what was declared of its execution holds again.
-func TestATombstoneEnds(t *testing.T) {
+// When a tombstone expires, the execution's subscriptions are restored.
+func TestTombstone_Expires(t *testing.T) {
 	server := meshtest.Server(t)
-	mustStart(t, server, registry.Options{Silence: time.Minute, Tombstone: 500 * time.Millisecond})
+	mustStart(t, server, registry.Options{KeepaliveTimeout: time.Minute, Tombstone: 500 * time.Millisecond})
 	nc := meshtest.Connect(t, server)
-	hello(t, nc, one("w1", execution, "a"))
+	register(t, nc, routeRequest("w1", execution, "a"))
 	request[protocol.Execution](t, nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: execution})
-	meshtest.Eventually(t, "the execution to be as if it was never closed", func() bool {
+	meshtest.Eventually(t, "the execution is open and subscribed again", func() bool {
 		page := request[protocol.ExecutionsPage](t, nc, protocol.SubjectExecutions, protocol.ExecutionsRequest{})
 		subs := request[protocol.SubscriptionsPage](t, nc, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Execution: execution})
 		return len(page.Executions) == 0 && len(subs.Subscriptions) == 1
 	})
 }
 
-// A ledger that cannot forget an execution yet, since somebody still uses it there, is
-// told again until it has.
-func TestWhoCannotForgetIsToldAgain(t *testing.T) {
+// A shard that cannot delete an execution's queues yet, because they are in use, receives the
+// request again until it succeeds.
+func TestFinalize_RetriesUntilQueuesAreDeleted(t *testing.T) {
 	t.Parallel()
 	server := meshtest.Server(t)
-	shard := mustShards(t, server)
+	shard := startFakeRouter(t, server)
 	mustStart(t, server, registry.Options{})
-	var told atomic.Int64
-	forgotten := make(chan struct{}, shards*1000)
-	if _, err := shard.nc.Subscribe(protocol.SubjectLane+"*."+protocol.VerbClose, func(m *nats.Msg) {
+	var requests atomic.Int64
+	deleted := make(chan struct{}, shards*1000)
+	if _, err := shard.nc.Subscribe(protocol.SubjectRouterShard+"*."+protocol.VerbClose, func(m *nats.Msg) {
 		var q protocol.CloseRequest
 		var r protocol.CloseReply
-		if json.Unmarshal(m.Data, &q) == nil && q.Forget {
-			if r.Queues = 1; told.Add(1) > 50*shards { // more than a close waits for
+		if json.Unmarshal(m.Data, &q) == nil && q.Delete {
+			if r.Queues = 1; requests.Add(1) > 50*shards { // more attempts than one close request makes
 				r.Queues = 0
-				forgotten <- struct{}{}
+				deleted <- struct{}{}
 			}
 		}
 		body, err := json.Marshal(r)
@@ -103,8 +102,8 @@ func TestWhoCannotForgetIsToldAgain(t *testing.T) {
 	}
 	nc := meshtest.Connect(t, server)
 	closed := request[protocol.Execution](t, nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: execution})
-	if closed.State != protocol.ExecutionGone {
+	if closed.State != protocol.ExecutionDeleted {
 		t.Errorf("closed: %+v", closed)
 	}
-	meshtest.Eventually(t, "both to have forgotten", func() bool { return len(forgotten) >= shards })
+	meshtest.Eventually(t, "both shards have deleted the queues", func() bool { return len(deleted) >= shards })
 }

@@ -10,48 +10,49 @@ import (
 )
 
 const (
-	// maxFeed events wait for a router; what comes beyond is left out, since an
-	// event only says that there is something new to read.
-	maxFeed = 1024
-	// feedWithin is how long a router is looked for, feedAgain the pause between.
-	feedWithin = 30 * time.Second
-	feedAgain  = 250 * time.Millisecond
+	// maxPendingEvents limits the events queued for publishing. Further events are dropped, which
+	// is acceptable because an event only signals that state has changed.
+	maxPendingEvents = 1024
+	// An event is retried every feedRetryInterval, for up to feedTimeout, while no router is
+	// available.
+	feedTimeout       = 30 * time.Second
+	feedRetryInterval = 250 * time.Millisecond
 )
 
-// feedTopics are the topics of the functions that are observed for changes.
+// feedTopics maps the function id of each change feed to its topic.
 var feedTopics = map[string]string{
 	protocol.FeedFunctions: protocol.TopicFunctionsChanged,
 	protocol.FeedWorkers:   protocol.TopicWorkersChanged,
 }
 
-// event is what a feed's observers are told.
+// event is a message for the observers of a change feed.
 type event struct {
 	topic string
 	body  any
 }
 
-// tellFeeds queues what has changed from one record of a worker to the next, nil
-// before its first.
-func (s *Service) tellFeeds(before, now *workerDoc) {
-	if before == nil || before.Gone {
-		before = &workerDoc{Worker: protocol.Worker{Gone: true}}
+// queueFeedEvents queues the events for a change of a worker's record. For a new worker, before is
+// nil.
+func (s *Service) queueFeedEvents(before, now *workerDoc) {
+	if before == nil || before.Removed {
+		before = &workerDoc{Worker: protocol.Worker{Removed: true}}
 	}
 	name := protocol.WorkerName{Name: now.Name, Namespace: namespaceOf(&now.Worker)}
-	if before.Gone != now.Gone {
+	if before.Removed != now.Removed {
 		change := protocol.WorkerJoined
-		if now.Gone {
+		if now.Removed {
 			change = protocol.WorkerLeft
 		}
 		s.queueEvent(event{protocol.TopicWorkersChanged, protocol.WorkersEvent{Change: change, Worker: name}})
 	}
-	e := protocol.FunctionsEvent{Worker: name, Added: missing(now.Functions, before.Functions), Removed: missing(before.Functions, now.Functions)}
+	e := protocol.FunctionsEvent{Worker: name, Added: functionDiff(now.Functions, before.Functions), Removed: functionDiff(before.Functions, now.Functions)}
 	if len(e.Added)+len(e.Removed) > 0 {
 		s.queueEvent(event{protocol.TopicFunctionsChanged, e})
 	}
 }
 
-// missing are those of all that others does not have.
-func missing(all, others []protocol.ServedFunction) []protocol.FunctionSpec {
+// functionDiff returns the functions that are in all but not in others.
+func functionDiff(all, others []protocol.ServedFunction) []protocol.FunctionSpec {
 	has := make(map[protocol.FunctionSpec]bool, len(others))
 	for _, f := range others {
 		has[f.FunctionSpec] = true
@@ -69,32 +70,32 @@ func (s *Service) queueEvent(e event) {
 	select {
 	case s.events <- e:
 	default:
-		s.log.Warn("an event for observers of changes was left out: too many wait for a router", "topic", e.topic)
+		s.log.Warn("dropped change event because the event queue is full", "topic", e.topic)
 	}
 }
 
-// feed publishes events, in their order.
-func (s *Service) feed(ctx context.Context) {
+// publishEvents publishes the queued events in order until ctx ends.
+func (s *Service) publishEvents(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case e := <-s.events:
 			if err := s.publishEvent(ctx, e); err != nil && ctx.Err() == nil {
-				s.log.Warn("an event for observers of changes could not be published", "topic", e.topic, "error", err)
+				s.log.Warn("failed to publish change event", "topic", e.topic, "error", err)
 			}
 		}
 	}
 }
 
-// publishEvent publishes one; with nobody observing nothing is stored. It is in
-// no trace, since nobody asked for it.
+// publishEvent publishes an event, which is stored only if the feed has observers. The publish is
+// not traced, because it does not belong to a user request.
 func (s *Service) publishEvent(ctx context.Context, e event) error {
-	ctx, cancel := context.WithTimeout(tracing.Decline(ctx), feedWithin)
+	ctx, cancel := context.WithTimeout(tracing.MarkUnsampled(ctx), feedTimeout)
 	defer cancel()
 	for {
 		_, err := mesh.Request[protocol.PublishAck](ctx, s.nc, protocol.PublishTopicSubject(e.topic), e.body)
-		if protocol.CodeOf(err) != protocol.CodeUnavailable || !mesh.Pause(ctx, feedAgain) {
+		if protocol.CodeOf(err) != protocol.CodeUnavailable || !mesh.Sleep(ctx, feedRetryInterval) {
 			return err
 		}
 	}

@@ -12,30 +12,30 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// provide serves those of the mesh's own functions that are not the routers'.
-func (s *Service) provide() error {
+// serveBuiltinFunctions serves the built-in functions, except those that the routers serve.
+func (s *Service) serveBuiltinFunctions() error {
 	return errors.Join(
-		project(s, protocol.FunctionDefine, s.defineQueue),
-		project(s, protocol.FunctionRedrive, s.redriveTarget),
-		project(s, protocol.FunctionRedriveMessage, s.redriveMessage),
-		project(s, protocol.FunctionDiscardMessage, s.discardMessage),
-		provider(s, protocol.FunctionListTopics, s.listTopics),
-		provider(s, protocol.FunctionTopicStats, s.topicStats),
-		provider(s, protocol.FunctionDLQTopics, s.deadTopics),
-		provider(s, protocol.FunctionDLQMessages, s.deadMessages),
-		provider(s, protocol.FunctionInfoOf, s.functionInfo),
-		provider(s, protocol.FunctionWorkersList, s.workersList),
+		serveInAllNamespaces(s, protocol.FunctionDefine, s.defineQueue),
+		serveInAllNamespaces(s, protocol.FunctionRedrive, s.redriveTarget),
+		serveInAllNamespaces(s, protocol.FunctionRedriveMessage, s.redriveMessage),
+		serveInAllNamespaces(s, protocol.FunctionDiscardMessage, s.discardMessage),
+		serveInDefaultNamespace(s, protocol.FunctionListTopics, s.listTopics),
+		serveInDefaultNamespace(s, protocol.FunctionTopicStats, s.topicStats),
+		serveInDefaultNamespace(s, protocol.FunctionDLQTopics, s.deadTopics),
+		serveInDefaultNamespace(s, protocol.FunctionDLQMessages, s.deadMessages),
+		serveInDefaultNamespace(s, protocol.FunctionFunctionsInfo, s.functionInfo),
+		serveInDefaultNamespace(s, protocol.FunctionWorkersList, s.workersList),
 		s.refusePrivate(),
 	)
 }
 
-// project serves a function in every namespace.
-func project[Q, R any](s *Service, id string, h func(context.Context, Q) (R, error)) error {
+// serveInAllNamespaces serves a function in every namespace.
+func serveInAllNamespaces[Q, R any](s *Service, id string, h func(context.Context, Q) (R, error)) error {
 	return serveFunction(s, "*", id, h)
 }
 
-// provider serves a function in the default namespace.
-func provider[Q, R any](s *Service, id string, h func(context.Context, Q) (R, error)) error {
+// serveInDefaultNamespace serves a function in the default namespace only.
+func serveInDefaultNamespace[Q, R any](s *Service, id string, h func(context.Context, Q) (R, error)) error {
 	return serveFunction(s, protocol.DefaultNamespace, id, h)
 }
 
@@ -49,25 +49,25 @@ func serveFunction[Q, R any](s *Service, namespace, id string, h func(context.Co
 	})
 }
 
-// endpointName is a function's id as NATS micro takes names.
+// endpointName converts a function id to a valid NATS micro endpoint name.
 func endpointName(id string) string { return strings.ReplaceAll(id, "::", "-") }
 
-// private are the functions that nobody calls, and what to do instead.
-var private = map[string]string{
-	protocol.FunctionOnMessage:      "publish to the topic, and its observers receive it",
-	protocol.FunctionOnEngineChange: "observe " + protocol.FeedFunctions + " or " + protocol.FeedWorkers + " to learn of changes",
-	protocol.FeedFunctions:          "observe it, and receive an event with each change",
-	protocol.FeedWorkers:            "observe it, and receive an event with each change",
+// privateFunctions maps each function that cannot be called to a hint for the caller.
+var privateFunctions = map[string]string{
+	protocol.FunctionOnMessage:      "publish to the topic to reach its observers",
+	protocol.FunctionOnEngineChange: "observe " + protocol.FeedFunctions + " or " + protocol.FeedWorkers + " to receive change events",
+	protocol.FeedFunctions:          "observe it to receive change events",
+	protocol.FeedWorkers:            "observe it to receive change events",
 }
 
-// refusePrivate refuses calls of the private functions.
+// refusePrivate responds to calls of private functions with FORBIDDEN.
 func (s *Service) refusePrivate() error {
-	errs := make([]error, 0, len(private))
-	for id, instead := range private {
-		refusal := mesh.ErrorAnswer(protocol.Errorf(protocol.CodeForbidden, "%s is private to the mesh: %s", id, instead))
+	errs := make([]error, 0, len(privateFunctions))
+	for id, instead := range privateFunctions {
+		refusal := mesh.ErrorReply(protocol.Errorf(protocol.CodeForbidden, "%s is private to the mesh: %s", id, instead))
 		_, err := s.mesh.Raw(endpointName(id), protocol.FunctionSubject("*", id), mesh.QueueGroup, func(m *nats.Msg) {
 			if err := m.RespondMsg(refusal); err != nil {
-				s.log.Debug("a call could not be refused", "function", id, "error", err)
+				s.log.Debug("failed to send error reply", "function", id, "error", err)
 			}
 		})
 		errs = append(errs, err)

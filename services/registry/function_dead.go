@@ -12,14 +12,13 @@ import (
 
 const (
 	deadMessagesPage = 50
-	// shortError is how much of an error there is room for when there is none for
-	// the payload.
-	shortError = 128
-	// askedByFunction stands in the story of what is redriven.
-	askedByFunction = "function"
+	// truncatedErrorBytes limits the error text of a dead letter whose payload is omitted.
+	truncatedErrorBytes = 128
+	// actorFunction is the actor recorded in message histories for built-in function calls.
+	actorFunction = "function"
 )
 
-// sourcesOf are what a function is to look at.
+// sourcesOf returns the target name of a request and the queues that it selects.
 func sourcesOf(r *protocol.TargetRequest) (name string, sources []admin.Source, err error) {
 	if name, err = r.Target(); err != nil {
 		return name, nil, err
@@ -33,87 +32,88 @@ func (s *Service) redriveTarget(ctx context.Context, q protocol.TargetRequest) (
 	if err != nil {
 		return protocol.RedriveReply{}, err
 	}
-	reply, err := admin.ActOnLetters(ctx, s.nc, protocol.SubjectDeadRedrive, sources, protocol.DeadActRequest{By: askedByFunction})
+	reply, err := admin.ApplyDLQOp(ctx, s.nc, protocol.SubjectDLQRedrive, sources, protocol.DLQOpRequest{Actor: actorFunction})
 	return protocol.RedriveReply{Queue: name, Redriven: reply.Count}, err
 }
 
 func (s *Service) redriveMessage(ctx context.Context, q protocol.MessageRequest) (protocol.MessageReply, error) {
-	return s.actOnMessage(ctx, protocol.SubjectDeadRedrive, q)
+	return s.applyToMessage(ctx, protocol.SubjectDLQRedrive, q)
 }
 
 func (s *Service) discardMessage(ctx context.Context, q protocol.MessageRequest) (protocol.MessageReply, error) {
-	return s.actOnMessage(ctx, protocol.SubjectDeadDiscard, q)
+	return s.applyToMessage(ctx, protocol.SubjectDLQDiscard, q)
 }
 
-// actOnMessage acts on the dead letters of a message that are those of what is
-// named, and on no others of the same message.
-func (s *Service) actOnMessage(ctx context.Context, subject string, q protocol.MessageRequest) (protocol.MessageReply, error) {
+// applyToMessage redrives or discards a message's dead letters in the target only. Its dead letters
+// in other queues are not affected.
+func (s *Service) applyToMessage(ctx context.Context, subject string, q protocol.MessageRequest) (protocol.MessageReply, error) {
 	name, sources, err := sourcesOf(&q.TargetRequest)
 	if err == nil && q.MessageID == "" {
-		err = protocol.Errorf(protocol.CodeInvalidArgs, "message_id is missing: give the id of the dead letter")
+		err = protocol.Errorf(protocol.CodeInvalidArgs, "message_id is required: set it to the id of the dead letter")
 	}
 	if err != nil {
 		return protocol.MessageReply{}, err
 	}
-	reply, err := admin.ActOnLetters(ctx, s.nc, subject, sources, protocol.DeadActRequest{MessageID: q.MessageID, By: askedByFunction})
+	reply, err := admin.ApplyDLQOp(ctx, s.nc, subject, sources, protocol.DLQOpRequest{MessageID: q.MessageID, Actor: actorFunction})
 	return protocol.MessageReply{Queue: name, MessageID: q.MessageID, Redriven: reply.Count}, err
 }
 
-func (s *Service) deadMessages(ctx context.Context, q protocol.DeadMessagesRequest) ([]json.RawMessage, error) {
+func (s *Service) deadMessages(ctx context.Context, q protocol.DLQMessagesRequest) ([]json.RawMessage, error) {
 	_, sources, err := sourcesOf(&q.TargetRequest)
 	if err != nil {
 		return nil, err
 	}
 	if q.Offset < 0 || q.Limit < 0 || q.Limit > admin.MaxPage {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "offset %d, limit %d: an offset is at least 0, a limit from 1 to %d", q.Offset, q.Limit, admin.MaxPage)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid offset %d or limit %d: offset must not be negative, and limit must be from 1 to %d", q.Offset, q.Limit, admin.MaxPage)
 	}
 	if q.Limit == 0 {
 		q.Limit = deadMessagesPage
 	}
-	room := int(s.nc.MaxPayload() / 2)
-	page, err := admin.DeadLetters(ctx, s.nc, admin.Letters{Sources: sources, Offset: q.Offset, Limit: q.Limit, Payloads: room})
+	remaining := int(s.nc.MaxPayload() / 2)
+	page, err := admin.DeadLetters(ctx, s.nc, admin.DeadLetterQuery{Sources: sources, Offset: q.Offset, Limit: q.Limit, Payloads: remaining})
 	if err == nil {
-		err = shardhost.Unasked(page.Away)
+		err = shardhost.BrokersUnavailableError(page.UnavailableBrokers)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return deadMessages(page.Letters, room)
+	return deadMessages(page.DeadLetters, remaining)
 }
 
-// deadMessages are letters as the function answers them. What there is no room
-// for is left out, and never a letter: a page that was cut short would be taken
-// for the last.
-func deadMessages(letters []protocol.DeadLetter, room int) ([]json.RawMessage, error) {
+// deadMessages encodes dead letters for the function's reply. When the size limit is reached, it
+// omits payloads but never whole dead letters, because callers would take a short page for the last
+// one.
+func deadMessages(letters []protocol.DeadLetter, remaining int) ([]json.RawMessage, error) {
 	all := make([]json.RawMessage, 0, len(letters))
 	for i := range letters {
 		letter := &letters[i]
 		m := deadMessage(letter)
 		m.Truncated = len(letter.Payload) < letter.SizeBytes
 		text, err := json.Marshal(m)
-		if err == nil && (m.Truncated || len(text) > room) {
+		if err == nil && (m.Truncated || len(text) > remaining) {
 			m.Payload, m.Truncated = json.RawMessage("null"), true
-			m.Error = m.Error[:min(len(m.Error), shortError)]
+			m.Error = m.Error[:min(len(m.Error), truncatedErrorBytes)]
 			text, err = json.Marshal(m)
 		}
 		if err != nil {
 			return nil, err
 		}
-		room -= len(text)
+		remaining -= len(text)
 		all = append(all, text)
 	}
 	return all, nil
 }
 
-func deadMessage(letter *protocol.DeadLetter) protocol.DeadMessage {
-	return protocol.DeadMessage{
-		ID: letter.MessageID, Payload: payload(letter.Payload), Error: letter.Error,
+func deadMessage(letter *protocol.DeadLetter) protocol.DLQMessage {
+	return protocol.DLQMessage{
+		ID: letter.MessageID, Payload: payloadJSON(letter.Payload), Error: letter.Error,
 		FailedAt: letter.LastFailure.UnixMilli(), Retries: letter.Attempts, Size: letter.SizeBytes,
 	}
 }
 
-// payload is a payload as JSON has it.
-func payload(b []byte) json.RawMessage {
+// payloadJSON returns b unchanged if it is JSON, as a string if it is UTF-8, and as base64
+// otherwise.
+func payloadJSON(b []byte) json.RawMessage {
 	var text []byte
 	var err error
 	switch {

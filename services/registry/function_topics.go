@@ -12,17 +12,16 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// defineQueue is define, without what only the mesh's own programs ask for.
+// defineQueue calls define and clears the revision, which is not part of the function's result.
 func (s *Service) defineQueue(ctx context.Context, q protocol.DefineRequest) (protocol.DefineReply, error) {
 	reply, err := s.define(ctx, q)
 	reply.Revision = 0
 	return reply, err
 }
 
-// listTopics lists topics and named queues, also those that are defined and hold
-// nothing.
+// listTopics lists topics and named queues, including empty named queues.
 func (s *Service) listTopics(ctx context.Context, _ protocol.Empty) ([]protocol.TopicSummary, error) {
-	now, err := s.configNow(ctx)
+	now, err := s.loadConfig(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -48,7 +47,7 @@ func (s *Service) topicStats(ctx context.Context, q protocol.TargetRequest) (pro
 	if err != nil {
 		return stats, err
 	}
-	now, err := s.configNow(ctx)
+	now, err := s.loadConfig(ctx)
 	if err != nil {
 		return stats, err
 	}
@@ -56,14 +55,14 @@ func (s *Service) topicStats(ctx context.Context, q protocol.TargetRequest) (pro
 		stats.Config = definitionOf(now.config(), name)
 	}
 	if stats.Dead == 0 {
-		stats.NoDeadLetters = s.noDeadLetters(ctx, now, sources)
+		stats.DLQUnsupported = s.dlqUnsupportedReason(ctx, now, sources)
 	}
 	return stats, nil
 }
 
-// noDeadLetters is what a broker says of dead letters that cannot have any; "": they can
-// be wherever these are.
-func (s *Service) noDeadLetters(ctx context.Context, now *configState, sources []admin.Source) string {
+// dlqUnsupportedReason returns the error message of a source's broker that has no DLQ, or the empty
+// string if all sources support dead letters.
+func (s *Service) dlqUnsupportedReason(ctx context.Context, now *configState, sources []admin.Source) string {
 	for _, source := range sources {
 		queue := source.Queue
 		if queue == "" {
@@ -72,7 +71,7 @@ func (s *Service) noDeadLetters(ctx context.Context, now *configState, sources [
 		if !config.IsTopicsOnly(now.kindOf(queue)) {
 			continue
 		}
-		_, err := mesh.Request[protocol.DeadPage](ctx, s.nc, protocol.SubjectDeadList, protocol.DeadListRequest{Queue: source.Queue, Topic: source.Topic, Limit: 1})
+		_, err := mesh.Request[protocol.DLQPage](ctx, s.nc, protocol.SubjectDLQList, protocol.DLQListRequest{Queue: source.Queue, Topic: source.Topic, Limit: 1})
 		if protocol.CodeOf(err) == protocol.CodeUnsupported {
 			return protocol.AsError(err).Message
 		}
@@ -80,17 +79,17 @@ func (s *Service) noDeadLetters(ctx context.Context, now *configState, sources [
 	return ""
 }
 
-// configNow is the configuration as it is stored.
-func (s *Service) configNow(ctx context.Context) (*configState, error) {
+// loadConfig reads the configuration from the bucket, bypassing the cache.
+func (s *Service) loadConfig(ctx context.Context) (*configState, error) {
 	doc, err := s.store.config(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return complete(doc), nil
+	return newConfigState(doc), nil
 }
 
-func (s *Service) deadTopics(ctx context.Context, q protocol.DeadTopicsRequest) ([]protocol.DeadTopic, error) {
-	now, err := s.configNow(ctx)
+func (s *Service) deadTopics(ctx context.Context, q protocol.DLQTopicsRequest) ([]protocol.DLQTopic, error) {
+	now, err := s.loadConfig(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -103,10 +102,10 @@ func (s *Service) deadTopics(ctx context.Context, q protocol.DeadTopicsRequest) 
 		return nil, err
 	}
 	for _, t := range topics {
-		if !slices.ContainsFunc(dead, func(d protocol.DeadTopic) bool { return d.Topic == t.Name }) {
-			dead = append(dead, protocol.DeadTopic{Topic: t.Name, BrokerType: t.BrokerType})
+		if !slices.ContainsFunc(dead, func(d protocol.DLQTopic) bool { return d.Topic == t.Name }) {
+			dead = append(dead, protocol.DLQTopic{Topic: t.Name, BrokerType: t.BrokerType})
 		}
 	}
-	slices.SortFunc(dead, func(a, b protocol.DeadTopic) int { return cmp.Compare(a.Topic, b.Topic) })
+	slices.SortFunc(dead, func(a, b protocol.DLQTopic) int { return cmp.Compare(a.Topic, b.Topic) })
 	return dead, nil
 }

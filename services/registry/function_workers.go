@@ -9,27 +9,27 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// functionInfo says who serves a function.
+// functionInfo returns the workers that serve a function.
 func (s *Service) functionInfo(_ context.Context, q protocol.FunctionInfoRequest) (protocol.FunctionDetail, error) {
 	f := protocol.FunctionSpec{Namespace: cmp.Or(q.Namespace, protocol.DefaultNamespace), ID: q.FunctionID}
 	info := protocol.FunctionDetail{FunctionID: f.ID, Namespace: f.Namespace}
 	if err := cmp.Or(scope.CheckNamespace(f.Namespace), scope.CheckFunction(f.ID)); err != nil {
 		return info, err
 	}
-	if own := ownWorker(f); own != "" {
+	if own := builtinWorkerName(f); own != "" {
 		info.Workers = []string{own}
 	} else {
-		info.Workers = s.known.servers(f)
+		info.Workers = s.cache.functionWorkers(f)
 	}
 	if len(info.Workers) == 0 {
-		return info, protocol.Errorf(protocol.CodeFunctionNotFound, "nobody serves function %s in namespace %s: start its worker", f.ID, f.Namespace)
+		return info, protocol.Errorf(protocol.CodeFunctionNotFound, "no worker serves function %s in namespace %s: start its worker", f.ID, f.Namespace)
 	}
 	info.WorkerName = info.Workers[0]
 	return info, nil
 }
 
-// servers are the names of the workers that serve a function.
-func (d *directory) servers(f protocol.FunctionSpec) []string {
+// functionWorkers returns the sorted names of the workers that serve a function.
+func (d *workerCache) functionWorkers(f protocol.FunctionSpec) []string {
 	var names []string
 	for _, doc := range d.all() {
 		if slices.ContainsFunc(doc.Functions, func(served protocol.ServedFunction) bool { return served.FunctionSpec == f }) {
@@ -40,11 +40,11 @@ func (d *directory) servers(f protocol.FunctionSpec) []string {
 	return slices.Compact(names)
 }
 
-// ownWorker is the name under which the mesh serves a function; "" if it is none
-// of its own.
-func ownWorker(f protocol.FunctionSpec) string {
+// builtinWorkerName returns the worker name under which a built-in function is listed, or the empty
+// string if f is not built in.
+func builtinWorkerName(f protocol.FunctionSpec) string {
 	switch {
-	case !f.IsOwn():
+	case !f.IsReserved():
 		return ""
 	case slices.Contains(protocol.ProviderFunctions(), f.ID):
 		return protocol.ProviderWorker
@@ -53,8 +53,8 @@ func ownWorker(f protocol.FunctionSpec) string {
 	}
 }
 
-// workersList lists workers without their ids, which are theirs alone. The mesh
-// is among them: in each namespace that somebody is in.
+// workersList lists the workers without their ids, which are secret. It includes the built-in
+// worker in every namespace that is in use.
 func (s *Service) workersList(_ context.Context, q protocol.WorkersListRequest) (protocol.WorkersList, error) {
 	if q.Namespace != "" {
 		if err := scope.CheckNamespace(q.Namespace); err != nil {
@@ -63,14 +63,14 @@ func (s *Service) workersList(_ context.Context, q protocol.WorkersListRequest) 
 	}
 	namespaces := map[string]bool{cmp.Or(q.Namespace, protocol.DefaultNamespace): true}
 	all := []protocol.ListedWorker{}
-	for _, doc := range s.known.all() {
+	for _, doc := range s.cache.all() {
 		namespaces[namespaceOf(&doc.Worker)] = true
-		all = append(all, listed(&doc.Worker))
+		all = append(all, listedWorker(&doc.Worker))
 	}
 	for namespace := range namespaces {
-		all = append(all, ofMesh(protocol.MeshWorker, namespace, protocol.ProjectFunctions()))
+		all = append(all, newListedWorker(protocol.MeshWorker, namespace, protocol.ProjectFunctions()))
 	}
-	all = append(all, ofMesh(protocol.ProviderWorker, protocol.DefaultNamespace, protocol.ProviderFunctions()))
+	all = append(all, newListedWorker(protocol.ProviderWorker, protocol.DefaultNamespace, protocol.ProviderFunctions()))
 	all = slices.DeleteFunc(all, func(w protocol.ListedWorker) bool { return q.Namespace != "" && w.Namespace != q.Namespace })
 	slices.SortStableFunc(all, func(a, b protocol.ListedWorker) int {
 		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name), cmp.Compare(a.ConnectedAt, b.ConnectedAt))
@@ -80,8 +80,8 @@ func (s *Service) workersList(_ context.Context, q protocol.WorkersListRequest) 
 
 const connected = "connected"
 
-func listed(w *protocol.Worker) protocol.ListedWorker {
-	one := ofMesh(w.Name, namespaceOf(w), []string{})
+func listedWorker(w *protocol.Worker) protocol.ListedWorker {
+	one := newListedWorker(w.Name, namespaceOf(w), []string{})
 	one.ConnectedAt = w.Since.UnixMilli()
 	for _, f := range w.Functions {
 		one.Functions = append(one.Functions, f.ID)
@@ -92,6 +92,6 @@ func listed(w *protocol.Worker) protocol.ListedWorker {
 	return one
 }
 
-func ofMesh(name, namespace string, functions []string) protocol.ListedWorker {
+func newListedWorker(name, namespace string, functions []string) protocol.ListedWorker {
 	return protocol.ListedWorker{Name: name, Namespace: namespace, Status: connected, Functions: functions, Count: len(functions)}
 }

@@ -13,20 +13,20 @@ import (
 )
 
 const (
-	defaultPage = 1000
-	maxPage     = 10000
-	pageWeight  = 1024 // subscriptions and functions; a page with more is cut, so that it stays a message
+	defaultPage  = 1000
+	maxPage      = 10000
+	maxPageItems = 1024 // subscriptions and functions per page, so that a page fits into one NATS message
 )
 
 func pageSize(limit int) (int, error) {
 	if limit < 0 || limit > maxPage {
-		return 0, protocol.Errorf(protocol.CodeInvalidArgs, "limit is %d: it has to be from 1 to %d, or left out for %d", limit, maxPage, defaultPage)
+		return 0, protocol.Errorf(protocol.CodeInvalidArgs, "invalid limit %d: must be from 1 to %d, or omitted for %d", limit, maxPage, defaultPage)
 	}
 	return cmp.Or(limit, defaultPage), nil
 }
 
-// workers lists workers in order of id. A page may have fewer than were asked
-// for; More says whether others follow.
+// workers lists the workers, ordered by id. A page may be shorter than the limit; More reports
+// whether others follow.
 func (s *Service) workers(_ context.Context, q protocol.WorkersRequest) (protocol.WorkersPage, error) {
 	settings := s.configuration.settings()
 	page := protocol.WorkersPage{Workers: []protocol.Worker{}, Settings: &settings}
@@ -34,12 +34,12 @@ func (s *Service) workers(_ context.Context, q protocol.WorkersRequest) (protoco
 	if err != nil {
 		return page, err
 	}
-	all := s.known.all()
+	all := s.cache.all()
 	from := sort.Search(len(all), func(i int) bool { return all[i].ID > q.After })
 	weight := 0
 	for _, doc := range all[from:] {
 		weight += len(doc.Subscriptions) + len(doc.Functions)
-		if len(page.Workers) == limit || (weight > pageWeight && len(page.Workers) > 0) {
+		if len(page.Workers) == limit || (weight > maxPageItems && len(page.Workers) > 0) {
 			page.More = true
 			break
 		}
@@ -48,7 +48,7 @@ func (s *Service) workers(_ context.Context, q protocol.WorkersRequest) (protoco
 	return page, nil
 }
 
-// subscriptions lists subscriptions in order of queue and id.
+// subscriptions lists the subscriptions, ordered by queue and id.
 func (s *Service) subscriptions(ctx context.Context, q protocol.SubscriptionsRequest) (protocol.SubscriptionsPage, error) {
 	page := protocol.SubscriptionsPage{Subscriptions: []protocol.SubscriptionInfo{}}
 	limit, err := pageSize(q.Limit)
@@ -56,7 +56,7 @@ func (s *Service) subscriptions(ctx context.Context, q protocol.SubscriptionsReq
 		return page, err
 	}
 	if q.Offset < 0 {
-		return page, protocol.Errorf(protocol.CodeInvalidArgs, "offset is %d: it has to be 0 or more", q.Offset)
+		return page, protocol.Errorf(protocol.CodeInvalidArgs, "invalid offset %d: must not be negative", q.Offset)
 	}
 	if q.Execution != "" {
 		if err := scope.CheckExecution(q.Execution); err != nil {
@@ -70,7 +70,7 @@ func (s *Service) subscriptions(ctx context.Context, q protocol.SubscriptionsReq
 	}
 	all := s.subscriptionsOf(q.Execution, q.Topic)
 	from := min(q.Offset, len(all))
-	to := min(from+min(limit, pageWeight), len(all))
+	to := min(from+min(limit, maxPageItems), len(all))
 	page.Subscriptions = append(page.Subscriptions, all[from:to]...)
 	page.More = to < len(all)
 	if !q.Effective {
@@ -80,13 +80,14 @@ func (s *Service) subscriptions(ctx context.Context, q protocol.SubscriptionsReq
 	for i := range listed {
 		listed[i] = &page.Subscriptions[i]
 	}
-	return page, s.withEffective(ctx, listed)
+	return page, s.addEffective(ctx, listed)
 }
 
-// subscriptionsOf are those of an execution and to a topic; "" is any.
+// subscriptionsOf returns the subscriptions that match an execution and a topic. An empty argument
+// matches all.
 func (s *Service) subscriptionsOf(execution, topic string) []protocol.SubscriptionInfo {
 	var all []protocol.SubscriptionInfo
-	for _, doc := range s.known.all() {
+	for _, doc := range s.cache.all() {
 		for _, sub := range doc.Subscriptions {
 			if (execution == "" || sub.Execution == execution) && (topic == "" || sub.Topic == topic) {
 				all = append(all, protocol.SubscriptionInfo{Subscription: sub, WorkerName: doc.Name, Namespace: doc.Namespace})
@@ -99,7 +100,7 @@ func (s *Service) subscriptionsOf(execution, topic string) []protocol.Subscripti
 	return all
 }
 
-// functions lists functions, in order of namespace and id, and who serves each.
+// functions lists the functions and their workers, ordered by namespace and id.
 func (s *Service) functions(_ context.Context, q protocol.FunctionsRequest) (protocol.FunctionsPage, error) {
 	page := protocol.FunctionsPage{Functions: []protocol.FunctionInfo{}}
 	if q.Namespace != "" {
@@ -108,7 +109,7 @@ func (s *Service) functions(_ context.Context, q protocol.FunctionsRequest) (pro
 		}
 	}
 	workers := map[protocol.FunctionSpec][]string{}
-	for _, doc := range s.known.all() {
+	for _, doc := range s.cache.all() {
 		for _, f := range doc.Functions {
 			if q.Namespace == "" || f.Namespace == q.Namespace {
 				workers[f.FunctionSpec] = append(workers[f.FunctionSpec], doc.ID)
@@ -140,7 +141,7 @@ func (s *Service) policy(ctx context.Context, q protocol.PolicyRequest) (protoco
 		Type: o.Type, OnDeadLetter: o.OnDeadLetter, MaxPriority: o.MaxPriority,
 		Tuning: protocol.Tuning{BackoffType: o.BackoffType, DelayMs: o.DelayMs, Serial: o.Serial, GroupField: o.GroupField},
 	}
-	resolved, err := s.effective(ctx, []protocol.Subscription{{Queue: q.Queue, QueueOptions: o}})
+	resolved, err := s.effectivePolicies(ctx, []protocol.Subscription{{Queue: q.Queue, QueueOptions: o}})
 	if e := resolved[0]; e != nil {
 		p.MaxRetries, p.BackoffMs, p.BackoffType, p.Type = e.MaxRetries, e.BackoffMs, e.BackoffType, e.Type
 	}
@@ -150,7 +151,7 @@ func (s *Service) policy(ctx context.Context, q protocol.PolicyRequest) (protoco
 func (s *Service) definedPolicy(queue string) (protocol.Policy, error) {
 	d := definitionOf(s.configuration.state().config(), queue)
 	if d == nil {
-		return protocol.Policy{}, protocol.Errorf(protocol.CodeNotFound, "no queue is called %s: define it, or see which there are (waybill queue ls)", queue)
+		return protocol.Policy{}, protocol.Errorf(protocol.CodeNotFound, "queue %s is not defined: define it, or list the queues (waybill queue ls)", queue)
 	}
 	p := protocol.Policy{
 		MaxRetries: d.MaxRetries, BackoffMs: d.BackoffMs, TimeoutMs: d.TimeoutMs, OnDeadLetter: d.OnDeadLetter, MaxPriority: uint8(d.MaxPriority),

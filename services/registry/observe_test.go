@@ -13,19 +13,20 @@ import (
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
-// source is a hello with an observer in the shape of a function with arguments.
-func source(args string, change ...func(*protocol.SubscriptionSpec)) protocol.Hello {
+// observerRequest returns a registration with one observer that is specified by function id and
+// args.
+func normalizeSource(args string, change ...func(*protocol.SubscriptionSpec)) protocol.RegisterRequest {
 	spec := protocol.SubscriptionSpec{Ref: "r", FunctionID: protocol.FunctionOnMessage, Args: json.RawMessage(args), ObserverID: "a"}
 	for _, f := range change {
 		f(&spec)
 	}
-	return protocol.Hello{WorkerID: "w1", Name: "host/w1", Revision: 1, Subscriptions: []protocol.SubscriptionSpec{spec}}
+	return protocol.RegisterRequest{WorkerID: "w1", Name: "host/w1", Revision: 1, Subscriptions: []protocol.SubscriptionSpec{spec}}
 }
 
-func observed(t *testing.T, nc *nats.Conn, h protocol.Hello) protocol.Subscription {
+func registerObserver(t *testing.T, nc *nats.Conn, h protocol.RegisterRequest) protocol.Subscription {
 	t.Helper()
 	h.Revision = nextRevision(t, nc)
-	if r := hello(t, nc, h); len(r.Subscriptions) != 1 {
+	if r := register(t, nc, h); len(r.Subscriptions) != 1 {
 		t.Fatalf("%+v", r)
 	}
 	return workers(t, nc)[0].Subscriptions[0]
@@ -39,17 +40,17 @@ func nextRevision(t *testing.T, nc *nats.Conn) uint64 {
 	return 1
 }
 
-func refusal(t *testing.T, nc *nats.Conn, h protocol.Hello) protocol.Code {
+func registerErrorCode(t *testing.T, nc *nats.Conn, h protocol.RegisterRequest) protocol.Code {
 	t.Helper()
 	h.Revision = 1 << 40
-	_, err := mesh.Request[protocol.Registered](meshtest.Context(t), nc, protocol.SubjectHello, h)
+	_, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, h)
 	return protocol.CodeOf(err)
 }
 
-func TestArgumentsOfOnMessage(t *testing.T) {
+func TestOnMessage_Arguments(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	mustShards(t, server)
+	startFakeRouter(t, server)
 	nc := meshtest.Connect(t, server)
 	for args, want := range map[string]protocol.Subscription{
 		`{"topic":"news"}`:              {Queue: "news::observer:a"},
@@ -59,7 +60,7 @@ func TestArgumentsOfOnMessage(t *testing.T) {
 		`{"topic":"news","group":"g","max_retries":2,"maxRetries":2}`:          {Queue: "news::@g", MaxRetries: 2},
 		`{"topic":"orders.created","backoff_ms":9007199254,"queue_config":{}}`: {Queue: "orders.created::observer:a", BackoffMs: 9007199254},
 	} {
-		got := observed(t, nc, source(args))
+		got := registerObserver(t, nc, normalizeSource(args))
 		if got.Kind != protocol.KindObserve || got.Queue != want.Queue || got.MaxRetries != want.MaxRetries || got.BackoffMs != want.BackoffMs ||
 			got.TimeoutMs != protocol.DefaultObserverTimeoutMs || !got.ConcurrencyDefault {
 			t.Errorf("%s is %+v", args, got)
@@ -73,26 +74,26 @@ func TestArgumentsOfOnMessage(t *testing.T) {
 		`{"topic":"news","max_retries":99999999999999999999}`, `{"topic":"news","backoff_ms":0}`, `{"topic":"news","backoffDelayMs":[]}`,
 		`{"topic":"news","group":7}`,
 	} {
-		if code := refusal(t, nc, source(args)); code != protocol.CodeInvalidArgs {
+		if code := registerErrorCode(t, nc, normalizeSource(args)); code != protocol.CodeInvalidArgs {
 			t.Errorf("%s: %s", args, code)
 		}
 	}
 	for _, args := range []string{`{"topic":"a b"}`, `{"topic":"a.>"}`, `{"topic":"news","group":""}`, `{"topic":"news","group":"a*"}`} {
-		if code := refusal(t, nc, source(args)); code != protocol.CodeInvalidName {
+		if code := registerErrorCode(t, nc, normalizeSource(args)); code != protocol.CodeInvalidName {
 			t.Errorf("%s: %s", args, code)
 		}
 	}
 }
 
-// What a subscription says twice, or for another kind, is refused.
-func TestSourcesThatContradictThemselves(t *testing.T) {
+// A subscription is refused if it duplicates its args in fields or uses options of another kind.
+func TestObserve_RejectsConflictingFields(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	mustShards(t, server)
+	startFakeRouter(t, server)
 	nc := meshtest.Connect(t, server)
 	const args = `{"topic":"news"}`
-	hello(t, nc, protocol.Hello{WorkerID: "w9", Name: "w9", Revision: 1, Functions: []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "x", ID: "orders::created"}}}})
-	for what, refused := range map[string]struct {
+	register(t, nc, protocol.RegisterRequest{WorkerID: "w9", Name: "w9", Revision: 1, Functions: []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "x", ID: "orders::created"}}}})
+	for field, refused := range map[string]struct {
 		change func(*protocol.SubscriptionSpec)
 		code   protocol.Code
 	}{
@@ -114,23 +115,23 @@ func TestSourcesThatContradictThemselves(t *testing.T) {
 			*s = protocol.SubscriptionSpec{Ref: "r", Execution: execution, Route: "r", Filters: []byte(`{}`)}
 		}, protocol.CodeInvalidArgs},
 		"a target's name": {func(s *protocol.SubscriptionSpec) { s.Target = &protocol.FunctionSpec{ID: "a b"} }, protocol.CodeInvalidName},
-		"a target that is the mesh's": {func(s *protocol.SubscriptionSpec) {
+		"built-in target": {func(s *protocol.SubscriptionSpec) {
 			s.Target = &protocol.FunctionSpec{ID: protocol.FunctionOnMessage}
 		}, protocol.CodeForbidden},
 	} {
-		if code := refusal(t, nc, source(args, refused.change)); code != refused.code {
-			t.Errorf("%s: %s", what, code)
+		if code := registerErrorCode(t, nc, normalizeSource(args, refused.change)); code != refused.code {
+			t.Errorf("%s: %s", field, code)
 		}
 	}
-	h := source(args)
+	h := normalizeSource(args)
 	h.Namespace = "a.b"
-	if code := refusal(t, nc, h); code != protocol.CodeInvalidName {
+	if code := registerErrorCode(t, nc, h); code != protocol.CodeInvalidName {
 		t.Errorf("namespace: %s", code)
 	}
 }
 
-// Messages come from publishes only: nobody calls the function, or serves it.
-func TestOnMessageIsPrivate(t *testing.T) {
+// Workers can neither call nor serve the function. Messages come only from publishes.
+func TestOnMessage_IsPrivate(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
 	nc := meshtest.Connect(t, server)
@@ -140,21 +141,20 @@ func TestOnMessageIsPrivate(t *testing.T) {
 			t.Errorf("called in %s: %v", namespace, err)
 		}
 	}
-	h := protocol.Hello{WorkerID: "w1", Name: "w1", Functions: []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "mine", ID: protocol.FunctionOnMessage}}}}
-	if code := refusal(t, nc, h); code != protocol.CodeForbidden {
+	h := protocol.RegisterRequest{WorkerID: "w1", Name: "w1", Functions: []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "mine", ID: protocol.FunctionOnMessage}}}}
+	if code := registerErrorCode(t, nc, h); code != protocol.CodeForbidden {
 		t.Errorf("served: %s", code)
 	}
 }
 
-// An observer is active while its worker serves the function it is for.
-func TestTargets(t *testing.T) {
+func TestObserver_ActiveWhileTargetIsServed(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	shard := mustShards(t, server)
+	shard := startFakeRouter(t, server)
 	nc := meshtest.Connect(t, server)
-	h := source(`{"topic":"news"}`, func(s *protocol.SubscriptionSpec) { s.Target = &protocol.FunctionSpec{ID: "orders::process"} })
+	h := normalizeSource(`{"topic":"news"}`, func(s *protocol.SubscriptionSpec) { s.Target = &protocol.FunctionSpec{ID: "orders::process"} })
 	h.Namespace = "mine"
-	r := hello(t, nc, h)
+	r := register(t, nc, h)
 	if len(r.Warnings) != 1 || !strings.Contains(r.Warnings[0], string(protocol.CodeObserverNotActive)) || !strings.Contains(r.Warnings[0], "orders::process") {
 		t.Errorf("warnings: %q", r.Warnings)
 	}
@@ -162,12 +162,12 @@ func TestTargets(t *testing.T) {
 		t.Errorf("before its function is served: %+v", w)
 	}
 	h.Revision, h.Functions = 2, []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "default", ID: "orders::process"}}}
-	hello(t, nc, h)
+	register(t, nc, h)
 	if w, _ := shard.last(); !w.Subscriptions[0].Inactive {
 		t.Errorf("with the function of another namespace: %+v", w)
 	}
 	h.Revision, h.Functions = 3, []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "mine", ID: "orders::process"}}}
-	if r := hello(t, nc, h); len(r.Warnings) > 0 {
+	if r := register(t, nc, h); len(r.Warnings) > 0 {
 		t.Errorf("warnings: %q", r.Warnings)
 	}
 	w, _ := shard.last()

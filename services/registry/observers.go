@@ -14,8 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// observers lists observers and groups: what the services have of their queues,
-// who takes their messages, and whose ids they are.
+// observers lists observers and groups with their message counts, members and id owners.
 func (s *Service) observers(ctx context.Context, q protocol.ObserversRequest) (protocol.ObserversPage, error) {
 	page := protocol.ObserversPage{Observers: []protocol.ObserverInfo{}}
 	limit, err := pageSize(q.Limit)
@@ -23,7 +22,7 @@ func (s *Service) observers(ctx context.Context, q protocol.ObserversRequest) (p
 		return page, err
 	}
 	if q.Queue != "" {
-		if _, err := observersQueue(q.Queue); err != nil {
+		if _, err := parseObserverQueue(q.Queue); err != nil {
 			return page, err
 		}
 	}
@@ -33,7 +32,7 @@ func (s *Service) observers(ctx context.Context, q protocol.ObserversRequest) (p
 		}
 	}
 	queues, err := admin.Queues(ctx, s.nc, protocol.QueuesRequest{
-		Queue: q.Queue, Topic: q.Topic, Subscribers: true, After: q.After, Limit: min(limit, observersPage),
+		Queue: q.Queue, Topic: q.Topic, Subscribers: true, After: q.After, Limit: min(limit, maxObserversPage),
 	})
 	if err := cmp.Or(err, queues.Missing.Err()); err != nil {
 		return page, err
@@ -47,60 +46,59 @@ func (s *Service) observers(ctx context.Context, q protocol.ObserversRequest) (p
 		if !ok || q.Orphans && len(info.Members) > 0 {
 			continue
 		}
-		if weight += 1 + len(info.Members); weight > pageWeight && len(page.Observers) > 0 {
+		if weight += 1 + len(info.Members); weight > maxPageItems && len(page.Observers) > 0 {
 			page.Next = page.Observers[len(page.Observers)-1].Queue
 			break
 		}
 		page.Observers = append(page.Observers, info)
 	}
-	if err := s.membersEffective(ctx, page.Observers); err != nil {
+	if err := s.addEffectiveToMembers(ctx, page.Observers); err != nil {
 		return page, err
 	}
-	return page, s.ownersOf(ctx, page.Observers)
+	return page, s.addOwners(ctx, page.Observers)
 }
 
-// membersEffective adds what holds of the members where their queues are.
-func (s *Service) membersEffective(ctx context.Context, observers []protocol.ObserverInfo) error {
+// addEffectiveToMembers sets the effective policy of every member.
+func (s *Service) addEffectiveToMembers(ctx context.Context, observers []protocol.ObserverInfo) error {
 	var members []*protocol.SubscriptionInfo
 	for i := range observers {
 		for k := range observers[i].Members {
 			members = append(members, &observers[i].Members[k])
 		}
 	}
-	return s.withEffective(ctx, members)
+	return s.addEffective(ctx, members)
 }
 
-// observersPage is how many observers a page has at most, so that it stays a
-// message.
-const observersPage = 256
+// maxObserversPage limits a page of observers, so that it fits into one NATS message.
+const maxObserversPage = 256
 
-// observersQueue is what a queue's name says; INVALID_ARGS if it is not that of
-// an observer or a group.
-func observersQueue(queue string) (scope.Name, error) {
-	n, ok := scope.SubscriberOf(queue)
+// parseObserverQueue parses a queue name. It returns INVALID_ARGS unless the queue belongs to an
+// observer or group.
+func parseObserverQueue(queue string) (scope.Name, error) {
+	n, ok := scope.ParseSubscriber(queue)
 	if !ok || n.Kind == scope.KindListener {
-		return n, protocol.Errorf(protocol.CodeInvalidArgs, "%.300q is no queue of an observer or a group: it is TOPIC::observer:ID or TOPIC::@GROUP", queue)
+		return n, protocol.Errorf(protocol.CodeInvalidArgs, "invalid observer queue %.300q: must be TOPIC::observer:ID or TOPIC::@GROUP", queue)
 	}
 	return n, nil
 }
 
-// observer describes a queue that is an observer's or a group's. One of which
-// only counters or dead letters are left is none any more.
+// observer describes the queue of an observer or group. It reports false for other queues, and if
+// only counters or dead letters remain.
 func (s *Service) observer(queue *protocol.QueueInfo) (info protocol.ObserverInfo, ok bool) {
-	n, err := observersQueue(queue.Queue)
+	n, err := parseObserverQueue(queue.Queue)
 	if err != nil {
 		return info, false
 	}
-	info = protocol.ObserverInfo{QueueInfo: *queue, Members: s.known.members(queue.Queue)}
+	info = protocol.ObserverInfo{QueueInfo: *queue, Members: s.cache.members(queue.Queue)}
 	if n.Kind == scope.KindGroup {
 		info.Group = n.Member
 	} else {
 		info.ObserverID = n.Member
 	}
 	info.State = stateOf(&info)
-	held := queue.Ready + queue.InFlight + queue.Waiting + queue.Moving
-	there := len(info.Members) > 0 || queue.Consumers > 0
-	return info, there || queue.Receiving || !queue.DetachedAt.IsZero() || held > 0 || queue.Unknown != ""
+	held := queue.Ready + queue.InFlight + queue.Delayed + queue.InHandover
+	hasConsumers := len(info.Members) > 0 || queue.Consumers > 0
+	return info, hasConsumers || queue.Receiving || !queue.DetachedAt.IsZero() || held > 0 || queue.PartialReason != ""
 }
 
 func stateOf(info *protocol.ObserverInfo) protocol.ObserverState {
@@ -109,15 +107,15 @@ func stateOf(info *protocol.ObserverInfo) protocol.ObserverState {
 		return protocol.ObserverActive
 	case len(info.Members) > 0:
 		return protocol.ObserverNotActive
-	case info.Receiving && (info.DetachedAt.IsZero() || !info.ReceivesUntil.IsZero() || !info.RetentionDefault):
+	case info.Receiving && (info.DetachedAt.IsZero() || !info.RetainedUntil.IsZero() || !info.RetentionDefault):
 		return protocol.ObserverRetained
 	default:
 		return protocol.ObserverOrphan
 	}
 }
 
-// members are a queue's subscriptions, in order of id.
-func (d *directory) members(queue string) []protocol.SubscriptionInfo {
+// members returns a queue's subscriptions, ordered by id.
+func (d *workerCache) members(queue string) []protocol.SubscriptionInfo {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
 	members := make([]protocol.SubscriptionInfo, 0, len(d.byQueue[queue]))
@@ -132,17 +130,17 @@ func (d *directory) members(queue string) []protocol.SubscriptionInfo {
 	return members
 }
 
-// ownersOf says of each observer whose id it is.
-func (s *Service) ownersOf(ctx context.Context, observers []protocol.ObserverInfo) error {
+// addOwners sets the owner of each observer's id.
+func (s *Service) addOwners(ctx context.Context, observers []protocol.ObserverInfo) error {
 	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(together)
+	group.SetLimit(maxConcurrentLookups)
 	for i := range observers {
 		info := &observers[i]
 		if info.Group != "" {
 			continue
 		}
 		group.Go(func() error {
-			doc, revision, err := s.store.claim(ctx, info.Queue)
+			doc, revision, err := s.store.reservation(ctx, info.Queue)
 			if err == nil && revision > 0 {
 				info.Owner = s.ownerOf(&doc)
 			}
@@ -152,14 +150,14 @@ func (s *Service) ownersOf(ctx context.Context, observers []protocol.ObserverInf
 	return group.Wait()
 }
 
-func (s *Service) ownerOf(doc *claimDoc) *protocol.ObserverOwner {
+func (s *Service) ownerOf(doc *idReservation) *protocol.ObserverOwner {
 	owner := &protocol.ObserverOwner{
 		WorkerName: doc.WorkerName, Namespace: cmp.Or(doc.Namespace, protocol.DefaultNamespace), Since: doc.Since,
 	}
 	if doc.Worker == "" {
-		owner.LeftAt = doc.LeftAt
-		if until := s.keptUntil(doc); until.After(time.Now()) {
-			owner.KeptUntil = until.UTC()
+		owner.DisconnectedAt = doc.DisconnectedAt
+		if until := s.reservedUntil(doc); until.After(time.Now()) {
+			owner.ReservedUntil = until.UTC()
 		}
 	}
 	return owner

@@ -23,7 +23,7 @@ type orderingReservation struct {
 // optionMerger merges the explicit options of one registration into the stored options of its queues.
 type optionMerger struct {
 	store  *store
-	known  *directory
+	cache  *workerCache
 	worker *protocol.Worker
 }
 
@@ -32,7 +32,7 @@ type optionMerger struct {
 func (m optionMerger) mergeAll(ctx context.Context, changed time.Time) ([]protocol.RefusedSubscription, error) {
 	conflicts := m.ownConflicts(changed)
 	var mu sync.Mutex
-	err := each(ctx, m.worker.Subscriptions, func(ctx context.Context, sub *protocol.Subscription) error {
+	err := forEachSubscription(ctx, m.worker.Subscriptions, func(ctx context.Context, sub *protocol.Subscription) error {
 		mu.Lock()
 		isRefused := conflicts[sub.Ref] != nil
 		mu.Unlock()
@@ -40,7 +40,7 @@ func (m optionMerger) mergeAll(ctx context.Context, changed time.Time) ([]protoc
 			return nil
 		}
 		err := m.merge(ctx, sub)
-		for errors.Is(err, errMoved) {
+		for errors.Is(err, errRevisionConflict) {
 			err = m.merge(ctx, sub)
 		}
 		if protocol.CodeOf(err) != protocol.CodeConflict {
@@ -81,7 +81,7 @@ func (m optionMerger) ownConflicts(changed time.Time) map[string]error {
 	return conflicts
 }
 
-// merge stores the options that sub sets and copies the result to sub.QueueOptions. It returns errMoved if
+// merge stores the options that sub sets and copies the result to sub.QueueOptions. It returns errRevisionConflict if
 // another registration changed the queue's record first.
 func (m optionMerger) merge(ctx context.Context, sub *protocol.Subscription) error {
 	if sub.Kind == protocol.KindListen { // a listener's queue is private and ends with it
@@ -92,7 +92,7 @@ func (m optionMerger) merge(ctx context.Context, sub *protocol.Subscription) err
 	if err != nil {
 		return err
 	}
-	peers := m.known.subscribers(sub.Queue)
+	peers := m.cache.subscribers(sub.Queue)
 	for _, peer := range peers { // a reopened execution has subscribers but no record
 		doc.Options = doc.Options.Newer(peer.QueueOptions)
 	}
@@ -117,7 +117,7 @@ func (m optionMerger) merge(ctx context.Context, sub *protocol.Subscription) err
 // doc and reports true, unless sub sets no ordering or a registered peer already protects the same one.
 func (m optionMerger) reserve(ctx context.Context, sub *protocol.Subscription, doc *policyDoc, peers []*protocol.Subscription) (bool, error) {
 	requested, now := sub.Ordering(), time.Now().UTC()
-	if requested == (protocol.Ordering{}) || isClaimed(sub) { // an observer id has one worker at a time
+	if requested == (protocol.Ordering{}) || isExclusive(sub) { // an observer id has one worker at a time
 		return false, nil
 	}
 	doc.Reservations = slices.DeleteFunc(doc.Reservations, func(r orderingReservation) bool { return r.Expires.Before(now) })
@@ -137,21 +137,21 @@ func (m optionMerger) reserve(ctx context.Context, sub *protocol.Subscription, d
 	}
 	if !protected {
 		doc.Reservations = append(doc.Reservations, orderingReservation{
-			Worker: m.worker.ID, Name: m.worker.Name, Revision: m.worker.Revision, Ordering: requested, Expires: now.Add(helloTime),
+			Worker: m.worker.ID, Name: m.worker.Name, Revision: m.worker.Revision, Ordering: requested, Expires: now.Add(registerTimeout),
 		})
 	}
 	return !protected, nil
 }
 
-// verifyReleased returns CONFLICT unless holder has given up its conflicting ordering. It reads the bucket,
-// because the local directory can lag behind another registry.
+// verifyReleased returns CONFLICT unless holder has given up its conflicting ordering. It reads the
+// bucket, because the worker cache can lag behind another registry.
 func (m optionMerger) verifyReleased(ctx context.Context, sub *protocol.Subscription, holder orderingReservation) error {
 	record, err := m.store.worker(ctx, holder.Worker)
 	if err != nil {
 		return err
 	}
 	if record == nil || record.Revision < holder.Revision {
-		if holder.Expires.IsZero() || m.known.hasEnded(holder.Worker) {
+		if holder.Expires.IsZero() || m.cache.hasEnded(holder.Worker) {
 			return nil
 		}
 		return orderingConflict(sub, holder.Name, holder.Ordering) // its registration is in progress

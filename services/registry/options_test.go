@@ -20,14 +20,14 @@ func startRegistries(t *testing.T, n int) *nats.Conn {
 	t.Helper()
 	server := meshtest.Server(t)
 	for range n {
-		mustStart(t, server, registry.Options{Silence: meshtest.Patience})
+		mustStart(t, server, registry.Options{KeepaliveTimeout: meshtest.Timeout})
 	}
-	mustShards(t, server)
+	startFakeRouter(t, server)
 	return meshtest.Connect(t, server)
 }
 
-func groupMember(worker, group, config string) protocol.Hello {
-	h := observing(worker, "news", "")
+func groupMember(worker, group, config string) protocol.RegisterRequest {
+	h := topicRequest(worker, "news", "")
 	h.Subscriptions[0].Group, h.Subscriptions[0].QueueConfig = group, json.RawMessage(config)
 	return h
 }
@@ -41,7 +41,7 @@ func TestQueueOptions_ChangeOnlyWhenExplicit(t *testing.T) {
 	}
 	join := func(worker, config string) string {
 		t.Helper()
-		r := hello(t, nc, groupMember(worker, "g", config))
+		r := register(t, nc, groupMember(worker, "g", config))
 		if got := request[protocol.Policy](t, nc, protocol.SubjectPolicy, protocol.PolicyRequest{Queue: "news::@g"}); got != want {
 			t.Errorf("after %s: got %+v, want %+v", config, got, want)
 		}
@@ -58,7 +58,7 @@ func TestQueueOptions_ChangeOnlyWhenExplicit(t *testing.T) {
 		t.Errorf("got warnings %q, want the other worker and its value", warnings)
 	}
 	join("first", all) // a repeated registration is not a change
-	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: "first"})
+	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: "first"})
 	join("later", `{}`)
 	want.Type, want.OnDeadLetter, want.Tuning = protocol.TypeConcurrent, protocol.DeadLetterContinue, protocol.Tuning{BackoffType: protocol.BackoffExponential}
 	join("reset", `{"type":"standard","on_dead_letter":"continue","backoff_type":"exponential","delay_seconds":0}`)
@@ -76,16 +76,16 @@ func TestOrdering_ConflictIsRefused(t *testing.T) {
 		"priority": {`{"max_priority":3}`, `{"max_priority":4}`},
 	} {
 		holder, other := groupMember(name, name, configs[0]), groupMember(name+"2", name, configs[1])
-		hello(t, nc, holder)
+		register(t, nc, holder)
 		other.Subscriptions[0].Ref = "new"
 		holder.Revision, holder.Subscriptions = 2, []protocol.SubscriptionSpec{other.Subscriptions[0], holder.Subscriptions[0]}
-		for _, h := range []protocol.Hello{other, holder} {
-			if r := hello(t, nc, h).Refused; len(r) != 1 || r[0].Ref != "new" || r[0].Error.Code != protocol.CodeConflict {
+		for _, h := range []protocol.RegisterRequest{other, holder} {
+			if r := register(t, nc, h).Refused; len(r) != 1 || r[0].Ref != "new" || r[0].Error.Code != protocol.CodeConflict {
 				t.Errorf("worker %s: refused = %+v, want CONFLICT for the new subscription", h.WorkerID, r)
 			}
 		}
-		request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: name})
-		if r := hello(t, nc, other).Refused; len(r) != 0 {
+		request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: name})
+		if r := register(t, nc, other).Refused; len(r) != 0 {
 			t.Errorf("%s: refused after the holder left: %+v", name, r)
 		}
 	}
@@ -100,7 +100,7 @@ func TestOrdering_SimultaneousConflictHasOneWinner(t *testing.T) {
 		var wg sync.WaitGroup
 		for i, kind := range []string{"fifo", "concurrent"} {
 			wg.Go(func() {
-				r, err := mesh.Request[protocol.Registered](meshtest.Context(t), nc, protocol.SubjectHello, groupMember(kind+group, group, `{"type":"`+kind+`"}`))
+				r, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, groupMember(kind+group, group, `{"type":"`+kind+`"}`))
 				if err != nil {
 					t.Error(err)
 				}

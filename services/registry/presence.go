@@ -14,127 +14,125 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// presence is when each worker was last heard, by this process's monotonic
-// clock.
+// presence tracks the last keepalive of each worker on this process's monotonic clock.
 type presence struct {
-	silence time.Duration
+	timeout time.Duration
 
-	mu         sync.Mutex
-	heard      map[string]time.Time
-	since      time.Time       // nobody could be heard before
-	looked     time.Time       // the last time anybody was looked for
-	reconnects uint64          // of the connection, as last looked at
-	asking     map[string]bool // workers that are being looked up
+	mu             sync.Mutex
+	lastSeen       map[string]time.Time
+	listeningSince time.Time       // keepalives sent earlier may have been missed
+	lastCheck      time.Time       // last call of checkConnection
+	reconnects     uint64          // NATS reconnect count at lastCheck
+	lookups        map[string]bool // workers whose record is being read
 }
 
-func newPresence(silence time.Duration) *presence {
-	return &presence{silence: silence, heard: map[string]time.Time{}, asking: map[string]bool{}}
+func newPresence(timeout time.Duration) *presence {
+	return &presence{timeout: timeout, lastSeen: map[string]time.Time{}, lookups: map[string]bool{}}
 }
 
-// nobodyBefore says that nobody could be heard before now: everybody has the
-// whole of silence again.
-func (p *presence) nobodyBefore(now time.Time) {
+// restart records that keepalives sent before now may have been missed, which gives
+// every worker a full timeout again.
+func (p *presence) restart(now time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.since = now
+	p.listeningSince = now
 }
 
-func (p *presence) hear(id string) {
+func (p *presence) touch(id string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.heard[id] = time.Now()
+	p.lastSeen[id] = time.Now()
 }
 
-func (p *presence) forget(id string) {
+func (p *presence) remove(id string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	delete(p.heard, id)
+	delete(p.lastSeen, id)
 }
 
-// look notes what the connection went through, and this process: one that has
-// not looked for a while stood still, and what was sent to it meanwhile is still
-// on its way in.
-func (p *presence) look(nc *nats.Conn, now time.Time) {
+// checkConnection restarts all timeouts if NATS is or was disconnected, or if this process stalled.
+// After a stall, keepalives may still be waiting to be read.
+func (p *presence) checkConnection(nc *nats.Conn, now time.Time) {
 	reconnects := nc.Stats().Reconnects
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	stoodStill := now.Sub(p.looked) > p.silence/3
-	if reconnects != p.reconnects || !nc.IsConnected() || stoodStill {
-		p.reconnects, p.since = reconnects, now
+	stalled := now.Sub(p.lastCheck) > p.timeout/3
+	if reconnects != p.reconnects || !nc.IsConnected() || stalled {
+		p.reconnects, p.listeningSince = reconnects, now
 	}
-	p.looked = now
+	p.lastCheck = now
 }
 
-// nobody is when it last began that anybody could be heard.
-func (p *presence) nobody() time.Time {
+// listeningStart returns the time since which keepalives have been received without interruption.
+func (p *presence) listeningStart() time.Time {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.since
+	return p.listeningSince
 }
 
-// silent says whether a worker has not been heard for too long. Patience is the
-// least time that it has since anybody could be heard.
-func (p *presence) silent(id string, patience time.Duration, now time.Time) bool {
+// isExpired reports whether a worker has exceeded the keepalive timeout. After an interruption, no
+// worker expires before both the timeout and grace have passed.
+func (p *presence) isExpired(id string, grace time.Duration, now time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return now.Sub(p.heard[id]) > p.silence && now.Sub(p.since) > max(p.silence, patience)
+	return now.Sub(p.lastSeen[id]) > p.timeout && now.Sub(p.listeningSince) > max(p.timeout, grace)
 }
 
-// ask says whether the caller is the one to look a worker up; it calls asked
-// afterwards.
-func (p *presence) ask(id string) bool {
+// beginLookup reports whether no lookup of the worker is in progress. If it returns true, the
+// caller must call endLookup.
+func (p *presence) beginLookup(id string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.asking[id] {
+	if p.lookups[id] {
 		return false
 	}
-	p.asking[id] = true
+	p.lookups[id] = true
 	return true
 }
 
-func (p *presence) asked(id string) {
+func (p *presence) endLookup(id string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	delete(p.asking, id)
+	delete(p.lookups, id)
 }
 
-// keepalive hears a worker. One that is not known, or has declared something
-// since, is looked up; if the bucket does not have that either, it is told to
-// say Hello again.
+// keepalive handles a worker's keepalive. If the worker is not cached or reports a newer revision,
+// its record is read from the bucket. If that record is also missing or older, the reply makes the
+// worker register again.
 func (s *Service) keepalive(m *nats.Msg) {
 	id := strings.TrimPrefix(m.Subject, protocol.SubjectKeepalive)
 	var k protocol.Keepalive
 	if err := json.Unmarshal(m.Data, &k); err != nil {
-		s.log.Debug("a keepalive is not JSON", "worker", id, "error", err)
+		s.log.Debug("invalid keepalive", "worker", id, "error", err)
 		return
 	}
-	if doc := s.known.worker(id); doc != nil {
-		s.alive.hear(id)
+	if doc := s.cache.worker(id); doc != nil {
+		s.presence.touch(id)
 		if k.Revision <= doc.Revision {
 			return
 		}
 	}
-	if s.alive.ask(id) {
-		s.working.Go(func() {
-			defer s.alive.asked(id)
+	if s.presence.beginLookup(id) {
+		s.wg.Go(func() {
+			defer s.presence.endLookup(id)
 			s.lookUp(id, k.Revision, m)
 		})
 	}
 }
 
-// lookUp reads a worker's record; what cannot be read now is asked about again
-// at the next keepalive.
+// lookUp reads a worker's record and replies to the keepalive if the worker must register again. A
+// failed read is repeated at the next keepalive.
 func (s *Service) lookUp(id string, revision uint64, m *nats.Msg) {
 	ctx, cancel := context.WithTimeout(s.ctx, s.o.keepalive())
 	defer cancel()
 	doc, err := s.store.worker(ctx, id)
 	if err != nil {
-		s.log.Debug("a worker's record could not be read", "worker", id, "error", err)
+		s.log.Debug("failed to read worker record", "worker", id, "error", err)
 		return
 	}
-	if doc != nil && !doc.Gone && doc.Revision >= revision {
-		s.known.apply(doc)
-		s.alive.hear(id)
+	if doc != nil && !doc.Removed && doc.Revision >= revision {
+		s.cache.apply(doc)
+		s.presence.touch(id)
 		return
 	}
 	if m.Reply == "" {
@@ -145,13 +143,13 @@ func (s *Service) lookUp(id string, revision uint64, m *nats.Msg) {
 		err = m.Respond(body)
 	}
 	if err != nil {
-		s.log.Debug("a keepalive could not be answered", "worker", id, "error", err)
+		s.log.Debug("failed to reply to keepalive", "worker", id, "error", err)
 	}
 }
 
-// expire takes out workers that are silent for too long.
+// expire periodically removes workers that have exceeded the keepalive timeout.
 func (s *Service) expire(ctx context.Context) {
-	tick := time.NewTicker(s.o.Silence / 15)
+	tick := time.NewTicker(s.o.KeepaliveTimeout / 15)
 	defer tick.Stop()
 	for {
 		select {
@@ -160,18 +158,18 @@ func (s *Service) expire(ctx context.Context) {
 		case <-tick.C:
 		}
 		now := time.Now()
-		s.alive.look(s.nc, now)
-		for _, doc := range s.known.all() {
-			if s.alive.silent(doc.ID, s.patience(doc), now) {
+		s.presence.checkConnection(s.nc, now)
+		for _, doc := range s.cache.all() {
+			if s.presence.isExpired(doc.ID, s.recoveryGrace(doc), now) {
 				s.expireOne(ctx, doc)
 			}
 		}
 	}
 }
 
-// patience is how long nobody expires after this registry, or NATS, was away:
-// observers have their grace to come back in.
-func (s *Service) patience(doc *workerDoc) time.Duration {
+// recoveryGrace returns how long a worker is protected from expiry after a registry or NATS outage.
+// Workers with observers get the observer grace period.
+func (s *Service) recoveryGrace(doc *workerDoc) time.Duration {
 	if !slices.ContainsFunc(doc.Subscriptions, func(sub protocol.Subscription) bool { return sub.Kind == protocol.KindObserve }) {
 		return 0
 	}
@@ -179,16 +177,16 @@ func (s *Service) patience(doc *workerDoc) time.Duration {
 	return settings.ObserverGrace()
 }
 
-// expireOne takes a worker out, unless its record has changed: then somebody
-// else heard it, or did the same.
+// expireOne removes a worker unless its record has changed, which means that another registry
+// updated or removed it.
 func (s *Service) expireOne(ctx context.Context, doc *workerDoc) {
 	ctx, cancel := context.WithTimeout(ctx, s.o.keepalive())
 	defer cancel()
-	switch _, err := s.gone(ctx, doc, 0); {
+	switch _, err := s.removeWorker(ctx, doc, 0); {
 	case err == nil:
-		s.log.Info("a worker is silent and counts as gone", "worker", doc.ID, "name", doc.Name, "silence", s.o.Silence)
-	case errors.Is(err, errMoved):
+		s.log.Info("worker expired after keepalive timeout", "worker", doc.ID, "name", doc.Name, "timeout", s.o.KeepaliveTimeout)
+	case errors.Is(err, errRevisionConflict):
 	default:
-		s.log.Warn("a silent worker's record could not be ended; trying again", "worker", doc.ID, "error", err)
+		s.log.Warn("failed to remove expired worker; retrying", "worker", doc.ID, "error", err)
 	}
 }

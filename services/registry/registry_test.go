@@ -26,9 +26,8 @@ import (
 
 func TestMain(m *testing.M) { meshtest.Main(m) }
 
-// silence is short, so that the tests of it are, and long enough for who is not to be
-// taken for silent on a machine that is slow.
-const silence = 3 * time.Second
+// keepaliveTimeout keeps the tests short but does not expire live workers on a slow machine.
+const keepaliveTimeout = 3 * time.Second
 
 func mustStart(t *testing.T, s *natsserver.Server, o registry.Options) *registry.Service {
 	t.Helper()
@@ -60,9 +59,9 @@ func request[R any](t *testing.T, nc *nats.Conn, subject string, q any) R {
 	return r
 }
 
-func hello(t *testing.T, nc *nats.Conn, h protocol.Hello) protocol.Registered {
+func register(t *testing.T, nc *nats.Conn, h protocol.RegisterRequest) protocol.RegisterReply {
 	t.Helper()
-	return request[protocol.Registered](t, nc, protocol.SubjectHello, h)
+	return request[protocol.RegisterReply](t, nc, protocol.SubjectRegister, h)
 }
 
 func workers(t *testing.T, nc *nats.Conn) []protocol.Worker {
@@ -70,8 +69,8 @@ func workers(t *testing.T, nc *nats.Conn) []protocol.Worker {
 	return request[protocol.WorkersPage](t, nc, protocol.SubjectWorkers, protocol.WorkersRequest{}).Workers
 }
 
-// events are the changes of workers as they arrive.
-func events(t *testing.T, nc *nats.Conn) func() protocol.Worker {
+// watchWorkers returns a function that waits for the next worker change.
+func watchWorkers(t *testing.T, nc *nats.Conn) func() protocol.Worker {
 	t.Helper()
 	sub, err := nc.SubscribeSync(protocol.SubjectWorkerChanged)
 	if err != nil {
@@ -94,8 +93,8 @@ func events(t *testing.T, nc *nats.Conn) func() protocol.Worker {
 	}
 }
 
-func one(worker, execution, route string) protocol.Hello {
-	return protocol.Hello{
+func routeRequest(worker, execution, route string) protocol.RegisterRequest {
+	return protocol.RegisterRequest{
 		WorkerID: worker, Name: "host/" + worker, Revision: 1,
 		Subscriptions: []protocol.SubscriptionSpec{{Ref: "r", Execution: execution, Route: route}},
 	}
@@ -103,16 +102,16 @@ func one(worker, execution, route string) protocol.Hello {
 
 const execution = "019ce6d0-aaaa-bbbb"
 
-func TestADeclarationBecomesARecord(t *testing.T) {
+func TestRegister_StoresRecord(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
 	nc := meshtest.Connect(t, server)
-	next := events(t, nc)
-	h := one("w1", execution, "/queue/scraping.tasks")
+	next := watchWorkers(t, nc)
+	h := routeRequest("w1", execution, "/queue/scraping.tasks")
 	h.Subscriptions[0].Name = "web-scraper"
 	h.Functions = []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "default", ID: "math::add"}}}
 
-	got := hello(t, nc, h)
+	got := register(t, nc, h)
 	if got.User != "local" || got.KeepaliveMs != protocol.KeepaliveInterval.Milliseconds() || len(got.Warnings) != 0 || len(got.Subscriptions) != 1 {
 		t.Fatalf("registered: %+v", got)
 	}
@@ -121,7 +120,7 @@ func TestADeclarationBecomesARecord(t *testing.T) {
 		t.Errorf("subscription: %+v", sub)
 	}
 	changed := next()
-	if len(changed.Subscriptions) != 1 || changed.KVRevision == 0 || changed.Gone {
+	if len(changed.Subscriptions) != 1 || changed.KVRevision == 0 || changed.Removed {
 		t.Fatalf("event: %+v", changed)
 	}
 	full := changed.Subscriptions[0]
@@ -136,7 +135,7 @@ func TestADeclarationBecomesARecord(t *testing.T) {
 		t.Errorf("subscriptions: %+v", subs)
 	}
 	if none := request[protocol.SubscriptionsPage](t, nc, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Execution: "other"}); len(none.Subscriptions) != 0 {
-		t.Errorf("another execution sees %+v", none)
+		t.Errorf("another execution lists %+v, want none", none)
 	}
 	fns := request[protocol.FunctionsPage](t, nc, protocol.SubjectFunctions, protocol.FunctionsRequest{})
 	if len(fns.Functions) != 1 || fns.Functions[0].ID != "math::add" || !slices.Equal(fns.Functions[0].Workers, []string{"w1"}) {
@@ -144,154 +143,154 @@ func TestADeclarationBecomesARecord(t *testing.T) {
 	}
 }
 
-func TestALaterDeclarationReplacesAnEarlier(t *testing.T) {
+func TestRegister_NewerRevisionReplacesOlder(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
 	nc := meshtest.Connect(t, server)
-	h := one("w1", execution, "a")
-	first := hello(t, nc, h)
+	h := routeRequest("w1", execution, "a")
+	first := register(t, nc, h)
 	before := workers(t, nc)[0]
 
 	h.Revision = 2
 	h.Subscriptions = append(h.Subscriptions, protocol.SubscriptionSpec{Ref: "s", Execution: execution, Route: "b"})
-	second := hello(t, nc, h)
+	second := register(t, nc, h)
 	after := workers(t, nc)[0]
 	if second.Subscriptions[0] != first.Subscriptions[0] || len(after.Subscriptions) != 2 {
-		t.Errorf("what stayed has changed: %+v, before %+v", second, first)
+		t.Errorf("unchanged subscription differs: got %+v, was %+v", second, first)
 	}
 	if after.KVRevision <= before.KVRevision || !after.Since.Equal(before.Since) || !after.Subscriptions[0].Since.Equal(before.Subscriptions[0].Since) {
 		t.Errorf("since and revision: %+v, before %+v", after, before)
 	}
 	h.Revision = 1
-	if _, err := mesh.Request[protocol.Registered](meshtest.Context(t), nc, protocol.SubjectHello, h); protocol.CodeOf(err) != protocol.CodeConflict {
-		t.Errorf("an older declaration: %v, want CONFLICT", err)
+	if _, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, h); protocol.CodeOf(err) != protocol.CodeConflict {
+		t.Errorf("older registration: got %v, want CONFLICT", err)
 	}
 	h.Revision, h.Subscriptions = 3, nil
-	hello(t, nc, h)
+	register(t, nc, h)
 	if w := workers(t, nc)[0]; len(w.Subscriptions) != 0 {
-		t.Errorf("left behind: %+v", w.Subscriptions)
+		t.Errorf("subscriptions remain: %+v", w.Subscriptions)
 	}
 }
 
-func TestABadDeclarationIsRefusedAndNothingIsStored(t *testing.T) {
+func TestRegister_RejectsInvalidRequest(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
 	nc := meshtest.Connect(t, server)
 	number := func(n int) *int { return &n }
 	for name, c := range map[string]struct {
-		spoil func(h *protocol.Hello)
-		code  protocol.Code
+		mutate func(h *protocol.RegisterRequest)
+		code   protocol.Code
 	}{
-		"worker id":           {func(h *protocol.Hello) { h.WorkerID = "a.b" }, protocol.CodeInvalidName},
-		"no worker id":        {func(h *protocol.Hello) { h.WorkerID = "" }, protocol.CodeInvalidName},
-		"execution wildcard":  {func(h *protocol.Hello) { h.Subscriptions[0].Execution = "*" }, protocol.CodeInvalidName},
-		"execution rest":      {func(h *protocol.Hello) { h.Subscriptions[0].Execution = ">" }, protocol.CodeInvalidName},
-		"execution too long":  {func(h *protocol.Hello) { h.Subscriptions[0].Execution = strings.Repeat("a", 65) }, protocol.CodeInvalidName},
-		"route wildcard":      {func(h *protocol.Hello) { h.Subscriptions[0].Route = "a.*" }, protocol.CodeInvalidName},
-		"another's queue":     {func(h *protocol.Hello) { h.Subscriptions[0].Route = "/queue/other/a" }, protocol.CodeInvalidName},
-		"subscription name":   {func(h *protocol.Hello) { h.Subscriptions[0].Name = "a b" }, protocol.CodeInvalidName},
-		"no ref":              {func(h *protocol.Hello) { h.Subscriptions[0].Ref = "" }, protocol.CodeInvalidArgs},
-		"same ref":            {func(h *protocol.Hello) { h.Subscriptions = append(h.Subscriptions, h.Subscriptions[0]) }, protocol.CodeInvalidArgs},
-		"concurrency below 0": {func(h *protocol.Hello) { h.Subscriptions[0].Concurrency = number(-1) }, protocol.CodeInvalidArgs},
-		"concurrency above":   {func(h *protocol.Hello) { h.Subscriptions[0].Concurrency = number(65537) }, protocol.CodeInvalidArgs},
-		"max_retries":         {func(h *protocol.Hello) { h.Subscriptions[0].MaxRetries = -1 }, protocol.CodeInvalidArgs},
-		"backoff_ms":          {func(h *protocol.Hello) { h.Subscriptions[0].BackoffMs = -1 }, protocol.CodeInvalidArgs},
-		"timeout_ms":          {func(h *protocol.Hello) { h.Subscriptions[0].TimeoutMs = 1 << 62 }, protocol.CodeInvalidArgs},
-		"control characters":  {func(h *protocol.Hello) { h.Name = "a\nb" }, protocol.CodeInvalidArgs},
-		"function namespace": {func(h *protocol.Hello) {
+		"worker id":           {func(h *protocol.RegisterRequest) { h.WorkerID = "a.b" }, protocol.CodeInvalidName},
+		"no worker id":        {func(h *protocol.RegisterRequest) { h.WorkerID = "" }, protocol.CodeInvalidName},
+		"execution wildcard":  {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Execution = "*" }, protocol.CodeInvalidName},
+		"execution rest":      {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Execution = ">" }, protocol.CodeInvalidName},
+		"execution too long":  {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Execution = strings.Repeat("a", 65) }, protocol.CodeInvalidName},
+		"route wildcard":      {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Route = "a.*" }, protocol.CodeInvalidName},
+		"another's queue":     {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Route = "/queue/other/a" }, protocol.CodeInvalidName},
+		"subscription name":   {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Name = "a b" }, protocol.CodeInvalidName},
+		"no ref":              {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Ref = "" }, protocol.CodeInvalidArgs},
+		"same ref":            {func(h *protocol.RegisterRequest) { h.Subscriptions = append(h.Subscriptions, h.Subscriptions[0]) }, protocol.CodeInvalidArgs},
+		"concurrency below 0": {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Concurrency = number(-1) }, protocol.CodeInvalidArgs},
+		"concurrency above":   {func(h *protocol.RegisterRequest) { h.Subscriptions[0].Concurrency = number(65537) }, protocol.CodeInvalidArgs},
+		"max_retries":         {func(h *protocol.RegisterRequest) { h.Subscriptions[0].MaxRetries = -1 }, protocol.CodeInvalidArgs},
+		"backoff_ms":          {func(h *protocol.RegisterRequest) { h.Subscriptions[0].BackoffMs = -1 }, protocol.CodeInvalidArgs},
+		"timeout_ms":          {func(h *protocol.RegisterRequest) { h.Subscriptions[0].TimeoutMs = 1 << 62 }, protocol.CodeInvalidArgs},
+		"control characters":  {func(h *protocol.RegisterRequest) { h.Name = "a\nb" }, protocol.CodeInvalidArgs},
+		"function namespace": {func(h *protocol.RegisterRequest) {
 			h.Functions = []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "a.b", ID: "f"}}}
 		}, protocol.CodeInvalidName},
-		"function id": {func(h *protocol.Hello) {
+		"function id": {func(h *protocol.RegisterRequest) {
 			h.Functions = []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: "a", ID: "f>"}}}
 		}, protocol.CodeInvalidName},
-		"too many": {func(h *protocol.Hello) {
+		"too many": {func(h *protocol.RegisterRequest) {
 			h.Subscriptions = slices.Repeat(h.Subscriptions, 5000)
 		}, protocol.CodeLimitExceeded},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := one("w1", execution, "a")
-			c.spoil(&h)
-			_, err := mesh.Request[protocol.Registered](meshtest.Context(t), nc, protocol.SubjectHello, h)
+			h := routeRequest("w1", execution, "a")
+			c.mutate(&h)
+			_, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, h)
 			if protocol.CodeOf(err) != c.code {
 				t.Errorf("got %v, want %s", err, c.code)
 			}
 			if listed := workers(t, nc); len(listed) != 0 {
-				t.Errorf("stored all the same: %+v", listed)
+				t.Errorf("invalid registration was stored: %+v", listed)
 			}
 		})
 	}
-	paused := one("w1", execution, "a")
+	paused := routeRequest("w1", execution, "a")
 	paused.Subscriptions[0].Concurrency = number(0)
-	hello(t, nc, paused)
+	register(t, nc, paused)
 	if sub := workers(t, nc)[0].Subscriptions[0]; sub.Concurrency != 0 {
 		t.Errorf("a paused subscription has concurrency %d", sub.Concurrency)
 	}
 }
 
-func TestByeEndsARegistration(t *testing.T) {
+func TestDeregister_RemovesWorker(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
 	nc := meshtest.Connect(t, server)
-	next := events(t, nc)
-	hello(t, nc, one("w1", execution, "a"))
-	there := next()
-	for range 2 { // a second changes nothing
-		request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: "w1"})
+	next := watchWorkers(t, nc)
+	register(t, nc, routeRequest("w1", execution, "a"))
+	hasConsumers := next()
+	for range 2 { // deregistration is idempotent
+		request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: "w1"})
 	}
 	gone := next()
-	if !gone.Gone || gone.ID != "w1" || gone.KVRevision <= there.KVRevision {
-		t.Errorf("event: %+v, before %+v", gone, there)
+	if !gone.Removed || gone.ID != "w1" || gone.KVRevision <= hasConsumers.KVRevision {
+		t.Errorf("event: %+v, before %+v", gone, hasConsumers)
 	}
 	if listed := workers(t, nc); len(listed) != 0 {
 		t.Errorf("still listed: %+v", listed)
 	}
-	if n := messages(t, nc); n != 0 {
-		t.Errorf("%d records are left behind", n)
+	if n := bucketMessageCount(t, nc); n != 0 {
+		t.Errorf("%d records remain, want 0", n)
 	}
-	hello(t, nc, one("w1", execution, "a"))
-	if back := next(); back.Gone || back.KVRevision <= gone.KVRevision {
+	register(t, nc, routeRequest("w1", execution, "a"))
+	if back := next(); back.Removed || back.KVRevision <= gone.KVRevision {
 		t.Errorf("back: %+v", back)
 	}
 }
 
-// A declaration that comes after its worker's bye is none, whichever registry
-// has it; a newer one is.
-func TestByeOvertakesADeclaration(t *testing.T) {
+// Every registry rejects a registration that arrives after the worker's deregistration, unless its
+// revision is newer.
+func TestDeregister_RejectsLateRegistration(t *testing.T) {
 	server := meshtest.Server(t)
 	for _, name := range []string{"a", "b"} {
 		mustStart(t, server, registry.Options{Instance: name})
 	}
 	nc := meshtest.Connect(t, server)
-	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: "w1", Revision: 3})
+	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: "w1", Revision: 3})
 	for revision := range uint64(4) {
-		late := one("w1", execution, "a")
+		late := routeRequest("w1", execution, "a")
 		late.Revision = revision
-		meshtest.Eventually(t, "the refusal of a late declaration", func() bool { // the other registry may not know yet
-			_, err := mesh.Request[protocol.Registered](meshtest.Context(t), nc, protocol.SubjectHello, late)
+		meshtest.Eventually(t, "the late registration is rejected", func() bool { // the other registry may lag
+			_, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, late)
 			return protocol.CodeOf(err) == protocol.CodeConflict
 		})
 	}
-	meshtest.Eventually(t, "nobody to be listed", func() bool { return len(workers(t, nc)) == 0 })
-	again := one("w1", execution, "a")
+	meshtest.Eventually(t, "no workers are listed", func() bool { return len(workers(t, nc)) == 0 })
+	again := routeRequest("w1", execution, "a")
 	again.Revision = 4
-	hello(t, nc, again)
+	register(t, nc, again)
 }
 
-// Workers that come and go at once are not listed afterwards, however late what
-// they declared is read.
-func TestManyComeAndGo(t *testing.T) {
+// Workers that register and immediately deregister stay removed, even if the watch delivers their
+// records late.
+func TestDeregister_ConcurrentChurn(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
 	nc := meshtest.Connect(t, server)
 	ctx := meshtest.Context(t)
-	var coming sync.WaitGroup
+	var wg sync.WaitGroup
 	for i := range 20 {
-		coming.Go(func() {
+		wg.Go(func() {
 			for j := range 10 {
-				h := one(fmt.Sprintf("w%d-%d", i, j), execution, "a")
-				_, err := mesh.Request[protocol.Registered](ctx, nc, protocol.SubjectHello, h)
+				h := routeRequest(fmt.Sprintf("w%d-%d", i, j), execution, "a")
+				_, err := mesh.Request[protocol.RegisterReply](ctx, nc, protocol.SubjectRegister, h)
 				if err == nil {
-					_, err = mesh.Request[protocol.Empty](ctx, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: h.WorkerID, Revision: h.Revision})
+					_, err = mesh.Request[protocol.Empty](ctx, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: h.WorkerID, Revision: h.Revision})
 				}
 				if err != nil {
 					t.Error(err)
@@ -299,16 +298,16 @@ func TestManyComeAndGo(t *testing.T) {
 			}
 		})
 	}
-	coming.Wait()
+	wg.Wait()
 	if listed := workers(t, nc); len(listed) != 0 {
 		t.Errorf("%d are still listed", len(listed))
 	}
-	hello(t, nc, one("last", execution, "a")) // whose record is read after all of theirs
-	meshtest.Eventually(t, "the last alone to be listed", func() bool { return len(workers(t, nc)) == 1 })
+	register(t, nc, routeRequest("last", execution, "a")) // the watch delivers this record after all others
+	meshtest.Eventually(t, "only the last worker is listed", func() bool { return len(workers(t, nc)) == 1 })
 }
 
-// messages are all that the bucket holds, markers of deleted keys included.
-func messages(t *testing.T, nc *nats.Conn) uint64 {
+// bucketMessageCount returns the number of messages in the bucket, including delete markers.
+func bucketMessageCount(t *testing.T, nc *nats.Conn) uint64 {
 	t.Helper()
 	js, err := jetstream.New(nc)
 	if err != nil {
@@ -321,23 +320,23 @@ func messages(t *testing.T, nc *nats.Conn) uint64 {
 	return stream.CachedInfo().State.Msgs
 }
 
-// gone is the next worker that is.
-func gone(t *testing.T, next func() protocol.Worker) protocol.Worker {
+// nextRemoved waits for the next worker removal.
+func nextRemoved(t *testing.T, next func() protocol.Worker) protocol.Worker {
 	t.Helper()
 	for {
-		if w := next(); w.Gone {
+		if w := next(); w.Removed {
 			return w
 		}
 	}
 }
 
-// beat sends keepalives until the test ends or stop is called.
-func beat(t *testing.T, nc *nats.Conn, worker string) (stop func()) {
+// startKeepalives sends keepalives until the test ends or stop is called.
+func startKeepalives(t *testing.T, nc *nats.Conn, worker string) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
-	var beating sync.WaitGroup
-	beating.Go(func() {
-		again := time.NewTicker(silence / 6)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		again := time.NewTicker(keepaliveTimeout / 6)
 		defer again.Stop()
 		for {
 			if err := nc.Publish(protocol.SubjectKeepalive+worker, []byte(`{"revision":1}`)); err != nil {
@@ -350,42 +349,42 @@ func beat(t *testing.T, nc *nats.Conn, worker string) (stop func()) {
 			}
 		}
 	})
-	stop = sync.OnceFunc(func() { cancel(); beating.Wait() })
+	stop = sync.OnceFunc(func() { cancel(); wg.Wait() })
 	t.Cleanup(stop)
 	return stop
 }
 
-func TestASilentWorkerIsGone(t *testing.T) {
+func TestKeepalive_TimeoutRemovesWorker(t *testing.T) {
 	t.Parallel()
 	server := meshtest.Server(t)
-	mustStart(t, server, registry.Options{Silence: silence})
+	mustStart(t, server, registry.Options{KeepaliveTimeout: keepaliveTimeout})
 	nc := meshtest.Connect(t, server)
-	next := events(t, nc)
-	hello(t, nc, one("loud", execution, "a"))
-	beat(t, nc, "loud")
-	began := time.Now()
-	if r := hello(t, nc, one("quiet", execution, "a")); r.KeepaliveMs != silence.Milliseconds()/3 {
+	next := watchWorkers(t, nc)
+	register(t, nc, routeRequest("loud", execution, "a"))
+	startKeepalives(t, nc, "loud")
+	started := time.Now()
+	if r := register(t, nc, routeRequest("quiet", execution, "a")); r.KeepaliveMs != keepaliveTimeout.Milliseconds()/3 {
 		t.Errorf("keepalive every %d ms", r.KeepaliveMs)
 	}
 	next()
 	next()
-	if gone := next(); !gone.Gone || gone.ID != "quiet" {
+	if gone := next(); !gone.Removed || gone.ID != "quiet" {
 		t.Errorf("event: %+v", gone)
 	}
-	if took := time.Since(began); took < silence {
-		t.Errorf("it was gone after %s, before %s of silence", took, silence)
+	if took := time.Since(started); took < keepaliveTimeout {
+		t.Errorf("worker expired after %s, want at least %s", took, keepaliveTimeout)
 	}
 	if listed := workers(t, nc); len(listed) != 1 || listed[0].ID != "loud" {
 		t.Errorf("workers: %+v", listed)
 	}
 }
 
-func TestAKeepaliveOfAnUnknownWorkerIsAnswered(t *testing.T) {
+func TestKeepalive_UnknownWorkerGetsReply(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
 	nc := meshtest.Connect(t, server)
-	hello(t, nc, one("w1", execution, "a"))
-	ask := func(worker string, revision int) *nats.Msg {
+	register(t, nc, routeRequest("w1", execution, "a"))
+	send := func(worker string, revision int) *nats.Msg {
 		t.Helper()
 		inbox := nc.NewInbox()
 		sub, err := nc.SubscribeSync(inbox)
@@ -401,20 +400,20 @@ func TestAKeepaliveOfAnUnknownWorkerIsAnswered(t *testing.T) {
 		}
 		return msg
 	}
-	for worker, revision := range map[string]int{"stranger": 1, "w1": 2} {
-		var answer protocol.KeepaliveReply
-		msg := ask(worker, revision)
-		if err := json.Unmarshal(msg.Data, &answer); err != nil || answer.Known {
+	for worker, revision := range map[string]int{"unknown": 1, "w1": 2} {
+		var reply protocol.KeepaliveReply
+		msg := send(worker, revision)
+		if err := json.Unmarshal(msg.Data, &reply); err != nil || reply.Known {
 			t.Errorf("%s: %s, %v", worker, msg.Data, err)
 		}
 	}
 }
 
-func TestAWorkerIsNotAnsweredWhileItIsKnown(t *testing.T) {
+func TestKeepalive_KnownWorkerGetsNoReply(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
 	nc := meshtest.Connect(t, server)
-	hello(t, nc, one("w1", execution, "a"))
+	register(t, nc, routeRequest("w1", execution, "a"))
 	sub, err := nc.SubscribeSync("answers")
 	if err != nil {
 		t.Fatal(err)
@@ -422,40 +421,40 @@ func TestAWorkerIsNotAnsweredWhileItIsKnown(t *testing.T) {
 	if err := nc.PublishRequest(protocol.SubjectKeepalive+"w1", "answers", []byte(`{"revision":1}`)); err != nil {
 		t.Fatal(err)
 	}
-	// A stranger's keepalive after it is answered; the other's answer, were
-	// there one, would have come first.
-	if err := nc.PublishRequest(protocol.SubjectKeepalive+"stranger", "answers", []byte(`{"revision":7}`)); err != nil {
+	// The unknown worker's keepalive gets a reply. A reply to the first keepalive would arrive
+	// before it.
+	if err := nc.PublishRequest(protocol.SubjectKeepalive+"unknown", "answers", []byte(`{"revision":7}`)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := sub.NextMsgWithContext(meshtest.Context(t)); err != nil {
 		t.Fatal(err)
 	}
 	if n, _, err := sub.Pending(); err != nil || n != 0 {
-		t.Errorf("%d more answers, %v", n, err)
+		t.Errorf("got %d extra replies, %v", n, err)
 	}
 }
 
-func TestRecordsSurviveARestartAndNobodyExpiresAtIt(t *testing.T) {
+func TestRestart_KeepsWorkers(t *testing.T) {
 	t.Parallel()
 	server := meshtest.Server(t)
 	nc := meshtest.Connect(t, server)
-	first := mustStart(t, server, registry.Options{Silence: silence})
-	hello(t, nc, one("w1", execution, "a"))
+	first := mustStart(t, server, registry.Options{KeepaliveTimeout: keepaliveTimeout})
+	register(t, nc, routeRequest("w1", execution, "a"))
 	mustStop(t, first)
-	next := events(t, nc)
-	began := time.Now()
-	mustStart(t, server, registry.Options{Silence: silence})
+	next := watchWorkers(t, nc)
+	started := time.Now()
+	mustStart(t, server, registry.Options{KeepaliveTimeout: keepaliveTimeout})
 	if listed := workers(t, nc); len(listed) != 1 || len(listed[0].Subscriptions) != 1 {
 		t.Fatalf("after the restart: %+v", listed)
 	}
-	if w := gone(t, next); w.ID != "w1" || time.Since(began) < silence {
-		t.Errorf("%s is gone after %s", w.ID, time.Since(began))
+	if w := nextRemoved(t, next); w.ID != "w1" || time.Since(started) < keepaliveTimeout {
+		t.Errorf("%s expired after %s", w.ID, time.Since(started))
 	}
 }
 
-// mustRestart stops a NATS on a directory, and starts it again after that long. It
-// was not back before the time that is returned.
-func mustRestart(t *testing.T, first *natsserver.Server, dir string, away time.Duration) (second *natsserver.Server, back time.Time) {
+// mustRestart stops a NATS server and restarts it on dir after the given downtime. It returns the
+// new server and a time just before the restart.
+func mustRestart(t *testing.T, first *natsserver.Server, dir string, downtime time.Duration) (second *natsserver.Server, back time.Time) {
 	t.Helper()
 	u, err := url.Parse(first.URL())
 	if err != nil {
@@ -468,7 +467,7 @@ func mustRestart(t *testing.T, first *natsserver.Server, dir string, away time.D
 	if err := first.Stop(meshtest.Context(t)); err != nil {
 		t.Fatal(err)
 	}
-	awaitUntil(t, time.Now().Add(away))
+	sleepUntil(t, time.Now().Add(downtime))
 	back = time.Now()
 	second, err = natsserver.Start(meshtest.Context(t), natsserver.Options{DataDir: dir, Port: port})
 	if err != nil {
@@ -482,30 +481,30 @@ func mustRestart(t *testing.T, first *natsserver.Server, dir string, away time.D
 	return second, back
 }
 
-func TestNobodyExpiresBecauseNATSWasAway(t *testing.T) {
+func TestKeepalive_NATSOutageDoesNotExpireWorkers(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	first, err := natsserver.Start(meshtest.Context(t), natsserver.Options{DataDir: dir, Port: -1})
 	if err != nil {
 		t.Fatal(err)
 	}
-	mustStart(t, first, registry.Options{Silence: silence})
+	mustStart(t, first, registry.Options{KeepaliveTimeout: keepaliveTimeout})
 	nc := meshtest.Connect(t, first)
-	hello(t, nc, one("loud", execution, "a"))
-	hello(t, nc, one("quiet", execution, "a"))
-	second, back := mustRestart(t, first, dir, silence+silence/2) // it has to be away for longer than that
+	register(t, nc, routeRequest("loud", execution, "a"))
+	register(t, nc, routeRequest("quiet", execution, "a"))
+	second, back := mustRestart(t, first, dir, keepaliveTimeout+keepaliveTimeout/2) // the outage must exceed the keepalive timeout
 	fresh := meshtest.Connect(t, second)
-	next := events(t, fresh)
-	beat(t, fresh, "loud")
-	if w := gone(t, next); w.ID != "quiet" || time.Since(back) < silence {
-		t.Errorf("%s is gone %s after NATS came back", w.ID, time.Since(back))
+	next := watchWorkers(t, fresh)
+	startKeepalives(t, fresh, "loud")
+	if w := nextRemoved(t, next); w.ID != "quiet" || time.Since(back) < keepaliveTimeout {
+		t.Errorf("%s expired %s after NATS restarted", w.ID, time.Since(back))
 	}
 	if listed := workers(t, fresh); len(listed) != 1 || listed[0].ID != "loud" {
 		t.Errorf("workers: %+v", listed)
 	}
 }
 
-func TestSeveralRegistriesAgree(t *testing.T) {
+func TestRegistries_ShareState(t *testing.T) {
 	server := meshtest.Server(t)
 	for _, name := range []string{"a", "b"} {
 		mustStart(t, server, registry.Options{Instance: name})
@@ -522,13 +521,13 @@ func TestSeveralRegistriesAgree(t *testing.T) {
 		}
 		return all
 	}
-	hello(t, nc, one("w1", execution, "a"))
-	hello(t, nc, one("w2", execution, "b"))
-	meshtest.Eventually(t, "both know two workers", func() bool { return slices.Equal(counts(), []float64{2, 2}) })
-	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: "w1"})
-	meshtest.Eventually(t, "both know one worker", func() bool { return slices.Equal(counts(), []float64{1, 1}) })
+	register(t, nc, routeRequest("w1", execution, "a"))
+	register(t, nc, routeRequest("w2", execution, "b"))
+	meshtest.Eventually(t, "both registries have two workers", func() bool { return slices.Equal(counts(), []float64{2, 2}) })
+	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: "w1"})
+	meshtest.Eventually(t, "both registries have one worker", func() bool { return slices.Equal(counts(), []float64{1, 1}) })
 	var ready []protocol.Ready
-	meshtest.Eventually(t, "both to say whether they are ready", func() bool { // one that is slow to is not waited for
+	meshtest.Eventually(t, "both registries report readiness", func() bool { // Gather does not wait for a slow instance
 		var err error
 		if ready, err = mesh.Gather[protocol.Ready](meshtest.Context(t), nc, protocol.SubjectReady, nil, 0); err != nil {
 			t.Fatal(err)
@@ -540,7 +539,7 @@ func TestSeveralRegistriesAgree(t *testing.T) {
 	}
 }
 
-func TestFieldsOfALaterVersionSurvive(t *testing.T) {
+func TestWorkerRecord_PreservesUnknownFields(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
 	nc := meshtest.Connect(t, server)
@@ -555,9 +554,9 @@ func TestFieldsOfALaterVersionSurvive(t *testing.T) {
 	if _, err := kv.Put(t.Context(), "worker.w1", []byte(`{"min_writer":1,"id":"w1","revision":1,"zone":"north"}`)); err != nil {
 		t.Fatal(err)
 	}
-	h := one("w1", execution, "a")
+	h := routeRequest("w1", execution, "a")
 	h.Revision = 2
-	hello(t, nc, h)
+	register(t, nc, h)
 	entry, err := kv.Get(t.Context(), "worker.w1")
 	if err != nil {
 		t.Fatal(err)
@@ -568,22 +567,22 @@ func TestFieldsOfALaterVersionSurvive(t *testing.T) {
 	if _, err := kv.Put(t.Context(), "worker.w2", []byte(`{"min_writer":99,"id":"w2","revision":1}`)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := mesh.Request[protocol.Registered](meshtest.Context(t), nc, protocol.SubjectHello, one("w2", execution, "a")); protocol.CodeOf(err) != protocol.CodeUnsupported {
-		t.Errorf("a record that may not be rewritten: %v, want UNSUPPORTED", err)
+	if _, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, routeRequest("w2", execution, "a")); protocol.CodeOf(err) != protocol.CodeUnsupported {
+		t.Errorf("record with a higher min_writer: got %v, want UNSUPPORTED", err)
 	}
 }
 
-func TestAThousandWorkersAtOnce(t *testing.T) {
+func TestRegister_ThousandConcurrentWorkers(t *testing.T) {
 	const n = 1000
 	server := meshtest.Server(t)
-	mustStart(t, server, registry.Options{Silence: meshtest.Patience}) // none sends a keepalive
+	mustStart(t, server, registry.Options{KeepaliveTimeout: meshtest.Timeout}) // the workers send no keepalives
 	nc := meshtest.Connect(t, server)
 	var all sync.WaitGroup
 	for i := range n {
 		all.Go(func() {
 			meshtest.Eventually(t, "the registration", func() bool {
-				_, err := mesh.Request[protocol.Registered](meshtest.Context(t), nc, protocol.SubjectHello, one(fmt.Sprintf("w%04d", i), execution, "a"))
-				if err != nil && protocol.CodeOf(err) != protocol.CodeUnavailable { // else it is to be tried again
+				_, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, routeRequest(fmt.Sprintf("w%04d", i), execution, "a"))
+				if err != nil && protocol.CodeOf(err) != protocol.CodeUnavailable { // UNAVAILABLE is retried
 					t.Error(err)
 				}
 				return protocol.CodeOf(err) != protocol.CodeUnavailable
@@ -626,7 +625,7 @@ func TestAThousandWorkersAtOnce(t *testing.T) {
 	}
 }
 
-func TestStartAndStopAgainAndAgain(t *testing.T) {
+func TestService_RepeatedStartAndStop(t *testing.T) {
 	server := meshtest.Server(t)
 	for range 10 {
 		r := mustStart(t, server, registry.Options{Instance: "a"})
@@ -638,11 +637,11 @@ func TestStartAndStopAgainAndAgain(t *testing.T) {
 		select {
 		case <-r.Done():
 		default:
-			t.Fatal("it is not done after Stop")
+			t.Fatal("Done is not closed after Stop")
 		}
 	}
 	if _, err := registry.New(registry.Options{Instance: "a.b"}); protocol.CodeOf(err) != protocol.CodeInvalidName {
-		t.Errorf("a bad instance: %v", err)
+		t.Errorf("invalid instance name: got %v, want INVALID_NAME", err)
 	}
 	r, err := registry.New(registry.Options{Mesh: mesh.ConnectOptions{URL: "nats://127.0.0.1:1"}})
 	if err != nil {
@@ -655,39 +654,38 @@ func TestStartAndStopAgainAndAgain(t *testing.T) {
 	}
 }
 
-// lane stands in for the router that owns every lane: it confirms what it is
-// told, unless it is away.
-type shard struct {
+// fakeRouter owns every shard and confirms all requests unless it is unavailable.
+type fakeRouter struct {
 	nc *nats.Conn
 
-	mu   sync.Mutex
-	away bool
-	told []protocol.Worker
+	mu          sync.Mutex
+	unavailable bool
+	synced      []protocol.Worker
 
 	configured uint64 // the newest revision
-	defined    []protocol.ShardDefinition
+	defined    []protocol.ShardDefineRequest
 }
 
 const shards = 2
 
-func mustShards(t *testing.T, s *natsserver.Server) *shard {
+func startFakeRouter(t *testing.T, s *natsserver.Server) *fakeRouter {
 	t.Helper()
-	l := &shard{nc: meshtest.Connect(t, s)}
+	l := &fakeRouter{nc: meshtest.Connect(t, s)}
 	js, err := jetstream.New(l.nc)
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, err = js.CreateStream(meshtest.Context(t), jetstream.StreamConfig{
 		Name: "WAYBILL_ROUTER", Subjects: []string{"wb.log.router.*"},
-		Metadata: map[string]string{"waybill.ledgers": strconv.Itoa(shards), "waybill.hash": "xxh64"},
+		Metadata: map[string]string{"waybill.shards": strconv.Itoa(shards), "waybill.hash": "xxh64"},
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	for verb, handle := range map[string]nats.MsgHandler{
-		"follow": l.follow, protocol.VerbConfigure: l.configure, protocol.VerbDefine: l.define,
+		protocol.VerbSyncWorker: l.syncWorker, protocol.VerbConfigure: l.configure, protocol.VerbDefine: l.define,
 	} {
-		if _, err := l.nc.Subscribe(protocol.SubjectLane+"*."+verb, handle); err != nil {
+		if _, err := l.nc.Subscribe(protocol.SubjectRouterShard+"*."+verb, handle); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -697,54 +695,54 @@ func mustShards(t *testing.T, s *natsserver.Server) *shard {
 	return l
 }
 
-func (l *shard) follow(m *nats.Msg) {
+func (l *fakeRouter) syncWorker(m *nats.Msg) {
 	var changed protocol.WorkerChanged
 	if json.Unmarshal(m.Data, &changed) != nil {
 		return
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.away {
+	if l.unavailable {
 		m.Respond(protocol.MarshalErrorBody(protocol.Errorf(protocol.CodeUnavailable, "moving")))
 		return
 	}
-	l.told = append(l.told, changed.Worker)
+	l.synced = append(l.synced, changed.Worker)
 	m.Respond([]byte("{}"))
 }
 
-func (l *shard) goes(away bool) {
+func (l *fakeRouter) setUnavailable(unavailable bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.away = away
+	l.unavailable = unavailable
 }
 
-// last is the last record it was told.
-func (l *shard) last() (w protocol.Worker, n int) {
+// last returns the last worker record received and the number of records.
+func (l *fakeRouter) last() (w protocol.Worker, n int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if n = len(l.told); n > 0 {
-		w = l.told[n-1]
+	if n = len(l.synced); n > 0 {
+		w = l.synced[n-1]
 	}
 	return w, n
 }
 
-func observing(worker, topic, id string) protocol.Hello {
-	return protocol.Hello{
+func topicRequest(worker, topic, id string) protocol.RegisterRequest {
+	return protocol.RegisterRequest{
 		WorkerID: worker, Name: "host/" + worker, Revision: 1,
 		Subscriptions: []protocol.SubscriptionSpec{{Ref: "r", Kind: protocol.KindObserve, Topic: topic, ObserverID: id}},
 	}
 }
 
-func TestSubscriptionsToTopics(t *testing.T) {
+func TestRegister_TopicSubscriptions(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	mustShards(t, server)
+	startFakeRouter(t, server)
 	nc := meshtest.Connect(t, server)
-	h := observing("w1", "/topic/news", "")
+	h := topicRequest("w1", "/topic/news", "")
 	h.Subscriptions = append(h.Subscriptions,
 		protocol.SubscriptionSpec{Ref: "g", Kind: protocol.KindObserve, Topic: "news", Group: "mail", Execution: execution, Name: "mailer", MaxRetries: 5},
 		protocol.SubscriptionSpec{Ref: "l", Kind: protocol.KindListen, Topic: "news"})
-	got := hello(t, nc, h)
+	got := register(t, nc, h)
 	subs := workers(t, nc)[0].Subscriptions
 	observer, group, listener := subs[0], subs[1], subs[2]
 	if observer.Queue != "news::observer:"+observer.ObserverID || len(observer.ObserverID) != 32 || observer.Topic != "news" ||
@@ -765,103 +763,103 @@ func TestSubscriptionsToTopics(t *testing.T) {
 	if policy.MaxRetries != 5 || other.MaxRetries != 0 || other.TimeoutMs != 30000 {
 		t.Errorf("policies: %+v, %+v", policy, other)
 	}
-	h.Revision = 2 // over a reconnect
-	hello(t, nc, h)
+	h.Revision = 2 // as after a reconnect
+	register(t, nc, h)
 	if again := workers(t, nc)[0].Subscriptions[0]; again.ObserverID != observer.ObserverID {
-		t.Errorf("the id has changed: %+v", again)
+		t.Errorf("observer id changed: %+v", again)
 	}
 	h.Revision, h.Subscriptions[1].Ref, h.Subscriptions[1].Group, h.Subscriptions[1].ObserverID = 3, "x", "", observer.ObserverID
-	if _, err := mesh.Request[protocol.Registered](meshtest.Context(t), nc, protocol.SubjectHello, h); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
-		t.Errorf("one worker observes twice under one id: %v", err)
+	if _, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, h); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+		t.Errorf("duplicate observer id in one worker: got %v, want INVALID_ARGS", err)
 	}
 }
 
-// A hello is answered when the owners of its topics' lanes have confirmed it,
-// and so is its end.
-func TestSubscriptionsAreConfirmedByTheLane(t *testing.T) {
+// Registration and deregistration return only after the shards of the worker's topics have
+// confirmed them.
+func TestRegister_WaitsForShardConfirmation(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
-	shard := mustShards(t, server)
+	shard := startFakeRouter(t, server)
 	nc := meshtest.Connect(t, server)
-	shard.goes(true)
+	shard.setUnavailable(true)
 	answered := make(chan error, 1)
 	go func() {
-		_, err := mesh.Request[protocol.Registered](meshtest.Context(t), nc, protocol.SubjectHello, observing("w1", "news", "a"))
+		_, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, topicRequest("w1", "news", "a"))
 		answered <- err
 	}()
 	meshtest.Eventually(t, "the record is stored", func() bool { return len(workers(t, nc)) == 1 })
 	select {
 	case err := <-answered:
-		t.Fatalf("answered before the lane has confirmed: %v", err)
+		t.Fatalf("registration returned before the shard confirmed it: %v", err)
 	default:
 	}
-	shard.goes(false)
+	shard.setUnavailable(false)
 	if err := <-answered; err != nil {
 		t.Fatal(err)
 	}
 	if w, _ := shard.last(); w.ID != "w1" || len(w.Subscriptions) != 1 || w.KVRevision == 0 {
-		t.Errorf("the lane was told %+v", w)
+		t.Errorf("shard received %+v", w)
 	}
-	hello(t, nc, one("w2", execution, "a"))
+	register(t, nc, routeRequest("w2", execution, "a"))
 	if _, n := shard.last(); n != 1 {
-		t.Error("a lane was asked about a worker without topics")
+		t.Error("a shard was contacted for a worker without topics")
 	}
-	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: "w1"})
-	if w, n := shard.last(); n != 2 || !w.Gone {
-		t.Errorf("after the end: %+v", w)
+	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: "w1"})
+	if w, n := shard.last(); n != 2 || !w.Removed {
+		t.Errorf("after deregistration: %+v", w)
 	}
 }
 
-func TestAnObserverIDBelongsToOneWorker(t *testing.T) {
+func TestObserverID_HasOneOwner(t *testing.T) {
 	server := meshtest.Server(t)
 	for _, name := range []string{"a", "b"} {
 		mustStart(t, server, registry.Options{Instance: name})
 	}
-	mustShards(t, server)
+	startFakeRouter(t, server)
 	nc, dying := meshtest.Connect(t, server), meshtest.Connect(t, server)
 	if _, err := dying.Subscribe(protocol.WorkerSubject("w0", protocol.VerbProbe), func(m *nats.Msg) { m.Respond(nil) }); err != nil {
 		t.Fatal(err)
 	}
-	hello(t, dying, observing("w0", "news", "a"))
+	register(t, dying, topicRequest("w0", "news", "a"))
 
-	// Any number at once, through either registry: one has a fresh id.
+	// Exactly one of several concurrent workers gets a new id, whichever registry they use.
 	const n = 8
-	var asking sync.WaitGroup
+	var group sync.WaitGroup
 	took := make([]bool, n)
 	for i := range n {
-		asking.Go(func() {
-			r := hello(t, nc, observing("w"+strconv.Itoa(i+1), "news", "fresh"))
+		group.Go(func() {
+			r := register(t, nc, topicRequest("w"+strconv.Itoa(i+1), "news", "fresh"))
 			took[i] = len(r.Subscriptions) == 1
 			if !took[i] && (len(r.Refused) != 1 || r.Refused[0].Error.Code != protocol.CodeObserverIDConflict) {
 				t.Errorf("%+v", r)
 			}
 		})
 	}
-	asking.Wait()
+	group.Wait()
 	if i := slices.Index(took, true); i < 0 || slices.Contains(took[i+1:], true) {
-		t.Errorf("who has the id: %v", took)
+		t.Errorf("accepted = %v, want exactly one", took)
 	}
 
-	other, same := observing("w20", "news", "a"), observing("w21", "news", "a")
+	other, same := topicRequest("w20", "news", "a"), topicRequest("w21", "news", "a")
 	same.Name = "host/w0"
-	for _, h := range []protocol.Hello{other, same} {
-		if r := hello(t, nc, h); len(r.Refused) != 1 || !strings.Contains(r.Refused[0].Error.Message, "host/w0") {
-			t.Errorf("while it lives: %+v", r)
+	for _, h := range []protocol.RegisterRequest{other, same} {
+		if r := register(t, nc, h); len(r.Refused) != 1 || !strings.Contains(r.Refused[0].Error.Message, "host/w0") {
+			t.Errorf("while the owner is connected: %+v, want a conflict", r)
 		}
 	}
-	dying.Close() // as a kill does
+	dying.Close() // simulates a crash
 	same.Revision, other.Revision = 2, 2
-	meshtest.Eventually(t, "the server to notice", func() bool { return !responds(nc, "w0") })
-	if r := hello(t, nc, other); len(r.Refused) != 1 {
-		t.Errorf("another program has what was left a moment ago: %+v", r)
+	meshtest.Eventually(t, "NATS detects the disconnect", func() bool { return !responds(nc, "w0") })
+	if r := register(t, nc, other); len(r.Refused) != 1 {
+		t.Errorf("another worker got the id of a crashed worker: %+v", r)
 	}
-	if r := hello(t, nc, same); len(r.Subscriptions) != 1 {
-		t.Errorf("the same program, started again: %+v", r)
+	if r := register(t, nc, same); len(r.Subscriptions) != 1 {
+		t.Errorf("restarted worker was refused: %+v", r)
 	}
-	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: "w21"})
+	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: "w21"})
 	other.Revision = 3
-	if r := hello(t, nc, other); len(r.Refused) != 1 || !strings.Contains(r.Refused[0].Error.Message, "until") {
-		t.Errorf("another program has what was left behind: %+v", r)
+	if r := register(t, nc, other); len(r.Refused) != 1 || !strings.Contains(r.Refused[0].Error.Message, "until") {
+		t.Errorf("another worker got a reserved id: %+v", r)
 	}
 }
 
@@ -870,9 +868,9 @@ func responds(nc *nats.Conn, worker string) bool {
 	return !errors.Is(err, nats.ErrNoResponders)
 }
 
-// Who has left stays so, and what is open again is, also when a NATS that was
-// killed has built its state anew from what is on its disk.
-func TestWhatWasRemovedStaysSoAfterACrash(t *testing.T) {
+// Removed workers and reopened executions must not reappear when NATS rebuilds its state from disk
+// after a crash.
+func TestRemovedRecords_StayRemovedAfterNATSCrash(t *testing.T) {
 	dir, crashed := t.TempDir(), t.TempDir()
 	server, err := natsserver.Start(meshtest.Context(t), natsserver.Options{DataDir: dir, Port: -1})
 	if err != nil {
@@ -886,12 +884,12 @@ func TestWhatWasRemovedStaysSoAfterACrash(t *testing.T) {
 	nc := meshtest.Connect(t, server)
 	makeBucket(t, nc)
 	mustStart(t, server, registry.Options{})
-	hello(t, nc, one("stays", execution, "a"))
-	left := one("left", execution, "a")
-	for left.Revision = range uint64(70) { // more than the bucket has room for
-		hello(t, nc, left)
+	register(t, nc, routeRequest("stays", execution, "a"))
+	left := routeRequest("left", execution, "a")
+	for left.Revision = range uint64(70) { // more revisions than the bucket retains
+		register(t, nc, left)
 	}
-	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.Bye{WorkerID: "left", Revision: left.Revision})
+	request[protocol.Empty](t, nc, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: "left", Revision: left.Revision})
 	request[protocol.Execution](t, nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: "open"})
 	request[protocol.Empty](t, nc, protocol.SubjectExecutionReopen, protocol.ExecutionReopenRequest{Execution: "open"})
 	if err := os.CopyFS(crashed, os.DirFS(dir)); err != nil {
@@ -909,15 +907,14 @@ func TestWhatWasRemovedStaysSoAfterACrash(t *testing.T) {
 	mustStart(t, second, registry.Options{})
 	nc = meshtest.Connect(t, second)
 	if listed := workers(t, nc); len(listed) != 1 || listed[0].ID != "stays" {
-		t.Errorf("after the crash these are listed: %+v", listed)
+		t.Errorf("unexpected workers after the crash: %+v", listed)
 	}
 	if page := request[protocol.ExecutionsPage](t, nc, protocol.SubjectExecutions, protocol.ExecutionsRequest{}); len(page.Executions) > 0 {
-		t.Errorf("after the crash these are closed: %+v", page.Executions)
+		t.Errorf("closed executions after the crash: %+v, want none", page.Executions)
 	}
 }
 
-// makeBucket makes the bucket as earlier versions did, with room for one
-// revision of each record.
+// makeBucket creates the bucket as older versions did, with one revision per key.
 func makeBucket(t *testing.T, nc *nats.Conn) {
 	t.Helper()
 	js, err := jetstream.New(nc)

@@ -37,7 +37,7 @@ func TestSeed_ReplaceableUntilRouterStarts(t *testing.T) {
 		stored, err := mesh.Request[protocol.StoredConfig](ctx, nc, protocol.SubjectConfig, nil)
 		check(s.Stop(ctx))
 		check(err)
-		if got := stored.Placement.Brokers; len(got) != 1 || !strings.Contains(got[0].Place, want) {
+		if got := stored.Placement.Brokers; len(got) != 1 || !strings.Contains(got[0].Address, want) {
 			t.Errorf("started with %s: got %d brokers from %s, want only %s", host, len(got), stored.Set, want)
 		}
 	}
@@ -45,7 +45,7 @@ func TestSeed_ReplaceableUntilRouterStarts(t *testing.T) {
 	startWith("corrected", "corrected")
 	js, err := jetstream.New(nc)
 	check(err)
-	_, err = js.CreateStream(ctx, jetstream.StreamConfig{Name: ledger.StreamOf("router")})
+	_, err = js.CreateStream(ctx, jetstream.StreamConfig{Name: ledger.StreamName("router")})
 	check(err)
 	startWith("later", "corrected")
 	if got := log.String(); strings.Contains(got, "S3cret") || !strings.Contains(got, "u:xxxxx@later") {

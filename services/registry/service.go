@@ -1,10 +1,8 @@
-// Package registry is the service that knows who is there: the workers, the
-// subscriptions of executions and the functions they declared, and whether they
-// still live.
+// Package registry implements the registry service. It tracks workers with their subscriptions and
+// functions, and stores the configuration and the closed executions.
 //
-// A worker's record is in a KV bucket, so it survives a restart and is the same
-// for every registry; whether the worker lives is in memory, from its
-// keepalives, and every registry judges for itself.
+// Worker records are stored in a KV bucket, so they survive restarts and are shared by all
+// registries. Each registry tracks liveness separately, in memory, from the workers' keepalives.
 package registry
 
 import (
@@ -27,77 +25,77 @@ import (
 
 const serviceName = "registry"
 
-// Options of New.
+// Options configures a Service.
 type Options struct {
 	Mesh mesh.ConnectOptions
-	// Instance tells this instance from the others: one subject token. Default
-	// a random one.
+	// Instance is the unique name of this instance and must be a single subject token. The default
+	// is a random name.
 	Instance string
 	Version  string
-	Logger   *slog.Logger // default none
-	// Replicas of the bucket, made at the first start on this NATS; default 1.
+	Logger   *slog.Logger // nil disables logging
+	// Replicas is the replication factor of the bucket. It takes effect only when the bucket is
+	// created. The default is 1.
 	Replicas int
-	// Silence is how long a worker may be silent before it is gone; default
-	// protocol.WorkerSilence. Workers are told to send a keepalive three times
-	// as often.
-	Silence time.Duration
-	// Tombstone is how long an execution that was closed and is empty refuses
-	// publishes; default protocol.TombstoneTime.
+	// KeepaliveTimeout is the time without keepalives after which a worker is removed. Workers send
+	// keepalives at a third of this interval. The default is protocol.KeepaliveTimeout.
+	KeepaliveTimeout time.Duration
+	// Tombstone is how long a closed, empty execution keeps refusing publishes. The default is
+	// protocol.TombstoneTime.
 	Tombstone time.Duration
-	// Config is what is set of the mesh's configuration at Start.
+	// Config holds the configuration that Start applies.
 	Config ConfigOptions
-	// Alone: no other service runs. An edit of the configuration is stored without
-	// them, and holds when they start; UNAVAILABLE for what they would have to do.
-	Alone bool
+	// Offline indicates that no other service is running. Configuration edits are stored without
+	// confirmation and take effect when the services start. Edits that need another service return
+	// UNAVAILABLE.
+	Offline bool
 }
 
-// ConfigOptions are part of Options.
+// ConfigOptions controls how Start initializes the mesh's configuration.
 type ConfigOptions struct {
-	// Seed is what is set where nobody has configured anything yet.
+	// Seed is the initial configuration. It applies only if the mesh is not configured yet.
 	Seed config.Document
-	// Change is changed at each Start: what it does not name stays as it is stored.
+	// Change is merged into the stored configuration at every Start.
 	Change config.Document
-	// By says in the history who that is; default registry.
+	// By is the author recorded in the configuration history. The default is "registry".
 	By string
 	// Verify, if set, is called before Start stores a configuration that changes the brokers
 	// or routes. If it returns an error, Start fails and stores nothing.
 	Verify func(ctx context.Context, p protocol.Placement) error
 }
 
-func (o Options) keepalive() time.Duration { return o.Silence / 3 }
+func (o Options) keepalive() time.Duration { return o.KeepaliveTimeout / 3 }
 
 // Service is one instance of the registry.
 type Service struct {
 	o   Options
 	log *slog.Logger
 
-	nc    *nats.Conn
-	mesh  *mesh.Service
-	store *store
-	known *directory
-	alive *presence
-	// closed executions
-	closed        executions
-	configuration configuration
-	confirmed     confirmed
-	events        chan event // for observers of changes
-	// watching: what is known follows the bucket
+	nc            *nats.Conn
+	mesh          *mesh.Service
+	store         *store
+	cache         *workerCache
+	presence      *presence
+	closed        closedExecutions
+	configuration configCache
+	confirmed     confirmedRevisions
+	events        chan event // pending change feed events
+	// watching is true while the worker cache is in sync with the bucket.
 	watching atomic.Bool
 
-	stop    mesh.Lifecycle
-	ctx     context.Context // of the service's own goroutines
-	working sync.WaitGroup  // which are these
-	done    chan struct{}
-	once    sync.Once
-	err     error
+	stop mesh.Lifecycle
+	ctx  context.Context // context of the background goroutines
+	wg   sync.WaitGroup  // tracks the background goroutines
+	done chan struct{}
+	once sync.Once
+	err  error
 }
 
-// New makes a service, which does nothing until Start. It is INVALID_NAME for
-// an Instance that is no subject token.
+// New returns a service that is ready to start. It returns INVALID_NAME if Instance is not a valid
+// subject token, and an error if the configuration is invalid.
 func New(o Options) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
 	o.Replicas = cmp.Or(o.Replicas, 1)
-	o.Silence = cmp.Or(o.Silence, protocol.WorkerSilence)
+	o.KeepaliveTimeout = cmp.Or(o.KeepaliveTimeout, protocol.KeepaliveTimeout)
 	o.Tombstone = cmp.Or(o.Tombstone, protocol.TombstoneTime)
 	o.Mesh.Name = cmp.Or(o.Mesh.Name, "waybill-"+serviceName)
 	o.Config.By = cmp.Or(o.Config.By, serviceName)
@@ -109,22 +107,22 @@ func New(o Options) (*Service, error) {
 	}
 	log := o.Logger.With("service", serviceName)
 	o.Mesh.Logger = cmp.Or(o.Mesh.Logger, log)
-	s := &Service{o: o, log: log, done: make(chan struct{}), events: make(chan event, maxFeed)}
-	s.known = newDirectory()
-	s.closed = executions{docs: map[string]*executionDoc{}, told: map[string]int{}, busy: map[string]chan struct{}{}}
-	s.alive = newPresence(o.Silence)
+	s := &Service{o: o, log: log, done: make(chan struct{}), events: make(chan event, maxPendingEvents)}
+	s.cache = newWorkerCache()
+	s.closed = closedExecutions{docs: map[string]*executionDoc{}, shardCounts: map[string]int{}, locks: map[string]chan struct{}{}}
+	s.presence = newPresence(o.KeepaliveTimeout)
 	s.confirmed.revisions = map[string]uint64{}
-	s.configuration.see(complete(&configDoc{}))
-	asked := config.Check(o.Config.Seed.Merge(o.Config.Change))
-	if err := asked.Err(); err != nil {
+	s.configuration.update(newConfigState(&configDoc{}))
+	checked := config.Check(o.Config.Seed.Merge(o.Config.Change))
+	if err := checked.Err(); err != nil {
 		return nil, err
 	}
 	return s, nil
 }
 
-// Start connects, reads every record and serves. It fails with UNAVAILABLE if
-// NATS cannot be reached before ctx ends; nothing is left behind then. It is
-// called once.
+// Start connects to NATS, reads all records and begins serving requests. If NATS is not reachable
+// before ctx ends, it releases all resources and returns UNAVAILABLE. Start must be called only
+// once.
 func (s *Service) Start(ctx context.Context) error {
 	if err := s.start(ctx); err != nil {
 		return errors.Join(err, s.Stop(context.WithoutCancel(ctx)))
@@ -140,10 +138,10 @@ func (s *Service) start(ctx context.Context) (err error) {
 	if s.store, err = openStore(ctx, s.nc, s.o.Replicas); err != nil {
 		return err
 	}
-	if err := s.beginConfig(ctx); err != nil {
+	if err := s.initConfig(ctx); err != nil {
 		return err
 	}
-	if err := s.follow(ctx); err != nil {
+	if err := s.startBackground(ctx); err != nil {
 		return err
 	}
 	s.mesh, err = mesh.NewService(s.nc, mesh.ServiceOptions{
@@ -159,39 +157,39 @@ func (s *Service) start(ctx context.Context) (err error) {
 	return s.mesh.Flush(ctx)
 }
 
-// follow begins to keep what is known in line with the bucket, and presence
-// with the clock; it returns when every record has been read.
-func (s *Service) follow(ctx context.Context) error {
+// startBackground starts the watches and periodic tasks. It returns once all worker records have
+// been read.
+func (s *Service) startBackground(ctx context.Context) error {
 	var cancel context.CancelFunc
 	s.ctx, cancel = context.WithCancel(context.Background())
 	s.stop.Add("watch", func(context.Context) error {
 		cancel()
-		s.working.Wait()
+		s.wg.Wait()
 		return nil
 	})
-	s.alive.nobodyBefore(time.Now())
+	s.presence.restart(time.Now())
 	read := make(chan struct{})
-	s.working.Go(func() { s.watch(s.ctx, sync.OnceFunc(func() { close(read) })) })
-	s.working.Go(func() { s.expire(s.ctx) })
-	s.working.Go(func() { s.watchExecutions(s.ctx) })
-	s.working.Go(func() { s.watchConfig(s.ctx) })
-	s.working.Go(func() { s.buryAll(s.ctx) })
-	s.working.Go(func() { s.feed(s.ctx) })
-	s.working.Go(func() { s.retireReplaced(s.ctx) })
+	s.wg.Go(func() { s.watch(s.ctx, sync.OnceFunc(func() { close(read) })) })
+	s.wg.Go(func() { s.expire(s.ctx) })
+	s.wg.Go(func() { s.watchExecutions(s.ctx) })
+	s.wg.Go(func() { s.watchConfig(s.ctx) })
+	s.wg.Go(func() { s.finalizeLoop(s.ctx) })
+	s.wg.Go(func() { s.publishEvents(s.ctx) })
+	s.wg.Go(func() { s.retireReplaced(s.ctx) })
 	select {
 	case <-read:
 		return nil
 	case <-ctx.Done():
-		return protocol.Errorf(protocol.CodeUnavailable, "the worker records could not be read in time: is JetStream there?")
+		return protocol.Errorf(protocol.CodeUnavailable, "timed out reading the worker records: check that JetStream is available")
 	}
 }
 
 func (s *Service) serve() error {
 	_, err := s.mesh.Raw("keepalive", protocol.SubjectKeepalive+"*", "", s.keepalive)
-	_, told := s.mesh.Raw("workers-changed", protocol.SubjectWorkerChanged, "", s.told)
-	return errors.Join(err, told, s.provide(),
-		mesh.Endpoint(s.mesh, "hello", protocol.SubjectHello, s.hello),
-		mesh.Endpoint(s.mesh, "bye", protocol.SubjectDeregister, s.deregister),
+	_, changedErr := s.mesh.Raw("workers-changed", protocol.SubjectWorkerChanged, "", s.handleWorkerChanged)
+	return errors.Join(err, changedErr, s.serveBuiltinFunctions(),
+		mesh.Endpoint(s.mesh, "register", protocol.SubjectRegister, s.register),
+		mesh.Endpoint(s.mesh, "deregister", protocol.SubjectDeregister, s.deregister),
 		mesh.Endpoint(s.mesh, "workers", protocol.SubjectWorkers, s.workers),
 		mesh.Endpoint(s.mesh, "subscriptions", protocol.SubjectSubscription, s.subscriptions),
 		mesh.Endpoint(s.mesh, "functions", protocol.SubjectFunctions, s.functions),
@@ -209,13 +207,13 @@ func (s *Service) serve() error {
 		mesh.Endpoint(s.mesh, "executions", protocol.SubjectExecutions, s.executionsPage),
 		mesh.Endpoint(s.mesh, "execution-close", protocol.SubjectExecutionClose, s.closeExecution),
 		mesh.Endpoint(s.mesh, "execution-reopen", protocol.SubjectExecutionReopen, s.reopenExecution),
-		mesh.EveryInstance(s.mesh, "stats", protocol.SubjectStats, s.stats),
-		mesh.EveryInstance(s.mesh, "ready", protocol.SubjectReady, s.ready),
+		mesh.BroadcastEndpoint(s.mesh, "stats", protocol.SubjectStats, s.stats),
+		mesh.BroadcastEndpoint(s.mesh, "ready", protocol.SubjectReady, s.ready),
 	)
 }
 
-// Stop answers what has arrived and disconnects, at most until ctx ends. A
-// further call waits for the first.
+// Stop finishes pending requests and disconnects. It waits at most until ctx ends. Later calls wait
+// for the first.
 func (s *Service) Stop(ctx context.Context) error {
 	s.once.Do(func() {
 		s.err = s.stop.Stop(ctx)
@@ -224,14 +222,14 @@ func (s *Service) Stop(ctx context.Context) error {
 	return s.err
 }
 
-// Done is closed when the service has stopped.
+// Done returns a channel that is closed when the service has stopped.
 func (s *Service) Done() <-chan struct{} { return s.done }
 
-// Err is how it stopped; it may be called after Done.
+// Err returns the error that the service stopped with, if any. It is valid after Done is closed.
 func (s *Service) Err() error { return s.err }
 
 func (s *Service) stats(context.Context, protocol.Empty) (protocol.Stats, error) {
-	workers, subscriptions, functions := s.known.size()
+	workers, subscriptions, functions := s.cache.size()
 	return protocol.Stats{
 		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version,
 		Counters: map[string]uint64{},
@@ -241,11 +239,12 @@ func (s *Service) stats(context.Context, protocol.Empty) (protocol.Stats, error)
 	}, nil
 }
 
-// ready: whoever can answer at all has read every record once.
+// ready reports readiness. All records were read before the endpoint was registered, so only the
+// state of the watch matters.
 func (s *Service) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
 	r := protocol.Ready{Service: serviceName, Instance: s.o.Instance, Ready: s.watching.Load()}
 	if !r.Ready {
-		r.Waiting = []string{"the worker records cannot be watched: is JetStream there?"}
+		r.NotReady = []string{"cannot watch the worker records: check that JetStream is available"}
 	}
 	return r, nil
 }

@@ -7,21 +7,21 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// The settings are a part of the configuration that versions before it had
-// alone: they are still read, changed and told by themselves.
+// The settings are a subset of the configuration. They keep their own endpoints and events for
+// older versions.
 
-// readSettings answers with the settings there are.
+// readSettings returns the current settings.
 func (s *Service) readSettings(context.Context, protocol.Empty) (protocol.Settings, error) {
 	return s.configuration.settings(), nil
 }
 
-// changeSettings changes the configuration.
+// changeSettings applies a settings change as a configuration edit.
 func (s *Service) changeSettings(ctx context.Context, change protocol.SettingsChange) (protocol.Settings, error) {
 	if _, err := change.Apply(protocol.DefaultSettings()); err != nil {
 		return protocol.Settings{}, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, helloTime)
+	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
-	_, err := s.editConfig(ctx, configEdit{change: merging(config.SettingsDocument(change), false)})
+	_, err := s.editConfig(ctx, configEdit{change: mergePatch(config.SettingsDocument(change), false)})
 	return s.configuration.settings(), err
 }

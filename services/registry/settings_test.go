@@ -18,16 +18,16 @@ func settingsOf(t *testing.T, nc *nats.Conn) protocol.Settings {
 	return request[protocol.Settings](t, nc, protocol.SubjectSettings, protocol.Empty{})
 }
 
-// What is set stays, in every registry and over a restart; what a registry is
-// started with changes only that.
-func TestSettings(t *testing.T) {
+// Settings reach every registry and survive restarts. Startup options change only the keys that
+// they set.
+func TestSettings_PersistAndPropagate(t *testing.T) {
 	server := meshtest.Server(t)
 	a := mustStart(t, server, registry.Options{Instance: "a"})
 	nc := meshtest.Connect(t, server)
 	if got := settingsOf(t, nc); got != protocol.DefaultSettings() {
-		t.Errorf("before anything is set: %+v", got)
+		t.Errorf("initial settings: got %+v, want the defaults", got)
 	}
-	told, err := nc.SubscribeSync(protocol.SubjectSettingsChanged)
+	events, err := nc.SubscribeSync(protocol.SubjectSettingsChanged)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -36,31 +36,31 @@ func TestSettings(t *testing.T) {
 	if changed.SubscriberRetentionMs != 5000 || changed.Revision == 0 || changed.Observers != protocol.DefaultSettings().Observers {
 		t.Errorf("changed: %+v", changed)
 	}
-	msg, err := told.NextMsgWithContext(meshtest.Context(t))
+	msg, err := events.NextMsgWithContext(meshtest.Context(t))
 	if err != nil {
 		t.Fatal(err)
 	}
 	var event protocol.Settings
 	if err := json.Unmarshal(msg.Data, &event); err != nil || event != changed {
-		t.Errorf("routers were told %+v, %v", event, err)
+		t.Errorf("settings event: %+v, %v", event, err)
 	}
-	for range 20 { // either registry answers
-		meshtest.Eventually(t, "every registry knows", func() bool { return settingsOf(t, nc) == changed })
+	for range 20 { // either registry may respond
+		meshtest.Eventually(t, "every registry has the change", func() bool { return settingsOf(t, nc) == changed })
 	}
 	mustStop(t, a)
 	mustStart(t, server, registry.Options{Instance: "c", Config: registry.ConfigOptions{Change: config.SettingsDocument(protocol.SettingsChange{
 		Observers: protocol.ObserverSettingsChange{ActivationTimeoutMs: new(int64(7000))},
 	})}})
-	meshtest.Eventually(t, "the start changes what it names", func() bool {
+	meshtest.Eventually(t, "the startup options change only their own keys", func() bool {
 		got := settingsOf(t, nc)
 		return got.SubscriberRetentionMs == 5000 && got.Observers.ActivationTimeoutMs == 7000
 	})
 	if page := request[protocol.WorkersPage](t, nc, protocol.SubjectWorkers, protocol.WorkersRequest{}); page.Settings == nil {
-		t.Error("who reads the workers is not told of the settings")
+		t.Error("the workers page does not include the settings")
 	}
 }
 
-func TestSettingsThatCannotBe(t *testing.T) {
+func TestSettings_RejectInvalidValues(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
 	nc := meshtest.Connect(t, server)
@@ -76,10 +76,10 @@ func TestSettingsThatCannotBe(t *testing.T) {
 			t.Errorf("%+v: %v", change, err)
 		}
 		if _, err := registry.New(registry.Options{Config: registry.ConfigOptions{Change: config.SettingsDocument(change)}}); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
-			t.Errorf("%+v at the start: %v", change, err)
+			t.Errorf("%+v as a startup option: got %v, want INVALID_ARGS", change, err)
 		}
 	}
 	if now := settingsOf(t, nc); now != before {
-		t.Errorf("a change that was refused has changed %+v", now)
+		t.Errorf("a rejected change modified the settings: %+v", now)
 	}
 }

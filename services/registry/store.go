@@ -16,75 +16,74 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Bucket is the KV bucket with a record per worker, per queue with a policy of
-// its own, and per closed execution.
+// Bucket is the KV bucket that stores workers, queue options, observer id reservations, closed
+// executions and the configuration.
 const Bucket = "WAYBILL_REGISTRY"
 
 const (
 	workerKey = "worker." // followed by the worker's id
 	policyKey = "policy." // followed by <execution>.<route>
 
-	// Followed by the name of a topic's queue in base64, as a key may not have
-	// all its characters.
+	// These prefixes are followed by a topic queue's name in base64, because the name contains
+	// characters that are invalid in keys.
 	topicPolicyKey = "policy-topic."
-	claimKey       = "observer."
+	reservationKey = "observer."
 
-	// history is how many revisions of a record the bucket has room for. NATS
-	// keeps no note of what it drops for want of room: if it is killed after the
-	// record was removed, the last revision that it dropped is there again. So
-	// older ones are purged, which it does note, before the room is used up.
-	history = 64
+	// maxRevisions is the number of revisions that the bucket retains per key. NATS does not
+	// persist the removal of revisions beyond this limit, so a crash can bring one back after its
+	// record was deleted. Purges are persisted, so old revisions are purged before the limit is
+	// reached.
+	maxRevisions = 64
 )
 
-// errMoved: another registry, or another request, changed the record first.
-var errMoved = errors.New("the record has changed meanwhile")
+// errRevisionConflict reports that another registry or request changed a record first.
+var errRevisionConflict = errors.New("the record was modified concurrently")
 
-// workerDoc is a worker's record as it is stored. One that says Gone is on its
-// way out: it tells every registry, and is removed.
+// workerDoc is the stored form of a worker. A record that is marked as removed exists only to
+// notify the other registries and is then purged.
 type workerDoc struct {
-	kvdoc.Head
+	kvdoc.Header
 	protocol.Worker
-	// Resting are subscriptions that the worker declared of executions which
-	// are gone.
-	Resting []protocol.Subscription `json:"resting,omitempty"`
-	// Left is the newest declaration of a worker that said Bye.
-	Left uint64 `json:"left,omitempty"`
+	// Suspended lists the worker's subscriptions to deleted executions.
+	Suspended []protocol.Subscription `json:"suspended,omitempty"`
+	// LastRegistration is the last registration revision of a worker that deregistered.
+	LastRegistration uint64 `json:"deregistered_revision,omitempty"`
 
-	granted []string // what its brokers warn of
+	brokerWarnings []string // from validateWorker; not stored
 }
 
 type policyDoc struct {
-	kvdoc.Head
+	kvdoc.Header
 	Options protocol.QueueOptions `json:"options"`
 	// Reservations are the orderings requested by recent registrations.
 	Reservations []orderingReservation `json:"reservations"`
 }
 
-// store is the bucket.
+// store provides access to the registry's bucket.
 type store struct {
 	js     jetstream.JetStream
 	kv     jetstream.KeyValue
-	stream jetstream.Stream // below it
+	stream jetstream.Stream // backs kv
 }
 
-// openStore makes the bucket if it is not there.
+// openStore opens the bucket, creating it if necessary.
 func openStore(ctx context.Context, nc *nats.Conn, replicas int) (*store, error) {
 	js, err := jetstream.New(nc)
 	if err != nil {
 		return nil, err
 	}
-	kv, err := mesh.Bucket(ctx, js, jetstream.KeyValueConfig{
-		Bucket: Bucket, Description: "Waybill: workers and policies", History: history, Replicas: replicas,
+	kv, err := mesh.EnsureBucket(ctx, js, jetstream.KeyValueConfig{
+		Bucket: Bucket, Description: "Waybill: workers and policies", History: maxRevisions, Replicas: replicas,
 	})
 	if err != nil {
 		return nil, err
 	}
-	stream, err := mesh.Made(ctx, func(ctx context.Context) (jetstream.Stream, error) { return js.Stream(ctx, "KV_"+Bucket) })
+	stream, err := mesh.Ensure(ctx, func(ctx context.Context) (jetstream.Stream, error) { return js.Stream(ctx, "KV_"+Bucket) })
 	if err != nil {
 		return nil, fmt.Errorf("opening the bucket %s: %w", Bucket, err)
 	}
-	if cfg := stream.CachedInfo().Config; cfg.MaxMsgsPerSubject < history { // of an earlier version
-		cfg.MaxMsgsPerSubject = history
+	if cfg := stream.CachedInfo().Config; cfg.MaxMsgsPerSubject < maxRevisions { // created by an older version
+		cfg.MaxMsgsPerSubject = maxRevisions
 		if stream, err = js.UpdateStream(ctx, cfg); err != nil {
 			return nil, fmt.Errorf("updating the bucket %s: %w", Bucket, err)
 		}
@@ -92,29 +91,29 @@ func openStore(ctx context.Context, nc *nats.Conn, replicas int) (*store, error)
 	return &store{js: js, kv: kv, stream: stream}, nil
 }
 
-// write writes a record over the revision it was read at, 0 if there was none,
-// and removes those before.
-func (s *store) write(ctx context.Context, key string, data []byte, over uint64) (revision uint64, err error) {
-	if over == 0 {
+// write stores a record if its current revision is expected, which is 0 for a new record, and
+// purges the earlier revisions.
+func (s *store) write(ctx context.Context, key string, data []byte, expected uint64) (revision uint64, err error) {
+	if expected == 0 {
 		return s.kv.Create(ctx, key, data)
 	}
-	revision, err = s.kv.Update(ctx, key, data, over)
+	revision, err = s.kv.Update(ctx, key, data, expected)
 	if err == nil {
-		_ = s.purge(ctx, key, revision) // else the next does
+		_ = s.purge(ctx, key, revision) // the next write purges again
 	}
 	return revision, err
 }
 
-// purge removes a record's revisions before one.
+// purge removes a key's revisions that are older than before.
 func (s *store) purge(ctx context.Context, key string, before uint64) error {
 	return s.stream.Purge(ctx, jetstream.WithPurgeSubject("$KV."+Bucket+"."+key), jetstream.WithPurgeSequence(before))
 }
 
-// worker reads a worker's record; nil if there is none.
+// worker reads a worker's record. It returns nil if there is none.
 func (s *store) worker(ctx context.Context, id string) (*workerDoc, error) {
 	entry, err := s.kv.Get(ctx, workerKey+id)
 	if errors.Is(err, jetstream.ErrKeyNotFound) {
-		return nil, nil //nolint:nilnil // no record is no error
+		return nil, nil //nolint:nilnil // a missing record is not an error
 	}
 	if err != nil {
 		return nil, unavailable(err)
@@ -131,8 +130,8 @@ func readWorker(entry jetstream.KeyValueEntry) (*workerDoc, error) {
 	return d, nil
 }
 
-// put writes a worker's record over the revision it was read at, 0 if there
-// was none, and sets the new one. It is errMoved if that has changed.
+// put stores d and updates d.KVRevision. It returns errRevisionConflict if the record changed since
+// it was read.
 func (s *store) put(ctx context.Context, d *workerDoc) error {
 	data, err := kvdoc.Marshal(d)
 	if err != nil {
@@ -141,9 +140,9 @@ func (s *store) put(ctx context.Context, d *workerDoc) error {
 	revision, err := s.write(ctx, workerKey+d.ID, data, d.KVRevision)
 	switch {
 	case errors.Is(err, jetstream.ErrKeyExists), errors.Is(err, jetstream.ErrKeyRevisionMismatch):
-		return errMoved
+		return errRevisionConflict
 	case errors.Is(err, nats.ErrMaxPayload):
-		return protocol.Errorf(protocol.CodeLimitExceeded, "the worker's declaration takes %d bytes, more than this NATS carries: declare less in one worker", len(data))
+		return protocol.Errorf(protocol.CodeLimitExceeded, "the worker's registration is too large: %d bytes exceeds the NATS max_payload; use several workers", len(data))
 	case err != nil:
 		return unavailable(err)
 	}
@@ -151,13 +150,13 @@ func (s *store) put(ctx context.Context, d *workerDoc) error {
 	return nil
 }
 
-// remove removes a worker's record that says Gone, and leaves no marker behind.
-// One that was written since stays.
+// remove purges a removed worker's record without leaving a delete marker. Newer revisions are
+// kept.
 func (s *store) remove(ctx context.Context, d *workerDoc) error {
 	return s.purge(ctx, workerKey+d.ID, d.KVRevision+1)
 }
 
-// policy reads a queue's policy; revision is 0 if it has none of its own.
+// policy reads a queue's stored options. The revision is 0 if there is no record.
 func (s *store) policy(ctx context.Context, queue string) (d policyDoc, revision uint64, err error) {
 	key, err := keyOfPolicy(queue)
 	if err != nil {
@@ -174,8 +173,8 @@ func (s *store) policy(ctx context.Context, queue string) (d policyDoc, revision
 	return d, entry.Revision(), err
 }
 
-// putPolicy writes a queue's policy over the revision it was read at. A queue
-// with the defaults has no record: there may be very many queues.
+// putPolicy stores a queue's options if the record is still at the given revision. Queues with
+// default options have no record, because there may be very many.
 func (s *store) putPolicy(ctx context.Context, queue string, d policyDoc, revision uint64) error {
 	key, err := keyOfPolicy(queue)
 	if err != nil {
@@ -187,24 +186,24 @@ func (s *store) putPolicy(ctx context.Context, queue string, d policyDoc, revisi
 	}
 	_, err = s.write(ctx, key, data, revision)
 	if errors.Is(err, jetstream.ErrKeyExists) || errors.Is(err, jetstream.ErrKeyRevisionMismatch) {
-		return errMoved
+		return errRevisionConflict
 	}
 	return unavailable(err)
 }
 
 func keyOfPolicy(queue string) (string, error) {
 	if scope.SubscribedTopic(queue) != "" {
-		return topicPolicyKey + encoded(queue), nil
+		return topicPolicyKey + encodeQueue(queue), nil
 	}
 	execution, route, err := scope.ParseScoped(queue)
 	return policyKey + execution + "." + route, err
 }
 
-func encoded(queue string) string { return base64.RawURLEncoding.EncodeToString([]byte(queue)) }
+func encodeQueue(queue string) string { return base64.RawURLEncoding.EncodeToString([]byte(queue)) }
 
-// claim reads who observes under an id; nobody ever did if revision is 0.
-func (s *store) claim(ctx context.Context, queue string) (d claimDoc, revision uint64, err error) {
-	entry, err := s.kv.Get(ctx, claimKey+encoded(queue))
+// reservation reads the id reservation of an observer's queue. The revision is 0 if there is none.
+func (s *store) reservation(ctx context.Context, queue string) (d idReservation, revision uint64, err error) {
+	entry, err := s.kv.Get(ctx, reservationKey+encodeQueue(queue))
 	if errors.Is(err, jetstream.ErrKeyNotFound) {
 		return d, 0, nil
 	}
@@ -215,27 +214,27 @@ func (s *store) claim(ctx context.Context, queue string) (d claimDoc, revision u
 	return d, entry.Revision(), err
 }
 
-// putClaim writes a claim over the revision it was read at. It is errMoved if
-// that has changed.
-func (s *store) putClaim(ctx context.Context, queue string, d *claimDoc, revision uint64) error {
+// putReservation stores an id reservation. It returns errRevisionConflict if the record is no
+// longer at the given revision.
+func (s *store) putReservation(ctx context.Context, queue string, d *idReservation, revision uint64) error {
 	data, err := kvdoc.Marshal(d)
 	if err != nil {
 		return err
 	}
-	_, err = s.write(ctx, claimKey+encoded(queue), data, revision)
+	_, err = s.write(ctx, reservationKey+encodeQueue(queue), data, revision)
 	if errors.Is(err, jetstream.ErrKeyExists) || errors.Is(err, jetstream.ErrKeyRevisionMismatch) {
-		return errMoved
+		return errRevisionConflict
 	}
 	return unavailable(err)
 }
 
-// unavailable codes an error of the bucket; nil for nil.
+// unavailable converts a bucket error to UNAVAILABLE. It returns nil if err is nil.
 func unavailable(err error) error {
 	if err == nil {
 		return nil
 	}
-	return protocol.Errorf(protocol.CodeUnavailable, "the registry's bucket does not answer (%v): is NATS there, with JetStream? Try again", err)
+	return protocol.Errorf(protocol.CodeUnavailable, "the registry's bucket is not responding (%v): check that NATS is running with JetStream, and try again", err)
 }
 
-// idOf is the worker a key is the record of.
+// idOf returns the worker id in a bucket key.
 func idOf(key string) string { return strings.TrimPrefix(key, workerKey) }

@@ -10,40 +10,40 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 )
 
-// watch keeps the directory in line with the bucket, which other registries
-// write too. first is called after each reading of all records.
+// watch keeps the worker cache in sync with the bucket, which other registries also write. It calls
+// first after each full read of the records.
 func (s *Service) watch(ctx context.Context, first func()) {
 	var (
 		missing map[string]uint64
-		began   time.Time
+		started time.Time
 	)
-	f := mesh.Follower{
+	f := mesh.Watcher{
 		KV: s.store.kv, Keys: workerKey + ">",
-		Begin: func() { missing, began = s.known.revisions(), time.Now() },
-		See: func(ctx context.Context, entry jetstream.KeyValueEntry, leftBehind bool) {
+		OnStart: func() { missing, started = s.cache.revisions(), time.Now() },
+		OnEntry: func(ctx context.Context, entry jetstream.KeyValueEntry, initial bool) {
 			delete(missing, idOf(entry.Key()))
-			s.see(ctx, entry, leftBehind)
+			s.applyWorkerEntry(ctx, entry, initial)
 		},
-		Read: func() {
+		OnSynced: func() {
 			for id, revision := range missing {
 				s.drop(id, revision)
 			}
-			s.known.forgetEnded(began)
+			s.cache.pruneTombstones(started)
 			s.watching.Store(true)
 			first()
 		},
-		Failed: func(err error) {
+		OnError: func(err error) {
 			if s.watching.Swap(false) {
-				s.log.Warn("worker records cannot be watched; trying again until they can", "error", err)
+				s.log.Warn("failed to watch worker records; retrying", "error", err)
 			}
 		},
 	}
 	f.Run(ctx)
 }
 
-// see takes one record from the bucket. One that says Gone and was left behind
-// is removed.
-func (s *Service) see(ctx context.Context, entry jetstream.KeyValueEntry, leftBehind bool) {
+// applyWorkerEntry applies a bucket entry to the cache. It purges leftover records of removed
+// workers that it finds during the initial read.
+func (s *Service) applyWorkerEntry(ctx context.Context, entry jetstream.KeyValueEntry, initial bool) {
 	id := idOf(entry.Key())
 	if entry.Operation() != jetstream.KeyValuePut {
 		s.drop(id, entry.Revision())
@@ -51,35 +51,35 @@ func (s *Service) see(ctx context.Context, entry jetstream.KeyValueEntry, leftBe
 	}
 	doc, err := readWorker(entry)
 	if err != nil {
-		s.log.Warn("a worker's record cannot be used", "worker", id, "error", err)
+		s.log.Warn("invalid worker record", "worker", id, "error", err)
 		return
 	}
-	if s.known.apply(doc) {
-		s.hear(doc)
+	if s.cache.apply(doc) {
+		s.updatePresence(doc)
 	}
-	s.leave(ctx, doc)
-	if doc.Gone && leftBehind {
-		s.clearAway(ctx, doc)
+	s.removeStaleRegistration(ctx, doc)
+	if doc.Removed && initial {
+		s.purgeRecord(ctx, doc)
 	}
 }
 
-// leave ends what a worker had declared before the Bye that its record tells of,
-// should that have come in since.
-func (s *Service) leave(ctx context.Context, doc *workerDoc) {
-	s.known.leave(doc.ID, doc.Left)
-	late := s.known.worker(doc.ID)
-	if late == nil || !s.known.left(late.ID, late.Revision) {
+// removeStaleRegistration removes the worker again if a registration from before the deregistration
+// in doc was stored afterwards.
+func (s *Service) removeStaleRegistration(ctx context.Context, doc *workerDoc) {
+	s.cache.recordDeregistration(doc.ID, doc.LastRegistration)
+	late := s.cache.worker(doc.ID)
+	if late == nil || !s.cache.isDeregistered(late.ID, late.Revision) {
 		return
 	}
-	if _, err := s.gone(ctx, late, doc.Left); err != nil && !errors.Is(err, errMoved) {
-		s.log.Warn("a worker that has left could not be taken out; it is when it was silent for long enough", "worker", late.ID, "error", err)
+	if _, err := s.removeWorker(ctx, late, doc.LastRegistration); err != nil && !errors.Is(err, errRevisionConflict) {
+		s.log.Warn("failed to remove deregistered worker; it will expire after the keepalive timeout", "worker", late.ID, "error", err)
 	}
 }
 
-// drop takes out a worker that has no record any more.
+// drop removes a worker whose record was deleted.
 func (s *Service) drop(id string, revision uint64) {
-	if s.known.drop(id, revision) {
-		s.alive.forget(id)
-		s.confirmed.forget(id)
+	if s.cache.drop(id, revision) {
+		s.presence.remove(id)
+		s.confirmed.remove(id)
 	}
 }

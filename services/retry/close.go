@@ -9,24 +9,24 @@ import (
 	"github.com/waybill-mq/waybill/internal/tombstone"
 )
 
-var askClose = shardhost.CloseQuestion[*shelf]()
+var closeRPC = shardhost.CloseExecutionRequest[*delayQueue]()
 
-// Tombs are the closed executions the shelf knows of.
-func (s *shelf) Tombstones() *tombstone.Closed { return &s.closed }
+// Tombstones returns the shard's set of closed executions.
+func (s *delayQueue) Tombstones() *tombstone.Set { return &s.closed }
 
-// Purge drops what waits of an execution.
-func (s *shelf) Purge(execution string) {
+// Purge drops the delayed messages of an execution.
+func (s *delayQueue) Purge(execution string) {
 	for more := true; more; {
 		var taken []*ledger.Entry
-		taken, more = s.takeOff(shardhost.Step{Execution: execution, Until: math.MaxUint64, Limit: stepSize})
+		taken, more = s.takeBatch(shardhost.AdminBatch{Execution: execution, Until: math.MaxUint64, Limit: batchSize})
 		for _, e := range taken {
 			s.discard(e, nil)
 		}
 	}
 }
 
-// Known: the shelf keeps nothing of a queue that the ledger does not know.
-func (s *shelf) Known() iter.Seq[string] { return func(func(string) bool) {} }
+// KnownQueues yields no queues, because the shard tracks only queues that are in its ledger.
+func (s *delayQueue) KnownQueues() iter.Seq[string] { return func(func(string) bool) {} }
 
-// Forget gives a queue up: what the shelf keeps goes with the ledger's.
-func (s *shelf) Forget(string) bool { return true }
+// DeleteQueue always reports true, because the shard's state for a queue is deleted with the ledger's.
+func (s *delayQueue) DeleteQueue(string) bool { return true }

@@ -7,16 +7,16 @@ import (
 	"github.com/waybill-mq/waybill/services/retry/policy"
 )
 
-// decide answers what becomes of deliveries. It remembers nothing, so a router
-// whose answer was lost asks again.
+// decide returns the action for each delivery in the request. It is stateless, so a router can
+// repeat a request whose reply was lost.
 func decide(_ context.Context, q protocol.DecideRequest) (protocol.DecideReply, error) {
-	can, err := policy.ParseVerdicts(q.Verdicts)
+	supported, err := policy.ParseActions(q.Actions)
 	if err != nil {
 		return protocol.DecideReply{}, err
 	}
 	reply := protocol.DecideReply{Items: make([]protocol.Decision, len(q.Items))}
 	for i, item := range q.Items {
-		reply.Items[i] = policy.Decide(item, can)
+		reply.Items[i] = policy.Decide(item, supported)
 	}
 	return reply, nil
 }

@@ -21,29 +21,29 @@ import (
 const (
 	defaultLimit = 50
 	maxLimit     = 1000
-	// readAtOnce bounds the bodies that a list reads in a ledger, in bytes: they
-	// pass through memory although a list does not show them.
-	readAtOnce = 4 << 20
-	// pageBytes bounds the messages of one answer, well under 1 MiB.
-	pageBytes = 768 << 10
+	// maxReadBytes limits the payload bytes that one list request reads from a shard. Payloads are
+	// loaded even though the list omits them.
+	maxReadBytes = 4 << 20
+	// maxPageBytes keeps a reply well below 1 MiB.
+	maxPageBytes = 768 << 10
 )
 
-// mark is a place in the order of a list: due time, then id.
-type mark struct {
+// cursor is a position in a list ordered by due time and id.
+type cursor struct {
 	Due int64              `json:"due"`
 	ID  protocol.MessageID `json:"id"`
 }
 
-func markOf(e *ledger.Entry) mark { return mark{e.Due, e.ID} }
+func cursorOf(e *ledger.Entry) cursor { return cursor{e.Due, e.ID} }
 
-func (m mark) compare(other mark) int {
+func (m cursor) compare(other cursor) int {
 	return cmp.Or(cmp.Compare(m.Due, other.Due), bytes.Compare(m.ID[:], other.ID[:]))
 }
 
-func (m mark) String() string { return fmt.Sprintf("%d.%s", m.Due, m.ID) }
+func (m cursor) String() string { return fmt.Sprintf("%d.%s", m.Due, m.ID) }
 
-// parseMark reads what String wrote; "" is before all.
-func parseMark(s string) (m mark, err error) {
+// parseCursor parses the result of cursor.String. The empty string is the start of the list.
+func parseCursor(s string) (m cursor, err error) {
 	if s == "" {
 		return m, nil
 	}
@@ -53,76 +53,75 @@ func parseMark(s string) (m mark, err error) {
 		m.ID, err = uuid.Parse(id)
 	}
 	if err != nil {
-		return m, protocol.Errorf(protocol.CodeInvalidArgs, "after is %.64q: it is the next of the page before, or left out", s)
+		return m, protocol.Errorf(protocol.CodeInvalidArgs, "invalid after %.64q: use the next field of the previous page, or omit it", s)
 	}
 	return m, nil
 }
 
-// listRequest asks the owner of one ledger for the first that wait after a mark.
+// listRequest requests one shard's first delayed messages after a cursor.
 type listRequest struct {
 	Queue     string `json:"queue,omitempty"`
 	Topic     string `json:"topic,omitempty"`
 	Execution string `json:"execution,omitempty"`
-	After     mark   `json:"after"`
+	After     cursor `json:"after"`
 	Limit     int    `json:"limit"`
 }
 
-// listReply answers listRequest. More says that others follow the last.
+// listReply is the reply to a listRequest. More is true if further messages follow.
 type listReply struct {
-	Messages []waitingHere `json:"messages"`
-	Total    int64         `json:"total"`
-	More     bool          `json:"more,omitempty"`
+	Messages []listItem `json:"messages"`
+	Total    int64      `json:"total"`
+	More     bool       `json:"more,omitempty"`
 }
 
-// waitingHere is a message with its place in the order, which its due time for
-// people is too coarse for.
-type waitingHere struct {
-	Mark    mark                    `json:"mark"`
-	Message protocol.WaitingMessage `json:"message"`
+// listItem is a delayed message with its exact position in the list order.
+type listItem struct {
+	Cursor  cursor                  `json:"cursor"`
+	Message protocol.DelayedMessage `json:"message"`
 }
 
-var askList = shardhost.Question[*shelf, listRequest, listReply]{Verb: "list", Reply: listOn}
+var listRPC = shardhost.Request[*delayQueue, listRequest, listReply]{Verb: "list", Handle: handleList}
 
-func listOn(ctx context.Context, book *shardhost.Book[*shelf], q listRequest) (listReply, error) {
+func handleList(ctx context.Context, shard *shardhost.Shard[*delayQueue], q listRequest) (listReply, error) {
 	q.Limit = min(max(q.Limit, 1), maxLimit)
-	return shardhost.Await(ctx, book, func(s *shelf, answer func(listReply)) { s.list(q, answer) })
+	return shardhost.Await(ctx, shard, func(s *delayQueue, respond func(listReply)) { s.list(q, respond) })
 }
 
-// list finds the first that wait, and reads why. Only those it shows are
-// sorted: very many may wait.
-func (s *shelf) list(q listRequest, answer func(listReply)) {
-	reply := listReply{Messages: []waitingHere{}}
+// list finds the first matching messages and reads their details from the log. It sorts only the
+// returned page, because the shard may hold very many messages.
+func (s *delayQueue) list(q listRequest, respond func(listReply)) {
+	reply := listReply{Messages: []listItem{}}
 	first := make([]*ledger.Entry, 0, q.Limit+1)
-	look := func(e *ledger.Entry) {
-		if !shardhost.Within(e.Queue.Name, q.Queue, q.Topic, q.Execution) {
+	visit := func(e *ledger.Entry) {
+		if !shardhost.MatchesScope(e.Queue.Name, q.Queue, q.Topic, q.Execution) {
 			return
 		}
 		reply.Total++
-		if markOf(e).compare(q.After) > 0 {
-			first = insertFirst(first, e, q.Limit)
+		if cursorOf(e).compare(q.After) > 0 {
+			first = insertBounded(first, e, q.Limit)
 		}
 	}
-	for _, row := range []dueOrder{s.near, s.far} {
+	for _, row := range []dueHeap{s.soon, s.later} {
 		for _, e := range row {
-			look(e)
+			visit(e)
 		}
 	}
 	if len(first) > q.Limit {
 		first, reply.More = first[:q.Limit], true
 	}
-	first, reply.More = atOnce(first, reply.More)
+	first, reply.More = limitReadSize(first, reply.More)
 	s.describe(first, &reply, func(r listReply) {
 		if len(r.Messages) == 0 && r.More {
-			s.list(q, answer) // all it began with has left meanwhile
+			s.list(q, respond) // all selected messages left the shard during the read
 			return
 		}
-		answer(r)
+		respond(r)
 	})
 }
 
-// insertFirst keeps the first limit + 1 of all that are inserted, in order.
-func insertFirst(row []*ledger.Entry, e *ledger.Entry, limit int) []*ledger.Entry {
-	order := func(a, b *ledger.Entry) int { return markOf(a).compare(markOf(b)) }
+// insertBounded inserts e into a sorted slice and keeps only the first limit + 1 entries.
+func insertBounded(row []*ledger.Entry, e *ledger.Entry, limit int) []*ledger.Entry {
+	order := func(a, b *ledger.Entry) int { return cursorOf(a).compare(cursorOf(b)) }
 	if last := len(row) - 1; last == limit {
 		if order(row[last], e) <= 0 {
 			return row
@@ -133,82 +132,83 @@ func insertFirst(row []*ledger.Entry, e *ledger.Entry, limit int) []*ledger.Entr
 	return slices.Insert(row, place, e)
 }
 
-// atOnce are the first that may be read together, at least one.
-func atOnce(row []*ledger.Entry, more bool) ([]*ledger.Entry, bool) {
+// limitReadSize truncates the entries to maxReadBytes, keeping at least one, and reports whether
+// more follow.
+func limitReadSize(row []*ledger.Entry, more bool) ([]*ledger.Entry, bool) {
 	size := 0
 	for i, e := range row {
-		if size += int(e.Size); size > readAtOnce && i > 0 {
+		if size += int(e.Size); size > maxReadBytes && i > 0 {
 			return row[:i], true
 		}
 	}
 	return row, more
 }
 
-// describe reads the entries and answers with what of them fits a page.
-func (s *shelf) describe(entries []*ledger.Entry, reply *listReply, answer func(listReply)) {
+// describe reads the entries from the log and responds with as many as fit into a page.
+func (s *delayQueue) describe(entries []*ledger.Entry, reply *listReply, respond func(listReply)) {
 	left := len(entries)
 	if left == 0 {
-		answer(*reply)
+		respond(*reply)
 		return
 	}
-	row := make(map[ledger.Key]waitingHere, left)
-	marks := make(map[ledger.Key]mark, left)
+	row := make(map[ledger.Key]listItem, left)
+	marks := make(map[ledger.Key]cursor, left)
 	keys := make([]ledger.Key, left)
 	for i, e := range entries {
-		keys[i], marks[e.Key] = e.Key, markOf(e)
+		keys[i], marks[e.Key] = e.Key, cursorOf(e)
 	}
 	s.reader.Load(s.ledger, entries, func(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error) {
 		if m != nil || err != nil {
-			row[e.Key] = waitingHere{marks[e.Key], describe(e, m, meta, err)}
+			row[e.Key] = listItem{marks[e.Key], describe(e, m, meta, err)}
 		}
 		left--
 		if left == 0 {
 			reply.fill(keys, row)
-			answer(*reply)
+			respond(*reply)
 		}
 	})
 }
 
-// fill puts what was read into the page, until it is full.
-func (r *listReply) fill(keys []ledger.Key, row map[ledger.Key]waitingHere) {
-	room := pageBytes
+// fill appends the loaded messages in the order of keys until the page is full.
+func (r *listReply) fill(keys []ledger.Key, row map[ledger.Key]listItem) {
+	remaining := maxPageBytes
 	for _, key := range keys {
-		one, there := row[key]
-		if !there {
+		item, ok := row[key]
+		if !ok {
 			continue
 		}
-		if room -= sizeOf(one); room < 0 && len(r.Messages) > 0 {
+		if remaining -= sizeOf(item); remaining < 0 && len(r.Messages) > 0 {
 			r.More = true
 			return
 		}
-		r.Messages = append(r.Messages, one)
+		r.Messages = append(r.Messages, item)
 	}
 }
 
-// sizeOf is what a message takes in an answer.
-func sizeOf(w waitingHere) int {
+// sizeOf returns the encoded size of an item in a reply.
+func sizeOf(w listItem) int {
 	body, err := json.Marshal(w)
 	if err != nil {
-		return pageBytes
+		return maxPageBytes
 	}
 	return len(body) + 1
 }
 
-// describe is a message for people. One that cannot be read is shown with the
-// reason: it must not hide the others.
-func describe(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error) protocol.WaitingMessage {
-	w := protocol.WaitingMessage{
+// describe returns a message as it appears in a list. An unreadable message is listed with the read
+// error, so that it does not fail the whole page.
+func describe(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error) protocol.DelayedMessage {
+	w := protocol.DelayedMessage{
 		MessageID: e.ID.String(), Queue: e.Queue.Name, Attempt: e.Attempt, Generation: e.Generation,
-		Why: protocol.WaitsForRetry, Due: time.Unix(0, e.Due).UTC(),
+		Reason: protocol.DelayRetry, Due: time.Unix(0, e.Due).UTC(),
 		Error: meta.Error, Source: meta.Source,
 	}
 	w.Execution, w.Route, _ = scope.ParseScoped(w.Queue)
 	w.Topic = scope.SubscribedTopic(w.Queue)
 	if e.FirstFailure == 0 {
-		w.Why = protocol.WaitsForSchedule
+		w.Reason = protocol.DelayScheduled
 	}
 	if err != nil {
-		w.Error = "this message cannot be read from the log: " + err.Error()
+		w.Error = "failed to read message from the log: " + err.Error()
 		return w
 	}
 	w.PublishedAt, w.SizeBytes = time.Unix(0, m.PublishedAt).UTC(), len(m.Body)
@@ -218,19 +218,19 @@ func describe(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error) p
 	return w
 }
 
-// list reads one page over all ledgers, in order of due time and id.
-func (s *Service) list(ctx context.Context, q protocol.WaitingListRequest) (protocol.WaitingPage, error) {
-	page := protocol.WaitingPage{Messages: []protocol.WaitingMessage{}}
+// list returns one page of delayed messages from all shards, ordered by due time and id.
+func (s *Service) list(ctx context.Context, q protocol.DelayedListRequest) (protocol.DelayedPage, error) {
+	page := protocol.DelayedPage{Messages: []protocol.DelayedMessage{}}
 	if q.Limit < 0 || q.Limit > maxLimit {
-		return page, protocol.Errorf(protocol.CodeInvalidArgs, "limit is %d: it is at most %d", q.Limit, maxLimit)
+		return page, protocol.Errorf(protocol.CodeInvalidArgs, "invalid limit %d: must be between 0 and %d", q.Limit, maxLimit)
 	}
-	after, err := parseMark(q.After)
+	after, err := parseCursor(q.After)
 	if err != nil {
 		return page, err
 	}
 	limit := cmp.Or(q.Limit, defaultLimit)
 	request := listRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, After: after, Limit: limit}
-	rows, err := shardhost.PutToAll(ctx, s.host, askList, request)
+	rows, err := shardhost.Broadcast(ctx, s.host, listRPC, request)
 	if err != nil {
 		return page, err
 	}
@@ -243,18 +243,18 @@ func (s *Service) list(ctx context.Context, q protocol.WaitingListRequest) (prot
 		page.Total += row.Total
 	}
 	merge(&page, rows, limit)
-	err = s.addFar(ctx, q, &page, limit)
+	err = s.addRemote(ctx, q, &page, limit)
 	return page, err
 }
 
-// merge puts what the ledgers read in order, until one of them has no more at
-// hand or the page is full.
-func merge(page *protocol.WaitingPage, rows []listReply, limit int) {
-	room := pageBytes
+// merge merges the shards' sorted replies into page. It stops when a truncated reply is exhausted
+// or the page is full.
+func merge(page *protocol.DelayedPage, rows []listReply, limit int) {
+	remaining := maxPageBytes
 	for {
 		first := -1
 		for i := range rows {
-			if len(rows[i].Messages) > 0 && (first < 0 || rows[i].Messages[0].Mark.compare(rows[first].Messages[0].Mark) < 0) {
+			if len(rows[i].Messages) > 0 && (first < 0 || rows[i].Messages[0].Cursor.compare(rows[first].Messages[0].Cursor) < 0) {
 				first = i
 			}
 		}
@@ -262,24 +262,24 @@ func merge(page *protocol.WaitingPage, rows []listReply, limit int) {
 			return
 		}
 		row := &rows[first]
-		one := row.Messages[0]
-		room -= sizeOf(one)
-		if row.Messages = row.Messages[1:]; len(page.Messages) > 0 && room < 0 || len(page.Messages) == limit {
-			return // page.Next is the last one's
+		item := row.Messages[0]
+		remaining -= sizeOf(item)
+		if row.Messages = row.Messages[1:]; len(page.Messages) > 0 && remaining < 0 || len(page.Messages) == limit {
+			return // page.Next already points at the last message
 		}
-		page.Messages = append(page.Messages, one.Message)
-		page.Next = one.Mark.String()
+		page.Messages = append(page.Messages, item.Message)
+		page.Next = item.Cursor.String()
 		if len(row.Messages) == 0 && row.More {
 			return
 		}
-		if !anyLeft(rows) {
+		if !hasMore(rows) {
 			page.Next = ""
 			return
 		}
 	}
 }
 
-// anyLeft says whether something follows what was put on the page.
-func anyLeft(rows []listReply) bool {
+// hasMore reports whether any shard has messages beyond the page.
+func hasMore(rows []listReply) bool {
 	return slices.ContainsFunc(rows, func(r listReply) bool { return len(r.Messages) > 0 || r.More })
 }

@@ -16,7 +16,7 @@ const routerTimeout = 20 * time.Second
 func (s *Service) listPaused(ctx context.Context, q listRequest) ([]listReply, error) {
 	ctx, stop := context.WithTimeout(ctx, routerTimeout)
 	defer stop()
-	pages, err := shardhost.AskShards[shardhost.PausedPage](ctx, s.host.Conn, &s.host.Shards, q.Queue, shardhost.VerbPausedList, shardhost.PausedListRequest{
+	pages, err := shardhost.QueryRouterShards[shardhost.PausedPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, shardhost.VerbPausedList, shardhost.PausedListRequest{
 		Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, AfterDue: q.After.Due, AfterID: q.After.ID, Limit: q.Limit,
 	})
 	rows := make([]listReply, len(pages))
@@ -27,17 +27,17 @@ func (s *Service) listPaused(ctx context.Context, q listRequest) ([]listReply, e
 			if err != nil {
 				return nil, err
 			}
-			rows[i].Messages = append(rows[i].Messages, waitingHere{mark{m.Due.UnixNano(), id}, m})
+			rows[i].Messages = append(rows[i].Messages, listItem{cursor{m.Due.UnixNano(), id}, m})
 		}
 	}
 	return rows, err
 }
 
 // applyToPaused releases or cancels the delayed messages that router shards hold.
-func (s *Service) applyToPaused(ctx context.Context, step shardhost.Step) (count int64, err error) {
+func (s *Service) applyToPaused(ctx context.Context, step shardhost.AdminBatch) (count int64, err error) {
 	ctx, stop := context.WithTimeout(ctx, routerTimeout)
 	defer stop()
-	replies, err := shardhost.AskShards[shardhost.StepDone](ctx, s.host.Conn, &s.host.Shards, step.Queue, shardhost.VerbPausedOp, step)
+	replies, err := shardhost.QueryRouterShards[shardhost.AdminBatchResult](ctx, s.host.Conn, &s.host.Routers, step.Queue, shardhost.VerbPausedOp, step)
 	for _, reply := range replies {
 		count += reply.Count
 	}

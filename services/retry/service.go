@@ -1,6 +1,5 @@
-// Package retry is the service that says what becomes of deliveries that were
-// not acknowledged, and holds every message that waits for its next attempt
-// until it is due.
+// Package retry implements the retry service. It decides the action for unacknowledged deliveries
+// and stores delayed messages until they are due.
 package retry
 
 import (
@@ -18,55 +17,54 @@ import (
 
 const serviceName = "retry"
 
-// Options of New.
+// Options configures a Service.
 type Options struct {
 	Mesh mesh.ConnectOptions
-	// Instance tells this instance from the others: one subject token. One
-	// that starts again under the same name has its ledgers back at once.
-	// Default a random one.
+	// Instance is the unique name of this instance and must be a single subject token. An instance
+	// that restarts under the same name regains its shards immediately. The default is a random
+	// name.
 	Instance string
 	Version  string
-	Logger   *slog.Logger // default none
-	// Ledgers is the number of ledgers of waiting messages, made at the
-	// service's first start on this NATS; default 4. Later starts find it
-	// there.
+	Logger   *slog.Logger // nil disables logging
+	// Ledgers is the number of shards. It takes effect only at the service's first start on a NATS
+	// deployment. The default is 4.
 	Ledgers int
-	// Replicas of the log; default 1.
+	// Replicas is the replication factor of the log. The default is 1.
 	Replicas int
-	// Bodies bounds the bodies kept in memory, in bytes; default 64 MiB,
-	// or 1/16 of the memory limit if that is less.
+	// Bodies is the size of the payload cache in bytes. The default is 64 MiB, or 1/16 of the
+	// memory limit if that is less.
 	Bodies int64
-	// AcceptLoss opens damaged ledgers without what cannot be read. Default
-	// false: Start fails, naming the damage.
+	// AcceptLoss opens corrupt ledgers by dropping unreadable records. By default, Start fails and
+	// reports the corruption.
 	AcceptLoss bool
-	// Slack is by how much the log may outgrow twice what is live, in bytes;
-	// default ledger.DefaultSlack, or less on a small disk.
+	// Slack is the number of bytes by which the log may exceed twice the size of its live data. The
+	// default is ledger.DefaultSlack, or less on a small disk.
 	Slack int64
-	// InMemory has everything kept in memory alone, if this is its first start: what
-	// is stored is lost when NATS ends.
+	// InMemory stores the log in memory, where it is lost when NATS stops. It takes effect only at
+	// the service's first start.
 	InMemory bool
 }
 
 // Service is one instance of the retry service.
 type Service struct {
-	host   *shardhost.Host[*shelf]
-	tracer *tracing.Tracer // nil: no spans are made
+	host   *shardhost.Host[*delayQueue]
+	tracer *tracing.Tracer // nil if tracing is disabled
 }
 
-// New makes a service, which does nothing until Start. It is INVALID_NAME for
-// an Instance that is no subject token, INVALID_ARGS for numbers below 0.
+// New returns a service that is ready to start. It returns INVALID_NAME if Instance is not a valid
+// subject token, and INVALID_ARGS if a numeric option is negative.
 func New(o Options) (*Service, error) {
-	s := &Service{tracer: tracing.New(otel.GetTracerProvider(), library, o.Version)}
-	host, err := shardhost.NewHost(shardhost.HostOptions[*shelf]{
+	s := &Service{tracer: tracing.New(otel.GetTracerProvider(), tracerName, o.Version)}
+	host, err := shardhost.NewHost(shardhost.HostOptions[*delayQueue]{
 		Service: serviceName, Mesh: o.Mesh, Instance: o.Instance, Version: o.Version, Logger: o.Logger,
-		Ledgers: o.Ledgers, Replicas: o.Replicas, Bodies: o.Bodies, AcceptLoss: o.AcceptLoss, Slack: o.Slack, InMemory: o.InMemory,
-		NewOwner: func() *shelf { return newShelf(&s.host.Shards, s.tracer) },
-		Ledger:   protocol.SubjectWaitingLedger,
-		Serve:    s.serve,
-		Queues:   protocol.SubjectWaitingQueues, Executions: protocol.SubjectRetryExecutions,
-		Fill:  func(info *protocol.QueueInfo, idle int64) { info.Waiting = idle },
-		Gauge: "waiting",
-		Late:  (*shelf).late,
+		Ledgers: o.Ledgers, Replicas: o.Replicas, BodyCacheSize: o.Bodies, AcceptLoss: o.AcceptLoss, Slack: o.Slack, InMemory: o.InMemory,
+		NewOwner:      func() *delayQueue { return newDelayQueue(&s.host.Routers, s.tracer) },
+		ShardSubject:  protocol.SubjectRetryShard,
+		Serve:         s.serve,
+		QueuesSubject: protocol.SubjectDelayedQueues, ExecutionsSubject: protocol.SubjectRetryExecutions,
+		Fill:    func(info *protocol.QueueInfo, idle int64) { info.Delayed = idle },
+		Gauge:   "messages_delayed",
+		Overdue: (*delayQueue).overdue,
 	})
 	if err != nil {
 		return nil, err
@@ -75,40 +73,40 @@ func New(o Options) (*Service, error) {
 	return s, nil
 }
 
-// Start connects, opens this instance's share of the ledgers and serves. It
-// fails with UNAVAILABLE if NATS cannot be reached before ctx ends, and with a
-// *ledger.DamageError if what is stored cannot be read. It is called once.
+// Start connects to NATS, opens this instance's shards and begins serving requests. It returns
+// UNAVAILABLE if NATS is not reachable before ctx ends, and a *ledger.CorruptionError if a log is
+// unreadable. Start must be called only once.
 func (s *Service) Start(ctx context.Context) error {
 	return s.host.Start(ctx, func() error {
 		m := s.host.Mesh
 		return errors.Join(
 			mesh.Endpoint(m, "decide", protocol.SubjectDecide, decide),
-			mesh.Endpoint(m, "list", protocol.SubjectWaitingList, s.list),
-			mesh.Endpoint(m, "now", protocol.SubjectWaitingNow, func(ctx context.Context, q protocol.WaitingActRequest) (protocol.WaitingActReply, error) {
-				return s.act(ctx, now, q)
+			mesh.Endpoint(m, "list", protocol.SubjectDelayedList, s.list),
+			mesh.Endpoint(m, "release", protocol.SubjectDelayedRelease, func(ctx context.Context, q protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
+				return s.applyOp(ctx, opRelease, q)
 			}),
-			mesh.Endpoint(m, "cancel", protocol.SubjectWaitingCancel, func(ctx context.Context, q protocol.WaitingActRequest) (protocol.WaitingActReply, error) {
-				return s.act(ctx, cancel, q)
+			mesh.Endpoint(m, "cancel", protocol.SubjectDelayedCancel, func(ctx context.Context, q protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
+				return s.applyOp(ctx, opCancel, q)
 			}),
 		)
 	})
 }
 
-// serve answers what other instances ask of a ledger that is open here.
-func (s *Service) serve(book *shardhost.Book[*shelf]) ([]*mesh.Subscription, error) {
+// serve subscribes to the requests for a shard that this instance owns.
+func (s *Service) serve(shard *shardhost.Shard[*delayQueue]) ([]*mesh.Subscription, error) {
 	var served shardhost.Subscriptions
-	served.Add(shardhost.Serve(s.host, book, askList))
-	served.Add(shardhost.Serve(s.host, book, askAct))
-	served.Add(shardhost.Serve(s.host, book, askClose))
+	served.Add(shardhost.Serve(s.host, shard, listRPC))
+	served.Add(shardhost.Serve(s.host, shard, opRPC))
+	served.Add(shardhost.Serve(s.host, shard, closeRPC))
 	return served.All, served.Err()
 }
 
-// Stop answers what has arrived, commits, and frees the ledgers for other
-// instances, at most until ctx ends. A further call waits for the first.
+// Stop finishes pending requests, commits, and releases the shards to other instances. It waits at
+// most until ctx ends. Later calls wait for the first.
 func (s *Service) Stop(ctx context.Context) error { return s.host.Stop(ctx) }
 
-// Done is closed when the service has stopped.
+// Done returns a channel that is closed when the service has stopped.
 func (s *Service) Done() <-chan struct{} { return s.host.Done() }
 
-// Err is how it stopped; it may be called after Done.
+// Err returns the error that the service stopped with, if any. It is valid after Done is closed.
 func (s *Service) Err() error { return s.host.Err() }

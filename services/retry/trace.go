@@ -7,16 +7,16 @@ import (
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
-// library is how the service's spans call it.
-const library = "github.com/waybill-mq/waybill/services/retry"
+// tracerName is the instrumentation scope of the service's spans.
+const tracerName = "github.com/waybill-mq/waybill/services/retry"
 
-// waited tells of a message's time on the shelf: since its failure or, of a
-// scheduled one, since it was published, which is in its id.
-func (s *shelf) waited(e *ledger.Entry) {
+// traceDelay records a span for the time that a message was delayed. The span starts at the last
+// failure or, for a scheduled message, at the publish time encoded in its id.
+func (s *delayQueue) traceDelay(e *ledger.Entry) {
 	if s.tracer == nil {
 		return
 	}
-	spans, since := s.ledger.Traced(e)
+	spans, since := s.ledger.TraceState(e)
 	if spans == "" {
 		return
 	}
@@ -24,5 +24,5 @@ func (s *shelf) waited(e *ledger.Entry) {
 	if since == 0 {
 		began = time.Unix(e.ID.Time().UnixTime())
 	}
-	s.tracer.Waited(spans, tracing.PlaceOf(e.Queue.Name), tracing.Message{ID: e.ID.String(), Generation: e.Generation}, began)
+	s.tracer.RecordDelay(spans, tracing.NewDestination(e.Queue.Name), tracing.Message{ID: e.ID.String(), Generation: e.Generation}, began)
 }

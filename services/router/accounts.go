@@ -35,26 +35,26 @@ type account struct {
 	// version changes whenever the samples in progress become invalid.
 	version int
 	// watched requests a background sample.
-	watched bool
+	sampleRequested bool
 	// emptySince records, by broker id, since when every sample found that broker empty.
 	emptySince map[string]time.Time
 }
 
 // open restores the accounts after a failover. Counts of remote queues are committed up
 // to a second late, so they are uncertain unless the previous owner stopped cleanly.
-func (as *accounts) open(l *shard) {
-	as.shard, as.queues = l, make(map[string]*account)
-	clean := string(l.ledger.Note(cleanStopKey)) == strconv.FormatUint(l.ledger.Epoch()-1, 10)
-	for key, value := range l.ledger.Notes() {
-		if queue, ok := broker.QueueOfPlaceNote(key); ok && !clean {
-			as.of(queue).MarkUncertain()
+func (as *accounts) open(sh *shard) {
+	as.shard, as.queues = sh, make(map[string]*account)
+	clean := string(sh.ledger.Metadata(cleanStopKey)) == strconv.FormatUint(sh.ledger.Epoch()-1, 10)
+	for key, value := range sh.ledger.AllMetadata() {
+		if queue, ok := broker.ParseQueueMetadataKey(key); ok && !clean {
+			as.accountFor(queue).MarkUncertain()
 		}
 		if queue, ok := strings.CutPrefix(key, missingKey); ok {
 			n, err := strconv.ParseInt(string(value), 10, 64)
 			if err != nil {
-				l.s.log.Error("failed to read reconciliation state", "queue", queue, "error", err)
+				sh.svc.log.Error("failed to read reconciliation state", "queue", queue, "error", err)
 			}
-			as.of(queue).Missing = n
+			as.accountFor(queue).Missing = n
 		}
 	}
 }
@@ -74,7 +74,7 @@ func (as *accounts) recordCleanStop() {
 	as.put(cleanStopKey, []byte(as.shard.epoch))
 }
 
-func (as *accounts) of(queue string) *account {
+func (as *accounts) accountFor(queue string) *account {
 	a := as.queues[queue]
 	if a == nil {
 		a = &account{emptySince: make(map[string]time.Time)}
@@ -84,8 +84,8 @@ func (as *accounts) of(queue string) *account {
 }
 
 func (as *accounts) put(key string, value []byte) {
-	if err := as.shard.ledger.PutNote(key, value, nil); err != nil {
-		as.shard.s.log.Error("failed to persist reconciliation state", "key", key, "error", err)
+	if err := as.shard.ledger.PutMetadata(key, value, nil); err != nil {
+		as.shard.svc.log.Error("failed to persist reconciliation state", "key", key, "error", err)
 	}
 }
 
@@ -99,28 +99,28 @@ func (as *accounts) persistMissing(queue string, n int64) {
 
 // tracks reports whether a durable broker has the queue. Diagnostic queues are exempt.
 func (as *accounts) tracks(queue string) bool {
-	has := func(r *remote) bool { return r.can.Durable && r.store.Has(queue) }
-	return isCounted(queue) && (slices.ContainsFunc(as.shard.remotes, has) || as.unreached(queue) != "")
+	has := func(r *shardRemote) bool { return r.caps.Durable && r.store.HasQueue(queue) }
+	return countsInStats(queue) && (slices.ContainsFunc(as.shard.remotes, has) || as.pendingBrokerOf(queue) != "")
 }
 
-// unreached returns the name of a broker that has the queue and is not connected yet, or "".
-func (as *accounts) unreached(queue string) string {
-	for _, b := range as.shard.placed.absent {
-		if as.shard.ledger.Note(broker.PlaceNote(b.ID, queue)) != nil {
+// pendingBrokerOf returns the name of a broker that has the queue and is not connected yet, or "".
+func (as *accounts) pendingBrokerOf(queue string) string {
+	for _, b := range as.shard.placement.pending {
+		if as.shard.ledger.Metadata(broker.QueueMetadataKey(b.ID, queue)) != nil {
 			return b.Name
 		}
 	}
 	return ""
 }
 
-// expected returns the number of messages that the counters place on remote brokers,
+// expectedOnBrokers returns the number of messages that the counters place on remote brokers,
 // including those in flight.
-func (as *accounts) expected(queue string) int64 {
-	l := as.shard
-	c := l.counters(queue)
-	n := ledger.In(c) - ledger.Out(c) - l.ledger.Unsettled(queue)
-	if q := l.queues[queue]; q != nil {
-		n += q.moving // still in the ledger, but already counted as sent
+func (as *accounts) expectedOnBrokers(queue string) int64 {
+	sh := as.shard
+	c := sh.counters(queue)
+	n := ledger.TotalIn(c) - ledger.TotalOut(c) - sh.ledger.Unsettled(queue)
+	if q := sh.queues[queue]; q != nil {
+		n += q.inHandover // still in the ledger, but already counted as sent
 	}
 	return n
 }
@@ -128,18 +128,18 @@ func (as *accounts) expected(queue string) int64 {
 // outstanding returns the number of messages that the counters expect of a queue that
 // reads empty. The queue must not be deleted until that number is zero.
 func (as *accounts) outstanding(queue string) int64 {
-	n := as.expected(queue)
+	n := as.expectedOnBrokers(queue)
 	if n <= 0 || !as.tracks(queue) {
 		return 0
 	}
-	as.of(queue).watched = true
+	as.accountFor(queue).sampleRequested = true
 	return n
 }
 
 // needsSample reports whether the background check should sample the queue.
 func (as *accounts) needsSample(queue string) bool {
 	a := as.queues[queue]
-	return as.tracks(queue) && (as.expected(queue) < 0 || a != nil && (a.watched || a.Unresolved(as.state(queue).Arrivals)))
+	return as.tracks(queue) && (as.expectedOnBrokers(queue) < 0 || a != nil && (a.sampleRequested || a.Unresolved(as.state(queue).Arrivals)))
 }
 
 // adjust adds n messages to a counter, and logs the reason.
@@ -147,9 +147,9 @@ func (as *accounts) adjust(queue string, counter ledger.Counter, n int64, reason
 	if n <= 0 {
 		return
 	}
-	log := as.shard.s.log.Warn
+	log := as.shard.svc.log.Warn
 	if counter == ledger.Discarded || counter == ledger.Surplus {
-		log = as.shard.s.log.Info
+		log = as.shard.svc.log.Info
 	}
 	log("queue counter adjusted", "queue", queue, "counter", counter.String(), "messages", n, "reason", reason)
 	as.shard.ledger.Count(queue, counter, uint64(n))
@@ -161,25 +161,25 @@ func (as *accounts) adjust(queue string, counter ledger.Counter, n int64, reason
 // close ends the account of a queue that is no longer on any remote broker. Messages remain
 // only if an operator ordered the removal. They count as discarded, unless they were missing.
 func (as *accounts) close(queue, reason string) {
-	left := as.expected(queue)
+	remaining := as.expectedOnBrokers(queue)
 	if a := as.queues[queue]; a != nil && a.Missing > 0 {
-		lost := min(a.Missing, max(left, 0))
+		lost := min(a.Missing, max(remaining, 0))
 		as.adjust(queue, ledger.WrittenOff, lost, reason)
 		as.persistMissing(queue, 0)
-		left -= lost
+		remaining -= lost
 	}
-	as.adjust(queue, ledger.Discarded, left, reason)
-	as.adjust(queue, ledger.Surplus, -left, reason)
+	as.adjust(queue, ledger.Discarded, remaining, reason)
+	as.adjust(queue, ledger.Surplus, -remaining, reason)
 	delete(as.queues, queue)
 }
 
 // brokerRetired updates the account of a queue that was on the retired broker.
 func (as *accounts) brokerRetired(queue, id string) {
-	if !as.shard.isFar(queue) && as.unreached(queue) == "" {
+	if !as.shard.isOnRemote(queue) && as.pendingBrokerOf(queue) == "" {
 		as.close(queue, "broker retired")
 		return
 	}
-	a := as.of(queue)
+	a := as.accountFor(queue)
 	if a.emptySince[id].IsZero() { // a forced retirement abandons an unknown number of messages
 		a.MarkUncertain()
 	}
@@ -207,8 +207,8 @@ func (as *accounts) unverified(queue string) int64 {
 	return int64(c[ledger.Unverified]) - int64(c[ledger.UnverifiedAccepted])
 }
 
-// queueState is a shard's view of a remote queue at one moment, summed over its brokers.
-type queueState struct {
+// queueSnapshot is a shard's view of a remote queue at one moment, summed over its brokers.
+type queueSnapshot struct {
 	broker.Activity
 
 	account    *account
@@ -219,16 +219,16 @@ type queueState struct {
 	publishing bool
 }
 
-func (as *accounts) state(queue string) queueState {
-	l, a := as.shard, as.of(queue)
-	c, q := l.counters(queue), l.queues[queue]
-	s := queueState{account: a, version: a.version, in: ledger.In(c) - int64(c[ledger.Sent]), expected: as.expected(queue)}
-	for _, r := range l.remotes {
-		one := r.store.Activity(queue)
-		s.Arrivals, s.Prefetch, s.Transit = s.Arrivals+one.Arrivals, s.Prefetch+one.Prefetch, max(s.Transit, one.Transit)
-		s.Receiving, s.Unconfirmed = s.Receiving || one.Receiving, s.Unconfirmed || one.Unconfirmed
-		s.inFlight += int64(r.store.Live(queue))
-		s.publishing = s.publishing || r.writing > 0 && q != nil && q.staged > 0
+func (as *accounts) state(queue string) queueSnapshot {
+	sh, a := as.shard, as.accountFor(queue)
+	c, q := sh.counters(queue), sh.queues[queue]
+	s := queueSnapshot{account: a, version: a.version, in: ledger.TotalIn(c) - int64(c[ledger.HandoversSent]), expected: as.expectedOnBrokers(queue)}
+	for _, r := range sh.remotes {
+		activity := r.store.Activity(queue)
+		s.Arrivals, s.Prefetch, s.Transit = s.Arrivals+activity.Arrivals, s.Prefetch+activity.Prefetch, max(s.Transit, activity.Transit)
+		s.Receiving, s.Unconfirmed = s.Receiving || activity.Receiving, s.Unconfirmed || activity.Unconfirmed
+		s.inFlight += int64(r.store.LiveCount(queue))
+		s.publishing = s.publishing || r.pendingPublishes > 0 && q != nil && q.staged > 0
 	}
 	return s
 }
@@ -255,28 +255,28 @@ func (as *accounts) observe(c *queueCheck) {
 	after := as.state(c.queue)
 	sample := c.sample(&after, time.Now())
 	result := a.Observe(&sample)
-	a.watched = false
+	a.sampleRequested = false
 	if a.Missing != c.report.Missing {
 		as.persistMissing(c.queue, a.Missing)
 	}
 	if a.Missing > c.report.Missing {
-		as.shard.s.log.Error("messages are missing from the broker", "queue", c.queue, "broker", c.report.Broker, "messages", a.Missing)
+		as.shard.svc.log.Error("messages are missing from the broker", "queue", c.queue, "broker", c.report.Broker, "messages", a.Missing)
 	}
 	as.adjust(c.queue, ledger.Unverified, result.Unverified, "shortfall after an unclean failover or with external consumers")
 	c.conclude(a, &sample, result)
 	if sample.Exact {
-		as.settle(c, &after)
+		as.correctIdleQueue(c, &after)
 	}
 }
 
-// settle removes state that would distort later samples of a queue at rest.
-func (as *accounts) settle(c *queueCheck, now *queueState) {
+// correctIdleQueue removes state that would distort later samples of an idle queue.
+func (as *accounts) correctIdleQueue(c *queueCheck, now *queueSnapshot) {
 	// More messages ended than were published. Left uncounted, they would hide a later loss.
 	// An unconfirmed publish may still be counted when its publisher repeats it.
 	if now.inFlight == 0 && !now.Unconfirmed {
 		as.adjust(c.queue, ledger.Surplus, -now.expected, "more messages settled than published")
 	}
-	if c.total.Ready+c.total.Waiting+c.report.Pending+now.inFlight == 0 && now.expected == c.total.Dead {
+	if c.total.Ready+c.total.Delayed+c.report.Pending+now.inFlight == 0 && now.expected == c.total.Dead {
 		as.clearTransit(c.queue)
 	}
 }

@@ -9,34 +9,33 @@ import (
 	"github.com/waybill-mq/waybill/services/router"
 )
 
-// Beside a registry of before there was a configuration a router starts, on the
-// built-in adapter.
-func TestARegistryWithoutConfiguration(t *testing.T) {
+// If the registry does not serve a configuration, the router starts with the builtin adapter.
+func TestStart_RegistryWithoutConfigUsesBuiltin(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.router("a", func(o *router.Options) { o.Configured = true })
+	f.startRouter("a", func(o *router.Options) { o.UseRegistryConfig = true })
 }
 
-// Jobs run in their takers' namespaces where somebody tells what functions there
-// are; without it a router does not start, and says so.
-func TestTakersNamespacesNeedFunctions(t *testing.T) {
+// Running jobs in the worker's namespace requires the function info endpoint. Without it, Start
+// fails with an error that names the function.
+func TestStart_WorkerNamespaceModeRequiresFunctionInfo(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	f.serve(protocol.SubjectConfig, func([]byte) any {
 		return protocol.StoredConfig{Config: protocol.Config{RunJobsIn: "worker", Adapter: protocol.Adapter{Name: "builtin"}}}
 	})
 	start := func() error {
-		s, err := router.New(router.Options{Mesh: mesh.ConnectOptions{URL: f.url}, Configured: true, Shards: 1, Logger: f.log})
+		s, err := router.New(router.Options{Mesh: mesh.ConnectOptions{URL: f.url}, UseRegistryConfig: true, Shards: 1, Logger: f.log})
 		f.must(err)
-		err = s.Start(f.guarded())
-		f.must(s.Stop(f.guarded()))
+		err = s.Start(f.timeoutContext())
+		f.must(s.Stop(f.timeoutContext()))
 		return err
 	}
-	if err := start(); protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), protocol.FunctionInfoOf) {
-		t.Errorf("without: %v", err)
+	if err := start(); protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), protocol.FunctionFunctionsInfo) {
+		t.Errorf("without function info: got %v, want UNSUPPORTED", err)
 	}
-	f.serve(protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionInfoOf), func([]byte) any { return protocol.FunctionDetail{} })
+	f.serve(protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionFunctionsInfo), func([]byte) any { return protocol.FunctionDetail{} })
 	if err := start(); err != nil {
-		t.Errorf("with it: %v", err)
+		t.Errorf("with function info: got %v, want nil", err)
 	}
 }

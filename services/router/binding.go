@@ -15,420 +15,425 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// binding says that a queue receives its topic. It is a note in the lane's
-// ledger, so that it holds whoever owns the lane.
+// binding records that a queue receives its topic. It is stored as ledger metadata, so it survives
+// a failover.
 type binding struct {
 	BoundAt time.Time `json:"bound_at"`
-	// DetachedAt is since when nobody takes the queue's messages; zero: somebody
-	// does.
+	// DetachedAt is when the queue lost its last consumer. It is zero while the queue has one.
 	DetachedAt time.Time `json:"detached_at,omitzero"`
-	// Until is how long the queue goes on receiving its topic then. It is zero
-	// if the retention is unlimited.
+	// Until is when a queue without consumers stops receiving its topic. It is zero if the
+	// retention is unlimited.
 	Until time.Time `json:"until,omitzero"`
-	// Ended: the queue keeps what it holds, and receives nothing any more.
+	// Ended is set once the retention has expired. The queue keeps its messages but receives no new
+	// ones.
 	Ended bool `json:"ended,omitempty"`
 	// MissedBefore is the part of the missed counter that belongs to a deleted queue of the same name.
 	MissedBefore uint64 `json:"missed_before,omitempty"`
 }
 
-// bindingNote is followed by the queue's name.
-const bindingNote = "bind/"
+// bindingKeyPrefix, followed by a queue name, is the ledger metadata key of a binding.
+const bindingKeyPrefix = "bind/"
 
-// bound is the tag of a note about a binding.
-type bound struct{}
+// bindingCommitTag is the commit tag of a binding's metadata entry.
+type bindingCommitTag struct{}
 
-// bindings is what a lane knows of its topics' queues beyond the queues
-// themselves.
+// bindings holds a shard's state for managing topic bindings: retention timers, pending deletions
+// and requests that wait for a binding.
 type bindings struct {
-	// missing are those whose consumers nobody has told of since the lane was
-	// opened. When the registry has been read after that, and it was long
-	// enough ago for a worker to come back, nobody will.
-	missing map[*queue]struct{}
-	since   int64
+	// unconfirmed holds restored bindings for which no consumer has been reported since the shard
+	// was opened at openedAt. They lose their consumers once the registry has been read and the
+	// workers have had time to reconnect.
+	unconfirmed map[*queue]struct{}
+	openedAt    int64
 
-	// retained are those that receive their topics although nobody takes their
-	// messages, the first of them until retainedUntil (ns since the epoch).
-	retained      map[*queue]struct{}
-	retainedUntil int64
+	// retained holds the queues that receive their topics without a consumer. nextExpiry is the
+	// earliest end of their retention, in Unix nanoseconds.
+	retained   map[*queue]struct{}
+	nextExpiry int64
 
-	leaving []leaving
+	pendingDeletes []pendingDelete
 
-	// Notes are committed in the order they are staged.
+	// staged and committed count binding metadata entries, which commit in the order they are
+	// staged.
 	staged, committed uint64
-	waiting           []waiter
-	binding           map[bindingAt]struct{} // queues that are being bound to their topics
+	waiters           []bindingWaiter
+	pendingBinds      map[remoteBinding]struct{} // binds that a remote broker has not confirmed yet
 }
 
-// leaving is a listener's queue that is forgotten once it is empty.
-type leaving struct {
-	q  *queue
-	at int64 // not before: its last counts are on their way to the log
+// pendingDelete is the queue of a departed listener or a deleted observer. It is deleted once it is
+// empty.
+type pendingDelete struct {
+	queue     *queue
+	notBefore int64 // Service.clock; allows the queue's last counts to be committed
 }
 
-// forgetAfter is more than counts wait for company.
-const forgetAfter = int64(5 * time.Second)
+// queueDeleteDelay exceeds the time for which the ledger batches counter updates.
+const queueDeleteDelay = int64(5 * time.Second)
 
-// waiter is answered when the notes up to a number are in the log, and the queues that
-// it is concerned with are bound on their brokers. What a broker that is away has to do
-// it does not wait for; with tells it is answered why.
-type waiter struct {
-	number   uint64
-	concerns func(q *queue) bool
-	tells    bool
-	answer   func(err error)
+// bindingWaiter is a request that completes when the binding metadata up to sequence is committed
+// and the matching queues are bound on their brokers. It does not wait for an unavailable broker.
+// If reportUnavailable is set, done receives that broker's error.
+type bindingWaiter struct {
+	sequence          uint64
+	matches           func(q *queue) bool
+	reportUnavailable bool
+	done              func(err error)
 }
 
-// bindingAt is a queue that is being bound on a broker.
-type bindingAt struct {
-	q *queue
-	r *remote
+// remoteBinding identifies a queue that is being bound on a remote broker.
+type remoteBinding struct {
+	queue  *queue
+	remote *shardRemote
 }
 
-// openBindings reads the notes of earlier owners.
-func (l *shard) openBindings() {
-	b := &l.bindings
-	b.missing, b.since = make(map[*queue]struct{}), l.now
+// restoreBindings loads the bindings that previous owners of the shard persisted.
+func (sh *shard) restoreBindings() {
+	b := &sh.bindings
+	b.unconfirmed, b.openedAt = make(map[*queue]struct{}), sh.now
 	b.retained = make(map[*queue]struct{})
-	for key, value := range l.ledger.Notes() {
-		name, found := strings.CutPrefix(key, bindingNote)
+	for key, value := range sh.ledger.AllMetadata() {
+		name, found := strings.CutPrefix(key, bindingKeyPrefix)
 		if !found {
 			continue
 		}
-		q := l.queue(name)
-		q.bound = new(binding)
-		if err := json.Unmarshal(value, q.bound); err != nil {
-			l.s.log.Warn("a note about a topic's queue cannot be read; the queue stays bound", "queue", name, "error", err)
+		q := sh.getOrCreateQueue(name)
+		q.binding = new(binding)
+		if err := json.Unmarshal(value, q.binding); err != nil {
+			sh.svc.log.Warn("failed to decode topic binding; the queue stays bound", "queue", name, "error", err)
 		}
-		if q.bound.Ended {
-			l.missed.add(q.topic, q.name)
-			q.unbindIfExpired() // the previous owner may not have got that far
+		if q.binding.Ended {
+			sh.missed.add(q.topic, q.name)
+			q.unbindIfExpired() // the previous owner may have stopped before unbinding
 			continue
 		}
-		l.join(q)
+		sh.addToTopic(q)
 		switch {
-		case q.bound.DetachedAt.IsZero(), q.keepsNothing():
-			b.missing[q] = struct{}{}
+		case q.binding.DetachedAt.IsZero(), q.isEphemeral():
+			b.unconfirmed[q] = struct{}{}
 		case q.retention() != protocol.RetentionForever:
 			b.retain(q)
 		}
 	}
-	for at := range l.ledger.Queues() {
-		if n, ok := scope.SubscriberOf(at.Name); ok && n.Kind == scope.KindListener {
-			if q := l.queue(at.Name); q.over() {
-				l.forgetLater(q)
+	for stored := range sh.ledger.Queues() {
+		if n, ok := scope.ParseSubscriber(stored.Name); ok && n.Kind == scope.KindListener {
+			if q := sh.getOrCreateQueue(stored.Name); q.isDefunct() {
+				sh.scheduleQueueDelete(q)
 			}
 		}
 	}
 }
 
-// attended binds q, which has a consumer, to its topic.
-func (l *shard) attended(q *queue) {
+// onConsumerAttached binds q to its topic and cancels its retention timer.
+func (sh *shard) onConsumerAttached(q *queue) {
 	if q.topic == "" {
 		return
 	}
-	delete(l.bindings.missing, q)
-	delete(l.bindings.retained, q)
+	delete(sh.bindings.unconfirmed, q)
+	delete(sh.bindings.retained, q)
 	missedBefore := q.missedBefore()
-	q.ended = false
+	q.deleted = false
 	switch {
-	case q.bound == nil || q.bound.Ended:
-		q.bound = &binding{BoundAt: time.Unix(0, l.wall).UTC(), MissedBefore: missedBefore}
-		l.missed.remove(q.topic, q.name)
-		l.join(q)
-	case !q.bound.DetachedAt.IsZero():
-		q.bound.DetachedAt, q.bound.Until = time.Time{}, time.Time{}
+	case q.binding == nil || q.binding.Ended:
+		q.binding = &binding{BoundAt: time.Unix(0, sh.wall).UTC(), MissedBefore: missedBefore}
+		sh.missed.remove(q.topic, q.name)
+		sh.addToTopic(q)
+	case !q.binding.DetachedAt.IsZero():
+		q.binding.DetachedAt, q.binding.Until = time.Time{}, time.Time{}
 	default:
 		return
 	}
-	l.noteBinding(q)
+	sh.persistBinding(q)
 }
 
-// unattended takes note that q has lost a consumer. The queue of observers
-// receives its topic for a while, as the settings say at this moment, unless its
-// broker keeps nothing; a listener's ends with its listener.
-func (l *shard) unattended(q *queue) {
-	if q.bound == nil || len(q.consumers) > 0 {
+// onConsumerDetached updates the binding of q if q has lost its last consumer. A listener's queue
+// is deleted. An observer's queue keeps receiving its topic for the current retention period,
+// unless its broker stores no messages.
+func (sh *shard) onConsumerDetached(q *queue) {
+	if q.binding == nil || len(q.consumers) > 0 {
 		return
 	}
-	delete(l.bindings.missing, q)
+	delete(sh.bindings.unconfirmed, q)
 	switch {
 	case q.kind == scope.KindListener:
-		l.unbind(q)
-		for e := range l.entriesOf(q) {
-			l.drop(e)
+		sh.unbind(q)
+		for e := range sh.entriesOf(q) {
+			sh.discard(e)
 		}
-		l.forgetLater(q)
-	case q.keepsNothing():
-		l.leave(q)
-	case q.bound.DetachedAt.IsZero():
-		l.detach(q)
+		sh.scheduleQueueDelete(q)
+	case q.isEphemeral():
+		sh.leaveTopic(q)
+	case q.binding.DetachedAt.IsZero():
+		sh.startRetention(q)
 	}
 }
 
-// leaveUnattended takes q, which has moved to a broker that keeps nothing, out of its
-// topic, if it is known that nobody takes its messages; false: it is not.
-func (l *shard) leaveUnattended(q *queue) bool {
-	_, missing := l.bindings.missing[q]
-	leaves := !missing && q.keepsNothing() && len(q.consumers) == 0
-	if leaves {
-		l.leave(q)
+// leaveTopicIfUnconsumed removes q from its topic if q is on a broker that stores no messages and
+// is known to have no consumer. It reports whether q was removed.
+func (sh *shard) leaveTopicIfUnconsumed(q *queue) bool {
+	_, unconfirmed := sh.bindings.unconfirmed[q]
+	shouldLeave := !unconfirmed && q.isEphemeral() && len(q.consumers) == 0
+	if shouldLeave {
+		sh.leaveTopic(q)
 	}
-	return leaves
+	return shouldLeave
 }
 
-// leave takes q out of its topic. It is still known while it may hold something where
-// it was before.
-func (l *shard) leave(q *queue) {
-	holds := func(r *remote) bool { return l.isElsewhere(q, r) }
-	if slices.ContainsFunc(l.remotes, holds) || q.ledger != nil && q.ledger.Live > 0 {
-		l.endRetention(q)
+// leaveTopic removes q from its topic. The binding is kept as expired while q may still have
+// messages on a previous broker.
+func (sh *shard) leaveTopic(q *queue) {
+	mayHold := func(r *shardRemote) bool { return sh.isPreviousBroker(q, r) }
+	if slices.ContainsFunc(sh.remotes, mayHold) || q.ledger != nil && q.ledger.Live > 0 {
+		sh.endRetention(q)
 		return
 	}
-	l.unbind(q)
+	sh.unbind(q)
 }
 
-// unbind takes q out of its topic for good.
-func (l *shard) unbind(q *queue) {
-	delete(l.bindings.missing, q)
-	delete(l.bindings.retained, q)
-	if !q.bound.Ended {
-		l.part(q)
+// unbind removes q from its topic and deletes its binding.
+func (sh *shard) unbind(q *queue) {
+	delete(sh.bindings.unconfirmed, q)
+	delete(sh.bindings.retained, q)
+	if !q.binding.Ended {
+		sh.removeFromTopic(q)
 	}
-	l.missed.remove(q.topic, q.name)
-	q.bound = nil
-	l.unbindRemote(q)
-	l.noteBinding(q)
+	sh.missed.remove(q.topic, q.name)
+	q.binding = nil
+	sh.unbindRemote(q)
+	sh.persistBinding(q)
 }
 
-// detach begins the time in which q receives its topic without a consumer.
-func (l *shard) detach(q *queue) {
-	q.bound.DetachedAt = time.Unix(0, l.wall).UTC()
-	l.rebound(q)
-	if q.bound.Until.Equal(q.bound.DetachedAt) { // the retention is zero
-		l.endRetention(q)
+// startRetention starts the period in which q receives its topic without a consumer.
+func (sh *shard) startRetention(q *queue) {
+	q.binding.DetachedAt = time.Unix(0, sh.wall).UTC()
+	sh.restartRetention(q)
+	if q.binding.Until.Equal(q.binding.DetachedAt) { // the retention is zero
+		sh.endRetention(q)
 	}
 }
 
-// endRetention takes q out of its topic. What it holds stays.
-func (l *shard) endRetention(q *queue) {
-	delete(l.bindings.retained, q)
-	q.bound.Ended = true
-	l.part(q)
-	l.missed.add(q.topic, q.name)
+// endRetention removes q from its topic. The queue keeps its messages.
+func (sh *shard) endRetention(q *queue) {
+	delete(sh.bindings.retained, q)
+	q.binding.Ended = true
+	sh.removeFromTopic(q)
+	sh.missed.add(q.topic, q.name)
 	q.unbindIfExpired()
-	l.noteBinding(q)
+	sh.persistBinding(q)
 }
 
-// retain notes that q receives its topic for a while.
+// retain tracks q until its retention expires.
 func (b *bindings) retain(q *queue) {
 	b.retained[q] = struct{}{}
-	b.retainedUntil = min(b.retainedUntil, q.bound.Until.UnixNano()) // tick finds the first
+	b.nextExpiry = min(b.nextExpiry, q.binding.Until.UnixNano()) // expireRetentions recomputes the minimum
 }
 
-// endRetentions ends those whose time is up. Who could not come back, because
-// the lane or NATS was away, has some time for it first.
-func (b *bindings) endRetentions(l *shard) {
-	if len(b.retained) == 0 || l.wall < b.retainedUntil {
+// expireRetentions ends the retentions that have expired. After a failover or a NATS outage,
+// observers first get a grace period to reconnect.
+func (b *bindings) expireRetentions(sh *shard) {
+	if len(b.retained) == 0 || sh.wall < b.nextExpiry {
 		return
 	}
-	away := max(b.since, l.s.presence.awayUntil())
-	if !l.s.directory.readSince(away) {
+	unavailable := max(b.openedAt, sh.svc.presence.lastReset())
+	if !sh.svc.workers.refreshedSince(unavailable) {
 		return
 	}
-	settings := l.s.setting()
-	b.retainedUntil = math.MaxInt64
+	settings := sh.svc.currentSettings()
+	b.nextExpiry = math.MaxInt64
 	for q := range b.retained {
 		period, _ := q.retention().Duration()
-		back := l.wall - (l.now - away) + int64(min(period, settings.ObserverGrace()))
-		until := max(q.bound.Until.UnixNano(), back)
-		if until > l.wall {
-			b.retainedUntil = min(b.retainedUntil, until)
+		graceEnd := sh.wall - (sh.now - unavailable) + int64(min(period, settings.ObserverGrace()))
+		until := max(q.binding.Until.UnixNano(), graceEnd)
+		if until > sh.wall {
+			b.nextExpiry = min(b.nextExpiry, until)
 			continue
 		}
-		l.endRetention(q)
+		sh.endRetention(q)
 	}
 }
 
-func (l *shard) noteBinding(q *queue) {
-	var value []byte // nil deletes the note
-	if q.bound != nil {
+func (sh *shard) persistBinding(q *queue) {
+	var value []byte // nil deletes the entry
+	if q.binding != nil {
 		var err error
-		if value, err = json.Marshal(q.bound); err != nil {
-			l.s.log.Error("a note about a topic's queue cannot be written", "queue", q.name, "error", err)
+		if value, err = json.Marshal(q.binding); err != nil {
+			sh.svc.log.Error("failed to encode topic binding", "queue", q.name, "error", err)
 			return
 		}
 	}
-	l.bindings.staged++
-	if err := l.ledger.PutNote(bindingNote+q.name, value, bound{}); err != nil {
-		l.bindings.committed++ // it never will be
-		l.s.log.Error("a note about a topic's queue cannot be written", "queue", q.name, "error", err)
+	sh.bindings.staged++
+	if err := sh.ledger.PutMetadata(bindingKeyPrefix+q.name, value, bindingCommitTag{}); err != nil {
+		sh.bindings.committed++ // the entry will never commit, so waiters must not wait for it
+		sh.svc.log.Error("failed to persist topic binding", "queue", q.name, "error", err)
 	}
 }
 
-// tick lets go of what has not come back and forgets what is over.
-func (b *bindings) tick(l *shard) {
-	b.giveUp(l)
-	b.endRetentions(l)
-	b.answerReady() // a broker may be away since
-	kept := b.leaving[:0]
-	for _, x := range b.leaving {
-		if !l.forget(x) {
+// tick expires unconfirmed bindings and retentions, and deletes defunct queues.
+func (b *bindings) tick(sh *shard) {
+	b.expireUnconfirmed(sh)
+	b.expireRetentions(sh)
+	b.notifyWaiters() // a broker may have become unavailable
+	kept := b.pendingDeletes[:0]
+	for _, x := range b.pendingDeletes {
+		if !sh.tryDeleteQueue(x) {
 			kept = append(kept, x)
 		}
 	}
-	clear(b.leaving[len(kept):])
-	b.leaving = kept
+	clear(b.pendingDeletes[len(kept):])
+	b.pendingDeletes = kept
 }
 
-// giveUp gives up those that nobody has told of in time. Observers have their
-// grace for it.
-func (b *bindings) giveUp(l *shard) {
-	if len(b.missing) == 0 || l.now < b.since+probeSilence || !l.s.directory.readSince(b.since) {
+// expireUnconfirmed detaches the restored bindings whose consumers have not reconnected in time.
+// Observers get the configured grace period.
+func (b *bindings) expireUnconfirmed(sh *shard) {
+	if len(b.unconfirmed) == 0 || sh.now < b.openedAt+workerTimeout || !sh.svc.workers.refreshedSince(b.openedAt) {
 		return
 	}
-	settings := l.s.setting()
-	patience := l.now < b.since+int64(settings.ObserverGrace())
-	for q := range b.missing {
-		if q.kind == scope.KindListener || !patience {
-			l.unattended(q)
+	settings := sh.svc.currentSettings()
+	inGracePeriod := sh.now < b.openedAt+int64(settings.ObserverGrace())
+	for q := range b.unconfirmed {
+		if q.kind == scope.KindListener || !inGracePeriod {
+			sh.onConsumerDetached(q)
 		}
 	}
 }
 
-func (b *bindings) next(l *shard) int64 {
-	next := l.now + int64(idle)
-	if len(b.missing) > 0 {
-		next = max(b.since+probeSilence, l.now+int64(time.Second))
+func (b *bindings) nextDeadline(sh *shard) int64 {
+	next := sh.now + int64(idleInterval)
+	if len(b.unconfirmed) > 0 {
+		next = max(b.openedAt+workerTimeout, sh.now+int64(time.Second))
 	}
 	if len(b.retained) > 0 {
-		wait := b.retainedUntil - l.wall
-		if wait <= 0 { // it is up, and the registry has not been read since
+		wait := b.nextExpiry - sh.wall
+		if wait <= 0 { // expired, but the registry has not been read yet
 			wait = int64(100 * time.Millisecond)
 		}
-		next = min(next, l.now+wait)
+		next = min(next, sh.now+wait)
 	}
-	if len(b.waiting) > 0 && len(b.binding) > 0 {
-		next = min(next, l.now+int64(time.Second))
+	if len(b.waiters) > 0 && len(b.pendingBinds) > 0 {
+		next = min(next, sh.now+int64(time.Second))
 	}
-	for _, x := range b.leaving {
-		next = min(next, max(x.at, l.now+int64(time.Second)))
+	for _, x := range b.pendingDeletes {
+		next = min(next, max(x.notBefore, sh.now+int64(time.Second)))
 	}
 	return next
 }
 
-func (l *shard) forgetLater(q *queue) {
-	if q.leaving {
+func (sh *shard) scheduleQueueDelete(q *queue) {
+	if q.deleteScheduled {
 		return
 	}
-	q.leaving = true
-	l.bindings.leaving = append(l.bindings.leaving, leaving{q: q, at: l.now + forgetAfter})
+	q.deleteScheduled = true
+	sh.bindings.pendingDeletes = append(sh.bindings.pendingDeletes, pendingDelete{queue: q, notBefore: sh.now + queueDeleteDelay})
 }
 
-// forget drops a listener's queue that is empty and unbound; its counters go
-// to those of no queue. It says whether there is nothing more to do for it.
-func (l *shard) forget(x leaving) bool {
-	q := x.q
-	if !q.over() {
-		q.leaving = false
-		return true // its listener is back
+// tryDeleteQueue deletes a defunct queue if it is empty. The ledger adds the queue's counters to
+// its aggregate counters. It reports whether x needs no further attempt.
+func (sh *shard) tryDeleteQueue(x pendingDelete) bool {
+	q := x.queue
+	if !q.isDefunct() {
+		q.deleteScheduled = false
+		return true // the queue has a subscriber again
 	}
-	if l.now < x.at || q.ledger != nil && q.ledger.Live > 0 || !l.Forget(q.name) {
+	if sh.now < x.notBefore || q.ledger != nil && q.ledger.Live > 0 || !sh.DeleteQueue(q.name) {
 		return false
 	}
-	l.ledger.ForgetQueue(q.name)
+	sh.ledger.DeleteQueue(q.name)
 	return true
 }
 
-// follow brings a worker's record to this router and answers when the lane has
-// taken it over, and stored what is to outlive it.
-func (o *openShard) follow(m *nats.Msg) {
+// handleSyncWorker applies a worker record from the registry. It replies once the shard has applied
+// the record and persisted the worker's bindings.
+func (o *ownedShard) handleSyncWorker(m *nats.Msg) {
 	var changed protocol.WorkerChanged
 	if err := json.Unmarshal(m.Data, &changed); err != nil || changed.Worker.ID == "" {
-		o.s.respond(m.Reply, protocol.Errorf(protocol.CodeInvalidArgs, "the request is no worker's record: %v", err))
+		o.svc.respond(m.Reply, protocol.Errorf(protocol.CodeInvalidArgs, "invalid worker record: %v", err))
 		return
 	}
 	reply := m.Reply
-	answer := func(err error) { o.s.respond(reply, err) }
+	done := func(err error) { o.svc.respond(reply, err) }
 	queues := make(map[string]bool, len(changed.Worker.Subscriptions))
 	for i := range changed.Worker.Subscriptions {
 		queues[changed.Worker.Subscriptions[i].Queue] = true
 	}
-	o.s.set(changed.Settings)
-	if !o.s.directory.confirm(o.at, changed.Worker, func(l *shard) {
-		l.bindings.await(waiter{concerns: func(q *queue) bool { return queues[q.name] }, tells: true, answer: answer})
+	o.svc.applySettings(changed.Settings)
+	if !o.svc.workers.applyThen(o.ref, changed.Worker, func(sh *shard) {
+		sh.bindings.addWaiter(bindingWaiter{matches: func(q *queue) bool { return queues[q.name] }, reportUnavailable: true, done: done})
 	}) {
-		answer(errMoving)
+		done(errShardMoving)
 	}
 }
 
-// answer answers when all notes staged so far are in the log.
-func (b *bindings) answer(answer func(err error)) {
-	b.await(waiter{concerns: func(*queue) bool { return true }, answer: answer})
+// afterCommit calls done once all binding changes staged so far are committed and bound on the
+// available brokers.
+func (b *bindings) afterCommit(done func(err error)) {
+	b.addWaiter(bindingWaiter{matches: func(*queue) bool { return true }, done: done})
 }
 
-// await answers when all notes staged so far are in the log, and the queues are bound.
-func (b *bindings) await(w waiter) {
-	w.number = b.staged
-	b.waiting = append(b.waiting, w)
-	b.answerReady()
+// addWaiter completes w once all binding changes staged so far are committed and the queues that w
+// matches are bound.
+func (b *bindings) addWaiter(w bindingWaiter) {
+	w.sequence = b.staged
+	b.waiters = append(b.waiters, w)
+	b.notifyWaiters()
 }
 
-// noted counts a note that is in the log.
-func (b *bindings) noted() {
+// onCommitted records the commit of one binding metadata entry.
+func (b *bindings) onCommitted() {
 	b.committed++
-	b.answerReady()
+	b.notifyWaiters()
 }
 
-// bound says that a queue is bound, or its broker left.
-func (b *bindings) bound(is func(bindingAt) bool) {
-	maps.DeleteFunc(b.binding, func(x bindingAt, _ struct{}) bool { return is(x) })
-	b.answerReady()
+// finishBinds removes the matching pending binds, because they were confirmed or their broker was
+// detached.
+func (b *bindings) finishBinds(match func(remoteBinding) bool) {
+	maps.DeleteFunc(b.pendingBinds, func(x remoteBinding, _ struct{}) bool { return match(x) })
+	b.notifyWaiters()
 }
 
-func (b *bindings) answerReady() {
+func (b *bindings) notifyWaiters() {
 	var ready []func()
-	kept := b.waiting[:0]
-	for _, w := range b.waiting {
-		waits, away := b.binds(&w)
-		if w.number > b.committed || waits {
+	kept := b.waiters[:0]
+	for _, w := range b.waiters {
+		pending, unavailable := b.bindStatus(&w)
+		if w.sequence > b.committed || pending {
 			kept = append(kept, w)
 			continue
 		}
-		if !w.tells {
-			away = nil
+		if !w.reportUnavailable {
+			unavailable = nil
 		}
-		ready = append(ready, func() { w.answer(away) })
+		ready = append(ready, func() { w.done(unavailable) })
 	}
-	clear(b.waiting[len(kept):])
-	b.waiting = kept
-	for _, answer := range ready {
-		answer()
+	clear(b.waiters[len(kept):])
+	b.waiters = kept
+	for _, done := range ready {
+		done()
 	}
 }
 
-// binds says whether a queue that somebody is concerned with is being bound, and why one
-// is not that is on a broker which is away.
-func (b *bindings) binds(w *waiter) (waits bool, away error) {
-	for x := range b.binding {
-		if !w.concerns(x.q) {
+// bindStatus reports whether a queue that w matches is being bound on an available broker. It also
+// returns the error of an unavailable broker with a pending bind, if there is one.
+func (b *bindings) bindStatus(w *bindingWaiter) (pending bool, unavailable error) {
+	for x := range b.pendingBinds {
+		if !w.matches(x.queue) {
 			continue
 		}
-		err := x.r.unheard()
-		waits = waits || err == nil
-		away = cmp.Or(away, err)
+		err := x.remote.queryError()
+		pending = pending || err == nil
+		unavailable = cmp.Or(unavailable, err)
 	}
-	return waits, away
+	return pending, unavailable
 }
 
-// closed tells those who wait that the lane is another's now.
-func (b *bindings) closed() {
-	for _, w := range b.waiting {
-		w.answer(errMoving)
+// failWaiters fails all waiters because the shard has closed.
+func (b *bindings) failWaiters() {
+	for _, w := range b.waiters {
+		w.done(errShardMoving)
 	}
-	b.waiting = nil
+	b.waiters = nil
 }
 
-// respond answers with Empty, or with an error.
+// respond replies with err, or with an empty JSON object if err is nil.
 func (s *Service) respond(reply string, err error) {
 	if reply == "" {
 		return
@@ -437,7 +442,7 @@ func (s *Service) respond(reply string, err error) {
 	if err != nil {
 		body = protocol.MarshalErrorBody(protocol.AsError(err))
 	}
-	if err := s.bulk.Publish(reply, body); err != nil {
-		s.log.Debug("a request could not be answered", "error", err)
+	if err := s.conn.Publish(reply, body); err != nil {
+		s.log.Debug("failed to send reply", "error", err)
 	}
 }

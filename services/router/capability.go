@@ -5,13 +5,14 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 )
 
-// KnownBroker is a broker that routers of this build can use.
+// KnownBroker describes a kind of broker that this build supports.
 type KnownBroker struct {
 	Name         string              `json:"name"`
 	Capabilities []broker.Capability `json:"capabilities"`
 }
 
-// KnownBrokers tells them all, the default first, without asking any.
+// KnownBrokers returns the supported kinds of broker, starting with builtin. It does not connect to
+// any broker.
 func KnownBrokers() []KnownBroker {
 	known := make([]KnownBroker, 1, 1+len(adapters))
 	known[0] = KnownBroker{builtin.Name, builtin.Capabilities.List()}

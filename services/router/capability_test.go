@@ -10,34 +10,35 @@ import (
 	"github.com/waybill-mq/waybill/services/router"
 )
 
-var write = flag.Bool("write", false, "write the table of capabilities into the guide")
+var write = flag.Bool("write", false, "update the capability table in the guide")
 
-// TestCapabilitiesInTheGuide: the guide's table is what the adapters say.
-func TestCapabilitiesInTheGuide(t *testing.T) {
-	const begin, end = "<!-- capabilities: written by go test ./services/router -run TestCapabilitiesInTheGuide -write -->\n", "<!-- end of capabilities -->"
+// The capability table in the brokers guide must match the adapters.
+func TestCapabilities_MatchGuide(t *testing.T) {
+	const begin, end = "<!-- capabilities: written by go test ./services/router -run TestCapabilities_MatchGuide -write -->\n", "<!-- end of capabilities -->"
 	path := filepath.Join("..", "..", "docs", "guides", "brokers.md")
 	text, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	before, rest, opened := strings.Cut(string(text), begin)
-	has, after, closed := strings.Cut(rest, end)
+	got, after, closed := strings.Cut(rest, end)
 	if !opened || !closed {
-		t.Fatalf("%s has no place for the table", path)
+		t.Fatalf("%s has no markers for the capability table", path)
 	}
-	wants := capabilityTable()
-	if has == wants {
+	want := capabilityTable()
+	if got == want {
 		return
 	}
 	if !*write {
-		t.Fatalf("%s does not say what the adapters do: run this test with -write. It has\n%s\nand not\n%s", path, has, wants)
+		t.Fatalf("the capability table in %s is out of date: run this test with -write\ngot:\n%s\nwant:\n%s", path, got, want)
 	}
-	if err := os.WriteFile(path, []byte(before+begin+wants+end+after), 0o600); err != nil {
+	if err := os.WriteFile(path, []byte(before+begin+want+end+after), 0o600); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// capabilityTable has a row for each capability and a column for each broker.
+// capabilityTable returns a Markdown table with a row for each capability and a column for each
+// broker.
 func capabilityTable() string {
 	known := router.KnownBrokers()
 	rows := [][]string{{"Capability"}, {"---"}}

@@ -11,81 +11,81 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// worker is a program that is connected to the mesh, shared by the lanes it
-// has consumers in. Times are the service's (Service.clock).
+// worker is a program that is connected to the mesh. One value is shared by all shards. Times are
+// Service.clock values.
 type worker struct {
-	id, name string
-	told     ledger.Worker // the same, for the log
-	held     atomic.Int64  // deliveries in its hands, over all lanes
-	seen     atomic.Int64  // its last sign of life
-	suspect  suspectSlot
+	id, name  string
+	ledgerRef ledger.Worker // id and name, as the ledger records them
+	inFlight  atomic.Int64  // deliveries in flight, across all shards
+	lastSeen  atomic.Int64  // time of the last keepalive, outcome or reply
+	suspect   suspectSlot
 }
 
-// consumer is a subscription as a lane dispatches to it.
+// consumer is a shard's dispatch state for one subscription.
 type consumer struct {
 	protocol.Subscription
-	q        *queue
+	queue    *queue
 	worker   *worker
-	inflight int
-	gone     bool // unsubscribed; what it holds may still come to an end
+	inFlight int
+	removed  bool // unsubscribed; its in-flight deliveries may still complete
 
-	filter     *filter.Filter
-	nth        int  // of the queue's filters
-	unreadable bool // the filter
+	filter        *filter.Filter
+	filterIndex   int  // index into filterState.filters
+	invalidFilter bool // the filter failed to compile
 
-	line  *line // whose jobs it takes, of a named queue
-	asked int   // the concurrency that its worker asks for; 0: the queue's
+	functionQueue        *functionQueue // set only in a named queue
+	requestedConcurrency int            // set by a job worker; 0 means the queue's concurrency
 
-	frames                   string // where its worker takes frames; empty: it does not
-	timeout                  int64  // ns
-	retries                  uint32
-	timeoutText, retriesText string
+	frameSubject                 string // empty if the worker does not accept frames
+	timeout                      int64  // nanoseconds
+	maxAttempts                  uint32
+	timeoutText, maxAttemptsText string
 
-	// A consumer that nobody listened for rests until quietUntil, longer each
-	// time, and is then tried with a single delivery until provenAt.
-	bounces    int
-	quietUntil int64
-	provenAt   int64
+	// After a delivery is not accepted, the consumer backs off exponentially until backoffUntil. It
+	// is then limited to one delivery until probationUntil.
+	backoffs       int
+	backoffUntil   int64
+	probationUntil int64
 }
 
-// proof is how long the first delivery after a rest goes alone: "no
-// responders" comes back within a round trip.
-const proof = 50 * time.Millisecond
+// probationPeriod is how long a consumer is limited to one delivery after a backoff. A "no
+// responders" reply arrives within one round trip.
+const probationPeriod = 50 * time.Millisecond
 
 const (
-	restMin = 20 * time.Millisecond
-	restMax = time.Second
+	minConsumerBackoff = 20 * time.Millisecond
+	maxConsumerBackoff = time.Second
 )
 
 func newConsumer(q *queue, w *worker, s protocol.Subscription) *consumer {
-	c := &consumer{q: q, worker: w}
+	c := &consumer{queue: q, worker: w}
 	c.update(s)
 	return c
 }
 
-// update takes a new registration over.
+// update applies a new version of the subscription.
 func (c *consumer) update(s protocol.Subscription) {
 	c.setFilter(&s)
 	c.Subscription = s
-	c.follow()
+	c.applyDefaults()
 }
 
-// follow takes over what the settings and the queue's broker say where the
-// subscription says nothing.
-func (c *consumer) follow() {
-	c.limitTime()
+// applyDefaults fills the options that the subscription leaves unset from the mesh settings and the
+// queue's broker.
+func (c *consumer) applyDefaults() {
+	c.updateTimeout()
 	if c.ConcurrencyDefault {
-		c.Concurrency = c.q.defaults().Concurrency
+		c.Concurrency = c.queue.defaults().Concurrency
 	}
-	c.retries = uint32(min(c.policy().maxRetries, math.MaxUint32))
-	c.retriesText = strconv.FormatUint(uint64(c.retries), 10)
+	c.maxAttempts = uint32(min(c.policy().maxRetries, math.MaxUint32))
+	c.maxAttemptsText = strconv.FormatUint(uint64(c.maxAttempts), 10)
 }
 
-// limitTime sets how long its next deliveries may take.
-func (c *consumer) limitTime() {
+// updateTimeout computes the timeout for the consumer's future deliveries.
+func (c *consumer) updateTimeout() {
 	ms := c.TimeoutMs
 	if c.TimeoutDefault {
-		ms = c.q.shard.s.setting().Observers.ActivationTimeoutMs
+		ms = c.queue.shard.svc.currentSettings().Observers.ActivationTimeoutMs
 	}
 	if ms <= 0 {
 		ms = protocol.DefaultTimeoutMs
@@ -97,48 +97,47 @@ func (c *consumer) limitTime() {
 	c.timeoutText = strconv.FormatInt(ms, 10)
 }
 
-// policy is how failures of its deliveries are answered.
+// policy returns the retry policy for the consumer's deliveries.
 func (c *consumer) policy() policy {
-	return resolvePolicy(c.q.options.Merge(&c.Subscription), c.q.defaults())
+	return resolvePolicy(c.queue.options.Merge(&c.Subscription), c.queue.defaults())
 }
 
-// free says whether the consumer takes one more delivery now.
-func (c *consumer) free(now int64) bool {
-	if c.Draining || c.unreadable || c.inflight >= c.Concurrency || now < c.quietUntil {
+// hasCapacity reports whether the consumer can accept another delivery now.
+func (c *consumer) hasCapacity(now int64) bool {
+	if c.Draining || c.invalidFilter || c.inFlight >= c.Concurrency || now < c.backoffUntil {
 		return false
 	}
-	return now >= c.provenAt || c.inflight == 0
+	return now >= c.probationUntil || c.inFlight == 0
 }
 
-// rest keeps deliveries from a consumer that was not there or handed one back.
-func (c *consumer) rest(now int64) {
-	if now < c.quietUntil {
-		return // several deliveries of one burst came back
+// backOff pauses deliveries to a consumer that was unreachable or requeued a delivery.
+func (c *consumer) backOff(now int64) {
+	if now < c.backoffUntil {
+		return // several deliveries of one burst count as one failure
 	}
-	c.quietUntil = now + int64(min(restMin<<min(c.bounces, 10), restMax))
-	c.provenAt = c.quietUntil + int64(proof)
-	c.bounces++
+	c.backoffUntil = now + int64(min(minConsumerBackoff<<min(c.backoffs, 10), maxConsumerBackoff))
+	c.probationUntil = c.backoffUntil + int64(probationPeriod)
+	c.backoffs++
 }
 
-// proven ends the consumer's rest: it showed that it is there.
-func (c *consumer) proven() {
-	c.bounces, c.quietUntil, c.provenAt = 0, 0, 0
+// resetBackoff ends the backoff of a consumer that has proved to be reachable.
+func (c *consumer) resetBackoff() {
+	c.backoffs, c.backoffUntil, c.probationUntil = 0, 0, 0
 }
 
-// policy is what becomes of a queue's failures: that of the subscription
-// delivered to, or for a delivery whose subscription is not known any more the
-// queue's.
+// policy holds retry and ordering options. A delivery uses its subscription's policy, or the
+// queue's if the subscription is no longer known.
 type policy struct {
 	maxRetries int
 	backoffMs  int64
 
-	// Of the queue alone, except for BackoffType:
+	// The remaining fields, except BackoffType, apply only to a queue as a whole.
 	fifo         bool
 	onDeadLetter protocol.OnDeadLetter
 	maxPriority  uint8
 	protocol.Tuning
 }
 
-// defaultPolicy is that of a queue without a subscription. A policy is replaced,
-// never changed.
+// defaultPolicy is the policy of a queue without subscriptions. Policies are shared, so they are
+// replaced and never modified.
 var defaultPolicy = policy{maxRetries: protocol.DefaultMaxRetries, backoffMs: protocol.DefaultBackoffMs}

@@ -7,75 +7,75 @@ import (
 )
 
 func testConsumer(n int) *consumer {
-	return newConsumer(newQueue("q", &shard{placed: &placement{}}), &worker{id: "w"}, protocol.Subscription{ID: "s", Concurrency: n})
+	return newConsumer(newQueue("q", &shard{placement: &placement{}}), &worker{id: "w"}, protocol.Subscription{ID: "s", Concurrency: n})
 }
 
-func TestConsumerRests(t *testing.T) {
+func TestConsumer_BacksOffExponentially(t *testing.T) {
 	c := testConsumer(10)
 	now := int64(0)
-	if !c.free(now) {
-		t.Fatal("a new consumer takes nothing")
+	if !c.hasCapacity(now) {
+		t.Fatal("new consumer has no capacity")
 	}
-	var rests []int64
+	var backoffs []int64
 	for range 10 {
-		c.rest(now)
-		if c.free(now) {
-			t.Fatal("it takes a delivery while it rests")
+		c.backOff(now)
+		if c.hasCapacity(now) {
+			t.Fatal("consumer has capacity during its backoff")
 		}
-		rests = append(rests, c.quietUntil-now)
-		now = c.quietUntil
-		if !c.free(now) {
-			t.Fatal("it is not tried again")
+		backoffs = append(backoffs, c.backoffUntil-now)
+		now = c.backoffUntil
+		if !c.hasCapacity(now) {
+			t.Fatal("consumer has no capacity after its backoff")
 		}
-		c.inflight = 1
-		if c.free(now) {
-			t.Fatal("it gets a second delivery before it showed that it is there")
+		c.inFlight = 1
+		if c.hasCapacity(now) {
+			t.Fatal("consumer accepts a second delivery during probation")
 		}
-		c.inflight = 0
+		c.inFlight = 0
 	}
-	for i, r := range rests {
-		if r > int64(restMax) || i > 0 && r < rests[i-1] {
-			t.Fatalf("the rests are %v", rests)
+	for i, r := range backoffs {
+		if r > int64(maxConsumerBackoff) || i > 0 && r < backoffs[i-1] {
+			t.Fatalf("backoffs = %v, want non-decreasing values up to the maximum", backoffs)
 		}
 	}
-	c.inflight = 1
-	c.proven()
-	if !c.free(now) || c.bounces != 0 {
-		t.Error("it is not trusted again")
+	c.inFlight = 1
+	c.resetBackoff()
+	if !c.hasCapacity(now) || c.backoffs != 0 {
+		t.Error("consumer is still limited after resetBackoff")
 	}
 }
 
-func TestOneBurstIsOneRest(t *testing.T) {
+func TestConsumer_BacksOffOncePerBurst(t *testing.T) {
 	c := testConsumer(10)
 	for range 10 {
-		c.rest(5)
+		c.backOff(5)
 	}
-	if c.bounces != 1 {
-		t.Errorf("%d rests for deliveries that came back together", c.bounces)
+	if c.backoffs != 1 {
+		t.Errorf("got %d backoffs for one burst, want 1", c.backoffs)
 	}
 }
 
-func TestPickTakesTurns(t *testing.T) {
-	q := newQueue("q", &shard{placed: &placement{}})
+func TestPickConsumer_RoundRobin(t *testing.T) {
+	q := newQueue("q", &shard{placement: &placement{}})
 	var cs []*consumer
 	for range 3 {
 		c := testConsumer(2)
-		c.q = q
+		c.queue = q
 		q.attach(c)
 		cs = append(cs, c)
 	}
 	cs[1].Draining = true
 	for range 4 {
-		c := q.pick(0)
+		c := q.pickConsumer(0)
 		if c == nil || c == cs[1] {
-			t.Fatal("the wrong consumer's turn")
+			t.Fatal("picked no consumer or the draining one")
 		}
-		c.inflight++
+		c.inFlight++
 	}
-	if cs[0].inflight != 2 || cs[2].inflight != 2 || q.pick(0) != nil {
-		t.Errorf("%d and %d in flight", cs[0].inflight, cs[2].inflight)
+	if cs[0].inFlight != 2 || cs[2].inFlight != 2 || q.pickConsumer(0) != nil {
+		t.Errorf("got %d and %d in flight, want 2 each and no capacity left", cs[0].inFlight, cs[2].inFlight)
 	}
-	if q.window() != 4 {
-		t.Errorf("window %d", q.window())
+	if q.totalConcurrency() != 4 {
+		t.Errorf("total concurrency = %d, want 4", q.totalConcurrency())
 	}
 }

@@ -7,88 +7,87 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// delivery is one attempt in a worker's hands, and from its end until what
-// follows is recorded. It is its entry's Slot meanwhile.
+// delivery is one attempt, from dispatch until its result is committed. During that time it is
+// stored in its entry's Slot.
 type delivery struct {
-	e *broker.Entry
-	q *queue
-	c *consumer // nil: whose it was is not known any more
+	entry    *broker.Entry
+	queue    *queue
+	consumer *consumer // nil if the consumer is unknown
 
-	stage   stage
-	started int64  // Service.clock
-	frame   uint64 // that it was sent in; 0: alone
-	due     *deadlines
-	prev    *delivery // in due
-	next    *delivery
+	stage     deliveryStage
+	started   int64  // Service.clock
+	frame     uint64 // number of the frame it was sent in; 0 if unframed
+	deadlines *deadlineList
+	prev      *delivery // links in deadlines
+	next      *delivery
 
-	// The end of it, when it was not acknowledged.
-	outcome protocol.Outcome
-	text    string
-	at      int64 // ns since the epoch
-	took    int64 // ns; of one that began under another owner, since this one heard of it
-	afterMs int64 // as in conclusion
+	// The following fields are set when a delivery ends without an acknowledgement.
+	outcome      protocol.Outcome
+	errorText    string
+	endedAt      int64 // Unix nanoseconds
+	duration     int64 // nanoseconds; after a failover, measured from the worker's report
+	retryAfterMs int64 // minimum retry delay that the worker requested
 
-	span trace.Span // nil: it is not traced
+	span trace.Span // nil if the message is not traced
 }
 
-type stage uint8
+type deliveryStage uint8
 
 const (
-	running   stage = iota
-	overdue         // its time is up, and its worker may run it still, see late
-	judged          // ended; the verdict is awaited
-	recording       // what follows is being committed
+	stageRunning   deliveryStage = iota
+	stageOverdue                 // timed out, but possibly still running; see overdueTracker
+	stageDeciding                // ended; waiting for the retry service's decision
+	stageRecording               // the decision is being committed
 )
 
-// place is where an entry is that is in no worker's hands: the Slot of one
-// that is not simply ready.
-type place uint8
+// entryState is the Slot value of an entry that is neither in flight nor simply ready.
+type entryState uint8
 
 const (
-	reading    place = iota + 1 // ready, its body is being read
-	held                        // withheld, see queue.held
-	paused                      // waits in lane.pauses until it is due
-	settled                     // its settlement is on its way to the log
-	unreadable                  // its body is damaged; stays where it is
-	straying                    // waits in lane.strays to be given up
+	stateLoading    entryState = iota + 1 // ready, but its body is being loaded
+	stateRecovering                       // held back after a failover; see queue.recovering
+	statePaused                           // in shard.paused until it is due
+	stateSettled                          // its settlement is being committed
+	stateUnreadable                       // its body is corrupt; it stays in the ledger
+	stateOrphaned                         // in shard.orphans until it can be dead-lettered
 )
 
-// deadlines are the deliveries that have the same time limit, in the order
-// they began, so that only the first needs watching.
-type deadlines struct {
-	limit       int64
+// deadlineList links the deliveries that have the same timeout in start order, so only the first
+// one needs to be checked for expiry.
+type deadlineList struct {
+	timeout     int64
 	first, last *delivery
-	n           int
+	size        int
 }
 
-// add appends d, whose time runs from d.started.
-func (l *deadlines) add(d *delivery) {
-	d.due, d.prev, d.next = l, l.last, nil
-	if l.last != nil {
-		l.last.next = d
+// add appends d. Its timeout runs from d.started.
+func (list *deadlineList) add(d *delivery) {
+	d.deadlines, d.prev, d.next = list, list.last, nil
+	if list.last != nil {
+		list.last.next = d
 	} else {
-		l.first = d
+		list.first = d
 	}
-	l.last = d
-	l.n++
+	list.last = d
+	list.size++
 }
 
-// remove takes d out of its list.
-func (d *delivery) remove() {
-	l := d.due
-	if l == nil {
+// unlink removes d from its deadline list.
+func (d *delivery) unlink() {
+	list := d.deadlines
+	if list == nil {
 		return
 	}
 	if d.prev != nil {
 		d.prev.next = d.next
 	} else {
-		l.first = d.next
+		list.first = d.next
 	}
 	if d.next != nil {
 		d.next.prev = d.prev
 	} else {
-		l.last = d.prev
+		list.last = d.prev
 	}
-	d.due, d.prev, d.next = nil, nil, nil
-	l.n--
+	d.deadlines, d.prev, d.next = nil, nil, nil
+	list.size--
 }

@@ -14,380 +14,380 @@ import (
 )
 
 const (
-	turnDeliveries = 2048                   // in one turn, so that events are not kept waiting
-	manyLimits     = 16                     // different time limits, of which unused ones are kept
-	stall          = 100 * time.Millisecond // after the connection refused a delivery
-	stallTold      = time.Minute            // between two words about that
+	maxDeliveriesPerTick = 2048                   // so that events are not starved
+	maxIdleDeadlineLists = 16                     // beyond this many lists, empty ones are deleted
+	dispatchStallDelay   = 100 * time.Millisecond // pause after a failed send or without the lease
+	stallLogInterval     = time.Minute            // minimum time between log lines about failed sends
 
-	readEntries = 256     // bodies read at once for a queue, at most
-	readBytes   = 1 << 20 // and their bytes
-	lookAhead   = 4096    // entries looked at for them
-	aheadBytes  = 8 << 20 // read ahead in a lane, beyond the one that is next
+	maxPrefetchEntries    = 256     // bodies in one load for a queue
+	maxPrefetchBatchBytes = 1 << 20 // bytes in one load for a queue
+	maxPrefetchScan       = 4096    // entries scanned for one load
+	maxPrefetchedBytes    = 8 << 20 // per shard; the next entry is always loaded
 )
 
-// wake puts the queue into the round if it may have something to dispatch.
-func (l *shard) wake(q *queue) {
-	if q.listed || q.deliverable() == 0 || len(q.consumers) == 0 && q.jobs == nil {
+// markDispatchable adds q to the dispatch round if it may have a message to deliver.
+func (sh *shard) markDispatchable(q *queue) {
+	if q.inRound || q.deliverableCount() == 0 || len(q.consumers) == 0 && q.jobs == nil {
 		return
 	}
-	q.listed = true
-	if l.roundLast != nil {
-		l.roundLast.nextInRound = q
+	q.inRound = true
+	if sh.roundLast != nil {
+		sh.roundLast.nextInRound = q
 	} else {
-		l.roundFirst = q
+		sh.roundFirst = q
 	}
-	l.roundLast = q
+	sh.roundLast = q
 }
 
-// nextQueue takes the first queue out of the round.
-func (l *shard) nextQueue() *queue {
-	q := l.roundFirst
+// nextQueue removes and returns the first queue of the dispatch round, or nil.
+func (sh *shard) nextQueue() *queue {
+	q := sh.roundFirst
 	if q == nil {
 		return nil
 	}
-	l.roundFirst = q.nextInRound
-	if l.roundFirst == nil {
-		l.roundLast = nil
+	sh.roundFirst = q.nextInRound
+	if sh.roundFirst == nil {
+		sh.roundLast = nil
 	}
-	q.nextInRound, q.listed = nil, false
+	q.nextInRound, q.inRound = nil, false
 	return q
 }
 
-// dispatch delivers one message of each queue in turn, so that none waits for
-// another's backlog. It says whether there is more to do at once.
-func (l *shard) dispatch() bool {
-	if l.draining || l.now < l.stalledUntil || l.roundFirst == nil {
+// dispatch delivers messages round robin, one per queue, so that a backlog does not delay other
+// queues. It reports whether more work is ready immediately.
+func (sh *shard) dispatch() bool {
+	if sh.draining || sh.now < sh.stalledUntil || sh.roundFirst == nil {
 		return false
 	}
-	if !l.s.keeper.Holds(l.slot.name) { // another may have the lane, and deliver the same
-		l.stalledUntil = l.now + int64(stall)
+	if !sh.svc.leases.Holds(sh.ref.name) { // another router may own the shard and deliver the same messages
+		sh.stalledUntil = sh.now + int64(dispatchStallDelay)
 		return false
 	}
-	defer l.frames.flush(l)
-	for range turnDeliveries {
-		q := l.nextQueue()
+	defer sh.frames.flush(sh)
+	for range maxDeliveriesPerTick {
+		q := sh.nextQueue()
 		if q == nil {
 			return false
 		}
-		if l.deliverNext(q) {
-			l.wake(q)
+		if sh.deliverNext(q) {
+			sh.markDispatchable(q)
 		}
-		if l.now < l.stalledUntil {
+		if sh.now < sh.stalledUntil {
 			return false
 		}
 	}
-	return l.roundFirst != nil
+	return sh.roundFirst != nil
 }
 
-// deliverNext delivers the queue's next message, if there is one, it is in
-// memory, and a consumer has room.
-func (l *shard) deliverNext(q *queue) bool {
-	if q.judging >= l.verdicts.most() {
+// deliverNext delivers the queue's next message if its body is in memory and a consumer has
+// capacity. It reports whether it made progress.
+func (sh *shard) deliverNext(q *queue) bool {
+	if q.deciding >= sh.decider.queueLimit() {
 		return false
 	}
 	if q.jobs != nil {
-		return l.deliverJob(q)
+		return sh.deliverJob(q)
 	}
 	if len(q.filtering.get().filters) > 0 {
-		return l.deliverWanted(q)
+		return sh.deliverFiltered(q)
 	}
 	e := q.ready.peek()
 	if e == nil {
 		return false
 	}
-	c := q.pick(l.now)
+	c := q.pickConsumer(sh.now)
 	if c == nil {
 		return false
 	}
-	m := l.body(q, e)
+	m := sh.cachedMessage(q, e)
 	if m == nil {
 		return false
 	}
-	l.takeNext(q, e)
-	l.deliver(e, c, m)
+	sh.popReady(q, e)
+	sh.deliver(e, c, m)
 	return true
 }
 
-// takeNext takes e, which is the queue's next, out of what is ready.
-func (l *shard) takeNext(q *queue, e *broker.Entry) {
+// popReady removes e, the queue's next entry, from the ready list.
+func (sh *shard) popReady(q *queue, e *broker.Entry) {
 	q.ready.pop()
-	l.takenAhead(q, e)
+	sh.refillPrefetch(q, e)
 }
 
-// takenAhead reads more of the queue if e was read before its turn.
-func (l *shard) takenAhead(q *queue, e *broker.Entry) {
-	if _, ahead := e.Slot.(*broker.Message); ahead {
-		l.used(q, e)
-		if int(q.read) < q.aheadMost()/4 && q.reading == 0 {
-			l.readAhead(q)
+// refillPrefetch releases e's prefetched body, if any, and loads more bodies when few remain.
+func (sh *shard) refillPrefetch(q *queue, e *broker.Entry) {
+	if _, prefetched := e.OwnerState.(*broker.Message); prefetched {
+		sh.releasePrefetched(q, e)
+		if int(q.prefetched) < q.prefetchLimit()/4 && q.loading == 0 {
+			sh.prefetchBodies(q)
 		}
 	}
 }
 
-// body is the entry's message; nil when it has to be read first.
-func (l *shard) body(q *queue, e *broker.Entry) *broker.Message {
-	switch s := e.Slot.(type) {
+// cachedMessage returns e's message. If the body is not in memory, it starts loading it and returns
+// nil.
+func (sh *shard) cachedMessage(q *queue, e *broker.Entry) *broker.Message {
+	switch s := e.OwnerState.(type) {
 	case *broker.Message:
 		return s
-	case place:
+	case entryState:
 		return nil
 	}
-	if m := l.storeOf(e).Message(e); m != nil {
+	if m := sh.storeOf(e).Message(e); m != nil {
 		return m
 	}
-	l.readAhead(q)
+	sh.prefetchBodies(q)
 	return nil
 }
 
-// readAhead reads the bodies of the entries that come next, as far as they are
-// in nobody's memory. Those in memory may lie between them.
-func (l *shard) readAhead(q *queue) {
+// prefetchBodies starts loading the bodies of upcoming entries, skipping those that are already in
+// memory.
+func (sh *shard) prefetchBodies(q *queue) {
 	var batch []*broker.Entry
-	most, room := q.aheadMost(), min(readBytes, aheadBytes-l.ahead)
-	looked := 0
-	q.ahead(func(e *broker.Entry) bool {
-		looked++
-		if e.Slot != nil || l.storeOf(e).Message(e) != nil {
-			return looked < lookAhead
+	limit, budget := q.prefetchLimit(), min(maxPrefetchBatchBytes, maxPrefetchedBytes-sh.prefetchedBytes)
+	scanned := 0
+	q.scanUpcoming(func(e *broker.Entry) bool {
+		scanned++
+		if e.OwnerState != nil || sh.storeOf(e).Message(e) != nil {
+			return scanned < maxPrefetchScan
 		}
-		room -= int(e.Size)
-		if len(batch) > 0 && room < 0 {
+		budget -= int(e.Size)
+		if len(batch) > 0 && budget < 0 {
 			return false
 		}
-		e.Slot = reading
-		l.ahead += int(e.Size)
+		e.OwnerState = stateLoading
+		sh.prefetchedBytes += int(e.Size)
 		batch = append(batch, e)
-		return len(batch) < most
+		return len(batch) < limit
 	})
 	if len(batch) == 0 {
 		return
 	}
-	q.reading += int32(len(batch))
-	l.store.Load(batch)
+	q.loading += int32(len(batch))
+	sh.store.Load(batch)
 }
 
-// Read takes a body that was read. A damaged one stays where it is: it is
-// the operator's to decide, and the others go on.
-func (l *shard) Read(e *broker.Entry, m *broker.Message, err error) {
-	q := l.queueOf(e)
-	q.reading--
-	defer l.wake(q)
-	if e.Slot != reading {
-		return // settled or judged meanwhile
+// Read receives the result of loading a body. An entry with a corrupt body stays in the ledger for
+// an operator to handle, and delivery continues without it.
+func (sh *shard) Read(e *broker.Entry, m *broker.Message, err error) {
+	q := sh.queueOf(e)
+	q.loading--
+	defer sh.markDispatchable(q)
+	if e.OwnerState != stateLoading {
+		return // the entry was settled or received an outcome meanwhile
 	}
 	if m == nil {
-		l.ahead -= int(e.Size)
+		sh.prefetchedBytes -= int(e.Size)
 	}
 	switch {
 	case err != nil:
-		l.about(e).Error("a stored message cannot be read and is not delivered", "error", err)
+		sh.entryLogger(e).Error("failed to read stored message; it will not be delivered", "error", err)
 		q.remove(e)
-		e.Slot = unreadable
-		q.stuck(e)
+		e.OwnerState = stateUnreadable
+		q.keepGroupPosition(e)
 	case m == nil:
 		q.remove(e)
-		q.end(e)
-		e.Slot = nil
+		q.markFinished(e)
+		e.OwnerState = nil
 	default:
-		q.read++
-		e.Slot = m
+		q.prefetched++
+		e.OwnerState = m
 	}
 }
 
-// used takes e, which was read ahead, out of that account.
-func (l *shard) used(q *queue, e *broker.Entry) {
-	q.read--
-	l.ahead -= int(e.Size)
+// releasePrefetched subtracts e from the prefetch counts.
+func (sh *shard) releasePrefetched(q *queue, e *broker.Entry) {
+	q.prefetched--
+	sh.prefetchedBytes -= int(e.Size)
 }
 
-// begin opens a delivery of e to c.
-func (l *shard) begin(e *broker.Entry, q *queue, c *consumer) *delivery {
-	d := l.newDelivery(e, q)
-	d.c, d.started = c, l.now
-	c.inflight++
-	c.worker.held.Add(1)
-	q.inflight++
-	l.held.Add(1)
-	limit := l.deadlines[c.timeout]
+// startDelivery records a delivery of e to c and starts its timeout.
+func (sh *shard) startDelivery(e *broker.Entry, q *queue, c *consumer) *delivery {
+	d := sh.newDelivery(e, q)
+	d.consumer, d.started = c, sh.now
+	c.inFlight++
+	c.worker.inFlight.Add(1)
+	q.inFlight++
+	sh.inFlight.Add(1)
+	limit := sh.deadlines[c.timeout]
 	if limit == nil {
-		limit = &deadlines{limit: c.timeout}
-		l.deadlines[c.timeout] = limit
+		limit = &deadlineList{timeout: c.timeout}
+		sh.deadlines[c.timeout] = limit
 	}
 	limit.add(d)
 	if isSuspect(e) {
-		l.quarantine.track(l, e, c.worker)
+		sh.quarantine.track(sh, e, c.worker)
 	}
 	return d
 }
 
-func (l *shard) newDelivery(e *broker.Entry, q *queue) *delivery {
-	d := l.spare.take()
-	d.e, d.q = e, q
-	e.Slot = d
-	q.take(e)
+func (sh *shard) newDelivery(e *broker.Entry, q *queue) *delivery {
+	d := sh.freeDeliveries.get()
+	d.entry, d.queue = e, q
+	e.OwnerState = d
+	q.markOutstanding(e)
 	return d
 }
 
-// release ends d's time in its worker's hands. Everybody who might use the
-// room is woken.
-func (l *shard) release(d *delivery) {
-	l.stopClock(d)
-	d.c.inflight--
-	d.c.worker.held.Add(-1)
-	d.q.inflight--
-	l.held.Add(-1)
-	l.wake(d.q)
+// releaseCapacity removes d from the in-flight counts and schedules its queue for dispatch.
+func (sh *shard) releaseCapacity(d *delivery) {
+	sh.cancelDeadline(d)
+	d.consumer.inFlight--
+	d.consumer.worker.inFlight.Add(-1)
+	d.queue.inFlight--
+	sh.inFlight.Add(-1)
+	sh.markDispatchable(d.queue)
 }
 
-// stopClock ends d's time limit.
-func (l *shard) stopClock(d *delivery) {
-	limit := d.due
-	d.remove()
-	if limit.n == 0 && len(l.deadlines) > manyLimits {
-		delete(l.deadlines, limit.limit)
+// cancelDeadline stops d's timeout.
+func (sh *shard) cancelDeadline(d *delivery) {
+	limit := d.deadlines
+	d.unlink()
+	if limit.size == 0 && len(sh.deadlines) > maxIdleDeadlineLists {
+		delete(sh.deadlines, limit.timeout)
 	}
 }
 
-// putBack returns a delivery that was not run, or not to its end, to its
-// place in the queue. Nothing is recorded: it cost nothing.
-func (l *shard) putBack(d *delivery) {
-	e, q := d.e, d.q
-	l.release(d)
-	l.free(e)
+// requeue returns an unfinished delivery to its position in the queue. It writes nothing and does
+// not consume an attempt.
+func (sh *shard) requeue(d *delivery) {
+	e, q := d.entry, d.queue
+	sh.releaseCapacity(d)
+	sh.freeDelivery(e)
 	q.add(e)
 }
 
-// outgoing is what deliveries are sent with; the connection has copied it when
-// publishing returns.
-type outgoing struct {
+// deliveryBuffer holds reusable memory for sending deliveries. The NATS connection copies the data
+// before its publish call returns.
+type deliveryBuffer struct {
 	msg    nats.Msg
 	header nats.Header
-	values [ownHeaders]string
+	values [numHeaderSlots]string
 	reply  []byte
 }
 
-// The mesh's own headers of a delivery, by their places.
+// Indexes into deliveryBuffer.values, one for each header that the router adds.
 const (
-	ownAttempt = iota
-	ownMessageID
-	ownTimeout
-	ownMaxRetries
-	ownEpoch
-	ownGeneration
-	ownGroup
-	ownPriority
-	ownSpan
-	ownTraceparent
-	ownHeaders
+	slotAttempt = iota
+	slotMessageID
+	slotTimeout
+	slotMaxRetries
+	slotEpoch
+	slotGeneration
+	slotGroup
+	slotPriority
+	slotSpan
+	slotTraceparent
+	numHeaderSlots
 )
 
-// own sets one of the mesh's headers.
-func (o *outgoing) own(i int, name, value string) {
+// setHeader sets a header without allocating, using slot i for its value.
+func (o *deliveryBuffer) setHeader(i int, name, value string) {
 	o.values[i] = value
 	o.header[name] = o.values[i : i+1 : i+1]
 }
 
 // deliver sends e to c's worker, unless the quarantine defers it.
-func (l *shard) deliver(e *broker.Entry, c *consumer, m *broker.Message) {
-	if isSuspect(e) && !l.quarantine.admit(l, e, c) {
+func (sh *shard) deliver(e *broker.Entry, c *consumer, m *broker.Message) {
+	if isSuspect(e) && !sh.quarantine.admit(sh, e, c) {
 		return
 	}
-	d := l.begin(e, c.q, c)
-	if d.c.frames != "" {
-		l.frames.add(l, d, m)
+	d := sh.startDelivery(e, c.queue, c)
+	if d.consumer.frameSubject != "" {
+		sh.frames.add(sh, d, m)
 		return
 	}
-	l.deliverAlone(d, m)
+	sh.sendUnframed(d, m)
 }
 
-// deliverAlone sends it as a message of its own.
-func (l *shard) deliverAlone(d *delivery, m *broker.Message) {
-	o, e, c := &l.out, d.e, d.c
+// sendUnframed sends a delivery as a NATS message of its own.
+func (sh *shard) sendUnframed(d *delivery, m *broker.Message) {
+	o, e, c := &sh.sendBuffer, d.entry, d.consumer
 	clear(o.header)
 	maps.Copy(o.header, m.Headers)
-	o.own(ownAttempt, protocol.HeaderAttempt, strconv.FormatUint(uint64(e.Attempt), 10))
-	o.own(ownMessageID, protocol.HeaderMessageID, e.ID.String())
-	o.own(ownTimeout, protocol.HeaderTimeout, c.timeoutText)
-	o.own(ownMaxRetries, protocol.HeaderMaxRetries, c.retriesText)
-	o.own(ownEpoch, protocol.HeaderEpoch, l.epoch)
+	o.setHeader(slotAttempt, protocol.HeaderAttempt, strconv.FormatUint(uint64(e.Attempt), 10))
+	o.setHeader(slotMessageID, protocol.HeaderMessageID, e.ID.String())
+	o.setHeader(slotTimeout, protocol.HeaderTimeout, c.timeoutText)
+	o.setHeader(slotMaxRetries, protocol.HeaderMaxRetries, c.maxAttemptsText)
+	o.setHeader(slotEpoch, protocol.HeaderEpoch, sh.epoch)
 	if e.Generation > 0 {
-		o.own(ownGeneration, protocol.HeaderGeneration, strconv.FormatUint(uint64(e.Generation), 10))
+		o.setHeader(slotGeneration, protocol.HeaderGeneration, strconv.FormatUint(uint64(e.Generation), 10))
 	}
 	if m.Group != "" {
-		o.own(ownGroup, protocol.HeaderGroup, m.Group)
+		o.setHeader(slotGroup, protocol.HeaderGroup, m.Group)
 	}
 	if m.Priority > 0 {
-		o.own(ownPriority, protocol.HeaderPriority, strconv.Itoa(int(m.Priority)))
+		o.setHeader(slotPriority, protocol.HeaderPriority, strconv.Itoa(int(m.Priority)))
 	}
-	if span := l.trace(d, m); span != "" {
-		o.own(ownSpan, protocol.HeaderSpan, span)
-	} else if l.declined(m) {
-		o.own(ownTraceparent, protocol.HeaderTraceparent, tracing.DeclinedParent)
+	if span := sh.startDeliverySpan(d, m); span != "" {
+		o.setHeader(slotSpan, protocol.HeaderSpan, span)
+	} else if sh.isUnsampled(m) {
+		o.setHeader(slotTraceparent, protocol.HeaderTraceparent, tracing.UnsampledParent)
 	}
-	o.reply = l.seal.append(append(o.reply[:0], l.reply...), l.tokenOf(e))
+	o.reply = sh.signer.appendSigned(append(o.reply[:0], sh.outcomePrefix...), sh.tokenOf(e))
 	o.msg = nats.Msg{Subject: c.Deliver, Reply: string(o.reply), Header: o.header, Data: m.Body}
-	err := l.s.bulk.PublishMsg(&o.msg)
+	err := sh.svc.conn.PublishMsg(&o.msg)
 	if err == nil {
-		return // counted when it ends: nobody may be there to take it
+		return // counted when it ends, because it may have no responder
 	}
 	if errors.Is(err, nats.ErrMaxPayload) || errors.Is(err, nats.ErrBadHeaderMsg) {
-		l.unsendable(d, err)
+		sh.rejectUnsendable(d, err)
 		return
 	}
-	if l.now >= l.stallToldAt {
-		l.stallToldAt = l.now + int64(stallTold)
-		l.s.log.Warn("a delivery could not be sent and is tried again until it can", "queue", d.q.name, "subscription", c.ID, "error", err)
+	if sh.now >= sh.nextStallLog {
+		sh.nextStallLog = sh.now + int64(stallLogInterval)
+		sh.svc.log.Warn("failed to send delivery; retrying", "queue", d.queue.name, "subscription", c.ID, "error", err)
 	}
-	l.stalledUntil = l.now + int64(stall)
-	d.forgetSpan()
-	l.putBack(d)
+	sh.stalledUntil = sh.now + int64(dispatchStallDelay)
+	d.dropSpan()
+	sh.requeue(d)
 }
 
-// unsendable gives a delivery up whose message was published when NATS took
-// more: it must not stop the others.
-func (l *shard) unsendable(d *delivery, err error) {
-	l.about(d.e).Warn("a message cannot be sent to a worker, and is given up", "error", err)
-	l.release(d)
-	l.judge(d, protocol.Rejected, "the message cannot be sent to a worker: "+err.Error())
+// rejectUnsendable rejects a message that NATS cannot carry, for example because max_payload was
+// lowered after the publish. Retrying it would block the queue.
+func (sh *shard) rejectUnsendable(d *delivery, err error) {
+	sh.entryLogger(d.entry).Warn("rejecting message that cannot be sent to a worker", "error", err)
+	sh.releaseCapacity(d)
+	sh.requestAction(d, protocol.Rejected, "failed to send the message to a worker: "+err.Error())
 }
 
-// pause keeps e from being delivered before it is due.
-func (l *shard) pause(e *broker.Entry) {
-	e.Slot = paused
-	l.pauses.add(e)
+// pause holds e in the shard until it is due.
+func (sh *shard) pause(e *broker.Entry) {
+	e.OwnerState = statePaused
+	sh.paused.add(e)
 }
 
-// resume ends the rests and pauses whose time has come.
-func (l *shard) resume() {
-	for e := l.pauses.first(); e != nil && e.Due <= l.wall; e = l.pauses.first() {
-		l.pauses.take()
-		e.Slot = nil
-		l.waited(e)
-		l.queueOf(e).add(e)
+// resumeDue makes due entries deliverable and ends expired consumer backoffs.
+func (sh *shard) resumeDue() {
+	for e := sh.paused.first(); e != nil && e.Due <= sh.wall; e = sh.paused.first() {
+		sh.paused.removeFirst()
+		e.OwnerState = nil
+		sh.recordDelaySpan(e)
+		sh.queueOf(e).add(e)
 	}
-	kept := l.resting[:0]
-	for _, c := range l.resting {
-		l.wake(c.q)
-		if l.rested(c) > l.now {
+	kept := sh.backingOff[:0]
+	for _, c := range sh.backingOff {
+		sh.markDispatchable(c.queue)
+		if sh.nextBackoffChange(c) > sh.now {
 			kept = append(kept, c)
 		}
 	}
-	clear(l.resting[len(kept):])
-	l.resting = kept
+	clear(sh.backingOff[len(kept):])
+	sh.backingOff = kept
 }
 
-// rested is when something about a resting consumer changes next.
-func (l *shard) rested(c *consumer) int64 {
-	if l.now < c.quietUntil {
-		return c.quietUntil
+// nextBackoffChange returns when c's backoff ends or, after that, when its probation ends.
+func (sh *shard) nextBackoffChange(c *consumer) int64 {
+	if sh.now < c.backoffUntil {
+		return c.backoffUntil
 	}
-	return c.provenAt
+	return c.probationUntil
 }
 
-// rest gives c a rest.
-func (l *shard) rest(c *consumer) {
-	if l.now >= c.provenAt {
-		l.resting = append(l.resting, c)
+// backOffConsumer starts a backoff for c and schedules a wakeup for its end.
+func (sh *shard) backOffConsumer(c *consumer) {
+	if sh.now >= c.probationUntil {
+		sh.backingOff = append(sh.backingOff, c)
 	}
-	c.rest(l.now)
+	c.backOff(sh.now)
 }

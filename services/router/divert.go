@@ -11,117 +11,119 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// What of a group follows a dead letter to the dead letters
-// (protocol.DeadLetterDivert) may take several commits. A note written before
-// the first says how far it goes, so that the next owner of the lane ends it.
-const divertNote = "divert/" // followed by the group's number and the queue
+// divertKeyPrefix prefixes the ledger metadata key of a diversion in progress. With
+// protocol.DeadLetterDivert, a dead letter's successors in its group are dead-lettered too, which
+// can take several commits. The metadata entry is written first, so the shard's next owner can
+// finish the diversion after a crash.
+const divertKeyPrefix = "divert/" // followed by the group id and the queue name
 
-// diversion is such a note: the letter, and the newest of what follows it.
-type diversion struct{ letter, last ledger.Key }
+// diversion is the persisted range of a diversion: the dead letter and its last successor.
+type diversion struct{ deadLetter, last ledger.Key }
 
 func (d diversion) encode() []byte {
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(d.letter)), uint64(d.last))
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(d.deadLetter)), uint64(d.last))
 }
 
 func divertKey(q *queue, group uint64) string {
-	return fmt.Sprintf("%s%016x%s", divertNote, group, q.name)
+	return fmt.Sprintf("%s%016x%s", divertKeyPrefix, group, q.name)
 }
 
-// behind are the entries of e's group that wait behind it.
-func (q *queue) behind(e *broker.Entry) []*broker.Entry {
+// successors returns the pending entries that follow e in its group.
+func (q *queue) successors(e *broker.Entry) []*broker.Entry {
 	var all []*broker.Entry
 	collect := func(x *broker.Entry) bool {
-		if q.groupOf(x) == q.groupOf(e) && x.Key > e.Key && x.Slot != unreadable {
+		if q.groupID(x) == q.groupID(e) && x.Key > e.Key && x.OwnerState != stateUnreadable {
 			all = append(all, x)
 		}
 		return true
 	}
-	q.held.edit().ahead(collect)
-	q.group(e).waiting.ahead(collect)
+	q.recovering.edit().scan(collect)
+	q.groupFor(e).pending.scan(collect)
 	return all
 }
 
-// divert dead-letters e with meta, and what waits behind it in its group. It
-// says whether e was.
-func (l *shard) divert(q *queue, e *broker.Entry, meta broker.Meta) bool {
-	behind := q.behind(e)
-	l.divertArrivals(q, e)
-	if len(behind) == 0 {
-		return l.giveUp(e, meta)
+// divert dead-letters e with meta, followed by its successors in its group. It reports whether e
+// was dead-lettered.
+func (sh *shard) divert(q *queue, e *broker.Entry, meta broker.Meta) bool {
+	successors := q.successors(e)
+	sh.divertArrivals(q, e)
+	if len(successors) == 0 {
+		return sh.deadLetter(e, meta)
 	}
-	note := diversion{letter: e.Key}
-	for _, x := range behind {
-		note.last = max(note.last, x.Key)
+	record := diversion{deadLetter: e.Key}
+	for _, x := range successors {
+		record.last = max(record.last, x.Key)
 	}
-	key := divertKey(q, q.groupOf(e))
-	if err := l.ledger.PutNote(key, note.encode(), nil); err != nil {
-		l.s.log.Error("what follows a dead letter is not diverted", "queue", q.name, "error", err)
-		return l.giveUp(e, meta)
+	key := divertKey(q, q.groupID(e))
+	if err := sh.ledger.PutMetadata(key, record.encode(), nil); err != nil {
+		sh.svc.log.Error("failed to persist diversion; successors are not dead-lettered", "queue", q.name, "error", err)
+		return sh.deadLetter(e, meta)
 	}
-	done := l.giveUp(e, meta)
+	done := sh.deadLetter(e, meta)
 	if done {
-		l.followLetter(behind, fmt.Sprintf("%s, before it in its group, was dead-lettered: %s", e.ID, meta.Reason))
+		sh.deadLetterSuccessors(successors, fmt.Sprintf("earlier message %s in the same group was dead-lettered: %s", e.ID, meta.Reason))
 	}
-	l.diverted(key)
+	sh.clearDiversion(key)
 	return done
 }
 
-// followLetter dead-letters entries because of another's end.
-func (l *shard) followLetter(entries []*broker.Entry, why string) {
+// deadLetterSuccessors dead-letters entries because an earlier message of their group was
+// dead-lettered.
+func (sh *shard) deadLetterSuccessors(entries []*broker.Entry, reason string) {
 	for _, e := range entries {
-		l.unplace(e)
-		e.Slot = settled
-		meta := l.storeOf(e).Meta(e)
-		meta.Reason, meta.Error, meta.LastFailure, meta.Due = protocol.ReasonDiverted, why, l.wall, 0
+		sh.unlinkEntry(e)
+		e.OwnerState = stateSettled
+		meta := sh.storeOf(e).Meta(e)
+		meta.Reason, meta.Error, meta.LastFailure, meta.Due = protocol.ReasonDiverted, reason, sh.wall, 0
 		if meta.FirstFailure == 0 {
-			meta.FirstFailure = l.wall
+			meta.FirstFailure = sh.wall
 		}
-		meta.Tell(ledger.Event{Kind: ledger.FollowedIt, At: l.wall, Generation: e.Generation, Attempt: e.Attempt, Error: why})
-		if !l.giveUp(e, meta) {
-			l.about(e).Error("what follows a dead letter could not follow it")
+		meta.AddEvent(ledger.Event{Kind: ledger.EventDiverted, At: sh.wall, Generation: e.Generation, Attempt: e.Attempt, Error: reason})
+		if !sh.deadLetter(e, meta) {
+			sh.entryLogger(e).Error("failed to dead-letter diverted message")
 		}
 	}
 }
 
-// diverted says that all of it is staged.
-func (l *shard) diverted(key string) {
-	if err := l.ledger.PutNote(key, nil, nil); err != nil {
-		l.s.log.Error("a diversion is not forgotten", "note", key, "error", err)
+// clearDiversion deletes the record of a diversion whose dead letters are all staged.
+func (sh *shard) clearDiversion(key string) {
+	if err := sh.ledger.PutMetadata(key, nil, nil); err != nil {
+		sh.svc.log.Error("failed to delete diversion record", "key", key, "error", err)
 	}
 }
 
-// endDiversions ends what the lane's last owner has begun, as soon as it is known
-// where to; false before. A letter that is live was not decided: nothing follows
-// it then.
-func (l *shard) endDiversions() bool {
-	if l.diversionsEnded {
+// resumeDiversions finishes the diversions that the shard's previous owner started. It returns
+// false until the DLQ shards are known. If the first message is still undecided, it was never
+// dead-lettered, and its successors are not diverted.
+func (sh *shard) resumeDiversions() bool {
+	if sh.diversionsResumed {
 		return true
 	}
-	for key, value := range l.ledger.Notes() {
-		rest, found := strings.CutPrefix(key, divertNote)
+	for key, value := range sh.ledger.AllMetadata() {
+		rest, found := strings.CutPrefix(key, divertKeyPrefix)
 		if !found || len(rest) < 16 || len(value) != 16 {
 			continue
 		}
-		if !l.s.next.known() {
+		if !sh.svc.handoverTargets.known() {
 			return false
 		}
 		d := diversion{ledger.Key(binary.BigEndian.Uint64(value)), ledger.Key(binary.BigEndian.Uint64(value[8:]))}
 		group, err := strconv.ParseUint(rest[:16], 16, 64)
-		if letter := l.ledger.Entry(d.letter); err == nil && (letter == nil || letter.Decided) {
-			q := l.queue(rest[16:])
-			l.followLetter(q.upTo(group, d), "a message before it in its group was dead-lettered")
+		if deadLetter := sh.ledger.Entry(d.deadLetter); err == nil && (deadLetter == nil || deadLetter.Decided) {
+			q := sh.getOrCreateQueue(rest[16:])
+			sh.deadLetterSuccessors(q.entriesInDiversion(group, d), "an earlier message in the same group was dead-lettered")
 		}
-		l.diverted(key)
+		sh.clearDiversion(key)
 	}
-	l.diversionsEnded = true
+	sh.diversionsResumed = true
 	return true
 }
 
-// upTo are the group's entries that a diversion reaches, of what was replayed.
-func (q *queue) upTo(group uint64, d diversion) []*broker.Entry {
+// entriesInDiversion returns the replayed entries of a group that fall within d.
+func (q *queue) entriesInDiversion(group uint64, d diversion) []*broker.Entry {
 	var all []*broker.Entry
-	q.held.edit().ahead(func(e *broker.Entry) bool {
-		if q.groupOf(e) == group && e.Key > d.letter && e.Key <= d.last {
+	q.recovering.edit().scan(func(e *broker.Entry) bool {
+		if q.groupID(e) == group && e.Key > d.deadLetter && e.Key <= d.last {
 			all = append(all, e)
 		}
 		return true

@@ -13,15 +13,15 @@ import (
 )
 
 const (
-	behindLetter = 1500
-	smallFrames  = 84 << 10 // so that their end takes several commits
+	successorCount = 1500
+	smallFrames    = 84 << 10 // forces the diversion to take several commits
 )
 
-func diverting(s *protocol.Subscription) {
+func withDivertPolicy(s *protocol.Subscription) {
 	s.Type, s.OnDeadLetter = protocol.TypeFIFO, protocol.DeadLetterDivert
 }
 
-// publishInGroup publishes n messages in one group, one after the other.
+// publishInGroup publishes n messages in one group, sequentially.
 func (f *fixture) publishInGroup(route string, n int) {
 	f.Helper()
 	for i := range n {
@@ -29,9 +29,9 @@ func (f *fixture) publishInGroup(route string, n int) {
 			Subject: protocol.PublishQueueSubject("e1", route), Data: []byte(strconv.Itoa(i)),
 			Header: nats.Header{protocol.HeaderGroup: {"g"}},
 		}
-		answer, err := f.nc.RequestMsgWithContext(f.guarded(), m)
+		reply, err := f.nc.RequestMsgWithContext(f.timeoutContext(), m)
 		f.must(err)
-		if refused := protocol.ParseErrorBody(answer.Data); refused != nil {
+		if refused := protocol.ParseErrorBody(reply.Data); refused != nil {
 			f.Fatal(refused)
 		}
 	}
@@ -44,56 +44,55 @@ func (f *fixture) jetStream() jetstream.JetStream {
 	return js
 }
 
-// written is what the routers have written, in order.
-func (f *fixture) written() (config jetstream.StreamConfig, frames []*jetstream.RawStreamMsg) {
+// readLog returns the configuration and frames of the router's stream.
+func (f *fixture) readLog() (config jetstream.StreamConfig, frames []*jetstream.RawStreamMsg) {
 	f.Helper()
-	stream, err := f.jetStream().Stream(f.guarded(), ledger.StreamOf("router"))
+	stream, err := f.jetStream().Stream(f.timeoutContext(), ledger.StreamName("router"))
 	f.must(err)
 	info := stream.CachedInfo()
 	for seq := uint64(1); seq <= info.State.LastSeq; seq++ {
-		m, err := stream.GetMsg(f.guarded(), seq)
+		m, err := stream.GetMsg(f.timeoutContext(), seq)
 		f.must(err)
 		frames = append(frames, m)
 	}
 	return info.Config, frames
 }
 
-// restore writes a log, as a crash left it.
-func (f *fixture) restore(config jetstream.StreamConfig, frames []*jetstream.RawStreamMsg) {
+// restoreLog creates the router's stream with the given frames, as after a crash.
+func (f *fixture) restoreLog(config jetstream.StreamConfig, frames []*jetstream.RawStreamMsg) {
 	f.Helper()
 	js := f.jetStream()
-	_, err := js.CreateStream(f.guarded(), config)
+	_, err := js.CreateStream(f.timeoutContext(), config)
 	f.must(err)
 	for _, m := range frames {
 		header := m.Header
 		header.Del(jetstream.ExpectedLastSubjSeqHeader)
-		_, err := js.PublishMsg(f.guarded(), &nats.Msg{Subject: m.Subject, Header: header, Data: m.Data})
+		_, err := js.PublishMsg(f.timeoutContext(), &nats.Msg{Subject: m.Subject, Header: header, Data: m.Data})
 		f.must(err)
 	}
 }
 
-// The end of a dead letter's group takes several commits. Wherever a crash cuts
-// their row, the next owner ends what was begun: either the letter was not
-// decided, and is handled again, or everything behind it follows it and nothing
-// of that is handled.
-func TestADiversionThatWasCutIsEnded(t *testing.T) {
+// A diversion takes several commits, and a crash can occur after any of them. If the first message
+// was not dead-lettered yet, the next owner redelivers it. Otherwise the next owner dead-letters
+// all its successors and delivers none of them.
+func TestDivert_ResumesAfterCrash(t *testing.T) {
 	t.Parallel()
-	f := newFixtureOf(t, smallFrames)
-	f.keep("retry")
-	f.keep("dlq")
-	s := f.router("a", nil)
-	f.publishInGroup("r", 1+behindLetter)
-	_, published := f.written()
-	p := f.program(queueOf("r"), diverting)
-	p.end(p.next(), protocol.Rejected)
-	f.await("all to be dead", func() bool {
-		return f.queue("r").Counters[protocol.CountDeadLettered] == 1+behindLetter
+	f := newFixtureWithMaxPayload(t, smallFrames)
+	f.startSink("retry")
+	f.startSink("dlq")
+	s := f.startRouter("a", nil)
+	f.publishInGroup("r", 1+successorCount)
+	_, published := f.readLog()
+	p := f.startWorker(queueOf("r"), withDivertPolicy)
+	p.reply(p.next(), protocol.Rejected)
+	f.await("all messages to be dead-lettered", func() bool {
+		return f.queue("r").Counters[protocol.CountDeadLettered] == 1+successorCount
 	})
 	f.must(s.Stop(context.Background()))
-	config, frames := f.written()
+	config, frames := f.readLog()
 	cutInside := 0
 	for cut := len(published); cut <= len(frames); cut++ {
-		inside, whole := endsDiversion(t, config, frames[:cut])
+		inside, whole := checkDiversionResumes(t, config, frames[:cut])
 		if inside {
 			cutInside++
 		}
@@ -102,35 +101,35 @@ func TestADiversionThatWasCutIsEnded(t *testing.T) {
 		}
 	}
 	if cutInside < 2 {
-		t.Errorf("%d of the cuts were inside the diversion", cutInside)
+		t.Errorf("got %d cuts inside the diversion, want at least 2", cutInside)
 	}
 }
 
-// endsDiversion starts a router on a log. It says whether the letter was decided
-// and something behind it was not, and whether all of it was.
-func endsDiversion(t *testing.T, config jetstream.StreamConfig, frames []*jetstream.RawStreamMsg) (inside, whole bool) {
+// checkDiversionResumes starts a router on a truncated log and checks that the diversion completes.
+// It reports whether the log ended inside the diversion and whether it contained all of it.
+func checkDiversionResumes(t *testing.T, config jetstream.StreamConfig, frames []*jetstream.RawStreamMsg) (inside, whole bool) {
 	t.Helper()
-	f := newFixtureOf(t, smallFrames)
-	f.restore(config, frames)
-	f.router("b", nil)
-	before := f.queue("r") // there is nowhere to send them yet
+	f := newFixtureWithMaxPayload(t, smallFrames)
+	f.restoreLog(config, frames)
+	f.startRouter("b", nil)
+	before := f.queue("r") // the DLQ shards are not known yet
 	decided := before.Counters[protocol.CountDeadLettered] > 0
-	p := f.program(queueOf("r"), diverting)
-	f.keep("retry")
-	f.keep("dlq")
+	p := f.startWorker(queueOf("r"), withDivertPolicy)
+	f.startSink("retry")
+	f.startSink("dlq")
 	if !decided {
 		d := p.next()
 		if string(d.Data) != "0" {
-			t.Fatalf("%d frames: %s is delivered first", len(frames), d.Data)
+			t.Fatalf("%d frames: first delivery is %s, want 0", len(frames), d.Data)
 		}
-		p.end(d, protocol.Rejected)
+		p.reply(d, protocol.Rejected)
 	}
-	t.Logf("%d frames: ready %d, moving %d, dead-lettered %d", len(frames), before.Ready, before.Moving, before.Counters[protocol.CountDeadLettered])
-	q := f.empty("r")
-	if n := q.Counters[protocol.CountDeadLettered]; n != 1+behindLetter || len(p.got) != 0 {
-		t.Errorf("%d frames: %d of %d are dead, %d deliveries", len(frames), n, 1+behindLetter, len(p.got))
+	t.Logf("%d frames: ready %d, in handover %d, dead-lettered %d", len(frames), before.Ready, before.InHandover, before.Counters[protocol.CountDeadLettered])
+	q := f.awaitEmpty("r")
+	if n := q.Counters[protocol.CountDeadLettered]; n != 1+successorCount || len(p.deliveries) != 0 {
+		t.Errorf("%d frames: %d of %d dead-lettered with %d deliveries, want all with none", len(frames), n, 1+successorCount, len(p.deliveries))
 	}
 	f.publishInGroup("r", 1)
-	p.end(p.next(), protocol.Acknowledged)
+	p.reply(p.next(), protocol.Acknowledged)
 	return decided && before.Ready > 0, decided && before.Ready == 0
 }

@@ -37,19 +37,19 @@ func streamDurability(stream ledger.StreamStorage, sync string) string {
 	}
 }
 
-// recordDurability accounts for the copies that store p.at has just confirmed.
-// The receipt reports the weakest copy.
-func (p *publication) recordDurability(l *shard) {
-	r := l.remoteAt(p.at)
+// recordDurability accounts for the copies that p.currentStore has just confirmed. The receipt
+// reports the weakest copy.
+func (p *publication) recordDurability(sh *shard) {
+	r := sh.remoteForStore(p.currentStore)
 	switch {
-	case p.at == broker.Store(l.store):
-		p.durability = weaker(p.durability, l.s.builtin.Durability(""))
+	case p.currentStore == broker.Store(sh.store):
+		p.durability = weaker(p.durability, sh.svc.builtin.Durability(""))
 	case r == nil: // the broker was detached meanwhile, so nothing can be promised
 		p.durability = protocol.DurabilityNone
 	case p.route.topic == "":
 		p.durability = r.Durability(p.route.queue)
 	default:
-		for _, q := range p.to {
+		for _, q := range p.targets {
 			p.durability = weaker(p.durability, r.Durability(q.name))
 		}
 	}

@@ -15,7 +15,7 @@ import (
 func TestReceipt_UnstoredTopicPublishHasNoDurability(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.router("a", nil)
+	f.startRouter("a", nil)
 	if ack, refused := f.publishTopic("t", nil); ack.Durability != protocol.DurabilityNone {
 		t.Errorf("without subscribers: got %q (%v), want none", ack.Durability, refused)
 	}
@@ -40,10 +40,10 @@ func TestReceipt_DescribesStorageInsteadOfOptions(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f := newFixtureAlone(t)
-			f.must(f.router("a", c.first).Stop(f.guarded()))
-			f.router("a", c.restart)
-			if got := f.published("r").Durability; got != c.want {
+			f := newFixtureWithoutSinks(t)
+			f.must(f.startRouter("a", c.first).Stop(f.timeoutContext()))
+			f.startRouter("a", c.restart)
+			if got := f.mustPublish("r").Durability; got != c.want {
 				t.Errorf("got %q, want %q", got, c.want)
 			}
 		})
@@ -52,7 +52,7 @@ func TestReceipt_DescribesStorageInsteadOfOptions(t *testing.T) {
 
 func TestStart_MeasuresStorageBeforeShardsAcceptPublishes(t *testing.T) {
 	t.Parallel()
-	f := newFixtureAlone(t)
+	f := newFixtureWithoutSinks(t)
 	inbox := nats.NewInbox()
 	replies, err := f.nc.SubscribeSync(inbox + ".>")
 	f.must(err)
@@ -60,17 +60,17 @@ func TestStart_MeasuresStorageBeforeShardsAcceptPublishes(t *testing.T) {
 		stamp := protocol.PublishStamp{Producer: inbox, ExpiresMs: time.Now().Add(protocol.PublishTTL).UnixMilli()}
 		subject := protocol.ShardSubject(0, protocol.PublishQueueSubject("e1", "r"))
 		f.check(f.nc.PublishRequest(subject, string(stamp.AppendReply(nil))+"1", nil))
-		if m, err := replies.NextMsgWithContext(f.guarded()); err == nil {
+		if m, err := replies.NextMsgWithContext(f.timeoutContext()); err == nil {
 			t.Errorf("got %s before the first measurement, want no responders", m.Data)
 		} else if !errors.Is(err, nats.ErrNoResponders) {
 			t.Error(err)
 		}
 	})
-	f.router("a", func(o *router.Options) {
+	f.startRouter("a", func(o *router.Options) {
 		o.Shards = 1
-		o.Space = func() (protocol.Space, error) {
+		o.Space = func() (protocol.DiskSpace, error) {
 			publish()
-			return protocol.Space{Free: 1 << 30, Total: 1 << 30}, nil
+			return protocol.DiskSpace{Free: 1 << 30, Total: 1 << 30}, nil
 		}
 	})
 }

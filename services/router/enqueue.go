@@ -17,51 +17,50 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// A job is published like any other message, with its function in a header, or
-// in one JSON object by a call of protocol.FunctionEnqueue. Both become a
-// publication of the queue's lane.
+// A job is enqueued either by a publish that names its function in a header, or by a call of
+// protocol.FunctionEnqueue with a JSON object. Both become a publication on the queue's shard.
 
-// jobIngress takes what is published on SubjectPublishJob.
-func (s *Service) jobIngress(prefix string, passOn bool) *ingress {
+// newJobIngress returns an ingress for SubjectPublishJob.
+func (s *Service) newJobIngress(prefix string, canForward bool) *ingress {
 	return &ingress{
-		s: s, prefix: prefix, verb: verbJob, resolve: s.resolveJob, passOn: passOn, routes: make(map[string]*route),
+		svc: s, prefix: prefix, verb: verbJob, resolve: s.resolveJob, canForward: canForward, routes: make(map[string]*route),
 		document: new(filter.Document),
 	}
 }
 
-// resolveJob checks the name in what follows SubjectPublishJob.
+// resolveJob validates the queue name that follows SubjectPublishJob and returns its route.
 func (s *Service) resolveJob(rest string) *route {
 	if err := cmp.Or(scope.CheckQueue(rest), scope.CheckReserved(rest)); err != nil {
 		return &route{err: err}
 	}
 	queue := scope.JobsQueue(rest)
-	return &route{queue: queue, named: rest, slot: s.slotOf(queue)}
+	return &route{queue: queue, namedQueue: rest, shard: s.shardForQueue(queue)}
 }
 
-// job takes the headers of a job out of those of its publish, which must not have
-// such.
-func (p *publication) job(h nats.Header) error {
+// extractJobHeaders moves the job headers from h into p and validates them. They must be removed
+// before the remaining headers are validated, because their names are reserved.
+func (p *publication) extractJobHeaders(h nats.Header) error {
 	p.jobHeaders = &jobHeaders{
-		function: take(h, protocol.HeaderFunction), namespace: take(h, protocol.HeaderNamespace), receipt: take(h, protocol.HeaderReceipt),
+		function: popHeader(h, protocol.HeaderFunction), namespace: popHeader(h, protocol.HeaderNamespace), receipt: popHeader(h, protocol.HeaderReceipt),
 	}
-	return p.check()
+	return p.validate()
 }
 
-func take(h nats.Header, name string) []string {
+func popHeader(h nats.Header, name string) []string {
 	values := h[name]
 	delete(h, name)
 	return values
 }
 
-// jobHeaders are those of a job, each as it is kept with the message.
+// jobHeaders holds the header values that are stored with a job.
 type jobHeaders struct{ function, namespace, receipt []string }
 
-func (j *jobHeaders) check() error {
+func (j *jobHeaders) validate() error {
 	if max(len(j.function), len(j.namespace), len(j.receipt)) > 1 {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "%s, %s or %s is given twice: send one", protocol.HeaderFunction, protocol.HeaderNamespace, protocol.HeaderReceipt)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "duplicate %s, %s or %s header: send each at most once", protocol.HeaderFunction, protocol.HeaderNamespace, protocol.HeaderReceipt)
 	}
 	if len(j.function) == 0 {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the job names no function: set the header %s", protocol.HeaderFunction)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "the job has no function: set the %s header", protocol.HeaderFunction)
 	}
 	if err := scope.CheckFunction(j.function[0]); err != nil {
 		return err
@@ -73,8 +72,8 @@ func (j *jobHeaders) check() error {
 			return err
 		}
 	}
-	if f.IsOwn() {
-		return protocol.Errorf(protocol.CodeForbidden, "%s is the mesh's own function, and takes no jobs: call it", f.ID)
+	if f.IsReserved() {
+		return protocol.Errorf(protocol.CodeForbidden, "%s is a built-in function and does not accept jobs: call it directly", f.ID)
 	}
 	if len(j.receipt) > 0 {
 		return checkReceipt(j.receipt[0])
@@ -84,13 +83,13 @@ func (j *jobHeaders) check() error {
 
 func checkReceipt(receipt string) error {
 	if receipt == "" || len(receipt) > protocol.MaxReceipt || strings.ContainsAny(receipt, "\r\n\x00") || strings.TrimSpace(receipt) != receipt {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the receipt of a job is %.64q: it is 1 to %d bytes on one line, without space around it", receipt, protocol.MaxReceipt)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid job receipt id %.64q: use 1 to %d bytes on one line, without leading or trailing space", receipt, protocol.MaxReceipt)
 	}
 	return nil
 }
 
-// keep puts them back where they belong.
-func (j *jobHeaders) keep(h map[string][]string) map[string][]string {
+// addTo adds the job headers to h, allocating h if it is nil, and returns it.
+func (j *jobHeaders) addTo(h map[string][]string) map[string][]string {
 	if h == nil {
 		h = make(map[string][]string, 3)
 	}
@@ -104,32 +103,31 @@ func (j *jobHeaders) keep(h map[string][]string) map[string][]string {
 	return h
 }
 
-// order gives a job its place in its queue, as the queue's definition says, if
-// its data is what a function takes; none is null.
-func (p *publication) order(d *protocol.QueueDefinition, document *filter.Document) error {
+// setJobOrdering validates that the job's payload is JSON and sets its group and priority from the
+// fields that the queue definition names. An empty payload becomes null.
+func (p *publication) setJobOrdering(d *protocol.QueueDefinition, document *filter.Document) error {
 	if len(p.message.Body) == 0 {
 		p.message.Body = []byte("null")
 	}
 	if !document.Input(p.message.Body).IsJSON() {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the data of a job for the queue %s is no JSON: it is one JSON value in UTF-8, such as null", p.route.named)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "job data for queue %s is not valid JSON: send one UTF-8 JSON value, such as null", p.route.namedQueue)
 	}
 	if d.Type == protocol.TypeFIFO {
 		group := document.Member(d.MessageGroupField)
 		if group == "" || len(group) > protocol.MaxGroup {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "the data of a job for the queue %s has no %s to be grouped by: it is a JSON object in which that is a non-empty string of at most %d bytes, or a number",
-				p.route.named, d.MessageGroupField, protocol.MaxGroup)
+			return protocol.Errorf(protocol.CodeInvalidArgs, "job data for queue %s has no valid group field %s: send a JSON object in which that field is a number or a non-empty string of at most %d bytes",
+				p.route.namedQueue, d.MessageGroupField, protocol.MaxGroup)
 		}
 		p.message.Group = group
 	}
 	if d.PriorityField != "" {
-		p.message.Priority = priorityOf(document.Member(d.PriorityField))
+		p.message.Priority = parsePriority(document.Member(d.PriorityField))
 	}
 	return nil
 }
 
-// priorityOf is a whole number from 0 on, what is above 255 counting as that; 0
-// for anything else.
-func priorityOf(text string) uint8 {
+// parsePriority parses a non-negative integer and caps it at 255. It returns 0 for any other input.
+func parsePriority(text string) uint8 {
 	n, err := strconv.ParseFloat(text, 64)
 	if errors.Is(err, strconv.ErrSyntax) || n < 0 || n != math.Trunc(n) {
 		return 0
@@ -137,59 +135,59 @@ func priorityOf(text string) uint8 {
 	return uint8(min(n, math.MaxUint8))
 }
 
-// readEnqueue reads a call of protocol.FunctionEnqueue.
-func readEnqueue(m *nats.Msg) (request, error) {
+// parseEnqueueCall decodes a call of protocol.FunctionEnqueue.
+func parseEnqueueCall(m *nats.Msg) (parsedCall, error) {
 	var q protocol.EnqueueRequest
 	if err := mesh.ReadInput(protocol.FunctionEnqueue, m.Data, &q); err != nil {
-		return request{}, err
+		return parsedCall{}, err
 	}
 	if strings.TrimSpace(q.Queue) == "" || strings.TrimSpace(q.FunctionID) == "" {
-		return request{}, protocol.Errorf(protocol.CodeInvalidArgs, "a job needs a queue and a function_id: one of them is missing")
+		return parsedCall{}, protocol.Errorf(protocol.CodeInvalidArgs, "queue and function_id are required")
 	}
-	return request{q.Queue, func(p *publication, maxPayload int) error { return p.enqueued(&q, m, maxPayload) }}, nil
+	return parsedCall{q.Queue, func(p *publication, maxPayload int) error { return p.fillFromEnqueue(&q, m, maxPayload) }}, nil
 }
 
-// enqueued makes a message of a call. A trace in the body is the job's, rather
-// than one in the call's headers.
-func (p *publication) enqueued(q *protocol.EnqueueRequest, m *nats.Msg, maxPayload int) error {
+// fillFromEnqueue builds the message of an enqueue call. Trace context in the request body takes
+// precedence over the call's headers.
+func (p *publication) fillFromEnqueue(q *protocol.EnqueueRequest, m *nats.Msg, maxPayload int) error {
 	j := &jobHeaders{function: []string{q.FunctionID}}
 	if q.Namespace != "" {
 		j.namespace = []string{q.Namespace}
 	}
 	if q.ReceiptID != "" {
-		p.receipt, j.receipt = q.ReceiptID, []string{q.ReceiptID}
+		p.receiptID, j.receipt = q.ReceiptID, []string{q.ReceiptID}
 	}
-	if err := j.check(); err != nil {
+	if err := j.validate(); err != nil {
 		return err
 	}
 	p.jobHeaders = j
 	if len(q.Data) == 0 {
 		q.Data = json.RawMessage("null")
 	}
-	header := calledWith(m.Header, q.Traceparent+q.Baggage == "")
+	header := messageHeadersOfCall(m.Header, q.Traceparent+q.Baggage == "")
 	if q.Traceparent != "" {
 		header[protocol.HeaderTraceparent] = []string{q.Traceparent}
 	}
 	if q.Baggage != "" {
 		header[protocol.HeaderBaggage] = []string{q.Baggage}
 	}
-	return p.fill(&nats.Msg{Header: header, Data: q.Data}, maxPayload)
+	return p.buildMessage(&nats.Msg{Header: header, Data: q.Data}, maxPayload)
 }
 
-// receiptOf is what a call that enqueued a job is answered with.
-func (p *publication) receiptOf(id uuid.UUID) ([]byte, error) {
-	return json.Marshal(protocol.EnqueueReply{ReceiptID: cmp.Or(p.receipt, id.String())})
+// encodeEnqueueReply returns the reply to an enqueue call.
+func (p *publication) encodeEnqueueReply(id uuid.UUID) ([]byte, error) {
+	return json.Marshal(protocol.EnqueueReply{ReceiptID: cmp.Or(p.receiptID, id.String())})
 }
 
-// mustBeDefined refuses a job for a queue that is not defined (any more). The
-// lane may not have been told yet.
-func (l *shard) mustBeDefined(q *queue) error {
+// ensureDefined returns an error if q is a named queue without a definition. It checks the
+// definition cache, because an update may not have reached the shard yet.
+func (sh *shard) ensureDefined(q *queue) error {
 	if q.jobs == nil || q.jobs.definition != nil {
 		return nil
 	}
-	config, err := l.s.definitions.of(q.jobs.name)
+	config, err := sh.svc.definitions.get(q.jobs.name)
 	if err == nil {
-		l.define(q.jobs.name, config)
+		sh.applyDefinition(q.jobs.name, config)
 	}
 	return err
 }

@@ -14,128 +14,130 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// Purge drops what the lane has of an execution. A handler that runs meanwhile
-// runs on, and its outcome is superseded; what has ended and is being judged or
-// recorded is dropped when that is known.
-func (l *shard) Purge(execution string) {
-	of := func(q *ledger.Queue) bool { return tombstone.ExecutionOf(q.Name) == execution }
-	for e := range l.entriesIn(of) {
-		l.drop(e)
+// Purge discards the shard's messages of an execution. Running handlers continue, and their
+// outcomes are superseded. A message whose retry decision is pending is discarded once the decision
+// arrives or is committed.
+func (sh *shard) Purge(execution string) {
+	inExecution := func(q *ledger.Queue) bool { return tombstone.ExecutionOf(q.Name) == execution }
+	for e := range sh.entriesIn(inExecution) {
+		sh.discard(e)
 	}
-	l.purgeRemotes(execution)
+	sh.purgeRemotes(execution)
 }
 
-// drop discards an entry of a purged execution, or of a queue that has ended,
-// unless something else about it is under way.
-func (l *shard) drop(e *broker.Entry) (dropped bool) {
-	if e.Decided || e.Slot == settled {
+// discard discards e and reports whether it did. It skips an entry that is already being settled,
+// decided or handed over.
+func (sh *shard) discard(e *broker.Entry) (discarded bool) {
+	if e.Decided || e.OwnerState == stateSettled {
 		return false
 	}
-	d, inHand := e.Slot.(*delivery)
+	d, inFlight := e.OwnerState.(*delivery)
 	switch {
-	case inHand && d.stage != running:
+	case inFlight && d.stage != stageRunning:
 		return false
-	case inHand:
-		l.release(d)
-		l.free(e)
+	case inFlight:
+		sh.releaseCapacity(d)
+		sh.freeDelivery(e)
 	default:
-		l.unplace(e)
+		sh.unlinkEntry(e)
 	}
-	q := l.queueOf(e)
-	delete(l.handedBack, e.Key)
-	l.settle(e, q, ledger.Discarded)
+	q := sh.queueOf(e)
+	delete(sh.requeueCounts, e.Key)
+	sh.settle(e, q, ledger.Discarded)
 	return true
 }
 
-// Known are the queues that the lane keeps something of: those with consumers
-// too.
-func (l *shard) Known() iter.Seq[string] { return maps.Keys(l.queues) }
+// KnownQueues returns the names of the queues for which the shard has state, including queues that only
+// have consumers.
+func (sh *shard) KnownQueues() iter.Seq[string] { return maps.Keys(sh.queues) }
 
-// Forget gives up what the lane keeps of a queue, unless somebody works on it.
-func (l *shard) Forget(name string) bool {
-	q := l.queues[name]
+// DeleteQueue deletes the shard's state for a queue. It returns false if the queue is still in use.
+func (sh *shard) DeleteQueue(name string) bool {
+	q := sh.queues[name]
 	if q == nil {
 		return true
 	}
-	if l.emptying(name) {
+	if sh.cleanUpRemoteQueue(name) {
 		return false
 	}
-	if len(q.consumers) > 0 || q.inflight+q.judging > 0 || q.staged > 0 || q.moving > 0 || q.listed || q.counts != nil {
+	if len(q.consumers) > 0 || q.inFlight+q.deciding > 0 || q.staged > 0 || q.inHandover > 0 || q.inRound || q.counts != nil {
 		return false
 	}
 	if q.ledger != nil {
-		q.ledger.Slot = nil
+		q.ledger.OwnerState = nil
 	}
-	if q.stays != nil {
-		q.stays = nil
-		l.noteStays(q)
+	if q.segments != nil {
+		q.segments = nil
+		sh.persistSegments(q)
 	}
 	q.clearOptions()
-	q.shard = nil // routes that lead to it look again
-	delete(l.queues, name)
-	delete(l.named, name)
-	delete(l.accounts.queues, name)
+	q.shard = nil // invalidates route.cachedQueue
+	delete(sh.queues, name)
+	delete(sh.namedQueues, name)
+	delete(sh.accounts.queues, name)
 	return true
 }
 
-// tell tells the lane what an execution is now.
-func (o *openShard) tell(ctx context.Context, q protocol.CloseRequest) (protocol.CloseReply, error) {
-	answers := make(chan closeAnswer, 1)
-	sent := o.running.Send(call(func(l *shard) {
-		err := l.closed.Tell(q, func(r protocol.CloseReply) { answers <- closeAnswer{reply: r} })
+// handleExecutionState applies a change of an execution's state and replies with its remaining
+// messages.
+func (o *ownedShard) handleExecutionState(ctx context.Context, q protocol.CloseRequest) (protocol.CloseReply, error) {
+	results := make(chan closeResult, 1)
+	sent := o.running.Send(funcEvent(func(sh *shard) {
+		err := sh.tombstones.Apply(q, func(r protocol.CloseReply) { results <- closeResult{reply: r} })
 		if err != nil {
-			answers <- closeAnswer{err: err}
+			results <- closeResult{err: err}
 			return
 		}
-		if q.State == protocol.ExecutionPurged && len(l.remotes) > 0 {
-			l.Purge(q.Execution) // also where the ledger holds nothing
+		if q.State == protocol.ExecutionPurged && len(sh.remotes) > 0 {
+			sh.Purge(q.Execution) // remote brokers may have messages even if the ledger has none
 		}
 	}))
 	if !sent {
-		return protocol.CloseReply{}, errMoving
+		return protocol.CloseReply{}, errShardMoving
 	}
 	select {
-	case a := <-answers:
-		if a.err == nil {
-			a.err = o.addFar(ctx, q.Execution, &a.reply)
+	case result := <-results:
+		if result.err == nil {
+			result.err = o.addRemoteLiveCount(ctx, q.Execution, &result.reply)
 		}
-		return a.reply, a.err
+		return result.reply, result.err
 	case <-o.running.Done():
-		return protocol.CloseReply{}, errMoving
+		return protocol.CloseReply{}, errShardMoving
 	case <-ctx.Done():
 		return protocol.CloseReply{}, ctx.Err()
 	}
 }
 
-type closeAnswer struct {
+type closeResult struct {
 	reply protocol.CloseReply
 	err   error
 }
 
-// executions adds up what this router's lanes have by execution.
-func (s *Service) executions(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionCountsPage, error) {
-	found, err := gather(ctx, s, func(l *shard) []protocol.QueueInfo { return l.list(protocol.QueuesRequest{}) })
+// listExecutions returns the message counts of this router's shards by execution.
+func (s *Service) listExecutions(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionCountsPage, error) {
+	found, err := queryAllShards(ctx, s, func(sh *shard) []protocol.QueueInfo { return sh.listQueues(protocol.QueuesRequest{}) })
 	if err != nil {
 		return protocol.ExecutionCountsPage{}, err
 	}
 	page := shardhost.ByExecution(slices.Concat(found...), q)
 	if s.hasBrokers() {
-		if page, err = s.withFar(ctx, slices.Concat(found...), page); err != nil {
+		if page, err = s.addRemoteExecutionCounts(ctx, slices.Concat(found...), page); err != nil {
 			return page, err
 		}
 	}
-	page.Instance, page.Share = s.o.Instance, s.share(len(found))
+	page.Instance, page.ShardCoverage = s.opts.Instance, s.shardCoverage(len(found))
 	return page, nil
 }
 
-// withFar is a page with what brokers hold of the executions on it.
-func (s *Service) withFar(ctx context.Context, queues []protocol.QueueInfo, page protocol.ExecutionCountsPage) (protocol.ExecutionCountsPage, error) {
+// addRemoteExecutionCounts returns page with the messages on remote brokers added to its
+// executions.
+func (s *Service) addRemoteExecutionCounts(ctx context.Context, queues []protocol.QueueInfo, page protocol.ExecutionCountsPage) (protocol.ExecutionCountsPage, error) {
 	listed := make(map[string]bool, len(page.Executions))
 	for i := range page.Executions {
 		listed[page.Executions[i].Execution] = true
 	}
 	queues = slices.DeleteFunc(queues, func(q protocol.QueueInfo) bool { return !listed[tombstone.ExecutionOf(q.Queue)] })
-	if err := s.lookFar(ctx, queues); err != nil {
+	if err := s.addRemoteDepths(ctx, queues); err != nil {
 		return page, err
 	}
 	more := page.More
@@ -144,10 +146,10 @@ func (s *Service) withFar(ctx context.Context, queues []protocol.QueueInfo, page
 	return page, nil
 }
 
-// closedNext is when the lane's next tombstone ends, on the service's clock.
-func (l *shard) closedNext() int64 {
-	if l.tombstoneEnd.IsZero() {
-		return l.now + int64(idle)
+// nextTombstoneDeadline returns when the shard's next tombstone expires, as a Service.clock value.
+func (sh *shard) nextTombstoneDeadline() int64 {
+	if sh.nextTombstoneExpiry.IsZero() {
+		return sh.now + int64(idleInterval)
 	}
-	return l.now + int64(l.tombstoneEnd.Sub(time.Unix(0, l.wall)))
+	return sh.now + int64(sh.nextTombstoneExpiry.Sub(time.Unix(0, sh.wall)))
 }

@@ -12,81 +12,81 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// closing tells every lane what the test's execution is, as the registry does,
-// and says how many of its messages are left.
-func (f *fixture) closing(q protocol.CloseRequest) (left, queues int64) {
+// setExecutionState sends the state of execution e1 to every shard, as the registry does. It
+// returns the numbers of remaining messages and queues.
+func (f *fixture) setExecutionState(q protocol.CloseRequest) (left, queues int64) {
 	f.Helper()
 	q.Execution = "e1"
 	for i := range 4 {
-		subject := protocol.SubjectLane + ledger.Name("router", i) + "." + protocol.VerbClose
-		r, err := mesh.Request[protocol.CloseReply](f.guarded(), f.nc, subject, q)
+		subject := protocol.SubjectRouterShard + ledger.Name("router", i) + "." + protocol.VerbClose
+		r, err := mesh.Request[protocol.CloseReply](f.timeoutContext(), f.nc, subject, q)
 		f.must(err)
 		left, queues = left+r.Live, queues+r.Queues
 	}
 	return left, queues
 }
 
-// What a purge finds under way is dropped as soon as that is over: a delivery
-// whose verdict is awaited goes nowhere, one in a handler's hands is superseded.
-func TestPurgeAndWhatIsUnderWay(t *testing.T) {
+// A purge also discards unsettled deliveries. One that awaits a decision is not retried, and the
+// outcome of one in flight is superseded.
+func TestPurge_DiscardsUnsettledDeliveries(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.deciding(nil)
-	f.router("a", nil)
-	p := f.program(queueOf("r"), func(s *protocol.Subscription) { s.Concurrency = 2 })
-	f.published("r")
-	p.end(p.next(), protocol.Failed)
-	f.published("r")
+	f.setDecider(nil)
+	f.startRouter("a", nil)
+	p := f.startWorker(queueOf("r"), func(s *protocol.Subscription) { s.Concurrency = 2 })
+	f.mustPublish("r")
+	p.reply(p.next(), protocol.Failed)
+	f.mustPublish("r")
 	running := p.next()
-	f.published("r")
-	f.published("r")
+	f.mustPublish("r")
+	f.mustPublish("r")
 	p.next()
-	f.await("two in hand", func() bool { return f.queue("r").InFlight == 2 })
+	f.await("two in-flight deliveries", func() bool { return f.queue("r").InFlight == 2 })
 	purged := protocol.CloseRequest{State: protocol.ExecutionPurged}
-	f.await("all but the one that is judged to be dropped", func() bool { left, _ := f.closing(purged); return left == 1 })
-	p.end(running, protocol.Acknowledged)
-	f.deciding(retryAtOnce)
-	f.await("nothing to be left", func() bool { left, _ := f.closing(purged); return left == 0 })
-	if went := f.taken("retry"); len(went) != 0 {
-		t.Errorf("went to retry: %+v", went)
+	f.await("only the delivery that awaits a decision to remain", func() bool { left, _ := f.setExecutionState(purged); return left == 1 })
+	p.reply(running, protocol.Acknowledged)
+	f.setDecider(retryImmediately)
+	f.await("all messages to be discarded", func() bool { left, _ := f.setExecutionState(purged); return left == 0 })
+	if went := f.receivedBy("retry"); len(went) != 0 {
+		t.Errorf("retry service received %+v, want nothing", went)
 	}
 	if q := f.queue("r"); q.Counters[protocol.CountDiscarded] != 4 || q.Counters[protocol.CountAcknowledged] != 0 {
-		t.Errorf("counted %v", q.Counters)
+		t.Errorf("unexpected counters: %v", q.Counters)
 	}
 	if _, refused := f.publish("r"); refused == nil || refused.Code != protocol.CodeExecutionClosed {
-		t.Errorf("publishing: got %v", refused)
+		t.Errorf("publish: got %v, want EXECUTION_CLOSED", refused)
 	}
-	f.closing(protocol.CloseRequest{State: protocol.ExecutionClosed, Forget: true})
-	if _, queues := f.closing(purged); queues != 1 {
-		t.Errorf("%d queues, want the one that is worked on", queues)
+	f.setExecutionState(protocol.CloseRequest{State: protocol.ExecutionClosed, Delete: true})
+	if _, queues := f.setExecutionState(purged); queues != 1 {
+		t.Errorf("got %d queues, want only the one with a consumer", queues)
 	}
 	p.record.Subscriptions = nil
-	f.tell(p.record)
-	f.await("the queue to be forgotten", func() bool {
-		_, queues := f.closing(protocol.CloseRequest{State: protocol.ExecutionClosed, Forget: true})
+	f.announceWorker(p.record)
+	f.await("the queue to be deleted", func() bool {
+		_, queues := f.setExecutionState(protocol.CloseRequest{State: protocol.ExecutionClosed, Delete: true})
 		return queues == 0
 	})
-	f.closing(protocol.CloseRequest{State: protocol.ExecutionOpen})
-	f.published("r")
+	f.setExecutionState(protocol.CloseRequest{State: protocol.ExecutionOpen})
+	f.mustPublish("r")
 	if q := f.queue("r"); q.Ready != 1 {
-		t.Errorf("reopened: %+v", q)
+		t.Errorf("after reopening: got %+v, want 1 ready", q)
 	}
 }
 
-// While nobody knows where scheduled messages wait, they wait here, and are
-// neither early nor lost; once it is known, they go there.
-func TestScheduledBeforeRetryWasEverStarted(t *testing.T) {
+// Until the retry service first starts, the shard holds scheduled messages and delivers them on
+// time. Afterward it hands them over.
+func TestSchedule_HoldsMessagesUntilRetryServiceStarts(t *testing.T) {
 	t.Parallel()
-	f := newFixtureAlone(t)
-	s := f.router("a", nil)
-	p := f.program(queueOf("r"), nil)
+	f := newFixtureWithoutSinks(t)
+	s := f.startRouter("a", nil)
+	p := f.startWorker(queueOf("r"), nil)
 	schedule := func(in time.Duration) time.Time {
 		due := time.Now().Add(in)
 		m := nats.NewMsg(protocol.PublishQueueSubject("e1", "r"))
 		m.Header.Set(protocol.HeaderDeliverAt, strconv.FormatInt(due.UnixMilli(), 10))
-		answer, err := f.nc.RequestMsgWithContext(f.guarded(), m)
+		reply, err := f.nc.RequestMsgWithContext(f.timeoutContext(), m)
 		f.must(err)
-		if refused := protocol.ParseErrorBody(answer.Data); refused != nil {
+		if refused := protocol.ParseErrorBody(reply.Data); refused != nil {
 			t.Fatal(refused)
 		}
 		return due.Truncate(time.Millisecond)
@@ -94,20 +94,20 @@ func TestScheduledBeforeRetryWasEverStarted(t *testing.T) {
 	due := schedule(400 * time.Millisecond)
 	m := p.next()
 	if early := time.Until(due); early > 0 {
-		t.Errorf("it came %v early", early)
+		t.Errorf("delivered %v early", early)
 	}
-	p.end(m, protocol.Acknowledged)
+	p.reply(m, protocol.Acknowledged)
 	schedule(time.Hour)
-	f.must(s.Stop(f.guarded()))
-	f.router("b", nil)
+	f.must(s.Stop(f.timeoutContext()))
+	f.startRouter("b", nil)
 	schedule(2 * time.Hour)
-	f.keep("retry")
-	f.keep("dlq")
-	f.await("both to be sent away", func() bool { return len(f.taken("retry")) == 2 })
-	for _, meta := range f.taken("retry") {
+	f.startSink("retry")
+	f.startSink("dlq")
+	f.await("both messages to be handed over", func() bool { return len(f.receivedBy("retry")) == 2 })
+	for _, meta := range f.receivedBy("retry") {
 		if meta.Attempt != 1 || meta.Due == 0 {
-			t.Errorf("sent away as %+v", meta)
+			t.Errorf("handed over as %+v, want attempt 1 with a due time", meta)
 		}
 	}
-	f.empty("r")
+	f.awaitEmpty("r")
 }

@@ -11,122 +11,121 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// An observer's filter is asked twice. When a message is published it keeps what
-// nobody there wants from being stored; a queue that nobody takes from stores
-// everything, since who comes back may have another filter. When a message is
-// delivered it decides, as it is then. What is left out either time is
-// acknowledged unseen, and counted.
+// An observer's filter is evaluated twice. At publish time, a message that matches no current
+// consumer is not stored. A queue without consumers stores everything, because the next consumer
+// may have a different filter. At delivery time, the current filters make the final decision. In
+// both cases a message that does not match is counted as filtered and never delivered.
 
-// setFilter takes a registration's filter over. One of a later version that
-// cannot be read wants everything, lest it is left out, and takes nothing.
+// setFilter compiles the subscription's filter. If the filter uses syntax from a newer version, the
+// consumer matches every message, so that none is dropped, but receives no deliveries.
 func (c *consumer) setFilter(s *protocol.Subscription) {
 	if c.filter != nil && bytes.Equal(s.Filters, c.Filters) {
 		return
 	}
-	c.filter, c.unreadable = &filter.Filter{}, false
+	c.filter, c.invalidFilter = &filter.Filter{}, false
 	if len(s.Filters) == 0 {
 		return
 	}
 	f, err := filter.Compile(s.Filters)
 	if err != nil {
-		c.unreadable = true
-		c.q.shard.s.log.Error("an observer's filter cannot be read; nothing is delivered to it: upgrade this router", "subscription", s.ID, "queue", s.Queue, "error", err)
+		c.invalidFilter = true
+		c.queue.shard.svc.log.Error("failed to compile observer filter; the observer receives nothing until this router is upgraded", "subscription", s.ID, "queue", s.Queue, "error", err)
 		return
 	}
 	c.filter = f
 }
 
-// refilter notes which filters the queue's consumers have, each once; none if
-// one of them takes everything.
-func (q *queue) refilter() {
+// rebuildFilters collects the distinct filters of the queue's consumers. The list is empty if any
+// consumer accepts all messages.
+func (q *queue) rebuildFilters() {
 	if q.jobs != nil {
 		return // jobs are not filtered
 	}
-	q.unsideline()
+	q.requeueDeferred()
 	q.filtering.edit().filters = nil
 	for _, c := range q.consumers {
-		if c.filter.Everything() && !c.unreadable {
+		if c.filter.MatchesAll() && !c.invalidFilter {
 			q.filtering.edit().filters = nil
 			return
 		}
-		c.nth = slices.IndexFunc(q.filtering.get().filters, func(f *filter.Filter) bool { return f.String() == c.filter.String() })
-		if c.nth < 0 {
-			c.nth = len(q.filtering.get().filters)
+		c.filterIndex = slices.IndexFunc(q.filtering.get().filters, func(f *filter.Filter) bool { return f.String() == c.filter.String() })
+		if c.filterIndex < 0 {
+			c.filterIndex = len(q.filtering.get().filters)
 			filtering := q.filtering.edit()
 			filtering.filters = append(filtering.filters, c.filter)
 		}
 	}
 }
 
-// toldAll says that the lane knows everyone there is: from now on what none of a
-// queue's consumers wants can be left out. Before, another might.
-func (l *shard) toldAll() {
-	l.everyone = true
-	for _, q := range l.queues {
+// onWorkersLoaded records that the shard knows all registered workers. Only then may it drop
+// messages that match no filter, because an unknown consumer might match them.
+func (sh *shard) onWorkersLoaded() {
+	sh.workersLoaded = true
+	for _, q := range sh.queues {
 		if len(q.filtering.get().filters) > 0 {
-			l.wake(q)
+			sh.markDispatchable(q)
 		}
 	}
 }
 
-// wants says whether one of the consumers wants what is published.
-func (q *queue) wants(d *filter.Document) bool {
+// matchesAnyFilter reports whether any consumer of the queue accepts the payload d.
+func (q *queue) matchesAnyFilter(d *filter.Document) bool {
 	return len(q.filtering.get().filters) == 0 || slices.ContainsFunc(q.filtering.get().filters, func(f *filter.Filter) bool { return f.Match(d) })
 }
 
-// isPlain says that the queue receives whatever is published as it is.
-func (q *queue) isPlain() bool {
-	return len(q.filtering.get().filters) == 0 && !q.delays() && q.policy.GroupField == ""
+// receivesUnmodified reports whether the queue has no filter, initial delay or group field.
+func (q *queue) receivesUnmodified() bool {
+	return len(q.filtering.get().filters) == 0 && !q.hasInitialDelay() && q.policy.GroupField == ""
 }
 
-// delays says whether what is published now is put off.
-func (q *queue) delays() bool {
+// hasInitialDelay reports whether a message published now must be delayed.
+func (q *queue) hasInitialDelay() bool {
 	return q.policy.DelayMs > 0 || q.filtering.get().lastDue > q.shard.wall
 }
 
-// address decides which of a topic's queues receive a publish, and what each
-// makes of it. The payload is read at most once.
-func (l *shard) address(t *topic, p *publication) []broker.Copy {
-	if !slices.ContainsFunc(t.queues, func(q *queue) bool { return !q.isPlain() }) {
-		p.to = t.queues
+// resolveCopies selects the queues of t that receive p and returns their copies. It parses the
+// payload at most once.
+func (sh *shard) resolveCopies(t *topic, p *publication) []broker.Copy {
+	if !slices.ContainsFunc(t.queues, func(q *queue) bool { return !q.receivesUnmodified() }) {
+		p.targets = t.queues
 		return t.copies
 	}
-	d := l.document.Input(p.message.Body)
-	l.copies = l.copies[:0]
+	d := sh.document.Input(p.message.Body)
+	sh.copies = sh.copies[:0]
 	for i, q := range t.queues {
-		if p.due == 0 && l.everyone && !q.isRemote() && !q.wants(d) {
-			if p.leftOut == nil {
-				p.to = slices.Clone(t.queues[:i])
+		if p.due == 0 && sh.workersLoaded && !q.isRemote() && !q.matchesAnyFilter(d) {
+			if p.filtered == nil {
+				p.targets = slices.Clone(t.queues[:i])
 			}
-			p.leftOut = append(p.leftOut, q)
+			p.filtered = append(p.filtered, q)
 			continue
 		}
-		if p.leftOut != nil {
-			p.to = append(p.to, q)
+		if p.filtered != nil {
+			p.targets = append(p.targets, q)
 		}
-		l.copies = append(l.copies, q.copyOf(d))
+		sh.copies = append(sh.copies, q.newCopy(d))
 	}
-	if p.leftOut == nil {
-		p.to = t.queues
+	if p.filtered == nil {
+		p.targets = t.queues
 	}
-	return l.copies
+	return sh.copies
 }
 
-// copyOf is what q makes of a publish.
-func (q *queue) copyOf(d *filter.Document) broker.Copy {
+// newCopy returns q's copy of a publish, with its group and due time.
+func (q *queue) newCopy(d *filter.Document) broker.Copy {
 	c := broker.Copy{Queue: q.name}
 	if field := q.policy.GroupField; field != "" {
-		c.Group = ledger.GroupOf(d.Member(field))
+		c.Group = ledger.GroupHash(d.Member(field))
 	}
-	if q.delays() {
-		c.Due = q.firstDue()
+	if q.hasInitialDelay() {
+		c.Due = q.nextInitialDue()
 	}
 	return c
 }
 
-// firstDue is when what is published now is first delivered. In a FIFO queue that
-// is never before what was published earlier, whatever becomes of the delay.
-func (q *queue) firstDue() int64 {
+// nextInitialDue returns the due time of a message published now. In a FIFO queue due times never
+// decrease, even if the delay is shortened.
+func (q *queue) nextInitialDue() int64 {
 	due := q.shard.wall + q.policy.DelayMs*int64(time.Millisecond)
 	if q.policy.fifo {
 		due = max(due, q.filtering.get().lastDue)
@@ -135,16 +134,16 @@ func (q *queue) firstDue() int64 {
 	return due
 }
 
-// countLeftOut counts a publish for the queues that do not receive it.
-func (l *shard) countLeftOut(p *publication) {
-	for _, q := range p.leftOut {
-		l.count(q, ledger.Published)
-		l.count(q, ledger.Filtered)
+// countFiltered counts p for the queues whose filters rejected it.
+func (sh *shard) countFiltered(p *publication) {
+	for _, q := range p.filtered {
+		sh.count(q, ledger.Published)
+		sh.count(q, ledger.Filtered)
 	}
 }
 
-// leaveOut acknowledges an entry that no consumer wants.
-func (l *shard) leaveOut(e *broker.Entry, q *queue) {
-	delete(l.handedBack, e.Key)
-	l.settle(e, q, ledger.Filtered)
+// settleFiltered settles an entry that matches no consumer's filter.
+func (sh *shard) settleFiltered(e *broker.Entry, q *queue) {
+	delete(sh.requeueCounts, e.Key)
+	sh.settle(e, q, ledger.Filtered)
 }

@@ -12,71 +12,69 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// member registers a member of a group with a filter.
-func (f *fixture) member(topic, group, filter string, change func(*protocol.Subscription)) *program {
+// groupMember registers a consumer group member with a filter.
+func (f *fixture) groupMember(topic, group, filter string, change func(*protocol.Subscription)) *fakeWorker {
 	f.Helper()
-	p := f.program(topic+"::@"+group, func(s *protocol.Subscription) {
+	p := f.startWorker(topic+"::@"+group, func(s *protocol.Subscription) {
 		s.Kind, s.Topic, s.Filters = protocol.KindObserve, topic, json.RawMessage(filter)
 		if change != nil {
 			change(s)
 		}
 	})
-	f.follow(topic, p.record)
+	f.syncWorker(topic, p.record)
 	return p
 }
 
-// A filter that a later version has written, and this router cannot read, has
-// nothing left out that it may want, and takes nothing; others of its group go
-// on.
-func TestAFilterThatCannotBeRead(t *testing.T) {
+// A member whose filter uses syntax from a newer version receives nothing, and messages that it
+// might match are retained. Other members of its group are unaffected.
+func TestFilter_UnknownSyntaxRetainsMessages(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.router("a", nil)
+	f.startRouter("a", nil)
 	const queue = "news::@g"
-	later := f.member("news", "g", `{"input.n":{"$resembles":"five"}}`, nil)
-	now := f.member("news", "g", `{"input.n":{"$lt":5}}`, nil)
+	newer := f.groupMember("news", "g", `{"input.n":{"$resembles":"five"}}`, nil)
+	current := f.groupMember("news", "g", `{"input.n":{"$lt":5}}`, nil)
 	for i := range 10 {
 		if _, refused := f.publishTopic("news", fmt.Appendf(nil, `{"n":%d}`, i)); refused != nil {
 			t.Fatal(refused)
 		}
 	}
 	for i := range 5 {
-		m := now.next()
+		m := current.next()
 		if want := fmt.Sprintf(`{"n":%d}`, i); string(m.Data) != want {
 			t.Errorf("%s, want %s", m.Data, want)
 		}
-		now.end(m, protocol.Acknowledged)
+		current.reply(m, protocol.Acknowledged)
 	}
-	f.await("what nobody here can judge to be left", func() bool { return f.queueNamed(queue).Ready == 5 && f.queueNamed(queue).InFlight == 0 })
-	later.record.Subscriptions[0].Filters = json.RawMessage(`{"input.n":{"$gt":6}}`)
-	f.follow("news", later.record)
+	f.await("the 5 unmatched messages to remain ready", func() bool { return f.queueNamed(queue).Ready == 5 && f.queueNamed(queue).InFlight == 0 })
+	newer.record.Subscriptions[0].Filters = json.RawMessage(`{"input.n":{"$gt":6}}`)
+	f.syncWorker("news", newer.record)
 	for i := 7; i < 10; i++ {
-		m := later.next()
+		m := newer.next()
 		if want := fmt.Sprintf(`{"n":%d}`, i); string(m.Data) != want {
 			t.Errorf("%s, want %s", m.Data, want)
 		}
-		later.end(m, protocol.Acknowledged)
+		newer.reply(m, protocol.Acknowledged)
 	}
-	f.await("the rest to be left out", func() bool {
+	f.await("the remaining messages to be filtered", func() bool {
 		q := f.queueNamed(queue)
 		return q.Ready == 0 && q.Counters[protocol.CountFiltered] == 2 && q.Counters[protocol.CountAcknowledged] == 8
 	})
-	if n := len(now.got) + len(later.got); n > 0 {
-		t.Errorf("%d deliveries too many", n)
+	if n := len(current.deliveries) + len(newer.deliveries); n > 0 {
+		t.Errorf("got %d extra deliveries", n)
 	}
 }
 
-// A backlog that is read from the disk goes to a group whose members want
-// different parts of it, take different numbers at once and fail some. The
-// lane's next owner learns of them one by one. Each message goes to one who wants
-// it, and what none wants to nobody.
-func TestABacklogForMembersWithFilters(t *testing.T) {
+// After a failover, a backlog is loaded from disk for group members that have different filters and
+// concurrency and fail some deliveries. The new owner loads the members one at a time. Each message
+// must go to a matching member, or be filtered if there is none.
+func TestFilter_DistributesBacklogToMatchingMembers(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	first := f.router("a", nil)
-	f.set(retaining(3_600_000)) // the queue receives for as long as publishing takes
+	first := f.startRouter("a", nil)
+	f.updateSettings(withRetention(3_600_000)) // the retention must outlast the publishing
 	const queue, messages, kinds = "news::@g", 3000, 6
-	f.member("news", "g", `{}`, nil).leaves()
+	f.groupMember("news", "g", `{}`, nil).deregister()
 	f.await("the queue to be detached", func() bool { return !f.queueNamed(queue).DetachedAt.IsZero() })
 	pad := make([]byte, 2000)
 	for i := range pad {
@@ -86,7 +84,7 @@ func TestABacklogForMembersWithFilters(t *testing.T) {
 	for w := range 4 {
 		publishing.Go(func() {
 			for i := w; i < messages; i += 4 {
-				m, err := f.nc.RequestWithContext(f.guarded(), protocol.PublishTopicSubject("news"), fmt.Appendf(nil, `{"kind":%d,"n":%d,"pad":%q}`, i%kinds, i, pad))
+				m, err := f.nc.RequestWithContext(f.timeoutContext(), protocol.PublishTopicSubject("news"), fmt.Appendf(nil, `{"kind":%d,"n":%d,"pad":%q}`, i%kinds, i, pad))
 				if err != nil || protocol.ParseErrorBody(m.Data) != nil {
 					f.Errorf("publishing: %v, %s", err, m.Data)
 				}
@@ -94,14 +92,14 @@ func TestABacklogForMembersWithFilters(t *testing.T) {
 		})
 	}
 	publishing.Wait()
-	f.must(first.Stop(f.guarded()))
+	f.must(first.Stop(f.timeoutContext()))
 
 	var mu sync.Mutex
 	acknowledged := map[int]int{}
 	for i, wants := range [][]int{{0, 1}, {1, 2, 3}, {3, 4}} {
 		filter, err := json.Marshal(map[string]any{"input.kind": map[string]any{"$in": wants}})
 		f.must(err)
-		p := f.program(queue, func(s *protocol.Subscription) {
+		p := f.startWorker(queue, func(s *protocol.Subscription) {
 			s.Kind, s.Topic, s.Filters, s.Concurrency, s.MaxRetries = protocol.KindObserve, "news", filter, 1+10*i, 100
 		})
 		random := rand.New(rand.NewPCG(uint64(i), 1))
@@ -112,7 +110,7 @@ func TestABacklogForMembersWithFilters(t *testing.T) {
 			}
 			f.check(json.Unmarshal(m.Data, &body))
 			if body.Kind != wants[0] && body.Kind != wants[1] && body.Kind != wants[len(wants)-1] {
-				f.Errorf("the member that wants %v has the kind %d", wants, body.Kind)
+				f.Errorf("member with filter %v received kind %d", wants, body.Kind)
 			}
 			if random.IntN(10) == 0 {
 				return protocol.Failed
@@ -123,9 +121,9 @@ func TestABacklogForMembersWithFilters(t *testing.T) {
 			return protocol.Acknowledged
 		})
 	}
-	f.router("b", nil)
+	f.startRouter("b", nil)
 	var q protocol.QueueInfo
-	f.await("the backlog to be worked off", func() bool {
+	f.await("the backlog to drain", func() bool {
 		q = f.queueNamed(queue)
 		return q.Consumers == 3 && q.Ready+q.InFlight == 0
 	})
@@ -136,8 +134,8 @@ func TestABacklogForMembersWithFilters(t *testing.T) {
 			t.Errorf("message %d was acknowledged %d times", i, acknowledged[i])
 		}
 	}
-	retried := len(f.taken("retry"))
+	retried := len(f.receivedBy("retry"))
 	if len(acknowledged)+retried != messages/kinds*(kinds-1) || q.Counters[protocol.CountFiltered] != messages/kinds || q.Counters[protocol.CountRetried] != uint64(retried) {
-		t.Errorf("%d acknowledged, %d to be tried again, %+v", len(acknowledged), retried, q)
+		t.Errorf("unexpected totals: %d acknowledged, %d retried, queue %+v", len(acknowledged), retried, q)
 	}
 }

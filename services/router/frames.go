@@ -11,21 +11,21 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// frameBytes bounds a frame of several deliveries: a worker keeps all of it as
-// long as it keeps one of their bodies.
-const frameBytes = 32 << 10
+// maxFrameBytes limits a frame with several deliveries, because a worker retains the whole frame
+// while it references any body in it.
+const maxFrameBytes = 32 << 10
 
-// frames are the deliveries of a turn that wait for their workers' frames. What
-// a turn has for a worker goes in one message, or a few; nothing waits longer.
-type frames struct {
-	open  map[string]*openFrame // by subject
-	order []*openFrame
-	spare spares[openFrame]
-	last  uint64 // number of the newest
-	token []byte
+// frameBatcher collects the deliveries of one dispatch round into frames, one or a few per worker.
+// All frames are sent at the end of the round.
+type frameBatcher struct {
+	open       map[string]*openFrame // by subject
+	pending    []*openFrame
+	free       freeList[openFrame]
+	lastNumber uint64 // number of the newest frame
+	token      []byte
 }
 
-// openFrame is a frame being filled.
+// openFrame is a frame that has not been sent yet.
 type openFrame struct {
 	subject    string
 	number     uint64
@@ -33,97 +33,98 @@ type openFrame struct {
 	deliveries []*delivery
 }
 
-// add puts d into its worker's frame.
-func (f *frames) add(l *shard, d *delivery, m *broker.Message) {
-	e, c := d.e, d.c
-	f.token = l.seal.append(f.token[:0], l.tokenOf(e))
+// add appends d to its worker's frame.
+func (f *frameBatcher) add(sh *shard, d *delivery, m *broker.Message) {
+	e, c := d.entry, d.consumer
+	f.token = sh.signer.appendSigned(f.token[:0], sh.tokenOf(e))
 	item := frame.Delivery{
 		Subscription: c.ID, Token: f.token, ID: e.ID, Attempt: e.Attempt, Generation: e.Generation,
-		MaxRetries: c.retries, TimeoutMs: c.timeout / int64(time.Millisecond),
-		Priority: m.Priority, Group: m.Group, Headers: m.Headers, Span: l.trace(d, m), Body: m.Body, Declined: l.declined(m),
-		FIFO: d.q.groups != nil,
+		MaxRetries: c.maxAttempts, TimeoutMs: c.timeout / int64(time.Millisecond),
+		Priority: m.Priority, Group: m.Group, Headers: m.Headers, Span: sh.startDeliverySpan(d, m), Body: m.Body, Unsampled: sh.isUnsampled(m),
+		FIFO: d.queue.groups != nil,
 	}
-	x := f.frame(l, c.frames, item.Size())
-	x.buf = frame.AppendDelivery(x.buf, &item)
-	x.deliveries = append(x.deliveries, d)
-	d.frame = x.number
+	fr := f.frameFor(sh, c.frameSubject, item.Size())
+	fr.buf = frame.AppendDelivery(fr.buf, &item)
+	fr.deliveries = append(fr.deliveries, d)
+	d.frame = fr.number
 }
 
-// frame is the subject's open frame, with room for so many bytes.
-func (f *frames) frame(l *shard, subject string, size int) *openFrame {
-	x := f.open[subject]
-	if x != nil && len(x.buf)+size <= frameBytes {
-		return x
+// frameFor returns the open frame for subject, starting a new one if size more bytes do not fit.
+func (f *frameBatcher) frameFor(sh *shard, subject string, size int) *openFrame {
+	fr := f.open[subject]
+	if fr != nil && len(fr.buf)+size <= maxFrameBytes {
+		return fr
 	}
 	if f.open == nil {
 		f.open = make(map[string]*openFrame)
 	}
-	x = f.spare.take()
-	f.last++
-	x.subject, x.number = subject, f.last
-	x.buf = frame.BeginDeliveries(x.buf[:0], l.ledger.Epoch())
-	f.open[subject] = x
-	f.order = append(f.order, x)
-	return x
+	fr = f.free.get()
+	f.lastNumber++
+	fr.subject, fr.number = subject, f.lastNumber
+	fr.buf = frame.BeginDeliveries(fr.buf[:0], sh.ledger.Epoch())
+	f.open[subject] = fr
+	f.pending = append(f.pending, fr)
+	return fr
 }
 
-// flush sends all that is open.
-func (f *frames) flush(l *shard) {
-	for _, x := range f.order {
-		f.send(l, x)
-		clear(x.deliveries)
-		*x = openFrame{buf: x.buf, deliveries: x.deliveries[:0]}
-		if cap(x.buf) <= 2*frameBytes {
-			f.spare = append(f.spare, x)
+// flush sends all open frames.
+func (f *frameBatcher) flush(sh *shard) {
+	for _, fr := range f.pending {
+		f.send(sh, fr)
+		clear(fr.deliveries)
+		*fr = openFrame{buf: fr.buf, deliveries: fr.deliveries[:0]}
+		if cap(fr.buf) <= 2*maxFrameBytes {
+			f.free = append(f.free, fr)
 		}
 	}
-	clear(f.order)
-	f.order = f.order[:0]
+	clear(f.pending)
+	f.pending = f.pending[:0]
 	clear(f.open)
 }
 
-// send sends a frame; what cannot be sent goes back.
-func (f *frames) send(l *shard, x *openFrame) {
-	f.token = l.seal.append(append(f.token[:0], l.reply...), frameToken(x.number, l.ledger.Epoch()))
-	err := l.s.bulk.PublishMsg(&nats.Msg{Subject: x.subject, Reply: string(f.token), Data: x.buf})
+// send sends a frame. If that fails, its deliveries are requeued, except that a single oversized
+// delivery is rejected.
+func (f *frameBatcher) send(sh *shard, fr *openFrame) {
+	f.token = sh.signer.appendSigned(append(f.token[:0], sh.outcomePrefix...), frameToken(fr.number, sh.ledger.Epoch()))
+	err := sh.svc.conn.PublishMsg(&nats.Msg{Subject: fr.subject, Reply: string(f.token), Data: fr.buf})
 	switch {
 	case err == nil:
-	case errors.Is(err, nats.ErrMaxPayload) && len(x.deliveries) == 1:
-		l.unsendable(x.deliveries[0], err)
+	case errors.Is(err, nats.ErrMaxPayload) && len(fr.deliveries) == 1:
+		sh.rejectUnsendable(fr.deliveries[0], err)
 	default:
-		l.s.log.Warn("deliveries could not be sent and are tried again", "lane", l.slot.name, "error", err)
-		l.stalledUntil = l.now + int64(stall)
-		for _, d := range x.deliveries {
-			d.forgetSpan()
-			l.putBack(d)
+		sh.svc.log.Warn("failed to send delivery frame; retrying", "shard", sh.ref.name, "error", err)
+		sh.stalledUntil = sh.now + int64(dispatchStallDelay)
+		for _, d := range fr.deliveries {
+			d.dropSpan()
+			sh.requeue(d)
 		}
 	}
 }
 
-// frameToken names a frame where others name a delivery, whose attempt is never
-// 0. The epoch keeps an earlier owner's frames apart.
+// frameToken returns the token of a frame. Its attempt is 0, which no delivery token has. The epoch
+// distinguishes it from the frames of previous owners.
 func frameToken(number, epoch uint64) token {
 	return token{key: ledger.Key(number), generation: uint32(epoch)}
 }
 
 func (t token) isFrame() bool { return t.attempt == 0 }
 
-// bounced puts the deliveries of a frame back that nobody was there to take.
-func (f *frames) bounced(l *shard, t token) {
-	if t != frameToken(uint64(t.key), l.ledger.Epoch()) {
+// handleNoResponders requeues the deliveries of a frame that had no subscriber.
+func (f *frameBatcher) handleNoResponders(sh *shard, t token) {
+	if t != frameToken(uint64(t.key), sh.ledger.Epoch()) {
 		return
 	}
 	var all []*delivery
-	for _, list := range l.deadlines {
+	for _, list := range sh.deadlines {
 		for d := list.first; d != nil; d = d.next {
-			if d.frame == uint64(t.key) && d.stage == running {
+			if d.frame == uint64(t.key) && d.stage == stageRunning {
 				all = append(all, d)
 			}
 		}
 	}
 	for _, d := range all {
-		d.forgetSpan()
-		l.rest(d.c)
-		l.putBack(d)
+		d.dropSpan()
+		sh.backOffConsumer(d.consumer)
+		sh.requeue(d)
 	}
 }

@@ -10,40 +10,40 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol/frame"
 )
 
-// framed is a program that takes frames. What it gets is put in p.got as if it
-// had come alone.
-func (f *fixture) framed(queue string, change func(*protocol.Subscription)) *program {
+// framedWorker starts a worker that accepts frames. It unpacks them into individual messages on its
+// deliveries channel.
+func (f *fixture) framedWorker(queue string, change func(*protocol.Subscription)) *fakeWorker {
 	f.Helper()
-	p := f.program(queue, change)
-	p.takeFrames(protocol.DeliverSubject("local", p.record.ID+"."+protocol.DeliverFrames))
+	p := f.startWorker(queue, change)
+	p.enableFrames(protocol.DeliverSubject("local", p.record.ID+"."+protocol.DeliverFrames))
 	return p
 }
 
-func (p *program) takeFrames(subject string) {
+func (p *fakeWorker) enableFrames(subject string) {
 	p.f.Helper()
-	p.subscribe(subject, p.unpack)
+	p.subscribe(subject, p.unpackFrame)
 	p.f.must(p.nc.Flush())
 	p.record.Frames = subject
-	p.f.tell(p.record)
+	p.f.announceWorker(p.record)
 }
 
-func (p *program) unpack(m *nats.Msg) {
+func (p *fakeWorker) unpackFrame(m *nats.Msg) {
 	shard, _, _ := protocol.SplitOutcome(m.Reply)
 	epoch, all := frame.Deliveries(m.Data)
 	for d, err := range all {
 		if err != nil || epoch == 0 || d.Subscription != p.record.Subscriptions[0].ID {
-			p.f.Errorf("a frame of epoch %d for %s: %v", epoch, d.Subscription, err)
+			p.f.Errorf("invalid frame: epoch %d, subscription %s, error %v", epoch, d.Subscription, err)
 			return
 		}
-		p.got <- &nats.Msg{
+		p.deliveries <- &nats.Msg{
 			Subject: m.Subject, Reply: protocol.SubjectOutcome + shard + "." + string(d.Token), Data: d.Body,
 			Header: nats.Header{protocol.HeaderAttempt: {strconv.FormatUint(uint64(d.Attempt), 10)}, protocol.HeaderMessageID: {d.ID.String()}},
 		}
 	}
 }
 
-// endAll sends outcomes in one frame; all are of one lane.
-func (p *program) endAll(outcomes map[*nats.Msg]protocol.Outcome) {
+// replyInFrame sends outcomes in one frame. All deliveries must come from the same shard.
+func (p *fakeWorker) replyInFrame(outcomes map[*nats.Msg]protocol.Outcome) {
 	p.f.Helper()
 	var b []byte
 	var shard string
@@ -55,24 +55,24 @@ func (p *program) endAll(outcomes map[*nats.Msg]protocol.Outcome) {
 	p.f.must(p.nc.Publish(protocol.SubjectOutcome+shard+"."+protocol.OutcomeFrame, b))
 }
 
-func TestFramesOfDeliveriesAndOutcomes(t *testing.T) {
+func TestFrames_CarryDeliveriesAndOutcomes(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.router("a", nil)
+	f.startRouter("a", nil)
 	for range 4 {
-		f.published("r")
+		f.mustPublish("r")
 	}
-	p := f.framed(queueOf("r"), nil)
+	p := f.framedWorker(queueOf("r"), nil)
 	a, b, c, d := p.next(), p.next(), p.next(), p.next()
-	p.endAll(map[*nats.Msg]protocol.Outcome{
+	p.replyInFrame(map[*nats.Msg]protocol.Outcome{
 		a: protocol.Acknowledged, b: protocol.Failed, c: protocol.Rejected, d: protocol.Cancelled,
 	})
-	again := p.next() // what was handed back; what failed is elsewhere
+	again := p.next() // the canceled delivery; the failed ones were handed over
 	if again.Header.Get(protocol.HeaderMessageID) != d.Header.Get(protocol.HeaderMessageID) || again.Header.Get(protocol.HeaderAttempt) != "1" {
-		t.Errorf("%v came again, not %v", again.Header, d.Header)
+		t.Errorf("redelivered %v, want %v", again.Header, d.Header)
 	}
-	p.endAll(map[*nats.Msg]protocol.Outcome{again: protocol.Acknowledged, a: protocol.Failed})
-	q := f.empty("r")
+	p.replyInFrame(map[*nats.Msg]protocol.Outcome{again: protocol.Acknowledged, a: protocol.Failed})
+	q := f.awaitEmpty("r")
 	for counter, want := range map[string]uint64{
 		protocol.CountAcknowledged: 2, protocol.CountFailed: 1, protocol.CountRejected: 1, protocol.CountDelivered: 5,
 	} {
@@ -82,66 +82,66 @@ func TestFramesOfDeliveriesAndOutcomes(t *testing.T) {
 	}
 }
 
-// A frame that nobody takes is not lost: all of it comes when somebody does.
-func TestFrameThatNobodyTakes(t *testing.T) {
+// A frame without a subscriber is requeued and delivered once the worker subscribes.
+func TestFrames_NoRespondersRequeuesFrame(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.router("a", nil)
+	f.startRouter("a", nil)
 	for range 5 {
-		f.published("r")
+		f.mustPublish("r")
 	}
-	p := f.program(queueOf("r"), func(s *protocol.Subscription) { s.Concurrency = 0 })
-	f.await("the worker to be known", func() bool { return f.queue("r").Consumers == 1 })
+	p := f.startWorker(queueOf("r"), func(s *protocol.Subscription) { s.Concurrency = 0 })
+	f.await("the worker to register", func() bool { return f.queue("r").Consumers == 1 })
 	p.record.Frames = protocol.DeliverSubject("local", p.record.ID+"."+protocol.DeliverFrames)
 	p.record.Subscriptions[0].Concurrency = 5
-	p.claiming(nil) // so that what was sent is not asked for
-	f.tell(p.record)
-	f.await("what was sent to come back", func() bool { return f.queue("r").InFlight == 0 })
-	p.takeFrames(p.record.Frames)
+	p.setReport(nil) // keeps an in-flight report from requeuing the deliveries
+	f.announceWorker(p.record)
+	f.await("the deliveries to be requeued", func() bool { return f.queue("r").InFlight == 0 })
+	p.enableFrames(p.record.Frames)
 	for range 5 {
-		p.end(p.next(), protocol.Acknowledged)
+		p.reply(p.next(), protocol.Acknowledged)
 	}
-	q := f.empty("r")
+	q := f.awaitEmpty("r")
 	if q.Counters[protocol.CountAcknowledged] != 5 || q.Counters[protocol.CountWorkerLost] != 0 {
-		t.Errorf("counted %v", q.Counters)
+		t.Errorf("unexpected counters: %v", q.Counters)
 	}
 }
 
-// A worker says for a single delivery of a frame what NATS would say for one
-// that nobody took: the others stay with it.
-func TestOneOfAFrameIsNotTaken(t *testing.T) {
+// A worker can reply "no responders" to one delivery of a frame. The other deliveries stay in
+// flight.
+func TestFrames_NoRespondersRequeuesSingleDelivery(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.router("a", nil)
-	f.published("r")
-	f.published("r")
-	p := f.framed(queueOf("r"), nil)
+	f.startRouter("a", nil)
+	f.mustPublish("r")
+	f.mustPublish("r")
+	p := f.framedWorker(queueOf("r"), nil)
 	a, b := p.next(), p.next()
 	f.must(p.nc.PublishMsg(&nats.Msg{Subject: a.Reply, Header: nats.Header{protocol.HeaderStatus: {protocol.StatusNoResponders}}}))
 	again := p.next()
 	if again.Reply != a.Reply {
-		t.Errorf("%s came again, not %s", again.Reply, a.Reply)
+		t.Errorf("redelivered %s, want %s", again.Reply, a.Reply)
 	}
-	p.end(again, protocol.Acknowledged)
-	p.end(b, protocol.Acknowledged)
-	if q := f.empty("r"); q.Counters[protocol.CountDelivered] != 2 {
-		t.Errorf("counted %v", q.Counters)
+	p.reply(again, protocol.Acknowledged)
+	p.reply(b, protocol.Acknowledged)
+	if q := f.awaitEmpty("r"); q.Counters[protocol.CountDelivered] != 2 {
+		t.Errorf("unexpected counters: %v", q.Counters)
 	}
 }
 
-func TestMalformedOutcomesChangeNothing(t *testing.T) {
+func TestFrames_IgnoresMalformedOutcomes(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.router("a", nil)
-	f.published("r")
-	p := f.framed(queueOf("r"), nil)
+	f.startRouter("a", nil)
+	f.mustPublish("r")
+	p := f.framedWorker(queueOf("r"), nil)
 	m := p.next()
 	shard, token, _ := protocol.SplitOutcome(m.Reply)
 	for _, b := range [][]byte{nil, {}, {9}, []byte("junk"), append(frame.AppendOutcome(nil, &frame.Outcome{Token: token + "x"}), 0xff)} {
 		f.must(p.nc.Publish(protocol.SubjectOutcome+shard+"."+protocol.OutcomeFrame, b))
 	}
-	p.end(m, protocol.Acknowledged)
-	if q := f.empty("r"); q.Counters[protocol.CountAcknowledged] != 1 || q.Counters[protocol.CountDelivered] != 1 {
-		t.Errorf("counted %v", q.Counters)
+	p.reply(m, protocol.Acknowledged)
+	if q := f.awaitEmpty("r"); q.Counters[protocol.CountAcknowledged] != 1 || q.Counters[protocol.CountDelivered] != 1 {
+		t.Errorf("unexpected counters: %v", q.Counters)
 	}
 }

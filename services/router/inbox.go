@@ -8,55 +8,54 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// What lanes and the presence watch ask others for. The answers arrive on one
-// subscription of the service, whose subjects say who asked and what:
-// <inbox>.<what>.<lane or worker>.<detail>. "No responders" arrives there too.
+// Kinds of asynchronous request. All replies, including "no responders", arrive on one
+// subscription. Their subjects have the form <inbox>.<kind>.<shard or worker>.<detail>.
 const (
-	askVerdicts = "verdicts" // detail: the question's number
-	askClaims   = "claims"   // detail: <when asked>-<worker id>
-	askLetters  = "letters"  // detail: the question's number
-	askProbe    = "probe"    // no lane: the worker id
+	replyKindActions     = "actions"    // detail: request id
+	replyKindInFlight    = "inflight"   // detail: <request time>-<worker id>
+	replyKindDeadLetters = "dlq-exists" // detail: request id
+	replyKindProbe       = "probe"      // followed only by the worker id
 )
 
-// inbox is the reply subject of a lane's question.
-func (l *shard) inbox(what string, number uint64) string {
-	return l.s.inbox + "." + what + "." + l.slot.name + "." + strconv.FormatUint(number, 10)
+// replySubject returns the reply subject for a request from this shard.
+func (sh *shard) replySubject(kind string, requestID uint64) string {
+	return sh.svc.inbox + "." + kind + "." + sh.ref.name + "." + strconv.FormatUint(requestID, 10)
 }
 
-func (l *shard) claimsInbox(w *worker) string {
-	return l.s.inbox + "." + askClaims + "." + l.slot.name + "." + strconv.FormatInt(l.now, 10) + "-" + w.id
+func (sh *shard) inFlightReplySubject(w *worker) string {
+	return sh.svc.inbox + "." + replyKindInFlight + "." + sh.ref.name + "." + strconv.FormatInt(sh.now, 10) + "-" + w.id
 }
 
-// ask publishes a question; the answer, if any, comes to the inbox.
-func (s *Service) ask(subject, reply string, q any) error {
+// sendRequest publishes q as JSON without waiting. Service.routeReply receives any reply.
+func (s *Service) sendRequest(subject, reply string, q any) error {
 	body, err := json.Marshal(q)
 	if err != nil {
 		return err
 	}
-	return s.bulk.PublishRequest(subject, reply, body)
+	return s.conn.PublishRequest(subject, reply, body)
 }
 
-// answer brings an answer to who asked.
-func (s *Service) answer(m *nats.Msg) {
-	what, rest, _ := strings.Cut(m.Subject[len(s.inbox)+1:], ".")
-	who, detail, _ := strings.Cut(rest, ".")
-	switch what {
-	case askOwner:
-		s.found(s.slot(who), m)
-	case askProbe:
-		s.presence.answered(who, m)
-	case askVerdicts:
-		if number, err := strconv.ParseUint(detail, 10, 64); err == nil {
-			s.slot(who).send(call(func(l *shard) { l.verdicts.answered(l, number, m) }))
+// routeReply passes a reply to the component that sent the request.
+func (s *Service) routeReply(m *nats.Msg) {
+	kind, rest, _ := strings.Cut(m.Subject[len(s.inbox)+1:], ".")
+	sender, detail, _ := strings.Cut(rest, ".")
+	switch kind {
+	case verbOwner:
+		s.handleOwnerReply(s.shardByName(sender), m)
+	case replyKindProbe:
+		s.presence.handleProbeReply(sender, m)
+	case replyKindActions:
+		if requestID, err := strconv.ParseUint(detail, 10, 64); err == nil {
+			s.shardByName(sender).send(funcEvent(func(sh *shard) { sh.decider.handleReply(sh, requestID, m) }))
 		}
-	case askLetters:
-		if number, err := strconv.ParseUint(detail, 10, 64); err == nil {
-			s.slot(who).send(call(func(l *shard) { l.blocks.answered(l, number, m) }))
+	case replyKindDeadLetters:
+		if requestID, err := strconv.ParseUint(detail, 10, 64); err == nil {
+			s.shardByName(sender).send(funcEvent(func(sh *shard) { sh.blocks.handleReply(sh, requestID, m) }))
 		}
-	case askClaims:
-		when, worker, _ := strings.Cut(detail, "-")
-		if asked, err := strconv.ParseInt(when, 10, 64); err == nil {
-			s.slot(who).send(call(func(l *shard) { l.claimed(worker, asked, m) }))
+	case replyKindInFlight:
+		timestamp, worker, _ := strings.Cut(detail, "-")
+		if requestedAt, err := strconv.ParseInt(timestamp, 10, 64); err == nil {
+			s.shardByName(sender).send(funcEvent(func(sh *shard) { sh.handleInFlightReport(worker, requestedAt, m) }))
 		}
 	}
 }

@@ -8,13 +8,13 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// server is a program that takes jobs for a function. It is in the registry's
-// list, and no event has told of it.
-func (f *fixture) server(function string) *program {
+// jobWorker starts a worker that accepts jobs for a function. The function appears only in the
+// registry's listing, not in an event.
+func (f *fixture) jobWorker(function string) *fakeWorker {
 	f.Helper()
-	p := f.program("/queue/e/unused", nil)
+	p := f.startWorker("/queue/e/unused", nil)
 	deliver := protocol.DeliverSubject("local", p.record.ID+"-f")
-	p.subscribe(deliver, func(m *nats.Msg) { p.got <- m })
+	p.subscribe(deliver, func(m *nats.Msg) { p.deliveries <- m })
 	f.must(p.nc.Flush())
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -26,26 +26,26 @@ func (f *fixture) server(function string) *program {
 	return p
 }
 
-// A question to the registry that fails says nothing of who serves a function:
-// it is asked again soon.
-func TestAFailedLookIsRepeated(t *testing.T) {
+// A failed registry request does not mean that a function has no workers. The router repeats the
+// request.
+func TestWorkerCache_RetriesFailedRefresh(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.failing = 3
-	p := f.server("late")
-	f.router("a", nil)
+	f.registryFailures = 3
+	p := f.jobWorker("late")
+	f.startRouter("a", nil)
 	m := &nats.Msg{Subject: protocol.PublishJobSubject(protocol.DefaultQueue), Header: nats.Header{protocol.HeaderFunction: {"late"}}, Data: []byte("1")}
 	f.await("the job to be stored", func() bool {
-		answer, err := f.nc.RequestMsgWithContext(f.guarded(), m)
-		return err == nil && protocol.ParseErrorBody(answer.Data) == nil
+		reply, err := f.nc.RequestMsgWithContext(f.timeoutContext(), m)
+		return err == nil && protocol.ParseErrorBody(reply.Data) == nil
 	})
 	d := p.next()
 	if string(d.Data) != "1" || d.Header.Get(protocol.HeaderAttempt) != "1" {
-		t.Errorf("the job is %q with %v", d.Data, d.Header)
+		t.Errorf("got job %q with headers %v, want 1 at attempt 1", d.Data, d.Header)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.failing > 0 {
-		t.Errorf("%d questions have not been asked", f.failing)
+	if f.registryFailures > 0 {
+		t.Errorf("%d injected registry failures remain, want 0", f.registryFailures)
 	}
 }

@@ -9,32 +9,31 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// jobs is what a named queue has beyond other queues: its definition, and a line
-// for each function that its jobs are for. A job whose function has nobody with
-// room for it stands aside in that line, so that those for others go past it; one
-// whose function nobody serves is looked at again when somebody comes who does.
-type jobs struct {
+// jobState is the additional state of a named queue: its definition and one functionQueue per
+// function. A job whose function has no worker with capacity is deferred to that functionQueue, so
+// jobs for other functions can pass it. Jobs for a function without workers stay there until a
+// worker registers.
+type jobState struct {
 	name       string
-	definition *protocol.QueueDefinition // nil: nobody has told any, or it was removed
-	lines      map[protocol.FunctionSpec]*line
-	served     []*line // those with jobs and consumers
+	definition *protocol.QueueDefinition // nil if not received yet or removed
+	byFunction map[protocol.FunctionSpec]*functionQueue
+	active     []*functionQueue // those with both jobs and consumers
 }
 
-// line is the jobs of a queue for one function, and who takes them.
-type line struct {
-	lineup
-	function  protocol.FunctionSpec
-	consumers []*consumer
-	next      int   // whose turn it is
-	looks     int64 // how often somebody was looked for
+// functionQueue holds a named queue's deferred jobs and consumers for one function.
+type functionQueue struct {
+	priorityQueue
+	function     protocol.FunctionSpec
+	consumers    []*consumer
+	nextConsumer int   // round-robin position
+	lookups      int64 // times a worker was needed and none was registered
 }
 
-// maxAside is how many jobs of a queue stand aside because those who serve their
-// functions have no room: beyond it the queue waits for them. Jobs that nobody
-// serves do not count.
-const maxAside = 1024
+// maxDeferredJobs limits the jobs of a queue that are deferred because their workers are at
+// capacity. At the limit, the whole queue waits. Jobs for functions without workers do not count.
+const maxDeferredJobs = 1024
 
-// functionOf is the function that a job is for.
+// functionOf returns the function that a job names.
 func functionOf(m *broker.Message) protocol.FunctionSpec {
 	return protocol.FunctionSpec{
 		Namespace: cmp.Or(headerOf(m, protocol.HeaderNamespace), protocol.DefaultNamespace),
@@ -42,14 +41,14 @@ func functionOf(m *broker.Message) protocol.FunctionSpec {
 	}
 }
 
-// nameless gives up a message that somebody has put straight into a named queue
-// and that is no job.
-func (l *shard) nameless(e *broker.Entry) {
-	meta := l.storeOf(e).Meta(e)
-	meta.Reason, meta.Error = protocol.ReasonRejected, "the message names no function in the header "+protocol.HeaderFunction+": enqueue a job instead, or discard it"
-	meta.LastFailure, meta.FirstFailure, meta.Due = l.wall, l.wall, 0
-	l.giveUp(e, meta)
-	e.Slot = settled
+// rejectNonJob dead-letters a message without a function, which an external producer wrote directly
+// to a named queue.
+func (sh *shard) rejectNonJob(e *broker.Entry) {
+	meta := sh.storeOf(e).Meta(e)
+	meta.Reason, meta.Error = protocol.ReasonRejected, "the message has no function in the header "+protocol.HeaderFunction+": enqueue a job instead, or discard the message"
+	meta.LastFailure, meta.FirstFailure, meta.Due = sh.wall, sh.wall, 0
+	sh.deadLetter(e, meta)
+	e.OwnerState = stateSettled
 }
 
 func headerOf(m *broker.Message, name string) string {
@@ -59,55 +58,55 @@ func headerOf(m *broker.Message, name string) string {
 	return ""
 }
 
-// define makes a named queue what its definition says; nil: it has none any more.
-// What it holds then waits for another.
-func (l *shard) define(name string, config *protocol.QueueDefinition) {
+// applyDefinition applies a named queue's definition. If config is nil, the queue keeps its jobs
+// but delivers none until it is defined again.
+func (sh *shard) applyDefinition(name string, config *protocol.QueueDefinition) {
 	queue := scope.JobsQueue(name)
-	if config == nil && l.queues[queue] == nil {
+	if config == nil && sh.queues[queue] == nil {
 		return
 	}
-	q := l.queue(queue)
+	q := sh.getOrCreateQueue(queue)
 	q.jobs.definition = config
 	if config == nil {
-		q.jobs.disband(q)
+		q.jobs.removeIdleFunctions(q)
 		return
 	}
 	q.setPolicy(q.jobs.policy())
 	for _, c := range q.consumers {
-		served := protocol.DeclaredFunction{FunctionSpec: c.line.function, Concurrency: c.asked}
+		served := protocol.DeclaredFunction{FunctionSpec: c.functionQueue.function, Concurrency: c.requestedConcurrency}
 		c.update(q.jobs.subscription(c.worker, c.Subscription.ID, c.Deliver, &served))
 	}
-	q.demand()
-	l.wake(q)
+	q.updateDemand()
+	sh.markDispatchable(q)
 }
 
-// disband forgets who would take jobs that the queue has none of.
-func (j *jobs) disband(q *queue) {
-	for f, n := range j.lines {
-		if n.size > 0 {
+// removeIdleFunctions removes the function queues that have no jobs, and their consumers.
+func (j *jobState) removeIdleFunctions(q *queue) {
+	for f, fq := range j.byFunction {
+		if fq.size > 0 {
 			continue
 		}
-		for _, c := range n.consumers {
+		for _, c := range fq.consumers {
 			q.detach(c)
 		}
-		delete(j.lines, f)
+		delete(j.byFunction, f)
 	}
 }
 
-// policy is how failures of the queue's jobs are answered.
-func (j *jobs) policy() policy {
+// policy returns the policy that the queue's definition specifies.
+func (j *jobState) policy() policy {
 	d := j.definition
 	p := policy{maxRetries: d.MaxRetries, backoffMs: d.BackoffMs, onDeadLetter: d.OnDeadLetter, maxPriority: uint8(d.MaxPriority)}
 	p.fifo = d.Type == protocol.TypeFIFO
 	return p
 }
 
-// subscription is a worker's consumer of the queue's jobs for a function. One
-// that is not known takes nothing more.
-func (j *jobs) subscription(w *worker, id, deliver string, f *protocol.DeclaredFunction) protocol.Subscription {
+// subscription builds the subscription through which w receives the queue's jobs for f. f is nil
+// for a placeholder consumer.
+func (j *jobState) subscription(w *worker, id, deliver string, f *protocol.DeclaredFunction) protocol.Subscription {
 	d := j.definition
 	if d == nil {
-		d = &notToldYet
+		d = &placeholderDefinition
 	}
 	sub := protocol.Subscription{
 		ID: id, Worker: w.id, Queue: scope.JobsQueue(j.name), Deliver: deliver,
@@ -123,188 +122,186 @@ func (j *jobs) subscription(w *worker, id, deliver string, f *protocol.DeclaredF
 	return sub
 }
 
-// notToldYet stands for a definition until it is told.
-var notToldYet = protocol.DefaultQueueDefinition()
+// placeholderDefinition is used until a queue's definition arrives.
+var placeholderDefinition = protocol.DefaultQueueDefinition()
 
-// line is a function's, made when the first job for it comes.
-func (q *queue) line(f protocol.FunctionSpec) *line {
-	n := q.jobs.lines[f]
-	if n == nil {
-		n = &line{function: f}
-		q.jobs.lines[f] = n
-		q.shard.staff(q, n)
+// functionQueueFor returns the queue for f, creating it for the first job.
+func (q *queue) functionQueueFor(f protocol.FunctionSpec) *functionQueue {
+	fq := q.jobs.byFunction[f]
+	if fq == nil {
+		fq = &functionQueue{function: f}
+		q.jobs.byFunction[f] = fq
+		q.shard.addAllJobWorkers(q, fq)
 	}
-	return n
+	return fq
 }
 
-// pick is the line's consumer whose turn it is, nil if none has room.
-func (n *line) pick(now int64) *consumer {
-	for range n.consumers {
-		if n.next >= len(n.consumers) {
-			n.next = 0
+// pickConsumer returns the next consumer with capacity in round-robin order, or nil.
+func (fq *functionQueue) pickConsumer(now int64) *consumer {
+	for range fq.consumers {
+		if fq.nextConsumer >= len(fq.consumers) {
+			fq.nextConsumer = 0
 		}
-		c := n.consumers[n.next]
-		n.next++
-		if c.free(now) {
+		c := fq.consumers[fq.nextConsumer]
+		fq.nextConsumer++
+		if c.hasCapacity(now) {
 			return c
 		}
 	}
 	return nil
 }
 
-// deliverJob is deliverNext for a named queue. As long as it is not known which
-// jobs of before this owner run, there may be as many as may run at once.
-func (l *shard) deliverJob(q *queue) bool {
+// deliverJob implements deliverNext for a named queue. It delivers nothing during recovery, because
+// the previous owner's deliveries may already use the queue's whole concurrency.
+func (sh *shard) deliverJob(q *queue) bool {
 	j := q.jobs
-	if j.definition == nil || q.inflight >= j.definition.Concurrency || q.held.get().size > 0 {
+	if j.definition == nil || q.inFlight >= j.definition.Concurrency || q.recovering.get().size > 0 {
 		return false
 	}
 	first := q.ready.peek()
-	if n, c := j.aside(l.now); n != nil && !before(first, n.peek(), &q.ready) {
-		return l.deliverAside(q, n, c)
+	if fq, c := j.nextDeferred(sh.now); fq != nil && !hasHigherPriority(first, fq.peek(), &q.ready) {
+		return sh.deliverDeferredJob(q, fq, c)
 	}
-	if first == nil || j.waiting() >= maxAside || len(l.serving) == 0 && l.storeOf(first).Message(first) == nil {
-		return false // what nobody can take is not read for that
+	if first == nil || j.deferredCount() >= maxDeferredJobs || len(sh.workersByFunction) == 0 && sh.storeOf(first).Message(first) == nil {
+		return false // without any job worker, bodies are not loaded
 	}
-	m := l.body(q, first)
+	m := sh.cachedMessage(q, first)
 	if m == nil {
 		return false
 	}
-	n := q.line(l.s.runs(functionOf(m)))
-	c := n.pick(l.now)
-	l.takeNext(q, first)
-	if c != nil && n.size == 0 {
-		l.deliver(first, c, m)
+	fq := q.functionQueueFor(sh.svc.jobKey(functionOf(m)))
+	c := fq.pickConsumer(sh.now)
+	sh.popReady(q, first)
+	if c != nil && fq.size == 0 {
+		sh.deliver(first, c, m)
 		return true
 	}
-	first.Slot = nil // its body is read again when its turn comes
-	q.standAside(n, first)
-	if len(n.consumers) == 0 {
-		l.strangers.add(l, first)
+	first.OwnerState = nil // the body is loaded again before delivery
+	q.deferJob(fq, first)
+	if len(fq.consumers) == 0 {
+		sh.unservedJobs.add(sh, first)
 	}
 	return true
 }
 
-// before says whether a, which may be nil, goes before b for its priority.
-func before(a, b *broker.Entry, in *lineup) bool {
-	return a != nil && min(a.Priority, in.most) > min(b.Priority, in.most)
+// hasHigherPriority reports whether a is non-nil and has a higher priority than b in pq.
+func hasHigherPriority(a, b *broker.Entry, pq *priorityQueue) bool {
+	return a != nil && min(a.Priority, pq.maxPriority) > min(b.Priority, pq.maxPriority)
 }
 
-// deliverAside delivers the first job of a line to c.
-func (l *shard) deliverAside(q *queue, n *line, c *consumer) bool {
-	e := n.peek()
-	m := l.body(q, e)
+// deliverDeferredJob delivers the first job of fq to c.
+func (sh *shard) deliverDeferredJob(q *queue, fq *functionQueue, c *consumer) bool {
+	e := fq.peek()
+	m := sh.cachedMessage(q, e)
 	if m == nil {
 		return false
 	}
-	n.pop()
-	q.jobs.counted(n)
-	l.takenAhead(q, e)
-	l.deliver(e, c, m)
+	fq.pop()
+	q.jobs.updateActive(fq)
+	sh.refillPrefetch(q, e)
+	sh.deliver(e, c, m)
 	return true
 }
 
-// aside is the line with the job that came first of those whose function has
-// somebody with room for it, and who that is.
-func (j *jobs) aside(now int64) (found *line, c *consumer) {
-	for _, n := range j.served {
-		if found != nil && !goesBefore(n.peek(), found.peek(), n.most) {
+// nextDeferred returns the function queue whose first job is next in delivery order among those
+// with an available consumer, and that consumer.
+func (j *jobState) nextDeferred(now int64) (found *functionQueue, c *consumer) {
+	for _, fq := range j.active {
+		if found != nil && !deliversBefore(fq.peek(), found.peek(), fq.maxPriority) {
 			continue
 		}
-		if taker := n.pick(now); taker != nil {
-			found, c = n, taker
+		if candidate := fq.pickConsumer(now); candidate != nil {
+			found, c = fq, candidate
 		}
 	}
 	return found, c
 }
 
-// goesBefore is the order of deliveries.
-func goesBefore(a, b *broker.Entry, most uint8) bool {
-	if p, q := min(a.Priority, most), min(b.Priority, most); p != q {
+// deliversBefore orders entries by descending priority, then by key.
+func deliversBefore(a, b *broker.Entry, maxPriority uint8) bool {
+	if p, q := min(a.Priority, maxPriority), min(b.Priority, maxPriority); p != q {
 		return p > q
 	}
 	return a.Key < b.Key
 }
 
-// waiting is how many jobs wait for somebody who serves their function to have
-// room.
-func (j *jobs) waiting() (size int) {
-	for _, n := range j.served {
-		size += n.size
+// deferredCount returns the number of jobs that are deferred because their workers are at capacity.
+func (j *jobState) deferredCount() (size int) {
+	for _, fq := range j.active {
+		size += fq.size
 	}
 	return size
 }
 
-// standAside puts a job into its line.
-func (q *queue) standAside(n *line, e *broker.Entry) {
-	if n.size == 0 {
-		n.lineup = lineup{most: q.ready.most}
-		if len(n.consumers) == 0 {
-			n.looks++
+// deferJob adds a job to its function queue.
+func (q *queue) deferJob(fq *functionQueue, e *broker.Entry) {
+	if fq.size == 0 {
+		fq.priorityQueue = priorityQueue{maxPriority: q.ready.maxPriority}
+		if len(fq.consumers) == 0 {
+			fq.lookups++
 		}
 	}
-	n.push(e)
-	q.jobs.counted(n)
+	fq.push(e)
+	q.jobs.updateActive(fq)
 }
 
-// counted takes note that a line has more or fewer jobs, or consumers.
-func (j *jobs) counted(n *line) {
-	i := slices.Index(j.served, n)
-	switch serves := n.size > 0 && len(n.consumers) > 0; {
-	case serves && i < 0:
-		j.served = append(j.served, n)
-	case !serves && i >= 0:
-		j.served = slices.Delete(j.served, i, i+1)
+// updateActive updates j.active after the jobs or consumers of fq have changed.
+func (j *jobState) updateActive(fq *functionQueue) {
+	i := slices.Index(j.active, fq)
+	switch active := fq.size > 0 && len(fq.consumers) > 0; {
+	case active && i < 0:
+		j.active = append(j.active, fq)
+	case !active && i >= 0:
+		j.active = slices.Delete(j.active, i, i+1)
 	}
 }
 
-// withdraw takes e out of the line it stands in; false if it stands in none.
-func (j *jobs) withdraw(e *broker.Entry) bool {
-	for _, n := range j.lines {
-		if n.size > 0 && n.remove(e) {
-			j.counted(n)
+// remove removes a deferred job and reports whether it was found.
+func (j *jobState) remove(e *broker.Entry) bool {
+	for _, fq := range j.byFunction {
+		if fq.size > 0 && fq.remove(e) {
+			j.updateActive(fq)
 			return true
 		}
 	}
 	return false
 }
 
-// rejoin puts everything back, to be looked at anew.
-func (j *jobs) rejoin(ready *lineup) {
-	for _, n := range j.lines {
-		for e := n.pop(); e != nil; e = n.pop() {
+// requeueAll moves all deferred jobs back to ready.
+func (j *jobState) requeueAll(ready *priorityQueue) {
+	for _, fq := range j.byFunction {
+		for e := fq.pop(); e != nil; e = fq.pop() {
 			ready.push(e)
 		}
-		j.counted(n)
+		j.updateActive(fq)
 	}
 }
 
-// ahead yields the jobs that stand aside and come next, about in order, until f
-// returns false; then it does too.
-func (j *jobs) ahead(now int64, f func(*broker.Entry) bool) bool {
-	for _, n := range j.served {
-		isFree := func(c *consumer) bool { return c.free(now) }
-		if slices.ContainsFunc(n.consumers, isFree) && !n.ahead(f) {
+// scanUpcoming calls f for the deferred jobs that have an available consumer, in approximate order.
+// It stops and returns false when f does.
+func (j *jobState) scanUpcoming(now int64, f func(*broker.Entry) bool) bool {
+	for _, fq := range j.active {
+		hasCapacity := func(c *consumer) bool { return c.hasCapacity(now) }
+		if slices.ContainsFunc(fq.consumers, hasCapacity) && !fq.scan(f) {
 			return false
 		}
 	}
 	return true
 }
 
-// mostUnserved bounds what a listing says of a queue.
-const mostUnserved = 100
+// maxUnservedListed limits the unserved functions that are listed per queue.
+const maxUnservedListed = 100
 
-// unserved are the functions that jobs wait for and nobody serves, those with
-// the most jobs first.
-func (j *jobs) unserved() []protocol.UnservedFunction {
+// unserved returns the functions that have jobs but no worker, by descending number of jobs.
+func (j *jobState) unserved() []protocol.UnservedFunction {
 	var all []protocol.UnservedFunction
-	for f, n := range j.lines {
-		if n.size > 0 && len(n.consumers) == 0 {
-			all = append(all, protocol.UnservedFunction{FunctionSpec: f, Jobs: int64(n.size), Looks: n.looks})
+	for f, fq := range j.byFunction {
+		if fq.size > 0 && len(fq.consumers) == 0 {
+			all = append(all, protocol.UnservedFunction{FunctionSpec: f, Jobs: int64(fq.size), Lookups: fq.lookups})
 		}
 	}
 	slices.SortFunc(all, func(a, b protocol.UnservedFunction) int {
 		return cmp.Or(cmp.Compare(b.Jobs, a.Jobs), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.ID, b.ID))
 	})
-	return all[:min(len(all), mostUnserved)]
+	return all[:min(len(all), maxUnservedListed)]
 }

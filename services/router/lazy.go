@@ -4,17 +4,17 @@ package router
 type lazy[T any] struct{ value *T }
 
 // get returns a copy of the value, which is zero if it was never modified.
-func (l *lazy[T]) get() (value T) {
-	if l.value != nil {
-		value = *l.value
+func (z *lazy[T]) get() (value T) {
+	if z.value != nil {
+		value = *z.value
 	}
 	return value
 }
 
 // edit returns the value for modification, allocating it if necessary.
-func (l *lazy[T]) edit() *T {
-	if l.value == nil {
-		l.value = new(T)
+func (z *lazy[T]) edit() *T {
+	if z.value == nil {
+		z.value = new(T)
 	}
-	return l.value
+	return z.value
 }

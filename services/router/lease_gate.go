@@ -14,7 +14,7 @@ const leasePollInterval = 10 * time.Millisecond
 // expired, until a renewal shows whether the shard has moved. Waiting avoids
 // failed publishes after a short NATS outage in which no shard moved.
 type leaseGate struct {
-	deadline time.Time // of the wait; zero unless the lease is expired
+	deadline time.Time // end of the wait; zero unless the lease is expired
 }
 
 // wait reports whether this router holds the shard's lease. It blocks for at most
@@ -31,6 +31,6 @@ func (g *leaseGate) wait(leaseState func() ledger.LeaseState) bool {
 		if !time.Now().Before(g.deadline) {
 			return false
 		}
-		mesh.Pause(context.Background(), leasePollInterval)
+		mesh.Sleep(context.Background(), leasePollInterval)
 	}
 }

@@ -11,16 +11,16 @@ func TestMissedTracker_CountsWhileExpiredAndLogsOnce(t *testing.T) {
 	var log strings.Builder
 	got := map[string]uint64{}
 	m := newMissedTracker(slog.New(slog.NewTextHandler(&log, nil)), func(queue string, n uint64) { got[queue] += n })
-	m.published("news")
+	m.recordPublish("news")
 	m.add("news", "a")
 	m.add("quiet", "c")
-	m.published("news")
+	m.recordPublish("news")
 	m.add("news", "b")
-	m.published("news")
-	m.published("news")
+	m.recordPublish("news")
+	m.recordPublish("news")
 	m.remove("news", "a")
-	m.published("news")
-	m.tick(m.next())
+	m.recordPublish("news")
+	m.tick(m.nextDeadline())
 	if want := map[string]uint64{"a": 3, "b": 3}; !maps.Equal(got, want) {
 		t.Errorf("missed = %v, want %v", got, want)
 	}

@@ -10,9 +10,10 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// optionsKey prefixes the ledger metadata entry with a queue's options. The shard needs its own copy because
-// after a failover the remaining subscribers may carry only older copies, or there may be no subscriber.
-const optionsKey = "options/"
+// optionsKeyPrefix prefixes the ledger metadata entry with a queue's options. The shard needs its
+// own copy because after a failover the remaining subscribers may carry only older copies, or there
+// may be no subscriber.
+const optionsKeyPrefix = "options/"
 
 // noOptions is shared by all queues on which no subscriber has set an option.
 var noOptions protocol.QueueOptions
@@ -40,7 +41,7 @@ func (q *queue) adoptOptions(o protocol.QueueOptions) {
 	q.options = &o
 	q.persistOptions()
 	for _, c := range q.consumers {
-		c.follow()
+		c.applyDefaults()
 	}
 }
 
@@ -62,28 +63,28 @@ func (q *queue) persistOptions() {
 		value, err = json.Marshal(q.options)
 	}
 	if err == nil {
-		err = q.shard.ledger.PutNote(optionsKey+q.name, value, nil)
+		err = q.shard.ledger.PutMetadata(optionsKeyPrefix+q.name, value, nil)
 	}
 	if err != nil {
-		q.shard.s.log.Error("failed to persist queue options", "queue", q.name, "error", err)
+		q.shard.svc.log.Error("failed to persist queue options", "queue", q.name, "error", err)
 	}
 }
 
 // restoreOptions loads the persisted options and returns their queues. The caller applies the options after
 // it has replayed the queues' messages.
-func restoreOptions(l *shard) []*queue {
+func restoreOptions(sh *shard) []*queue {
 	var restored []*queue
-	for key, value := range l.ledger.Notes() {
-		name, found := strings.CutPrefix(key, optionsKey)
+	for key, value := range sh.ledger.AllMetadata() {
+		name, found := strings.CutPrefix(key, optionsKeyPrefix)
 		if !found {
 			continue
 		}
 		var o protocol.QueueOptions
 		if err := json.Unmarshal(value, &o); err != nil {
-			l.s.log.Error("failed to read queue options", "queue", name, "error", err)
+			sh.svc.log.Error("failed to read queue options", "queue", name, "error", err)
 			continue
 		}
-		q, p := l.queue(name), defaultPolicy
+		q, p := sh.getOrCreateQueue(name), defaultPolicy
 		p.Tuning = resolvePolicy(o, q.defaults()).Tuning // setPolicy would unblock groups if Serial appeared to change
 		q.options, q.policy = &o, &p
 		restored = append(restored, q)

@@ -11,11 +11,11 @@ import (
 
 func TestResolvePolicy_UsesBrokerDefaultsOnlyWhenUnset(t *testing.T) {
 	adapter := protocol.Adapter{Name: "rabbitmq", Config: []byte(`{"queue_mode": "fifo", "max_attempts": 5}`)}
-	remote, err := makeBroker(protocol.PlacedBroker{ID: "b", Name: "named", Adapter: adapter}, slog.New(slog.DiscardHandler))
+	remote, err := newBroker(protocol.PlacedBroker{ID: "b", Name: "named", Adapter: adapter}, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defaults := remote.(broker.Defaulting).Defaults()
+	defaults := remote.(broker.DefaultsProvider).Defaults()
 	if p := resolvePolicy(noOptions, defaults); !p.fifo || !p.Serial || p.maxRetries != 5 {
 		t.Errorf("unset options: got %+v, want serial FIFO with 5 attempts", p)
 	}
@@ -23,25 +23,25 @@ func TestResolvePolicy_UsesBrokerDefaultsOnlyWhenUnset(t *testing.T) {
 	if p := resolvePolicy(explicit, defaults); p != defaultPolicy {
 		t.Errorf("explicit options: got %+v, want %+v", p, defaultPolicy)
 	}
-	if p := resolvePolicy(noOptions, ownDefaults); p != defaultPolicy {
+	if p := resolvePolicy(noOptions, builtinDefaults); p != defaultPolicy {
 		t.Errorf("builtin: got %+v, want %+v", p, defaultPolicy)
 	}
 }
 
 func TestMigration_KeepsDefaultFIFOUntilBacklogDrains(t *testing.T) {
-	q := newQueue("q", &shard{s: &Service{builtin: builtin.New("", nil)}, placed: &placement{}})
-	q.attach(&consumer{q: q})
-	q.stays = stays{{At: "rabbit", FIFO: true}, {At: builtin.Name, Since: 1}}
+	q := newQueue("q", &shard{svc: &Service{builtin: builtin.New("", nil)}, placement: &placement{}})
+	q.attach(&consumer{queue: q})
+	q.segments = segments{{BrokerID: "rabbit", FIFO: true}, {BrokerID: builtin.Name, Since: 1}}
 	inherited := resolvePolicy(noOptions, q.defaults())
 	q.policy = &inherited
 	q.dropInheritedFIFO()
 	if !q.policy.fifo || !q.policy.Serial {
 		t.Errorf("with a backlog: got %+v, want serial FIFO", q.policy)
 	}
-	if q.stays = q.stays.end(0); q.defaults().FIFO {
+	if q.segments = q.segments.withDrained(0); q.defaults().FIFO {
 		t.Error("after draining: got a FIFO default, want concurrent")
 	}
-	q.stays = nil
+	q.segments = nil
 	q.dropInheritedFIFO()
 	if q.policy.fifo {
 		t.Errorf("after the migration: got %+v, want concurrent", q.policy)

@@ -17,72 +17,73 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// outcome is a worker's answer to a delivery.
-type outcome nats.Msg
+// outcomeEvent is a shard event that carries a worker's reply to a delivery.
+type outcomeEvent nats.Msg
 
-func (o *outcome) apply(l *shard) {
+func (o *outcomeEvent) apply(sh *shard) {
 	m := (*nats.Msg)(o)
-	last := m.Subject[len(l.reply):]
+	last := m.Subject[len(sh.outcomePrefix):]
 	if last == protocol.OutcomeFrame {
-		l.concludeAll(m.Data)
+		sh.applyOutcomeFrame(m.Data)
 		return
 	}
-	t, ok := l.seal.open(last)
+	t, ok := sh.signer.verify(last)
 	switch {
 	case !ok:
-		l.s.log.Debug("an outcome names no delivery of this lane", "lane", l.slot.name)
+		sh.svc.log.Debug("ignored outcome with an invalid token", "shard", sh.ref.name)
 	case len(m.Header[protocol.HeaderStatus]) > 0:
-		l.bounced(t)
+		sh.handleNoResponders(t)
 	default:
-		l.conclude(t, readOutcome(m))
+		sh.applyResult(t, parseOutcome(m))
 	}
 }
 
-// concludeAll applies a frame of outcomes.
-func (l *shard) concludeAll(b []byte) {
+// applyOutcomeFrame applies each outcome in a frame.
+func (sh *shard) applyOutcomeFrame(b []byte) {
 	for o, err := range frame.Outcomes(b) {
 		if err != nil {
-			l.s.log.Warn("outcomes cannot be read", "lane", l.slot.name, "error", err)
+			sh.svc.log.Warn("failed to decode outcome frame", "shard", sh.ref.name, "error", err)
 			return
 		}
-		if t, ok := l.seal.open(o.Token); ok {
-			l.conclude(t, conclusion{outcome: said(o.Outcome), text: errorText(o.Text), afterMs: o.RetryAfterMs})
+		if t, ok := sh.signer.verify(o.Token); ok {
+			sh.applyResult(t, deliveryResult{outcome: sanitizeOutcome(o.Outcome), errorText: truncateErrorText(o.Text), retryAfterMs: o.RetryAfterMs})
 		}
 	}
 }
 
-// conclusion is how a worker says that a delivery ended.
-type conclusion struct {
-	outcome protocol.Outcome
-	text    string  // of a failure
-	afterMs int64   // what failed is not tried again before
-	worker  *worker // who says so; nil: not known
+// deliveryResult is a parsed outcome from a worker.
+type deliveryResult struct {
+	outcome      protocol.Outcome
+	errorText    string  // set for a failure
+	retryAfterMs int64   // minimum delay before a retry
+	worker       *worker // the reporting worker; nil if unknown
 }
 
-// readOutcome reads a reply.
-func readOutcome(m *nats.Msg) conclusion {
+// parseOutcome parses a worker's reply. A reply without an outcome or error header is an
+// acknowledgement.
+func parseOutcome(m *nats.Msg) deliveryResult {
 	if len(m.Header) == 0 {
-		return conclusion{outcome: protocol.Acknowledged}
+		return deliveryResult{outcome: protocol.Acknowledged}
 	}
-	what := said(protocol.Outcome(m.Header.Get(protocol.HeaderOutcome)))
+	outcome := sanitizeOutcome(protocol.Outcome(m.Header.Get(protocol.HeaderOutcome)))
 	failure := cmp.Or(m.Header.Get(protocol.HeaderServiceError), m.Header.Get(protocol.HeaderServiceErrorCode))
-	if what == "" {
+	if outcome == "" {
 		if failure == "" {
-			return conclusion{outcome: protocol.Acknowledged}
+			return deliveryResult{outcome: protocol.Acknowledged}
 		}
-		what = protocol.Failed
+		outcome = protocol.Failed
 	}
-	if what == protocol.Acknowledged {
-		return conclusion{outcome: what}
+	if outcome == protocol.Acknowledged {
+		return deliveryResult{outcome: outcome}
 	}
-	return conclusion{
-		outcome: what, text: errorText(cmp.Or(string(m.Data), m.Header.Get(protocol.HeaderError), failure)),
-		afterMs: milliseconds(m.Header.Get(protocol.HeaderRetryAfter)),
+	return deliveryResult{
+		outcome: outcome, errorText: truncateErrorText(cmp.Or(string(m.Data), m.Header.Get(protocol.HeaderError), failure)),
+		retryAfterMs: parseMilliseconds(m.Header.Get(protocol.HeaderRetryAfter)),
 	}
 }
 
-// milliseconds is a header's number, 0 for what is none.
-func milliseconds(header string) int64 {
+// parseMilliseconds parses a header value. It returns 0 if the value is not an integer.
+func parseMilliseconds(header string) int64 {
 	ms, err := strconv.ParseInt(header, 10, 64)
 	if err != nil {
 		return 0
@@ -90,22 +91,22 @@ func milliseconds(header string) int64 {
 	return ms
 }
 
-// maxOutcome is more than any outcome's name has: what is longer is none, of no
-// version.
-const maxOutcome = 64
+// maxOutcomeLength exceeds the length of any outcome name, including those of future versions.
+const maxOutcomeLength = 64
 
-// said is what a worker says as far as a worker can say it. How a delivery
-// ended without an answer is the router's to tell, and what the retry service
-// is asked has to stay small.
-func said(what protocol.Outcome) protocol.Outcome {
-	if what == protocol.Timeout || what == protocol.Vanished || len(what) > maxOutcome {
+// sanitizeOutcome replaces outcomes that a worker may not report with protocol.Pending. Only the
+// router determines timeouts and lost workers, and the length limit keeps requests to the retry
+// service small.
+func sanitizeOutcome(outcome protocol.Outcome) protocol.Outcome {
+	if outcome == protocol.Timeout || outcome == protocol.WorkerLost || len(outcome) > maxOutcomeLength {
 		return protocol.Pending
 	}
-	return what
+	return outcome
 }
 
-// errorText cuts a text at protocol.MaxErrorText, between two characters.
-func errorText(s string) string {
+// truncateErrorText truncates s to protocol.MaxErrorText bytes at a character boundary and replaces
+// invalid UTF-8.
+func truncateErrorText(s string) string {
 	if len(s) <= protocol.MaxErrorText {
 		return strings.ToValidUTF8(s, "\uFFFD")
 	}
@@ -116,204 +117,204 @@ func errorText(s string) string {
 	return strings.ToValidUTF8(s[:cut], "\uFFFD")
 }
 
-// conclude applies an outcome to what its token names, if that is still to be
-// decided: the first outcome of an attempt counts, later ones and those of
-// earlier attempts are superseded.
-func (l *shard) conclude(t token, end conclusion) {
-	e := l.entry(t.key)
+// applyResult applies a result to the delivery that t identifies. Only the first outcome of the
+// current attempt has an effect. Later outcomes and those of earlier attempts are superseded.
+func (sh *shard) applyResult(t token, result deliveryResult) {
+	e := sh.entryByKey(t.key)
 	if e == nil || e.Decided || e.Generation != t.generation || e.Attempt != t.attempt {
-		l.superseded(e)
+		sh.countSuperseded(e)
 		return
 	}
-	d, inHand := e.Slot.(*delivery)
+	d, inFlight := e.OwnerState.(*delivery)
 	switch {
-	case end.outcome == protocol.Revoked:
-		l.superseded(e) // another worker may hold the same token
-	case inHand && d.stage == overdue && t.turn == l.turnOf(e):
-		l.superseded(e)
-		l.late.end(l, d)
-	case e.Slot == settled, inHand && d.stage != running:
-		l.superseded(e)
-	case end.outcome == protocol.Acknowledged:
-		// Whoever did the work, it is done: also one who was thought to have
-		// vanished.
-		l.acknowledged(e, end.worker)
-	case t.turn != l.turnOf(e):
-		l.superseded(e)
-	case inHand:
-		l.ended(d, end)
-	case end.outcome == protocol.Cancelled || e.Slot == unreadable:
-		// It is where it belongs.
+	case result.outcome == protocol.Revoked:
+		sh.countSuperseded(e) // another worker may hold the same token
+	case inFlight && d.stage == stageOverdue && t.redelivery == sh.redeliveryOf(e):
+		sh.countSuperseded(e)
+		sh.overdue.finish(sh, d)
+	case e.OwnerState == stateSettled, inFlight && d.stage != stageRunning:
+		sh.countSuperseded(e)
+	case result.outcome == protocol.Acknowledged:
+		// An acknowledgement always counts, even from a worker that was declared lost.
+		sh.settleAcknowledged(e, result.worker)
+	case t.redelivery != sh.redeliveryOf(e):
+		sh.countSuperseded(e)
+	case inFlight:
+		sh.finishUnacknowledged(d, result)
+	case result.outcome == protocol.Cancelled || e.OwnerState == stateUnreadable:
+		// The entry is not in flight, so there is nothing to requeue.
 	default:
-		l.unplace(e)
-		l.judgeEnd(l.newDelivery(e, l.queueOf(e)), end)
+		sh.unlinkEntry(e)
+		sh.requestActionForResult(sh.newDelivery(e, sh.queueOf(e)), result)
 	}
 }
 
-// superseded counts an outcome that has no effect.
-func (l *shard) superseded(e *broker.Entry) {
+// countSuperseded counts an outcome that has no effect. e is nil if the message is no longer
+// stored.
+func (sh *shard) countSuperseded(e *broker.Entry) {
 	if e == nil {
-		l.s.superseded.Add(1)
+		sh.svc.superseded.Add(1)
 		return
 	}
-	l.count(l.queueOf(e), ledger.Superseded)
+	sh.count(sh.queueOf(e), ledger.Superseded)
 }
 
-// acknowledged settles e, which w says it has done; nil: not known.
-func (l *shard) acknowledged(e *broker.Entry, w *worker) {
-	q, took := l.queueOf(e), int64(0)
-	if d, ok := e.Slot.(*delivery); ok {
-		w, took = d.c.worker, l.now-d.started
-		d.c.proven()
-		d.c.worker.seen.Store(l.now)
+// settleAcknowledged settles e as acknowledged by w, which is nil if unknown.
+func (sh *shard) settleAcknowledged(e *broker.Entry, w *worker) {
+	q, duration := sh.queueOf(e), int64(0)
+	if d, ok := e.OwnerState.(*delivery); ok {
+		w, duration = d.consumer.worker, sh.now-d.started
+		d.consumer.resetBackoff()
+		d.consumer.worker.lastSeen.Store(sh.now)
 		d.endSpan(protocol.Acknowledged, "")
-		l.release(d)
-		l.free(e)
+		sh.releaseCapacity(d)
+		sh.freeDelivery(e)
 	} else {
-		l.unplace(e)
+		sh.unlinkEntry(e)
 	}
-	delete(l.handedBack, e.Key)
-	l.settle(e, q, ledger.Acknowledged)
+	delete(sh.requeueCounts, e.Key)
+	sh.settle(e, q, ledger.Acknowledged)
 	if w != nil {
-		l.ledger.By(e, &w.told, time.Duration(took))
+		sh.ledger.SetSettledBy(e, &w.ledgerRef, time.Duration(duration))
 	}
-	l.countWith(e, ledger.Delivered)
+	sh.countWith(e, ledger.Delivered)
 }
 
-// settle ends e, and counts how. What has to wait for that does so until it is recorded: a
-// settlement that is lost must not bring back what its followers have passed.
-func (l *shard) settle(e *broker.Entry, q *queue, how ledger.Counter) {
-	e.Slot = settled
+// settle settles e and increments counter. In a FIFO queue the group waits for the commit, because
+// a lost settlement would redeliver e after its successors.
+func (sh *shard) settle(e *broker.Entry, q *queue, counter ledger.Counter) {
+	e.OwnerState = stateSettled
 	if q.groups == nil {
-		l.storeOf(e).Settle(e, how)
+		sh.storeOf(e).Settle(e, counter)
 		return
 	}
-	q.take(e)
-	l.storeOf(e).SettleNow(e, how)
+	q.markOutstanding(e)
+	sh.storeOf(e).SettleSync(e, counter)
 }
 
-// ended takes the end of a delivery that was not acknowledged.
-func (l *shard) ended(d *delivery, end conclusion) {
-	d.c.worker.seen.Store(l.now)
-	if end.outcome == protocol.Cancelled {
-		// Its worker is shutting down: others first.
-		l.rest(d.c)
-		l.handedBack[d.e.Key]++
-		l.count(d.q, ledger.Delivered)
+// finishUnacknowledged requeues a canceled delivery and requests a retry action for any other
+// result.
+func (sh *shard) finishUnacknowledged(d *delivery, result deliveryResult) {
+	d.consumer.worker.lastSeen.Store(sh.now)
+	if result.outcome == protocol.Cancelled {
+		// The worker is shutting down, so prefer other consumers.
+		sh.backOffConsumer(d.consumer)
+		sh.requeueCounts[d.entry.Key]++
+		sh.count(d.queue, ledger.Delivered)
 		d.endSpan(protocol.Cancelled, "")
-		l.count(d.q, ledger.HandedBack)
-		q, deregistered := d.q, d.c.gone
-		l.putBack(d)
-		if deregistered && q.inflight == 0 {
+		sh.count(d.queue, ledger.Requeued)
+		q, deregistered := d.queue, d.consumer.removed
+		sh.requeue(d)
+		if deregistered && q.inFlight == 0 {
 			// The deregistration overtook this outcome. Without consumers, remote messages return to their broker.
-			q.demand()
+			q.updateDemand()
 		}
 		return
 	}
-	d.c.proven()
-	l.release(d)
-	l.judgeEnd(d, end)
+	d.consumer.resetBackoff()
+	sh.releaseCapacity(d)
+	sh.requestActionForResult(d, result)
 }
 
-func (l *shard) judgeEnd(d *delivery, end conclusion) {
-	d.afterMs = end.afterMs
-	l.judge(d, end.outcome, end.text)
+func (sh *shard) requestActionForResult(d *delivery, result deliveryResult) {
+	d.retryAfterMs = result.retryAfterMs
+	sh.requestAction(d, result.outcome, result.errorText)
 }
 
-// bounced puts a delivery back that nobody was there to take.
-func (l *shard) bounced(t token) {
+// handleNoResponders requeues a delivery or frame that had no subscriber.
+func (sh *shard) handleNoResponders(t token) {
 	if t.isFrame() {
-		l.frames.bounced(l, t)
+		sh.frames.handleNoResponders(sh, t)
 		return
 	}
-	e := l.entry(t.key)
+	e := sh.entryByKey(t.key)
 	if e == nil {
 		return
 	}
-	d, ok := e.Slot.(*delivery)
-	if !ok || d.stage != running || t != l.tokenOf(e) {
+	d, ok := e.OwnerState.(*delivery)
+	if !ok || d.stage != stageRunning || t != sh.tokenOf(e) {
 		return
 	}
-	l.rest(d.c)
-	d.forgetSpan()
-	l.putBack(d)
+	sh.backOffConsumer(d.consumer)
+	d.dropSpan()
+	sh.requeue(d)
 }
 
-// expire ends the deliveries whose time is up, unless their outcomes may be here
-// unread.
-func (l *shard) expire() {
-	if l.now < l.standstill.until {
+// expireDeliveries ends the deliveries that have timed out. It does nothing just after a process
+// stall, when their outcomes may still be unread.
+func (sh *shard) expireDeliveries() {
+	if sh.now < sh.stallDetector.graceUntil {
 		return
 	}
-	for _, list := range l.deadlines {
-		for d := list.first; d != nil && d.started+list.limit <= l.now; d = list.first {
-			if d.q.groups != nil {
-				l.late.add(l, d)
+	for _, list := range sh.deadlines {
+		for d := list.first; d != nil && d.started+list.timeout <= sh.now; d = list.first {
+			if d.queue.groups != nil {
+				sh.overdue.add(sh, d)
 				continue
 			}
-			l.release(d)
-			l.judge(d, protocol.Timeout, overdueText(list.limit))
+			sh.releaseCapacity(d)
+			sh.requestAction(d, protocol.Timeout, timeoutErrorText(list.timeout))
 		}
 	}
 }
 
-func overdueText(limit int64) string {
-	return fmt.Sprintf("TIMEOUT: no answer within %v", time.Duration(limit))
+func timeoutErrorText(limit int64) string {
+	return fmt.Sprintf("TIMEOUT: no reply within %v", time.Duration(limit))
 }
 
-// vanished ends the deliveries of a worker that is gone.
-func (l *shard) workerLost(w *worker) {
-	for _, d := range l.inHand(w) {
-		if !d.c.gone {
-			l.rest(d.c)
+// handleWorkerLost ends the in-flight deliveries of a lost worker.
+func (sh *shard) handleWorkerLost(w *worker) {
+	for _, d := range sh.inFlightOf(w) {
+		if !d.consumer.removed {
+			sh.backOffConsumer(d.consumer)
 		}
-		l.release(d)
-		l.judge(d, protocol.Vanished, fmt.Sprintf("the worker %s (%s) vanished", w.id, w.name))
+		sh.releaseCapacity(d)
+		sh.requestAction(d, protocol.WorkerLost, fmt.Sprintf("worker %s (%s) was lost during the delivery", w.id, w.name))
 	}
-	for _, d := range l.late.of(w) {
-		l.late.end(l, d)
+	for _, d := range sh.overdue.byWorker(w) {
+		sh.overdue.finish(sh, d)
 	}
 }
 
-// inHand are the deliveries in w's hands.
-func (l *shard) inHand(w *worker) []*delivery {
-	if w.held.Load() == 0 {
+// inFlightOf returns w's in-flight deliveries in key order.
+func (sh *shard) inFlightOf(w *worker) []*delivery {
+	if w.inFlight.Load() == 0 {
 		return nil
 	}
 	var all []*delivery
-	for _, list := range l.deadlines {
+	for _, list := range sh.deadlines {
 		for d := list.first; d != nil; d = d.next {
-			if d.c.worker == w {
+			if d.consumer.worker == w {
 				all = append(all, d)
 			}
 		}
 	}
-	slices.SortFunc(all, func(a, b *delivery) int { return cmp.Compare(a.e.Key, b.e.Key) })
+	slices.SortFunc(all, func(a, b *delivery) int { return cmp.Compare(a.entry.Key, b.entry.Key) })
 	return all
 }
 
-// unplace takes an entry that is in nobody's hands out of the list it is in.
-func (l *shard) unplace(e *broker.Entry) {
-	q := l.queueOf(e)
-	switch s := e.Slot.(type) {
-	case place:
+// unlinkEntry removes an entry that is not in flight from the list that holds it.
+func (sh *shard) unlinkEntry(e *broker.Entry) {
+	q := sh.queueOf(e)
+	switch s := e.OwnerState.(type) {
+	case entryState:
 		switch s {
-		case held:
-			q.noLongerHeld(e)
-		case paused:
-			l.pauses.remove(e)
-		case reading:
-			l.ahead -= int(e.Size)
+		case stateRecovering:
+			q.removeRecovering(e)
+		case statePaused:
+			sh.paused.remove(e)
+		case stateLoading:
+			sh.prefetchedBytes -= int(e.Size)
 			q.remove(e)
-		case unreadable:
+		case stateUnreadable:
 			q.remove(e)
-		case settled, straying:
+		case stateSettled, stateOrphaned:
 		}
 	case *broker.Message:
-		l.used(q, e)
+		sh.releasePrefetched(q, e)
 		q.remove(e)
 	case nil:
 		q.remove(e)
 	}
-	e.Slot = nil
+	e.OwnerState = nil
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-func TestReadOutcome(t *testing.T) {
+func TestParseOutcome_ReadsHeadersAndBody(t *testing.T) {
 	h := func(pairs ...string) nats.Header {
 		h := nats.Header{}
 		for i := 0; i < len(pairs); i += 2 {
@@ -26,37 +26,37 @@ func TestReadOutcome(t *testing.T) {
 		text   string
 	}{
 		{"empty", nil, "", protocol.Acknowledged, ""},
-		{"a result", nil, "done", protocol.Acknowledged, ""},
+		{"result body", nil, "done", protocol.Acknowledged, ""},
 		{"other headers", h("x", "y"), "done", protocol.Acknowledged, ""},
-		{"said so", h(protocol.HeaderOutcome, "acknowledged"), "done", protocol.Acknowledged, ""},
+		{"explicit acknowledgement", h(protocol.HeaderOutcome, "acknowledged"), "done", protocol.Acknowledged, ""},
 		{"failed", h(protocol.HeaderOutcome, "failed", protocol.HeaderError, "short"), "", protocol.Failed, "short"},
-		{"the body wins", h(protocol.HeaderOutcome, "failed", protocol.HeaderError, "short"), "long", protocol.Failed, "long"},
+		{"body overrides error header", h(protocol.HeaderOutcome, "failed", protocol.HeaderError, "short"), "long", protocol.Failed, "long"},
 		{"rejected", h(protocol.HeaderOutcome, "rejected"), "", protocol.Rejected, ""},
-		{"a service's error", h(protocol.HeaderServiceError, "bad", protocol.HeaderServiceErrorCode, "500"), "", protocol.Failed, "bad"},
-		{"a code alone", h(protocol.HeaderServiceErrorCode, "500"), "", protocol.Failed, "500"},
-		{"an outcome beats an error", h(protocol.HeaderOutcome, "rejected", protocol.HeaderServiceError, "bad"), "", protocol.Rejected, "bad"},
-		{"the router's to tell", h(protocol.HeaderOutcome, "timeout"), "x", protocol.Pending, "x"},
-		{"also", h(protocol.HeaderOutcome, "vanished"), "x", protocol.Pending, "x"},
-		{"no outcome's name", h(protocol.HeaderOutcome, strings.Repeat("x", maxOutcome+1)), "x", protocol.Pending, "x"},
+		{"service error", h(protocol.HeaderServiceError, "bad", protocol.HeaderServiceErrorCode, "500"), "", protocol.Failed, "bad"},
+		{"service error code only", h(protocol.HeaderServiceErrorCode, "500"), "", protocol.Failed, "500"},
+		{"outcome overrides service error", h(protocol.HeaderOutcome, "rejected", protocol.HeaderServiceError, "bad"), "", protocol.Rejected, "bad"},
+		{"reserved timeout outcome", h(protocol.HeaderOutcome, "timeout"), "x", protocol.Pending, "x"},
+		{"reserved worker lost outcome", h(protocol.HeaderOutcome, "worker_lost"), "x", protocol.Pending, "x"},
+		{"outcome too long", h(protocol.HeaderOutcome, strings.Repeat("x", maxOutcomeLength+1)), "x", protocol.Pending, "x"},
 		{"unknown", h(protocol.HeaderOutcome, "Acknowledged"), "x", "Acknowledged", "x"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			end := readOutcome(&nats.Msg{Header: c.header, Data: []byte(c.body)})
-			if end.outcome != c.want || end.text != c.text {
-				t.Errorf("got %q %q, want %q %q", end.outcome, end.text, c.want, c.text)
+			end := parseOutcome(&nats.Msg{Header: c.header, Data: []byte(c.body)})
+			if end.outcome != c.want || end.errorText != c.text {
+				t.Errorf("got %q %q, want %q %q", end.outcome, end.errorText, c.want, c.text)
 			}
 		})
 	}
 }
 
-func TestErrorTextIsCutBetweenCharacters(t *testing.T) {
+func TestTruncateErrorText_KeepsValidUTF8(t *testing.T) {
 	for _, s := range []string{"", "short", strings.Repeat("ä", protocol.MaxErrorText), "x" + strings.Repeat("☃", protocol.MaxErrorText), "bad \xff byte"} {
-		got := errorText(s)
+		got := truncateErrorText(s)
 		if len(got) > protocol.MaxErrorText || !utf8.ValidString(got) {
-			t.Errorf("%.20q… became %d bytes, valid %v", s, len(got), utf8.ValidString(got))
+			t.Errorf("%.20q…: got %d bytes, valid UTF-8 %v", s, len(got), utf8.ValidString(got))
 		}
 		if utf8.ValidString(s) && !strings.HasPrefix(s, got) {
-			t.Errorf("%.20q… is not the beginning of what was said", got)
+			t.Errorf("%.20q… is not a prefix of the input", got)
 		}
 	}
 }

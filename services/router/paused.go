@@ -14,7 +14,7 @@ import (
 )
 
 // pausedAdmin lists, releases and cancels the delayed messages that a shard holds itself
-// (lane.pauses), such as FIFO messages in backoff. It runs on the shard's goroutine.
+// (shard.paused), such as FIFO messages in backoff. It runs on the shard's goroutine.
 type pausedAdmin struct {
 	// releasing holds the entries whose release is being committed, oldest first.
 	releasing []*broker.Entry
@@ -23,45 +23,45 @@ type pausedAdmin struct {
 // onCommit is a ledger tag that is called when its record is committed.
 type onCommit func()
 
-// Noted implements broker.Noted.
-func (f onCommit) Noted() { f() }
+// Committed implements broker.CommitNotifier.
+func (f onCommit) Committed() { f() }
 
-func (o *openShard) listPaused(ctx context.Context, q shardhost.PausedListRequest) (shardhost.PausedPage, error) {
-	page, err := ask(ctx, o, func(l *shard) shardhost.PausedPage { return l.pausedAdmin.list(l, &q) })
-	if fit := fitting(page.Messages); len(fit) < len(page.Messages) {
+func (o *ownedShard) listPaused(ctx context.Context, q shardhost.PausedListRequest) (shardhost.PausedPage, error) {
+	page, err := queryShard(ctx, o, func(sh *shard) shardhost.PausedPage { return sh.pausedAdmin.list(sh, &q) })
+	if fit := trimToPage(page.Messages); len(fit) < len(page.Messages) {
 		page.Messages, page.More = fit, true
 	}
 	return page, err
 }
 
 // applyToPaused releases or cancels paused messages and returns when that is committed.
-func (o *openShard) applyToPaused(ctx context.Context, step shardhost.Step) (shardhost.StepDone, error) {
-	if step.Action != release && step.Action != cancel {
-		return shardhost.StepDone{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", step.Action, release, cancel)
+func (o *ownedShard) applyToPaused(ctx context.Context, step shardhost.AdminBatch) (shardhost.AdminBatchResult, error) {
+	if step.Action != opRelease && step.Action != opCancel {
+		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", step.Action, opRelease, opCancel)
 	}
 	committed := make(chan int64, 1)
-	stageErr, err := ask(ctx, o, func(l *shard) error { return l.pausedAdmin.apply(l, &step, committed) })
+	stageErr, err := queryShard(ctx, o, func(sh *shard) error { return sh.pausedAdmin.apply(sh, &step, committed) })
 	if err := cmp.Or(err, stageErr); err != nil {
-		return shardhost.StepDone{}, err
+		return shardhost.AdminBatchResult{}, err
 	}
 	select {
 	case n := <-committed:
-		return shardhost.StepDone{Count: n}, nil
+		return shardhost.AdminBatchResult{Count: n}, nil
 	case <-o.running.Done():
-		return shardhost.StepDone{}, errMoving
+		return shardhost.AdminBatchResult{}, errShardMoving
 	case <-ctx.Done():
-		return shardhost.StepDone{}, ctx.Err()
+		return shardhost.AdminBatchResult{}, ctx.Err()
 	}
 }
 
-func (*pausedAdmin) list(l *shard, q *shardhost.PausedListRequest) (page shardhost.PausedPage) {
+func (*pausedAdmin) list(sh *shard, q *shardhost.PausedListRequest) (page shardhost.PausedPage) {
 	compare := func(a, b *broker.Entry) int {
 		return cmp.Or(cmp.Compare(a.Due, b.Due), bytes.Compare(a.ID[:], b.ID[:]))
 	}
 	cursor := &broker.Entry{Due: q.AfterDue, ID: q.AfterID}
 	var entries []*broker.Entry
-	for _, e := range l.pauses.entries {
-		if !shardhost.Within(e.Queue.Name, q.Queue, q.Topic, q.Execution) {
+	for _, e := range sh.paused.entries {
+		if !shardhost.MatchesScope(e.Queue.Name, q.Queue, q.Topic, q.Execution) {
 			continue
 		}
 		page.Total++
@@ -71,7 +71,7 @@ func (*pausedAdmin) list(l *shard, q *shardhost.PausedListRequest) (page shardho
 	}
 	slices.SortFunc(entries, compare)
 	for _, e := range entries[:min(len(entries), max(q.Limit, 1))] {
-		page.Messages = append(page.Messages, describePaused(l.storeOf(e), e))
+		page.Messages = append(page.Messages, describePaused(sh.storeOf(e), e))
 	}
 	page.More = len(page.Messages) < len(entries)
 	return page
@@ -79,38 +79,38 @@ func (*pausedAdmin) list(l *shard, q *shardhost.PausedListRequest) (page shardho
 
 // describePaused describes e without reading the log. If the body is not cached, the
 // publish time comes from the message id and the size includes the headers.
-func describePaused(store broker.Store, e *broker.Entry) protocol.WaitingMessage {
+func describePaused(store broker.Store, e *broker.Entry) protocol.DelayedMessage {
 	m, meta, size := store.Message(e), store.Meta(e), int(e.Size)
 	if m != nil {
 		size = len(m.Body)
 	} else {
 		m = &broker.Message{ID: e.ID, PublishedAt: time.Unix(e.ID.Time().UnixTime()).UnixNano()}
 	}
-	if last, ok := ledger.LastEvent(m, &meta); ok && last.Kind == ledger.Attempted {
+	if last, ok := ledger.LastEvent(m, &meta); ok && last.Kind == ledger.EventAttempt {
 		meta.Error, meta.Source, meta.LastFailure = cmp.Or(last.Error, string(last.Outcome)), last.Subscription, last.At
 	}
 	meta.Queue = e.Queue.Name
-	described := waitsFar(&broker.Letter{Message: m, Meta: meta})
+	described := describeDelayed(&broker.StoredMessage{Message: m, Meta: meta})
 	described.SizeBytes = size
 	return described
 }
 
 // apply stages the step and sends the number of affected messages once it is committed.
-func (a *pausedAdmin) apply(l *shard, step *shardhost.Step, committed chan<- int64) error {
+func (a *pausedAdmin) apply(sh *shard, step *shardhost.AdminBatch, committed chan<- int64) error {
 	released, cancelled := 0, 0
-	for _, e := range l.pauses.extract(func(e *broker.Entry) bool {
-		return (step.ID == protocol.MessageID{} || step.ID == e.ID) && shardhost.Within(e.Queue.Name, step.Queue, step.Topic, step.Execution)
+	for _, e := range sh.paused.extract(func(e *broker.Entry) bool {
+		return (step.ID == protocol.MessageID{} || step.ID == e.ID) && shardhost.MatchesScope(e.Queue.Name, step.Queue, step.Topic, step.Execution)
 	}) {
-		l.waited(e)
+		sh.recordDelaySpan(e)
 		switch {
-		case step.Action == cancel:
-			delete(l.handedBack, e.Key)
-			l.settle(e, l.queueOf(e), ledger.Discarded)
+		case step.Action == opCancel:
+			delete(sh.requeueCounts, e.Key)
+			sh.settle(e, sh.queueOf(e), ledger.Discarded)
 			cancelled++
-		case a.release(l, e, step.By):
+		case a.release(sh, e, step.Actor):
 			released++
 		default:
-			l.pause(e)
+			sh.pause(e)
 		}
 	}
 	if released+cancelled == 0 {
@@ -118,24 +118,24 @@ func (a *pausedAdmin) apply(l *shard, step *shardhost.Step, committed chan<- int
 		return nil
 	}
 	// Records commit in order, so deleting an unused key acts as a barrier.
-	return l.ledger.PutNote("barrier", nil, onCommit(func() {
+	return sh.ledger.PutMetadata("barrier", nil, onCommit(func() {
 		a.releasing = slices.Delete(a.releasing, 0, released)
 		committed <- int64(released + cancelled)
 	}))
 }
 
-// release stages that e is due. As after a failed delivery, the entry is in the recording
-// stage until lane.Returned makes it deliverable.
-func (a *pausedAdmin) release(l *shard, e *broker.Entry, actor string) bool {
-	store := l.storeOf(e)
+// release stages that e is due. As after a failed delivery, the entry is in stageRecording until
+// shard.Returned makes it deliverable.
+func (a *pausedAdmin) release(sh *shard, e *broker.Entry, actor string) bool {
+	store := sh.storeOf(e)
 	meta := store.Meta(e)
 	meta.Due = 0
-	meta.Tell(ledger.Event{Kind: ledger.Released, At: l.wall, Generation: e.Generation, Attempt: e.Attempt, By: actor})
+	meta.AddEvent(ledger.Event{Kind: ledger.EventReleased, At: sh.wall, Generation: e.Generation, Attempt: e.Attempt, Actor: actor})
 	if !store.Return(e, meta) {
 		return false
 	}
-	e.Slot = &delivery{e: e, q: l.queueOf(e), stage: recording}
-	l.open.Add(1)
+	e.OwnerState = &delivery{entry: e, queue: sh.queueOf(e), stage: stageRecording}
+	sh.unrecorded.Add(1)
 	a.releasing = append(a.releasing, e)
 	return true
 }
@@ -144,7 +144,7 @@ func (a *pausedAdmin) release(l *shard, e *broker.Entry, actor string) bool {
 // position in their FIFO groups.
 func (a *pausedAdmin) uncommitted() []*broker.Entry {
 	return slices.DeleteFunc(slices.Clone(a.releasing), func(e *broker.Entry) bool {
-		d, ok := e.Slot.(*delivery)
-		return !ok || d.stage != recording
+		d, ok := e.OwnerState.(*delivery)
+		return !ok || d.stage != stageRecording
 	})
 }

@@ -16,7 +16,7 @@ import (
 func (f *fixture) publishBatch(c *client.Client, route string) []uint64 {
 	f.Helper()
 	stored := make([]uint64, 100)
-	f.await("the batch is stored", func() bool {
+	f.await("the batch to be stored", func() bool {
 		var missing []int
 		for i, seq := range stored {
 			if seq == 0 {
@@ -39,8 +39,8 @@ func (f *fixture) publishBatch(c *client.Client, route string) []uint64 {
 func TestPublishMany_KeepsOrderWhileShardsMove(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	owner := f.router("first", nil)
-	c, err := client.Connect(f.guarded(), f.url)
+	owner := f.startRouter("first", nil)
+	c, err := client.Connect(f.timeoutContext(), f.url)
 	f.must(err)
 	t.Cleanup(func() { f.must(c.Close(context.Background())) })
 	var stopping sync.WaitGroup
@@ -48,7 +48,7 @@ func TestPublishMany_KeepsOrderWhileShardsMove(t *testing.T) {
 	var stored []uint64
 	for round := range 3 {
 		name, leaving := "next"+strconv.Itoa(round), owner
-		owner = f.router(name, nil)
+		owner = f.startRouter(name, nil)
 		for range 8 {
 			stored = append(stored, f.publishBatch(c, "r")...)
 		}
@@ -57,7 +57,7 @@ func TestPublishMany_KeepsOrderWhileShardsMove(t *testing.T) {
 			stored = append(stored, f.publishBatch(c, "r")...)
 		}
 		stopping.Wait()
-		f.await("all shards have moved", func() bool { return f.shards(name) == 4 })
+		f.await("all shards to move", func() bool { return f.ownedShards(name) == 4 })
 	}
 	if !slices.IsSorted(stored) {
 		t.Error("messages were stored out of order")

@@ -17,66 +17,65 @@ import (
 )
 
 const (
-	configureAgain = 250 * time.Millisecond
-	// earlierLooks is how often in a row a registry must be there that does not
-	// know the configuration, to be one of an earlier version: one that starts may
-	// be so for a moment.
-	earlierLooks = 4
+	configRetryInterval = 250 * time.Millisecond
+	// legacyRegistryChecks is how many times in a row a running registry must fail to serve the
+	// configuration before it counts as an older version. A starting registry can briefly behave
+	// the same way.
+	legacyRegistryChecks = 4
 
-	prepareTime  = 6 * time.Second        // for brokers to be connected to
-	preparedKept = 30 * time.Second       // what was prepared, and nobody decided for
-	tendEvery    = 500 * time.Millisecond // look after brokers
-	tryAgain     = 3 * time.Second        // what could not be reached
+	brokerConnectTimeout      = 6 * time.Second
+	unusedBrokerTTL           = 30 * time.Second // how long an unused connection stays open
+	brokerMaintenanceInterval = 500 * time.Millisecond
+	brokerRetryDelay          = 3 * time.Second // after a failed connection attempt
 )
 
-// placement says where this router keeps messages, and what it is connected to for
-// that. It is replaced and never changed.
+// placement is the mapping of queues to brokers, with this router's connections to them. It is
+// replaced, never modified.
 type placement struct {
 	protocol.Placement
 
-	order   uint64 // rises with each that this router makes
-	routing *config.Routing
-	brokers []*remoteBroker // in the order of Placement.Brokers
-	absent  []absent
+	sequence uint64 // increases with each placement that this router activates
+	routing  *config.Routing
+	brokers  []*remoteBroker // in the order of Placement.Brokers
+	pending  []pendingBroker
 }
 
-// absent is a draining broker that could not be reached yet.
-type absent struct {
+// pendingBroker is a draining broker to which the router has not connected yet.
+type pendingBroker struct {
 	protocol.PlacedBroker
 
 	err   error
 	since time.Time
 }
 
-// remoteBroker is a broker outside of the mesh that was connected to.
+// remoteBroker is a router's connection to a remote broker.
 type remoteBroker struct {
 	broker.Remote
-	id      string
-	adapter protocol.Adapter
-	shown   string // how people call it, and
-	place   string // where it is, for them
-	known   sightings
-	hearing hearing
+	id                  string
+	adapter             protocol.Adapter
+	displayName         string // for messages
+	address             string // for messages
+	deadLetterLocations locationCache
+	breaker             circuitBreaker
 
-	shards    atomic.Int64 // that have a store on it
-	awaySince atomic.Int64 // since when, ns since the epoch; 0: it is not
-	prepared  time.Time    // when somebody last asked whether it could be used
+	attachedShards   atomic.Int64 // shards that have a store on this broker
+	unavailableSince atomic.Int64 // Unix nanoseconds; 0 while available
+	lastRequested    time.Time    // when a placement last needed this connection
 }
 
-// brokers are what a router is connected to, beside what its placement says.
-type brokers struct {
-	mu    sync.Mutex // held while a placement is made
-	open  []*remoteBroker
-	order uint64
-	soon  chan struct{} // the placement may be another
-	now   atomic.Pointer[placement]
+// brokerPool holds a router's open broker connections and its current placement.
+type brokerPool struct {
+	mu       sync.Mutex // held while a placement is built
+	open     []*remoteBroker
+	sequence uint64
+	changed  chan struct{} // signals that the configured placement may have changed
+	current  atomic.Pointer[placement]
 }
 
-// placed is what holds now.
-func (s *Service) placed() *placement { return s.brokers.now.Load() }
+func (s *Service) currentPlacement() *placement { return s.brokers.current.Load() }
 
-// place is what is known of a broker by its id; nil: it is none of these.
-func (p *placement) place(id string) *protocol.PlacedBroker {
+// brokerByID returns the configuration of a broker, or nil.
+func (p *placement) brokerByID(id string) *protocol.PlacedBroker {
 	for i := range p.Brokers {
 		if p.Brokers[i].ID == id {
 			return &p.Brokers[i]
@@ -85,40 +84,39 @@ func (p *placement) place(id string) *protocol.PlacedBroker {
 	return nil
 }
 
-// nameOf is how a broker is called.
+// nameOf returns the name of a broker, or its id if it is not in the placement.
 func (p *placement) nameOf(id string) string {
-	if at := p.place(id); at != nil {
-		return at.Name
+	if b := p.brokerByID(id); b != nil {
+		return b.Name
 	}
 	return id
 }
 
-// fixedPlacement is that of the options, for a mesh whose configuration says
-// nothing of brokers.
-func (s *Service) fixedPlacement() error {
-	p := &placement{Placement: protocol.Placement{Adapter: cmp.Or(s.o.Adapter, s.builtin.Name())}}
-	for _, b := range s.o.Brokers {
+// initFixedPlacement sets the placement from Options.Brokers and Options.Adapter. It applies unless
+// the mesh configuration replaces it.
+func (s *Service) initFixedPlacement() error {
+	p := &placement{Placement: protocol.Placement{Adapter: cmp.Or(s.opts.Adapter, s.builtin.Name())}}
+	for _, b := range s.opts.Brokers {
 		name := b.Name()
-		if name == s.builtin.Name() || p.place(name) != nil {
-			return protocol.Errorf(protocol.CodeInvalidArgs, "two brokers are called %s: each has a name of its own", name)
+		if name == s.builtin.Name() || p.brokerByID(name) != nil {
+			return protocol.Errorf(protocol.CodeInvalidArgs, "duplicate broker name %s: broker names must be unique", name)
 		}
-		p.brokers = append(p.brokers, &remoteBroker{Remote: b, id: name, shown: name, place: "its address"})
+		p.brokers = append(p.brokers, &remoteBroker{Remote: b, id: name, displayName: name, address: "its address"})
 		p.Brokers = append(p.Brokers, protocol.PlacedBroker{ID: name, Name: name, Adapter: protocol.Adapter{Name: name}, State: protocol.BrokerActive})
 	}
-	if p.Adapter != s.builtin.Name() && p.place(p.Adapter) == nil {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "no broker is called %s, which is to have the queues", p.Adapter)
+	if p.Adapter != s.builtin.Name() && p.brokerByID(p.Adapter) == nil {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "adapter %s is not one of the configured brokers", p.Adapter)
 	}
 	var err error
 	p.routing, err = config.NewRouting(&p.Placement)
-	s.brokers.now.Store(p)
+	s.brokers.current.Store(p)
 	return err
 }
 
-// openBrokers connects to the brokers of the options: one that cannot be reached
-// fails the start.
+// openBrokers connects to Options.Brokers. It fails if any of them is unreachable.
 func (s *Service) openBrokers(ctx context.Context) error {
 	s.lifecycle.Add("brokers", s.closeBrokers)
-	for _, r := range s.placed().brokers {
+	for _, r := range s.currentPlacement().brokers {
 		if err := r.Open(ctx); err != nil {
 			return err
 		}
@@ -138,31 +136,31 @@ func (s *Service) closeBrokers(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// configure finds out from the registry on which brokers queues are, and connects
-// to them: an active one that cannot be reached fails the start. It waits for the
-// registry: a message must not be stored where nobody looks for it.
-func (s *Service) configure(ctx context.Context) error {
-	if !s.o.Configured {
+// loadPlacement reads the placement from the registry and connects to its brokers. It fails if an
+// active broker is unreachable. It waits for the registry, because a message stored on the wrong
+// broker would never be delivered.
+func (s *Service) loadPlacement(ctx context.Context) error {
+	if !s.opts.UseRegistryConfig {
 		return nil
 	}
-	t := time.NewTicker(configureAgain)
+	t := time.NewTicker(configRetryInterval)
 	defer t.Stop()
-	for earlier := 0; ; {
-		stored, err := mesh.Request[protocol.StoredConfig](ctx, s.bulk, protocol.SubjectConfig, protocol.ConfigRequest{})
+	for legacyChecks := 0; ; {
+		stored, err := mesh.Request[protocol.StoredConfig](ctx, s.conn, protocol.SubjectConfig, protocol.ConfigRequest{})
 		if err == nil {
-			return cmp.Or(s.runIn(ctx, &stored.Config), wayOut(s.begin(ctx, config.PlacementOfStored(&stored))))
+			return cmp.Or(s.configureJobNamespace(ctx, &stored.Config), withStartupRemedy(s.initPlacement(ctx, config.PlacementOfStored(&stored))))
 		}
-		earlier++
+		legacyChecks++
 		if protocol.CodeOf(err) != protocol.CodeUnavailable || !s.hasRegistry(ctx) {
-			earlier = 0
+			legacyChecks = 0
 		}
-		if earlier == earlierLooks {
-			return nil // with it there is no adapter but the built-in one
+		if legacyChecks == legacyRegistryChecks {
+			return nil // an older registry supports only the builtin adapter
 		}
 		select {
 		case <-t.C:
 		case <-ctx.Done():
-			return protocol.Errorf(protocol.CodeUnavailable, "the registry does not tell the mesh's configuration (%v): start it", err)
+			return protocol.Errorf(protocol.CodeUnavailable, "failed to read the mesh configuration from the registry (%v): start the registry", err)
 		}
 	}
 }
@@ -174,160 +172,165 @@ func VerifyPlacement(ctx context.Context, p protocol.Placement) error {
 	if err != nil {
 		return err
 	}
-	err = s.begin(ctx, p)
+	err = s.initPlacement(ctx, p)
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()
 	_ = s.closeBrokers(ctx) // a slow disconnect does not make the placement invalid
 	return err
 }
 
-// wayOut says what to do about a broker without which a router does not start.
-func wayOut(err error) error {
+// withStartupRemedy adds recovery instructions to the error of an unavailable broker that prevents
+// startup.
+func withStartupRemedy(err error) error {
 	if protocol.CodeOf(err) != protocol.CodeUnavailable {
 		return err
 	}
-	return protocol.Errorf(protocol.CodeUnavailable, "%s; bring it back, or have it drain and lead its routes elsewhere: waybill config apply, with --data DIR if the whole mesh is stopped", protocol.AsError(err).Message)
+	return protocol.Errorf(protocol.CodeUnavailable, "%s; restore the broker, or set it to drain and move its routes to another broker: waybill config apply, with --data DIR if the whole mesh is stopped", protocol.AsError(err).Message)
 }
 
-// refusedWithin tells a broker that is not there from one that was waited for in vain.
-const refusedWithin = 2 * time.Second
+// slowConnectThreshold distinguishes a connection timeout from a refused connection.
+const slowConnectThreshold = 2 * time.Second
 
-// begin works by the first placement. A broker that was started a moment before may take
-// longer for its first connection than anybody waits: it gets a second one.
-func (s *Service) begin(ctx context.Context, p protocol.Placement) error {
+// initPlacement activates the first placement. It retries once after a timeout, because a broker
+// that has just started can be slow to accept its first connection.
+func (s *Service) initPlacement(ctx context.Context, p protocol.Placement) error {
 	s.brokers.mu.Lock()
 	defer s.brokers.mu.Unlock()
 	began := time.Now()
-	err := s.replace(ctx, p)
-	if protocol.CodeOf(err) == protocol.CodeUnavailable && time.Since(began) > refusedWithin && ctx.Err() == nil {
-		s.log.Warn("a broker is slow to answer, and is asked once more", "error", err)
-		err = s.replace(ctx, p)
+	err := s.replacePlacementLocked(ctx, p)
+	if protocol.CodeOf(err) == protocol.CodeUnavailable && time.Since(began) > slowConnectThreshold && ctx.Err() == nil {
+		s.log.Warn("broker connection timed out; retrying once", "error", err)
+		err = s.replacePlacementLocked(ctx, p)
 	}
 	if err != nil {
 		return err
 	}
-	return s.checkTwice(ctx)
+	return s.checkDuplicateBrokers(ctx)
 }
 
-// checkTwice refuses to start with one broker under two names that both take messages:
-// each would take the other's queues for its own. One that drains does not keep a
-// mesh from starting: it may have come back as what another is called.
-func (s *Service) checkTwice(ctx context.Context) error {
-	p := s.placed()
-	for _, same := range p.same(ctx) {
-		a, b := p.place(same.ID), p.place(same.Other)
-		err := config.SameBroker(a, b)
+// checkDuplicateBrokers returns an error if two active entries refer to the same broker, because
+// each would treat the other's queues as its own. A draining duplicate only causes a warning: its
+// address may have been reused by another entry's broker.
+func (s *Service) checkDuplicateBrokers(ctx context.Context) error {
+	p := s.currentPlacement()
+	for _, duplicate := range p.findDuplicates(ctx) {
+		a, b := p.brokerByID(duplicate.ID), p.brokerByID(duplicate.Other)
+		err := config.DuplicateBrokerError(a, b)
 		if a.State != protocol.BrokerActive || b.State != protocol.BrokerActive {
-			s.log.Warn("two brokers of the configuration are one", "broker", a.Name, "other", b.Name, "error", err)
+			s.log.Warn("two configured brokers are the same broker", "broker", a.Name, "other", b.Name, "error", err)
 			continue
 		}
-		return protocol.Errorf(protocol.CodeOf(err), "%s; have one of the entries drain, and lead its routes to the other: waybill config apply, with --data DIR if the whole mesh is stopped; once it is empty, retire it", protocol.AsError(err).Message)
+		return protocol.Errorf(protocol.CodeOf(err), "%s; set one entry to drain and move its routes to the other: waybill config apply, with --data DIR if the whole mesh is stopped; retire it once it is empty", protocol.AsError(err).Message)
 	}
 	return nil
 }
 
-// hasRegistry says whether any registry answers.
+// hasRegistry reports whether a registry responds.
 func (s *Service) hasRegistry(ctx context.Context) bool {
-	_, err := mesh.Request[protocol.WorkersPage](ctx, s.bulk, protocol.SubjectWorkers, protocol.WorkersRequest{Limit: 1})
+	_, err := mesh.Request[protocol.WorkersPage](ctx, s.conn, protocol.SubjectWorkers, protocol.WorkersRequest{Limit: 1})
 	return err == nil
 }
 
-// prepare connects to the brokers of a placement that somebody may decide for.
-func (s *Service) prepare(ctx context.Context, p protocol.Placement) (protocol.Prepared, error) {
-	ctx, cancel := context.WithTimeout(ctx, prepareTime)
+// preparePlacement connects to the brokers of a proposed placement and validates it, without
+// activating it.
+func (s *Service) preparePlacement(ctx context.Context, p protocol.Placement) (protocol.PrepareReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, brokerConnectTimeout)
 	defer cancel()
 	s.brokers.mu.Lock()
 	defer s.brokers.mu.Unlock()
-	made, err := s.make(ctx, &p)
+	built, err := s.buildPlacementLocked(ctx, &p)
 	if err == nil {
-		err = s.checkNames(ctx, made)
+		err = s.checkNames(ctx, built)
 	}
 	if err != nil {
-		return protocol.Prepared{}, err
+		return protocol.PrepareReply{}, err
 	}
-	return protocol.Prepared{Instance: s.o.Instance, Same: made.same(ctx)}, nil
+	return protocol.PrepareReply{Instance: s.opts.Instance, Duplicates: built.findDuplicates(ctx)}, nil
 }
 
-// same are those of the brokers that are one and the same. Of one that is away now
-// nobody knows.
-func (p *placement) same(ctx context.Context) (all []protocol.SameBroker) {
+// findDuplicates returns the pairs of entries that refer to the same broker. Unavailable brokers
+// cannot be compared and are skipped.
+func (p *placement) findDuplicates(ctx context.Context) (all []protocol.DuplicateBroker) {
 	for i, a := range p.brokers {
-		c, compares := a.Remote.(broker.Comparing)
+		c, ok := a.Remote.(broker.Comparer)
 		for _, b := range p.brokers[i+1:] {
-			if !compares || a.adapter.Name != b.adapter.Name {
+			if !ok || a.adapter.Name != b.adapter.Name {
 				continue
 			}
-			if is, err := c.Same(ctx, b.Remote); err == nil && is {
-				all = append(all, protocol.SameBroker{ID: a.id, Other: b.id})
+			if same, err := c.SameBroker(ctx, b.Remote); err == nil && same {
+				all = append(all, protocol.DuplicateBroker{ID: a.id, Other: b.id})
 			}
 		}
 	}
 	return all
 }
 
-// follow has this router work by a placement of that number, or a later one.
-func (s *Service) follow(ctx context.Context, number uint64) error {
-	if !s.o.Configured || s.placed().Number >= number {
+// syncPlacement activates the registry's placement if the current one is older than number.
+func (s *Service) syncPlacement(ctx context.Context, number uint64) error {
+	if !s.opts.UseRegistryConfig || s.currentPlacement().Revision >= number {
 		return nil
 	}
 	s.brokers.mu.Lock()
 	defer s.brokers.mu.Unlock()
-	if s.placed().Number >= number {
+	if s.currentPlacement().Revision >= number {
 		return nil
 	}
-	stored, err := mesh.Request[protocol.StoredConfig](ctx, s.bulk, protocol.SubjectConfig, protocol.ConfigRequest{})
+	stored, err := mesh.Request[protocol.StoredConfig](ctx, s.conn, protocol.SubjectConfig, protocol.ConfigRequest{})
 	if err != nil {
 		return err
 	}
-	if stored.Placement.Number < number {
-		return protocol.Errorf(protocol.CodeUnavailable, "the registry has not heard of the last change of the configuration: try again")
+	if stored.Placement.Revision < number {
+		return protocol.Errorf(protocol.CodeUnavailable, "the registry has not seen the latest configuration change yet: try again")
 	}
-	return s.replace(ctx, config.PlacementOfStored(&stored))
+	return s.replacePlacementLocked(ctx, config.PlacementOfStored(&stored))
 }
 
-// replace has this router work by a placement. The brokers' lock is held.
-func (s *Service) replace(ctx context.Context, to protocol.Placement) error {
-	p, err := s.make(ctx, &to)
+// replacePlacementLocked connects to the brokers of a placement and activates it. The caller must
+// hold s.brokers.mu.
+func (s *Service) replacePlacementLocked(ctx context.Context, to protocol.Placement) error {
+	p, err := s.buildPlacementLocked(ctx, &to)
 	if err == nil {
-		s.use(p)
+		s.activatePlacementLocked(p)
 	}
 	return err
 }
 
-// use makes p the placement, and tells the lanes. The brokers' lock is held.
-func (s *Service) use(p *placement) {
-	s.brokers.order++
-	p.order = s.brokers.order
-	s.brokers.now.Store(p)
-	s.eachShard(func(l *shard) { l.place(p) })
+// activatePlacementLocked makes p the current placement and sends it to the shards. The caller must
+// hold s.brokers.mu.
+func (s *Service) activatePlacementLocked(p *placement) {
+	s.brokers.sequence++
+	p.sequence = s.brokers.sequence
+	s.brokers.current.Store(p)
+	s.eachShard(func(sh *shard) { sh.applyPlacement(p) })
 }
 
-// make connects to what a placement needs. Active brokers have to be there; of the
-// others those that are not are tried again later. The brokers' lock is held.
-func (s *Service) make(ctx context.Context, to *protocol.Placement) (*placement, error) {
+// buildPlacementLocked connects to the brokers of a placement. It fails if an active broker is
+// unreachable; other unreachable brokers become pending and are retried later. The caller must hold
+// s.brokers.mu.
+func (s *Service) buildPlacementLocked(ctx context.Context, to *protocol.Placement) (*placement, error) {
 	p := &placement{Placement: *to}
 	var err error
 	if p.routing, err = config.NewRouting(to); err != nil {
 		return nil, err
 	}
 	for _, b := range to.Brokers {
-		r, err := s.broker(ctx, b)
+		r, err := s.connectBrokerLocked(ctx, b)
 		switch {
 		case err == nil:
 			p.brokers = append(p.brokers, r)
 		case b.State == protocol.BrokerActive:
 			return nil, err
 		default:
-			p.absent = append(p.absent, absent{b, err, s.absentSince(b.ID)})
+			p.pending = append(p.pending, pendingBroker{b, err, s.pendingSince(b.ID)})
 		}
 	}
 	return p, nil
 }
 
-// absentSince is when a broker that cannot be reached was first missed.
-func (s *Service) absentSince(id string) time.Time {
-	if now := s.placed(); now != nil {
-		for _, b := range now.absent {
+// pendingSince returns when the connection to a pending broker first failed.
+func (s *Service) pendingSince(id string) time.Time {
+	if current := s.currentPlacement(); current != nil {
+		for _, b := range current.pending {
 			if b.ID == id {
 				return b.since
 			}
@@ -336,106 +339,108 @@ func (s *Service) absentSince(id string) time.Time {
 	return time.Now().UTC()
 }
 
-// broker is a broker that is connected to, or is now.
-func (s *Service) broker(ctx context.Context, b protocol.PlacedBroker) (*remoteBroker, error) {
+// connectBrokerLocked returns the open connection to b, connecting if there is none. The caller
+// must hold s.brokers.mu.
+func (s *Service) connectBrokerLocked(ctx context.Context, b protocol.PlacedBroker) (*remoteBroker, error) {
 	for _, r := range s.brokers.open {
 		if r.id == b.ID && r.adapter.Name == b.Adapter.Name && bytes.Equal(r.adapter.Config, b.Adapter.Config) {
-			r.prepared = time.Now()
+			r.lastRequested = time.Now()
 			return r, nil
 		}
 	}
-	made, err := makeBroker(b, s.log)
+	built, err := newBroker(b, s.log)
 	if err != nil {
 		return nil, err
 	}
-	if err := made.Open(ctx); err != nil {
-		return nil, errors.Join(err, made.Close(ctx))
+	if err := built.Open(ctx); err != nil {
+		return nil, errors.Join(err, built.Close(ctx))
 	}
-	r := &remoteBroker{Remote: made, id: b.ID, adapter: b.Adapter, shown: b.Name, place: b.Place, prepared: time.Now()}
+	r := &remoteBroker{Remote: built, id: b.ID, adapter: b.Adapter, displayName: b.Name, address: b.Address, lastRequested: time.Now()}
 	s.brokers.open = append(s.brokers.open, r)
 	return r, nil
 }
 
-// placementChanged has this router look whether its placement is still what the
-// configuration says.
-func (s *Service) placementChanged() {
+// signalPlacementChanged triggers a comparison of the current placement with the configuration.
+func (s *Service) signalPlacementChanged() {
 	select {
-	case s.brokers.soon <- struct{}{}:
+	case s.brokers.changed <- struct{}{}:
 	default:
 	}
 }
 
-// tendBrokers follows the configuration, connects to what was not there, and leaves
-// what is not used any more.
-func (s *Service) tendBrokers(ctx context.Context) {
-	t := time.NewTicker(tendEvery)
+// runBrokerMaintenance applies placement changes, connects to pending brokers and closes unused
+// connections until ctx ends.
+func (s *Service) runBrokerMaintenance(ctx context.Context) {
+	t := time.NewTicker(brokerMaintenanceInterval)
 	defer t.Stop()
-	var failed time.Time
+	var lastFailure time.Time
 	for {
 		select {
-		case <-s.brokers.soon:
+		case <-s.brokers.changed:
 		case <-t.C:
 		case <-ctx.Done():
 			return
 		}
-		if time.Since(failed) > tryAgain && !s.keepUp(ctx) {
-			failed = time.Now()
+		if time.Since(lastFailure) > brokerRetryDelay && !s.reconcilePlacement(ctx) {
+			lastFailure = time.Now()
 		}
-		s.tidyBrokers(ctx)
+		s.closeUnusedBrokers(ctx)
 	}
 }
 
-// keepUp has the placement be what the configuration says, with all brokers there.
-func (s *Service) keepUp(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, prepareTime)
+// reconcilePlacement applies the configured placement and reports whether all of its brokers are
+// connected.
+func (s *Service) reconcilePlacement(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, brokerConnectTimeout)
 	defer cancel()
-	if err := s.follow(ctx, s.setting().Placed); err != nil {
-		s.log.Warn("messages are not kept yet where the configuration says; trying again", "error", err)
+	if err := s.syncPlacement(ctx, s.currentSettings().PlacementRevision); err != nil {
+		s.log.Warn("failed to apply broker placement; retrying", "error", err)
 		return false
 	}
-	s.fetchAbsent(ctx)
-	return len(s.placed().absent) == 0
+	s.connectPendingBrokers(ctx)
+	return len(s.currentPlacement().pending) == 0
 }
 
-// fetchAbsent tries those that could not be reached.
-func (s *Service) fetchAbsent(ctx context.Context) {
-	if len(s.placed().absent) == 0 {
+// connectPendingBrokers retries the connections to pending brokers.
+func (s *Service) connectPendingBrokers(ctx context.Context) {
+	if len(s.currentPlacement().pending) == 0 {
 		return
 	}
 	s.brokers.mu.Lock()
 	defer s.brokers.mu.Unlock()
-	before := s.placed()
-	p, err := s.make(ctx, &before.Placement)
-	if err == nil && len(p.absent) < len(before.absent) {
-		s.use(p)
+	before := s.currentPlacement()
+	p, err := s.buildPlacementLocked(ctx, &before.Placement)
+	if err == nil && len(p.pending) < len(before.pending) {
+		s.activatePlacementLocked(p)
 	}
 }
 
-// tidyBrokers closes what nothing uses, and notes since when the others are away.
-func (s *Service) tidyBrokers(ctx context.Context) {
+// closeUnusedBrokers closes the connections that are no longer used, and updates each broker's
+// outage start time.
+func (s *Service) closeUnusedBrokers(ctx context.Context) {
 	s.brokers.mu.Lock()
 	defer s.brokers.mu.Unlock()
-	p := s.placed()
+	p := s.currentPlacement()
 	s.brokers.open = slices.DeleteFunc(s.brokers.open, func(r *remoteBroker) bool {
-		r.noteAway()
-		if slices.Contains(p.brokers, r) || r.shards.Load() > 0 || time.Since(r.prepared) < preparedKept {
+		r.updateUnavailableSince()
+		if slices.Contains(p.brokers, r) || r.attachedShards.Load() > 0 || time.Since(r.lastRequested) < unusedBrokerTTL {
 			return false
 		}
 		ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 		defer cancel()
 		if err := r.Close(ctx); err != nil {
-			s.log.Warn("a broker that is not used any more did not close in time", "broker", r.id, "error", err)
+			s.log.Warn("failed to close unused broker", "broker", r.id, "error", err)
 		}
 		return true
 	})
 }
 
-// noteAway notes since when the broker is away.
-func (r *remoteBroker) noteAway() {
+// updateUnavailableSince records when the broker's current outage was first observed.
+func (r *remoteBroker) updateUnavailableSince() {
 	switch {
-	case r.Away() == nil:
-		r.awaySince.Store(0)
-	case r.awaySince.Load() == 0:
-		r.awaySince.Store(time.Now().UnixNano())
+	case r.Unavailable() == nil:
+		r.unavailableSince.Store(0)
+	case r.unavailableSince.Load() == 0:
+		r.unavailableSince.Store(time.Now().UnixNano())
 	}
 }

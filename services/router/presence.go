@@ -10,128 +10,129 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// presence notices workers that vanish with deliveries in their hands. A
-// worker shows that it is there by its keepalive, its outcomes and its answers
-// to probes, which only those are sent that hold something and were silent.
-type presence struct {
-	s *Service
+// presenceMonitor detects workers that are lost while they have deliveries in flight. Keepalives,
+// outcomes and probe replies show that a worker is alive. Only silent workers with in-flight
+// deliveries are probed.
+type presenceMonitor struct {
+	svc *Service
 
-	mu     sync.Mutex
-	since  int64 // nobody is held against silence before this: we were away ourselves
-	looked int64 // the last time we did
-	misses map[*worker]int
-	asked  map[string]*worker // probed by id, also those the registry has given up
-	leave  map[*worker]int64  // left the registry then
+	mu             sync.Mutex
+	listeningSince int64 // silence before this time is ignored, because the router was not listening
+	lastCheck      int64
+	misses         map[*worker]int
+	probed         map[string]*worker // by id; includes deregistered workers
+	deregistered   map[*worker]int64  // time of deregistration
 }
 
 const (
-	probeEvery   = time.Second
-	probeMisses  = 2                             // "no responders" in a row
-	probeSilence = int64(protocol.WorkerSilence) // without any sign of life
-	lookGap      = probeSilence / 3              // without a look of ours: this process stood still
+	probeInterval          = time.Second
+	maxProbeMisses         = 2                                // consecutive "no responders" replies
+	workerTimeout          = int64(protocol.KeepaliveTimeout) // maximum silence
+	presenceStallThreshold = workerTimeout / 3                // a longer gap between checks means this process was stalled
 )
 
-func newPresence(s *Service) *presence {
-	return &presence{
-		s: s, misses: make(map[*worker]int), asked: make(map[string]*worker), leave: make(map[*worker]int64),
+func newPresenceMonitor(s *Service) *presenceMonitor {
+	return &presenceMonitor{
+		svc: s, misses: make(map[*worker]int), probed: make(map[string]*worker), deregistered: make(map[*worker]int64),
 	}
 }
 
-// run looks after the workers until ctx ends.
-func (p *presence) run(ctx context.Context) {
-	t := time.NewTicker(probeEvery)
+// run checks the workers periodically until ctx ends.
+func (p *presenceMonitor) run(ctx context.Context) {
+	t := time.NewTicker(probeInterval)
 	defer t.Stop()
-	p.restart()
+	p.resetTimeouts()
 	for {
 		select {
 		case now := <-t.C:
-			p.look(p.s.clock(now))
+			p.checkWorkers(p.svc.clock(now))
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// restart begins every worker's time again: this router cannot tell who was
-// silent while it heard nobody.
-func (p *presence) restart() {
+// resetTimeouts restarts every worker's timeout. The router cannot know which workers were silent
+// while it was disconnected or stalled.
+func (p *presenceMonitor) resetTimeouts() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.since = p.s.clock(time.Now())
+	p.listeningSince = p.svc.clock(time.Now())
 	clear(p.misses)
 }
 
-// awayUntil is when this router began, or began again, to hear anybody.
-func (p *presence) awayUntil() int64 {
+// lastReset returns when the router last started or resumed listening to workers.
+func (p *presenceMonitor) lastReset() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.since
+	return p.listeningSince
 }
 
-// look probes those that hold deliveries and gives up those that are gone.
-func (p *presence) look(now int64) {
-	if !p.s.bulk.IsConnected() {
+// checkWorkers probes silent workers that have in-flight deliveries, and reports lost workers to
+// the shards.
+func (p *presenceMonitor) checkWorkers(now int64) {
+	if !p.svc.conn.IsConnected() {
 		return
 	}
-	if p.stoodStill(now) {
-		p.restart()
+	if p.detectStall(now) {
+		p.resetTimeouts()
 	}
-	for _, w := range append(p.s.directory.all(), p.leaving(now)...) {
-		if w.held.Load() == 0 {
-			p.forget(w)
+	for _, w := range append(p.svc.workers.all(), p.deregisteredWorkers(now)...) {
+		if w.inFlight.Load() == 0 {
+			p.clearProbeState(w)
 			continue
 		}
-		if p.isGone(w, now) {
-			p.forget(w)
-			p.s.eachShard(func(l *shard) { l.workerLost(w) })
+		if p.isLost(w, now) {
+			p.clearProbeState(w)
+			p.svc.eachShard(func(sh *shard) { sh.handleWorkerLost(w) })
 			continue
 		}
-		if now-w.seen.Load() >= int64(probeEvery) {
+		if now-w.lastSeen.Load() >= int64(probeInterval) {
 			p.probe(w)
 		}
 	}
 }
 
-// stoodStill says whether this router has not looked, and so heard nobody, for
-// a while. What was sent to it meanwhile is still on its way in.
-func (p *presence) stoodStill(now int64) bool {
+// detectStall records a check and reports whether the previous one was too long ago. After such a
+// stall, messages from workers may still be unread.
+func (p *presenceMonitor) detectStall(now int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	last := p.looked
-	p.looked = now
-	return now-last >= lookGap
+	last := p.lastCheck
+	p.lastCheck = now
+	return now-last >= presenceStallThreshold
 }
 
-// isGone says whether w has been silent for too long, was not there twice, or
-// has left the registry. One that left is given a moment: its last outcomes
-// may have taken another way.
-func (p *presence) isGone(w *worker, now int64) bool {
+// isLost reports whether w has timed out, missed maxProbeMisses probes, or deregistered. A
+// deregistered worker gets one probe interval, because its last outcomes may arrive after the
+// deregistration.
+func (p *presenceMonitor) isLost(w *worker, now int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if left, ok := p.leave[w]; ok && now-left >= int64(probeEvery) {
+	if deregisteredAt, ok := p.deregistered[w]; ok && now-deregisteredAt >= int64(probeInterval) {
 		return true
 	}
-	if now-max(w.seen.Load(), p.since) >= probeSilence {
+	if now-max(w.lastSeen.Load(), p.listeningSince) >= workerTimeout {
 		return true
 	}
-	return p.misses[w] >= probeMisses && now-p.since >= probeSilence
+	return p.misses[w] >= maxProbeMisses && now-p.listeningSince >= workerTimeout
 }
 
-func (p *presence) probe(w *worker) {
+func (p *presenceMonitor) probe(w *worker) {
 	p.mu.Lock()
-	p.asked[w.id] = w
+	p.probed[w.id] = w
 	p.mu.Unlock()
 	subject := protocol.WorkerSubject(w.id, protocol.VerbProbe)
-	if err := p.s.bulk.PublishRequest(subject, p.s.inbox+"."+askProbe+"."+w.id, nil); err != nil {
-		p.s.log.Debug("a worker could not be probed", "worker", w.id, "error", err)
+	if err := p.svc.conn.PublishRequest(subject, p.svc.inbox+"."+replyKindProbe+"."+w.id, nil); err != nil {
+		p.svc.log.Debug("failed to probe worker", "worker", w.id, "error", err)
 	}
 }
 
-// answered takes the answer to a probe.
-func (p *presence) answered(id string, m *nats.Msg) {
+// handleProbeReply records a worker's reply to a probe, or a miss.
+func (p *presenceMonitor) handleProbeReply(id string, m *nats.Msg) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	w := p.asked[id]
+	w := p.probed[id]
 	if w == nil {
 		return
 	}
@@ -140,48 +141,50 @@ func (p *presence) answered(id string, m *nats.Msg) {
 		return
 	}
 	delete(p.misses, w)
-	w.seen.Store(p.s.clock(time.Now()))
+	w.lastSeen.Store(p.svc.clock(time.Now()))
 }
 
-// keptAlive takes a keepalive.
-func (p *presence) keptAlive(m *nats.Msg) {
-	w := p.s.directory.worker(m.Subject[len(protocol.SubjectKeepalive):])
+// handleKeepalive records that a worker is alive.
+func (p *presenceMonitor) handleKeepalive(m *nats.Msg) {
+	w := p.svc.workers.worker(m.Subject[len(protocol.SubjectKeepalive):])
 	if w == nil {
 		return
 	}
-	w.seen.Store(p.s.clock(time.Now()))
+	w.lastSeen.Store(p.svc.clock(time.Now()))
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.misses, w)
 }
 
-// left takes a worker out of the registry's; what it holds is given up soon.
-func (p *presence) left(w *worker) {
+// markDeregistered records that w has left the registry. Its remaining deliveries soon end with a
+// lost worker outcome.
+func (p *presenceMonitor) markDeregistered(w *worker) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.leave[w] = p.s.clock(time.Now())
+	p.deregistered[w] = p.svc.clock(time.Now())
 }
 
-// leaving are the workers that have left the registry.
-func (p *presence) leaving(now int64) []*worker {
+// deregisteredWorkers returns the recently deregistered workers and drops expired ones from the
+// list.
+func (p *presenceMonitor) deregisteredWorkers(now int64) []*worker {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	ws := make([]*worker, 0, len(p.leave))
-	for w, left := range p.leave {
+	ws := make([]*worker, 0, len(p.deregistered))
+	for w, deregisteredAt := range p.deregistered {
 		ws = append(ws, w)
-		if w.held.Load() == 0 && now-left > probeSilence {
-			delete(p.leave, w)
+		if w.inFlight.Load() == 0 && now-deregisteredAt > workerTimeout {
+			delete(p.deregistered, w)
 		}
 	}
 	return ws
 }
 
-// forget ends the watch over w for now.
-func (p *presence) forget(w *worker) {
+// clearProbeState deletes w's probe state.
+func (p *presenceMonitor) clearProbeState(w *worker) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.misses, w)
-	if p.asked[w.id] == w {
-		delete(p.asked, w.id)
+	if p.probed[w.id] == w {
+		delete(p.probed, w.id)
 	}
 }

@@ -13,9 +13,9 @@ const maxProducers = 3 << 12
 
 var (
 	errSequenceGap = protocol.Errorf(protocol.CodeUnavailable, "an earlier message to this destination failed or went to the shard's previous owner; this message was not stored: publish again in order, starting with the first failed message")
-	errOvertaken   = protocol.Errorf(protocol.CodeUnavailable, "a later message from this producer arrived first; this message was not stored: publish it again with a higher sequence number")
-	errExpired     = protocol.Errorf(protocol.CodeUnavailable, "the publish expired in transit and was not stored: publish again; if this persists, synchronise the routers' clocks")
-	errClockSkew   = protocol.Errorf(protocol.CodeUnavailable, "the publish expires more than %v from now and was not stored: derive the expiry from %s and synchronise the routers' clocks",
+	errOutOfOrder  = protocol.Errorf(protocol.CodeUnavailable, "a later message from this producer arrived first; this message was not stored: publish it again with a higher sequence number")
+	errExpired     = protocol.Errorf(protocol.CodeUnavailable, "the publish expired in transit and was not stored: publish again; if this persists, synchronize the routers' clocks")
+	errClockSkew   = protocol.Errorf(protocol.CodeUnavailable, "the publish expires more than %v from now and was not stored: derive the expiry from %s and synchronize the routers' clocks",
 		protocol.PublishTTL+protocol.MaxClockSkew, protocol.SubjectShardInfo)
 
 	producerSeed = maphash.MakeSeed()
@@ -58,7 +58,7 @@ func (t *producerTable) admit(stamp protocol.PublishStamp, to *route, now int64)
 	state := t.lookup(key)
 	switch {
 	case stamp.Sequence <= state.sequence:
-		return errOvertaken
+		return errOutOfOrder
 	case stamp.Previous == 0:
 	case state.failure != nil:
 		return state.failure

@@ -18,114 +18,114 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// maxBacklog is how many bytes a lane lets wait for its log before publishes
-// to it are refused.
-const maxBacklog = 64 << 20
+// maxBacklogBytes is the number of uncommitted bytes at which a shard refuses publishes.
+const maxBacklogBytes = 64 << 20
 
-// publicationBytes is about what a publish takes beside its body.
-const publicationBytes = 512
+// publicationOverhead approximates the memory of a publication, excluding its body.
+const publicationOverhead = 512
 
 var (
-	errMoving   = protocol.Errorf(protocol.CodeUnavailable, "the queue's lane is moving to another router: publish again")
-	errOverload = protocol.Errorf(protocol.CodeUnavailable, "the queue's lane has %d MiB to write already: publish again a little later", maxBacklog>>20)
-	errFull     = protocol.Errorf(protocol.CodeUnavailable, "NATS has no room for more messages: give its disk room, start it again if it does not notice, and publish again")
-	errNoLease  = protocol.Errorf(protocol.CodeUnavailable, "the router's lease on the shard has expired; the message was not stored: publish again, and check JetStream if this persists")
-	errDraining = protocol.Errorf(protocol.CodeUnavailable, "this router is shutting down: publish again")
+	errShardMoving     = protocol.Errorf(protocol.CodeUnavailable, "the queue's shard is moving to another router: publish again")
+	errShardOverloaded = protocol.Errorf(protocol.CodeUnavailable, "the queue's shard is overloaded with %d MiB of pending writes: publish again later", maxBacklogBytes>>20)
+	errStorageFull     = protocol.Errorf(protocol.CodeUnavailable, "NATS storage is full: free disk space, restart NATS if it does not recover, and publish again")
+	errNoLease         = protocol.Errorf(protocol.CodeUnavailable, "the router's lease on the shard has expired; the message was not stored: publish again, and check JetStream if this persists")
+	errDraining        = protocol.Errorf(protocol.CodeUnavailable, "this router is shutting down: publish again")
 )
 
-// publication is a publish on its way into the log.
+// publication is the state of one publish from validation until it is stored or refused.
 type publication struct {
-	message ledger.Message
-	route   *route
-	to      []*queue // of a topic, once it is staged
-	parts   []part   // of it that are still to be stored elsewhere
-	leftOut []*queue // whose filters do not want it
-	dedup   string
-	due     int64 // ns since the epoch; 0: at once
-	reply   string
-	size    int64        // of headers and body
-	since   ledger.Key   // when it was staged, as stay.Since
-	mark    ledger.Key   // stays.mark
-	by      broker.Store // that took it, of a topic the first; nil: nothing was stored
-	at      broker.Store // that is taking it
-	span    trace.Span   // of the publish; nil: it came with one, or there is none
+	message        ledger.Message
+	route          *route
+	targets        []*queue      // queues that receive a topic publish; set when it is staged
+	remainingParts []publishPart // parts of a topic publish that are not stored yet
+	filtered       []*queue      // queues whose filters rejected it
+	dedup          string
+	due            int64 // Unix nanoseconds; 0 means immediately
+	reply          string
+	size           int64        // bytes of headers and body
+	stagedAt       ledger.Key   // shard.lastRemoteKey when it was staged; comparable to segment.Since
+	segmentID      ledger.Key   // see segments.publishTag
+	receiptStore   broker.Store // the first store that it was sent to; nil if none
+	currentStore   broker.Store // the store that is currently storing it
+	span           trace.Span   // nil if the publisher supplied a span or tracing is off
 
 	stamp     protocol.PublishStamp // zero for a publish on a plain subject
 	rejection error                 // set if the ingress rejected it; the shard only records its position
 
 	durability string // of the weakest confirmed copy; empty if nothing was stored
 
-	// Of a job:
+	// The remaining fields apply to jobs and function calls.
 	*jobHeaders
-	called  bool   // by protocol.FunctionEnqueue, to be answered with
-	receipt string // empty: the message's id
+	isCall    bool   // the reply must use the function format
+	receiptID string // if empty, the message id is used
 }
 
-// route is where a publish subject leads.
+// route is the resolved destination of a publish subject.
 type route struct {
-	queue string // or
-	topic string
-	named string // of a named queue; queue is its name in the mesh
-	slot  *slot
-	err   error // of a subject that leads nowhere
+	queue      string // either queue or topic is set
+	topic      string
+	namedQueue string // short name of a named queue; queue holds its full name
+	shard      *shardRef
+	err        error // set if the subject is invalid
 
-	known *queue         // the lane's own
-	at    *tracing.Place // made when it is first asked for
+	cachedQueue     *queue               // accessed only on the shard's goroutine
+	spanDestination *tracing.Destination // created on first use
 }
 
-// ingress checks publishes as they arrive on one subscription; what it
-// remembers is that subscription's alone.
+// ingress validates the publishes of one subscription and submits them to their shards. It is not
+// safe for concurrent use.
 type ingress struct {
-	s       *Service
-	prefix  string
-	verb    string // that a lane's owner takes them by
-	resolve func(rest string) *route
-	routes  map[string]*route // by what follows prefix
-	passOn  bool              // to the lane's owner, if that is another router
-	lease   leaseGate
+	svc        *Service
+	prefix     string
+	verb       string // subject token for forwarding to a shard's owner
+	resolve    func(rest string) *route
+	routes     map[string]*route // cache, keyed by the subject without prefix
+	canForward bool              // publishes for another router's shard may be forwarded
+	lease      leaseGate
 
-	document *filter.Document // of jobs alone: their data
+	document *filter.Document // parses job payloads; nil for other publishes
 }
 
-// maxRoutes bounds what an ingress remembers.
+// maxRoutes limits the route cache of an ingress.
 const maxRoutes = 1 << 16
 
-// maxShardRoutes is the bound for an ingress that serves one shard. A router has many of those.
+// maxShardRoutes is the lower limit for an ingress that serves one shard, because a router has many
+// of them.
 const maxShardRoutes = maxRoutes / 16
 
-func (s *Service) queueIngress(prefix string, passOn bool) *ingress {
-	return &ingress{s: s, prefix: prefix, verb: verbQueue, resolve: s.resolveQueue, passOn: passOn, routes: make(map[string]*route)}
+func (s *Service) newQueueIngress(prefix string, canForward bool) *ingress {
+	return &ingress{svc: s, prefix: prefix, verb: verbQueue, resolve: s.resolveQueue, canForward: canForward, routes: make(map[string]*route)}
 }
 
-func (s *Service) topicIngress(prefix string, passOn bool) *ingress {
-	return &ingress{s: s, prefix: prefix, verb: verbTopic, resolve: s.resolveTopic, passOn: passOn, routes: make(map[string]*route)}
+func (s *Service) newTopicIngress(prefix string, canForward bool) *ingress {
+	return &ingress{svc: s, prefix: prefix, verb: verbTopic, resolve: s.resolveTopic, canForward: canForward, routes: make(map[string]*route)}
 }
 
-// publish takes one publish: it refuses it, passes it on, or gives it to its
-// lane.
-func (in *ingress) publish(m *nats.Msg) {
-	if err := in.admit(m, in.route(m.Subject[len(in.prefix):]), protocol.PublishStamp{}); err != nil {
-		in.s.refuse(m.Reply, err)
+// handlePublish submits a publish to its shard, forwards it to the shard's owner, or replies with
+// an error.
+func (in *ingress) handlePublish(m *nats.Msg) {
+	if err := in.admit(m, in.lookupRoute(m.Subject[len(in.prefix):]), protocol.PublishStamp{}); err != nil {
+		in.svc.refusePublish(m.Reply, err)
 	}
 }
 
-// publishStamped handles a publish on one of the shard subjects of o.
-func (in *ingress) publishStamped(o *openShard, m *nats.Msg) {
-	r := in.route(m.Subject[len(in.prefix):])
+// handleStampedPublish handles a publish on one of the shard subjects of o.
+func (in *ingress) handleStampedPublish(o *ownedShard, m *nats.Msg) {
+	r := in.lookupRoute(m.Subject[len(in.prefix):])
 	stamp, err := protocol.ParsePublishStamp(m.Reply)
-	if err = cmp.Or(r.err, err); err == nil && r.slot != o.at {
-		err = protocol.Errorf(protocol.CodeInvalidArgs, "wrong shard in subject %q; the message was not stored: publish it to shard %d", m.Subject, r.slot.index)
+	if err = cmp.Or(r.err, err); err == nil && r.shard != o.ref {
+		err = protocol.Errorf(protocol.CodeInvalidArgs, "wrong shard in subject %q; the message was not stored: publish it to shard %d", m.Subject, r.shard.index)
 	}
 	if err != nil {
-		in.s.refuse(m.Reply, err)
+		in.svc.refusePublish(m.Reply, err)
 		return
 	}
 	if err = in.admit(m, r, stamp); err == nil {
 		return
 	}
-	in.s.refuse(m.Reply, err)
+	in.svc.refusePublish(m.Reply, err)
 	if stamp.Sequence != 0 { // otherwise its successor would find a gap
-		o.shard.queued.Add(publicationBytes)
+		o.shard.queuedBytes.Add(publicationOverhead)
 		o.running.Send(&publication{route: r, stamp: stamp, rejection: err})
 	}
 }
@@ -134,72 +134,73 @@ func (in *ingress) admit(m *nats.Msg, r *route, stamp protocol.PublishStamp) err
 	if r.err != nil {
 		return r.err
 	}
-	if in.s.draining.Load() {
+	if in.svc.draining.Load() {
 		return errDraining
 	}
-	o := r.slot.current.Load()
+	o := r.shard.owned.Load()
 	if o == nil {
-		return in.pass(r.slot, m)
+		return in.forward(r.shard, m)
 	}
 	p := &publication{route: r, reply: m.Reply, stamp: stamp}
-	if r.named != "" {
-		if err := p.job(m.Header); err != nil {
+	if r.namedQueue != "" {
+		if err := p.extractJobHeaders(m.Header); err != nil {
 			return err
 		}
 	}
-	if err := p.fill(m, in.s.maxPayload); err != nil {
+	if err := p.buildMessage(m, in.svc.maxPayload); err != nil {
 		return err
 	}
 	return in.accept(o, p)
 }
 
-// accept gives a publish to its lane.
-func (in *ingress) accept(o *openShard, p *publication) error {
-	if in.passOn && !o.awaitLease(&in.lease) { // listenAsOwner covers the other subjects
+// accept completes the validation of p and submits it to its shard.
+func (in *ingress) accept(o *ownedShard, p *publication) error {
+	if in.canForward && !o.awaitLease(&in.lease) { // subscribeAsOwner covers the other subjects
 		return errNoLease
 	}
-	if p.route.named != "" {
-		config, err := in.s.definitions.of(p.route.named)
+	if p.route.namedQueue != "" {
+		config, err := in.svc.definitions.get(p.route.namedQueue)
 		if err == nil {
-			err = p.order(config, in.document)
+			err = p.setJobOrdering(config, in.document)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	p.trace(in.s.tracer)
-	p.weigh()
-	if err := o.take(p); err != nil {
+	p.startSpan(in.svc.tracer)
+	p.computeSize()
+	if err := o.submit(p); err != nil {
 		tracing.EndPublish(p.span, "", err)
 		return err
 	}
 	return nil
 }
 
-// take gives the lane a publish, unless it has too many already.
-func (o *openShard) take(p *publication) error {
+// submit sends p to the shard's goroutine. It fails if the shard is overloaded, out of storage or
+// closed.
+func (o *ownedShard) submit(p *publication) error {
 	if o.running.Full() {
-		return errFull
+		return errStorageFull
 	}
-	size := p.size + publicationBytes
-	if int64(o.running.Backlog())+o.shard.queued.Add(size) > maxBacklog {
-		o.shard.queued.Add(-size)
-		return errOverload
+	size := p.size + publicationOverhead
+	if int64(o.running.Backlog())+o.shard.queuedBytes.Add(size) > maxBacklogBytes {
+		o.shard.queuedBytes.Add(-size)
+		return errShardOverloaded
 	}
 	if !o.running.Send(p) {
-		o.shard.queued.Add(-size)
-		return errMoving
+		o.shard.queuedBytes.Add(-size)
+		return errShardMoving
 	}
 	return nil
 }
 
-// route finds where a subject leads.
-func (in *ingress) route(rest string) *route {
+// lookupRoute returns the route for a subject suffix, using the cache.
+func (in *ingress) lookupRoute(rest string) *route {
 	r := in.routes[rest]
 	if r == nil {
-		rest = strings.Clone(rest) // what it leads to outlives the message
+		rest = strings.Clone(rest) // the route outlives the message
 		r = in.resolve(rest)
-		if len(in.routes) >= maxRoutes || !in.passOn && len(in.routes) >= maxShardRoutes {
+		if len(in.routes) >= maxRoutes || !in.canForward && len(in.routes) >= maxShardRoutes {
 			clear(in.routes)
 		}
 		if r.err == nil {
@@ -209,11 +210,11 @@ func (in *ingress) route(rest string) *route {
 	return r
 }
 
-// resolveQueue checks the names in what follows SubjectPublishQueue.
+// resolveQueue validates the names that follow SubjectPublishQueue and returns their route.
 func (s *Service) resolveQueue(rest string) *route {
 	execution, name, found := strings.Cut(rest, ".")
 	if !found {
-		return &route{err: protocol.Errorf(protocol.CodeInvalidName, "the subject names no route: publish to %s<execution>.<route>", protocol.SubjectPublishQueue)}
+		return &route{err: protocol.Errorf(protocol.CodeInvalidName, "the subject has no route: publish to %s<execution>.<route>", protocol.SubjectPublishQueue)}
 	}
 	if err := cmp.Or(scope.CheckExecution(execution), scope.CheckReserved(execution)); err != nil {
 		return &route{err: err}
@@ -223,38 +224,38 @@ func (s *Service) resolveQueue(rest string) *route {
 		return &route{err: err}
 	}
 	queue := scope.ScopedName(execution, name)
-	return &route{queue: queue, slot: s.slots()[ledger.Of(queue, len(s.slots()))]}
+	return &route{queue: queue, shard: s.shardRefs()[ledger.ShardIndex(queue, len(s.shardRefs()))]}
 }
 
-// pass gives a publish to the router that owns the lane; it answers the
-// publisher itself. One that came from another router is not passed on again.
-func (in *ingress) pass(at *slot, m *nats.Msg) error {
-	if !in.passOn || !at.passed.add(m.Reply) {
-		return errMoving
+// forward sends a publish to the shard's owner, which replies directly to the publisher. A publish
+// is forwarded at most once.
+func (in *ingress) forward(ref *shardRef, m *nats.Msg) error {
+	if !in.canForward || !ref.forwarded.add(m.Reply) {
+		return errShardMoving
 	}
 	forward := nats.Msg{
-		Subject: at.subject(in.verb) + "." + m.Subject[len(in.prefix):],
+		Subject: ref.subject(in.verb) + "." + m.Subject[len(in.prefix):],
 		Reply:   m.Reply, Header: m.Header, Data: m.Data,
 	}
-	if err := in.s.bulk.PublishMsg(&forward); err != nil {
-		return protocol.Errorf(protocol.CodeUnavailable, "the publish could not be passed on: %v", err)
+	if err := in.svc.conn.PublishMsg(&forward); err != nil {
+		return protocol.Errorf(protocol.CodeUnavailable, "failed to forward the publish to the shard's owner: %v", err)
 	}
 	return nil
 }
 
-// fill checks m and makes a message of it.
-func (p *publication) fill(m *nats.Msg, maxPayload int) error {
+// buildMessage validates m and builds p.message from it.
+func (p *publication) buildMessage(m *nats.Msg, maxPayload int) error {
 	if len(m.Data) > maxPayload {
-		return protocol.Errorf(protocol.CodePayloadTooLarge, "the payload has %d bytes, more than %d: send a reference to it", len(m.Data), maxPayload)
+		return protocol.Errorf(protocol.CodePayloadTooLarge, "the payload of %d bytes exceeds the limit of %d: store it elsewhere and publish a reference", len(m.Data), maxPayload)
 	}
 	now := time.Now()
 	if len(m.Header) > 0 {
-		if err := p.headers(m.Header, now); err != nil {
+		if err := p.parseHeaders(m.Header, now); err != nil {
 			return err
 		}
 	}
 	if p.jobHeaders != nil {
-		p.message.Headers = p.keep(p.message.Headers)
+		p.message.Headers = p.addTo(p.message.Headers)
 	}
 	id, err := uuid.NewV7()
 	if err != nil {
@@ -265,25 +266,25 @@ func (p *publication) fill(m *nats.Msg, maxPayload int) error {
 	return nil
 }
 
-// weigh says what the message takes, with all its headers.
-func (p *publication) weigh() {
+// computeSize sets p.size to the size of the body and headers.
+func (p *publication) computeSize() {
 	p.size = int64(len(p.message.Body))
 	for name, values := range p.message.Headers {
 		p.size += int64(len(name) + len(values[0]))
 	}
 }
 
-// headers checks and takes the publisher's headers; the deduplication id, the
-// schedule and the order are for the mesh alone.
-func (p *publication) headers(h nats.Header, now time.Time) error {
+// parseHeaders validates the publisher's headers. It moves the deduplication, schedule and ordering
+// headers into p and stores the others with the message.
+func (p *publication) parseHeaders(h nats.Header, now time.Time) error {
 	if err := protocol.CheckHeaders(h); err != nil {
 		return err
 	}
-	due, err := protocol.TakeSchedule(h, now)
+	due, err := protocol.ExtractSchedule(h, now)
 	if err != nil {
 		return err
 	}
-	if p.message.Group, p.message.Priority, err = protocol.TakeOrder(h); err != nil {
+	if p.message.Group, p.message.Priority, err = protocol.ExtractOrdering(h); err != nil {
 		return err
 	}
 	if !due.IsZero() {
@@ -292,15 +293,15 @@ func (p *publication) headers(h nats.Header, now time.Time) error {
 	for name, values := range h {
 		if strings.EqualFold(name, protocol.HeaderDedup) {
 			if p.dedup != "" {
-				return protocol.Errorf(protocol.CodeInvalidArgs, "%s is given twice: send one", protocol.HeaderDedup)
+				return protocol.Errorf(protocol.CodeInvalidArgs, "duplicate %s header: send it once", protocol.HeaderDedup)
 			}
 			if p.dedup = values[0]; p.dedup == "" || len(p.dedup) > protocol.MaxDedupID {
-				return protocol.Errorf(protocol.CodeInvalidArgs, "%s has %d bytes: it takes 1 to %d", protocol.HeaderDedup, len(p.dedup), protocol.MaxDedupID)
+				return protocol.Errorf(protocol.CodeInvalidArgs, "%s has %d bytes: use 1 to %d", protocol.HeaderDedup, len(p.dedup), protocol.MaxDedupID)
 			}
 			delete(h, name)
 		}
 	}
-	protocol.CleanTrace(h)
+	protocol.SanitizeTrace(h)
 	if len(h) > 0 {
 		p.message.Headers = h
 	}
@@ -308,142 +309,141 @@ func (p *publication) headers(h nats.Header, now time.Time) error {
 }
 
 // apply stages the publish, or refuses it.
-func (p *publication) apply(l *shard) {
-	if l.moves.hold(p) {
+func (p *publication) apply(sh *shard) {
+	if sh.migrations.holdPublish(p) {
 		return
 	}
-	l.queued.Add(-p.size - publicationBytes)
-	err := l.producers.admit(p.stamp, p.route, l.wall)
+	sh.queuedBytes.Add(-p.size - publicationOverhead)
+	err := sh.producers.admit(p.stamp, p.route, sh.wall)
 	if err == nil {
-		if err = l.stage(p); err != nil {
-			l.producers.fail(p.stamp, p.route, err)
+		if err = sh.stagePublish(p); err != nil {
+			sh.producers.fail(p.stamp, p.route, err)
 		}
 	}
 	if err != nil && p.rejection == nil {
-		p.refuse(l.s, err)
+		p.refuse(sh.svc, err)
 	}
 }
 
-// refuse answers the publish with an error.
+// refuse replies to the publish with err.
 func (p *publication) refuse(s *Service, err error) {
 	tracing.EndPublish(p.span, "", err)
-	if p.called {
+	if p.isCall {
 		s.refused.Add(1)
 		s.refuseCall(p.reply, err)
 		return
 	}
-	s.refuse(p.reply, err)
+	s.refusePublish(p.reply, err)
 }
 
-func (l *shard) stage(p *publication) error {
+func (sh *shard) stagePublish(p *publication) error {
 	switch {
 	case p.rejection != nil:
 		return p.rejection
-	case l.draining:
+	case sh.draining:
 		return errDraining
-	case len(l.remotes) > 0 && l.s.keeper.LeaseState(l.slot.name) != ledger.LeaseHeld:
+	case len(sh.remotes) > 0 && sh.svc.leases.LeaseState(sh.ref.name) != ledger.LeaseHeld:
 		return errNoLease // the log rejects a former owner's writes, but a remote broker does not
 	}
 	if p.route.topic != "" {
-		return l.stageTopic(p)
+		return sh.stageTopic(p)
 	}
-	if err := l.closed.Refuses(p.route.queue); err != nil {
+	if err := sh.tombstones.CheckOpen(p.route.queue); err != nil {
 		return err
 	}
-	q := l.queueAt(p.route)
-	if err := l.mustBeDefined(q); err != nil {
+	q := sh.queueForRoute(p.route)
+	if err := sh.ensureDefined(q); err != nil {
 		return err
 	}
-	if err := cmp.Or(q.grants(p), l.admits(p, q)); err != nil {
-		if q.ledger == nil && q.jobs == nil && q.stays == nil && q.options == &noOptions && !l.isFar(q.name) {
-			l.Forget(q.name) // refused publishes to new queues must not use up memory
+	if err := cmp.Or(q.checkPublishSupport(p), sh.admitPublish(p, q)); err != nil {
+		if q.ledger == nil && q.jobs == nil && q.segments == nil && q.options == &noOptions && !sh.isOnRemote(q.name) {
+			sh.DeleteQueue(q.name) // refused publishes to new queues must not use up memory
 		}
 		return err
 	}
-	l.prioritize(p, q)
-	p.since, p.mark = l.arrived, q.stays.mark()
-	out := broker.Publish{Message: &p.message, Queue: q.name, Due: p.due, Spans: p.spans(l.s.tracer), Dedup: p.dedup, Mark: p.mark, Tag: p}
-	p.by = l.remembering(out, q.storeOfPublish(p.due))
-	p.at = p.by
-	if err := p.by.Publish(out); err != nil {
+	sh.applyPriorityField(p, q)
+	p.stagedAt, p.segmentID = sh.lastRemoteKey, q.segments.publishTag()
+	out := broker.Publish{Message: &p.message, Queue: q.name, Due: p.due, Spans: p.spanRef(sh.svc.tracer), Dedup: p.dedup, Segment: p.segmentID, Tag: p}
+	p.receiptStore = sh.dedupStore(out, q.publishStore(p.due))
+	p.currentStore = p.receiptStore
+	if err := p.receiptStore.Publish(out); err != nil {
 		return err
 	}
-	l.staging(q, 1, p.size)
-	l.wrote(p.at, 1)
+	sh.addStaged(q, 1, p.size)
+	sh.addPendingPublishes(p.currentStore, 1)
 	return nil
 }
 
-// staging keeps account of publishes on their way into the log: limits count
-// them.
-func (l *shard) staging(q *queue, messages, bytes int64) {
+// addStaged adjusts the counts of uncommitted publishes, which count toward the limits.
+func (sh *shard) addStaged(q *queue, messages, bytes int64) {
 	q.staged += messages
 	q.stagedBytes += bytes
-	l.entries.Add(messages)
-	l.bytes.Add(bytes)
-	l.stagedEntries += messages
-	l.stagedBytes += bytes
+	sh.liveEntries.Add(messages)
+	sh.liveBytes.Add(bytes)
+	sh.stagedEntries += messages
+	sh.stagedBytes += bytes
 }
 
-// Stored answers a publish that is in the log.
-func (l *shard) Stored(tag any, r broker.Receipt) {
+// Stored acknowledges a publish that a store has confirmed.
+func (sh *shard) Stored(tag any, r broker.Receipt) {
 	p, ok := tag.(*publication)
 	if !ok {
 		return
 	}
-	p.recordDurability(l)
-	l.wrote(p.at, -1)
+	p.recordDurability(sh)
+	sh.addPendingPublishes(p.currentStore, -1)
 	if p.route.topic != "" {
-		l.storedPart(p, r)
+		sh.onPartStored(p, r)
 		return
 	}
-	q := l.queueAt(p.route)
-	l.staging(q, -1, -p.size)
-	l.landed(p, q)
+	q := sh.queueForRoute(p.route)
+	sh.addStaged(q, -1, -p.size)
+	sh.onPublishFinished(p, q)
 	if r.Duplicate {
-		l.count(q, ledger.Deduplicated)
+		sh.count(q, ledger.Deduplicated)
 	}
-	l.acknowledge(p, r, len(q.consumers))
+	sh.ackPublish(p, r, len(q.consumers))
 }
 
-// Refused answers a publish that a broker did not take.
-func (l *shard) Refused(tag any, err error) {
+// Rejected replies with an error to a publish that a store did not accept.
+func (sh *shard) Rejected(tag any, err error) {
 	p, ok := tag.(*publication)
 	if !ok {
 		return
 	}
-	l.wrote(p.at, -1)
+	sh.addPendingPublishes(p.currentStore, -1)
 	if p.route.topic != "" {
-		l.endTopic(p)
+		sh.finishTopicPublish(p)
 	} else {
-		q := l.queueAt(p.route)
-		l.staging(q, -1, -p.size)
-		l.landed(p, q)
+		q := sh.queueForRoute(p.route)
+		sh.addStaged(q, -1, -p.size)
+		sh.onPublishFinished(p, q)
 	}
-	l.producers.fail(p.stamp, p.route, err)
-	p.refuse(l.s, err)
+	sh.producers.fail(p.stamp, p.route, err)
+	p.refuse(sh.svc, err)
 }
 
-// acknowledge answers a publish.
-func (l *shard) acknowledge(p *publication, r broker.Receipt, listeners int) {
+// ackPublish sends the receipt of a publish.
+func (sh *shard) ackPublish(p *publication, r broker.Receipt, listeners int) {
 	if p.span != nil {
 		tracing.EndPublish(p.span, uuid.UUID(r.ID).String(), nil)
 	}
 	if p.reply == "" {
 		return
 	}
-	if p.called {
-		l.answerCall(p, uuid.UUID(r.ID))
+	if p.isCall {
+		sh.replyToCall(p, uuid.UUID(r.ID))
 		return
 	}
-	l.answer = l.wordsOf(p).appendAck(l.answer[:0], r, cmp.Or(p.durability, protocol.DurabilityNone), listeners)
-	if err := l.s.bulk.Publish(p.reply, l.answer); err != nil {
-		l.s.log.Debug("a publish could not be answered", "error", err)
+	sh.ackBuffer = sh.ackTemplateFor(p).appendAck(sh.ackBuffer[:0], r, cmp.Or(p.durability, protocol.DurabilityNone), listeners)
+	if err := sh.svc.conn.Publish(p.reply, sh.ackBuffer); err != nil {
+		sh.svc.log.Debug("failed to send publish receipt", "error", err)
 	}
 }
 
-// appendAck appends a protocol.PublishAck. It is written by hand: there is one
-// for each message.
-func (w *words) appendAck(b []byte, r broker.Receipt, durability string, listeners int) []byte {
+// appendAck appends a protocol.PublishAck as JSON. It avoids encoding/json because it runs for
+// every message.
+func (w *ackTemplate) appendAck(b []byte, r broker.Receipt, durability string, listeners int) []byte {
 	b = append(b, w.stream...)
 	b = strconv.AppendUint(b, r.Seq, 10)
 	if r.Duplicate {
@@ -458,13 +458,13 @@ func (w *words) appendAck(b []byte, r broker.Receipt, durability string, listene
 	return append(b, '}')
 }
 
-// refuse answers a publish with an error; nothing of it is stored.
-func (s *Service) refuse(reply string, err error) {
+// refusePublish counts a refused publish and replies with err.
+func (s *Service) refusePublish(reply string, err error) {
 	s.refused.Add(1)
 	if reply == "" {
 		return
 	}
-	if err := s.bulk.Publish(reply, protocol.MarshalErrorBody(protocol.AsError(err))); err != nil {
-		s.log.Debug("a publish could not be refused", "error", err)
+	if err := s.conn.Publish(reply, protocol.MarshalErrorBody(protocol.AsError(err))); err != nil {
+		s.log.Debug("failed to send publish error", "error", err)
 	}
 }

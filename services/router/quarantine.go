@@ -25,7 +25,7 @@ const (
 )
 
 // isSuspect reports whether e has lost so many workers that it may be crashing them.
-func isSuspect(e *broker.Entry) bool { return e.Vanished >= protocol.SuspectThreshold }
+func isSuspect(e *broker.Entry) bool { return e.WorkerLost >= protocol.SuspectThreshold }
 
 // suspectSlot limits a worker to one suspect across all shards. A reservation
 // expires unless it is renewed, so a closed shard or dead router cannot keep it.
@@ -49,7 +49,7 @@ func (s *suspectSlot) release(now int64) { s.until.Store(now) }
 func suspectAnnouncements(s *Service) nats.MsgHandler {
 	return func(m *nats.Msg) {
 		id, instance, _ := strings.Cut(string(m.Data), " ")
-		if w := s.directory.worker(id); w != nil && instance != s.o.Instance {
+		if w := s.workers.worker(id); w != nil && instance != s.opts.Instance {
 			w.suspect.renew(s.clock(time.Now()))
 		}
 	}
@@ -70,88 +70,88 @@ func newQuarantine() quarantine {
 }
 
 // admit reports whether the suspect e may be delivered to c now. If not, it defers e.
-func (x *quarantine) admit(l *shard, e *broker.Entry, c *consumer) bool {
-	if c.worker.suspect.reserve(l.now) {
+func (qt *quarantine) admit(sh *shard, e *broker.Entry, c *consumer) bool {
+	if c.worker.suspect.reserve(sh.now) {
 		return true
 	}
-	if len(x.deferred) == 0 {
-		x.scheduleRetry(l.now)
+	if len(qt.deferred) == 0 {
+		qt.scheduleRetry(sh.now)
 	}
-	e.Slot = nil // the body is read again for the next delivery
-	x.deferred[c.q] = append(x.deferred[c.q], e)
+	e.OwnerState = nil // the body is read again for the next delivery
+	qt.deferred[c.queue] = append(qt.deferred[c.queue], e)
 	return false
 }
 
 // track reserves w's slot on every router while the suspect e is in flight to w.
-func (x *quarantine) track(l *shard, e *broker.Entry, w *worker) {
-	x.inFlight[e] = w
-	w.suspect.renew(l.now)
-	if err := l.s.bulk.Publish(subjectSuspect, []byte(w.id+" "+l.s.o.Instance)); err != nil {
-		l.s.log.Debug("failed to announce a suspect delivery", "worker", w.id, "error", err)
+func (qt *quarantine) track(sh *shard, e *broker.Entry, w *worker) {
+	qt.inFlight[e] = w
+	w.suspect.renew(sh.now)
+	if err := sh.svc.conn.Publish(subjectSuspect, []byte(w.id+" "+sh.svc.opts.Instance)); err != nil {
+		sh.svc.log.Debug("failed to announce a suspect delivery", "worker", w.id, "error", err)
 	}
 }
 
 // remove takes e out of q's deferred suspects and reports whether it was one.
-func (x *quarantine) remove(q *queue, e *broker.Entry) bool {
-	i := slices.Index(x.deferred[q], e)
+func (qt *quarantine) remove(q *queue, e *broker.Entry) bool {
+	i := slices.Index(qt.deferred[q], e)
 	if i < 0 {
 		return false
 	}
-	x.deferred[q] = slices.Delete(x.deferred[q], i, i+1)
-	if len(x.deferred[q]) == 0 {
-		delete(x.deferred, q)
+	qt.deferred[q] = slices.Delete(qt.deferred[q], i, i+1)
+	if len(qt.deferred[q]) == 0 {
+		delete(qt.deferred, q)
 	}
 	return true
 }
 
 // requeue returns all of q's deferred suspects to its ready entries.
-func (x *quarantine) requeue(q *queue) {
-	for _, e := range x.deferred[q] {
+func (qt *quarantine) requeue(q *queue) {
+	for _, e := range qt.deferred[q] {
 		q.ready.push(e)
-		q.shard.wake(q)
+		q.shard.markDispatchable(q)
 	}
-	delete(x.deferred, q)
+	delete(qt.deferred, q)
 }
 
 // tick releases or renews reservations and retries one deferred suspect per queue.
-func (x *quarantine) tick(l *shard) {
-	for e, w := range x.inFlight {
-		if d, ok := e.Slot.(*delivery); !ok || d.stage != running && d.stage != overdue {
-			delete(x.inFlight, e)
-			w.suspect.release(l.now)
-			x.retryAt = l.now
-		} else if l.now >= x.renewAt {
-			x.track(l, e, w)
+func (qt *quarantine) tick(sh *shard) {
+	for e, w := range qt.inFlight {
+		if d, ok := e.OwnerState.(*delivery); !ok || d.stage != stageRunning && d.stage != stageOverdue {
+			delete(qt.inFlight, e)
+			w.suspect.release(sh.now)
+			qt.retryAt = sh.now
+		} else if sh.now >= qt.renewAt {
+			qt.track(sh, e, w)
 		}
 	}
-	if l.now >= x.renewAt {
-		x.renewAt = l.now + suspectRenewal
+	if sh.now >= qt.renewAt {
+		qt.renewAt = sh.now + suspectRenewal
 	}
-	if len(x.deferred) == 0 || l.now < x.retryAt {
+	if len(qt.deferred) == 0 || sh.now < qt.retryAt {
 		return
 	}
-	x.scheduleRetry(l.now)
-	for q, entries := range x.deferred {
+	qt.scheduleRetry(sh.now)
+	for q, entries := range qt.deferred {
 		// The message with the fewest lost workers is the most likely to succeed.
-		e := slices.MinFunc(entries, func(a, b *broker.Entry) int { return cmp.Compare(a.Vanished, b.Vanished) })
-		x.remove(q, e)
+		e := slices.MinFunc(entries, func(a, b *broker.Entry) int { return cmp.Compare(a.WorkerLost, b.WorkerLost) })
+		qt.remove(q, e)
 		q.ready.push(e)
-		l.wake(q)
+		sh.markDispatchable(q)
 	}
 }
 
-func (x *quarantine) scheduleRetry(now int64) {
-	x.retryAt = now + suspectPoll/2 + rand.Int64N(suspectPoll) //nolint:gosec // jitter
+func (qt *quarantine) scheduleRetry(now int64) {
+	qt.retryAt = now + suspectPoll/2 + rand.Int64N(suspectPoll) //nolint:gosec // jitter
 }
 
-// next returns the time at which tick is due.
-func (x *quarantine) next(l *shard) int64 {
+// nextDeadline returns the time at which tick is due.
+func (qt *quarantine) nextDeadline(sh *shard) int64 {
 	switch {
-	case len(x.deferred) > 0:
-		return x.retryAt
-	case len(x.inFlight) > 0:
-		return x.renewAt
+	case len(qt.deferred) > 0:
+		return qt.retryAt
+	case len(qt.inFlight) > 0:
+		return qt.renewAt
 	default:
-		return l.now + int64(idle)
+		return sh.now + int64(idleInterval)
 	}
 }

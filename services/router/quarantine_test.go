@@ -12,31 +12,31 @@ func TestQuarantine_SharesReservationsBetweenRouters(t *testing.T) {
 	t.Parallel()
 	const subject = protocol.SubjectEvent + "router.suspect"
 	f := newFixture(t)
-	f.deciding(func(i protocol.DecideItem) protocol.Decision {
-		return protocol.Decision{Verdict: protocol.VerdictReturn, Attempt: i.Attempt, Vanished: protocol.SuspectThreshold}
+	f.setDecider(func(i protocol.DecideItem) protocol.Decision {
+		return protocol.Decision{Action: protocol.ActionReturn, Attempt: i.Attempt, WorkerLost: protocol.SuspectThreshold}
 	})
-	f.router("a", nil)
+	f.startRouter("a", nil)
 	announcements, err := f.nc.SubscribeSync(subject)
 	f.must(err)
-	p := f.program(queueOf("r"), nil)
-	f.published("r")
+	p := f.startWorker(queueOf("r"), nil)
+	f.mustPublish("r")
 	first := p.next()
 
 	// Router b announces a suspect once and dies; its reservation lasts 3 s.
 	announced := time.Now()
 	f.must(f.nc.Publish(subject, []byte(p.record.ID+" b")))
 	f.queue("r") // a round trip through router a
-	p.end(first, protocol.Pending)
+	p.reply(first, protocol.Pending)
 	suspect := p.next()
 	if waited := time.Since(announced); waited < 3*time.Second {
 		t.Errorf("suspect delivered %v after another router's reservation, want at least 3s", waited)
 	}
 	for _, want := range []string{"b", "a", "a"} { // router a announces and renews its own
-		m, err := announcements.NextMsg(guard)
+		m, err := announcements.NextMsg(testTimeout)
 		f.must(err)
 		if got := strings.TrimPrefix(string(m.Data), p.record.ID+" "); got != want {
 			t.Errorf("announcement from %q, want %q", got, want)
 		}
 	}
-	p.end(suspect, protocol.Acknowledged)
+	p.reply(suspect, protocol.Acknowledged)
 }

@@ -11,54 +11,54 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// queue is one queue of a lane, from the first message or consumer on.
+// queue is a shard's state for one queue. It is created for the first message or consumer.
 type queue struct {
 	name   string
 	shard  *shard
 	ledger *broker.Queue // nil before the first message
-	store  broker.Store  // where publishes go; of an entry see lane.storeOf
+	store  broker.Store  // receives new publishes; use shard.storeOf for an existing entry
 
-	ready lineup
-	// groups are those of a FIFO queue that hold something; nil in another. Of
-	// each at most one message is in ready.
-	groups map[uint64]*group
-	// held are entries of before this owner: withheld until their workers have
-	// said which of them they run.
-	held lazy[readyList]
+	ready priorityQueue
+	// groups holds the non-empty groups of a FIFO queue, and is nil for other queues. Each group
+	// has at most one entry in ready.
+	groups map[uint64]*fifoGroup
+	// recovering holds the entries replayed after a failover until the workers have reported which
+	// of them are in flight.
+	recovering lazy[readyList]
 
-	consumers []*consumer
-	next      int // whose turn it is
-	filtering lazy[filterState]
-	jobs      *jobs                  // of a named queue; nil in another
-	options   *protocol.QueueOptions // set explicitly by subscribers; replaced, never modified
-	policy    *policy                // shared by the many that nobody asked anything else of
+	consumers    []*consumer
+	nextConsumer int // round-robin position
+	filtering    lazy[filterState]
+	jobs         *jobState              // nil unless this is a named queue
+	options      *protocol.QueueOptions // set explicitly by subscribers; replaced, never modified
+	policy       *policy                // shared between queues; replaced, never modified
 
-	inflight    int   // deliveries in workers' hands
-	judging     int   // failed ones whose verdict is awaited
-	moving      int64 // on their way to another ledger
-	staged      int64 // publishes being committed, and their bytes
+	inFlight    int   // unsettled deliveries at workers
+	deciding    int   // failed deliveries that await a retry decision
+	inHandover  int64 // entries being handed over to another ledger
+	staged      int64 // publishes being committed
 	stagedBytes int64
 	migration   lazy[migrationState]
-	stays       stays // migration segments; empty if the queue is on one broker
+	segments    segments // migration segments; empty if the queue is on one broker
 
-	reading int32 // entries whose bodies are being read
-	read    int32 // ready entries whose bodies were read ahead
+	loading    int32 // entries whose bodies are being loaded
+	prefetched int32 // ready entries whose bodies are loaded
 
-	sighted *depthEstimate // of a queue with a limit, on a broker
+	depth *depthEstimate // set only for a remote queue with a message limit
 
-	counts *counts        // of this turn, if there are any
-	at     *tracing.Place // made when it is first asked for
+	counts          *counterDeltas       // changes since the last flush; nil if there are none
+	spanDestination *tracing.Destination // created on first use
 
-	// Of a queue that receives a topic:
-	topic   string
-	kind    scope.Kind
-	bound   *binding // nil: it does not receive it
-	ended   bool     // by an operator
-	leaving bool     // to be forgotten
+	// The following fields apply to the queue of a topic subscriber.
+	topic           string
+	kind            scope.Kind
+	binding         *binding // nil if the queue is not bound to its topic
+	deleted         bool     // deleted by an operator
+	deleteScheduled bool     // listed in bindings.pendingDeletes
 
-	listed bool // in the lane's round
+	inRound bool // listed in the shard's dispatch round
 
-	head      ledger.Key // the next message when somebody last looked
+	head      ledger.Key // the next entry at the last stats request
 	headSince int64      // Service.clock
 
 	nextInRound *queue
@@ -66,64 +66,64 @@ type queue struct {
 
 // filterState is the part of a queue that only filters and initial delays use.
 type filterState struct {
-	filters []*filter.Filter // the consumers' distinct filters, see refilter
-	lastDue int64            // latest due time given to a message, see firstDue
-	aside   []*sideline      // what was ready and waits for those who want it
+	filters  []*filter.Filter // the consumers' distinct filters; see rebuildFilters
+	lastDue  int64            // latest due time given to a message; see nextInitialDue
+	deferred []*deferredList  // entries whose matching consumers were at capacity
 }
 
 // migrationState is the part of a queue that only a migration uses.
 type migrationState struct {
-	before   int64           // staged publishes that go to the previous broker
-	departed ledger.Key      // Since of the newest migration segment
-	parked   []*broker.Entry // published in a stay whose turn has not come
-	passedAt int64           // Service.clock: since when nothing has come of the stay whose turn it is
+	stagedToPrevious int64           // staged publishes that go to the previous broker
+	segmentStart     ledger.Key      // Since of the newest migration segment
+	parked           []*broker.Entry // entries of segments after the active one
+	quietSince       int64           // start of the active segment's quiet period (Service.clock)
 }
 
-func newQueue(name string, l *shard) *queue {
-	q := &queue{name: name, shard: l, options: &noOptions, policy: &defaultPolicy}
-	if n, ok := scope.SubscriberOf(name); ok {
+func newQueue(name string, sh *shard) *queue {
+	q := &queue{name: name, shard: sh, options: &noOptions, policy: &defaultPolicy}
+	if n, ok := scope.ParseSubscriber(name); ok {
 		q.topic, q.kind = n.Topic, n.Kind
 	}
 	if named, ok := scope.NamedQueue(name); ok {
-		q.jobs = &jobs{name: named, lines: make(map[protocol.FunctionSpec]*line)}
+		q.jobs = &jobState{name: named, byFunction: make(map[protocol.FunctionSpec]*functionQueue)}
 	}
-	q.store = l.storeFor(q)
+	q.store = sh.storeFor(q)
 	return q
 }
 
-// pick is the consumer whose turn it is, nil if none has room.
-func (q *queue) pick(now int64) *consumer {
-	return q.pickOf(now, func(*consumer) bool { return true })
+// pickConsumer returns the next consumer with capacity in round-robin order, or nil.
+func (q *queue) pickConsumer(now int64) *consumer {
+	return q.pickMatchingConsumer(now, func(*consumer) bool { return true })
 }
 
-// pickOf is pick among those that f chooses.
-func (q *queue) pickOf(now int64, f func(*consumer) bool) *consumer {
+// pickMatchingConsumer is like pickConsumer but considers only the consumers that match accepts.
+func (q *queue) pickMatchingConsumer(now int64, match func(*consumer) bool) *consumer {
 	for range q.consumers {
-		if q.next >= len(q.consumers) {
-			q.next = 0
+		if q.nextConsumer >= len(q.consumers) {
+			q.nextConsumer = 0
 		}
-		c := q.consumers[q.next]
-		q.next++
-		if c.free(now) && f(c) {
+		c := q.consumers[q.nextConsumer]
+		q.nextConsumer++
+		if c.hasCapacity(now) && match(c) {
 			return c
 		}
 	}
 	return nil
 }
 
-// attach makes c the queue's consumer, or takes its changes over.
+// attach adds c to the queue, or applies its changes if it is already attached.
 func (q *queue) attach(c *consumer) {
 	if !slices.Contains(q.consumers, c) {
 		q.consumers = append(q.consumers, c)
 	}
-	c.follow()
-	q.refilter()
+	c.applyDefaults()
+	q.rebuildFilters()
 	q.applyOptions()
 }
 
-// detach removes c; what it holds stays with it.
+// detach removes c from the queue. Its in-flight deliveries continue.
 func (q *queue) detach(c *consumer) {
-	c.gone = true
+	c.removed = true
 	kept := q.consumers[:0]
 	for _, other := range q.consumers {
 		if other != c {
@@ -132,14 +132,14 @@ func (q *queue) detach(c *consumer) {
 	}
 	clear(q.consumers[len(kept):])
 	q.consumers = kept
-	q.refilter()
+	q.rebuildFilters()
 }
 
-// window is how many messages its consumers take at once.
-func (q *queue) window() int {
+// totalConcurrency returns how many messages the queue's consumers can process at once.
+func (q *queue) totalConcurrency() int {
 	n := 0
 	if q.jobs != nil {
-		if d := q.jobs.definition; d != nil && len(q.shard.serving) > 0 {
+		if d := q.jobs.definition; d != nil && len(q.shard.workersByFunction) > 0 {
 			n = d.Concurrency
 		}
 		return n
@@ -152,22 +152,22 @@ func (q *queue) window() int {
 	return n
 }
 
-// aheadMost is how many bodies are read before their turn: some for each that the
-// consumers take at once.
-func (q *queue) aheadMost() int { return min(readEntries, 4*q.window()+4) }
+// prefetchLimit returns how many bodies to load ahead of delivery, in proportion to the queue's
+// concurrency.
+func (q *queue) prefetchLimit() int { return min(maxPrefetchEntries, 4*q.totalConcurrency()+4) }
 
-// live is what the queue's owner stores of it.
-func (q *queue) live() (messages, bytes int64) {
+// storedSize returns the queue's messages and bytes in the ledger, including staged publishes.
+func (q *queue) storedSize() (messages, bytes int64) {
 	if q.ledger == nil {
 		return q.staged, q.stagedBytes
 	}
 	return q.ledger.Live + q.staged, q.ledger.Bytes + q.stagedBytes
 }
 
-// info is the queue for people.
+// info describes the queue for listings.
 func (q *queue) info() protocol.QueueInfo {
 	i := protocol.QueueInfo{
-		Queue: q.name, InFlight: int64(q.inflight), Moving: q.moving, Consumers: len(q.consumers),
+		Queue: q.name, InFlight: int64(q.inFlight), InHandover: q.inHandover, Consumers: len(q.consumers),
 	}
 	if q.jobs != nil {
 		i.Named, i.Unserved = q.jobs.name, q.jobs.unserved()
@@ -175,31 +175,31 @@ func (q *queue) info() protocol.QueueInfo {
 	if q.groups != nil {
 		i.Type, i.Groups, i.HeldGroups, i.BlockedGroups = q.groupCounts()
 	}
-	if q.bound != nil {
-		i.DetachedAt, i.Receiving = q.bound.DetachedAt, !q.bound.Ended
+	if q.binding != nil {
+		i.DetachedAt, i.Receiving = q.binding.DetachedAt, !q.binding.Ended
 		if q.kind != scope.KindListener {
 			i.Retention, i.RetentionDefault = q.retention(), q.options.Retention == ""
 		}
 		if i.Receiving {
-			i.ReceivesUntil = q.bound.Until
+			i.RetainedUntil = q.binding.Until
 		}
 	}
-	far := int64(q.far())
-	i.Ready = max(0, far-i.InFlight)
-	if q.shard != nil && q.shard.isFar(q.name) {
-		i.Counters = q.shard.countedFar(q.name)
+	remote := int64(q.remoteEntryCount())
+	i.Ready = max(0, remote-i.InFlight)
+	if q.shard != nil && q.shard.isOnRemote(q.name) {
+		i.Counters = q.shard.namedRemoteCounters(q.name)
 	} else if q.ledger != nil {
-		i.Counters = ledger.Shown(&q.ledger.Counters)
+		i.Counters = ledger.PublicCounters(&q.ledger.Counters)
 	}
 	if n := i.Counters[protocol.CountMissed]; n > 0 {
 		i.Counters[protocol.CountMissed] = n - min(n, q.missedBefore())
 	}
 	if q.ledger != nil {
-		i.Ready = max(0, q.ledger.Live+far-q.moving-i.InFlight)
+		i.Ready = max(0, q.ledger.Live+remote-q.inHandover-i.InFlight)
 		i.Bytes = q.ledger.Bytes
 	}
 	return i
 }
 
-// counts are numbers by counter.
-type counts [ledger.NumCounters]uint64
+// counterDeltas holds a pending increment for each ledger counter.
+type counterDeltas [ledger.NumCounters]uint64

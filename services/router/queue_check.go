@@ -24,8 +24,8 @@ const maxCheckRepeats = 2
 // queueCheck compares one queue's counters with the depths on all its remote brokers.
 type queueCheck struct {
 	queue   string
-	brokers []farQueue
-	before  queueState
+	brokers []remoteQueue
+	before  queueSnapshot
 	repeats int
 
 	total       broker.Depth
@@ -39,22 +39,22 @@ type queueCheck struct {
 }
 
 // checkQueues checks the shard's remote queues that match. match runs in the shard's goroutine.
-func checkQueues(ctx context.Context, o *openShard, match func(queue string) bool) ([]*queueCheck, error) {
-	remote, err := ask(ctx, o, func(l *shard) []farQueue { return l.farQueues(match) })
+func checkQueues(ctx context.Context, o *ownedShard, match func(queue string) bool) ([]*queueCheck, error) {
+	remote, err := queryShard(ctx, o, func(sh *shard) []remoteQueue { return sh.remoteQueues(match) })
 	if err != nil {
 		return nil, err
 	}
 	var checks []*queueCheck
 	byQueue := make(map[string]*queueCheck)
-	for _, f := range remote {
-		if byQueue[f.queue] == nil {
-			byQueue[f.queue] = &queueCheck{queue: f.queue, held: make(map[string]int64)}
-			checks = append(checks, byQueue[f.queue])
+	for _, rq := range remote {
+		if byQueue[rq.queue] == nil {
+			byQueue[rq.queue] = &queueCheck{queue: rq.queue, held: make(map[string]int64)}
+			checks = append(checks, byQueue[rq.queue])
 		}
-		byQueue[f.queue].brokers = append(byQueue[f.queue].brokers, f)
+		byQueue[rq.queue].brokers = append(byQueue[rq.queue].brokers, rq)
 	}
 	var group errgroup.Group
-	group.SetLimit(looksAtOnce)
+	group.SetLimit(maxConcurrentQueries)
 	for _, c := range checks {
 		group.Go(func() error { return c.run(ctx, o) })
 	}
@@ -64,21 +64,21 @@ func checkQueues(ctx context.Context, o *openShard, match func(queue string) boo
 	return checks, nil
 }
 
-func (c *queueCheck) run(ctx context.Context, o *openShard) error {
-	_, err := ask(ctx, o, func(l *shard) bool {
-		c.before, c.unavailable = l.accounts.state(c.queue), l.accounts.unreached(c.queue)
+func (c *queueCheck) run(ctx context.Context, o *ownedShard) error {
+	_, err := queryShard(ctx, o, func(sh *shard) bool {
+		c.before, c.unavailable = sh.accounts.state(c.queue), sh.accounts.pendingBrokerOf(c.queue)
 		return true
 	})
 	if err != nil {
 		return err
 	}
 	c.readDepths(ctx)
-	if c.unavailable == "" && c.before.Prefetch > 0 && c.report.Difference() > 0 && !mesh.Pause(ctx, arrivalGrace) {
+	if c.unavailable == "" && c.before.Prefetch > 0 && c.report.Difference() > 0 && !mesh.Sleep(ctx, arrivalGrace) {
 		return ctx.Err()
 	}
-	_, err = ask(ctx, o, func(l *shard) bool {
-		l.accounts.observe(c)
-		c.report.Unverified = l.accounts.unverified(c.queue)
+	_, err = queryShard(ctx, o, func(sh *shard) bool {
+		sh.accounts.observe(c)
+		c.report.Unverified = sh.accounts.unverified(c.queue)
 		return true
 	})
 	if err == nil && c.stale && c.repeats < maxCheckRepeats {
@@ -89,45 +89,45 @@ func (c *queueCheck) run(ctx context.Context, o *openShard) error {
 }
 
 func (c *queueCheck) readDepths(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	ctx, cancel := context.WithTimeout(ctx, brokerQueryTimeout)
 	defer cancel()
 	var names []string
-	for _, f := range slices.Backward(c.brokers) {
-		_, seen := c.held[f.id] // a reconfigured broker has two connections for a while; the last is current
-		c.held[f.id] += f.live
+	for _, rq := range slices.Backward(c.brokers) {
+		_, seen := c.held[rq.id] // a reconfigured broker has two connections for a while; the last is current
+		c.held[rq.id] += rq.live
 		if seen {
 			continue
 		}
-		names = append(names, f.Name())
-		d, err := f.Depth(ctx, c.queue, f.delays)
+		names = append(names, rq.Name())
+		d, err := rq.Depth(ctx, c.queue, rq.delays)
 		if err != nil {
-			c.unavailable = f.Name()
+			c.unavailable = rq.Name()
 		}
-		c.held[f.id] += d.Ready + d.Waiting + d.Dead
+		c.held[rq.id] += d.Ready + d.Delayed + d.Dead
 		t := &c.total
-		t.Ready, t.Waiting, t.Dead, t.Unacked = t.Ready+d.Ready, t.Waiting+d.Waiting, t.Dead+d.Dead, t.Unacked+d.Unacked
+		t.Ready, t.Delayed, t.Dead, t.Unacked = t.Ready+d.Ready, t.Delayed+d.Delayed, t.Dead+d.Dead, t.Unacked+d.Unacked
 	}
 	slices.Sort(names)
 	c.report = protocol.AuditOnBroker{
 		Queue: c.queue, Broker: strings.Join(names, ", "), In: c.before.in, Out: c.before.in - c.before.expected,
-		Held: c.before.inFlight + c.total.Ready + c.total.Waiting + c.total.Dead, Approximate: true,
+		Stored: c.before.inFlight + c.total.Ready + c.total.Delayed + c.total.Dead, Approximate: true,
 	}
 }
 
 // sample combines the depths with the shard's state before and after they were read.
-func (c *queueCheck) sample(after *queueState, now time.Time) balance.Sample {
+func (c *queueCheck) sample(after *queueSnapshot, now time.Time) balance.Sample {
 	before := &c.before
 	arrived := after.Arrivals - before.Arrivals
-	still := arrived == 0 && after.expected == before.expected && after.inFlight == before.inFlight && !after.publishing
+	unchanged := arrived == 0 && after.expected == before.expected && after.inFlight == before.inFlight && !after.publishing
 	s := balance.Sample{
 		At: now, Shortfall: c.report.Difference(), Arrivals: after.Arrivals, Idle: !after.Receiving,
 		// While a backlog is being consumed, some deliveries may always be on the wire.
-		Exact:   still && (c.total.Ready == 0 || !after.Receiving),
-		Drained: c.total.Ready+c.total.Waiting+after.inFlight == 0,
+		Exact:   unchanged && (c.total.Ready == 0 || !after.Receiving),
+		Drained: c.total.Ready+c.total.Delayed+after.inFlight == 0,
 		Unacked: max(0, c.total.Unacked-before.inFlight),
 		Transit: max(before.Transit, after.Transit),
 
-		ExternalConsumers: slices.ContainsFunc(c.brokers, func(f farQueue) bool { return config.HasExternalConsumers(f.adapter) }),
+		ExternalConsumers: slices.ContainsFunc(c.brokers, func(rq remoteQueue) bool { return config.HasExternalConsumers(rq.adapter) }),
 	}
 	if !s.Exact {
 		s.Shortfall -= max(arrived, 0) + max(before.Prefetch, after.Prefetch)
@@ -162,35 +162,35 @@ func (c *queueCheck) isDrained(id string) bool {
 
 // watchUnresolved samples queues with a pending shortfall or uncertain counters until ctx
 // ends, so that they reach a conclusion without an operator's request.
-func watchUnresolved(ctx context.Context, shards []*slot) {
-	for wait := censusEvery; mesh.Pause(ctx, wait); {
+func watchUnresolved(ctx context.Context, shards []*shardRef) {
+	for wait := depthRefreshInterval; mesh.Sleep(ctx, wait); {
 		began := time.Now()
 		checkUnresolved(ctx, shards)
-		wait = max(censusEvery, 2*time.Since(began))
+		wait = max(depthRefreshInterval, 2*time.Since(began))
 	}
 }
 
-func checkUnresolved(ctx context.Context, shards []*slot) {
-	for _, at := range shards {
-		o := at.current.Load()
-		if o == nil || !o.s.hasBrokers() {
+func checkUnresolved(ctx context.Context, shards []*shardRef) {
+	for _, ref := range shards {
+		o := ref.owned.Load()
+		if o == nil || !o.svc.hasBrokers() {
 			continue
 		}
 		if _, err := checkQueues(ctx, o, o.shard.accounts.needsSample); err != nil {
-			o.s.log.Debug("failed to check remote queues", "shard", at.name, "error", err)
+			o.svc.log.Debug("failed to check remote queues", "shard", ref.name, "error", err)
 		}
 	}
 }
 
 // checkDrained adds to info the queues whose counters disagree that the broker is empty.
-func checkDrained(ctx context.Context, shards []*slot, info *protocol.BrokerInfo) {
-	for _, at := range shards {
-		o := at.current.Load()
+func checkDrained(ctx context.Context, shards []*shardRef, info *protocol.BrokerInfo) {
+	for _, ref := range shards {
+		o := ref.owned.Load()
 		if o == nil {
 			continue
 		}
 		checks, err := checkQueues(ctx, o, func(queue string) bool {
-			return slices.ContainsFunc(o.shard.remotes, func(r *remote) bool { return r.id == info.ID && r.store.Has(queue) })
+			return slices.ContainsFunc(o.shard.remotes, func(r *shardRemote) bool { return r.id == info.ID && r.store.HasQueue(queue) })
 		})
 		if err != nil {
 			info.Counted = false
@@ -205,12 +205,12 @@ func checkDrained(ctx context.Context, shards []*slot, info *protocol.BrokerInfo
 }
 
 // hasPendingShortfall reports whether a broker may still hold uncounted messages of the queue.
-func hasPendingShortfall(at *slot, queue string) bool {
-	o := at.current.Load()
+func hasPendingShortfall(ref *shardRef, queue string) bool {
+	o := ref.owned.Load()
 	if o == nil {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 2*lookTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*brokerQueryTimeout)
 	defer cancel()
 	checks, err := checkQueues(ctx, o, func(name string) bool { return name == queue })
 	return err != nil || len(checks) > 0 && checks[0].report.Pending > 0
@@ -218,17 +218,17 @@ func hasPendingShortfall(at *slot, queue string) bool {
 
 // outstanding returns the number of messages that the counters still expect of queues, if
 // all of them read empty. Otherwise it returns 0.
-func outstanding(ctx context.Context, o *openShard, queues []farHeld) (int64, error) {
+func outstanding(ctx context.Context, o *ownedShard, queues []remoteQueueDepth) (int64, error) {
 	names := make(map[string]bool)
 	for i := range queues {
-		if q := &queues[i]; q.live+q.Ready+q.Waiting+q.Dead > 0 {
+		if q := &queues[i]; q.live+q.Ready+q.Delayed+q.Dead > 0 {
 			return 0, nil
 		}
 		names[queues[i].queue] = true
 	}
-	return ask(ctx, o, func(l *shard) (n int64) {
+	return queryShard(ctx, o, func(sh *shard) (n int64) {
 		for name := range names {
-			n += l.accounts.outstanding(name)
+			n += sh.accounts.outstanding(name)
 		}
 		return n
 	})
@@ -236,14 +236,14 @@ func outstanding(ctx context.Context, o *openShard, queues []farHeld) (int64, er
 
 // beginAdminOp suspends the checks of a queue until end is called. If a discard fails, the
 // broker may have removed messages that were never counted.
-func beginAdminOp(o *openShard, queue string) (end func(discardFailed bool)) {
+func beginAdminOp(o *ownedShard, queue string) (end func(discardFailed bool)) {
 	var a *account
-	o.running.Send(call(func(l *shard) {
-		a = l.accounts.of(queue)
+	o.running.Send(funcEvent(func(sh *shard) {
+		a = sh.accounts.accountFor(queue)
 		a.adminOps++
 	}))
 	return func(discardFailed bool) {
-		o.running.Send(call(func(*shard) {
+		o.running.Send(funcEvent(func(*shard) {
 			a.adminOps--
 			a.version++
 			if discardFailed {

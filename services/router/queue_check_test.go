@@ -22,10 +22,10 @@ func TestQueueCheck_DrainedOnlyWhenCountersAgree(t *testing.T) {
 		a := &account{emptySince: make(map[string]time.Time)}
 		drained := func(elapsed time.Duration) bool {
 			c := queueCheck{
-				before: queueState{expected: 30, Activity: broker.Activity{Prefetch: 8}},
+				before: queueSnapshot{expected: 30, Activity: broker.Activity{Prefetch: 8}},
 				total:  broker.Depth{Ready: tc.found}, held: map[string]int64{"old": 0, "new": tc.found},
 			}
-			c.report.In, c.report.Held = 30, tc.found
+			c.report.In, c.report.Stored = 30, tc.found
 			after := c.before
 			after.Arrivals += tc.arrived
 			s := c.sample(&after, time.Unix(0, 0).Add(elapsed))

@@ -32,15 +32,15 @@ func TestDefaultQuota_RefusesOnlyTheFullQueue(t *testing.T) {
 	for name, limit := range map[string]func(*router.Options){
 		"memory": smallMemory,
 		"storage": func(o *router.Options) {
-			o.Space = func() (protocol.Space, error) { return protocol.Space{Free: 64 << 10, Total: 64 << 10}, nil }
+			o.Space = func() (protocol.DiskSpace, error) { return protocol.DiskSpace{Free: 64 << 10, Total: 64 << 10}, nil }
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			f := newFixture(t)
-			f.router("a", limit)
+			f.startRouter("a", limit)
 			publishWithID := func() {
-				reply, err := f.nc.RequestMsgWithContext(f.guarded(), &nats.Msg{
+				reply, err := f.nc.RequestMsgWithContext(f.timeoutContext(), &nats.Msg{
 					Subject: protocol.PublishQueueSubject("e1", "r"), Header: nats.Header{protocol.HeaderDedup: {"id"}}, Data: []byte("payload"),
 				})
 				f.must(err)
@@ -51,10 +51,10 @@ func TestDefaultQuota_RefusesOnlyTheFullQueue(t *testing.T) {
 			publishWithID()
 			f.fillQuota(func() (protocol.PublishAck, *protocol.Error) { return f.publish("r") })
 			publishWithID() // a duplicate needs no quota
-			f.published("other")
-			f.program(queueOf("r"), nil).acknowledgeAll()
-			f.empty("r")
-			f.published("r")
+			f.mustPublish("other")
+			f.startWorker(queueOf("r"), nil).acknowledgeAll()
+			f.awaitEmpty("r")
+			f.mustPublish("r")
 		})
 	}
 }
@@ -62,20 +62,20 @@ func TestDefaultQuota_RefusesOnlyTheFullQueue(t *testing.T) {
 func TestDefaultQuota_RefusesOnlyTheFullTopic(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.router("a", smallMemory)
+	f.startRouter("a", smallMemory)
 	for _, queue := range []string{"t::observer:a", "t::observer:b", "t::observer:c"} {
 		f.subscriber("t", queue, protocol.KindObserve)
 	}
 	f.fillQuota(func() (protocol.PublishAck, *protocol.Error) { return f.publishTopic("t", nil) })
 	for range 16 {
-		f.published("other")
+		f.mustPublish("other")
 	}
 }
 
 func TestDefaultQuota_CountsDeadLettersAgainstTheirQueue(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.router("a", smallMemory)
+	f.startRouter("a", smallMemory)
 	dead := protocol.Usage{Memory: 48 << 10}
 	load, err := json.Marshal(protocol.Load{Service: "dlq", Instance: "a", Shards: map[string]protocol.ShardLoad{
 		"dlq-00": {Usage: dead, Queues: map[string]protocol.Usage{queueOf("r"): dead}},
@@ -83,12 +83,12 @@ func TestDefaultQuota_CountsDeadLettersAgainstTheirQueue(t *testing.T) {
 	f.must(err)
 	f.must(f.nc.Publish(protocol.SubjectLoad, load))
 	f.await("the load report", func() bool {
-		stats, err := mesh.Request[protocol.Stats](f.guarded(), f.nc, protocol.SubjectStats, protocol.Empty{})
+		stats, err := mesh.Request[protocol.Stats](f.timeoutContext(), f.nc, protocol.SubjectStats, protocol.Empty{})
 		f.must(err)
 		return stats.Gauges["memory_quota_ratio"] >= 0.75
 	})
 	if _, refused := f.publish("r"); refused == nil || refused.Code != protocol.CodeQuotaExceeded {
 		t.Errorf("got %v, want QUOTA_EXCEEDED", refused)
 	}
-	f.published("other")
+	f.mustPublish("other")
 }

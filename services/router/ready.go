@@ -6,30 +6,30 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// readyList holds a queue's deliverable entries in order of key. New ones have
-// the highest key and are appended; one that comes back goes to a small heap,
-// so that it keeps its place however much arrived meanwhile.
+// readyList holds deliverable entries in key order. New entries have the highest key and are
+// appended. Requeued entries go to a small heap, so they keep their position regardless of the
+// backlog.
 type readyList struct {
-	fifo []*broker.Entry // from head on in order of key; nil where one was removed
-	head int
-	back *entryHeap // nil until an entry is requeued
-	size int
+	fifo     []*broker.Entry // sorted by key from head on; nil marks a removed entry
+	head     int
+	requeued *entryHeap // nil until an entry is requeued
+	size     int
 }
 
-// push puts e in its place.
+// push inserts e.
 func (r *readyList) push(e *broker.Entry) {
 	r.size++
 	if last := r.last(); last == nil || last.Key < e.Key {
 		r.fifo = append(r.fifo, e)
 		return
 	}
-	if r.back == nil {
-		r.back = new(entryHeap)
+	if r.requeued == nil {
+		r.requeued = new(entryHeap)
 	}
-	r.back.add(e)
+	r.requeued.add(e)
 }
 
-// last is the newest entry of fifo.
+// last returns the newest entry in r.fifo, or nil.
 func (r *readyList) last() *broker.Entry {
 	for i := len(r.fifo) - 1; i >= r.head; i-- {
 		if r.fifo[i] != nil {
@@ -39,37 +39,37 @@ func (r *readyList) last() *broker.Entry {
 	return nil
 }
 
-// peek is the entry with the lowest key, nil if there is none.
+// peek returns the entry with the lowest key, or nil.
 func (r *readyList) peek() *broker.Entry {
-	r.skip()
+	r.compact()
 	var e *broker.Entry
 	if r.head < len(r.fifo) {
 		e = r.fifo[r.head]
 	}
-	if b := r.back.first(); b != nil && (e == nil || b.Key < e.Key) {
+	if b := r.requeued.first(); b != nil && (e == nil || b.Key < e.Key) {
 		e = b
 	}
 	return e
 }
 
-// pop removes what peek shows.
+// pop removes and returns the entry with the lowest key, or nil.
 func (r *readyList) pop() *broker.Entry {
 	e := r.peek()
 	if e == nil {
 		return nil
 	}
 	r.size--
-	if r.back.first() == e {
-		r.back.take()
+	if r.requeued.first() == e {
+		r.requeued.removeFirst()
 		return e
 	}
 	r.fifo[r.head] = nil
-	r.skip()
+	r.compact()
 	return e
 }
 
-// skip moves head past what was removed, and gives memory back.
-func (r *readyList) skip() {
+// compact advances head past removed entries and releases unused memory.
+func (r *readyList) compact() {
 	for r.head < len(r.fifo) && r.fifo[r.head] == nil {
 		r.head++
 	}
@@ -85,9 +85,9 @@ func (r *readyList) skip() {
 	}
 }
 
-// remove takes e out; false if it is not here.
+// remove removes e and reports whether it was present.
 func (r *readyList) remove(e *broker.Entry) bool {
-	if r.back.remove(e) {
+	if r.requeued.remove(e) {
 		r.size--
 		return true
 	}
@@ -98,13 +98,13 @@ func (r *readyList) remove(e *broker.Entry) bool {
 	r.fifo[i] = nil
 	r.size--
 	if i == r.head {
-		r.skip()
+		r.compact()
 	}
 	return true
 }
 
-// find is e's index in fifo, -1 if it is not there. Removed ones leave holes,
-// which a binary search has to step over.
+// find returns e's index in r.fifo, or -1. The binary search skips the holes that removed entries
+// leave.
 func (r *readyList) find(e *broker.Entry) int {
 	lo, hi := r.head, len(r.fifo)
 	for lo < hi {
@@ -125,10 +125,10 @@ func (r *readyList) find(e *broker.Entry) int {
 	return -1
 }
 
-// ahead yields entries from the lowest key on, the heap's in no order after
-// the first, until f returns false; then it does too.
-func (r *readyList) ahead(f func(*broker.Entry) bool) bool {
-	for _, e := range r.back.all() {
+// scan calls f for the requeued entries in heap order, then for the others in key order. It stops
+// and returns false when f does.
+func (r *readyList) scan(f func(*broker.Entry) bool) bool {
+	for _, e := range r.requeued.all() {
 		if !f(e) {
 			return false
 		}
@@ -141,15 +141,14 @@ func (r *readyList) ahead(f func(*broker.Entry) bool) bool {
 	return true
 }
 
-// take moves all entries of other, whose keys are lower than any of r's that
-// did not come back, to r.
-func (r *readyList) take(other *readyList) {
-	other.skip()
+// absorb moves all entries of other into r. Their keys must be lower than those in r.fifo.
+func (r *readyList) absorb(other *readyList) {
+	other.compact()
 	r.fifo, r.head = append(other.fifo[other.head:], r.fifo[r.head:]...), 0
-	if r.back == nil {
-		r.back = other.back
+	if r.requeued == nil {
+		r.requeued = other.requeued
 	} else {
-		r.back.merge(other.back)
+		r.requeued.merge(other.requeued)
 	}
 	r.size += other.size
 	*other = readyList{}

@@ -11,11 +11,11 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// readyModel is a ready list beside the simplest thing that does the same.
+// readyModel pairs a readyList with a sorted slice as its reference model.
 type readyModel struct {
 	list readyList
 	want []*broker.Entry // sorted by key
-	out  []*broker.Entry // taken, and may come back
+	out  []*broker.Entry // popped entries that may be requeued
 	key  ledger.Key
 }
 
@@ -25,7 +25,7 @@ func (m *readyModel) insert(e *broker.Entry) {
 	m.list.push(e)
 }
 
-func TestReadyListKeepsOrder(t *testing.T) {
+func TestReadyList_KeepsKeyOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := &readyModel{}
 		t.Repeat(map[string]func(*rapid.T){
@@ -40,7 +40,7 @@ func TestReadyListKeepsOrder(t *testing.T) {
 					e := m.list.pop()
 					if len(m.want) == 0 {
 						if e != nil {
-							t.Fatalf("popped %d of an empty list", e.Key)
+							t.Fatalf("popped %d from an empty list", e.Key)
 						}
 						return
 					}
@@ -69,9 +69,9 @@ func TestReadyListKeepsOrder(t *testing.T) {
 				}
 				m.want = slices.Delete(m.want, i, i+1)
 			},
-			"remove what is not there": func(t *rapid.T) {
+			"remove absent entry": func(t *rapid.T) {
 				if len(m.out) > 0 && m.list.remove(m.out[0]) {
-					t.Fatal("removed what had been taken")
+					t.Fatal("removed an entry that was already popped")
 				}
 			},
 			"": func(t *rapid.T) {
@@ -79,19 +79,19 @@ func TestReadyListKeepsOrder(t *testing.T) {
 					t.Fatalf("size %d, want %d", m.list.size, len(m.want))
 				}
 				n := 0
-				m.list.ahead(func(e *broker.Entry) bool {
+				m.list.scan(func(e *broker.Entry) bool {
 					n++
 					return slices.Contains(m.want, e)
 				})
 				if n != len(m.want) {
-					t.Fatalf("%d seen ahead, want %d", n, len(m.want))
+					t.Fatalf("scanned %d entries, want %d", n, len(m.want))
 				}
 			},
 		})
 	})
 }
 
-func TestReadyListTakesOlder(t *testing.T) {
+func TestReadyList_AbsorbsOlderEntries(t *testing.T) {
 	var older, newer readyList
 	for key := range ledger.Key(10) {
 		older.push(&broker.Entry{Key: key})
@@ -100,10 +100,10 @@ func TestReadyListTakesOlder(t *testing.T) {
 	for key := ledger.Key(10); key < 15; key++ {
 		newer.push(&broker.Entry{Key: key})
 	}
-	newer.push(&broker.Entry{Key: 3}) // one that came back
-	newer.take(&older)
+	newer.push(&broker.Entry{Key: 3}) // a requeued entry
+	newer.absorb(&older)
 	if older.size != 0 || newer.size != 15 {
-		t.Fatalf("sizes %d and %d", older.size, newer.size)
+		t.Fatalf("got sizes %d and %d, want 0 and 15", older.size, newer.size)
 	}
 	last := ledger.Key(0)
 	for e := newer.pop(); e != nil; e = newer.pop() {
@@ -114,16 +114,16 @@ func TestReadyListTakesOlder(t *testing.T) {
 	}
 }
 
-// A lineup keeps priorities, and order within one, whatever comes back, is
-// removed, or changes what the highest is.
-func TestLineupKeepsPriorities(t *testing.T) {
+// A priorityQueue stays ordered by priority and key across requeues, removals and changes of the
+// priority cap.
+func TestPriorityQueue_OrdersByPriorityThenKey(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var u lineup
+		var u priorityQueue
 		var want []*broker.Entry
 		key := ledger.Key(0)
 		order := func() {
 			slices.SortFunc(want, func(a, b *broker.Entry) int {
-				return cmp.Or(int(min(b.Priority, u.most))-int(min(a.Priority, u.most)), int(a.Key)-int(b.Key))
+				return cmp.Or(int(min(b.Priority, u.maxPriority))-int(min(a.Priority, u.maxPriority)), int(a.Key)-int(b.Key))
 			})
 		}
 		t.Repeat(map[string]func(*rapid.T){
@@ -141,7 +141,7 @@ func TestLineupKeepsPriorities(t *testing.T) {
 			"pop": func(t *rapid.T) {
 				order()
 				if e := u.pop(); len(want) > 0 && e != want[0] || len(want) == 0 && e != nil {
-					t.Fatalf("popped %v of %d", e, len(want))
+					t.Fatalf("popped the wrong entry %v out of %d", e, len(want))
 				}
 				want = want[min(1, len(want)):]
 			},
@@ -151,7 +151,7 @@ func TestLineupKeepsPriorities(t *testing.T) {
 				}
 				i := rapid.IntRange(0, len(want)-1).Draw(t, "which")
 				if !u.remove(want[i]) || u.remove(want[i]) {
-					t.Fatal("not removed, or twice")
+					t.Fatal("remove did not succeed exactly once")
 				}
 				want = slices.Delete(want, i, i+1)
 			},
@@ -163,19 +163,19 @@ func TestLineupKeepsPriorities(t *testing.T) {
 				}
 				e := &broker.Entry{Key: first.Key - 1, Priority: 3}
 				older.push(e)
-				u.take(&older)
+				u.absorb(&older)
 				want = append(want, e)
 			},
-			"limit": func(t *rapid.T) { u.limit(rapid.Uint8Range(0, 6).Draw(t, "most")) },
+			"limit": func(t *rapid.T) { u.setMaxPriority(rapid.Uint8Range(0, 6).Draw(t, "max priority")) },
 			"": func(t *rapid.T) {
 				order()
 				if u.size != len(want) || len(want) > 0 && u.peek() != want[0] {
 					t.Fatalf("%d entries, want %d; next %v", u.size, len(want), u.peek())
 				}
 				n := 0
-				u.ahead(func(*broker.Entry) bool { n++; return true })
+				u.scan(func(*broker.Entry) bool { n++; return true })
 				if n != len(want) {
-					t.Fatalf("%d seen ahead, want %d", n, len(want))
+					t.Fatalf("scanned %d entries, want %d", n, len(want))
 				}
 			},
 		})

@@ -18,129 +18,129 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// remote is what a lane has on a broker outside of the mesh.
-type remote struct {
+// shardRemote is a shard's attachment to a remote broker.
+type shardRemote struct {
 	*remoteBroker
-	store broker.RemoteStore
-	words words
-	can   broker.Capabilities
-	// looking are the queues of which it is being found out whether they hold
-	// anything; of those that are resting nothing is taken meanwhile.
-	looking, resting map[string]bool
-	writing          int // publishes that are on their way
-	// leaving: it is not used any more, and left when nothing of it is in hand,
-	// or by leaveBy (Service.clock).
-	leaving bool
-	leaveBy int64
+	store       broker.RemoteStore
+	ackTemplate ackTemplate
+	caps        broker.Capabilities
+	// checkingEmpty holds the queues that are being checked for deletion. pausedQueues holds those
+	// whose consumption is paused for a drain check.
+	checkingEmpty, pausedQueues map[string]bool
+	pendingPublishes            int // sent but not confirmed
+	// detaching is set when the placement no longer uses this connection. It is detached when it
+	// has no unsettled messages, or at detachDeadline (Service.clock).
+	detaching      bool
+	detachDeadline int64
 }
 
-// words are what publish answers say of a broker.
-type words struct {
-	stream string // up to the sequence
+// ackTemplate holds the pre-encoded, broker-specific parts of a publish receipt.
+type ackTemplate struct {
+	stream string // precedes the sequence number
 	broker string // between the message id and the durability
 }
 
-func wordsFor(name string) words {
-	return words{
+func newAckTemplate(name string) ackTemplate {
+	return ackTemplate{
 		stream: `{"stream":"WAYBILL_` + name + `","seq":`,
 		broker: `","broker":"` + name + `","durability":"`,
 	}
 }
 
-// attachRemotes has a store on each of the placement's brokers.
-func (l *shard) attachRemotes() {
-	for _, b := range l.placed.brokers {
-		name := l.placed.nameOf(b.id)
-		if r := l.remoteOf(b.id); r != nil && r.remoteBroker == b {
-			r.words = wordsFor(name)
+// attachRemotes opens a store on each broker of the placement that the shard is not attached to
+// yet.
+func (sh *shard) attachRemotes() {
+	for _, b := range sh.placement.brokers {
+		name := sh.placement.nameOf(b.id)
+		if r := sh.activeRemote(b.id); r != nil && r.remoteBroker == b {
+			r.ackTemplate = newAckTemplate(name)
 			continue
 		}
-		store, ok := b.Attach(l.ledger, l).(broker.RemoteStore)
+		store, ok := b.Attach(sh.ledger, sh).(broker.RemoteStore)
 		if !ok {
-			l.s.log.Error("a broker's store is none", "broker", b.id)
+			sh.svc.log.Error("broker store does not implement RemoteStore", "broker", b.id)
 			continue
 		}
-		b.shards.Add(1)
-		l.remotes = append(l.remotes, &remote{
-			remoteBroker: b, store: store, words: wordsFor(name), can: b.Capabilities(),
-			looking: make(map[string]bool), resting: make(map[string]bool),
+		b.attachedShards.Add(1)
+		sh.remotes = append(sh.remotes, &shardRemote{
+			remoteBroker: b, store: store, ackTemplate: newAckTemplate(name), caps: b.Capabilities(),
+			checkingEmpty: make(map[string]bool), pausedQueues: make(map[string]bool),
 		})
 	}
-	for _, r := range l.remotes {
+	for _, r := range sh.remotes {
 		for name := range r.store.Queues() {
-			l.queue(name)
+			sh.getOrCreateQueue(name)
 		}
 	}
 }
 
-// remoteOf is the broker of an id that is not left; nil: there is none.
-func (l *shard) remoteOf(id string) *remote {
-	for _, r := range l.remotes {
-		if r.id == id && !r.leaving {
+// activeRemote returns the attachment to a broker, or nil if there is none or it is being detached.
+func (sh *shard) activeRemote(id string) *shardRemote {
+	for _, r := range sh.remotes {
+		if r.id == id && !r.detaching {
 			return r
 		}
 	}
 	return nil
 }
 
-func (l *shard) closeRemotes() {
-	for _, r := range l.remotes {
+func (sh *shard) closeRemotes() {
+	for _, r := range sh.remotes {
 		r.store.Close()
-		r.shards.Add(-1)
+		r.attachedShards.Add(-1)
 	}
-	l.remotes = nil
+	sh.remotes = nil
 }
 
-// drain takes nothing more.
-func (l *shard) drain() {
-	l.draining = true
-	for _, q := range l.queues {
-		q.demand()
+// drain stops the shard from accepting publishes, dispatching, and consuming from brokers.
+func (sh *shard) drain() {
+	sh.draining = true
+	for _, q := range sh.queues {
+		q.updateDemand()
 	}
 }
 
-// storeFor is where what is published to a queue goes.
-func (l *shard) storeFor(q *queue) broker.Store {
-	if len(l.remotes) == 0 {
-		return l.store
+// storeFor returns the store that the placement assigns to q.
+func (sh *shard) storeFor(q *queue) broker.Store {
+	if len(sh.remotes) == 0 {
+		return sh.store
 	}
-	r := l.remoteOf(l.placed.routing.Of(q.name))
-	if r == nil || q.kind == scope.KindListener && !r.can.TopicsOnly {
-		return l.store
+	r := sh.activeRemote(sh.placement.routing.BrokerForQueue(q.name))
+	if r == nil || q.kind == scope.KindListener && !r.caps.TopicsOnly {
+		return sh.store
 	}
 	return r.store
 }
 
-// keepsNothing says whether the queue is one of a broker that keeps no message for
-// whoever is not there.
-func (q *queue) keepsNothing() bool {
+// isEphemeral reports whether the queue's broker drops messages when no consumer is connected.
+func (q *queue) isEphemeral() bool {
 	r := q.remote()
-	return r != nil && r.can.TopicsOnly
+	return r != nil && r.caps.TopicsOnly
 }
 
-// isRemote says whether an entry is on a broker: its key tells.
+// isRemote reports whether e is stored on a remote broker.
 func isRemote(e *broker.Entry) bool { return e.Key&broker.RemoteKey != 0 }
 
-// isRemote says whether what is published to the queue goes to a broker.
+// isRemote reports whether the queue's publishes go to a remote broker.
 func (q *queue) isRemote() bool { return q.shard != nil && q.store != broker.Store(q.shard.store) }
 
-// storeOf is what keeps an entry.
-func (l *shard) storeOf(e *broker.Entry) broker.Store {
+// storeOf returns the store that holds e.
+func (sh *shard) storeOf(e *broker.Entry) broker.Store {
 	if !isRemote(e) {
-		return l.store
+		return sh.store
 	}
-	if r := l.remoteWith(e); r != nil {
+	if r := sh.remoteForEntry(e); r != nil {
 		return r.store
 	}
-	return gone{}
+	return detachedStore{}
 }
 
-// remoteWith is the broker that has an entry; nil: none has.
-func (l *shard) remoteWith(e *broker.Entry) *remote {
+// remoteForEntry returns the remote broker that holds e, or nil.
+func (sh *shard) remoteForEntry(e *broker.Entry) *shardRemote {
 	if !isRemote(e) {
 		return nil
 	}
-	for _, r := range l.remotes {
+	for _, r := range sh.remotes {
 		if r.store.Entry(e.Key) == e {
 			return r
 		}
@@ -148,26 +148,26 @@ func (l *shard) remoteWith(e *broker.Entry) *remote {
 	return nil
 }
 
-// gone is the store of an entry that its broker has back.
-type gone struct{}
+// detachedStore is a no-op store for an entry that has been returned to its broker.
+type detachedStore struct{}
 
-func (gone) Publish(broker.Publish) error               { return errMoving }
-func (gone) Demand(string, broker.Demand)               {}
-func (gone) Message(*broker.Entry) *broker.Message      { return nil }
-func (gone) Load([]*broker.Entry)                       {}
-func (gone) Meta(e *broker.Entry) broker.Meta           { return broker.Meta{Queue: e.Queue.Name} }
-func (gone) Settle(*broker.Entry, broker.Counter)       {}
-func (gone) SettleNow(*broker.Entry, broker.Counter)    {}
-func (gone) Return(*broker.Entry, broker.Meta) bool     { return false }
-func (gone) Retry(*broker.Entry, broker.Meta) bool      { return false }
-func (gone) DeadLetter(*broker.Entry, broker.Meta) bool { return false }
+func (detachedStore) Publish(broker.Publish) error               { return errShardMoving }
+func (detachedStore) Demand(string, broker.Demand)               {}
+func (detachedStore) Message(*broker.Entry) *broker.Message      { return nil }
+func (detachedStore) Load([]*broker.Entry)                       {}
+func (detachedStore) Meta(e *broker.Entry) broker.Meta           { return broker.Meta{Queue: e.Queue.Name} }
+func (detachedStore) Settle(*broker.Entry, broker.Counter)       {}
+func (detachedStore) SettleSync(*broker.Entry, broker.Counter)   {}
+func (detachedStore) Return(*broker.Entry, broker.Meta) bool     { return false }
+func (detachedStore) Retry(*broker.Entry, broker.Meta) bool      { return false }
+func (detachedStore) DeadLetter(*broker.Entry, broker.Meta) bool { return false }
 
-// entry is the live entry of that key, nil if there is none.
-func (l *shard) entry(k ledger.Key) *broker.Entry {
+// entryByKey returns the live entry with key k, or nil.
+func (sh *shard) entryByKey(k ledger.Key) *broker.Entry {
 	if k&broker.RemoteKey == 0 {
-		return l.ledger.Entry(k)
+		return sh.ledger.Entry(k)
 	}
-	for _, r := range l.remotes {
+	for _, r := range sh.remotes {
 		if e := r.store.Entry(k); e != nil {
 			return e
 		}
@@ -175,17 +175,17 @@ func (l *shard) entry(k ledger.Key) *broker.Entry {
 	return nil
 }
 
-// entriesIn are the live entries of some queues, wherever they are.
-func (l *shard) entriesIn(in func(q *ledger.Queue) bool) iter.Seq[*broker.Entry] {
+// entriesIn iterates over the live entries of the matching queues in all stores.
+func (sh *shard) entriesIn(match func(q *ledger.Queue) bool) iter.Seq[*broker.Entry] {
 	return func(yield func(*broker.Entry) bool) {
-		for e := range l.ledger.EntriesIn(in) {
+		for e := range sh.ledger.EntriesIn(match) {
 			if !yield(e) {
 				return
 			}
 		}
-		for _, r := range l.remotes {
+		for _, r := range sh.remotes {
 			for e := range r.store.Entries() {
-				if in(e.Queue) && !yield(e) {
+				if match(e.Queue) && !yield(e) {
 					return
 				}
 			}
@@ -193,40 +193,43 @@ func (l *shard) entriesIn(in func(q *ledger.Queue) bool) iter.Seq[*broker.Entry]
 	}
 }
 
-// entriesOf are those of one queue.
-func (l *shard) entriesOf(q *queue) iter.Seq[*broker.Entry] {
-	return l.entriesIn(func(at *ledger.Queue) bool { return at.Name == q.name })
+// entriesOf iterates over the live entries of q in all stores.
+func (sh *shard) entriesOf(q *queue) iter.Seq[*broker.Entry] {
+	return sh.entriesIn(func(at *ledger.Queue) bool { return at.Name == q.name })
 }
 
-// far is how many of the queue's messages a broker has delivered here.
-func (q *queue) far() int {
+// remoteEntryCount returns the number of unsettled messages of q that the shard has received from
+// remote brokers.
+func (q *queue) remoteEntryCount() int {
 	n := 0
 	if q.shard == nil {
 		return 0
 	}
 	for _, r := range q.shard.remotes {
-		n += r.store.Live(q.name)
+		n += r.store.LiveCount(q.name)
 	}
 	return n
 }
 
-// isFar says whether a broker may hold messages of the queue.
-func (l *shard) isFar(name string) bool {
-	return slices.ContainsFunc(l.remotes, func(r *remote) bool { return r.store.Has(name) })
+// isOnRemote reports whether a remote broker may hold messages of the queue.
+func (sh *shard) isOnRemote(name string) bool {
+	return slices.ContainsFunc(sh.remotes, func(r *shardRemote) bool { return r.store.HasQueue(name) })
 }
 
-// countedFar are the counters of a queue of a broker's. No record of its messages
-// is waited for, so that some of them are on their way to the log.
-func (l *shard) countedFar(name string) map[string]uint64 { return ledger.Shown(l.counters(name)) }
+// namedRemoteCounters returns a remote queue's counters by name. It includes uncommitted counts,
+// because operations on remote messages do not wait for a ledger commit.
+func (sh *shard) namedRemoteCounters(name string) map[string]uint64 {
+	return ledger.PublicCounters(sh.counters(name))
+}
 
-func (l *shard) counters(name string) *[ledger.NumCounters]uint64 {
-	sum := l.ledger.Uncommitted(name)
-	if at := l.ledger.Queue(name); at != nil {
+func (sh *shard) counters(name string) *[ledger.NumCounters]uint64 {
+	sum := sh.ledger.Uncommitted(name)
+	if at := sh.ledger.Queue(name); at != nil {
 		for i, n := range at.Counters {
 			sum[i] += n
 		}
 	}
-	if q := l.queues[name]; q != nil && q.counts != nil {
+	if q := sh.queues[name]; q != nil && q.counts != nil {
 		for i, n := range q.counts {
 			sum[i] += n
 		}
@@ -234,83 +237,84 @@ func (l *shard) counters(name string) *[ledger.NumCounters]uint64 {
 	return &sum
 }
 
-// traced is what is kept of an entry's trace in memory.
-func (l *shard) traced(e *broker.Entry) (spans string, lastFailure int64) {
+// traceState returns e's span references and the time of its last failure.
+func (sh *shard) traceState(e *broker.Entry) (spans string, lastFailure int64) {
 	if !isRemote(e) {
-		return l.ledger.Traced(e)
+		return sh.ledger.TraceState(e)
 	}
-	meta := l.storeOf(e).Meta(e)
+	meta := sh.storeOf(e).Meta(e)
 	return meta.Spans, meta.LastFailure
 }
 
-// lookahead is how many messages more than its workers take a lane has of a
-// queue in which one may have to wait for others.
-const lookahead = 256
+// remotePrefetch is the number of extra messages to prefetch from a remote queue in which entries
+// can be deferred or reordered.
+const remotePrefetch = 256
 
-// demand tells the brokers that have messages of the queue what its consumers
-// ask for. What nobody is there for goes back.
-func (q *queue) demand() {
-	l := q.shard
-	if len(l.remotes) == 0 {
+// updateDemand sets the prefetch on each broker that has the queue. It requeues prefetched messages
+// that cannot be delivered.
+func (q *queue) updateDemand() {
+	sh := q.shard
+	if len(sh.remotes) == 0 {
 		return
 	}
-	d := broker.Demand{Window: q.window(), FIFO: q.policy.fifo, MaxPriority: q.policy.maxPriority}
+	d := broker.Demand{Window: q.totalConcurrency(), FIFO: q.policy.fifo, MaxPriority: q.policy.maxPriority}
 	switch {
-	case d.Window == 0 || l.draining:
+	case d.Window == 0 || sh.draining:
 		d.Window = 0
-	case q.policy.Serial, q.policy.fifo: // always the same: to change it may change the order
-		d.Window = q.most()
+	case q.policy.Serial, q.policy.fifo: // constant, because changing the prefetch can reorder messages
+		d.Window = q.fifoPrefetch()
 	case len(q.filtering.get().filters) > 0, q.jobs != nil, q.policy.maxPriority > 0:
-		d.Window += lookahead
+		d.Window += remotePrefetch
 	}
-	l.waits(q)
-	for _, r := range l.remotes {
+	sh.watchIfMigrating(q)
+	for _, r := range sh.remotes {
 		switch {
-		case r.leaving, q.isLater(r), r.resting[q.name]:
+		case r.detaching, q.holdsOnlyLaterSegments(r), r.pausedQueues[q.name]:
 			r.store.Demand(q.name, broker.Demand{FIFO: d.FIFO, MaxPriority: d.MaxPriority})
-		case broker.Store(r.store) == q.store || r.store.Has(q.name):
+		case broker.Store(r.store) == q.store || r.store.HasQueue(q.name):
 			r.store.Demand(q.name, d)
 		}
 	}
-	// What goes back once nothing is taken any more does not come again behind the others.
-	l.giveBack(q, func(r *remote) bool { return d.Window == 0 || r.leaving || q.isLater(r) })
+	// Requeue only after consumption has stopped, or the messages would be redelivered behind later
+	// ones.
+	sh.requeueToBrokers(q, func(r *shardRemote) bool { return d.Window == 0 || r.detaching || q.holdsOnlyLaterSegments(r) })
 }
 
-// most is how many messages of a queue in order a lane has at once.
-func (q *queue) most() int {
+// fifoPrefetch returns the prefetch of a remote FIFO queue.
+func (q *queue) fifoPrefetch() int {
 	if q.policy.Serial {
 		return 1
 	}
-	return 2 * lookahead
+	return 2 * remotePrefetch
 }
 
-// giveBack returns to its broker what is in nobody's hands, if it is one of these.
-func (l *shard) giveBack(q *queue, of func(r *remote) bool) {
-	for _, r := range l.remotes {
-		if !of(r) {
+// requeueToBrokers returns q's prefetched messages that are not in flight to the matching brokers.
+func (sh *shard) requeueToBrokers(q *queue, match func(r *shardRemote) bool) {
+	for _, r := range sh.remotes {
+		if !match(r) {
 			continue
 		}
-		var back []*broker.Entry
+		var requeued []*broker.Entry
 		for e := range r.store.Entries() {
-			if e.Queue.Name == q.name && e.Slot == nil {
-				back = append(back, e)
+			if e.Queue.Name == q.name && e.OwnerState == nil {
+				requeued = append(requeued, e)
 			}
 		}
-		slices.SortFunc(back, func(a, b *broker.Entry) int { return int(a.Key) - int(b.Key) })
-		for _, e := range back {
+		slices.SortFunc(requeued, func(a, b *broker.Entry) int { return int(a.Key) - int(b.Key) })
+		for _, e := range requeued {
 			q.remove(e)
-			q.end(e)
-			r.store.GiveBack(e)
+			q.markFinished(e)
+			r.store.Requeue(e)
 		}
 	}
 }
 
-// received has an entry of a broker's say what its queue makes of its message.
-func (l *shard) received(q *queue, e *broker.Entry, m *broker.Message) {
+// applyQueueOptions sets the group and initial delay of an entry received from a remote broker.
+func (sh *shard) applyQueueOptions(q *queue, e *broker.Entry, m *broker.Message) {
 	if field := q.policy.GroupField; field != "" {
-		e.Group = ledger.GroupOf(l.document.Input(m.Body).Member(field))
+		e.Group = ledger.GroupHash(sh.document.Input(m.Body).Member(field))
 	}
-	if q.policy.DelayMs == 0 || e.Attempt > 1 || e.Generation > 0 || !scheduled(e) {
+	if q.policy.DelayMs == 0 || e.Attempt > 1 || e.Generation > 0 || !isScheduled(e) {
 		return
 	}
 	due := m.PublishedAt + q.policy.DelayMs*int64(time.Millisecond)
@@ -321,161 +325,165 @@ func (l *shard) received(q *queue, e *broker.Entry, m *broker.Message) {
 	e.Due = max(e.Due, due)
 }
 
-// staysInOrder says that a delayed entry waits where it is, lest it is passed.
-func (l *shard) staysInOrder(e *broker.Entry) bool { return isRemote(e) && l.queueOf(e).groups != nil }
+// mustDelayInPlace reports whether e is a remote FIFO entry, which must be delayed in the shard to
+// keep its position.
+func (sh *shard) mustDelayInPlace(e *broker.Entry) bool {
+	return isRemote(e) && sh.queueOf(e).groups != nil
+}
 
-// maxDiverted bounds the groups of which it is remembered that a letter was
-// followed: they are forgotten together.
-const maxDiverted = 1 << 14
+// maxDivertedGroups is the size at which shard.divertedUntil is cleared.
+const maxDivertedGroups = 1 << 14
 
-// divertArrivals has what a broker still holds of e's group follow it too.
-func (l *shard) divertArrivals(q *queue, e *broker.Entry) {
+// divertArrivals arranges for the messages of e's group that are still on the broker to be
+// dead-lettered when they arrive.
+func (sh *shard) divertArrivals(q *queue, e *broker.Entry) {
 	if !isRemote(e) {
 		return
 	}
-	if l.divertedUntil == nil || len(l.divertedUntil) >= maxDiverted {
-		l.divertedUntil = make(map[groupName]int64)
+	if sh.divertedUntil == nil || len(sh.divertedUntil) >= maxDivertedGroups {
+		sh.divertedUntil = make(map[groupKey]int64)
 	}
-	l.divertedUntil[groupName{q.name, q.groupOf(e)}] = l.wall
+	sh.divertedUntil[groupKey{q.name, q.groupID(e)}] = sh.wall
 }
 
-// follows says whether an entry was published before a dead letter of its group
-// that it is to follow.
-func (l *shard) follows(q *queue, e *broker.Entry, m *broker.Message) bool {
-	if len(l.divertedUntil) == 0 || !isRemote(e) || q.groups == nil || e.Generation > 0 {
+// shouldDivert reports whether a remote entry was published before its group was diverted, and so
+// must be dead-lettered.
+func (sh *shard) shouldDivert(q *queue, e *broker.Entry, m *broker.Message) bool {
+	if len(sh.divertedUntil) == 0 || !isRemote(e) || q.groups == nil || e.Generation > 0 {
 		return false
 	}
-	return m.PublishedAt <= l.divertedUntil[groupName{q.name, q.groupOf(e)}]
+	return m.PublishedAt <= sh.divertedUntil[groupKey{q.name, q.groupID(e)}]
 }
 
-// storeOfPublish is where a publish goes: what is not due waits in the mesh.
-func (q *queue) storeOfPublish(due int64) broker.Store {
+// publishStore returns the store for a publish. Scheduled messages always go to builtin.
+func (q *queue) publishStore(due int64) broker.Store {
 	if due > 0 {
 		return q.shard.store
 	}
 	return q.store
 }
 
-// wordsOf are those of who took a publish, or would have: nothing was stored of it.
-func (l *shard) wordsOf(p *publication) *words {
-	by := p.by
-	if by == nil && len(l.remotes) > 0 && p.route.topic != "" {
-		if r := l.remoteOf(l.placed.routing.OfTopic(p.route.topic)); r != nil {
-			return &r.words
+// ackTemplateFor returns the template of the broker that stored p. If nothing was stored, it
+// returns that of the topic's broker.
+func (sh *shard) ackTemplateFor(p *publication) *ackTemplate {
+	store := p.receiptStore
+	if store == nil && len(sh.remotes) > 0 && p.route.topic != "" {
+		if r := sh.activeRemote(sh.placement.routing.BrokerForTopic(p.route.topic)); r != nil {
+			return &r.ackTemplate
 		}
 	}
-	for _, r := range l.remotes {
-		if broker.Store(r.store) == by {
-			return &r.words
+	for _, r := range sh.remotes {
+		if broker.Store(r.store) == store {
+			return &r.ackTemplate
 		}
 	}
-	return &l.s.words
+	return &sh.svc.ackTemplate
 }
 
-// tells is the broker that a publish to a topic goes to though nobody here wants it:
-// others may. nil: none does.
-func (l *shard) tells(topic string) *remote {
-	if len(l.remotes) == 0 {
+// pubSubRemote returns the topic's broker if it is a pure pub/sub broker, and nil otherwise. Such a
+// broker receives every publish, because it may have external subscribers.
+func (sh *shard) pubSubRemote(topic string) *shardRemote {
+	if len(sh.remotes) == 0 {
 		return nil
 	}
-	r := l.remoteOf(l.placed.routing.OfTopic(topic))
-	if r == nil || !r.can.TopicsOnly {
+	r := sh.activeRemote(sh.placement.routing.BrokerForTopic(topic))
+	if r == nil || !r.caps.TopicsOnly {
 		return nil
 	}
 	return r
 }
 
-// part is what of a publish to a topic goes to one store.
-type part struct {
-	store broker.Store
-	to    []broker.Copy
+// publishPart holds the copies of a topic publish that go to one store.
+type publishPart struct {
+	store  broker.Store
+	copies []broker.Copy
 }
 
-// publishTopic stores a publish for its topic's queues. What goes to brokers is
-// stored first, and the rest once that is.
-func (l *shard) publishTopic(p *publication, copies []broker.Copy) error {
-	if len(l.remotes) == 0 {
-		p.by = l.store
-		return l.publishPart(p, part{l.store, copies})
+// publishTopic stores a publish in its topic's queues, one store at a time. Remote brokers come
+// first and builtin last.
+func (sh *shard) publishTopic(p *publication, copies []broker.Copy) error {
+	if len(sh.remotes) == 0 {
+		p.receiptStore = sh.store
+		return sh.storePart(p, publishPart{sh.store, copies})
 	}
-	var own []broker.Copy
-	for i, q := range p.to {
-		at := q.storeOfPublish(p.due)
-		if at == broker.Store(l.store) {
-			own = append(own, copies[i])
+	var builtinCopies []broker.Copy
+	for i, q := range p.targets {
+		at := q.publishStore(p.due)
+		if at == broker.Store(sh.store) {
+			builtinCopies = append(builtinCopies, copies[i])
 			continue
 		}
-		k := slices.IndexFunc(p.parts, func(x part) bool { return x.store == at })
+		k := slices.IndexFunc(p.remainingParts, func(x publishPart) bool { return x.store == at })
 		if k < 0 {
-			k = len(p.parts)
-			p.parts = append(p.parts, part{store: at})
+			k = len(p.remainingParts)
+			p.remainingParts = append(p.remainingParts, publishPart{store: at})
 		}
-		p.parts[k].to = append(p.parts[k].to, copies[i])
+		p.remainingParts[k].copies = append(p.remainingParts[k].copies, copies[i])
 	}
-	if len(own) > 0 {
-		p.parts = append(p.parts, part{l.store, own})
+	if len(builtinCopies) > 0 {
+		p.remainingParts = append(p.remainingParts, publishPart{sh.store, builtinCopies})
 	}
 	repeat := broker.Publish{Topic: p.route.topic, Dedup: p.dedup}
-	if at := l.remembering(repeat, p.parts[0].store); at != p.parts[0].store {
-		p.parts = []part{{at, copies}}
+	if at := sh.dedupStore(repeat, p.remainingParts[0].store); at != p.remainingParts[0].store {
+		p.remainingParts = []publishPart{{at, copies}}
 	}
-	p.by = p.parts[0].store
-	return l.nextPart(p)
+	p.receiptStore = p.remainingParts[0].store
+	return sh.publishNextPart(p)
 }
 
-func (l *shard) nextPart(p *publication) error {
-	next := p.parts[0]
-	p.parts = p.parts[1:]
-	return l.publishPart(p, next)
+func (sh *shard) publishNextPart(p *publication) error {
+	next := p.remainingParts[0]
+	p.remainingParts = p.remainingParts[1:]
+	return sh.storePart(p, next)
 }
 
-func (l *shard) publishPart(p *publication, x part) error {
-	p.at = x.store
+func (sh *shard) storePart(p *publication, x publishPart) error {
+	p.currentStore = x.store
 	err := x.store.Publish(broker.Publish{
-		Message: &p.message, Topic: p.route.topic, To: x.to, Due: p.due, Spans: p.spans(l.s.tracer), Dedup: p.dedup, Mark: p.mark, Tag: p,
+		Message: &p.message, Topic: p.route.topic, To: x.copies, Due: p.due, Spans: p.spanRef(sh.svc.tracer), Dedup: p.dedup, Segment: p.segmentID, Tag: p,
 	})
 	if err == nil {
-		l.wrote(x.store, 1)
+		sh.addPendingPublishes(x.store, 1)
 	}
 	return err
 }
 
-// storedPart goes on with what is not stored yet.
-func (l *shard) storedPart(p *publication, r broker.Receipt) {
-	if len(p.parts) == 0 {
-		l.storedTopic(p, r)
+// onPartStored stores the next part of p, or acknowledges p after the last part.
+func (sh *shard) onPartStored(p *publication, r broker.Receipt) {
+	if len(p.remainingParts) == 0 {
+		sh.onTopicStored(p, r)
 		return
 	}
-	if err := l.nextPart(p); err != nil {
-		p.at = nil
-		l.Refused(p, err)
+	if err := sh.publishNextPart(p); err != nil {
+		p.currentStore = nil
+		sh.Rejected(p, err)
 	}
 }
 
-// bindRemote has a broker's queue receive its topic. What asks whether that is
-// so is answered when it is.
-func (l *shard) bindRemote(q *queue) {
-	r := l.remoteAt(q.store)
+// bindRemote binds q to its topic on its remote broker. Waiters are notified when the broker
+// confirms.
+func (sh *shard) bindRemote(q *queue) {
+	r := sh.remoteForStore(q.store)
 	if r == nil {
 		return
 	}
-	this := bindingAt{q, r}
-	if l.bindings.binding == nil {
-		l.bindings.binding = make(map[bindingAt]struct{})
+	key := remoteBinding{q, r}
+	if sh.bindings.pendingBinds == nil {
+		sh.bindings.pendingBinds = make(map[remoteBinding]struct{})
 	}
-	l.bindings.binding[this] = struct{}{}
-	r.store.Bind(q.name, q.topic, func() { l.bindings.bound(func(x bindingAt) bool { return x == this }) })
+	sh.bindings.pendingBinds[key] = struct{}{}
+	r.store.Bind(q.name, q.topic, func() { sh.bindings.finishBinds(func(x remoteBinding) bool { return x == key }) })
 }
 
-func (l *shard) unbindRemote(q *queue) {
-	for _, r := range l.remotes {
+func (sh *shard) unbindRemote(q *queue) {
+	for _, r := range sh.remotes {
 		r.store.Unbind(q.name, q.topic)
 	}
 }
 
-// purgeRemotes removes the queues of an execution.
-func (l *shard) purgeRemotes(execution string) {
-	for _, r := range l.remotes {
+// purgeRemotes deletes an execution's queues from all remote brokers.
+func (sh *shard) purgeRemotes(execution string) {
+	for _, r := range sh.remotes {
 		var all []string
 		for name := range r.store.Queues() {
 			if tombstone.ExecutionOf(name) == execution {
@@ -483,76 +491,76 @@ func (l *shard) purgeRemotes(execution string) {
 			}
 		}
 		for _, name := range all {
-			l.forgetRemote(name)
+			sh.deleteRemoteQueue(name)
 		}
 	}
 }
 
-// forgetRemote removes a queue from the brokers that have it, with all it holds.
-func (l *shard) forgetRemote(name string) {
-	far := false
-	for _, r := range l.remotes {
-		far = far || r.store.Has(name)
-		r.store.Forget(name)
+// deleteRemoteQueue deletes a queue and its messages from all remote brokers.
+func (sh *shard) deleteRemoteQueue(name string) {
+	remote := false
+	for _, r := range sh.remotes {
+		remote = remote || r.store.HasQueue(name)
+		r.store.DeleteQueue(name)
 	}
-	if far {
-		l.accounts.close(name, "queue purged or deleted")
+	if remote {
+		sh.accounts.close(name, "queue purged or deleted")
 	}
 }
 
-// emptying says whether a broker has the queue. One that holds nothing any more
-// is removed, which takes a moment.
-func (l *shard) emptying(name string) bool {
-	far := false
-	for _, r := range l.remotes {
-		if !r.store.Has(name) {
+// cleanUpRemoteQueue reports whether a remote broker still has the queue. If so, it starts a
+// background check that deletes the queue if it is empty.
+func (sh *shard) cleanUpRemoteQueue(name string) bool {
+	remote := false
+	for _, r := range sh.remotes {
+		if !r.store.HasQueue(name) {
 			continue
 		}
-		far = true
-		if !r.looking[name] {
-			r.looking[name] = true
-			l.removeIfEmpty(r, name)
+		remote = true
+		if !r.checkingEmpty[name] {
+			r.checkingEmpty[name] = true
+			sh.removeIfEmpty(r, name)
 		}
 	}
-	return far
+	return remote
 }
 
-const lookTimeout = 5 * time.Second
+const brokerQueryTimeout = 5 * time.Second
 
-// keyEpoch is where the lane's epoch is in the key of an entry that is on a broker, so
-// that no owner of the lane uses another's keys.
-const keyEpoch = 40
+// keyEpochShift is the bit position of the shard's epoch in a remote entry's key. Including the
+// epoch makes keys unique across owners.
+const keyEpochShift = 40
 
-// Key is one for an entry that has arrived from a broker.
-func (l *shard) Key() ledger.Key {
-	l.arrived++
-	return l.arrived
+// NextKey allocates the key for an entry received from a remote broker.
+func (sh *shard) NextKey() ledger.Key {
+	sh.lastRemoteKey++
+	return sh.lastRemoteKey
 }
 
-func (l *shard) removeIfEmpty(r *remote, name string) {
-	l.lookAt(r, name, func(depth broker.Depth, err error) {
-		delete(r.looking, name)
-		if err == nil && depth.Ready+depth.Waiting+depth.Dead == 0 && r.store.Live(name)+r.store.Comes(name) == 0 && l.accounts.outstanding(name) == 0 {
-			r.store.Forget(name)
-			if !l.isFar(name) {
-				l.accounts.close(name, "empty queue deleted")
+func (sh *shard) removeIfEmpty(r *shardRemote, name string) {
+	sh.queryDepth(r, name, func(depth broker.Depth, err error) {
+		delete(r.checkingEmpty, name)
+		if err == nil && depth.Ready+depth.Delayed+depth.Dead == 0 && r.store.LiveCount(name)+r.store.InTransit(name) == 0 && sh.accounts.outstanding(name) == 0 {
+			r.store.DeleteQueue(name)
+			if !sh.isOnRemote(name) {
+				sh.accounts.close(name, "empty queue deleted")
 			}
 		}
 	})
 }
 
-// lookAt has f called with what the broker has of a queue.
-func (l *shard) lookAt(r *remote, name string, f func(broker.Depth, error)) {
-	delays := r.delays(name)
-	l.s.shards.Go(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), lookTimeout)
+// queryDepth queries a queue's depth in the background and calls done on the shard's goroutine.
+func (sh *shard) queryDepth(r *shardRemote, name string, done func(broker.Depth, error)) {
+	delays := r.delaysOf(name)
+	sh.svc.shardTasks.Go(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), brokerQueryTimeout)
 		defer cancel()
 		depth, err := r.Depth(ctx, name, delays)
-		l.Post(func() { f(depth, err) })
+		sh.Post(func() { done(depth, err) })
 	})
 }
 
-func (r *remote) delays(name string) []int64 {
+func (r *shardRemote) delaysOf(name string) []int64 {
 	for queue, delays := range r.store.Queues() {
 		if queue == name {
 			return delays
@@ -561,65 +569,66 @@ func (r *remote) delays(name string) []int64 {
 	return nil
 }
 
-// askFar looks for a group's dead letter on the broker that has it; false: the dlq
-// service is to be asked. The group goes on when it is not there any more, nor among
-// what the broker has to deliver yet: it may have been redriven.
-func (l *shard) askFar(name groupName, x *block) bool {
-	if !l.isFar(name.queue) {
+// checkRemoteBlock starts a search for a blocking dead letter on the remote brokers. It returns
+// false if the queue is not remote, in which case the caller must query the DLQ service. The group
+// is unblocked if the dead letter is gone and cannot be among the broker's ready messages after a
+// redrive.
+func (sh *shard) checkRemoteBlock(name groupKey, x *groupBlock) bool {
+	if !sh.isOnRemote(name.queue) {
 		return false
 	}
-	if x.asking {
+	if x.checking {
 		return true
 	}
-	x.asking = true
-	step := x.step
-	var coming []farQueue
-	if q := l.queues[name.queue]; q != nil && q.far() < q.most() {
-		coming = l.farQueues(func(queue string) bool { return queue == name.queue })
+	x.checking = true
+	step := x.version
+	var queues []remoteQueue
+	if q := sh.queues[name.queue]; q != nil && q.remoteEntryCount() < q.fifoPrefetch() {
+		queues = sh.remoteQueues(func(queue string) bool { return queue == name.queue })
 	}
-	l.s.shards.Go(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), lookTimeout)
+	sh.svc.shardTasks.Go(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), brokerQueryTimeout)
 		defer cancel()
-		there := false
-		for _, r := range l.s.placed().brokers {
-			found, err := r.Browse(ctx, name.queue, 1, x.letter)
-			there = there || err != nil || len(found) > 0
+		present := false
+		for _, r := range sh.svc.currentPlacement().brokers {
+			found, err := r.BrowseDeadLetters(ctx, name.queue, 1, x.deadLetterID)
+			present = present || err != nil || len(found) > 0
 		}
-		for i := 0; i < len(coming) && !there; i++ {
-			depth, err := coming[i].look(ctx)
-			there = err != nil || depth.Ready > 0
+		for i := 0; i < len(queues) && !present; i++ {
+			depth, err := queues[i].adjustedDepth(ctx)
+			present = err != nil || depth.Ready > 0
 		}
-		l.Post(func() {
-			x.asking = false
-			if l.blocks.all[name] == x && x.step == step && !there {
-				l.blocks.remove(l, name)
+		sh.Post(func() {
+			x.checking = false
+			if sh.blocks.byGroup[name] == x && x.version == step && !present {
+				sh.blocks.remove(sh, name)
 			}
 		})
 	})
 	return true
 }
 
-// farQueue is a queue of a lane's that a broker has.
-type farQueue struct {
+// remoteQueue is a snapshot of a shard's queue on one remote broker.
+type remoteQueue struct {
 	*remoteBroker
-	queue  string
-	delays []int64
-	live   int64 // delivered to the lane
-	comes  int64 // may be on their way to the queue
-	// refused: its execution is closed, so that nothing may be redriven.
-	refused bool
-	// consumed: the broker delivers its messages to the lane.
+	queue     string
+	delays    []int64
+	live      int64 // received by the shard and not settled
+	inTransit int64 // messages that may be moving to the queue within the broker
+	// executionClosed is set if the queue's execution is closed, which forbids redrives.
+	executionClosed bool
+	// consumed is set if the shard is consuming from the queue.
 	consumed bool
 }
 
-// farQueues are the lane's that are wanted.
-func (l *shard) farQueues(wanted func(queue string) bool) (all []farQueue) {
-	for _, r := range l.remotes {
+// remoteQueues returns snapshots of the shard's matching remote queues.
+func (sh *shard) remoteQueues(match func(queue string) bool) (all []remoteQueue) {
+	for _, r := range sh.remotes {
 		for queue, delays := range r.store.Queues() {
-			if wanted(queue) {
-				q := l.queues[queue]
-				all = append(all, farQueue{
-					r.remoteBroker, queue, delays, int64(r.store.Live(queue)), int64(r.store.Comes(queue)), l.closed.Refuses(queue) != nil, q != nil && q.window() > 0 && !l.draining,
+			if match(queue) {
+				q := sh.queues[queue]
+				all = append(all, remoteQueue{
+					r.remoteBroker, queue, delays, int64(r.store.LiveCount(queue)), int64(r.store.InTransit(queue)), sh.tombstones.CheckOpen(queue) != nil, q != nil && q.totalConcurrency() > 0 && !sh.draining,
 				})
 			}
 		}
@@ -627,48 +636,49 @@ func (l *shard) farQueues(wanted func(queue string) bool) (all []farQueue) {
 	return all
 }
 
-// look says how much the broker has of it. A message that is between two of the
-// broker's queues is in none of its counts.
-func (f *farQueue) look(ctx context.Context) (broker.Depth, error) {
-	d, err := f.Depth(ctx, f.queue, f.delays)
-	d.Waiting = max(d.Waiting, f.comes-d.Ready)
+// adjustedDepth returns the queue's depth. It counts messages in transit between the broker's
+// internal queues as delayed, because the broker omits them.
+func (rq *remoteQueue) adjustedDepth(ctx context.Context) (broker.Depth, error) {
+	d, err := rq.Depth(ctx, rq.queue, rq.delays)
+	d.Delayed = max(d.Delayed, rq.inTransit-d.Ready)
 	return d, err
 }
 
-// errAway marks why a broker cannot be asked.
-var errAway = errors.New("the broker is away")
+// errBrokerUnavailable wraps the error of a broker that cannot be queried.
+var errBrokerUnavailable = errors.New("broker unavailable")
 
-// farHeld is a queue on a broker, and what that has of it.
-type farHeld struct {
-	farQueue
+// remoteQueueDepth is a remote queue with its depth.
+type remoteQueueDepth struct {
+	remoteQueue
 	broker.Depth
 }
 
-// looksHeld is how often a lane looks at most for a count in which nothing moved.
-const looksHeld = 5
+// maxDepthAttempts limits the attempts to obtain a stable depth.
+const maxDepthAttempts = 5
 
-// held looks at queues on brokers, which have to answer. What the lane gives back
-// meanwhile would count in both places, and what it takes in none: then it looks again.
-func (o *openShard) held(ctx context.Context, wanted func(queue string) bool) (all []farHeld, err error) {
-	list := func(l *shard) []farQueue { return l.farQueues(wanted) }
-	before, err := ask(ctx, o, list)
-	for range looksHeld {
+// stableDepths returns the depths of the matching remote queues, and fails if a broker is
+// unavailable. A message requeued during the query would be counted twice and one received would be
+// missed, so it retries if the shard's count changes.
+func (o *ownedShard) stableDepths(ctx context.Context, match func(queue string) bool) (all []remoteQueueDepth, err error) {
+	list := func(sh *shard) []remoteQueue { return sh.remoteQueues(match) }
+	before, err := queryShard(ctx, o, list)
+	for range maxDepthAttempts {
 		all = all[:0]
 		for i := 0; i < len(before) && err == nil; i++ {
-			at := farHeld{farQueue: before[i]}
-			if !at.Capabilities().TopicsOnly { // which keeps nothing
-				at.Depth, err = at.within(ctx)
+			at := remoteQueueDepth{remoteQueue: before[i]}
+			if !at.Capabilities().TopicsOnly { // pub/sub brokers store no messages
+				at.Depth, err = at.depthWithTimeout(ctx)
 			}
 			if protocol.CodeOf(err) == protocol.CodeUnavailable {
-				err = fmt.Errorf("%w: %w", errAway, err)
+				err = fmt.Errorf("%w: %w", errBrokerUnavailable, err)
 			}
 			all = append(all, at)
 		}
 		if err != nil {
 			return nil, err
 		}
-		var after []farQueue
-		if after, err = ask(ctx, o, list); err != nil || inHand(after) == inHand(before) {
+		var after []remoteQueue
+		if after, err = queryShard(ctx, o, list); err != nil || sumLive(after) == sumLive(before) {
 			break
 		}
 		before = after
@@ -676,16 +686,18 @@ func (o *openShard) held(ctx context.Context, wanted func(queue string) bool) (a
 	return all, err
 }
 
-// inHand is how many messages of these the lane has.
-func inHand(far []farQueue) (n int64) {
-	for i := range far {
-		n += far[i].live
+// sumLive returns the number of unsettled messages that the shard has received from the given
+// queues.
+func sumLive(remote []remoteQueue) (n int64) {
+	for i := range remote {
+		n += remote[i].live
 	}
 	return n
 }
 
-// lookFar adds what brokers have of queues, or that it is not known.
-func (s *Service) lookFar(ctx context.Context, queues []protocol.QueueInfo) error {
+// addRemoteDepths adds the depths on remote brokers to queues. If a query fails, it records the
+// error in that queue's info.
+func (s *Service) addRemoteDepths(ctx context.Context, queues []protocol.QueueInfo) error {
 	if !s.hasBrokers() || len(queues) == 0 {
 		return nil
 	}
@@ -693,102 +705,102 @@ func (s *Service) lookFar(ctx context.Context, queues []protocol.QueueInfo) erro
 	for i := range queues {
 		at[queues[i].Queue] = &queues[i]
 	}
-	found, err := gather(ctx, s, func(l *shard) []farQueue {
-		return l.farQueues(func(queue string) bool { return at[queue] != nil })
+	found, err := queryAllShards(ctx, s, func(sh *shard) []remoteQueue {
+		return sh.remoteQueues(func(queue string) bool { return at[queue] != nil })
 	})
 	if err != nil {
 		return err
 	}
 	var mu sync.Mutex
-	var looks errgroup.Group
-	looks.SetLimit(looksAtOnce)
-	for _, f := range slices.Concat(found...) {
-		if f.Capabilities().TopicsOnly {
-			continue // it keeps nothing
+	var group errgroup.Group
+	group.SetLimit(maxConcurrentQueries)
+	for _, rq := range slices.Concat(found...) {
+		if rq.Capabilities().TopicsOnly {
+			continue // pub/sub brokers store no messages
 		}
-		looks.Go(func() error {
-			depth, err := f.within(ctx)
+		group.Go(func() error {
+			depth, err := rq.depthWithTimeout(ctx)
 			mu.Lock()
 			defer mu.Unlock()
-			q := at[f.queue]
+			q := at[rq.queue]
 			if err != nil {
-				q.Unknown = protocol.AsError(err).Message
+				q.PartialReason = protocol.AsError(err).Message
 				return nil
 			}
 			q.Ready += depth.Ready
-			q.Waiting += depth.Waiting
+			q.Delayed += depth.Delayed
 			q.Dead += depth.Dead
 			return nil
 		})
 	}
-	return looks.Wait()
+	return group.Wait()
 }
 
-// looksAtOnce is how many queues are looked at together.
-const looksAtOnce = 8
+// maxConcurrentQueries limits the concurrent depth queries of one operation.
+const maxConcurrentQueries = 8
 
-// hasBrokers says whether messages may be outside of the mesh.
-func (s *Service) hasBrokers() bool { return len(s.placed().brokers) > 0 }
+// hasBrokers reports whether the router is connected to any remote broker.
+func (s *Service) hasBrokers() bool { return len(s.currentPlacement().brokers) > 0 }
 
-// addFar adds what brokers hold of an execution. What a lane has of it twice, since
-// it is on its way, only keeps it open a little longer.
-func (o *openShard) addFar(ctx context.Context, execution string, reply *protocol.CloseReply) error {
-	if !o.s.hasBrokers() {
+// addRemoteLiveCount adds an execution's remote messages to reply. A message in transit may be
+// counted twice, which only delays finalizing the execution.
+func (o *ownedShard) addRemoteLiveCount(ctx context.Context, execution string, reply *protocol.CloseReply) error {
+	if !o.svc.hasBrokers() {
 		return nil
 	}
-	far, err := o.held(ctx, func(queue string) bool { return tombstone.ExecutionOf(queue) == execution })
-	if errors.Is(err, errAway) {
-		reply.Live, reply.Unknown = reply.Live+1, protocol.AsError(err).Message
+	remote, err := o.stableDepths(ctx, func(queue string) bool { return tombstone.ExecutionOf(queue) == execution })
+	if errors.Is(err, errBrokerUnavailable) {
+		reply.Live, reply.PartialReason = reply.Live+1, protocol.AsError(err).Message
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	for i := range far {
-		reply.Live += far[i].live + far[i].Ready + far[i].Waiting + far[i].Dead
+	for i := range remote {
+		reply.Live += remote[i].live + remote[i].Ready + remote[i].Delayed + remote[i].Dead
 	}
-	n, err := outstanding(ctx, o, far)
+	n, err := outstanding(ctx, o, remote)
 	reply.Live += n
 	return err
 }
 
-// definedFar adds what brokers hold of a named queue, and removes it if it is to
-// be.
-func (o *openShard) definedFar(ctx context.Context, q *protocol.ShardDefinition, told *protocol.ShardDefined) error {
-	if !o.s.hasBrokers() {
+// countOrPurgeRemoteJobs adds a named queue's remote jobs to reply, and deletes the remote queue if
+// q requests a purge.
+func (o *ownedShard) countOrPurgeRemoteJobs(ctx context.Context, q *protocol.ShardDefineRequest, reply *protocol.ShardDefineReply) error {
+	if !o.svc.hasBrokers() {
 		return nil
 	}
 	name := scope.JobsQueue(q.Queue)
-	far, err := o.held(ctx, func(queue string) bool { return queue == name })
+	remote, err := o.stableDepths(ctx, func(queue string) bool { return queue == name })
 	if err != nil {
 		return err
 	}
 	purge := q.Purge && !q.Check
-	for i := range far {
+	for i := range remote {
 		if purge {
-			told.Discarded += far[i].live + far[i].Ready + far[i].Waiting
+			reply.Discarded += remote[i].live + remote[i].Ready + remote[i].Delayed
 		} else {
-			told.Jobs += far[i].live + far[i].Ready // what waits is told by who lists it
+			reply.Jobs += remote[i].live + remote[i].Ready // the caller counts delayed jobs separately
 		}
 	}
-	if !purge || len(far) == 0 {
-		n, err := outstanding(ctx, o, far)
-		told.Jobs += n
+	if !purge || len(remote) == 0 {
+		n, err := outstanding(ctx, o, remote)
+		reply.Jobs += n
 		return err
 	}
-	_, err = ask(ctx, o, func(l *shard) bool { return l.purgeFar(name) })
+	_, err = queryShard(ctx, o, func(sh *shard) bool { return sh.purgeRemoteQueue(name) })
 	return err
 }
 
-// purgeFar discards what a broker has of a queue, and the queue with it.
-func (l *shard) purgeFar(name string) bool {
-	for _, r := range l.remotes {
+// purgeRemoteQueue discards a queue's remote messages and deletes the remote queue.
+func (sh *shard) purgeRemoteQueue(name string) bool {
+	for _, r := range sh.remotes {
 		for e := range r.store.Entries() {
 			if e.Queue.Name == name {
-				l.drop(e)
+				sh.discard(e)
 			}
 		}
 	}
-	l.forgetRemote(name)
+	sh.deleteRemoteQueue(name)
 	return true
 }

@@ -12,14 +12,14 @@ import (
 // retention returns how long the queue keeps receiving its topic without a subscriber.
 func (q *queue) retention() protocol.Retention {
 	switch {
-	case q.keepsNothing():
+	case q.isEphemeral():
 		return "0s"
 	case q.options.Retention != "":
 		return q.options.Retention
 	case q.isRemote():
 		return protocol.RetentionForever
 	default:
-		settings := q.shard.s.setting()
+		settings := q.shard.svc.currentSettings()
 		return protocol.Retention(settings.SubscriberRetention().String())
 	}
 }
@@ -27,7 +27,7 @@ func (q *queue) retention() protocol.Retention {
 // unbindIfExpired removes the broker's topic binding of a queue whose retention has expired. It does nothing
 // while publishes addressed to the queue are unconfirmed, because the broker still has to route them.
 func (q *queue) unbindIfExpired() {
-	if q.staged > 0 || q.bound == nil || !q.bound.Ended {
+	if q.staged > 0 || q.binding == nil || !q.binding.Ended {
 		return
 	}
 	if r := q.remote(); r != nil {
@@ -36,12 +36,12 @@ func (q *queue) unbindIfExpired() {
 }
 
 // missedBefore returns the misses of a deleted queue of the same name. The ledger keeps a deleted
-// queue's counters for forgetAfter, so a queue recreated within that time inherits them.
+// queue's counters for queueDeleteDelay, so a queue recreated within that time inherits them.
 func (q *queue) missedBefore() uint64 {
 	switch {
-	case q.bound != nil:
-		return q.bound.MissedBefore
-	case q.ended && q.shard != nil:
+	case q.binding != nil:
+		return q.binding.MissedBefore
+	case q.deleted && q.shard != nil:
 		return q.shard.counters(q.name)[ledger.Missed]
 	default:
 		return 0
@@ -84,15 +84,15 @@ func (m *missedTracker) remove(topic, queue string) {
 	}
 }
 
-// published records one accepted publish.
-func (m *missedTracker) published(topic string) {
+// recordPublish records one accepted publish.
+func (m *missedTracker) recordPublish(topic string) {
 	if m.expired[topic] != nil {
 		m.pending[topic]++
 	}
 }
 
 func (m *missedTracker) tick(now int64) {
-	if now < m.next() {
+	if now < m.nextDeadline() {
 		return
 	}
 	m.flushAt = now + missedFlushInterval
@@ -101,8 +101,8 @@ func (m *missedTracker) tick(now int64) {
 	}
 }
 
-// next returns the time at which tick has work to do.
-func (m *missedTracker) next() int64 {
+// nextDeadline returns the time at which tick has work to do.
+func (m *missedTracker) nextDeadline() int64 {
 	if len(m.pending) == 0 {
 		return math.MaxInt64
 	}

@@ -10,13 +10,13 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-const observerOfNews = "news::observer:x"
+const newsObserverQueue = "news::observer:x"
 
-func retaining(ms int64) func(*protocol.Settings) {
+func withRetention(ms int64) func(*protocol.Settings) {
 	return func(s *protocol.Settings) { s.SubscriberRetentionMs = ms }
 }
 
-func (f *fixture) listeners(topic, text string) int {
+func (f *fixture) publishAndCountListeners(topic, text string) int {
 	f.Helper()
 	ack, refused := f.publishTopic(topic, []byte(text))
 	if refused != nil {
@@ -25,13 +25,13 @@ func (f *fixture) listeners(topic, text string) int {
 	return ack.Listeners
 }
 
-func (f *fixture) observer() *program {
+func (f *fixture) observer() *fakeWorker {
 	f.Helper()
-	return f.subscriber("news", observerOfNews, protocol.KindObserve)
+	return f.subscriber("news", newsObserverQueue, protocol.KindObserve)
 }
 
-// handles takes the deliveries of these texts, in any order, and no other.
-func (p *program) handles(texts ...string) {
+// expectAndAck acknowledges deliveries with exactly these payloads, in any order.
+func (p *fakeWorker) expectAndAck(texts ...string) {
 	p.f.Helper()
 	wanted := map[string]bool{}
 	for _, text := range texts {
@@ -43,157 +43,156 @@ func (p *program) handles(texts ...string) {
 			p.f.Errorf("got %q", m.Data)
 		}
 		delete(wanted, string(m.Data))
-		p.end(m, protocol.Acknowledged)
+		p.reply(m, protocol.Acknowledged)
 	}
 }
 
-// A queue that nobody observes any more receives its topic for a while, then it
-// keeps what it holds; who observes it next has that, and receives again.
-func TestRetention(t *testing.T) {
+// A queue without observers receives its topic until the retention expires, and then keeps its
+// backlog. The next observer receives that backlog and new messages.
+func TestRetention_ExpiresAndResumes(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.router("a", nil)
-	f.set(retaining(8000)) // there is something to look at before it ends
-	f.observer().leaves()
-	f.await("the observer to be gone", func() bool { return !f.queueNamed(observerOfNews).DetachedAt.IsZero() })
-	q := f.queueNamed(observerOfNews)
-	if kept := q.ReceivesUntil.Sub(q.DetachedAt); !q.Receiving || kept != 8*time.Second {
-		t.Errorf("it receives for %v: %+v", kept, q)
+	f.startRouter("a", nil)
+	f.updateSettings(withRetention(8000)) // long enough to inspect the queue before it expires
+	f.observer().deregister()
+	f.await("the observer to detach", func() bool { return !f.queueNamed(newsObserverQueue).DetachedAt.IsZero() })
+	q := f.queueNamed(newsObserverQueue)
+	if kept := q.RetainedUntil.Sub(q.DetachedAt); !q.Receiving || kept != 8*time.Second {
+		t.Errorf("retention = %v, want 8s and receiving: %+v", kept, q)
 	}
-	if n := f.listeners("news", "inside"); n != 1 {
-		t.Errorf("inside the retention %d have it", n)
+	if n := f.publishAndCountListeners("news", "inside"); n != 1 {
+		t.Errorf("during the retention: got %d listeners, want 1", n)
 	}
-	f.await("the retention to end", func() bool { return !f.queueNamed(observerOfNews).Receiving })
-	if late := time.Until(q.ReceivesUntil); late > 0 {
-		t.Errorf("it has ended %v early", late)
+	f.await("the retention to end", func() bool { return !f.queueNamed(newsObserverQueue).Receiving })
+	if late := time.Until(q.RetainedUntil); late > 0 {
+		t.Errorf("retention ended %v early", late)
 	}
-	if n := f.listeners("news", "outside"); n != 0 {
-		t.Errorf("after the retention %d have it", n)
+	if n := f.publishAndCountListeners("news", "outside"); n != 0 {
+		t.Errorf("after the retention: got %d listeners, want 0", n)
 	}
-	if q := f.queueNamed(observerOfNews); q.Ready != 1 || q.DetachedAt.IsZero() || q.Consumers != 0 {
-		t.Errorf("an orphan: %+v", q)
+	if q := f.queueNamed(newsObserverQueue); q.Ready != 1 || q.DetachedAt.IsZero() || q.Consumers != 0 {
+		t.Errorf("after the retention: got %+v, want a detached queue with 1 ready", q)
 	}
 	again := f.observer()
-	if n := f.listeners("news", "again"); n != 1 {
-		t.Errorf("observed again, %d have it", n)
+	if n := f.publishAndCountListeners("news", "again"); n != 1 {
+		t.Errorf("after reattaching: got %d listeners, want 1", n)
 	}
-	again.handles("inside", "again")
-	if q := f.queueNamed(observerOfNews); !q.Receiving || !q.DetachedAt.IsZero() {
-		t.Errorf("observed again: %+v", q)
+	again.expectAndAck("inside", "again")
+	if q := f.queueNamed(newsObserverQueue); !q.Receiving || !q.DetachedAt.IsZero() {
+		t.Errorf("after reattaching: got %+v, want receiving", q)
 	}
 }
 
-// Without a retention it ends with the observer. A change is for those who leave
-// after it.
-func TestRetentionOfNothingAndItsChange(t *testing.T) {
+// With zero retention, a queue stops receiving when its observer leaves. A change of the setting
+// applies only to observers that leave afterward.
+func TestRetention_ChangeAffectsOnlyLaterDisconnects(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.router("a", nil)
-	f.set(retaining(3_600_000))
-	f.observer().leaves()
-	f.await("the observer to be gone", func() bool { return !f.queueNamed(observerOfNews).DetachedAt.IsZero() })
-	f.set(retaining(0))
+	f.startRouter("a", nil)
+	f.updateSettings(withRetention(3_600_000))
+	f.observer().deregister()
+	f.await("the observer to detach", func() bool { return !f.queueNamed(newsObserverQueue).DetachedAt.IsZero() })
+	f.updateSettings(withRetention(0))
 	other := f.subscriber("news", "news::@g", protocol.KindObserve)
-	other.leaves()
-	f.await("the group to be gone", func() bool { return !f.queueNamed("news::@g").DetachedAt.IsZero() })
+	other.deregister()
+	f.await("the group to detach", func() bool { return !f.queueNamed("news::@g").DetachedAt.IsZero() })
 	if q := f.queueNamed("news::@g"); q.Receiving {
-		t.Errorf("without a retention: %+v", q)
+		t.Errorf("with zero retention: got %+v, want not receiving", q)
 	}
-	if n := f.listeners("news", "x"); n != 1 {
-		t.Errorf("%d have it", n)
+	if n := f.publishAndCountListeners("news", "x"); n != 1 {
+		t.Errorf("got %d listeners, want 1", n)
 	}
-	if q := f.queueNamed(observerOfNews); !q.Receiving || q.ReceivesUntil.Sub(q.DetachedAt) != time.Hour {
-		t.Errorf("of before the change: %+v", q)
+	if q := f.queueNamed(newsObserverQueue); !q.Receiving || q.RetainedUntil.Sub(q.DetachedAt) != time.Hour {
+		t.Errorf("detached before the change: got %+v, want a retention of 1h", q)
 	}
 }
 
-// A retention goes on over a restart, and ends after it; what has ended stays
-// so.
-func TestRetentionOutlivesItsRouter(t *testing.T) {
+// A running retention continues across a restart and expires on time. An expired one stays expired.
+func TestRetention_SurvivesRestart(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	s := f.router("a", nil)
-	f.set(retaining(1000))
+	s := f.startRouter("a", nil)
+	f.updateSettings(withRetention(1000))
 	ended := f.subscriber("news", "news::@ended", protocol.KindObserve)
-	ended.leaves()
+	ended.deregister()
 	f.await("the retention to end", func() bool {
 		q := f.queueNamed("news::@ended")
 		return q.Queue != "" && !q.Receiving
 	})
-	f.set(retaining(15000)) // a router ends and another starts in that time
-	f.observer().leaves()
-	f.await("the observer to be gone", func() bool { return !f.queueNamed(observerOfNews).DetachedAt.IsZero() })
-	until := f.queueNamed(observerOfNews).ReceivesUntil
+	f.updateSettings(withRetention(15000)) // long enough to restart the router
+	f.observer().deregister()
+	f.await("the observer to detach", func() bool { return !f.queueNamed(newsObserverQueue).DetachedAt.IsZero() })
+	until := f.queueNamed(newsObserverQueue).RetainedUntil
 	f.must(s.Stop(context.Background()))
-	f.router("b", nil)
-	if n := f.listeners("news", "x"); n != 1 {
-		t.Errorf("after the restart %d have it", n)
+	f.startRouter("b", nil)
+	if n := f.publishAndCountListeners("news", "x"); n != 1 {
+		t.Errorf("after the restart: got %d listeners, want 1", n)
 	}
-	if q := f.queueNamed(observerOfNews); !q.ReceivesUntil.Equal(until) || q.Ready != 1 {
-		t.Errorf("after the restart: %+v, before until %v", q, until)
+	if q := f.queueNamed(newsObserverQueue); !q.RetainedUntil.Equal(until) || q.Ready != 1 {
+		t.Errorf("after the restart: got %+v, want 1 ready and retention until %v", q, until)
 	}
 	if q := f.queueNamed("news::@ended"); q.Queue == "" || q.Receiving || q.Ready != 0 {
-		t.Errorf("ended before: %+v", q)
+		t.Errorf("expired before the restart: got %+v, want an empty queue that is not receiving", q)
 	}
-	f.await("the retention to end", func() bool { return !f.queueNamed(observerOfNews).Receiving })
-	if n := f.listeners("news", "y"); n != 0 {
-		t.Errorf("after the retention %d have it", n)
+	f.await("the retention to end", func() bool { return !f.queueNamed(newsObserverQueue).Receiving })
+	if n := f.publishAndCountListeners("news", "y"); n != 0 {
+		t.Errorf("after the retention: got %d listeners, want 0", n)
 	}
 }
 
-// Whoever has not asked for a time limit has the one that is set now.
-func TestActivationTimeoutFollowsItsSetting(t *testing.T) {
+// A subscription without an explicit timeout uses the current setting.
+func TestActivationTimeout_FollowsSetting(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.router("a", nil)
-	f.set(func(s *protocol.Settings) { s.Observers.ActivationTimeoutMs = 3_000_000 })
+	f.startRouter("a", nil)
+	f.updateSettings(func(s *protocol.Settings) { s.Observers.ActivationTimeoutMs = 3_000_000 })
 	limited := func(s *protocol.Subscription) {
 		s.Kind, s.Topic, s.TimeoutMs, s.TimeoutDefault = protocol.KindObserve, "news", 30000, true
 	}
-	p := f.program(observerOfNews, limited)
-	f.follow("news", p.record)
-	own := f.program("news::observer:own", func(s *protocol.Subscription) {
+	p := f.startWorker(newsObserverQueue, limited)
+	f.syncWorker("news", p.record)
+	own := f.startWorker("news::observer:own", func(s *protocol.Subscription) {
 		limited(s)
 		s.TimeoutMs, s.TimeoutDefault = 7000, false
 	})
-	f.follow("news", own.record)
-	limit := func(p *program) string {
-		f.listeners("news", "x")
+	f.syncWorker("news", own.record)
+	limit := func(p *fakeWorker) string {
+		f.publishAndCountListeners("news", "x")
 		m := p.next()
-		p.end(m, protocol.Acknowledged)
+		p.reply(m, protocol.Acknowledged)
 		return m.Header.Get(protocol.HeaderTimeout)
 	}
 	if got := limit(p); got != "3000000" {
-		t.Errorf("the limit is %s", got)
+		t.Errorf("default timeout = %s, want 3000000", got)
 	}
 	if got := limit(own); got != "7000" {
-		t.Errorf("its own limit is %s", got)
+		t.Errorf("explicit timeout = %s, want 7000", got)
 	}
-	f.set(func(s *protocol.Settings) { s.Observers.ActivationTimeoutMs = 100 })
-	f.await("the limit to follow", func() bool {
-		f.listeners("news", "x")
+	f.updateSettings(func(s *protocol.Settings) { s.Observers.ActivationTimeoutMs = 100 })
+	f.await("the new timeout to apply", func() bool {
+		f.publishAndCountListeners("news", "x")
 		return p.next().Header.Get(protocol.HeaderTimeout) == "100"
 	})
-	f.await("its time to be up", func() bool { return f.queueNamed(observerOfNews).Counters[protocol.CountFailed] > 0 })
+	f.await("a delivery to time out", func() bool { return f.queueNamed(newsObserverQueue).Counters[protocol.CountFailed] > 0 })
 }
 
 func TestMissed_ResetsWhenObserverIsRecreated(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.router("a", nil)
-	f.set(retaining(0))
-	missed := func() uint64 { return f.queueNamed(observerOfNews).Counters[protocol.CountMissed] }
-	subject := protocol.SubjectLane + ledger.Name("router", ledger.OfTopic("news", shards)) + "." + protocol.VerbForget
+	f.startRouter("a", nil)
+	f.updateSettings(withRetention(0))
+	missed := func() uint64 { return f.queueNamed(newsObserverQueue).Counters[protocol.CountMissed] }
+	subject := protocol.SubjectRouterShard + ledger.Name("router", ledger.TopicShardIndex("news", shardCount)) + "." + protocol.VerbDeleteQueue
 	for range 2 {
 		observer := f.observer()
 		if got := missed(); got != 0 {
 			t.Fatalf("new observer: got %d missed messages, want 0", got)
 		}
-		observer.leaves()
-		f.await("the retention to expire", func() bool { return !f.queueNamed(observerOfNews).Receiving })
-		f.listeners("news", "x")
+		observer.deregister()
+		f.await("the retention to expire", func() bool { return !f.queueNamed(newsObserverQueue).Receiving })
+		f.publishAndCountListeners("news", "x")
 		f.await("one missed message", func() bool { return missed() == 1 })
-		_, err := mesh.Request[protocol.ForgetReply](f.guarded(), f.nc, subject, protocol.ForgetRequest{Queue: observerOfNews})
+		_, err := mesh.Request[protocol.DeleteQueueReply](f.timeoutContext(), f.nc, subject, protocol.DeleteQueueRequest{Queue: newsObserverQueue})
 		f.must(err)
 	}
 }

@@ -9,10 +9,10 @@ import (
 )
 
 // serveRevalidation subscribes to the workers' revalidation requests for a shard.
-func serveRevalidation(o *openShard) error {
-	sub, err := mesh.Serve(o.s.mesh, "revalidate-"+o.at.name, protocol.SubjectRevalidate+o.at.name,
+func serveRevalidation(o *ownedShard) error {
+	sub, err := mesh.Serve(o.svc.mesh, "revalidate-"+o.ref.name, protocol.SubjectRevalidate+o.ref.name,
 		func(ctx context.Context, r protocol.RevalidateRequest) (protocol.RevalidateReply, error) {
-			return ask(ctx, o, func(l *shard) protocol.RevalidateReply { return revalidate(l, r) })
+			return queryShard(ctx, o, func(sh *shard) protocol.RevalidateReply { return revalidate(sh, r) })
 		})
 	if err == nil {
 		o.subs = append(o.subs, sub)
@@ -21,17 +21,17 @@ func serveRevalidation(o *openShard) error {
 }
 
 // revalidate reports which of a worker's deliveries are still assigned to it.
-func revalidate(l *shard, r protocol.RevalidateRequest) protocol.RevalidateReply {
+func revalidate(sh *shard, r protocol.RevalidateRequest) protocol.RevalidateReply {
 	var reply protocol.RevalidateReply
-	if !l.s.keeper.Holds(l.slot.name) || !l.everyone {
+	if !sh.svc.leases.Holds(sh.ref.name) || !sh.workersLoaded {
 		return reply // the shard's state may be stale or incomplete
 	}
-	w := l.s.directory.worker(r.WorkerID)
+	w := sh.svc.workers.worker(r.WorkerID)
 	if w != nil {
-		w.seen.Store(l.now) // do not declare the worker lost just after confirming its deliveries
+		w.lastSeen.Store(sh.now) // do not declare the worker lost just after confirming its deliveries
 	}
 	for _, text := range r.Tokens {
-		switch assignmentOf(l, w, text) {
+		switch assignmentOf(sh, w, text) {
 		case assignmentValid:
 			reply.Valid = append(reply.Valid, text)
 		case assignmentRevoked:
@@ -52,28 +52,28 @@ const (
 )
 
 // assignmentOf revalidates one token for w, which is nil if the worker is not registered.
-func assignmentOf(l *shard, w *worker, text string) assignment {
-	t, ok := l.seal.open(text)
+func assignmentOf(sh *shard, w *worker, text string) assignment {
+	t, ok := sh.signer.verify(text)
 	if !ok {
 		// A NATS restart erases an in-memory store, including the signing key. Unless a remote
 		// broker can redeliver the message, the worker holds the only copy.
-		if len(l.remotes) == 0 && l.s.builtin.Durability("") == protocol.DurabilityMemory {
+		if len(sh.remotes) == 0 && sh.svc.builtin.Durability("") == protocol.DurabilityMemory {
 			return assignmentValid
 		}
 		return assignmentRevoked
 	}
-	e := l.entry(t.key)
-	if e == nil && isOnlyCopy(l, w, t) {
+	e := sh.entryByKey(t.key)
+	if e == nil && isOnlyCopy(sh, w, t) {
 		return assignmentValid
 	}
-	if e == nil || e.Decided || e.Slot == settled || t != l.tokenOf(e) {
+	if e == nil || e.Decided || e.OwnerState == stateSettled || t != sh.tokenOf(e) {
 		return assignmentRevoked
 	}
-	switch d, inFlight := e.Slot.(*delivery); {
+	switch d, inFlight := e.OwnerState.(*delivery); {
 	case !inFlight:
 		// After a failover the same token may still be assigned to w.
 		return assignmentUndecided
-	case d.stage == running && d.c.worker == w:
+	case d.stage == stageRunning && d.consumer.worker == w:
 		return assignmentValid
 	default:
 		return assignmentRevoked
@@ -83,13 +83,13 @@ func assignmentOf(l *shard, w *worker, text string) assignment {
 // isOnlyCopy reports whether a previous shard owner may have delivered t from a
 // broker that stores no messages. Such a message is never redelivered, so
 // revoking the delivery would lose it.
-func isOnlyCopy(l *shard, w *worker, t token) bool {
-	if t.key&broker.RemoteKey == 0 || t.key>>keyEpoch == l.arrived>>keyEpoch {
+func isOnlyCopy(sh *shard, w *worker, t token) bool {
+	if t.key&broker.RemoteKey == 0 || t.key>>keyEpochShift == sh.lastRemoteKey>>keyEpochShift {
 		return false
 	}
-	for _, c := range l.consumers[w] {
-		for _, r := range l.remotes {
-			if r.can.TopicsOnly && c.q.store == broker.Store(r.store) {
+	for _, c := range sh.consumers[w] {
+		for _, r := range sh.remotes {
+			if r.caps.TopicsOnly && c.queue.store == broker.Store(r.store) {
 				return true
 			}
 		}

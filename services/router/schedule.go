@@ -2,63 +2,63 @@ package router
 
 import "github.com/waybill-mq/waybill/services/router/broker"
 
-// schedule sends what publishers scheduled to the retry service, where it waits
-// until it is due: at its first attempt, with nothing spent. While that service
-// has never been started, so that nobody knows where to send it, it waits here.
-type schedule struct {
-	known bool // where to send it
+// scheduler hands scheduled messages over to the retry service, which holds them until they are due
+// without consuming an attempt. Until that service has started once, its shards are unknown and the
+// messages wait in the router's shard.
+type scheduler struct {
+	targetsKnown bool // the retry service's shards are known
 }
 
-// later keeps an entry that is not due from being delivered.
-func (l *shard) later(e *broker.Entry) {
-	if scheduled(e) && !l.staysInOrder(e) && l.sendAway(e) {
+// deferUntilDue hands e over to the retry service or pauses it in the shard.
+func (sh *shard) deferUntilDue(e *broker.Entry) {
+	if isScheduled(e) && !sh.mustDelayInPlace(e) && sh.handOverScheduled(e) {
 		return
 	}
-	if l.staysInOrder(e) {
-		l.queueOf(e).take(e)
+	if sh.mustDelayInPlace(e) {
+		sh.queueOf(e).markOutstanding(e)
 	}
-	l.pause(e)
+	sh.pause(e)
 }
 
-// scheduled tells what its publisher scheduled from what pauses between two
-// deliveries.
-func scheduled(e *broker.Entry) bool {
-	return e.FirstFailure == 0 && e.Incomplete == 0 && e.Vanished == 0
+// isScheduled reports whether e has had no unsuccessful delivery, so that its delay is a schedule
+// and not a retry backoff.
+func isScheduled(e *broker.Entry) bool {
+	return e.FirstFailure == 0 && e.Incomplete == 0 && e.WorkerLost == 0
 }
 
-// overtakes says whether an entry that was put off, and is due by the time it is
-// committed, would pass those of its group that were put off before it, and are away:
-// it goes the same way.
-func (l *shard) overtakes(e *broker.Entry) bool {
-	return e.Due > 0 && scheduled(e) && !isRemote(e) && l.queueOf(e).groups != nil
+// wouldOvertake reports whether e is a scheduled builtin FIFO entry. Such an entry must go through
+// the retry service even if it is already due, or it would overtake earlier entries of its group
+// that are there.
+func (sh *shard) wouldOvertake(e *broker.Entry) bool {
+	return e.Due > 0 && isScheduled(e) && !isRemote(e) && sh.queueOf(e).groups != nil
 }
 
-// sendAway records that a scheduled entry waits elsewhere; false if nobody
-// knows yet where.
-func (l *shard) sendAway(e *broker.Entry) bool {
-	store := l.storeOf(e)
-	if !isRemote(e) && !l.s.next.known() || !l.wait(e, store.Meta(e)) {
+// handOverScheduled stages the delay of a scheduled entry outside the shard. It returns false if
+// that fails or the retry service's shards are unknown.
+func (sh *shard) handOverScheduled(e *broker.Entry) bool {
+	store := sh.storeOf(e)
+	if !isRemote(e) && !sh.svc.handoverTargets.known() || !sh.delayEntry(e, store.Meta(e)) {
 		return false
 	}
-	e.Slot = settled
+	e.OwnerState = stateSettled
 	return true
 }
 
-// tick sends away what had to wait here, once it is known where to.
-func (s *schedule) tick(l *shard) {
-	if s.known || !l.s.next.known() {
+// tick hands over the locally paused scheduled entries once the retry service's shards are known.
+func (s *scheduler) tick(sh *shard) {
+	if s.targetsKnown || !sh.svc.handoverTargets.known() {
 		return
 	}
-	s.known = true
-	var here []*broker.Entry
-	for _, e := range l.pauses.entries {
-		if scheduled(e) {
-			here = append(here, e)
+	s.targetsKnown = true
+	var held []*broker.Entry
+	for _, e := range sh.paused.entries {
+		if isScheduled(e) {
+			held = append(held, e)
 		}
 	}
-	for _, e := range here {
-		if l.sendAway(e) {
-			l.pauses.remove(e)
+	for _, e := range held {
+		if sh.handOverScheduled(e) {
+			sh.paused.remove(e)
 		}
 	}
 }

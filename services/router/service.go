@@ -1,6 +1,6 @@
-// Package router takes publishes, delivers messages to workers and settles
-// them by their outcomes. It stands on lanes: a fixed number of ledgers,
-// spread over the routers, each queue belonging to the lane its name hashes to.
+// Package router accepts publishes, delivers messages to workers and settles them according to
+// their outcomes. Queues are hashed to a fixed number of shards. Each shard has one ledger and is
+// owned by one router at a time.
 package router
 
 import (
@@ -29,39 +29,39 @@ import (
 )
 
 const (
-	serviceName  = "router"
-	closeTimeout = 5 * time.Second
-	drainLook    = 5 * time.Millisecond
+	serviceName       = "router"
+	closeTimeout      = 5 * time.Second
+	drainPollInterval = 5 * time.Millisecond
 )
 
-// Message ids need one random number each: a pool makes them cheap. It is
-// enabled before anything can ask for one.
+// Each message id needs random bytes, which a pool makes cheap. The pool must be enabled before any
+// id is generated.
 var _ = func() bool {
 	uuid.EnableRandPool()
 	return true
 }()
 
-// Options of New.
+// Options configures a router.
 type Options struct {
-	// Mesh says how NATS is reached.
+	// Mesh configures the connections to NATS.
 	Mesh mesh.ConnectOptions
-	// Instance tells routers apart; default a random one. A router that starts
-	// again under the same name has its lanes back at once.
+	// Instance is the router's unique name. The default is random. A router that restarts with the
+	// same name regains its shards immediately.
 	Instance string
 	Version  string
 	Logger   *slog.Logger
-	// Brokers are those that may have queues beside the builtin transport.
+	// Brokers lists the remote brokers that are available in addition to builtin.
 	Brokers []broker.Remote
-	// Configured has the router take its adapter from the mesh's configuration: it
-	// waits for the registry when it starts.
-	Configured bool
-	// Adapter is the one of Brokers that queues are on; default none, so that they
-	// are builtin. Raw subscriptions to topics, and what is scheduled until it is
-	// due, always are.
+	// UseRegistryConfig makes the router read its brokers from the mesh configuration. Start then
+	// waits for the registry.
+	UseRegistryConfig bool
+	// Adapter names the element of Brokers that stores the queues. The default is builtin.
+	// Scheduled messages are always builtin until they are due, and so are listener queues unless
+	// the broker is pub/sub only.
 	Adapter string
-	// Lanes is the number made at the first start of the mesh; default 16.
+	// Shards is the number of shards that is created when the mesh first starts. The default is 16.
 	Shards int
-	// Replicas of the log; default 1.
+	// Replicas is the number of replicas of the log. The default is 1.
 	Replicas int
 	// ExternalSyncAlways declares that an external NATS syncs every write, which it does
 	// not report to clients. The sync mode that an embedded NATS reports takes precedence.
@@ -73,100 +73,101 @@ type Options struct {
 	Limits Limits
 	// Space measures the storage of a NATS server in this process. By default the
 	// router measures it over its connection.
-	Space func() (protocol.Space, error)
-	// Slack is by how much the log may outgrow twice what is live, in bytes;
-	// default ledger.DefaultSlack, or less on a small disk.
+	Space func() (protocol.DiskSpace, error)
+	// Slack is the number of bytes by which the log may exceed twice its live data. The default is
+	// ledger.DefaultSlack, or less on a small disk.
 	Slack int64
-	// InMemory has everything kept in memory alone, if this is its first start: what
-	// is stored is lost when NATS ends, and publish
-	// answers say so.
+	// InMemory stores the log in memory. It takes effect only at the mesh's first start. Messages
+	// are then lost when NATS stops, which publish receipts report.
 	InMemory bool
-	// MaxPayload of a message in bytes; default 1 MiB, less if NATS takes less.
+	// MaxPayload is the maximum payload size in bytes. The default is 1 MiB. It is reduced if NATS
+	// has a lower limit.
 	MaxPayload int
-	// Bodies bounds the message bodies kept in memory, in bytes; default 64 MiB,
-	// or 1/16 of the memory limit if that is less.
-	Bodies int64
-	// Drain is how long Stop waits for outcomes of deliveries in workers'
-	// hands; default 10 s, and never longer than its context.
-	Drain time.Duration
-	// AcceptLoss is the operator's word to open a damaged log.
+	// BodyCacheBytes limits the message bodies that are cached in memory. The default is 64 MiB, or
+	// 1/16 of the memory limit if that is less.
+	BodyCacheBytes int64
+	// DrainTimeout is how long Stop waits for the outcomes of in-flight deliveries, unless its
+	// context ends first. The default is 10 s.
+	DrainTimeout time.Duration
+	// AcceptLoss allows the router to open a corrupt log and lose the unreadable records.
 	AcceptLoss bool
 }
 
-// Service is one router.
+// Service is a router instance.
 type Service struct {
-	o       Options
+	opts    Options
 	log     *slog.Logger
 	started time.Time
-	tracer  *tracing.Tracer // nil: no spans are made
+	tracer  *tracing.Tracer // nil if tracing is disabled
 
-	bulk    *nats.Conn // publishes, deliveries, outcomes and endpoints
-	logs    *nats.Conn // the ledgers'
-	mesh    *mesh.Service
-	keeper  *ledger.Keeper
-	builtin *builtin.Broker
-	bodies  *ledger.Bodies
+	conn       *nats.Conn // publishes, deliveries, outcomes and endpoints
+	ledgerConn *nats.Conn // ledger writes and reads
+	mesh       *mesh.Service
+	leases     *ledger.LeaseManager
+	builtin    *builtin.Broker
+	bodies     *ledger.BodyCache
 
-	places     atomic.Pointer[[]*slot]
-	inbox      string
-	maxPayload int
-	words      words // of publishes to the builtin transport
-	brokers    brokers
-	census     census
-	// takersOwn: a job runs in the namespace of who takes it.
-	takersOwn bool
+	refs        atomic.Pointer[[]*shardRef]
+	inbox       string
+	maxPayload  int
+	ackTemplate ackTemplate // for publishes to builtin
+	brokers     brokerPool
+	depths      depthCache
+	// runJobsInWorkerNamespace is set if a job runs in the namespace of the worker that receives
+	// it.
+	runJobsInWorkerNamespace bool
 
-	settings    settings
-	directory   *directory
-	definitions *definitions
-	presence    *presence
-	peers       peers
-	space       space
-	storage     *storageMonitor
-	quotas      *quota.Tracker
-	loads       *ledger.LoadReporter
-	next        next
+	settings        settingsCache
+	workers         *workerCache
+	definitions     *definitionCache
+	presence        *presenceMonitor
+	peers           peerLoads
+	reserve         storageReserve
+	storage         *storageMonitor
+	quotas          *quota.Tracker
+	loads           *ledger.LoadReporter
+	handoverTargets handoverTargets
 
 	draining   atomic.Bool
-	superseded atomic.Uint64 // outcomes that name nothing that is stored
+	superseded atomic.Uint64 // outcomes for messages that are no longer stored
 	refused    atomic.Uint64
 
-	lifecycle mesh.Lifecycle
-	ending    sync.WaitGroup // the watches
-	shards    sync.WaitGroup // what each open lane leaves to be done
-	stopOnce  sync.Once
-	done      chan struct{}
-	err       error
+	lifecycle  mesh.Lifecycle
+	background sync.WaitGroup // goroutines of startBackground
+	shardTasks sync.WaitGroup // goroutines that belong to open shards
+	stopOnce   sync.Once
+	done       chan struct{}
+	err        error
 }
 
-// New checks the options; nothing runs before Start.
+// New validates o and returns a router. Call Start to run it.
 func New(o Options) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
 	o.MemoryLimit = cmp.Or(o.MemoryLimit, quota.MemoryLimit())
 	o.MaxPayload = cmp.Or(o.MaxPayload, protocol.DefaultMaxPayload)
-	o.Bodies = cmp.Or(o.Bodies, quota.CacheSize(o.MemoryLimit))
-	o.Drain = cmp.Or(o.Drain, 10*time.Second)
+	o.BodyCacheBytes = cmp.Or(o.BodyCacheBytes, quota.CacheSize(o.MemoryLimit))
+	o.DrainTimeout = cmp.Or(o.DrainTimeout, 10*time.Second)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	if o.MaxPayload < 1 || o.Shards < 0 || o.Drain < 0 {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the router's limits and times are not negative")
+	if o.MaxPayload < 1 || o.Shards < 0 || o.DrainTimeout < 0 {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid router options: MaxPayload, Shards and DrainTimeout must not be negative")
 	}
 	if err := scope.CheckToken(o.Instance); err != nil {
 		return nil, err
 	}
 	s := &Service{
-		o: o, log: o.Logger.With("service", serviceName), started: time.Now(),
+		opts: o, log: o.Logger.With("service", serviceName), started: time.Now(),
 		inbox: nats.NewInbox(), done: make(chan struct{}),
-		tracer: tracing.New(otel.GetTracerProvider(), library, o.Version),
+		tracer: tracing.New(otel.GetTracerProvider(), instrumentationName, o.Version),
 	}
-	s.directory, s.definitions, s.presence = newDirectory(s), newDefinitions(s), newPresence(s)
+	s.workers, s.definitions, s.presence = newWorkerCache(s), newDefinitionCache(s), newPresenceMonitor(s)
 	s.settings.current = protocol.DefaultSettings()
-	s.builtin = builtin.New(protocol.DurabilityMemory, s.nextOf) // until the storage is measured
+	s.builtin = builtin.New(protocol.DurabilityMemory, s.handoverTargetsOf) // until the storage is measured
 	s.quotas, s.loads = quota.NewTracker(o.MemoryLimit), ledger.NewLoadReporter()
-	s.words = wordsFor(s.builtin.Name())
-	s.brokers.soon = make(chan struct{}, 1)
-	if err := s.fixedPlacement(); err != nil {
+	s.ackTemplate = newAckTemplate(s.builtin.Name())
+	s.brokers.changed = make(chan struct{}, 1)
+	if err := s.initFixedPlacement(); err != nil {
 		return nil, err
 	}
 	return s, nil
@@ -174,9 +175,8 @@ func New(o Options) (*Service, error) {
 
 var _ broker.Broker = (*builtin.Broker)(nil)
 
-// Start connects, takes this router's lanes and serves. It fails with
-// UNAVAILABLE if NATS is not there before ctx ends, and with a
-// *ledger.DamageError if a log is damaged.
+// Start connects to NATS, acquires this router's shards and begins serving. It returns UNAVAILABLE
+// if NATS is unreachable until ctx ends, and a *ledger.CorruptionError if a log is corrupt.
 func (s *Service) Start(ctx context.Context) (err error) {
 	defer func() {
 		if err != nil {
@@ -185,7 +185,7 @@ func (s *Service) Start(ctx context.Context) (err error) {
 			err = errors.Join(err, s.Stop(ctx))
 		}
 	}()
-	for _, step := range []func(context.Context) error{s.connect, s.checkProvider, s.openBrokers, s.configure, s.takeShards, s.listen, s.watch, s.serve} {
+	for _, step := range []func(context.Context) error{s.connect, s.checkProvider, s.openBrokers, s.loadPlacement, s.acquireShards, s.subscribeEvents, s.startBackground, s.serve} {
 		if err := step(ctx); err != nil {
 			return err
 		}
@@ -193,40 +193,40 @@ func (s *Service) Start(ctx context.Context) (err error) {
 	return nil
 }
 
-// connect makes the connections. Bulk goes over TCP, which pipelines better; what
-// a ledger writes, one frame after the other, inside the process, which answers
-// sooner.
+// connect opens both NATS connections. Message traffic uses TCP, which pipelines better. Ledger
+// writes are sequential, so they use the in-process connection, if there is one, for its lower
+// latency.
 func (s *Service) connect(ctx context.Context) error {
-	o := s.o.Mesh
+	o := s.opts.Mesh
 	o.Logger, o.Name = s.log, cmp.Or(o.Name, "waybill-router")
 	bulk := o
 	if bulk.URL != "" {
 		bulk.InProcess = nil
 	}
 	var err error
-	if s.bulk, err = mesh.Connect(ctx, bulk); err != nil {
+	if s.conn, err = mesh.Connect(ctx, bulk); err != nil {
 		return err
 	}
-	s.lifecycle.Add("connection", func(context.Context) error { return closeConn(s.bulk) })
+	s.lifecycle.Add("connection", func(context.Context) error { return closeConn(s.conn) })
 	o.Name, o.NoBuffer = o.Name+"-ledgers", true
-	if s.logs, err = mesh.Connect(ctx, o); err != nil {
+	if s.ledgerConn, err = mesh.Connect(ctx, o); err != nil {
 		return err
 	}
-	s.lifecycle.Add("ledgers' connection", func(context.Context) error { return closeConn(s.logs) })
-	s.maxPayload = min(s.o.MaxPayload, int(s.bulk.MaxPayload())-protocol.MaxHeaderBytes-2*protocol.MaxErrorText)
+	s.lifecycle.Add("ledger connection", func(context.Context) error { return closeConn(s.ledgerConn) })
+	s.maxPayload = min(s.opts.MaxPayload, int(s.conn.MaxPayload())-protocol.MaxHeaderBytes-2*protocol.MaxErrorText)
 	if s.maxPayload < 1 {
-		return protocol.Errorf(protocol.CodeUnsupported, "NATS takes messages of %d bytes only: raise its max_payload, to 8 MiB if possible", s.bulk.MaxPayload())
+		return protocol.Errorf(protocol.CodeUnsupported, "the NATS max_payload of %d bytes is too small: raise it, to 8 MiB if possible", s.conn.MaxPayload())
 	}
-	if s.maxPayload < s.o.MaxPayload {
-		s.log.Warn("NATS bounds the payload", "bytes", s.maxPayload, "wanted", s.o.MaxPayload)
+	if s.maxPayload < s.opts.MaxPayload {
+		s.log.Warn("payload limit reduced to fit the NATS max_payload", "bytes", s.maxPayload, "configured", s.opts.MaxPayload)
 	}
-	if most := ledger.Largest(s.bulk.MaxPayload()); most < s.maxPayload {
-		s.log.Warn("queues of the mesh itself take less than max_payload: route larger messages to a broker", "bytes", most, "wanted", s.maxPayload)
+	if limit := ledger.MaxMessageSize(s.conn.MaxPayload()); limit < s.maxPayload {
+		s.log.Warn("builtin queues have a lower payload limit than max_payload; route larger messages to a remote broker", "bytes", limit, "configured", s.maxPayload)
 	}
 	return nil
 }
 
-// closeConn sends what is left and closes.
+// closeConn flushes and closes nc.
 func closeConn(nc *nats.Conn) error {
 	if nc.IsConnected() {
 		if err := nc.FlushTimeout(closeTimeout); err != nil && !errors.Is(err, nats.ErrConnectionClosed) {
@@ -238,54 +238,54 @@ func closeConn(nc *nats.Conn) error {
 	return nil
 }
 
-// takeShards opens this router's share of the lanes. They dispatch once the
-// registry has told who works on them.
-func (s *Service) takeShards(ctx context.Context) (err error) {
-	s.mesh, err = mesh.NewService(s.bulk, mesh.ServiceOptions{
-		Name: serviceName, Instance: s.o.Instance, Version: s.o.Version, Logger: s.log,
+// acquireShards opens this router's share of the shards. They start dispatching once their workers
+// are loaded from the registry.
+func (s *Service) acquireShards(ctx context.Context) (err error) {
+	s.mesh, err = mesh.NewService(s.conn, mesh.ServiceOptions{
+		Name: serviceName, Instance: s.opts.Instance, Version: s.opts.Version, Logger: s.log,
 	})
 	if err != nil {
 		return err
 	}
 	s.lifecycle.Add("endpoints", s.mesh.Stop)
-	s.bodies = ledger.NewBodies(s.o.Bodies)
-	s.keeper = ledger.NewKeeper(ledger.KeeperOptions{
-		Conn: s.logs, Service: serviceName, Ledgers: s.o.Shards, Instance: s.o.Instance,
-		Replicas: s.o.Replicas, Open: s.openShard, AcceptLoss: s.o.AcceptLoss, Slack: s.o.Slack, Memory: s.o.InMemory, Logger: s.log,
+	s.bodies = ledger.NewBodyCache(s.opts.BodyCacheBytes)
+	s.leases = ledger.NewLeaseManager(ledger.LeaseOptions{
+		Conn: s.ledgerConn, Service: serviceName, Ledgers: s.opts.Shards, Instance: s.opts.Instance,
+		Replicas: s.opts.Replicas, Open: s.openShard, AcceptLoss: s.opts.AcceptLoss, Slack: s.opts.Slack, Memory: s.opts.InMemory, Logger: s.log,
 	})
 	s.storage = newStorageMonitor(s)
-	if _, err := s.mesh.Raw("answers", s.inbox+".>", "", s.answer); err != nil {
+	if _, err := s.mesh.Raw("answers", s.inbox+".>", "", s.routeReply); err != nil {
 		return err
 	}
-	if err := mesh.EveryInstance(s.mesh, "ready", protocol.SubjectReady, s.ready); err != nil {
+	if err := mesh.BroadcastEndpoint(s.mesh, "ready", protocol.SubjectReady, s.ready); err != nil {
 		return err
 	}
 	// Opening a shard makes the other instances report their load.
 	if _, err := s.mesh.Raw("load", protocol.SubjectLoad, "", s.receiveLoad); err != nil {
 		return err
 	}
-	s.lifecycle.Add("lanes", s.closeShards)
-	return s.keeper.Start(ctx)
+	s.lifecycle.Add("shards", s.closeShards)
+	return s.leases.Start(ctx)
 }
 
-// closeShards gives the lanes away and waits until nothing of them is left here.
+// closeShards releases all shards and waits for their goroutines.
 func (s *Service) closeShards(ctx context.Context) error {
-	err := s.keeper.Stop(ctx)
-	s.shards.Wait()
+	err := s.leases.Stop(ctx)
+	s.shardTasks.Wait()
 	return err
 }
 
-// listen takes what others tell this router.
-func (s *Service) listen(context.Context) error {
-	s.makeSlots(s.keeper.Total())
+// subscribeEvents subscribes to keepalives, registry events and suspect announcements.
+func (s *Service) subscribeEvents(context.Context) error {
+	s.initShardRefs(s.leases.Total())
 	for _, sub := range []struct {
 		name, subject string
 		handle        nats.MsgHandler
 	}{
-		{"keepalive", protocol.SubjectKeepalive + "*", s.presence.keptAlive},
-		{"workers", protocol.SubjectWorkerChanged, s.directory.changed},
-		{"settings", protocol.SubjectSettingsChanged, s.settingsChanged},
-		{"config", protocol.SubjectConfigChanged, s.definitions.changed},
+		{"keepalive", protocol.SubjectKeepalive + "*", s.presence.handleKeepalive},
+		{"workers", protocol.SubjectWorkerChanged, s.workers.handleWorkerChanged},
+		{"settings", protocol.SubjectSettingsChanged, s.handleSettingsChanged},
+		{"config", protocol.SubjectConfigChanged, s.definitions.handleConfigChanged},
 		{"suspects", subjectSuspect, suspectAnnouncements(s)},
 	} {
 		if _, err := s.mesh.Raw(sub.name, sub.subject, "", sub.handle); err != nil {
@@ -295,103 +295,105 @@ func (s *Service) listen(context.Context) error {
 	return nil
 }
 
-// watch starts the goroutines that follow the registry, the workers and the
-// connection. They go on while the lanes drain.
-func (s *Service) watch(context.Context) error {
+// startBackground starts the goroutines that monitor the registry, workers, brokers and storage.
+// They keep running while the shards drain.
+func (s *Service) startBackground(context.Context) error {
 	ctx, cancel := context.WithCancel(context.Background())
-	s.lifecycle.Add("watches", func(context.Context) error {
+	s.lifecycle.Add("background tasks", func(context.Context) error {
 		cancel()
-		s.ending.Wait()
+		s.background.Wait()
 		return nil
 	})
-	status := s.bulk.StatusChanged(nats.CONNECTED)
-	s.ending.Go(func() { s.directory.run(ctx) })
-	s.ending.Go(func() { s.definitions.run(ctx) })
-	s.ending.Go(func() { s.presence.run(ctx) })
-	s.ending.Go(func() { s.reconnected(ctx, status) })
-	s.ending.Go(func() { s.loads.Run(ctx, s.bulk, s.log, s.tellLoad) })
+	status := s.conn.StatusChanged(nats.CONNECTED)
+	s.background.Go(func() { s.workers.run(ctx) })
+	s.background.Go(func() { s.definitions.run(ctx) })
+	s.background.Go(func() { s.presence.run(ctx) })
+	s.background.Go(func() { s.watchReconnects(ctx, status) })
+	s.background.Go(func() { s.loads.Run(ctx, s.conn, s.log, s.publishLoad) })
 	s.storage.prime(ctx)
-	s.ending.Go(func() { s.storage.run(ctx) })
-	s.ending.Go(func() { s.learnNext(ctx) })
-	s.ending.Go(func() { s.lookForOwners(ctx) })
-	s.ending.Go(func() { s.tendBrokers(ctx) })
-	s.ending.Go(func() { s.keepCensus(ctx) })
-	s.ending.Go(func() { watchUnresolved(ctx, s.slots()) })
+	s.background.Go(func() { s.storage.run(ctx) })
+	s.background.Go(func() { s.discoverHandoverTargets(ctx) })
+	s.background.Go(func() { s.runOwnerProbes(ctx) })
+	s.background.Go(func() { s.runBrokerMaintenance(ctx) })
+	s.background.Go(func() { s.runDepthRefresh(ctx) })
+	s.background.Go(func() { watchUnresolved(ctx, s.shardRefs()) })
 	s.lifecycle.Add("deliveries", s.drain)
 	return nil
 }
 
-// reconnected begins anew what a lost connection made uncertain.
-func (s *Service) reconnected(ctx context.Context, status <-chan nats.Status) {
+// watchReconnects resets worker timeouts and refreshes the caches after each reconnect, because
+// events may have been lost.
+func (s *Service) watchReconnects(ctx context.Context, status <-chan nats.Status) {
 	for {
 		select {
 		case <-status:
-			s.presence.restart()
-			s.directory.refreshSoon()
-			s.definitions.readSoon()
+			s.presence.resetTimeouts()
+			s.workers.refreshSoon()
+			s.definitions.refreshSoon()
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// serve takes publishes and questions; when it returns NATS knows.
+// serve subscribes to publishes and requests. It returns after NATS has registered the
+// subscriptions.
 func (s *Service) serve(ctx context.Context) error {
 	queues, err := s.mesh.Raw("publish-queue", protocol.SubjectPublishQueue+">", mesh.QueueGroup,
-		s.queueIngress(protocol.SubjectPublishQueue, true).publish)
+		s.newQueueIngress(protocol.SubjectPublishQueue, true).handlePublish)
 	if err != nil {
 		return err
 	}
-	s.lifecycle.Add("publishes", queues.Drain) // another router takes them from then on
+	s.lifecycle.Add("publishes", queues.Drain) // other routers then receive the publishes
 	topics, err := s.mesh.Raw("publish-topic", protocol.SubjectPublishTopic+">", mesh.QueueGroup,
-		s.topicIngress(protocol.SubjectPublishTopic, true).publish)
+		s.newTopicIngress(protocol.SubjectPublishTopic, true).handlePublish)
 	if err != nil {
 		return err
 	}
 	s.lifecycle.Add("publishes to topics", topics.Drain)
-	jobs, err := s.mesh.Raw("publish-job", protocol.SubjectPublishJob+">", mesh.QueueGroup, s.jobIngress(protocol.SubjectPublishJob, true).publish)
+	jobs, err := s.mesh.Raw("publish-job", protocol.SubjectPublishJob+">", mesh.QueueGroup, s.newJobIngress(protocol.SubjectPublishJob, true).handlePublish)
 	if err != nil {
 		return err
 	}
 	s.lifecycle.Add("jobs", jobs.Drain)
-	enqueues, err := s.mesh.Raw("enqueue", protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue), mesh.QueueGroup, s.enqueueIngress(true).call)
+	enqueues, err := s.mesh.Raw("enqueue", protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue), mesh.QueueGroup, s.newEnqueueIngress(true).handleCall)
 	if err != nil {
 		return err
 	}
 	s.lifecycle.Add("enqueue", enqueues.Drain)
-	data, err := s.mesh.Raw("publish-data", protocol.FunctionSubject("*", protocol.FunctionPublish), mesh.QueueGroup, s.dataIngress(true).call)
+	data, err := s.mesh.Raw("publish-data", protocol.FunctionSubject("*", protocol.FunctionPublish), mesh.QueueGroup, s.newPublishCallIngress(true).handleCall)
 	if err != nil {
 		return err
 	}
-	s.lifecycle.Add("publishes of data", data.Drain)
-	if err := mesh.EveryInstance(s.mesh, "shards", protocol.SubjectShardInfo, s.shardInfo); err != nil {
+	s.lifecycle.Add("publish calls", data.Drain)
+	if err := mesh.BroadcastEndpoint(s.mesh, "shards", protocol.SubjectShardInfo, s.shardInfo); err != nil {
 		return err
 	}
-	if err := mesh.EveryInstance(s.mesh, "prepare", protocol.SubjectPrepare, s.prepare); err != nil {
+	if err := mesh.BroadcastEndpoint(s.mesh, "prepare", protocol.SubjectPrepare, s.preparePlacement); err != nil {
 		return err
 	}
-	if err := mesh.EveryInstance(s.mesh, "brokers", protocol.SubjectBrokers, s.listBrokers); err != nil {
+	if err := mesh.BroadcastEndpoint(s.mesh, "brokers", protocol.SubjectBrokers, s.listBrokers); err != nil {
 		return err
 	}
-	if err := mesh.EveryInstance(s.mesh, "queues", protocol.SubjectQueues, s.queues); err != nil {
+	if err := mesh.BroadcastEndpoint(s.mesh, "queues", protocol.SubjectQueues, s.listQueues); err != nil {
 		return err
 	}
-	if err := mesh.EveryInstance(s.mesh, "executions", protocol.SubjectRouterExecutions, s.executions); err != nil {
+	if err := mesh.BroadcastEndpoint(s.mesh, "executions", protocol.SubjectRouterExecutions, s.listExecutions); err != nil {
 		return err
 	}
-	if err := mesh.Endpoint(s.mesh, "trail", protocol.HistorySubject(serviceName), shardhost.NewHistories(s.bulk, serviceName).Find); err != nil {
+	if err := mesh.Endpoint(s.mesh, "history", protocol.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName).Find); err != nil {
 		return err
 	}
-	if err := mesh.EveryInstance(s.mesh, "stats", protocol.SubjectStats, s.stats); err != nil {
+	if err := mesh.BroadcastEndpoint(s.mesh, "stats", protocol.SubjectStats, s.stats); err != nil {
 		return err
 	}
 	return s.mesh.Flush(ctx)
 }
 
-// Stop drains: it refuses publishes, dispatches nothing more, waits for the
-// outcomes of what is in workers' hands for at most Options.Drain, commits and
-// disconnects, all at most until ctx ends. What is not finished by then goes
-// on under the lanes' next owner. A further call waits for the first.
+// Stop shuts the router down. It refuses publishes, stops dispatching, waits up to
+// Options.DrainTimeout for in-flight deliveries, commits and disconnects. It returns early if ctx
+// ends. The shards' next owner takes over unfinished deliveries. Further calls wait for the first
+// one.
 func (s *Service) Stop(ctx context.Context) error {
 	err := s.lifecycle.Stop(ctx)
 	s.stopOnce.Do(func() {
@@ -401,56 +403,56 @@ func (s *Service) Stop(ctx context.Context) error {
 	return err
 }
 
-// Done is closed when the router has stopped.
+// Done returns a channel that is closed when the router has stopped.
 func (s *Service) Done() <-chan struct{} { return s.done }
 
-// Err is how it stopped; it may be called after Done.
+// Err returns the error with which the router stopped. Call it only after Done is closed.
 func (s *Service) Err() error { return s.err }
 
-// clock is the monotonic time since the service was made, in ns, to which time
-// limits refer: they do not move when the machine's clock is set.
+// clock converts now to monotonic nanoseconds since New. Timeouts use it so that changes to the
+// system clock do not affect them.
 func (s *Service) clock(now time.Time) int64 { return int64(now.Sub(s.started)) }
 
-// drain stops dispatching everywhere and waits until no worker holds a
-// delivery, as long as the service may. With other routers there it does not:
-// the lanes are theirs the sooner, and outcomes find the lane's owner.
+// drain stops dispatching and waits up to Options.DrainTimeout for unsettled deliveries. It does
+// not wait if other routers are running, because they can take over the shards and receive the
+// outcomes.
 func (s *Service) drain(ctx context.Context) error {
 	s.draining.Store(true)
 	s.eachShard((*shard).drain)
-	if !s.keeper.Alone() {
+	if !s.leases.Alone() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.o.Drain)
+	ctx, cancel := context.WithTimeout(ctx, s.opts.DrainTimeout)
 	defer cancel()
-	look := time.NewTicker(drainLook)
-	defer look.Stop()
-	for s.inHand() > 0 {
+	ticker := time.NewTicker(drainPollInterval)
+	defer ticker.Stop()
+	for s.unsettledCount() > 0 {
 		select {
-		case <-look.C:
+		case <-ticker.C:
 		case <-ctx.Done():
-			s.log.Info("deliveries in workers' hands go on under the lanes' next owner", "deliveries", s.inHand())
+			s.log.Info("drain timed out; the next shard owner takes over the in-flight deliveries", "deliveries", s.unsettledCount())
 			return nil
 		}
 	}
 	return nil
 }
 
-// inHand is the number of deliveries in workers' hands, and of failed ones
-// whose verdict is not recorded.
-func (s *Service) inHand() (n int64) {
-	for _, at := range s.slots() {
-		if o := at.current.Load(); o != nil {
-			n += o.shard.held.Load() + o.shard.open.Load()
+// unsettledCount returns the number of in-flight deliveries plus the failed ones whose retry action
+// is not committed.
+func (s *Service) unsettledCount() (n int64) {
+	for _, ref := range s.shardRefs() {
+		if o := ref.owned.Load(); o != nil {
+			n += o.shard.inFlight.Load() + o.shard.unrecorded.Load()
 		}
 	}
 	return n
 }
 
-// inWorkersHands are the deliveries whose handlers run.
-func (s *Service) inWorkersHands() (n int64) {
-	for _, at := range s.slots() {
-		if o := at.current.Load(); o != nil {
-			n += o.shard.held.Load()
+// inFlightCount returns the number of in-flight deliveries.
+func (s *Service) inFlightCount() (n int64) {
+	for _, ref := range s.shardRefs() {
+		if o := ref.owned.Load(); o != nil {
+			n += o.shard.inFlight.Load()
 		}
 	}
 	return n

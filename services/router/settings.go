@@ -10,62 +10,60 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// settings are the mesh's as this router knows them. The registry sends them
-// with whatever it says, and when they change.
-type settings struct {
+// settingsCache is this router's copy of the mesh settings. The registry includes them in worker
+// listings and events, and publishes them when they change.
+type settingsCache struct {
 	mu      sync.Mutex
 	current protocol.Settings
 }
 
-// setting is what holds now.
-func (s *Service) setting() protocol.Settings {
+func (s *Service) currentSettings() protocol.Settings {
 	s.settings.mu.Lock()
 	defer s.settings.mu.Unlock()
 	return s.settings.current
 }
 
-// set takes settings that are newer than the known.
-func (s *Service) set(now *protocol.Settings) {
-	if now == nil || !s.settings.take(*now) {
+// applySettings applies settings if they are newer than the cached ones.
+func (s *Service) applySettings(settings *protocol.Settings) {
+	if settings == nil || !s.settings.update(*settings) {
 		return
 	}
-	if now.Placed > s.placed().Number {
-		s.placementChanged()
+	if settings.PlacementRevision > s.currentPlacement().Revision {
+		s.signalPlacementChanged()
 	}
-	s.eachShard((*shard).settingsChanged)
+	s.eachShard((*shard).applySettings)
 }
 
-func (s *settings) take(now protocol.Settings) bool {
+func (s *settingsCache) update(settings protocol.Settings) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if now.Revision <= s.current.Revision {
+	if settings.Revision <= s.current.Revision {
 		return false
 	}
-	s.current = now
+	s.current = settings
 	return true
 }
 
-// settingsChanged takes an event.
-func (s *Service) settingsChanged(m *nats.Msg) {
-	var now protocol.Settings
-	if err := json.Unmarshal(m.Data, &now); err != nil {
-		s.log.Warn("an event of the registry cannot be read", "error", err)
+// handleSettingsChanged applies a settings event from the registry.
+func (s *Service) handleSettingsChanged(m *nats.Msg) {
+	var settings protocol.Settings
+	if err := json.Unmarshal(m.Data, &settings); err != nil {
+		s.log.Warn("failed to decode settings event", "error", err)
 		return
 	}
-	s.set(&now)
+	s.applySettings(&settings)
 }
 
-// configure takes settings and answers once the lane does as they say, and keeps its
-// messages where they are to be.
-func (o *openShard) configure(ctx context.Context, now protocol.Settings) (protocol.Empty, error) {
-	o.s.set(&now)
-	if err := o.s.follow(ctx, now.Placed); err != nil {
+// handleConfigure applies settings and replies once the shard uses them and their placement.
+func (o *ownedShard) handleConfigure(ctx context.Context, settings protocol.Settings) (protocol.Empty, error) {
+	o.svc.applySettings(&settings)
+	if err := o.svc.syncPlacement(ctx, settings.PlacementRevision); err != nil {
 		return protocol.Empty{}, err
 	}
 	done := make(chan error, 1)
-	_, err := ask(ctx, o, func(l *shard) protocol.Empty {
-		l.place(o.s.placed())
-		l.bindings.answer(func(err error) { done <- err })
+	_, err := queryShard(ctx, o, func(sh *shard) protocol.Empty {
+		sh.applyPlacement(o.svc.currentPlacement())
+		sh.bindings.afterCommit(func(err error) { done <- err })
 		return protocol.Empty{}
 	})
 	if err != nil {
@@ -74,31 +72,31 @@ func (o *openShard) configure(ctx context.Context, now protocol.Settings) (proto
 	select {
 	case err = <-done:
 	case <-o.running.Done():
-		err = errMoving
+		err = errShardMoving
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
 	return protocol.Empty{}, err
 }
 
-// settingsChanged has the next deliveries begin as the settings and the brokers
-// say.
-func (l *shard) settingsChanged() {
-	for _, q := range l.queues {
-		if q.renew() {
-			q.demand()
-			l.wake(q)
+// applySettings applies the current settings and broker defaults to future deliveries.
+func (sh *shard) applySettings() {
+	for _, q := range sh.queues {
+		if q.refreshDefaults() {
+			q.updateDemand()
+			sh.markDispatchable(q)
 		}
 	}
 }
 
-// renew has the queue's consumers ask for what holds now; false if there are none.
-func (q *queue) renew() bool {
+// refreshDefaults reapplies the current defaults to the queue and its consumers. It does nothing
+// and returns false for a named queue or a queue without consumers.
+func (q *queue) refreshDefaults() bool {
 	if q.jobs != nil || len(q.consumers) == 0 {
 		return false
 	}
 	for _, c := range q.consumers {
-		c.follow()
+		c.applyDefaults()
 	}
 	q.applyOptions()
 	return true

@@ -16,491 +16,490 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 )
 
-// lane is the owner of one of the router's ledgers: it dispatches the queues
-// whose names hash to it. All of it happens in the ledger's goroutine, so there
-// are no locks; everybody else sends events.
+// shard owns one ledger and dispatches the queues whose names hash to it. Its methods run on the
+// ledger's goroutine, so it needs no locks. Other goroutines send it events.
 type shard struct {
-	s     *Service
-	slot  *slot
-	reply string // what its deliveries' reply subjects begin with
+	svc           *Service
+	ref           *shardRef
+	outcomePrefix string // prefix of the reply subjects of its deliveries
 
-	ledger  *ledger.Ledger
-	store   *builtin.Store
-	placed  *placement
-	remotes []*remote
-	moves   moves
-	arrived ledger.Key // of the last entry from a broker
-	// divertedUntil is until when (ns since the epoch) what was published in a
-	// group on a broker follows a dead letter.
-	divertedUntil map[groupName]int64
-	seal          seal
+	ledger        *ledger.Ledger
+	store         *builtin.Store
+	placement     *placement
+	remotes       []*shardRemote
+	migrations    migrations
+	lastRemoteKey ledger.Key // the last key that NextKey allocated
+	// divertedUntil holds, per remote group, the time of its last diversion in Unix nanoseconds.
+	// Messages published up to that time are dead-lettered on arrival.
+	divertedUntil map[groupKey]int64
+	signer        signer
 	epoch         string
 
-	now  int64 // Service.clock: monotonic, for time limits
-	wall int64 // ns since the epoch, for due times
+	now  int64 // Service.clock; monotonic, for timeouts
+	wall int64 // Unix nanoseconds, for due times
 
-	queues    map[string]*queue
-	consumers map[*worker]map[string]*consumer // by subscription id
-	named     map[string]*queue                // of the queues, those with jobs
-	servers   map[*worker]server               // who takes jobs
-	serving   map[protocol.FunctionSpec]map[*worker]*protocol.ServedFunction
-	resting   []*consumer
-	deadlines map[int64]*deadlines
-	// handedBack counts how often deliveries came back cancelled.
-	handedBack map[ledger.Key]uint16
-	topics     map[string]*topic
-	everyone   bool            // that the registry knows was told, see toldAll
-	document   filter.Document // what filters are asked about now
-	copies     []broker.Copy   // scratch of address
-	bindings   bindings
-	missed     missedTracker
-	strays     []*broker.Entry // of listeners that are gone, to be given up
-	counted    []*queue
+	queues            map[string]*queue
+	consumers         map[*worker]map[string]*consumer // by subscription id
+	namedQueues       map[string]*queue                // the subset of queues that hold jobs
+	jobWorkers        map[*worker]jobWorker
+	workersByFunction map[protocol.FunctionSpec]map[*worker]*protocol.ServedFunction
+	backingOff        []*consumer
+	deadlines         map[int64]*deadlineList
+	// requeueCounts counts the canceled deliveries of each entry.
+	requeueCounts map[ledger.Key]uint16
+	topics        map[string]*topic
+	workersLoaded bool            // see onWorkersLoaded
+	document      filter.Document // reused to parse payloads
+	copies        []broker.Copy   // reused by resolveCopies
+	bindings      bindings
+	missed        missedTracker
+	orphans       []*broker.Entry // entries of departed listeners, to be dead-lettered
+	dirtyCounters []*queue
 
-	roundFirst, roundLast *queue // queues that may have something to dispatch
+	roundFirst, roundLast *queue // the dispatch round: queues that may have deliverable entries
 	stalledUntil          int64
-	stallToldAt           int64 // that the connection refuses deliveries is not said again before
+	nextStallLog          int64 // earliest time to log another failed send
 	draining              bool
 
-	producers    producerTable
-	standstill   standstill
-	pauses       entryHeap // entries that are not due, by due time
-	verdicts     verdicts
-	schedule     schedule
-	closed       tombstone.Closed
-	tombstoneEnd time.Time // when the next of them ends; zero: none does
-	takeover     takeover
-	audits       audits
-	late         late
-	quarantine   quarantine
-	strangers    strangers
-	blocks       blocks
-	accounts     accounts
-	// diversionsEnded: there is nothing left of the last owner's.
-	diversionsEnded bool
-	pausedAdmin     pausedAdmin
+	producers           producerTable
+	stallDetector       stallDetector
+	paused              entryHeap // entries that are not due, by due time
+	decider             decider
+	scheduler           scheduler
+	tombstones          tombstone.Set
+	nextTombstoneExpiry time.Time // zero if no tombstone expires
+	recovery            recovery
+	auditor             inFlightAuditor
+	overdue             overdueTracker
+	quarantine          quarantine
+	unservedJobs        unservedJobs
+	blocks              blockedGroups
+	accounts            accounts
+	// diversionsResumed is set once the previous owner's diversions are finished.
+	diversionsResumed bool
+	pausedAdmin       pausedAdmin
 
-	ahead  int          // bytes of the bodies read before their turn
-	queued atomic.Int64 // bytes of publishes sent to the lane and not staged yet
+	prefetchedBytes int          // size of the bodies loaded ahead of delivery
+	queuedBytes     atomic.Int64 // size of the publishes submitted but not staged yet
 
-	spare       spares[delivery]
-	spareCounts spares[counts]
-	out         outgoing
-	frames      frames
-	answer      []byte
-	held        atomic.Int64 // deliveries in workers' hands, for others to read
-	open        atomic.Int64 // those that ended and are not recorded yet
-	bytes       atomic.Int64 // live, likewise
-	entries     atomic.Int64
+	freeDeliveries freeList[delivery]
+	freeCounts     freeList[counterDeltas]
+	sendBuffer     deliveryBuffer
+	frames         frameBatcher
+	ackBuffer      []byte
+	inFlight       atomic.Int64 // this and the next three fields are read by other goroutines
+	unrecorded     atomic.Int64 // ended deliveries whose retry action is not committed
+	liveBytes      atomic.Int64
+	liveEntries    atomic.Int64
 
-	stagedEntries, stagedBytes int64 // being committed
+	stagedEntries, stagedBytes int64 // publishes being committed
 
 	usage *quota.Shard
 }
 
-// event is what a lane is sent.
-type event interface{ apply(l *shard) }
+// event is a unit of work that runs on a shard's goroutine.
+type event interface{ apply(sh *shard) }
 
-// call is an event that is rare enough for a closure.
-type call func(l *shard)
+// funcEvent adapts a function to an event. It is meant for infrequent events, because the closure
+// allocates.
+type funcEvent func(sh *shard)
 
-func (c call) apply(l *shard) { c(l) }
+func (c funcEvent) apply(sh *shard) { c(sh) }
 
-func newShard(s *Service, at *slot) *shard {
+func newShard(s *Service, at *shardRef) *shard {
 	return &shard{
-		s: s, slot: at, draining: s.draining.Load(),
-		reply:      protocol.SubjectOutcome + at.name + ".",
-		queues:     make(map[string]*queue),
-		consumers:  make(map[*worker]map[string]*consumer),
-		named:      make(map[string]*queue),
-		servers:    make(map[*worker]server),
-		serving:    make(map[protocol.FunctionSpec]map[*worker]*protocol.ServedFunction),
-		deadlines:  make(map[int64]*deadlines),
-		handedBack: make(map[ledger.Key]uint16),
-		topics:     make(map[string]*topic),
-		quarantine: newQuarantine(),
-		pauses:     entryHeap{byDue: true},
-		out:        outgoing{header: make(nats.Header, 16)},
+		svc: s, ref: at, draining: s.draining.Load(),
+		outcomePrefix:     protocol.SubjectOutcome + at.name + ".",
+		queues:            make(map[string]*queue),
+		consumers:         make(map[*worker]map[string]*consumer),
+		namedQueues:       make(map[string]*queue),
+		jobWorkers:        make(map[*worker]jobWorker),
+		workersByFunction: make(map[protocol.FunctionSpec]map[*worker]*protocol.ServedFunction),
+		deadlines:         make(map[int64]*deadlineList),
+		requeueCounts:     make(map[ledger.Key]uint16),
+		topics:            make(map[string]*topic),
+		quarantine:        newQuarantine(),
+		paused:            entryHeap{byDue: true},
+		sendBuffer:        deliveryBuffer{header: make(nats.Header, 16)},
 	}
 }
 
-// Opened takes over what the ledger holds.
-func (l *shard) Opened(led *ledger.Ledger) {
-	l.ledger, l.store = led, l.s.builtin.Open(led, l)
-	l.arrived = broker.RemoteKey | ledger.Key(led.Epoch()&(1<<(63-keyEpoch)-1))<<keyEpoch
-	l.placed = l.s.placed()
-	l.usage = l.s.quotas.Own(l.slot.name)
-	l.accounts.open(l)
-	l.attachRemotes()
-	l.resumeStays()
-	l.seal = newSeal(led.Secret())
-	l.epoch = strconv.FormatUint(led.Epoch(), 10)
-	l.setTime(time.Now())
-	l.missed = newMissedTracker(l.s.log, func(queue string, n uint64) { led.Count(queue, ledger.Missed, n) })
-	l.blocks.open(l)
-	configured := restoreOptions(l)
-	l.openBindings()
+// Opened restores the shard's state from its replayed ledger.
+func (sh *shard) Opened(led *ledger.Ledger) {
+	sh.ledger, sh.store = led, sh.svc.builtin.Open(led, sh)
+	sh.lastRemoteKey = broker.RemoteKey | ledger.Key(led.Epoch()&(1<<(63-keyEpochShift)-1))<<keyEpochShift
+	sh.placement = sh.svc.currentPlacement()
+	sh.usage = sh.svc.quotas.Own(sh.ref.name)
+	sh.accounts.open(sh)
+	sh.attachRemotes()
+	sh.restoreSegments()
+	sh.signer = newSigner(led.Secret())
+	sh.epoch = strconv.FormatUint(led.Epoch(), 10)
+	sh.setTime(time.Now())
+	sh.missed = newMissedTracker(sh.svc.log, func(queue string, n uint64) { led.Count(queue, ledger.Missed, n) })
+	sh.blocks.restore(sh)
+	configured := restoreOptions(sh)
+	sh.restoreBindings()
 	for e := range led.Entries() {
-		l.replayed(e)
+		sh.restoreEntry(e)
 	}
-	l.closed.Open(led, l)
-	for _, q := range l.queues { // where it is to be may have changed while nobody had the lane
-		l.move(q)
+	sh.tombstones.Open(led, sh)
+	for _, q := range sh.queues { // the placement may have changed while the shard had no owner
+		sh.placeQueue(q)
 	}
-	l.takeover.begin(l)
+	sh.recovery.begin(sh)
 	for _, q := range configured {
 		q.applyOptions()
 	}
-	l.publishGauges()
+	sh.publishGauges()
 }
 
-// replayed puts an entry of an earlier owner in its place. Only one whose due
-// time has come can be in a worker's hands.
-func (l *shard) replayed(e *broker.Entry) {
-	q := l.queueOf(e)
-	l.blocks.saw(e, !e.Decided, e.Decided)
+// restoreEntry restores an entry that a previous owner left. Only an entry that is due can be in
+// flight, so only those are held back for recovery.
+func (sh *shard) restoreEntry(e *broker.Entry) {
+	q := sh.queueOf(e)
+	sh.blocks.setLocation(e, !e.Decided, e.Decided)
 	switch {
 	case e.Decided:
-		q.moving++
-	case q.over():
-		l.stray(e, q)
-	case e.Due > l.wall:
-		l.later(e)
+		q.inHandover++
+	case q.isDefunct():
+		sh.handleOrphan(e, q)
+	case e.Due > sh.wall:
+		sh.deferUntilDue(e)
 	default:
-		e.Slot = held
-		q.held.edit().push(e)
+		e.OwnerState = stateRecovering
+		q.recovering.edit().push(e)
 	}
 }
 
-// Handle takes events in order.
-func (l *shard) Handle(events []event) {
-	l.setTime(time.Now())
+// Handle applies events in order.
+func (sh *shard) Handle(events []event) {
+	sh.setTime(time.Now())
 	for _, e := range events {
-		e.apply(l)
+		e.apply(sh)
 	}
 }
 
-// Committed passes the ledger's report to the store, which tells the lane in
-// the terms all brokers share.
-func (l *shard) Committed(c *ledger.Commit) {
-	if _, ok := c.Tag.(bound); ok {
-		l.bindings.noted()
+// Committed dispatches a commit to the component that staged it. The builtin store translates
+// message commits into the broker.Shard callbacks that all stores use.
+func (sh *shard) Committed(c *ledger.Commit) {
+	if _, ok := c.Tag.(bindingCommitTag); ok {
+		sh.bindings.onCommitted()
 		return
 	}
-	if a, ok := c.Tag.(*adoption); ok {
-		a.committed(l, c)
+	if a, ok := c.Tag.(*delayTransfer); ok {
+		a.onCommitted(sh, c)
 		return
 	}
-	if noted, ok := c.Tag.(broker.Noted); ok {
-		noted.Noted()
+	if tag, ok := c.Tag.(broker.CommitNotifier); ok {
+		tag.Committed()
 		return
 	}
-	if !l.closed.Committed(c.Tag) {
-		l.store.Committed(c)
+	if !sh.tombstones.Committed(c.Tag) {
+		sh.store.Committed(c)
 	}
 }
 
-// Loaded passes what was read on to the store in the same way.
-func (l *shard) Loaded(e *ledger.Entry, m *ledger.Message, _ ledger.Meta, err error) {
-	l.store.Loaded(e, m, err)
+// Loaded passes a loaded body to the builtin store.
+func (sh *shard) Loaded(e *ledger.Entry, m *ledger.Message, _ ledger.Meta, err error) {
+	sh.store.Loaded(e, m, err)
 }
 
-// Incoming accepts what retry and dlq hand over: a quota stops publishes, never
-// what was accepted once.
-func (l *shard) Incoming(*ledger.Message, *ledger.Meta) error { return nil }
+// Incoming accepts every handover from the retry and DLQ services. Quotas apply only to new
+// publishes.
+func (sh *shard) Incoming(*ledger.Message, *ledger.Meta) error { return nil }
 
-// Tick does what time and the turn's events have made due.
-func (l *shard) Tick(now time.Time) time.Time {
-	l.setTime(now)
-	l.standstill.look(l.now)
-	l.expire()
-	l.resume()
-	l.schedule.tick(l)
-	l.tombstoneEnd = l.closed.Tick(now)
-	l.takeover.tick(l)
-	l.bindings.tick(l)
-	l.missed.tick(l.now)
-	l.strayAgain()
-	l.audits.tick(l)
-	l.late.tick(l)
-	l.strangers.tick(l)
-	l.blocks.tick(l)
-	l.verdicts.tick(l)
-	l.moves.tick(l)
-	l.quarantine.tick(l)
-	more := l.dispatch()
-	l.flushCounts()
-	l.accounts.recordCleanStop()
-	l.publishGauges()
+// Tick runs the shard's timers, dispatches messages and returns the time of the next tick.
+func (sh *shard) Tick(now time.Time) time.Time {
+	sh.setTime(now)
+	sh.stallDetector.observe(sh.now)
+	sh.expireDeliveries()
+	sh.resumeDue()
+	sh.scheduler.tick(sh)
+	sh.nextTombstoneExpiry = sh.tombstones.Tick(now)
+	sh.recovery.tick(sh)
+	sh.bindings.tick(sh)
+	sh.missed.tick(sh.now)
+	sh.retryOrphans()
+	sh.auditor.tick(sh)
+	sh.overdue.tick(sh)
+	sh.unservedJobs.tick(sh)
+	sh.blocks.tick(sh)
+	sh.decider.tick(sh)
+	sh.migrations.tick(sh)
+	sh.quarantine.tick(sh)
+	more := sh.dispatch()
+	sh.flushCounts()
+	sh.accounts.recordCleanStop()
+	sh.publishGauges()
 	pause := int64(0)
 	if !more {
-		pause = l.nextTick()
+		pause = sh.nextTick()
 	}
-	l.standstill.planned = l.now + pause
+	sh.stallDetector.plannedWakeup = sh.now + pause
 	return now.Add(time.Duration(pause))
 }
 
-func (l *shard) setTime(now time.Time) { l.now, l.wall = l.s.clock(now), now.UnixNano() }
+func (sh *shard) setTime(now time.Time) { sh.now, sh.wall = sh.svc.clock(now), now.UnixNano() }
 
-// idle is how long a lane sleeps when nothing is due.
-const idle = 10 * time.Second
+// idleInterval is the longest time between two ticks.
+const idleInterval = 10 * time.Second
 
-// nextTick is how long from now the next thing is due.
-func (l *shard) nextTick() int64 {
-	next := l.now + int64(idle)
-	for _, d := range l.deadlines {
+// nextTick returns the nanoseconds until the earliest deadline.
+func (sh *shard) nextTick() int64 {
+	next := sh.now + int64(idleInterval)
+	for _, d := range sh.deadlines {
 		if d.first != nil {
-			next = min(next, max(d.first.started+d.limit, l.standstill.until))
+			next = min(next, max(d.first.started+d.timeout, sh.stallDetector.graceUntil))
 		}
 	}
-	for _, c := range l.resting {
-		next = min(next, l.rested(c))
+	for _, c := range sh.backingOff {
+		next = min(next, sh.nextBackoffChange(c))
 	}
-	if e := l.pauses.first(); e != nil {
-		next = min(next, l.now+e.Due-l.wall)
+	if e := sh.paused.first(); e != nil {
+		next = min(next, sh.now+e.Due-sh.wall)
 	}
-	if l.stalledUntil > l.now {
-		next = min(next, l.stalledUntil)
+	if sh.stalledUntil > sh.now {
+		next = min(next, sh.stalledUntil)
 	}
-	next = min(next, l.closedNext(), l.bindings.next(l), l.takeover.next(l), l.audits.next(l), l.verdicts.next(l))
-	next = min(next, l.late.next(l), l.blocks.next(l), l.strangers.next(l), l.moves.next(l), l.quarantine.next(l))
-	next = min(next, l.missed.next())
-	return max(0, next-l.now)
+	next = min(next, sh.nextTombstoneDeadline(), sh.bindings.nextDeadline(sh), sh.recovery.nextDeadline(sh), sh.auditor.nextDeadline(sh), sh.decider.nextDeadline(sh))
+	next = min(next, sh.overdue.nextDeadline(sh), sh.blocks.nextDeadline(sh), sh.unservedJobs.nextDeadline(sh), sh.migrations.nextDeadline(sh), sh.quarantine.nextDeadline(sh))
+	next = min(next, sh.missed.nextDeadline())
+	return max(0, next-sh.now)
 }
 
-// Closed ends the lane. Publishers whose records were certainly not written
-// are told so; of those being written nobody knows.
-func (l *shard) Closed(_ error, tags []any) {
+// Closed shuts the shard down. It refuses the publishes in tags, which were certainly not written.
+// Publishes whose write was in progress get no reply, because their result is unknown.
+func (sh *shard) Closed(_ error, tags []any) {
 	for _, tag := range tags {
 		if p, ok := tag.(*publication); ok {
-			p.refuse(l.s, errMoving)
+			p.refuse(sh.svc, errShardMoving)
 		}
 	}
-	l.bindings.closed()
-	l.moves.closed(l.s)
-	l.closeRemotes()
-	for _, d := range l.deadlines {
+	sh.bindings.failWaiters()
+	sh.migrations.failHeldPublishes(sh.svc)
+	sh.closeRemotes()
+	for _, d := range sh.deadlines {
 		for x := d.first; x != nil; x = x.next {
-			x.endSpan(endMoved, "")
-			if x.c != nil {
-				x.c.worker.held.Add(-1)
+			x.endSpan(outcomeMoved, "")
+			if x.consumer != nil {
+				x.consumer.worker.inFlight.Add(-1)
 			}
 		}
 	}
-	for _, d := range l.late.deliveries {
-		d.endSpan(endMoved, "")
-		d.c.worker.held.Add(-1)
+	for _, d := range sh.overdue.deliveries {
+		d.endSpan(outcomeMoved, "")
+		d.consumer.worker.inFlight.Add(-1)
 	}
-	l.held.Store(0)
-	l.bytes.Store(0)
-	l.entries.Store(0)
+	sh.inFlight.Store(0)
+	sh.liveBytes.Store(0)
+	sh.liveEntries.Store(0)
 }
 
-// publishGauges shows others the lane's size.
-func (l *shard) publishGauges() {
-	messages, bytes := l.ledger.Live()
-	l.entries.Store(messages + l.stagedEntries)
-	l.bytes.Store(bytes + l.stagedBytes)
-	l.usage.Set(l.ledger.Usage(l.wall).Add(ledger.UsageOf(l.stagedEntries, l.stagedBytes)))
+// publishGauges updates the size counters that other goroutines read.
+func (sh *shard) publishGauges() {
+	messages, bytes := sh.ledger.Live()
+	sh.liveEntries.Store(messages + sh.stagedEntries)
+	sh.liveBytes.Store(bytes + sh.stagedBytes)
+	sh.usage.Set(sh.ledger.Usage(sh.wall).Add(ledger.EstimateUsage(sh.stagedEntries, sh.stagedBytes)))
 }
 
-// queueOf is the queue of an entry.
-func (l *shard) queueOf(e *broker.Entry) *queue {
-	if q, ok := e.Queue.Slot.(*queue); ok && q.shard != nil {
+// queueOf returns e's queue, creating it if necessary.
+func (sh *shard) queueOf(e *broker.Entry) *queue {
+	if q, ok := e.Queue.OwnerState.(*queue); ok && q.shard != nil {
 		return q
 	}
-	q := l.queue(e.Queue.Name)
+	q := sh.getOrCreateQueue(e.Queue.Name)
 	if !isRemote(e) {
 		q.ledger = e.Queue
 	}
-	e.Queue.Slot = q
+	e.Queue.OwnerState = q
 	return q
 }
 
-// queueAt is the queue a route leads to, which the route remembers.
-func (l *shard) queueAt(r *route) *queue {
-	if r.known == nil || r.known.shard != l {
-		r.known = l.queue(r.queue)
+// queueForRoute returns r's queue and caches it in r.
+func (sh *shard) queueForRoute(r *route) *queue {
+	if r.cachedQueue == nil || r.cachedQueue.shard != sh {
+		r.cachedQueue = sh.getOrCreateQueue(r.queue)
 	}
-	return r.known
+	return r.cachedQueue
 }
 
-// queue is the queue of that name, made when it is first asked for.
-func (l *shard) queue(name string) *queue {
-	q := l.queues[name]
+func (sh *shard) getOrCreateQueue(name string) *queue {
+	q := sh.queues[name]
 	if q == nil {
-		q = newQueue(name, l)
-		q.ledger = l.ledger.Queue(name)
+		q = newQueue(name, sh)
+		q.ledger = sh.ledger.Queue(name)
 		if q.ledger != nil {
-			q.ledger.Slot = q
+			q.ledger.OwnerState = q
 		}
-		l.queues[name] = q
+		sh.queues[name] = q
 		if q.jobs != nil {
-			l.named[name] = q
+			sh.namedQueues[name] = q
 		}
-		l.closed.Meet(name)
+		sh.tombstones.TrackQueue(name)
 	}
 	return q
 }
 
-// count counts for a queue; the turn's counts go to the ledger together.
-func (l *shard) count(q *queue, c ledger.Counter) {
+// count increments a counter of q. flushCounts passes the increments to the ledger once per tick.
+func (sh *shard) count(q *queue, c ledger.Counter) {
 	if q.counts == nil {
-		q.counts = l.spareCounts.take()
-		l.counted = append(l.counted, q)
+		q.counts = sh.freeCounts.get()
+		sh.dirtyCounters = append(sh.dirtyCounters, q)
 	}
 	q.counts[c]++
 }
 
-// countWith counts for the queue of an entry about which a record was staged
-// just now: a restart has both or neither.
-func (l *shard) countWith(e *broker.Entry, c ledger.Counter) { l.ledger.CountWith(e.Queue, c) }
+// countWith increments a counter of e's queue atomically with the record that was just staged.
+func (sh *shard) countWith(e *broker.Entry, c ledger.Counter) { sh.ledger.CountWith(e.Queue, c) }
 
-func (l *shard) flushCounts() {
-	for _, q := range l.counted {
-		l.ledger.CountAll(q.name, (*[ledger.NumCounters]uint64)(q.counts))
-		*q.counts = counts{}
-		l.spareCounts = append(l.spareCounts, q.counts)
+func (sh *shard) flushCounts() {
+	for _, q := range sh.dirtyCounters {
+		sh.ledger.CountAll(q.name, (*[ledger.NumCounters]uint64)(q.counts))
+		*q.counts = counterDeltas{}
+		sh.freeCounts = append(sh.freeCounts, q.counts)
 		q.counts = nil
 	}
-	clear(l.counted)
-	l.counted = l.counted[:0]
+	clear(sh.dirtyCounters)
+	sh.dirtyCounters = sh.dirtyCounters[:0]
 }
 
-// Post runs f in the lane's goroutine.
-func (l *shard) Post(f func()) bool { return l.slot.send(call(func(*shard) { f() })) }
+// Post runs f on the shard's goroutine. It returns false if the shard is closed.
+func (sh *shard) Post(f func()) bool { return sh.ref.send(funcEvent(func(*shard) { f() })) }
 
-// Arrived makes a new entry deliverable.
-func (l *shard) Arrived(e *broker.Entry, m *broker.Message) {
-	q := l.queueOf(e)
+// Arrived adds a new entry to its queue, or delays, discards or dead-letters it as its state
+// requires.
+func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
+	q := sh.queueOf(e)
 	if isRemote(e) {
-		if l.wasAdopted(e) {
+		if sh.settleIfTransferred(e) {
 			return
 		}
-		l.received(q, e, m)
+		sh.applyQueueOptions(q, e, m)
 	}
-	l.blocks.saw(e, true, false)
+	sh.blocks.setLocation(e, true, false)
 	switch {
-	case l.closed.Arrived(q.name):
-		l.drop(e)
+	case sh.tombstones.RecordArrival(q.name):
+		sh.discard(e)
 		return
-	case q.over():
-		l.stray(e, q)
+	case q.isDefunct():
+		sh.handleOrphan(e, q)
 		return
 	case q.jobs != nil && isRemote(e) && functionOf(m).ID == "":
-		l.nameless(e)
+		sh.rejectNonJob(e)
 		return
-	case l.follows(q, e, m):
-		l.followLetter([]*broker.Entry{e}, "a message before it in its group was dead-lettered")
+	case sh.shouldDivert(q, e, m):
+		sh.deadLetterSuccessors([]*broker.Entry{e}, "an earlier message in the same group was dead-lettered")
 		return
-	case e.Due > l.wall, l.overtakes(e):
-		l.later(e)
+	case e.Due > sh.wall, sh.wouldOvertake(e):
+		sh.deferUntilDue(e)
 		return
 	}
 	q.add(e)
 }
 
-// Returned makes an entry deliverable again once its pause is over.
-func (l *shard) Returned(e *broker.Entry) {
-	q := l.queueOf(e)
-	l.free(e)
+// Returned puts a requeued entry back in its queue, or pauses it until it is due.
+func (sh *shard) Returned(e *broker.Entry) {
+	q := sh.queueOf(e)
+	sh.freeDelivery(e)
 	switch {
-	case l.closed.Purged(q.name):
-		l.drop(e)
+	case sh.tombstones.IsPurged(q.name):
+		sh.discard(e)
 		return
-	case q.over():
-		l.stray(e, q)
+	case q.isDefunct():
+		sh.handleOrphan(e, q)
 		return
-	case e.Due > l.wall:
-		l.pause(e)
+	case e.Due > sh.wall:
+		sh.pause(e)
 		return
 	}
 	q.add(e)
 }
 
-// Settled lets what waited for the end of e go on.
-func (l *shard) Settled(e *broker.Entry) {
-	l.queueOf(e).end(e)
-	l.blocks.handled(l, e)
+// Settled advances e's group after e's settlement is committed.
+func (sh *shard) Settled(e *broker.Entry) {
+	sh.queueOf(e).markFinished(e)
+	sh.blocks.onSettled(sh, e)
 }
 
-// Left forgets an entry that is on its way to another ledger.
-func (l *shard) Left(e *broker.Entry) {
-	q := l.queueOf(e)
-	l.free(e)
-	delete(l.handedBack, e.Key)
-	q.moving++
-	l.blocks.saw(e, false, true)
-	q.end(e)
-	l.wake(q)
+// HandoverStarted removes an entry whose handover to another ledger has started.
+func (sh *shard) HandoverStarted(e *broker.Entry) {
+	q := sh.queueOf(e)
+	sh.freeDelivery(e)
+	delete(sh.requeueCounts, e.Key)
+	q.inHandover++
+	sh.blocks.setLocation(e, false, true)
+	q.markFinished(e)
+	sh.markDispatchable(q)
 }
 
-// Handed counts an entry's arrival there.
-func (l *shard) Handed(e *broker.Entry) {
-	l.queueOf(e).moving--
-	l.blocks.saw(e, false, false)
+// HandoverDone records that e's handover has completed.
+func (sh *shard) HandoverDone(e *broker.Entry) {
+	sh.queueOf(e).inHandover--
+	sh.blocks.setLocation(e, false, false)
 }
 
-// Withdrawn implements broker.Lane. A group that waits for its dead letter goes on unless
-// that is found.
-func (l *shard) Withdrawn(e *broker.Entry) {
-	l.count(l.queueOf(e), ledger.Superseded)
-	l.blocks.saw(e, false, false)
+// HandoverAborted implements broker.Shard. If e blocks its group, the group resumes unless a later poll
+// finds the dead letter.
+func (sh *shard) HandoverAborted(e *broker.Entry) {
+	sh.count(sh.queueOf(e), ledger.Superseded)
+	sh.blocks.setLocation(e, false, false)
 }
 
-// Lost gives up a delivery whose settlement the broker would not take.
-func (l *shard) Lost(e *broker.Entry) {
-	d, ok := e.Slot.(*delivery)
+// Lost drops an entry that can no longer be settled on its broker.
+func (sh *shard) Lost(e *broker.Entry) {
+	d, ok := e.OwnerState.(*delivery)
 	switch {
 	case !ok:
-		l.unplace(e)
-		l.queueOf(e).end(e)
-	case d.stage == running:
-		l.release(d)
-		l.count(d.q, ledger.Superseded)
-		q := d.q
-		l.free(e)
-		q.end(e)
-	case d.stage == recording: // what follows is known to its store, for when it arrives again
-		q := d.q
-		l.free(e)
-		q.end(e)
-	default: // its verdict will find nothing to act on
+		sh.unlinkEntry(e)
+		sh.queueOf(e).markFinished(e)
+	case d.stage == stageRunning:
+		sh.releaseCapacity(d)
+		sh.count(d.queue, ledger.Superseded)
+		q := d.queue
+		sh.freeDelivery(e)
+		q.markFinished(e)
+	case d.stage == stageRecording: // the store remembers the decision and applies it on redelivery
+		q := d.queue
+		sh.freeDelivery(e)
+		q.markFinished(e)
+	default: // applyDecision will find that the entry is gone
 	}
 }
 
-// Ended implements broker.Lane.
-func (l *shard) Ended(e *broker.Entry) bool {
-	d, ok := e.Slot.(*delivery)
-	return ok && (d.stage == judged || d.stage == recording)
+// HandlerFinished implements broker.Shard.
+func (sh *shard) HandlerFinished(e *broker.Entry) bool {
+	d, ok := e.OwnerState.(*delivery)
+	return ok && (d.stage == stageDeciding || d.stage == stageRecording)
 }
 
-// Leaves implements broker.Lane. In order what comes behind it waits for its end.
-func (l *shard) Leaves(e *broker.Entry) {
-	q := l.queueOf(e)
-	l.blocks.saw(e, true, false)
-	q.take(e)
-	e.Slot = settled
+// MarkLeaving implements broker.Shard. In a FIFO queue, e's successors wait until it is settled.
+func (sh *shard) MarkLeaving(e *broker.Entry) {
+	q := sh.queueOf(e)
+	sh.blocks.setLocation(e, true, false)
+	q.markOutstanding(e)
+	e.OwnerState = stateSettled
 }
 
-// free ends the entry's delivery, if it has one.
-func (l *shard) free(e *broker.Entry) {
-	if d, ok := e.Slot.(*delivery); ok {
-		if d.stage != running {
-			l.open.Add(-1)
+// freeDelivery clears e's Slot and recycles its delivery, if it has one.
+func (sh *shard) freeDelivery(e *broker.Entry) {
+	if d, ok := e.OwnerState.(*delivery); ok {
+		if d.stage != stageRunning {
+			sh.unrecorded.Add(-1)
 		}
-		d.endSpan(endDropped, "")
+		d.endSpan(outcomeDropped, "")
 		*d = delivery{}
-		l.spare = append(l.spare, d)
+		sh.freeDeliveries = append(sh.freeDeliveries, d)
 	}
-	e.Slot = nil
+	e.OwnerState = nil
 }
 
-// spares are values that were used and can be used again.
-type spares[T any] []*T
+// freeList holds zeroed values for reuse.
+type freeList[T any] []*T
 
-// take is a value that is zero.
-func (s *spares[T]) take() *T {
+// get returns a recycled or new value.
+func (s *freeList[T]) get() *T {
 	n := len(*s)
 	if n == 0 {
 		return new(T)

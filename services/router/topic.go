@@ -10,169 +10,168 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// topic is a topic that somebody has subscribed to: the queues that receive
-// it, all in this lane, so that a publish is one record however many they are.
-// The slices are replaced and never changed: publishes under way hold them.
+// topic lists the queues that are bound to a topic. They are all in the same shard, so a publish is
+// one ledger record regardless of their number. The slices are replaced, never modified, because
+// pending publishes reference them.
 type topic struct {
 	queues []*queue
-	copies []broker.Copy // what each receives of a publish, if it is plain
+	copies []broker.Copy // parallel to queues; used if every queue receives the publish unmodified
 }
 
-// join makes q one of its topic's queues.
-func (l *shard) join(q *queue) {
-	t := l.topics[q.topic]
+// addToTopic adds q to its topic and binds it on its broker.
+func (sh *shard) addToTopic(q *queue) {
+	t := sh.topics[q.topic]
 	if t == nil {
 		t = &topic{}
-		l.topics[q.topic] = t
+		sh.topics[q.topic] = t
 	}
 	t.queues = append(slices.Clip(t.queues), q)
 	t.copies = append(slices.Clip(t.copies), broker.Copy{Queue: q.name})
-	l.bindRemote(q)
-	l.unbindElsewhere(q)
+	sh.bindRemote(q)
+	sh.scheduleUnbinds(q)
 }
 
-// part takes q out of its topic.
-func (l *shard) part(q *queue) {
-	t := l.topics[q.topic]
+// removeFromTopic removes q from its topic's list of queues.
+func (sh *shard) removeFromTopic(q *queue) {
+	t := sh.topics[q.topic]
 	i := slices.Index(t.queues, q)
 	t.queues = slices.Delete(slices.Clone(t.queues), i, i+1)
 	t.copies = slices.Delete(slices.Clone(t.copies), i, i+1)
 	if len(t.queues) == 0 {
-		delete(l.topics, q.topic)
+		delete(sh.topics, q.topic)
 	}
 }
 
-// resolveTopic checks the name in what follows SubjectPublishTopic.
+// resolveTopic validates the topic name that follows SubjectPublishTopic and returns its route.
 func (s *Service) resolveTopic(rest string) *route {
 	if err := cmp.Or(scope.CheckTopic(rest), scope.CheckReserved(rest)); err != nil {
 		return &route{err: err}
 	}
-	return &route{topic: rest, slot: s.slots()[ledger.OfTopic(rest, len(s.slots()))]}
+	return &route{topic: rest, shard: s.shardRefs()[ledger.TopicShardIndex(rest, len(s.shardRefs()))]}
 }
 
-// stageTopic stages a publish for every queue of its topic that wants it.
-// Nobody there, or nobody who does, is a success at once: nothing is stored.
-func (l *shard) stageTopic(p *publication) error {
-	t := l.topics[p.route.topic]
-	tells := l.tells(p.route.topic)
-	if t == nil && tells == nil {
-		l.missed.published(p.route.topic)
-		l.acknowledge(p, broker.Receipt{ID: p.message.ID}, 0)
+// stageTopic stages a publish for each matching queue of its topic. If there is none, the publish
+// succeeds immediately and nothing is stored.
+func (sh *shard) stageTopic(p *publication) error {
+	t := sh.topics[p.route.topic]
+	pubSub := sh.pubSubRemote(p.route.topic)
+	if t == nil && pubSub == nil {
+		sh.missed.recordPublish(p.route.topic)
+		sh.ackPublish(p, broker.Receipt{ID: p.message.ID}, 0)
 		return nil
 	}
 	if t == nil {
-		return l.tell(p, tells)
+		return sh.publishToPubSub(p, pubSub)
 	}
-	copies := l.address(t, p)
-	if len(p.to) == 0 {
-		l.missed.published(p.route.topic)
-		l.countLeftOut(p)
-		l.acknowledge(p, broker.Receipt{ID: p.message.ID}, len(p.leftOut))
+	copies := sh.resolveCopies(t, p)
+	if len(p.targets) == 0 {
+		sh.missed.recordPublish(p.route.topic)
+		sh.countFiltered(p)
+		sh.ackPublish(p, broker.Receipt{ID: p.message.ID}, len(p.filtered))
 		return nil
 	}
-	for _, q := range p.to {
-		if err := q.grants(p); err != nil {
+	for _, q := range p.targets {
+		if err := q.checkPublishSupport(p); err != nil {
 			return err
 		}
 	}
-	if err := l.admits(p, p.to...); err != nil {
+	if err := sh.admitPublish(p, p.targets...); err != nil {
 		return err
 	}
-	l.prioritize(p, p.to...)
-	p.since = l.arrived
-	for _, q := range p.to {
-		p.mark = max(p.mark, q.stays.mark())
+	sh.applyPriorityField(p, p.targets...)
+	p.stagedAt = sh.lastRemoteKey
+	for _, q := range p.targets {
+		p.segmentID = max(p.segmentID, q.segments.publishTag())
 	}
-	err := l.publishTopic(p, copies)
+	err := sh.publishTopic(p, copies)
 	if err == nil {
-		l.stagingTopic(p, 1)
+		sh.addStagedTopic(p, 1)
 	}
 	return err
 }
 
-// tell publishes to a topic on a broker for whoever receives it there.
-func (l *shard) tell(p *publication, r *remote) error {
-	if err := grants(r, p); err != nil {
+// publishToPubSub publishes p on a pub/sub broker for its external subscribers.
+func (sh *shard) publishToPubSub(p *publication, r *shardRemote) error {
+	if err := checkPublishSupport(r, p); err != nil {
 		return err
 	}
-	p.by = r.store
-	err := l.publishPart(p, part{store: r.store})
+	p.receiptStore = r.store
+	err := sh.storePart(p, publishPart{store: r.store})
 	if err == nil {
-		l.stagingTopic(p, 1)
+		sh.addStagedTopic(p, 1)
 	}
 	return err
 }
 
-// stagingTopic keeps account as staging does: each queue has a message more or
-// less, and the mesh a body.
-func (l *shard) stagingTopic(p *publication, sign int64) {
-	for _, q := range p.to {
+// addStagedTopic adds (sign 1) or removes (sign -1) a topic publish in the staged counts. Each
+// queue counts a message and its bytes, but the shard counts the shared body only once.
+func (sh *shard) addStagedTopic(p *publication, sign int64) {
+	for _, q := range p.targets {
 		q.staged += sign
 		q.stagedBytes += sign * p.size
 	}
-	n := sign * int64(len(p.to))
-	l.entries.Add(n)
-	l.bytes.Add(sign * p.size)
-	l.stagedEntries += n
-	l.stagedBytes += sign * p.size
+	n := sign * int64(len(p.targets))
+	sh.liveEntries.Add(n)
+	sh.liveBytes.Add(sign * p.size)
+	sh.stagedEntries += n
+	sh.stagedBytes += sign * p.size
 }
 
-// endTopic ends that account.
-func (l *shard) endTopic(p *publication) {
-	l.stagingTopic(p, -1)
-	for _, q := range p.to {
-		l.landed(p, q)
+// finishTopicPublish removes a stored or refused topic publish from the staged counts.
+func (sh *shard) finishTopicPublish(p *publication) {
+	sh.addStagedTopic(p, -1)
+	for _, q := range p.targets {
+		sh.onPublishFinished(p, q)
 		q.unbindIfExpired()
 	}
 }
 
-// storedTopic answers a publish to a topic that is in the log.
-func (l *shard) storedTopic(p *publication, r broker.Receipt) {
-	l.endTopic(p)
+// onTopicStored acknowledges a topic publish whose parts are all stored.
+func (sh *shard) onTopicStored(p *publication, r broker.Receipt) {
+	sh.finishTopicPublish(p)
 	if r.Duplicate {
-		l.ledger.Count("", ledger.Deduplicated, 1)
+		sh.ledger.Count("", ledger.Deduplicated, 1)
 	} else {
-		l.missed.published(p.route.topic)
-		l.countLeftOut(p)
+		sh.missed.recordPublish(p.route.topic)
+		sh.countFiltered(p)
 	}
-	l.acknowledge(p, r, len(p.to)+len(p.leftOut))
+	sh.ackPublish(p, r, len(p.targets)+len(p.filtered))
 }
 
-// over says that q is a listener's and the listener is gone, or that an
-// operator has ended it.
-func (q *queue) over() bool { return q.bound == nil && (q.ended || q.kind == scope.KindListener) }
+// isDefunct reports whether q belongs to a departed listener or was deleted by an operator.
+func (q *queue) isDefunct() bool {
+	return q.binding == nil && (q.deleted || q.kind == scope.KindListener)
+}
 
-// stray is an entry of a listener that is not there any more. What it has not
-// handled is discarded; what somebody redrives to it since is given up again,
-// and says why.
-func (l *shard) stray(e *broker.Entry, q *queue) {
-	l.forgetLater(q)
+// handleOrphan disposes of an entry in a defunct queue. It discards a new message, and dead-letters
+// a redriven one again with an explanation.
+func (sh *shard) handleOrphan(e *broker.Entry, q *queue) {
+	sh.scheduleQueueDelete(q)
 	if e.Generation == 0 {
-		l.drop(e)
+		sh.discard(e)
 		return
 	}
-	meta := l.storeOf(e).Meta(e)
-	meta.Reason, meta.Error = protocol.ReasonGone, "the listener is not there any more: discard the message, or publish it again"
-	meta.LastFailure, meta.FirstFailure, meta.Due = l.wall, l.wall, 0
-	if l.giveUp(e, meta) {
-		e.Slot = settled
+	meta := sh.storeOf(e).Meta(e)
+	meta.Reason, meta.Error = protocol.ReasonListenerGone, "the listener is no longer connected: discard the message, or publish it again"
+	meta.LastFailure, meta.FirstFailure, meta.Due = sh.wall, sh.wall, 0
+	if sh.deadLetter(e, meta) {
+		e.OwnerState = stateSettled
 		return
 	}
-	e.Slot = straying
-	l.strays = append(l.strays, e)
+	e.OwnerState = stateOrphaned
+	sh.orphans = append(sh.orphans, e)
 }
 
-// strayAgain gives up what could not be given up before the ledgers of dead
-// letters were known.
-func (l *shard) strayAgain() {
-	if len(l.strays) == 0 || !l.s.next.known() {
+// retryOrphans dead-letters the orphans that arrived before the DLQ shards were known.
+func (sh *shard) retryOrphans() {
+	if len(sh.orphans) == 0 || !sh.svc.handoverTargets.known() {
 		return
 	}
-	strays := l.strays
-	l.strays = nil
-	for _, e := range strays {
-		if e.Slot == straying {
-			l.stray(e, l.queueOf(e))
+	orphans := sh.orphans
+	sh.orphans = nil
+	for _, e := range orphans {
+		if e.OwnerState == stateOrphaned {
+			sh.handleOrphan(e, sh.queueOf(e))
 		}
 	}
 }

@@ -13,33 +13,34 @@ import (
 	"github.com/waybill-mq/waybill/services/router"
 )
 
-const shards = 4 // of the fixture's routers
+const shardCount = 4 // matches fixture.startRouter
 
-// follow brings a worker's record to the lane of a topic, as a registry does.
-func (f *fixture) follow(topic string, w protocol.Worker) {
+// syncWorker sends a worker's record to a topic's shard and waits for the confirmation, as the
+// registry does.
+func (f *fixture) syncWorker(topic string, w protocol.Worker) {
 	f.Helper()
-	f.tell(w)
+	f.announceWorker(w)
 	f.mu.Lock()
 	w.KVRevision = f.revision
 	f.mu.Unlock()
-	subject := protocol.SubjectLane + ledger.Name("router", ledger.OfTopic(topic, shards)) + ".follow"
-	f.await("the lane to confirm", func() bool {
-		_, err := mesh.Request[protocol.Empty](f.guarded(), f.nc, subject, protocol.WorkerChanged{Worker: w})
+	subject := protocol.SubjectRouterShard + ledger.Name("router", ledger.TopicShardIndex(topic, shardCount)) + "." + protocol.VerbSyncWorker
+	f.await("the shard to confirm", func() bool {
+		_, err := mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, subject, protocol.WorkerChanged{Worker: w})
 		return err == nil
 	})
 }
 
-// subscriber registers a worker with a queue of the topic.
-func (f *fixture) subscriber(topic, queue string, kind protocol.Kind) *program {
+// subscriber registers a worker that subscribes to a topic.
+func (f *fixture) subscriber(topic, queue string, kind protocol.Kind) *fakeWorker {
 	f.Helper()
-	p := f.program(queue, func(s *protocol.Subscription) { s.Kind, s.Topic = kind, topic })
-	f.follow(topic, p.record)
+	p := f.startWorker(queue, func(s *protocol.Subscription) { s.Kind, s.Topic = kind, topic })
+	f.syncWorker(topic, p.record)
 	return p
 }
 
 func (f *fixture) publishTopic(topic string, data []byte) (protocol.PublishAck, *protocol.Error) {
 	f.Helper()
-	m, err := f.nc.RequestWithContext(f.guarded(), protocol.PublishTopicSubject(topic), data)
+	m, err := f.nc.RequestWithContext(f.timeoutContext(), protocol.PublishTopicSubject(topic), data)
 	f.must(err)
 	if refused := protocol.ParseErrorBody(m.Data); refused != nil {
 		return protocol.PublishAck{}, refused
@@ -51,7 +52,7 @@ func (f *fixture) publishTopic(topic string, data []byte) (protocol.PublishAck, 
 
 func (f *fixture) queueNamed(name string) protocol.QueueInfo {
 	f.Helper()
-	pages, err := mesh.Gather[protocol.QueuesPage](f.guarded(), f.nc, protocol.SubjectQueues, protocol.QueuesRequest{Queue: name}, 100*time.Millisecond)
+	pages, err := mesh.Gather[protocol.QueuesPage](f.timeoutContext(), f.nc, protocol.SubjectQueues, protocol.QueuesRequest{Queue: name}, 100*time.Millisecond)
 	f.must(err)
 	for _, page := range pages {
 		for _, q := range page.Queues {
@@ -61,48 +62,48 @@ func (f *fixture) queueNamed(name string) protocol.QueueInfo {
 	return protocol.QueueInfo{}
 }
 
-// Whichever router takes a publish, it is stored where the topic lies, also of
-// a topic whose name ends as a mark begins.
-func TestTopicsOverTwoRouters(t *testing.T) {
+// A topic publish is stored in the topic's shard regardless of which router receives it. This
+// includes a topic whose name ends with the first character of the "::" separator.
+func TestTopic_PublishThroughEitherRouter(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.router("a", nil)
-	f.router("b", nil)
-	f.await("both to have lanes", func() bool { return f.shards("a") == shards/2 && f.shards("b") == shards/2 })
+	f.startRouter("a", nil)
+	f.startRouter("b", nil)
+	f.await("both routers to own shards", func() bool { return f.ownedShards("a") == shardCount/2 && f.ownedShards("b") == shardCount/2 })
 	for i := range 8 {
 		topic := "news." + strconv.Itoa(i)
 		if i == 7 {
 			topic = "odd:"
 		}
 		observer, group := f.subscriber(topic, topic+"::observer:x", protocol.KindObserve), f.subscriber(topic, topic+"::@g", protocol.KindObserve)
-		for range 10 { // so that both routers are asked
+		for range 10 { // so that both routers receive publishes
 			ack, refused := f.publishTopic(topic, []byte(topic))
 			if refused != nil || ack.Listeners != 2 {
 				t.Fatalf("%s: %+v, %v", topic, ack, refused)
 			}
 		}
-		for _, p := range []*program{observer, group} {
+		for _, p := range []*fakeWorker{observer, group} {
 			for range 10 {
 				m := p.next()
 				if string(m.Data) != topic {
-					t.Errorf("%q came to %s", m.Data, topic)
+					t.Errorf("got payload %q on topic %s", m.Data, topic)
 				}
-				p.end(m, protocol.Acknowledged)
+				p.reply(m, protocol.Acknowledged)
 			}
 		}
 	}
 }
 
-// A queue that is full refuses for all, so that nobody misses what others have;
-// a message for many queues has the bytes of one.
-func TestQuotasOfTopics(t *testing.T) {
+// One full queue refuses the publish for all subscribers, so that none misses a message. A body
+// that several queues share counts once toward the byte limit.
+func TestTopic_EnforcesLimits(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	const size = 1000
-	f.router("a", func(o *router.Options) { o.Limits = router.Limits{QueueMessages: 5, TotalBytes: 10 * size} })
+	f.startRouter("a", func(o *router.Options) { o.Limits = router.Limits{QueueMessages: 5, TotalBytes: 10 * size} })
 	for i := range 10 {
 		queue := "news::observer:" + strconv.Itoa(i)
-		f.subscriber("news", queue, protocol.KindObserve).leaves()
+		f.subscriber("news", queue, protocol.KindObserve).deregister()
 		f.await("the observer to be detached", func() bool { return !f.queueNamed(queue).DetachedAt.IsZero() })
 	}
 	for range 5 {
@@ -111,16 +112,16 @@ func TestQuotasOfTopics(t *testing.T) {
 		}
 	}
 	if _, refused := f.publishTopic("news", nil); refused == nil || refused.Code != protocol.CodeQuotaExceeded {
-		t.Fatalf("past the limit of a queue: %v", refused)
+		t.Fatalf("above the queue limit: got %v, want QUOTA_EXCEEDED", refused)
 	}
-	f.subscriber("other", "other::observer:x", protocol.KindObserve).leaves()
-	for range 4 { // with the five bodies of news: nine
+	f.subscriber("other", "other::observer:x", protocol.KindObserve).deregister()
+	for range 4 { // nine bodies in total, including the five of news
 		if _, refused := f.publishTopic("other", make([]byte, size)); refused != nil {
 			t.Fatal(refused)
 		}
 	}
 	if _, refused := f.publishTopic("other", make([]byte, 2*size)); refused == nil || refused.Code != protocol.CodeQuotaExceeded {
-		t.Errorf("past the limit of the mesh: %v", refused)
+		t.Errorf("above the mesh limit: got %v, want QUOTA_EXCEEDED", refused)
 	}
 	for i := range 10 {
 		if q := f.queueNamed("news::observer:" + strconv.Itoa(i)); q.Ready != 5 || q.Bytes != 5*size {
@@ -129,24 +130,24 @@ func TestQuotasOfTopics(t *testing.T) {
 	}
 }
 
-// A lane that another router takes over knows who subscribes, and a listener
-// that nobody tells of any more is let go.
-func TestBindingsOutliveTheirOwner(t *testing.T) {
+// A shard's new owner restores the topic bindings, and removes a listener that is no longer
+// registered.
+func TestBindings_SurviveFailover(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	s := f.router("a", nil)
-	f.set(func(s *protocol.Settings) { s.Observers.ObserverGraceMs = 1000 }) // else they have that long to come back
+	s := f.startRouter("a", nil)
+	f.updateSettings(func(s *protocol.Settings) { s.Observers.ObserverGraceMs = 1000 }) // shortens the time allowed for reconnecting
 	observer, listener := f.subscriber("news", "news::observer:x", protocol.KindObserve), f.subscriber("news", "news::listen:y", protocol.KindListen)
 	f.must(s.Stop(context.Background()))
-	for _, p := range []*program{observer, listener} { // they leave while no router is there
-		p.leaves()
+	for _, p := range []*fakeWorker{observer, listener} { // both deregister while no router is running
+		p.deregister()
 	}
-	f.router("b", nil)
+	f.startRouter("b", nil)
 	ack, refused := f.publishTopic("news", []byte("x"))
 	if refused != nil || ack.Listeners != 2 {
 		t.Fatalf("%+v, %v", ack, refused)
 	}
-	f.await("the listener to be let go", func() bool {
+	f.await("the listener to be unbound", func() bool {
 		ack, refused := f.publishTopic("news", []byte("x"))
 		return refused == nil && ack.Listeners == 1
 	})
@@ -154,19 +155,19 @@ func TestBindingsOutliveTheirOwner(t *testing.T) {
 		q := f.queueNamed("news::observer:x")
 		return !q.DetachedAt.IsZero() && q.Ready > 0
 	})
-	f.await("the listener's queue to be forgotten", func() bool { return f.queueNamed("news::listen:y").Queue == "" })
-	all, err := mesh.Gather[protocol.Stats](f.guarded(), f.nc, protocol.SubjectStats, protocol.Empty{}, 100*time.Millisecond)
+	f.await("the listener's queue to be deleted", func() bool { return f.queueNamed("news::listen:y").Queue == "" })
+	all, err := mesh.Gather[protocol.Stats](f.timeoutContext(), f.nc, protocol.SubjectStats, protocol.Empty{}, 100*time.Millisecond)
 	f.must(err)
 	if n := all[0].Counters[protocol.CountDiscarded]; n == 0 {
-		t.Error("what the listener held is not counted")
+		t.Error("the listener's messages were not counted as discarded")
 	}
 }
 
-// A record that is older than what a router knows changes nothing.
-func TestOlderRecordsAreNotFollowed(t *testing.T) {
+// A worker record that is older than the cached one has no effect.
+func TestSyncWorker_IgnoresOlderRecord(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.router("a", nil)
+	f.startRouter("a", nil)
 	p := f.subscriber("news", "news::listen:y", protocol.KindListen)
 	old := p.record
 	f.mu.Lock()
@@ -174,26 +175,26 @@ func TestOlderRecordsAreNotFollowed(t *testing.T) {
 	f.mu.Unlock()
 	now := p.record
 	now.Subscriptions = nil
-	f.follow("news", now)
-	subject := protocol.SubjectLane + ledger.Name("router", ledger.OfTopic("news", shards)) + ".follow"
-	_, err := mesh.Request[protocol.Empty](f.guarded(), f.nc, subject, protocol.WorkerChanged{Worker: old})
+	f.syncWorker("news", now)
+	subject := protocol.SubjectRouterShard + ledger.Name("router", ledger.TopicShardIndex("news", shardCount)) + "." + protocol.VerbSyncWorker
+	_, err := mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, subject, protocol.WorkerChanged{Worker: old})
 	f.must(err)
 	if ack, refused := f.publishTopic("news", nil); refused != nil || ack.Listeners != 0 {
 		t.Errorf("%+v, %v", ack, refused)
 	}
-	p.leaves()
+	p.deregister()
 	f.mu.Lock()
-	f.workers[old.ID] = old // a list that was made before
+	f.workers[old.ID] = old // simulates a stale listing
 	f.mu.Unlock()
 	body, err := json.Marshal(protocol.WorkerChanged{Worker: old})
 	f.must(err)
 	f.must(f.nc.Publish(protocol.SubjectWorkerChanged, body))
-	_, err = mesh.Request[protocol.Empty](f.guarded(), f.nc, subject, protocol.WorkerChanged{Worker: old})
+	_, err = mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, subject, protocol.WorkerChanged{Worker: old})
 	f.must(err)
 	if ack, refused := f.publishTopic("news", nil); refused != nil || ack.Listeners != 0 {
-		t.Errorf("after it left: %+v, %v", ack, refused)
+		t.Errorf("after deregistration: got %+v, %v, want 0 listeners", ack, refused)
 	}
-	if _, err := mesh.Request[protocol.Empty](f.guarded(), f.nc, subject, "nonsense"); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
-		t.Errorf("nonsense: %v", err)
+	if _, err := mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, subject, "nonsense"); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+		t.Errorf("invalid request: got %v, want INVALID_ARGS", err)
 	}
 }

@@ -13,70 +13,71 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// library is how the router's spans call it.
-const library = "github.com/waybill-mq/waybill/services/router"
+// instrumentationName is the OpenTelemetry scope name of the router's spans.
+const instrumentationName = "github.com/waybill-mq/waybill/services/router"
 
-// trace begins a span for a publish that came without one, unless its publisher
-// has declined. Its traceparent is the message's from now on.
-func (p *publication) trace(t *tracing.Tracer) {
+// startSpan starts a span for a publish without trace context and stores its traceparent in the
+// message. It starts none if the publisher has decided not to sample the message.
+func (p *publication) startSpan(t *tracing.Tracer) {
 	if len(p.message.Headers[protocol.HeaderTraceparent]) > 0 {
 		return
 	}
-	switch declined := strings.HasSuffix(p.reply, protocol.ReplyDeclined); {
-	case declined && t == nil: // its workers may make spans
+	switch unsampled := strings.HasSuffix(p.reply, protocol.ReplyUnsampled); {
+	case unsampled && t == nil: // pass the decision on, because workers may have tracing enabled
 		if p.message.Headers == nil {
 			p.message.Headers = make(map[string][]string, 1)
 		}
-		p.message.Headers[protocol.HeaderTraceparent] = []string{tracing.DeclinedParent}
-	case !declined && t != nil:
-		p.message.Headers, p.span = t.PublishFor(p.message.Headers, p.route.place(), len(p.message.Body))
+		p.message.Headers[protocol.HeaderTraceparent] = []string{tracing.UnsampledParent}
+	case !unsampled && t != nil:
+		p.message.Headers, p.span = t.PublishFor(p.message.Headers, p.route.destination(), len(p.message.Body))
 	}
 }
 
-// declined says that m is not to be sampled though it has no traceparent that
-// says so: whether it is traced was decided when it was published.
-func (l *shard) declined(m *broker.Message) bool {
-	return l.s.tracer != nil && len(m.Headers[protocol.HeaderTraceparent]) == 0
+// isUnsampled reports whether m was not sampled at publish time although it has no traceparent that
+// records the decision.
+func (sh *shard) isUnsampled(m *broker.Message) bool {
+	return sh.svc.tracer != nil && len(m.Headers[protocol.HeaderTraceparent]) == 0
 }
 
-// place is where the route leads, as spans name it.
-func (r *route) place() *tracing.Place {
-	if r.at == nil {
+// destination returns the route's destination for spans.
+func (r *route) destination() *tracing.Destination {
+	if r.spanDestination == nil {
 		name := r.queue
 		if r.topic != "" {
 			name = scope.TopicPrefix + r.topic
 		}
-		r.at = tracing.PlaceOf(name)
+		r.spanDestination = tracing.NewDestination(name)
 	}
-	return r.at
+	return r.spanDestination
 }
 
-// spans are what the ledger keeps of the spans of a message that waits before its
-// first attempt, so that its wait is told: nothing if it is not traced.
-func (p *publication) spans(t *tracing.Tracer) string {
-	if t == nil || p.due == 0 && len(p.to) == 0 || !tracing.Sampled(p.message.Headers) {
-		return "" // to a topic an observer may add a delay of its own
+// spanRef returns the span reference to store with a message that may be delayed before its first
+// attempt, so that the delay can be traced. It returns "" if the message is not sampled or cannot
+// be delayed.
+func (p *publication) spanRef(t *tracing.Tracer) string {
+	if t == nil || p.due == 0 && len(p.targets) == 0 || !tracing.Sampled(p.message.Headers) {
+		return "" // topic publishes need a reference, because an observer may add an initial delay
 	}
 	return tracing.Ref(tracing.Parent(p.message.Headers))
 }
 
-// place is the queue as spans name it.
-func (q *queue) place() *tracing.Place {
-	if q.at == nil {
-		q.at = tracing.PlaceOf(q.name)
+// destination returns the queue's destination for spans.
+func (q *queue) destination() *tracing.Destination {
+	if q.spanDestination == nil {
+		q.spanDestination = tracing.NewDestination(q.name)
 	}
-	return q.at
+	return q.spanDestination
 }
 
-// trace begins the span of a delivery of a message that is traced, and returns
-// what to tell the worker of it: a HeaderSpan, empty if there is none.
-func (l *shard) trace(d *delivery, m *broker.Message) string {
-	if l.s.tracer == nil || !tracing.Sampled(m.Headers) {
+// startDeliverySpan starts the span of a delivery and returns the value for protocol.HeaderSpan. It
+// returns "" if the message is not sampled.
+func (sh *shard) startDeliverySpan(d *delivery, m *broker.Message) string {
+	if sh.svc.tracer == nil || !tracing.Sampled(m.Headers) {
 		return ""
 	}
-	e := d.e
-	spans, _ := l.traced(e)
-	d.span = l.s.tracer.Deliver(m.Headers, spans, d.q.place(), tracing.Message{
+	e := d.entry
+	spans, _ := sh.traceState(e)
+	d.span = sh.svc.tracer.Deliver(m.Headers, spans, d.queue.destination(), tracing.Message{
 		ID: e.ID.String(), Size: len(m.Body), Attempt: e.Attempt, Generation: e.Generation,
 	})
 	if d.span == nil {
@@ -85,50 +86,49 @@ func (l *shard) trace(d *delivery, m *broker.Message) string {
 	return d.span.SpanContext().SpanID().String()
 }
 
-// Ends of a delivery that are no worker's answer.
+// Span outcomes for deliveries that end without a worker's reply.
 const (
-	endMoved   = protocol.Outcome("moved")   // the lane has another owner, who takes the answer
-	endDropped = protocol.Outcome("dropped") // its execution was purged, or the broker has it back
+	outcomeMoved   = protocol.Outcome("moved")   // the shard's next owner receives the reply
+	outcomeDropped = protocol.Outcome("dropped") // the execution was purged, or the broker has requeued the message
 )
 
-// endSpan ends the delivery's span, if it has one that has not ended.
-func (d *delivery) endSpan(what protocol.Outcome, text string) {
+// endSpan ends the delivery's span if it is still recording.
+func (d *delivery) endSpan(outcome protocol.Outcome, text string) {
 	if d.span != nil && d.span.IsRecording() {
-		tracing.EndDelivery(d.span, what, text)
+		tracing.EndDelivery(d.span, outcome, text)
 	}
 }
 
-// forgetSpan leaves a delivery out of the picture that has reached nobody: what
-// is not ended is not exported.
-func (d *delivery) forgetSpan() { d.span = nil }
+// dropSpan discards the span of a delivery that reached no worker. A span that is never ended is
+// not exported.
+func (d *delivery) dropSpan() { d.span = nil }
 
-// spanned is meta with what comes next referring to this delivery's span.
-func (d *delivery) spanned(meta *broker.Meta) {
+// linkSpan stores a reference to the delivery's span in meta, for later spans to link to.
+func (d *delivery) linkSpan(meta *broker.Meta) {
 	if d.span != nil {
 		meta.Spans = tracing.Ref(d.span.SpanContext())
 	}
 }
 
-// waited tells of a pause between two attempts that was spent here, in the
-// message's place in its queue.
-func (l *shard) waited(e *broker.Entry) {
-	if l.s.tracer == nil {
+// recordDelaySpan records a span for a retry delay that e spent paused in the shard.
+func (sh *shard) recordDelaySpan(e *broker.Entry) {
+	if sh.svc.tracer == nil {
 		return
 	}
-	spans, since := l.traced(e)
+	spans, since := sh.traceState(e)
 	if spans == "" || since == 0 {
 		return
 	}
-	l.s.tracer.Waited(spans, l.queueOf(e).place(), tracing.Message{ID: e.ID.String()}, time.Unix(0, since))
+	sh.svc.tracer.RecordDelay(spans, sh.queueOf(e).destination(), tracing.Message{ID: e.ID.String()}, time.Unix(0, since))
 }
 
-// about is the log for lines about an entry, with its message and its trace.
-func (l *shard) about(e *broker.Entry) *slog.Logger {
-	log := l.s.log.With("queue", e.Queue.Name, "message_id", e.ID)
+// entryLogger returns a logger with e's queue, message id and trace ids.
+func (sh *shard) entryLogger(e *broker.Entry) *slog.Logger {
+	log := sh.svc.log.With("queue", e.Queue.Name, "message_id", e.ID)
 	sc := trace.SpanContext{}
-	if d, ok := e.Slot.(*delivery); ok && d.span != nil {
+	if d, ok := e.OwnerState.(*delivery); ok && d.span != nil {
 		sc = d.span.SpanContext()
-	} else if spans, _ := l.traced(e); spans != "" {
+	} else if spans, _ := sh.traceState(e); spans != "" {
 		sc = tracing.Refs(spans)[0]
 	}
 	if !sc.IsValid() {

@@ -24,9 +24,7 @@ func TestMain(m *testing.M) { harness.Main(m) }
 
 const rules = "../../deploy/alerts"
 
-// Every alert fires when it should and is quiet otherwise, by Prometheus' own
-// tool.
-func TestRules(t *testing.T) {
+func TestAlertRules_PassPromtool(t *testing.T) {
 	for _, args := range [][]string{{"check", "rules", "waybill.rules.yaml"}, {"test", "rules", "waybill.rules.test.yaml"}} {
 		cmd := exec.Command(harness.Promtool(t), args...)
 		cmd.Dir = rules
@@ -42,9 +40,9 @@ var (
 	link   = regexp.MustCompile(`(?m)runbook: (docs/guides/operating\.md)#(\w+)$`)
 )
 
-// A metric that a rule asks for is one that a mesh which has had something to
-// do tells; and an alert's runbook is there.
-func TestRulesAskForWhatThereIs(t *testing.T) {
+// Every metric used by a rule must be exported by an active mesh, and every alert must link to an
+// existing runbook.
+func TestAlertRules_ReferenceExistingMetricsAndRunbooks(t *testing.T) {
 	file, err := os.ReadFile(filepath.Join(rules, "waybill.rules.yaml"))
 	if err != nil {
 		t.Fatal(err)
@@ -58,24 +56,24 @@ func TestRulesAskForWhatThereIs(t *testing.T) {
 	if _, err := c.Publish(t.Context(), client.Queue("e", "r"), []byte("x")); err != nil {
 		t.Fatal(err)
 	}
-	harness.Await(t, "it is dead", func() bool { return m.Queue("e", "r").Dead == 1 })
+	harness.Await(t, "the message to be dead-lettered", func() bool { return m.Queue("e", "r").Dead == 1 })
 	get(t, m.HTTP+"/api/v1/system/reconcile")
-	told := get(t, m.HTTP+"/metrics")
+	metrics := get(t, m.HTTP+"/metrics")
 	expressions := regexp.MustCompile(`(?m)expr: .*$`).FindAllString(string(file), -1)
 	if len(expressions) < 10 {
 		t.Fatalf("%d rules", len(expressions))
 	}
 	for _, name := range metric.FindAllString(strings.Join(expressions, "\n"), -1) {
 		if strings.HasPrefix(name, harness.BrokerMetrics) {
-			continue // this mesh has none: harness.Left looks at them
+			continue // this mesh has no remote broker; the broker outage tests check these metrics
 		}
-		if !strings.Contains(told, "\n"+name+"{") && !strings.Contains(told, "\n"+name+" ") {
+		if !strings.Contains(metrics, "\n"+name+"{") && !strings.Contains(metrics, "\n"+name+" ") {
 			t.Errorf("/metrics has no %s", name)
 		}
 	}
 	alerts, links := alert.FindAllSubmatch(file, -1), link.FindAllSubmatch(file, -1)
 	if len(alerts) != len(expressions) || len(links) != len(alerts) {
-		t.Errorf("%d alerts have %d runbooks", len(alerts), len(links))
+		t.Errorf("got %d alerts and %d runbook links, want one link per alert", len(alerts), len(links))
 	}
 	guide, err := os.ReadFile("../../docs/guides/operating.md")
 	if err != nil {
@@ -83,13 +81,12 @@ func TestRulesAskForWhatThereIs(t *testing.T) {
 	}
 	for i, a := range alerts {
 		if !bytes.EqualFold(links[i][2], a[1]) || !strings.Contains(string(guide), "### "+string(a[1])+"\n") {
-			t.Errorf("%s has no part of the guide", a[1])
+			t.Errorf("the guide has no runbook for %s", a[1])
 		}
 	}
 }
 
-// Every counter that a ledger has is explained in the guide.
-func TestTheGuideHasEveryCounter(t *testing.T) {
+func TestGuide_DocumentsEveryCounter(t *testing.T) {
 	guide, err := os.ReadFile("../../docs/guides/operating.md")
 	if err != nil {
 		t.Fatal(err)
@@ -107,15 +104,15 @@ func get(t *testing.T, url string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer, err := http.DefaultClient.Do(request)
+	resp, err := http.DefaultClient.Do(request)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer http.DefaultClient.CloseIdleConnections()
-	defer answer.Body.Close()
-	body, err := io.ReadAll(answer.Body)
-	if err != nil || answer.StatusCode != http.StatusOK {
-		t.Fatalf("%s: %d %v: %s", url, answer.StatusCode, err, body)
+	defer resp.Body.Close()
+	body, err := io.ReadAll(resp.Body)
+	if err != nil || resp.StatusCode != http.StatusOK {
+		t.Fatalf("%s: %d %v: %s", url, resp.StatusCode, err, body)
 	}
 	return string(body)
 }

@@ -1,9 +1,8 @@
 //go:build integration
 
-// Package artemis_test looks at a mesh on a real Artemis with Artemis's own
-// management, with a plain STOMP client and from in between: where messages are at
-// each stage, what strangers may do, which frames are sent, and what becomes of it
-// all when the broker goes away.
+// Package artemis_test tests a mesh against a real Artemis broker, using its management API, a
+// plain STOMP client and a wiretap. It covers message locations, external messages, the frames sent
+// and broker outages.
 package artemis_test
 
 import (
@@ -25,39 +24,40 @@ import (
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
-// running is a server that tests share. It ends with the program and is never cleared:
-// what each of them has there is its own.
-var running = sync.OnceValues(func() (*live.Artemis, error) { return live.RunArtemis("") })
+// sharedServer starts the Artemis instance that tests share. It runs until the test binary exits
+// and is never cleared, so each test must use its own queue names.
+var sharedServer = sync.OnceValues(func() (*live.Artemis, error) { return live.RunArtemis("") })
 
-// shared is one that others use at the same time. Nobody may stop it.
+// shared returns the shared Artemis instance. Other tests use it concurrently, so the caller must
+// not stop it.
 func shared(t *testing.T) *live.Artemis {
 	t.Helper()
-	server, err := running()
+	server, err := sharedServer()
 	if err != nil {
 		t.Fatalf("this test needs Artemis: %v", err)
 	}
 	return server
 }
 
-// place is a mesh and the Artemis that has its queues.
-type place struct {
+// fixture is a mesh whose queues are on an Artemis broker.
+type fixture struct {
 	*testing.T
-	mesh   *harness.Mesh
-	server *live.Artemis
-	client *client.Client
-	mark   int // where the server's log was
+	mesh      *harness.Mesh
+	server    *live.Artemis
+	client    *client.Client
+	logOffset int // length of the server log when the fixture started
 }
 
-// on starts a mesh on a broker, reached by a URL of it.
-func on(t *testing.T, server *live.Artemis, at string) *place {
+// newFixture starts a mesh that connects to server at the given URL.
+func newFixture(t *testing.T, server *live.Artemis, at string) *fixture {
 	t.Helper()
 	mark := len(server.Log(t))
 	m := harness.Start(t, harness.OnArtemis(t, at)...)
-	return &place{T: t, mesh: m, server: server, client: m.Connect(), mark: mark}
+	return &fixture{T: t, mesh: m, server: server, client: m.Connect(), logOffset: mark}
 }
 
-// stranger is a program that knows STOMP and not the mesh.
-func (p *place) stranger() *stomp.Conn {
+// externalConn returns a plain STOMP connection that bypasses the mesh.
+func (p *fixture) externalConn() *stomp.Conn {
 	p.Helper()
 	at, err := url.Parse(p.server.URL())
 	if err != nil {
@@ -76,8 +76,8 @@ func (p *place) stranger() *stomp.Conn {
 	return conn
 }
 
-// put stores a stranger's message; headers come in pairs.
-func (p *place) put(conn *stomp.Conn, destination, body string, headers ...string) {
+// put sends an external message. The headers are name and value pairs.
+func (p *fixture) put(conn *stomp.Conn, destination, body string, headers ...string) {
 	p.Helper()
 	opts := []func(*frame.Frame) error{stomp.SendOpt.Receipt, stomp.SendOpt.Header("persistent", "true")}
 	for i := 0; i < len(headers); i += 2 {
@@ -88,26 +88,26 @@ func (p *place) put(conn *stomp.Conn, destination, body string, headers ...strin
 	}
 }
 
-func (p *place) publish(to client.Destination, data string, opts ...client.PublishOption) *client.Receipt {
+func (p *fixture) publish(to client.Destination, data string, opts ...client.PublishOption) *client.Receipt {
 	p.Helper()
 	return harness.Publish(p, p.client, to, data, opts...)
 }
 
-// work has a route's deliveries ended by the test.
-func (p *place) work(execution, route string, opts ...client.WorkOption) (<-chan harness.Taken, *client.Worker) {
+// work starts a worker whose deliveries the test settles manually.
+func (p *fixture) work(execution, route string, opts ...client.WorkOption) (<-chan harness.ManualDelivery, *client.Worker) {
 	p.Helper()
-	return harness.Take(p, p.client, execution, route, opts...)
+	return harness.WorkManually(p, p.client, execution, route, opts...)
 }
 
-// handle has a route's deliveries handled.
-func (p *place) handle(execution, route string, h client.Handler, opts ...client.WorkOption) {
+// handle starts a worker that runs h.
+func (p *fixture) handle(execution, route string, h client.Handler, opts ...client.WorkOption) {
 	p.Helper()
 	harness.Work(p, p.client, execution, route, h, opts...)
 }
 
-// awaitRest waits until all that was published to a route is acknowledged or dead,
-// and so many are dead.
-func (p *place) awaitRest(execution, route string, dead int64) {
+// awaitSettled waits until every message of a route is acknowledged or dead-lettered, with the
+// given number of dead letters.
+func (p *fixture) awaitSettled(execution, route string, dead int64) {
 	p.Helper()
 	p.mesh.AwaitDead(execution, route, dead)
 }
@@ -115,9 +115,9 @@ func (p *place) awaitRest(execution, route string, dead int64) {
 // awaitDrained waits until the broker's queue is empty after a connection cut. Artemis
 // sometimes leaves a message assigned to a closed consumer until it restarts, and no client
 // can acknowledge it. Only messages that the router logged as such may remain.
-func (p *place) awaitDrained(queue string) {
+func (p *fixture) awaitDrained(queue string) {
 	p.Helper()
-	warning := regexp.MustCompile(`handled from memory".* queue=` + regexp.QuoteMeta(queue) + ` messages=(\d+)`)
+	warning := regexp.MustCompile(`delivering them from memory".* queue=` + regexp.QuoteMeta(queue) + ` messages=(\d+)`)
 	harness.Await(p, queue+" to be empty", func() bool {
 		var stranded int64
 		for _, match := range warning.FindAllStringSubmatch(p.mesh.Process().Output(), -1) {
@@ -131,19 +131,19 @@ func (p *place) awaitDrained(queue string) {
 
 // faults matches every ERROR frame with a message in the broker's log. Artemis logs an
 // ERROR frame without a message when a connection is lost.
-var faults = regexp.MustCompile(`Sent ERROR frame to STOMP client \S+ \S`)
+var errorFrame = regexp.MustCompile(`Sent ERROR frame to STOMP client \S+ \S`)
 
 // connectionLost matches the errors that injected faults cause: a heartbeat timeout
 // (AMQ229014) and a closed socket.
 var connectionLost = regexp.MustCompile(`AMQ229014|Connection reset|Broken pipe`)
 
-// noErrors: the broker has found fault with no frame.
-func (p *place) noErrors() {
+// checkNoErrorFrames fails the test if the broker rejected a frame.
+func (p *fixture) checkNoErrorFrames() {
 	p.Helper()
 	log := p.server.Log(p)
-	for line := range strings.Lines(log[min(p.mark, len(log)):]) {
-		if faults.MatchString(line) && !connectionLost.MatchString(line) {
-			p.Errorf("the broker had to complain: %s", line)
+	for line := range strings.Lines(log[min(p.logOffset, len(log)):]) {
+		if errorFrame.MatchString(line) && !connectionLost.MatchString(line) {
+			p.Errorf("broker sent an ERROR frame: %s", line)
 		}
 	}
 }

@@ -40,7 +40,7 @@ func conformanceTarget(t *testing.T, delay string, capabilities broker.Capabilit
 	server := live.SharedArtemis(t)
 	proxy := harness.NewProxy(t, server.Address())
 	target := startInProcess(t, strings.Replace(server.URL(), server.Address(), proxy.Address(), 1), delay).Target(artemis.Name, capabilities)
-	target.Sever = func(*testing.T) { proxy.Cut() }
+	target.Disconnect = func(*testing.T) { proxy.Cut() }
 	target.Put = func(t *testing.T, queue string, headers map[string]any, body []byte) {
 		putSTOMP(t, server.URL(), queue, headers, body)
 	}
@@ -52,7 +52,7 @@ func startInProcess(t *testing.T, address, delay string) *conformance.Mesh {
 	return conformance.Start(t, conformance.Options{Config: conformance.Adapter(artemis.Name, map[string]any{"url": address, "delay": delay})})
 }
 
-// putSTOMP publishes as a program does that knows STOMP alone.
+// putSTOMP publishes directly over STOMP, as an external producer does.
 func putSTOMP(t *testing.T, address, queue string, headers map[string]any, body []byte) {
 	t.Helper()
 	name, err := scope.Ledger{}.Parse(queue)
@@ -86,23 +86,22 @@ func putSTOMP(t *testing.T, address, queue string, headers map[string]any, body 
 	}
 }
 
-// TestArtemisPlain: on an acceptor that takes nothing off a destination the names
-// are whole. What one subscription's window does not hold is asked for by another,
-// and a name that the broker has for something else is refused.
-func TestArtemisPlain(t *testing.T) {
+// On an acceptor without destination prefixes, queues keep their full names. The test also covers
+// messages that exceed one subscription's window and a queue name that is bound to another address.
+func TestPlainAcceptor_KeepsFullDestinationNames(t *testing.T) {
 	a := live.SharedArtemis(t)
 	m := startInProcess(t, a.PlainURL(), config.DelayNative)
-	c, err := client.Connect(t.Context(), m.URL(), client.DrainWindow(0))
+	c, err := client.Connect(t.Context(), m.URL(), client.DrainTimeout(0))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if err := c.Close(context.Background()); err != nil && protocol.CodeOf(err) != protocol.CodeConflict { // it tells of the last one too
+		if err := c.Close(context.Background()); err != nil && protocol.CodeOf(err) != protocol.CodeConflict { // Close also reports the last publish error
 			t.Error(err)
 		}
 	})
 	publish := func(to client.Destination, data []byte) error {
-		return harness.Refusal(t, c, to, string(data))
+		return harness.TryPublish(t, c, to, string(data))
 	}
 	const large, size = 12, 300 << 10
 	for range large {
@@ -110,9 +109,9 @@ func TestArtemisPlain(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	harness.Await(t, "the queue to have what was confirmed", func() bool { return a.Depth(t, "/queue/plain/large") == large })
+	harness.Await(t, "the confirmed messages to be in the queue", func() bool { return a.Depth(t, "/queue/plain/large") == large })
 	if q := a.Queues(t)["/queue/plain/large"]; q.RoutingType != "ANYCAST" {
-		t.Errorf("the queue is %+v", q)
+		t.Errorf("got queue %+v, want ANYCAST", q)
 	}
 	running, done := make(chan int, large), make(chan struct{})
 	handle := func(_ context.Context, d *client.Delivery) error {
@@ -124,8 +123,8 @@ func TestArtemisPlain(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range large {
-		if n := harness.Receive(t, "all to be handled at once", running); n != size {
-			t.Errorf("it has %d bytes", n)
+		if n := harness.Receive(t, "all messages to be in flight", running); n != size {
+			t.Errorf("got a payload of %d bytes, want the published size", n)
 		}
 	}
 	close(done)
@@ -135,7 +134,7 @@ func TestArtemisPlain(t *testing.T) {
 	if _, err := c.Observe(t.Context(), "orders", func(_ context.Context, d *client.Delivery) error {
 		observed <- string(d.Data)
 		return nil
-	}, client.ID("audit")); err != nil {
+	}, client.ObserverID("audit")); err != nil {
 		t.Fatal(err)
 	}
 	if err := publish(client.Topic("orders"), []byte("x")); err != nil || harness.Receive(t, "the observer's copy", observed) != "x" {

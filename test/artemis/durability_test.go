@@ -7,7 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-func (p *place) durability() {
+func (p *fixture) durability() {
 	if got := p.publish(client.Queue("durability", "r"), "x").Durability; got != protocol.DurabilityFsync {
 		p.Errorf("got durability %q with a synced journal, want fsync", got)
 	}

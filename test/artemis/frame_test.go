@@ -16,28 +16,27 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// frames looks at what is said between a mesh and its broker.
-func frames(t *testing.T, server *live.Artemis) {
+// testFrames checks the STOMP frames exchanged between a mesh and its broker.
+func testFrames(t *testing.T, server *live.Artemis) {
 	tap := newTap(t, server)
-	p := on(t, server, tap.url())
-	for name, test := range map[string]func(*place, *wiretap){
-		"OfOutcomes": (*place).framesOfOutcomes, "Reissued": (*place).reissued,
-		"CopyUnconfirmed": (*place).copyUnconfirmed, "CopyUnwritten": (*place).copyUnwritten, "PublishUnconfirmed": (*place).publishUnconfirmed,
+	p := newFixture(t, server, tap.url())
+	for name, test := range map[string]func(*fixture, *wiretap){
+		"Outcomes": (*fixture).outcomeFrames, "RedeliveredOnSameConnection": (*fixture).redeliveredOnSameConnection,
+		"CopyUnconfirmed": (*fixture).copyUnconfirmed, "CopyUnwritten": (*fixture).copyUnwritten, "PublishUnconfirmed": (*fixture).publishUnconfirmed,
 	} {
 		t.Run(name, func(t *testing.T) {
-			test(&place{T: t, mesh: p.mesh.For(t), server: server, client: p.client}, tap)
+			test(&fixture{T: t, mesh: p.mesh.For(t), server: server, client: p.client}, tap)
 		})
 	}
-	if ids := tap.Stale(); len(ids) > 0 {
-		t.Errorf("the broker should not have been sent: %v", ids)
+	if ids := tap.Violations(); len(ids) > 0 {
+		t.Errorf("stale frames were sent to the broker: %v", ids)
 	}
-	p.noErrors()
+	p.checkNoErrorFrames()
 }
 
-// framesOfOutcomes: whatever a handler answers, nothing is refused or rolled back
-// over STOMP, a copy is confirmed before its original is acknowledged, and times
-// are told with their zone.
-func (p *place) framesOfOutcomes(tap *wiretap) {
+// outcomeFrames checks that no outcome causes a NACK, transaction or ERROR frame, that every SEND
+// is persistent and requests a receipt, and that timestamps include a time zone.
+func (p *fixture) outcomeFrames(tap *wiretap) {
 	p.handle("frames", "tasks", func(_ context.Context, d *client.Delivery) error {
 		switch {
 		case string(d.Data) == "rejected":
@@ -50,29 +49,30 @@ func (p *place) framesOfOutcomes(tap *wiretap) {
 	for _, data := range []string{"acknowledged", "rejected", "failed"} {
 		p.publish(client.Queue("frames", "tasks"), data)
 	}
-	p.awaitRest("frames", "tasks", 1)
+	p.awaitSettled("frames", "tasks", 1)
 	for _, f := range tap.frames(frame.NACK, frame.BEGIN, frame.COMMIT, frame.ABORT, frame.ERROR) {
-		p.Errorf("there is a frame %s %v", f.Command, f.Header)
+		p.Errorf("unexpected frame %s %v", f.Command, f.Header)
 	}
 	for _, f := range tap.frames(frame.SEND) {
 		if to := f.Header.Get(frame.Destination); strings.Contains(to, "frames") && (f.Header.Get(frame.Receipt) == "" || f.Header.Get("persistent") != "true") {
-			p.Errorf("sent to %s without a receipt, or not to be kept: %v", to, f.Header)
+			p.Errorf("SEND to %s is not persistent or requests no receipt: %v", to, f.Header)
 		}
 	}
 	subscribed := 0
 	for _, f := range tap.frames(frame.SUBSCRIBE) {
 		if strings.Contains(f.Header.Get(frame.Destination), "frames") {
 			subscribed++
-			p.timestamps(f)
+			p.checkTimestamps(f)
 		}
 	}
 	if subscribed == 0 {
-		p.Error("nobody subscribed to the queue")
+		p.Error("got no SUBSCRIBE frame for the queue")
 	}
 }
 
-// timestamps: each that a frame has is one of RFC 3339, and there is one.
-func (p *place) timestamps(f *frame.Frame) {
+// checkTimestamps checks that f has at least one timestamp header and that all are in RFC 3339
+// format.
+func (p *fixture) checkTimestamps(f *frame.Frame) {
 	p.Helper()
 	found := 0
 	for i := range f.Header.Len() {
@@ -82,7 +82,7 @@ func (p *place) timestamps(f *frame.Frame) {
 		}
 		found++
 		if _, err := time.Parse(time.RFC3339, value); err != nil {
-			p.Errorf("%s has %s: %v", f.Command, name, err)
+			p.Errorf("%s has an invalid %s: %v", f.Command, name, err)
 		}
 	}
 	if found == 0 {
@@ -90,19 +90,17 @@ func (p *place) timestamps(f *frame.Frame) {
 	}
 }
 
-// copyUnconfirmed: while the broker's receipt of a retry's copy does not come, the
-// original stays with the broker. It is not handled again when the connection is lost
-// meanwhile, since what its handler said is known.
-func (p *place) copyUnconfirmed(tap *wiretap) { p.copyInterrupted(tap, "unconfirmed", frame.RECEIPT) }
+// copyUnconfirmed checks that the original stays on the broker until the retry copy is confirmed.
+// If the connection drops meanwhile, the attempt does not run again, because its outcome is known.
+func (p *fixture) copyUnconfirmed(tap *wiretap) { p.copyInterrupted(tap, "unconfirmed", frame.RECEIPT) }
 
-// copyUnwritten: nor is it if the broker has not even got the copy.
-func (p *place) copyUnwritten(tap *wiretap) { p.copyInterrupted(tap, "unwritten", frame.SEND) }
+// copyUnwritten is like copyUnconfirmed, but the retry copy never reaches the broker.
+func (p *fixture) copyUnwritten(tap *wiretap) { p.copyInterrupted(tap, "unwritten", frame.SEND) }
 
-// copyInterrupted has the copy, or its receipt, not get through, and cuts the
-// connections.
-func (p *place) copyInterrupted(tap *wiretap, execution, lost string) {
+// copyInterrupted drops the retry copy or its receipt and then cuts the connections.
+func (p *fixture) copyInterrupted(tap *wiretap, execution, lost string) {
 	const backoff = time.Second
-	stopped := tap.stop(lost, func(f *frame.Frame) bool { return f.Header.Get(protocol.HeaderAttempt) == "2" })
+	stopped := tap.holdNext(lost, func(f *frame.Frame) bool { return f.Header.Get(protocol.HeaderAttempt) == "2" })
 	deliveries, _ := p.work(execution, "tasks", client.Backoff(backoff))
 	p.publish(client.Queue(execution, "tasks"), "x")
 	first := harness.Receive(p, "the first attempt", deliveries)
@@ -110,98 +108,97 @@ func (p *place) copyInterrupted(tap *wiretap, execution, lost string) {
 	first.End <- errFails
 	harness.Receive(p, "the copy to be interrupted", stopped)
 	if q := p.server.Queues(p)[execution+"/tasks"]; q.Delivering != 1 {
-		p.Errorf("the original was let go: %+v", q)
+		p.Errorf("original was acknowledged before its copy was confirmed: %+v", q)
 	}
 	tap.Cut()
-	tap.Mend()
+	tap.Restore()
 	second := harness.Receive(p, "the second attempt", deliveries)
 	if waited := time.Since(failed); second.Attempt != 2 || waited < backoff {
-		p.Errorf("attempt %d comes after %v", second.Attempt, waited)
+		p.Errorf("got attempt %d after %v, want attempt 2 after the backoff", second.Attempt, waited)
 	}
 	second.End <- nil
-	p.awaitRest(execution, "tasks", 0)
+	p.awaitSettled(execution, "tasks", 0)
 	p.awaitDrained(execution + "/tasks")
 	if q := p.mesh.Queue(execution, "tasks"); q.Counters[protocol.CountDelivered] != 2 || q.Counters[protocol.CountRetried] != 1 {
-		p.Errorf("counted are %v", q.Counters)
+		p.Errorf("unexpected counters %v", q.Counters)
 	}
 }
 
-// publishUnconfirmed: what was stored and not confirmed, since the connection was lost,
-// and is published again with its id, is one message.
-func (p *place) publishUnconfirmed(tap *wiretap) {
-	stopped := tap.stop(frame.RECEIPT, func(f *frame.Frame) bool { return string(f.Body) == "in doubt" })
+// publishUnconfirmed checks that a publish whose receipt was lost is delivered once after it is
+// retried with the same dedup id.
+func (p *fixture) publishUnconfirmed(tap *wiretap) {
+	stopped := tap.holdNext(frame.RECEIPT, func(f *frame.Frame) bool { return string(f.Body) == "in doubt" })
 	publish := func() error {
 		_, err := p.client.Publish(p.Context(), client.Queue("doubt", "tasks"), []byte("in doubt"), client.DedupID("once"))
 		return err
 	}
-	said := make(chan error, 1)
-	go func() { said <- publish() }()
+	result := make(chan error, 1)
+	go func() { result <- publish() }()
 	harness.Receive(p, "the receipt to be lost", stopped)
 	tap.Cut()
-	tap.Mend()
-	if harness.Receive(p, "an answer", said) != nil { // else the client has published it again itself
-		harness.Await(p, "it to be published again", func() bool { return publish() == nil })
+	tap.Restore()
+	if harness.Receive(p, "the publish result", result) != nil { // otherwise the client has already retried
+		harness.Await(p, "the publish retry to succeed", func() bool { return publish() == nil })
 	}
-	harness.Await(p, "both to be there", func() bool { return p.server.Depth(p, "doubt/tasks") == 2 })
+	harness.Await(p, "both copies to be on the broker", func() bool { return p.server.Depth(p, "doubt/tasks") == 2 })
 	deliveries, _ := p.work("doubt", "tasks")
 	harness.Receive(p, "the message", deliveries).End <- nil
-	p.awaitRest("doubt", "tasks", 0)
+	p.awaitSettled("doubt", "tasks", 0)
 	p.awaitDrained("doubt/tasks")
 	if q := p.mesh.Queue("doubt", "tasks"); q.Counters[protocol.CountDelivered] != 1 || q.Counters[protocol.CountPublished] != 1 {
-		p.Errorf("counted are %v", q.Counters)
+		p.Errorf("unexpected counters %v", q.Counters)
 	}
 }
 
-// connectionCut: what was delivered on a connection that is gone is not
-// settled any more, under load neither: nothing stale is acknowledged, so the
-// broker has nothing to complain of, and connections are made again once.
-func connectionCut(t *testing.T, server *live.Artemis) {
-	const inHand, cuts = 100, 3
+// testConnectionCut checks that deliveries from a closed connection are never acknowledged, even
+// under load, and that each cut causes only one reconnect.
+func testConnectionCut(t *testing.T, server *live.Artemis) {
+	const inFlight, cuts = 100, 3
 	tap := newTap(t, server)
-	p := on(t, server, tap.url())
-	deliveries, _ := p.work("cut", "tasks", client.Concurrency(inHand))
-	for range inHand {
+	p := newFixture(t, server, tap.url())
+	deliveries, _ := p.work("cut", "tasks", client.Concurrency(inFlight))
+	for range inFlight {
 		p.publish(client.Queue("cut", "tasks"), "x")
 	}
-	made := 0
+	connections := 0
 	for range cuts {
-		running := p.take(deliveries, inHand)
-		made = max(made, tap.Made())
-		before := p.mesh.Counted(protocol.CountSuperseded)
+		running := p.take(deliveries, inFlight)
+		connections = max(connections, tap.ConnCount())
+		before := p.mesh.Counter(protocol.CountSuperseded)
 		tap.Cut()
-		harness.Await(t, "the broker to be missed", func() bool { return !p.mesh.Ready() })
+		harness.Await(t, "the broker to be unavailable", func() bool { return !p.mesh.Ready() })
 		for _, d := range running {
 			d.End <- nil
 		}
-		harness.Await(t, "the answers to be superseded", func() bool { return p.mesh.Counted(protocol.CountSuperseded) >= before+inHand })
-		tap.Mend()
+		harness.Await(t, "the outcomes to be superseded", func() bool { return p.mesh.Counter(protocol.CountSuperseded) >= before+inFlight })
+		tap.Restore()
 	}
-	harness.AwaitWithin(t, 2*harness.Guard, "all to be handled", func() bool {
+	harness.AwaitWithin(t, 2*harness.Timeout, "all messages to be handled", func() bool {
 		for len(deliveries) > 0 {
 			(<-deliveries).End <- nil
 		}
-		return p.mesh.Queue("cut", "tasks").Counters[protocol.CountAcknowledged] == inHand
+		return p.mesh.Queue("cut", "tasks").Counters[protocol.CountAcknowledged] == inFlight
 	})
-	p.awaitRest("cut", "tasks", 0)
-	if again := tap.Made(); again > 2*made {
-		t.Errorf("%d connections were made in all, %d before the last of %d cuts", again, made, cuts)
+	p.awaitSettled("cut", "tasks", 0)
+	if again := tap.ConnCount(); again > 2*connections {
+		t.Errorf("opened %d connections in total, %d before the last of %d cuts", again, connections, cuts)
 	}
-	if lost := p.mesh.Counted(protocol.CountLost); lost != 0 {
-		t.Errorf("%d are counted as lost", lost)
+	if lost := p.mesh.Counter(protocol.CountLost); lost != 0 {
+		t.Errorf("got %d lost outcomes, want 0", lost)
 	}
-	if ids := tap.Stale(); len(ids) > 0 {
-		t.Errorf("the broker should not have been sent: %v", ids)
+	if ids := tap.Violations(); len(ids) > 0 {
+		t.Errorf("stale frames were sent to the broker: %v", ids)
 	}
-	p.noErrors()
+	p.checkNoErrorFrames()
 }
 
-// take takes so many deliveries, each at its first attempt.
-func (p *place) take(deliveries <-chan harness.Taken, n int) (taken []harness.Taken) {
+// take receives n deliveries and checks that each is a first attempt.
+func (p *fixture) take(deliveries <-chan harness.ManualDelivery, n int) (taken []harness.ManualDelivery) {
 	p.Helper()
 	for range n {
 		d := harness.Receive(p, "a handler to run", deliveries)
 		if d.Attempt != 1 {
-			p.Errorf("a message is at attempt %d that never failed", d.Attempt)
+			p.Errorf("got attempt %d without a failure, want 1", d.Attempt)
 		}
 		taken = append(taken, d)
 	}

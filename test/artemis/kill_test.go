@@ -16,12 +16,12 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// TestDelays checks that every retry waits for its own delay, that a short delay overtakes
-// a long one, and that scheduled messages survive a broker crash without a duplicate.
-func TestDelays(t *testing.T) {
+// Every retry waits for its own delay, a short delay overtakes a long one, and scheduled messages
+// survive a broker crash without a duplicate.
+func TestRetryDelays_AreIndependentAndSurviveBrokerKill(t *testing.T) {
 	t.Parallel()
 	server := live.StartArtemis(t)
-	p := on(t, server, server.URL())
+	p := newFixture(t, server, server.URL())
 	deliveries, _ := p.work("delays", "tasks", client.MaxRetries(9), client.Backoff(time.Second), client.Concurrency(1))
 	due := map[string]time.Time{}
 	expect := func(data string, attempt int, result error, delay time.Duration) {
@@ -53,17 +53,16 @@ func TestDelays(t *testing.T) {
 	expect("long", 2, nil, 0)
 	expect("short", 4, nil, 0)
 	harness.Await(t, "the broker's queue to be empty", func() bool { return server.Depth(t, "delays/tasks") == 0 })
-	p.awaitRest("delays", "tasks", 0)
+	p.awaitSettled("delays", "tasks", 0)
 	if n := len(deliveries); n > 0 {
 		t.Errorf("got %d duplicate deliveries, want 0", n)
 	}
 }
 
-const backoff = 100 * time.Millisecond // of loads
+const backoff = 100 * time.Millisecond // retry backoff of the load tests
 
-// moments are those at which a broker is killed: just after it was sent a frame that
-// a client wants to be sure of.
-var moments = []struct {
+// killPoints lists the frames after which the broker is killed.
+var killPoints = []struct {
 	name string
 	is   func(*frame.Frame) bool
 }{
@@ -72,7 +71,7 @@ var moments = []struct {
 	{"a retry", func(f *frame.Frame) bool { return attemptSent(f) == "2" }},
 }
 
-// attemptSent is the attempt of the message that is sent to the queue.
+// attemptSent returns the attempt header of a SEND to the test queue, or "" for any other frame.
 func attemptSent(f *frame.Frame) string {
 	if f.Command != frame.SEND || f.Header.Get(frame.Destination) != "/queue/kill/tasks" {
 		return ""
@@ -80,47 +79,45 @@ func attemptSent(f *frame.Frame) string {
 	return f.Header.Get(protocol.HeaderAttempt)
 }
 
-// TestKilledBroker: the broker is killed in the middle of publishes, settlements and
-// retries, three times of each, while others are under way. Each message that was
-// confirmed is handled in the end, or dead, and after each start messages flow within
-// seconds, over as many connections as before.
-func TestKilledBroker(t *testing.T) {
+// The broker is killed under load during a publish, an acknowledgment and a retry. Every confirmed
+// message must be handled or dead-lettered, and the number of connections must not grow.
+func TestBrokerKill_LosesNoConfirmedMessage(t *testing.T) {
 	t.Parallel()
 	server := live.StartArtemis(t)
 	tap := newTap(t, server)
-	tap.forget()
-	p := on(t, server, tap.url())
-	l := harness.BeginLoad(t, p.mesh, "kill", backoff, client.Backoff(backoff))
+	tap.stopRecording()
+	p := newFixture(t, server, tap.url())
+	l := harness.StartLoad(t, p.mesh, "kill", backoff, client.Backoff(backoff))
 	harness.Await(t, "all kinds of messages", func() bool {
 		q := p.mesh.Queue("kill", "tasks")
 		return q.Dead > 0 && q.Counters[protocol.CountRetried] > 0 && q.Counters[protocol.CountAcknowledged] > 10
 	})
 	now, _ := server.Connections(t)
 	for range harness.Rounds(t, 3, 20) {
-		for _, moment := range moments {
-			harness.Receive(t, moment.name, tap.heard(moment.is))
+		for _, moment := range killPoints {
+			harness.Receive(t, moment.name, tap.notifyOn(moment.is))
 			l.Fault(func() {
 				server.Kill(t)
 				server.Start(t)
 			})
 			if again, ever := server.Connections(t); ever > 2*now {
-				t.Errorf("%d connections are there and %d were made after the start, %d before", again, ever, now)
+				t.Errorf("got %d open and %d total connections after the restart, had %d before", again, ever, now)
 			}
 		}
 	}
 	p.finish(l)
-	if ids := tap.Stale(); len(ids) > 0 {
-		t.Errorf("the broker should not have been sent: %v", ids)
+	if ids := tap.Violations(); len(ids) > 0 {
+		t.Errorf("stale frames were sent to the broker: %v", ids)
 	}
-	p.noErrors()
+	p.checkNoErrorFrames()
 }
 
-// failingLink: the link to the broker is cut, falls silent and is slow. Nothing
-// is lost, and there is no storm of connections and errors.
-func failingLink(t *testing.T, server *live.Artemis) {
+// testNetworkFaults cuts, stalls and slows the link to the broker. It checks that no message is
+// lost and that there is no reconnect storm.
+func testNetworkFaults(t *testing.T, server *live.Artemis) {
 	link := harness.NewLink(t, server.Address())
-	p := on(t, server, strings.Replace(server.URL(), server.Address(), link.Address(), 1))
-	l := harness.BeginLoad(t, p.mesh, "link", backoff, client.Backoff(backoff))
+	p := newFixture(t, server, strings.Replace(server.URL(), server.Address(), link.Address(), 1))
+	l := harness.StartLoad(t, p.mesh, "link", backoff, client.Backoff(backoff))
 	l.Progress(100)
 	_, before := server.Connections(t)
 	now, _ := server.Connections(t)
@@ -131,95 +128,93 @@ func failingLink(t *testing.T, server *live.Artemis) {
 			if name == "slow" {
 				l.Progress(20)
 			} else {
-				harness.Await(t, "the broker to be missed while the link is "+name, func() bool { return !p.mesh.Ready() })
+				harness.Await(t, "the broker to be unavailable while the link is "+name, func() bool { return !p.mesh.Ready() })
 			}
-			link.Mend()
+			link.Restore()
 		})
 	}
 	p.finish(l)
-	p.purgedAway(link)
+	p.purgeDuringOutage(link)
 	if _, after := server.Connections(t); after-before > 10*now {
-		t.Errorf("%d connections were made, of %d at a time", after-before, now)
+		t.Errorf("reconnect storm: opened %d connections, normally uses %d", after-before, now)
 	}
-	p.noErrors()
+	p.checkNoErrorFrames()
 }
 
-// purgedAway: an execution that is purged while its broker is away leaves nothing there
-// once it is back.
-func (p *place) purgedAway(link *harness.Link) {
+// purgeDuringOutage checks that the queue of an execution purged during a broker outage is deleted
+// after the broker returns.
+func (p *fixture) purgeDuringOutage(link *harness.Link) {
 	p.Helper()
 	p.publish(client.Queue("purged", "tasks"), "x")
 	link.Cut()
-	harness.Await(p, "the broker to be missed", func() bool { return !p.mesh.Ready() })
+	harness.Await(p, "the broker to be unavailable", func() bool { return !p.mesh.Ready() })
 	if _, err := p.mesh.Close("purged", true); err != nil {
 		p.Fatal(err)
 	}
-	link.Mend()
+	link.Restore()
 	harness.Await(p, "its queue to be gone", func() bool { return p.server.Depth(p, "purged/tasks") == -1 })
 }
 
-// finish ends a load: the mesh has lost nothing, and the broker has given up nothing of
-// its own.
-func (p *place) finish(l *harness.Load) {
+// finish ends the load and checks that no message was lost or moved to the broker's own DLQ.
+func (p *fixture) finish(l *harness.Load) {
 	p.Helper()
 	l.Finish()
 	if n := p.server.Depth(p, "DLQ"); n != 0 {
-		p.Errorf("the broker has given up %d messages of its own", n)
+		p.Errorf("got %d messages in the broker's own DLQ, want 0", n)
 	}
 }
 
-// A broker that cannot be reached fails the start, with its address and without its
-// password.
-func TestUnreachableBroker(t *testing.T) {
+// The error must contain the broker's address but not its password.
+func TestStartup_FailsOnUnreachableBroker(t *testing.T) {
 	t.Parallel()
 	up := harness.Up(t, filepath.Join(t.TempDir(), "data"), harness.OnArtemis(t, "stomp://waybill:s3cret@127.0.0.1:1")...)
-	if code := up.Exit(harness.Guard); code == 0 {
-		t.Error("it exits with 0")
+	if code := up.Exit(harness.Timeout); code == 0 {
+		t.Error("got exit code 0, want a failure")
 	}
 	if out := up.Output(); !strings.Contains(out, "127.0.0.1:1") || strings.Contains(out, "s3cret") {
-		t.Errorf("it says %q", out)
+		t.Errorf("unexpected output %q", out)
 	}
 }
 
-// TestPolicy: what a broker does on its own does not count, or it is not used.
-func TestPolicy(t *testing.T) { //nolint:tparallel // the second spoils the broker for the first
+func TestBrokerPolicy_IsBypassedOrRejected(t *testing.T) { //nolint:tparallel // the second subtest changes settings that the first relies on
 	t.Parallel()
 	server := live.StartArtemis(t)
-	t.Run("OwnBound", func(t *testing.T) { ownBound(t, server) })
-	t.Run("Settings", func(t *testing.T) { settings(t, server) })
+	t.Run("RedeliveryLimit", func(t *testing.T) { testRedeliveryLimit(t, server) })
+	t.Run("Settings", func(t *testing.T) { testUnsafeSettings(t, server) })
 }
 
-// ownBound has the broker close the mesh's connections more often than Artemis's default
+// testRedeliveryLimit has the broker close the mesh's connections more often than Artemis's default
 // max-delivery-attempts. The redeliveries must not consume an attempt or drop the message.
-func ownBound(t *testing.T, server *live.Artemis) {
+func testRedeliveryLimit(t *testing.T, server *live.Artemis) {
 	const defaultMaxDeliveries = 10
 	const rounds = defaultMaxDeliveries + 2
-	p := on(t, server, server.URL())
-	deliveries, _ := p.work("bound", "tasks", client.Concurrency(2*rounds)) // each handler runs on
+	p := newFixture(t, server, server.URL())
+	deliveries, _ := p.work("bound", "tasks", client.Concurrency(2*rounds)) // interrupted handlers keep running
 	p.publish(client.Queue("bound", "tasks"), "x")
 	for range rounds {
 		harness.Receive(t, "the message", deliveries)
 		server.CloseConnections(t)
 	}
 	server.Manage(t, nil, "", "addAddressSettings(java.lang.String,java.lang.String)", "narrow/tasks", `{"maxDeliveryAttempts":1}`)
-	harness.Await(t, "a queue with a bound of its own to be told of", func() bool {
+	harness.Await(t, "a warning about the queue's delivery limit", func() bool {
 		p.publish(client.Queue("narrow", "tasks"), "x")
-		said := p.mesh.Process().Output()
-		return strings.Contains(said, "in the queue narrow/tasks instead of the mesh") && strings.Contains(said, "max-delivery-attempts is 1")
+		result := p.mesh.Process().Output()
+		return strings.Contains(result, "for queue narrow/tasks overrides Waybill") && strings.Contains(result, "max-delivery-attempts is 1")
 	})
 	d := harness.Receive(t, "the message", deliveries)
 	if d.Attempt != 1 {
-		t.Errorf("lost connections have made it attempt %d", d.Attempt)
+		t.Errorf("got attempt %d after lost connections, want 1", d.Attempt)
 	}
 	d.End <- nil
-	p.awaitRest("bound", "tasks", 0)
+	p.awaitSettled("bound", "tasks", 0)
 	if n := server.Depth(t, "DLQ"); n != 0 {
-		t.Errorf("the broker has given up %d messages", n)
+		t.Errorf("got %d messages in the broker's own DLQ, want 0", n)
 	}
 }
 
-// settings that would act instead of the mesh fail the start, and are named.
-func settings(t *testing.T, server *live.Artemis) {
+// testUnsafeSettings checks that startup fails on broker settings that override the mesh's retry
+// policy, and that the error names the setting.
+func testUnsafeSettings(t *testing.T, server *live.Artemis) {
 	for setting, json := range map[string]string{
 		"max-delivery-attempts": `{"maxDeliveryAttempts":1}`,
 		"address-full-policy":   `{"maxDeliveryAttempts":-1,"addressFullMessagePolicy":"DROP"}`,
@@ -227,8 +222,8 @@ func settings(t *testing.T, server *live.Artemis) {
 	} {
 		server.Manage(t, nil, "", "addAddressSettings(java.lang.String,java.lang.String)", "#", json)
 		up := harness.Up(t, filepath.Join(t.TempDir(), "data"), harness.OnArtemis(t, server.URL())...)
-		if code := up.Exit(harness.Guard); code == 0 || !strings.Contains(up.Output(), setting) {
-			t.Errorf("with %s it ends with %d and says %q", json, code, up.Output())
+		if code := up.Exit(harness.Timeout); code == 0 || !strings.Contains(up.Output(), setting) {
+			t.Errorf("with %s: got exit code %d and output %q", json, code, up.Output())
 		}
 	}
 }

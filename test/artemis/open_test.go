@@ -13,7 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 )
 
-// open opens a broker and closes it.
+// open opens and closes a driver and returns the error from opening it.
 func open(t *testing.T, at string) error {
 	t.Helper()
 	b, err := artemis.New(artemis.Options{URL: at})
@@ -27,16 +27,15 @@ func open(t *testing.T, at string) error {
 	return opened
 }
 
-// A broker whose settings would lose messages, or bring them back late, is not
-// used, and the setting is named.
-func TestSettings(t *testing.T) {
+// Settings that would lose or delay messages are rejected with an error that names the setting.
+func TestOpen_RejectsUnsafeAddressSettings(t *testing.T) {
 	server := live.SharedArtemis(t)
 	for _, at := range []string{server.URL(), server.PlainURL()} {
 		if err := open(t, at); err != nil {
-			t.Errorf("a broker that is set up well: %v", err)
+			t.Errorf("opening a correctly configured broker: %v", err)
 		}
 	}
-	const match = "waybill/check" // an address of an execution's, where prefixes are taken off
+	const match = "waybill/check" // an execution's address on an acceptor that strips prefixes
 	for settings, name := range map[string]string{
 		`{"maxDeliveryAttempts":5}`:                                              "max-delivery-attempts",
 		`{"redeliveryDelay":100}`:                                                "redelivery-delay",
@@ -55,15 +54,13 @@ func TestSettings(t *testing.T) {
 		case name == "" && err != nil:
 			t.Errorf("with %s: %v", settings, err)
 		case name != "" && (protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), name+" is ")):
-			t.Errorf("with %s: %v, which does not name %s", settings, err, name)
+			t.Errorf("with %s: got %v, want an error that names %s", settings, err, name)
 		}
 		server.Manage(t, nil, "", "removeAddressSettings(java.lang.String)", match)
 	}
 }
 
-// What is no Artemis, or does not let the mesh in, is refused with its address and
-// without the password.
-func TestNotReached(t *testing.T) {
+func TestOpen_ReportsConnectionErrorsWithoutPassword(t *testing.T) {
 	server := live.SharedArtemis(t)
 	at, err := url.Parse(server.URL())
 	if err != nil {
@@ -80,8 +77,8 @@ func TestNotReached(t *testing.T) {
 	}{
 		"a wrong password": {"stomp://waybill:s3cret@" + at.Host, protocol.CodeForbidden},
 		"TLS":              {"stomps://waybill:s3cret@" + at.Host, protocol.CodeUnavailable},
-		"nobody":           {"stomp://waybill:s3cret@127.0.0.1:1", protocol.CodeUnavailable},
-		"silence":          {"stomp://waybill:s3cret@" + mute.Addr().String(), protocol.CodeUnavailable},
+		"refused":          {"stomp://waybill:s3cret@127.0.0.1:1", protocol.CodeUnavailable},
+		"no reply":         {"stomp://waybill:s3cret@" + mute.Addr().String(), protocol.CodeUnavailable},
 	} {
 		host := reached.at[strings.LastIndex(reached.at, "@")+1:]
 		if err := open(t, reached.at); protocol.CodeOf(err) != reached.code || !strings.Contains(err.Error(), host) || strings.Contains(err.Error(), "s3cret") {

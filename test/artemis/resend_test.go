@@ -21,13 +21,13 @@ import (
 type stall struct {
 	held, resent chan struct{}
 	first        *frame.Frame
-	conn         *harness.Call[*frame.Frame, *call] // the connection of the repeat
+	conn         *harness.TappedConn[*frame.Frame, *tappedConn] // the connection of the repeat
 }
 
 func stallFirstCopy(t *testing.T, tap *wiretap, match func(*frame.Frame) bool) *stall {
 	t.Helper()
 	s := &stall{held: make(chan struct{}), resent: make(chan struct{})}
-	tap.Hold(func(c *harness.Call[*frame.Frame, *call], f *frame.Frame) bool {
+	tap.Drop(func(c *harness.TappedConn[*frame.Frame, *tappedConn], f *frame.Frame) bool {
 		if f == nil || f.Command != frame.SEND || s.conn != nil || !match(f) {
 			return false
 		}
@@ -54,7 +54,7 @@ func (s *stall) cut(t *testing.T, tap *wiretap) {
 	t.Helper()
 	harness.Receive(t, "the first copy", s.held)
 	tap.Cut()
-	tap.Mend()
+	tap.Restore()
 	harness.Receive(t, "the re-sent copy", s.resent)
 }
 
@@ -71,7 +71,7 @@ func (s *stall) release(t *testing.T) {
 func stalledRetryCopy(t *testing.T, server *live.Artemis) {
 	const messages = 30
 	tap := newTap(t, server)
-	p := on(t, server, tap.url())
+	p := newFixture(t, server, tap.url())
 	s := stallFirstCopy(t, tap, func(f *frame.Frame) bool { return f.Header.Get(protocol.HeaderAttempt) == "2" })
 	handled := make(chan string, 2*messages)
 	p.handle("stalled", "retry", func(_ context.Context, d *client.Delivery) error {
@@ -88,7 +88,7 @@ func stalledRetryCopy(t *testing.T, server *live.Artemis) {
 		seen[harness.Receive(t, "all 30 messages", handled)] = true
 	}
 	p.awaitDrained("stalled/retry")
-	acknowledged := tap.heard(func(f *frame.Frame) bool { return f.Command == frame.ACK })
+	acknowledged := tap.notifyOn(func(f *frame.Frame) bool { return f.Command == frame.ACK })
 	s.release(t)
 	harness.Receive(t, "the late copy to be acknowledged", acknowledged)
 	if len(handled) != 0 {
@@ -99,7 +99,7 @@ func stalledRetryCopy(t *testing.T, server *live.Artemis) {
 // stalledDeadLetter checks that the original stays in its queue until the dead letter is visible.
 func stalledDeadLetter(t *testing.T, server *live.Artemis) {
 	tap := newTap(t, server)
-	p := on(t, server, tap.url())
+	p := newFixture(t, server, tap.url())
 	s := stallFirstCopy(t, tap, func(f *frame.Frame) bool { return strings.HasSuffix(f.Header.Get(frame.Destination), ".dlq") })
 	p.handle("stalled", "dead", func(context.Context, *client.Delivery) error { return client.Reject(errFails) })
 	p.publish(client.Queue("stalled", "dead"), "x")
@@ -109,5 +109,5 @@ func stalledDeadLetter(t *testing.T, server *live.Artemis) {
 		t.Errorf("got %d originals while the dead letter is invisible, want 1", got)
 	}
 	s.release(t)
-	p.awaitRest("stalled", "dead", 1)
+	p.awaitSettled("stalled", "dead", 1)
 }

@@ -15,45 +15,45 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// wire reads and writes STOMP; a heart-beat is no frame.
-var wire = harness.Wire[*frame.Frame]{
+// wire reads and writes STOMP frames. A heartbeat is a nil frame.
+var wire = harness.Codec[*frame.Frame]{
 	Reader: func(from io.Reader) func() (*frame.Frame, error) { return frame.NewReader(from).Read },
 	Writer: func(to io.Writer) func(*frame.Frame) error { return frame.NewWriter(to).Write },
 }
 
-// wiretap hears what is said between a mesh and Artemis.
+// wiretap records the frames between a mesh and Artemis.
 type wiretap struct {
-	*harness.Wiretap[*frame.Frame, *call]
+	*harness.Wiretap[*frame.Frame, *tappedConn]
 
-	target  *url.URL
-	forgets bool                    // the frames that it has heard
-	waiting func(*frame.Frame) bool // what somebody wants to hear
-	told    chan struct{}
+	target        *url.URL
+	discardFrames bool                    // do not record frames
+	match         func(*frame.Frame) bool // selects the frame that closes matched
+	matched       chan struct{}
 }
 
-// call is one connection.
-type call struct {
-	tap    *wiretap
-	frames []*frame.Frame    // the client's and the broker's, as they came
-	open   map[string]string // subscriptions of deliveries by the id that acknowledges them
-	stale  []string          // what the broker answers with an ERROR
-	left   bool              // the client has said that it goes
+// tappedConn is the state of one connection through the wiretap.
+type tappedConn struct {
+	tap          *wiretap
+	frames       []*frame.Frame    // both directions, in arrival order
+	open         map[string]string // subscription of each unacknowledged delivery, by ack id
+	stale        []string          // frames that the broker would reject with an ERROR
+	disconnected bool              // the client has sent DISCONNECT
 }
 
 // Hear implements harness.Ear.
-func (c *call) Hear(f *frame.Frame) {
+func (c *tappedConn) OnFrame(f *frame.Frame) {
 	if f == nil {
 		return
 	}
-	if !c.tap.forgets {
+	if !c.tap.discardFrames {
 		c.frames = append(c.frames, f)
 	}
-	if c.tap.waiting != nil && c.tap.waiting(f) {
-		close(c.tap.told)
-		c.tap.waiting = nil
+	if c.tap.match != nil && c.tap.match(f) {
+		close(c.tap.matched)
+		c.tap.match = nil
 	}
-	if c.left && f.Command != frame.RECEIPT && f.Command != frame.MESSAGE {
-		c.stale = append(c.stale, f.Command+" after it had taken leave")
+	if c.disconnected && f.Command != frame.RECEIPT && f.Command != frame.MESSAGE {
+		c.stale = append(c.stale, f.Command+" after DISCONNECT")
 	}
 	switch f.Command {
 	case frame.MESSAGE:
@@ -65,12 +65,12 @@ func (c *call) Hear(f *frame.Frame) {
 		}
 		delete(c.open, id)
 	case frame.DISCONNECT:
-		c.left = true
+		c.disconnected = true
 	}
 }
 
 // Stale implements harness.Ear.
-func (c *call) Stale() []string { return c.stale }
+func (c *tappedConn) Violations() []string { return c.stale }
 
 func newTap(t *testing.T, server *live.Artemis) *wiretap {
 	t.Helper()
@@ -79,27 +79,29 @@ func newTap(t *testing.T, server *live.Artemis) *wiretap {
 		t.Fatal(err)
 	}
 	p := &wiretap{target: target}
-	p.Wiretap = harness.NewWiretap(t, target.Host, wire, func() *call { return &call{tap: p, open: map[string]string{}} })
+	p.Wiretap = harness.NewWiretap(t, target.Host, wire, func() *tappedConn { return &tappedConn{tap: p, open: map[string]string{}} })
 	return p
 }
 
-// url is that of the broker, through the tap.
+// url returns the broker URL that leads through the wiretap.
 func (p *wiretap) url() string {
 	at := *p.target
 	at.Host = p.Address()
 	return at.String()
 }
 
-// locked has f done while nothing passes.
-func (p *wiretap) locked(f func()) { p.Calls(func([]*harness.Call[*frame.Frame, *call]) { f() }) }
+// locked runs f while no frame is forwarded.
+func (p *wiretap) locked(f func()) {
+	p.WithConns(func([]*harness.TappedConn[*frame.Frame, *tappedConn]) { f() })
+}
 
-// reissue has the broker take back what it has delivered from a queue, and deliver
-// it again to the same subscription.
-func (p *wiretap) reissue(t *testing.T, destination string) {
+// forceRedelivery makes the broker redeliver a queue's unacknowledged messages to the same
+// subscription.
+func (p *wiretap) forceRedelivery(t *testing.T, destination string) {
 	t.Helper()
 	c, subscribe := p.subscription(destination)
 	if c == nil {
-		t.Fatalf("nobody is subscribed to %s", destination)
+		t.Fatalf("no subscription to %s", destination)
 	}
 	for _, f := range []*frame.Frame{frame.New(frame.UNSUBSCRIBE, frame.Id, subscribe.Header.Get(frame.Id)), subscribe} {
 		if err := c.Send(f); err != nil {
@@ -108,12 +110,11 @@ func (p *wiretap) reissue(t *testing.T, destination string) {
 	}
 }
 
-// subscription is the newest to a queue, of which nothing may be acknowledged any
-// more.
-func (p *wiretap) subscription(destination string) (at *harness.Call[*frame.Frame, *call], subscribe *frame.Frame) {
-	p.Calls(func(all []*harness.Call[*frame.Frame, *call]) {
+// subscription returns the newest subscription to a queue and marks its open deliveries as stale.
+func (p *wiretap) subscription(destination string) (at *harness.TappedConn[*frame.Frame, *tappedConn], subscribe *frame.Frame) {
+	p.WithConns(func(all []*harness.TappedConn[*frame.Frame, *tappedConn]) {
 		for _, c := range all {
-			for _, f := range c.Ear.frames {
+			for _, f := range c.Hook.frames {
 				if f.Command == frame.SUBSCRIBE && f.Header.Get(frame.Destination) == destination {
 					at, subscribe = c, f
 				}
@@ -121,19 +122,19 @@ func (p *wiretap) subscription(destination string) (at *harness.Call[*frame.Fram
 		}
 		if at != nil {
 			id := subscribe.Header.Get(frame.Id)
-			maps.DeleteFunc(at.Ear.open, func(_, subscription string) bool { return subscription == id })
+			maps.DeleteFunc(at.Hook.open, func(_, subscription string) bool { return subscription == id })
 		}
 	})
 	return at, subscribe
 }
 
-// stop keeps back the next of such messages on its way to the broker, or its receipt,
-// and says so.
-func (p *wiretap) stop(command string, which func(*frame.Frame) bool) <-chan struct{} {
+// holdNext withholds the next SEND that matches which, or its RECEIPT, as selected by command. The
+// returned channel is closed when that happens.
+func (p *wiretap) holdNext(command string, which func(*frame.Frame) bool) <-chan struct{} {
 	stopped := make(chan struct{})
-	var sender *harness.Call[*frame.Frame, *call]
+	var sender *harness.TappedConn[*frame.Frame, *tappedConn]
 	receipt, done := "", false
-	p.Hold(func(c *harness.Call[*frame.Frame, *call], f *frame.Frame) bool {
+	p.Drop(func(c *harness.TappedConn[*frame.Frame, *tappedConn], f *frame.Frame) bool {
 		if f == nil || done {
 			return false
 		}
@@ -150,21 +151,20 @@ func (p *wiretap) stop(command string, which func(*frame.Frame) bool) <-chan str
 	return stopped
 }
 
-// forget has the tap not keep frames.
-func (p *wiretap) forget() { p.locked(func() { p.forgets = true }) }
+func (p *wiretap) stopRecording() { p.locked(func() { p.discardFrames = true }) }
 
-// heard is closed when the next such frame comes by.
-func (p *wiretap) heard(which func(*frame.Frame) bool) <-chan struct{} {
-	told := make(chan struct{})
-	p.locked(func() { p.waiting, p.told = which, told })
-	return told
+// notifyOn returns a channel that is closed when the next matching frame passes.
+func (p *wiretap) notifyOn(which func(*frame.Frame) bool) <-chan struct{} {
+	result := make(chan struct{})
+	p.locked(func() { p.match, p.matched = which, result })
+	return result
 }
 
-// frames are those of these commands, of all connections.
+// frames returns the recorded frames of all connections that have one of the given commands.
 func (p *wiretap) frames(commands ...string) (found []*frame.Frame) {
-	p.Calls(func(all []*harness.Call[*frame.Frame, *call]) {
+	p.WithConns(func(all []*harness.TappedConn[*frame.Frame, *tappedConn]) {
 		for _, c := range all {
-			for _, f := range c.Ear.frames {
+			for _, f := range c.Hook.frames {
 				if slices.Contains(commands, f.Command) {
 					found = append(found, f)
 				}
@@ -174,11 +174,11 @@ func (p *wiretap) frames(commands ...string) (found []*frame.Frame) {
 	return found
 }
 
-// torn is how many connections ended of which the mesh has not taken leave.
-func (p *wiretap) torn() (n int) {
-	p.Calls(func(all []*harness.Call[*frame.Frame, *call]) {
+// abortedConns returns the number of connections that ended without a DISCONNECT.
+func (p *wiretap) abortedConns() (n int) {
+	p.WithConns(func(all []*harness.TappedConn[*frame.Frame, *tappedConn]) {
 		for _, c := range all {
-			if c.Ended && !c.Ear.left {
+			if c.Ended && !c.Hook.disconnected {
 				n++
 			}
 		}

@@ -11,7 +11,7 @@ import (
 
 // topicAddressDeleted checks that the diverts of all subscribers are restored and reported.
 func topicAddressDeleted(t *testing.T, server *live.Artemis) {
-	p := on(t, server, server.URL())
+	p := newFixture(t, server, server.URL())
 	first := p.mesh.OfflineObserver(p.client, "repaired", "first")
 	second := p.mesh.OfflineObserver(p.client, "repaired", "second")
 	server.Manage(t, nil, "", "deleteAddress(java.lang.String,boolean)", "repaired", true)

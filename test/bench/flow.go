@@ -9,12 +9,13 @@ import (
 )
 
 const (
-	// mostMessages bounds the messages of one flow.
-	mostMessages = 4 << 20
-	// look is how often a flow looks whether it is done.
-	look = time.Millisecond
-	// lookLeft is how often it asks the server, which has better things to do.
-	lookLeft = 10 * time.Millisecond
+	// maxMessages is the maximum number of messages in one flow.
+	maxMessages = 4 << 20
+	// pollInterval is how often a flow checks its local counters.
+	pollInterval = time.Millisecond
+	// serverPollInterval is how often a flow queries the server. It is longer to limit the load on
+	// the server.
+	serverPollInterval = 10 * time.Millisecond
 )
 
 // flow sends numbered messages through a broker, round robin over its queues,
@@ -22,32 +23,32 @@ const (
 type flow struct {
 	broker broker
 	queues int
-	size   int // bytes of a payload, at least 16
-	// observers of a topic, each of which handles every message; 0: each message
-	// goes to one of the queues.
+	size   int // payload size in bytes, at least 16
+	// observers is the number of topic observers, each of which handles every message. If it is 0,
+	// messages go to queues instead.
 	observers int
-	filter    string // of the observers; empty: none
+	filter    string // observer filter; empty for none
 	sent      int
-	epoch     time.Time // what the time in a payload is since
+	epoch     time.Time // origin of the timestamps in payloads
 
-	calls   []atomic.Uint32 // of each message's handler
-	handled atomic.Int64    // calls that have ended
+	calls   []atomic.Uint32 // handler calls per message
+	handled atomic.Int64    // completed handler calls
 }
 
 func newFlow(b broker, queues, size int) *flow {
-	return &flow{broker: b, queues: queues, size: size, epoch: time.Now(), calls: make([]atomic.Uint32, mostMessages)}
+	return &flow{broker: b, queues: queues, size: size, epoch: time.Now(), calls: make([]atomic.Uint32, maxMessages)}
 }
 
-// call is one call of a handler.
+// call describes one handler invocation.
 type call struct {
 	message int
-	nth     int           // call with this message: 1, 2, …
-	age     time.Duration // since it was published
+	nth     int           // 1 for the message's first call
+	age     time.Duration // time since the publish
 }
 
-// work has the messages handled; end says how a call ends.
-func (f *flow) work(ctx context.Context, backoff func(queue int) time.Duration, end func(c call) verdict) error {
-	return f.broker.work(ctx, work{queues: f.queues, observers: f.observers, filter: f.filter, backoff: backoff, handle: func(payload []byte) verdict {
+// work starts consuming. The end function chooses the outcome of each call.
+func (f *flow) work(ctx context.Context, backoff func(queue int) time.Duration, end func(c call) outcome) error {
+	return f.broker.work(ctx, work{queues: f.queues, observers: f.observers, filter: f.filter, backoff: backoff, handle: func(payload []byte) outcome {
 		now := time.Since(f.epoch)
 		if f.filter != "" {
 			payload = fromJSON(payload)
@@ -62,8 +63,8 @@ func (f *flow) work(ctx context.Context, backoff func(queue int) time.Duration, 
 
 // publish sends the next message to a queue.
 func (f *flow) publish(ctx context.Context, queue int) error {
-	if f.sent == mostMessages {
-		return fmt.Errorf("more than %d messages in one measurement: raise mostMessages", mostMessages)
+	if f.sent == maxMessages {
+		return fmt.Errorf("more than %d messages in one measurement: raise maxMessages", maxMessages)
 	}
 	payload := make([]byte, f.size)
 	binary.LittleEndian.PutUint64(payload, uint64(f.sent))
@@ -85,7 +86,7 @@ func (f *flow) publishMany(ctx context.Context, n int) error {
 	return f.broker.flush(ctx)
 }
 
-// publishFor sends messages for so long as fast as the window allows.
+// publishFor sends messages for duration d, as fast as the window allows.
 func (f *flow) publishFor(ctx context.Context, d time.Duration) error {
 	for end := time.Now().Add(d); time.Now().Before(end); {
 		if err := f.publish(ctx, f.sent%f.queues); err != nil {
@@ -95,7 +96,7 @@ func (f *flow) publishFor(ctx context.Context, d time.Duration) error {
 	return f.broker.flush(ctx)
 }
 
-// publishPaced sends rate messages a second to a queue for so long, evenly.
+// publishPaced sends rate evenly spaced messages per second to a queue for duration d.
 func (f *flow) publishPaced(ctx context.Context, queue, rate int, d time.Duration) error {
 	tick := time.NewTicker(time.Second / time.Duration(rate))
 	defer tick.Stop()
@@ -112,21 +113,22 @@ func (f *flow) publishPaced(ctx context.Context, queue, rate int, d time.Duratio
 	return f.broker.flush(ctx)
 }
 
-// awaitHandled waits until all messages were handled so many times each.
+// awaitHandled waits until there have been times handler calls per sent message.
 func (f *flow) awaitHandled(ctx context.Context, times int) error {
 	want := int64(f.sent * times)
-	err := poll(ctx, look, func() (bool, error) { return f.handled.Load() >= want, nil })
+	err := poll(ctx, pollInterval, func() (bool, error) { return f.handled.Load() >= want, nil })
 	if err != nil {
 		return fmt.Errorf("%d of %d calls: %w", f.handled.Load(), want, err)
 	}
 	return nil
 }
 
-// awaitLeft waits until exactly so many messages are unsettled and dead.
-func (f *flow) awaitLeft(ctx context.Context, unsettled, dead int) error {
+// awaitRemaining waits until the broker reports exactly the given numbers of unsettled messages and
+// dead letters.
+func (f *flow) awaitRemaining(ctx context.Context, unsettled, dead int) error {
 	var u, d int64
-	err := poll(ctx, lookLeft, func() (is bool, err error) {
-		u, d, err = f.broker.left(ctx)
+	err := poll(ctx, serverPollInterval, func() (is bool, err error) {
+		u, d, err = f.broker.remaining(ctx)
 		return u == int64(unsettled) && d == int64(dead), err
 	})
 	if err != nil {
@@ -135,20 +137,20 @@ func (f *flow) awaitLeft(ctx context.Context, unsettled, dead int) error {
 	return nil
 }
 
-// finish waits until all messages were handled so many times and are settled,
-// and fails if one was handled more or less often than that.
+// finish waits until all messages are handled and settled. It returns an error unless each was
+// handled the given number of times.
 func (f *flow) finish(ctx context.Context, times int) error {
 	if err := f.awaitHandled(ctx, times); err != nil {
 		return err
 	}
-	if err := f.awaitLeft(ctx, 0, 0); err != nil {
+	if err := f.awaitRemaining(ctx, 0, 0); err != nil {
 		return err
 	}
 	return f.check(0, times)
 }
 
-// check fails unless each message from the numbered one on was handled so many
-// times.
+// check returns an error unless every message numbered from or higher was handled the given number
+// of times.
 func (f *flow) check(from, times int) error {
 	for message := from; message < f.sent; message++ {
 		if n := f.calls[message].Load(); n != uint32(times) {
@@ -158,7 +160,7 @@ func (f *flow) check(from, times int) error {
 	return nil
 }
 
-// poll asks until the answer is yes.
+// poll calls yes at the given interval until it returns true or an error, or ctx is done.
 func poll(ctx context.Context, every time.Duration, yes func() (bool, error)) error {
 	tick := time.NewTicker(every)
 	defer tick.Stop()

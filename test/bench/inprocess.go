@@ -7,8 +7,7 @@ import (
 	"sync/atomic"
 )
 
-// inProcessBroker is a queue in memory, between goroutines of this process: the
-// least that can be measured.
+// inProcessBroker is a Go channel used as a queue. It gives the lower bound for latency.
 type inProcessBroker struct {
 	queue     chan []byte
 	unsettled atomic.Int64
@@ -35,7 +34,7 @@ func (b *inProcessBroker) publish(_ context.Context, _ int, payload []byte) erro
 
 func (*inProcessBroker) flush(context.Context) error { return nil }
 
-func (b *inProcessBroker) left(context.Context) (unsettled, dead int64, err error) {
+func (b *inProcessBroker) remaining(context.Context) (unsettled, dead int64, err error) {
 	return b.unsettled.Load(), 0, nil
 }
 

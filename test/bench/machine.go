@@ -15,7 +15,7 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// machine is what the figures are true of.
+// machine describes the hardware and software on which the results were measured.
 type machine struct {
 	When       time.Time     `json:"when"`
 	CPU        string        `json:"cpu"`
@@ -23,15 +23,15 @@ type machine struct {
 	MemoryGiB  float64       `json:"memory_gib"`
 	System     string        `json:"system"`
 	Disk       string        `json:"disk"`
-	Fsync      time.Duration `json:"fsync_ns"` // median, of 4 KiB
-	Load       string        `json:"load"`     // before the run
+	Fsync      time.Duration `json:"fsync_ns"` // median for a 4 KiB write
+	Load       string        `json:"load"`     // load average before the run
 	Waybill    string        `json:"waybill"`
 	NATSServer string        `json:"nats_server"`
 	NATSClient string        `json:"nats_client"`
 	Go         string        `json:"go"`
 }
 
-// describe looks at the machine; what it cannot find out is left out.
+// describe collects the machine's properties and omits those that are unavailable.
 func describe(data string) machine {
 	return machine{
 		When: time.Now().UTC().Truncate(time.Second), CPU: field("/proc/cpuinfo", "model name"), Cores: runtime.NumCPU(),
@@ -47,7 +47,7 @@ func (m *machine) String() string {
 		m.Waybill, m.NATSServer, m.NATSClient, m.Go, m.When.Format(time.RFC3339))
 }
 
-// field is the first value of a name in one of the kernel's "name : value" files.
+// field returns the first value for name in a /proc file of "name : value" lines.
 func field(file, name string) string {
 	f, err := os.Open(file)
 	if err != nil {
@@ -87,7 +87,7 @@ func load() string {
 	return first
 }
 
-// fileSystem names the kind of the directory's file system by its magic number.
+// fileSystem returns the type of the file system that holds dir.
 func fileSystem(dir string) string {
 	var s syscall.Statfs_t
 	if err := syscall.Statfs(dir, &s); err != nil {
@@ -100,7 +100,7 @@ func fileSystem(dir string) string {
 	return fmt.Sprintf("file system %#x", s.Type)
 }
 
-// fsync is the median time of writing 4 KiB and waiting for the disk.
+// fsync returns the median time to write and fsync 4 KiB in dir.
 func fsync(dir string) time.Duration {
 	f, err := os.Create(filepath.Join(dir, fmt.Sprintf("waybill-bench-fsync-%d", os.Getpid())))
 	if err != nil {

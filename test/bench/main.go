@@ -1,8 +1,8 @@
-// Command bench measures the mesh beside raw JetStream on the machine it runs
-// on. Every scenario runs on every system in turn, round after round, so that
-// what the machine does meanwhile happens to all of them; each measurement has
-// a server of its own, in a process of its own, on a fresh directory. A message
-// lost, repeated or dead-lettered in any of them fails the run.
+// Command bench compares the mesh with raw JetStream on the local machine.
+//
+// Each round runs every scenario on every system, so that background load affects all systems
+// alike. Each measurement uses a new server process and data directory. A lost, duplicated or
+// unexpectedly dead-lettered message fails the run.
 package main
 
 import (
@@ -18,16 +18,16 @@ import (
 var version = "dev" // set by the build
 
 type commands struct {
-	Run       runCommand       `cmd:"" default:"withargs"   help:"Measure (the default)."`
-	ServeRaw  serveRawCommand  `cmd:"" hidden:""            help:"Be the server of a raw measurement."`
-	ServeMesh serveMeshCommand `cmd:"" hidden:""            help:"Be the mesh of a measurement."`
+	Run       runCommand       `cmd:"" default:"withargs"   help:"Run the benchmarks (default)."`
+	ServeRaw  serveRawCommand  `cmd:"" hidden:""            help:"Run the JetStream server for one measurement."`
+	ServeMesh serveMeshCommand `cmd:"" hidden:""            help:"Run the mesh for one measurement."`
 }
 
 func main() { os.Exit(run(os.Args[1:])) }
 
 func run(args []string) int {
 	var c commands
-	parser := kong.Must(&c, kong.Name("bench"), kong.Description("Measures the mesh beside raw JetStream on this machine."), kong.UsageOnError(), kong.Vars{
+	parser := kong.Must(&c, kong.Name("bench"), kong.Description("Compare the mesh with raw JetStream on this machine."), kong.UsageOnError(), kong.Vars{
 		"tmp":       os.TempDir(),
 		"scenarios": names(scenarios(full), func(s scenario) string { return s.name }),
 		"brokers":   brokerNames(),

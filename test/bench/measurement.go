@@ -8,45 +8,45 @@ import (
 	"time"
 )
 
-// measurement is one scenario on one system, once.
+// measurement is one run of one scenario on one system.
 type measurement struct {
 	settings settings
 	broker   broker
-	server   *server // nil: the system needs none
-	beside   *beside // nil: it is on no broker
-	profiles string  // prefix of profiles; "" for none
+	server   *server   // nil if the system needs no server
+	baseline *baseline // nil if the system uses no remote broker
+	profiles string    // path prefix of the profiles; empty for none
 	cost     cost
 }
 
-// cost is what the messages of the timed part have cost.
+// cost is the resource usage of the timed part of a measurement.
 type cost struct {
 	Messages int   `json:"messages"`
-	Client   usage `json:"client"` // producer and worker: this process
+	Client   usage `json:"client"` // this process, which is both producer and worker
 	Server   usage `json:"server"`
-	// BrokerCPU is that of the broker that both a raw client and the mesh use.
+	// BrokerCPU is the CPU time of the remote broker, if there is one.
 	BrokerCPU time.Duration `json:"broker_cpu_ns"`
 }
 
-// measure starts a server for one measurement.
-func measure(ctx context.Context, sc *scenario, sys system, o settings, data, profiles string) (values []float64, spent cost, err error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, o.GiveUp, fmt.Errorf("not done within %v", o.GiveUp))
+// measure starts the system's server and runs one scenario against it.
+func measure(ctx context.Context, sc *scenario, sys system, o settings, data, profiles string) (values []float64, costs cost, err error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, o.Timeout, fmt.Errorf("timed out after %v", o.Timeout))
 	defer cancel()
 	untrace, err := traceShare(ctx, sc.traced)
 	if err != nil {
-		return nil, spent, err
+		return nil, costs, err
 	}
 	defer func() { err = errors.Join(err, untrace()) }()
-	m := &measurement{settings: o, beside: sys.beside}
+	m := &measurement{settings: o, baseline: sys.baseline}
 	url := sys.at
 	if sys.serve != nil {
 		if m.server, err = startServer(ctx, sys, data); err != nil {
-			return nil, spent, err
+			return nil, costs, err
 		}
 		defer m.server.stop()
 		url = m.server.url
 	}
 	if m.broker, err = sys.connect(ctx, url); err != nil {
-		return nil, spent, err
+		return nil, costs, err
 	}
 	if profiles != "" {
 		m.profiles = filepath.Join(profiles, sc.name+"-"+sys.name)
@@ -55,8 +55,8 @@ func measure(ctx context.Context, sc *scenario, sys system, o settings, data, pr
 	return values, m.cost, errors.Join(err, m.broker.close(ctx))
 }
 
-// timed runs what the scenario is about, which returns how many messages it
-// was about; it is measured, and profiled if that is wanted.
+// timed runs f, which returns the number of messages that it processed, and records its duration
+// and cost. It also writes profiles if they are enabled.
 func (m *measurement) timed(f func() (messages int, err error)) (time.Duration, error) {
 	stop, err := m.profile()
 	if err != nil {
@@ -66,23 +66,23 @@ func (m *measurement) timed(f func() (messages int, err error)) (time.Duration, 
 	if err != nil {
 		return 0, err
 	}
-	brokerBefore, err := m.beside.used()
+	brokerBefore, err := m.baseline.cpuTime()
 	if err != nil {
 		return 0, err
 	}
-	before, start := usageOfThis(), time.Now()
+	before, start := processUsage(), time.Now()
 	n, err := f()
-	took, after := time.Since(start), usageOfThis()
+	took, after := time.Since(start), processUsage()
 	if err != nil {
 		return 0, err
 	}
 	serverAfter, err := m.server.usage()
-	brokerAfter, brokerErr := m.beside.used()
+	brokerAfter, brokerErr := m.baseline.cpuTime()
 	m.cost = cost{Messages: n, Client: after.since(before), Server: serverAfter.since(serverBefore), BrokerCPU: brokerAfter - brokerBefore}
 	return took, errors.Join(err, brokerErr, stop())
 }
 
-// profile begins profiles of both processes.
+// profile starts profiling the client and the server.
 func (m *measurement) profile() (stop func() error, err error) {
 	if m.profiles == "" {
 		return func() error { return nil }, nil
@@ -92,11 +92,11 @@ func (m *measurement) profile() (stop func() error, err error) {
 	if err := p.start(client); err != nil {
 		return nil, err
 	}
-	if _, err := m.server.order(orderProfile, server); err != nil {
+	if _, err := m.server.command(commandStartProfile, server); err != nil {
 		return nil, err
 	}
 	return func() error {
-		_, err := m.server.order(orderEnd, server)
+		_, err := m.server.command(commandStopProfile, server)
 		return errors.Join(err, p.stop(client))
 	}, nil
 }

@@ -17,9 +17,9 @@ import (
 
 const (
 	meshExecution = "bench"
-	// queuesOfAWorker bounds what one client works on: who has thousands of
-	// queues has more than one worker.
-	queuesOfAWorker = 2500
+	// maxQueuesPerWorker limits the queues per client, because a real deployment with thousands of
+	// queues has several workers.
+	maxQueuesPerWorker = 2500
 )
 
 // meshBroker is the mesh used through its SDK.
@@ -30,7 +30,7 @@ type meshBroker struct {
 	publisher    *client.Publisher
 	workers      []*client.Client
 	destinations []client.Destination
-	failure      atomic.Pointer[error] // the first
+	failure      atomic.Pointer[error] // first asynchronous error
 }
 
 func connectMesh(ctx context.Context, url string) (broker, error) {
@@ -48,7 +48,7 @@ func (b *meshBroker) start(ctx context.Context) (err error) {
 	if b.producer, err = client.Connect(ctx, b.url, client.Name("bench/producer")); err != nil {
 		return err
 	}
-	b.publisher, err = b.producer.NewPublisher(client.Window(window))
+	b.publisher, err = b.producer.NewPublisher(client.MaxPending(window))
 	return err
 }
 
@@ -65,13 +65,13 @@ func (b *meshBroker) work(ctx context.Context, w work) error {
 	for queue := range w.queues {
 		b.destinations = append(b.destinations, client.Queue(meshExecution, route(queue)))
 	}
-	for first := 0; first < w.queues; first += queuesOfAWorker {
+	for first := 0; first < w.queues; first += maxQueuesPerWorker {
 		c, err := client.Connect(ctx, b.url, client.Name("bench/worker"))
 		if err != nil {
 			return err
 		}
 		b.workers = append(b.workers, c)
-		if err := workOn(ctx, c, w, first, min(first+queuesOfAWorker, w.queues)); err != nil {
+		if err := workOn(ctx, c, w, first, min(first+maxQueuesPerWorker, w.queues)); err != nil {
 			return err
 		}
 	}
@@ -81,11 +81,11 @@ func (b *meshBroker) work(ctx context.Context, w work) error {
 func route(queue int) string { return fmt.Sprintf("q%05d", queue) }
 
 var (
-	errFailed = errors.New("it shall be tried again")
-	errDead   = client.Reject(errors.New("it shall be a dead letter"))
+	errFailed = errors.New("retry requested by the scenario")
+	errDead   = client.Reject(errors.New("rejected by the scenario"))
 )
 
-// handler is the work's as a client takes it.
+// handler adapts w to an SDK handler.
 func handler(w work) client.Handler {
 	return func(_ context.Context, d *client.Delivery) error {
 		switch w.handle(d.Data) {
@@ -99,7 +99,7 @@ func handler(w work) client.Handler {
 	}
 }
 
-// observe has the messages of a topic handled by observers of one client.
+// observe starts all observers of the topic on one client.
 func (b *meshBroker) observe(ctx context.Context, w work) error {
 	b.destinations = []client.Destination{client.Topic(meshExecution)}
 	c, err := client.Connect(ctx, b.url, client.Name("bench/observer"))
@@ -108,7 +108,7 @@ func (b *meshBroker) observe(ctx context.Context, w work) error {
 	}
 	b.workers = append(b.workers, c)
 	for i := range w.observers {
-		opts := []client.WorkOption{client.ID(fmt.Sprint("observer-", i)), client.Concurrency(inHand / w.observers)}
+		opts := []client.WorkOption{client.ObserverID(fmt.Sprint("observer-", i)), client.Concurrency(maxInFlight / w.observers)}
 		if w.filter != "" {
 			opts = append(opts, client.Filter(w.filter))
 		}
@@ -119,12 +119,12 @@ func (b *meshBroker) observe(ctx context.Context, w work) error {
 	return nil
 }
 
-// workOn registers a client's queues, all at once.
+// workOn concurrently registers the queues from first up to, but excluding, end.
 func workOn(ctx context.Context, c *client.Client, w work, first, end int) error {
 	handle := handler(w)
 	var registering errgroup.Group
 	for queue := first; queue < end; queue++ {
-		opts := []client.WorkOption{client.Concurrency(max(16, inHand/w.queues))}
+		opts := []client.WorkOption{client.Concurrency(max(16, maxInFlight/w.queues))}
 		if w.backoff != nil {
 			opts = append(opts, client.Backoff(w.backoff(queue)))
 		}
@@ -143,25 +143,25 @@ func (b *meshBroker) publish(ctx context.Context, queue int, payload []byte) err
 
 func (b *meshBroker) flush(ctx context.Context) error { return b.publisher.Flush(ctx) }
 
-// left adds up what the services hold. A message on its way from one to
-// another is with both.
-func (b *meshBroker) left(ctx context.Context) (unsettled, dead int64, err error) {
+// remaining sums the message counts of the services. A message in handover is counted by both
+// services.
+func (b *meshBroker) remaining(ctx context.Context) (unsettled, dead int64, err error) {
 	stats, err := b.stats(ctx)
 	for service, s := range stats {
 		if service == "dlq" {
-			dead += int64(s.Gauges["dead"])
+			dead += int64(s.Gauges["messages_dead"])
 		}
-		for _, gauge := range []string{"ready", "in_flight", "waiting", "moving"} {
+		for _, gauge := range []string{"messages_ready", "messages_in_flight", "messages_delayed", "messages_in_handover"} {
 			unsettled += int64(s.Gauges[gauge])
 		}
 	}
 	return unsettled, dead, err
 }
 
-// holders are the services that hold messages.
-var holders = []string{"router", "retry", "dlq"}
+// storageServices lists the services that store messages.
+var storageServices = []string{"router", "retry", "dlq"}
 
-// stats asks the services that hold messages, one instance of each.
+// stats returns the statistics of one instance of each storage service.
 func (b *meshBroker) stats(ctx context.Context) (map[string]protocol.Stats, error) {
 	inbox, err := b.admin.SubscribeSync(b.admin.NewInbox())
 	if err != nil {
@@ -187,7 +187,7 @@ func (b *meshBroker) stats(ctx context.Context) (map[string]protocol.Stats, erro
 }
 
 func hasAll(stats map[string]protocol.Stats) bool {
-	for _, service := range holders {
+	for _, service := range storageServices {
 		if _, has := stats[service]; !has {
 			return false
 		}
@@ -196,25 +196,25 @@ func hasAll(stats map[string]protocol.Stats) bool {
 }
 
 func (b *meshBroker) redrive(ctx context.Context) error {
-	request, err := json.Marshal(protocol.DeadActRequest{All: true})
+	request, err := json.Marshal(protocol.DLQOpRequest{All: true})
 	if err != nil {
 		return err
 	}
-	answer, err := b.admin.RequestWithContext(ctx, protocol.SubjectDeadRedrive, request)
+	reply, err := b.admin.RequestWithContext(ctx, protocol.SubjectDLQRedrive, request)
 	if err != nil {
 		return err
 	}
-	if answer.Header.Get(protocol.HeaderServiceErrorCode) != "" {
-		return fmt.Errorf("the redrive was refused: %s", answer.Data)
+	if reply.Header.Get(protocol.HeaderServiceErrorCode) != "" {
+		return fmt.Errorf("redrive failed: %s", reply.Data)
 	}
 	return nil
 }
 
-// closeIn is how long a client may take to end, with nothing in hand.
-const closeIn = 10 * time.Second
+// closeTimeout limits how long an idle client may take to close.
+const closeTimeout = 10 * time.Second
 
 func (b *meshBroker) close(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeIn)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()
 	var closing errgroup.Group
 	for _, c := range append(b.workers, b.producer) {

@@ -8,8 +8,8 @@ import (
 // profiler writes this process's profiles.
 type profiler struct{ cpu *os.File }
 
-// start begins a CPU profile in prefix.cpu and writes what was allocated until
-// now to prefix.before, for `go tool pprof -base`.
+// start begins a CPU profile in prefix.cpu and writes the allocations so far to prefix.before, for
+// `go tool pprof -base`.
 func (p *profiler) start(prefix string) (err error) {
 	if err := writeAllocations(prefix + ".before"); err != nil {
 		return err
@@ -20,7 +20,7 @@ func (p *profiler) start(prefix string) (err error) {
 	return pprof.StartCPUProfile(p.cpu)
 }
 
-// stop ends it and writes what was allocated to prefix.allocs.
+// stop ends the CPU profile and writes the allocations to prefix.allocs.
 func (p *profiler) stop(prefix string) error {
 	pprof.StopCPUProfile()
 	if err := p.cpu.Close(); err != nil {

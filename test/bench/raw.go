@@ -14,9 +14,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// What raw JetStream's work queue is made of: one stream, a subject for each
-// queue, and one consumer for them all, which is fastest; or one for each, which
-// keeps a slow queue out of the others' way, as the mesh does.
+// Names of the raw JetStream work queue, which is one stream with a subject per queue. It has
+// either one shared consumer, which is fastest, or one consumer per queue, which isolates slow
+// queues as the mesh does.
 const (
 	rawStream    = "JOBS"
 	rawQueues    = "job."
@@ -28,24 +28,24 @@ const (
 	rawObserver  = "observer"
 )
 
-// rawBroker is JetStream used as its documentation says: asynchronous publish,
-// a pull consumer, explicit acknowledgements, delayed naks.
+// rawBroker uses JetStream as its documentation recommends: asynchronous publishes, a pull
+// consumer, explicit acknowledgments and delayed naks.
 type rawBroker struct {
-	prefix           string // of subjects that are published to
-	each             bool   // a consumer for each queue
-	producer, worker *nats.Conn
-	publisher, js    jetstream.JetStream
-	stream           jetstream.Stream
-	jobs, letters    jetstream.Consumer
-	working          []jetstream.ConsumeContext
-	failure          atomic.Pointer[error] // the first
+	prefix            string // subject prefix for publishes
+	consumerPerQueue  bool
+	producer, worker  *nats.Conn
+	publisher, js     jetstream.JetStream
+	stream            jetstream.Stream
+	jobs, deadLetters jetstream.Consumer
+	working           []jetstream.ConsumeContext
+	failure           atomic.Pointer[error] // first asynchronous error
 
 	moving chan move
-	ending sync.WaitGroup // the mover
+	wg     sync.WaitGroup // waits for mover
 }
 
-// stall is how long a publish may wait for its place in the window.
-const stall = time.Minute
+// maxStallWait is how long a publish may wait for room in the window.
+const maxStallWait = time.Minute
 
 func connectRaw(ctx context.Context, url string) (broker, error) {
 	return connectRawBroker(ctx, url, false)
@@ -56,8 +56,8 @@ func connectRawEach(ctx context.Context, url string) (broker, error) {
 }
 
 func connectRawBroker(ctx context.Context, url string, each bool) (broker, error) {
-	b := &rawBroker{prefix: rawQueues, each: each, moving: make(chan move, window)}
-	b.ending.Go(b.mover)
+	b := &rawBroker{prefix: rawQueues, consumerPerQueue: each, moving: make(chan move, window)}
+	b.wg.Go(b.mover)
 	if err := b.start(ctx, url); err != nil {
 		return nil, errors.Join(err, b.close(ctx))
 	}
@@ -83,13 +83,13 @@ func (b *rawBroker) start(ctx context.Context, url string) (err error) {
 		Name: rawStream, Subjects: []string{rawQueues + "*", rawDead + "*"}, Retention: jetstream.WorkQueuePolicy,
 		MaxConsumers: -1,
 	})
-	if err != nil || b.each {
+	if err != nil || b.consumerPerQueue {
 		return err
 	}
-	if b.jobs, err = b.stream.CreateConsumer(ctx, b.consumer(rawWorkers, rawQueues+"*", inHand)); err != nil {
+	if b.jobs, err = b.stream.CreateConsumer(ctx, b.consumer(rawWorkers, rawQueues+"*", maxInFlight)); err != nil {
 		return err
 	}
-	b.letters, err = b.stream.CreateConsumer(ctx, b.consumer(rawOperators, rawDead+"*", inHand))
+	b.deadLetters, err = b.stream.CreateConsumer(ctx, b.consumer(rawOperators, rawDead+"*", maxInFlight))
 	return err
 }
 
@@ -112,11 +112,11 @@ func (b *rawBroker) work(ctx context.Context, w work) error {
 	if w.observers > 0 {
 		return b.observe(ctx, w)
 	}
-	if b.each {
+	if b.consumerPerQueue {
 		return b.workOnEach(ctx, w)
 	}
 	if w.backoff != nil {
-		// What waits for its next attempt is pending to JetStream.
+		// JetStream counts messages in backoff as pending, so remove the limit.
 		config := b.consumer(rawWorkers, rawQueues+"*", -1)
 		if _, err := b.js.UpdateConsumer(ctx, rawStream, config); err != nil {
 			return err
@@ -126,7 +126,7 @@ func (b *rawBroker) work(ctx context.Context, w work) error {
 }
 
 func (b *rawBroker) workOnEach(ctx context.Context, w work) error {
-	atOnce := max(16, inHand/w.queues)
+	atOnce := max(16, maxInFlight/w.queues)
 	for queue := range w.queues {
 		number := strconv.Itoa(queue)
 		c, err := b.stream.CreateConsumer(ctx, b.consumer(rawWorkers+number, rawQueues+number, atOnce))
@@ -140,8 +140,7 @@ func (b *rawBroker) workOnEach(ctx context.Context, w work) error {
 	return nil
 }
 
-// observe is a stream that keeps a message until each of its consumers has
-// acknowledged it, and a consumer for each observer.
+// observe creates a stream with interest retention and one consumer per observer.
 func (b *rawBroker) observe(ctx context.Context, w work) (err error) {
 	b.prefix = rawTopic
 	b.stream, err = b.js.CreateStream(ctx, jetstream.StreamConfig{
@@ -150,9 +149,9 @@ func (b *rawBroker) observe(ctx context.Context, w work) (err error) {
 	if err != nil {
 		return err
 	}
-	b.jobs, b.letters = nil, nil
+	b.jobs, b.deadLetters = nil, nil
 	for i := range w.observers {
-		c, err := b.stream.CreateConsumer(ctx, b.consumer(rawObserver+strconv.Itoa(i), rawTopic+"*", inHand/w.observers))
+		c, err := b.stream.CreateConsumer(ctx, b.consumer(rawObserver+strconv.Itoa(i), rawTopic+"*", maxInFlight/w.observers))
 		if err != nil {
 			return err
 		}
@@ -163,7 +162,7 @@ func (b *rawBroker) observe(ctx context.Context, w work) (err error) {
 	return nil
 }
 
-// pull is how many messages a consumer of all queues asks for at once.
+// pull is the batch size of a shared consumer.
 const pull = 1000
 
 func (b *rawBroker) consume(c jetstream.Consumer, pull int, handle func(msg jetstream.Msg)) error {
@@ -191,37 +190,37 @@ func (b *rawBroker) handle(w work, msg jetstream.Msg) error {
 	}
 }
 
-// move publishes a message under another prefix; mover acknowledges it once
-// that is answered.
+// move republishes a message under another prefix. The mover goroutine acknowledges the original
+// after the copy is confirmed.
 func (b *rawBroker) move(msg jetstream.Msg, from, to string) error {
 	subject := to + strings.TrimPrefix(msg.Subject(), from)
-	answer, err := b.publisher.PublishAsync(subject, msg.Data(), jetstream.WithStallWait(stall))
+	reply, err := b.publisher.PublishAsync(subject, msg.Data(), jetstream.WithStallWait(maxStallWait))
 	if err != nil {
 		return err
 	}
-	b.moving <- move{msg, answer}
+	b.moving <- move{msg, reply}
 	return nil
 }
 
 type move struct {
-	msg    jetstream.Msg
-	answer jetstream.PubAckFuture
+	msg jetstream.Msg
+	ack jetstream.PubAckFuture
 }
 
-// mover ends moves in their order, which is that of their answers.
+// mover acknowledges moved messages in order, which is also the order of their confirmations.
 func (b *rawBroker) mover() {
 	for m := range b.moving {
 		select {
-		case <-m.answer.Ok():
+		case <-m.ack.Ok():
 			b.fail(m.msg.Ack())
-		case err := <-m.answer.Err():
+		case err := <-m.ack.Err():
 			b.fail(err)
 		}
 	}
 }
 
 func (b *rawBroker) publish(_ context.Context, queue int, payload []byte) error {
-	_, err := b.publisher.PublishAsync(b.prefix+strconv.Itoa(queue), payload, jetstream.WithStallWait(stall))
+	_, err := b.publisher.PublishAsync(b.prefix+strconv.Itoa(queue), payload, jetstream.WithStallWait(maxStallWait))
 	return err
 }
 
@@ -237,8 +236,8 @@ func (b *rawBroker) flush(ctx context.Context) error {
 	return nil
 }
 
-func (b *rawBroker) left(ctx context.Context) (unsettled, dead int64, err error) {
-	if b.jobs == nil { // what is acknowledged is gone from the stream, and there are no letters
+func (b *rawBroker) remaining(ctx context.Context) (unsettled, dead int64, err error) {
+	if b.jobs == nil { // acknowledged messages leave the stream, and there are no dead letters
 		info, err := b.stream.Info(ctx)
 		if err != nil {
 			return 0, 0, err
@@ -246,7 +245,7 @@ func (b *rawBroker) left(ctx context.Context) (unsettled, dead int64, err error)
 		return int64(info.State.Msgs), 0, nil
 	}
 	counts := make([]int64, 0, 2)
-	for _, c := range []jetstream.Consumer{b.jobs, b.letters} {
+	for _, c := range []jetstream.Consumer{b.jobs, b.deadLetters} {
 		info, err := c.Info(ctx)
 		if err != nil {
 			return 0, 0, err
@@ -257,7 +256,7 @@ func (b *rawBroker) left(ctx context.Context) (unsettled, dead int64, err error)
 }
 
 func (b *rawBroker) redrive(context.Context) error {
-	return b.consume(b.letters, pull, func(msg jetstream.Msg) { b.fail(b.move(msg, rawDead, rawQueues)) })
+	return b.consume(b.deadLetters, pull, func(msg jetstream.Msg) { b.fail(b.move(msg, rawDead, rawQueues)) })
 }
 
 func (b *rawBroker) close(context.Context) error {
@@ -266,7 +265,7 @@ func (b *rawBroker) close(context.Context) error {
 		<-w.Closed()
 	}
 	close(b.moving)
-	b.ending.Wait()
+	b.wg.Wait()
 	for _, nc := range []*nats.Conn{b.producer, b.worker} {
 		if nc != nil {
 			nc.Close()

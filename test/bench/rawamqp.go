@@ -11,23 +11,23 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// amqpBroker is RabbitMQ used as its documentation says: quorum queues, publisher
-// confirms within a window, a channel and a prefetch for each consumer, an
-// acknowledgement for each message. Nothing fails in what is measured of it.
+// amqpBroker uses RabbitMQ as its documentation recommends: quorum queues, a window of publisher
+// confirms, a channel and prefetch per consumer, and one acknowledgment per message. It does not
+// support scenarios with failures.
 type amqpBroker struct {
 	producer, worker *amqp.Connection
 	publishing       *amqp.Channel
 	confirms         chan amqp.Confirmation
 	returns          chan amqp.Return
-	room             *semaphore.Weighted
+	pending          *semaphore.Weighted
 	queues           int
-	inHand           atomic.Int64          // taken and not acknowledged
-	failure          atomic.Pointer[error] // the first
-	ending           sync.WaitGroup
+	inFlight         atomic.Int64          // received but not yet acknowledged
+	failure          atomic.Pointer[error] // first asynchronous error
+	wg               sync.WaitGroup
 }
 
 func connectAMQP(ctx context.Context, url string) (broker, error) {
-	b := &amqpBroker{room: semaphore.NewWeighted(window)}
+	b := &amqpBroker{pending: semaphore.NewWeighted(window)}
 	if err := b.start(url); err != nil {
 		return nil, errors.Join(err, b.close(ctx))
 	}
@@ -49,8 +49,8 @@ func (b *amqpBroker) start(url string) (err error) {
 	}
 	b.confirms = b.publishing.NotifyPublish(make(chan amqp.Confirmation, window))
 	b.returns = b.publishing.NotifyReturn(make(chan amqp.Return, window))
-	b.ending.Go(b.confirmed)
-	b.ending.Go(b.returned)
+	b.wg.Go(b.readConfirms)
+	b.wg.Go(b.readReturns)
 	return nil
 }
 
@@ -60,17 +60,17 @@ func (b *amqpBroker) fail(err error) {
 	}
 }
 
-// confirmed makes room for as many publishes as are confirmed.
-func (b *amqpBroker) confirmed() {
+// readConfirms frees one window slot per publisher confirm.
+func (b *amqpBroker) readConfirms() {
 	for c := range b.confirms {
 		if !c.Ack {
-			b.fail(errors.New("RabbitMQ did not take a message"))
+			b.fail(errors.New("RabbitMQ rejected a message"))
 		}
-		b.room.Release(1)
+		b.pending.Release(1)
 	}
 }
 
-func (b *amqpBroker) returned() {
+func (b *amqpBroker) readReturns() {
 	for r := range b.returns {
 		b.fail(fmt.Errorf("RabbitMQ returned a message: %s", r.ReplyText))
 	}
@@ -97,51 +97,51 @@ func (b *amqpBroker) consume(w work, queue string) error {
 	if _, err := ch.QueueDeclare(queue, true, false, false, false, amqp.Table{amqp.QueueTypeArg: amqp.QueueTypeQuorum}); err != nil {
 		return err
 	}
-	if err := ch.Qos(max(16, min(inHand/w.queues, mostPrefetch)), 0, false); err != nil {
+	if err := ch.Qos(max(16, min(maxInFlight/w.queues, maxPrefetch)), 0, false); err != nil {
 		return err
 	}
 	deliveries, err := ch.Consume(queue, "", false, false, false, false, nil)
 	if err != nil {
 		return err
 	}
-	b.ending.Go(func() {
+	b.wg.Go(func() {
 		for d := range deliveries {
-			b.inHand.Add(1)
+			b.inFlight.Add(1)
 			w.handle(d.Body)
 			b.fail(d.Ack(false))
-			b.inHand.Add(-1)
+			b.inFlight.Add(-1)
 		}
 	})
 	return nil
 }
 
-// mostPrefetch of a quorum queue.
-const mostPrefetch = 2000
+// maxPrefetch is the largest prefetch that a quorum queue supports.
+const maxPrefetch = 2000
 
 func (b *amqpBroker) publish(ctx context.Context, queue int, payload []byte) error {
-	if err := b.room.Acquire(ctx, 1); err != nil {
+	if err := b.pending.Acquire(ctx, 1); err != nil {
 		return err
 	}
 	return b.publishing.PublishWithContext(ctx, "", route(queue), true, false, amqp.Publishing{DeliveryMode: amqp.Persistent, Body: payload})
 }
 
 func (b *amqpBroker) flush(ctx context.Context) error {
-	if err := b.room.Acquire(ctx, window); err != nil {
+	if err := b.pending.Acquire(ctx, window); err != nil {
 		return err
 	}
-	b.room.Release(window)
+	b.pending.Release(window)
 	if failure := b.failure.Load(); failure != nil {
 		return *failure
 	}
 	return nil
 }
 
-func (b *amqpBroker) left(context.Context) (unsettled, dead int64, err error) {
+func (b *amqpBroker) remaining(context.Context) (unsettled, dead int64, err error) {
 	ch, err := b.worker.Channel()
 	if err != nil {
 		return 0, 0, err
 	}
-	unsettled = b.inHand.Load()
+	unsettled = b.inFlight.Load()
 	for queue := range b.queues {
 		q, err := ch.QueueDeclarePassive(route(queue), true, false, false, false, nil)
 		if err != nil {
@@ -163,7 +163,7 @@ func (b *amqpBroker) close(context.Context) error {
 			err = errors.Join(err, conn.Close())
 		}
 	}
-	b.ending.Wait()
+	b.wg.Wait()
 	if failure := b.failure.Load(); failure != nil {
 		err = errors.Join(err, fmt.Errorf("RabbitMQ reported: %w", *failure))
 	}

@@ -16,44 +16,42 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 )
 
-// pulsarPlace is where a measurement's queues are, in the words of the adapter's
-// configuration.
-type pulsarPlace struct {
+// pulsarConfig is the adapter configuration for one measurement.
+type pulsarConfig struct {
 	URL       string `json:"url"`
 	AdminURL  string `json:"admin_url"`
 	Tenant    string `json:"tenant"`
 	Namespace string `json:"namespace"`
 }
 
-// placeOnPulsar makes a namespace.
-func placeOnPulsar(p *live.Pulsar) (at string, remove func() error, err error) {
+// provisionPulsar creates a namespace and returns its pulsarConfig as JSON.
+func provisionPulsar(p *live.Pulsar) (at string, remove func() error, err error) {
 	name, err := p.MakeNamespace()
 	if err != nil {
 		return "", nil, err
 	}
-	text, err := json.Marshal(pulsarPlace{p.URL(), p.AdminURL(), live.Tenant, name})
+	text, err := json.Marshal(pulsarConfig{p.URL(), p.AdminURL(), live.Tenant, name})
 	return string(text), func() error { return nil }, err
 }
 
-// pulsarBroker is Pulsar used as its client does by default, but for batches, of which
-// a message cannot be told from the others: a producer and a shared subscription for
-// each queue.
+// pulsarBroker uses Pulsar with one producer and one shared subscription per queue. It keeps the
+// client's defaults except for batching, because the messages of a batch cannot be distinguished.
 type pulsarBroker struct {
 	server    *live.Pulsar
-	at        pulsarPlace
+	at        pulsarConfig
 	client    pulsar.Client
 	producers []pulsar.Producer
 	consumers []pulsar.Consumer
-	room      *semaphore.Weighted
-	inHand    atomic.Int64          // taken and not acknowledged
-	failure   atomic.Pointer[error] // the first
+	pending   *semaphore.Weighted
+	inFlight  atomic.Int64          // received but not yet acknowledged
+	failure   atomic.Pointer[error] // first asynchronous error
 	stop      context.CancelFunc
-	ending    sync.WaitGroup
+	wg        sync.WaitGroup
 }
 
 func connectPulsar(p *live.Pulsar) func(ctx context.Context, url string) (broker, error) {
 	return func(_ context.Context, at string) (broker, error) {
-		b := &pulsarBroker{server: p, room: semaphore.NewWeighted(window)}
+		b := &pulsarBroker{server: p, pending: semaphore.NewWeighted(window)}
 		if err := json.Unmarshal([]byte(at), &b.at); err != nil {
 			return nil, err
 		}
@@ -97,7 +95,7 @@ func (b *pulsarBroker) use(ctx context.Context, w work, topic string) error {
 		return err
 	}
 	b.producers = append(b.producers, producer)
-	b.ending.Go(func() {
+	b.wg.Go(func() {
 		for {
 			m, err := consumer.Receive(ctx)
 			if ctx.Err() != nil {
@@ -107,40 +105,40 @@ func (b *pulsarBroker) use(ctx context.Context, w work, topic string) error {
 				b.fail(err)
 				return
 			}
-			b.inHand.Add(1)
+			b.inFlight.Add(1)
 			w.handle(m.Payload())
 			b.fail(consumer.Ack(m))
-			b.inHand.Add(-1)
+			b.inFlight.Add(-1)
 		}
 	})
 	return nil
 }
 
 func (b *pulsarBroker) publish(ctx context.Context, queue int, payload []byte) error {
-	if err := b.room.Acquire(ctx, 1); err != nil {
+	if err := b.pending.Acquire(ctx, 1); err != nil {
 		return err
 	}
 	b.producers[queue].SendAsync(ctx, &pulsar.ProducerMessage{Payload: payload}, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) {
 		b.fail(err)
-		b.room.Release(1)
+		b.pending.Release(1)
 	})
 	return nil
 }
 
 func (b *pulsarBroker) flush(ctx context.Context) error {
-	if err := b.room.Acquire(ctx, window); err != nil {
+	if err := b.pending.Acquire(ctx, window); err != nil {
 		return err
 	}
-	b.room.Release(window)
+	b.pending.Release(window)
 	if failure := b.failure.Load(); failure != nil {
 		return *failure
 	}
 	return nil
 }
 
-func (b *pulsarBroker) left(context.Context) (unsettled, dead int64, err error) {
-	held, err := b.server.Held(b.at.Namespace)
-	return held + b.inHand.Load(), 0, err
+func (b *pulsarBroker) remaining(context.Context) (unsettled, dead int64, err error) {
+	held, err := b.server.MessageCount(b.at.Namespace)
+	return held + b.inFlight.Load(), 0, err
 }
 
 func (b *pulsarBroker) redrive(context.Context) error {
@@ -151,7 +149,7 @@ func (b *pulsarBroker) close(context.Context) error {
 	if b.stop != nil {
 		b.stop()
 	}
-	b.ending.Wait()
+	b.wg.Wait()
 	for _, consumer := range b.consumers {
 		consumer.Close()
 	}

@@ -14,27 +14,27 @@ import (
 	"golang.org/x/sync/semaphore"
 )
 
-// stompBroker is Artemis used over STOMP as its documentation says: persistent
-// messages, a receipt for each within a window, a subscription with credit for each
-// queue, an acknowledgement for each message. Nothing fails in what is measured of
-// it.
+// stompBroker uses Artemis over STOMP as its documentation recommends: persistent messages, a
+// window of receipts, a subscription with credit per queue, and one acknowledgment per message. It
+// does not support scenarios with failures.
 type stompBroker struct {
-	producer *stompProducer
-	worker   *stomp.Conn
-	taking   []*stomp.Subscription
-	held     func() (int64, error) // what the broker has, of all queues
-	room     *semaphore.Weighted
-	inHand   atomic.Int64          // taken and not acknowledged
-	failure  atomic.Pointer[error] // the first
-	ending   sync.WaitGroup
+	producer      *stompProducer
+	worker        *stomp.Conn
+	subscriptions []*stomp.Subscription
+	depth         func() (int64, error) // number of messages in all of the broker's queues
+	pending       *semaphore.Weighted
+	inFlight      atomic.Int64          // received but not yet acknowledged
+	failure       atomic.Pointer[error] // first asynchronous error
+	wg            sync.WaitGroup
 }
 
-// connectSTOMP connects to a broker that says itself how many messages it has.
+// connectSTOMP returns a connect function. The held function reports the broker's total queue
+// depth.
 func connectSTOMP(held func() (int64, error)) func(ctx context.Context, url string) (broker, error) {
 	return func(ctx context.Context, at string) (broker, error) {
-		b := &stompBroker{held: held, room: semaphore.NewWeighted(window)}
+		b := &stompBroker{depth: held, pending: semaphore.NewWeighted(window)}
 		var err error
-		if b.producer, err = dialProducer(ctx, at, func() { b.room.Release(1) }, b.fail); err == nil {
+		if b.producer, err = dialProducer(ctx, at, func() { b.pending.Release(1) }, b.fail); err == nil {
 			b.worker, err = dialSTOMP(at)
 		}
 		if err != nil {
@@ -55,7 +55,7 @@ func dialSTOMP(at string) (*stomp.Conn, error) {
 		stomp.ConnOpt.ReadBufferSize(stompBuffer), stomp.ConnOpt.WriteBufferSize(stompBuffer))
 }
 
-// stompBuffer is in bytes.
+// stompBuffer is the socket buffer size in bytes.
 const stompBuffer = 64 << 10
 
 func (b *stompBroker) fail(err error) {
@@ -76,32 +76,32 @@ func (b *stompBroker) work(_ context.Context, w work) error {
 	return nil
 }
 
-// credit is how many bytes a message of the benchmark takes of a window, at most.
+// credit is the maximum number of bytes of consumer window that one benchmark message uses.
 const credit = 2048
 
 func (b *stompBroker) consume(w work, queue string) error {
-	sub, err := b.worker.Subscribe(queue, stomp.AckClientIndividual, stomp.SubscribeOpt.Header("consumer-window-size", strconv.Itoa(inHand/w.queues*credit)))
+	sub, err := b.worker.Subscribe(queue, stomp.AckClientIndividual, stomp.SubscribeOpt.Header("consumer-window-size", strconv.Itoa(maxInFlight/w.queues*credit)))
 	if err != nil {
 		return err
 	}
-	b.taking = append(b.taking, sub)
-	b.ending.Go(func() {
+	b.subscriptions = append(b.subscriptions, sub)
+	b.wg.Go(func() {
 		for m := range sub.C {
 			if m.Err != nil {
 				b.fail(m.Err)
 				return
 			}
-			b.inHand.Add(1)
+			b.inFlight.Add(1)
 			w.handle(m.Body)
 			b.fail(b.worker.Ack(m))
-			b.inHand.Add(-1)
+			b.inFlight.Add(-1)
 		}
 	})
 	return nil
 }
 
 func (b *stompBroker) publish(ctx context.Context, queue int, payload []byte) error {
-	if err := b.room.Acquire(ctx, 1); err != nil {
+	if err := b.pending.Acquire(ctx, 1); err != nil {
 		return err
 	}
 	b.producer.send("/queue/"+route(queue), payload)
@@ -109,19 +109,19 @@ func (b *stompBroker) publish(ctx context.Context, queue int, payload []byte) er
 }
 
 func (b *stompBroker) flush(ctx context.Context) error {
-	if err := b.room.Acquire(ctx, window); err != nil {
+	if err := b.pending.Acquire(ctx, window); err != nil {
 		return err
 	}
-	b.room.Release(window)
+	b.pending.Release(window)
 	if failure := b.failure.Load(); failure != nil {
 		return *failure
 	}
 	return nil
 }
 
-func (b *stompBroker) left(context.Context) (unsettled, dead int64, err error) {
-	held, err := b.held()
-	return held + b.inHand.Load(), 0, err
+func (b *stompBroker) remaining(context.Context) (unsettled, dead int64, err error) {
+	held, err := b.depth()
+	return held + b.inFlight.Load(), 0, err
 }
 
 func (b *stompBroker) redrive(context.Context) error {
@@ -131,7 +131,7 @@ func (b *stompBroker) redrive(context.Context) error {
 func (b *stompBroker) close(context.Context) error {
 	failure := b.failure.Load()
 	var err error
-	for _, sub := range b.taking {
+	for _, sub := range b.subscriptions {
 		err = errors.Join(err, sub.Unsubscribe())
 	}
 	if b.producer != nil {
@@ -140,9 +140,9 @@ func (b *stompBroker) close(context.Context) error {
 	if b.worker != nil {
 		err = errors.Join(err, b.worker.Disconnect())
 	}
-	b.ending.Wait()
+	b.wg.Wait()
 	if failure != nil {
-		err = errors.Join(err, fmt.Errorf("a subscription or a receipt: %w", *failure))
+		err = errors.Join(err, fmt.Errorf("subscription or receipt failed: %w", *failure))
 	}
 	return err
 }

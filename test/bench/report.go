@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// report is all that was found out.
+// report holds the results of a run.
 type report struct {
 	Machine  machine  `json:"machine"`
 	Settings settings `json:"settings"`
@@ -18,7 +18,7 @@ type report struct {
 	systems   []system
 }
 
-// result is one figure of a scenario on a system, round by round.
+// result holds the per-round values of one row of a scenario on one system.
 type result struct {
 	Scenario string    `json:"scenario"`
 	System   string    `json:"system"`
@@ -28,7 +28,7 @@ type result struct {
 	Costs    []cost    `json:"costs"`
 }
 
-func (r *report) add(sc *scenario, sys system, values []float64, spent cost) {
+func (r *report) add(sc *scenario, sys system, values []float64, costs cost) {
 	for i, row := range sc.rows {
 		res := r.find(sc.name, row.title, sys.name)
 		if res == nil {
@@ -36,7 +36,7 @@ func (r *report) add(sc *scenario, sys system, values []float64, spent cost) {
 			res = &r.Results[len(r.Results)-1]
 		}
 		res.Values = append(res.Values, values[i])
-		res.Costs = append(res.Costs, spent)
+		res.Costs = append(res.Costs, costs)
 	}
 }
 
@@ -49,19 +49,19 @@ func (r *report) find(scenario, row, system string) *result {
 	return nil
 }
 
-// String is the report in Markdown.
+// String formats the report as Markdown.
 func (r *report) String() string {
 	var s strings.Builder
 	fmt.Fprintf(&s, "> %s\n\n", strings.ReplaceAll(r.Machine.String(), "\n", "\n> "))
 	r.figures().writeTo(&s)
-	fmt.Fprintf(&s, "\nRounds: %d; median (least–most), and a ratio is the median of the rounds' own.\n\n", r.Settings.Rounds)
+	fmt.Fprintf(&s, "\nRounds: %d. Values are median (min–max); ratios are the median of the per-round ratios.\n\n", r.Settings.Rounds)
 	r.costs().writeTo(&s)
 	s.WriteString("\n")
-	r.aims().writeTo(&s)
+	r.targetTable().writeTo(&s)
 	return s.String()
 }
 
-// ratios are the columns that compare, left over right.
+// ratios lists the comparison columns as numerator and denominator.
 var ratios = [][2]string{{mesh2m, raw}, {meshAlways, raw}, {meshAlways, rawAlways}, {meshAlways, rawEach}, {meshAlways, inProcess}, {meshRabbit, rawRabbit}, {meshArtemis, rawArtemis}, {meshPulsar, rawPulsar}}
 
 func (r *report) figures() table {
@@ -87,7 +87,7 @@ func (r *report) figuresOf(sc *scenario, row row) []string {
 		cells = append(cells, r.find(sc.name, row.title, sys.name).String())
 	}
 	for _, ratio := range ratios {
-		cell := nothing
+		cell := noValue
 		if q, ok := quotient(r.find(sc.name, row.title, ratio[0]), r.find(sc.name, row.title, ratio[1])); ok {
 			cell = figure(q)
 		}
@@ -96,12 +96,12 @@ func (r *report) figuresOf(sc *scenario, row row) []string {
 	return cells
 }
 
-// nothing stands where nothing was measured.
-const nothing = "–"
+// noValue marks a cell that was not measured.
+const noValue = "–"
 
 func (r *result) String() string {
 	if r == nil {
-		return nothing
+		return noValue
 	}
 	least, most := figure(slices.Min(r.Values)), figure(slices.Max(r.Values))
 	if least == most {
@@ -110,7 +110,7 @@ func (r *result) String() string {
 	return fmt.Sprintf("%s (%s–%s)", figure(median(r.Values)), least, most)
 }
 
-// quotient is the median of the rounds' quotients; false if either is missing.
+// quotient returns the median of the per-round ratios, or false if either result is missing.
 func quotient(over, under *result) (float64, bool) {
 	if over == nil || under == nil {
 		return 0, false
@@ -123,14 +123,14 @@ func quotient(over, under *result) (float64, bool) {
 	return median(all), true
 }
 
-// costs say what a message costs in processor time and allocations, and a broker
-// of its own, where there is one.
+// costs returns the table of CPU time and allocations per message. It has a broker column only if a
+// remote broker was measured.
 func (r *report) costs() table {
 	columns := costColumns
 	if !r.hasBroker() {
 		columns = slices.DeleteFunc(slices.Clone(columns), func(c costColumn) bool { return c.ofBroker })
 	}
-	header := append(make([]string, 0, 2+len(columns)), "a message costs", "system")
+	header := append(make([]string, 0, 2+len(columns)), "cost per message", "system")
 	for _, column := range columns {
 		header = append(header, column.title)
 	}
@@ -159,29 +159,29 @@ type costColumn struct {
 }
 
 var costColumns = []costColumn{
-	{title: "client µs", of: each(func(c cost) float64 { return micros(c.Client.CPU) })},
-	{title: "server µs", of: each(func(c cost) float64 { return micros(c.Server.CPU) })},
-	{title: "broker µs", of: each(func(c cost) float64 { return micros(c.BrokerCPU) }), ofBroker: true},
-	{title: "client allocations", of: each(func(c cost) float64 { return float64(c.Client.Mallocs) })},
-	{title: "server allocations", of: each(func(c cost) float64 { return float64(c.Server.Mallocs) })},
+	{title: "client µs", of: perMessage(func(c cost) float64 { return micros(c.Client.CPU) })},
+	{title: "server µs", of: perMessage(func(c cost) float64 { return micros(c.Server.CPU) })},
+	{title: "broker µs", of: perMessage(func(c cost) float64 { return micros(c.BrokerCPU) }), ofBroker: true},
+	{title: "client allocations", of: perMessage(func(c cost) float64 { return float64(c.Client.Mallocs) })},
+	{title: "server allocations", of: perMessage(func(c cost) float64 { return float64(c.Server.Mallocs) })},
 	{title: "server peak MiB", of: func(c cost) float64 { return float64(c.Server.PeakRSS) / 1024 }},
 }
 
-// each is what there is of it for a message.
-func each(of func(c cost) float64) func(c cost) float64 {
+// perMessage divides a cost by the number of messages.
+func perMessage(of func(c cost) float64) func(c cost) float64 {
 	return func(c cost) float64 { return of(c) / float64(c.Messages) }
 }
 
 func micros(d time.Duration) float64 { return float64(d.Nanoseconds()) / 1000 }
 
-// hasBroker says that what was measured had a broker of its own.
+// hasBroker reports whether any result used a remote broker.
 func (r *report) hasBroker() bool {
 	return slices.ContainsFunc(r.Results, func(res result) bool {
 		return slices.ContainsFunc(res.Costs, func(c cost) bool { return c.BrokerCPU > 0 })
 	})
 }
 
-// cost is the median of the rounds' own.
+// cost formats the median of a cost over all rounds.
 func (r *result) cost(of func(c cost) float64) string {
 	all := make([]float64, len(r.Costs))
 	for i, c := range r.Costs {
@@ -199,7 +199,7 @@ func median(values []float64) float64 {
 	return (sorted[n/2-1] + sorted[n/2]) / 2
 }
 
-// figure shows a number with about three digits that mean something.
+// figure formats v with about three significant digits.
 func figure(v float64) string {
 	switch {
 	case v >= 1000:

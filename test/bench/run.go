@@ -14,21 +14,21 @@ import (
 )
 
 type runCommand struct {
-	Broker  string        `help:"Measure the mesh with its queues on a broker beside a raw client of it (${brokers}), which is started as deploy/brokers says." placeholder:"NAME"`
-	Quick   bool          `help:"A minute's worth: one round, short, fewer queues and messages."`
-	Only    []string      `help:"Only these scenarios (${scenarios})."                            placeholder:"NAME"`
-	Systems []string      `help:"Only these systems (${systems})."                                placeholder:"NAME"`
-	Rounds  int           `help:"Rounds; default 3, with --quick 1."`
-	For     time.Duration `help:"How long the measurements that go as fast as possible publish; default 2s, with --quick 500ms. Longer makes better profiles."`
-	Data    string        `default:"${tmp}"                                                       help:"Directory whose disk is measured." type:"existingdir"`
+	Broker  string        `help:"Compare the mesh with a raw client on this broker (${brokers}), started from deploy/brokers." placeholder:"NAME"`
+	Quick   bool          `help:"Run for about a minute: one short round with fewer queues and messages."`
+	Only    []string      `help:"Run only these scenarios (${scenarios})."                            placeholder:"NAME"`
+	Systems []string      `help:"Measure only these systems (${systems})."                                placeholder:"NAME"`
+	Rounds  int           `help:"Number of rounds (default 3, or 1 with --quick)."`
+	For     time.Duration `help:"Publish duration of the throughput scenarios (default 2s, or 500ms with --quick). Longer runs give better profiles."`
+	Data    string        `default:"${tmp}"                                                       help:"Directory for server data; its disk affects the results." type:"existingdir"`
 	Profile string        `help:"Directory for CPU and allocation profiles of clients and servers." placeholder:"DIR"`
 	JSON    bool          `help:"Print every value as JSON instead of the tables."`
-	Into    string        `help:"Markdown file to write the tables into as well, in place of what stands between the lines <!-- results --> and <!-- /results -->." placeholder:"FILE" type:"existingfile"`
+	Into    string        `help:"Also write the tables to this Markdown file, replacing the text between <!-- results --> and <!-- /results -->." placeholder:"FILE" type:"existingfile"`
 
-	beside *beside // of the run, with a place for each measurement; nil: none
+	baseline *baseline // the broker selected by --broker, or nil
 }
 
-// Run measures and reports.
+// Run runs the selected scenarios and prints the report.
 func (c *runCommand) Run(ctx context.Context) error {
 	o := full
 	if c.Quick {
@@ -48,18 +48,18 @@ func (c *runCommand) Run(ctx context.Context) error {
 	if c.Broker != "" {
 		start := brokers[c.Broker]
 		if start == nil {
-			return fmt.Errorf("no broker %q is measured, but: %s", c.Broker, brokerNames())
+			return fmt.Errorf("unknown broker %q (supported: %s)", c.Broker, brokerNames())
 		}
-		if c.beside, err = start(c.Data); err != nil {
+		if c.baseline, err = start(c.Data); err != nil {
 			return err
 		}
-		measured = c.beside.systems
+		measured = c.baseline.systems
 	}
-	beside, err := choose(measured, c.Systems, func(s system) string { return s.name })
+	selected, err := choose(measured, c.Systems, func(s system) string { return s.name })
 	if err != nil {
 		return err
 	}
-	chosen = slices.DeleteFunc(chosen, func(sc scenario) bool { return !slices.ContainsFunc(beside, sc.has) })
+	chosen = slices.DeleteFunc(chosen, func(sc scenario) bool { return !slices.ContainsFunc(selected, sc.runsOn) })
 	if c.Profile != "" {
 		if c.Profile, err = filepath.Abs(c.Profile); err != nil {
 			return err
@@ -68,18 +68,18 @@ func (c *runCommand) Run(ctx context.Context) error {
 			return err
 		}
 	}
-	r := &report{Machine: describe(c.Data), Settings: o, scenarios: chosen, systems: beside}
-	if err := c.compile(ctx, r); err != nil {
+	r := &report{Machine: describe(c.Data), Settings: o, scenarios: chosen, systems: selected}
+	if err := c.warmUpJIT(ctx, r); err != nil {
 		return err
 	}
 	if err := c.measureAll(ctx, r); err != nil {
 		return err
 	}
-	return errors.Join(c.print(os.Stdout, r), c.into(r))
+	return errors.Join(c.print(os.Stdout, r), c.updateFile(r))
 }
 
-// into writes the report into the file that was asked for.
-func (c *runCommand) into(r *report) error {
+// updateFile writes the report to the --into file, if one was given.
+func (c *runCommand) updateFile(r *report) error {
 	if c.Into == "" {
 		return nil
 	}
@@ -94,26 +94,26 @@ func (c *runCommand) into(r *report) error {
 	return os.WriteFile(c.Into, []byte(page), 0o644)
 }
 
-// The lines between which a page has a report.
+// Markers that enclose the report in a Markdown page.
 const (
 	resultsBegin = "<!-- results -->\n"
 	resultsEnd   = "<!-- /results -->\n"
 )
 
-// replaceResults is the page with another report.
+// replaceResults returns page with the text between the markers replaced by report.
 func replaceResults(page, report string) (string, error) {
 	before, rest, begins := strings.Cut(page, resultsBegin)
 	_, after, ends := strings.Cut(rest, resultsEnd)
 	if !begins || !ends {
-		return "", fmt.Errorf("the lines %q and %q are not there", strings.TrimSpace(resultsBegin), strings.TrimSpace(resultsEnd))
+		return "", fmt.Errorf("missing marker lines %q and %q", strings.TrimSpace(resultsBegin), strings.TrimSpace(resultsEnd))
 	}
 	return before + resultsBegin + "\n" + report + "\n" + resultsEnd + after, nil
 }
 
-// compile has a broker that compiles do so before anything is measured: each system
-// uses it for a while.
-func (c *runCommand) compile(ctx context.Context, r *report) error {
-	if c.beside == nil || !c.beside.compiles {
+// warmUpJIT runs each system against a JVM broker so that JIT compilation finishes before the
+// measurements.
+func (c *runCommand) warmUpJIT(ctx context.Context, r *report) error {
+	if c.baseline == nil || !c.baseline.needsJITWarmup {
 		return nil
 	}
 	o := r.Settings
@@ -127,12 +127,12 @@ func (c *runCommand) compile(ctx context.Context, r *report) error {
 	return nil
 }
 
-// measureAll goes round: every scenario on every system, then again.
+// measureAll runs every scenario on every system, once per round.
 func (c *runCommand) measureAll(ctx context.Context, r *report) error {
 	for round := range r.Settings.Rounds {
 		for i := range r.scenarios {
 			for _, sys := range r.systems {
-				if !r.scenarios[i].has(sys) || round > 0 && r.scenarios[i].once {
+				if !r.scenarios[i].runsOn(sys) || round > 0 && r.scenarios[i].once {
 					continue
 				}
 				if err := c.measureOne(ctx, r, &r.scenarios[i], sys, round); err != nil {
@@ -145,11 +145,11 @@ func (c *runCommand) measureAll(ctx context.Context, r *report) error {
 }
 
 func (c *runCommand) measureOne(ctx context.Context, r *report, sc *scenario, sys system, round int) error {
-	values, spent, err := c.measure(ctx, sc, sys, r.Settings, c.Profile)
+	values, costs, err := c.measure(ctx, sc, sys, r.Settings, c.Profile)
 	if err != nil {
 		return err
 	}
-	r.add(sc, sys, values, spent)
+	r.add(sc, sys, values, costs)
 	shown := make([]string, len(values))
 	for i, v := range values {
 		shown[i] = strings.TrimSpace(sc.rows[i].title + " " + figure(v) + " " + sc.rows[i].unit)
@@ -158,20 +158,20 @@ func (c *runCommand) measureOne(ctx context.Context, r *report, sc *scenario, sy
 	return nil
 }
 
-// measure measures once, in a place of the broker's where nothing else is.
-func (c *runCommand) measure(ctx context.Context, sc *scenario, sys system, o settings, profiles string) (values []float64, spent cost, err error) {
+// measure runs one measurement, in a fresh namespace if a remote broker is used.
+func (c *runCommand) measure(ctx context.Context, sc *scenario, sys system, o settings, profiles string) (values []float64, costs cost, err error) {
 	remove := func() error { return nil }
-	if c.beside != nil {
-		if sys.at, remove, err = c.beside.place(); err != nil {
-			return nil, spent, err
+	if c.baseline != nil {
+		if sys.at, remove, err = c.baseline.provision(); err != nil {
+			return nil, costs, err
 		}
-		sys.beside, sys.adapter = c.beside, c.Broker+" "+c.beside.key
+		sys.baseline, sys.adapter = c.baseline, c.Broker+" "+c.baseline.key
 	}
-	values, spent, err = measure(ctx, sc, sys, o, c.Data, profiles)
+	values, costs, err = measure(ctx, sc, sys, o, c.Data, profiles)
 	if err = errors.Join(err, remove()); err != nil {
-		return nil, spent, fmt.Errorf("%s on %s: %w", sc.name, sys.name, err)
+		return nil, costs, fmt.Errorf("%s on %s: %w", sc.name, sys.name, err)
 	}
-	return values, spent, nil
+	return values, costs, nil
 }
 
 func (c *runCommand) print(w io.Writer, r *report) error {
@@ -184,7 +184,7 @@ func (c *runCommand) print(w io.Writer, r *report) error {
 	return e.Encode(r)
 }
 
-// choose picks what is named, everything if nothing is.
+// choose returns the named elements of all, or all of them if names is empty.
 func choose[T any](all []T, names []string, nameOf func(T) string) ([]T, error) {
 	if len(names) == 0 {
 		return all, nil
@@ -196,12 +196,12 @@ func choose[T any](all []T, names []string, nameOf func(T) string) ([]T, error) 
 		}
 	}
 	if len(picked) < len(names) {
-		return nil, fmt.Errorf("one of %s is not there: see --help for the names", strings.Join(names, ", "))
+		return nil, fmt.Errorf("unknown name in %s (see --help for valid names)", strings.Join(names, ", "))
 	}
 	return picked, nil
 }
 
-// names are what choose knows.
+// names returns the names of all elements as a comma-separated list.
 func names[T any](all []T, nameOf func(T) string) string {
 	list := make([]string, len(all))
 	for i, t := range all {

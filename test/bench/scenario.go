@@ -9,18 +9,18 @@ import (
 	"time"
 )
 
-// scenario is one question that is asked of every system.
+// scenario is a workload that runs on several systems.
 type scenario struct {
 	name    string
 	title   string
-	rows    []row    // what it finds out, in the order of run's result
-	systems []string // that it runs on; default the four
-	once    bool     // in one round only: it takes long
-	traced  string   // share of the messages that spans are made of; empty: of none
+	rows    []row    // in the order of the values that run returns
+	systems []string // nil means defaultSystems
+	once    bool     // run in the first round only, because it is slow
+	traced  string   // trace sampling ratio; empty disables tracing
 	run     func(ctx context.Context, m *measurement) ([]float64, error)
 }
 
-// row is one figure of a scenario.
+// row is one value that a scenario reports.
 type row struct {
 	title string
 	unit  string
@@ -31,43 +31,42 @@ var (
 	perSecond  = []row{{"", "/s"}}
 	topicRates = []row{{"published", "/s"}, {"handled", "/s"}}
 	latencies  = []row{{"p50", "ms"}, {"p99", "ms"}}
-	lateness   = []row{{"p50", "ms"}, {"p99", "ms"}, {"most", "ms"}}
+	lateness   = []row{{"p50", "ms"}, {"p99", "ms"}, {"max", "ms"}}
 )
 
-// settings say how long the scenarios go on.
+// settings holds the durations and sizes of the scenarios.
 type settings struct {
 	Rounds     int           `json:"rounds"`
 	Warmup     time.Duration `json:"warmup_ns"`
-	Compile    time.Duration `json:"compile_ns"`  // of each system, before anything is measured on a broker that compiles
-	Publish    time.Duration `json:"publish_ns"`  // of the scenarios as fast as possible
-	Pace       time.Duration `json:"pace_ns"`     // of the latency scenario
-	Queues     int           `json:"queues"`      // of the scenario with a consumer for each
-	ManyQueues int           `json:"many_queues"` // of the scenario with many
-	Redriven   int           `json:"redriven"`    // dead letters of the redrive scenario
-	Waiting    int           `json:"waiting"`     // messages that wait while others become due
-	Due        time.Duration `json:"due_ns"`      // how long 1,000 become due a second
-	GiveUp     time.Duration `json:"give_up_ns"`  // after which one measurement fails
+	Compile    time.Duration `json:"compile_ns"`  // JIT warmup per system on a JVM broker
+	Publish    time.Duration `json:"publish_ns"`  // publish duration of the throughput scenarios
+	Pace       time.Duration `json:"pace_ns"`     // duration of the latency scenario
+	Queues     int           `json:"queues"`      // queue count of queues-each
+	ManyQueues int           `json:"many_queues"` // queue count of queues-many
+	Redriven   int           `json:"redriven"`    // dead letter count of the redrive scenario
+	Waiting    int           `json:"delayed"`     // delayed messages that do not become due in the lateness scenario
+	Due        time.Duration `json:"due_ns"`      // period during which 1,000 messages per second become due
+	Timeout    time.Duration `json:"timeout_ns"`  // timeout of one measurement
 }
 
 var (
 	full = settings{
 		Rounds: 3, Warmup: 500 * time.Millisecond, Compile: 15 * time.Second, Publish: 2 * time.Second, Pace: 4 * time.Second,
-		Queues: 1_000, ManyQueues: 10_000, Redriven: 100_000, Waiting: 80_000, Due: 20 * time.Second, GiveUp: 3 * time.Minute,
+		Queues: 1_000, ManyQueues: 10_000, Redriven: 100_000, Waiting: 80_000, Due: 20 * time.Second, Timeout: 3 * time.Minute,
 	}
 	quick = settings{
 		Rounds: 1, Warmup: 200 * time.Millisecond, Compile: 2 * time.Second, Publish: 500 * time.Millisecond, Pace: time.Second,
-		Queues: 200, ManyQueues: 2_000, Redriven: 10_000, Waiting: 5_000, Due: 2 * time.Second, GiveUp: time.Minute,
+		Queues: 200, ManyQueues: 2_000, Redriven: 10_000, Waiting: 5_000, Due: 2 * time.Second, Timeout: time.Minute,
 	}
 )
 
 const (
-	latencyRate = 200  // messages a second
-	dueRate     = 1000 // messages a second
-	soon        = 5 * time.Millisecond
+	latencyRate  = 200  // messages per second
+	dueRate      = 1000 // messages per second
+	retryBackoff = 5 * time.Millisecond
 )
 
-// scenarios are in the order of the table. What a later version of the mesh can
-// do is measured by adding to it.
+// scenarios returns all scenarios in report order.
 func scenarios(s settings) []scenario {
 	many := fmt.Sprintf("jobs of 128 B, %s queues", thousands(s.ManyQueues))
 	return []scenario{
@@ -81,51 +80,51 @@ func scenarios(s settings) []scenario {
 		{name: "queues-many", title: many, rows: perSecond, run: jobs(s.ManyQueues, 128, 1)},
 		{name: "topic-1", title: "a topic of 128 B, one observer", rows: topicRates, once: true, run: topic(1, "")},
 		{name: "topic-10", title: "a topic of 128 B, 10 observers", rows: topicRates, once: true, run: topic(10, "")},
-		{name: "topic-filtered", title: "a topic of 128 B, one observer with a filter", rows: topicRates, systems: ours, once: true, run: topic(1, benchFilter)},
+		{name: "topic-filtered", title: "a topic of 128 B, one observer with a filter", rows: topicRates, systems: meshSystems, once: true, run: topic(1, benchFilter)},
 		{name: "fail-once", title: "jobs of 128 B that fail once", rows: perSecond, run: jobs(1, 128, 2)},
 		{name: "traced-off", title: "jobs of 128 B, no traces", rows: perSecond, systems: []string{mesh2m}, run: jobs(1, 128, 1)},
 		{name: "traced-10", title: "jobs of 128 B, one in 10 traced", rows: perSecond, systems: []string{mesh2m}, traced: "0.1", run: jobs(1, 128, 1)},
 		{name: "traced-100", title: "jobs of 128 B, all traced", rows: perSecond, systems: []string{mesh2m}, traced: "1", run: jobs(1, 128, 1)},
 		{
 			name: "latency", title: "publish to handled at 200/s", rows: latencies,
-			systems: append(slices.Clone(four), inProcess), run: latency,
+			systems: append(slices.Clone(defaultSystems), inProcess), run: latency,
 		},
 		{
 			name: "redrive", title: fmt.Sprintf("redrive of %s", thousands(s.Redriven)), rows: perSecond,
 			systems: []string{raw, mesh2m, meshAlways}, run: redrive,
 		},
 		{
-			name: "lateness", title: fmt.Sprintf("late, 1,000/s due of %s waiting", thousands(s.Waiting+int(s.Due.Seconds())*dueRate)),
-			rows: lateness, systems: []string{raw, meshAlways}, once: true, run: late,
+			name: "lateness", title: fmt.Sprintf("retry lateness, 1,000/s due of %s delayed", thousands(s.Waiting+int(s.Due.Seconds())*dueRate)),
+			rows: lateness, systems: []string{raw, meshAlways}, once: true, run: retryLateness,
 		},
 	}
 }
 
-// has says whether the scenario runs on a system.
-func (s *scenario) has(sys system) bool {
-	if slices.Contains(besideBrokers, sys.name) {
-		return slices.Contains(onBrokers, s.name)
+// runsOn reports whether the scenario runs on sys.
+func (s *scenario) runsOn(sys system) bool {
+	if slices.Contains(brokerSystems, sys.name) {
+		return slices.Contains(brokerScenarios, s.name)
 	}
 	if len(s.systems) == 0 {
-		return slices.Contains(four, sys.name)
+		return slices.Contains(defaultSystems, sys.name)
 	}
 	return slices.Contains(s.systems, sys.name)
 }
 
-// four are what every scenario runs on that does not say otherwise.
-var four = []string{raw, mesh2m, rawAlways, meshAlways}
+// defaultSystems is used by scenarios that do not list their systems.
+var defaultSystems = []string{raw, mesh2m, rawAlways, meshAlways}
 
-// besideBrokers are the systems of brokers.
-var besideBrokers = []string{rawRabbit, meshRabbit, rawArtemis, meshArtemis, rawPulsar, meshPulsar}
+// brokerSystems lists the systems that use a remote broker.
+var brokerSystems = []string{rawRabbit, meshRabbit, rawArtemis, meshArtemis, rawPulsar, meshPulsar}
 
-// onBrokers are the scenarios that are measured beside a raw broker.
-var onBrokers = []string{"jobs", "jobs-1k", "queues-10", "latency"}
+// brokerScenarios lists the scenarios that run on remote brokers.
+var brokerScenarios = []string{"jobs", "jobs-1k", "queues-10", "latency"}
 
-// ours are the systems that have filters.
-var ours = []string{mesh2m, meshAlways}
+// meshSystems lists the systems that support filters.
+var meshSystems = []string{mesh2m, meshAlways}
 
-// jobs measures messages a second from the first publish to the last
-// settlement, each being handled calls times: all but the last time it fails.
+// jobs measures messages per second from the first publish to the last settlement. Each message is
+// handled calls times and fails on all but the last call.
 func jobs(queues, size, calls int) func(ctx context.Context, m *measurement) ([]float64, error) {
 	return func(ctx context.Context, m *measurement) ([]float64, error) {
 		rate, err := throughput(ctx, m, newFlow(m.broker, queues, size), calls, calls)
@@ -133,11 +132,11 @@ func jobs(queues, size, calls int) func(ctx context.Context, m *measurement) ([]
 	}
 }
 
-// throughput is how many messages a second of a flow are published and settled,
-// each being handled so many times; the first tries of them fail but one.
-func throughput(ctx context.Context, m *measurement, f *flow, calls, tries int) (float64, error) {
-	err := f.work(ctx, backoffOf(tries), func(c call) verdict {
-		if c.nth < tries {
+// throughput returns the number of messages per second that are published and settled. It expects
+// calls handler calls per message and fails those numbered below attempts.
+func throughput(ctx context.Context, m *measurement, f *flow, calls, attempts int) (float64, error) {
+	err := f.work(ctx, backoffOf(attempts), func(c call) outcome {
+		if c.nth < attempts {
 			return failed
 		}
 		return done
@@ -162,20 +161,19 @@ func throughput(ctx context.Context, m *measurement, f *flow, calls, tries int) 
 	return float64(f.sent-warm) / took.Seconds(), err
 }
 
-// backoffOf is nil where nothing fails: raw JetStream can then bound what is in
-// hand.
+// backoffOf returns nil if no call fails, which lets raw JetStream limit its in-flight messages.
 func backoffOf(calls int) func(int) time.Duration {
 	if calls == 1 {
 		return nil
 	}
-	return func(int) time.Duration { return soon }
+	return func(int) time.Duration { return retryBackoff }
 }
 
 // latency measures the time from publish to handler at a low rate.
 func latency(ctx context.Context, m *measurement) ([]float64, error) {
 	f := newFlow(m.broker, 1, 128)
 	var times samples
-	err := f.work(ctx, nil, func(c call) verdict {
+	err := f.work(ctx, nil, func(c call) outcome {
 		times.add(c.age)
 		return done
 	})
@@ -200,11 +198,11 @@ func latency(ctx context.Context, m *measurement) ([]float64, error) {
 	return []float64{times.at(0.50), times.at(0.99)}, err
 }
 
-// redrive measures dead letters a second from the request until the last is
-// handled and settled.
+// redrive measures dead letters per second, from the redrive request until the last message is
+// settled.
 func redrive(ctx context.Context, m *measurement) ([]float64, error) {
 	f := newFlow(m.broker, 1, 128)
-	err := f.work(ctx, nil, func(c call) verdict {
+	err := f.work(ctx, nil, func(c call) outcome {
 		if c.nth == 1 {
 			return dead
 		}
@@ -219,7 +217,7 @@ func redrive(ctx context.Context, m *measurement) ([]float64, error) {
 	if err := f.awaitHandled(ctx, 1); err != nil {
 		return nil, err
 	}
-	if err := f.awaitLeft(ctx, 0, f.sent); err != nil {
+	if err := f.awaitRemaining(ctx, 0, f.sent); err != nil {
 		return nil, err
 	}
 	took, err := m.timed(func() (int, error) {
@@ -231,11 +229,11 @@ func redrive(ctx context.Context, m *measurement) ([]float64, error) {
 	return []float64{float64(f.sent) / took.Seconds()}, err
 }
 
-// late measures how long after its due time a failed message is handled again,
-// while many others wait that are not due for an hour. A message's due time is
-// that of its failure, as the handler sees it, plus the backoff.
-func late(ctx context.Context, m *measurement) ([]float64, error) {
-	const crowd, measured = 0, 1 // queues
+// retryLateness measures how long after its due time a failed message is redelivered, while many
+// other messages are delayed for an hour. The due time is the handler's failure time plus the
+// backoff.
+func retryLateness(ctx context.Context, m *measurement) ([]float64, error) {
+	const crowd, measured = 0, 1 // queue numbers
 	f := newFlow(m.broker, 2, 128)
 	backoff := func(queue int) time.Duration {
 		if queue == crowd {
@@ -244,8 +242,8 @@ func late(ctx context.Context, m *measurement) ([]float64, error) {
 		return m.settings.Due
 	}
 	var times samples
-	due := make([]atomic.Int64, mostMessages) // age of each message when it is due
-	err := f.work(ctx, backoff, func(c call) verdict {
+	due := make([]atomic.Int64, maxMessages) // age of each message when it is due
+	err := f.work(ctx, backoff, func(c call) outcome {
 		if c.nth == 1 {
 			due[c.message].Store(int64(c.age + m.settings.Due))
 			return failed
@@ -264,31 +262,31 @@ func late(ctx context.Context, m *measurement) ([]float64, error) {
 	if err := f.awaitHandled(ctx, 1); err != nil {
 		return nil, err
 	}
-	_, err = m.timed(func() (int, error) { return f.sent - m.settings.Waiting, f.fallDue(ctx, m, measured) })
+	_, err = m.timed(func() (int, error) { return f.sent - m.settings.Waiting, f.runDueRetries(ctx, m, measured) })
 	if first := times.at(0); err == nil && first < 0 {
 		err = fmt.Errorf("a message was handled %.3f ms before it was due", -first)
 	}
 	return []float64{times.at(0.50), times.at(0.99), times.at(1)}, err
 }
 
-// fallDue sends the messages of the late scenario that are measured, and waits
-// until all were handled again.
-func (f *flow) fallDue(ctx context.Context, m *measurement, queue int) error {
+// runDueRetries sends the measured messages of the lateness scenario and waits until all have been
+// retried.
+func (f *flow) runDueRetries(ctx context.Context, m *measurement, queue int) error {
 	crowd := f.sent
 	if err := f.publishPaced(ctx, queue, dueRate, m.settings.Due); err != nil {
 		return err
 	}
 	want := int64(crowd + 2*(f.sent-crowd))
-	if err := poll(ctx, look, func() (bool, error) { return f.handled.Load() >= want, nil }); err != nil {
+	if err := poll(ctx, pollInterval, func() (bool, error) { return f.handled.Load() >= want, nil }); err != nil {
 		return err
 	}
-	if err := f.awaitLeft(ctx, crowd, 0); err != nil {
+	if err := f.awaitRemaining(ctx, crowd, 0); err != nil {
 		return err
 	}
 	return f.check(crowd, 2)
 }
 
-// samples are durations of messages.
+// samples collects durations. It is safe for concurrent use.
 type samples struct {
 	mu  sync.Mutex
 	all []time.Duration
@@ -306,7 +304,7 @@ func (s *samples) reset() {
 	s.all = s.all[:0]
 }
 
-// at is the quantile in milliseconds, 0 without samples.
+// at returns quantile q in milliseconds, or 0 if there are no samples.
 func (s *samples) at(q float64) float64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

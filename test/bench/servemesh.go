@@ -14,13 +14,13 @@ import (
 )
 
 type serveMeshCommand struct {
-	Sync    up.Sync `help:"When what is answered is on the disk."`
+	Sync    up.Sync `help:"When confirmed messages are fsynced."`
 	Data    string  `required:""`
-	Adapter string  `help:"The broker that has the queues, and the key of its configuration for where it is, as in: rabbitmq amqp_url; with a space alone behind it, the whole of it is where it is. Default: none."`
-	At      string  `help:"Where that broker is."`
+	Adapter string  `help:"Adapter name and its address config key, separated by a space, as in 'rabbitmq amqp_url'. With an empty key, --at is the whole config as JSON. Default: builtin."`
+	At      string  `help:"Address of the broker."`
 }
 
-// Run serves what waybill up serves.
+// Run starts the same services as `waybill up`.
 func (c *serveMeshCommand) Run(ctx context.Context) error {
 	log := slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	flush, err := telemetry.Start(ctx, "waybill", "", version, log)
@@ -43,6 +43,6 @@ func (c *serveMeshCommand) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer daemon.SpareMemory()() // as waybill up does
-	return obey(mesh.NATS(), os.Stdin, os.Stdout)
+	defer daemon.TuneGC()() // as waybill up does
+	return serveCommands(mesh.NATS(), os.Stdin, os.Stdout)
 }

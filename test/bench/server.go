@@ -12,22 +12,21 @@ import (
 	"strings"
 )
 
-// server is a system's server, in a process of its own: this program again,
-// which says where it listens, obeys orders on its standard input and ends with
-// it.
+// server is a system's server, run by re-executing this program. The child prints its URL, reads
+// commands from standard input and exits when that is closed.
 type server struct {
-	url     string
-	cmd     *exec.Cmd
-	orders  io.WriteCloser
-	answers *bufio.Reader
-	dir     string
+	url    string
+	cmd    *exec.Cmd
+	stdin  io.WriteCloser
+	stdout *bufio.Reader
+	dir    string
 }
 
-// Orders to a server, one a line; each is answered by a line.
+// Server commands. Each command and each reply is one line.
 const (
-	orderUsage   = "usage"   // answered with its usage
-	orderProfile = "profile" // followed by a prefix: begin profiles
-	orderEnd     = "end"     // followed by a prefix: write them
+	commandUsage        = "usage"   // replies with the resource usage as JSON
+	commandStartProfile = "profile" // takes a path prefix and starts profiling
+	commandStopProfile  = "end"     // takes a path prefix and writes the profiles
 )
 
 // startServer starts the system's server on a fresh directory below data.
@@ -46,87 +45,86 @@ func startServer(ctx context.Context, s system, data string) (*server, error) {
 	}
 	srv := &server{dir: dir, cmd: exec.CommandContext(ctx, program, args...)}
 	srv.cmd.Stderr = os.Stderr
-	if srv.orders, err = srv.cmd.StdinPipe(); err != nil {
+	if srv.stdin, err = srv.cmd.StdinPipe(); err != nil {
 		return nil, err
 	}
 	out, err := srv.cmd.StdoutPipe()
 	if err != nil {
 		return nil, err
 	}
-	srv.answers = bufio.NewReader(out)
+	srv.stdout = bufio.NewReader(out)
 	if err := srv.cmd.Start(); err != nil {
 		return nil, err
 	}
-	if srv.url, err = srv.answers.ReadString('\n'); err != nil {
+	if srv.url, err = srv.stdout.ReadString('\n'); err != nil {
 		srv.stop()
-		return nil, fmt.Errorf("the server of %s has not started: %w", s.name, err)
+		return nil, fmt.Errorf("failed to start the %s server: %w", s.name, err)
 	}
 	srv.url = strings.TrimSpace(srv.url)
 	return srv, nil
 }
 
-// order sends an order and reads its answer; nobody needs no order.
-func (s *server) order(words ...string) (string, error) {
+// command sends a command and returns the reply. A nil server replies with an empty JSON object.
+func (s *server) command(words ...string) (string, error) {
 	if s == nil {
 		return "{}", nil
 	}
-	if _, err := fmt.Fprintln(s.orders, strings.Join(words, " ")); err != nil {
+	if _, err := fmt.Fprintln(s.stdin, strings.Join(words, " ")); err != nil {
 		return "", err
 	}
-	answer, err := s.answers.ReadString('\n')
+	reply, err := s.stdout.ReadString('\n')
 	if err != nil {
-		return "", fmt.Errorf("the server does not answer: %w", err)
+		return "", fmt.Errorf("failed to read the server's reply: %w", err)
 	}
-	return strings.TrimSpace(answer), nil
+	return strings.TrimSpace(reply), nil
 }
 
 func (s *server) usage() (usage, error) {
 	var u usage
-	answer, err := s.order(orderUsage)
+	reply, err := s.command(commandUsage)
 	if err != nil {
 		return u, err
 	}
-	err = json.Unmarshal([]byte(answer), &u)
+	err = json.Unmarshal([]byte(reply), &u)
 	return u, err
 }
 
-// stop ends the process, at once: nobody needs what it holds.
+// stop kills the process and deletes its data.
 func (s *server) stop() {
 	_ = s.cmd.Process.Kill()
 	_ = s.cmd.Wait()
 	_ = os.RemoveAll(s.dir)
 }
 
-// obey is the server's side: it says that it is ready at url and obeys until
-// its input ends.
-func obey(url string, orders io.Reader, answers io.Writer) error {
-	if _, err := fmt.Fprintln(answers, url); err != nil {
+// serveCommands runs in the child. It prints url and then handles commands until its input ends.
+func serveCommands(url string, in io.Reader, out io.Writer) error {
+	if _, err := fmt.Fprintln(out, url); err != nil {
 		return err
 	}
 	var p profiler
-	lines := bufio.NewScanner(orders)
+	lines := bufio.NewScanner(in)
 	for lines.Scan() {
-		answer, err := p.obey(lines.Text())
+		reply, err := p.handleCommand(lines.Text())
 		if err != nil {
 			return err
 		}
-		if _, err := fmt.Fprintln(answers, answer); err != nil {
+		if _, err := fmt.Fprintln(out, reply); err != nil {
 			return err
 		}
 	}
 	return lines.Err()
 }
 
-func (p *profiler) obey(order string) (answer string, err error) {
-	switch word, prefix, _ := strings.Cut(order, " "); word {
-	case orderUsage:
-		b, err := json.Marshal(usageOfThis())
+func (p *profiler) handleCommand(command string) (reply string, err error) {
+	switch word, prefix, _ := strings.Cut(command, " "); word {
+	case commandUsage:
+		b, err := json.Marshal(processUsage())
 		return string(b), err
-	case orderProfile:
+	case commandStartProfile:
 		return "begun", p.start(prefix)
-	case orderEnd:
+	case commandStopProfile:
 		return "written", p.stop(prefix)
 	default:
-		return "", fmt.Errorf("unknown order %q", order)
+		return "", fmt.Errorf("unknown command %q", command)
 	}
 }

@@ -12,12 +12,11 @@ import (
 )
 
 type serveRawCommand struct {
-	Sync up.Sync `help:"When what is answered is on the disk."`
+	Sync up.Sync `help:"When confirmed messages are fsynced."`
 	Data string  `required:""`
 }
 
-// Run serves NATS with JetStream and nothing else, as it comes but for the
-// fsyncs.
+// Run starts a NATS server with JetStream, using default settings except for fsync.
 func (c *serveRawCommand) Run(context.Context) error {
 	s, err := natsd.NewServer(&natsd.Options{
 		Host: "127.0.0.1", Port: -1, NoSigs: true, JetStream: true, StoreDir: c.Data,
@@ -28,7 +27,7 @@ func (c *serveRawCommand) Run(context.Context) error {
 	}
 	s.Start()
 	if !s.ReadyForConnections(time.Minute) {
-		return errors.New("the server takes no connections")
+		return errors.New("NATS server did not become ready")
 	}
-	return obey(s.ClientURL(), os.Stdin, os.Stdout)
+	return serveCommands(s.ClientURL(), os.Stdin, os.Stdout)
 }

@@ -14,16 +14,16 @@ import (
 	"github.com/go-stomp/stomp/v3/frame"
 )
 
-// stompProducer has a window of receipts under way on one connection. The library's own
-// holds a lock until a receipt has come, however many goroutines send.
+// stompProducer pipelines sends and their receipts on one connection. The STOMP library cannot,
+// because it holds a lock until each receipt arrives.
 type stompProducer struct {
 	nc      net.Conn
 	frames  chan *frame.Frame
 	running sync.WaitGroup
 }
 
-// dialProducer connects. confirmed is called for each receipt, and failed with why the
-// connection has ended, also if it was closed.
+// dialProducer connects to the broker. It calls confirmed for each receipt and failed when the
+// connection ends, including after close.
 func dialProducer(ctx context.Context, at string, confirmed func(), failed func(error)) (*stompProducer, error) {
 	u, err := url.Parse(at)
 	if err != nil {
@@ -47,10 +47,10 @@ func (p *stompProducer) send(destination string, payload []byte) {
 	p.frames <- f
 }
 
-// write writes together what waits.
+// write sends queued frames and flushes whenever the queue is empty.
 func (p *stompProducer) write() error {
 	socket := bufio.NewWriterSize(p.nc, stompBuffer)
-	out := frame.NewWriter(struct{ io.Writer }{socket}) // which would flush it after each frame, if it knew it for a buffer
+	out := frame.NewWriter(struct{ io.Writer }{socket}) // hide the bufio.Writer, which the frame writer would flush after each frame
 	for f := range p.frames {
 		err := out.Write(f)
 		if len(p.frames) == 0 {
@@ -68,11 +68,11 @@ func (p *stompProducer) read(confirmed func()) error {
 		switch f, err := in.Read(); {
 		case err != nil:
 			return err
-		case f == nil: // a heart-beat
+		case f == nil: // heartbeat
 		case f.Command == frame.RECEIPT:
 			confirmed()
 		case f.Command == frame.ERROR:
-			return fmt.Errorf("the broker says: %s", f.Header.Get(frame.Message))
+			return fmt.Errorf("broker error: %s", f.Header.Get(frame.Message))
 		}
 	}
 }

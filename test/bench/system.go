@@ -5,20 +5,19 @@ import (
 	"time"
 )
 
-// system is one of the things that are compared.
+// system is one of the messaging setups that the benchmark compares.
 type system struct {
 	name    string
 	title   string
-	serve   []string // arguments that make this program its server; none: it needs none
+	serve   []string // arguments that start its server; nil if it needs none
 	connect func(ctx context.Context, url string) (broker, error)
-	// at is where the queues of one measurement are, for the systems beside a broker,
-	// and adapter how the mesh is told: "NAME KEY", or "NAME " if at is its whole
-	// configuration.
+	// For systems on a remote broker, at is the address for one measurement and adapter is the
+	// --adapter value: "NAME KEY", or "NAME " if at is the whole configuration.
 	at, adapter string
-	beside      *beside // what that broker is; nil: it is on none
+	baseline    *baseline // the remote broker, or nil
 }
 
-// The systems, by name.
+// System names.
 const (
 	raw         = "raw"
 	rawAlways   = "raw-always"
@@ -34,8 +33,7 @@ const (
 	meshPulsar  = "mesh-pulsar"
 )
 
-// systems are in the order they take turns. The two that are like each other
-// are neighbours: what each answers for is the same.
+// systems lists the systems in run order. Systems with the same durability guarantee are adjacent.
 var systems = []system{
 	{name: raw, title: "raw JetStream, sync 2m", serve: []string{"serve-raw", "--sync=2m"}, connect: connectRaw},
 	{name: mesh2m, title: "mesh, sync 2m", serve: []string{"serve-mesh", "--sync=2m"}, connect: connectMesh},
@@ -45,48 +43,45 @@ var systems = []system{
 	{name: inProcess, title: "a Go channel", connect: func(context.Context, string) (broker, error) { return newInProcess(), nil }},
 }
 
-// broker is a system as its users see it. Queues have numbers.
+// broker is the client interface to a system. Queues are identified by number.
 type broker interface {
-	// work has the messages of all queues, or those of one topic by each of its
-	// observers, handled until close.
+	// work consumes all queues, or one topic with each observer, until close.
 	work(ctx context.Context, w work) error
-	// publish sends without waiting for the answer, within a window of
-	// unanswered ones.
+	// publish sends a message without waiting for its confirmation. It blocks while the window is
+	// full.
 	publish(ctx context.Context, queue int, payload []byte) error
-	// flush returns when all that was published is answered, and fails if any
-	// was refused.
+	// flush waits for all confirmations and returns an error if a publish was rejected.
 	flush(ctx context.Context) error
-	// left counts what is not settled, wherever it waits, and the dead letters.
-	left(ctx context.Context) (unsettled, dead int64, err error)
-	// redrive sends all dead letters to their queues again. It returns when
-	// that is certain to happen.
+	// remaining returns the numbers of unsettled messages and dead letters.
+	remaining(ctx context.Context) (unsettled, dead int64, err error)
+	// redrive starts returning all dead letters to their queues.
 	redrive(ctx context.Context) error
 	close(ctx context.Context) error
 }
 
-// work is what work does.
+// work configures the consumers of a measurement.
 type work struct {
 	queues  int
-	backoff func(queue int) time.Duration // before a failed message comes again
-	handle  func(payload []byte) verdict
-	// observers of a topic, which is then what is published to; 0: there are
-	// queues.
+	backoff func(queue int) time.Duration // delay before a failed message is retried
+	handle  func(payload []byte) outcome
+	// observers is the number of topic observers. If it is 0, messages go to queues instead of a
+	// topic.
 	observers int
-	filter    string // of the observers; empty: none
+	filter    string // observer filter; empty for none
 }
 
-// verdict is how a handler ends.
-type verdict int
+// outcome is the result of a handler call.
+type outcome int
 
 const (
-	done   verdict = iota // acknowledged
-	failed                // comes again after the queue's backoff
+	done   outcome = iota // acknowledged
+	failed                // retried after the queue's backoff
 	dead                  // dead-lettered
 )
 
 const (
-	// window is how many publishes may be unanswered.
+	// window is the maximum number of unconfirmed publishes.
 	window = 4096
-	// inHand is how many messages may be in workers' hands, of all queues.
-	inHand = 8192
+	// maxInFlight is the maximum number of in-flight deliveries over all queues.
+	maxInFlight = 8192
 )

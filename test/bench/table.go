@@ -6,7 +6,7 @@ import (
 	"unicode/utf8"
 )
 
-// table is a Markdown table, its head first, aligned for people.
+// table is a Markdown table whose first row is the header.
 type table [][]string
 
 func (t table) writeTo(s *strings.Builder) {
@@ -27,7 +27,7 @@ func (t table) writeTo(s *strings.Builder) {
 	}
 }
 
-// rule is the least that stands below a head.
+// rule is the shortest separator below a header cell.
 const rule = "---"
 
 func writeRow(s *strings.Builder, row []string, widths []int) {
@@ -37,11 +37,11 @@ func writeRow(s *strings.Builder, row []string, widths []int) {
 	s.WriteString("|\n")
 }
 
-// withoutEmpty is the table without columns that have nothing but a head.
+// withoutEmpty returns the table without the columns that have no values.
 func (t table) withoutEmpty() table {
 	kept := make(table, len(t))
 	for column := range t[0] {
-		if !slices.ContainsFunc(t[1:], func(row []string) bool { return row[column] != nothing }) {
+		if !slices.ContainsFunc(t[1:], func(row []string) bool { return row[column] != noValue }) {
 			continue
 		}
 		for i := range t {

@@ -6,11 +6,11 @@ import (
 	"encoding/base64"
 )
 
-// benchFilter is one that all messages of a flow match.
+// benchFilter matches every message of a flow.
 const benchFilter = `{"input.kind":{"$in":["test","bench"]},"input.data":{"$exists":true}}`
 
-// topic measures messages a second that are published to a topic and handled by
-// each of its observers. Those with a filter need payloads that it can look into.
+// topic measures messages per second that are published to a topic and handled by every observer.
+// With a filter, the payloads are JSON.
 func topic(observers int, filter string) func(ctx context.Context, m *measurement) ([]float64, error) {
 	return func(ctx context.Context, m *measurement) ([]float64, error) {
 		size := 128
@@ -25,13 +25,13 @@ func topic(observers int, filter string) func(ctx context.Context, m *measuremen
 	}
 }
 
-// asJSON makes a payload one that a filter can look into.
+// asJSON wraps a payload in a JSON object that benchFilter matches.
 func asJSON(payload []byte) []byte {
 	b := append(make([]byte, 0, 2*len(payload)), `{"kind":"bench","data":"`...)
 	return append(base64.RawStdEncoding.AppendEncode(b, payload), `"}`...)
 }
 
-// fromJSON undoes asJSON; what it did not make is nothing.
+// fromJSON reverses asJSON. It returns a zeroed payload for invalid input.
 func fromJSON(b []byte) []byte {
 	b = bytes.TrimSuffix(b, []byte(`"}`))
 	payload, err := base64.RawStdEncoding.AppendDecode(nil, b[bytes.LastIndexByte(b, '"')+1:])

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// usage is what a process has used since it began.
+// usage is the resource usage of a process since it started.
 type usage struct {
 	CPU     time.Duration `json:"cpu_ns"`
 	Mallocs uint64        `json:"mallocs"`
@@ -15,11 +15,11 @@ type usage struct {
 	PeakRSS uint64        `json:"peak_rss_kib"`
 }
 
-func usageOfThis() usage {
+func processUsage() usage {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	u := usage{Mallocs: m.Mallocs, Bytes: m.TotalAlloc}
-	// The peak of getrusage would be that of whoever started this process.
+	// The peak RSS from getrusage would be inherited from the parent process.
 	if _, err := fmt.Sscan(field("/proc/self/status", "VmHWM"), &u.PeakRSS); err != nil {
 		u.PeakRSS = m.Sys >> 10
 	}

@@ -1,7 +1,7 @@
 //go:build integration
 
-// Package brokers_test looks at meshes on each of the brokers: on all of them at
-// once, by patterns of names, and on one alone.
+// Package brokers_test tests meshes that use several brokers at once through routing patterns, and
+// meshes that use each broker alone.
 package brokers_test
 
 import (
@@ -23,34 +23,36 @@ import (
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
-// artemisTurn is whose Artemis is: all that is in it goes with a test that has it.
-var artemisTurn sync.Mutex
+// artemisMu serializes access to the shared Artemis, which is cleared when a test that uses it
+// ends.
+var artemisMu sync.Mutex
 
-// sharedArtemis is Artemis for this test alone, once the one before has ended.
+// sharedArtemis waits for exclusive use of the shared Artemis and returns it.
 func sharedArtemis(t *testing.T) *live.Artemis {
 	t.Helper()
-	artemisTurn.Lock()
-	t.Cleanup(artemisTurn.Unlock)
+	artemisMu.Lock()
+	t.Cleanup(artemisMu.Unlock)
 	return live.SharedArtemis(t)
 }
 
 var errFails = errors.New("no luck")
 
-// kind is a kind of broker.
+// kind describes a broker type under test.
 type kind struct {
 	name string
-	// start starts one for the test, and says how it is configured.
+	// start provisions a broker for the test and returns its configuration as YAML.
 	start func(t *testing.T) string
-	// oneDelay: what fails waits as long as it is configured to, which is backoff.
-	oneDelay bool
+	// fixedDelay is set if the broker supports only its configured retry delay, which equals
+	// backoff.
+	fixedDelay bool
 }
 
-// redis has topics only, and of these what comes while somebody is there.
+// redis supports only topics and delivers only to connected subscribers.
 var redis = kind{name: "redis", start: func(t *testing.T) string {
 	return fmt.Sprintf("{name: redis, config: {redis_url: %q}}", live.SharedRedis(t).URL())
 }}
 
-// kinds are those that keep messages.
+// kinds lists the durable brokers.
 var kinds = []kind{
 	{name: "builtin", start: func(*testing.T) string { return "{name: builtin}" }},
 	{name: "rabbitmq", start: func(t *testing.T) string {
@@ -59,7 +61,7 @@ var kinds = []kind{
 	{name: "artemis", start: func(t *testing.T) string {
 		return fmt.Sprintf("{name: artemis, config: {url: %q}}", sharedArtemis(t).URL())
 	}},
-	{name: "pulsar", oneDelay: true, start: func(t *testing.T) string {
+	{name: "pulsar", fixedDelay: true, start: func(t *testing.T) string {
 		p := live.SharedPulsar(t)
 		return fmt.Sprintf("{name: pulsar, config: {url: %q, admin_url: %q, tenant: %s, namespace: %s, negative_ack_redelivery_delay_ms: %d}}",
 			p.URL(), p.AdminURL(), live.Tenant, p.Namespace(t), backoff.Milliseconds())
@@ -68,27 +70,27 @@ var kinds = []kind{
 
 var loopback = regexp.MustCompile(`127\.0\.0\.1:\d+`)
 
-// relayed starts one, and says where it takes messages, and with which arguments a mesh
-// has it as its adapter by way of another address.
-func (k kind) relayed(t *testing.T) (address string, via func(relay string) []string) {
+// startForProxy provisions a broker. It returns the broker's address and a function that builds the
+// mesh arguments for reaching it through a proxy.
+func (k kind) startForProxy(t *testing.T) (address string, via func(relay string) []string) {
 	t.Helper()
 	entry := k.start(t)
 	address = loopback.FindString(entry)
 	return address, func(relay string) []string {
-		return []string{"--config", harness.Configuration(t, "adapter: "+strings.Replace(entry, address, relay, 1))}
+		return []string{"--config", harness.WriteConfig(t, "adapter: "+strings.Replace(entry, address, relay, 1))}
 	}
 }
 
-// waits has what fails wait so long, where that is the worker's to say.
-func (k kind) waits(d time.Duration) []client.WorkOption {
-	if k.oneDelay {
+// backoffOptions returns the options for a backoff of d, or nil if the broker has a fixed delay.
+func (k kind) backoffOptions(d time.Duration) []client.WorkOption {
+	if k.fixedDelay {
 		return nil
 	}
 	return []client.WorkOption{client.Backoff(d)}
 }
 
-// broker is what the kind's is called in a mesh that has all of them: the mesh's own
-// transport has no other name.
+// broker returns the name of this broker in a mesh with all brokers. The builtin broker cannot be
+// renamed.
 func (k kind) broker() string {
 	if k.name == "builtin" {
 		return k.name
@@ -96,13 +98,13 @@ func (k kind) broker() string {
 	return "the-" + k.name
 }
 
-// execution, topic and queue are names that are routed to the kind's broker.
+// execution, topic and queue return names that are routed to this broker.
 func (k kind) execution() string { return k.name + "-run" }
 func (k kind) topic() string     { return k.name + ".orders" }
 func (k kind) queue() string     { return k.name + "-jobs" }
 
-// onAll starts a mesh that has all brokers at once.
-func onAll(t *testing.T) *harness.Mesh {
+// startOnAllBrokers starts a mesh with a route to every broker.
+func startOnAllBrokers(t *testing.T) *harness.Mesh {
 	t.Helper()
 	var brokers, routes strings.Builder
 	has := func(k kind, patterns ...string) {
@@ -111,16 +113,16 @@ func onAll(t *testing.T) *harness.Mesh {
 			fmt.Fprintf(&routes, "  - {pattern: %s, broker: %s}\n", fmt.Sprintf(pattern, k.name), k.broker())
 		}
 	}
-	for _, k := range kinds[1:] { // the mesh's own is there anyhow
+	for _, k := range kinds[1:] { // builtin needs no entry
 		has(k, "/queue/%s-*/**", "/topic/%s.**", "/jobs/%s-*")
 	}
 	has(redis, "/topic/%s.**")
-	return harness.Start(t, "--config", harness.Configuration(t, "adapter: {name: builtin}\nbrokers:\n"+brokers.String()+"routes:\n"+routes.String()))
+	return harness.Start(t, "--config", harness.WriteConfig(t, "adapter: {name: builtin}\nbrokers:\n"+brokers.String()+"routes:\n"+routes.String()))
 }
 
-// untilDone tries again what the mesh could not do yet. A broker takes its time to make a
-// queue, and longer on a machine with much else to do.
-func untilDone(t testing.TB, what string, try func() error) {
+// retryTransient retries try on UNAVAILABLE and TIMEOUT errors. Creating a queue on a broker can be
+// slow, especially on a loaded machine.
+func retryTransient(t testing.TB, what string, try func() error) {
 	t.Helper()
 	harness.Await(t, what, func() bool {
 		err := try()
@@ -133,17 +135,17 @@ func untilDone(t testing.TB, what string, try func() error) {
 
 func observe(t testing.TB, c *client.Client, topic string, h client.Handler, opts ...client.WorkOption) {
 	t.Helper()
-	untilDone(t, "the observer", func() error {
+	retryTransient(t, "the observer", func() error {
 		_, err := c.Observe(t.Context(), topic, h, opts...)
 		return err
 	})
 }
 
-// publish publishes once, however often it tries.
+// publish retries with a dedup id, so the message is stored once.
 func publish(t testing.TB, c *client.Client, to client.Destination, data string, opts ...client.PublishOption) (r *client.Receipt) {
 	t.Helper()
 	opts = append(opts, client.DedupID(nuid.Next()))
-	untilDone(t, "the publish", func() (err error) {
+	retryTransient(t, "the publish", func() (err error) {
 		r, err = c.Publish(t.Context(), to, []byte(data), opts...)
 		return err
 	})

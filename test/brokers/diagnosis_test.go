@@ -17,10 +17,9 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// TestDiagnosis: what is tried goes to the broker that the queues are on. While that
-// is away their lines have failed, and those of the others have not; afterwards nothing
-// of it is left there.
-func TestDiagnosis(t *testing.T) {
+// Probes go to the broker that holds the queues, so an outage fails only that broker's lines. No
+// probe queue may remain afterward.
+func TestDiagnostic_FailsOnlyRoutesOnUnavailableBroker(t *testing.T) {
 	t.Parallel()
 	server := live.SharedRabbitMQ(t)
 	at, err := url.Parse(server.VirtualHost(t))
@@ -30,7 +29,7 @@ func TestDiagnosis(t *testing.T) {
 	vhost := strings.TrimPrefix(at.Path, "/")
 	link := harness.NewProxy(t, at.Host)
 	at.Host = link.Address()
-	m := harness.Start(t, "--config", harness.Configuration(t, fmt.Sprintf(`adapter: {name: builtin}
+	m := harness.Start(t, "--config", harness.WriteConfig(t, fmt.Sprintf(`adapter: {name: builtin}
 brokers: {far: {name: rabbitmq, config: {amqp_url: %q}}}
 routes: [{pattern: /queue/far/**, broker: far}, {pattern: /topic/far.**, broker: far}]`, at)))
 	c := m.Connect()
@@ -38,12 +37,12 @@ routes: [{pattern: /queue/far/**, broker: far}, {pattern: /topic/far.**, broker:
 	for _, at := range [][2]string{{"far", "away"}, {"far", "both"}, {"near", "both"}, {"near", "here"}} {
 		harness.Work(t, c, at[0], at[1], handle)
 	}
-	if _, err := c.Observe(t.Context(), "far.orders", handle, client.ID("audit")); err != nil {
+	if _, err := c.Observe(t.Context(), "far.orders", handle, client.ObserverID("audit")); err != nil {
 		t.Fatal(err)
 	}
 	diagnosed := func(want map[string]string, failed ...string) {
 		t.Helper()
-		harness.Await(t, fmt.Sprint("a diagnosis of which have failed: ", failed), func() bool {
+		harness.Await(t, fmt.Sprint("a diagnosis in which exactly these fail: ", failed), func() bool {
 			report := &diagnose.Report{}
 			if err := json.Unmarshal([]byte(m.Run("diagnose", "--json").Stdout), report); err != nil {
 				t.Fatal(err)
@@ -67,14 +66,14 @@ routes: [{pattern: /queue/far/**, broker: far}, {pattern: /topic/far.**, broker:
 	}
 	want := map[string]string{"away": "far", "both": "far", "here": "", "far.orders": "far"}
 	diagnosed(want)
-	if text := m.Run("diagnose").Stdout; !strings.Contains(text, "1 queue on 1 lane, on far") || !strings.Contains(text, "2 queues on") {
+	if text := m.Run("diagnose").Stdout; !strings.Contains(text, "1 queue on 1 shard, on far") || !strings.Contains(text, "2 queues on") {
 		t.Errorf("as text:\n%s", text)
 	}
-	link.Part()
+	link.Partition()
 	diagnosed(want, "away", "both", "far.orders")
-	link.Join()
+	link.Heal()
 	diagnosed(want)
-	harness.Await(t, "nothing of the diagnoses to be on the broker", func() bool {
+	harness.Await(t, "the diagnostic queues to be deleted from the broker", func() bool {
 		var queues []struct{ Name string }
 		server.Admin(t, "GET", "/api/queues/"+url.PathEscape(vhost), nil, &queues)
 		for _, q := range queues {

@@ -17,18 +17,18 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// hanging is a broker of the test's own, which can hang: it takes connections, and says
-// nothing.
-type hanging interface {
+// pausable is a dedicated broker process. While paused, it accepts connections but does not
+// respond.
+type pausable interface {
 	Pause(t testing.TB)
 	Resume(t testing.TB)
 }
 
-// TestHung: a broker that hangs is named by all that an operator asks, which is answered;
-// what is elsewhere goes on. Once it goes on itself all of it is there, and in order.
-func TestHung(t *testing.T) {
+// Operator commands must complete and name the hung broker while queues on other brokers keep
+// working. After the broker resumes, its messages must be complete and in order.
+func TestHungBroker_IsReportedAndDoesNotBlockOthers(t *testing.T) {
 	rabbit, artemis, pulsar, redis := live.StartRabbitMQ(t), live.StartArtemis(t), live.StartPulsar(t), live.StartRedis(t)
-	m := harness.Start(t, "--config", harness.Configuration(t, fmt.Sprintf(`adapter: {name: builtin}
+	m := harness.Start(t, "--config", harness.WriteConfig(t, fmt.Sprintf(`adapter: {name: builtin}
 brokers:
   rabbit: {name: rabbitmq, config: {amqp_url: %q}}
   stomp: {name: artemis, config: {url: %q}}
@@ -45,73 +45,74 @@ routes:
 `, rabbit.VirtualHost(t), artemis.URL(), pulsar.URL(), pulsar.AdminURL(), live.Tenant, pulsar.Namespace(t), redis.URL())))
 	for _, at := range []struct {
 		name   string
-		waits  bool // it shows what waits
-		server hanging
+		waits  bool // the broker can list delayed messages
+		server pausable
 	}{{"rabbit", true, rabbit}, {"stomp", true, artemis}, {"log", false, pulsar}} {
 		t.Run(at.name, func(t *testing.T) {
 			m := m.For(t)
-			line := lineUp(t, m, "line-"+at.name)
+			line := startFIFOLoad(t, m, "line-"+at.name)
 			at.server.Pause(t)
-			harness.Await(t, "the broker to be away", func() bool { return !m.Ready() })
+			harness.Await(t, "the broker to be unavailable", func() bool { return !m.Ready() })
 			at.server.Resume(t)
-			line.end()
-			left := m.Leave(at.name, "on-"+at.name, at.waits)
+			line.finish()
+			left := m.NewOutageFixture(at.name, "on-"+at.name, at.waits)
 			at.server.Pause(t)
-			newlyHung(t, m, at.name)
+			checkListingsBeforeDetection(t, m, at.name)
 			left.CheckUnknown()
-			elsewhere(t, m, at.name)
+			checkOtherBrokersWork(t, m, at.name)
 			at.server.Resume(t)
-			left.CheckThere()
+			left.CheckRecovered()
 		})
 	}
 	t.Run("cache", func(t *testing.T) {
 		m := m.For(t)
-		c, came := m.Connect(), make(chan string, 100)
+		c, received := m.Connect(), make(chan string, 100)
 		observe(t, c, "cache.there", func(_ context.Context, d *client.Delivery) error {
-			came <- string(d.Data)
+			received <- string(d.Data)
 			return nil
 		})
 		redis.Pause(t)
-		newlyHung(t, m, "cache")
-		harness.Await(t, "the broker to be away", func() bool { return strings.Contains(m.Run("broker", "ls").Stdout, "cache: the broker cache at ") })
-		if r := m.Run("pub", "topic", "cache.there", "lost"); !names(r, "cache") {
+		checkListingsBeforeDetection(t, m, "cache")
+		harness.Await(t, "the broker to be unavailable", func() bool { return strings.Contains(m.Run("broker", "ls").Stdout, "cache: broker cache at ") })
+		if r := m.Run("pub", "topic", "cache.there", "lost"); !reportsUnavailable(r, "cache") {
 			t.Errorf("a publish: %+v", r)
 		}
-		elsewhere(t, m, "cache")
+		checkOtherBrokersWork(t, m, "cache")
 		redis.Resume(t)
-		harness.Await(t, "what is published to arrive again", func() bool {
+		harness.Await(t, "deliveries to resume", func() bool {
 			m.Run("pub", "topic", "cache.there", "again")
-			return len(came) > 0
+			return len(received) > 0
 		})
 	})
 }
 
-// newlyHung: the mesh does not know yet that the broker hangs. What is listed has all
-// that is elsewhere.
-func newlyHung(t *testing.T, m *harness.Mesh, name string) {
+// checkListingsBeforeDetection checks that listings succeed and include the other brokers' queues
+// before the mesh has detected the hang.
+func checkListingsBeforeDetection(t *testing.T, m *harness.Mesh, name string) {
 	t.Helper()
 	harness.Publish(t, m.Connect(), client.Queue("here", name), "x")
-	for _, args := range [][]string{{"queue", "ls"}, {"execution", "ls"}, {"broker", "ls"}, {"dlq", "ls"}, {"retry", "ls"}, {"stats"}} {
+	for _, args := range [][]string{{"queue", "ls"}, {"execution", "ls"}, {"broker", "ls"}, {"dlq", "ls"}, {"delayed", "ls"}, {"stats"}} {
 		if r := m.Run(args...); r.Code != 0 || strings.Contains(r.Stdout, "missing") {
-			t.Errorf("%v ends with %d: %s%s", args, r.Code, r.Stdout, r.Stderr)
+			t.Errorf("%v exited with code %d: %s%s", args, r.Code, r.Stdout, r.Stderr)
 		}
 	}
 	if r := m.Run("queue", "ls", "--execution", "here"); !strings.Contains(r.Stdout, "/queue/here/"+name) || strings.Contains(r.Stdout, "unknown") {
-		t.Errorf("what is not on it is listed as %s%s", r.Stdout, r.Stderr)
+		t.Errorf("queue on a healthy broker is missing or unknown: %s%s", r.Stdout, r.Stderr)
 	}
 }
 
-// elsewhere: a broker that hangs holds up nothing but its own.
-func elsewhere(t *testing.T, m *harness.Mesh, name string) {
+// checkOtherBrokersWork checks that a hung broker does not block subscriptions, configuration
+// changes or publishes elsewhere.
+func checkOtherBrokersWork(t *testing.T, m *harness.Mesh, name string) {
 	t.Helper()
-	if r := m.Run("observe", name+".observed", "--id", "held-up"); !names(r, name) {
-		t.Errorf("to observe a topic there: %+v", r)
+	if r := m.Run("observe", name+".observed", "--id", "held-up"); !reportsUnavailable(r, name) {
+		t.Errorf("observing a topic on the hung broker: got %+v, want UNAVAILABLE", r)
 	}
 	c := m.Connect()
-	for n := range 20 { // more than there are lanes
+	for n := range 20 { // more than the number of shards
 		topic := fmt.Sprintf("here.%s.%d", name, n)
-		if _, err := c.Observe(t.Context(), topic, func(context.Context, *client.Delivery) error { return nil }, client.ID("free")); err != nil {
-			t.Fatalf("to observe %s: %v", topic, err)
+		if _, err := c.Observe(t.Context(), topic, func(context.Context, *client.Delivery) error { return nil }, client.ObserverID("free")); err != nil {
+			t.Fatalf("observing %s: %v", topic, err)
 		}
 	}
 	m.Apply("subscriber_retention_ms: " + strconv.Itoa(30000+len(name)) + "\n")
@@ -121,14 +122,15 @@ func elsewhere(t *testing.T, m *harness.Mesh, name string) {
 	}
 }
 
-// names says whether a command has ended since a broker is away, and names it.
-func names(r harness.Command, broker string) bool {
-	said := r.Stdout + r.Stderr
-	return r.Code == 4 && strings.Contains(said, "UNAVAILABLE") && strings.Contains(said, "the broker "+broker+" at ")
+// reportsUnavailable reports whether the command failed with an UNAVAILABLE error that names the
+// broker.
+func reportsUnavailable(r harness.CommandResult, broker string) bool {
+	output := r.Stdout + r.Stderr
+	return r.Code == 4 && strings.Contains(output, "UNAVAILABLE") && strings.Contains(output, "broker "+broker+" at ")
 }
 
-// line is a FIFO queue that is published to, and worked on, all the time.
-type line struct {
+// fifoLoad continuously publishes to and consumes a FIFO queue.
+type fifoLoad struct {
 	*testing.T
 	stop      context.CancelFunc
 	publishes sync.WaitGroup
@@ -138,9 +140,9 @@ type line struct {
 	handled []string
 }
 
-func lineUp(t *testing.T, m *harness.Mesh, execution string) *line {
+func startFIFOLoad(t *testing.T, m *harness.Mesh, execution string) *fifoLoad {
 	t.Helper()
-	l, c := &line{T: t}, m.Connect()
+	l, c := &fifoLoad{T: t}, m.Connect()
 	harness.Work(t, c, execution, "tasks", func(_ context.Context, d *client.Delivery) error {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -158,14 +160,15 @@ func lineUp(t *testing.T, m *harness.Mesh, execution string) *line {
 		stop()
 		l.publishes.Wait()
 	})
-	harness.Await(t, "messages to pass", func() bool { return l.count() > 10 })
+	harness.Await(t, "messages to flow", func() bool { return l.count() > 10 })
 	return l
 }
 
-// publish publishes once, however often it tries; false: the test has ended.
-func (l *line) publish(c *client.Client, execution, id string) bool {
+// publish retries one message with its dedup id until it is confirmed. It returns false if the test
+// ends first.
+func (l *fifoLoad) publish(c *client.Client, execution, id string) bool {
 	for l.Context().Err() == nil {
-		_, err := c.Publish(l.Context(), client.Queue(execution, "tasks"), []byte(strconv.Itoa(l.published)), client.DedupID(id), client.InGroup("all"))
+		_, err := c.Publish(l.Context(), client.Queue(execution, "tasks"), []byte(strconv.Itoa(l.published)), client.DedupID(id), client.MessageGroup("all"))
 		if err == nil {
 			return true
 		}
@@ -173,20 +176,20 @@ func (l *line) publish(c *client.Client, execution, id string) bool {
 	return false
 }
 
-func (l *line) count() int {
+func (l *fifoLoad) count() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.handled)
 }
 
-// end has more messages pass, and fails the test unless each came, and in order.
-func (l *line) end() {
+// finish waits for more messages to flow, stops the load and checks that all were handled in order.
+func (l *fifoLoad) finish() {
 	l.Helper()
 	before := l.count()
-	harness.Await(l, "messages to pass again", func() bool { return l.count() > before+10 })
+	harness.Await(l, "messages to flow again", func() bool { return l.count() > before+10 })
 	l.stop()
 	l.publishes.Wait()
-	harness.Await(l, "all to be handled", func() bool { return l.count() >= l.published })
+	harness.Await(l, "all messages to be handled", func() bool { return l.count() >= l.published })
 	for n, data := range l.handled {
 		if data != strconv.Itoa(n) {
 			l.Fatalf("message %d of %d is %s", n, l.published, data)

@@ -12,10 +12,10 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// TestOrderOverAChangeAtRest: routes lead elsewhere while the mesh is stopped and their
-// broker is away. What a queue in order has there runs first once the broker is back,
-// whether somebody works on the queue meanwhile, has before, or never did.
-func TestOrderOverAChangeAtRest(t *testing.T) {
+// The routing changes while the mesh is stopped and the old broker is unavailable. Messages on the
+// old broker must be delivered first, whether the queue's worker started before, during or after
+// the outage.
+func TestFIFO_KeepsOrderAcrossOfflineRouteChange(t *testing.T) {
 	t.Parallel()
 	at, err := url.Parse(live.SharedRabbitMQ(t).VirtualHost(t))
 	if err != nil {
@@ -28,29 +28,29 @@ func TestOrderOverAChangeAtRest(t *testing.T) {
 	worked, fresh, waited := &sequence{to: client.Queue("rest", "worked")}, &sequence{to: client.Queue("rest", "fresh")}, &sequence{to: client.Queue("rest", "waited")}
 	all := []*sequence{worked, fresh, waited}
 	c := m.Connect()
-	if err := harness.Work(t, c, "rest", "worked", worked.run, client.FIFO()).Stop(t.Context()); err != nil {
+	if err := harness.Work(t, c, "rest", "worked", worked.handle, client.FIFO()).Stop(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	for _, s := range all {
-		s.more(t, c, "far", 3)
+		s.publishMore(t, c, "far", 3)
 	}
-	link.Part()
+	link.Partition()
 	m.Terminate()
-	m.Exit(harness.Guard)
-	without := harness.Configuration(t, "{brokers: {far: {state: draining}}, routes: []}")
+	m.Exit(harness.Timeout)
+	without := harness.WriteConfig(t, "{brokers: {far: {state: draining}}, routes: []}")
 	if changed := m.Run("config", "--data", m.Data, "apply", without); changed.Code != 0 {
-		t.Fatalf("the change is refused: %+v", changed)
+		t.Fatalf("config apply failed: %+v", changed)
 	}
 	m.Restart()
 	c = m.Connect()
-	harness.Work(t, c, "rest", "waited", waited.run, client.FIFO())
+	harness.Work(t, c, "rest", "waited", waited.handle, client.FIFO())
 	for _, s := range all {
-		s.more(t, c, "builtin", 2)
+		s.publishMore(t, c, "builtin", 2)
 	}
-	link.Join()
-	harness.Work(t, c, "rest", "worked", worked.run, client.FIFO())
-	harness.Work(t, c, "rest", "fresh", fresh.run, client.FIFO())
+	link.Heal()
+	harness.Work(t, c, "rest", "worked", worked.handle, client.FIFO())
+	harness.Work(t, c, "rest", "fresh", fresh.handle, client.FIFO())
 	for _, s := range all {
-		s.end(t)
+		s.finish(t)
 	}
 }

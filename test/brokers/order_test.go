@@ -14,42 +14,43 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// sequence is what is published to one destination, numbered, and in which order it runs.
+// sequence publishes numbered messages to one destination and checks the order in which they are
+// handled.
 type sequence struct {
 	to   client.Destination
 	sent int
 
-	mu    sync.Mutex
-	last  int
-	wrong []string
+	mu         sync.Mutex
+	last       int
+	outOfOrder []string
 }
 
-// more publishes so many more to where the configuration has it be.
-func (s *sequence) more(t *testing.T, c *client.Client, at string, n int) {
+// publishMore publishes n messages and checks that they go to the broker named at.
+func (s *sequence) publishMore(t *testing.T, c *client.Client, at string, n int) {
 	t.Helper()
 	for range n {
 		s.sent++
-		if r := publish(t, c, s.to, strconv.Itoa(s.sent), client.InGroup("one")); r.Broker != at {
-			t.Errorf("what is published to %v goes to %s, want %s", s.to, r.Broker, at)
+		if r := publish(t, c, s.to, strconv.Itoa(s.sent), client.MessageGroup("one")); r.Broker != at {
+			t.Errorf("publish to %v went to %s, want %s", s.to, r.Broker, at)
 		}
 	}
 }
 
-// run notes what runs before its turn. The last that ran may run again after a kill.
-func (s *sequence) run(_ context.Context, d *client.Delivery) error {
+// handle records out-of-order deliveries. The latest message may be repeated after a kill.
+func (s *sequence) handle(_ context.Context, d *client.Delivery) error {
 	n, err := strconv.Atoi(string(d.Data))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err != nil || n != s.last && n != s.last+1 {
-		s.wrong = append(s.wrong, fmt.Sprintf("%s after %d", d.Data, s.last))
+		s.outOfOrder = append(s.outOfOrder, fmt.Sprintf("%s after %d", d.Data, s.last))
 	}
 	s.last = n
 	return nil
 }
 
-// after is a handler that waits for release before it runs. Of the first message there is
-// one more after each kill: what follows comes after all of them.
-func (s *sequence) after(release <-chan struct{}) client.Handler {
+// gatedHandler returns a handler that blocks until release is closed. Each kill adds a delivery of
+// the first message, so a call returns only after all concurrent calls have been recorded.
+func (s *sequence) gatedHandler(release <-chan struct{}) client.Handler {
 	var running sync.RWMutex
 	return func(ctx context.Context, d *client.Delivery) error {
 		running.RLock()
@@ -59,7 +60,7 @@ func (s *sequence) after(release <-chan struct{}) client.Handler {
 			running.RUnlock()
 			return ctx.Err()
 		}
-		err := s.run(ctx, d)
+		err := s.handle(ctx, d)
 		running.RUnlock()
 		running.Lock()
 		defer running.Unlock()
@@ -67,39 +68,37 @@ func (s *sequence) after(release <-chan struct{}) client.Handler {
 	}
 }
 
-func (s *sequence) ran() int {
+func (s *sequence) lastHandled() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.last
 }
 
-// end waits until all has run, and says what was out of order.
-func (s *sequence) end(t *testing.T) {
+// finish waits for the last message and reports any out-of-order deliveries.
+func (s *sequence) finish(t *testing.T) {
 	t.Helper()
-	harness.Await(t, fmt.Sprintf("the last of %v, %d", s.to, s.sent), func() bool { return s.ran() == s.sent })
+	harness.Await(t, fmt.Sprintf("the last of %v, %d", s.to, s.sent), func() bool { return s.lastHandled() == s.sent })
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.wrong) > 0 {
-		t.Errorf("of %v there runs %s", s.to, strings.Join(s.wrong, ", "))
+	if len(s.outOfOrder) > 0 {
+		t.Errorf("%v was delivered out of order: %s", s.to, strings.Join(s.outOfOrder, ", "))
 	}
 }
 
-// left has a topic be observed by somebody who goes.
-func left(t *testing.T, m *harness.Mesh, s *sequence) {
+// registerOfflineObserver creates an observer's queue and disconnects the observer.
+func registerOfflineObserver(t *testing.T, m *harness.Mesh, s *sequence) {
 	t.Helper()
 	c := m.Connect()
-	observe(t, c, "led.seen", s.run, client.ID("eye"), client.FIFO())
+	observe(t, c, "led.seen", s.handle, client.ObserverID("eye"), client.FIFO())
 	if err := c.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// TestOrderOverManyChanges: routes change again and again while queues in order have
-// messages at every place that they have been at, with and without workers, from brokers
-// that are active or draining, back to where something of before still is, and with kills
-// of the mesh. What is published goes to the newest place at once, and all of it runs in
-// its order.
-func TestOrderOverManyChanges(t *testing.T) {
+// FIFO queues migrate repeatedly while every earlier broker still holds messages. The steps cover
+// queues with and without workers, draining brokers, returns to an earlier broker and mesh kills.
+// Publishes must go to the newest broker immediately, and delivery must stay in order.
+func TestFIFO_KeepsOrderAcrossManyMigrations(t *testing.T) {
 	t.Parallel()
 	named := map[string]string{"rabbit": kinds[1].start(t), "stomp": kinds[2].start(t), "far": kinds[3].start(t)}
 	at := func(place string, draining ...string) string {
@@ -119,16 +118,16 @@ func TestOrderOverManyChanges(t *testing.T) {
 		}
 		return text.String() + fmt.Sprintf("routes:\n  - {pattern: /queue/led/**, broker: %[1]s}\n  - {pattern: /topic/led.**, broker: %[1]s}\n", place)
 	}
-	m := harness.Start(t, "--config", harness.Configuration(t, at("rabbit")))
+	m := harness.Start(t, "--config", harness.WriteConfig(t, at("rabbit")))
 	c := m.Connect()
 
 	idle, stuck, flows := &sequence{to: client.Queue("led", "idle")}, &sequence{to: client.Queue("led", "stuck")}, &sequence{to: client.Queue("led", "flows")}
 	seen := &sequence{to: client.Topic("led.seen")}
 	all := []*sequence{idle, stuck, flows, seen}
-	harness.Work(t, c, "led", "flows", flows.run, client.FIFO())
+	harness.Work(t, c, "led", "flows", flows.handle, client.FIFO())
 	release := make(chan struct{})
-	harness.Work(t, c, "led", "stuck", stuck.after(release), client.FIFO())
-	left(t, m, seen)
+	harness.Work(t, c, "led", "stuck", stuck.gatedHandler(release), client.FIFO())
+	registerOfflineObserver(t, m, seen)
 	for _, step := range []struct {
 		place    string
 		draining []string
@@ -149,21 +148,21 @@ func TestOrderOverManyChanges(t *testing.T) {
 	} {
 		m.Apply(at(step.place, step.draining...))
 		for _, s := range all {
-			s.more(t, c, step.place, 2)
+			s.publishMore(t, c, step.place, 2)
 		}
 		if step.killed {
 			m.Kill()
 			m.Restart()
 			for _, s := range all {
-				s.more(t, c, step.place, 2)
+				s.publishMore(t, c, step.place, 2)
 			}
 		}
 	}
 	close(release)
-	harness.Work(t, c, "led", "idle", idle.run, client.FIFO())
-	observe(t, c, "led.seen", seen.run, client.ID("eye"), client.FIFO())
+	harness.Work(t, c, "led", "idle", idle.handle, client.FIFO())
+	observe(t, c, "led.seen", seen.handle, client.ObserverID("eye"), client.FIFO())
 	for _, s := range all {
-		s.end(t)
+		s.finish(t)
 	}
 	for _, drained := range []string{"stomp", "far"} {
 		harness.Await(t, drained+" to be empty", func() bool { return m.Run("broker", "retire", drained).Code == 0 })

@@ -69,9 +69,9 @@ func fill(t *testing.T, m *harness.Mesh, k kind) []string {
 	t.Helper()
 	c, offline, e := m.Connect(), m.Connect(), k.execution()
 	fail := func(context.Context, *client.Delivery) error { return errFails }
-	harness.Work(t, c, e, "delayed", fail, k.waits(time.Hour)...)
+	harness.Work(t, c, e, "delayed", fail, k.backoffOptions(time.Hour)...)
 	harness.Work(t, c, e, "dead", fail, client.MaxRetries(1))
-	observe(t, offline, k.topic(), fail, client.ID("offline"))
+	observe(t, offline, k.topic(), fail, client.ObserverID("offline"))
 	if err := offline.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -81,7 +81,7 @@ func fill(t *testing.T, m *harness.Mesh, k kind) []string {
 		}
 	}
 	harness.Await(t, "delayed messages and dead letters", func() bool {
-		return m.Queue(e, "delayed").Waiting == 2 && m.Queue(e, "dead").Dead == 2
+		return m.Queue(e, "delayed").Delayed == 2 && m.Queue(e, "dead").Dead == 2
 	})
 	return []string{"/queue/" + e + "/ready", "/queue/" + e + "/delayed", "/queue/" + e + "/dead", k.topic() + "::observer:offline"}
 }
@@ -101,7 +101,7 @@ func wantReconcile(t *testing.T, m *harness.Mesh, code int, missing map[string]i
 	return r
 }
 
-func wantOutput(t *testing.T, got harness.Command, code int, text string) {
+func wantOutput(t *testing.T, got harness.CommandResult, code int, text string) {
 	t.Helper()
 	if got.Code != code || !strings.Contains(got.Stdout+got.Stderr, text) {
 		t.Fatalf("got %+v, want exit code %d and %q", got, code, text)
@@ -117,7 +117,7 @@ func TestReconcile_ReportsDeletedMessagesUntilAccepted(t *testing.T) {
 		fmt.Fprintf(&entries, "  %s: %s\n", b.broker(), b.config)
 		fmt.Fprintf(&routes, "  - {pattern: /queue/%[1]s-*/**, broker: %[2]s}\n  - {pattern: /topic/%[1]s.**, broker: %[2]s}\n", b.name, b.broker())
 	}
-	m := harness.Start(t, "--config", harness.Configuration(t, "brokers:\n"+entries.String()+"routes:\n"+routes.String()))
+	m := harness.Start(t, "--config", harness.WriteConfig(t, "brokers:\n"+entries.String()+"routes:\n"+routes.String()))
 	missing := make(map[string]int64)
 	for _, b := range brokers {
 		for _, queue := range fill(t, m, b.kind) {
@@ -128,11 +128,11 @@ func TestReconcile_ReportsDeletedMessagesUntilAccepted(t *testing.T) {
 	for _, b := range brokers {
 		b.purge()
 	}
-	wantOutput(t, m.Run("config", "apply", "--replace", harness.Configuration(t, "adapter: {name: builtin}")), 0, "")
+	wantOutput(t, m.Run("config", "apply", "--replace", harness.WriteConfig(t, "adapter: {name: builtin}")), 0, "")
 
 	wantReconcile(t, m, 1, missing)
 	wantOutput(t, m.Run("reconcile"), 1, "missing: 2 messages of /queue/pulsar-run/dead")
-	if page := m.Page("/api/v1/system/reconcile"); !strings.Contains(page, `"missing":24`) {
+	if page := m.Get("/api/v1/system/reconcile"); !strings.Contains(page, `"missing":24`) {
 		t.Errorf("HTTP: got %s, want 24 missing", page)
 	}
 	if got := m.Metric("waybill_reconcile_missing_messages"); got != 24 {
@@ -154,7 +154,7 @@ func TestReconcile_ReportsDeletedMessagesUntilAccepted(t *testing.T) {
 	wantOutput(t, m.Run("reconcile", "--accept-loss"), 0, "accepted 22 missing")
 	harness.Await(t, "the brokers to be retired", func() bool { return len(m.Brokers()) == 1 })
 	m.Balanced()
-	if lost, discarded := m.Counted(protocol.CountWrittenOff), m.Counted(protocol.CountDiscarded); lost != 24 || discarded != 0 {
+	if lost, discarded := m.Counter(protocol.CountWrittenOff), m.Counter(protocol.CountDiscarded); lost != 24 || discarded != 0 {
 		t.Errorf("got %d written off and %d discarded, want 24 and 0", lost, discarded)
 	}
 }
@@ -163,12 +163,12 @@ func TestReconcile_ReportsDeletedMessagesUntilAccepted(t *testing.T) {
 func startWithBacklog(t *testing.T, options string) (*harness.Mesh, purgeable) {
 	t.Helper()
 	b := purgeableRabbitMQ(t, options)
-	m := harness.Start(t, "--config", harness.Configuration(t, "adapter: "+b.config))
+	m := harness.Start(t, "--config", harness.WriteConfig(t, "adapter: "+b.config))
 	c := m.Connect()
 	for range 3 {
 		publish(t, c, client.Queue("run", "tasks"), "x")
 	}
-	harness.Await(t, "the counts to be committed", func() bool { return m.Counted(protocol.CountPublished) == 3 })
+	harness.Await(t, "the counts to be committed", func() bool { return m.Counter(protocol.CountPublished) == 3 })
 	return m, b
 }
 
@@ -176,7 +176,7 @@ func TestReconcile_LossAfterCleanStopKeepsClosedExecution(t *testing.T) {
 	t.Parallel()
 	m, b := startWithBacklog(t, "")
 	m.Terminate()
-	m.Exit(harness.Guard)
+	m.Exit(harness.Timeout)
 	b.purge()
 	m.Restart()
 	wantOutput(t, m.Run("execution", "close", "run"), 0, "")
@@ -184,7 +184,7 @@ func TestReconcile_LossAfterCleanStopKeepsClosedExecution(t *testing.T) {
 	if _, err := m.Close("run", true); err != nil {
 		t.Fatal(err)
 	}
-	harness.Await(t, "the purge to write off the loss", func() bool { return m.Counted(protocol.CountWrittenOff) == 3 })
+	harness.Await(t, "the purge to write off the loss", func() bool { return m.Counter(protocol.CountWrittenOff) == 3 })
 	m.Balanced()
 }
 

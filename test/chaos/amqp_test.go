@@ -13,7 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// Methods of AMQP, with their classes.
+// AMQP framing constants. A method is encoded as class<<16 | method.
 const (
 	channelOpen   = 20<<16 | 10
 	basicPublish  = 60<<16 | 40
@@ -25,78 +25,79 @@ const (
 	protocolBegin = "AMQP\x00\x00\x09\x01"
 )
 
-// busy sees what a mesh and its RabbitMQ say to each other: which publishes and which
-// copies of messages that failed are on their way and not confirmed.
-type busy struct {
+// amqpTap is a proxy between a mesh and RabbitMQ that tracks unconfirmed publishes and retry
+// copies.
+type amqpTap struct {
 	*harness.Proxy
 
 	mu    sync.Mutex
-	lines map[*line]bool
-	told  chan struct{} // when all is going on at once
+	conns map[*amqpConn]bool
+	busy  chan struct{} // closed when a publish, a retry and an ack are all in progress
 }
 
-// line is one connection.
-type line struct {
-	busy     *busy
-	rest     [2][]byte // of a frame that has not come whole
+// amqpConn is the state of one proxied connection.
+type amqpConn struct {
+	tap      *amqpTap
+	partial  [2][]byte // incomplete frame, per direction
 	channels map[uint16]*channel
 }
 
-// channel is what was published on one and is not confirmed: whether it is a retry.
+// channel tracks the unconfirmed publishes of an AMQP channel. The map value is true for a retry
+// copy.
 type channel struct {
-	last uint64
-	open map[uint64]bool
+	last        uint64
+	unconfirmed map[uint64]bool
 }
 
-func newBusy(t testing.TB, address string) *busy {
-	b := &busy{lines: make(map[*line]bool)}
+func newAMQPTap(t testing.TB, address string) *amqpTap {
+	b := &amqpTap{conns: make(map[*amqpConn]bool)}
 	b.Proxy = harness.NewTap(t, address, func() func(harness.Direction, []byte) {
-		l := &line{busy: b, channels: make(map[uint16]*channel)}
+		l := &amqpConn{tap: b, channels: make(map[uint16]*channel)}
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		b.lines[l] = true
-		return l.passes
+		b.conns[l] = true
+		return l.onData
 	})
 	return b
 }
 
-// moment is closed when a message is being settled while a publish and a retry are
-// unconfirmed, on the connections that are made from now on or are there.
-func (b *busy) moment() <-chan struct{} {
+// whenBusy returns a channel that is closed when the mesh acknowledges a message while both a
+// publish and a retry copy are unconfirmed.
+func (b *amqpTap) whenBusy() <-chan struct{} {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.told = make(chan struct{})
-	return b.told
+	b.busy = make(chan struct{})
+	return b.busy
 }
 
-// forget is for a broker that was killed.
-func (b *busy) forget() {
+// reset discards the connection state after the broker was killed.
+func (b *amqpTap) reset() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	clear(b.lines)
+	clear(b.conns)
 }
 
-func (l *line) passes(way harness.Direction, data []byte) {
-	l.busy.mu.Lock()
-	defer l.busy.mu.Unlock()
-	data = bytes.TrimPrefix(append(l.rest[way], data...), []byte(protocolBegin))
+func (l *amqpConn) onData(way harness.Direction, data []byte) {
+	l.tap.mu.Lock()
+	defer l.tap.mu.Unlock()
+	data = bytes.TrimPrefix(append(l.partial[way], data...), []byte(protocolBegin))
 	for len(data) >= frameHeader {
 		end := frameHeader + int(binary.BigEndian.Uint32(data[3:])) + frameEnd
 		if len(data) < end {
 			break
 		}
 		if data[0] == methodFrame {
-			l.says(way, binary.BigEndian.Uint16(data[1:]), data[frameHeader:end-frameEnd])
+			l.onMethod(way, binary.BigEndian.Uint16(data[1:]), data[frameHeader:end-frameEnd])
 		}
 		data = data[end:]
 	}
-	l.rest[way] = bytes.Clone(data)
+	l.partial[way] = bytes.Clone(data)
 }
 
-func (l *line) says(way harness.Direction, on uint16, method []byte) {
+func (l *amqpConn) onMethod(way harness.Direction, on uint16, method []byte) {
 	ch := l.channels[on]
 	if ch == nil {
-		ch = &channel{open: make(map[uint64]bool)}
+		ch = &channel{unconfirmed: make(map[uint64]bool)}
 		l.channels[on] = ch
 	}
 	switch kind := binary.BigEndian.Uint32(method); {
@@ -104,27 +105,28 @@ func (l *line) says(way harness.Direction, on uint16, method []byte) {
 		delete(l.channels, on)
 	case way == harness.ToMesh && kind == basicPublish:
 		ch.last++
-		ch.open[ch.last] = strings.Contains(string(method), ".retry.")
+		ch.unconfirmed[ch.last] = strings.Contains(string(method), ".retry.")
 	case way == harness.ToMesh && kind == basicAck:
-		l.busy.look()
+		l.tap.notifyIfBusy()
 	case way == harness.FromMesh && (kind == basicAck || kind == basicNack):
 		tag, multiple := binary.BigEndian.Uint64(method[4:]), method[12]&1 == 1
-		maps.DeleteFunc(ch.open, func(n uint64, _ bool) bool { return n == tag || multiple && n < tag })
+		maps.DeleteFunc(ch.unconfirmed, func(n uint64, _ bool) bool { return n == tag || multiple && n < tag })
 	}
 }
 
-// look says that it is the moment, if it is. mu is held.
-func (b *busy) look() {
+// notifyIfBusy closes b.busy if both a publish and a retry copy are unconfirmed. The caller holds
+// mu.
+func (b *amqpTap) notifyIfBusy() {
 	published, retried := false, false
-	for l := range b.lines {
+	for l := range b.conns {
 		for _, ch := range l.channels {
-			for _, retry := range ch.open {
+			for _, retry := range ch.unconfirmed {
 				published, retried = published || !retry, retried || retry
 			}
 		}
 	}
-	if b.told != nil && published && retried {
-		close(b.told)
-		b.told = nil
+	if b.busy != nil && published && retried {
+		close(b.busy)
+		b.busy = nil
 	}
 }

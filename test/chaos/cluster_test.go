@@ -8,12 +8,11 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// On a cluster of three NATS servers, of which one after the other goes, the one
-// that leads the routers' log first, services and clients go on with the two
-// that are left, and nothing is lost.
-func TestAClusterLosesOneServer(t *testing.T) {
+// The leader of the router stream in a three-server NATS cluster is stopped twice. Services and
+// clients must continue on the remaining servers without losing messages.
+func TestNATSCluster_SurvivesLossOfOneServer(t *testing.T) {
 	m := harness.StartCluster(t, map[string]int{"router": 2})
-	l := &load{t: t, mesh: m.Mesh, execution: "cluster", decide: life, lingers: someLinger}
+	l := &load{t: t, mesh: m.Mesh, execution: "cluster", decide: scriptedOutcome, duration: handlerDuration}
 	l.start()
 	for range 2 {
 		l.progress(300)
@@ -24,9 +23,9 @@ func TestAClusterLosesOneServer(t *testing.T) {
 	}
 	m.AwaitReady()
 	l.progress(300)
-	l.operated()
+	l.awaitOperator()
 	if v := l.finish(); v.Dead == 0 || v.Redriven == 0 {
-		t.Errorf("something was never tried: %+v", v)
+		t.Errorf("load did not exercise dead-lettering and redrive: %+v", v)
 	}
 	for _, i := range m.Instances() {
 		if i.Ended() {

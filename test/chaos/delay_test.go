@@ -9,15 +9,15 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// With `delay: mesh` what failed passes from the broker to the mesh: kill -9 of the mesh
-// at any moment loses none of it, and none comes early.
+// With `delay: mesh`, failed messages move from the broker to the mesh. Killing the mesh at any
+// point must neither lose them nor deliver them early.
 func TestRabbitMQMeshDelay_SurvivesMeshKill(t *testing.T) {
 	t.Parallel()
 	r := live.SharedRabbitMQ(t)
 	m := harness.Start(t, harness.OnRabbitMQ(t, r.VirtualHost(t), "delay: mesh")...)
-	l := &load{t: t, mesh: m, execution: "delayed", decide: life, lingers: someLinger}
+	l := &load{t: t, mesh: m, execution: "delayed", decide: scriptedOutcome, duration: handlerDuration}
 	l.start()
-	d := startDelays(l)
+	d := startDelayProbe(l)
 	l.progress(300)
 	kills := brokerKills
 	if harness.Soak(t) > 0 {

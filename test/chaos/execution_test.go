@@ -14,10 +14,9 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// Executions are closed and purged under load while the mesh is killed: after
-// the answer to a close no publish is taken, all that was taken before is
-// finished or dropped, and of each execution nothing is left in the end.
-func TestKillWhileExecutionsClose(t *testing.T) {
+// Executions are closed or purged under load while the mesh is killed. No publish may be accepted
+// after a confirmed close, earlier messages must be handled or purged, and no queue may remain.
+func TestExecutionClose_SurvivesMeshKill(t *testing.T) {
 	t.Parallel()
 	const executions, kills = 12, 3
 	m := harness.Start(t)
@@ -25,16 +24,16 @@ func TestKillWhileExecutionsClose(t *testing.T) {
 	var load sync.WaitGroup
 	ctx, stop := context.WithCancel(t.Context())
 	defer func() { stop(); load.Wait() }()
-	finished := make([]*closing, executions)
+	finished := make([]*closingExecution, executions)
 	for i := range finished {
-		x := &closing{t: t, mesh: m, client: c, id: fmt.Sprintf("run-%d", i), purge: i%2 == 1, handled: map[string]int{}}
+		x := &closingExecution{t: t, mesh: m, client: c, id: fmt.Sprintf("run-%d", i), purge: i%2 == 1, handled: map[string]int{}}
 		finished[i] = x
 		x.work()
 		load.Go(func() { x.publish(ctx) })
 	}
-	harness.Await(t, "some of each", func() bool {
+	harness.Await(t, "publishes to every execution", func() bool {
 		for _, x := range finished {
-			if x.taken() < 30 {
+			if x.confirmedCount() < 30 {
 				return false
 			}
 		}
@@ -48,40 +47,40 @@ func TestKillWhileExecutionsClose(t *testing.T) {
 		}
 	}
 	for _, x := range finished {
-		x.awaitGone()
+		x.awaitDeleted()
 		x.check()
 	}
 	m.Balanced()
 }
 
-// closing is an execution that is published to until it is closed.
-type closing struct {
+// closingExecution is an execution that receives publishes until it is closed.
+type closingExecution struct {
 	t      *testing.T
 	mesh   *harness.Mesh
 	client *client.Client
 	id     string
 	purge  bool
 
-	mu       sync.Mutex
-	answered []string
-	handled  map[string]int
-	closed   bool // the close was answered
+	mu        sync.Mutex
+	confirmed []string
+	handled   map[string]int
+	closed    bool // the close was confirmed
 }
 
-func (x *closing) taken() int {
+func (x *closingExecution) confirmedCount() int {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return len(x.answered)
+	return len(x.confirmed)
 }
 
-func (x *closing) work() {
+func (x *closingExecution) work() {
 	x.t.Helper()
 	_, err := x.client.Work(x.t.Context(), x.id, "r", func(_ context.Context, d *client.Delivery) error {
 		x.mu.Lock()
 		defer x.mu.Unlock()
 		x.handled[d.ID]++
 		if d.Attempt == 1 && len(x.handled)%7 == 0 {
-			return errToldTo
+			return errScripted
 		}
 		return nil
 	}, client.Backoff(100*time.Millisecond))
@@ -90,8 +89,8 @@ func (x *closing) work() {
 	}
 }
 
-// publish publishes until it is refused.
-func (x *closing) publish(ctx context.Context) {
+// publish publishes until it gets EXECUTION_CLOSED.
+func (x *closingExecution) publish(ctx context.Context) {
 	for ctx.Err() == nil {
 		x.mu.Lock()
 		closed := x.closed
@@ -101,22 +100,22 @@ func (x *closing) publish(ctx context.Context) {
 			return
 		}
 		if err != nil {
-			pause(ctx, patience)
+			pause(ctx, retryInterval)
 			continue
 		}
 		if closed {
-			x.t.Errorf("%s took a publish after it was closed", x.id)
+			x.t.Errorf("%s accepted a publish after it was closed", x.id)
 			return
 		}
 		x.mu.Lock()
-		x.answered = append(x.answered, receipt.MessageID)
+		x.confirmed = append(x.confirmed, receipt.MessageID)
 		x.mu.Unlock()
 		pause(ctx, time.Millisecond)
 	}
 }
 
-// close closes, again and again until that is answered.
-func (x *closing) close(ctx context.Context) {
+// close retries closing the execution until it succeeds.
+func (x *closingExecution) close(ctx context.Context) {
 	for ctx.Err() == nil {
 		if _, err := x.mesh.TryClose(x.id, x.purge); err == nil {
 			x.mu.Lock()
@@ -124,15 +123,15 @@ func (x *closing) close(ctx context.Context) {
 			x.mu.Unlock()
 			return
 		}
-		pause(ctx, patience)
+		pause(ctx, retryInterval)
 	}
 }
 
-func (x *closing) awaitGone() {
+func (x *closingExecution) awaitDeleted() {
 	x.t.Helper()
-	harness.Await(x.t, x.id+" to be gone", func() bool {
+	harness.Await(x.t, x.id+" to be deleted", func() bool {
 		closed, err := x.mesh.TryClose(x.id, x.purge)
-		return err == nil && closed.State == protocol.ExecutionGone
+		return err == nil && closed.State == protocol.ExecutionDeleted
 	})
 	var left map[string]protocol.QueueInfo
 	defer func() {
@@ -140,24 +139,23 @@ func (x *closing) awaitGone() {
 			x.t.Errorf("%s has %+v", x.id, left)
 		}
 	}()
-	harness.Await(x.t, x.id+" to be forgotten", func() bool {
+	harness.Await(x.t, x.id+" to have no queues", func() bool {
 		left = x.mesh.Queues(x.id)
 		return len(left) == 0
 	})
-	if letters := x.mesh.Dead(""); len(letters) > 0 {
+	if letters := x.mesh.DeadLetters(""); len(letters) > 0 {
 		x.t.Errorf("dead letters are left: %+v", letters)
 	}
 }
 
-// check: all that was taken by an execution that was closed and not purged was
-// handled.
-func (x *closing) check() {
+// check verifies that every confirmed message was handled, unless the execution was purged.
+func (x *closingExecution) check() {
 	x.t.Helper()
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	for _, id := range x.answered {
+	for _, id := range x.confirmed {
 		if !x.purge && x.handled[id] == 0 {
-			x.t.Errorf("%s: message %s was taken and not handled", x.id, id)
+			x.t.Errorf("%s: confirmed message %s was not handled", x.id, id)
 		}
 	}
 }

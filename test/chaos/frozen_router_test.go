@@ -24,7 +24,7 @@ func TestFrozenRouter_TakesNoPublishesAndStoresNoCopies(t *testing.T) {
 	const perShard, plain = 10, 64
 	m := harness.StartSeparate(t, map[string]int{"router": 2})
 	c := m.Connect()
-	nc, err := nats.Connect(m.URL, nats.Timeout(harness.Guard))
+	nc, err := nats.Connect(m.URL, nats.Timeout(harness.Timeout))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -41,7 +41,7 @@ func TestFrozenRouter_TakesNoPublishesAndStoresNoCopies(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := nc.FlushTimeout(harness.Guard); err != nil {
+	if err := nc.FlushTimeout(harness.Timeout); err != nil {
 		t.Fatal(err)
 	}
 
@@ -85,18 +85,18 @@ func drainProbeQueue(t *testing.T, c *client.Client, route string) (payloads []s
 	return payloads
 }
 
-// With the default ping settings of NATS, the disconnect takes longer than harness.Guard.
+// With the default ping settings of NATS, the disconnect takes longer than harness.Timeout.
 func TestFrozenInstance_LeavesQueueGroups(t *testing.T) {
 	t.Parallel()
 	m := harness.StartSeparate(t, nil)
-	nc, err := nats.Connect(m.URL, nats.Timeout(harness.Guard))
+	nc, err := nats.Connect(m.URL, nats.Timeout(harness.Timeout))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer nc.Close()
 	subjects := map[string]string{
 		"registry-1": protocol.SubjectWorkers, "retry-1": protocol.SubjectDecide,
-		"dlq-1": protocol.SubjectDeadList, "router-1": protocol.PublishQueueSubject("e", "r"),
+		"dlq-1": protocol.SubjectDLQList, "router-1": protocol.PublishQueueSubject("e", "r"),
 	}
 	for name := range subjects {
 		m.Instance(name).Pause()

@@ -18,28 +18,28 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// grouped is a job of a group, which numbers its jobs.
-type grouped struct {
+// groupedJob is a job payload with a sequence number within its group.
+type groupedJob struct {
 	Group string `json:"group"`
 	N     int    `json:"n"`
 }
 
-// conductor serves a function of grouped jobs and watches over their order.
-type conductor struct {
-	t           *testing.T
-	concurrency int
-	each        int // jobs of a group
+// orderChecker handles grouped jobs and checks their order and concurrency.
+type orderChecker struct {
+	t            *testing.T
+	concurrency  int
+	jobsPerGroup int
 
 	mu      sync.Mutex
-	running map[string]bool // groups in somebody's hands
+	running map[string]bool // groups with a job in flight
 	next    map[string]int  // jobs done, by group
 	done    int
 }
 
-func (c *conductor) run(_ context.Context, input []byte) ([]byte, error) {
-	var job grouped
+func (c *orderChecker) run(_ context.Context, input []byte) ([]byte, error) {
+	var job groupedJob
 	if err := json.Unmarshal(input, &job); err != nil {
-		c.t.Errorf("a job is %q: %v", input, err)
+		c.t.Errorf("invalid job %q: %v", input, err)
 		return nil, err
 	}
 	c.begin(job)
@@ -52,22 +52,22 @@ func (c *conductor) run(_ context.Context, input []byte) ([]byte, error) {
 	return nil, nil
 }
 
-func (c *conductor) begin(job grouped) {
+func (c *orderChecker) begin(job groupedJob) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.running[job.Group] {
-		c.t.Errorf("group %s is in two hands", job.Group)
+		c.t.Errorf("group %s has two jobs in flight", job.Group)
 	}
 	c.running[job.Group] = true
 	if n := len(c.running); n > c.concurrency {
 		c.t.Errorf("%d jobs run at once, more than %d", n, c.concurrency)
 	}
 	if want := c.next[job.Group]; job.N != want {
-		c.t.Errorf("job %d of group %s came when %d was next", job.N, job.Group, want)
+		c.t.Errorf("got job %d of group %s, want job %d", job.N, job.Group, want)
 	}
 }
 
-func (c *conductor) end(job grouped, failed bool) {
+func (c *orderChecker) end(job groupedJob, failed bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.running, job.Group)
@@ -78,8 +78,8 @@ func (c *conductor) end(job grouped, failed bool) {
 	c.done++
 }
 
-// enough waits until that many jobs are done.
-func (c *conductor) enough(n int) {
+// awaitDone waits until n jobs have succeeded.
+func (c *orderChecker) awaitDone(n int) {
 	c.t.Helper()
 	harness.Await(c.t, fmt.Sprintf("%d jobs are done", n), func() bool {
 		c.mu.Lock()
@@ -88,16 +88,15 @@ func (c *conductor) enough(n int) {
 	})
 }
 
-// The jobs of a thousand groups keep their order while some fail and one of two
-// routers is killed; no group is in two hands, and no more run at once than the
-// queue allows.
-func TestGroupsOfJobsKeepOrder(t *testing.T) {
+// Jobs in 1,000 groups keep their order while some fail and one of two routers is killed. No group
+// may have two jobs in flight, and the queue's concurrency limit must hold.
+func TestJobGroups_KeepOrderAcrossRouterKill(t *testing.T) {
 	t.Parallel()
 	const groups = 1000
 	m := harness.StartSeparate(t, map[string]int{"router": 2})
 	soak, began := harness.Soak(t), time.Now()
 	for round := 0; ; round++ {
-		killed := keepsOrder(t, m, fmt.Sprintf("turns-%d", round), groups)
+		killed := runOrderRound(t, m, fmt.Sprintf("turns-%d", round), groups)
 		if t.Failed() || time.Since(began) > soak {
 			return
 		}
@@ -106,9 +105,9 @@ func TestGroupsOfJobsKeepOrder(t *testing.T) {
 	}
 }
 
-// keepsOrder is one round; it returns which router was killed.
-func keepsOrder(t *testing.T, m *harness.Separate, queue string, groups int) (killed string) {
-	c := &conductor{t: t, concurrency: 40, each: 3, running: map[string]bool{}, next: map[string]int{}}
+// runOrderRound runs one round and returns the name of the killed router.
+func runOrderRound(t *testing.T, m *harness.Separate, queue string, groups int) (killed string) {
+	c := &orderChecker{t: t, concurrency: 40, jobsPerGroup: 3, running: map[string]bool{}, next: map[string]int{}}
 	clients := []*client.Client{m.Connect(), m.Connect()}
 	config := client.QueueConfig{GroupField: "group", Concurrency: c.concurrency, MaxRetries: 100, Backoff: time.Millisecond}
 	if changed, err := clients[0].Define(t.Context(), queue, config); err != nil || !changed {
@@ -121,21 +120,21 @@ func keepsOrder(t *testing.T, m *harness.Separate, queue string, groups int) (ki
 	}
 	var enqueueing sync.WaitGroup
 	defer enqueueing.Wait()
-	enqueueing.Go(func() { enqueueAll(t, clients[1], queue, groups, c.each) })
-	c.enough(groups / 4)
+	enqueueing.Go(func() { enqueueAll(t, clients[1], queue, groups, c.jobsPerGroup) })
+	c.awaitDone(groups / 4)
 	owner := m.OwnerOf(scope.JobsQueue(queue))
 	m.Instance(owner).Kill()
-	c.enough(groups)
+	c.awaitDone(groups)
 	enqueueing.Wait()
-	c.enough(groups * c.each)
+	c.awaitDone(groups * c.jobsPerGroup)
 	harness.Await(t, "nothing is left", func() bool {
 		q := m.QueueNamed(scope.JobsQueue(queue))
-		return q.Ready+q.InFlight+q.Waiting+q.Moving+q.Dead == 0 && q.Counters[protocol.CountAcknowledged] == uint64(groups*c.each)
+		return q.Ready+q.InFlight+q.Delayed+q.InHandover+q.Dead == 0 && q.Counters[protocol.CountAcknowledged] == uint64(groups*c.jobsPerGroup)
 	})
 	return owner
 }
 
-// enqueueAll enqueues the jobs of all groups, each anew until it is stored.
+// enqueueAll enqueues the jobs of all groups, retrying each until it is stored.
 func enqueueAll(t *testing.T, c *client.Client, queue string, groups, each int) {
 	const atOnce = 50
 	turns := make(chan int)
@@ -144,7 +143,7 @@ func enqueueAll(t *testing.T, c *client.Client, queue string, groups, each int) 
 		working.Go(func() {
 			for group := range turns {
 				for n := range each {
-					enqueueOne(t, c, queue, grouped{Group: fmt.Sprintf("g-%d", group), N: n})
+					enqueueOne(t, c, queue, groupedJob{Group: fmt.Sprintf("g-%d", group), N: n})
 				}
 			}
 		})
@@ -156,7 +155,7 @@ func enqueueAll(t *testing.T, c *client.Client, queue string, groups, each int) 
 	working.Wait()
 }
 
-func enqueueOne(t *testing.T, c *client.Client, queue string, job grouped) {
+func enqueueOne(t *testing.T, c *client.Client, queue string, job groupedJob) {
 	data, err := json.Marshal(job)
 	if err != nil {
 		t.Error(err)
@@ -175,10 +174,9 @@ func enqueueOne(t *testing.T, c *client.Client, queue string, job grouped) {
 	})
 }
 
-// A queue that was defined is there after a kill at once, with the jobs for a
-// function that nobody serves. They have cost nothing and nobody was asked for
-// them, and all run when somebody comes.
-func TestJobsWaitOverAKill(t *testing.T) {
+// A queue definition and the jobs for an unserved function survive a kill. The jobs consume no
+// attempts, cause only one worker lookup, and all run when a worker registers.
+func TestUnservedJobs_SurviveMeshKill(t *testing.T) {
 	t.Parallel()
 	const n = 10000
 	m := harness.Start(t)
@@ -192,14 +190,14 @@ func TestJobsWaitOverAKill(t *testing.T) {
 	for i := range jobs {
 		jobs[i] = client.Message{To: client.Job("late", protocol.DefaultNamespace, "late::run"), Data: fmt.Append(nil, i)}
 	}
-	enqueued, cancel := context.WithTimeout(t.Context(), harness.Guard)
+	enqueued, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
-	for some := range slices.Chunk(jobs, n/20) { // all at once are too many to be answered in time by a slow machine
+	for some := range slices.Chunk(jobs, n/20) { // a single batch can time out on a slow machine
 		if _, err := c.PublishMany(enqueued, some); err != nil {
 			t.Fatal(err)
 		}
 	}
-	serve(t, c, "other::run", 1) // another function's jobs go past
+	serve(t, c, "other::run", 1) // another function's jobs are not blocked
 	if _, err := c.Enqueue(t.Context(), "late", "other::run", []byte("1")); err != nil {
 		t.Fatal(err)
 	}
@@ -210,14 +208,14 @@ func TestJobsWaitOverAKill(t *testing.T) {
 	m.Restart()
 	q := m.QueueNamed(scope.JobsQueue("late"))
 	if q.Ready != n || q.Counters[protocol.CountDelivered] != 1 {
-		t.Errorf("%d jobs wait and %d were delivered, want %d and 1", q.Ready, q.Counters[protocol.CountDelivered], n)
+		t.Errorf("got %d ready and %d delivered jobs, want %d and 1", q.Ready, q.Counters[protocol.CountDelivered], n)
 	}
-	harness.Await(t, "all stand aside", func() bool {
+	harness.Await(t, "all jobs to be reported as unserved", func() bool {
 		q = m.QueueNamed(scope.JobsQueue("late"))
 		return len(q.Unserved) == 1 && q.Unserved[0].Jobs == n
 	})
-	if q.Unserved[0].Looks != 1 {
-		t.Errorf("somebody was looked for %d times, want once", q.Unserved[0].Looks)
+	if q.Unserved[0].Lookups != 1 {
+		t.Errorf("got %d worker lookups, want 1", q.Unserved[0].Lookups)
 	}
 	serve(t, c, "late::run", n)
 	harness.Await(t, "all jobs are done", func() bool {
@@ -225,15 +223,15 @@ func TestJobsWaitOverAKill(t *testing.T) {
 	})
 	q = m.QueueNamed(scope.JobsQueue("late"))
 	if q.Counters[protocol.CountFailed]+q.Counters[protocol.CountWorkerLost]+q.Counters[protocol.CountIncomplete] != 0 {
-		t.Errorf("jobs have cost something: %v", q.Counters)
+		t.Errorf("jobs consumed attempts: %v", q.Counters)
 	}
 }
 
-// serve serves a function; each of its jobs has the first attempt.
+// serve registers a function and checks that each job is at attempt 1.
 func serve(t *testing.T, c *client.Client, function string, concurrency int) {
 	t.Helper()
 	_, err := c.Handle(t.Context(), protocol.DefaultNamespace, function, func(ctx context.Context, input []byte) ([]byte, error) {
-		if d := client.JobOf(ctx); d == nil || d.Attempt != 1 {
+		if d := client.JobFromContext(ctx); d == nil || d.Attempt != 1 {
 			t.Errorf("job %s is %+v", input, d)
 		}
 		return nil, nil

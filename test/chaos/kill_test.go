@@ -11,25 +11,25 @@ import (
 )
 
 const (
-	killsARound = 5
-	killsInSoak = 60
+	killsPerRound = 5
+	killsInSoak   = 60
 )
 
-// A job's life depends on its number alone, so that the book can say what every
-// delivery must have been.
-func life(job, generation, attempt int) protocol.Outcome {
+// scriptedOutcome derives an outcome from the job number, generation and attempt, so that every
+// job's deliveries are predictable.
+func scriptedOutcome(job, generation, attempt int) protocol.Outcome {
 	switch job % 20 {
 	case 1, 2:
 		return failedIf(attempt == 1)
 	case 3:
 		return failedIf(attempt < maxRetries)
-	case 4: // dead, until it is redriven
+	case 4: // dead-lettered until redriven
 		return failedIf(generation == 0)
 	case 5:
 		return rejectedIf(generation == 0)
-	case 6: // redriven, it fails once more before it is done
+	case 6: // fails once more after the redrive
 		return failedIf(generation == 0 || attempt == 1)
-	case 7: // most are done at once, few never
+	case 7: // most succeed immediately; a few are always rejected
 		return rejectedIf(job%200 == 7)
 	default:
 		return protocol.Acknowledged
@@ -50,27 +50,26 @@ func rejectedIf(yes bool) protocol.Outcome {
 	return protocol.Acknowledged
 }
 
-// kill -9 of everything but the clients, while they publish, handle, fail and
-// redrive: at rest each answered publish is acknowledged, dead or discarded, one
-// of them, after exactly the deliveries that were its due. The workers outlive
-// the mesh, so none of these came twice. And the books balance, now and then.
-func TestKilledMeshLosesAndDoublesNothing(t *testing.T) {
+// The mesh is killed repeatedly while clients publish, handle, fail and redrive. Every confirmed
+// message must end up acknowledged, dead-lettered or discarded after exactly the expected
+// deliveries. The workers survive the kills, so no delivery may be duplicated.
+func TestMeshKill_NoLossOrDuplicates(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	soak := harness.Soak(t)
 	began, kills := time.Now(), 0
 	for round := 1; ; round++ {
-		l := &load{t: t, mesh: m, execution: "round-" + strconv.Itoa(round), decide: life, lingers: someLinger}
+		l := &load{t: t, mesh: m, execution: "round-" + strconv.Itoa(round), decide: scriptedOutcome, duration: handlerDuration}
 		l.start()
-		for range killsARound {
+		for range killsPerRound {
 			killAndRestart(l)
 			kills++
 		}
-		l.mesh.Balanced() // also while messages flow
+		l.mesh.Balanced() // must also hold under load
 		l.progress(1000)
-		l.operated()
+		l.awaitOperator()
 		if v := l.finish(); v.Repeated > 0 || v.Dead == 0 || v.Discarded == 0 || v.Redriven == 0 {
-			t.Errorf("round %d: deliveries came twice, or something was never tried: %+v", round, v)
+			t.Errorf("round %d: got duplicate deliveries, or the load skipped an operation: %+v", round, v)
 		}
 		l.client.Close(t.Context())
 		if t.Failed() || soak == 0 || kills >= killsInSoak && time.Since(began) > soak {
@@ -80,20 +79,20 @@ func TestKilledMeshLosesAndDoublesNothing(t *testing.T) {
 	}
 }
 
-// killAndRestart kills at any moment, often just after the last restart, and
-// now and then in the middle of the next.
+// killAndRestart kills the mesh at a random point, often shortly after the previous restart.
+// Sometimes it also kills the mesh during startup.
 func killAndRestart(l *load) {
 	l.t.Helper()
 	l.progress(1 + rand.Int64N(20)*rand.Int64N(100))
 	l.mesh.Kill()
 	for rand.IntN(3) == 0 {
-		l.mesh.Stumble(time.Duration(rand.IntN(500)) * time.Millisecond)
+		l.mesh.StartAndKill(time.Duration(rand.IntN(500)) * time.Millisecond)
 	}
 	l.mesh.Restart()
 }
 
-// someLinger makes some handlers run while the mesh is away.
-func someLinger(job int) time.Duration {
+// handlerDuration makes every tenth job slow, so that some handlers run during an outage.
+func handlerDuration(job int) time.Duration {
 	if job%10 != 0 {
 		return 0
 	}

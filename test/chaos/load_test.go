@@ -17,55 +17,54 @@ import (
 )
 
 const (
-	queues     = 7
-	publishers = 24
-	workers    = 16 // handlers at once, a queue
-	maxRetries = 3
-	backoff    = 20 * time.Millisecond
-	patience   = 20 * time.Millisecond // before what was refused is tried again
+	queues        = 7
+	publishers    = 24
+	workers       = 16 // concurrent handlers per queue
+	maxRetries    = 3
+	backoff       = 20 * time.Millisecond
+	retryInterval = 20 * time.Millisecond // pause before retrying a failed request
 )
 
-// load sends jobs through a mesh, as publishers, workers and an operator do, and
-// keeps the book.
+// load simulates publishers, workers and an operator, and records their actions in an audit.
 type load struct {
-	t         *testing.T
-	mesh      *harness.Mesh
-	client    *client.Client
-	audit     *harness.Audit
-	execution string
-	decide    func(job, generation, attempt int) protocol.Outcome
-	lingers   func(job int) time.Duration
-	elsewhere bool // workers are processes of their own, which the test starts
+	t               *testing.T
+	mesh            *harness.Mesh
+	client          *client.Client
+	audit           *harness.Audit
+	execution       string
+	decide          func(job, generation, attempt int) protocol.Outcome
+	duration        func(job int) time.Duration
+	externalWorkers bool // the test starts the workers as separate processes
 
 	jobs    atomic.Int64
 	handled atomic.Int64
 
-	redriven, discarded atomic.Int64 // requests of the operator that had an effect
+	redriven, discarded atomic.Int64 // messages affected by the operator
 
-	stop    context.CancelFunc
-	rest    context.CancelFunc // of the operator alone
-	rested  chan struct{}      // it has
-	running sync.WaitGroup
+	stop         context.CancelFunc
+	stopOperator context.CancelFunc
+	operatorDone chan struct{} // closed when the operator has stopped
+	running      sync.WaitGroup
 }
 
-// start lets the load run until finish.
+// start runs the load until finish is called.
 func (l *load) start() {
 	l.t.Helper()
 	l.client, l.audit = l.mesh.Connect(), harness.NewAudit()
 	for i := range queues {
-		if !l.elsewhere {
+		if !l.externalWorkers {
 			l.work(route(i))
 		}
 	}
 	ctx, stop := context.WithCancel(l.t.Context())
 	operating, rest := context.WithCancel(ctx)
-	l.stop, l.rest, l.rested = stop, rest, make(chan struct{})
+	l.stop, l.stopOperator, l.operatorDone = stop, rest, make(chan struct{})
 	for range publishers {
 		l.running.Go(func() { l.publish(ctx) })
 	}
 	l.running.Go(func() {
-		defer close(l.rested)
-		l.operate(operating)
+		defer close(l.operatorDone)
+		l.runOperator(operating)
 	})
 	l.t.Cleanup(func() { stop(); l.running.Wait() })
 }
@@ -79,19 +78,19 @@ func (l *load) work(route string) {
 	}
 }
 
-// operated returns when the operator, whom each failure keeps waiting, has redriven
-// and discarded something.
-func (l *load) operated() {
+// awaitOperator waits until the operator, which every fault delays, has both redriven and discarded
+// a message.
+func (l *load) awaitOperator() {
 	l.t.Helper()
-	harness.Await(l.t, "the operator to have done both", func() bool { return l.redriven.Load() > 0 && l.discarded.Load() > 0 })
+	harness.Await(l.t, "the operator to redrive and discard a message", func() bool { return l.redriven.Load() > 0 && l.discarded.Load() > 0 })
 }
 
-// finish ends publishers and, a little before, the operator, so that something is
-// left dead; it lets the mesh come to rest, and holds it against the book.
-func (l *load) finish() harness.Verdict {
+// finish stops the operator before the publishers, so that some dead letters remain. It then waits
+// for the mesh to settle and checks it against the audit.
+func (l *load) finish() harness.AuditResult {
 	l.t.Helper()
-	l.rest()
-	harness.Receive(l.t, "the operator's end", l.rested)
+	l.stopOperator()
+	harness.Receive(l.t, "the operator to stop", l.operatorDone)
 	l.progress(100)
 	l.stop()
 	l.running.Wait()
@@ -101,7 +100,7 @@ func (l *load) finish() harness.Verdict {
 	return v
 }
 
-// progress returns when that many more deliveries have been handled.
+// progress waits until n more deliveries have been handled.
 func (l *load) progress(n int64) {
 	l.t.Helper()
 	target := l.handled.Load() + n
@@ -121,9 +120,8 @@ func (l *load) fault(inject func()) {
 
 func route(i int) string { return "step." + strconv.Itoa(i) }
 
-// publish publishes one job after another. Most are published again until there
-// is an answer, under an id that makes that harmless; of the rest nobody knows,
-// without an answer, whether they were stored.
+// publish publishes jobs sequentially. Most are retried with a dedup id until confirmed. Every
+// eighth is sent only once, so after an error it may or may not be stored.
 func (l *load) publish(ctx context.Context) {
 	for ctx.Err() == nil {
 		job := int(l.jobs.Add(1))
@@ -135,12 +133,12 @@ func (l *load) publish(ctx context.Context) {
 			continue
 		}
 		for !l.attempt(ctx, sent, to, data, client.DedupID(strconv.Itoa(job))) && ctx.Err() == nil {
-			pause(ctx, patience)
+			pause(ctx, retryInterval)
 		}
 	}
 }
 
-func (l *load) attempt(ctx context.Context, sent time.Time, to client.Destination, data []byte, opts ...client.PublishOption) (answered bool) {
+func (l *load) attempt(ctx context.Context, sent time.Time, to client.Destination, data []byte, opts ...client.PublishOption) (confirmed bool) {
 	receipt, err := l.client.Publish(ctx, to, data, opts...)
 	if err == nil {
 		l.audit.Published(receipt.MessageID, sent)
@@ -149,23 +147,23 @@ func (l *load) attempt(ctx context.Context, sent time.Time, to client.Destinatio
 	switch code := protocol.CodeOf(err); {
 	case errors.Is(err, context.Canceled), code == protocol.CodeUnavailable, code == protocol.CodeTimeout:
 	default:
-		l.t.Errorf("a publish was refused: %v", err)
+		l.t.Errorf("publish failed: %v", err)
 	}
 	return false
 }
 
-var errToldTo = errors.New("the job says so")
+var errScripted = errors.New("scripted failure")
 
 func (l *load) handle(ctx context.Context, d *client.Delivery) error {
 	job, err := jobOf(d)
 	if err != nil || d.Execution != l.execution {
-		l.t.Errorf("%q came to %s of %s (%v)", d.Data, d.Route, d.Execution, err)
+		l.t.Errorf("%q was misrouted to %s of %s (%v)", d.Data, d.Route, d.Execution, err)
 	}
-	if l.lingers != nil {
-		pause(ctx, l.lingers(job))
+	if l.duration != nil {
+		pause(ctx, l.duration(job))
 	}
 	outcome := l.decide(job, d.Generation, d.Attempt)
-	l.audit.Ran(d, outcome)
+	l.audit.RecordOutcome(d, outcome)
 	l.handled.Add(1)
 	return asError(outcome)
 }
@@ -181,7 +179,7 @@ func jobOf(d *client.Delivery) (int, error) {
 func asError(o protocol.Outcome) error {
 	switch o {
 	case protocol.Failed:
-		return errToldTo
+		return errScripted
 	case protocol.Rejected:
 		return client.Reject(harness.ErrReject)
 	default:
@@ -189,36 +187,35 @@ func asError(o protocol.Outcome) error {
 	}
 }
 
-// operate redrives and discards dead letters of one queue after another: all of
-// them, or one.
-func (l *load) operate(ctx context.Context) {
+// runOperator cycles through the queues and redrives all dead letters, redrives one or discards one.
+func (l *load) runOperator(ctx context.Context) {
 	for turn := 0; ctx.Err() == nil; turn++ {
-		pause(ctx, 2*patience)
+		pause(ctx, 2*retryInterval)
 		queue := scope.ScopedName(l.execution, route(turn%queues))
-		letters, err := l.mesh.SomeDead(queue, 20)
+		letters, err := l.mesh.OldestDeadLetters(queue, 20)
 		if err != nil || len(letters) == 0 {
 			continue
 		}
-		switch turn % 3 { // queues has no factor 3, so that each has its turn
+		switch turn % 3 { // queues is not a multiple of 3, so each queue gets each operation
 		case 0:
-			l.redrive(protocol.DeadActRequest{Queue: queue})
+			l.redrive(protocol.DLQOpRequest{Queue: queue})
 		case 1:
-			l.redrive(protocol.DeadActRequest{MessageID: letters[len(letters)/2].MessageID})
+			l.redrive(protocol.DLQOpRequest{MessageID: letters[len(letters)/2].MessageID})
 		case 2:
 			l.discard(letters[0].MessageID)
 		}
 	}
 }
 
-func (l *load) redrive(what protocol.DeadActRequest) {
-	if n, err := l.mesh.TryRedrive(what); err == nil { // what was redriven without an answer, the deliveries tell
+func (l *load) redrive(what protocol.DLQOpRequest) {
+	if n, err := l.mesh.TryRedrive(what); err == nil { // the audit infers unconfirmed redrives from the deliveries
 		l.redriven.Add(n)
 	}
 }
 
 func (l *load) discard(id string) {
 	l.audit.Discarding(id)
-	if n, err := l.mesh.TryDiscard(protocol.DeadActRequest{MessageID: id}); err == nil && n == 1 {
+	if n, err := l.mesh.TryDiscard(protocol.DLQOpRequest{MessageID: id}); err == nil && n == 1 {
 		l.audit.Discarded(id)
 		l.discarded.Add(1)
 	}

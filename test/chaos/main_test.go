@@ -1,5 +1,5 @@
-// Package chaos_test kills and stops whole meshes under load and counts, message
-// by message, that nothing was lost, doubled or misplaced.
+// Package chaos_test kills and pauses meshes under load and checks that no message is lost,
+// duplicated or misrouted.
 package chaos_test
 
 import (
@@ -10,8 +10,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// A NATS server that is stopped while it makes a stream forgets that stream's
-// store, with the goroutines it has.
+// A NATS server that is stopped while creating a stream leaks the goroutines of that stream's
+// store.
 func TestMain(m *testing.M) {
 	harness.Main(m,
 		goleak.IgnoreAnyFunction("github.com/nats-io/nats-server/v2/server.(*fileStore).flushStreamStateLoop"),

@@ -13,31 +13,29 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// Publish in a loop, kill -9, count: all that was answered is there, and it is
-// what was published.
-func TestKillLosesNoAnsweredPublish(t *testing.T) {
+func TestMeshKill_LosesNoConfirmedPublish(t *testing.T) {
 	t.Parallel()
 	const kills = 3
 	m := harness.Start(t)
 	c := m.Connect()
-	answered, tried := &sync.Map{}, 0 // message id: data
+	confirmed, tried := &sync.Map{}, 0 // payload by message id
 	for range kills {
-		tried += publishUntilKilled(t, m, c, answered)
+		tried += publishUntilKilled(t, m, c, confirmed)
 		m.Restart()
 	}
 	stored := m.Queue("count", "q").Ready
 	n := 0
-	answered.Range(func(any, any) bool { n++; return true })
-	t.Logf("%d tried, %d answered, %d stored", tried, n, stored)
+	confirmed.Range(func(any, any) bool { n++; return true })
+	t.Logf("%d attempted, %d confirmed, %d stored", tried, n, stored)
 	if stored < int64(n) || stored > int64(tried) || n == 0 {
-		t.Errorf("%d stored, %d answered, %d tried", stored, n, tried)
+		t.Errorf("%d stored, %d confirmed, %d attempted", stored, n, tried)
 	}
-	handleAll(t, m, c, stored, answered)
+	handleAll(t, m, c, stored, confirmed)
 }
 
-// publishUntilKilled publishes as fast as it can and kills the mesh meanwhile;
-// it returns how many publishes were tried.
-func publishUntilKilled(t *testing.T, m *harness.Mesh, c *client.Client, answered *sync.Map) (tried int) {
+// publishUntilKilled publishes at full speed, kills the mesh and returns the number of attempted
+// publishes.
+func publishUntilKilled(t *testing.T, m *harness.Mesh, c *client.Client, confirmed *sync.Map) (tried int) {
 	t.Helper()
 	p, err := c.NewPublisher()
 	if err != nil {
@@ -50,9 +48,9 @@ func publishUntilKilled(t *testing.T, m *harness.Mesh, c *client.Client, answere
 		data := strconv.Itoa(tried)
 		err := p.PublishFunc(ctx, client.Message{To: client.Queue("count", "q"), Data: []byte(data)}, func(r *client.Receipt, err error) {
 			if err != nil {
-				return // perhaps it is stored
+				return // the message may still have been stored
 			}
-			answered.Store(r.MessageID, data)
+			confirmed.Store(r.MessageID, data)
 			if got.Add(1) == 2000 {
 				go func() { m.Kill(); killed() }()
 			}
@@ -65,8 +63,8 @@ func publishUntilKilled(t *testing.T, m *harness.Mesh, c *client.Client, answere
 	return tried
 }
 
-// handleAll handles what is stored and checks it against what was answered.
-func handleAll(t *testing.T, m *harness.Mesh, c *client.Client, stored int64, answered *sync.Map) {
+// handleAll consumes the stored messages and compares them with the confirmed ones.
+func handleAll(t *testing.T, m *harness.Mesh, c *client.Client, stored int64, confirmed *sync.Map) {
 	t.Helper()
 	var handled atomic.Int64
 	var seen sync.Map
@@ -75,17 +73,17 @@ func handleAll(t *testing.T, m *harness.Mesh, c *client.Client, stored int64, an
 		if _, duplicate := seen.LoadOrStore(d.ID, true); duplicate {
 			t.Errorf("%s was delivered twice", d.ID)
 		}
-		if data, was := answered.LoadAndDelete(d.ID); was && data != string(d.Data) {
-			t.Errorf("%s has %q, published was %q", d.ID, d.Data, data)
+		if data, was := confirmed.LoadAndDelete(d.ID); was && data != string(d.Data) {
+			t.Errorf("%s: got payload %q, want %q", d.ID, d.Data, data)
 		}
 		return nil
 	}, client.Concurrency(200))
 	if err != nil {
 		t.Fatal(err)
 	}
-	m.AwaitRest("count", harness.Guard)
+	m.AwaitIdle("count", harness.Timeout)
 	if handled.Load() != stored {
 		t.Errorf("%d stored, %d handled", stored, handled.Load())
 	}
-	answered.Range(func(id, _ any) bool { t.Errorf("%v was answered and never came", id); return true })
+	confirmed.Range(func(id, _ any) bool { t.Errorf("confirmed message %v was never delivered", id); return true })
 }

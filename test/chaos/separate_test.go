@@ -20,34 +20,34 @@ import (
 
 const shards = 16
 
-// two of each service.
-var two = map[string]int{"registry": 2, "retry": 2, "dlq": 2, "router": 2, "gateway": 2}
+// twoOfEach configures two instances of every service.
+var twoOfEach = map[string]int{"registry": 2, "retry": 2, "dlq": 2, "router": 2, "gateway": 2}
 
-// One instance after another is killed under load and started again: nothing is
-// lost, doubled or misplaced, and what a router leaves goes on at another.
-func TestKilledInstancesLoseNothing(t *testing.T) {
+// Instances are killed and restarted one at a time under load. No message may be lost, duplicated
+// or misrouted, and a killed router's shards must fail over.
+func TestInstanceKill_LosesNothing(t *testing.T) {
 	t.Parallel()
 	m := harness.StartSeparate(t, map[string]int{"registry": 2, "retry": 2, "dlq": 2, "router": 3, "gateway": 2})
 	soak, began := harness.Soak(t), time.Now()
 	for round := 1; ; round++ {
-		l := &load{t: t, mesh: m.Mesh, execution: "kill-" + strconv.Itoa(round), decide: life, lingers: someLinger}
+		l := &load{t: t, mesh: m.Mesh, execution: "kill-" + strconv.Itoa(round), decide: scriptedOutcome, duration: handlerDuration}
 		l.start()
 		for _, name := range []string{"router-1", "retry-1", "router-3", "dlq-2", "registry-1", "gateway-2", "router-2"} {
 			l.progress(200)
 			i := m.Instance(name)
 			i.Kill()
 			if i.Service == "router" {
-				gone := shardsGoOn(t, l.client)
-				t.Logf("lanes went on %v after %s was killed", gone.Round(time.Millisecond), name)
+				gone := awaitAllShards(t, l.client)
+				t.Logf("shards failed over %v after %s was killed", gone.Round(time.Millisecond), name)
 			}
 			l.progress(200)
 			i.Start()
 		}
 		m.AwaitReady()
 		l.progress(500)
-		l.operated()
+		l.awaitOperator()
 		if v := l.finish(); v.Repeated > 0 || v.Dead == 0 || v.Redriven == 0 {
-			t.Errorf("round %d: deliveries came twice, or something was never tried: %+v", round, v)
+			t.Errorf("round %d: got duplicate deliveries, or the load skipped an operation: %+v", round, v)
 		}
 		l.client.Close(t.Context())
 		if t.Failed() || time.Since(began) > soak {
@@ -56,25 +56,25 @@ func TestKilledInstancesLoseNothing(t *testing.T) {
 	}
 }
 
-// shardsGoOn is how long it takes until every lane has answered a publish. Those
-// to lanes without an owner are refused, not left without an answer, but for
-// those that NATS still gives to the killed router itself.
-func shardsGoOn(t *testing.T, c *client.Client) time.Duration {
+// awaitAllShards returns the time until every shard confirms a publish. A publish to a shard
+// without an owner must fail instead of timing out, except for the few that NATS still routes to
+// the killed router.
+func awaitAllShards(t *testing.T, c *client.Client) time.Duration {
 	t.Helper()
 	began := time.Now()
 	var publishing sync.WaitGroup
 	for shard := range shards {
-		publishing.Go(func() { shardGoesOn(t, c, shard, began) })
+		publishing.Go(func() { awaitShard(t, c, shard, began) })
 	}
 	publishing.Wait()
 	return time.Since(began)
 }
 
-func shardGoesOn(t *testing.T, c *client.Client, shard int, began time.Time) {
+func awaitShard(t *testing.T, c *client.Client, shard int, began time.Time) {
 	t.Helper()
-	const brief, patient, unanswered = 500 * time.Millisecond, harness.Guard, 2
+	const brief, patient, unanswered = 500 * time.Millisecond, harness.Timeout, 2
 	to := client.Queue("probe", routeIn(shard))
-	for lost := 0; t.Context().Err() == nil && time.Since(began) < harness.Guard; {
+	for lost := 0; t.Context().Err() == nil && time.Since(began) < harness.Timeout; {
 		within := brief
 		if lost >= unanswered {
 			within = patient
@@ -89,27 +89,27 @@ func shardGoesOn(t *testing.T, c *client.Client, shard int, began time.Time) {
 			lost++
 		}
 		if lost > unanswered {
-			t.Errorf("lane %d: publishes are not answered: %v", shard, err)
+			t.Errorf("shard %d: publishes keep timing out: %v", shard, err)
 			return
 		}
-		pause(t.Context(), patience)
+		pause(t.Context(), retryInterval)
 	}
-	t.Errorf("lane %d does not go on", shard)
+	t.Errorf("shard %d did not recover", shard)
 }
 
-// routeIn is a route of the execution probe that lies in the lane.
+// routeIn returns a route of the execution "probe" that hashes to shard.
 func routeIn(shard int) string {
 	for i := 0; ; i++ {
 		route := "r" + strconv.Itoa(i)
-		if ledger.Of(scope.ScopedName("probe", route), shards) == shard {
+		if ledger.ShardIndex(scope.ScopedName("probe", route), shards) == shard {
 			return route
 		}
 	}
 }
 
-// Without retry, and without dlq, what fails waits, fresh messages flow, and
-// when the service is back everything is where it belongs.
-func TestWhatFailsWaitsWhileAServiceIsAway(t *testing.T) {
+// While the retry or dlq service is down, failed messages wait and new messages flow. All must be
+// accounted for after the service returns.
+func TestServiceOutage_FailedMessagesWaitAndOthersFlow(t *testing.T) {
 	t.Parallel()
 	m := harness.StartSeparate(t, nil)
 	for _, service := range []string{"retry", "dlq"} {
@@ -131,16 +131,15 @@ func TestWhatFailsWaitsWhileAServiceIsAway(t *testing.T) {
 		m.AwaitReady()
 		l.progress(300)
 		if v := l.finish(); v.Dead+v.Discarded == 0 {
-			t.Errorf("nothing was dead: %+v", v)
+			t.Errorf("no message was dead-lettered: %+v", v)
 		}
 		l.client.Close(t.Context())
 	}
 }
 
-// A handler that runs while its router is killed and stopped, by turns, again
-// and again, runs once, and its answer counts. A stop waits for it no longer than
-// the router's drain.
-func TestALongHandlerOutlivesItsRouters(t *testing.T) {
+// A handler that spans many router kills and graceful stops runs once, and its outcome is accepted.
+// A graceful stop waits for it only until the drain timeout.
+func TestLongHandler_SurvivesRouterRestarts(t *testing.T) {
 	t.Parallel()
 	const restarts = 25
 	m := harness.StartSeparate(t, nil)
@@ -165,8 +164,8 @@ func TestALongHandlerOutlivesItsRouters(t *testing.T) {
 	harness.Receive(t, "the handler begins", began)
 	router := m.Instance("router-1")
 	router.Kill()
-	router = m.Add("router", "router-1", "--drain", "300ms")
-	m.AwaitReady() // with its worker claimed, which a stop waits for
+	router = m.Add("router", "router-1", "--drain-timeout", "300ms")
+	m.AwaitReady() // the router has the worker's in-flight report, so a stop waits for the handler
 	for n := range restarts {
 		if n%3 == 0 {
 			router.End()
@@ -185,17 +184,17 @@ func TestALongHandlerOutlivesItsRouters(t *testing.T) {
 		q := m.Queue("e", "long")
 		return q.Counters[protocol.CountAcknowledged] == 1 && q.InFlight+q.Ready == 0
 	})
-	if q := m.Queue("e", "long"); runs.Load() != 1 || q.Dead+q.Waiting != 0 || q.Counters[protocol.CountWorkerLost] != 0 {
+	if q := m.Queue("e", "long"); runs.Load() != 1 || q.Dead+q.Delayed != 0 || q.Counters[protocol.CountWorkerLost] != 0 {
 		t.Errorf("the handler ran %d times: %+v", runs.Load(), q)
 	}
 }
 
-// publishUntilStored publishes again while the mesh is away, with more and more
-// patience: it may be there, and slow.
+// publishUntilStored retries a publish with a growing timeout, because the mesh may be either down
+// or slow.
 func publishUntilStored(t *testing.T, c *client.Client, to client.Destination, data []byte, opts ...client.PublishOption) {
 	t.Helper()
 	within := 500 * time.Millisecond
-	harness.Await(t, "a publish is answered", func() bool {
+	harness.Await(t, "a publish to be confirmed", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), within)
 		defer cancel()
 		within += within / 2
@@ -204,12 +203,12 @@ func publishUntilStored(t *testing.T, c *client.Client, to client.Destination, d
 	})
 }
 
-// Every instance is stopped and started again, one after the other, under load:
-// nothing is lost, comes twice or is dead, and all that the copies tell adds up.
-func TestRollingRestartLosesNothing(t *testing.T) {
-	m := harness.StartSeparate(t, two)
+// Every instance is restarted in turn under load. No message may be lost, duplicated or
+// dead-lettered, and the totals reported by all instances must agree.
+func TestRollingRestart_LosesNothing(t *testing.T) {
+	m := harness.StartSeparate(t, twoOfEach)
 	l := &load{
-		t: t, mesh: m.Mesh, execution: "rolling", lingers: someLinger,
+		t: t, mesh: m.Mesh, execution: "rolling", duration: handlerDuration,
 		decide: func(job, _, attempt int) protocol.Outcome { return failedIf(job%50 == 1 && attempt == 1) },
 	}
 	l.start()
@@ -219,7 +218,7 @@ func TestRollingRestartLosesNothing(t *testing.T) {
 		i.End()
 		if i.Service == "router" {
 			left := time.Since(began)
-			t.Logf("%s left in %v, its lanes went on %v later", i.Name, left.Round(time.Millisecond), shardsGoOn(t, l.client).Round(time.Millisecond))
+			t.Logf("%s stopped in %v; its shards failed over %v later", i.Name, left.Round(time.Millisecond), awaitAllShards(t, l.client).Round(time.Millisecond))
 		}
 		i.Start()
 		if i.Name == "gateway-1" {
@@ -230,26 +229,26 @@ func TestRollingRestartLosesNothing(t *testing.T) {
 	l.progress(300)
 	v := l.finish()
 	if v.Dead+v.Discarded+v.Repeated != 0 {
-		t.Errorf("something was dead, discarded or came twice: %+v", v)
+		t.Errorf("got dead-lettered, discarded or duplicate messages: %+v", v)
 	}
 	m.FindGateways()
-	addsUp(t, m, v)
+	checkTotals(t, m, v)
 }
 
-// addsUp compares what the copies tell, by each way there is.
-func addsUp(t *testing.T, m *harness.Separate, v harness.Verdict) {
+// checkTotals compares the metrics, queue listing and worker lists with the audit result.
+func checkTotals(t *testing.T, m *harness.Separate, v harness.AuditResult) {
 	t.Helper()
-	published := v.Answered + v.Unanswered
+	published := v.Confirmed + v.Unconfirmed
 	for _, q := range m.Queues("probe") {
 		published += int(q.Counters[protocol.CountPublished])
 	}
-	for range 2 { // each gateway is asked
+	for range 2 { // once per gateway
 		if n := int(m.Metric("waybill_published_total")); n != published {
-			t.Errorf("the metrics of %s say %d published, want %d", m.HTTP, n, published)
+			t.Errorf("metrics of %s: got %d published, want %d", m.HTTP, n, published)
 		}
 		m.NextGateway()
 	}
-	listed := m.Listed()
+	listed := m.ListQueues()
 	seen := make(map[string]bool)
 	acknowledged := 0
 	for _, q := range listed {
@@ -267,12 +266,12 @@ func addsUp(t *testing.T, m *harness.Separate, v harness.Verdict) {
 	}
 }
 
-// NATS is killed under all of them, and comes back: everybody does too, nothing
-// is lost, and no worker counts as gone.
-func TestServicesOutliveTheirNATS(t *testing.T) {
+// NATS is killed and restarted twice. All services must reconnect, no message may be lost, and no
+// worker may expire.
+func TestServices_SurviveNATSRestart(t *testing.T) {
 	t.Parallel()
-	m := harness.StartSeparate(t, two)
-	l := &load{t: t, mesh: m.Mesh, execution: "nats", decide: life, lingers: someLinger}
+	m := harness.StartSeparate(t, twoOfEach)
+	l := &load{t: t, mesh: m.Mesh, execution: "nats", decide: scriptedOutcome, duration: handlerDuration}
 	l.start()
 	for range 2 {
 		l.progress(300)
@@ -286,15 +285,15 @@ func TestServicesOutliveTheirNATS(t *testing.T) {
 		if i.Ended() {
 			t.Errorf("%s has ended", i.Name)
 		}
-		if i.Service == "registry" && silent.MatchString(i.Output()) {
-			t.Errorf("%s gave a worker up:\n%s", i.Name, i.Output())
+		if i.Service == "registry" && workerExpiredLog.MatchString(i.Output()) {
+			t.Errorf("%s expired a worker:\n%s", i.Name, i.Output())
 		}
 	}
 }
 
-// A registry, and the only router, that were stopped for longer than a worker
-// may be silent hold that against nobody: the handler runs on, once.
-func TestAStoppedServiceGivesNobodyUp(t *testing.T) {
+// The registry and the only router are paused for longer than the keepalive timeout. They must not
+// expire the worker, and its handler must run once.
+func TestPausedServices_DoNotExpireWorkers(t *testing.T) {
 	t.Parallel()
 	m := harness.StartSeparate(t, nil)
 	c := m.Connect()
@@ -317,14 +316,14 @@ func TestAStoppedServiceGivesNobodyUp(t *testing.T) {
 	registry, router := m.Instance("registry-1"), m.Instance("router-1")
 	registry.Pause()
 	router.Pause()
-	harness.Wait(t, protocol.WorkerSilence+2*time.Second)
+	harness.Wait(t, protocol.KeepaliveTimeout+2*time.Second)
 	registry.Resume()
 	router.Resume()
 	m.AwaitReady()
 	publishUntilStored(t, c, client.Queue("e", "other"), nil)
 	close(finish)
 	harness.Await(t, "the message is settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 1 })
-	if q := m.Queue("e", "r"); len(began) != 0 || q.Counters[protocol.CountWorkerLost] != 0 || silent.MatchString(registry.Output()) {
-		t.Errorf("the worker was given up: %+v\n%s", q, registry.Output())
+	if q := m.Queue("e", "r"); len(began) != 0 || q.Counters[protocol.CountWorkerLost] != 0 || workerExpiredLog.MatchString(registry.Output()) {
+		t.Errorf("worker was expired: %+v\n%s", q, registry.Output())
 	}
 }

@@ -12,9 +12,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// Observers of a topic have every answered message while the routers they began
-// with are killed, one after the other.
-func TestObserversOutliveTheirRouters(t *testing.T) {
+// Observers must receive every confirmed message once while the routers are killed one at a time.
+func TestObservers_SurviveRouterKills(t *testing.T) {
 	t.Parallel()
 	const topics = 4
 	m := harness.StartSeparate(t, map[string]int{"router": 2})
@@ -28,16 +27,16 @@ func TestObserversOutliveTheirRouters(t *testing.T) {
 			defer mu.Unlock()
 			seen[topic+"/"+string(d.Data)]++
 			return nil
-		}, client.ID("all-"+topic)); err != nil {
+		}, client.ObserverID("all-"+topic)); err != nil {
 			t.Fatal(err)
 		}
 	}
-	answered := 0
+	confirmed := 0
 	publish := func(n int) {
 		for range n {
-			topic := "t" + strconv.Itoa(answered%topics)
-			publishUntilStored(t, c, client.Topic(topic), []byte(strconv.Itoa(answered)), client.DedupID(strconv.Itoa(answered)))
-			answered++
+			topic := "t" + strconv.Itoa(confirmed%topics)
+			publishUntilStored(t, c, client.Topic(topic), []byte(strconv.Itoa(confirmed)), client.DedupID(strconv.Itoa(confirmed)))
+			confirmed++
 		}
 	}
 	publish(100)
@@ -52,7 +51,7 @@ func TestObserversOutliveTheirRouters(t *testing.T) {
 	harness.Await(t, "every message is observed", func() bool {
 		mu.Lock()
 		defer mu.Unlock()
-		return len(seen) == answered
+		return len(seen) == confirmed
 	})
 	mu.Lock()
 	defer mu.Unlock()

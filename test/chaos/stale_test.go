@@ -18,9 +18,9 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// A router that stood still until another had its lanes delivers nothing of
-// what it knew: not even to a worker that does not look at epochs.
-func TestARouterThatStoodStillDeliversNothing(t *testing.T) {
+// A router that was paused until its shards failed over must not deliver from its stale state, even
+// to a worker that ignores epochs.
+func TestResumedRouter_SendsNoStaleDeliveries(t *testing.T) {
 	m := harness.StartSeparate(t, map[string]int{"router": 2})
 	c := m.Connect()
 	w := newPlainWorker(t, m.URL)
@@ -32,20 +32,20 @@ func TestARouterThatStoodStillDeliversNothing(t *testing.T) {
 	}
 	var held []*nats.Msg
 	for range shards {
-		held = append(held, harness.Receive(t, "a delivery of each lane", w.deliveries))
+		held = append(held, harness.Receive(t, "a delivery from each shard", w.deliveries))
 	}
-	still := m.Instance("router-1")
-	still.Pause()
-	for _, d := range held { // the one that stands still will read those of its lanes, and have room for more
+	paused := m.Instance("router-1")
+	paused.Pause()
+	for _, d := range held { // on resume, the paused router reads these outcomes and has capacity for more deliveries
 		w.acknowledge(d)
 	}
 	for shard := range shards {
 		publishUntilStored(t, c, client.Queue("probe", routeIn(shard)), nil)
 	}
 	for len(w.handled) < shards*each {
-		w.acknowledge(harness.Receive(t, "the deliveries of the other", w.deliveries))
+		w.acknowledge(harness.Receive(t, "a delivery from the other router", w.deliveries))
 	}
-	still.Resume()
+	paused.Resume()
 	m.AwaitReady()
 	if err := w.nc.Flush(); err != nil {
 		t.Fatal(err)
@@ -53,27 +53,27 @@ func TestARouterThatStoodStillDeliversNothing(t *testing.T) {
 	for len(w.deliveries) > 0 {
 		w.acknowledge(<-w.deliveries)
 	}
-	if w.former > 0 {
-		t.Errorf("%d deliveries came from a former owner of their lane", w.former)
+	if w.staleDeliveries > 0 {
+		t.Errorf("got %d deliveries from a former shard owner, want 0", w.staleDeliveries)
 	}
 }
 
-// plainWorker is a worker that does the least that is asked of one: it takes a
-// queue of each lane, one message at a time.
+// plainWorker is a minimal protocol implementation. It consumes one queue per shard, one message at
+// a time.
 type plainWorker struct {
 	t          *testing.T
 	nc         *nats.Conn
 	id         string
 	deliveries chan *nats.Msg
 
-	newest  map[string]string // epoch, by lane
-	handled map[string]bool   // message ids
-	former  int               // deliveries of an older epoch than the newest seen
+	newest          map[string]string // highest epoch by shard
+	handled         map[string]bool   // message ids
+	staleDeliveries int               // deliveries with an older epoch than the newest seen
 }
 
 func newPlainWorker(t *testing.T, url string) *plainWorker {
 	t.Helper()
-	nc, err := nats.Connect(url, nats.Timeout(harness.Guard))
+	nc, err := nats.Connect(url, nats.Timeout(harness.Timeout))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -82,16 +82,16 @@ func newPlainWorker(t *testing.T, url string) *plainWorker {
 		t: t, nc: nc, id: nuid.Next(), deliveries: make(chan *nats.Msg, 1000),
 		newest: map[string]string{}, handled: map[string]bool{},
 	}
-	w.answer(protocol.VerbProbe, nil)
-	w.answer(protocol.VerbClaims, []byte("{}"))
-	hello := protocol.Hello{WorkerID: w.id, Name: "plain", Revision: 1}
+	w.respondTo(protocol.VerbProbe, nil)
+	w.respondTo(protocol.VerbInFlight, []byte("{}"))
+	request := protocol.RegisterRequest{WorkerID: w.id, Name: "plain", Revision: 1}
 	one := 1
 	for shard := range shards {
-		hello.Subscriptions = append(hello.Subscriptions, protocol.SubscriptionSpec{
+		request.Subscriptions = append(request.Subscriptions, protocol.SubscriptionSpec{
 			Ref: strconv.Itoa(shard), Execution: "stale", Route: routeIn(shard), Concurrency: &one,
 		})
 	}
-	r, err := mesh.Request[protocol.Registered](t.Context(), nc, protocol.SubjectHello, hello)
+	r, err := mesh.Request[protocol.RegisterReply](t.Context(), nc, protocol.SubjectRegister, request)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -104,7 +104,7 @@ func newPlainWorker(t *testing.T, url string) *plainWorker {
 	return w
 }
 
-func (w *plainWorker) answer(verb string, with []byte) {
+func (w *plainWorker) respondTo(verb string, with []byte) {
 	w.t.Helper()
 	_, err := w.nc.Subscribe(protocol.WorkerSubject(w.id, verb), func(m *nats.Msg) {
 		if err := m.Respond(with); err != nil {
@@ -141,7 +141,7 @@ func (w *plainWorker) keepAlive(every time.Duration) {
 	w.t.Cleanup(func() { close(stop); beating.Wait() })
 }
 
-// acknowledge ends a delivery, and notes whose it is.
+// acknowledge acknowledges a delivery and records its epoch.
 func (w *plainWorker) acknowledge(d *nats.Msg) {
 	w.t.Helper()
 	shard, _, _ := protocol.SplitOutcome(d.Reply)
@@ -150,7 +150,7 @@ func (w *plainWorker) acknowledge(d *nats.Msg) {
 	case len(epoch) > len(newest), len(epoch) == len(newest) && epoch > newest:
 		w.newest[shard] = epoch
 	case epoch != newest:
-		w.former++
+		w.staleDeliveries++
 	}
 	w.handled[d.Header.Get(protocol.HeaderMessageID)] = true
 	if err := d.Respond(nil); err != nil {

@@ -17,10 +17,9 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// A mesh in this process is started and stopped many times under load, at any
-// moment, also before its start has come to an end and by several at once: it
-// never panics, leaves no goroutine, and keeps what it answered.
-func TestStartAndStopAtAnyMoment(t *testing.T) {
+// An in-process mesh is started and stopped repeatedly under load, including canceled starts and
+// concurrent stops. It must not panic, leak goroutines or lose confirmed messages.
+func TestMesh_StartsAndStopsAtAnyMoment(t *testing.T) {
 	const times = 25
 	o := up.Options{
 		Data: t.TempDir(), Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0", Drain: 20 * time.Second,
@@ -29,19 +28,19 @@ func TestStartAndStopAtAnyMoment(t *testing.T) {
 	m := mustStart(t, o)
 	o.Listen = m.Listen()
 	c := harness.Connect(t, m.NATS())
-	var answered, handled atomic.Int64
+	var confirmed, handled atomic.Int64
 	work(t, c, &handled)
-	stop := publishOn(t, c, &answered)
+	stop := publishOn(t, c, &confirmed)
 	for range times {
 		stopAll(t, m)
 		interrupt(t, o)
 		m = mustStart(t, o)
 		target := handled.Load() + rand.Int64N(50)
-		harness.Await(t, "more is handled", func() bool { return handled.Load() > target })
+		harness.Await(t, "more messages to be handled", func() bool { return handled.Load() > target })
 	}
 	stop()
-	harness.Await(t, "all is handled", func() bool { return handled.Load() >= answered.Load() })
-	t.Logf("%d answered, %d handled", answered.Load(), handled.Load())
+	harness.Await(t, "all messages to be handled", func() bool { return handled.Load() >= confirmed.Load() })
+	t.Logf("%d confirmed, %d handled", confirmed.Load(), handled.Load())
 	c.Close(t.Context())
 	stopAll(t, m)
 }
@@ -55,7 +54,7 @@ func mustStart(t *testing.T, o up.Options) *up.Mesh {
 	return m
 }
 
-// interrupt starts a mesh and changes its mind.
+// interrupt starts a mesh and cancels the startup at a random point.
 func interrupt(t *testing.T, o up.Options) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(rand.IntN(200))*time.Millisecond)
@@ -66,14 +65,14 @@ func interrupt(t *testing.T, o up.Options) {
 		return
 	}
 	if ctx.Err() == nil {
-		t.Errorf("a start that nobody interrupted: %v", err)
+		t.Errorf("startup failed without being canceled: %v", err)
 	}
 	if strings.Contains(err.Error(), "still running") {
-		t.Errorf("a start left something behind: %v", err)
+		t.Errorf("canceled startup did not clean up: %v", err)
 	}
 }
 
-// stopAll stops a mesh, from two sides at once.
+// stopAll calls Stop from two goroutines concurrently.
 func stopAll(t *testing.T, m *up.Mesh) {
 	t.Helper()
 	var both sync.WaitGroup
@@ -98,8 +97,8 @@ func work(t *testing.T, c *client.Client, handled *atomic.Int64) {
 	}
 }
 
-// publishOn publishes until it is told to stop.
-func publishOn(t *testing.T, c *client.Client, answered *atomic.Int64) (stop func()) {
+// publishOn publishes until stop is called.
+func publishOn(t *testing.T, c *client.Client, confirmed *atomic.Int64) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	var publishing sync.WaitGroup
@@ -107,10 +106,10 @@ func publishOn(t *testing.T, c *client.Client, answered *atomic.Int64) (stop fun
 		publishing.Go(func() {
 			for ctx.Err() == nil {
 				if _, err := c.Publish(ctx, client.Queue("e", "r"), nil); err == nil {
-					answered.Add(1)
+					confirmed.Add(1)
 					continue
 				}
-				pause(ctx, patience)
+				pause(ctx, retryInterval)
 			}
 		})
 	}

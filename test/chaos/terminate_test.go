@@ -10,16 +10,16 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// SIGTERM under load, again and again: the mesh is gone within its drain
-// deadline, nothing is lost, nothing comes twice, and nothing is dead.
-func TestTerminatedMeshLosesNothing(t *testing.T) {
+// On repeated SIGTERM under load, the mesh must exit within its drain timeout without losing,
+// duplicating or dead-lettering a message.
+func TestMeshSIGTERM_LosesNothing(t *testing.T) {
 	t.Parallel()
 	const (
 		drain  = 10 * time.Second // the default of waybill up
-		margin = 30 * time.Second // for a machine that is slow
+		margin = 30 * time.Second // allows for a slow machine
 	)
 	l := &load{
-		t: t, mesh: harness.Start(t), execution: "term", lingers: someLinger,
+		t: t, mesh: harness.Start(t), execution: "term", duration: handlerDuration,
 		decide: func(job, _, attempt int) protocol.Outcome { return failedIf(job%50 == 1 && attempt == 1) },
 	}
 	l.start()
@@ -35,6 +35,6 @@ func TestTerminatedMeshLosesNothing(t *testing.T) {
 	}
 	l.progress(500)
 	if v := l.finish(); v.Dead+v.Discarded+v.Repeated != 0 {
-		t.Errorf("something was dead, discarded or came twice: %+v", v)
+		t.Errorf("got dead-lettered, discarded or duplicate messages: %+v", v)
 	}
 }

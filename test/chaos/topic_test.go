@@ -16,40 +16,40 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// crowd observes one topic, and notes what each queue's observers have handled.
-type crowd struct {
+// observerSet subscribes to one topic and records the messages handled per queue.
+type observerSet struct {
 	t     *testing.T
 	topic string
 
 	mu      sync.Mutex
-	handled map[string]map[string]int // by queue and message id: how often
+	handled map[string]map[string]int // delivery count by queue and message id
 	members map[string]int            // deliveries by member
 }
 
-func newCrowd(t *testing.T, topic string) *crowd {
-	return &crowd{t: t, topic: topic, handled: map[string]map[string]int{}, members: map[string]int{}}
+func newObserverSet(t *testing.T, topic string) *observerSet {
+	return &observerSet{t: t, topic: topic, handled: map[string]map[string]int{}, members: map[string]int{}}
 }
 
-// member observes as one of a queue's, under an id or in a group.
-func (c *crowd) member(cl *client.Client, queue, name string, opts ...client.WorkOption) *client.Worker {
+// member starts an observer of queue, which opts identify by observer id or consumer group.
+func (c *observerSet) member(cl *client.Client, queue, name string, opts ...client.WorkOption) *client.Worker {
 	c.t.Helper()
-	w, err := cl.Observe(c.t.Context(), c.topic, c.noting(queue, name), append(opts, client.Name(name), client.Concurrency(4))...)
+	w, err := cl.Observe(c.t.Context(), c.topic, c.recordingHandler(queue, name), append(opts, client.Name(name), client.Concurrency(4))...)
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	return w
 }
 
-// listener listens, with a queue of its own.
-func (c *crowd) listener(cl *client.Client, name string) {
+// listener starts a listener with its own queue.
+func (c *observerSet) listener(cl *client.Client, name string) {
 	c.t.Helper()
-	if _, err := cl.Listen(c.t.Context(), c.topic, c.noting(name, name), client.Name(name), client.Concurrency(4)); err != nil {
+	if _, err := cl.Listen(c.t.Context(), c.topic, c.recordingHandler(name, name), client.Name(name), client.Concurrency(4)); err != nil {
 		c.t.Fatal(err)
 	}
 }
 
-// noting is the handler of a queue's member.
-func (c *crowd) noting(queue, name string) client.Handler {
+// recordingHandler returns a handler that records deliveries for a member of queue.
+func (c *observerSet) recordingHandler(queue, name string) client.Handler {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.handled[queue] == nil {
@@ -64,8 +64,8 @@ func (c *crowd) noting(queue, name string) client.Handler {
 	}
 }
 
-// total is how many deliveries have been handled.
-func (c *crowd) total() (n int) {
+// total returns the number of handled deliveries.
+func (c *observerSet) total() (n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, messages := range c.handled {
@@ -76,16 +76,15 @@ func (c *crowd) total() (n int) {
 	return n
 }
 
-// check holds what each queue's observers have handled against what was
-// answered: each message once. What was stored without an answer is either in
-// all queues or in none.
-func (c *crowd) check(answered map[string]bool) {
+// check verifies that every queue handled each confirmed message once. An unconfirmed message must
+// be in all queues or in none.
+func (c *observerSet) check(confirmed map[string]bool) {
 	c.t.Helper()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	everywhere := map[string]int{}
 	for queue, messages := range c.handled {
-		for id := range answered {
+		for id := range confirmed {
 			if messages[id] == 0 {
 				c.t.Errorf("%s has missed message %s", queue, id)
 			}
@@ -104,14 +103,14 @@ func (c *crowd) check(answered map[string]bool) {
 	}
 }
 
-// publishing publishes to a topic until it is stopped, and returns the ids of
-// what was answered.
-func publishing(t *testing.T, m *harness.Mesh, topic string, publishers int) (stop func() map[string]bool, count func() int64) {
+// startPublishing publishes to a topic in the background. The stop function returns the ids of the
+// confirmed messages.
+func startPublishing(t *testing.T, m *harness.Mesh, topic string, publishers int) (stop func() map[string]bool, count func() int64) {
 	t.Helper()
 	cl := m.Connect()
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
-	var answered sync.Map
+	var confirmed sync.Map
 	var jobs, n atomic.Int64
 	for range publishers {
 		running.Go(func() {
@@ -120,11 +119,11 @@ func publishing(t *testing.T, m *harness.Mesh, topic string, publishers int) (st
 				for ctx.Err() == nil {
 					receipt, err := cl.Publish(ctx, client.Topic(topic), []byte(job), client.DedupID(job))
 					if err == nil {
-						answered.Store(receipt.MessageID, true)
+						confirmed.Store(receipt.MessageID, true)
 						n.Add(1)
 						break
 					}
-					pause(ctx, patience)
+					pause(ctx, retryInterval)
 				}
 			}
 		})
@@ -134,19 +133,18 @@ func publishing(t *testing.T, m *harness.Mesh, topic string, publishers int) (st
 		cancel()
 		running.Wait()
 		ids := map[string]bool{}
-		answered.Range(func(id, _ any) bool { ids[id.(string)] = true; return true })
+		confirmed.Range(func(id, _ any) bool { ids[id.(string)] = true; return true })
 		return ids
 	}, n.Load
 }
 
-// Two hundred observers of one topic, half of them in groups of five, come and
-// go under load: each queue handles each message once, whoever was there, and
-// who stays has its share.
-func TestObserversComeAndGo(t *testing.T) {
+// Of 200 observers, half of them in groups of five, some leave and rejoin under load. Each queue
+// must handle each message once, and no permanent group member may starve.
+func TestObservers_ChurnDeliversEachMessageOnce(t *testing.T) {
 	t.Parallel()
 	const groups, size, singles, churners, rounds, messages = 20, 5, 100, 4, 8, 400
 	m := harness.Start(t)
-	c := newCrowd(t, "orders.created")
+	c := newObserverSet(t, "orders.created")
 	clients := make([]*client.Client, 10)
 	for i := range clients {
 		clients[i] = m.Connect()
@@ -155,9 +153,9 @@ func TestObserversComeAndGo(t *testing.T) {
 		cl := clients[i%len(clients)]
 		if i < groups*size {
 			group := fmt.Sprint("g", i/size)
-			return func() *client.Worker { return c.member(cl, "@"+group, name, client.Group(group)) }
+			return func() *client.Worker { return c.member(cl, "@"+group, name, client.ConsumerGroup(group)) }
 		}
-		return func() *client.Worker { return c.member(cl, name, name, client.ID(name)) }
+		return func() *client.Worker { return c.member(cl, name, name, client.ObserverID(name)) }
 	}
 	workers := make([]*client.Worker, groups*size+singles)
 	var joining sync.WaitGroup
@@ -165,11 +163,11 @@ func TestObserversComeAndGo(t *testing.T) {
 		joining.Go(func() { workers[i] = join(i, fmt.Sprint("o", i))() })
 	}
 	joining.Wait()
-	stop, count := publishing(t, m, c.topic, 4)
+	stop, count := startPublishing(t, m, c.topic, 4)
 	var churning sync.WaitGroup
 	for churner := range churners {
 		churning.Go(func() {
-			for range rounds { // of each group the first two stay
+			for range rounds { // the first two members of each group never leave
 				i := rand.IntN(len(workers)/churners)*churners + churner
 				if i < groups*size && i%size < 2 {
 					continue
@@ -184,36 +182,36 @@ func TestObserversComeAndGo(t *testing.T) {
 	}
 	churning.Wait()
 	harness.Await(t, "the messages to be published", func() bool { return count() >= messages })
-	answered := stop()
-	harness.Await(t, "every copy to be handled", func() bool { return c.total() >= len(answered)*(groups+singles) })
-	m.AwaitRest("", harness.Guard)
-	c.check(answered)
+	confirmed := stop()
+	harness.Await(t, "every copy to be handled", func() bool { return c.total() >= len(confirmed)*(groups+singles) })
+	m.AwaitIdle("", harness.Timeout)
+	c.check(confirmed)
 	for i := range groups * size {
-		if name := fmt.Sprint("o", i); i%size < 2 && c.members[name] < len(answered)/(4*size) {
-			t.Errorf("%s of group g%d has starved: %d of %d messages", name, i/size, c.members[name], len(answered))
+		if name := fmt.Sprint("o", i); i%size < 2 && c.members[name] < len(confirmed)/(4*size) {
+			t.Errorf("%s of group g%d has starved: %d of %d messages", name, i/size, c.members[name], len(confirmed))
 		}
 	}
-	t.Logf("%d messages, %d deliveries", len(answered), c.total())
+	t.Logf("%d messages, %d deliveries", len(confirmed), c.total())
 }
 
-// kill -9 of the mesh while it fans out: each queue has each answered message,
-// once, as the observers outlive the mesh.
-func TestKilledMeshFansOutOnce(t *testing.T) {
+// The mesh is killed during fan-out. The observers survive, so each queue must handle each
+// confirmed message exactly once.
+func TestFanOut_DeliversOnceAcrossMeshKills(t *testing.T) {
 	t.Parallel()
 	const observers, kills = 30, 4
 	m := harness.Start(t)
-	c := newCrowd(t, "news")
+	c := newObserverSet(t, "news")
 	cl := m.Connect()
 	for i := range observers {
 		name := fmt.Sprint("o", i)
 		if i%3 == 0 {
-			c.member(cl, "@"+name, name, client.Group(name))
-			c.member(cl, "@"+name, name+"-too", client.Group(name))
+			c.member(cl, "@"+name, name, client.ConsumerGroup(name))
+			c.member(cl, "@"+name, name+"-too", client.ConsumerGroup(name))
 			continue
 		}
-		c.member(cl, name, name, client.ID(name))
+		c.member(cl, name, name, client.ObserverID(name))
 	}
-	stop, _ := publishing(t, m, c.topic, 8)
+	stop, _ := startPublishing(t, m, c.topic, 8)
 	for range kills {
 		target := c.total() + 1 + rand.IntN(3000)
 		harness.Await(t, "more deliveries", func() bool { return c.total() >= target })
@@ -222,31 +220,30 @@ func TestKilledMeshFansOutOnce(t *testing.T) {
 	}
 	target := c.total() + 1000
 	harness.Await(t, "deliveries after the last restart", func() bool { return c.total() >= target })
-	answered := stop()
-	harness.Await(t, "every copy to be handled", func() bool { return c.total() >= len(answered)*observers })
-	m.AwaitRest("", harness.Guard)
-	c.check(answered)
-	t.Logf("%d messages answered, %d deliveries", len(answered), c.total())
+	confirmed := stop()
+	harness.Await(t, "every copy to be handled", func() bool { return c.total() >= len(confirmed)*observers })
+	m.AwaitIdle("", harness.Timeout)
+	c.check(confirmed)
+	t.Logf("%d messages confirmed, %d deliveries", len(confirmed), c.total())
 }
 
-// kill -9 of the mesh, and of listeners with it: those that live on are bound as
-// before, and miss and repeat nothing that was answered; of the killed ones
-// neither binding nor queue is left.
-func TestKilledMeshKeepsListenersBindings(t *testing.T) {
+// The mesh is killed together with some listeners. Surviving listeners must receive each confirmed
+// message once, and the killed listeners' bindings and queues must be deleted.
+func TestListeners_StayBoundAcrossMeshKills(t *testing.T) {
 	t.Parallel()
 	const listeners, victims, kills = 10, 3, 3
 	m := harness.Start(t)
-	c := newCrowd(t, "news")
+	c := newObserverSet(t, "news")
 	cl := m.Connect()
 	for i := range listeners {
 		c.listener(cl, fmt.Sprint("l", i))
 	}
-	stop, _ := publishing(t, m, c.topic, 8)
+	stop, _ := startPublishing(t, m, c.topic, 8)
 	for range kills {
 		var dying [victims]*harness.Worker
 		for i := range dying {
 			dying[i] = harness.StartWorker(t, harness.WorkerSpec{URL: m.URL, Topic: c.topic, Listen: true})
-			dying[i].Delivery() // it is bound
+			dying[i].Delivery() // proves that the listener is bound
 		}
 		target := c.total() + 1 + rand.IntN(1000)
 		harness.Await(t, "more deliveries", func() bool { return c.total() >= target })
@@ -258,23 +255,23 @@ func TestKilledMeshKeepsListenersBindings(t *testing.T) {
 	}
 	target := c.total() + 1000
 	harness.Await(t, "deliveries after the last restart", func() bool { return c.total() >= target })
-	answered := stop()
-	harness.Await(t, "every copy to be handled", func() bool { return c.total() >= len(answered)*listeners })
-	harness.Await(t, "the killed ones to be unbound", func() bool {
+	confirmed := stop()
+	harness.Await(t, "every copy to be handled", func() bool { return c.total() >= len(confirmed)*listeners })
+	harness.Await(t, "the killed listeners to be unbound", func() bool {
 		r, err := cl.Publish(t.Context(), client.Topic(c.topic), nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		answered[r.MessageID] = true
+		confirmed[r.MessageID] = true
 		return r.Listeners == listeners
 	})
-	harness.Await(t, "their queues to be forgotten", func() bool { return len(m.Queues("")) == listeners })
-	m.AwaitRest("", harness.Guard)
-	c.check(answered)
+	harness.Await(t, "the killed listeners' queues to be deleted", func() bool { return len(m.Queues("")) == listeners })
+	m.AwaitIdle("", harness.Timeout)
+	c.check(confirmed)
 }
 
-// A killed member's messages go to the others of its group, with nothing spent.
-func TestKilledMemberOfAGroup(t *testing.T) {
+// A killed member's in-flight messages go to the other members without consuming an attempt.
+func TestConsumerGroup_TakesOverFromKilledMember(t *testing.T) {
 	t.Parallel()
 	const held = 10
 	m := harness.Start(t)
@@ -301,17 +298,17 @@ func TestKilledMemberOfAGroup(t *testing.T) {
 		}
 		delete(ids, d.ID)
 		return nil
-	}, client.Group("g"))
+	}, client.ConsumerGroup("g"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	victim.Kill()
-	harness.Await(t, "the others to handle all", func() bool {
+	harness.Await(t, "the remaining member to handle all messages", func() bool {
 		mu.Lock()
 		defer mu.Unlock()
 		return len(ids) == 0
 	})
-	m.AwaitRest("", harness.Guard)
+	m.AwaitIdle("", harness.Timeout)
 	if q := m.QueueNamed("orders::@g"); q.Counters["failed"] != 0 || q.Counters["acknowledged"] != held || q.Dead != 0 {
 		t.Errorf("%+v", q)
 	}

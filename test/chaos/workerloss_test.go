@@ -22,16 +22,16 @@ func TestResumedWorker_SkipsReassignedDeliveries(t *testing.T) {
 	log := filepath.Join(t.TempDir(), "handled")
 	args := []string{"work", "e", "q", "--fifo", "--exec", "cat >>" + log}
 	paused := m.Spawn(args...)
-	paused.Printed(regexp.MustCompile("working q"))
+	paused.AwaitOutput(regexp.MustCompile("working q"))
 	paused.Pause()
 	for _, data := range []string{"1", "2", "3"} {
-		harness.Publish(t, c, client.Queue("e", "q"), data, client.InGroup("g"))
+		harness.Publish(t, c, client.Queue("e", "q"), data, client.MessageGroup("g"))
 	}
-	m.Spawn(append(args, "--count", "3")...).Exit(harness.Guard)
+	m.Spawn(append(args, "--count", "3")...).Exit(harness.Timeout)
 	paused.Resume()
-	harness.Await(t, "the resumed worker's stale outcome", func() bool { return m.Counted(protocol.CountSuperseded) > 0 })
-	harness.Publish(t, c, client.Queue("e", "q"), "4", client.InGroup("g"))
-	harness.Await(t, "the resumed worker to handle a new message", func() bool { return m.Counted(protocol.CountAcknowledged) == 4 })
+	harness.Await(t, "the resumed worker's stale outcome", func() bool { return m.Counter(protocol.CountSuperseded) > 0 })
+	harness.Publish(t, c, client.Queue("e", "q"), "4", client.MessageGroup("g"))
+	harness.Await(t, "the resumed worker to handle a new message", func() bool { return m.Counter(protocol.CountAcknowledged) == 4 })
 	if got, err := os.ReadFile(log); err != nil || string(got) != "1234" {
 		t.Errorf("handled %q (error %v), want \"1234\"", got, err)
 	}
@@ -49,14 +49,14 @@ func TestPoisonMessage_IsDeadLetteredAlone(t *testing.T) {
 	log := filepath.Join(t.TempDir(), "handled")
 	script := `data=$(cat); if [ "$data" = poison ]; then kill -9 $PPID; else sleep 1; echo "$data" >>` + log + `; fi`
 	var worker *harness.Process
-	harness.AwaitWithin(t, 2*harness.Guard, "all messages to be settled", func() bool {
+	harness.AwaitWithin(t, 2*harness.Timeout, "all messages to be settled", func() bool {
 		if worker == nil || worker.Ended() {
 			worker = m.Spawn("work", "e", "q", "--exec", script)
 		}
 		q := m.Queue("e", "q")
 		return uint64(q.Dead)+q.Counters[protocol.CountAcknowledged] == 5
 	})
-	if dead := m.Dead(""); len(dead) != 1 || dead[0].MessageID != poison {
+	if dead := m.DeadLetters(""); len(dead) != 1 || dead[0].MessageID != poison {
 		t.Errorf("got %d dead letters, want only %s: %+v", len(dead), poison, dead)
 	}
 	handled, err := os.ReadFile(log)

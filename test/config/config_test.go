@@ -1,4 +1,4 @@
-// Package config_test configures running meshes.
+// Package config_test tests reading and changing the configuration of a mesh.
 package config_test
 
 import (
@@ -29,7 +29,7 @@ func write(t *testing.T, text string) (path string) {
 
 func connect(t *testing.T, m *harness.Mesh) *nats.Conn {
 	t.Helper()
-	nc, err := nats.Connect(m.URL, nats.Timeout(harness.Guard), nats.MaxReconnects(-1))
+	nc, err := nats.Connect(m.URL, nats.Timeout(harness.Timeout), nats.MaxReconnects(-1))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,49 +37,48 @@ func connect(t *testing.T, m *harness.Mesh) *nats.Conn {
 	return nc
 }
 
-func ask[A any](t *testing.T, nc *nats.Conn, subject string, question any) (A, error) {
+func request[A any](t *testing.T, nc *nats.Conn, subject string, body any) (A, error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), harness.Guard)
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
-	return mesh.Request[A](ctx, nc, subject, question)
+	return mesh.Request[A](ctx, nc, subject, body)
 }
 
 func configOf(t *testing.T, nc *nats.Conn) protocol.StoredConfig {
 	t.Helper()
-	stored, err := ask[protocol.StoredConfig](t, nc, protocol.SubjectConfig, protocol.ConfigRequest{})
+	stored, err := request[protocol.StoredConfig](t, nc, protocol.SubjectConfig, protocol.ConfigRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
 	return stored
 }
 
-func edit(t *testing.T, nc *nats.Conn, e protocol.ConfigEdit) (protocol.ConfigEdited, error) {
+func edit(t *testing.T, nc *nats.Conn, e protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
 	t.Helper()
-	return ask[protocol.ConfigEdited](t, nc, protocol.SubjectConfigEdit, e)
+	return request[protocol.ConfigEditReply](t, nc, protocol.SubjectConfigEdit, e)
 }
 
-// durability is what a publish is answered with.
+// durability publishes a message and returns the durability in its receipt.
 func durability(t *testing.T, nc *nats.Conn) string {
 	t.Helper()
-	ack, err := ask[protocol.PublishAck](t, nc, protocol.PublishQueueSubject("run", "step"), "x")
+	ack, err := request[protocol.PublishAck](t, nc, protocol.PublishQueueSubject("run", "step"), "x")
 	if err != nil {
 		t.Fatal(err)
 	}
 	return ack.Durability
 }
 
-// A file configures a mesh once: what is edited later stays, over kill -9 and a
-// start with the same file.
-func TestAFileCountsOnce(t *testing.T) {
+// Later edits must survive a kill and a restart with the same file.
+func TestConfigFile_AppliesOnlyOnFirstStart(t *testing.T) {
 	t.Parallel()
 	file := write(t, "- subscriber_retention_ms: 20000\n  queue_configs:\n    mail: {concurrency: 3}\n")
 	m := harness.Start(t, "--config", file)
 	nc := connect(t, m)
 	begun := configOf(t, nc)
 	if begun.Config.SubscriberRetentionMs != 20000 || begun.Config.QueueConfigs["mail"].Concurrency != 3 {
-		t.Fatalf("it begins with %+v", begun)
+		t.Fatalf("unexpected initial configuration %+v", begun)
 	}
-	edited, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(`{"subscriber_retention_ms":7,"queue_configs":{"mail":{"concurrency":4},"more":{}}}`), By: "test"})
+	edited, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(`{"subscriber_retention_ms":7,"queue_configs":{"mail":{"concurrency":4},"more":{}}}`), Actor: "test"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,23 +86,22 @@ func TestAFileCountsOnce(t *testing.T) {
 	m.Restart()
 	var now protocol.StoredConfig
 	harness.Await(t, "the configuration can be read again", func() bool {
-		now, err = ask[protocol.StoredConfig](t, nc, protocol.SubjectConfig, protocol.ConfigRequest{})
+		now, err = request[protocol.StoredConfig](t, nc, protocol.SubjectConfig, protocol.ConfigRequest{})
 		return err == nil
 	})
 	if now.Revision != edited.Revision || now.Config.SubscriberRetentionMs != 7 || now.Config.QueueConfigs["mail"].Concurrency != 4 || len(now.Config.QueueConfigs) != 3 {
-		t.Errorf("after a restart it is %+v", now)
+		t.Errorf("unexpected configuration after a restart: %+v", now)
 	}
-	if _, err := edit(t, nc, protocol.ConfigEdit{Restore: begun.Revision, By: "test"}); err != nil {
+	if _, err := edit(t, nc, protocol.ConfigEdit{Restore: begun.Revision, Actor: "test"}); err != nil {
 		t.Fatal(err)
 	}
 	if now := configOf(t, nc); now.Config.SubscriberRetentionMs != 20000 || len(now.Config.QueueConfigs) != 2 {
-		t.Errorf("rolled back it is %+v", now)
+		t.Errorf("unexpected configuration after the rollback: %+v", now)
 	}
 }
 
-// Of several edits for one revision at once one wins; the others are told, and
-// have changed nothing.
-func TestConflictingEdits(t *testing.T) {
+// Of several concurrent edits of one revision, one succeeds and the others fail with CONFLICT.
+func TestConfigEdit_OneConcurrentEditWins(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	nc := connect(t, m)
@@ -114,7 +112,7 @@ func TestConflictingEdits(t *testing.T) {
 	for i := range editors {
 		editing.Go(func() {
 			change, _ := json.Marshal(map[string]any{"subscriber_retention_ms": i + 1})
-			_, errs[i] = edit(t, nc, protocol.ConfigEdit{Change: change, Expect: &base})
+			_, errs[i] = edit(t, nc, protocol.ConfigEdit{Change: change, IfRevision: &base})
 		})
 	}
 	editing.Wait()
@@ -122,7 +120,7 @@ func TestConflictingEdits(t *testing.T) {
 	for i, err := range errs {
 		switch {
 		case err == nil && won >= 0:
-			t.Errorf("both %d and %d have won", won, i)
+			t.Errorf("edits %d and %d both succeeded", won, i)
 		case err == nil:
 			won = i
 		case protocol.CodeOf(err) != protocol.CodeConflict:
@@ -130,42 +128,42 @@ func TestConflictingEdits(t *testing.T) {
 		}
 	}
 	if now := configOf(t, nc); now.Config.SubscriberRetentionMs != int64(won+1) {
-		t.Errorf("%d has won, and it is %+v", won, now.Config)
+		t.Errorf("edit %d succeeded, but the configuration is %+v", won, now.Config)
 	}
 }
 
-// What is kept in memory is lost with the process, and publish answers say so; the
-// configuration is not lost. What is on disk stays there.
-func TestInMemory(t *testing.T) {
+// Receipts report the store's durability. Switching from disk to memory is rejected while messages
+// are on disk.
+func TestInMemoryStore_LosesMessagesButKeepsConfig(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t, "--config", write(t, "adapter: {config: {store_method: in_memory}}\n"))
 	nc := connect(t, m)
-	if said := durability(t, nc); said != protocol.DurabilityMemory {
-		t.Errorf("a publish is answered with %q", said)
+	if got := durability(t, nc); got != protocol.DurabilityMemory {
+		t.Errorf("got durability %q, want memory", got)
 	}
 	m.Kill()
 	m.Restart()
 	if n := m.Queues("run"); len(n) != 0 {
-		t.Errorf("after a restart there are %+v", n)
+		t.Errorf("got queues %+v after a restart, want none", n)
 	}
-	if said := durability(t, nc); said != protocol.DurabilityMemory {
-		t.Errorf("after a restart a publish is answered with %q", said)
+	if got := durability(t, nc); got != protocol.DurabilityMemory {
+		t.Errorf("got durability %q after a restart, want memory", got)
 	}
 	if _, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(`{"adapter":{"config":{"store_method":"file_based"}}}`)}); err != nil {
 		t.Fatal(err)
 	}
 	m.Terminate()
 	m.Restart()
-	if said := durability(t, nc); said != protocol.DurabilityFsync {
-		t.Errorf("on disk a publish is answered with %q", said)
+	if got := durability(t, nc); got != protocol.DurabilityFsync {
+		t.Errorf("got durability %q on disk, want fsync", got)
 	}
 	_, err := edit(t, nc, protocol.ConfigEdit{Change: json.RawMessage(`{"adapter":{"config":{"store_method":"in_memory"}}}`)})
 	if protocol.CodeOf(err) != protocol.CodeConflict {
-		t.Errorf("what is on disk may be left behind: %v", err)
+		t.Errorf("switching to memory with messages on disk: got %v, want CONFLICT", err)
 	}
 	m.Kill()
 	m.Restart()
 	if q := m.Queue("run", "step"); q.Ready != 1 {
-		t.Errorf("on disk there is %+v after a restart", q)
+		t.Errorf("got %+v after a restart, want 1 ready message", q)
 	}
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/waybill-mq/waybill/internal/config"
 )
 
-// The schema takes what the reader takes, and refuses what it refuses, as far as a
-// schema can say.
-func TestTheSchemaAgreesWithTheReader(t *testing.T) {
+// The JSON schema must accept and reject the same documents as the parser, as far as a schema can
+// express the rules.
+func TestSchema_MatchesParser(t *testing.T) {
 	t.Parallel()
 	printed, err := json.Marshal(config.Schema(up.Keys(&up.Options{})))
 	if err != nil {
@@ -54,7 +54,7 @@ func TestTheSchemaAgreesWithTheReader(t *testing.T) {
 		var process up.Options
 		_, refused := config.Parse("f.yaml", []byte(text), up.Keys(&process))
 		if invalid := schema.Validate(value); (invalid == nil) != (refused == nil) {
-			t.Errorf("%s: the schema says %v, the reader %v", text, invalid, refused)
+			t.Errorf("%s: schema returned %v, parser returned %v", text, invalid, refused)
 		}
 	}
 }

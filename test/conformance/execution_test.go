@@ -19,37 +19,36 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// Executions that are used and purged leave nothing behind: when their
-// tombstones have ended, the ledgers have no message, no note and no queue but
-// the one for the sum of what was counted, and the registry has no record.
-func TestClosedExecutionsLeaveNothing(t *testing.T) {
+// After the tombstones of purged executions expire, the registry has no record of them. The ledgers
+// have no messages, no metadata entries and no queues except the one for aggregate counters.
+func TestPurgedExecutions_LeaveNoState(t *testing.T) {
 	t.Parallel()
 	const executions = 128
 	m := Start(t, Options{Tombstone: 3 * time.Second})
 	before := m.recordsAfter(t, "first", 1)
 	after := m.recordsAfter(t, "run", executions)
-	if after > before { // fewer: a client of before is forgotten by now
-		t.Errorf("the registry has %d records, %d before %d executions", after, before, executions)
+	if after > before { // it may be lower, because the first client's record may have expired
+		t.Errorf("got %d registry records, want at most the %d from before the %d executions", after, before, executions)
 	}
-	m.restart(t) // every ledger has looked at the time
+	m.restart(t) // makes every ledger check for expired tombstones
 	m.stopServices(t)
 	nc := m.connect(t)
 	defer nc.Close()
 	for service, ledgers := range map[string]int{"router": 16, "retry": 4, "dlq": 4} {
 		for i := range ledgers {
-			inspect(t, nc, ledger.StreamOf(service), ledger.Name(service, i))
+			inspect(t, nc, ledger.StreamName(service), ledger.Name(service, i))
 		}
 	}
 }
 
-// recordsAfter uses and purges n executions, waits until they are forgotten and
-// returns how many records the registry has then.
+// recordsAfter uses and purges n executions, waits until they are deleted and returns the number of
+// registry records.
 func (m *Mesh) recordsAfter(t *testing.T, prefix string, n int) uint64 {
 	t.Helper()
 	const atOnce = 32
 	nc := m.connect(t)
 	defer nc.Close()
-	c, err := client.Connect(t.Context(), m.server.URL(), client.DrainWindow(0))
+	c, err := client.Connect(t.Context(), m.server.URL(), client.DrainTimeout(0))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -62,7 +61,7 @@ func (m *Mesh) recordsAfter(t *testing.T, prefix string, n int) uint64 {
 	if err := errors.Join(err, c.Close(context.WithoutCancel(t.Context()))); err != nil {
 		t.Fatal(err)
 	}
-	awaitForgotten(t, nc)
+	awaitDeleted(t, nc)
 	js, err := jetstream.New(nc)
 	if err != nil {
 		t.Fatal(err)
@@ -83,10 +82,10 @@ func (m *Mesh) connect(t *testing.T) *nats.Conn {
 	return nc
 }
 
-// useAndPurge has a message ready, one waiting and one dead in an execution, a
-// policy and a subscription, and purges it.
+// useAndPurge creates an execution with a ready, a delayed and a dead message, a policy and a
+// subscription, and then purges it.
 func useAndPurge(ctx context.Context, c *client.Client, nc *nats.Conn, id string) error {
-	ctx, cancel := context.WithTimeout(ctx, harness.Guard)
+	ctx, cancel := context.WithTimeout(ctx, harness.Timeout)
 	defer cancel()
 	died := make(chan struct{})
 	w, err := c.Work(ctx, id, "dies", func(context.Context, *client.Delivery) error {
@@ -110,26 +109,26 @@ func useAndPurge(ctx context.Context, c *client.Client, nc *nats.Conn, id string
 		return err
 	}
 	closed, err := mesh.Request[protocol.Execution](ctx, nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: id, Purge: true})
-	if err == nil && closed.Left != 0 {
-		err = fmt.Errorf("%s: %d messages are left", id, closed.Left)
+	if err == nil && closed.Remaining != 0 {
+		err = fmt.Errorf("%s: %d messages are left", id, closed.Remaining)
 	}
 	return err
 }
 
-// awaitForgotten waits until nothing of any execution is known.
-func awaitForgotten(t *testing.T, nc *nats.Conn) {
+// awaitDeleted waits until the mesh lists no executions and no queues.
+func awaitDeleted(t *testing.T, nc *nats.Conn) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), harness.Guard)
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
-	look := time.NewTicker(100 * time.Millisecond)
-	defer look.Stop()
+	ticker := time.NewTicker(100 * time.Millisecond)
+	defer ticker.Stop()
 	for {
 		closed, err := mesh.Request[protocol.ExecutionsPage](ctx, nc, protocol.SubjectExecutions, protocol.ExecutionsRequest{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		queues := 0
-		for _, subject := range []string{protocol.SubjectQueues, protocol.SubjectWaitingQueues, protocol.SubjectDeadQueues} {
+		for _, subject := range []string{protocol.SubjectQueues, protocol.SubjectDelayedQueues, protocol.SubjectDLQQueues} {
 			page, err := mesh.Request[protocol.QueuesPage](ctx, nc, subject, protocol.QueuesRequest{})
 			if err != nil {
 				t.Fatal(err)
@@ -140,14 +139,14 @@ func awaitForgotten(t *testing.T, nc *nats.Conn) {
 			return
 		}
 		select {
-		case <-look.C:
+		case <-ticker.C:
 		case <-ctx.Done():
-			t.Fatalf("%d executions are still closed, and %d queues are there", len(closed.Executions), queues)
+			t.Fatalf("%d closed executions and %d queues remain", len(closed.Executions), queues)
 		}
 	}
 }
 
-// inspect takes a ledger over and says what of the executions is in it.
+// inspect opens a ledger and fails the test if it contains any execution's state.
 func inspect(t *testing.T, nc *nats.Conn, stream, name string) {
 	t.Helper()
 	l, err := ledger.Open[struct{}](t.Context(), ledger.Options{Conn: nc, Stream: stream, Name: name}, &inspector{T: t})
@@ -159,7 +158,7 @@ func inspect(t *testing.T, nc *nats.Conn, stream, name string) {
 	}
 }
 
-// inspector owns a ledger to look at it.
+// inspector is a ledger owner that only checks the contents.
 type inspector struct{ *testing.T }
 
 func (i *inspector) Opened(l *ledger.Ledger) {
@@ -171,8 +170,8 @@ func (i *inspector) Opened(l *ledger.Ledger) {
 			i.Errorf("%s has the queue %s", l.Name(), q.Name)
 		}
 	}
-	for key := range l.Notes() {
-		i.Errorf("%s has the note %s", l.Name(), key)
+	for key := range l.AllMetadata() {
+		i.Errorf("%s has the metadata entry %s", l.Name(), key)
 	}
 }
 

@@ -77,12 +77,12 @@ func Start(t *testing.T, opts Options) *Mesh {
 // URL returns the address of the NATS server. It does not change across restarts.
 func (m *Mesh) URL() string { return m.server.URL() }
 
-// Target describes the mesh to the conformance suite. Its Sever function restarts
-// NATS; for an external broker, the caller replaces Sever and sets Put.
+// Target describes the mesh to the conformance suite. Its Disconnect function restarts NATS; for an
+// external broker, the caller replaces Disconnect and sets Put.
 func (m *Mesh) Target(brokerName string, capabilities broker.Capabilities) brokertest.Target {
 	return brokertest.Target{
 		URL: m.URL(), Broker: brokerName, Capabilities: capabilities,
-		Restart: m.restart, Undecided: m.suspendRetry, Sever: m.restartNATS,
+		Restart: m.restart, SuspendRetry: m.suspendRetry, Disconnect: m.restartNATS,
 	}
 }
 
@@ -94,7 +94,7 @@ func RunMeshDelay(t *testing.T, target brokertest.Target) {
 		brokertest.Run(t, target)
 		return
 	}
-	brokertest.RunWaiting(t, target)
+	brokertest.RunDelayCases(t, target)
 }
 
 func (m *Mesh) start(t *testing.T) {
@@ -145,7 +145,7 @@ func (m *Mesh) newInstance(name, instance string) (service, error) {
 	case "dlq":
 		return dlq.New(dlq.Options{Mesh: connect, Instance: instance, Logger: m.log})
 	default:
-		return router.New(router.Options{Mesh: connect, Instance: instance, Logger: m.log, Drain: time.Second, Configured: true})
+		return router.New(router.Options{Mesh: connect, Instance: instance, Logger: m.log, DrainTimeout: time.Second, UseRegistryConfig: true})
 	}
 }
 
@@ -233,15 +233,15 @@ func (m *Mesh) awaitBalanced(t *testing.T) {
 	nc := meshtest.Connect(t, m.server)
 	defer nc.Close()
 	allReplied := func(pages []protocol.QueuesPage) bool { return len(pages) == m.opts.Instances }
-	for _, subject := range []string{protocol.SubjectQueues, protocol.SubjectWaitingQueues, protocol.SubjectDeadQueues} {
+	for _, subject := range []string{protocol.SubjectQueues, protocol.SubjectDelayedQueues, protocol.SubjectDLQQueues} {
 		meshtest.Eventually(t, "balanced shards on "+subject, func() bool {
 			pages, err := mesh.GatherUntil(ctx, nc, subject, protocol.QueuesRequest{}, time.Second, allReplied)
 			open := 0
 			for _, page := range pages {
-				if page.Ledgers < page.Total/m.opts.Instances {
+				if page.Shards < page.Total/m.opts.Instances {
 					return false
 				}
-				open += page.Ledgers
+				open += page.Shards
 			}
 			return err == nil && allReplied(pages) && open == pages[0].Total
 		})

@@ -1,5 +1,4 @@
-// Package deploy tests what deploy/compose says, as far as that goes without
-// Docker.
+// Package deploy checks the files in deploy/compose without running Docker.
 package deploy
 
 import (
@@ -35,7 +34,7 @@ var (
 	variants = []variant{builtin, rabbitMQ, artemis, pulsar, redis, services}
 )
 
-// load reads the file as Docker does: against the schema, with these variables.
+// load parses and validates the file as Docker does, with the given environment variables.
 func (v variant) load(t *testing.T, env ...string) (*types.Project, error) {
 	t.Helper()
 	if v.profile != "" {
@@ -48,7 +47,7 @@ func (v variant) load(t *testing.T, env ...string) (*types.Project, error) {
 	return o.LoadProject(t.Context())
 }
 
-func (v variant) loaded(t *testing.T) *types.Project {
+func (v variant) mustLoad(t *testing.T) *types.Project {
 	t.Helper()
 	p, err := v.load(t, "BROKER_PASSWORD=from-outside")
 	if err != nil {
@@ -57,27 +56,26 @@ func (v variant) loaded(t *testing.T) *types.Project {
 	return p
 }
 
-// all are the services of every file and profile, by what they are called here.
-func all(t *testing.T) map[string]types.ServiceConfig {
+// allServices returns the services of every variant, keyed by file, profile and name.
+func allServices(t *testing.T) map[string]types.ServiceConfig {
 	t.Helper()
 	found := map[string]types.ServiceConfig{}
 	for _, v := range variants {
-		for name, s := range v.loaded(t).Services {
+		for name, s := range v.mustLoad(t).Services {
 			found[v.file+" "+v.profile+" "+name] = s
 		}
 	}
 	return found
 }
 
-// No file is overlooked, and each has what it says.
-func TestServicesOfEachFile(t *testing.T) {
+func TestCompose_DefinesExpectedServices(t *testing.T) {
 	files, err := filepath.Glob(filepath.Join(dir, "*.yaml"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, file := range files {
 		if strings.Contains(read(t, file), "\nservices:") && !slices.ContainsFunc(variants, func(v variant) bool { return v.file == filepath.Base(file) }) {
-			t.Errorf("%s is looked at by no test", file)
+			t.Errorf("%s is not covered by any test", file)
 		}
 	}
 	for v, want := range map[variant][]string{
@@ -85,14 +83,14 @@ func TestServicesOfEachFile(t *testing.T) {
 		pulsar: {"collector", "pulsar", "waybill"},
 		redis:  {"collector", "redis", "waybill"}, services: {"dlq", "gateway", "nats", "registry", "retry", "router"},
 	} {
-		if got := slices.Sorted(maps.Keys(v.loaded(t).Services)); !slices.Equal(got, want) {
+		if got := slices.Sorted(maps.Keys(v.mustLoad(t).Services)); !slices.Equal(got, want) {
 			t.Errorf("%v has the services %v, want %v", v, got, want)
 		}
 	}
 }
 
-// Without a password there is no broker to start: none is in a file.
-func TestNoSecretIsInAFile(t *testing.T) {
+// Broker passwords come only from the environment, so loading a profile fails without one.
+func TestCompose_ContainsNoSecrets(t *testing.T) {
 	for _, v := range []variant{rabbitMQ, artemis, redis} {
 		if _, err := v.load(t); err == nil || !strings.Contains(err.Error(), "BROKER_PASSWORD") {
 			t.Errorf("%v without the variable: %v", v, err)
@@ -105,12 +103,12 @@ func TestNoSecretIsInAFile(t *testing.T) {
 		for line := range strings.Lines(text) {
 			line = variable.ReplaceAllString(line, "")
 			if secret.MatchString(line) || inURL.MatchString(line) {
-				t.Errorf("%s: a secret? %s", name, line)
+				t.Errorf("%s: possible secret: %s", name, line)
 			}
 		}
 	}
 	for v, address := range map[variant]string{rabbitMQ: "WAYBILL_ADAPTER_CONFIG_AMQP_URL", artemis: "WAYBILL_ADAPTER_CONFIG_URL", redis: "WAYBILL_ADAPTER_CONFIG_REDIS_URL"} {
-		given := v.loaded(t).Services["waybill"].Environment[address]
+		given := v.mustLoad(t).Services["waybill"].Environment[address]
 		if given == nil || !strings.Contains(*given, "from-outside") {
 			t.Errorf("%v: the mesh is not given the password: %v", v, given)
 		}
@@ -130,7 +128,7 @@ func files(t *testing.T) map[string]string {
 	return all
 }
 
-// brokerXML is what Artemis is given.
+// brokerXML is the Artemis configuration file.
 var brokerXML = filepath.Join(dir, "..", "brokers", "artemis", "broker.xml")
 
 func read(t *testing.T, name string) string {
@@ -142,15 +140,13 @@ func read(t *testing.T, name string) string {
 	return string(text)
 }
 
-// What the files name is there: what is mounted, what images are built from, and
-// what is built.
-func TestPathsAreThere(t *testing.T) {
+func TestCompose_ReferencedPathsExist(t *testing.T) {
 	there := func(name, path string) {
 		if _, err := os.Stat(path); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	for name, s := range all(t) {
+	for name, s := range allServices(t) {
 		for _, v := range s.Volumes {
 			if v.Type == types.VolumeTypeBind {
 				there(name, v.Source)
@@ -175,15 +171,15 @@ func TestPathsAreThere(t *testing.T) {
 
 var pinned = regexp.MustCompile(`^[a-z0-9./-]+:\d+\.\d+\.\d+[a-z0-9.-]*$`)
 
-// Every image is one exact version, those that others are made from included.
-func TestImagesArePinned(t *testing.T) {
-	for name, s := range all(t) {
+// This includes the base images of builds.
+func TestCompose_PinsImageVersions(t *testing.T) {
+	for name, s := range allServices(t) {
 		images := []string{s.Image}
 		if s.Build != nil {
-			images = bases(t, s.Build)
+			images = baseImages(t, s.Build)
 		}
 		if len(images) == 0 {
-			t.Errorf("%s is made of nothing", name)
+			t.Errorf("%s has no image", name)
 		}
 		for _, image := range images {
 			if !pinned.MatchString(image) {
@@ -193,8 +189,8 @@ func TestImagesArePinned(t *testing.T) {
 	}
 }
 
-// bases are the images that a build begins with.
-func bases(t *testing.T, b *types.BuildConfig) (images []string) {
+// baseImages returns the images in a build's FROM lines.
+func baseImages(t *testing.T, b *types.BuildConfig) (images []string) {
 	t.Helper()
 	for _, from := range regexp.MustCompile(`(?m)^FROM\s+(\S+)`).FindAllStringSubmatch(containerFile(t, b), -1) {
 		if from[1] != "scratch" {
@@ -212,10 +208,9 @@ func containerFile(t *testing.T, b *types.BuildConfig) string {
 	return read(t, filepath.Join(b.Context, b.Dockerfile))
 }
 
-// What we build is static, and does not run as root.
-func TestImagesAreStaticAndWithoutRoot(t *testing.T) {
+func TestCompose_ImagesAreStaticAndNonRoot(t *testing.T) {
 	stage := regexp.MustCompile(`(?m)^FROM\s+\S+(?:\s+AS\s+(\S+))?`)
-	for name, s := range all(t) {
+	for name, s := range allServices(t) {
 		if s.Build == nil {
 			continue
 		}
@@ -234,7 +229,7 @@ func TestImagesAreStaticAndWithoutRoot(t *testing.T) {
 			end = stages[last+1][0]
 		}
 		if !regexp.MustCompile(`(?m)^USER (waybill|10001)\b`).MatchString(text[stages[last][0]:end]) {
-			t.Errorf("%s runs as another user than ours", name)
+			t.Errorf("%s does not run as the waybill user", name)
 		}
 		if strings.Contains(text, "go build") && !strings.Contains(text, "CGO_ENABLED=0 go build") {
 			t.Errorf("%s is not static", name)
@@ -242,15 +237,13 @@ func TestImagesAreStaticAndWithoutRoot(t *testing.T) {
 	}
 }
 
-// Every service says how it is, what it stores outlives its container, and
-// nobody can reach it but from this machine.
-func TestServices(t *testing.T) {
-	for name, s := range all(t) {
+func TestCompose_ServicesHaveHealthChecksVolumesAndLocalPorts(t *testing.T) {
+	for name, s := range allServices(t) {
 		if s.HealthCheck == nil || len(s.HealthCheck.Test) < 2 || s.HealthCheck.Interval == nil {
 			t.Errorf("%s has no health check", name)
 		}
 		if s.Restart != "unless-stopped" {
-			t.Errorf("%s is not started again", name)
+			t.Errorf("%s lacks restart: unless-stopped", name)
 		}
 		for _, port := range s.Ports {
 			if port.HostIP != "127.0.0.1" {
@@ -267,46 +260,44 @@ func TestServices(t *testing.T) {
 		variant
 		name, path string
 	}{{builtin, "waybill", "/data"}, {rabbitMQ, "rabbitmq", "/var/lib/rabbitmq"}, {artemis, "artemis", "/var/lib/artemis-instance"}, {pulsar, "pulsar", "/pulsar/data"}, {services, "nats", "/data"}} {
-		if !slices.ContainsFunc(kept.loaded(t).Services[kept.name].Volumes, func(v types.ServiceVolumeConfig) bool {
+		if !slices.ContainsFunc(kept.mustLoad(t).Services[kept.name].Volumes, func(v types.ServiceVolumeConfig) bool {
 			return v.Type == types.VolumeTypeVolume && v.Target == kept.path
 		}) {
-			t.Errorf("what %s stores in %s goes with its container", kept.name, kept.path)
+			t.Errorf("%s has no volume for %s", kept.name, kept.path)
 		}
 	}
 }
 
-// The variables are those that the program reads.
-func TestVariablesAreKnown(t *testing.T) {
-	known := config.Variables(nil)
+func TestCompose_UsesKnownEnvVars(t *testing.T) {
+	known := config.EnvVars(nil)
 	for _, v := range variants[:5] {
-		for name := range v.loaded(t).Services["waybill"].Environment {
+		for name := range v.mustLoad(t).Services["waybill"].Environment {
 			if _, ok := known[name]; strings.HasPrefix(name, "WAYBILL_") && !ok {
-				t.Errorf("%v: waybill knows no variable %s", v, name)
+				t.Errorf("%v: unknown variable %s", v, name)
 			}
 		}
 	}
 }
 
-// Artemis is given our configuration, which listens where it is published.
-func TestArtemis(t *testing.T) {
-	s := artemis.loaded(t).Services["artemis"]
+// The mounted broker.xml must listen on the published port.
+func TestCompose_ArtemisUsesProjectConfig(t *testing.T) {
+	s := artemis.mustLoad(t).Services["artemis"]
 	if !slices.ContainsFunc(s.Volumes, func(v types.ServiceVolumeConfig) bool {
 		return v.Source != "" && filepath.Base(v.Source) == "broker.xml" && v.Target == "/var/lib/artemis-instance/etc-override/broker.xml" && v.ReadOnly
 	}) {
-		t.Errorf("it is given %v", s.Volumes)
+		t.Errorf("got volumes %v, want a read-only broker.xml", s.Volumes)
 	}
 	text := read(t, brokerXML)
 	if host := s.Environment["JAVA_ARGS_APPEND"]; host == nil || *host != "-Dwaybill.host=0.0.0.0" ||
 		!strings.Contains(text, "tcp://${waybill.host:127.0.0.1}:${waybill.stomp:61613}?") || s.Ports[0].Target != 61613 {
-		t.Errorf("it does not listen where it is published: %v, %v", host, s.Ports)
+		t.Errorf("broker does not listen on its published port: %v, %v", host, s.Ports)
 	}
 }
 
-// The collector listens where the mesh sends its traces, and answers where its
-// health is asked.
-func TestCollector(t *testing.T) {
+// The collector's ports must match the mesh's OTLP endpoint and the health check.
+func TestCompose_CollectorPortsMatch(t *testing.T) {
 	text := read(t, filepath.Join(dir, "collector.yaml"))
-	p := builtin.loaded(t)
+	p := builtin.mustLoad(t)
 	collector := p.Services["collector"]
 	for _, endpoint := range []string{"endpoint: 0.0.0.0:4318", "endpoint: 0.0.0.0:13133"} {
 		if !strings.Contains(text, endpoint) {
@@ -314,7 +305,7 @@ func TestCollector(t *testing.T) {
 		}
 	}
 	if len(collector.Ports) != 1 || collector.Ports[0].Target != 4318 || !strings.Contains(strings.Join(collector.HealthCheck.Test, " "), ":13133/") {
-		t.Errorf("published are %v, health is asked by %v", collector.Ports, collector.HealthCheck.Test)
+		t.Errorf("unexpected ports %v or health check %v", collector.Ports, collector.HealthCheck.Test)
 	}
 	sends := p.Services["waybill"].Environment["OTEL_EXPORTER_OTLP_ENDPOINT"]
 	if sends == nil || *sends != "http://127.0.0.1:"+collector.Ports[0].Published {
@@ -322,10 +313,10 @@ func TestCollector(t *testing.T) {
 	}
 }
 
-// The mesh does not run on its own store beside a broker that was asked for.
-func TestABrokerIsNotStartedForNothing(t *testing.T) {
+// Selecting a broker profile in a way that would leave the mesh on the builtin broker must fail.
+func TestCompose_RejectsUnusedBrokerProfile(t *testing.T) {
 	if _, err := (variant{"compose.yaml", "rabbitmq,redis"}).load(t, "BROKER_PASSWORD=x"); err == nil {
-		t.Error("two profiles are taken")
+		t.Error("two broker profiles were accepted")
 	}
 	for _, v := range []variant{rabbitMQ, artemis, pulsar, redis} {
 		o, err := cli.NewProjectOptions([]string{filepath.Join(dir, v.file)}, cli.WithEnv([]string{"BROKER_PASSWORD=x"}), cli.WithProfiles([]string{v.profile}))

@@ -1,4 +1,4 @@
-// Package diagnosis_test asks running meshes whether messages get through.
+// Package diagnosis_test tests the end-to-end diagnostic against running meshes.
 package diagnosis_test
 
 import (
@@ -23,36 +23,36 @@ func TestMain(m *testing.M) { harness.Main(m) }
 
 const path = "/api/v1/system/mq-diagnostic"
 
-// web keeps no connection that would count as left behind.
-var web = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+// httpClient disables keep-alives, which the goroutine leak check would report.
+var httpClient = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 
-// diagnose asks the mesh's gateway.
+// diagnose calls the gateway's diagnostic endpoint.
 func diagnose(t *testing.T, m *harness.Mesh, query, accept string) (status int, body string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), harness.Guard)
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, m.HTTP+path+query, http.NoBody)
 	if err != nil {
 		t.Fatal(err)
 	}
 	request.Header.Set("Accept", accept)
-	answer, err := web.Do(request)
+	resp, err := httpClient.Do(request)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer answer.Body.Close()
-	text, err := io.ReadAll(answer.Body)
+	defer resp.Body.Close()
+	text, err := io.ReadAll(resp.Body)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return answer.StatusCode, string(text)
+	return resp.StatusCode, string(text)
 }
 
-// diagnosed asks until all get through, which on a machine that is busy with other
-// things may not be at once.
-func diagnosed(t *testing.T, m *harness.Mesh, query, accept string) (body string) {
+// awaitHealthy repeats the diagnostic until it succeeds, which may take several runs on a loaded
+// machine, and returns the response body.
+func awaitHealthy(t *testing.T, m *harness.Mesh, query, accept string) (body string) {
 	t.Helper()
-	harness.Await(t, "a diagnosis finds that all get through", func() (ok bool) {
+	harness.Await(t, "the diagnostic to succeed", func() (ok bool) {
 		status, text := diagnose(t, m, query, accept)
 		if ok = status == http.StatusOK; !ok {
 			t.Logf("%d\n%s", status, text)
@@ -63,9 +63,9 @@ func diagnosed(t *testing.T, m *harness.Mesh, query, accept string) (body string
 	return body
 }
 
-// subscribed subscribes to three routes, one of them in two executions, and to a
-// topic in two ways; called counts the handlers' calls.
-func subscribed(t *testing.T, c *client.Client) (called *atomic.Int64) {
+// subscribeAll starts workers on three routes (one in two executions) and an observer and a
+// listener on a topic. It returns a counter of handler calls.
+func subscribeAll(t *testing.T, c *client.Client) (called *atomic.Int64) {
 	t.Helper()
 	called = &atomic.Int64{}
 	handle := func(context.Context, *client.Delivery) error { called.Add(1); return nil }
@@ -74,7 +74,7 @@ func subscribed(t *testing.T, c *client.Client) (called *atomic.Int64) {
 			t.Fatal(err)
 		}
 	}
-	if _, err := c.Observe(t.Context(), "orders.created", handle, client.ID("billing")); err != nil {
+	if _, err := c.Observe(t.Context(), "orders.created", handle, client.ObserverID("billing")); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := c.Listen(t.Context(), "orders.created", handle); err != nil {
@@ -92,7 +92,7 @@ type line struct {
 	Route   string   `json:"route"`
 	Topic   string   `json:"topic"`
 	Queues  int      `json:"queues"`
-	Shards  []string `json:"lanes"`
+	Shards  []string `json:"shards"`
 	OK      bool     `json:"ok"`
 	Publish float64  `json:"publish_ms"`
 	Consume float64  `json:"consume_ms"`
@@ -109,22 +109,22 @@ func parse(t *testing.T, text string) (r report) {
 	return r
 }
 
-// Every route and topic has one line, no handler is called, and nothing is left.
-func TestDiagnosisOfEveryRoute(t *testing.T) {
+// The diagnostic must not call application handlers or leave state behind.
+func TestDiagnosis_ReportsEveryRouteAndTopic(t *testing.T) {
 	m := harness.Start(t)
-	if text := diagnosed(t, m, "", ""); !regexp.MustCompile(`^ok +diagnosis +0 queues on 16 lanes .*\n$`).MatchString(text) {
-		t.Errorf("of a mesh without work:\n%s", text)
+	if text := awaitHealthy(t, m, "", ""); !regexp.MustCompile(`^ok +diagnosis +0 queues on 16 shards .*\n$`).MatchString(text) {
+		t.Errorf("unexpected output for a mesh without subscriptions:\n%s", text)
 	}
-	called := subscribed(t, m.Connect())
+	called := subscribeAll(t, m.Connect())
 	if _, err := m.Connect().Publish(t.Context(), client.Queue("run-1", "mail"), nil); err != nil {
 		t.Fatal(err)
 	}
-	harness.Await(t, "the one message is handled", func() bool { return called.Load() == 1 })
-	harness.Await(t, "and counted", func() bool { return m.Stats()["router"].Counters["acknowledged"] == 1 })
+	harness.Await(t, "the message to be handled", func() bool { return called.Load() == 1 })
+	harness.Await(t, "the acknowledgment to be counted", func() bool { return m.Stats()["router"].Counters["acknowledged"] == 1 })
 
 	before := m.Stats()["router"].Counters
-	text := diagnosed(t, m, "", "")
-	want := []string{`ok +index\.words +1 queue on 1 lane `, `ok +mail +1 queue on 1 lane `, `ok +parse +2 queues on [12] lanes? `, `ok +/topic/orders\.created +2 queues on 1 lane `}
+	text := awaitHealthy(t, m, "", "")
+	want := []string{`ok +index\.words +1 queue on 1 shard `, `ok +mail +1 queue on 1 shard `, `ok +parse +2 queues on [12] shards? `, `ok +/topic/orders\.created +2 queues on 1 shard `}
 	lines := strings.Split(strings.TrimSpace(text), "\n")
 	if len(lines) != len(want) {
 		t.Fatalf("want %d lines:\n%s", len(want), text)
@@ -137,31 +137,31 @@ func TestDiagnosisOfEveryRoute(t *testing.T) {
 	if called.Load() != 1 {
 		t.Errorf("handlers were called %d times for the diagnosis", called.Load()-1)
 	}
-	leavesNothing(t, m, before)
+	checkNoResidue(t, m, before)
 }
 
-// leavesNothing fails unless everything is as it was before the diagnosis.
-func leavesNothing(t *testing.T, m *harness.Mesh, before map[string]uint64) {
+// checkNoResidue checks that the diagnostic left no queues, workers or counter changes.
+func checkNoResidue(t *testing.T, m *harness.Mesh, before map[string]uint64) {
 	t.Helper()
-	for _, listing := range [][]string{{"execution", "ls"}, {"subscription", "ls"}, {"dlq", "ls"}, {"retry", "ls"}} {
+	for _, listing := range [][]string{{"execution", "ls"}, {"subscription", "ls"}, {"dlq", "ls"}, {"delayed", "ls"}} {
 		if got := m.Run(listing...); got.Code != 0 || strings.Contains(got.Stdout, "waybill-diagnosis") {
 			t.Errorf("%v, with code %d:\n%s", listing, got.Code, got.Stdout)
 		}
 	}
 	stats := m.Stats()
 	if n := stats["registry"].Gauges["workers"]; n != 1 {
-		t.Errorf("%v workers are known, 1 was there before", n)
+		t.Errorf("got %v workers, want 1", n)
 	}
-	for _, name := range []string{"published", "deduplicated", "refused", "delivered", "acknowledged", "failed", "rejected", "incomplete", "vanished", "retried", "dead_lettered"} {
+	for _, name := range []string{"published", "deduplicated", "refused", "delivered", "acknowledged", "failed", "rejected", "incomplete", "worker_lost", "retried", "dead_lettered"} {
 		if n := stats["router"].Counters[name]; n != before[name] {
 			t.Errorf("%s is %d after the diagnosis, and was %d", name, n, before[name])
 		}
 	}
-	// That of a listener that has gone is kept for seconds, in case it comes back.
+	// A listener's queue is kept for a few seconds in case the listener reconnects.
 	harness.Await(t, "no queue is left", func() bool {
 		return !strings.Contains(m.Run("queue", "ls").Stdout, "waybill-diagnosis")
 	})
-	harness.Await(t, "no route is left in the books", func() bool {
+	harness.Await(t, "the diagnostic route to leave the reconciliation", func() bool {
 		return !strings.Contains(m.Run("reconcile", "--json").Stdout, "diagnosis")
 	})
 	if counters := m.Stats()["router"].Counters; counters["published"] != 1 {
@@ -169,14 +169,14 @@ func leavesNothing(t *testing.T, m *harness.Mesh, before map[string]uint64) {
 	}
 }
 
-// JSON says the same; so does the command.
-func TestDiagnosisForMachines(t *testing.T) {
+// The Accept header, the format parameter and the CLI must all produce the same JSON.
+func TestDiagnosis_JSONOutput(t *testing.T) {
 	m := harness.Start(t)
-	subscribed(t, m.Connect())
-	byAccept := diagnosed(t, m, "", "application/json")
-	byFormat := diagnosed(t, m, "?format=json", "")
-	var command harness.Command
-	harness.Await(t, "the command ends with 0", func() bool {
+	subscribeAll(t, m.Connect())
+	byAccept := awaitHealthy(t, m, "", "application/json")
+	byFormat := awaitHealthy(t, m, "?format=json", "")
+	var command harness.CommandResult
+	harness.Await(t, "the command to succeed", func() bool {
 		command = m.Run("diagnose", "--json")
 		return command.Code == 0
 	})
@@ -186,7 +186,7 @@ func TestDiagnosisForMachines(t *testing.T) {
 		for _, l := range r.Lines {
 			names = append(names, l.Route+l.Topic)
 			if !l.OK || l.Error != nil || len(l.Shards) == 0 || l.Publish <= 0 || l.Consume <= 0 {
-				t.Errorf("%s: a line of a mesh that works is %+v", how, l)
+				t.Errorf("%s: unexpected line for a healthy mesh: %+v", how, l)
 			}
 		}
 		if got := strings.Join(names, " "); !r.OK || got != "index.words mail parse orders.created" {
@@ -195,36 +195,36 @@ func TestDiagnosisForMachines(t *testing.T) {
 	}
 }
 
-// Several diagnoses at once do not find each other.
-func TestDiagnosesAtOnce(t *testing.T) {
+func TestDiagnosis_ConcurrentRunsAreIsolated(t *testing.T) {
 	m := harness.Start(t)
-	called := subscribed(t, m.Connect())
-	var asking sync.WaitGroup
+	called := subscribeAll(t, m.Connect())
+	var wg sync.WaitGroup
 	for range 6 {
-		asking.Go(func() {
-			if text := diagnosed(t, m, "", ""); strings.Count(text, "\n") != 4 {
+		wg.Go(func() {
+			if text := awaitHealthy(t, m, "", ""); strings.Count(text, "\n") != 4 {
 				t.Errorf("want 4 lines:\n%s", text)
 			}
 		})
 	}
-	asking.Wait()
+	wg.Wait()
 	if called.Load() != 0 {
 		t.Errorf("handlers were called %d times", called.Load())
 	}
 }
 
-// Without a router every line has failed, and says why; with it back all is well.
-func TestDiagnosisWithoutRouter(t *testing.T) {
+// Every line must fail with an error code, and the diagnostic must succeed again after the router
+// returns.
+func TestDiagnosis_FailsWithoutRouter(t *testing.T) {
 	m := harness.StartSeparate(t, map[string]int{"router": 1})
-	subscribed(t, m.Connect())
+	subscribeAll(t, m.Connect())
 	m.Instance("router-1").End()
 	var (
-		asking  sync.WaitGroup
-		command harness.Command
+		wg      sync.WaitGroup
+		command harness.CommandResult
 	)
-	asking.Go(func() { command = m.Run("diagnose") })
+	wg.Go(func() { command = m.Run("diagnose") })
 	status, text := diagnose(t, m.Mesh, "", "application/json")
-	asking.Wait()
+	wg.Wait()
 	r := parse(t, text)
 	if status != http.StatusServiceUnavailable || r.OK || len(r.Lines) != 4 {
 		t.Fatalf("%d, want 503 and 4 lines:\n%s", status, text)
@@ -232,7 +232,7 @@ func TestDiagnosisWithoutRouter(t *testing.T) {
 	codes := map[string]int{}
 	for _, l := range r.Lines {
 		if l.OK || l.Error == nil {
-			t.Errorf("without a router a line is %+v", l)
+			t.Errorf("got line %+v without a router, want a failure", l)
 			continue
 		}
 		codes[l.Error.Code]++
@@ -242,26 +242,26 @@ func TestDiagnosisWithoutRouter(t *testing.T) {
 		t.Errorf("unexpected codes: %v", codes)
 	}
 	if command.Code != 1 || strings.Count(command.Stdout, "FAILED  ") != 4 {
-		t.Errorf("the command ends with %d:\n%s%s", command.Code, command.Stdout, command.Stderr)
+		t.Errorf("got exit code %d, want 1 and 4 failed lines:\n%s%s", command.Code, command.Stdout, command.Stderr)
 	}
 
 	m.Instance("router-1").Start()
 	m.AwaitReady()
-	diagnosed(t, m.Mesh, "", "")
+	awaitHealthy(t, m.Mesh, "", "")
 }
 
-// Without NATS the lines are those there were, all of them failed: also of a
-// gateway that was never asked before.
-func TestDiagnosisWithoutNATS(t *testing.T) {
+// The previously known lines must all be reported as failed, even by a gateway that has not run a
+// diagnostic before.
+func TestDiagnosis_FailsWithoutNATS(t *testing.T) {
 	m := harness.StartSeparate(t, map[string]int{"gateway": 2})
-	subscribed(t, m.Connect())
+	subscribeAll(t, m.Connect())
 	m.Instance("gateway-2").End()
 	m.Instance("gateway-2").Start()
 	m.AwaitReady()
-	before := parse(t, diagnosed(t, m.Mesh, "", "application/json"))
+	before := parse(t, awaitHealthy(t, m.Mesh, "", "application/json"))
 	m.KillNATS()
 	for range 2 {
-		harness.Await(t, "the gateway knows that NATS is gone", func() bool {
+		harness.Await(t, "the gateway to detect the NATS outage", func() bool {
 			status, text := diagnose(t, m.Mesh, "", "application/json")
 			r := parse(t, text)
 			if status != http.StatusServiceUnavailable || r.OK || len(r.Lines) != len(before.Lines) {
@@ -272,7 +272,7 @@ func TestDiagnosisWithoutNATS(t *testing.T) {
 		m.NextGateway()
 	}
 	m.RestartNATS()
-	diagnosed(t, m.Mesh, "", "")
+	awaitHealthy(t, m.Mesh, "", "")
 }
 
 func TestDiagnosis_ReportsEachNamedQueue(t *testing.T) {
@@ -281,9 +281,9 @@ func TestDiagnosis_ReportsEachNamedQueue(t *testing.T) {
 	var file, want strings.Builder
 	for i := range queues {
 		fmt.Fprintf(&file, "  q%02d: {concurrency: 2}\n", i)
-		fmt.Fprintf(&want, `ok +/jobs/q%02d +1 queue on 1 lane +publish .*\n`, i)
+		fmt.Fprintf(&want, `ok +/jobs/q%02d +1 queue on 1 shard +publish .*\n`, i)
 	}
-	m := harness.Start(t, "--config", harness.Configuration(t, "queue_configs:\n"+file.String()))
+	m := harness.Start(t, "--config", harness.WriteConfig(t, "queue_configs:\n"+file.String()))
 	if got := m.Run("queue", "define", "runtime"); got.Code != 0 {
 		t.Fatalf("queue define: %+v", got)
 	}

@@ -1,5 +1,5 @@
-// Package examples shows the Go SDK at work on a real mesh. go test runs each
-// example and compares what it prints.
+// Package examples contains Go SDK examples that run against a real mesh. `go test` checks their
+// output.
 package examples
 
 import (
@@ -16,7 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// address is the mesh's NATS; yours is nats://127.0.0.1:4222 after `waybill up`.
+// address is the mesh's NATS URL. After `waybill up` it is nats://127.0.0.1:4222.
 var address string
 
 func TestMain(m *testing.M) { os.Exit(run(m)) }
@@ -40,7 +40,7 @@ func run(m *testing.M) int {
 	return m.Run()
 }
 
-// connect is a client of the mesh and its end.
+// connect returns a client and a function that closes it.
 func connect(ctx context.Context) (*client.Client, func()) {
 	c, err := client.Connect(ctx, address, client.Name("example"))
 	if err != nil {
@@ -53,8 +53,8 @@ func connect(ctx context.Context) (*client.Client, func()) {
 	}
 }
 
-// A message is published to a route of an execution and handled there. The
-// handler's return settles it.
+// This example publishes a message to a route of an execution and handles it. The handler's return
+// value settles the message.
 func Example() {
 	ctx := context.Background()
 	c, done := connect(ctx)
@@ -76,8 +76,8 @@ func Example() {
 	// Output: fsync hello
 }
 
-// A handler that fails is called again after a growing delay. When its tries
-// are spent, the message is a dead letter.
+// A failed message is retried with increasing backoff. It is dead-lettered when its attempts are
+// exhausted.
 func ExampleClient_Work() {
 	ctx := context.Background()
 	c, done := connect(ctx)
@@ -85,9 +85,9 @@ func ExampleClient_Work() {
 
 	attempts := make(chan string)
 	_, err := c.Work(ctx, "run-2", "orders", func(_ context.Context, d *client.Delivery) error {
-		attempts <- fmt.Sprintf("try %d of %d: %s", d.Attempt, d.MaxRetries, d.Data)
+		attempts <- fmt.Sprintf("attempt %d of %d: %s", d.Attempt, d.MaxRetries, d.Data)
 		if d.Attempt < 3 {
-			return errors.New("the warehouse does not answer")
+			return errors.New("warehouse is unavailable")
 		}
 		return nil
 	}, client.MaxRetries(3), client.Backoff(50*time.Millisecond))
@@ -101,13 +101,12 @@ func ExampleClient_Work() {
 		fmt.Println(<-attempts)
 	}
 	// Output:
-	// try 1 of 3: order 7
-	// try 2 of 3: order 7
-	// try 3 of 3: order 7
+	// attempt 1 of 3: order 7
+	// attempt 2 of 3: order 7
+	// attempt 3 of 3: order 7
 }
 
-// A message that can never succeed is rejected: it goes to the dead letters
-// after the first try.
+// Reject dead-letters a message that can never succeed, without further attempts.
 func ExampleReject() {
 	ctx := context.Background()
 	c, done := connect(ctx)
@@ -116,7 +115,7 @@ func ExampleReject() {
 	attempts := make(chan int)
 	_, err := c.Work(ctx, "run-3", "orders", func(_ context.Context, d *client.Delivery) error {
 		attempts <- d.Attempt
-		return client.Reject(errors.New("this is no order"))
+		return client.Reject(errors.New("invalid order"))
 	})
 	if err != nil {
 		log.Fatal(err)
@@ -124,12 +123,12 @@ func ExampleReject() {
 	if _, err := c.Publish(ctx, client.Queue("run-3", "orders"), []byte("nonsense")); err != nil {
 		log.Fatal(err)
 	}
-	fmt.Println("rejected at try", <-attempts)
-	// Output: rejected at try 1
+	fmt.Println("rejected at attempt", <-attempts)
+	// Output: rejected at attempt 1
 }
 
-// A second publish with the same id within two minutes stores nothing; its
-// receipt names the first message.
+// A second publish with the same id within two minutes stores nothing. Its receipt has the first
+// message's id.
 func ExampleDedupID() {
 	ctx := context.Background()
 	c, done := connect(ctx)
@@ -148,15 +147,14 @@ func ExampleDedupID() {
 	// Output: true true
 }
 
-// PublishMany does not wait for each answer in turn, and says what became of
-// every message.
+// PublishMany pipelines the publishes and returns a result for each message.
 func ExampleClient_PublishMany() {
 	ctx := context.Background()
 	c, done := connect(ctx)
 	defer done()
 
 	good := client.Message{To: client.Queue("run-5", "parts"), Data: []byte("a bolt")}
-	bad := client.Message{To: client.Queue("run 5", "parts"), Data: []byte("a nut")} // ids have no spaces
+	bad := client.Message{To: client.Queue("run 5", "parts"), Data: []byte("a nut")} // ids cannot contain spaces
 	results, _ := c.PublishMany(ctx, []client.Message{good, bad, good})
 	for _, r := range results {
 		if r.Err != nil {
@@ -171,8 +169,7 @@ func ExampleClient_PublishMany() {
 	// stored: fsync
 }
 
-// A function is called through the mesh by its namespace and id; whoever
-// serves it answers.
+// Call invokes a function by namespace and id on any worker that serves it.
 func ExampleClient_Call() {
 	ctx := context.Background()
 	c, done := connect(ctx)
@@ -184,11 +181,11 @@ func ExampleClient_Call() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	answer, err := c.Call(ctx, "default", "greeter::greet", []byte("world"))
+	reply, err := c.Call(ctx, "default", "greeter::greet", []byte("world"))
 	if err != nil {
 		log.Fatal(err)
 	}
-	fmt.Println(string(answer))
+	fmt.Println(string(reply))
 
 	_, err = c.Call(ctx, "default", "greeter::nobody", nil)
 	fmt.Println(protocol.CodeOf(err))

@@ -21,18 +21,18 @@ func TestFIFOBackoff_ReleaseSurvivesCrash(t *testing.T) {
 	requireNoError(t, c.Close(t.Context()))
 	m.Kill()
 	m.Restart()
-	if got := m.Run("retry", "ls").Stdout; !strings.Contains(got, first) || !strings.Contains(got, errOnPurpose.Error()) {
-		t.Fatalf("retry ls printed %q, want %s and its error", got, first)
+	if got := m.Run("delayed", "ls").Stdout; !strings.Contains(got, first) || !strings.Contains(got, errOnPurpose.Error()) {
+		t.Fatalf("delayed ls printed %q, want %s and its error", got, first)
 	}
-	if got := m.Run("retry", "now", "e/r"); got.Stdout != "released 1 message\n" {
-		t.Fatalf("retry now: got %+v, want 1 released message", got)
+	if got := m.Run("delayed", "release", "e/r"); got.Stdout != "released 1 message\n" {
+		t.Fatalf("delayed release: got %+v, want 1 released message", got)
 	}
 	m.Kill()
 	m.Restart()
-	h := newHandle()
-	h.answer <- nil
-	h.answer <- nil
+	h := newManualHandler()
+	h.results <- nil
+	h.results <- nil
 	work(t, m.Connect(), "e", "r", h.run, client.FIFO())
-	same(t, h.next(t), first, 2, 0)
-	same(t, h.next(t), second, 1, 0)
+	wantDelivery(t, h.next(t), first, 2, 0)
+	wantDelivery(t, h.next(t), second, 1, 0)
 }

@@ -11,10 +11,9 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// A handler that runs while the mesh goes and comes back, politely or not, runs
-// once: longer than a worker may be silent, and than a new owner of its queue
-// waits for workers to say what they do.
-func TestLongHandlerOutlivesTheMesh(t *testing.T) {
+// The handler outlasts both the keepalive timeout and the recovery window of a new shard owner, and
+// must run only once.
+func TestLongHandler_SurvivesMeshRestart(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(*harness.Mesh){
 		"killed":     (*harness.Mesh).Kill,
@@ -43,53 +42,52 @@ func TestLongHandlerOutlivesTheMesh(t *testing.T) {
 				end(m)
 				m.Restart()
 			}
-			harness.ReceiveWithin(t, length+harness.Guard, "the handler's end", done)
-			q := m.AwaitRest("e", harness.Guard)["/queue/e/r"]
+			harness.ReceiveWithin(t, length+harness.Timeout, "the handler to finish", done)
+			q := m.AwaitIdle("e", harness.Timeout)["/queue/e/r"]
 			if runs.Load() != 1 || q.Counters[protocol.CountAcknowledged] != 1 || q.Dead != 0 {
-				t.Errorf("it ran %d times; %+v", runs.Load(), q)
+				t.Errorf("handler ran %d times, want 1: %+v", runs.Load(), q)
 			}
 		})
 	}
 }
 
-// A mesh that stands still for longer than anybody may be silent holds nobody's
-// silence against them when it goes on.
-func TestPausedMesh(t *testing.T) {
+// The mesh is paused for longer than the keepalive timeout.
+func TestPausedMesh_DoesNotExpireWorkers(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	c := m.Connect()
-	h := newHandle()
+	h := newManualHandler()
 	work(t, c, "e", "r", h.run, client.Concurrency(1))
 	id := publish(t, c, "e", "r", nil)
-	same(t, h.next(t), id, 1, 0)
-	harness.Wait(t, protocol.WorkerSilence) // what is young is not given up anyway
+	wantDelivery(t, h.next(t), id, 1, 0)
+	harness.Wait(t, protocol.KeepaliveTimeout) // new workers are exempt from expiry
 	m.Process().Pause()
-	harness.Wait(t, protocol.WorkerSilence+5*time.Second)
+	harness.Wait(t, protocol.KeepaliveTimeout+5*time.Second)
 	m.Process().Resume()
 	next := publish(t, c, "e", "r", nil)
-	harness.Wait(t, 3*time.Second) // time for it to go wrong
-	h.none(t)
-	h.answer <- nil
-	same(t, h.next(t), next, 1, 0)
-	h.answer <- nil
-	q := m.AwaitRest("e", harness.Guard)["/queue/e/r"]
+	harness.Wait(t, 3*time.Second) // leaves time for an incorrect expiry
+	h.wantNone(t)
+	h.results <- nil
+	wantDelivery(t, h.next(t), next, 1, 0)
+	h.results <- nil
+	q := m.AwaitIdle("e", harness.Timeout)["/queue/e/r"]
 	if q.Counters[protocol.CountWorkerLost] != 0 || q.Counters[protocol.CountAcknowledged] != 2 || q.Dead != 0 {
 		t.Errorf("%+v", q)
 	}
-	h.none(t)
+	h.wantNone(t)
 }
 
-// A mesh that is told to stop does so by its drain deadline, whatever handlers
-// do; what they hold is neither lost nor dead, nor begun again elsewhere.
-func TestDrainDeadline(t *testing.T) {
+// The mesh must exit on time while a handler is blocked. The in-flight message must not be lost,
+// dead-lettered or redelivered.
+func TestShutdown_MeetsDrainTimeout(t *testing.T) {
 	t.Parallel()
-	const drain, margin = 8 * time.Second, 30 * time.Second // also on a machine that is slow
+	const drain, margin = 8 * time.Second, 30 * time.Second // the margin allows for a slow machine
 	m := harness.Start(t, "--drain-timeout", drain.String())
 	c := m.Connect()
-	h := newHandle()
+	h := newManualHandler()
 	work(t, c, "e", "r", h.run)
 	id := publish(t, c, "e", "r", nil)
-	same(t, h.next(t), id, 1, 0)
+	wantDelivery(t, h.next(t), id, 1, 0)
 	began := time.Now()
 	m.Terminate()
 	if code := m.Exit(drain + margin); code != 0 {
@@ -97,25 +95,24 @@ func TestDrainDeadline(t *testing.T) {
 	}
 	t.Logf("ended after %v", time.Since(began))
 	m.Restart()
-	h.answer <- nil
-	if q := m.AwaitRest("e", harness.Guard)["/queue/e/r"]; q.Dead != 0 || q.Counters[protocol.CountAcknowledged] != 1 {
+	h.results <- nil
+	if q := m.AwaitIdle("e", harness.Timeout)["/queue/e/r"]; q.Dead != 0 || q.Counters[protocol.CountAcknowledged] != 1 {
 		t.Errorf("%+v", q)
 	}
-	h.none(t)
+	h.wantNone(t)
 }
 
-// What was in hand, and what was not, when the mesh was killed together never
-// exceeds the concurrency after it is back.
-func TestConcurrencyOutlivesTheMesh(t *testing.T) {
+// Deliveries from before the kill count toward the limit after the restart.
+func TestConcurrencyLimit_SurvivesMeshKill(t *testing.T) {
 	t.Parallel()
 	const limit, messages = 3, 20
 	m := harness.Start(t)
 	c := m.Connect()
-	var running, most atomic.Int32
-	h := newHandle()
+	var running, peak atomic.Int32
+	h := newManualHandler()
 	work(t, c, "e", "r", func(ctx context.Context, d *client.Delivery) error {
-		for now := running.Add(1); now > most.Load(); {
-			most.CompareAndSwap(most.Load(), now)
+		for now := running.Add(1); now > peak.Load(); {
+			peak.CompareAndSwap(peak.Load(), now)
 		}
 		defer running.Add(-1)
 		return h.run(ctx, d)
@@ -128,46 +125,45 @@ func TestConcurrencyOutlivesTheMesh(t *testing.T) {
 	}
 	m.Kill()
 	m.Restart()
-	for range messages - limit { // one for each that ends
-		h.answer <- nil
+	for range messages - limit { // each completion admits one delivery
+		h.results <- nil
 		same := h.next(t)
 		if same.Attempt != 1 {
 			t.Errorf("attempt %d", same.Attempt)
 		}
 	}
 	for range limit {
-		h.answer <- nil
+		h.results <- nil
 	}
-	m.AwaitRest("e", harness.Guard)
-	h.none(t)
-	if most.Load() != limit {
-		t.Errorf("%d at once, want %d", most.Load(), limit)
+	m.AwaitIdle("e", harness.Timeout)
+	h.wantNone(t)
+	if peak.Load() != limit {
+		t.Errorf("got a peak concurrency of %d, want %d", peak.Load(), limit)
 	}
 }
 
-// Restarts between failures do not begin the count again.
-func TestBudgetOutlivesTheMesh(t *testing.T) {
+func TestAttemptCount_SurvivesMeshKill(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	c := m.Connect()
-	h := newHandle()
+	h := newManualHandler()
 	work(t, c, "e", "r", h.run, client.MaxRetries(3), client.Backoff(200*time.Millisecond))
 	id := publish(t, c, "e", "r", []byte("x"))
 	for attempt := 1; attempt <= 3; attempt++ {
-		same(t, h.next(t), id, attempt, 0)
-		m.Kill() // in the handler
-		h.answer <- errOnPurpose
+		wantDelivery(t, h.next(t), id, attempt, 0)
+		m.Kill() // while the handler runs
+		h.results <- errOnPurpose
 		m.Restart()
 	}
-	m.AwaitRest("e", harness.Guard)
-	h.none(t)
-	letters := m.Dead("/queue/e/r")
+	m.AwaitIdle("e", harness.Timeout)
+	h.wantNone(t)
+	letters := m.DeadLetters("/queue/e/r")
 	if len(letters) != 1 || letters[0].Attempts != 3 || letters[0].Reason != protocol.ReasonFailed {
 		t.Errorf("dead letters: %+v", letters)
 	}
 	m.Kill()
 	m.Restart()
-	if n := len(m.Dead("/queue/e/r")); n != 1 {
+	if n := len(m.DeadLetters("/queue/e/r")); n != 1 {
 		t.Errorf("%d dead letters after a restart", n)
 	}
 }

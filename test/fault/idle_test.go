@@ -16,14 +16,12 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// An idle mesh with many consumers says next to nothing and takes next to no
-// processor: nobody polls. What remains is a heartbeat of each service and
-// worker.
-func TestIdleMesh(t *testing.T) {
+// Consumers do not poll, so the only traffic is the heartbeats of services and workers.
+func TestIdleMesh_UsesLittleTrafficAndCPU(t *testing.T) {
 	const (
-		consumers   = 200
-		mostPerSec  = 50.0 // messages of all kinds, whatever the number of consumers
-		mostOfACore = 0.25 // also under the race detector
+		consumers = 200
+		maxPerSec = 50.0 // all NATS messages, regardless of the number of consumers
+		maxCPU    = 0.25 // fraction of a core, even under the race detector
 	)
 	length := 10 * time.Second
 	if harness.Soak(t) > 0 {
@@ -35,9 +33,9 @@ func TestIdleMesh(t *testing.T) {
 		work(t, c, "e", fmt.Sprintf("r.%d", i), func(context.Context, *client.Delivery) error { return nil })
 	}
 	publish(t, c, "e", "r.1", nil)
-	m.AwaitRest("e", harness.Guard)
-	all := listenToAll(t, m)
-	harness.Wait(t, 2*time.Second) // what the start left behind settles
+	m.AwaitIdle("e", harness.Timeout)
+	all := countTraffic(t, m)
+	harness.Wait(t, 2*time.Second) // lets startup traffic subside
 
 	all.reset()
 	cpu := m.Metric("process_cpu_seconds_total")
@@ -45,35 +43,35 @@ func TestIdleMesh(t *testing.T) {
 	used := (m.Metric("process_cpu_seconds_total") - cpu) / length.Seconds()
 	total, report := all.report(length)
 	t.Logf("%.1f messages/s, %.1f %% of a core\n%s", total, 100*used, report)
-	if total > mostPerSec {
+	if total > maxPerSec {
 		t.Errorf("%.1f messages/s", total)
 	}
-	if used > mostOfACore {
+	if used > maxCPU {
 		t.Errorf("%.0f %% of a core", 100*used)
 	}
 	if all.saw("wb.v1.deliver.") || all.saw("wb.log.") || all.saw("$JS.API.STREAM.MSG.GET.") || all.saw("$JS.API.CONSUMER.MSG.NEXT.") {
-		t.Error("it delivered, wrote or read although nothing happened")
+		t.Error("idle mesh delivered messages or accessed its log")
 	}
 }
 
-// ear counts everything that is said on the mesh's NATS, by subject.
-type ear struct {
+// trafficCounter counts all NATS messages by subject family.
+type trafficCounter struct {
 	mu    sync.Mutex
 	count map[string]int
 }
 
-func listenToAll(t *testing.T, m *harness.Mesh) *ear {
+func countTraffic(t *testing.T, m *harness.Mesh) *trafficCounter {
 	t.Helper()
-	nc, err := nats.Connect(m.URL, nats.Timeout(harness.Guard))
+	nc, err := nats.Connect(m.URL, nats.Timeout(harness.Timeout))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(nc.Close)
-	e := &ear{count: make(map[string]int)}
+	e := &trafficCounter{count: make(map[string]int)}
 	if _, err := nc.Subscribe(">", func(msg *nats.Msg) {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		e.count[kind(msg.Subject)]++
+		e.count[subjectFamily(msg.Subject)]++
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -83,8 +81,8 @@ func listenToAll(t *testing.T, m *harness.Mesh) *ear {
 	return e
 }
 
-// kind leaves out what tells single messages of a kind apart.
-func kind(subject string) string {
+// subjectFamily strips the parts of a subject that vary between messages of the same type.
+func subjectFamily(subject string) string {
 	if strings.HasPrefix(subject, "_INBOX.") {
 		return "_INBOX.>"
 	}
@@ -92,13 +90,13 @@ func kind(subject string) string {
 	return strings.Join(parts[:min(len(parts), 4)], ".")
 }
 
-func (e *ear) reset() {
+func (e *trafficCounter) reset() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	clear(e.count)
 }
 
-func (e *ear) report(length time.Duration) (perSecond float64, table string) {
+func (e *trafficCounter) report(length time.Duration) (perSecond float64, table string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	var b strings.Builder
@@ -110,7 +108,7 @@ func (e *ear) report(length time.Duration) (perSecond float64, table string) {
 	return perSecond, b.String()
 }
 
-func (e *ear) saw(prefix string) bool {
+func (e *trafficCounter) saw(prefix string) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for subject := range e.count {

@@ -20,40 +20,40 @@ import (
 )
 
 var (
-	neighbours = []string{"a", "aa", "A", "a-b", "a_b", "ab", "-", "_", "queue", "topic", "E", strings.Repeat("x", 64), strings.Repeat("x", 63)}
-	impossible = []string{"", "*", ">", "a.b", "a.*", "a b", "a\tb", "a/b", "a:b", "ä", "$SYS", "a>", strings.Repeat("x", 65)}
+	similarIDs = []string{"a", "aa", "A", "a-b", "a_b", "ab", "-", "_", "queue", "topic", "E", strings.Repeat("x", 64), strings.Repeat("x", 63)}
+	invalidIDs = []string{"", "*", ">", "a.b", "a.*", "a b", "a\tb", "a/b", "a:b", "ä", "$SYS", "a>", strings.Repeat("x", 65)}
 )
 
-// Executions whose ids look like each other's, with equal routes on one mesh:
-// no message crosses, whether it is fresh, retried, dead or redriven.
-func TestNeighboursDoNotMeet(t *testing.T) {
+// No message may cross between executions with similar ids and equal routes, whether it is new,
+// retried, dead-lettered or redriven.
+func TestExecutions_SimilarIDsAreIsolated(t *testing.T) {
 	t.Parallel()
 	const messages = 20
 	m := harness.Start(t)
 	c := m.Connect()
-	n := &neighbourhood{m: m, count: make(map[string]int)}
-	for _, execution := range neighbours {
+	n := &executionCounter{m: m, count: make(map[string]int)}
+	for _, execution := range similarIDs {
 		work(t, c, execution, "r", n.handle(t, execution), client.Concurrency(messages), client.Backoff(time.Millisecond))
 	}
 	for i := range messages {
-		for _, execution := range neighbours {
+		for _, execution := range similarIDs {
 			kind := []string{"fails once ", "rejected ", "fine "}[i%3]
 			publish(t, c, execution, "r", []byte(kind+execution), client.Header("owner", execution))
 		}
 	}
 	dead := (messages + 1) / 3
-	for _, execution := range neighbours {
-		if q := m.AwaitRest(execution, harness.Guard)[scope.ScopedName(execution, "r")]; q.Dead != int64(dead) {
+	for _, execution := range similarIDs {
+		if q := m.AwaitIdle(execution, harness.Timeout)[scope.ScopedName(execution, "r")]; q.Dead != int64(dead) {
 			t.Errorf("%s has %d dead, want %d", execution, q.Dead, dead)
 		}
 	}
 	before := n.counts()
-	for i, execution := range neighbours {
-		redriven, err := m.Redrive(protocol.DeadActRequest{Queue: scope.ScopedName(execution, "r")})
+	for i, execution := range similarIDs {
+		redriven, err := m.Redrive(protocol.DLQOpRequest{Queue: scope.ScopedName(execution, "r")})
 		if err != nil || redriven != int64(dead) {
 			t.Errorf("%s: %d redriven, %v", execution, redriven, err)
 		}
-		m.AwaitRest(execution, harness.Guard)
+		m.AwaitIdle(execution, harness.Timeout)
 		before[execution] += dead
 		if after := n.counts(); !maps.Equal(before, after) {
 			t.Fatalf("redrive of %s (%d): handled %v, want %v", execution, i, after, before)
@@ -61,27 +61,27 @@ func TestNeighboursDoNotMeet(t *testing.T) {
 	}
 }
 
-// neighbourhood counts what each execution has handled.
-type neighbourhood struct {
+// executionCounter counts the deliveries per execution.
+type executionCounter struct {
 	m     *harness.Mesh
 	mu    sync.Mutex
 	count map[string]int
 }
 
-func (n *neighbourhood) counts() map[string]int {
+func (n *executionCounter) counts() map[string]int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return maps.Clone(n.count)
 }
 
-func (n *neighbourhood) handle(t *testing.T, execution string) client.Handler {
+func (n *executionCounter) handle(t *testing.T, execution string) client.Handler {
 	return func(_ context.Context, d *client.Delivery) error {
 		n.mu.Lock()
 		n.count[execution]++
 		n.mu.Unlock()
 		kind, owner, _ := cutLast(string(d.Data), " ")
 		if owner != execution || d.Header("owner") != execution || d.Execution != execution {
-			t.Errorf("%s was given %q of %s", execution, d.Data, d.Header("owner"))
+			t.Errorf("%s received %q, which belongs to %s", execution, d.Data, d.Header("owner"))
 		}
 		switch {
 		case kind == "fails once" && d.Attempt == 1:
@@ -102,9 +102,8 @@ func cutLast(s, sep string) (before, after string, found bool) {
 	return s[:i], s[i+len(sep):], true
 }
 
-// Many executions of one pipeline at once, each a program of its own: every
-// message is handled, by its own.
-func TestManyExecutions(t *testing.T) {
+// Each execution has its own client and must handle exactly its own messages.
+func TestExecutions_ManyRunConcurrently(t *testing.T) {
 	t.Parallel()
 	const executions, routes, messages = 50, 20, 3
 	m := harness.Start(t)
@@ -128,20 +127,20 @@ func TestManyExecutions(t *testing.T) {
 	for range all {
 		harness.Receive(t, "a delivery", handled)
 	}
-	m.AwaitRest("", harness.Guard)
+	m.AwaitIdle("", harness.Timeout)
 	if n := len(handled); n != 0 {
-		t.Errorf("%d more than were published", n)
+		t.Errorf("got %d extra deliveries", n)
 	}
 }
 
-// workRoutes works all routes of an execution.
+// workRoutes starts a worker on every route of an execution.
 func workRoutes(t *testing.T, c *client.Client, execution string, routes int, handled chan<- struct{}) error {
 	t.Helper()
 	for r := range routes {
 		route := fmt.Sprintf("step.%d", r)
 		_, err := c.Work(t.Context(), execution, route, func(_ context.Context, d *client.Delivery) error {
 			if string(d.Data) != execution+"/"+route {
-				t.Errorf("%s of %s was given %q", route, execution, d.Data)
+				t.Errorf("%s of %s received %q", route, execution, d.Data)
 			}
 			handled <- struct{}{}
 			return nil
@@ -153,47 +152,47 @@ func workRoutes(t *testing.T, c *client.Client, execution string, routes int, ha
 	return nil
 }
 
-// What is no execution id is refused with a code by whoever is asked, nothing is
-// stored, and a neighbour works on.
-func TestImpossibleExecutions(t *testing.T) {
+// The SDK, the CLI and the services must each return INVALID_NAME, store nothing and leave other
+// executions unaffected.
+func TestExecutions_InvalidIDsAreRejected(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	c := m.Connect()
-	h := newHandle()
+	h := newManualHandler()
 	work(t, c, "a", "r", h.run)
 	harness.Await(t, "the router to list the queue", func() bool { return m.Queue("a", "r").Consumers == 1 })
 	before := m.Queues("")
-	for _, execution := range impossible {
+	for _, execution := range invalidIDs {
 		_, err := c.Publish(t.Context(), client.Queue(execution, "r"), nil)
 		wantCode(t, "publish to "+execution, err, protocol.CodeInvalidName)
 		_, err = c.Work(t.Context(), execution, "r", h.run)
 		wantCode(t, "work on "+execution, err, protocol.CodeInvalidName)
 		for _, command := range [][]string{{"pub", "queue", "--", execution, "r", "x"}, {"work", "--", execution, "r"}} {
-			if answer := m.Run(command...); answer.Code != 3 || !strings.Contains(answer.Stderr, string(protocol.CodeInvalidName)) {
-				t.Errorf("%q: %+v", command, answer)
+			if result := m.Run(command...); result.Code != 3 || !strings.Contains(result.Stderr, string(protocol.CodeInvalidName)) {
+				t.Errorf("%q: %+v", command, result)
 			}
 		}
 	}
 	for _, queue := range []string{"/queue/*/r", "/queue/>/r", "/queue/a/*", "/queue/", "*", ">", "a"} {
-		if n, err := m.Redrive(protocol.DeadActRequest{Queue: queue}); n != 0 {
+		if n, err := m.Redrive(protocol.DLQOpRequest{Queue: queue}); n != 0 {
 			t.Errorf("redrive of %s: %d, %v", queue, n, err)
 		}
 	}
-	rawly(t, m)
+	checkRawRequestsRejected(t, m)
 	if after := m.Queues(""); len(after) != len(before) {
 		t.Errorf("queues %v, before %v", after, before)
 	}
-	h.none(t)
+	h.wantNone(t)
 	id := publish(t, c, "a", "r", []byte("x"))
-	same(t, h.next(t), id, 1, 0)
-	h.answer <- nil
+	wantDelivery(t, h.next(t), id, 1, 0)
+	h.results <- nil
 }
 
-// rawly does what no SDK would: it publishes on subjects that are no names and
-// declares a worker of everything.
-func rawly(t *testing.T, m *harness.Mesh) {
+// checkRawRequestsRejected bypasses the SDK's validation to publish to invalid subjects and
+// register invalid executions.
+func checkRawRequestsRejected(t *testing.T, m *harness.Mesh) {
 	t.Helper()
-	nc, err := nats.Connect(m.URL, nats.Timeout(harness.Guard), nats.SkipSubjectValidation())
+	nc, err := nats.Connect(m.URL, nats.Timeout(harness.Timeout), nats.SkipSubjectValidation())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -201,8 +200,8 @@ func rawly(t *testing.T, m *harness.Mesh) {
 	for _, name := range []string{"*.r", ">", "a.*", "a.>", "*.*", "a", "a.r.dlq", "a.b/c", strings.Repeat("x", 65) + ".r"} {
 		wantRefusal(t, nc, protocol.SubjectPublishQueue+name, nil)
 	}
-	for _, execution := range impossible {
-		wantRefusal(t, nc, protocol.SubjectHello, protocol.Hello{
+	for _, execution := range invalidIDs {
+		wantRefusal(t, nc, protocol.SubjectRegister, protocol.RegisterRequest{
 			WorkerID: "0123456789012345678901", Revision: 1,
 			Subscriptions: []protocol.SubscriptionSpec{{Ref: "1", Execution: execution, Route: "r"}},
 		})
@@ -215,13 +214,13 @@ func wantRefusal(t *testing.T, nc *nats.Conn, subject string, body any) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer, err := nc.Request(subject, data, harness.Guard)
+	result, err := nc.Request(subject, data, harness.Timeout)
 	if err != nil {
 		t.Errorf("%s %s: %v", subject, data, err)
 		return
 	}
-	if e := protocol.ParseErrorBody(answer.Data); e == nil || e.Code != protocol.CodeInvalidName {
-		t.Errorf("%s %s: answered %s", subject, data, answer.Data)
+	if e := protocol.ParseErrorBody(result.Data); e == nil || e.Code != protocol.CodeInvalidName {
+		t.Errorf("%s %s: got %s, want INVALID_NAME", subject, data, result.Data)
 	}
 }
 

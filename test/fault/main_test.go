@@ -1,5 +1,5 @@
-// Package fault_test breaks one thing at a time, a worker, a connection, the
-// store, a limit, and shows what the mesh makes of it.
+// Package fault_test injects one fault at a time into a worker, a connection, the store or a quota,
+// and checks how the mesh responds.
 package fault_test
 
 import (
@@ -16,7 +16,7 @@ func TestMain(m *testing.M) { harness.Main(m) }
 // publish publishes one message and returns its id.
 func publish(t *testing.T, c *client.Client, execution, route string, data []byte, opts ...client.PublishOption) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), harness.Guard)
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
 	receipt, err := c.Publish(ctx, client.Queue(execution, route), data, opts...)
 	if err != nil {
@@ -28,7 +28,7 @@ func publish(t *testing.T, c *client.Client, execution, route string, data []byt
 // work handles a route until the test ends.
 func work(t *testing.T, c *client.Client, execution, route string, h client.Handler, opts ...client.WorkOption) *client.Worker {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), harness.Guard)
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
 	w, err := c.Work(ctx, execution, route, h, opts...)
 	if err != nil {
@@ -37,16 +37,16 @@ func work(t *testing.T, c *client.Client, execution, route string, h client.Hand
 	return w
 }
 
-// seen is a delivery as its handler saw it.
-type seen struct {
+// observedDelivery is a copy of a delivery with its arrival time.
+type observedDelivery struct {
 	client.Delivery
 
 	at time.Time
 }
 
-// see copies what a test looks at.
-func see(d *client.Delivery) *seen {
-	return &seen{
+// snapshot copies the fields of d that tests check.
+func snapshot(d *client.Delivery) *observedDelivery {
+	return &observedDelivery{
 		at: time.Now(),
 		Delivery: client.Delivery{
 			ID: d.ID, Execution: d.Execution, Route: d.Route, Attempt: d.Attempt,
@@ -55,43 +55,43 @@ func see(d *client.Delivery) *seen {
 	}
 }
 
-// handle gives every delivery to the test and ends it as the test answers.
-type handle struct {
-	came   chan *seen
-	answer chan error
+// manualHandler passes each delivery to the test and returns the result that the test sends.
+type manualHandler struct {
+	deliveries chan *observedDelivery
+	results    chan error
 }
 
-func newHandle() *handle {
-	return &handle{came: make(chan *seen, 1024), answer: make(chan error, 1024)}
+func newManualHandler() *manualHandler {
+	return &manualHandler{deliveries: make(chan *observedDelivery, 1024), results: make(chan error, 1024)}
 }
 
-func (h *handle) run(ctx context.Context, d *client.Delivery) error {
-	h.came <- see(d)
+func (h *manualHandler) run(ctx context.Context, d *client.Delivery) error {
+	h.deliveries <- snapshot(d)
 	select {
-	case err := <-h.answer:
+	case err := <-h.results:
 		return err
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-// next is the next delivery.
-func (h *handle) next(t *testing.T) *seen {
+// next waits for the next delivery.
+func (h *manualHandler) next(t *testing.T) *observedDelivery {
 	t.Helper()
-	return harness.Receive(t, "a delivery", h.came)
+	return harness.Receive(t, "a delivery", h.deliveries)
 }
 
-// none checks that no delivery has come.
-func (h *handle) none(t *testing.T) {
+// wantNone checks that no delivery is pending.
+func (h *manualHandler) wantNone(t *testing.T) {
 	t.Helper()
 	select {
-	case d := <-h.came:
+	case d := <-h.deliveries:
 		t.Errorf("unexpected: %s attempt %d generation %d", d.ID, d.Attempt, d.Generation)
 	default:
 	}
 }
 
-func same(t *testing.T, d *seen, id string, attempt, generation int) {
+func wantDelivery(t *testing.T, d *observedDelivery, id string, attempt, generation int) {
 	t.Helper()
 	if d.ID != id || d.Attempt != attempt || d.Generation != generation {
 		t.Errorf("delivery %s attempt %d generation %d, want %s attempt %d generation %d", d.ID, d.Attempt, d.Generation, id, attempt, generation)

@@ -18,19 +18,19 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// On one mesh, each with an execution of its own.
-func TestOneMessage(t *testing.T) {
+// The subtests share one mesh and use separate executions.
+func TestMessage_Lifecycle(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	for name, test := range map[string]func(t *testing.T, m *harness.Mesh){
 		"content":             keepsContent,
-		"dedup":               dedupSwallowsNothingElse,
+		"dedup":               dedupAllowsRedrive,
 		"hugeBackoff":         hugeBackoff,
-		"freshFlow":           failuresDoNotBlock,
-		"commandBudget":       commandBudget,
-		"commandRejects":      commandRejects,
+		"failuresDoNotBlock":  failuresDoNotBlock,
+		"execMaxRetries":      execMaxRetries,
+		"execRejects":         execRejects,
 		"immediateRedriveAll": redriveAndFailAgain,
-		"manyOperators":       manyOperators,
+		"concurrentDLQOps":    concurrentDLQOps,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -39,7 +39,7 @@ func TestOneMessage(t *testing.T) {
 	}
 }
 
-// content is what must be equal wherever a message is seen.
+// content is the part of a message that must never change.
 type content struct {
 	headers map[string]string
 	data    []byte
@@ -57,9 +57,9 @@ func all256() []byte {
 // and after a redrive.
 func keepsContent(t *testing.T, m *harness.Mesh) {
 	c := m.Connect()
-	came := make(chan content, 1)
+	received := make(chan content, 1)
 	work(t, c, "content", "r", func(_ context.Context, d *client.Delivery) error {
-		came <- content{d.Headers(), bytes.Clone(d.Data)}
+		received <- content{d.Headers(), bytes.Clone(d.Data)}
 		switch {
 		case d.Generation > 0:
 			return nil
@@ -79,16 +79,16 @@ func keepsContent(t *testing.T, m *harness.Mesh) {
 		id := publish(t, c, "content", "r", data, func(message *client.Message) { message.Headers = headers })
 		want := content{headers, data}
 		for _, when := range []string{"first", "again"} {
-			wantContent(t, name+" "+when, harness.Receive(t, "a delivery", came), want)
+			wantContent(t, name+" "+when, harness.Receive(t, "a delivery", received), want)
 		}
-		harness.Await(t, "it is dead", func() bool { return m.Queue("content", "r").Dead == 1 })
-		if letter := m.Letter(id); !bytes.Equal(letter.Payload, data) || letter.Headers["X-Text"][0] != "ä b" || letter.SizeBytes != len(data) {
+		harness.Await(t, "the message to be dead-lettered", func() bool { return m.Queue("content", "r").Dead == 1 })
+		if letter := m.DeadLetter(id); !bytes.Equal(letter.Payload, data) || letter.Headers["X-Text"][0] != "ä b" || letter.SizeBytes != len(data) {
 			t.Errorf("%s: dead letter with headers %v and %d bytes (%d)", name, letter.Headers, len(letter.Payload), letter.SizeBytes)
 		}
-		if n, err := m.Redrive(protocol.DeadActRequest{MessageID: id}); n != 1 || err != nil {
+		if n, err := m.Redrive(protocol.DLQOpRequest{MessageID: id}); n != 1 || err != nil {
 			t.Fatalf("%s: redriven %d, %v", name, n, err)
 		}
-		wantContent(t, name+" redriven", harness.Receive(t, "a delivery", came), want)
+		wantContent(t, name+" redriven", harness.Receive(t, "a delivery", received), want)
 	}
 }
 
@@ -102,47 +102,45 @@ func wantContent(t *testing.T, when string, got, want content) {
 	}
 }
 
-// A message with a dedup id that fails, dies and is redriven at once is no
-// duplicate of itself.
-func dedupSwallowsNothingElse(t *testing.T, m *harness.Mesh) {
+// A message with a dedup id is not treated as its own duplicate when it is retried or redriven.
+func dedupAllowsRedrive(t *testing.T, m *harness.Mesh) {
 	c := m.Connect()
-	h := newHandle()
+	h := newManualHandler()
 	work(t, c, "dedup", "r", h.run, client.Backoff(time.Millisecond))
 	id := publish(t, c, "dedup", "r", []byte("x"), client.DedupID("one"))
-	same(t, h.next(t), id, 1, 0)
-	h.answer <- errOnPurpose
-	same(t, h.next(t), id, 2, 0)
-	h.answer <- client.Reject(errOnPurpose)
-	harness.Await(t, "it is dead", func() bool { return m.Queue("dedup", "r").Dead == 1 })
-	if n, err := m.Redrive(protocol.DeadActRequest{MessageID: id}); n != 1 || err != nil {
+	wantDelivery(t, h.next(t), id, 1, 0)
+	h.results <- errOnPurpose
+	wantDelivery(t, h.next(t), id, 2, 0)
+	h.results <- client.Reject(errOnPurpose)
+	harness.Await(t, "the message to be dead-lettered", func() bool { return m.Queue("dedup", "r").Dead == 1 })
+	if n, err := m.Redrive(protocol.DLQOpRequest{MessageID: id}); n != 1 || err != nil {
 		t.Fatalf("redriven: %d, %v", n, err)
 	}
-	same(t, h.next(t), id, 1, 1)
-	h.answer <- nil
+	wantDelivery(t, h.next(t), id, 1, 1)
+	h.results <- nil
 	if again := publish(t, c, "dedup", "r", []byte("x"), client.DedupID("one")); again != id {
 		t.Errorf("a duplicate has the id %s, want %s", again, id)
 	}
-	m.AwaitRest("dedup", harness.Guard)
-	h.none(t)
+	m.AwaitIdle("dedup", harness.Timeout)
+	h.wantNone(t)
 }
 
-// The largest backoff that is taken makes a message wait, not fall over into the
-// past; a larger one is refused by name.
+// The maximum backoff does not overflow into the past, and a larger one is rejected.
 func hugeBackoff(t *testing.T, m *harness.Mesh) {
 	const largest = 365 * 24 * time.Hour
 	c := m.Connect()
-	h := newHandle()
+	h := newManualHandler()
 	_, err := c.Work(t.Context(), "huge", "r", h.run, client.Backoff(math.MaxInt64))
-	wantCode(t, "the largest backoff there is", err, protocol.CodeInvalidArgs)
+	wantCode(t, "backoff above the maximum", err, protocol.CodeInvalidArgs)
 	work(t, c, "huge", "r", h.run, client.Backoff(largest), client.MaxRetries(protocol.MaxMaxRetries))
 	publish(t, c, "huge", "r", nil)
 	h.next(t)
-	h.answer <- errOnPurpose
-	harness.Await(t, "it waits", func() bool { return m.Queue("huge", "r").Waiting == 1 })
-	h.none(t)
+	h.results <- errOnPurpose
+	harness.Await(t, "the message to be delayed", func() bool { return m.Queue("huge", "r").Delayed == 1 })
+	h.wantNone(t)
 }
 
-// As many failures as may run at once, all waiting for long, hold nobody up.
+// Messages in backoff do not use concurrency slots.
 func failuresDoNotBlock(t *testing.T, m *harness.Mesh) {
 	const concurrency, fresh = 2, 100
 	c := m.Connect()
@@ -161,48 +159,48 @@ func failuresDoNotBlock(t *testing.T, m *harness.Mesh) {
 		publish(t, c, "fresh", "r", []byte("fresh"))
 	}
 	for range fresh {
-		harness.Receive(t, "a fresh one", handled)
+		harness.Receive(t, "a new message", handled)
 	}
 }
 
-// `waybill work --exec` keeps the budget it is given, to the number.
-func commandBudget(t *testing.T, m *harness.Mesh) {
-	for _, budget := range []string{"1", "2", "5"} {
-		execution := "budget-" + budget
+// `waybill work --exec` makes exactly --max-retries attempts.
+func execMaxRetries(t *testing.T, m *harness.Mesh) {
+	for _, maxAttempts := range []string{"1", "2", "5"} {
+		execution := "budget-" + maxAttempts
 		log := filepath.Join(t.TempDir(), "log")
-		m.Spawn("work", execution, "r", "--max-retries", budget, "--backoff-ms", "1",
+		m.Spawn("work", execution, "r", "--max-retries", maxAttempts, "--backoff-ms", "1",
 			"--exec", "echo $WAYBILL_ATTEMPT >> "+log+"; echo why >&2; exit 3")
-		if answer := m.Run("pub", "queue", execution, "r", "x"); answer.Code != 0 {
-			t.Fatalf("%+v", answer)
+		if result := m.Run("pub", "queue", execution, "r", "x"); result.Code != 0 {
+			t.Fatalf("%+v", result)
 		}
-		harness.Await(t, "it is dead", func() bool { return m.Queue(execution, "r").Dead == 1 })
+		harness.Await(t, "the message to be dead-lettered", func() bool { return m.Queue(execution, "r").Dead == 1 })
 		written, err := os.ReadFile(log)
-		if want := attempts[budget]; err != nil || string(written) != want {
-			t.Errorf("budget %s: attempts %q, want %q (%v)", budget, written, want, err)
+		if want := attempts[maxAttempts]; err != nil || string(written) != want {
+			t.Errorf("--max-retries %s: got attempts %q, want %q (%v)", maxAttempts, written, want, err)
 		}
-		if letter := m.Dead("/queue/" + execution + "/r")[0]; !strings.Contains(letter.Error, "why") || letter.Reason != protocol.ReasonFailed {
-			t.Errorf("budget %s: dead letter %+v", budget, letter)
+		if letter := m.DeadLetters("/queue/" + execution + "/r")[0]; !strings.Contains(letter.Error, "why") || letter.Reason != protocol.ReasonFailed {
+			t.Errorf("--max-retries %s: unexpected dead letter %+v", maxAttempts, letter)
 		}
 	}
 }
 
 var attempts = map[string]string{"1": "1\n", "2": "1\n2\n", "5": "1\n2\n3\n4\n5\n"}
 
-// Exit code 65 rejects.
-func commandRejects(t *testing.T, m *harness.Mesh) {
+// Exit code 65 rejects the message.
+func execRejects(t *testing.T, m *harness.Mesh) {
 	m.Spawn("work", "rejects", "r", "--exec", "exit 65")
 	m.Run("pub", "queue", "rejects", "r", "x")
-	harness.Await(t, "it is dead", func() bool { return m.Queue("rejects", "r").Dead == 1 })
-	if letter := m.Dead("/queue/rejects/r")[0]; letter.Attempts != 1 || letter.Reason != protocol.ReasonRejected {
+	harness.Await(t, "the message to be dead-lettered", func() bool { return m.Queue("rejects", "r").Dead == 1 })
+	if letter := m.DeadLetters("/queue/rejects/r")[0]; letter.Attempts != 1 || letter.Reason != protocol.ReasonRejected {
 		t.Errorf("dead letter %+v", letter)
 	}
-	if answer := m.Run("dlq", "ls", "rejects/r", "--json"); !strings.Contains(answer.Stdout, "/queue/rejects/r") {
-		t.Errorf("dlq ls: %+v", answer)
+	if result := m.Run("dlq", "ls", "rejects/r", "--json"); !strings.Contains(result.Stdout, "/queue/rejects/r") {
+		t.Errorf("dlq ls: %+v", result)
 	}
 }
 
-// Redriving all takes what is dead then, not what dies meanwhile: it ends, also
-// if everything fails again at once.
+// A bulk redrive covers only the dead letters that existed when it started, so it terminates even
+// if every message fails again immediately.
 func redriveAndFailAgain(t *testing.T, m *harness.Mesh) {
 	const messages = 500
 	c := m.Connect()
@@ -211,14 +209,14 @@ func redriveAndFailAgain(t *testing.T, m *harness.Mesh) {
 		publish(t, c, "again", "r", nil)
 	}
 	dead := func() bool { return m.Queue("again", "r").Dead == messages }
-	harness.Await(t, "all are dead", dead)
-	if n, err := m.Redrive(protocol.DeadActRequest{Queue: "/queue/again/r"}); n != messages || err != nil {
+	harness.Await(t, "all messages to be dead-lettered", dead)
+	if n, err := m.Redrive(protocol.DLQOpRequest{Queue: "/queue/again/r"}); n != messages || err != nil {
 		t.Errorf("redriven %d, %v", n, err)
 	}
-	m.AwaitRest("again", harness.Guard)
-	for _, letter := range m.Dead("/queue/again/r") {
+	m.AwaitIdle("again", harness.Timeout)
+	for _, letter := range m.DeadLetters("/queue/again/r") {
 		if letter.Generation != 1 {
-			t.Errorf("%s is of generation %d", letter.MessageID, letter.Generation)
+			t.Errorf("%s has generation %d, want 1", letter.MessageID, letter.Generation)
 		}
 	}
 	if !dead() {
@@ -226,13 +224,13 @@ func redriveAndFailAgain(t *testing.T, m *harness.Mesh) {
 	}
 	counters := m.Queue("again", "r").Counters
 	if counters[protocol.CountRedriven] != messages || counters[protocol.CountDeadLettered] != 2*messages {
-		t.Errorf("counted %v", counters)
+		t.Errorf("unexpected counters %v", counters)
 	}
 }
 
-// Two redrives and a discard of the same dead letters at once: each letter goes
-// one way, once.
-func manyOperators(t *testing.T, m *harness.Mesh) {
+// When two redrives and a discard run concurrently, each dead letter is affected by exactly one of
+// them.
+func concurrentDLQOps(t *testing.T, m *harness.Mesh) {
 	const messages = 2000
 	c := m.Connect()
 	var handled atomic.Int64
@@ -250,12 +248,12 @@ func manyOperators(t *testing.T, m *harness.Mesh) {
 	if _, err := c.PublishMany(t.Context(), all); err != nil {
 		t.Fatal(err)
 	}
-	harness.Await(t, "all are dead", func() bool { return m.Queue("operators", "r").Dead == messages })
+	harness.Await(t, "all messages to be dead-lettered", func() bool { return m.Queue("operators", "r").Dead == messages })
 	var redriven, discarded atomic.Int64
 	var acting sync.WaitGroup
-	for i, act := range []func(protocol.DeadActRequest) (int64, error){m.Redrive, m.Discard, m.Redrive} {
+	for i, act := range []func(protocol.DLQOpRequest) (int64, error){m.Redrive, m.Discard, m.Redrive} {
 		acting.Go(func() {
-			n, err := act(protocol.DeadActRequest{Queue: "/queue/operators/r"})
+			n, err := act(protocol.DLQOpRequest{Queue: "/queue/operators/r"})
 			if err != nil {
 				t.Error(err)
 			}
@@ -263,7 +261,7 @@ func manyOperators(t *testing.T, m *harness.Mesh) {
 		})
 	}
 	acting.Wait()
-	q := m.AwaitRest("operators", harness.Guard)["/queue/operators/r"]
+	q := m.AwaitIdle("operators", harness.Timeout)["/queue/operators/r"]
 	t.Logf("%d redriven, %d discarded", redriven.Load(), discarded.Load())
 	if redriven.Load()+discarded.Load() != messages || handled.Load() != redriven.Load() || q.Dead != 0 {
 		t.Errorf("%d redriven, %d of them handled, %d discarded, of %d; %d are dead", redriven.Load(), handled.Load(), discarded.Load(), messages, q.Dead)

@@ -21,7 +21,7 @@ func startWith(t *testing.T, configuration string) *harness.Mesh {
 	return harness.Start(t, "--config", file)
 }
 
-func refused(t *testing.T, c *client.Client, route string) bool {
+func overQuota(t *testing.T, c *client.Client, route string) bool {
 	t.Helper()
 	_, err := c.Publish(t.Context(), client.Queue("e", route), []byte("too much"))
 	if code := protocol.CodeOf(err); err != nil && code != protocol.CodeQuotaExceeded {
@@ -30,23 +30,22 @@ func refused(t *testing.T, c *client.Client, route string) bool {
 	return err != nil
 }
 
-// A queue at its limit takes no publish, and what it has, or what comes back to
-// it, is handled, retried, dead-lettered and redriven all the same.
-func TestFullQueue(t *testing.T) {
+// A full queue rejects publishes but still accepts retried and redriven messages.
+func TestQueueQuota_RejectsOnlyNewPublishes(t *testing.T) {
 	t.Parallel()
 	m := startWith(t, "limits: {queue_messages: 3}")
 	c := m.Connect()
-	h := newHandle()
+	h := newManualHandler()
 	w := work(t, c, "e", "r", h.run, client.Concurrency(1), client.Backoff(time.Hour))
 	retried := publish(t, c, "e", "r", []byte("fails once"))
 	h.next(t)
-	h.answer <- errOnPurpose
+	h.results <- errOnPurpose
 	dead := publish(t, c, "e", "r", []byte("is rejected"))
 	h.next(t)
-	h.answer <- client.Reject(errOnPurpose)
-	harness.Await(t, "one waits and one is dead", func() bool {
+	h.results <- client.Reject(errOnPurpose)
+	harness.Await(t, "one delayed message and one dead letter", func() bool {
 		q := m.Queue("e", "r")
-		return q.Waiting == 1 && q.Dead == 1
+		return q.Delayed == 1 && q.Dead == 1
 	})
 	if err := w.Stop(t.Context()); err != nil {
 		t.Fatal(err)
@@ -54,69 +53,67 @@ func TestFullQueue(t *testing.T) {
 	for range 3 {
 		publish(t, c, "e", "r", nil)
 	}
-	if !refused(t, c, "r") {
-		t.Error("a fourth message is in a queue of three")
+	if !overQuota(t, c, "r") {
+		t.Error("queue with a limit of 3 accepted a fourth message")
 	}
-	if answer := m.Run("pub", "queue", "e", "r", "x"); answer.Code != 3 || !strings.Contains(answer.Stderr, string(protocol.CodeQuotaExceeded)) {
-		t.Errorf("the command answers %+v", answer)
+	if result := m.Run("pub", "queue", "e", "r", "x"); result.Code != 3 || !strings.Contains(result.Stderr, string(protocol.CodeQuotaExceeded)) {
+		t.Errorf("pub: got %+v, want QUOTA_EXCEEDED", result)
 	}
 	if full := m.Metric("waybill_queue_messages_ratio"); full != 1 {
-		t.Errorf("the fullest queue uses %v of its limit", full)
+		t.Errorf("got a queue usage ratio of %v, want 1", full)
 	}
 	publish(t, c, "e", "other", nil)
 
-	if answer := m.Run("retry", "now", retried); answer.Code != 0 {
-		t.Errorf("the command answers %+v", answer)
+	if result := m.Run("delayed", "release", retried); result.Code != 0 {
+		t.Errorf("releasing the delayed message: %+v", result)
 	}
-	harness.Await(t, "the failed one is back", func() bool { return m.Queue("e", "r").Ready == 4 })
-	if n, err := m.Redrive(protocol.DeadActRequest{MessageID: dead}); n != 1 || err != nil {
+	harness.Await(t, "the failed message to be ready again", func() bool { return m.Queue("e", "r").Ready == 4 })
+	if n, err := m.Redrive(protocol.DLQOpRequest{MessageID: dead}); n != 1 || err != nil {
 		t.Errorf("redriven: %d, %v", n, err)
 	}
-	harness.Await(t, "the redriven one is back", func() bool { return m.Queue("e", "r").Ready == 5 })
+	harness.Await(t, "the redriven message to be ready again", func() bool { return m.Queue("e", "r").Ready == 5 })
 	work(t, c, "e", "r", h.run)
-	came := make(map[string]*seen)
+	received := make(map[string]*observedDelivery)
 	for range 5 {
 		d := h.next(t)
-		came[d.ID] = d
-		h.answer <- nil
+		received[d.ID] = d
+		h.results <- nil
 	}
-	same(t, came[retried], retried, 2, 0)
-	same(t, came[dead], dead, 1, 1)
-	harness.Await(t, "all are handled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 5 })
+	wantDelivery(t, received[retried], retried, 2, 0)
+	wantDelivery(t, received[dead], dead, 1, 1)
+	harness.Await(t, "all messages to be handled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 5 })
 	publish(t, c, "e", "r", nil)
 }
 
-// The limit of the whole mesh counts what waits and what is dead too; discarding
-// makes room.
-func TestFullMesh(t *testing.T) {
+func TestTotalQuota_CountsDelayedAndDeadMessages(t *testing.T) {
 	t.Parallel()
 	m := startWith(t, "limits: {total_messages: 4}")
 	c := m.Connect()
-	h := newHandle()
+	h := newManualHandler()
 	work(t, c, "e", "r", h.run, client.Backoff(time.Hour))
 	for _, end := range []error{errOnPurpose, errOnPurpose, client.Reject(errOnPurpose), client.Reject(errOnPurpose)} {
 		publish(t, c, "e", "r", []byte("x"))
 		h.next(t)
-		h.answer <- end
+		h.results <- end
 	}
-	harness.Await(t, "two wait and two are dead", func() bool {
+	harness.Await(t, "two delayed messages and two dead letters", func() bool {
 		q := m.Queue("e", "r")
-		return q.Waiting == 2 && q.Dead == 2
+		return q.Delayed == 2 && q.Dead == 2
 	})
 	harness.Await(t, "the mesh is full", func() bool {
-		full := refused(t, c, "r")
-		if !full { // each service tells the others what it holds once a second
+		full := overQuota(t, c, "r")
+		if !full { // services exchange their usage once per second
 			h.next(t)
-			h.answer <- nil
+			h.results <- nil
 		}
 		return full
 	})
-	if n, err := m.Redrive(protocol.DeadActRequest{Queue: "/queue/e/r"}); n != 2 || err != nil {
+	if n, err := m.Redrive(protocol.DLQOpRequest{Queue: "/queue/e/r"}); n != 2 || err != nil {
 		t.Errorf("redriven: %d, %v", n, err)
 	}
 	for range 2 {
 		h.next(t)
-		h.answer <- nil
+		h.results <- nil
 	}
-	harness.Await(t, "there is room", func() bool { return !refused(t, c, "other") })
+	harness.Await(t, "the quota to be free", func() bool { return !overQuota(t, c, "other") })
 }

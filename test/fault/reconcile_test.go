@@ -15,7 +15,7 @@ import (
 
 func TestReconcile_ReportsRemovedBuiltinLog(t *testing.T) {
 	t.Parallel()
-	name := ledger.StreamOf("router")
+	name := ledger.StreamName("router")
 	purge := func(opts ...jetstream.StreamPurgeOpt) func(context.Context, jetstream.JetStream) error {
 		return func(ctx context.Context, js jetstream.JetStream) error {
 			stream, err := js.Stream(ctx, name)

@@ -29,7 +29,7 @@ func requireNoError(t *testing.T, err error) {
 // connectRaw returns a plain NATS connection and a context that bounds the test.
 func connectRaw(t *testing.T, m *harness.Mesh) (context.Context, *nats.Conn) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), harness.Guard)
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	t.Cleanup(cancel)
 	nc, err := mesh.Connect(ctx, mesh.ConnectOptions{URL: m.URL})
 	requireNoError(t, err)
@@ -52,7 +52,7 @@ func requestSubjects(ctx context.Context, t *testing.T, nc *nats.Conn) []string 
 	requireNoError(t, err)
 	for _, w := range page.Workers {
 		subjects = append(subjects, w.Frames, w.Frames+"-unknown",
-			protocol.WorkerSubject(w.ID, protocol.VerbProbe), protocol.WorkerSubject(w.ID, protocol.VerbClaims))
+			protocol.WorkerSubject(w.ID, protocol.VerbProbe), protocol.WorkerSubject(w.ID, protocol.VerbInFlight))
 		for _, f := range w.Functions {
 			subjects = append(subjects, f.Deliver, protocol.FunctionSubject(f.Namespace, f.ID))
 		}
@@ -95,7 +95,7 @@ func blockShards(ctx context.Context, t *testing.T, nc *nats.Conn, service strin
 	t.Helper()
 	js, err := jetstream.New(nc)
 	requireNoError(t, err)
-	stream, err := js.Stream(ctx, ledger.StreamOf(service))
+	stream, err := js.Stream(ctx, ledger.StreamName(service))
 	requireNoError(t, err)
 	limit := func(size int32) {
 		config := stream.CachedInfo().Config
@@ -123,7 +123,7 @@ func TestReadiness_FailsWhileShardCannotCommit(t *testing.T) {
 		harness.Await(t, service+" reports a shard that cannot commit", func() bool {
 			all, _ := mesh.Gather[protocol.Ready](ctx, nc, protocol.SubjectReady, nil, 0)
 			return slices.ContainsFunc(all, func(r protocol.Ready) bool {
-				return r.Service == service && !r.Ready && strings.Contains(strings.Join(r.Waiting, " "), "cannot commit")
+				return r.Service == service && !r.Ready && strings.Contains(strings.Join(r.NotReady, " "), "cannot commit")
 			})
 		})
 		if m.Ready() {

@@ -34,7 +34,7 @@ func TestScopedClient_IsolatesQueuesAndSharesTopics(t *testing.T) {
 		must(q.Subscribe(t.Context(), "/topic/reload", "config", record, topicOpts...))
 		return q
 	}
-	e1, e2 := start("E1"), start("E2", client.ID("durable"))
+	e1, e2 := start("E1"), start("E2", client.ObserverID("durable"))
 	must(e1.Publish(t.Context(), "tasks", []byte("one"), client.Header("x-suffix", "!")))
 	must(e2.Publish(t.Context(), "/queue/tasks", []byte("two")))
 	must(e1.Publish(t.Context(), "/topic/reload", []byte("all")))

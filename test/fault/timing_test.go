@@ -11,20 +11,18 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// A message that always fails comes exactly as often as its budget says, never
-// early, after pauses that double; then it is dead, once.
-func TestPausesDouble(t *testing.T) {
+func TestBackoff_DoublesUntilDeadLettered(t *testing.T) {
 	t.Parallel()
-	const backoff, budget = 100 * time.Millisecond, 4
+	const backoff, maxAttempts = 100 * time.Millisecond, 4
 	m := harness.Start(t)
 	c := m.Connect()
-	h := newHandle()
-	work(t, c, "e", "r", h.run, client.MaxRetries(budget), client.Backoff(backoff))
+	h := newManualHandler()
+	work(t, c, "e", "r", h.run, client.MaxRetries(maxAttempts), client.Backoff(backoff))
 	id := publish(t, c, "e", "r", nil)
 	var failed time.Time
-	for attempt := 1; attempt <= budget; attempt++ {
+	for attempt := 1; attempt <= maxAttempts; attempt++ {
 		d := h.next(t)
-		same(t, d, id, attempt, 0)
+		wantDelivery(t, d, id, attempt, 0)
 		if attempt > 1 {
 			want := backoff << (attempt - 2)
 			t.Logf("pause before attempt %d: %v", attempt, d.at.Sub(failed))
@@ -33,18 +31,17 @@ func TestPausesDouble(t *testing.T) {
 			}
 		}
 		failed = time.Now()
-		h.answer <- errOnPurpose
+		h.results <- errOnPurpose
 	}
-	q := m.AwaitRest("e", harness.Guard)["/queue/e/r"]
-	h.none(t)
-	if letters := m.Dead("/queue/e/r"); q.Dead != 1 || len(letters) != 1 || letters[0].Attempts != budget {
+	q := m.AwaitIdle("e", harness.Timeout)["/queue/e/r"]
+	h.wantNone(t)
+	if letters := m.DeadLetters("/queue/e/r"); q.Dead != 1 || len(letters) != 1 || letters[0].Attempts != maxAttempts {
 		t.Errorf("queue %+v, dead letters %+v", q, letters)
 	}
 }
 
-// A thousand retries that fall due over two seconds: none is early. How late
-// they are is shown.
-func TestRetriesAreNeverEarly(t *testing.T) {
+// The test checks 1,000 retries that become due over two seconds and logs their lateness.
+func TestRetries_AreNeverEarly(t *testing.T) {
 	const messages, over, backoff = 1000, 2 * time.Second, 500 * time.Millisecond
 	m := harness.Start(t)
 	c := m.Connect()
@@ -75,6 +72,6 @@ func TestRetriesAreNeverEarly(t *testing.T) {
 	slices.Sort(all)
 	t.Logf("late by p50 %v, p99 %v, at most %v", all[messages/2], all[messages*99/100], all[messages-1])
 	if all[0] < 0 {
-		t.Errorf("one was early by %v", -all[0])
+		t.Errorf("a retry was %v early", -all[0])
 	}
 }

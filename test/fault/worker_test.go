@@ -9,11 +9,9 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// A worker killed with its message in hand costs the message nothing: another
-// one gets the same attempt, soon.
-func TestKilledWorker(t *testing.T) {
+func TestKilledWorker_ConsumesNoAttempt(t *testing.T) {
 	t.Parallel()
-	const soon = 30 * time.Second // on a machine that is slow
+	const soon = 30 * time.Second // allows for a slow machine
 	m := harness.Start(t)
 	c := m.Connect()
 	spec := harness.WorkerSpec{URL: m.URL, Execution: "e", Route: "r", Backoff: 50 * time.Millisecond}
@@ -23,57 +21,57 @@ func TestKilledWorker(t *testing.T) {
 	if e := first.Delivery(); e.ID != id || e.Attempt != 1 {
 		t.Fatalf("unexpected: %+v", e)
 	}
-	if e := first.Delivery(); e.Attempt != 2 { // the first one failed, as it is told to
+	if e := first.Delivery(); e.Attempt != 2 { // the payload makes the first attempt fail
 		t.Fatalf("unexpected: %+v", e)
 	}
 	first.Kill()
 	killed := time.Now()
-	h := newHandle()
+	h := newManualHandler()
 	work(t, c, "e", "r", h.run)
 	d := h.next(t)
-	same(t, d, id, 2, 0)
+	wantDelivery(t, d, id, 2, 0)
 	if took := d.at.Sub(killed); took > soon {
-		t.Errorf("it came again after %v", took)
+		t.Errorf("redelivery took %v", took)
 	}
-	h.answer <- nil
-	counters := m.AwaitRest("e", harness.Guard)["/queue/e/r"].Counters
+	h.results <- nil
+	counters := m.AwaitIdle("e", harness.Timeout)["/queue/e/r"].Counters
 	if counters[protocol.CountWorkerLost] != 1 || counters[protocol.CountFailed] != 1 || counters[protocol.CountAcknowledged] != 1 {
-		t.Errorf("counted %v", counters)
+		t.Errorf("unexpected counters %v", counters)
 	}
 }
 
-// SIGTERM mid-handler: what the handler does not finish in its window is handed
-// back unspent, and another gets it at once.
-func TestTerminatedWorkerHandsBack(t *testing.T) {
+// A message that is unfinished at the drain timeout goes to another worker without consuming an
+// attempt.
+func TestTerminatedWorker_RequeuesUnfinishedMessage(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	c := m.Connect()
 	spec := harness.WorkerSpec{URL: m.URL, Execution: "e", Route: "r", Window: 100 * time.Millisecond}
 	first, id := harness.StartWorker(t, spec), publish(t, c, "e", "r", []byte(harness.Hold))
 	first.Delivery()
-	h := newHandle()
+	h := newManualHandler()
 	work(t, c, "e", "r", h.run)
 	first.Terminate()
-	if code := first.Exit(harness.Guard); code != 0 {
+	if code := first.Exit(harness.Timeout); code != 0 {
 		t.Errorf("exit code %d", code)
 	}
-	same(t, h.next(t), id, 1, 0)
-	h.answer <- nil
-	counters := m.AwaitRest("e", harness.Guard)["/queue/e/r"].Counters
+	wantDelivery(t, h.next(t), id, 1, 0)
+	h.results <- nil
+	counters := m.AwaitIdle("e", harness.Timeout)["/queue/e/r"].Counters
 	if counters[protocol.CountWorkerLost]+counters[protocol.CountFailed] != 0 || counters[protocol.CountAcknowledged] != 1 {
-		t.Errorf("counted %v", counters)
+		t.Errorf("unexpected counters %v", counters)
 	}
 }
 
-// SIGTERM while messages wait behind those in hand: the handlers get their
-// window, nothing is dead, and what was not begun goes to others untouched.
-func TestTerminatedWorkerFinishesWhatItHolds(t *testing.T) {
+// Running handlers finish within the drain timeout, and messages that have not started go to
+// another worker at attempt 1.
+func TestTerminatedWorker_FinishesInFlightMessages(t *testing.T) {
 	t.Parallel()
 	const concurrency, messages = 5, 40
 	m := harness.Start(t)
 	c := m.Connect()
 	first := harness.StartWorker(t, harness.WorkerSpec{
-		URL: m.URL, Execution: "e", Route: "r", Concurrency: concurrency, Window: harness.Guard,
+		URL: m.URL, Execution: "e", Route: "r", Concurrency: concurrency, Window: harness.Timeout,
 	})
 	for range messages {
 		publish(t, c, "e", "r", []byte(harness.Slow))
@@ -83,24 +81,24 @@ func TestTerminatedWorkerFinishesWhatItHolds(t *testing.T) {
 		begun[first.Delivery().ID] = true
 	}
 	first.Terminate()
-	h := newHandle()
+	h := newManualHandler()
 	for range messages {
-		h.answer <- nil
+		h.results <- nil
 	}
 	work(t, c, "e", "r", h.run)
-	if code := first.Exit(harness.Guard); code != 0 {
+	if code := first.Exit(harness.Timeout); code != 0 {
 		t.Errorf("exit code %d", code)
 	}
-	m.AwaitRest("e", harness.Guard)
+	m.AwaitIdle("e", harness.Timeout)
 	for e := range first.Events {
 		if e.Outcome == protocol.Failed {
 			t.Errorf("a handler had no time to finish: %+v", e)
 		}
 		begun[e.ID] = true
 	}
-	close(h.came)
+	close(h.deliveries)
 	others := 0
-	for d := range h.came {
+	for d := range h.deliveries {
 		others++
 		if begun[d.ID] || d.Attempt != 1 {
 			t.Errorf("%s came again, attempt %d", d.ID, d.Attempt)
@@ -109,7 +107,7 @@ func TestTerminatedWorkerFinishesWhatItHolds(t *testing.T) {
 	if len(begun)+others != messages {
 		t.Errorf("%d and %d of %d handled", len(begun), others, messages)
 	}
-	if letters := m.Dead(""); len(letters) != 0 {
+	if letters := m.DeadLetters(""); len(letters) != 0 {
 		t.Errorf("dead letters: %+v", letters)
 	}
 }

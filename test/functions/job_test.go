@@ -12,20 +12,19 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// job is a delivery as a function's handler has met it.
+// job is the delivery and input that a function handler received.
 type job struct {
 	*client.Delivery
 	input string
 }
 
-// The Go SDK: what a function returns settles its job, as a call's caller would
-// have it, and one that stops hands back what it holds.
-func TestJobsOfTheSDK(t *testing.T) {
+// A function's return value settles its job, and closing the client requeues its in-flight jobs.
+func TestJobs_GoSDK(t *testing.T) {
 	m := harness.Start(t)
-	c := m.Connect(client.DrainWindow(0))
+	c := m.Connect(client.DrainTimeout(0))
 	t.Run("outcomes", func(t *testing.T) { jobOutcomes(t, m, c) })
 	t.Run("calls", func(t *testing.T) { jobCalls(t, c) })
-	t.Run("handed back", func(t *testing.T) { jobsHandedBack(t, m) })
+	t.Run("requeued on close", func(t *testing.T) { jobsRequeued(t, m) })
 }
 
 func jobOutcomes(t *testing.T, m *harness.Mesh, c *client.Client) {
@@ -44,7 +43,7 @@ func jobOutcomes(t *testing.T, m *harness.Mesh, c *client.Client) {
 	}
 	ran := make(chan job, 16)
 	f, err := c.Handle(t.Context(), protocol.DefaultNamespace, "mail::send", func(ctx context.Context, input []byte) ([]byte, error) {
-		ran <- job{client.JobOf(ctx), string(input)}
+		ran <- job{client.JobFromContext(ctx), string(input)}
 		switch string(input) {
 		case `"reject"`:
 			return nil, client.Reject(errors.New("no such address"))
@@ -69,20 +68,20 @@ func jobOutcomes(t *testing.T, m *harness.Mesh, c *client.Client) {
 		j := harness.Receive(t, "a job", ran)
 		attempts[j.input]++
 		if j.Delivery == nil || j.Attempt != attempts[j.input] || j.Header(protocol.HeaderReceipt) != "r-"+j.input[1:3] || string(j.Data) != j.input {
-			t.Errorf("a job is %+v, in attempt %d of %s", j.Delivery, attempts[j.input], j.input)
+			t.Errorf("unexpected job %+v in attempt %d of %s", j.Delivery, attempts[j.input], j.input)
 		}
 	}
 	queue := scope.JobsQueue("mails")
-	harness.Await(t, "three are dead", func() bool {
+	harness.Await(t, "three dead letters", func() bool {
 		q := m.QueueNamed(queue)
-		return q.Dead == 3 && q.Ready+q.InFlight+q.Waiting+q.Moving == 0
+		return q.Dead == 3 && q.Ready+q.InFlight+q.Delayed+q.InHandover == 0
 	})
 	reasons := map[protocol.Reason]int{}
-	for _, letter := range m.Dead(queue) {
+	for _, letter := range m.DeadLetters(queue) {
 		reasons[letter.Reason]++
 	}
 	if reasons[protocol.ReasonRejected] != 1 || reasons[protocol.ReasonFailed] != 2 {
-		t.Errorf("they died for %v", reasons)
+		t.Errorf("got dead letter reasons %v, want 1 rejected and 2 failed", reasons)
 	}
 	if err := f.Stop(t.Context()); err != nil {
 		t.Error(err)
@@ -90,41 +89,42 @@ func jobOutcomes(t *testing.T, m *harness.Mesh, c *client.Client) {
 	if _, err := c.Enqueue(t.Context(), "mails", "mail::send", []byte(`"late"`)); err != nil {
 		t.Fatal(err)
 	}
-	harness.Await(t, "it waits for somebody", func() bool {
+	harness.Await(t, "the job to be reported as unserved", func() bool {
 		q := m.QueueNamed(queue)
 		return q.Ready == 1 && len(q.Unserved) == 1 && q.Unserved[0].ID == "mail::send"
 	})
 }
 
-// jobCalls: the same function is called directly too, and enqueued to by a call
-// in the queue that is always there.
+// jobCalls checks that one function can be called directly and enqueued on the default queue
+// through the enqueue function.
 func jobCalls(t *testing.T, c *client.Client) {
 	ran := make(chan job, 1)
 	_, err := c.Handle(t.Context(), protocol.DefaultNamespace, "echo", func(ctx context.Context, input []byte) ([]byte, error) {
-		ran <- job{client.JobOf(ctx), string(input)}
+		ran <- job{client.JobFromContext(ctx), string(input)}
 		return input, nil
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if answer, err := c.Call(t.Context(), protocol.DefaultNamespace, "echo", []byte(`1`)); err != nil || string(answer) != `1` {
-		t.Errorf("a call: %s, %v", answer, err)
+	if reply, err := c.Call(t.Context(), protocol.DefaultNamespace, "echo", []byte(`1`)); err != nil || string(reply) != `1` {
+		t.Errorf("a call: %s, %v", reply, err)
 	}
 	if j := harness.Receive(t, "the call", ran); j.Delivery != nil {
-		t.Errorf("a call is the job %+v", j.Delivery)
+		t.Errorf("direct call has a job delivery: %+v", j.Delivery)
 	}
-	answer, err := c.Call(t.Context(), protocol.DefaultNamespace, protocol.FunctionEnqueue, []byte(`{"queue": "default", "function_id": "echo", "data": {"a": [1]}, "messageReceiptId": "R"}`))
-	if err != nil || string(answer) != `{"messageReceiptId":"R"}` {
-		t.Fatalf("enqueueing by a call: %s, %v", answer, err)
+	reply, err := c.Call(t.Context(), protocol.DefaultNamespace, protocol.FunctionEnqueue, []byte(`{"queue": "default", "function_id": "echo", "data": {"a": [1]}, "messageReceiptId": "R"}`))
+	if err != nil || string(reply) != `{"messageReceiptId":"R"}` {
+		t.Fatalf("enqueueing by a call: %s, %v", reply, err)
 	}
 	if j := harness.Receive(t, "the job", ran); j.Delivery == nil || j.input != `{"a": [1]}` {
 		t.Errorf("the job is %+v with %s", j.Delivery, j.input)
 	}
 }
 
-// jobsHandedBack: a client that closes hands its jobs back unspent, to another.
-func jobsHandedBack(t *testing.T, m *harness.Mesh) {
-	first, second := m.Connect(client.DrainWindow(0)), m.Connect()
+// jobsRequeued checks that a closing client's jobs go to another worker without consuming an
+// attempt.
+func jobsRequeued(t *testing.T, m *harness.Mesh) {
+	first, second := m.Connect(client.DrainTimeout(0)), m.Connect()
 	if _, err := first.Define(t.Context(), "long", client.QueueConfig{MaxRetries: 1, GroupField: "g"}); err != nil {
 		t.Fatal(err)
 	}
@@ -140,9 +140,9 @@ func jobsHandedBack(t *testing.T, m *harness.Mesh) {
 	if _, err := second.Enqueue(t.Context(), "long", "long::run", []byte(`{"g": 1}`)); err != nil {
 		t.Fatal(err)
 	}
-	harness.Receive(t, "the handler's begin", began)
+	harness.Receive(t, "the handler to start", began)
 	if _, err := second.Handle(t.Context(), protocol.DefaultNamespace, "long::run", func(ctx context.Context, _ []byte) ([]byte, error) {
-		ran <- client.JobOf(ctx)
+		ran <- client.JobFromContext(ctx)
 		return nil, nil
 	}); err != nil {
 		t.Fatal(err)
@@ -151,6 +151,6 @@ func jobsHandedBack(t *testing.T, m *harness.Mesh) {
 		t.Error(err)
 	}
 	if d := harness.Receive(t, "the job again", ran); d.Attempt != 1 {
-		t.Errorf("it is in attempt %d", d.Attempt)
+		t.Errorf("got attempt %d, want 1", d.Attempt)
 	}
 }

@@ -26,34 +26,34 @@ type interval struct{ begin, end time.Time }
 
 // message is the history of one message id.
 type message struct {
-	answered  bool      // its publish was confirmed
+	confirmed bool      // its publish was confirmed
 	sent      time.Time // when the first publish attempt began; zero if unconfirmed
 	lastRun   time.Time
 	runs      []run
-	discarded fate
+	discarded certainty
 }
 
-// run is one delivery, as its handler ended it.
+// run is one delivery and its outcome.
 type run struct {
 	generation, attempt int
 	outcome             protocol.Outcome
-	last                bool // the outcome used up what the message had
+	last                bool // the outcome dead-letters the message
 }
 
 func (r run) String() string {
 	return fmt.Sprintf("generation %d attempt %d %s", r.generation, r.attempt, r.outcome)
 }
 
-// fate says what is known of a request that may have been lost.
-type fate int
+// certainty records whether a request took effect, given that it or its reply may have been lost.
+type certainty int
 
 const (
-	never fate = iota
+	never certainty = iota
 	perhaps
 	surely
 )
 
-// NewAudit opens the book.
+// NewAudit returns an empty Audit.
 func NewAudit() *Audit { return &Audit{messages: make(map[string]*message)} }
 
 func (a *Audit) of(id string) *message {
@@ -70,7 +70,7 @@ func (a *Audit) Published(id string, sent time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	m := a.of(id)
-	m.answered, m.sent = true, sent
+	m.confirmed, m.sent = true, sent
 }
 
 // Fault calls inject, which must cause one fault and return once messages flow again.
@@ -83,14 +83,14 @@ func (a *Audit) Fault(inject func()) {
 	a.faults = append(a.faults, interval{begin, time.Now()})
 }
 
-// Ran notes how a handler ends a delivery, just before it does.
-func (a *Audit) Ran(d *client.Delivery, o protocol.Outcome) {
-	a.Told(Event{ID: d.ID, Attempt: d.Attempt, MaxRetries: d.MaxRetries, Generation: d.Generation, Outcome: o})
+// RecordOutcome records the outcome of a delivery. Call it just before the handler returns.
+func (a *Audit) RecordOutcome(d *client.Delivery, o protocol.Outcome) {
+	a.RecordEvent(Event{ID: d.ID, Attempt: d.Attempt, MaxRetries: d.MaxRetries, Generation: d.Generation, Outcome: o})
 }
 
-// Told is Ran for a worker process: what it told before it was killed counts,
-// the mesh may have heard it.
-func (a *Audit) Told(e Event) {
+// RecordEvent is like RecordOutcome for a worker process. An outcome reported just before a kill
+// counts, because the mesh may have received it.
+func (a *Audit) RecordEvent(e Event) {
 	if e.Outcome == "" {
 		return
 	}
@@ -102,21 +102,21 @@ func (a *Audit) Told(e Event) {
 	m.lastRun = time.Now()
 }
 
-// Discarding notes that a discard of the message is asked for.
+// Discarding records that a discard of the message is being requested.
 func (a *Audit) Discarding(id string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.of(id).discarded = max(a.of(id).discarded, perhaps)
 }
 
-// Discarded notes that the mesh has said it discarded the message.
+// Discarded records that the mesh confirmed the discard of the message.
 func (a *Audit) Discarded(id string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.of(id).discarded = surely
 }
 
-// Runs is how many deliveries have been handled.
+// Runs returns the number of handled deliveries.
 func (a *Audit) Runs() int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -127,16 +127,16 @@ func (a *Audit) Runs() int {
 	return n
 }
 
-// Verdict is what an audit counted.
-type Verdict struct {
-	Answered     int // messages whose publish was answered
-	Unanswered   int // that were stored all the same
-	Runs         int // deliveries handled
-	Repeated     int // of them a second time with the same attempt
-	Acknowledged int // messages that ended so, or
+// AuditResult holds the totals of an audit.
+type AuditResult struct {
+	Confirmed    int // messages whose publish was confirmed
+	Unconfirmed  int // messages that were stored without a confirmation
+	Runs         int // handled deliveries
+	Repeated     int // deliveries that repeated an attempt
+	Acknowledged int // this and the next two count messages by final state
 	Dead         int
 	Discarded    int
-	Redriven     int // times
+	Redriven     int // total number of redrives
 }
 
 // awaitCompletion waits until the mesh reports the execution idle and verifies that claim
@@ -144,7 +144,7 @@ type Verdict struct {
 // mesh's counts, which fails the test as a loss does.
 func (a *Audit) awaitCompletion(t testing.TB, m *Mesh, execution string) {
 	t.Helper()
-	m.AwaitRest(execution, 2*Guard)
+	m.AwaitIdle(execution, 2*Timeout)
 	if n := a.unfinished(); n > 0 {
 		poll(time.Minute, func() bool { return a.unfinished() == 0 })
 		t.Errorf("the mesh reported %s idle with %d messages unfinished; %d of them never finished", execution, n, a.unfinished())
@@ -156,7 +156,7 @@ func (a *Audit) unfinished() (n int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, m := range a.messages {
-		runs, _ := m.once()
+		runs, _ := m.distinctRuns()
 		if len(runs) == 0 || runs[len(runs)-1].outcome != protocol.Acknowledged && !runs[len(runs)-1].last {
 			n++
 		}
@@ -167,26 +167,26 @@ func (a *Audit) unfinished() (n int) {
 // Check waits for the execution to finish. It verifies that every confirmed message ended
 // in exactly one of the states acknowledged, dead and discarded, after a valid sequence of
 // attempts, and that the mesh's counters match the history.
-func (a *Audit) Check(t testing.TB, m *Mesh, execution string) Verdict {
+func (a *Audit) Check(t testing.TB, m *Mesh, execution string) AuditResult {
 	t.Helper()
 	a.awaitCompletion(t, m, execution)
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	dead := make(map[string][]protocol.DeadLetter)
 	for queue := range m.Queues(execution) {
-		for _, letter := range m.Dead(queue) {
-			dead[letter.MessageID] = append(dead[letter.MessageID], letter)
+		for _, deadLetter := range m.DeadLetters(queue) {
+			dead[deadLetter.MessageID] = append(dead[deadLetter.MessageID], deadLetter)
 		}
 	}
-	var v Verdict
+	var v AuditResult
 	for id, message := range a.messages {
 		if fault := message.settle(&v, dead[id]); fault != "" {
-			t.Errorf("message %s (answered: %v, runs: %v, dead letters: %+v): %s", id, message.answered, message.runs, dead[id], fault)
+			t.Errorf("message %s (confirmed: %v, runs: %v, dead letters: %+v): %s", id, message.confirmed, message.runs, dead[id], fault)
 		}
 		delete(dead, id)
 	}
-	for id, letters := range dead {
-		t.Errorf("message %s is dead and was never handled: %+v", id, letters)
+	for id, deadLetters := range dead {
+		t.Errorf("message %s is dead and was never handled: %+v", id, deadLetters)
 	}
 	a.compare(t, v, m.Queues(execution))
 	return v
@@ -202,16 +202,16 @@ func (a *Audit) CheckAtLeastOnce(t testing.TB, m *Mesh, execution string) {
 	defer a.mu.Unlock()
 	dead := make(map[string]bool)
 	for queue := range m.Queues(execution) {
-		for _, letter := range m.Dead(queue) {
-			dead[letter.MessageID] = true
+		for _, deadLetter := range m.DeadLetters(queue) {
+			dead[deadLetter.MessageID] = true
 		}
 	}
 	duplicates := 0
 	for id, message := range a.messages {
-		_, repeated := message.once()
+		_, repeated := message.distinctRuns()
 		duplicates += repeated
-		if fault := cmp.Or(message.kept(dead[id]), message.excessDuplicates(a.faults)); fault != "" {
-			t.Errorf("message %s (answered: %v, runs: %v, dead: %v): %s", id, message.answered, message.runs, dead[id], fault)
+		if fault := cmp.Or(message.checkNotLost(dead[id]), message.excessDuplicates(a.faults)); fault != "" {
+			t.Errorf("message %s (confirmed: %v, runs: %v, dead: %v): %s", id, message.confirmed, message.runs, dead[id], fault)
 		}
 	}
 	t.Logf("%d messages, %d faults, %d duplicate deliveries", len(a.messages), len(a.faults), duplicates)
@@ -240,12 +240,12 @@ func (m *message) excessDuplicates(faults []interval) string {
 	return ""
 }
 
-func (m *message) kept(dead bool) (fault string) {
+func (m *message) checkNotLost(dead bool) (fault string) {
 	if len(m.runs) == 0 {
-		return "lost: it was answered and never came"
+		return "lost: confirmed but never delivered"
 	}
-	runs, _ := m.once()
-	if fault := order(runs); fault != "" {
+	runs, _ := m.distinctRuns()
+	if fault := checkOrder(runs); fault != "" {
 		return fault
 	}
 	if runs[len(runs)-1].outcome != protocol.Acknowledged && !dead && m.discarded == never {
@@ -254,43 +254,43 @@ func (m *message) kept(dead bool) (fault string) {
 	return ""
 }
 
-// settle counts the message and says what is wrong with it, if anything is.
-func (m *message) settle(v *Verdict, letters []protocol.DeadLetter) (fault string) {
-	if m.answered {
-		v.Answered++
+// settle adds the message to v and describes its violation, if any.
+func (m *message) settle(v *AuditResult, deadLetters []protocol.DeadLetter) (fault string) {
+	if m.confirmed {
+		v.Confirmed++
 	} else {
-		v.Unanswered++
+		v.Unconfirmed++
 	}
 	v.Runs += len(m.runs)
 	if len(m.runs) == 0 {
-		return "lost: it was answered and never came"
+		return "lost: confirmed but never delivered"
 	}
-	runs, repeated := m.once()
+	runs, repeated := m.distinctRuns()
 	v.Repeated += repeated
-	if fault := order(runs); fault != "" {
+	if fault := checkOrder(runs); fault != "" {
 		return fault
 	}
 	last := runs[len(runs)-1]
 	v.Redriven += last.generation
-	return m.place(v, last, letters)
+	return m.checkFinalState(v, last, deadLetters)
 }
 
-// place decides where the message has ended.
-func (m *message) place(v *Verdict, last run, letters []protocol.DeadLetter) (fault string) {
+// checkFinalState counts the message's final state and describes an inconsistency, if any.
+func (m *message) checkFinalState(v *AuditResult, last run, deadLetters []protocol.DeadLetter) (fault string) {
 	switch {
-	case len(letters) > 1:
-		return "twice dead"
-	case last.outcome == protocol.Acknowledged && len(letters) > 0:
+	case len(deadLetters) > 1:
+		return "dead-lettered twice"
+	case last.outcome == protocol.Acknowledged && len(deadLetters) > 0:
 		return "dead although it was acknowledged"
 	case last.outcome == protocol.Acknowledged && m.discarded == surely:
 		return "handled after it was discarded"
 	case last.outcome == protocol.Acknowledged:
 		v.Acknowledged++
-	case len(letters) > 0 && m.discarded == surely:
+	case len(deadLetters) > 0 && m.discarded == surely:
 		return "dead although it was discarded"
-	case len(letters) > 0:
+	case len(deadLetters) > 0:
 		v.Dead++
-		return agrees(letters[0], last)
+		return checkDeadLetter(deadLetters[0], last)
 	case m.discarded == never:
 		return "lost: its last delivery was not acknowledged, and it is not dead"
 	default:
@@ -299,19 +299,20 @@ func (m *message) place(v *Verdict, last run, letters []protocol.DeadLetter) (fa
 	return ""
 }
 
-// agrees compares a dead letter with the last delivery.
-func agrees(letter protocol.DeadLetter, last run) (fault string) {
-	if int(letter.Generation) != last.generation || int(letter.Attempts) != last.attempt || !last.last {
-		return "the dead letter is not of the last delivery"
+// checkDeadLetter verifies that a dead letter matches the last delivery.
+func checkDeadLetter(deadLetter protocol.DeadLetter, last run) (fault string) {
+	if int(deadLetter.Generation) != last.generation || int(deadLetter.Attempts) != last.attempt || !last.last {
+		return "the dead letter does not match the last delivery"
 	}
 	return ""
 }
 
-// once leaves out deliveries that came again because their answer was lost.
-func (m *message) once() (runs []run, repeated int) {
+// distinctRuns returns the runs without requeues and without the redeliveries caused by a lost
+// outcome.
+func (m *message) distinctRuns() (runs []run, repeated int) {
 	for _, r := range m.runs {
 		if r.outcome == protocol.Cancelled {
-			continue // handed back: the same attempt comes again
+			continue // requeued, so the same attempt is delivered again
 		}
 		if slices.Contains(runs, r) {
 			repeated++
@@ -322,10 +323,10 @@ func (m *message) once() (runs []run, repeated int) {
 	return runs, repeated
 }
 
-// order says where a row of deliveries is not what the rules allow: attempts
-// count up from 1, each after a failure, and so do generations, each after the
-// last allowed failure or a rejection.
-func order(runs []run) (fault string) {
+// checkOrder describes the first invalid step in a sequence of deliveries. Attempts start at 1 and
+// increase after each failure. The generation increases after a rejection or the last allowed
+// failure.
+func checkOrder(runs []run) (fault string) {
 	expected := run{generation: 0, attempt: 1}
 	for i, r := range runs {
 		if r.generation != expected.generation || r.attempt != expected.attempt {
@@ -337,15 +338,15 @@ func order(runs []run) (fault string) {
 			expected = run{generation: r.generation + 1, attempt: 1}
 		case r.outcome == protocol.Failed:
 			expected = run{generation: r.generation, attempt: r.attempt + 1}
-		default: // nothing may follow
+		default: // no further delivery is valid
 			expected = run{}
 		}
 	}
 	return ""
 }
 
-// compare checks the mesh's own counts.
-func (a *Audit) compare(t testing.TB, v Verdict, queues map[string]protocol.QueueInfo) {
+// compare checks the mesh's counters against the audit's totals.
+func (a *Audit) compare(t testing.TB, v AuditResult, queues map[string]protocol.QueueInfo) {
 	t.Helper()
 	count := make(map[string]int)
 	for _, q := range queues {
@@ -356,13 +357,13 @@ func (a *Audit) compare(t testing.TB, v Verdict, queues map[string]protocol.Queu
 	}
 	for name, want := range map[string]int{
 		"dead":                     v.Dead,
-		protocol.CountPublished:    v.Answered + v.Unanswered,
+		protocol.CountPublished:    v.Confirmed + v.Unconfirmed,
 		protocol.CountAcknowledged: v.Acknowledged,
 		protocol.CountDiscarded:    v.Discarded,
 		protocol.CountRedriven:     v.Redriven,
 	} {
 		if count[name] != want {
-			t.Errorf("the mesh has counted %d %s, the workers saw %d (all counts: %v)", count[name], name, want, count)
+			t.Errorf("the mesh counted %d %s, the workers recorded %d (all counts: %v)", count[name], name, want, count)
 		}
 	}
 }

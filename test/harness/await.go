@@ -6,50 +6,49 @@ import (
 )
 
 const (
-	lookEvery = 10 * time.Millisecond  // where a look costs nothing
-	lookAtAll = 100 * time.Millisecond // whatever it costs
+	minPollInterval = 10 * time.Millisecond  // for cheap conditions
+	maxPollInterval = 100 * time.Millisecond // for expensive conditions
 )
 
-// Await returns once there says so; it fails the test if that takes longer than
-// Guard.
-func Await(t testing.TB, what string, there func() bool) {
+// Await polls until cond returns true. It fails the test after Timeout.
+func Await(t testing.TB, what string, cond func() bool) {
 	t.Helper()
-	AwaitWithin(t, Guard, what, there)
+	AwaitWithin(t, Timeout, what, cond)
 }
 
-// AwaitWithin is Await with a time of its own.
-func AwaitWithin(t testing.TB, within time.Duration, what string, there func() bool) {
+// AwaitWithin is like Await with a custom timeout.
+func AwaitWithin(t testing.TB, within time.Duration, what string, cond func() bool) {
 	t.Helper()
-	if !poll(within, there) {
-		t.Fatalf("after %v still not: %s", within, what)
+	if !poll(within, cond) {
+		t.Fatalf("timed out after %v waiting for: %s", within, what)
 	}
 }
 
-// poll looks again and again until there says so, at most that long. It waits about
-// as long as a look takes, so that it leaves the machine to what it waits for.
-func poll(within time.Duration, there func() bool) bool {
+// poll reports whether cond returns true within the timeout. Between calls it sleeps about as long
+// as the last call took, to leave CPU time for the system under test.
+func poll(within time.Duration, cond func() bool) bool {
 	deadline := time.NewTimer(within)
 	defer deadline.Stop()
 	for {
 		began := time.Now()
-		if there() {
+		if cond() {
 			return true
 		}
 		select {
-		case <-time.After(min(max(time.Since(began), lookEvery), lookAtAll)):
+		case <-time.After(min(max(time.Since(began), minPollInterval), maxPollInterval)):
 		case <-deadline.C:
-			return there()
+			return cond()
 		}
 	}
 }
 
-// Receive is the next of a channel.
+// Receive returns the next value from c. It fails the test after Timeout.
 func Receive[T any](t testing.TB, what string, c <-chan T) T {
 	t.Helper()
-	return ReceiveWithin(t, Guard, what, c)
+	return ReceiveWithin(t, Timeout, what, c)
 }
 
-// ReceiveWithin is Receive with a time of its own.
+// ReceiveWithin is like Receive with a custom timeout.
 func ReceiveWithin[T any](t testing.TB, within time.Duration, what string, c <-chan T) T {
 	t.Helper()
 	deadline := time.NewTimer(within)
@@ -58,13 +57,13 @@ func ReceiveWithin[T any](t testing.TB, within time.Duration, what string, c <-c
 	case v := <-c:
 		return v
 	case <-deadline.C:
-		t.Fatalf("after %v nothing came: %s", within, what)
+		t.Fatalf("timed out after %v waiting to receive: %s", within, what)
 		panic("unreachable")
 	}
 }
 
-// Wait waits for a time that is part of what is tested, such as how long a
-// handler runs or a process is left alone.
+// Wait sleeps for d. Use it only when the duration is part of the scenario, such as how long a
+// handler runs.
 func Wait(t testing.TB, d time.Duration) {
 	t.Helper()
 	timer := time.NewTimer(d)

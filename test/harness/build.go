@@ -9,7 +9,7 @@ import (
 	"sync"
 	"testing"
 
-	// What the program is made of, so that the test cache notices a change.
+	// These imports make a change to the programs invalidate cached test results.
 	_ "github.com/waybill-mq/waybill/cmd/waybill/cli"
 	_ "github.com/waybill-mq/waybill/internal/daemon"
 )
@@ -19,8 +19,8 @@ const (
 	program = module + "cmd/waybill"
 )
 
-// Binary is the path of the waybill program, which is built if it is not up to
-// date, with the race detector if the tests have it (but see WithoutRace).
+// Binary returns the path of the waybill program, building it if necessary. The build uses the race
+// detector if the tests do, unless WithoutRace was called.
 func Binary(t testing.TB) string {
 	t.Helper()
 	path, err := built()
@@ -35,7 +35,7 @@ var (
 	builtDir string
 )
 
-// ServiceBinary is the path of a service's own program, built likewise.
+// ServiceBinary is like Binary for a standalone service program.
 func ServiceBinary(t testing.TB, service string) string {
 	t.Helper()
 	dir, err := builtServices()
@@ -58,9 +58,9 @@ var builtServices = sync.OnceValues(func() (string, error) {
 	return build(programs...)
 })
 
-// build builds programs and links them into the directory that removeBuilt removes.
-// They are built in bin, where the tests of every package find them up to date; what
-// a test runs stays as it was, though, when the next one builds them anew.
+// build builds programs in a directory under bin that all test packages share. It hard-links them
+// into a private directory, so that a rebuild by another package does not affect running tests.
+// removeBuilt deletes the private directory.
 func build(programs ...string) (dir string, err error) {
 	builtMu.Lock()
 	defer builtMu.Unlock()
@@ -68,7 +68,7 @@ func build(programs ...string) (dir string, err error) {
 	if err != nil {
 		return "", err
 	}
-	lock, err := locked(filepath.Join(shared, "lock"))
+	lock, err := lockFile(filepath.Join(shared, "lock"))
 	if err != nil {
 		return "", err
 	}
@@ -93,11 +93,11 @@ func build(programs ...string) (dir string, err error) {
 	return builtDir, nil
 }
 
-// sharedDir is where the programs of this kind are built, for every test binary.
+// sharedDir returns the build directory shared by all test binaries. Race builds have their own.
 func sharedDir() (string, error) {
 	module, err := exec.Command("go", "env", "GOMOD").Output()
 	if err != nil {
-		return "", fmt.Errorf("finding the module of the tests: %w", err)
+		return "", fmt.Errorf("failed to locate the test module: %w", err)
 	}
 	kind := "plain"
 	if racePrograms {

@@ -12,8 +12,8 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 )
 
-// Cluster is a mesh of separate services on a cluster of three NATS servers in
-// this process, which keep what is stored three times.
+// Cluster is a mesh of separate services on an in-process cluster of three NATS servers, with three
+// replicas of all data.
 type Cluster struct {
 	*Separate
 
@@ -23,8 +23,8 @@ type Cluster struct {
 
 const clusterSize = 3
 
-// StartCluster is StartSeparate on such a cluster.
-func StartCluster(t testing.TB, copies map[string]int) *Cluster {
+// StartCluster is like StartSeparate but uses a NATS cluster.
+func StartCluster(t testing.TB, instances map[string]int) *Cluster {
 	t.Helper()
 	c := &Cluster{Separate: newSeparate(t, "")}
 	const host = "127.0.0.1"
@@ -38,14 +38,14 @@ func StartCluster(t testing.TB, copies map[string]int) *Cluster {
 	for i, port := range ports {
 		o := &server.Options{
 			ServerName: "n" + strconv.Itoa(i+1), Host: host, Port: FreePort(t), NoSigs: true, NoLog: true, MaxPayload: 8 << 20,
-			JetStream: true, StoreDir: t.TempDir(), SyncInterval: time.Minute, // three copies are safe enough
+			JetStream: true, StoreDir: t.TempDir(), SyncInterval: time.Minute, // replication provides the durability
 			Cluster: server.ClusterOpts{Name: "c", Host: host, Port: port}, Routes: routes,
 		}
 		c.options = append(c.options, o)
 		c.servers = append(c.servers, c.server(o))
 		urls[i] = natsAt(host, o.Port).String()
 	}
-	Await(t, "the NATS cluster has a leader", c.led)
+	Await(t, "the NATS cluster has a leader", c.hasLeader)
 	c.URL = strings.Join(urls, ",")
 	c.connect()
 	for _, service := range Services {
@@ -53,11 +53,11 @@ func StartCluster(t testing.TB, copies map[string]int) *Cluster {
 		if service != "gateway" {
 			args = []string{"--replicas", strconv.Itoa(clusterSize)}
 		}
-		for i := range max(copies[service], 1) {
+		for i := range max(instances[service], 1) {
 			c.Add(service, fmt.Sprintf("%s-%d", service, i+1), args...)
 		}
 	}
-	c.HTTP = c.instances["gateway-1"].web()
+	c.HTTP = c.instances["gateway-1"].httpURL()
 	c.AwaitReady()
 	return c
 }
@@ -72,13 +72,13 @@ func (c *Cluster) server(o *server.Options) *server.Server {
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	go s.Start() // until its end, which the test waits for
+	go s.Start() // the cleanup below waits for shutdown
 	c.t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
 	return s
 }
 
-// led says whether all servers belong to the cluster, and it has a leader.
-func (c *Cluster) led() bool {
+// hasLeader reports whether the cluster has a JetStream leader and all servers have joined.
+func (c *Cluster) hasLeader() bool {
 	for _, s := range c.servers {
 		if s.Running() && s.JetStreamIsLeader() {
 			return len(s.JetStreamClusterPeers()) == clusterSize
@@ -87,7 +87,7 @@ func (c *Cluster) led() bool {
 	return false
 }
 
-// LeaderOf is the number of the server that leads a stream.
+// LeaderOf returns the index of the server that leads a stream.
 func (c *Cluster) LeaderOf(stream string) int {
 	c.t.Helper()
 	leader := -1
@@ -102,21 +102,20 @@ func (c *Cluster) LeaderOf(stream string) int {
 	return leader
 }
 
-// StopServer ends a server without a word to its clients, and StartServer
-// starts it again.
+// StopServer shuts down server i without notifying its clients.
 func (c *Cluster) StopServer(i int) {
 	c.servers[i].Shutdown()
 	c.servers[i].WaitForShutdown()
 }
 
-// StartServer starts a server that was stopped, on its data and its ports.
+// StartServer restarts a stopped server with the same data and ports.
 func (c *Cluster) StartServer(i int) {
 	c.t.Helper()
 	c.servers[i] = c.server(c.options[i])
-	Await(c.t, "the cluster is whole", c.led)
+	Await(c.t, "all servers have joined the cluster", c.hasLeader)
 }
 
-// FreePort is a port that was free a moment ago.
+// FreePort returns a port that was free at the time of the call.
 func FreePort(t testing.TB) int {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

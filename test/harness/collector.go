@@ -20,16 +20,16 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Span is one that was exported, with its ids as text.
+// Span is an exported span, with its IDs in hexadecimal.
 type Span struct {
 	*otlp.Span
 
 	Service           string
 	Trace, ID, Parent string
-	Linked            []string // spans' ids, in order
+	Linked            []string // IDs of the linked spans, in order
 }
 
-// Attribute is the text or number of one of the span's attributes.
+// Attribute returns the string or integer value of an attribute, or nil if it is not set.
 func (s *Span) Attribute(key string) any { return attribute(s.GetAttributes(), key) }
 
 func attribute(all []*common.KeyValue, key string) any {
@@ -45,14 +45,14 @@ func attribute(all []*common.KeyValue, key string) any {
 	return nil
 }
 
-// Collector takes what programs export over OTLP/HTTP.
+// Collector receives spans over OTLP/HTTP.
 type Collector struct {
 	mu    sync.Mutex
 	spans []*Span
 }
 
-// StartCollector starts one and has the programs that the test starts from now
-// on export to it, soon.
+// StartCollector starts a Collector and sets the environment so that programs started later by the
+// test export to it.
 func StartCollector(t *testing.T) *Collector {
 	t.Helper()
 	c := &Collector{}
@@ -64,7 +64,8 @@ func StartCollector(t *testing.T) *Collector {
 	return c
 }
 
-// TracerProvider has a client of the test's export to the collector too.
+// TracerProvider returns a provider that exports the spans of an in-process client to the
+// collector.
 func TracerProvider(t *testing.T) *sdk.TracerProvider {
 	t.Helper()
 	exporter, err := otlptracehttp.New(t.Context())
@@ -82,9 +83,9 @@ func TracerProvider(t *testing.T) *sdk.TracerProvider {
 
 // ServeHTTP implements http.Handler.
 func (c *Collector) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	request, err := exported(r)
+	request, err := decodeExport(r)
 	if r.URL.Path != "/v1/traces" || err != nil {
-		http.Error(w, "only traces are taken", http.StatusBadRequest)
+		http.Error(w, "only traces are accepted", http.StatusBadRequest)
 		return
 	}
 	c.mu.Lock()
@@ -99,7 +100,7 @@ func (c *Collector) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func exported(r *http.Request) (*collect.ExportTraceServiceRequest, error) {
+func decodeExport(r *http.Request) (*collect.ExportTraceServiceRequest, error) {
 	var body io.Reader = r.Body
 	if r.Header.Get("Content-Encoding") == "gzip" {
 		unzipped, err := gzip.NewReader(r.Body)
@@ -127,8 +128,8 @@ func spanOf(service string, s *otlp.Span) *Span {
 	return one
 }
 
-// Of are the spans of a trace whose names begin so, in the order they began.
-func (c *Collector) Of(trace, name string) []*Span {
+// Spans returns the spans of a trace whose names start with name, ordered by start time.
+func (c *Collector) Spans(trace, name string) []*Span {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var found []*Span
@@ -141,21 +142,21 @@ func (c *Collector) Of(trace, name string) []*Span {
 	return found
 }
 
-// Await is Of, once there are that many.
+// Await is like Spans but waits for n spans. It fails the test if there are more.
 func (c *Collector) Await(t *testing.T, n int, trace, name string) []*Span {
 	t.Helper()
 	var found []*Span
 	Await(t, name+" is exported", func() bool {
-		found = c.Of(trace, name)
+		found = c.Spans(trace, name)
 		return len(found) >= n
 	})
 	if len(found) != n {
-		t.Errorf("%d spans %q in %s, want %d", len(found), name, trace, n)
+		t.Errorf("got %d spans %q in trace %s, want %d", len(found), name, trace, n)
 	}
 	return found
 }
 
-// All are those of every trace.
+// All returns the spans of all traces.
 func (c *Collector) All() []*Span {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -4,14 +4,15 @@ import (
 	"encoding/json"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Configuration is a file with this text.
-func Configuration(t testing.TB, text string) string {
+// WriteConfig writes text to a temporary configuration file and returns its path.
+func WriteConfig(t testing.TB, text string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "waybill.yaml")
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -20,15 +21,18 @@ func Configuration(t testing.TB, text string) string {
 	return path
 }
 
-// Apply has the mesh work as a configuration says, or ends the test. A broker that does
-// not answer in time, as a new one on a busy machine, is asked again.
-func (m *Mesh) Apply(text string) Command {
+// unresponsive matches the errors about a broker or service that did not respond in time.
+var unresponsive = regexp.MustCompile(`no response from|not respond|does not answer`)
+
+// Apply applies a configuration or fails the test. It retries if a broker does not respond in time,
+// which can happen to a new broker on a busy machine.
+func (m *Mesh) Apply(text string) CommandResult {
 	m.t.Helper()
-	file := Configuration(m.t, text)
-	var applied Command
-	poll(Guard, func() bool {
+	file := WriteConfig(m.t, text)
+	var applied CommandResult
+	poll(Timeout, func() bool {
 		applied = m.Run("config", "apply", file)
-		return applied.Code == 0 || !strings.Contains(applied.Stderr, "does not answer")
+		return applied.Code == 0 || !unresponsive.MatchString(applied.Stderr)
 	})
 	if applied.Code != 0 {
 		m.t.Fatalf("applying\n%s: %+v", text, applied)
@@ -36,17 +40,17 @@ func (m *Mesh) Apply(text string) Command {
 	return applied
 }
 
-// Refuses has the mesh refuse to work as a configuration says, with a code and words of
-// the reason.
-func (m *Mesh) Refuses(what, text string, code protocol.Code, says string) {
+// CheckConfigRejected fails the test unless applying the configuration fails with the given code
+// and an error that contains wantText.
+func (m *Mesh) CheckConfigRejected(what, text string, code protocol.Code, wantText string) {
 	m.t.Helper()
-	refused := m.Run("config", "apply", "--replace", Configuration(m.t, text))
-	if refused.Code == 0 || !strings.Contains(refused.Stderr, string(code)) || !strings.Contains(refused.Stderr, says) || strings.Contains(refused.Stderr, "<") {
-		m.t.Errorf("%s: %+v; want %s and %q", what, refused, code, says)
+	refused := m.Run("config", "apply", "--replace", WriteConfig(m.t, text))
+	if refused.Code == 0 || !strings.Contains(refused.Stderr, string(code)) || !strings.Contains(refused.Stderr, wantText) || strings.Contains(refused.Stderr, "<") {
+		m.t.Errorf("%s: %+v; want %s and %q", what, refused, code, wantText)
 	}
 }
 
-// Brokers are those of the mesh by name.
+// Brokers returns the mesh's brokers by name.
 func (m *Mesh) Brokers() map[string]protocol.BrokerInfo {
 	m.t.Helper()
 	listed := m.Run("broker", "ls", "--json")

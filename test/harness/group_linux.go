@@ -2,8 +2,8 @@ package harness
 
 import "syscall"
 
-// ownGroup lets a process and its children be killed together, also if the
-// test binary is.
+// ownGroup puts a process in its own process group, so that it can be killed together with its
+// children. The process is also killed if the test binary dies.
 func ownGroup() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 }

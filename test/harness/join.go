@@ -10,32 +10,31 @@ import (
 	"github.com/waybill-mq/waybill/services/router"
 )
 
-// JoinRouter starts one more router, in this process and until the test ends, beside
-// that of a mesh. It returns the mesh as one that has two, once they share the lanes
-// evenly.
+// JoinRouter adds an in-process router to the mesh until the test ends. It waits until the two
+// routers share the shards evenly and returns a view of the mesh that expects both.
 func (m *Mesh) JoinRouter(name string) *Separate {
 	m.t.Helper()
 	s, err := router.New(router.Options{
-		Mesh: mesh.ConnectOptions{URL: m.URL}, Instance: name, Configured: true, Drain: time.Second,
+		Mesh: mesh.ConnectOptions{URL: m.URL}, Instance: name, UseRegistryConfig: true, DrainTimeout: time.Second,
 		Logger: slog.New(slog.NewTextHandler(m.t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})),
 	})
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), Guard)
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	defer cancel()
 	if err := s.Start(ctx); err != nil {
 		m.t.Fatal(err)
 	}
 	m.t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), Guard)
+		ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 		defer cancel()
 		if err := s.Stop(ctx); err != nil {
 			m.t.Errorf("stopping %s: %v", name, err)
 		}
 	})
 	shared := *m
-	shared.copies = func(service string) int {
+	shared.instanceCount = func(service string) int {
 		if service == "router" {
 			return 2
 		}
@@ -46,10 +45,10 @@ func (m *Mesh) JoinRouter(name string) *Separate {
 	return both
 }
 
-// Counted is a counter over all instances of all services.
-func (m *Separate) Counted(counter string) (n uint64) {
+// Counter returns the sum of a counter over all instances of all services.
+func (m *Separate) Counter(counter string) (n uint64) {
 	m.t.Helper()
-	for _, s := range gather[protocol.Stats](m.Mesh, protocol.SubjectStats, protocol.Empty{}, askTimeout, m.answering()) {
+	for _, s := range gather[protocol.Stats](m.Mesh, protocol.SubjectStats, protocol.Empty{}, requestTimeout, m.totalInstances()) {
 		n += s.Counters[counter]
 	}
 	return n

@@ -18,14 +18,14 @@ func NewLink(t testing.TB, address string) *Link {
 // Address returns the HOST:PORT that reaches the broker through the link.
 func (l *Link) Address() string { return l.proxy.Address() }
 
-// Cut closes every connection and rejects new ones until Mend.
-func (l *Link) Cut() { l.proxy.Part() }
+// Cut closes every connection and rejects new ones until Restore.
+func (l *Link) Cut() { l.proxy.Partition() }
 
 // HalfOpen drops all data in both directions without closing any connection, as if the
 // peer had lost power.
 func (l *Link) HalfOpen() {
-	l.proxy.Swallow(ToMesh)
-	l.proxy.Swallow(FromMesh)
+	l.proxy.Blackhole(ToMesh)
+	l.proxy.Blackhole(FromMesh)
 }
 
 // Slow adds latency and limits each connection to kilobytes per second, in both directions.
@@ -35,20 +35,20 @@ func (l *Link) Slow(milliseconds, kilobytes int) {
 	l.proxy.shape(FromMesh, slow)
 }
 
-// Narrow limits the data from the broker to kilobytes per second on each connection.
-func (l *Link) Narrow(kilobytes int) { l.proxy.shape(FromMesh, shaping{rate: kilobytes * 1000}) }
+// Throttle limits the data from the broker to kilobytes per second on each connection.
+func (l *Link) Throttle(kilobytes int) { l.proxy.shape(FromMesh, shaping{rate: kilobytes * 1000}) }
 
 // CutAfter closes each connection after the broker has sent that many more bytes on it.
 func (l *Link) CutAfter(bytes int) { l.proxy.shape(FromMesh, shaping{limit: bytes}) }
 
-// Mend removes all faults. It closes half-open connections, because they have lost data.
-func (l *Link) Mend() {
+// Restore removes all faults. It closes half-open connections, because they have lost data.
+func (l *Link) Restore() {
 	l.proxy.mu.Lock()
-	if l.proxy.swallow != [2]bool{} {
+	if l.proxy.blackholed != [2]bool{} {
 		l.proxy.cut()
 	}
 	l.proxy.mu.Unlock()
-	l.proxy.Join()
+	l.proxy.Heal()
 }
 
 // shaping degrades one direction of every connection. The zero value has no effect.

@@ -13,9 +13,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Load publishes to one queue all the time, and handles what comes: one of ten
-// messages is rejected, half of them fail first. It is for a mesh whose broker, or
-// the way to it, fails meanwhile.
+// Load continuously publishes to one queue and handles the messages. It rejects one message in ten
+// and fails half of them on the first attempt. Tests run it while injecting broker or network
+// faults.
 type Load struct {
 	t         testing.TB
 	mesh      *Mesh
@@ -24,26 +24,26 @@ type Load struct {
 	delay     time.Duration
 	audit     *Audit
 
-	failed             sync.Map // when, by id
+	failed             sync.Map // time of the first failure, by message ID
 	published, handled atomic.Int64
 	stop               context.CancelFunc
 	running            sync.WaitGroup
 }
 
 const (
-	routeOfLoad      = "tasks"
-	publishersOfLoad = 4
+	loadRoute      = "tasks"
+	loadPublishers = 4
 )
 
-// BeginLoad begins one on the route tasks of an execution, where what fails waits for a
-// delay at least.
-func BeginLoad(t testing.TB, m *Mesh, execution string, delay time.Duration, opts ...client.WorkOption) *Load {
+// StartLoad starts a Load on the route "tasks" of an execution. The test fails if a retry arrives
+// sooner than delay.
+func StartLoad(t testing.TB, m *Mesh, execution string, delay time.Duration, opts ...client.WorkOption) *Load {
 	t.Helper()
 	l := &Load{t: t, mesh: m, client: m.Connect(), execution: execution, delay: delay, audit: NewAudit()}
 	ctx, stop := context.WithCancel(t.Context())
 	l.stop = stop
-	Work(t, l.client, execution, routeOfLoad, l.handle, append(opts, client.Concurrency(50))...)
-	for range publishersOfLoad {
+	Work(t, l.client, execution, loadRoute, l.handle, append(opts, client.Concurrency(50))...)
+	for range loadPublishers {
 		l.running.Go(func() { l.publish(ctx) })
 	}
 	t.Cleanup(l.end)
@@ -53,8 +53,8 @@ func BeginLoad(t testing.TB, m *Mesh, execution string, delay time.Duration, opt
 func (l *Load) publish(ctx context.Context) {
 	for n := 0; ctx.Err() == nil; n++ {
 		sent := time.Now()
-		try, cancel := context.WithTimeout(ctx, 5*time.Second)
-		r, err := l.client.Publish(try, client.Queue(l.execution, routeOfLoad), []byte(strconv.Itoa(n%10)))
+		attemptCtx, cancel := context.WithTimeout(ctx, 5*time.Second)
+		r, err := l.client.Publish(attemptCtx, client.Queue(l.execution, loadRoute), []byte(strconv.Itoa(n%10)))
 		cancel()
 		if err == nil {
 			l.audit.Published(r.MessageID, sent)
@@ -63,33 +63,33 @@ func (l *Load) publish(ctx context.Context) {
 	}
 }
 
-var errOfLoad = errors.New("not yet")
+var errLoad = errors.New("not yet")
 
 func (l *Load) handle(_ context.Context, d *client.Delivery) error {
 	rejected, fails := d.Data[0] == '3', d.Data[0]%2 == 0 // an even digit
 	switch {
 	case rejected:
-		l.audit.Ran(d, protocol.Rejected)
-		return client.Reject(errOfLoad)
+		l.audit.RecordOutcome(d, protocol.Rejected)
+		return client.Reject(errLoad)
 	case fails && d.Attempt == 1:
 		l.failed.LoadOrStore(d.ID, time.Now())
-		l.audit.Ran(d, protocol.Failed)
-		return errOfLoad
+		l.audit.RecordOutcome(d, protocol.Failed)
+		return errLoad
 	case d.Attempt == 2:
 		if at, known := l.failed.Load(d.ID); known && time.Since(at.(time.Time)) < l.delay {
-			l.t.Errorf("%s comes %v after it failed, its delay is %v", d.ID, time.Since(at.(time.Time)), l.delay)
+			l.t.Errorf("%s was retried after %v, want at least %v", d.ID, time.Since(at.(time.Time)), l.delay)
 		}
 	}
-	l.audit.Ran(d, protocol.Acknowledged)
+	l.audit.RecordOutcome(d, protocol.Acknowledged)
 	l.handled.Add(1)
 	return nil
 }
 
-// Progress waits until so many more are confirmed, and some handled.
+// Progress waits until n more publishes are confirmed and n/4 more messages are handled.
 func (l *Load) Progress(n int64) {
 	l.t.Helper()
 	published, handled := l.published.Load()+n, l.handled.Load()+n/4
-	AwaitWithin(l.t, 2*Guard, "messages to flow", func() bool {
+	AwaitWithin(l.t, 2*Timeout, "messages to flow", func() bool {
 		return l.published.Load() >= published && l.handled.Load() >= handled
 	})
 }
@@ -110,7 +110,7 @@ func (l *Load) end() {
 	l.running.Wait()
 }
 
-// Finish ends the load and looks for each message, once the mesh is at rest.
+// Finish stops the load, waits until the mesh is idle and verifies that no message was lost.
 func (l *Load) Finish() {
 	l.t.Helper()
 	l.end()

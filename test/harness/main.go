@@ -1,6 +1,5 @@
-// Package harness runs the mesh as its users do, as a process of its own, so
-// that tests can kill it, cut its connections, restart it on the same data, and
-// count what is left.
+// Package harness runs a mesh in child processes, as users do. Tests can kill it, cut its
+// connections, restart it on the same data and inspect the result.
 package harness
 
 import (
@@ -14,21 +13,20 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 )
 
-// Guard is only there so that a fault ends a test instead of hanging it.
-const Guard = 3 * time.Minute
+// Timeout keeps a failing test from hanging. No operation is expected to take this long.
+const Timeout = 3 * time.Minute
 
-// Main runs the tests of a package and fails them if a goroutine is left, other
-// than the options allow. In a child process of such a test it is the worker
-// that the test asked for.
+// Main runs a package's tests and fails if a goroutine leaks that the options do not allow. In a
+// child process started by StartWorker, it runs the worker instead.
 func Main(m *testing.M, allowed ...goleak.Option) {
 	if spec := os.Getenv(workerEnv); spec != "" {
 		os.Exit(workerMain(spec))
 	}
-	if err := os.Setenv("GORACE", os.Getenv("GORACE")+" atexit_sleep_ms=0"); err != nil { // else each program waits for a second before it ends
+	if err := os.Setenv("GORACE", os.Getenv("GORACE")+" atexit_sleep_ms=0"); err != nil { // otherwise race builds sleep for a second before exiting
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
-	meshtest.SideBySide()
+	meshtest.SetParallelism()
 	code := m.Run()
 	if err := removeBuilt(); err != nil {
 		fmt.Fprintln(os.Stderr, err)

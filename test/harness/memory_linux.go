@@ -8,13 +8,12 @@ import (
 	"testing"
 )
 
-// Memory is what a process holds, in bytes.
+// Memory is the resident memory of a process, in bytes.
 type Memory struct {
 	Now, Peak int64
 }
 
-// Memory reads what the process holds of the machine's memory (RSS), and the
-// most it has held. Only Linux tells.
+// Memory returns the current and peak RSS of the process. It is available only on Linux.
 func (p *Process) Memory() (m Memory) {
 	p.t.Helper()
 	f, err := os.Open("/proc/" + strconv.Itoa(p.PID()) + "/status")
@@ -32,12 +31,12 @@ func (p *Process) Memory() (m Memory) {
 		}
 	}
 	if m.Now == 0 || m.Peak == 0 {
-		p.t.Fatalf("%s does not say what memory it has", f.Name())
+		p.t.Fatalf("%s has no VmRSS or VmHWM", f.Name())
 	}
 	return m
 }
 
-// kibibytes reads "  123 kB".
+// kibibytes converts a value such as " 123 kB" to bytes.
 func kibibytes(t testing.TB, text string) int64 {
 	t.Helper()
 	n, err := strconv.ParseInt(strings.TrimSuffix(strings.TrimSpace(text), " kB"), 10, 64)

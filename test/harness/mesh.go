@@ -19,17 +19,17 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 )
 
-// Mesh is `waybill up` as a process of its own.
+// Mesh is `waybill up` running as a child process.
 type Mesh struct {
-	Data string // its data directory
-	URL  string // of its NATS, the same after a restart
-	HTTP string // of its gateway, likewise
+	Data string // the data directory
+	URL  string // the NATS URL; unchanged by restarts
+	HTTP string // the gateway URL; unchanged by restarts
 
-	t       testing.TB
-	args    []string
-	process *Process
-	nc      *nats.Conn
-	copies  func(service string) int // how many instances answer; nil: one of each
+	t             testing.TB
+	args          []string
+	process       *Process
+	nc            *nats.Conn
+	instanceCount func(service string) int // nil means one instance of each service
 }
 
 var (
@@ -37,15 +37,14 @@ var (
 	httpURL = regexp.MustCompile(`http://127\.0\.0\.1:\d+`)
 )
 
-// Start starts a mesh on a fresh data directory and free ports, with further
-// arguments of `waybill up`, and returns when it is ready. The mesh ends with
-// the test.
+// Start runs `waybill up` with the extra args, a new data directory and free ports, and waits until
+// it is ready. The mesh stops when the test ends.
 func Start(t testing.TB, args ...string) *Mesh {
 	t.Helper()
 	return StartOn(t, filepath.Join(t.TempDir(), "data"), args...)
 }
 
-// StartOn is Start on a data directory of the test's choice.
+// StartOn is like Start but uses the given data directory.
 func StartOn(t testing.TB, data string, args ...string) *Mesh {
 	t.Helper()
 	m := &Mesh{Data: data, t: t, args: args}
@@ -54,8 +53,8 @@ func StartOn(t testing.TB, data string, args ...string) *Mesh {
 	return m
 }
 
-// show tells what the mesh holds and has counted, if its test has failed.
-func (m *Mesh) show() {
+// logStateOnFailure logs the mesh's queues and brokers if the test has failed.
+func (m *Mesh) logStateOnFailure() {
 	if !m.t.Failed() || m.URL == "" || m.process.Ended() {
 		return
 	}
@@ -64,14 +63,14 @@ func (m *Mesh) show() {
 	for _, what := range []string{"queue", "broker"} {
 		cmd := exec.CommandContext(ctx, Binary(m.t), what, "ls", "--json")
 		cmd.Env = environment("WAYBILL_NATS=" + m.URL)
-		said, err := cmd.CombinedOutput()
-		said = bytes.Join(bytes.Fields(said), []byte(" ")) // thousands of lines would hide what has failed
-		m.t.Logf("in the end, %s ls says (%v):\n%s", what, err, said[:min(len(said), keepOutput)])
+		output, err := cmd.CombinedOutput()
+		output = bytes.Join(bytes.Fields(output), []byte(" ")) // thousands of lines would bury the failure
+		m.t.Logf("final output of %s ls (%v):\n%s", what, err, output[:min(len(output), keepOutput)])
 	}
 }
 
-// Up runs `waybill up` on a data directory and free ports, and does not expect
-// it to become a mesh.
+// Up runs `waybill up` with a data directory and free ports, without waiting for readiness. Use it
+// to test startup failures.
 func Up(t testing.TB, data string, args ...string) *Process {
 	t.Helper()
 	return up(t, data, "127.0.0.1:0", "127.0.0.1:0", args)
@@ -86,18 +85,18 @@ func up(t testing.TB, data, listen, web string, args []string) *Process {
 func (m *Mesh) start(listen, web string) {
 	m.t.Helper()
 	m.process = up(m.t, m.Data, listen, web, m.args)
-	m.t.Cleanup(m.show)
-	m.URL = m.process.Printed(natsURL)[0]
-	m.HTTP = m.process.Printed(httpURL)[0]
+	m.t.Cleanup(m.logStateOnFailure)
+	m.URL = m.process.AwaitOutput(natsURL)[0]
+	m.HTTP = m.process.AwaitOutput(httpURL)[0]
 	Await(m.t, "the mesh is ready", func() bool {
 		if m.process.Ended() {
-			m.t.Fatalf("waybill up ended (%v):\n%s", m.process.cmd.ProcessState, m.process.Output())
+			m.t.Fatalf("waybill up exited (%v):\n%s", m.process.cmd.ProcessState, m.process.Output())
 		}
 		return m.Ready()
 	})
 }
 
-// Ready says whether the mesh says that it is.
+// Ready reports whether /readyz returns 200.
 func (m *Mesh) Ready() bool {
 	ctx, cancel := context.WithTimeout(m.t.Context(), 5*time.Second)
 	defer cancel()
@@ -105,81 +104,80 @@ func (m *Mesh) Ready() bool {
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	answer, err := web.Do(request)
+	reply, err := httpClient.Do(request)
 	if err != nil {
 		return false
 	}
-	answer.Body.Close()
-	return answer.StatusCode == http.StatusOK
+	reply.Body.Close()
+	return reply.StatusCode == http.StatusOK
 }
 
-// web keeps no connection that a later test would count as left behind.
-var web = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+// httpClient disables keep-alives, because idle connections would be reported as goroutine leaks.
+var httpClient = &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 
-// Kill ends the whole process with SIGKILL.
+// Kill kills the mesh's process with SIGKILL.
 func (m *Mesh) Kill() { m.process.Kill() }
 
 // Terminate sends SIGTERM and does not wait.
 func (m *Mesh) Terminate() { m.process.Terminate() }
 
-// Exit waits for the mesh's end, at most that long, and returns its exit code.
+// Exit waits up to within for the mesh to exit and returns its exit code.
 func (m *Mesh) Exit(within time.Duration) int {
 	m.t.Helper()
 	return m.process.Exit(within)
 }
 
-// Process is the running mesh's process.
+// Process returns the mesh's current process.
 func (m *Mesh) Process() *Process { return m.process }
 
-// Restart starts the mesh, which ends or has ended, on the same data and ports,
-// and returns when it is ready.
+// Restart waits for the mesh to exit, starts it on the same data directory and ports, and waits
+// until it is ready.
 func (m *Mesh) Restart() {
 	m.t.Helper()
-	m.Exit(Guard)
+	m.Exit(Timeout)
 	m.start(strings.TrimPrefix(m.URL, "nats://"), strings.TrimPrefix(m.HTTP, "http://"))
 }
 
-// Stumble starts the mesh, which ends or has ended, and kills it after that
-// long, at whatever it does then.
-func (m *Mesh) Stumble(after time.Duration) {
+// StartAndKill waits for the mesh to exit, starts it again, and kills it after the given time,
+// whether or not it is ready.
+func (m *Mesh) StartAndKill(after time.Duration) {
 	m.t.Helper()
-	m.Exit(Guard)
+	m.Exit(Timeout)
 	m.process = up(m.t, m.Data, strings.TrimPrefix(m.URL, "nats://"), strings.TrimPrefix(m.HTTP, "http://"), m.args)
 	Wait(m.t, after)
 	m.process.Kill()
 }
 
-// RestartWith is Restart with other arguments than the first ones.
+// RestartWith is like Restart but replaces the extra arguments.
 func (m *Mesh) RestartWith(args ...string) {
 	m.t.Helper()
 	m.args = args
 	m.Restart()
 }
 
-// connect makes the operator's connection, which outlives restarts.
+// connect opens the admin connection, which reconnects across restarts.
 func (m *Mesh) connect() {
 	m.t.Helper()
 	var err error
-	if m.nc, err = nats.Connect(m.URL, nats.Name("operator"), nats.Timeout(Guard), nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond),
+	if m.nc, err = nats.Connect(m.URL, nats.Name("operator"), nats.Timeout(Timeout), nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond),
 		nats.ReconnectJitter(0, 0), nats.ReconnectBufSize(-1)); err != nil {
 		m.t.Fatal(err)
 	}
 	m.t.Cleanup(m.nc.Close)
 }
 
-// Connect connects a client that is closed when the test ends. Its log is
-// shown if the test fails.
+// Connect returns a client that logs to the test's output and is closed when the test ends.
 func (m *Mesh) Connect(opts ...client.Option) *client.Client {
 	m.t.Helper()
 	return Connect(m.t, m.URL, opts...)
 }
 
-// Connect connects a client, perhaps through a Proxy, that is closed when the
-// test ends. It is given no time to drain then.
+// Connect returns a client connected to url, which may be a Proxy. The client is closed without
+// draining when the test ends.
 func Connect(t testing.TB, url string, opts ...client.Option) *client.Client {
 	t.Helper()
 	log := slog.New(slog.NewTextHandler(t.Output(), nil))
-	c, err := client.Connect(t.Context(), url, append([]client.Option{client.Logger(log), client.DrainWindow(0)}, opts...)...)
+	c, err := client.Connect(t.Context(), url, append([]client.Option{client.Logger(log), client.DrainTimeout(0)}, opts...)...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -191,16 +189,16 @@ func Connect(t testing.TB, url string, opts ...client.Option) *client.Client {
 	return c
 }
 
-// Command is what a command of the CLI said.
-type Command struct {
+// CommandResult is the output and exit code of a CLI command.
+type CommandResult struct {
 	Stdout, Stderr string
 	Code           int
 }
 
-// Run runs a command of the CLI against the mesh.
-func (m *Mesh) Run(args ...string) Command {
+// Run runs a CLI command against the mesh.
+func (m *Mesh) Run(args ...string) CommandResult {
 	m.t.Helper()
-	ctx, cancel := context.WithTimeout(m.t.Context(), Guard)
+	ctx, cancel := context.WithTimeout(m.t.Context(), Timeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, Binary(m.t), args...)
 	cmd.Env = environment("WAYBILL_NATS=" + m.URL)
@@ -210,17 +208,17 @@ func (m *Mesh) Run(args ...string) Command {
 	if _, ended := errors.AsType[*exec.ExitError](err); err != nil && !ended {
 		m.t.Fatalf("waybill %v: %v", args, err)
 	}
-	return Command{stdout.String(), stderr.String(), cmd.ProcessState.ExitCode()}
+	return CommandResult{stdout.String(), stderr.String(), cmd.ProcessState.ExitCode()}
 }
 
-// For is the mesh as a subtest uses it, so that what fails there fails there.
+// For returns a copy of m that reports failures to the subtest t.
 func (m *Mesh) For(t testing.TB) *Mesh {
 	other := *m
 	other.t = t
 	return &other
 }
 
-// Spawn starts a command of the CLI that runs until the test ends.
+// Spawn starts a CLI command that runs until the test ends.
 func (m *Mesh) Spawn(args ...string) *Process {
 	m.t.Helper()
 	cmd := exec.Command(Binary(m.t), args...)

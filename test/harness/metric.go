@@ -7,24 +7,24 @@ import (
 	"strings"
 )
 
-// BrokerMetrics begin the names of what /metrics says of each broker outside of the mesh.
+// BrokerMetrics is the name prefix of the metrics about remote brokers.
 const BrokerMetrics = "waybill_broker_"
 
-// Metric is the sum of a metric's values on /metrics over all its labels, or the value of
-// one series, with its labels.
+// Metric returns the sum of a metric over all label values. If name includes labels, it returns the
+// value of that series.
 func (m *Mesh) Metric(name string) float64 {
 	m.t.Helper()
 	sum, found := m.metric(name)
 	if !found {
-		m.t.Fatalf("/metrics has no %s: %s", name, m.Page("/metrics"))
+		m.t.Fatalf("/metrics has no %s: %s", name, m.Get("/metrics"))
 	}
 	return sum
 }
 
-// metric is Metric of what may not be there.
+// metric is like Metric but reports a missing metric instead of failing the test.
 func (m *Mesh) metric(name string) (sum float64, found bool) {
 	m.t.Helper()
-	for line := range strings.Lines(m.Page("/metrics")) {
+	for line := range strings.Lines(m.Get("/metrics")) {
 		series, value, _ := strings.Cut(strings.TrimSpace(line), " ")
 		if series != name && !strings.HasPrefix(series, name+"{") {
 			continue
@@ -38,19 +38,19 @@ func (m *Mesh) metric(name string) (sum float64, found bool) {
 	return sum, found
 }
 
-// Page is what the mesh answers over HTTP.
-func (m *Mesh) Page(path string) string {
+// Get returns the body of a GET request to the gateway.
+func (m *Mesh) Get(path string) string {
 	m.t.Helper()
 	request, err := http.NewRequestWithContext(m.t.Context(), http.MethodGet, m.HTTP+path, http.NoBody)
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	answer, err := web.Do(request)
+	reply, err := httpClient.Do(request)
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	defer answer.Body.Close()
-	body, err := io.ReadAll(answer.Body)
+	defer reply.Body.Close()
+	body, err := io.ReadAll(reply.Body)
 	if err != nil {
 		m.t.Fatal(err)
 	}

@@ -16,55 +16,55 @@ import (
 )
 
 const (
-	askTimeout = 5 * time.Second // before a question is asked again
-	pageSize   = 500
+	requestTimeout = 5 * time.Second // a request is retried after this time
+	pageSize       = 500
 )
 
-// ask is one question to a service of the mesh, as an operator's program asks it.
-func ask[A any](ctx context.Context, nc *nats.Conn, subject string, question any) (A, error) {
-	return askWithin[A](ctx, nc, askTimeout, subject, question)
+// sendRequest sends one request to a service, as an admin client would.
+func sendRequest[A any](ctx context.Context, nc *nats.Conn, subject string, req any) (A, error) {
+	return requestWithin[A](ctx, nc, requestTimeout, subject, req)
 }
 
-func askWithin[A any](ctx context.Context, nc *nats.Conn, within time.Duration, subject string, question any) (answer A, err error) {
-	body, err := json.Marshal(question)
+func requestWithin[A any](ctx context.Context, nc *nats.Conn, within time.Duration, subject string, req any) (reply A, err error) {
+	body, err := json.Marshal(req)
 	if err != nil {
-		return answer, err
+		return reply, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, within)
 	defer cancel()
 	msg, err := nc.RequestWithContext(ctx, subject, body)
 	if err != nil {
-		return answer, fmt.Errorf("%s: %w", subject, err)
+		return reply, fmt.Errorf("%s: %w", subject, err)
 	}
 	if e := protocol.ParseErrorBody(msg.Data); e != nil {
-		return answer, e
+		return reply, e
 	}
-	err = json.Unmarshal(msg.Data, &answer)
-	return answer, err
+	err = json.Unmarshal(msg.Data, &reply)
+	return reply, err
 }
 
-// must is ask, repeated while the mesh is away.
-func must[A any](m *Mesh, subject string, question any) A {
+// mustRequest is like sendRequest but retries while the mesh is unavailable.
+func mustRequest[A any](m *Mesh, subject string, req any) A {
 	m.t.Helper()
-	return mustBe(m, subject, question, func(A) bool { return true })
+	return requestUntil(m, subject, req, func(A) bool { return true })
 }
 
-// mustBe repeats a read-only request while its service is unavailable or the reply is
-// incomplete according to is. Any other error fails the test immediately.
-func mustBe[A any](m *Mesh, subject string, question any, is func(A) bool) A {
+// requestUntil repeats a read-only request while its service is unavailable or the predicate
+// rejects the reply. Any other error fails the test immediately.
+func requestUntil[A any](m *Mesh, subject string, req any, is func(A) bool) A {
 	m.t.Helper()
-	var answer A
+	var reply A
 	var err error
-	if !poll(Guard, func() bool {
-		answer, err = ask[A](m.t.Context(), m.nc, subject, question)
+	if !poll(Timeout, func() bool {
+		reply, err = sendRequest[A](m.t.Context(), m.nc, subject, req)
 		if err != nil && !isUnavailable(err) {
-			m.t.Fatalf("%s %+v: %v", subject, question, err)
+			m.t.Fatalf("%s %+v: %v", subject, req, err)
 		}
-		return err == nil && is(answer)
+		return err == nil && is(reply)
 	}) {
-		m.t.Fatalf("%s %+v: %v, %+v", subject, question, err, answer)
+		m.t.Fatalf("%s %+v: %v, %+v", subject, req, err, reply)
 	}
-	return answer
+	return reply
 }
 
 // isUnavailable reports whether a request failed because NATS, a service or a shard
@@ -76,22 +76,23 @@ func isUnavailable(err error) bool {
 	return errors.Is(err, nats.ErrNoResponders) || errors.Is(err, nats.ErrReconnectBufExceeded) || errors.Is(err, context.DeadlineExceeded)
 }
 
-// whole says that pages of a service's instances have something of all its ledgers.
-func whole(pages ...protocol.QueuesPage) bool {
+// coversAllShards reports whether the pages from a service's instances together cover all of its
+// shards.
+func coversAllShards(pages ...protocol.QueuesPage) bool {
 	of, total := 0, 0
 	for _, p := range pages {
-		of, total = of+p.Ledgers, max(total, p.Total)
+		of, total = of+p.Shards, max(total, p.Total)
 	}
 	return of >= total
 }
 
-// Queue is what the mesh knows of a queue, over all its services.
+// Queue returns the state of a queue, summed over all services.
 func (m *Mesh) Queue(execution, route string) protocol.QueueInfo {
 	m.t.Helper()
 	return m.QueueNamed(scope.ScopedName(execution, route))
 }
 
-// QueueNamed is Queue by the queue's name in the ledger.
+// QueueNamed is like Queue but takes the queue's ledger name.
 func (m *Mesh) QueueNamed(name string) protocol.QueueInfo {
 	m.t.Helper()
 	sum := protocol.QueueInfo{Queue: name, Counters: make(map[string]uint64)}
@@ -101,7 +102,7 @@ func (m *Mesh) QueueNamed(name string) protocol.QueueInfo {
 	return sum
 }
 
-// Queues is what the mesh knows of each queue of an execution, or of all.
+// Queues returns the state of each queue of an execution, or of all queues if execution is empty.
 func (m *Mesh) Queues(execution string) map[string]protocol.QueueInfo {
 	m.t.Helper()
 	sums := make(map[string]protocol.QueueInfo)
@@ -116,26 +117,26 @@ func (m *Mesh) Queues(execution string) map[string]protocol.QueueInfo {
 	return sums
 }
 
-// queues asks the services in the order in which messages move away from the
-// router, page by page.
-func (m *Mesh) queues(question protocol.QueuesRequest) (all []protocol.QueueInfo) {
+// queues lists the queues of the router, retry and dlq services, in the order in which messages
+// move between them.
+func (m *Mesh) queues(req protocol.QueuesRequest) (all []protocol.QueueInfo) {
 	m.t.Helper()
 	for _, of := range []struct{ service, subject string }{
-		{"router", protocol.SubjectQueues}, {"retry", protocol.SubjectWaitingQueues}, {"dlq", protocol.SubjectDeadQueues},
+		{"router", protocol.SubjectQueues}, {"retry", protocol.SubjectDelayedQueues}, {"dlq", protocol.SubjectDLQQueues},
 	} {
 		subject := of.subject
-		if m.copies != nil {
-			all = append(all, m.queuesOfAll(subject, question, m.copies(of.service))...)
+		if m.instanceCount != nil {
+			all = append(all, m.queuesOfAll(subject, req, m.instanceCount(of.service))...)
 			continue
 		}
 		for more := true; more; {
-			page := mustBe(m, subject, question, func(p protocol.QueuesPage) bool { return whole(p) })
+			page := requestUntil(m, subject, req, func(p protocol.QueuesPage) bool { return coversAllShards(p) })
 			all = append(all, page.Queues...)
 			if more = page.More && len(page.Queues) > 0; more {
-				question.After = page.Queues[len(page.Queues)-1].Queue
+				req.After = page.Queues[len(page.Queues)-1].Queue
 			}
 		}
-		question.After = ""
+		req.After = ""
 	}
 	return all
 }
@@ -148,10 +149,10 @@ func add(sum *protocol.QueueInfo, q protocol.QueueInfo) {
 	if q.Type != "" {
 		sum.Type = q.Type
 	}
-	sum.Waiting += q.Waiting
+	sum.Delayed += q.Delayed
 	sum.Dead += q.Dead
-	sum.Unknown = cmp.Or(sum.Unknown, q.Unknown)
-	sum.Moving += q.Moving
+	sum.PartialReason = cmp.Or(sum.PartialReason, q.PartialReason)
+	sum.InHandover += q.InHandover
 	sum.Bytes += q.Bytes
 	sum.Consumers += q.Consumers
 	for name, n := range q.Counters {
@@ -159,47 +160,46 @@ func add(sum *protocol.QueueInfo, q protocol.QueueInfo) {
 	}
 }
 
-// WaitingInMesh is how many messages of a queue the mesh itself has waiting, beside
-// what a broker may have.
-func (m *Mesh) WaitingInMesh(queue string) (n int64) {
+// DelayedInMesh returns the number of a queue's delayed messages that the mesh holds, excluding
+// those on a remote broker.
+func (m *Mesh) DelayedInMesh(queue string) (n int64) {
 	m.t.Helper()
-	page := must[protocol.QueuesPage](m, protocol.SubjectWaitingQueues, protocol.QueuesRequest{Queue: queue})
+	page := mustRequest[protocol.QueuesPage](m, protocol.SubjectDelayedQueues, protocol.QueuesRequest{Queue: queue})
 	for _, q := range page.Queues {
-		n += q.Waiting
+		n += q.Delayed
 	}
 	return n
 }
 
-// AwaitRest waits until the mesh reports that the execution has only dead letters left.
-// The services are polled in turn, so it requires two consecutive polls with equal counters.
+// AwaitIdle waits until the mesh reports that the execution has only dead letters left. The
+// services are polled in turn, so it requires two consecutive polls with equal counters.
 //
-// The result is the mesh's own claim and is no evidence that messages were handled. Tests
-// judge loss, duplicates and order from what their clients recorded; see Audit.
-func (m *Mesh) AwaitRest(execution string, within time.Duration) map[string]protocol.QueueInfo {
+// The result is the mesh's own claim and is no evidence that messages were handled. Tests judge
+// loss, duplicates and order from what their clients recorded; see Audit.
+func (m *Mesh) AwaitIdle(execution string, within time.Duration) map[string]protocol.QueueInfo {
 	m.t.Helper()
 	var before, now map[string]protocol.QueueInfo
 	if !poll(within, func() bool {
 		before, now = now, m.Queues(execution)
-		return atRest(now) && maps.EqualFunc(before, now, sameCounters)
+		return isIdle(now) && maps.EqualFunc(before, now, sameCounters)
 	}) {
-		m.t.Fatalf("after %v still not at rest: %+v", within, now)
+		m.t.Fatalf("not idle after %v: %+v", within, now)
 	}
 	return now
 }
 
-// AwaitDead waits until all that was published to a route is acknowledged or dead, and
-// so many are dead.
+// AwaitDead waits until a route has the given number of dead letters and no other messages.
 func (m *Mesh) AwaitDead(execution, route string, dead int64) {
 	m.t.Helper()
-	AwaitWithin(m.t, 2*Guard, route+" to come to rest", func() bool {
+	AwaitWithin(m.t, 2*Timeout, route+" to become idle", func() bool {
 		q := m.Queue(execution, route)
-		return q.Ready+q.InFlight+q.Waiting+q.Moving == 0 && q.Dead == dead
+		return q.Ready+q.InFlight+q.Delayed+q.InHandover == 0 && q.Dead == dead
 	})
 }
 
-func atRest(queues map[string]protocol.QueueInfo) bool {
+func isIdle(queues map[string]protocol.QueueInfo) bool {
 	for _, q := range queues {
-		if q.Ready+q.InFlight+q.Waiting+q.Moving != 0 || q.Unknown != "" {
+		if q.Ready+q.InFlight+q.Delayed+q.InHandover != 0 || q.PartialReason != "" {
 			return false
 		}
 	}
@@ -208,77 +208,77 @@ func atRest(queues map[string]protocol.QueueInfo) bool {
 
 func sameCounters(a, b protocol.QueueInfo) bool { return maps.Equal(a.Counters, b.Counters) }
 
-// Dead are the dead letters of a queue, or of all with an empty name, in the
-// mesh's order and without their payloads. All brokers have to be there.
-func (m *Mesh) Dead(queue string) (letters []protocol.DeadLetter) {
+// DeadLetters returns the dead letters of a queue, or of all queues if the name is empty, in the
+// mesh's order and without payloads. It waits until all brokers are available.
+func (m *Mesh) DeadLetters(queue string) (deadLetters []protocol.DeadLetter) {
 	m.t.Helper()
 	for {
-		page := mustBe(m, protocol.SubjectDeadList, protocol.DeadListRequest{
-			Queue: queue, Offset: len(letters), Limit: pageSize,
-		}, func(p protocol.DeadPage) bool { return len(p.Away) == 0 })
-		letters = append(letters, page.Letters...)
-		if len(page.Letters) == 0 || int64(len(letters)) >= page.Total {
-			return letters
+		page := requestUntil(m, protocol.SubjectDLQList, protocol.DLQListRequest{
+			Queue: queue, Offset: len(deadLetters), Limit: pageSize,
+		}, func(p protocol.DLQPage) bool { return len(p.UnavailableBrokers) == 0 })
+		deadLetters = append(deadLetters, page.DeadLetters...)
+		if len(page.DeadLetters) == 0 || int64(len(deadLetters)) >= page.Total {
+			return deadLetters
 		}
 	}
 }
 
-// SomeDead are the oldest dead letters of a queue, at most that many; an error
-// if the mesh is away.
-func (m *Mesh) SomeDead(queue string, most int) ([]protocol.DeadLetter, error) {
-	page, err := ask[protocol.DeadPage](m.t.Context(), m.nc, protocol.SubjectDeadList, protocol.DeadListRequest{Queue: queue, Limit: most})
-	return page.Letters, err
+// OldestDeadLetters returns up to limit of a queue's oldest dead letters. It does not retry if the
+// mesh is unavailable.
+func (m *Mesh) OldestDeadLetters(queue string, limit int) ([]protocol.DeadLetter, error) {
+	page, err := sendRequest[protocol.DLQPage](m.t.Context(), m.nc, protocol.SubjectDLQList, protocol.DLQListRequest{Queue: queue, Limit: limit})
+	return page.DeadLetters, err
 }
 
-// Letter is one dead letter, whole.
-func (m *Mesh) Letter(id string) protocol.DeadLetter {
+// DeadLetter returns one dead letter, including its payload.
+func (m *Mesh) DeadLetter(id string) protocol.DeadLetter {
 	m.t.Helper()
-	return must[protocol.DeadLetter](m, protocol.SubjectDeadShow, protocol.DeadShowRequest{MessageID: id})
+	return mustRequest[protocol.DeadLetter](m, protocol.SubjectDLQShow, protocol.DLQShowRequest{MessageID: id})
 }
 
-// Redrive redrives once and says how many letters that was.
-func (m *Mesh) Redrive(what protocol.DeadActRequest) (int64, error) {
-	return m.act(Guard, protocol.SubjectDeadRedrive, what)
+// Redrive sends one redrive request and returns the number of redriven dead letters.
+func (m *Mesh) Redrive(what protocol.DLQOpRequest) (int64, error) {
+	return m.deadLetterOp(Timeout, protocol.SubjectDLQRedrive, what)
 }
 
-// Discard discards, as Redrive redrives.
-func (m *Mesh) Discard(what protocol.DeadActRequest) (int64, error) {
-	return m.act(Guard, protocol.SubjectDeadDiscard, what)
+// Discard sends one discard request and returns the number of discarded dead letters.
+func (m *Mesh) Discard(what protocol.DLQOpRequest) (int64, error) {
+	return m.deadLetterOp(Timeout, protocol.SubjectDLQDiscard, what)
 }
 
-// TryRedrive is Redrive on a mesh that may go away: it does not wait for long. Without
-// an answer, which is an error, it may have been done.
-func (m *Mesh) TryRedrive(what protocol.DeadActRequest) (int64, error) {
-	return m.act(askTimeout, protocol.SubjectDeadRedrive, what)
+// TryRedrive is like Redrive with a short timeout, for a mesh that may be unavailable. After a
+// timeout, the redrive may still have happened.
+func (m *Mesh) TryRedrive(what protocol.DLQOpRequest) (int64, error) {
+	return m.deadLetterOp(requestTimeout, protocol.SubjectDLQRedrive, what)
 }
 
-// TryDiscard discards, as TryRedrive redrives.
-func (m *Mesh) TryDiscard(what protocol.DeadActRequest) (int64, error) {
-	return m.act(askTimeout, protocol.SubjectDeadDiscard, what)
+// TryDiscard is like Discard with a short timeout. See TryRedrive.
+func (m *Mesh) TryDiscard(what protocol.DLQOpRequest) (int64, error) {
+	return m.deadLetterOp(requestTimeout, protocol.SubjectDLQDiscard, what)
 }
 
-func (m *Mesh) act(within time.Duration, subject string, what protocol.DeadActRequest) (int64, error) {
-	answer, err := askWithin[protocol.DeadActReply](m.t.Context(), m.nc, within, subject, what)
-	return answer.Count, err
+func (m *Mesh) deadLetterOp(within time.Duration, subject string, what protocol.DLQOpRequest) (int64, error) {
+	reply, err := requestWithin[protocol.DLQOpReply](m.t.Context(), m.nc, within, subject, what)
+	return reply.Count, err
 }
 
-// Close closes or purges an execution once.
+// Close sends one request to close or purge an execution.
 func (m *Mesh) Close(execution string, purge bool) (protocol.Execution, error) {
-	return m.close(Guard, execution, purge)
+	return m.close(Timeout, execution, purge)
 }
 
-// TryClose is Close on a mesh that may go away, as TryRedrive is Redrive.
+// TryClose is like Close with a short timeout. See TryRedrive.
 func (m *Mesh) TryClose(execution string, purge bool) (protocol.Execution, error) {
-	return m.close(askTimeout, execution, purge)
+	return m.close(requestTimeout, execution, purge)
 }
 
 func (m *Mesh) close(within time.Duration, execution string, purge bool) (protocol.Execution, error) {
-	return askWithin[protocol.Execution](m.t.Context(), m.nc, within, protocol.SubjectExecutionClose,
+	return requestWithin[protocol.Execution](m.t.Context(), m.nc, within, protocol.SubjectExecutionClose,
 		protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
 }
 
-// Counted is one of the mesh's counters, of all services together.
-func (m *Mesh) Counted(counter string) (n uint64) {
+// Counter returns the sum of a counter over all services.
+func (m *Mesh) Counter(counter string) (n uint64) {
 	m.t.Helper()
 	for _, s := range m.Stats() {
 		n += s.Counters[counter]
@@ -286,24 +286,24 @@ func (m *Mesh) Counted(counter string) (n uint64) {
 	return n
 }
 
-// Stats are the counters and gauges of every instance, by service.
+// Stats returns the counters and gauges of each service, by service name.
 func (m *Mesh) Stats() map[string]protocol.Stats {
 	m.t.Helper()
 	inbox := m.nc.NewRespInbox()
-	answers, err := m.nc.SubscribeSync(inbox)
+	replies, err := m.nc.SubscribeSync(inbox)
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	defer func() { _ = answers.Unsubscribe() }()
+	defer func() { _ = replies.Unsubscribe() }()
 	if err := m.nc.PublishRequest(protocol.SubjectStats, inbox, []byte("{}")); err != nil {
 		m.t.Fatal(err)
 	}
 	stats := make(map[string]protocol.Stats)
 	for _, service := range []string{"router", "retry", "dlq", "registry"} {
 		for stats[service].Service == "" {
-			msg, err := answers.NextMsg(Guard)
+			msg, err := replies.NextMsg(Timeout)
 			if err != nil {
-				m.t.Fatalf("no stats of %s (only %v): %v", service, stats, err)
+				m.t.Fatalf("no stats from %s (got %v): %v", service, stats, err)
 			}
 			var s protocol.Stats
 			if err := json.Unmarshal(msg.Data, &s); err != nil {

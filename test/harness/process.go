@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// Process is a child process. What it prints is shown when its test fails; that
-// it panics or races fails it.
+// Process is a child process. Its output is logged if the test fails. A panic or data race in the
+// process fails the test.
 type Process struct {
 	t    testing.TB
 	name string
@@ -23,8 +23,8 @@ type Process struct {
 	done chan struct{}
 }
 
-// spawn starts a process in a group of its own and kills it when the test ends,
-// at the latest. Its standard output goes to stdout as well, if there is one.
+// spawn starts a process in its own process group and kills it when the test ends. If stdout is not
+// nil, it receives the standard output.
 func spawn(t testing.TB, name string, cmd *exec.Cmd, stdout io.Writer) *Process {
 	t.Helper()
 	p := &Process{t: t, name: name, cmd: cmd, done: make(chan struct{})}
@@ -34,10 +34,10 @@ func spawn(t testing.TB, name string, cmd *exec.Cmd, stdout io.Writer) *Process 
 	}
 	cmd.SysProcAttr = ownGroup()
 	if err := cmd.Start(); err != nil {
-		t.Fatalf("%s does not start: %v", name, err)
+		t.Fatalf("failed to start %s: %v", name, err)
 	}
 	go func() {
-		_ = cmd.Wait() // ProcessState says how it ended
+		_ = cmd.Wait() // ProcessState holds the exit status
 		close(p.done)
 	}()
 	t.Cleanup(p.cleanUp)
@@ -57,34 +57,34 @@ func (p *Process) cleanUp() {
 
 var faults = regexp.MustCompile(`(?m)^(panic: .*|fatal error: .*|WARNING: DATA RACE)$`)
 
-// PID is the process's id.
+// PID returns the process ID.
 func (p *Process) PID() int { return p.cmd.Process.Pid }
 
-// Kill ends the process and its children with SIGKILL and waits for its end.
+// Kill sends SIGKILL to the process and its children and waits for it to exit.
 func (p *Process) Kill() {
 	p.signal(syscall.SIGKILL)
 	<-p.done
 }
 
-// Terminate asks the process to end, with SIGTERM, and does not wait.
+// Terminate sends SIGTERM and does not wait.
 func (p *Process) Terminate() { p.signal(syscall.SIGTERM) }
 
 // Interrupt sends SIGINT, as Ctrl-C does.
 func (p *Process) Interrupt() { p.signal(syscall.SIGINT) }
 
-// Pause stops the process where it stands, with SIGSTOP, until Resume.
+// Pause suspends the process with SIGSTOP until Resume.
 func (p *Process) Pause() { p.signal(syscall.SIGSTOP) }
 
-// Resume lets a paused process go on.
+// Resume continues a paused process.
 func (p *Process) Resume() { p.signal(syscall.SIGCONT) }
 
 func (p *Process) signal(s syscall.Signal) {
 	if err := syscall.Kill(-p.cmd.Process.Pid, s); err != nil && !errors.Is(err, syscall.ESRCH) && !p.Ended() {
-		p.t.Errorf("%s cannot be sent %v: %v", p.name, s, err)
+		p.t.Errorf("%s: failed to send %v: %v", p.name, s, err)
 	}
 }
 
-// Ended says whether the process has ended.
+// Ended reports whether the process has exited.
 func (p *Process) Ended() bool {
 	select {
 	case <-p.done:
@@ -94,35 +94,34 @@ func (p *Process) Ended() bool {
 	}
 }
 
-// Exit waits for the end, at most that long, and returns the exit code; -1 if a
-// signal ended it.
+// Exit waits up to within for the process to exit. It returns the exit code, or -1 if a signal
+// killed the process.
 func (p *Process) Exit(within time.Duration) int {
 	p.t.Helper()
-	ReceiveWithin(p.t, within, "the end of "+p.name, p.done)
+	ReceiveWithin(p.t, within, "the exit of "+p.name, p.done)
 	return p.cmd.ProcessState.ExitCode()
 }
 
-// Output is what the process has printed so far, from its last start on.
+// Output returns the output of the process so far.
 func (p *Process) Output() string { return p.out.String() }
 
-// Printed waits until the process has printed something the expression matches
-// and returns the match and its groups. It fails the test if the process ends
-// before.
-func (p *Process) Printed(expression *regexp.Regexp) []string {
+// AwaitOutput waits until the output matches expression and returns the match and its groups. It
+// fails the test if the process exits first.
+func (p *Process) AwaitOutput(expression *regexp.Regexp) []string {
 	p.t.Helper()
 	var match []string
 	Await(p.t, p.name+" prints "+expression.String(), func() bool {
 		ended := p.Ended()
 		match = expression.FindStringSubmatch(p.Output())
 		if match == nil && ended {
-			p.t.Fatalf("%s ended (%v) without printing %s:\n%s", p.name, p.cmd.ProcessState, expression, p.Output())
+			p.t.Fatalf("%s exited (%v) without printing %s:\n%s", p.name, p.cmd.ProcessState, expression, p.Output())
 		}
 		return match != nil
 	})
 	return match
 }
 
-// output keeps what a process prints: the beginning, and the newest.
+// output retains the beginning and the end of a process's output.
 type output struct {
 	mu   sync.Mutex
 	head strings.Builder
@@ -135,9 +134,9 @@ func (o *output) Write(b []byte) (int, error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	n := len(b)
-	if room := keepOutput - o.head.Len(); room > 0 {
-		o.head.Write(b[:min(room, n)])
-		b = b[min(room, n):]
+	if free := keepOutput - o.head.Len(); free > 0 {
+		o.head.Write(b[:min(free, n)])
+		b = b[min(free, n):]
 	}
 	o.tail = append(o.tail, b...)
 	if len(o.tail) > 2*keepOutput {
@@ -155,5 +154,5 @@ func (o *output) String() string {
 	return o.head.String() + "\n…\n" + string(o.tail)
 }
 
-// environment is this process's with some variables added.
+// environment returns the current environment with extra variables.
 func environment(add ...string) []string { return append(os.Environ(), add...) }

@@ -9,28 +9,28 @@ import (
 	"time"
 )
 
-// Proxy is a network between a client and a mesh, or a mesh and a broker, that can
-// fail.
+// Proxy is a TCP proxy that injects network faults between a client and a mesh, or between a mesh
+// and a broker.
 type Proxy struct {
 	target   string
-	watch    func() func(way Direction, passes []byte)
+	watch    func() func(dir Direction, passes []byte)
 	listener net.Listener
-	ending   sync.WaitGroup
+	wg       sync.WaitGroup
 
-	mu      sync.Mutex
-	changed *sync.Cond
-	links   map[*link]struct{}
-	refuse  bool
-	stalled [2]bool
-	swallow [2]bool
-	shaping [2]shaping
-	closed  bool
+	mu         sync.Mutex
+	changed    *sync.Cond
+	links      map[*link]struct{}
+	refuse     bool
+	stalled    [2]bool
+	blackholed [2]bool
+	shaping    [2]shaping
+	closed     bool
 }
 
-// Direction is one of the two ways through a Proxy.
+// Direction is a direction of data through a Proxy.
 type Direction int
 
-// The directions.
+// Directions. ToMesh is toward the proxy's target, which may also be a broker.
 const (
 	ToMesh Direction = iota
 	FromMesh
@@ -43,15 +43,15 @@ func (l *link) close() {
 	l.mesh.Close()
 }
 
-// NewProxy stands in front of the NATS, or broker, at address until the test ends.
+// NewProxy proxies connections to the NATS server or broker at address until the test ends.
 func NewProxy(t testing.TB, address string) *Proxy {
 	t.Helper()
 	return NewTap(t, address, func() func(Direction, []byte) { return func(Direction, []byte) {} })
 }
 
-// NewTap is a Proxy of which somebody is told what passes on each connection, a moment
-// before it does. watch is called for each new one, and what it returns by two goroutines.
-func NewTap(t testing.TB, address string, watch func() func(way Direction, passes []byte)) *Proxy {
+// NewTap returns a Proxy that reports data just before forwarding it. It calls watch for each new
+// connection. The function that watch returns is called from two goroutines, one per direction.
+func NewTap(t testing.TB, address string, watch func() func(dir Direction, passes []byte)) *Proxy {
 	t.Helper()
 	var listening net.ListenConfig
 	listener, err := listening.Listen(t.Context(), "tcp", "127.0.0.1:0")
@@ -60,63 +60,61 @@ func NewTap(t testing.TB, address string, watch func() func(way Direction, passe
 	}
 	p := &Proxy{target: strings.TrimPrefix(address, "nats://"), watch: watch, listener: listener, links: make(map[*link]struct{})}
 	p.changed = sync.NewCond(&p.mu)
-	p.ending.Go(p.accept)
+	p.wg.Go(p.accept)
 	t.Cleanup(p.close)
 	return p
 }
 
-// URL is where to connect to get to the mesh through the proxy.
+// URL returns the NATS URL that reaches the mesh through the proxy.
 func (p *Proxy) URL() string { return "nats://" + p.Address() }
 
-// Address is HOST:PORT of the way through the proxy.
+// Address returns the proxy's HOST:PORT.
 func (p *Proxy) Address() string { return p.listener.Addr().String() }
 
-// Cut closes every connection. What was on its way is lost; a new connection
-// is let through.
+// Cut closes every connection and loses the data in transit. New connections are still accepted.
 func (p *Proxy) Cut() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.cut()
 }
 
-// Part is Cut, and new connections are refused until Join.
-func (p *Proxy) Part() {
+// Partition closes every connection and rejects new ones until Heal.
+func (p *Proxy) Partition() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.refuse = true
 	p.cut()
 }
 
-// Join lets everything through again.
-func (p *Proxy) Join() {
+// Heal removes all faults.
+func (p *Proxy) Heal() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.refuse = false
-	p.stalled, p.swallow, p.shaping = [2]bool{}, [2]bool{}, [2]shaping{}
+	p.stalled, p.blackholed, p.shaping = [2]bool{}, [2]bool{}, [2]shaping{}
 	p.changed.Broadcast()
 }
 
-// Stall keeps what goes that way until Join, as a network does that drops
-// packets and a peer that repeats them.
-func (p *Proxy) Stall(way Direction) {
+// Stall holds back data in one direction until Heal, like packet loss with retransmission.
+func (p *Proxy) Stall(dir Direction) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.stalled[way] = true
+	p.stalled[dir] = true
 }
 
-// Swallow loses what goes that way. It does not stop by itself to be a
-// connection: Cut it, since a stream with a hole is none.
-func (p *Proxy) Swallow(way Direction) {
+// Blackhole discards data in one direction but keeps the connections open. Their streams are
+// corrupt afterwards, so call Cut.
+func (p *Proxy) Blackhole(dir Direction) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.swallow[way] = true
+	p.blackholed[dir] = true
 }
 
-// shape degrades one direction until Join.
-func (p *Proxy) shape(way Direction, s shaping) {
+// shape degrades one direction until Heal.
+func (p *Proxy) shape(dir Direction, s shaping) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.shaping[way] = s
+	p.shaping[dir] = s
 }
 
 func (p *Proxy) cut() {
@@ -124,7 +122,7 @@ func (p *Proxy) cut() {
 		l.close()
 	}
 	clear(p.links)
-	p.swallow = [2]bool{}
+	p.blackholed = [2]bool{}
 	p.changed.Broadcast()
 }
 
@@ -134,7 +132,7 @@ func (p *Proxy) close() {
 	p.closed = true
 	p.cut()
 	p.mu.Unlock()
-	p.ending.Wait()
+	p.wg.Wait()
 }
 
 func (p *Proxy) accept() {
@@ -144,14 +142,15 @@ func (p *Proxy) accept() {
 			return
 		}
 		if l := p.open(client); l != nil {
-			told := p.watch()
-			p.ending.Go(func() { p.pump(l, ToMesh, l.client, l.mesh, told) })
-			p.ending.Go(func() { p.pump(l, FromMesh, l.mesh, l.client, told) })
+			observe := p.watch()
+			p.wg.Go(func() { p.pump(l, ToMesh, l.client, l.mesh, observe) })
+			p.wg.Go(func() { p.pump(l, FromMesh, l.mesh, l.client, observe) })
 		}
 	}
 }
 
-// open connects a client to the mesh, or closes its connection.
+// open connects a client to the target. On failure, it closes the client's connection and returns
+// nil.
 func (p *Proxy) open(client net.Conn) *link {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -159,7 +158,7 @@ func (p *Proxy) open(client net.Conn) *link {
 		client.Close()
 		return nil
 	}
-	mesh, err := net.DialTimeout("tcp", p.target, askTimeout)
+	mesh, err := net.DialTimeout("tcp", p.target, requestTimeout)
 	if err != nil {
 		client.Close()
 		return nil
@@ -169,8 +168,8 @@ func (p *Proxy) open(client net.Conn) *link {
 	return l
 }
 
-func (p *Proxy) pump(l *link, way Direction, from io.Reader, to io.Writer, told func(Direction, []byte)) {
-	defer p.gone(l)
+func (p *Proxy) pump(l *link, dir Direction, from io.Reader, to io.Writer, observe func(Direction, []byte)) {
+	defer p.removeLink(l)
 	buffer := make([]byte, 64<<10)
 	counted := 0 // bytes read while a limit was set
 	for {
@@ -178,7 +177,7 @@ func (p *Proxy) pump(l *link, way Direction, from io.Reader, to io.Writer, told 
 		if n == 0 && err != nil {
 			return
 		}
-		shape, pass := p.admit(l, way)
+		shape, pass := p.admit(l, dir)
 		if !pass {
 			continue
 		}
@@ -191,7 +190,7 @@ func (p *Proxy) pump(l *link, way Direction, from io.Reader, to io.Writer, told 
 		if delay := shape.delay(n); delay > 0 {
 			<-time.After(delay)
 		}
-		told(way, buffer[:n])
+		observe(dir, buffer[:n])
 		if _, err := to.Write(buffer[:n]); err != nil || shape.limit > 0 && counted >= shape.limit {
 			return
 		}
@@ -200,19 +199,19 @@ func (p *Proxy) pump(l *link, way Direction, from io.Reader, to io.Writer, told 
 
 // admit waits while the direction is stalled, then reports whether data may pass and
 // how it is shaped.
-func (p *Proxy) admit(l *link, way Direction) (shape shaping, pass bool) {
+func (p *Proxy) admit(l *link, dir Direction) (shape shaping, pass bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for p.stalled[way] && !p.closed {
+	for p.stalled[dir] && !p.closed {
 		if _, open := p.links[l]; !open {
 			return shaping{}, false
 		}
 		p.changed.Wait()
 	}
-	return p.shaping[way], !p.swallow[way]
+	return p.shaping[dir], !p.blackholed[dir]
 }
 
-func (p *Proxy) gone(l *link) {
+func (p *Proxy) removeLink(l *link) {
 	l.close()
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -5,10 +5,10 @@ import (
 	"testing"
 )
 
-// OnRabbitMQ are arguments of `waybill up` that have queues on the RabbitMQ at an
-// AMQP URL; config has lines to add to the adapter's.
+// OnRabbitMQ returns the `waybill up` arguments that place all queues on the RabbitMQ broker at an
+// AMQP URL. The config lines are added to the adapter's configuration.
 func OnRabbitMQ(t testing.TB, amqp string, config ...string) []string {
 	t.Helper()
 	lines := append([]string{"amqp_url: " + amqp}, config...)
-	return []string{"--config", Configuration(t, "adapter:\n  name: rabbitmq\n  config:\n    "+strings.Join(lines, "\n    ")+"\n")}
+	return []string{"--config", WriteConfig(t, "adapter:\n  name: rabbitmq\n  config:\n    "+strings.Join(lines, "\n    ")+"\n")}
 }

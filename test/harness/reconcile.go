@@ -6,22 +6,22 @@ import (
 	"github.com/waybill-mq/waybill/internal/admin"
 )
 
-// Reconcile is what `waybill reconcile` says, and its exit code.
+// Reconcile runs `waybill reconcile` and returns its report and exit code.
 func (m *Mesh) Reconcile() (r admin.Reconciliation, code int) {
 	m.t.Helper()
-	said := m.Run("reconcile", "--json")
-	if err := json.Unmarshal([]byte(said.Stdout), &r); err != nil {
-		m.t.Fatalf("waybill reconcile: %d %s%s", said.Code, said.Stdout, said.Stderr)
+	output := m.Run("reconcile", "--json")
+	if err := json.Unmarshal([]byte(output.Stdout), &r); err != nil {
+		m.t.Fatalf("waybill reconcile: %d %s%s", output.Code, output.Stdout, output.Stderr)
 	}
-	return r, said.Code
+	return r, output.Code
 }
 
-// Balanced fails the test unless what was counted agrees with what there is.
+// Balanced fails the test unless reconciliation finds that the counters match the stored messages.
 func (m *Mesh) Balanced() admin.Reconciliation {
 	m.t.Helper()
 	r, code := m.Reconcile()
 	if code != 0 || !r.Balanced || r.Ledgers == 0 {
-		m.t.Errorf("the books do not balance (exit code %d): %+v", code, r)
+		m.t.Errorf("reconciliation is not balanced (exit code %d): %+v", code, r)
 	}
 	return r
 }

@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-// OnRedis are arguments of `waybill up` that have topics on the Redis at a URL; more is
-// added to the configuration.
+// OnRedis returns the `waybill up` arguments that place all topics on the Redis server at url. The
+// text in more is appended to the configuration file.
 func OnRedis(t testing.TB, url, more string) []string {
 	t.Helper()
-	return []string{"--config", Configuration(t, fmt.Sprintf("adapter:\n  name: redis\n  config:\n    redis_url: %s\n%s", url, more))}
+	return []string{"--config", WriteConfig(t, fmt.Sprintf("adapter:\n  name: redis\n  config:\n    redis_url: %s\n%s", url, more))}
 }

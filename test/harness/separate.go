@@ -16,19 +16,17 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Services are the mesh's, in the order in which they are started.
+// Services lists the mesh's services in startup order.
 var Services = []string{"registry", "retry", "dlq", "router", "gateway"}
 
-// Separate is a mesh whose services are processes of their own, any number of
-// each, beside a NATS of its own.
+// Separate is a mesh in which NATS and every service instance run as separate processes.
 type Separate struct {
 	*Mesh
 
 	instances map[string]*Instance // by name
 }
 
-// Instance is one service as a process of its own, which has the same name and
-// arguments whenever it is started.
+// Instance is the process of one service instance. It keeps its name and arguments across restarts.
 type Instance struct {
 	*Process
 	Name, Service string
@@ -37,60 +35,60 @@ type Instance struct {
 	args []string
 }
 
-// StartSeparate starts a NATS and that many of each service, at least one, and
-// returns when all are ready. All ends with the test.
-func StartSeparate(t testing.TB, copies map[string]int) *Separate {
+// StartSeparate starts NATS and the given number of instances of each service (at least one), and
+// waits until all are ready. They stop when the test ends.
+func StartSeparate(t testing.TB, instances map[string]int) *Separate {
 	t.Helper()
-	return StartSeparateOn(t, t.TempDir(), copies)
+	return StartSeparateOn(t, t.TempDir(), instances)
 }
 
-// StartSeparateOn is StartSeparate on a data directory of the test's choice.
-func StartSeparateOn(t testing.TB, data string, copies map[string]int) *Separate {
+// StartSeparateOn is like StartSeparate but uses the given data directory.
+func StartSeparateOn(t testing.TB, data string, instances map[string]int) *Separate {
 	t.Helper()
 	m := newSeparate(t, data)
 	m.startNATS("127.0.0.1:0")
-	m.startServices(copies)
-	t.Cleanup(m.show)
+	m.startServices(instances)
+	t.Cleanup(m.logStateOnFailure)
 	return m
 }
 
 // StartExternal is StartSeparate on a NATS server that the test runs itself.
-func StartExternal(t testing.TB, url string, copies map[string]int) *Separate {
+func StartExternal(t testing.TB, url string, instances map[string]int) *Separate {
 	t.Helper()
 	m := newSeparate(t, "")
 	m.URL = url
-	m.startServices(copies)
+	m.startServices(instances)
 	return m
 }
 
-func (m *Separate) startServices(copies map[string]int) {
+func (m *Separate) startServices(instances map[string]int) {
 	m.t.Helper()
 	m.connect()
 	for _, service := range Services {
-		for i := range max(copies[service], 1) {
+		for i := range max(instances[service], 1) {
 			m.Add(service, fmt.Sprintf("%s-%d", service, i+1))
 		}
 	}
-	m.HTTP = m.instances["gateway-1"].web()
+	m.HTTP = m.instances["gateway-1"].httpURL()
 	m.AwaitReady()
 }
 
 func newSeparate(t testing.TB, data string) *Separate {
 	m := &Separate{Mesh: &Mesh{Data: data, t: t}, instances: make(map[string]*Instance)}
-	m.copies = m.running
+	m.instanceCount = m.running
 	return m
 }
 
 func (m *Separate) startNATS(listen string) {
 	m.t.Helper()
 	m.process = spawn(m.t, "waybill nats", exec.Command(Binary(m.t), "nats", "--data", m.Data, "--listen", listen), nil)
-	m.URL = m.process.Printed(natsURL)[0]
+	m.URL = m.process.AwaitOutput(natsURL)[0]
 }
 
-// KillNATS ends NATS with SIGKILL.
+// KillNATS kills NATS with SIGKILL.
 func (m *Separate) KillNATS() { m.process.Kill() }
 
-// RestartNATS starts NATS again, on its data and its port.
+// RestartNATS starts NATS again with the same data and port.
 func (m *Separate) RestartNATS() {
 	m.t.Helper()
 	m.startNATS(strings.TrimPrefix(m.URL, "nats://"))
@@ -105,10 +103,10 @@ func (m *Separate) Add(service, name string, args ...string) *Instance {
 	return i
 }
 
-// Instance is the one with that name.
+// Instance returns the instance with the given name.
 func (m *Separate) Instance(name string) *Instance { return m.instances[name] }
 
-// Instances are all that were started, in order of their names.
+// Instances returns all instances that were started, sorted by name.
 func (m *Separate) Instances() []*Instance {
 	all := make([]*Instance, 0, len(m.instances))
 	for _, name := range slices.Sorted(maps.Keys(m.instances)) {
@@ -117,7 +115,7 @@ func (m *Separate) Instances() []*Instance {
 	return all
 }
 
-// Start starts the instance, which has ended or never ran.
+// Start starts the instance, which must not be running.
 func (i *Instance) Start() {
 	i.m.t.Helper()
 	args := []string{"--nats", i.m.URL, "--name", i.Name}
@@ -127,34 +125,34 @@ func (i *Instance) Start() {
 	i.Process = spawn(i.m.t, i.Name, exec.Command(ServiceBinary(i.m.t, i.Service), append(args, i.args...)...), nil)
 }
 
-// End sends SIGTERM and waits for an orderly end.
+// End sends SIGTERM and fails the test unless the instance exits cleanly.
 func (i *Instance) End() {
 	i.m.t.Helper()
 	i.Terminate()
-	if code := i.Exit(Guard); code != 0 {
-		i.m.t.Errorf("%s ended with %d:\n%s", i.Name, code, i.Output())
+	if code := i.Exit(Timeout); code != 0 {
+		i.m.t.Errorf("%s exited with code %d:\n%s", i.Name, code, i.Output())
 	}
 }
 
-// web is the gateway's address, once it has one.
-func (i *Instance) web() string {
+// httpURL waits for a gateway instance to print its URL and returns it.
+func (i *Instance) httpURL() string {
 	i.m.t.Helper()
-	return i.Printed(httpURL)[0]
+	return i.AwaitOutput(httpURL)[0]
 }
 
-// Pause stops the process where it is until Resume.
+// Pause suspends the process with SIGSTOP until Resume.
 func (i *Instance) Pause() { i.signal(syscall.SIGSTOP) }
 
-// Resume lets it go on.
+// Resume continues a paused process.
 func (i *Instance) Resume() { i.signal(syscall.SIGCONT) }
 
-// Service runs a service's program and does not expect it to become one.
+// Service runs a service program without waiting for readiness. Use it to test startup failures.
 func Service(t testing.TB, service string, args ...string) *Process {
 	t.Helper()
 	return spawn(t, "waybill-"+service, exec.Command(ServiceBinary(t, service), args...), nil)
 }
 
-// gateways are those that run, in order of their names.
+// gateways returns the running gateways, sorted by name.
 func (m *Separate) gateways() (all []*Instance) {
 	for _, i := range m.Instances() {
 		if i.Service == "gateway" && !i.Ended() {
@@ -164,33 +162,33 @@ func (m *Separate) gateways() (all []*Instance) {
 	return all
 }
 
-// FindGateways makes HTTP that of the first gateway.
-func (m *Separate) FindGateways() { m.HTTP = m.gateways()[0].web() }
+// FindGateways sets m.HTTP to the URL of the first running gateway.
+func (m *Separate) FindGateways() { m.HTTP = m.gateways()[0].httpURL() }
 
-// NextGateway makes HTTP that of the next gateway.
+// NextGateway sets m.HTTP to the URL of the next running gateway.
 func (m *Separate) NextGateway() {
 	all := m.gateways()
-	at := slices.IndexFunc(all, func(i *Instance) bool { return i.web() == m.HTTP })
-	m.HTTP = all[(at+1)%len(all)].web()
+	at := slices.IndexFunc(all, func(i *Instance) bool { return i.httpURL() == m.HTTP })
+	m.HTTP = all[(at+1)%len(all)].httpURL()
 }
 
-// Listed is what waybill queue ls lists.
-func (m *Separate) Listed() (queues []protocol.QueueInfo) {
+// ListQueues returns the output of `waybill queue ls`.
+func (m *Separate) ListQueues() (queues []protocol.QueueInfo) {
 	m.t.Helper()
-	answer := m.Run("queue", "ls", "--json")
-	if err := json.Unmarshal([]byte(answer.Stdout), &queues); err != nil || answer.Code != 0 {
-		m.t.Fatalf("queue ls: %v, %+v", err, answer)
+	reply := m.Run("queue", "ls", "--json")
+	if err := json.Unmarshal([]byte(reply.Stdout), &queues); err != nil || reply.Code != 0 {
+		m.t.Fatalf("queue ls: %v, %+v", err, reply)
 	}
 	return queues
 }
 
-// WorkerLists are the different answers that so many questions after the
-// workers have: any registry answers.
-func (m *Separate) WorkerLists(questions int) map[string]int {
+// WorkerLists requests the worker list repeatedly and counts each distinct reply. Any registry
+// instance may serve a request.
+func (m *Separate) WorkerLists(requests int) map[string]int {
 	m.t.Helper()
 	lists := make(map[string]int)
-	for range questions {
-		page := must[protocol.WorkersPage](m.Mesh, protocol.SubjectWorkers, protocol.WorkersRequest{})
+	for range requests {
+		page := mustRequest[protocol.WorkersPage](m.Mesh, protocol.SubjectWorkers, protocol.WorkersRequest{})
 		text, err := json.Marshal(page)
 		if err != nil {
 			m.t.Fatal(err)
@@ -200,7 +198,7 @@ func (m *Separate) WorkerLists(questions int) map[string]int {
 	return lists
 }
 
-// running is how many instances of a service there are.
+// running returns the number of running instances of a service.
 func (m *Separate) running(service string) (n int) {
 	for _, i := range m.instances {
 		if i.Service == service && !i.Ended() {
@@ -210,52 +208,53 @@ func (m *Separate) running(service string) (n int) {
 	return n
 }
 
-// answering is how many instances there are of all services.
-func (m *Separate) answering() (n int) {
+// totalInstances returns the number of instances of all services.
+func (m *Separate) totalInstances() (n int) {
 	for _, service := range Services {
-		n += m.copies(service)
+		n += m.instanceCount(service)
 	}
 	return n
 }
 
-// AwaitReady waits until every instance that runs is ready, and ledgers are
-// spread evenly. It is the more patient with each answer the longer that takes.
+// AwaitReady waits until every running instance is ready and the shards are evenly distributed.
+// Each poll allows more time for replies than the previous one.
 func (m *Separate) AwaitReady() {
 	m.t.Helper()
-	var why string
-	stall := softStall
-	if !poll(Guard, func() bool {
-		why = m.waiting(stall)
-		stall = min(stall+stall/5, askTimeout)
-		return why == ""
+	var reason string
+	idleTimeout := initialIdleTimeout
+	if !poll(Timeout, func() bool {
+		reason = m.notReadyReason(idleTimeout)
+		idleTimeout = min(idleTimeout+idleTimeout/5, requestTimeout)
+		return reason == ""
 	}) {
-		m.t.Fatalf("not ready: %s", why)
+		m.t.Fatalf("not ready: %s", reason)
 	}
 }
 
-// waiting says what is not ready, "" when all is.
-func (m *Separate) waiting(stall time.Duration) string {
-	answers := gather[protocol.Ready](m.Mesh, protocol.SubjectReady, protocol.Empty{}, stall, m.answering())
+// notReadyReason describes why the mesh is not ready, or returns "" if it is.
+func (m *Separate) notReadyReason(idleTimeout time.Duration) string {
+	replies := gather[protocol.Ready](m.Mesh, protocol.SubjectReady, protocol.Empty{}, idleTimeout, m.totalInstances())
 	ready := make(map[string]bool)
-	for _, a := range answers {
+	for _, a := range replies {
 		if !a.Ready {
-			return a.Instance + ": " + strings.Join(a.Waiting, ", ")
+			return a.Instance + ": " + strings.Join(a.NotReady, ", ")
 		}
 		ready[a.Instance] = true
 	}
 	for name, i := range m.instances {
 		if !ready[name] && !i.Ended() {
-			return name + " does not answer"
+			return name + " did not reply"
 		}
 	}
-	return m.uneven(stall)
+	return m.imbalance(idleTimeout)
 }
 
-// uneven says which service's ledgers are not spread evenly, or not all open.
-func (m *Separate) uneven(stall time.Duration) string {
+// imbalance describes a service whose shards are unevenly distributed or not all open. It returns
+// "" if there is none.
+func (m *Separate) imbalance(idleTimeout time.Duration) string {
 	held := make(map[string][]float64)
-	for _, s := range gather[protocol.Stats](m.Mesh, protocol.SubjectStats, protocol.Empty{}, stall, m.answering()) {
-		held[s.Service] = append(held[s.Service], s.Gauges["lanes"]+s.Gauges["ledgers"])
+	for _, s := range gather[protocol.Stats](m.Mesh, protocol.SubjectStats, protocol.Empty{}, idleTimeout, m.totalInstances()) {
+		held[s.Service] = append(held[s.Service], s.Gauges["shards"])
 	}
 	for service, total := range map[string]float64{"router": 16, "retry": 4, "dlq": 4} {
 		sum := 0.0
@@ -263,32 +262,31 @@ func (m *Separate) uneven(stall time.Duration) string {
 			sum += n
 		}
 		if sum != total || slices.Max(held[service])-slices.Min(held[service]) > 1 {
-			return fmt.Sprintf("the ledgers of %s are spread %v", service, held[service])
+			return fmt.Sprintf("the shards of %s are distributed as %v", service, held[service])
 		}
 	}
 	return ""
 }
 
-// softStall is how long after one answer the next may come, at first, where it is asked
-// again.
-const softStall = 300 * time.Millisecond
+// initialIdleTimeout is the time that AwaitReady's first poll allows between replies.
+const initialIdleTimeout = 300 * time.Millisecond
 
-// gather asks every instance once; as many as there are make it complete.
-func gather[A any](m *Mesh, subject string, question any, stall time.Duration, copies int) []A {
+// gather sends one request to all instances and returns once the expected number have replied.
+func gather[A any](m *Mesh, subject string, req any, idleTimeout time.Duration, instances int) []A {
 	m.t.Helper()
-	ctx, cancel := context.WithTimeout(m.t.Context(), askTimeout)
+	ctx, cancel := context.WithTimeout(m.t.Context(), requestTimeout)
 	defer cancel()
-	answers, err := mesh.GatherUntil(ctx, m.nc, subject, question, stall, func(answers []A) bool { return len(answers) == copies })
+	replies, err := mesh.GatherUntil(ctx, m.nc, subject, req, idleTimeout, func(replies []A) bool { return len(replies) == instances })
 	if err != nil {
 		m.t.Logf("%s: %v", subject, err)
 		return nil
 	}
-	return answers
+	return replies
 }
 
-// queuesOfAll asks all instances of a service, page by page. A page that
-// overlaps another of the same instance counts once.
-func (m *Mesh) queuesOfAll(subject string, question protocol.QueuesRequest, copies int) (all []protocol.QueueInfo) {
+// queuesOfAll lists the queues of all instances of a service, page by page. It deduplicates
+// overlapping pages from the same instance.
+func (m *Mesh) queuesOfAll(subject string, req protocol.QueuesRequest, instances int) (all []protocol.QueueInfo) {
 	m.t.Helper()
 	type key struct{ instance, queue string }
 	found := make(map[key]protocol.QueueInfo)
@@ -296,9 +294,9 @@ func (m *Mesh) queuesOfAll(subject string, question protocol.QueuesRequest, copi
 		more = false
 		after := ""
 		var pages []protocol.QueuesPage
-		Await(m.t, subject+" has all ledgers", func() bool {
-			pages = gather[protocol.QueuesPage](m, subject, question, askTimeout, copies)
-			return whole(pages...)
+		Await(m.t, subject+" covers all shards", func() bool {
+			pages = gather[protocol.QueuesPage](m, subject, req, requestTimeout, instances)
+			return coversAllShards(pages...)
 		})
 		for _, page := range pages {
 			for _, q := range page.Queues {
@@ -308,7 +306,7 @@ func (m *Mesh) queuesOfAll(subject string, question protocol.QueuesRequest, copi
 				more, after = true, page.Queues[last].Queue
 			}
 		}
-		question.After = after
+		req.After = after
 	}
 	return slices.Collect(maps.Values(found))
 }
@@ -316,7 +314,7 @@ func (m *Mesh) queuesOfAll(subject string, question protocol.QueuesRequest, copi
 // OwnerOf returns the name of the router that owns an existing queue.
 func (m *Separate) OwnerOf(queue string) string {
 	m.t.Helper()
-	for _, page := range gather[protocol.QueuesPage](m.Mesh, protocol.SubjectQueues, protocol.QueuesRequest{Queue: queue}, Guard, m.running("router")) {
+	for _, page := range gather[protocol.QueuesPage](m.Mesh, protocol.SubjectQueues, protocol.QueuesRequest{Queue: queue}, Timeout, m.running("router")) {
 		if len(page.Queues) > 0 {
 			return page.Instance
 		}

@@ -7,8 +7,7 @@ import (
 	"time"
 )
 
-// Soak is how long tests that can go on do so: WAYBILL_SOAK, 0 in an ordinary
-// run.
+// Soak returns the duration of soak tests from WAYBILL_SOAK, or 0 in an ordinary run.
 func Soak(t testing.TB) time.Duration {
 	t.Helper()
 	text := os.Getenv("WAYBILL_SOAK")
@@ -22,8 +21,8 @@ func Soak(t testing.TB) time.Duration {
 	return d
 }
 
-// Rounds counts how often a test goes on: few times, and in a soak many times and until
-// that is over.
+// Rounds yields round numbers. An ordinary run has few rounds. A soak run has at least many rounds
+// and continues for the soak duration.
 func Rounds(t testing.TB, few, many int) iter.Seq[int] {
 	t.Helper()
 	soak, began := Soak(t), time.Now()

@@ -14,18 +14,18 @@ import (
 	"testing"
 )
 
-// Python is the interpreter of a virtual environment that has these packages,
-// each NAME==VERSION. It is made once for a machine, in the user's cache; if that
-// cannot be the test fails with the reason.
+// Python returns the interpreter of a virtual environment with the given packages (NAME==VERSION).
+// The environment is created once, in the user's cache directory. The test fails if it cannot be
+// created.
 func Python(t testing.TB, packages ...string) string {
 	t.Helper()
 	dir := installed(t, "python", packages, func(dir string) error {
 		if exec.Command("python3", "-c", "import ensurepip, venv").Run() != nil {
-			if err := debian("python3", "python3-venv"); err != nil {
+			if err := aptInstall("python3", "python3-venv"); err != nil {
 				return err
 			}
 		}
-		return inOrder(
+		return runAll(
 			exec.Command("python3", "-m", "venv", dir),
 			exec.Command(filepath.Join(dir, "bin", "python"), slices.Concat([]string{"-m", "pip", "install", "--quiet", "--disable-pip-version-check"}, packages)...),
 		)
@@ -33,30 +33,29 @@ func Python(t testing.TB, packages ...string) string {
 	return filepath.Join(dir, "bin", "python")
 }
 
-// NodeModules is a directory whose node_modules has these packages, each
-// NAME@VERSION, and those they need; none of their install scripts runs. It is
-// made as Python's is.
+// NodeModules returns a directory whose node_modules contains the given packages (NAME@VERSION) and
+// their dependencies. Install scripts are not run. The directory is cached like that of Python.
 func NodeModules(t testing.TB, packages ...string) string {
 	t.Helper()
 	return installed(t, "node", packages, func(dir string) error {
-		if err := commands(map[string]string{"node": "nodejs", "npm": "npm"}); err != nil {
+		if err := installMissingCommands(map[string]string{"node": "nodejs", "npm": "npm"}); err != nil {
 			return err
 		}
 		if err := os.MkdirAll(dir, 0o755); err != nil {
 			return err
 		}
 		install := exec.Command("npm", slices.Concat([]string{"install", "--ignore-scripts", "--no-audit", "--no-fund", "--no-save", "--prefix", dir}, packages)...)
-		return inOrder(install)
+		return runAll(install)
 	})
 }
 
-// installed is a directory that make has filled, once for all tests of the
-// machine, whichever process comes first.
+// installed returns a cache directory that fill has populated. Only the first process on the
+// machine that needs the directory calls fill.
 func installed(t testing.TB, kind string, packages []string, fill func(dir string) error) string {
 	t.Helper()
 	dir, err := install(kind, packages, fill)
 	if err != nil {
-		t.Fatalf("this test needs %s with %s, which cannot be had: %v", kind, strings.Join(packages, ", "), err)
+		t.Fatalf("failed to install %s with %s, which this test needs: %v", kind, strings.Join(packages, ", "), err)
 	}
 	return dir
 }
@@ -70,7 +69,7 @@ func install(kind string, packages []string, fill func(dir string) error) (dir s
 	if err := os.MkdirAll(root, 0o755); err != nil {
 		return "", err
 	}
-	lock, err := locked(filepath.Join(root, "lock"))
+	lock, err := lockFile(filepath.Join(root, "lock"))
 	if err != nil {
 		return "", err
 	}
@@ -90,9 +89,8 @@ func install(kind string, packages []string, fill func(dir string) error) (dir s
 	return dir, os.WriteFile(complete, nil, 0o600)
 }
 
-// locked is a file that one process of the machine at a time holds, until it closes
-// it.
-func locked(path string) (*os.File, error) {
+// lockFile opens a file and locks it exclusively until it is closed.
+func lockFile(path string) (*os.File, error) {
 	lock, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err
@@ -103,8 +101,8 @@ func locked(path string) (*os.File, error) {
 	return lock, nil
 }
 
-// commands installs the packages of those commands that are not there.
-func commands(packageOf map[string]string) error {
+// installMissingCommands installs the package of each command that is not in PATH.
+func installMissingCommands(packageOf map[string]string) error {
 	var missing []string
 	for command, name := range packageOf {
 		if _, err := exec.LookPath(command); err != nil {
@@ -114,19 +112,19 @@ func commands(packageOf map[string]string) error {
 	if len(missing) == 0 {
 		return nil
 	}
-	return debian(missing...)
+	return aptInstall(missing...)
 }
 
-// debian installs packages of the system.
-func debian(packages ...string) error {
+// aptInstall installs Debian packages.
+func aptInstall(packages ...string) error {
 	update := exec.Command("apt-get", "update", "-qq")
 	install := exec.Command("apt-get", slices.Concat([]string{"install", "-y", "-qq", "--no-install-recommends"}, packages)...)
 	update.Env = environment("DEBIAN_FRONTEND=noninteractive")
 	install.Env = update.Env
-	return inOrder(update, install)
+	return runAll(update, install)
 }
 
-func inOrder(all ...*exec.Cmd) error {
+func runAll(all ...*exec.Cmd) error {
 	for _, cmd := range all {
 		if out, err := cmd.CombinedOutput(); err != nil {
 			return fmt.Errorf("%s: %w\n%s", strings.Join(cmd.Args, " "), err, out)
@@ -135,14 +133,14 @@ func inOrder(all ...*exec.Cmd) error {
 	return nil
 }
 
-// Program starts a command that runs until the test ends, at the latest.
+// Program starts a command and kills it when the test ends.
 func Program(t testing.TB, name string, cmd *exec.Cmd) *Process {
 	t.Helper()
 	return spawn(t, name, cmd, nil)
 }
 
-// Promtool is Prometheus' own tool for rules, got as Python is; of its package
-// nothing else is used, and nothing runs.
+// Promtool returns the path of Prometheus's promtool. It is extracted from the Debian package,
+// without installing the package, and cached like Python.
 func Promtool(t testing.TB) string {
 	t.Helper()
 	dir := installed(t, "promtool", []string{"prometheus"}, func(dir string) error {
@@ -151,14 +149,14 @@ func Promtool(t testing.TB) string {
 		}
 		update, download := exec.Command("apt-get", "update", "-qq"), exec.Command("apt-get", "download", "-qq", "prometheus")
 		download.Dir = dir
-		if err := inOrder(update, download); err != nil {
+		if err := runAll(update, download); err != nil {
 			return err
 		}
 		packages, err := filepath.Glob(filepath.Join(dir, "*.deb"))
 		if err != nil || len(packages) != 1 {
-			return fmt.Errorf("%d packages came: %w", len(packages), err)
+			return fmt.Errorf("downloaded %d packages, want 1: %w", len(packages), err)
 		}
-		return inOrder(exec.Command("dpkg", "-x", packages[0], dir))
+		return runAll(exec.Command("dpkg", "-x", packages[0], dir))
 	})
 	return filepath.Join(dir, "usr", "bin", "promtool")
 }

@@ -17,7 +17,7 @@ func (m *Mesh) OfflineObserver(c *client.Client, topic, id string) (receive func
 		w, err := c.Observe(m.t.Context(), topic, func(_ context.Context, d *client.Delivery) error {
 			received <- d.ID
 			return nil
-		}, client.ID(id))
+		}, client.ObserverID(id))
 		if err != nil {
 			m.t.Fatal(err)
 		}

@@ -15,37 +15,38 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 )
 
-// Traffic is what is published while a mesh's brokers change, by one publisher for
-// each destination, and what became of it.
+// Traffic publishes and consumes messages while a mesh's brokers change, and records the results.
+// It runs one publisher per destination.
 type Traffic struct {
-	Took map[string]bool // brokers that have taken publishes; read after End
+	Brokers map[string]bool // brokers that accepted publishes; read it after End
 
-	t        testing.TB
-	mu       sync.Mutex
-	sent     map[string]int            // by destination
-	ran      map[string]map[string]int // by destination and message
-	disorder []string
+	t          testing.TB
+	mu         sync.Mutex
+	sent       map[string]int            // by destination
+	ran        map[string]map[string]int // by destination and message
+	outOfOrder []string
 
 	publishers sync.WaitGroup
 	stop       context.CancelFunc
 }
 
-const groupsOfTraffic = 3
+const trafficGroups = 3
 
-// Begin has a mesh's queues, in order and not, topics and jobs be used until End.
-func Begin(t testing.TB, m *Mesh) *Traffic {
+// StartTraffic sends messages through a standard queue, a FIFO queue, a topic and a named queue
+// until End is called.
+func StartTraffic(t testing.TB, m *Mesh) *Traffic {
 	t.Helper()
-	f := &Traffic{t: t, sent: map[string]int{}, ran: map[string]map[string]int{}, Took: map[string]bool{}}
+	f := &Traffic{t: t, sent: map[string]int{}, ran: map[string]map[string]int{}, Brokers: map[string]bool{}}
 	c := m.Connect()
 	ctx, cancel := context.WithCancel(t.Context())
 	f.stop = cancel
 	Work(t, c, "flow", "plain", f.handler("plain"), client.Concurrency(8))
-	Work(t, c, "flow", "turns", f.inTurn, client.FIFO(), client.Concurrency(4), client.Backoff(20*time.Millisecond))
-	if _, err := c.Observe(t.Context(), "news", f.handler("news"), client.ID("reader")); err != nil {
+	Work(t, c, "flow", "turns", f.handleFIFO, client.FIFO(), client.Concurrency(4), client.Backoff(20*time.Millisecond))
+	if _, err := c.Observe(t.Context(), "news", f.handler("news"), client.ObserverID("reader")); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := c.Handle(t.Context(), "default", "do", func(ctx context.Context, _ []byte) ([]byte, error) {
-		return nil, f.handler("jobs")(ctx, client.JobOf(ctx))
+		return nil, f.handler("jobs")(ctx, client.JobFromContext(ctx))
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -59,23 +60,23 @@ func Begin(t testing.TB, m *Mesh) *Traffic {
 	return f
 }
 
-// publish publishes numbers one after the other. What is refused, or not answered, is
-// published again under the same id.
+// publish publishes consecutive numbers. It retries a failed publish with the same deduplication
+// ID.
 func (f *Traffic) publish(ctx context.Context, c *client.Client, name string, to client.Destination) {
 	for n := 0; ctx.Err() == nil; {
 		id := fmt.Sprintf("%s-%d", name, n)
 		opts := []client.PublishOption{client.DedupID(id)}
 		if name == "turns" {
-			opts = append(opts, client.InGroup(strconv.Itoa(n%groupsOfTraffic)))
+			opts = append(opts, client.MessageGroup(strconv.Itoa(n%trafficGroups)))
 		}
-		try, cancel := context.WithTimeout(f.t.Context(), 5*time.Second)
-		r, err := c.Publish(try, to, fmt.Appendf(nil, "%d", n), opts...)
+		attemptCtx, cancel := context.WithTimeout(f.t.Context(), 5*time.Second)
+		r, err := c.Publish(attemptCtx, to, fmt.Appendf(nil, "%d", n), opts...)
 		cancel()
 		f.mu.Lock()
 		if err == nil {
 			n++
 			f.sent[name] = n
-			f.Took[r.Broker] = true
+			f.Brokers[r.Broker] = true
 		}
 		f.mu.Unlock()
 	}
@@ -90,8 +91,9 @@ func (f *Traffic) handler(name string) client.Handler {
 	}
 }
 
-// inTurn notes what is not in the order of its group. Each twentieth fails at first.
-func (f *Traffic) inTurn(_ context.Context, d *client.Delivery) error {
+// handleFIFO records messages that arrive out of order within their group. Every twentieth message
+// fails its first attempt.
+func (f *Traffic) handleFIFO(_ context.Context, d *client.Delivery) error {
 	var n int
 	if err := json.Unmarshal(d.Data, &n); err != nil {
 		return err
@@ -101,15 +103,15 @@ func (f *Traffic) inTurn(_ context.Context, d *client.Delivery) error {
 	if d.Attempt == 1 && n%20 == 7 {
 		return errors.New("not yet")
 	}
-	if previous := n - groupsOfTraffic; previous >= 0 && f.ran["turns"][strconv.Itoa(previous)] == 0 {
-		f.disorder = append(f.disorder, fmt.Sprintf("%d before %d", n, previous))
+	if previous := n - trafficGroups; previous >= 0 && f.ran["turns"][strconv.Itoa(previous)] == 0 {
+		f.outOfOrder = append(f.outOfOrder, fmt.Sprintf("%d before %d", n, previous))
 	}
 	f.ran["turns"][string(d.Data)]++
 	return nil
 }
 
-// More waits until so many more of each are published.
-func (f *Traffic) More(n int) {
+// AwaitPublishes waits until n more messages have been published to each destination.
+func (f *Traffic) AwaitPublishes(n int) {
 	f.t.Helper()
 	f.mu.Lock()
 	from := maps.Clone(f.sent)
@@ -126,8 +128,8 @@ func (f *Traffic) More(n int) {
 	})
 }
 
-// End stops publishing and waits until all of it was handled, once unless it may be
-// twice, each group in order.
+// End stops publishing and waits until every message has been handled. It fails the test if a group
+// was out of order or, unless twice is set, a message was handled more than once.
 func (f *Traffic) End(twice bool) {
 	f.t.Helper()
 	f.stop()
@@ -153,7 +155,7 @@ func (f *Traffic) End(twice bool) {
 			}
 		}
 	}
-	if len(f.disorder) > 0 {
-		f.t.Errorf("out of order: %s", strings.Join(f.disorder, ", "))
+	if len(f.outOfOrder) > 0 {
+		f.t.Errorf("out of order: %s", strings.Join(f.outOfOrder, ", "))
 	}
 }

@@ -7,38 +7,39 @@ import (
 	"testing"
 )
 
-// Wire is how a broker's protocol is read and written, frame by frame.
-type Wire[F any] struct {
+// Codec reads and writes the frames of a broker's protocol.
+type Codec[F any] struct {
 	Reader func(from io.Reader) func() (F, error)
 	Writer func(to io.Writer) func(F) error
 }
 
-// Ear is what somebody makes of what is said on one connection. The tap's lock is held
-// while it is used.
-type Ear[F any] interface {
-	// Hear takes a frame that passes.
-	Hear(f F)
-	// Stale is what should not have been said.
-	Stale() []string
+// FrameHook observes the frames of one connection. Its methods are called with the Wiretap's lock
+// held.
+type FrameHook[F any] interface {
+	// OnFrame is called with each forwarded frame.
+	OnFrame(f F)
+	// Violations describes the frames that should not have been sent.
+	Violations() []string
 }
 
-// Wiretap stands between a mesh and its broker until the test ends, and hears every frame.
-type Wiretap[F any, E Ear[F]] struct {
+// Wiretap is a proxy between a mesh and its broker that decodes every frame. It runs until the test
+// ends.
+type Wiretap[F any, E FrameHook[F]] struct {
 	target   string
-	wire     Wire[F]
-	ear      func() E
+	codec    Codec[F]
+	newHook  func() E
 	listener net.Listener
-	passing  sync.WaitGroup
+	wg       sync.WaitGroup
 
-	mu      sync.Mutex
-	calls   []*Call[F, E]
-	holding func(c *Call[F, E], f F) bool
-	refuses bool // new connections
+	mu         sync.Mutex
+	conns      []*TappedConn[F, E]
+	dropFilter func(c *TappedConn[F, E], f F) bool
+	refusing   bool // new connections are rejected
 }
 
-// Call is one connection.
-type Call[F any, E Ear[F]] struct {
-	Ear   E
+// TappedConn is one connection through a Wiretap.
+type TappedConn[F any, E FrameHook[F]] struct {
+	Hook  E
 	Ended bool
 
 	ends    [2]net.Conn
@@ -46,32 +47,31 @@ type Call[F any, E Ear[F]] struct {
 	sending [2]sync.Mutex
 }
 
-// The ends of a call.
+// Indexes of a connection's two ends.
 const (
 	atClient = iota
 	atBroker
 )
 
-// NewWiretap stands in front of the broker at HOST:PORT. ear is called for each
-// connection.
-func NewWiretap[F any, E Ear[F]](t testing.TB, address string, wire Wire[F], ear func() E) *Wiretap[F, E] {
+// NewWiretap returns a Wiretap for the broker at HOST:PORT. It calls newHook for each connection.
+func NewWiretap[F any, E FrameHook[F]](t testing.TB, address string, wire Codec[F], newHook func() E) *Wiretap[F, E] {
 	t.Helper()
 	var listening net.ListenConfig
 	listener, err := listening.Listen(t.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &Wiretap[F, E]{target: address, wire: wire, ear: ear, listener: listener}
-	w.passing.Go(w.accept)
+	w := &Wiretap[F, E]{target: address, codec: wire, newHook: newHook, listener: listener}
+	w.wg.Go(w.accept)
 	t.Cleanup(func() {
 		listener.Close()
 		w.Cut()
-		w.passing.Wait()
+		w.wg.Wait()
 	})
 	return w
 }
 
-// Address is HOST:PORT of the way through the tap.
+// Address returns the HOST:PORT that reaches the broker through the tap.
 func (w *Wiretap[F, E]) Address() string { return w.listener.Addr().String() }
 
 func (w *Wiretap[F, E]) accept() {
@@ -92,111 +92,112 @@ func (w *Wiretap[F, E]) accept() {
 func (w *Wiretap[F, E]) connect(client, broker net.Conn) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.refuses {
+	if w.refusing {
 		client.Close()
 		broker.Close()
 		return
 	}
-	c := &Call[F, E]{Ear: w.ear(), ends: [2]net.Conn{client, broker}}
+	c := &TappedConn[F, E]{Hook: w.newHook(), ends: [2]net.Conn{client, broker}}
 	for i, end := range c.ends {
-		c.sends[i] = w.wire.Writer(end)
+		c.sends[i] = w.codec.Writer(end)
 	}
-	w.calls = append(w.calls, c)
-	w.passing.Go(func() { w.pass(c, client, atBroker) })
-	w.passing.Go(func() { w.pass(c, broker, atClient) })
+	w.conns = append(w.conns, c)
+	w.wg.Go(func() { w.forward(c, client, atBroker) })
+	w.wg.Go(func() { w.forward(c, broker, atClient) })
 }
 
-// pass passes frames on until either end is closed.
-func (w *Wiretap[F, E]) pass(c *Call[F, E], from io.Reader, to int) {
+// forward copies frames in one direction until either end is closed.
+func (w *Wiretap[F, E]) forward(c *TappedConn[F, E], from io.Reader, to int) {
 	defer w.end(c)
-	read := w.wire.Reader(from)
+	read := w.codec.Reader(from)
 	for {
 		f, err := read()
-		if err != nil || w.passes(c, f) && c.send(to, f) != nil {
+		if err != nil || w.admit(c, f) && c.send(to, f) != nil {
 			return
 		}
 	}
 }
 
-// passes says whether a frame gets through.
-func (w *Wiretap[F, E]) passes(c *Call[F, E], f F) bool {
+// admit reports whether a frame is forwarded and, if so, passes it to the hook.
+func (w *Wiretap[F, E]) admit(c *TappedConn[F, E], f F) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.holding != nil && w.holding(c, f) {
+	if w.dropFilter != nil && w.dropFilter(c, f) {
 		return false
 	}
-	c.Ear.Hear(f)
+	c.Hook.OnFrame(f)
 	return true
 }
 
-func (w *Wiretap[F, E]) end(c *Call[F, E]) {
+func (w *Wiretap[F, E]) end(c *TappedConn[F, E]) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	c.Ended = true
 	c.close()
 }
 
-func (c *Call[F, E]) close() {
+func (c *TappedConn[F, E]) close() {
 	for _, end := range c.ends {
 		end.Close()
 	}
 }
 
-// Send says something to the broker in the client's place.
-func (c *Call[F, E]) Send(f F) error { return c.send(atBroker, f) }
+// Send sends a frame to the broker on behalf of the client.
+func (c *TappedConn[F, E]) Send(f F) error { return c.send(atBroker, f) }
 
 // Reply sends a frame to the client on behalf of the broker.
-func (c *Call[F, E]) Reply(f F) error { return c.send(atClient, f) }
+func (c *TappedConn[F, E]) Reply(f F) error { return c.send(atClient, f) }
 
-func (c *Call[F, E]) send(to int, f F) error {
+func (c *TappedConn[F, E]) send(to int, f F) error {
 	c.sending[to].Lock()
 	defer c.sending[to].Unlock()
 	return c.sends[to](f)
 }
 
-// Hold keeps the frames back that it is said of, with the tap's lock held; nil: none.
-func (w *Wiretap[F, E]) Hold(which func(c *Call[F, E], f F) bool) {
+// Drop discards the frames for which the predicate returns true. The predicate runs with the tap's
+// lock held. A nil predicate drops nothing.
+func (w *Wiretap[F, E]) Drop(which func(c *TappedConn[F, E], f F) bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.holding = which
+	w.dropFilter = which
 }
 
-// Calls has f look at all connections that there ever were, while nothing passes.
-func (w *Wiretap[F, E]) Calls(f func(all []*Call[F, E])) {
+// WithConns calls f with all past and present connections. Forwarding is paused during the call.
+func (w *Wiretap[F, E]) WithConns(f func(all []*TappedConn[F, E])) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	f(w.calls)
+	f(w.conns)
 }
 
-// Made is how many connections there ever were.
-func (w *Wiretap[F, E]) Made() (n int) {
-	w.Calls(func(all []*Call[F, E]) { n = len(all) })
+// ConnCount returns the number of past and present connections.
+func (w *Wiretap[F, E]) ConnCount() (n int) {
+	w.WithConns(func(all []*TappedConn[F, E]) { n = len(all) })
 	return n
 }
 
-// Stale is what should not have been said, of all connections.
-func (w *Wiretap[F, E]) Stale() (all []string) {
-	w.Calls(func(calls []*Call[F, E]) {
+// Violations returns the violations of all connections.
+func (w *Wiretap[F, E]) Violations() (all []string) {
+	w.WithConns(func(calls []*TappedConn[F, E]) {
 		for _, c := range calls {
-			all = append(all, c.Ear.Stale()...)
+			all = append(all, c.Hook.Violations()...)
 		}
 	})
 	return all
 }
 
-// Cut ends every connection and refuses new ones, until Mend.
+// Cut closes every connection and rejects new ones until Restore.
 func (w *Wiretap[F, E]) Cut() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.refuses = true
-	for _, c := range w.calls {
+	w.refusing = true
+	for _, c := range w.conns {
 		c.close()
 	}
 }
 
-// Mend lets new connections through again.
-func (w *Wiretap[F, E]) Mend() {
+// Restore accepts new connections again.
+func (w *Wiretap[F, E]) Restore() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.refuses = false
+	w.refusing = false
 }

@@ -21,60 +21,60 @@ import (
 
 const workerEnv = "WAYBILL_TEST_WORKER"
 
-// WorkerSpec says what a worker process works on.
+// WorkerSpec configures a worker process.
 type WorkerSpec struct {
 	URL         string        `json:"url"`
 	Execution   string        `json:"execution"`
 	Route       string        `json:"route"`
-	Topic       string        `json:"topic,omitempty"` // instead of a route: it observes
-	ID          string        `json:"id,omitempty"`    // as an observer of its own, or
-	Group       string        `json:"group,omitempty"` // as one of a group
-	Listen      bool          `json:"listen"`          // or it listens
-	Name        string        `json:"name,omitempty"`  // of the program; default the client's
-	Concurrency int           `json:"concurrency"`     // default 1
-	MaxRetries  int           `json:"max_retries"`     // default the mesh's
-	Backoff     time.Duration `json:"backoff"`         // default the mesh's
-	Window      time.Duration `json:"window"`          // to finish in at SIGTERM; default none
+	Topic       string        `json:"topic,omitempty"` // subscribe to this topic instead of a route
+	ID          string        `json:"id,omitempty"`    // the observer ID
+	Group       string        `json:"group,omitempty"` // the consumer group, instead of ID
+	Listen      bool          `json:"listen"`          // subscribe as a listener
+	Name        string        `json:"name,omitempty"`  // the program name; default: the client's default
+	Concurrency int           `json:"concurrency"`     // default: 1
+	MaxRetries  int           `json:"max_retries"`     // default: the mesh's
+	Backoff     time.Duration `json:"backoff"`         // default: the mesh's
+	Window      time.Duration `json:"window"`          // the drain timeout after SIGTERM; default: 0
 	FIFO        bool          `json:"fifo"`
-	Handler     string        `json:"handler"` // of RegisterHandler; default obeys the payload
+	Handler     string        `json:"handler"` // a name from RegisterHandler; default: runPayloadCommand
 }
 
-// Payloads a worker process obeys; any other is acknowledged.
+// Payloads that control the default handler. It acknowledges any other payload.
 const (
-	Hold     = "hold"      // run until cancelled, then hand the message back
+	Hold     = "hold"      // run until canceled, then requeue the message
 	FailHold = "fail-hold" // fail the first attempt, hold the next
 	Slow     = "slow"      // run for a second, then acknowledge
 )
 
-var handlers = map[string]client.Handler{"": obey}
+var handlers = map[string]client.Handler{"": runPayloadCommand}
 
-// RegisterHandler names a handler for worker processes. It is called before
-// Main, by the variables of the package that uses it.
+// RegisterHandler registers a handler for worker processes and returns its name. Call it from a
+// package-level variable initializer, so that it runs before Main.
 func RegisterHandler(name string, h client.Handler) string {
 	handlers[name] = h
 	return name
 }
 
-// Event is what a worker process tells of itself.
+// Event is a report from a worker process.
 type Event struct {
-	Ready      bool             `json:"ready,omitempty"` // it is registered; the rest is of a delivery
+	Ready      bool             `json:"ready,omitempty"` // the worker has registered; the other fields describe a delivery
 	ID         string           `json:"id,omitempty"`
 	Attempt    int              `json:"attempt,omitempty"`
 	MaxRetries int              `json:"max_retries,omitempty"`
 	Generation int              `json:"generation,omitempty"`
 	Data       string           `json:"data,omitempty"`
-	Outcome    protocol.Outcome `json:"outcome,omitempty"` // empty: the handler has begun
+	Outcome    protocol.Outcome `json:"outcome,omitempty"` // empty when the handler starts
 }
 
-// Worker is a worker in a process of its own, which can be killed.
+// Worker is a worker that runs as a child process, so that tests can kill it.
 type Worker struct {
 	*Process
-	Events chan Event // what it told of deliveries; its end closes it
+	Events chan Event // delivery events; closed when the process exits
 
-	ready chan struct{} // closed when it is registered, or has ended
+	ready chan struct{} // closed when the worker has registered or exited
 }
 
-// StartWorker starts a worker process and returns when the mesh knows it.
+// StartWorker starts a worker process and waits until it has registered.
 func StartWorker(t testing.TB, spec WorkerSpec) *Worker {
 	t.Helper()
 	text, err := json.Marshal(spec)
@@ -99,7 +99,7 @@ func StartWorker(t testing.TB, spec WorkerSpec) *Worker {
 	t.Cleanup(func() { w.Kill(); reading.Wait() })
 	Receive(t, "a worker's registration", w.ready)
 	if w.Ended() {
-		t.Fatalf("the worker does not start:\n%s", w.Output())
+		t.Fatalf("worker failed to start:\n%s", w.Output())
 	}
 	return w
 }
@@ -114,7 +114,7 @@ func (w *Worker) read(from *os.File) {
 	for lines.Scan() {
 		var e Event
 		switch err := json.Unmarshal(lines.Bytes(), &e); {
-		case err != nil: // cut off by a kill
+		case err != nil: // truncated by a kill
 		case e.Ready:
 			ready()
 		default:
@@ -123,13 +123,13 @@ func (w *Worker) read(from *os.File) {
 	}
 }
 
-// Delivery is the next delivery that begins.
+// Delivery waits for the start of the next delivery.
 func (w *Worker) Delivery() Event {
 	w.t.Helper()
 	for {
 		e := Receive(w.t, "a delivery to a worker process", w.Events)
 		if e.ID == "" {
-			w.t.Fatal("the worker process has ended")
+			w.t.Fatal("the worker process exited")
 		}
 		if e.Outcome == "" {
 			return e
@@ -137,32 +137,32 @@ func (w *Worker) Delivery() Event {
 	}
 }
 
-// workerMain is the worker process.
+// workerMain is the main function of a worker process.
 func workerMain(text string) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	var spec WorkerSpec
 	if err := json.Unmarshal([]byte(text), &spec); err != nil {
-		return failed(err)
+		return exitWithError(err)
 	}
-	opts := []client.Option{client.DrainWindow(spec.Window)}
+	opts := []client.Option{client.DrainTimeout(spec.Window)}
 	if spec.Name != "" {
 		opts = append(opts, client.Name(spec.Name))
 	}
 	c, err := client.Connect(ctx, spec.URL, opts...)
 	if err != nil {
-		return failed(err)
+		return exitWithError(err)
 	}
-	tell := teller(os.Stdout)
-	if err := spec.subscribe(ctx, c, told(tell, handlers[spec.Handler])); err != nil {
-		return failed(err)
+	emit := newEventWriter(os.Stdout)
+	if err := spec.subscribe(ctx, c, withEvents(emit, handlers[spec.Handler])); err != nil {
+		return exitWithError(err)
 	}
-	tell(Event{Ready: true})
+	emit(Event{Ready: true})
 	<-ctx.Done()
 	closing, cancel := context.WithTimeout(context.Background(), spec.Window+10*time.Second)
 	defer cancel()
 	if err := c.Close(closing); err != nil {
-		return failed(err)
+		return exitWithError(err)
 	}
 	return 0
 }
@@ -175,20 +175,21 @@ func (s WorkerSpec) subscribe(ctx context.Context, c *client.Client, h client.Ha
 	case s.Listen:
 		_, err = c.Listen(ctx, s.Topic, h, opts...)
 	case s.Group != "":
-		_, err = c.Observe(ctx, s.Topic, h, append(opts, client.Group(s.Group))...)
+		_, err = c.Observe(ctx, s.Topic, h, append(opts, client.ConsumerGroup(s.Group))...)
 	default:
-		_, err = c.Observe(ctx, s.Topic, h, append(opts, client.ID(s.ID))...)
+		_, err = c.Observe(ctx, s.Topic, h, append(opts, client.ObserverID(s.ID))...)
 	}
 	return err
 }
 
-func failed(err error) int {
+func exitWithError(err error) int {
 	fmt.Fprintln(os.Stderr, err)
 	return 1
 }
 
-// teller writes an event a line; what it has written a kill does not take back.
-func teller(to io.Writer) func(Event) {
+// newEventWriter returns a function that writes one event per line. Writes are unbuffered, so they
+// survive a kill.
+func newEventWriter(to io.Writer) func(Event) {
 	var mu sync.Mutex
 	return func(e Event) {
 		mu.Lock()
@@ -197,12 +198,12 @@ func teller(to io.Writer) func(Event) {
 	}
 }
 
-// told tells how a handler begins, and how it ends just before the mesh hears of
-// it.
-func told(tell func(Event), h client.Handler) client.Handler {
+// withEvents wraps h to emit an event when it starts and another when it returns, before the
+// outcome is sent to the mesh.
+func withEvents(emit func(Event), h client.Handler) client.Handler {
 	return func(ctx context.Context, d *client.Delivery) error {
 		e := Event{ID: d.ID, Attempt: d.Attempt, MaxRetries: d.MaxRetries, Generation: d.Generation, Data: string(d.Data)}
-		tell(e)
+		emit(e)
 		err := h(ctx, d)
 		switch {
 		case err == nil:
@@ -214,20 +215,20 @@ func told(tell func(Event), h client.Handler) client.Handler {
 		default:
 			e.Outcome = protocol.Failed
 		}
-		tell(e)
+		emit(e)
 		return err
 	}
 }
 
-// ErrReject is in the error of a handler that rejects.
-var ErrReject = errors.New("told to reject")
+// ErrReject marks a handler's error as a rejection in the worker's events.
+var ErrReject = errors.New("requested rejection")
 
-// obey does what the payload says.
-func obey(ctx context.Context, d *client.Delivery) error {
+// runPayloadCommand is the default handler. The payload selects its behavior.
+func runPayloadCommand(ctx context.Context, d *client.Delivery) error {
 	payload := string(d.Data)
 	switch {
 	case payload == FailHold && d.Attempt == 1:
-		return errors.New("told to fail")
+		return errors.New("requested failure")
 	case payload == Hold, payload == FailHold:
 		<-ctx.Done()
 		return ctx.Err()

@@ -19,9 +19,9 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// fuzzed is a run of schemathesis against a gateway, from the document it
-// serves. names are the parameters that are not to be made up.
-func fuzzed(t *testing.T, m *harness.Mesh, names map[string]string, args ...string) {
+// fuzzGateway runs schemathesis against the gateway's OpenAPI document. The names map fixes the
+// values of path parameters.
+func fuzzGateway(t *testing.T, m *harness.Mesh, names map[string]string, args ...string) {
 	t.Helper()
 	python := harness.Python(t, "schemathesis==4.32.5")
 	testdata, err := filepath.Abs("testdata")
@@ -50,8 +50,8 @@ func fuzzed(t *testing.T, m *harness.Mesh, names map[string]string, args ...stri
 	if err != nil {
 		t.Fatal(err)
 	}
-	// One worker: Python 3.11 does not always survive two threads that parse Python
-	// (SystemError: AST constructor recursion depth mismatch), which the tool's do.
+	// Use one worker. Schemathesis threads parse Python source, and Python 3.11 can crash when two
+	// do so concurrently (SystemError: AST constructor recursion depth mismatch).
 	cmd := exec.CommandContext(t.Context(), python, append([]string{"-m", "schemathesis.cli", "run", m.HTTP + "/openapi.json",
 		"--no-color", "--workers", "1", "--request-timeout", "60", "--continue-on-failure", "--warnings", "off"}, args...)...)
 	cmd.Dir = dir
@@ -61,13 +61,13 @@ func fuzzed(t *testing.T, m *harness.Mesh, names map[string]string, args ...stri
 		t.Errorf("%v\n%s", err, out)
 	}
 	if !strings.Contains(string(out), "No issues found") {
-		t.Errorf("schemathesis has not said that all is well:\n%s", out)
+		t.Errorf("schemathesis did not report success:\n%s", out)
 	}
 }
 
-// budget are the arguments of a run: so many examples of each operation, or in
-// a soak its time.
-func budget(t *testing.T, examples int) []string {
+// fuzzBudget returns the arguments that limit a run by examples per operation or, in a soak run, by
+// time.
+func fuzzBudget(t *testing.T, examples int) []string {
 	t.Helper()
 	if soak := harness.Soak(t); soak > 0 {
 		return []string{"--max-time", strconv.Itoa(int(max(soak, time.Second).Seconds()))}
@@ -78,20 +78,20 @@ func budget(t *testing.T, examples int) []string {
 func TestOpenAPIFuzz_EmptyMesh(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
-	fuzzed(t, m, nil, append(budget(t, 5), "--phases", "coverage,fuzzing")...)
+	fuzzGateway(t, m, nil, append(fuzzBudget(t, 5), "--phases", "coverage,fuzzing")...)
 	if a := call(t, m.HTTP, "GET", "/readyz", ""); a.status != http.StatusOK {
 		t.Errorf("afterwards: %d %s", a.status, a.body)
 	}
 }
 
-// With names that are there, requests get further.
+// Names of existing resources let requests reach more code.
 func TestOpenAPIFuzz_ExistingResources(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
-	ids, _ := failing(t, m, "e", "r", 3)
+	ids, _ := createDeadLetters(t, m, "e", "r", 3)
 	addWebhook(t, m, document{"name": "w", "url": "http://127.0.0.1:1/", "topic": "t", "max_retries": 1})
-	fuzzed(t, m, map[string]string{"execution": "e", "route": "r", "topic": "t", "id": ids[0], "name": "w"},
-		append(budget(t, 10), "--phases", "fuzzing", "--exclude-operation-id-regex", "^(close|purge)-execution$")...)
+	fuzzGateway(t, m, map[string]string{"execution": "e", "route": "r", "topic": "t", "id": ids[0], "name": "w"},
+		append(fuzzBudget(t, 10), "--phases", "fuzzing", "--exclude-operation-id-regex", "^(close|purge)-execution$")...)
 	if a := call(t, m.HTTP, "GET", "/readyz", ""); a.status != http.StatusOK {
 		t.Errorf("afterwards: %d %s", a.status, a.body)
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-func TestJobs(t *testing.T) {
+func TestJobQueues_DefineEnqueueAndDelete(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	const tasks = api + "/job-queues/tasks"
@@ -22,7 +22,7 @@ func TestJobs(t *testing.T) {
 			t.Errorf("%+v, want changed %v", r, changed)
 		}
 	}
-	problem(t, send(t, m.HTTP, "PUT", tasks, document{"max_retrys": 1}), http.StatusBadRequest, protocol.CodeInvalidArgs)
+	wantProblem(t, send(t, m.HTTP, "PUT", tasks, document{"max_retrys": 1}), http.StatusBadRequest, protocol.CodeInvalidArgs)
 	listed := read[protocol.DefinitionsPage](t, call(t, m.HTTP, "GET", api+"/job-queues", ""), http.StatusOK)
 	var names []string
 	for _, q := range listed.Queues {
@@ -38,14 +38,14 @@ func TestJobs(t *testing.T) {
 	if !again.Duplicate || again.MessageID != ack.MessageID {
 		t.Errorf("%+v after %+v", again, ack)
 	}
-	harness.Await(t, "the queue holds a job that nobody serves", func() bool {
+	harness.Await(t, "the queue to hold an unserved job", func() bool {
 		shown := read[admin.NamedQueue](t, call(t, m.HTTP, "GET", tasks, ""), http.StatusOK)
-		return shown.Config.MaxRetries == 1 && shown.Holds.Ready == 1
+		return shown.Config.MaxRetries == 1 && shown.Counts.Ready == 1
 	})
-	problem(t, call(t, m.HTTP, "DELETE", tasks, ""), http.StatusConflict, protocol.CodeConflict)
+	wantProblem(t, call(t, m.HTTP, "DELETE", tasks, ""), http.StatusConflict, protocol.CodeConflict)
 	got := make(chan string, 1)
 	_, err := m.Connect().Handle(t.Context(), "app", "task::do", func(ctx context.Context, input []byte) ([]byte, error) {
-		d := client.JobOf(ctx)
+		d := client.JobFromContext(ctx)
 		got <- d.ID + string(input) + d.Header(protocol.HeaderReceipt) + d.Header("kind")
 		return nil, nil
 	})
@@ -55,17 +55,17 @@ func TestJobs(t *testing.T) {
 	if have, want := harness.Receive(t, "the job", got), ack.MessageID+`{"n": 1}r1first`; have != want {
 		t.Errorf("%s, want %s", have, want)
 	}
-	harness.Await(t, "it is done", func() bool {
+	harness.Await(t, "the job to be acknowledged", func() bool {
 		return read[admin.QueuePage](t, call(t, m.HTTP, "GET", api+"/queues?queue=tasks", ""), http.StatusOK).Queues[0].Counters[protocol.CountAcknowledged] == 1
 	})
 
 	read[protocol.PublishAck](t, call(t, m.HTTP, "POST", tasks+"/jobs?function=no::body", ``), http.StatusOK)
-	removed := read[protocol.QueueRemoved](t, call(t, m.HTTP, "DELETE", tasks+"?purge=true", ""), http.StatusOK)
+	removed := read[protocol.QueueRemoveReply](t, call(t, m.HTTP, "DELETE", tasks+"?purge=true", ""), http.StatusOK)
 	if !removed.Removed || removed.Discarded != 1 {
 		t.Errorf("%+v", removed)
 	}
-	problem(t, call(t, m.HTTP, "DELETE", tasks, ""), http.StatusNotFound, protocol.CodeNotFound)
-	problem(t, call(t, m.HTTP, "GET", tasks, ""), http.StatusNotFound, protocol.CodeNotFound)
-	problem(t, call(t, m.HTTP, "POST", enqueue, ""), http.StatusNotFound, protocol.CodeNotFound)
-	problem(t, call(t, m.HTTP, "POST", tasks+"/jobs", ""), http.StatusBadRequest, protocol.CodeInvalidArgs)
+	wantProblem(t, call(t, m.HTTP, "DELETE", tasks, ""), http.StatusNotFound, protocol.CodeNotFound)
+	wantProblem(t, call(t, m.HTTP, "GET", tasks, ""), http.StatusNotFound, protocol.CodeNotFound)
+	wantProblem(t, call(t, m.HTTP, "POST", enqueue, ""), http.StatusNotFound, protocol.CodeNotFound)
+	wantProblem(t, call(t, m.HTTP, "POST", tasks+"/jobs", ""), http.StatusBadRequest, protocol.CodeInvalidArgs)
 }

@@ -1,5 +1,4 @@
-// Package http_test uses the gateway as its users do, over HTTP, on a mesh that
-// runs as a process of its own.
+// Package http_test tests the gateway over HTTP against a mesh in a separate process.
 package http_test
 
 import (
@@ -17,23 +16,24 @@ import (
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
-// web keeps no connection that would count as left behind, and follows nothing.
-var web = &http.Client{
+// httpClient does not follow redirects. It disables keep-alives, which the goroutine leak check
+// would report.
+var httpClient = &http.Client{
 	Transport:     &http.Transport{DisableKeepAlives: true},
 	CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 }
 
-// answer is what the gateway said.
-type answer struct {
+// response is a fully read HTTP response.
+type response struct {
 	status int
 	header http.Header
 	body   []byte
 }
 
-// call asks a gateway; headers are pairs of name and value.
-func call(t *testing.T, base, method, path, body string, headers ...string) answer {
+// call sends a request to the gateway. The headers are name and value pairs.
+func call(t *testing.T, base, method, path, body string, headers ...string) response {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), harness.Guard)
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
 	r, err := http.NewRequestWithContext(ctx, method, base+path, strings.NewReader(body))
 	if err != nil {
@@ -45,7 +45,7 @@ func call(t *testing.T, base, method, path, body string, headers ...string) answ
 	if host := r.Header.Get("Host"); host != "" {
 		r.Host = host
 	}
-	resp, err := web.Do(r)
+	resp, err := httpClient.Do(r)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,11 +54,11 @@ func call(t *testing.T, base, method, path, body string, headers ...string) answ
 	if err != nil {
 		t.Fatal(err)
 	}
-	return answer{resp.StatusCode, resp.Header, text}
+	return response{resp.StatusCode, resp.Header, text}
 }
 
-// send is call with a JSON document.
-func send(t *testing.T, base, method, path string, document any) answer {
+// send is like call but sends a JSON body.
+func send(t *testing.T, base, method, path string, document any) response {
 	t.Helper()
 	body, err := json.Marshal(document)
 	if err != nil {
@@ -67,11 +67,11 @@ func send(t *testing.T, base, method, path string, document any) answer {
 	return call(t, base, method, path, string(body), "Content-Type", "application/json")
 }
 
-// read is an answer's document, which has the status.
-func read[T any](t *testing.T, a answer, status int) (document T) {
+// read checks the response status and decodes the JSON body.
+func read[T any](t *testing.T, a response, status int) (document T) {
 	t.Helper()
 	if a.status != status {
-		t.Fatalf("the answer is %d, not %d: %s", a.status, status, a.body)
+		t.Fatalf("got status %d, want %d: %s", a.status, status, a.body)
 	}
 	if err := json.Unmarshal(a.body, &document); err != nil {
 		t.Fatalf("%v in %s", err, a.body)
@@ -79,8 +79,9 @@ func read[T any](t *testing.T, a answer, status int) (document T) {
 	return document
 }
 
-// problem expects an error as RFC 9457 has it, with a code that has the status.
-func problem(t *testing.T, a answer, status int, code protocol.Code) bool {
+// wantProblem checks that the response is an RFC 9457 problem with the given status and code, and
+// reports whether it is.
+func wantProblem(t *testing.T, a response, status int, code protocol.Code) bool {
 	t.Helper()
 	var p struct {
 		Title  string        `json:"title"`
@@ -98,16 +99,16 @@ func problem(t *testing.T, a answer, status int, code protocol.Code) bool {
 	return ok
 }
 
-// deliveries are those of a route, acknowledged.
+// deliveries starts a worker that acknowledges every message of a route and returns its deliveries.
 func deliveries(t *testing.T, m *harness.Mesh, execution, route string) <-chan *client.Delivery {
 	t.Helper()
-	came := make(chan *client.Delivery, 100)
+	received := make(chan *client.Delivery, 100)
 	_, err := m.Connect().Work(t.Context(), execution, route, func(_ context.Context, d *client.Delivery) error {
-		came <- d
+		received <- d
 		return nil
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return came
+	return received
 }

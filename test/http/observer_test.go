@@ -11,11 +11,11 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// Observers are listed, shown, and removed when nobody is one any more.
-func TestObservers(t *testing.T) {
+// Deleting an observer's queue fails while the observer is connected.
+func TestObservers_ListShowAndDelete(t *testing.T) {
 	m := harness.Start(t)
 	c := m.Connect()
-	w, err := c.Observe(t.Context(), "orders.created", func(context.Context, *client.Delivery) error { return nil }, client.ID("billing"), client.Concurrency(0))
+	w, err := c.Observe(t.Context(), "orders.created", func(context.Context, *client.Delivery) error { return nil }, client.ObserverID("billing"), client.Concurrency(0))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,12 +35,12 @@ func TestObservers(t *testing.T) {
 		t.Errorf("shown: %+v", shown)
 	}
 	if a := call(t, m.HTTP, http.MethodDelete, one, ""); a.status != http.StatusConflict {
-		t.Errorf("removed while it is observed: %d %s", a.status, a.body)
+		t.Errorf("deleting an active observer: got %d %s, want 409", a.status, a.body)
 	}
 	if err := w.Dispose(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if removed := read[protocol.ObserverRemoved](t, call(t, m.HTTP, http.MethodDelete, one, ""), http.StatusOK); removed.Discarded != 1 || removed.Queue != queue {
+	if removed := read[protocol.ObserverRemoveReply](t, call(t, m.HTTP, http.MethodDelete, one, ""), http.StatusOK); removed.Discarded != 1 || removed.Queue != queue {
 		t.Errorf("removed: %+v", removed)
 	}
 	for path, status := range map[string]int{one: http.StatusNotFound, "/api/v1/observers/e1-r": http.StatusBadRequest} {

@@ -21,29 +21,28 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// called is a call of a webhook.
-type called struct {
+// webhookCall is a request received by a webhook target.
+type webhookCall struct {
 	*http.Request
 	payload string
 	at      time.Time
 }
 
-// target is a web server that gives each call to the test and answers as reply
-// does.
+// target is an HTTP server that records each webhook call and responds through a callback.
 type target struct {
 	*httptest.Server
-	calls chan called
+	calls chan webhookCall
 }
 
-func newTarget(t *testing.T, reply func(w http.ResponseWriter, c called)) *target {
+func newTarget(t *testing.T, reply func(w http.ResponseWriter, c webhookCall)) *target {
 	t.Helper()
-	target := &target{calls: make(chan called, 1000)}
+	target := &target{calls: make(chan webhookCall, 1000)}
 	target.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, err := io.ReadAll(r.Body)
 		if err != nil {
-			return // cut off
+			return // the gateway aborted the request
 		}
-		c := called{r, string(body), time.Now()}
+		c := webhookCall{r, string(body), time.Now()}
 		target.calls <- c
 		reply(w, c)
 	}))
@@ -51,14 +50,14 @@ func newTarget(t *testing.T, reply func(w http.ResponseWriter, c called)) *targe
 	return target
 }
 
-func ok(http.ResponseWriter, called) {}
+func ok(http.ResponseWriter, webhookCall) {}
 
 type document = map[string]any
 
 // addWebhook defines a webhook and returns its secret.
-func addWebhook(t *testing.T, m *harness.Mesh, what document) string {
+func addWebhook(t *testing.T, m *harness.Mesh, spec document) string {
 	t.Helper()
-	w := read[protocol.WebhookSecret](t, send(t, m.HTTP, "POST", api+"/webhooks", what), http.StatusCreated)
+	w := read[protocol.WebhookSecret](t, send(t, m.HTTP, "POST", api+"/webhooks", spec), http.StatusCreated)
 	if !strings.HasPrefix(w.Secret, "whsec_") || w.Revision == 0 {
 		t.Fatalf("defined: %+v", w)
 	}
@@ -70,7 +69,7 @@ func publish(t *testing.T, m *harness.Mesh, route, payload string, headers ...st
 	return read[protocol.PublishAck](t, call(t, m.HTTP, "POST", api+"/queues/e/"+route+"/messages", payload, headers...), http.StatusOK).MessageID
 }
 
-func verify(t *testing.T, secret string, c called) {
+func verify(t *testing.T, secret string, c webhookCall) {
 	t.Helper()
 	w, err := standardwebhooks.NewWebhook(secret)
 	if err != nil {
@@ -81,12 +80,12 @@ func verify(t *testing.T, secret string, c called) {
 	}
 }
 
-func TestAWebhookIsCalledWithTheMessage(t *testing.T) {
+func TestWebhook_ReceivesSignedMessage(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	hook := newTarget(t, ok)
 	secret := addWebhook(t, m, document{"name": "w", "url": hook.URL + "/in?a=b", "execution": "e", "route": "r"})
-	id := publish(t, m, "r", "\x00payload", "Content-Type", "text/x", "Waybill-Header-Colour", "blue", "Traceparent", traced,
+	id := publish(t, m, "r", "\x00payload", "Content-Type", "text/x", "Waybill-Header-Colour", "blue", "Traceparent", traceparent,
 		"Waybill-Header-Authorization", "not the gateway's", "Waybill-Header-Webhook-Signature", "v1,forged")
 	c := harness.Receive(t, "the call", hook.calls)
 	if c.Method != http.MethodPost || c.URL.String() != "/in?a=b" || c.payload != "\x00payload" {
@@ -100,21 +99,21 @@ func TestAWebhookIsCalledWithTheMessage(t *testing.T) {
 			t.Errorf("%s is %q, want %q", name, got, want)
 		}
 	}
-	if got := c.Header.Get("Traceparent"); !strings.HasPrefix(got, traced[:35]) {
+	if got := c.Header.Get("Traceparent"); !strings.HasPrefix(got, traceparent[:35]) {
 		t.Errorf("the trace is %q", got)
 	}
 	verify(t, secret, c)
-	harness.Await(t, "it is settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 1 })
+	harness.Await(t, "the message to be settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 1 })
 }
 
-func TestWhatAWebhookAnswersIsTheOutcome(t *testing.T) {
+func TestWebhook_StatusDeterminesOutcome(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
-	hook := newTarget(t, func(w http.ResponseWriter, c called) {
+	hook := newTarget(t, func(w http.ResponseWriter, c webhookCall) {
 		w.Header().Set("Location", "/elsewhere")
 		var status int
 		if _, err := fmt.Sscan(c.payload, &status); err != nil || status == 0 {
-			panic(http.ErrAbortHandler) // the connection breaks
+			panic(http.ErrAbortHandler) // drops the connection
 		}
 		w.WriteHeader(status)
 		_, _ = io.WriteString(w, "because")
@@ -139,15 +138,15 @@ func TestWhatAWebhookAnswersIsTheOutcome(t *testing.T) {
 		if want.reason == "" {
 			continue
 		}
-		harness.Await(t, payload+" is dead", func() bool { return dead(t, m, "").Total == 1 })
-		letter := dead(t, m, "").Letters[0]
-		said := payload == "0" || strings.Contains(letter.Error, payload) && strings.HasSuffix(letter.Error, ": because")
-		if letter.MessageID != id || letter.Reason != want.reason || !said {
+		harness.Await(t, payload+" is dead", func() bool { return listDeadLetters(t, m, "").Total == 1 })
+		letter := listDeadLetters(t, m, "").DeadLetters[0]
+		out := payload == "0" || strings.Contains(letter.Error, payload) && strings.HasSuffix(letter.Error, ": because")
+		if letter.MessageID != id || letter.Reason != want.reason || !out {
 			t.Errorf("%s: %+v", payload, letter)
 		}
-		read[protocol.DeadActReply](t, send(t, m.HTTP, "POST", api+"/dead-letters/discard", document{"message_id": id}), http.StatusOK)
+		read[protocol.DLQOpReply](t, send(t, m.HTTP, "POST", api+"/dead-letters/discard", document{"message_id": id}), http.StatusOK)
 	}
-	harness.Await(t, "all is settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 3 })
+	harness.Await(t, "all messages to be settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 3 })
 	for result, want := range map[string]float64{"acknowledged": 3, "rejected": 4, "failed": 12} {
 		if n := m.Metric(`waybill_webhook_calls_total{result="` + result + `",webhook="w"}`); n != want {
 			t.Errorf("%v calls are counted as %s, want %v", n, result, want)
@@ -155,37 +154,37 @@ func TestWhatAWebhookAnswersIsTheOutcome(t *testing.T) {
 	}
 }
 
-// TestWhatHTTPCannotCarryIsRejected: trying again would not help, and what
-// comes behind it is called with.
-func TestWhatHTTPCannotCarryIsRejected(t *testing.T) {
+// A message with header values that HTTP cannot carry is rejected without retries and does not
+// block later messages.
+func TestWebhook_RejectsInvalidHeaderValues(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	hook := newTarget(t, ok)
 	addWebhook(t, m, document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "backoff_ms": 1, "max_retries": 2})
 	c := m.Connect()
-	for _, opt := range []client.PublishOption{client.Header("a", "x\x01"), client.Header(protocol.HeaderCorrelation, "\x7f"), client.InGroup("g\x1b")} {
+	for _, opt := range []client.PublishOption{client.Header("a", "x\x01"), client.Header(protocol.HeaderCorrelation, "\x7f"), client.MessageGroup("g\x1b")} {
 		if _, err := c.Publish(t.Context(), client.Queue("e", "r"), []byte("never"), opt); err != nil {
 			t.Fatal(err)
 		}
 	}
 	publish(t, m, "r", "called")
 	if got := harness.Receive(t, "the call", hook.calls); got.payload != "called" {
-		t.Errorf("it was called with %q", got.payload)
+		t.Errorf("got a call with payload %q, want \"called\"", got.payload)
 	}
-	harness.Await(t, "the three are dead", func() bool { return dead(t, m, "").Total == 3 })
-	for _, letter := range dead(t, m, "").Letters {
-		if letter.Reason != protocol.ReasonRejected || letter.Attempts != 1 || !strings.Contains(letter.Error, "has a control character") {
+	harness.Await(t, "three dead letters", func() bool { return listDeadLetters(t, m, "").Total == 3 })
+	for _, letter := range listDeadLetters(t, m, "").DeadLetters {
+		if letter.Reason != protocol.ReasonRejected || letter.Attempts != 1 || !strings.Contains(letter.Error, "contains a control character") {
 			t.Errorf("%+v", letter)
 		}
 	}
 }
 
-func TestRetryAfterIsHonoured(t *testing.T) {
+func TestWebhook_HonorsRetryAfter(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	const seconds = 2
 	var until sync.Map // payload → time
-	hook := newTarget(t, func(w http.ResponseWriter, c called) {
+	hook := newTarget(t, func(w http.ResponseWriter, c webhookCall) {
 		if c.Header.Get(protocol.HeaderAttempt) != "1" {
 			return
 		}
@@ -213,14 +212,14 @@ func TestRetryAfterIsHonoured(t *testing.T) {
 			t.Errorf("%s was called again at %v, before %v", c.payload, c.at, after)
 		}
 	}
-	harness.Await(t, "all is settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 3 })
+	harness.Await(t, "all messages to be settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 3 })
 }
 
-func TestACallThatTakesTooLongHasFailed(t *testing.T) {
+func TestWebhook_TimeoutFailsAttempt(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	released := make(chan struct{})
-	hook := newTarget(t, func(_ http.ResponseWriter, c called) {
+	hook := newTarget(t, func(_ http.ResponseWriter, c webhookCall) {
 		select {
 		case <-c.Context().Done():
 		case <-released:
@@ -229,19 +228,19 @@ func TestACallThatTakesTooLongHasFailed(t *testing.T) {
 	t.Cleanup(func() { close(released) })
 	addWebhook(t, m, document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "backoff_ms": 1, "max_retries": 1, "timeout_ms": 2000})
 	publish(t, m, "r", "x")
-	harness.Await(t, "it is dead", func() bool { return dead(t, m, "").Total == 1 })
-	if got := dead(t, m, "").Letters[0]; got.Reason != protocol.ReasonTimeout && got.Reason != protocol.ReasonFailed {
+	harness.Await(t, "the message to be dead-lettered", func() bool { return listDeadLetters(t, m, "").Total == 1 })
+	if got := listDeadLetters(t, m, "").DeadLetters[0]; got.Reason != protocol.ReasonTimeout && got.Reason != protocol.ReasonFailed {
 		t.Errorf("%+v", got)
 	}
 	c := harness.Receive(t, "the call", hook.calls)
-	harness.Receive(t, "the call is given up", c.Context().Done())
+	harness.Receive(t, "the call to be canceled", c.Context().Done())
 }
 
-func TestACallUnderWayAtShutdownIsHandedBackUnspent(t *testing.T) {
+func TestWebhook_ShutdownRequeuesInFlightCall(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t, "--drain-timeout", "8s")
 	released := make(chan struct{})
-	hook := newTarget(t, func(_ http.ResponseWriter, c called) {
+	hook := newTarget(t, func(_ http.ResponseWriter, c webhookCall) {
 		select {
 		case <-c.Context().Done():
 		case <-released:
@@ -251,9 +250,9 @@ func TestACallUnderWayAtShutdownIsHandedBackUnspent(t *testing.T) {
 	id := publish(t, m, "r", "x")
 	first := harness.Receive(t, "the call", hook.calls)
 	m.Terminate()
-	harness.Receive(t, "the call is cut off", first.Context().Done())
-	if code := m.Exit(harness.Guard); code != 0 {
-		t.Errorf("the mesh ended with %d", code)
+	harness.Receive(t, "the call to be canceled", first.Context().Done())
+	if code := m.Exit(harness.Timeout); code != 0 {
+		t.Errorf("got exit code %d, want 0", code)
 	}
 	close(released)
 	m.Restart()
@@ -261,16 +260,16 @@ func TestACallUnderWayAtShutdownIsHandedBackUnspent(t *testing.T) {
 	if again.Header.Get("Webhook-Id") != id || again.Header.Get(protocol.HeaderAttempt) != "1" {
 		t.Errorf("called again with %v", again.Header)
 	}
-	harness.Await(t, "it is settled", func() bool {
+	harness.Await(t, "the message to be settled", func() bool {
 		q := m.Queue("e", "r")
 		return q.Counters[protocol.CountAcknowledged] == 1 && q.Counters[protocol.CountFailed] == 0 && q.Dead == 0
 	})
 }
 
-func TestAnEndlessAnswerHoldsNothingUp(t *testing.T) {
+func TestWebhook_EndlessResponseDoesNotBlock(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
-	hook := newTarget(t, func(w http.ResponseWriter, c called) {
+	hook := newTarget(t, func(w http.ResponseWriter, c webhookCall) {
 		if c.payload == "failed" {
 			w.WriteHeader(http.StatusInternalServerError)
 		}
@@ -283,30 +282,30 @@ func TestAnEndlessAnswerHoldsNothingUp(t *testing.T) {
 	addWebhook(t, m, document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "max_retries": 1})
 	publish(t, m, "r", "done")
 	publish(t, m, "r", "failed")
-	harness.Await(t, "one is settled, one dead", func() bool {
-		return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 1 && dead(t, m, "").Total == 1
+	harness.Await(t, "one acknowledgment and one dead letter", func() bool {
+		return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 1 && listDeadLetters(t, m, "").Total == 1
 	})
-	if letter := dead(t, m, "").Letters[0]; letter.Reason != protocol.ReasonFailed || len(letter.Error) > 1024 {
+	if letter := listDeadLetters(t, m, "").DeadLetters[0]; letter.Reason != protocol.ReasonFailed || len(letter.Error) > 1024 {
 		t.Errorf("the error has %d bytes: %+v", len(letter.Error), letter)
 	}
 }
 
-func TestConnectionsAreUsedAgain(t *testing.T) {
+func TestWebhook_ReusesConnections(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	from := map[string]bool{}
-	hook := newTarget(t, func(w http.ResponseWriter, _ called) { _, _ = w.Write(make([]byte, 16<<10)) })
+	hook := newTarget(t, func(w http.ResponseWriter, _ webhookCall) { _, _ = w.Write(make([]byte, 16<<10)) })
 	addWebhook(t, m, document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "concurrency": 1})
 	for range 30 {
 		publish(t, m, "r", "x")
 		from[harness.Receive(t, "a call", hook.calls).RemoteAddr] = true
 	}
 	if len(from) != 1 {
-		t.Errorf("30 calls, one after the other, took %d connections", len(from))
+		t.Errorf("30 sequential calls used %d connections, want 1", len(from))
 	}
 }
 
-func TestATopicsMessagesAreCalledWithOnce(t *testing.T) {
+func TestWebhook_ReceivesTopicMessageOnce(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	mine, observed := newTarget(t, ok), newTarget(t, ok)
@@ -317,11 +316,11 @@ func TestATopicsMessagesAreCalledWithOnce(t *testing.T) {
 	}
 	queues := []string{"orders::@webhook:mine", "orders::observer:o1"}
 	for _, queue := range queues {
-		harness.Await(t, "somebody takes "+queue, func() bool { return m.QueueNamed(queue).Consumers == 1 })
+		harness.Await(t, "a consumer on "+queue, func() bool { return m.QueueNamed(queue).Consumers == 1 })
 	}
 	ack := topic()
 	if ack.Listeners != 2 {
-		t.Errorf("%d listen", ack.Listeners)
+		t.Errorf("got %d listeners, want 2", ack.Listeners)
 	}
 	for name, hook := range map[string]*target{"mine": mine, "observed": observed} {
 		if c := harness.Receive(t, "the call", hook.calls); c.Header.Get("Waybill-Topic") != "orders" || c.Header.Get("Waybill-Webhook") != name || c.Header.Get("Webhook-Id") != ack.MessageID {
@@ -333,39 +332,39 @@ func TestATopicsMessagesAreCalledWithOnce(t *testing.T) {
 	}
 }
 
-func TestAWebhookIsChangedAndRemoved(t *testing.T) {
+func TestWebhook_UpdateAndDelete(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	one, two := newTarget(t, ok), newTarget(t, ok)
 	secret := addWebhook(t, m, document{"name": "w", "url": one.URL, "execution": "e", "route": "r"})
-	problem(t, send(t, m.HTTP, "POST", api+"/webhooks", document{"name": "w", "url": two.URL, "execution": "e", "route": "r"}), http.StatusConflict, protocol.CodeConflict)
+	wantProblem(t, send(t, m.HTTP, "POST", api+"/webhooks", document{"name": "w", "url": two.URL, "execution": "e", "route": "r"}), http.StatusConflict, protocol.CodeConflict)
 	publish(t, m, "r", "1")
-	harness.Receive(t, "a call of the first", one.calls)
+	harness.Receive(t, "a call to the first target", one.calls)
 
 	shown := read[protocol.Webhook](t, call(t, m.HTTP, "GET", api+"/webhooks/w", ""), http.StatusOK)
-	problem(t, send(t, m.HTTP, "PUT", api+"/webhooks/w?revision=999999", document{"url": two.URL, "execution": "e", "route": "r"}), http.StatusConflict, protocol.CodeConflict)
+	wantProblem(t, send(t, m.HTTP, "PUT", api+"/webhooks/w?revision=999999", document{"url": two.URL, "execution": "e", "route": "r"}), http.StatusConflict, protocol.CodeConflict)
 	moved := read[protocol.WebhookSecret](t, send(t, m.HTTP, "PUT", fmt.Sprintf("%s/webhooks/w?revision=%d", api, shown.Revision), document{"url": two.URL, "execution": "e", "route": "r"}), http.StatusOK)
 	if moved.Revision <= shown.Revision || moved.Secret != "" || !moved.CreatedAt.Equal(shown.CreatedAt) {
 		t.Errorf("replaced: %+v after %+v", moved, shown)
 	}
-	awaitCall := func(hook *target, route string) called {
+	awaitCall := func(hook *target, route string) webhookCall {
 		t.Helper()
 		for {
 			publish(t, m, route, "x")
 			select {
 			case c := <-hook.calls:
 				return c
-			case <-one.calls: // not converged yet
-			case <-time.After(harness.Guard):
-				t.Fatal("nobody is called")
+			case <-one.calls: // the update has not taken effect yet
+			case <-time.After(harness.Timeout):
+				t.Fatal("timed out waiting for a call")
 			}
 		}
 	}
 	verify(t, secret, awaitCall(two, "r"))
 
-	// Another queue is another subscription.
+	// Changing the queue replaces the subscription.
 	read[protocol.WebhookSecret](t, send(t, m.HTTP, "PUT", api+"/webhooks/w", document{"url": two.URL, "execution": "e", "route": "other"}), http.StatusOK)
-	harness.Await(t, "it works on the other route alone", func() bool {
+	harness.Await(t, "the webhook to subscribe only to the new route", func() bool {
 		page := read[protocol.SubscriptionsPage](t, call(t, m.HTTP, "GET", api+"/subscriptions", ""), http.StatusOK)
 		return len(page.Subscriptions) == 1 && page.Subscriptions[0].Route == "other"
 	})
@@ -374,17 +373,17 @@ func TestAWebhookIsChangedAndRemoved(t *testing.T) {
 	if a := call(t, m.HTTP, "DELETE", api+"/webhooks/w", ""); a.status != http.StatusNoContent {
 		t.Fatalf("removed: %d %s", a.status, a.body)
 	}
-	harness.Await(t, "nobody works there", func() bool {
+	harness.Await(t, "the subscription to be removed", func() bool {
 		return len(read[protocol.SubscriptionsPage](t, call(t, m.HTTP, "GET", api+"/subscriptions", ""), http.StatusOK).Subscriptions) == 0
 	})
-	problem(t, call(t, m.HTTP, "GET", api+"/webhooks/w", ""), http.StatusNotFound, protocol.CodeNotFound)
-	problem(t, call(t, m.HTTP, "DELETE", api+"/webhooks/w", ""), http.StatusNotFound, protocol.CodeNotFound)
+	wantProblem(t, call(t, m.HTTP, "GET", api+"/webhooks/w", ""), http.StatusNotFound, protocol.CodeNotFound)
+	wantProblem(t, call(t, m.HTTP, "DELETE", api+"/webhooks/w", ""), http.StatusNotFound, protocol.CodeNotFound)
 	if page := read[protocol.WebhooksPage](t, call(t, m.HTTP, "GET", api+"/webhooks", ""), http.StatusOK); len(page.Webhooks) != 0 {
 		t.Errorf("listed: %+v", page)
 	}
 }
 
-func TestASecretIsRotatedAndNeverShownAgain(t *testing.T) {
+func TestWebhookSecret_RotatesAndStaysHidden(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t, "--log-level", "debug")
 	hook := newTarget(t, ok)
@@ -396,7 +395,7 @@ func TestASecretIsRotatedAndNeverShownAgain(t *testing.T) {
 	second := read[protocol.WebhookSecret](t, send(t, m.HTTP, "POST", api+"/webhooks/w/rotate", document{}), http.StatusOK).Secret
 	signed := func(want ...string) {
 		t.Helper()
-		harness.Await(t, "calls are signed anew", func() bool {
+		harness.Await(t, "calls to be signed with the new secrets", func() bool {
 			publish(t, m, "r", "x")
 			return strings.Count(harness.Receive(t, "a call", hook.calls).Header.Get("Webhook-Signature"), "v1,") == len(want)
 		})
@@ -408,7 +407,7 @@ func TestASecretIsRotatedAndNeverShownAgain(t *testing.T) {
 	}
 	signed(own, second)
 	third := read[protocol.WebhookSecret](t, call(t, m.HTTP, "POST", api+"/webhooks/w/rotate", ""), http.StatusOK).Secret
-	harness.Await(t, "the first secret signs no more", func() bool {
+	harness.Await(t, "the third secret to be in use", func() bool {
 		publish(t, m, "r", "x")
 		c := harness.Receive(t, "a call", hook.calls)
 		w, err := standardwebhooks.NewWebhook(third)
@@ -423,14 +422,14 @@ func TestASecretIsRotatedAndNeverShownAgain(t *testing.T) {
 		string(call(t, m.HTTP, "GET", api+"/workers", "").body) + m.Process().Output()
 	for _, secret := range []string{own, second, third} {
 		if secret == "" || strings.Contains(everything, strings.TrimPrefix(secret, "whsec_")) {
-			t.Errorf("%q is shown again", secret)
+			t.Errorf("secret %q is empty or was exposed", secret)
 		}
 	}
 }
 
-// A secret that is in a file is not stored: its name is. What the file has signs
-// the next call, each line of it, and without it the webhook's messages wait.
-func TestASecretIsInAFileOfTheGateway(t *testing.T) {
+// Only the file name is stored. Each line of the file signs the next call, so edits take effect
+// immediately.
+func TestWebhookSecret_IsReadFromFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	const first, second = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw", "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD"
@@ -442,18 +441,18 @@ func TestASecretIsInAFileOfTheGateway(t *testing.T) {
 	}
 	m := harness.Start(t, "--webhook-secrets", dir, "--log-level", "debug")
 	hook := newTarget(t, ok)
-	what := document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "secret_file": "bills"}
+	spec := document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "secret_file": "bills"}
 	for _, bad := range []string{"absent", "../bills", ".bills", "a/b"} {
-		problem(t, send(t, m.HTTP, "POST", api+"/webhooks", document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "secret_file": bad}), http.StatusBadRequest, protocol.CodeInvalidArgs)
+		wantProblem(t, send(t, m.HTTP, "POST", api+"/webhooks", document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "secret_file": bad}), http.StatusBadRequest, protocol.CodeInvalidArgs)
 	}
 	for _, bad := range []string{"", "hunter2\n", strings.Repeat(first+"\n", 5)} {
 		write(bad)
-		if a := send(t, m.HTTP, "POST", api+"/webhooks", what); !problem(t, a, http.StatusBadRequest, protocol.CodeInvalidArgs) || strings.Contains(string(a.body), "hunter2") {
+		if a := send(t, m.HTTP, "POST", api+"/webhooks", spec); !wantProblem(t, a, http.StatusBadRequest, protocol.CodeInvalidArgs) || strings.Contains(string(a.body), "hunter2") {
 			t.Errorf("with %q in the file: %s", bad, a.body)
 		}
 	}
 	write(first + "\n")
-	w := read[protocol.WebhookSecret](t, send(t, m.HTTP, "POST", api+"/webhooks", what), http.StatusCreated)
+	w := read[protocol.WebhookSecret](t, send(t, m.HTTP, "POST", api+"/webhooks", spec), http.StatusCreated)
 	if w.Secret != "" || w.SecretFile != "bills" {
 		t.Errorf("defined: %+v", w)
 	}
@@ -464,13 +463,13 @@ func TestASecretIsInAFileOfTheGateway(t *testing.T) {
 	c := harness.Receive(t, "a call", hook.calls)
 	verify(t, first, c)
 	verify(t, second, c)
-	problem(t, send(t, m.HTTP, "POST", api+"/webhooks/w/rotate", document{}), http.StatusBadRequest, protocol.CodeInvalidArgs)
-	if said := m.Run("webhook", "show", "w"); !strings.Contains(said.Stdout, "in the file bills") {
-		t.Errorf("shown: %+v", said)
+	wantProblem(t, send(t, m.HTTP, "POST", api+"/webhooks/w/rotate", document{}), http.StatusBadRequest, protocol.CodeInvalidArgs)
+	if out := m.Run("webhook", "show", "w"); !strings.Contains(out.Stdout, "in the file bills") {
+		t.Errorf("shown: %+v", out)
 	}
 	stored := document{"url": hook.URL, "execution": "e", "route": "r"}
 	own := read[protocol.WebhookSecret](t, send(t, m.HTTP, "PUT", api+"/webhooks/w", stored), http.StatusOK).Secret
-	harness.Await(t, "the stored secret signs", func() bool {
+	harness.Await(t, "calls to be signed with the stored secret", func() bool {
 		publish(t, m, "r", "x")
 		c := harness.Receive(t, "a call", hook.calls)
 		w, err := standardwebhooks.NewWebhook(own)
@@ -479,15 +478,15 @@ func TestASecretIsInAFileOfTheGateway(t *testing.T) {
 		}
 		return w.Verify([]byte(c.payload), c.Header) == nil
 	})
-	said := m.Process().Output()
+	out := m.Process().Output()
 	for _, secret := range []string{first, second} {
-		if strings.Contains(said, strings.TrimPrefix(secret, "whsec_")) {
+		if strings.Contains(out, strings.TrimPrefix(secret, "whsec_")) {
 			t.Error("a secret is in the log")
 		}
 	}
 }
 
-func TestWebhooksThatCouldNeverWorkAreRefused(t *testing.T) {
+func TestWebhook_RejectsInvalidDefinitions(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	for name, bad := range map[string]struct {
@@ -509,17 +508,17 @@ func TestWebhooksThatCouldNeverWorkAreRefused(t *testing.T) {
 		"weak":      {document{"name": "w", "url": "http://example.com", "topic": "t", "secret": "whsec_aGVsbG8="}, protocol.CodeInvalidArgs},
 	} {
 		a := send(t, m.HTTP, "POST", api+"/webhooks", bad.document)
-		if !problem(t, a, http.StatusBadRequest, bad.code) {
-			t.Errorf("refused for its %s", name)
+		if !wantProblem(t, a, http.StatusBadRequest, bad.code) {
+			t.Errorf("case failed: %s", name)
 		}
 		if strings.Contains(string(a.body), "hunter2") {
-			t.Errorf("the secret is repeated: %s", a.body)
+			t.Errorf("error exposes the secret: %s", a.body)
 		}
 	}
-	problem(t, send(t, m.HTTP, "PUT", api+"/webhooks/none", document{"url": "http://example.com", "topic": "t"}), http.StatusNotFound, protocol.CodeNotFound)
+	wantProblem(t, send(t, m.HTTP, "PUT", api+"/webhooks/none", document{"url": "http://example.com", "topic": "t"}), http.StatusNotFound, protocol.CodeNotFound)
 }
 
-func TestTheCommandsForWebhooks(t *testing.T) {
+func TestWebhook_CLICommands(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	hook := newTarget(t, ok)
@@ -537,8 +536,8 @@ func TestTheCommandsForWebhooks(t *testing.T) {
 	}
 	publish(t, m, "r", "x")
 	verify(t, added.Secret, harness.Receive(t, "a call", hook.calls))
-	for _, step := range []struct{ args, want string }{ // in this order: the last defines it anew
-		{"webhook ls", "/queue/e/r"}, {"webhook show w", "tries          5"}, {"webhook rotate w", "secret: whsec_"},
+	for _, step := range []struct{ args, want string }{ // order matters: the last step replaces the webhook
+		{"webhook ls", "/queue/e/r"}, {"webhook show w", "max attempts   5"}, {"webhook rotate w", "secret: whsec_"},
 		{"subscription ls", "webhook:w"}, {"webhook add w " + hook.URL + " --topic t --replace", "t::@webhook:w"},
 	} {
 		if out := run(strings.Fields(step.args)...); !strings.Contains(out, step.want) || strings.Contains(out, added.Secret) {
@@ -551,37 +550,35 @@ func TestTheCommandsForWebhooks(t *testing.T) {
 	}
 }
 
-// A gateway that is killed in the middle of a call leaves its work to the
-// others; one that comes finds what is defined.
-func TestGatewaysShareAWebhooksWorkAndTakeOver(t *testing.T) {
+// When a gateway is killed during a call, the other gateway takes over its message.
+func TestWebhook_GatewaysShareWorkAndFailOver(t *testing.T) {
 	t.Parallel()
 	mesh := harness.StartSeparate(t, map[string]int{"gateway": 2})
 	m := mesh.Mesh
 	held := make(chan struct{})
-	hook := newTarget(t, func(_ http.ResponseWriter, c called) {
+	hook := newTarget(t, func(_ http.ResponseWriter, c webhookCall) {
 		select {
 		case <-held:
 		case <-c.Context().Done():
 		}
 	})
 	addWebhook(t, m, document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "concurrency": 1})
-	harness.Await(t, "both gateways work on it", func() bool {
+	harness.Await(t, "both gateways to subscribe", func() bool {
 		return len(read[protocol.SubscriptionsPage](t, call(t, m.HTTP, "GET", api+"/subscriptions", ""), http.StatusOK).Subscriptions) == 2
 	})
 	for i := range 2 {
 		publish(t, m, "r", strconv.Itoa(i))
 	}
-	for range 2 { // one in the hands of each
+	for range 2 { // one in flight per gateway
 		harness.Receive(t, "a call", hook.calls)
 	}
 	mesh.Instance("gateway-2").Kill()
 	close(held)
-	harness.Await(t, "all is settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 2 })
+	harness.Await(t, "all messages to be settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 2 })
 }
 
-// An observer id belongs to one gateway at a time, and to the next when that
-// one is gone.
-func TestAWebhooksObserverIDIsTakenOver(t *testing.T) {
+// One gateway at a time owns an observer id. Another takes over when the owner is killed.
+func TestWebhook_ObserverIDFailsOver(t *testing.T) {
 	t.Parallel()
 	mesh := harness.StartSeparate(t, map[string]int{"gateway": 1})
 	m := mesh.Mesh
@@ -594,7 +591,7 @@ func TestAWebhooksObserverIDIsTakenOver(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := harness.ReceiveWithin(t, 2*harness.Guard, "a call", hook.calls).Header.Get("Webhook-Id"); got != receipt.MessageID {
+		if got := harness.ReceiveWithin(t, 2*harness.Timeout, "a call", hook.calls).Header.Get("Webhook-Id"); got != receipt.MessageID {
 			t.Errorf("called with %s, not %s", got, receipt.MessageID)
 		}
 	}
@@ -606,5 +603,5 @@ func TestAWebhooksObserverIDIsTakenOver(t *testing.T) {
 	mesh.AwaitReady()
 	mesh.Instance("gateway-1").Kill()
 	called()
-	harness.Await(t, "all is settled", func() bool { return m.QueueNamed("orders::observer:o").Counters[protocol.CountAcknowledged] == 2 })
+	harness.Await(t, "all messages to be settled", func() bool { return m.QueueNamed("orders::observer:o").Counters[protocol.CountAcknowledged] == 2 })
 }

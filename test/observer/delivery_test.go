@@ -13,89 +13,88 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// Every observer is called once for each message, with the payload as it was
-// published, whatever JSON that is.
-func TestEveryObserverHasEachMessageOnce(t *testing.T) {
+// Payloads must arrive unchanged, whether or not they are valid JSON.
+func TestObservers_EachReceiveMessageOnce(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	c := m.Connect()
 	payloads := []string{`1`, `null`, `"x"`, `{}`, `[]`, "", "\x00\xff{"}
-	var diaries []*diary
+	var recorders []*recorder
 	for i := range 3 {
-		d := newDiary(t)
-		diaries = append(diaries, d)
-		observe(t, c, d.handle, client.ID("o"+strconv.Itoa(i)))
+		d := newRecorder(t)
+		recorders = append(recorders, d)
+		observe(t, c, d.handle, client.ObserverID("o"+strconv.Itoa(i)))
 	}
 	publish(t, c, 3, payloads...)
-	for i, d := range diaries {
+	for i, d := range recorders {
 		d.await(len(payloads))
-		balanced(t, m, queueOf("o"+strconv.Itoa(i)))
-		d.once(payloads...)
+		awaitBalanced(t, m, queueOf("o"+strconv.Itoa(i)))
+		d.wantOnce(payloads...)
 	}
 }
 
-// What fails is tried again for that observer alone, three times where nothing is
-// said, after a second and after two; then it is a dead letter of its queue.
-func TestRetriesOfOneObserver(t *testing.T) {
+// A failure is retried only for the failing observer, by default after 1 s and 2 s, and is then
+// dead-lettered in that observer's queue.
+func TestObserver_RetriesIndependently(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	c := m.Connect()
-	failing, strict, other := newDiary(t), newDiary(t), newDiary(t)
-	failing.fails, strict.fails = errTold, errTold
-	observe(t, c, failing.handle, client.ID("failing"))
-	observe(t, c, strict.handle, client.ID("strict"), client.MaxRetries(1))
-	observe(t, c, other.handle, client.ID("other"))
+	failing, strict, other := newRecorder(t), newRecorder(t), newRecorder(t)
+	failing.err, strict.err = errScripted, errScripted
+	observe(t, c, failing.handle, client.ObserverID("failing"))
+	observe(t, c, strict.handle, client.ObserverID("strict"), client.MaxRetries(1))
+	observe(t, c, other.handle, client.ObserverID("other"))
 	publish(t, c, 3, "x")
-	harness.Await(t, "both have a dead letter", func() bool { return len(m.Dead(queueOf("failing"))) == 1 && len(m.Dead(queueOf("strict"))) == 1 })
+	harness.Await(t, "both have a dead letter", func() bool {
+		return len(m.DeadLetters(queueOf("failing"))) == 1 && len(m.DeadLetters(queueOf("strict"))) == 1
+	})
 	times := failing.times("x")
 	if len(times) != 3 || len(strict.times("x")) != 1 || len(other.times("x")) != 1 {
 		t.Fatalf("calls: %d, %d and %d", len(times), len(strict.times("x")), len(other.times("x")))
 	}
-	for i, least := range []time.Duration{time.Second, 2 * time.Second} {
-		if gap := times[i+1].Sub(times[i]); gap < least {
-			t.Errorf("try %d came %v after the one before, want %v", i+2, gap, least)
+	for i, minGap := range []time.Duration{time.Second, 2 * time.Second} {
+		if gap := times[i+1].Sub(times[i]); gap < minGap {
+			t.Errorf("attempt %d came %v after the previous one, want at least %v", i+2, gap, minGap)
 		}
 	}
-	if q := balanced(t, m, queueOf("failing")); q.Dead != 1 || q.Counters[protocol.CountFailed] != 3 {
+	if q := awaitBalanced(t, m, queueOf("failing")); q.Dead != 1 || q.Counters[protocol.CountFailed] != 3 {
 		t.Errorf("%+v", q)
 	}
 }
 
-// The members of a group share one queue, in whatever program and namespace, and
-// whatever function they are for.
-func TestAGroupAcrossNamespaces(t *testing.T) {
+// Group members share one queue regardless of their client, namespace and function.
+func TestConsumerGroup_SpansNamespaces(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	here, there := m.Connect(client.Namespace("here")), m.Connect(client.Namespace("there"))
-	d := newDiary(t)
-	observe(t, here, d.handle, client.Group("billing"))
+	d := newRecorder(t)
+	observe(t, here, d.handle, client.ConsumerGroup("billing"))
 	if _, err := there.Handle(t.Context(), "there", "billing::charge", func(ctx context.Context, input []byte) ([]byte, error) {
 		return nil, d.handle(ctx, &client.Delivery{Data: input})
 	}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := there.ObserveFunction(t.Context(), topic, "", "billing::charge", client.Group("billing")); err != nil {
+	if _, err := there.ObserveFunction(t.Context(), topic, "", "billing::charge", client.ConsumerGroup("billing")); err != nil {
 		t.Fatal(err)
 	}
 	payloads := numbered("p", 200)
 	publish(t, here, 1, payloads...)
 	d.await(len(payloads))
-	q := balanced(t, m, topic+"::@billing")
-	d.once(payloads...)
+	q := awaitBalanced(t, m, topic+"::@billing")
+	d.wantOnce(payloads...)
 	info := m.AwaitObserver(q.Queue, protocol.ObserverActive)
 	if len(info.Members) != 2 || info.Group != "billing" || info.Owner != nil {
 		t.Errorf("%+v", info)
 	}
 }
 
-// What is published after an observer is ready is received.
-func TestNothingIsMissedOnceReady(t *testing.T) {
+func TestObserver_MissesNothingAfterReady(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	c, p := m.Connect(), m.Connect()
 	for i := range 30 {
-		d := newDiary(t)
-		w := observe(t, c, d.handle, client.ID("o"+strconv.Itoa(i)))
+		d := newRecorder(t)
+		w := observe(t, c, d.handle, client.ObserverID("o"+strconv.Itoa(i)))
 		if err := w.Ready(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -108,8 +107,7 @@ func TestNothingIsMissedOnceReady(t *testing.T) {
 	}
 }
 
-// Nothing is delivered once an observer is disposed of, under load.
-func TestDisposeStopsAtOnce(t *testing.T) {
+func TestObserver_DisposeStopsDeliveries(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	c, p := m.Connect(), m.Connect()
@@ -131,24 +129,23 @@ func TestDisposeStopsAtOnce(t *testing.T) {
 	defer publishing.Wait()
 	defer close(stop)
 	for range 5 {
-		d := newDiary(t)
-		w := observe(t, c, d.handle, client.ID("a"))
+		d := newRecorder(t)
+		w := observe(t, c, d.handle, client.ObserverID("a"))
 		d.await(20)
 		dispose(t, w)
 		before := d.total()
 		published := m.QueueNamed(queueOf("a")).Counters[protocol.CountPublished]
-		harness.Await(t, "more is published", func() bool {
+		harness.Await(t, "more messages to be published", func() bool {
 			return m.QueueNamed(queueOf("a")).Counters[protocol.CountPublished] > published+20
 		})
 		if after := d.total(); after != before {
-			t.Fatalf("%d deliveries after it was disposed of", after-before)
+			t.Fatalf("got %d deliveries after Dispose, want 0", after-before)
 		}
 	}
 }
 
-// While its worker does not serve the function it is for, an observer's messages
-// wait, and cost nothing.
-func TestAFunctionThatIsNotServed(t *testing.T) {
+// Messages wait without consuming attempts while the worker does not serve the observer's function.
+func TestObserver_WaitsForUnservedFunction(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	c := m.Connect()
@@ -163,13 +160,13 @@ func TestAFunctionThatIsNotServed(t *testing.T) {
 		}
 		return f
 	}
-	if _, err := c.ObserveFunction(t.Context(), topic, "default", "orders::process", client.ID("a"), client.MaxRetries(1)); err != nil {
+	if _, err := c.ObserveFunction(t.Context(), topic, "default", "orders::process", client.ObserverID("a"), client.MaxRetries(1)); err != nil {
 		t.Fatal(err)
 	}
 	for _, payload := range []string{"first", "second"} {
 		m.AwaitObserver(queueOf("a"), protocol.ObserverNotActive)
 		publish(t, c, 1, payload)
-		harness.Await(t, "it waits, in nobody's hands", func() bool {
+		harness.Await(t, "the message to be ready and not in flight", func() bool {
 			q := m.QueueNamed(queueOf("a"))
 			return q.Ready == 1 && q.InFlight == 0
 		})
@@ -177,7 +174,7 @@ func TestAFunctionThatIsNotServed(t *testing.T) {
 		if got := harness.Receive(t, "the delivery", attempts); got != payload {
 			t.Errorf("got %q", got)
 		}
-		balanced(t, m, queueOf("a"))
+		awaitBalanced(t, m, queueOf("a"))
 		if err := f.Stop(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -187,9 +184,9 @@ func TestAFunctionThatIsNotServed(t *testing.T) {
 	}
 }
 
-// A call that takes longer than the activation timeout fails and is tried again
-// while it runs on. What it says later changes nothing.
-func TestCallsThatTakeTooLong(t *testing.T) {
+// A call that exceeds the activation timeout is retried while it is still running. Its late outcome
+// is ignored.
+func TestObserver_ActivationTimeoutFailsAttempt(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	const limit = 2000
@@ -203,26 +200,26 @@ func TestCallsThatTakeTooLong(t *testing.T) {
 		defer running.Done()
 		begun <- d.Attempt
 		<-release
-		return nil // late
-	}, client.ID("slow"), client.Backoff(time.Millisecond))
+		return nil // arrives after the timeout
+	}, client.ObserverID("slow"), client.Backoff(time.Millisecond))
 	publish(t, c, 1, "x")
 	for attempt := 1; attempt <= 3; attempt++ {
 		if got := harness.Receive(t, "a call", begun); got != attempt {
-			t.Errorf("call %d is of attempt %d", attempt, got)
+			t.Errorf("call %d has attempt %d", attempt, got)
 		}
 	}
 	var letters []protocol.DeadLetter
-	harness.Await(t, "the dead letter, while all three run", func() bool { letters = m.Dead(queueOf("slow")); return len(letters) == 1 })
+	harness.Await(t, "the dead letter, while all three calls are running", func() bool { letters = m.DeadLetters(queueOf("slow")); return len(letters) == 1 })
 	if l := letters[0]; l.Attempts != 3 || !strings.HasPrefix(l.Error, string(protocol.CodeTimeout)) {
 		t.Errorf("%+v", l)
 	}
 	close(release)
 	running.Wait()
-	harness.Await(t, "the late answers are counted", func() bool {
+	harness.Await(t, "the late outcomes to be counted", func() bool {
 		return m.Stats()["router"].Counters[protocol.CountSuperseded] >= 3
 	})
-	q := balanced(t, m, queueOf("slow"))
+	q := awaitBalanced(t, m, queueOf("slow"))
 	if q.Dead != 1 || q.Counters[protocol.CountFailed] != 3 || q.Counters[protocol.CountAcknowledged] != 0 {
-		t.Errorf("after the late answers: %+v", q)
+		t.Errorf("unexpected queue state after the late outcomes: %+v", q)
 	}
 }

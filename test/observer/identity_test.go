@@ -14,10 +14,9 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// A program that was killed with deliveries in its hands and starts again under
-// its name has its id at once, and all that it has missed, each once. Another is
-// refused, and told whose the id is.
-func TestAKilledObserverComesBack(t *testing.T) {
+// A killed worker that restarts under the same name reclaims its observer id immediately and
+// receives each missed message once. Other workers get a conflict that names the owner.
+func TestObserverID_ReclaimedAfterKill(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	p := m.Connect()
@@ -28,7 +27,7 @@ func TestAKilledObserverComesBack(t *testing.T) {
 	for range 3 {
 		ids[first.Delivery().ID] = 0
 	}
-	if _, err := p.Observe(t.Context(), topic, newDiary(t).handle, client.ID("billing")); protocol.CodeOf(err) != protocol.CodeObserverIDConflict ||
+	if _, err := p.Observe(t.Context(), topic, newRecorder(t).handle, client.ObserverID("billing")); protocol.CodeOf(err) != protocol.CodeObserverIDConflict ||
 		!strings.Contains(err.Error(), "billing-service") || !strings.Contains(err.Error(), "30s after") {
 		t.Errorf("another program: %v", err)
 	}
@@ -40,7 +39,7 @@ func TestAKilledObserverComesBack(t *testing.T) {
 		}
 		ids[receipt.MessageID] = 0
 	}
-	if _, err := p.Observe(t.Context(), topic, newDiary(t).handle, client.ID("billing")); protocol.CodeOf(err) != protocol.CodeObserverIDConflict {
+	if _, err := p.Observe(t.Context(), topic, newRecorder(t).handle, client.ObserverID("billing")); protocol.CodeOf(err) != protocol.CodeObserverIDConflict {
 		t.Errorf("another program, after the kill: %v", err)
 	}
 	spec.Handler = acknowledging
@@ -52,7 +51,7 @@ func TestAKilledObserverComesBack(t *testing.T) {
 		}
 		ids[d.ID]++
 	}
-	q := balanced(t, m, queueOf("billing"))
+	q := awaitBalanced(t, m, queueOf("billing"))
 	for id, times := range ids {
 		if times != 1 {
 			t.Errorf("%s was delivered %d times", id, times)
@@ -63,19 +62,19 @@ func TestAKilledObserverComesBack(t *testing.T) {
 	}
 }
 
-// While the mesh, NATS with it, is away for longer than the grace nobody expires:
-// ids are whose they were, and what is published when it is back is received.
-func TestNobodyExpiresWhileTheMeshIsAway(t *testing.T) {
+// The mesh and NATS are down for longer than the grace period. Observer ids must keep their owners,
+// and messages published after the restart must be received.
+func TestObserverID_DoesNotExpireDuringOutage(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	const grace = 15000
 	m.Set(settings(grace, grace))
-	d := newDiary(t)
+	d := newRecorder(t)
 	there := m.Connect(client.Name("there"))
-	w := observe(t, there, d.handle, client.ID("a"))
+	w := observe(t, there, d.handle, client.ObserverID("a"))
 	gone := harness.StartWorker(t, harness.WorkerSpec{URL: m.URL, Topic: topic, ID: "b", Name: "gone"})
 	gone.Terminate()
-	gone.Exit(harness.Guard)
+	gone.Exit(harness.Timeout)
 	m.AwaitObserver(queueOf("b"), protocol.ObserverRetained)
 	publish(t, there, 2, "before")
 	d.await(1)
@@ -83,22 +82,22 @@ func TestNobodyExpiresWhileTheMeshIsAway(t *testing.T) {
 	harness.Wait(t, (grace+1000)*time.Millisecond)
 	m.Restart()
 	other := m.Connect(client.Name("other"))
-	publish(t, other, 2, "at once") // both: who is gone could not come back meanwhile
+	publish(t, other, 2, "at once") // both queues: the offline observer could not reconnect during the outage
 	for _, id := range []string{"a", "b"} {
-		if _, err := other.Observe(t.Context(), topic, d.handle, client.ID(id)); protocol.CodeOf(err) != protocol.CodeObserverIDConflict {
-			t.Errorf("%s, as soon as the mesh is back: %v", id, err)
+		if _, err := other.Observe(t.Context(), topic, d.handle, client.ObserverID(id)); protocol.CodeOf(err) != protocol.CodeObserverIDConflict {
+			t.Errorf("claiming %s right after the restart: got %v, want a conflict", id, err)
 		}
 	}
 	if err := w.Ready(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	d.await(2)
-	balanced(t, m, queueOf("a"))
-	d.once("before", "at once")
+	awaitBalanced(t, m, queueOf("a"))
+	d.wantOnce("before", "at once")
 }
 
-// raw is a worker that a test speaks the wire for.
-type raw struct {
+// rawWorker is a worker that the test drives directly over NATS.
+type rawWorker struct {
 	t    *testing.T
 	nc   *nats.Conn
 	id   string
@@ -107,42 +106,42 @@ type raw struct {
 	got  chan *nats.Msg
 }
 
-func newRaw(t *testing.T, m *harness.Mesh, id string) *raw {
+func newRawWorker(t *testing.T, m *harness.Mesh, id string) *rawWorker {
 	t.Helper()
-	nc, err := nats.Connect(m.URL, nats.Timeout(harness.Guard))
+	nc, err := nats.Connect(m.URL, nats.Timeout(harness.Timeout))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(nc.Close)
-	r := &raw{t: t, nc: nc, id: id, name: "raw-" + id, got: make(chan *nats.Msg, 64)}
+	r := &rawWorker{t: t, nc: nc, id: id, name: "raw-" + id, got: make(chan *nats.Msg, 64)}
 	r.serve(protocol.WorkerSubject(id, protocol.VerbProbe), func(msg *nats.Msg) { _ = msg.Respond(nil) })
 	return r
 }
 
-func (r *raw) serve(subject string, h nats.MsgHandler) {
+func (r *rawWorker) serve(subject string, h nats.MsgHandler) {
 	r.t.Helper()
 	if _, err := r.nc.Subscribe(subject, h); err != nil {
 		r.t.Fatal(err)
 	}
 }
 
-// hello declares the subscriptions, and takes their deliveries.
-func (r *raw) hello(specs ...protocol.SubscriptionSpec) {
+// register declares the subscriptions and subscribes to their deliveries.
+func (r *rawWorker) register(specs ...protocol.SubscriptionSpec) {
 	r.t.Helper()
 	r.n++
-	body, err := json.Marshal(protocol.Hello{WorkerID: r.id, Name: r.name, Revision: r.n, Subscriptions: specs})
+	body, err := json.Marshal(protocol.RegisterRequest{WorkerID: r.id, Name: r.name, Revision: r.n, Subscriptions: specs})
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	answer, err := r.nc.Request(protocol.SubjectHello, body, harness.Guard)
+	reply, err := r.nc.Request(protocol.SubjectRegister, body, harness.Timeout)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	var registered protocol.Registered
-	if e := protocol.ParseErrorBody(answer.Data); e != nil {
+	var registered protocol.RegisterReply
+	if e := protocol.ParseErrorBody(reply.Data); e != nil {
 		r.t.Fatal(e)
 	}
-	if err := json.Unmarshal(answer.Data, &registered); err != nil || len(registered.Refused) > 0 {
+	if err := json.Unmarshal(reply.Data, &registered); err != nil || len(registered.Refused) > 0 {
 		r.t.Fatalf("%+v, %v", registered, err)
 	}
 	for _, sub := range registered.Subscriptions {
@@ -150,20 +149,19 @@ func (r *raw) hello(specs ...protocol.SubscriptionSpec) {
 	}
 }
 
-// An observer that was removed while it has deliveries in its hands may answer
-// them; whoever has its id then has the others. Each message once, and the
-// counters balance.
-func TestAnIDTakenOverWhileTheOldWorkerStillAnswers(t *testing.T) {
+// A deregistered observer may still settle its in-flight deliveries while the id's new owner
+// receives later messages. Each message is delivered once.
+func TestObserverID_PreviousOwnerCanSettleInFlight(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	c := m.Connect()
-	old := newRaw(t, m, "w1")
-	old.hello(protocol.SubscriptionSpec{Ref: "r", FunctionID: protocol.FunctionOnMessage, Args: []byte(`{"topic":"` + topic + `"}`), ObserverID: "a"})
+	old := newRawWorker(t, m, "w1")
+	old.register(protocol.SubscriptionSpec{Ref: "r", FunctionID: protocol.FunctionOnMessage, Args: []byte(`{"topic":"` + topic + `"}`), ObserverID: "a"})
 	publish(t, c, 1, "one", "two")
 	held := []*nats.Msg{harness.Receive(t, "a delivery", old.got), harness.Receive(t, "a delivery", old.got)}
-	old.hello() // it observes no more
-	d := newDiary(t)
-	observe(t, c, d.handle, client.ID("a"))
+	old.register() // drops the subscription
+	d := newRecorder(t)
+	observe(t, c, d.handle, client.ObserverID("a"))
 	publish(t, c, 1, "three")
 	d.await(1)
 	for _, msg := range held {
@@ -171,8 +169,8 @@ func TestAnIDTakenOverWhileTheOldWorkerStillAnswers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	q := balanced(t, m, queueOf("a"))
-	d.once("three")
+	q := awaitBalanced(t, m, queueOf("a"))
+	d.wantOnce("three")
 	if q.Counters[protocol.CountAcknowledged] != 3 || q.Counters[protocol.CountDelivered] != 3 || q.Counters[protocol.CountWorkerLost] != 0 {
 		t.Errorf("%v", q.Counters)
 	}

@@ -9,49 +9,49 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// An observer that comes back within the retention has all that was published
-// meanwhile; after it, what its queue holds, and then what is published.
-func TestRetention(t *testing.T) {
+// An observer that returns within the retention period receives everything published meanwhile.
+// After the period, its queue keeps its backlog but receives nothing new until the observer
+// returns.
+func TestRetention_KeepsMessagesUntilExpiry(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	c := m.Connect()
-	inside := newDiary(t)
-	dispose(t, observe(t, c, inside.handle, client.ID("a")))
+	inside := newRecorder(t)
+	dispose(t, observe(t, c, inside.handle, client.ObserverID("a")))
 	payloads := numbered("inside", 5)
 	publish(t, c, 1, payloads...)
-	w := observe(t, c, inside.handle, client.ID("a"))
+	w := observe(t, c, inside.handle, client.ObserverID("a"))
 	inside.await(5)
-	inside.once(payloads...)
+	inside.wantOnce(payloads...)
 	dispose(t, w)
 
 	const retention = 500
-	w = observe(t, c, inside.handle, client.ID("a"), client.Concurrency(0))
+	w = observe(t, c, inside.handle, client.ObserverID("a"), client.Concurrency(0))
 	publish(t, c, 1, "kept")
 	m.Set(settings(30000, retention))
 	dispose(t, w)
 	info := m.AwaitObserver(queueOf("a"), protocol.ObserverOrphan)
 	if age := time.Since(info.DetachedAt); age < retention*time.Millisecond || info.Ready != 1 || info.Owner == nil {
-		t.Errorf("an orphan since %v: %+v", age, info)
+		t.Errorf("unexpected orphan after %v: %+v", age, info)
 	}
 	publish(t, c, 0, "missed")
 	harness.Wait(t, 10*retention*time.Millisecond)
-	after := newDiary(t)
-	observe(t, c, after.handle, client.ID("a"))
+	after := newRecorder(t)
+	observe(t, c, after.handle, client.ObserverID("a"))
 	after.await(1)
 	publish(t, c, 1, "again")
 	after.await(2)
-	balanced(t, m, queueOf("a"))
-	after.once("kept", "again")
+	awaitBalanced(t, m, queueOf("a"))
+	after.wantOnce("kept", "again")
 }
 
-// The retention outlives the process.
-func TestRetentionOverARestart(t *testing.T) {
+func TestRetention_SurvivesRestart(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	m.Set(settings(30000, 10000))
 	c := m.Connect()
-	d := newDiary(t)
-	dispose(t, observe(t, c, d.handle, client.ID("a")))
+	d := newRecorder(t)
+	dispose(t, observe(t, c, d.handle, client.ObserverID("a")))
 	m.Kill()
 	m.Restart()
 	p := m.Connect()
@@ -65,26 +65,25 @@ func TestRetentionOverARestart(t *testing.T) {
 	}
 }
 
-// Without a retention a queue leaves its topic with its observer, at once.
-func TestNoRetention(t *testing.T) {
+func TestRetention_ZeroUnbindsImmediately(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	m.Set(settings(30000, 0))
 	c := m.Connect()
-	dispose(t, observe(t, c, newDiary(t).handle, client.ID("a")))
+	dispose(t, observe(t, c, newRecorder(t).handle, client.ObserverID("a")))
 	publish(t, c, 0, "x")
 	m.AwaitObserver(queueOf("a"), protocol.ObserverOrphan)
 }
 
-// A group whose last member has left receives its topic for the retention; whoever
-// fills it again has what it holds. While one member is left it goes on.
-func TestAGroupEmptiedAndFilledAgain(t *testing.T) {
+// A group keeps receiving messages for the retention period after its last member leaves. New
+// members receive the backlog.
+func TestConsumerGroup_RetainsMessagesWhileEmpty(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	clients := []*client.Client{m.Connect(), m.Connect(), m.Connect()}
-	d := newDiary(t)
+	d := newRecorder(t)
 	group := topic + "::@g"
-	a, b := observe(t, clients[0], d.handle, client.Group("g")), observe(t, clients[1], d.handle, client.Group("g"))
+	a, b := observe(t, clients[0], d.handle, client.ConsumerGroup("g")), observe(t, clients[1], d.handle, client.ConsumerGroup("g"))
 	sent := numbered("both", 20)
 	publish(t, clients[2], 1, sent...)
 	dispose(t, a)
@@ -95,37 +94,37 @@ func TestAGroupEmptiedAndFilledAgain(t *testing.T) {
 	m.AwaitObserver(group, protocol.ObserverRetained)
 	none := numbered("none", 20)
 	publish(t, clients[2], 1, none...)
-	observe(t, clients[0], d.handle, client.Group("g"))
-	observe(t, clients[1], d.handle, client.Group("g"))
+	observe(t, clients[0], d.handle, client.ConsumerGroup("g"))
+	observe(t, clients[1], d.handle, client.ConsumerGroup("g"))
 	d.await(60)
-	q := balanced(t, m, group)
-	d.once(append(append(sent, more...), none...)...)
+	q := awaitBalanced(t, m, group)
+	d.wantOnce(append(append(sent, more...), none...)...)
 	if q.Counters[protocol.CountAcknowledged] != 60 || q.Counters[protocol.CountWorkerLost] != 0 {
 		t.Errorf("%v", q.Counters)
 	}
 }
 
-// What nobody observes as is removed on an operator's word alone, with all that
-// it holds.
-func TestRemoval(t *testing.T) {
+// An observer's queue is deleted only on request and only without connected members. Its messages
+// and dead letters are deleted with it.
+func TestObserver_RemoveDeletesQueue(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	m.Set(settings(30000, 0))
 	c := m.Connect()
-	failing := newDiary(t)
-	failing.fails = errTold
-	w := observe(t, c, failing.handle, client.ID("a"), client.MaxRetries(2), client.Backoff(time.Hour))
-	once := observe(t, c, failing.handle, client.Group("g"), client.MaxRetries(1))
+	failing := newRecorder(t)
+	failing.err = errScripted
+	w := observe(t, c, failing.handle, client.ObserverID("a"), client.MaxRetries(2), client.Backoff(time.Hour))
+	once := observe(t, c, failing.handle, client.ConsumerGroup("g"), client.MaxRetries(1))
 	publish(t, c, 2, "x")
-	harness.Await(t, "one waits, one is dead", func() bool {
-		return m.QueueNamed(queueOf("a")).Waiting == 1 && m.QueueNamed(topic+"::@g").Dead == 1
+	harness.Await(t, "one delayed message and one dead letter", func() bool {
+		return m.QueueNamed(queueOf("a")).Delayed == 1 && m.QueueNamed(topic+"::@g").Dead == 1
 	})
 	if _, err := m.RemoveObserver(queueOf("a")); protocol.CodeOf(err) != protocol.CodeConflict {
-		t.Errorf("while it is observed: %v", err)
+		t.Errorf("removing an active observer: got %v, want CONFLICT", err)
 	}
 	dispose(t, w)
 	dispose(t, once)
-	for queue, want := range map[string]protocol.ObserverRemoved{
+	for queue, want := range map[string]protocol.ObserverRemoveReply{
 		queueOf("a"): {Discarded: 1}, topic + "::@g": {DeadLetters: 1},
 	} {
 		want.Queue = queue
@@ -142,10 +141,10 @@ func TestRemoval(t *testing.T) {
 	if _, err := m.RemoveObserver("/queue/e/r"); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 		t.Errorf("a route: %v", err)
 	}
-	fresh := newDiary(t)
+	fresh := newRecorder(t)
 	other := m.Connect(client.Name("another"))
-	observe(t, other, fresh.handle, client.ID("a")) // the id is anybody's
+	observe(t, other, fresh.handle, client.ObserverID("a")) // the id is free again
 	publish(t, other, 1, "new")
 	fresh.await(1)
-	fresh.once("new")
+	fresh.wantOnce("new")
 }

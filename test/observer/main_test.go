@@ -1,6 +1,5 @@
-// Package observer_test observes topics in a whole mesh: who receives what, what
-// is tried again, whose an id is, and what becomes of the queue of one that is
-// gone.
+// Package observer_test tests topic observers against a running mesh: fan-out, retries, id
+// ownership and queue retention.
 package observer_test
 
 import (
@@ -28,58 +27,58 @@ func settings(graceMs, retentionMs int64) protocol.SettingsChange {
 	}
 }
 
-// diary is what an observer was given: each payload, and when.
-type diary struct {
+// recorder records the delivery times of each payload that an observer receives.
+type recorder struct {
 	t *testing.T
 
-	mu    sync.Mutex
-	given map[string][]time.Time
-	fails error // what its handler returns
+	mu       sync.Mutex
+	received map[string][]time.Time
+	err      error // returned by the handler
 }
 
-func newDiary(t *testing.T) *diary { return &diary{t: t, given: map[string][]time.Time{}} }
+func newRecorder(t *testing.T) *recorder { return &recorder{t: t, received: map[string][]time.Time{}} }
 
-func (d *diary) handle(_ context.Context, m *client.Delivery) error {
+func (d *recorder) handle(_ context.Context, m *client.Delivery) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.given[string(m.Data)] = append(d.given[string(m.Data)], time.Now())
-	return d.fails
+	d.received[string(m.Data)] = append(d.received[string(m.Data)], time.Now())
+	return d.err
 }
 
-// total is how many deliveries there were.
-func (d *diary) total() (n int) {
+// total returns the number of deliveries.
+func (d *recorder) total() (n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for _, times := range d.given {
+	for _, times := range d.received {
 		n += len(times)
 	}
 	return n
 }
 
-func (d *diary) times(payload string) []time.Time {
+func (d *recorder) times(payload string) []time.Time {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.given[payload]
+	return d.received[payload]
 }
 
-// await waits for that many deliveries.
-func (d *diary) await(n int) {
+// await waits for n deliveries.
+func (d *recorder) await(n int) {
 	d.t.Helper()
 	harness.Await(d.t, fmt.Sprintf("%d deliveries", n), func() bool { return d.total() >= n })
 }
 
-// once checks that it was given each of these payloads once, and no other.
-func (d *diary) once(payloads ...string) {
+// wantOnce checks that exactly these payloads were delivered, each once.
+func (d *recorder) wantOnce(payloads ...string) {
 	d.t.Helper()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, payload := range payloads {
-		if n := len(d.given[payload]); n != 1 {
+		if n := len(d.received[payload]); n != 1 {
 			d.t.Errorf("%q was delivered %d times", payload, n)
 		}
 	}
-	if len(d.given) != len(payloads) {
-		d.t.Errorf("delivered: %d payloads, want %d", len(d.given), len(payloads))
+	if len(d.received) != len(payloads) {
+		d.t.Errorf("delivered: %d payloads, want %d", len(d.received), len(payloads))
 	}
 }
 
@@ -92,7 +91,7 @@ func observe(t *testing.T, c *client.Client, h client.Handler, opts ...client.Wo
 	return w
 }
 
-// publish publishes each payload, and expects it to be stored for so many.
+// publish publishes each payload and checks the number of listeners in its receipt.
 func publish(t *testing.T, c *client.Client, listeners int, payloads ...string) {
 	t.Helper()
 	for _, payload := range payloads {
@@ -101,7 +100,7 @@ func publish(t *testing.T, c *client.Client, listeners int, payloads ...string) 
 			t.Fatal(err)
 		}
 		if receipt.Listeners != listeners {
-			t.Errorf("%q is stored for %d, want %d", payload, receipt.Listeners, listeners)
+			t.Errorf("%q: got %d listeners, want %d", payload, receipt.Listeners, listeners)
 		}
 	}
 }
@@ -121,14 +120,14 @@ func dispose(t *testing.T, w *client.Worker) {
 	}
 }
 
-// balanced waits until nothing of a queue is under way, and checks that as many
-// messages have ended as were published.
-func balanced(t *testing.T, m *harness.Mesh, queue string) protocol.QueueInfo {
+// awaitBalanced waits until a queue has no unsettled messages and checks that its incoming and
+// outgoing counters match.
+func awaitBalanced(t *testing.T, m *harness.Mesh, queue string) protocol.QueueInfo {
 	t.Helper()
 	var q protocol.QueueInfo
-	harness.Await(t, queue+" is at rest", func() bool {
+	harness.Await(t, queue+" to be settled", func() bool {
 		q = m.QueueNamed(queue)
-		return q.Ready+q.InFlight+q.Waiting+q.Moving == 0
+		return q.Ready+q.InFlight+q.Delayed+q.InHandover == 0
 	})
 	c := q.Counters
 	in := c[protocol.CountPublished] + c[protocol.CountRedriven]
@@ -139,4 +138,4 @@ func balanced(t *testing.T, m *harness.Mesh, queue string) protocol.QueueInfo {
 	return q
 }
 
-var errTold = errors.New("told to fail")
+var errScripted = errors.New("scripted failure")

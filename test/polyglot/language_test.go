@@ -19,11 +19,11 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// language is a way to run the driver of testdata, a worker that knows nothing
-// but docs/protocol.md, and the example.
+// language runs the test driver and the example program of one language. Both are based only on
+// docs/protocol.md.
 type language struct {
 	name string
-	// command runs testdata/driver, or example, of the language.
+	// command returns the command for program, which is "driver" or "example".
 	command func(t *testing.T, program string, args ...string) *exec.Cmd
 }
 
@@ -49,8 +49,8 @@ func typescript(t *testing.T, program string, args ...string) *exec.Cmd {
 	return exec.Command("node", append([]string{filepath.Join(compiled(t), program+".js")}, args...)...)
 }
 
-// compiled is the directory of the examples and the driver in JavaScript, kept
-// beside the packages until their sources change.
+// compiled returns the directory with the compiled TypeScript example and driver. The build is
+// cached by source hash.
 func compiled(t *testing.T) string {
 	t.Helper()
 	const examples = "../../examples/typescript/"
@@ -76,10 +76,10 @@ func compiled(t *testing.T) string {
 
 var compiling sync.Mutex
 
-// compile compiles sources into dir, which is there when all of it is.
+// compile compiles sources in a temporary directory and renames it to dir on success.
 func compile(t *testing.T, modules, dir string, sources map[string][]byte) {
 	t.Helper()
-	work, err := os.MkdirTemp(modules, "compile-") //nolint:usetesting // it is kept, under its last name
+	work, err := os.MkdirTemp(modules, "compile-") //nolint:usetesting // the directory is renamed and kept as a cache
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -97,22 +97,22 @@ func compile(t *testing.T, modules, dir string, sources map[string][]byte) {
 	}
 }
 
-// packagesOf are the packages that the example's package.json asks for.
+// packagesOf returns the dependencies in a package.json as name@version.
 func packagesOf(t *testing.T, path string) []string {
 	t.Helper()
 	text, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	var asked struct {
+	var manifest struct {
 		Dependencies    map[string]string `json:"dependencies"`
 		DevDependencies map[string]string `json:"devDependencies"`
 	}
-	if err := json.Unmarshal(text, &asked); err != nil {
+	if err := json.Unmarshal(text, &manifest); err != nil {
 		t.Fatal(err)
 	}
 	var packages []string
-	for _, some := range []map[string]string{asked.Dependencies, asked.DevDependencies} {
+	for _, some := range []map[string]string{manifest.Dependencies, manifest.DevDependencies} {
 		for name, version := range some {
 			packages = append(packages, name+"@"+version)
 		}
@@ -134,24 +134,24 @@ type event struct {
 	Receipt   string `json:"receipt"`
 }
 
-// driver is a running driver.
+// driver is a running test driver process.
 type driver struct {
 	*harness.Process
 
 	t *testing.T
 }
 
-// options of a driver, as it reads them.
+// options is the driver's JSON argument.
 type options struct {
 	NATS      string  `json:"nats"`
 	Execution string  `json:"execution"`
 	Topic     string  `json:"topic"`
 	Observer  string  `json:"observer"`
-	Window    float64 `json:"window"` // seconds a handler may go on at the end
+	Window    float64 `json:"window"` // drain timeout in seconds
 }
 
-// start starts a driver and returns when the mesh knows it. A driver that comes
-// back under an observer's id may have to wait until it is free.
+// start starts a driver and waits until it has registered. It restarts the driver while its
+// observer id is still taken.
 func (l *language) start(t *testing.T, o options) *driver {
 	t.Helper()
 	arg, err := json.Marshal(o)
@@ -162,13 +162,13 @@ func (l *language) start(t *testing.T, o options) *driver {
 	for {
 		again := *cmd
 		d := &driver{harness.Program(t, l.name, &again), t}
-		if e := d.await("it is ready, or refused", func(e event) bool { return e.Event == "ready" || e.Event == "refused" }); e.Event == "ready" {
+		if e := d.await("the driver to be ready or refused", func(e event) bool { return e.Event == "ready" || e.Event == "refused" }); e.Event == "ready" {
 			return d
 		}
 	}
 }
 
-// events are those so far.
+// events returns the events printed so far.
 func (d *driver) events() (all []event) {
 	for line := range strings.Lines(d.Output()) {
 		var e event
@@ -179,7 +179,7 @@ func (d *driver) events() (all []event) {
 	return all
 }
 
-// await is the first event that is wanted, when it is there.
+// await waits for and returns the first event that matches wanted.
 func (d *driver) await(what string, wanted func(event) bool) (found event) {
 	d.t.Helper()
 	harness.Await(d.t, what, func() bool {
@@ -189,26 +189,26 @@ func (d *driver) await(what string, wanted func(event) bool) (found event) {
 		if i >= 0 {
 			found = all[i]
 		} else if ended {
-			d.t.Fatalf("the driver has ended before %s:\n%s", what, d.Output())
+			d.t.Fatalf("driver exited while waiting for %s:\n%s", what, d.Output())
 		}
 		return i >= 0
 	})
 	return found
 }
 
-// ended waits for the end of an attempt at the message of that name.
-func (d *driver) ended(name string, attempt int) event {
+// awaitEnd waits for the end of an attempt of the named message.
+func (d *driver) awaitEnd(name string, attempt int) event {
 	d.t.Helper()
 	return d.await("the end of "+name, func(e event) bool { return e.Event == "end" && e.Name == name && e.Attempt == attempt })
 }
 
-// started waits for the start of an attempt.
-func (d *driver) started(name string, attempt int) event {
+// awaitStart waits for the start of an attempt of the named message.
+func (d *driver) awaitStart(name string, attempt int) event {
 	d.t.Helper()
 	return d.await("the start of "+name, func(e event) bool { return e.Event == "start" && e.Name == name && e.Attempt == attempt })
 }
 
-// starts is how often a message's handler was begun.
+// starts returns how often the handler started for the named message.
 func (d *driver) starts(name string) (n int) {
 	for _, e := range d.events() {
 		if e.Event == "start" && e.Name == name {

@@ -12,15 +12,15 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// check is what AsyncAPI's own parser finds wrong, one line each.
+// check is a script that prints one line per problem found by the official AsyncAPI parser.
 const check = `
 import { Parser, fromFile } from '@asyncapi/parser';
 const { document, diagnostics } = await fromFile(new Parser(), process.argv[2]).parse();
 for (const d of diagnostics) if (d.severity < 2) console.log(d.code, d.path.join('.'), d.message);
-if (!document) console.log('it cannot be read');
+if (!document) console.log('failed to parse the document');
 `
 
-func TestAsyncAPIIsValid(t *testing.T) {
+func TestAsyncAPI_IsValid(t *testing.T) {
 	modules := harness.NodeModules(t, "@asyncapi/parser@3.6.6")
 	script := filepath.Join(modules, "check.mjs")
 	if err := os.WriteFile(script, []byte(check), 0o600); err != nil {
@@ -30,7 +30,7 @@ func TestAsyncAPIIsValid(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), harness.Guard)
+	ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, "node", script, path).CombinedOutput()
 	if err != nil || len(out) > 0 {

@@ -8,8 +8,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// A build without the adapter does not start with it, and names what is missing.
-func TestBuiltWithoutIt(t *testing.T) {
+// The error must name the missing driver.
+func TestBuild_WithoutDriverFailsToStart(t *testing.T) {
 	t.Parallel()
-	harness.BuiltWithout(t, "pulsar")
+	harness.CheckBuildWithout(t, "pulsar")
 }

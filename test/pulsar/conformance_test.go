@@ -41,17 +41,17 @@ func conformanceTarget(t *testing.T, delay string, capabilities broker.Capabilit
 		"negative_ack_redelivery_delay_ms": int64(1), "delay": delay,
 	})})
 	target := m.Target(adapter.Name, capabilities)
-	target.Sever = func(t *testing.T) { server.Unload(t, namespace) }
+	target.Disconnect = func(t *testing.T) { server.Unload(t, namespace) }
 	target.Put = func(t *testing.T, queue string, headers map[string]any, body []byte) {
 		putPulsar(t, server.URL(), namespace, queue, headers, body)
 	}
 	return target
 }
 
-// putPulsar publishes as a program does that knows Pulsar alone.
-func putPulsar(t *testing.T, address, space, queue string, headers map[string]any, body []byte) {
+// putPulsar publishes directly to Pulsar, as an external producer does.
+func putPulsar(t *testing.T, address, namespace, queue string, headers map[string]any, body []byte) {
 	t.Helper()
-	names, err := scope.NewPulsar(live.Tenant, space)
+	names, err := scope.NewPulsar(live.Tenant, namespace)
 	if err != nil {
 		t.Fatal(err)
 	}

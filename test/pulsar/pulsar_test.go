@@ -1,8 +1,7 @@
 //go:build integration
 
-// Package pulsar_test looks at a mesh on a real Pulsar with Pulsar's own admin
-// interface and with a plain client: where messages are at each stage, what strangers
-// may do, and what becomes of it all when the broker is killed.
+// Package pulsar_test tests a mesh against a real Pulsar broker, using its admin API and a plain
+// client. It covers message locations, external messages and broker crashes.
 package pulsar_test
 
 import (
@@ -30,37 +29,37 @@ func TestMain(m *testing.M) {
 	)
 }
 
-// place is a mesh and the namespace that has its queues.
-type place struct {
+// fixture is a mesh whose queues are in a Pulsar namespace.
+type fixture struct {
 	*testing.T
-	mesh   *harness.Mesh
-	server *live.Pulsar
-	space  string
-	client *client.Client
+	mesh      *harness.Mesh
+	server    *live.Pulsar
+	namespace string
+	client    *client.Client
 }
 
-// on starts a mesh in a namespace of its own, where what fails waits so long.
-func on(t *testing.T, server *live.Pulsar, delayMs int) *place {
+// newFixture starts a mesh in a new namespace with the given retry delay.
+func newFixture(t *testing.T, server *live.Pulsar, delayMs int) *fixture {
 	t.Helper()
-	return through(t, server.URL(), server, delayMs)
+	return newFixtureVia(t, server.URL(), server, delayMs)
 }
 
-// through is on, with another way to the broker.
-func through(t *testing.T, url string, server *live.Pulsar, delayMs int) *place {
+// newFixtureVia is like newFixture but connects to the broker at url.
+func newFixtureVia(t *testing.T, url string, server *live.Pulsar, delayMs int) *fixture {
 	t.Helper()
-	space := server.Namespace(t)
-	m := harness.Start(t, "--config", harness.Configuration(t, "adapter: "+configured(url, server, space, delayMs, "native")+"\n"))
-	return &place{T: t, mesh: m, server: server, space: space, client: m.Connect()}
+	namespace := server.Namespace(t)
+	m := harness.Start(t, "--config", harness.WriteConfig(t, "adapter: "+brokerConfig(url, server, namespace, delayMs, "native")+"\n"))
+	return &fixture{T: t, mesh: m, server: server, namespace: namespace, client: m.Connect()}
 }
 
-// configured is a broker of a configuration.
-func configured(url string, p *live.Pulsar, space string, delayMs int, delay string) string {
+// brokerConfig returns a Pulsar broker entry as YAML.
+func brokerConfig(url string, p *live.Pulsar, namespace string, delayMs int, delay string) string {
 	return fmt.Sprintf("{name: pulsar, config: {url: %q, admin_url: %q, tenant: %s, namespace: %s, negative_ack_redelivery_delay_ms: %d, delay: %s}}",
-		url, p.AdminURL(), live.Tenant, space, delayMs, delay)
+		url, p.AdminURL(), live.Tenant, namespace, delayMs, delay)
 }
 
-// stranger is a program that knows Pulsar and not the mesh.
-func (p *place) stranger() pulsar.Client {
+// externalClient returns a plain Pulsar client that bypasses the mesh.
+func (p *fixture) externalClient() pulsar.Client {
 	p.Helper()
 	c, err := pulsar.NewClient(pulsar.ClientOptions{
 		URL: p.server.URL(), Logger: plog.NewLoggerWithSlog(slog.New(slog.DiscardHandler)), MetricsRegisterer: prometheus.NewRegistry(),
@@ -72,12 +71,12 @@ func (p *place) stranger() pulsar.Client {
 	return c
 }
 
-func (p *place) topic(name string) string {
-	return "persistent://" + live.Tenant + "/" + p.space + "/" + name
+func (p *fixture) topic(name string) string {
+	return "persistent://" + live.Tenant + "/" + p.namespace + "/" + name
 }
 
-// put stores a stranger's messages.
-func (p *place) put(c pulsar.Client, topic string, all ...*pulsar.ProducerMessage) {
+// put sends external messages to a topic.
+func (p *fixture) put(c pulsar.Client, topic string, all ...*pulsar.ProducerMessage) {
 	p.Helper()
 	producer, err := c.CreateProducer(pulsar.ProducerOptions{Topic: p.topic(topic), SendTimeout: -1})
 	if err != nil {
@@ -91,28 +90,28 @@ func (p *place) put(c pulsar.Client, topic string, all ...*pulsar.ProducerMessag
 	}
 }
 
-func (p *place) publish(to client.Destination, data string, opts ...client.PublishOption) *client.Receipt {
+func (p *fixture) publish(to client.Destination, data string, opts ...client.PublishOption) *client.Receipt {
 	p.Helper()
 	return harness.Publish(p, p.client, to, data, opts...)
 }
 
-// work has a route's deliveries ended by the test.
-func (p *place) work(execution, route string, opts ...client.WorkOption) (<-chan harness.Taken, *client.Worker) {
+// work starts a worker whose deliveries the test settles manually.
+func (p *fixture) work(execution, route string, opts ...client.WorkOption) (<-chan harness.ManualDelivery, *client.Worker) {
 	p.Helper()
-	return harness.Take(p, p.client, execution, route, opts...)
+	return harness.WorkManually(p, p.client, execution, route, opts...)
 }
 
-// awaitRest waits until all that was published to a route is acknowledged or dead,
-// and so many are dead.
-func (p *place) awaitRest(execution, route string, dead int64) {
+// awaitSettled waits until every message of a route is acknowledged or dead-lettered, with the
+// given number of dead letters.
+func (p *fixture) awaitSettled(execution, route string, dead int64) {
 	p.Helper()
 	p.mesh.AwaitDead(execution, route, dead)
 }
 
-// backlog is how many messages a topic's subscription has; -1: there is none.
-func (p *place) backlog(topic, subscription string) int64 {
+// backlog returns the backlog of a subscription, or -1 if the subscription does not exist.
+func (p *fixture) backlog(topic, subscription string) int64 {
 	p.Helper()
-	s, there := p.server.Subscriptions(p, p.space, topic)[subscription]
+	s, there := p.server.Subscriptions(p, p.namespace, topic)[subscription]
 	if !there {
 		return -1
 	}

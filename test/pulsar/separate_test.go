@@ -12,10 +12,9 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// TestKilledServices: the router and the retry service are killed by turns while
-// messages are published, settled and fail. What has failed waits on the broker in one
-// queue, in the mesh in the other: none is lost, and none comes early.
-func TestKilledServices(t *testing.T) {
+// The router and the retry service are killed in turn under load. One queue delays retries on the
+// broker and the other in the mesh. No message may be lost or delivered early.
+func TestServiceKill_LosesNoDelayedMessage(t *testing.T) {
 	t.Parallel()
 	server := live.SharedPulsar(t)
 	m := harness.StartSeparate(t, nil)
@@ -24,10 +23,10 @@ brokers:
   held: %s
 routes:
   - {pattern: /queue/held/**, broker: held}
-`, configured(server.URL(), server, server.Namespace(t), waits, "native"), configured(server.URL(), server, server.Namespace(t), waits, "mesh")))
+`, brokerConfig(server.URL(), server, server.Namespace(t), loadDelayMs, "native"), brokerConfig(server.URL(), server, server.Namespace(t), loadDelayMs, "mesh")))
 	var loads []*harness.Load
 	for _, execution := range []string{"here", "held"} {
-		loads = append(loads, harness.BeginLoad(t, m.Mesh, execution, waits*time.Millisecond))
+		loads = append(loads, harness.StartLoad(t, m.Mesh, execution, loadDelayMs*time.Millisecond))
 	}
 	for range harness.Rounds(t, 3, 20) {
 		for _, name := range []string{"router-1", "retry-1"} {

@@ -17,37 +17,37 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// What is said in Pulsar's own protocol, by its numbers.
+// Command types and framing constants of the Pulsar binary protocol.
 const (
-	subscribes  = 4
-	sends       = 6
-	receipt     = 7
-	delivers    = 9
-	settles     = 10
-	closes      = 16 // a consumer
-	wantsAgain  = 20
-	bytesOfSize = 4
+	cmdSubscribe     = 4
+	cmdSend          = 6
+	cmdSendReceipt   = 7
+	cmdMessage       = 9
+	cmdAck           = 10
+	cmdCloseConsumer = 16
+	cmdRedeliver     = 20
+	sizeFieldLen     = 4
 )
 
-// said is a frame of that protocol.
-type said struct {
-	what     int
-	by       uint64 // the producer's or consumer's number in its connection
-	sequence uint64 // of a message that is sent, and of its receipt
-	topic    string // that is subscribed to
+// wireFrame is a partially decoded Pulsar frame.
+type wireFrame struct {
+	kind     int
+	clientID uint64 // producer or consumer id within the connection
+	sequence uint64 // sequence id of a send or its receipt
+	topic    string // topic of a subscribe command
 	messages []string
-	frame    []byte // without the size that goes before
+	frame    []byte // raw frame without the size prefix
 }
 
-// carries says whether the message in it has a property.
-func (s *said) carries(property, value string) bool {
+// hasProperty reports whether the frame's message has the given property.
+func (s *wireFrame) hasProperty(property, value string) bool {
 	text := protowire.AppendTag(nil, 1, protowire.BytesType)
 	text = protowire.AppendString(text, property)
 	text = protowire.AppendTag(text, 2, protowire.BytesType)
 	return bytes.Contains(s.frame, protowire.AppendString(text, value))
 }
 
-// fields are those of a message of protocol buffers, numbers and the rest.
+// fields decodes a protobuf message into its varint and length-delimited fields.
 func fields(b []byte) (numbers map[protowire.Number]uint64, rest map[protowire.Number][][]byte) {
 	numbers, rest = map[protowire.Number]uint64{}, map[protowire.Number][][]byte{}
 	for len(b) > 0 {
@@ -74,148 +74,148 @@ func fields(b []byte) (numbers map[protowire.Number]uint64, rest map[protowire.N
 	return numbers, rest
 }
 
-func hear(frame []byte) *said {
-	s := &said{frame: frame}
-	size := min(int(binary.BigEndian.Uint32(frame)), len(frame)-bytesOfSize)
-	numbers, rest := fields(frame[bytesOfSize : bytesOfSize+size])
-	s.what = int(numbers[1])
-	command := rest[protowire.Number(s.what)]
+func parseFrame(frame []byte) *wireFrame {
+	s := &wireFrame{frame: frame}
+	size := min(int(binary.BigEndian.Uint32(frame)), len(frame)-sizeFieldLen)
+	numbers, rest := fields(frame[sizeFieldLen : sizeFieldLen+size])
+	s.kind = int(numbers[1])
+	command := rest[protowire.Number(s.kind)]
 	if len(command) == 0 {
 		return s
 	}
 	numbers, rest = fields(command[0])
-	s.by, s.sequence = numbers[1], numbers[2]
+	s.clientID, s.sequence = numbers[1], numbers[2]
 	ids := rest[3]
-	switch s.what {
-	case subscribes:
-		s.by, s.topic = numbers[4], string(rest[1][0])
+	switch s.kind {
+	case cmdSubscribe:
+		s.clientID, s.topic = numbers[4], string(rest[1][0])
 		return s
-	case delivers:
+	case cmdMessage:
 		ids = rest[2]
-	case settles:
+	case cmdAck:
 	default:
 		return s
 	}
 	for _, id := range ids {
 		at, _ := fields(id)
-		s.messages = append(s.messages, fmt.Sprint(s.by, ":", at[1], ":", at[2]))
+		s.messages = append(s.messages, fmt.Sprint(s.clientID, ":", at[1], ":", at[2]))
 	}
 	return s
 }
 
-// wire reads and writes it.
-var wire = harness.Wire[*said]{
-	Reader: func(from io.Reader) func() (*said, error) {
-		return func() (*said, error) {
-			var size [bytesOfSize]byte
+// wire reads and writes Pulsar frames.
+var wire = harness.Codec[*wireFrame]{
+	Reader: func(from io.Reader) func() (*wireFrame, error) {
+		return func() (*wireFrame, error) {
+			var size [sizeFieldLen]byte
 			if _, err := io.ReadFull(from, size[:]); err != nil {
 				return nil, err
 			}
-			frame := make([]byte, max(bytesOfSize, binary.BigEndian.Uint32(size[:])))
+			frame := make([]byte, max(sizeFieldLen, binary.BigEndian.Uint32(size[:])))
 			if _, err := io.ReadFull(from, frame); err != nil {
 				return nil, err
 			}
-			return hear(frame), nil
+			return parseFrame(frame), nil
 		}
 	},
-	Writer: func(to io.Writer) func(*said) error {
-		return func(s *said) error {
+	Writer: func(to io.Writer) func(*wireFrame) error {
+		return func(s *wireFrame) error {
 			_, err := to.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(s.frame))), s.frame...))
 			return err
 		}
 	},
 }
 
-// call is one connection.
-type call struct {
-	topics map[uint64]string // of its consumers
-	open   map[string]bool   // deliveries that may be settled
-	stale  []string          // what this connection should not have settled
+// tappedConn is the state of one connection through the wiretap.
+type tappedConn struct {
+	topics map[uint64]string // by consumer id
+	open   map[string]bool   // deliveries that may be acknowledged
+	stale  []string          // invalid acknowledgments
 }
 
 // Hear implements harness.Ear.
-func (c *call) Hear(s *said) {
-	switch s.what {
-	case subscribes:
-		c.topics[s.by] = s.topic
-	case delivers:
+func (c *tappedConn) OnFrame(s *wireFrame) {
+	switch s.kind {
+	case cmdSubscribe:
+		c.topics[s.clientID] = s.topic
+	case cmdMessage:
 		for _, id := range s.messages {
 			c.open[id] = true
 		}
-	case settles:
+	case cmdAck:
 		for _, id := range s.messages {
 			if !c.open[id] {
-				c.stale = append(c.stale, c.topics[s.by]+" "+id)
+				c.stale = append(c.stale, c.topics[s.clientID]+" "+id)
 			}
 			delete(c.open, id)
 		}
-	case closes:
-		c.forget(s.by)
+	case cmdCloseConsumer:
+		c.invalidate(s.clientID)
 	}
 }
 
 // Stale implements harness.Ear.
-func (c *call) Stale() []string { return c.stale }
+func (c *tappedConn) Violations() []string { return c.stale }
 
-// forget has nothing that a consumer was given be settled any more.
-func (c *call) forget(consumer uint64) {
+// invalidate marks all open deliveries of a consumer as stale.
+func (c *tappedConn) invalidate(consumer uint64) {
 	maps.DeleteFunc(c.open, func(id string, _ bool) bool { return strings.HasPrefix(id, fmt.Sprint(consumer, ":")) })
 }
 
-// wiretap hears what is said between a mesh and Pulsar.
+// wiretap inspects the frames between a mesh and Pulsar.
 type wiretap struct {
-	*harness.Wiretap[*said, *call]
+	*harness.Wiretap[*wireFrame, *tappedConn]
 }
 
 func newTap(t *testing.T, server *live.Pulsar) *wiretap {
 	t.Helper()
-	return &wiretap{harness.NewWiretap(t, server.Address(), wire, func() *call {
-		return &call{topics: map[uint64]string{}, open: map[string]bool{}}
+	return &wiretap{harness.NewWiretap(t, server.Address(), wire, func() *tappedConn {
+		return &tappedConn{topics: map[uint64]string{}, open: map[string]bool{}}
 	})}
 }
 
-// url is that of the broker through the tap. A standalone has its clients come
-// for everything to where they came first.
+// url returns the broker URL that leads through the wiretap. A standalone broker does not redirect
+// clients, so all traffic uses this address.
 func (p *wiretap) url() string { return "pulsar://" + p.Address() }
 
-// reissue has the broker take back what it has delivered of a topic, and deliver it
-// again to the same consumer. Until it does nothing of it may be settled.
-func (p *wiretap) reissue(t *testing.T, topic string) {
+// forceRedelivery makes the broker redeliver a topic's unacknowledged messages to the same
+// consumer. Until then, acknowledgments for them are stale.
+func (p *wiretap) forceRedelivery(t *testing.T, topic string) {
 	t.Helper()
 	c, consumer := p.consumer(topic)
 	if c == nil {
-		t.Fatalf("nobody consumes %s", topic)
+		t.Fatalf("no consumer on %s", topic)
 	}
 	again := protowire.AppendVarint(protowire.AppendTag(nil, 1, protowire.VarintType), consumer)
-	command := protowire.AppendVarint(protowire.AppendTag(nil, 1, protowire.VarintType), wantsAgain)
-	command = protowire.AppendBytes(protowire.AppendTag(command, wantsAgain, protowire.BytesType), again)
-	if err := c.Send(&said{frame: append(binary.BigEndian.AppendUint32(nil, uint32(len(command))), command...)}); err != nil {
+	command := protowire.AppendVarint(protowire.AppendTag(nil, 1, protowire.VarintType), cmdRedeliver)
+	command = protowire.AppendBytes(protowire.AppendTag(command, cmdRedeliver, protowire.BytesType), again)
+	if err := c.Send(&wireFrame{frame: append(binary.BigEndian.AppendUint32(nil, uint32(len(command))), command...)}); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// consumer is the newest of a topic.
-func (p *wiretap) consumer(topic string) (at *harness.Call[*said, *call], number uint64) {
-	p.Calls(func(all []*harness.Call[*said, *call]) {
+// consumer returns the newest consumer of a topic and marks its open deliveries as stale.
+func (p *wiretap) consumer(topic string) (at *harness.TappedConn[*wireFrame, *tappedConn], number uint64) {
+	p.WithConns(func(all []*harness.TappedConn[*wireFrame, *tappedConn]) {
 		for _, c := range all {
-			for n, of := range c.Ear.topics {
+			for n, of := range c.Hook.topics {
 				if of == topic && (at != c || n > number) {
 					at, number = c, n
 				}
 			}
 		}
 		if at != nil {
-			at.Ear.forget(number)
+			at.Hook.invalidate(number)
 		}
 	})
 	return at, number
 }
 
-// hold keeps the frames back that it is said of; nil: none.
-func (p *wiretap) hold(which func(*said) bool) {
+// hold withholds the frames that match which. A nil function withholds none.
+func (p *wiretap) hold(which func(*wireFrame) bool) {
 	if which == nil {
-		p.Hold(nil)
+		p.Drop(nil)
 		return
 	}
-	p.Hold(func(_ *harness.Call[*said, *call], s *said) bool { return which(s) })
+	p.Drop(func(_ *harness.TappedConn[*wireFrame, *tappedConn], s *wireFrame) bool { return which(s) })
 }

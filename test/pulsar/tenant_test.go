@@ -16,18 +16,17 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// TestTenant: messages are in the namespace of the tenant that is configured, those that
-// wait and those that are dead too, and nothing is anywhere else.
-func TestTenant(t *testing.T) {
+// The queue and its DLQ must be in the configured tenant's namespace.
+func TestTenant_ContainsAllTopics(t *testing.T) {
 	t.Parallel()
 	server := live.SharedPulsar(t)
 	tenant := "acme" + nuid.Next()
 	server.Admin(t, http.MethodPut, "tenants/"+tenant, map[string]any{"adminRoles": []string{}, "allowedClusters": []string{"standalone"}}, nil)
 	server.Admin(t, http.MethodPut, "namespaces/"+tenant+"/shop", struct{}{}, nil)
-	m := harness.Start(t, "--config", harness.Configuration(t, "adapter: "+
-		strings.Replace(configured(server.URL(), server, "shop", 1, "native"), "tenant: "+live.Tenant, "tenant: "+tenant, 1)+"\n"))
+	m := harness.Start(t, "--config", harness.WriteConfig(t, "adapter: "+
+		strings.Replace(brokerConfig(server.URL(), server, "shop", 1, "native"), "tenant: "+live.Tenant, "tenant: "+tenant, 1)+"\n"))
 	c := m.Connect()
-	taken, _ := harness.Take(t, c, "t", "tasks", client.MaxRetries(2))
+	taken, _ := harness.WorkManually(t, c, "t", "tasks", client.MaxRetries(2))
 	harness.Publish(t, c, client.Queue("t", "tasks"), "x")
 	for range 2 {
 		harness.Receive(t, "a delivery", taken).End <- errFails
@@ -37,11 +36,11 @@ func TestTenant(t *testing.T) {
 	server.Admin(t, http.MethodGet, "persistent/"+tenant+"/shop", nil, &topics)
 	at := "persistent://" + tenant + "/shop/queue:t:tasks"
 	if !slices.Contains(topics, at) || !slices.Contains(topics, at+"-dlq") {
-		t.Errorf("in the namespace are %v", topics)
+		t.Errorf("got topics %v, want the queue and its DLQ", topics)
 	}
-	if n, err := m.Redrive(protocol.DeadActRequest{Queue: "/queue/t/tasks"}); n != 1 || err != nil {
-		t.Errorf("%d are redriven: %v", n, err)
+	if n, err := m.Redrive(protocol.DLQOpRequest{Queue: "/queue/t/tasks"}); n != 1 || err != nil {
+		t.Errorf("redrove %d dead letters (error %v)", n, err)
 	}
-	harness.Receive(t, "what was redriven", taken).End <- nil
+	harness.Receive(t, "the redriven message", taken).End <- nil
 	m.AwaitDead("t", "tasks", 0)
 }

@@ -13,10 +13,10 @@ import (
 
 func TestTopology_RestoredAfterSubscriptionIsDeleted(t *testing.T) {
 	t.Parallel()
-	p := on(t, live.SharedPulsar(t), delayMs)
+	p := newFixture(t, live.SharedPulsar(t), delayMs)
 	receive := p.mesh.OfflineObserver(p.client, "orders", "c")
 	harness.Await(t, "the subscription to be deleted once its consumer has closed", func() bool {
-		return p.server.Try(http.MethodDelete, "persistent/"+live.Tenant+"/"+p.space+"/topic:orders/subscription/observer:c", nil, nil) == nil
+		return p.server.TryAdmin(http.MethodDelete, "persistent/"+live.Tenant+"/"+p.namespace+"/topic:orders/subscription/observer:c", nil, nil) == nil
 	})
 	p.publish(client.Topic("orders"), "may be lost")
 	p.mesh.AwaitBrokerWarning("pulsar", "was missing")

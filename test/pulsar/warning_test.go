@@ -14,59 +14,59 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// warned waits until a broker is warned of with these words, or not any more.
-func warned(t *testing.T, m *harness.Mesh, name, of string, is bool) {
+// awaitWarning waits until the broker has a warning that contains of or, if present is false, has none.
+func awaitWarning(t *testing.T, m *harness.Mesh, name, of string, present bool) {
 	t.Helper()
-	harness.Await(t, "whether there is a warning of "+of, func() bool {
-		return strings.Contains(strings.Join(m.Brokers()[name].Warnings, "\n"), of) == is
+	harness.Await(t, "the expected warning state for "+of, func() bool {
+		return strings.Contains(strings.Join(m.Brokers()[name].Warnings, "\n"), of) == present
 	})
 }
 
-// TestSetWhileItRuns: what somebody sets on the namespace, and a topic that somebody makes
-// in partitions, while the mesh runs, are told by name, and when that is over.
-func TestSetWhileItRuns(t *testing.T) {
+// A namespace TTL or a partitioned topic created at run time raises a warning. Reverting the change
+// clears it.
+func TestWarnings_FollowRuntimeSettingChanges(t *testing.T) {
 	t.Parallel()
 	server := live.SharedPulsar(t)
-	space := server.Namespace(t)
-	m := harness.Start(t, harness.OnPulsar(t, server, space, 100)...)
+	namespace := server.Namespace(t)
+	m := harness.Start(t, harness.OnPulsar(t, server, namespace, 100)...)
 	c := m.Connect()
-	taken, _ := harness.Take(t, c, "set", "tasks")
-	at := "namespaces/" + live.Tenant + "/" + space + "/messageTTL"
+	taken, _ := harness.WorkManually(t, c, "set", "tasks")
+	at := "namespaces/" + live.Tenant + "/" + namespace + "/messageTTL"
 	server.Admin(t, http.MethodPost, at, 3600, nil)
-	warned(t, m, "pulsar", "a message TTL", true)
-	if said := m.Run("broker", "ls"); !strings.Contains(said.Stdout+said.Stderr, "a message TTL") {
-		t.Errorf("broker ls says %+v", said)
+	awaitWarning(t, m, "pulsar", "a message TTL", true)
+	if out := m.Run("broker", "ls"); !strings.Contains(out.Stdout+out.Stderr, "a message TTL") {
+		t.Errorf("broker ls lacks the warning: %+v", out)
 	}
-	if said := m.Run("diagnose"); !strings.Contains(said.Stdout+said.Stderr, "a message TTL") {
-		t.Errorf("diagnose says %+v", said)
+	if out := m.Run("diagnose"); !strings.Contains(out.Stdout+out.Stderr, "a message TTL") {
+		t.Errorf("diagnose lacks the warning: %+v", out)
 	}
 	server.Admin(t, http.MethodDelete, at, nil, nil)
-	warned(t, m, "pulsar", "a message TTL", false)
+	awaitWarning(t, m, "pulsar", "a message TTL", false)
 
-	topic := "persistent/" + live.Tenant + "/" + space + "/queue:set:tasks"
-	harness.Await(t, "the worker's topic", func() bool { return server.Subscriptions(t, space, "queue:set:tasks") != nil })
+	topic := "persistent/" + live.Tenant + "/" + namespace + "/queue:set:tasks"
+	harness.Await(t, "the worker's topic", func() bool { return server.Subscriptions(t, namespace, "queue:set:tasks") != nil })
 	server.Admin(t, http.MethodDelete, topic+"?force=true", nil, nil)
-	harness.Await(t, "partitions", func() bool { // unless the mesh was there first
-		if err := server.Try(http.MethodPut, topic+"/partitions", 3, nil); err == nil {
+	harness.Await(t, "partitions", func() bool { // retried if the mesh recreates the topic first
+		if err := server.TryAdmin(http.MethodPut, topic+"/partitions", 3, nil); err == nil {
 			return true
 		}
-		_ = server.Try(http.MethodDelete, topic+"?force=true", nil, nil)
+		_ = server.TryAdmin(http.MethodDelete, topic+"?force=true", nil, nil)
 		return false
 	})
-	warned(t, m, "pulsar", "queue:set:tasks is there with 3 partitions", true)
+	awaitWarning(t, m, "pulsar", "queue:set:tasks has 3 partitions", true)
 	server.Admin(t, http.MethodDelete, topic+"/partitions?force=true", nil, nil)
-	warned(t, m, "pulsar", "queue:set:tasks", false)
+	awaitWarning(t, m, "pulsar", "queue:set:tasks", false)
 	harness.Publish(t, c, client.Queue("set", "tasks"), "x")
 	harness.Receive(t, "a delivery", taken).End <- nil
 }
 
-// TestThrownAway: what Pulsar's client takes for damaged does not go without a word, and
-// holds up nothing.
-func TestThrownAway(t *testing.T) {
+// The Pulsar client drops a message with an empty payload as corrupt. The drop must raise a warning
+// and must not block the queue.
+func TestWarnings_ReportMessagesDroppedByClient(t *testing.T) {
 	t.Parallel()
-	p := on(t, live.SharedPulsar(t), delayMs)
+	p := newFixture(t, live.SharedPulsar(t), delayMs)
 	taken, _ := p.work("empty", "tasks")
-	producer, err := p.stranger().CreateProducer(pulsar.ProducerOptions{Topic: p.topic("queue:empty:tasks"), SendTimeout: -1, DisableBatching: true})
+	producer, err := p.externalClient().CreateProducer(pulsar.ProducerOptions{Topic: p.topic("queue:empty:tasks"), SendTimeout: -1, DisableBatching: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,7 +79,7 @@ func TestThrownAway(t *testing.T) {
 	d := harness.Receive(t, "a delivery", taken)
 	d.End <- nil
 	if string(d.Data) != "next" {
-		t.Fatalf("%q came: the client reads it now, and the guide says that it does not", d.Data)
+		t.Fatalf("got %q: the Pulsar client no longer drops empty messages; update the guide", d.Data)
 	}
-	warned(t, p.mesh, "pulsar", "the last from "+p.topic("queue:empty:tasks"), true)
+	awaitWarning(t, p.mesh, "pulsar", "most recently from "+p.topic("queue:empty:tasks"), true)
 }

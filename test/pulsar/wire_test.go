@@ -14,37 +14,35 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// TestOnTheWire looks at what is said between a mesh and its broker, and what becomes of
-// messages when that is cut short.
-func TestOnTheWire(t *testing.T) {
+func TestWire_NoStaleAcksAfterInterruptions(t *testing.T) {
 	t.Parallel()
 	server := live.SharedPulsar(t)
 	tap := newTap(t, server)
-	p := through(t, tap.url(), server, delayMs)
+	p := newFixtureVia(t, tap.url(), server, delayMs)
 	p.copyUnconfirmed(tap)
-	p.reissued(tap)
+	p.redeliveredOnSameConnection(tap)
 	p.connectionCut(tap)
-	if ids := tap.Stale(); len(ids) > 0 {
-		t.Errorf("the broker should not have been told to settle %v", ids)
+	if ids := tap.Violations(); len(ids) > 0 {
+		t.Errorf("stale acknowledgments were sent to the broker: %v", ids)
 	}
 }
 
-// copyUnconfirmed: while the broker's receipt of a retry's copy does not come, the
-// original stays with the broker. It is handled once more in the end.
-func (p *place) copyUnconfirmed(tap *wiretap) {
+// copyUnconfirmed checks that the original stays on the broker until the retry copy is confirmed,
+// and that the retry runs after a connection cut.
+func (p *fixture) copyUnconfirmed(tap *wiretap) {
 	held, settled := make(chan bool, 100), make(chan string, 100)
 	type message struct{ producer, sequence uint64 }
 	copies, originals := map[message]bool{}, map[string]bool{}
-	tap.hold(func(s *said) bool {
-		at := message{s.by, s.sequence}
+	tap.hold(func(s *wireFrame) bool {
+		at := message{s.clientID, s.sequence}
 		switch {
-		case s.what == delivers && s.carries(protocol.HeaderAttempt, "1"):
+		case s.kind == cmdMessage && s.hasProperty(protocol.HeaderAttempt, "1"):
 			originals[s.messages[0]] = true
-		case s.what == sends && s.carries(protocol.HeaderAttempt, "2"):
+		case s.kind == cmdSend && s.hasProperty(protocol.HeaderAttempt, "2"):
 			copies[at] = true
-		case s.what == settles && slices.ContainsFunc(s.messages, func(id string) bool { return originals[id] }):
+		case s.kind == cmdAck && slices.ContainsFunc(s.messages, func(id string) bool { return originals[id] }):
 			settled <- fmt.Sprint(s.messages)
-		case s.what == receipt && copies[at]:
+		case s.kind == cmdSendReceipt && copies[at]:
 			held <- true
 			return true
 		}
@@ -62,87 +60,86 @@ func (p *place) copyUnconfirmed(tap *wiretap) {
 	harness.Receive(p, "the first attempt", handled)
 	harness.Receive(p, "the receipt of the copy", held)
 	if n := p.backlog("queue:unconfirmed:tasks", "waybill"); n < 1 || len(settled) > 0 {
-		p.Errorf("the original is gone: there are %d, %d were settled", n, len(settled))
+		p.Errorf("original was acknowledged too early: backlog %d, %d acknowledgments", n, len(settled))
 	}
 	tap.hold(nil)
 	tap.Cut()
-	tap.Mend()
+	tap.Restore()
 	harness.Await(p, "the second attempt", func() bool { return harness.Receive(p, "an attempt", handled) == 2 })
-	p.awaitRest("unconfirmed", "tasks", 0)
+	p.awaitSettled("unconfirmed", "tasks", 0)
 	harness.Await(p, "the queue to be empty", func() bool { return p.backlog("queue:unconfirmed:tasks", "waybill") == 0 })
 }
 
-// reissued: what the broker has handed out again, on a connection that lives, is not
-// settled for who had it first; a copy of our own is not taken for that.
-func (p *place) reissued(tap *wiretap) {
+// redeliveredOnSameConnection checks that a redelivery by the broker supersedes the first delivery,
+// and that the mesh's own retry copy is not mistaken for a redelivery.
+func (p *fixture) redeliveredOnSameConnection(tap *wiretap) {
 	const topic = "queue:reissued:tasks"
 	deliveries, _ := p.work("reissued", "tasks", client.Concurrency(2))
 	p.publish(client.Queue("reissued", "tasks"), "x")
 	first := harness.Receive(p, "the message", deliveries)
-	before := p.mesh.Counted(protocol.CountSuperseded)
-	tap.reissue(p.T, p.topic(topic))
+	before := p.mesh.Counter(protocol.CountSuperseded)
+	tap.forceRedelivery(p.T, p.topic(topic))
 	second := harness.Receive(p, "the message again", deliveries)
 	if second.ID != first.ID || second.Attempt != 1 {
-		p.Errorf("handed out again it is %s at attempt %d, was %s", second.ID, second.Attempt, first.ID)
+		p.Errorf("got redelivery %s at attempt %d, want %s at attempt 1", second.ID, second.Attempt, first.ID)
 	}
 	first.End <- nil
-	harness.Await(p, "the first answer to be superseded", func() bool { return p.mesh.Counted(protocol.CountSuperseded) > before })
+	harness.Await(p, "the first outcome to be superseded", func() bool { return p.mesh.Counter(protocol.CountSuperseded) > before })
 	if n := p.backlog(topic, "waybill"); n != 1 {
-		p.Errorf("it was settled for who had it first: there are %d", n)
+		p.Errorf("superseded outcome settled the message: backlog %d, want 1", n)
 	}
 	second.End <- errFails
 	third := harness.Receive(p, "the copy", deliveries)
 	if third.Attempt != 2 {
-		p.Errorf("the copy is at attempt %d", third.Attempt)
+		p.Errorf("got a retry copy at attempt %d, want 2", third.Attempt)
 	}
 	third.End <- nil
-	p.awaitRest("reissued", "tasks", 0)
+	p.awaitSettled("reissued", "tasks", 0)
 	if n := p.mesh.Queue("reissued", "tasks").Counters; n[protocol.CountAcknowledged] != 1 || n[protocol.CountRetried] != 1 {
-		p.Errorf("counted are %v", n)
+		p.Errorf("unexpected counters %v", n)
 	}
 	harness.Await(p, "the queue to be empty", func() bool { return p.backlog(topic, "waybill") == 0 })
 }
 
-// connectionCut: what was delivered on a connection that is gone is not settled any
-// more, under load neither: nothing stale is settled, and connections are made again
-// once.
-func (p *place) connectionCut(tap *wiretap) {
-	const inHand, cuts = 100, 3
-	deliveries, _ := p.work("cut", "tasks", client.Concurrency(inHand))
-	for range inHand {
+// connectionCut checks that deliveries from a closed connection are never acknowledged, even under
+// load, and that each cut causes only one reconnect.
+func (p *fixture) connectionCut(tap *wiretap) {
+	const inFlight, cuts = 100, 3
+	deliveries, _ := p.work("cut", "tasks", client.Concurrency(inFlight))
+	for range inFlight {
 		p.publish(client.Queue("cut", "tasks"), "x")
 	}
-	made := 0
+	connections := 0
 	for range cuts {
-		var running []harness.Taken
-		for range inHand {
+		var running []harness.ManualDelivery
+		for range inFlight {
 			d := harness.Receive(p, "a handler to run", deliveries)
 			if d.Attempt != 1 {
-				p.Errorf("a message is at attempt %d that never failed", d.Attempt)
+				p.Errorf("got attempt %d without a failure, want 1", d.Attempt)
 			}
 			running = append(running, d)
 		}
-		made = max(made, tap.Made())
-		before := p.mesh.Counted(protocol.CountSuperseded)
+		connections = max(connections, tap.ConnCount())
+		before := p.mesh.Counter(protocol.CountSuperseded)
 		tap.Cut()
-		harness.Await(p, "the mesh to miss them", func() bool { return p.mesh.Queue("cut", "tasks").InFlight == 0 })
+		harness.Await(p, "the mesh to drop its in-flight deliveries", func() bool { return p.mesh.Queue("cut", "tasks").InFlight == 0 })
 		for _, d := range running {
 			d.End <- nil
 		}
-		harness.Await(p, "the answers to be superseded", func() bool { return p.mesh.Counted(protocol.CountSuperseded) >= before+inHand })
-		tap.Mend()
+		harness.Await(p, "the outcomes to be superseded", func() bool { return p.mesh.Counter(protocol.CountSuperseded) >= before+inFlight })
+		tap.Restore()
 	}
-	harness.AwaitWithin(p, 2*harness.Guard, "all to be handled", func() bool {
+	harness.AwaitWithin(p, 2*harness.Timeout, "all messages to be handled", func() bool {
 		for len(deliveries) > 0 {
 			(<-deliveries).End <- nil
 		}
-		return p.mesh.Queue("cut", "tasks").Counters[protocol.CountAcknowledged] == inHand
+		return p.mesh.Queue("cut", "tasks").Counters[protocol.CountAcknowledged] == inFlight
 	})
-	p.awaitRest("cut", "tasks", 0)
-	if again := tap.Made(); again > 2*made {
-		p.Errorf("%d connections were made in all, %d before the last of %d cuts", again, made, cuts)
+	p.awaitSettled("cut", "tasks", 0)
+	if again := tap.ConnCount(); again > 2*connections {
+		p.Errorf("opened %d connections in total, %d before the last of %d cuts", again, connections, cuts)
 	}
-	if lost := p.mesh.Counted(protocol.CountLost); lost != 0 {
-		p.Errorf("%d are counted as lost", lost)
+	if lost := p.mesh.Counter(protocol.CountLost); lost != 0 {
+		p.Errorf("got %d lost outcomes, want 0", lost)
 	}
 }

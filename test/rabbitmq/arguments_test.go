@@ -17,9 +17,9 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// holdingQueue: one that nobody uses lives well over twice as long as a message
-// in it, and no queue of the mesh has a limit of the broker's own.
-func (p *place) holdingQueue() {
+// holdingQueue checks that an idle holding queue outlives its messages' TTL more than twice, and
+// that no queue has a delivery limit.
+func (p *fixture) holdingQueue() {
 	const execution, prefix = "holding", "queue:holding:r"
 	p.publish(execution, "r", "x")
 	deliveries := p.work(execution, "r", client.Backoff(time.Hour), client.MaxRetries(2))
@@ -42,8 +42,8 @@ func (p *place) holdingQueue() {
 		if q.Name == holding {
 			ttl, _ := q.Arguments["x-message-ttl"].(float64)
 			expires, _ := q.Arguments["x-expires"].(float64)
-			if ttl != float64(time.Hour.Milliseconds()) || expires < 2*ttl+float64((2*time.Hour).Milliseconds()) { // its life is renewed once an hour
-				p.Errorf("messages live %v ms in %s, which lives %v", ttl, q.Name, expires)
+			if ttl != float64(time.Hour.Milliseconds()) || expires < 2*ttl+float64((2*time.Hour).Milliseconds()) { // the expiry is renewed once per hour
+				p.Errorf("got message TTL %v ms in %s, which expires after only %v ms", ttl, q.Name, expires)
 			}
 		}
 	}
@@ -52,8 +52,9 @@ func (p *place) holdingQueue() {
 	}
 }
 
-// names: what RabbitMQ cannot call so is refused, and nothing is declared.
-func (p *place) names() {
+// invalidNames checks that names that RabbitMQ cannot use are rejected before any queue is
+// declared.
+func (p *fixture) invalidNames() {
 	for _, route := range []string{"a b", "a#", "ä", "a*", "a.dlq", "a.retry.5"} {
 		_, err := p.client.Publish(p.Context(), client.Queue("names", route), nil)
 		if protocol.CodeOf(err) != protocol.CodeInvalidName {
@@ -62,7 +63,7 @@ func (p *place) names() {
 	}
 	handle := func(context.Context, *client.Delivery) error { return nil }
 	long := strings.Repeat("k", 200)
-	_, observed := p.client.Observe(p.Context(), "names."+long[:50], handle, client.ID(long))
+	_, observed := p.client.Observe(p.Context(), "names."+long[:50], handle, client.ObserverID(long))
 	_, worked := p.client.Work(p.Context(), "names", long+"."+long, handle)
 	for what, err := range map[string]error{"an observer": observed, "a worker": worked} {
 		if protocol.CodeOf(err) != protocol.CodeInvalidName {
@@ -76,9 +77,8 @@ func (p *place) names() {
 	}
 }
 
-// missingDeadLetters: a place that does not exist is empty, and who looks hurts
-// nobody.
-func (p *place) missingDeadLetters() {
+// missingDeadLetters checks that DLQ commands on an unknown queue do not disturb other consumers.
+func (p *fixture) missingDeadLetters() {
 	deliveries := p.work("missing", "r")
 	for _, args := range [][]string{{"dlq", "ls", "missing/nothing"}, {"dlq", "redrive", "missing/nothing"}, {"dlq", "discard", "missing/nothing"}} {
 		// The CLI checks the name only after the operation has returned an empty result.
@@ -94,9 +94,8 @@ func (p *place) missingDeadLetters() {
 	d.End <- nil
 }
 
-// policy: a limit of deliveries that an operator has set for all queues does not
-// stand instead of the mesh's budget.
-func (p *place) policy() {
+// operatorPolicy checks that a delivery-limit policy does not override the mesh's retry limit.
+func (p *fixture) operatorPolicy() {
 	p.server.Admin(p, http.MethodPut, "/api/policies/"+p.vhost()+"/limited",
 		map[string]any{"pattern": "^queue:limited:", "definition": map[string]any{"delivery-limit": 1}, "apply-to": "queues"}, nil)
 	id := p.publish("limited", "r", "x")
@@ -111,9 +110,9 @@ func (p *place) policy() {
 	p.awaitDepth("queue:limited:r.dlq", 1)
 }
 
-// deleted: a queue that somebody deletes is there again for the next publish,
-// which is not answered for nothing.
-func (p *place) deleted() {
+// queueDeleted checks that a deleted queue is redeclared and that the next confirmed publish is
+// stored in it.
+func (p *fixture) queueDeleted() {
 	const queue = "queue:deleted:r"
 	p.publish("deleted", "r", "1")
 	p.awaitDepth(queue, 1)
@@ -124,27 +123,27 @@ func (p *place) deleted() {
 	deliveries := p.work("deleted", "r")
 	d := harness.Receive(p, "a delivery", deliveries)
 	if d.ID != id || string(d.Data) != "2" {
-		p.Errorf("%q came", d.Data)
+		p.Errorf("got %q, want \"2\"", d.Data)
 	}
 	d.End <- nil
 }
 
-// others is a queue as somebody else has made it.
-type others struct {
-	route                          string
-	passing, autoDelete, exclusive bool // passing: not durable
-	args                           amqp.Table
-	dead                           bool   // its dead letters' instead
-	refused                        string // what the mesh says of it; empty: it is used
+// externalQueue describes a queue that was declared outside the mesh.
+type externalQueue struct {
+	route                            string
+	transient, autoDelete, exclusive bool // transient means not durable
+	args                             amqp.Table
+	dead                             bool   // declare the route's DLQ instead of its main queue
+	refused                          string // expected error fragment; empty if the queue is usable
 }
 
-var queuesOfOthers = []others{
+var externalQueues = []externalQueue{
 	{route: "ttl", args: amqp.Table{"x-message-ttl": int32(3_600_000)}, refused: "x-message-ttl is 3600000"},
 	{route: "expires", args: amqp.Table{"x-queue-type": "quorum", "x-expires": int64(3_600_001)}, refused: "x-expires is 3600001"},
 	{route: "length", args: amqp.Table{"x-max-length": int32(1000)}, refused: "x-max-length is 1000"},
 	{route: "bytes", args: amqp.Table{"x-max-length-bytes": int32(9000), "x-overflow": "drop-head", "x-dead-letter-exchange": "theirs"}, refused: "x-max-length-bytes is 9000"},
 	{route: "many", args: amqp.Table{"x-queue-mode": "lazy", "x-max-priority": uint8(5), "x-dead-letter-exchange": "theirs", "x-dead-letter-routing-key": "7", "x-message-ttl": int32(3_600_002)}, refused: "x-message-ttl is 3600002"},
-	{route: "passing", passing: true, refused: "durable is false"},
+	{route: "passing", transient: true, refused: "durable is false"},
 	{route: "auto", autoDelete: true, refused: "auto_delete is true"},
 	{route: "exclusive", exclusive: true, refused: "exclusive is true"},
 	{route: "stream", args: amqp.Table{"x-queue-type": "stream"}, refused: "x-queue-type is stream"},
@@ -157,65 +156,66 @@ var queuesOfOthers = []others{
 	}},
 }
 
-func (q *others) name() string {
+func (q *externalQueue) name() string {
 	if q.dead {
 		return "queue:others:" + q.route + ".dlq"
 	}
 	return "queue:others:" + q.route
 }
 
-// queuesThatLose: a queue that may lose what it has confirmed is refused by its name,
-// its argument and its value, and nothing is stored or delivered; the others are used.
-// Once it is deleted it is made as it has to be.
-func (p *place) queuesThatLose() {
+// lossyQueues checks that a queue that could lose confirmed messages is rejected with its name and
+// the offending argument, and that safe queues are used. After such a queue is deleted, the mesh
+// redeclares it correctly.
+func (p *fixture) lossyQueues() {
 	ch := p.channel()
-	for i := range queuesOfOthers {
-		q := &queuesOfOthers[i]
-		if _, err := ch.QueueDeclare(q.name(), !q.passing, q.autoDelete, q.exclusive, false, q.args); err != nil {
+	for i := range externalQueues {
+		q := &externalQueues[i]
+		if _, err := ch.QueueDeclare(q.name(), !q.transient, q.autoDelete, q.exclusive, false, q.args); err != nil {
 			p.Fatalf("%s: %v", q.name(), err)
 		}
 	}
 	p.put("queue:others:ttl", amqp.Publishing{Body: []byte("theirs")})
 	deliveries := p.work("others", "ttl")
-	publish := func(q *others) error {
-		return harness.Refusal(p, p.client, client.Queue("others", q.route), "ours")
+	publish := func(q *externalQueue) error {
+		return harness.TryPublish(p, p.client, client.Queue("others", q.route), "ours")
 	}
-	for i := range queuesOfOthers {
-		q := &queuesOfOthers[i]
+	for i := range externalQueues {
+		q := &externalQueues[i]
 		err := publish(q)
-		said := fmt.Sprint(err)
+		out := fmt.Sprint(err)
 		switch {
 		case q.refused == "" && err != nil:
-			p.Errorf("%s is not used: %v", q.name(), err)
-		case q.refused != "" && (protocol.CodeOf(err) != protocol.CodeConflict || !strings.Contains(said, q.name()) || !strings.Contains(said, q.refused)):
+			p.Errorf("%s was rejected: %v", q.name(), err)
+		case q.refused != "" && (protocol.CodeOf(err) != protocol.CodeConflict || !strings.Contains(out, q.name()) || !strings.Contains(out, q.refused)):
 			p.Errorf("%s: %v, want %s", q.name(), err, q.refused)
 		}
-		if n := p.held(ch, q); n > 0 && q.refused != "" && q.route != "ttl" {
+		if n := p.externalDepth(ch, q); n > 0 && q.refused != "" && q.route != "ttl" {
 			p.Errorf("%s holds %d messages", q.name(), n)
 		}
 	}
-	for i := range queuesOfOthers {
-		if q := &queuesOfOthers[i]; q.refused != "" {
+	for i := range externalQueues {
+		if q := &externalQueues[i]; q.refused != "" {
 			if _, err := ch.QueueDelete(q.name(), false, false, false); err != nil {
 				p.Fatalf("%s: %v", q.name(), err)
 			}
 		}
 	}
-	for i := range queuesOfOthers {
-		q := &queuesOfOthers[i]
-		harness.Await(p, q.name()+" to be made anew", func() bool { return publish(q) == nil })
+	for i := range externalQueues {
+		q := &externalQueues[i]
+		harness.Await(p, q.name()+" to be redeclared", func() bool { return publish(q) == nil })
 	}
 	d := harness.Receive(p, "a delivery", deliveries)
 	if string(d.Data) != "ours" {
-		p.Errorf("%q was delivered of what the mesh had refused", d.Data)
+		p.Errorf("%q was delivered from a rejected queue", d.Data)
 	}
 	d.End <- nil
 }
 
-// held is what a queue of others' holds, by the channel that has made it.
-func (p *place) held(ch *amqp.Channel, q *others) int {
+// externalDepth returns the depth of q. It uses the channel that declared q, because q may be
+// exclusive.
+func (p *fixture) externalDepth(ch *amqp.Channel, q *externalQueue) int {
 	p.Helper()
-	state, err := ch.QueueDeclarePassive(q.name(), !q.passing, q.autoDelete, q.exclusive, false, q.args)
+	state, err := ch.QueueDeclarePassive(q.name(), !q.transient, q.autoDelete, q.exclusive, false, q.args)
 	if err != nil {
 		p.Fatalf("%s: %v", q.name(), err)
 	}

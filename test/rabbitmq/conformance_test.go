@@ -34,7 +34,7 @@ func conformanceTarget(t *testing.T, delay string, capabilities broker.Capabilit
 	address := server.VirtualHost(t)
 	m := conformance.Start(t, conformance.Options{Config: conformance.Adapter(rabbitmq.Name, map[string]any{"amqp_url": address, "delay": delay})})
 	target := m.Target(rabbitmq.Name, capabilities)
-	target.Sever = func(t *testing.T) { server.CloseConnections(t, address) }
+	target.Disconnect = func(t *testing.T) { server.CloseConnections(t, address) }
 	target.Put = func(t *testing.T, queue string, headers map[string]any, body []byte) {
 		putAMQP(t, address, queue, headers, body)
 	}
@@ -69,7 +69,7 @@ func putAMQP(t *testing.T, address, queue string, headers map[string]any, body [
 		t.Fatal(err)
 	}
 	returns := ch.NotifyReturn(make(chan amqp.Return, 1))
-	harness.Await(t, place+" to take a message", func() bool { // its consumer may be about to make it
+	harness.Await(t, place+" to accept a message", func() bool { // the consumer may not have declared the queue yet
 		confirm, err := ch.PublishWithDeferredConfirm("", place, true, false, amqp.Publishing{Headers: table(headers), Body: body})
 		if err != nil {
 			t.Fatal(err)
@@ -84,7 +84,7 @@ func putAMQP(t *testing.T, address, queue string, headers map[string]any, body [
 	})
 }
 
-// table is headers as the client takes them.
+// table converts headers to an amqp.Table recursively.
 func table(headers map[string]any) amqp.Table {
 	made := amqp.Table{}
 	for name, value := range headers {

@@ -30,17 +30,17 @@ func TestSubscriberDefaults_FollowTheQueuesBroker(t *testing.T) {
 				t.Fatal(err)
 			}
 			m := harness.Start(t, "--config", path)
-			p := &place{T: t, mesh: m, client: m.Connect()}
+			p := &fixture{T: t, mesh: m, client: m.Connect()}
 			p.checkDefaults("remote", protocol.TypeFIFO, 5, 4)
 			p.checkDefaults("local", "", 3, 10)
 		})
 	}
 }
 
-func (p *place) checkDefaults(execution string, kind protocol.QueueType, attempts, concurrency int) {
+func (p *fixture) checkDefaults(execution string, kind protocol.QueueType, attempts, concurrency int) {
 	deliveries := p.work(execution, "r")
 	for n := 1; n <= 4; n++ {
-		p.publish(execution, "r", strconv.Itoa(n), client.InGroup(strconv.Itoa(n)))
+		p.publish(execution, "r", strconv.Itoa(n), client.MessageGroup(strconv.Itoa(n)))
 	}
 	for n := 1; n <= 4; n++ {
 		d := harness.Receive(p, "a delivery", deliveries)

@@ -16,10 +16,9 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// With `delay: mesh` a message that failed waits in the mesh before it is settled at
-// the broker. A router that is killed in between has it twice: the next one knows
-// that, and it is delivered once, at its next try.
-func TestDelayInTheMeshOverKill(t *testing.T) {
+// With `delay: mesh`, a failed message is stored in the mesh before it is acknowledged on the
+// broker. A kill in between leaves two copies, which the next router must deduplicate.
+func TestMeshDelay_KillBeforeAckDeliversOnce(t *testing.T) {
 	t.Parallel()
 	server := live.SharedRabbitMQ(t)
 	at := server.VirtualHost(t)
@@ -37,28 +36,28 @@ func TestDelayInTheMeshOverKill(t *testing.T) {
 	}, client.MaxRetries(3), client.Backoff(time.Hour))
 	r := harness.Publish(t, c, client.Queue("mesh", "r"), "x")
 	if n := harness.Receive(t, "the first attempt", attempts); n != 1 {
-		t.Errorf("it came as attempt %d", n)
+		t.Errorf("got attempt %d, want 1", n)
 	}
-	link.HalfOpen() // so that RabbitMQ hears of no settlement
+	link.HalfOpen() // keeps the acknowledgment from reaching RabbitMQ
 	close(fail)
-	waits := func() bool { return m.WaitingInMesh("/queue/mesh/r") == 1 }
-	harness.Await(t, "the message to wait in the mesh", waits)
+	waits := func() bool { return m.DelayedInMesh("/queue/mesh/r") == 1 }
+	harness.Await(t, "the message to be delayed in the mesh", waits)
 	m.Kill()
-	link.Mend()
+	link.Restore()
 	m.Restart()
 	harness.Await(t, "the original to be settled", func() bool { return unsettled(t, server, at) == 0 })
 	if !waits() {
-		t.Error("it does not wait any more")
+		t.Error("message is no longer delayed")
 	}
-	if out := m.Run("retry", "now", r.MessageID); out.Code != 0 {
-		t.Fatalf("it is not hurried: %s", out.Stderr)
+	if out := m.Run("delayed", "release", r.MessageID); out.Code != 0 {
+		t.Fatalf("releasing the message: %s", out.Stderr)
 	}
 	if n := harness.Receive(t, "the second attempt", attempts); n != 2 {
-		t.Errorf("it came again as attempt %d", n)
+		t.Errorf("got attempt %d, want 2", n)
 	}
-	harness.Await(t, "the end", func() bool {
+	harness.Await(t, "the message to be acknowledged", func() bool {
 		q := m.Queue("mesh", "r")
-		return q.Counters[protocol.CountAcknowledged] == 1 && q.Ready+q.InFlight+q.Waiting+q.Dead == 0
+		return q.Counters[protocol.CountAcknowledged] == 1 && q.Ready+q.InFlight+q.Delayed+q.Dead == 0
 	})
 	q := m.Queue("mesh", "r")
 	for name, want := range map[string]uint64{protocol.CountPublished: 1, protocol.CountDelivered: 2, protocol.CountFailed: 1, protocol.CountRetried: 1} {
@@ -69,8 +68,8 @@ func TestDelayInTheMeshOverKill(t *testing.T) {
 	m.NothingMissing()
 }
 
-// unsettled is how many messages the queues of a virtual host have, delivered ones
-// included; -1 while RabbitMQ does not know.
+// unsettled returns the number of ready and unacknowledged messages in a virtual host, or -1 if
+// RabbitMQ has no statistics yet.
 func unsettled(t *testing.T, server *live.RabbitMQ, at string) (n int) {
 	t.Helper()
 	var queues []struct{ Messages *int }

@@ -12,8 +12,8 @@ import (
 
 func TestReceipt_FollowsQueueType(t *testing.T) {
 	t.Parallel()
-	m := mesh(t, live.SharedRabbitMQ(t).VirtualHost(t))
-	p := &place{T: t, mesh: m, client: m.Connect()}
+	m := startMesh(t, live.SharedRabbitMQ(t).VirtualHost(t))
+	p := &fixture{T: t, mesh: m, client: m.Connect()}
 	p.work("e", "classic", client.MaxPriority(9))
 	for route, want := range map[string]string{"quorum": protocol.DurabilityFsync, "classic": protocol.DurabilityInterval} {
 		if r, err := p.client.Publish(t.Context(), client.Queue("e", route), nil); err != nil || r.Durability != want {

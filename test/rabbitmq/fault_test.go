@@ -21,9 +21,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// holdingQueueGone: when the queue is gone in which a message is to wait, it is
-// made anew, and the message is kept meanwhile.
-func (p *place) holdingQueueGone() {
+// holdingQueueDeleted checks that a deleted holding queue is redeclared without losing the retry.
+func (p *fixture) holdingQueueDeleted() {
 	deliveries := p.work("gone", "r", client.Backoff(2*time.Second)) // a shorter delay would bypass the new holding queue
 	for range 2 {
 		id := p.publish("gone", "r", "x")
@@ -31,7 +30,7 @@ func (p *place) holdingQueueGone() {
 		first.End <- errFails
 		again := harness.Receive(p, "the second attempt", deliveries)
 		if again.ID != id || again.Attempt != 2 {
-			p.Errorf("attempt %d of %s came, want the second of %s", again.Attempt, again.ID, id)
+			p.Errorf("got attempt %d of %s, want attempt 2 of %s", again.Attempt, again.ID, id)
 		}
 		again.End <- nil
 		if _, err := p.channel().QueueDelete("queue:gone:r.retry.2000", false, false, false); err != nil {
@@ -40,9 +39,9 @@ func (p *place) holdingQueueGone() {
 	}
 }
 
-// holdingQueueOfOthers: one that somebody else has made, for whatever, is not
-// used.
-func (p *place) holdingQueueOfOthers() {
+// externalHoldingQueue checks that a holding queue that was declared outside the mesh with other
+// arguments is not used.
+func (p *fixture) externalHoldingQueue() {
 	const holding = "queue:others:r.retry.100"
 	if _, err := p.channel().QueueDeclare(holding, true, false, false, false, amqp.Table{"x-queue-type": "quorum"}); err != nil {
 		p.Fatal(err)
@@ -54,23 +53,22 @@ func (p *place) holdingQueueOfOthers() {
 	again := harness.Receive(p, "the second attempt", deliveries)
 	again.End <- nil
 	if n := p.depth(holding); n != 0 {
-		p.Errorf("%d messages are in a queue from which they do not come back", n)
+		p.Errorf("%d messages are stuck in the external holding queue", n)
 	}
 }
 
-// delays: 1, 2 and 4 seconds are never shortened, and a short delay passes a long
-// one.
-func (p *place) delays() { p.shortPassesLong("delays", nil, nil) }
+// delays checks that retry delays are never shortened and that a short delay overtakes a long one.
+func (p *fixture) delays() { p.shortPassesLong("delays", nil, nil) }
 
-// delaysOfPriorities: nor are they otherwise where the message that waits longer is the
-// more urgent.
-func (p *place) delaysOfPriorities() {
+// delaysWithPriorities is like delays, but the message with the longer delay has the higher
+// priority.
+func (p *fixture) delaysWithPriorities() {
 	p.shortPassesLong("urgent", []client.PublishOption{client.Priority(9)}, []client.PublishOption{client.Priority(1)}, client.MaxPriority(9))
 }
 
-// shortPassesLong sees it with longer delays on a machine so slow that the longer one
-// is over too when the short one is.
-func (p *place) shortPassesLong(execution string, long, short []client.PublishOption, opts ...client.WorkOption) {
+// shortPassesLong checks that a short delay overtakes a long one. It repeats the check with longer
+// delays, because on a slow machine both may expire together.
+func (p *fixture) shortPassesLong(execution string, long, short []client.PublishOption, opts ...client.WorkOption) {
 	var orders [][]string
 	for _, backoff := range []time.Duration{time.Second, 4 * time.Second} {
 		order := p.orderOfDelays(execution+backoff.String(), backoff, long, short, opts...)
@@ -79,12 +77,13 @@ func (p *place) shortPassesLong(execution string, long, short []client.PublishOp
 		}
 		orders = append(orders, order)
 	}
-	p.Errorf("the order is %v: a short delay does not pass a long one", orders)
+	p.Errorf("short delay did not overtake the long one: got orders %v", orders)
 }
 
-// orderOfDelays is in which order the attempts come of a message that fails three
-// times and of one that is published before its third and fails once. None is early.
-func (p *place) orderOfDelays(execution string, backoff time.Duration, long, short []client.PublishOption, opts ...client.WorkOption) []string {
+// orderOfDelays returns the attempt order of two messages and checks that no retry is early. The
+// first fails three times. The second is published during the first one's third attempt and fails
+// once.
+func (p *fixture) orderOfDelays(execution string, backoff time.Duration, long, short []client.PublishOption, opts ...client.WorkOption) []string {
 	deliveries := p.work(execution, "r", slices.Concat(opts, []client.WorkOption{client.Backoff(backoff), client.MaxRetries(4)})...)
 	slow := p.publish(execution, "r", "slow", long...)
 	var quick string
@@ -93,7 +92,7 @@ func (p *place) orderOfDelays(execution string, backoff time.Duration, long, sho
 		d := harness.Receive(p, "an attempt", deliveries)
 		attempts = append(attempts, string(d.Data)+strconv.Itoa(d.Attempt))
 		if waited, delay := time.Since(failed[d.ID]), backoff<<d.Attempt>>2; d.Attempt > 1 && waited < delay {
-			p.Errorf("attempt %d of %s came after %v, before %v", d.Attempt, d.Data, waited, delay)
+			p.Errorf("attempt %d of %s came after %v, want at least %v", d.Attempt, d.Data, waited, delay)
 		}
 		failed[d.ID] = time.Now()
 		switch {
@@ -109,54 +108,53 @@ func (p *place) orderOfDelays(execution string, backoff time.Duration, long, sho
 	return attempts
 }
 
-// longestDelay: one that is longer than RabbitMQ's longest waits in turns, and does not
-// become one below nothing.
-func (p *place) longestDelay() {
+// longestDelay checks that a delay beyond RabbitMQ's maximum TTL is split into several waits and
+// does not overflow.
+func (p *fixture) longestDelay() {
 	deliveries := p.work("longest", "r", client.Backoff(365*24*time.Hour))
 	id := p.publish("longest", "r", "x")
 	first := harness.Receive(p, "the first attempt", deliveries)
 	first.End <- errFails
 	p.awaitDepth("queue:longest:r.retry."+strconv.FormatInt((20*24*time.Hour).Milliseconds(), 10), 1)
-	harness.Await(p, "it to be let go", func() bool { return p.mesh.Run("retry", "now", id).Code == 0 })
+	harness.Await(p, "the message to be released", func() bool { return p.mesh.Run("delayed", "release", id).Code == 0 })
 	if again := harness.Receive(p, "the second attempt", deliveries); again.ID != id || again.Attempt != 2 {
-		p.Errorf("attempt %d of %s came, want the second of %s", again.Attempt, again.ID, id)
+		p.Errorf("got attempt %d of %s, want attempt 2 of %s", again.Attempt, again.ID, id)
 	} else {
 		again.End <- nil
 	}
 }
 
-// lettersTwice: a dead letter that was written twice, as it is when the connection
-// is lost in between, is one for who looks, redrives or discards.
-func (p *place) lettersTwice() {
+// duplicateDeadLetters checks that list, redrive and discard treat a duplicated dead letter as one.
+// A lost connection can cause such duplicates.
+func (p *fixture) duplicateDeadLetters() {
 	const queue, dead = "/queue/twice/r", "queue:twice:r.dlq"
 	id := p.publish("twice", "r", "x")
 	deliveries := p.work("twice", "r")
 	d := harness.Receive(p, "a delivery", deliveries)
 	d.End <- client.Reject(errFails)
 	p.awaitDepth(dead, 1)
-	p.double(dead)
-	if letters := p.mesh.Dead(queue); len(letters) != 1 || letters[0].MessageID != id {
-		p.Errorf("the dead letters are %+v", letters)
+	p.duplicate(dead)
+	if letters := p.mesh.DeadLetters(queue); len(letters) != 1 || letters[0].MessageID != id {
+		p.Errorf("unexpected dead letters %+v", letters)
 	}
 	p.awaitDepth(dead, 1)
-	p.double(dead)
-	if n, err := p.mesh.Redrive(protocol.DeadActRequest{Queue: queue}); n != 1 || err != nil {
+	p.duplicate(dead)
+	if n, err := p.mesh.Redrive(protocol.DLQOpRequest{Queue: queue}); n != 1 || err != nil {
 		p.Errorf("%d redriven (%v)", n, err)
 	}
-	again := harness.Receive(p, "the letter again", deliveries)
+	again := harness.Receive(p, "the redriven message", deliveries)
 	again.End <- client.Reject(errFails)
 	p.awaitDepth("queue:twice:r", 0)
 	p.awaitDepth(dead, 1)
-	p.double(dead)
-	if n, err := p.mesh.Discard(protocol.DeadActRequest{Queue: queue}); n != 1 || err != nil {
+	p.duplicate(dead)
+	if n, err := p.mesh.Discard(protocol.DLQOpRequest{Queue: queue}); n != 1 || err != nil {
 		p.Errorf("%d discarded (%v)", n, err)
 	}
 	p.awaitDepth(dead, 0)
 }
 
-// lettersInOrder: however often some of the dead letters or all are looked at, they
-// stay in their order.
-func (p *place) lettersInOrder() {
+// deadLetterOrder checks that full and partial listings do not reorder dead letters.
+func (p *fixture) deadLetterOrder() {
 	const queue, letters = "/queue/inorder/r", 9
 	deliveries := p.work("inorder", "r")
 	var want []string
@@ -166,25 +164,25 @@ func (p *place) lettersInOrder() {
 		d.End <- client.Reject(errFails)
 		p.awaitDepth("queue:inorder:r.dlq", n+1)
 	}
-	for _, most := range []int{letters, 3, 5, letters, 3} {
-		found, err := p.mesh.SomeDead(queue, most)
+	for _, limit := range []int{letters, 3, 5, letters, 3} {
+		found, err := p.mesh.OldestDeadLetters(queue, limit)
 		if err != nil {
 			p.Fatal(err)
 		}
 		for i := range found {
 			if found[i].MessageID != want[i] {
-				p.Errorf("letter %d of %d is another than before", i+1, most)
+				p.Errorf("dead letter %d of %d changed position", i+1, limit)
 			}
 		}
-		if len(found) != most {
-			p.Errorf("%d letters, want %d", len(found), most)
+		if len(found) != limit {
+			p.Errorf("got %d dead letters, want %d", len(found), limit)
 		}
 	}
 }
 
-// lettersOnPages: however much the dead letters say, and in whatever order they came to
-// be there, all are listed.
-func (p *place) lettersOnPages() {
+// deadLetterPagination checks that all dead letters are listed when they have long error texts and
+// are not stored in failure order.
+func (p *fixture) deadLetterPagination() {
 	const dead, n = "queue:pages:r.dlq", 150
 	text := strings.Repeat("it fails for many reasons; ", 8<<10/27)
 	deliveries := p.work("pages", "r")
@@ -204,7 +202,7 @@ func (p *place) lettersOnPages() {
 	}
 	p.awaitDepth(dead, n+1)
 	listed := make(map[string]bool)
-	for _, letter := range p.mesh.Dead("/queue/pages/r") {
+	for _, letter := range p.mesh.DeadLetters("/queue/pages/r") {
 		listed[letter.MessageID] = true
 	}
 	if len(listed) != n+1 {
@@ -212,8 +210,8 @@ func (p *place) lettersOnPages() {
 	}
 }
 
-// double has the one message of a queue in it twice.
-func (p *place) double(queue string) {
+// duplicate replaces the only message in a queue with two copies.
+func (p *fixture) duplicate(queue string) {
 	p.Helper()
 	ch := p.channel()
 	if err := ch.Confirm(false); err != nil {
@@ -221,7 +219,7 @@ func (p *place) double(queue string) {
 	}
 	d, there, err := ch.Get(queue, true)
 	if err != nil || !there {
-		p.Fatalf("nothing is in %s (%v)", queue, err)
+		p.Fatalf("%s is empty (%v)", queue, err)
 	}
 	for range 2 {
 		confirm, err := ch.PublishWithDeferredConfirm("", queue, true, false, amqp.Publishing{
@@ -233,14 +231,14 @@ func (p *place) double(queue string) {
 	}
 }
 
-// A queue that does not answer the broker, as one that has lost its leader, is
-// refused soon, and the others of its lane are not held up by it any more.
-func TestQueueWithoutLeader(t *testing.T) {
+// Publishes to an unresponsive quorum queue must fail quickly without blocking the other queues in
+// its shard.
+func TestLeaderlessQueue_DoesNotBlockShard(t *testing.T) {
 	t.Parallel()
 	server := live.SharedRabbitMQ(t)
 	at := server.VirtualHost(t)
 	m := harness.Start(t, harness.OnRabbitMQ(t, at)...)
-	p := &place{T: t, mesh: m, server: server, amqp: at, client: m.Connect()}
+	p := &fixture{T: t, mesh: m, server: server, amqp: at, client: m.Connect()}
 	const stuck = "stuck"
 	p.publish("leader", stuck, "1")
 	neighbour := sameShard("leader", stuck)
@@ -255,7 +253,7 @@ func TestQueueWithoutLeader(t *testing.T) {
 		}
 		refused <- err
 	}()
-	if err := harness.Receive(p, "an answer", refused); protocol.CodeOf(err) != protocol.CodeUnavailable {
+	if err := harness.Receive(p, "the publish result", refused); protocol.CodeOf(err) != protocol.CodeUnavailable {
 		p.Errorf("a publish to the queue: %v", err)
 	}
 	for range 20 {
@@ -268,29 +266,28 @@ func TestQueueWithoutLeader(t *testing.T) {
 	})
 }
 
-// sameShard is a route whose queue is in the lane of another's.
+// sameShard returns another route whose queue is in the same shard as route.
 func sameShard(execution, route string) string {
 	const shards = 16
-	shard := ledger.Of(scope.ScopedName(execution, route), shards)
+	shard := ledger.ShardIndex(scope.ScopedName(execution, route), shards)
 	for n := 0; ; n++ {
 		other := "r" + strconv.Itoa(n)
-		if ledger.Of(scope.ScopedName(execution, other), shards) == shard {
+		if ledger.ShardIndex(scope.ScopedName(execution, other), shards) == shard {
 			return other
 		}
 	}
 }
 
-// A handler that runs longer than RabbitMQ waits for a settlement: RabbitMQ takes
-// its message back, which spends no try, and the setting is named. Other queues
-// are not touched.
-func TestHandlerOutrunsTheConsumerTimeout(t *testing.T) {
+// When a handler exceeds RabbitMQ's consumer_timeout, the message is redelivered and the log names
+// the setting. Other queues are unaffected.
+func TestConsumerTimeout_RedeliversWithoutConsumingAttempt(t *testing.T) {
 	r := live.SharedRabbitMQ(t)
 	set := func(ms int) {
 		r.Control(t, "eval", "application:set_env(rabbit, consumer_timeout, "+strconv.Itoa(ms)+").")
 	}
 	set(2000)
 	defer set(1800000)
-	m := mesh(t, r.VirtualHost(t))
+	m := startMesh(t, r.VirtualHost(t))
 	c := m.Connect()
 	running, end := make(chan int, 9), make(chan struct{})
 	harness.Work(t, c, "long", "r", func(_ context.Context, d *client.Delivery) error {
@@ -306,24 +303,24 @@ func TestHandlerOutrunsTheConsumerTimeout(t *testing.T) {
 	harness.Publish(t, c, client.Queue("long", "r"), "x")
 	for range 2 {
 		if attempt := harness.Receive(t, "the message", running); attempt != 1 {
-			t.Errorf("it came as attempt %d", attempt)
+			t.Errorf("got attempt %d, want 1", attempt)
 		}
 		if r := harness.Publish(t, c, client.Queue("long", "quick"), "x"); harness.Receive(t, "a message of another queue", quick) != r.MessageID {
-			t.Error("another message came")
+			t.Error("got a different message than the one published")
 		}
 	}
 	close(end)
 	harness.Await(t, "the message to be settled", func() bool {
 		q := m.Queue("long", "r")
-		return q.Counters[protocol.CountAcknowledged] == 1 && q.Ready+q.InFlight+q.Waiting+q.Dead == 0
+		return q.Counters[protocol.CountAcknowledged] == 1 && q.Ready+q.InFlight+q.Delayed+q.Dead == 0
 	})
-	if m.Counted(protocol.CountSuperseded) == 0 {
-		t.Error("the first handler's answer was not superseded, though its consumer was replaced")
+	if m.Counter(protocol.CountSuperseded) == 0 {
+		t.Error("first outcome was not superseded although its consumer was replaced")
 	}
 	if n := m.Queue("long", "quick").Counters[protocol.CountAcknowledged]; n != 2 {
 		t.Errorf("%d messages of the other queue were handled, want 2", n)
 	}
 	if out := m.Process().Output(); !strings.Contains(out, "consumer_timeout") || !strings.Contains(out, "queue=queue:long:r") {
-		t.Errorf("nothing names the setting:\n%s", out)
+		t.Errorf("log does not name consumer_timeout and the queue:\n%s", out)
 	}
 }

@@ -1,8 +1,7 @@
 //go:build integration
 
-// Package rabbitmq_test looks at a mesh on a real RabbitMQ with RabbitMQ's own
-// tools: where messages are at each stage, what strangers may do, and what becomes
-// of it all when the broker goes away.
+// Package rabbitmq_test tests a mesh against a real RabbitMQ broker, using RabbitMQ's own tools. It
+// covers message locations, external messages and broker outages.
 package rabbitmq_test
 
 import (
@@ -27,14 +26,14 @@ import (
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
-// mesh starts a mesh whose queues are at an address.
-func mesh(t *testing.T, address string) *harness.Mesh {
+// startMesh starts a mesh whose queues are on the RabbitMQ at address.
+func startMesh(t *testing.T, address string) *harness.Mesh {
 	t.Helper()
 	return harness.Start(t, harness.OnRabbitMQ(t, address)...)
 }
 
-// stranger is a program that uses the broker without the mesh.
-func stranger(t *testing.T, address string) *amqp.Channel {
+// externalChannel returns an AMQP channel that bypasses the mesh.
+func externalChannel(t *testing.T, address string) *amqp.Channel {
 	t.Helper()
 	conn, err := amqp.Dial(address)
 	if err != nil {
@@ -61,18 +60,16 @@ func depth(t *testing.T, ch *amqp.Channel, queue string) int {
 	return q.Messages
 }
 
-// At each stage a message is where it is said to be, and its attempt is to be read
-// there.
-func TestWhereMessagesAre(t *testing.T) {
+func TestTopology_MessageLocationAtEachStage(t *testing.T) {
 	address := live.SharedRabbitMQ(t).VirtualHost(t)
-	m, ch := mesh(t, address), stranger(t, address)
+	m, ch := startMesh(t, address), externalChannel(t, address)
 	c := m.Connect()
 	r := harness.Publish(t, c, client.Queue("e1", "tasks"), "x", client.Header("x-tenant", "acme"))
 	if r.Broker != "rabbitmq" {
-		t.Errorf("the receipt names the broker %q", r.Broker)
+		t.Errorf("unexpected broker %q in the receipt", r.Broker)
 	}
 	if n := depth(t, ch, "queue:e1:tasks"); n != 1 {
-		t.Errorf("%d messages in the queue before anybody works", n)
+		t.Errorf("got %d messages before the first worker, want 1", n)
 	}
 	attempts := make(chan int, 10)
 	harness.Work(t, c, "e1", "tasks", func(_ context.Context, d *client.Delivery) error {
@@ -80,12 +77,12 @@ func TestWhereMessagesAre(t *testing.T) {
 		return errors.New("no luck")
 	}, client.MaxRetries(2), client.Backoff(time.Hour))
 	harness.Receive(t, "the first attempt", attempts)
-	harness.Await(t, "the copy that waits", func() bool { return m.Queue("e1", "tasks").Waiting == 1 })
+	harness.Await(t, "the delayed retry copy", func() bool { return m.Queue("e1", "tasks").Delayed == 1 })
 	if n := depth(t, ch, "queue:e1:tasks.retry.3600000"); n != 1 {
-		t.Errorf("%d messages wait", n)
+		t.Errorf("got %d messages in the holding queue, want 1", n)
 	}
-	if out := m.Run("retry", "now", r.MessageID); out.Code != 0 {
-		t.Errorf("it is not let go: %+v", out)
+	if out := m.Run("delayed", "release", r.MessageID); out.Code != 0 {
+		t.Errorf("releasing the message: %+v", out)
 	}
 	harness.Receive(t, "the second attempt", attempts)
 	harness.Await(t, "the dead letter", func() bool { return m.Queue("e1", "tasks").Dead == 1 })
@@ -100,7 +97,7 @@ func TestWhereMessagesAre(t *testing.T) {
 		protocol.HeaderAttempt: int64(2), "Waybill-Reason": "failed", "Waybill-Error": "no luck", "Waybill-Queue": "/queue/e1/tasks", "x-tenant": "acme",
 	} {
 		if letter.Headers[name] != want {
-			t.Errorf("the dead letter says %s: %v, want %v", name, letter.Headers[name], want)
+			t.Errorf("dead letter header %s = %v, want %v", name, letter.Headers[name], want)
 		}
 	}
 	if letter.MessageId != r.MessageID || string(letter.Body) != "x" {
@@ -108,13 +105,13 @@ func TestWhereMessagesAre(t *testing.T) {
 	}
 }
 
-// A topic is a fanout exchange that any program may bind to.
-func TestTopicsAreExchanges(t *testing.T) {
+// External programs can bind their own queues to the exchange.
+func TestTopology_TopicIsFanoutExchange(t *testing.T) {
 	address := live.SharedRabbitMQ(t).VirtualHost(t)
-	m, ch := mesh(t, address), stranger(t, address)
+	m, ch := startMesh(t, address), externalChannel(t, address)
 	c := m.Connect()
 	got := make(chan string, 2)
-	for _, opt := range []client.WorkOption{client.ID("audit"), client.Group("mail")} {
+	for _, opt := range []client.WorkOption{client.ObserverID("audit"), client.ConsumerGroup("mail")} {
 		if _, err := c.Observe(t.Context(), "orders", func(_ context.Context, d *client.Delivery) error {
 			got <- string(d.Data)
 			return nil
@@ -132,20 +129,19 @@ func TestTopicsAreExchanges(t *testing.T) {
 	harness.Publish(t, c, client.Topic("orders"), "o-1")
 	for range 2 {
 		if data := harness.Receive(t, "the observers' copies", got); data != "o-1" {
-			t.Errorf("an observer has %q", data)
+			t.Errorf("observer got %q, want \"o-1\"", data)
 		}
 	}
-	harness.Await(t, "the stranger's copy", func() bool { return depth(t, ch, own.Name) == 1 })
+	harness.Await(t, "the external subscriber's copy", func() bool { return depth(t, ch, own.Name) == 1 })
 	for _, queue := range []string{"iii.orders.observer:audit.queue", "iii.orders.observer:audit.dlq", "iii.orders.@mail.queue", "iii.orders.@mail.dlq"} {
 		depth(t, ch, queue)
 	}
 }
 
-// What strangers put into a queue is handled or dead-lettered with the budget of
-// any message, whatever its headers say.
-func TestStrangersMessages(t *testing.T) {
+// External messages get the normal number of attempts, regardless of their headers.
+func TestExternalMessages_IgnoreForgedHeaders(t *testing.T) {
 	address := live.SharedRabbitMQ(t).VirtualHost(t)
-	m, ch := mesh(t, address), stranger(t, address)
+	m, ch := startMesh(t, address), externalChannel(t, address)
 	c := m.Connect()
 	harness.Publish(t, c, client.Queue("e1", "tasks"), "ours")
 	var mu sync.Mutex
@@ -181,9 +177,9 @@ func TestStrangersMessages(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	harness.Await(t, "all to come to rest", func() bool {
+	harness.Await(t, "all messages to be settled", func() bool {
 		q := m.Queue("e1", "tasks")
-		return q.Dead == 3 && q.Ready+q.InFlight+q.Waiting == 0 && q.Counters[protocol.CountAcknowledged] == 4
+		return q.Dead == 3 && q.Ready+q.InFlight+q.Delayed == 0 && q.Counters[protocol.CountAcknowledged] == 4
 	})
 	mu.Lock()
 	defer mu.Unlock()
@@ -194,20 +190,19 @@ func TestStrangersMessages(t *testing.T) {
 	}
 }
 
-// A queue that is there with other arguments is used as it is, and the others are
-// not hurt. Whoever moves here from a system with the same names finds what is in
-// its queues.
-func TestQueuesDeclaredByOthers(t *testing.T) {
+// An existing queue with different arguments is used unchanged and logged. Backlogs left by another
+// system with the same queue names are delivered.
+func TestExistingQueues_AreUsedWithBacklog(t *testing.T) {
 	address := live.SharedRabbitMQ(t).VirtualHost(t)
-	ch := stranger(t, address)
-	movedBacklog(t, ch)
+	ch := externalChannel(t, address)
+	seedExistingBacklog(t, ch)
 	if _, err := ch.QueueDeclare("queue:e1:old", true, false, false, false, amqp.Table{"x-queue-mode": "lazy"}); err != nil {
 		t.Fatal(err)
 	}
 	if err := ch.PublishWithContext(t.Context(), "", "queue:e1:old", true, false, amqp.Publishing{Body: []byte("backlog")}); err != nil {
 		t.Fatal(err)
 	}
-	m := mesh(t, address)
+	m := startMesh(t, address)
 	c := m.Connect()
 	got := make(chan string, 10)
 	for _, route := range []string{"old", "new"} {
@@ -225,16 +220,16 @@ func TestQueuesDeclaredByOthers(t *testing.T) {
 	if len(seen) != 3 {
 		t.Errorf("got %v", seen)
 	}
-	harness.Await(t, "the difference to be told", func() bool {
+	harness.Await(t, "the argument mismatch to be logged", func() bool {
 		out := m.Process().Output()
 		return strings.Contains(out, "queue=queue:e1:old") && strings.Contains(out, "argument=x-")
 	})
-	takesMovedBacklog(t, c)
+	consumeExistingBacklog(t, c)
 }
 
-// movedBacklog leaves messages where another system has those of an observer, a
-// group and a named queue.
-func movedBacklog(t *testing.T, ch *amqp.Channel) {
+// seedExistingBacklog stores messages for an observer, a group and a named queue, as a previous
+// system would have.
+func seedExistingBacklog(t *testing.T, ch *amqp.Channel) {
 	t.Helper()
 	err := ch.ExchangeDeclare("iii.moved.exchange", amqp.ExchangeFanout, true, false, false, false, nil)
 	for _, queue := range []string{"iii.moved.observer:audit.queue", "iii.moved.@mail.queue", "iii.__fn_queue::moved.queue"} {
@@ -253,10 +248,10 @@ func movedBacklog(t *testing.T, ch *amqp.Channel) {
 	}
 }
 
-func takesMovedBacklog(t *testing.T, c *client.Client) {
+func consumeExistingBacklog(t *testing.T, c *client.Client) {
 	t.Helper()
 	got := make(chan string, 10)
-	for _, opt := range []client.WorkOption{client.ID("audit"), client.Group("mail")} {
+	for _, opt := range []client.WorkOption{client.ObserverID("audit"), client.ConsumerGroup("mail")} {
 		if _, err := c.Observe(t.Context(), "moved", func(_ context.Context, d *client.Delivery) error {
 			got <- string(d.Data)
 			return nil
@@ -276,23 +271,22 @@ func takesMovedBacklog(t *testing.T, c *client.Client) {
 	harness.Publish(t, c, client.Topic("moved"), `"fresh"`)
 	seen := map[string]int{}
 	for range 5 {
-		seen[harness.Receive(t, "the backlog and what is fresh", got)]++
+		seen[harness.Receive(t, "the backlog and the new messages", got)]++
 	}
 	if seen[`"left"`] != 2 || seen[`"fresh"`] != 2 || seen[`"job"`] != 1 {
-		t.Errorf("handled are %v", seen)
+		t.Errorf("unexpected deliveries %v", seen)
 	}
 }
 
-// A connection that is cut while a handler runs gives its message back: what the
-// handler answers is superseded, and the message is handled again.
-func TestConnectionCutUnderAHandler(t *testing.T) {
+// The running handler's outcome is superseded, and the redelivery does not consume an attempt.
+func TestConnectionCut_RedeliversInFlightMessage(t *testing.T) {
 	address := live.SharedRabbitMQ(t).VirtualHost(t)
 	at, err := amqp.ParseURI(address)
 	if err != nil {
 		t.Fatal(err)
 	}
 	link := harness.NewLink(t, net.JoinHostPort(at.Host, strconv.Itoa(at.Port)))
-	m := mesh(t, "amqp://guest:guest@"+link.Address()+"/"+at.Vhost)
+	m := startMesh(t, "amqp://guest:guest@"+link.Address()+"/"+at.Vhost)
 	c := m.Connect()
 	running, release := make(chan int, 4), make(chan struct{})
 	harness.Work(t, c, "e1", "tasks", func(ctx context.Context, d *client.Delivery) error {
@@ -306,33 +300,32 @@ func TestConnectionCutUnderAHandler(t *testing.T) {
 	harness.Publish(t, c, client.Queue("e1", "tasks"), "x")
 	harness.Receive(t, "the handler to run", running)
 	link.Cut()
-	harness.Await(t, "the broker to be missed", func() bool {
+	harness.Await(t, "the broker to be unavailable", func() bool {
 		_, err := c.Publish(t.Context(), client.Queue("e1", "other"), nil)
 		return protocol.CodeOf(err) == protocol.CodeUnavailable
 	})
-	link.Mend()
+	link.Restore()
 	if attempt := harness.Receive(t, "the message again", running); attempt != 1 {
-		t.Errorf("a lost connection has spent an attempt: it comes as %d", attempt)
+		t.Errorf("got attempt %d after a lost connection, want 1", attempt)
 	}
 	close(release)
 	harness.Await(t, "the message to be settled", func() bool {
 		q := m.Queue("e1", "tasks")
-		return q.Counters[protocol.CountAcknowledged] == 1 && q.Ready+q.InFlight+q.Waiting+q.Dead == 0
+		return q.Counters[protocol.CountAcknowledged] == 1 && q.Ready+q.InFlight+q.Delayed+q.Dead == 0
 	})
-	if m.Counted(protocol.CountSuperseded) == 0 {
-		t.Error("the first handler's answer was not superseded")
+	if m.Counter(protocol.CountSuperseded) == 0 {
+		t.Error("first outcome was not superseded")
 	}
 }
 
-// A broker that cannot be reached fails the start, with its address and without
-// its password.
-func TestUnreachableBroker(t *testing.T) {
+// The error must contain the broker's address but not its password.
+func TestStartup_FailsOnUnreachableBroker(t *testing.T) {
 	p := harness.Up(t, filepath.Join(t.TempDir(), "data"), harness.OnRabbitMQ(t, "amqp://guest:s3cret@127.0.0.1:1/")...)
-	if code := p.Exit(harness.Guard); code == 0 {
-		t.Error("it exits with 0")
+	if code := p.Exit(harness.Timeout); code == 0 {
+		t.Error("got exit code 0, want a failure")
 	}
 	out := p.Output()
 	if !strings.Contains(out, "127.0.0.1:1") || strings.Contains(out, "s3cret") {
-		t.Errorf("it says %q", out)
+		t.Errorf("unexpected output %q", out)
 	}
 }

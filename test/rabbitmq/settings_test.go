@@ -20,65 +20,62 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// mostMessages is the limit of a queue.
-const mostMessages = 30
+// queueLimit is the configured quota of messages per queue.
+const queueLimit = 30
 
-// configured are the arguments of a mesh whose adapter has further keys.
-func configured(t *testing.T, address, settings string) []string {
+// configArgs returns the mesh arguments for a RabbitMQ adapter with additional settings.
+func configArgs(t *testing.T, address, settings string) []string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "waybill.yaml")
-	text := fmt.Sprintf("run_jobs_in: worker\nadapter:\n  name: rabbitmq\n  config: {amqp_url: %q, %s}\nlimits: {queue_messages: %d}\n", address, settings, mostMessages)
+	text := fmt.Sprintf("run_jobs_in: worker\nadapter:\n  name: rabbitmq\n  config: {amqp_url: %q, %s}\nlimits: {queue_messages: %d}\n", address, settings, queueLimit)
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	return []string{"--config", path}
 }
 
-// settings are two meshes on one RabbitMQ, each with other settings.
-type settings struct {
-	place
+// settingsFixture is two meshes with different settings on one virtual host.
+type settingsFixture struct {
+	fixture
 
-	other    *harness.Mesh // in order by default
+	other    *harness.Mesh // has queue_mode: fifo
 	otherApp *client.Client
 }
 
-// TestSettings: each setting of the adapter has its effect, which the broker's own
-// tools show.
-func TestSettings(t *testing.T) {
+func TestAdapterSettings_TakeEffect(t *testing.T) {
 	t.Parallel()
 	server := live.SharedRabbitMQ(t)
 	at := server.VirtualHost(t)
-	mesh := harness.Start(t, configured(t, at, "max_attempts: 2, prefetch_count: 4, queue_mode: somehow, priority_field: urgency")...)
-	other := harness.Start(t, configured(t, at, "queue_mode: fifo")...)
+	mesh := harness.Start(t, configArgs(t, at, "max_attempts: 2, prefetch_count: 4, queue_mode: somehow, priority_field: urgency")...)
+	other := harness.Start(t, configArgs(t, at, "queue_mode: fifo")...)
 	if out := mesh.Process().Output(); !strings.Contains(out, "queue_mode") || !strings.Contains(out, "standard") {
-		t.Errorf("nothing is said of a mode that there is not: %s", out)
+		t.Errorf("log lacks a warning about the unknown queue_mode: %s", out)
 	}
-	for name, test := range map[string]func(*settings){
-		"MaxAttempts": (*settings).maxAttempts, "Prefetch": (*settings).prefetch, "InOrderByDefault": (*settings).inOrder,
-		"PriorityField": (*settings).priorityField, "JobsOfTakers": (*settings).jobsOfTakers, "Effective": (*settings).effective,
-		"Quota": (*settings).quota,
+	for name, test := range map[string]func(*settingsFixture){
+		"MaxAttempts": (*settingsFixture).maxAttempts, "Prefetch": (*settingsFixture).prefetch, "FIFOByDefault": (*settingsFixture).fifoByDefault,
+		"PriorityField": (*settingsFixture).priorityField, "JobsRunInWorker": (*settingsFixture).jobsRunInWorker, "Defaults": (*settingsFixture).defaults,
+		"Quota": (*settingsFixture).quota,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			m, o := mesh.For(t), other.For(t)
-			test(&settings{place{T: t, mesh: m, server: server, amqp: at, client: m.Connect(client.Namespace("blue"))}, o, o.Connect(client.Namespace("green"))})
+			test(&settingsFixture{fixture{T: t, mesh: m, server: server, amqp: at, client: m.Connect(client.Namespace("blue"))}, o, o.Connect(client.Namespace("green"))})
 		})
 	}
 }
 
-// maxAttempts: who says nothing has as many tries as the adapter says, and who
-// does has these.
-func (s *settings) maxAttempts() {
+// maxAttempts checks that max_attempts is the default and that a subscriber can override it.
+func (s *settingsFixture) maxAttempts() {
 	for route, c := range map[string]struct {
-		tries int
-		opts  []client.WorkOption
+		attempts int
+		opts     []client.WorkOption
 	}{
 		"default": {2, nil},
 		"own":     {3, []client.WorkOption{client.MaxRetries(3)}},
 	} {
 		deliveries := s.work("attempts", route, append(c.opts, client.Backoff(10*time.Millisecond))...)
 		s.publish("attempts", route, "x")
-		for attempt := 1; attempt <= c.tries; attempt++ {
+		for attempt := 1; attempt <= c.attempts; attempt++ {
 			d := harness.Receive(s, "an attempt", deliveries)
 			if d.Attempt != attempt {
 				s.Errorf("%s: attempt %d, want %d", route, d.Attempt, attempt)
@@ -89,7 +86,7 @@ func (s *settings) maxAttempts() {
 	}
 }
 
-// consumer is what the broker says of one.
+// consumer is a consumer as reported by the management API.
 type consumer struct {
 	Prefetch int `json:"prefetch_count"`
 	Queue    struct {
@@ -97,25 +94,24 @@ type consumer struct {
 	} `json:"queue"`
 }
 
-// awaitPrefetch waits until the broker has room for so many at the consumers of a queue.
-func (p *place) awaitPrefetch(queue string, n int) {
+// awaitPrefetch waits until the prefetch counts of a queue's consumers add up to n.
+func (p *fixture) awaitPrefetch(queue string, n int) {
 	p.Helper()
-	harness.Await(p, fmt.Sprintf("consumers of %s with room for %d", queue, n), func() bool {
+	harness.Await(p, fmt.Sprintf("consumers of %s with a total prefetch of %d", queue, n), func() bool {
 		var all []consumer
 		p.server.Admin(p, http.MethodGet, "/api/consumers/"+p.vhost(), nil, &all)
-		room := 0
+		total := 0
 		for _, c := range all {
 			if c.Queue.Name == queue {
-				room += c.Prefetch
+				total += c.Prefetch
 			}
 		}
-		return room == n
+		return total == n
 	})
 }
 
-// prefetch: as many messages are unsettled as the adapter says, or the subscriber
-// does; each subscriber has its own.
-func (s *settings) prefetch() {
+// prefetch checks that prefetch_count applies per subscriber and that a subscriber can override it.
+func (s *settingsFixture) prefetch() {
 	first := s.work("prefetch", "r")
 	s.awaitPrefetch("queue:prefetch:r", 4)
 	for range 3 {
@@ -130,9 +126,9 @@ func (s *settings) prefetch() {
 	s.awaitPrefetch("queue:prefetch:own", 7)
 }
 
-// inOrder: where the adapter's mode is fifo who says no type has one message after
-// the other, and the broker one consumer.
-func (s *settings) inOrder() {
+// fifoByDefault checks that with queue_mode: fifo, a subscriber without a type gets one message at
+// a time from a single-active-consumer queue.
+func (s *settingsFixture) fifoByDefault() {
 	type running struct {
 		data string
 		end  chan struct{}
@@ -143,14 +139,14 @@ func (s *settings) inOrder() {
 		deliveries <- r
 		<-r.end
 		return nil
-	}, client.ID("one")); err != nil {
+	}, client.ObserverID("one")); err != nil {
 		s.Fatal(err)
 	}
 	const queue = "iii.serial.observer:one.queue"
 	s.awaitPrefetch(queue, 1)
 	for _, q := range s.queues() {
 		if q.Name == queue && q.Arguments["x-single-active-consumer"] != true {
-			s.Errorf("%s is made with %v", queue, q.Arguments)
+			s.Errorf("%s has arguments %v, want x-single-active-consumer", queue, q.Arguments)
 		}
 	}
 	for _, data := range []string{"1", "2", "3"} {
@@ -161,22 +157,22 @@ func (s *settings) inOrder() {
 	for _, data := range []string{"1", "2", "3"} {
 		r := harness.Receive(s, "a delivery", deliveries)
 		if r.data != data || len(deliveries) > 0 {
-			s.Errorf("%s runs, and %d more, want %s alone", r.data, len(deliveries), data)
+			s.Errorf("got %s and %d more in flight, want only %s", r.data, len(deliveries), data)
 		}
 		close(r.end)
 	}
 }
 
-// priorityField: a member of the data is a message's priority where its
-// subscriber has priorities, and nowhere else.
-func (s *settings) priorityField() {
+// priorityField checks that priority_field takes the priority from the payload for subscribers that
+// enable priorities.
+func (s *settingsFixture) priorityField() {
 	got := make(chan string, 10)
 	handle := func(_ context.Context, d *client.Delivery) error {
 		got <- string(d.Data)
 		return nil
 	}
 	observe := func(id string, opts ...client.WorkOption) *client.Worker {
-		w, err := s.client.Observe(s.Context(), "alerts", handle, append(opts, client.ID(id))...)
+		w, err := s.client.Observe(s.Context(), "alerts", handle, append(opts, client.ObserverID(id))...)
 		if err != nil {
 			s.Fatal(err)
 		}
@@ -199,9 +195,9 @@ func (s *settings) priorityField() {
 	ch := s.channel()
 	first, there, err := ch.Get(queue, false)
 	if err != nil || !there || first.Priority != 9 {
-		s.Errorf("the broker's first is %q with priority %d, %v, %v", first.Body, first.Priority, there, err)
+		s.Errorf("got first message %q with priority %d (found %v, error %v), want priority 9", first.Body, first.Priority, there, err)
 	}
-	if err := ch.Close(); err != nil { // and has it back
+	if err := ch.Close(); err != nil { // requeues the message
 		s.Fatal(err)
 	}
 	s.awaitDepth(queue, 3)
@@ -216,12 +212,12 @@ func (s *settings) priorityField() {
 	}
 }
 
-// effective: what nobody sets is as documented.
-func (s *settings) effective() {
+// defaults checks that unset settings have their documented values.
+func (s *settingsFixture) defaults() {
 	shown := s.other.Run("config", "show").Stdout
 	for _, line := range []string{"max_attempts: 3", "prefetch_count: 10", "queue_mode: fifo", "amqp_url: amqp://"} {
 		if !strings.Contains(shown, line) {
-			s.Errorf("%q is not in what holds:\n%s", line, shown)
+			s.Errorf("effective configuration lacks %q:\n%s", line, shown)
 		}
 	}
 	if strings.Contains(shown, "priority_field") {
@@ -229,9 +225,9 @@ func (s *settings) effective() {
 	}
 }
 
-// jobsOfTakers: a job runs as the function of whoever takes it, in any app that
-// consumes the queue, and is at its first attempt there.
-func (s *settings) jobsOfTakers() {
+// jobsRunInWorker checks that with run_jobs_in: worker, a job runs at attempt 1 in whichever
+// application serves its function.
+func (s *settingsFixture) jobsRunInWorker() {
 	for _, c := range []*client.Client{s.client, s.otherApp} {
 		if _, err := c.Define(s.Context(), "shared", client.QueueConfig{}); err != nil {
 			s.Fatal(err)
@@ -244,7 +240,7 @@ func (s *settings) jobsOfTakers() {
 	runs := make(chan run, 10)
 	serve := func(app string, c *client.Client, function string) {
 		if _, err := c.Handle(s.Context(), app, function, func(ctx context.Context, _ []byte) ([]byte, error) {
-			runs <- run{app, client.JobOf(ctx).Attempt}
+			runs <- run{app, client.JobFromContext(ctx).Attempt}
 			return nil, nil
 		}); err != nil {
 			s.Fatal(err)
@@ -264,13 +260,13 @@ func (s *settings) jobsOfTakers() {
 		seen[harness.Receive(s, "a job's run", runs)]++
 	}
 	if seen[run{"blue", 1}] != 3 || seen[run{"green", 1}] != 3 {
-		s.Errorf("they ran as %v", seen)
+		s.Errorf("unexpected runs %v", seen)
 	}
 	s.awaitDepth("iii.__fn_queue::shared.queue", 0)
 }
 
-// quota: a queue's limit counts what the broker holds, whoever put it there.
-func (s *settings) quota() {
+// quota checks that the queue limit counts all messages on the broker, including external ones.
+func (s *settingsFixture) quota() {
 	const queue = "queue:quota:r"
 	full := func() bool {
 		_, err := s.client.Publish(s.Context(), client.Queue("quota", "r"), nil)
@@ -283,18 +279,18 @@ func (s *settings) quota() {
 	for !full() {
 		published++
 	}
-	if published < mostMessages-2 || published > mostMessages+2 {
-		s.Errorf("%d messages are taken by a queue of %d", published, mostMessages)
+	if published < queueLimit-2 || published > queueLimit+2 {
+		s.Errorf("queue accepted %d messages, want about %d", published, queueLimit)
 	}
 	ch := s.channel()
 	if _, err := ch.QueuePurge(queue, false); err != nil {
 		s.Fatal(err)
 	}
-	harness.Await(s, "room again", func() bool { return !full() })
-	for range mostMessages {
+	harness.Await(s, "the quota to be free", func() bool { return !full() })
+	for range queueLimit {
 		if err := ch.PublishWithContext(s.Context(), "", queue, true, false, amqp.Publishing{Body: []byte("a stranger's")}); err != nil {
 			s.Fatal(err)
 		}
 	}
-	harness.Await(s, "what others put there to count", full)
+	harness.Await(s, "external messages to count toward the quota", full)
 }

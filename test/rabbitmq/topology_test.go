@@ -20,11 +20,11 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-func startOn(t *testing.T, server *live.RabbitMQ) *place {
+func startOn(t *testing.T, server *live.RabbitMQ) *fixture {
 	t.Helper()
 	at := server.VirtualHost(t)
-	m := mesh(t, at)
-	return &place{T: t, mesh: m, server: server, amqp: at, client: m.Connect()}
+	m := startMesh(t, at)
+	return &fixture{T: t, mesh: m, server: server, amqp: at, client: m.Connect()}
 }
 
 // RabbitMQ loses only its most recently created queue, so each kind of queue needs its own crash.
@@ -47,7 +47,7 @@ func TestNewQueue_SurvivesBrokerCrash(t *testing.T) { //nolint:tparallel // each
 }
 
 // crashAfterFirstRetry kills the broker as soon as the holding queue exists.
-func (p *place) crashAfterFirstRetry() {
+func (p *fixture) crashAfterFirstRetry() {
 	ids := p.mesh.PublishNumbers(p.client, client.Queue("crash", "r"), 100)
 	var handled sync.Map
 	conn := p.connection()
@@ -80,7 +80,7 @@ func (p *place) crashAfterFirstRetry() {
 func TestTopology_RestoredAfterVirtualHostIsRecreated(t *testing.T) {
 	t.Parallel()
 	p := startOn(t, live.SharedRabbitMQ(t))
-	if _, err := p.client.Observe(t.Context(), "orders", func(context.Context, *client.Delivery) error { return nil }, client.ID("a")); err != nil {
+	if _, err := p.client.Observe(t.Context(), "orders", func(context.Context, *client.Delivery) error { return nil }, client.ObserverID("a")); err != nil {
 		t.Fatal(err)
 	}
 	receive := p.mesh.OfflineObserver(p.client, "orders", "c")
@@ -96,12 +96,12 @@ func TestTopology_RestoredAfterVirtualHostIsRecreated(t *testing.T) {
 
 type noHook struct{}
 
-func (noHook) Hear([]byte)     {}
-func (noHook) Stale() []string { return nil }
+func (noHook) OnFrame([]byte)       {}
+func (noHook) Violations() []string { return nil }
 
 // resetOn returns a byte stream that ends the first connection to carry the text in trigger.
-func resetOn(trigger *atomic.Pointer[string]) harness.Wire[[]byte] {
-	return harness.Wire[[]byte]{
+func resetOn(trigger *atomic.Pointer[string]) harness.Codec[[]byte] {
+	return harness.Codec[[]byte]{
 		Reader: func(from io.Reader) func() ([]byte, error) {
 			buf := make([]byte, 64<<10)
 			return func() ([]byte, error) {
@@ -126,11 +126,11 @@ func TestHistory_SurvivesInspectionConnectionReset(t *testing.T) {
 	}
 	var trigger atomic.Pointer[string]
 	at.Host = harness.NewWiretap(t, at.Host, resetOn(&trigger), func() noHook { return noHook{} }).Address()
-	m := mesh(t, at.String())
+	m := startMesh(t, at.String())
 	id := harness.Publish(t, m.Connect(), client.Queue("reset", "r"), "x").MessageID
-	for step, text := range map[string]string{"counting": "queue:reset:r.dlq", "subscribing": "waybill-letters"} {
+	for step, text := range map[string]string{"counting": "queue:reset:r.dlq", "subscribing": "waybill-browser"} {
 		trigger.Store(&text)
-		if got := m.Run("why", id); got.Code != 0 || !strings.Contains(got.Stdout, "in queue:reset:r on rabbitmq") {
+		if got := m.Run("history", id); got.Code != 0 || !strings.Contains(got.Stdout, "in queue:reset:r on rabbitmq") {
 			t.Errorf("reset while %s: got %+v, want the message's location", step, got)
 		}
 		if trigger.Load() != nil {

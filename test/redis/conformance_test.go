@@ -15,6 +15,6 @@ func TestConformance(t *testing.T) {
 	server := live.SharedRedis(t)
 	m := conformance.Start(t, conformance.Options{Config: conformance.Adapter(redis.Name, map[string]any{"redis_url": server.URL()})})
 	target := m.Target(redis.Name, redis.Capabilities)
-	target.Sever = func(t *testing.T) { server.CloseConnections(t) }
-	brokertest.RunPassing(t, target)
+	target.Disconnect = func(t *testing.T) { server.CloseConnections(t) }
+	brokertest.RunPubSub(t, target)
 }

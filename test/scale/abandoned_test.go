@@ -14,21 +14,20 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// An observer that is abandoned costs the disk what was published within its
-// retention, and nothing after it; what it holds is given back when it is
-// removed.
-func TestAbandonedObserver(t *testing.T) {
-	alone(t)
+// An abandoned observer uses disk only for messages published within its retention period. Removing
+// it frees that space.
+func TestAbandonedObserver_DiskUseIsBounded(t *testing.T) {
+	parallelUnlessSoak(t)
 	const size = 16 << 10
-	n := atLarge(t, 1<<30/size, 16*mebibyte/size)
+	n := soakOr(t, 1<<30/size, 16*mebibyte/size)
 	m := harness.Start(t)
 	c := m.Connect()
-	there := newBook(t, n)
+	there := newDeliveryCounter(t, n)
 	observe(t, c, "there", there.handle)
 	past := func(id string, retention int64, holds int64) {
 		t.Helper()
 		m.Set(protocol.SettingsChange{SubscriberRetentionMs: &retention})
-		w, err := c.Observe(t.Context(), "news", there.handle, client.ID(id))
+		w, err := c.Observe(t.Context(), "news", there.handle, client.ObserverID(id))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -51,34 +50,33 @@ func TestAbandonedObserver(t *testing.T) {
 	var log int64
 	base := func(what string) {
 		t.Helper()
-		harness.Await(t, what, func() bool { log = logSize(t, m); return log <= step })
+		harness.Await(t, what, func() bool { log = logSize(t, m); return log <= logSlack })
 	}
-	base("the log has its base although one is abandoned")
+	base("the log to shrink despite the abandoned observer")
 	past("kept", day, int64(n))
 	full := logSize(t, m)
 	if removed, err := m.RemoveObserver("news::observer:kept"); err != nil || removed.Discarded != int64(n) {
 		t.Fatalf("%+v, %v", removed, err)
 	}
-	base("the log has its base when what is held was removed")
-	figuref(t, "%d MiB past an abandoned observer: log %d MiB while it keeps them, %d when it is removed", n*size/mebibyte, full/mebibyte, log/mebibyte)
+	base("the log to shrink after the observer is removed")
+	logResultf(t, "%d MiB published with an abandoned observer: log %d MiB while retained, %d MiB after removal", n*size/mebibyte, full/mebibyte, log/mebibyte)
 }
 
-// Workers with many observers each are restarted one after another under their
-// names while their topics are published to: each has its ids back at once, and
-// no message is missed.
-func TestRollingRestart(t *testing.T) {
-	alone(t)
-	workers, observers := atLarge(t, 100, 6), atLarge(t, 50, 5)
+// Workers with many observers restart in turn under load. Each must reclaim its observer ids
+// immediately and miss no message.
+func TestRollingRestart_ObserversMissNothing(t *testing.T) {
+	parallelUnlessSoak(t)
+	workers, observers := soakOr(t, 100, 6), soakOr(t, 50, 5)
 	m := harness.Start(t)
 	n := workers * 5
-	books := make([][]*book, workers)
+	counters := make([][]*deliveryCounter, workers)
 	programs := make([]*client.Client, workers)
 	begin := func(i int) {
-		c := m.Connect(client.Name(fmt.Sprint("worker-", i)), client.DrainWindow(10*time.Second))
+		c := m.Connect(client.Name(fmt.Sprint("worker-", i)), client.DrainTimeout(10*time.Second))
 		programs[i] = c
-		for j, b := range books[i] {
+		for j, b := range counters[i] {
 			name := strconv.Itoa(j)
-			if _, err := c.Observe(t.Context(), "topic-"+name, b.handle, client.ID(fmt.Sprint("w", i, "-", j))); err != nil {
+			if _, err := c.Observe(t.Context(), "topic-"+name, b.handle, client.ObserverID(fmt.Sprint("w", i, "-", j))); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -86,7 +84,7 @@ func TestRollingRestart(t *testing.T) {
 	starting := timed(func() {
 		for i := range workers {
 			for range observers {
-				books[i] = append(books[i], newBook(t, n))
+				counters[i] = append(counters[i], newDeliveryCounter(t, n))
 			}
 			begin(i)
 		}
@@ -97,7 +95,7 @@ func TestRollingRestart(t *testing.T) {
 	rolling := timed(func() {
 		for i := range workers {
 			slowest = max(slowest, timed(func() {
-				ctx, cancel := context.WithTimeout(t.Context(), harness.Guard)
+				ctx, cancel := context.WithTimeout(t.Context(), harness.Timeout)
 				defer cancel()
 				if err := programs[i].Close(ctx); err != nil {
 					t.Error(err)
@@ -111,7 +109,7 @@ func TestRollingRestart(t *testing.T) {
 		}
 	})
 	publisher.finish()
-	for _, ofWorker := range books {
+	for _, ofWorker := range counters {
 		for j, b := range ofWorker {
 			expected := func(number int) bool { return number%observers == j }
 			want := 0
@@ -120,9 +118,9 @@ func TestRollingRestart(t *testing.T) {
 					want++
 				}
 			}
-			b.await(want, harness.Guard)
-			b.once(expected)
+			b.await(want, harness.Timeout)
+			b.wantOnce(expected)
 		}
 	}
-	figuref(t, "%d workers with %d observers each: started in %v, restarted one after another in %v, one in %v at most", workers, observers, starting, rolling, slowest)
+	logResultf(t, "%d workers with %d observers each: startup %v, rolling restart %v, slowest restart %v", workers, observers, starting, rolling, slowest)
 }

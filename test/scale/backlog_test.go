@@ -11,12 +11,12 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// What waits for a worker takes little memory, before one comes and while it
-// works the backlog off; each message comes once.
-func TestBacklogWaits(t *testing.T) {
-	alone(t)
+// Memory is measured before and while a worker drains the backlog. Each message must be delivered
+// once.
+func TestBacklog_UsesLittleMemory(t *testing.T) {
+	parallelUnlessSoak(t)
 	const size = 128
-	n := atLarge(t, 1_000_000, 20_000)
+	n := soakOr(t, 1_000_000, 20_000)
 	m := harness.Start(t)
 	c := m.Connect()
 	p := startPublishing(t, c, size)
@@ -27,17 +27,17 @@ func TestBacklogWaits(t *testing.T) {
 		p.finish()
 	})
 	waiting := m.Process().Memory()
-	b := newBook(t, n)
+	b := newDeliveryCounter(t, n)
 	working := timed(func() {
 		if _, err := c.Work(t.Context(), "e", "r", b.handle, client.Concurrency(256)); err != nil {
 			t.Fatal(err)
 		}
 		b.await(n, 5*time.Minute)
 	})
-	harness.Await(t, "all are settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == uint64(n) })
-	b.once(all)
+	harness.Await(t, "all messages to be settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == uint64(n) })
+	b.wantOnce(all)
 	peak := m.Process().Memory().Peak
-	figuref(t, "%d messages of %d B: %d MiB while they waited, %d MiB at most; published in %v, handled in %v",
+	logResultf(t, "%d messages of %d B: %d MiB with the backlog, %d MiB peak; published in %v, handled in %v",
 		n, size, waiting.Now/mebibyte, peak/mebibyte, publishing, working)
-	most(t, "memory", peak, 512*mebibyte)
+	checkBound(t, "memory", peak, 512*mebibyte)
 }

@@ -67,41 +67,40 @@ func (d *disk) mount(options string) {
 	}
 }
 
-// filling publishes numbered messages and knows which were answered.
-type filling struct {
+// diskFiller publishes numbered messages and tracks which were confirmed.
+type diskFiller struct {
 	t         *testing.T
 	publisher *client.Publisher
 
 	mu        sync.Mutex
 	published int
-	answered  map[int]bool
+	confirmed map[int]bool
 	refusals  []error
-	book      *book
+	counter   *deliveryCounter
 }
 
 const (
 	fillSize = 32 << 10
-	fillMost = 8192 // messages: far more than the disk takes
+	fillMax  = 8192 // far more messages than fit on the disk
 )
 
-func startFilling(t *testing.T, m *harness.Mesh) *filling {
+func newDiskFiller(t *testing.T, m *harness.Mesh) *diskFiller {
 	t.Helper()
-	publisher, err := m.Connect().NewPublisher(client.Window(64), client.AnswerTimeout(5*time.Second))
+	publisher, err := m.Connect().NewPublisher(client.MaxPending(64), client.AckTimeout(5*time.Second))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &filling{t: t, publisher: publisher, answered: make(map[int]bool), book: newBook(t, fillMost)}
+	return &diskFiller{t: t, publisher: publisher, confirmed: make(map[int]bool), counter: newDeliveryCounter(t, fillMax)}
 }
 
-// publish publishes the next message.
-func (f *filling) publish() {
+func (f *diskFiller) publish() {
 	f.t.Helper()
 	f.mu.Lock()
 	number := f.published
 	f.published++
 	f.mu.Unlock()
-	if number >= fillMost {
-		f.t.Fatalf("there is no end to %d messages of %d B", number, fillSize)
+	if number >= fillMax {
+		f.t.Fatalf("disk is not full after %d messages of %d B", number, fillSize)
 	}
 	done := func(_ *client.Receipt, err error) {
 		f.mu.Lock()
@@ -110,7 +109,7 @@ func (f *filling) publish() {
 			f.refusals = append(f.refusals, err)
 			return
 		}
-		f.answered[number] = true
+		f.confirmed[number] = true
 	}
 	message := client.Message{To: client.Queue("e", "r"), Data: numbered(number, fillSize)}
 	if err := f.publisher.PublishFunc(f.t.Context(), message, done); err != nil {
@@ -118,10 +117,10 @@ func (f *filling) publish() {
 	}
 }
 
-// flush waits for the answers and returns the refusals since the last.
-func (f *filling) flush() []error {
+// flush waits for all pending publishes and returns the errors since the previous flush.
+func (f *diskFiller) flush() []error {
 	f.t.Helper()
-	_ = f.publisher.Flush(f.t.Context()) // it returns one of the refusals
+	_ = f.publisher.Flush(f.t.Context()) // the callbacks have recorded every error
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	refusals := f.refusals
@@ -129,8 +128,8 @@ func (f *filling) flush() []error {
 	return refusals
 }
 
-// fill publishes until it is refused.
-func (f *filling) fill() []error {
+// fill publishes until a publish fails and returns the errors.
+func (f *diskFiller) fill() []error {
 	f.t.Helper()
 	for {
 		for range 64 {
@@ -142,107 +141,105 @@ func (f *filling) fill() []error {
 	}
 }
 
-// taken publishes until a message is taken.
-func (f *filling) taken() {
+// awaitAccepted publishes until a publish succeeds.
+func (f *diskFiller) awaitAccepted() {
 	f.t.Helper()
-	harness.Await(f.t, "a publish is taken", func() bool {
+	harness.Await(f.t, "a publish to be accepted", func() bool {
 		f.publish()
 		return len(f.flush()) == 0
 	})
 }
 
-// handled works the queue until all that was answered is handled. What was not
-// answered is handled once or never.
-func (f *filling) handled(m *harness.Mesh) {
+// drain consumes the queue. Confirmed messages must be handled once, and unconfirmed messages at
+// most once.
+func (f *diskFiller) drain(m *harness.Mesh) {
 	f.t.Helper()
-	b := f.book
+	b := f.counter
 	c := m.Connect()
 	if _, err := c.Work(f.t.Context(), "e", "r", b.handle, client.Concurrency(16)); err != nil {
 		f.t.Fatal(err)
 	}
-	m.AwaitRest("e", harness.Guard)
-	b.once(func(number int) bool { return f.answered[number] || b.times[number].Load() == 1 })
+	m.AwaitIdle("e", harness.Timeout)
+	b.wantOnce(func(number int) bool { return f.confirmed[number] || b.times[number].Load() == 1 })
 	if err := c.Close(f.t.Context()); err != nil {
 		f.t.Error(err)
 	}
 }
 
-// A disk that its mesh fills up: publishes are refused with a code, before there
-// is too little left to work off what is stored. They are taken again when that
-// is done, and when the disk grows; all that was answered is handled.
-func TestDiskIsFilled(t *testing.T) {
-	alone(t)
+// Publishes must fail with QUOTA_EXCEEDED while enough space remains to drain the backlog. They
+// must succeed again after the backlog is drained or the disk grows.
+func TestDiskFull_RejectsPublishesAndRecovers(t *testing.T) {
+	parallelUnlessSoak(t)
 	d := newDisk(t, "64m")
 	m := harness.StartOn(t, filepath.Join(d.dir, "data"))
-	f := startFilling(t, m)
+	f := newDiskFiller(t, m)
 	for round := range 3 {
 		for _, err := range f.fill() {
 			if protocol.CodeOf(err) != protocol.CodeQuotaExceeded {
-				t.Fatalf("round %d: a full disk is answered with %v", round, err)
+				t.Fatalf("round %d: got %v on a full disk, want QUOTA_EXCEEDED", round, err)
 			}
 		}
 		if round < 2 {
-			f.handled(m)
+			f.drain(m)
 		} else {
 			d.resize("256m")
 		}
-		f.taken()
+		f.awaitAccepted()
 	}
-	f.handled(m)
-	figuref(t, "a disk of 64 MiB: %d of %d messages of %d KiB taken", len(f.answered), f.published, fillSize>>10)
+	f.drain(m)
+	logResultf(t, "64 MiB disk: accepted %d of %d messages of %d KiB", len(f.confirmed), f.published, fillSize>>10)
 }
 
-// So it is with NATS and each service in a process of its own, and two routers that
-// fill the disk together.
-func TestDiskOfANATSOfItsOwnIsFilled(t *testing.T) {
-	alone(t)
+// NATS and each service run in separate processes, and two routers fill the disk together.
+func TestDiskFull_SeparateServices(t *testing.T) {
+	parallelUnlessSoak(t)
 	d := newDisk(t, "64m")
 	m := harness.StartSeparateOn(t, filepath.Join(d.dir, "data"), map[string]int{"router": 2})
-	f := startFilling(t, m.Mesh)
+	f := newDiskFiller(t, m.Mesh)
 	for _, err := range f.fill() {
 		if protocol.CodeOf(err) != protocol.CodeQuotaExceeded {
-			t.Fatalf("a full disk is answered with %v", err)
+			t.Fatalf("got %v on a full disk, want QUOTA_EXCEEDED", err)
 		}
 	}
-	f.handled(m.Mesh)
-	f.taken()
-	f.handled(m.Mesh)
+	f.drain(m.Mesh)
+	f.awaitAccepted()
+	f.drain(m.Mesh)
 }
 
-// A disk that somebody else fills to the last byte: the mesh refuses with a code
-// and goes on, or it ends and says why; with room it has all that was answered.
-func TestDiskIsFilledByOthers(t *testing.T) {
-	alone(t)
+// When another process fills the disk completely, the mesh rejects publishes and exits with an
+// explanation. After space is freed, all confirmed messages must be present.
+func TestDiskFull_ByAnotherProcess(t *testing.T) {
+	parallelUnlessSoak(t)
 	d := newDisk(t, "64m")
 	m := harness.StartOn(t, filepath.Join(d.dir, "data"))
-	f := startFilling(t, m)
+	f := newDiskFiller(t, m)
 	for range 256 {
 		f.publish()
 	}
 	if refusals := f.flush(); len(refusals) > 0 {
 		t.Fatal(refusals)
 	}
-	hog(t, filepath.Join(d.dir, "hog"))
+	fillDisk(t, filepath.Join(d.dir, "hog"))
 	for _, err := range f.fill() {
 		switch protocol.CodeOf(err) {
 		case protocol.CodeQuotaExceeded, protocol.CodeUnavailable, protocol.CodeTimeout:
 		default:
-			t.Errorf("a full disk is answered with %v", err)
+			t.Errorf("unexpected error on a full disk: %v", err)
 		}
 	}
-	// A lease is renewed every second, which is written.
-	harness.AwaitWithin(t, harness.Guard, "the mesh ends", m.Process().Ended)
-	if code := m.Exit(harness.Guard); code != 1 || !strings.Contains(m.Process().Output(), "NATS could not write to its store") {
-		t.Errorf("the mesh ends with %d", code)
+	// Lease renewals write to the disk every second, so the mesh soon hits the error.
+	harness.AwaitWithin(t, harness.Timeout, "the mesh to exit", m.Process().Ended)
+	if code := m.Exit(harness.Timeout); code != 1 || !strings.Contains(m.Process().Output(), "NATS disabled its store after a write error") {
+		t.Errorf("unexpected exit code %d", code)
 	}
 	d.resize("256m")
 	m.Restart()
-	f.taken()
-	f.handled(m)
+	f.awaitAccepted()
+	f.drain(m)
 }
 
-// hog writes a file until the disk is full.
-func hog(t *testing.T, name string) {
+// fillDisk writes a file until the disk is full.
+func fillDisk(t *testing.T, name string) {
 	t.Helper()
 	file, err := os.Create(name)
 	if err != nil {

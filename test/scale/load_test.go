@@ -15,8 +15,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// atLarge is one of two sizes: full with WAYBILL_SOAK, else small.
-func atLarge[T any](t *testing.T, full, small T) T {
+// soakOr returns full if WAYBILL_SOAK is set, and small otherwise.
+func soakOr[T any](t *testing.T, full, small T) T {
 	t.Helper()
 	if harness.Soak(t) > 0 {
 		return full
@@ -24,17 +24,17 @@ func atLarge[T any](t *testing.T, full, small T) T {
 	return small
 }
 
-// alone has the machine to itself at full size, when figures count; small tests
-// run side by side.
-func alone(t *testing.T) {
+// parallelUnlessSoak marks the test as parallel, except in soak runs, where measurements need an
+// idle machine.
+func parallelUnlessSoak(t *testing.T) {
 	t.Helper()
 	if harness.Soak(t) == 0 {
 		t.Parallel()
 	}
 }
 
-// most reports a figure and, at full size, fails the test if it is over the bound.
-func most[T int64 | time.Duration](t *testing.T, what string, figure, bound T) {
+// checkBound fails the test if figure exceeds bound. It applies only in soak runs.
+func checkBound[T int64 | time.Duration](t *testing.T, what string, figure, bound T) {
 	t.Helper()
 	if harness.Soak(t) > 0 && figure > bound {
 		t.Errorf("%s: %v, want at most %v", what, figure, bound)
@@ -42,37 +42,36 @@ func most[T int64 | time.Duration](t *testing.T, what string, figure, bound T) {
 }
 
 const (
-	mebibyte = 1 << 20
-	longest  = 30 * time.Minute // that a handler may take
+	mebibyte       = 1 << 20
+	handlerTimeout = 30 * time.Minute
 )
 
-// publishing is what a test publishes to, of payloads that begin with a number.
-type publishing struct {
+// loadPublisher publishes payloads that start with a message number.
+type loadPublisher struct {
 	t         *testing.T
 	publisher *client.Publisher
-	size      int // of a payload
+	size      int // payload size in bytes
 	failed    atomic.Int64
 }
 
-func startPublishing(t *testing.T, c *client.Client, size int) *publishing {
+func startPublishing(t *testing.T, c *client.Client, size int) *loadPublisher {
 	t.Helper()
-	publisher, err := c.NewPublisher(client.Window(window(size)), client.AnswerTimeout(harness.Guard))
+	publisher, err := c.NewPublisher(client.MaxPending(window(size)), client.AckTimeout(harness.Timeout))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &publishing{t: t, publisher: publisher, size: size}
+	return &loadPublisher{t: t, publisher: publisher, size: size}
 }
 
-// window is how many messages may be unanswered: a lane refuses more than 64 MiB
-// that it has still to write.
+// window returns the maximum number of unconfirmed publishes. A shard rejects publishes when more
+// than 64 MiB are waiting to be written.
 func window(size int) int { return min(4096, 16*mebibyte/size) }
 
-// publish publishes a message with the number.
-func (p *publishing) publish(to client.Destination, number int) {
+func (p *loadPublisher) publish(to client.Destination, number int) {
 	p.t.Helper()
 	err := p.publisher.PublishFunc(p.t.Context(), client.Message{To: to, Data: numbered(number, p.size)}, func(_ *client.Receipt, err error) {
 		if err != nil && p.failed.Add(1) == 1 {
-			p.t.Errorf("a publish is refused: %v", err)
+			p.t.Errorf("publish failed: %v", err)
 		}
 	})
 	if err != nil {
@@ -80,13 +79,13 @@ func (p *publishing) publish(to client.Destination, number int) {
 	}
 }
 
-// finish returns when all is answered.
-func (p *publishing) finish() {
+// finish waits for all confirmations and fails the test if a publish failed.
+func (p *loadPublisher) finish() {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(p.t.Context(), 2*harness.Guard)
+	ctx, cancel := context.WithTimeout(p.t.Context(), 2*harness.Timeout)
 	defer cancel()
 	if err := p.publisher.Flush(ctx); err != nil || p.failed.Load() > 0 {
-		p.t.Fatalf("%d publishes are refused (%v)", p.failed.Load(), err)
+		p.t.Fatalf("%d publishes failed (%v)", p.failed.Load(), err)
 	}
 }
 
@@ -96,32 +95,31 @@ func numbered(number, size int) []byte {
 
 func numberOf(data []byte) int { return int(binary.BigEndian.Uint64(data)) }
 
-// book counts how often each number is handled.
-type book struct {
+// deliveryCounter counts the deliveries of each message number.
+type deliveryCounter struct {
 	t       *testing.T
 	times   []atomic.Int32
 	handled atomic.Int64
 }
 
-func newBook(t *testing.T, numbers int) *book {
-	return &book{t: t, times: make([]atomic.Int32, numbers)}
+func newDeliveryCounter(t *testing.T, numbers int) *deliveryCounter {
+	return &deliveryCounter{t: t, times: make([]atomic.Int32, numbers)}
 }
 
-func (b *book) handle(_ context.Context, d *client.Delivery) error {
+func (b *deliveryCounter) handle(_ context.Context, d *client.Delivery) error {
 	b.times[numberOf(d.Data)].Add(1)
 	b.handled.Add(1)
 	return nil
 }
 
-// await returns when that many deliveries have been handled.
-func (b *book) await(n int, within time.Duration) {
+// await waits until n deliveries have been handled.
+func (b *deliveryCounter) await(n int, within time.Duration) {
 	b.t.Helper()
 	harness.AwaitWithin(b.t, within, "the messages to be handled", func() bool { return b.handled.Load() >= int64(n) })
 }
 
-// once fails the test unless those that are expected were handled once, and the
-// others never.
-func (b *book) once(expected func(number int) bool) {
+// wantOnce checks that the expected messages were handled once and the others never.
+func (b *deliveryCounter) wantOnce(expected func(number int) bool) {
 	b.t.Helper()
 	lost, repeated := 0, 0
 	for i := range b.times {
@@ -139,15 +137,15 @@ func (b *book) once(expected func(number int) bool) {
 
 func all(int) bool { return true }
 
-// timed is how long f takes.
+// timed returns the duration of f.
 func timed(f func()) time.Duration {
 	began := time.Now()
 	f()
 	return time.Since(began).Round(time.Millisecond)
 }
 
-// figuref logs a test's line of figures, with the machine's load.
-func figuref(t *testing.T, format string, args ...any) {
+// logResultf logs a test's measurements with the machine's load average.
+func logResultf(t *testing.T, format string, args ...any) {
 	t.Helper()
 	load, err := os.ReadFile("/proc/loadavg")
 	if err != nil {

@@ -1,10 +1,11 @@
 //go:build integration
 
-// Package scale_test measures how the mesh grows: with queues, with what waits,
-// with what is published past somebody who does not take it, and on a disk that
-// is full. In an ordinary run each test is small and looks at what comes out; with
-// WAYBILL_SOAK it has its full size and bounds for memory and time as well.
-// The disk tests need Linux with unprivileged user namespaces, but not root.
+// Package scale_test measures how the mesh scales with many queues, large backlogs, stalled
+// observers and a full disk.
+//
+// By default the tests are small and check only correctness. With WAYBILL_SOAK they run at full
+// size and also enforce memory and time limits. The disk tests need Linux with unprivileged user
+// namespaces, but not root.
 package scale_test
 
 import (
@@ -14,6 +15,6 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	harness.WithoutRace() // it multiplies memory and time
+	harness.WithoutRace() // the race detector distorts memory use and timing
 	harness.Main(m)
 }

@@ -14,34 +14,34 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// estate is many executions with many routes, and a message in each queue.
-type estate struct {
+// workload is many executions with many routes and one message per queue.
+type workload struct {
 	executions, routes int
-	active, worked     int // executions with workers, and on how many of their routes
+	active, worked     int // executions with workers, and routes with a worker in each
 }
 
-func (e estate) queue(number int) (execution, route string) {
+func (e workload) queue(number int) (execution, route string) {
 	return "run-" + strconv.Itoa(number/e.routes), "step-" + strconv.Itoa(number%e.routes)
 }
 
-// isWorked says whether the queue of that number has a worker.
-func (e estate) isWorked(number int) bool {
+// isWorked reports whether the numbered queue has a worker.
+func (e workload) isWorked(number int) bool {
 	return number/e.routes < e.active && number%e.routes < e.worked
 }
 
-func (e estate) queues() int { return e.executions * e.routes }
+func (e workload) queues() int { return e.executions * e.routes }
 
-func (e estate) publish(p *publishing) {
+func (e workload) publish(p *loadPublisher) {
 	for i := range e.queues() {
 		p.publish(client.Queue(e.queue(i)), i)
 	}
 	p.finish()
 }
 
-// work works the queues that of selects, side by side.
-func (e estate) work(t *testing.T, m *harness.Mesh, b *book, of func(number int) bool) {
+// work concurrently starts workers on the queues selected by of.
+func (e workload) work(t *testing.T, m *harness.Mesh, b *deliveryCounter, of func(number int) bool) {
 	t.Helper()
-	const share = 500 // queues of a client
+	const share = 500 // queues per client
 	var chosen []int
 	for i := range e.queues() {
 		if of(i) {
@@ -65,16 +65,16 @@ func (e estate) work(t *testing.T, m *harness.Mesh, b *book, of func(number int)
 	}
 }
 
-// Half a million queues, of which few are worked and one hangs, take little
-// memory; the mesh stops and starts in seconds, and each message is there.
-func TestManyQueues(t *testing.T) {
-	alone(t)
-	const behind = 100 // the one that hangs
-	e := atLarge(t, estate{10_000, 50, 1000, 4}, estate{100, 50, 10, 4})
-	drain := atLarge(t, "10s", "8s") // the one that hangs uses it up
+// The full size is 500,000 queues, of which few have workers and one has a stuck handler. No
+// message may be lost across the restart.
+func TestManyQueues_UseLittleMemoryAndRestartQuickly(t *testing.T) {
+	parallelUnlessSoak(t)
+	const behind = 100 // backlog of the stuck queue
+	e := soakOr(t, workload{10_000, 50, 1000, 4}, workload{100, 50, 10, 4})
+	drain := soakOr(t, "10s", "8s") // the stuck handler uses the whole timeout
 	m := harness.Start(t, "--drain-timeout", drain)
 	c := m.Connect()
-	stuck := newBook(t, behind)
+	stuck := newDeliveryCounter(t, behind)
 	release := hang(t, c, stuck)
 	p := startPublishing(t, c, 128)
 	publishing := timed(func() { e.publish(p) })
@@ -82,42 +82,42 @@ func TestManyQueues(t *testing.T) {
 		p.publish(client.Queue("stuck", "r"), i)
 	}
 	p.finish()
-	b := newBook(t, e.queues())
+	b := newDeliveryCounter(t, e.queues())
 	working := timed(func() {
 		e.work(t, m, b, e.isWorked)
-		b.await(e.active*e.worked, harness.Guard)
+		b.await(e.active*e.worked, harness.Timeout)
 	})
 	awaitCount(t, m, protocol.CountAcknowledged, e.active*e.worked)
 	memory := m.Process().Memory()
 
 	exiting := timed(func() {
 		m.Terminate()
-		if code := m.Exit(harness.Guard); code != 0 {
-			t.Errorf("the mesh ends with %d", code)
+		if code := m.Exit(harness.Timeout); code != 0 {
+			t.Errorf("unexpected exit code %d", code)
 		}
 	})
 	restarting := timed(m.Restart)
 	again := m.Process().Memory()
 	load := m.Stats()["router"]
-	if left := load.Gauges["ready"] + load.Gauges["in_flight"]; left != float64(e.queues()-e.active*e.worked+behind) {
+	if left := load.Gauges["messages_ready"] + load.Gauges["messages_in_flight"]; left != float64(e.queues()-e.active*e.worked+behind) {
 		t.Errorf("after the restart the mesh holds %v messages (%v), want %d", left, load.Gauges, e.queues()-e.active*e.worked+behind)
 	}
-	later := func(number int) bool { return number/e.routes == e.executions-1 } // of those that waited
+	later := func(number int) bool { return number/e.routes == e.executions-1 } // queues that had no worker before the restart
 	e.work(t, m, b, later)
-	b.await(e.active*e.worked+e.routes, harness.Guard)
-	b.once(func(number int) bool { return e.isWorked(number) || later(number) })
+	b.await(e.active*e.worked+e.routes, harness.Timeout)
+	b.wantOnce(func(number int) bool { return e.isWorked(number) || later(number) })
 	release()
-	stuck.await(behind, harness.Guard)
-	stuck.once(all)
-	figuref(t, "%d queues, %d of them worked: %d MiB (%d at most), %d MiB after a restart (%d at most); published in %v, worked in %v, exit %v, restart %v",
+	stuck.await(behind, harness.Timeout)
+	stuck.wantOnce(all)
+	logResultf(t, "%d queues, %d with workers: %d MiB (peak %d), %d MiB after a restart (peak %d); published in %v, handled in %v, exit %v, restart %v",
 		e.queues(), e.active*e.worked, memory.Now/mebibyte, memory.Peak/mebibyte, again.Now/mebibyte, again.Peak/mebibyte, publishing, working, exiting, restarting)
-	most(t, "memory", max(memory.Peak, again.Peak), 1024*mebibyte)
-	most(t, "exit", exiting, 10*time.Second)
-	most(t, "restart", restarting, 5*time.Second)
+	checkBound(t, "memory", max(memory.Peak, again.Peak), 1024*mebibyte)
+	checkBound(t, "exit", exiting, 10*time.Second)
+	checkBound(t, "restart", restarting, 5*time.Second)
 }
 
-// hang works a queue with a handler that does not return until it is released.
-func hang(t *testing.T, c *client.Client, b *book) (release func()) {
+// hang starts a worker whose handler blocks until release is called.
+func hang(t *testing.T, c *client.Client, b *deliveryCounter) (release func()) {
 	t.Helper()
 	released := make(chan struct{})
 	h := func(ctx context.Context, d *client.Delivery) error {
@@ -128,13 +128,13 @@ func hang(t *testing.T, c *client.Client, b *book) (release func()) {
 			return ctx.Err()
 		}
 	}
-	if _, err := c.Work(t.Context(), "stuck", "r", h, client.Concurrency(1), client.Timeout(longest)); err != nil {
+	if _, err := c.Work(t.Context(), "stuck", "r", h, client.Concurrency(1), client.Timeout(handlerTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	return sync.OnceFunc(func() { close(released) })
 }
 
-// awaitCount waits until the routers have counted that many.
+// awaitCount waits until a router counter reaches n.
 func awaitCount(t *testing.T, m *harness.Mesh, counter string, n int) {
 	t.Helper()
 	harness.Await(t, strconv.Itoa(n)+" "+counter, func() bool { return m.Stats()["router"].Counters[counter] >= uint64(n) })

@@ -39,7 +39,7 @@ func TestDefaultQuota_ExternalStorageLimit(t *testing.T) {
 	}
 	s.Start()
 	t.Cleanup(func() { s.Shutdown(); s.WaitForShutdown() })
-	if !s.ReadyForConnections(harness.Guard) {
+	if !s.ReadyForConnections(harness.Timeout) {
 		t.Fatal("NATS did not start")
 	}
 	m := harness.StartExternal(t, s.ClientURL(), nil)
@@ -80,7 +80,7 @@ func checkBacklogs(t *testing.T, m *harness.Mesh, size, limit int, failure error
 func fillQuota(t *testing.T, m *harness.Mesh, message client.Message, limit int) int64 {
 	t.Helper()
 	c := m.Connect()
-	publisher, err := c.NewPublisher(client.Window(256), client.AnswerTimeout(harness.Guard))
+	publisher, err := c.NewPublisher(client.MaxPending(256), client.AckTimeout(harness.Timeout))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,15 +17,15 @@ func TestClientClose_OmitsReportedPublishErrors(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := startStandIn(t)
-			accept := s.answerPublish()
+			s := startFakeMesh(t)
+			accept := s.publishHandler()
 			var refused atomic.Bool
-			s.answering(func(m *nats.Msg) {
+			s.onPublish(func(m *nats.Msg) {
 				if refused.Swap(true) {
 					accept(m)
 					return
 				}
-				refuseWith(m, protocol.Errorf(tc.firstReply, "refused by the test"))
+				respondError(m, protocol.Errorf(tc.firstReply, "refused by the test"))
 			})
 			c := s.connect()
 			_, err := c.Publish(t.Context(), queue, nil)

@@ -14,17 +14,20 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol/frame"
 )
 
-// framesOf is a subject of the stand-in's for a worker that takes frames.
-func framesOf(worker, last string) string { return protocol.DeliverSubject("local", worker+"."+last) }
+// frameSubject returns a delivery subject for a worker that accepts frames.
+func frameSubject(worker, last string) string {
+	return protocol.DeliverSubject("local", worker+"."+last)
+}
 
-func startFramingStandIn(t testing.TB) *standIn {
-	s := startStandIn(t)
+func startFramingFakeMesh(t testing.TB) *fakeMesh {
+	s := startFakeMesh(t)
 	s.frames = true
 	return s
 }
 
-// deliverFrame sends deliveries of one lane in a frame; its epoch is the first's.
-func (s *standIn) deliverFrame(worker, subscription string, all ...delivery) {
+// deliverFrame sends deliveries of one shard in a single frame, with the epoch of the first
+// delivery.
+func (s *fakeMesh) deliverFrame(worker, subscription string, all ...delivery) {
 	s.t.Helper()
 	b := frame.BeginDeliveries(nil, max(all[0].epoch, 1))
 	for _, d := range all {
@@ -37,34 +40,34 @@ func (s *standIn) deliverFrame(worker, subscription string, all ...delivery) {
 			Generation: 2, MaxRetries: 3, TimeoutMs: d.timeout.Milliseconds(), Priority: 4, Group: "g", Headers: headers, Body: []byte(d.data),
 		})
 	}
-	m := &nats.Msg{Subject: framesOf(worker, protocol.DeliverFrames), Reply: protocol.SubjectOutcome + all[0].shard + ".whole", Data: b}
+	m := &nats.Msg{Subject: frameSubject(worker, protocol.DeliverFrames), Reply: protocol.SubjectOutcome + all[0].shard + ".whole", Data: b}
 	if err := s.nc.PublishMsg(m); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-// framedOutcomes are the next frames' outcomes, until there are so many.
-func framedOutcomes(t *testing.T, told <-chan *nats.Msg, n int) map[string]frame.Outcome {
+// framedOutcomes reads outcome frames until it has outcomes for n tokens.
+func framedOutcomes(t *testing.T, outcomes <-chan *nats.Msg, n int) map[string]frame.Outcome {
 	t.Helper()
 	got := map[string]frame.Outcome{}
 	for len(got) < n {
-		m := receive(t, told)
+		m := receive(t, outcomes)
 		if _, token, _ := protocol.SplitOutcome(m.Subject); token != protocol.OutcomeFrame {
-			t.Fatalf("%s is no frame", m.Subject)
+			t.Fatalf("got an outcome on %s, want a frame", m.Subject)
 		}
 		for o, err := range frame.Outcomes(m.Data) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			got[o.Token] = o // told again if its delivery comes again, or its connection was lost
+			got[o.Token] = o // an outcome is repeated after a duplicate delivery or a reconnect
 		}
 	}
 	return got
 }
 
-func TestDeliveriesAndOutcomesInFrames(t *testing.T) {
-	s := startFramingStandIn(t)
-	told := s.outcomes("lane")
+func TestFrames_CarryDeliveriesAndOutcomes(t *testing.T) {
+	s := startFramingFakeMesh(t)
+	outcomes := s.outcomes("shard")
 	seen := make(chan *client.Delivery, 8)
 	w := s.work(s.connect(), func(_ context.Context, d *client.Delivery) error {
 		seen <- d
@@ -77,13 +80,13 @@ func TestDeliveriesAndOutcomesInFrames(t *testing.T) {
 			return nil
 		}
 	})
-	worker := receive(t, s.hellos).WorkerID
+	worker := receive(t, s.registrations).WorkerID
 	s.deliverFrame(worker, w.ID(),
-		delivery{shard: "lane", token: "a", data: "ok", attempt: 2, timeout: time.Minute, headers: map[string]string{"x": "y"}},
-		delivery{shard: "lane", token: "b", data: "fail"},
-		delivery{shard: "lane", token: "c", data: "reject"},
-		delivery{shard: "lane", token: "a", data: "ok"}) // again
-	got := framedOutcomes(t, told, 3)
+		delivery{shard: "shard", token: "a", data: "ok", attempt: 2, timeout: time.Minute, headers: map[string]string{"x": "y"}},
+		delivery{shard: "shard", token: "b", data: "fail"},
+		delivery{shard: "shard", token: "c", data: "reject"},
+		delivery{shard: "shard", token: "a", data: "ok"}) // duplicate
+	got := framedOutcomes(t, outcomes, 3)
 	for token, want := range map[string]frame.Outcome{
 		"a": {Token: "a", Outcome: protocol.Acknowledged},
 		"b": {Token: "b", Outcome: protocol.Failed, Text: "no disk"},
@@ -105,80 +108,79 @@ func TestDeliveriesAndOutcomesInFrames(t *testing.T) {
 	}
 }
 
-// One subscription takes the deliveries of all routes, also those sent alone.
-func TestADeliveryAloneBesideFrames(t *testing.T) {
-	s := startFramingStandIn(t)
-	told := s.outcomes("lane")
+// The worker's wildcard subscription also receives deliveries that are not in a frame.
+func TestFrames_SingleDeliveryStillAccepted(t *testing.T) {
+	s := startFramingFakeMesh(t)
+	outcomes := s.outcomes("shard")
 	w := s.work(s.connect(), func(context.Context, *client.Delivery) error { return nil })
-	worker := receive(t, s.hellos).WorkerID
-	m := nats.NewMsg(framesOf(worker, w.ID()))
-	m.Reply = protocol.SubjectOutcome + "lane.alone"
+	worker := receive(t, s.registrations).WorkerID
+	m := nats.NewMsg(frameSubject(worker, w.ID()))
+	m.Reply = protocol.SubjectOutcome + "shard.alone"
 	if err := s.nc.PublishMsg(m); err != nil {
 		t.Fatal(err)
 	}
-	wantOutcome(t, receive(t, told), "alone", protocol.Acknowledged)
+	wantOutcome(t, receive(t, outcomes), "alone", protocol.Acknowledged)
 }
 
-// An owner of an earlier version takes no frames: once it is known, its lane is
-// told one by one again, of earlier deliveries too.
-func TestAnOwnerWithoutFramesIsToldOneByOne(t *testing.T) {
-	s := startFramingStandIn(t)
-	told := s.outcomes("lane")
+// After a shard owner without frame support takes over, the worker sends it individual outcomes,
+// even for deliveries that arrived in frames.
+func TestFrames_OwnerWithoutSupportGetsSingleOutcomes(t *testing.T) {
+	s := startFramingFakeMesh(t)
+	outcomes := s.outcomes("shard")
 	begun, end := make(chan struct{}, 2), make(chan struct{})
 	w := s.work(s.connect(), func(context.Context, *client.Delivery) error {
 		begun <- struct{}{}
 		<-end
 		return nil
 	})
-	worker := receive(t, s.hellos).WorkerID
-	s.deliverFrame(worker, w.ID(), delivery{shard: "lane", token: "a", epoch: 3})
+	worker := receive(t, s.registrations).WorkerID
+	s.deliverFrame(worker, w.ID(), delivery{shard: "shard", token: "a", epoch: 3})
 	receive(t, begun)
-	q, err := json.Marshal(protocol.ClaimsRequest{Shard: "lane", Epoch: 4})
+	q, err := json.Marshal(protocol.InFlightRequest{Shard: "shard", Epoch: 4})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.nc.Request(protocol.WorkerSubject(worker, protocol.VerbClaims), q, guard); err != nil {
+	if _, err := s.nc.Request(protocol.WorkerSubject(worker, protocol.VerbInFlight), q, testTimeout); err != nil {
 		t.Fatal(err)
 	}
-	s.deliverFrame(worker, w.ID(), delivery{shard: "lane", token: "b", epoch: 3}) // of the former owner
+	s.deliverFrame(worker, w.ID(), delivery{shard: "shard", token: "b", epoch: 3}) // from the former owner
 	close(end)
-	wantOutcome(t, receive(t, told), "a", protocol.Acknowledged)
-	s.deliverFrame(worker, w.ID(), delivery{shard: "lane", token: "c", epoch: 5})
+	wantOutcome(t, receive(t, outcomes), "a", protocol.Acknowledged)
+	s.deliverFrame(worker, w.ID(), delivery{shard: "shard", token: "c", epoch: 5})
 	receive(t, begun)
-	if got := framedOutcomes(t, told, 1); got["c"].Outcome != protocol.Acknowledged {
-		t.Errorf("the later owner was told %v", got)
+	if got := framedOutcomes(t, outcomes, 1); got["c"].Outcome != protocol.Acknowledged {
+		t.Errorf("unexpected outcomes for the later owner: %v", got)
 	}
 }
 
-// A delivery to a subscription that the worker does not know (yet) comes again,
-// as if nobody had been there.
-func TestADeliveryToNobodyIsSaidToBeOne(t *testing.T) {
-	s := startFramingStandIn(t)
-	told := s.outcomes("lane")
+// The no-responders status makes the router redeliver the message.
+func TestDelivery_UnknownSubscriptionRepliesNoResponders(t *testing.T) {
+	s := startFramingFakeMesh(t)
+	outcomes := s.outcomes("shard")
 	s.work(s.connect(), func(context.Context, *client.Delivery) error { return nil })
-	worker := receive(t, s.hellos).WorkerID
-	s.deliverFrame(worker, "another", delivery{shard: "lane", token: "a"})
-	m := receive(t, told)
+	worker := receive(t, s.registrations).WorkerID
+	s.deliverFrame(worker, "another", delivery{shard: "shard", token: "a"})
+	m := receive(t, outcomes)
 	if _, token, _ := protocol.SplitOutcome(m.Subject); token != "a" || m.Header.Get(protocol.HeaderStatus) != protocol.StatusNoResponders {
 		t.Errorf("%s %v", m.Subject, m.Header)
 	}
 }
 
-func TestOutcomesInFramesOfALostConnectionAreToldAgain(t *testing.T) {
-	s := startFramingStandIn(t)
-	told := s.outcomes("lane")
+func TestFrames_OutcomesResentAfterReconnect(t *testing.T) {
+	s := startFramingFakeMesh(t)
+	outcomes := s.outcomes("shard")
 	begun, end := make(chan struct{}, 1), make(chan struct{})
 	w := s.work(s.connect(), func(context.Context, *client.Delivery) error {
 		begun <- struct{}{}
 		<-end
 		return nil
 	})
-	worker := receive(t, s.hellos).WorkerID
-	s.deliverFrame(worker, w.ID(), delivery{shard: "lane", token: "a"})
+	worker := receive(t, s.registrations).WorkerID
+	s.deliverFrame(worker, w.ID(), delivery{shard: "shard", token: "a"})
 	receive(t, begun)
 	s.cut()
 	close(end)
-	if got := framedOutcomes(t, told, 1); got["a"].Outcome != protocol.Acknowledged {
-		t.Errorf("told %v", got)
+	if got := framedOutcomes(t, outcomes, 1); got["a"].Outcome != protocol.Acknowledged {
+		t.Errorf("got outcomes %v, want a acknowledged", got)
 	}
 }

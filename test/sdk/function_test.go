@@ -13,8 +13,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-func TestCallingAFunction(t *testing.T) {
-	s := startStandIn(t)
+func TestCall_ReturnsResultOrError(t *testing.T) {
+	s := startFakeMesh(t)
 	server, caller := s.connect(), s.connect()
 	f, err := server.Handle(t.Context(), "default", "text::upper", func(ctx context.Context, in []byte) ([]byte, error) {
 		switch string(in) {
@@ -35,7 +35,7 @@ func TestCallingAFunction(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if h := receive(t, s.hellos); len(h.Functions) != 1 || h.Functions[0].ID != "text::upper" {
+	if h := receive(t, s.registrations); len(h.Functions) != 1 || h.Functions[0].ID != "text::upper" {
 		t.Fatalf("declared %+v", h)
 	}
 	call := func(in string) (string, error) {
@@ -61,25 +61,25 @@ func TestCallingAFunction(t *testing.T) {
 	}
 	_, err = call("x")
 	wantCode(t, err, protocol.CodeFunctionNotFound)
-	if h := receive(t, s.hellos); len(h.Functions) != 0 {
+	if h := receive(t, s.registrations); len(h.Functions) != 0 {
 		t.Fatalf("declared %+v", h)
 	}
 }
 
-func TestAForeignServicesErrorIsAFailedFunction(t *testing.T) {
-	s := startStandIn(t)
+func TestCall_MapsServiceErrorToFunctionFailed(t *testing.T) {
+	s := startFakeMesh(t)
 	s.on(protocol.FunctionSubject("default", "f"), func(m *nats.Msg) {
-		answer := nats.NewMsg(m.Reply)
-		answer.Header.Set(protocol.HeaderServiceError, "no disk")
-		m.RespondMsg(answer)
+		reply := nats.NewMsg(m.Reply)
+		reply.Header.Set(protocol.HeaderServiceError, "no disk")
+		m.RespondMsg(reply)
 	})
 	s.flush()
 	_, err := s.connect().Call(t.Context(), "default", "f", nil)
 	wantCode(t, err, protocol.CodeFunctionFailed)
 }
 
-func TestBadFunctionNames(t *testing.T) {
-	s := startStandIn(t)
+func TestCall_RejectsInvalidNames(t *testing.T) {
+	s := startFakeMesh(t)
 	c := s.connect()
 	for _, id := range []string{"", "*", "a b", "a..b"} {
 		_, err := c.Call(t.Context(), "default", id, nil)

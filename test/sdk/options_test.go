@@ -11,27 +11,27 @@ import (
 )
 
 func TestOptions_ExplicitDefaultsAreSent(t *testing.T) {
-	s := startStandIn(t)
-	if _, err := s.connect().Observe(t.Context(), "news", done, client.Concurrent(), client.FirstDelay(0), client.Retention(0)); err != nil {
+	s := startFakeMesh(t)
+	if _, err := s.connect().Observe(t.Context(), "news", done, client.Concurrent(), client.InitialDelay(0), client.Retention(0)); err != nil {
 		t.Fatal(err)
 	}
-	if got := s.declared(1); got.Type != protocol.TypeConcurrent || got.Retention != "0s" || string(got.QueueConfig) != `{"delay_seconds":0}` {
+	if got := s.awaitSubscription(1); got.Type != protocol.TypeConcurrent || got.Retention != "0s" || string(got.QueueConfig) != `{"delay_seconds":0}` {
 		t.Errorf("got %+v, want an explicit type, retention and delay", got)
 	}
 }
 
 // Requeuing the message would let another worker run its group at the same time.
 func TestStop_KeepsRunningDeliveryOfInheritedFIFO(t *testing.T) {
-	s := startFramingStandIn(t)
-	outcomes := s.outcomes("lane")
+	s := startFramingFakeMesh(t)
+	outcomes := s.outcomes("shard")
 	started, release := make(chan struct{}, 1), make(chan struct{})
-	w := s.work(s.connect(client.DrainWindow(time.Millisecond)), func(context.Context, *client.Delivery) error {
+	w := s.work(s.connect(client.DrainTimeout(time.Millisecond)), func(context.Context, *client.Delivery) error {
 		started <- struct{}{}
 		<-release
 		return nil
 	})
 	data := frame.AppendDelivery(frame.BeginDeliveries(nil, 1), &frame.Delivery{Subscription: w.ID(), Token: []byte("a"), Attempt: 1, FIFO: true})
-	if err := s.nc.PublishRequest(framesOf(receive(t, s.hellos).WorkerID, protocol.DeliverFrames), protocol.SubjectOutcome+"lane.whole", data); err != nil {
+	if err := s.nc.PublishRequest(frameSubject(receive(t, s.registrations).WorkerID, protocol.DeliverFrames), protocol.SubjectOutcome+"shard.whole", data); err != nil {
 		t.Fatal(err)
 	}
 	receive(t, started)

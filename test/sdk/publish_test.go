@@ -21,11 +21,11 @@ import (
 
 var queue = client.Queue("run", "step")
 
-func TestPublishReturnsWhatTheMeshAnswered(t *testing.T) {
-	s := startStandIn(t)
-	asked := make(chan *nats.Msg, 1)
-	s.answering(func(m *nats.Msg) {
-		asked <- m
+func TestPublish_ReturnsReceipt(t *testing.T) {
+	s := startFakeMesh(t)
+	requests := make(chan *nats.Msg, 1)
+	s.onPublish(func(m *nats.Msg) {
+		requests <- m
 		s.respond(m, protocol.PublishAck{Stream: "WAYBILL_builtin", Seq: 7, MessageID: "id", Broker: "builtin", Durability: "fsync", Listeners: 2, Duplicate: true})
 	})
 	ctx := trace.ContextWithSpanContext(t.Context(), trace.NewSpanContext(trace.SpanContextConfig{TraceID: trace.TraceID{1}, SpanID: trace.SpanID{2}, TraceFlags: trace.FlagsSampled}))
@@ -36,7 +36,7 @@ func TestPublishReturnsWhatTheMeshAnswered(t *testing.T) {
 	if want := (client.Receipt{Stream: "WAYBILL_builtin", Seq: 7, MessageID: "id", Broker: "builtin", Durability: "fsync", Listeners: 2, Duplicate: true}); *got != want {
 		t.Errorf("receipt %+v, want %+v", *got, want)
 	}
-	m := receive(t, asked)
+	m := receive(t, requests)
 	if m.Subject != "wb.v1.shard.0.queue.run.step" || string(m.Data) != "\x00\xff" || m.Header.Get("X-Own") != "ä b" || m.Header.Get("Nats-Msg-Id") != "d" {
 		t.Errorf("published %s %v %q", m.Subject, m.Header, m.Data)
 	}
@@ -45,16 +45,16 @@ func TestPublishReturnsWhatTheMeshAnswered(t *testing.T) {
 	}
 }
 
-func TestARefusalKeepsItsCode(t *testing.T) {
-	s := startStandIn(t)
-	s.answering(func(m *nats.Msg) { refuseWith(m, protocol.Errorf(protocol.CodeQuotaExceeded, "full")) })
+func TestPublish_PreservesErrorCode(t *testing.T) {
+	s := startFakeMesh(t)
+	s.onPublish(func(m *nats.Msg) { respondError(m, protocol.Errorf(protocol.CodeQuotaExceeded, "full")) })
 	_, err := s.connect().Publish(t.Context(), queue, nil)
 	wantCode(t, err, protocol.CodeQuotaExceeded)
 }
 
-func TestBadMessagesAreNotSent(t *testing.T) {
-	s := startStandIn(t)
-	s.answering(func(m *nats.Msg) { t.Errorf("sent: %s %v", m.Subject, m.Header) })
+func TestPublish_ValidatesBeforeSending(t *testing.T) {
+	s := startFakeMesh(t)
+	s.onPublish(func(m *nats.Msg) { t.Errorf("sent: %s %v", m.Subject, m.Header) })
 	c := s.connect()
 	publish := func(to client.Destination, opts ...client.PublishOption) error {
 		_, err := c.Publish(t.Context(), to, nil, opts...)
@@ -70,9 +70,9 @@ func TestBadMessagesAreNotSent(t *testing.T) {
 	wantCode(t, publish(queue, client.Header("a:b", "x")), protocol.CodeInvalidArgs)
 	wantCode(t, publish(queue, client.Header("a", "x\r\nb")), protocol.CodeInvalidArgs)
 	wantCode(t, publish(queue, client.Header("a", " x")), protocol.CodeInvalidArgs)
-	for _, mangled := range []string{"x\r\nb", "x\x00", " x", "x\t"} { // two ids would be one
+	for _, mangled := range []string{"x\r\nb", "x\x00", " x", "x\t"} { // NATS would alter these values, so distinct ids could collide
 		wantCode(t, publish(queue, client.DedupID(mangled)), protocol.CodeInvalidArgs)
-		wantCode(t, publish(queue, client.InGroup(mangled)), protocol.CodeInvalidArgs)
+		wantCode(t, publish(queue, client.MessageGroup(mangled)), protocol.CodeInvalidArgs)
 		wantCode(t, publish(client.Job("q", "default", "f"), client.JobReceipt(mangled)), protocol.CodeInvalidArgs)
 	}
 	wantCode(t, publish(queue, client.DedupID(strings.Repeat("d", protocol.MaxDedupID+1))), protocol.CodeLimitExceeded)
@@ -80,10 +80,10 @@ func TestBadMessagesAreNotSent(t *testing.T) {
 	wantCode(t, err, protocol.CodePayloadTooLarge)
 }
 
-func TestNobodyThereSaysWhatToStart(t *testing.T) {
-	s := startStandIn(t)
+func TestPublish_NoRouterErrorSuggestsCommand(t *testing.T) {
+	s := startFakeMesh(t)
 	c := s.connect()
-	s.leave()
+	s.disconnect()
 	_, err := c.PublishMany(t.Context(), []client.Message{{To: queue}})
 	wantCode(t, err, protocol.CodeUnavailable)
 	if !strings.Contains(err.Error(), "waybill up") {
@@ -95,15 +95,15 @@ func TestNobodyThereSaysWhatToStart(t *testing.T) {
 	wantCode(t, err, protocol.CodeUnavailable)
 }
 
-func TestNoAnswerIsATimeout(t *testing.T) {
-	s := startStandIn(t)
-	s.answering(func(*nats.Msg) {})
+func TestPublish_TimesOutWithoutReply(t *testing.T) {
+	s := startFakeMesh(t)
+	s.onPublish(func(*nats.Msg) {})
 	c := s.connect()
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	_, err := c.Publish(ctx, queue, nil)
 	wantCode(t, err, protocol.CodeTimeout)
-	p, err := c.NewPublisher(client.AnswerTimeout(50 * time.Millisecond))
+	p, err := c.NewPublisher(client.AckTimeout(50 * time.Millisecond))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,24 +115,24 @@ func TestNoAnswerIsATimeout(t *testing.T) {
 	wantCode(t, err, protocol.CodeTimeout)
 	wantCode(t, p.Flush(t.Context()), protocol.CodeTimeout)
 	if err := p.Flush(t.Context()); err != nil {
-		t.Fatalf("a failure is reported once, then %v", err)
+		t.Fatalf("second Flush() = %v, want nil", err)
 	}
 }
 
-// A publish that the mesh cannot take yet, or whose answer is lost, is published
-// again, always under the same id and within one span, and the caller does not notice.
-func TestPublishIsRepeatedUntilItIsAnswered(t *testing.T) {
-	s := startStandIn(t)
+// Transient errors and lost replies are retried transparently, with the same dedup id and within
+// one span.
+func TestPublish_RetriesWithSameDedupID(t *testing.T) {
+	s := startFakeMesh(t)
 	spans := tracetest.NewSpanRecorder()
 	c := s.connect(client.TracerProvider(sdk.NewTracerProvider(sdk.WithSpanProcessor(spans))))
 	for name, first := range map[string]func(m *nats.Msg){
-		"moving":    func(m *nats.Msg) { refuseWith(m, protocol.Errorf(protocol.CodeUnavailable, "moving")) },
+		"moving":    func(m *nats.Msg) { respondError(m, protocol.Errorf(protocol.CodeUnavailable, "moving")) },
 		"lost":      func(*nats.Msg) { s.cut() },
 		"no answer": func(*nats.Msg) {},
-		"in doubt":  func(m *nats.Msg) { refuseWith(m, errInDoubt) },
+		"in doubt":  func(m *nats.Msg) { respondError(m, errInDoubt) },
 	} {
 		ids, parents := make(chan string, 100), make(chan string, 100)
-		s.answering(func(m *nats.Msg) {
+		s.onPublish(func(m *nats.Msg) {
 			ids <- m.Header.Get(protocol.HeaderDedup)
 			parents <- m.Header.Get(protocol.HeaderTraceparent)
 			if len(ids) <= 1 {
@@ -148,7 +148,7 @@ func TestPublishIsRepeatedUntilItIsAnswered(t *testing.T) {
 			}
 			id := <-ids
 			if id == "" || own != "" && id != own {
-				t.Errorf("%s, %q: the first had the id %q", name, own, id)
+				t.Errorf("%s, %q: unexpected dedup id %q on the first attempt", name, own, id)
 			}
 			for len(ids) > 0 {
 				if again := <-ids; again != id {
@@ -162,70 +162,68 @@ func TestPublishIsRepeatedUntilItIsAnswered(t *testing.T) {
 			}
 			for len(parents) > 0 {
 				if parent := <-parents; !strings.Contains(parent, ended[0].SpanContext().SpanID().String()) {
-					t.Errorf("%s, %q: published below %q, not %v", name, own, parent, ended[0].SpanContext())
+					t.Errorf("%s, %q: got parent %q, want %v", name, own, parent, ended[0].SpanContext())
 				}
 			}
 		}
 	}
 }
 
-var errInDoubt = protocol.Errorf(protocol.CodeTimeout, "the connection was lost before the answer")
+var errInDoubt = protocol.Errorf(protocol.CodeTimeout, "connection lost before the reply")
 
-// Once a try may have been stored, the refusals of others do not say that nothing
-// was.
-func TestWhatMayHaveBeenStoredIsInDoubtToTheEnd(t *testing.T) {
-	s := startStandIn(t)
+// Once an attempt may have been stored, later rejections must not report that nothing was stored.
+func TestPublish_InDoubtAttemptYieldsTimeout(t *testing.T) {
+	s := startFakeMesh(t)
 	c := s.connect()
-	tries := 0
-	s.answering(func(m *nats.Msg) {
-		tries++
-		if tries == 2 {
-			refuseWith(m, errInDoubt)
+	attempts := 0
+	s.onPublish(func(m *nats.Msg) {
+		attempts++
+		if attempts == 2 {
+			respondError(m, errInDoubt)
 			return
 		}
-		refuseWith(m, protocol.Errorf(protocol.CodeUnavailable, "nothing was stored"))
+		respondError(m, protocol.Errorf(protocol.CodeUnavailable, "nothing was stored"))
 	})
 	for _, want := range []protocol.Code{protocol.CodeTimeout, protocol.CodeUnavailable} {
 		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 		_, err := c.Publish(ctx, queue, nil)
 		cancel()
 		wantCode(t, err, want)
-		if tries < 3 {
-			t.Errorf("%d tries end in %v", tries, err)
+		if attempts < 3 {
+			t.Errorf("got only %d attempts, ending in %v", attempts, err)
 		}
-		tries = 100 // and none of them in doubt
+		attempts = 100 // no later attempt is in doubt
 	}
 }
 
-// What the mesh refuses for good is not repeated; nor is what it has no room to
-// remember, but for once without an id.
-func TestARefusalIsNotRepeated(t *testing.T) {
-	s := startStandIn(t)
+// If the dedup table is full, a publish with a generated id is retried once without an id.
+func TestPublish_DoesNotRetryPermanentError(t *testing.T) {
+	s := startFakeMesh(t)
 	c := s.connect()
-	var asked []string
-	s.answering(func(m *nats.Msg) {
-		asked = append(asked, m.Header.Get(protocol.HeaderDedup))
-		refuseWith(m, protocol.Errorf(protocol.CodeLimitExceeded, "too many ids"))
+	var requests []string
+	s.onPublish(func(m *nats.Msg) {
+		requests = append(requests, m.Header.Get(protocol.HeaderDedup))
+		respondError(m, protocol.Errorf(protocol.CodeLimitExceeded, "too many ids"))
 	})
 	_, err := c.Publish(t.Context(), queue, nil)
 	wantCode(t, err, protocol.CodeLimitExceeded)
-	if len(asked) != 2 || asked[0] == "" || asked[1] != "" {
-		t.Errorf("published with the ids %q", asked)
+	if len(requests) != 2 || requests[0] == "" || requests[1] != "" {
+		t.Errorf("published with the ids %q", requests)
 	}
-	asked = nil
+	requests = nil
 	_, err = c.Publish(t.Context(), queue, nil, client.DedupID("mine"))
 	wantCode(t, err, protocol.CodeLimitExceeded)
-	if len(asked) != 1 || asked[0] != "mine" {
-		t.Errorf("published with the ids %q", asked)
+	if len(requests) != 1 || requests[0] != "mine" {
+		t.Errorf("published with the ids %q", requests)
 	}
 }
 
-func TestManyMessagesKeepTheirOrderAndTheirErrors(t *testing.T) {
-	s := startStandIn(t)
+func TestPublishMany_KeepsOrderAndPerMessageErrors(t *testing.T) {
+	s := startFakeMesh(t)
 	var seq atomic.Uint64
-	s.answering(func(m *nats.Msg) {
+	s.onPublish(func(m *nats.Msg) {
 		if n := seq.Add(1); string(m.Data) == "bad" {
-			refuseWith(m, protocol.Errorf(protocol.CodeConflict, "no"))
+			respondError(m, protocol.Errorf(protocol.CodeConflict, "no"))
 		} else {
 			s.respond(m, protocol.PublishAck{Seq: n, MessageID: string(m.Data)})
 		}
@@ -255,12 +253,12 @@ func TestManyMessagesKeepTheirOrderAndTheirErrors(t *testing.T) {
 	}
 }
 
-func TestTheWindowBoundsWhatIsUnanswered(t *testing.T) {
+func TestPublisher_LimitsPendingPublishes(t *testing.T) {
 	const window = 8
-	s := startStandIn(t)
+	s := startFakeMesh(t)
 	held := make(chan *nats.Msg, 100)
-	s.answering(func(m *nats.Msg) { held <- m })
-	p, err := s.connect().NewPublisher(client.Window(window))
+	s.onPublish(func(m *nats.Msg) { held <- m })
+	p, err := s.connect().NewPublisher(client.MaxPending(window))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -278,7 +276,7 @@ func TestTheWindowBoundsWhatIsUnanswered(t *testing.T) {
 	wantCode(t, publish(ctx), protocol.CodeTimeout)
 	first := receive(t, held)
 	s.respond(first, protocol.PublishAck{})
-	s.respond(first, protocol.PublishAck{}) // twice: nothing
+	s.respond(first, protocol.PublishAck{}) // a duplicate reply is ignored
 	if err := receive(t, done); err != nil {
 		t.Fatal(err)
 	}
@@ -290,7 +288,7 @@ func TestTheWindowBoundsWhatIsUnanswered(t *testing.T) {
 	for range window {
 		select {
 		case err := <-flushed:
-			t.Fatalf("flushed before all were answered: %v", err)
+			t.Fatalf("Flush returned before all publishes were confirmed: %v", err)
 		default:
 		}
 		s.respond(receive(t, held), protocol.PublishAck{})
@@ -301,10 +299,10 @@ func TestTheWindowBoundsWhatIsUnanswered(t *testing.T) {
 	}
 }
 
-func TestALostConnectionEndsWhatIsUnansweredAndLaterPublishesWait(t *testing.T) {
-	s := startStandIn(t)
+func TestPublisher_DisconnectFailsOnlyPendingPublishes(t *testing.T) {
+	s := startFakeMesh(t)
 	held := make(chan *nats.Msg, 100)
-	s.answering(func(m *nats.Msg) { held <- m })
+	s.onPublish(func(m *nats.Msg) { held <- m })
 	c := s.connect()
 	p, err := c.NewPublisher()
 	if err != nil {
@@ -315,7 +313,7 @@ func TestALostConnectionEndsWhatIsUnansweredAndLaterPublishesWait(t *testing.T) 
 		t.Fatal(err)
 	}
 	receive(t, held)
-	s.answering(func(m *nats.Msg) { s.respond(m, protocol.PublishAck{MessageID: "later"}) })
+	s.onPublish(func(m *nats.Msg) { s.respond(m, protocol.PublishAck{MessageID: "later"}) })
 	s.cut()
 	_, err = f.Wait(t.Context())
 	wantCode(t, err, protocol.CodeTimeout)
@@ -325,10 +323,10 @@ func TestALostConnectionEndsWhatIsUnansweredAndLaterPublishesWait(t *testing.T) 
 	}
 }
 
-// TestWithNothingUnansweredThereIsNothingToWaitFor: whoever closes a client late
-// is not told that something may be lost.
-func TestWithNothingUnansweredThereIsNothingToWaitFor(t *testing.T) {
-	s := startStandIn(t)
+// Without pending publishes, Flush and Close must not report possible loss, even if the context is
+// already canceled.
+func TestFlush_IgnoresCanceledContextWhenIdle(t *testing.T) {
+	s := startFakeMesh(t)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	p, err := s.connect().NewPublisher()
@@ -345,8 +343,8 @@ func TestWithNothingUnansweredThereIsNothingToWaitFor(t *testing.T) {
 	}
 }
 
-func TestAClosedClientSaysSo(t *testing.T) {
-	s := startStandIn(t)
+func TestClientClose_LaterCallsFail(t *testing.T) {
+	s := startFakeMesh(t)
 	c := s.connect()
 	p, err := c.NewPublisher()
 	if err != nil {
@@ -371,10 +369,9 @@ func TestAClosedClientSaysSo(t *testing.T) {
 	wantCode(t, err, protocol.CodeUnavailable)
 }
 
-// Whoever publishes while the client closes gets an answer, whatever it is.
-func TestClosingUnderLoad(t *testing.T) {
+func TestClientClose_UnblocksPublishers(t *testing.T) {
 	for range 20 {
-		s := startStandIn(t)
+		s := startFakeMesh(t)
 		c := s.connect()
 		w := s.work(c, func(context.Context, *client.Delivery) error { return nil })
 		ended := make(chan error, 4)
@@ -389,7 +386,7 @@ func TestClosingUnderLoad(t *testing.T) {
 			}()
 		}
 		for i := range 100 {
-			s.deliver(w, delivery{shard: "lane", token: token(i)})
+			s.deliver(w, delivery{shard: "shard", token: token(i)})
 		}
 		go w.Stop(context.Background())
 		if err := c.Close(t.Context()); err != nil {
@@ -402,9 +399,9 @@ func TestClosingUnderLoad(t *testing.T) {
 }
 
 func BenchmarkPublisher(b *testing.B) {
-	s := startStandIn(b)
+	s := startFakeMesh(b)
 	ack := []byte(`{"stream":"WAYBILL_builtin","seq":123456,"message_id":"01931f6e-7b3a-7000-8000-000000000000","broker":"builtin","durability":"fsync","listeners":1}`)
-	s.answering(func(m *nats.Msg) { m.Respond(ack) })
+	s.onPublish(func(m *nats.Msg) { m.Respond(ack) })
 	c, err := client.Connect(b.Context(), s.server.ClientURL())
 	if err != nil {
 		b.Fatal(err)

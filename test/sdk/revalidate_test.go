@@ -12,7 +12,7 @@ import (
 )
 
 // revalidate confirms every token that the test has not revoked.
-func (s *standIn) revalidate(m *nats.Msg) {
+func (s *fakeMesh) revalidate(m *nats.Msg) {
 	var request protocol.RevalidateRequest
 	var reply protocol.RevalidateReply
 	s.decode(m, &request)
@@ -28,7 +28,7 @@ func (s *standIn) revalidate(m *nats.Msg) {
 
 func TestRevalidation_ReconnectStartsOnlyValidDeliveries(t *testing.T) {
 	t.Parallel()
-	s := startStandIn(t)
+	s := startFakeMesh(t)
 	outcomes := s.outcomes("shard")
 	started := make(chan string, 3)
 	w := s.work(s.connect(), func(ctx context.Context, d *client.Delivery) error {
@@ -49,9 +49,9 @@ func TestRevalidation_ReconnectStartsOnlyValidDeliveries(t *testing.T) {
 	receive(t, started)
 	receive(t, outcomes)
 
-	receive(t, s.hellos)
+	receive(t, s.registrations)
 	s.cut()
-	receive(t, s.hellos)
+	receive(t, s.registrations)
 	s.revoked.Store("stale", true)
 	s.revoked.Store("running", true)
 
@@ -70,7 +70,7 @@ func TestRevalidation_ReconnectStartsOnlyValidDeliveries(t *testing.T) {
 
 func TestRevalidation_CancelsRevokedHandlerWhileConnected(t *testing.T) {
 	t.Parallel()
-	s := startStandIn(t)
+	s := startFakeMesh(t)
 	outcomes := s.outcomes("shard")
 	w := s.work(s.connect(), func(ctx context.Context, _ *client.Delivery) error {
 		<-ctx.Done()

@@ -10,11 +10,11 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-func TestAMessageCanBeScheduled(t *testing.T) {
-	s := startStandIn(t)
-	asked := make(chan *nats.Msg, 1)
-	s.answering(func(m *nats.Msg) {
-		asked <- m
+func TestPublish_SendsSchedule(t *testing.T) {
+	s := startFakeMesh(t)
+	requests := make(chan *nats.Msg, 1)
+	s.onPublish(func(m *nats.Msg) {
+		requests <- m
 		s.respond(m, protocol.PublishAck{MessageID: "id"})
 	})
 	c := s.connect()
@@ -31,7 +31,7 @@ func TestAMessageCanBeScheduled(t *testing.T) {
 		if _, err := c.Publish(t.Context(), queue, nil, x.opt); err != nil {
 			t.Fatal(err)
 		}
-		if got := receive(t, asked).Header.Get(x.name); got != x.value {
+		if got := receive(t, requests).Header.Get(x.name); got != x.value {
 			t.Errorf("%s is %q, want %q", x.name, got, x.value)
 		}
 	}

@@ -12,9 +12,9 @@ import (
 
 func TestPublishMany_StampsPredecessorAndRouterTime(t *testing.T) {
 	t.Parallel()
-	s := startStandIn(t)
+	s := startFakeMesh(t)
 	replies := make(chan string, 4)
-	s.answering(func(m *nats.Msg) {
+	s.onPublish(func(m *nats.Msg) {
 		replies <- m.Reply
 		s.respond(m, protocol.PublishAck{})
 	})

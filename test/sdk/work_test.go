@@ -21,9 +21,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-func TestWhatAHandlerReturnsIsTheOutcome(t *testing.T) {
-	s := startStandIn(t)
-	told := s.outcomes("lane")
+func TestHandler_ReturnValueDeterminesOutcome(t *testing.T) {
+	s := startFakeMesh(t)
+	outcomes := s.outcomes("shard")
 	handlers := map[string]func(context.Context) error{
 		"nil":     func(context.Context) error { return nil },
 		"error":   func(context.Context) error { return errors.New("no disk") },
@@ -33,7 +33,7 @@ func TestWhatAHandlerReturnsIsTheOutcome(t *testing.T) {
 		"after":   func(context.Context) error { return client.RetryAfter(errors.New("busy"), 1500*time.Microsecond) },
 		"exit":    func(context.Context) error { runtime.Goexit(); return nil },
 		"late":    func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
-		"cancel":  func(context.Context) error { return context.Canceled }, // its own, not ours
+		"cancel":  func(context.Context) error { return context.Canceled }, // not caused by the SDK's context
 	}
 	w := s.work(s.connect(), func(ctx context.Context, d *client.Delivery) error { return handlers[string(d.Data)](ctx) })
 	for name, want := range map[string]struct {
@@ -50,25 +50,24 @@ func TestWhatAHandlerReturnsIsTheOutcome(t *testing.T) {
 		"late":    {protocol.Failed, "timeout_ms"},
 		"cancel":  {protocol.Failed, "context canceled"},
 	} {
-		limit := guard
+		limit := testTimeout
 		if name == "late" {
 			limit = 300 * time.Millisecond
 		}
-		s.deliver(w, delivery{shard: "lane", token: name, data: name, timeout: limit})
-		got := receive(t, told)
+		s.deliver(w, delivery{shard: "shard", token: name, data: name, timeout: limit})
+		got := receive(t, outcomes)
 		wantOutcome(t, got, name, want.outcome)
 		if !strings.Contains(string(got.Data), want.text) {
 			t.Errorf("%s: error text %q, want %q in it", name, got.Data, want.text)
 		}
 		if after := got.Header.Get(protocol.HeaderRetryAfter); (after == "2") != (name == "after") {
-			t.Errorf("%s: not again before %q ms", name, after)
+			t.Errorf("%s: unexpected retry-after of %q ms", name, after)
 		}
 	}
 }
 
-// What a handler returns is the only way to settle: there is no method to do it
-// by hand, early or twice.
-func TestADeliveryHasNothingToSettleItWith(t *testing.T) {
+// Only the handler's return value settles a delivery, so it cannot be settled early or twice.
+func TestDelivery_HasNoSettleMethods(t *testing.T) {
 	var methods []string
 	for method := range reflect.TypeFor[*client.Delivery]().Methods() {
 		methods = append(methods, method.Name)
@@ -78,22 +77,22 @@ func TestADeliveryHasNothingToSettleItWith(t *testing.T) {
 	}
 }
 
-func TestALongErrorTextIsCutAtARune(t *testing.T) {
-	s := startStandIn(t)
-	told := s.outcomes("lane")
+func TestHandler_LongErrorIsTruncatedAtRune(t *testing.T) {
+	s := startFakeMesh(t)
+	outcomes := s.outcomes("shard")
 	w := s.work(s.connect(), func(context.Context, *client.Delivery) error {
 		return errors.New("x" + strings.Repeat("ä", protocol.MaxErrorText) + "\xff")
 	})
-	s.deliver(w, delivery{shard: "lane", token: "t"})
-	got := string(receive(t, told).Data)
+	s.deliver(w, delivery{shard: "shard", token: "t"})
+	got := string(receive(t, outcomes).Data)
 	if len(got) > protocol.MaxErrorText || len(got) < protocol.MaxErrorText-1 || strings.ToValidUTF8(got, "") != got {
 		t.Fatalf("%d bytes, ends %q", len(got), got[len(got)-4:])
 	}
 }
 
-func TestADeliverySaysWhatItIs(t *testing.T) {
-	s := startStandIn(t)
-	told := s.outcomes("lane")
+func TestDelivery_ExposesMetadata(t *testing.T) {
+	s := startFakeMesh(t)
+	outcomes := s.outcomes("shard")
 	type view struct {
 		client.Delivery
 		headers map[string]string
@@ -107,11 +106,11 @@ func TestADeliverySaysWhatItIs(t *testing.T) {
 		}
 		return nil
 	})
-	s.deliver(w, delivery{shard: "lane", token: "t", attempt: 2, data: "\x00\xff", headers: map[string]string{
+	s.deliver(w, delivery{shard: "shard", token: "t", attempt: 2, data: "\x00\xff", headers: map[string]string{
 		"X-Own": "ä b", "x-correlation-id": "c", protocol.HeaderGeneration: "4",
 		protocol.HeaderTraceparent: "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
 	}})
-	receive(t, told)
+	receive(t, outcomes)
 	got := receive(t, views)
 	want := client.Delivery{ID: "0199-t", Execution: "run", Route: "step", Attempt: 2, MaxRetries: 3, Generation: 4, Data: []byte("\x00\xff")}
 	if fmt.Sprint(&got.Delivery) != fmt.Sprint(&want) {
@@ -125,15 +124,15 @@ func TestADeliverySaysWhatItIs(t *testing.T) {
 	}
 }
 
-func TestConcurrencyIsNeverExceededNorWasted(t *testing.T) {
+func TestConcurrency_ReachesButNeverExceedsLimit(t *testing.T) {
 	const limit, jobs = 5, 200
-	s := startStandIn(t)
-	told := s.outcomes("lane")
-	var running, most atomic.Int32
-	var all sync.WaitGroup // releases a full house only, so that fewer would hang
+	s := startFakeMesh(t)
+	outcomes := s.outcomes("shard")
+	var running, peak atomic.Int32
+	var all sync.WaitGroup // blocks until limit handlers run, so lower concurrency would hang
 	all.Add(limit)
 	w := s.work(s.connect(), func(_ context.Context, d *client.Delivery) error {
-		most.Store(max(most.Load(), running.Add(1)))
+		peak.Store(max(peak.Load(), running.Add(1)))
 		defer running.Add(-1)
 		if string(d.Data) == "first" {
 			all.Done()
@@ -146,21 +145,21 @@ func TestConcurrencyIsNeverExceededNorWasted(t *testing.T) {
 		if i < limit {
 			data = "first"
 		}
-		s.deliver(w, delivery{shard: "lane", token: token(i), data: data})
+		s.deliver(w, delivery{shard: "shard", token: token(i), data: data})
 	}
 	for range jobs {
-		receive(t, told)
+		receive(t, outcomes)
 	}
-	if most.Load() != limit {
-		t.Fatalf("%d at once, want %d", most.Load(), limit)
+	if peak.Load() != limit {
+		t.Fatalf("got a peak concurrency of %d, want %d", peak.Load(), limit)
 	}
 }
 
-// A handler that ignores its deadline must not keep the next one out: the
-// router has already given its place to another message.
-func TestAnOverdueHandlerNoLongerCounts(t *testing.T) {
-	s := startStandIn(t)
-	told := s.outcomes("lane")
+// A handler that ignores its deadline must not block the next delivery, because the router has
+// already reused its slot.
+func TestConcurrency_TimedOutHandlerFreesSlot(t *testing.T) {
+	s := startFakeMesh(t)
+	outcomes := s.outcomes("shard")
 	begun, release := make(chan struct{}, 1), make(chan struct{})
 	w := s.work(s.connect(), func(_ context.Context, d *client.Delivery) error {
 		if string(d.Data) == "stuck" {
@@ -169,19 +168,18 @@ func TestAnOverdueHandlerNoLongerCounts(t *testing.T) {
 		}
 		return nil
 	}, client.Concurrency(1))
-	s.deliver(w, delivery{shard: "lane", token: "a", data: "stuck", timeout: time.Second})
+	s.deliver(w, delivery{shard: "shard", token: "a", data: "stuck", timeout: time.Second})
 	receive(t, begun)
-	s.deliver(w, delivery{shard: "lane", token: "b", timeout: guard})
-	wantOutcome(t, receive(t, told), "b", protocol.Acknowledged)
+	s.deliver(w, delivery{shard: "shard", token: "b", timeout: testTimeout})
+	wantOutcome(t, receive(t, outcomes), "b", protocol.Acknowledged)
 	close(release)
-	wantOutcome(t, receive(t, told), "a", protocol.Acknowledged) // late: the router's to judge
+	wantOutcome(t, receive(t, outcomes), "a", protocol.Acknowledged) // the router decides about late outcomes
 }
 
-// What waited behind busy handlers beyond its time limit does not run: the
-// router has counted its timeout and may have sent it elsewhere.
-func TestWhatIsOverdueBeforeItBeginsDoesNotRun(t *testing.T) {
-	s := startStandIn(t)
-	told := s.outcomes("lane")
+// The router has already counted the timeout and may have redelivered the message elsewhere.
+func TestDelivery_ExpiredBeforeStartIsSkipped(t *testing.T) {
+	s := startFakeMesh(t)
+	outcomes := s.outcomes("shard")
 	begun := make(chan string, 10)
 	release := make(chan struct{})
 	w := s.work(s.connect(), func(_ context.Context, d *client.Delivery) error {
@@ -189,31 +187,31 @@ func TestWhatIsOverdueBeforeItBeginsDoesNotRun(t *testing.T) {
 		<-release
 		return nil
 	}, client.Concurrency(1))
-	s.deliver(w, delivery{shard: "lane", token: "a", data: "a"})
+	s.deliver(w, delivery{shard: "shard", token: "a", data: "a"})
 	receive(t, begun)
-	s.deliver(w, delivery{shard: "lane", token: "b", data: "b", timeout: time.Millisecond})
-	s.deliver(w, delivery{shard: "lane", token: "c", data: "c"})
+	s.deliver(w, delivery{shard: "shard", token: "b", data: "b", timeout: time.Millisecond})
+	s.deliver(w, delivery{shard: "shard", token: "c", data: "c"})
 	s.flush()
-	probe(t, s) // it has arrived
-	passes(2 * time.Millisecond)
+	probe(t, s) // the deliveries have arrived
+	sleep(2 * time.Millisecond)
 	close(release)
 	if got := receive(t, begun); got != "c" {
 		t.Fatalf("%s ran", got)
 	}
-	wantOutcome(t, receive(t, told), "a", protocol.Acknowledged)
-	wantOutcome(t, receive(t, told), "c", protocol.Acknowledged)
+	wantOutcome(t, receive(t, outcomes), "a", protocol.Acknowledged)
+	wantOutcome(t, receive(t, outcomes), "c", protocol.Acknowledged)
 }
 
-// passes returns when that much time has passed.
-func passes(d time.Duration) {
+// sleep blocks for duration d.
+func sleep(d time.Duration) {
 	tick := time.NewTicker(d)
 	defer tick.Stop()
 	<-tick.C
 }
 
-func TestADeliveryThatComesTwiceRunsOnce(t *testing.T) {
-	s := startStandIn(t)
-	told := s.outcomes("lane")
+func TestDelivery_DuplicateRunsOnce(t *testing.T) {
+	s := startFakeMesh(t)
+	outcomes := s.outcomes("shard")
 	var runs atomic.Int32
 	release := make(chan struct{})
 	w := s.work(s.connect(), func(context.Context, *client.Delivery) error {
@@ -221,41 +219,41 @@ func TestADeliveryThatComesTwiceRunsOnce(t *testing.T) {
 		<-release
 		return errors.New("no disk")
 	})
-	d := delivery{shard: "lane", token: "t"}
+	d := delivery{shard: "shard", token: "t"}
 	s.deliver(w, d)
-	s.deliver(w, d) // while it runs: nothing
+	s.deliver(w, d) // ignored while the handler runs
 	close(release)
-	wantOutcome(t, receive(t, told), "t", protocol.Failed)
-	s.deliver(w, d) // when it has ended: the same answer
-	again := receive(t, told)
+	wantOutcome(t, receive(t, outcomes), "t", protocol.Failed)
+	s.deliver(w, d) // a duplicate after completion gets the same outcome
+	again := receive(t, outcomes)
 	wantOutcome(t, again, "t", protocol.Failed)
 	if runs.Load() != 1 || string(again.Data) != "no disk" {
-		t.Fatalf("%d runs, answer %q", runs.Load(), again.Data)
+		t.Fatalf("got %d runs and outcome text %q, want 1 and \"no disk\"", runs.Load(), again.Data)
 	}
 }
 
-func TestAFormerOwnersDeliveryIsIgnored(t *testing.T) {
-	s := startStandIn(t)
-	told := s.outcomes("*")
+func TestDelivery_StaleEpochIsIgnored(t *testing.T) {
+	s := startFakeMesh(t)
+	outcomes := s.outcomes("*")
 	w := s.work(s.connect(), func(context.Context, *client.Delivery) error { return nil })
-	s.deliver(w, delivery{shard: "lane", token: "a", epoch: 7})
-	s.deliver(w, delivery{shard: "lane", token: "b", epoch: 6})
+	s.deliver(w, delivery{shard: "shard", token: "a", epoch: 7})
+	s.deliver(w, delivery{shard: "shard", token: "b", epoch: 6})
 	s.deliver(w, delivery{shard: "other", token: "c", epoch: 1})
-	s.deliver(w, delivery{shard: "lane", token: "d", epoch: 8})
+	s.deliver(w, delivery{shard: "shard", token: "d", epoch: 8})
 	got := map[string]bool{}
 	for range 3 {
-		_, token, _ := protocol.SplitOutcome(receive(t, told).Subject)
+		_, token, _ := protocol.SplitOutcome(receive(t, outcomes).Subject)
 		got[token] = true
 	}
 	if !got["a"] || !got["c"] || !got["d"] {
 		t.Fatalf("outcomes of %v", got)
 	}
-	s.nothing(told)
+	s.wantNone(outcomes)
 }
 
-func TestClaimsSayWhatRunsAndWhatEnded(t *testing.T) {
-	s := startStandIn(t)
-	told := s.outcomes("*")
+func TestInFlightReport_ListsRunningAndCompleted(t *testing.T) {
+	s := startFakeMesh(t)
+	outcomes := s.outcomes("*")
 	release, begun := make(chan struct{}), make(chan struct{}, 2)
 	w := s.work(s.connect(), func(_ context.Context, d *client.Delivery) error {
 		if string(d.Data) == "long" {
@@ -264,41 +262,41 @@ func TestClaimsSayWhatRunsAndWhatEnded(t *testing.T) {
 		}
 		return errors.New("no disk")
 	})
-	h := until(t, s.hellos, func(protocol.Hello) bool { return true })
-	s.deliver(w, delivery{shard: "lane", token: "ended"})
-	receive(t, told)
-	s.deliver(w, delivery{shard: "lane", token: "runs", data: "long"})
+	h := receiveUntil(t, s.registrations, func(protocol.RegisterRequest) bool { return true })
+	s.deliver(w, delivery{shard: "shard", token: "ended"})
+	receive(t, outcomes)
+	s.deliver(w, delivery{shard: "shard", token: "runs", data: "long"})
 	s.deliver(w, delivery{shard: "other", token: "elsewhere", data: "long"})
 	receive(t, begun)
 	receive(t, begun)
-	q, _ := json.Marshal(protocol.ClaimsRequest{Shard: "lane", Epoch: 3})
-	answer, err := s.nc.Request(protocol.WorkerSubject(h.WorkerID, protocol.VerbClaims), q, guard)
+	q, _ := json.Marshal(protocol.InFlightRequest{Shard: "shard", Epoch: 3})
+	reply, err := s.nc.Request(protocol.WorkerSubject(h.WorkerID, protocol.VerbInFlight), q, testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := `{"running":["runs"],"finished":[{"token":"ended","outcome":"failed","error":"no disk"}]}`
-	if string(answer.Data) != want {
-		t.Fatalf("claims %s, want %s", answer.Data, want)
+	want := `{"running":["runs"],"completed":[{"token":"ended","outcome":"failed","error":"no disk"}]}`
+	if string(reply.Data) != want {
+		t.Fatalf("got in-flight report %s, want %s", reply.Data, want)
 	}
-	// The owner that asked has epoch 3; an older one is refused from now on.
-	s.deliver(w, delivery{shard: "lane", token: "old", epoch: 2})
-	if _, err := s.nc.Request(protocol.WorkerSubject(h.WorkerID, protocol.VerbProbe), nil, guard); err != nil {
+	// The requesting owner has epoch 3, so deliveries with older epochs are now ignored.
+	s.deliver(w, delivery{shard: "shard", token: "old", epoch: 2})
+	if _, err := s.nc.Request(protocol.WorkerSubject(h.WorkerID, protocol.VerbProbe), nil, testTimeout); err != nil {
 		t.Fatal(err)
 	}
 	close(release)
-	receive(t, told)
-	receive(t, told)
-	s.nothing(told)
+	receive(t, outcomes)
+	receive(t, outcomes)
+	s.wantNone(outcomes)
 }
 
-func TestAnUnknownWorkerSaysHelloAgain(t *testing.T) {
-	s := startStandIn(t)
+func TestKeepalive_UnknownWorkerRegistersAgain(t *testing.T) {
+	s := startFakeMesh(t)
 	s.work(s.connect(client.Name("me")), func(context.Context, *client.Delivery) error { return nil }, client.Name("mine"), client.MaxRetries(5), client.Backoff(time.Minute), client.Timeout(time.Hour))
-	first := receive(t, s.hellos)
-	beat := receive(t, s.beats)
-	s.respond(beat, protocol.KeepaliveReply{Known: true})
-	s.respond(receive(t, s.beats), protocol.KeepaliveReply{Known: false})
-	second := receive(t, s.hellos)
+	first := receive(t, s.registrations)
+	keepalive := receive(t, s.keepalives)
+	s.respond(keepalive, protocol.KeepaliveReply{Known: true})
+	s.respond(receive(t, s.keepalives), protocol.KeepaliveReply{Known: false})
+	second := receive(t, s.registrations)
 	if second.WorkerID != first.WorkerID || len(first.WorkerID) != 22 || second.Revision <= first.Revision || second.Name != "me" {
 		t.Fatalf("first %+v, second %+v", first, second)
 	}
@@ -308,24 +306,26 @@ func TestAnUnknownWorkerSaysHelloAgain(t *testing.T) {
 	}
 }
 
-func TestARefusedRegistrationLeavesTheOthers(t *testing.T) {
-	s := startStandIn(t)
+func TestRegister_RejectionKeepsOtherSubscriptions(t *testing.T) {
+	s := startFakeMesh(t)
 	c := s.connect()
 	handler := func(context.Context, *client.Delivery) error { return nil }
 	s.work(c, handler)
-	receive(t, s.hellos)
-	s.judging(func(protocol.Hello) *protocol.Error { return protocol.Errorf(protocol.CodeConflict, "no more") })
+	receive(t, s.registrations)
+	s.setValidator(func(protocol.RegisterRequest) *protocol.Error {
+		return protocol.Errorf(protocol.CodeConflict, "no more")
+	})
 	_, err := c.Work(t.Context(), "run", "other", handler)
 	wantCode(t, err, protocol.CodeConflict)
-	s.judging(nil)
-	h := receive(t, s.hellos) // declared again by itself
+	s.setValidator(nil)
+	h := receive(t, s.registrations) // the client registers again automatically
 	if len(h.Subscriptions) != 1 || h.Subscriptions[0].Route != "step" {
 		t.Fatalf("declared %+v", h.Subscriptions)
 	}
 }
 
-func TestBadWorkIsRefusedWithoutTheMesh(t *testing.T) {
-	s := startStandIn(t)
+func TestWork_ValidatesBeforeRegistering(t *testing.T) {
+	s := startFakeMesh(t)
 	c := s.connect()
 	handler := func(context.Context, *client.Delivery) error { return nil }
 	for _, execution := range []string{"", "*", ">", "a.b", "a b", strings.Repeat("x", 65)} {
@@ -339,32 +339,32 @@ func TestBadWorkIsRefusedWithoutTheMesh(t *testing.T) {
 	}
 	_, err := c.Work(t.Context(), "run", "step", nil)
 	wantCode(t, err, protocol.CodeInvalidArgs)
-	if len(s.hellos) != 0 {
-		t.Fatal("the registry was asked")
+	if len(s.registrations) != 0 {
+		t.Fatal("invalid options reached the registry")
 	}
 }
 
-func TestAWarningAt80PercentNamesTheSetting(t *testing.T) {
-	s := startStandIn(t)
-	told := s.outcomes("lane")
+func TestHandler_WarnsAt80PercentOfTimeout(t *testing.T) {
+	s := startFakeMesh(t)
+	outcomes := s.outcomes("shard")
 	logs := make(lines, 64)
 	c := s.connect(client.Logger(slog.New(slog.NewTextHandler(logs, nil))))
 	w := s.work(c, func(ctx context.Context, d *client.Delivery) error {
 		if string(d.Data) == "slow" {
-			until(t, logs, func(line string) bool {
-				return strings.Contains(line, "80 %") && strings.Contains(line, "timeout_ms") && strings.Contains(line, d.ID)
+			receiveUntil(t, logs, func(line string) bool {
+				return strings.Contains(line, "80%") && strings.Contains(line, "timeout_ms") && strings.Contains(line, d.ID)
 			})
 			return nil
 		}
 		return ctx.Err()
 	})
-	s.deliver(w, delivery{shard: "lane", token: "quick", timeout: time.Hour})
-	wantOutcome(t, receive(t, told), "quick", protocol.Acknowledged)
-	s.deliver(w, delivery{shard: "lane", token: "slow", data: "slow", timeout: 2 * time.Second})
-	wantOutcome(t, receive(t, told), "slow", protocol.Acknowledged)
+	s.deliver(w, delivery{shard: "shard", token: "quick", timeout: time.Hour})
+	wantOutcome(t, receive(t, outcomes), "quick", protocol.Acknowledged)
+	s.deliver(w, delivery{shard: "shard", token: "slow", data: "slow", timeout: 2 * time.Second})
+	wantOutcome(t, receive(t, outcomes), "slow", protocol.Acknowledged)
 }
 
-// lines is a log's lines.
+// lines is an io.Writer that sends each log line to a channel.
 type lines chan string
 
 func (l lines) Write(p []byte) (int, error) {
@@ -375,32 +375,32 @@ func (l lines) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func TestStopLetsHandlersFinishAndHandsBackTheRest(t *testing.T) {
-	s := startStandIn(t)
-	told := s.outcomes("lane")
+func TestStop_DrainsRunningAndRequeuesPending(t *testing.T) {
+	s := startFakeMesh(t)
+	outcomes := s.outcomes("shard")
 	release, begun := make(chan struct{}), make(chan struct{}, 1)
 	w := s.work(s.connect(), func(ctx context.Context, _ *client.Delivery) error {
 		begun <- struct{}{}
 		<-release
-		return ctx.Err() // not cancelled within the window
+		return ctx.Err() // not canceled within the drain timeout
 	}, client.Concurrency(1))
-	s.deliver(w, delivery{shard: "lane", token: "a"})
+	s.deliver(w, delivery{shard: "shard", token: "a"})
 	receive(t, begun)
-	s.deliver(w, delivery{shard: "lane", token: "b"})
+	s.deliver(w, delivery{shard: "shard", token: "b"})
 	s.flush()
 	probe(t, s)
 	stopped := make(chan error, 1)
 	go func() { stopped <- w.Stop(context.Background()) }()
-	draining := until(t, s.hellos, func(h protocol.Hello) bool { return h.Subscriptions[0].Draining })
-	wantOutcome(t, receive(t, told), "b", protocol.Cancelled)
-	s.deliver(w, delivery{shard: "lane", token: "c"}) // crossed the announcement
-	wantOutcome(t, receive(t, told), "c", protocol.Cancelled)
+	draining := receiveUntil(t, s.registrations, func(h protocol.RegisterRequest) bool { return h.Subscriptions[0].Draining })
+	wantOutcome(t, receive(t, outcomes), "b", protocol.Cancelled)
+	s.deliver(w, delivery{shard: "shard", token: "c"}) // sent before the router saw the draining flag
+	wantOutcome(t, receive(t, outcomes), "c", protocol.Cancelled)
 	close(release)
-	wantOutcome(t, receive(t, told), "a", protocol.Acknowledged)
+	wantOutcome(t, receive(t, outcomes), "a", protocol.Acknowledged)
 	if err := receive(t, stopped); err != nil {
 		t.Fatal(err)
 	}
-	gone := receive(t, s.hellos)
+	gone := receive(t, s.registrations)
 	if len(gone.Subscriptions) != 0 || gone.Revision <= draining.Revision {
 		t.Fatalf("declared %+v", gone)
 	}
@@ -409,55 +409,55 @@ func TestStopLetsHandlersFinishAndHandsBackTheRest(t *testing.T) {
 	}
 }
 
-// A message that was handed back comes again as the very same delivery, perhaps
-// to another worker of the same client.
-func TestWhatWasHandedBackRunsWhenItComesAgain(t *testing.T) {
-	s := startStandIn(t)
-	told := s.outcomes("lane")
-	c := s.connect(client.DrainWindow(0))
+// A requeued message returns with the same token, possibly to another worker of the same client,
+// and must not be treated as a duplicate.
+func TestDelivery_RequeuedRunsOnRedelivery(t *testing.T) {
+	s := startFakeMesh(t)
+	outcomes := s.outcomes("shard")
+	c := s.connect(client.DrainTimeout(0))
 	begun := make(chan struct{}, 1)
 	w := s.work(c, func(ctx context.Context, _ *client.Delivery) error {
 		begun <- struct{}{}
 		<-ctx.Done()
 		return ctx.Err()
 	})
-	s.deliver(w, delivery{shard: "lane", token: "t"})
+	s.deliver(w, delivery{shard: "shard", token: "t"})
 	receive(t, begun)
 	if err := w.Stop(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	wantOutcome(t, receive(t, told), "t", protocol.Cancelled)
+	wantOutcome(t, receive(t, outcomes), "t", protocol.Cancelled)
 	w = s.work(c, func(context.Context, *client.Delivery) error { return nil })
-	s.deliver(w, delivery{shard: "lane", token: "t"})
-	wantOutcome(t, receive(t, told), "t", protocol.Acknowledged)
-	s.deliver(w, delivery{shard: "lane", token: "t"})
-	wantOutcome(t, receive(t, told), "t", protocol.Acknowledged)
-	h := until(t, s.hellos, func(protocol.Hello) bool { return true })
-	q, _ := json.Marshal(protocol.ClaimsRequest{Shard: "lane", Epoch: 1})
-	answer, err := s.nc.Request(protocol.WorkerSubject(h.WorkerID, protocol.VerbClaims), q, guard)
+	s.deliver(w, delivery{shard: "shard", token: "t"})
+	wantOutcome(t, receive(t, outcomes), "t", protocol.Acknowledged)
+	s.deliver(w, delivery{shard: "shard", token: "t"})
+	wantOutcome(t, receive(t, outcomes), "t", protocol.Acknowledged)
+	h := receiveUntil(t, s.registrations, func(protocol.RegisterRequest) bool { return true })
+	q, _ := json.Marshal(protocol.InFlightRequest{Shard: "shard", Epoch: 1})
+	reply, err := s.nc.Request(protocol.WorkerSubject(h.WorkerID, protocol.VerbInFlight), q, testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := `{"finished":[{"token":"t","outcome":"acknowledged"}]}`; string(answer.Data) != want {
-		t.Fatalf("claims %s, want %s", answer.Data, want)
+	if want := `{"completed":[{"token":"t","outcome":"acknowledged"}]}`; string(reply.Data) != want {
+		t.Fatalf("got in-flight report %s, want %s", reply.Data, want)
 	}
 }
 
-// probe returns when the client has taken what was sent before.
-func probe(t *testing.T, s *standIn) {
+// probe waits until the client has received all earlier messages.
+func probe(t *testing.T, s *fakeMesh) {
 	t.Helper()
-	beat := receive(t, s.beats)
-	id := strings.TrimPrefix(beat.Subject, protocol.SubjectKeepalive)
-	if _, err := s.nc.Request(protocol.WorkerSubject(id, protocol.VerbProbe), nil, guard); err != nil {
+	keepalive := receive(t, s.keepalives)
+	id := strings.TrimPrefix(keepalive.Subject, protocol.SubjectKeepalive)
+	if _, err := s.nc.Request(protocol.WorkerSubject(id, protocol.VerbProbe), nil, testTimeout); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func TestAfterTheWindowHandlersAreCancelledAndHandedBackUnspent(t *testing.T) {
-	s := startStandIn(t)
-	told := s.outcomes("lane")
+func TestDrainTimeout_CancelsAndRequeuesHandlers(t *testing.T) {
+	s := startFakeMesh(t)
+	outcomes := s.outcomes("shard")
 	begun, stuck := make(chan struct{}, 4), make(chan struct{})
-	c := s.connect(client.DrainWindow(50 * time.Millisecond))
+	c := s.connect(client.DrainTimeout(50 * time.Millisecond))
 	w := s.work(c, func(ctx context.Context, d *client.Delivery) error {
 		begun <- struct{}{}
 		<-ctx.Done()
@@ -474,7 +474,7 @@ func TestAfterTheWindowHandlersAreCancelledAndHandedBackUnspent(t *testing.T) {
 		}
 	})
 	for _, d := range []string{"heeds", "finishes", "fails", "ignores"} {
-		s.deliver(w, delivery{shard: "lane", token: d, data: d})
+		s.deliver(w, delivery{shard: "shard", token: d, data: d})
 		receive(t, begun)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
@@ -483,7 +483,7 @@ func TestAfterTheWindowHandlersAreCancelledAndHandedBackUnspent(t *testing.T) {
 	wantCode(t, err, protocol.CodeTimeout)
 	got := map[string]protocol.Outcome{}
 	for range 4 {
-		m := receive(t, told)
+		m := receive(t, outcomes)
 		_, token, _ := protocol.SplitOutcome(m.Subject)
 		got[token] = outcome(m)
 	}
@@ -491,29 +491,29 @@ func TestAfterTheWindowHandlersAreCancelledAndHandedBackUnspent(t *testing.T) {
 	if fmt.Sprint(got) != fmt.Sprint(want) {
 		t.Fatalf("outcomes %v, want %v", got, want)
 	}
-	if h := receive(t, s.byes); h.WorkerID == "" {
-		t.Fatal("no goodbye")
+	if h := receive(t, s.deregistrations); h.WorkerID == "" {
+		t.Fatal("deregistration has no worker id")
 	}
 	close(stuck)
-	s.nothing(told)
+	s.wantNone(outcomes)
 }
 
-func TestOutcomesOfALostConnectionAreToldAgain(t *testing.T) {
-	s := startStandIn(t)
+func TestOutcomes_ResentAfterReconnect(t *testing.T) {
+	s := startFakeMesh(t)
 	c := s.connect()
-	told := s.outcomes("lane")
+	outcomes := s.outcomes("shard")
 	begun, release := make(chan struct{}, 1), make(chan struct{})
 	w := s.work(c, func(context.Context, *client.Delivery) error {
 		begun <- struct{}{}
 		<-release
 		return client.Reject(errors.New("no Go"))
 	})
-	s.deliver(w, delivery{shard: "lane", token: "t"})
+	s.deliver(w, delivery{shard: "shard", token: "t"})
 	receive(t, begun)
 	s.cut()
 	close(release)
-	wantOutcome(t, receive(t, told), "t", protocol.Rejected)
-	h := until(t, s.hellos, func(h protocol.Hello) bool { return h.Revision > 1 })
+	wantOutcome(t, receive(t, outcomes), "t", protocol.Rejected)
+	h := receiveUntil(t, s.registrations, func(h protocol.RegisterRequest) bool { return h.Revision > 1 })
 	if len(h.Subscriptions) != 1 {
 		t.Fatalf("declared %+v", h)
 	}
@@ -522,12 +522,12 @@ func TestOutcomesOfALostConnectionAreToldAgain(t *testing.T) {
 	}
 }
 
-// workAll registers many routes at once, all of them before the first declaration is
-// answered, and returns their errors by route.
-func (s *standIn) workAll(c *client.Client, routes []string) map[string]error {
+// workAll registers the routes concurrently, starting all before the first registration gets a
+// reply, and returns the errors by route.
+func (s *fakeMesh) workAll(c *client.Client, routes []string) map[string]error {
 	var all, begun sync.WaitGroup
 	begun.Add(len(routes))
-	s.judgingAfter(&begun)
+	s.delayRegistration(&begun)
 	var mu sync.Mutex
 	errs := make(map[string]error)
 	for _, route := range routes {
@@ -551,27 +551,27 @@ func routes(n int) []string {
 	return all
 }
 
-func TestWhoWorksOnManyRoutesSaysHelloAFewTimes(t *testing.T) {
-	s := startStandIn(t)
+func TestRegister_BatchesConcurrentRoutes(t *testing.T) {
+	s := startFakeMesh(t)
 	const n = 300
 	for route, err := range s.workAll(s.connect(), routes(n)) {
 		if err != nil {
 			t.Errorf("%s: %v", route, err)
 		}
 	}
-	var last protocol.Hello
-	said := len(s.hellos)
-	for range said {
-		last = receive(t, s.hellos)
+	var last protocol.RegisterRequest
+	count := len(s.registrations)
+	for range count {
+		last = receive(t, s.registrations)
 	}
-	if said >= n/2 || len(last.Subscriptions) != n {
-		t.Errorf("%d Hellos for %d routes, the last with %d", said, n, len(last.Subscriptions))
+	if count >= n/2 || len(last.Subscriptions) != n {
+		t.Errorf("got %d registrations for %d routes, the last with %d subscriptions", count, n, len(last.Subscriptions))
 	}
 }
 
-func TestARefusedRouteIsRefusedAlone(t *testing.T) {
-	s := startStandIn(t)
-	s.judging(func(h protocol.Hello) *protocol.Error {
+func TestRegister_RejectedRouteFailsAlone(t *testing.T) {
+	s := startFakeMesh(t)
+	s.setValidator(func(h protocol.RegisterRequest) *protocol.Error {
 		for _, spec := range h.Subscriptions {
 			if spec.Route == "r7" {
 				return protocol.Errorf(protocol.CodeConflict, "not this one")

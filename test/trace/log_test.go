@@ -16,33 +16,33 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// log keeps what is logged.
-type log struct {
+// logBuffer collects log output. It is safe for concurrent use.
+type logBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
 }
 
-func (l *log) Write(b []byte) (int, error) {
+func (l *logBuffer) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.Write(b)
 }
 
-func (l *log) String() string {
+func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.String()
 }
 
-// A busy run with everything logged: messages fail, time out, are rejected, are
-// dead-lettered, redriven and discarded, and the mesh is killed meanwhile. No
-// line has a payload; those about a message have its ids.
-func TestNoLogHasAPayload(t *testing.T) {
+// Messages fail, time out, are dead-lettered, redriven and discarded with debug logging on, and the
+// mesh is killed. No log line or span may contain the payload, and failure logs must have the
+// message and trace ids.
+func TestLogs_NeverContainPayload(t *testing.T) {
 	const payload = "SECRET-PAYLOAD-7f3a"
 	c := harness.StartCollector(t)
 	m := harness.Start(t, "--log-level", "debug")
-	said := &log{}
-	cl := m.Connect(client.Logger(slog.New(slog.NewTextHandler(said, &slog.HandlerOptions{Level: slog.LevelDebug}))))
+	clientLog := &logBuffer{}
+	cl := m.Connect(client.Logger(slog.New(slog.NewTextHandler(clientLog, &slog.HandlerOptions{Level: slog.LevelDebug}))))
 	handler := func(ctx context.Context, d *client.Delivery) error {
 		switch d.Header("do") {
 		case "fail":
@@ -79,27 +79,27 @@ func TestNoLogHasAPayload(t *testing.T) {
 		for _, what := range []string{"", "fail", "reject", "wait"} {
 			send(what)
 		}
-		harness.Await(t, "three are dead letters", func() bool { return len(m.Dead("")) == 3 })
+		harness.Await(t, "three dead letters", func() bool { return len(m.DeadLetters("")) == 3 })
 	}
 	round()
-	if n, err := m.Redrive(protocol.DeadActRequest{All: true}); n != 3 || err != nil {
+	if n, err := m.Redrive(protocol.DLQOpRequest{All: true}); n != 3 || err != nil {
 		t.Fatal(n, err)
 	}
-	harness.Await(t, "they are dead letters again", func() bool { return len(m.Dead("")) == 3 })
-	if n, err := m.Discard(protocol.DeadActRequest{All: true}); n != 3 || err != nil {
+	harness.Await(t, "three dead letters after the redrive", func() bool { return len(m.DeadLetters("")) == 3 })
+	if n, err := m.Discard(protocol.DLQOpRequest{All: true}); n != 3 || err != nil {
 		t.Fatal(n, err)
 	}
 	logs := m.Process().Output()
 	m.Kill()
 	m.Restart()
 	round()
-	logs += m.Process().Output() + said.String()
+	logs += m.Process().Output() + clientLog.String()
 	if strings.Contains(logs, payload) {
 		t.Errorf("a payload is in the log:\n%s", logs)
 	}
-	about := regexp.MustCompile(`a delivery was not acknowledged.* message_id=[0-9a-f-]{36} .*trace_id=` + trace + ` span_id=[0-9a-f]{16}`)
-	if !about.MatchString(said.String()) {
-		t.Errorf("no line about a failed delivery has its message and trace:\n%s", said)
+	about := regexp.MustCompile(`delivery not acknowledged.* message_id=[0-9a-f-]{36} .*trace_id=` + trace + ` span_id=[0-9a-f]{16}`)
+	if !about.MatchString(clientLog.String()) {
+		t.Errorf("no line about a failed delivery has its message and trace:\n%s", clientLog)
 	}
 	for _, s := range c.All() {
 		if strings.Contains(s.Span.String(), payload) {

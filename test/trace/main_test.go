@@ -1,5 +1,4 @@
-// Package trace_test reads the traces that a mesh of separate processes exports,
-// from a collector of the test's own that speaks OTLP.
+// Package trace_test checks the traces that a mesh exports to a test OTLP collector.
 package trace_test
 
 import (

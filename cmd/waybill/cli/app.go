@@ -18,23 +18,23 @@ import (
 )
 
 const (
-	lookTimeout    = 3 * time.Second  // for a mesh that is not there, since it may be starting
-	connectTimeout = 10 * time.Second // to one that is there, and may be on a busy machine
-	askTimeout     = 30 * time.Second
+	connectRetryWindow = 3 * time.Second  // keeps trying to reach a mesh that may be starting
+	connectTimeout     = 10 * time.Second // allows for a server on a busy machine
+	requestTimeout     = 30 * time.Second
 )
 
-// app is what every command has at hand.
+// app holds the state shared by all commands.
 type app struct {
-	ctx     context.Context // ends at the first signal
+	ctx     context.Context // canceled by the first signal
 	stdin   io.Reader
 	stdout  io.Writer
 	stderr  io.Writer
 	version string
 	flags   *globals
-	rests   bool // the mesh is stopped: there is its configuration alone
+	offline bool // the mesh is stopped and only its configuration is available
 }
 
-// log is the program's log, on stderr.
+// log returns a logger that writes to stderr.
 func (a *app) log(level slog.Level) *slog.Logger {
 	if isTerminal(a.stderr) {
 		return slog.New(tint.NewTextHandler(a.stderr, &tint.Options{Level: level, TimeFormat: time.TimeOnly}))
@@ -42,8 +42,8 @@ func (a *app) log(level slog.Level) *slog.Logger {
 	return slog.New(slog.NewTextHandler(a.stderr, &slog.HandlerOptions{Level: level}))
 }
 
-// sayf writes a line for people; with --json stdout is for machines alone.
-func (a *app) sayf(format string, args ...any) {
+// printf prints a line of text to stdout, or to stderr with --json.
+func (a *app) printf(format string, args ...any) {
 	w := a.stdout
 	if a.flags.JSON {
 		w = a.stderr
@@ -51,15 +51,15 @@ func (a *app) sayf(format string, args ...any) {
 	_, _ = fmt.Fprintf(w, format+"\n", args...)
 }
 
-// hintf writes a line beside the output, which machines do not read.
+// hintf prints a line to stderr.
 func (a *app) hintf(format string, args ...any) {
 	_, _ = fmt.Fprintf(a.stderr, format+"\n", args...)
 }
 
-// show writes a value as JSON with --json, else as people is.
-func (a *app) show(value any, people func()) error {
+// show prints value as JSON if --json is set, and calls printText otherwise.
+func (a *app) show(value any, printText func()) error {
 	if !a.flags.JSON {
-		people()
+		printText()
 		return nil
 	}
 	e := json.NewEncoder(a.stdout)
@@ -68,61 +68,60 @@ func (a *app) show(value any, people func()) error {
 	return e.Encode(value)
 }
 
-// connect connects to the mesh's NATS for an operator's request.
+// connect opens a NATS connection for admin requests.
 func (a *app) connect() (*nats.Conn, error) {
 	nc, err := mesh.Connect(a.ctx, mesh.ConnectOptions{
-		URL: a.flags.NATS, Name: "waybill-cli", Patience: lookTimeout, Options: []nats.Option{nats.Timeout(connectTimeout)},
+		URL: a.flags.NATS, Name: "waybill-cli", Timeout: connectRetryWindow, Options: []nats.Option{nats.Timeout(connectTimeout)},
 	})
 	if err != nil {
-		return nil, startOne(err)
+		return nil, withStartHint(err)
 	}
 	return nc, nil
 }
 
-// unreachable adds what to do next to the error of a service that is not there, while NATS
-// is.
-func (a *app) unreachable(err error) error {
-	if !mesh.IsNobody(err) {
+// withServiceHint adds a suggested next step to err if NATS is reachable but no service responded.
+func (a *app) withServiceHint(err error) error {
+	if !mesh.IsNoResponders(err) {
 		return err
 	}
-	return protocol.Errorf(protocol.CodeOf(err), "%s\n  next: %s shows which services answer; without any, start a mesh with `waybill up`, or name another with --nats or WAYBILL_NATS",
+	return protocol.Errorf(protocol.CodeOf(err), "%s\n  next: check which services are running with %s; if none are, start a mesh with `waybill up` or select another with --nats or WAYBILL_NATS",
 		protocol.AsError(err).Message, command(a.flags.NATS, "stats"))
 }
 
-func startOne(err error) error {
+func withStartHint(err error) error {
 	if protocol.CodeOf(err) != protocol.CodeUnavailable {
 		return err
 	}
-	return protocol.Errorf(protocol.CodeUnavailable, "%s\n  next: start a mesh with `waybill up`, or name another with --nats or WAYBILL_NATS", protocol.AsError(err).Message)
+	return protocol.Errorf(protocol.CodeUnavailable, "%s\n  next: start a mesh with `waybill up`, or select another with --nats or WAYBILL_NATS", protocol.AsError(err).Message)
 }
 
-// client connects as a program would.
+// client connects to the mesh with the Go SDK.
 func (a *app) client(opts ...client.Option) (*client.Client, error) {
 	ctx, cancel := context.WithTimeout(a.ctx, connectTimeout)
 	defer cancel()
-	return client.Connect(ctx, a.flags.NATS, append(opts, client.Logger(slog.New(plain{a: a})))...)
+	return client.Connect(ctx, a.flags.NATS, append(opts, client.Logger(slog.New(consoleHandler{a: a})))...)
 }
 
-// ask is one request to a service.
-func ask[R any](a *app, subject string, q any) (R, error) {
-	return askWithin[R](a, askTimeout, subject, q)
+// request sends one request to a service and returns the decoded reply.
+func request[R any](a *app, subject string, q any) (R, error) {
+	return requestWithTimeout[R](a, requestTimeout, subject, q)
 }
 
-// askWithin is ask with another time for the answer.
-func askWithin[R any](a *app, within time.Duration, subject string, q any) (R, error) {
-	answer, err := operatedWithin(a, within, func(ctx context.Context, nc *nats.Conn) (R, error) {
+// requestWithTimeout is like request but uses the given timeout.
+func requestWithTimeout[R any](a *app, within time.Duration, subject string, q any) (R, error) {
+	answer, err := withConnTimeout(a, within, func(ctx context.Context, nc *nats.Conn) (R, error) {
 		return mesh.Request[R](ctx, nc, subject, q)
 	})
-	return answer, a.unreachable(err)
+	return answer, a.withServiceHint(err)
 }
 
-// operated asks several services, or one more than once.
-func operated[R any](a *app, do func(ctx context.Context, nc *nats.Conn) (R, error)) (R, error) {
-	return operatedWithin(a, askTimeout, do)
+// withConn calls do with a new connection and the default request timeout.
+func withConn[R any](a *app, do func(ctx context.Context, nc *nats.Conn) (R, error)) (R, error) {
+	return withConnTimeout(a, requestTimeout, do)
 }
 
-// operatedWithin is operated with another time for the answer.
-func operatedWithin[R any](a *app, within time.Duration, do func(ctx context.Context, nc *nats.Conn) (R, error)) (R, error) {
+// withConnTimeout is like withConn but uses the given timeout.
+func withConnTimeout[R any](a *app, within time.Duration, do func(ctx context.Context, nc *nats.Conn) (R, error)) (R, error) {
 	var none R
 	nc, err := a.connect()
 	if err != nil {
@@ -134,7 +133,7 @@ func operatedWithin[R any](a *app, within time.Duration, do func(ctx context.Con
 	return do(ctx, nc)
 }
 
-// isTerminal says whether people read what is written there.
+// isTerminal reports whether w is a terminal.
 func isTerminal(w any) bool {
 	f, ok := w.(*os.File)
 	if !ok {

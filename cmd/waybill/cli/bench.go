@@ -17,23 +17,23 @@ import (
 )
 
 type benchCmd struct {
-	Time   time.Duration `default:"6s" help:"How long, in all; a quarter of it one message at a time." placeholder:"TIME"`
-	Size   int           `default:"128" help:"Bytes of a message." placeholder:"BYTES"`
-	Routes int           `default:"16" help:"Routes that the messages are spread over." placeholder:"N"`
+	Duration time.Duration `default:"6s" help:"Total duration, 1s to 1m. The first quarter measures latency, the rest throughput. Default 6s." placeholder:"TIME"`
+	Size     int           `default:"128" help:"Payload size in bytes. Default 128." placeholder:"BYTES"`
+	Routes   int           `default:"16" help:"Number of routes to spread the messages over. Default 16." placeholder:"N"`
 }
 
-// measured is what bench found out. Latencies are of one message at a time:
-// until it was stored, and from its publish until a handler had it.
-type measured struct {
-	SizeBytes  int     `json:"size_bytes"`
-	Routes     int     `json:"routes"`
-	Durability string  `json:"durability"`
-	Alone      int     `json:"messages_alone"`
-	StoredMs   latency `json:"stored_ms"`
-	HandledMs  latency `json:"handled_ms"`
-	Messages   int64   `json:"messages"`
-	Seconds    float64 `json:"seconds"`
-	PerSecond  float64 `json:"per_second"` // published, stored, handled and acknowledged
+// benchResult is the result of a benchmark. Latencies are measured with one message at a time, from
+// the publish until the message is stored and until a handler receives it.
+type benchResult struct {
+	SizeBytes      int     `json:"size_bytes"`
+	Routes         int     `json:"routes"`
+	Durability     string  `json:"durability"`
+	LatencySamples int     `json:"latency_samples"`
+	StoredMs       latency `json:"stored_ms"`
+	HandledMs      latency `json:"handled_ms"`
+	Messages       int64   `json:"messages"`
+	Seconds        float64 `json:"seconds"`
+	PerSecond      float64 `json:"per_second"` // published, stored, handled and acknowledged
 }
 
 type latency struct {
@@ -43,16 +43,16 @@ type latency struct {
 }
 
 const (
-	maxBenchTime   = time.Minute
-	benchBatch     = 512             // messages published together
-	benchPublisher = 8               // batches at once
-	benchPatience  = 2 * time.Minute // a slow machine is one to be measured too
-	benchHandlers  = 256             // of each route
+	maxBenchTime    = time.Minute
+	benchBatch      = 512             // messages per PublishMany call
+	benchPublishers = 8               // concurrent batches
+	benchTimeout    = 2 * time.Minute // generous, so that slow machines can be measured
+	benchHandlers   = 256             // per route
 )
 
 func (c *benchCmd) Run(a *app) error {
-	if c.Time < time.Second || c.Time > maxBenchTime || c.Size < 16 || c.Size > protocol.DefaultMaxPayload || c.Routes < 1 || c.Routes > 256 {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "--time is 1s to %v, --size 16 to %d, --routes 1 to 256", maxBenchTime, protocol.DefaultMaxPayload)
+	if c.Duration < time.Second || c.Duration > maxBenchTime || c.Size < 16 || c.Size > protocol.DefaultMaxPayload || c.Routes < 1 || c.Routes > 256 {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "flag out of range: --duration must be 1s to %v, --size 16 to %d, and --routes 1 to 256", maxBenchTime, protocol.DefaultMaxPayload)
 	}
 	nc, err := a.connect()
 	if err != nil {
@@ -60,26 +60,26 @@ func (c *benchCmd) Run(a *app) error {
 	}
 	defer nc.Close()
 	execution := diagnose.NewExecution()
-	a.hintf("publishing and handling messages of its own for %v", c.Time)
+	a.hintf("publishing and handling test messages for %v", c.Duration)
 	m, err := c.measure(a, execution)
-	tidying, cancel := context.WithTimeout(context.WithoutCancel(a.ctx), askTimeout)
+	cleanupCtx, cancel := context.WithTimeout(context.WithoutCancel(a.ctx), requestTimeout)
 	defer cancel()
-	if err := errors.Join(err, diagnose.Remove(tidying, nc, execution)); err != nil {
+	if err := errors.Join(err, diagnose.Remove(cleanupCtx, nc, execution)); err != nil {
 		return err
 	}
 	return a.show(m, func() { m.report(a) })
 }
 
-func (m *measured) report(a *app) {
-	g := newGrid("", "MEDIAN", "99 %", "MOST")
+func (m *benchResult) report(a *app) {
+	g := newGrid("", "MEDIAN", "P99", "MAX")
 	for _, row := range []struct {
 		name string
 		l    latency
-	}{{"one at a time: stored after", m.StoredMs}, {"one at a time: handled after", m.HandledMs}} {
+	}{{"latency until stored", m.StoredMs}, {"latency until handled", m.HandledMs}} {
 		g.row(row.name, msText(row.l.Median), msText(row.l.P99), msText(row.l.Max))
 	}
 	g.write(a.stdout)
-	a.sayf("%.0f messages/s published, stored (%s) and handled: %d of %d bytes in %.1f s over %s",
+	a.printf("%.0f messages/s published, stored (%s) and handled: %d of %d bytes in %.1f s over %s",
 		m.PerSecond, m.Durability, m.Messages, m.SizeBytes, m.Seconds, plural(int64(m.Routes), "route", "routes"))
 }
 
@@ -87,17 +87,17 @@ func msText(ms float64) string { return fmt.Sprintf("%.2f ms", ms) }
 
 // bench is a running measurement.
 type bench struct {
-	c         *client.Client
-	execution string
-	routes    []client.Destination
-	body      []byte
-	handled   atomic.Int64
-	arrived   chan time.Time // of messages that go alone
-	alone     atomic.Bool
+	c                *client.Client
+	execution        string
+	routes           []client.Destination
+	body             []byte
+	handled          atomic.Int64
+	arrived          chan time.Time // arrival times during the latency phase
+	measuringLatency atomic.Bool
 }
 
-func (c *benchCmd) measure(a *app, execution string) (m *measured, err error) {
-	cl, err := a.client(client.Name("waybill-bench"), client.DrainWindow(time.Second))
+func (c *benchCmd) measure(a *app, execution string) (m *benchResult, err error) {
+	cl, err := a.client(client.Name("waybill-bench"), client.DrainTimeout(time.Second))
 	if err != nil {
 		return nil, err
 	}
@@ -108,20 +108,20 @@ func (c *benchCmd) measure(a *app, execution string) (m *measured, err error) {
 			return nil, err
 		}
 	}
-	m = &measured{SizeBytes: c.Size, Routes: c.Routes}
-	if err := b.latencies(a.ctx, c.Time/4, m); err != nil {
+	m = &benchResult{SizeBytes: c.Size, Routes: c.Routes}
+	if err := b.latencies(a.ctx, c.Duration/4, m); err != nil {
 		return nil, err
 	}
-	return m, b.throughput(a.ctx, c.Time-c.Time/4, m)
+	return m, b.throughput(a.ctx, c.Duration-c.Duration/4, m)
 }
 
 func (b *bench) work(ctx context.Context, route string) error {
 	b.routes = append(b.routes, client.Queue(b.execution, route))
 	_, err := b.c.Work(ctx, b.execution, route, func(context.Context, *client.Delivery) error {
-		if b.alone.Load() {
+		if b.measuringLatency.Load() {
 			select {
 			case b.arrived <- time.Now():
-			default: // nobody waits for it any more
+			default: // the latency phase has stopped waiting
 			}
 		}
 		b.handled.Add(1)
@@ -130,17 +130,17 @@ func (b *bench) work(ctx context.Context, route string) error {
 	return err
 }
 
-// latencies sends one message at a time.
-func (b *bench) latencies(ctx context.Context, within time.Duration, m *measured) error {
-	b.alone.Store(true)
-	defer b.alone.Store(false)
+// latencies measures latency by publishing one message at a time.
+func (b *bench) latencies(ctx context.Context, within time.Duration, m *benchResult) error {
+	b.measuringLatency.Store(true)
+	defer b.measuringLatency.Store(false)
 	var stored, handled []float64
 	end := time.Now().Add(within)
-	patient, cancel := context.WithDeadline(ctx, end.Add(benchPatience))
+	limitedCtx, cancel := context.WithDeadline(ctx, end.Add(benchTimeout))
 	defer cancel()
 	for time.Now().Before(end) {
 		began := time.Now()
-		receipt, err := b.c.Publish(patient, b.routes[len(stored)%len(b.routes)], b.body)
+		receipt, err := b.c.Publish(limitedCtx, b.routes[len(stored)%len(b.routes)], b.body)
 		if err != nil {
 			return err
 		}
@@ -150,11 +150,11 @@ func (b *bench) latencies(ctx context.Context, within time.Duration, m *measured
 			handled = append(handled, sinceMs(began, at))
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-time.After(benchPatience):
-			return protocol.Errorf(protocol.CodeTimeout, "a message was stored and in %v not handled", benchPatience)
+		case <-time.After(benchTimeout):
+			return protocol.Errorf(protocol.CodeTimeout, "a message was stored but not handled within %v", benchTimeout)
 		}
 	}
-	m.Alone, m.StoredMs, m.HandledMs = len(stored), latencyOf(stored), latencyOf(handled)
+	m.LatencySamples, m.StoredMs, m.HandledMs = len(stored), latencyOf(stored), latencyOf(handled)
 	return nil
 }
 
@@ -165,23 +165,23 @@ func latencyOf(ms []float64) latency {
 	return latency{Median: ms[len(ms)/2], P99: ms[len(ms)*99/100], Max: ms[len(ms)-1]}
 }
 
-// throughput publishes as fast as it is stored, and counts what is handled.
-func (b *bench) throughput(ctx context.Context, within time.Duration, m *measured) error {
+// throughput publishes as fast as possible and measures the time until all messages are handled.
+func (b *bench) throughput(ctx context.Context, within time.Duration, m *benchResult) error {
 	began, before := time.Now(), b.handled.Load()
 	end := began.Add(within)
-	patient, cancel := context.WithDeadline(ctx, end.Add(benchPatience))
+	limitedCtx, cancel := context.WithDeadline(ctx, end.Add(benchTimeout))
 	defer cancel()
 	var publishing sync.WaitGroup
-	errs := make([]error, benchPublisher)
-	published := make([]int64, benchPublisher)
-	for i := range benchPublisher {
+	errs := make([]error, benchPublishers)
+	published := make([]int64, benchPublishers)
+	for i := range benchPublishers {
 		publishing.Go(func() {
-			for n := i; time.Now().Before(end) && errs[i] == nil; n += benchPublisher {
+			for n := i; time.Now().Before(end) && errs[i] == nil; n += benchPublishers {
 				batch := make([]client.Message, benchBatch)
 				for k := range batch {
 					batch[k] = client.Message{To: b.routes[(n+k)%len(b.routes)], Data: b.body}
 				}
-				_, errs[i] = b.c.PublishMany(patient, batch)
+				_, errs[i] = b.c.PublishMany(limitedCtx, batch)
 				published[i] += benchBatch
 			}
 		})
@@ -201,13 +201,13 @@ func (b *bench) throughput(ctx context.Context, within time.Duration, m *measure
 	return nil
 }
 
-// await returns when so many messages were handled.
+// await waits until n messages have been handled.
 func (b *bench) await(ctx context.Context, n int64) error {
-	ctx, cancel := context.WithTimeout(ctx, benchPatience)
+	ctx, cancel := context.WithTimeout(ctx, benchTimeout)
 	defer cancel()
 	for b.handled.Load() < n {
-		if !mesh.Pause(ctx, time.Millisecond) {
-			return protocol.Errorf(protocol.CodeTimeout, "%d messages were stored and in %v not handled", n-b.handled.Load(), askTimeout)
+		if !mesh.Sleep(ctx, time.Millisecond) {
+			return protocol.Errorf(protocol.CodeTimeout, "%d messages were stored but not handled within %v", n-b.handled.Load(), requestTimeout)
 		}
 	}
 	return nil

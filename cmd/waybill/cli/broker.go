@@ -15,20 +15,20 @@ import (
 )
 
 type brokerCmd struct {
-	Ls           brokerLsCmd           `cmd:"" help:"List the brokers that messages are on: their states, what they hold, and what is routed to them."`
-	Drain        brokerDrainCmd        `cmd:"" help:"Have a broker of the configuration take nothing new; what it holds is worked off."`
-	Retire       brokerRetireCmd       `cmd:"" help:"Use a drained broker no more. It must be empty."`
-	Capabilities brokerCapabilitiesCmd `cmd:"" help:"What each broker can do with a message, without a mesh. What one cannot is refused, with UNSUPPORTED."`
+	Ls           brokerLsCmd           `cmd:"" help:"List brokers with their state, message counts and routes."`
+	Drain        brokerDrainCmd        `cmd:"" help:"Stop sending new messages to a broker while its backlog is delivered."`
+	Retire       brokerRetireCmd       `cmd:"" help:"Stop using a drained broker, which must be empty."`
+	Capabilities brokerCapabilitiesCmd `cmd:"" help:"List the features that each broker supports."`
 }
 
-// countTime is how long it may take to look at what brokers hold.
-const countTime = 30 * time.Second
+// brokerCountTimeout limits the time spent counting the messages on brokers.
+const brokerCountTimeout = 30 * time.Second
 
 type brokerLsCmd struct {
-	watching
+	watchFlags
 }
 
-func (c *brokerLsCmd) Run(a *app) error { return c.watching.run(a, c.list) }
+func (c *brokerLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (*brokerLsCmd) list(a *app) error {
 	all, err := brokers(a, true)
@@ -36,32 +36,32 @@ func (*brokerLsCmd) list(a *app) error {
 		return err
 	}
 	return a.show(all, func() {
-		g := newGrid("BROKER", "KIND", "STATE", "READY", "WAITING", "IN FLIGHT", "DEAD", "ROUTES", "AWAY", "AT")
+		g := newGrid("BROKER", "KIND", "STATE", "READY", "DELAYED", "IN FLIGHT", "DEAD", "ROUTES", "UNAVAILABLE", "ADDRESS")
 		for i := range all {
 			b := &all[i]
-			ready, waiting, inFlight, dead := any("-"), any("-"), any("-"), any("-")
+			ready, delayed, inFlight, dead := any("-"), any("-"), any("-"), any("-")
 			if b.Counted {
-				ready, waiting, inFlight, dead = b.Ready, b.Waiting, b.InFlight, b.Dead
+				ready, delayed, inFlight, dead = b.Ready, b.Delayed, b.InFlight, b.Dead
 			}
-			g.row(b.Name, b.Kind, stateOf(b), ready, waiting, inFlight, dead, orDash(few(b.Routes)), awaySince(b), orDash(b.Place))
+			g.row(b.Name, b.Kind, stateOf(b), ready, delayed, inFlight, dead, orDash(abbreviateList(b.Routes)), unavailableSince(b), orDash(b.Address))
 		}
 		g.write(a.stdout)
 		for i := range all {
-			if all[i].Away != "" {
-				a.sayf("%s: %s", all[i].Name, printable(all[i].Away))
+			if all[i].UnavailableReason != "" {
+				a.printf("%s: %s", all[i].Name, printable(all[i].UnavailableReason))
 			}
 			if all[i].Missing > 0 {
-				a.sayf("%s: retirement is blocked by %s (see `waybill reconcile`)", all[i].Name, plural(all[i].Missing, "missing message", "missing messages"))
+				a.printf("%s: retirement is blocked by %s (see `waybill reconcile`)", all[i].Name, plural(all[i].Missing, "missing message", "missing messages"))
 			}
 			for _, text := range all[i].Warnings {
-				a.sayf("warning: %s: %s", all[i].Name, printable(text))
+				a.printf("warning: %s: %s", all[i].Name, printable(text))
 			}
 		}
 	})
 }
 
 func brokers(a *app, count bool) ([]protocol.BrokerInfo, error) {
-	return operatedWithin(a, countTime, func(ctx context.Context, nc *nats.Conn) ([]protocol.BrokerInfo, error) {
+	return withConnTimeout(a, brokerCountTimeout, func(ctx context.Context, nc *nats.Conn) ([]protocol.BrokerInfo, error) {
 		return admin.Brokers(ctx, nc, count)
 	})
 }
@@ -73,9 +73,9 @@ func stateOf(b *protocol.BrokerInfo) string {
 	return string(b.State)
 }
 
-func awaySince(b *protocol.BrokerInfo) string {
+func unavailableSince(b *protocol.BrokerInfo) string {
 	switch {
-	case b.Away == "":
+	case b.UnavailableReason == "":
 		return "-"
 	case b.Since.IsZero():
 		return "yes"
@@ -91,7 +91,7 @@ func orDash(text string) string {
 }
 
 type brokerDrainCmd struct {
-	Broker string `arg:"" help:"Its name in the configuration."`
+	Broker string `arg:"" help:"Broker name in the configuration."`
 }
 
 func (c *brokerDrainCmd) Run(a *app) error {
@@ -99,8 +99,8 @@ func (c *brokerDrainCmd) Run(a *app) error {
 }
 
 type brokerRetireCmd struct {
-	Broker string `arg:"" help:"Its name, as broker ls has it."`
-	Force  bool   `help:"Leave behind what it holds, also if it cannot be looked at."`
+	Broker string `arg:"" help:"Broker name, as listed by broker ls."`
+	Force  bool   `help:"Abandon the messages on the broker, even if it is unavailable."`
 }
 
 func (c *brokerRetireCmd) Run(a *app) error {
@@ -111,25 +111,25 @@ func (c *brokerRetireCmd) Run(a *app) error {
 	return changeBroker(a, c.Broker, protocol.BrokerRetired, abandon)
 }
 
-// changeBroker edits the state of a broker. One that the configuration does not name
-// any more can be abandoned.
+// changeBroker sets a broker's state in the configuration. A broker that has been replaced in the
+// configuration can only be abandoned.
 func changeBroker(a *app, name string, state protocol.BrokerState, abandon []string) error {
 	all, err := brokers(a, false)
 	if err != nil {
 		return err
 	}
 	i := slices.IndexFunc(all, func(b protocol.BrokerInfo) bool { return b.Name == name })
-	edit := protocol.ConfigEdit{Change: json.RawMessage("{}"), Abandon: abandon, By: whoAmI()}
+	edit := protocol.ConfigEdit{Change: json.RawMessage("{}"), Abandon: abandon, Actor: configActorName()}
 	switch {
 	case i < 0:
-		return protocol.Errorf(protocol.CodeNotFound, "no broker is called %.64q\n  next: %s lists those there are", name, command(a.flags.NATS, "broker ls"))
+		return protocol.Errorf(protocol.CodeNotFound, "unknown broker %.64q\n  next: list brokers with %s", name, command(a.flags.NATS, "broker ls"))
 	case !all[i].Replaced && name == all[i].Kind:
-		return protocol.Errorf(protocol.CodeInvalidArgs, "%s is the adapter: another one in its place (waybill config apply) has it worked off and retired", name)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "%s is the default adapter: to drain and retire it, configure another adapter with waybill config apply", name)
 	case all[i].Replaced && abandon == nil:
-		return protocol.Errorf(protocol.CodeConflict, "%s was replaced: it is worked off already, and retired when it is empty; --force retires it now", name)
+		return protocol.Errorf(protocol.CodeConflict, "%s was replaced and is already draining; it is retired when empty, or immediately with --force", name)
 	case all[i].Replaced:
 	case state == protocol.BrokerDraining && len(all[i].Routes) > 0:
-		return protocol.Errorf(protocol.CodeConflict, "routes lead to %s, which is to take nothing new: %s\n  next: have them lead elsewhere, or take them out, with waybill config apply", name, few(all[i].Routes))
+		return protocol.Errorf(protocol.CodeConflict, "cannot drain %s while routes point to it: %s\n  next: change or remove these routes with waybill config apply", name, abbreviateList(all[i].Routes))
 	default:
 		if edit.Change, err = json.Marshal(map[string]any{"brokers": map[string]any{name: map[string]any{"state": state}}}); err != nil {
 			return err
@@ -143,21 +143,21 @@ func changeBroker(a *app, name string, state protocol.BrokerState, abandon []str
 		for _, text := range edited.Warnings {
 			a.hintf("%s", text)
 		}
-		a.sayf("%s is %s, as revision %d", name, state, edited.Revision)
+		a.printf("%s is %s (revision %d)", name, state, edited.Revision)
 	})
 }
 
 type brokerCapabilitiesCmd struct {
-	Broker string `arg:"" optional:"" help:"One broker; default all."`
+	Broker string `arg:"" optional:"" help:"Broker to show. Default all."`
 }
 
 func (c *brokerCapabilitiesCmd) Run(a *app) error {
-	brokers, err := c.chosen()
+	brokers, err := c.selectBrokers()
 	if err != nil {
 		return err
 	}
 	return a.show(brokers, func() {
-		g := newGrid("BROKER", "CAPABILITY", "VALUE", "MEANS")
+		g := newGrid("BROKER", "CAPABILITY", "VALUE", "DESCRIPTION")
 		for _, b := range brokers {
 			for _, capability := range b.Capabilities {
 				g.row(b.Name, capability.Name, capability.Value, capability.Text)
@@ -167,7 +167,7 @@ func (c *brokerCapabilitiesCmd) Run(a *app) error {
 	})
 }
 
-func (c *brokerCapabilitiesCmd) chosen() ([]router.KnownBroker, error) {
+func (c *brokerCapabilitiesCmd) selectBrokers() ([]router.KnownBroker, error) {
 	known := router.KnownBrokers()
 	if c.Broker == "" {
 		return known, nil
@@ -179,5 +179,5 @@ func (c *brokerCapabilitiesCmd) chosen() ([]router.KnownBroker, error) {
 		}
 		names = append(names, b.Name)
 	}
-	return nil, protocol.Errorf(protocol.CodeNotFound, "this build has no broker %.64q: it has %s", c.Broker, strings.Join(names, ", "))
+	return nil, protocol.Errorf(protocol.CodeNotFound, "unknown broker %.64q: this build supports %s", c.Broker, strings.Join(names, ", "))
 }

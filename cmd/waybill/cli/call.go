@@ -7,9 +7,9 @@ import (
 
 type callCmd struct {
 	Function  string        `arg:"" help:"Function id, such as text::upper."`
-	Input     string        `arg:"" optional:"" help:"The function's input; - reads it from stdin. Default empty."`
+	Input     string        `arg:"" optional:"" help:"Function input; - reads it from stdin. Default empty."`
 	Namespace string        `default:"default" help:"Namespace of the function."`
-	Timeout   time.Duration `default:"30s" help:"How long to wait for the answer."`
+	Timeout   time.Duration `default:"30s" help:"Maximum time to wait for the result. Default 30s."`
 }
 
 func (c *callCmd) Run(a *app) error {
@@ -21,32 +21,32 @@ func (c *callCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	defer cl.Close(context.WithoutCancel(a.ctx)) //nolint:errcheck // everything is answered
+	defer cl.Close(context.WithoutCancel(a.ctx)) //nolint:errcheck // no request is pending
 	ctx, cancel := context.WithTimeout(a.ctx, c.Timeout)
 	defer cancel()
 	output, err := cl.Call(ctx, c.Namespace, c.Function, input)
 	if err != nil {
 		return err
 	}
-	return a.show(c.returned(output), func() {
+	return a.show(c.result(output), func() {
 		_, _ = a.stdout.Write(output)
 		if isTerminal(a.stdout) {
-			a.sayf("")
+			a.printf("")
 		}
 	})
 }
 
-// returned is a function's output as JSON: as text if it is text, else in
+// callResult is the JSON form of a function's output. Output that is not valid UTF-8 is encoded in
 // base64.
-type returned struct {
+type callResult struct {
 	Namespace string  `json:"namespace"`
 	Function  string  `json:"function"`
 	Output    *string `json:"output,omitempty"`
 	Base64    []byte  `json:"output_base64,omitempty"`
 }
 
-func (c *callCmd) returned(output []byte) returned {
-	r := returned{Namespace: c.Namespace, Function: c.Function}
+func (c *callCmd) result(output []byte) callResult {
+	r := callResult{Namespace: c.Namespace, Function: c.Function}
 	r.Output, r.Base64 = textOrBytes(output)
 	return r
 }

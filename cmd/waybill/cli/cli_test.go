@@ -22,8 +22,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 )
 
-// guard ends what hangs.
-const guard = 3 * time.Minute
+// pollTimeout limits how long a script waits for a condition.
+const pollTimeout = 3 * time.Minute
 
 func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){
@@ -31,8 +31,8 @@ func TestMain(m *testing.M) {
 	})
 }
 
-// TestCommands runs testdata/*.txtar, each against a mesh of its own.
-func TestCommands(t *testing.T) {
+// TestCLI_Scripts runs each testdata/*.txtar script against its own mesh.
+func TestCLI_Scripts(t *testing.T) {
 	testscript.Run(t, testscript.Params{
 		Dir:   "testdata",
 		Setup: startMesh,
@@ -53,14 +53,13 @@ func startMesh(env *testscript.Env) error {
 			panic(err)
 		}
 	})
-	env.Setenv("GORACE", "atexit_sleep_ms=0") // else each command waits for a second before it ends
+	env.Setenv("GORACE", "atexit_sleep_ms=0") // otherwise each command sleeps for a second at exit
 	env.Setenv("WAYBILL_NATS", m.NATS())
 	env.Setenv("HTTP", m.HTTP())
 	return nil
 }
 
-// until PATTERN COMMAND… runs the command again and again until its output
-// matches.
+// until PATTERN COMMAND… repeats the command until its output matches.
 func until(ts *testscript.TestScript, _ bool, args []string) {
 	if len(args) < 2 {
 		ts.Fatalf("usage: until PATTERN COMMAND...")
@@ -72,18 +71,18 @@ func until(ts *testscript.TestScript, _ bool, args []string) {
 	})
 }
 
-// gone FILE returns when the process whose id is in the file has ended.
+// gone FILE waits until the process whose id is in FILE has exited.
 func gone(ts *testscript.TestScript, _ bool, args []string) {
 	pid, err := strconv.Atoi(strings.TrimSpace(ts.ReadFile(args[0])))
 	ts.Check(err)
-	poll(ts, "the process has ended", func() bool {
+	poll(ts, "the process has exited", func() bool {
 		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 		return errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) || err == nil && strings.Contains(string(status), "State:\tZ")
 	})
 }
 
-// get FILE PATH reads the path from the HTTP address in the output of waybill
-// up, into stdout.
+// get FILE PATH writes the HTTP response for PATH to stdout. FILE holds the output of waybill up,
+// which contains the address.
 func get(ts *testscript.TestScript, _ bool, args []string) {
 	address := regexp.MustCompile(`HTTP (http://[0-9.:]+)`).FindStringSubmatch(ts.ReadFile(args[0]))[1]
 	answer, err := http.Get(address + args[1])
@@ -108,7 +107,7 @@ func isJSON(ts *testscript.TestScript, _ bool, args []string) {
 	}
 }
 
-// serve serves a function that returns what it is given.
+// serve FUNCTION… registers functions that echo their input.
 func serve(ts *testscript.TestScript, _ bool, args []string) {
 	c, err := client.Connect(context.Background(), ts.Getenv("WAYBILL_NATS"))
 	ts.Check(err)
@@ -120,7 +119,7 @@ func serve(ts *testscript.TestScript, _ bool, args []string) {
 }
 
 func poll(ts *testscript.TestScript, what string, there func() bool) {
-	deadline := time.NewTimer(guard)
+	deadline := time.NewTimer(pollTimeout)
 	defer deadline.Stop()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
@@ -128,7 +127,7 @@ func poll(ts *testscript.TestScript, what string, there func() bool) {
 		select {
 		case <-tick.C:
 		case <-deadline.C:
-			ts.Fatalf("waited in vain until %s", what)
+			ts.Fatalf("timed out waiting until %s", what)
 		}
 	}
 }

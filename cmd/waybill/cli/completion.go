@@ -6,11 +6,11 @@ import (
 )
 
 type completionCmd struct {
-	Shell string `arg:"" enum:"bash,zsh,fish" help:"bash, zsh or fish."`
+	Shell string `arg:"" enum:"bash,zsh,fish" help:"Shell: bash, zsh or fish."`
 }
 
-// Shells ask the program itself for what can follow: they run it with the line
-// so far in COMP_LINE.
+// completions holds the completion script for each shell. The scripts run this program with the
+// partial command line in COMP_LINE.
 var completions = map[string]string{
 	"bash": "complete -o default -o bashdefault -C %[1]q waybill\n",
 	"zsh": `autoload -U +X bashcompinit && bashcompinit
@@ -29,7 +29,7 @@ complete -f -c waybill -a "(__complete_waybill)"
 func (c *completionCmd) Run(a *app) error {
 	program, err := os.Executable()
 	if err != nil {
-		return fmt.Errorf("the path of this program is not known: %w", err)
+		return fmt.Errorf("failed to find the path of this executable: %w", err)
 	}
 	_, err = fmt.Fprintf(a.stdout, completions[c.Shell], program)
 	return err

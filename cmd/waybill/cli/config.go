@@ -22,33 +22,33 @@ import (
 )
 
 type configCmd struct {
-	Data string `help:"Directory of a mesh that is stopped, whose configuration it is then; default: that of the mesh that runs." placeholder:"DIR" type:"path"`
+	Data string `help:"Data directory of a stopped mesh to operate on. Default: use the running mesh." placeholder:"DIR" type:"path"`
 
-	Check    configCheckCmd    `cmd:"" help:"Look whether a configuration file is right, without a mesh."`
-	Show     configShowCmd     `cmd:"" help:"Print the mesh's configuration, as YAML."`
-	Diff     configDiffCmd     `cmd:"" help:"Print what applying a file would change; exit 1 if anything."`
-	Apply    configApplyCmd    `cmd:"" help:"Change the mesh's configuration to what a file says; what it does not name stays."`
-	History  configHistoryCmd  `cmd:"" help:"List the last changes of the configuration: when, by whom, and what."`
-	Rollback configRollbackCmd `cmd:"" help:"Make the configuration what it was at a revision."`
-	Schema   configSchemaCmd   `cmd:"" help:"Print the JSON schema of configuration files, for editors."`
+	Check    configCheckCmd    `cmd:"" help:"Validate a configuration file."`
+	Show     configShowCmd     `cmd:"" help:"Print the mesh configuration as YAML."`
+	Diff     configDiffCmd     `cmd:"" help:"Show the changes that applying a file would make."`
+	Apply    configApplyCmd    `cmd:"" help:"Apply a configuration file, keeping the keys that it omits."`
+	History  configHistoryCmd  `cmd:"" help:"List recent configuration revisions."`
+	Rollback configRollbackCmd `cmd:"" help:"Restore the configuration of an earlier revision."`
+	Schema   configSchemaCmd   `cmd:"" help:"Print the JSON schema of configuration files."`
 }
 
-// atRest runs a command while the registry of a mesh that is stopped answers it, or
-// as it is if there is no directory of one.
-func (a *app) atRest(dir string, run func() error) error {
+// withStoppedMesh calls run against a temporary registry started on the data directory dir. If dir
+// is empty, it just calls run.
+func (a *app) withStoppedMesh(dir string, run func() error) error {
 	if dir == "" {
 		return run()
 	}
 	m, err := up.StartConfiguration(a.ctx, up.Options{Data: dir, Listen: "127.0.0.1:0", Version: a.version, Logger: a.log(slog.LevelWarn)})
 	if err != nil {
-		return started(a, "up", err)
+		return startupError(a, "up", err)
 	}
-	a.flags.NATS, a.rests = m.NATS(), true
+	a.flags.NATS, a.offline = m.NATS(), true
 	return errors.Join(run(), m.Stop(context.Background()))
 }
 
 type configFile struct {
-	File string `arg:"" help:"YAML file; - is stdin."`
+	File string `arg:"" help:"YAML file; - reads it from stdin."`
 }
 
 func (c configFile) text(a *app) (name string, text []byte, err error) {
@@ -58,27 +58,27 @@ func (c configFile) text(a *app) (name string, text []byte, err error) {
 	}
 	text, err = os.ReadFile(c.File)
 	if err != nil {
-		err = protocol.Errorf(protocol.CodeInvalidArgs, "the configuration cannot be read: %v", err)
+		err = protocol.Errorf(protocol.CodeInvalidArgs, "failed to read the configuration: %v", err)
 	}
 	return c.File, text, err
 }
 
-// readChange reads a file that changes the keys it names. What it says may be right
-// only beside what is stored.
+// readChange reads a file of configuration changes. A file that is not valid alone is validated
+// together with the stored configuration, unless replace is set.
 func (c configFile) readChange(a *app, replace bool) (*config.File, error) {
 	name, text, err := c.text(a)
 	if err != nil {
 		return nil, err
 	}
 	keys := up.Keys(new(up.Options))
-	file, wrong := config.Parse(name, text, keys)
-	if wrong == nil || replace {
-		return file, wrong
+	file, parseErr := config.Parse(name, text, keys)
+	if parseErr == nil || replace {
+		return file, parseErr
 	}
-	if file, err = config.ParseForm(name, text, keys); err != nil {
+	if file, err = config.ParsePartial(name, text, keys); err != nil {
 		return file, err
 	}
-	stored, err := ask[protocol.StoredConfig](a, protocol.SubjectConfig, protocol.ConfigRequest{})
+	stored, err := request[protocol.StoredConfig](a, protocol.SubjectConfig, protocol.ConfigRequest{})
 	if err != nil {
 		return nil, err
 	}
@@ -92,29 +92,29 @@ func (c configFile) readChange(a *app, replace bool) (*config.File, error) {
 type configCheckCmd struct {
 	configFile
 
-	Part bool `help:"It names some keys of a configuration that has others too, for apply: only their form is looked at."`
+	Partial bool `help:"Treat the file as a partial configuration and validate only its format."`
 }
 
-// read reads the file; keys of the process itself are checked too.
+// read parses and validates the file, including the process settings.
 func (c *configCheckCmd) read(a *app) (*config.File, error) {
 	name, text, err := c.text(a)
 	if err != nil {
 		return nil, err
 	}
 	keys := up.Keys(new(up.Options))
-	part, wrong := config.ParseForm(name, text, keys)
-	if wrong != nil || c.Part {
-		return part, wrong
+	part, parseErr := config.ParsePartial(name, text, keys)
+	if parseErr != nil || c.Partial {
+		return part, parseErr
 	}
 	file, err := config.Parse(name, text, keys)
 	if err != nil {
-		err = protocol.Errorf(protocol.CodeInvalidArgs, "%s\n  next: if a mesh has the rest, --part looks at the form alone, and %s at what comes of both",
+		err = protocol.Errorf(protocol.CodeInvalidArgs, "%s\n  next: for a partial configuration, validate only the format with --partial, or the merged result with %s",
 			protocol.AsError(err).Message, command(a.flags.NATS, "config diff "+c.File))
 	}
 	return file, err
 }
 
-// configChecked is what a file sets, for machines.
+// configChecked is the JSON output of config check.
 type configChecked struct {
 	Set      json.RawMessage `json:"set"`
 	Warnings []string        `json:"warnings"`
@@ -127,19 +127,19 @@ func (c *configCheckCmd) Run(a *app) error {
 	}
 	return a.show(configChecked{Set: config.Redacted(file.Document.JSON()), Warnings: append([]string{}, file.Warnings...)}, func() {
 		for _, text := range file.Warnings {
-			a.sayf("%s", text)
+			a.printf("%s", text)
 		}
-		a.sayf("%s is right", c.File)
+		a.printf("%s is valid", c.File)
 	})
 }
 
 type configShowCmd struct {
-	Revision uint64 `help:"As it was at that revision; config history lists them." placeholder:"N"`
-	Set      bool   `help:"Only what was set, without the defaults."`
+	Revision uint64 `help:"Show this revision instead of the current one (see config history)." placeholder:"N"`
+	Set      bool   `help:"Show only explicitly set keys, without defaults."`
 }
 
 func (c *configShowCmd) Run(a *app) error {
-	stored, err := ask[protocol.StoredConfig](a, protocol.SubjectConfig, protocol.ConfigRequest{Revision: c.Revision})
+	stored, err := request[protocol.StoredConfig](a, protocol.SubjectConfig, protocol.ConfigRequest{Revision: c.Revision})
 	if err != nil {
 		return err
 	}
@@ -156,11 +156,11 @@ func (c *configShowCmd) Run(a *app) error {
 		return err
 	}
 	if stored.Revision > 0 {
-		a.sayf("# revision %d, %s by %s", stored.Revision, stored.At.Local().Format(time.DateTime), madeBy(&stored.ConfigRevision))
+		a.printf("# revision %d, %s by %s", stored.Revision, stored.At.Local().Format(time.DateTime), revisionAuthor(&stored.ConfigRevision))
 	} else {
-		a.sayf("# nothing was configured: these are the defaults")
+		a.printf("# no stored configuration; showing the defaults")
 	}
-	a.sayf("%s", strings.TrimSuffix(text, "\n"))
+	a.printf("%s", strings.TrimSuffix(text, "\n"))
 	return nil
 }
 
@@ -178,7 +178,7 @@ func redactConfig(stored *protocol.StoredConfig) {
 	stored.Set = config.Redacted(stored.Set)
 }
 
-// yamlOf is a document of the wire as YAML.
+// yamlOf formats value as YAML, using its JSON field names.
 func yamlOf(value any) (string, error) {
 	data, err := json.Marshal(value)
 	if err != nil {
@@ -200,7 +200,7 @@ func yamlOf(value any) (string, error) {
 type configDiffCmd struct {
 	configFile
 
-	Replace bool `help:"As apply --replace."`
+	Replace bool `help:"Show the changes of apply --replace."`
 }
 
 func (c *configDiffCmd) Run(a *app) error {
@@ -213,9 +213,9 @@ func (c *configDiffCmd) Run(a *app) error {
 		return err
 	}
 	if err := a.show(edited, func() {
-		sayDifferences(a, edited.Differences)
+		printDifferences(a, edited.Differences)
 		if len(edited.Differences) == 0 {
-			a.sayf("the configuration is as %s says", c.File)
+			a.printf("the configuration matches %s", c.File)
 		}
 	}); err != nil {
 		return err
@@ -229,9 +229,9 @@ func (c *configDiffCmd) Run(a *app) error {
 type configApplyCmd struct {
 	configFile
 
-	Replace bool    `help:"What the file does not name goes back to its default, and queues it does not name are removed."`
-	Purge   bool    `help:"Let queues that are removed lose the jobs they have."`
-	Expect  *uint64 `help:"Only if the configuration is still at this revision." placeholder:"REVISION"`
+	Replace    bool    `help:"Reset omitted keys to their defaults and remove omitted queues."`
+	Purge      bool    `help:"Discard the jobs of removed queues."`
+	IfRevision *uint64 `help:"Apply only if the configuration is still at this revision." placeholder:"REVISION"`
 }
 
 func (c *configApplyCmd) Run(a *app) error {
@@ -239,44 +239,44 @@ func (c *configApplyCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	edited, err := editConfig(a, protocol.ConfigEdit{Change: file.Document.JSON(), Replace: c.Replace, Purge: c.Purge, Expect: c.Expect, By: whoAmI()})
+	edited, err := editConfig(a, protocol.ConfigEdit{Change: file.Document.JSON(), Replace: c.Replace, Purge: c.Purge, IfRevision: c.IfRevision, Actor: configActorName()})
 	if err != nil {
 		return err
 	}
-	if len(file.Own) > 0 {
-		a.hintf("%s belong to the process that runs the mesh: they count when it starts", strings.Join(file.Own, ", "))
+	if len(file.ProcessKeys) > 0 {
+		a.hintf("process settings take effect only at startup: %s", strings.Join(file.ProcessKeys, ", "))
 	}
-	return sayEdited(a, edited, "the configuration is as "+c.File+" says already")
+	return printEdited(a, edited, "the configuration already matches "+c.File)
 }
 
-func editConfig(a *app, e protocol.ConfigEdit) (protocol.ConfigEdited, error) {
-	edited, err := ask[protocol.ConfigEdited](a, protocol.SubjectConfigEdit, e)
+func editConfig(a *app, e protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
+	edited, err := request[protocol.ConfigEditReply](a, protocol.SubjectConfigEdit, e)
 	for i := range edited.Differences {
 		config.RedactDifference(&edited.Differences[i])
 	}
 	return edited, err
 }
 
-func sayEdited(a *app, edited protocol.ConfigEdited, unchanged string) error {
+func printEdited(a *app, edited protocol.ConfigEditReply, unchanged string) error {
 	return a.show(edited, func() {
 		for _, text := range edited.Warnings {
 			a.hintf("%s", text)
 		}
-		sayDifferences(a, edited.Differences)
+		printDifferences(a, edited.Differences)
 		if len(edited.Differences) == 0 {
-			a.sayf("%s", unchanged)
+			a.printf("%s", unchanged)
 			return
 		}
-		if a.rests {
-			a.sayf("done, as revision %d; the mesh works so when it starts", edited.Revision)
+		if a.offline {
+			a.printf("saved as revision %d; it takes effect when the mesh starts", edited.Revision)
 			return
 		}
-		a.sayf("done, as revision %d; the whole mesh works so", edited.Revision)
+		a.printf("applied as revision %d on all services", edited.Revision)
 	})
 }
 
-// whoAmI is who uses the command, for the history.
-func whoAmI() string {
+// configActorName returns user@host, which identifies the operator in the configuration history.
+func configActorName() string {
 	name := os.Getenv("USER")
 	if u, err := user.Current(); err == nil {
 		name = u.Username
@@ -286,16 +286,16 @@ func whoAmI() string {
 		host = "?"
 	}
 	who := cmp.Or(name, "?") + "@" + host
-	return who[:min(len(who), protocol.MaxConfigBy)]
+	return who[:min(len(who), protocol.MaxConfigActor)]
 }
 
 type configHistoryCmd struct {
-	Limit int  `default:"20" help:"At most so many, the newest. Default 20." placeholder:"N"`
-	Diff  bool `help:"Print what each changed, as config diff does."`
+	Limit int  `default:"20" help:"Maximum number of recent revisions to list. Default 20." placeholder:"N"`
+	Diff  bool `help:"Show the changes of each revision."`
 }
 
 func (c *configHistoryCmd) Run(a *app) error {
-	h, err := ask[protocol.ConfigHistory](a, protocol.SubjectConfigHistory, protocol.ConfigHistoryRequest{Limit: c.Limit})
+	h, err := request[protocol.ConfigHistory](a, protocol.SubjectConfigHistory, protocol.ConfigHistoryRequest{Limit: c.Limit})
 	if err != nil {
 		return err
 	}
@@ -306,67 +306,67 @@ func (c *configHistoryCmd) Run(a *app) error {
 	}
 	return a.show(h, func() {
 		if len(h.Revisions) == 0 {
-			a.sayf("nothing was configured yet")
+			a.printf("no configuration revisions yet")
 			return
 		}
 		if c.Diff {
-			sayRevisions(a, h.Revisions)
+			printRevisions(a, h.Revisions)
 			return
 		}
 		g := newGrid("REVISION", "WHEN", "BY", "CHANGED")
 		for i := range h.Revisions {
 			r := &h.Revisions[i]
-			g.row(strconv.FormatUint(r.Revision, 10), r.At.Local().Format(time.DateTime), madeBy(r), changed(r))
+			g.row(strconv.FormatUint(r.Revision, 10), r.At.Local().Format(time.DateTime), revisionAuthor(r), changeSummary(r))
 		}
 		g.write(a.stdout)
 	})
 }
 
-// sayRevisions says of each revision what it changed.
-func sayRevisions(a *app, all []protocol.ConfigRevision) {
+// printRevisions prints the changes of each revision.
+func printRevisions(a *app, all []protocol.ConfigRevision) {
 	for i := range all {
 		r := &all[i]
 		back := ""
 		if r.Restores > 0 {
-			back = fmt.Sprintf(", back to %d", r.Restores)
+			back = fmt.Sprintf(", rollback to %d", r.Restores)
 		}
 		if i > 0 {
-			a.sayf("")
+			a.printf("")
 		}
-		a.sayf("# revision %d, %s by %s%s", r.Revision, r.At.Local().Format(time.DateTime), madeBy(r), back)
-		sayDifferences(a, r.Differences)
+		a.printf("# revision %d, %s by %s%s", r.Revision, r.At.Local().Format(time.DateTime), revisionAuthor(r), back)
+		printDifferences(a, r.Differences)
 	}
 }
 
-func madeBy(r *protocol.ConfigRevision) string { return cmp.Or(r.By, "an earlier version") }
+func revisionAuthor(r *protocol.ConfigRevision) string { return cmp.Or(r.Actor, "an earlier version") }
 
-// changed is what a revision changed, in one line.
-func changed(r *protocol.ConfigRevision) string {
+// changeSummary lists the keys that a revision changed on one line.
+func changeSummary(r *protocol.ConfigRevision) string {
 	keys := make([]string, len(r.Differences))
 	for i, d := range r.Differences {
 		keys[i] = d.Key
 	}
-	text := few(keys)
+	text := abbreviateList(keys)
 	if r.Restores > 0 {
-		text = fmt.Sprintf("back to %d: %s", r.Restores, text)
+		text = fmt.Sprintf("rollback to %d: %s", r.Restores, text)
 	}
 	return text
 }
 
 type configRollbackCmd struct {
-	Revision uint64 `arg:"" help:"Revision, as config history lists them."`
-	Purge    bool   `help:"Let queues that were not defined then lose the jobs they have."`
+	Revision uint64 `arg:"" help:"Revision to restore (see config history)."`
+	Purge    bool   `help:"Discard the jobs of queues that the restored revision does not define."`
 }
 
 func (c *configRollbackCmd) Run(a *app) error {
-	edited, err := editConfig(a, protocol.ConfigEdit{Restore: c.Revision, Purge: c.Purge, By: whoAmI()})
+	edited, err := editConfig(a, protocol.ConfigEdit{Restore: c.Revision, Purge: c.Purge, Actor: configActorName()})
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
-		return protocol.Errorf(protocol.CodeNotFound, "%s\n  next: %s lists those there are", protocol.AsError(err).Message, command(a.flags.NATS, "config history"))
+		return protocol.Errorf(protocol.CodeNotFound, "%s\n  next: list revisions with %s", protocol.AsError(err).Message, command(a.flags.NATS, "config history"))
 	}
 	if err != nil {
 		return err
 	}
-	return sayEdited(a, edited, fmt.Sprintf("the configuration is as it was at revision %d already", c.Revision))
+	return printEdited(a, edited, fmt.Sprintf("the configuration already matches revision %d", c.Revision))
 }
 
 type configSchemaCmd struct{}

@@ -15,16 +15,15 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// demoTimeout is a guard: the demo takes seconds.
+// demoTimeout prevents a hang. The demo normally takes a few seconds.
 const demoTimeout = 2 * time.Minute
 
 type demoCmd struct {
-	Dirs []string `arg:"" optional:"" name:"dir" help:"Directories with Go sources, one execution each. Default two of the Go toolchain's own."`
-	Once bool     `help:"End after the report instead of serving until Ctrl-C."`
+	Dirs []string `arg:"" optional:"" name:"dir" help:"Directories with Go source files, one per execution. Default: two directories of the Go toolchain."`
+	Once bool     `help:"Exit after the report instead of running until Ctrl-C."`
 }
 
-// Run starts a mesh on a fresh directory and free ports, and sends the
-// directories through it.
+// Run starts a mesh in a temporary directory on free ports and runs the demo pipeline on it.
 func (c *demoCmd) Run(a *app) (err error) {
 	trees := c.Dirs
 	if len(trees) == 0 {
@@ -42,10 +41,10 @@ func (c *demoCmd) Run(a *app) (err error) {
 		Version: a.version, Logger: a.log(slog.LevelWarn),
 	})
 	if err != nil {
-		return started(a, "up", err)
+		return startupError(a, "up", err)
 	}
 	defer func() { err = errors.Join(err, m.Stop(context.Background())) }()
-	a.flags.NATS = m.NATS() // the commands it shows and asks are for this mesh
+	a.flags.NATS = m.NATS() // requests and printed commands must target this mesh
 	announce(a, m)
 	return c.send(a, m, trees, filepath.Join(dir, "store"))
 }
@@ -62,7 +61,7 @@ func (c *demoCmd) send(a *app, m *up.Mesh, trees []string, store string) (err er
 		return err
 	}
 	defer func() { err = errors.Join(err, run.Close(context.Background())) }()
-	a.sayf("\nfinding, parsing and storing the Go files of %d directories, each as an execution of its own …", len(trees))
+	a.printf("\nfinding, parsing and storing the Go files of %d directories, one execution each …", len(trees))
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(a.ctx, demoTimeout)
 	defer cancel()
@@ -70,15 +69,15 @@ func (c *demoCmd) send(a *app, m *up.Mesh, trees []string, store string) (err er
 	if err != nil {
 		return err
 	}
-	a.sayf("done in %v\n", time.Since(began).Round(10*time.Millisecond))
+	a.printf("done in %v\n", time.Since(began).Round(10*time.Millisecond))
 	if err := c.report(a, executions); err != nil || c.Once {
 		return err
 	}
 	return serve(a, m)
 }
 
-// report says what became of the messages; an error if it is not what the
-// direct walk foretold.
+// report prints the results. It returns errDiffers if they differ from the totals computed without
+// the mesh.
 func (c *demoCmd) report(a *app, executions []*demo.Execution) error {
 	letters, err := deadLetters(a, executions)
 	if err != nil {
@@ -87,34 +86,34 @@ func (c *demoCmd) report(a *app, executions []*demo.Execution) error {
 	if a.flags.JSON {
 		err = a.show(executions, nil)
 	} else {
-		totals(a, executions)
-		graves(a, letters)
+		printTotals(a, executions)
+		printDeadLetters(a, letters)
 	}
 	for _, e := range executions {
 		if !e.Agrees() {
-			return errors.Join(err, fmt.Errorf("%w: execution %s came to %+v, the walk to %+v", errDiffers, e.ID, e.Got, e.Want))
+			return errors.Join(err, fmt.Errorf("%w: execution %s: got %+v, want %+v", errDiffers, e.ID, e.Got, e.Want))
 		}
 	}
 	return err
 }
 
-func totals(a *app, executions []*demo.Execution) {
+func printTotals(a *app, executions []*demo.Execution) {
 	g := newGrid("EXECUTION", "PUBLISHED", "ACKNOWLEDGED", "RETRIED", "DEAD-LETTERED", "DIRECTORY")
 	for _, e := range executions {
 		g.row(e.ID, e.Got.Published, e.Got.Acknowledged, e.Got.Retried, e.Got.DeadLettered, e.Tree)
 	}
 	g.write(a.stdout)
-	a.sayf("")
+	a.printf("")
 	for _, e := range executions {
 		if e.Agrees() {
-			a.sayf("%s: a direct walk agrees: %d files stored with %d functions, and every number above", e.ID, e.Want.Files, e.Want.Functions)
+			a.printf("%s: totals match a direct walk: %d files stored with %d functions", e.ID, e.Want.Files, e.Want.Functions)
 		} else {
-			a.sayf("%s: DIFFERS from the direct walk, which foretold %+v", e.ID, e.Want)
+			a.printf("%s: totals DIFFER from a direct walk, which expects %+v", e.ID, e.Want)
 		}
 	}
 }
 
-// deadLetters are some dead letters of each execution.
+// deadLetters returns a few dead letters of each execution.
 func deadLetters(a *app, executions []*demo.Execution) ([]protocol.DeadLetter, error) {
 	var letters []protocol.DeadLetter
 	for _, e := range executions {
@@ -123,43 +122,43 @@ func deadLetters(a *app, executions []*demo.Execution) ([]protocol.DeadLetter, e
 			if err != nil {
 				return nil, err
 			}
-			page, err := ask[protocol.DeadPage](a, protocol.SubjectDeadList, protocol.DeadListRequest{Queue: name, Limit: 3})
+			page, err := request[protocol.DLQPage](a, protocol.SubjectDLQList, protocol.DLQListRequest{Queue: name, Limit: 3})
 			if err != nil {
 				return nil, err
 			}
-			letters = append(letters, page.Letters...)
+			letters = append(letters, page.DeadLetters...)
 		}
 	}
 	return letters, nil
 }
 
-func graves(a *app, letters []protocol.DeadLetter) {
+func printDeadLetters(a *app, letters []protocol.DeadLetter) {
 	if len(letters) == 0 {
 		return
 	}
-	a.sayf("\nsome of the dead letters; %s lists all", command(a.flags.NATS, "dlq ls"))
+	a.printf("\nsample dead letters (list all with %s):", command(a.flags.NATS, "dlq ls"))
 	g := newGrid("ID", "QUEUE", "ATTEMPTS", "REASON", "ERROR")
 	redrive := letters[0]
 	for _, l := range letters {
-		g.row(l.MessageID, l.Queue, l.Attempts, l.Reason, short(filepath.Base(l.Error), 60))
+		g.row(l.MessageID, l.Queue, l.Attempts, l.Reason, abbreviate(filepath.Base(l.Error), 60))
 		if l.Reason == protocol.ReasonFailed {
-			redrive = l // the store takes it at the second asking
+			redrive = l // the store accepts this message after a redrive
 		}
 	}
 	g.write(a.stdout)
-	a.sayf("\nsend one back, with all its tries anew:\n  %s", command(a.flags.NATS, "dlq redrive "+redrive.MessageID))
+	a.printf("\nredrive one with:\n  %s", command(a.flags.NATS, "dlq redrive "+redrive.MessageID))
 }
 
-// serve keeps the mesh and the demo's workers going.
+// serve keeps the mesh and the demo's workers running until Ctrl-C.
 func serve(a *app, m *up.Mesh) error {
-	a.sayf("\nstill serving, until Ctrl-C; look around from another terminal:")
+	a.printf("\nrunning until Ctrl-C; try these commands in another terminal:")
 	for _, rest := range []string{"queue ls", "subscription ls", "dlq ls", "stats"} {
-		a.sayf("  %s", command(a.flags.NATS, rest))
+		a.printf("  %s", command(a.flags.NATS, rest))
 	}
-	a.sayf("  curl %s/readyz\n  curl %s/metrics", m.HTTP(), m.HTTP())
+	a.printf("  curl %s/readyz\n  curl %s/metrics", m.HTTP(), m.HTTP())
 	select {
 	case <-a.ctx.Done():
-		a.hintf("stopping; a second signal ends it at once")
+		a.hintf("shutting down; send a second signal to exit immediately")
 		return nil
 	case <-m.Failed():
 		return m.Err()

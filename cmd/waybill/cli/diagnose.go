@@ -11,11 +11,11 @@ import (
 )
 
 type diagnoseCmd struct {
-	Timeout time.Duration `default:"25s" help:"How long it may try." placeholder:"TIME"`
+	Timeout time.Duration `default:"25s" help:"Maximum duration of the diagnosis. Default 25s." placeholder:"TIME"`
 }
 
-// errNotThrough makes diagnose exit with ExitFailure.
-var errNotThrough = errors.New("some messages do not get through")
+// errDiagnosisFailed makes diagnose exit with ExitFailure.
+var errDiagnosisFailed = errors.New("some test messages were not delivered")
 
 func (c *diagnoseCmd) Run(a *app) error {
 	nc, err := a.connect()
@@ -28,10 +28,10 @@ func (c *diagnoseCmd) Run(a *app) error {
 		Connect: func(context.Context) (*client.Client, error) { return a.client(client.Name("waybill-diagnosis")) },
 	})
 	if err != nil {
-		return a.unreachable(err)
+		return a.withServiceHint(err)
 	}
-	if err := a.show(report, func() { a.sayf("%s", report.Text()) }); err != nil || report.OK {
+	if err := a.show(report, func() { a.printf("%s", report.Text()) }); err != nil || report.OK {
 		return err
 	}
-	return errNotThrough
+	return errDiagnosisFailed
 }

@@ -18,22 +18,22 @@ import (
 )
 
 type dlqCmd struct {
-	Ls      dlqLsCmd      `cmd:"" help:"List dead letters, oldest first: of all queues, or of one."`
-	Show    dlqShowCmd    `cmd:"" help:"Show one dead letter, whole."`
-	Redrive dlqRedriveCmd `cmd:"" help:"Send dead letters back to their queues, with all their tries anew."`
-	Discard dlqDiscardCmd `cmd:"" help:"Remove dead letters for good."`
+	Ls      dlqLsCmd      `cmd:"" help:"List dead letters, oldest first."`
+	Show    dlqShowCmd    `cmd:"" help:"Show a dead letter with its headers, error and payload."`
+	Redrive dlqRedriveCmd `cmd:"" help:"Return dead letters to their queues and reset their attempt count."`
+	Discard dlqDiscardCmd `cmd:"" help:"Delete dead letters permanently."`
 }
 
 type dlqLsCmd struct {
-	Queue     string `arg:"" optional:"" help:"EXECUTION or EXECUTION/ROUTE; the NAME of a named queue, or of a topic for all that subscribe to it; TOPIC::observer:ID, TOPIC::@GROUP. Default all."`
+	Queue     string `arg:"" optional:"" help:"EXECUTION, EXECUTION/ROUTE, a named queue, a topic (all its subscribers), TOPIC::observer:ID or TOPIC::@GROUP. Default all."`
 	Execution string `help:"List only the dead letters of this execution." placeholder:"ID"`
-	Limit     int    `default:"50" help:"At most this many; 0 for all."`
-	Offset    int    `help:"After this many."`
+	Limit     int    `default:"50" help:"Maximum number of messages to list; 0 lists all. Default 50."`
+	Offset    int    `help:"Number of dead letters to skip."`
 
-	watching
+	watchFlags
 }
 
-func (c *dlqLsCmd) Run(a *app) error { return c.watching.run(a, c.list) }
+func (c *dlqLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (c *dlqLsCmd) list(a *app) error {
 	if err := checkLimit(c.Limit); err != nil {
@@ -43,10 +43,10 @@ func (c *dlqLsCmd) list(a *app) error {
 	if err != nil {
 		return err
 	}
-	page, err := operatedWithin(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.DeadPage, error) {
-		return admin.DeadLetters(ctx, nc, admin.Letters{Sources: sources, Offset: c.Offset, Limit: c.Limit})
+	page, err := withConnTimeout(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.DLQPage, error) {
+		return admin.DeadLetters(ctx, nc, admin.DeadLetterQuery{Sources: sources, Offset: c.Offset, Limit: c.Limit})
 	})
-	if err == nil && page.Total == 0 && len(page.Away) == 0 {
+	if err == nil && page.Total == 0 && len(page.UnavailableBrokers) == 0 {
 		err = checkExists(a, sources)
 	}
 	if err != nil {
@@ -62,55 +62,55 @@ func resolveSources(a *app, name, execution string) ([]admin.Source, error) {
 	case name != "" && execution != "":
 		return nil, errExecutionConflict
 	case execution != "":
-		return []admin.Source{{Execution: execution}}, checkOnly(execution)
+		return []admin.Source{{Execution: execution}}, checkExecutionFlag(execution)
 	case name == "":
 		return nil, nil
 	}
-	return operated(a, func(ctx context.Context, nc *nats.Conn) ([]admin.Source, error) {
+	return withConn(a, func(ctx context.Context, nc *nats.Conn) ([]admin.Source, error) {
 		return admin.Resolve(ctx, nc, name)
 	})
 }
 
-var errExecutionConflict = protocol.Errorf(protocol.CodeInvalidArgs, "--execution and something else: give one of them")
+var errExecutionConflict = protocol.Errorf(protocol.CodeInvalidArgs, "--execution cannot be combined with a queue, a message id or --all")
 
 // checkExists returns NOT_FOUND with suggestions if none of the sources exists.
 func checkExists(a *app, sources []admin.Source) error {
 	if len(sources) == 0 {
 		return nil
 	}
-	_, err := operated(a, func(ctx context.Context, nc *nats.Conn) (struct{}, error) {
+	_, err := withConn(a, func(ctx context.Context, nc *nats.Conn) (struct{}, error) {
 		return struct{}{}, admin.CheckExists(ctx, nc, sources...)
 	})
 	return err
 }
 
-// sayAway says which brokers were not asked.
-func sayAway(a *app, away []string) {
-	for _, why := range away {
-		a.sayf("not looked at: %s", printable(why))
+// printUnavailableBrokers prints the brokers that could not be queried.
+func printUnavailableBrokers(a *app, unavailable []string) {
+	for _, reason := range unavailable {
+		a.printf("not checked: %s", printable(reason))
 	}
 }
 
-func (c *dlqLsCmd) report(a *app, page *protocol.DeadPage) {
-	defer sayAway(a, page.Away)
-	if len(page.Letters) == 0 {
+func (c *dlqLsCmd) report(a *app, page *protocol.DLQPage) {
+	defer printUnavailableBrokers(a, page.UnavailableBrokers)
+	if len(page.DeadLetters) == 0 {
 		switch {
 		case page.Total > 0:
-			a.sayf("no dead letters after the first %d", page.Total)
-		case len(page.Away) == 0:
-			a.sayf("no dead letters")
+			a.printf("no dead letters after the first %d", page.Total)
+		case len(page.UnavailableBrokers) == 0:
+			a.printf("no dead letters")
 		}
 		return
 	}
 	g := newGrid("ID", "QUEUE", "ATTEMPTS", "REASON", "LAST FAILURE", "ERROR")
-	for _, l := range page.Letters {
-		g.row(l.MessageID, l.Queue, l.Attempts, l.Reason, ago(l.LastFailure), short(l.Error, 60))
+	for _, l := range page.DeadLetters {
+		g.row(l.MessageID, l.Queue, l.Attempts, l.Reason, ago(l.LastFailure), abbreviate(l.Error, 60))
 	}
 	g.write(a.stdout)
-	if shown := int64(c.Offset + len(page.Letters)); shown < page.Total {
-		a.hintf("%d of %d; the next: --offset %d", shown, page.Total, shown)
+	if shown := int64(c.Offset + len(page.DeadLetters)); shown < page.Total {
+		a.hintf("showing %d of %d; next page: --offset %d", shown, page.Total, shown)
 	}
-	a.hintf("look at one: %s; send it back: %s", command(a.flags.NATS, "dlq show ID"), command(a.flags.NATS, "dlq redrive ID"))
+	a.hintf("inspect: %s; redrive: %s", command(a.flags.NATS, "dlq show ID"), command(a.flags.NATS, "dlq redrive ID"))
 }
 
 type dlqShowCmd struct {
@@ -118,17 +118,17 @@ type dlqShowCmd struct {
 }
 
 func (c *dlqShowCmd) Run(a *app) error {
-	letter, err := ask[protocol.DeadLetter](a, protocol.SubjectDeadShow, protocol.DeadShowRequest{MessageID: c.ID})
+	deadLetter, err := request[protocol.DeadLetter](a, protocol.SubjectDLQShow, protocol.DLQShowRequest{MessageID: c.ID})
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
-		return protocol.Errorf(protocol.CodeNotFound, "%s is no dead letter (any more)\n  next: %s lists those there are", c.ID, command(a.flags.NATS, "dlq ls"))
+		return protocol.Errorf(protocol.CodeNotFound, "no dead letter with id %s\n  next: list dead letters with %s", c.ID, command(a.flags.NATS, "dlq ls"))
 	}
 	if err != nil {
 		return err
 	}
-	return a.show(letter, func() { describe(a, &letter) })
+	return a.show(deadLetter, func() { printDeadLetter(a, &deadLetter) })
 }
 
-func describe(a *app, l *protocol.DeadLetter) {
+func printDeadLetter(a *app, l *protocol.DeadLetter) {
 	for _, line := range [][2]string{
 		{"id", l.MessageID}, {"queue", l.Queue}, {"subscription", l.Source},
 		{"reason", string(l.Reason)}, {"attempts", strconv.FormatUint(uint64(l.Attempts), 10)}, {"redriven", strconv.FormatUint(uint64(l.Generation), 10)},
@@ -136,25 +136,25 @@ func describe(a *app, l *protocol.DeadLetter) {
 		{"first failure", l.FirstFailure.Format(time.RFC3339Nano)}, {"last failure", l.LastFailure.Format(time.RFC3339Nano)},
 		{"size", plural(int64(l.SizeBytes), "byte", "bytes")},
 	} {
-		a.sayf("%-14s %s", line[0], printable(line[1]))
+		a.printf("%-14s %s", line[0], printable(line[1]))
 	}
 	for _, name := range slices.Sorted(maps.Keys(l.Headers)) {
-		a.sayf("%-14s %s: %s", "header", printable(name), printable(strings.Join(l.Headers[name], ", ")))
+		a.printf("%-14s %s: %s", "header", printable(name), printable(strings.Join(l.Headers[name], ", ")))
 	}
-	a.sayf("error\n%s", indented(printable(l.Error)))
+	a.printf("error\n%s", indented(printable(l.Error)))
 	if l.Truncated {
-		a.sayf("payload, of which the first %d bytes are shown", len(l.Payload))
+		a.printf("payload (first %d bytes)", len(l.Payload))
 	} else {
-		a.sayf("payload")
+		a.printf("payload")
 	}
-	a.sayf("%s", indented(payloadText(l.Payload)))
+	a.printf("%s", indented(payloadText(l.Payload)))
 }
 
 func indented(s string) string {
 	return "  " + strings.ReplaceAll(strings.TrimRight(s, "\n"), "\n", "\n  ")
 }
 
-// payloadText is a payload as people can read it.
+// payloadText formats a payload for display, using base64 if it is not valid UTF-8.
 func payloadText(b []byte) string {
 	switch {
 	case len(b) == 0:
@@ -170,78 +170,78 @@ func payloadText(b []byte) string {
 	}
 }
 
-// target is what redrive and discard act on.
+// target holds the arguments that select the messages of a bulk operation.
 type target struct {
-	What string `arg:"" optional:"" name:"queue-or-id" help:"EXECUTION for all of its queues, EXECUTION/ROUTE for those of a queue, the NAME of a named queue or of a topic for those of all that subscribe to it, TOPIC::observer:ID or TOPIC::@GROUP, or a message id."`
-	All  bool   `help:"All of all queues."`
+	What string `arg:"" optional:"" name:"queue-or-id" help:"EXECUTION, EXECUTION/ROUTE, a named queue, a topic (all its subscribers), TOPIC::observer:ID, TOPIC::@GROUP or a message id."`
+	All  bool   `help:"Select the messages of all queues."`
 
-	Execution string `help:"All of this execution." placeholder:"ID"`
+	Execution string `help:"Select the messages of this execution." placeholder:"ID"`
 }
 
-// chosen is a target that was read: one of a message, sources and all.
-type chosen struct {
+// selection is a resolved target. Exactly one of its fields is set.
+type selection struct {
 	message string
 	sources []admin.Source
 	all     bool
 }
 
-func (t *target) choose(a *app) (chosen, error) {
+func (t *target) resolve(a *app) (selection, error) {
 	switch {
 	case t.Execution != "" && (t.All || t.What != ""):
-		return chosen{}, errExecutionConflict
+		return selection{}, errExecutionConflict
 	case t.All && t.What != "":
-		return chosen{}, protocol.Errorf(protocol.CodeInvalidArgs, "%q and --all: give one of them", t.What)
+		return selection{}, protocol.Errorf(protocol.CodeInvalidArgs, "%q cannot be combined with --all", t.What)
 	case t.All:
-		return chosen{all: true}, nil
+		return selection{all: true}, nil
 	case t.What == "" && t.Execution == "":
-		return chosen{}, protocol.Errorf(protocol.CodeInvalidArgs, "which? EXECUTION/ROUTE, a named queue, a topic, a message id, or --all")
+		return selection{}, protocol.Errorf(protocol.CodeInvalidArgs, "no messages selected: specify EXECUTION/ROUTE, a named queue, a topic, a message id, or --all")
 	}
 	if id, err := uuid.Parse(t.What); err == nil {
-		return chosen{message: id.String()}, nil
+		return selection{message: id.String()}, nil
 	}
 	sources, err := resolveSources(a, t.What, t.Execution)
 	if len(sources) > 1 && slices.Contains(sources, admin.Source{Execution: t.What}) {
-		return chosen{}, protocol.Errorf(protocol.CodeInvalidArgs,
+		return selection{}, protocol.Errorf(protocol.CodeInvalidArgs,
 			"%q is ambiguous and nothing was changed: use --execution %[1]s, /jobs/%[1]s or /topic/%[1]s", t.What)
 	}
-	return chosen{sources: sources}, err
+	return selection{sources: sources}, err
 }
 
-// none says how what was asked for was read, when there is nothing of it.
-func (c *chosen) none(nothing string) string {
+// describeEmpty appends a description of the selection to text, which reports an empty result.
+func (c *selection) describeEmpty(text string) string {
 	if c.message != "" {
-		return nothing + " with the message id " + c.message
+		return text + " with message id " + c.message
 	}
 	var of []string
 	for _, s := range c.sources {
 		switch {
 		case s.Execution != "":
-			of = append(of, "of the execution "+s.Execution)
+			of = append(of, "in execution "+s.Execution)
 		case s.Topic != "":
-			of = append(of, "of those who subscribe to the topic "+s.Topic)
+			of = append(of, "for subscribers of topic "+s.Topic)
 		default:
-			of = append(of, "of "+s.Queue)
+			of = append(of, "in "+s.Queue)
 		}
 	}
-	return strings.TrimSpace(nothing + " " + strings.Join(of, ", or "))
+	return strings.TrimSpace(text + " " + strings.Join(of, ", or "))
 }
 
-// notFound is the error of a message id that nothing is there of. A queue, a
-// topic or an execution without any is no error: there is just nothing to do.
-func notFound(nothing, next string) error {
-	return protocol.Errorf(protocol.CodeNotFound, "%s\n  next: %s lists what there is", nothing, next)
+// notFound returns the error for a message id that matches nothing. In contrast, an existing queue,
+// topic or execution without matching messages is not an error.
+func notFound(text, next string) error {
+	return protocol.Errorf(protocol.CodeNotFound, "%s\n  next: list them with %s", text, next)
 }
 
-// act redrives or discards and says how many.
-func (t *target) act(a *app, subject, done string) error {
-	of, err := t.choose(a)
+// apply redrives or discards the selected dead letters and prints their number.
+func (t *target) apply(a *app, subject, done string) error {
+	of, err := t.resolve(a)
 	if err != nil {
 		return err
 	}
-	var reply protocol.DeadActReply
-	err = a.during(done, of.dead(a), func() (err error) {
-		reply, err = operatedWithin(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.DeadActReply, error) {
-			return admin.ActOnLetters(ctx, nc, subject, of.sources, protocol.DeadActRequest{MessageID: of.message, All: of.all, By: whoAsks()})
+	var reply protocol.DLQOpReply
+	err = a.withProgress(done, of.deadLetterCounter(a), func() (err error) {
+		reply, err = withConnTimeout(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.DLQOpReply, error) {
+			return admin.ApplyDLQOp(ctx, nc, subject, of.sources, protocol.DLQOpRequest{MessageID: of.message, All: of.all, Actor: actorName()})
 		})
 		return err
 	})
@@ -253,27 +253,28 @@ func (t *target) act(a *app, subject, done string) error {
 	}
 	next := command(a.flags.NATS, "dlq ls")
 	if reply.Count+reply.Refused == 0 && of.message != "" {
-		return notFound(of.none("there are no dead letters"), next)
+		return notFound(of.describeEmpty("no dead letters"), next)
 	}
 	return a.show(reply, func() {
-		a.sayf("%s %s", done, plural(reply.Count, "dead letter", "dead letters"))
+		a.printf("%s %s", done, plural(reply.Count, "dead letter", "dead letters"))
 		if reply.Refused > 0 {
-			a.hintf("%s of executions that are closed, and stay", plural(reply.Refused, "dead letter is", "dead letters are"))
+			a.hintf("%s in closed executions and remained in the dead-letter queue", plural(reply.Refused, "dead letter is", "dead letters are"))
 		}
 		if reply.Count == 0 {
-			a.hintf("%s; see what there is: %s", of.none("there are no dead letters"), next)
+			a.hintf("%s; see %s", of.describeEmpty("no dead letters"), next)
 		}
 	})
 }
 
-// dead counts the dead letters that are acted on.
-func (c *chosen) dead(a *app) func(context.Context) (int64, error) {
+// deadLetterCounter returns a function that counts the selected dead letters, or nil if a single
+// message is selected.
+func (c *selection) deadLetterCounter(a *app) func(context.Context) (int64, error) {
 	if c.message != "" {
 		return nil
 	}
 	return func(context.Context) (int64, error) {
-		page, err := operated(a, func(ctx context.Context, nc *nats.Conn) (protocol.DeadPage, error) {
-			return admin.DeadLetters(ctx, nc, admin.Letters{Sources: c.sources, Limit: 1})
+		page, err := withConn(a, func(ctx context.Context, nc *nats.Conn) (protocol.DLQPage, error) {
+			return admin.DeadLetters(ctx, nc, admin.DeadLetterQuery{Sources: c.sources, Limit: 1})
 		})
 		return page.Total, err
 	}
@@ -281,8 +282,8 @@ func (c *chosen) dead(a *app) func(context.Context) (int64, error) {
 
 type dlqRedriveCmd struct{ target }
 
-func (c *dlqRedriveCmd) Run(a *app) error { return c.act(a, protocol.SubjectDeadRedrive, "redriven") }
+func (c *dlqRedriveCmd) Run(a *app) error { return c.apply(a, protocol.SubjectDLQRedrive, "redriven") }
 
 type dlqDiscardCmd struct{ target }
 
-func (c *dlqDiscardCmd) Run(a *app) error { return c.act(a, protocol.SubjectDeadDiscard, "discarded") }
+func (c *dlqDiscardCmd) Run(a *app) error { return c.apply(a, protocol.SubjectDLQDiscard, "discarded") }

@@ -6,8 +6,8 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// examples are what --help ends with, by command. Tests see that each command
-// has one, and that each is a command line.
+// examples holds the examples that --help shows for each command. A test checks that every command
+// has examples and that they parse.
 var examples = map[string]string{
 	"up":   "waybill up\nwaybill up --data /var/lib/waybill --listen 127.0.0.1:4222 --http 127.0.0.1:8000\nwaybill up --sync 2m",
 	"nats": "waybill nats --data /var/lib/waybill",
@@ -50,11 +50,11 @@ var examples = map[string]string{
 	"execution purge":  "waybill execution purge run-1",
 	"execution reopen": "waybill execution reopen run-1",
 
-	"retry ls":     "waybill retry ls\nwaybill retry ls run-1/parse",
-	"retry now":    "waybill retry now run-1/parse\nwaybill retry now --execution run-1",
-	"retry cancel": "waybill retry cancel 01a22903-c22f-72ef-812a-e20f3ee053c3",
+	"delayed ls":      "waybill delayed ls\nwaybill delayed ls run-1/parse",
+	"delayed release": "waybill delayed release run-1/parse\nwaybill delayed release --execution run-1",
+	"delayed cancel":  "waybill delayed cancel 01a22903-c22f-72ef-812a-e20f3ee053c3",
 
-	"config check":    "waybill config check waybill.yaml\nwaybill config check --part routes.yaml",
+	"config check":    "waybill config check waybill.yaml\nwaybill config check --partial routes.yaml",
 	"config show":     "waybill config show\nwaybill config show --set > waybill.yaml\nwaybill config show --data waybill-data",
 	"config diff":     "waybill config diff waybill.yaml",
 	"config apply":    "waybill config apply waybill.yaml\necho 'subscriber_retention_ms: 60000' | waybill config apply -",
@@ -64,28 +64,42 @@ var examples = map[string]string{
 
 	"stats":               "waybill stats\nwaybill stats --watch --interval 1s",
 	"reconcile":           "waybill reconcile\nwaybill reconcile --accept-loss --queue /queue/run-1/parse",
-	"why":                 "waybill why 01a22903-c22f-72ef-812a-e20f3ee053c3\nwaybill why 01a22903-c22f-72ef-812a-e20f3ee053c3 --json",
+	"history":             "waybill history 01a22903-c22f-72ef-812a-e20f3ee053c3\nwaybill history 01a22903-c22f-72ef-812a-e20f3ee053c3 --json",
 	"diagnose":            "waybill diagnose\nwaybill diagnose --json",
 	"broker ls":           "waybill broker ls\nwaybill broker ls --json",
 	"broker drain":        "waybill broker drain orders",
 	"broker retire":       "waybill broker retire orders\nwaybill broker retire orders --force",
 	"broker capabilities": "waybill broker capabilities\nwaybill broker capabilities builtin --json",
 
-	"bench":      "waybill bench\nwaybill bench --time 10s --size 1024",
+	"bench":      "waybill bench\nwaybill bench --duration 10s --size 1024",
 	"completion": "source <(waybill completion bash)\nwaybill completion fish > ~/.config/fish/completions/waybill.fish",
 	"version":    "waybill version --json",
 }
 
-// explain adds the examples to the commands' help.
-func explain(parser *kong.Kong) {
+// details holds the long help of the commands that need more than their summary line.
+var details = map[string]string{
+	"broker capabilities": "Does not need a running mesh. Using a feature that a broker lacks fails with UNSUPPORTED.",
+	"config check":        "Does not need a running mesh.",
+	"config diff":         "Exits with 1 if there are differences.",
+	"diagnose":            "Exits with 1 if a test message is not delivered.",
+	"enqueue":             "Returns when the job is stored.",
+	"filter test":         "Does not need a running mesh. Exits with 0 on a match, 1 on no match, and 2 if the filter is invalid.",
+	"queue define":        "Returns when the definition is in effect. An omitted option keeps its current value; the defaults apply to a new queue.",
+	"reconcile":           "Exits with 1 on a mismatch or missing messages, 4 if the check is incomplete, and 8 if it is inconclusive.",
+	"webhook rotate":      "Calls are signed with both the old and the new secret for one day.",
+}
+
+// addExamples sets each command's long help from details and examples.
+func addExamples(parser *kong.Kong) {
 	for _, command := range parser.Model.Leaves(true) {
+		command.Detail = details[pathOf(command)]
 		if text, ok := examples[pathOf(command)]; ok {
 			command.Detail = strings.TrimSpace(command.Detail + "\n\nExamples:\n\n  " + strings.ReplaceAll(text, "\n", "\n  "))
 		}
 	}
 }
 
-// pathOf is a command as it is typed, without its arguments: queue ls.
+// pathOf returns a command's name without its arguments, such as "queue ls".
 func pathOf(command *kong.Node) string {
 	if command.Parent == nil || command.Parent.Type == kong.ApplicationNode {
 		return command.Name

@@ -8,15 +8,14 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// Every command has examples, and each of those is a command line of it.
-func TestExamplesAreCommandLines(t *testing.T) {
+func TestExamples_ParseAndCoverEveryCommand(t *testing.T) {
 	missing := map[string]bool{}
 	for _, command := range newParser(t).Model.Leaves(true) {
 		missing[pathOf(command)] = true
 	}
 	for path, text := range examples {
 		if !missing[path] {
-			t.Errorf("there are examples of %q, and no such command", path)
+			t.Errorf("examples exist for unknown command %q", path)
 		}
 		delete(missing, path)
 		for line := range strings.Lines(text) {
@@ -27,7 +26,7 @@ func TestExamplesAreCommandLines(t *testing.T) {
 				continue
 			}
 			if got := pathOf(context.Selected()); got != path {
-				t.Errorf("%s is an example of %q, and runs %q", line, path, got)
+				t.Errorf("example %s: want command %q, got %q", line, path, got)
 			}
 		}
 	}
@@ -45,8 +44,8 @@ func newParser(t *testing.T) *kong.Kong {
 	return parser
 }
 
-// words are the arguments of waybill in a line for a shell, which is about the
-// command in it: what is before, and beyond its redirection, is left out.
+// words extracts the waybill arguments from a shell line, ignoring any text before the command and
+// any redirection.
 func words(line string) (args []string) {
 	_, line, _ = strings.Cut(strings.TrimSpace(line), "waybill ")
 	line, _, _ = strings.Cut(line, " > ")
@@ -61,7 +60,7 @@ func words(line string) (args []string) {
 	return args
 }
 
-func TestWords(t *testing.T) {
+func TestWords_SplitsShellLine(t *testing.T) {
 	for line, want := range map[string][]string{
 		`waybill pub topic t '{"a": 1}'`:               {"pub", "topic", "t", `{"a": 1}`},
 		"echo hello | waybill pub queue e r -":         {"pub", "queue", "e", "r", "-"},

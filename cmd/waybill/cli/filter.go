@@ -11,16 +11,16 @@ import (
 )
 
 type filterCmd struct {
-	Test filterTestCmd `cmd:"" help:"Evaluate a filter on a document, without a mesh. Exit codes: 0 it matches; 1 it does not; 2 the filter is refused, with its code."`
+	Test filterTestCmd `cmd:"" help:"Evaluate a filter against a document."`
 }
 
 type filterTestCmd struct {
-	Filter   string `required:"" help:"The filter: a file, JSON, or - for stdin." placeholder:"F"`
-	Document string `required:"" help:"The document, an object with the roots (input, …): a file, JSON, or - for stdin." placeholder:"D"`
-	Explain  bool   `help:"Say why, clause by clause."`
+	Filter   string `required:"" help:"Filter: a file name, inline JSON, or - for stdin." placeholder:"F"`
+	Document string `required:"" help:"JSON object with the roots (input, …): a file name, inline JSON, or - for stdin." placeholder:"D"`
+	Explain  bool   `help:"Show the result of each clause."`
 }
 
-// errNoMatch makes filter test exit with ExitFailure; it has said why.
+// errNoMatch makes a command exit with ExitFailure without printing an error.
 var errNoMatch = errors.New("the filter does not match")
 
 func (c *filterTestCmd) Run(a *app) error {
@@ -41,7 +41,7 @@ func (c *filterTestCmd) Run(a *app) error {
 	}
 	d := new(filter.Document).Roots(raw)
 	if !d.IsJSON() {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "--document is no JSON object; a message {…} is tested as {\"input\": {…}}")
+		return protocol.Errorf(protocol.CodeInvalidArgs, "--document is not a JSON object; to test a payload {…}, pass {\"input\": {…}}")
 	}
 	return c.report(a, f, d)
 }
@@ -55,10 +55,10 @@ func (c *filterTestCmd) report(a *app, f *filter.Filter, d *filter.Document) err
 		result.Reasons = f.Explain(d)
 	}
 	err := a.show(result, func() {
-		a.sayf("%s", map[bool]string{true: "match", false: "no match"}[result.Matches])
-		a.reasons(result.Reasons, "  ")
-		if c.Explain && f.Everything() {
-			a.sayf("  the empty filter matches everything")
+		a.printf("%s", map[bool]string{true: "match", false: "no match"}[result.Matches])
+		a.printReasons(result.Reasons, "  ")
+		if c.Explain && f.MatchesAll() {
+			a.printf("  the empty filter matches everything")
 		}
 	})
 	if err == nil && !result.Matches {
@@ -67,27 +67,27 @@ func (c *filterTestCmd) report(a *app, f *filter.Filter, d *filter.Document) err
 	return err
 }
 
-// reasons writes a tree, one line a clause.
-func (a *app) reasons(rs []filter.Reason, indent string) {
+// printReasons prints rs as a tree with one line per clause.
+func (a *app) printReasons(rs []filter.Reason, indent string) {
 	for _, r := range rs {
 		line := map[bool]string{true: "yes ", false: "no  "}[r.Matches] + indent + r.Clause
 		if r.Why != "" {
 			line += ": " + r.Why
 		}
-		a.sayf("%s", line)
-		a.reasons(r.Reasons, indent+"  ")
+		a.printf("%s", line)
+		a.printReasons(r.Reasons, indent+"  ")
 	}
 }
 
-// jsonArg is an argument that is JSON itself, the name of a file, or - for
-// stdin; code is what it is refused with if it is none of them.
+// jsonArg returns the JSON in arg, which is inline JSON, a file name, or - for stdin. If the file
+// cannot be read, the error has the given code.
 func jsonArg(a *app, name, arg string, code protocol.Code) ([]byte, error) {
 	if arg == "-" || json.Valid([]byte(arg)) || strings.HasPrefix(strings.TrimSpace(arg), "{") {
 		return payload(a, arg)
 	}
 	b, err := os.ReadFile(arg)
 	if err != nil {
-		return nil, protocol.Errorf(code, "%s is neither JSON nor a file that can be read: %v", name, err)
+		return nil, protocol.Errorf(code, "%s is neither JSON nor a readable file: %v", name, err)
 	}
 	return b, nil
 }

@@ -12,15 +12,15 @@ import (
 )
 
 type natsCmd struct {
-	Data       string     `default:"waybill-data" help:"Directory that holds everything; it belongs to one process." placeholder:"DIR" type:"path"`
-	Listen     string     `default:"127.0.0.1:4222" help:"Where NATS listens; port 0 takes a free one." placeholder:"HOST:PORT"`
-	Sync       string     `default:"always" help:"When what is answered is on disk: always (before), or the time between two fsyncs, such as 2m." placeholder:"always|DURATION"`
-	AcceptLoss bool       `help:"Start on a damaged store without what cannot be read."`
-	LogLevel   slog.Level `default:"warn" help:"Least level that is logged: debug, info, warn, error."`
+	Data       string     `default:"waybill-data" help:"Data directory; only one process can use it at a time. Default ./waybill-data." placeholder:"DIR" type:"path"`
+	Listen     string     `default:"127.0.0.1:4222" help:"NATS listen address; port 0 picks a free port. Default 127.0.0.1:4222." placeholder:"HOST:PORT"`
+	Sync       string     `default:"always" help:"Fsync policy: always (before each write is acknowledged) or an interval such as 2m. Default always." placeholder:"always|DURATION"`
+	AcceptLoss bool       `help:"Start even if the store is corrupt, dropping unreadable data."`
+	LogLevel   slog.Level `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
 }
 
-// natsStop is how long NATS may take to close its store.
-const natsStop = 30 * time.Second
+// natsStopTimeout limits how long NATS may take to close its store.
+const natsStopTimeout = 30 * time.Second
 
 func (c *natsCmd) Run(a *app) error {
 	sync, err := up.ParseSync(c.Sync)
@@ -33,22 +33,22 @@ func (c *natsCmd) Run(a *app) error {
 	}
 	s, err := natsserver.Start(a.ctx, natsserver.Options{
 		DataDir: c.Data, Host: host, Port: cmp.Or(port, -1),
-		SyncInterval: time.Duration(sync), AcceptLoss: c.AcceptLoss, WholeDisk: true, Logger: a.log(c.LogLevel),
+		SyncInterval: time.Duration(sync), AcceptLoss: c.AcceptLoss, UseWholeDisk: true, Logger: a.log(c.LogLevel),
 	})
 	if err != nil {
-		return started(a, "nats", err)
+		return startupError(a, "nats", err)
 	}
-	a.sayf("NATS is up: %s, data in %s", s.URL(), c.Data)
-	a.sayf("%s; now start the services: waybill-registry, waybill-retry, waybill-dlq, waybill-router and waybill-gateway, each with --nats %s", sync, s.URL())
+	a.printf("NATS is up: %s, data in %s", s.URL(), c.Data)
+	a.printf("%s; now start the services: waybill-registry, waybill-retry, waybill-dlq, waybill-router and waybill-gateway, each with --nats %s", sync, s.URL())
 	if err := s.Watch(a.ctx.Done()); err != nil {
 		return errors.Join(err, stopNATS(s))
 	}
-	a.hintf("stopping; a second signal ends it at once")
+	a.hintf("shutting down; send a second signal to exit immediately")
 	return stopNATS(s)
 }
 
 func stopNATS(s *natsserver.Server) error {
-	ctx, cancel := context.WithTimeout(context.Background(), natsStop)
+	ctx, cancel := context.WithTimeout(context.Background(), natsStopTimeout)
 	defer cancel()
 	return s.Stop(ctx)
 }

@@ -10,19 +10,19 @@ import (
 )
 
 type observerCmd struct {
-	Ls   observerLsCmd   `cmd:"" help:"List the observers and groups of topics: what they hold, who takes it, and since when nobody does."`
-	Show observerShowCmd `cmd:"" help:"Show one observer or group, whole."`
-	Rm   observerRmCmd   `cmd:"" help:"Remove observers and groups that nobody observes as any more, with all that they hold, dead letters included."`
+	Ls   observerLsCmd   `cmd:"" help:"List observers and consumer groups with their state and message counts."`
+	Show observerShowCmd `cmd:"" help:"Show the details of an observer or consumer group."`
+	Rm   observerRmCmd   `cmd:"" help:"Remove offline observers and consumer groups, including their messages and dead letters."`
 }
 
 type observerLsCmd struct {
-	Topic   string `arg:"" optional:"" help:"Only this topic's."`
-	Orphans bool   `help:"Only those that nobody observes as."`
+	Topic   string `arg:"" optional:"" help:"Limit the listing to this topic."`
+	Orphans bool   `help:"List only observers without a connected worker."`
 
-	watching
+	watchFlags
 }
 
-func (c *observerLsCmd) Run(a *app) error { return c.watching.run(a, c.list) }
+func (c *observerLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (c *observerLsCmd) list(a *app) error {
 	observers, err := observers(a, protocol.ObserversRequest{Topic: c.Topic, Orphans: c.Orphans})
@@ -31,29 +31,29 @@ func (c *observerLsCmd) list(a *app) error {
 	}
 	return a.show(observers, func() {
 		if len(observers) == 0 {
-			a.sayf("no observers; %s makes one", command(a.flags.NATS, "observe TOPIC --id ID"))
+			a.printf("no observers; create one with %s", command(a.flags.NATS, "observe TOPIC --id ID"))
 			return
 		}
-		g := newGrid("QUEUE", "STATE", "READY", "IN FLIGHT", "WAITING", "DEAD", "MISSED", "RETENTION", "MEMBERS", "NOBODY SINCE", "LAST WORKER")
+		g := newGrid("QUEUE", "STATE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "MISSED", "RETENTION", "MEMBERS", "OFFLINE SINCE", "LAST WORKER")
 		for i := range observers {
 			o := &observers[i]
-			ready, waiting, dead := counts(&o.QueueInfo)
-			g.row(o.Queue, o.State, ready, o.InFlight, waiting, dead, o.Counters[protocol.CountMissed], cmp.Or(o.Retention, "-"),
+			ready, delayed, dead := counts(&o.QueueInfo)
+			g.row(o.Queue, o.State, ready, o.InFlight, delayed, dead, o.Counters[protocol.CountMissed], cmp.Or(o.Retention, "-"),
 				len(o.Members), ago(o.DetachedAt), lastWorker(o))
 		}
 		g.write(a.stdout)
-		sayUnknown(a, observers, func(o *protocol.ObserverInfo) string { return o.Unknown })
+		printPartialReasons(a, observers, func(o *protocol.ObserverInfo) string { return o.PartialReason })
 		for i := range observers {
-			sayUnmet(a, observers[i].Members)
+			printUnsupported(a, observers[i].Members)
 		}
 	})
 }
 
-// observers are all pages of a list.
+// observers fetches all pages of the observer list.
 func observers(a *app, q protocol.ObserversRequest) ([]protocol.ObserverInfo, error) {
 	all := []protocol.ObserverInfo{}
 	for {
-		page, err := ask[protocol.ObserversPage](a, protocol.SubjectObservers, q)
+		page, err := request[protocol.ObserversPage](a, protocol.SubjectObservers, q)
 		if err != nil {
 			return nil, err
 		}
@@ -86,72 +86,72 @@ func (c *observerShowCmd) Run(a *app) error {
 		return err
 	}
 	if len(found) == 0 {
-		return protocol.Errorf(protocol.CodeNotFound, "there is no observer or group with the queue %s\n  next: %s lists those there are", c.Queue, command(a.flags.NATS, "observer ls"))
+		return protocol.Errorf(protocol.CodeNotFound, "no observer or consumer group has the queue %s\n  next: list observers with %s", c.Queue, command(a.flags.NATS, "observer ls"))
 	}
 	o := &found[0]
 	return a.show(o, func() { reportObserver(a, o) })
 }
 
 func reportObserver(a *app, o *protocol.ObserverInfo) {
-	ready, waiting, dead := counts(&o.QueueInfo)
+	ready, delayed, dead := counts(&o.QueueInfo)
 	lines := [][2]string{
 		{"queue", o.Queue}, {"topic", o.Topic}, {"state", string(o.State)},
-		{"holds", fmt.Sprintf("%v ready, %d in flight, %v waiting, %v dead", ready, o.InFlight, waiting, dead)},
+		{"messages", fmt.Sprintf("%v ready, %d in flight, %v delayed, %v dead", ready, o.InFlight, delayed, dead)},
 		{"retention", string(cmp.Or(o.Retention, "-"))}, {"missed", strconv.FormatUint(o.Counters[protocol.CountMissed], 10)},
 	}
-	if o.Unknown != "" {
-		lines = append(lines, [2]string{unknown, o.Unknown})
+	if o.PartialReason != "" {
+		lines = append(lines, [2]string{unknown, o.PartialReason})
 	}
 	if !o.DetachedAt.IsZero() {
-		receives := "receives the topic no more, and keeps what it holds"
+		receives := "no longer receives the topic; stored messages are kept"
 		if o.Receiving {
 			receives = "receives the topic until it is removed"
 		}
-		if !o.ReceivesUntil.IsZero() {
-			receives = "receives the topic until " + o.ReceivesUntil.Format(time.RFC3339)
+		if !o.RetainedUntil.IsZero() {
+			receives = "receives the topic until " + o.RetainedUntil.Format(time.RFC3339)
 		}
-		lines = append(lines, [2]string{"nobody since", ago(o.DetachedAt)}, [2]string{"it", receives})
+		lines = append(lines, [2]string{"offline since", ago(o.DetachedAt)}, [2]string{"status", receives})
 	}
 	if owner := o.Owner; owner != nil {
-		whose := lastWorker(o)
-		if !owner.KeptUntil.IsZero() {
-			whose += ", for whom it is kept until " + owner.KeptUntil.Format(time.RFC3339)
+		ownerText := lastWorker(o)
+		if !owner.ReservedUntil.IsZero() {
+			ownerText += ", reserved until " + owner.ReservedUntil.Format(time.RFC3339)
 		}
-		lines = append(lines, [2]string{"id is of", whose})
+		lines = append(lines, [2]string{"id owner", ownerText})
 	}
 	for i := range o.Members {
 		m := &o.Members[i]
-		text := fmt.Sprintf("%s of %s (%s), %d at once", m.ID, printable(m.WorkerName), m.Namespace, m.Concurrency)
+		text := fmt.Sprintf("%s of %s (%s), concurrency %d", m.ID, printable(m.WorkerName), m.Namespace, m.Concurrency)
 		if m.Target != nil {
-			text += ", for the function " + m.Target.ID + " of " + m.Target.Namespace
+			text += ", calls function " + m.Target.ID + " in namespace " + m.Target.Namespace
 		}
 		if m.Inactive {
 			text += ": " + string(protocol.CodeObserverNotActive)
 		}
 		lines = append(lines, [2]string{"member", text})
-		if m.Effective != nil && m.Effective.Unmet != "" {
-			lines = append(lines, [2]string{"unmet", m.Effective.Unmet})
+		if m.Effective != nil && m.Effective.Unsupported != "" {
+			lines = append(lines, [2]string{"unsupported", m.Effective.Unsupported})
 		}
 	}
 	for _, line := range lines {
-		a.sayf("%-13s %s", line[0], line[1])
+		a.printf("%-13s %s", line[0], line[1])
 	}
 }
 
 type observerRmCmd struct {
 	Queues  []string `arg:"" optional:"" name:"queue" help:"TOPIC::observer:ID or TOPIC::@GROUP, one or more."`
-	Orphans bool     `help:"All that nobody observes as, and that receive their topics no more."`
-	Topic   string   `help:"With --orphans, only this topic's." placeholder:"TOPIC"`
+	Orphans bool     `help:"Remove all observers that have no worker and no longer receive their topic."`
+	Topic   string   `help:"With --orphans, remove only the observers of this topic." placeholder:"TOPIC"`
 }
 
 func (c *observerRmCmd) Run(a *app) error {
-	queues, err := c.named(a)
+	queues, err := c.selectQueues(a)
 	if err != nil {
 		return err
 	}
-	all := []protocol.ObserverRemoved{}
+	all := []protocol.ObserverRemoveReply{}
 	for _, queue := range queues {
-		removed, err := ask[protocol.ObserverRemoved](a, protocol.SubjectObserverRemove, protocol.ObserverRemoveRequest{Queue: queue})
+		removed, err := request[protocol.ObserverRemoveReply](a, protocol.SubjectObserverRemove, protocol.ObserverRemoveRequest{Queue: queue})
 		if err != nil {
 			return err
 		}
@@ -159,18 +159,18 @@ func (c *observerRmCmd) Run(a *app) error {
 	}
 	return a.show(all, func() {
 		if len(all) == 0 {
-			a.sayf("nothing to remove")
+			a.printf("nothing to remove")
 		}
 		for _, r := range all {
-			a.sayf("removed %s, with %s and %s", r.Queue, plural(r.Discarded, "message", "messages"), plural(r.DeadLetters, "dead letter", "dead letters"))
+			a.printf("removed %s with %s and %s", r.Queue, plural(r.Discarded, "message", "messages"), plural(r.DeadLetters, "dead letter", "dead letters"))
 		}
 	})
 }
 
-// named are the queues to remove.
-func (c *observerRmCmd) named(a *app) ([]string, error) {
+// selectQueues returns the queues to remove.
+func (c *observerRmCmd) selectQueues(a *app) ([]string, error) {
 	if c.Orphans == (len(c.Queues) > 0) || c.Topic != "" && !c.Orphans {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "name the queues to remove, or all orphans with --orphans [--topic TOPIC]")
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "specify either the queues to remove or --orphans [--topic TOPIC]")
 	}
 	if !c.Orphans {
 		return c.Queues, nil

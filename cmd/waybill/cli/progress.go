@@ -11,16 +11,16 @@ import (
 )
 
 const (
-	// longTimeout bounds work on very many messages.
+	// longTimeout limits bulk operations.
 	longTimeout = 10 * time.Minute
-	// progressAfter is how long work goes on before its progress is shown.
+	// progressAfter is how long an operation runs before its progress bar appears.
 	progressAfter = 500 * time.Millisecond
 	progressEvery = 250 * time.Millisecond
 )
 
-// during does long work, and shows beside it how much of it is left, on a
-// terminal alone. left asks that; nil for work that is not long.
-func (a *app) during(doing string, left func(ctx context.Context) (int64, error), do func() error) error {
+// withProgress calls do and shows a progress bar if stderr is a terminal and --json is not set.
+// left returns the number of remaining items; if it is nil, no bar is shown.
+func (a *app) withProgress(activity string, left func(ctx context.Context) (int64, error), do func() error) error {
 	if left == nil || !isTerminal(a.stderr) || a.flags.JSON {
 		return do()
 	}
@@ -30,19 +30,19 @@ func (a *app) during(doing string, left func(ctx context.Context) (int64, error)
 	}
 	ctx, done := context.WithCancel(a.ctx)
 	var showing sync.WaitGroup
-	showing.Go(func() { a.showProgress(ctx, doing, total, left) })
+	showing.Go(func() { a.showProgress(ctx, activity, total, left) })
 	err = do()
 	done()
 	showing.Wait()
 	return err
 }
 
-// showProgress shows it until ctx ends.
-func (a *app) showProgress(ctx context.Context, doing string, total int64, left func(ctx context.Context) (int64, error)) {
-	if !mesh.Pause(ctx, progressAfter) {
+// showProgress renders a progress bar until ctx is done.
+func (a *app) showProgress(ctx context.Context, activity string, total int64, left func(ctx context.Context) (int64, error)) {
+	if !mesh.Sleep(ctx, progressAfter) {
 		return
 	}
-	bar := &progress.Tracker{Message: doing, Total: total}
+	bar := &progress.Tracker{Message: activity, Total: total}
 	w := progress.NewWriter()
 	w.SetOutputWriter(a.stderr)
 	w.SetUpdateFrequency(progressEvery)
@@ -51,7 +51,7 @@ func (a *app) showProgress(ctx context.Context, doing string, total int64, left 
 	w.AppendTracker(bar)
 	var rendering sync.WaitGroup
 	rendering.Go(w.Render)
-	for mesh.Pause(ctx, progressEvery) {
+	for mesh.Sleep(ctx, progressEvery) {
 		if n, err := left(ctx); err == nil {
 			bar.SetValue(max(total-n, 0))
 		}

@@ -16,7 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 )
 
-// terminal is a new terminal, and what was written to it so far.
+// terminal opens a pseudo-terminal. written returns the output it has received so far.
 func terminal(t *testing.T) (tty *os.File, written func() string) {
 	t.Helper()
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
@@ -60,41 +60,40 @@ func terminal(t *testing.T) (tty *os.File, written func() string) {
 	}
 }
 
-// Long work shows on a terminal how far it is, and nowhere else.
-func TestProgressOfLongWork(t *testing.T) {
+func TestProgress_ShownOnTerminalWithoutJSON(t *testing.T) {
 	var remaining atomic.Int64
 	left := func(context.Context) (int64, error) { return remaining.Load(), nil }
 	for name, c := range map[string]struct {
 		flags globals
 		shows bool
-	}{"people": {globals{}, true}, "machines": {globals{JSON: true}, false}} {
+	}{"text": {globals{}, true}, "JSON": {globals{JSON: true}, false}} {
 		t.Run(name, func(t *testing.T) {
 			tty, written := terminal(t)
 			a := &app{ctx: t.Context(), stderr: tty, flags: &c.flags}
 			remaining.Store(200)
-			err := a.during("redriven", left, func() error {
+			err := a.withProgress("redriven", left, func() error {
 				remaining.Store(50)
 				guard, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 				defer cancel()
 				for c.shows && !strings.Contains(written(), "75.00%") {
-					if !mesh.Pause(guard, 10*time.Millisecond) {
-						t.Fatalf("the terminal shows %q", written())
+					if !mesh.Sleep(guard, 10*time.Millisecond) {
+						t.Fatalf("timed out; terminal output: %q", written())
 					}
 				}
 				return nil
 			})
 			if err != nil || c.shows != strings.Contains(written(), "redriven") {
-				t.Errorf("%v; the terminal shows %q", err, written())
+				t.Errorf("got error %v and terminal output %q", err, written())
 			}
 		})
 	}
 }
 
-func TestNoProgressElsewhere(t *testing.T) {
+func TestProgress_HiddenWithoutTerminal(t *testing.T) {
 	var out bytes.Buffer
 	a := &app{ctx: t.Context(), stderr: &out, flags: &globals{}}
-	asked := func(context.Context) (int64, error) { t.Error("it was asked what is left"); return 0, nil }
-	if err := a.during("redriven", asked, func() error { return nil }); err != nil || out.Len() > 0 {
+	path := func(context.Context) (int64, error) { t.Error("progress was polled without a terminal"); return 0, nil }
+	if err := a.withProgress("redriven", path, func() error { return nil }); err != nil || out.Len() > 0 {
 		t.Errorf("%v, %q", err, out.String())
 	}
 }

@@ -13,34 +13,34 @@ import (
 )
 
 type pubCmd struct {
-	Queue pubQueueCmd `cmd:"" help:"Publish to a route of an execution; returns when the message is stored."`
-	Topic pubTopicCmd `cmd:"" help:"Publish to a topic; returns when the message is stored for everybody who subscribes."`
+	Queue pubQueueCmd `cmd:"" help:"Publish to a route of an execution and wait until the message is stored."`
+	Topic pubTopicCmd `cmd:"" help:"Publish to a topic and wait until the message is stored for all subscribers."`
 }
 
-// publishing is what is published, wherever to.
-type publishing struct {
-	Payload string   `arg:"" optional:"" help:"The payload; - reads it from stdin. Default empty."`
-	Header  []string `short:"H" sep:"none" help:"A header, NAME=VALUE. May be repeated." placeholder:"NAME=VALUE"`
-	DedupID string   `name:"dedup-id" help:"A second publish with this id within two minutes has no effect." placeholder:"ID"`
+// publishFlags are the payload and options shared by the publishing commands.
+type publishFlags struct {
+	Payload string   `arg:"" optional:"" help:"Message payload; - reads it from stdin. Default empty."`
+	Header  []string `short:"H" sep:"none" help:"Add a header. May be repeated." placeholder:"NAME=VALUE"`
+	DedupID string   `name:"dedup-id" help:"Deduplication id. Another publish with the same id within two minutes is ignored." placeholder:"ID"`
 
 	pubOrder
 	pubSchedule
 }
 
-// pubOrder says what is published stands in what order.
+// pubOrder holds the flags that affect delivery order.
 type pubOrder struct {
-	Group    string `help:"The group of the message: a FIFO queue handles a group's messages in order, one at a time." placeholder:"GROUP"`
-	Priority uint8  `help:"The higher, the sooner it is handled, in a queue with priorities: 0 to 255." placeholder:"N"`
+	Group    string `help:"Message group. A FIFO queue delivers each group's messages in order, one at a time." placeholder:"GROUP"`
+	Priority uint8  `help:"Priority from 0 to 255. A priority queue delivers higher values first." placeholder:"N"`
 }
 
 func (o *pubOrder) options() []client.PublishOption {
-	return []client.PublishOption{client.InGroup(o.Group), client.Priority(o.Priority)}
+	return []client.PublishOption{client.MessageGroup(o.Group), client.Priority(o.Priority)}
 }
 
-// pubSchedule says when what is published is to be delivered.
+// pubSchedule holds the flags that delay delivery.
 type pubSchedule struct {
-	Delay time.Duration `help:"Deliver it this long after now, such as 5s or 2h." xor:"schedule" placeholder:"TIME"`
-	At    string        `help:"Deliver it at this time: RFC 3339 with its zone, such as 2026-03-04T05:06:07+01:00." xor:"schedule" placeholder:"TIME"`
+	Delay time.Duration `help:"Delay delivery by this duration, such as 5s or 2h." xor:"schedule" placeholder:"TIME"`
+	At    string        `help:"Deliver at this RFC 3339 time, such as 2026-03-04T05:06:07+01:00." xor:"schedule" placeholder:"TIME"`
 }
 
 func (s *pubSchedule) options() ([]client.PublishOption, error) {
@@ -49,12 +49,12 @@ func (s *pubSchedule) options() ([]client.PublishOption, error) {
 	}
 	at, err := time.Parse(time.RFC3339Nano, s.At)
 	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "--at is %q: it is a time with its zone, such as %s", s.At, time.Now().Add(time.Hour).Format(time.RFC3339))
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --at %q: must be an RFC 3339 time with a zone, such as %s", s.At, time.Now().Add(time.Hour).Format(time.RFC3339))
 	}
 	return []client.PublishOption{client.DeliverAt(at)}, nil
 }
 
-// due is when it is to be delivered; zero for at once.
+// due returns the scheduled delivery time, or zero for immediate delivery.
 func (s *pubSchedule) due() time.Time {
 	if s.Delay > 0 {
 		return time.Now().Add(s.Delay)
@@ -66,7 +66,7 @@ func (s *pubSchedule) due() time.Time {
 	return at
 }
 
-func (c *publishing) publish(a *app, to client.Destination, more ...client.PublishOption) (*client.Receipt, error) {
+func (c *publishFlags) publish(a *app, to client.Destination, more ...client.PublishOption) (*client.Receipt, error) {
 	data, err := payload(a, c.Payload)
 	if err != nil {
 		return nil, err
@@ -75,15 +75,15 @@ func (c *publishing) publish(a *app, to client.Destination, more ...client.Publi
 	if err != nil {
 		return nil, err
 	}
-	cl, err := a.client(client.Name("cli/" + whoAsks()))
+	cl, err := a.client(client.Name("cli/" + actorName()))
 	if err != nil {
 		return nil, err
 	}
-	defer cl.Close(context.WithoutCancel(a.ctx)) //nolint:errcheck // everything is answered
+	defer cl.Close(context.WithoutCancel(a.ctx)) //nolint:errcheck // no request is pending
 	return cl.Publish(a.ctx, to, data, append(opts, more...)...)
 }
 
-func (c *publishing) options() ([]client.PublishOption, error) {
+func (c *publishFlags) options() ([]client.PublishOption, error) {
 	opts, err := c.pubSchedule.options()
 	if err != nil {
 		return nil, err
@@ -94,18 +94,18 @@ func (c *publishing) options() ([]client.PublishOption, error) {
 	return append(opts, headers...), err
 }
 
-func (c *publishing) headers() ([]client.PublishOption, error) {
+func (c *publishFlags) headers() ([]client.PublishOption, error) {
 	var opts []client.PublishOption
-	said := make(map[string]bool, len(c.Header))
+	seen := make(map[string]bool, len(c.Header))
 	for _, h := range c.Header {
 		name, value, ok := strings.Cut(h, "=")
 		if !ok {
-			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "--header is %q: it is NAME=VALUE", h)
+			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --header %q: must be NAME=VALUE", h)
 		}
-		if said[name] {
-			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "--header %s is given twice: a header has one value", name)
+		if seen[name] {
+			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "duplicate --header %s: a header can have only one value", name)
 		}
-		said[name] = true
+		seen[name] = true
 		opts = append(opts, client.Header(name, value))
 	}
 	return opts, nil
@@ -114,7 +114,7 @@ func (c *publishing) headers() ([]client.PublishOption, error) {
 type pubQueueCmd struct {
 	Execution string `arg:"" help:"Execution id."`
 	Route     string `arg:"" help:"Route of the execution, such as parse or files.parse."`
-	publishing
+	publishFlags
 }
 
 func (c *pubQueueCmd) Run(a *app) error {
@@ -129,26 +129,26 @@ func (c *pubQueueCmd) report(a *app, r *client.Receipt) {
 	route, _ := scope.Route(c.Execution, c.Route)
 	queue := scope.ScopedName(c.Execution, route)
 	if r.Duplicate {
-		a.sayf("%s was published to %s before; nothing was stored", r.MessageID, queue)
+		a.printf("%s was already published to %s; nothing was stored", r.MessageID, queue)
 		return
 	}
-	a.sayf("%s published to %s (%s)", r.MessageID, queue, r.Durability)
+	a.printf("%s published to %s (%s)", r.MessageID, queue, r.Durability)
 	if due := c.due(); !due.IsZero() {
-		a.hintf("it waits until %s: %s", due.Format(time.RFC3339), command(a.flags.NATS, "retry ls "+c.Execution+"/"+route))
+		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), command(a.flags.NATS, "delayed ls "+c.Execution+"/"+route))
 	}
 	if r.Listeners == 0 {
-		a.hintf("nobody works it yet: %s", command(a.flags.NATS, "work "+c.Execution+" "+route))
+		a.hintf("no worker consumes this queue yet; start one with %s", command(a.flags.NATS, "work "+c.Execution+" "+route))
 	}
 }
 
-// payload is the argument, or stdin for "-".
+// payload returns arg, or the contents of stdin if arg is "-".
 func payload(a *app, arg string) ([]byte, error) {
 	if arg != "-" {
 		return []byte(arg), nil
 	}
 	var b bytes.Buffer
 	if _, err := io.Copy(&b, a.stdin); err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "stdin cannot be read: %v", err)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "failed to read stdin: %v", err)
 	}
 	return b.Bytes(), nil
 }

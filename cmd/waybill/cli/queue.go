@@ -15,22 +15,22 @@ import (
 )
 
 type queueCmd struct {
-	Ls     queueLsCmd     `cmd:"" help:"List the queues with what is in them."`
-	Define queueDefineCmd `cmd:"" help:"Define a named queue, for jobs, or change it; returns when the definition is stored and in force. An omitted option keeps its current value; the defaults apply to a new queue."`
-	Show   queueShowCmd   `cmd:"" help:"Show a named queue: how it is defined, and what it holds."`
-	Rm     queueRmCmd     `cmd:"" help:"Remove a named queue that holds no jobs."`
+	Ls     queueLsCmd     `cmd:"" help:"List queues with their message counts."`
+	Define queueDefineCmd `cmd:"" help:"Create or update a named queue for jobs."`
+	Show   queueShowCmd   `cmd:"" help:"Show a named queue's definition and message counts."`
+	Rm     queueRmCmd     `cmd:"" help:"Remove an empty named queue."`
 }
 
 type queueLsCmd struct {
-	Execution string `help:"Only this execution's." placeholder:"ID"`
+	Execution string `help:"Limit the listing to this execution." placeholder:"ID"`
 
-	watching
+	watchFlags
 }
 
-func (c *queueLsCmd) Run(a *app) error { return c.watching.run(a, c.list) }
+func (c *queueLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (c *queueLsCmd) list(a *app) error {
-	if err := checkOnly(c.Execution); err != nil {
+	if err := checkExecutionFlag(c.Execution); err != nil {
 		return err
 	}
 	page, err := queues(a, c.Execution)
@@ -38,62 +38,62 @@ func (c *queueLsCmd) list(a *app) error {
 		return err
 	}
 	queues := page.Queues
-	defer sayMissing(a, page.Missing)
+	defer printMissing(a, page.Missing)
 	return a.show(queues, func() {
 		if len(queues) == 0 {
-			a.sayf("no queues yet; %s makes one", command(a.flags.NATS, "pub queue EXECUTION ROUTE PAYLOAD"))
+			a.printf("no queues yet; create one with %s", command(a.flags.NATS, "pub queue EXECUTION ROUTE PAYLOAD"))
 			return
 		}
-		g := newGrid("QUEUE", "READY", "IN FLIGHT", "WAITING", "DEAD", "MOVING", "CONSUMERS", "TYPE")
+		g := newGrid("QUEUE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "IN HANDOVER", "CONSUMERS", "TYPE")
 		for _, q := range queues {
-			ready, waiting, dead := counts(&q)
-			g.row(q.Queue, ready, q.InFlight, waiting, dead, q.Moving, q.Consumers, order(&q))
+			ready, delayed, dead := counts(&q)
+			g.row(q.Queue, ready, q.InFlight, delayed, dead, q.InHandover, q.Consumers, describeOrder(&q))
 		}
 		g.write(a.stdout)
-		sayUnknown(a, queues, func(q *protocol.QueueInfo) string { return q.Unknown })
+		printPartialReasons(a, queues, func(q *protocol.QueueInfo) string { return q.PartialReason })
 	})
 }
 
-// counts are those of a queue as a table shows them: with a broker that cannot be asked
-// there may be more.
-func counts(q *protocol.QueueInfo) (ready, waiting, dead any) {
-	if q.Unknown != "" {
+// counts returns the table cells for a queue's message counts. They are unknown if the queue's
+// broker could not be queried.
+func counts(q *protocol.QueueInfo) (ready, delayed, dead any) {
+	if q.PartialReason != "" {
 		return unknown, unknown, unknown
 	}
-	return q.Ready, q.Waiting, q.Dead
+	return q.Ready, q.Delayed, q.Dead
 }
 
 const unknown = "unknown"
 
-// sayUnknown says for which reasons something in a table is unknown, each once.
-func sayUnknown[T any](a *app, all []T, of func(*T) string) {
-	var said []string
+// printPartialReasons prints each distinct reason for an unknown table value.
+func printPartialReasons[T any](a *app, all []T, of func(*T) string) {
+	var seen []string
 	for i := range all {
-		if why := of(&all[i]); why != "" && !slices.Contains(said, why) {
-			a.sayf("%s: %s", unknown, printable(why))
-			said = append(said, why)
+		if reason := of(&all[i]); reason != "" && !slices.Contains(seen, reason) {
+			a.printf("%s: %s", unknown, printable(reason))
+			seen = append(seen, reason)
 		}
 	}
 }
 
-// sayMissing says of which parts of the services nothing is listed.
-func sayMissing(a *app, parts admin.Missing) {
+// printMissing prints the services and shards that are missing from a listing.
+func printMissing(a *app, parts admin.Missing) {
 	for _, text := range parts {
-		a.sayf("missing: %s", text)
+		a.printf("missing: %s", text)
 	}
 }
 
-// checkOnly refuses what is no execution's id, if one is given: nothing would be
-// listed, as of one that is empty.
-func checkOnly(execution string) error {
+// checkExecutionFlag validates an optional execution id. An invalid id would otherwise produce an
+// empty listing.
+func checkExecutionFlag(execution string) error {
 	if execution == "" {
 		return nil
 	}
 	return scope.CheckExecution(execution)
 }
 
-// order says how the groups of a FIFO queue are; nothing of another queue.
-func order(q *protocol.QueueInfo) string {
+// describeOrder summarizes the groups of a FIFO queue. It returns "" for other queues.
+func describeOrder(q *protocol.QueueInfo) string {
 	if q.Type != protocol.TypeFIFO {
 		return ""
 	}
@@ -107,27 +107,27 @@ func order(q *protocol.QueueInfo) string {
 	return text
 }
 
-// queues is what the services know of the queues together.
+// queues returns the queue list merged from all services.
 func queues(a *app, execution string) (admin.QueuePage, error) {
-	return operated(a, func(ctx context.Context, nc *nats.Conn) (admin.QueuePage, error) {
+	return withConn(a, func(ctx context.Context, nc *nats.Conn) (admin.QueuePage, error) {
 		return admin.AllQueues(ctx, nc, execution)
 	})
 }
 
 type subscriptionCmd struct {
-	Ls subscriptionLsCmd `cmd:"" help:"List who works on which queue, and how."`
+	Ls subscriptionLsCmd `cmd:"" help:"List subscriptions with their workers and settings."`
 }
 
 type subscriptionLsCmd struct {
-	Execution string `help:"Only this execution's." placeholder:"ID"`
+	Execution string `help:"Limit the listing to this execution." placeholder:"ID"`
 
-	watching
+	watchFlags
 }
 
-func (c *subscriptionLsCmd) Run(a *app) error { return c.watching.run(a, c.list) }
+func (c *subscriptionLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (c *subscriptionLsCmd) list(a *app) error {
-	if err := checkOnly(c.Execution); err != nil {
+	if err := checkExecutionFlag(c.Execution); err != nil {
 		return err
 	}
 	subscriptions, err := subscriptions(a, c.Execution)
@@ -136,50 +136,50 @@ func (c *subscriptionLsCmd) list(a *app) error {
 	}
 	return a.show(subscriptions, func() {
 		if len(subscriptions) == 0 {
-			a.sayf("nobody works here; %s does", command(a.flags.NATS, "work EXECUTION ROUTE"))
+			a.printf("no subscriptions; start a worker with %s", command(a.flags.NATS, "work EXECUTION ROUTE"))
 			return
 		}
-		g := newGrid("NAME", "QUEUE", "WORKER", "CONCURRENCY", "TRIES", "BACKOFF", "TIMEOUT", "SINCE", "ID")
+		g := newGrid("NAME", "QUEUE", "WORKER", "CONCURRENCY", "MAX ATTEMPTS", "BACKOFF", "TIMEOUT", "SINCE", "ID")
 		for _, s := range subscriptions {
 			e := effective(s.Effective, s.MaxRetries, s.BackoffMs)
 			var attempts, delay any = e.MaxRetries, backoff(&e)
 			if s.Effective == nil { // only a router can resolve the defaults
 				attempts, delay = unknown, unknown
 			}
-			g.row(s.Name, s.Queue, short(s.WorkerName, 40), concurrency(&s.Subscription), attempts,
+			g.row(s.Name, s.Queue, abbreviate(s.WorkerName, 40), concurrency(&s.Subscription), attempts,
 				delay, milliseconds(s.TimeoutMs), ago(s.Since), s.ID)
 		}
 		g.write(a.stdout)
-		sayUnmet(a, subscriptions)
+		printUnsupported(a, subscriptions)
 	})
 }
 
-// effective is what holds, which is what was asked for unless a router says otherwise.
-func effective(e *protocol.Effective, maxRetries int, backoffMs int64) protocol.Effective {
+// effective returns the policy reported by a router, or the requested values if e is nil.
+func effective(e *protocol.EffectivePolicy, maxRetries int, backoffMs int64) protocol.EffectivePolicy {
 	if e == nil {
-		return protocol.Effective{MaxRetries: maxRetries, BackoffMs: backoffMs}
+		return protocol.EffectivePolicy{MaxRetries: maxRetries, BackoffMs: backoffMs}
 	}
 	return *e
 }
 
-// backoff is the delay before another try.
-func backoff(e *protocol.Effective) string {
+// backoff formats the retry delay of e.
+func backoff(e *protocol.EffectivePolicy) string {
 	switch {
 	case e.BackoffMs == 0:
 		return "none"
 	case e.BackoffType == protocol.BackoffFixed:
-		return milliseconds(e.BackoffMs) + " always"
+		return milliseconds(e.BackoffMs) + " fixed"
 	}
 	return milliseconds(e.BackoffMs)
 }
 
-// sayUnmet says what the brokers of subscriptions cannot do, each once.
-func sayUnmet(a *app, all []protocol.SubscriptionInfo) {
-	var said []string
+// printUnsupported prints each distinct subscription option that a broker does not support.
+func printUnsupported(a *app, all []protocol.SubscriptionInfo) {
+	var seen []string
 	for i := range all {
-		if e := all[i].Effective; e != nil && e.Unmet != "" && !slices.Contains(said, e.Unmet) {
-			a.sayf("unmet: %s", printable(e.Unmet))
-			said = append(said, e.Unmet)
+		if e := all[i].Effective; e != nil && e.Unsupported != "" && !slices.Contains(seen, e.Unsupported) {
+			a.printf("unsupported: %s", printable(e.Unsupported))
+			seen = append(seen, e.Unsupported)
 		}
 	}
 }
@@ -200,7 +200,7 @@ func concurrency(s *protocol.Subscription) any {
 func subscriptions(a *app, execution string) ([]protocol.SubscriptionInfo, error) {
 	all := []protocol.SubscriptionInfo{}
 	for {
-		page, err := ask[protocol.SubscriptionsPage](a, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Execution: execution, Offset: len(all), Effective: true})
+		page, err := request[protocol.SubscriptionsPage](a, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Execution: execution, Offset: len(all), Effective: true})
 		if err != nil {
 			return nil, err
 		}

@@ -1,4 +1,4 @@
-// Package cli is the waybill command.
+// Package cli implements the waybill command.
 package cli
 
 import (
@@ -19,123 +19,124 @@ import (
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
-// Exit codes, as `waybill help` explains them.
+// Exit codes, as documented by `waybill help`.
 const (
 	ExitOK          = 0
-	ExitFailure     = 1 // anything not listed here; filter test: no match; config diff: a difference
-	ExitUsage       = 2 // the command line or the configuration is wrong (INVALID_ARGS, INVALID_FILTER)
-	ExitRefused     = 3 // the mesh refused, with a code
-	ExitUnreachable = 4 // no mesh, or a service of it, answers (UNAVAILABLE)
-	ExitTimeout     = 5 // no answer in time (TIMEOUT): it may have happened
-	ExitNotFound    = 6 // there is no such thing (NOT_FOUND, FUNCTION_NOT_FOUND)
-	ExitDiffers     = 7 // waybill demo: its totals differ from the direct walk
+	ExitFailure     = 1 // any other error; filter test: no match; config diff: differences found
+	ExitUsage       = 2 // invalid command line or configuration (INVALID_ARGS, INVALID_FILTER)
+	ExitRefused     = 3 // the mesh rejected the request with another error code
+	ExitUnreachable = 4 // the mesh or one of its services is unavailable (UNAVAILABLE)
+	ExitTimeout     = 5 // the request timed out and may have taken effect (TIMEOUT)
+	ExitNotFound    = 6 // the object does not exist (NOT_FOUND, FUNCTION_NOT_FOUND)
+	ExitDiffers     = 7 // waybill demo: the totals differ from the expected ones
 
 	ExitInconclusive = 8 // waybill reconcile: a difference is neither proven to be a loss nor ruled out
 )
 
-const description = `The mesh, and everything an operator asks of it.
+const description = `Run and operate a Waybill message queue mesh.
 
-Commands other than up, nats, demo, filter, broker capabilities, config check and config schema talk to a running mesh: --nats, or WAYBILL_NATS, says where; config --data DIR to one that is stopped.
+Commands other than up, nats, demo, filter, broker capabilities, config check and config schema connect to the running mesh at --nats or WAYBILL_NATS. Use config --data DIR for a stopped mesh.
 
-Exit codes: 0 done; 1 failed (filter test: no match; config diff: a difference); 2 wrong usage; 3 refused by the mesh, with a code; 4 no mesh or service answers; 5 no answer in time, it may have happened; 6 no such thing; 7 the demo's totals differ; 8 reconcile is inconclusive.`
+Exit codes: 0 success; 1 failure (filter test: no match; config diff: differences found); 2 invalid usage; 3 rejected by the mesh; 4 mesh or service unavailable; 5 timed out, and the operation may have taken effect; 6 not found; 7 the demo's totals differ; 8 reconcile is inconclusive.`
 
 type globals struct {
-	NATS string `name:"nats" default:"nats://127.0.0.1:4222" env:"WAYBILL_NATS" help:"Where the mesh's NATS is. Default nats://127.0.0.1:4222." placeholder:"URL"`
-	JSON bool   `name:"json" help:"Write JSON, for machines."`
+	NATS string `name:"nats" default:"nats://127.0.0.1:4222" env:"WAYBILL_NATS" help:"URL of the mesh's NATS server. Default nats://127.0.0.1:4222." placeholder:"URL"`
+	JSON bool   `name:"json" help:"Write output as JSON."`
 }
 
 type commands struct {
 	globals
 
-	Up           upCmd           `cmd:"" help:"Run a whole mesh in this process, NATS included."`
-	NATS         natsCmd         `cmd:"" name:"nats" help:"Run NATS alone in this process, as the services want it, for those that run each by itself."`
-	Demo         demoCmd         `cmd:"" help:"Run a mesh on a fresh directory and send real input through it."`
+	Up           upCmd           `cmd:"" help:"Run NATS and all services in one process."`
+	NATS         natsCmd         `cmd:"" name:"nats" help:"Run only NATS, configured for separately deployed services."`
+	Demo         demoCmd         `cmd:"" help:"Run a sample pipeline on a temporary mesh."`
 	Pub          pubCmd          `cmd:"" help:"Publish a message."`
-	Work         workCmd         `cmd:"" help:"Handle the messages of a route: print them, or give each to a command."`
-	Listen       listenCmd       `cmd:"" help:"Handle the messages of a topic while this runs, in one attempt each."`
-	Observe      observeCmd      `cmd:"" help:"Handle the messages of a topic from a durable queue, with retries."`
-	Filter       filterCmd       `cmd:"" help:"The filters of observers."`
-	Call         callCmd         `cmd:"" help:"Call a function and print what it returns."`
-	Enqueue      enqueueCmd      `cmd:"" help:"Leave a job for a function in a named queue; returns when it is stored."`
-	Serve        serveCmd        `cmd:"" help:"Serve a function, its calls and its jobs: print the inputs, or give each to a command."`
-	Queue        queueCmd        `cmd:"" help:"Queues and what is in them."`
-	Subscription subscriptionCmd `cmd:"" help:"Who works on what."`
-	Observer     observerCmd     `cmd:"" help:"The observers of topics: look at them, remove those that nobody is any more."`
-	DLQ          dlqCmd          `cmd:"" name:"dlq" help:"Dead letters: look at them, redrive them, discard them."`
-	Execution    executionCmd    `cmd:"" help:"Executions: what is in them; close them, drop what is left."`
-	Retry        retryCmd        `cmd:"" help:"Messages that wait for their time: look at them, release them, cancel them."`
-	Webhook      webhookCmd      `cmd:"" help:"Handlers that are called over HTTP: define, list and remove them."`
-	Config       configCmd       `cmd:"" help:"The mesh's configuration: look at it, change it, take a change back."`
-	Stats        statsCmd        `cmd:"" help:"What the mesh has counted."`
-	Why          whyCmd          `cmd:"" help:"One message's life, in order: attempts, waits, dead letter, redrives, and where it is."`
-	Reconcile    reconcileCmd    `cmd:"" help:"Compare the counters with the stored messages. Exit 1 on a mismatch or missing messages, 4 if incomplete, 8 if inconclusive."`
-	Diagnose     diagnoseCmd     `cmd:"" help:"Send a message of its own through every named queue and every subscribed route and topic, and back; exit 1 if one does not get through."`
-	Broker       brokerCmd       `cmd:"" help:"The brokers that can keep a mesh's messages."`
-	Bench        benchCmd        `cmd:"" help:"A quick look at how fast this mesh is here: messages of its own, published and handled, for a few seconds."`
-	Completion   completionCmd   `cmd:"" help:"Print what makes a shell complete waybill's commands and flags."`
+	Work         workCmd         `cmd:"" help:"Consume a route, printing each message or passing it to a command."`
+	Listen       listenCmd       `cmd:"" help:"Consume a topic without a durable queue or retries."`
+	Observe      observeCmd      `cmd:"" help:"Consume a topic from a durable queue, with retries."`
+	Filter       filterCmd       `cmd:"" help:"Test observer filters."`
+	Call         callCmd         `cmd:"" help:"Call a function and print its result."`
+	Enqueue      enqueueCmd      `cmd:"" help:"Add a job for a function to a named queue."`
+	Serve        serveCmd        `cmd:"" help:"Serve a function's calls and jobs, printing each input or passing it to a command."`
+	Queue        queueCmd        `cmd:"" help:"Inspect and manage queues."`
+	Subscription subscriptionCmd `cmd:"" help:"Inspect subscriptions."`
+	Observer     observerCmd     `cmd:"" help:"Inspect and remove observers."`
+	DLQ          dlqCmd          `cmd:"" name:"dlq" help:"Inspect, redrive and discard dead letters."`
+	Execution    executionCmd    `cmd:"" help:"Inspect, close and purge executions."`
+	Delayed      delayedCmd      `cmd:"" help:"Inspect, release and cancel delayed messages."`
+	Webhook      webhookCmd      `cmd:"" help:"Manage webhooks, which receive messages over HTTP."`
+	Config       configCmd       `cmd:"" help:"Inspect, change and roll back the mesh configuration."`
+	Stats        statsCmd        `cmd:"" help:"Show counters and gauges."`
+	History      historyCmd      `cmd:"" help:"Show a message's history and current state."`
+	Reconcile    reconcileCmd    `cmd:"" help:"Compare the counters with the stored messages."`
+	Diagnose     diagnoseCmd     `cmd:"" help:"Test delivery on every named queue and every subscribed route and topic."`
+	Broker       brokerCmd       `cmd:"" help:"Inspect, drain and retire brokers."`
+	Bench        benchCmd        `cmd:"" help:"Measure latency and throughput with test messages."`
+	Completion   completionCmd   `cmd:"" help:"Print a shell completion script."`
 	Version      versionCmd      `cmd:"" help:"Print the version."`
 }
 
-// Run runs the command line and returns the exit code. ctx ends when the
-// program is told to stop.
+// Run executes the command line and returns the exit code. Canceling ctx starts a graceful
+// shutdown.
 func Run(ctx context.Context, args []string, version string, stdin io.Reader, stdout, stderr io.Writer) (code int) {
 	var c commands
 	parser, err := kong.New(&c,
 		kong.Name("waybill"), kong.Description(description), kong.UsageOnError(),
 		kong.Writers(stdout, stderr), kong.ConfigureHelp(kong.HelpOptions{Compact: true}),
-		kong.Exit(func(code int) { panic(exit(code)) }), // --help ends there
+		kong.Exit(func(code int) { panic(exit(code)) }), // --help exits through this hook
 	)
 	if err != nil {
 		_, _ = fmt.Fprintln(stderr, "waybill:", err)
 		return ExitFailure
 	}
 	defer catchExit(&code)
-	explain(parser)
-	kongplete.Complete(parser) // ends there if a shell asks
-	command, err := parser.Parse(spelled(args))
+	addExamples(parser)
+	kongplete.Complete(parser) // exits if the shell requested completions
+	command, err := parser.Parse(rewriteHelpArgs(args))
 	if err != nil {
 		_, _ = fmt.Fprintf(redact.Writer(stderr), "waybill: %v\n  next: waybill help, or waybill help COMMAND\n", err)
 		return ExitUsage
 	}
 	a := &app{ctx: ctx, stdin: stdin, stdout: stdout, stderr: stderr, version: version, flags: &c.globals}
-	if err = checkGiven(command); err == nil {
-		err = a.traced(func() error { return a.atRest(c.Config.Data, func() error { return command.Run(a) }) })
+	if err = validateFlags(command); err == nil {
+		err = a.traced(func() error { return a.withStoppedMesh(c.Config.Data, func() error { return command.Run(a) }) })
 	}
 	if err != nil && !errors.Is(err, errNoMatch) {
 		_, _ = fmt.Fprintf(redact.Writer(stderr), "waybill: %v\n", err)
-		if next := a.next(command.Selected().Path(), err); next != "" && !strings.Contains(err.Error(), "next: ") {
+		if next := a.nextStep(command.Selected().Path(), err); next != "" && !strings.Contains(err.Error(), "next: ") {
 			_, _ = fmt.Fprintf(stderr, "  next: %s\n", next)
 		}
 	}
 	return exitCode(err)
 }
 
-// spelled lets people ask for help the other usual way: waybill help COMMAND.
-func spelled(args []string) []string {
+// rewriteHelpArgs turns "help COMMAND" into "COMMAND --help".
+func rewriteHelpArgs(args []string) []string {
 	if len(args) > 0 && args[0] == "help" {
 		return append(slices.Clone(args[1:]), "--help")
 	}
 	return args
 }
 
-// next is the command to type after an error that names none itself.
-func (a *app) next(asked string, err error) string {
-	there := func(rest, why string) string { return command(a.flags.NATS, rest) + " " + why }
+// nextStep returns a suggested command for err, or "" if there is none. path is the command that
+// failed.
+func (a *app) nextStep(path string, err error) string {
+	there := func(rest, reason string) string { return command(a.flags.NATS, rest) + " " + reason }
 	switch protocol.CodeOf(err) {
 	case protocol.CodeInvalidArgs, protocol.CodeInvalidName, protocol.CodeReservedHeader:
-		if strings.HasPrefix(asked, "config ") {
-			return "waybill config schema prints every key, and what it takes"
+		if strings.HasPrefix(path, "config ") {
+			return "list all keys and their valid values with waybill config schema"
 		}
-		return "waybill help " + asked
+		return "waybill help " + path
 	case protocol.CodeQuotaExceeded:
-		return there("queue ls", "shows what fills it")
+		return there("queue ls", "shows the queue sizes")
 	case protocol.CodeFunctionNotFound:
 		return there("stats", "shows how many functions are served")
 	case protocol.CodeTimeout:
-		if strings.HasSuffix(asked, " ls") {
-			return "list less: one queue, or fewer with --limit; " + there("stats", "shows which services answer")
+		if strings.HasSuffix(path, " ls") {
+			return "list a single queue or lower --limit; " + there("stats", "shows which services are running")
 		}
-		return there("stats", "shows which services answer")
+		return there("stats", "shows which services are running")
 	default:
 		return ""
 	}
@@ -154,7 +155,7 @@ func catchExit(code *int) {
 }
 
 // errDiffers makes demo exit with ExitDiffers.
-var errDiffers = errors.New("the totals differ from the direct walk")
+var errDiffers = errors.New("the totals differ from the expected ones")
 
 func exitCode(err error) int {
 	if err == nil {
@@ -182,7 +183,8 @@ func exitCode(err error) int {
 	}
 }
 
-// Main is the program: signals, streams and exit code.
+// Main runs the command with the process's arguments, streams and signals, and returns the exit
+// code.
 func Main(version string) int {
 	ctx, stop := notify(context.Background())
 	code := Run(ctx, os.Args[1:], version, os.Stdin, os.Stdout, os.Stderr)

@@ -12,16 +12,16 @@ import (
 )
 
 type serveCmd struct {
-	Function    string        `arg:"" help:"Function id, such as text::upper."`
-	Exec        string        `help:"Run this with sh -c for each call and job: input on stdin, output from stdout; exit 0 succeeds, 65 rejects a job for good, anything else fails with stderr as the error. Without it inputs are printed, and are the output." placeholder:"COMMAND"`
-	Namespace   string        `default:"default" help:"Namespace of the function, and of this worker." placeholder:"NAMESPACE"`
-	Concurrency int           `default:"10" help:"Calls at once, and jobs at once of each queue."`
-	Name        string        `help:"Name of this worker in listings. Default host/waybill." placeholder:"NAME"`
-	Drain       time.Duration `default:"25s" help:"How long calls and jobs under way may go on at the end; other jobs are handed back unspent."`
+	Function     string        `arg:"" help:"Function id, such as text::upper."`
+	Exec         string        `help:"Run this command with sh -c for each call and job, with the input on stdin and the output on stdout. Exit code 0 succeeds, 65 rejects a job, and any other code fails with stderr as the error. By default the input is printed and returned." placeholder:"COMMAND"`
+	Namespace    string        `default:"default" help:"Namespace of the function and of this worker." placeholder:"NAMESPACE"`
+	Concurrency  int           `default:"10" help:"Maximum number of concurrent calls, and of concurrent jobs per queue. Default 10."`
+	Name         string        `help:"Name of this worker in listings. Default host/waybill." placeholder:"NAME"`
+	DrainTimeout time.Duration `default:"25s" help:"Time allowed for running calls and jobs to finish at shutdown. Unfinished jobs are requeued without consuming an attempt. Default 25s."`
 }
 
 func (c *serveCmd) Run(a *app) error {
-	opts := []client.Option{client.DrainWindow(c.Drain), client.Namespace(c.Namespace)}
+	opts := []client.Option{client.DrainTimeout(c.DrainTimeout), client.Namespace(c.Namespace)}
 	if c.Name != "" {
 		opts = append(opts, client.Name(c.Name))
 	}
@@ -32,9 +32,9 @@ func (c *serveCmd) Run(a *app) error {
 	if _, err := cl.Handle(a.ctx, c.Namespace, c.Function, c.handler(a), client.Concurrency(c.Concurrency)); err != nil {
 		return errors.Join(err, cl.Close(a.ctx))
 	}
-	a.hintf("serving %s of namespace %s; Ctrl-C ends it", c.Function, c.Namespace)
+	a.hintf("serving %s of namespace %s; press Ctrl-C to stop", c.Function, c.Namespace)
 	<-a.ctx.Done()
-	return cl.Close(hurried(a.ctx))
+	return cl.Close(untilSecondSignal(a.ctx))
 }
 
 func (c *serveCmd) handler(a *app) client.FunctionHandler {
@@ -47,10 +47,10 @@ func (c *serveCmd) handler(a *app) client.FunctionHandler {
 			return input, err
 		}
 	}
-	child := &child{command: c.Exec, stderr: a.stderr}
+	child := &execHandler{command: c.Exec, stderr: a.stderr}
 	return func(ctx context.Context, input []byte) ([]byte, error) {
 		env := []string{"WAYBILL_FUNCTION=" + c.Function, "WAYBILL_NAMESPACE=" + c.Namespace}
-		if job := client.JobOf(ctx); job != nil {
+		if job := client.JobFromContext(ctx); job != nil {
 			env = append(append(env, "WAYBILL_RECEIPT="+job.Header(protocol.HeaderReceipt)), environment(job)...)
 		}
 		var output bytes.Buffer

@@ -10,37 +10,37 @@ import (
 	"time"
 )
 
-// farewellTime is how long a goodbye may take after the second signal.
-const farewellTime = 2 * time.Second
+// shutdownHookTimeout limits the cleanup after the second signal.
+const shutdownHookTimeout = 2 * time.Second
 
-// farewell is what the second signal ends. It ends the process at once, unless
-// somebody has a goodbye to say.
-type farewell struct {
-	ctx    context.Context
-	cancel context.CancelFunc
-	taken  atomic.Bool
-	code   atomic.Int32 // to exit with, once there was a second signal
+// shutdownHook controls the effect of the second signal. The process exits immediately unless a
+// command has registered for a brief cleanup with untilSecondSignal.
+type shutdownHook struct {
+	ctx        context.Context
+	cancel     context.CancelFunc
+	registered atomic.Bool
+	code       atomic.Int32 // exit code, set by the second signal
 }
 
-type farewellKey struct{}
+type shutdownHookKey struct{}
 
-// hurried is a context that ends at the second signal, for who then has a
-// goodbye to say, quickly.
-func hurried(ctx context.Context) context.Context {
-	f, ok := ctx.Value(farewellKey{}).(*farewell)
+// untilSecondSignal returns a context that the second signal cancels. The caller then has
+// shutdownHookTimeout to clean up before the process exits.
+func untilSecondSignal(ctx context.Context) context.Context {
+	f, ok := ctx.Value(shutdownHookKey{}).(*shutdownHook)
 	if !ok {
 		return context.WithoutCancel(ctx)
 	}
-	f.taken.Store(true)
+	f.registered.Store(true)
 	return f.ctx
 }
 
-// notify ends the context at the first SIGINT or SIGTERM; a second one ends the
-// process at once, or after the goodbye of who has one, a third one in any case.
+// notify returns a context that the first SIGINT or SIGTERM cancels. A second signal exits the
+// process, after a brief cleanup if untilSecondSignal was called. A third signal exits immediately.
 func notify(parent context.Context) (ctx context.Context, stop func() (code int)) {
-	f := &farewell{}
+	f := &shutdownHook{}
 	f.ctx, f.cancel = context.WithCancel(context.WithoutCancel(parent))
-	ctx, cancel := context.WithCancel(context.WithValue(parent, farewellKey{}, f))
+	ctx, cancel := context.WithCancel(context.WithValue(parent, shutdownHookKey{}, f))
 	signals := make(chan os.Signal, 3)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	done := make(chan struct{})
@@ -54,14 +54,14 @@ func notify(parent context.Context) (ctx context.Context, stop func() (code int)
 		}
 		select {
 		case s := <-signals:
-			f.hurry(128 + number(s))
+			f.force(128 + signalNumber(s))
 		case <-done:
 			return
 		}
 		select {
 		case s := <-signals:
-			os.Exit(128 + number(s))
-		case <-time.After(farewellTime):
+			os.Exit(128 + signalNumber(s))
+		case <-time.After(shutdownHookTimeout):
 			os.Exit(int(f.code.Load()))
 		case <-done:
 		}
@@ -76,15 +76,15 @@ func notify(parent context.Context) (ctx context.Context, stop func() (code int)
 	}
 }
 
-func (f *farewell) hurry(code int) {
-	if !f.taken.Load() {
+func (f *shutdownHook) force(code int) {
+	if !f.registered.Load() {
 		os.Exit(code)
 	}
 	f.code.Store(int32(code))
 	f.cancel()
 }
 
-func number(s os.Signal) int {
+func signalNumber(s os.Signal) int {
 	if n, ok := s.(syscall.Signal); ok {
 		return int(n)
 	}

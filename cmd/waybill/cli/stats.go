@@ -15,14 +15,14 @@ import (
 )
 
 type statsCmd struct {
-	watching
+	watchFlags
 
-	Routes bool `short:"r" help:"By route as well."`
+	Routes bool `short:"r" help:"Also show counters per route."`
 }
 
 func (c *statsCmd) Run(a *app) error {
 	var before *sample
-	return c.watching.run(a, func(a *app) error {
+	return c.watchFlags.run(a, func(a *app) error {
 		nc, err := a.connect()
 		if err != nil {
 			return err
@@ -32,7 +32,7 @@ func (c *statsCmd) Run(a *app) error {
 		if err != nil {
 			return err
 		}
-		defer sayMissing(a, missing)
+		defer printMissing(a, missing)
 		if c.Watch {
 			before = sampleOf(all, before)
 			return a.show(before, func() { c.report(a, all, before) })
@@ -41,53 +41,54 @@ func (c *statsCmd) Run(a *app) error {
 	})
 }
 
-// report is for people; with a sample it has its rates.
+// report prints the statistics as tables. If s is not nil, they include rates.
 func (c *statsCmd) report(a *app, all []protocol.Stats, s *sample) {
 	if s != nil {
 		s.report(a)
 	} else {
-		report(a, all)
+		printStats(a, all)
 	}
 	if c.Routes {
-		a.sayf("")
+		a.printf("")
 		tabulateRoutes(a, all)
 	}
 }
 
 func gatherStats(a *app, nc *nats.Conn) ([]protocol.Stats, admin.Missing, error) {
-	ctx, cancel := context.WithTimeout(a.ctx, askTimeout)
+	ctx, cancel := context.WithTimeout(a.ctx, requestTimeout)
 	defer cancel()
 	all, missing, err := admin.Stats(ctx, nc)
 	if err != nil {
 		return nil, nil, err
 	}
 	if len(all) == 0 {
-		return nil, nil, startOne(protocol.Errorf(protocol.CodeUnavailable, "NATS answers at %s, but no service of a mesh does", redact.URL(a.flags.NATS)))
+		return nil, nil, withStartHint(protocol.Errorf(protocol.CodeUnavailable, "NATS is running at %s, but no Waybill service responded", redact.URL(a.flags.NATS)))
 	}
 	slices.SortFunc(all, compareService)
 	return all, missing, nil
 }
 
-// sample is what --watch shows.
+// sample is one refresh of stats --watch.
 type sample struct {
 	At       time.Time          `json:"at"`
-	Counters map[string]uint64  `json:"counters"` // over all services
-	Rates    map[string]float64 `json:"rates"`    // a second, since the one before
+	Counters map[string]uint64  `json:"counters"` // summed over all services
+	Rates    map[string]float64 `json:"rates"`    // per second, since the previous sample
 	Gauges   map[string]float64 `json:"gauges"`
 }
 
-// notOfMessages are counted in every ledger a message passes.
-var notOfMessages = []string{protocol.CountTaken, protocol.CountSent, protocol.CountTakeovers}
+// ledgerCounters count ledger events rather than messages, so their sum over services is not
+// meaningful.
+var ledgerCounters = []string{protocol.CountHandoversReceived, protocol.CountHandoversSent, protocol.CountFailovers}
 
 func sampleOf(all []protocol.Stats, before *sample) *sample {
 	s := &sample{At: time.Now().UTC(), Counters: map[string]uint64{}, Rates: map[string]float64{}, Gauges: map[string]float64{}}
 	for _, one := range all {
 		for name, n := range one.Counters {
-			if !slices.Contains(notOfMessages, name) {
+			if !slices.Contains(ledgerCounters, name) {
 				s.Counters[name] += n
 			}
 		}
-		for _, name := range []string{"ready", "in_flight", "waiting", "dead", "moving"} {
+		for _, name := range []string{"messages_ready", "messages_in_flight", "messages_delayed", "messages_dead", "messages_in_handover"} {
 			s.Gauges[name] += one.Gauges[name]
 		}
 	}
@@ -95,28 +96,28 @@ func sampleOf(all []protocol.Stats, before *sample) *sample {
 		return s
 	}
 	for name, n := range s.Counters {
-		// A ledger that changes hands is nobody's for a moment.
+		// A sum can drop briefly while a shard has no owner.
 		s.Rates[name] = max(0, float64(int64(n)-int64(before.Counters[name]))/s.At.Sub(before.At).Seconds())
 	}
 	return s
 }
 
-// report is a table of the counters with their rates, and one of what there is.
+// report prints the counters with their rates, followed by the gauges.
 func (s *sample) report(a *app) {
-	g := newGrid("COUNTER", "TOTAL", "A SECOND")
+	g := newGrid("COUNTER", "TOTAL", "PER SECOND")
 	for _, name := range slices.Sorted(maps.Keys(s.Counters)) {
 		g.row(name, s.Counters[name], fmt.Sprintf("%.1f", s.Rates[name]))
 	}
 	g.write(a.stdout)
-	a.sayf("")
-	now := newGrid("NOW", "MESSAGES")
+	a.printf("")
+	now := newGrid("GAUGE", "MESSAGES")
 	for _, name := range slices.Sorted(maps.Keys(s.Gauges)) {
 		now.row(name, s.Gauges[name])
 	}
 	now.write(a.stdout)
 }
 
-// tabulateRoutes is a table with a line for each route.
+// tabulateRoutes prints a table with one row per route.
 func tabulateRoutes(a *app, all []protocol.Stats) {
 	columns := []string{
 		protocol.CountPublished, protocol.CountAcknowledged, protocol.CountFailed, protocol.CountRejected, protocol.CountRetried,
@@ -148,27 +149,27 @@ func tabulateRoutes(a *app, all []protocol.Stats) {
 	g.write(a.stdout)
 }
 
-// tabulateBrokers is a table with a line for each broker outside of the mesh.
+// tabulateBrokers prints a table with one row per remote broker.
 func tabulateBrokers(a *app, all []protocol.Stats) {
 	sums := admin.BrokerStats(all)
 	if len(sums) == 0 {
 		return
 	}
-	g := newGrid("BROKER", "READY", "WAITING", "DEAD")
+	g := newGrid("BROKER", "READY", "DELAYED", "DEAD")
 	for _, name := range slices.Sorted(maps.Keys(sums)) {
-		if b := sums[name]; !b.Up || b.Unknown > 0 {
+		if b := sums[name]; !b.Up || b.UnpolledQueues > 0 {
 			g.row(name, unknown, unknown, unknown)
 		} else {
-			g.row(name, b.Ready, b.Waiting, b.Dead)
+			g.row(name, b.Ready, b.Delayed, b.Dead)
 		}
 	}
 	g.write(a.stdout)
 	for _, name := range slices.Sorted(maps.Keys(sums)) {
 		if !sums[name].Up {
-			a.sayf("%s: how much the broker %s holds; it is away (%s)", unknown, name, command(a.flags.NATS, "broker ls"))
+			a.printf("%s: broker %s is unavailable, so its messages cannot be counted (see %s)", unknown, name, command(a.flags.NATS, "broker ls"))
 		}
 	}
-	a.sayf("")
+	a.printf("")
 }
 
 func compareService(x, y protocol.Stats) int {
@@ -178,8 +179,9 @@ func compareService(x, y protocol.Stats) int {
 	return slices.Compare([]string{x.Instance}, []string{y.Instance})
 }
 
-// report is a table of the counters, one column a service, then of the gauges.
-func report(a *app, all []protocol.Stats) {
+// printStats prints the counters and gauges with one column per service, followed by the brokers
+// and service instances.
+func printStats(a *app, all []protocol.Stats) {
 	var services []string
 	counters, gauges := map[string]map[string]uint64{}, map[string]map[string]float64{}
 	for _, s := range all {
@@ -190,9 +192,9 @@ func report(a *app, all []protocol.Stats) {
 		collect(gauges, s.Service, s.Gauges)
 	}
 	tabulate(a, "COUNTER", services, counters)
-	a.sayf("")
-	tabulate(a, "NOW", services, gauges)
-	a.sayf("")
+	a.printf("")
+	tabulate(a, "GAUGE", services, gauges)
+	a.printf("")
 	tabulateBrokers(a, all)
 	g := newGrid("SERVICE", "INSTANCE", "VERSION")
 	for _, s := range all {

@@ -11,8 +11,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/text"
 )
 
-// grid is a table for people: plain columns, so that it can be cut and grepped
-// too.
+// grid is a text table without borders, so that its output works with cut and grep.
 type grid struct{ t table.Writer }
 
 func newGrid(columns ...any) *grid {
@@ -34,20 +33,19 @@ func (g *grid) write(w io.Writer) {
 	}
 }
 
-// short is a text's beginning on one line without control characters, which a
-// terminal would obey.
-func short(s string, most int) string {
+// abbreviate returns the first line of s, with control characters replaced and at most limit runes.
+func abbreviate(s string, limit int) string {
 	if i := strings.IndexAny(s, "\r\n"); i >= 0 {
 		s = s[:i] + " …"
 	}
 	s = printable(s)
-	if r := []rune(s); len(r) > most {
-		return string(r[:most-1]) + "…"
+	if r := []rune(s); len(r) > limit {
+		return string(r[:limit-1]) + "…"
 	}
 	return s
 }
 
-// printable replaces what a terminal would obey.
+// printable replaces invalid UTF-8 and all control characters except newline and tab.
 func printable(s string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) && r != '\n' && r != '\t' {
@@ -66,7 +64,7 @@ func ago(t time.Time) string {
 
 func milliseconds(ms int64) string { return (time.Duration(ms) * time.Millisecond).String() }
 
-// plural is a number with its noun.
+// plural formats n with the singular or plural noun.
 func plural(n int64, one, many string) string {
 	if n == 1 {
 		return "1 " + one
@@ -74,9 +72,9 @@ func plural(n int64, one, many string) string {
 	return fmt.Sprintf("%d %s", n, many)
 }
 
-// few are the first of many words, and how many more there are: a cell of a table has
-// one line.
-func few(words []string) string {
+// abbreviateList joins words for a table cell. A long list is reduced to its first three words and
+// the number omitted.
+func abbreviateList(words []string) string {
 	const first = 3
 	if len(words) <= first+1 {
 		return strings.Join(words, " ")

@@ -11,8 +11,8 @@ import (
 )
 
 type pubTopicCmd struct {
-	Topic string `arg:"" help:"The topic, such as orders.created."`
-	publishing
+	Topic string `arg:"" help:"Topic, such as orders.created."`
+	publishFlags
 }
 
 func (c *pubTopicCmd) Run(a *app) error {
@@ -27,28 +27,28 @@ func (c *pubTopicCmd) report(a *app, r *client.Receipt) {
 	topic, _ := scope.Topic(c.Topic)
 	switch {
 	case r.Duplicate:
-		a.sayf("%s was published to %s before; nothing was stored", r.MessageID, scope.TopicPrefix+topic)
+		a.printf("%s was already published to %s; nothing was stored", r.MessageID, scope.TopicPrefix+topic)
 	case r.Listeners == 0 && r.Broker != protocol.BrokerBuiltin:
-		a.sayf("%s has no subscribers in the mesh; nothing was stored on broker %s", scope.TopicPrefix+topic, r.Broker)
+		a.printf("%s has no subscribers in the mesh; nothing was stored on broker %s", scope.TopicPrefix+topic, r.Broker)
 	case r.Listeners == 0:
-		a.sayf("nobody subscribes to %s; nothing was stored", scope.TopicPrefix+topic)
-		a.hintf("somebody does with %s, or %s", command(a.flags.NATS, "observe "+topic+" --id ID"), command(a.flags.NATS, "listen "+topic))
+		a.printf("%s has no subscribers; nothing was stored", scope.TopicPrefix+topic)
+		a.hintf("subscribe with %s or %s", command(a.flags.NATS, "observe "+topic+" --id ID"), command(a.flags.NATS, "listen "+topic))
 	case r.Durability == protocol.DurabilityNone:
-		a.sayf("%s published to %s for %s (none: not stored)", r.MessageID, scope.TopicPrefix+topic, plural(int64(r.Listeners), "subscriber", "subscribers"))
+		a.printf("%s published to %s for %s (none: not stored)", r.MessageID, scope.TopicPrefix+topic, plural(int64(r.Listeners), "subscriber", "subscribers"))
 	default:
-		a.sayf("%s published to %s for %s (%s)", r.MessageID, scope.TopicPrefix+topic, plural(int64(r.Listeners), "subscriber", "subscribers"), r.Durability)
+		a.printf("%s published to %s for %s (%s)", r.MessageID, scope.TopicPrefix+topic, plural(int64(r.Listeners), "subscriber", "subscribers"), r.Durability)
 		if due := c.due(); !due.IsZero() {
-			a.hintf("it waits until %s: %s", due.Format(time.RFC3339), command(a.flags.NATS, "retry ls"))
+			a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), command(a.flags.NATS, "delayed ls"))
 		}
 	}
 }
 
-// inExecution is the execution that a subscription to a topic belongs to.
-type inExecution struct {
-	Execution string `help:"The execution this belongs to, for listings; topics are everybody's." placeholder:"ID"`
+// executionFlag assigns a topic subscription to an execution.
+type executionFlag struct {
+	Execution string `help:"Execution to list the subscription under. Topics are shared by all executions." placeholder:"ID"`
 }
 
-func (c *inExecution) options() []client.WorkOption {
+func (c *executionFlag) options() []client.WorkOption {
 	if c.Execution == "" {
 		return nil
 	}
@@ -56,50 +56,50 @@ func (c *inExecution) options() []client.WorkOption {
 }
 
 type listenCmd struct {
-	Topic string `arg:"" help:"The topic."`
-	handling
-	inExecution
-	TimeoutMs int64 `default:"1800000" help:"Time limit of the one delivery in milliseconds."`
+	Topic string `arg:"" help:"Topic name."`
+	handlerFlags
+	executionFlag
+	TimeoutMs int64 `default:"1800000" help:"Timeout of the single attempt in milliseconds. Default 1800000."`
 }
 
 func (c *listenCmd) Run(a *app) error {
-	opts := slices.Concat(c.handling.options(c.TimeoutMs), c.inExecution.options())
+	opts := slices.Concat(c.handlerFlags.options(c.TimeoutMs), c.executionFlag.options())
 	return c.run(a, "listening to "+c.Topic, func(ctx context.Context, cl *client.Client, h client.Handler) (*client.Worker, error) {
 		return cl.Listen(ctx, c.Topic, h, opts...)
 	})
 }
 
 type observeCmd struct {
-	Topic     string `arg:"" help:"The topic."`
-	ID        string `name:"id" help:"Id of the observer and its durable queue: who observes under it again finds what it holds. Default a fresh UUID, which leaves an orphan behind. With --group it only tells the group's observers apart: the queue is the group's." placeholder:"ID"`
-	Group     string `help:"Share one durable queue with all others of this group." placeholder:"GROUP"`
-	Namespace string `default:"default" help:"The namespace that --name is a name in: under the same name in the same namespace an observer that was killed has its id back." placeholder:"NAMESPACE"`
-	handling
-	retrying
-	ordering
-	tuning
-	inExecution
-	TimeoutMs int64 `help:"Time limit of one delivery in milliseconds, at most 1800000. Default: what the mesh has for all observers (activation_timeout_ms)." placeholder:"MS"`
+	Topic     string `arg:"" help:"Topic name."`
+	ID        string `name:"id" help:"Observer id; reuse it to resume the same durable queue. Default: a new UUID, which leaves an orphaned queue on exit. With --group, the id only identifies the group member." placeholder:"ID"`
+	Group     string `help:"Share one durable queue with the other members of this consumer group." placeholder:"GROUP"`
+	Namespace string `default:"default" help:"Namespace of --name. A killed observer reclaims its id by restarting with the same name and namespace." placeholder:"NAMESPACE"`
+	handlerFlags
+	retryFlags
+	orderFlags
+	observerFlags
+	executionFlag
+	TimeoutMs int64 `help:"Timeout of one attempt in milliseconds, at most 1800000. Default: the mesh's activation_timeout_ms." placeholder:"MS"`
 }
 
 func (c *observeCmd) Run(a *app) error {
-	opts := slices.Concat(c.handling.options(c.TimeoutMs), c.retrying.options(), c.ordering.options(), c.inExecution.options())
-	tuned, err := c.tuning.options(a)
+	opts := slices.Concat(c.handlerFlags.options(c.TimeoutMs), c.retryFlags.options(), c.orderFlags.options(), c.executionFlag.options())
+	tuned, err := c.observerFlags.options(a)
 	if err != nil {
 		return err
 	}
 	opts = append(opts, tuned...)
 	if c.ID != "" {
-		opts = append(opts, client.ID(c.ID))
+		opts = append(opts, client.ObserverID(c.ID))
 	}
 	if c.Group != "" {
-		opts = append(opts, client.Group(c.Group))
+		opts = append(opts, client.ConsumerGroup(c.Group))
 	}
 	c.connection = []client.Option{client.Namespace(c.Namespace)}
 	return c.run(a, "observing "+c.Topic, func(ctx context.Context, cl *client.Client, h client.Handler) (*client.Worker, error) {
 		w, err := cl.Observe(ctx, c.Topic, h, opts...)
 		if err == nil && c.ID == "" && c.Group == "" {
-			a.hintf("the observer's id is %s; --id %s finds its queue again", w.ObserverID(), w.ObserverID())
+			a.hintf("observer id is %s; pass --id %s to resume its queue", w.ObserverID(), w.ObserverID())
 		}
 		return w, err
 	})

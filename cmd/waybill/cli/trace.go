@@ -8,8 +8,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
-// traced runs a command in the trace that this program was started in
-// (TRACEPARENT), with its spans going where OTEL_ variables say.
+// traced calls run in the trace given by TRACEPARENT and exports its spans as the OTEL_ variables
+// specify.
 func (a *app) traced(run func() error) error {
 	flush, err := telemetry.Start(a.ctx, "waybill", "", a.version, a.log(slog.LevelWarn))
 	if err != nil {

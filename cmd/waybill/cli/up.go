@@ -19,18 +19,18 @@ import (
 )
 
 type upCmd struct {
-	Data                  string        `help:"Directory that holds everything; it belongs to one process. Default ./waybill-data." placeholder:"DIR" type:"path"`
-	Listen                string        `help:"Where NATS listens; port 0 takes a free one. Default 127.0.0.1:4222." placeholder:"HOST:PORT"`
-	HTTP                  string        `name:"http" help:"Where HTTP is served: the API, its description at /docs/, health and metrics; port 0 takes a free one. Default 127.0.0.1:8000." placeholder:"HOST:PORT"`
-	Config                string        `help:"YAML file with these and more settings; flags win. What it says of the mesh itself is for one that has no configuration yet: what is stored wins, and is changed with waybill config apply." placeholder:"FILE" type:"path"`
-	Sync                  string        `help:"When a publish is on disk: always (before it is answered), or the time between two fsyncs, such as 2m. Default always." placeholder:"always|DURATION"`
-	DrainTimeout          time.Duration `help:"How long a shutdown may take. Default 10s." placeholder:"DURATION"`
-	ActivationTimeoutMs   *int64        `help:"Set the time limit of a delivery to an observer without one of its own, in milliseconds. The mesh keeps it; 30000 where it was never set." placeholder:"MS"`
-	ObserverGraceMs       *int64        `help:"Set how long an observer's id is kept for a worker that is gone, in milliseconds. The mesh keeps it; 30000 where it was never set." placeholder:"MS"`
-	SubscriberRetentionMs *int64        `help:"Set how long the queue of an observer that is gone receives its topic, in milliseconds. The mesh keeps it; 30000 where it was never set." placeholder:"MS"`
-	WebhookSecrets        string        `help:"Directory with the files that webhooks name for their secrets, which are then not stored in the mesh." placeholder:"DIR" type:"path"`
-	AcceptLoss            bool          `help:"Start on a damaged store without what cannot be read."`
-	LogLevel              slog.Level    `default:"warn" help:"Least level that is logged: debug, info, warn, error."`
+	Data                  string        `help:"Data directory; only one process can use it at a time. Default ./waybill-data." placeholder:"DIR" type:"path"`
+	Listen                string        `help:"NATS listen address; port 0 picks a free port. Default 127.0.0.1:4222." placeholder:"HOST:PORT"`
+	HTTP                  string        `name:"http" help:"HTTP listen address for the API, /docs/, health checks and metrics; port 0 picks a free port. Default 127.0.0.1:8000." placeholder:"HOST:PORT"`
+	Config                string        `help:"YAML configuration file; flags take precedence. Its mesh settings apply only if no configuration is stored yet; change them later with waybill config apply." placeholder:"FILE" type:"path"`
+	Sync                  string        `help:"Fsync policy: always (before each publish is acknowledged) or an interval such as 2m. Default always." placeholder:"always|DURATION"`
+	DrainTimeout          time.Duration `help:"Maximum duration of a graceful shutdown. Default 10s." placeholder:"DURATION"`
+	ActivationTimeoutMs   *int64        `help:"Set the default delivery timeout of observers, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
+	ObserverGraceMs       *int64        `help:"Set how long an observer id stays reserved after its worker disconnects, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
+	SubscriberRetentionMs *int64        `help:"Set how long an offline observer's queue keeps receiving its topic, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
+	WebhookSecrets        string        `help:"Directory of webhook secret files. Secrets in these files are not stored in the mesh." placeholder:"DIR" type:"path"`
+	AcceptLoss            bool          `help:"Start even if the store is corrupt, dropping unreadable data."`
+	LogLevel              slog.Level    `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
 }
 
 func (c *upCmd) Run(a *app) error {
@@ -38,17 +38,17 @@ func (c *upCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	defer daemon.SpareMemory()()
+	defer daemon.TuneGC()()
 	m, err := up.Start(a.ctx, o)
 	if err != nil {
-		return started(a, "up", err)
+		return startupError(a, "up", err)
 	}
-	if err := a.show(placeOf(a, m), func() { announce(a, m) }); err != nil {
+	if err := a.show(endpointsOf(a, m), func() { announce(a, m) }); err != nil {
 		return errors.Join(err, m.Stop(context.Background()))
 	}
 	select {
 	case <-a.ctx.Done():
-		a.hintf("stopping; a second signal ends it at once")
+		a.hintf("shutting down; send a second signal to exit immediately")
 	case <-m.Failed():
 		a.hintf("%v", m.Err())
 	}
@@ -58,23 +58,24 @@ func (c *upCmd) Run(a *app) error {
 	return m.Err()
 }
 
-var errToldToStop = errors.New("told to stop before it was up")
+var errInterrupted = errors.New("interrupted during startup")
 
-// started is why what a command starts is not up.
-func started(a *app, command string, err error) error {
+// startupError returns the error to report for a failed start. It adds a remedy if the store is
+// corrupt.
+func startupError(a *app, command string, err error) error {
 	if a.ctx.Err() != nil {
-		return errToldToStop
+		return errInterrupted
 	}
 	_, store := errors.AsType[*natsserver.StoreError](err)
-	_, log := errors.AsType[*ledger.DamageError](err)
+	_, log := errors.AsType[*ledger.CorruptionError](err)
 	if store || log {
-		return fmt.Errorf("%w\n  next: restore the data directory from a backup, or go on without what cannot be read: waybill %s --accept-loss", err, command)
+		return fmt.Errorf("%w\n  next: restore the data directory from a backup, or drop the unreadable data with waybill %s --accept-loss", err, command)
 	}
 	return err
 }
 
-// options are the defaults, then the file's, then the environment's, then the
-// flags'.
+// options merges the defaults, the file, the environment and the flags, in increasing order of
+// precedence.
 func (c *upCmd) options(a *app) (up.Options, error) {
 	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), AcceptLoss: c.AcceptLoss}
 	o.Change = config.SettingsDocument(protocol.SettingsChange{
@@ -96,7 +97,7 @@ func (c *upCmd) options(a *app) (up.Options, error) {
 	override(&o.WebhookSecrets, c.WebhookSecrets)
 	override(&o.Drain, c.DrainTimeout)
 	if c.DrainTimeout < 0 {
-		return o, protocol.Errorf(protocol.CodeInvalidArgs, "--drain-timeout is %v: it is above 0", c.DrainTimeout)
+		return o, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --drain-timeout %v: must be positive", c.DrainTimeout)
 	}
 	if c.Sync == "" {
 		return o, nil
@@ -105,7 +106,7 @@ func (c *upCmd) options(a *app) (up.Options, error) {
 	return o, err
 }
 
-// override sets what was given.
+// override sets *target to value unless value is zero.
 func override[T comparable](target *T, value T) {
 	var zero T
 	if value != zero {
@@ -113,8 +114,8 @@ func override[T comparable](target *T, value T) {
 	}
 }
 
-// place is where a mesh is, for machines.
-type place struct {
+// endpoints is the JSON output of waybill up.
+type endpoints struct {
 	Version    string `json:"version"`
 	NATS       string `json:"nats"`
 	HTTP       string `json:"http"`
@@ -122,17 +123,16 @@ type place struct {
 	Durability string `json:"durability"`
 }
 
-func placeOf(a *app, m *up.Mesh) place {
-	return place{Version: a.version, NATS: m.NATS(), HTTP: m.HTTP(), Data: m.Data(), Durability: m.Durability()}
+func endpointsOf(a *app, m *up.Mesh) endpoints {
+	return endpoints{Version: a.version, NATS: m.NATS(), HTTP: m.HTTP(), Data: m.Data(), Durability: m.Durability()}
 }
 
 func announce(a *app, m *up.Mesh) {
-	a.sayf("waybill %s is up: NATS %s, HTTP %s, data in %s", a.version, m.NATS(), m.HTTP(), m.Data())
-	a.sayf("%s; look with `%s`, %s/readyz and %s/metrics", m.Durability(), command(m.NATS(), "queue ls"), m.HTTP(), m.HTTP())
+	a.printf("waybill %s is up: NATS %s, HTTP %s, data in %s", a.version, m.NATS(), m.HTTP(), m.Data())
+	a.printf("%s; check the status with `%s`, %s/readyz and %s/metrics", m.Durability(), command(m.NATS(), "queue ls"), m.HTTP(), m.HTTP())
 }
 
-// command is a waybill command as it can be typed here, with --nats where it is
-// needed.
+// command returns a waybill command line that the user can paste, including --nats if necessary.
 func command(nats, rest string) string {
 	program := "waybill"
 	if _, err := exec.LookPath(program); err != nil {

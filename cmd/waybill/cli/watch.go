@@ -8,26 +8,25 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// watching shows a listing again and again.
-type watching struct {
-	Watch    bool          `short:"w" help:"Show it again and again, until Ctrl-C."`
-	Interval time.Duration `default:"2s" help:"With --watch, how often." placeholder:"TIME"`
+// watchFlags add --watch to a listing command.
+type watchFlags struct {
+	Watch    bool          `short:"w" help:"Refresh the output until Ctrl-C."`
+	Interval time.Duration `default:"2s" help:"Refresh interval for --watch. Default 2s." placeholder:"TIME"`
 }
 
 const (
-	clearScreen   = "\x1b[H\x1b[2J"
-	leastInterval = 100 * time.Millisecond
+	clearScreen = "\x1b[H\x1b[2J"
+	minInterval = 100 * time.Millisecond
 )
 
-// run shows what list says, once or until Ctrl-C. On a terminal each takes the
-// place of the one before. A mesh that is away for a moment is waited for, except
-// at first.
-func (w *watching) run(a *app, list func(a *app) error) error {
+// run calls list once, or with --watch repeatedly until Ctrl-C. On a terminal each listing replaces
+// the previous one. Transient errors end the command only on the first call.
+func (w *watchFlags) run(a *app, list func(a *app) error) error {
 	if !w.Watch {
 		return list(a)
 	}
-	if w.Interval < leastInterval {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "--interval is %v: it is at least %v", w.Interval, leastInterval)
+	if w.Interval < minInterval {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid --interval %v: must be at least %v", w.Interval, minInterval)
 	}
 	tick := time.NewTicker(w.Interval)
 	defer tick.Stop()
@@ -36,7 +35,7 @@ func (w *watching) run(a *app, list func(a *app) error) error {
 		if a.ctx.Err() != nil {
 			return nil
 		}
-		if err != nil && (first || !passing(err)) {
+		if err != nil && (first || !isTransient(err)) {
 			return err
 		}
 		select {
@@ -47,16 +46,16 @@ func (w *watching) run(a *app, list func(a *app) error) error {
 	}
 }
 
-func passing(err error) bool {
+func isTransient(err error) bool {
 	code := protocol.CodeOf(err)
 	return code == protocol.CodeUnavailable || code == protocol.CodeTimeout
 }
 
-// once shows one listing whole, so that a terminal does not flicker.
-func (w *watching) once(a *app, list func(a *app) error) error {
-	var out, beside bytes.Buffer
+// once buffers one listing and writes it in a single call, so that the terminal does not flicker.
+func (w *watchFlags) once(a *app, list func(a *app) error) error {
+	var out, hints bytes.Buffer
 	quiet := *a
-	quiet.stdout, quiet.stderr = &out, &beside // hints said once a moment are noise
+	quiet.stdout, quiet.stderr = &out, &hints // hints would repeat on every refresh
 	err := list(&quiet)
 	text := out.Bytes()
 	if !a.flags.JSON {
@@ -74,8 +73,8 @@ func (w *watching) once(a *app, list func(a *app) error) error {
 	if err != nil && a.flags.JSON {
 		return err
 	}
-	if _, lost := a.stdout.Write(text); lost != nil {
-		return fmt.Errorf("the listing cannot be shown: %w", lost)
+	if _, writeErr := a.stdout.Write(text); writeErr != nil {
+		return fmt.Errorf("failed to write the listing: %w", writeErr)
 	}
 	return err
 }

@@ -16,24 +16,24 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// handling is how messages are handled, whatever they come from.
-type handling struct {
-	Exec        string        `help:"Run this with sh -c for each message: payload on stdin, headers in WAYBILL_HEADER_…; exit 0 acknowledges, 65 rejects, anything else fails with stderr as the error. Without it messages are printed and acknowledged." placeholder:"COMMAND"`
-	Concurrency *int          `help:"Messages handled at once; 0 pauses. Default 10, or what the queue's broker is configured with." placeholder:"N"`
-	Name        string        `help:"Name of this worker, and of its subscription, in listings. Default host/waybill, and the route or topic." placeholder:"NAME"`
-	Count       int64         `help:"Stop after this many messages. Default: at Ctrl-C." placeholder:"N"`
-	Drain       time.Duration `default:"25s" help:"How long running handlers may go on at the end; the rest is handed back unspent."`
+// handlerFlags are the flags shared by the commands that consume messages.
+type handlerFlags struct {
+	Exec         string        `help:"Run this command with sh -c for each message, with the payload on stdin and headers in WAYBILL_HEADER_… variables. Exit code 0 acknowledges, 65 rejects, and any other code fails the attempt with stderr as the error. By default messages are printed and acknowledged." placeholder:"COMMAND"`
+	Concurrency  *int          `help:"Maximum number of messages handled concurrently; 0 pauses. Default 10, or the broker's configured default." placeholder:"N"`
+	Name         string        `help:"Worker and subscription name in listings. Default host/waybill for the worker, and the route or topic for the subscription." placeholder:"NAME"`
+	Count        int64         `help:"Exit after this many messages. Default: run until Ctrl-C." placeholder:"N"`
+	DrainTimeout time.Duration `default:"25s" help:"Time allowed for running handlers to finish at shutdown. Unfinished messages are requeued without consuming an attempt. Default 25s."`
 
-	connection []client.Option // beside those of the flags
+	connection []client.Option // in addition to the options set by flags
 }
 
-// subscribe makes a client's subscription with a handler.
-type subscribe func(ctx context.Context, cl *client.Client, h client.Handler) (*client.Worker, error)
+// subscribeFunc registers h as a subscription of cl.
+type subscribeFunc func(ctx context.Context, cl *client.Client, h client.Handler) (*client.Worker, error)
 
-// run handles messages until Ctrl-C, or until there were enough. doing says
-// what it does, for people.
-func (c *handling) run(a *app, doing string, subscribe subscribe) error {
-	opts := append(slices.Clip(c.connection), client.DrainWindow(c.Drain))
+// run handles messages until Ctrl-C or until --count is reached. activity describes the
+// subscription in the startup message.
+func (c *handlerFlags) run(a *app, activity string, subscribe subscribeFunc) error {
+	opts := append(slices.Clip(c.connection), client.DrainTimeout(c.DrainTimeout))
 	if c.Name != "" {
 		opts = append(opts, client.Name(c.Name))
 	}
@@ -41,32 +41,32 @@ func (c *handling) run(a *app, doing string, subscribe subscribe) error {
 	if err != nil {
 		return err
 	}
-	ctx, enough := context.WithCancel(a.ctx)
-	defer enough()
-	w, err := subscribe(ctx, cl, counted(c.Count, c.handler(a), enough))
+	ctx, stop := context.WithCancel(a.ctx)
+	defer stop()
+	w, err := subscribe(ctx, cl, stopAfter(c.Count, c.handler(a), stop))
 	if a.ctx.Err() != nil && errors.Is(err, context.Canceled) {
-		err = errToldToStop
+		err = errInterrupted
 	}
 	if err != nil {
 		return errors.Join(err, cl.Close(a.ctx))
 	}
-	a.hintf("%s as %s; Ctrl-C ends it", doing, w.ID())
+	a.hintf("%s as %s; press Ctrl-C to stop", activity, w.ID())
 	<-ctx.Done()
-	if a.ctx.Err() == nil { // all that were wanted are done: hand the others back at once
+	if a.ctx.Err() == nil { // --count was reached, so requeue the remaining deliveries immediately
 		ending, cancel := context.WithTimeout(context.Background(), time.Second/2)
 		defer cancel()
 		return cl.Close(ending)
 	}
-	return cl.Close(hurried(a.ctx))
+	return cl.Close(untilSecondSignal(a.ctx))
 }
 
-func (c *handling) options(timeoutMs int64) []client.WorkOption {
+func (c *handlerFlags) options(timeoutMs int64) []client.WorkOption {
 	var opts []client.WorkOption
 	if c.Concurrency != nil {
 		opts = append(opts, client.Concurrency(*c.Concurrency))
 	}
 	if timeoutMs != 0 {
-		opts = append(opts, client.Timeout(span(timeoutMs)))
+		opts = append(opts, client.Timeout(durationFromMs(timeoutMs)))
 	}
 	if c.Name != "" {
 		opts = append(opts, client.Name(c.Name))
@@ -74,49 +74,48 @@ func (c *handling) options(timeoutMs int64) []client.WorkOption {
 	return opts
 }
 
-func (c *handling) handler(a *app) client.Handler {
+func (c *handlerFlags) handler(a *app) client.Handler {
 	p := &printer{a: a}
 	if c.Exec == "" {
 		return p.handle
 	}
-	child := &child{command: c.Exec, stdout: a.stdout, stderr: a.stderr}
+	child := &execHandler{command: c.Exec, stdout: a.stdout, stderr: a.stderr}
 	if !a.flags.JSON {
 		return child.handle
 	}
-	child.stdout = a.stderr // stdout is for machines alone
+	child.stdout = a.stderr // stdout is reserved for JSON
 	return func(ctx context.Context, d *client.Delivery) error {
 		err := child.handle(ctx, d)
-		p.tell(d, err)
+		p.printResult(d, err)
 		return err
 	}
 }
 
-// retrying is what becomes of failed deliveries: what is not given, brokers may have
-// defaults of their own for.
-type retrying struct {
+// retryFlags configure retries. Omitted flags inherit from the queue or its broker.
+type retryFlags struct {
 	MaxRetries *int   `help:"Failed deliveries before a message is dead-lettered. Default: the queue's setting, initially 3 or the broker's default." placeholder:"N"`
 	BackoffMs  *int64 `aliases:"backoff" help:"Delay before the second attempt in milliseconds; it doubles each time. Default: the queue's setting, initially 1000." placeholder:"MS"`
 }
 
-func (c *retrying) options() []client.WorkOption {
+func (c *retryFlags) options() []client.WorkOption {
 	var opts []client.WorkOption
 	if c.MaxRetries != nil {
 		opts = append(opts, client.MaxRetries(*c.MaxRetries))
 	}
 	if c.BackoffMs != nil {
-		opts = append(opts, client.Backoff(span(*c.BackoffMs)))
+		opts = append(opts, client.Backoff(durationFromMs(*c.BackoffMs)))
 	}
 	return opts
 }
 
-// ordering is in what order messages are handled.
-type ordering struct {
-	FIFO         *bool   `negatable:"" help:"Handle the messages of a group in order, one at a time; one that fails keeps its place. Messages without a group are one group. Default: keep the queue's current order."`
-	OnDeadLetter *string `name:"on-dead-letter" enum:"continue,block,divert" placeholder:"ACTION" help:"With --fifo, when a message of a group is dead-lettered: continue with the next, block the group until the letter is redriven and handled or discarded, or divert what waits to the dead letters too. Default: the queue's setting, initially continue."`
-	MaxPriority  int     `name:"max-priority" help:"Handle the message with the highest priority first; all above this are the same. Default: the queue's setting, initially no priorities." placeholder:"1-255"`
+// orderFlags configure FIFO order and priorities.
+type orderFlags struct {
+	FIFO         *bool   `negatable:"" help:"Handle the messages of each group in order, one at a time. A failed message blocks its group until it is retried. Messages without a group form one group. Default: keep the queue's current order."`
+	OnDeadLetter *string `name:"on-dead-letter" enum:"continue,block,divert" placeholder:"ACTION" help:"With --fifo, the action when a message is dead-lettered: continue with the next message, block the group until the dead letter is handled or discarded, or divert the group's queued messages to the dead-letter queue. Default: the queue's setting, initially continue."`
+	MaxPriority  int     `name:"max-priority" help:"Enable priorities up to this value; higher priorities are capped to it. Default: the queue's setting, initially no priorities." placeholder:"1-255"`
 }
 
-func (c *ordering) options() []client.WorkOption {
+func (c *orderFlags) options() []client.WorkOption {
 	var opts []client.WorkOption
 	switch {
 	case c.FIFO == nil:
@@ -137,22 +136,22 @@ func (c *ordering) options() []client.WorkOption {
 type workCmd struct {
 	Execution string `arg:"" help:"Execution id."`
 	Route     string `arg:"" help:"Route of the execution."`
-	handling
-	retrying
-	ordering
-	TimeoutMs int64 `default:"1800000" help:"Time limit of one delivery in milliseconds."`
+	handlerFlags
+	retryFlags
+	orderFlags
+	TimeoutMs int64 `default:"1800000" help:"Timeout of one attempt in milliseconds. Default 1800000."`
 }
 
 func (c *workCmd) Run(a *app) error {
-	opts := slices.Concat(c.handling.options(c.TimeoutMs), c.retrying.options(), c.ordering.options())
+	opts := slices.Concat(c.handlerFlags.options(c.TimeoutMs), c.retryFlags.options(), c.orderFlags.options())
 	return c.run(a, "working "+c.Route+" of "+c.Execution, func(ctx context.Context, cl *client.Client, h client.Handler) (*client.Worker, error) {
 		return cl.Work(ctx, c.Execution, c.Route, h, opts...)
 	})
 }
 
-// counted ends the work after n messages were handled, whatever came of them;
-// 0 is never. Messages beyond n are handed back.
-func counted(n int64, h client.Handler, enough func()) client.Handler {
+// stopAfter wraps h to call stop after n messages have been handled, successfully or not. Further
+// messages are requeued. If n is 0, there is no limit.
+func stopAfter(n int64, h client.Handler, stop func()) client.Handler {
 	if n <= 0 {
 		return h
 	}
@@ -166,12 +165,12 @@ func counted(n int64, h client.Handler, enough func()) client.Handler {
 	}
 	return func(ctx context.Context, d *client.Delivery) error {
 		if count(&begun) > n {
-			<-ctx.Done() // the end is near
+			<-ctx.Done() // shutdown follows shortly
 			return ctx.Err()
 		}
 		defer func() {
 			if count(&done) == n {
-				enough()
+				stop()
 			}
 		}()
 		return h(ctx, d)
@@ -188,11 +187,11 @@ func (p *printer) handle(_ context.Context, d *client.Delivery) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.a.flags.JSON {
-		return json.NewEncoder(p.a.stdout).Encode(printed(d, nil))
+		return json.NewEncoder(p.a.stdout).Encode(newDeliveryJSON(d, nil))
 	}
 	headers := d.Headers()
 	var b strings.Builder
-	fmt.Fprintf(&b, "# %s, try %d of %d\n", d.ID, d.Attempt, d.MaxRetries)
+	fmt.Fprintf(&b, "# %s, attempt %d of %d\n", d.ID, d.Attempt, d.MaxRetries)
 	for _, name := range slices.Sorted(maps.Keys(headers)) {
 		fmt.Fprintf(&b, "# %s: %s\n", name, headers[name])
 	}
@@ -201,19 +200,19 @@ func (p *printer) handle(_ context.Context, d *client.Delivery) error {
 	return err
 }
 
-// tell prints a message that a command has handled. What it came to does not
-// depend on whether that can be printed.
-func (p *printer) tell(d *client.Delivery, err error) {
+// printResult prints a delivery that --exec has handled. A write error does not affect the
+// delivery's outcome.
+func (p *printer) printResult(d *client.Delivery, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if lost := json.NewEncoder(p.a.stdout).Encode(printed(d, err)); lost != nil {
-		p.a.hintf("%s is handled, and cannot be printed: %v", d.ID, lost)
+	if writeErr := json.NewEncoder(p.a.stdout).Encode(newDeliveryJSON(d, err)); writeErr != nil {
+		p.a.hintf("message %s was handled, but printing it failed: %v", d.ID, writeErr)
 	}
 }
 
-// message is a delivery as JSON: the payload as text if it is text, else in
-// base64; with an error if it was not acknowledged.
-type message struct {
+// deliveryJSON is the JSON form of a delivery. A payload that is not valid UTF-8 is encoded in
+// base64. Error is set if the delivery was not acknowledged.
+type deliveryJSON struct {
 	MessageID  string            `json:"message_id"`
 	Execution  string            `json:"execution"`
 	Route      string            `json:"route"`
@@ -229,8 +228,8 @@ type message struct {
 	Error      string            `json:"error,omitempty"`
 }
 
-func printed(d *client.Delivery, err error) message {
-	m := message{
+func newDeliveryJSON(d *client.Delivery, err error) deliveryJSON {
+	m := deliveryJSON{
 		MessageID: d.ID, Execution: d.Execution, Route: d.Route, Topic: d.Topic, Attempt: d.Attempt, MaxRetries: d.MaxRetries,
 		Generation: d.Generation, Group: d.Group, Priority: d.Priority, Headers: d.Headers(),
 	}
@@ -241,7 +240,7 @@ func printed(d *client.Delivery, err error) message {
 	return m
 }
 
-// textOrBytes is data as JSON takes it best.
+// textOrBytes returns data as text if it is valid UTF-8, and as bytes otherwise.
 func textOrBytes(data []byte) (text *string, base64 []byte) {
 	if s := string(data); utf8.ValidString(s) {
 		return &s, nil

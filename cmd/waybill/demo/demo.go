@@ -1,5 +1,5 @@
-// Package demo sends real input through a mesh: two executions of one pipeline
-// at the same time, each over a directory of Go sources.
+// Package demo runs concurrent executions of a sample pipeline, each over a directory of Go source
+// files.
 package demo
 
 import (
@@ -18,19 +18,19 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Options of Start.
+// Options configures Start.
 type Options struct {
 	NATS string
 	// Trees are the directories, one for each execution.
 	Trees []string
-	// Store is where results go.
+	// Store is the output directory.
 	Store  string
 	Logger *slog.Logger
-	// Queues reads the mesh's queues of an execution.
+	// Queues returns the queues of an execution.
 	Queues func(execution string) ([]protocol.QueueInfo, error)
 }
 
-// Run is a running demo: its workers go on until Close.
+// Run is a running demo. Its workers run until Close is called.
 type Run struct {
 	o          Options
 	executions []*Execution
@@ -40,7 +40,8 @@ type Run struct {
 type Execution struct {
 	ID   string `json:"execution"`
 	Tree string `json:"directory"`
-	// Got is what the mesh and the store say, Want what a direct walk does.
+	// Got holds the totals reported by the mesh and the store. Want holds the totals computed by
+	// walking the tree directly.
 	Got  Totals `json:"got"`
 	Want Totals `json:"want"`
 
@@ -48,10 +49,10 @@ type Execution struct {
 	pipeline *pipeline
 }
 
-// Agrees says whether the mesh did what the walk foretold.
+// Agrees reports whether the actual totals equal the expected ones.
 func (e *Execution) Agrees() bool { return e.Got == e.Want }
 
-// Start registers the workers of each execution and sends its directory in.
+// Start registers the workers of each execution and publishes its directory.
 func Start(ctx context.Context, o Options) (*Run, error) {
 	r := &Run{o: o}
 	for i, tree := range o.Trees {
@@ -73,7 +74,7 @@ func (r *Run) start(ctx context.Context, i int, tree string) error {
 		return err
 	}
 	if info, err := os.Stat(tree); err != nil || !info.IsDir() {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "%s is no directory: name one with Go sources", tree)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "%s is not a directory: specify a directory with Go source files", tree)
 	}
 	id := executionID(tree, i)
 	store := filepath.Join(r.o.Store, id)
@@ -93,7 +94,7 @@ func (r *Run) start(ctx context.Context, i int, tree string) error {
 	return e.pipeline.work(ctx)
 }
 
-// executionID is the tree's name, made an execution's and unique.
+// executionID derives a valid, unique execution id from the tree's name and index.
 func executionID(tree string, i int) string {
 	name := strings.Map(func(r rune) rune {
 		if r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '-' || r == '_' {
@@ -104,8 +105,8 @@ func executionID(tree string, i int) string {
 	return fmt.Sprintf("%.40s-%d", name, i+1)
 }
 
-// Wait returns when every message is acknowledged or dead, with what each
-// execution came to; the trees are walked directly meanwhile.
+// Wait waits until every message is acknowledged or dead-lettered, and returns the executions with
+// their actual and expected totals.
 func (r *Run) Wait(ctx context.Context) ([]*Execution, error) {
 	errs := make([]error, 2*len(r.executions))
 	var all sync.WaitGroup
@@ -117,12 +118,12 @@ func (r *Run) Wait(ctx context.Context) ([]*Execution, error) {
 	return r.executions, errors.Join(errs...)
 }
 
-// await looks until nothing is on its way any more.
+// await polls until the execution has no unsettled messages.
 func (r *Run) await(ctx context.Context, e *Execution) (Totals, error) {
 	tick := time.NewTicker(200 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		t, idle, err := r.look(e)
+		t, idle, err := r.poll(e)
 		if err != nil || idle {
 			return t, err
 		}
@@ -134,25 +135,25 @@ func (r *Run) await(ctx context.Context, e *Execution) (Totals, error) {
 	}
 }
 
-func (r *Run) look(e *Execution) (t Totals, idle bool, err error) {
+func (r *Run) poll(e *Execution) (t Totals, idle bool, err error) {
 	queues, err := r.o.Queues(e.ID)
 	if err != nil {
 		return t, false, err
 	}
-	onTheWay := int64(0)
+	unsettled := int64(0)
 	for i := range queues {
 		q := &queues[i]
 		t.add(q)
-		onTheWay += q.Ready + q.InFlight + q.Waiting + q.Moving
+		unsettled += q.Ready + q.InFlight + q.Delayed + q.InHandover
 	}
-	if onTheWay > 0 || t.Published == 0 || t.Published != t.Acknowledged+t.DeadLettered {
+	if unsettled > 0 || t.Published == 0 || t.Published != t.Acknowledged+t.DeadLettered {
 		return t, false, nil
 	}
 	t.Files, t.Functions, err = e.pipeline.stored()
 	return t, true, err
 }
 
-// Close ends the workers.
+// Close stops the workers.
 func (r *Run) Close(ctx context.Context) error {
 	errs := make([]error, 0, len(r.executions))
 	for _, e := range r.executions {

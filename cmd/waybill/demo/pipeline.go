@@ -25,11 +25,11 @@ const (
 	routeStore = "store"
 )
 
-// pipeline finds Go files, parses them and stores what they declare: one
-// handler a route. Its executions do not know of each other.
+// pipeline finds Go files, parses them and stores their summaries, with one handler per route. Each
+// execution has its own pipeline.
 type pipeline struct {
 	queue *client.Scoped
-	store string // directory the results go to
+	store string // output directory
 }
 
 // work registers the three handlers.
@@ -44,14 +44,14 @@ func (p *pipeline) work(ctx context.Context) error {
 	return nil
 }
 
-// begin sends the directory in.
+// begin publishes dir to the first route.
 func (p *pipeline) begin(ctx context.Context, dir string) error {
 	_, err := p.queue.Publish(ctx, routeFind, []byte(dir))
 	return err
 }
 
-// find publishes each Go file below a directory. Ids make a second attempt
-// harmless.
+// find publishes the path of each Go file below a directory. Deduplication ids make a retry
+// idempotent.
 func (p *pipeline) find(ctx context.Context, d *client.Delivery) error {
 	var files []string
 	err := goFiles(string(d.Data), func(path string) error {
@@ -76,8 +76,7 @@ func (p *pipeline) find(ctx context.Context, d *client.Delivery) error {
 	return nil
 }
 
-// parse reads one file. One that is no Go will not be any at the next attempt
-// either.
+// parse summarizes one file. It rejects a file with a syntax error, because a retry cannot succeed.
 func (p *pipeline) parse(ctx context.Context, d *client.Delivery) error {
 	path := string(d.Data)
 	s, err := parse(path)
@@ -95,21 +94,21 @@ func (p *pipeline) parse(ctx context.Context, d *client.Delivery) error {
 	return err
 }
 
-// save stores one result, when the store is willing.
+// save stores one summary, unless a failure is simulated for it.
 func (p *pipeline) save(_ context.Context, d *client.Delivery) error {
 	var s summary
 	if err := json.Unmarshal(d.Data, &s); err != nil {
 		return client.Reject(err)
 	}
-	if fails := storeFails(s.Path); d.Generation == 0 && d.Attempt <= fails {
-		return fmt.Errorf("the store does not take %s today (try %d of %d)", filepath.Base(s.Path), d.Attempt, d.MaxRetries)
+	if fails := storeFailures(s.Path); d.Generation == 0 && d.Attempt <= fails {
+		return fmt.Errorf("simulated failure storing %s (attempt %d of %d)", filepath.Base(s.Path), d.Attempt, d.MaxRetries)
 	}
 	h := fnv.New64a()
 	h.Write([]byte(s.Path))
 	return os.WriteFile(filepath.Join(p.store, strconv.FormatUint(h.Sum64(), 16)+".json"), d.Data, 0o600)
 }
 
-// stored adds up what is in the store.
+// stored counts the files and functions in the store.
 func (p *pipeline) stored() (files, functions int, err error) {
 	names, err := filepath.Glob(filepath.Join(p.store, "*.json"))
 	for _, name := range names {

@@ -14,12 +14,12 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// DefaultTrees are two directories of the Go toolchain's own sources. The
-// second has files that do not parse, for the compiler's tests.
+// DefaultTrees returns two source directories of the Go toolchain. The second contains compiler
+// test files with syntax errors.
 func DefaultTrees(ctx context.Context) ([]string, error) {
 	out, err := exec.CommandContext(ctx, "go", "env", "GOROOT").Output()
 	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the Go toolchain was not found (%v): name two directories with Go sources", err)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "failed to find the Go toolchain (%v): specify two directories with Go source files", err)
 	}
 	src := filepath.Join(strings.TrimSpace(string(out)), "src")
 	return []string{filepath.Join(src, "go"), filepath.Join(src, "internal", "types")}, nil
@@ -35,7 +35,7 @@ func goFiles(dir string, visit func(path string) error) error {
 	})
 }
 
-// summary is what is stored of a source file.
+// summary is the stored result for one source file.
 type summary struct {
 	Path         string `json:"path"`
 	Package      string `json:"package"`
@@ -43,7 +43,8 @@ type summary struct {
 	Functions    int    `json:"functions"`
 }
 
-// parse reads a source file; the error is of its syntax, or of reading it.
+// parse summarizes a source file. It returns an error if the file is unreadable or has a syntax
+// error.
 func parse(path string) (*summary, error) {
 	file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
 	if err != nil {
@@ -58,40 +59,39 @@ func parse(path string) (*summary, error) {
 	return s, nil
 }
 
-// The store fails now and then: one file in storeTrouble fails its first
-// attempt, one in storeBroken all of them until an operator redrives it. Which
-// ones depends on the end of the path alone, so that it can be foretold.
+// The store simulates failures. One file in transientFailureOneIn fails its first attempt, and one
+// in permanentFailureOneIn fails until it is redriven. The choice depends only on the end of the
+// path, so that the totals are predictable.
 const (
-	storeTrouble = 7
-	storeBroken  = 101
+	transientFailureOneIn = 7
+	permanentFailureOneIn = 101
 )
 
-// storeFails is how many attempts at storing the file fail, of those allowed.
-func storeFails(path string) int {
+// storeFailures returns the number of attempts to store path that will fail.
+func storeFailures(path string) int {
 	h := fnv.New32a()
 	h.Write([]byte(filepath.Base(filepath.Dir(path)) + "/" + filepath.Base(path)))
 	switch n := h.Sum32(); {
-	case n%storeBroken == 0:
+	case n%permanentFailureOneIn == 0:
 		return protocol.DefaultMaxRetries
-	case n%storeTrouble == 0:
+	case n%transientFailureOneIn == 0:
 		return 1
 	default:
 		return 0
 	}
 }
 
-// Totals are what became of an execution's messages.
+// Totals counts the outcomes of an execution's messages.
 type Totals struct {
 	Published    uint64 `json:"published"`
 	Acknowledged uint64 `json:"acknowledged"`
 	Retried      uint64 `json:"retried"`
 	DeadLettered uint64 `json:"dead_lettered"`
-	Files        int    `json:"files"`     // stored
-	Functions    int    `json:"functions"` // in them
+	Files        int    `json:"files"`     // files stored
+	Functions    int    `json:"functions"` // functions in the stored files
 }
 
-// walk foretells the totals of a tree by going through it directly, without the
-// mesh.
+// walk computes the expected totals for dir without using the mesh.
 func walk(dir string) (Totals, error) {
 	t := Totals{Published: 1, Acknowledged: 1} // the directory itself
 	err := goFiles(dir, func(path string) error {
@@ -99,11 +99,11 @@ func walk(dir string) (Totals, error) {
 		s, err := parse(path)
 		if err != nil {
 			t.DeadLettered++ // rejected
-			return nil       //nolint:nilerr // that it does not parse is the result
+			return nil       //nolint:nilerr // a syntax error is an expected outcome
 		}
 		t.Acknowledged++
 		t.Published++
-		switch fails := storeFails(path); {
+		switch fails := storeFailures(path); {
 		case fails >= protocol.DefaultMaxRetries:
 			t.Retried += uint64(fails - 1)
 			t.DeadLettered++

@@ -24,7 +24,7 @@ func readConfig(t *testing.T, text string, o *up.Options) error {
 	return err
 }
 
-func TestEverySettingIsRead(t *testing.T) {
+func TestReadConfig_ReadsEverySetting(t *testing.T) {
 	o := up.Options{Data: "kept"}
 	err := readConfig(t, `
 listen: 127.0.0.1:1
@@ -44,19 +44,19 @@ limits:
 		Seed: config.Document{},
 	}
 	if o.Change = nil; err != nil || !reflect.DeepEqual(o, want) {
-		t.Fatalf("read %+v, %v; want %+v", o, err, want)
+		t.Fatalf("got %+v, %v; want %+v", o, err, want)
 	}
 	err = readConfig(t, "# nothing\n", &o)
 	if o.Change = nil; err != nil || !reflect.DeepEqual(o, want) {
-		t.Fatalf("an empty file makes it %+v, %v", o, err)
+		t.Fatalf("empty file: got %+v, %v; want unchanged options", o, err)
 	}
 	if err := readConfig(t, "sync: always\n", &o); err != nil || o.Sync != 0 {
-		t.Fatalf("sync is %v, %v", o.Sync, err)
+		t.Fatalf("got sync %v, %v; want 0", o.Sync, err)
 	}
 }
 
-// The environment is over the file, and the flags over that.
-func TestTheEnvironmentWinsOverTheFile(t *testing.T) {
+// The environment overrides the file, and flags override the environment.
+func TestReadConfig_EnvironmentOverridesFile(t *testing.T) {
 	t.Setenv("WAYBILL_LISTEN", "127.0.0.1:2")
 	t.Setenv("WAYBILL_LIMITS_QUEUE_BYTES", "9")
 	t.Setenv("WAYBILL_OBSERVERS_OBSERVER_GRACE_MS", "1")
@@ -67,44 +67,44 @@ func TestTheEnvironmentWinsOverTheFile(t *testing.T) {
 	}
 	want := config.Document{"observers": map[string]any{"observer_grace_ms": int64(1)}, "subscriber_retention_ms": int64(3)}
 	if o.Listen != "127.0.0.1:2" || o.Limits.QueueBytes != 9 || !reflect.DeepEqual(o.Change, want) {
-		t.Errorf("read %+v", o)
+		t.Errorf("got options %+v", o)
 	}
 	if seed := (config.Document{"subscriber_retention_ms": int64(4)}); !reflect.DeepEqual(o.Seed, seed) {
-		t.Errorf("the mesh begins with %v, want %v", o.Seed, seed)
+		t.Errorf("got seed %v, want %v", o.Seed, seed)
 	}
 	t.Setenv("WAYBILL_LISTEN", "here")
 	if err := readConfig(t, "", &o); protocol.CodeOf(err) != protocol.CodeInvalidArgs || !strings.Contains(err.Error(), "WAYBILL_LISTEN") {
-		t.Errorf("a bad variable: %v", err)
+		t.Errorf("invalid variable: got %v, want INVALID_ARGS naming WAYBILL_LISTEN", err)
 	}
 }
 
-func TestAMistakeIsNamedWithFileLineAndKey(t *testing.T) {
+func TestReadConfig_ErrorNamesFileLineAndKey(t *testing.T) {
 	for text, want := range map[string]string{
 		"data: x\nlisten: here\n":                 "line 2, key listen: ",
-		"listen: 0.0.0.0:4222\n":                  "line 1, key listen: NATS may not listen on \"0.0.0.0\"",
-		"http: 0.0.0.0:8000\n":                    "line 1, key http: HTTP may not listen on \"0.0.0.0\"",
+		"listen: 0.0.0.0:4222\n":                  "line 1, key listen: NATS cannot listen on \"0.0.0.0\"",
+		"http: 0.0.0.0:8000\n":                    "line 1, key http: HTTP cannot listen on \"0.0.0.0\"",
 		"http: 127.0.0.1:99999\n":                 "line 1, key http: ",
-		"data: x\n\nfrob: 1\n":                    "line 3, key frob: it is not known here",
+		"data: x\n\nfrob: 1\n":                    "line 3, key frob: unknown key",
 		"limits:\n  queue_bytes: many\n":          "line 2, key limits.queue_bytes: ",
-		"limits:\n  queue_bytes: -1\n":            "line 2, key limits.queue_bytes: it is -1: it is a whole number from 0",
-		"limits: 3\n":                             "line 1, key limits: it takes keys and values",
-		"limits:\n  queue_bytes: 1\n  more: 2":    "line 3, key limits.more: it is not known here",
+		"limits:\n  queue_bytes: -1\n":            "line 2, key limits.queue_bytes: invalid value -1: must be an integer from 0",
+		"limits: 3\n":                             "line 1, key limits: must be a mapping",
+		"limits:\n  queue_bytes: 1\n  more: 2":    "line 3, key limits.more: unknown key",
 		"sync: never\n":                           "line 1, key sync: ",
 		"drain_timeout: -1s\n":                    "line 1, key drain_timeout: ",
 		"max_payload: 0\n":                        "line 1, key max_payload: ",
 		"data: ''\n":                              "line 1, key data: ",
 		"data: [x]\n":                             "line 1, key data: ",
-		"data:\n":                                 "line 1, key data: it has no value",
+		"data:\n":                                 "line 1, key data: missing value",
 		"- x\n":                                   "line 1: ",
 		"data: 'x\n":                              "line ",
 		"data: x\nsubscriber_retention_ms: 30s\n": "line 2, key subscriber_retention_ms: ",
 		"observers:\n  activation_timeout_ms: 3600000\n":  "line 2, key observers.activation_timeout_ms: ",
-		"- data: x\n  queue_configs:\n    q: {type: f}\n": "line 3, key queue_configs.q.type: it is \"f\": it is standard or fifo",
+		"- data: x\n  queue_configs:\n    q: {type: f}\n": "line 3, key queue_configs.q.type: invalid value \"f\": must be standard or fifo",
 	} {
 		var o up.Options
 		err := readConfig(t, text, &o)
 		if protocol.CodeOf(err) != protocol.CodeInvalidArgs || !strings.Contains(err.Error(), "waybill.yaml") || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: %v, want %s", text, err, want)
+			t.Errorf("%q: got %v, want %s", text, err, want)
 		}
 	}
 }

@@ -11,10 +11,10 @@ func (m *Mesh) slack() int64 {
 	if !m.inMemory {
 		return 0
 	}
-	return ledger.SlackOn(quota.MemoryStoreSize(quota.MemoryLimit()))
+	return ledger.SlackForCapacity(quota.MemoryStoreSize(quota.MemoryLimit()))
 }
 
-// watchStore ends the mesh when NATS has given up its store.
+// watchStore fails the mesh if NATS disables its store.
 func (m *Mesh) watchStore() {
 	if err := m.nats.Watch(m.stopping); err != nil {
 		m.fail(err)

@@ -1,4 +1,4 @@
-// Package up runs a whole mesh, NATS included, in one process.
+// Package up runs a complete mesh, including NATS, in one process.
 package up
 
 import (
@@ -30,10 +30,10 @@ type Mesh struct {
 	o       Options
 	nats    *natsserver.Server
 	gateway *gateway.Service
-	// inMemory: messages are in memory alone
-	inMemory bool
-	alone    bool // there is only what has the configuration
-	stop     mesh.Lifecycle
+	// inMemory reports whether messages are stored only in memory.
+	inMemory     bool
+	registryOnly bool // only NATS and the registry run
+	stop         mesh.Lifecycle
 	// hasRemote reports whether the configuration has a broker other than builtin.
 	hasRemote bool
 
@@ -46,7 +46,7 @@ type Mesh struct {
 	failure  error
 }
 
-// service is what all services are.
+// service is the lifecycle interface that every service implements.
 type service interface {
 	Start(ctx context.Context) error
 	Stop(ctx context.Context) error
@@ -54,9 +54,9 @@ type service interface {
 	Err() error
 }
 
-// Start starts NATS and every service, and returns when all are ready. Its
-// errors are coded, except those of a damaged store; what was started is
-// stopped again.
+// Start starts NATS and every service, and returns when all are ready. On failure it stops the
+// components that it has started. Errors carry a protocol code, except those that report a corrupt
+// store.
 func Start(ctx context.Context, o Options) (*Mesh, error) {
 	m := newMesh(o)
 	if err := m.start(ctx); err != nil {
@@ -65,13 +65,12 @@ func Start(ctx context.Context, o Options) (*Mesh, error) {
 	return m, nil
 }
 
-// StartConfiguration starts of a mesh that is stopped what has its configuration,
-// NATS and the registry, so that it can be looked at and changed. NOT_FOUND if there
-// is none in Options.Data.
+// StartConfiguration starts only NATS and the registry, so that the configuration of a stopped mesh
+// can be read and changed. It returns NOT_FOUND if Options.Data contains no mesh.
 func StartConfiguration(ctx context.Context, o Options) (*Mesh, error) {
 	m := newMesh(o)
-	m.alone = true
-	err := m.mustBeThere()
+	m.registryOnly = true
+	err := m.checkStoreExists()
 	if err == nil {
 		err = m.startNATS(ctx)
 	}
@@ -123,9 +122,9 @@ func (m *Mesh) startService(ctx context.Context, name string, build func() (serv
 	return nil
 }
 
-// configure reads what the services are started with.
+// configure reads the stored settings that the remaining services need at startup.
 func (m *Mesh) configure(ctx context.Context) error {
-	return m.ask(ctx, func(nc *nats.Conn) error {
+	return m.withConn(ctx, func(nc *nats.Conn) error {
 		stored, err := mesh.Request[protocol.StoredConfig](ctx, nc, protocol.SubjectConfig, protocol.ConfigRequest{})
 		m.inMemory = config.BuiltinOf(stored.Config.Adapter).InMemory()
 		m.hasRemote = stored.Config.Adapter.Name != protocol.BrokerBuiltin || len(stored.Config.Brokers) > 0
@@ -133,9 +132,9 @@ func (m *Mesh) configure(ctx context.Context) error {
 	})
 }
 
-// ask has f ask the services, over a connection that ends with it.
-func (m *Mesh) ask(ctx context.Context, f func(nc *nats.Conn) error) error {
-	o := m.inside()
+// withConn calls f with an in-process NATS connection and closes it afterwards.
+func (m *Mesh) withConn(ctx context.Context, f func(nc *nats.Conn) error) error {
+	o := m.inProcessConn()
 	o.Name = "waybill-up"
 	nc, err := mesh.Connect(ctx, o)
 	if err != nil {
@@ -146,45 +145,45 @@ func (m *Mesh) ask(ctx context.Context, f func(nc *nats.Conn) error) error {
 }
 
 const (
-	services  = 5 // that say that they are ready
-	readyLook = 20 * time.Millisecond
+	serviceCount      = 5 // number of services that report readiness
+	readyPollInterval = 20 * time.Millisecond
 )
 
-// awaitReady returns when each service is ready: they need each other, so none
-// is so at its own start.
+// awaitReady polls until every service is ready. The services depend on each other, so a service
+// may not be ready when its Start returns.
 func (m *Mesh) awaitReady(ctx context.Context) error {
-	return m.ask(ctx, func(nc *nats.Conn) error {
+	return m.withConn(ctx, func(nc *nats.Conn) error {
 		for {
-			answers, err := mesh.Gather[protocol.Ready](ctx, nc, protocol.SubjectReady, protocol.Empty{}, readyLook)
+			replies, err := mesh.Gather[protocol.Ready](ctx, nc, protocol.SubjectReady, protocol.Empty{}, readyPollInterval)
 			if err != nil {
 				return err
 			}
-			waiting := waitingFor(answers)
-			if waiting == "" {
+			reason := notReadyReason(replies)
+			if reason == "" {
 				return nil
 			}
-			if ctx.Err() != nil || !mesh.Pause(ctx, readyLook) {
-				return protocol.Errorf(protocol.CodeTimeout, "the mesh is not ready: %s", waiting)
+			if ctx.Err() != nil || !mesh.Sleep(ctx, readyPollInterval) {
+				return protocol.Errorf(protocol.CodeTimeout, "timed out waiting for the mesh to become ready: %s", reason)
 			}
 		}
 	})
 }
 
-// waitingFor says what is not ready, "" when all is.
-func waitingFor(answers []protocol.Ready) string {
+// notReadyReason describes why the mesh is not ready. It returns "" if all services are ready.
+func notReadyReason(replies []protocol.Ready) string {
 	ready := 0
-	waiting := "services do not answer yet"
-	for _, a := range answers {
+	reason := "not all services have responded"
+	for _, a := range replies {
 		if a.Ready {
 			ready++
 		} else {
-			waiting = a.Service + ": " + strings.Join(a.Waiting, ", ")
+			reason = a.Service + ": " + strings.Join(a.NotReady, ", ")
 		}
 	}
-	if ready >= services {
+	if ready >= serviceCount {
 		return ""
 	}
-	return waiting
+	return reason
 }
 
 func (m *Mesh) startNATS(ctx context.Context) error {
@@ -193,7 +192,7 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 		return err
 	}
 	if port == 0 {
-		port = -1 // any free one
+		port = -1 // NATS picks a free port
 	}
 	store, err := m.storeDir()
 	if err != nil {
@@ -201,7 +200,7 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 	}
 	m.nats, err = natsserver.Start(ctx, natsserver.Options{
 		DataDir: m.o.Data, StoreDir: store, Host: host, Port: port,
-		SyncInterval: time.Duration(m.o.Sync), AcceptLoss: m.o.AcceptLoss, WholeDisk: true, Logger: m.o.Logger,
+		SyncInterval: time.Duration(m.o.Sync), AcceptLoss: m.o.AcceptLoss, UseWholeDisk: true, Logger: m.o.Logger,
 	})
 	if err != nil {
 		return err
@@ -211,56 +210,56 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 	return nil
 }
 
-// inside reaches NATS without a socket, which answers sooner; bulk goes over
-// TCP, which pipelines better; a service with use for each gets both.
-func (m *Mesh) inside() mesh.ConnectOptions {
+// inProcessConn connects to NATS without a socket, which has lower latency. tcpConn pipelines bulk
+// traffic better, and dualConn provides both.
+func (m *Mesh) inProcessConn() mesh.ConnectOptions {
 	return mesh.ConnectOptions{InProcess: m.nats.InProcess()}
 }
-func (m *Mesh) bulk() mesh.ConnectOptions { return mesh.ConnectOptions{URL: m.nats.URL()} }
-func (m *Mesh) both() mesh.ConnectOptions {
+func (m *Mesh) tcpConn() mesh.ConnectOptions { return mesh.ConnectOptions{URL: m.nats.URL()} }
+func (m *Mesh) dualConn() mesh.ConnectOptions {
 	return mesh.ConnectOptions{URL: m.nats.URL(), InProcess: m.nats.InProcess()}
 }
 
-// Instances are named after the server, which has one name for good: a mesh
-// that starts again on its data has its leases back at once.
+// Service instances use the NATS server's name, which is stable across restarts, so that a
+// restarted mesh reclaims its leases immediately.
 
 func (m *Mesh) registry() (service, error) {
 	return registry.New(registry.Options{
-		Mesh: m.inside(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger,
-		Config: registry.ConfigOptions{Seed: m.o.Seed, Change: m.o.Change, By: "waybill up", Verify: router.VerifyPlacement}, Alone: m.alone,
+		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger,
+		Config: registry.ConfigOptions{Seed: m.o.Seed, Change: m.o.Change, By: "waybill up", Verify: router.VerifyPlacement}, Offline: m.registryOnly,
 	})
 }
 
 func (m *Mesh) retry() (service, error) {
-	return retry.New(retry.Options{Mesh: m.bulk(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss, Slack: m.slack(), InMemory: m.inMemory})
+	return retry.New(retry.Options{Mesh: m.tcpConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss, Slack: m.slack(), InMemory: m.inMemory})
 }
 
 func (m *Mesh) dlq() (service, error) {
-	return dlq.New(dlq.Options{Mesh: m.bulk(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss, Slack: m.slack(), InMemory: m.inMemory})
+	return dlq.New(dlq.Options{Mesh: m.tcpConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss, Slack: m.slack(), InMemory: m.inMemory})
 }
 
 func (m *Mesh) router() (service, error) {
 	return router.New(router.Options{
-		Mesh: m.both(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
+		Mesh: m.dualConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
 		Limits: m.o.Limits, MaxPayload: m.o.MaxPayload,
-		Configured: true, Space: m.nats.Space, Slack: m.slack(), InMemory: m.inMemory,
-		// What is left of the time is for committing and for the others.
-		Drain: m.o.Drain * 3 / 4,
+		UseRegistryConfig: true, Space: m.nats.Space, Slack: m.slack(), InMemory: m.inMemory,
+		// Leave a quarter of the timeout for final commits and the other services.
+		DrainTimeout: m.o.Drain * 3 / 4,
 	})
 }
 
 func (m *Mesh) http() (service, error) {
-	s, err := gateway.New(gateway.Options{Mesh: m.inside(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, Listen: m.o.HTTP, WebhookSecrets: m.o.WebhookSecrets, Drain: m.o.Drain / 4})
+	s, err := gateway.New(gateway.Options{Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, Listen: m.o.HTTP, WebhookSecrets: m.o.WebhookSecrets, Drain: m.o.Drain / 4})
 	m.gateway = s
 	return s, err
 }
 
-// watch notes the first service that ends by itself.
+// watch fails the mesh if s stops before Stop is called.
 func (m *Mesh) watch(name string, s service) {
 	select {
 	case <-m.stopping:
 	case <-s.Done():
-		m.fail(fmt.Errorf("%s has ended: %w", name, errors.Join(s.Err(), errUnasked)))
+		m.fail(fmt.Errorf("service %s stopped: %w", name, errors.Join(s.Err(), errUnexpectedStop)))
 	}
 }
 
@@ -271,12 +270,13 @@ func (m *Mesh) fail(err error) {
 	})
 }
 
-var errUnasked = errors.New("it was not asked to")
+var errUnexpectedStop = errors.New("no shutdown was requested")
 
-// Failed is closed when a service has ended by itself; Err then says why.
+// Failed returns a channel that is closed when a service stops unexpectedly. Err then returns the
+// cause.
 func (m *Mesh) Failed() <-chan struct{} { return m.failed }
 
-// Err is why a service ended; nil before Failed.
+// Err returns the error that failed the mesh, or nil if Failed is not closed yet.
 func (m *Mesh) Err() error {
 	select {
 	case <-m.failed:
@@ -286,9 +286,9 @@ func (m *Mesh) Err() error {
 	}
 }
 
-// Stop drains and stops everything, within Options.Drain and ctx: no more
-// publishes are taken, what is in workers' hands may finish, the rest stays
-// stored. Stopping again waits for the first and returns the same.
+// Stop shuts the mesh down gracefully within Options.Drain and the deadline of ctx. New publishes
+// are rejected, in-flight deliveries may finish, and all other messages remain stored. Later calls
+// wait for the first and return its result.
 func (m *Mesh) Stop(ctx context.Context) error {
 	m.stopOnce.Do(func() {
 		ctx, cancel := context.WithTimeout(ctx, m.o.Drain)
@@ -300,20 +300,20 @@ func (m *Mesh) Stop(ctx context.Context) error {
 	return m.stopErr
 }
 
-// NATS is the URL clients connect to, with the port that was taken.
+// NATS returns the URL that clients connect to, with the actual port.
 func (m *Mesh) NATS() string { return m.nats.URL() }
 
-// HTTP is the gateway's URL, with the port that was taken.
+// HTTP returns the gateway's URL, with the actual port.
 func (m *Mesh) HTTP() string { return "http://" + m.gateway.Address() }
 
-// Data is the directory that holds everything.
+// Data returns the data directory.
 func (m *Mesh) Data() string { return m.o.Data }
 
-// Durability says for people what holds when a publish is answered.
+// Durability returns a human-readable description of the guarantee for acknowledged publishes.
 func (m *Mesh) Durability() string {
 	text := m.o.Sync.String()
 	if m.inMemory {
-		text = "publishes are in memory alone: what is not handled when this process ends is lost"
+		text = "publishes are stored only in memory: unhandled messages are lost when this process exits"
 	}
 	if m.hasRemote {
 		return "durability depends on the queue's broker and is reported in each receipt; on builtin, " + text
@@ -321,7 +321,7 @@ func (m *Mesh) Durability() string {
 	return text
 }
 
-// Listen is the address NATS listens on, as Options.Listen takes it.
+// Listen returns the NATS listen address in the format of Options.Listen.
 func (m *Mesh) Listen() string {
 	u, err := url.Parse(m.NATS())
 	if err != nil {

@@ -33,7 +33,7 @@ func mustStart(t *testing.T, o up.Options) *up.Mesh {
 	return m
 }
 
-func TestAMessageGoesThrough(t *testing.T) {
+func TestMesh_DeliversMessage(t *testing.T) {
 	m := mustStart(t, up.Options{})
 	c, err := client.Connect(t.Context(), m.NATS())
 	if err != nil {
@@ -66,7 +66,7 @@ func stop(t *testing.T, m *up.Mesh) {
 	}
 }
 
-func TestWhatIsStoredOutlivesTheMesh(t *testing.T) {
+func TestMesh_MessagesSurviveRestart(t *testing.T) {
 	o := up.Options{Data: t.TempDir()}
 	m := mustStart(t, o)
 	c, err := client.Connect(t.Context(), m.NATS())
@@ -79,7 +79,7 @@ func TestWhatIsStoredOutlivesTheMesh(t *testing.T) {
 	}
 	_, err = up.Start(t.Context(), up.Options{Data: o.Data, Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0"})
 	if protocol.CodeOf(err) != protocol.CodeConflict {
-		t.Fatalf("a second mesh on the directory: %v", err)
+		t.Fatalf("second mesh on the same directory: got %v, want CONFLICT", err)
 	}
 	stop(t, m)
 	stop(t, m)
@@ -101,7 +101,7 @@ func TestWhatIsStoredOutlivesTheMesh(t *testing.T) {
 	}
 }
 
-func TestStartAndStopManyTimes(t *testing.T) {
+func TestMesh_RestartsRepeatedly(t *testing.T) {
 	data := t.TempDir()
 	for range 10 {
 		m := mustStart(t, up.Options{Data: data, Sync: up.Sync(time.Minute)})
@@ -112,12 +112,12 @@ func TestStartAndStopManyTimes(t *testing.T) {
 	}
 }
 
-func TestAnAddressThatIsTakenLeavesNothingBehind(t *testing.T) {
+func TestStart_CleansUpWhenAddressInUse(t *testing.T) {
 	m := mustStart(t, up.Options{})
 	o := up.Options{Data: t.TempDir(), Listen: "127.0.0.1:0", HTTP: strings.TrimPrefix(m.HTTP(), "http://")}
 	if other, err := up.Start(t.Context(), o); err == nil {
 		stop(t, other)
-		t.Fatal("two meshes serve HTTP on one port")
+		t.Fatal("Start succeeded on an HTTP port that is in use")
 	}
-	mustStart(t, up.Options{Data: o.Data}) // the directory is free again
+	mustStart(t, up.Options{Data: o.Data}) // the directory lock was released
 }

@@ -14,41 +14,40 @@ import (
 	"github.com/waybill-mq/waybill/services/router"
 )
 
-// What holds where nothing else is said.
+// Defaults for Options.
 const (
-	DefaultData   = "waybill-data" // below the working directory
+	DefaultData   = "waybill-data" // relative to the working directory
 	DefaultListen = "127.0.0.1:4222"
 	DefaultHTTP   = gateway.DefaultListen
 	DefaultDrain  = 10 * time.Second
 )
 
-// Options of Start.
+// Options configures Start.
 type Options struct {
-	// Data is the directory that holds everything, made if it is not there;
-	// default DefaultData. It belongs to one process at a time.
+	// Data is the data directory, which is created if necessary. Only one process can use it at a
+	// time. The default is DefaultData.
 	Data string
-	// Listen is NATS's <host>:<port>, HTTP the gateway's; port 0 is any free
-	// one. Defaults DefaultListen, DefaultHTTP. Only loopback is allowed.
+	// Listen and HTTP are the <host>:<port> addresses of NATS and the gateway. Port 0 picks a free
+	// port, and only loopback hosts are allowed. The defaults are DefaultListen and DefaultHTTP.
 	Listen string
 	HTTP   string
-	// WebhookSecrets is as in gateway.Options.
+	// WebhookSecrets is the directory of webhook secret files; see gateway.Options.
 	WebhookSecrets string
-	// Sync says when what is answered is on the disk.
+	// Sync is the fsync policy.
 	Sync Sync
 	// Limits are optional quotas in addition to those derived from memory and storage.
 	Limits router.Limits
-	// MaxPayload of a message in bytes; default protocol.DefaultMaxPayload.
+	// MaxPayload is the maximum payload size in bytes. The default is protocol.DefaultMaxPayload.
 	MaxPayload int
-	// Seed is the mesh's configuration where it has none yet, Change what is
-	// changed of it at each start.
+	// Seed is the initial mesh configuration, used only if none is stored. Change is applied to the
+	// configuration at every start.
 	Seed, Change config.Document
-	// Drain bounds Stop; default DefaultDrain.
+	// Drain limits the duration of Stop. The default is DefaultDrain.
 	Drain time.Duration
-	// AcceptLoss is the operator's word to start on a damaged store without what
-	// cannot be read.
+	// AcceptLoss allows starting on a corrupt store by dropping unreadable data.
 	AcceptLoss bool
 	Version    string
-	Logger     *slog.Logger // default none
+	Logger     *slog.Logger // nil discards the log
 }
 
 func (o Options) withDefaults() Options {
@@ -56,7 +55,7 @@ func (o Options) withDefaults() Options {
 	o.Listen = cmp.Or(o.Listen, DefaultListen)
 	o.HTTP = cmp.Or(o.HTTP, DefaultHTTP)
 	if host, port, err := SplitAddress("http", o.HTTP); err == nil {
-		o.HTTP = net.JoinHostPort(host, strconv.Itoa(port)) // without a host it is this machine alone
+		o.HTTP = net.JoinHostPort(host, strconv.Itoa(port)) // an empty host means loopback
 	}
 	o.Drain = cmp.Or(o.Drain, DefaultDrain)
 	o.Version = cmp.Or(o.Version, "dev")
@@ -66,7 +65,7 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// absolute is the path as people find it from anywhere.
+// absolute returns the absolute form of path, or path itself if that fails.
 func absolute(path string) string {
 	if abs, err := filepath.Abs(path); err == nil {
 		return abs
@@ -74,46 +73,46 @@ func absolute(path string) string {
 	return path
 }
 
-// Sync is the time between two fsyncs. Its zero value fsyncs before each
-// answer, so that a power cut loses nothing that was answered; otherwise a
-// power cut may cost what was answered since the last.
+// Sync is the interval between fsyncs. The zero value fsyncs before each acknowledgement, so that a
+// power failure loses no acknowledged publish. With any other value, a power failure may lose the
+// publishes since the last fsync.
 type Sync time.Duration
 
-// ParseSync reads "always" or a duration such as 2m.
+// ParseSync parses "always" or a positive duration such as 2m.
 func ParseSync(s string) (Sync, error) {
 	if s == "always" {
 		return 0, nil
 	}
 	d, err := time.ParseDuration(s)
 	if err != nil || d <= 0 {
-		return 0, protocol.Errorf(protocol.CodeInvalidArgs, "sync is %q: it is always (fsync before each answer) or a duration such as 2m", s)
+		return 0, protocol.Errorf(protocol.CodeInvalidArgs, "invalid sync %q: must be always (fsync before each acknowledgement) or a duration such as 2m", s)
 	}
 	return Sync(d), nil
 }
 
-// UnmarshalText reads what ParseSync does.
+// UnmarshalText parses text with ParseSync.
 func (s *Sync) UnmarshalText(text []byte) (err error) {
 	*s, err = ParseSync(string(text))
 	return err
 }
 
-// String says it for people.
+// String describes the durability guarantee of s.
 func (s Sync) String() string {
 	if s == 0 {
-		return "publishes are on disk (fsync) before they are answered"
+		return "publishes are on disk (fsync) before they are acknowledged"
 	}
-	return "publishes are written before they are answered and on disk within " + time.Duration(s).String() + ": a power cut may lose the last of them"
+	return "publishes are written before they are acknowledged and on disk within " + time.Duration(s).String() + ": a power failure may lose the most recent ones"
 }
 
-// SplitAddress takes <host>:<port> apart; it is INVALID_ARGS, naming the
-// setting, for anything else. No host is 127.0.0.1.
+// SplitAddress splits <host>:<port>; an empty host means 127.0.0.1. For an invalid address it
+// returns an INVALID_ARGS error that names setting.
 func SplitAddress(setting, address string) (host string, port int, err error) {
 	host, text, err := net.SplitHostPort(address)
 	if err == nil {
 		port, err = strconv.Atoi(text)
 	}
 	if err != nil || port < 0 || port > 65535 {
-		return "", 0, protocol.Errorf(protocol.CodeInvalidArgs, "%s is %q: it is <host>:<port>, such as 127.0.0.1:4222; port 0 takes any free one", setting, address)
+		return "", 0, protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s address %q: must be <host>:<port>, such as 127.0.0.1:4222 (port 0 picks a free port)", setting, address)
 	}
 	return cmp.Or(host, "127.0.0.1"), port, nil
 }

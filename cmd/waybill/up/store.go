@@ -11,51 +11,52 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// storeFile, in the data directory, says where the store lies if that is elsewhere.
+// storeFile is the file in the data directory that records the store's location, if the store is
+// not in the data directory itself.
 const storeFile = "store"
 
-// storeDir is where the store lies: where the configuration says at the first
-// start on a data directory, and there ever after.
+// storeDir returns the store's directory. The configuration determines it at the first start on a
+// data directory; later changes have no effect.
 func (m *Mesh) storeDir() (string, error) {
-	asked := m.o.Data
+	requested := m.o.Data
 	if path := config.BuiltinOf(config.Check(m.o.Seed.Merge(m.o.Change)).Config.Adapter).FilePath; path != "" {
-		asked = below(m.o.Data, path)
+		requested = resolvePath(m.o.Data, path)
 	}
-	is, err := m.settledDir()
+	current, err := m.recordedStoreDir()
 	if err != nil {
-		return "", fmt.Errorf("looking for the store: %w", err)
+		return "", fmt.Errorf("failed to locate the store: %w", err)
 	}
-	if is == "" {
-		return asked, m.settle(asked)
+	if current == "" {
+		return requested, m.recordStoreDir(requested)
 	}
-	if asked != m.o.Data && asked != is {
-		m.o.Logger.Warn("the store is where it was put at the first start; file_path has no effect", "store", is, "asked", asked)
+	if requested != m.o.Data && requested != current {
+		m.o.Logger.Warn("ignoring file_path because the store location is fixed at the first start", "store", current, "requested", requested)
 	}
-	return is, nil
+	return current, nil
 }
 
-// below is a path in dir, unless it begins at the root.
-func below(dir, path string) string {
+// resolvePath resolves path relative to dir, unless path is absolute.
+func resolvePath(dir, path string) string {
 	if filepath.IsAbs(path) {
 		return filepath.Clean(path)
 	}
 	return filepath.Join(dir, path)
 }
 
-// mustBeThere is NOT_FOUND for a directory that no mesh was started on.
-func (m *Mesh) mustBeThere() error {
-	is, err := m.settledDir()
-	if err == nil && is == "" {
-		err = protocol.Errorf(protocol.CodeNotFound, "there is no mesh in %s: name the directory that waybill up was started with", m.o.Data)
+// checkStoreExists returns NOT_FOUND if no mesh was ever started on the data directory.
+func (m *Mesh) checkStoreExists() error {
+	current, err := m.recordedStoreDir()
+	if err == nil && current == "" {
+		err = protocol.Errorf(protocol.CodeNotFound, "no mesh found in %s: specify the data directory of waybill up", m.o.Data)
 	}
 	return err
 }
 
-// settledDir is where the store was put; "" if there is none yet.
-func (m *Mesh) settledDir() (string, error) {
+// recordedStoreDir returns the directory of the existing store, or "" if there is none yet.
+func (m *Mesh) recordedStoreDir() (string, error) {
 	text, err := os.ReadFile(filepath.Join(m.o.Data, storeFile))
 	if err == nil {
-		return below(m.o.Data, strings.TrimSpace(string(text))), nil
+		return resolvePath(m.o.Data, strings.TrimSpace(string(text))), nil
 	}
 	if !errors.Is(err, os.ErrNotExist) {
 		return "", err
@@ -67,9 +68,9 @@ func (m *Mesh) settledDir() (string, error) {
 	return m.o.Data, err
 }
 
-// settle notes where the store lies, relative to the data directory if it is below,
-// so that both can be moved.
-func (m *Mesh) settle(dir string) error {
+// recordStoreDir records the store's location. A location inside the data directory is recorded as
+// a relative path, so that the directory can be moved.
+func (m *Mesh) recordStoreDir(dir string) error {
 	if dir == m.o.Data {
 		return nil
 	}
@@ -78,7 +79,7 @@ func (m *Mesh) settle(dir string) error {
 		path = inside
 	}
 	if err := os.MkdirAll(m.o.Data, 0o700); err != nil {
-		return fmt.Errorf("making the data directory: %w", err)
+		return fmt.Errorf("failed to create the data directory: %w", err)
 	}
 	return os.WriteFile(filepath.Join(m.o.Data, storeFile), []byte(path+"\n"), 0o600)
 }

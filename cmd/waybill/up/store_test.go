@@ -11,9 +11,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// The store is where file_path said at the first start, also when it says
-// something else later, and belongs to one mesh.
-func TestTheStoreIsWhereTheFileSays(t *testing.T) {
+// The store stays where file_path put it at the first start, and only one mesh can use it.
+func TestStore_KeepsLocationFromFirstStart(t *testing.T) {
 	data, elsewhere := t.TempDir(), t.TempDir()
 	at := func(path string) config.Document {
 		return config.Document{"adapter": map[string]any{"config": map[string]any{"file_path": path}}}
@@ -29,7 +28,7 @@ func TestTheStoreIsWhereTheFileSays(t *testing.T) {
 		}
 		m := mustStart(t, o)
 		if !has(filepath.Join(data, "data", "queue")) || has(filepath.Join(data, "other")) || has(data) {
-			t.Errorf("started with %q, the store is elsewhere", path)
+			t.Errorf("file_path %q: store is not in its original location", path)
 		}
 		if err := m.Stop(context.Background()); err != nil {
 			t.Fatal(err)
@@ -38,6 +37,6 @@ func TestTheStoreIsWhereTheFileSays(t *testing.T) {
 	mustStart(t, up.Options{Seed: at(elsewhere)})
 	_, err := up.Start(t.Context(), up.Options{Data: t.TempDir(), Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0", Seed: at(elsewhere)})
 	if protocol.CodeOf(err) != protocol.CodeConflict || !has(elsewhere) {
-		t.Errorf("a second mesh with the store of the first: %v", err)
+		t.Errorf("second mesh on the same store: got %v, want CONFLICT", err)
 	}
 }

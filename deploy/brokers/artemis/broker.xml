@@ -1,21 +1,22 @@
 <?xml version="1.0"?>
 <!--
-  Apache ActiveMQ Artemis 2.44 as Waybill wants it. Retries, delays and dead
-  letters are the mesh's: what stands here only bounds what the broker does on its
-  own. Where it differs is said by a comment; the rest is the broker's default.
+  Apache ActiveMQ Artemis 2.44 configuration for Waybill. Waybill handles retries,
+  delays and dead letters, so these settings only limit the broker's own behavior.
+  Comments mark the settings that differ from the broker's defaults.
 
-  Java properties waybill.host, waybill.stomp and waybill.disk change what is its own here.
+  The Java properties waybill.host, waybill.stomp and waybill.disk set the bind
+  address, the STOMP port and the disk usage limit.
 -->
 <configuration xmlns="urn:activemq">
   <core xmlns="urn:activemq:core">
     <name>waybill</name>
 
-    <!-- An answer means that the message is on the disk. -->
+    <!-- Confirm a message only after it is on disk. -->
     <persistence-enabled>true</persistence-enabled>
     <journal-type>NIO</journal-type>
     <journal-datasync>true</journal-datasync>
-    <!-- Nanoseconds within which what comes is synced together. The default is for a
-         slow disk: every publish that waits for its answer takes 3 ms longer. -->
+    <!-- Batching window for journal syncs, in nanoseconds. The default suits slow disks and adds 3 ms to every
+         synchronous publish. -->
     <journal-buffer-timeout>400000</journal-buffer-timeout>
     <journal-min-files>2</journal-min-files>
     <journal-pool-files>10</journal-pool-files>
@@ -26,7 +27,7 @@
     <max-disk-usage>${waybill.disk:90}</max-disk-usage>
 
     <acceptors>
-      <!-- With the prefixes, every STOMP client means a queue by /queue/ and a topic by /topic/. -->
+      <!-- These prefixes make /queue/ a queue and /topic/ a topic for every STOMP client. -->
       <acceptor name="stomp">tcp://${waybill.host:127.0.0.1}:${waybill.stomp:61613}?protocols=STOMP;anycastPrefix=/queue/;multicastPrefix=/topic/</acceptor>
     </acceptors>
 
@@ -41,32 +42,32 @@
         <permission type="send" roles="amq"/>
         <permission type="consume" roles="amq"/>
         <permission type="browse" roles="amq"/>
-        <!-- The mesh counts and looks through its queues over STOMP. -->
+        <!-- Waybill counts and browses its queues through the management API over STOMP. -->
         <permission type="manage" roles="amq"/>
       </security-setting>
     </security-settings>
 
     <address-settings>
       <address-setting match="#">
-        <!-- The bound of what the broker delivers again on its own, after a connection
-             is lost: far above what a lost router or a restart adds up to. What reaches
-             it is kept in DLQ. The mesh's own budget and dead letters know nothing of it. -->
+        <!-- Limits the broker's own redeliveries after lost connections. The value is far above what router crashes and
+             restarts cause. Messages that reach it go to DLQ. It is independent of Waybill's retry limit and
+             dead-letter queues. -->
         <max-delivery-attempts>1000</max-delivery-attempts>
         <redelivery-delay>0</redelivery-delay>
         <dead-letter-address>DLQ</dead-letter-address>
-        <!-- With DLQ below, every dead letter would be stored twice. -->
+        <!-- DLQ is declared below; enabling this would store every dead letter twice. -->
         <auto-create-dead-letter-resources>false</auto-create-dead-letter-resources>
-        <!-- Without it, what another program lets expire is gone. -->
+        <!-- Keep expired messages from external producers instead of dropping them. -->
         <expiry-address>ExpiryQueue</expiry-address>
         <auto-create-expiry-resources>false</auto-create-expiry-resources>
-        <!-- A queue that is empty for a moment, or has no consumer, stays. -->
+        <!-- Keep queues that are empty or have no consumers. -->
         <auto-create-queues>true</auto-create-queues>
         <auto-create-addresses>true</auto-create-addresses>
         <auto-delete-queues>false</auto-delete-queues>
         <auto-delete-addresses>false</auto-delete-addresses>
-        <!-- What is listed of a message that waits, and of its story, is not cut. -->
+        <!-- Do not truncate the headers, such as the history, when listing delayed messages. -->
         <management-message-attribute-size-limit>65536</management-message-attribute-size-limit>
-        <!-- What does not fit into memory goes to the disk; DROP would confirm and lose it. -->
+        <!-- Page to disk when memory is full. DROP would confirm messages and then discard them. -->
         <address-full-policy>PAGE</address-full-policy>
         <max-size-bytes>-1</max-size-bytes>
       </address-setting>

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- A Pulsar standalone: its broker, with the libraries of one version each. -->
+<!-- Dependencies of a Pulsar standalone broker. The BOMs pin each library family to one version. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>waybill</groupId>

@@ -2,8 +2,8 @@
 <settings>
   <mirrors>
     <mirror>
-      <!-- Everything is in Maven's central repository. Those that dependencies name
-           besides are not asked, since one that does not answer is waited for. -->
+      <!-- All artifacts are in Maven Central. Block the other repositories that dependencies declare, because an
+           unresponsive repository stalls the download. -->
       <id>central-alone</id>
       <mirrorOf>*,!central</mirrorOf>
       <url>file:///nonexistent</url>

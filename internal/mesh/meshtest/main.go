@@ -9,23 +9,22 @@ import (
 	"go.uber.org/goleak"
 )
 
-// parallel is how many tests run side by side unless the command line says otherwise:
-// they wait more than they compute.
+// parallel is the default number of concurrent tests. It can exceed the number of CPUs because the
+// tests mostly wait.
 const parallel = 6
 
-// Main runs the tests of a package, those that are parallel SideBySide, and fails them
-// if a goroutine is left.
+// Main calls SetParallelism, runs a package's tests and fails if a goroutine leaks.
 func Main(m *testing.M) {
-	SideBySide()
+	SetParallelism()
 	goleak.VerifyTestMain(m)
 }
 
-// SideBySide is to be called before the tests of a package are run: more of those that
-// are parallel run at once than there are processors.
-func SideBySide() {
+// SetParallelism changes the default of -test.parallel to a fixed value that does not depend on the
+// number of CPUs. Call it before m.Run.
+func SetParallelism() {
 	flag.Parse()
 	f := flag.Lookup("test.parallel")
 	if f.Value.String() == strconv.Itoa(runtime.GOMAXPROCS(0)) {
-		_ = f.Value.Set(strconv.Itoa(parallel)) // a number: it is accepted
+		_ = f.Value.Set(strconv.Itoa(parallel)) // cannot fail for an integer
 	}
 }

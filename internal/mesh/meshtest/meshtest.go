@@ -1,5 +1,5 @@
-// Package meshtest is what tests of the services and of the mesh's own packages need
-// alike: a NATS server, connections to it, and waiting for something.
+// Package meshtest provides test helpers for the services and internal packages: an embedded NATS
+// server, connections and polling.
 package meshtest
 
 import (
@@ -13,18 +13,19 @@ import (
 	"github.com/waybill-mq/waybill/internal/natsserver"
 )
 
-// Patience keeps a test from hanging; nothing is expected to take that long.
-const Patience = 3 * time.Minute
+// Timeout keeps a test from hanging. No operation is expected to take this long.
+const Timeout = 3 * time.Minute
 
-// Context ends after Patience; not with the test, so that its cleanups can use it.
+// Context returns a context that expires after Timeout. Unlike t.Context, it can be created and
+// used in cleanup functions.
 func Context(t testing.TB) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), Patience)
+	ctx, cancel := context.WithTimeout(context.Background(), Timeout)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// Server is a NATS server that ends with the test.
+// Server starts a NATS server that stops when the test ends.
 func Server(t testing.TB) *natsserver.Server {
 	t.Helper()
 	s, err := natsserver.Start(Context(t), natsserver.Options{DataDir: t.TempDir(), Port: -1})
@@ -39,7 +40,7 @@ func Server(t testing.TB) *natsserver.Server {
 	return s
 }
 
-// Connect is a connection to s that ends with the test.
+// Connect returns a connection to s that is closed when the test ends.
 func Connect(t testing.TB, s *natsserver.Server) *nats.Conn {
 	t.Helper()
 	nc, err := mesh.Connect(Context(t), mesh.ConnectOptions{URL: s.URL(), Name: "test"})
@@ -50,17 +51,17 @@ func Connect(t testing.TB, s *natsserver.Server) *nats.Conn {
 	return nc
 }
 
-// Eventually waits until ok holds, and fails the test after Patience.
+// Eventually polls until ok returns true. It fails the test after Timeout.
 func Eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	ctx := Context(t)
-	again := time.NewTicker(10 * time.Millisecond)
-	defer again.Stop()
+	ticker := time.NewTicker(10 * time.Millisecond)
+	defer ticker.Stop()
 	for !ok() {
 		select {
-		case <-again.C:
+		case <-ticker.C:
 		case <-ctx.Done():
-			t.Fatalf("never: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		}
 	}
 }

@@ -7,10 +7,10 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Delivery is one of a frame's.
+// Delivery is one delivery in a frame.
 type Delivery struct {
-	Subscription string // its id
-	Token        []byte // of the subject that its outcome is published on
+	Subscription string // subscription ID
+	Token        []byte // last token of the outcome subject
 	ID           protocol.MessageID
 	Attempt      uint32
 	Generation   uint32
@@ -18,21 +18,21 @@ type Delivery struct {
 	TimeoutMs    int64
 	Priority     uint8
 	Group        string
-	Headers      map[string][]string // the publisher's
-	Span         string              // written as one more of Headers, protocol.HeaderSpan, and read as that; empty: none
+	Headers      map[string][]string // the publisher's headers
+	Span         string              // if set, encoded as protocol.HeaderSpan and decoded into Headers
 	Body         []byte
-	Declined     bool // it has no traceparent, and is not to be sampled
+	Unsampled    bool // the message has no traceparent and must not be sampled
 	FIFO         bool // the queue is FIFO, whether or not this subscriber requested it
 }
 
 // Bits of the optional flags that follow the body.
 const (
-	declined = 1 << iota
-	fifo
+	flagUnsampled = 1 << iota
+	flagFIFO
 )
 
-// BeginDeliveries begins a frame of deliveries of one lane, whose owner has
-// that epoch. The lane is in the frame's reply subject.
+// BeginDeliveries appends the header of a delivery frame to b. All deliveries in the frame belong
+// to one shard, which the frame's reply subject names. The epoch is that of the shard's owner.
 func BeginDeliveries(b []byte, epoch uint64) []byte {
 	w := append(writer(b), version)
 	w.number(epoch)
@@ -42,7 +42,7 @@ func BeginDeliveries(b []byte, epoch uint64) []byte {
 // AppendDelivery appends a delivery to a frame.
 func AppendDelivery(b []byte, d *Delivery) []byte {
 	w := writer(b)
-	start := w.open()
+	start := w.beginItem()
 	w.text(d.Subscription)
 	w.bytes(d.Token)
 	w = append(w, d.ID[:]...)
@@ -69,20 +69,20 @@ func AppendDelivery(b []byte, d *Delivery) []byte {
 	}
 	w.bytes(d.Body)
 	var flags uint64
-	if d.Declined {
-		flags |= declined
+	if d.Unsampled {
+		flags |= flagUnsampled
 	}
 	if d.FIFO {
-		flags |= fifo
+		flags |= flagFIFO
 	}
 	if flags != 0 {
 		w.number(flags)
 	}
-	w.shut(start)
+	w.endItem(start)
 	return w
 }
 
-// Size is about what a delivery takes in a frame, and never less than that.
+// Size returns an upper bound on the encoded size of d, in bytes.
 func (d *Delivery) Size() int {
 	const fixed = 64 // numbers and lengths
 	n := fixed + len(protocol.HeaderSpan) + len(d.Span) + len(d.Subscription) + len(d.Token) + len(d.ID) + len(d.Group) + len(d.Body)
@@ -95,17 +95,17 @@ func (d *Delivery) Size() int {
 	return n
 }
 
-// Deliveries reads a frame of deliveries: the epoch of the lane's owner, and
-// one after the other, the last with ErrMalformed if it could not be read.
-// Tokens and bodies lie in b.
+// Deliveries decodes a delivery frame. It returns the epoch of the shard's owner and an iterator
+// over the deliveries. If the frame is invalid, the iterator ends by yielding ErrMalformed. The
+// yielded Delivery is reused between iterations, and its Token and Body alias b.
 func Deliveries(b []byte) (epoch uint64, all iter.Seq2[*Delivery, error]) {
 	r, err := begin(b)
 	if err != nil {
-		r = &reader{bad: true}
+		r = &reader{malformed: true}
 	}
 	epoch = r.number()
 	return epoch, func(yield func(*Delivery, error) bool) {
-		if r.bad {
+		if r.malformed {
 			yield(nil, ErrMalformed)
 			return
 		}
@@ -121,8 +121,8 @@ func Deliveries(b []byte) (epoch uint64, all iter.Seq2[*Delivery, error]) {
 	}
 }
 
-// read reads a delivery into d, which keeps the text of the one before where it
-// is the same.
+// read decodes a delivery into d. It reuses the previous subscription ID if it is unchanged, to
+// avoid an allocation.
 func (d *Delivery) read(r *reader) error {
 	last := d.Subscription
 	*d = Delivery{}
@@ -144,14 +144,14 @@ func (d *Delivery) read(r *reader) error {
 			d.Headers[name] = r.texts()
 		}
 	} else if n > 0 {
-		r.bad = true
+		r.malformed = true
 	}
 	d.Body = r.bytes()
 	if len(r.rest) > 0 {
 		flags := r.number()
-		d.Declined, d.FIFO = flags&declined != 0, flags&fifo != 0
+		d.Unsampled, d.FIFO = flags&flagUnsampled != 0, flags&flagFIFO != 0
 	}
-	if r.bad {
+	if r.malformed {
 		return ErrMalformed
 	}
 	return nil
@@ -162,7 +162,7 @@ func (r *reader) uint32() uint32 { return uint32(min(r.number(), math.MaxUint32)
 func (r *reader) texts() []string {
 	n := r.number()
 	if n > uint64(len(r.rest)) {
-		r.bad, r.rest = true, nil
+		r.malformed, r.rest = true, nil
 		return nil
 	}
 	all := make([]string, 0, n)

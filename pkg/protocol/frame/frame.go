@@ -1,11 +1,10 @@
-// Package frame is the encoding of several deliveries, or several outcomes, in
-// one NATS message: what waits for the same worker, or for the same lane, goes
-// together. It is for workers that ask for it (protocol.Hello.Frames); others
-// get each delivery as a message of its own.
+// Package frame encodes a batch of deliveries for one worker, or a batch of outcomes for one shard,
+// in a single NATS message. Workers opt in with protocol.RegisterRequest.Frames. Other workers
+// receive one message per delivery.
 //
-// A frame begins with its version, a byte. A number is an unsigned varint, text
-// and bytes are a number and so many bytes. Each item is bytes of its own, so
-// that a later version can add to its end what this one does not read.
+// A frame starts with a version byte. Numbers are unsigned varints, and strings and byte slices are
+// prefixed with their length. Each item is also length-prefixed, so later versions can append
+// fields that older readers skip.
 package frame
 
 import (
@@ -20,10 +19,10 @@ import (
 
 const version = 1
 
-// ErrMalformed is what is wrong with a frame that cannot be read.
-var ErrMalformed = errors.New("frame: malformed, or of a later version")
+// ErrMalformed is returned for a frame that cannot be decoded.
+var ErrMalformed = errors.New("frame: malformed data or unsupported version")
 
-// writer appends; an item's length is filled in when it ends.
+// writer appends encoded values to a frame.
 type writer []byte
 
 func (w *writer) number(n uint64) { *w = binary.AppendUvarint(*w, n) }
@@ -38,16 +37,16 @@ func (w *writer) bytes(b []byte) {
 	*w = append(*w, b...)
 }
 
-// lengthBytes of an item: a varint of fixed width, so that it can be filled in
-// afterwards. An item has at most 256 MiB.
+// lengthBytes is the width of an item's length prefix. The varint has a fixed width so that endItem
+// can fill it in afterwards, which limits an item to 256 MiB.
 const lengthBytes = 4
 
-func (w *writer) open() int {
+func (w *writer) beginItem() int {
 	*w = append(*w, 0, 0, 0, 0)
 	return len(*w)
 }
 
-func (w *writer) shut(start int) {
+func (w *writer) endItem(start int) {
 	n := len(*w) - start
 	for i := range lengthBytes {
 		b := byte(n>>(7*i)) & 0x7f
@@ -58,27 +57,27 @@ func (w *writer) shut(start int) {
 	}
 }
 
-// reader takes what a writer wrote. bad is set when it ends too early, and all
-// that follows is zero.
+// reader decodes values from a frame. If the data ends early, it sets malformed and all later reads
+// return zero values.
 type reader struct {
-	rest []byte
-	bad  bool
+	rest      []byte
+	malformed bool
 }
 
 func (r *reader) number() uint64 {
 	n, size := binary.Uvarint(r.rest)
 	if size <= 0 {
-		r.bad, r.rest = true, nil
+		r.malformed, r.rest = true, nil
 		return 0
 	}
 	r.rest = r.rest[size:]
 	return n
 }
 
-// take is the next n bytes, inside of what is read.
+// take returns the next n bytes without copying them.
 func (r *reader) take(n uint64) []byte {
 	if n > uint64(len(r.rest)) {
-		r.bad, r.rest = true, nil
+		r.malformed, r.rest = true, nil
 		return nil
 	}
 	b := r.rest[:n:n]
@@ -88,12 +87,12 @@ func (r *reader) take(n uint64) []byte {
 
 func (r *reader) bytes() []byte { return r.take(r.number()) }
 
-// items yields the rest as items, and at the end whether it could be read.
+// items yields a reader for each remaining item. It ends with ErrMalformed if an item is truncated.
 func (r *reader) items() iter.Seq2[*reader, error] {
 	return func(yield func(*reader, error) bool) {
 		for len(r.rest) > 0 {
 			it := reader{rest: r.bytes()}
-			if r.bad {
+			if r.malformed {
 				yield(nil, ErrMalformed)
 				return
 			}
@@ -111,34 +110,34 @@ func begin(b []byte) (*reader, error) {
 	return &reader{rest: b[1:]}, nil
 }
 
-// Outcome is how one delivery ended.
+// Outcome is the result of one delivery.
 type Outcome struct {
-	Token   string // of its reply subject
+	Token   string // last token of the delivery's reply subject
 	Outcome protocol.Outcome
-	Text    string // of what went wrong
-	// RetryAfterMs is protocol.HeaderRetryAfter.
+	Text    string // error text
+	// RetryAfterMs is the value of protocol.HeaderRetryAfter.
 	RetryAfterMs int64
 }
 
-// AppendOutcome appends an outcome to a frame, which it begins if b is empty.
+// AppendOutcome appends an outcome to the frame b. It starts a new frame if b is empty.
 func AppendOutcome(b []byte, o *Outcome) []byte {
 	if len(b) == 0 {
 		b = append(b, version)
 	}
 	w := writer(b)
-	start := w.open()
+	start := w.beginItem()
 	w.text(o.Token)
 	if o.Outcome != protocol.Acknowledged {
 		w.text(string(o.Outcome))
 		w.text(o.Text)
 		w.number(uint64(max(o.RetryAfterMs, 0)))
 	}
-	w.shut(start)
+	w.endItem(start)
 	return w
 }
 
-// Outcomes yields a frame's outcomes; the last comes with ErrMalformed if it
-// could not be read.
+// Outcomes returns an iterator over the outcomes in a frame. If the frame is invalid, the iterator
+// ends by yielding ErrMalformed.
 func Outcomes(b []byte) iter.Seq2[Outcome, error] {
 	return func(yield func(Outcome, error) bool) {
 		r, err := begin(b)
@@ -164,7 +163,7 @@ func (r *reader) outcome() (Outcome, error) {
 		o.Outcome, o.Text = cmp.Or(protocol.Outcome(r.bytes()), protocol.Acknowledged), string(r.bytes())
 		o.RetryAfterMs = int64(min(r.number(), math.MaxInt64))
 	}
-	if r.bad {
+	if r.malformed {
 		return Outcome{}, ErrMalformed
 	}
 	return o, nil

@@ -21,17 +21,16 @@ var deliveries = []frame.Delivery{
 		Subscription: "s1", Token: []byte("t2"), ID: protocol.MessageID{4}, Attempt: 2, Generation: 7, MaxRetries: 3, TimeoutMs: 1,
 		Priority: 9, Group: "g", Headers: map[string][]string{"x": {"a", ""}}, Body: []byte{},
 	},
-	{Subscription: "s2", Token: []byte("t3"), ID: protocol.MessageID{5}, Attempt: 1, Body: bytes.Repeat([]byte("b"), 300), Declined: true},
+	{Subscription: "s2", Token: []byte("t3"), ID: protocol.MessageID{5}, Attempt: 1, Body: bytes.Repeat([]byte("b"), 300), Unsampled: true},
 }
 
-// A span is read as the header that it would be otherwise.
-func TestASpanIsOneMoreHeader(t *testing.T) {
+func TestDelivery_SpanDecodesAsHeader(t *testing.T) {
 	d := frame.Delivery{Headers: map[string][]string{"x": {"a"}}, Span: "00f067aa0ba902b7", Body: []byte("one")}
 	b := frame.AppendDelivery(frame.BeginDeliveries(nil, 1), &d)
 	got, _, err := readDeliveries(b)
 	want := map[string][]string{"x": {"a"}, protocol.HeaderSpan: {d.Span}}
 	if err != nil || len(got) != 1 || !cmp.Equal(got[0].Headers, want) || len(b) > d.Size()+16 || len(d.Headers) != 1 {
-		t.Fatalf("read was %v, %v", got, err)
+		t.Fatalf("got %v, %v; want one delivery with the span header", got, err)
 	}
 }
 
@@ -70,7 +69,7 @@ func readOutcomes(b []byte) (all []frame.Outcome, err error) {
 	return all, nil
 }
 
-func TestDeliveriesComeBackAsTheyWere(t *testing.T) {
+func TestDeliveries_RoundTrip(t *testing.T) {
 	got, epoch, err := readDeliveries(framed())
 	if err != nil || epoch != 42 {
 		t.Fatalf("epoch %d, error %v", epoch, err)
@@ -83,11 +82,11 @@ func TestDeliveriesComeBackAsTheyWere(t *testing.T) {
 		size += deliveries[i].Size()
 	}
 	if len(framed())-2 > size {
-		t.Fatalf("%d bytes, and %d were expected at most", len(framed())-2, size)
+		t.Fatalf("frame has %d bytes, want at most %d", len(framed())-2, size)
 	}
 }
 
-func TestOutcomesComeBackAsTheyWere(t *testing.T) {
+func TestOutcomes_RoundTrip(t *testing.T) {
 	var b []byte
 	for i := range outcomes {
 		b = frame.AppendOutcome(b, &outcomes[i])
@@ -101,8 +100,8 @@ func TestOutcomesComeBackAsTheyWere(t *testing.T) {
 	}
 }
 
-// What this version writes is what every later one reads.
-func TestBytesOnTheWire(t *testing.T) {
+// Later versions must be able to decode these exact bytes.
+func TestEncoding_IsStable(t *testing.T) {
 	b := frame.AppendDelivery(frame.BeginDeliveries(nil, 300), &deliveries[1])
 	const delivery = "01ac02" + "a5808000" + "027331" + "027432" + "04000000000000000000000000000000" + "02" + "07" + "03" + "01" + "09" +
 		"0167" + "01" + "0178" + "02" + "0161" + "00" + "00"
@@ -116,7 +115,7 @@ func TestBytesOnTheWire(t *testing.T) {
 	}
 }
 
-func TestAnItemMayGrow(t *testing.T) {
+func TestOutcomes_IgnoreTrailingFields(t *testing.T) {
 	const later = "01" + "07" + "027431" + "00" + "00" + "00" + "ff" + "03" + "027432"
 	b, err := hex.DecodeString(later)
 	if err != nil {
@@ -128,8 +127,7 @@ func TestAnItemMayGrow(t *testing.T) {
 	}
 }
 
-// However a frame is cut or changed, reading it ends, with what lies before
-// the damage or an error.
+// Decoding arbitrary data must terminate and can fail only with ErrMalformed.
 func FuzzRead(f *testing.F) {
 	f.Add(framed())
 	f.Add(frame.AppendOutcome(nil, &outcomes[1]))
@@ -143,13 +141,13 @@ func FuzzRead(f *testing.F) {
 	})
 }
 
-func TestWhatIsCutIsMalformed(t *testing.T) {
+func TestDeliveries_TruncatedFrame(t *testing.T) {
 	b := framed()
 	for n := range b {
 		all, _, err := readDeliveries(b[:n])
 		whole := len(all) == len(deliveries)
 		if whole || len(all) > 0 && !cmp.Equal(all, deliveries[:len(all)]) {
-			t.Fatalf("%d of %d bytes are %d deliveries, error %v", n, len(b), len(all), err)
+			t.Fatalf("first %d of %d bytes decoded to %d deliveries (error %v), want a proper prefix", n, len(b), len(all), err)
 		}
 	}
 }

@@ -9,32 +9,34 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// brokersTime is how long routers may take to say which brokers there are.
-const brokersTime = 5 * time.Second
+// brokersTimeout limits the request for the list of brokers.
+const brokersTimeout = 5 * time.Second
 
-// brokers are those outside of the mesh.
-func brokers(ctx context.Context, o Options) []protocol.BrokerInfo {
-	ctx, cancel := context.WithTimeout(ctx, brokersTime)
+// remoteBrokers returns the brokers other than builtin.
+func remoteBrokers(ctx context.Context, o Options) []protocol.BrokerInfo {
+	ctx, cancel := context.WithTimeout(ctx, brokersTimeout)
 	defer cancel()
 	all, err := admin.Brokers(ctx, o.NC, false)
 	if err != nil {
-		o.Logger.Warn("it is not known which brokers there are", "error", err)
+		o.Logger.Warn("failed to list brokers", "error", err)
 	}
-	return slices.DeleteFunc(all, func(b protocol.BrokerInfo) bool { return b.Place == "" })
+	return slices.DeleteFunc(all, func(b protocol.BrokerInfo) bool { return b.Address == "" })
 }
 
-func isMissing(b protocol.BrokerInfo) bool { return b.State == protocol.BrokerActive && b.Away != "" }
+func isActiveAndUnavailable(b protocol.BrokerInfo) bool {
+	return b.State == protocol.BrokerActive && b.UnavailableReason != ""
+}
 
-// missed has the lines fail that have queues on a broker that is away, also those that
-// were not tried there.
-func (r *Report) missed() {
+// failUnavailableBrokers fails every line that has a queue on an active but unavailable broker,
+// even if no probe used that broker.
+func (r *Report) failUnavailableBrokers() {
 	for _, b := range r.Brokers {
-		if !isMissing(b) {
+		if !isActiveAndUnavailable(b) {
 			continue
 		}
 		for i := range r.Lines {
 			if l := &r.Lines[i]; l.OK && slices.Contains(l.On, b.Name) {
-				l.OK, l.Error = false, protocol.Errorf(protocol.CodeUnavailable, "%s", b.Away)
+				l.OK, l.Error = false, protocol.Errorf(protocol.CodeUnavailable, "%s", b.UnavailableReason)
 			}
 		}
 	}

@@ -1,7 +1,7 @@
-// Package diagnose proves that messages get through: for every route and topic
-// that somebody subscribes to it publishes and consumes a message of its own, on
-// the same lanes and brokers. That is done in executions and topics that nobody else uses, so
-// no handler is called, and nothing of them is left.
+// Package diagnose checks message delivery end to end. For every named queue and every subscribed
+// route and topic, it publishes and consumes a probe message on the same shards and brokers. Probes
+// use temporary executions and topics, so no user handler is called, and they are removed
+// afterwards.
 package diagnose
 
 import (
@@ -18,76 +18,74 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Bounds of one run.
+// Limits of one run.
 const (
-	// DefaultTimeout is how long Run may try; tidying up comes after.
+	// DefaultTimeout is the default time limit for the probes of a run. It excludes cleanup.
 	DefaultTimeout = 25 * time.Second
-	// probeTime is how long a subscription may take, and then its message, there and
-	// back.
-	probeTime = 10 * time.Second
-	// together is the number of messages that are tried at once.
-	together = 256
-	// most is about the number of messages of one run: with more lanes of more
-	// routes than that, each route is tried on fewer of its lanes.
-	most = 4096
+	// probeTimeout applies separately to a probe's subscription and to its round trip.
+	probeTimeout        = 10 * time.Second
+	maxConcurrentProbes = 256
+	// maxProbes is the approximate limit on probes per run. Above it, each route is probed on only
+	// some of its shards.
+	maxProbes = 4096
 )
 
-// Options of Run.
+// Options configures Run.
 type Options struct {
-	// NC asks the services.
+	// NC is used for requests to the services.
 	NC *nats.Conn
-	// Connect makes a connection that works for the mesh; Run closes it.
+	// Connect returns a new client for the probes. Run closes it.
 	Connect func(ctx context.Context) (*client.Client, error)
-	Logger  *slog.Logger // default none
-	// Timeout is DefaultTimeout if it is 0. What was not tried by then has failed
-	// with TIMEOUT.
+	Logger  *slog.Logger // nil disables logging
+	// Timeout limits the probes. Those that have not finished by then fail with TIMEOUT. The
+	// default is DefaultTimeout.
 	Timeout time.Duration
 }
 
-// Report is what a run found out.
+// Report is the result of a run.
 type Report struct {
-	OK bool `json:"ok"` // every line is
-	// Lines has one for each route, then each named queue, then each topic.
+	OK bool `json:"ok"` // every line passed and every active broker is available
+	// Lines lists the results for routes, then named queues, then topics.
 	Lines []Line `json:"lines" nullable:"false"`
-	// Brokers are those outside of the mesh. One that is not used for anything new may
-	// be away with the report OK.
+	// Brokers lists the remote brokers. An unavailable broker that receives no new messages does
+	// not fail the report.
 	Brokers []protocol.BrokerInfo `json:"brokers,omitempty"`
 	TookMs  float64               `json:"took_ms"`
 }
 
-// Line is what was found out of one route or topic.
+// Line is the result for one route, named queue or topic.
 type Line struct {
 	Route string `json:"route,omitempty"`
 	Topic string `json:"topic,omitempty"`
 	// NamedQueue is set, instead of Route or Topic, on the line of a named queue.
 	NamedQueue string `json:"named_queue,omitempty"`
-	// Queues is the number of queues it stands for: of a route one an execution,
-	// of a topic one a subscriber.
+	// Queues is the number of queues that the line covers: one per execution for a route, and one
+	// per subscriber for a topic.
 	Queues int `json:"queues"`
-	// Lanes are those of its queues that were tried.
-	Shards []string `json:"lanes" nullable:"false"`
-	// Broker is what took the message that was published last.
+	// Shards lists the shards that were probed.
+	Shards []string `json:"shards" nullable:"false"`
+	// Broker is the broker that accepted the last probe.
 	Broker string `json:"broker,omitempty"`
-	// On are the brokers outside of the mesh that its queues are on.
-	On []string `json:"on,omitempty"`
+	// On lists the remote brokers that store the line's queues.
+	On []string `json:"remote_brokers,omitempty"`
 	OK bool     `json:"ok"`
-	// PublishMs is the time until a message was stored, ConsumeMs from its publish
-	// until a consumer had it; of the slowest lane.
+	// PublishMs is the time until a probe was stored, and ConsumeMs the time from publish to
+	// delivery. Both are the maximum over all shards.
 	PublishMs float64 `json:"publish_ms"`
 	ConsumeMs float64 `json:"consume_ms"`
-	// Unmet is what the brokers of its queues cannot do of what subscribers ask for, of
-	// some of them: a route was changed since they subscribed.
-	Unmet []string `json:"unmet,omitempty"`
-	// Error is why it is not OK, of the first lane that failed.
+	// Unsupported lists some of the features that subscribers requested but their brokers lack.
+	// This happens when a route changes brokers after they subscribed.
+	Unsupported []string `json:"unsupported,omitempty"`
+	// Error is the error of the first probe that failed.
 	Error *protocol.Error `json:"error,omitempty"`
 }
 
-// ms is a duration in milliseconds, to the microsecond.
+// ms converts d to milliseconds with microsecond precision.
 func ms(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
-// Run tries every named queue and every subscribed route and topic, and, if there is none,
-// one of its own. It fails if it cannot be found out what is subscribed to
-// (UNAVAILABLE, TIMEOUT); what does not get through is in the report.
+// Run probes every named queue and every subscribed route and topic, or a default route if there
+// are none. Failed probes are part of the report. Run returns an error (UNAVAILABLE or TIMEOUT)
+// only if it cannot list the subscriptions.
 func Run(ctx context.Context, o Options) (*Report, error) {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
@@ -95,42 +93,42 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	if o.Timeout <= 0 {
 		o.Timeout = DefaultTimeout
 	}
-	began := time.Now()
-	trying, cancel := context.WithTimeout(ctx, o.Timeout)
+	started := time.Now()
+	runCtx, cancel := context.WithTimeout(ctx, o.Timeout)
 	defer cancel()
-	subjects, err := find(trying, o.NC)
+	subjects, err := findSubjects(runCtx, o.NC)
 	if err != nil {
 		return nil, err
 	}
-	r := &run{o: o, name: newName(began), executions: map[string]bool{}}
+	r := &run{o: o, name: newName(started), executions: map[string]bool{}}
 	probes := r.plan(subjects)
-	for first := 0; first < len(probes); first += together {
-		r.try(trying, probes[first:min(first+together, len(probes))])
+	for first := 0; first < len(probes); first += maxConcurrentProbes {
+		r.runBatch(runCtx, probes[first:min(first+maxConcurrentProbes, len(probes))])
 	}
-	r.tidy(context.WithoutCancel(ctx))
-	report := &Report{Lines: lines(subjects, probes), Brokers: brokers(context.WithoutCancel(ctx), o), TookMs: ms(time.Since(began))}
-	report.missed()
-	report.OK = allOK(report.Lines) && !slices.ContainsFunc(report.Brokers, isMissing)
+	r.cleanup(context.WithoutCancel(ctx))
+	report := &Report{Lines: summarize(subjects, probes), Brokers: remoteBrokers(context.WithoutCancel(ctx), o), TookMs: ms(time.Since(started))}
+	report.failUnavailableBrokers()
+	report.OK = allOK(report.Lines) && !slices.ContainsFunc(report.Brokers, isActiveAndUnavailable)
 	return report, nil
 }
 
-// Known is what Run would try, untried.
-func Known(ctx context.Context, nc *nats.Conn) (*Report, error) {
-	subjects, err := find(ctx, nc)
+// ListTargets returns a report of the lines that Run would probe, without probing them.
+func ListTargets(ctx context.Context, nc *nats.Conn) (*Report, error) {
+	subjects, err := findSubjects(ctx, nc)
 	if err != nil {
 		return nil, err
 	}
-	report := &Report{Lines: lines(subjects, nil)}
+	report := &Report{Lines: summarize(subjects, nil)}
 	for i, s := range subjects {
-		for _, to := range s.spots {
-			report.Lines[i].at(ledger.Name("router", to.shard), to.at)
+		for _, to := range s.targets {
+			report.Lines[i].addLocation(ledger.Name("router", to.shard), to.broker)
 		}
 	}
 	return report, nil
 }
 
-// Unreachable is earlier with every line failed with err: what Run is good for when
-// it cannot be asked any more who subscribes to what.
+// Unreachable returns a copy of earlier in which every line has failed with err. It substitutes for
+// Run when the subscriptions cannot be listed.
 func Unreachable(earlier *Report, err error) *Report {
 	report := &Report{Lines: slices.Clone(earlier.Lines)}
 	for i := range report.Lines {
@@ -149,35 +147,35 @@ func allOK(lines []Line) bool {
 	return true
 }
 
-// run is one diagnosis.
+// run holds the state of one diagnostic run.
 type run struct {
 	o    Options
-	name string // begins the names of its executions and topics
+	name string // prefix of the run's executions and topics
 
 	mu         sync.Mutex
-	executions map[string]bool // in which something was done
+	executions map[string]bool // executions to clean up
 }
 
-// at notes where a queue of it is.
-func (l *Line) at(shard string, broker site) {
+// addLocation records the shard and broker of one of the line's queues.
+func (l *Line) addLocation(shard string, broker brokerRef) {
 	if !slices.Contains(l.Shards, shard) {
 		l.Shards = append(l.Shards, shard)
 	}
-	if broker.mark != "" && !slices.Contains(l.On, broker.name) {
+	if broker.tag != "" && !slices.Contains(l.On, broker.name) {
 		l.On = append(l.On, broker.name)
 		slices.Sort(l.On)
 	}
 }
 
-// lines sums up the probes of each subject.
-func lines(subjects []*subject, probes []*probe) []Line {
+// summarize aggregates the probes into one line per subject.
+func summarize(subjects []*subject, probes []*probe) []Line {
 	byNumber := make([]Line, len(subjects))
 	for i, s := range subjects {
-		byNumber[i] = Line{Route: s.route, Topic: s.topic, NamedQueue: s.namedQueue, Queues: s.queues, Shards: []string{}, OK: true, Unmet: s.unmet}
+		byNumber[i] = Line{Route: s.route, Topic: s.topic, NamedQueue: s.namedQueue, Queues: s.queues, Shards: []string{}, OK: true, Unsupported: s.unsupported}
 	}
 	for _, p := range probes {
-		l := &byNumber[p.subject.number]
-		l.at(p.shard, p.at)
+		l := &byNumber[p.subject.index]
+		l.addLocation(p.shard, p.target)
 		if p.broker != "" {
 			l.Broker = p.broker
 		}

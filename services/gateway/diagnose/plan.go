@@ -21,38 +21,38 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// ownRoute is tried if nobody subscribes to anything, and for topics of a broker
-// that keeps messages: there a subscriber that comes and goes leaves nothing.
-const ownRoute = "diagnosis"
+// defaultRoute is probed if there are no subscriptions. It also stands in for topics on a durable
+// broker, where a temporary route subscriber leaves nothing behind.
+const defaultRoute = "diagnosis"
 
-// subject is a route, named queue or topic that is to be tried, and where its queues are.
+// subject is a route, named queue or topic to probe, with the locations of its queues.
 type subject struct {
-	number       int
+	index        int
 	route, topic string
 	namedQueue   string
 	queues       int
-	spots        []spot
-	all          int      // the number of lanes there are
-	unmet        []string // what the brokers of its queues cannot do of what is asked for
+	targets      []probeTarget
+	shardCount   int      // total number of router shards
+	unsupported  []string // requested features that the brokers lack
 }
 
-// spot is a lane, and the broker where it keeps the messages.
-type spot struct {
-	shard int
-	at    site
+// probeTarget is a shard and the broker that stores its messages.
+type probeTarget struct {
+	shard  int
+	broker brokerRef
 }
 
-// site is a broker, or the mesh itself.
-type site struct {
+// brokerRef identifies a remote broker or the builtin one.
+type brokerRef struct {
 	name       string
-	mark       string // in the names of what is tried there; empty: the mesh itself
+	tag        string // name suffix that routes a probe to this broker; empty for builtin
 	topicsOnly bool
 }
 
-// find asks who subscribes to what, diagnoses aside.
-func find(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
+// findSubjects returns the subjects to probe. It ignores the subscriptions of diagnostic runs.
+func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 	if !nc.IsConnected() {
-		return nil, protocol.Errorf(protocol.CodeUnavailable, "NATS cannot be reached, and nothing gets through: see whether it is running")
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "NATS is unreachable, so no messages can be delivered: check that it is running")
 	}
 	js, err := jetstream.New(nc)
 	if err != nil {
@@ -87,40 +87,40 @@ func find(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 	}
 }
 
-// unavailable is err with the code it has for whoever asks for a diagnosis.
+// unavailable converts an error from reading the shard count to UNAVAILABLE.
 func unavailable(err error) error {
 	if protocol.CodeOf(err) != "" {
 		return protocol.Errorf(protocol.CodeUnavailable, "%s", protocol.AsError(err).Message)
 	}
-	return protocol.Errorf(protocol.CodeUnavailable, "how many lanes there are is not known: %v", err)
+	return protocol.Errorf(protocol.CodeUnavailable, "failed to read the shard count: %v", err)
 }
 
 type finder struct {
 	total     int
 	placement protocol.Placement
 	routing   *config.Routing
-	seen      map[string]bool // queues
+	seen      map[string]bool // by queue name
 	subjects  map[[3]string]*subject
 }
 
 func (f *finder) add(sub *protocol.SubscriptionInfo) {
-	if f.seen[sub.Queue] || scope.OfDiagnosis(sub.Queue) {
+	if f.seen[sub.Queue] || scope.IsDiagnostic(sub.Queue) {
 		return
 	}
 	f.seen[sub.Queue] = true
 	key := [3]string{sub.Route, sub.Topic}
 	s := f.subjects[key]
 	if s == nil {
-		s = &subject{route: sub.Route, topic: sub.Topic, all: f.total}
+		s = &subject{route: sub.Route, topic: sub.Topic, shardCount: f.total}
 		f.subjects[key] = s
 	}
 	s.queues++
-	at := spot{ledger.Of(sub.Queue, f.total), f.site(f.routing.Of(sub.Queue))}
-	if !slices.Contains(s.spots, at) {
-		s.spots = append(s.spots, at)
+	at := probeTarget{ledger.ShardIndex(sub.Queue, f.total), f.brokerByID(f.routing.BrokerForQueue(sub.Queue))}
+	if !slices.Contains(s.targets, at) {
+		s.targets = append(s.targets, at)
 	}
-	if e := sub.Effective; e != nil && e.Unmet != "" && len(s.unmet) < mostUnmet {
-		s.unmet = append(s.unmet, e.Unmet)
+	if e := sub.Effective; e != nil && e.Unsupported != "" && len(s.unsupported) < maxUnsupported {
+		s.unsupported = append(s.unsupported, e.Unsupported)
 	}
 }
 
@@ -133,36 +133,35 @@ func (f *finder) addNamedQueues(document json.RawMessage) error {
 	definitions, _ := set["queue_configs"].(map[string]any)
 	for name := range definitions {
 		queue := scope.JobsQueue(name)
-		if at := f.site(f.routing.Of(queue)); !at.topicsOnly {
-			f.subjects[[3]string{2: name}] = &subject{namedQueue: name, queues: 1, all: f.total, spots: []spot{{ledger.Of(queue, f.total), at}}}
+		if at := f.brokerByID(f.routing.BrokerForQueue(queue)); !at.topicsOnly {
+			f.subjects[[3]string{2: name}] = &subject{namedQueue: name, queues: 1, shardCount: f.total, targets: []probeTarget{{ledger.ShardIndex(queue, f.total), at}}}
 		}
 	}
 	return nil
 }
 
-// mostUnmet bounds what a line says of its queues.
-const mostUnmet = 5
+// maxUnsupported limits the length of Line.Unsupported.
+const maxUnsupported = 5
 
-// site is the broker of an id.
-func (f *finder) site(id string) site {
+// brokerByID returns the remote broker with the given id, or the builtin broker if there is none.
+func (f *finder) brokerByID(id string) brokerRef {
 	for _, b := range f.placement.Brokers {
 		if b.ID == id {
-			return site{b.Name, scope.DiagnosisMark(id), config.IsTopicsOnly(b.Adapter.Name)}
+			return brokerRef{b.Name, scope.DiagnosticTag(id), config.IsTopicsOnly(b.Adapter.Name)}
 		}
 	}
-	return site{name: config.AdapterBuiltin}
+	return brokerRef{name: config.AdapterBuiltin}
 }
 
-// list are the subjects, routes before topics; if there is none, one that has
-// every lane.
+// list returns the subjects in report order, or the default subject if there are none.
 func (f *finder) list() []*subject {
 	if len(f.subjects) == 0 {
-		return []*subject{f.own()}
+		return []*subject{f.defaultSubject()}
 	}
 	all := make([]*subject, 0, len(f.subjects))
 	for _, s := range f.subjects {
-		slices.SortFunc(s.spots, func(a, b spot) int {
-			return cmp.Or(cmp.Compare(a.shard, b.shard), cmp.Compare(a.at.name, b.at.name))
+		slices.SortFunc(s.targets, func(a, b probeTarget) int {
+			return cmp.Or(cmp.Compare(a.shard, b.shard), cmp.Compare(a.broker.name, b.broker.name))
 		})
 		all = append(all, s)
 	}
@@ -170,79 +169,77 @@ func (f *finder) list() []*subject {
 		return cmp.Or(cmp.Compare(a.topic, b.topic), cmp.Compare(a.namedQueue, b.namedQueue), cmp.Compare(a.route, b.route))
 	})
 	for i, s := range all {
-		s.number = i
+		s.index = i
 	}
 	return all
 }
 
-// own is what is tried if nobody subscribes to anything: every lane, where messages
-// go that no route names.
-func (f *finder) own() *subject {
-	s := &subject{all: f.total}
-	at := f.site(f.placement.Adapter)
+// defaultSubject returns a subject that covers every shard on the default broker.
+func (f *finder) defaultSubject() *subject {
+	s := &subject{shardCount: f.total}
+	at := f.brokerByID(f.placement.Adapter)
 	if at.topicsOnly {
-		s.topic = ownRoute
+		s.topic = defaultRoute
 	} else {
-		s.route = ownRoute
+		s.route = defaultRoute
 	}
 	for shard := range f.total {
-		s.spots = append(s.spots, spot{shard, at})
+		s.targets = append(s.targets, probeTarget{shard, at})
 	}
 	return s
 }
 
-// plan is a probe for each lane of each subject; of fewer lanes, turn by turn, if
-// those were too many.
+// plan returns one probe per target of each subject. If that would exceed maxProbes, it gives each
+// subject a rotating subset of its targets.
 func (r *run) plan(subjects []*subject) []*probe {
 	var probes []*probe
-	perSubject := max(most/len(subjects), 1)
+	perSubject := max(maxProbes/len(subjects), 1)
 	for _, s := range subjects {
-		n := min(len(s.spots), perSubject)
+		n := min(len(s.targets), perSubject)
 		for i := range n {
-			probes = append(probes, r.probe(s, s.spots[(s.number+i)%len(s.spots)]))
+			probes = append(probes, r.probe(s, s.targets[(s.index+i)%len(s.targets)]))
 		}
 	}
 	return probes
 }
 
-// probe is one in a lane, and on a broker: in an execution, or on a topic, whose name
-// is in that lane.
-func (r *run) probe(s *subject, to spot) *probe {
+// probe returns a probe for a target. It searches for an execution or topic name that hashes to the
+// target's shard.
+func (r *run) probe(s *subject, to probeTarget) *probe {
 	// Probes that shared a queue would consume each other's messages.
-	route := cmp.Or(s.route, ownRoute+"-"+strconv.Itoa(s.number))
-	p := &probe{subject: s, shard: ledger.Name("router", to.shard), at: to.at, route: route}
+	route := cmp.Or(s.route, defaultRoute+"-"+strconv.Itoa(s.index))
+	p := &probe{subject: s, shard: ledger.Name("router", to.shard), target: to.broker, route: route}
 	for i := 0; ; i++ {
 		name := r.name + "-" + strconv.Itoa(i)
-		if to.at.mark != "" {
-			name += "-" + to.at.mark
+		if to.broker.tag != "" {
+			name += "-" + to.broker.tag
 		}
 		switch {
-		case s.topic != "" && (to.at.topicsOnly || to.at.mark == ""):
-			// Each has its own: what is published to a topic is for all who are there.
-			name += "." + strconv.Itoa(s.number)
-			if p.topic = name; ledger.OfTopic(name, s.all) == to.shard {
+		case s.topic != "" && (to.broker.topicsOnly || to.broker.tag == ""):
+			// Each probe needs its own topic, because a topic delivers to all its listeners.
+			name += "." + strconv.Itoa(s.index)
+			if p.topic = name; ledger.TopicShardIndex(name, s.shardCount) == to.shard {
 				return p
 			}
 		default:
-			if p.execution = name; ledger.Of(scope.ScopedName(name, p.route), s.all) == to.shard {
+			if p.execution = name; ledger.ShardIndex(scope.ScopedName(name, p.route), s.shardCount) == to.shard {
 				return p
 			}
 		}
 	}
 }
 
-// newName is one that no other run has: with the time and random letters.
+// newName returns a unique run name made of the start time and random letters.
 func newName(at time.Time) string {
 	return fmt.Sprintf("%s%x-%s", scope.DiagnosisPrefix, at.Unix(), rand.Text()[:10])
 }
 
-// NewExecution is the id of an execution to try the mesh out in; Remove removes
-// it.
+// NewExecution returns the id of a temporary diagnostic execution. Use Remove to delete it.
 func NewExecution() string { return newName(time.Now()) + "-0" }
 
-// begun is when the run began whose name a name begins with; false for a name of
-// something else.
-func begun(name string) (time.Time, bool) {
+// parseStartTime returns the start time encoded in the name of a diagnostic execution. It reports
+// false for any other name.
+func parseStartTime(name string) (time.Time, bool) {
 	rest, found := strings.CutPrefix(name, scope.DiagnosisPrefix)
 	parts := strings.Split(rest, "-")
 	if !found || len(parts) < 3 || len(parts) > 4 || len(parts[1]) != 10 {

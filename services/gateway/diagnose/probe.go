@@ -11,22 +11,22 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// probe is one message, there and back.
+// probe is the round trip of one test message.
 type probe struct {
 	subject          *subject
 	shard            string
-	at               site
-	execution, topic string // one of them
-	route            string // with the execution
+	target           brokerRef
+	execution, topic string // exactly one is set
+	route            string // used with execution
 
 	broker              string
 	published, consumed time.Duration
-	err                 *protocol.Error // nil: it got through
+	err                 *protocol.Error // nil on success
 }
 
-// try tries probes at once. Those of topics are apart: that a router does not
-// answer for a topic does not concern the queues.
-func (r *run) try(ctx context.Context, probes []*probe) {
+// runBatch runs probes concurrently. Topic probes use a separate client, so that a router that does
+// not confirm a topic subscription does not fail the queue probes.
+func (r *run) runBatch(ctx context.Context, probes []*probe) {
 	var routes, topics []*probe
 	for _, p := range probes {
 		if p.topic != "" {
@@ -35,83 +35,83 @@ func (r *run) try(ctx context.Context, probes []*probe) {
 			routes = append(routes, p)
 		}
 	}
-	var trying sync.WaitGroup
-	trying.Go(func() { r.tryAll(ctx, routes) })
-	trying.Go(func() { r.tryAll(ctx, topics) })
-	trying.Wait()
+	var wg sync.WaitGroup
+	wg.Go(func() { r.runProbes(ctx, routes) })
+	wg.Go(func() { r.runProbes(ctx, topics) })
+	wg.Wait()
 }
 
-func (r *run) tryAll(ctx context.Context, probes []*probe) {
+func (r *run) runProbes(ctx context.Context, probes []*probe) {
 	if len(probes) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, 3*probeTime) // each step has its own
+	ctx, cancel := context.WithTimeout(ctx, 3*probeTimeout) // each step also has its own timeout
 	defer cancel()
 	c, err := r.o.Connect(ctx)
 	if err != nil {
 		for _, p := range probes {
-			p.err = failure(ctx, err)
+			p.err = probeError(ctx, err)
 		}
 		return
 	}
 	defer func() {
 		if err := c.Close(context.WithoutCancel(ctx)); err != nil {
-			r.o.Logger.Warn("a diagnosis has not ended its subscriptions in order", "error", err)
+			r.o.Logger.Warn("failed to close diagnostic client", "error", err)
 		}
 	}()
-	var trying sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, p := range probes {
-		trying.Go(func() { p.err = failure(ctx, p.try(ctx, c)) })
+		wg.Go(func() { p.err = probeError(ctx, p.execute(ctx, c)) })
 	}
-	trying.Wait()
-	r.used(probes)
+	wg.Wait()
+	r.recordExecutions(probes)
 }
 
-// failure is err with a code; nil for nil.
-func failure(ctx context.Context, err error) *protocol.Error {
+// probeError converts err to a coded error. It returns nil if err is nil.
+func probeError(ctx context.Context, err error) *protocol.Error {
 	if err == nil {
 		return nil
 	}
 	if ctx.Err() != nil && protocol.CodeOf(err) == "" {
-		return protocol.Errorf(protocol.CodeTimeout, "the time of the diagnosis was over")
+		return protocol.Errorf(protocol.CodeTimeout, "diagnostic timed out")
 	}
 	return protocol.AsError(err)
 }
 
-// try subscribes, publishes and waits for the message.
-func (p *probe) try(ctx context.Context, c *client.Client) error {
+// execute subscribes, publishes a message and waits for its delivery.
+func (p *probe) execute(ctx context.Context, c *client.Client) error {
 	token := rand.Text()
 	arrived := make(chan time.Time, 1)
 	handle := func(_ context.Context, d *client.Delivery) error {
 		if string(d.Data) == token {
 			select {
 			case arrived <- time.Now():
-			default: // it has come before
+			default: // duplicate delivery
 			}
 		}
 		return nil
 	}
-	subscribing, cancel := context.WithTimeout(ctx, probeTime)
+	subscribing, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	to, err := p.subscribe(subscribing, c, handle)
 	if err != nil {
 		return err
 	}
-	ctx, cancel = context.WithTimeout(ctx, probeTime)
+	ctx, cancel = context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	began := time.Now()
-	published, err := c.PublishMany(ctx, []client.Message{{To: to, Data: []byte(token)}}) // which does not try again
+	started := time.Now()
+	published, err := c.PublishMany(ctx, []client.Message{{To: to, Data: []byte(token)}}) // PublishMany does not retry
 	if err != nil {
 		return err
 	}
 	receipt := published[0].Receipt
-	p.published, p.broker = time.Since(began), receipt.Broker
+	p.published, p.broker = time.Since(started), receipt.Broker
 	select {
 	case at := <-arrived:
-		p.consumed = at.Sub(began)
+		p.consumed = at.Sub(started)
 		return nil
 	case <-ctx.Done():
-		return protocol.Errorf(protocol.CodeTimeout, "the message was accepted (%s, %s), and in %v no consumer had it", receipt.Broker, cmp.Or(receipt.Durability, protocol.DurabilityNone), probeTime)
+		return protocol.Errorf(protocol.CodeTimeout, "the message was accepted (%s, %s) but not delivered within %v", receipt.Broker, cmp.Or(receipt.Durability, protocol.DurabilityNone), probeTimeout)
 	}
 }
 

@@ -8,17 +8,17 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Text is the report for people, one line a route or topic.
+// Text formats the report for display, with one line per route, named queue, topic and broker.
 func (r *Report) Text() string {
 	width := 0
 	for i := range r.Lines {
-		width = max(width, len(r.Lines[i].what()))
+		width = max(width, len(r.Lines[i].name()))
 	}
 	var b strings.Builder
 	for i := range r.Lines {
 		fmt.Fprintln(&b, r.Lines[i].text(width))
-		for _, text := range r.Lines[i].Unmet {
-			fmt.Fprintln(&b, "unmet   "+oneLine(text))
+		for _, text := range r.Lines[i].Unsupported {
+			fmt.Fprintln(&b, "unsupported "+oneLine(text))
 		}
 	}
 	for i := range r.Brokers {
@@ -31,18 +31,18 @@ func (r *Report) Text() string {
 }
 
 func brokerText(b *protocol.BrokerInfo) string {
-	what := fmt.Sprintf("broker %s  %s at %s  %s", b.Name, b.Kind, b.Place, b.State)
+	label := fmt.Sprintf("broker %s  %s at %s  %s", b.Name, b.Kind, b.Address, b.State)
 	switch {
-	case b.Away == "":
-		return "ok      " + what
-	case isMissing(*b):
-		return "FAILED  " + what + "  " + oneLine(b.Away)
+	case b.UnavailableReason == "":
+		return "ok      " + label
+	case isActiveAndUnavailable(*b):
+		return "FAILED  " + label + "  " + oneLine(b.UnavailableReason)
 	}
-	return "away    " + what + "  " + oneLine(b.Away)
+	return "unavailable " + label + "  " + oneLine(b.UnavailableReason)
 }
 
-// what returns the route, /topic/<topic> or /jobs/<named queue>.
-func (l *Line) what() string {
+// name returns the route, /topic/<topic> or /jobs/<named queue>.
+func (l *Line) name() string {
 	if l.Topic != "" {
 		return "/topic/" + l.Topic
 	}
@@ -53,16 +53,16 @@ func (l *Line) what() string {
 }
 
 func (l *Line) text(width int) string {
-	what := fmt.Sprintf("%-*s  %s", width, l.what(), l.extent())
+	label := fmt.Sprintf("%-*s  %s", width, l.name(), l.coverage())
 	if !l.OK {
-		return fmt.Sprintf("FAILED  %s  %s", what, oneLine(l.Error.Error()))
+		return fmt.Sprintf("FAILED  %s  %s", label, oneLine(l.Error.Error()))
 	}
-	return fmt.Sprintf("ok      %s  publish %.1f ms, consume %.1f ms", what, l.PublishMs, l.ConsumeMs)
+	return fmt.Sprintf("ok      %s  publish %.1f ms, consume %.1f ms", label, l.PublishMs, l.ConsumeMs)
 }
 
-// extent says what the line stands for.
-func (l *Line) extent() string {
-	text := fmt.Sprintf("%d %s on %d %s", l.Queues, plural(l.Queues, "queue"), len(l.Shards), plural(len(l.Shards), "lane"))
+// coverage describes the queues, shards and brokers that the line covers.
+func (l *Line) coverage() string {
+	text := fmt.Sprintf("%d %s on %d %s", l.Queues, plural(l.Queues, "queue"), len(l.Shards), plural(len(l.Shards), "shard"))
 	if len(l.On) > 0 {
 		text += ", on " + strings.Join(l.On, ", ")
 	}

@@ -7,51 +7,50 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// The pause before an incomplete delivery is repeated: it doubles from
-// firstPause to maxPause.
+// The pause before an incomplete delivery is repeated doubles from minPause to maxPause.
 const (
-	firstPause = 100 * time.Millisecond
-	maxPause   = 30 * time.Second
+	minPause = 100 * time.Millisecond
+	maxPause = 30 * time.Second
 )
 
-// Delay is the time between the failure of an attempt and the next one:
-// backoffMs, growing with each attempt as kind says, at most the larger of an
-// hour and backoffMs itself. A backoffMs below 1 is the default. No attempt and
-// no backoff overflows.
+// Delay returns the backoff after a failed attempt. It starts at backoffMs, grows with each attempt
+// according to kind, and is capped at one hour or backoffMs, whichever is larger. A backoffMs below
+// 1 selects the default. Delay does not overflow for any input.
 func Delay(attempt uint32, backoffMs int64, kind protocol.BackoffType) time.Duration {
-	switch base := base(backoffMs); kind {
+	switch base := baseDelay(backoffMs); kind {
 	case protocol.BackoffFixed:
 		return base
 	case protocol.BackoffLinear:
-		return multiply(base, attempt, longest(backoffMs))
+		return multiply(base, attempt, maxDelay(backoffMs))
 	default:
-		return double(base, attempt, longest(backoffMs))
+		return double(base, attempt, maxDelay(backoffMs))
 	}
 }
 
-// base is the delay before the second attempt.
-func base(backoffMs int64) time.Duration {
+// baseDelay returns the delay before the second attempt.
+func baseDelay(backoffMs int64) time.Duration {
 	if backoffMs < 1 {
 		backoffMs = protocol.DefaultBackoffMs
 	}
 	return milliseconds(backoffMs)
 }
 
-// longest is what no delay exceeds.
-func longest(backoffMs int64) time.Duration { return max(base(backoffMs), protocol.MaxBackoffCap) }
-
-// delayOf is an item's Delay, or what its worker asks for if that is longer,
-// within the same bound.
-func delayOf(attempt uint32, item protocol.DecideItem) time.Duration {
-	asked := min(milliseconds(max(item.RetryAfterMs, 0)), longest(item.BackoffMs))
-	return max(Delay(attempt, item.BackoffMs, item.BackoffType), asked)
+// maxDelay returns the upper bound for all delays.
+func maxDelay(backoffMs int64) time.Duration {
+	return max(baseDelay(backoffMs), protocol.MaxBackoffCap)
 }
 
-// Pause is the time before a delivery is repeated after the nth answer that
-// was no outcome.
-func Pause(n uint32) time.Duration { return double(firstPause, n, maxPause) }
+// delayOf returns the item's backoff, or the delay that its worker requested if that is longer.
+// Both are capped at maxDelay.
+func delayOf(attempt uint32, item protocol.DecideItem) time.Duration {
+	requested := min(milliseconds(max(item.RetryAfterMs, 0)), maxDelay(item.BackoffMs))
+	return max(Delay(attempt, item.BackoffMs, item.BackoffType), requested)
+}
 
-// double is base doubled n-1 times, at most limit.
+// Pause returns the delay before redelivery after the nth incomplete outcome.
+func Pause(n uint32) time.Duration { return double(minPause, n, maxPause) }
+
+// double returns base doubled n-1 times, capped at limit.
 func double(base time.Duration, n uint32, limit time.Duration) time.Duration {
 	shift := max(n, 1) - 1
 	if shift > 62 || base > limit>>shift {
@@ -60,7 +59,7 @@ func double(base time.Duration, n uint32, limit time.Duration) time.Duration {
 	return base << shift
 }
 
-// multiply is n times base, at most limit.
+// multiply returns n times base, capped at limit.
 func multiply(base time.Duration, n uint32, limit time.Duration) time.Duration {
 	times := int64(max(n, 1))
 	if int64(base) > int64(limit)/times {

@@ -1,7 +1,6 @@
-// Package policy decides what becomes of a delivery that was not acknowledged:
-// the attempt, the budget, the delay and the crash bound, and nothing else in
-// the mesh computes any of them. Its functions are pure, so a question may be
-// asked twice and has the same answer.
+// Package policy decides the action for a delivery that was not acknowledged. It is the only code
+// that computes attempt numbers, retry limits, backoff and the redelivery limit. Its functions are
+// pure, so repeated requests give the same result.
 package policy
 
 import (
@@ -11,88 +10,87 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Decide answers one delivery with a verdict of the asker's set; see
-// Verdicts.nearest for what stands in for a verdict the asker cannot execute.
-// An item's zero or negative MaxRetries and BackoffMs take the defaults.
-func Decide(item protocol.DecideItem, can Verdicts) protocol.Decision {
+// Decide returns the action for one delivery. If the caller does not support that action, Decide
+// substitutes the closest supported one. A zero or negative MaxRetries or BackoffMs selects the
+// default.
+func Decide(item protocol.DecideItem, supported ActionSet) protocol.Decision {
 	decision := decide(item)
-	verdict := can.nearest(decision.Verdict)
-	if verdict != decision.Verdict && decision.Verdict == protocol.VerdictDeadLetter {
-		// It stays with an asker that has no place for dead letters, and is
-		// tried again slowly: better than lost, and never hot.
+	action := supported.closest(decision.Action)
+	if action != decision.Action && decision.Action == protocol.ActionDeadLetter {
+		// The caller cannot dead-letter the message. A slow retry avoids both losing it and a busy
+		// loop.
 		decision.Reason = ""
-		decision.Due = later(item.At, maxPause)
+		decision.Due = addSaturating(item.At, maxPause)
 	}
-	decision.Verdict = verdict
+	decision.Action = action
 	return decision
 }
 
 func decide(item protocol.DecideItem) protocol.Decision {
-	same := protocol.Decision{
-		Verdict:    protocol.VerdictReturn,
+	decision := protocol.Decision{
+		Action:     protocol.ActionReturn,
 		Attempt:    max(item.Attempt, 1),
-		Vanished:   item.Vanished,
+		WorkerLost: item.WorkerLost,
 		Incomplete: item.Incomplete,
 	}
 	switch item.Outcome {
 	case protocol.Acknowledged:
-		same.Verdict = protocol.VerdictSettle
-		return same
+		decision.Action = protocol.ActionSettle
+		return decision
 	case protocol.Failed:
-		return spend(same, item, protocol.ReasonFailed)
+		return consumeAttempt(decision, item, protocol.ReasonFailed)
 	case protocol.Timeout:
-		return spend(same, item, protocol.ReasonTimeout)
+		return consumeAttempt(decision, item, protocol.ReasonTimeout)
 	case protocol.Rejected:
-		return dead(same, protocol.ReasonRejected)
+		return deadLetter(decision, protocol.ReasonRejected)
 	case protocol.Cancelled:
-		return same
-	case protocol.Vanished:
-		return workerLost(same)
+		return decision
+	case protocol.WorkerLost:
+		return workerLost(decision)
 	default:
-		// pending, delivered, expired, and what a later version may say: no
-		// outcome of finished work.
-		return incomplete(same, item.At)
+		// Pending, delivered, expired and unknown outcomes all mean that the work did not finish.
+		return incomplete(decision, item.At)
 	}
 }
 
-// spend takes one failed delivery off the budget. The attempts before this one
-// all failed, since nothing else raises the attempt.
-func spend(d protocol.Decision, item protocol.DecideItem, reason protocol.Reason) protocol.Decision {
+// consumeAttempt counts a failed delivery against the retry limit. Only failures increment the
+// attempt number, so it equals the number of failures.
+func consumeAttempt(d protocol.Decision, item protocol.DecideItem, reason protocol.Reason) protocol.Decision {
 	budget := item.MaxRetries
 	if budget < 1 {
 		budget = protocol.DefaultMaxRetries
 	}
 	if int64(d.Attempt) >= int64(budget) || d.Attempt == math.MaxUint32 {
-		return dead(d, reason)
+		return deadLetter(d, reason)
 	}
-	d.Verdict = protocol.VerdictRetryAt
+	d.Action = protocol.ActionRetryAt
 	if item.FIFO {
-		d.Verdict = protocol.VerdictHold
+		d.Action = protocol.ActionHold
 	}
-	d.Due = later(item.At, delayOf(d.Attempt, item))
+	d.Due = addSaturating(item.At, delayOf(d.Attempt, item))
 	d.Attempt++
 	return d
 }
 
 func workerLost(d protocol.Decision) protocol.Decision {
-	d.Vanished = increment(d.Vanished)
-	if d.Vanished >= protocol.MaxVanished {
-		return dead(d, protocol.ReasonWorkerLost)
+	d.WorkerLost = increment(d.WorkerLost)
+	if d.WorkerLost >= protocol.MaxRedeliveries {
+		return deadLetter(d, protocol.ReasonWorkerLost)
 	}
 	return d
 }
 
 func incomplete(d protocol.Decision, at int64) protocol.Decision {
 	d.Incomplete = increment(d.Incomplete)
-	if d.Incomplete >= protocol.MaxVanished {
-		return dead(d, protocol.ReasonIncomplete)
+	if d.Incomplete >= protocol.MaxRedeliveries {
+		return deadLetter(d, protocol.ReasonIncomplete)
 	}
-	d.Due = later(at, Pause(d.Incomplete))
+	d.Due = addSaturating(at, Pause(d.Incomplete))
 	return d
 }
 
-func dead(d protocol.Decision, reason protocol.Reason) protocol.Decision {
-	d.Verdict = protocol.VerdictDeadLetter
+func deadLetter(d protocol.Decision, reason protocol.Reason) protocol.Decision {
+	d.Action = protocol.ActionDeadLetter
 	d.Reason = reason
 	return d
 }
@@ -104,8 +102,8 @@ func increment(n uint32) uint32 {
 	return n + 1
 }
 
-// later is at (ns since the epoch) plus a delay, at most the end of time.
-func later(at int64, d time.Duration) int64 {
+// addSaturating returns at, in Unix nanoseconds, plus d, capped at math.MaxInt64.
+func addSaturating(at int64, d time.Duration) int64 {
 	if at > math.MaxInt64-int64(d) {
 		return math.MaxInt64
 	}

@@ -48,7 +48,7 @@ type Account struct {
 	// Missing is the confirmed, unexplained shortfall. It decreases if messages reappear.
 	Missing int64
 
-	suspect suspect
+	suspect suspectedShortfall
 	// uncertain is set while the counters may lack updates.
 	uncertain bool
 	// matched is set once uncertain counters have agreed with the brokers, at matchedAt
@@ -59,7 +59,7 @@ type Account struct {
 }
 
 // suspect is a shortfall in excess of Account.Missing that is not confirmed yet.
-type suspect struct {
+type suspectedShortfall struct {
 	messages    int64
 	samples     int
 	first, last time.Time
@@ -90,7 +90,7 @@ func (a *Account) Unresolved(arrivals int64) bool {
 }
 
 // Interrupt restarts the window. Time in which a broker is unavailable does not count.
-func (a *Account) Interrupt() { a.suspect = suspect{} }
+func (a *Account) Interrupt() { a.suspect = suspectedShortfall{} }
 
 func (a *Account) unreliable(arrivals int64) bool {
 	return a.uncertain && (!a.matched || a.matchedAt != arrivals)
@@ -130,14 +130,14 @@ func (a *Account) Observe(s *Sample) Result {
 	return r
 }
 
-func (p *suspect) observe(s *Sample, excess int64) {
+func (p *suspectedShortfall) observe(s *Sample, excess int64) {
 	switch {
 	case excess <= 0:
 		if s.Exact || s.At.Sub(p.last) > maxUnsupported {
-			*p = suspect{}
+			*p = suspectedShortfall{}
 		}
 	case p.messages == 0, s.Exact && excess < p.messages: // a shrinking shortfall is still arriving
-		*p = suspect{messages: excess, samples: 1, first: s.At, last: s.At}
+		*p = suspectedShortfall{messages: excess, samples: 1, first: s.At, last: s.At}
 	default:
 		p.messages, p.last = min(p.messages, excess), s.At
 		p.samples++

@@ -1,17 +1,15 @@
-// Package broker is the seam between the router's dispatcher, which is the same
-// for every broker, and where a queue's messages are kept.
+// Package broker defines the interface between the router's dispatcher, which is the same for every
+// broker, and the drivers that store messages.
 //
-// Every queue has a lane: an event loop with one owner in the mesh, standing on
-// a ledger, in which windows, timeouts, tokens, claims and verdicts are decided
-// without locks. A Broker attaches to a lane a Store for the queues placed on
-// it. The builtin Store is the lane's own ledger; another broker's keeps the
-// messages there and the lane's ledger only counts them.
+// Every queue belongs to a shard: an event loop with a single owner in the mesh, backed by a
+// ledger. The shard manages prefetch windows, timeouts, tokens, in-flight reports and retry actions
+// without locks. A Broker attaches a Store to each shard for the queues placed on that broker. The
+// builtin Store keeps messages in the shard's own ledger. Other stores keep messages on a remote
+// broker and use the ledger for counters and metadata.
 //
-// What a Store is asked and what it answers is one state machine, whatever is
-// behind it: a message that Arrived is the lane's to deliver until it is
-// settled, handed over, or Lost. Handing over is decided durably before the
-// next owner is told, so a message the lane was told has Left is never
-// delivered here again.
+// All stores follow the same state machine. After Shard.Arrived, the shard may deliver a message
+// until it is settled, handed over or reported Lost. A handover is recorded durably before the next
+// owner is notified, so a message is never delivered by this shard again after HandoverStarted.
 package broker
 
 import (
@@ -24,306 +22,305 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// What a lane keeps in memory of a message and its queue is the ledger's;
-// another broker's Store makes its own, with keys of the lane's that rise in the
-// order of the queue.
+// These aliases are the ledger's in-memory types. A remote Store creates its own values, with keys
+// that the shard allocates in queue order.
 type (
-	// Entry is a message as it stays in memory.
+	// Entry is the in-memory record of a queued message.
 	Entry = ledger.Entry
-	// Queue is what is known of a queue.
+	// Queue holds the in-memory state of a queue.
 	Queue = ledger.Queue
-	// Message is what does not change in a message's life.
+	// Message holds the immutable part of a message.
 	Message = ledger.Message
-	// Meta is what does.
+	// Meta holds a message's mutable delivery state, such as its attempt and due time.
 	Meta = ledger.Meta
-	// Counter is a counter of a queue.
+	// Counter identifies a per-queue counter.
 	Counter = ledger.Counter
 )
 
-// Broker keeps messages.
+// Broker is a message storage backend.
 type Broker interface {
-	// Name is how configuration and publish answers call it.
+	// Name returns the name used in configuration and publish replies.
 	Name() string
 	Capabilities() Capabilities
 	// Durability returns the protocol.Durability value of a publish to queue that the
 	// broker has just confirmed. It does not block and is safe for concurrent use.
 	Durability(queue string) string
-	// Attach makes the broker's side of a lane, from the lane's goroutine. l
-	// is the ledger the lane stands on.
+	// Attach creates the broker's Store for a shard whose ledger is l. It is called on the shard's
+	// goroutine.
 	Attach(l *ledger.Ledger, shard Shard) Store
 }
 
-// Publish is a message to be stored in a queue, or in all queues that receive
-// a topic: in all of them or in none.
+// Publish is a request to store a message in one queue, or in all queues bound to a topic. A topic
+// publish is stored in all of those queues or in none.
 type Publish struct {
 	Message *Message
 	Queue   string
-	Topic   string // instead of Queue, with
-	To      []Copy // of which there is at least one
-	// Due is when it may be delivered, ns since the epoch; 0: at once.
+	Topic   string // set instead of Queue for a topic publish
+	To      []Copy // the topic's destination queues; at least one
+	// Due is the earliest delivery time in Unix nanoseconds, or 0 for immediate delivery.
 	Due int64
-	// Spans is Meta.Spans of a message that is traced and not due.
+	// Spans is the Meta.Spans value of a traced message that is not yet due.
 	Spans string
-	// Dedup is the publisher's id; empty: none.
+	// Dedup is the publisher's deduplication ID, if any.
 	Dedup string
-	// Mark is what Mark of a RemoteStore tells of its entries; 0: nothing.
-	Mark ledger.Key
-	// Tag comes back with the receipt.
+	// Segment is the migration segment ID that RemoteStore.Segment later returns, or 0.
+	Segment ledger.Key
+	// Tag is passed back to Shard.Stored or Shard.Rejected.
 	Tag any
 }
 
-// Demand is what the consumers of a queue ask of its Store.
+// Demand describes what the consumers of a queue need from its Store.
 type Demand struct {
-	// Window is how many messages the lane has room for: what a push broker takes
-	// as its prefetch; 0 to stop consuming.
+	// Window is the number of messages the shard can accept. A push broker uses it as the prefetch
+	// count. Zero stops consumption.
 	Window int
-	// FIFO says that the order counts, MaxPriority, if it is not 0, that
-	// priorities up to it do.
+	// FIFO requests ordered delivery. A nonzero MaxPriority requests priorities up to that value.
 	FIFO        bool
 	MaxPriority uint8
 }
 
-// Copy is what one queue of a topic receives of a publish.
+// Copy describes one destination queue of a topic publish.
 type Copy struct {
 	Queue string
-	// Group is the one that counts in this queue instead of the message's; 0: the
-	// message's.
+	// Group, if nonzero, overrides the message group in this queue.
 	Group uint64
-	// Due, if it is later than the publish's, stands instead of it.
+	// Due overrides Publish.Due if it is later.
 	Due int64
 }
 
-// Receipt says where a publish went.
+// Receipt is the result of a successful publish.
 type Receipt struct {
 	Seq       uint64
 	Duplicate bool
-	ID        [16]byte // of the first publish, if this is a duplicate
+	ID        [16]byte // for a duplicate, the ID of the original message
 }
 
-// Store keeps the messages of a lane's queues on one broker. The lane calls it
-// from its own goroutine only; it never blocks and answers through Lane.
+// Store holds the messages of a shard's queues on one broker. The shard calls it only from its own
+// goroutine. Its methods never block and report results through Shard.
 type Store interface {
-	// Publish stores a message: Lane.Stored answers once it is safe. An error
-	// refuses it at once, nothing is stored.
+	// Publish stores a message and calls Shard.Stored once it is durable. If Publish returns an
+	// error, nothing was stored.
 	Publish(p Publish) error
-	// Demand says what the queue's consumers ask for. The ledger has no use for
-	// it.
+	// Demand updates the consumer demand for a queue. The builtin store ignores it.
 	Demand(queue string, d Demand)
-	// Message is the entry's message if it is in memory.
+	// Message returns the entry's message, or nil if it is not in memory.
 	Message(e *Entry) *Message
-	// Load reads the messages of entries: Lane.Read answers for each.
+	// Load reads the messages of entries and calls Shard.Read for each.
 	Load(entries []*Entry)
-	// Meta is what is known of the entry without reading.
+	// Meta returns the entry's delivery state without reading the message.
 	Meta(e *Entry) Meta
-	// Settle ends a message and counts it: how is Acknowledged, Filtered or
-	// Discarded. It may be lazy: a lost settlement repeats a delivery.
-	Settle(e *Entry, how Counter)
-	// SettleNow is Settle for a message whose followers wait for its end:
-	// Lane.Settled answers once it is recorded.
-	SettleNow(e *Entry, how Counter)
-	// Return records meta and keeps the entry: Lane.Returned answers. False:
-	// the entry has left already.
+	// Settle removes a message and increments counter, which is Acknowledged, Filtered or
+	// Discarded. The write may be deferred, because a lost settlement only causes a redelivery.
+	Settle(e *Entry, counter Counter)
+	// SettleSync is like Settle but calls Shard.Settled once the settlement is recorded. It is used
+	// when later messages must wait for this one.
+	SettleSync(e *Entry, counter Counter)
+	// Return records meta, keeps the entry in its queue and then calls Shard.Returned. It returns
+	// false if the entry has already left the queue.
 	Return(e *Entry, meta Meta) bool
-	// Retry hands the entry over to wait for meta.Due, DeadLetter to the dead
-	// letters: Lane.Left answers once it is recorded, Lane.Handed once the
-	// next owner has it. False: the entry has left already.
+	// Retry hands the entry over to be delayed until meta.Due, and DeadLetter hands it over to the
+	// dead-letter queue. Both call Shard.HandoverStarted once the handover is recorded and
+	// Shard.HandoverDone once the next owner has the message. They return false if the entry has
+	// already left the queue.
 	Retry(e *Entry, meta Meta) bool
 	DeadLetter(e *Entry, meta Meta) bool
 }
 
-// PlaceNote is the key of the note in a lane's ledger that a broker of that id has a
-// queue. Stores write it when they first use the queue.
-func PlaceNote(id, queue string) string { return "place/" + id + "\n" + queue }
+// QueueMetadataKey returns the key of the ledger metadata entry that records a queue on the broker
+// with the given ID. A Store writes the entry when it first uses the queue.
+func QueueMetadataKey(id, queue string) string { return "queue/" + id + "\n" + queue }
 
-// QueueOfPlaceNote returns the queue name in key, and whether PlaceNote made the key.
-func QueueOfPlaceNote(key string) (string, bool) {
+// ParseQueueMetadataKey returns the queue name in key and reports whether key came from
+// QueueMetadataKey.
+func ParseQueueMetadataKey(key string) (string, bool) {
 	prefix, queue, ok := strings.Cut(key, "\n")
-	return queue, ok && strings.HasPrefix(prefix, "place/")
+	return queue, ok && strings.HasPrefix(prefix, "queue/")
 }
 
-// KeptNote is the key of the note in a lane's ledger about a message that stays in its
-// place on a broker of that id.
-func KeptNote(id, message string) string { return "kept/" + id + "\n" + message }
+// RetryStateKey returns the key of the ledger metadata entry that holds the retry state of a
+// message that stays in its queue on the broker with the given ID.
+func RetryStateKey(id, message string) string { return "retry-state/" + id + "\n" + message }
 
-// Remembering is a Store that knows for a while what was published to it under an id
-// (Publish.Dedup), so that the same is not stored elsewhere when its queue moves.
-type Remembering interface{ Remembers(p Publish) bool }
+// Deduplicator is a Store that remembers recent Publish.Dedup IDs. The router checks it so that a
+// duplicate is not stored on another broker after a queue migrates.
+type Deduplicator interface{ IsDuplicate(p Publish) bool }
 
-// Hurrying is a Store of a broker on which messages wait for a time that they carry.
-type Hurrying interface {
-	// Hurry notes that they are due, whatever they say, and calls done, in the lane's
-	// goroutine, when that is in the log, or cannot be.
-	Hurry(all []Letter, by string, done func(err error))
+// DelayReleaser is a Store for a broker whose delayed messages carry their own due time.
+type DelayReleaser interface {
+	// MarkReleased records that the messages are due now, regardless of the due time they carry. It
+	// calls done on the shard's goroutine once the record is committed or has failed.
+	MarkReleased(all []StoredMessage, actor string, done func(err error))
 }
 
-// Keys are those of the entries of a lane that are on brokers.
-type Keys interface {
-	// Key is one for an entry that has arrived, higher than any before, whatever
-	// broker that was on.
-	Key() ledger.Key
+// KeyAllocator allocates keys for a shard's entries on remote brokers.
+type KeyAllocator interface {
+	// NextKey returns a key for a newly arrived entry. Keys increase across all brokers.
+	NextKey() ledger.Key
 }
 
-// Answers are those to what a Store was asked.
-type Answers interface {
-	// Stored answers a Publish.
+// StoreCallbacks receives the results of Store operations.
+type StoreCallbacks interface {
+	// Stored reports a successful Publish.
 	Stored(tag any, r Receipt)
-	// Refused answers a Publish that came to nothing, or of which nobody knows.
-	Refused(tag any, err error)
-	// Read answers Load. m is nil if the entry is gone; err if it cannot be
-	// read.
+	// Rejected reports a Publish that failed or whose result is unknown.
+	Rejected(tag any, err error)
+	// Read reports the result of Load. m is nil if the entry no longer exists, and err is set if
+	// the message cannot be read.
 	Read(e *Entry, m *Message, err error)
-	// Returned says that the entry may be delivered again, from e.Due on.
+	// Returned reports that the entry can be delivered again from e.Due.
 	Returned(e *Entry)
-	// Settled answers SettleNow.
+	// Settled reports that SettleSync has completed.
 	Settled(e *Entry)
-	// Left says that the entry is recorded to be on its way elsewhere.
-	Left(e *Entry)
-	// Handed says that it has got there.
-	Handed(e *Entry)
-	// Withdrawn says that it may never get there: it is a stranger's, which the broker has
-	// back, and which comes again as if it were new.
-	Withdrawn(e *Entry)
+	// HandoverStarted reports that the entry's handover has been recorded.
+	HandoverStarted(e *Entry)
+	// HandoverDone reports that the next owner has received the entry.
+	HandoverDone(e *Entry)
+	// HandoverAborted reports that the handover may never complete. The entry is an external
+	// message that the broker has requeued and will redeliver as a new message.
+	HandoverAborted(e *Entry)
 }
 
-// Lane is what a Store tells the dispatcher, in the lane's goroutine.
+// Shard is the dispatcher as seen by a Store. Except for Post, its methods must be called on the
+// shard's goroutine.
 type Shard interface {
-	Keys
-	Answers
-	// Post runs f in the lane's goroutine, soon; false once the lane is
-	// closed. It alone may be called from any goroutine.
+	KeyAllocator
+	StoreCallbacks
+	// Post schedules f on the shard's goroutine. It returns false if the shard is closed. It is
+	// safe to call from any goroutine.
 	Post(f func()) bool
-	// Arrived gives the lane an entry to deliver. m may be nil.
+	// Arrived passes the shard an entry to deliver. m may be nil.
 	Arrived(e *Entry, m *Message)
-	// Lost says that the broker has taken the entry back, with its connection
-	// or consumer: it arrives again as another entry, and settling this one is
-	// withheld and counted superseded.
+	// Lost reports that the broker requeued the entry because its connection or consumer closed.
+	// The message arrives again as a new entry. A later outcome for the old entry is not applied
+	// and is counted as superseded.
 	Lost(e *Entry)
-	// Ended says whether the entry's handler has, and what follows is not recorded yet. The
-	// broker's Store keeps such an entry, if it will know its message again, and does then
-	// what it is asked.
-	Ended(e *Entry) bool
-	// Leaves has an entry that has arrived be away until it has Left or is Lost: what
-	// follows its handler's end is known, and nobody is given it.
-	Leaves(e *Entry)
+	// HandlerFinished reports whether the entry's handler has finished and its outcome is not yet
+	// recorded. After a lost connection, the Store keeps such an entry if it can recognize the
+	// redelivery, and applies the outcome to that redelivery.
+	HandlerFinished(e *Entry) bool
+	// MarkLeaving prevents delivery of an entry whose outcome is already known, until
+	// HandoverStarted or Lost is called for it.
+	MarkLeaving(e *Entry)
 }
 
-// RemoteKey is set in the keys of entries that are not in the lane's ledger, so
-// that a key tells whose it is.
+// RemoteKey is the bit set in the keys of entries that are stored on a remote broker and not in the
+// shard's ledger.
 const RemoteKey ledger.Key = 1 << 63
 
-// Remote is a Broker outside of the mesh: messages of its queues are in no
-// ledger.
+// Remote is a Broker outside the mesh. Its messages are not stored in a ledger.
 type Remote interface {
 	Broker
-	// Open connects. UNAVAILABLE, with the broker's address: it cannot be
-	// reached. Once open, a connection that is lost is made again.
+	// Open connects to the broker and reconnects whenever the connection is lost. If the broker
+	// cannot be reached, it returns an UNAVAILABLE error that includes the address.
 	Open(ctx context.Context) error
-	// Close gives back what was not settled, and disconnects.
+	// Close requeues unsettled messages and disconnects.
 	Close(ctx context.Context) error
-	// Away says why the broker cannot be used now; nil: it can.
-	Away() error
-	Letters
+	// Unavailable returns the reason the broker cannot be used now, or nil if it can.
+	Unavailable() error
+	QueueAdmin
 }
 
-// Naming is a Remote that cannot have every queue.
-type Naming interface {
-	// CheckName refuses a queue that the broker has no name for.
+// NameChecker is a Remote that restricts queue names.
+type NameChecker interface {
+	// CheckName returns an error if the broker cannot represent the queue's name.
 	CheckName(queue string) error
 }
 
-// Hearing is a Remote that may be asked while it takes nothing (Remote.Away).
-type Hearing interface {
-	// Unheard says why it cannot be asked now; nil: it can.
-	Unheard() error
+// ReachabilityChecker is a Remote that may still respond to queries while it rejects publishes (see
+// Remote.Unavailable).
+type ReachabilityChecker interface {
+	// Unreachable returns the reason the broker cannot be queried now, or nil if it can.
+	Unreachable() error
 }
 
-// Comparing is a Remote that knows itself again.
-type Comparing interface {
-	// Same says whether other is the same broker, under another address maybe, so that
-	// queues are the same there and here. Both are open.
-	Same(ctx context.Context, other Remote) (bool, error)
+// Comparer is a Remote that can detect two configurations of the same broker.
+type Comparer interface {
+	// SameBroker reports whether other connects to the same broker and queues, possibly through a
+	// different address. Both brokers must be open.
+	SameBroker(ctx context.Context, other Remote) (bool, error)
 }
 
-// Warning is a Remote that looks now and then whether its broker is still set up so that
-// the mesh can keep its word.
-type Warning interface {
-	// Warnings are what is wrong, and what to do about it.
+// WarningReporter is a Remote that periodically checks whether the broker's configuration still
+// supports the delivery guarantees.
+type WarningReporter interface {
+	// Warnings returns the current problems and their remedies.
 	Warnings() []string
 }
 
-// Sharing is a Remote that gives somebody else what comes first of a queue in order, for as
-// long as its connection seems to live.
-type Sharing interface {
-	// Others is how many others consume a queue that the lane consumes.
-	Others(ctx context.Context, queue string) (int64, error)
+// ConsumerCounter is a Remote on which another consumer can hold the head of a FIFO queue for as
+// long as that consumer's connection appears to be alive.
+type ConsumerCounter interface {
+	// OtherConsumers returns the number of other consumers of a queue that the shard consumes.
+	OtherConsumers(ctx context.Context, queue string) (int64, error)
 }
 
-// Defaulting is a Remote that is configured with defaults of its own.
-type Defaulting interface{ Defaults() Defaults }
+// DefaultsProvider is a Remote with its own configured subscriber defaults.
+type DefaultsProvider interface{ Defaults() Defaults }
 
-// Prioritized is a Store whose queues are made with priorities, or without.
-type Prioritized interface {
-	// Priorities is the highest that the queue was made with; 0: it has none.
-	Priorities(queue string) uint8
+// PriorityStore is a Store whose queues are declared with or without priorities.
+type PriorityStore interface {
+	// MaxPriority returns the maximum priority the queue was declared with, or 0 if it has no
+	// priorities.
+	MaxPriority(queue string) uint8
 }
 
-// Defaults hold for subscribers of a broker's queues that say nothing.
+// Defaults holds the settings for subscribers that do not specify their own.
 type Defaults struct {
 	MaxRetries, Concurrency int
 	// FIFO makes a queue strictly serial unless a subscriber has set its type.
 	FIFO bool
-	// PriorityField is the member of a message's data that is its priority, where
-	// its queue has priorities and its publisher says none; empty: none is.
+	// PriorityField names the payload field that supplies the priority when the queue has
+	// priorities and the publisher sets none. Empty disables it.
 	PriorityField string
-	// RetryDelay is how long every failed message waits where Capabilities.Delay is
-	// DelayFixed.
+	// RetryDelay is the delay of every retry when Capabilities.Delay is DelayFixed.
 	RetryDelay time.Duration
 }
 
-// RemoteStore is the Store of a Remote. What the broker delivers twice because a
-// settlement was lost on its way to it is settled again, and not delivered.
+// RemoteStore is the Store of a Remote. If the broker redelivers a message because its
+// acknowledgment was lost, the store acknowledges it again without delivering it.
 type RemoteStore interface {
 	Store
 	RemoteQueues
-	// Entry is the live entry of that key, nil if there is none.
+	// Entry returns the live entry with key k, or nil.
 	Entry(k ledger.Key) *Entry
-	// Entries are those that are live, Live is how many of them a queue has.
+	// Entries iterates over the live entries, and LiveCount returns their number for one queue.
 	Entries() iter.Seq[*Entry]
-	Live(queue string) int
-	// Leave gives an entry to whom keep gives it, who calls kept, in the lane's
-	// goroutine, once it is safe there: then the broker's is settled, and the lane is
-	// told that it has Left and is Handed over. Nothing is counted. False: keep said
-	// so and the entry stays, or it has left already.
-	Leave(e *Entry, keep func(kept func()) bool) bool
-	// Mark is Publish.Mark of an entry's message; 0: it has none.
-	Mark(e *Entry) ledger.Key
-	// GiveBack returns an entry that nobody has, unspent, to its queue.
-	GiveBack(e *Entry)
-	// Close gives up what is not settled: the lane has another owner.
+	LiveCount(queue string) int
+	// Transfer passes an entry to another store by calling persist, which must call persisted on
+	// the shard's goroutine once the message is durable there. The store then acknowledges the
+	// broker's copy and calls Shard.HandoverStarted and Shard.HandoverDone. No counter changes.
+	// Transfer returns false if persist does, in which case the entry stays, or if the entry has
+	// already left.
+	Transfer(e *Entry, persist func(persisted func()) bool) bool
+	// Segment returns the Publish.Segment of the entry's message, or 0.
+	Segment(e *Entry) ledger.Key
+	// Requeue returns an entry that is not in flight to its queue without consuming an attempt.
+	Requeue(e *Entry)
+	// Close abandons the unsettled entries when the shard moves to another owner.
 	Close()
 }
 
-// RemoteQueues are the queues of a lane that a Remote has.
+// RemoteQueues manages a shard's queues on a Remote.
 type RemoteQueues interface {
-	// Queues are those that were ever used in this lane and not forgotten, with
-	// the delays for which their messages may wait, in milliseconds.
+	// Queues iterates over the queues that the shard has used and not deleted, each with the retry
+	// delays used for it, in milliseconds.
 	Queues() iter.Seq2[string, []int64]
-	// Has says whether Queues has the queue.
-	Has(queue string) bool
-	// Comes is how many messages may be on their way to the queue that Letters.Depth
-	// does not count, because their delay has passed and the broker moves them.
-	Comes(queue string) int
-	// Rest is a demand for nothing, after which done is called once nothing more comes, in
-	// the lane's goroutine. still: nothing has come since, and all that went back before is
-	// in Letters.Depth.
-	Rest(queue string, done func(still bool))
-	// Bind has the queue receive the topic, and says in the lane's goroutine when
-	// it does. Unbind ends that.
+	// HasQueue reports whether Queues includes the queue.
+	HasQueue(queue string) bool
+	// InTransit returns the number of due messages that the broker may be moving back to the queue.
+	// QueueAdmin.Depth does not count them.
+	InTransit(queue string) int
+	// Pause sets the queue's demand to zero and calls done on the shard's goroutine once deliveries
+	// have stopped. quiet is true if no message arrived in the meantime and QueueAdmin.Depth
+	// includes all requeued messages.
+	Pause(queue string, done func(quiet bool))
+	// Bind subscribes the queue to the topic and calls done on the shard's goroutine once the
+	// binding exists. Unbind removes the binding.
 	Bind(queue, topic string, done func())
 	Unbind(queue, topic string)
-	// Forget removes the queue from the broker with all that it holds, waiting
-	// and dead messages too.
-	Forget(queue string)
+	// DeleteQueue deletes the queue from the broker, including its delayed messages and dead
+	// letters.
+	DeleteQueue(queue string)
 	// Activity returns the state of the queue that affects how reliable its depth is.
 	Activity(queue string) Activity
 	// ClearTransit stops expecting delayed messages to return to the queue.
@@ -333,7 +330,7 @@ type RemoteQueues interface {
 // Activity describes the traffic between a shard and one queue on a remote broker.
 type Activity struct {
 	Arrivals  int64 // deliveries received by this shard owner
-	Prefetch  int64 // the most deliveries that can be on the wire
+	Prefetch  int64 // maximum number of deliveries on the wire
 	Receiving bool  // a delivery arrived recently
 	// Unconfirmed reports a publish with an unknown result within the deduplication window.
 	Unconfirmed bool
@@ -341,73 +338,72 @@ type Activity struct {
 	Transit time.Duration
 }
 
-// Noted is a tag of a note in the lane's ledger whose store wants to know when it
-// is in the log.
-type Noted interface{ Noted() }
+// CommitNotifier is the tag of a ledger metadata entry whose writer is notified when the entry is
+// committed.
+type CommitNotifier interface{ Committed() }
 
-// Letters are the dead letters that a Remote keeps, and what else is in its
-// queues. Each call takes a queue's ledger name.
-type Letters interface {
-	// Depth says how much the broker has of a queue whose messages may wait for
-	// these delays, in milliseconds.
+// QueueAdmin inspects a Remote's queues and manages their dead letters. Each method takes the
+// queue's ledger name.
+type QueueAdmin interface {
+	// Depth returns the message counts of a queue. delays lists the retry delays used for the
+	// queue, in milliseconds.
 	Depth(ctx context.Context, queue string, delays []int64) (Depth, error)
-	// Browse reads the oldest n dead letters, in their order, and leaves them as
-	// they are; with an id, the one of that message wherever it is.
-	Browse(ctx context.Context, queue string, n int, id protocol.MessageID) ([]Letter, error)
-	// Act redrives or discards the dead letters there are, or of these the one
-	// with an id, and says how many.
-	Act(ctx context.Context, queue string, a Action) (int64, error)
+	// BrowseDeadLetters returns the oldest n dead letters in order without removing them. If id is
+	// nonzero, it searches all dead letters for that message.
+	BrowseDeadLetters(ctx context.Context, queue string, n int, id protocol.MessageID) ([]StoredMessage, error)
+	// ApplyDeadLetterOp redrives or discards the current dead letters, or only a.ID if it is set,
+	// and returns the number affected.
+	ApplyDeadLetterOp(ctx context.Context, queue string, a AdminOp) (int64, error)
 }
 
-// WithoutLetters is a Remote that has no dead letters, and words of its own for that.
-type WithoutLetters interface{ NoLetters() error }
+// NoDLQ is a Remote without dead-letter queues that supplies its own error for DLQ operations.
+type NoDLQ interface{ DLQError() error }
 
-// Shelves is a Remote that can show what it holds besides dead letters.
-type Shelves interface {
-	// Waiting reads some of the messages of a queue that wait for these delays, in
-	// milliseconds: n of each, at most, and with an id that one alone.
-	Waiting(ctx context.Context, queue string, delays []int64, n int, id protocol.MessageID) ([]Letter, error)
-	// ActWaiting lets messages go before their time, or discards them, and says how
-	// many.
-	ActWaiting(ctx context.Context, queue string, delays []int64, a Action) (int64, error)
-	// Ready looks for a message in a queue that nobody consumes.
-	Ready(ctx context.Context, queue string, id protocol.MessageID) ([]Letter, error)
+// DelayedAdmin is a Remote that can inspect and manage messages other than dead letters.
+type DelayedAdmin interface {
+	// BrowseDelayed returns at most n of a queue's delayed messages for each of the delays, which
+	// are in milliseconds. If id is nonzero, it returns only that message.
+	BrowseDelayed(ctx context.Context, queue string, delays []int64, n int, id protocol.MessageID) ([]StoredMessage, error)
+	// ApplyDelayedOp releases or discards delayed messages and returns the number affected.
+	ApplyDelayedOp(ctx context.Context, queue string, delays []int64, a AdminOp) (int64, error)
+	// FindReady searches for a message in a queue that has no consumer.
+	FindReady(ctx context.Context, queue string, id protocol.MessageID) ([]StoredMessage, error)
 }
 
-// Depth is how many messages the broker has of a queue.
+// Depth holds the broker's message counts for a queue.
 type Depth struct {
-	Ready   int64 // in the queue, and delivered to nobody
-	Waiting int64 // for their next attempt
+	Ready   int64 // queued and not delivered
+	Delayed int64 // waiting for the next attempt
 	Dead    int64
-	// Taken is how many have, or may have, anything of the queue that is neither: its
-	// consumers, or the messages that are delivered and not settled. It is of the same
-	// moment as Ready.
-	Taken int64
+	// Active is the number of consumers or of unsettled deliveries, depending on the broker. It is
+	// sampled together with Ready. A nonzero value means that the queue may hold messages that the
+	// other counts omit.
+	Active int64
 	// Unacked is the number of delivered, unsettled messages, or 0 if the broker does not report it.
 	Unacked int64
 }
 
-// Letter is a dead letter, or another message that a broker holds.
-type Letter struct {
-	Message *Message
-	Meta    Meta
-	Place   string // the broker's name of where it is
-	// Size is that of the body, where Message does not have it.
+// StoredMessage is a dead letter or another message read from a broker.
+type StoredMessage struct {
+	Message     *Message
+	Meta        Meta
+	BrokerQueue string // the name on the broker of the queue that holds the message
+	// Size is the body size in bytes when Message does not include the body.
 	Size int
 }
 
-// SizeBytes is how large the message's body is.
-func (l *Letter) SizeBytes() int { return max(l.Size, len(l.Message.Body)) }
+// SizeBytes returns the size of the message body.
+func (l *StoredMessage) SizeBytes() int { return max(l.Size, len(l.Message.Body)) }
 
-// Action is what is done with dead letters, or with what waits.
-type Action struct {
-	Redrive bool // or let go; else they are discarded
-	// ID is the message meant; zero: all.
+// AdminOp describes an operation on dead letters or delayed messages.
+type AdminOp struct {
+	Redrive bool // redrive or release if true, discard if false
+	// ID selects one message. The zero value selects all.
 	ID protocol.MessageID
-	// By is who asked.
-	By string
-	// Hurry, of what waits, has whoever owns the lane take messages that are let go as
-	// due, though the time that they were to wait for is in them. It returns when that
-	// is safe.
-	Hurry func(ctx context.Context, all []Letter) error
+	// Actor identifies who requested the operation.
+	Actor string
+	// MarkReleased makes the shard's owner treat released messages as due, although they still
+	// carry their original due time. It returns once that is durable. It is used only for delayed
+	// messages.
+	MarkReleased func(ctx context.Context, all []StoredMessage) error
 }

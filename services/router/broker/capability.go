@@ -5,95 +5,94 @@ import (
 	"time"
 )
 
-// Delay is how a broker brings a failed message back after its delay.
+// Delay describes how a broker delays the retry of a failed message.
 type Delay string
 
-// Delays.
+// The supported delay modes.
 const (
-	DelayExact Delay = "exact" // to the millisecond, any delay
-	DelayMesh  Delay = "mesh"  // as exact, and the message waits in the mesh
-	DelayFixed Delay = "fixed" // one delay for all
+	DelayExact Delay = "exact" // any delay, with millisecond resolution
+	DelayMesh  Delay = "mesh"  // like DelayExact, but the message is held in the mesh
+	DelayFixed Delay = "fixed" // one delay for all messages
 	DelayNone  Delay = "none"
 )
 
-// Any says whether a message may have any delay.
-func (d Delay) Any() bool { return d == DelayExact || d == DelayMesh }
+// IsArbitrary reports whether each message can have its own delay.
+func (d Delay) IsArbitrary() bool { return d == DelayExact || d == DelayMesh }
 
-// Capabilities say what a broker can honour. What it cannot is refused when it
-// would change what happens to a message (Refusal).
+// Capabilities describes the features of a broker. CheckSupport rejects requests for a missing
+// feature that would change the outcome of a message.
 type Capabilities struct {
-	// TopicsOnly: it has no queues, of executions or named ones, and keeps nothing of
-	// a topic for a subscriber that is not there.
+	// TopicsOnly means that the broker has no execution queues or named queues and stores nothing
+	// for offline subscribers.
 	TopicsOnly bool
-	Durable    bool // messages survive the broker's restart
-	Retries    bool // a failed message is delivered again
+	Durable    bool // messages survive a broker restart
+	Retries    bool // failed messages are redelivered
 	Delay      Delay
-	// DeadLetters says that what is given up is kept, and can be looked at,
-	// redriven and discarded.
+	// DeadLetters means that exhausted messages are kept and can be listed, redriven and discarded.
 	DeadLetters bool
-	// Waiting says that what waits for its next try can be looked at, let go
-	// before its time, and cancelled; elsewhere it is counted. A Remote that has
-	// it is one of Shelves.
-	Waiting    bool
-	FIFO       bool // queues that keep the order of each group
-	Priorities bool // queues whose most urgent message is first
-	Schedules  bool // a publish may say when its message is due
-	// MaxPriority is the highest that it tells from those above; 0: no bound of its own.
+	// DelayedAdmin means that delayed messages can be listed, released and canceled, and not just
+	// counted. A Remote that delays such messages itself implements the DelayedAdmin interface.
+	DelayedAdmin bool
+	FIFO         bool // queues can preserve the order of each message group
+	Priorities   bool // queues can deliver the highest priority first
+	Scheduling   bool // a publish can set a due time
+	// MaxPriority is the highest distinct priority, or 0 if the broker has no limit of its own.
 	MaxPriority uint8
-	// Dedup is the window in which a publisher's id is stored once; 0: never.
+	// Dedup is the deduplication window for publisher IDs, or 0 if the broker has none.
 	Dedup time.Duration
-	// Resumes says that a delivery survives its router: the next owner applies
-	// its outcome. A broker that binds deliveries to a connection redelivers.
-	Resumes bool
-	// Open says that other programs may put messages straight into its queues;
-	// they are handled as if they had been published.
-	Open bool
-	// MaxName bounds a scoped name in bytes; 0: no bound of its own.
+	// SurvivesFailover means that a shard's next owner applies the outcome of an in-flight
+	// delivery. Brokers that tie deliveries to a connection redeliver the message instead.
+	SurvivesFailover bool
+	// ExternalProducers means that other programs can write directly to the broker's queues. Their
+	// messages are handled like published ones.
+	ExternalProducers bool
+	// MaxName is the maximum length of a scoped name in bytes, or 0 if the broker has no limit of
+	// its own.
 	MaxName int
 }
 
-// Capability is one of a broker's Capabilities, for people and programs.
+// Capability is one field of Capabilities in displayable form.
 type Capability struct {
 	Name  string `json:"name"`
-	Value string `json:"value"` // yes, no, or how far
-	Text  string `json:"text"`  // what that means
+	Value string `json:"value"` // "yes", "no" or a limit
+	Text  string `json:"text"`  // explanation of the value
 }
 
-// WithMeshDelay are those of a broker whose messages wait in the mesh.
+// WithMeshDelay returns c adjusted for a broker whose delayed messages are held in the mesh.
 func (c Capabilities) WithMeshDelay() Capabilities {
-	c.Delay, c.Waiting = DelayMesh, true
+	c.Delay, c.DelayedAdmin = DelayMesh, true
 	return c
 }
 
 const yes, no = "yes", "no"
 
-// List tells the capabilities one by one, always in the same order.
+// List returns the capabilities in a fixed order.
 func (c Capabilities) List() []Capability {
 	return []Capability{
-		either("queues", !c.TopicsOnly, "executions have queues, and there are named ones", "there are topics only, and a subscriber that is not there misses what is published"),
-		either("durable", c.Durable, "messages survive a restart of the broker", "what the broker holds is lost with it"),
-		either("retries", c.Retries, "a failed message is delivered again until its tries are spent", "a message is delivered once; a failure is its end"),
-		{"delay", string(c.Delay), delays[c.Delay]},
-		either("dead_letters", c.DeadLetters, "what is given up is kept, to be looked at, redriven and discarded", "what is given up is gone"),
-		either("waiting", c.Waiting, "what waits for its next try is listed, let go and cancelled", "what waits for its next try is only counted"),
-		either("fifo", c.FIFO, "a queue may keep the order of each group, over failures too", "no queue keeps its order over a failure"),
+		boolCapability("queues", !c.TopicsOnly, "execution queues and named queues are supported", "only topics are supported; offline subscribers miss messages"),
+		boolCapability("durable", c.Durable, "messages survive a broker restart", "messages are lost when the broker restarts"),
+		boolCapability("retries", c.Retries, "failed messages are redelivered until their attempts are exhausted", "messages are delivered once and never retried"),
+		{"delay", string(c.Delay), delayDescriptions[c.Delay]},
+		boolCapability("dead_letters", c.DeadLetters, "exhausted messages are kept and can be listed, redriven and discarded", "exhausted messages are dropped"),
+		boolCapability("delayed", c.DelayedAdmin, "delayed messages can be listed, released and canceled", "delayed messages can only be counted"),
+		boolCapability("fifo", c.FIFO, "queues can preserve the order of each message group, even across failures", "order is not preserved across failures"),
 		c.priorities(),
-		either("schedules", c.Schedules, "a publish may say when its message is due", "a message is due when it is published"),
+		boolCapability("scheduling", c.Scheduling, "a publish can set a due time", "messages are due as soon as they are published"),
 		c.dedup(),
-		either("resumes", c.Resumes, "a handler may outlive its router: its outcome counts", "a message whose router stops is delivered again; the first handler's outcome is superseded"),
-		either("open", c.Open, "what another program puts straight into a queue, or publishes on the channel of a topic, is handled too", "nobody but the mesh can put anything into a queue"),
+		boolCapability("survives_failover", c.SurvivesFailover, "the outcome of a running handler is applied after a router failover", "messages are redelivered after a router failover; the first handler's outcome is superseded"),
+		boolCapability("external_producers", c.ExternalProducers, "messages that other programs write directly to a queue or topic channel are also handled", "only Waybill can write to queues"),
 		c.maxName(),
 	}
 }
 
-var delays = map[Delay]string{
-	DelayExact: "a failed message comes back after its own delay, to the millisecond",
-	DelayMesh:  "a failed message waits in the mesh and comes back after its own delay, to the millisecond",
-	DelayFixed: "every failed message of a queue comes back after the same delay",
-	DelayNone:  "nothing waits",
+var delayDescriptions = map[Delay]string{
+	DelayExact: "each retry has its own delay, with millisecond resolution",
+	DelayMesh:  "retries are held in the mesh, each with its own delay, with millisecond resolution",
+	DelayFixed: "all retries of a queue have the same delay",
+	DelayNone:  "messages cannot be delayed",
 }
 
-func either(name string, has bool, with, without string) Capability {
+func boolCapability(name string, has bool, with, without string) Capability {
 	if has {
 		return Capability{name, yes, with}
 	}
@@ -101,22 +100,22 @@ func either(name string, has bool, with, without string) Capability {
 }
 
 func (c Capabilities) priorities() Capability {
-	is := either("priorities", c.Priorities, "the most urgent message is delivered first", "priorities are ignored, with a warning")
+	capability := boolCapability("priorities", c.Priorities, "the highest-priority message is delivered first", "priorities are ignored, with a warning")
 	if c.MaxPriority > 0 {
-		is.Value, is.Text = "up to "+strconv.Itoa(int(c.MaxPriority)), is.Text+"; higher ones are alike, with a warning"
+		capability.Value, capability.Text = "up to "+strconv.Itoa(int(c.MaxPriority)), capability.Text+"; higher priorities are treated as equal, with a warning"
 	}
-	return is
+	return capability
 }
 
 func (c Capabilities) dedup() Capability {
 	if c.Dedup == 0 {
-		return Capability{"dedup", no, "a publish that is repeated is another message"}
+		return Capability{"dedup", no, "a repeated publish creates another message"}
 	}
-	return Capability{"dedup", c.Dedup.String(), "a publish that repeats an id within this time stores nothing"}
+	return Capability{"dedup", c.Dedup.String(), "a publish that repeats an ID within this window is not stored again"}
 }
 
 func (c Capabilities) maxName() Capability {
-	const text = "how many bytes the name of a queue may have on the broker"
+	const text = "maximum length of a queue name on the broker, in bytes"
 	if c.MaxName == 0 {
 		return Capability{"max_name", "unbounded", text}
 	}

@@ -111,7 +111,7 @@ func newProbe(b *testing.B, m *harness.Mesh) *probe {
 	p := &probe{b: b, client: m.Connect(), routes: make(map[int]string)}
 	for i := 0; len(p.routes) < shards; i++ {
 		route := "r" + strconv.Itoa(i)
-		p.routes[ledger.Of(scope.ScopedName("probe", route), shards)] = route
+		p.routes[ledger.ShardIndex(scope.ScopedName("probe", route), shards)] = route
 	}
 	for _, route := range p.routes {
 		harness.Work(b, p.client, "probe", route, func(_ context.Context, d *client.Delivery) error {

@@ -3,15 +3,15 @@ import os
 
 import schemathesis
 
-# The status of each code, from the mesh's own table.
+# Maps each error code to its HTTP status. The Go test supplies the table.
 STATUS = json.loads(os.environ["WAYBILL_CODES"])
 
 
 @schemathesis.check
-def explained(ctx, response, case):
-    """A refusal is a problem with a code that has its status, and says why."""
-    diagnosed = response.status_code == 503 and case.operation.path.endswith("/mq-diagnostic")
-    if response.status_code < 400 or diagnosed:
+def is_problem_document(ctx, response, case):
+    """Checks that an error response is a problem document with a title, a detail and the status of its code."""
+    diagnostic_failed = response.status_code == 503 and case.operation.path.endswith("/mq-diagnostic")
+    if response.status_code < 400 or diagnostic_failed:
         return
     assert response.headers["content-type"] == ["application/problem+json"], response.headers
     problem = response.json()

@@ -1,4 +1,4 @@
-// Command waybill-dlq holds dead letters until they are redriven or discarded.
+// Command waybill-dlq stores dead letters until they are redriven or discarded.
 package main
 
 import (
@@ -16,19 +16,19 @@ var version = "dev" // set by the build
 
 type flags struct {
 	daemon.Flags
-	daemon.Ledgers
+	daemon.LedgerFlags
 	Version kong.VersionFlag `help:"Print the version."`
 }
 
 func main() {
 	var f flags
-	kong.Parse(&f, kong.Name("waybill-dlq"), kong.Description("Holds dead letters until they are redriven or discarded."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
+	kong.Parse(&f, kong.Name("waybill-dlq"), kong.Description("Store dead letters until they are redriven or discarded."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
 	os.Exit(daemon.Run("dlq", version, &f.Flags, os.Stderr, f.service))
 }
 
 func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 	return dlq.New(dlq.Options{
-		Mesh: f.Connect(), Instance: f.Name, Version: version, Logger: log,
+		Mesh: f.ConnectOptions(), Instance: f.Name, Version: version, Logger: log,
 		Replicas: f.Replicas, AcceptLoss: f.AcceptLoss,
 	})
 }

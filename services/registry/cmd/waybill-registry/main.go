@@ -1,5 +1,5 @@
-// Command waybill-registry knows the workers of a mesh, and what they declared,
-// and keeps its configuration.
+// Command waybill-registry tracks the workers of a mesh and their subscriptions, and stores the
+// mesh's configuration.
 package main
 
 import (
@@ -19,17 +19,17 @@ var version = "dev" // set by the build
 
 type flags struct {
 	daemon.Flags
-	daemon.Stored
-	Config                string           `help:"YAML file with the mesh's configuration, for a mesh that has none yet: what is stored wins, and is changed with waybill config apply." placeholder:"FILE" type:"path"`
-	ActivationTimeoutMs   *int64           `help:"Set the time limit of a delivery to an observer without one of its own, in milliseconds; 30000 where it was never set." placeholder:"MS"`
-	ObserverGraceMs       *int64           `help:"Set how long an observer's id is kept for a worker that is gone, in milliseconds; 30000 where it was never set." placeholder:"MS"`
-	SubscriberRetentionMs *int64           `help:"Set how long the queue of an observer that is gone receives its topic, in milliseconds; 30000 where it was never set." placeholder:"MS"`
+	daemon.StorageFlags
+	Config                string           `help:"YAML file with the initial configuration. A stored configuration takes precedence; change it with waybill config apply." placeholder:"FILE" type:"path"`
+	ActivationTimeoutMs   *int64           `help:"Set the default delivery timeout for observers, in milliseconds (initially 30000)." placeholder:"MS"`
+	ObserverGraceMs       *int64           `help:"Set how long an observer id stays reserved after its worker disconnects, in milliseconds (initially 30000)." placeholder:"MS"`
+	SubscriberRetentionMs *int64           `help:"Set how long a disconnected observer's queue keeps receiving messages, in milliseconds (initially 30000)." placeholder:"MS"`
 	Version               kong.VersionFlag `help:"Print the version."`
 }
 
 func main() {
 	var f flags
-	kong.Parse(&f, kong.Name("waybill-registry"), kong.Description("Knows the workers of a mesh, and what they declared, and keeps its configuration."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
+	kong.Parse(&f, kong.Name("waybill-registry"), kong.Description("Track workers and their subscriptions, and store the mesh's configuration."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
 	os.Exit(daemon.Run("registry", version, &f.Flags, os.Stderr, f.service))
 }
 
@@ -44,10 +44,10 @@ func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 		return nil, err
 	}
 	for _, text := range sources.Warnings {
-		log.Warn("of the configuration: something has no effect", "what", text)
+		log.Warn("configuration option has no effect", "warning", text)
 	}
 	return registry.New(registry.Options{
-		Mesh: f.Connect(), Instance: f.Name, Version: version, Logger: log,
+		Mesh: f.ConnectOptions(), Instance: f.Name, Version: version, Logger: log,
 		Replicas: f.Replicas, Config: registry.ConfigOptions{Seed: sources.Seed, Change: sources.Change},
 	})
 }

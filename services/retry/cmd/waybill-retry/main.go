@@ -1,4 +1,4 @@
-// Command waybill-retry holds messages that wait for their next attempt, and says when that is.
+// Command waybill-retry schedules retries and stores delayed messages until they are due.
 package main
 
 import (
@@ -16,19 +16,19 @@ var version = "dev" // set by the build
 
 type flags struct {
 	daemon.Flags
-	daemon.Ledgers
+	daemon.LedgerFlags
 	Version kong.VersionFlag `help:"Print the version."`
 }
 
 func main() {
 	var f flags
-	kong.Parse(&f, kong.Name("waybill-retry"), kong.Description("Holds messages that wait for their next attempt, and says when that is."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
+	kong.Parse(&f, kong.Name("waybill-retry"), kong.Description("Schedule retries and store delayed messages until they are due."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
 	os.Exit(daemon.Run("retry", version, &f.Flags, os.Stderr, f.service))
 }
 
 func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 	return retry.New(retry.Options{
-		Mesh: f.Connect(), Instance: f.Name, Version: version, Logger: log,
+		Mesh: f.ConnectOptions(), Instance: f.Name, Version: version, Logger: log,
 		Replicas: f.Replicas, AcceptLoss: f.AcceptLoss,
 	})
 }

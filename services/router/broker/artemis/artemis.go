@@ -19,64 +19,64 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// Broker is one Artemis.
+// Broker is the driver for an Artemis server.
 type Broker struct {
 	remote.Identity
-	remote.SetUp
-	trust   *tls.Config
-	o       Options
-	log     *slog.Logger
-	address string // host and port
-	user    *url.Userinfo
-	secure  bool
+	remote.ConfigWarnings
+	tlsConfig *tls.Config
+	o         Options
+	log       *slog.Logger
+	address   string // host and port
+	user      *url.Userinfo
+	secure    bool
 
-	desk     *desk        // for management
-	shelves  remote.Turns // to look at dead letters: what one has taken another would miss
-	leaving  leaving
-	binding  remote.Turns // to bind to a topic
-	counting counting
-	ghosts   ghosts
-	sessions remote.Sessions[*session]
-	used     sync.Map     // queues that were made sure of
-	lost     atomic.Int64 // when a lost connection was told of, ns since the epoch
+	management      *managementClient
+	browsing        remote.KeyedMutex // serializes reads of a DLQ, since one reader would miss messages held by another
+	closing         closingConsumers
+	binding         remote.KeyedMutex // serializes bindings to a topic
+	uncounted       uncounted
+	settledStranded settledStranded
+	sessions        remote.Sessions[*session]
+	used            sync.Map     // set of declared queues
+	lastLoss        atomic.Int64 // time of the last lost connection, in Unix nanoseconds
 
-	node string // its own name for itself
+	node string // the broker's node ID
 
 	durability atomic.Pointer[string]
 
-	// What the acceptor takes off the beginning of a destination.
+	// The prefixes that the acceptor strips from destinations.
 	queuePrefix, topicPrefix string
 
-	ctx     context.Context //nolint:containedctx // the broker's life
+	ctx     context.Context //nolint:containedctx // the broker's lifetime
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 }
 
 var (
-	_ broker.Warning   = (*Broker)(nil)
-	_ broker.Remote    = (*Broker)(nil)
-	_ broker.Comparing = (*Broker)(nil)
+	_ broker.WarningReporter = (*Broker)(nil)
+	_ broker.Remote          = (*Broker)(nil)
+	_ broker.Comparer        = (*Broker)(nil)
 )
 
-// New checks the options; nothing is connected before Open.
+// New validates the options and returns a broker. It does not connect until Open.
 func New(o Options) (broker.Remote, error) {
 	o = o.withDefaults()
 	at, err := url.Parse(o.URL)
 	if err != nil || at.Hostname() == "" || at.Scheme != "stomp" && at.Scheme != "stomps" {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "url is no STOMP address, such as %s", DefaultURL)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "url is not a valid STOMP address (example: %s)", DefaultURL)
 	}
 	port := at.Port()
 	if port == "" {
 		port = "61613"
 	}
-	trust, err := remote.Trust(o.CAFile)
+	tlsConfig, err := remote.LoadTLSConfig(o.CAFile)
 	if err != nil {
 		return nil, err
 	}
-	b := &Broker{o: o, trust: trust, log: o.Logger.With("broker", o.Shown), address: net.JoinHostPort(at.Hostname(), port), user: at.User, secure: at.Scheme == "stomps"}
-	b.Identity = remote.Identity{ID: o.Name, Shown: o.Shown, At: at.Scheme + "://" + b.address}
+	b := &Broker{o: o, tlsConfig: tlsConfig, log: o.Logger.With("broker", o.DisplayName), address: net.JoinHostPort(at.Hostname(), port), user: at.User, secure: at.Scheme == "stomps"}
+	b.Identity = remote.Identity{ID: o.Name, DisplayName: o.DisplayName, Address: at.Scheme + "://" + b.address}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
-	b.desk = newDesk(b)
+	b.management = newManagementClient(b)
 	return b, nil
 }
 
@@ -91,7 +91,7 @@ func (b *Broker) Durability(string) string {
 // readDurability reads the journal settings. They change only when the broker
 // restarts, so it is called for each new management connection.
 func (b *Broker) readDurability(ctx context.Context, conn *connection) error {
-	answers, err := b.demand(ctx, conn,
+	replies, err := b.callChecked(ctx, conn,
 		request{resource: onBroker, attribute: "persistenceEnabled"},
 		request{resource: onBroker, attribute: "journalSyncNonTransactional"})
 	if err != nil {
@@ -99,16 +99,16 @@ func (b *Broker) readDurability(ctx context.Context, conn *connection) error {
 	}
 	durability := protocol.DurabilityFsync
 	switch {
-	case string(answers[0].value) != "true":
+	case string(replies[0].value) != "true":
 		durability = protocol.DurabilityMemory
-	case string(answers[1].value) != "true":
+	case string(replies[1].value) != "true":
 		durability = protocol.DurabilityInterval
 	}
 	b.durability.Store(&durability)
 	return nil
 }
 
-// Capabilities of Artemis.
+// Capabilities returns the features of Artemis with the configured options.
 func (b *Broker) Capabilities() broker.Capabilities {
 	if b.o.MeshDelay {
 		return Capabilities.WithMeshDelay()
@@ -116,34 +116,34 @@ func (b *Broker) Capabilities() broker.Capabilities {
 	return Capabilities
 }
 
-// Open connects, finds out what it is connected to, and follows the connection
-// from then on.
+// Open connects, validates the broker's version and settings, and keeps the connection open until
+// Close.
 func (b *Broker) Open(ctx context.Context) error {
-	conn, err := b.dial(ctx, b.desk.link.role)
-	if r, is := errors.AsType[refused](err); is {
-		return b.Refuses(r)
+	conn, err := b.dial(ctx, b.management.link.role)
+	if r, ok := errors.AsType[handshakeError](err); ok {
+		return b.AuthError(r)
 	}
 	if err != nil {
-		return b.Unreachable(err)
+		return b.ConnectError(err)
 	}
-	if err := b.examine(ctx, conn); err != nil {
-		conn.end(errClosed, "")
+	if err := b.preflight(ctx, conn); err != nil {
+		conn.abort(errClosed, "")
 		conn.running.Wait()
 		return err
 	}
-	b.desk.link.use(conn)
-	b.desk.link.start(b.ctx)
-	b.running.Go(func() { b.keepChecking(b.ctx) })
+	b.management.link.setConn(conn)
+	b.management.link.start(b.ctx)
+	b.running.Go(func() { b.monitorSettings(b.ctx) })
 	return nil
 }
 
-// examine finds out about the broker, and refuses one on which the mesh could not
-// keep its word.
-func (b *Broker) examine(ctx context.Context, conn *connection) error {
+// preflight reads the broker's configuration and rejects a broker that cannot provide the delivery
+// guarantees.
+func (b *Broker) preflight(ctx context.Context, conn *connection) error {
 	if err := b.checkVersion(conn.server); err != nil {
 		return err
 	}
-	err := b.desk.open(ctx, conn)
+	err := b.management.open(ctx, conn)
 	if err == nil {
 		err = b.findNode(ctx, conn)
 	}
@@ -154,34 +154,34 @@ func (b *Broker) examine(ctx context.Context, conn *connection) error {
 		err = b.checkSettings(ctx, conn)
 	}
 	if _, coded := errors.AsType[*protocol.Error](err); err != nil && !coded {
-		return b.Faultf(protocol.CodeUnavailable, "cannot be managed over STOMP: give its user the permission manage, and those to create and delete queues and addresses (%v)", err)
+		return b.Errorf(protocol.CodeUnavailable, "cannot be managed over STOMP; grant the user the manage permission and the permissions to create and delete queues and addresses (%v)", err)
 	}
 	return err
 }
 
-// Close ends all connections. What was not settled goes back to its queue.
+// Close closes all connections. The broker requeues unsettled messages.
 func (b *Broker) Close(ctx context.Context) error {
 	b.cancel()
-	return remote.Within(ctx, b.running.Wait)
+	return remote.RunWithContext(ctx, b.running.Wait)
 }
 
-// Away says why the broker cannot be used now.
-func (b *Broker) Away() error {
-	_, err := b.desk.link.live()
+// Unavailable implements broker.Remote.
+func (b *Broker) Unavailable() error {
+	_, err := b.management.link.live()
 	return err
 }
 
-// Attach makes the store of a lane.
+// Attach creates the store of a shard.
 func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.Store {
-	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Warnings: &b.SetUp, Setups: 4}
-	return remote.NewStore(host, l, shard, func(ctx context.Context) remote.Side { return newSide(b, ctx) })
+	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Warnings: &b.ConfigWarnings, SetupConcurrency: 4}
+	return remote.NewStore(host, l, shard, func(ctx context.Context) remote.Conn { return newShardConn(b, ctx) })
 }
 
-// lossLevel is how loudly it is told that a connection is lost: of those that are
-// lost together one is told of.
-func (b *Broker) lossLevel() func(string, ...any) {
+// lossLogger returns the log function for a lost connection. Of several connections lost together,
+// only the first is logged as a warning.
+func (b *Broker) lossLogger() func(string, ...any) {
 	now := time.Now().UnixNano()
-	if before := b.lost.Swap(now); now-before < int64(time.Second) {
+	if before := b.lastLoss.Swap(now); now-before < int64(time.Second) {
 		return b.log.Debug
 	}
 	return b.log.Warn

@@ -5,16 +5,16 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// Capabilities of Artemis. What is published twice under one id within the
-// window is stored once as long as the queue's lane keeps its owner. What is
-// scheduled waits in the mesh until it is due.
+// Capabilities lists the features of Artemis. Deduplication works only while the queue's shard
+// keeps its owner. Scheduled messages are held in the mesh until they are due.
 var Capabilities = broker.Capabilities{
-	Durable: true, Retries: true, Delay: broker.DelayExact, DeadLetters: true, Waiting: true,
-	FIFO: true, Priorities: true, MaxPriority: highestPriority, Schedules: true,
-	Open: true, Dedup: protocol.DedupWindow,
+	Durable: true, Retries: true, Delay: broker.DelayExact, DeadLetters: true, DelayedAdmin: true,
+	FIFO: true, Priorities: true, MaxPriority: highestPriority, Scheduling: true,
+	ExternalProducers: true, Dedup: protocol.DedupWindow,
 }
 
-// The broker's priorities: what is above the highest would be confirmed and lost.
+// The broker's default and maximum priority. Artemis confirms and then loses a message with a
+// priority above the maximum.
 const (
 	ordinaryPriority = 4
 	highestPriority  = 9

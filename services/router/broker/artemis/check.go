@@ -20,43 +20,43 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// The earliest version whose management has all that is used.
-const leastMajor, leastMinor = 2, 30
+// The earliest version that has all management operations the driver uses.
+const minMajor, minMinor = 2, 30
 
 const product = "ActiveMQ-Artemis/"
 
-// checkVersion refuses what is no Artemis, or too old.
+// checkVersion rejects a server that is not Artemis or is too old.
 func (b *Broker) checkVersion(server string) error {
-	version, is := strings.CutPrefix(server, product)
-	if !is {
-		return b.Faultf(protocol.CodeUnsupported, "is no Artemis (it calls itself %q): use one, or another adapter", server)
+	version, ok := strings.CutPrefix(server, product)
+	if !ok {
+		return b.Errorf(protocol.CodeUnsupported, "is not Artemis (it identifies as %q); use an Artemis server or another adapter", server)
 	}
 	version, _, _ = strings.Cut(version, " ")
-	major, minor := remote.Version(version)
-	if major < leastMajor || major == leastMajor && minor < leastMinor {
-		return b.Faultf(protocol.CodeUnsupported, "is Artemis %s: %d.%d or later is needed", version, leastMajor, leastMinor)
+	major, minor := remote.ParseVersion(version)
+	if major < minMajor || major == minMajor && minor < minMinor {
+		return b.Errorf(protocol.CodeUnsupported, "runs Artemis %s; %d.%d or later is required", version, minMajor, minMinor)
 	}
 	return nil
 }
 
-// findNode finds out what the broker calls itself, which is its own alone.
+// findNode reads the broker's unique node ID.
 func (b *Broker) findNode(ctx context.Context, conn *connection) error {
-	answers, err := b.demand(ctx, conn, request{resource: onBroker, attribute: "nodeID"})
+	replies, err := b.callChecked(ctx, conn, request{resource: onBroker, attribute: "nodeID"})
 	if err == nil {
-		b.node, err = answers[0].text()
+		b.node, err = replies[0].text()
 	}
 	return err
 }
 
-// Same implements broker.Comparing.
-func (b *Broker) Same(_ context.Context, other broker.Remote) (bool, error) {
-	o, is := other.(*Broker)
-	return is && b.node != "" && o.node == b.node, nil
+// SameBroker implements broker.Comparer.
+func (b *Broker) SameBroker(_ context.Context, other broker.Remote) (bool, error) {
+	o, ok := other.(*Broker)
+	return ok && b.node != "" && o.node == b.node, nil
 }
 
-// findPrefixes finds out whether the acceptor takes /queue/ and /topic/ off a
-// destination: a message is sent to one that both a name with it and a name
-// without would take.
+// findPrefixes detects whether the acceptor strips /queue/ and /topic/ from destinations. It
+// creates a queue with the prefix and one without, sends a message, and checks which queue receives
+// it.
 func (b *Broker) findPrefixes(ctx context.Context, conn *connection) error {
 	base := "waybill.probe." + nuid.Next()
 	var err error
@@ -68,123 +68,122 @@ func (b *Broker) findPrefixes(ctx context.Context, conn *connection) error {
 }
 
 func (b *Broker) findPrefix(ctx context.Context, conn *connection, prefix, name, routing string) (string, error) {
-	if _, err := b.demand(ctx, conn,
-		request{resource: onBroker, operation: "createQueue", arguments: []any{passing(name, routing)}},
-		request{resource: onBroker, operation: "createQueue", arguments: []any{passing(prefix+name, routing)}},
+	if _, err := b.callChecked(ctx, conn,
+		request{resource: onBroker, operation: "createQueue", arguments: []any{temporaryQueue(name, routing)}},
+		request{resource: onBroker, operation: "createQueue", arguments: []any{temporaryQueue(prefix+name, routing)}},
 	); err != nil {
 		return "", err
 	}
 	if err := conn.do(ctx, frame.New(frame.SEND, frame.Destination, prefix+name, destinationType, routing)); err != nil {
 		return "", err
 	}
-	taken, err := b.takenOff(ctx, conn, prefix, name)
+	stripped, err := b.isPrefixStripped(ctx, conn, prefix, name)
 	if err != nil {
 		return "", err
 	}
-	_, err = b.demand(ctx, conn,
+	_, err = b.callChecked(ctx, conn,
 		request{resource: onBroker, operation: "destroyQueue", arguments: []any{name, true, true}},
 		request{resource: onBroker, operation: "destroyQueue", arguments: []any{prefix + name, true, true}},
 	)
-	if !taken {
+	if !stripped {
 		prefix = ""
 	}
 	return prefix, err
 }
 
-// takenOff says which of two queues a message has got to, which takes a moment.
-func (b *Broker) takenOff(ctx context.Context, conn *connection, prefix, name string) (bool, error) {
+// isPrefixStripped waits for the probe message and reports whether the queue without the prefix
+// received it.
+func (b *Broker) isPrefixStripped(ctx context.Context, conn *connection, prefix, name string) (bool, error) {
 	for {
-		answers, err := b.demand(ctx, conn,
+		replies, err := b.callChecked(ctx, conn,
 			request{resource: onQueue(name), attribute: messageCount}, request{resource: onQueue(prefix + name), attribute: messageCount})
 		if err != nil {
 			return false, err
 		}
-		bare, err := answers[0].number()
+		bare, err := replies[0].number()
 		if err != nil {
 			return false, err
 		}
-		whole, err := answers[1].number()
+		whole, err := replies[1].number()
 		if err != nil || bare+whole > 0 {
 			return bare > 0, err
 		}
-		if !remote.Sleep(ctx, againMin/10) {
+		if !remote.Sleep(ctx, minBackoff/10) {
 			return false, ctx.Err()
 		}
 	}
 }
 
-// demand asks and takes no for an error.
-func (b *Broker) demand(ctx context.Context, conn *connection, all ...request) ([]answer, error) {
-	answers, err := b.desk.askOn(ctx, conn, all...)
-	for _, a := range answers {
+// callChecked sends management requests on conn and returns an error if any of them fails.
+func (b *Broker) callChecked(ctx context.Context, conn *connection, all ...request) ([]response, error) {
+	replies, err := b.management.callOn(ctx, conn, all...)
+	for _, a := range replies {
 		err = errors.Join(err, a.err)
 	}
-	return answers, err
+	return replies, err
 }
 
-// settings are those of an address by the broker's names for them. What is not said
-// is the broker's default.
+// settings holds an address's settings under the broker's names. A missing key means the broker's
+// default.
 type settings map[string]any
 
-// number is a setting's, fallback if it is not said.
+// number returns a numeric setting, or fallback if it is not set.
 func (s settings) number(name string, fallback int64) int64 {
-	if n, is := s[name].(float64); is {
+	if n, ok := s[name].(float64); ok {
 		return int64(n)
 	}
 	return fallback
 }
 
-// leastDeliveries is more often than a message is given back in an ordinary life.
-const leastDeliveries = 100
+// minDeliveryAttempts exceeds the number of times a message is normally requeued.
+const minDeliveryAttempts = 100
 
-// defaultDeliveries is the broker's own.
-const defaultDeliveries = 10
+// defaultDeliveryAttempts is the broker's default for max-delivery-attempts.
+const defaultDeliveryAttempts = 10
 
-// generalCheck is no queue: what settings it would have others have that have none of
-// their own.
-const generalCheck = "waybill/check"
+// defaultsProbeQueue names a nonexistent queue. Its settings are those of any queue without its
+// own.
+const defaultsProbeQueue = "waybill/check"
 
-// checkSettings refuses a broker whose settings would lose messages, or bring
-// them back at another time or in another order than was promised.
+// checkSettings rejects a broker whose settings would lose, delay or reorder messages.
 func (b *Broker) checkSettings(ctx context.Context, conn *connection) error {
-	address, err := b.physical(scope.QueuePrefix + generalCheck)
+	address, err := b.physical(scope.QueuePrefix + defaultsProbeQueue)
 	if err != nil {
 		return err
 	}
-	answers, err := b.demand(ctx, conn, settingsOf(address))
+	replies, err := b.callChecked(ctx, conn, settingsOf(address))
 	if err != nil {
 		return err
 	}
-	wrong, err := wrongIn(answers[0])
-	if err == nil && wrong != "" {
-		return b.Faultf(protocol.CodeUnsupported, "is set up so that messages would be lost or late: %s (address-setting of %s in its broker.xml; deploy/brokers/artemis/broker.xml has one that fits)", wrong, address)
+	problem, err := settingsProblem(replies[0])
+	if err == nil && problem != "" {
+		return b.Errorf(protocol.CodeUnsupported, "has settings that would lose or delay messages: %s (see the address-setting for %s in broker.xml; deploy/brokers/artemis/broker.xml has a suitable one)", problem, address)
 	}
 	return err
 }
 
-// checkEvery is how often it is looked whether the settings still fit.
-const checkEvery = 10 * time.Second
+// checkInterval is how often the settings are checked again.
+const checkInterval = 10 * time.Second
 
-// mostChecked bounds how many queues are looked at each time, checkedAtOnce how many are
-// asked for together.
-const mostChecked, checkedAtOnce = 1000, 100
+// maxChecked limits the queues per check, and checkBatchSize the queues per batch of requests.
+const maxChecked, checkBatchSize = 1000, 100
 
-// keepChecking looks at the settings while the mesh runs: at those of all queues, and of
-// those in use, which may have some of their own. And it looks for stranded messages.
-func (b *Broker) keepChecking(ctx context.Context) {
-	seen := make(map[string]sight)
-	for remote.Sleep(ctx, checkEvery) {
-		if b.Away() != nil {
+// monitorSettings periodically checks the default settings and those of each queue in use, and
+// searches for stranded messages.
+func (b *Broker) monitorSettings(ctx context.Context) {
+	samples := make(map[string]strandedSample)
+	for remote.Sleep(ctx, checkInterval) {
+		if b.Unavailable() != nil {
 			continue
 		}
-		if err := b.checkAgain(ctx, seen); err != nil {
-			b.log.Debug("the broker's queues could not be looked at", "error", err)
+		if err := b.checkQueues(ctx, samples); err != nil {
+			b.log.Debug("failed to check broker queues", "error", err)
 		}
 	}
 }
 
-func (b *Broker) checkAgain(ctx context.Context, seen map[string]sight) error {
-	general, err := b.physical(scope.QueuePrefix + generalCheck)
+func (b *Broker) checkQueues(ctx context.Context, samples map[string]strandedSample) error {
+	general, err := b.physical(scope.QueuePrefix + defaultsProbeQueue)
 	if err != nil {
 		return err
 	}
@@ -192,21 +191,21 @@ func (b *Broker) checkAgain(ctx context.Context, seen map[string]sight) error {
 	b.used.Range(func(queue, _ any) bool {
 		address, _ := queue.(string)
 		addresses = append(addresses, address)
-		return len(addresses) < mostChecked
+		return len(addresses) < maxChecked
 	})
-	for some := range slices.Chunk(addresses, checkedAtOnce) {
-		questions := make([]request, len(some))
-		for i, address := range some {
-			questions[i] = settingsOf(address)
+	for batch := range slices.Chunk(addresses, checkBatchSize) {
+		requests := make([]request, len(batch))
+		for i, address := range batch {
+			requests[i] = settingsOf(address)
 		}
-		answers, err := b.ask(ctx, questions...)
+		replies, err := b.call(ctx, requests...)
 		if err != nil {
 			return err
 		}
-		for i, address := range some {
-			b.warnOf(address, answers[i])
+		for i, address := range batch {
+			b.updateSettingsWarning(address, replies[i])
 		}
-		if err := b.tellStranded(ctx, some, seen); err != nil {
+		if err := b.reportStranded(ctx, batch, samples); err != nil {
 			return err
 		}
 	}
@@ -217,62 +216,62 @@ func settingsOf(address string) request {
 	return request{resource: onBroker, operation: "getAddressSettingsAsJSON", arguments: []any{address}}
 }
 
-// wrongIn is settings.wrong of those that are told.
-func wrongIn(told answer) (string, error) {
-	text, err := told.text()
+// settingsProblem decodes the reply to settingsOf and returns the first problem in it.
+func settingsProblem(reply response) (string, error) {
+	text, err := reply.text()
 	if err != nil {
 		return "", err
 	}
 	var s settings
 	if err := json.Unmarshal([]byte(text), &s); err != nil {
-		return "", fmt.Errorf("its address settings are no JSON: %w", err)
+		return "", fmt.Errorf("address settings are not valid JSON: %w", err)
 	}
-	return s.wrong(), nil
+	return s.problem(), nil
 }
 
-// warnOf takes note of what a setting does in one queue: the start has not seen those of
-// single queues. What is in the queue is handled all the same.
-func (b *Broker) warnOf(queue string, told answer) {
-	wrong, err := wrongIn(told)
+// updateSettingsWarning sets or clears the warning about one queue's settings, which the startup
+// check does not cover. The queue is consumed either way.
+func (b *Broker) updateSettingsWarning(queue string, reply response) {
+	problem, err := settingsProblem(reply)
 	if err != nil {
 		return
 	}
-	if wrong == "" {
-		b.Say(b.log, queue)
+	if problem == "" {
+		b.SetWarnings(b.log, queue)
 		return
 	}
-	where := "the queue " + queue
-	if strings.HasSuffix(queue, generalCheck) {
-		where = "queues that have none of their own"
+	where := "queue " + queue
+	if strings.HasSuffix(queue, defaultsProbeQueue) {
+		where = "queues without their own settings"
 	}
-	b.Say(b.log, queue, fmt.Sprintf("an address setting acts in %s instead of the mesh, and messages may be lost or late: %s", where, wrong))
+	b.SetWarnings(b.log, queue, fmt.Sprintf("an address setting for %s overrides Waybill and may lose or delay messages: %s", where, problem))
 }
 
-// wrong names a setting and what it is to be; empty: all fit.
-func (s settings) wrong() string {
-	deliveries := s.number("maxDeliveryAttempts", defaultDeliveries)
+// problem describes the first unsafe setting and its remedy, or returns "" if there is none.
+func (s settings) problem() string {
+	deliveries := s.number("maxDeliveryAttempts", defaultDeliveryAttempts)
 	switch {
-	case deliveries >= 0 && deliveries < leastDeliveries:
-		return fmt.Sprintf("max-delivery-attempts is %d: set it to -1, or to %d at least, since each lost connection counts", deliveries, leastDeliveries)
+	case deliveries >= 0 && deliveries < minDeliveryAttempts:
+		return fmt.Sprintf("max-delivery-attempts is %d: set it to -1 or at least %d, because each lost connection counts as an attempt", deliveries, minDeliveryAttempts)
 	case deliveries >= 0 && s["deadLetterAddress"] == nil:
-		return "max-delivery-attempts is bounded and there is no dead-letter-address: set one, or max-delivery-attempts to -1"
+		return "max-delivery-attempts is limited and there is no dead-letter-address: set one, or set max-delivery-attempts to -1"
 	case s["addressFullMessagePolicy"] == "DROP":
 		return "address-full-policy is DROP: set it to PAGE, BLOCK or FAIL"
 	case s["autoCreateQueues"] == false:
-		return "auto-create-queues is false: set it to true, since what is published to a queue that somebody has deleted would be confirmed and dropped"
+		return "auto-create-queues is false: set it to true, because messages published to a deleted queue would be confirmed and dropped"
 	case s.number("slowConsumerThreshold", -1) >= 0 && s["slowConsumerPolicy"] == "KILL":
 		return "slow-consumer-policy is KILL: set it to NOTIFY, or slow-consumer-threshold to -1"
 	}
 	for _, x := range []struct {
 		name, shown string
-		most        int64
+		limit       int64
 	}{
-		{"redeliveryDelay", "redelivery-delay", 0}, // what a router gives back would be late and out of order
+		{"redeliveryDelay", "redelivery-delay", 0}, // requeued messages would be late and out of order
 		{"expiryDelay", "expiry-delay", -1}, {"maxExpiryDelay", "max-expiry-delay", -1}, {"minExpiryDelay", "min-expiry-delay", -1},
 		{"defaultRingSize", "default-ring-size", -1},
 	} {
-		if n := s.number(x.name, x.most); n > x.most {
-			return fmt.Sprintf("%s is %d: set it to %d", x.shown, n, x.most)
+		if n := s.number(x.name, x.limit); n > x.limit {
+			return fmt.Sprintf("%s is %d: set it to %d", x.shown, n, x.limit)
 		}
 	}
 	return ""

@@ -22,53 +22,53 @@ import (
 
 const (
 	dialTimeout = 5 * time.Second
-	// beatPromised is how often the broker hears of us at least; it gives us up
-	// after twice that. It does every beatEvery, so that a late one is in time.
-	beatPromised = 4 * time.Second
-	beatEvery    = time.Second
-	// beatAsked is how often we hear of the broker. One that is silent for deadAfter
-	// is gone.
-	beatAsked = 3 * time.Second
-	deadAfter = 9 * time.Second
-	// receiptWait is how long the broker may take to confirm.
-	receiptWait = 30 * time.Second
+	// promisedHeartbeat is the heartbeat interval promised to the broker, which disconnects after
+	// twice that. Heartbeats are sent every heartbeatInterval, so that a late one still arrives in
+	// time.
+	promisedHeartbeat = 4 * time.Second
+	heartbeatInterval = time.Second
+	// requestedHeartbeat is the heartbeat interval requested from the broker. A broker that sends
+	// nothing for readTimeout is considered dead.
+	requestedHeartbeat = 3 * time.Second
+	readTimeout        = 9 * time.Second
+	// receiptTimeout is how long the broker may take to confirm a frame.
+	receiptTimeout = 30 * time.Second
 )
 
 var (
-	errClosed  = errors.New("the connection was closed")
-	errSilent  = fmt.Errorf("the broker said nothing for %v", deadAfter)
-	errReceipt = fmt.Errorf("the broker has not confirmed within %v", receiptWait)
+	errClosed      = errors.New("the connection was closed")
+	errReadTimeout = fmt.Errorf("no data from the broker for %v", readTimeout)
+	errReceipt     = fmt.Errorf("no receipt from the broker within %v", receiptTimeout)
 )
 
-// connection is one STOMP connection. Frames are written in the order in which
-// they are given, without waiting for one to be confirmed before the next: the
-// library's own connection waits.
+// connection is a STOMP connection. It writes frames in order and, unlike the library's connection,
+// does not wait for one receipt before writing the next frame.
 type connection struct {
 	nc      net.Conn
 	in      *reader
-	server  string // what the broker calls itself
+	server  string // the server header of the CONNECTED frame
 	running sync.WaitGroup
-	done    chan struct{} // closed when it has ended
+	done    chan struct{} // closed when the connection ends
 	wake    chan struct{}
 
-	mu      sync.Mutex
-	err     error // why it has ended
-	left    bool  // DISCONNECT was sent, after which nothing may be
-	waiting []*outgoing
-	pending map[string]*outgoing // written, by receipt
-	taking  map[string]func(f *frame.Frame)
-	last    uint64 // number given
+	mu           sync.Mutex
+	err          error // the reason the connection ended
+	disconnected bool  // DISCONNECT was sent, so no more frames may follow
+	waiting      []*outgoing
+	pending      map[string]*outgoing // written frames, by receipt ID
+	handlers     map[string]func(f *frame.Frame)
+	last         uint64 // the last ID issued
 }
 
-// outgoing is a frame to be written. done, if there is one, is called once, from
-// any goroutine: with nil when the broker has confirmed it.
+// outgoing is a frame to be written. If done is set, it is called once, from any goroutine, with
+// nil if the broker confirmed the frame.
 type outgoing struct {
 	frame *frame.Frame
 	done  func(err error)
 	at    time.Time
 }
 
-// dial makes a connection. Who dials waits for its running in the end.
+// dial opens a connection. The caller must wait for connection.running after it ends.
 func (b *Broker) dial(ctx context.Context, role string) (*connection, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
@@ -77,10 +77,10 @@ func (b *Broker) dial(ctx context.Context, role string) (*connection, error) {
 		return nil, err
 	}
 	c := &connection{
-		nc: nc, in: newReader(watched{nc}), done: make(chan struct{}), wake: make(chan struct{}, 1),
-		pending: make(map[string]*outgoing), taking: make(map[string]func(f *frame.Frame)),
+		nc: nc, in: newReader(deadlineReader{nc}), done: make(chan struct{}), wake: make(chan struct{}, 1),
+		pending: make(map[string]*outgoing), handlers: make(map[string]func(f *frame.Frame)),
 	}
-	if err := c.greet(ctx, b.hello(role)); err != nil {
+	if err := c.handshake(ctx, b.connectFrame(role)); err != nil {
 		return nil, errors.Join(err, nc.Close())
 	}
 	c.running.Go(c.read)
@@ -90,21 +90,21 @@ func (b *Broker) dial(ctx context.Context, role string) (*connection, error) {
 
 func (b *Broker) connect(ctx context.Context) (net.Conn, error) {
 	if b.secure {
-		d := tls.Dialer{Config: b.trust}
+		d := tls.Dialer{Config: b.tlsConfig}
 		return d.DialContext(ctx, "tcp", b.address)
 	}
 	var d net.Dialer
 	return d.DialContext(ctx, "tcp", b.address)
 }
 
-func (b *Broker) hello(role string) *frame.Frame {
+func (b *Broker) connectFrame(role string) *frame.Frame {
 	host, _, err := net.SplitHostPort(b.address)
 	if err != nil {
 		host = b.address
 	}
 	f := frame.New(frame.CONNECT,
 		frame.AcceptVersion, "1.2", frame.Host, host, "client", "waybill "+role,
-		frame.HeartBeat, fmt.Sprintf("%d,%d", beatPromised.Milliseconds(), beatAsked.Milliseconds()),
+		frame.HeartBeat, fmt.Sprintf("%d,%d", promisedHeartbeat.Milliseconds(), requestedHeartbeat.Milliseconds()),
 	)
 	if password, has := b.user.Password(); has || b.user.Username() != "" {
 		f.Header.Add(frame.Login, b.user.Username())
@@ -113,54 +113,55 @@ func (b *Broker) hello(role string) *frame.Frame {
 	return f
 }
 
-// greet begins the conversation.
-func (c *connection) greet(ctx context.Context, hello *frame.Frame) error {
-	stop := context.AfterFunc(ctx, func() { c.nc.SetDeadline(time.Now()) }) //nolint:errcheck // it only hurries
+// handshake sends CONNECT and reads the reply.
+func (c *connection) handshake(ctx context.Context, connect *frame.Frame) error {
+	stop := context.AfterFunc(ctx, func() { c.nc.SetDeadline(time.Now()) }) //nolint:errcheck // best effort: it only interrupts the handshake
 	defer stop()
-	if err := frame.NewWriter(c.nc).Write(hello); err != nil {
+	if err := frame.NewWriter(c.nc).Write(connect); err != nil {
 		return err
 	}
-	answer, err := c.in.Read()
+	reply, err := c.in.Read()
 	switch {
 	case err != nil:
 		return err
-	case answer == nil:
-		return saidBy(answer)
-	case answer.Command == frame.ERROR:
-		return refused{saidBy(answer)}
+	case reply == nil:
+		return frameError(reply)
+	case reply.Command == frame.ERROR:
+		return handshakeError{frameError(reply)}
 	}
-	c.server = answer.Header.Get(frame.Server)
+	c.server = reply.Header.Get(frame.Server)
 	return nil
 }
 
-// refused is what a broker says that ends a conversation before it begins.
-type refused struct{ error }
+// handshakeError is the broker's rejection of a CONNECT frame.
+type handshakeError struct{ error }
 
-// saidBy is the error that a frame tells, without what it quotes of a message.
-func saidBy(f *frame.Frame) error {
+// frameError returns the error in an ERROR frame, without any quoted message content.
+func frameError(f *frame.Frame) error {
 	if f == nil {
 		return errors.New("the broker does not speak STOMP")
 	}
-	said, _, _ := strings.Cut(f.Header.Get(frame.Message), "CoreMessage[")
-	if said == "" {
-		said = string(f.Body)
+	result, _, _ := strings.Cut(f.Header.Get(frame.Message), "CoreMessage[")
+	if result == "" {
+		result = string(f.Body)
 	}
-	const most = 200
-	if len(said) > most {
-		said = said[:most] + "…"
+	const limit = 200
+	if len(result) > limit {
+		result = result[:limit] + "…"
 	}
-	return errors.New(strings.ToValidUTF8(said, "?"))
+	return errors.New(strings.ToValidUTF8(result, "?"))
 }
 
-// number is one that this connection has not given before.
-func (c *connection) number() string {
+// nextID returns an ID that is unique on this connection.
+func (c *connection) nextID() string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.last++
 	return strconv.FormatUint(c.last, 10)
 }
 
-// send has a frame written. done is as in outgoing; nil asks for no receipt.
+// send queues a frame. If done is nil, no receipt is requested; otherwise done is called as
+// described for outgoing.
 func (c *connection) send(f *frame.Frame, done func(err error)) {
 	c.mu.Lock()
 	if err := c.endedLocked(); err != nil {
@@ -170,7 +171,7 @@ func (c *connection) send(f *frame.Frame, done func(err error)) {
 		}
 		return
 	}
-	c.left = f.Command == frame.DISCONNECT
+	c.disconnected = f.Command == frame.DISCONNECT
 	c.waiting = append(c.waiting, &outgoing{frame: f, done: done})
 	c.mu.Unlock()
 	select {
@@ -179,34 +180,34 @@ func (c *connection) send(f *frame.Frame, done func(err error)) {
 	}
 }
 
-// do sends a frame and waits until the broker has done what it says.
+// do sends a frame and waits for its receipt.
 func (c *connection) do(ctx context.Context, f *frame.Frame) error {
-	said := make(chan error, 1)
-	c.send(f, func(err error) { said <- err })
+	result := make(chan error, 1)
+	c.send(f, func(err error) { result <- err })
 	select {
-	case err := <-said:
+	case err := <-result:
 		return err
 	case <-ctx.Done():
 		return ctx.Err()
 	}
 }
 
-// take has f called, in the goroutine that reads, with what a subscription
-// delivers; nil ends that.
-func (c *connection) take(subscription string, f func(f *frame.Frame)) {
+// setHandler registers f for a subscription's messages. f runs on the reading goroutine. A nil f
+// removes the handler.
+func (c *connection) setHandler(subscription string, f func(f *frame.Frame)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if f == nil {
-		delete(c.taking, subscription)
+		delete(c.handlers, subscription)
 		return
 	}
-	c.taking[subscription] = f
+	c.handlers[subscription] = f
 }
 
 func (c *connection) write() {
 	socket := bufio.NewWriterSize(c.nc, 64<<10)
-	out := frame.NewWriter(struct{ io.Writer }{socket}) // which would flush it after each frame, if it knew it for a buffer
-	beat := time.NewTicker(beatEvery)
+	out := frame.NewWriter(struct{ io.Writer }{socket}) // hide the buffer, or the frame writer would flush after every frame
+	beat := time.NewTicker(heartbeatInterval)
 	defer beat.Stop()
 	for {
 		var err error
@@ -214,13 +215,13 @@ func (c *connection) write() {
 		case <-c.wake:
 			err = c.writeAll(out)
 		case <-beat.C:
-			c.overdue(time.Now())
+			c.checkReceipts(time.Now())
 			err = out.Write(nil)
 		case <-c.done:
 			return
 		}
 		if err = errors.Join(err, socket.Flush()); err != nil {
-			c.end(err, "")
+			c.abort(err, "")
 			return
 		}
 	}
@@ -237,7 +238,7 @@ func (c *connection) writeAll(out *frame.Writer) error {
 	return nil
 }
 
-// next are the frames to be written. From now on the broker may have them.
+// next dequeues the frames to write. From this point the broker may have received them.
 func (c *connection) next() []*outgoing {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -258,45 +259,45 @@ func (c *connection) next() []*outgoing {
 	return all
 }
 
-// overdue ends the connection if a receipt does not come.
-func (c *connection) overdue(now time.Time) {
+// checkReceipts aborts the connection if a receipt is overdue.
+func (c *connection) checkReceipts(now time.Time) {
 	c.mu.Lock()
-	late := false
+	overdue := false
 	for _, o := range c.pending {
-		late = late || now.Sub(o.at) > receiptWait
+		overdue = overdue || now.Sub(o.at) > receiptTimeout
 	}
 	c.mu.Unlock()
-	if late {
-		c.end(errReceipt, "")
+	if overdue {
+		c.abort(errReceipt, "")
 	}
 }
 
-// watched is a socket that gives up when no byte has come for deadAfter. A whole frame
-// may take longer: a large message on a slow link, and no heart-beat can pass it.
-type watched struct{ nc net.Conn }
+// deadlineReader fails when no byte arrives for readTimeout. The timeout is not per frame, because
+// a large message on a slow link can take longer and blocks heartbeats.
+type deadlineReader struct{ nc net.Conn }
 
-func (w watched) Read(p []byte) (int, error) {
-	if err := w.nc.SetReadDeadline(time.Now().Add(deadAfter)); err != nil {
+func (w deadlineReader) Read(p []byte) (int, error) {
+	if err := w.nc.SetReadDeadline(time.Now().Add(readTimeout)); err != nil {
 		return 0, err
 	}
 	return w.nc.Read(p)
 }
 
 func (c *connection) read() {
-	var looked time.Time // for receipts that are overdue: who writes may be stuck
+	var lastCheck time.Time // check receipts here too, because the writer may be blocked
 	for {
 		f, err := c.in.Read()
 		if err != nil {
 			if e, ok := errors.AsType[net.Error](err); ok && e.Timeout() {
-				err = errSilent
+				err = errReadTimeout
 			}
-			c.end(err, "")
+			c.abort(err, "")
 			return
 		}
-		if f == nil { // a heart-beat, or the line feed with which Artemis follows every frame
-			if time.Since(looked) >= beatEvery {
-				looked = time.Now()
-				c.overdue(looked)
+		if f == nil { // a heartbeat, or the line feed that Artemis sends after every frame
+			if time.Since(lastCheck) >= heartbeatInterval {
+				lastCheck = time.Now()
+				c.checkReceipts(lastCheck)
 			}
 			continue
 		}
@@ -304,9 +305,9 @@ func (c *connection) read() {
 		case frame.MESSAGE:
 			c.deliver(f)
 		case frame.RECEIPT:
-			c.confirmed(f.Header.Get(frame.ReceiptId))
+			c.handleReceipt(f.Header.Get(frame.ReceiptId))
 		case frame.ERROR:
-			c.end(saidBy(f), f.Header.Get(frame.ReceiptId))
+			c.abort(frameError(f), f.Header.Get(frame.ReceiptId))
 			return
 		}
 	}
@@ -314,14 +315,14 @@ func (c *connection) read() {
 
 func (c *connection) deliver(f *frame.Frame) {
 	c.mu.Lock()
-	taker := c.taking[f.Header.Get(frame.Subscription)]
+	handler := c.handlers[f.Header.Get(frame.Subscription)]
 	c.mu.Unlock()
-	if taker != nil { // else the subscription has ended, and the broker has the message back
-		taker(f)
+	if handler != nil { // otherwise the subscription has ended and the broker has requeued the message
+		handler(f)
 	}
 }
 
-func (c *connection) confirmed(receipt string) {
+func (c *connection) handleReceipt(receipt string) {
 	c.mu.Lock()
 	o := c.pending[receipt]
 	delete(c.pending, receipt)
@@ -331,9 +332,9 @@ func (c *connection) confirmed(receipt string) {
 	}
 }
 
-// end ends the connection. The frame with the receipt refused is the one that the
-// broker did not like; of what else was written nobody knows.
-func (c *connection) end(err error, refused string) {
+// abort ends the connection. The frame whose receipt ID is refused fails as rejected. Other written
+// frames fail as unconfirmed.
+func (c *connection) abort(err error, refused string) {
 	c.mu.Lock()
 	if c.err != nil {
 		c.mu.Unlock()
@@ -344,13 +345,13 @@ func (c *connection) end(err error, refused string) {
 	c.waiting, c.pending = nil, nil
 	c.mu.Unlock()
 	close(c.done)
-	c.nc.Close() //nolint:errcheck // it is given up
+	c.nc.Close() //nolint:errcheck // the connection has already failed
 	for receipt, o := range pending {
 		if receipt == refused {
-			o.done(fmt.Errorf("%w: %w", remote.ErrRefused, err))
+			o.done(fmt.Errorf("%w: %w", remote.ErrRejected, err))
 			continue
 		}
-		o.done(fmt.Errorf("%w (%w)", remote.ErrUnknown, err))
+		o.done(fmt.Errorf("%w (%w)", remote.ErrUnconfirmed, err))
 	}
 	for _, o := range waiting {
 		if o.done != nil {
@@ -359,7 +360,7 @@ func (c *connection) end(err error, refused string) {
 	}
 }
 
-// ended is why nothing can be sent any more.
+// ended returns the reason no more frames can be sent, or nil.
 func (c *connection) ended() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -367,18 +368,17 @@ func (c *connection) ended() error {
 }
 
 func (c *connection) endedLocked() error {
-	if c.err == nil && c.left {
+	if c.err == nil && c.disconnected {
 		return errClosed
 	}
 	return c.err
 }
 
-// close takes leave and waits until everything has ended. What was sent before is
-// done first.
+// close sends DISCONNECT after all queued frames and waits for the connection to end.
 func (c *connection) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), dialTimeout)
 	defer cancel()
-	c.do(ctx, frame.New(frame.DISCONNECT)) //nolint:errcheck // it ends either way
-	c.end(errClosed, "")
+	c.do(ctx, frame.New(frame.DISCONNECT)) //nolint:errcheck // the connection is closed either way
+	c.abort(errClosed, "")
 	c.running.Wait()
 }

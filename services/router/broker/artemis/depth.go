@@ -11,51 +11,51 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// Depth says how much the broker has of a queue. What is being looked at by
-// Browse or Act counts too.
+// Depth implements broker.QueueAdmin. The counts include dead letters that are being browsed or
+// processed.
 func (b *Broker) Depth(ctx context.Context, queue string, _ []int64) (broker.Depth, error) {
-	s, err := b.spotOf(queue)
+	s, err := b.queueHandle(queue)
 	if err != nil {
 		return broker.Depth{}, err
 	}
-	given, _, _ := b.hand(s.address)
-	b.leaving.wait(ctx, s.address)
-	n, err := b.takenIn(ctx, s)
+	dispatched, _, _ := b.sessionCounts(s.address)
+	b.closing.wait(ctx, s.address)
+	n, err := b.flushedCounts(ctx, s)
 	free := int64(0)
 	if err == nil {
-		n, free, err = b.arrived(ctx, s, n, given)
+		n, free, err = b.awaitDeliveries(ctx, s, n, dispatched)
 	}
-	return broker.Depth{Ready: max(0, n[0]-n[1]-n[2]) + free, Waiting: n[1], Dead: n[3], Taken: n[2], Unacked: max(0, n[2]-free)}, b.Failed("the queue "+s.address+" could not be looked at", err)
+	return broker.Depth{Ready: max(0, n[0]-n[1]-n[2]) + free, Delayed: n[1], Dead: n[3], Active: n[2], Unacked: max(0, n[2]-free)}, b.Wrap("failed to inspect queue "+s.address, err)
 }
 
-// hand is session.hand of the one that consumes a queue, if there is one: the broker
-// alone cannot say of what it has delivered whether it has arrived.
-func (b *Broker) hand(address string) (given, kept int64, consumed bool) {
-	x := b.sessions.Of(address)
+// sessionCounts returns the counts of the session that consumes a queue, if there is one. The
+// broker cannot know whether a delivery has arrived.
+func (b *Broker) sessionCounts(address string) (dispatched, buffered int64, consumed bool) {
+	x := b.sessions.Get(address)
 	if x == nil {
 		return 0, 0, false
 	}
-	given, kept = x.hand()
-	return given, kept, true
+	dispatched, buffered = x.counts()
+	return dispatched, buffered, true
 }
 
-// takenIn are the counts of a queue once it has taken in what was confirmed for it.
-func (b *Broker) takenIn(ctx context.Context, s *spot) ([4]int64, error) {
+// flushedCounts returns a queue's counts once they include all confirmed messages.
+func (b *Broker) flushedCounts(ctx context.Context, s *queueHandle) ([4]int64, error) {
 	n, err := b.counts(ctx, s)
 	if err != nil {
 		return n, err
 	}
 	var first []request
 	var counted []func()
-	for queue, there := range map[string]int64{s.address: n[0], s.deadletter: n[3]} {
-		if is, done := b.counting.of(queue); is && there < few {
-			first, counted = append(first, intake(queue)), append(counted, done)
+	for queue, count := range map[string]int64{s.address: n[0], s.deadletter: n[3]} {
+		if ok, done := b.uncounted.check(queue); ok && count < maxFlushDepth {
+			first, counted = append(first, flushRequest(queue)), append(counted, done)
 		}
 	}
 	if len(first) == 0 {
 		return n, nil
 	}
-	b.counting.handed(ctx)
+	b.uncounted.waitEnqueued(ctx)
 	if n, err = b.counts(ctx, s, first...); err == nil {
 		for _, done := range counted {
 			done()
@@ -64,37 +64,37 @@ func (b *Broker) takenIn(ctx context.Context, s *spot) ([4]int64, error) {
 	return n, err
 }
 
-// What is on its way between the broker and a session, to it or acknowledged, is
-// counted as delivered. It is there soon, unless it is somebody else's.
+// The broker counts deliveries and acknowledgments that are still on the wire as delivered. They
+// arrive within wireWait, unless they belong to another consumer.
 const (
-	onItsWay  = 100 * time.Millisecond
-	lookAgain = 5 * time.Millisecond
+	wireWait     = 100 * time.Millisecond
+	pollInterval = 5 * time.Millisecond
 )
 
-// arrived are the counts n once what is delivered is here, and how many messages
-// that count as delivered are nobody's: kept here, or given to the lane since it had
-// so many, and was asked.
-func (b *Broker) arrived(ctx context.Context, s *spot, n [4]int64, before int64) (_ [4]int64, free int64, err error) {
-	for until := time.Now().Add(onItsWay); err == nil; n, err = b.counts(ctx, s) {
-		given, kept, consumed := b.hand(s.address)
-		if !consumed || n[2] <= given+kept || time.Now().After(until) || !remote.Sleep(ctx, lookAgain) {
-			return n, kept + max(0, given-before), nil
+// awaitDeliveries refreshes the counts n until the session has received everything that the broker
+// counts as delivered. free is the number of those messages that were not in flight when Depth was
+// called: the ones buffered in the session, and the ones dispatched in excess of before.
+func (b *Broker) awaitDeliveries(ctx context.Context, s *queueHandle, n [4]int64, before int64) (_ [4]int64, free int64, err error) {
+	for until := time.Now().Add(wireWait); err == nil; n, err = b.counts(ctx, s) {
+		dispatched, buffered, consumed := b.sessionCounts(s.address)
+		if !consumed || n[2] <= dispatched+buffered || time.Now().After(until) || !remote.Sleep(ctx, pollInterval) {
+			return n, buffered + max(0, dispatched-before), nil
 		}
 	}
 	return n, 0, err
 }
 
-// settled has what was confirmed for a queue be in it, if that is being done: the
-// broker waits for it before it tells the age of the first. What is about to be done
-// it does not wait for.
-func settled(queue string) request {
+// barrierRequest returns a request that makes the broker finish the enqueues in progress, as it
+// does before reading the first message's timestamp. It does not wait for enqueues that have not
+// started.
+func barrierRequest(queue string) request {
 	return request{resource: onQueue(queue), attribute: "firstMessageTimestamp"}
 }
 
-// counts are of a queue the messages, those of them that are scheduled and that are
-// delivered, and the dead letters, after what is asked first.
-func (b *Broker) counts(ctx context.Context, s *spot, first ...request) (n [4]int64, err error) {
-	told, err := b.numbers(ctx, append(first, settled(s.address), settled(s.deadletter)),
+// counts sends the requests in first, and then returns a queue's total, scheduled, delivering and
+// dead-letter counts.
+func (b *Broker) counts(ctx context.Context, s *queueHandle, first ...request) (n [4]int64, err error) {
+	values, err := b.numbers(ctx, append(first, barrierRequest(s.address), barrierRequest(s.deadletter)),
 		request{resource: onQueue(s.address), attribute: messageCount},
 		request{resource: onQueue(s.address), attribute: scheduledCount},
 		request{resource: onQueue(s.address), attribute: deliveringCount},
@@ -103,33 +103,33 @@ func (b *Broker) counts(ctx context.Context, s *spot, first ...request) (n [4]in
 	if err != nil {
 		return n, err
 	}
-	copy(n[:], told)
-	handled := b.ghosts.count(s.address)
+	copy(n[:], values)
+	handled := b.settledStranded.count(s.address)
 	n[0], n[2] = max(0, n[0]-handled), max(0, n[2]-handled)
 	return n, err
 }
 
-// numbers are the answers to all, which are asked after what is asked first.
+// numbers sends first followed by all, and returns the numeric replies to all.
 func (b *Broker) numbers(ctx context.Context, first []request, all ...request) ([]int64, error) {
-	answers, err := b.ask(ctx, append(first, all...)...)
+	replies, err := b.call(ctx, append(first, all...)...)
 	if err != nil {
 		return nil, err
 	}
 	n := make([]int64, len(all))
-	for i, a := range answers[len(first):] {
-		var fault error
-		n[i], fault = a.number()
-		err = errors.Join(err, fault)
+	for i, a := range replies[len(first):] {
+		var parseErr error
+		n[i], parseErr = a.number()
+		err = errors.Join(err, parseErr)
 	}
 	return n, err
 }
 
-// intake has a queue take in what was confirmed: it does so, before it looks, when
-// it is to remove messages, and of this kind there are none. It looks at all that
-// it has, which is not asked of a queue that has more than a few: there it matters
-// little, and settled has nearly all.
-func intake(queue string) request {
+// flushRequest returns a request that makes a queue process its confirmed messages, as it does
+// before removing messages by filter. The filter matches nothing. The request scans the whole
+// queue, so it is used only below maxFlushDepth. In larger queues a small error matters little, and
+// barrierRequest covers nearly all messages.
+func flushRequest(queue string) request {
 	return request{resource: onQueue(queue), operation: "removeMessages", arguments: []any{"AMQDurable='NEITHER'"}}
 }
 
-const few = 1000
+const maxFlushDepth = 1000

@@ -1,13 +1,13 @@
-// Package artemis keeps queues on Apache ActiveMQ Artemis, over STOMP 1.2.
+// Package artemis stores queues on Apache ActiveMQ Artemis, using STOMP 1.2.
 //
-// A queue of the mesh is a durable anycast queue, and the lane it belongs to
-// consumes it. A topic is a multicast address, from which a divert per observer
-// or group leads into a queue of its own. A message that failed is sent again,
-// scheduled by the broker, and one that is given up is sent to <queue>.dlq; the
-// original is acknowledged once the broker has the copy. Nothing is ever
-// refused by NACK, which destroys it, nor acknowledged for a subscription that
-// has ended, which ends the connection. What the broker counts is never read:
-// attempts are in a header of the mesh's.
+// Each queue is a durable anycast queue that its shard consumes. A topic is a multicast address
+// with one divert per observer or consumer group, each leading to a separate queue. A failed
+// message is sent again as a scheduled message, and an exhausted one is sent to <queue>.dlq. The
+// original is acknowledged once the broker confirms the copy.
+//
+// The driver never sends NACK, which destroys the message, and never acknowledges on an ended
+// subscription, which closes the connection. Attempts are counted in a message header, so the
+// broker's delivery count is ignored.
 package artemis
 
 import (
@@ -15,34 +15,33 @@ import (
 	"log/slog"
 )
 
-// Name is the broker's name.
+// Name is the adapter name.
 const Name = "artemis"
 
-// DefaultURL is where the broker is by default.
+// DefaultURL is the default broker address.
 const DefaultURL = "stomp://localhost:61613"
 
-// Options of New.
+// Options configures New.
 type Options struct {
-	// Name is how the mesh's notes call the broker, which never changes; default Name.
+	// Name identifies the broker in ledger metadata and must never change. The default is the
+	// adapter name.
 	Name string
-	// Shown is how people call it; default Name.
-	Shown string
-	// URL is where its STOMP acceptor is, stomp:// or, with TLS, stomps://, with
-	// user and password if it asks for them; default DefaultURL. The password is
-	// never shown.
+	// DisplayName is the name used in logs and errors. The default is Name.
+	DisplayName string
+	// URL is the address of the STOMP acceptor: stomp://, or stomps:// for TLS, with a user and
+	// password if required. The default is DefaultURL. The password is never displayed.
 	URL string
-	// MeshDelay has what failed wait in the mesh for its next try, and not at the
-	// broker.
+	// MeshDelay holds delayed retries in the mesh instead of on the broker.
 	MeshDelay bool
-	// CAFile has the certificates, as PEM, of who signs the broker's, beside those that
-	// the system trusts; empty: there are none.
+	// CAFile optionally names a PEM file of CA certificates to trust in addition to the system
+	// roots.
 	CAFile string
-	Logger *slog.Logger // default none
+	Logger *slog.Logger // nil disables logging
 }
 
 func (o Options) withDefaults() Options {
 	o.Name, o.URL = cmp.Or(o.Name, Name), cmp.Or(o.URL, DefaultURL)
-	o.Shown = cmp.Or(o.Shown, o.Name)
+	o.DisplayName = cmp.Or(o.DisplayName, o.Name)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}

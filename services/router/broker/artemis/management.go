@@ -15,38 +15,38 @@ import (
 	"github.com/nats-io/nuid"
 )
 
-// manageAddress is where the broker takes requests about itself.
+// manageAddress is the broker's management address.
 const manageAddress = "activemq.management"
 
-// manageWait bounds an answer.
-const manageWait = 10 * time.Second
+// manageTimeout limits the wait for management replies.
+const manageTimeout = 10 * time.Second
 
-// onBroker is the resource that is the broker itself.
+// onBroker is the management resource name of the broker itself.
 const onBroker = "broker"
 
-// What is asked about a queue.
+// Management attributes of a queue.
 const (
-	messageCount    = "messageCount"
-	scheduledCount  = "scheduledCount"
-	deliveringCount = "deliveringCount"
-	consumerCount   = "consumerCount"
-	itsAddress      = "address"
+	messageCount     = "messageCount"
+	scheduledCount   = "scheduledCount"
+	deliveringCount  = "deliveringCount"
+	consumerCount    = "consumerCount"
+	addressAttribute = "address"
 )
 
 func onQueue(name string) string  { return "queue." + name }
 func onDivert(name string) string { return "divert." + name }
 
-// desk is where the broker is asked about itself, many things at once.
-type desk struct {
-	link *link
+// managementClient sends concurrent management requests to the broker.
+type managementClient struct {
+	link *reconnector
 
-	mu    sync.Mutex
-	reply string // the queue of the answers
-	calls map[string]chan<- answer
-	last  uint64
+	mu         sync.Mutex
+	replyQueue string
+	calls      map[string]chan<- response
+	last       uint64
 }
 
-// request is an operation of a resource, or reads an attribute of it.
+// request invokes an operation on a resource or reads one of its attributes.
 type request struct {
 	resource  string
 	operation string
@@ -54,42 +54,41 @@ type request struct {
 	attribute string
 }
 
-// answer is a value, or why there is none.
-type answer struct {
+// response is the result of a request.
+type response struct {
 	value json.RawMessage
 	err   error
 }
 
-func newDesk(b *Broker) *desk {
-	d := &desk{link: newLink(b, "manage"), calls: make(map[string]chan<- answer)}
+func newManagementClient(b *Broker) *managementClient {
+	d := &managementClient{link: newReconnector(b, "manage"), calls: make(map[string]chan<- response)}
 	d.link.prepare = d.open
 	return d
 }
 
-// open makes a queue for the answers that come over a connection, which goes with
-// it.
-func (d *desk) open(ctx context.Context, conn *connection) error {
+// open creates and subscribes to the connection's temporary reply queue.
+func (d *managementClient) open(ctx context.Context, conn *connection) error {
 	reply := "waybill.reply." + nuid.Next()
-	create, err := operation(request{resource: onBroker, operation: "createQueue", arguments: []any{passing(reply, anycast)}})
+	create, err := requestFrame(request{resource: onBroker, operation: "createQueue", arguments: []any{temporaryQueue(reply, anycast)}})
 	if err != nil {
 		return err
 	}
 	if err := conn.do(ctx, create); err != nil {
 		return err
 	}
-	id := conn.number()
-	conn.take(id, d.answered)
+	id := conn.nextID()
+	conn.setHandler(id, d.handleReply)
 	if err := conn.do(ctx, frame.New(frame.SUBSCRIBE, frame.Id, id, frame.Destination, reply, frame.Ack, "auto", "subscription-type", anycast)); err != nil {
 		return err
 	}
 	d.mu.Lock()
-	d.reply = reply
+	d.replyQueue = reply
 	d.mu.Unlock()
 	return d.link.b.readDurability(ctx, conn)
 }
 
-// operation is the frame of a request whose answer nobody waits for.
-func operation(r request) (*frame.Frame, error) {
+// requestFrame encodes a request, without reply headers.
+func requestFrame(r request) (*frame.Frame, error) {
 	f := frame.New(frame.SEND, frame.Destination, manageAddress, "_AMQ_ResourceName", r.resource)
 	if r.attribute != "" {
 		f.Header.Add("_AMQ_Attribute", r.attribute)
@@ -105,23 +104,23 @@ func operation(r request) (*frame.Frame, error) {
 	return f, err
 }
 
-// answered takes an answer.
-func (d *desk) answered(f *frame.Frame) {
+// handleReply passes a reply to its waiting caller.
+func (d *managementClient) handleReply(f *frame.Frame) {
 	id := f.Header.Get("correlation-id")
 	d.mu.Lock()
 	call := d.calls[id]
 	delete(d.calls, id)
 	d.mu.Unlock()
 	if call != nil {
-		call <- read(f)
+		call <- parseResponse(f)
 	}
 }
 
-func read(f *frame.Frame) answer {
+func parseResponse(f *frame.Frame) response {
 	var values []json.RawMessage
 	if len(f.Body) > 0 {
 		if err := json.Unmarshal(f.Body, &values); err != nil {
-			return answer{err: fmt.Errorf("the broker answers no JSON: %w", err)}
+			return response{err: fmt.Errorf("management reply is not valid JSON: %w", err)}
 		}
 	}
 	var value json.RawMessage
@@ -129,90 +128,90 @@ func read(f *frame.Frame) answer {
 		value = values[0]
 	}
 	if f.Header.Get("_AMQ_OperationSucceeded") == "true" {
-		return answer{value: value}
+		return response{value: value}
 	}
-	var said string
-	if err := json.Unmarshal(value, &said); err != nil {
-		said = string(value)
+	var text string
+	if err := json.Unmarshal(value, &text); err != nil {
+		text = string(value)
 	}
-	return answer{err: &refusedError{said}}
+	return response{err: &managementError{text}}
 }
 
-// refusedError is what the broker says of a request that it does not follow.
-type refusedError struct{ said string }
+// managementError is the broker's error reply to a request.
+type managementError struct{ message string }
 
-func (e *refusedError) Error() string { return e.said }
+func (e *managementError) Error() string { return e.message }
 
-// isRefused says whether the broker's answer to a request was no.
-func isRefused(err error) bool {
-	_, is := errors.AsType[*refusedError](err)
-	return is
+// isManagementError reports whether err is an error reply from the broker.
+func isManagementError(err error) bool {
+	_, ok := errors.AsType[*managementError](err)
+	return ok
 }
 
-// alreadyThere says whether what was to be created is there.
-func alreadyThere(err error) bool {
-	return isRefused(err) && strings.Contains(err.Error(), "AMQ229204")
+// isAlreadyExists reports whether err means that the resource to create already exists.
+func isAlreadyExists(err error) bool {
+	return isManagementError(err) && strings.Contains(err.Error(), "AMQ229204")
 }
 
-// notThere says whether what was asked about does not exist.
-func notThere(err error) bool {
-	if !isRefused(err) {
+// isNotFound reports whether err means that the resource does not exist.
+func isNotFound(err error) bool {
+	if !isManagementError(err) {
 		return false
 	}
-	for _, said := range []string{"AMQ229012", "AMQ229017", "Problem while retrieving attribute", "Cannot find resource"} {
-		if strings.Contains(err.Error(), said) {
+	for _, text := range []string{"AMQ229012", "AMQ229017", "Problem while retrieving attribute", "Cannot find resource"} {
+		if strings.Contains(err.Error(), text) {
 			return true
 		}
 	}
 	return false
 }
 
-// ask asks all at once and waits for all answers.
-func (b *Broker) ask(ctx context.Context, all ...request) ([]answer, error) {
-	conn, err := b.desk.link.live()
+// call sends all requests at once and waits for all replies.
+func (b *Broker) call(ctx context.Context, all ...request) ([]response, error) {
+	conn, err := b.management.link.live()
 	if err != nil {
 		return nil, err
 	}
-	return b.desk.askOn(ctx, conn, all...)
+	return b.management.callOn(ctx, conn, all...)
 }
 
-func (d *desk) askOn(ctx context.Context, conn *connection, all ...request) ([]answer, error) {
-	ctx, cancel := context.WithTimeout(ctx, manageWait)
+func (d *managementClient) callOn(ctx context.Context, conn *connection, all ...request) ([]response, error) {
+	ctx, cancel := context.WithTimeout(ctx, manageTimeout)
 	defer cancel()
 	waits, err := d.post(conn, all)
 	if err != nil {
 		return nil, err
 	}
-	defer d.forget(waits)
-	answers := make([]answer, len(all))
+	defer d.unregister(waits)
+	replies := make([]response, len(all))
 	for i, wait := range waits {
 		select {
-		case answers[i] = <-wait.answer:
+		case replies[i] = <-wait.reply:
 		case <-conn.done:
-			return nil, d.link.b.Failed("it was asked about itself", conn.ended())
+			return nil, d.link.b.Wrap("management request failed", conn.ended())
 		case <-ctx.Done():
-			return nil, d.link.b.Failed("it was asked about itself, and did not answer", ctx.Err())
+			return nil, d.link.b.Wrap("no reply to management request", ctx.Err())
 		}
 	}
-	return answers, nil
+	return replies, nil
 }
 
-// awaiting is an answer that somebody waits for.
-type awaiting struct {
-	id     string
-	answer chan answer
+// pendingCall is a request that is waiting for its reply.
+type pendingCall struct {
+	id    string
+	reply chan response
 }
 
-// post sends requests.
-func (d *desk) post(conn *connection, all []request) ([]awaiting, error) {
-	waits := make([]awaiting, len(all))
+// post sends requests without waiting for the replies.
+func (d *managementClient) post(conn *connection, all []request) ([]pendingCall, error) {
+	waits := make([]pendingCall, len(all))
 	for i, r := range all {
-		f, err := operation(r)
+		f, err := requestFrame(r)
 		if err != nil {
-			d.forget(waits[:i])
+			d.unregister(waits[:i])
 			return nil, err
 		}
-		waits[i] = d.await()
+		waits[i] = d.register()
 		f.Header.Add("reply-to", d.replyTo())
 		f.Header.Add("correlation-id", waits[i].id)
 		conn.send(f, nil)
@@ -220,22 +219,22 @@ func (d *desk) post(conn *connection, all []request) ([]awaiting, error) {
 	return waits, nil
 }
 
-func (d *desk) await() awaiting {
+func (d *managementClient) register() pendingCall {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.last++
-	w := awaiting{fmt.Sprintf("%s.%d", d.reply, d.last), make(chan answer, 1)}
-	d.calls[w.id] = w.answer
+	w := pendingCall{fmt.Sprintf("%s.%d", d.replyQueue, d.last), make(chan response, 1)}
+	d.calls[w.id] = w.reply
 	return w
 }
 
-func (d *desk) replyTo() string {
+func (d *managementClient) replyTo() string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.reply
+	return d.replyQueue
 }
 
-func (d *desk) forget(all []awaiting) {
+func (d *managementClient) unregister(all []pendingCall) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, w := range all {
@@ -243,9 +242,9 @@ func (d *desk) forget(all []awaiting) {
 	}
 }
 
-// number is an answer's whole number, 0 for what is not there.
-func (a answer) number() (int64, error) {
-	if notThere(a.err) {
+// number returns the response as an integer, or 0 if the resource does not exist.
+func (a response) number() (int64, error) {
+	if isNotFound(a.err) {
 		return 0, nil
 	}
 	if a.err != nil {
@@ -256,8 +255,8 @@ func (a answer) number() (int64, error) {
 	return n, err
 }
 
-// text is an answer's text.
-func (a answer) text() (string, error) {
+// text returns the response as a string.
+func (a response) text() (string, error) {
 	if a.err != nil {
 		return "", a.err
 	}

@@ -16,41 +16,41 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// Headers of the broker's.
+// Headers that Artemis interprets.
 const (
-	headerScheduled  = "AMQ_SCHEDULED_TIME" // ms since the epoch; of those there are, the one that delays
+	headerScheduled  = "AMQ_SCHEDULED_TIME" // Unix milliseconds; the only scheduling header that takes effect
 	headerPriority   = "priority"
 	headerPersistent = "persistent"
 	headerTimestamp  = "timestamp"
-	// headerOnce makes the broker drop a repeated dead letter. The broker confirms the repeat
+	// headerDuplicateID makes the broker drop a repeated dead letter. The broker confirms the repeat
 	// even if it has not enqueued the first one yet (see awaitDeadLetter). Retry copies do not
 	// use the header: the router drops their duplicates on delivery.
-	headerOnce = "_AMQ_DUPL_ID"
+	headerDuplicateID = "_AMQ_DUPL_ID"
 )
 
-// ofFrame are headers that STOMP or the broker gives a meaning of its own or has
-// every message have. A publisher's of that name, in any case of its letters, is
-// in remote.HeaderMore; the others of this kind are refused by protocol.CheckHeaders.
-var ofFrame = map[string]bool{
+// frameHeaders lists the headers that STOMP or the broker interprets or adds to every message. A
+// publisher's header with one of these names, in any case, is stored in remote.HeaderEncoded.
+// protocol.CheckHeaders rejects the other reserved names.
+var frameHeaders = map[string]bool{
 	"timestamp": true, "type": true, "correlation-id": true, "content-type": true, "host": true, "login": true, "passcode": true,
 	"version": true, "accept-version": true, "heart-beat": true, "server": true, "message": true,
 }
 
-// Bounds of a message's headers, in characters, which the broker stores in two
-// bytes each: all headers with a large body, and with any other.
+// Limits on the total length of a message's headers, in characters, which the broker stores as two
+// bytes each. maxLargeChars applies to bodies above largeBody.
 const (
 	largeBody     = 90 << 10
 	maxLargeChars = 45 << 10
 	maxChars      = 160 << 10
 )
 
-// encode is the frame of a message as the broker keeps it.
-func encode(b *Broker, w *remote.Writing) (*frame.Frame, error) {
+// encode returns the SEND frame for a message.
+func encode(b *Broker, w *remote.Outgoing) (*frame.Frame, error) {
 	f := frame.New(frame.SEND)
-	if err := address(b, w, f); err != nil {
+	if err := addRoutingHeaders(b, w, f); err != nil {
 		return nil, err
 	}
-	if err := describe(w, f); err != nil {
+	if err := addMessageHeaders(w, f); err != nil {
 		return nil, err
 	}
 	f.Header.Add(frame.ContentLength, strconv.Itoa(len(w.Message.Body)))
@@ -58,8 +58,8 @@ func encode(b *Broker, w *remote.Writing) (*frame.Frame, error) {
 	return f, nil
 }
 
-// address says where a message goes, and when.
-func address(b *Broker, w *remote.Writing, f *frame.Frame) error {
+// addRoutingHeaders sets a frame's destination, priority and delivery time.
+func addRoutingHeaders(b *Broker, w *remote.Outgoing, f *frame.Frame) error {
 	to, kind, err := destinationOf(b, w)
 	if err != nil {
 		return err
@@ -68,130 +68,128 @@ func address(b *Broker, w *remote.Writing, f *frame.Frame) error {
 	f.Header.Add(destinationType, kind)
 	f.Header.Add(headerPersistent, "true")
 	f.Header.Add(headerPriority, strconv.Itoa(priority(w)))
-	if w.Kind == remote.Dead {
-		f.Header.Add(headerOnce, fmt.Sprintf("%s/%d/%d", w.Message.ID, w.Meta.Generation, w.Copy))
+	if w.Kind == remote.KindDeadLetter {
+		f.Header.Add(headerDuplicateID, fmt.Sprintf("%s/%d/%d", w.Message.ID, w.Meta.Generation, w.Copy))
 	}
-	if w.Kind == remote.Waiting && w.Meta.Due > time.Now().UnixNano() {
+	if w.Kind == remote.KindRetry && w.Meta.Due > time.Now().UnixNano() {
 		ms := (w.Meta.Due + int64(time.Millisecond) - 1) / int64(time.Millisecond)
 		f.Header.Add(headerScheduled, strconv.FormatInt(ms, 10))
 	}
 	return nil
 }
 
-func destinationOf(b *Broker, w *remote.Writing) (to, kind string, err error) {
-	s, _ := w.Spot.(*spot)
+func destinationOf(b *Broker, w *remote.Outgoing) (to, kind string, err error) {
+	s, _ := w.Target.(*queueHandle)
 	switch {
 	case s == nil:
 		to, _, err = b.topicOf(w.Topic)
 		return to, multicast, err
-	case w.Kind == remote.Dead:
+	case w.Kind == remote.KindDeadLetter:
 		return s.dead, anycast, nil
 	}
 	return s.queue, anycast, nil
 }
 
-// priority is a message's on the broker. In a queue without priorities all have
-// the same, lest they pass each other.
-func priority(w *remote.Writing) int {
-	if w.Made.MaxPriority == 0 || w.Kind == remote.Dead {
+// priority returns a message's priority on the broker. In a queue without priorities it is
+// constant, so that messages keep their order.
+func priority(w *remote.Outgoing) int {
+	if w.Spec.MaxPriority == 0 || w.Kind == remote.KindDeadLetter {
 		return ordinaryPriority
 	}
-	return int(min(w.Message.Priority, w.Made.MaxPriority, highestPriority))
+	return int(min(w.Message.Priority, w.Spec.MaxPriority, highestPriority))
 }
 
-// describe adds a message's headers.
-func describe(w *remote.Writing, f *frame.Frame) error {
+// addMessageHeaders adds the publisher's and the mesh's headers to a frame.
+func addMessageHeaders(w *remote.Outgoing, f *frame.Frame) error {
 	size := 0
 	put := func(name, value string) {
 		f.Header.Add(name, value)
 		size += len(name) + len(value)
 	}
-	h := remote.Texts{Put: put, Carries: carries}
+	h := remote.StringHeaders{Put: put, IsSafe: isSafeHeader}
 	for name, values := range w.Message.Headers {
 		if strings.EqualFold(name, frame.ContentType) {
-			f.Header.Add(frame.ContentType, strings.ToValidUTF8(values[0], "?")) // for programs that read the queue themselves
+			f.Header.Add(frame.ContentType, strings.ToValidUTF8(values[0], "?")) // for programs that consume the queue directly
 		}
 		h.Add(name, values[0])
 	}
-	h.Mesh(w)
-	if err := h.End(); err != nil {
+	h.AddMeshHeaders(w)
+	if err := h.Finish(); err != nil {
 		return err
 	}
-	most := maxChars
+	limit := maxChars
 	if len(w.Message.Body) > largeBody {
-		most = maxLargeChars
+		limit = maxLargeChars
 	}
-	if size > most {
-		return protocol.Errorf(protocol.CodeLimitExceeded, "headers of %d bytes with a payload of %d are more than Artemis takes", size, len(w.Message.Body))
+	if size > limit {
+		return protocol.Errorf(protocol.CodeLimitExceeded, "headers of %d bytes with a payload of %d bytes exceed Artemis's limit", size, len(w.Message.Body))
 	}
 	return nil
 }
 
-// carries says whether a header arrives as it is.
-func carries(name, value string) bool {
-	return !ofFrame[strings.ToLower(name)] && utf8.ValidString(value) && strings.TrimSpace(value) == value && !strings.ContainsRune(value, 0)
+// isSafeHeader reports whether the broker transmits a header unchanged.
+func isSafeHeader(name, value string) bool {
+	return !frameHeaders[strings.ToLower(name)] && utf8.ValidString(value) && strings.TrimSpace(value) == value && !strings.ContainsRune(value, 0)
 }
 
-// decode reads a message of the broker's. Of a stranger's what a header of a message
-// may not be is left out. It is acknowledged by its message-id, which the broker
-// repeats as ack: behind all headers, so that the first of that name may be a
-// stranger's.
+// decode converts a MESSAGE frame. Invalid headers of an external message are dropped. The tag is
+// the message-id. The broker repeats that value in the ack header, but only after all other
+// headers, so an external producer could shadow it.
 func decode(f *frame.Frame) remote.Delivery {
-	d := remote.Delivery{Message: &broker.Message{Body: f.Body}, Tag: f.Header.Get(frame.MessageId), Place: placeOf(f)}
-	d.Again = f.Header.Get("redelivered") == "true"
-	if all := headersOf(f); !d.Read(all) {
-		stranger(f, all, d.Message)
+	d := remote.Delivery{Message: &broker.Message{Body: f.Body}, Tag: f.Header.Get(frame.MessageId), BrokerID: brokerID(f)}
+	d.Redelivered = f.Header.Get("redelivered") == "true"
+	if all := headersOf(f); !d.DecodeHeaders(all) {
+		decodeExternal(f, all, d.Message)
 	}
 	return d
 }
 
-// placeOf is the broker's own number of a message, behind that of the
-// subscription.
-func placeOf(f *frame.Frame) string { return numberOf(f.Header.Get(frame.MessageId)) }
+// brokerID returns the broker's number for a message, without the subscription prefix.
+func brokerID(f *frame.Frame) string { return messageNumber(f.Header.Get(frame.MessageId)) }
 
-// numberOf is that of the id of a message.
-func numberOf(id string) string {
+// messageNumber strips the subscription prefix from a message-id.
+func messageNumber(id string) string {
 	if _, own, found := strings.Cut(id, ","); found {
 		return own
 	}
 	return id
 }
 
-// headersOf are those of a frame that are not its own. Of those of one name the first
-// counts: it is the broker's.
+// headersOf returns a frame's headers, excluding frameHeaders. If a name repeats, the first value
+// is used, because it is the broker's.
 func headersOf(f *frame.Frame) map[string]string {
 	all := make(map[string]string, f.Header.Len())
 	for i := range f.Header.Len() {
 		name, value := f.Header.GetAt(i)
-		if _, has := all[name]; !has && !ofFrame[strings.ToLower(name)] {
+		if _, has := all[name]; !has && !frameHeaders[strings.ToLower(name)] {
 			all[name] = value
 		}
 	}
 	return all
 }
 
-// stranger reads what a program sent that knows the broker and not the mesh.
-func stranger(f *frame.Frame, all map[string]string, m *broker.Message) {
-	m.ID = strangersID(f)
+// decodeExternal fills in m from a message written by an external producer.
+func decodeExternal(f *frame.Frame, all map[string]string, m *broker.Message) {
+	m.ID = externalID(f)
 	m.PublishedAt = time.Now().UnixNano()
 	if ms, err := strconv.ParseInt(f.Header.Get(headerTimestamp), 10, 64); err == nil && ms > 0 {
 		m.PublishedAt = ms * int64(time.Millisecond)
 	}
-	if n := remote.Number(all[headerPriority]); n != ordinaryPriority && n <= highestPriority {
+	if n := remote.ParseCount(all[headerPriority]); n != ordinaryPriority && n <= highestPriority {
 		m.Priority = uint8(n)
 	}
-	m.Headers = remote.Publishers(all, false)
+	m.Headers = remote.PublisherHeaders(all, false)
 	for from, to := range map[string]string{frame.ContentType: "Content-Type", "correlation-id": protocol.HeaderCorrelation} {
-		if value := f.Header.Get(from); value != "" && m.Headers[to] == nil && remote.IsCarried(to, value) {
+		if value := f.Header.Get(from); value != "" && m.Headers[to] == nil && remote.IsValidHeader(to, value) {
 			remote.AddHeader(m, to, value)
 		}
 	}
-	protocol.CleanTrace(m.Headers)
+	protocol.SanitizeTrace(m.Headers)
 }
 
-// strangersID names a message whose publisher did not: by the broker's number, of
-// which it has given no other message of this queue, and by when it came.
-func strangersID(f *frame.Frame) protocol.MessageID {
-	text := fmt.Appendf(nil, "%s\x00%s\x00%s\x00", placeOf(f), f.Header.Get(headerTimestamp), f.Header.Get(frame.Destination))
-	return remote.StrangersID(append(text, f.Body...))
+// externalID derives an external message's ID from its broker number, which is unique within the
+// queue, and its timestamp, destination and body.
+func externalID(f *frame.Frame) protocol.MessageID {
+	text := fmt.Appendf(nil, "%s\x00%s\x00%s\x00", brokerID(f), f.Header.Get(headerTimestamp), f.Header.Get(frame.Destination))
+	return remote.ExternalID(append(text, f.Body...))
 }

@@ -13,20 +13,19 @@ import (
 	"github.com/go-stomp/stomp/v3/frame"
 )
 
-// reader reads the broker's frames. The library's gives up the connection for a
-// frame that it does not like. The broker, though, lets a stranger's message have
-// headers of any name, the empty one and those of the frame itself among them, and
-// would deliver it again on the next connection, for ever.
+// reader is a lenient STOMP frame reader. The library's reader drops the connection on a malformed
+// frame. Artemis lets external messages have any header name, including empty and reserved ones,
+// and would redeliver such a message on every new connection.
 type reader struct {
 	in      *bufio.Reader
-	headers []string // names and values of the frame that is being read
+	headers []string // names and values of the current frame
 }
 
 func newReader(in io.Reader) *reader { return &reader{in: bufio.NewReaderSize(in, 64<<10)} }
 
-var errNoFrame = errors.New("what the broker says is not STOMP")
+var errNoFrame = errors.New("the broker sent an invalid STOMP frame")
 
-// Read is the next frame, nil for a heart-beat. A header without a name is left out.
+// Read returns the next frame, or nil for a heartbeat. Headers with an empty name are skipped.
 func (r *reader) Read() (*frame.Frame, error) {
 	command, err := r.line()
 	if err != nil || command == "" {
@@ -51,7 +50,7 @@ func (r *reader) Read() (*frame.Frame, error) {
 		if !found {
 			return nil, errNoFrame
 		}
-		length.see(name, value)
+		length.observe(name, value)
 		if name != "" {
 			r.headers = append(r.headers, unescape(name), unescape(value))
 		}
@@ -69,7 +68,7 @@ func (r *reader) line() (string, error) {
 	return strings.TrimSuffix(line[:len(line)-1], "\r"), nil
 }
 
-// body reads what follows the headers, and the NUL after it.
+// body reads a frame's body and its terminating NUL.
 func (r *reader) body(length *bodyLength) ([]byte, error) {
 	if !length.isKnown() {
 		body, err := r.in.ReadBytes(0)
@@ -80,7 +79,7 @@ func (r *reader) body(length *bodyLength) ([]byte, error) {
 	}
 	n, err := strconv.Atoi(length.text)
 	if err != nil || n < 0 {
-		return nil, fmt.Errorf("%w: a body of %q bytes", errNoFrame, length.text)
+		return nil, fmt.Errorf("%w: invalid content-length %q", errNoFrame, length.text)
 	}
 	body := make([]byte, n+1)
 	if _, err := io.ReadFull(r.in, body); err != nil {
@@ -92,17 +91,17 @@ func (r *reader) body(length *bodyLength) ([]byte, error) {
 	return body[:n:n], nil
 }
 
-// bodyLength is what a frame says of its body. A header of that name may be a
-// stranger's, of a message without a body, for which the broker adds none. Its own
-// it writes before the message's id, or behind all others.
+// bodyLength determines a frame's real content-length. The broker adds none to a message without a
+// body, so the header may come from an external producer. The broker writes its own either before
+// message-id or as the last header.
 type bodyLength struct {
 	text     string
-	last     bool // it was the last header so far
+	last     bool // content-length was the last header so far
 	hasID    bool
 	beforeID bool
 }
 
-func (l *bodyLength) see(name, value string) {
+func (l *bodyLength) observe(name, value string) {
 	l.last = false
 	switch name {
 	case frame.MessageId:

@@ -14,141 +14,142 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// The broker delivers by bytes: as long as fewer than the window of a
-// subscription are unsettled. How many messages that is nobody knows beforehand,
-// so a session begins with a guess and subscribes once more when it was too low;
-// what comes too much waits here unsettled. A queue in order has one
-// subscription, as the broker gives it to one only.
+// Artemis limits a subscription's unsettled deliveries in bytes, not messages. A session therefore
+// starts with an estimate and adds subscriptions if that was too low. Excess messages wait
+// unsettled in the session. A FIFO queue has a single subscription, because the broker delivers it
+// to only one.
 const (
-	guessBytes = 2 << 10 // of a message
-	leastBytes = 64 << 10
-	mostBytes  = 1 << 20 // of the first guess
-	orderBytes = 8 << 20
+	estimatedMessageBytes = 2 << 10
+	minWindowBytes        = 64 << 10
+	maxWindowBytes        = 1 << 20 // limit of the initial estimate
+	fifoWindowBytes       = 8 << 20
 )
 
-// session is the life of the subscriptions to a queue on one connection. Nothing
-// is settled after it: an acknowledgement of what the broker has back would cost
-// the connection.
+// session is the lifetime of a queue's subscriptions on one connection. Nothing is settled after it
+// ends, because acknowledging a requeued message would close the connection.
 type session struct {
-	c    *consumption
+	c    *consumer
 	conn *connection
 	fifo bool
-	idle chan struct{} // closed when nothing is wanted and nothing left
+	idle chan struct{} // closed when there is no demand and no message is in flight
 
-	leaving sync.WaitGroup // until the broker has back what is unsettled
+	background sync.WaitGroup // done once the broker has requeued the unsettled messages
 
-	mu     sync.Mutex
-	gone   bool
-	subs   []string
-	window int
-	credit int64             // bytes that all subscriptions ask for
-	size   int64             // of what is unsettled
-	here   map[string]*held  // by the broker's number
-	shelf  []string          // of these, those that nobody wants now
-	giving int               // of these, those that are being given to the lane
-	batch  []remote.Delivery // of these, those that wait for others
-	first  int               // how many are given together at the beginning
-	turns  uint64
-	nudge  chan struct{}
+	mu            sync.Mutex
+	closed        bool
+	subs          []string
+	window        int
+	credit        int64                    // total window of all subscriptions, in bytes
+	size          int64                    // unsettled bytes
+	deliveries    map[string]*heldDelivery // by broker message number
+	requeueBuffer []string                 // tags of the deliveries held until there is demand
+	dispatching   int                      // number of deliveries being passed to the shard
+	batch         []remote.Delivery        // deliveries waiting to be dispatched together
+	initialBatch  int                      // minimum size of the first batch
+	lastSeq       uint64
+	wake          chan struct{}
 
-	awaited map[string]*held // what the session before this one had, and has not come again
+	expected map[string]*heldDelivery // the previous session's deliveries that have not been redelivered
 }
 
-// held is a delivery that is not settled.
-type held struct {
+// heldDelivery is an unsettled delivery.
+type heldDelivery struct {
 	delivery remote.Delivery
 	size     int64
-	turn     uint64 // the how manieth it came
-	stranded bool   // the broker does not know of it
+	seq      uint64 // arrival order
+	stranded bool   // delivered from memory; the broker has not redelivered it
 }
 
 var (
-	_ remote.Session = (*session)(nil)
-	_ remote.Taker   = (*session)(nil)
+	_ remote.Session        = (*session)(nil)
+	_ remote.SessionControl = (*session)(nil)
 )
 
-func newSession(c *consumption, conn *connection, fifo bool) *session {
-	return &session{c: c, conn: conn, fifo: fifo, idle: make(chan struct{}), here: make(map[string]*held), nudge: make(chan struct{}, 1)}
+func newSession(c *consumer, conn *connection, fifo bool) *session {
+	return &session{c: c, conn: conn, fifo: fifo, idle: make(chan struct{}), deliveries: make(map[string]*heldDelivery), wake: make(chan struct{}, 1)}
 }
 
-// run returns when the session has ended: with nil if nothing is wanted.
+// run blocks until the session ends. It returns nil if the session ended for lack of demand.
 func (x *session) run(ctx context.Context) error {
-	together := time.NewTimer(firstWait)
-	defer together.Stop()
+	batchTimer := time.NewTimer(initialBatchWait)
+	defer batchTimer.Stop()
 	for {
 		select {
-		case <-together.C:
+		case <-batchTimer.C:
 			x.mu.Lock()
-			x.first = 0
-			x.give(x.together())
+			x.initialBatch = 0
+			x.dispatchAndUnlock(x.takeBatchLocked())
 		case <-x.conn.done:
 			return x.conn.ended()
 		case <-x.idle:
 			return nil
-		case <-x.nudge:
-			remote.Sleep(ctx, shelved)
-			x.Want(x.c.Window())
+		case <-x.wake:
+			remote.Sleep(ctx, requeueDelay)
+			x.SetPrefetch(x.c.Window())
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-// shelved is how long a message is away that was given back while others are
-// wanted.
-const shelved = 20 * time.Millisecond
+// requeueDelay is the pause before a requeued message is dispatched again.
+const requeueDelay = 20 * time.Millisecond
 
-// firstWait is how long the first messages of a queue with priorities wait for each
-// other, so that the lane sees them in order.
-const firstWait = 500 * time.Millisecond
+// initialBatchWait limits the wait for the first messages of a priority queue, which are dispatched
+// together so that the shard can sort them.
+const initialBatchWait = 500 * time.Millisecond
 
-// put has a delivery be given once it is its turn, and something is wanted. mu is held.
-func (x *session) put(d remote.Delivery) {
+// enqueueLocked adds a delivery to the next batch, or to the requeue buffer if there is no demand.
+// x.mu must be held.
+func (x *session) enqueueLocked(d remote.Delivery) {
 	if x.window == 0 {
-		x.shelf = append(x.shelf, d.Tag)
+		x.requeueBuffer = append(x.requeueBuffer, d.Tag)
 		return
 	}
 	x.batch = append(x.batch, d)
 }
 
-// together are what was put, unless it waits for others: at the beginning until all are
-// here that can be, and in order for what was delivered before. mu is held.
-func (x *session) together() []remote.Delivery {
-	if len(x.batch) < x.first || x.fifo && len(x.awaited) > 0 {
+// takeBatchLocked removes and returns the batch. It returns nil while the initial batch is
+// incomplete or a FIFO queue is waiting for earlier deliveries. x.mu must be held.
+func (x *session) takeBatchLocked() []remote.Delivery {
+	if len(x.batch) < x.initialBatch || x.fifo && len(x.expected) > 0 {
 		return nil
 	}
 	all := x.batch
-	x.first, x.batch = 0, nil
+	x.initialBatch, x.batch = 0, nil
 	if x.fifo && len(all) > 1 {
-		slices.SortFunc(all, func(a, b remote.Delivery) int { return byTurn(x.here[numberOf(a.Tag)], x.here[numberOf(b.Tag)]) })
+		slices.SortFunc(all, func(a, b remote.Delivery) int {
+			return bySeq(x.deliveries[messageNumber(a.Tag)], x.deliveries[messageNumber(b.Tag)])
+		})
 	}
 	return all
 }
 
-// Receive implements remote.Taker: what a divert leads here is the queue's own.
-func (x *session) Receive(string) {}
+// SetTopic implements remote.SessionControl. It does nothing, because diverts route topic messages
+// into the queue itself.
+func (x *session) SetTopic(string) {}
 
-// Want implements remote.Taker: it changes how many messages are wanted at once.
-func (x *session) Want(window int) {
+// SetPrefetch implements remote.SessionControl.
+func (x *session) SetPrefetch(window int) {
 	x.mu.Lock()
 	x.window = window
-	if !x.gone {
-		tags := x.shelf
+	if !x.closed {
+		tags := x.requeueBuffer
 		for _, d := range x.batch {
 			tags = append(tags, d.Tag)
 		}
-		x.shelf, x.batch = nil, nil
+		x.requeueBuffer, x.batch = nil, nil
 		for _, tag := range tags {
-			x.put(x.here[numberOf(tag)].delivery)
+			x.enqueueLocked(x.deliveries[messageNumber(tag)].delivery)
 		}
 	}
 	x.adjust()
-	x.give(x.together())
+	x.dispatchAndUnlock(x.takeBatchLocked())
 }
 
-// give gives deliveries to the lane. mu is held, and is not in the end.
-func (x *session) give(all []remote.Delivery) {
-	x.giving += len(all)
+// dispatchAndUnlock releases x.mu, which must be held, and passes deliveries to the shard.
+func (x *session) dispatchAndUnlock(all []remote.Delivery) {
+	x.dispatching += len(all)
 	x.mu.Unlock()
 	if len(all) == 0 {
 		return
@@ -156,117 +157,118 @@ func (x *session) give(all []remote.Delivery) {
 	x.c.sink.Arrived(x, all)
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.giving -= len(all)
+	x.dispatching -= len(all)
 }
 
-// hand says how many of the queue's messages the lane has, or had, and how many
-// are kept here.
-func (x *session) hand() (given, kept int64) {
+// counts returns the number of unsettled messages that were dispatched to the shard and the number
+// buffered in the session.
+func (x *session) counts() (dispatched, buffered int64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.gone {
+	if x.closed {
 		return 0, 0
 	}
-	kept = int64(len(x.shelf) + len(x.batch))
-	return int64(len(x.here)-x.giving) - kept, kept
+	buffered = int64(len(x.requeueBuffer) + len(x.batch))
+	return int64(len(x.deliveries)-x.dispatching) - buffered, buffered
 }
 
-// adjust has the broker deliver more, or ends the session. mu is held.
+// adjust adds a subscription if more messages are needed, or ends an idle session. x.mu must be
+// held.
 func (x *session) adjust() {
 	switch {
-	case x.gone:
+	case x.closed:
 	case x.window == 0:
-		if len(x.here) == len(x.shelf) {
-			x.end()
+		if len(x.deliveries) == len(x.requeueBuffer) {
+			x.closeLocked()
 			close(x.idle)
 		}
 	case x.credit == 0 && x.fifo:
-		x.subscribe(orderBytes)
+		x.subscribe(fifoWindowBytes)
 	case x.credit == 0:
-		x.subscribe(min(max(int64(x.window)*guessBytes, leastBytes), mostBytes))
-	case !x.fifo && len(x.here) < x.window && x.size*10 >= x.credit*9:
-		x.subscribe(max(x.credit, int64(x.window-len(x.here))*x.size/int64(len(x.here))))
+		x.subscribe(min(max(int64(x.window)*estimatedMessageBytes, minWindowBytes), maxWindowBytes))
+	case !x.fifo && len(x.deliveries) < x.window && x.size*10 >= x.credit*9:
+		x.subscribe(max(x.credit, int64(x.window-len(x.deliveries))*x.size/int64(len(x.deliveries))))
 	}
 }
 
 func (x *session) subscribe(bytes int64) {
-	id := x.conn.number()
+	id := x.conn.nextID()
 	x.subs = append(x.subs, id)
 	x.credit += bytes
-	x.conn.take(id, x.deliver)
-	x.conn.send(frame.New(frame.SUBSCRIBE, frame.Id, id, frame.Destination, x.c.spot.queue, "subscription-type", anycast,
+	x.conn.setHandler(id, x.deliver)
+	x.conn.send(frame.New(frame.SUBSCRIBE, frame.Id, id, frame.Destination, x.c.handle.queue, "subscription-type", anycast,
 		frame.Ack, "client-individual", "consumer-window-size", strconv.FormatInt(bytes, 10), headerTimestamp, time.Now().UTC().Format(remote.TimeLayout)), nil)
 }
 
-// end gives back what is unsettled. mu is held.
-func (x *session) end() {
-	x.gone = true
-	for _, id := range slices.Backward(x.subs) { // the oldest are first again
-		x.conn.take(id, nil)
-		x.leaving.Add(1)
-		left := x.c.side.b.leaving.begin(x.c.spot.address)
+// closeLocked unsubscribes, which requeues the unsettled messages. x.mu must be held.
+func (x *session) closeLocked() {
+	x.closed = true
+	for _, id := range slices.Backward(x.subs) { // reverse order puts the oldest messages first again
+		x.conn.setHandler(id, nil)
+		x.background.Add(1)
+		left := x.c.shard.b.closing.begin(x.c.handle.address)
 		x.conn.send(frame.New(frame.UNSUBSCRIBE, frame.Id, id), func(error) {
 			left()
-			x.leaving.Done()
+			x.background.Done()
 		})
 	}
 }
 
-// leave is end, if it has not ended.
-func (x *session) leave() {
+// close ends the session if it is still open.
+func (x *session) close() {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if !x.gone {
-		x.end()
+	if !x.closed {
+		x.closeLocked()
 	}
 }
 
-// deliver takes what a subscription delivers.
+// deliver handles a MESSAGE frame.
 func (x *session) deliver(f *frame.Frame) {
 	d := decode(f)
 	x.mu.Lock()
 	switch {
-	case x.gone:
+	case x.closed:
 		x.mu.Unlock()
 		return
-	case d.Own && x.c.side.b.ghosts.take(x.c.spot.address, d.Place, d.Message.ID):
+	case d.Own && x.c.shard.b.settledStranded.take(x.c.handle.address, d.BrokerID, d.Message.ID):
 		x.conn.send(frame.New(frame.ACK, frame.Id, d.Tag), nil)
 		x.mu.Unlock()
 		return
 	}
-	x.hold(&held{delivery: d, size: sizeOf(f)})
-	x.put(d)
+	x.trackLocked(&heldDelivery{delivery: d, size: sizeOf(f)})
+	x.enqueueLocked(d)
 	x.adjust()
-	x.give(x.together())
+	x.dispatchAndUnlock(x.takeBatchLocked())
 }
 
-// hold keeps a delivery until it is settled. One of a message that is here already
-// stands instead of the earlier, which the broker has back. mu is held.
-func (x *session) hold(h *held) {
-	number := numberOf(h.delivery.Tag)
-	if before := x.here[number]; before != nil {
+// trackLocked holds a delivery until it is settled. A redelivery replaces the earlier delivery of
+// the same message, which the broker has requeued. x.mu must be held.
+func (x *session) trackLocked(h *heldDelivery) {
+	number := messageNumber(h.delivery.Tag)
+	if before := x.deliveries[number]; before != nil {
 		x.size -= before.size
-		x.shelf = slices.DeleteFunc(x.shelf, func(tag string) bool { return tag == before.delivery.Tag })
+		x.requeueBuffer = slices.DeleteFunc(x.requeueBuffer, func(tag string) bool { return tag == before.delivery.Tag })
 	}
-	x.turns++
-	h.turn = x.turns
-	if before := x.awaited[number]; before != nil {
-		h.turn = before.turn
-		delete(x.awaited, number)
+	x.lastSeq++
+	h.seq = x.lastSeq
+	if before := x.expected[number]; before != nil {
+		h.seq = before.seq
+		delete(x.expected, number)
 	}
-	x.here[number] = h
+	x.deliveries[number] = h
 	x.size += h.size
 }
 
-// holds is the delivery of a tag that is here; nil: it is not. mu is held.
-func (x *session) holds(tag string) *held {
-	if h := x.here[numberOf(tag)]; h != nil && h.delivery.Tag == tag {
+// lookupLocked returns the held delivery with the given tag, or nil. x.mu must be held.
+func (x *session) lookupLocked(tag string) *heldDelivery {
+	if h := x.deliveries[messageNumber(tag)]; h != nil && h.delivery.Tag == tag {
 		return h
 	}
 	return nil
 }
 
-// sizeOf is about what the broker counts for a message.
+// sizeOf estimates the bytes that a message uses of the consumer window.
 func sizeOf(f *frame.Frame) int64 {
 	n := len(f.Body) + len(f.Command) + 2
 	for i := range f.Header.Len() {
@@ -276,23 +278,23 @@ func sizeOf(f *frame.Frame) int64 {
 	return int64(n)
 }
 
-// Gone implements remote.Session.
-func (x *session) Gone() bool {
+// Closed implements remote.Session.
+func (x *session) Closed() bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.gone || x.conn.ended() != nil
+	return x.closed || x.conn.ended() != nil
 }
 
 // Settle implements remote.Session.
 func (x *session) Settle(tag string, done func(taken bool)) {
 	x.mu.Lock()
-	h := x.holds(tag)
-	taken := h != nil && !x.gone && x.conn.ended() == nil
+	h := x.lookupLocked(tag)
+	taken := h != nil && !x.closed && x.conn.ended() == nil
 	if taken {
-		delete(x.here, numberOf(tag))
+		delete(x.deliveries, messageNumber(tag))
 		x.size -= h.size
 		if h.stranded {
-			x.c.side.b.ghosts.add(x.c.spot.address, numberOf(tag), h.delivery.Message.ID)
+			x.c.shard.b.settledStranded.add(x.c.handle.address, messageNumber(tag), h.delivery.Message.ID)
 		} else {
 			x.conn.send(frame.New(frame.ACK, frame.Id, tag), nil)
 		}
@@ -304,18 +306,18 @@ func (x *session) Settle(tag string, done func(taken bool)) {
 	}
 }
 
-// GiveBack implements remote.Session. There is no way to return one message: it
-// stays here until others are wanted, or goes back with the session.
-func (x *session) GiveBack(tag string) {
+// Requeue implements remote.Session. Artemis cannot requeue a single message, so the message is
+// buffered until there is demand or the session ends.
+func (x *session) Requeue(tag string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.holds(tag) == nil {
+	if x.lookupLocked(tag) == nil {
 		return
 	}
-	x.shelf = append(x.shelf, tag)
+	x.requeueBuffer = append(x.requeueBuffer, tag)
 	x.adjust()
 	select {
-	case x.nudge <- struct{}{}:
+	case x.wake <- struct{}{}:
 	default:
 	}
 }

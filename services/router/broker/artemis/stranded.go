@@ -16,120 +16,120 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// A message is stranded when the broker leaves it with a consumer that is gone, as it
-// may if the connection is lost in the very moment of the delivery: the message counts as
-// delivered and comes to nobody before the broker is started again. The next session of
-// its queue knows what the one before it had, and gives from memory what has not come
-// again.
+// A message is stranded when the broker leaves it assigned to a disconnected consumer, which can
+// happen if the connection drops during the delivery. The message counts as delivered and is not
+// redelivered until the broker restarts. Each session therefore inherits the previous session's
+// deliveries and dispatches from memory those that the broker does not redeliver.
 
 const (
-	// strandedAfter is how long what the session before had may take to come again, before
-	// it is looked for where it is. What was stranded before is looked for sooner.
-	strandedAfter = 3 * time.Second
-	strandedSoon  = 300 * time.Millisecond
-	strandedMost  = time.Minute // between two looks
-	strandedOnce  = 100         // are looked for together
+	// strandedAfter is how long to wait for a redelivery before locating the message.
+	// strandedRecheck applies to messages that were already stranded.
+	strandedAfter       = 3 * time.Second
+	strandedRecheck     = 300 * time.Millisecond
+	maxStrandedInterval = time.Minute
+	strandedBatchSize   = 100 // messages located per check
 )
 
-// unsettled are what a session leaves, in order: all that it had, if its connection was
-// lost, or what the broker does not have back either.
-func (x *session) unsettled(lost bool) []*held {
+// unsettled returns the deliveries that the next session should expect, in order. These are all
+// deliveries if the connection was lost, and otherwise only the stranded and still expected ones.
+func (x *session) unsettled(lost bool) []*heldDelivery {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	left := slices.Collect(maps.Values(x.awaited))
-	for _, h := range x.here {
+	left := slices.Collect(maps.Values(x.expected))
+	for _, h := range x.deliveries {
 		if (lost || h.stranded) && h.delivery.Own {
 			left = append(left, h)
 		}
 	}
-	slices.SortFunc(left, byTurn)
+	slices.SortFunc(left, bySeq)
 	return left
 }
 
-func byTurn(a, b *held) int { return cmp.Compare(a.turn, b.turn) }
+func bySeq(a, b *heldDelivery) int { return cmp.Compare(a.seq, b.seq) }
 
-// expect has the session await what the one before it has left.
-func (x *session) expect(left []*held) {
-	x.awaited = make(map[string]*held, len(left))
+// expect records the deliveries left over from the previous session.
+func (x *session) expect(left []*heldDelivery) {
+	x.expected = make(map[string]*heldDelivery, len(left))
 	for _, h := range left {
-		x.turns++
-		x.awaited[numberOf(h.delivery.Tag)] = &held{delivery: h.delivery, turn: x.turns, stranded: h.stranded}
+		x.lastSeq++
+		x.expected[messageNumber(h.delivery.Tag)] = &heldDelivery{delivery: h.delivery, seq: x.lastSeq, stranded: h.stranded}
 	}
 }
 
-// seek looks for what is awaited until all has come or is known not to.
-func (x *session) seek(ctx context.Context) {
-	var before []*held
+// recoverStranded checks the expected messages until each has arrived, is known to be removed, or
+// has been delivered from memory.
+func (x *session) recoverStranded(ctx context.Context) {
+	var before []*heldDelivery
 	twice := false
-	for wait := strandedSoon; remote.Sleep(ctx, wait); wait = min(max(strandedAfter, 2*wait), strandedMost) {
+	for wait := strandedRecheck; remote.Sleep(ctx, wait); wait = min(max(strandedAfter, 2*wait), maxStrandedInterval) {
 		missing := x.missing()
 		if len(missing) == 0 {
 			return
 		}
-		fresh := slices.ContainsFunc(missing, func(h *held) bool { return !h.stranded })
+		fresh := slices.ContainsFunc(missing, func(h *heldDelivery) bool { return !h.stranded })
 		if fresh && !slices.Equal(before, missing) {
 			before, twice, wait = missing, false, 0
 			continue
 		}
-		found, err := x.whereabouts(ctx, missing)
+		found, err := x.locate(ctx, missing)
 		switch {
-		case fresh && found == stranded && !twice: // the broker may be about to have it again
+		case fresh && found == locationStranded && !twice: // check again, because the broker may be about to requeue them
 			twice, wait = true, 0
 		case err != nil:
-			x.c.side.b.log.Debug("it could not be looked for what was delivered before the connection was lost", "queue", x.c.spot.address, "error", err)
-		case found == gone:
-			x.forgo(missing)
-		case found == stranded:
+			x.c.shard.b.log.Debug("failed to locate messages delivered before the connection was lost", "queue", x.c.handle.address, "error", err)
+		case found == locationRemoved:
+			x.stopExpecting(missing)
+		case found == locationStranded:
 			if fresh {
-				x.c.side.b.log.Warn("the broker keeps messages with a consumer that is gone; they are handled from memory", "queue", x.c.spot.address, "messages", len(missing))
+				x.c.shard.b.log.Warn("messages are stranded on a disconnected consumer; delivering them from memory", "queue", x.c.handle.address, "messages", len(missing))
 			}
-			x.supply(missing)
+			x.deliverFromMemory(missing)
 		}
 	}
 }
 
-func (x *session) missing() []*held {
+func (x *session) missing() []*heldDelivery {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	all := slices.SortedFunc(maps.Values(x.awaited), byTurn)
-	return all[:min(len(all), strandedOnce)]
+	all := slices.SortedFunc(maps.Values(x.expected), bySeq)
+	return all[:min(len(all), strandedBatchSize)]
 }
 
-type whereabouts int
+type location int
 
 const (
-	coming   whereabouts = iota // they, or some, may be in the queue, or with another's consumer
-	gone                        // they were removed, or settled after all
-	stranded                    // they count as delivered, and nobody has them
+	locationUnknown  location = iota // some may be in the queue or with another consumer
+	locationRemoved                  // deleted, or acknowledged after all
+	locationStranded                 // counted as delivered, but no consumer has them
 )
 
-// whereabouts of messages that were delivered before and have not come again.
-func (x *session) whereabouts(ctx context.Context, missing []*held) (whereabouts, error) {
-	b, address := x.c.side.b, x.c.spot.address
-	n, err := b.numbers(ctx, []request{settled(address)},
+// locate determines the location of messages that have not been redelivered.
+func (x *session) locate(ctx context.Context, missing []*heldDelivery) (location, error) {
+	b, address := x.c.shard.b, x.c.handle.address
+	n, err := b.numbers(ctx, []request{barrierRequest(address)},
 		request{resource: onQueue(address), operation: "countMessages", arguments: []any{withIDs(missing)}},
 		request{resource: onQueue(address), attribute: deliveringCount},
 		request{resource: onQueue(address), attribute: consumerCount},
 	)
 	if err != nil {
-		return coming, err
+		return locationUnknown, err
 	}
 	waiting, delivered, consumers := n[0], n[1], n[2]
-	known, subscriptions := x.knows()
-	nobodys := delivered - known
+	known, subscriptions := x.accounted()
+	orphaned := delivered - known
 	switch {
 	case waiting > 0 || consumers != subscriptions:
-		return coming, nil
-	case nobodys >= int64(len(missing)):
-		return stranded, nil
-	case nobodys <= 0:
-		return gone, nil
+		return locationUnknown, nil
+	case orphaned >= int64(len(missing)):
+		return locationStranded, nil
+	case orphaned <= 0:
+		return locationRemoved, nil
 	}
-	return coming, nil
+	return locationUnknown, nil
 }
 
-// withIDs is a filter for messages of the mesh's own.
-func withIDs(all []*held) string {
+// withIDs returns a selector for the given messages, which must have been written by the mesh.
+func withIDs(all []*heldDelivery) string {
 	ids := make([]string, len(all))
 	for i, h := range all {
 		ids[i] = "'" + h.delivery.Message.ID.String() + "'"
@@ -137,49 +137,49 @@ func withIDs(all []*held) string {
 	return "hyphenated_props:" + protocol.HeaderMessageID + " IN (" + strings.Join(ids, ",") + ")"
 }
 
-// knows is of how many messages that the broker counts as delivered it is known where
-// they are, and how many subscriptions the session has.
-func (x *session) knows() (messages, subscriptions int64) {
+// accounted returns how many of the broker's delivered messages the session can account for, and
+// its number of subscriptions.
+func (x *session) accounted() (messages, subscriptions int64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return int64(len(x.here)) + x.c.side.b.ghosts.count(x.c.spot.address), int64(len(x.subs))
+	return int64(len(x.deliveries)) + x.c.shard.b.settledStranded.count(x.c.handle.address), int64(len(x.subs))
 }
 
-// forgo awaits messages no longer.
-func (x *session) forgo(all []*held) {
+// stopExpecting removes messages from the expected set.
+func (x *session) stopExpecting(all []*heldDelivery) {
 	x.mu.Lock()
 	for _, h := range all {
-		if number := numberOf(h.delivery.Tag); x.awaited[number] == h {
-			delete(x.awaited, number)
+		if number := messageNumber(h.delivery.Tag); x.expected[number] == h {
+			delete(x.expected, number)
 		}
 	}
-	x.give(x.together())
+	x.dispatchAndUnlock(x.takeBatchLocked())
 }
 
-// supply gives from memory what the broker does not.
-func (x *session) supply(all []*held) {
+// deliverFromMemory dispatches stranded messages from the previous session's copies.
+func (x *session) deliverFromMemory(all []*heldDelivery) {
 	x.mu.Lock()
 	for _, h := range all {
-		number := numberOf(h.delivery.Tag)
-		if x.gone || x.awaited[number] != h {
+		number := messageNumber(h.delivery.Tag)
+		if x.closed || x.expected[number] != h {
 			continue
 		}
-		delete(x.awaited, number)
+		delete(x.expected, number)
 		h.stranded = true
-		x.here[number] = h
-		x.put(h.delivery)
+		x.deliveries[number] = h
+		x.enqueueLocked(h.delivery)
 	}
-	x.give(x.together())
+	x.dispatchAndUnlock(x.takeBatchLocked())
 }
 
-// ghosts are messages that are stranded and were settled: when the broker is started
-// again it delivers them once more.
-type ghosts struct {
+// settledStranded holds the stranded messages that were settled from memory. The broker redelivers
+// them after a restart.
+type settledStranded struct {
 	mu  sync.Mutex
-	all map[string]map[string]protocol.MessageID // by queue and the broker's number
+	all map[string]map[string]protocol.MessageID // by queue and broker message number
 }
 
-func (g *ghosts) add(queue, number string, id protocol.MessageID) {
+func (g *settledStranded) add(queue, number string, id protocol.MessageID) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.all == nil {
@@ -191,41 +191,42 @@ func (g *ghosts) add(queue, number string, id protocol.MessageID) {
 	g.all[queue][number] = id
 }
 
-// take says whether a message is one, which it is no longer.
-func (g *ghosts) take(queue, number string, id protocol.MessageID) bool {
+// take reports whether a message is in the set, and removes it.
+func (g *settledStranded) take(queue, number string, id protocol.MessageID) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	was, is := g.all[queue][number]
-	if is {
+	was, ok := g.all[queue][number]
+	if ok {
 		delete(g.all[queue], number)
 	}
-	return is && was == id
+	return ok && was == id
 }
 
-func (g *ghosts) count(queue string) int64 {
+func (g *settledStranded) count(queue string) int64 {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return int64(len(g.all[queue]))
 }
 
-// forget is for a queue that is gone.
-func (g *ghosts) forget(queue string) {
+// deleteQueue removes the state of a deleted queue.
+func (g *settledStranded) deleteQueue(queue string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	delete(g.all, queue)
 }
 
-// sight is what is seen of a queue in which nothing happens.
-type sight struct {
-	session *session
-	turns   uint64
-	nobodys int64 // messages that count as delivered, and nobody has them
+// strandedSample is a snapshot of a queue. Two equal samples show that the queue was idle between
+// them.
+type strandedSample struct {
+	session  *session
+	seq      uint64
+	orphaned int64 // messages counted as delivered that no consumer has
 }
 
-// tellStranded tells of messages that are stranded and that nobody can give from memory:
-// the router that had them is gone, or they are a stranger's. What is seen now is
-// compared with what was seen before.
-func (b *Broker) tellStranded(ctx context.Context, queues []string, seen map[string]sight) error {
+// reportStranded warns about stranded messages that cannot be delivered from memory, because they
+// are external or their router has stopped. It warns only if the current sample equals the previous
+// one in samples.
+func (b *Broker) reportStranded(ctx context.Context, queues []string, samples map[string]strandedSample) error {
 	requests := make([]request, 0, 2*len(queues))
 	for _, q := range queues {
 		requests = append(requests, request{resource: onQueue(q), attribute: deliveringCount}, request{resource: onQueue(q), attribute: consumerCount})
@@ -236,29 +237,29 @@ func (b *Broker) tellStranded(ctx context.Context, queues []string, seen map[str
 	}
 	for i, q := range queues {
 		delivered, consumers := n[2*i], n[2*i+1]
-		now, subscriptions := sight{nobodys: delivered - b.ghosts.count(q)}, int64(0)
-		if x := b.sessions.Of(q); x != nil {
-			now.session, now.turns = x, x.turn()
-			known, all := x.knows()
-			now.nobodys, subscriptions = delivered-known, all
+		now, subscriptions := strandedSample{orphaned: delivered - b.settledStranded.count(q)}, int64(0)
+		if x := b.sessions.Get(q); x != nil {
+			now.session, now.seq = x, x.currentSeq()
+			known, all := x.accounted()
+			now.orphaned, subscriptions = delivered-known, all
 		}
-		before := seen[q]
-		delete(seen, q)
-		if now.nobodys <= 0 || consumers != subscriptions {
-			b.Say(b.log, strandedIn+q)
+		before := samples[q]
+		delete(samples, q)
+		if now.orphaned <= 0 || consumers != subscriptions {
+			b.SetWarnings(b.log, strandedSourcePrefix+q)
 			continue
 		}
-		if seen[q] = now; now == before {
-			b.Say(b.log, strandedIn+q, fmt.Sprintf("in the queue %s the broker counts %d as delivered that nobody has, as it may when a connection is lost: start the broker again to have it delivered", q, now.nobodys))
+		if samples[q] = now; now == before {
+			b.SetWarnings(b.log, strandedSourcePrefix+q, fmt.Sprintf("queue %s has %d stranded messages that count as delivered but have no consumer, which can follow a lost connection; restart the broker to redeliver them", q, now.orphaned))
 		}
 	}
 	return nil
 }
 
-func (x *session) turn() uint64 {
+func (x *session) currentSeq() uint64 {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.turns
+	return x.lastSeq
 }
 
-const strandedIn = "stranded in "
+const strandedSourcePrefix = "stranded in "

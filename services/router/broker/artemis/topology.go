@@ -14,30 +14,29 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// Kinds of destinations, and the header that says which is meant.
+// Routing types, and the header that selects one.
 const (
 	anycast         = "ANYCAST"
 	multicast       = "MULTICAST"
 	destinationType = "destination-type"
 )
 
-// spot is a queue on the broker: how STOMP calls it, and what the broker itself
-// does.
-type spot struct {
+// queueHandle implements remote.Queue.
+type queueHandle struct {
 	b                   *Broker
-	queue, dead         string // destinations
-	address, deadletter string // of the same, on the broker
+	queue, dead         string // STOMP destinations of the queue and its DLQ
+	address, deadletter string // their addresses on the broker
 }
 
-var _ remote.Spot = (*spot)(nil)
+var _ remote.Queue = (*queueHandle)(nil)
 
-// spotOf is that of a queue with that ledger name.
-func (b *Broker) spotOf(queue string) (*spot, error) {
+// queueHandle returns the handle of the queue with the given ledger name.
+func (b *Broker) queueHandle(queue string) (*queueHandle, error) {
 	n, err := scope.Ledger{}.Parse(queue)
 	if err != nil {
 		return nil, err
 	}
-	s := &spot{b: b}
+	s := &queueHandle{b: b}
 	if s.queue, err = (scope.STOMP{}).Format(n); err != nil {
 		return nil, err
 	}
@@ -51,17 +50,17 @@ func (b *Broker) spotOf(queue string) (*spot, error) {
 	return s, err
 }
 
-// physical is what the broker calls a destination.
+// physical returns the broker's address for a STOMP destination.
 func (b *Broker) physical(destination string) (string, error) {
 	for prefix, off := range map[string]string{scope.QueuePrefix: b.queuePrefix, scope.TopicPrefix: b.topicPrefix} {
 		if strings.HasPrefix(destination, prefix) {
 			return strings.TrimPrefix(destination, off), nil
 		}
 	}
-	return "", protocol.Errorf(protocol.CodeInvalidName, "%s is neither a queue nor a topic of STOMP", destination)
+	return "", protocol.Errorf(protocol.CodeInvalidName, "%s is not a STOMP queue or topic destination", destination)
 }
 
-// topicOf is a topic's destination, and its address on the broker.
+// topicOf returns a topic's STOMP destination and its address on the broker.
 func (b *Broker) topicOf(topic string) (destination, address string, err error) {
 	if destination, err = (scope.STOMP{}).Format(scope.TopicName(topic)); err != nil {
 		return "", "", err
@@ -70,41 +69,42 @@ func (b *Broker) topicOf(topic string) (destination, address string, err error) 
 	return destination, address, err
 }
 
-// queueOf is a queue as it is created. What an address setting would have
-// otherwise is said. The operation takes it as a text.
-type queueOf map[string]any
+// queueConfig is the argument of createQueue. It sets every property that an address setting could
+// otherwise override.
+type queueConfig map[string]any
 
-// MarshalText makes that.
-func (q queueOf) MarshalText() ([]byte, error) { return json.Marshal(map[string]any(q)) }
+// MarshalText encodes the configuration as JSON, which createQueue expects as a string.
+func (q queueConfig) MarshalText() ([]byte, error) { return json.Marshal(map[string]any(q)) }
 
-// lasting is a queue that stays, passing one that goes with its connection.
-func lasting(name string, exclusive bool) queueOf {
-	q := passing(name, anycast)
+// durableQueue returns the configuration of a queue that outlives its consumers and broker
+// restarts.
+func durableQueue(name string, exclusive bool) queueConfig {
+	q := temporaryQueue(name, anycast)
 	q["durable"], q["auto-delete"], q["exclusive"] = true, false, exclusive
 	return q
 }
 
-func passing(name, routing string) queueOf {
-	return queueOf{
-		"name": name, itsAddress: name, "routing-type": routing, "durable": false, "auto-delete": true, "max-consumers": -1, "ring-size": -1,
+func temporaryQueue(name, routing string) queueConfig {
+	return queueConfig{
+		"name": name, addressAttribute: name, "routing-type": routing, "durable": false, "auto-delete": true, "max-consumers": -1, "ring-size": -1,
 		"last-value": false, "non-destructive": false, "purge-on-no-consumers": false, "consumers-before-dispatch": 0, "group-buckets": -1,
 	}
 }
 
-// Name implements remote.Spot.
-func (s *spot) Name() string { return s.queue }
+// Name implements remote.Queue.
+func (s *queueHandle) Name() string { return s.queue }
 
-// Establish implements remote.Spot.
-func (s *spot) Establish(ctx context.Context, made remote.Made, topic string) error {
-	if err := s.create(ctx, s.address, made.FIFO); err != nil || topic == "" {
+// Declare implements remote.Queue.
+func (s *queueHandle) Declare(ctx context.Context, spec remote.QueueSpec, topic string) error {
+	if err := s.create(ctx, s.address, spec.FIFO); err != nil || topic == "" {
 		return err
 	}
 	return s.bind(ctx, topic)
 }
 
-// Verify implements remote.Spot. Only topic subscribers need a check: a direct publish makes
+// Verify implements remote.Queue. Only topic subscribers need a check: a direct publish makes
 // the broker recreate its queue.
-func (s *spot) Verify(ctx context.Context, topic string) (bool, error) {
+func (s *queueHandle) Verify(ctx context.Context, topic string) (bool, error) {
 	if topic == "" {
 		return true, nil
 	}
@@ -112,14 +112,14 @@ func (s *spot) Verify(ctx context.Context, topic string) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	answers, err := s.b.ask(ctx, request{resource: onQueue(s.address), attribute: itsAddress}, bindingsOf(address))
+	replies, err := s.b.call(ctx, request{resource: onQueue(s.address), attribute: addressAttribute}, bindingsOf(address))
 	if err != nil {
 		return false, err
 	}
-	if err = errors.Join(answers[0].err, answers[1].err); notThere(err) {
+	if err = errors.Join(replies[0].err, replies[1].err); isNotFound(err) {
 		return false, nil
 	}
-	return s.isBound(answers[1]), s.b.Failed("failed to verify queue "+s.address, err)
+	return s.isBound(replies[1]), s.b.Wrap("failed to verify queue "+s.address, err)
 }
 
 func bindingsOf(address string) request {
@@ -127,138 +127,141 @@ func bindingsOf(address string) request {
 }
 
 // isBound reports whether the reply to bindingsOf lists the queue's divert.
-func (s *spot) isBound(bindings answer) bool {
+func (s *queueHandle) isBound(bindings response) bool {
 	var names []string
 	return json.Unmarshal(bindings.value, &names) == nil && slices.Contains(names, s.divert())
 }
 
-// EstablishDead implements remote.Spot.
-func (s *spot) EstablishDead(ctx context.Context) error { return s.create(ctx, s.deadletter, false) }
+// DeclareDLQ implements remote.Queue.
+func (s *queueHandle) DeclareDLQ(ctx context.Context) error {
+	return s.create(ctx, s.deadletter, false)
+}
 
-// create makes a queue, unless it is there. One of its name with another address
-// would never receive anything, and the broker says nothing of it.
-func (s *spot) create(ctx context.Context, name string, exclusive bool) error {
-	answers, err := s.b.ask(ctx,
-		request{resource: onBroker, operation: "createQueue", arguments: []any{lasting(name, exclusive), true}},
-		request{resource: onQueue(name), attribute: itsAddress},
+// create creates a queue if it does not exist. It rejects an existing queue that is bound to
+// another address, because that queue would silently receive nothing.
+func (s *queueHandle) create(ctx context.Context, name string, exclusive bool) error {
+	replies, err := s.b.call(ctx,
+		request{resource: onBroker, operation: "createQueue", arguments: []any{durableQueue(name, exclusive), true}},
+		request{resource: onQueue(name), attribute: addressAttribute},
 		request{resource: onQueue(name), attribute: "exclusive"},
 		settingsOf(name),
 	)
 	if err == nil {
-		err = errors.Join(answers[0].err, answers[1].err)
+		err = errors.Join(replies[0].err, replies[1].err)
 	}
 	if err != nil {
-		return s.b.Failed("the queue "+name+" could not be made", err)
+		return s.b.Wrap("failed to create queue "+name, err)
 	}
-	at, err := answers[1].text()
+	at, err := replies[1].text()
 	if err != nil {
-		return s.b.Failed("the queue "+name+" could not be looked at", err)
+		return s.b.Wrap("failed to inspect queue "+name, err)
 	}
 	if at != name {
-		return s.b.Faultf(protocol.CodeConflict, "has a queue %s that belongs to the address %s, so that what is sent to %s does not reach it: delete it there, or give it another name", name, at, name)
+		return s.b.Errorf(protocol.CodeConflict, "has a queue %s that is bound to address %s, so messages sent to %s do not reach it; delete or rename it on the broker", name, at, name)
 	}
 	s.b.used.Store(name, true)
-	s.b.warnOf(name, answers[3])
-	if exclusive && string(answers[2].value) != "true" {
+	s.b.updateSettingsWarning(name, replies[3])
+	if exclusive && string(replies[2].value) != "true" {
 		return s.makeExclusive(ctx, name)
 	}
 	return nil
 }
 
-// makeExclusive has a queue that was made before its order counted have one
-// consumer at a time.
-func (s *spot) makeExclusive(ctx context.Context, name string) error {
+// makeExclusive restricts a queue to one consumer at a time. It is needed for a queue created
+// before it was known to be FIFO.
+func (s *queueHandle) makeExclusive(ctx context.Context, name string) error {
 	changed, err := json.Marshal(map[string]any{"name": name, "exclusive": true})
 	if err != nil {
 		return err
 	}
-	answers, err := s.b.ask(ctx, request{resource: onBroker, operation: "updateQueue", arguments: []any{string(changed)}})
+	replies, err := s.b.call(ctx, request{resource: onBroker, operation: "updateQueue", arguments: []any{string(changed)}})
 	if err == nil {
-		err = answers[0].err
+		err = replies[0].err
 	}
-	return s.b.Failed("the queue "+name+" could not be made to keep its order", err)
+	return s.b.Wrap("failed to make queue "+name+" exclusive", err)
 }
 
-// diverts are named apart from queues, with which they share their names.
-func (s *spot) divert() string { return "waybill:" + s.address }
+// divert returns the name of the queue's divert. It has a prefix because diverts and queues share a
+// namespace.
+func (s *queueHandle) divert() string { return "waybill:" + s.address }
 
-// bind has the queue receive a topic.
-func (s *spot) bind(ctx context.Context, topic string) error {
+// bind subscribes the queue to a topic.
+func (s *queueHandle) bind(ctx context.Context, topic string) error {
 	_, address, err := s.b.topicOf(topic)
 	if err != nil {
 		return err
 	}
-	defer s.b.binding.Take(address)() // what one finds to be there another must not make anew
+	defer s.b.binding.Lock(address)() // keep concurrent binds from recreating each other's resources
 	divert, err := json.Marshal(map[string]any{
-		"name": s.divert(), "routing-name": s.divert(), itsAddress: address, "forwarding-address": s.address, "exclusive": false, "routing-type": anycast,
+		"name": s.divert(), "routing-name": s.divert(), addressAttribute: address, "forwarding-address": s.address, "exclusive": false, "routing-type": anycast,
 	})
 	if err != nil {
 		return err
 	}
 	create := request{resource: onBroker, operation: "createDivert", arguments: []any{string(divert)}}
-	answers, err := s.b.ask(ctx,
+	replies, err := s.b.call(ctx,
 		request{resource: onBroker, operation: "createAddress", arguments: []any{address, multicast}},
 		create,
-		request{resource: onDivert(s.divert()), attribute: itsAddress},
+		request{resource: onDivert(s.divert()), attribute: addressAttribute},
 		bindingsOf(address),
 	)
-	if err == nil && !alreadyThere(answers[0].err) {
-		err = answers[0].err
+	if err == nil && !isAlreadyExists(replies[0].err) {
+		err = replies[0].err
 	}
 	if err == nil {
-		err = errors.Join(answers[1].err, answers[2].err, answers[3].err)
+		err = errors.Join(replies[1].err, replies[2].err, replies[3].err)
 	}
-	if err == nil && (answers[0].err == nil || !s.isBound(answers[3])) {
-		err = s.renew(ctx, create)
+	if err == nil && (replies[0].err == nil || !s.isBound(replies[3])) {
+		err = s.recreateDivert(ctx, create)
 	}
 	if err != nil {
-		return s.b.Failed("the queue "+s.address+" could not be made to receive the topic "+topic, err)
+		return s.b.Wrap("failed to bind queue "+s.address+" to topic "+topic, err)
 	}
-	if from, err := answers[2].text(); err != nil || from != address {
-		return s.b.Faultf(protocol.CodeConflict, "has a divert %s that is not of the topic %s: delete it there", s.divert(), topic)
+	if from, err := replies[2].text(); err != nil || from != address {
+		return s.b.Errorf(protocol.CodeConflict, "has a divert %s that does not belong to topic %s; delete it on the broker", s.divert(), topic)
 	}
 	return nil
 }
 
-// renew makes the divert anew. Of an address that somebody has deleted the broker
-// goes on to list the diverts, which lead nowhere.
-func (s *spot) renew(ctx context.Context, create request) error {
-	answers, err := s.b.ask(ctx, request{resource: onBroker, operation: "destroyDivert", arguments: []any{s.divert()}}, create)
+// recreateDivert destroys and recreates the divert. After an address is deleted, the broker still
+// lists its diverts, but they no longer route messages.
+func (s *queueHandle) recreateDivert(ctx context.Context, create request) error {
+	replies, err := s.b.call(ctx, request{resource: onBroker, operation: "destroyDivert", arguments: []any{s.divert()}}, create)
 	if err != nil {
 		return err
 	}
-	return answers[1].err
+	return replies[1].err
 }
 
-// Unbind implements remote.Spot.
-func (s *spot) Unbind(ctx context.Context, _ string) error {
-	return s.tidy(ctx, request{resource: onBroker, operation: "destroyDivert", arguments: []any{s.divert()}})
+// Unbind implements remote.Queue.
+func (s *queueHandle) Unbind(ctx context.Context, _ string) error {
+	return s.destroy(ctx, request{resource: onBroker, operation: "destroyDivert", arguments: []any{s.divert()}})
 }
 
-// Remove implements remote.Spot.
-func (s *spot) Remove(ctx context.Context) error {
+// Remove implements remote.Queue.
+func (s *queueHandle) Remove(ctx context.Context) error {
 	for _, queue := range []string{s.address, s.deadletter} {
 		s.b.used.Delete(queue)
-		s.b.Say(s.b.log, queue)
-		s.b.Say(s.b.log, strandedIn+queue)
+		s.b.SetWarnings(s.b.log, queue)
+		s.b.SetWarnings(s.b.log, strandedSourcePrefix+queue)
 	}
-	s.b.counting.forget(s.address)
-	s.b.counting.forget(s.deadletter)
-	s.b.ghosts.forget(s.address)
-	return s.tidy(ctx,
+	s.b.uncounted.deleteQueue(s.address)
+	s.b.uncounted.deleteQueue(s.deadletter)
+	s.b.settledStranded.deleteQueue(s.address)
+	return s.destroy(ctx,
 		request{resource: onBroker, operation: "destroyDivert", arguments: []any{s.divert()}},
 		request{resource: onBroker, operation: "destroyQueue", arguments: []any{s.address, true, true}},
 		request{resource: onBroker, operation: "destroyQueue", arguments: []any{s.deadletter, true, true}},
 	)
 }
 
-// tidy removes what may not be there.
-func (s *spot) tidy(ctx context.Context, all ...request) error {
-	answers, err := s.b.ask(ctx, all...)
-	for _, a := range answers {
-		if !notThere(a.err) {
+// destroy runs deletion requests, ignoring resources that do not exist.
+func (s *queueHandle) destroy(ctx context.Context, all ...request) error {
+	replies, err := s.b.call(ctx, all...)
+	for _, a := range replies {
+		if !isNotFound(a.err) {
 			err = errors.Join(err, a.err)
 		}
 	}
-	return s.b.Failed("the queue "+s.address+" could not be removed", err)
+	return s.b.Wrap("failed to delete queue "+s.address, err)
 }

@@ -27,27 +27,27 @@ func (s *suite) fifoBackoffAdmin() {
 	fail("b1", 1, 2)
 	s.publish("r", []byte("a2"), protocol.HeaderGroup, "a")
 
-	list := protocol.WaitingListRequest{Execution: s.execution, Limit: 1}
+	list := protocol.DelayedListRequest{Execution: s.execution, Limit: 1}
 	for _, want := range []string{first, second} {
-		page, err := mesh.Request[protocol.WaitingPage](s.guarded(), s.nc, protocol.SubjectWaitingList, list)
+		page, err := mesh.Request[protocol.DelayedPage](s.callContext(), s.nc, protocol.SubjectDelayedList, list)
 		if err != nil || page.Total != 2 || len(page.Messages) != 1 {
 			s.Fatalf("got %+v, %v; want 1 of 2 delayed messages", page, err)
 		}
 		equal(s, "listed message", page.Messages[0].MessageID, want)
-		equal(s, "reason", page.Messages[0].Why, protocol.WaitsForRetry)
+		equal(s, "reason", page.Messages[0].Reason, protocol.DelayRetry)
 		list.After = page.Next
 	}
 	equal(s, "cursor after the last page", list.After, "")
 
-	apply := func(subject string, q protocol.WaitingActRequest, want int64) {
+	apply := func(subject string, q protocol.DelayedOpRequest, want int64) {
 		s.Helper()
-		if reply, err := mesh.Request[protocol.WaitingActReply](s.guarded(), s.nc, subject, q); err != nil || reply.Count != want {
+		if reply, err := mesh.Request[protocol.DelayedOpReply](s.callContext(), s.nc, subject, q); err != nil || reply.Count != want {
 			s.Fatalf("%s: got %d, %v; want %d", subject, reply.Count, err, want)
 		}
 	}
-	apply(protocol.SubjectWaitingNow, protocol.WaitingActRequest{MessageID: first}, 1)
+	apply(protocol.SubjectDelayedRelease, protocol.DelayedOpRequest{MessageID: first}, 1)
 	fail("a1", 2, 2)
-	apply(protocol.SubjectWaitingCancel, protocol.WaitingActRequest{Execution: s.execution}, 2)
+	apply(protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Execution: s.execution}, 2)
 	d := w.next()
 	equal(s, "payload after the cancellation", string(d.Data), "a2")
 	d.end(protocol.Acknowledged)

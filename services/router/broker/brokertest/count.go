@@ -12,8 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// counters: each thing that happens is counted once, under its own name, and
-// the deliveries add up.
+// counters checks that each event increments its counter exactly once.
 func (s *suite) counters() {
 	spec := s.on("r")
 	spec.MaxRetries = 2
@@ -30,14 +29,14 @@ func (s *suite) counters() {
 			w.next().end(o)
 		}
 	}
-	letters := s.awaitLetters("r", 2)
-	equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{MessageID: letters[0].MessageID}), 1)
+	deadLetters := s.awaitDeadLetters("r", 2)
+	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: deadLetters[0].MessageID}), 1)
 	w.next().end(protocol.Acknowledged)
-	equal(s, "discarded", s.act(protocol.SubjectDeadDiscard, protocol.DeadActRequest{MessageID: letters[1].MessageID}), 1)
+	equal(s, "discarded", s.deadLetterOp(protocol.SubjectDLQDiscard, protocol.DLQOpRequest{MessageID: deadLetters[1].MessageID}), 1)
 	q := s.awaitEmpty("r", 0)
 	for name, want := range map[string]uint64{
 		protocol.CountPublished: 5, protocol.CountDelivered: 10, protocol.CountAcknowledged: 4,
-		protocol.CountFailed: 3, protocol.CountRejected: 1, protocol.CountIncomplete: 1, protocol.CountHandedBack: 1,
+		protocol.CountFailed: 3, protocol.CountRejected: 1, protocol.CountIncomplete: 1, protocol.CountRequeued: 1,
 		protocol.CountRetried: 2, protocol.CountDeadLettered: 2, protocol.CountRedriven: 1, protocol.CountDiscarded: 1,
 		protocol.CountWorkerLost: 0, protocol.CountFiltered: 0, protocol.CountLost: 0,
 	} {
@@ -45,8 +44,8 @@ func (s *suite) counters() {
 	}
 }
 
-// largest: what is exactly as large as may be goes the whole way, byte for
-// byte: a failure, a dead letter, a redrive.
+// largest checks that a payload of the maximum size is unchanged by retry, dead-lettering and
+// redrive.
 func (s *suite) largest() {
 	spec := s.on("r")
 	spec.MaxRetries = 2
@@ -57,7 +56,7 @@ func (s *suite) largest() {
 	expect := func(what string, data []byte, headers nats.Header) {
 		s.Helper()
 		if !bytes.Equal(data, payload) || len(headers["x-large"]) != 1 || headers["x-large"][0] != value {
-			s.Errorf("%s: %d bytes and a header of %d, published were %d and %d", what, len(data), len(headers.Get("x-large")), len(payload), len(value))
+			s.Errorf("%s: got a payload of %d bytes and a header of %d, want %d and %d", what, len(data), len(headers.Get("x-large")), len(payload), len(value))
 		}
 	}
 	for range 2 {
@@ -65,19 +64,19 @@ func (s *suite) largest() {
 		expect("a delivery", d.Data, d.Header)
 		d.end(protocol.Failed)
 	}
-	letter := s.awaitLetters("r", 1)[0]
-	expect("a dead letter", letter.Payload, whole(&letter))
-	equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{MessageID: id}), 1)
+	deadLetter := s.awaitDeadLetters("r", 1)[0]
+	expect("a dead letter", deadLetter.Payload, rawHeaders(&deadLetter))
+	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: id}), 1)
 	d := w.next()
 	expect("a redriven message", d.Data, d.Header)
 	d.end(protocol.Acknowledged)
 	s.awaitEmpty("r", 0)
 }
 
-// shortPassesLong: what fails with a short delay does not wait for what failed
-// before it with a longer one, also if that is the more urgent. On a machine so slow
-// that the longer one is over too by then, it is seen with longer ones.
-func (s *suite) shortPassesLong() {
+// shortDelayOvertakesLong checks that a retry with a short delay does not wait behind an earlier
+// one with a longer delay and a higher priority. It repeats with longer delays in case the machine
+// is slow.
+func (s *suite) shortDelayOvertakesLong() {
 	spec := s.on("r")
 	spec.MaxPriority = 9
 	w := s.worker(spec)
@@ -90,11 +89,11 @@ func (s *suite) shortPassesLong() {
 		}
 		orders = append(orders, order)
 	}
-	s.Errorf("a short delay waits for a longer one, however long that is: %v", orders)
+	s.Errorf("short delays waited behind longer ones in every round: %v", orders)
 }
 
-// orderOfDelays is in which order three messages come back, the first of which fails
-// with the longest delay. None comes early.
+// orderOfDelays fails three messages, longest delay first, and returns the order of their retries.
+// It also checks that no retry is early.
 func (s *suite) orderOfDelays(w *worker, short time.Duration) []string {
 	s.Helper()
 	delays := map[string]time.Duration{"long": 10 * short, "middle": 3 * short, "short": short}
@@ -120,33 +119,33 @@ func (s *suite) orderOfDelays(w *worker, short time.Duration) []string {
 		name := string(d.Data)
 		order = append(order, name)
 		if waited := d.arrived.Sub(ended[name]); waited < delays[name] {
-			s.Errorf("%s came after %v, before its %v", name, waited, delays[name])
+			s.Errorf("%s arrived after %v, want at least %v", name, waited, delays[name])
 		}
 		d.end(protocol.Acknowledged)
 	}
 	return order
 }
 
-// superseded: an outcome that comes after its delivery was given up changes
-// nothing: neither what runs now nor what is counted of it.
+// superseded checks that an outcome for a timed-out delivery affects neither the current delivery
+// nor its counters.
 func (s *suite) superseded() {
 	spec := s.on("r")
 	spec.TimeoutMs, spec.MaxRetries = 1500, 100
 	w := s.worker(spec)
 	s.publish("r", []byte("x"))
 	first := w.next()
-	spec.TimeoutMs = guard.Milliseconds() // of the second, unless that comes before it is known
-	w.hello(spec)
+	spec.TimeoutMs = testTimeout.Milliseconds() // applies to the second attempt, unless that is delivered before the update
+	w.register(spec)
 	second := w.next()
 	equal(s, "attempt", second.attempt(), 2)
 	for second.Header.Get(protocol.HeaderTimeout) == "1500" {
 		second = w.next()
 	}
-	before := s.counted(protocol.CountSuperseded)
+	before := s.counter(protocol.CountSuperseded)
 	first.end(protocol.Rejected)
-	s.eventually("the late outcome to be superseded", func() bool { return s.counted(protocol.CountSuperseded) > before })
+	s.eventually("the late outcome to be superseded", func() bool { return s.counter(protocol.CountSuperseded) > before })
 	second.end(protocol.Acknowledged)
-	q := s.await("r", "an end", func(q protocol.QueueInfo) bool { return q.Ready+q.InFlight+q.Waiting+q.Moving == 0 })
+	q := s.await("r", "the queue to be empty", func(q protocol.QueueInfo) bool { return q.Ready+q.InFlight+q.Delayed+q.InHandover == 0 })
 	equal(s, "dead", q.Dead, 0)
 	equal(s, "rejected", q.Counters[protocol.CountRejected], 0)
 	equal(s, "delivered", q.Counters[protocol.CountDelivered], q.Counters[protocol.CountFailed]+q.Counters[protocol.CountAcknowledged])

@@ -11,8 +11,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// hostile are headers that are allowed and that somebody might mangle.
-var hostile = []string{
+// trickyHeaders are valid header names and values that a broker might alter.
+var trickyHeaders = []string{
 	"x-correlation-id", "mine:1",
 	"X-Correlation-ID", "another, by case",
 	"x-empty", "",
@@ -28,8 +28,8 @@ var hostile = []string{
 	"baggage", "user=1,tenant=2",
 }
 
-// deadLetter: it says why, by whom and when, and holds payload and headers
-// byte for byte.
+// deadLetter checks that a dead letter records the reason, source and failure times, and preserves
+// the payload and headers byte for byte.
 func (s *suite) deadLetter() {
 	big := bytes.Repeat([]byte{0, 1, 2, 255}, protocol.DefaultMaxPayload/4)
 	for route, payload := range map[string][]byte{
@@ -38,37 +38,38 @@ func (s *suite) deadLetter() {
 		spec := s.on(route)
 		spec.MaxRetries = 2
 		w := s.worker(spec)
-		ack := s.publish(route, payload, hostile...)
+		ack := s.publish(route, payload, trickyHeaders...)
 		before := time.Now()
 		for _, text := range []string{"first", "second\nline"} {
 			d := w.next()
-			s.same(route, d.Data, d.Header, payload)
+			s.checkUnchanged(route, d.Data, d.Header, payload)
 			d.endWith(protocol.Failed, text)
 		}
-		letter := s.awaitLetters(route, 1)[0]
-		s.same(route, letter.Payload, whole(&letter), payload)
-		equal(s, "message id", letter.MessageID, ack.MessageID)
-		equal(s, "queue", letter.Queue, scope.ScopedName(s.execution, route))
-		equal(s, "source", letter.Source, w.ids[route])
-		equal(s, "reason", letter.Reason, protocol.ReasonFailed)
-		equal(s, "error", letter.Error, "second\nline")
-		equal(s, "attempts", letter.Attempts, 2)
-		equal(s, "generation", letter.Generation, 0)
-		if letter.FirstFailure.Before(before) || !letter.LastFailure.After(letter.FirstFailure) || letter.LastFailure.After(time.Now()) {
-			s.Errorf("failures at %v and %v, published at %v", letter.FirstFailure, letter.LastFailure, before)
+		deadLetter := s.awaitDeadLetters(route, 1)[0]
+		s.checkUnchanged(route, deadLetter.Payload, rawHeaders(&deadLetter), payload)
+		equal(s, "message id", deadLetter.MessageID, ack.MessageID)
+		equal(s, "queue", deadLetter.Queue, scope.ScopedName(s.execution, route))
+		equal(s, "source", deadLetter.Source, w.ids[route])
+		equal(s, "reason", deadLetter.Reason, protocol.ReasonFailed)
+		equal(s, "error", deadLetter.Error, "second\nline")
+		equal(s, "attempts", deadLetter.Attempts, 2)
+		equal(s, "generation", deadLetter.Generation, 0)
+		if deadLetter.FirstFailure.Before(before) || !deadLetter.LastFailure.After(deadLetter.FirstFailure) || deadLetter.LastFailure.After(time.Now()) {
+			s.Errorf("failures at %v and %v, published at %v", deadLetter.FirstFailure, deadLetter.LastFailure, before)
 		}
-		equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{MessageID: ack.MessageID}), 1)
+		equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: ack.MessageID}), 1)
 		d := w.next()
-		s.same(route, d.Data, d.Header, payload)
+		s.checkUnchanged(route, d.Data, d.Header, payload)
 		d.end(protocol.Acknowledged)
 		s.awaitEmpty(route, 0)
 	}
 }
 
-// whole are a dead letter's headers byte for byte: JSON text holds most of them.
-func whole(letter *protocol.DeadLetter) nats.Header {
-	headers := nats.Header(maps.Clone(letter.Headers))
-	for name, values := range letter.HeadersBase64 {
+// rawHeaders returns the exact headers of a dead letter, including those that are base64-encoded
+// because JSON strings cannot hold them.
+func rawHeaders(deadLetter *protocol.DeadLetter) nats.Header {
+	headers := nats.Header(maps.Clone(deadLetter.Headers))
+	for name, values := range deadLetter.HeadersBase64 {
 		headers[name] = nil
 		for _, v := range values {
 			headers[name] = append(headers[name], string(v))
@@ -77,31 +78,31 @@ func whole(letter *protocol.DeadLetter) nats.Header {
 	return headers
 }
 
-// same compares a delivery's or dead letter's payload and headers with what
-// was published.
-func (s *suite) same(what string, payload []byte, headers nats.Header, want []byte) {
+// checkUnchanged compares the payload and headers of a delivery or dead letter with the published
+// ones.
+func (s *suite) checkUnchanged(what string, payload []byte, headers nats.Header, want []byte) {
 	s.Helper()
 	if !bytes.Equal(payload, want) {
-		s.Errorf("%s: the payload has changed, %d bytes to %d", what, len(want), len(payload))
+		s.Errorf("%s: payload changed from %d to %d bytes", what, len(want), len(payload))
 	}
-	for i := 0; i < len(hostile); i += 2 {
-		got, want := headers[hostile[i]], hostile[i+1]
+	for i := 0; i < len(trickyHeaders); i += 2 {
+		got, want := headers[trickyHeaders[i]], trickyHeaders[i+1]
 		if len(got) != 1 || got[0] != want {
-			s.Errorf("%s: header %s is %q, want %q", what, hostile[i], got, want)
+			s.Errorf("%s: header %s is %q, want %q", what, trickyHeaders[i], got, want)
 		}
 	}
 }
 
-// headers: they are the same on every attempt, and single.
+// headers checks that every attempt has the same headers, each with a single value.
 func (s *suite) headers() {
 	spec := s.on("r")
 	spec.MaxRetries = 5
 	w := s.worker(spec)
-	s.publish("r", []byte("x"), append([]string{protocol.HeaderDedup, "once"}, hostile...)...)
+	s.publish("r", []byte("x"), append([]string{protocol.HeaderDedup, "once"}, trickyHeaders...)...)
 	var first nats.Header
 	for attempt := 1; attempt <= 5; attempt++ {
 		d := w.next()
-		s.same("delivery", d.Data, d.Header, []byte("x"))
+		s.checkUnchanged("delivery", d.Data, d.Header, []byte("x"))
 		for name, values := range d.Header {
 			if len(values) != 1 {
 				s.Errorf("attempt %d: header %s has %d values", attempt, name, len(values))
@@ -116,8 +117,8 @@ func (s *suite) headers() {
 	s.awaitEmpty("r", 1)
 }
 
-// redrive: the message has a whole new budget, under the same id, also at once
-// after it died and whatever its payload.
+// redrive checks that a redriven message keeps its ID and gets a full set of attempts, even with an
+// empty payload and immediately after it was dead-lettered.
 func (s *suite) redrive() {
 	spec := s.on("r")
 	spec.MaxRetries = 2
@@ -134,47 +135,47 @@ func (s *suite) redrive() {
 		}
 	}
 	fail("")
-	s.awaitLetters("r", 1)
-	equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{MessageID: ack.MessageID}), 1)
+	s.awaitDeadLetters("r", 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: ack.MessageID}), 1)
 	fail("1")
-	letter := s.awaitLetters("r", 1)[0]
-	equal(s, "generation", letter.Generation, 1)
-	equal(s, "attempts", letter.Attempts, 2)
+	deadLetter := s.awaitDeadLetters("r", 1)[0]
+	equal(s, "generation", deadLetter.Generation, 1)
+	equal(s, "attempts", deadLetter.Attempts, 2)
 	queue := scope.ScopedName(s.execution, "r")
-	equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{Queue: queue}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: queue}), 1)
 	d := w.next()
 	equal(s, "generation", d.Header.Get(protocol.HeaderGeneration), "2")
 	d.end(protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
 	equal(s, "redriven", q.Counters[protocol.CountRedriven], 2)
 	equal(s, "published", q.Counters[protocol.CountPublished], 1)
-	equal(s, "unknown", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{MessageID: ack.MessageID}), 0)
+	equal(s, "unknown", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: ack.MessageID}), 0)
 }
 
-func (s *suite) act(subject string, r protocol.DeadActRequest) int64 {
+func (s *suite) deadLetterOp(subject string, r protocol.DLQOpRequest) int64 {
 	s.Helper()
-	return ask[protocol.DeadActReply](s, subject, r).Count
+	return mustRequest[protocol.DLQOpReply](s, subject, r).Count
 }
 
-// discard: gone, and never redelivered. Where there is no place for dead letters there
-// are none.
+// discard checks that discarded dead letters are never redelivered, and that unknown queues and
+// topics have no dead letters.
 func (s *suite) discard() {
 	w := s.worker(s.on("r"))
-	for _, nowhere := range []protocol.DeadActRequest{{Queue: scope.ScopedName(s.execution, "nowhere")}, {Topic: s.topic()}} {
-		page := s.dead(protocol.DeadListRequest{Queue: nowhere.Queue, Topic: nowhere.Topic})
-		equal(s, "listed where there is no place", page.Total, 0)
-		equal(s, "redriven where there is no place", s.act(protocol.SubjectDeadRedrive, nowhere), 0)
-		equal(s, "discarded where there is no place", s.act(protocol.SubjectDeadDiscard, nowhere), 0)
+	for _, nowhere := range []protocol.DLQOpRequest{{Queue: scope.ScopedName(s.execution, "nowhere")}, {Topic: s.topic()}} {
+		page := s.listDeadLetters(protocol.DLQListRequest{Queue: nowhere.Queue, Topic: nowhere.Topic})
+		equal(s, "listed for an unknown name", page.Total, 0)
+		equal(s, "redriven for an unknown name", s.deadLetterOp(protocol.SubjectDLQRedrive, nowhere), 0)
+		equal(s, "discarded for an unknown name", s.deadLetterOp(protocol.SubjectDLQDiscard, nowhere), 0)
 	}
 	for range 3 {
 		s.publish("r", []byte("x"))
 		w.next().end(protocol.Rejected)
 	}
-	letters := s.awaitLetters("r", 3)
-	equal(s, "discarded", s.act(protocol.SubjectDeadDiscard, protocol.DeadActRequest{MessageID: letters[1].MessageID}), 1)
-	equal(s, "left", len(s.letters(s.execution, "r")), 2)
-	equal(s, "discarded", s.act(protocol.SubjectDeadDiscard, protocol.DeadActRequest{Queue: letters[0].Queue}), 2)
-	equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{Queue: letters[0].Queue}), 0)
+	deadLetters := s.awaitDeadLetters("r", 3)
+	equal(s, "discarded", s.deadLetterOp(protocol.SubjectDLQDiscard, protocol.DLQOpRequest{MessageID: deadLetters[1].MessageID}), 1)
+	equal(s, "left", len(s.deadLetters(s.execution, "r")), 2)
+	equal(s, "discarded", s.deadLetterOp(protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Queue: deadLetters[0].Queue}), 2)
+	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: deadLetters[0].Queue}), 0)
 	q := s.awaitEmpty("r", 0)
 	equal(s, "discarded", q.Counters[protocol.CountDiscarded], 3)
 	equal(s, "delivered", q.Counters[protocol.CountDelivered], 3)

@@ -9,22 +9,23 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// filtered is an observer that wants some of its topic.
+// filtered returns an observer subscription with a filter.
 func filtered(topic, id, filter string) protocol.SubscriptionSpec {
 	spec := observe(topic, id)
 	spec.Filters = json.RawMessage(filter)
 	return spec
 }
 
-// tuned is an observer with a queue_config.
+// tuned returns an observer subscription with a queue_config.
 func tuned(topic, id, config string) protocol.SubscriptionSpec {
 	spec := observe(topic, id)
 	spec.QueueConfig = json.RawMessage(config)
 	return spec
 }
 
-// balanced is a queue whose messages have all come to an end: it says how.
-func (s *suite) balanced(queue string, published, acknowledged, filtered uint64) {
+// expectCounters waits until a queue is empty and has the given counters, and checks that no
+// delivery failed.
+func (s *suite) expectCounters(queue string, published, acknowledged, filtered uint64) {
 	s.Helper()
 	q := s.settled(queue, 0)
 	s.eventually("the counters of "+queue, func() bool {
@@ -37,12 +38,12 @@ func (s *suite) balanced(queue string, published, acknowledged, filtered uint64)
 	}
 }
 
-// filters: an observer is called for what its filter matches, whatever the
-// content type says; the rest is acknowledged unseen, and others have it all.
+// filters checks that an observer receives only the messages that match its filter, regardless of
+// content type. The rest count as filtered, and other observers are unaffected.
 func (s *suite) filters() {
 	topic := s.topic()
 	urgent := s.worker(filtered(topic, "urgent", `{"input.priority":{"$eq":"high"}}`))
-	nobody := s.worker(filtered(topic, "nobody", `{"input.priority":{"$eq":"none"}}`))
+	unmatched := s.worker(filtered(topic, "nobody", `{"input.priority":{"$eq":"none"}}`))
 	all := s.worker(observe(topic, "all"))
 	payloads := []string{
 		`{"priority":"low"}`, `{"priority":"high","n":1}`, `not JSON`, ``, `{"priority":"high","n":2}`, `null`,
@@ -60,14 +61,13 @@ func (s *suite) filters() {
 	for range payloads {
 		all.next().end(protocol.Acknowledged)
 	}
-	s.balanced(observerQueue(topic, "urgent"), 9, 3, 6)
-	s.balanced(observerQueue(topic, "nobody"), 9, 0, 9)
-	s.balanced(observerQueue(topic, "all"), 9, 9, 0)
-	equal(s, "deliveries beyond that", len(urgent.deliveries)+len(nobody.deliveries)+len(all.deliveries), 0)
+	s.expectCounters(observerQueue(topic, "urgent"), 9, 3, 6)
+	s.expectCounters(observerQueue(topic, "nobody"), 9, 0, 9)
+	s.expectCounters(observerQueue(topic, "all"), 9, 9, 0)
+	equal(s, "extra deliveries", len(urgent.deliveries)+len(unmatched.deliveries)+len(all.deliveries), 0)
 }
 
-// filtersOnly: a topic whose only observer wants nothing of a publish takes it,
-// and stores nothing.
+// filtersOnly checks that a publish succeeds even if the topic's only observer filters it out.
 func (s *suite) filtersOnly() {
 	topic := s.topic()
 	w := s.worker(filtered(topic, "a", `{"input.n":{"$gt":5}}`))
@@ -79,11 +79,11 @@ func (s *suite) filtersOnly() {
 		equal(s, "payload", string(d.Data), fmt.Sprintf(`{"n":%d}`, i))
 		d.end(protocol.Acknowledged)
 	}
-	s.balanced(observerQueue(topic, "a"), 10, 4, 6)
+	s.expectCounters(observerQueue(topic, "a"), 10, 4, 6)
 }
 
-// filtersChange: what was stored meanwhile is for the filter with which its
-// observer comes back.
+// filtersChange checks that an observer's backlog is matched against the filter with which it
+// reconnects.
 func (s *suite) filtersChange() {
 	topic := s.topic()
 	first := s.worker(filtered(topic, "a", `{"input":{"$eq":"odd"}}`))
@@ -97,24 +97,23 @@ func (s *suite) filtersChange() {
 		equal(s, "payload", string(d.Data), `"even"`)
 		d.end(protocol.Acknowledged)
 	}
-	s.balanced(observerQueue(topic, "a"), 6, 3, 3)
-	// The newest of a running observer's filters counts.
-	second.hello(filtered(topic, "a", `{"input":{"$eq":"odd"}}`))
+	s.expectCounters(observerQueue(topic, "a"), 6, 3, 3)
+	// A connected observer's latest filter applies.
+	second.register(filtered(topic, "a", `{"input":{"$eq":"odd"}}`))
 	s.publishTopic(topic, []byte(`"even"`))
 	s.publishTopic(topic, []byte(`"odd"`))
 	d := second.next()
 	equal(s, "payload", string(d.Data), `"odd"`)
 	d.end(protocol.Acknowledged)
-	second.hello(observe(topic, "a"))
+	second.register(observe(topic, "a"))
 	s.publishTopic(topic, []byte(`"even"`))
 	d = second.next()
 	equal(s, "payload", string(d.Data), `"even"`)
 	d.end(protocol.Acknowledged)
-	s.balanced(observerQueue(topic, "a"), 9, 5, 4)
+	s.expectCounters(observerQueue(topic, "a"), 9, 5, 4)
 }
 
-// filtersRetry: a message that matches and fails has its tries; the filter
-// does not come between.
+// filtersRetry checks that a matching message that fails gets all of its attempts.
 func (s *suite) filtersRetry() {
 	topic := s.topic()
 	spec := filtered(topic, "a", `{"input.n":{"$exists":true}}`)
@@ -132,8 +131,8 @@ func (s *suite) filtersRetry() {
 	equal(s, "delivered", q.Counters[protocol.CountDelivered], 3)
 }
 
-// filtersOfGroup: a message of a group goes to a member that wants it; what
-// none wants is left out.
+// filtersOfGroup checks that each message goes to a group member whose filter matches, and is
+// filtered out if none matches.
 func (s *suite) filtersOfGroup() {
 	topic := s.topic()
 	a := s.worker(filtered(topic, "@g", `{"input.for":{"$eq":"a"}}`))
@@ -145,25 +144,25 @@ func (s *suite) filtersOfGroup() {
 	}
 	for range rounds {
 		d := a.next()
-		equal(s, "for a", forWhom(s, d), "a")
+		equal(s, "for a", recipientOf(s, d), "a")
 		d.end(protocol.Acknowledged)
 	}
 	for range 2 * rounds {
 		d := b.next()
-		if whom := forWhom(s, d); whom != "b" && whom != "both" {
-			s.Errorf("b has a message for %s", whom)
+		if whom := recipientOf(s, d); whom != "b" && whom != "both" {
+			s.Errorf("member b received a message for %s", whom)
 		}
 		d.end(protocol.Acknowledged)
 	}
-	s.balanced(groupQueue(topic, "g"), 4*rounds, 3*rounds, rounds)
-	// A member that wants everything takes what is left.
+	s.expectCounters(groupQueue(topic, "g"), 4*rounds, 3*rounds, rounds)
+	// A member without a filter receives the messages that match no other member.
 	c := s.worker(observe(topic, "@g"))
 	s.publishTopic(topic, []byte(`{"for":"none"}`))
 	c.next().end(protocol.Acknowledged)
-	s.balanced(groupQueue(topic, "g"), 4*rounds+1, 3*rounds+1, rounds)
+	s.expectCounters(groupQueue(topic, "g"), 4*rounds+1, 3*rounds+1, rounds)
 }
 
-func forWhom(s *suite, d delivery) string {
+func recipientOf(s *suite, d delivery) string {
 	s.Helper()
 	var m struct {
 		For string `json:"for"`
@@ -174,8 +173,8 @@ func forWhom(s *suite, d delivery) string {
 	return m.For
 }
 
-// filtersPaused: what only a member wants that takes nothing waits for it, and
-// holds up nobody.
+// filtersPaused checks that messages which match only a paused member stay queued without blocking
+// other members.
 func (s *suite) filtersPaused() {
 	topic := s.topic()
 	none, some := 0, 5
@@ -191,22 +190,21 @@ func (s *suite) filtersPaused() {
 	}
 	s.publishTopic(topic, []byte(`{"for":"b"}`))
 	d := b.next()
-	equal(s, "for", forWhom(s, d), "b")
+	equal(s, "for", recipientOf(s, d), "b")
 	d.end(protocol.Acknowledged)
 	s.eventually("a backlog", func() bool { return s.queueNamed(groupQueue(topic, "g")).Ready == rounds })
 	equal(s, "for the paused member", len(a.deliveries), 0)
 	paused.Concurrency = &some
-	a.hello(paused)
+	a.register(paused)
 	for i := range rounds {
 		d := a.next()
 		equal(s, "message", string(d.Data), fmt.Sprintf(`{"for":"a","n":%d}`, i))
 		d.end(protocol.Acknowledged)
 	}
-	s.balanced(groupQueue(topic, "g"), rounds+1, rounds+1, 0)
+	s.expectCounters(groupQueue(topic, "g"), rounds+1, rounds+1, 0)
 }
 
-// filtersOfMany: more members with a filter each than are told apart at a
-// glance.
+// filtersOfMany checks a consumer group with more than 64 members that have distinct filters.
 func (s *suite) filtersOfMany() {
 	topic := s.topic()
 	const members = 70
@@ -227,10 +225,10 @@ func (s *suite) filtersOfMany() {
 		d.end(protocol.Acknowledged)
 	}
 	equal(s, "kinds", len(counts), members)
-	s.balanced(groupQueue(topic, "g"), 2*members+5, 2*members+3, 2)
+	s.expectCounters(groupQueue(topic, "g"), 2*members+5, 2*members+3, 2)
 }
 
-// filtersOrder: what a FIFO observer does not want holds up nobody.
+// filtersOrder checks that filtered messages do not block a FIFO observer.
 func (s *suite) filtersOrder() {
 	topic := s.topic()
 	spec := filtered(topic, "a", `{"input":{"$gte":2}}`)
@@ -243,26 +241,25 @@ func (s *suite) filtersOrder() {
 	for _, want := range []string{"2", "3"} {
 		d := w.next()
 		equal(s, "message", string(d.Data), want)
-		s.stays("one at a time", func() bool { return len(w.deliveries) == 0 })
+		s.consistently("one at a time", func() bool { return len(w.deliveries) == 0 })
 		d.end(protocol.Acknowledged)
 	}
-	s.balanced(observerQueue(topic, "a"), 6, 2, 4)
+	s.expectCounters(observerQueue(topic, "a"), 6, 2, 4)
 }
 
-// filterRefused: nothing of a hello with a bad filter stands.
+// filterRefused checks that one invalid filter rejects the whole registration.
 func (s *suite) filterRefused() {
 	topic := s.topic()
 	w := s.unregistered()
-	refused := w.tryHello(observe(topic, "fine"), filtered(topic, "bad", `{"input.priority":"high"}`))
+	refused := w.tryRegister(observe(topic, "fine"), filtered(topic, "bad", `{"input.priority":"high"}`))
 	if refused == nil || refused.Code != protocol.CodeInvalidFilter {
-		s.Errorf("refused with %v", refused)
+		s.Errorf("got %v, want INVALID_FILTER", refused)
 	}
 	equal(s, "listeners", s.publishTopic(topic, nil).Listeners, 0)
 }
 
-// serial: the queue_config type fifo is strictly one after the other, whatever
-// groups the publisher names and however many it could take, also over a
-// failure.
+// serial checks that queue_config type fifo delivers strictly one message at a time, even across a
+// failure, regardless of message groups and concurrency.
 func (s *suite) serial() {
 	topic := s.topic()
 	w := s.worker(tuned(topic, "a", `{"type":"fifo","concurrency":0,"backoffDelayMs":50}`))
@@ -272,7 +269,7 @@ func (s *suite) serial() {
 	for i := range 6 {
 		d := w.next()
 		equal(s, "message", string(d.Data), strconv.Itoa(i))
-		s.stays("one at a time", func() bool { return len(w.deliveries) == 0 })
+		s.consistently("one at a time", func() bool { return len(w.deliveries) == 0 })
 		if i == 2 {
 			d.end(protocol.Failed)
 			d = w.next()
@@ -284,8 +281,8 @@ func (s *suite) serial() {
 	s.settled(observerQueue(topic, "a"), 0)
 }
 
-// groupField: a field of the payload names the group. Those without it are a
-// group of their own.
+// groupField checks that message_group_field takes the group from the payload. Messages without the
+// field share one group.
 func (s *suite) groupField() {
 	topic := s.topic()
 	w := s.worker(tuned(topic, "a", `{"type":"fifo","message_group_field":"session"}`))
@@ -294,15 +291,15 @@ func (s *suite) groupField() {
 	}
 	s.publishTopic(topic, []byte(`not JSON`))
 	first := map[string]delivery{}
-	for range 4 { // of x, y, 7, and of those without
+	for range 4 { // groups x, y, 7 and the default group
 		d := w.next()
 		first[string(d.Data)] = d
 	}
-	s.stays("one of each group", func() bool { return len(w.deliveries) == 0 })
+	s.consistently("one of each group", func() bool { return len(w.deliveries) == 0 })
 	for _, n := range []int{0, 2, 3, 6} {
 		session := map[int]string{0: `"x"`, 2: `"y"`, 3: `7`, 6: `null`}[n]
 		if _, ok := first[fmt.Sprintf(`{"session":%s,"n":%d}`, session, n)]; !ok {
-			s.Errorf("message %d is not among the first of the groups: %v", n, first)
+			s.Errorf("message %d is not among the first deliveries of the groups: %v", n, first)
 		}
 	}
 	for _, d := range first {
@@ -314,8 +311,8 @@ func (s *suite) groupField() {
 	s.settled(observerQueue(topic, "a"), 0)
 }
 
-// groupFieldKept: the group is kept with the message, over failures, dead
-// letters and an observer that is away.
+// groupFieldKept checks that a message keeps its group when it is published to an offline observer,
+// dead-lettered and redriven.
 func (s *suite) groupFieldKept() {
 	topic := s.topic()
 	spec := tuned(topic, "a", `{"type":"fifo","message_group_field":"g","maxRetries":2,"backoffDelayMs":1}`)
@@ -331,16 +328,16 @@ func (s *suite) groupFieldKept() {
 		d := w.next()
 		of[string(d.Data)] = d
 	}
-	s.stays("one of each group", func() bool { return len(w.deliveries) == 0 })
+	s.consistently("one of each group", func() bool { return len(w.deliveries) == 0 })
 	a, b := of[`{"g":"a","n":0}`], of[`{"g":"b","n":2}`]
 	a.end(protocol.Rejected)
 	again := w.next()
 	equal(s, "after the dead letter", string(again.Data), `{"g":"a","n":1}`)
 	queue := observerQueue(topic, "a")
 	s.eventually("the dead letter", func() bool { return s.queueNamed(queue).Dead == 1 })
-	equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{Queue: queue}), 1)
-	s.eventually("the redriven letter", func() bool { return s.queueNamed(queue).Ready == 1 })
-	s.stays("it waits for its group", func() bool { return len(w.deliveries) == 0 })
+	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: queue}), 1)
+	s.eventually("the redriven message", func() bool { return s.queueNamed(queue).Ready == 1 })
+	s.consistently("the redriven message waits for its group", func() bool { return len(w.deliveries) == 0 })
 	again.end(protocol.Acknowledged)
 	d := w.next()
 	equal(s, "redriven", string(d.Data), `{"g":"a","n":0}`)
@@ -349,8 +346,7 @@ func (s *suite) groupFieldKept() {
 	s.settled(queue, 0)
 }
 
-// initialDelay: delaySeconds puts the first delivery off, and no other; others
-// of the topic have theirs at once.
+// initialDelay checks that delaySeconds delays only the first attempt and only for that observer.
 func (s *suite) initialDelay() {
 	topic := s.topic()
 	spec := tuned(topic, "slow", `{"delaySeconds":1.5,"backoffDelayMs":1}`)
@@ -371,7 +367,7 @@ func (s *suite) initialDelay() {
 	s.settled(observerQueue(topic, "slow"), 0)
 }
 
-// delayedOrder: a delay of the first delivery keeps the order of publishing.
+// delayedOrder checks that an initial delay preserves publish order.
 func (s *suite) delayedOrder() {
 	topic := s.topic()
 	w := s.worker(tuned(topic, "a", `{"type":"fifo","delaySeconds":0.5}`))
@@ -389,11 +385,10 @@ func (s *suite) delayedOrder() {
 	s.settled(observerQueue(topic, "a"), 0)
 }
 
-// backoffTypes: the delay between two tries stays, or grows by itself. What is
-// measured is that no try is early.
+// backoffTypes checks that no attempt arrives early with fixed, linear or exponential backoff.
 func (s *suite) backoffTypes() {
-	if s.oneDelay() {
-		return // "wishes" has the refusal
+	if s.hasFixedDelay() {
+		return // the Capabilities case checks the rejection
 	}
 	for kind, delays := range map[string][]int{
 		"fixed": {200, 200, 200}, "linear": {200, 400, 600}, "exponential": {200, 400, 800},
@@ -409,15 +404,15 @@ func (s *suite) backoffTypes() {
 			d.end(protocol.Failed)
 			d = w.next()
 			if waited := d.arrived.Sub(began); waited.Milliseconds() < int64(delay) {
-				s.Errorf("%s: try %d came after %v, before its delay of %d ms", kind, d.attempt(), waited, delay)
+				s.Errorf("%s: attempt %d arrived after %v, want at least %d ms", kind, d.attempt(), waited, delay)
 			}
 		}
 		d.end(protocol.Acknowledged)
 	}
 }
 
-// visibility: a delivery that is not answered within visibilityTimeout has
-// failed, and is given to another.
+// visibility checks that a delivery without an outcome fails after visibilityTimeout and is
+// redelivered.
 func (s *suite) visibility() {
 	topic := s.topic()
 	w := s.worker(tuned(topic, "@g", `{"visibilityTimeout":0.3}`))
@@ -430,21 +425,22 @@ func (s *suite) visibility() {
 	select {
 	case second = <-w.deliveries:
 	case second = <-other.deliveries:
-	case <-s.guarded().Done():
-		s.Fatal("it is given to nobody")
+	case <-s.callContext().Done():
+		s.Fatal("the message was not redelivered")
 	}
 	if waited := second.arrived.Sub(began); waited < 300*time.Millisecond {
-		s.Errorf("given to another after %v", waited)
+		s.Errorf("redelivered after %v, before the visibility timeout", waited)
 	}
 	equal(s, "attempt", second.attempt(), 2)
 	second.end(protocol.Acknowledged)
-	first.end(protocol.Acknowledged) // it is too late
+	first.end(protocol.Acknowledged) // too late to count
 	q := s.settled(groupQueue(topic, "g"), 0)
 	equal(s, "failed", q.Counters[protocol.CountFailed], 1)
 	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 1)
 }
 
-// pausedObserver: a concurrency of 0 delivers nothing until it is changed.
+// pausedObserver checks that an observer with concurrency 0 receives nothing until the value is
+// raised.
 func (s *suite) pausedObserver() {
 	topic := s.topic()
 	spec := tuned(topic, "a", `{"concurrency":0}`)
@@ -453,22 +449,22 @@ func (s *suite) pausedObserver() {
 		s.publishTopic(topic, nil)
 	}
 	s.eventually("a backlog", func() bool { return s.queueNamed(observerQueue(topic, "a")).Ready == 5 })
-	s.stays("nothing delivered", func() bool { return len(w.deliveries) == 0 })
-	w.hello(tuned(topic, "a", `{"concurrency":2}`))
+	s.consistently("nothing delivered", func() bool { return len(w.deliveries) == 0 })
+	w.register(tuned(topic, "a", `{"concurrency":2}`))
 	for range 5 {
 		d := w.next()
 		if n := s.queueNamed(observerQueue(topic, "a")).InFlight; n > 2 {
-			s.Errorf("%d at once", n)
+			s.Errorf("got %d in flight, want at most 2", n)
 		}
 		d.end(protocol.Acknowledged)
 	}
 	s.settled(observerQueue(topic, "a"), 0)
 }
 
-// observedPriority: maxPriority makes an observer's queue one with priorities.
+// observedPriority checks that maxPriority enables priorities on an observer's queue.
 func (s *suite) observedPriority() {
 	if !s.Capabilities.Priorities {
-		return // "priority" has what is said of it
+		return // the Priority case checks the warning
 	}
 	topic := s.topic()
 	spec := tuned(topic, "a", `{"maxPriority":9,"concurrency":1}`)
@@ -484,8 +480,8 @@ func (s *suite) observedPriority() {
 	}
 }
 
-// filtersOverRestart: filters, delays and groups hold for what was published
-// before a restart of the mesh and after it.
+// filtersOverRestart checks that filters and message groups apply to messages published before and
+// after a restart.
 func (s *suite) filtersOverRestart() {
 	topic := s.topic()
 	spec := tuned(topic, "a", `{"type":"fifo","message_group_field":"g","concurrency":0}`)
@@ -500,7 +496,7 @@ func (s *suite) filtersOverRestart() {
 	publish("x", 4)
 	publish("b", 5)
 	spec.QueueConfig = json.RawMessage(`{"type":"fifo","message_group_field":"g"}`)
-	w.hello(spec)
+	w.register(spec)
 	last, seen := map[string]int{}, 0
 	for seen < 4 {
 		d := w.next()
@@ -512,11 +508,11 @@ func (s *suite) filtersOverRestart() {
 			s.Errorf("delivered: %s, %v", d.Data, err)
 		}
 		if before, ok := last[m.G]; ok && before > m.N {
-			s.Errorf("%d of group %s after %d", m.N, m.G, before)
+			s.Errorf("message %d of group %s was delivered after %d", m.N, m.G, before)
 		}
 		last[m.G] = m.N
 		seen++
 		d.end(protocol.Acknowledged)
 	}
-	s.balanced(observerQueue(topic, "a"), 6, 4, 2)
+	s.expectCounters(observerQueue(topic, "a"), 6, 4, 2)
 }

@@ -16,8 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// freshFlow: as many failing messages as the consumer takes at once do not
-// hold up the others.
+// freshFlow checks that failing messages in backoff do not use up a consumer's concurrency.
 func (s *suite) freshFlow() {
 	spec := s.on("r")
 	spec.Concurrency, spec.BackoffMs, spec.MaxRetries = new(4), 3_600_000, 5
@@ -35,13 +34,13 @@ func (s *suite) freshFlow() {
 		s.publish("r", []byte("fresh"))
 	}
 	q := s.await("r", "fresh messages to be handled", func(q protocol.QueueInfo) bool {
-		return q.Counters[protocol.CountAcknowledged] == 100 && q.Waiting == 8
+		return q.Counters[protocol.CountAcknowledged] == 100 && q.Delayed == 8
 	})
 	equal(s, "dead", q.Dead, 0)
 }
 
-// isolation: executions with awkward ids never see each other's messages, on
-// any path.
+// isolation checks that executions with similar IDs never receive each other's messages through
+// delivery, retry or redrive.
 func (s *suite) isolation() {
 	base := "i" + nuid.Next()
 	ids := []string{base, base + "-", base + "_1", base[:len(base)-1], strings.ToUpper(base), "0" + base, pad(base)}
@@ -50,14 +49,14 @@ func (s *suite) isolation() {
 		spec := s.on("tasks")
 		spec.Execution, spec.MaxRetries = execution, 2
 		s.worker(spec).each(func(d delivery) protocol.Outcome {
-			owner, wish, _ := strings.Cut(string(d.Data), "|")
+			owner, scenario, _ := strings.Cut(string(d.Data), "|")
 			if owner != execution {
 				crossed.Add(1)
 			}
 			switch {
-			case wish == "retry" && d.attempt() == 1:
+			case scenario == "retry" && d.attempt() == 1:
 				return protocol.Failed
-			case wish == "reject", wish == "redrive" && d.Header.Get(protocol.HeaderGeneration) == "":
+			case scenario == "reject", scenario == "redrive" && d.Header.Get(protocol.HeaderGeneration) == "":
 				return protocol.Rejected
 			default:
 				return protocol.Acknowledged
@@ -65,42 +64,42 @@ func (s *suite) isolation() {
 		})
 	}
 	const rounds = 25
-	wishes := []string{"ok", "retry", "reject", "redrive"}
-	all := make([]*nats.Msg, 0, rounds*len(ids)*len(wishes))
+	scenarios := []string{"ok", "retry", "reject", "redrive"}
+	all := make([]*nats.Msg, 0, rounds*len(ids)*len(scenarios))
 	for range rounds {
 		for _, execution := range ids {
-			for _, wish := range wishes {
-				all = append(all, &nats.Msg{Subject: protocol.PublishQueueSubject(execution, "tasks"), Data: []byte(execution + "|" + wish)})
+			for _, scenario := range scenarios {
+				all = append(all, &nats.Msg{Subject: protocol.PublishQueueSubject(execution, "tasks"), Data: []byte(execution + "|" + scenario)})
 			}
 		}
 	}
 	s.publishAll(all)
 	for _, execution := range ids {
 		s.settled(scope.ScopedName(execution, "tasks"), 2*rounds)
-		for _, letter := range s.letters(execution, "tasks") {
-			if !strings.HasPrefix(string(letter.Payload), execution+"|") {
-				s.Errorf("%s has a dead letter of another: %q", execution, letter.Payload)
+		for _, deadLetter := range s.deadLetters(execution, "tasks") {
+			if !strings.HasPrefix(string(deadLetter.Payload), execution+"|") {
+				s.Errorf("%s has a dead letter of another execution: %q", execution, deadLetter.Payload)
 			}
 		}
 	}
-	for _, execution := range ids { // each after the other, so that a redrive that reached too far would show
+	for _, execution := range ids { // one at a time, to detect a redrive that affects another execution
 		queue := scope.ScopedName(execution, "tasks")
-		equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{Queue: queue}), 2*rounds)
+		equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: queue}), 2*rounds)
 		q := s.settled(queue, rounds)
 		equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 3*rounds)
 		equal(s, "failed", q.Counters[protocol.CountFailed], rounds)
 		equal(s, "rejected", q.Counters[protocol.CountRejected], 3*rounds)
-		equal(s, "published", q.Counters[protocol.CountPublished], rounds*uint64(len(wishes)))
+		equal(s, "published", q.Counters[protocol.CountPublished], rounds*uint64(len(scenarios)))
 	}
 	equal(s, "messages that crossed", crossed.Load(), 0)
 }
 
-func pad(id string) string { return (id + sixtyFour)[:64] }
+func pad(id string) string { return (id + longestExecutionID)[:64] }
 
-// concurrency: never more at once than the consumers ask for, also after one
-// of them changes its mind.
+// concurrency checks that deliveries never exceed a consumer's concurrency, including after it is
+// changed.
 func (s *suite) concurrency() {
-	var running, most atomic.Int64
+	var running, limit atomic.Int64
 	release := make(chan struct{})
 	spec := s.on("r")
 	spec.Concurrency = new(3)
@@ -111,7 +110,7 @@ func (s *suite) concurrency() {
 			select {
 			case d := <-w.deliveries:
 				n := running.Add(1)
-				for m := most.Load(); n > m && !most.CompareAndSwap(m, n); m = most.Load() {
+				for m := limit.Load(); n > m && !limit.CompareAndSwap(m, n); m = limit.Load() {
 				}
 				handlers.Go(func() {
 					<-release
@@ -127,38 +126,38 @@ func (s *suite) concurrency() {
 		s.publish("r", []byte("x"))
 	}
 	s.eventually("three handlers", func() bool { return running.Load() == 3 })
-	s.stays("three at once", func() bool { return running.Load() == 3 })
+	s.consistently("three at once", func() bool { return running.Load() == 3 })
 	spec.Concurrency = new(5)
-	w.hello(spec)
+	w.register(spec)
 	s.eventually("five handlers", func() bool { return running.Load() == 5 })
-	s.stays("five at once", func() bool { return running.Load() == 5 })
+	s.consistently("five at once", func() bool { return running.Load() == 5 })
 	close(release)
 	s.awaitEmpty("r", 0)
-	if most.Load() > 5 {
-		s.Errorf("%d ran at once, want at most 5", most.Load())
+	if limit.Load() > 5 {
+		s.Errorf("%d ran at once, want at most 5", limit.Load())
 	}
 	w.stop()
 	handlers.Wait()
 }
 
-// paused: a consumer that takes none leaves the messages where they are.
+// paused checks that a consumer with concurrency 0 receives no messages.
 func (s *suite) paused() {
 	spec := s.on("r")
 	spec.Concurrency = new(0)
 	w := s.worker(spec)
 	s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
 	s.publish("r", []byte("x"))
-	s.stays("nothing delivered", func() bool { return len(w.deliveries) == 0 })
+	s.consistently("nothing delivered", func() bool { return len(w.deliveries) == 0 })
 	spec.Concurrency = new(1)
-	w.hello(spec)
+	w.register(spec)
 	w.next().end(protocol.Acknowledged)
 	s.awaitEmpty("r", 0)
 }
 
-// fairness: a queue with few messages does not wait for one with many.
+// fairness checks that a long queue does not starve a short one.
 func (s *suite) fairness() {
 	for range 2000 {
-		s.tell("many")
+		s.publishAsync("many")
 	}
 	s.awaitPublished("many", 2000)
 	for range 10 {
@@ -169,7 +168,7 @@ func (s *suite) fairness() {
 		specs[i].Concurrency = new(1)
 	}
 	w := s.worker(specs...)
-	first := []delivery{w.next(), w.next()} // one of each: both are consumed
+	first := []delivery{w.next(), w.next()} // one from each queue, so both are being consumed
 	for _, d := range first {
 		d.end(protocol.Acknowledged)
 	}
@@ -188,8 +187,8 @@ func (s *suite) fairness() {
 	}
 }
 
-// tell publishes without waiting for the answer.
-func (s *suite) tell(route string) {
+// publishAsync publishes without waiting for the acknowledgment.
+func (s *suite) publishAsync(route string) {
 	s.Helper()
 	if err := s.nc.Publish(protocol.PublishQueueSubject(s.execution, route), []byte("x")); err != nil {
 		s.Fatal(err)
@@ -201,8 +200,8 @@ func (s *suite) awaitPublished(route string, n uint64) {
 	s.await(route, "publishes to be stored", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountPublished] == n })
 }
 
-// order: one at a time, a queue is first in, first out; what comes back keeps
-// its place.
+// order checks that a queue with concurrency 1 delivers in publish order and that a requeued
+// message keeps its position.
 func (s *suite) order() {
 	spec := s.on("r")
 	spec.Concurrency = new(1)
@@ -222,12 +221,12 @@ func (s *suite) order() {
 	s.awaitEmpty("r", 0)
 }
 
-// budgetOverRestart: what was spent stays spent, what was not is not.
-func (s *suite) budgetOverRestart() {
-	s.unhurried("a retry that waits over a restart", 2*time.Second, s.spentOverRestarts)
+// retryLimitOverRestart checks that restarts neither reset nor consume attempts.
+func (s *suite) retryLimitOverRestart() {
+	s.retryWithLongerWait("a delayed retry across a restart", 2*time.Second, s.checkAttemptsSurviveRestarts)
 }
 
-func (s *suite) spentOverRestarts(route string, wait time.Duration) bool {
+func (s *suite) checkAttemptsSurviveRestarts(route string, wait time.Duration) bool {
 	s.Helper()
 	spec := s.on(route)
 	spec.MaxRetries, spec.BackoffMs = 3, wait.Milliseconds()
@@ -240,23 +239,23 @@ func (s *suite) spentOverRestarts(route string, wait time.Duration) bool {
 		if attempt == 3 {
 			break
 		}
-		if !s.meanwhile(w, route, "the retry to wait", func(q protocol.QueueInfo) bool { return q.Waiting == 1 }) {
+		if !s.awaitBeforeDelivery(w, route, "the retry to be delayed", func(q protocol.QueueInfo) bool { return q.Delayed == 1 }) {
 			return false
 		}
 		s.Restart(s.T)
-		if s.Capabilities.Delay == broker.DelayMesh { // it is the mesh's own by now, and resumes
+		if s.Capabilities.Delay == broker.DelayMesh { // the mesh now holds the message, so its delivery survives the restart
 			d = w.next()
 		} else {
 			d = w.nextAfterRestart(d)
 		}
 	}
-	letter := s.awaitLetters(route, 1)[0]
-	equal(s, "attempts", letter.Attempts, 3)
+	deadLetter := s.awaitDeadLetters(route, 1)[0]
+	equal(s, "attempts", deadLetter.Attempts, 3)
 	equal(s, "failed", s.awaitEmpty(route, 1).Counters[protocol.CountFailed], 3)
 	return true
 }
 
-// backlogOverRestart: what was answered is there.
+// backlogOverRestart checks that confirmed publishes survive a restart.
 func (s *suite) backlogOverRestart() {
 	for i := range 50 {
 		s.publish("r", fmt.Append(nil, i))
@@ -268,7 +267,7 @@ func (s *suite) backlogOverRestart() {
 	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 50)
 }
 
-// acknowledgedOverRestart: what is done is done, with nothing of it left.
+// acknowledgedOverRestart checks that acknowledged messages are not redelivered after a restart.
 func (s *suite) acknowledgedOverRestart() {
 	const n = 20
 	w := s.worker(s.on("r"))
@@ -280,36 +279,36 @@ func (s *suite) acknowledgedOverRestart() {
 	s.Restart(s.T)
 	s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
 	s.publish("r", []byte("the last"))
-	s.await("r", "the last to be handled", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountAcknowledged] == n+1 })
+	s.await("r", "the last message to be handled", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountAcknowledged] == n+1 })
 	equal(s, "delivered", s.awaitEmpty("r", 0).Counters[protocol.CountDelivered], n+1)
 }
 
-// longHandlerOverRestart: a handler that runs meanwhile runs once, though others
-// are idle, and its outcome counts; where deliveries end with their router it
-// runs again.
+// longHandlerOverRestart checks that a delivery in flight during a restart is not repeated to idle
+// workers and that its outcome counts. If the broker's deliveries do not survive a failover, it
+// must be redelivered instead.
 func (s *suite) longHandlerOverRestart() {
-	if !s.Capabilities.Resumes {
-		s.heldDuring(s.Restart)
+	if !s.Capabilities.SurvivesFailover {
+		s.checkRedeliveredAfter(s.Restart)
 		return
 	}
 	const idle = 5
 	all := make(chan delivery, 100)
 	for range 1 + idle {
-		s.worker(s.on("r")).into(all)
+		s.worker(s.on("r")).forwardTo(all)
 	}
 	s.await("r", "the consumers", func(q protocol.QueueInfo) bool { return q.Consumers == 1+idle })
 	s.publish("r", []byte("long"))
 	long := s.next(all)
 	s.Restart(s.T)
-	s.publish("r", []byte("fresh")) // does not wait for what was withheld
+	s.publish("r", []byte("fresh")) // not blocked by the recovering delivery
 	fresh := s.next(all)
 	equal(s, "message", string(fresh.Data), "fresh")
 	fresh.end(protocol.Acknowledged)
-	s.await("r", "the handler to be known again", func(q protocol.QueueInfo) bool { return q.InFlight == 1 && q.Ready == 0 })
-	s.stays("no other handler of it", func() bool { return len(all) == 0 })
+	s.await("r", "the delivery to be in flight again", func(q protocol.QueueInfo) bool { return q.InFlight == 1 && q.Ready == 0 })
+	s.consistently("no duplicate delivery", func() bool { return len(all) == 0 })
 	long.end(protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
 	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 2)
 	equal(s, "delivered", q.Counters[protocol.CountDelivered], 2)
-	equal(s, "deliveries more", len(all), 0)
+	equal(s, "extra deliveries", len(all), 0)
 }

@@ -15,21 +15,20 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Each test has a queue that is called as its execution is, and functions in the
-// namespace of that name.
+// Each case uses its execution ID as the name of its queue and as the namespace of its functions.
 
-// define defines the test's queue and expects it to be so.
+// define defines the test's named queue or fails the test.
 func (s *suite) define(config string) protocol.DefineReply {
 	s.Helper()
 	whole := json.RawMessage(config)
-	if s.oneDelay() {
+	if s.hasFixedDelay() {
 		whole = withoutDelay(whole)
 	}
 	var r protocol.DefineReply
 	s.eventually("the definition", func() (done bool) {
 		var err error
-		r, err = mesh.Request[protocol.DefineReply](s.guarded(), s.nc, protocol.SubjectDefine, protocol.DefineRequest{Queue: s.execution, Config: whole})
-		if err != nil && protocol.CodeOf(err) != protocol.CodeUnavailable { // else it is to be tried again
+		r, err = mesh.Request[protocol.DefineReply](s.callContext(), s.nc, protocol.SubjectDefine, protocol.DefineRequest{Queue: s.execution, Config: whole})
+		if err != nil && protocol.CodeOf(err) != protocol.CodeUnavailable { // UNAVAILABLE is retried
 			s.Fatalf("defining a queue: %v", err)
 		}
 		return err == nil
@@ -37,28 +36,28 @@ func (s *suite) define(config string) protocol.DefineReply {
 	return r
 }
 
-// tryDefine returns what a definition is refused with.
+// tryDefine defines a queue and returns the error, if any.
 func (s *suite) tryDefine(queue, config string) *protocol.Error {
 	s.Helper()
-	_, err := mesh.Request[protocol.DefineReply](s.guarded(), s.nc, protocol.SubjectDefine, protocol.DefineRequest{Queue: queue, Config: json.RawMessage(config)})
+	_, err := mesh.Request[protocol.DefineReply](s.callContext(), s.nc, protocol.SubjectDefine, protocol.DefineRequest{Queue: queue, Config: json.RawMessage(config)})
 	if err != nil {
 		return protocol.AsError(err)
 	}
 	return nil
 }
 
-// server is a worker that takes jobs for functions of the test's namespace.
-func (s *suite) server(functions ...string) *worker {
+// jobWorker returns a worker that runs jobs for the given functions in the test's namespace.
+func (s *suite) jobWorker(functions ...string) *worker {
 	s.Helper()
 	w := s.unregistered()
 	for _, f := range functions {
-		w.serves = append(w.serves, protocol.DeclaredFunction{FunctionSpec: protocol.FunctionSpec{Namespace: s.execution, ID: f}})
+		w.functions = append(w.functions, protocol.DeclaredFunction{FunctionSpec: protocol.FunctionSpec{Namespace: s.execution, ID: f}})
 	}
-	w.hello()
+	w.register()
 	return w
 }
 
-// enqueue leaves a job in the test's queue.
+// enqueue publishes a job to the test's queue.
 func (s *suite) enqueue(function, data string) protocol.PublishAck {
 	s.Helper()
 	ack, refused := s.tryPublish(protocol.PublishJobSubject(s.execution), []byte(data), s.jobHeader(function))
@@ -72,10 +71,10 @@ func (s *suite) jobHeader(function string) nats.Header {
 	return nats.Header{protocol.HeaderFunction: {function}, protocol.HeaderNamespace: {s.execution}}
 }
 
-// enqueueBy calls the function that enqueues.
-func (s *suite) enqueueBy(q protocol.EnqueueRequest) (protocol.EnqueueReply, error) {
+// callEnqueue enqueues a job through the enqueue function.
+func (s *suite) callEnqueue(q protocol.EnqueueRequest) (protocol.EnqueueReply, error) {
 	s.Helper()
-	return mesh.Request[protocol.EnqueueReply](s.guarded(), s.nc, protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue), q)
+	return mesh.Request[protocol.EnqueueReply](s.callContext(), s.nc, protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue), q)
 }
 
 func (s *suite) jobs() protocol.QueueInfo {
@@ -89,12 +88,13 @@ func (s *suite) awaitDone(dead int64) protocol.QueueInfo {
 	return s.settled(scope.JobsQueue(s.execution), dead)
 }
 
-// jobRuns: a job reaches its function as it was enqueued, either way.
+// jobRuns checks that a job reaches its function unchanged, whether it was published or enqueued
+// through the function.
 func (s *suite) jobRuns() {
 	s.define(`{}`)
-	w := s.server("text::upper")
+	w := s.jobWorker("text::upper")
 	ack := s.enqueue("text::upper", `{"text": "a"}`)
-	equal(s, "listeners", ack.Broker, s.Broker)
+	equal(s, "broker", ack.Broker, s.Broker)
 	d := w.next()
 	equal(s, "id", d.id(), ack.MessageID)
 	equal(s, "data", string(d.Data), `{"text": "a"}`)
@@ -104,7 +104,7 @@ func (s *suite) jobRuns() {
 	equal(s, "time limit", d.Header.Get(protocol.HeaderTimeout), strconv.Itoa(protocol.DefaultTimeoutMs))
 	d.end(protocol.Acknowledged)
 	const parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
-	reply, err := s.enqueueBy(protocol.EnqueueRequest{
+	reply, err := s.callEnqueue(protocol.EnqueueRequest{
 		Queue: s.execution, Namespace: s.execution, FunctionID: "text::upper", Data: json.RawMessage(`[1,null]`), ReceiptID: "r-1", Traceparent: parent, Baggage: "tenant=7",
 	})
 	if err != nil || reply.ReceiptID != "r-1" {
@@ -122,15 +122,15 @@ func (s *suite) jobRuns() {
 	equal(s, "receipt", again.Header.Get(protocol.HeaderReceipt), "r-1")
 	again.end(protocol.Acknowledged)
 	q := s.awaitDone(0)
-	equal(s, "name", q.Counters[protocol.CountAcknowledged], 2)
+	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 2)
 }
 
-// jobDefined: a definition is told once, with a warning of what has no effect, and one
-// that is bad in any way changes nothing.
+// jobDefined checks that a definition reports whether it changed the queue and warns about ignored
+// settings. An invalid definition changes nothing.
 func (s *suite) jobDefined() {
 	first := s.define(`{"max_retries": 5, "max_priority": 5, "poll_interval_ms": 100}`)
 	equal(s, "changed", first.Changed, true)
-	warnings := 1 // nothing is polled
+	warnings := 1 // for poll_interval_ms
 	if !s.Capabilities.Priorities {
 		warnings++
 	}
@@ -151,28 +151,28 @@ func (s *suite) jobDefined() {
 		s.execution + ".dlq": protocol.CodeInvalidName, "a b": protocol.CodeInvalidName, "a/b": protocol.CodeInvalidName,
 	} {
 		if refused := s.tryDefine(name, `{}`); refused == nil || refused.Code != code {
-			s.Errorf("a queue called %q: %v, want %s", name, refused, code)
+			s.Errorf("queue name %q: got %v, want %s", name, refused, code)
 		}
 	}
-	equal(s, "policy", ask[protocol.Policy](s, protocol.SubjectPolicy, protocol.PolicyRequest{Queue: scope.JobsQueue(s.execution)}).MaxRetries, 4)
-	page := ask[protocol.DefinitionsPage](s, protocol.SubjectDefinitions, protocol.DefinitionsRequest{Queue: s.execution})
+	equal(s, "policy", mustRequest[protocol.Policy](s, protocol.SubjectPolicy, protocol.PolicyRequest{Queue: scope.JobsQueue(s.execution)}).MaxRetries, 4)
+	page := mustRequest[protocol.DefinitionsPage](s, protocol.SubjectDefinitions, protocol.DefinitionsRequest{Queue: s.execution})
 	want := protocol.DefaultQueueDefinition()
 	want.MaxRetries, want.MaxPriority = 4, 5
 	if len(page.Queues) != 1 || page.Queues[0].Config != want {
-		s.Errorf("it is defined as %+v, want %+v", page.Queues, want)
+		s.Errorf("got definition %+v, want %+v", page.Queues, want)
 	}
-	all := ask[protocol.DefinitionsPage](s, protocol.SubjectDefinitions, protocol.DefinitionsRequest{})
+	all := mustRequest[protocol.DefinitionsPage](s, protocol.SubjectDefinitions, protocol.DefinitionsRequest{})
 	if !slices.ContainsFunc(all.Queues, func(q protocol.DefinedQueue) bool { return q.Queue == protocol.DefaultQueue }) {
-		s.Errorf("there is no queue called default")
+		s.Errorf("the default queue is not listed")
 	}
 }
 
-// jobRefused: what can be no job is refused, with nothing stored.
+// jobRefused checks that invalid jobs are rejected and not stored.
 func (s *suite) jobRefused() {
 	subject := protocol.PublishJobSubject(s.execution)
 	_, refused := s.tryPublish(subject, nil, s.jobHeader("f"))
 	if refused == nil || refused.Code != protocol.CodeNotFound || !strings.Contains(refused.Message, "queue define") {
-		s.Errorf("a queue that is not defined: %v", refused)
+		s.Errorf("undefined queue: got %v, want NOT_FOUND", refused)
 	}
 	s.define(`{"type": "fifo", "message_group_field": "session"}`)
 	for what, one := range map[string]struct {
@@ -200,21 +200,21 @@ func (s *suite) jobRefused() {
 		"no group":    {Queue: s.execution, FunctionID: "f", Data: json.RawMessage(`{}`)},
 		"a receipt":   {Queue: s.execution, FunctionID: "f", Data: json.RawMessage(`{"session": 1}`), ReceiptID: strings.Repeat("x", 300)},
 	} {
-		if _, err := s.enqueueBy(q); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
-			s.Errorf("a call with %s: %v", what, err)
+		if _, err := s.callEnqueue(q); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+			s.Errorf("enqueue call with %s: got %v, want INVALID_ARGS", what, err)
 		}
 	}
 	if _, refused := s.tryPublish(protocol.PublishQueueSubject(s.execution, "r"), nil, s.jobHeader("f")); refused == nil || refused.Code != protocol.CodeReservedHeader {
-		s.Errorf("a job's headers in a publish: %v", refused)
+		s.Errorf("job headers in a queue publish: got %v, want RESERVED_HEADER", refused)
 	}
 	equal(s, "jobs", s.jobs().Ready, 0)
 	s.enqueue("f", `{"session": 7}`)
-	// A broker may be on its way to deliver it, when neither it nor the lane counts it.
-	s.eventually("the one job that was taken", func() bool { return s.jobs().Ready == 1 })
+	// While a broker is delivering the job, neither the broker nor the shard counts it.
+	s.eventually("the valid job to be ready", func() bool { return s.jobs().Ready == 1 })
 }
 
-// jobIsJSON: what no function could take is refused by a standard queue too;
-// nothing is null.
+// jobIsJSON checks that a standard queue also rejects payloads that are not JSON, and that an empty
+// payload becomes null.
 func (s *suite) jobIsJSON() {
 	s.define(`{}`)
 	for _, data := range []string{"{", "a", "1 2", "\"\xff\""} {
@@ -223,15 +223,15 @@ func (s *suite) jobIsJSON() {
 		}
 	}
 	equal(s, "jobs", s.jobs().Ready, 0)
-	w := s.server("f")
+	w := s.jobWorker("f")
 	s.enqueue("f", "")
 	d := w.next()
-	equal(s, "what is no data", string(d.Data), "null")
+	equal(s, "empty payload", string(d.Data), "null")
 	d.end(protocol.Acknowledged)
 }
 
-// jobWaits: jobs for a function that nobody serves wait, unspent and looked at
-// once, and hold up nobody else's.
+// jobWaits checks that jobs whose function has no worker stay queued without consuming attempts or
+// blocking other jobs, and that the function is looked up only once.
 func (s *suite) jobWaits() {
 	s.define(`{"concurrency": 4}`)
 	const n = 100
@@ -239,19 +239,19 @@ func (s *suite) jobWaits() {
 		s.enqueue("missing", strconv.Itoa(i))
 		s.enqueue("there", strconv.Itoa(i))
 	}
-	w := s.server("there")
+	w := s.jobWorker("there")
 	for range n {
 		w.next().end(protocol.Acknowledged)
 	}
-	s.eventually("the others to wait", func() bool {
+	s.eventually("the unserved jobs to be counted", func() bool {
 		q := s.jobs()
 		return q.Ready == n && len(q.Unserved) == 1 && q.Unserved[0].Jobs == n
 	})
 	q := s.jobs()
 	equal(s, "function", q.Unserved[0].ID, "missing")
-	equal(s, "looks", q.Unserved[0].Looks, 1)
-	late := s.server("missing")
-	came := map[string]bool{} // in any order: nobody asked for one
+	equal(s, "lookups", q.Unserved[0].Lookups, 1)
+	late := s.jobWorker("missing")
+	came := map[string]bool{} // a standard queue guarantees no order
 	for range n {
 		d := late.next()
 		came[string(d.Data)] = true
@@ -262,13 +262,13 @@ func (s *suite) jobWaits() {
 	equal(s, "delivered", s.awaitDone(0).Counters[protocol.CountDelivered], 2*n)
 }
 
-// jobConcurrency: the queue's, over all workers and functions together, also when
-// it is defined anew; and the worker's own.
+// jobConcurrency checks the queue's concurrency limit across all workers and functions, a change of
+// that limit, and a worker's own limit.
 func (s *suite) jobConcurrency() {
 	s.define(`{"concurrency": 3}`)
 	all := make(chan delivery, 64)
-	s.server("f", "g").into(all)
-	s.server("f").into(all)
+	s.jobWorker("f", "g").forwardTo(all)
+	s.jobWorker("f").forwardTo(all)
 	for i := range 8 {
 		s.enqueue([]string{"f", "g"}[i%2], "{}")
 	}
@@ -277,7 +277,7 @@ func (s *suite) jobConcurrency() {
 		for range n {
 			held = append(held, s.next(all))
 		}
-		s.stays("no more at once", func() bool { return len(all) == 0 })
+		s.consistently("no deliveries above the limit", func() bool { return len(all) == 0 })
 	}
 	take(3)
 	s.define(`{"concurrency": 5}`)
@@ -292,12 +292,12 @@ func (s *suite) jobConcurrency() {
 	}
 	s.awaitDone(0)
 	one := s.unregistered()
-	one.serves = []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: s.execution, ID: "h"}, Concurrency: 1}}
-	one.hello()
+	one.functions = []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: s.execution, ID: "h"}, Concurrency: 1}}
+	one.register()
 	s.enqueue("h", "1")
 	s.enqueue("h", "2")
 	d := one.next()
-	s.stays("one at once", func() bool { return len(one.deliveries) == 0 })
+	s.consistently("one at once", func() bool { return len(one.deliveries) == 0 })
 	s.enqueue("f", "3")
 	s.next(all).end(protocol.Acknowledged)
 	d.end(protocol.Acknowledged)
@@ -305,11 +305,11 @@ func (s *suite) jobConcurrency() {
 	s.awaitDone(0)
 }
 
-// jobOrder: the jobs of a group are handled in order, also when one fails; the
-// groups side by side.
+// jobOrder checks that the jobs of a group run in order, even after a failure, while different
+// groups run concurrently.
 func (s *suite) jobOrder() {
 	s.define(`{"type": "fifo", "message_group_field": "session", "backoff_ms": 1, "concurrency": 2}`)
-	w := s.server("f")
+	w := s.jobWorker("f")
 	for _, job := range []string{"A", "B", "C"} {
 		s.enqueue("f", fmt.Sprintf(`{"session": "x", "job": %q}`, job))
 	}
@@ -318,7 +318,7 @@ func (s *suite) jobOrder() {
 			Job string `json:"job"`
 		}
 		if err := json.Unmarshal(d.Data, &data); err != nil {
-			s.Errorf("a job is %s: %v", d.Data, err)
+			s.Errorf("invalid job payload %s: %v", d.Data, err)
 		}
 		return data.Job + d.Header.Get(protocol.HeaderAttempt)
 	}
@@ -343,21 +343,21 @@ func (s *suite) jobOrder() {
 	equal(s, "type", q.Type, protocol.TypeFIFO)
 }
 
-// jobTimeout: the time limit is the queue's; what is past it has failed, and the
-// last time it is a dead letter.
+// jobTimeout checks that exceeding the queue's timeout fails an attempt, and that the last timeout
+// dead-letters the job.
 func (s *suite) jobTimeout() {
 	s.define(`{"timeout_ms": 200, "max_retries": 2, "backoff_ms": 1}`)
-	w := s.server("f")
+	w := s.jobWorker("f")
 	s.enqueue("f", "{}")
 	late := w.next()
 	equal(s, "attempt", w.next().attempt(), 2)
-	late.end(protocol.Acknowledged) // of an attempt that has ended
+	late.end(protocol.Acknowledged) // this attempt has already timed out
 	q := s.awaitDone(1)
 	equal(s, "failed", q.Counters[protocol.CountFailed], 2)
-	page := s.dead(protocol.DeadListRequest{Queue: scope.JobsQueue(s.execution)})
-	equal(s, "reason", page.Letters[0].Reason, protocol.ReasonTimeout)
+	page := s.listDeadLetters(protocol.DLQListRequest{Queue: scope.JobsQueue(s.execution)})
+	equal(s, "reason", page.DeadLetters[0].Reason, protocol.ReasonTimeout)
 	s.define(`{"max_retries": 1, "timeout_ms": null}`)
-	equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{Queue: scope.JobsQueue(s.execution)}), 1)
+	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: scope.JobsQueue(s.execution)}), 1)
 	d := w.next()
 	equal(s, "attempt", d.attempt(), 1)
 	equal(s, "function", d.Header.Get(protocol.HeaderFunction), "f")
@@ -365,18 +365,18 @@ func (s *suite) jobTimeout() {
 	s.awaitDone(1)
 }
 
-// jobBudget: three tries, the second a second after the first, if the definition
-// says nothing else and the broker has no delay of its own.
-func (s *suite) jobBudget() {
+// jobRetryLimit checks the default of three attempts with a backoff of 1 s and 2 s. The delays are
+// not checked if the broker has a fixed delay.
+func (s *suite) jobRetryLimit() {
 	s.define(`{}`)
-	w := s.server("f")
+	w := s.jobWorker("f")
 	s.enqueue("f", "{}")
 	var failed time.Time
 	for attempt, wait := range []time.Duration{0, time.Second, 2 * time.Second} {
 		d := w.next()
 		equal(s, "attempt", d.attempt(), attempt+1)
-		if waited := d.arrived.Sub(failed); attempt > 0 && !s.oneDelay() && waited < wait {
-			s.Errorf("attempt %d came after %v, before its %v", attempt+1, waited, wait)
+		if waited := d.arrived.Sub(failed); attempt > 0 && !s.hasFixedDelay() && waited < wait {
+			s.Errorf("attempt %d arrived after %v, want at least %v", attempt+1, waited, wait)
 		}
 		failed = time.Now()
 		d.end(protocol.Failed)
@@ -385,16 +385,16 @@ func (s *suite) jobBudget() {
 	equal(s, "failed", q.Counters[protocol.CountFailed], 3)
 }
 
-// jobPriority: the higher first, by the data.
+// jobPriority checks that jobs run in descending order of the payload's priority field.
 func (s *suite) jobPriority() {
 	if !s.Capabilities.Priorities {
-		return // "priority" has what is said of it
+		return // the Priority case checks the warning
 	}
 	s.define(`{"max_priority": 9, "priority_field": "urgency", "concurrency": 1}`)
 	for _, data := range []string{`{"urgency": 1}`, `{"urgency": 300}`, `{"urgency": "no"}`, `{"urgency": 5}`, `[]`} {
 		s.enqueue("f", data)
 	}
-	w := s.server("f")
+	w := s.jobWorker("f")
 	for _, want := range []string{`{"urgency": 300}`, `{"urgency": 5}`, `{"urgency": 1}`, `{"urgency": "no"}`, `[]`} {
 		d := w.next()
 		equal(s, "job", string(d.Data), want)
@@ -403,14 +403,14 @@ func (s *suite) jobPriority() {
 	s.awaitDone(0)
 }
 
-// jobNamespaces: a function is that of the namespace the job was enqueued in.
+// jobNamespaces checks that a job runs the function of the namespace in which it was enqueued.
 func (s *suite) jobNamespaces() {
 	s.define(`{}`)
-	one, other := s.server("f"), s.unregistered()
-	other.serves = []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: s.execution + "-2", ID: "f"}}}
-	other.hello()
+	one, other := s.jobWorker("f"), s.unregistered()
+	other.functions = []protocol.DeclaredFunction{{FunctionSpec: protocol.FunctionSpec{Namespace: s.execution + "-2", ID: "f"}}}
+	other.register()
 	s.enqueue("f", "1")
-	if _, err := s.enqueueBy(protocol.EnqueueRequest{Queue: s.execution, Namespace: s.execution + "-2", FunctionID: "f", Data: json.RawMessage("2")}); err != nil {
+	if _, err := s.callEnqueue(protocol.EnqueueRequest{Queue: s.execution, Namespace: s.execution + "-2", FunctionID: "f", Data: json.RawMessage("2")}); err != nil {
 		s.Fatal(err)
 	}
 	for want, w := range map[string]*worker{"1": one, "2": other} {
@@ -421,52 +421,51 @@ func (s *suite) jobNamespaces() {
 	s.awaitDone(0)
 }
 
-// jobQueueRemoved: a queue that holds something is removed on a second word
-// alone, and takes nothing any more.
+// jobQueueRemoved checks that removing a non-empty queue requires a purge, and that a removed queue
+// rejects jobs.
 func (s *suite) jobQueueRemoved() {
 	s.define(`{}`)
 	s.enqueue("f", "{}")
-	_, err := mesh.Request[protocol.QueueRemoved](s.guarded(), s.nc, protocol.SubjectQueueRemove, protocol.QueueRemoveRequest{Queue: s.execution})
+	_, err := mesh.Request[protocol.QueueRemoveReply](s.callContext(), s.nc, protocol.SubjectQueueRemove, protocol.QueueRemoveRequest{Queue: s.execution})
 	if protocol.CodeOf(err) != protocol.CodeConflict {
 		s.Errorf("removing a queue with a job: %v, want CONFLICT", err)
 	}
 	refused := s.tryDefine(s.execution, `{"type": "fifo", "message_group_field": "g"}`)
 	if refused == nil || refused.Code != protocol.CodeConflict || !strings.Contains(refused.Message, "message_group_field") {
-		s.Errorf("grouping what came without groups: %v, want CONFLICT", refused)
+		s.Errorf("adding message groups to a non-empty queue: got %v, want CONFLICT", refused)
 	}
-	removed := ask[protocol.QueueRemoved](s, protocol.SubjectQueueRemove, protocol.QueueRemoveRequest{Queue: s.execution, Purge: true})
+	removed := mustRequest[protocol.QueueRemoveReply](s, protocol.SubjectQueueRemove, protocol.QueueRemoveRequest{Queue: s.execution, Purge: true})
 	equal(s, "removed", removed.Removed, true)
 	equal(s, "discarded", removed.Discarded, 1)
 	if _, refused := s.tryPublish(protocol.PublishJobSubject(s.execution), nil, s.jobHeader("f")); refused == nil || refused.Code != protocol.CodeNotFound {
-		s.Errorf("a job for it: %v, want NOT_FOUND", refused)
+		s.Errorf("job for a removed queue: got %v, want NOT_FOUND", refused)
 	}
-	equal(s, "removed again", ask[protocol.QueueRemoved](s, protocol.SubjectQueueRemove, protocol.QueueRemoveRequest{Queue: s.execution}).Removed, false)
+	equal(s, "removed again", mustRequest[protocol.QueueRemoveReply](s, protocol.SubjectQueueRemove, protocol.QueueRemoveRequest{Queue: s.execution}).Removed, false)
 	s.define(`{"max_priority": 3}`)
-	w := s.server("f")
+	w := s.jobWorker("f")
 	s.enqueue("f", "1")
 	equal(s, "job", string(w.next().Data), "1")
 }
 
-// jobsOverRestart: a queue stays as it was defined, with what it holds and what
-// runs.
+// jobsOverRestart checks that a queue's definition, backlog and in-flight jobs survive a restart.
 func (s *suite) jobsOverRestart() {
 	s.define(`{"type": "fifo", "message_group_field": "session", "max_retries": 7}`)
-	w := s.server("f")
+	w := s.jobWorker("f")
 	s.enqueue("f", `{"session": 1, "n": 1}`)
 	s.enqueue("f", `{"session": 1, "n": 2}`)
 	s.enqueue("missing", `{"session": 2}`)
 	d := w.next()
 	s.Restart(s.T)
-	if !s.Capabilities.Resumes {
+	if !s.Capabilities.SurvivesFailover {
 		d = w.next()
 		equal(s, "again", string(d.Data), `{"session": 1, "n": 1}`)
 	}
 	d.end(protocol.Acknowledged)
 	second := w.next()
 	equal(s, "next", string(second.Data), `{"session": 1, "n": 2}`)
-	equal(s, "tries", second.Header.Get(protocol.HeaderMaxRetries), "7")
+	equal(s, "max retries", second.Header.Get(protocol.HeaderMaxRetries), "7")
 	second.end(protocol.Acknowledged)
-	late := s.server("missing")
+	late := s.jobWorker("missing")
 	waited := late.next()
 	equal(s, "attempt", waited.attempt(), 1)
 	waited.end(protocol.Acknowledged)

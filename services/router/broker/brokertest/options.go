@@ -13,7 +13,7 @@ func (s *suite) expectSerial(w *worker, maxRetries string, payloads ...string) {
 		equal(s, "payload", string(d.Data), payload)
 		equal(s, "max retries", d.Header.Get(protocol.HeaderMaxRetries), maxRetries)
 		if i == 0 {
-			s.stays("one delivery at a time", func() bool { return len(w.deliveries) == 0 })
+			s.consistently("one delivery at a time", func() bool { return len(w.deliveries) == 0 })
 		}
 		d.end(protocol.Acknowledged)
 	}
@@ -64,7 +64,7 @@ func (s *suite) optionsRemovedWithObserver() {
 	w := s.worker(observe(topic, "@g"))
 	equal(s, "inherited type", s.queueNamed(queue).Type, protocol.TypeFIFO)
 	leave(w)
-	ask[protocol.ObserverRemoved](s, protocol.SubjectObserverRemove, protocol.ObserverRemoveRequest{Queue: queue})
+	mustRequest[protocol.ObserverRemoveReply](s, protocol.SubjectObserverRemove, protocol.ObserverRemoveRequest{Queue: queue})
 	s.worker(protocol.SubscriptionSpec{Ref: "r", Kind: protocol.KindObserve, Topic: topic, Group: "g"})
 	equal(s, "type after removal", s.queueNamed(queue).Type, "")
 }
@@ -83,7 +83,7 @@ func (s *suite) largeGroupKeys() {
 	const config = `{"type": "fifo", "message_group_field": "user"}`
 	topic := s.topic()
 	s.define(config)
-	server, observer := s.server("f"), s.worker(tuned(topic, "a", config))
+	server, observer := s.jobWorker("f"), s.worker(tuned(topic, "a", config))
 	running := make([]delivery, 0, 4)
 	for _, user := range []string{"3889108265204450031", "3889108265204450032"} {
 		payload := `{"user":` + user + `}`
@@ -126,7 +126,7 @@ func (s *suite) retentionCountsMissed() {
 	miss("second", 2)
 	kept := s.queueNamed(groupQueue(topic, "forever"))
 	equal(s, "retention", kept.Retention, protocol.RetentionForever)
-	equal(s, "no expiry", kept.ReceivesUntil.IsZero(), true)
+	equal(s, "no expiry", kept.RetainedUntil.IsZero(), true)
 	for _, group := range []string{"@short", "@forever"} {
 		s.worker(observe(topic, group)).each(func(delivery) protocol.Outcome { return protocol.Acknowledged })
 	}

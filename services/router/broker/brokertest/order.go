@@ -12,18 +12,20 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// fifo is a subscription that keeps order.
+// fifo returns a FIFO subscription to a route.
 func (s *suite) fifo(route string) protocol.SubscriptionSpec {
 	spec := s.on(route)
 	spec.Type = protocol.TypeFIFO
 	return spec
 }
 
-// fifoHolds: what fails comes again before what follows it, one at a time,
-// however much the consumer would take at once.
-func (s *suite) fifoHolds() { s.unhurried("a group that is held", 2*time.Second, s.holds) }
+// fifoHolds checks that a failed message is retried before its successors, and that messages are
+// delivered one at a time regardless of concurrency.
+func (s *suite) fifoHolds() {
+	s.retryWithLongerWait("a group that is held", 2*time.Second, s.checkFIFOHolds)
+}
 
-func (s *suite) holds(route string, wait time.Duration) bool {
+func (s *suite) checkFIFOHolds(route string, wait time.Duration) bool {
 	s.Helper()
 	for _, name := range []string{"A", "B", "C"} {
 		s.publish(route, []byte(name))
@@ -33,17 +35,17 @@ func (s *suite) holds(route string, wait time.Duration) bool {
 	w := s.worker(spec)
 	d := w.next()
 	equal(s, "first", string(d.Data), "A")
-	s.stays("one at a time", func() bool { return len(w.deliveries) == 0 })
+	s.consistently("one at a time", func() bool { return len(w.deliveries) == 0 })
 	began := time.Now()
 	d.end(protocol.Failed)
-	seen := s.meanwhile(w, route, "the group to be held", func(q protocol.QueueInfo) bool {
-		return q.Type == protocol.TypeFIFO && q.HeldGroups == 1 && q.Waiting == 0
+	seen := s.awaitBeforeDelivery(w, route, "the group to be held", func(q protocol.QueueInfo) bool {
+		return q.Type == protocol.TypeFIFO && q.HeldGroups == 1 && q.Delayed == 0
 	})
 	d = w.next()
 	equal(s, "held message", string(d.Data), "A")
 	equal(s, "attempt", d.attempt(), 2)
 	if waited := d.arrived.Sub(began); waited < wait {
-		s.Errorf("it came again after %v, before its delay of %v", waited, wait)
+		s.Errorf("retried after %v, want at least %v", waited, wait)
 	}
 	for _, name := range []string{"B", "C"} {
 		d.end(protocol.Acknowledged)
@@ -58,7 +60,8 @@ func (s *suite) holds(route string, wait time.Duration) bool {
 	return seen
 }
 
-// fifoGroups: a group that is held, or busy, does not hold up another.
+// fifoGroups checks that a group in backoff or with a message in flight does not block other
+// groups.
 func (s *suite) fifoGroups() {
 	spec := s.fifo("r")
 	spec.BackoffMs = 3_600_000
@@ -78,13 +81,13 @@ func (s *suite) fifoGroups() {
 		equal(s, "message", string(d.Data), strconv.Itoa(i))
 		d.end(protocol.Acknowledged)
 	}
-	s.stays("the others wait", func() bool { return len(w.deliveries) == 0 })
+	s.consistently("the others wait", func() bool { return len(w.deliveries) == 0 })
 	busy.end(protocol.Acknowledged)
-	s.await("r", "what is held to be left", func(q protocol.QueueInfo) bool { return q.Groups == 1 && q.HeldGroups == 1 && q.Ready == 21 })
+	s.await("r", "only the held group to remain", func(q protocol.QueueInfo) bool { return q.Groups == 1 && q.HeldGroups == 1 && q.Ready == 21 })
 }
 
-// fifoKeepsPlace: what comes back unspent, in whatever way, is first again, and
-// a dead letter lets its group go on.
+// fifoKeepsPlace checks that a requeued or retried message stays first in its group, and that the
+// group continues after a dead letter.
 func (s *suite) fifoKeepsPlace() {
 	for _, name := range []string{"A", "B", "C"} {
 		s.publish("r", []byte(name))
@@ -104,9 +107,9 @@ func (s *suite) fifoKeepsPlace() {
 			d.end(protocol.Rejected)
 			continue
 		}
-		s.awaitLetters("r", 2)
-		equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{MessageID: s.letters(s.execution, "r")[0].MessageID}), 1)
-		s.stays("a redriven message is behind", func() bool { return len(w.deliveries) == 0 })
+		s.awaitDeadLetters("r", 2)
+		equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: s.deadLetters(s.execution, "r")[0].MessageID}), 1)
+		s.consistently("the redriven message goes last", func() bool { return len(w.deliveries) == 0 })
 		d.end(protocol.Acknowledged)
 	}
 	d := w.next()
@@ -116,8 +119,8 @@ func (s *suite) fifoKeepsPlace() {
 	s.awaitEmpty("r", 1)
 }
 
-// fifoComings: what goes back as its worker leaves comes in its turn to the next.
-func (s *suite) fifoComings() {
+// fifoWorkerChurn checks that order is preserved when departing workers requeue their messages.
+func (s *suite) fifoWorkerChurn() {
 	const all, each = 60, 7
 	for i := range all {
 		s.publish("r", fmt.Append(nil, i))
@@ -130,14 +133,14 @@ func (s *suite) fifoComings() {
 			d.end(protocol.Acknowledged)
 			i++
 		}
-		s.await("r", "these to be acknowledged", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountAcknowledged] == uint64(i) })
+		s.await("r", "the worker's messages to be acknowledged", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountAcknowledged] == uint64(i) })
 		w.deregister()
 	}
 	s.awaitEmpty("r", 0)
 }
 
-// fifoTimeout: a call that is past its time keeps its group out of any other's
-// hands until it has answered; that answer does not count.
+// fifoTimeout checks that a timed-out delivery blocks its group until the handler returns, and that
+// its late outcome is ignored.
 func (s *suite) fifoTimeout() {
 	spec := s.fifo("r")
 	spec.TimeoutMs, spec.MaxRetries = 1000, 2
@@ -147,7 +150,7 @@ func (s *suite) fifoTimeout() {
 	both := func() int { return len(w.deliveries) + len(other.deliveries) }
 	s.eventually("a delivery", func() bool { return both() == 1 })
 	late := either(w, other)
-	// Its worker says that it runs it, for several times its limit.
+	// The worker keeps reporting the delivery as running for several times the timeout.
 	end := time.NewTimer(4 * time.Second)
 	defer end.Stop()
 	for over := false; !over; {
@@ -155,9 +158,9 @@ func (s *suite) fifoTimeout() {
 		case <-end.C:
 			over = true
 		case d := <-w.deliveries:
-			s.Fatalf("%q was delivered while it ran", d.Data)
+			s.Fatalf("%q was delivered while the timed-out handler was running", d.Data)
 		case d := <-other.deliveries:
-			s.Fatalf("%q was delivered while it ran", d.Data)
+			s.Fatalf("%q was delivered while the timed-out handler was running", d.Data)
 		}
 	}
 	late.end(protocol.Acknowledged)
@@ -165,15 +168,15 @@ func (s *suite) fifoTimeout() {
 	d := either(w, other)
 	equal(s, "message", string(d.Data), "A")
 	equal(s, "attempt", d.attempt(), 2)
-	spec.TimeoutMs = guard.Milliseconds() // of what follows
-	w.hello(spec)
-	other.hello(spec)
-	d.w.forget(d) // it does not know of it any more
-	s.eventually("what follows", func() bool { return both() == 1 })
+	spec.TimeoutMs = testTimeout.Milliseconds() // for the following deliveries
+	w.register(spec)
+	other.register(spec)
+	d.w.dropDelivery(d) // the worker no longer reports it as running
+	s.eventually("the next message", func() bool { return both() == 1 })
 	d = either(w, other)
 	equal(s, "message", string(d.Data), "B")
 	d.end(protocol.Acknowledged)
-	equal(s, "reason", s.awaitLetters("r", 1)[0].Reason, protocol.ReasonTimeout)
+	equal(s, "reason", s.awaitDeadLetters("r", 1)[0].Reason, protocol.ReasonTimeout)
 	s.awaitEmpty("r", 1)
 }
 
@@ -186,25 +189,24 @@ func either(a, b *worker) delivery {
 	}
 }
 
-// forget has the worker lose a delivery, as if it had never come.
-func (w *worker) forget(d delivery) {
+// dropDelivery makes the worker lose a delivery, as if it had never arrived.
+func (w *worker) dropDelivery(d delivery) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	_, token, _ := protocol.SplitOutcome(d.Reply)
 	delete(w.running, token)
 }
 
-// fifoWorkerLost: the group of a worker that is gone goes on with the same
-// message.
+// fifoWorkerLost checks that a group resumes with the same message after its worker is lost.
 func (s *suite) fifoWorkerLost() {
 	w := s.worker(s.fifo("r"))
 	s.publish("r", []byte("A"))
 	s.publish("r", []byte("B"))
 	w.next()
-	w.die()
-	heir := s.worker(s.fifo("r"))
+	w.kill()
+	successor := s.worker(s.fifo("r"))
 	for _, name := range []string{"A", "B"} {
-		d := heir.next()
+		d := successor.next()
 		equal(s, "message", string(d.Data), name)
 		equal(s, "attempt", d.attempt(), 1)
 		d.end(protocol.Acknowledged)
@@ -212,9 +214,8 @@ func (s *suite) fifoWorkerLost() {
 	s.awaitEmpty("r", 0)
 }
 
-// fifoObserved: an observer, and the members of a group, of a topic have each of
-// its message groups in order and in one hand, whoever is told to fail, beside an
-// observer that takes them as they come.
+// fifoObserved checks that a FIFO observer and a FIFO consumer group handle each message group in
+// order and one message at a time, despite random failures. A standard observer shares the topic.
 func (s *suite) fifoObserved() {
 	const groups, each = 3, 15
 	seed := uint64(time.Now().UnixNano())
@@ -258,8 +259,8 @@ func (s *suite) fifoObserved() {
 	}
 }
 
-// fifoObservedBlocks: what waits for a dead letter waits in its own observer's
-// queue, and nowhere else.
+// fifoObservedBlocks checks that a dead letter blocks a group only in the queue of the observer
+// that failed.
 func (s *suite) fifoObservedBlocks() {
 	topic := s.topic()
 	strict, other := observe(topic, "strict"), observe(topic, "other")
@@ -277,8 +278,8 @@ func (s *suite) fifoObservedBlocks() {
 	}
 	queue := observerQueue(topic, "strict")
 	s.eventually("the group to be blocked", func() bool { return s.queueNamed(queue).BlockedGroups == 1 && s.queueNamed(queue).Dead == 1 })
-	s.stays("the group waits", func() bool { return len(blocked.deliveries) == 0 })
-	equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{Topic: topic}), 1)
+	s.consistently("the group waits", func() bool { return len(blocked.deliveries) == 0 })
+	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Topic: topic}), 1)
 	for _, name := range []string{"A", "B"} {
 		d := blocked.next()
 		equal(s, "message", string(d.Data), name)
@@ -288,8 +289,8 @@ func (s *suite) fifoObservedBlocks() {
 	equal(s, "delivered to the other", s.settled(observerQueue(topic, "other"), 0).Counters[protocol.CountDelivered], 2)
 }
 
-// blocked: after a dead letter its group waits, and no other, until the letter
-// is redriven and handled, or discarded.
+// blocked checks that a dead letter blocks only its own group, until it is redriven and handled, or
+// discarded.
 func (s *suite) blocked() {
 	spec := s.fifo("r")
 	spec.OnDeadLetter = protocol.DeadLetterBlock
@@ -310,27 +311,27 @@ func (s *suite) blocked() {
 		s.await("r", "the group to be blocked", func(q protocol.QueueInfo) bool { return q.BlockedGroups == 1 && q.Dead == 1 })
 		s.publish("r", []byte("free"), protocol.HeaderGroup, "another")
 		expect("free", protocol.Acknowledged)
-		s.stays("the group waits", func() bool { return len(w.deliveries) == 0 })
-		return s.awaitLetters("r", 1)[0].MessageID
+		s.consistently("the group waits", func() bool { return len(w.deliveries) == 0 })
+		return s.awaitDeadLetters("r", 1)[0].MessageID
 	}
 	publish("A", "B", "C")
 	expect("A", protocol.Rejected)
-	letter := block()
-	equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{MessageID: letter}), 1)
-	expect("A", protocol.Rejected) // it dies again
-	equal(s, "the same letter", block(), letter)
-	equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{MessageID: letter}), 1)
-	expect("A", protocol.Acknowledged) // first, although it came last
+	deadLetter := block()
+	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: deadLetter}), 1)
+	expect("A", protocol.Rejected) // dead-lettered again
+	equal(s, "the same dead letter", block(), deadLetter)
+	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: deadLetter}), 1)
+	expect("A", protocol.Acknowledged) // the redriven message goes first
 	expect("B", protocol.Rejected)
-	letter = block()
-	equal(s, "discarded", s.act(protocol.SubjectDeadDiscard, protocol.DeadActRequest{MessageID: letter}), 1)
+	deadLetter = block()
+	equal(s, "discarded", s.deadLetterOp(protocol.SubjectDLQDiscard, protocol.DLQOpRequest{MessageID: deadLetter}), 1)
 	expect("C", protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
 	equal(s, "blocked groups", q.BlockedGroups, 0)
 }
 
-// diverted: what waits behind a dead letter in its group follows it, with a
-// reason of its own; another group, and what is published after, does not.
+// diverted checks that the messages queued behind a dead letter in its group are dead-lettered with
+// the reason diverted. Other groups and later publishes are unaffected.
 func (s *suite) diverted() {
 	spec := s.fifo("r")
 	spec.OnDeadLetter = protocol.DeadLetterDivert
@@ -348,13 +349,13 @@ func (s *suite) diverted() {
 		equal(s, "message", string(d.Data), "0")
 		d.end(protocol.Rejected)
 	}
-	s.await("r", "dead letters", func(q protocol.QueueInfo) bool { return q.Dead == 50 && q.Moving == 0 })
-	all := s.letters(s.execution, "r")
-	equal(s, "letters", len(all), 50)
-	for i, letter := range all {
-		equal(s, "letter", string(letter.Payload), strconv.Itoa(i))
-		equal(s, "reason", letter.Reason, map[bool]protocol.Reason{true: protocol.ReasonRejected, false: protocol.ReasonDiverted}[i == 0])
-		equal(s, "group", letter.Group, "g")
+	s.await("r", "dead letters", func(q protocol.QueueInfo) bool { return q.Dead == 50 && q.InHandover == 0 })
+	all := s.deadLetters(s.execution, "r")
+	equal(s, "dead letters", len(all), 50)
+	for i, deadLetter := range all {
+		equal(s, "payload", string(deadLetter.Payload), strconv.Itoa(i))
+		equal(s, "reason", deadLetter.Reason, map[bool]protocol.Reason{true: protocol.ReasonRejected, false: protocol.ReasonDiverted}[i == 0])
+		equal(s, "group", deadLetter.Group, "g")
 	}
 	s.publish("r", []byte("after"), protocol.HeaderGroup, "g")
 	d := w.next()
@@ -365,8 +366,8 @@ func (s *suite) diverted() {
 	equal(s, "delivered", q.Counters[protocol.CountDelivered], 3)
 }
 
-// blockedOverRestart: a group that waits for its dead letter does so when the
-// mesh starts again, also when the letter comes back in between.
+// blockedOverRestart checks that a blocked group stays blocked across restarts, including while its
+// redriven message is in flight.
 func (s *suite) blockedOverRestart() {
 	spec := s.fifo("r")
 	spec.OnDeadLetter = protocol.DeadLetterBlock
@@ -374,20 +375,20 @@ func (s *suite) blockedOverRestart() {
 	s.publish("r", []byte("A"))
 	s.publish("r", []byte("B"))
 	w.next().end(protocol.Rejected)
-	letter := s.awaitLetters("r", 1)[0].MessageID
+	deadLetter := s.awaitDeadLetters("r", 1)[0].MessageID
 	s.Restart(s.T)
 	s.await("r", "the group to be blocked", func(q protocol.QueueInfo) bool { return q.BlockedGroups == 1 && q.Consumers == 1 })
-	s.stays("the group waits", func() bool { return len(w.deliveries) == 0 })
-	equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{MessageID: letter}), 1)
+	s.consistently("the group waits", func() bool { return len(w.deliveries) == 0 })
+	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: deadLetter}), 1)
 	d := w.next()
 	equal(s, "message", string(d.Data), "A")
 	s.Restart(s.T)
-	s.await("r", "the letter to be known again", func(q protocol.QueueInfo) bool { return q.InFlight == 1 })
-	if !s.Capabilities.Resumes {
+	s.await("r", "the redriven message to be in flight again", func(q protocol.QueueInfo) bool { return q.InFlight == 1 })
+	if !s.Capabilities.SurvivesFailover {
 		d = w.next()
 		equal(s, "message again", string(d.Data), "A")
 	}
-	s.stays("the group waits", func() bool { return len(w.deliveries) == 0 })
+	s.consistently("the group waits", func() bool { return len(w.deliveries) == 0 })
 	d.end(protocol.Acknowledged)
 	d = w.next()
 	equal(s, "message", string(d.Data), "B")
@@ -395,8 +396,8 @@ func (s *suite) blockedOverRestart() {
 	s.awaitEmpty("r", 0)
 }
 
-// fifoRandom: whatever becomes of deliveries, each group is handled in the order
-// of publishing, and never twice at once.
+// fifoRandom checks, with random outcomes, that each group is handled in publish order and never
+// concurrently.
 func (s *suite) fifoRandom() {
 	const groups, each = 7, 30
 	seed := uint64(time.Now().UnixNano())
@@ -424,14 +425,14 @@ func (s *suite) fifoRandom() {
 	}
 }
 
-// orderChecker watches the handlers of a FIFO queue.
+// orderChecker verifies the order and exclusivity of FIFO deliveries.
 type orderChecker struct {
 	s    *suite
 	quit chan struct{}
 	stop func()
 
 	mu      sync.Mutex
-	next    map[string]int // by group: what is to be done
+	next    map[string]int // the next expected message, by group
 	running map[string]bool
 }
 
@@ -442,7 +443,7 @@ func newOrderChecker(s *suite) *orderChecker {
 	return c
 }
 
-// work ends each delivery in a random way.
+// work completes each delivery with a random outcome.
 func (c *orderChecker) work(w *worker, rng *rand.Rand) {
 	var handlers sync.WaitGroup
 	defer handlers.Wait()
@@ -464,10 +465,10 @@ func (c *orderChecker) handle(d delivery, pause time.Duration, outcome protocol.
 	group := d.Header.Get(protocol.HeaderGroup)
 	c.mu.Lock()
 	if c.running[group] {
-		c.s.Errorf("two of group %s are handled at once", group)
+		c.s.Errorf("two messages of group %s are in flight at once", group)
 	}
 	if want := strconv.Itoa(c.next[group]); string(d.Data) != want {
-		c.s.Errorf("%s of group %s is handled, want %s", d.Data, group, want)
+		c.s.Errorf("got message %s of group %s, want %s", d.Data, group, want)
 	}
 	c.running[group] = true
 	c.mu.Unlock()
@@ -487,10 +488,10 @@ func (c *orderChecker) done(group string) int {
 	return c.next[group]
 }
 
-// fifoOverRestart: the place, the attempt and the wait of a failed message
-// survive, and what runs meanwhile keeps its group.
+// fifoOverRestart checks that a failed message keeps its position, attempt and backoff across a
+// restart, and that an in-flight message still blocks its group.
 func (s *suite) fifoOverRestart() {
-	s.unhurried("a group that is held over a restart", 2*time.Second, s.heldOverRestart)
+	s.retryWithLongerWait("a group that is held over a restart", 2*time.Second, s.heldOverRestart)
 }
 
 func (s *suite) heldOverRestart(route string, wait time.Duration) bool {
@@ -509,13 +510,13 @@ func (s *suite) heldOverRestart(route string, wait time.Duration) bool {
 		first[d.Header.Get(protocol.HeaderGroup)] = d
 	}
 	first["held"].end(protocol.Failed)
-	if !s.meanwhile(w, route, "the group to be held", func(q protocol.QueueInfo) bool { return q.HeldGroups == 1 }) {
+	if !s.awaitBeforeDelivery(w, route, "the group to be held", func(q protocol.QueueInfo) bool { return q.HeldGroups == 1 }) {
 		return false
 	}
 	s.Restart(s.T)
 	s.publish(route, []byte("C"), protocol.HeaderGroup, "runs")
-	if !s.Capabilities.Resumes {
-		s.groupsAgain(w, route, first["held"])
+	if !s.Capabilities.SurvivesFailover {
+		s.checkGroupsRedelivered(w, route, first["held"])
 		first["runs"].end(protocol.Acknowledged)
 		return true
 	}
@@ -539,9 +540,9 @@ func (s *suite) heldOverRestart(route string, wait time.Duration) bool {
 	return true
 }
 
-// groupsAgain is the end of fifoOverRestart where what ran is delivered again:
-// nothing is passed, and the attempts are those of before.
-func (s *suite) groupsAgain(w *worker, route string, earlier delivery) {
+// checkGroupsRedelivered completes fifoOverRestart for a broker that redelivers in-flight messages
+// after a restart. Order and attempt numbers must be preserved.
+func (s *suite) checkGroupsRedelivered(w *worker, route string, earlier delivery) {
 	s.Helper()
 	got := map[string][]string{}
 	for range 5 {
@@ -550,13 +551,13 @@ func (s *suite) groupsAgain(w *worker, route string, earlier delivery) {
 		got[group] = append(got[group], fmt.Sprint(string(d.Data), d.attempt()))
 		d.end(protocol.Acknowledged)
 	}
-	equal(s, "the group that waited", fmt.Sprint(got["held"]), "[A2 B1]")
-	equal(s, "the group that ran", fmt.Sprint(got["runs"]), "[A1 B1 C1]")
+	equal(s, "the group in backoff", fmt.Sprint(got["held"]), "[A2 B1]")
+	equal(s, "the group in flight", fmt.Sprint(got["runs"]), "[A1 B1 C1]")
 	equal(s, "acknowledged", s.awaitEmpty(route, 0).Counters[protocol.CountAcknowledged], 5)
 }
 
-// priority: the highest first, and in order within one; what is above the
-// queue's highest is that.
+// priority checks that higher priorities are delivered first, that equal priorities keep publish
+// order, and that priorities are capped at the queue's maximum.
 func (s *suite) priority() {
 	if !s.Capabilities.Priorities {
 		s.withoutPriorities()
@@ -572,7 +573,7 @@ func (s *suite) priority() {
 	got := make([]string, 0, 7)
 	for range cap(got) {
 		d := w.next()
-		if len(got) == 0 { // it comes back to its place, before what is less urgent
+		if len(got) == 0 { // a requeued message stays ahead of lower priorities
 			d.end(protocol.Cancelled)
 			d = w.next()
 		}
@@ -589,8 +590,8 @@ func (s *suite) priority() {
 	}
 }
 
-// withoutPriorities: who asks for them is told that there are none, and has the
-// messages all the same.
+// withoutPriorities checks that a broker without priorities warns a subscriber that requests them
+// and still delivers its messages.
 func (s *suite) withoutPriorities() {
 	s.Helper()
 	for _, p := range []string{"1", "9"} {
@@ -608,8 +609,8 @@ func (s *suite) withoutPriorities() {
 	s.awaitEmpty("r", 0)
 }
 
-// priorityIgnored: a queue without priorities, and one that keeps order, has
-// none, and the latter's worker is told.
+// priorityIgnored checks that priorities are ignored by a queue without max_priority and by a FIFO
+// queue, whose worker gets a warning.
 func (s *suite) priorityIgnored() {
 	for _, spec := range []protocol.SubscriptionSpec{s.on("plain"), s.fifo("fifo")} {
 		s.publish(spec.Route, []byte("low"), protocol.HeaderPriority, "1")
@@ -630,7 +631,7 @@ func (s *suite) priorityIgnored() {
 	}
 }
 
-// orderRefused: what no group or priority can be, and orders there are not.
+// orderRefused checks that invalid groups, priorities and ordering options are rejected.
 func (s *suite) orderRefused() {
 	for _, headers := range [][]string{
 		{protocol.HeaderGroup, ""}, {protocol.HeaderGroup, strings.Repeat("g", protocol.MaxGroup+1)},
@@ -649,14 +650,14 @@ func (s *suite) orderRefused() {
 	} {
 		spec := s.on("r")
 		change(&spec)
-		if refused := s.unregistered().tryHello(spec); refused == nil || refused.Code != protocol.CodeInvalidArgs {
+		if refused := s.unregistered().tryRegister(spec); refused == nil || refused.Code != protocol.CodeInvalidArgs {
 			s.Errorf("%+v: %v", spec, refused)
 		}
 	}
 	equal(s, "stored", s.queue(s.execution, "r").Counters[protocol.CountPublished], 0)
 }
 
-// priorityBound: who asks for more priorities than the broker has is told.
+// priorityBound checks that requesting more priorities than the broker supports causes a warning.
 func (s *suite) priorityBound() {
 	spec := s.on("r")
 	spec.MaxPriority = 10

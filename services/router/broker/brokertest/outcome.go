@@ -11,7 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// oneConsumer: a message goes to one of its queue's consumers.
+// oneConsumer checks that each message goes to exactly one of its queue's consumers.
 func (s *suite) oneConsumer() {
 	handled := make(chan string, 1000)
 	for range 3 {
@@ -37,7 +37,7 @@ func (s *suite) oneConsumer() {
 	}
 }
 
-// acknowledged: settlement follows the reply and not the delivery.
+// acknowledged checks that a message is settled by the worker's reply, not by its delivery.
 func (s *suite) acknowledged() {
 	w := s.worker(s.on("r"))
 	s.publish("r", []byte("x"))
@@ -49,7 +49,8 @@ func (s *suite) acknowledged() {
 	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
 }
 
-// plainReplies: a reply says what it means without our header too.
+// plainReplies checks that replies without an outcome header are interpreted as success or as NATS
+// micro errors.
 func (s *suite) plainReplies() {
 	w := s.worker(s.on("r"))
 	s.publish("r", []byte("x"))
@@ -62,11 +63,11 @@ func (s *suite) plainReplies() {
 			protocol.HeaderServiceError: {"no such row"}, protocol.HeaderServiceErrorCode: {"404"},
 		}})
 	}
-	equal(s, "error", s.awaitLetters("r", 1)[0].Error, "no such row")
+	equal(s, "error", s.awaitDeadLetters("r", 1)[0].Error, "no such row")
 }
 
-// failed: three deliveries by default, each knowing its attempt, then a dead
-// letter.
+// failed checks that a failing message gets three numbered attempts by default and then becomes a
+// dead letter.
 func (s *suite) failed() {
 	w := s.worker(s.on("r"))
 	ack := s.publish("r", []byte("x"))
@@ -74,12 +75,12 @@ func (s *suite) failed() {
 		d := w.next()
 		equal(s, "attempt", d.attempt(), attempt)
 		equal(s, "message id", d.id(), ack.MessageID)
-		equal(s, "tries", d.Header.Get(protocol.HeaderMaxRetries), "3")
+		equal(s, "max retries", d.Header.Get(protocol.HeaderMaxRetries), "3")
 		d.endWith(protocol.Failed, "no luck")
 	}
-	letter := s.awaitLetters("r", 1)[0]
-	equal(s, "attempts", letter.Attempts, 3)
-	equal(s, "reason", letter.Reason, protocol.ReasonFailed)
+	deadLetter := s.awaitDeadLetters("r", 1)[0]
+	equal(s, "attempts", deadLetter.Attempts, 3)
+	equal(s, "reason", deadLetter.Reason, protocol.ReasonFailed)
 	q := s.awaitEmpty("r", 1)
 	equal(s, "failed", q.Counters[protocol.CountFailed], 3)
 	equal(s, "retried", q.Counters[protocol.CountRetried], 2)
@@ -87,8 +88,8 @@ func (s *suite) failed() {
 	equal(s, "delivered", q.Counters[protocol.CountDelivered], 3)
 }
 
-// budget: max_retries is the number of failed deliveries.
-func (s *suite) budget() {
+// retryLimit checks that max_retries is the total number of attempts.
+func (s *suite) retryLimit() {
 	for _, n := range []int{1, 2, 3, 5} {
 		route := "r" + string(rune('0'+n))
 		spec := s.on(route)
@@ -100,15 +101,15 @@ func (s *suite) budget() {
 			equal(s, "attempt", d.attempt(), attempt)
 			d.end(protocol.Failed)
 		}
-		equal(s, "attempts", s.awaitLetters(route, 1)[0].Attempts, uint32(n))
+		equal(s, "attempts", s.awaitDeadLetters(route, 1)[0].Attempts, uint32(n))
 		equal(s, "delivered", s.awaitEmpty(route, 1).Counters[protocol.CountDelivered], uint64(n))
 	}
 }
 
-// backoff: the delay doubles, and nothing comes early.
+// backoff checks that the delay doubles and that no retry is early.
 func (s *suite) backoff() {
-	if s.oneDelay() {
-		return // "wishes" has the refusal
+	if s.hasFixedDelay() {
+		return // the Capabilities case checks the rejection
 	}
 	const base = 100 * time.Millisecond
 	spec := s.on("r")
@@ -120,7 +121,7 @@ func (s *suite) backoff() {
 		d := w.next()
 		if attempt > 1 {
 			if want, gap := base<<(attempt-2), d.arrived.Sub(ended); gap < want {
-				s.Errorf("attempt %d came after %v, before its %v", attempt, gap, want)
+				s.Errorf("attempt %d arrived after %v, want at least %v", attempt, gap, want)
 			}
 		}
 		ended = time.Now()
@@ -129,9 +130,9 @@ func (s *suite) backoff() {
 	s.awaitEmpty("r", 1)
 }
 
-// retryAfter: a worker may ask for a longer delay, and nothing comes before it.
+// retryAfter checks that a retry honors the delay that the worker requests.
 func (s *suite) retryAfter() {
-	const asked = 400 * time.Millisecond
+	const requested = 400 * time.Millisecond
 	fifo := s.on("fifo")
 	fifo.Type = protocol.TypeFIFO
 	for _, spec := range []protocol.SubscriptionSpec{s.on("r"), fifo} {
@@ -145,31 +146,32 @@ func (s *suite) retryAfter() {
 		}})
 		again := w.next()
 		equal(s, "attempt", again.attempt(), 2)
-		if gap := again.arrived.Sub(ended); gap < asked {
-			s.Errorf("on %s attempt 2 came after %v, before the %v that were asked for", spec.Route, gap, asked)
+		if gap := again.arrived.Sub(ended); gap < requested {
+			s.Errorf("%s: attempt 2 arrived after %v, want at least the requested %v", spec.Route, gap, requested)
 		}
 		again.end(protocol.Acknowledged)
 		s.awaitEmpty(spec.Route, 0)
 	}
 }
 
-// rejected: one delivery, one dead letter.
+// rejected checks that a rejection creates a dead letter after one delivery.
 func (s *suite) rejected() {
 	w := s.worker(s.on("r"))
 	s.publish("r", []byte("bad"))
-	w.next().endWith(protocol.Rejected, "it has no head")
-	letter := s.awaitLetters("r", 1)[0]
-	equal(s, "reason", letter.Reason, protocol.ReasonRejected)
-	equal(s, "error", letter.Error, "it has no head")
-	equal(s, "attempts", letter.Attempts, 1)
-	equal(s, "payload", string(letter.Payload), "bad")
+	w.next().endWith(protocol.Rejected, "invalid payload")
+	deadLetter := s.awaitDeadLetters("r", 1)[0]
+	equal(s, "reason", deadLetter.Reason, protocol.ReasonRejected)
+	equal(s, "error", deadLetter.Error, "invalid payload")
+	equal(s, "attempts", deadLetter.Attempts, 1)
+	equal(s, "payload", string(deadLetter.Payload), "bad")
 	q := s.awaitEmpty("r", 1)
 	equal(s, "delivered", q.Counters[protocol.CountDelivered], 1)
 	equal(s, "rejected", q.Counters[protocol.CountRejected], 1)
 	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
 }
 
-// incomplete: what is no outcome costs nothing and brings the message back.
+// incomplete checks that a non-final or unknown outcome causes a redelivery without consuming an
+// attempt.
 func (s *suite) incomplete() {
 	w := s.worker(s.on("r"))
 	s.publish("r", []byte("x"))
@@ -187,11 +189,11 @@ func (s *suite) incomplete() {
 	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
 }
 
-// notForWorkers: how a delivery ended without an answer is not a worker's to
-// say, nor does a text without end reach the retry service.
-func (s *suite) notForWorkers() {
+// reservedOutcomes checks that outcomes which only the mesh may assign, and oversized ones, count
+// as incomplete when a worker sends them.
+func (s *suite) reservedOutcomes() {
 	w := s.worker(s.on("r"))
-	outcomes := []protocol.Outcome{protocol.Timeout, protocol.Vanished, protocol.Outcome(strings.Repeat("x", 64<<10))}
+	outcomes := []protocol.Outcome{protocol.Timeout, protocol.WorkerLost, protocol.Outcome(strings.Repeat("x", 64<<10))}
 	for _, o := range outcomes {
 		s.publish("r", []byte("x"))
 		w.next().end(o)
@@ -202,12 +204,12 @@ func (s *suite) notForWorkers() {
 	q := s.awaitEmpty("r", 0)
 	equal(s, "incomplete", q.Counters[protocol.CountIncomplete], uint64(len(outcomes)))
 	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
-	equal(s, "vanished", q.Counters[protocol.CountWorkerLost], 0)
+	equal(s, "worker_lost", q.Counters[protocol.CountWorkerLost], 0)
 }
 
-// incompleteForEver: but not without end, nor hot. Its pauses double up to half
-// a minute, so this test looks at the first of them only.
-func (s *suite) incompleteForEver() {
+// incompleteBackoff checks that repeated incomplete outcomes are redelivered with exponential
+// backoff. The backoff grows to 30 s, so only the first steps are checked.
+func (s *suite) incompleteBackoff() {
 	w := s.worker(s.on("r"))
 	s.publish("r", []byte("x"))
 	var ended time.Time
@@ -221,8 +223,8 @@ func (s *suite) incompleteForEver() {
 	}
 }
 
-// cancelled: handed back unspent, to whoever is there, also if that is the one
-// who gave it.
+// cancelled checks that a canceled delivery is requeued without consuming an attempt, and can go to
+// the same or another worker.
 func (s *suite) cancelled() {
 	w := s.worker(s.on("r"))
 	s.publish("r", []byte("x"))
@@ -240,8 +242,8 @@ func (s *suite) cancelled() {
 	equal(s, "incomplete", q.Counters[protocol.CountIncomplete], 0)
 }
 
-// timeout: no answer in time is a failure; the answer that comes later counts
-// for nothing.
+// timeout checks that a delivery without a timely outcome fails and that its late outcome is
+// ignored.
 func (s *suite) timeout() {
 	spec := s.on("r")
 	spec.TimeoutMs, spec.MaxRetries = 200, 2
@@ -253,39 +255,40 @@ func (s *suite) timeout() {
 	second := w.next()
 	equal(s, "attempt", second.attempt(), 2)
 	if waited := second.arrived.Sub(began); waited < 200*time.Millisecond {
-		s.Errorf("the second attempt came %v after the publish, before the first's time limit", waited)
+		s.Errorf("the second attempt arrived %v after the publish, before the first timed out", waited)
 	}
 	first.end(protocol.Acknowledged)
-	s.await("r", "a superseded answer", func(q protocol.QueueInfo) bool { return q.InFlight == 1 || q.Dead == 1 })
-	letter := s.awaitLetters("r", 1)[0] // the second gets no answer at all
-	equal(s, "reason", letter.Reason, protocol.ReasonTimeout)
-	equal(s, "attempts", letter.Attempts, 2)
+	s.await("r", "a superseded outcome", func(q protocol.QueueInfo) bool { return q.InFlight == 1 || q.Dead == 1 })
+	deadLetter := s.awaitDeadLetters("r", 1)[0] // the second attempt also times out
+	equal(s, "reason", deadLetter.Reason, protocol.ReasonTimeout)
+	equal(s, "attempts", deadLetter.Attempts, 2)
 	q := s.awaitEmpty("r", 1)
 	equal(s, "failed", q.Counters[protocol.CountFailed], 2)
 	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 0)
 }
 
-// nobodyThere: a registered worker that does not listen costs nothing; the
-// message waits until it does.
-func (s *suite) nobodyThere() {
+// noResponders checks that a message stays queued, without consuming an attempt, until a registered
+// worker subscribes to its delivery subject.
+func (s *suite) noResponders() {
 	w := s.unregistered()
-	r := ask[protocol.Registered](s, protocol.SubjectHello, protocol.Hello{
+	r := mustRequest[protocol.RegisterReply](s, protocol.SubjectRegister, protocol.RegisterRequest{
 		WorkerID: w.id, Name: w.name, Revision: 1, Subscriptions: []protocol.SubscriptionSpec{s.on("r")},
 	})
 	s.await("r", "the consumer", func(q protocol.QueueInfo) bool { return q.Consumers == 1 })
 	s.publish("r", []byte("x"))
-	s.stays("the message there and unspent", func() bool { return len(w.deliveries) == 0 })
+	s.consistently("no delivery before the subscription", func() bool { return len(w.deliveries) == 0 })
 	w.listen(r.Subscriptions[0])
 	d := w.next()
 	equal(s, "attempt", d.attempt(), 1)
 	d.end(protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
 	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
-	equal(s, "vanished", q.Counters[protocol.CountWorkerLost], 0)
+	equal(s, "worker_lost", q.Counters[protocol.CountWorkerLost], 0)
 	equal(s, "delivered", q.Counters[protocol.CountDelivered], 1)
 }
 
-// lateListener: what is published before anybody listens waits, in order.
+// lateListener checks that messages published before any worker subscribes are later delivered in
+// order.
 func (s *suite) lateListener() {
 	for _, text := range []string{"1", "2", "3"} {
 		s.publish("r", []byte(text))
@@ -302,23 +305,23 @@ func (s *suite) lateListener() {
 	s.awaitEmpty("r", 0)
 }
 
-// vanished: a worker that is killed in mid-handler costs no attempt.
+// workerLost checks that killing a worker during a delivery consumes no attempt.
 func (s *suite) workerLost() {
 	w := s.worker(s.on("r"))
 	s.publish("r", []byte("x"))
 	w.next()
-	w.die()
+	w.kill()
 	other := s.worker(s.on("r"))
 	d := other.next()
 	equal(s, "attempt", d.attempt(), 1)
 	d.end(protocol.Acknowledged)
 	q := s.awaitEmpty("r", 0)
 	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
-	equal(s, "vanished", q.Counters[protocol.CountWorkerLost], 1)
+	equal(s, "worker_lost", q.Counters[protocol.CountWorkerLost], 1)
 }
 
-// firstOutcome: of two answers to one delivery the first counts, and one for a
-// delivery that was never made counts for nothing.
+// firstOutcome checks that only the first outcome of a delivery counts and that an outcome with a
+// forged token is ignored.
 func (s *suite) firstOutcome() {
 	w := s.worker(s.on("r"))
 	s.publish("r", []byte("x"))
@@ -331,7 +334,7 @@ func (s *suite) firstOutcome() {
 	d.end(protocol.Rejected)
 	d.end(protocol.Acknowledged)
 	d.end(protocol.Failed)
-	s.awaitLetters("r", 1)
+	s.awaitDeadLetters("r", 1)
 	q := s.awaitEmpty("r", 1)
 	equal(s, "delivered", q.Counters[protocol.CountDelivered], 1)
 	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 0)

@@ -18,7 +18,7 @@ import (
 // the SDK and the routers agree on each destination's shard.
 func (s *suite) pipelinedOrder() {
 	const messages = 50
-	c, err := client.Connect(s.guarded(), s.URL)
+	c, err := client.Connect(s.callContext(), s.URL)
 	if err != nil {
 		s.Fatal(err)
 	}
@@ -34,13 +34,13 @@ func (s *suite) pipelinedOrder() {
 	}{
 		{"queue", client.Queue(s.execution, "r"), s.worker(queue)},
 		{"topic", client.Topic(topic), s.worker(observer)},
-		{"job", client.Job(s.execution, s.execution, "f"), s.server("f")},
+		{"job", client.Job(s.execution, s.execution, "f"), s.jobWorker("f")},
 	} {
 		batch := make([]client.Message, messages)
 		for i := range batch {
 			batch[i] = client.Message{To: target.to, Group: "g", Data: fmt.Appendf(nil, `{"group":"g","n":%d}`, i)}
 		}
-		if _, err := c.PublishMany(s.guarded(), batch); err != nil {
+		if _, err := c.PublishMany(s.callContext(), batch); err != nil {
 			s.Fatalf("publish to the %s: %v", target.name, err)
 		}
 		misplaced := 0
@@ -57,7 +57,7 @@ func (s *suite) pipelinedOrder() {
 
 // publishStamps checks which publishes a shard subject accepts.
 func (s *suite) publishStamps() {
-	info := ask[protocol.ShardInfo](s, protocol.SubjectShardInfo, protocol.Empty{})
+	info := mustRequest[protocol.ShardInfo](s, protocol.SubjectShardInfo, protocol.Empty{})
 	queue := scope.ScopedName(s.execution, "r")
 	producer := nats.NewInbox()
 	replies, err := s.nc.SubscribeSync(producer + ".>")
@@ -91,7 +91,7 @@ func (s *suite) publishStamps() {
 		if err := s.nc.PublishMsg(&nats.Msg{Subject: subject, Reply: string(stamp.AppendReply(nil)) + "id", Header: step.header}); err != nil {
 			s.Fatal(err)
 		}
-		reply, err := replies.NextMsgWithContext(s.guarded())
+		reply, err := replies.NextMsgWithContext(s.callContext())
 		if err != nil {
 			s.Fatalf("%s: %v", step.name, err)
 		}

@@ -14,19 +14,19 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// publishAnswer: a publish is answered when it is stored, in a shape that
-// JetStream's client library reads.
-func (s *suite) publishAnswer() {
+// publishAck checks the acknowledgment of a stored publish, and that the JetStream client can
+// decode it.
+func (s *suite) publishAck() {
 	ack := s.publish("r", []byte("one"))
 	equal(s, "broker", ack.Broker, s.Broker)
 	equal(s, "stream", ack.Stream, "WAYBILL_"+s.Broker)
 	equal(s, "listeners", ack.Listeners, 0)
 	equal(s, "duplicate", ack.Duplicate, false)
 	if id, err := uuid.Parse(ack.MessageID); err != nil || id.Version() != 7 {
-		s.Errorf("the message id %q is no UUIDv7", ack.MessageID)
+		s.Errorf("message ID %q is not a UUIDv7", ack.MessageID)
 	}
 	if ack.Durability == "" {
-		s.Error("the answer does not say how durable the message is")
+		s.Error("the acknowledgment has no durability")
 	}
 	w := s.worker(s.on("r"))
 	equal(s, "message id", w.next().id(), ack.MessageID)
@@ -37,17 +37,16 @@ func (s *suite) publishAnswer() {
 	if err != nil {
 		s.Fatal(err)
 	}
-	got, err := js.Publish(s.guarded(), protocol.PublishQueueSubject(s.execution, "r"), []byte("three"))
+	got, err := js.Publish(s.callContext(), protocol.PublishQueueSubject(s.execution, "r"), []byte("three"))
 	if err != nil {
 		s.Fatalf("publishing with the JetStream client: %v", err)
 	}
 	if got.Sequence == 0 || got.Stream != ack.Stream {
-		s.Errorf("the JetStream client reads %+v", got)
+		s.Errorf("the JetStream client decoded %+v, want a stream and a sequence", got)
 	}
 }
 
-// publishRefused: what is refused says so with a code, and nothing of it is
-// stored.
+// publishRefused checks that invalid publishes fail with the right code and store nothing.
 func (s *suite) publishRefused() {
 	to := protocol.PublishQueueSubject
 	w := s.worker(s.on("r"))
@@ -60,7 +59,7 @@ func (s *suite) publishRefused() {
 		{"execution *", to("*", "r"), nil, nil, protocol.CodeInvalidName},
 		{"execution >", to(">", "r"), nil, nil, protocol.CodeInvalidName},
 		{"execution with a slash", to("a/b", "r"), nil, nil, protocol.CodeInvalidName},
-		{"execution of 65", to(sixtyFour+"x", "r"), nil, nil, protocol.CodeInvalidName},
+		{"execution of 65", to(longestExecutionID+"x", "r"), nil, nil, protocol.CodeInvalidName},
 		{"execution not ASCII", to("ä", "r"), nil, nil, protocol.CodeInvalidName},
 		{"route *", to(s.execution, "*"), nil, nil, protocol.CodeInvalidName},
 		{"route with >", to(s.execution, "r.>"), nil, nil, protocol.CodeInvalidName},
@@ -79,15 +78,15 @@ func (s *suite) publishRefused() {
 			s.Errorf("%s: got %v, want %s", c.what, refused, c.code)
 		}
 	}
-	s.publish("r", []byte("good")) // an execution that met bad neighbours works
+	s.publish("r", []byte("good")) // the execution still works after the invalid publishes
 	d := w.next()
 	equal(s, "payload", string(d.Data), "good")
 	d.end(protocol.Acknowledged)
 	equal(s, "published", s.awaitEmpty("r", 0).Counters[protocol.CountPublished], 1)
 }
 
-// brokersObey are header names that some broker, or the mesh, would act on.
-var brokersObey = []string{
+// reservedHeaderNames are headers that a broker or the mesh would interpret.
+var reservedHeaderNames = []string{
 	"Nats-Rollup", "Nats-Schedule", "Nats-Schedule-Target", "Nats-TTL", "Nats-Expected-Stream",
 	"Nats-Expected-Last-Subject-Sequence", "Nats-Batch-Id", "Nats-Batch-Commit",
 	"Waybill-Message-Id", "Waybill-Outcome", "Waybill-Anything", "x-delivery-attempt", "Status",
@@ -96,10 +95,10 @@ var brokersObey = []string{
 	"destination", "receipt", "transaction", "persistent", "selector", "content-length", "JMSXGroupID",
 }
 
-// reservedHeaders: none of them can be published, however it is written.
+// reservedHeaders checks that reserved headers are rejected in any letter case.
 func (s *suite) reservedHeaders() {
 	subject := protocol.PublishQueueSubject(s.execution, "r")
-	for _, name := range brokersObey {
+	for _, name := range reservedHeaderNames {
 		for _, variant := range []string{name, strings.ToLower(name), strings.ToUpper(name), mixed(name)} {
 			_, refused := s.tryPublish(subject, []byte("x"), nats.Header{variant: {"all"}})
 			if refused == nil || refused.Code != protocol.CodeReservedHeader {
@@ -121,10 +120,10 @@ func mixed(s string) string {
 	}, s)
 }
 
-// dedup: an id is stored once within its queue, and means nothing elsewhere.
+// dedup checks that a deduplication ID is stored once per queue and does not affect other queues.
 func (s *suite) dedup() {
 	if s.Capabilities.Dedup == 0 {
-		s.refuses(protocol.HeaderDedup, "task-1")
+		s.expectUnsupportedHeader(protocol.HeaderDedup, "task-1")
 		return
 	}
 	first := s.publish("r", []byte("1"), protocol.HeaderDedup, "task-1")
@@ -138,7 +137,7 @@ func (s *suite) dedup() {
 	w := s.worker(s.on("r"))
 	d := w.next()
 	equal(s, "payload", string(d.Data), "1")
-	d.end(protocol.Failed) // the copy of a retry is no duplicate
+	d.end(protocol.Failed) // a retry is not a duplicate
 	d = w.next()
 	equal(s, "attempt", d.attempt(), 2)
 	d.end(protocol.Acknowledged)
@@ -148,7 +147,7 @@ func (s *suite) dedup() {
 	s.dedupAtOnce()
 }
 
-// dedupAtOnce: also of those that arrive before the first is stored.
+// dedupAtOnce checks deduplication of publishes that arrive before the first is stored.
 func (s *suite) dedupAtOnce() {
 	const n = 50
 	ids, duplicates := map[string]bool{}, 0
@@ -163,8 +162,8 @@ func (s *suite) dedupAtOnce() {
 	s.wantReady(scope.ScopedName(s.execution, "burst"), 1)
 }
 
-// publishBursts: what is published at once is answered, each of it, though nothing
-// that is published later pushes it on.
+// publishBursts checks that every publish in a burst is acknowledged without a later publish to
+// flush it.
 func (s *suite) publishBursts() {
 	const bursts, n = 20, 500
 	bodies := make([][]byte, n)
@@ -180,8 +179,7 @@ func (s *suite) publishBursts() {
 	equal(s, "messages", len(ids), bursts*n)
 }
 
-// publishAtOnce publishes to a route without waiting for one to be answered before the
-// next, and then for every answer.
+// publishAtOnce pipelines publishes to a route and then waits for all acknowledgments.
 func (s *suite) publishAtOnce(route string, bodies [][]byte, headers nats.Header) []protocol.PublishAck {
 	s.Helper()
 	all := make([]*nats.Msg, len(bodies))
@@ -194,8 +192,8 @@ func (s *suite) publishAtOnce(route string, bodies [][]byte, headers nats.Header
 func (s *suite) publishAll(all []*nats.Msg) []protocol.PublishAck {
 	s.Helper()
 	inbox := nats.NewInbox()
-	answers := make(chan *nats.Msg, len(all))
-	sub, err := s.nc.ChanSubscribe(inbox, answers)
+	responses := make(chan *nats.Msg, len(all))
+	sub, err := s.nc.ChanSubscribe(inbox, responses)
 	if err != nil {
 		s.Fatal(err)
 	}
@@ -208,15 +206,15 @@ func (s *suite) publishAll(all []*nats.Msg) []protocol.PublishAck {
 	acks := make([]protocol.PublishAck, len(all))
 	for i := range acks {
 		select {
-		case m := <-answers:
+		case m := <-responses:
 			if refused := protocol.ParseErrorBody(m.Data); refused != nil {
 				s.Fatalf("a publish was refused: %v", refused)
 			}
 			if err := json.Unmarshal(m.Data, &acks[i]); err != nil {
-				s.Fatalf("the answer %q is no receipt: %v", m.Data, err)
+				s.Fatalf("invalid publish acknowledgment %q: %v", m.Data, err)
 			}
-		case <-s.guarded().Done():
-			s.Fatalf("%d of %d publishes were not answered", len(acks)-i, len(acks))
+		case <-s.callContext().Done():
+			s.Fatalf("%d of %d publishes got no reply", len(acks)-i, len(acks))
 		}
 	}
 	if err := sub.Unsubscribe(); err != nil {
@@ -225,8 +223,8 @@ func (s *suite) publishAll(all []*nats.Msg) []protocol.PublishAck {
 	return acks
 }
 
-// eitherForm: a route and a name with the queue prefix are one queue.
-func (s *suite) eitherForm() {
+// routeForms checks that a bare route and its /queue/ forms refer to the same queue.
+func (s *suite) routeForms() {
 	w := s.worker(s.on("scraping.tasks"))
 	for _, form := range []string{"scraping.tasks", "/queue/scraping.tasks", "/queue/" + s.execution + "/scraping.tasks"} {
 		s.publish(form, []byte(form))
@@ -234,7 +232,7 @@ func (s *suite) eitherForm() {
 		equal(s, "payload", string(d.Data), form)
 		d.end(protocol.Acknowledged)
 	}
-	pages := ask[protocol.SubscriptionsPage](s, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Execution: s.execution})
+	pages := mustRequest[protocol.SubscriptionsPage](s, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Execution: s.execution})
 	if len(pages.Subscriptions) != 1 || pages.Subscriptions[0].Queue != "/queue/"+s.execution+"/scraping.tasks" {
 		body, err := json.Marshal(pages)
 		s.Errorf("subscriptions: %s (%v)", body, err)

@@ -1,6 +1,6 @@
-// Package brokertest is the conformance suite of brokers: what a program sees
-// of a mesh must not depend on where its messages are kept. Except for
-// PipelinedOrder, it uses only the wire protocol, as a program in any language would.
+// Package brokertest is the broker conformance suite. It verifies that a mesh behaves the same for
+// clients regardless of which broker stores the messages. Except for PipelinedOrder, it uses only
+// the wire protocol, as a program in any language would.
 package brokertest
 
 import (
@@ -11,26 +11,24 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// Target is a running mesh whose queues are on the broker under
-// test.
+// Target is a running mesh whose queues are on the broker under test.
 type Target struct {
-	// URL of its NATS.
+	// URL is the mesh's NATS URL.
 	URL string
-	// Broker is the name that publish answers carry.
+	// Broker is the broker name expected in publish acknowledgments.
 	Broker       string
 	Capabilities broker.Capabilities
 	// Restart stops the mesh, NATS included, and starts it again on the same
 	// data and address.
 	Restart func(t *testing.T)
-	// Sever cuts every connection between the running mesh and what keeps its
-	// messages, and lets it connect again.
-	Sever func(t *testing.T)
-	// Undecided stops the retry service, which decides what becomes of a delivery that
-	// was not acknowledged, until decide is called.
-	Undecided func(t *testing.T) (decide func())
-	// Put puts a message straight into a queue, as another program would that
-	// knows the broker and not the mesh. queue is as in Subscription. nil for a
-	// broker that is not Open.
+	// Disconnect closes every connection between the running mesh and its message store. The mesh
+	// may then reconnect.
+	Disconnect func(t *testing.T)
+	// SuspendRetry stops the retry service, which decides the action for unacknowledged deliveries,
+	// until resume is called.
+	SuspendRetry func(t *testing.T) (resume func())
+	// Put writes a message directly to the broker, as an external producer would. The queue is
+	// given by its ledger name. Put is nil if the broker does not support external producers.
 	Put func(t *testing.T, queue string, headers map[string]any, body []byte)
 }
 
@@ -39,32 +37,32 @@ type testCase struct {
 	test func(*suite)
 }
 
-// together are the tests that share the mesh and run side by side.
-var together = []testCase{
-	{"PublishAnswer", (*suite).publishAnswer},
+// parallelCases share the mesh and run concurrently.
+var parallelCases = []testCase{
+	{"PublishAck", (*suite).publishAck},
 	{"PublishRefused", (*suite).publishRefused},
 	{"ReservedHeaders", (*suite).reservedHeaders},
 	{"PublishBursts", (*suite).publishBursts},
 	{"PipelinedOrder", (*suite).pipelinedOrder},
 	{"PublishStamps", (*suite).publishStamps},
 	{"Dedup", (*suite).dedup},
-	{"EitherForm", (*suite).eitherForm},
+	{"RouteForms", (*suite).routeForms},
 	{"OneConsumerPerMessage", (*suite).oneConsumer},
 	{"Acknowledged", (*suite).acknowledged},
 	{"PlainReplies", (*suite).plainReplies},
 	{"Failed", (*suite).failed},
-	{"Budget", (*suite).budget},
+	{"RetryLimit", (*suite).retryLimit},
 	{"Backoff", (*suite).backoff},
 	{"RetryAfter", (*suite).retryAfter},
 	{"Rejected", (*suite).rejected},
 	{"Incomplete", (*suite).incomplete},
-	{"NotForWorkers", (*suite).notForWorkers},
-	{"IncompleteForEver", (*suite).incompleteForEver},
+	{"ReservedOutcomes", (*suite).reservedOutcomes},
+	{"IncompleteBackoff", (*suite).incompleteBackoff},
 	{"Cancelled", (*suite).cancelled},
 	{"Timeout", (*suite).timeout},
-	{"NobodyThere", (*suite).nobodyThere},
+	{"NoResponders", (*suite).noResponders},
 	{"LateListener", (*suite).lateListener},
-	{"Vanished", (*suite).workerLost},
+	{"WorkerLost", (*suite).workerLost},
 	{"PoisonMessage", (*suite).poisonMessage},
 	{"Revalidation", (*suite).revalidation},
 	{"FirstOutcomeCounts", (*suite).firstOutcome},
@@ -78,13 +76,13 @@ var together = []testCase{
 	{"LongNames", (*suite).longNames},
 	{"Counters", (*suite).counters},
 	{"Largest", (*suite).largest},
-	{"ShortPassesLong", (*suite).shortPassesLong},
+	{"ShortDelayOvertakesLong", (*suite).shortDelayOvertakesLong},
 	{"Superseded", (*suite).superseded},
-	{"Foreign", (*suite).foreign},
-	{"ForeignTwins", (*suite).foreignTwins},
-	{"ForeignTwinsInOrder", (*suite).foreignTwinsInOrder},
-	{"ForeignWithOurHeaders", (*suite).foreignWithOurHeaders},
-	{"ForeignLargeWaits", (*suite).foreignLargeWaits},
+	{"ExternalMessages", (*suite).externalMessages},
+	{"ExternalIdentical", (*suite).externalIdentical},
+	{"ExternalIdenticalFIFO", (*suite).externalIdenticalFIFO},
+	{"ExternalWithCopiedHeaders", (*suite).externalWithCopiedHeaders},
+	{"ExternalLargeDelayed", (*suite).externalLargeDelayed},
 	{"NamesOfPartitions", (*suite).namesOfPartitions},
 	{"PriorityBound", (*suite).priorityBound},
 	{"FreshFlowPastFailing", (*suite).freshFlow},
@@ -97,9 +95,9 @@ var together = []testCase{
 	{"FIFOBackoffAdmin", (*suite).fifoBackoffAdmin},
 	{"FIFOGroups", (*suite).fifoGroups},
 	{"FIFOKeepsPlace", (*suite).fifoKeepsPlace},
-	{"FIFOWorkersComeAndGo", (*suite).fifoComings},
+	{"FIFOWorkerChurn", (*suite).fifoWorkerChurn},
 	{"FIFOTimeout", (*suite).fifoTimeout},
-	{"FIFOVanished", (*suite).fifoWorkerLost},
+	{"FIFOWorkerLost", (*suite).fifoWorkerLost},
 	{"FIFOObserved", (*suite).fifoObserved},
 	{"FIFOObservedBlocks", (*suite).fifoObservedBlocks},
 	{"Blocked", (*suite).blocked},
@@ -108,7 +106,7 @@ var together = []testCase{
 	{"PriorityIgnored", (*suite).priorityIgnored},
 	{"OrderRefused", (*suite).orderRefused},
 	{"Topic", (*suite).topicCopies},
-	{"TopicNobody", (*suite).topicNobody},
+	{"TopicNoSubscribers", (*suite).topicNoSubscribers},
 	{"TopicRefused", (*suite).topicRefused},
 	{"TopicDedup", (*suite).topicDedup},
 	{"ObserverRetries", (*suite).observerRetries},
@@ -151,32 +149,32 @@ var together = []testCase{
 	{"JobConcurrency", (*suite).jobConcurrency},
 	{"JobOrder", (*suite).jobOrder},
 	{"JobTimeout", (*suite).jobTimeout},
-	{"JobBudget", (*suite).jobBudget},
+	{"JobRetryLimit", (*suite).jobRetryLimit},
 	{"JobPriority", (*suite).jobPriority},
 	{"JobNamespaces", (*suite).jobNamespaces},
 	{"JobQueueRemoved", (*suite).jobQueueRemoved},
 	{"Scheduled", (*suite).scheduled},
 	{"ScheduledPast", (*suite).scheduledPast},
 	{"ScheduleRefused", (*suite).scheduleRefused},
-	{"ScheduledOperated", (*suite).scheduledOperated},
-	{"WaitingOperated", (*suite).waitingOperated},
-	{"Wishes", (*suite).wishes},
+	{"ScheduledAdmin", (*suite).scheduledAdmin},
+	{"DelayedAdmin", (*suite).delayedAdmin},
+	{"Capabilities", (*suite).capabilities},
 	{"ExecutionClosed", (*suite).executionClosed},
 	{"ExecutionPurged", (*suite).executionPurged},
 	{"ExecutionReopened", (*suite).executionReopened},
-	{"ExecutionNeighbours", (*suite).executionNeighbours},
+	{"ExecutionSimilarIDs", (*suite).executionSimilarIDs},
 }
 
-// alone are those that restart the mesh or cut it off, and one that looks at the order
-// of dead letters: a broker that ends a connection because of one test's queue has what
-// another was looking at back later, and behind the rest.
-var alone = []testCase{
+// serialCases restart or disconnect the mesh, so they run one at a time. Diverted is included
+// because it checks the order of dead letters, which changes if another case makes the broker close
+// the connection during a listing.
+var serialCases = []testCase{
 	{"Diverted", (*suite).diverted},
 	{"Retention_CountsMissedMessages", (*suite).retentionCountsMissed}, // before other restarts, which delay expiry
-	{"Severed", (*suite).severed},
-	{"HeldWhileSevered", (*suite).heldWhileSevered},
-	{"EndedWhileSevered", (*suite).endedWhileSevered},
-	{"BudgetOverRestart", (*suite).budgetOverRestart},
+	{"Disconnect", (*suite).disconnect},
+	{"DisconnectInFlight", (*suite).disconnectInFlight},
+	{"DisconnectAfterOutcome", (*suite).disconnectAfterOutcome},
+	{"RetryLimitOverRestart", (*suite).retryLimitOverRestart},
 	{"BacklogOverRestart", (*suite).backlogOverRestart},
 	{"AcknowledgedOverRestart", (*suite).acknowledgedOverRestart},
 	{"LongHandlerOverRestart", (*suite).longHandlerOverRestart},
@@ -190,17 +188,17 @@ var alone = []testCase{
 	{"ClosedOverRestart", (*suite).closedOverRestart},
 }
 
-// Run runs the suite. Its tests share the mesh and run side by side, each in
-// executions of its own; those that restart it come last, alone.
+// Run runs the suite. Most cases run in parallel, each in its own executions. The cases that
+// disrupt the mesh run afterwards, one at a time.
 func Run(t *testing.T, target Target) {
-	if target.Restart == nil || target.Sever == nil || target.Undecided == nil || target.Capabilities.Open != (target.Put != nil) {
-		t.Fatal("the target lacks Restart, Sever, Undecided, or Put for a broker that is Open: no row may be left out")
+	if target.Restart == nil || target.Disconnect == nil || target.SuspendRetry == nil || target.Capabilities.ExternalProducers != (target.Put != nil) {
+		t.Fatal("the target must set Restart, Disconnect and SuspendRetry, and must set Put exactly if the broker supports external producers")
 	}
-	run(t, target, together, alone)
+	run(t, target, parallelCases, serialCases)
 }
 
 func run(t *testing.T, target Target, together, alone []testCase) {
-	t.Run("Together", func(t *testing.T) {
+	t.Run("Parallel", func(t *testing.T) {
 		for _, c := range together {
 			t.Run(c.name, func(t *testing.T) {
 				t.Parallel()
@@ -213,22 +211,22 @@ func run(t *testing.T, target Target, together, alone []testCase) {
 	}
 }
 
-// waiting are the tests in which messages wait, or what waits elsewhere might be met.
-var waiting = []string{
-	"Failed", "Budget", "Backoff", "Redrive", "Headers", "Counters", "Largest", "ShortPassesLong", "FreshFlowPastFailing", "FIFOKeepsPlace",
-	"ObserverRetries", "FiltersRetry", "InitialDelay", "DelayedOrder", "JobBudget", "WaitingOperated", "Wishes", "ExecutionClosed", "ExecutionPurged",
-	"Severed", "BudgetOverRestart", "Foreign", "ForeignTwins", "ForeignLargeWaits",
+// delayCases names the cases that involve delayed messages.
+var delayCases = []string{
+	"Failed", "RetryLimit", "Backoff", "Redrive", "Headers", "Counters", "Largest", "ShortDelayOvertakesLong", "FreshFlowPastFailing", "FIFOKeepsPlace",
+	"ObserverRetries", "FiltersRetry", "InitialDelay", "DelayedOrder", "JobRetryLimit", "DelayedAdmin", "Capabilities", "ExecutionClosed", "ExecutionPurged",
+	"Disconnect", "RetryLimitOverRestart", "ExternalMessages", "ExternalIdentical", "ExternalLargeDelayed",
 }
 
-// RunWaiting runs those of the suite in which messages wait, for a broker that passes
-// the whole of it and may have them wait elsewhere.
-func RunWaiting(t *testing.T, target Target) {
-	run(t, target, whereWaiting(together), whereWaiting(alone))
+// RunDelayCases runs only the cases that involve delayed messages. Use it to test another delay
+// mode of a broker that passes the whole suite.
+func RunDelayCases(t *testing.T, target Target) {
+	run(t, target, filterDelayCases(parallelCases), filterDelayCases(serialCases))
 }
 
-func whereWaiting(all []testCase) []testCase {
-	return slices.DeleteFunc(slices.Clone(all), func(c testCase) bool { return !slices.Contains(waiting, c.name) })
+func filterDelayCases(all []testCase) []testCase {
+	return slices.DeleteFunc(slices.Clone(all), func(c testCase) bool { return !slices.Contains(delayCases, c.name) })
 }
 
-// sixtyFour is the longest execution id.
-var sixtyFour = strings.Repeat("x", 64)
+// longestExecutionID has the maximum length of an execution ID.
+var longestExecutionID = strings.Repeat("x", 64)

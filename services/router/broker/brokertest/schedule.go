@@ -10,11 +10,11 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// scheduled: a message is delivered at its time and not before, at its first
-// attempt, with all its tries and without the headers that scheduled it.
+// scheduled checks that a scheduled message is not delivered early, gets all of its attempts, and
+// arrives without the scheduling headers.
 func (s *suite) scheduled() {
-	if !s.Capabilities.Schedules {
-		s.refuses(protocol.HeaderDelayMs, "400")
+	if !s.Capabilities.Scheduling {
+		s.expectUnsupportedHeader(protocol.HeaderDelayMs, "400")
 		return
 	}
 	w := s.worker(s.on("r"))
@@ -44,12 +44,12 @@ func (s *suite) scheduled() {
 			}
 		}
 	}
-	for _, letter := range s.awaitLetters("r", 4) {
-		equal(s, "attempts", letter.Attempts, 3)
+	for _, deadLetter := range s.awaitDeadLetters("r", 4) {
+		equal(s, "attempts", deadLetter.Attempts, 3)
 	}
 }
 
-// scheduledPast: a time that has passed is now, and so is no delay.
+// scheduledPast checks that a time in the past or a zero delay causes immediate delivery.
 func (s *suite) scheduledPast() {
 	w := s.worker(s.on("r"))
 	for _, header := range [][2]string{
@@ -63,8 +63,7 @@ func (s *suite) scheduledPast() {
 	s.awaitEmpty("r", 0)
 }
 
-// scheduleRefused: what is no time, or too far away, is refused and nothing is
-// stored.
+// scheduleRefused checks that malformed or too distant times are rejected and nothing is stored.
 func (s *suite) scheduleRefused() {
 	ahead := time.Now().Add(protocol.MaxSchedule + time.Hour)
 	subject := protocol.PublishQueueSubject(s.execution, "r")
@@ -83,38 +82,39 @@ func (s *suite) scheduleRefused() {
 	equal(s, "stored", s.queue(s.execution, "r").Counters[protocol.CountPublished], 0)
 }
 
-// scheduledOperated: what is scheduled is listed, and can be let go or dropped.
-func (s *suite) scheduledOperated() {
-	if !s.Capabilities.Schedules {
-		s.refuses(protocol.HeaderDelayMs, "3600000")
+// scheduledAdmin checks that scheduled messages can be listed, released and canceled.
+func (s *suite) scheduledAdmin() {
+	if !s.Capabilities.Scheduling {
+		s.expectUnsupportedHeader(protocol.HeaderDelayMs, "3600000")
 		return
 	}
 	queue := scope.ScopedName(s.execution, "r")
 	first := s.publish("r", []byte("1"), protocol.HeaderDelayMs, "3600000", protocol.HeaderDedup, "once")
 	equal(s, "duplicate", s.publish("r", []byte("1"), protocol.HeaderDelayMs, "3600000", protocol.HeaderDedup, "once").Duplicate, true)
 	s.publish("r", []byte("2"), protocol.HeaderDelayMs, strconv.FormatInt((10*365*24*time.Hour).Milliseconds(), 10))
-	s.await("r", "both to wait", func(q protocol.QueueInfo) bool { return q.Waiting == 2 && q.Ready+q.Moving == 0 })
-	list := ask[protocol.WaitingPage](s, protocol.SubjectWaitingList, protocol.WaitingListRequest{Queue: queue})
-	if len(list.Messages) != 2 || list.Messages[0].MessageID != first.MessageID || list.Messages[0].Why != protocol.WaitsForSchedule || list.Messages[0].Attempt != 1 {
-		s.Fatalf("the list is %+v", list)
+	s.await("r", "both to be delayed", func(q protocol.QueueInfo) bool { return q.Delayed == 2 && q.Ready+q.InHandover == 0 })
+	list := mustRequest[protocol.DelayedPage](s, protocol.SubjectDelayedList, protocol.DelayedListRequest{Queue: queue})
+	if len(list.Messages) != 2 || list.Messages[0].MessageID != first.MessageID || list.Messages[0].Reason != protocol.DelayScheduled || list.Messages[0].Attempt != 1 {
+		s.Fatalf("got %+v, want the 2 scheduled messages", list)
 	}
 	w := s.worker(s.on("r"))
-	equal(s, "released", ask[protocol.WaitingActReply](s, protocol.SubjectWaitingNow, protocol.WaitingActRequest{MessageID: first.MessageID}).Count, 1)
+	equal(s, "released", mustRequest[protocol.DelayedOpReply](s, protocol.SubjectDelayedRelease, protocol.DelayedOpRequest{MessageID: first.MessageID}).Count, 1)
 	d := w.next()
 	equal(s, "message", d.id(), first.MessageID)
 	equal(s, "attempt", d.attempt(), 1)
 	d.end(protocol.Acknowledged)
-	equal(s, "cancelled", ask[protocol.WaitingActReply](s, protocol.SubjectWaitingCancel, protocol.WaitingActRequest{Queue: queue}).Count, 1)
+	equal(s, "cancelled", mustRequest[protocol.DelayedOpReply](s, protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Queue: queue}).Count, 1)
 	q := s.awaitEmpty("r", 0)
 	equal(s, "discarded", q.Counters[protocol.CountDiscarded], 1)
 	equal(s, "delivered", q.Counters[protocol.CountDelivered], 1)
 }
 
-// scheduledOverRestart: a restart neither loses a schedule nor hurries it.
+// scheduledOverRestart checks that a restart neither loses a scheduled message nor delivers it
+// early.
 func (s *suite) scheduledOverRestart() {
 	due := time.Now().Add(2 * time.Second)
-	if !s.Capabilities.Schedules {
-		s.refuses(protocol.HeaderDeliverAt, due.Format(time.RFC3339Nano))
+	if !s.Capabilities.Scheduling {
+		s.expectUnsupportedHeader(protocol.HeaderDeliverAt, due.Format(time.RFC3339Nano))
 		return
 	}
 	ack := s.publish("r", []byte("x"), protocol.HeaderDeliverAt, due.Format(time.RFC3339Nano))

@@ -19,14 +19,14 @@ import (
 )
 
 const (
-	guard    = 3 * time.Minute        // against hanging; nothing is measured by it
-	patience = 10 * time.Second       // before what may have been lost is asked again
-	look     = 10 * time.Millisecond  // between looks at a state, at first
-	rare     = 160 * time.Millisecond // and later
-	quiet    = 300 * time.Millisecond // in which what must not happen would have
+	testTimeout     = 3 * time.Minute        // only prevents hangs
+	requestTimeout  = 10 * time.Second       // a possibly lost request is retried after this time
+	minPollInterval = 10 * time.Millisecond  // the initial polling interval
+	maxPollInterval = 160 * time.Millisecond // the limit of the polling backoff
+	quietPeriod     = 300 * time.Millisecond // how long to watch for an event that must not happen
 )
 
-// suite is one test's view of the mesh.
+// suite holds the state of one test case.
 type suite struct {
 	*testing.T
 	Target
@@ -38,22 +38,22 @@ type suite struct {
 func newSuite(t *testing.T, target Target) *suite {
 	s := &suite{T: t, Target: target, execution: "e" + nuid.Next()}
 	s.nc = s.connect()
-	s.Cleanup(s.show)
+	s.Cleanup(s.logQueuesOnFailure)
 	return s
 }
 
-// show tells what is in the test's queues, if it has failed.
-func (s *suite) show() {
+// logQueuesOnFailure logs the state of the test's queues if the test has failed.
+func (s *suite) logQueuesOnFailure() {
 	if !s.Failed() {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
-	asked := []protocol.QueuesRequest{{Execution: s.execution}, {Queue: scope.JobsQueue(s.execution)}}
+	requested := []protocol.QueuesRequest{{Execution: s.execution}, {Queue: scope.JobsQueue(s.execution)}}
 	for _, topic := range s.topics {
-		asked = append(asked, protocol.QueuesRequest{Topic: topic})
+		requested = append(requested, protocol.QueuesRequest{Topic: topic})
 	}
-	for _, q := range asked {
+	for _, q := range requested {
 		for _, subject := range queueSubjects {
 			page, err := mesh.Gather[json.RawMessage](ctx, s.nc, subject, q, 0)
 			s.Logf("%s of %+v: %s %v", subject, q, page, err)
@@ -63,7 +63,7 @@ func (s *suite) show() {
 
 func (s *suite) connect() *nats.Conn {
 	s.Helper()
-	nc, err := nats.Connect(s.URL, nats.Timeout(guard), nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond))
+	nc, err := nats.Connect(s.URL, nats.Timeout(testTimeout), nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond))
 	if err != nil {
 		s.Fatalf("connecting: %v", err)
 	}
@@ -71,9 +71,9 @@ func (s *suite) connect() *nats.Conn {
 	return nc
 }
 
-// guarded is the context of one call.
-func (s *suite) guarded() context.Context {
-	ctx, cancel := context.WithTimeout(s.Context(), guard)
+// callContext returns a context for one call, limited by testTimeout.
+func (s *suite) callContext() context.Context {
+	ctx, cancel := context.WithTimeout(s.Context(), testTimeout)
 	s.Cleanup(cancel)
 	return ctx
 }
@@ -94,25 +94,25 @@ func (s *suite) publishTo(execution, route string, data []byte, headers ...strin
 	return ack
 }
 
-// tryPublish returns what the mesh answers: a receipt, or its refusal.
+// tryPublish publishes a message and returns the acknowledgment or the mesh's error.
 func (s *suite) tryPublish(subject string, data []byte, headers nats.Header) (protocol.PublishAck, *protocol.Error) {
 	s.Helper()
 	m := &nats.Msg{Subject: subject, Data: data, Header: headers}
-	var answer *nats.Msg
-	s.eventually("an answer to a publish", func() bool {
+	var response *nats.Msg
+	s.eventually("a reply to a publish", func() bool {
 		var err error
-		answer, err = s.nc.RequestMsgWithContext(s.guarded(), m)
+		response, err = s.nc.RequestMsgWithContext(s.callContext(), m)
 		if err != nil && !errors.Is(err, nats.ErrNoResponders) {
 			s.Fatalf("publishing on %s: %v", subject, err)
 		}
 		return err == nil
 	})
-	if refused := protocol.ParseErrorBody(answer.Data); refused != nil {
+	if refused := protocol.ParseErrorBody(response.Data); refused != nil {
 		return protocol.PublishAck{}, refused
 	}
 	var ack protocol.PublishAck
-	if err := json.Unmarshal(answer.Data, &ack); err != nil {
-		s.Fatalf("the answer %q is no receipt: %v", answer.Data, err)
+	if err := json.Unmarshal(response.Data, &ack); err != nil {
+		s.Fatalf("invalid publish acknowledgment %q: %v", response.Data, err)
 	}
 	return ack, nil
 }
@@ -125,17 +125,17 @@ func pairs(headers []string) nats.Header {
 	return h
 }
 
-// ask asks a service and expects an answer.
-func ask[R any](s *suite, subject string, q any) R {
+// mustRequest sends a request to a service and fails the test on an error.
+func mustRequest[R any](s *suite, subject string, q any) R {
 	s.Helper()
-	r, err := mesh.Request[R](s.guarded(), s.nc, subject, q)
+	r, err := mesh.Request[R](s.callContext(), s.nc, subject, q)
 	if err != nil {
-		s.Fatalf("asking %s: %v", subject, err)
+		s.Fatalf("request on %s: %v", subject, err)
 	}
 	return r
 }
 
-// queue is what all services together know of a queue.
+// queue returns the state of a queue, summed over all services.
 func (s *suite) queue(execution, route string) protocol.QueueInfo {
 	s.Helper()
 	return s.queueNamed(scope.ScopedName(execution, route))
@@ -152,16 +152,16 @@ func (s *suite) queueNamed(name string) protocol.QueueInfo {
 	return sum
 }
 
-// queueSubjects are of the services that have queues.
-var queueSubjects = []string{protocol.SubjectQueues, protocol.SubjectWaitingQueues, protocol.SubjectDeadQueues}
+// queueSubjects are the queue-listing subjects of the router, retry and dlq services.
+var queueSubjects = []string{protocol.SubjectQueues, protocol.SubjectDelayedQueues, protocol.SubjectDLQQueues}
 
-// queues is what a service knows of queues, which is asked again if it, or a ledger of
-// it, is away.
+// queues lists a service's queues. It retries while the service or one of its shards is
+// unavailable.
 func (s *suite) queues(subject string, q protocol.QueuesRequest) []protocol.QueueInfo {
 	s.Helper()
 	var pages []protocol.QueuesPage
-	s.eventually("an answer on "+subject, func() bool {
-		ctx, cancel := context.WithTimeout(s.Context(), patience)
+	s.eventually("a reply on "+subject, func() bool {
+		ctx, cancel := context.WithTimeout(s.Context(), requestTimeout)
 		defer cancel()
 		var err error
 		pages, err = mesh.GatherUntil(ctx, s.nc, subject, q, time.Second, coverAllShards)
@@ -181,7 +181,7 @@ func (s *suite) queues(subject string, q protocol.QueuesRequest) []protocol.Queu
 func coverAllShards(pages []protocol.QueuesPage) bool {
 	shards := 0
 	for _, page := range pages {
-		shards += page.Ledgers
+		shards += page.Shards
 	}
 	return len(pages) > 0 && shards == pages[0].Total
 }
@@ -189,14 +189,14 @@ func coverAllShards(pages []protocol.QueuesPage) bool {
 func add(sum *protocol.QueueInfo, q protocol.QueueInfo) {
 	sum.Topic = q.Topic
 	if !q.DetachedAt.IsZero() {
-		sum.DetachedAt, sum.Receiving, sum.ReceivesUntil, sum.Retention = q.DetachedAt, q.Receiving, q.ReceivesUntil, q.Retention
+		sum.DetachedAt, sum.Receiving, sum.RetainedUntil, sum.Retention = q.DetachedAt, q.Receiving, q.RetainedUntil, q.Retention
 	}
 	sum.Ready += q.Ready
 	sum.InFlight += q.InFlight
-	sum.Waiting += q.Waiting
+	sum.Delayed += q.Delayed
 	sum.Dead += q.Dead
-	sum.Unknown = cmp.Or(sum.Unknown, q.Unknown)
-	sum.Moving += q.Moving
+	sum.PartialReason = cmp.Or(sum.PartialReason, q.PartialReason)
+	sum.InHandover += q.InHandover
 	sum.Consumers += q.Consumers
 	sum.Type = cmp.Or(sum.Type, q.Type)
 	sum.Groups += q.Groups
@@ -208,7 +208,7 @@ func add(sum *protocol.QueueInfo, q protocol.QueueInfo) {
 	}
 }
 
-// await waits until the queue is as f wants it.
+// await waits until the route's queue satisfies f.
 func (s *suite) await(route, what string, f func(q protocol.QueueInfo) bool) protocol.QueueInfo {
 	s.Helper()
 	var q protocol.QueueInfo
@@ -219,12 +219,12 @@ func (s *suite) await(route, what string, f func(q protocol.QueueInfo) bool) pro
 	return q
 }
 
-// wantReady expects a queue to have n messages ready: as soon as they are answered,
-// or, on a broker of its own, once that counts what it has confirmed.
+// wantReady checks that a queue has n ready messages. The builtin broker must report them
+// immediately; a remote broker's count may lag behind its confirmations.
 func (s *suite) wantReady(queue string, n int64) protocol.QueueInfo {
 	s.Helper()
 	q := s.queueNamed(queue)
-	if s.Capabilities.Open {
+	if s.Capabilities.ExternalProducers {
 		s.eventually(fmt.Sprintf("%d ready in %s", n, queue), func() bool {
 			q = s.queueNamed(queue)
 			return q.Ready == n
@@ -234,91 +234,91 @@ func (s *suite) wantReady(queue string, n int64) protocol.QueueInfo {
 	return q
 }
 
-// awaitEmpty waits until nothing of the queue is left but dead letters.
+// awaitEmpty waits until a route has the given number of dead letters and no other messages.
 func (s *suite) awaitEmpty(route string, dead int64) protocol.QueueInfo {
 	s.Helper()
 	return s.settled(scope.ScopedName(s.execution, route), dead)
 }
 
-// settled waits until nothing of the queue is left but dead letters. A message may
-// move past the questions, since one service is asked after another: it has come to
-// rest when two looks in a row find the same.
+// settled waits until a queue has the given number of dead letters and no other messages. The
+// services are polled in turn and could miss a message in handover, so two consecutive polls must
+// have equal counters.
 func (s *suite) settled(queue string, dead int64) protocol.QueueInfo {
 	s.Helper()
 	var before, now protocol.QueueInfo
-	s.eventually(fmt.Sprintf("%s to be empty but for %d dead letters", queue, dead), func() bool {
+	s.eventually(fmt.Sprintf("%s to be empty except for %d dead letters", queue, dead), func() bool {
 		before, now = now, s.queueNamed(queue)
-		return now.Ready+now.InFlight+now.Waiting+now.Moving == 0 && now.Unknown == "" && now.Dead == dead && maps.Equal(before.Counters, now.Counters)
+		return now.Ready+now.InFlight+now.Delayed+now.InHandover == 0 && now.PartialReason == "" && now.Dead == dead && maps.Equal(before.Counters, now.Counters)
 	})
 	return now
 }
 
-// dead are the dead letters that are asked for, asked again while a broker is away.
-func (s *suite) dead(q protocol.DeadListRequest) (page protocol.DeadPage) {
+// listDeadLetters lists dead letters. It retries while a broker is unavailable.
+func (s *suite) listDeadLetters(q protocol.DLQListRequest) (page protocol.DLQPage) {
 	s.Helper()
-	s.eventually(fmt.Sprintf("the brokers to be there for dead letters of %+v", q), func() bool {
-		page = ask[protocol.DeadPage](s, protocol.SubjectDeadList, q)
-		return len(page.Away) == 0
+	s.eventually(fmt.Sprintf("the brokers to be available for dead letter request %+v", q), func() bool {
+		page = mustRequest[protocol.DLQPage](s, protocol.SubjectDLQList, q)
+		return len(page.UnavailableBrokers) == 0
 	})
 	return page
 }
 
-// letters are the dead letters of a route, whole.
-func (s *suite) letters(execution, route string) []protocol.DeadLetter {
+// deadLetters returns the dead letters of a route, including their payloads.
+func (s *suite) deadLetters(execution, route string) []protocol.DeadLetter {
 	s.Helper()
-	page := s.dead(protocol.DeadListRequest{Queue: scope.ScopedName(execution, route)})
-	whole := make([]protocol.DeadLetter, 0, len(page.Letters))
-	for _, l := range page.Letters {
-		whole = append(whole, ask[protocol.DeadLetter](s, protocol.SubjectDeadShow, protocol.DeadShowRequest{MessageID: l.MessageID}))
+	page := s.listDeadLetters(protocol.DLQListRequest{Queue: scope.ScopedName(execution, route)})
+	whole := make([]protocol.DeadLetter, 0, len(page.DeadLetters))
+	for _, l := range page.DeadLetters {
+		whole = append(whole, mustRequest[protocol.DeadLetter](s, protocol.SubjectDLQShow, protocol.DLQShowRequest{MessageID: l.MessageID}))
 	}
 	return whole
 }
 
-// awaitLetters waits for n dead letters.
-func (s *suite) awaitLetters(route string, n int) []protocol.DeadLetter {
+// awaitDeadLetters waits for n dead letters.
+func (s *suite) awaitDeadLetters(route string, n int) []protocol.DeadLetter {
 	s.Helper()
 	s.await(route, "dead letters", func(q protocol.QueueInfo) bool { return q.Dead >= int64(n) })
-	letters := s.letters(s.execution, route)
-	if len(letters) != n {
-		s.Fatalf("%d dead letters, want %d", len(letters), n)
+	deadLetters := s.deadLetters(s.execution, route)
+	if len(deadLetters) != n {
+		s.Fatalf("%d dead letters, want %d", len(deadLetters), n)
 	}
-	return letters
+	return deadLetters
 }
 
 // eventually waits until f is true.
 func (s *suite) eventually(what string, f func() bool) {
 	s.Helper()
-	deadline := time.NewTimer(guard)
+	deadline := time.NewTimer(testTimeout)
 	defer deadline.Stop()
-	for pause := look; !f(); pause = min(2*pause, rare) {
+	for pause := minPollInterval; !f(); pause = min(2*pause, maxPollInterval) {
 		select {
 		case <-time.After(pause):
 		case <-deadline.C:
-			s.Fatalf("waited %v for %s", guard, what)
+			s.Fatalf("waited %v for %s", testTimeout, what)
 		}
 	}
 }
 
-// unhurried tries with longer and longer times until one was long enough for what is to
-// be seen meanwhile: on a machine that is slow, the first may be over before. Each try
-// has a route of its own, and says whether it saw that.
-func (s *suite) unhurried(what string, first time.Duration, try func(route string, wait time.Duration) (seen bool)) {
+// retryWithLongerWait calls try with increasing wait times until it observes a transient state. On
+// a slow machine, a short wait can elapse before the state is observed. Each call gets its own
+// route.
+func (s *suite) retryWithLongerWait(what string, first time.Duration, try func(route string, wait time.Duration) (seen bool)) {
 	s.Helper()
-	const tries, longer = 3, 4
+	const attempts, longer = 3, 4
 	wait := first
-	for n := range tries {
+	for n := range attempts {
 		if try(fmt.Sprint("r", n), wait) {
 			return
 		}
-		s.Logf("%s: %v were over before it was seen", what, wait)
+		s.Logf("%s: not observed within %v", what, wait)
 		wait *= longer
 	}
-	s.Fatalf("never seen: %s", what)
+	s.Fatalf("never observed: %s", what)
 }
 
-// meanwhile waits until a queue is as f wants it, and says whether it was so before w
-// had another delivery.
-func (s *suite) meanwhile(w *worker, route, what string, f func(q protocol.QueueInfo) bool) (seen bool) {
+// awaitBeforeDelivery waits until a queue satisfies f or w receives a delivery. It reports whether
+// f was satisfied.
+func (s *suite) awaitBeforeDelivery(w *worker, route, what string, f func(q protocol.QueueInfo) bool) (seen bool) {
 	s.Helper()
 	s.eventually(what, func() bool {
 		seen = f(s.queue(s.execution, route))
@@ -327,16 +327,16 @@ func (s *suite) meanwhile(w *worker, route, what string, f func(q protocol.Queue
 	return seen
 }
 
-// stays waits a moment, in which f must stay true.
-func (s *suite) stays(what string, f func() bool) {
+// consistently fails the test unless f stays true for quietPeriod.
+func (s *suite) consistently(what string, f func() bool) {
 	s.Helper()
-	end := time.NewTimer(quiet)
+	end := time.NewTimer(quietPeriod)
 	defer end.Stop()
-	t := time.NewTicker(look)
+	t := time.NewTicker(minPollInterval)
 	defer t.Stop()
 	for {
 		if !f() {
-			s.Fatalf("it did not stay so: %s", what)
+			s.Fatalf("condition did not hold: %s", what)
 		}
 		select {
 		case <-t.C:

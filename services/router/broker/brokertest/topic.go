@@ -16,7 +16,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// topic is a fresh one.
+// topic returns a new, unique topic name.
 func (s *suite) topic() string {
 	topic := "topic." + nuid.Next()
 	s.topics = append(s.topics, topic)
@@ -31,7 +31,7 @@ func (s *suite) topic() string {
 // the suite's timeout, and cases that test delivery timeouts set their own.
 func observe(topic, id string) protocol.SubscriptionSpec {
 	spec := protocol.SubscriptionSpec{Ref: topic + "/" + id, Kind: protocol.KindObserve, Topic: topic, ObserverID: id, BackoffMs: 1}
-	spec.TimeoutMs = guard.Milliseconds()
+	spec.TimeoutMs = testTimeout.Milliseconds()
 	if id != "" && id[0] == '@' {
 		spec.ObserverID, spec.Group = "", id[1:]
 	}
@@ -55,29 +55,28 @@ func (s *suite) publishTopic(topic string, data []byte, headers ...string) proto
 	return ack
 }
 
-// refusals are the subscriptions of a declaration that are not taken.
-func (w *worker) refusals(specs ...protocol.SubscriptionSpec) []protocol.RefusedSubscription {
+// rejectedSubscriptions registers specs and returns the subscriptions that the registry rejected.
+func (w *worker) rejectedSubscriptions(specs ...protocol.SubscriptionSpec) []protocol.RefusedSubscription {
 	w.s.Helper()
 	w.mu.Lock()
 	w.revision++
-	hello := protocol.Hello{WorkerID: w.id, Name: w.name, Revision: w.revision, Subscriptions: w.s.fast(specs)}
+	req := protocol.RegisterRequest{WorkerID: w.id, Name: w.name, Revision: w.revision, Subscriptions: w.s.dropFastBackoff(specs)}
 	w.mu.Unlock()
-	return ask[protocol.Registered](w.s, protocol.SubjectHello, hello).Refused
+	return mustRequest[protocol.RegisterReply](w.s, protocol.SubjectRegister, req).Refused
 }
 
-// topicCopies: every subscriber, in whatever execution, has a copy of its own,
-// byte for byte the same, once.
+// topicCopies checks that every subscriber, in any execution, receives exactly one identical copy.
 func (s *suite) topicCopies() {
 	topic, payload := s.topic(), []byte{0, 255, '{', 10, 0}
 	inOne, inOther := observe(topic, "one"), listenTo(topic)
 	inOne.Execution, inOther.Execution = s.execution, "other"
 	copies := map[string]*worker{"one": s.worker(inOne), "other": s.worker(inOther), "none": s.worker(observe(topic, "three"))}
-	ack := s.publishTopic(topic, payload, hostile...)
+	ack := s.publishTopic(topic, payload, trickyHeaders...)
 	equal(s, "listeners", ack.Listeners, 3)
 	for name, w := range copies {
 		d := w.next()
 		equal(s, "message id", d.id(), ack.MessageID)
-		s.same(name, d.Data, d.Header, payload)
+		s.checkUnchanged(name, d.Data, d.Header, payload)
 		d.end(protocol.Acknowledged)
 	}
 	for _, id := range []string{"one", "three"} {
@@ -87,20 +86,21 @@ func (s *suite) topicCopies() {
 	}
 }
 
-// topicNobody: nobody there is a success, and nothing is stored.
-func (s *suite) topicNobody() {
+// topicNoSubscribers checks that a publish to a topic without subscribers succeeds and stores
+// nothing.
+func (s *suite) topicNoSubscribers() {
 	topic := s.topic()
 	ack := s.publishTopic(topic, []byte("x"))
 	equal(s, "listeners", ack.Listeners, 0)
 	equal(s, "stream", ack.Stream, "WAYBILL_"+s.Broker)
 	equal(s, "durability", ack.Durability, protocol.DurabilityNone)
 	w := s.worker(observe(topic, "late"))
-	s.stays("nothing delivered", func() bool { return len(w.deliveries) == 0 })
+	s.consistently("nothing delivered", func() bool { return len(w.deliveries) == 0 })
 	equal(s, "listeners", s.publishTopic(topic, []byte("y")).Listeners, 1)
 	w.next().end(protocol.Acknowledged)
 }
 
-// topicRefused: names of topics and subscribers are checked.
+// topicRefused checks that invalid topic publishes and subscriptions are rejected.
 func (s *suite) topicRefused() {
 	for _, topic := range []string{"*", "a.>", "a::b", "a.dlq", "observer:x", "ä"} {
 		_, refused := s.tryPublish(protocol.SubjectPublishTopic+topic, nil, nil)
@@ -125,15 +125,15 @@ func (s *suite) topicRefused() {
 		"a listeners": {Ref: "r", Kind: protocol.KindListen, Topic: "t", ObserverID: "x"},
 	} {
 		w := s.unregistered()
-		_, err := mesh.Request[protocol.Registered](s.guarded(), s.nc, protocol.SubjectHello,
-			protocol.Hello{WorkerID: w.id, Revision: 1, Subscriptions: []protocol.SubscriptionSpec{spec}})
+		_, err := mesh.Request[protocol.RegisterReply](s.callContext(), s.nc, protocol.SubjectRegister,
+			protocol.RegisterRequest{WorkerID: w.id, Revision: 1, Subscriptions: []protocol.SubscriptionSpec{spec}})
 		if code := protocol.CodeOf(err); code != protocol.CodeInvalidName && code != protocol.CodeInvalidArgs {
 			s.Errorf("%s: %v", what, err)
 		}
 	}
 }
 
-// topicDedup: an id counts once in its topic, and a topic's ids are no queue's.
+// topicDedup checks that a deduplication ID is accepted once per topic.
 func (s *suite) topicDedup() {
 	topic := s.topic()
 	w := s.worker(observe(topic, "a"), observe(topic, "b"))
@@ -148,11 +148,10 @@ func (s *suite) topicDedup() {
 		equal(s, "payload", string(d.Data), "x")
 		d.end(protocol.Acknowledged)
 	}
-	s.stays("no further delivery", func() bool { return len(w.deliveries) == 0 })
+	s.consistently("no further delivery", func() bool { return len(w.deliveries) == 0 })
 }
 
-// observerRetries: a failure is tried again for that observer alone, by its
-// own policy, and ends in its own dead letters.
+// observerRetries checks that each observer retries by its own policy and has its own dead letters.
 func (s *suite) observerRetries() {
 	topic := s.topic()
 	one, four := observe(topic, "one"), observe(topic, "four")
@@ -171,8 +170,8 @@ func (s *suite) observerRetries() {
 	s.settled(observerQueue(topic, "four"), 1)
 }
 
-// observerReturns: who comes back under an id, in whatever worker, finds what
-// was published meanwhile, once.
+// observerReturns checks that an observer that reconnects with the same ID, from any worker,
+// receives its backlog once.
 func (s *suite) observerReturns() {
 	topic := s.topic()
 	first := s.worker(observe(topic, "a"))
@@ -182,7 +181,7 @@ func (s *suite) observerReturns() {
 	for i := range 5 {
 		equal(s, "listeners", s.publishTopic(topic, fmt.Append(nil, i+1)).Listeners, 1)
 	}
-	equal(s, "attached while nobody observes", s.wantReady(observerQueue(topic, "a"), 5).DetachedAt.IsZero(), false)
+	equal(s, "attached without a subscriber", s.wantReady(observerQueue(topic, "a"), 5).DetachedAt.IsZero(), false)
 	second := s.worker(observe(topic, "a"))
 	found := make([]string, 0, 5)
 	for range 5 {
@@ -190,7 +189,7 @@ func (s *suite) observerReturns() {
 		found = append(found, string(d.Data))
 		d.end(protocol.Acknowledged)
 	}
-	if s.Capabilities.Open { // what a broker has back as the first leaves it may deliver later
+	if s.Capabilities.ExternalProducers { // a remote broker may reorder messages requeued when the first worker left
 		slices.Sort(found)
 	}
 	equal(s, "payloads", strings.Join(found, " "), "1 2 3 4 5")
@@ -199,12 +198,12 @@ func (s *suite) observerReturns() {
 	equal(s, "attached", q.DetachedAt.IsZero(), true)
 }
 
-// observerRemoved: nothing is delivered once the removal is answered.
+// observerRemoved checks that an observer receives nothing after its removal is confirmed.
 func (s *suite) observerRemoved() {
 	for range 10 {
 		topic := s.topic()
 		w := s.worker(observe(topic, "a"), observe(topic, "b"))
-		w.hello(observe(topic, "b"))
+		w.register(observe(topic, "b"))
 		s.publishTopic(topic, []byte("x"))
 		d := w.next()
 		equal(s, "subject", d.Subject, protocol.DeliverSubject("local", w.ids[topic+"/b"]))
@@ -216,26 +215,26 @@ func (s *suite) observerRemoved() {
 	}
 }
 
-// observerConflict: one worker at a time has an id; the same program that was
-// killed has it back at once.
+// observerConflict checks that only one worker at a time can hold an observer ID, and that a
+// restarted program reclaims its ID immediately.
 func (s *suite) observerConflict() {
 	topic := s.topic()
 	first, second := s.worker(observe(topic, "a")), s.unregistered()
 	second.name = "another program"
-	refused := second.refusals(observe(topic, "a"), observe(topic, "b"))
+	refused := second.rejectedSubscriptions(observe(topic, "a"), observe(topic, "b"))
 	if len(refused) != 1 || refused[0].Ref != topic+"/a" || refused[0].Error.Code != protocol.CodeObserverIDConflict {
 		s.Fatalf("refused: %+v", refused)
 	}
-	equal(s, "listeners", s.publishTopic(topic, []byte("x")).Listeners, 2) // the other subscription stands
+	equal(s, "listeners", s.publishTopic(topic, []byte("x")).Listeners, 2) // the other subscription was accepted
 	same := s.unregistered()
-	equal(s, "refused while it lives", len(same.refusals(observe(topic, "a"))), 1)
+	equal(s, "rejected while the holder is alive", len(same.rejectedSubscriptions(observe(topic, "a"))), 1)
 	held := first.next()
-	first.die()
+	first.kill()
 	s.eventually("the server to notice", func() bool {
-		_, err := s.nc.Request(protocol.WorkerSubject(first.id, protocol.VerbProbe), nil, look)
+		_, err := s.nc.Request(protocol.WorkerSubject(first.id, protocol.VerbProbe), nil, minPollInterval)
 		return errors.Is(err, nats.ErrNoResponders)
 	})
-	same.hello(observe(topic, "a"))
+	same.register(observe(topic, "a"))
 	again := same.next()
 	equal(s, "message id", again.id(), held.id())
 	equal(s, "attempt", again.attempt(), 1)
@@ -243,8 +242,8 @@ func (s *suite) observerConflict() {
 	s.settled(observerQueue(topic, "a"), 0)
 }
 
-// group: each message goes to one member, in whatever worker, and goes on as
-// long as one is left.
+// group checks that each message goes to one member of a consumer group, and that delivery
+// continues while any member remains.
 func (s *suite) group() {
 	topic := s.topic()
 	var handled atomic.Int64
@@ -272,7 +271,8 @@ func (s *suite) group() {
 	equal(s, "acknowledged", s.settled(groupQueue(topic, "g"), 0).Counters[protocol.CountAcknowledged], 80)
 }
 
-// groupMemberKilled: what it held goes to the others, nothing spent.
+// groupMemberKilled checks that a killed member's in-flight messages go to other members without
+// consuming an attempt.
 func (s *suite) groupMemberKilled() {
 	topic := s.topic()
 	victim, other := s.worker(observe(topic, "@g")), s.unregistered()
@@ -283,8 +283,8 @@ func (s *suite) groupMemberKilled() {
 	for range 10 {
 		held[victim.next().id()] = true
 	}
-	other.hello(observe(topic, "@g"))
-	victim.die()
+	other.register(observe(topic, "@g"))
+	victim.kill()
 	for range 10 {
 		d := other.next()
 		equal(s, "attempt", d.attempt(), 1)
@@ -294,11 +294,11 @@ func (s *suite) groupMemberKilled() {
 	}
 	q := s.settled(groupQueue(topic, "g"), 0)
 	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
-	equal(s, "vanished", q.Counters[protocol.CountWorkerLost], 10)
+	equal(s, "worker_lost", q.Counters[protocol.CountWorkerLost], 10)
 }
 
-// listener: one attempt. What fails is dead for that listener alone, and says
-// so; what has no outcome, or is handed back, comes again.
+// listener checks that a listener gets one attempt. A failure creates a dead letter for that
+// listener only. A pending or canceled delivery is repeated.
 func (s *suite) listener() {
 	topic := s.topic()
 	slow := listenTo(topic)
@@ -313,13 +313,13 @@ func (s *suite) listener() {
 		equal(s, "attempt", d.attempt(), 1)
 		d.end(o)
 	}
-	var letters []protocol.DeadLetter
+	var deadLetters []protocol.DeadLetter
 	s.eventually("three dead letters", func() bool {
-		letters = s.dead(protocol.DeadListRequest{Topic: topic}).Letters
-		return len(letters) == 3
+		deadLetters = s.listDeadLetters(protocol.DLQListRequest{Topic: topic}).DeadLetters
+		return len(deadLetters) == 3
 	})
 	whose := map[string]protocol.Reason{}
-	for _, l := range letters {
+	for _, l := range deadLetters {
 		whose[l.Source] = l.Reason
 		equal(s, "queue", l.Queue, topic+"::listen:"+l.Source)
 		equal(s, "topic", l.Topic, topic)
@@ -331,8 +331,8 @@ func (s *suite) listener() {
 	s.settled(topic+"::listen:"+fine.ids[topic], 0)
 }
 
-// listenerGone: its queue ends with it. What it holds is discarded; what is
-// redriven to it later is a dead letter again.
+// listenerGone checks that a listener's queue is deleted when it leaves. Its messages are
+// discarded, and a later redrive produces a dead letter again.
 func (s *suite) listenerGone() {
 	topic := s.topic()
 	spec := listenTo(topic)
@@ -344,23 +344,23 @@ func (s *suite) listenerGone() {
 	}
 	w.next().end(protocol.Failed)
 	s.eventually("a dead letter", func() bool { return s.queueNamed(queue).Dead == 1 })
-	w.next() // in its hands when it leaves
-	before := s.counted(protocol.CountDiscarded)
+	w.next() // in flight when the listener leaves
+	before := s.counter(protocol.CountDiscarded)
 	w.deregister()
 	equal(s, "listeners", s.publishTopic(topic, []byte("y")).Listeners, 0)
-	s.eventually("what it held to be discarded", func() bool { return s.counted(protocol.CountDiscarded) >= before+4 })
-	s.eventually("its queue to be forgotten", func() bool { return s.queueNamed(queue).Counters[protocol.CountPublished] == 0 })
-	equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{Queue: queue}), 1)
+	s.eventually("the listener's messages to be discarded", func() bool { return s.counter(protocol.CountDiscarded) >= before+4 })
+	s.eventually("the listener's queue to be deleted", func() bool { return s.queueNamed(queue).Counters[protocol.CountPublished] == 0 })
+	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: queue}), 1)
 	s.eventually("a dead letter again", func() bool {
-		letters := s.dead(protocol.DeadListRequest{Queue: queue}).Letters
-		return len(letters) == 1 && letters[0].Reason == protocol.ReasonGone && letters[0].Generation == 1
+		deadLetters := s.listDeadLetters(protocol.DLQListRequest{Queue: queue}).DeadLetters
+		return len(deadLetters) == 1 && deadLetters[0].Reason == protocol.ReasonListenerGone && deadLetters[0].Generation == 1
 	})
 }
 
-// counted is a counter over the whole mesh.
-func (s *suite) counted(name string) (n uint64) {
+// counter returns the sum of a counter over the whole mesh.
+func (s *suite) counter(name string) (n uint64) {
 	s.Helper()
-	all, err := mesh.Gather[protocol.Stats](s.guarded(), s.nc, protocol.SubjectStats, protocol.Empty{}, 0)
+	all, err := mesh.Gather[protocol.Stats](s.callContext(), s.nc, protocol.SubjectStats, protocol.Empty{}, 0)
 	if err != nil {
 		s.Fatal(err)
 	}
@@ -370,11 +370,11 @@ func (s *suite) counted(name string) (n uint64) {
 	return n
 }
 
-// fanOut: two hundred observers have each message once, byte for byte.
+// fanOut checks that each of up to 200 observers receives every message once, unchanged.
 func (s *suite) fanOut() {
 	const messages = 20
 	observers := 200
-	if s.Capabilities.Open { // each queue is the broker's, and takes its time to make
+	if s.Capabilities.ExternalProducers { // creating queues on a remote broker is slow
 		observers = 50
 	}
 	topic, payload := s.topic(), bytes.Repeat([]byte{0, 1, 254, 255}, 1000)
@@ -408,8 +408,8 @@ func (s *suite) fanOut() {
 	}
 }
 
-// topicDeadLetters: by the bare topic, those of all subscribers; a redrive
-// reaches the one that failed and no other.
+// topicDeadLetters checks that a topic name selects the dead letters of all its subscribers, and
+// that a redrive reaches only the subscriber that failed.
 func (s *suite) topicDeadLetters() {
 	topic := s.topic()
 	a, b, fine := s.worker(observe(topic, "a")), s.worker(observe(topic, "b")), s.worker(observe(topic, "fine"))
@@ -417,19 +417,19 @@ func (s *suite) topicDeadLetters() {
 	a.next().end(protocol.Rejected)
 	b.next().end(protocol.Rejected)
 	fine.next().end(protocol.Acknowledged)
-	list := func(r protocol.DeadListRequest) int64 {
-		return s.dead(r).Total
+	list := func(r protocol.DLQListRequest) int64 {
+		return s.listDeadLetters(r).Total
 	}
-	s.eventually("two dead letters", func() bool { return list(protocol.DeadListRequest{Topic: topic}) == 2 })
-	equal(s, "of one", list(protocol.DeadListRequest{Queue: observerQueue(topic, "a")}), 1)
-	equal(s, "of another topic", list(protocol.DeadListRequest{Topic: topic + ".x"}), 0)
-	equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{Queue: observerQueue(topic, "a")}), 1)
+	s.eventually("two dead letters", func() bool { return list(protocol.DLQListRequest{Topic: topic}) == 2 })
+	equal(s, "of one", list(protocol.DLQListRequest{Queue: observerQueue(topic, "a")}), 1)
+	equal(s, "of another topic", list(protocol.DLQListRequest{Topic: topic + ".x"}), 0)
+	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Queue: observerQueue(topic, "a")}), 1)
 	d := a.next()
 	equal(s, "message id", d.id(), ack.MessageID)
 	equal(s, "attempt", d.attempt(), 1)
 	d.end(protocol.Rejected)
-	s.eventually("two dead letters", func() bool { return list(protocol.DeadListRequest{Topic: topic}) == 2 })
-	equal(s, "redriven", s.act(protocol.SubjectDeadRedrive, protocol.DeadActRequest{Topic: topic}), 2)
+	s.eventually("two dead letters", func() bool { return list(protocol.DLQListRequest{Topic: topic}) == 2 })
+	equal(s, "redriven", s.deadLetterOp(protocol.SubjectDLQRedrive, protocol.DLQOpRequest{Topic: topic}), 2)
 	a.next().end(protocol.Acknowledged)
 	b.next().end(protocol.Acknowledged)
 	s.settled(observerQueue(topic, "a"), 0)
@@ -437,12 +437,12 @@ func (s *suite) topicDeadLetters() {
 	equal(s, "delivered to the other", s.queueNamed(observerQueue(topic, "fine")).Counters[protocol.CountDelivered], 1)
 }
 
-// topicOverRestart: who observes, and what is held for them, survives; so does
-// a listener whose worker does.
+// topicOverRestart checks that observers and their backlogs survive a restart, as does a listener
+// whose worker keeps running.
 func (s *suite) topicOverRestart() {
 	topic := s.topic()
-	away := s.worker(observe(topic, "away"))
-	away.deregister()
+	offline := s.worker(observe(topic, "away"))
+	offline.deregister()
 	there, raw := s.worker(observe(topic, "there")), s.worker(listenTo(topic))
 	s.publishTopic(topic, []byte("before"))
 	there.next().end(protocol.Acknowledged)

@@ -16,33 +16,31 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// worker is a program that works, written from the protocol alone: it says
-// what it wants, keeps itself alive, answers probes and claims, and replies to
-// deliveries.
+// worker is a minimal worker built on the wire protocol alone. It registers, sends keepalives,
+// responds to probes and in-flight requests, and replies to deliveries.
 type worker struct {
 	s    *suite
 	nc   *nats.Conn
 	id   string
 	name string
 
-	// deliveries arrive here.
 	deliveries chan delivery
 
-	mu       sync.Mutex
-	revision uint64
-	subs     map[string]bool // deliver subjects
-	specs    []protocol.SubscriptionSpec
-	serves   []protocol.DeclaredFunction // whose jobs it takes
-	running  map[string]bool             // tokens
-	finished map[string]*nats.Msg        // what was replied to a token first
-	ids      map[string]string
-	warnings []string
-	afterMs  int64 // what it asks for when it fails, if it is not 0
-	stopped  chan struct{}
-	stop     func()
+	mu           sync.Mutex
+	revision     uint64
+	subs         map[string]bool // deliver subjects
+	specs        []protocol.SubscriptionSpec
+	functions    []protocol.DeclaredFunction // the functions whose jobs it runs
+	running      map[string]bool             // by delivery token
+	finished     map[string]*nats.Msg        // the first reply, by delivery token
+	ids          map[string]string
+	warnings     []string
+	retryAfterMs int64 // the retry delay requested with each failure, unless 0
+	stopped      chan struct{}
+	stop         func()
 }
 
-// delivery is one message to be handled.
+// delivery is one message received by a worker.
 type delivery struct {
 	*nats.Msg
 	w       *worker
@@ -52,16 +50,17 @@ type delivery struct {
 func (s *suite) worker(specs ...protocol.SubscriptionSpec) *worker {
 	s.Helper()
 	w := s.unregistered()
-	w.hello(specs...)
+	w.register(specs...)
 	return w
 }
 
-// on is a subscription to a route of the test's execution that fails fast.
+// on returns a subscription to a route of the test's execution, with a 1 ms backoff where the
+// broker supports it.
 func (s *suite) on(route string) protocol.SubscriptionSpec {
-	return s.fast([]protocol.SubscriptionSpec{{Ref: route, Execution: s.execution, Route: route, BackoffMs: 1}})[0]
+	return s.dropFastBackoff([]protocol.SubscriptionSpec{{Ref: route, Execution: s.execution, Route: route, BackoffMs: 1}})[0]
 }
 
-// unregistered is a worker that has not said hello.
+// unregistered returns a connected worker that has not registered yet.
 func (s *suite) unregistered() *worker {
 	s.Helper()
 	w := &worker{
@@ -73,9 +72,9 @@ func (s *suite) unregistered() *worker {
 	}
 	w.stop = sync.OnceFunc(func() { close(w.stopped) })
 	w.subscribe(protocol.WorkerSubject(w.id, protocol.VerbProbe), func(m *nats.Msg) { w.respond(m, nil) })
-	w.subscribe(protocol.WorkerSubject(w.id, protocol.VerbClaims), w.claims)
+	w.subscribe(protocol.WorkerSubject(w.id, protocol.VerbInFlight), w.reportInFlight)
 	var beating sync.WaitGroup
-	beating.Go(w.beat)
+	beating.Go(w.runKeepalive)
 	s.Cleanup(func() {
 		w.stop()
 		beating.Wait()
@@ -90,25 +89,25 @@ func (w *worker) subscribe(subject string, h nats.MsgHandler) {
 	}
 }
 
-func (w *worker) respond(m *nats.Msg, answer []byte) {
-	if err := m.Respond(answer); err != nil {
-		w.s.Logf("answering: %v", err)
+func (w *worker) respond(m *nats.Msg, response []byte) {
+	if err := m.Respond(response); err != nil {
+		w.s.Logf("failed to respond: %v", err)
 	}
 }
 
-// hello declares what the worker wants and subscribes to what it gets.
-func (w *worker) hello(specs ...protocol.SubscriptionSpec) {
+// register declares the worker's subscriptions and subscribes to their delivery subjects.
+func (w *worker) register(specs ...protocol.SubscriptionSpec) {
 	w.s.Helper()
 	w.mu.Lock()
-	w.specs = w.paced(specs)
+	w.specs = w.adaptBackoff(specs)
 	w.revision++
-	hello := w.said()
+	req := w.registration()
 	w.mu.Unlock()
-	var r protocol.Registered
+	var r protocol.RegisterReply
 	w.s.eventually("the registration", func() (done bool) {
 		var err error
-		r, err = mesh.Request[protocol.Registered](w.s.guarded(), w.s.nc, protocol.SubjectHello, hello)
-		if err != nil && protocol.CodeOf(err) != protocol.CodeUnavailable { // else it is to be tried again
+		r, err = mesh.Request[protocol.RegisterReply](w.s.callContext(), w.s.nc, protocol.SubjectRegister, req)
+		if err != nil && protocol.CodeOf(err) != protocol.CodeUnavailable { // UNAVAILABLE is retried
 			w.s.Fatalf("registering: %v", err)
 		}
 		return err == nil
@@ -125,17 +124,17 @@ func (w *worker) hello(specs ...protocol.SubscriptionSpec) {
 	}
 }
 
-// paced are subscriptions without delays of their own, where the broker knows one
-// for all: the worker asks for them with each failure. Locked.
-func (w *worker) paced(specs []protocol.SubscriptionSpec) []protocol.SubscriptionSpec {
-	if !w.s.oneDelay() {
+// adaptBackoff removes backoff settings from specs if the broker supports only a fixed delay. The
+// worker then requests the delay with each failure. The caller must hold w.mu.
+func (w *worker) adaptBackoff(specs []protocol.SubscriptionSpec) []protocol.SubscriptionSpec {
+	if !w.s.hasFixedDelay() {
 		return specs
 	}
-	all := w.s.fast(specs)
+	all := w.s.dropFastBackoff(specs)
 	for i := range all {
 		spec := &all[i]
 		if spec.BackoffMs > 1 {
-			w.afterMs, spec.BackoffMs = spec.BackoffMs, 0
+			w.retryAfterMs, spec.BackoffMs = spec.BackoffMs, 0
 		}
 		if spec.QueueConfig != nil {
 			spec.QueueConfig = withoutDelay(spec.QueueConfig)
@@ -144,38 +143,37 @@ func (w *worker) paced(specs []protocol.SubscriptionSpec) []protocol.Subscriptio
 	return all
 }
 
-// fast are subscriptions that may fail fast, without saying so where the broker knows
-// one delay for all.
-func (s *suite) fast(specs []protocol.SubscriptionSpec) []protocol.SubscriptionSpec {
+// dropFastBackoff returns a copy of specs, without the 1 ms backoff if the broker supports only a
+// fixed delay.
+func (s *suite) dropFastBackoff(specs []protocol.SubscriptionSpec) []protocol.SubscriptionSpec {
 	all := slices.Clone(specs)
 	for i := range all {
-		if s.oneDelay() && all[i].BackoffMs == 1 {
+		if s.hasFixedDelay() && all[i].BackoffMs == 1 {
 			all[i].BackoffMs = 0
 		}
 	}
 	return all
 }
 
-// oneDelay says whether the broker knows one delay for all.
-func (s *suite) oneDelay() bool { return s.Capabilities.Delay == broker.DelayFixed }
+// hasFixedDelay reports whether the broker uses one retry delay for all messages.
+func (s *suite) hasFixedDelay() bool { return s.Capabilities.Delay == broker.DelayFixed }
 
 var ownDelay = regexp.MustCompile(`, ?"(backoffDelayMs|backoff_ms)": ?\d+`)
 
-// withoutDelay takes the delay out of a queue's configuration.
+// withoutDelay removes the backoff setting from a JSON queue configuration.
 func withoutDelay(config []byte) []byte { return ownDelay.ReplaceAll(config, nil) }
 
-// said is what the worker declares. Locked.
-func (w *worker) said() protocol.Hello {
-	return protocol.Hello{WorkerID: w.id, Name: w.name, Revision: w.revision, Subscriptions: w.specs, Functions: w.serves, Jobs: len(w.serves) > 0}
+// registration returns the worker's registration request. The caller must hold w.mu.
+func (w *worker) registration() protocol.RegisterRequest {
+	return protocol.RegisterRequest{WorkerID: w.id, Name: w.name, Revision: w.revision, Subscriptions: w.specs, Functions: w.functions, Jobs: len(w.functions) > 0}
 }
 
-// tryHello returns what a declaration is refused with. One that cannot be decided yet is
-// tried again.
-func (w *worker) tryHello(specs ...protocol.SubscriptionSpec) (refused *protocol.Error) {
+// tryRegister sends a registration and returns its error. It retries UNAVAILABLE.
+func (w *worker) tryRegister(specs ...protocol.SubscriptionSpec) (refused *protocol.Error) {
 	w.s.Helper()
-	hello := protocol.Hello{WorkerID: w.id, Name: w.name, Revision: 1, Subscriptions: w.s.fast(specs)}
-	w.s.eventually("an answer to a registration", func() bool {
-		_, err := mesh.Request[protocol.Registered](w.s.guarded(), w.s.nc, protocol.SubjectHello, hello)
+	req := protocol.RegisterRequest{WorkerID: w.id, Name: w.name, Revision: 1, Subscriptions: w.s.dropFastBackoff(specs)}
+	w.s.eventually("a reply to the registration", func() bool {
+		_, err := mesh.Request[protocol.RegisterReply](w.s.callContext(), w.s.nc, protocol.SubjectRegister, req)
 		refused = protocol.AsError(err)
 		return protocol.CodeOf(err) != protocol.CodeUnavailable
 	})
@@ -188,53 +186,52 @@ func (w *worker) listen(sub protocol.RegisteredSubscription) {
 	w.ids[sub.Ref] = sub.ID
 	if !w.subs[sub.Deliver] {
 		w.subs[sub.Deliver] = true
-		w.subscribe(sub.Deliver, w.take)
+		w.subscribe(sub.Deliver, w.onDelivery)
 	}
 }
 
-// take notes a delivery and hands it to the test. One that runs already is
-// not handled twice, and one that is finished is answered again: its outcome may
-// have been lost.
-func (w *worker) take(m *nats.Msg) {
+// onDelivery passes a new delivery to the test and ignores one that is already running. For a
+// finished delivery it resends the outcome, which may have been lost.
+func (w *worker) onDelivery(m *nats.Msg) {
 	w.mu.Lock()
 	_, token, ok := protocol.SplitOutcome(m.Reply)
-	told, runs := w.finished[token], w.running[token]
-	if told == nil {
+	previous, runs := w.finished[token], w.running[token]
+	if previous == nil {
 		w.running[token] = true
 	}
 	w.mu.Unlock()
 	switch {
 	case !ok:
-		w.s.Errorf("a delivery has the reply subject %q", m.Reply)
-	case told != nil:
-		w.tell(told)
+		w.s.Errorf("invalid reply subject %q in a delivery", m.Reply)
+	case previous != nil:
+		w.sendReply(previous)
 	case !runs:
 		w.deliveries <- delivery{Msg: m, w: w, arrived: time.Now()}
 	}
 }
 
-func (w *worker) claims(m *nats.Msg) {
+func (w *worker) reportInFlight(m *nats.Msg) {
 	w.mu.Lock()
-	var c protocol.Claims
+	var c protocol.InFlightReport
 	for token := range w.running {
 		c.Running = append(c.Running, token)
 	}
 	w.mu.Unlock()
 	body, err := json.Marshal(c)
 	if err != nil {
-		w.s.Errorf("claiming: %v", err)
+		w.s.Errorf("failed to encode in-flight report: %v", err)
 		return
 	}
 	w.respond(m, body)
 }
 
-// beat keeps the worker alive, as it would a minute into its life.
-func (w *worker) beat() {
+// runKeepalive sends a keepalive every second until the worker stops.
+func (w *worker) runKeepalive() {
 	t := time.NewTicker(time.Second)
 	defer t.Stop()
 	inbox := nats.NewInbox()
-	if _, err := w.nc.Subscribe(inbox, w.forgotten); err != nil {
-		return // the connection was closed at once
+	if _, err := w.nc.Subscribe(inbox, w.onKeepaliveReply); err != nil {
+		return // the connection is already closed
 	}
 	for {
 		select {
@@ -251,25 +248,25 @@ func (w *worker) keepalive(inbox string) {
 	body, err := json.Marshal(protocol.Keepalive{Revision: w.revision, InFlight: len(w.running)})
 	w.mu.Unlock()
 	if err == nil && w.nc.IsConnected() {
-		_ = w.nc.PublishRequest(protocol.SubjectKeepalive+w.id, inbox, body) // the next one follows
+		_ = w.nc.PublishRequest(protocol.SubjectKeepalive+w.id, inbox, body) // the next keepalive retries
 	}
 }
 
-// forgotten says hello again to a registry that does not know the worker.
-func (w *worker) forgotten(m *nats.Msg) {
+// onKeepaliveReply registers again if the registry does not know the worker.
+func (w *worker) onKeepaliveReply(m *nats.Msg) {
 	var r protocol.KeepaliveReply
 	if m.Header.Get(protocol.HeaderStatus) != "" || json.Unmarshal(m.Data, &r) != nil || r.Known {
 		return
 	}
 	w.mu.Lock()
-	body, err := json.Marshal(w.said())
+	body, err := json.Marshal(w.registration())
 	w.mu.Unlock()
 	if err == nil {
-		_ = w.nc.Publish(protocol.SubjectHello, body) // the next keepalive asks again
+		_ = w.nc.Publish(protocol.SubjectRegister, body) // the next keepalive triggers a retry
 	}
 }
 
-// next is the next delivery.
+// next waits for the next delivery.
 func (w *worker) next() delivery {
 	w.s.Helper()
 	return w.s.next(w.deliveries)
@@ -280,37 +277,37 @@ func (s *suite) next(deliveries <-chan delivery) delivery {
 	select {
 	case d := <-deliveries:
 		return d
-	case <-time.After(guard):
-		s.Fatalf("waited %v for a delivery", guard)
+	case <-time.After(testTimeout):
+		s.Fatalf("waited %v for a delivery", testTimeout)
 		return delivery{}
 	}
 }
 
-// into gives every delivery to somebody who listens to several workers.
-func (w *worker) into(all chan<- delivery) {
-	w.during(func(d delivery) { all <- d })
+// forwardTo sends every delivery to all, which several workers may share.
+func (w *worker) forwardTo(all chan<- delivery) {
+	w.consume(func(d delivery) { all <- d })
 }
 
-// die cuts the worker off as a kill does: no goodbye, no answer.
-func (w *worker) die() {
+// kill simulates a crash: it closes the connection without deregistering or replying.
+func (w *worker) kill() {
 	w.stop()
 	w.nc.Close()
 }
 
-// bye ends the registration.
+// deregister withdraws the worker's registration.
 func (w *worker) deregister() {
 	w.s.Helper()
 	w.stop()
-	ask[protocol.Empty](w.s, protocol.SubjectDeregister, protocol.Bye{WorkerID: w.id})
+	mustRequest[protocol.Empty](w.s, protocol.SubjectDeregister, protocol.DeregisterRequest{WorkerID: w.id})
 }
 
-// each answers every delivery with what f returns until the test ends.
+// each replies to every delivery with the outcome that f returns, until the test ends.
 func (w *worker) each(f func(d delivery) protocol.Outcome) {
-	w.during(func(d delivery) { d.end(f(d)) })
+	w.consume(func(d delivery) { d.end(f(d)) })
 }
 
-// during takes every delivery until the test ends.
-func (w *worker) during(take func(d delivery)) {
+// consume calls take for every delivery until the test ends.
+func (w *worker) consume(take func(d delivery)) {
 	var working sync.WaitGroup
 	working.Go(func() {
 		for {
@@ -331,7 +328,7 @@ func (w *worker) during(take func(d delivery)) {
 func (d delivery) attempt() int {
 	n, err := strconv.Atoi(d.Header.Get(protocol.HeaderAttempt))
 	if err != nil {
-		d.w.s.Errorf("a delivery has the attempt %q", d.Header.Get(protocol.HeaderAttempt))
+		d.w.s.Errorf("invalid attempt header %q in a delivery", d.Header.Get(protocol.HeaderAttempt))
 	}
 	return n
 }
@@ -345,14 +342,14 @@ func (d delivery) endWith(o protocol.Outcome, text string) {
 	m := &nats.Msg{Subject: d.Reply, Data: []byte(text), Header: nats.Header{}}
 	m.Header.Set(protocol.HeaderOutcome, string(o))
 	d.w.mu.Lock()
-	if d.w.afterMs > 0 && o == protocol.Failed {
-		m.Header.Set(protocol.HeaderRetryAfter, strconv.FormatInt(d.w.afterMs, 10))
+	if d.w.retryAfterMs > 0 && o == protocol.Failed {
+		m.Header.Set(protocol.HeaderRetryAfter, strconv.FormatInt(d.w.retryAfterMs, 10))
 	}
 	d.w.mu.Unlock()
 	d.reply(m)
 }
 
-// reply sends any reply.
+// reply sends an arbitrary reply message.
 func (d delivery) reply(m *nats.Msg) {
 	d.w.mu.Lock()
 	_, token, _ := protocol.SplitOutcome(d.Reply)
@@ -362,23 +359,23 @@ func (d delivery) reply(m *nats.Msg) {
 		d.w.finished[token] = m
 	}
 	d.w.mu.Unlock()
-	d.w.tell(m)
+	d.w.sendReply(m)
 }
 
-func (w *worker) tell(reply *nats.Msg) {
+func (w *worker) sendReply(reply *nats.Msg) {
 	if err := w.nc.PublishMsg(reply); err != nil {
 		w.s.Logf("replying: %v", err)
 	}
 }
 
-// nextAfterRestart is the next delivery that counts, once the router has stopped that gave
-// an earlier one. On a slow machine a delay ends before that router has, and where
-// deliveries do not resume, what it has delivered then comes again.
+// nextAfterRestart returns the next delivery that is still valid after a restart. On a slow
+// machine, the old router may deliver a retry before it stops. If deliveries do not survive a
+// failover, that delivery is repeated, so those with the epoch of earlier are skipped.
 func (w *worker) nextAfterRestart(earlier delivery) delivery {
 	w.s.Helper()
 	for {
 		d := w.next()
-		if w.s.Capabilities.Resumes || d.Header.Get(protocol.HeaderEpoch) != earlier.Header.Get(protocol.HeaderEpoch) {
+		if w.s.Capabilities.SurvivesFailover || d.Header.Get(protocol.HeaderEpoch) != earlier.Header.Get(protocol.HeaderEpoch) {
 			return d
 		}
 	}

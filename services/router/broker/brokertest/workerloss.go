@@ -20,7 +20,7 @@ type crashQueue struct {
 // Listeners are absent because their queues are deleted with their workers.
 func (s *suite) crashQueues() []*crashQueue {
 	observer := func(filter []byte) *crashQueue {
-		spec := passed(s.topic(), "@g")
+		spec := pubSubObserver(s.topic(), "@g")
 		spec.Filters = filter
 		return &crashQueue{
 			name: groupQueue(spec.Topic, "g"), start: func() *worker { return s.worker(spec) },
@@ -39,7 +39,7 @@ func (s *suite) crashQueues() []*crashQueue {
 	}
 	s.define(`{}`)
 	return append(queues, route(s.on("standard")), route(s.fifo("fifo")), &crashQueue{
-		name: scope.JobsQueue(s.execution), start: func() *worker { return s.server("f") },
+		name: scope.JobsQueue(s.execution), start: func() *worker { return s.jobWorker("f") },
 		publish: func(data string) { s.enqueue("f", data) },
 	})
 }
@@ -50,7 +50,7 @@ func (q *crashQueue) crash() {
 	lost := q.worker
 	q.worker = q.start()
 	lost.deregister()
-	lost.die()
+	lost.kill()
 }
 
 func numberedPayload(n int) string { return `{"n":` + strconv.Itoa(n) + `}` }
@@ -91,7 +91,7 @@ func (s *suite) poisonMessage() {
 			equal(s, q.name+": attempt", d.attempt(), 1)
 			d.end(protocol.Acknowledged)
 		}
-		s.balanced(q.name, messages+1, messages+1, 0)
+		s.expectCounters(q.name, messages+1, messages+1, 0)
 		equal(s, q.name+": deliveries with a lost worker", s.queueNamed(q.name).Counters[protocol.CountWorkerLost], messages*protocol.SuspectThreshold+1)
 	}
 }
@@ -102,7 +102,7 @@ func (s *suite) isAssigned(d delivery, w *worker) bool {
 	shard, token, _ := protocol.SplitOutcome(d.Reply)
 	var reply protocol.RevalidateReply
 	s.eventually("a revalidation result", func() bool {
-		reply = ask[protocol.RevalidateReply](s, protocol.SubjectRevalidate+shard, protocol.RevalidateRequest{WorkerID: w.id, Tokens: []string{token}})
+		reply = mustRequest[protocol.RevalidateReply](s, protocol.SubjectRevalidate+shard, protocol.RevalidateRequest{WorkerID: w.id, Tokens: []string{token}})
 		return len(reply.Valid)+len(reply.Revoked) > 0
 	})
 	return slices.Contains(reply.Valid, token)
@@ -127,7 +127,7 @@ func (s *suite) revalidation() {
 		equal(s, q.name+": new token valid for the new worker", s.isAssigned(d, d.w), true)
 		d.end(protocol.Revoked) // must not end the delivery
 		d.end(protocol.Acknowledged)
-		s.balanced(q.name, 1, 1, 0)
+		s.expectCounters(q.name, 1, 1, 0)
 		equal(s, q.name+": valid after settlement", s.isAssigned(d, d.w), false)
 	}
 }
@@ -136,7 +136,7 @@ func (s *suite) revalidation() {
 // the broker cannot repeat.
 func (s *suite) revalidationKeepsOnlyCopy() {
 	topic := s.topic()
-	w := s.worker(passed(topic, "a"))
+	w := s.worker(pubSubObserver(topic, "a"))
 	s.publishTopic(topic, []byte("x"))
 	d := w.next()
 	s.Restart(s.T)

@@ -1,5 +1,5 @@
-// Package builtin is the broker that needs no broker: a queue's messages are in
-// the ledger its lane stands on.
+// Package builtin implements the default broker, which stores a queue's messages in the ledger of
+// its shard and needs no external server.
 package builtin
 
 import (
@@ -10,50 +10,50 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// Name is the broker's name.
+// Name is the adapter name of the builtin broker.
 const Name = "builtin"
 
-// Capabilities of the ledger: all of them.
+// Capabilities lists the features of the builtin broker.
 var Capabilities = broker.Capabilities{
-	Durable: true, Retries: true, Delay: broker.DelayExact, DeadLetters: true, Waiting: true,
-	FIFO: true, Priorities: true, Schedules: true,
-	Dedup: protocol.DedupWindow, Resumes: true,
+	Durable: true, Retries: true, Delay: broker.DelayExact, DeadLetters: true, DelayedAdmin: true,
+	FIFO: true, Priorities: true, Scheduling: true,
+	Dedup: protocol.DedupWindow, SurvivesFailover: true,
 }
 
-// Broker keeps queues in ledgers.
+// Broker stores queues in ledgers.
 type Broker struct {
 	durability atomic.Pointer[string]
-	next       Next
+	targets    HandoverTargets
 }
 
-// Next names the ledgers that a lane's messages leave to. It is "" while it is
-// not known: nothing leaves then.
-type Next func(shard string) (retry, dlq string)
+// HandoverTargets returns the names of the retry and DLQ ledgers that receive a shard's messages. A
+// name is empty while it is unknown, and no handover starts until it is known.
+type HandoverTargets func(shard string) (retry, dlq string)
 
-// New makes the broker; durability is the word of its publish answers.
-func New(durability string, next Next) *Broker {
-	b := &Broker{next: next}
+// New returns a Broker that reports the given durability in publish replies.
+func New(durability string, targets HandoverTargets) *Broker {
+	b := &Broker{targets: targets}
 	b.SetDurability(durability)
 	return b
 }
 
-// Name is builtin.
+// Name returns "builtin".
 func (b *Broker) Name() string { return Name }
 
-// Durability says what held when a publish was answered.
+// Durability returns the durability level of a confirmed publish.
 func (b *Broker) Durability(string) string { return *b.durability.Load() }
 
 // SetDurability changes the value that Durability returns.
 func (b *Broker) SetDurability(durability string) { b.durability.Store(&durability) }
 
-// Capabilities are the ledger's.
+// Capabilities returns the features of the builtin broker.
 func (b *Broker) Capabilities() broker.Capabilities { return Capabilities }
 
-// Attach makes the store of a lane; Lane.Stored and the others are called from
-// Committed and Loaded, which the lane passes on from its ledger.
+// Attach creates the store of a shard. The shard must forward its ledger's events to
+// Store.Committed and Store.Loaded, which invoke the broker.Shard callbacks.
 func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.Store { return b.Open(l, shard) }
 
-// Open is Attach with the type that takes the ledger's own reports.
+// Open is like Attach but returns the concrete type.
 func (b *Broker) Open(l *ledger.Ledger, shard broker.Shard) *Store {
-	return &Store{ledger: l, shard: shard, next: b.next}
+	return &Store{ledger: l, shard: shard, targets: b.targets}
 }

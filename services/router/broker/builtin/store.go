@@ -6,15 +6,15 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// Store is a lane's ledger seen as a broker.
+// Store implements broker.Store on a shard's ledger.
 type Store struct {
-	ledger *ledger.Ledger
-	shard  broker.Shard
-	next   Next
-	metas  []ledger.Meta // the ledger copies what it is given
+	ledger  *ledger.Ledger
+	shard   broker.Shard
+	targets HandoverTargets
+	metas   []ledger.Meta // reused between calls, because the ledger copies its arguments
 }
 
-// Publish accepts a message at attempt 1, for all its queues in one record.
+// Publish stores a message at attempt 1, in a single record for all its queues.
 func (s *Store) Publish(p broker.Publish) error {
 	s.metas = s.metas[:0]
 	if p.Topic == "" {
@@ -23,84 +23,85 @@ func (s *Store) Publish(p broker.Publish) error {
 	for _, to := range p.To {
 		s.metas = append(s.metas, ledger.Meta{Queue: to.Queue, Attempt: 1, Due: max(p.Due, to.Due), Group: to.Group, Spans: p.Spans})
 	}
-	var dedup *ledger.Dedup
+	var dedup *ledger.DedupKey
 	if p.Dedup != "" {
-		d := dedupOf(&p)
+		d := dedupKey(&p)
 		dedup = &d
 	}
 	return s.ledger.Accept(p.Message, s.metas, dedup, p.Tag)
 }
 
-func dedupOf(p *broker.Publish) ledger.Dedup {
+func dedupKey(p *broker.Publish) ledger.DedupKey {
 	if p.Topic != "" {
-		return ledger.DedupOf(scope.TopicPrefix+p.Topic, p.Dedup)
+		return ledger.NewDedupKey(scope.TopicPrefix+p.Topic, p.Dedup)
 	}
-	return ledger.DedupOf(p.Queue, p.Dedup)
+	return ledger.NewDedupKey(p.Queue, p.Dedup)
 }
 
-// Remembers says whether the publish would repeat another.
-func (s *Store) Remembers(p broker.Publish) bool { return s.ledger.Remembers(dedupOf(&p)) }
+// IsDuplicate reports whether p repeats an earlier publish.
+func (s *Store) IsDuplicate(p broker.Publish) bool { return s.ledger.IsDuplicate(dedupKey(&p)) }
 
-// Demand does nothing: entries are here anyway.
+// Demand does nothing, because all entries are already in memory.
 func (s *Store) Demand(string, broker.Demand) {}
 
-// Message is the entry's message if its body is in memory.
+// Message returns the entry's message, or nil if its body is not in memory.
 func (s *Store) Message(e *broker.Entry) *broker.Message { return s.ledger.Message(e) }
 
-// Load reads messages by their places.
+// Load reads the entries' messages from the log.
 func (s *Store) Load(entries []*broker.Entry) { s.ledger.Load(entries...) }
 
-// Meta is what is known of the entry without reading.
+// Meta returns the entry's delivery state without reading the message.
 func (s *Store) Meta(e *broker.Entry) broker.Meta { return s.ledger.Meta(e) }
 
-// Settle rides along with the next commit.
-func (s *Store) Settle(e *broker.Entry, how broker.Counter) { s.ledger.Settle(e, how, nil) }
+// Settle records the settlement with the next commit.
+func (s *Store) Settle(e *broker.Entry, counter broker.Counter) { s.ledger.Settle(e, counter, nil) }
 
-// awaited is the tag of a settlement that the lane waits for.
-type awaited struct{}
+// syncSettleTag marks a settlement that the shard is waiting for.
+type syncSettleTag struct{}
 
-// SettleNow does not wait for company.
-func (s *Store) SettleNow(e *broker.Entry, how broker.Counter) { s.ledger.Settle(e, how, awaited{}) }
-
-// Return restates meta.
-func (s *Store) Return(e *broker.Entry, meta broker.Meta) bool {
-	return s.ledger.Restate(e, meta, nil)
+// SettleSync commits the settlement without waiting for other records.
+func (s *Store) SettleSync(e *broker.Entry, counter broker.Counter) {
+	s.ledger.Settle(e, counter, syncSettleTag{})
 }
 
-// Retry decides for the lane's retry ledger, where the message waits.
+// Return records the entry's new delivery state.
+func (s *Store) Return(e *broker.Entry, meta broker.Meta) bool {
+	return s.ledger.UpdateMeta(e, meta, nil)
+}
+
+// Retry starts a handover to the shard's retry ledger.
 func (s *Store) Retry(e *broker.Entry, meta broker.Meta) bool {
-	retry, _ := s.next(s.ledger.Name())
+	retry, _ := s.targets(s.ledger.Name())
 	return retry != "" && s.ledger.Decide(e, retry, meta, nil)
 }
 
-// DeadLetter decides for the lane's ledger of dead letters.
+// DeadLetter starts a handover to the shard's DLQ ledger.
 func (s *Store) DeadLetter(e *broker.Entry, meta broker.Meta) bool {
-	_, dlq := s.next(s.ledger.Name())
+	_, dlq := s.targets(s.ledger.Name())
 	return dlq != "" && s.ledger.Decide(e, dlq, meta, nil)
 }
 
-// Committed passes a record that is in the log on to the lane.
+// Committed reports a committed record to the shard.
 func (s *Store) Committed(c *ledger.Commit) {
 	switch c.Kind {
 	case ledger.KindAccept:
 		s.accepted(c)
-	case ledger.KindRestate:
+	case ledger.KindUpdate:
 		s.shard.Returned(c.Entries[0])
 	case ledger.KindDecide:
-		s.shard.Left(c.Entries[0])
+		s.shard.HandoverStarted(c.Entries[0])
 	case ledger.KindDone:
-		s.shard.Handed(c.Entries[0])
+		s.shard.HandoverDone(c.Entries[0])
 	case ledger.KindSettle:
 		if c.Tag != nil {
 			s.shard.Settled(c.Entries[0])
 		}
-	case ledger.KindNote:
+	case ledger.KindMetadata:
 	}
 }
 
-// accepted answers the publisher, then offers the message: the order of the
-// writes is not the order of their arrival, but nothing is gained by making
-// the publisher wait for the dispatch.
+// accepted replies to the publisher before it dispatches the message. This does not determine which
+// of the two arrives first, but the publisher need not wait for the dispatch.
 func (s *Store) accepted(c *ledger.Commit) {
 	if c.Tag != nil {
 		s.shard.Stored(c.Tag, broker.Receipt{Seq: c.Seq, Duplicate: c.Duplicate, ID: c.ID})
@@ -113,5 +114,5 @@ func (s *Store) accepted(c *ledger.Commit) {
 	}
 }
 
-// Loaded passes a message that was read on to the lane.
+// Loaded passes a message read from the log to the shard.
 func (s *Store) Loaded(e *broker.Entry, m *broker.Message, err error) { s.shard.Read(e, m, err) }

@@ -18,27 +18,27 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// What the admin interface says besides that it was done.
+// Errors for the admin API's 404 and 409 responses.
 var (
-	errNotThere     = errors.New("there is no such thing")
-	errAlreadyThere = errors.New("it is there already")
+	errNotFound      = errors.New("not found")
+	errAlreadyExists = errors.New("already exists")
 )
 
-// forbidden is what it says who does not let the mesh in.
-type forbidden struct{ why string }
+// forbiddenError is a 401 or 403 response from the admin API.
+type forbiddenError struct{ reason string }
 
-func (f forbidden) Error() string { return f.why }
+func (f forbiddenError) Error() string { return f.reason }
 
-// admin is the broker's admin interface.
-type admin struct {
-	client http.Client
-	base   string
-	token  string
-	space  string // tenant and namespace
+// adminClient is a client for Pulsar's HTTP admin API.
+type adminClient struct {
+	client    http.Client
+	base      string
+	token     string
+	namespace string // "tenant/namespace"
 }
 
-// do asks for something below the base. What is nil is neither sent nor read.
-func (a *admin) do(ctx context.Context, method, path string, body, into any) error {
+// do sends a request for a path relative to a.base. body and into are optional JSON values.
+func (a *adminClient) do(ctx context.Context, method, path string, body, into any) error {
 	var sent io.Reader = http.NoBody
 	if body != nil {
 		text, err := json.Marshal(body)
@@ -55,54 +55,55 @@ func (a *admin) do(ctx context.Context, method, path string, body, into any) err
 	if a.token != "" {
 		request.Header.Set("Authorization", "Bearer "+a.token)
 	}
-	answer, err := a.client.Do(request)
+	response, err := a.client.Do(request)
 	if err != nil {
 		return err
 	}
-	defer answer.Body.Close() //nolint:errcheck // it was read
-	said, err := io.ReadAll(answer.Body)
+	defer response.Body.Close() //nolint:errcheck // read-only body
+	data, err := io.ReadAll(response.Body)
 	if err != nil {
 		return err
 	}
-	if err := statusOf(answer.StatusCode, said); err != nil || into == nil {
+	if err := statusError(response.StatusCode, data); err != nil || into == nil {
 		return err
 	}
-	return json.Unmarshal(said, into)
+	return json.Unmarshal(data, into)
 }
 
-func statusOf(status int, said []byte) error {
-	const most = 200
+func statusError(status int, data []byte) error {
+	const limit = 200
 	switch {
 	case status < http.StatusMultipleChoices:
 		return nil
 	case status == http.StatusNotFound:
-		return errNotThere
+		return errNotFound
 	case status == http.StatusConflict:
-		return errAlreadyThere
+		return errAlreadyExists
 	}
-	why := fmt.Sprintf("it answers %d: %.*s", status, most, saidIn(status, said))
+	reason := fmt.Sprintf("HTTP status %d: %.*s", status, limit, errorText(status, data))
 	if status == http.StatusUnauthorized || status == http.StatusForbidden {
-		return forbidden{why}
+		return forbiddenError{reason}
 	}
-	return errors.New(why)
+	return errors.New(reason)
 }
 
-// saidIn is what an answer says to people: most are JSON, and some a page.
-func saidIn(status int, said []byte) string {
-	var told struct {
+// errorText extracts a readable message from an error response, which is usually JSON and sometimes
+// HTML.
+func errorText(status int, data []byte) string {
+	var reply struct {
 		Reason string `json:"reason"`
 	}
 	switch {
-	case json.Unmarshal(said, &told) == nil && told.Reason != "":
-		return told.Reason
-	case bytes.HasPrefix(bytes.TrimSpace(said), []byte("<")), len(said) == 0:
+	case json.Unmarshal(data, &reply) == nil && reply.Reason != "":
+		return reply.Reason
+	case bytes.HasPrefix(bytes.TrimSpace(data), []byte("<")), len(data) == 0:
 		return http.StatusText(status)
 	}
-	return strings.Join(strings.Fields(string(said)), " ")
+	return strings.Join(strings.Fields(string(data)), " ")
 }
 
-// pathOf is a topic's, given by its whole name.
-func pathOf(topic string) string {
+// topicPath returns the API path for a fully qualified topic name.
+func topicPath(topic string) string {
 	at := strings.Split(strings.Replace(topic, "://", "/", 1), "/")
 	for i := range at {
 		at[i] = url.PathEscape(at[i])
@@ -110,30 +111,30 @@ func pathOf(topic string) string {
 	return strings.Join(at, "/")
 }
 
-// makeTopic makes a topic, unless it is there.
-func (a *admin) makeTopic(ctx context.Context, topic string) error {
-	return unless(errAlreadyThere, a.do(ctx, http.MethodPut, pathOf(topic), nil, nil))
+// createTopic creates a topic if it does not exist.
+func (a *adminClient) createTopic(ctx context.Context, topic string) error {
+	return ignore(errAlreadyExists, a.do(ctx, http.MethodPut, topicPath(topic), nil, nil))
 }
 
-// whole refuses a topic that somebody has made in partitions: it would be counted, and
-// removed, as if it were empty.
-func (a *admin) whole(ctx context.Context, topic string) error {
-	var there struct {
+// checkUnpartitioned returns CONFLICT for a partitioned topic, which would be counted as empty and
+// could then be deleted.
+func (a *adminClient) checkUnpartitioned(ctx context.Context, topic string) error {
+	var stats struct {
 		Partitions int `json:"partitions"`
 	}
-	if err := a.do(ctx, http.MethodGet, pathOf(topic)+"/partitions", nil, &there); err != nil || there.Partitions == 0 {
-		return unless(errNotThere, err)
+	if err := a.do(ctx, http.MethodGet, topicPath(topic)+"/partitions", nil, &stats); err != nil || stats.Partitions == 0 {
+		return ignore(errNotFound, err)
 	}
-	return protocol.Errorf(protocol.CodeConflict, "the topic %s is there with %d partitions, and a queue has none: have somebody take what it holds and remove it (pulsar-admin topics delete-partitioned-topic), or use another name",
-		topic, there.Partitions)
+	return protocol.Errorf(protocol.CodeConflict, "topic %s has %d partitions, but a queue must not be partitioned; drain and delete it (pulsar-admin topics delete-partitioned-topic), or use another name",
+		topic, stats.Partitions)
 }
 
-// removeTopic removes it with all that it holds, whoever uses it.
-func (a *admin) removeTopic(ctx context.Context, topic string) error {
-	return unless(errNotThere, a.do(ctx, http.MethodDelete, pathOf(topic)+"?force=true", nil, nil))
+// removeTopic deletes a topic and its messages, even if it is in use.
+func (a *adminClient) removeTopic(ctx context.Context, topic string) error {
+	return ignore(errNotFound, a.do(ctx, http.MethodDelete, topicPath(topic)+"?force=true", nil, nil))
 }
 
-func unless(expected, err error) error {
+func ignore(expected, err error) error {
 	if errors.Is(err, expected) {
 		return nil
 	}
@@ -154,68 +155,68 @@ var (
 	latest   = position{1<<63 - 1, 1<<63 - 1, -1}
 )
 
-// subscribe makes a subscription, unless it is there.
-func (a *admin) subscribe(ctx context.Context, topic, subscription string, from position) error {
-	err := a.do(ctx, http.MethodPut, pathOf(topic)+"/subscription/"+url.PathEscape(subscription), from, nil)
-	return unless(errAlreadyThere, err)
+// subscribe creates a subscription if it does not exist.
+func (a *adminClient) subscribe(ctx context.Context, topic, subscription string, from position) error {
+	err := a.do(ctx, http.MethodPut, topicPath(topic)+"/subscription/"+url.PathEscape(subscription), from, nil)
+	return ignore(errAlreadyExists, err)
 }
 
-func (a *admin) hasSubscription(ctx context.Context, at source) (bool, error) {
+func (a *adminClient) hasSubscription(ctx context.Context, at source) (bool, error) {
 	var names []string
-	err := a.do(ctx, http.MethodGet, pathOf(at.topic)+"/subscriptions", nil, &names)
-	return slices.Contains(names, at.subscription), unless(errNotThere, err)
+	err := a.do(ctx, http.MethodGet, topicPath(at.topic)+"/subscriptions", nil, &names)
+	return slices.Contains(names, at.subscription), ignore(errNotFound, err)
 }
 
-func (a *admin) unsubscribe(ctx context.Context, topic, subscription string) error {
-	err := a.do(ctx, http.MethodDelete, pathOf(topic)+"/subscription/"+url.PathEscape(subscription)+"?force=true", nil, nil)
-	return unless(errNotThere, err)
+func (a *adminClient) unsubscribe(ctx context.Context, topic, subscription string) error {
+	err := a.do(ctx, http.MethodDelete, topicPath(topic)+"/subscription/"+url.PathEscape(subscription)+"?force=true", nil, nil)
+	return ignore(errNotFound, err)
 }
 
-// subscribed is what the broker says of a subscription.
+// subscriptionStats holds the broker's statistics for a subscription.
 //
 //nolint:tagliatelle // Pulsar's own names
-type subscribed struct {
-	Backlog int64 `json:"msgBacklog"` // not acknowledged
-	Delayed int64 `json:"msgDelayed"` // of these, those it knows to be delayed
-	// Consumers are those that it has, as far as it was asked for them.
+type subscriptionStats struct {
+	Backlog int64 `json:"msgBacklog"` // unacknowledged messages
+	Delayed int64 `json:"msgDelayed"` // the part of Backlog that the broker knows to be delayed
+	// Consumers is empty if the request excluded consumers.
 	Consumers []struct{} `json:"consumers"`
 }
 
-// count is what a subscription has, nothing if it is not there.
-func (a *admin) count(ctx context.Context, topic, subscription string) (subscribed, error) {
+// count returns a subscription's statistics, or the zero value if it does not exist.
+func (a *adminClient) count(ctx context.Context, topic, subscription string) (subscriptionStats, error) {
 	var stats struct {
-		Subscriptions map[string]subscribed `json:"subscriptions"`
+		Subscriptions map[string]subscriptionStats `json:"subscriptions"`
 	}
-	err := a.do(ctx, http.MethodGet, pathOf(topic)+"/stats?getPreciseBacklog=true&subscriptionBacklogSize=false&excludePublishers=true&excludeConsumers=true", nil, &stats)
-	return stats.Subscriptions[subscription], unless(errNotThere, err)
+	err := a.do(ctx, http.MethodGet, topicPath(topic)+"/stats?getPreciseBacklog=true&subscriptionBacklogSize=false&excludePublishers=true&excludeConsumers=true", nil, &stats)
+	return stats.Subscriptions[subscription], ignore(errNotFound, err)
 }
 
-// consumers is how many a subscription has.
-func (a *admin) consumers(ctx context.Context, topic, subscription string) (int64, error) {
+// consumers returns the number of consumers of a subscription.
+func (a *adminClient) consumers(ctx context.Context, topic, subscription string) (int64, error) {
 	var stats struct {
-		Subscriptions map[string]subscribed `json:"subscriptions"`
+		Subscriptions map[string]subscriptionStats `json:"subscriptions"`
 	}
-	err := a.do(ctx, http.MethodGet, pathOf(topic)+"/stats?subscriptionBacklogSize=false&excludePublishers=true", nil, &stats)
-	return int64(len(stats.Subscriptions[subscription].Consumers)), unless(errNotThere, err)
+	err := a.do(ctx, http.MethodGet, topicPath(topic)+"/stats?subscriptionBacklogSize=false&excludePublishers=true", nil, &stats)
+	return int64(len(stats.Subscriptions[subscription].Consumers)), ignore(errNotFound, err)
 }
 
-// defaultLargest is the largest message that a broker takes which does not say.
-const defaultLargest = 5 << 20
+// defaultMaxMessageSize applies if the broker does not report its limit.
+const defaultMaxMessageSize = 5 << 20
 
-// runtime is how the broker itself is configured. To ask for it is not everybody's right:
-// nothing is known then.
-func (a *admin) runtime(ctx context.Context) (set map[string]string) {
+// runtimeConfig returns the broker's configuration, or nil if it cannot be read, for example for
+// lack of permission.
+func (a *adminClient) runtimeConfig(ctx context.Context) (set map[string]string) {
 	if a.do(ctx, http.MethodGet, "brokers/configuration/runtime", nil, &set) != nil {
 		return nil
 	}
 	return set
 }
 
-// largest is the largest message that the broker takes.
-func (a *admin) largest(ctx context.Context) int {
-	n, err := strconv.Atoi(a.runtime(ctx)["maxMessageSize"])
+// maxMessageSize returns the broker's message size limit in bytes.
+func (a *adminClient) maxMessageSize(ctx context.Context) int {
+	n, err := strconv.Atoi(a.runtimeConfig(ctx)["maxMessageSize"])
 	if err != nil {
-		return defaultLargest
+		return defaultMaxMessageSize
 	}
 	return n
 }

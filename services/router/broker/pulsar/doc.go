@@ -1,16 +1,15 @@
-// Package pulsar keeps queues on Apache Pulsar.
+// Package pulsar stores queues on Apache Pulsar.
 //
-// A queue of the mesh is a topic of Pulsar's with one shared subscription
-// (Key_Shared if its order counts), and the lane it belongs to is its consumer. A
-// topic of the mesh is one too, with a subscription per observer or group; what is
-// one subscriber's alone, its retries and what is redriven to it, is in a topic of
-// its own. A message that failed is sent again to be delivered later, one that is
-// given up is sent to <topic>-dlq; the original is acknowledged once the broker has
-// the copy. A message is never refused by a negative acknowledgement, and what the
-// broker counts is never read: attempts are in a property of the mesh's.
+// Each queue is a Pulsar topic with one Shared subscription, or Key_Shared for a FIFO queue, which
+// its shard consumes. A Waybill topic is a Pulsar topic with one subscription per observer or
+// consumer group. Each subscriber also has its own topic for retries and redriven messages. A
+// failed message is sent again with delayed delivery, and an exhausted one is sent to <topic>-dlq.
+// The original is acknowledged once the broker confirms the copy. The driver never sends negative
+// acknowledgments. Attempts are counted in a message property, so the broker's redelivery count is
+// ignored.
 //
-// The broker counts, lists and removes what it has over HTTP only, so its admin
-// interface is needed besides.
+// The driver also needs Pulsar's HTTP admin API, which is the only way to count, list and delete
+// topics and subscriptions.
 package pulsar
 
 import (
@@ -21,45 +20,46 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Name is the broker's name.
+// Name is the adapter name.
 const Name = "pulsar"
 
-// Where the broker is by default.
+// The default broker addresses.
 const (
 	DefaultURL      = "pulsar://localhost:6650"
 	DefaultAdminURL = "http://localhost:8080"
 )
 
-// DefaultRetryDelay is how long a failed message waits by default.
+// DefaultRetryDelay is the default delay before a failed message is retried.
 const DefaultRetryDelay = time.Second
 
-// Options of New.
+// Options configures New.
 type Options struct {
-	// Name is how the mesh's notes call the broker, which never changes; default Name.
+	// Name identifies the broker in ledger metadata and must never change. The default is the
+	// adapter name.
 	Name string
-	// Shown is how people call it; default Name.
-	Shown string
-	// URL is where the broker is, pulsar:// or, with TLS, pulsar+ssl://, with a JSON web
-	// token as the password if it asks for one; AdminURL where its admin interface is,
-	// http:// or https://, which is asked with the same. Defaults: DefaultURL,
-	// DefaultAdminURL. The token is never shown.
+	// DisplayName is the name used in logs and errors. The default is Name.
+	DisplayName string
+	// URL is the broker's address: pulsar://, or pulsar+ssl:// for TLS, with a JSON Web Token as
+	// the password if required. AdminURL is the http:// or https:// address of the admin API, which
+	// uses the same token. The defaults are DefaultURL and DefaultAdminURL. The token is never
+	// displayed.
 	URL, AdminURL string
-	// Tenant and Namespace are where topics are; default public and default.
+	// Tenant and Namespace contain the topics. The defaults are "public" and "default".
 	Tenant, Namespace string
-	// RetryDelay is how long every failed message waits before its next try, in whole
-	// milliseconds; default DefaultRetryDelay.
+	// RetryDelay is the delay before every retry, in whole milliseconds. The default is
+	// DefaultRetryDelay.
 	RetryDelay time.Duration
-	// MeshDelay has what failed wait in the mesh instead, each for its own delay.
+	// MeshDelay holds delayed retries in the mesh instead, each with its own delay.
 	MeshDelay bool
-	// CAFile has the certificates, as PEM, of who signs the broker's, beside those that
-	// the system trusts; empty: there are none.
+	// CAFile optionally names a PEM file of CA certificates to trust in addition to the system
+	// roots.
 	CAFile string
-	Logger *slog.Logger // default none
+	Logger *slog.Logger // nil disables logging
 }
 
 func (o Options) withDefaults() Options {
 	o.Name, o.URL, o.AdminURL = cmp.Or(o.Name, Name), cmp.Or(o.URL, DefaultURL), cmp.Or(o.AdminURL, DefaultAdminURL)
-	o.Shown = cmp.Or(o.Shown, o.Name)
+	o.DisplayName = cmp.Or(o.DisplayName, o.Name)
 	o.Tenant, o.Namespace = cmp.Or(o.Tenant, scope.DefaultPulsarTenant), cmp.Or(o.Namespace, scope.DefaultPulsarNamespace)
 	o.RetryDelay = cmp.Or(o.RetryDelay, DefaultRetryDelay)
 	if o.Logger == nil {

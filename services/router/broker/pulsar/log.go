@@ -10,21 +10,21 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar/log"
 )
 
-// clientLog is what the broker's client logs: for whoever looks for a fault of it, and
-// without what may have a message in it. Some things that matter it tells nowhere else.
+// clientLog forwards the Pulsar client's log at debug level, omitting anything that may contain
+// message data. Some important events appear only in this log.
 type clientLog struct {
-	log    *slog.Logger
-	hear   func(text string, about log.Fields) // has its warnings and errors
-	fields log.Fields
+	log       *slog.Logger
+	onWarning func(text string, fields log.Fields) // receives warnings and errors
+	fields    log.Fields
 }
 
-func (l clientLog) say(text string) {
-	l.log.Debug("the client of Pulsar says", "text", text, "about", l.fields)
+func (l clientLog) debug(text string) {
+	l.log.Debug("Pulsar client log", "text", text, "fields", l.fields)
 }
 
 func (l clientLog) warn(text string) {
-	l.say(text)
-	l.hear(text, l.fields)
+	l.debug(text)
+	l.onWarning(text, l.fields)
 }
 
 func (l clientLog) with(f log.Fields) clientLog {
@@ -32,16 +32,16 @@ func (l clientLog) with(f log.Fields) clientLog {
 	maps.Copy(all, l.fields)
 	maps.Copy(all, f)
 	delete(all, "properties")
-	return clientLog{l.log, l.hear, all}
+	return clientLog{l.log, l.onWarning, all}
 }
 
-// SubLogger implements log.Logger, as all of these do.
+// SubLogger returns a logger with additional fields.
 func (l clientLog) SubLogger(f log.Fields) log.Logger { return l.with(f) }
 
 // WithFields adds fields.
 func (l clientLog) WithFields(f log.Fields) log.Entry { return l.with(f) }
 
-// WithField adds one.
+// WithField adds one field.
 func (l clientLog) WithField(name string, value any) log.Entry {
 	return l.with(log.Fields{name: value})
 }
@@ -49,38 +49,40 @@ func (l clientLog) WithField(name string, value any) log.Entry {
 // WithError adds an error.
 func (l clientLog) WithError(err error) log.Entry { return l.with(log.Fields{"error": err}) }
 
-// Debug has whole messages.
+// Debug discards its arguments, which may contain whole messages.
 func (clientLog) Debug(...any) {}
 
-// Info tells something.
-func (l clientLog) Info(args ...any) { l.say(fmt.Sprint(args...)) }
+// Info logs at debug level.
+func (l clientLog) Info(args ...any) { l.debug(fmt.Sprint(args...)) }
 
-// Warn tells something.
+// Warn logs at debug level and calls onWarning.
 func (l clientLog) Warn(args ...any) { l.warn(fmt.Sprint(args...)) }
 
-// Error tells something.
+// Error logs at debug level and calls onWarning.
 func (l clientLog) Error(args ...any) { l.warn(fmt.Sprint(args...)) }
 
-// Debugf has whole messages too.
+// Debugf discards its arguments, which may contain whole messages.
 func (clientLog) Debugf(string, ...any) {}
 
-// Infof tells something.
-func (l clientLog) Infof(format string, args ...any) { l.say(fmt.Sprintf(format, args...)) }
+// Infof logs at debug level.
+func (l clientLog) Infof(format string, args ...any) { l.debug(fmt.Sprintf(format, args...)) }
 
-// Warnf tells something.
+// Warnf logs at debug level and calls onWarning.
 func (l clientLog) Warnf(format string, args ...any) { l.warn(fmt.Sprintf(format, args...)) }
 
-// Errorf tells something.
+// Errorf logs at debug level and calls onWarning.
 func (l clientLog) Errorf(format string, args ...any) { l.warn(fmt.Sprintf(format, args...)) }
 
-// discarding is how the client tells that it acknowledges a message which it cannot read.
-const discarding = "Discarding corrupted message"
+// corruptMessageLog is the client's log message when it acknowledges a message that it cannot
+// decode.
+const corruptMessageLog = "Discarding corrupted message"
 
-// discarded warns of such a message, for as long as the router runs: it is nowhere else.
-func (b *Broker) discarded(text string, about log.Fields) {
-	if text != discarding {
+// reportDiscarded sets a warning when the client discards a message. The warning stays until the
+// router stops, because the loss is recorded nowhere else.
+func (b *Broker) reportDiscarded(text string, fields log.Fields) {
+	if text != corruptMessageLog {
 		return
 	}
-	b.Say(b.log, discarding, fmt.Sprintf("Pulsar's client has thrown away messages that it takes for damaged (%d), the last from %v (%v, %v): "+
-		"if a program sends some with no payload and no properties, have it add a property", b.thrownAway.Add(1), about["topic"], about["msgID"], about["validationError"]))
+	b.SetWarnings(b.log, corruptMessageLog, fmt.Sprintf("the Pulsar client discarded messages that it considers corrupt (%d), most recently from %v (%v, %v); "+
+		"if a producer sends messages with neither payload nor properties, make it add a property", b.discarded.Add(1), fields["topic"], fields["msgID"], fields["validationError"]))
 }

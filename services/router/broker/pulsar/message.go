@@ -15,37 +15,36 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// HeaderKey is a message's key on the broker where it is not that of its group,
-// which then is its ordering key.
+// HeaderKey holds a message's Pulsar key when that differs from its group. The group is then the
+// ordering key.
 const HeaderKey = "X-Pulsar-Key"
 
-// encode is a message as the broker keeps it.
-func encode(w *remote.Writing) (*pulsar.ProducerMessage, error) {
+// encode converts a message to its Pulsar form.
+func encode(w *remote.Outgoing) (*pulsar.ProducerMessage, error) {
 	properties := make(map[string]string, len(w.Message.Headers)+8)
-	p := remote.Texts{Put: func(name, value string) { properties[name] = value }, Carries: carries}
+	p := remote.StringHeaders{Put: func(name, value string) { properties[name] = value }, IsSafe: isSafeHeader}
 	for name, values := range w.Message.Headers {
 		p.Add(name, values[0])
 	}
-	p.Mesh(w)
-	if err := p.End(); err != nil {
+	p.AddMeshHeaders(w)
+	if err := p.Finish(); err != nil {
 		return nil, err
 	}
 	m := &pulsar.ProducerMessage{Payload: w.Message.Body, Properties: properties}
-	keyed(m, w.Message)
-	if w.Kind == remote.Waiting && w.Meta.Due > time.Now().UnixNano() {
+	setKeys(m, w.Message)
+	if w.Kind == remote.KindRetry && w.Meta.Due > time.Now().UnixNano() {
 		m.DeliverAt = time.Unix(0, w.Meta.Due).Add(time.Millisecond - 1)
 	}
 	return m, nil
 }
 
-// What a message takes on its way beside what its publisher has put into it, and each
-// property beside its text, at most.
+// Upper bounds for the protocol overhead per message and per property, in bytes.
 const (
 	envelopeBytes = 256
 	propertyBytes = 12
 )
 
-// sizeOf is what the broker compares with the largest message it takes.
+// sizeOf estimates the size that the broker compares with its message size limit.
 func sizeOf(m *pulsar.ProducerMessage) int {
 	n := envelopeBytes + len(m.Payload) + len(m.Key) + len(m.OrderingKey)
 	for name, value := range m.Properties {
@@ -54,35 +53,34 @@ func sizeOf(m *pulsar.ProducerMessage) int {
 	return n
 }
 
-// keyed gives a message its keys: the group is what Key_Shared goes by.
-func keyed(m *pulsar.ProducerMessage, of *broker.Message) {
-	key, apart := of.Headers[HeaderKey]
+// setKeys sets a message's key and ordering key, so that Key_Shared routes by group.
+func setKeys(m *pulsar.ProducerMessage, msg *broker.Message) {
+	key, hasKey := msg.Headers[HeaderKey]
 	switch {
-	case apart:
-		m.Key, m.OrderingKey = key[0], of.Group
-	case utf8.ValidString(of.Group):
-		m.Key = of.Group
+	case hasKey:
+		m.Key, m.OrderingKey = key[0], msg.Group
+	case utf8.ValidString(msg.Group):
+		m.Key = msg.Group
 	default:
-		m.OrderingKey = of.Group
+		m.OrderingKey = msg.Group
 	}
 }
 
-// carries says whether a header arrives as it is.
-func carries(name, value string) bool { return utf8.ValidString(name) && utf8.ValidString(value) }
+// isSafeHeader reports whether the broker transmits a header unchanged.
+func isSafeHeader(name, value string) bool { return utf8.ValidString(name) && utf8.ValidString(value) }
 
-// decode reads a message of the broker's. Of a stranger's what a header of a message
-// may not be is left out.
+// decode converts a Pulsar message. Invalid headers of an external message are dropped.
 func decode(from pulsar.Message) remote.Delivery {
-	place := placeOf(from.ID())
-	d := remote.Delivery{Message: &broker.Message{Body: from.Payload()}, Tag: place, Place: place}
-	if all := from.Properties(); !d.Read(all) {
-		stranger(from, all, d.Message)
+	place := brokerID(from.ID())
+	d := remote.Delivery{Message: &broker.Message{Body: from.Payload()}, Tag: place, BrokerID: place}
+	if all := from.Properties(); !d.DecodeHeaders(all) {
+		decodeExternal(from, all, d.Message)
 	}
 	return d
 }
 
-// placeOf tells a message from every other of the broker's.
-func placeOf(id pulsar.MessageID) string {
+// brokerID formats a Pulsar message ID, which is unique on the broker.
+func brokerID(id pulsar.MessageID) string {
 	text := strconv.AppendInt(nil, id.LedgerID(), 10)
 	text = strconv.AppendInt(append(text, ':'), id.EntryID(), 10)
 	if id.BatchSize() > 1 {
@@ -91,25 +89,25 @@ func placeOf(id pulsar.MessageID) string {
 	return string(text)
 }
 
-// stranger reads what a program sent that knows the broker and not the mesh.
-func stranger(from pulsar.Message, all map[string]string, m *broker.Message) {
+// decodeExternal fills in m from a message written by an external producer.
+func decodeExternal(from pulsar.Message, all map[string]string, m *broker.Message) {
 	m.PublishedAt = from.PublishTime().UnixNano()
-	m.ID = strangersID(from)
-	m.Headers = remote.Publishers(all, false)
+	m.ID = externalID(from)
+	m.Headers = remote.PublisherHeaders(all, false)
 	key, order := from.Key(), from.OrderingKey()
 	switch {
-	case order == "" && remote.IsCarried(protocol.HeaderGroup, key):
+	case order == "" && remote.IsValidHeader(protocol.HeaderGroup, key):
 		m.Group = key
-	case order != "" && remote.IsCarried(protocol.HeaderGroup, order) && remote.IsCarried(HeaderKey, key):
+	case order != "" && remote.IsValidHeader(protocol.HeaderGroup, order) && remote.IsValidHeader(HeaderKey, key):
 		m.Group = order
 		remote.AddHeader(m, HeaderKey, key)
 	}
-	protocol.CleanTrace(m.Headers)
+	protocol.SanitizeTrace(m.Headers)
 }
 
-// strangersID names a message whose publisher did not: by the broker's number, of
-// which it has given no other message, and by when it came.
-func strangersID(from pulsar.Message) protocol.MessageID {
-	text := fmt.Appendf(nil, "%s\x00%d\x00%s\x00", placeOf(from.ID()), from.PublishTime().UnixNano(), from.ProducerName())
-	return remote.StrangersID(append(text, from.Payload()...))
+// externalID derives an external message's ID from its Pulsar message ID, publish time, producer
+// and payload.
+func externalID(from pulsar.Message) protocol.MessageID {
+	text := fmt.Appendf(nil, "%s\x00%d\x00%s\x00", brokerID(from.ID()), from.PublishTime().UnixNano(), from.ProducerName())
+	return remote.ExternalID(append(text, from.Payload()...))
 }

@@ -27,65 +27,65 @@ import (
 )
 
 const (
-	dialTimeout = 5 * time.Second
-	greetTime   = 3 * time.Second
-	// callTimeout is how long the broker may take for what is asked of it.
+	dialTimeout      = 5 * time.Second
+	handshakeTimeout = 3 * time.Second
+	// callTimeout limits each request to the broker.
 	callTimeout = 10 * time.Second
-	// beatEvery is how often the broker shows that it is there; one that is silent for
-	// twice that is gone.
-	beatEvery = 15 * time.Second
+	// keepaliveInterval is the ping interval. A broker that is silent for twice that is considered
+	// dead.
+	keepaliveInterval = 15 * time.Second
 )
 
-// Broker is one namespace of a Pulsar.
+// Broker is the driver for one Pulsar namespace.
 type Broker struct {
 	remote.Identity
-	remote.SetUp
-	trust *tls.Config
-	o     Options
-	log   *slog.Logger
-	names scope.Pulsar
-	token string
+	remote.ConfigWarnings
+	tlsConfig *tls.Config
+	o         Options
+	log       *slog.Logger
+	names     scope.Pulsar
+	token     string
 
-	client    pulsar.Client
-	largest   int // message that the broker takes, in bytes
-	admin     *admin
-	watch     watch
-	writers   writers
-	sessions  remote.Sessions[*session]
-	waiting   waiting
-	making    remote.Turns // to make a topic and its subscription
-	made      sync.Map     // topics that were there
-	shelves   remote.Turns // to look at dead letters: what one has taken another would miss
-	receiving remote.Turns // to consume what a queue receives of a topic
+	client         pulsar.Client
+	maxMessageSize int // in bytes
+	admin          *adminClient
+	health         healthCheck
+	writers        writers
+	sessions       remote.Sessions[*session]
+	delayed        delayedTracker
+	declaring      remote.KeyedMutex // serializes the creation of a topic and its subscription
+	knownTopics    sync.Map          // set of topics known to exist
+	browsing       remote.KeyedMutex // serializes reads of a DLQ, since one reader would miss messages held by another
+	receiving      remote.KeyedMutex // serializes consumers of a queue's topic subscription
 
 	epoch      atomic.Uint64 // counts disconnected producers; deleting a topic disconnects its producer
-	thrownAway atomic.Int64  // by the client
+	discarded  atomic.Int64  // messages that the client discarded as corrupt
 	replicated atomic.Bool   // the namespace's ack quorum is above 1
 
-	ctx     context.Context //nolint:containedctx // the broker's life
+	ctx     context.Context //nolint:containedctx // the broker's lifetime
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 }
 
 var (
-	_ broker.Warning    = (*Broker)(nil)
-	_ broker.Remote     = (*Broker)(nil)
-	_ broker.Defaulting = (*Broker)(nil)
-	_ broker.Sharing    = (*Broker)(nil)
+	_ broker.WarningReporter  = (*Broker)(nil)
+	_ broker.Remote           = (*Broker)(nil)
+	_ broker.DefaultsProvider = (*Broker)(nil)
+	_ broker.ConsumerCounter  = (*Broker)(nil)
 )
 
-// New checks the options; nothing is connected before Open.
+// New validates the options and returns a broker. It does not connect until Open.
 func New(o Options) (broker.Remote, error) {
 	o = o.withDefaults()
 	at, err := url.Parse(o.URL)
 	if err != nil || at.Hostname() == "" || at.Scheme != "pulsar" && at.Scheme != "pulsar+ssl" {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "url is no address of Pulsar, such as %s", DefaultURL)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "url is not a valid Pulsar address (example: %s)", DefaultURL)
 	}
-	over, err := url.Parse(o.AdminURL)
-	if err != nil || over.Hostname() == "" || over.Scheme != "http" && over.Scheme != "https" {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "admin_url is no address of Pulsar's admin interface, such as %s", DefaultAdminURL)
+	adminURL, err := url.Parse(o.AdminURL)
+	if err != nil || adminURL.Hostname() == "" || adminURL.Scheme != "http" && adminURL.Scheme != "https" {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "admin_url is not a valid Pulsar admin API address (example: %s)", DefaultAdminURL)
 	}
-	trust, err := remote.Trust(o.CAFile)
+	tlsConfig, err := remote.LoadTLSConfig(o.CAFile)
 	if err != nil {
 		return nil, err
 	}
@@ -93,13 +93,13 @@ func New(o Options) (broker.Remote, error) {
 	if err != nil {
 		return nil, err
 	}
-	b := &Broker{o: o, trust: trust, log: o.Logger.With("broker", o.Shown), names: names, Identity: remote.Identity{ID: o.Name, Shown: o.Shown, At: at.Scheme + "://" + at.Host}}
+	b := &Broker{o: o, tlsConfig: tlsConfig, log: o.Logger.With("broker", o.DisplayName), names: names, Identity: remote.Identity{ID: o.Name, DisplayName: o.DisplayName, Address: at.Scheme + "://" + at.Host}}
 	b.token, _ = at.User.Password()
-	b.admin = &admin{
-		base: over.Scheme + "://" + over.Host + "/admin/v2/", token: b.token, space: o.Tenant + "/" + o.Namespace,
-		client: http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 8, TLSClientConfig: trust.Clone(), TLSHandshakeTimeout: dialTimeout, IdleConnTimeout: time.Minute}, Timeout: callTimeout},
+	b.admin = &adminClient{
+		base: adminURL.Scheme + "://" + adminURL.Host + "/admin/v2/", token: b.token, namespace: o.Tenant + "/" + o.Namespace,
+		client: http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 8, TLSClientConfig: tlsConfig.Clone(), TLSHandshakeTimeout: dialTimeout, IdleConnTimeout: time.Minute}, Timeout: callTimeout},
 	}
-	b.watch.err = errors.New("not connected yet")
+	b.health.err = errors.New("not connected yet")
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	return b, nil
 }
@@ -113,7 +113,7 @@ func (b *Broker) Durability(string) string {
 	return protocol.DurabilityInterval
 }
 
-// Capabilities of Pulsar.
+// Capabilities returns the features of Pulsar with the configured options.
 func (b *Broker) Capabilities() broker.Capabilities {
 	if b.o.MeshDelay {
 		return Capabilities.WithMeshDelay()
@@ -121,51 +121,50 @@ func (b *Broker) Capabilities() broker.Capabilities {
 	return Capabilities
 }
 
-// Defaults hold for subscribers that say nothing.
+// Defaults returns the subscriber defaults.
 func (b *Broker) Defaults() broker.Defaults {
 	return broker.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency, RetryDelay: b.o.RetryDelay}
 }
 
-// Open connects, finds out whether the namespace is there, and follows from then
-// on whether the broker is.
+// Open connects, validates the namespace and monitors the broker until Close.
 func (b *Broker) Open(ctx context.Context) error {
 	if err := b.dial(ctx); err != nil {
-		return b.Faultf(protocol.CodeUnavailable, "cannot be reached: %s; start it, or correct url", remote.Trouble(err))
+		return b.Errorf(protocol.CodeUnavailable, "cannot be reached: %s; start it, or correct url", remote.DescribeDialError(err))
 	}
-	if err := b.examine(ctx); err != nil {
+	if err := b.preflight(ctx); err != nil {
 		return err
 	}
 	o := pulsar.ClientOptions{
-		URL: b.At, ConnectionTimeout: dialTimeout, OperationTimeout: callTimeout, KeepAliveInterval: beatEvery,
-		MemoryLimitBytes: -1, // the stores bound it
-		Logger:           clientLog{log: b.log, hear: b.discarded}, MetricsRegisterer: prometheus.NewRegistry(),
+		URL: b.Address, ConnectionTimeout: dialTimeout, OperationTimeout: callTimeout, KeepAliveInterval: keepaliveInterval,
+		MemoryLimitBytes: -1, // the stores limit their backlog
+		Logger:           clientLog{log: b.log, onWarning: b.reportDiscarded}, MetricsRegisterer: prometheus.NewRegistry(),
 	}
 	if b.isSecure() {
-		o.TLSConfig = b.trust
+		o.TLSConfig = b.tlsConfig
 	}
 	if b.token != "" {
 		o.Authentication = pulsar.NewAuthenticationToken(b.token)
 	}
-	if err := b.greet(o); err != nil {
+	if err := b.checkHandshake(o); err != nil {
 		return err
 	}
 	client, err := pulsar.NewClient(o)
 	if err != nil {
-		return b.Unreachable(err)
+		return b.ConnectError(err)
 	}
 	b.client = client
-	b.largest = b.admin.largest(ctx)
-	b.watch.say(nil)
-	b.running.Go(func() { b.keepWatch(b.ctx) })
+	b.maxMessageSize = b.admin.maxMessageSize(ctx)
+	b.health.set(nil)
+	b.running.Go(func() { b.monitorHealth(b.ctx) })
 	return nil
 }
 
-func (b *Broker) isSecure() bool { return strings.HasPrefix(b.At, "pulsar+ssl:") }
+func (b *Broker) isSecure() bool { return strings.HasPrefix(b.Address, "pulsar+ssl:") }
 
-// dial finds out why the broker cannot be reached, if it cannot: its client does not
-// say that.
+// dial opens and closes a test connection, because the client does not report why a broker is
+// unreachable.
 func (b *Broker) dial(ctx context.Context) error {
-	at, err := url.Parse(b.At)
+	at, err := url.Parse(b.Address)
 	if err != nil {
 		return err
 	}
@@ -174,7 +173,7 @@ func (b *Broker) dial(ctx context.Context) error {
 		DialContext(ctx context.Context, network, address string) (net.Conn, error)
 	} = &net.Dialer{}
 	if b.isSecure() {
-		port, d = cmp.Or(at.Port(), "6651"), &tls.Dialer{Config: b.trust}
+		port, d = cmp.Or(at.Port(), "6651"), &tls.Dialer{Config: b.tlsConfig}
 	}
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
@@ -185,36 +184,36 @@ func (b *Broker) dial(ctx context.Context) error {
 	return c.Close()
 }
 
-// refuses is why it could not be opened though it is there.
-func (b *Broker) refuses(why string) error {
-	return b.Faultf(protocol.CodeForbidden, "does not let the mesh in (%s): give url a token that it knows, that has not expired, and that may do what the guide says (pulsar://token:TOKEN@…)", why)
+// authError returns the error for a broker that is reachable but denies access.
+func (b *Broker) authError(reason string) error {
+	return b.Errorf(protocol.CodeForbidden, "denied access (%s); set a valid, unexpired token in url (pulsar://token:TOKEN@…) and grant the permissions listed in the Pulsar guide", reason)
 }
 
-// greet finds out whether what takes connections answers as a Pulsar does, in less time
-// than whoever waits for Open has.
-func (b *Broker) greet(o pulsar.ClientOptions) error {
-	o.ConnectionTimeout, o.OperationTimeout = greetTime, greetTime
-	heard := &greeting{}
-	o.Logger = clientLog{log: b.log, hear: heard.hear}
+// checkHandshake verifies that the server speaks the Pulsar protocol. It uses a short timeout so
+// that it finishes before Open's caller gives up.
+func (b *Broker) checkHandshake(o pulsar.ClientOptions) error {
+	o.ConnectionTimeout, o.OperationTimeout = handshakeTimeout, handshakeTimeout
+	handshake := &handshakeError{}
+	o.Logger = clientLog{log: b.log, onWarning: handshake.observe}
 	client, err := pulsar.NewClient(o)
 	if err != nil {
-		return b.Unreachable(err)
+		return b.ConnectError(err)
 	}
 	defer client.Close()
-	if _, err := client.TopicPartitions("persistent://" + b.admin.space + "/waybill"); err != nil {
-		if said := cmp.Or(heard.refusal(), refusalIn(err)); said != "" {
-			return b.refuses(said)
+	if _, err := client.TopicPartitions("persistent://" + b.admin.namespace + "/waybill"); err != nil {
+		if reason := cmp.Or(handshake.text(), authErrorText(err)); reason != "" {
+			return b.authError(reason)
 		}
-		return b.Faultf(protocol.CodeUnavailable, "takes connections and does not answer as Pulsar does: %s; url is the address of its binary protocol (6650, or 6651 with TLS), and has the token if it asks for one",
+		return b.Errorf(protocol.CodeUnavailable, "accepts connections but does not respond as Pulsar: %s; url must be the address of the binary protocol (6650, or 6651 with TLS) and include the token if one is required",
 			strings.ReplaceAll(err.Error(), "\n", ": "))
 	}
 	return nil
 }
 
-// Close ends all connections. What was not settled goes back to its queue.
+// Close closes all connections. The broker requeues unsettled messages.
 func (b *Broker) Close(ctx context.Context) error {
 	b.cancel()
-	return remote.Within(ctx, func() {
+	return remote.RunWithContext(ctx, func() {
 		b.running.Wait()
 		if b.client != nil {
 			b.client.Close()
@@ -223,8 +222,8 @@ func (b *Broker) Close(ctx context.Context) error {
 	})
 }
 
-// Attach makes the store of a lane.
+// Attach creates the store of a shard.
 func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.Store {
-	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Warnings: &b.SetUp, Setups: 4}
-	return remote.NewStore(host, l, shard, func(ctx context.Context) remote.Side { return &side{b: b, ctx: ctx} })
+	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Warnings: &b.ConfigWarnings, SetupConcurrency: 4}
+	return remote.NewStore(host, l, shard, func(ctx context.Context) remote.Conn { return &shardConn{b: b, ctx: ctx} })
 }

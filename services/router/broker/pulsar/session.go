@@ -14,89 +14,89 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// Why a session ends.
+// Reasons for a session to end.
 var (
-	errLost        = errors.New("the connection to the broker is lost")
-	errReceives    = errors.New("it is to receive something else")
-	errRedelivered = errors.New("the broker has given back what it had delivered")
-	errClosed      = errors.New("the consumer was closed")
+	errLost         = errors.New("the connection to the broker was lost")
+	errTopicChanged = errors.New("the queue's topic binding changed")
+	errRedelivered  = errors.New("the broker redelivered an unsettled message")
+	errClosed       = errors.New("the consumer was closed")
 )
 
 const (
-	// fetched bounds what waits here to be taken.
-	fetched = 256
-	// dead letters are made by the mesh. The client does so too, of what somebody else
-	// has refused so often.
-	farBound = 1000
+	// maxPrefetch limits the messages buffered in the client.
+	maxPrefetch = 256
+	// clientMaxDeliveries is the redelivery count at which the client itself dead-letters a
+	// message. The mesh normally dead-letters messages, so this applies only to those that another
+	// consumer keeps rejecting.
+	clientMaxDeliveries = 1000
 )
 
-// session is the life of the consumers of a queue. It is over when a connection of
-// theirs is lost, and when the broker delivers again what was not settled: all that
-// they had been given is lost then.
+// session is the lifetime of a queue's consumers. It ends when one of their connections is lost or
+// the broker redelivers an unsettled message. All its deliveries are then lost.
 type session struct {
-	c         *consumption
-	receives  bool                     // a topic too
-	consumers map[pulsar.Consumer]bool // whether it is that of the queue's own topic
+	c         *consumer
+	receives  bool                     // the queue is also bound to a topic
+	consumers map[pulsar.Consumer]bool // true for the consumer of the queue's own topic
 	arriving  chan pulsar.ConsumerMessage
 	acking    sync.WaitGroup
-	joining   sync.WaitGroup // who consumes the topic too, later
-	nudge     chan struct{}  // what is wanted, or there is room for, has changed
-	settled   chan struct{}  // something is to be acknowledged
-	awaited   chan struct{}  // and somebody waits for it
-	over      chan struct{}  // closed when it is to end
-	closing   chan struct{}  // closed when nothing more is settled
+	joining   sync.WaitGroup // the goroutine that subscribes to the bound topic later
+	wake      chan struct{}  // signaled when demand or capacity changes
+	settled   chan struct{}  // signaled when an acknowledgment is queued
+	urgent    chan struct{}  // signaled when a caller waits for an acknowledgment
+	done      chan struct{}  // closed when the session must end
+	closing   chan struct{}  // closed when no more deliveries will be settled
 
-	mu       sync.Mutex
-	why      error // it ends; nil: nothing is wanted
-	gone     bool
-	window   int
-	last     uint64
-	here     map[string]*held
-	leaving  int      // of these, those that are being acknowledged
-	shelf    []string // of these, those that nobody wants now
-	returned bool     // the shelf is to be looked at again
-	acks     []*held
+	mu               sync.Mutex
+	err              error // the reason the session ended; nil for lack of demand
+	closed           bool
+	window           int
+	last             uint64
+	deliveries       map[string]*heldDelivery
+	ackPending       int      // number of deliveries being acknowledged
+	requeueBuffer    []string // tags of the deliveries held until there is demand
+	redeliverPending bool     // requeueBuffer should be dispatched again
+	acks             []*heldDelivery
 }
 
-// held is a delivery that the broker has not taken the acknowledgement of.
-type held struct {
+// heldDelivery is a delivery whose acknowledgment the broker has not confirmed.
+type heldDelivery struct {
 	delivery remote.Delivery
-	of       pulsar.Consumer
+	consumer pulsar.Consumer
 	id       pulsar.MessageID
-	number   uint64 // in the order of their arrival
+	seq      uint64 // arrival order
 	settled  bool
 	done     func(taken bool)
 }
 
 var (
-	_ remote.Session = (*session)(nil)
-	_ remote.Taker   = (*session)(nil)
+	_ remote.Session        = (*session)(nil)
+	_ remote.SessionControl = (*session)(nil)
 )
 
-func newSession(c *consumption, receives bool) *session {
+func newSession(c *consumer, receives bool) *session {
 	return &session{
-		c: c, receives: receives, consumers: make(map[pulsar.Consumer]bool), arriving: make(chan pulsar.ConsumerMessage, fetched),
-		nudge: make(chan struct{}, 1), settled: make(chan struct{}, 1), awaited: make(chan struct{}, 1), over: make(chan struct{}), closing: make(chan struct{}),
-		here: make(map[string]*held),
+		c: c, receives: receives, consumers: make(map[pulsar.Consumer]bool), arriving: make(chan pulsar.ConsumerMessage, maxPrefetch),
+		wake: make(chan struct{}, 1), settled: make(chan struct{}, 1), urgent: make(chan struct{}, 1), done: make(chan struct{}), closing: make(chan struct{}),
+		deliveries: make(map[string]*heldDelivery),
 	}
 }
 
-// open begins to consume. In order what a queue receives of its topic comes after what is
-// in its own: that it had received before it was with another broker, or nobody's.
+// open starts consuming. A FIFO queue reads its own topic before the bound topic, because its own
+// topic holds older messages from before a migration or an unbind.
 func (x *session) open(ctx context.Context, fifo bool) error {
-	err := x.consume(x.c.spot.own(), fifo)
+	err := x.consume(x.c.handle.own(), fifo)
 	switch {
 	case err != nil || !x.receives:
 	case fifo:
 		x.joining.Go(func() { x.join(ctx) })
 	default:
-		err = x.consume(x.c.spot.from, fifo)
+		err = x.consume(x.c.handle.from, fifo)
 	}
 	if err != nil {
 		x.closeConsumers()
 		return err
 	}
-	x.acking.Go(x.acknowledge)
+	x.acking.Go(x.ackLoop)
 	return nil
 }
 
@@ -107,27 +107,28 @@ func (x *session) consume(at source, fifo bool) error {
 	}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.consumers[consumer] = at == x.c.spot.own()
+	x.consumers[consumer] = at == x.c.handle.own()
 	return nil
 }
 
-// joinAgain is how soon it is looked again whether all of the own topic is here.
-const joinAgain = 50 * time.Millisecond
+// joinPollInterval is how often join checks whether the queue's own topic is drained.
+const joinPollInterval = 50 * time.Millisecond
 
-// join consumes what is received once all is here that the queue's own topic had.
+// join starts consuming the bound topic once the session holds the whole backlog of the queue's own
+// topic.
 func (x *session) join(ctx context.Context) {
 	for {
-		there, err := x.c.b.admin.count(ctx, x.c.spot.topic, subscription)
-		if err == nil && there.Backlog <= x.ofOwn() {
-			err = x.consume(x.c.spot.from, true)
+		stats, err := x.c.b.admin.count(ctx, x.c.handle.topic, subscription)
+		if err == nil && stats.Backlog <= x.ownTopicCount() {
+			err = x.consume(x.c.handle.from, true)
 			if err != nil {
 				x.finish(err)
 			}
 			return
 		}
 		select {
-		case <-time.After(joinAgain):
-		case <-x.over:
+		case <-time.After(joinPollInterval):
+		case <-x.done:
 			return
 		case <-ctx.Done():
 			return
@@ -135,32 +136,32 @@ func (x *session) join(ctx context.Context) {
 	}
 }
 
-// ofOwn is how many messages of the queue's own topic are here.
-func (x *session) ofOwn() (n int64) {
+// ownTopicCount returns the number of held deliveries from the queue's own topic.
+func (x *session) ownTopicCount() (n int64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	for _, h := range x.here {
-		if x.consumers[h.of] {
+	for _, h := range x.deliveries {
+		if x.consumers[h.consumer] {
 			n++
 		}
 	}
 	return n
 }
 
-// options are those of a queue's consumer. It begins at the earliest message:
-// whoever made the subscription has said where that is. The client asks how it is to
-// connect again when the connection is lost, and then does not: it would settle there
-// what was delivered here.
+// options returns the options of a queue's consumer. It starts at the earliest message, since the
+// subscription's position was set when it was created. The client calls BackOffPolicyFunc when the
+// connection is lost, which ends the session. It must not reconnect, or it would acknowledge old
+// deliveries on the new connection.
 func (x *session) options(at source, fifo bool) pulsar.ConsumerOptions {
 	o := pulsar.ConsumerOptions{
 		Topic: at.topic, SubscriptionName: at.subscription, Type: pulsar.Shared, SubscriptionInitialPosition: pulsar.SubscriptionPositionEarliest,
-		MessageChannel: x.arriving, ReceiverQueueSize: min(max(2*x.c.Window(), 16), fetched),
+		MessageChannel: x.arriving, ReceiverQueueSize: min(max(2*x.c.Window(), 16), maxPrefetch),
 		AckWithResponse: true, EnableBatchIndexAcknowledgment: true, MaxReconnectToBroker: new(uint(0)),
 		BackOffPolicyFunc: func() backoff.Policy {
 			x.finish(errLost)
-			return newPatience()
+			return newReconnectBackoff()
 		},
-		DLQ: &pulsar.DLQPolicy{MaxDeliveries: farBound, DeadLetterTopic: x.c.spot.dead, InitialSubscriptionName: subscription},
+		DLQ: &pulsar.DLQPolicy{MaxDeliveries: clientMaxDeliveries, DeadLetterTopic: x.c.handle.dead, InitialSubscriptionName: subscription},
 	}
 	if fifo {
 		o.Type = pulsar.KeyShared
@@ -168,48 +169,48 @@ func (x *session) options(at source, fifo bool) pulsar.ConsumerOptions {
 	return o
 }
 
-// run returns when the session has ended: with nil if nothing is wanted.
+// run blocks until the session ends. It returns nil if the session ended for lack of demand.
 func (x *session) run(ctx context.Context) error {
 	for {
 		var arriving chan pulsar.ConsumerMessage
-		if x.room() > 0 {
+		if x.capacity() > 0 {
 			arriving = x.arriving
 		}
 		select {
 		case m := <-arriving:
-			if all := x.take(m); len(all) > 0 {
+			if all := x.receiveBatch(m); len(all) > 0 {
 				x.c.sink.Arrived(x, all)
 			}
-		case <-x.nudge:
-			x.unshelve(ctx)
-		case <-x.over:
-			return x.ended()
+		case <-x.wake:
+			x.redeliverBuffered(ctx)
+		case <-x.done:
+			return x.closeError()
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-func (x *session) ended() error {
+func (x *session) closeError() error {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.why
+	return x.err
 }
 
-// room is how many more are wanted.
-func (x *session) room() int {
+// capacity returns the number of additional messages that the session can accept.
+func (x *session) capacity() int {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.gone {
+	if x.closed {
 		return 0
 	}
-	return x.window - (len(x.here) - x.leaving)
+	return x.window - (len(x.deliveries) - x.ackPending)
 }
 
-// take notes what has arrived, as far as there is room for it.
-func (x *session) take(m pulsar.ConsumerMessage) (all []remote.Delivery) {
-	for n := x.room(); ; n-- {
-		d, ok := x.note(m)
+// receiveBatch tracks m and any other messages that have arrived, up to the session's capacity.
+func (x *session) receiveBatch(m pulsar.ConsumerMessage) (all []remote.Delivery) {
+	for n := x.capacity(); ; n-- {
+		d, ok := x.track(m)
 		if !ok {
 			x.finish(errRedelivered)
 			return all
@@ -226,65 +227,63 @@ func (x *session) take(m pulsar.ConsumerMessage) (all []remote.Delivery) {
 	}
 }
 
-// note notes one; false: it is here already.
-func (x *session) note(m pulsar.ConsumerMessage) (remote.Delivery, bool) {
-	h := &held{delivery: decode(m.Message), of: m.Consumer, id: m.ID()}
+// track records a delivery. It returns false if the message is already held.
+func (x *session) track(m pulsar.ConsumerMessage) (remote.Delivery, bool) {
+	h := &heldDelivery{delivery: decode(m.Message), consumer: m.Consumer, id: m.ID()}
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if x.here[h.delivery.Tag] != nil {
+	if x.deliveries[h.delivery.Tag] != nil {
 		return h.delivery, false
 	}
 	x.last++
-	h.number = x.last
-	x.here[h.delivery.Tag] = h
+	h.seq = x.last
+	x.deliveries[h.delivery.Tag] = h
 	return h.delivery, true
 }
 
-// Receive implements remote.Taker.
-func (x *session) Receive(topic string) {
+// SetTopic implements remote.SessionControl.
+func (x *session) SetTopic(topic string) {
 	if x.receives != x.c.receives(topic) {
-		x.finish(errReceives)
+		x.finish(errTopicChanged)
 	}
 }
 
-// Want implements remote.Taker: it changes how many messages are wanted at once.
-func (x *session) Want(window int) {
+// SetPrefetch implements remote.SessionControl.
+func (x *session) SetPrefetch(window int) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	x.window = window
-	x.returned = x.returned || len(x.shelf) > 0
+	x.redeliverPending = x.redeliverPending || len(x.requeueBuffer) > 0
 	x.adjust()
 }
 
-// adjust ends the session if nothing is wanted, and else looks for more. mu is
-// held.
+// adjust ends the session if it is idle, and otherwise wakes it. x.mu must be held.
 func (x *session) adjust() {
-	if x.window == 0 && len(x.here)-x.leaving == len(x.shelf) {
+	if x.window == 0 && len(x.deliveries)-x.ackPending == len(x.requeueBuffer) {
 		x.finishLocked(nil)
 		return
 	}
-	signal(x.nudge)
+	signal(x.wake)
 }
 
-// shelved is how long a message is away that was given back while others are
-// wanted.
-const shelved = 20 * time.Millisecond
+// requeueDelay is the pause before a requeued message is dispatched again.
+const requeueDelay = 20 * time.Millisecond
 
-// unshelve gives again what was given back, if it is wanted.
-func (x *session) unshelve(ctx context.Context) {
+// redeliverBuffered dispatches the requeued messages again if there is demand.
+func (x *session) redeliverBuffered(ctx context.Context) {
 	x.mu.Lock()
-	again := x.returned && x.window > 0 && !x.gone
+	again := x.redeliverPending && x.window > 0 && !x.closed
 	x.mu.Unlock()
-	if !again || !remote.Sleep(ctx, shelved) {
+	if !again || !remote.Sleep(ctx, requeueDelay) {
 		return
 	}
 	x.mu.Lock()
 	var all []remote.Delivery
-	if x.window > 0 && !x.gone {
-		for _, tag := range x.shelf {
-			all = append(all, x.here[tag].delivery)
+	if x.window > 0 && !x.closed {
+		for _, tag := range x.requeueBuffer {
+			all = append(all, x.deliveries[tag].delivery)
 		}
-		x.shelf, x.returned = nil, false
+		x.requeueBuffer, x.redeliverPending = nil, false
 	}
 	x.mu.Unlock()
 	if len(all) > 0 {
@@ -293,21 +292,22 @@ func (x *session) unshelve(ctx context.Context) {
 }
 
 // finish ends the session.
-func (x *session) finish(why error) {
+func (x *session) finish(reason error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.finishLocked(why)
+	x.finishLocked(reason)
 }
 
-func (x *session) finishLocked(why error) {
-	if x.gone {
+func (x *session) finishLocked(reason error) {
+	if x.closed {
 		return
 	}
-	x.gone, x.why = true, why
-	close(x.over)
+	x.closed, x.err = true, reason
+	close(x.done)
 }
 
-// close gives back what is not settled, once what is has been acknowledged.
+// close flushes the pending acknowledgments and closes the consumers, which requeues the unsettled
+// messages.
 func (x *session) close() {
 	x.finish(errClosed)
 	close(x.closing)
@@ -322,21 +322,21 @@ func (x *session) closeConsumers() {
 	}
 }
 
-// Gone implements remote.Session.
-func (x *session) Gone() bool {
+// Closed implements remote.Session.
+func (x *session) Closed() bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.gone
+	return x.closed
 }
 
 // Settle implements remote.Session.
 func (x *session) Settle(tag string, done func(taken bool)) {
 	x.mu.Lock()
-	h := x.here[tag]
-	taken := h != nil && !x.gone && !h.settled
+	h := x.deliveries[tag]
+	taken := h != nil && !x.closed && !h.settled
 	if taken {
 		h.settled, h.done = true, done
-		x.leaving++
+		x.ackPending++
 		x.acks = append(x.acks, h)
 		x.adjust()
 	}
@@ -345,14 +345,14 @@ func (x *session) Settle(tag string, done func(taken bool)) {
 	case taken:
 		signal(x.settled)
 		if done != nil {
-			signal(x.awaited)
+			signal(x.urgent)
 		}
 	case done != nil:
 		done(false)
 	}
 }
 
-// signal has who receives from c look.
+// signal wakes the receiver of c without blocking.
 func signal(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
@@ -360,16 +360,16 @@ func signal(c chan<- struct{}) {
 	}
 }
 
-// acknowledge settles at the broker what is settled here, all of it together.
-func (x *session) acknowledge() {
+// ackLoop sends the queued acknowledgments in batches.
+func (x *session) ackLoop() {
 	for last := false; ; {
 		x.mu.Lock()
 		acks := x.acks
 		x.acks = nil
 		x.mu.Unlock()
 		if len(acks) > 0 {
-			x.acknowledged(acks)
-			x.gather()
+			x.sendAcks(acks)
+			x.waitForMoreAcks()
 			continue
 		}
 		if last {
@@ -378,30 +378,30 @@ func (x *session) acknowledge() {
 		select {
 		case <-x.settled:
 		case <-x.closing:
-			last = true // what came meanwhile
+			last = true // flush once more
 		}
 	}
 }
 
-// gathered is for how long what nobody waits for is gathered to be acknowledged
-// together: each command costs the broker as much as many messages in it.
-const gathered = 2 * time.Millisecond
+// ackBatchDelay is how long to collect acknowledgments that no caller is waiting for. One command
+// costs the broker about as much as many message IDs within it.
+const ackBatchDelay = 2 * time.Millisecond
 
-// gather returns when more is to be acknowledged, as far as somebody waits for it, and
-// else a little later.
-func (x *session) gather() {
+// waitForMoreAcks pauses for ackBatchDelay, unless a caller is waiting for an acknowledgment or the
+// session is closing.
+func (x *session) waitForMoreAcks() {
 	select {
-	case <-x.awaited:
+	case <-x.urgent:
 	case <-x.closing:
-	case <-time.After(gathered):
+	case <-time.After(ackBatchDelay):
 	}
 }
 
-// acknowledged tells the broker, and who waits for it.
-func (x *session) acknowledged(acks []*held) {
+// sendAcks acknowledges deliveries on the broker and calls their done functions.
+func (x *session) sendAcks(acks []*heldDelivery) {
 	byConsumer := make(map[pulsar.Consumer][]pulsar.MessageID, 2)
 	for _, h := range acks {
-		byConsumer[h.of] = append(byConsumer[h.of], h.id)
+		byConsumer[h.consumer] = append(byConsumer[h.consumer], h.id)
 	}
 	failed := make(map[pulsar.Consumer]bool)
 	for consumer, all := range byConsumer {
@@ -411,52 +411,52 @@ func (x *session) acknowledged(acks []*held) {
 	}
 	x.mu.Lock()
 	for _, h := range acks {
-		delete(x.here, h.delivery.Tag)
+		delete(x.deliveries, h.delivery.Tag)
 	}
-	x.leaving -= len(acks)
+	x.ackPending -= len(acks)
 	x.mu.Unlock()
 	for _, h := range acks {
 		if h.done != nil {
-			h.done(!failed[h.of])
+			h.done(!failed[h.consumer])
 		}
 	}
 }
 
-// GiveBack implements remote.Session. There is no way to return one message to its
-// place: it stays here until others are wanted, or goes back with the session.
-func (x *session) GiveBack(tag string) {
+// Requeue implements remote.Session. Pulsar cannot return a single message to its position, so the
+// message is buffered until there is demand or the session ends.
+func (x *session) Requeue(tag string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if h := x.here[tag]; h == nil || h.settled || x.gone {
+	if h := x.deliveries[tag]; h == nil || h.settled || x.closed {
 		return
 	}
-	x.shelf = append(x.shelf, tag)
-	x.returned = true
+	x.requeueBuffer = append(x.requeueBuffer, tag)
+	x.redeliverPending = true
 	x.adjust()
 }
 
-// own is how many consumers it has.
-func (x *session) own() int64 {
+// consumerCount returns the number of Pulsar consumers in the session.
+func (x *session) consumerCount() int64 {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return int64(len(x.consumers))
 }
 
-// mark is the number of the last that has arrived.
-func (x *session) mark() uint64 {
+// lastSeq returns the sequence number of the latest delivery.
+func (x *session) lastSeq() uint64 {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.last
 }
 
-// holds is how many of those that had arrived by a mark are in the lane's hands, and
-// were all the time. What is being acknowledged may not be the broker's any more.
-func (x *session) holds(mark uint64) int64 {
+// inFlightUpTo returns the number of deliveries up to seq that the shard still holds. It excludes
+// those being acknowledged, which the broker may no longer count.
+func (x *session) inFlightUpTo(seq uint64) int64 {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	n := int64(-len(x.shelf))
-	for _, h := range x.here {
-		if h.number <= mark && !h.settled {
+	n := int64(-len(x.requeueBuffer))
+	for _, h := range x.deliveries {
+		if h.seq <= seq && !h.settled {
 			n++
 		}
 	}

@@ -10,32 +10,31 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// subscription is the one that a queue's topic has, and the topic of its dead
-// letters.
+// subscription is the subscription name on a queue's own topic and on its dead-letter topic.
 const subscription = "waybill"
 
-// spot is a queue on the broker.
-type spot struct {
+// queueHandle implements remote.Queue.
+type queueHandle struct {
 	b     *Broker
-	topic string // its own
-	dead  string // that of its dead letters
-	from  source // that of the topic that an observer's or a group's receives
+	topic string // the queue's own topic
+	dead  string // the dead-letter topic
+	from  source // for an observer or consumer group, its subscription on the shared topic
 }
 
-// source is a topic's subscription.
+// source identifies a subscription on a topic.
 type source struct{ topic, subscription string }
 
-func (s source) some() bool { return s.topic != "" }
+func (s source) isSet() bool { return s.topic != "" }
 
-var _ remote.Spot = (*spot)(nil)
+var _ remote.Queue = (*queueHandle)(nil)
 
-// spotOf is that of a queue with that ledger name.
-func (b *Broker) spotOf(queue string) (*spot, error) {
+// queueHandle returns the handle of the queue with the given ledger name.
+func (b *Broker) queueHandle(queue string) (*queueHandle, error) {
 	n, err := scope.Ledger{}.Parse(queue)
 	if err != nil {
 		return nil, err
 	}
-	s := &spot{b: b}
+	s := &queueHandle{b: b}
 	if s.topic, err = b.names.Format(n); err != nil {
 		return nil, err
 	}
@@ -54,57 +53,57 @@ func (b *Broker) spotOf(queue string) (*spot, error) {
 	return s, err
 }
 
-// own is where its own messages come from.
-func (s *spot) own() source { return source{s.topic, subscription} }
+// own returns the subscription on the queue's own topic.
+func (s *queueHandle) own() source { return source{s.topic, subscription} }
 
-// Name implements remote.Spot.
-func (s *spot) Name() string { return s.topic }
+// Name implements remote.Queue.
+func (s *queueHandle) Name() string { return s.topic }
 
-// Establish implements remote.Spot. What receives a topic begins with what is
-// published from then on.
-func (s *spot) Establish(ctx context.Context, _ remote.Made, topic string) error {
-	if err := s.b.establish(ctx, s.own(), earliest); err != nil || topic == "" || !s.from.some() {
+// Declare implements remote.Queue. A new topic subscription receives only messages published after
+// its creation.
+func (s *queueHandle) Declare(ctx context.Context, _ remote.QueueSpec, topic string) error {
+	if err := s.b.declare(ctx, s.own(), earliest); err != nil || topic == "" || !s.from.isSet() {
 		return err
 	}
-	return s.b.establish(ctx, s.from, latest)
+	return s.b.declare(ctx, s.from, latest)
 }
 
-// Verify implements remote.Spot.
-func (s *spot) Verify(ctx context.Context, topic string) (bool, error) {
+// Verify implements remote.Queue.
+func (s *queueHandle) Verify(ctx context.Context, topic string) (bool, error) {
 	intact, err := s.b.admin.hasSubscription(ctx, s.own())
-	if intact && topic != "" && s.from.some() {
+	if intact && topic != "" && s.from.isSet() {
 		intact, err = s.b.admin.hasSubscription(ctx, s.from)
 	}
-	return intact, s.b.Failed("failed to verify the subscriptions of "+s.topic, err)
+	return intact, s.b.Wrap("failed to verify the subscriptions of "+s.topic, err)
 }
 
-// EstablishDead implements remote.Spot.
-func (s *spot) EstablishDead(ctx context.Context) error {
-	return s.b.establish(ctx, source{s.dead, subscription}, earliest)
+// DeclareDLQ implements remote.Queue.
+func (s *queueHandle) DeclareDLQ(ctx context.Context) error {
+	return s.b.declare(ctx, source{s.dead, subscription}, earliest)
 }
 
-// establish makes a topic and its subscription: without one what is published to it
-// would be confirmed, and be gone. Whoever makes a subscription that another makes too
-// sets it back to where it begins.
-func (b *Broker) establish(ctx context.Context, at source, from position) error {
-	defer b.making.Take(at.topic + " " + at.subscription)()
-	err := b.admin.whole(ctx, at.topic)
+// declare creates a topic and its subscription. Without a subscription, the broker would confirm
+// messages and drop them. Calls are serialized, because concurrent creation of a subscription
+// resets its position.
+func (b *Broker) declare(ctx context.Context, at source, from position) error {
+	defer b.declaring.Lock(at.topic + " " + at.subscription)()
+	err := b.admin.checkUnpartitioned(ctx, at.topic)
 	if err == nil {
-		err = b.established(ctx, at, from)
+		err = b.createSubscription(ctx, at, from)
 	}
 	if err == nil {
-		b.made.Store(at.topic, true)
+		b.knownTopics.Store(at.topic, true)
 	}
-	return b.Failed("the topic "+at.topic+" could not be made", err)
+	return b.Wrap("failed to create topic "+at.topic, err)
 }
 
-func (b *Broker) established(ctx context.Context, at source, from position) error {
-	err := errNotThere
-	if _, known := b.made.Load(at.topic); known {
+func (b *Broker) createSubscription(ctx context.Context, at source, from position) error {
+	err := errNotFound
+	if _, known := b.knownTopics.Load(at.topic); known {
 		err = b.admin.subscribe(ctx, at.topic, at.subscription, from)
 	}
-	if errors.Is(err, errNotThere) {
-		err = b.admin.makeTopic(ctx, at.topic)
+	if errors.Is(err, errNotFound) {
+		err = b.admin.createTopic(ctx, at.topic)
 		if err == nil {
 			err = b.admin.subscribe(ctx, at.topic, at.subscription, from)
 		}
@@ -112,33 +111,33 @@ func (b *Broker) established(ctx context.Context, at source, from position) erro
 	return err
 }
 
-// Unbind implements remote.Spot: what was received and is not handled yet goes
-// into the queue's own topic.
-func (s *spot) Unbind(ctx context.Context, _ string) error {
-	if !s.from.some() {
+// Unbind implements remote.Queue. It moves the subscription's unhandled messages to the queue's own
+// topic.
+func (s *queueHandle) Unbind(ctx context.Context, _ string) error {
+	if !s.from.isSet() {
 		return nil
 	}
-	defer s.b.receiving.Take(s.topic)() // until nobody consumes it
+	defer s.b.receiving.Lock(s.topic)() // wait until the subscription has no consumer
 	err := s.b.move(ctx, s.from, s.topic)
 	if err == nil {
 		err = s.b.admin.unsubscribe(ctx, s.from.topic, s.from.subscription)
 	}
-	return s.b.Failed("the subscription "+s.from.subscription+" of "+s.from.topic+" could not be ended", err)
+	return s.b.Wrap("failed to drain and delete subscription "+s.from.subscription+" of "+s.from.topic, err)
 }
 
-// Remove implements remote.Spot.
-func (s *spot) Remove(ctx context.Context) error {
-	if s.from.some() {
+// Remove implements remote.Queue.
+func (s *queueHandle) Remove(ctx context.Context) error {
+	if s.from.isSet() {
 		if err := s.b.admin.unsubscribe(ctx, s.from.topic, s.from.subscription); err != nil {
-			return s.b.Failed("the subscription "+s.from.subscription+" of "+s.from.topic+" could not be removed", err)
+			return s.b.Wrap("failed to delete subscription "+s.from.subscription+" of "+s.from.topic, err)
 		}
 	}
 	for _, topic := range []string{s.topic, s.dead} {
-		s.b.writers.leave(topic) // it would make the topic again
-		s.b.waiting.forget(topic)
-		s.b.made.Delete(topic)
+		s.b.writers.stop(topic) // the producer would recreate the topic
+		s.b.delayed.deleteTopic(topic)
+		s.b.knownTopics.Delete(topic)
 		if err := s.b.admin.removeTopic(ctx, topic); err != nil {
-			return s.b.Failed("the topic "+topic+" could not be removed", err)
+			return s.b.Wrap("failed to delete topic "+topic, err)
 		}
 	}
 	return nil

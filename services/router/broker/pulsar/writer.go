@@ -19,72 +19,71 @@ import (
 )
 
 const (
-	// atOnce is how many messages of a topic are on their way at once.
-	atOnce = 1000
-	// confirmWait is how long the broker may take to confirm one.
-	confirmWait = 30 * time.Second
-	// idleFor is how long nothing is written to a topic before its producer is closed.
-	idleFor = time.Minute
-	// Before connecting again.
-	againMin = 100 * time.Millisecond
-	againMax = 3 * time.Second
+	// maxInFlight limits the unconfirmed messages per topic.
+	maxInFlight = 1000
+	// confirmTimeout is how long the broker may take to confirm a message.
+	confirmTimeout = 30 * time.Second
+	// producerIdleTimeout is how long an unused producer stays open.
+	producerIdleTimeout = time.Minute
+	// Reconnect backoff limits.
+	minBackoff = 100 * time.Millisecond
+	maxBackoff = 3 * time.Second
 )
 
-// patience is how the client connects again.
-type patience struct{ wait time.Duration }
+// reconnectBackoff is an exponential backoff with jitter for the client.
+type reconnectBackoff struct{ wait time.Duration }
 
-func newPatience() backoff.Policy { return &patience{} }
+func newReconnectBackoff() backoff.Policy { return &reconnectBackoff{} }
 
 // Next implements backoff.Policy.
-func (p *patience) Next() time.Duration {
-	p.wait = min(max(2*p.wait, againMin), againMax)
-	return p.wait/2 + rand.N(p.wait/2) //nolint:gosec // it only spreads them
+func (p *reconnectBackoff) Next() time.Duration {
+	p.wait = min(max(2*p.wait, minBackoff), maxBackoff)
+	return p.wait/2 + rand.N(p.wait/2) //nolint:gosec // jitter needs no secure randomness
 }
 
 // IsMaxBackoffReached implements backoff.Policy.
-func (p *patience) IsMaxBackoffReached() bool { return p.wait >= againMax }
+func (p *reconnectBackoff) IsMaxBackoffReached() bool { return p.wait >= maxBackoff }
 
 // Reset implements backoff.Policy.
-func (p *patience) Reset() { p.wait = 0 }
+func (p *reconnectBackoff) Reset() { p.wait = 0 }
 
 // outgoing is a message to be written. done is called once, from any goroutine:
 // with nil when the broker has confirmed it.
 type outgoing struct {
-	ctx     context.Context //nolint:containedctx // of who wants it to be written
+	ctx     context.Context //nolint:containedctx // the caller's context
 	message *pulsar.ProducerMessage
 	done    func(err error)
 }
 
-// writers are those of the topics that are written to.
+// writers holds the active writer of each topic.
 type writers struct {
 	mu  sync.Mutex
 	all map[string]*writer
 }
 
-// writer writes to one topic, in the order in which it is told, and sends each
-// message by itself, so that each can be settled, counted and found by itself.
+// writer writes to one topic in order. It does not batch, so that each message can be acknowledged,
+// counted and found individually.
 type writer struct {
-	b     *Broker
-	topic string
-	wake  chan struct{}
-	leave chan struct{} // closed when it is to end
-	left  chan struct{} // closed when it has
+	b       *Broker
+	topic   string
+	wake    chan struct{}
+	stop    chan struct{} // closed to stop the writer
+	stopped chan struct{} // closed when the writer has stopped
 
-	mu       sync.Mutex
-	waiting  []*outgoing
-	inFlight int
-	oldest   time.Time // when something was confirmed last, or nothing was in flight
+	mu           sync.Mutex
+	waiting      []*outgoing
+	inFlight     int
+	lastProgress time.Time // time of the last confirm, or of the first send after being idle
 }
 
-// producer is one that is not used any more once its connection is lost. The client
-// would make the connection again, and has been seen to write with a producer that it
-// is about to change.
+// producer is a Pulsar producer that is discarded when its connection is lost. If it were left to
+// reconnect, the client could write with it while modifying it.
 type producer struct {
 	pulsar.Producer
 	lost atomic.Bool
 }
 
-// write has a message written to a topic.
+// write queues a message for a topic, starting the topic's writer if necessary.
 func (b *Broker) write(topic string, o *outgoing) {
 	b.writers.mu.Lock()
 	defer b.writers.mu.Unlock()
@@ -93,18 +92,18 @@ func (b *Broker) write(topic string, o *outgoing) {
 	}
 	w := b.writers.all[topic]
 	if w == nil {
-		w = &writer{b: b, topic: topic, wake: make(chan struct{}, 1), leave: make(chan struct{}), left: make(chan struct{})}
+		w = &writer{b: b, topic: topic, wake: make(chan struct{}, 1), stop: make(chan struct{}), stopped: make(chan struct{})}
 		b.writers.all[topic] = w
 		b.running.Go(w.run)
 	}
 	w.mu.Lock()
 	w.waiting = append(w.waiting, o)
 	w.mu.Unlock()
-	w.nudge()
+	w.notify()
 }
 
-// leave closes the producer of a topic.
-func (w *writers) leave(topic string) {
+// stop stops a topic's writer and waits until its producer is closed.
+func (w *writers) stop(topic string) {
 	w.mu.Lock()
 	at := w.all[topic]
 	delete(w.all, topic)
@@ -112,11 +111,11 @@ func (w *writers) leave(topic string) {
 	if at == nil {
 		return
 	}
-	close(at.leave)
-	<-at.left
+	close(at.stop)
+	<-at.stopped
 }
 
-// retire takes a writer out that has nothing to do; false: it has.
+// retire removes an idle writer. It returns false if the writer still has messages.
 func (w *writers) retire(at *writer) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -131,87 +130,87 @@ func (w *writers) retire(at *writer) bool {
 	return true
 }
 
-func (w *writer) nudge() { signal(w.wake) }
+func (w *writer) notify() { signal(w.wake) }
 
-// run writes until nothing was to be written for a while.
+// run writes until the writer is stopped or has been idle for producerIdleTimeout.
 func (w *writer) run() {
-	defer close(w.left)
+	defer close(w.stopped)
 	var p *producer
 	defer func() {
 		if p != nil {
 			p.Close()
 		}
-		w.refuse(remote.ErrNotWritten)
+		w.failPending(remote.ErrNotWritten)
 	}()
-	look := time.NewTicker(time.Second)
-	defer look.Stop()
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
 	for idle := time.Now(); ; {
 		select {
 		case <-w.wake:
 			idle = time.Now()
-		case <-look.C:
-			if time.Since(idle) > idleFor && w.b.writers.retire(w) {
+		case <-ticker.C:
+			if time.Since(idle) > producerIdleTimeout && w.b.writers.retire(w) {
 				return
 			}
-		case <-w.leave:
+		case <-w.stop:
 			return
 		case <-w.b.ctx.Done():
 			return
 		}
-		p = w.producer(p)
+		p = w.ensureProducer(p)
 		if p != nil {
 			w.send(p)
 		}
 	}
 }
 
-// producer is the one that is written with, another if the one there is cannot be
-// used any more.
-func (w *writer) producer(p *producer) *producer {
+// ensureProducer returns p, or a replacement if p is unusable. It returns nil if no producer is
+// needed or its creation fails.
+func (w *writer) ensureProducer(p *producer) *producer {
 	w.mu.Lock()
-	late := w.inFlight > 0 && time.Since(w.oldest) > confirmWait
+	overdue := w.inFlight > 0 && time.Since(w.lastProgress) > confirmTimeout
 	wanted := len(w.waiting) > 0
 	w.mu.Unlock()
-	if p != nil && (late || p.lost.Load()) {
-		p.Close() // what is in flight is unknown
+	if p != nil && (overdue || p.lost.Load()) {
+		p.Close() // messages in flight fail as unconfirmed
 		p = nil
 	}
 	if p != nil || !wanted {
 		return p
 	}
-	made, err := w.produce()
+	created, err := w.newProducer()
 	if err != nil {
-		w.refuse(fmt.Errorf("%w (%w)", remote.ErrNotWritten, err))
+		w.failPending(fmt.Errorf("%w (%w)", remote.ErrNotWritten, err))
 		return nil
 	}
-	return made
+	return created
 }
 
-// produce makes a producer. The client asks how it is to connect again when the
-// connection is lost, and then does not.
-func (w *writer) produce() (*producer, error) {
+// newProducer creates a producer that does not reconnect. The client calls BackOffPolicyFunc when
+// the connection is lost, which marks the producer as lost.
+func (w *writer) newProducer() (*producer, error) {
 	p := &producer{}
 	parts, err := w.b.client.TopicPartitions(w.topic)
 	if err == nil && (len(parts) != 1 || parts[0] != w.topic) {
-		err = protocol.Errorf(protocol.CodeConflict, "the topic %s has partitions, and a queue has none", w.topic)
+		err = protocol.Errorf(protocol.CodeConflict, "topic %s has partitions, but a queue must not be partitioned", w.topic)
 	}
 	if err != nil {
 		return nil, err
 	}
 	p.Producer, err = w.b.client.CreateProducer(pulsar.ProducerOptions{
-		Topic: w.topic, SendTimeout: -1, MaxPendingMessages: 2 * atOnce, DisableBatching: true, MaxReconnectToBroker: new(uint(0)),
+		Topic: w.topic, SendTimeout: -1, MaxPendingMessages: 2 * maxInFlight, DisableBatching: true, MaxReconnectToBroker: new(uint(0)),
 		BackOffPolicyFunc: func() backoff.Policy {
 			w.b.epoch.Add(1)
 			p.lost.Store(true)
-			w.nudge()
-			return newPatience()
+			w.notify()
+			return newReconnectBackoff()
 		},
 	})
 	return p, err
 }
 
-// refuse has nobody wait for what is not written.
-func (w *writer) refuse(err error) {
+// failPending fails all queued messages with err.
+func (w *writer) failPending(err error) {
 	w.mu.Lock()
 	waiting := w.waiting
 	w.waiting = nil
@@ -221,11 +220,11 @@ func (w *writer) refuse(err error) {
 	}
 }
 
-// send writes what waits.
+// send writes queued messages, up to maxInFlight.
 func (w *writer) send(p *producer) {
 	for {
 		w.mu.Lock()
-		if len(w.waiting) == 0 || w.inFlight >= atOnce || p.lost.Load() {
+		if len(w.waiting) == 0 || w.inFlight >= maxInFlight || p.lost.Load() {
 			w.mu.Unlock()
 			return
 		}
@@ -233,48 +232,48 @@ func (w *writer) send(p *producer) {
 		w.waiting[0] = nil
 		w.waiting = w.waiting[1:]
 		if w.inFlight == 0 {
-			w.oldest = time.Now()
+			w.lastProgress = time.Now()
 		}
 		w.inFlight++
 		w.mu.Unlock()
 		if o.ctx.Err() != nil {
-			w.sent(p, o, remote.ErrNotWritten)
+			w.onSent(p, o, remote.ErrNotWritten)
 			continue
 		}
-		p.SendAsync(context.Background(), o.message, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) { w.sent(p, o, err) })
+		p.SendAsync(context.Background(), o.message, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) { w.onSent(p, o, err) })
 	}
 }
 
-// sent answers for a message.
-func (w *writer) sent(p *producer, o *outgoing, err error) {
-	if unusable(err) {
+// onSent reports the result of a write.
+func (w *writer) onSent(p *producer, o *outgoing, err error) {
+	if isFatal(err) {
 		p.lost.Store(true)
 	}
 	w.mu.Lock()
 	w.inFlight--
-	w.oldest = time.Now()
-	more := len(w.waiting) > 0 && w.inFlight <= atOnce/2
+	w.lastProgress = time.Now()
+	more := len(w.waiting) > 0 && w.inFlight <= maxInFlight/2
 	w.mu.Unlock()
 	if more {
-		w.nudge()
+		w.notify()
 	}
-	o.done(whatBecame(err))
+	o.done(translateError(err))
 }
 
-// unusable says whether a producer that failed so fails always.
-func unusable(err error) bool {
+// isFatal reports whether err makes a producer permanently unusable.
+func isFatal(err error) bool {
 	return errors.Is(err, pulsar.ErrProducerClosed) || errors.Is(err, pulsar.ErrTopicNotfound) ||
 		errors.Is(err, pulsar.ErrTopicTerminated) || errors.Is(err, pulsar.ErrProducerFenced)
 }
 
-// whatBecame says so in the words of the stores.
-func whatBecame(err error) error {
+// translateError converts a client error to one of the write errors of package remote.
+func translateError(err error) error {
 	switch {
 	case err == nil, errors.Is(err, remote.ErrNotWritten):
 		return err
 	case errors.Is(err, pulsar.ErrProducerClosed):
-		return remote.ErrUnknown
+		return remote.ErrUnconfirmed
 	default:
-		return fmt.Errorf("%w: %w", remote.ErrRefused, err)
+		return fmt.Errorf("%w: %w", remote.ErrRejected, err)
 	}
 }

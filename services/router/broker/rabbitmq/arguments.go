@@ -15,7 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Arguments of queues.
+// Queue arguments, properties and types.
 const (
 	argumentType     = "x-queue-type"
 	argumentPriority = "x-max-priority"
@@ -25,8 +25,8 @@ const (
 	argumentLimit    = "x-delivery-limit"
 	argumentDLX      = "x-dead-letter-exchange"
 	argumentDLKey    = "x-dead-letter-routing-key"
-	// argumentAge is one that queues cannot be made with, and which means nothing to
-	// those that are there; only streams have it.
+	// argumentAge is valid only for streams. It makes the creation of any other queue fail and is
+	// ignored when an existing one is redeclared.
 	argumentAge = "x-max-age"
 
 	propertyDurable, propertyAutoDelete, propertyExclusive = "durable", "auto_delete", "exclusive"
@@ -34,37 +34,37 @@ const (
 	typeQuorum, typeClassic, typeStream = "quorum", "classic", "stream"
 )
 
-// ConflictError says that a queue is on the broker with other arguments than it
-// is declared with.
+// ConflictError reports a queue that exists on the broker with different arguments than it is
+// declared with.
 type ConflictError struct{ Queue, Argument, Text string }
 
 func (e *ConflictError) Error() string {
-	return "queue " + e.Queue + " is on the broker with another " + e.Argument + " and is used as it is: delete it there to have it as it is configured (" + e.Text + ")"
+	return "queue " + e.Queue + " exists on the broker with a different " + e.Argument + " and is used unchanged; delete it on the broker to apply the configuration (" + e.Text + ")"
 }
 
 var inequivalent = regexp.MustCompile(`(?s)inequivalent arg '([^']*)'(?:.* but current is (?:none()|(?:the value )?'(.*?)'(?: of type '(\w+)')?)$)?`)
 
-// difference is what a refused declaration is about.
-type difference struct {
+// argumentMismatch describes the argument for which the broker rejected a declaration.
+type argumentMismatch struct {
 	argument string
-	known    bool   // what follows is: the broker does not always have the room to say it
-	none     bool   // the queue has no such argument
-	value    string // what it has
-	kind     string // of the value, where the declaration has none
+	known    bool   // the following fields are valid; the broker may truncate its error text
+	none     bool   // the queue does not have the argument
+	value    string // the queue's current value
+	kind     string // the value's AMQP type, if the declaration omitted the argument
 }
 
-// differs reads what a declaration was refused for; nil: something else.
-func differs(err error) *difference {
+// parseMismatch extracts the mismatch from a declaration error. It returns nil for any other error.
+func parseMismatch(err error) *argumentMismatch {
 	e, ok := errors.AsType[*amqp.Error](err)
 	switch {
 	case ok && e.Code == amqp.ResourceLocked:
-		return &difference{argument: propertyExclusive}
+		return &argumentMismatch{argument: propertyExclusive}
 	case !ok || e.Code != amqp.PreconditionFailed:
 		return nil
 	}
 	at := inequivalent.FindStringSubmatchIndex(e.Reason)
 	if at == nil {
-		return &difference{argument: "argument"}
+		return &argumentMismatch{argument: "argument"}
 	}
 	group := func(i int) string {
 		if at[2*i] < 0 {
@@ -73,55 +73,54 @@ func differs(err error) *difference {
 		return e.Reason[at[2*i]:at[2*i+1]]
 	}
 	none := at[4] >= 0
-	return &difference{argument: group(1), known: none || at[6] >= 0, none: none, value: group(3), kind: group(4)}
+	return &argumentMismatch{argument: group(1), known: none || at[6] >= 0, none: none, value: group(3), kind: group(4)}
 }
 
-// made is what a queue on the broker was made with.
-type made struct {
+// queueProperties holds the properties of an existing queue.
+type queueProperties struct {
 	durable, autoDelete, exclusive bool
 	args                           amqp.Table
-	unread                         string // an argument that the broker does not tell
+	unknownArgument                string // an argument whose value could not be determined
 }
 
-// mostArguments is more than queues have.
-const mostArguments = 24
+// maxProbes exceeds the number of arguments that a queue can have.
+const maxProbes = 24
 
-// learn finds out what a queue was made with. AMQP has no question for it, but a
-// declaration that differs is refused with the first argument that does: with that
-// put right the next is asked for, until nothing differs.
-func (b *Broker) learn(ctx context.Context, name string, args amqp.Table) (*made, error) {
-	m := &made{durable: true, args: maps.Clone(args)}
-	for range mostArguments {
-		var declared error
-		err := b.ask(ctx, func(ch *amqp.Channel) error {
-			_, declared = ch.QueueDeclare(name, m.durable, m.autoDelete, false, false, m.question())
-			return declared
+// probeProperties determines the properties of an existing queue. AMQP cannot query them, but the
+// broker rejects a mismatched declaration and names the first differing argument. probeProperties
+// corrects that argument and repeats until the declaration succeeds.
+func (b *Broker) probeProperties(ctx context.Context, name string, args amqp.Table) (*queueProperties, error) {
+	m := &queueProperties{durable: true, args: maps.Clone(args)}
+	for range maxProbes {
+		var declareErr error
+		err := b.manage(ctx, func(ch *amqp.Channel) error {
+			_, declareErr = ch.QueueDeclare(name, m.durable, m.autoDelete, false, false, m.probeArgs())
+			return declareErr
 		})
-		d := differs(declared)
+		d := parseMismatch(declareErr)
 		switch {
-		case declared == nil && err == nil:
+		case declareErr == nil && err == nil:
 			return m, nil
-		case d == nil || d.argument == "argument": // it is not there any more
-			return nil, b.Failed("the queue "+name+" could not be looked at", err)
-		case !m.correct(d):
+		case d == nil || d.argument == "argument": // the queue no longer exists
+			return nil, b.Wrap("failed to inspect queue "+name, err)
+		case !m.apply(d):
 			return m, nil
 		}
 	}
-	m.unread = "arguments"
+	m.unknownArgument = "arguments"
 	return m, nil
 }
 
-// question are the arguments of a declaration that makes no queue, should there be
-// none.
-func (m *made) question() amqp.Table {
+// probeArgs returns arguments for a declaration that cannot create the queue if it is missing.
+func (m *queueProperties) probeArgs() amqp.Table {
 	args := maps.Clone(m.args)
 	args[argumentAge] = "1h"
 	return args
 }
 
-// correct takes over what the broker says; false: there is nothing more to be asked.
-func (m *made) correct(d *difference) bool {
-	was, asked := m.args[d.argument]
+// apply records the value that the broker reported. It returns false if probing cannot continue.
+func (m *queueProperties) apply(d *argumentMismatch) bool {
+	current, present := m.args[d.argument]
 	switch {
 	case d.argument == propertyExclusive:
 		m.exclusive = true
@@ -133,32 +132,32 @@ func (m *made) correct(d *difference) bool {
 		m.durable = d.value == "true"
 	case d.argument == propertyAutoDelete:
 		m.autoDelete = d.value == "true"
-	case d.known && d.none, !d.known && asked:
+	case d.known && d.none, !d.known && present:
 		delete(m.args, d.argument)
-	case !d.known, d.kind == "" && was == valueOf(d.value, was):
-		m.args[d.argument], m.unread = nil, d.argument
+	case !d.known, d.kind == "" && current == parseLike(d.value, current):
+		m.args[d.argument], m.unknownArgument = nil, d.argument
 		return false
 	case d.kind == "":
-		m.args[d.argument] = valueOf(d.value, was)
+		m.args[d.argument] = parseLike(d.value, current)
 	default:
-		m.args[d.argument] = valueOfKind(d.value, d.kind)
+		m.args[d.argument] = parseTyped(d.value, d.kind)
 	}
 	return true
 }
 
-// valueOf is a value of the type that another has.
-func valueOf(text string, like any) any {
+// parseLike parses text as a value of the same type as like.
+func parseLike(text string, like any) any {
 	switch like.(type) {
 	case string:
 		return text
 	case bool:
 		return text == "true"
 	}
-	return valueOfKind(text, "long")
+	return parseTyped(text, "long")
 }
 
-// valueOfKind is a value of one of the broker's types.
-func valueOfKind(text, kind string) any {
+// parseTyped parses text as a value of the given AMQP type.
+func parseTyped(text, kind string) any {
 	if kind == "bool" {
 		return text == "true"
 	}
@@ -168,9 +167,10 @@ func valueOfKind(text, kind string) any {
 	return text
 }
 
-// loses is with which of its arguments a queue may lose what it has confirmed. The
-// broker's limits do no harm where what they take out becomes a dead letter.
-func (b *Broker) loses(n names, m *made) (argument string, value any) {
+// unsafeArgument returns an argument that could make the queue lose confirmed messages, or "" if
+// there is none. A delivery limit is safe if the broker routes the removed messages to the
+// dead-letter queue.
+func (b *Broker) unsafeArgument(n names, m *queueProperties) (argument string, value any) {
 	switch {
 	case m.exclusive:
 		return propertyExclusive, true
@@ -186,51 +186,50 @@ func (b *Broker) loses(n names, m *made) (argument string, value any) {
 			return name, value
 		}
 	}
-	overflow := text(m.args[argumentOverflow])
+	overflow := headerString(m.args[argumentOverflow])
 	for _, name := range []string{"x-max-length", "x-max-length-bytes"} {
 		if value, has := m.args[name]; has && overflow != "reject-publish" && overflow != "reject-publish-dlx" {
 			return name, value
 		}
 	}
-	if limit := b.limitOf(m); limit >= 0 && !b.keepsLetters(n, m) {
+	if limit := b.deliveryLimit(m); limit >= 0 && !b.routesToDLQ(n, m) {
 		return argumentLimit, limit
 	}
-	return m.unread, nil
+	return m.unknownArgument, nil
 }
 
-// defaultLimit is how often quorum queues deliver a message since RabbitMQ 4, if
-// nothing else is said.
-const defaultLimit = 20
+// defaultDeliveryLimit is the default delivery limit of quorum queues since RabbitMQ 4.
+const defaultDeliveryLimit = 20
 
-// limitOf is how often a message may be delivered; below 0: as often as it has to be.
-func (b *Broker) limitOf(m *made) int64 {
-	limit, has := integer(m.args[argumentLimit])
+// deliveryLimit returns the queue's delivery limit, or a negative number if it has none.
+func (b *Broker) deliveryLimit(m *queueProperties) int64 {
+	limit, has := headerInt(m.args[argumentLimit])
 	switch {
 	case m.args[argumentType] != typeQuorum:
 		return -1
 	case has:
 		return limit
-	case b.unbounded:
-		return defaultLimit
+	case b.hasDeliveryLimit:
+		return defaultDeliveryLimit
 	}
 	return -1
 }
 
-// keepsLetters says whether what the broker takes out of a queue is among its dead
-// letters.
-func (b *Broker) keepsLetters(n names, m *made) bool {
+// routesToDLQ reports whether the broker routes messages that it removes from the queue to the
+// queue's DLQ.
+func (b *Broker) routesToDLQ(n names, m *queueProperties) bool {
 	return m.args[argumentDLX] == b.deadExchange() && m.args[argumentDLKey] == n.dead
 }
 
-// accept looks at a queue that is on the broker with other arguments, as c says.
-// CONFLICT: it may lose what it has confirmed.
-func (b *Broker) accept(ctx context.Context, n names, args amqp.Table, c *ConflictError) error {
-	m, err := b.learn(ctx, c.Queue, args)
+// checkExisting inspects the existing queue described by c. It returns CONFLICT if the queue could
+// lose confirmed messages.
+func (b *Broker) checkExisting(ctx context.Context, n names, args amqp.Table, c *ConflictError) error {
+	m, err := b.probeProperties(ctx, c.Queue, args)
 	if err != nil {
 		return err
 	}
 	b.recordType(n, c.Queue, m.args[argumentType])
-	argument, value := b.loses(n, m)
+	argument, value := b.unsafeArgument(n, m)
 	if argument == "" {
 		return nil
 	}
@@ -238,8 +237,8 @@ func (b *Broker) accept(ctx context.Context, n names, args amqp.Table, c *Confli
 	if value != nil {
 		is = fmt.Sprintf("is %v", value)
 	}
-	refusal := protocol.Errorf(protocol.CodeConflict, "the queue %s on the broker %s was not made by the mesh, and may lose what it has confirmed: its %s %s. Delete it there once it is empty, the mesh makes it anew; until then nothing is published to it or taken from it",
-		c.Queue, b.Shown, argument, is)
-	c.Argument, c.Text = argument, refusal.Message
-	return refusal
+	conflict := protocol.Errorf(protocol.CodeConflict, "queue %s on broker %s was not created by Waybill and may lose confirmed messages: its %s %s; delete it on the broker once it is empty and Waybill will recreate it; until then it is neither published to nor consumed",
+		c.Queue, b.DisplayName, argument, is)
+	c.Argument, c.Text = argument, conflict.Message
+	return conflict
 }

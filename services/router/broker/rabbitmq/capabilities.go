@@ -5,15 +5,14 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// maxName is the longest name of a queue: AMQP takes 255 bytes, of which some
-// are for its .retry. place.
+// maxName is the maximum length of a queue name: AMQP's 255 bytes, less the suffix of a holding
+// queue.
 const maxName = 255 - len(".retry.") - 19
 
-// Capabilities of RabbitMQ. What is published twice under one id within the
-// window is stored once as long as the queue's lane keeps its owner. What is
-// scheduled waits in the mesh until it is due.
+// Capabilities lists the features of RabbitMQ. Deduplication works only while the queue's shard
+// keeps its owner. Scheduled messages are held in the mesh until they are due.
 var Capabilities = broker.Capabilities{
-	Durable: true, Retries: true, Delay: broker.DelayExact, DeadLetters: true, Waiting: true,
-	FIFO: true, Priorities: true, Schedules: true,
-	Open: true, Dedup: protocol.DedupWindow, MaxName: maxName,
+	Durable: true, Retries: true, Delay: broker.DelayExact, DeadLetters: true, DelayedAdmin: true,
+	FIFO: true, Priorities: true, Scheduling: true,
+	ExternalProducers: true, Dedup: protocol.DedupWindow, MaxName: maxName,
 }

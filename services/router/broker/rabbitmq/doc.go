@@ -1,12 +1,11 @@
-// Package rabbitmq keeps queues on RabbitMQ 3.10 or later.
+// Package rabbitmq stores queues on RabbitMQ 3.10 or later.
 //
-// A queue of the mesh is a quorum queue, or a classic one where priorities are
-// asked for, and the lane it belongs to consumes it on a channel of its own. A
-// message that failed is copied to a holding queue of its delay,
-// <queue>.retry.<ms>, which dead-letters back, and one that is given up to
-// <queue>.dlq; the copy is confirmed before the original is settled. What the
-// broker counts is never read, and its limits are set out of the way: attempts
-// are in a header of the mesh's.
+// Each queue is a quorum queue, or a classic queue if it needs priorities. Its shard consumes it on
+// a dedicated channel. A failed message is copied to a holding queue for its delay,
+// <queue>.retry.<ms>, which dead-letters it back to the main queue. An exhausted message is copied
+// to <queue>.dlq. The original is acknowledged only after the copy is confirmed. Attempts are
+// counted in a message header, so the driver ignores the broker's delivery count and disables its
+// delivery limit.
 package rabbitmq
 
 import (
@@ -17,46 +16,44 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Name is the broker's name.
+// Name is the adapter name.
 const Name = "rabbitmq"
 
-// Defaults of Options.
+// Defaults for Options.
 const (
 	DefaultURL = "amqp://localhost:5672"
 )
 
-// Options of New.
+// Options configures New.
 type Options struct {
-	// Name is how the mesh's notes call the broker, which never changes; default Name.
+	// Name identifies the broker in ledger metadata and must never change. The default is the
+	// adapter name.
 	Name string
-	// Shown is how people call it; default Name.
-	Shown string
-	// URL is where the broker is; default DefaultURL. Its password is never
-	// shown.
+	// DisplayName is the name used in logs and errors. The default is Name.
+	DisplayName string
+	// URL is the broker's address. The default is DefaultURL. The password is never displayed.
 	URL string
-	// Prefix begins the names of observers' and groups' queues and of the
-	// dead-letter exchange; default scope.DefaultAMQPPrefix.
+	// Prefix starts the names of observer queues, consumer group queues and the dead-letter
+	// exchange. The default is scope.DefaultAMQPPrefix.
 	Prefix string
-	// MaxAttempts and PrefetchCount hold for subscribers that say no max_retries
-	// or concurrency; default protocol.DefaultMaxRetries and DefaultConcurrency.
+	// MaxAttempts and PrefetchCount apply to subscribers that do not set max_retries or
+	// concurrency. The defaults are protocol.DefaultMaxRetries and protocol.DefaultConcurrency.
 	MaxAttempts, PrefetchCount int
 	// FIFO makes a queue strictly serial unless a subscriber has set its type.
 	FIFO bool
-	// PriorityField is the member of a message's data that is its priority;
-	// default none.
+	// PriorityField names the payload field that supplies a message's priority, if any.
 	PriorityField string
-	// MeshDelay has what failed wait in the mesh for its next try, and not at the
-	// broker.
+	// MeshDelay holds delayed retries in the mesh instead of on the broker.
 	MeshDelay bool
-	// CAFile has the certificates, as PEM, of who signs the broker's, beside those that
-	// the system trusts; empty: there are none.
+	// CAFile optionally names a PEM file of CA certificates to trust in addition to the system
+	// roots.
 	CAFile string
-	Logger *slog.Logger // default none
+	Logger *slog.Logger // nil disables logging
 }
 
 func (o Options) withDefaults() Options {
 	o.Name, o.URL, o.Prefix = cmp.Or(o.Name, Name), cmp.Or(o.URL, DefaultURL), cmp.Or(o.Prefix, scope.DefaultAMQPPrefix)
-	o.Shown = cmp.Or(o.Shown, o.Name)
+	o.DisplayName = cmp.Or(o.DisplayName, o.Name)
 	o.MaxAttempts, o.PrefetchCount = cmp.Or(o.MaxAttempts, protocol.DefaultMaxRetries), cmp.Or(o.PrefetchCount, protocol.DefaultConcurrency)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)

@@ -12,40 +12,40 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// RabbitMQ's bounds, in milliseconds: a message waits longer in several turns.
+// Limits of holding queues, in milliseconds. A delay above maxTTL takes several passes.
 const (
-	longestTTL = int64(20 * 24 * 3600 * 1000)
-	// expiryMargin is how much longer than its messages a holding queue lives that
-	// nobody uses. RabbitMQ removes it then with all that it holds, confirms what is
-	// on its way there, and counts the time for which it was down itself.
+	maxTTL = int64(20 * 24 * 3600 * 1000)
+	// expiryMargin is how much longer than its messages an unused holding queue lives. The margin
+	// is generous because RabbitMQ deletes an expired queue with its contents, still confirms
+	// writes in flight to it, and counts its own downtime toward the expiry.
 	expiryMargin = int64(24 * 3600 * 1000)
 )
 
-// delay is how long a message waits, in whole milliseconds, rounded up: after a
-// failure as long as was decided, counted from now on. A delay that its publish
-// asked for differs by the message's way here: it is rounded up to two digits,
-// so that there are few different ones.
-func delay(meta *broker.Meta, now time.Time) int64 {
+// holdingDelay returns a message's delay in milliseconds, rounded up. After a failure it is the
+// full backoff, counted from now. The remaining delay of a scheduled message varies with its
+// transit time, so it is rounded up to two significant digits to limit the number of holding
+// queues.
+func holdingDelay(meta *broker.Meta, now time.Time) int64 {
 	if meta.Due == 0 {
 		return 0
 	}
 	if meta.LastFailure > 0 {
-		return min(max(0, milliseconds(meta.Due-meta.LastFailure)), longestTTL)
+		return min(max(0, milliseconds(meta.Due-meta.LastFailure)), maxTTL)
 	}
 	ms := milliseconds(meta.Due - now.UnixNano())
 	step := int64(1)
 	for ms/step >= 100 {
 		step *= 10
 	}
-	return min(max(0, (ms+step-1)/step*step), longestTTL)
+	return min(max(0, (ms+step-1)/step*step), maxTTL)
 }
 
 func milliseconds(ns int64) int64 {
 	return (ns + int64(time.Millisecond) - 1) / int64(time.Millisecond)
 }
 
-// holding is the queue in which its messages wait for a delay.
-func (b *Broker) holding(n names, ms int64) (string, error) {
+// holdingName returns the name of the holding queue for a delay.
+func (b *Broker) holdingName(n names, ms int64) (string, error) {
 	return b.names.Format(n.scoped.Delayed(ms))
 }
 
@@ -55,21 +55,21 @@ func (b *Broker) holdingArgs(n names, ms int64) amqp.Table {
 		argumentDLX: "", argumentDLKey: n.queue,
 		argumentOverflow: "reject-publish", "x-dead-letter-strategy": "at-least-once",
 	}
-	b.unlimited(args)
+	b.disableDeliveryLimit(args)
 	return args
 }
 
-// hold makes sure that a holding queue is there, and stays for longer than its
-// messages. One with other arguments is a ConflictError, and not used: who knows
-// how long it keeps what it is given, and where that goes.
-func (b *Broker) hold(ctx context.Context, n names, queue string, ms int64) error {
+// declareHolding ensures that a holding queue exists and outlives its messages. It returns a
+// ConflictError for an existing queue with different arguments, because that queue's TTL and
+// dead-letter target are unknown.
+func (b *Broker) declareHolding(ctx context.Context, n names, queue string, ms int64) error {
 	err := b.declareQueue(ctx, queue, b.holdingArgs(n, ms))
-	if c, differs := errors.AsType[*ConflictError](err); differs {
-		b.conflicts.tell(b, c)
+	if c, ok := errors.AsType[*ConflictError](err); ok {
+		b.conflicts.report(b, c)
 	}
 	if err != nil {
 		return err
 	}
-	_, err = b.look(ctx, queue)
-	return b.Failed("the queue "+queue+" could not be looked at", err)
+	_, err = b.probeDepth(ctx, queue)
+	return b.Wrap("failed to inspect queue "+queue, err)
 }

@@ -22,25 +22,25 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// The broker takes the headers in one frame of 128 KiB with all else that describes a
-// message. A publish may use maxHeaders of them, so that there is room for what becomes
-// of it; what others have put there may have used more.
+// All headers and properties of a message must fit in one 128 KiB frame. A publish may use
+// maxHeaders bytes, which leaves space for retry state. A copy may use maxCopyHeaders bytes, since
+// external messages can exceed maxHeaders.
 const (
-	maxHeaders = 96 << 10
-	maxCopied  = 125 << 10
-	perHeader  = 6 // bytes, beside its name and value
+	maxHeaders     = 96 << 10
+	maxCopyHeaders = 125 << 10
+	headerOverhead = 6 // bytes per header in addition to its name and value
 )
 
-// outward is a message as the broker keeps it.
-func outward(m *broker.Message, meta *broker.Meta) (amqp.Publishing, error) {
+// encodeMessage converts a message to its AMQP form.
+func encodeMessage(m *broker.Message, meta *broker.Meta) (amqp.Publishing, error) {
 	h := make(amqp.Table, len(m.Headers)+4)
 	for name, values := range m.Headers {
 		if len(name) > 255 {
-			return amqp.Publishing{}, protocol.Errorf(protocol.CodeLimitExceeded, "a header's name has %d bytes: RabbitMQ takes 255", len(name))
+			return amqp.Publishing{}, protocol.Errorf(protocol.CodeLimitExceeded, "header name is %d bytes long; RabbitMQ allows at most 255", len(name))
 		}
 		h[name] = values[0]
 	}
-	if size := headersOf(m, meta); size > maxCopied {
+	if size := headerSize(m, meta); size > maxCopyHeaders {
 		return amqp.Publishing{}, headersTooLong(size)
 	}
 	h[protocol.HeaderAttempt], h[remote.HeaderPublished] = int64(meta.Attempt), m.PublishedAt
@@ -49,8 +49,8 @@ func outward(m *broker.Message, meta *broker.Meta) (amqp.Publishing, error) {
 		name string
 		n    int64
 	}{
-		{protocol.HeaderGeneration, int64(meta.Generation)}, {remote.HeaderWorkerLost, int64(meta.Vanished)}, {remote.HeaderIncomplete, int64(meta.Incomplete)},
-		{remote.HeaderDue, meta.Due}, {remote.HeaderFirst, meta.FirstFailure}, {remote.HeaderLast, meta.LastFailure},
+		{protocol.HeaderGeneration, int64(meta.Generation)}, {remote.HeaderWorkerLost, int64(meta.WorkerLost)}, {remote.HeaderIncomplete, int64(meta.Incomplete)},
+		{remote.HeaderDue, meta.Due}, {remote.HeaderFirstFailure, meta.FirstFailure}, {remote.HeaderLastFailure, meta.LastFailure},
 	} {
 		if x.n != 0 {
 			h[x.name] = x.n
@@ -58,7 +58,7 @@ func outward(m *broker.Message, meta *broker.Meta) (amqp.Publishing, error) {
 	}
 	for _, x := range [...]struct{ name, text string }{
 		{remote.HeaderReason, string(meta.Reason)}, {remote.HeaderError, meta.Error}, {remote.HeaderSource, meta.Source}, {remote.HeaderSpans, meta.Spans},
-		{protocol.HeaderGroup, m.Group}, {remote.HeaderHistory, string(ledger.JoinStories(m.Story, meta.Story))},
+		{protocol.HeaderGroup, m.Group}, {remote.HeaderHistory, string(ledger.JoinHistories(m.History, meta.History))},
 	} {
 		if x.text != "" {
 			h[x.name] = x.text
@@ -67,41 +67,41 @@ func outward(m *broker.Message, meta *broker.Meta) (amqp.Publishing, error) {
 	return amqp.Publishing{
 		Headers: h, Body: m.Body, MessageId: m.ID.String(),
 		DeliveryMode: amqp.Persistent, Priority: m.Priority, Timestamp: time.Unix(0, m.PublishedAt),
-		ContentType: contentType(m.Headers), CorrelationId: brief(first(m.Headers, protocol.HeaderCorrelation)),
+		ContentType: contentType(m.Headers), CorrelationId: shortString(firstValue(m.Headers, protocol.HeaderCorrelation)),
 	}, nil
 }
 
-// passing is the lowest priority with which a message passes others in a quorum queue,
-// since RabbitMQ 4.
-const passing = 5
+// highPriority is the lowest priority at which a message overtakes others in a quorum queue, since
+// RabbitMQ 4.
+const highPriority = 5
 
-// rank has a message pass none in a queue that has no priorities. The mesh knows its own by
-// a header then.
-func (b *Broker) rank(p *amqp.Publishing) {
-	if b.ranks && p.Priority >= passing {
+// capPriority keeps a message from overtaking others in a queue without priorities. The real
+// priority is kept in a header.
+func (b *Broker) capPriority(p *amqp.Publishing) {
+	if b.quorumPriorities && p.Priority >= highPriority {
 		p.Headers[protocol.HeaderPriority] = int64(p.Priority)
-		p.Priority = passing - 1
+		p.Priority = highPriority - 1
 	}
 }
 
-// headersOf are the bytes of a message's headers, and of what the mesh adds.
-func headersOf(m *broker.Message, meta *broker.Meta) int {
-	size := len(meta.Error) + len(meta.Source) + len(meta.Spans) + len(m.Story) + len(meta.Story) + len(m.Group)
+// headerSize returns the size in bytes of a message's headers, including those the mesh adds.
+func headerSize(m *broker.Message, meta *broker.Meta) int {
+	size := len(meta.Error) + len(meta.Source) + len(meta.Spans) + len(m.History) + len(meta.History) + len(m.Group)
 	for name, values := range m.Headers {
-		size += len(name) + len(values[0]) + perHeader
+		size += len(name) + len(values[0]) + headerOverhead
 	}
 	return size
 }
 
 func headersTooLong(size int) error {
-	return protocol.Errorf(protocol.CodeLimitExceeded, "headers of %d bytes are more than RabbitMQ takes", size)
+	return protocol.Errorf(protocol.CodeLimitExceeded, "headers of %d bytes exceed RabbitMQ's limit", size)
 }
 
-// contentType is the publisher's, for programs that read the queue themselves.
+// contentType returns the publisher's content type, for programs that consume the queue directly.
 func contentType(headers map[string][]string) string {
 	for name := range headers {
 		if strings.EqualFold(name, headerContentType) {
-			return brief(headers[name][0])
+			return shortString(headers[name][0])
 		}
 	}
 	return ""
@@ -109,105 +109,105 @@ func contentType(headers map[string][]string) string {
 
 const headerContentType = "Content-Type"
 
-func first(headers map[string][]string, name string) string {
+func firstValue(headers map[string][]string, name string) string {
 	if values := headers[name]; len(values) > 0 {
 		return values[0]
 	}
 	return ""
 }
 
-// brief is a property's value if it fits; the header has it anyway.
-func brief(value string) string {
+// shortString returns value if it fits in an AMQP property, and "" otherwise. The header always has
+// the full value.
+func shortString(value string) string {
 	if len(value) > 255 {
 		return ""
 	}
 	return value
 }
 
-// decode is a delivery of a queue's.
+// decode converts an AMQP delivery from the given queue.
 func decode(d *amqp.Delivery, queue string) remote.Delivery {
-	m, meta, own := inward(d)
-	r := remote.Delivery{Message: m, Meta: meta, Own: own, Tag: strconv.FormatUint(d.DeliveryTag, 10), Again: d.Redelivered}
+	m, meta, own := decodeMessage(d)
+	r := remote.Delivery{Message: m, Meta: meta, Own: own, Tag: strconv.FormatUint(d.DeliveryTag, 10), Redelivered: d.Redelivered}
 	if own {
-		r.Mark, r.Copy = remote.Mark(text(d.Headers[remote.HeaderMark])), number(d.Headers[remote.HeaderCopy])
+		r.Segment, r.Copy = remote.ParseSegment(headerString(d.Headers[remote.HeaderSegment])), headerCount(d.Headers[remote.HeaderCopy])
 		return r
 	}
-	r.Likeness, m.ID = m.ID, remote.NewID()
+	r.Fingerprint, m.ID = m.ID, remote.NewID()
 	if _, named := scope.NamedQueue(queue); named {
-		m.Headers = withJob(m.Headers, d.Headers)
+		m.Headers = addJobHeaders(m.Headers, d.Headers)
 	}
 	return r
 }
 
-// ownID is the id of a message of the mesh's; false: it is a stranger's.
+// ownID returns the ID of a message written by the mesh. It returns false for an external message.
 func ownID(d *amqp.Delivery) (protocol.MessageID, bool) {
-	_, published := integer(d.Headers[remote.HeaderPublished])
+	_, published := headerInt(d.Headers[remote.HeaderPublished])
 	id, err := uuid.Parse(d.MessageId)
-	return id, published && err == nil && remote.Matches(text(d.Headers[remote.HeaderChecksum]), d.Body)
+	return id, published && err == nil && remote.ChecksumMatches(headerString(d.Headers[remote.HeaderChecksum]), d.Body)
 }
 
-// HeaderMessageID has the message-id that another program has given its message.
+// HeaderMessageID holds the message-id property of an external message.
 const HeaderMessageID = "X-Amqp-Message-Id"
 
-// inward reads a message of the broker's. Of a stranger's, which has none of
-// the mesh's headers, the first attempt is meant whatever it says, and what a
-// header of a message may not be is left out.
-func inward(d *amqp.Delivery) (m *broker.Message, meta broker.Meta, own bool) {
+// decodeMessage converts an AMQP delivery. An external message starts at attempt 1 regardless of
+// its headers, and its invalid headers are dropped.
+func decodeMessage(d *amqp.Delivery) (m *broker.Message, meta broker.Meta, own bool) {
 	m = &broker.Message{Body: d.Body, Priority: d.Priority}
 	meta.Attempt = 1
 	if m.ID, own = ownID(d); own {
-		m.PublishedAt, _ = integer(d.Headers[remote.HeaderPublished])
+		m.PublishedAt, _ = headerInt(d.Headers[remote.HeaderPublished])
 		m.Headers = userHeaders(d.Headers, true)
-		m.Group, m.Story = text(d.Headers[protocol.HeaderGroup]), []byte(text(d.Headers[remote.HeaderHistory]))
-		if n := number(d.Headers[protocol.HeaderPriority]); n > 0 {
+		m.Group, m.History = headerString(d.Headers[protocol.HeaderGroup]), []byte(headerString(d.Headers[remote.HeaderHistory]))
+		if n := headerCount(d.Headers[protocol.HeaderPriority]); n > 0 {
 			m.Priority = uint8(min(n, 255))
 		}
 		readMeta(d.Headers, &meta)
 		return m, meta, true
 	}
-	m.ID = likeness(d)
+	m.ID = fingerprint(d)
 	m.PublishedAt = time.Now().UnixNano()
 	if !d.Timestamp.IsZero() {
 		m.PublishedAt = d.Timestamp.UnixNano()
 	}
 	m.Headers = userHeaders(d.Headers, false)
 	for name, value := range map[string]string{headerContentType: d.ContentType, protocol.HeaderCorrelation: d.CorrelationId, HeaderMessageID: d.MessageId} {
-		if _, has := m.Headers[name]; value != "" && !has && remote.IsCarried(name, value) {
+		if _, has := m.Headers[name]; value != "" && !has && remote.IsValidHeader(name, value) {
 			remote.AddHeader(m, name, value)
 		}
 	}
-	protocol.CleanTrace(m.Headers)
+	protocol.SanitizeTrace(m.Headers)
 	return m, meta, false
 }
 
-// likeness names a stranger's message by what it has in it: RabbitMQ does not number
-// messages. It is its id as long as it is only looked at.
-func likeness(d *amqp.Delivery) protocol.MessageID {
+// fingerprint identifies an external message by its content, because RabbitMQ does not number
+// messages. It serves as the message's ID when browsing.
+func fingerprint(d *amqp.Delivery) protocol.MessageID {
 	text := fmt.Appendf(nil, "%s\x00%s\x00%s\x00", d.MessageId, d.CorrelationId, d.Timestamp)
 	for _, name := range slices.Sorted(maps.Keys(d.Headers)) {
-		if !strings.HasPrefix(name, "x-") { // which the broker may have changed
+		if !strings.HasPrefix(name, "x-") { // the broker may change x- headers
 			text = fmt.Appendf(text, "%s\x00%v\x00", name, d.Headers[name])
 		}
 	}
-	return remote.StrangersID(append(text, d.Body...))
+	return remote.ExternalID(append(text, d.Body...))
 }
 
 func readMeta(h amqp.Table, meta *broker.Meta) {
-	meta.Attempt = max(1, number(h[protocol.HeaderAttempt]))
-	meta.Generation = number(h[protocol.HeaderGeneration])
-	meta.Vanished, meta.Incomplete = number(h[remote.HeaderWorkerLost]), number(h[remote.HeaderIncomplete])
-	meta.Due, _ = integer(h[remote.HeaderDue])
-	meta.FirstFailure, _ = integer(h[remote.HeaderFirst])
-	meta.LastFailure, _ = integer(h[remote.HeaderLast])
-	meta.Reason = protocol.Reason(text(h[remote.HeaderReason]))
-	meta.Error, meta.Source, meta.Spans = text(h[remote.HeaderError]), text(h[remote.HeaderSource]), text(h[remote.HeaderSpans])
+	meta.Attempt = max(1, headerCount(h[protocol.HeaderAttempt]))
+	meta.Generation = headerCount(h[protocol.HeaderGeneration])
+	meta.WorkerLost, meta.Incomplete = headerCount(h[remote.HeaderWorkerLost]), headerCount(h[remote.HeaderIncomplete])
+	meta.Due, _ = headerInt(h[remote.HeaderDue])
+	meta.FirstFailure, _ = headerInt(h[remote.HeaderFirstFailure])
+	meta.LastFailure, _ = headerInt(h[remote.HeaderLastFailure])
+	meta.Reason = protocol.Reason(headerString(h[remote.HeaderReason]))
+	meta.Error, meta.Source, meta.Spans = headerString(h[remote.HeaderError]), headerString(h[remote.HeaderSource]), headerString(h[remote.HeaderSpans])
 }
 
-// withJob adds to the headers of a stranger's message those that make it a job,
-// if these are what a job may have.
-func withJob(headers map[string][]string, h amqp.Table) map[string][]string {
-	f := protocol.FunctionSpec{ID: text(h[protocol.HeaderFunction]), Namespace: cmp.Or(text(h[protocol.HeaderNamespace]), protocol.DefaultNamespace)}
-	if scope.CheckFunction(f.ID) != nil || scope.CheckNamespace(f.Namespace) != nil || f.IsOwn() {
+// addJobHeaders copies the function and namespace of an external message into headers, if they are
+// valid for a job.
+func addJobHeaders(headers map[string][]string, h amqp.Table) map[string][]string {
+	f := protocol.FunctionSpec{ID: headerString(h[protocol.HeaderFunction]), Namespace: cmp.Or(headerString(h[protocol.HeaderNamespace]), protocol.DefaultNamespace)}
+	if scope.CheckFunction(f.ID) != nil || scope.CheckNamespace(f.Namespace) != nil || f.IsReserved() {
 		return headers
 	}
 	if headers == nil {
@@ -217,15 +217,15 @@ func withJob(headers map[string][]string, h amqp.Table) map[string][]string {
 	return headers
 }
 
-// userHeaders are those of a message that are its publisher's.
+// userHeaders returns the headers that belong to the publisher.
 func userHeaders(h amqp.Table, mesh bool) map[string][]string {
 	var own map[string][]string
 	for name, value := range h {
-		if remote.IsMesh(name) {
+		if remote.IsMeshHeader(name) {
 			continue
 		}
-		v := text(value)
-		if !remote.IsPublishers(name, v, mesh) {
+		v := headerString(value)
+		if !remote.IsPublisherHeader(name, v, mesh) {
 			continue
 		}
 		if own == nil {
@@ -236,8 +236,8 @@ func userHeaders(h amqp.Table, mesh bool) map[string][]string {
 	return own
 }
 
-// text is a header's value as text.
-func text(v any) string {
+// headerString formats a header value as a string.
+func headerString(v any) string {
 	switch v := v.(type) {
 	case nil:
 		return ""
@@ -257,8 +257,8 @@ func text(v any) string {
 	return fmt.Sprint(v)
 }
 
-// integer is a header's whole number, however it was encoded.
-func integer(v any) (int64, bool) {
+// headerInt returns a header value as an integer, whatever its encoding.
+func headerInt(v any) (int64, bool) {
 	switch v := v.(type) {
 	case int64:
 		return v, true
@@ -281,14 +281,14 @@ func integer(v any) (int64, bool) {
 	return 0, false
 }
 
-// identOf names the copy of a message.
-func identOf(d *amqp.Delivery, m *broker.Message, meta *broker.Meta) remote.Ident {
-	return remote.Ident{Queue: meta.Queue, ID: m.ID, Generation: meta.Generation, Copy: number(d.Headers[remote.HeaderCopy])}
+// copyIDOf returns the CopyID of a delivery.
+func copyIDOf(d *amqp.Delivery, m *broker.Message, meta *broker.Meta) remote.CopyID {
+	return remote.CopyID{Queue: meta.Queue, ID: m.ID, Generation: meta.Generation, Copy: headerCount(d.Headers[remote.HeaderCopy])}
 }
 
-// number is a count, 0 for what is none.
-func number(v any) uint32 {
-	n, ok := integer(v)
+// headerCount returns a header value as a counter, or 0 if it is invalid.
+func headerCount(v any) uint32 {
+	n, ok := headerInt(v)
 	if !ok || n < 0 || n > 1<<31 {
 		return 0
 	}

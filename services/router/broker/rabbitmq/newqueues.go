@@ -90,7 +90,7 @@ func (b *Broker) isAbsent(ctx context.Context, name string) (bool, error) {
 	if q := b.newQueues.find(name); q != nil && q.isSuspect() {
 		return false, errRecovering
 	}
-	err := b.ask(ctx, func(ch *amqp.Channel) error {
+	err := b.manage(ctx, func(ch *amqp.Channel) error {
 		_, err := ch.QueueDeclarePassive(name, true, false, false, false, nil)
 		return err
 	})
@@ -107,22 +107,22 @@ func (b *Broker) isAbsent(ctx context.Context, name string) (bool, error) {
 // context ends no later than this router's ownership of the queue.
 func (b *Broker) watchNewQueue(owner context.Context, name string, q *newQueue, epoch uint64) {
 	defer b.newQueues.remove(name, q)
-	mesh.Pause(b.ctx, durableAge)
+	mesh.Sleep(b.ctx, durableAge)
 	// A reply on the same connection proves that the broker has been running throughout.
-	err := b.ask(b.ctx, func(ch *amqp.Channel) error { return ch.Qos(0, 0, false) })
+	err := b.manage(b.ctx, func(ch *amqp.Channel) error { return ch.Qos(0, 0, false) })
 	if err == nil && b.out.epoch.Load() == epoch {
 		return
 	}
 	close(q.suspect)
-	for owner.Err() == nil && mesh.Pause(b.ctx, againMin) {
-		if b.Unheard() != nil {
+	for owner.Err() == nil && mesh.Sleep(b.ctx, minBackoff) {
+		if b.Unreachable() != nil {
 			continue
 		}
 		if err = b.deleteIfLeaderless(owner, name, q); err == nil {
 			return
 		}
 		b.log.Warn("failed to check a new queue after a lost connection; retrying", "queue", name, "error", err)
-		mesh.Pause(owner, askAgain)
+		mesh.Sleep(owner, recheckInterval)
 	}
 }
 
@@ -133,7 +133,7 @@ func (b *Broker) deleteIfLeaderless(owner context.Context, name string, q *newQu
 	if leaderless, err := b.isLeaderless(owner, name); err != nil || !leaderless {
 		return err
 	}
-	state, _, slow, err := b.timed(owner, name)
+	state, _, slow, err := b.timedPassive(owner, name)
 	switch {
 	case err != nil, state.Messages > 0, b.newQueues.find(name) != q:
 		return err

@@ -22,34 +22,34 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// Broker is one RabbitMQ, or a cluster of it.
+// Broker is the driver for a RabbitMQ server or cluster.
 type Broker struct {
 	remote.Identity
-	remote.SetUp
-	trust *tls.Config
-	o     Options
-	log   *slog.Logger
-	names scope.AMQP
-	vhost string
+	remote.ConfigWarnings
+	tlsConfig *tls.Config
+	o         Options
+	log       *slog.Logger
+	names     scope.AMQP
+	vhost     string
 
-	out        *link   // publishes and topology
-	inspection *link   // counts and browses queues
-	inside     []*link // looks into queues, each into one at a time
+	out        *reconnector   // publishes and topology
+	inspection *reconnector   // counts and browses queues
+	probeLinks []*reconnector // each probes one queue at a time
 	mu         sync.Mutex
-	in         []*link // consumers
-	desks      chan *desk
-	looks      chan *desk
-	inspectors chan *desk
+	in         []*reconnector // consumers
+	managers   chan *managementClient
+	probes     chan *managementClient
+	inspectors chan *managementClient
 	newQueues  newQueues
-	shelves    remote.Turns // to look at dead letters: what one has taken another would miss
-	declaring  remote.Turns // serializes declaring, counting and deleting a queue
-	conflicts  conflicts
-	away       *remote.Away
+	browsing   remote.KeyedMutex // serializes reads of a queue, since one reader would miss messages held by another
+	declaring  remote.KeyedMutex // serializes declaring, counting and deleting a queue
+	conflicts  conflictLog
+	inTransit  *remote.InTransitRetries
 	classic    sync.Map // set of the ledger names of classic queues
 
-	cluster   string // what it calls itself
-	ranks     bool   // quorum queues of this version have messages of high priority pass others
-	unbounded bool   // quorum queues of this version have a delivery limit to be lifted
+	cluster          string // the cluster name that the broker reports
+	quorumPriorities bool   // this version's quorum queues let high-priority messages overtake others
+	hasDeliveryLimit bool   // this version's quorum queues have a default delivery limit
 
 	ctx     context.Context
 	cancel  context.CancelFunc
@@ -57,42 +57,42 @@ type Broker struct {
 }
 
 var (
-	_ broker.Remote = (*Broker)(nil)
-	_ broker.Naming = (*Broker)(nil)
+	_ broker.Remote      = (*Broker)(nil)
+	_ broker.NameChecker = (*Broker)(nil)
 
-	_ broker.Warning   = (*Broker)(nil)
-	_ broker.Comparing = (*Broker)(nil)
+	_ broker.WarningReporter = (*Broker)(nil)
+	_ broker.Comparer        = (*Broker)(nil)
 )
 
-// New checks the options; nothing is connected before Open.
+// New validates the options and returns a broker. It does not connect until Open.
 func New(o Options) (broker.Remote, error) {
 	o = o.withDefaults()
 	uri, err := amqp.ParseURI(o.URL)
 	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "amqp_url is no AMQP address, such as %s: %v", DefaultURL, redact.Error(err, o.URL))
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "amqp_url is not a valid AMQP address (example: %s): %v", DefaultURL, redact.Error(err, o.URL))
 	}
 	names, err := scope.NewAMQP(o.Prefix)
 	if err != nil {
 		return nil, err
 	}
 	at := uri.Scheme + "://" + uri.Host + ":" + strconv.Itoa(uri.Port) + "/" + strings.TrimPrefix(uri.Vhost, "/")
-	trust, err := remote.Trust(o.CAFile)
+	tlsConfig, err := remote.LoadTLSConfig(o.CAFile)
 	if err != nil {
 		return nil, err
 	}
 	b := &Broker{
-		trust:    trust,
-		Identity: remote.Identity{ID: o.Name, Shown: o.Shown, At: at},
-		o:        o, log: o.Logger.With("broker", o.Shown), names: names, away: remote.NewAway(longestWay), vhost: uri.Vhost,
+		tlsConfig: tlsConfig,
+		Identity:  remote.Identity{ID: o.Name, DisplayName: o.DisplayName, Address: at},
+		o:         o, log: o.Logger.With("broker", o.DisplayName), names: names, inTransit: remote.NewInTransitRetries(maxTransit), vhost: uri.Vhost,
 	}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
-	b.out = newLink(b, "publish")
-	b.inspection = newLink(b, "inspect")
-	b.inspectors = newDesks(desks, b.inspection)
-	for range looks {
-		b.inside = append(b.inside, newLink(b, "look"))
+	b.out = newReconnector(b, "publish")
+	b.inspection = newReconnector(b, "inspect")
+	b.inspectors = newClientPool(managementPoolSize, b.inspection)
+	for range probePoolSize {
+		b.probeLinks = append(b.probeLinks, newReconnector(b, "look"))
 	}
-	b.desks, b.looks = newDesks(desks, b.out), newDesks(looks, b.inside...)
+	b.managers, b.probes = newClientPool(managementPoolSize, b.out), newClientPool(probePoolSize, b.probeLinks...)
 	return b, nil
 }
 
@@ -117,13 +117,13 @@ func (b *Broker) recordType(n names, name string, queueType any) {
 	}
 }
 
-// CheckName implements broker.Naming.
+// CheckName implements broker.NameChecker.
 func (b *Broker) CheckName(queue string) error {
 	_, err := b.namesOf(queue)
 	return err
 }
 
-// Capabilities of RabbitMQ.
+// Capabilities returns the features of RabbitMQ with the configured options.
 func (b *Broker) Capabilities() broker.Capabilities {
 	if b.o.MeshDelay {
 		return Capabilities.WithMeshDelay()
@@ -131,77 +131,78 @@ func (b *Broker) Capabilities() broker.Capabilities {
 	return Capabilities
 }
 
-// Defaults are those of the options.
+// Defaults returns the subscriber defaults from the options.
 func (b *Broker) Defaults() broker.Defaults {
 	return broker.Defaults{MaxRetries: b.o.MaxAttempts, Concurrency: b.o.PrefetchCount, FIFO: b.o.FIFO, PriorityField: b.o.PriorityField}
 }
 
-// Open connects, and follows the connection from then on.
+// Open connects to the broker and keeps the connections open until Close.
 func (b *Broker) Open(ctx context.Context) error {
 	conn, err := b.dial(ctx, b.out.role)
 	if e, is := errors.AsType[*amqp.Error](err); is && e.Code == amqp.AccessRefused {
-		return b.Refuses(e)
-	} else if is && e.Code == amqp.NotAllowed { // it knows the user
-		return b.Faultf(protocol.CodeForbidden, "does not let the mesh into its virtual host %s (%v): make it, give the user permissions there, or correct amqp_url", b.vhost, e)
+		return b.AuthError(e)
+	} else if is && e.Code == amqp.NotAllowed { // authentication succeeded
+		return b.Errorf(protocol.CodeForbidden, "denied access to virtual host %s (%v); create it, grant the user permissions on it, or correct amqp_url", b.vhost, e)
 	}
 	if err != nil {
-		return b.Unreachable(err)
+		return b.ConnectError(err)
 	}
 	version, _ := conn.Properties["version"].(string)
-	major, minor := remote.Version(version)
+	major, minor := remote.ParseVersion(version)
 	if major < 3 || major == 3 && minor < 10 {
-		return errors.Join(conn.Close(), b.Faultf(protocol.CodeUnsupported, "is RabbitMQ %s: 3.10 or later is needed", version))
+		return errors.Join(conn.Close(), b.Errorf(protocol.CodeUnsupported, "runs RabbitMQ %s; 3.10 or later is required", version))
 	}
-	b.unbounded, b.ranks = major >= 4, major >= 4
+	b.hasDeliveryLimit, b.quorumPriorities = major >= 4, major >= 4
 	b.cluster, _ = conn.Properties["cluster_name"].(string)
-	b.out.use(conn)
-	b.running.Go(func() { b.out.keep(b.ctx) })
-	b.running.Go(func() { b.inspection.keep(b.ctx) })
-	for _, l := range b.inside {
-		b.running.Go(func() { l.keep(b.ctx) })
+	b.out.setConn(conn)
+	b.running.Go(func() { b.out.run(b.ctx) })
+	b.running.Go(func() { b.inspection.run(b.ctx) })
+	for _, l := range b.probeLinks {
+		b.running.Go(func() { l.run(b.ctx) })
 	}
 	return nil
 }
 
-// Close ends all connections. What was not settled goes back to its queue.
+// Close closes all connections. The broker requeues unsettled messages.
 func (b *Broker) Close(ctx context.Context) error {
 	b.cancel()
-	return remote.Within(ctx, b.running.Wait)
+	return remote.RunWithContext(ctx, b.running.Wait)
 }
 
-// Away says why the broker cannot be used now.
-func (b *Broker) Away() error { return b.out.away() }
+// Unavailable implements broker.Remote.
+func (b *Broker) Unavailable() error { return b.out.unavailable() }
 
-// Unheard implements broker.Hearing: one that has no room answers.
-func (b *Broker) Unheard() error { return b.out.unheard() }
+// Unreachable implements broker.ReachabilityChecker. A broker that blocks publishes still responds
+// to queries.
+func (b *Broker) Unreachable() error { return b.out.unreachable() }
 
-// Attach makes the store of a lane.
+// Attach creates the store of a shard.
 func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.Store {
-	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Warnings: &b.SetUp, Setups: desks, Away: b.away}
-	return remote.NewStore(host, l, shard, func(ctx context.Context) remote.Side { return newSide(b, ctx) })
+	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Warnings: &b.ConfigWarnings, SetupConcurrency: managementPoolSize, InTransit: b.inTransit}
+	return remote.NewStore(host, l, shard, func(ctx context.Context) remote.Conn { return newShardConn(b, ctx) })
 }
 
-// longestWay is how long a message whose delay has passed is on its way to its
-// queue: RabbitMQ tries it again after three minutes if it could not take it at
-// once, as while it starts. The message is in neither queue's count meanwhile.
-const longestWay = 200 * time.Second
+// maxTransit is the longest time a due message takes to return to its queue. If the queue cannot
+// accept it immediately, such as during startup, RabbitMQ retries after three minutes. Neither
+// queue counts the message in the meantime.
+const maxTransit = 200 * time.Second
 
-// channelsOfLink is fewer than the channels a connection has by default.
-const channelsOfLink = 1000
+// maxChannelsPerConn is below the broker's default channel limit.
+const maxChannelsPerConn = 1000
 
-// inbound is a connection with room for one more consumer.
-func (b *Broker) inbound() *link {
+// inbound returns a connection with capacity for one more consumer.
+func (b *Broker) inbound() *reconnector {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, l := range b.in {
-		if l.channels.Load() < channelsOfLink {
+		if l.channels.Load() < maxChannelsPerConn {
 			l.channels.Add(1)
 			return l
 		}
 	}
-	l := newLink(b, "consume")
+	l := newReconnector(b, "consume")
 	l.channels.Add(1)
 	b.in = append(b.in, l)
-	b.running.Go(func() { l.keep(b.ctx) })
+	b.running.Go(func() { l.run(b.ctx) })
 	return l
 }

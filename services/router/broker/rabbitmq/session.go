@@ -18,81 +18,82 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// session is the life of one channel. Its goroutine alone uses the channel.
+// session is the consumer state for the lifetime of one channel. Only the session's goroutine uses
+// the channel.
 type session struct {
-	c    *consumption
+	c    *consumeLoop
 	ch   *amqp.Channel
 	fifo bool
 
-	takers  []*taker
-	number  int                // of consumers so far
-	window  int                // how many messages may be unsettled
-	most    int                // how many may be until those of earlier consumers are not
-	come    chan amqp.Delivery // from all consumers
-	over    chan struct{}
-	passing sync.WaitGroup
-	first   int // messages that come together, so that the most urgent is first
+	consumers    []*consumer
+	consumerSeq  int                // number of consumers started so far
+	window       int                // the requested limit of unsettled messages
+	maxUnsettled int                // the limit that applies until the deliveries of canceled consumers are settled
+	incoming     chan amqp.Delivery // deliveries from all consumers
+	done         chan struct{}
+	forwarders   sync.WaitGroup
+	initialBatch int // number of initial messages to deliver as one batch, so that priorities apply
 
-	highest  uint64              // delivery tag
-	settled  map[uint64]struct{} // above lowest
-	lowest   uint64              // all up to this one are
-	mark     uint64              // up to this one all were delivered to consumers that have ended
-	before   int                 // how many of these are unsettled
-	rejected bool                // something, since the broker was heard of last
+	highest           uint64              // the highest delivery tag received
+	settled           map[uint64]struct{} // settled tags above lowest
+	lowest            uint64              // all tags up to this one are settled
+	canceledUpTo      uint64              // all tags up to this one belong to canceled consumers
+	canceledUnsettled int                 // number of unsettled deliveries of canceled consumers
+	rejected          bool                // a message was requeued since the last round trip to the broker
 
-	// Of a queue in order: what is unsettled, and of that what nobody wants.
-	here  map[uint64]remote.Delivery
-	shelf []uint64
+	// For a FIFO queue: the unsettled deliveries, and the tags of those waiting to be requeued.
+	deliveries    map[uint64]remote.Delivery
+	requeueBuffer []uint64
 
-	mu       sync.Mutex
-	gone     bool // nothing is settled on it any more
-	settling []settling
-	wake     chan struct{}
+	mu          sync.Mutex
+	closed      bool // no more deliveries can be settled
+	settlements []settlement
+	wake        chan struct{}
 }
 
 var _ remote.Session = (*session)(nil)
 
-// taker is a consumer, which has so many messages unsettled at most.
-type taker struct {
-	name     string
-	prefetch int
-	from     <-chan amqp.Delivery
-	done     chan struct{} // nothing more comes from it
+// consumer is an AMQP consumer with a fixed prefetch count.
+type consumer struct {
+	name       string
+	prefetch   int
+	deliveries <-chan amqp.Delivery
+	done       chan struct{} // closed after its last delivery
 }
 
-// settling is a message to be settled.
-type settling struct {
+// settlement is a pending acknowledgment or requeue.
+type settlement struct {
 	tag     uint64
 	requeue bool
-	done    func(taken bool) // whether the channel took it
+	done    func(written bool) // reports whether it was written to the channel
 }
 
-func newSession(c *consumption, ch *amqp.Channel, fifo bool) *session {
+func newSession(c *consumeLoop, ch *amqp.Channel, fifo bool) *session {
 	return &session{
-		c: c, ch: ch, fifo: fifo, come: make(chan amqp.Delivery, arrivals), over: make(chan struct{}),
-		settled: make(map[uint64]struct{}), here: make(map[uint64]remote.Delivery), wake: make(chan struct{}, 1),
+		c: c, ch: ch, fifo: fifo, incoming: make(chan amqp.Delivery, maxArrivalBatch), done: make(chan struct{}),
+		settled: make(map[uint64]struct{}), deliveries: make(map[uint64]remote.Delivery), wake: make(chan struct{}, 1),
 	}
 }
 
-// Gone implements remote.Session.
-func (x *session) Gone() bool {
+// Closed implements remote.Session.
+func (x *session) Closed() bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.gone
+	return x.closed
 }
 
 // Settle implements remote.Session.
-func (x *session) Settle(tag string, done func(taken bool)) { x.settle(tag, false, done) }
+func (x *session) Settle(tag string, done func(written bool)) { x.settle(tag, false, done) }
 
-// GiveBack implements remote.Session.
-func (x *session) GiveBack(tag string) { x.settle(tag, true, nil) }
+// Requeue implements remote.Session.
+func (x *session) Requeue(tag string) { x.settle(tag, true, nil) }
 
-func (x *session) settle(tag string, requeue bool, done func(taken bool)) {
+func (x *session) settle(tag string, requeue bool, done func(written bool)) {
 	n, err := strconv.ParseUint(tag, 10, 64)
 	x.mu.Lock()
-	gone := x.gone || err != nil
+	gone := x.closed || err != nil
 	if !gone {
-		x.settling = append(x.settling, settling{n, requeue, done})
+		x.settlements = append(x.settlements, settlement{n, requeue, done})
 	}
 	x.mu.Unlock()
 	if gone {
@@ -107,315 +108,315 @@ func (x *session) settle(tag string, requeue bool, done func(taken bool)) {
 	}
 }
 
-// run takes and settles until the channel or ctx ends.
+// run consumes and settles until the channel closes or ctx ends.
 func (x *session) run(ctx context.Context) error {
 	closed := x.ch.NotifyClose(make(chan *amqp.Error, 1))
 	for {
 		if err := x.adjust(); err != nil {
-			return because(closed, err)
+			return closeReason(closed, err)
 		}
 		select {
-		case d := <-x.come:
+		case d := <-x.incoming:
 			x.deliver(d)
-		case <-x.ended():
-			return because(closed, fmt.Errorf("the broker ended the consumer of %s: the queue was deleted", x.c.spot.queue))
+		case <-x.lastConsumerDone():
+			return closeReason(closed, fmt.Errorf("the broker canceled the consumer of %s because the queue was deleted", x.c.handle.queue))
 		case <-x.wake:
-			if err := x.adjust(); err != nil { // what goes back does not come again at once
-				return because(closed, err)
+			if err := x.adjust(); err != nil { // adjust first, so that requeued messages are not redelivered immediately
+				return closeReason(closed, err)
 			}
 			x.flush()
 		case <-x.c.changed:
-		case answer := <-x.c.rests:
+		case reply := <-x.c.idleChecks:
 			err := x.adjust()
-			answer <- err == nil && len(x.takers)+len(x.shelf) == 0 && !x.rejected
+			reply <- err == nil && len(x.consumers)+len(x.requeueBuffer) == 0 && !x.rejected
 			if err != nil {
-				return because(closed, err)
+				return closeReason(closed, err)
 			}
 		case err := <-closed:
-			return cause(err)
+			return closeError(err)
 		case <-ctx.Done():
-			return x.end()
+			return x.shutdown()
 		}
 	}
 }
 
-// ended says when the consumer ends that was begun last.
-func (x *session) ended() <-chan struct{} {
-	if len(x.takers) == 0 {
+// lastConsumerDone returns the done channel of the newest consumer, or nil.
+func (x *session) lastConsumerDone() <-chan struct{} {
+	if len(x.consumers) == 0 {
 		return nil
 	}
-	return x.takers[len(x.takers)-1].done
+	return x.consumers[len(x.consumers)-1].done
 }
 
-// because is why the channel was closed, or the error if it was not.
-func because(closed <-chan *amqp.Error, err error) error {
+// closeReason returns the reason the channel closed, or err if it is still open.
+func closeReason(closed <-chan *amqp.Error, err error) error {
 	select {
 	case end := <-closed:
-		return cause(end)
+		return closeError(end)
 	default:
 		return err
 	}
 }
 
-// end settles what it can and closes the channel. What was settled last is on its way
-// to the queue, which does not take it from a channel that is gone.
-func (x *session) end() error {
+// shutdown flushes the pending settlements and closes the channel. It pauses first, because the
+// queue ignores acknowledgments that arrive after their channel has closed.
+func (x *session) shutdown() error {
 	x.flush()
 	if x.lowest+uint64(len(x.settled)) > 0 {
-		mesh.Pause(context.Background(), lastSettled)
+		mesh.Sleep(context.Background(), ackFlushDelay)
 	}
 	return x.ch.Close()
 }
 
-const lastSettled = 50 * time.Millisecond
+const ackFlushDelay = 50 * time.Millisecond
 
-// leave ends the session: what is unsettled goes back.
-func (x *session) leave() {
+// close ends the session. The broker requeues unsettled messages.
+func (x *session) close() {
 	if !x.ch.IsClosed() {
 		if err := x.ch.Close(); err != nil {
-			x.c.b.log.Debug("a channel did not close", "error", err)
+			x.c.b.log.Debug("failed to close channel", "error", err)
 		}
 	}
-	close(x.over)
-	x.passing.Wait()
-	x.c.shelf.Store(0)
+	close(x.done)
+	x.forwarders.Wait()
+	x.c.buffered.Store(0)
 	x.mu.Lock()
-	all := x.settling
-	x.gone, x.settling = true, nil
+	all := x.settlements
+	x.closed, x.settlements = true, nil
 	x.mu.Unlock()
 	report(all, false)
 }
 
-// unsettled is how many deliveries are.
+// unsettled returns the number of unsettled deliveries.
 func (x *session) unsettled() int { return int(x.highest-x.lowest) - len(x.settled) }
 
-// adjust has as many messages be taken as are wanted. A consumer cannot be made to have
-// another window: with a new one those there are end, and as theirs are settled others
-// begin, so that all that is unsettled is never more than the larger of the two.
+// adjust matches the consumers to the requested window. A consumer's prefetch count cannot change,
+// so on a new window the existing consumers are canceled, and new ones start as the old deliveries
+// are settled. The number of unsettled messages never exceeds the larger of the two windows.
 func (x *session) adjust() error {
-	if window := min(x.c.wanted().Window, math.MaxUint16); window != x.window {
-		if err := x.cease(); err != nil {
+	if window := min(x.c.currentDemand().Window, math.MaxUint16); window != x.window {
+		if err := x.cancelConsumers(); err != nil {
 			return err
 		}
 		x.window = window
-		x.unshelve()
-		if x.before == 0 || x.most < window {
-			x.most = window
+		x.redeliverBuffered()
+		if x.canceledUnsettled == 0 || x.maxUnsettled < window {
+			x.maxUnsettled = window
 		}
 	}
-	more := x.room()
-	if more <= 0 || !x.isWorth(more) {
+	more := x.capacity()
+	if more <= 0 || !x.shouldAddConsumer(more) {
 		return nil
 	}
-	if x.fifo && len(x.takers) > 0 {
-		if err := x.cease(); err != nil {
+	if x.fifo && len(x.consumers) > 0 {
+		if err := x.cancelConsumers(); err != nil {
 			return err
 		}
-		more = x.room()
+		more = x.capacity()
 	}
-	return x.begin(more)
+	return x.startConsumer(more)
 }
 
-// isWorth says whether so many messages more are worth another consumer: there are
-// not to be many. Of a queue in order only one gets any.
-func (x *session) isWorth(more int) bool {
+// shouldAddConsumer reports whether the extra capacity justifies another consumer. Their number is
+// kept low, and on a FIFO queue only one consumer receives messages.
+func (x *session) shouldAddConsumer(more int) bool {
 	switch {
-	case len(x.takers) == 0, x.before == 0:
+	case len(x.consumers) == 0, x.canceledUnsettled == 0:
 		return true
 	case x.fifo:
 		return false
 	}
-	return len(x.takers) < manyTakers || more >= x.window/4
+	return len(x.consumers) < maxConsumers || more >= x.window/4
 }
 
-const manyTakers = 16
+const maxConsumers = 16
 
-// room is how many messages more may be asked for. A queue in order that asks for
-// half of its window is left alone.
-func (x *session) room() int {
-	asked := 0
-	for _, t := range x.takers {
-		asked += t.prefetch
+// capacity returns how many more messages can be prefetched. It returns 0 for a FIFO queue that
+// already prefetches at least half of its window.
+func (x *session) capacity() int {
+	present := 0
+	for _, t := range x.consumers {
+		present += t.prefetch
 	}
-	if x.fifo && 2*asked >= x.window {
+	if x.fifo && 2*present >= x.window {
 		return 0
 	}
-	return min(x.window, x.most-x.before) - asked
+	return min(x.window, x.maxUnsettled-x.canceledUnsettled) - present
 }
 
-// begin has another consumer take messages.
-func (x *session) begin(prefetch int) error {
-	queue := x.c.spot.queue
+// startConsumer starts another consumer with the given prefetch count.
+func (x *session) startConsumer(prefetch int) error {
+	queue := x.c.handle.queue
 	if err := x.ch.Qos(prefetch, 0, false); err != nil {
 		return err
 	}
-	x.first = 0
-	if x.c.wanted().MaxPriority > 0 && len(x.takers) == 0 {
+	x.initialBatch = 0
+	if x.c.currentDemand().MaxPriority > 0 && len(x.consumers) == 0 {
 		q, err := x.ch.QueueDeclarePassive(queue, true, false, false, false, nil)
 		if err != nil {
 			return err
 		}
-		x.first = min(q.Messages, prefetch)
+		x.initialBatch = min(q.Messages, prefetch)
 	}
-	x.number++
-	t := &taker{name: fmt.Sprintf("waybill-%d", x.number), prefetch: prefetch, done: make(chan struct{})}
+	x.consumerSeq++
+	t := &consumer{name: fmt.Sprintf("waybill-%d", x.consumerSeq), prefetch: prefetch, done: make(chan struct{})}
 	from, err := x.ch.Consume(queue, t.name, false, false, false, false, nil)
 	if err != nil {
 		return err
 	}
-	t.from = from
-	x.takers = append(x.takers, t)
-	x.c.doubt = false
-	x.passing.Go(func() { x.pass(t) })
+	t.deliveries = from
+	x.consumers = append(x.consumers, t)
+	x.c.requeuePending = false
+	x.forwarders.Go(func() { x.forward(t) })
 	return nil
 }
 
-// pass hands on what a consumer takes.
-func (x *session) pass(t *taker) {
+// forward passes a consumer's deliveries to the session.
+func (x *session) forward(t *consumer) {
 	defer close(t.done)
-	for d := range t.from {
+	for d := range t.deliveries {
 		select {
-		case x.come <- d:
-		case <-x.over:
+		case x.incoming <- d:
+		case <-x.done:
 			return
 		}
 	}
 }
 
-// cease ends the consumers. What was delivered is still settled on the channel; what
-// comes until they have ended is taken too.
-func (x *session) cease() error {
-	var ending sync.WaitGroup
-	errs := make([]error, len(x.takers))
-	for i, t := range x.takers {
-		ending.Go(func() { errs[i] = x.ch.Cancel(t.name, false) })
+// cancelConsumers cancels all consumers and delivers the messages that arrive in the meantime.
+// Their deliveries can still be settled on the channel.
+func (x *session) cancelConsumers() error {
+	var cancels sync.WaitGroup
+	errs := make([]error, len(x.consumers))
+	for i, t := range x.consumers {
+		cancels.Go(func() { errs[i] = x.ch.Cancel(t.name, false) })
 	}
-	for _, t := range x.takers {
-		for over := false; !over; {
+	for _, t := range x.consumers {
+		for done := false; !done; {
 			select {
-			case d := <-x.come:
+			case d := <-x.incoming:
 				x.deliver(d)
 			case <-t.done:
-				over = true
+				done = true
 			}
 		}
 	}
-	for len(x.come) > 0 {
-		x.deliver(<-x.come)
+	for len(x.incoming) > 0 {
+		x.deliver(<-x.incoming)
 	}
-	ending.Wait()
-	if len(x.takers) > 0 { // what went back before is where it belongs
-		x.takers, x.rejected = nil, false
+	cancels.Wait()
+	if len(x.consumers) > 0 { // the round trip proves that earlier requeues were processed
+		x.consumers, x.rejected = nil, false
 	}
-	x.mark, x.before = x.highest, x.unsettled()
+	x.canceledUpTo, x.canceledUnsettled = x.highest, x.unsettled()
 	return errors.Join(errs...)
 }
 
-// arrivals is how many deliveries are given to the lane at once, at most.
-const arrivals = 256
+// maxArrivalBatch limits the deliveries passed to the shard at once.
+const maxArrivalBatch = 256
 
-// deliver gives the lane a delivery, with those that have come already.
+// deliver passes d to the shard, together with any deliveries already received.
 func (x *session) deliver(d amqp.Delivery) {
-	batch := make([]remote.Delivery, 0, 1+min(len(x.come), arrivals))
-	batch = append(batch, x.received(&d))
-	if x.first > 1 {
-		batch = x.together(batch)
+	batch := make([]remote.Delivery, 0, 1+min(len(x.incoming), maxArrivalBatch))
+	batch = append(batch, x.track(&d))
+	if x.initialBatch > 1 {
+		batch = x.collectInitialBatch(batch)
 	}
-	for len(batch) < arrivals && len(x.come) > 0 {
-		d := <-x.come
-		batch = append(batch, x.received(&d))
+	for len(batch) < maxArrivalBatch && len(x.incoming) > 0 {
+		d := <-x.incoming
+		batch = append(batch, x.track(&d))
 	}
 	x.c.sink.Arrived(x, batch)
 }
 
-func (x *session) received(d *amqp.Delivery) remote.Delivery {
+func (x *session) track(d *amqp.Delivery) remote.Delivery {
 	x.highest = max(x.highest, d.DeliveryTag)
-	r := decode(d, x.c.spot.ledger)
+	r := decode(d, x.c.handle.ledger)
 	if x.fifo {
-		x.here[d.DeliveryTag] = r
+		x.deliveries[d.DeliveryTag] = r
 	}
 	return r
 }
 
-// together waits for the first messages of a queue with priorities, a moment at
-// most: they are not in order on the broker, but they are in the lane.
-func (x *session) together(batch []remote.Delivery) []remote.Delivery {
-	t := time.NewTimer(firstWait)
+// collectInitialBatch waits briefly for the first messages of a priority queue, so that the shard
+// can sort them by priority.
+func (x *session) collectInitialBatch(batch []remote.Delivery) []remote.Delivery {
+	t := time.NewTimer(initialBatchWait)
 	defer t.Stop()
-	for want := x.first; len(batch) < want; {
+	for want := x.initialBatch; len(batch) < want; {
 		select {
-		case d := <-x.come:
-			batch = append(batch, x.received(&d))
+		case d := <-x.incoming:
+			batch = append(batch, x.track(&d))
 		case <-t.C:
 			want = 0
 		}
 	}
-	x.first = 0
+	x.initialBatch = 0
 	return batch
 }
 
-const firstWait = 500 * time.Millisecond
+const initialBatchWait = 500 * time.Millisecond
 
-// flush settles what is to be settled.
+// flush sends the pending settlements.
 func (x *session) flush() {
 	x.mu.Lock()
-	all := x.settling
-	x.settling = nil
+	all := x.settlements
+	x.settlements = nil
 	x.mu.Unlock()
 	if len(all) == 0 {
 		return
 	}
-	now := x.shelve(all)
+	now := x.bufferRequeues(all)
 	var err error
-	x.c.link.together(func() { err = x.settleAll(now) })
+	x.c.link.batchWrites(func() { err = x.settleAll(now) })
 	report(all, err == nil)
 }
 
-// shelve keeps here what goes back to a queue in order, which would put behind the
-// others what comes back one by one: until nothing else is in hand.
-func (x *session) shelve(all []settling) []settling {
+// bufferRequeues holds the requeues of a paused FIFO queue until no other message is in flight,
+// because requeuing them one by one would reorder them. It returns the settlements to send now.
+func (x *session) bufferRequeues(all []settlement) []settlement {
 	if !x.fifo || x.window > 0 {
 		return all
 	}
-	now := make([]settling, 0, len(all))
+	now := make([]settlement, 0, len(all))
 	for _, s := range all {
 		if s.requeue {
-			x.shelf = append(x.shelf, s.tag)
+			x.requeueBuffer = append(x.requeueBuffer, s.tag)
 		} else {
 			now = append(now, s)
 		}
 	}
-	x.c.shelf.Store(int64(len(x.shelf)))
-	if len(x.shelf)+len(now) < x.unsettled() {
+	x.c.buffered.Store(int64(len(x.requeueBuffer)))
+	if len(x.requeueBuffer)+len(now) < x.unsettled() {
 		return now
 	}
-	slices.Sort(x.shelf)
-	for _, tag := range x.shelf {
-		now = append(now, settling{tag: tag, requeue: true})
+	slices.Sort(x.requeueBuffer)
+	for _, tag := range x.requeueBuffer {
+		now = append(now, settlement{tag: tag, requeue: true})
 	}
-	x.shelf = nil
-	x.c.shelf.Store(0)
+	x.requeueBuffer = nil
+	x.c.buffered.Store(0)
 	return now
 }
 
-// unshelve delivers what nobody wanted for a while.
-func (x *session) unshelve() {
-	if x.window == 0 || len(x.shelf) == 0 {
+// redeliverBuffered passes the buffered requeues to the shard again when demand resumes.
+func (x *session) redeliverBuffered() {
+	if x.window == 0 || len(x.requeueBuffer) == 0 {
 		return
 	}
-	slices.Sort(x.shelf)
-	again := make([]remote.Delivery, len(x.shelf))
-	for i, tag := range x.shelf {
-		again[i] = x.here[tag]
+	slices.Sort(x.requeueBuffer)
+	again := make([]remote.Delivery, len(x.requeueBuffer))
+	for i, tag := range x.requeueBuffer {
+		again[i] = x.deliveries[tag]
 	}
-	x.shelf = nil
-	x.c.shelf.Store(0)
+	x.requeueBuffer = nil
+	x.c.buffered.Store(0)
 	x.c.sink.Arrived(x, again)
 }
 
-// settleAll tells the broker. All up to the oldest delivery that is not settled
-// are one acknowledgement: for quorum queues each is a command to be replicated.
-func (x *session) settleAll(all []settling) error {
+// settleAll sends settlements to the broker. It combines all acknowledgments before the oldest
+// unsettled delivery into one, because a quorum queue replicates each as a separate command.
+func (x *session) settleAll(all []settlement) error {
 	var single []uint64
 	var errs []error
 	for _, s := range all {
@@ -425,10 +426,10 @@ func (x *session) settleAll(all []settling) error {
 		} else {
 			single = append(single, s.tag)
 		}
-		delete(x.here, s.tag)
+		delete(x.deliveries, s.tag)
 		x.settled[s.tag] = struct{}{}
-		if s.tag <= x.mark {
-			x.before--
+		if s.tag <= x.canceledUpTo {
+			x.canceledUnsettled--
 		}
 	}
 	for {
@@ -452,10 +453,10 @@ func (x *session) settleAll(all []settling) error {
 	return errors.Join(errs...)
 }
 
-func report(all []settling, taken bool) {
+func report(all []settlement, written bool) {
 	for _, s := range all {
 		if s.done != nil {
-			s.done(taken)
+			s.done(written)
 		}
 	}
 }

@@ -15,13 +15,13 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// names are a queue's on the broker.
+// names holds a queue's ledger name and its names on the broker.
 type names struct {
 	ledger, queue, dead string
 	scoped              scope.Name
 }
 
-// namesOf are those of a queue with that ledger name.
+// namesOf returns the names of the queue with the given ledger name.
 func (b *Broker) namesOf(queue string) (names, error) {
 	n, err := scope.Ledger{}.Parse(queue)
 	if err != nil {
@@ -35,136 +35,135 @@ func (b *Broker) namesOf(queue string) (names, error) {
 	return name, err
 }
 
-// deadExchange is where dead letters go through, routed by the names of their
-// queues.
+// deadExchange returns the name of the dead-letter exchange, which routes by dead-letter queue
+// name.
 func (b *Broker) deadExchange() string { return b.o.Prefix + ".dlx" }
 
-// queueArgs are a queue's. What the broker itself may drop, because a policy of
-// the operator's says so, goes to the dead letters, and a full queue refuses.
-func (b *Broker) queueArgs(n names, d remote.Made) amqp.Table {
+// queueArgs returns the arguments of a main queue. Messages that the broker drops because of an
+// operator's policy are dead-lettered, and a full queue rejects publishes.
+func (b *Broker) queueArgs(n names, d remote.QueueSpec) amqp.Table {
 	args := amqp.Table{argumentDLX: b.deadExchange(), argumentDLKey: n.dead, argumentOverflow: "reject-publish"}
 	if d.MaxPriority > 0 {
 		args[argumentType], args[argumentPriority] = typeClassic, int64(d.MaxPriority)
 		return args
 	}
 	args[argumentType], args["x-dead-letter-strategy"] = typeQuorum, "at-least-once"
-	b.unlimited(args)
+	b.disableDeliveryLimit(args)
 	if d.FIFO {
 		args["x-single-active-consumer"] = true
 	}
 	return args
 }
 
-// unlimited lifts the limit of deliveries that a version has by default: what
-// counts is counted by the mesh.
-func (b *Broker) unlimited(args amqp.Table) {
-	if b.unbounded {
+// disableDeliveryLimit removes the broker's default delivery limit, because the mesh counts
+// attempts itself.
+func (b *Broker) disableDeliveryLimit(args amqp.Table) {
+	if b.hasDeliveryLimit {
 		args[argumentLimit] = int64(-1)
 	}
 }
 
-// Is says what it means to what was to wait there.
-func (e *ConflictError) Is(target error) bool { return target == remote.ErrElsewhere }
+// Is makes a ConflictError match remote.ErrHoldingConflict.
+func (e *ConflictError) Is(target error) bool { return target == remote.ErrHoldingConflict }
 
-// declare makes a queue and the place of its dead letters. CONFLICT: one of them is
-// there, and may lose messages; another that differs is used as it is.
-func (b *Broker) declare(ctx context.Context, n names, d remote.Made) error {
+// declare creates a queue and its dead-letter queue. An existing queue with different arguments is
+// used unchanged, unless it could lose messages, in which case declare returns CONFLICT.
+func (b *Broker) declare(ctx context.Context, n names, d remote.QueueSpec) error {
 	if err := b.declareDead(ctx, n); err != nil {
 		return err
 	}
-	return b.have(ctx, n, n.queue, b.queueArgs(n, d))
+	return b.ensureQueue(ctx, n, n.queue, b.queueArgs(n, d))
 }
 
-// have makes a queue, or uses the one that is there.
-func (b *Broker) have(ctx context.Context, n names, name string, args amqp.Table) error {
+// ensureQueue creates a queue or validates the existing one.
+func (b *Broker) ensureQueue(ctx context.Context, n names, name string, args amqp.Table) error {
 	err := b.declareQueue(ctx, name, args)
 	if err == nil {
 		b.recordType(n, name, args[argumentType])
 	}
-	c, differs := errors.AsType[*ConflictError](err)
-	if !differs {
+	c, ok := errors.AsType[*ConflictError](err)
+	if !ok {
 		return err
 	}
-	err = b.accept(ctx, n, args, c)
-	b.conflicts.tell(b, c)
+	err = b.checkExisting(ctx, n, args, c)
+	b.conflicts.report(b, c)
 	return err
 }
 
-// restore declares a queue that is not there any more. CONFLICT: what is there may
-// lose messages.
+// restore recreates a queue if it was deleted. It returns CONFLICT if the existing queue could lose
+// messages.
 func (b *Broker) restore(ctx context.Context, n names) error {
-	args := b.queueArgs(n, remote.Made{})
+	args := b.queueArgs(n, remote.QueueSpec{})
 	err := b.declareQueue(ctx, n.queue, args)
-	if c, differs := errors.AsType[*ConflictError](err); differs {
-		return b.accept(ctx, n, args, c)
+	if c, ok := errors.AsType[*ConflictError](err); ok {
+		return b.checkExisting(ctx, n, args, c)
 	}
 	return err
 }
 
-// declareDead makes the place of a queue's dead letters.
+// declareDead creates and binds a queue's dead-letter queue.
 func (b *Broker) declareDead(ctx context.Context, n names) error {
 	args := amqp.Table{argumentType: typeQuorum}
-	b.unlimited(args)
-	if err := b.have(ctx, n, n.dead, args); err != nil {
+	b.disableDeliveryLimit(args)
+	if err := b.ensureQueue(ctx, n, n.dead, args); err != nil {
 		return err
 	}
-	return b.ask(ctx, func(ch *amqp.Channel) error {
+	return b.manage(ctx, func(ch *amqp.Channel) error {
 		if err := ch.ExchangeDeclare(b.deadExchange(), amqp.ExchangeDirect, true, false, false, false, nil); err != nil {
-			return b.Failed("the exchange "+b.deadExchange()+" could not be declared", err)
+			return b.Wrap("failed to declare exchange "+b.deadExchange(), err)
 		}
-		return b.Failed("the queue "+n.dead+" could not be bound", ch.QueueBind(n.dead, n.dead, b.deadExchange(), false, nil))
+		return b.Wrap("failed to bind queue "+n.dead, ch.QueueBind(n.dead, n.dead, b.deadExchange(), false, nil))
 	})
 }
 
-// declareQueue declares one queue. One that is there with other arguments is a
-// ConflictError. RabbitMQ says of a quorum queue that somebody
-// else is declaring that it is there before it is, and who uses it then loses
-// the connection: one declares it at a time.
+// declareQueue declares one queue and returns a ConflictError if it exists with different
+// arguments. Declarations of one name are serialized: RabbitMQ reports a quorum queue as existing
+// while another declaration is still creating it, and using it then closes the connection.
 func (b *Broker) declareQueue(ctx context.Context, name string, args amqp.Table) error {
-	defer b.declaring.Take(name)()
+	defer b.declaring.Lock(name)()
 	epoch := b.out.epoch.Load()
 	absent, err := b.isAbsent(ctx, name)
 	if err != nil {
-		return b.Failed("failed to declare queue "+name, err)
+		return b.Wrap("failed to declare queue "+name, err)
 	}
 	if absent && args[argumentType] == typeQuorum {
 		q := b.newQueues.add(name)
 		// A declaration that fails may still have created the queue.
 		defer b.running.Go(func() { b.watchNewQueue(ctx, name, q, epoch) })
 	}
-	var declared error
-	err = b.ask(ctx, func(ch *amqp.Channel) error {
-		_, declared = ch.QueueDeclare(name, true, false, false, false, args)
-		return declared
+	var declareErr error
+	err = b.manage(ctx, func(ch *amqp.Channel) error {
+		_, declareErr = ch.QueueDeclare(name, true, false, false, false, args)
+		return declareErr
 	})
-	if d := differs(declared); d != nil {
-		return &ConflictError{Queue: name, Argument: d.argument, Text: declared.Error()}
+	if d := parseMismatch(declareErr); d != nil {
+		return &ConflictError{Queue: name, Argument: d.argument, Text: declareErr.Error()}
 	}
-	return b.Failed("the queue "+name+" could not be declared", err)
+	return b.Wrap("failed to declare queue "+name, err)
 }
 
-// bind has a queue receive a topic. Its exchange receives what is published to
-// the topic's own, so that programs may bind to either.
+// bind subscribes a queue to a topic. The subscribers' exchange is bound to the topic's exchange,
+// so other programs can bind to either.
 func (b *Broker) bind(ctx context.Context, n names, topic string) error {
 	own, members, err := b.exchanges(topic)
 	if err != nil {
 		return err
 	}
-	return b.ask(ctx, func(ch *amqp.Channel) error {
+	return b.manage(ctx, func(ch *amqp.Channel) error {
 		for _, name := range []string{own, members} {
 			if err := ch.ExchangeDeclare(name, amqp.ExchangeFanout, true, false, false, false, nil); err != nil {
-				return b.Failed("the exchange "+name+" could not be declared", err)
+				return b.Wrap("failed to declare exchange "+name, err)
 			}
 		}
 		if err := ch.ExchangeBind(members, "", own, false, nil); err != nil {
-			return b.Failed("the exchange "+members+" could not be bound", err)
+			return b.Wrap("failed to bind exchange "+members, err)
 		}
-		return b.Failed("the queue "+n.queue+" could not be bound", ch.QueueBind(n.queue, "", members, false, nil))
+		return b.Wrap("failed to bind queue "+n.queue, ch.QueueBind(n.queue, "", members, false, nil))
 	})
 }
 
-// exchanges are a topic's: the one that is published to, and the one that its
-// subscribers' queues are bound to.
+// exchanges returns a topic's two exchanges: the one that is published to and the one that
+// subscriber queues are bound to.
 func (b *Broker) exchanges(topic string) (own, members string, err error) {
 	own, err = b.names.Format(scope.TopicName(topic))
 	return own, b.o.Prefix + "." + topic + ".exchange", err
@@ -175,30 +174,30 @@ func (b *Broker) unbind(ctx context.Context, n names, topic string) error {
 	if err != nil {
 		return err
 	}
-	return b.ask(ctx, func(ch *amqp.Channel) error {
-		return b.Failed("the queue "+n.queue+" could not be unbound", ch.QueueUnbind(n.queue, "", members, nil))
+	return b.manage(ctx, func(ch *amqp.Channel) error {
+		return b.Wrap("failed to unbind queue "+n.queue, ch.QueueUnbind(n.queue, "", members, nil))
 	})
 }
 
-// remove deletes queues that may not be there.
+// remove deletes queues, ignoring those that do not exist.
 func (b *Broker) remove(ctx context.Context, queues ...string) error {
 	errs := make([]error, 0, len(queues))
 	for _, name := range queues {
-		unlock := b.declaring.Take(name)
-		err := b.ask(ctx, func(ch *amqp.Channel) error {
+		unlock := b.declaring.Lock(name)
+		err := b.manage(ctx, func(ch *amqp.Channel) error {
 			_, err := ch.QueueDelete(name, false, false, false)
 			return err
 		})
 		unlock()
-		errs = append(errs, b.Failed("the queue "+name+" could not be deleted", err))
+		errs = append(errs, b.Wrap("failed to delete queue "+name, err))
 	}
 	return errors.Join(errs...)
 }
 
-func (b *Broker) passive(ctx context.Context, queue string) (q amqp.Queue, there bool, err error) {
-	unlock, err := b.declaring.TakeContext(ctx, queue)
+func (b *Broker) passive(ctx context.Context, queue string) (q amqp.Queue, exists bool, err error) {
+	unlock, err := b.declaring.LockContext(ctx, queue)
 	if err != nil {
-		return q, true, b.Failed("failed to inspect queue "+queue, err)
+		return q, true, b.Wrap("failed to inspect queue "+queue, err)
 	}
 	defer unlock()
 	err = b.inspect(ctx, func(ch *amqp.Channel) (err error) {
@@ -208,58 +207,59 @@ func (b *Broker) passive(ctx context.Context, queue string) (q amqp.Queue, there
 	if isCode(err, amqp.NotFound) {
 		return amqp.Queue{}, false, nil
 	}
-	return q, true, b.Failed("the queue "+queue+" could not be looked at", err)
+	return q, true, b.Wrap("failed to inspect queue "+queue, err)
 }
 
-// surely is how many messages wait in a queue, and how many consumers it has, for who
-// removes what is empty. The broker says of a queue that does not tell it in time, or
-// has just begun to start, that it has nothing of either.
-func (b *Broker) surely(ctx context.Context, queue string) (messages, consumers int64, err error) {
-	q, there, doubted, err := b.timed(ctx, queue)
-	if err != nil || !there || q.Messages+q.Consumers > 0 || !doubted && b.out.age() > starting {
+// reliableDepth returns a queue's message and consumer counts, reliably enough to decide that it is
+// empty and can be deleted. The broker reports zero for a queue that responds slowly or is still
+// starting, so such results are verified with a probe.
+func (b *Broker) reliableDepth(ctx context.Context, queue string) (messages, consumers int64, err error) {
+	q, exists, slow, err := b.timedPassive(ctx, queue)
+	if err != nil || !exists || q.Messages+q.Consumers > 0 || !slow && b.out.age() > startupPeriod {
 		return int64(q.Messages), int64(q.Consumers), err
 	}
-	n, err := b.look(ctx, queue)
+	n, err := b.probeDepth(ctx, queue)
 	switch {
 	case isCode(err, amqp.NotFound):
 		return 0, 0, nil
-	case isCode(err, amqp.ResourceLocked): // it keeps an order, and is there
-		if q, there, doubted, err = b.timed(ctx, queue); err == nil && there && doubted {
+	case isCode(err, amqp.ResourceLocked): // the queue is FIFO and responsive
+		if q, exists, slow, err = b.timedPassive(ctx, queue); err == nil && exists && slow {
 			err = errBusy
 		}
-		return int64(q.Messages), int64(q.Consumers), b.Failed("the queue "+queue+" could not be looked at", err)
+		return int64(q.Messages), int64(q.Consumers), b.Wrap("failed to inspect queue "+queue, err)
 	}
-	return n, 0, b.Failed("the queue "+queue+" could not be looked into", err)
+	return n, 0, b.Wrap("failed to probe queue "+queue, err)
 }
 
-// timed is passive, and says whether that took so long that the broker may not know.
-func (b *Broker) timed(ctx context.Context, queue string) (q amqp.Queue, there, doubted bool, err error) {
-	began := time.Now()
-	q, there, err = b.passive(ctx, queue)
-	return q, there, q.Messages+q.Consumers == 0 && time.Since(began) >= doubtful, err
+// timedPassive is like passive, but also reports whether an empty result was so slow that the
+// broker may have timed out.
+func (b *Broker) timedPassive(ctx context.Context, queue string) (q amqp.Queue, exists, slow bool, err error) {
+	start := time.Now()
+	q, exists, err = b.passive(ctx, queue)
+	return q, exists, q.Messages+q.Consumers == 0 && time.Since(start) >= slowReply, err
 }
 
-var errBusy = errors.New("it did not tell in time")
+var errBusy = errors.New("the queue did not report its depth in time")
 
 const (
-	doubtful = 200 * time.Millisecond // the broker asks the queue for 250
-	starting = 30 * time.Second
+	slowReply     = 200 * time.Millisecond // the broker waits 250 ms for the queue
+	startupPeriod = 30 * time.Second
 )
 
-// conflicts are those that were told of.
-type conflicts struct {
-	mu   sync.Mutex
-	told map[string]*ConflictError
+// conflictLog logs each queue's argument conflict once.
+type conflictLog struct {
+	mu       sync.Mutex
+	reported map[string]*ConflictError
 }
 
-func (c *conflicts) tell(b *Broker, e *ConflictError) {
+func (c *conflictLog) report(b *Broker, e *ConflictError) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.told == nil {
-		c.told = make(map[string]*ConflictError)
+	if c.reported == nil {
+		c.reported = make(map[string]*ConflictError)
 	}
-	if known := c.told[e.Queue]; known == nil || known.Argument != e.Argument {
-		b.log.Error("a queue differs from its configuration", "code", protocol.CodeConflict, "queue", e.Queue, "argument", e.Argument, "error", e.Text)
+	if known := c.reported[e.Queue]; known == nil || known.Argument != e.Argument {
+		b.log.Error("queue differs from its configuration", "code", protocol.CodeConflict, "queue", e.Queue, "argument", e.Argument, "error", e.Text)
 	}
-	c.told[e.Queue] = e
+	c.reported[e.Queue] = e
 }

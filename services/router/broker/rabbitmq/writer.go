@@ -17,26 +17,26 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// What may become of a message that is written, besides what may on any broker.
+// Write errors specific to RabbitMQ.
 var (
-	errNacked = fmt.Errorf("%w: it is full, or a policy limits it", remote.ErrRefused)
-	errSilent = errors.New("the queue confirms nothing, as one that has lost its leader")
+	errNacked  = fmt.Errorf("%w: the queue is full or limited by a policy", remote.ErrRejected)
+	errStalled = errors.New("the queue is not confirming messages and may have lost its leader")
 )
 
-// target is where a message is written to.
+// target is the exchange and routing key of a message.
 type target struct{ exchange, key string }
 
-// outgoing is a message on its way to the broker. done is called once, without
-// waiting for anybody: without an error the broker has it, and a queue took it.
+// outgoing is a message to be written. done is called once and must not block. A nil error means
+// that the broker confirmed the message and routed it to a queue.
 type outgoing struct {
 	target
-	queues  []string // the target's, unless it is a queue itself
+	queues  []string // for a topic publish, the bound queues
 	message amqp.Publishing
 	done    func(err error)
 
-	epoch     uint64    // of a topic publish: remote.Writing.Epoch
-	due       time.Time // of a retry copy for a holding queue: when its delay ends
-	mainQueue string    // of a retry copy for a holding queue: the queue it returns to
+	epoch     uint64    // for a topic publish, remote.Outgoing.Epoch
+	due       time.Time // for a copy to a holding queue, the end of its delay
+	mainQueue string    // for a copy to a holding queue, the queue it returns to
 
 	returned bool
 }
@@ -49,7 +49,7 @@ func (o *outgoing) destinations() []string {
 	return []string{o.key}
 }
 
-// outgoingBytes is about what a message takes beside its body.
+// outgoingBytes estimates a message's size excluding its body.
 const outgoingBytes = 512
 
 func (o *outgoing) size() int64 { return int64(len(o.message.Body)) + outgoingBytes }
@@ -59,73 +59,71 @@ func (o *outgoing) result(confirmed bool) error {
 	case !confirmed:
 		return errNacked
 	case o.returned:
-		return remote.ErrNowhere
+		return remote.ErrUnroutable
 	}
 	return nil
 }
 
-// writer writes messages in order, on a channel of its own, without waiting for
-// one to be confirmed before the next. The broker does nothing on a channel
-// while a queue that has lost its leader does not answer it: what is published
-// to such a queue is refused as soon as that shows, until it answers again, so
-// that it holds up the others once and not for long.
+// writer publishes messages in order on a dedicated channel, without waiting for each confirm. A
+// queue without a leader stalls the whole channel. When the writer detects a stall, it rejects
+// messages for that target until the queue responds again, so other queues are delayed only once.
 type writer struct {
-	link *link
+	link *reconnector
 
 	mu      sync.Mutex
 	waiting []*outgoing
-	size    int64 // bytes that wait or are unconfirmed
+	size    int64 // bytes queued or unconfirmed
 	wake    chan struct{}
-	silent  map[target]struct{}
+	stalled map[target]struct{}
 }
 
-func newWriter(l *link) *writer {
-	return &writer{link: l, wake: make(chan struct{}, 1), silent: make(map[target]struct{})}
+func newWriter(l *reconnector) *writer {
+	return &writer{link: l, wake: make(chan struct{}, 1), stalled: make(map[target]struct{})}
 }
 
-// write takes a message.
+// write queues a message, or fails it if its target is stalled.
 func (w *writer) write(o *outgoing) {
 	w.mu.Lock()
-	_, silent := w.silent[o.target]
-	if !silent {
+	_, stalled := w.stalled[o.target]
+	if !stalled {
 		w.waiting = append(w.waiting, o)
 		w.size += o.size()
 	}
 	w.mu.Unlock()
-	if silent {
-		o.done(errSilent)
+	if stalled {
+		o.done(errStalled)
 		return
 	}
-	w.awake()
+	w.notify()
 }
 
-func (w *writer) awake() {
+func (w *writer) notify() {
 	select {
 	case w.wake <- struct{}{}:
 	default:
 	}
 }
 
-// backlog is how many bytes are on their way.
+// backlog returns the number of bytes that are queued or unconfirmed.
 func (w *writer) backlog() int64 {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.size
 }
 
-// take takes as many as there are, n at most.
+// take dequeues at most n messages.
 func (w *writer) take(n int) []*outgoing {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	n = max(0, min(n, len(w.waiting)))
-	some := w.waiting[:n:n]
+	batch := w.waiting[:n:n]
 	if w.waiting = w.waiting[n:]; len(w.waiting) == 0 {
 		w.waiting = nil
 	}
-	return some
+	return batch
 }
 
-// finish ends messages with one result.
+// finish completes the messages with err.
 func (w *writer) finish(all []*outgoing, err error) {
 	size := int64(0)
 	for _, o := range all {
@@ -139,71 +137,71 @@ func (w *writer) finish(all []*outgoing, err error) {
 	}
 }
 
-// run writes until ctx ends and what was taken by then is done.
+// run writes until ctx ends and all queued messages are completed.
 func (w *writer) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		ch, err := w.link.channel(ctx)
 		if err == nil {
-			err = w.passage(ctx, ch)
+			err = w.runChannel(ctx, ch)
 		}
-		if errors.Is(err, errSilent) {
+		if errors.Is(err, errStalled) {
 			continue
 		}
 		w.finish(w.take(math.MaxInt), remote.ErrNotWritten)
 		if err != nil && ctx.Err() == nil {
-			mesh.Pause(ctx, againMin)
+			mesh.Sleep(ctx, minBackoff)
 		}
 	}
 }
 
-// passage writes on one channel until that or ctx ends.
-func (w *writer) passage(ctx context.Context, ch *amqp.Channel) error {
-	p, err := newPassage(w, ch)
+// runChannel writes on one channel until it closes or ctx ends.
+func (w *writer) runChannel(ctx context.Context, ch *amqp.Channel) error {
+	p, err := newPublishChannel(w, ch)
 	if err != nil {
 		return err
 	}
 	err = p.run(ctx)
-	if errors.Is(err, errSilent) {
-		w.avoid(p.oldest)
+	if errors.Is(err, errStalled) {
+		w.markStalled(p.oldest)
 		w.link.b.running.Go(p.abandon)
 	} else {
 		p.listening.Wait()
 	}
-	w.finish(p.takePending(), remote.ErrUnknown)
+	w.finish(p.takePending(), remote.ErrUnconfirmed)
 	return err
 }
 
-// avoid refuses what is written where o was, until its queues answer.
-func (w *writer) avoid(o *outgoing) {
+// markStalled rejects messages for o's target until its queues respond.
+func (w *writer) markStalled(o *outgoing) {
 	w.mu.Lock()
-	_, known := w.silent[o.target]
-	w.silent[o.target] = struct{}{}
+	_, known := w.stalled[o.target]
+	w.stalled[o.target] = struct{}{}
 	var refused []*outgoing
-	w.waiting, refused = part(w.waiting, func(other *outgoing) bool { return other.target != o.target })
+	w.waiting, refused = partition(w.waiting, func(other *outgoing) bool { return other.target != o.target })
 	w.mu.Unlock()
-	w.finish(refused, errSilent)
+	w.finish(refused, errStalled)
 	if known {
 		return
 	}
 	queues := o.destinations()
 	b := w.link.b
-	b.log.Warn("a queue confirms nothing: what is published to it is refused until it answers", "code", protocol.CodeUnavailable, "exchange", o.exchange, "queue", o.key)
+	b.log.Warn("queue is not confirming messages; rejecting publishes until it responds", "code", protocol.CodeUnavailable, "exchange", o.exchange, "queue", o.key)
 	b.running.Go(func() {
-		if b.awaitAnswer(b.ctx, queues) {
-			w.trust(o.target)
-			b.log.Info("a queue that confirmed nothing answers again", "exchange", o.exchange, "queue", o.key)
+		if b.waitUntilResponsive(b.ctx, queues) {
+			w.clearStalled(o.target)
+			b.log.Info("stalled queue is responding again", "exchange", o.exchange, "queue", o.key)
 		}
 	})
 }
 
-func (w *writer) trust(to target) {
+func (w *writer) clearStalled(to target) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	delete(w.silent, to)
+	delete(w.stalled, to)
 }
 
-// part divides a list in two.
-func part(all []*outgoing, keep func(o *outgoing) bool) (kept, others []*outgoing) {
+// partition splits all into the messages that satisfy keep and the rest.
+func partition(all []*outgoing, keep func(o *outgoing) bool) (kept, others []*outgoing) {
 	for _, o := range all {
 		if keep(o) {
 			kept = append(kept, o)

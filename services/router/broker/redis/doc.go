@@ -1,11 +1,10 @@
-// Package redis has topics on Redis, by publish and subscribe, and nothing else:
-// Redis keeps no message, so there are no queues, no tries after the first, and no
-// dead letters.
+// Package redis implements topics on Redis Pub/Sub. Messages are not stored, so there are no
+// queues, retries or dead letters.
 //
-// A topic is a channel. The lane a topic belongs to subscribes to it while somebody
-// observes it or listens to it, and has what arrives in memory until a worker has
-// handled it. What arrives while nobody takes it, or faster than it is taken, is
-// dropped and counted.
+// Each topic is a Redis channel. The topic's shard subscribes to the channel while the topic has an
+// observer or listener, and keeps received messages in memory until a worker has handled them.
+// Messages that arrive without a consumer, or faster than they are consumed, are dropped and
+// counted.
 package redis
 
 import (
@@ -13,31 +12,31 @@ import (
 	"log/slog"
 )
 
-// Name is the broker's name.
+// Name is the adapter name.
 const Name = "redis"
 
-// DefaultURL is where the broker is by default.
+// DefaultURL is the default broker address.
 const DefaultURL = "redis://localhost:6379"
 
-// Options of New.
+// Options configures New.
 type Options struct {
-	// Name is how the mesh's notes call the broker, which never changes; default Name.
+	// Name identifies the broker in ledger metadata and must never change. The default is the
+	// adapter name.
 	Name string
-	// Shown is how people call it; default Name.
-	Shown string
-	// URL is where Redis is, redis:// or, with TLS, rediss://, with user and
-	// password if it asks for them; default DefaultURL. The password is never
-	// shown.
+	// DisplayName is the name used in logs and errors. The default is Name.
+	DisplayName string
+	// URL is the server's address: redis://, or rediss:// for TLS, with a user and password if
+	// required. The default is DefaultURL. The password is never displayed.
 	URL string
-	// CAFile has the certificates, as PEM, of who signs the broker's, beside those that
-	// the system trusts; empty: there are none.
+	// CAFile optionally names a PEM file of CA certificates to trust in addition to the system
+	// roots.
 	CAFile string
-	Logger *slog.Logger // default none
+	Logger *slog.Logger // nil disables logging
 }
 
 func (o Options) withDefaults() Options {
 	o.Name, o.URL = cmp.Or(o.Name, Name), cmp.Or(o.URL, DefaultURL)
-	o.Shown = cmp.Or(o.Shown, o.Name)
+	o.DisplayName = cmp.Or(o.DisplayName, o.Name)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}

@@ -16,18 +16,19 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// channelOf is the channel of a topic.
+// channelOf returns the Redis channel of a topic.
 func channelOf(topic string) string { return "topic:" + topic }
 
-// envelope is what is published on a channel: JSON, so that any program can read
-// it. The trace is in its headers.
+// envelope is the format of a message on a channel. It is JSON so that any program can read it. The
+// trace context is in Headers.
 type envelope struct {
-	Waybill     int                `json:"waybill"` // its version
+	Waybill     int                `json:"waybill"` // format version
 	ID          protocol.MessageID `json:"id"`
 	Topic       string             `json:"topic"`
-	PublishedAt int64              `json:"published_at"` // ns since the epoch
+	PublishedAt int64              `json:"published_at"` // Unix nanoseconds
 	Headers     map[string]string  `json:"headers,omitempty"`
-	// Data is the payload if it is text, DataBase64 any other; of headers alike.
+	// Data holds a UTF-8 payload and DataBase64 any other. Headers and HeadersBase64 are split the
+	// same way.
 	Data          string            `json:"data,omitempty"`
 	DataBase64    []byte            `json:"data_base64,omitempty"`
 	HeadersBase64 map[string][]byte `json:"headers_base64,omitempty"`
@@ -39,7 +40,7 @@ type envelope struct {
 
 const envelopeVersion = 1
 
-// encode is a message as it is published.
+// encode returns a message's envelope as JSON.
 func encode(topic string, m *broker.Message, spans string) ([]byte, error) {
 	e := envelope{
 		Waybill: envelopeVersion, ID: m.ID, Topic: topic, PublishedAt: m.PublishedAt,
@@ -51,12 +52,12 @@ func encode(topic string, m *broker.Message, spans string) ([]byte, error) {
 		e.DataBase64 = m.Body
 	}
 	for name, values := range m.Headers {
-		e.header(name, values[0])
+		e.setHeader(name, values[0])
 	}
 	return json.Marshal(&e)
 }
 
-func (e *envelope) header(name, value string) {
+func (e *envelope) setHeader(name, value string) {
 	if utf8.ValidString(value) {
 		if e.Headers == nil {
 			e.Headers = make(map[string]string)
@@ -70,19 +71,19 @@ func (e *envelope) header(name, value string) {
 	e.HeadersBase64[name] = []byte(value)
 }
 
-// decode is what was published on a channel. What is no envelope is a program's
-// that does not know the mesh: the whole of it is the payload.
+// decode parses a message from a channel. Anything that is not a valid envelope is an external
+// message and becomes the payload in full.
 func decode(payload string) (*broker.Message, broker.Meta, error) {
 	var e envelope
 	if json.Unmarshal([]byte(payload), &e) != nil || e.Waybill != envelopeVersion || e.ID == (protocol.MessageID{}) {
-		return strange(payload)
+		return decodeExternal(payload)
 	}
 	m := &broker.Message{ID: e.ID, PublishedAt: e.PublishedAt, Priority: e.Priority, Group: e.Group, Publisher: e.Publisher, Body: e.DataBase64}
 	if m.Body == nil {
 		m.Body = []byte(e.Data)
 	}
 	for name, value := range e.Headers {
-		e.HeadersBase64 = with(e.HeadersBase64, name, value)
+		e.HeadersBase64 = putHeader(e.HeadersBase64, name, value)
 	}
 	for name, value := range e.HeadersBase64 {
 		if m.Headers == nil {
@@ -91,12 +92,12 @@ func decode(payload string) (*broker.Message, broker.Meta, error) {
 		m.Headers[name] = []string{string(value)}
 	}
 	if protocol.CheckHeaders(m.Headers) != nil {
-		return strange(payload)
+		return decodeExternal(payload)
 	}
 	return m, broker.Meta{Attempt: 1, Spans: string(e.Spans)}, nil
 }
 
-func with(all map[string][]byte, name, value string) map[string][]byte {
+func putHeader(all map[string][]byte, name, value string) map[string][]byte {
 	if all == nil {
 		all = make(map[string][]byte)
 	}
@@ -104,13 +105,13 @@ func with(all map[string][]byte, name, value string) map[string][]byte {
 	return all
 }
 
-func strange(payload string) (*broker.Message, broker.Meta, error) {
+func decodeExternal(payload string) (*broker.Message, broker.Meta, error) {
 	id, err := uuid.NewV7()
 	return &broker.Message{ID: id, PublishedAt: time.Now().UnixNano(), Body: []byte(payload)}, broker.Meta{Attempt: 1}, err
 }
 
-// isRefusal says whether Redis itself has said no.
-func isRefusal(err error) bool {
-	_, said := errors.AsType[client.Error](err)
-	return said
+// isServerError reports whether err is an error reply from Redis.
+func isServerError(err error) bool {
+	_, ok := errors.AsType[client.Error](err)
+	return ok
 }

@@ -17,94 +17,94 @@ import (
 )
 
 const (
-	silence  = 2 * time.Second // after which Redis is asked whether it is there
-	hubAgain = 200 * time.Millisecond
+	pingAfter      = 2 * time.Second // idle time before the connection is pinged
+	reconnectDelay = 200 * time.Millisecond
 )
 
-// hub receives the channels that stores have subscribed to, on one connection.
+// hub receives the subscribed channels of all stores on one connection.
 type hub struct {
 	b    *Broker
 	wake chan struct{}
-	// heard: Redis has said something in this session.
-	heard atomic.Bool
+	// received is true once Redis has sent anything on the current connection.
+	received atomic.Bool
 
 	mu     sync.Mutex
 	wanted map[string]*subscription // by channel
 }
 
-// subscription is a channel that a store receives.
+// subscription is a store's subscription to a channel.
 type subscription struct {
 	store *store
 	topic string
 
-	confirmed bool     // in this session
-	waiting   []func() // for that
+	confirmed bool     // on the current connection
+	waiters   []func() // called on confirmation
 }
 
 func newHub(b *Broker) *hub {
 	return &hub{b: b, wake: make(chan struct{}, 1), wanted: make(map[string]*subscription)}
 }
 
-// subscribe has a store receive a topic, and calls done once it does.
+// subscribe subscribes a store to a topic and calls done once Redis confirms.
 func (h *hub) subscribe(s *store, topic string, done func()) {
 	h.mu.Lock()
-	at := h.wanted[channelOf(topic)]
-	if at == nil {
-		at = &subscription{}
-		h.wanted[channelOf(topic)] = at
+	sub := h.wanted[channelOf(topic)]
+	if sub == nil {
+		sub = &subscription{}
+		h.wanted[channelOf(topic)] = sub
 	}
-	at.store, at.topic = s, topic
-	if at.confirmed {
+	sub.store, sub.topic = s, topic
+	if sub.confirmed {
 		h.mu.Unlock()
 		done()
 		return
 	}
-	at.waiting = append(at.waiting, done)
+	sub.waiters = append(sub.waiters, done)
 	h.mu.Unlock()
-	h.changed()
+	h.notify()
 }
 
-// unsubscribe ends that, unless another store receives the topic now. Nobody has to wait
-// for it any more.
+// unsubscribe ends a store's subscription and releases its waiters. It does nothing if another
+// store has taken over the topic.
 func (h *hub) unsubscribe(s *store, topic string) {
 	h.mu.Lock()
-	at := h.wanted[channelOf(topic)]
-	if at == nil || at.store != s {
+	sub := h.wanted[channelOf(topic)]
+	if sub == nil || sub.store != s {
 		h.mu.Unlock()
 		return
 	}
 	delete(h.wanted, channelOf(topic))
-	waiting := at.waiting
-	at.waiting = nil
+	waiting := sub.waiters
+	sub.waiters = nil
 	h.mu.Unlock()
-	h.changed()
+	h.notify()
 	for _, f := range waiting {
 		f()
 	}
 }
 
-func (h *hub) changed() {
+func (h *hub) notify() {
 	select {
 	case h.wake <- struct{}{}:
 	default:
 	}
 }
 
-// run receives until the broker is closed, over lost connections.
+// run receives messages, reconnecting as needed, until the broker is closed.
 func (h *hub) run() {
 	for h.awaitWanted() {
 		err := h.session()
 		switch {
 		case h.b.ctx.Err() != nil:
 			return
-		case err != nil && h.heard.Load(): // and not once more for each attempt
-			h.b.log.Warn("the connection that receives messages was lost and is made again: what is published meanwhile does not arrive", "address", h.b.At, "error", err)
+		case err != nil && h.received.Load(): // log once, not for every reconnect attempt
+			h.b.log.Warn("subscriber connection lost; reconnecting, and messages published meanwhile are lost", "address", h.b.Address, "error", err)
 		}
-		remote.Sleep(h.b.ctx, hubAgain)
+		remote.Sleep(h.b.ctx, reconnectDelay)
 	}
 }
 
-// awaitWanted waits until somebody receives anything; false: the broker is closed.
+// awaitWanted blocks until there is a subscription. It returns false if the broker is closed.
 func (h *hub) awaitWanted() bool {
 	for {
 		h.mu.Lock()
@@ -121,12 +121,12 @@ func (h *hub) awaitWanted() bool {
 	}
 }
 
-// session receives on one connection, and keeps it subscribed to what is wanted.
+// session receives on one connection and keeps its subscriptions in sync with h.wanted.
 func (h *hub) session() error {
-	h.heard.Store(false)
+	h.received.Store(false)
 	h.mu.Lock()
-	for _, at := range h.wanted {
-		at.confirmed = false
+	for _, sub := range h.wanted {
+		sub.confirmed = false
 	}
 	h.mu.Unlock()
 	ctx, cancel := context.WithCancel(h.b.ctx)
@@ -136,7 +136,7 @@ func (h *hub) session() error {
 	var receiving sync.WaitGroup
 	defer func() {
 		if err := conn.Close(); err != nil {
-			h.b.log.Debug("a connection was not closed in order", "error", err)
+			h.b.log.Debug("failed to close connection", "error", err)
 		}
 		receiving.Wait()
 	}()
@@ -154,61 +154,61 @@ func (h *hub) session() error {
 	return err
 }
 
-// adjust subscribes to what is wanted and unsubscribes from the rest.
+// adjust subscribes to the channels added since before and unsubscribes from those removed.
 func (h *hub) adjust(ctx context.Context, conn *client.PubSub, before map[string]*subscription) (map[string]*subscription, error) {
 	h.mu.Lock()
 	now := maps.Clone(h.wanted)
 	h.mu.Unlock()
-	var more, less []string
-	for channel, at := range now {
-		if before[channel] != at { // who subscribes anew is confirmed anew
-			more = append(more, channel)
+	var added, removed []string
+	for channel, sub := range now {
+		if before[channel] != sub { // a replaced subscription needs a new confirmation
+			added = append(added, channel)
 		}
 	}
 	for channel := range before {
 		if now[channel] == nil {
-			less = append(less, channel)
+			removed = append(removed, channel)
 		}
 	}
-	if len(more) > 0 {
-		if err := conn.Subscribe(ctx, more...); err != nil {
+	if len(added) > 0 {
+		if err := conn.Subscribe(ctx, added...); err != nil {
 			return before, err
 		}
 	}
-	if len(less) > 0 {
-		if err := conn.Unsubscribe(ctx, less...); err != nil {
+	if len(removed) > 0 {
+		if err := conn.Unsubscribe(ctx, removed...); err != nil {
 			return before, err
 		}
 	}
 	return now, nil
 }
 
-// receive passes on what arrives, until the connection is lost or silent too long.
+// receive dispatches messages until the connection is lost or a ping times out.
 func (h *hub) receive(ctx context.Context, conn *client.PubSub) error {
-	for asked := false; ; {
-		got, err := conn.ReceiveTimeout(ctx, silence)
-		late, isNet := errors.AsType[net.Error](err)
+	for pinged := false; ; {
+		got, err := conn.ReceiveTimeout(ctx, pingAfter)
+		netErr, isNet := errors.AsType[net.Error](err)
 		switch {
 		case err == nil:
-			asked = false
-			h.heard.Store(true)
-			h.take(got)
+			pinged = false
+			h.received.Store(true)
+			h.dispatch(got)
 			continue
-		case !isNet || !late.Timeout() || asked:
+		case !isNet || !netErr.Timeout() || pinged:
 			return err
 		}
-		asked = true
+		pinged = true
 		if err := conn.Ping(ctx); err != nil {
 			return err
 		}
 	}
 }
 
-func (h *hub) take(got any) {
+func (h *hub) dispatch(got any) {
 	switch m := got.(type) {
 	case *client.Message:
 		if s, topic := h.receiver(m.Channel); s != nil {
-			s.received(topic, m.Payload)
+			s.receive(topic, m.Payload)
 		}
 	case *client.Subscription:
 		if m.Kind == "subscribe" {
@@ -217,24 +217,24 @@ func (h *hub) take(got any) {
 	}
 }
 
-// receiver is the store that receives a channel, and its topic; nil: none does.
+// receiver returns the store and topic subscribed to a channel, or a nil store.
 func (h *hub) receiver(channel string) (*store, string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	at := h.wanted[channel]
-	if at == nil {
+	sub := h.wanted[channel]
+	if sub == nil {
 		return nil, ""
 	}
-	return at.store, at.topic
+	return sub.store, sub.topic
 }
 
-// confirm tells those who wait for a subscription that it is made.
+// confirm marks a subscription as confirmed and notifies its waiters.
 func (h *hub) confirm(channel string) {
 	h.mu.Lock()
 	var waiting []func()
-	if at := h.wanted[channel]; at != nil {
-		at.confirmed = true
-		waiting, at.waiting = at.waiting, nil
+	if sub := h.wanted[channel]; sub != nil {
+		sub.confirmed = true
+		waiting, sub.waiters = sub.waiters, nil
 	}
 	h.mu.Unlock()
 	for _, f := range waiting {

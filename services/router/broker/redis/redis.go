@@ -23,162 +23,164 @@ import (
 )
 
 const (
-	answerTime = 3 * time.Second // for Redis to answer
-	watchEvery = time.Second     // whether it is there
+	requestTimeout      = 3 * time.Second
+	healthCheckInterval = time.Second
 )
 
-// Broker is one Redis.
+// Broker is the driver for a Redis server.
 type Broker struct {
 	remote.Identity
-	o      Options
-	log    *slog.Logger
-	client *client.Client
-	writer *writer
-	hub    *hub
-	drops  drops
-	lost   atomic.Pointer[string] // why it cannot be used now; nil: it can
+	o                 Options
+	log               *slog.Logger
+	client            *client.Client
+	writer            *writer
+	hub               *hub
+	drops             dropLog
+	unavailableReason atomic.Pointer[string] // nil while Redis is available
 
-	ctx     context.Context //nolint:containedctx // the broker's life
+	ctx     context.Context //nolint:containedctx // the broker's lifetime
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 }
 
 var _ broker.Remote = (*Broker)(nil)
 
-// New checks the options; nothing is connected before Open.
+// New validates the options and returns a broker. It does not connect until Open.
 func New(o Options) (broker.Remote, error) {
 	o = o.withDefaults()
-	at, err := client.ParseURL(o.URL)
+	opts, err := client.ParseURL(o.URL)
 	switch {
 	case err != nil:
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "redis_url of the broker %s is no Redis address, such as %s: %v", o.Name, DefaultURL, redact.Error(err, o.URL))
-	case at.Network != "tcp":
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "redis_url of the broker %s is no Redis address, such as %s", o.Name, DefaultURL)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "redis_url of broker %s is not a valid Redis address (example: %s): %v", o.Name, DefaultURL, redact.Error(err, o.URL))
+	case opts.Network != "tcp":
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "redis_url of broker %s is not a valid Redis address (example: %s)", o.Name, DefaultURL)
 	}
-	trust, err := remote.Trust(o.CAFile)
+	tlsConfig, err := remote.LoadTLSConfig(o.CAFile)
 	if err != nil {
 		return nil, err
 	}
-	if at.TLSConfig != nil {
-		at.TLSConfig.RootCAs = trust.RootCAs
+	if opts.TLSConfig != nil {
+		opts.TLSConfig.RootCAs = tlsConfig.RootCAs
 	}
-	quieten()
-	at.MaxRetries = -1 // what was published and not answered would be published twice
-	at.DialTimeout, at.ReadTimeout, at.WriteTimeout, at.ContextTimeoutEnabled = answerTime, answerTime, answerTime, true
-	at.MaintNotificationsConfig = &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}
-	b := &Broker{o: o, log: o.Logger.With("broker", o.Shown), Identity: remote.Identity{ID: o.Name, Shown: o.Shown, At: scheme(at) + "://" + at.Addr}, client: client.NewClient(at)}
+	disableClientLog()
+	opts.MaxRetries = -1 // retrying an unanswered publish could deliver it twice
+	opts.DialTimeout, opts.ReadTimeout, opts.WriteTimeout, opts.ContextTimeoutEnabled = requestTimeout, requestTimeout, requestTimeout, true
+	opts.MaintNotificationsConfig = &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}
+	b := &Broker{o: o, log: o.Logger.With("broker", o.DisplayName), Identity: remote.Identity{ID: o.Name, DisplayName: o.DisplayName, Address: scheme(opts) + "://" + opts.Addr}, client: client.NewClient(opts)}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.writer, b.hub, b.drops.log = newWriter(b), newHub(b), b.log
 	return b, nil
 }
 
-// quiet keeps the client library from writing to standard error: what matters of it
-// comes back as an error, and is logged here.
-type quiet struct{}
+// discardLogger keeps the client library from writing to standard error. Relevant failures are
+// returned as errors and logged by this package.
+type discardLogger struct{}
 
-func (quiet) Printf(context.Context, string, ...any) {}
+func (discardLogger) Printf(context.Context, string, ...any) {}
 
-var quieten = sync.OnceFunc(func() { client.SetLogger(quiet{}) })
+var disableClientLog = sync.OnceFunc(func() { client.SetLogger(discardLogger{}) })
 
-func scheme(at *client.Options) string {
-	if at.TLSConfig != nil {
+func scheme(opts *client.Options) string {
+	if opts.TLSConfig != nil {
 		return "rediss"
 	}
 	return "redis"
 }
 
-// Durability says what held when a publish was answered: Redis keeps nothing.
+// Durability returns none, because Redis Pub/Sub stores nothing.
 func (b *Broker) Durability(string) string { return protocol.DurabilityNone }
 
-// Capabilities of Redis.
+// Capabilities returns the features of Redis.
 func (b *Broker) Capabilities() broker.Capabilities { return Capabilities }
 
-// Defaults are for subscribers that say nothing: a message is tried once.
+// Defaults returns the subscriber defaults, which allow one attempt per message.
 func (b *Broker) Defaults() broker.Defaults {
 	return broker.Defaults{MaxRetries: 1, Concurrency: protocol.DefaultConcurrency}
 }
 
-// Open connects, and follows the connection from then on.
+// Open connects to Redis and monitors the connection until Close.
 func (b *Broker) Open(ctx context.Context) error {
-	if err := b.client.Ping(ctx).Err(); isRefused(err) {
-		return b.Refuses(err)
+	if err := b.client.Ping(ctx).Err(); isAuthError(err) {
+		return b.AuthError(err)
 	} else if err != nil {
-		return b.Unreachable(err)
+		return b.ConnectError(err)
 	}
-	b.running.Go(b.watch)
+	b.running.Go(b.monitorHealth)
 	b.running.Go(b.writer.run)
 	b.running.Go(b.hub.run)
 	return nil
 }
 
-// isRefused says whether Redis answers, and does not let the mesh in.
-func isRefused(err error) bool {
+// isAuthError reports whether Redis denied access.
+func isAuthError(err error) bool {
 	return err != nil && slices.ContainsFunc([]string{"NOAUTH", "WRONGPASS", "NOPERM", "ERR AUTH", "ERR invalid password"}, func(begin string) bool {
 		return strings.HasPrefix(err.Error(), begin)
 	})
 }
 
-// watch notices when Redis is not there, also while nothing is published.
-func (b *Broker) watch() {
-	for remote.Sleep(b.ctx, watchEvery) {
-		b.noted(b.client.Ping(b.ctx).Err())
-		b.drops.rest(dropsEvery)
+// monitorHealth pings Redis, so that an outage is detected even without publishes.
+func (b *Broker) monitorHealth() {
+	for remote.Sleep(b.ctx, healthCheckInterval) {
+		b.recordHealth(b.client.Ping(b.ctx).Err())
+		b.drops.flush(dropLogInterval)
 	}
 }
 
-// noted takes note of how Redis answers.
-func (b *Broker) noted(err error) {
+// recordHealth updates the broker's availability from the result of a request.
+func (b *Broker) recordHealth(err error) {
 	if err == nil {
-		if b.lost.Swap(nil) != nil {
-			b.log.Info("the broker is back", "address", b.At)
+		if b.unavailableReason.Swap(nil) != nil {
+			b.log.Info("broker is available again", "address", b.Address)
 		}
 		return
 	}
 	if b.ctx.Err() != nil {
 		return
 	}
-	why := err.Error()
-	if b.lost.Swap(&why) == nil {
-		b.log.Warn("the broker cannot be reached and is tried again; what is published there meanwhile does not arrive", "address", b.At, "error", err)
+	reason := err.Error()
+	if b.unavailableReason.Swap(&reason) == nil {
+		b.log.Warn("broker is unavailable; retrying, and messages published meanwhile are lost", "address", b.Address, "error", err)
 	}
 }
 
-// Close ends all connections. What was not handled is lost.
+// Close closes all connections. Unhandled messages are lost.
 func (b *Broker) Close(ctx context.Context) error {
 	b.cancel()
-	err := errors.Join(remote.Within(ctx, b.running.Wait), b.client.Close())
-	b.drops.rest(0)
+	err := errors.Join(remote.RunWithContext(ctx, b.running.Wait), b.client.Close())
+	b.drops.flush(0)
 	return err
 }
 
-// Away says why the broker cannot be used now.
-func (b *Broker) Away() error {
-	if why := b.lost.Load(); why != nil {
-		return b.Missing(errors.New(*why))
+// Unavailable implements broker.Remote.
+func (b *Broker) Unavailable() error {
+	if reason := b.unavailableReason.Load(); reason != nil {
+		return b.UnavailableError(errors.New(*reason))
 	}
 	return nil
 }
 
-// Attach makes the store of a lane.
+// Attach creates the store of a shard.
 func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.Store {
 	return newStore(b, l, shard)
 }
 
-// Depth is nothing: Redis holds no message.
+// Depth returns zero counts, because Redis stores no messages.
 func (b *Broker) Depth(context.Context, string, []int64) (broker.Depth, error) {
-	return broker.Depth{}, b.Away()
+	return broker.Depth{}, b.Unavailable()
 }
 
-// errNoLetters is what every operation on dead letters ends with.
-var errNoLetters = protocol.Errorf(protocol.CodeUnsupported, "RedisAdapter does not support DLQ operations (pub/sub only)")
+// errNoDLQ is returned by every dead-letter operation.
+var errNoDLQ = protocol.Errorf(protocol.CodeUnsupported, "RedisAdapter does not support DLQ operations (pub/sub only)")
 
-// NoLetters implements broker.WithoutLetters.
-func (b *Broker) NoLetters() error { return errNoLetters }
+// DLQError implements broker.NoDLQ.
+func (b *Broker) DLQError() error { return errNoDLQ }
 
-// Browse refuses.
-func (b *Broker) Browse(context.Context, string, int, protocol.MessageID) ([]broker.Letter, error) {
-	return nil, errNoLetters
+// BrowseDeadLetters returns an UNSUPPORTED error.
+func (b *Broker) BrowseDeadLetters(context.Context, string, int, protocol.MessageID) ([]broker.StoredMessage, error) {
+	return nil, errNoDLQ
 }
 
-// Act refuses.
-func (b *Broker) Act(context.Context, string, broker.Action) (int64, error) { return 0, errNoLetters }
+// ApplyDeadLetterOp returns an UNSUPPORTED error.
+func (b *Broker) ApplyDeadLetterOp(context.Context, string, broker.AdminOp) (int64, error) {
+	return 0, errNoDLQ
+}

@@ -15,31 +15,30 @@ import (
 )
 
 const (
-	// maxBacklog is how many bytes may be on their way to Redis before publishes are
-	// refused.
+	// maxBacklog is the number of unsent bytes above which publishes are rejected.
 	maxBacklog = 64 << 20
-	// maxLive is how many messages of a subscriber's wait in memory to be handled, and
-	// maxArriving how many bytes wait for a lane: what comes then is dropped.
+	// maxLive limits a subscriber's unhandled messages, and maxArriving the bytes waiting for a
+	// shard. Messages beyond either limit are dropped.
 	maxLive     = 10_000
 	maxArriving = 64 << 20
 )
 
-var errOverload = protocol.Errorf(protocol.CodeUnavailable, "Redis has %d MiB to take already: publish again a little later", maxBacklog>>20)
+var errOverload = protocol.Errorf(protocol.CodeUnavailable, "%d MiB of publishes are waiting to be sent to Redis; retry later", maxBacklog>>20)
 
-// store is what a lane has on Redis: what its subscribers have not handled yet. It
-// is used in the lane's goroutine, but for received.
+// store holds the unhandled messages of a shard's subscribers. Except for receive, its methods run
+// on the shard's goroutine.
 type store struct {
-	b      *Broker
-	ledger *ledger.Ledger
-	shard  broker.Shard
-	ctx    context.Context //nolint:containedctx // the lane's life
-	cancel context.CancelFunc
-	poster *remote.Poster
+	b       *Broker
+	ledger  *ledger.Ledger
+	shard   broker.Shard
+	ctx     context.Context //nolint:containedctx // the shard's lifetime
+	cancel  context.CancelFunc
+	mailbox *remote.Mailbox
 
-	places map[string]*place            // by queue
-	topics map[string]map[string]*place // by topic and queue
-	live   map[ledger.Key]*live
-	dedups remote.Dedups
+	queues map[string]*queueState            // by queue
+	topics map[string]map[string]*queueState // by topic and queue
+	live   map[ledger.Key]*liveMessage
+	dedups remote.DedupCache
 	stored uint64
 
 	arriving atomic.Int64 // bytes
@@ -47,33 +46,33 @@ type store struct {
 
 var _ broker.RemoteStore = (*store)(nil)
 
-// place is a subscriber's queue.
-type place struct {
-	queue string
-	ghost ledger.Queue // what its entries say they are in
-	topic string       // that it receives; empty: none
-	taken bool         // somebody takes its messages
-	live  int
+// queueState is the state of one subscriber's queue.
+type queueState struct {
+	queue       string
+	ledgerQueue ledger.Queue // the value that the queue's entries point to
+	topic       string       // the topic it is bound to, if any
+	consumed    bool         // it has a consumer
+	live        int
 }
 
-// live is a message that is not handled yet.
-type live struct {
+// liveMessage is a received message that is not yet settled.
+type liveMessage struct {
 	entry   broker.Entry
 	message *broker.Message
 	meta    broker.Meta
-	place   *place
+	queue   *queueState
 }
 
 func newStore(b *Broker, l *ledger.Ledger, shard broker.Shard) *store {
 	s := &store{
-		b: b, ledger: l, shard: shard, places: make(map[string]*place), topics: make(map[string]map[string]*place), live: make(map[ledger.Key]*live),
+		b: b, ledger: l, shard: shard, queues: make(map[string]*queueState), topics: make(map[string]map[string]*queueState), live: make(map[ledger.Key]*liveMessage),
 	}
 	s.ctx, s.cancel = context.WithCancel(b.ctx)
-	s.poster = remote.NewPoster(s.ctx, shard, &b.running)
+	s.mailbox = remote.NewMailbox(s.ctx, shard, &b.running)
 	return s
 }
 
-// Close gives up what is not handled.
+// Close unsubscribes and drops the unhandled messages.
 func (s *store) Close() {
 	s.cancel()
 	for topic := range s.topics {
@@ -81,9 +80,9 @@ func (s *store) Close() {
 	}
 }
 
-// Publish publishes on a topic's channel, whoever receives it.
+// Publish publishes to the topic's channel, whether or not it has subscribers.
 func (s *store) Publish(p broker.Publish) error {
-	if err := s.b.Away(); err != nil {
+	if err := s.b.Unavailable(); err != nil {
 		return err
 	}
 	if s.b.writer.size.Load() > maxBacklog {
@@ -93,54 +92,54 @@ func (s *store) Publish(p broker.Publish) error {
 	if err != nil {
 		return err
 	}
-	if s.dedups.Repeats(&p, s.shard) {
+	if s.dedups.Deduplicate(&p, s.shard) {
 		return nil
 	}
 	s.b.writer.write(outgoing{channel: channelOf(p.Topic), body: body, done: func(err error) {
-		s.poster.Post(func() { s.published(&p, err) })
+		s.mailbox.Post(func() { s.onPublishResult(&p, err) })
 	}})
 	return nil
 }
 
-func (s *store) published(p *broker.Publish, err error) {
+func (s *store) onPublishResult(p *broker.Publish, err error) {
 	switch {
 	case err == nil:
 		s.stored++
 		r := broker.Receipt{Seq: s.stored, ID: p.Message.ID}
 		s.shard.Stored(p.Tag, r)
 		s.dedups.Stored(p, r, s.shard)
-	case isRefusal(err):
-		s.refuse(p, protocol.Errorf(protocol.CodeUnavailable, "Redis does not take the message for topic %s: %v", p.Topic, err))
+	case isServerError(err):
+		s.reject(p, protocol.Errorf(protocol.CodeUnavailable, "Redis rejected the message for topic %s: %v", p.Topic, err))
 	default:
-		s.refuse(p, protocol.Errorf(protocol.CodeTimeout, "the connection was lost before Redis answered (%v), and whether the message was published is not known: publish it again if twice does no harm", err))
+		s.reject(p, protocol.Errorf(protocol.CodeTimeout, "the connection was lost before Redis replied (%v), so the message may or may not have been published; publish it again if a duplicate is acceptable", err))
 	}
 }
 
-func (s *store) refuse(p *broker.Publish, err error) {
-	s.shard.Refused(p.Tag, err)
-	s.dedups.Refused(p, err, s.shard)
+func (s *store) reject(p *broker.Publish, err error) {
+	s.shard.Rejected(p.Tag, err)
+	s.dedups.Rejected(p, err, s.shard)
 }
 
-// Remembers says whether a publish would repeat another.
-func (s *store) Remembers(p broker.Publish) bool { return s.dedups.Remembers(&p) }
+// IsDuplicate reports whether p repeats an earlier publish.
+func (s *store) IsDuplicate(p broker.Publish) bool { return s.dedups.IsDuplicate(&p) }
 
-// received takes what has arrived on a topic's channel, from the hub's goroutine.
-func (s *store) received(topic, payload string) {
+// receive accepts a message from a topic's channel. It runs on the hub's goroutine.
+func (s *store) receive(topic, payload string) {
 	size := int64(len(payload))
 	if s.arriving.Add(size) > maxArriving {
 		s.arriving.Add(-size)
-		s.poster.Post(func() {
+		s.mailbox.Post(func() {
 			for _, p := range s.topics[topic] {
-				s.dropped(p)
+				s.dropArrival(p)
 			}
 		})
 		return
 	}
 	m, meta, err := decode(payload)
-	s.poster.Post(func() {
+	s.mailbox.Post(func() {
 		s.arriving.Add(-size)
 		if err != nil {
-			s.b.log.Error("a message could not be given an id", "topic", topic, "error", err)
+			s.b.log.Error("failed to generate a message ID", "topic", topic, "error", err)
 			return
 		}
 		for _, p := range s.topics[topic] {
@@ -149,77 +148,77 @@ func (s *store) received(topic, payload string) {
 	})
 }
 
-func (s *store) arrive(p *place, m *broker.Message, meta broker.Meta) {
-	if !p.taken || p.live >= maxLive {
-		s.dropped(p)
+func (s *store) arrive(p *queueState, m *broker.Message, meta broker.Meta) {
+	if !p.consumed || p.live >= maxLive {
+		s.dropArrival(p)
 		return
 	}
 	s.ledger.Count(p.queue, ledger.Published, 1)
 	meta.Queue = p.queue
-	v := &live{message: m, meta: meta, place: p}
-	v.entry = broker.Entry{Key: s.shard.Key(), ID: m.ID, Queue: &p.ghost, Size: uint32(len(m.Body)), Priority: m.Priority, Group: ledger.GroupOf(m.Group)}
-	v.state()
+	v := &liveMessage{message: m, meta: meta, queue: p}
+	v.entry = broker.Entry{Key: s.shard.NextKey(), ID: m.ID, Queue: &p.ledgerQueue, Size: uint32(len(m.Body)), Priority: m.Priority, Group: ledger.GroupHash(m.Group)}
+	v.syncEntry()
 	s.live[v.entry.Key] = v
 	p.live++
 	s.shard.Arrived(&v.entry, m)
 }
 
-// dropped counts a message that nobody was there for.
-func (s *store) dropped(p *place) {
+// dropArrival counts an arriving message as published and dropped.
+func (s *store) dropArrival(p *queueState) {
 	s.ledger.Count(p.queue, ledger.Published, 1)
-	s.lose(p)
+	s.countDrop(p)
 }
 
-func (s *store) lose(p *place) {
+func (s *store) countDrop(p *queueState) {
 	s.ledger.Count(p.queue, ledger.Discarded, 1)
 	s.ledger.Count(p.queue, ledger.Dropped, 1)
-	s.b.drops.told(p.queue)
+	s.b.drops.record(p.queue)
 }
 
-// state has the entry say what its meta does.
-func (v *live) state() {
+// syncEntry copies the delivery state from meta to the entry.
+func (v *liveMessage) syncEntry() {
 	e, m := &v.entry, &v.meta
-	e.Attempt, e.Vanished, e.Incomplete, e.Due, e.FirstFailure = m.Attempt, m.Vanished, m.Incomplete, m.Due, m.FirstFailure
+	e.Attempt, e.WorkerLost, e.Incomplete, e.Due, e.FirstFailure = m.Attempt, m.WorkerLost, m.Incomplete, m.Due, m.FirstFailure
 }
 
-// place is that of a queue, made when it is first used.
-func (s *store) place(queue string) *place {
-	p := s.places[queue]
+// useQueue returns the state of a queue, creating it on first use.
+func (s *store) useQueue(queue string) *queueState {
+	p := s.queues[queue]
 	if p == nil {
-		p = &place{queue: queue, ghost: ledger.Queue{Name: queue}}
-		s.places[queue] = p
+		p = &queueState{queue: queue, ledgerQueue: ledger.Queue{Name: queue}}
+		s.queues[queue] = p
 	}
 	return p
 }
 
-// Demand says whether somebody takes a subscriber's messages.
+// Demand records whether a subscriber's queue has a consumer.
 func (s *store) Demand(queue string, d broker.Demand) {
 	if d.Window > 0 && scope.SubscribedTopic(queue) != "" {
-		s.place(queue).taken = true
-	} else if p := s.places[queue]; p != nil {
-		p.taken = false
-		s.tidy(p)
+		s.useQueue(queue).consumed = true
+	} else if p := s.queues[queue]; p != nil {
+		p.consumed = false
+		s.deleteIfUnused(p)
 	}
 }
 
-// Rest takes nothing more for the queue.
-func (s *store) Rest(queue string, done func(still bool)) {
+// Pause stops accepting messages for the queue.
+func (s *store) Pause(queue string, done func(quiet bool)) {
 	s.Demand(queue, broker.Demand{})
-	s.poster.Post(func() { done(true) })
+	s.mailbox.Post(func() { done(true) })
 }
 
-// Bind has the queue receive the topic.
+// Bind subscribes the queue to the topic.
 func (s *store) Bind(queue, topic string, done func()) {
-	p := s.place(queue)
+	p := s.useQueue(queue)
 	p.topic = topic
 	if s.topics[topic] == nil {
-		s.topics[topic] = make(map[string]*place)
+		s.topics[topic] = make(map[string]*queueState)
 	}
 	s.topics[topic][queue] = p
-	s.b.hub.subscribe(s, topic, func() { s.poster.Post(done) })
+	s.b.hub.subscribe(s, topic, func() { s.mailbox.Post(done) })
 }
 
-// Unbind ends that.
+// Unbind unsubscribes the queue from the topic.
 func (s *store) Unbind(queue, topic string) {
 	p := s.topics[topic][queue]
 	if p == nil {
@@ -231,36 +230,36 @@ func (s *store) Unbind(queue, topic string) {
 		delete(s.topics, topic)
 		s.b.hub.unsubscribe(s, topic)
 	}
-	s.tidy(p)
+	s.deleteIfUnused(p)
 }
 
-// tidy forgets a place that is not used any more.
-func (s *store) tidy(p *place) {
-	if p.topic == "" && !p.taken && p.live == 0 {
-		delete(s.places, p.queue)
+// deleteIfUnused deletes the state of a queue that has no topic, consumer or messages.
+func (s *store) deleteIfUnused(p *queueState) {
+	if p.topic == "" && !p.consumed && p.live == 0 {
+		delete(s.queues, p.queue)
 	}
 }
 
-// Forget forgets a queue with what is not handled.
-func (s *store) Forget(queue string) {
-	p := s.places[queue]
+// DeleteQueue deletes a queue and its unhandled messages.
+func (s *store) DeleteQueue(queue string) {
+	p := s.queues[queue]
 	if p == nil {
 		return
 	}
 	for _, v := range s.live {
-		if v.place == p {
+		if v.queue == p {
 			s.remove(v)
 		}
 	}
-	p.taken = false
+	p.consumed = false
 	s.Unbind(queue, p.topic)
-	delete(s.places, queue)
+	delete(s.queues, queue)
 }
 
-// Queues are those of this lane.
+// Queues iterates over the shard's queues.
 func (s *store) Queues() iter.Seq2[string, []int64] {
 	return func(yield func(string, []int64) bool) {
-		for queue := range s.places {
+		for queue := range s.queues {
 			if !yield(queue, nil) {
 				return
 			}
@@ -268,8 +267,8 @@ func (s *store) Queues() iter.Seq2[string, []int64] {
 	}
 }
 
-// Has says whether it is one of them.
-func (s *store) Has(queue string) bool { return s.places[queue] != nil }
+// HasQueue reports whether the shard has the queue.
+func (s *store) HasQueue(queue string) bool { return s.queues[queue] != nil }
 
 // Activity returns the zero value: Redis stores no messages to reconcile.
 func (s *store) Activity(string) broker.Activity { return broker.Activity{} }
@@ -277,18 +276,18 @@ func (s *store) Activity(string) broker.Activity { return broker.Activity{} }
 // ClearTransit does nothing: Redis has no delayed messages.
 func (s *store) ClearTransit(string) {}
 
-// Comes is 0: nothing waits on Redis.
-func (s *store) Comes(string) int { return 0 }
+// InTransit returns 0, because Redis has no delayed messages.
+func (s *store) InTransit(string) int { return 0 }
 
-// Live is how many of the queue's messages are not handled.
-func (s *store) Live(queue string) int {
-	if p := s.places[queue]; p != nil {
+// LiveCount returns the number of the queue's unhandled messages.
+func (s *store) LiveCount(queue string) int {
+	if p := s.queues[queue]; p != nil {
 		return p.live
 	}
 	return 0
 }
 
-// Entry is the live entry of a key.
+// Entry returns the live entry with key k, or nil.
 func (s *store) Entry(k ledger.Key) *broker.Entry {
 	if v := s.live[k]; v != nil {
 		return &v.entry
@@ -296,7 +295,7 @@ func (s *store) Entry(k ledger.Key) *broker.Entry {
 	return nil
 }
 
-// Entries are those that are live.
+// Entries iterates over the live entries.
 func (s *store) Entries() iter.Seq[*broker.Entry] {
 	return func(yield func(*broker.Entry) bool) {
 		for _, v := range s.live {
@@ -307,7 +306,7 @@ func (s *store) Entries() iter.Seq[*broker.Entry] {
 	}
 }
 
-// Message is the entry's message.
+// Message returns the entry's message, or nil if the entry is not live.
 func (s *store) Message(e *broker.Entry) *broker.Message {
 	if v := s.live[e.Key]; v != nil {
 		return v.message
@@ -315,16 +314,16 @@ func (s *store) Message(e *broker.Entry) *broker.Message {
 	return nil
 }
 
-// Load has nothing to read: all is in memory.
+// Load reports each entry's message without I/O, because all messages are in memory.
 func (s *store) Load(entries []*broker.Entry) {
-	s.poster.Post(func() {
+	s.mailbox.Post(func() {
 		for _, e := range entries {
 			s.shard.Read(e, s.Message(e), nil)
 		}
 	})
 }
 
-// Meta is what is known of the entry.
+// Meta returns the entry's delivery state.
 func (s *store) Meta(e *broker.Entry) broker.Meta {
 	if v := s.live[e.Key]; v != nil {
 		return v.meta
@@ -332,70 +331,70 @@ func (s *store) Meta(e *broker.Entry) broker.Meta {
 	return broker.Meta{Queue: e.Queue.Name, Attempt: e.Attempt}
 }
 
-// remove takes an entry out; false: it is out.
-func (s *store) remove(v *live) bool {
+// remove deletes a live message. It returns false if the message was already removed.
+func (s *store) remove(v *liveMessage) bool {
 	if v == nil || s.live[v.entry.Key] != v {
 		return false
 	}
 	delete(s.live, v.entry.Key)
-	v.place.live--
-	s.tidy(v.place)
+	v.queue.live--
+	s.deleteIfUnused(v.queue)
 	return true
 }
 
-// Settle ends a message.
-func (s *store) Settle(e *broker.Entry, how broker.Counter) {
+// Settle removes a message and increments counter.
+func (s *store) Settle(e *broker.Entry, counter broker.Counter) {
 	if v := s.live[e.Key]; s.remove(v) {
-		s.ledger.Count(v.place.queue, how, 1)
+		s.ledger.Count(v.queue.queue, counter, 1)
 	}
 }
 
-// SettleNow is Settle, and tells the lane.
-func (s *store) SettleNow(e *broker.Entry, how broker.Counter) {
-	s.Settle(e, how)
-	s.poster.Post(func() { s.shard.Settled(e) })
+// SettleSync is like Settle but also calls Shard.Settled.
+func (s *store) SettleSync(e *broker.Entry, counter broker.Counter) {
+	s.Settle(e, counter)
+	s.mailbox.Post(func() { s.shard.Settled(e) })
 }
 
-// Return keeps the entry, in memory as it was.
+// Return keeps the entry in memory with the new delivery state.
 func (s *store) Return(e *broker.Entry, meta broker.Meta) bool {
 	v := s.live[e.Key]
 	if v == nil {
 		return false
 	}
 	v.meta = meta
-	s.poster.Post(func() {
+	s.mailbox.Post(func() {
 		if s.live[e.Key] == v {
-			v.state()
+			v.syncEntry()
 			s.shard.Returned(e)
 		}
 	})
 	return true
 }
 
-// Retry and DeadLetter are nothing that Redis has.
+// Retry returns false, because Redis does not support retries.
 func (s *store) Retry(*broker.Entry, broker.Meta) bool { return false }
 
-// DeadLetter is not there either.
+// DeadLetter returns false, because Redis has no dead-letter queues.
 func (s *store) DeadLetter(*broker.Entry, broker.Meta) bool { return false }
 
-// Leave gives the entry to whom keep gives it.
-func (s *store) Leave(e *broker.Entry, keep func(kept func()) bool) bool {
+// Transfer implements broker.RemoteStore.
+func (s *store) Transfer(e *broker.Entry, persist func(persisted func()) bool) bool {
 	v := s.live[e.Key]
-	return v != nil && keep(func() {
+	return v != nil && persist(func() {
 		if s.remove(v) {
 			e.Decided = true
-			s.shard.Left(e)
-			s.shard.Handed(e)
+			s.shard.HandoverStarted(e)
+			s.shard.HandoverDone(e)
 		}
 	})
 }
 
-// Mark implements broker.RemoteStore: nothing is kept here.
-func (s *store) Mark(*broker.Entry) ledger.Key { return 0 }
+// Segment returns 0, because Redis does not store migration segments.
+func (s *store) Segment(*broker.Entry) ledger.Key { return 0 }
 
-// GiveBack drops an entry that nobody has: there is no queue for it to go back to.
-func (s *store) GiveBack(e *broker.Entry) {
+// Requeue drops the entry, because there is no queue to return it to.
+func (s *store) Requeue(e *broker.Entry) {
 	if v := s.live[e.Key]; s.remove(v) {
-		s.lose(v.place)
+		s.countDrop(v.queue)
 	}
 }

@@ -10,25 +10,25 @@ import (
 	client "github.com/redis/go-redis/v9"
 )
 
-// writer publishes in the order it is told to: what waits while Redis answers goes
-// together next.
+// writer publishes messages in order. Messages queued during one round trip are sent together in
+// the next pipeline.
 type writer struct {
 	b    *Broker
 	wake chan struct{}
-	size atomic.Int64 // bytes that wait
+	size atomic.Int64 // bytes queued or in flight
 
 	mu    sync.Mutex
 	queue []outgoing
 }
 
-// outgoing is a message on its way to a channel.
+// outgoing is a message to be published to a channel.
 type outgoing struct {
 	channel string
 	body    []byte
 	done    func(err error) // called once, from any goroutine
 }
 
-const writesOnce = 512
+const maxPipeline = 512
 
 func newWriter(b *Broker) *writer { return &writer{b: b, wake: make(chan struct{}, 1)} }
 
@@ -49,7 +49,7 @@ func (w *writer) run() {
 		select {
 		case <-w.wake:
 		case <-w.b.ctx.Done():
-			w.refuse()
+			w.failPending()
 			return
 		}
 		for batch := w.next(); len(batch) > 0; batch = w.next() {
@@ -61,39 +61,39 @@ func (w *writer) run() {
 func (w *writer) next() []outgoing {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	n := min(len(w.queue), writesOnce)
+	n := min(len(w.queue), maxPipeline)
 	batch := w.queue[:n:n]
 	w.queue = w.queue[n:]
 	return batch
 }
 
 func (w *writer) publish(batch []outgoing) {
-	ctx, cancel := context.WithTimeout(w.b.ctx, answerTime)
+	ctx, cancel := context.WithTimeout(w.b.ctx, requestTimeout)
 	defer cancel()
 	pipe := w.b.client.Pipeline()
-	answers := make([]*client.IntCmd, len(batch))
+	results := make([]*client.IntCmd, len(batch))
 	for i := range batch {
-		answers[i] = pipe.Publish(ctx, batch[i].channel, batch[i].body)
+		results[i] = pipe.Publish(ctx, batch[i].channel, batch[i].body)
 	}
 	_, err := pipe.Exec(ctx)
-	if !isRefusal(err) {
-		w.b.noted(err)
+	if !isServerError(err) {
+		w.b.recordHealth(err)
 	}
 	for i := range batch {
-		w.end(&batch[i], answers[i].Err())
+		w.finish(&batch[i], results[i].Err())
 	}
 }
 
-func (w *writer) end(o *outgoing, err error) {
+func (w *writer) finish(o *outgoing, err error) {
 	w.size.Add(-int64(len(o.body)))
 	o.done(err)
 }
 
-// refuse ends what waits.
-func (w *writer) refuse() {
+// failPending fails all queued messages.
+func (w *writer) failPending() {
 	for batch := w.next(); len(batch) > 0; batch = w.next() {
 		for i := range batch {
-			w.end(&batch[i], client.ErrClosed)
+			w.finish(&batch[i], client.ErrClosed)
 		}
 	}
 }

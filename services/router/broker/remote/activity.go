@@ -12,41 +12,41 @@ const receivingFor = 2 * time.Second
 
 // Activity implements broker.RemoteQueues.
 func (s *Store) Activity(queue string) broker.Activity {
-	p := s.places[queue]
+	p := s.queues[queue]
 	if p == nil {
 		return broker.Activity{}
 	}
 	return broker.Activity{
-		Arrivals: int64(p.came), Prefetch: int64(p.demand.Window),
+		Arrivals: int64(p.arrivals), Prefetch: int64(p.demand.Window),
 		Receiving:   time.Since(p.lastArrival) < receivingFor,
 		Unconfirmed: time.Since(p.lastUnconfirmed) < protocol.DedupWindow,
-		Transit:     s.host.Away.transit(queue, p.inheritedDelays),
+		Transit:     s.host.InTransit.transit(queue, p.inheritedDelays),
 	}
 }
 
 // ClearTransit implements broker.RemoteQueues.
 func (s *Store) ClearTransit(queue string) {
-	if p := s.places[queue]; p != nil {
+	if p := s.queues[queue]; p != nil {
 		p.inheritedDelays = false
-		s.host.Away.forget(queue)
+		s.host.InTransit.deleteQueue(queue)
 	}
 }
 
 // transit returns how long the broker may take to move a due copy back to the queue, or 0
 // if no copy is due. The due times of copies inherited from a previous owner are unknown.
-func (a *Away) transit(queue string, inherited bool) time.Duration {
+func (a *InTransitRetries) transit(queue string, inherited bool) time.Duration {
 	if a == nil {
 		return 0
 	}
 	if inherited {
-		return a.way
+		return a.maxTransit
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if of, now := a.queues[queue], time.Now(); of != nil {
-		for _, due := range of.copies {
+	if q, now := a.queues[queue], time.Now(); q != nil {
+		for _, due := range q.copies {
 			if !due.After(now) {
-				return a.way
+				return a.maxTransit
 			}
 		}
 	}

@@ -10,267 +10,268 @@ import (
 )
 
 const (
-	// copyAgain is how long a copy waits that could not be written.
-	copyAgain = time.Second
-	// madeSure is how long a place that copies go to is known to be there.
-	madeSure = time.Hour
-	// giveUp is how often a place is tried.
-	giveUp = 30
+	// copyRetryDelay is the pause before a failed copy is written again.
+	copyRetryDelay = time.Second
+	// declarationTTL is how long the declaration of a holding queue is trusted.
+	declarationTTL = time.Hour
+	// maxHoldingAttempts is the number of failed writes after which another holding queue is used.
+	maxHoldingAttempts = 30
 )
 
-// copying is a copy of a message on its way to where it waits or is dead. The
-// original stays until it is confirmed.
-type copying struct {
-	v    *live
-	meta broker.Meta
-	out  Writing
+// pendingCopy is a retry copy or dead letter that is being written. The original stays
+// unacknowledged until the broker confirms the copy.
+type pendingCopy struct {
+	original *liveMessage
+	meta     broker.Meta
+	out      Outgoing
 }
 
-// Retry copies the entry to where it waits until it is due.
-func (s *Store) Retry(e *broker.Entry, meta broker.Meta) bool { return s.copy(e, meta, Waiting) }
+// Retry writes a copy of the entry that the broker delays until meta.Due.
+func (s *Store) Retry(e *broker.Entry, meta broker.Meta) bool { return s.copy(e, meta, KindRetry) }
 
-// DeadLetter copies it to the dead letters.
-func (s *Store) DeadLetter(e *broker.Entry, meta broker.Meta) bool { return s.copy(e, meta, Dead) }
+// DeadLetter writes a copy of the entry to the dead-letter queue.
+func (s *Store) DeadLetter(e *broker.Entry, meta broker.Meta) bool {
+	return s.copy(e, meta, KindDeadLetter)
+}
 
 func (s *Store) copy(e *broker.Entry, meta broker.Meta, kind Kind) bool {
 	v := s.live[e.Key]
 	if v == nil || v.leaving {
 		return false
 	}
-	c := &copying{v: v, meta: meta}
-	c.out = Writing{
-		Kind: kind, Spot: v.place.spot, Queue: v.place.queue, Made: v.place.made, Message: v.message, Meta: &c.meta, Copy: v.ident.Copy + 1,
-		Resent: v.again,
-		Done:   func(err error) { s.post(func() { s.copied(c, err) }) },
+	c := &pendingCopy{original: v, meta: meta}
+	c.out = Outgoing{
+		Kind: kind, Target: v.queue.handle, Queue: v.queue.queue, Spec: v.queue.spec, Message: v.message, Meta: &c.meta, Copy: v.copyID.Copy + 1,
+		Resent: v.redelivered,
+		Done:   func(err error) { s.post(func() { s.onCopyResult(c, err) }) },
 	}
-	if h, holds := v.place.spot.(Holding); holds && kind == Waiting {
+	if h, ok := v.queue.handle.(HoldingQueues); ok && kind == KindRetry {
 		c.out.Delay = h.Delay(&meta, time.Now())
 	}
 	if err := s.encode(c); err != nil {
-		s.host.Log.Error("a message cannot be copied", "queue", v.place.queue, "message_id", e.ID, "error", err)
+		s.host.Log.Error("failed to encode message copy", "queue", v.queue.queue, "message_id", e.ID, "error", err)
 		return false
 	}
 	v.leaving = true
-	if v.lost { // nothing is written before the broker has delivered it again
-		s.post(func() { s.resume(c) })
+	if v.lost { // write the copy only after the broker has redelivered the original
+		s.post(func() { s.resumeCopy(c) })
 		return true
 	}
-	s.begin(c)
+	s.beginCopy(c)
 	return true
 }
 
-// encode makes the copy ready. What the mesh adds may be too much beside what the broker
-// took once from a stranger: then that is left out first, and of the headers as many,
-// beginning with the largest, as have to be.
-func (s *Store) encode(c *copying) error {
-	err := s.side.Encode(&c.out)
+// encode encodes the copy. An external message may be near the broker's size limit, so that the
+// mesh's headers no longer fit. In that case encode first drops the error, history and spans, and
+// then as many publisher headers as necessary, largest first.
+func (s *Store) encode(c *pendingCopy) error {
+	err := s.conn.Encode(&c.out)
 	if err == nil {
 		return nil
 	}
-	c.meta.Error, c.meta.Story, c.meta.Spans = "", nil, ""
-	var out []string
-	for err = s.side.Encode(&c.out); err != nil && len(c.out.Message.Headers) > 0; err = s.side.Encode(&c.out) {
+	c.meta.Error, c.meta.History, c.meta.Spans = "", nil, ""
+	var dropped []string
+	for err = s.conn.Encode(&c.out); err != nil && len(c.out.Message.Headers) > 0; err = s.conn.Encode(&c.out) {
 		name := largestHeader(c.out.Message)
-		less := *c.out.Message
-		less.Headers = maps.Clone(less.Headers)
-		delete(less.Headers, name)
-		c.out.Message, out = &less, append(out, name)
+		trimmed := *c.out.Message
+		trimmed.Headers = maps.Clone(trimmed.Headers)
+		delete(trimmed.Headers, name)
+		c.out.Message, dropped = &trimmed, append(dropped, name)
 	}
-	if len(out) > 0 && err == nil {
-		s.host.Log.Warn("headers are left out of a message's copy: the broker takes no more", "queue", c.out.Queue, "message_id", c.v.entry.ID, "headers", out)
+	if len(dropped) > 0 && err == nil {
+		s.host.Log.Warn("dropped headers from a message copy to fit the broker's limit", "queue", c.out.Queue, "message_id", c.original.entry.ID, "headers", dropped)
 	}
 	return err
 }
 
 func largestHeader(m *broker.Message) (largest string) {
-	most := -1
+	maxSize := -1
 	for name, values := range m.Headers {
-		if n := len(name) + len(values[0]); n > most {
-			largest, most = name, n
+		if n := len(name) + len(values[0]); n > maxSize {
+			largest, maxSize = name, n
 		}
 	}
 	return largest
 }
 
-// Leave implements broker.RemoteStore.
-func (s *Store) Leave(e *broker.Entry, keep func(kept func()) bool) bool {
+// Transfer implements broker.RemoteStore.
+func (s *Store) Transfer(e *broker.Entry, persist func(persisted func()) bool) bool {
 	v := s.live[e.Key]
 	if v == nil || v.leaving {
 		return false
 	}
 	v.leaving = true
-	v.leaving = keep(func() { s.gone(v) })
+	v.leaving = persist(func() { s.settleOriginal(v) })
 	return v.leaving
 }
 
-// begin writes the copy once what takes it is there.
-func (s *Store) begin(c *copying) {
+// beginCopy writes the copy once its destination exists.
+func (s *Store) beginCopy(c *pendingCopy) {
 	switch {
 	case c.out.Delay > 0:
-		s.holds(c.v.place, c.out.Delay, func() { s.prepare(c) })
-	case c.out.Kind == Dead:
+		s.recordDelay(c.original.queue, c.out.Delay, func() { s.prepare(c) })
+	case c.out.Kind == KindDeadLetter:
 		s.prepare(c)
 	default:
-		s.side.Write(&c.out)
+		s.conn.Write(&c.out)
 	}
 }
 
-func (s *Store) prepare(c *copying) {
-	p := c.v.place
+func (s *Store) prepare(c *pendingCopy) {
+	p := c.original.queue
 	s.setup.Do(p.queue, func(ctx context.Context) {
 		if err := p.prepare(ctx, &c.out); err != nil {
 			c.out.Done(err)
 			return
 		}
-		s.side.Write(&c.out)
+		s.conn.Write(&c.out)
 	})
 }
 
-// sure are the places beside a queue that copies go to, by their delay, and when they
-// were made sure of. It is used in the queue's turn of the sequence.
-type sure map[int64]time.Time
+// declaredCache holds the time at which each of a queue's holding queues, keyed by delay, and its
+// dead-letter queue were last declared. It is accessed only from the queue's tasks in the
+// KeyedExecutor.
+type declaredCache map[int64]time.Time
 
-// ofDead is where dead letters go among these.
-const ofDead int64 = -1
+// deadLetterKey is the declaredCache key of the dead-letter queue.
+const deadLetterKey int64 = -1
 
-// prepare makes sure of where a copy goes, unless that was done and need not be done
-// anew.
-func (p *place) prepare(ctx context.Context, w *Writing) error {
-	which, trusted := w.Delay, madeSure
-	if w.Kind == Dead { // Pulsar confirms and drops a message for a deleted dead-letter queue
-		which, trusted = ofDead, verifyInterval
+// prepare declares the destination of a copy, unless a recent declaration is still trusted.
+func (p *queueState) prepare(ctx context.Context, w *Outgoing) error {
+	key, ttl := w.Delay, declarationTTL
+	if w.Kind == KindDeadLetter { // Pulsar confirms and drops a message for a deleted dead-letter queue
+		key, ttl = deadLetterKey, verifyInterval
 	}
-	if at, done := p.sure[which]; done && w.Tries == 0 && time.Since(at) < trusted {
+	if at, done := p.declaredAt[key]; done && w.Failures == 0 && time.Since(at) < ttl {
 		return nil
 	}
-	err := p.establish(ctx, which)
+	err := p.declareDestination(ctx, key)
 	if err == nil {
-		p.sure[which] = time.Now()
+		p.declaredAt[key] = time.Now()
 	}
 	return err
 }
 
-func (p *place) establish(ctx context.Context, which int64) error {
-	if h, holds := p.spot.(Holding); holds && which != ofDead {
-		return h.EstablishHolding(ctx, which)
+func (p *queueState) declareDestination(ctx context.Context, key int64) error {
+	if h, ok := p.handle.(HoldingQueues); ok && key != deadLetterKey {
+		return h.DeclareHolding(ctx, key)
 	}
-	return p.spot.EstablishDead(ctx)
+	return p.handle.DeclareDLQ(ctx)
 }
 
-// copied settles the original once the copy is safe. Until then it is tried
-// again, unless the broker has the original back.
-func (s *Store) copied(c *copying, err error) {
-	v := c.v
+// onCopyResult settles the original once the copy is confirmed. It retries a failed copy unless the
+// broker has requeued the original.
+func (s *Store) onCopyResult(c *pendingCopy, err error) {
+	v := c.original
 	switch {
 	case err == nil:
-		s.left(c)
+		s.finishCopy(c)
 	case v.lost:
-		s.interrupted(c)
+		s.interruptCopy(c)
 	default:
-		s.host.Log.Warn("the copy of a message was not confirmed and is written again; the original stays", "queue", v.place.queue, "message_id", v.entry.ID, "error", err)
-		c.out.Tries++
+		s.host.Log.Warn("message copy was not confirmed; keeping the original and retrying", "queue", v.queue.queue, "message_id", v.entry.ID, "error", err)
+		c.out.Failures++
 		c.out.Resent = true
-		if c.out.Delay > 0 && (errors.Is(err, ErrElsewhere) || c.out.Tries%giveUp == 0) {
-			c.out.Delay++ // what is there is not the mesh's, or does not work at all
+		if c.out.Delay > 0 && (errors.Is(err, ErrHoldingConflict) || c.out.Failures%maxHoldingAttempts == 0) {
+			c.out.Delay++ // use another holding queue: this one has conflicting arguments or keeps failing
 		}
-		s.after(copyAgain, func() { s.resume(c) })
+		s.after(copyRetryDelay, func() { s.resumeCopy(c) })
 	}
 }
 
-// left settles the original.
-func (s *Store) left(c *copying) {
-	v := c.v
+// finishCopy settles the original of a confirmed copy.
+func (s *Store) finishCopy(c *pendingCopy) {
+	v := c.original
 	switch {
-	case c.out.Kind == Waiting:
-		s.comesBack(v, time.Duration(c.out.Delay)*time.Millisecond)
-	case c.out.Tries > 0 || v.again:
-		s.tidy(v.place)
+	case c.out.Kind == KindRetry:
+		s.trackInTransit(v, time.Duration(c.out.Delay)*time.Millisecond)
+	case c.out.Failures > 0 || v.redelivered:
+		s.scheduleDLQDedup(v.queue)
 	}
-	s.gone(v)
+	s.settleOriginal(v)
 }
 
-// gone settles the original of what is safe elsewhere.
-func (s *Store) gone(v *live) {
-	s.forget(v)
-	s.drop(v)
+// settleOriginal acknowledges a message that is now stored elsewhere and completes its handover.
+func (s *Store) settleOriginal(v *liveMessage) {
+	s.untrack(v)
+	s.deleteRetryState(v)
 	s.acknowledge(v, nil)
 	v.entry.Decided = true
-	s.shard.Left(&v.entry)
-	s.shard.Handed(&v.entry)
+	s.shard.HandoverStarted(&v.entry)
+	s.shard.HandoverDone(&v.entry)
 }
 
-// comesBack notes the copy, unless it is back already.
-func (s *Store) comesBack(v *live, delay time.Duration) {
-	next := v.ident
+// trackInTransit records the retry copy of v, unless the copy has already arrived.
+func (s *Store) trackInTransit(v *liveMessage, delay time.Duration) {
+	next := v.copyID
 	next.Copy++
-	if s.idents[next] == nil && !s.finished.Has(next) {
-		s.host.Away.add(next, delay)
+	if s.byCopyID[next] == nil && !s.settled.Has(next) {
+		s.host.InTransit.add(next, delay)
 	}
 }
 
-// resume begins again, unless the original was lost meanwhile.
-func (s *Store) resume(c *copying) {
-	if c.v.lost {
-		s.interrupted(c)
+// resumeCopy writes the copy again, unless the original was lost in the meantime.
+func (s *Store) resumeCopy(c *pendingCopy) {
+	if c.original.lost {
+		s.interruptCopy(c)
 		return
 	}
-	s.begin(c)
+	s.beginCopy(c)
 }
 
-// interrupted gives up a copy whose original the broker has back. Whether it has the
-// copy too nobody knows. What its handler said is known: when the original comes again
-// the same copy is written, and nothing is run.
-func (s *Store) interrupted(c *copying) {
-	v := c.v
+// interruptCopy abandons a copy whose original the broker has requeued. The broker may or may not
+// have the copy. The handler's outcome is known, so when the original is redelivered, the same copy
+// is written again without running the handler.
+func (s *Store) interruptCopy(c *pendingCopy) {
+	v := c.original
 	if v.own {
-		s.interruptions.put(v.ident, c, interruptedSpan)
+		s.interruptions.put(v.copyID, c, interruptedCopyTTL)
 	} else {
-		s.shard.Withdrawn(&v.entry)
+		s.shard.HandoverAborted(&v.entry)
 	}
-	s.goesBack(v)
+	s.untrackRequeued(v)
 	s.shard.Lost(&v.entry)
 }
 
-// interruptedSpan is for how long a broker may be away, and its messages be known
-// again.
-const interruptedSpan = 10 * time.Minute
+// interruptedCopyTTL is the length of broker outage for which interrupted copies are remembered.
+const interruptedCopyTTL = 10 * time.Minute
 
-// goesOn says whether a delivery is the original of a copy that was interrupted, and
-// writes that.
-func (s *Store) goesOn(v *live) bool {
-	c, was := s.interruptions.get(v.ident)
-	if !was || !v.own {
+// resumeInterruptedCopy reports whether v is the original of an interrupted copy, and if so writes
+// that copy.
+func (s *Store) resumeInterruptedCopy(v *liveMessage) bool {
+	c, ok := s.interruptions.get(v.copyID)
+	if !ok || !v.own {
 		return false
 	}
-	s.interruptions.remove(v.ident)
-	v.again = true
+	s.interruptions.remove(v.copyID)
+	v.redelivered = true
 	if !s.copy(&v.entry, c.meta, c.out.Kind) {
 		return false
 	}
-	s.shard.Leaves(&v.entry)
+	s.shard.MarkLeaving(&v.entry)
 	return true
 }
 
-// tidyAfter is how soon dead letters are looked through.
-const tidyAfter = time.Second
+// dedupDelay is the delay before a dead-letter queue is scanned for duplicates.
+const dedupDelay = time.Second
 
-// tidy has the dead letters of a place looked through. A letter may have been written
-// twice when a try failed, or the broker delivered its message again.
-func (s *Store) tidy(p *place) {
-	t, tidies := p.spot.(Tidying)
-	if !tidies || p.tidying {
+// scheduleDLQDedup schedules the removal of duplicates from a queue's dead letters. A dead letter
+// may be written twice after a failed write or a redelivery of its original.
+func (s *Store) scheduleDLQDedup(p *queueState) {
+	t, ok := p.handle.(DLQDeduplicator)
+	if !ok || p.dedupScheduled {
 		return
 	}
-	p.tidying = true
-	s.after(tidyAfter, func() {
-		p.tidying = false
-		if s.side.Away() != nil {
-			s.tidy(p)
+	p.dedupScheduled = true
+	s.after(dedupDelay, func() {
+		p.dedupScheduled = false
+		if s.conn.Unavailable() != nil {
+			s.scheduleDLQDedup(p)
 			return
 		}
 		s.host.Running.Go(func() {
-			if err := t.Tidy(s.ctx); err != nil {
-				s.host.Log.Warn("dead letters could not be looked through", "queue", p.queue, "error", err)
+			if err := t.DedupDeadLetters(s.ctx); err != nil {
+				s.host.Log.Warn("failed to remove duplicate dead letters", "queue", p.queue, "error", err)
 			}
 		})
 	})

@@ -10,7 +10,7 @@ import (
 // deliver delivers the same message from queue "q" in a new session.
 func (f *fixture) deliver() *fakeSession {
 	session := &fakeSession{}
-	sink{f.Store, f.places["q"]}.Arrived(session, []Delivery{{Message: &broker.Message{}, Own: true}})
+	sink{f.Store, f.queues["q"]}.Arrived(session, []Delivery{{Message: &broker.Message{}, Own: true}})
 	f.advance(0)
 	return session
 }
@@ -26,7 +26,7 @@ func (f *fixture) wantCopies(session *fakeSession, written, acknowledged int) {
 // forEachCopy runs test with an unconfirmed retry copy and with an unconfirmed dead letter.
 func forEachCopy(t *testing.T, test func(f *fixture, session *fakeSession)) {
 	t.Helper()
-	for name, kind := range map[string]Kind{"Retry": Waiting, "DeadLetter": Dead} {
+	for name, kind := range map[string]Kind{"Retry": KindRetry, "DeadLetter": KindDeadLetter} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
@@ -45,14 +45,14 @@ func forEachCopy(t *testing.T, test func(f *fixture, session *fakeSession)) {
 func TestCopy_KeepsOriginalUntilConfirmed(t *testing.T) {
 	t.Parallel()
 	forEachCopy(t, func(f *fixture, session *fakeSession) {
-		failures := []error{ErrUnknown, ErrNotWritten, ErrRefused, ErrNowhere}
+		failures := []error{ErrUnconfirmed, ErrNotWritten, ErrRejected, ErrUnroutable}
 		for i, err := range failures {
 			f.conn.written[i].Done(err)
-			f.advance(copyAgain)
+			f.advance(copyRetryDelay)
 			f.wantCopies(session, i+2, 0)
 		}
 		f.conn.written[len(failures)].Done(nil)
-		f.advance(copyAgain)
+		f.advance(copyRetryDelay)
 		f.wantCopies(session, len(failures)+1, 1)
 	})
 }
@@ -60,9 +60,9 @@ func TestCopy_KeepsOriginalUntilConfirmed(t *testing.T) {
 func TestCopy_IsResentAfterConnectionLoss(t *testing.T) {
 	t.Parallel()
 	forEachCopy(t, func(f *fixture, session *fakeSession) {
-		f.lost(session)
-		f.conn.written[0].Done(ErrUnknown)
-		f.advance(copyAgain)
+		f.onSessionLost(session)
+		f.conn.written[0].Done(ErrUnconfirmed)
+		f.advance(copyRetryDelay)
 		session = f.deliver()
 		f.wantCopies(session, 2, 0)
 		second := f.conn.written[1]

@@ -1,8 +1,7 @@
-// Package remote is what the stores of brokers outside of the mesh have in
-// common: which messages are live and where each was delivered, copies that are
-// confirmed before their original is settled, what is remembered of what was
-// settled, and the notes in the lane's ledger. A broker adds a Side: how a
-// message is written, delivered and settled there.
+// Package remote implements the Store shared by the drivers of remote brokers. It tracks live
+// messages and their sessions, confirms copies before settling their originals, remembers recent
+// settlements and keeps metadata in the shard's ledger. A driver supplies a Conn, which writes,
+// consumes and settles messages on its broker.
 package remote
 
 import (
@@ -11,24 +10,24 @@ import (
 	"time"
 )
 
-// What may become of a message that is written, besides being taken.
+// Errors that a driver reports for a failed write.
 var (
-	// ErrRefused: the broker does not take it.
-	ErrRefused = errors.New("the broker refused it")
-	// ErrNowhere: no queue took it. It is written once more when they have been made
-	// anew: somebody has deleted them.
-	ErrNowhere = errors.New("no queue of the broker's took it")
-	// ErrUnknown: nobody knows whether the broker has it.
-	ErrUnknown = errors.New("it was not confirmed before the connection was lost")
-	// ErrNotWritten: the broker does not have it.
-	ErrNotWritten = errors.New("the connection was lost before it was written")
+	// ErrRejected means that the broker rejected the message.
+	ErrRejected = errors.New("the broker rejected the message")
+	// ErrUnroutable means that no queue received the message, usually because the queues were
+	// deleted. The store declares them again and repeats the write once.
+	ErrUnroutable = errors.New("the message was not routed to any queue")
+	// ErrUnconfirmed means that the broker may or may not have the message.
+	ErrUnconfirmed = errors.New("the connection was lost before the message was confirmed")
+	// ErrNotWritten means that the broker does not have the message.
+	ErrNotWritten = errors.New("the connection was lost before the message was written")
 )
 
-// ErrElsewhere is what Holding.EstablishHolding answers if a message had better wait
-// for another delay: what is there is not the mesh's.
-var ErrElsewhere = errors.New("where it was to wait is not the mesh's")
+// ErrHoldingConflict is returned by HoldingQueues.DeclareHolding if the holding queue exists but
+// was not created by Waybill. The store then uses a slightly longer delay.
+var ErrHoldingConflict = errors.New("the holding queue was not created by Waybill")
 
-// Sleep says whether the time has passed before ctx ended.
+// Sleep waits for d and reports whether it elapsed before ctx ended.
 func Sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()

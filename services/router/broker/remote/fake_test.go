@@ -24,22 +24,22 @@ type fixture struct {
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	f := &fixture{t: t, conn: &fakeConn{}, shard: &fakeShard{posted: make(chan func(), 1)}}
-	host := Host{Log: slog.New(slog.DiscardHandler), Context: t.Context(), Running: &sync.WaitGroup{}, Warnings: &SetUp{}}
-	f.Store = newStore(host, nil, f.shard, func(context.Context) Side { return f.conn })
+	host := Host{Log: slog.New(slog.DiscardHandler), Context: t.Context(), Running: &sync.WaitGroup{}, Warnings: &ConfigWarnings{}}
+	f.Store = newStore(host, nil, f.shard, func(context.Context) Conn { return f.conn })
 	t.Cleanup(host.Running.Wait)
 	return f
 }
 
 // addQueue declares a queue that is bound to the topic "t" and has a consumer.
 func (f *fixture) addQueue(name string) *fakeQueue {
-	p, err := f.newPlace(name)
+	p, err := f.newQueueState(name)
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	p.noted, p.made.Known, p.demand.Window = true, true, 1
+	p.persisted, p.spec.Known, p.demand.Window = true, true, 1
 	f.Bind(name, "t", func() {})
 	f.advance(0)
-	q, _ := p.spot.(*fakeQueue)
+	q, _ := p.handle.(*fakeQueue)
 	return q
 }
 
@@ -64,36 +64,36 @@ type fakeShard struct {
 }
 
 func (s *fakeShard) Post(f func()) bool                         { s.posted <- f; return true }
-func (s *fakeShard) Key() ledger.Key                            { return broker.RemoteKey }
+func (s *fakeShard) NextKey() ledger.Key                        { return broker.RemoteKey }
 func (s *fakeShard) Arrived(e *broker.Entry, _ *broker.Message) { s.entry = e; s.arrived++ }
-func (s *fakeShard) Left(*broker.Entry)                         { s.left++ }
-func (s *fakeShard) Refused(any, error)                         { s.refused++ }
-func (s *fakeShard) Handed(*broker.Entry)                       {}
-func (s *fakeShard) Leaves(*broker.Entry)                       {}
+func (s *fakeShard) HandoverStarted(*broker.Entry)              { s.left++ }
+func (s *fakeShard) Rejected(any, error)                        { s.refused++ }
+func (s *fakeShard) HandoverDone(*broker.Entry)                 {}
+func (s *fakeShard) MarkLeaving(*broker.Entry)                  {}
 func (s *fakeShard) Lost(*broker.Entry)                         {}
 
 type fakeConn struct {
-	Side
+	Conn
 	epoch   uint64
-	written []*Writing
+	written []*Outgoing
 }
 
-func (c *fakeConn) Away() error               { return nil }
-func (c *fakeConn) Backlog() int64            { return 0 }
-func (c *fakeConn) Epoch() uint64             { return c.epoch }
-func (c *fakeConn) Spot(string) (Spot, error) { return &fakeQueue{}, nil }
-func (c *fakeConn) Encode(*Writing) error     { return nil }
-func (c *fakeConn) Write(w *Writing)          { c.written = append(c.written, w) }
+func (c *fakeConn) Unavailable() error          { return nil }
+func (c *fakeConn) Backlog() int64              { return 0 }
+func (c *fakeConn) Epoch() uint64               { return c.epoch }
+func (c *fakeConn) Queue(string) (Queue, error) { return &fakeQueue{}, nil }
+func (c *fakeConn) Encode(*Outgoing) error      { return nil }
+func (c *fakeConn) Write(w *Outgoing)           { c.written = append(c.written, w) }
 
 type fakeQueue struct {
-	Spot
+	Queue
 	exists    bool
 	verified  int
 	verifyErr error
 }
 
-func (q *fakeQueue) Establish(context.Context, Made, string) error { q.exists = true; return nil }
-func (q *fakeQueue) EstablishDead(context.Context) error           { return nil }
+func (q *fakeQueue) Declare(context.Context, QueueSpec, string) error { q.exists = true; return nil }
+func (q *fakeQueue) DeclareDLQ(context.Context) error                 { return nil }
 
 func (q *fakeQueue) Verify(context.Context, string) (bool, error) {
 	q.verified++
@@ -105,5 +105,5 @@ type fakeSession struct {
 	acknowledged int
 }
 
-func (s *fakeSession) Gone() bool                { return false }
+func (s *fakeSession) Closed() bool              { return false }
 func (s *fakeSession) Settle(string, func(bool)) { s.acknowledged++ }

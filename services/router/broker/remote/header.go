@@ -13,82 +13,84 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Headers of the mesh in a message on a broker. The attempt is
-// protocol.HeaderAttempt; a message without HeaderPublished, or with the HeaderChecksum of
-// another body, is not the mesh's, and nothing of these counts in it.
+// Headers that the mesh adds to messages on a broker, in addition to protocol.HeaderAttempt. A
+// message that lacks HeaderPublished, or whose HeaderChecksum does not match its body, is an
+// external message, and these headers are ignored.
 const (
-	HeaderPublished  = "Waybill-Published-At"
-	HeaderChecksum   = "Waybill-Checksum"
-	HeaderWorkerLost = "Waybill-Vanished"
-	HeaderIncomplete = "Waybill-Incomplete"
-	HeaderDue        = "Waybill-Due"
-	HeaderFirst      = "Waybill-First-Failure"
-	HeaderLast       = "Waybill-Last-Failure"
-	HeaderReason     = "Waybill-Reason"
-	HeaderError      = protocol.HeaderError
-	HeaderSource     = "Waybill-Source"
-	HeaderSpans      = "Waybill-Spans"
-	HeaderHistory    = "Waybill-Story"
-	HeaderQueue      = "Waybill-Queue" // of a dead letter
-	HeaderCopy       = "Waybill-Copy"  // Writing.Copy
-	HeaderMark       = "Waybill-Mark"  // Writing.Mark
+	HeaderPublished    = "Waybill-Published-At"
+	HeaderChecksum     = "Waybill-Checksum"
+	HeaderWorkerLost   = "Waybill-Worker-Lost"
+	HeaderIncomplete   = "Waybill-Incomplete"
+	HeaderDue          = "Waybill-Due"
+	HeaderFirstFailure = "Waybill-First-Failure"
+	HeaderLastFailure  = "Waybill-Last-Failure"
+	HeaderReason       = "Waybill-Reason"
+	HeaderError        = protocol.HeaderError
+	HeaderSource       = "Waybill-Source"
+	HeaderSpans        = "Waybill-Spans"
+	HeaderHistory      = "Waybill-History"
+	HeaderQueue        = "Waybill-Queue" // the source queue of a dead letter
+	HeaderCopy         = "Waybill-Copy"
+	HeaderSegment      = "Waybill-Segment"
 )
 
-// ofJobs are the mesh's own headers that a job has from its enqueuer.
-var ofJobs = map[string]bool{protocol.HeaderFunction: true, protocol.HeaderNamespace: true, protocol.HeaderReceipt: true}
+// jobHeaders lists the mesh headers that the enqueuer sets on a job.
+var jobHeaders = map[string]bool{protocol.HeaderFunction: true, protocol.HeaderNamespace: true, protocol.HeaderReceipt: true}
 
-// ofMesh are the headers that only the mesh sets.
-var ofMesh = map[string]bool{
+// meshHeaders lists the headers that only the mesh sets.
+var meshHeaders = map[string]bool{
 	protocol.HeaderAttempt: true, protocol.HeaderGeneration: true, protocol.HeaderGroup: true, HeaderChecksum: true,
-	HeaderPublished: true, HeaderWorkerLost: true, HeaderIncomplete: true, HeaderDue: true, HeaderFirst: true, HeaderLast: true, HeaderReason: true,
-	HeaderError: true, HeaderSource: true, HeaderSpans: true, HeaderHistory: true, HeaderQueue: true, HeaderCopy: true, HeaderMark: true,
+	HeaderPublished: true, HeaderWorkerLost: true, HeaderIncomplete: true, HeaderDue: true, HeaderFirstFailure: true, HeaderLastFailure: true, HeaderReason: true,
+	HeaderError: true, HeaderSource: true, HeaderSpans: true, HeaderHistory: true, HeaderQueue: true, HeaderCopy: true, HeaderSegment: true,
 }
 
-// IsMesh says whether a header is one of those that the mesh keeps with a message.
-func IsMesh(name string) bool { return ofMesh[name] }
+// IsMeshHeader reports whether only the mesh sets the named header.
+func IsMeshHeader(name string) bool { return meshHeaders[name] }
 
-// IsPublishers says whether a header is its publisher's: of a message that is the
-// mesh's own, or of a stranger's, who may set what a publisher may.
-func IsPublishers(name, value string, own bool) bool {
+// IsPublisherHeader reports whether a header belongs to the publisher. own is false for an external
+// message, which may have only the headers that a publisher is allowed to set.
+func IsPublisherHeader(name, value string, own bool) bool {
 	switch {
-	case ofMesh[name]:
+	case meshHeaders[name]:
 		return false
-	case own && ofJobs[name]:
+	case own && jobHeaders[name]:
 		return true
 	}
 	lower := strings.ToLower(name)
-	return !strings.HasPrefix(lower, "waybill-") && lower != "nats-msg-id" && IsCarried(name, value)
+	return !strings.HasPrefix(lower, "waybill-") && lower != "nats-msg-id" && IsValidHeader(name, value)
 }
 
-// IsCarried says whether NATS carries such a header.
-func IsCarried(name, value string) bool {
-	// Brokers add reserved ones to every message: no error is worded for these.
+// IsValidHeader reports whether the header can be sent over NATS.
+func IsValidHeader(name, value string) bool {
+	// Brokers add reserved headers to every message, so check for those first to avoid building an
+	// error.
 	return !protocol.ReservedHeader(name) && protocol.CheckHeaders(map[string][]string{name: {value}}) == nil
 }
 
-// Checksum ties the mesh's headers to a body: its CRC-32, in hexadecimal. A program that
-// passes the headers of what it has read on to other messages would else have them all be
-// taken for copies of one, and only the first be handled.
+// Checksum returns the CRC-32 of body in hexadecimal. It ties the mesh's headers to one body.
+// Without it, if a program copied the headers of a consumed message to new messages, all of them
+// would look like duplicates and only the first would be handled.
 func Checksum(body []byte) string { return strconv.FormatUint(uint64(crc32.ChecksumIEEE(body)), 16) }
 
-// Matches says whether a Checksum is a body's. Earlier versions wrote none.
-func Matches(checksum string, body []byte) bool { return checksum == "" || checksum == Checksum(body) }
+// ChecksumMatches reports whether checksum is empty or is the Checksum of body.
+func ChecksumMatches(checksum string, body []byte) bool {
+	return checksum == "" || checksum == Checksum(body)
+}
 
-// NewID names a stranger's message that cannot be told from others like it.
+// NewID returns a new ID for an external message that cannot be distinguished from identical ones.
 func NewID() protocol.MessageID { return uuid.Must(uuid.NewV7()) } // crypto/rand does not fail
 
-// StrangersID names a message whose publisher did not, by what is alike whenever it is
-// delivered.
-func StrangersID(alike []byte) protocol.MessageID {
-	sum := sha256.Sum256(alike)
+// ExternalID derives the ID of an external message from content that is the same on every delivery.
+func ExternalID(content []byte) protocol.MessageID {
+	sum := sha256.Sum256(content)
 	id := uuid.UUID(sum[:16])
-	id[6], id[8] = id[6]&0x0f|0x80, id[8]&0x3f|0x80 // version 8: made of what it names
+	id[6], id[8] = id[6]&0x0f|0x80, id[8]&0x3f|0x80 // UUID version 8
 	return id
 }
 
-// When is a time in ns since the epoch, 0 for what is none.
-func When(text string) int64 {
-	if text == "" { // of which the parser would make an error
+// ParseTime parses an RFC 3339 time into Unix nanoseconds. It returns 0 for invalid input.
+func ParseTime(text string) int64 {
+	if text == "" { // avoid allocating a parse error
 		return 0
 	}
 	at, err := time.Parse(time.RFC3339Nano, text)
@@ -98,8 +100,8 @@ func When(text string) int64 {
 	return at.UnixNano()
 }
 
-// Mark is a Writing.Mark, 0 for what is none.
-func Mark(text string) ledger.Key {
+// ParseSegment parses an Outgoing.Segment value. It returns 0 for invalid input.
+func ParseSegment(text string) ledger.Key {
 	if text == "" {
 		return 0
 	}
@@ -110,8 +112,8 @@ func Mark(text string) ledger.Key {
 	return ledger.Key(n)
 }
 
-// Number is a count, 0 for what is none.
-func Number(text string) uint32 {
+// ParseCount parses a non-negative counter. It returns 0 for invalid input.
+func ParseCount(text string) uint32 {
 	if text == "" {
 		return 0
 	}

@@ -12,70 +12,72 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Identity is which broker is meant, for people.
+// Identity identifies a broker in metadata, errors and logs.
 type Identity struct {
-	ID    string // how the mesh's notes call it
-	Shown string // how people call it
-	At    string // where it is, without its password
+	ID          string // the name used in ledger metadata
+	DisplayName string // the name shown to users
+	Address     string // without the password
 }
 
-// Name is how the mesh's notes call it.
+// Name returns the name used in ledger metadata.
 func (i Identity) Name() string { return i.ID }
 
-// Faultf is an error with that code which says something of the broker.
-func (i Identity) Faultf(code protocol.Code, format string, args ...any) error {
-	return protocol.Errorf(code, "the broker %s at %s %s", i.Shown, i.At, fmt.Sprintf(format, args...))
+// Errorf returns an error with the given code. The message begins with the broker's name and
+// address, which are the subject of format.
+func (i Identity) Errorf(code protocol.Code, format string, args ...any) error {
+	return protocol.Errorf(code, "broker %s at %s %s", i.DisplayName, i.Address, fmt.Sprintf(format, args...))
 }
 
-// Unreachable is why it could not be opened, Missing why nothing can be published now.
-func (i Identity) Unreachable(err error) error {
-	return i.Faultf(protocol.CodeUnavailable, "cannot be reached: %s%s", Trouble(err), suspicion(err))
+// ConnectError returns the error for a broker that cannot be reached when it is opened.
+func (i Identity) ConnectError(err error) error {
+	return i.Errorf(protocol.CodeUnavailable, "cannot be reached: %s%s", DescribeDialError(err), protocolHint(err))
 }
 
-// suspicion is what to look at if somebody took the connection, and is perhaps not who was
-// meant; empty: nobody did, or it is known what is wrong.
-func suspicion(err error) string {
-	dialling, isNet := errors.AsType[*net.OpError](err)
+// protocolHint returns advice for a connection that was accepted but may have reached the wrong
+// service. It returns "" if the dial failed or the cause is known.
+func protocolHint(err error) string {
+	opErr, isNet := errors.AsType[*net.OpError](err)
 	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
 	_, noTLS := errors.AsType[tls.RecordHeaderError](err)
-	if isNet && dialling.Op == "dial" || untrusted || noTLS {
+	if isNet && opErr.Op == "dial" || untrusted || noTLS {
 		return ""
 	}
-	return "; correct the address if something else listens at this port, or if it speaks TLS and the address does not, or the other way round"
+	return "; check that the broker listens on this port and that the address matches its TLS setting"
 }
 
-// Refuses is why it could not be opened though it is there: it does not let the mesh in.
-func (i Identity) Refuses(err error) error {
-	return i.Faultf(protocol.CodeForbidden, "does not let the mesh in (%v): give its address in the configuration a user and password that it knows, and that may do what the guide says", err)
+// AuthError returns the error for a broker that is reachable but denies access.
+func (i Identity) AuthError(err error) error {
+	return i.Errorf(protocol.CodeForbidden, "denied access (%v); set a valid user and password in the configured address and grant the permissions listed in the broker's guide", err)
 }
 
-// Missing is Unreachable once it was open.
-func (i Identity) Missing(err error) error {
-	return i.Faultf(protocol.CodeUnavailable, "cannot be reached (%s): try again when it is back", Trouble(err))
+// UnavailableError returns the error for a broker that became unreachable after it was opened.
+func (i Identity) UnavailableError(err error) error {
+	return i.Errorf(protocol.CodeUnavailable, "cannot be reached (%s); retry when it is available", DescribeDialError(err))
 }
 
-var errNoAnswer = errors.New("it does not answer")
+var errTimeout = errors.New("no response from the broker")
 
-// plainly is an error in words of the mesh, if it is that somebody does not answer:
-// libraries say it each in its own, some with nothing but text.
-func plainly(err error) error {
-	late, isNet := errors.AsType[net.Error](err)
-	if isNet && late.Timeout() || errors.Is(err, context.DeadlineExceeded) || err != nil && strings.Contains(err.Error(), "i/o timeout") {
-		return errNoAnswer
+// normalizeTimeout replaces any timeout error with errTimeout. Client libraries report timeouts in
+// different ways, some only as text.
+func normalizeTimeout(err error) error {
+	netErr, isNet := errors.AsType[net.Error](err)
+	if isNet && netErr.Timeout() || errors.Is(err, context.DeadlineExceeded) || err != nil && strings.Contains(err.Error(), "i/o timeout") {
+		return errTimeout
 	}
 	return err
 }
 
-// Failed is an error of the broker's with a code; nil if there is none.
-func (i Identity) Failed(what string, err error) error {
+// Wrap returns err as an UNAVAILABLE error that names the broker and the failed operation. It
+// returns err unchanged if it is nil or already has a code.
+func (i Identity) Wrap(operation string, err error) error {
 	if _, coded := errors.AsType[*protocol.Error](err); err == nil || coded {
 		return err
 	}
-	return protocol.Errorf(protocol.CodeUnavailable, "the broker %s at %s: %s: %v", i.Shown, i.At, what, plainly(err))
+	return protocol.Errorf(protocol.CodeUnavailable, "broker %s at %s: %s: %v", i.DisplayName, i.Address, operation, normalizeTimeout(err))
 }
 
-// Version is the first two numbers of a version, 0 for what is none.
-func Version(text string) (major, minor int) {
+// ParseVersion returns the major and minor numbers of a version, or zeros if text is invalid.
+func ParseVersion(text string) (major, minor int) {
 	parts := strings.SplitN(text, ".", 3)
 	if len(parts) < 2 {
 		return 0, 0
@@ -91,8 +93,8 @@ func Version(text string) (major, minor int) {
 	return major, minor
 }
 
-// Within returns when f has, or when ctx ends, and leaves f to itself then.
-func Within(ctx context.Context, f func()) error {
+// RunWithContext runs f and returns when f returns or ctx ends. If ctx ends first, f keeps running.
+func RunWithContext(ctx context.Context, f func()) error {
 	done := make(chan struct{})
 	go func() {
 		f()

@@ -9,20 +9,20 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// publication is a publish on its way.
-type publication struct {
+// pendingPublish is a publish that the broker has not yet confirmed.
+type pendingPublish struct {
 	broker.Publish
-	places []*place // that have to be there
-	out    Writing
-	meta   broker.Meta
-	again  bool
+	queues  []*queueState // the destination queues, which must be ready first
+	out     Outgoing
+	meta    broker.Meta
+	retried bool
 
-	unchecked int   // how many of its queues are still being declared or verified
+	unchecked int   // number of queues still being declared or verified
 	err       error // the failures of those checks
 }
 
 // size estimates the bytes of memory that a waiting publish holds.
-func (x *publication) size() int64 {
+func (x *pendingPublish) size() int64 {
 	const overhead = 512 // also bounds the number of empty messages
 	return overhead + int64(len(x.Message.Body))
 }
@@ -30,91 +30,91 @@ func (x *publication) size() int64 {
 // destination is the queue or the topic of a publish.
 type destination struct{ queue, topic string }
 
-// Remembers says whether a publish would repeat another.
-func (s *Store) Remembers(p broker.Publish) bool { return s.dedups.Remembers(&p) }
+// IsDuplicate reports whether p repeats an earlier publish.
+func (s *Store) IsDuplicate(p broker.Publish) bool { return s.dedups.IsDuplicate(&p) }
 
-// Publish writes a message to its queue, or to its topic.
+// Publish writes a message to its queue or topic.
 func (s *Store) Publish(p broker.Publish) error {
-	if err := s.side.Away(); err != nil {
+	if err := s.conn.Unavailable(); err != nil {
 		return err
 	}
-	if s.side.Backlog()+s.blockedBytes > maxBacklog {
+	if s.conn.Backlog()+s.blockedBytes > maxBacklog {
 		return errOverload
 	}
-	to, err := s.placesOf(&p)
+	to, err := s.destinationQueues(&p)
 	if err != nil {
 		return err
 	}
-	s.dedups.Resume(&p)
-	x := &publication{Publish: p, places: to, meta: broker.Meta{Attempt: 1, Spans: p.Spans}}
-	x.out = Writing{Kind: Fresh, Topic: p.Topic, Queue: p.Queue, Message: p.Message, Meta: &x.meta, Mark: p.Mark}
-	x.out.Done = func(err error) { s.post(func() { s.written(x, err) }) }
-	for _, at := range to { // what one queue of a topic makes of priorities holds for the others
-		most := s.make(at).MaxPriority
-		x.out.Made.MaxPriority, x.out.Plain = max(x.out.Made.MaxPriority, most), x.out.Plain || most == 0
+	s.dedups.ReuseID(&p)
+	x := &pendingPublish{Publish: p, queues: to, meta: broker.Meta{Attempt: 1, Spans: p.Spans}}
+	x.out = Outgoing{Kind: KindPublish, Topic: p.Topic, Queue: p.Queue, Message: p.Message, Meta: &x.meta, Segment: p.Segment}
+	x.out.Done = func(err error) { s.post(func() { s.onWriteResult(x, err) }) }
+	for _, q := range to { // all queues of a topic receive the same message, and so the same priority
+		maxPriority := s.resolveSpec(q).MaxPriority
+		x.out.Spec.MaxPriority, x.out.Unprioritized = max(x.out.Spec.MaxPriority, maxPriority), x.out.Unprioritized || maxPriority == 0
 	}
 	if p.Topic == "" {
-		x.out.Spot = to[0].spot
+		x.out.Target = to[0].handle
 	} else {
-		x.out.To = spotsOf(to)
+		x.out.To = queueHandles(to)
 	}
-	if err := s.side.Encode(&x.out); err != nil {
+	if err := s.conn.Encode(&x.out); err != nil {
 		return err
 	}
-	if s.dedups.Repeats(&p, s.shard) {
+	if s.dedups.Deduplicate(&p, s.shard) {
 		return nil
 	}
 	s.write(x)
 	return nil
 }
 
-func (s *Store) placesOf(p *broker.Publish) ([]*place, error) {
+func (s *Store) destinationQueues(p *broker.Publish) ([]*queueState, error) {
 	if p.Topic == "" {
-		at, err := s.place(p.Queue)
-		return []*place{at}, err
+		q, err := s.useQueue(p.Queue)
+		return []*queueState{q}, err
 	}
-	all := make([]*place, 0, len(p.To))
+	all := make([]*queueState, 0, len(p.To))
 	for _, c := range p.To {
-		at, err := s.place(c.Queue)
+		q, err := s.useQueue(c.Queue)
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, at)
+		all = append(all, q)
 	}
 	return all, nil
 }
 
-func spotsOf(places []*place) []Spot {
-	all := make([]Spot, len(places))
-	for i, at := range places {
-		all[i] = at.spot
+func queueHandles(places []*queueState) []Queue {
+	all := make([]Queue, len(places))
+	for i, q := range places {
+		all[i] = q.handle
 	}
 	return all
 }
 
-// write writes once the queues are there.
-func (s *Store) write(x *publication) {
-	if at := s.unbinding[x.Topic]; at != nil {
-		at.waiting = append(at.waiting, x)
+// write writes a publish once its queues are ready.
+func (s *Store) write(x *pendingPublish) {
+	if q := s.unbinding[x.Topic]; q != nil {
+		q.waiting = append(q.waiting, x)
 		s.blockedBytes += x.size()
 		return
 	}
-	x.out.Epoch = s.side.Epoch()
+	x.out.Epoch = s.conn.Epoch()
 	to := destination{x.Queue, x.Topic}
 	usable := len(s.blocked[to]) == 0
-	for _, at := range x.places {
-		at.verification.used = true
-		usable = usable && at.isThere(x.out.Epoch)
+	for _, q := range x.queues {
+		q.verification.used = true
+		usable = usable && q.isReady(x.out.Epoch)
 	}
 	if usable {
-		s.side.Write(&x.out)
+		s.conn.Write(&x.out)
 		return
 	}
-	x.unchecked = len(x.places)
+	x.unchecked = len(x.queues)
 	s.blocked[to] = append(s.blocked[to], x)
 	s.blockedBytes += x.size()
-	for _, at := range x.places {
-		s.ensure(at, func(err error) {
+	for _, q := range x.queues {
+		s.ensureReady(q, func(err error) {
 			x.unchecked, x.err = x.unchecked-1, errors.Join(x.err, err)
 			s.unblock(to)
 		})
@@ -131,52 +131,52 @@ func (s *Store) unblock(to destination) {
 			delete(s.blocked, to)
 		}
 		if x.err != nil {
-			s.refuse(x, protocol.AsError(x.err))
+			s.reject(x, protocol.AsError(x.err))
 		} else {
-			s.side.Write(&x.out)
+			s.conn.Write(&x.out)
 		}
 	}
 }
 
-// written answers a publish.
-func (s *Store) written(x *publication, err error) {
+// onWriteResult reports the result of a publish to the shard.
+func (s *Store) onWriteResult(x *pendingPublish, err error) {
 	switch {
 	case err == nil:
-		s.accepted(x)
-	case errors.Is(err, ErrNowhere) && !x.again:
-		x.again = true
-		s.forgetDeclared(x)
+		s.accept(x)
+	case errors.Is(err, ErrUnroutable) && !x.retried:
+		x.retried = true
+		s.invalidateDeclarations(x)
 		s.write(x)
-	case errors.Is(err, ErrNowhere), errors.Is(err, ErrRefused):
-		s.forgetDeclared(x)
-		s.refuse(x, s.host.Faultf(protocol.CodeUnavailable, "has not stored the message for %s: %v; look at it on the broker, and publish again", x.name(), err))
-	case errors.Is(err, ErrUnknown):
-		s.dedups.Doubt(&x.Publish)
-		for _, at := range x.places {
-			at.lastUnconfirmed = time.Now()
+	case errors.Is(err, ErrUnroutable), errors.Is(err, ErrRejected):
+		s.invalidateDeclarations(x)
+		s.reject(x, s.host.Errorf(protocol.CodeUnavailable, "did not store the message for %s: %v; check the destination on the broker and publish again", x.name(), err))
+	case errors.Is(err, ErrUnconfirmed):
+		s.dedups.MarkUnconfirmed(&x.Publish)
+		for _, q := range x.queues {
+			q.lastUnconfirmed = time.Now()
 		}
-		s.refuse(x, s.host.Faultf(protocol.CodeTimeout, "may have the message or not (%v): publish it again with the same %s", err, protocol.HeaderDedup))
+		s.reject(x, s.host.Errorf(protocol.CodeTimeout, "may or may not have stored the message (%v); publish it again with the same %s", err, protocol.HeaderDedup))
 	default:
-		s.refuse(x, s.host.Faultf(protocol.CodeUnavailable, "has not stored the message (%v): publish it again", err))
+		s.reject(x, s.host.Errorf(protocol.CodeUnavailable, "did not store the message (%v); publish it again", err))
 	}
 }
 
-// forgetDeclared has the queues made anew before the next publish: somebody may
-// have deleted them.
-func (s *Store) forgetDeclared(x *publication) {
-	for _, at := range x.places {
-		at.declared = false
+// invalidateDeclarations forces the queues of a publish to be declared again, because they may have
+// been deleted.
+func (s *Store) invalidateDeclarations(x *pendingPublish) {
+	for _, q := range x.queues {
+		q.declared = false
 	}
 }
 
-func (x *publication) name() string {
+func (x *pendingPublish) name() string {
 	if x.Topic != "" {
 		return "topic " + x.Topic
 	}
-	return x.out.Spot.Name()
+	return x.out.Target.Name()
 }
 
-func (s *Store) accepted(x *publication) {
+func (s *Store) accept(x *pendingPublish) {
 	s.stored++
 	if x.Topic == "" {
 		s.ledger.Count(x.Queue, ledger.Published, 1)
@@ -189,7 +189,7 @@ func (s *Store) accepted(x *publication) {
 	s.dedups.Stored(&x.Publish, r, s.shard)
 }
 
-func (s *Store) refuse(x *publication, err error) {
-	s.shard.Refused(x.Tag, err)
-	s.dedups.Refused(&x.Publish, err, s.shard)
+func (s *Store) reject(x *pendingPublish, err error) {
+	s.shard.Rejected(x.Tag, err)
+	s.dedups.Rejected(&x.Publish, err, s.shard)
 }

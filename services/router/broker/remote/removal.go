@@ -8,75 +8,75 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// removal is a place that is forgotten, and is on the broker until that has removed it.
+// removal is a deleted queue that the broker has not yet removed.
 type removal struct {
-	*place
+	*queueState
 	delays []int64
-	wait   time.Duration // before it is tried again
+	wait   time.Duration // delay before the next attempt
 }
 
-// How long a removal that has failed is not tried again: at first, and at most.
+// Backoff limits for a failed removal.
 const (
-	removeAgain     = time.Second
-	removeAgainMost = time.Minute
+	minRemoveBackoff = time.Second
+	maxRemoveBackoff = time.Minute
 )
 
-// Forget removes a queue with all it holds.
-func (s *Store) Forget(queue string) {
-	p := s.places[queue]
+// DeleteQueue deletes a queue and all its messages.
+func (s *Store) DeleteQueue(queue string) {
+	p := s.queues[queue]
 	if p == nil {
 		return
 	}
-	s.host.Away.forget(queue)
-	if p.taking != nil {
-		p.taking.Stop()
+	s.host.InTransit.deleteQueue(queue)
+	if p.consumer != nil {
+		p.consumer.Stop()
 	}
-	s.noteAs(p, noted{Holding: p.delays(), Removed: true}) // for the next owner, if this one does not come to it
+	s.saveQueueRecord(p, queueRecord{Holding: p.delays(), Removed: true}) // lets the next shard owner finish the removal
 	s.remove(p)
 }
 
-// remove has the broker remove a place, again and again until it has or the queue is
-// used again.
-func (s *Store) remove(p *place) {
-	delete(s.places, p.queue)
-	r := &removal{place: p, delays: p.delays(), wait: removeAgain}
+// remove deletes a queue from the broker, retrying until it succeeds or the queue is used again.
+func (s *Store) remove(p *queueState) {
+	delete(s.queues, p.queue)
+	r := &removal{queueState: p, delays: p.delays(), wait: minRemoveBackoff}
 	s.removals[p.queue] = r
 	s.tryRemoval(r)
 }
 
 func (s *Store) tryRemoval(r *removal) {
 	if s.removals[r.queue] != r {
-		return // it is used again
+		return // the queue is in use again
 	}
 	s.setup.Do(r.queue, func(ctx context.Context) {
 		err := r.do(ctx)
-		s.post(func() { s.removed(r, err) })
+		s.post(func() { s.onRemoveResult(r, err) })
 	})
 }
 
-// do removes first what would come back to the queue.
+// do stops the consumer and deletes the holding queues first, because both would return messages to
+// the main queue.
 func (r *removal) do(ctx context.Context) (err error) {
-	if r.taking != nil {
-		r.taking.Wait()
+	if r.consumer != nil {
+		r.consumer.Wait()
 	}
-	if h, holds := r.spot.(Holding); holds {
-		err = h.RemoveHoldings(ctx, r.delays)
+	if h, ok := r.handle.(HoldingQueues); ok {
+		err = h.DeleteHoldings(ctx, r.delays)
 	}
-	return errors.Join(err, r.spot.Remove(ctx))
+	return errors.Join(err, r.handle.Remove(ctx))
 }
 
-func (s *Store) removed(r *removal, err error) {
+func (s *Store) onRemoveResult(r *removal, err error) {
 	if err != nil {
-		s.host.Log.Warn("a queue could not be removed from the broker and is tried again", "queue", r.queue, "error", err)
+		s.host.Log.Warn("failed to delete queue from broker; retrying", "queue", r.queue, "error", err)
 		s.after(r.wait, func() { s.tryRemoval(r) })
-		r.wait = min(2*r.wait, removeAgainMost)
+		r.wait = min(2*r.wait, maxRemoveBackoff)
 		return
 	}
 	if s.removals[r.queue] != r {
 		return
 	}
 	delete(s.removals, r.queue)
-	if err := s.ledger.PutNote(s.placeKey(r.queue), nil, nil); err != nil {
-		s.host.Log.Error("a queue's note is not forgotten", "queue", r.queue, "code", protocol.CodeOf(err), "error", err)
+	if err := s.ledger.PutMetadata(s.queueKey(r.queue), nil, nil); err != nil {
+		s.host.Log.Error("failed to delete queue metadata", "queue", r.queue, "code", protocol.CodeOf(err), "error", err)
 	}
 }

@@ -2,14 +2,14 @@ package remote
 
 import "sync"
 
-// Sessions are those in which queues are consumed now, one of each queue: what a
-// broker has delivered and what has arrived is known together only.
+// Sessions holds the current consumer session of each queue. Drivers combine a session's state with
+// the broker's counts to compute a queue's depth.
 type Sessions[S comparable] struct {
 	mu  sync.Mutex
 	all map[string]S
 }
 
-// Begin has a session stand for its queue.
+// Begin makes x the queue's current session.
 func (s *Sessions[S]) Begin(queue string, x S) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -19,7 +19,7 @@ func (s *Sessions[S]) Begin(queue string, x S) {
 	s.all[queue] = x
 }
 
-// End is for one that is over, unless another lane's has begun.
+// End removes x, unless another session has replaced it.
 func (s *Sessions[S]) End(queue string, x S) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -28,8 +28,8 @@ func (s *Sessions[S]) End(queue string, x S) {
 	}
 }
 
-// Of is that of a queue; the zero value: there is none.
-func (s *Sessions[S]) Of(queue string) S {
+// Get returns the queue's current session, or the zero value.
+func (s *Sessions[S]) Get(queue string) S {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.all[queue]

@@ -13,108 +13,107 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// maxBacklog is how many bytes may be on their way to the broker before
-// publishes are refused.
+// maxBacklog is the number of unconfirmed bytes above which publishes are rejected.
 const maxBacklog = 64 << 20
 
-var errOverload = protocol.Errorf(protocol.CodeUnavailable, "the broker has %d MiB to confirm already: publish again a little later", maxBacklog>>20)
+var errOverload = protocol.Errorf(protocol.CodeUnavailable, "%d MiB of publishes are waiting for broker confirmation; retry later", maxBacklog>>20)
 
-// Host is the broker that stores belong to.
+// Host holds the state that all stores of one broker share.
 type Host struct {
 	Identity
-	Log      *slog.Logger
-	Context  context.Context //nolint:containedctx // the broker's life
-	Running  *sync.WaitGroup // who is waited for when it ends
-	Setups   int             // how many queues of a lane are made side by side
-	Warnings *SetUp          // receives reports of missing queues
-	Away     *Away           // nil: the broker counts what waits until it is back
+	Log              *slog.Logger
+	Context          context.Context   //nolint:containedctx // the broker's lifetime
+	Running          *sync.WaitGroup   // goroutines that the broker waits for when it closes
+	SetupConcurrency int               // the number of queues that a shard declares concurrently
+	Warnings         *ConfigWarnings   // receives reports of missing queues
+	InTransit        *InTransitRetries // nil if the broker's counts always include delayed messages
 }
 
-// Store is what a lane has on the broker. Its methods are called in the lane's
-// goroutine; what happens elsewhere comes back through post.
+// Store implements broker.RemoteStore for one shard. Its methods must be called on the shard's
+// goroutine. Other goroutines return their results through post.
 type Store struct {
 	host   Host
-	side   Side
+	conn   Conn
 	ledger *ledger.Ledger
 	shard  broker.Shard
-	ctx    context.Context //nolint:containedctx // the lane's life
+	ctx    context.Context //nolint:containedctx // the shard's lifetime
 	cancel context.CancelFunc
-	setup  *Sequence
+	setup  *KeyedExecutor
 
-	poster *Poster
+	mailbox *Mailbox
 
-	places        map[string]*place
-	removals      map[string]*removal            // by queue
-	unbinding     map[string]*unbinding          // by topic
-	blocked       map[destination][]*publication // waiting for a declaration or verification, oldest first
-	blockedBytes  int64                          // size of the publishes in blocked and unbinding
-	live          map[ledger.Key]*live
-	idents        map[Ident]*live // of the mesh's own messages
-	finished      Memory
-	interruptions generations[Ident, *copying]
-	dedups        Dedups
+	queues        map[string]*queueState
+	removals      map[string]*removal               // by queue
+	unbinding     map[string]*pendingUnbind         // by topic
+	blocked       map[destination][]*pendingPublish // waiting for a declaration or verification, oldest first
+	blockedBytes  int64                             // size of the publishes in blocked and unbinding
+	live          map[ledger.Key]*liveMessage
+	byCopyID      map[CopyID]*liveMessage // excludes external messages
+	settled       SettledCache
+	interruptions expiringMap[CopyID, *pendingCopy]
+	dedups        DedupCache
 	stored        uint64
-	keeps         bool // there may be notes about messages that stay
-	notes         notes
+	hasRetryState bool // the ledger may contain retry state
+	metadata      metadataWriter
 }
 
 var (
-	_ broker.RemoteStore = (*Store)(nil)
-	_ broker.Prioritized = (*Store)(nil)
-	_ broker.Remembering = (*Store)(nil)
-	_ broker.Hurrying    = (*Store)(nil)
+	_ broker.RemoteStore   = (*Store)(nil)
+	_ broker.PriorityStore = (*Store)(nil)
+	_ broker.Deduplicator  = (*Store)(nil)
+	_ broker.DelayReleaser = (*Store)(nil)
 )
 
-// live is a message that was delivered and is not settled.
-type live struct {
-	entry   broker.Entry
-	message *broker.Message
-	meta    broker.Meta
-	place   *place
-	ident   Ident
-	own     bool
-	kept    bool               // a note has what became of it in its place
-	keptAs  protocol.MessageID // what such a note goes by
+// liveMessage is a message that the broker has delivered and that is not yet settled.
+type liveMessage struct {
+	entry         broker.Entry
+	message       *broker.Message
+	meta          broker.Meta
+	queue         *queueState
+	copyID        CopyID
+	own           bool
+	hasRetryState bool               // the ledger holds its retry state
+	retryStateID  protocol.MessageID // the ID under which its retry state is stored
 
-	x    Session
-	tag  string
-	at   string     // Delivery.Place
-	mark ledger.Key // broker.Publish.Mark
+	session  Session
+	tag      string
+	brokerID string     // see Delivery.BrokerID
+	segment  ledger.Key // see broker.Publish.Segment
 
-	leaving bool // a copy of it is on its way
-	lost    bool // the broker has it back
-	again   bool // the broker had it back before
+	leaving     bool // a copy is being written
+	lost        bool // the broker has requeued it
+	redelivered bool // the broker has delivered it before
 }
 
-// NewStore makes the store of a lane. Its side is made with the context that
-// ends when the lane has another owner.
-func NewStore(host Host, l *ledger.Ledger, shard broker.Shard, side func(ctx context.Context) Side) *Store {
-	s := newStore(host, l, shard, side)
-	s.readPlaces()
+// NewStore returns the store of a shard. newConn receives a context that ends when the shard
+// changes owner.
+func NewStore(host Host, l *ledger.Ledger, shard broker.Shard, newConn func(ctx context.Context) Conn) *Store {
+	s := newStore(host, l, shard, newConn)
+	s.loadQueues()
 	return s
 }
 
 // newStore returns a running store that has not read its queues from the ledger.
-func newStore(host Host, l *ledger.Ledger, shard broker.Shard, side func(ctx context.Context) Side) *Store {
+func newStore(host Host, l *ledger.Ledger, shard broker.Shard, newConn func(ctx context.Context) Conn) *Store {
 	s := &Store{
-		host: host, ledger: l, shard: shard, setup: NewSequence(max(1, host.Setups)),
-		places: make(map[string]*place), removals: make(map[string]*removal), unbinding: make(map[string]*unbinding),
-		live: make(map[ledger.Key]*live), idents: make(map[Ident]*live), blocked: make(map[destination][]*publication),
+		host: host, ledger: l, shard: shard, setup: NewKeyedExecutor(max(1, host.SetupConcurrency)),
+		queues: make(map[string]*queueState), removals: make(map[string]*removal), unbinding: make(map[string]*pendingUnbind),
+		live: make(map[ledger.Key]*liveMessage), byCopyID: make(map[CopyID]*liveMessage), blocked: make(map[destination][]*pendingPublish),
 	}
 	s.ctx, s.cancel = context.WithCancel(host.Context)
-	s.poster = NewPoster(s.ctx, shard, host.Running)
-	s.side = side(s.ctx)
+	s.mailbox = NewMailbox(s.ctx, shard, host.Running)
+	s.conn = newConn(s.ctx)
 	host.Running.Go(func() { s.setup.Run(s.ctx) })
 	return s
 }
 
-// Close gives up what is not settled.
+// Close abandons the unsettled messages.
 func (s *Store) Close() { s.cancel() }
 
-// post has the lane do f.
-func (s *Store) post(f func()) { s.poster.Post(f) }
+// post schedules f on the shard's goroutine.
+func (s *Store) post(f func()) { s.mailbox.Post(f) }
 
-// after posts f when the time has passed.
+// after posts f once d has elapsed.
 func (s *Store) after(d time.Duration, f func()) {
 	s.host.Running.Go(func() {
 		if Sleep(s.ctx, d) {
@@ -123,94 +122,93 @@ func (s *Store) after(d time.Duration, f func()) {
 	})
 }
 
-// sink takes what is delivered from a place.
+// sink receives the deliveries of one queue.
 type sink struct {
 	s *Store
-	p *place
+	p *queueState
 }
 
 // Arrived implements Sink.
-func (k sink) Arrived(x Session, batch []Delivery) {
+func (k sink) Arrived(session Session, batch []Delivery) {
 	k.s.post(func() {
-		if x.Gone() {
-			return // they come again
+		if session.Closed() {
+			return // the broker redelivers them
 		}
-		k.p.came += len(batch)
+		k.p.arrivals += len(batch)
 		k.p.lastArrival = time.Now()
 		for i := range batch {
-			if k.p.demand.Window == 0 { // it was on its way here
-				x.GiveBack(batch[i].Tag)
+			if k.p.demand.Window == 0 { // the message was already on the wire when consumption stopped
+				session.Requeue(batch[i].Tag)
 				continue
 			}
-			k.s.arrive(k.p, x, &batch[i])
+			k.s.arrive(k.p, session, &batch[i])
 		}
 	})
 }
 
 // Lost implements Sink.
-func (k sink) Lost(x Session) { k.s.post(func() { k.s.lost(x) }) }
+func (k sink) Lost(session Session) { k.s.post(func() { k.s.onSessionLost(session) }) }
 
-// arrive takes one delivery. What is there already, or was settled a moment
-// ago, is a copy that was written twice, or comes again because its settlement
-// was lost on the way.
-func (s *Store) arrive(p *place, x Session, d *Delivery) {
+// arrive processes one delivery. A message that is already live or was recently settled is a
+// duplicate: either its copy was written twice or its acknowledgment was lost.
+func (s *Store) arrive(p *queueState, session Session, d *Delivery) {
 	m, meta := d.Message, d.Meta
 	meta.Queue = p.queue
-	v := &live{message: m, meta: meta, place: p, own: d.Own, x: x, tag: d.Tag, at: d.Place, mark: d.Mark, again: d.Again}
-	v.ident = Ident{meta.Queue, m.ID, meta.Generation, d.Copy}
-	if v.own && s.known(v) {
+	v := &liveMessage{message: m, meta: meta, queue: p, own: d.Own, session: session, tag: d.Tag, brokerID: d.BrokerID, segment: d.Segment, redelivered: d.Redelivered}
+	v.copyID = CopyID{meta.Queue, m.ID, meta.Generation, d.Copy}
+	if v.own && s.handleDuplicate(v) {
 		return
 	}
-	s.host.Away.Back(v.ident)
-	if v.keptAs = cmp.Or(d.Likeness, m.ID); v.keptAs == m.ID || d.Again { // else a note is its twin's
-		s.recall(v)
+	s.host.InTransit.Remove(v.copyID)
+	if v.retryStateID = cmp.Or(d.Fingerprint, m.ID); v.retryStateID == m.ID || d.Redelivered { // otherwise any saved state belongs to an identical message
+		s.loadRetryState(v)
 	}
 	v.entry = broker.Entry{
-		Key: s.shard.Key(), ID: m.ID, Queue: &p.ghost, Size: sizeOf(m), Priority: m.Priority,
-		Group: ledger.GroupOf(m.Group), Generation: meta.Generation,
+		Key: s.shard.NextKey(), ID: m.ID, Queue: &p.ledgerQueue, Size: sizeOf(m), Priority: m.Priority,
+		Group: ledger.GroupHash(m.Group), Generation: meta.Generation,
 	}
-	v.state()
+	v.syncEntry()
 	s.live[v.entry.Key] = v
 	p.live++
 	if v.own {
-		s.idents[v.ident] = v
+		s.byCopyID[v.copyID] = v
 	}
-	if !v.kept && v.meta.Due > time.Now().Add(time.Second).UnixNano() {
-		s.Retry(&v.entry, v.meta) // the broker's clock is ahead, or its longest delay was too short
+	if !v.hasRetryState && v.meta.Due > time.Now().Add(time.Second).UnixNano() {
+		s.Retry(&v.entry, v.meta) // not yet due: the broker's clock is ahead or its maximum delay is too short
 		return
 	}
-	if !s.goesOn(v) {
+	if !s.resumeInterruptedCopy(v) {
 		s.shard.Arrived(&v.entry, m)
 	}
 }
 
-// known says whether a delivery is nothing new, and sees to it: it was settled, or
-// is a copy that was written twice. Or it is a message whose handler has ended, and
-// whose connection was lost meanwhile: what follows that is for this delivery then.
-// What the broker delivers once more though it was not given back is new while a
-// handler has it: who has the earlier delivery settles nothing.
-func (s *Store) known(v *live) bool {
-	at := s.idents[v.ident]
-	reissued := at != nil && at.at != "" && at.at == v.at
+// handleDuplicate reports whether v duplicates a known message, and handles it if so. A delivery
+// that was already settled or written twice is acknowledged. If the message's handler finished
+// while the connection was down, the pending outcome is applied to this delivery. If the broker
+// redelivers a message whose handler is still running, the delivery counts as new, and the earlier
+// one can no longer be settled.
+func (s *Store) handleDuplicate(v *liveMessage) bool {
+	existing := s.byCopyID[v.copyID]
+	reissued := existing != nil && existing.brokerID != "" && existing.brokerID == v.brokerID
 	switch {
-	case at != nil && (at.lost || reissued && s.ends(at)):
-		at.x, at.tag, at.lost, at.again = v.x, v.tag, false, true
+	case existing != nil && (existing.lost || reissued && s.isFinishing(existing)):
+		existing.session, existing.tag, existing.lost, existing.redelivered = v.session, v.tag, false, true
 	case reissued:
-		s.forget(at)
-		s.shard.Lost(&at.entry)
+		s.untrack(existing)
+		s.shard.Lost(&existing.entry)
 		return false
-	case at != nil || s.finished.Has(v.ident):
-		v.x.Settle(v.tag, nil)
+	case existing != nil || s.settled.Has(v.copyID):
+		v.session.Settle(v.tag, nil)
 	default:
 		return false
 	}
 	return true
 }
 
-// state has the entry say what its meta does.
-func (v *live) state() {
+// syncEntry copies the delivery state from meta to the entry.
+func (v *liveMessage) syncEntry() {
 	e, m := &v.entry, &v.meta
-	e.Attempt, e.Vanished, e.Incomplete, e.Due, e.FirstFailure = m.Attempt, m.Vanished, m.Incomplete, m.Due, m.FirstFailure
+	e.Attempt, e.WorkerLost, e.Incomplete, e.Due, e.FirstFailure = m.Attempt, m.WorkerLost, m.Incomplete, m.Due, m.FirstFailure
 }
 
 func sizeOf(m *broker.Message) uint32 {
@@ -221,45 +219,47 @@ func sizeOf(m *broker.Message) uint32 {
 	return uint32(n)
 }
 
-// lost gives up what a session had delivered.
-func (s *Store) lost(x Session) {
+// onSessionLost marks the deliveries of a closed session as lost.
+func (s *Store) onSessionLost(session Session) {
 	for _, v := range s.live {
-		if v.x != x || v.lost {
+		if v.session != session || v.lost {
 			continue
 		}
 		v.lost = true
-		if !s.ends(v) {
-			s.goesBack(v)
+		if !s.isFinishing(v) {
+			s.untrackRequeued(v)
 			s.shard.Lost(&v.entry)
 		}
 	}
 }
 
-// ends says whether a message's handler has ended, so that it stays what it is if the
-// broker has it back: it is not to be run again.
-func (s *Store) ends(v *live) bool { return v.leaving || v.own && s.shard.Ended(&v.entry) }
+// isFinishing reports whether the message's handler has finished. Such a message stays live when
+// the broker requeues it, so that it is not handled again.
+func (s *Store) isFinishing(v *liveMessage) bool {
+	return v.leaving || v.own && s.shard.HandlerFinished(&v.entry)
+}
 
-// goesBack forgets an entry that the broker has again.
-func (s *Store) goesBack(v *live) {
-	s.forget(v)
-	if v.ident.Copy > 0 {
-		s.host.Away.add(v.ident, 0)
+// untrackRequeued stops tracking a message that has returned to the broker.
+func (s *Store) untrackRequeued(v *liveMessage) {
+	s.untrack(v)
+	if v.copyID.Copy > 0 {
+		s.host.InTransit.add(v.copyID, 0)
 	}
 }
 
-// forget takes an entry out of what is live.
-func (s *Store) forget(v *live) {
+// untrack removes a message from the live set.
+func (s *Store) untrack(v *liveMessage) {
 	if s.live[v.entry.Key] != v {
 		return
 	}
 	delete(s.live, v.entry.Key)
-	v.place.live--
-	if s.idents[v.ident] == v {
-		delete(s.idents, v.ident)
+	v.queue.live--
+	if s.byCopyID[v.copyID] == v {
+		delete(s.byCopyID, v.copyID)
 	}
 }
 
-// Entry is the live entry of a key.
+// Entry returns the live entry with key k, or nil.
 func (s *Store) Entry(k ledger.Key) *broker.Entry {
 	if v := s.live[k]; v != nil {
 		return &v.entry
@@ -267,15 +267,15 @@ func (s *Store) Entry(k ledger.Key) *broker.Entry {
 	return nil
 }
 
-// Mark is what a message was published with.
-func (s *Store) Mark(e *broker.Entry) ledger.Key {
+// Segment returns the migration segment in which the message was published.
+func (s *Store) Segment(e *broker.Entry) ledger.Key {
 	if v := s.live[e.Key]; v != nil {
-		return v.mark
+		return v.segment
 	}
 	return 0
 }
 
-// Entries are those that are live.
+// Entries iterates over the live entries.
 func (s *Store) Entries() iter.Seq[*broker.Entry] {
 	return func(yield func(*broker.Entry) bool) {
 		for _, v := range s.live {
@@ -286,36 +286,37 @@ func (s *Store) Entries() iter.Seq[*broker.Entry] {
 	}
 }
 
-// Live is how many of the queue's messages were delivered here and are neither settled
-// nor back.
-func (s *Store) Live(queue string) int {
-	p := s.places[queue]
+// LiveCount returns the number of the queue's deliveries that are neither settled nor returned to
+// the broker.
+func (s *Store) LiveCount(queue string) int {
+	p := s.queues[queue]
 	if p == nil {
 		return 0
 	}
-	if k, keeps := p.taking.(Shelving); keeps {
-		return p.live + k.Shelved()
+	if k, ok := p.consumer.(RequeueBuffer); ok {
+		return p.live + k.Buffered()
 	}
 	return p.live
 }
 
-// Comes is how many messages may be on their way to the queue that nobody counts.
-func (s *Store) Comes(queue string) int {
-	if s.places[queue] == nil {
+// InTransit returns the number of messages that may be returning to the queue and are missing from
+// the broker's counts.
+func (s *Store) InTransit(queue string) int {
+	if s.queues[queue] == nil {
 		return 0
 	}
-	return s.host.Away.count(queue)
+	return s.host.InTransit.count(queue)
 }
 
-// Priorities is the highest the queue was made with.
-func (s *Store) Priorities(queue string) uint8 {
-	if p := s.places[queue]; p != nil {
-		return p.made.MaxPriority
+// MaxPriority returns the maximum priority that the queue was declared with.
+func (s *Store) MaxPriority(queue string) uint8 {
+	if p := s.queues[queue]; p != nil {
+		return p.spec.MaxPriority
 	}
 	return 0
 }
 
-// Message is the entry's message.
+// Message returns the entry's message, or nil if the entry is not live.
 func (s *Store) Message(e *broker.Entry) *broker.Message {
 	if v := s.live[e.Key]; v != nil {
 		return v.message
@@ -323,7 +324,7 @@ func (s *Store) Message(e *broker.Entry) *broker.Message {
 	return nil
 }
 
-// Load has nothing to read: what is live is in memory.
+// Load reports each entry's message without I/O, because live messages are in memory.
 func (s *Store) Load(entries []*broker.Entry) {
 	s.post(func() {
 		for _, e := range entries {
@@ -332,7 +333,7 @@ func (s *Store) Load(entries []*broker.Entry) {
 	})
 }
 
-// Meta is what is known of the entry.
+// Meta returns the entry's delivery state.
 func (s *Store) Meta(e *broker.Entry) broker.Meta {
 	v := s.live[e.Key]
 	if v == nil {
@@ -344,38 +345,38 @@ func (s *Store) Meta(e *broker.Entry) broker.Meta {
 }
 
 // Settle acknowledges the delivery.
-func (s *Store) Settle(e *broker.Entry, how broker.Counter) { s.settle(e, how, nil) }
+func (s *Store) Settle(e *broker.Entry, counter broker.Counter) { s.settle(e, counter, nil) }
 
-// SettleNow tells the lane.
-func (s *Store) SettleNow(e *broker.Entry, how broker.Counter) {
-	s.settle(e, how, func() { s.shard.Settled(e) })
+// SettleSync acknowledges the delivery and then calls Shard.Settled.
+func (s *Store) SettleSync(e *broker.Entry, counter broker.Counter) {
+	s.settle(e, counter, func() { s.shard.Settled(e) })
 }
 
-// settle counts at once: an acknowledgement that the broker does not take is
-// made good when it delivers the message again, unless that is a stranger's,
-// which nobody can tell from another.
-func (s *Store) settle(e *broker.Entry, how broker.Counter, then func()) {
+// settle updates the counters immediately. If the acknowledgment is lost, the redelivery is
+// recognized and acknowledged again. The exception is an external message, whose redelivery looks
+// like a new message.
+func (s *Store) settle(e *broker.Entry, counter broker.Counter, then func()) {
 	v := s.live[e.Key]
 	if v == nil || v.leaving {
 		return
 	}
-	s.forget(v)
-	s.drop(v)
-	s.ledger.Count(v.place.queue, how, 1)
+	s.untrack(v)
+	s.deleteRetryState(v)
+	s.ledger.Count(v.queue.queue, counter, 1)
 	if !v.own { // an external message was never counted as published
-		s.ledger.Count(v.place.queue, ledger.Surplus, 1)
+		s.ledger.Count(v.queue.queue, ledger.Surplus, 1)
 	}
 	if v.own && then == nil {
 		s.acknowledge(v, nil)
 		return
 	}
-	s.acknowledge(v, func(taken bool) {
-		if taken && then == nil {
+	s.acknowledge(v, func(confirmed bool) {
+		if confirmed && then == nil {
 			return
 		}
 		s.post(func() {
-			if !taken && !v.own {
-				s.ledger.Count(v.place.queue, ledger.Superseded, 1)
+			if !confirmed && !v.own {
+				s.ledger.Count(v.queue.queue, ledger.Superseded, 1)
 			}
 			if then != nil {
 				then()
@@ -384,21 +385,21 @@ func (s *Store) settle(e *broker.Entry, how broker.Counter, then func()) {
 	})
 }
 
-// acknowledge settles the delivery in its session. That it was is remembered for
-// a while, should the broker not have heard of it.
-func (s *Store) acknowledge(v *live, done func(taken bool)) {
+// acknowledge settles the delivery in its session and remembers it for a while, in case the
+// acknowledgment does not reach the broker.
+func (s *Store) acknowledge(v *liveMessage, done func(confirmed bool)) {
 	if v.own {
-		s.finished.Add(v.ident)
+		s.settled.Add(v.copyID)
 	}
-	v.x.Settle(v.tag, done)
+	v.session.Settle(v.tag, done)
 }
 
-// GiveBack returns an entry to its queue.
-func (s *Store) GiveBack(e *broker.Entry) {
+// Requeue returns an entry to its queue.
+func (s *Store) Requeue(e *broker.Entry) {
 	v := s.live[e.Key]
 	if v == nil || v.leaving {
 		return
 	}
-	s.goesBack(v)
-	v.x.GiveBack(v.tag)
+	s.untrackRequeued(v)
+	v.session.Requeue(v.tag)
 }

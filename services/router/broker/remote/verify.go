@@ -18,7 +18,7 @@ const (
 // A queue that receives publishes is verified in the background. An idle queue causes no
 // requests: its verification expires, and its next publish waits for a new one.
 type verification struct {
-	epoch     uint64 // Side.Epoch when the last successful check started
+	epoch     uint64 // Conn.Epoch when the last successful check started
 	valid     bool
 	used      bool // a publish has relied on the last check
 	scheduled bool // the expiry timer is running
@@ -27,7 +27,7 @@ type verification struct {
 func (v *verification) isCurrent(epoch uint64) bool { return v.valid && v.epoch == epoch }
 
 // markVerified records a successful check that started in epoch, and schedules its expiry.
-func (s *Store) markVerified(p *place, epoch uint64) {
+func (s *Store) markVerified(p *queueState, epoch uint64) {
 	v := &p.verification
 	v.epoch, v.valid = epoch, true
 	if v.scheduled {
@@ -36,28 +36,28 @@ func (s *Store) markVerified(p *place, epoch uint64) {
 	v.scheduled = true
 	s.after(verifyInterval, func() {
 		v.valid, v.used, v.scheduled = v.valid && v.used, false, false
-		if v.valid && p.declared && !p.making && s.places[p.queue] == p {
+		if v.valid && p.declared && !p.declaring && s.queues[p.queue] == p {
 			s.verify(p)
 		}
 	})
 }
 
 // verify checks a declared queue on the broker and declares it again if a part is missing.
-func (s *Store) verify(p *place) {
-	p.making = true
-	epoch, topic := s.side.Epoch(), p.topic
+func (s *Store) verify(p *queueState) {
+	p.declaring = true
+	epoch, topic := s.conn.Epoch(), p.topic
 	s.setup.Do(p.queue, func(ctx context.Context) {
-		intact, err := p.spot.Verify(ctx, topic)
+		intact, err := p.handle.Verify(ctx, topic)
 		s.post(func() {
-			p.making = false
+			p.declaring = false
 			switch {
 			case err != nil:
 				p.verification.valid = false
-				s.answer(p, err)
-			case !intact && s.places[p.queue] == p:
+				s.notifyWaiters(p, err)
+			case !intact && s.queues[p.queue] == p:
 				s.reportMissing(p)
 				p.declared = false
-				s.ensure(p, func(error) {}) // after a failure, the next publish declares it
+				s.ensureReady(p, func(error) {}) // after a failure, the next publish declares it
 			default:
 				s.markVerified(p, epoch)
 				s.proceed(p)
@@ -67,14 +67,14 @@ func (s *Store) verify(p *place) {
 }
 
 // reportMissing logs a missing queue and lists it in the broker's warnings for warningDuration.
-func (s *Store) reportMissing(p *place) {
+func (s *Store) reportMissing(p *queueState) {
 	s.host.Log.Error("queue or topic binding is missing on the broker; recreating it", "queue", p.queue, "topic", p.topic)
 	warning := fmt.Sprintf("queue %q or its topic binding was missing on the broker at %s; messages may have been lost (run `waybill reconcile`)",
 		p.queue, time.Now().UTC().Format(time.RFC3339))
 	discard := slog.New(slog.DiscardHandler)
-	s.host.Warnings.Say(discard, warning, warning)
+	s.host.Warnings.SetWarnings(discard, warning, warning)
 	s.host.Running.Go(func() {
 		Sleep(s.host.Context, warningDuration)
-		s.host.Warnings.Say(discard, warning)
+		s.host.Warnings.SetWarnings(discard, warning)
 	})
 }

@@ -96,7 +96,7 @@ func TestVerify_FailureRefusesPublish(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
 		q := f.addQueue("q")
-		q.verifyErr = ErrUnknown
+		q.verifyErr = ErrUnconfirmed
 		f.conn.epoch++
 		f.publish("1", "q")
 		f.advance(0)

@@ -1,4 +1,4 @@
-// Command waybill-router takes publishes, delivers messages to workers and settles them.
+// Command waybill-router accepts publishes, delivers messages to workers and settles them.
 package main
 
 import (
@@ -17,30 +17,30 @@ var version = "dev" // set by the build
 
 type flags struct {
 	daemon.Flags
-	daemon.Ledgers
+	daemon.LedgerFlags
 	Durability string           `default:"auto" enum:"auto,fsync" help:"Set to fsync to declare that an external NATS runs with sync_interval always, which it does not report. Replicas and the sync mode of waybill nats are detected."`
-	MaxPayload int              `default:"1048576" help:"Largest payload in bytes; less if NATS carries less." placeholder:"BYTES"`
+	MaxPayload int              `default:"1048576" help:"Maximum payload size in bytes. It is reduced if NATS has a lower limit." placeholder:"BYTES"`
 	Limit      limits           `embed:"" prefix:"limit-"`
 	Version    kong.VersionFlag `help:"Print the version."`
 }
 
 func main() {
 	var f flags
-	kong.Parse(&f, kong.Name("waybill-router"), kong.Description("Takes publishes, delivers messages to workers and settles them."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
+	kong.Parse(&f, kong.Name("waybill-router"), kong.Description("Accept publishes, deliver messages to workers and settle them."), kong.Writers(os.Stdout, redact.Writer(os.Stderr)), kong.Vars{"version": version})
 	os.Exit(daemon.Run("router", version, &f.Flags, os.Stderr, f.service))
 }
 
 func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 	return router.New(router.Options{
-		Mesh: f.Connect(), Instance: f.Name, Version: version, Logger: log,
-		Configured: true, Replicas: f.Replicas, AcceptLoss: f.AcceptLoss,
-		Drain: f.Drain, MaxPayload: f.MaxPayload, ExternalSyncAlways: f.Durability == protocol.DurabilityFsync, Limits: router.Limits(f.Limit),
+		Mesh: f.ConnectOptions(), Instance: f.Name, Version: version, Logger: log,
+		UseRegistryConfig: true, Replicas: f.Replicas, AcceptLoss: f.AcceptLoss,
+		DrainTimeout: f.Drain, MaxPayload: f.MaxPayload, ExternalSyncAlways: f.Durability == protocol.DurabilityFsync, Limits: router.Limits(f.Limit),
 	})
 }
 
 type limits struct {
-	QueueMessages int64 `help:"Messages in one queue, beyond which publishes to it are refused." placeholder:"N"`
-	QueueBytes    int64 `help:"Bytes in one queue." placeholder:"N"`
-	TotalMessages int64 `help:"Messages in the whole mesh." placeholder:"N"`
-	TotalBytes    int64 `help:"Bytes in the whole mesh." placeholder:"N"`
+	QueueMessages int64 `help:"Maximum messages in one queue; further publishes are refused. The default is unlimited." placeholder:"N"`
+	QueueBytes    int64 `help:"Maximum bytes in one queue. The default is unlimited." placeholder:"N"`
+	TotalMessages int64 `help:"Maximum messages in the whole mesh. The default is unlimited." placeholder:"N"`
+	TotalBytes    int64 `help:"Maximum bytes in the whole mesh. The default is unlimited." placeholder:"N"`
 }

@@ -10,12 +10,13 @@ import (
 	"time"
 )
 
-// answerGuard bounds one question: Artemis has been seen not to answer one to remove a
-// queue that went with its connection at that moment.
-const answerGuard = 20 * time.Second
+// requestTimeout limits one admin request. Artemis may never respond to the removal of a queue
+// whose connection closes at the same moment.
+const requestTimeout = 20 * time.Second
 
-// ask asks a server over HTTP, in JSON. What is nil is neither sent nor read.
-func ask(method, url string, body, into any) error {
+// doJSON sends an HTTP request with a JSON body and decodes the response into into. Both body and
+// into may be nil.
+func doJSON(method, url string, body, into any) error {
 	text := []byte{}
 	if body != nil {
 		var err error
@@ -23,28 +24,28 @@ func ask(method, url string, body, into any) error {
 			return err
 		}
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), answerGuard)
+	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(text))
 	if err != nil {
 		return err
 	}
-	request.Close = true // no connection stays behind
+	request.Close = true // leave no idle connection
 	request.Header.Set("Content-Type", "application/json")
-	answer, err := http.DefaultClient.Do(request)
+	response, err := http.DefaultClient.Do(request)
 	if err != nil {
 		return err
 	}
-	defer answer.Body.Close()
-	said, err := io.ReadAll(answer.Body)
+	defer response.Body.Close()
+	output, err := io.ReadAll(response.Body)
 	if err != nil {
 		return err
 	}
-	if answer.StatusCode >= http.StatusBadRequest {
-		return fmt.Errorf("%s: %s", answer.Status, said)
+	if response.StatusCode >= http.StatusBadRequest {
+		return fmt.Errorf("%s: %s", response.Status, output)
 	}
 	if into == nil {
 		return nil
 	}
-	return json.Unmarshal(said, into)
+	return json.Unmarshal(output, into)
 }

@@ -9,9 +9,9 @@ var artemis = kind{
 	name: "Artemis", script: "artemis.sh", ports: []string{"STOMP_PORT", "STOMP_PLAIN_PORT", "HTTP_PORT", "CORE_PORT"}, addresses: 3,
 }
 
-// SharedArtemis is the one that the tests of this program share; it ends with the
-// program. Nobody may stop it. It has no virtual hosts: all that is in it goes with
-// the test, so tests that ask for it do not run side by side.
+// SharedArtemis returns the broker shared by all tests in this process. Tests must not stop it.
+// Artemis has no virtual hosts, so the broker is cleared when each test ends, and tests that use it
+// must not run in parallel.
 func SharedArtemis(t testing.TB) *Artemis {
 	t.Helper()
 	a := &Artemis{artemis.shared(t)}
@@ -19,24 +19,24 @@ func SharedArtemis(t testing.TB) *Artemis {
 	return a
 }
 
-// RunArtemis starts one that ends with this program, and then is gone with its
-// data, which is in a directory below the one given; default the system's for
-// what passes. environment is of its script, as in HEAP=1G.
-func RunArtemis(below string, environment ...string) (*Artemis, error) {
-	s, err := artemis.run(below, environment...)
+// RunArtemis starts a broker that stops, and removes its data, when this process exits. The data is
+// stored under parentDir, or the system's temporary directory if that is empty. The environment
+// entries, such as HEAP=1G, are passed to the script.
+func RunArtemis(parentDir string, environment ...string) (*Artemis, error) {
+	s, err := artemis.run(parentDir, environment...)
 	return &Artemis{s}, err
 }
 
-// StartArtemis starts one for this test alone, that may be killed and started
-// again. config has lines of broker properties to add to its broker.xml.
+// StartArtemis starts a private broker that the test may kill and restart. The config lines are
+// added to its broker properties.
 func StartArtemis(t testing.TB, config ...string) *Artemis {
 	t.Helper()
 	return &Artemis{artemis.start(t, config...)}
 }
 
-// URL is where it takes STOMP, with user and password. A destination that begins
-// with /queue/ is a queue there, one with /topic/ a topic.
+// URL returns the STOMP URL, with credentials. On this acceptor, a destination that starts with
+// /queue/ is a queue and one that starts with /topic/ is a topic.
 func (a *Artemis) URL() string { return a.addresses[0] }
 
-// PlainURL is where it takes STOMP and a destination is a name as it stands.
+// PlainURL returns the URL of a STOMP acceptor that uses destination names unchanged.
 func (a *Artemis) PlainURL() string { return a.addresses[1] }

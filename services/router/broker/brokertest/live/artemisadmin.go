@@ -12,59 +12,60 @@ import (
 	"testing"
 )
 
-// StoredQueue is what Artemis says of a queue.
+// StoredQueue is a queue as reported by Artemis.
 //
 //nolint:tagliatelle // these are Artemis's own names
 type StoredQueue struct {
-	Name        string `json:"name"` // of which there is one in a broker
+	Name        string `json:"name"` // unique within a broker
 	Address     string `json:"address"`
 	RoutingType string `json:"routingType"`         // ANYCAST, MULTICAST
-	Messages    int64  `json:"messageCount,string"` // with those that are delivered or scheduled
+	Messages    int64  `json:"messageCount,string"` // includes in-flight and scheduled messages
 	Delivering  int64  `json:"deliveringCount,string"`
 	Scheduled   int64  `json:"scheduledCount,string"`
 	Consumers   int64  `json:"consumerCount,string"`
-	Added       int64  `json:"messagesAdded,string"` // since its start
+	Added       int64  `json:"messagesAdded,string"` // since the broker started
 	Killed      int64  `json:"messagesKilled,string"`
 	Durable     bool   `json:"durable,string"`
 	AutoDelete  bool   `json:"autoDelete,string"`
 }
 
-// StoredMessage is what Artemis says of a message.
+// StoredMessage is a message as reported by Artemis.
 type StoredMessage struct {
 	ID         string
 	Properties map[string]any // headers; numbers are float64
-	Body       string         // at most its first 64 KiB
+	Body       string         // truncated to 64 KiB
 	Durable    bool
 	Priority   int
 }
 
-// own are names that are not of tests: the broker's, and those that answers come
-// to, which go with their connections. To remove one of these at that moment has been
-// seen to block the broker's management for good.
-func own(name string) bool {
+// isInternalName reports whether a name belongs to the broker itself or to a temporary reply queue.
+// Removing a reply queue while its connection closes can block the broker's management API
+// permanently.
+func isInternalName(name string) bool {
 	return strings.HasPrefix(name, "waybill.reply.") || name == "DLQ" || name == "ExpiryQueue" || strings.HasPrefix(name, "$") || strings.HasPrefix(name, "activemq.")
 }
 
-// Queues are all queues but its own, by name.
+// Queues returns all non-internal queues by name.
 func (a *Artemis) Queues(t testing.TB) map[string]StoredQueue {
 	t.Helper()
 	all, err := a.queues()
 	if err != nil {
 		t.Fatal(err)
 	}
-	maps.DeleteFunc(all, func(name string, _ StoredQueue) bool { return own(name) })
+	maps.DeleteFunc(all, func(name string, _ StoredQueue) bool { return isInternalName(name) })
 	return all
 }
 
-// queues lists them again if one was removed meanwhile, on which the broker stumbles.
+// queues lists all queues. It retries the NullPointerException that Artemis throws if a queue is
+// removed during the listing.
 func (a *Artemis) queues() (map[string]StoredQueue, error) {
 	var text string
-	for again := 0; ; again++ {
+	for retries := 0; ; retries++ {
 		err := a.manage(&text, "", "listQueues(java.lang.String,int,int)", "", 1, 1<<20)
 		if err == nil {
 			break
 		}
-		if again == listAgain || !strings.Contains(err.Error(), "NullPointerException") {
+		if retries == maxListRetries || !strings.Contains(err.Error(), "NullPointerException") {
 			return nil, err
 		}
 	}
@@ -81,26 +82,25 @@ func (a *Artemis) queues() (map[string]StoredQueue, error) {
 	return all, nil
 }
 
-// listAgain is how often it may stumble in a row.
-const listAgain = 10
+// maxListRetries limits the retries of a queue listing.
+const maxListRetries = 10
 
-// Depth is how many messages a queue has, delivered and scheduled ones too; -1:
-// there is no such queue.
+// Depth returns the number of messages in a queue, including in-flight and scheduled ones, or -1 if
+// the queue does not exist.
 func (a *Artemis) Depth(t testing.TB, queue string) int64 {
 	t.Helper()
 	all, err := a.queues()
 	if err != nil {
 		t.Fatal(err)
 	}
-	q, there := all[queue]
-	if !there {
+	q, ok := all[queue]
+	if !ok {
 		return -1
 	}
 	return q.Messages
 }
 
-// Browse reads the messages of a queue that may be delivered or are, at most 200,
-// and leaves them.
+// Browse returns up to 200 ready or in-flight messages of a queue without consuming them.
 func (a *Artemis) Browse(t testing.TB, queue string) []StoredMessage {
 	t.Helper()
 	var all []map[string]any
@@ -112,8 +112,8 @@ func (a *Artemis) Browse(t testing.TB, queue string) []StoredMessage {
 	return made
 }
 
-// Scheduled are the headers of the messages of a queue that wait for their time,
-// which is in _AMQ_SCHED_DELIVERY, in milliseconds since the epoch.
+// Scheduled returns the headers of a queue's scheduled messages. _AMQ_SCHED_DELIVERY holds the due
+// time in Unix milliseconds.
 func (a *Artemis) Scheduled(t testing.TB, queue string) (all []map[string]any) {
 	t.Helper()
 	a.Manage(t, &all, a.bean(t, queue), "listScheduledMessages()")
@@ -137,7 +137,7 @@ func stored(of map[string]any) StoredMessage {
 	return m
 }
 
-// octets are bytes that came as signed numbers.
+// octets converts signed JSON numbers to bytes.
 func octets(numbers []any) []byte {
 	b := make([]byte, len(numbers))
 	for i, n := range numbers {
@@ -153,21 +153,21 @@ func (a *Artemis) Purge(t testing.TB, queue string) {
 	a.Manage(t, nil, a.bean(t, queue), "removeMessages(java.lang.String)", "")
 }
 
-// bean is how management calls a queue.
+// bean returns the name of a queue's management bean.
 func (a *Artemis) bean(t testing.TB, queue string) string {
 	t.Helper()
 	all, err := a.queues()
 	if err != nil {
 		t.Fatal(err)
 	}
-	q, there := all[queue]
-	if !there {
+	q, ok := all[queue]
+	if !ok {
 		t.Fatalf("Artemis has no queue %q", queue)
 	}
 	return fmt.Sprintf("component=addresses,address=%q,subcomponent=queues,routing-type=%q,queue=%q", q.Address, strings.ToLower(q.RoutingType), q.Name)
 }
 
-// Kinds of messages, as Put takes them.
+// Message types for Put.
 const (
 	ObjectMessage = 2
 	TextMessage   = 3
@@ -176,8 +176,8 @@ const (
 	StreamMessage = 6
 )
 
-// Put has the broker's management put a message to an address that is there, of a kind
-// and with headers that a program of any of its protocols may give one.
+// Put sends a message to an existing address through the management API. It can produce the message
+// types and headers that clients of any Artemis protocol can.
 func (a *Artemis) Put(t testing.TB, address string, kind int, body []byte, headers map[string]string) {
 	t.Helper()
 	user, password := a.credentials(t)
@@ -199,8 +199,7 @@ func (a *Artemis) credentials(t testing.TB) (user, password string) {
 	return at.User.Username(), password
 }
 
-// Connections is how many connections there are, and how many there ever were
-// since its start.
+// Connections returns the current number of connections and the total since the broker started.
 func (a *Artemis) Connections(t testing.TB) (now, ever int64) {
 	t.Helper()
 	a.Manage(t, &now, "", "getConnectionCount()")
@@ -215,7 +214,7 @@ func (a *Artemis) CloseConnections(t testing.TB) {
 	a.Manage(t, nil, "", "closeConnectionsForUser(java.lang.String)", user)
 }
 
-// Clear removes every queue and address but its own, with their messages.
+// Clear removes all non-internal queues and addresses, with their messages.
 func (a *Artemis) Clear(t testing.TB) {
 	t.Helper()
 	if err := a.Empty(); err != nil {
@@ -223,8 +222,8 @@ func (a *Artemis) Clear(t testing.TB) {
 	}
 }
 
-// Empty is Clear for who is no test. What goes by itself meanwhile, with the
-// connection it belongs to, is looked for again.
+// Empty is like Clear but returns an error instead of failing a test. It retries, because temporary
+// queues can disappear concurrently.
 func (a *Artemis) Empty() (err error) {
 	const rounds = 3
 	for range rounds {
@@ -241,34 +240,33 @@ func (a *Artemis) emptyOnce() error {
 		return err
 	}
 	for name := range all {
-		if !own(name) {
+		if !isInternalName(name) {
 			err = errors.Join(err, a.manage(nil, "", "destroyQueue(java.lang.String,boolean,boolean)", name, true, true))
 		}
 	}
 	var addresses []string
 	err = errors.Join(err, a.manage(&addresses, "", "getAddressNames()"))
 	for _, name := range addresses {
-		if !own(name) {
+		if !isInternalName(name) {
 			err = errors.Join(err, a.manage(nil, "", "deleteAddress(java.lang.String,boolean)", name, true))
 		}
 	}
 	return err
 }
 
-// Held is how many messages it has in all queues but its own.
-func (a *Artemis) Held() (n int64, err error) {
+// MessageCount returns the number of messages in all non-internal queues.
+func (a *Artemis) MessageCount() (n int64, err error) {
 	all, err := a.queues()
 	for name, q := range all {
-		if !own(name) {
+		if !isInternalName(name) {
 			n += q.Messages
 		}
 	}
 	return n, err
 }
 
-// Manage has the broker's management do an operation of one of its beans, which
-// are called by what follows the broker's name; empty: the broker itself. into may
-// be nil.
+// Manage invokes an operation on a management bean. The bean name omits the broker's prefix; an
+// empty name selects the broker itself. The result is decoded into into, unless that is nil.
 func (a *Artemis) Manage(t testing.TB, into any, bean, operation string, arguments ...any) {
 	t.Helper()
 	if err := a.manage(into, bean, operation, arguments...); err != nil {
@@ -284,19 +282,19 @@ func (a *Artemis) manage(into any, bean, operation string, arguments ...any) err
 	if attribute, is := strings.CutPrefix(strings.TrimSuffix(operation, "()"), "get"); is && len(arguments) == 0 {
 		body["type"], body["attribute"] = "read", attribute
 	}
-	var answer struct {
+	var response struct {
 		Status int
 		Error  string
 		Value  json.RawMessage
 	}
-	if err := ask(http.MethodPost, a.addresses[2]+"/console/jolokia/", body, &answer); err != nil {
-		return fmt.Errorf("%s%s of Artemis: %w", operation, bean, err)
+	if err := doJSON(http.MethodPost, a.addresses[2]+"/console/jolokia/", body, &response); err != nil {
+		return fmt.Errorf("call to Artemis %s%s: %w", operation, bean, err)
 	}
-	if answer.Status != http.StatusOK {
-		return fmt.Errorf("%s%s of Artemis: %s", operation, bean, answer.Error)
+	if response.Status != http.StatusOK {
+		return fmt.Errorf("call to Artemis %s%s: %s", operation, bean, response.Error)
 	}
 	if into == nil {
 		return nil
 	}
-	return json.Unmarshal(answer.Value, into)
+	return json.Unmarshal(response.Value, into)
 }

@@ -9,21 +9,21 @@ import (
 	"testing"
 )
 
-// kind is a kind of server.
+// kind describes how to run one kind of broker.
 type kind struct {
-	name      string   // for people
-	script    string   // of deploy/brokers
-	ports     []string // what the script calls its ports
-	addresses int      // how many lines the script prints
+	name      string   // used in messages
+	script    string   // a file in deploy/brokers
+	ports     []string // the script's port variables
+	addresses int      // the number of addresses that the script prints
 
 	mu      sync.Mutex
-	running *server // the one that tests share
+	running *server // the shared server
 }
 
-// new is one that keeps its data in a directory. environment is of its script, as in
-// HEAP=1g.
+// new returns an unstarted server that stores its data in dir. The environment entries, such as
+// HEAP=1g, are passed to the script.
 func (k *kind) new(dir string, environment ...string) (*server, error) {
-	script, err := scriptOf(k.script)
+	script, err := findScript(k.script)
 	if err != nil {
 		return nil, err
 	}
@@ -37,10 +37,10 @@ func (k *kind) new(dir string, environment ...string) (*server, error) {
 	return &server{kind: k, script: script, dir: dir, environment: environment}, nil
 }
 
-// run starts one that ends with this program, and then is gone with its data, which is
-// in a directory below the one given; default the system's for what passes.
-func (k *kind) run(below string, environment ...string) (*server, error) {
-	dir, err := os.MkdirTemp(below, "waybill-"+strings.ToLower(k.name)+"-")
+// run starts a server that stops, and removes its data, when this process exits. The data is stored
+// under parentDir, or the system's temporary directory if that is empty.
+func (k *kind) run(parentDir string, environment ...string) (*server, error) {
+	dir, err := os.MkdirTemp(parentDir, "waybill-"+strings.ToLower(k.name)+"-")
 	if err != nil {
 		return nil, err
 	}
@@ -52,8 +52,8 @@ func (k *kind) run(below string, environment ...string) (*server, error) {
 	return s, err
 }
 
-// start starts one for this test alone, that may be killed and started again. config
-// has lines to add to its configuration.
+// start starts a private server that the test may kill and restart. The config lines are added to
+// its configuration.
 func (k *kind) start(t testing.TB, config ...string) *server {
 	t.Helper()
 	s, err := k.new(t.TempDir(), "BROKER_CONFIG="+strings.Join(config, "\n"))
@@ -72,8 +72,7 @@ func (k *kind) start(t testing.TB, config ...string) *server {
 	return s
 }
 
-// shared is the one that the tests of this program share, started when it is needed
-// first.
+// shared returns the server shared by all tests in this process, starting it on first use.
 func (k *kind) shared(t testing.TB) *server {
 	t.Helper()
 	k.mu.Lock()
@@ -88,9 +87,9 @@ func (k *kind) shared(t testing.TB) *server {
 	return k.running
 }
 
-// scriptOf finds a script of deploy/brokers from the working directory. It reads
-// it, so that a test's cached result does not outlive a change.
-func scriptOf(name string) (string, error) {
+// findScript locates a script in deploy/brokers by searching upward from the working directory. It
+// reads the script so that a change invalidates cached test results.
+func findScript(name string) (string, error) {
 	dir, err := os.Getwd()
 	if err != nil {
 		return "", err

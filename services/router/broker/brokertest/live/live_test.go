@@ -16,49 +16,48 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// A broker is started, killed and started again on the same addresses and data,
-// and nothing of it is left in the end. The tests that kill them show the same of the
-// others.
-func TestKillAndStartAgain(t *testing.T) {
+// A killed broker restarts with the same addresses and data, and is removed when the test ends. The
+// fault tests of the other brokers cover the same for them.
+func TestServer_RestartsAfterKill(t *testing.T) {
 	var r *RabbitMQ
 	var dir string
-	t.Run("Life", func(t *testing.T) {
+	t.Run("Lifecycle", func(t *testing.T) {
 		r = StartRabbitMQ(t, "consumer_timeout = 60000")
 		dir = r.dir
 		at := r.VirtualHost(t)
 		name := at[strings.LastIndex(at, "/")+1:]
 		address := r.Address()
 		r.Kill(t)
-		if answers(address) {
-			t.Errorf("%s still answers", address)
+		if isListening(address) {
+			t.Errorf("%s still accepts connections", address)
 		}
 		_, text, _ := strings.Cut(address, ":")
-		if port, err := strconv.Atoi(text); err != nil || free(port, 1) {
-			t.Errorf("another server may be given the port %s (%v)", text, err)
+		if port, err := strconv.Atoi(text); err != nil || portsFree(port, 1) {
+			t.Errorf("port %s is not reserved (%v)", text, err)
 		}
 		r.Start(t)
-		if r.Address() != address || !answers(address) {
-			t.Errorf("it is at %s now, was at %s", r.Address(), address)
+		if r.Address() != address || !isListening(address) {
+			t.Errorf("got address %s after the restart, want %s", r.Address(), address)
 		}
 		var hosts []struct{ Name string }
 		r.Admin(t, http.MethodGet, "/api/vhosts", nil, &hosts)
 		if len(hosts) != 2 || hosts[0].Name != name && hosts[1].Name != name {
-			t.Errorf("after the restart there are the virtual hosts %v", hosts)
+			t.Errorf("got virtual hosts %v after the restart, want the test's to survive", hosts)
 		}
 		if out := r.Control(t, "environment"); !strings.Contains(out, "{consumer_timeout,60000}") {
-			t.Errorf("its consumer timeout is not as it was told")
+			t.Errorf("consumer_timeout was not applied")
 		}
 	})
-	if answers(r.Address()) {
-		t.Error("it outlives its test")
+	if isListening(r.Address()) {
+		t.Error("the broker outlived its test")
 	}
 	if _, err := os.Stat(filepath.Join(dir, "mnesia")); !os.IsNotExist(err) {
-		t.Errorf("its data is there: %v", err)
+		t.Errorf("the data directory was not removed: %v", err)
 	}
 }
 
-// answers says whether anybody takes connections at an address.
-func answers(address string) bool {
+// isListening reports whether a TCP connection to address succeeds.
+func isListening(address string) bool {
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
 		return false
@@ -67,19 +66,18 @@ func answers(address string) bool {
 	return true
 }
 
-// A broker that cannot be started says why.
-func TestDoesNotStart(t *testing.T) {
+func TestServer_ReportsStartFailure(t *testing.T) {
 	r, err := rabbitMQ.new(t.TempDir(), "BROKER_CONFIG=no_such_setting = 1")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := r.start(); err == nil || !strings.Contains(err.Error(), "no_such_setting") {
-		t.Errorf("a broken configuration: %v", err)
+		t.Errorf("got %v, want an error that names the invalid setting", err)
 	}
 }
 
-// So it is with the script in a shell: what it says is ready is not what it killed.
-func TestScriptStartsAgainAfterKill(t *testing.T) {
+// After a kill, the script must report readiness of the new broker, not of the killed one.
+func TestScript_RestartsAfterKill(t *testing.T) {
 	r, err := rabbitMQ.new(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
@@ -87,8 +85,8 @@ func TestScriptStartsAgainAfterKill(t *testing.T) {
 	defer r.run(t, "stop")
 	for range 2 {
 		at, _, _ := strings.Cut(r.run(t, "start"), "\n")
-		if _, address, _ := strings.Cut(at, "@"); !answers(address) {
-			t.Errorf("it says that it is at %s, and is not", at)
+		if _, address, _ := strings.Cut(at, "@"); !isListening(address) {
+			t.Errorf("the script reported %s, but nothing is listening there", at)
 		}
 		r.run(t, "kill")
 	}

@@ -9,14 +9,13 @@ import (
 	"syscall"
 )
 
-// ports finds n successive ports that are free. They are below those the system
-// gives to clients: a client that looks for a server that is down must not be
-// given the server's port, nor be connected to itself.
+// ports returns n consecutive free ports below the ephemeral range. Otherwise a client that retries
+// a stopped server could be assigned the server's port and connect to itself.
 func ports(n int) ([]string, error) {
 	const lowest, highest = 20000, 32000
 	for range 100 {
 		first := lowest + rand.IntN(highest-lowest-n)
-		if !free(first, n) {
+		if !portsFree(first, n) {
 			continue
 		}
 		found := make([]string, n)
@@ -25,12 +24,12 @@ func ports(n int) ([]string, error) {
 		}
 		return found, nil
 	}
-	return nil, fmt.Errorf("no %d free ports in a row from %d to %d", n, lowest, highest)
+	return nil, fmt.Errorf("no %d consecutive free ports between %d and %d", n, lowest, highest)
 }
 
-func free(first, n int) bool {
+func portsFree(first, n int) bool {
 	for port := first; port < first+n; port++ {
-		fd, err := bound(port, 0)
+		fd, err := bindSocket(port, 0)
 		if err != nil || syscall.Close(fd) != nil {
 			return false
 		}
@@ -38,16 +37,16 @@ func free(first, n int) bool {
 	return true
 }
 
-// bound is a socket that has the port and does not listen there. With shares 0 it
-// cannot be had while anybody else has it, also who was bound so.
-func bound(port, shares int) (int, error) {
+// bindSocket binds a socket to port without listening. If reuseAddr is 0, it fails while any other
+// socket is bound to the port, including one from bindSocket.
+func bindSocket(port, reuseAddr int) (int, error) {
 	fd, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM, 0)
 	if err != nil {
 		return 0, err
 	}
 	syscall.CloseOnExec(fd)
 	err = errors.Join(
-		syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, shares),
+		syscall.SetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, reuseAddr),
 		syscall.Bind(fd, &syscall.SockaddrInet4{Port: port, Addr: [4]byte{127, 0, 0, 1}}),
 	)
 	if err != nil {
@@ -56,8 +55,8 @@ func bound(port, shares int) (int, error) {
 	return fd, nil
 }
 
-// reserve keeps the ports of a server that was killed from the servers of other tests,
-// but for one that somebody has already; nobody answers there.
+// reserve binds the ports of a killed server so that other tests do not take them. It skips ports
+// that are already taken. Connections to reserved ports are refused.
 func (s *server) reserve() {
 	for _, setting := range s.environment {
 		name, value, _ := strings.Cut(setting, "=")
@@ -65,13 +64,13 @@ func (s *server) reserve() {
 		if err != nil || !strings.HasSuffix(name, "_PORT") {
 			continue
 		}
-		if fd, err := bound(port, 1); err == nil {
+		if fd, err := bindSocket(port, 1); err == nil {
 			s.reserved = append(s.reserved, fd)
 		}
 	}
 }
 
-// release gives them back.
+// release closes the sockets that reserve opened.
 func (s *server) release() (err error) {
 	for _, fd := range s.reserved {
 		err = errors.Join(err, syscall.Close(fd))

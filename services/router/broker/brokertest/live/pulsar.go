@@ -14,39 +14,39 @@ type Pulsar struct{ *server }
 
 var pulsar = kind{name: "Pulsar", script: "pulsar.sh", ports: []string{"PULSAR_PORT", "HTTP_PORT", "BOOKIE_PORT"}, addresses: 2}
 
-// SharedPulsar is the one that the tests of this program share, each in namespaces
-// of its own; it ends with the program. Nobody may stop it.
+// SharedPulsar returns the broker shared by all tests in this process. Tests must use their own
+// namespaces and must not stop it.
 func SharedPulsar(t testing.TB) *Pulsar {
 	t.Helper()
 	return &Pulsar{pulsar.shared(t)}
 }
 
-// RunPulsar starts one that ends with this program, and then is gone with its
-// data, which is in a directory below the one given; default the system's for
-// what passes. environment is of its script, as in HEAP=1g.
-func RunPulsar(below string, environment ...string) (*Pulsar, error) {
-	s, err := pulsar.run(below, environment...)
+// RunPulsar starts a broker that stops, and removes its data, when this process exits. The data is
+// stored under parentDir, or the system's temporary directory if that is empty. The environment
+// entries, such as HEAP=1g, are passed to the script.
+func RunPulsar(parentDir string, environment ...string) (*Pulsar, error) {
+	s, err := pulsar.run(parentDir, environment...)
 	return &Pulsar{s}, err
 }
 
-// StartPulsar starts one for this test alone, that may be killed and started again.
-// config has lines to add to its standalone.conf.
+// StartPulsar starts a private broker that the test may kill and restart. The config lines are
+// added to its standalone.conf.
 func StartPulsar(t testing.TB, config ...string) *Pulsar {
 	t.Helper()
 	return &Pulsar{pulsar.start(t, config...)}
 }
 
-// URL is where messages go through.
+// URL returns the broker's service URL.
 func (p *Pulsar) URL() string { return p.addresses[0] }
 
-// AdminURL is where its admin interface is.
+// AdminURL returns the URL of the admin API.
 func (p *Pulsar) AdminURL() string { return p.addresses[1] }
 
-// Tenant is the one that namespaces of tests are in.
+// Tenant is the tenant of all test namespaces.
 const Tenant = "public"
 
-// Namespace makes an empty namespace and returns its name in Tenant. It stays as long
-// as the broker.
+// Namespace creates an empty namespace in Tenant and returns its name. The namespace is never
+// deleted.
 func (p *Pulsar) Namespace(t testing.TB) string {
 	t.Helper()
 	name, err := p.MakeNamespace()
@@ -56,14 +56,14 @@ func (p *Pulsar) Namespace(t testing.TB) string {
 	return name
 }
 
-// MakeNamespace is Namespace for who is no test.
+// MakeNamespace is like Namespace but returns an error instead of failing a test.
 func (p *Pulsar) MakeNamespace() (string, error) {
 	name := "t" + nuid.Next()
 	return name, p.admin(http.MethodPut, "namespaces/"+Tenant+"/"+name, struct{}{}, nil)
 }
 
-// Held is how many messages a namespace has that are not settled.
-func (p *Pulsar) Held(namespace string) (n int64, err error) {
+// MessageCount returns the number of unacknowledged messages in a namespace.
+func (p *Pulsar) MessageCount(namespace string) (n int64, err error) {
 	var all []string
 	if err := p.admin(http.MethodGet, "persistent/"+Tenant+"/"+namespace, nil, &all); err != nil {
 		return 0, err
@@ -80,25 +80,24 @@ func (p *Pulsar) Held(namespace string) (n int64, err error) {
 	return n, nil
 }
 
-// Unload has the broker close every producer and consumer of a namespace.
+// Unload makes the broker close every producer and consumer of a namespace.
 func (p *Pulsar) Unload(t testing.TB, namespace string) {
 	t.Helper()
 	p.Admin(t, http.MethodPut, "namespaces/"+Tenant+"/"+namespace+"/unload", nil, nil)
 }
 
-// PulsarSubscription is what Pulsar says of a subscription.
+// PulsarSubscription is a subscription as reported by Pulsar.
 //
 //nolint:tagliatelle // Pulsar's own names
 type PulsarSubscription struct {
-	Type      string `json:"type"` // Shared, Key_Shared, …; empty: nobody was ever there
+	Type      string `json:"type"` // such as Shared or Key_Shared; empty if no consumer has connected
 	Backlog   int64  `json:"msgBacklog"`
 	Unacked   int64  `json:"unackedMessages"`
 	Delayed   int64  `json:"msgDelayed"`
 	Consumers []any  `json:"consumers"`
 }
 
-// Subscriptions are those of a topic of a namespace, by name; nil: there is no such
-// topic.
+// Subscriptions returns a topic's subscriptions by name, or nil if the topic does not exist.
 func (p *Pulsar) Subscriptions(t testing.TB, namespace, topic string) map[string]PulsarSubscription {
 	t.Helper()
 	all, err := p.subscriptions(namespace, topic)
@@ -114,12 +113,12 @@ func (p *Pulsar) subscriptions(namespace, topic string) (map[string]PulsarSubscr
 	}
 	err := p.admin(http.MethodGet, "persistent/"+Tenant+"/"+namespace+"/"+url.PathEscape(topic)+"/stats?getPreciseBacklog=true", nil, &stats)
 	if err != nil && strings.HasPrefix(err.Error(), "404 ") {
-		return nil, nil //nolint:nilnil // there is none
+		return nil, nil //nolint:nilnil // nil means that the topic does not exist
 	}
 	return stats.Subscriptions, err
 }
 
-// Topics are those of a namespace, without where they are.
+// Topics returns the short names of a namespace's topics.
 func (p *Pulsar) Topics(t testing.TB, namespace string) (all []string) {
 	t.Helper()
 	p.Admin(t, http.MethodGet, "persistent/"+Tenant+"/"+namespace, nil, &all)
@@ -129,19 +128,20 @@ func (p *Pulsar) Topics(t testing.TB, namespace string) (all []string) {
 	return all
 }
 
-// Admin asks the admin interface; path is what follows /admin/v2/. into may be nil.
+// Admin sends a request to the admin API. The path is relative to /admin/v2/. The response is
+// decoded into into, unless that is nil.
 func (p *Pulsar) Admin(t testing.TB, method, path string, body, into any) {
 	t.Helper()
 	if err := p.admin(method, path, body, into); err != nil {
-		t.Fatalf("%s %s of Pulsar: %v", method, path, err)
+		t.Fatalf("Pulsar %s %s: %v", method, path, err)
 	}
 }
 
-// Try is Admin that may fail.
-func (p *Pulsar) Try(method, path string, body, into any) error {
+// TryAdmin is like Admin but returns an error instead of failing a test.
+func (p *Pulsar) TryAdmin(method, path string, body, into any) error {
 	return p.admin(method, path, body, into)
 }
 
 func (p *Pulsar) admin(method, path string, body, into any) error {
-	return ask(method, p.addresses[1]+"/admin/v2/"+path, body, into)
+	return doJSON(method, p.addresses[1]+"/admin/v2/"+path, body, into)
 }

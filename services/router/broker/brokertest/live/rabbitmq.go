@@ -9,37 +9,36 @@ import (
 	"github.com/nats-io/nuid"
 )
 
-// RabbitMQ is a running RabbitMQ.
+// RabbitMQ is a running RabbitMQ broker.
 type RabbitMQ struct{ *server }
 
 var rabbitMQ = kind{
 	name: "RabbitMQ", script: "rabbitmq.sh", ports: []string{"AMQP_PORT", "MANAGEMENT_PORT", "EPMD_PORT", "DISTRIBUTION_PORT"}, addresses: 2,
 }
 
-// SharedRabbitMQ is the one that the tests of this program share, each in virtual
-// hosts of its own; it ends with the program. Nobody may stop it.
+// SharedRabbitMQ returns the broker shared by all tests in this process. Tests must use their own
+// virtual hosts and must not stop it.
 func SharedRabbitMQ(t testing.TB) *RabbitMQ {
 	t.Helper()
 	return &RabbitMQ{rabbitMQ.shared(t)}
 }
 
-// RunRabbitMQ starts one that ends with this program, and then is gone with its
-// data, which is in a directory below the one given; default the system's for
-// what passes.
-func RunRabbitMQ(below string) (*RabbitMQ, error) {
-	s, err := rabbitMQ.run(below)
+// RunRabbitMQ starts a broker that stops, and removes its data, when this process exits. The data
+// is stored under parentDir, or the system's temporary directory if that is empty.
+func RunRabbitMQ(parentDir string) (*RabbitMQ, error) {
+	s, err := rabbitMQ.run(parentDir)
 	return &RabbitMQ{s}, err
 }
 
-// StartRabbitMQ starts one for this test alone, that may be killed and started
-// again. config has lines to add to its rabbitmq.conf.
+// StartRabbitMQ starts a private broker that the test may kill and restart. The config lines are
+// added to its rabbitmq.conf.
 func StartRabbitMQ(t testing.TB, config ...string) *RabbitMQ {
 	t.Helper()
 	return &RabbitMQ{rabbitMQ.start(t, config...)}
 }
 
-// VirtualHost makes an empty virtual host, which goes with the test, and returns
-// its AMQP URL.
+// VirtualHost creates an empty virtual host and returns its AMQP URL. The virtual host is deleted
+// when the test ends.
 func (r *RabbitMQ) VirtualHost(t testing.TB) string {
 	t.Helper()
 	at, remove, err := r.MakeVirtualHost()
@@ -48,7 +47,7 @@ func (r *RabbitMQ) VirtualHost(t testing.TB) string {
 	}
 	t.Cleanup(func() {
 		if r.cmd == nil {
-			return // it was killed
+			return // the broker was killed
 		}
 		if err := remove(); err != nil {
 			t.Error(err)
@@ -57,7 +56,7 @@ func (r *RabbitMQ) VirtualHost(t testing.TB) string {
 	return at
 }
 
-// MakeVirtualHost is VirtualHost for who is no test.
+// MakeVirtualHost is like VirtualHost for use outside a test. The caller must call remove.
 func (r *RabbitMQ) MakeVirtualHost() (amqp string, remove func() error, err error) {
 	name := "t" + nuid.Next()
 	if err := r.admin(http.MethodPut, "/api/vhosts/"+name, struct{}{}, nil); err != nil {
@@ -71,8 +70,7 @@ func (r *RabbitMQ) MakeVirtualHost() (amqp string, remove func() error, err erro
 	return r.addresses[0] + "/" + name, remove, nil
 }
 
-// CloseConnections has the broker close every connection to a virtual host,
-// given by its AMQP URL.
+// CloseConnections makes the broker close every connection to the virtual host of an AMQP URL.
 func (r *RabbitMQ) CloseConnections(t testing.TB, amqp string) {
 	t.Helper()
 	at, err := url.Parse(amqp)
@@ -82,19 +80,20 @@ func (r *RabbitMQ) CloseConnections(t testing.TB, amqp string) {
 	r.Control(t, "close_all_connections", "--vhost", strings.TrimPrefix(at.Path, "/"), "severed by a test")
 }
 
-// Admin asks the management interface: path begins with /api/. into may be nil.
+// Admin sends a request to the management API. The path starts with /api/. The response is decoded
+// into into, unless that is nil.
 func (r *RabbitMQ) Admin(t testing.TB, method, path string, body, into any) {
 	t.Helper()
 	if err := r.admin(method, path, body, into); err != nil {
-		t.Fatalf("%s %s of RabbitMQ: %v", method, path, err)
+		t.Fatalf("RabbitMQ %s %s: %v", method, path, err)
 	}
 }
 
 func (r *RabbitMQ) admin(method, path string, body, into any) error {
-	return ask(method, r.addresses[1]+path, body, into)
+	return doJSON(method, r.addresses[1]+path, body, into)
 }
 
-// Control runs rabbitmqctl and returns what it prints.
+// Control runs rabbitmqctl and returns its output.
 func (r *RabbitMQ) Control(t testing.TB, args ...string) string {
 	t.Helper()
 	return r.run(t, append([]string{"ctl", "--quiet"}, args...)...)

@@ -2,30 +2,29 @@ package live
 
 import "testing"
 
-// Redis is a running Redis, which keeps nothing.
+// Redis is a running Redis server without persistence.
 type Redis struct{ *server }
 
 var redis = kind{name: "Redis", script: "redis.sh", ports: []string{"REDIS_PORT"}, addresses: 1}
 
-// SharedRedis is the one that the tests of this program share; it ends with the
-// program. Nobody may stop it. Its channels are everybody's, so tests use topics of
-// their own.
+// SharedRedis returns the server shared by all tests in this process. Tests must not stop it.
+// Channels are global, so each test must use its own topics.
 func SharedRedis(t testing.TB) *Redis {
 	t.Helper()
 	return &Redis{redis.shared(t)}
 }
 
-// StartRedis starts one for this test alone, that may be killed and started again.
-// config has lines to add to its redis.conf.
+// StartRedis starts a private server that the test may kill and restart. The config lines are added
+// to its redis.conf.
 func StartRedis(t testing.TB, config ...string) *Redis {
 	t.Helper()
 	return &Redis{redis.start(t, config...)}
 }
 
-// URL is where it is.
+// URL returns the server's URL.
 func (r *Redis) URL() string { return r.addresses[0] }
 
-// CloseConnections closes every connection to it.
+// CloseConnections closes every client connection.
 func (r *Redis) CloseConnections(t testing.TB) {
 	t.Helper()
 	for _, kind := range []string{"normal", "pubsub"} {
@@ -33,7 +32,7 @@ func (r *Redis) CloseConnections(t testing.TB) {
 	}
 }
 
-// Command runs redis-cli and returns what it prints.
+// Command runs redis-cli and returns its output.
 func (r *Redis) Command(t testing.TB, args ...string) string {
 	t.Helper()
 	return r.run(t, append([]string{"cli"}, args...)...)

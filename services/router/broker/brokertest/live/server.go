@@ -1,5 +1,5 @@
-// Package live runs real brokers for tests, with the scripts of deploy/brokers.
-// One that cannot be had or started fails the test with the reason.
+// Package live runs real brokers for tests, using the scripts in deploy/brokers. A test fails if
+// its broker cannot be installed or started.
 package live
 
 import (
@@ -18,8 +18,8 @@ import (
 	"time"
 )
 
-// server is one that a script runs. It ends with this process, however that
-// does, since the script reads its standard input to the end.
+// server is a broker run by a script. The script stops the broker when its standard input closes,
+// so the broker never outlives this process.
 type server struct {
 	kind        *kind
 	script      string
@@ -28,10 +28,10 @@ type server struct {
 	cmd         *exec.Cmd
 	stdin       io.Closer
 	addresses   []string
-	reserved    []int // sockets, while it is killed
+	reserved    []int // sockets that reserve the ports after a kill
 }
 
-// Start starts it, again after Kill, and returns once it is ready.
+// Start starts the broker, or restarts it after Kill, and waits until it is ready.
 func (s *server) Start(t testing.TB) {
 	t.Helper()
 	if err := s.start(); err != nil {
@@ -39,7 +39,7 @@ func (s *server) Start(t testing.TB) {
 	}
 }
 
-// Kill ends it with SIGKILL.
+// Kill kills the broker with SIGKILL.
 func (s *server) Kill(t testing.TB) {
 	t.Helper()
 	if err := s.kill(); err != nil {
@@ -47,14 +47,14 @@ func (s *server) Kill(t testing.TB) {
 	}
 }
 
-// Pause stops the server's own process where it stands, with SIGSTOP, until Resume: it
-// takes connections and says nothing.
+// Pause suspends the broker with SIGSTOP until Resume. Connections are still accepted but get no
+// response.
 func (s *server) Pause(t testing.TB) {
 	t.Helper()
 	s.signal(t, syscall.SIGSTOP)
 }
 
-// Resume lets it go on.
+// Resume continues a paused broker.
 func (s *server) Resume(t testing.TB) {
 	t.Helper()
 	s.signal(t, syscall.SIGCONT)
@@ -71,28 +71,28 @@ func (s *server) signal(t testing.TB, what syscall.Signal) {
 	}
 }
 
-// Address is host and port of what messages go through.
+// Address returns the HOST:PORT of the broker's messaging protocol.
 func (s *server) Address() string {
 	at, err := url.Parse(s.addresses[0])
 	if err != nil {
-		return err.Error() // it is what our script prints
+		return err.Error() // not expected: the script prints a valid URL
 	}
 	return at.Host
 }
 
-// start returns once the server is ready.
+// start starts the broker and waits until it is ready.
 func (s *server) start() error {
 	if err := s.release(); err != nil {
 		return err
 	}
 	s.cmd = exec.Command(s.script, "hold")
 	s.cmd.Env = s.environ()
-	said, err := os.Create(filepath.Join(s.dir, "output"))
+	output, err := os.Create(filepath.Join(s.dir, "output"))
 	if err != nil {
 		return err
 	}
-	defer said.Close()
-	s.cmd.Stderr = said
+	defer output.Close()
+	s.cmd.Stderr = output
 	stdin, err := s.cmd.StdinPipe()
 	if err != nil {
 		return err
@@ -105,15 +105,15 @@ func (s *server) start() error {
 		return err
 	}
 	s.stdin = stdin
-	return s.listens(stdout)
+	return s.readAddresses(stdout)
 }
 
-// environ is what its script is run with.
+// environ returns the script's environment.
 func (s *server) environ() []string {
 	return append(os.Environ(), append(s.environment, "BROKER_DIR="+s.dir)...)
 }
 
-// run runs its script and returns what that prints.
+// run runs the script with args and returns its output.
 func (s *server) run(t testing.TB, args ...string) string {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), s.script, args...)
@@ -125,8 +125,8 @@ func (s *server) run(t testing.TB, args ...string) string {
 	return string(out)
 }
 
-// listens reads where the server does.
-func (s *server) listens(stdout io.Reader) error {
+// readAddresses reads the listen addresses that the script prints when the broker is ready.
+func (s *server) readAddresses(stdout io.Reader) error {
 	lines := bufio.NewScanner(stdout)
 	s.addresses = nil
 	for lines.Scan() {
@@ -135,10 +135,10 @@ func (s *server) listens(stdout io.Reader) error {
 		}
 	}
 	err := errors.Join(lines.Err(), s.end())
-	return fmt.Errorf("%s did not get ready: %w\n%s\n%s", s.script, err, s.tail("output"), s.tail("log"))
+	return fmt.Errorf("%s did not become ready: %w\n%s\n%s", s.script, err, s.tail("output"), s.tail("log"))
 }
 
-// end ends the server and removes what is its.
+// end stops the broker and removes its data.
 func (s *server) end() error {
 	if s.cmd == nil {
 		return s.release()
@@ -149,7 +149,7 @@ func (s *server) end() error {
 	return errors.Join(closed, ended)
 }
 
-// kill ends the server's own process with SIGKILL and keeps its data.
+// kill kills the broker with SIGKILL and keeps its data.
 func (s *server) kill() error {
 	pid, err := s.pid()
 	if err != nil {
@@ -164,7 +164,7 @@ func (s *server) kill() error {
 	return errors.Join(err, ignoreClosed(s.stdin.Close()))
 }
 
-// pid is the server's own process, not the script's.
+// pid returns the process ID of the broker, not of the script.
 func (s *server) pid() (int, error) {
 	text, err := os.ReadFile(filepath.Join(s.dir, "server.pid"))
 	if err != nil {
@@ -180,7 +180,7 @@ func ignoreClosed(err error) error {
 	return err
 }
 
-// CPU is the processor time that the server's own process has used.
+// CPU returns the CPU time that the broker process has used.
 func (s *server) CPU() (time.Duration, error) {
 	pid, err := s.pid()
 	if err != nil {
@@ -190,11 +190,11 @@ func (s *server) CPU() (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	_, numbers, _ := strings.Cut(string(text), ") ") // behind the name, which may have spaces
+	_, numbers, _ := strings.Cut(string(text), ") ") // skip the process name, which may contain spaces
 	const user, system, hundredth = 11, 12, 10 * time.Millisecond
 	fields := strings.Fields(numbers)
 	if len(fields) <= system {
-		return 0, fmt.Errorf("the process %d says nothing of its time", pid)
+		return 0, fmt.Errorf("process %d reports no CPU time", pid)
 	}
 	inUser, err := strconv.Atoi(fields[user])
 	if err != nil {
@@ -204,7 +204,7 @@ func (s *server) CPU() (time.Duration, error) {
 	return time.Duration(inUser+inSystem) * hundredth, err
 }
 
-// Log is what it has logged since it was started last.
+// Log returns the broker's log since its last start.
 func (s *server) Log(t testing.TB) string {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(s.dir, "log"))
@@ -214,12 +214,12 @@ func (s *server) Log(t testing.TB) string {
 	return string(text)
 }
 
-// tail is the end of one of the server's files.
+// tail returns the end of a file in the server's directory.
 func (s *server) tail(name string) string {
-	const most = 8 << 10
+	const maxBytes = 8 << 10
 	text, err := os.ReadFile(filepath.Join(s.dir, name))
 	if err != nil {
 		return err.Error()
 	}
-	return string(text[max(0, len(text)-most):])
+	return string(text[max(0, len(text)-maxBytes):])
 }

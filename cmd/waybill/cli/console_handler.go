@@ -1,0 +1,45 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+)
+
+// consoleHandler prints the SDK's warnings and errors to stderr as plain lines.
+type consoleHandler struct {
+	a     *app
+	attrs []slog.Attr
+}
+
+// Enabled implements slog.Handler.
+func (consoleHandler) Enabled(_ context.Context, level slog.Level) bool {
+	return level >= slog.LevelWarn
+}
+
+// Handle implements slog.Handler.
+func (p consoleHandler) Handle(_ context.Context, r slog.Record) error {
+	var line strings.Builder
+	line.WriteString(r.Message)
+	add := func(x slog.Attr) bool {
+		fmt.Fprintf(&line, "; %s: %s", x.Key, printable(x.Value.String()))
+		return true
+	}
+	for _, x := range p.attrs {
+		add(x)
+	}
+	r.Attrs(add)
+	p.a.hintf("%s", line.String())
+	return nil
+}
+
+// WithAttrs implements slog.Handler.
+func (p consoleHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	p.attrs = append(slices.Clip(p.attrs), attrs...)
+	return p
+}
+
+// WithGroup implements slog.Handler. Groups are ignored.
+func (p consoleHandler) WithGroup(string) slog.Handler { return p }

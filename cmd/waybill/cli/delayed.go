@@ -1,0 +1,172 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+type delayedCmd struct {
+	Ls      delayedLsCmd      `cmd:"" help:"List delayed messages, earliest due first."`
+	Release delayedReleaseCmd `cmd:"" help:"Release delayed messages immediately, without consuming an attempt."`
+	Cancel  delayedCancelCmd  `cmd:"" help:"Delete delayed messages permanently and count them as discarded."`
+}
+
+type delayedLsCmd struct {
+	Queue     string `arg:"" optional:"" help:"EXECUTION, EXECUTION/ROUTE, a named queue, a topic (all its subscribers), TOPIC::observer:ID or TOPIC::@GROUP. Default all."`
+	Execution string `help:"Limit the listing to this execution." placeholder:"ID"`
+	Limit     int    `default:"50" help:"Maximum number of messages to list; 0 lists all. Default 50."`
+
+	watchFlags
+}
+
+func (c *delayedLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
+
+func (c *delayedLsCmd) list(a *app) error {
+	if err := checkLimit(c.Limit); err != nil {
+		return err
+	}
+	sources, err := resolveSources(a, c.Queue, c.Execution)
+	if err != nil {
+		return err
+	}
+	page, err := listDelayed(a, sources, c.Limit)
+	if err == nil && page.Total == 0 && len(page.UnavailableBrokers) == 0 {
+		err = checkExists(a, sources)
+	}
+	if err != nil {
+		return err
+	}
+	return a.show(page, func() { c.report(a, &page) })
+}
+
+func checkLimit(limit int) error {
+	if limit < 0 {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid --limit %d: must be positive, or 0 for all", limit)
+	}
+	return nil
+}
+
+func listDelayed(a *app, sources []admin.Source, limit int) (protocol.DelayedPage, error) {
+	return withConnTimeout(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.DelayedPage, error) {
+		return admin.DelayedMessages(ctx, nc, sources, limit)
+	})
+}
+
+func (c *delayedLsCmd) report(a *app, page *protocol.DelayedPage) {
+	defer printUnavailableBrokers(a, page.UnavailableBrokers)
+	if len(page.Messages) == 0 {
+		if len(page.UnavailableBrokers) == 0 {
+			a.printf("no delayed messages")
+		}
+		return
+	}
+	suffixes := map[string]string{}
+	g := newGrid("ID", "QUEUE", "ATTEMPT", "DUE", "REASON")
+	for _, w := range page.Messages {
+		of, known := suffixes[w.Queue]
+		if !known {
+			of = maxAttemptsSuffix(a, w.Queue)
+			suffixes[w.Queue] = of
+		}
+		g.row(w.MessageID, w.Queue, strconv.FormatUint(uint64(w.Attempt), 10)+of, until(w.Due), delayReason(&w))
+	}
+	g.write(a.stdout)
+	if shown := int64(len(page.Messages)); shown < page.Total {
+		a.hintf("showing %d of %d; raise --limit to see more", shown, page.Total)
+	}
+	a.hintf("release: %s; cancel: %s", command(a.flags.NATS, "delayed release ID"), command(a.flags.NATS, "delayed cancel ID"))
+}
+
+// maxAttemptsSuffix returns the queue's attempt limit in the form " of 3", or "" if the limit is
+// unknown.
+func maxAttemptsSuffix(a *app, queue string) string {
+	policy, err := request[protocol.Policy](a, protocol.SubjectPolicy, protocol.PolicyRequest{Queue: queue})
+	if err != nil || policy.MaxRetries == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" of %d", policy.MaxRetries)
+}
+
+func until(due time.Time) string {
+	left := time.Until(due)
+	switch {
+	case left <= 0:
+		return "now"
+	case left < 10*time.Second:
+		return "in " + left.Round(100*time.Millisecond).String()
+	default:
+		return "in " + left.Round(time.Second).String()
+	}
+}
+
+func delayReason(w *protocol.DelayedMessage) string {
+	if w.Reason == protocol.DelayRetry {
+		return abbreviate("retry after: "+w.Error, 70)
+	}
+	return abbreviate(string(w.Reason), 70)
+}
+
+// delayedTarget selects the messages to release or cancel.
+type delayedTarget struct{ target }
+
+func (t *delayedTarget) apply(a *app, subject, done string) error {
+	of, err := t.resolve(a)
+	if err != nil {
+		return err
+	}
+	var reply protocol.DelayedOpReply
+	err = a.withProgress(done, t.delayedCounter(a, &of), func() (err error) {
+		reply, err = withConnTimeout(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.DelayedOpReply, error) {
+			q := protocol.DelayedOpRequest{MessageID: of.message, All: of.all, Actor: actorName()}
+			return admin.ApplyDelayedOp(ctx, nc, subject, of.sources, q)
+		})
+		return err
+	})
+	if err == nil && reply.Count == 0 {
+		err = checkExists(a, of.sources)
+	}
+	if err != nil {
+		return err
+	}
+	next := command(a.flags.NATS, "delayed ls")
+	if reply.Count == 0 && of.message != "" {
+		return notFound(of.describeEmpty("no delayed messages"), next)
+	}
+	return a.show(reply, func() {
+		a.printf("%s %s", done, plural(reply.Count, "message", "messages"))
+		if reply.Count == 0 {
+			a.hintf("%s; see %s", of.describeEmpty("no delayed messages"), next)
+		}
+	})
+}
+
+// delayedCounter returns a function that counts the selected delayed messages, or nil if a single
+// message is selected.
+func (t *delayedTarget) delayedCounter(a *app, of *selection) func(context.Context) (int64, error) {
+	if of.message != "" {
+		return nil
+	}
+	return func(context.Context) (int64, error) {
+		page, err := listDelayed(a, of.sources, 1)
+		return page.Total, err
+	}
+}
+
+type delayedReleaseCmd struct{ delayedTarget }
+
+func (c *delayedReleaseCmd) Run(a *app) error {
+	return c.apply(a, protocol.SubjectDelayedRelease, "released")
+}
+
+type delayedCancelCmd struct{ delayedTarget }
+
+func (c *delayedCancelCmd) Run(a *app) error {
+	return c.apply(a, protocol.SubjectDelayedCancel, "cancelled")
+}

@@ -1,0 +1,147 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+)
+
+const (
+	// exitRejected is EX_DATAERR from sysexits.h. It marks the input as permanently invalid.
+	exitRejected = 65
+	// killDelay is the time between SIGTERM and SIGKILL for a canceled command.
+	killDelay = 2 * time.Second
+)
+
+// execHandler handles each message by running a shell command.
+type execHandler struct {
+	command        string
+	stdout, stderr io.Writer
+	mu             sync.Mutex // serializes writes to stdout and stderr
+}
+
+func (c *execHandler) handle(ctx context.Context, d *client.Delivery) error {
+	return c.run(ctx, d.Data, environment(d), &lockedWriter{mu: &c.mu, w: c.stdout})
+}
+
+// run runs the command once.
+func (c *execHandler) run(ctx context.Context, input []byte, env []string, stdout io.Writer) error {
+	tail := &tailBuffer{limit: protocol.MaxErrorText}
+	cmd, release, err := supervisedShell(ctx, c.command)
+	if err != nil {
+		return exitError(ctx, err, tail)
+	}
+	defer release()
+	cmd.Stdin = bytes.NewReader(input) // the command need not read it
+	cmd.Stdout = stdout
+	cmd.Stderr = io.MultiWriter(tail, &lockedWriter{mu: &c.mu, w: c.stderr})
+	cmd.Env = slices.Concat(os.Environ(), env, tracing.Environment(ctx))
+	// Signal the whole process group, so that the command's children exit too.
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
+	cmd.WaitDelay = killDelay
+	err = cmd.Run()
+	if ctx.Err() != nil && cmd.Process != nil {
+		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // fails harmlessly if the group has exited
+	}
+	return exitError(ctx, err, tail)
+}
+
+// exitError converts the result of running a command to a handler error.
+func exitError(ctx context.Context, err error, stderr *tailBuffer) error {
+	failure, exited := errors.AsType[*exec.ExitError](err)
+	switch {
+	case err == nil, errors.Is(err, exec.ErrWaitDelay): // a background process kept the output pipes open
+		return nil
+	case ctx.Err() != nil:
+		return fmt.Errorf("%w: %w", context.Cause(ctx), ctx.Err())
+	case exited && failure.ExitCode() == exitRejected:
+		return client.Reject(stderr.errorOr(failure))
+	case exited:
+		return stderr.errorOr(failure)
+	default:
+		return fmt.Errorf("failed to run the command: %w", err)
+	}
+}
+
+// environment returns the environment variables that describe d to the command.
+func environment(d *client.Delivery) []string {
+	headers := d.Headers()
+	env := make([]string, 0, 6+len(headers))
+	env = append(env,
+		"WAYBILL_MESSAGE_ID="+d.ID,
+		"WAYBILL_EXECUTION="+d.Execution,
+		"WAYBILL_ROUTE="+d.Route,
+		"WAYBILL_TOPIC="+d.Topic,
+		"WAYBILL_ATTEMPT="+strconv.Itoa(d.Attempt),
+		"WAYBILL_MAX_RETRIES="+strconv.Itoa(d.MaxRetries),
+		"WAYBILL_GROUP="+d.Group,
+		"WAYBILL_GENERATION="+strconv.Itoa(d.Generation),
+	)
+	for name, value := range headers {
+		env = append(env, "WAYBILL_HEADER_"+envName(name)+"="+value)
+	}
+	return env
+}
+
+// envName converts a header name to upper case and replaces everything except letters and digits
+// with underscores.
+func envName(name string) string {
+	return strings.Map(func(r rune) rune {
+		switch {
+		case r >= 'a' && r <= 'z':
+			return r - 'a' + 'A'
+		case r >= 'A' && r <= 'Z', r >= '0' && r <= '9':
+			return r
+		default:
+			return '_'
+		}
+	}, name)
+}
+
+// lockedWriter serializes the writes of concurrent commands to one stream.
+type lockedWriter struct {
+	mu *sync.Mutex
+	w  io.Writer
+}
+
+func (s *lockedWriter) Write(p []byte) (int, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.w.Write(p)
+}
+
+// tailBuffer keeps the last limit bytes written to it.
+type tailBuffer struct {
+	limit int
+	b     []byte
+}
+
+func (t *tailBuffer) Write(p []byte) (int, error) {
+	t.b = append(t.b, p...)
+	if extra := len(t.b) - t.limit; extra > 0 {
+		t.b = append(t.b[:0], t.b[extra:]...)
+	}
+	return len(p), nil
+}
+
+// errorOr returns the buffered text as an error, or err if the text is blank.
+func (t *tailBuffer) errorOr(err error) error {
+	if text := strings.TrimSpace(string(t.b)); text != "" {
+		return errors.New(text)
+	}
+	return err
+}

@@ -1,0 +1,102 @@
+package admin
+
+import (
+	"context"
+	"slices"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// DeadLetterQuery selects the dead letters to list.
+type DeadLetterQuery struct {
+	Sources []Source // listed in order; empty selects all dead letters
+	Offset  int
+	Limit   int // 0 means no limit
+	// Payloads is the byte budget for payloads. Once it is used up, further pages are returned
+	// without payloads.
+	Payloads int
+}
+
+// DeadLetters lists dead letters source by source, oldest first within each source.
+func DeadLetters(ctx context.Context, nc *nats.Conn, q DeadLetterQuery) (protocol.DLQPage, error) {
+	all := protocol.DLQPage{DeadLetters: []protocol.DeadLetter{}}
+	for _, source := range orAll(q.Sources) {
+		precedingTotal := all.Total
+		if err := q.add(ctx, nc, source, precedingTotal, &all); err != nil {
+			return all, err
+		}
+	}
+	return all, nil
+}
+
+// orAll returns sources, or a single source that matches everything if sources is empty.
+func orAll(sources []Source) []Source {
+	if len(sources) == 0 {
+		return []Source{{}}
+	}
+	return sources
+}
+
+// add appends the dead letters of source to all, page by page. precedingTotal is the number of dead
+// letters in the earlier sources. A source outside the requested range only contributes to the
+// total.
+func (q *DeadLetterQuery) add(ctx context.Context, nc *nats.Conn, source Source, precedingTotal int64, all *protocol.DLQPage) error {
+	req := protocol.DLQListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Offset: max(q.Offset-int(precedingTotal), 0)}
+	for {
+		pageSize := nextPageSize(q.Limit, len(all.DeadLetters))
+		req.Limit, req.Payloads = max(pageSize, 1), q.Payloads > 0
+		page, err := requestPage[protocol.DLQPage](ctx, nc, protocol.SubjectDLQList, req)
+		if err != nil {
+			return err
+		}
+		all.Total, all.UnavailableBrokers = precedingTotal+page.Total, appendUnique(all.UnavailableBrokers, page.UnavailableBrokers)
+		if pageSize == 0 {
+			return nil
+		}
+		all.DeadLetters = append(all.DeadLetters, page.DeadLetters...)
+		for i := range page.DeadLetters {
+			q.Payloads -= page.DeadLetters[i].SizeBytes
+		}
+		req.Offset += len(page.DeadLetters)
+		if len(page.DeadLetters) == 0 || int64(req.Offset) >= page.Total || len(page.DeadLetters) == pageSize && pageSize < MaxPage {
+			return nil
+		}
+	}
+}
+
+// appendUnique appends the elements of more that all does not contain yet.
+func appendUnique(all, more []string) []string {
+	for _, one := range more {
+		if !slices.Contains(all, one) {
+			all = append(all, one)
+		}
+	}
+	return all
+}
+
+// nextPageSize returns how many items to request when have of limit items are already listed. A
+// limit of 0 means no limit.
+func nextPageSize(limit, have int) int {
+	if limit == 0 {
+		return MaxPage
+	}
+	return min(limit-have, MaxPage)
+}
+
+// ApplyDLQOp redrives or discards dead letters, depending on subject. It sends q once per source,
+// or once without a source if sources is empty, and sums the replies.
+func ApplyDLQOp(ctx context.Context, nc *nats.Conn, subject string, sources []Source, q protocol.DLQOpRequest) (sum protocol.DLQOpReply, err error) {
+	for _, source := range orAll(sources) {
+		q.Queue, q.Topic, q.Execution = source.Queue, source.Topic, source.Execution
+		reply, err := mesh.Request[protocol.DLQOpReply](ctx, nc, subject, q)
+		if err != nil {
+			return sum, err
+		}
+		sum.Count += reply.Count
+		sum.Refused += reply.Refused
+	}
+	return sum, nil
+}

@@ -1,0 +1,88 @@
+package daemon
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+const preflightRetryDelay = 200 * time.Millisecond
+
+// preflight checks, before a service starts, that NATS has the required features and that no other
+// instance uses this instance's name.
+func preflight(ctx context.Context, service string, f *Flags, log *slog.Logger) error {
+	o := f.ConnectOptions()
+	o.Name, o.Logger = "waybill-"+service+"-start", log
+	nc, err := mesh.Connect(ctx, o)
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	info, err := probe(ctx, nc, f.Wait)
+	if err != nil {
+		return err
+	}
+	log.Info("connected to NATS", "nats", info)
+	if info.HasSmallMaxPayload() {
+		log.Warn("NATS max_payload is small, which slows commits and limits payload size; raise it to 8 MiB", "max_payload", info.MaxPayload)
+	}
+	if f.Name == "" {
+		return nil
+	}
+	return awaitName(ctx, nc, service, f, log)
+}
+
+// probe calls mesh.Probe and retries for up to wait while JetStream is unavailable, because a
+// cluster that has just started has no leader yet.
+func probe(ctx context.Context, nc *nats.Conn, wait time.Duration) (*mesh.ServerInfo, error) {
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	for {
+		info, err := mesh.Probe(ctx, nc)
+		if err == nil || protocol.CodeOf(err) != protocol.CodeUnavailable || !mesh.Sleep(ctx, preflightRetryDelay) {
+			return info, err
+		}
+	}
+}
+
+// awaitName waits until no other instance uses this instance's name, because two instances with one
+// name would take each other's work. It waits long enough for a stopping instance to shut down.
+func awaitName(ctx context.Context, nc *nats.Conn, service string, f *Flags, log *slog.Logger) error {
+	ctx, cancel := context.WithTimeout(ctx, f.Drain+commitTimeout)
+	defer cancel()
+	for logged := false; ; logged = true {
+		taken, err := isNameTaken(ctx, nc, protocol.Ready{Service: service, Instance: f.Name})
+		if err != nil || !taken {
+			return err
+		}
+		if !logged {
+			log.Warn("instance name is in use; waiting for the other instance to stop", "service", service, "name", f.Name)
+		}
+		if !mesh.Sleep(ctx, preflightRetryDelay) {
+			return protocol.Errorf(protocol.CodeConflict, "a %s named %s is already running; give each instance a unique --name or omit the flag", service, f.Name)
+		}
+	}
+}
+
+func isNameTaken(ctx context.Context, nc *nats.Conn, self protocol.Ready) (bool, error) {
+	// A request is lost if its recipients die, so one attempt must not use the whole wait.
+	const attemptTimeout = 3 * time.Second
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	replies, err := mesh.Gather[protocol.Ready](ctx, nc, protocol.SubjectReady, protocol.Empty{}, 0)
+	for _, a := range replies {
+		if a.Service == self.Service && a.Instance == self.Instance {
+			return true, nil
+		}
+	}
+	timedOut := ctx.Err() != nil // without a reply, assume that the name is still in use
+	if protocol.CodeOf(err) != protocol.CodeUnavailable {
+		err = nil // an error reply is not evidence of a name conflict
+	}
+	return timedOut, err
+}

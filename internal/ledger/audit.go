@@ -1,0 +1,125 @@
+package ledger
+
+import (
+	"maps"
+	"slices"
+)
+
+// A message enters a ledger by a publish or a handover and stays until it is settled or decided for
+// another ledger. Each transition is counted in the frame that commits it. At every log position,
+// the messages that entered therefore equal those that left plus those still owned.
+
+// Audit is a snapshot of a ledger at one log position. It pairs the counters with entry counts
+// obtained by scanning, so that they can be checked against each other.
+type Audit struct {
+	Seq          uint64 // sequence of the newest frame
+	LowWatermark uint64 // sequence of the oldest frame that is still needed
+	Queues       []QueueAudit
+	Sending      []Handovers // per destination, the handovers that are not yet done
+	Receiving    []Handovers // per sender, the handovers received
+}
+
+// QueueAudit holds the audit results of one queue.
+type QueueAudit struct {
+	Name       string
+	Counters   [NumCounters]uint64
+	Owned      int64 // entries that are not decided
+	InHandover int64 // decided entries, which another ledger has or will receive
+	// OnBroker indicates that the counters include messages on a remote broker. The ledger does not
+	// know this, so its owner sets the field.
+	OnBroker bool
+}
+
+// Handovers describes the handover numbers exchanged with one other ledger.
+type Handovers struct {
+	Ledger string
+	// Below is, for a receiver, the lowest number not yet received; Spans lists the numbers
+	// received above it. For a sender it is the next number to assign; Spans lists the numbers
+	// below it that are not yet done.
+	Below uint64
+	Spans []Span
+}
+
+// Span is an inclusive range of handover numbers.
+type Span struct{ First, Last uint64 }
+
+// Audit scans all entries and returns a snapshot of the ledger.
+func (l *Ledger) Audit() Audit {
+	a := Audit{Seq: l.seq, Queues: make([]QueueAudit, 0, len(l.queues))}
+	if f := l.frames.lowWatermark(); f != nil {
+		a.LowWatermark = f.seq
+	}
+	all := l.countEntries()
+	for name, q := range l.queues {
+		h := all[q]
+		a.Queues = append(a.Queues, QueueAudit{Name: name, Counters: q.Counters, Owned: h.owned, InHandover: h.inHandover})
+	}
+	outstanding := map[string][]uint64{}
+	for _, e := range l.entries {
+		if e.Decided {
+			outstanding[e.out.dest] = append(outstanding[e.out.dest], e.out.number)
+		}
+	}
+	for dest, t := range l.senders {
+		a.Sending = append(a.Sending, Handovers{Ledger: dest, Below: t.last + 1, Spans: mergeSpans(outstanding[dest])})
+	}
+	for sender, w := range l.receivers {
+		a.Receiving = append(a.Receiving, Handovers{Ledger: sender, Below: w.low, Spans: mergeSpans(slices.Collect(maps.Keys(w.seen)))})
+	}
+	return a
+}
+
+// mergeSpans sorts numbers and merges consecutive ones into spans.
+func mergeSpans(numbers []uint64) []Span {
+	slices.Sort(numbers)
+	var all []Span
+	for _, n := range numbers {
+		if k := len(all); k > 0 && n <= all[k-1].Last+1 {
+			all[k-1].Last = n
+			continue
+		}
+		all = append(all, Span{n, n})
+	}
+	return all
+}
+
+type entryCounts struct{ owned, inHandover int64 }
+
+func (s *state) countEntries() map[*Queue]entryCounts {
+	all := map[*Queue]entryCounts{}
+	for _, e := range s.entries {
+		h := all[e.Queue]
+		if e.Decided {
+			h.inHandover++
+		} else {
+			h.owned++
+		}
+		all[e.Queue] = h
+	}
+	return all
+}
+
+// TotalIn returns the number of messages that entered a queue according to its counters.
+func TotalIn(c *[NumCounters]uint64) int64 {
+	return int64(c[Published] + c[HandoversReceived] + c[Surplus])
+}
+
+// TotalOut returns the number of messages that left a queue according to its counters.
+func TotalOut(c *[NumCounters]uint64) int64 {
+	return int64(c[Acknowledged] + c[Filtered] + c[Discarded] + c[HandoversSent] + c[WrittenOff] + c[Unverified])
+}
+
+// writeOff rebalances the counters after corrupt records, and the counts in them, were skipped.
+func (l *Ledger) writeOff() {
+	holdings := l.countEntries()
+	for name, q := range l.queues {
+		switch gap := TotalIn(&q.Counters) - TotalOut(&q.Counters) - holdings[q].owned; {
+		case gap > 0:
+			l.Count(name, WrittenOff, uint64(gap))
+		case gap < 0 && q.Counters[HandoversReceived] > 0 && q.Counters[Published] == 0:
+			l.Count(name, HandoversReceived, uint64(-gap))
+		case gap < 0:
+			l.Count(name, Published, uint64(-gap))
+		}
+	}
+}

@@ -1,0 +1,404 @@
+package ledger
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+)
+
+// compaction rewrites the live state of old frames into new ones so that the log can be truncated.
+// Each round reads a few frames from the low watermark on and rewrites their live records in the
+// next commit, which advances the low watermark.
+type compaction struct {
+	target          uint64 // frames below this sequence must be rewritten
+	repairing       bool   // the range includes corruption; the ledger stays open until it is rewritten
+	loggedWatermark uint64 // low watermark sequence in the newest committed frame
+	loading         bool
+	ready           bool     // a round is ready to be committed
+	frames          []*frame // source frames; if empty, the commit only updates the header
+	rewrites        []rewrite
+	dedupEntries    []pinnedDedup
+	largest         int // size in bytes of the largest rewritten record
+}
+
+// rewrite is a message to be rewritten, with its live recipients.
+type rewrite struct {
+	at      *frame
+	message []byte // encoded
+	to      []rewriteRecipient
+}
+
+type rewriteRecipient struct {
+	entry *Entry
+	from  logPosition // position that meta was read from
+	meta  []byte      // encoded
+}
+
+// pinnedDedup is a deduplication entry and the frame that it pins.
+type pinnedDedup struct {
+	dedupEntry
+	at *frame
+}
+
+const (
+	// maxCompactionBytes and maxCompactionFrames limit one round of compaction. The byte limit is
+	// approximate.
+	maxCompactionBytes  = 1 << 20
+	maxCompactionFrames = 64
+	// liveSizeTolerance is how far the live size in an idle ledger's newest frame may exceed twice
+	// the actual size.
+	liveSizeTolerance = 1 << 20
+	// rewriteOverhead is an upper bound on the size of a rewritten record, excluding its message
+	// and Meta values.
+	rewriteOverhead = 256
+)
+
+// compactTo schedules a rewrite of all live state below the sequence target, followed by a commit
+// of the new low watermark.
+func (l *Ledger) compactTo(target uint64) {
+	l.compaction.target = max(l.compaction.target, target)
+}
+
+// advanceCompaction prepares the next round of compaction, if one is needed.
+func (l *Ledger) advanceCompaction() {
+	f := &l.compaction
+	if f.loading || f.ready || l.closing && !f.repairing {
+		return
+	}
+	if f.target == 0 {
+		f.repairing = false
+		f.ready = l.liveSizeOverstated() && !l.closing
+		return
+	}
+	list, requests := l.oldestPinnedFrames(f.target)
+	switch {
+	case len(list) == 0: // an idle ledger must also commit its low watermark
+		f.target = 0
+		f.ready = l.frames.lowWatermark().seq > f.loggedWatermark
+		f.repairing = f.repairing && f.ready // until the low watermark is committed
+	case len(requests) == 0:
+		*f = f.cleared()
+		f.frames, f.ready = list, true
+	default:
+		l.readOldest(list, requests)
+	}
+}
+
+// liveSizeOverstated reports whether the ledger is idle and its newest frame reports far more live
+// data than there is. A frame header holds the live size before the frame, so without another
+// commit the Compactor would not truncate the log.
+func (l *Ledger) liveSizeOverstated() bool {
+	return l.idle() && l.loggedWeight > 2*uint64(l.weight)+liveSizeTolerance
+}
+
+// oldestPinnedFrames returns the first pinned frames below target and the requests for those that
+// must be read.
+func (l *Ledger) oldestPinnedFrames(target uint64) (list []*frame, requests []readRequest) {
+	for _, f := range l.frames.live() {
+		if f.seq >= target || len(list) == maxCompactionFrames {
+			break
+		}
+		if f.pins == 0 {
+			continue
+		}
+		list = append(list, f)
+		if !l.onlyTables(f) {
+			requests = append(requests, readRequest{logPosition: logPosition{seq: f.seq}})
+		}
+	}
+	return list, requests
+}
+
+// onlyTables reports whether only tables pin the frame. Tables are rewritten from memory, so such a
+// frame need not be read.
+func (l *Ledger) onlyTables(at *frame) bool {
+	n := 0
+	for _, t := range l.tables[at] {
+		if t.pinned() == at {
+			n++
+		}
+	}
+	return n == at.pins
+}
+
+func (l *Ledger) readOldest(list []*frame, requests []readRequest) {
+	l.compaction.loading = true
+	runs := l.planReads(requests)
+	l.env.spawn(func(ctx context.Context) func() {
+		records, err := l.fetcher.readFrames(ctx, requests, runs)
+		return func() { l.onOldestRead(list, records, err) }
+	})
+}
+
+// readFrames reads and decodes whole frames until it has about maxCompactionBytes.
+func (t *fetcher) readFrames(ctx context.Context, requests []readRequest, runs []readRange) (map[uint64][]record, error) {
+	read, bytes := map[uint64][]record{}, 0
+	var failed error
+	for _, r := range runs {
+		err := t.store.read(ctx, r.from, r.n, func(s storedFrame) bool {
+			if !slices.ContainsFunc(requests, func(w readRequest) bool { return w.seq == s.seq }) {
+				return true
+			}
+			_, records, err := decodeFrame(s.data)
+			if err == nil {
+				read[s.seq], err = decodeRecords(nil, records, noIntern)
+			}
+			if err != nil {
+				failed = &CorruptionError{Ledger: t.ledger, Seq: s.seq, Detail: err.Error()}
+			}
+			bytes += len(s.data)
+			return failed == nil && bytes < maxCompactionBytes
+		})
+		if err = cmp.Or(failed, err); err != nil || bytes >= maxCompactionBytes {
+			return read, err
+		}
+	}
+	return read, nil
+}
+
+// onOldestRead collects the live state of the frames that were read, then starts reading the Meta
+// values that were updated in later frames.
+func (l *Ledger) onOldestRead(list []*frame, read map[uint64][]record, err error) {
+	f := &l.compaction
+	if _, first := read[list[0].seq]; err == nil && !first && !l.onlyTables(list[0]) {
+		err = errFramePurged
+	}
+	if err != nil || l.closed {
+		l.compactionFailed(list[0].seq, err)
+		return
+	}
+	*f = f.cleared()
+	f.loading = true
+	for _, at := range list {
+		records, ok := read[at.seq]
+		if !ok && !l.onlyTables(at) {
+			break // leave the rest for the next round
+		}
+		f.frames = append(f.frames, at)
+		ordinal := at.first
+		for i := range records {
+			l.collectLive(at, uint32(i), ordinal, &records[i])
+			ordinal += records[i].ordinals()
+		}
+	}
+	l.readUpdatedMetas()
+}
+
+// readUpdatedMetas reads the Meta values that are stored in later update or decide records.
+func (l *Ledger) readUpdatedMetas() {
+	var requests []readRequest
+	var into []*rewriteRecipient
+	for i := range l.compaction.rewrites {
+		c := &l.compaction.rewrites[i]
+		for j := range c.to {
+			if to := &c.to[j]; to.meta == nil {
+				requests = append(requests, to.entry.metaRequest(len(into)))
+				into = append(into, to)
+			}
+		}
+	}
+	if len(requests) == 0 {
+		l.compactionReady()
+		return
+	}
+	l.readMetas(requests, into)
+}
+
+func (l *Ledger) compactionFailed(seq uint64, err error) {
+	l.compaction.loading, l.compaction.target, l.compaction.repairing = false, 0, false
+	if !l.closed && !errors.Is(err, context.Canceled) {
+		l.log.Error("compaction failed to read frame", "shard", l.name, "seq", seq, "error", err)
+	}
+}
+
+func (l *Ledger) readMetas(requests []readRequest, into []*rewriteRecipient) {
+	runs := l.planReads(requests)
+	l.env.spawn(func(ctx context.Context) func() {
+		l.fetcher.fetch(ctx, requests, runs,
+			func(w readRequest, c content) error {
+				into[w.entry].meta = append([]byte{}, c.meta...)
+				return nil
+			},
+			func(readRequest, error) {}) // the entry has no Meta, so this round skips it
+		return l.compactionReady
+	})
+}
+
+// collectLive adds the parts of record r that are still live and have not been rewritten to the
+// current round.
+func (l *Ledger) collectLive(at *frame, index uint32, ordinal uint64, r *record) {
+	if r.dedup != nil {
+		l.collectDedup(at, *r.dedup)
+	}
+	for _, s := range r.dedupEntries {
+		l.collectDedup(at, s.hash)
+	}
+	c := rewrite{at: at, message: r.raw}
+	for i := range r.to {
+		key := r.to[i].key
+		if r.kind == KindAccept {
+			key = Key(ordinal + uint64(i))
+		}
+		e := l.entries[key]
+		if e == nil || e.at != at || e.index != index {
+			continue
+		}
+		to := rewriteRecipient{entry: e, from: e.metaRequest(0).logPosition}
+		if e.metaAt == nil {
+			to.meta = append([]byte{}, r.to[i].raw...)
+		}
+		c.to = append(c.to, to)
+	}
+	if len(c.to) > 0 {
+		l.compaction.rewrites = append(l.compaction.rewrites, c)
+	}
+}
+
+func (l *Ledger) collectDedup(at *frame, h DedupKey) {
+	if d, ok := l.dedup.seen[h]; ok && d.at == at {
+		l.compaction.dedupEntries = append(l.compaction.dedupEntries, pinnedDedup{dedupEntry{hash: h, id: d.id, seq: d.seq}, at})
+	}
+}
+
+func (l *Ledger) compactionReady() {
+	f := &l.compaction
+	f.loading, f.ready = false, true
+	for i := range f.rewrites {
+		for j := range f.rewrites[i].to {
+			f.largest = max(f.largest, rewriteOverhead+len(f.rewrites[i].message)+len(f.rewrites[i].to[j].meta))
+		}
+	}
+}
+
+// cleared returns a copy of f without the current round's data.
+func (f *compaction) cleared() compaction {
+	return compaction{target: f.target, repairing: f.repairing, loggedWatermark: f.loggedWatermark}
+}
+
+// committed records the committed low watermark. If the commit included the current round, the next
+// round starts from whatever is still pinned.
+func (f *compaction) committed(h *header, written bool) {
+	f.loggedWatermark = h.lowWatermarkSeq
+	if written {
+		*f = f.cleared()
+	}
+}
+
+// exceeds reports whether the current round has a record that is larger than space bytes.
+func (f *compaction) exceeds(space int) bool { return f.ready && f.largest > space }
+
+// headWriter encodes the records at the start of a frame, which describe state that is already
+// applied.
+type headWriter struct {
+	l       *Ledger
+	buf     []byte
+	records []record
+	limit   int
+}
+
+// fits reports whether n more bytes can be written.
+func (w *headWriter) fits(n int) bool { return len(w.buf)+n <= w.limit }
+
+func (w *headWriter) add(r record) {
+	w.buf = appendRecord(w.buf, &r)
+	w.records = append(w.records, r)
+}
+
+// writeCompaction writes as much of the current round as fits.
+func (w *headWriter) writeCompaction(f *compaction) {
+	if !f.ready {
+		return
+	}
+	w.limit = min(w.limit, len(w.buf)+max(maxCompactionBytes, f.largest))
+	for _, at := range f.frames {
+		w.writeTables(at)
+	}
+	w.writeDedup(f.dedupEntries)
+	for i := range f.rewrites {
+		w.writeRewrite(&f.rewrites[i])
+	}
+	if len(w.records) == 0 {
+		w.add(record{kind: kindBarrier})
+	}
+}
+
+func (w *headWriter) writeTables(at *frame) {
+	done := map[table]bool{}
+	for _, t := range w.l.tables[at] {
+		if t.pinned() != at || done[t] {
+			continue
+		}
+		done[t] = true
+		r := t.record()
+		if !w.fits(rewriteOverhead + len(r.name) + len(r.value) + keyBytes*(len(r.keys)+int(NumCounters))) {
+			return
+		}
+		w.add(r)
+	}
+}
+
+// writeDedup writes deduplication entries, one record per time bucket.
+func (w *headWriter) writeDedup(list []pinnedDedup) {
+	byBucket := map[int64][]dedupEntry{}
+	var order []int64
+	for i := range list {
+		d, ok := w.l.dedup.seen[list[i].hash]
+		if !ok || d.at != list[i].at {
+			continue
+		}
+		if byBucket[d.bucket] == nil {
+			order = append(order, d.bucket)
+		}
+		byBucket[d.bucket] = append(byBucket[d.bucket], list[i].dedupEntry)
+	}
+	for _, bucket := range order {
+		seen := byBucket[bucket]
+		if n := (w.limit - len(w.buf) - rewriteOverhead) / dedupEntryBytes; n < len(seen) {
+			seen = seen[:max(0, n)]
+		}
+		if len(seen) > 0 {
+			w.add(record{kind: kindDedup, number: uint64(bucket), dedupEntries: seen})
+		}
+	}
+}
+
+// writeRewrite rewrites a message for the recipients that have not changed since it was read. It
+// uses several records if they do not fit into one.
+func (w *headWriter) writeRewrite(c *rewrite) {
+	var to []encodedRecipient
+	n := rewriteOverhead + len(c.message)
+	for i := range c.to {
+		t := &c.to[i]
+		e := t.entry
+		if t.meta == nil || e.flags.has(flagRemoved) || e.at != c.at || e.metaRequest(0).logPosition != t.from {
+			continue
+		}
+		if more := rewriteOverhead + len(t.meta); !w.fits(n + more) {
+			w.writeRewriteRecord(c.message, to)
+			to, n = nil, rewriteOverhead+len(c.message)
+			if !w.fits(n + more) {
+				return
+			}
+		}
+		n += rewriteOverhead + len(t.meta)
+		to = append(to, encodedRecipient{key: e.Key, meta: t.meta, out: e.out})
+	}
+	w.writeRewriteRecord(c.message, to)
+}
+
+func (w *headWriter) writeRewriteRecord(message []byte, to []encodedRecipient) {
+	if len(to) == 0 {
+		return
+	}
+	start := len(w.buf)
+	w.buf = appendRewrite(w.buf, message, to)
+	// Decode the record just written, so that it is applied exactly as recovery would apply it.
+	r, err := decodeRecord(w.buf[start+1+lengthBytes:], noIntern)
+	if err != nil {
+		w.l.log.Error("compaction failed to rewrite message", "ledger", w.l.name, "key", to[0].key, "error", err)
+		w.buf = w.buf[:start]
+		return
+	}
+	w.records = append(w.records, r)
+}

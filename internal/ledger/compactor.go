@@ -1,0 +1,166 @@
+package ledger
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/nats-io/nats.go"
+)
+
+const (
+	// DefaultSlack is the default number of bytes by which a stream may exceed twice its live size.
+	DefaultSlack = 64 << 20
+	// slackDivisor limits the slack to a fraction of a small store.
+	slackDivisor = 16
+	// frameSlack is the number of small frames that a stream may hold. A message published on its
+	// own takes a whole frame, and each frame costs memory and recovery time.
+	frameSlack = 100_000
+	smallFrame = 64 << 10 // bytes
+	// DefaultSweepInterval is the default interval between checks of a stream's size.
+	DefaultSweepInterval = 2 * time.Second
+	// minSlack and minSweepInterval apply to the smallest stores.
+	minSlack         = 256 << 10
+	minSweepInterval = 50 * time.Millisecond
+)
+
+// Compactor limits the size of a stream of ledgers. When the stream exceeds twice its live size
+// plus Slack, or holds too many small frames, the Compactor makes the local ledgers rewrite the
+// older half and truncates the stream at the lowest low watermark of all its ledgers. Each process
+// runs one per stream. Concurrent Compactors are safe because low watermarks only increase.
+type Compactor struct {
+	// Conn may be any connection. Stream is the name of the stream that holds the ledgers.
+	Conn   *nats.Conn
+	Stream string
+	// LocalLedgers returns the ledgers that are open in this process.
+	LocalLedgers func() []Compactable
+	// Slack is in bytes. The default is DefaultSlack.
+	Slack int64
+	// Interval is the time between sweeps. The default is DefaultSweepInterval, reduced in
+	// proportion to Slack because a small store fills sooner.
+	Interval time.Duration
+	Logger   *slog.Logger // nil discards logs
+	// Throttle, if set, is refilled after each sweep when Slack is below DefaultSlack.
+	Throttle *Throttle
+
+	behind bool   // the last sweep left the stream oversized
+	target uint64 // the sequence up to which the current compaction rewrites
+}
+
+// Compactable is an open ledger that can be compacted. *Running implements it.
+type Compactable interface {
+	Compact(target uint64)
+}
+
+// Run sweeps periodically until ctx ends. It logs errors and retries at the next interval.
+func (j *Compactor) Run(ctx context.Context) {
+	log, every := j.Logger, j.Interval
+	if log == nil {
+		log = slog.New(slog.DiscardHandler)
+	}
+	if every == 0 {
+		every = max(minSweepInterval, DefaultSweepInterval*time.Duration(min(j.slack(), DefaultSlack))/DefaultSlack)
+	}
+	t := time.NewTicker(every)
+	defer t.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-t.C:
+		}
+		if err := j.Sweep(ctx); err != nil && ctx.Err() == nil {
+			log.Warn("failed to compact stream", "stream", j.Stream, "error", err)
+		}
+		if j.Throttle != nil && j.slack() < DefaultSlack {
+			j.Throttle.refill(time.Now(), j.slack(), j.behind)
+		}
+	}
+}
+
+// Sweep checks the stream once, truncating it and triggering compaction as needed.
+func (j *Compactor) Sweep(ctx context.Context) error {
+	j.behind = false
+	s, err := streamInfo(ctx, j.Conn, j.Stream, ">")
+	many := s.Messages > frameSlack+s.Bytes/smallFrame
+	if err != nil || !many && s.Bytes <= j.slack() {
+		return err
+	}
+	// The low watermarks are read after the stream's last sequence, and the purge never goes beyond
+	// that sequence.
+	live, watermark, err := j.readWatermarks(ctx, s)
+	if err != nil {
+		return err
+	}
+	// Truncating needs no free space and may make a rewrite unnecessary, so it comes first.
+	oversized := func() bool { return s.Messages > frameSlack+s.Bytes/smallFrame || s.Bytes > 2*live+j.slack() }
+	if watermark > s.First && (oversized() || s.First < j.target) {
+		if err := jetStreamRequest(ctx, j.Conn, "STREAM.PURGE."+j.Stream, map[string]any{"seq": watermark}, &struct{}{}); err != nil {
+			return err
+		}
+		if s, err = streamInfo(ctx, j.Conn, j.Stream, ">"); err != nil {
+			return err
+		}
+	}
+	if j.behind = oversized(); !j.behind {
+		return nil
+	}
+	// The target stays until every ledger has reached it. Otherwise one stalled ledger
+	// would make the others rewrite their data repeatedly without freeing any space.
+	if s.First >= j.target || j.target > s.Last+1 {
+		j.target = s.First + (s.Last-s.First)/2 + 1
+	}
+	for _, l := range j.LocalLedgers() {
+		l.Compact(j.target)
+	}
+	return nil
+}
+
+// SlackForCapacity returns the slack of one stream when all logs together may occupy
+// capacity bytes.
+func SlackForCapacity(capacity int64) int64 {
+	return min(DefaultSlack, max(minSlack, capacity/slackDivisor))
+}
+
+// measureSlack returns the slack for the storage of NATS, or DefaultSlack if the
+// storage cannot be measured.
+func measureSlack(ctx context.Context, nc *nats.Conn, log *slog.Logger) int64 {
+	space, err := (&SpaceProbe{Conn: nc, Logger: log}).Measure(ctx)
+	if err != nil {
+		if ctx.Err() == nil {
+			log.Warn("failed to measure NATS storage; using the default compaction threshold", "error", err)
+		}
+		return DefaultSlack
+	}
+	return SlackForCapacity(Capacity(space))
+}
+
+func (j *Compactor) slack() int64 {
+	if j.Slack == 0 {
+		return DefaultSlack
+	}
+	return j.Slack
+}
+
+// readWatermarks reads the newest frame of each ledger in the stream and returns their total live
+// size and the lowest sequence that is still needed.
+func (j *Compactor) readWatermarks(ctx context.Context, s streamState) (live int64, watermark uint64, err error) {
+	watermark = s.Last
+	for subject := range s.Subjects {
+		newest, err := newestOf(ctx, j.Conn, j.Stream, subject)
+		if err != nil {
+			return 0, 0, err
+		}
+		if newest.seq == 0 {
+			continue
+		}
+		h, _, err := decodeFrame(newest.data)
+		if err != nil {
+			return 0, 0, fmt.Errorf("sequence %d on %s: %w", newest.seq, subject, err)
+		}
+		live += int64(h.live)
+		watermark = min(watermark, h.lowWatermarkSeq)
+	}
+	return live, watermark, nil
+}

@@ -1,0 +1,34 @@
+package ledger
+
+import (
+	"errors"
+	"fmt"
+)
+
+// ErrStale is the error with which a ledger closes after another owner has opened it.
+var ErrStale = errors.New("ledger: fenced by a newer owner")
+
+// errStopped is the cancellation cause of a closed ledger's context.
+var errStopped = errors.New("ledger: stopped")
+
+// CorruptionError reports missing or unreadable records in a ledger's log. When Open returns it,
+// the stream has not been modified. Options.AcceptLoss opens the ledger without the affected
+// records.
+type CorruptionError struct {
+	Ledger string
+	Seq    uint64 // stream sequence; 0 if no single frame is affected
+	First  uint64 // First and Last are the affected ordinals; 0 if unknown
+	Last   uint64
+	Detail string
+}
+
+func (e *CorruptionError) Error() string {
+	s := "ledger " + e.Ledger + " is corrupt"
+	if e.Seq > 0 {
+		s += fmt.Sprintf(" at stream sequence %d", e.Seq)
+	}
+	if e.First > 0 {
+		s += fmt.Sprintf(", records %d to %d", e.First, e.Last)
+	}
+	return s + ": " + e.Detail + "; restore the stream from a backup, or accept the loss to open the ledger without the affected records"
+}

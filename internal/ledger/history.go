@@ -1,0 +1,202 @@
+package ledger
+
+import (
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Event is one entry in a message's history. The history moves with the message from ledger to
+// ledger.
+type Event struct {
+	Kind       EventKind
+	At         int64 // end of the event in Unix nanoseconds
+	Generation uint32
+	Attempt    uint32
+	// The following fields describe a delivery attempt.
+	Outcome      protocol.Outcome
+	Duration     int64  // nanoseconds; 0 if unknown
+	Worker       string // worker name
+	WorkerID     string
+	Subscription string
+	Error        string // truncated to MaxEventError bytes
+	Due          int64  // earliest next attempt in Unix nanoseconds; 0 means immediately
+	// Reason is set on an EventDeadLettered event.
+	Reason protocol.Reason
+	// Actor is the self-reported name of the operator who requested the event.
+	Actor string
+	// Trace identifies the event's span so that later spans can link to it. It is nil if the event
+	// was not sampled.
+	Trace []byte
+}
+
+// EventKind is the type of an Event. The values are stored on disk.
+type EventKind uint8
+
+// Event kinds.
+const (
+	EventAttempt      EventKind = 1 // a delivery ended without being acknowledged
+	EventRedriven     EventKind = 2 // a dead letter was redriven
+	EventReleased     EventKind = 3 // a delayed message was released before its due time
+	EventDiverted     EventKind = 4 // dead-lettered because of another message's outcome
+	EventDeadLettered EventKind = 5 // dead-lettered for Event.Reason
+)
+
+const (
+	// MaxEvents limits the length of a history. Older events are dropped and counted.
+	MaxEvents = 32
+	// MaxEventError limits an event's error text, in bytes. Meta.Error holds the full text of the
+	// latest error.
+	MaxEventError = 256
+)
+
+// AddEvent appends an event to m.History.
+func (m *Meta) AddEvent(e Event) {
+	e.Error = truncate(e.Error, MaxEventError)
+	history := append(make([]byte, 0, len(m.History)+e.length()), m.History...)
+	m.History = truncateHistory(appendEvent(history, &e))
+}
+
+// HistoryOf returns the retained events of a message, oldest first, and the number of older events
+// that were dropped. It skips malformed events.
+func HistoryOf(m *Message, meta *Meta) (events []Event, omitted uint64) {
+	return decodeHistory(JoinHistories(m.History, meta.History))
+}
+
+// LastEvent returns the newest event of a message and reports whether there is one.
+func LastEvent(m *Message, meta *Meta) (Event, bool) {
+	history := meta.History
+	if len(history) == 0 {
+		history = m.History
+	}
+	var last []byte
+	for f := walk(history); f.next(); {
+		if f.num == 1 {
+			last = f.slice()
+		}
+	}
+	if last == nil {
+		return Event{}, false
+	}
+	e, err := decodeEvent(last)
+	return e, err == nil
+}
+
+// JoinHistories concatenates two encoded histories, keeping at most MaxEvents events. It does not
+// modify its arguments, but may return one of them.
+func JoinHistories(first, then []byte) []byte {
+	switch {
+	case len(then) == 0:
+		return first
+	case len(first) == 0:
+		return then
+	}
+	return truncateHistory(append(append(make([]byte, 0, len(first)+len(then)), first...), then...))
+}
+
+// truncateHistory drops the oldest events of a history that has more than MaxEvents.
+func truncateHistory(history []byte) []byte {
+	events := 0
+	for f := walk(history); f.next(); {
+		if f.num == 1 {
+			events++
+		}
+	}
+	if events <= MaxEvents {
+		return history
+	}
+	short, omitted := make([]byte, 0, len(history)), uint64(0)
+	for f := walk(history); f.next(); {
+		switch {
+		case f.num == 2:
+			omitted += f.uint()
+		case f.num == 1 && events > MaxEvents:
+			omitted++
+			events--
+		default:
+			short = append(short, f.raw...)
+		}
+	}
+	return appendUint(short, 2, omitted)
+}
+
+func decodeHistory(history []byte) (events []Event, omitted uint64) {
+	for f := walk(history); f.next(); {
+		switch f.num {
+		case 1:
+			if e, err := decodeEvent(f.slice()); err == nil {
+				events = append(events, e)
+			}
+		case 2:
+			omitted += f.uint()
+		}
+	}
+	return events, omitted
+}
+
+// length returns an upper bound on the encoded size of the event.
+func (e *Event) length() int {
+	return acceptBytes + len(e.Outcome) + len(e.Worker) + len(e.WorkerID) + len(e.Subscription) +
+		len(e.Error) + len(e.Actor) + len(e.Trace) + len(e.Reason)
+}
+
+func appendEvent(b []byte, e *Event) []byte {
+	b, start := beginNested(b, 1)
+	b = appendUint(b, 1, uint64(e.Kind))
+	b = appendFixed(b, 2, uint64(e.At))
+	b = appendUint(b, 3, uint64(e.Generation))
+	b = appendUint(b, 4, uint64(e.Attempt))
+	b = appendString(b, 5, e.Outcome)
+	b = appendUint(b, 6, uint64(e.Duration))
+	b = appendString(b, 7, e.Worker)
+	b = appendString(b, 8, e.WorkerID)
+	b = appendString(b, 9, e.Subscription)
+	b = appendString(b, 10, e.Error)
+	b = appendFixed(b, 11, uint64(e.Due))
+	b = appendString(b, 12, e.Actor)
+	b = appendString(b, 13, e.Trace)
+	b = appendString(b, 14, e.Reason)
+	return endNested(b, start)
+}
+
+func decodeEvent(b []byte) (e Event, err error) {
+	f := walk(b)
+	for f.next() {
+		switch f.num {
+		case 1:
+			e.Kind = EventKind(f.uint())
+		case 2:
+			e.At = int64(f.uint())
+		case 3:
+			e.Generation = f.uint32()
+		case 4:
+			e.Attempt = f.uint32()
+		case 5:
+			e.Outcome = protocol.Outcome(f.slice())
+		case 6:
+			e.Duration = int64(f.uint())
+		default:
+			e.decodeRest(&f)
+		}
+	}
+	return e, f.err
+}
+
+func (e *Event) decodeRest(f *fields) {
+	switch f.num {
+	case 7:
+		e.Worker = string(f.slice())
+	case 8:
+		e.WorkerID = string(f.slice())
+	case 9:
+		e.Subscription = string(f.slice())
+	case 10:
+		e.Error = string(f.slice())
+	case 11:
+		e.Due = int64(f.uint())
+	case 12:
+		e.Actor = string(f.slice())
+	case 13:
+		e.Trace = append([]byte(nil), f.slice()...)
+	case 14:
+		e.Reason = protocol.Reason(f.slice())
+	}
+}

@@ -1,0 +1,262 @@
+package ledger
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// renew writes a heartbeat to the lease table, acquires and releases leases in the same update, and
+// then opens and closes ledgers to match.
+func (k *LeaseManager) renew(ctx context.Context) error {
+	began := time.Now()
+	closed, kept := k.closedLedgers(), k.activeLedgers()
+	var (
+		now     leaseTable
+		surplus []string
+	)
+	err := k.updateLeases(ctx, func(t *leaseTable) {
+		t.renew(k.o.Instance, k.peers.expired(time.Now(), k.o.Lease, t.Instances))
+		for _, name := range closed {
+			if t.Holders[name] == k.o.Instance {
+				delete(t.Holders, name)
+			}
+		}
+		surplus = t.rebalance(k.o.Instance, k.all)
+		for _, name := range surplus {
+			if !kept[name] { // left over from a crashed run of this instance, so nothing is open
+				delete(t.Holders, name)
+			}
+		}
+		now = *t
+	})
+	if err != nil {
+		return err
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.lastRenewal = began
+	for _, name := range closed {
+		delete(k.leaving, name)
+	}
+	if len(closed) > 0 {
+		k.notifyPeers()
+	}
+	k.others = k.peers.countAlive(k.o.Instance)
+	k.applyAssignments(&now, surplus)
+	return nil
+}
+
+// closedLedgers returns the released ledgers that have closed, whose leases can now be freed.
+func (k *LeaseManager) closedLedgers() []string {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	var names []string
+	for name, s := range k.leaving {
+		select {
+		case <-s.done:
+			names = append(names, name)
+		default:
+		}
+	}
+	return names
+}
+
+// activeLedgers returns the ledgers that this process runs or is still closing.
+func (k *LeaseManager) activeLedgers() map[string]bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	names := make(map[string]bool, len(k.runners)+len(k.leaving))
+	for name := range k.runners {
+		names[name] = true
+	}
+	for name := range k.leaving {
+		names[name] = true
+	}
+	return names
+}
+
+// applyAssignments opens the ledgers that t assigns to this instance, and releases those that are
+// assigned elsewhere or in surplus. A ledger that is still closing is not reopened until it has
+// closed.
+func (k *LeaseManager) applyAssignments(t *leaseTable, surplus []string) {
+	held := t.held(k.o.Instance)
+	k.held = held
+	for name, s := range k.runners {
+		if held[name] && !slices.Contains(surplus, name) {
+			continue
+		}
+		k.o.Logger.Info("releasing ledger", "shard", name, "holder", t.Holders[name])
+		s.release(context.Background())
+		k.leaving[name] = s
+		delete(k.runners, name)
+	}
+	for name := range held {
+		if k.runners[name] == nil && k.leaving[name] == nil && !slices.Contains(surplus, name) {
+			k.runners[name] = newLeaseRunner(name, k.o, k.wakeUp)
+		}
+	}
+	k.orphans = nil
+	for _, name := range k.all {
+		switch holder, ok := t.Holders[name]; {
+		case !ok:
+			k.orphans = append(k.orphans, name+" has no owner yet")
+		case holder != k.o.Instance && !k.peers[holder].alive:
+			k.orphans = append(k.orphans, fmt.Sprintf("%s is assigned to %s, which has not sent a heartbeat yet", name, holder))
+		}
+	}
+}
+
+// wrapWriteError describes a failed write of the lease table and adds a remedy if storage is full.
+func (k *LeaseManager) wrapWriteError(err error) error {
+	if isStorageFull(err) {
+		return protocol.Errorf(protocol.CodeUnavailable, "NATS has no free storage for the leases of %s (%v); free disk space and restart it", k.o.Service, err)
+	}
+	return fmt.Errorf("failed to write the leases of %s: %w", k.o.Service, err)
+}
+
+// wakeUp triggers an immediate lease renewal.
+func (k *LeaseManager) wakeUp() {
+	select {
+	case k.wake <- struct{}{}:
+	default:
+	}
+}
+
+// updateLeases applies change to the lease table with compare-and-set. It retries on conflicts
+// until ctx ends.
+func (k *LeaseManager) updateLeases(ctx context.Context, change func(*leaseTable)) error {
+	for {
+		var t leaseTable
+		revision, err := k.read(ctx, &t)
+		if err != nil {
+			return fmt.Errorf("failed to read the leases of %s: %w", k.o.Service, err)
+		}
+		if err := k.checkTail(ctx, &t); err != nil {
+			return err
+		}
+		change(&t)
+		err = k.write(ctx, &t, revision)
+		if err == nil {
+			return nil
+		}
+		if !errors.Is(err, jetstream.ErrKeyExists) && !errors.Is(err, jetstream.ErrKeyRevisionMismatch) {
+			return k.wrapWriteError(err)
+		}
+		wait(ctx, rand.N(20*time.Millisecond)) //nolint:gosec // jitter needs no secure randomness
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+	}
+}
+
+// read reads the lease table into t and returns its revision, or 0 if it does not exist.
+func (k *LeaseManager) read(ctx context.Context, t *leaseTable) (revision uint64, err error) {
+	entry, err := k.kv.Get(ctx, k.o.Service)
+	if errors.Is(err, jetstream.ErrKeyNotFound) {
+		return 0, nil
+	}
+	if err != nil {
+		return 0, err
+	}
+	return entry.Revision(), kvdoc.Unmarshal(entry.Value(), t)
+}
+
+// write stores the lease table if its revision is unchanged.
+func (k *LeaseManager) write(ctx context.Context, t *leaseTable, revision uint64) error {
+	data, err := kvdoc.Marshal(t)
+	if err != nil {
+		return err
+	}
+	if revision == 0 {
+		_, err = k.kv.Create(ctx, k.o.Service, data)
+		return err
+	}
+	_, err = k.kv.Update(ctx, k.o.Service, data, revision)
+	return err
+}
+
+// checkTail verifies that the stream has not shrunk below t.Tail and then updates t.Tail. The table
+// was read before the stream info, so an intact stream can only have grown.
+func (k *LeaseManager) checkTail(ctx context.Context, t *leaseTable) error {
+	info, err := k.stream.Info(ctx)
+	if err != nil {
+		return fmt.Errorf("failed to read the stream of %s: %w", k.o.Service, err)
+	}
+	k.storage.Store(&StreamStorage{Memory: info.Config.Storage == jetstream.MemoryStorage, Replicas: info.Config.Replicas})
+	if info.Config.Storage == jetstream.MemoryStorage { // a memory stream is reset when NATS restarts
+		t.Tail = 0
+		return nil
+	}
+	last := info.State.LastSeq
+	if last < t.Tail && !k.o.AcceptLoss {
+		return lostTail(info.Config.Name, last, t.Tail)
+	}
+	if last < t.Tail {
+		k.o.Logger.Warn("stream has lost its newest frames; continuing because the loss was accepted", "stream", info.Config.Name, "last_seq", last, "expected_seq", t.Tail)
+	}
+	t.Tail = last
+	return nil
+}
+
+func lostTail(stream string, last, seen uint64) *CorruptionError {
+	return &CorruptionError{
+		Ledger: stream,
+		Detail: fmt.Sprintf("the stream ends at sequence %d but previously reached %d: commits after %d are lost", last, seen, last),
+	}
+}
+
+// peerView holds the heartbeats that this instance has observed, timed by its own monotonic clock.
+type peerView map[string]peerStatus
+
+type peerStatus struct {
+	heartbeat   uint64
+	at          time.Time // when the heartbeat last changed
+	lastChecked time.Time // when the heartbeat was last read
+	alive       bool      // the heartbeat has changed at least once
+}
+
+// countAlive returns the number of instances other than self that are known to be alive.
+func (v peerView) countAlive(self string) (n int) {
+	for id, s := range v {
+		if id != self && s.alive {
+			n++
+		}
+	}
+	return n
+}
+
+// expired updates v and reports for each instance whether its heartbeat has been unchanged for
+// lease. If this instance itself did not check for more than half a lease, the timers restart, so
+// that its own outage does not expire its peers.
+func (v peerView) expired(now time.Time, lease time.Duration, instances map[string]holder) map[string]bool {
+	silent := map[string]bool{}
+	for id, l := range instances {
+		s, known := v[id]
+		switch {
+		case !known:
+			s = peerStatus{heartbeat: l.Heartbeat, at: now}
+		case s.heartbeat != l.Heartbeat:
+			s = peerStatus{heartbeat: l.Heartbeat, at: now, alive: true}
+		case now.Sub(s.lastChecked) > lease/2:
+			s.at = now
+		}
+		s.lastChecked = now
+		v[id] = s
+		silent[id] = now.Sub(s.at) >= lease
+	}
+	for id := range v {
+		if _, ok := instances[id]; !ok {
+			delete(v, id)
+		}
+	}
+	return silent
+}

@@ -1,0 +1,157 @@
+package ledger
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"time"
+)
+
+// leaseRunner keeps one ledger open in its own goroutine until it is released.
+type leaseRunner struct {
+	name      string
+	open      func(context.Context, string) (Handle, error)
+	log       *slog.Logger
+	heartbeat time.Duration
+	closed    func() // called when the runner exits
+	cancel    context.CancelFunc
+	done      chan struct{} // closed when the runner exits
+	first     chan struct{} // closed once the ledger has been opened or found corrupt
+
+	mu      sync.Mutex
+	stopCtx context.Context // bounds the ledger's Stop
+	opened  Handle          // nil while the ledger is not open
+	err     error           // reason that the ledger is not open
+}
+
+func newLeaseRunner(name string, o LeaseOptions, closed func()) *leaseRunner {
+	ctx, cancel := context.WithCancel(context.Background())
+	s := &leaseRunner{
+		name: name, open: o.Open, log: o.Logger.With("shard", name), heartbeat: o.heartbeatInterval(), closed: closed, cancel: cancel,
+		done: make(chan struct{}), first: make(chan struct{}),
+	}
+	go s.run(ctx)
+	return s
+}
+
+// release makes the runner stop its ledger within ctx. It does not wait; s.done is closed
+// afterward.
+func (s *leaseRunner) release(ctx context.Context) {
+	s.mu.Lock()
+	if s.stopCtx == nil {
+		s.stopCtx = ctx
+	}
+	s.mu.Unlock()
+	s.cancel()
+}
+
+// status reports whether the ledger is open, and why it is closed or cannot commit.
+func (s *leaseRunner) status() (open bool, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.opened != nil {
+		return true, s.opened.CommitErr()
+	}
+	return false, s.err
+}
+
+// handle returns the open ledger, or nil.
+func (s *leaseRunner) handle() Handle {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.opened
+}
+
+// run opens the ledger and reopens it whenever it closes unexpectedly.
+func (s *leaseRunner) run(ctx context.Context) {
+	defer s.closed()
+	defer close(s.done)
+	first := sync.OnceFunc(func() { close(s.first) })
+	defer first()
+	for attempt := 1; ctx.Err() == nil; attempt++ {
+		opened := time.Now()
+		h, err := s.open(ctx, s.name)
+		if err == nil {
+			s.set(h, nil)
+			first()
+			s.log.Debug("ledger opened", "duration", time.Since(opened).Round(time.Millisecond))
+			err = s.watch(ctx, h)
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		s.set(nil, err)
+		if isCorruption(err) {
+			first()
+		}
+		if time.Since(opened) > stableOpenTime {
+			attempt = 1
+		}
+		s.log.Warn("ledger is not open; retrying", "error", err)
+		wait(ctx, s.retryDelay(attempt, err))
+	}
+}
+
+// watch waits until the ledger closes and returns the reason. If the runner is released first,
+// watch stops the ledger and returns nil.
+func (s *leaseRunner) watch(ctx context.Context, h Handle) error {
+	select {
+	case <-h.Done():
+		return errors.Join(h.Err(), errClosed)
+	case <-ctx.Done():
+	}
+	s.mu.Lock()
+	stopCtx, cancel := context.WithTimeout(s.stopCtx, ledgerStopTimeout)
+	s.mu.Unlock()
+	defer cancel()
+	if err := h.Stop(stopCtx); err != nil {
+		s.log.Warn("ledger did not stop cleanly; uncommitted records were dropped unacknowledged", "error", err)
+	}
+	s.set(nil, nil)
+	return nil
+}
+
+func (s *leaseRunner) set(opened Handle, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.opened, s.err = opened, err
+}
+
+var errClosed = errors.New("ledger closed unexpectedly")
+
+const (
+	stableOpenTime       = 30 * time.Second // a ledger that stays open this long resets the backoff
+	corruptionRetryDelay = 30 * time.Second // long, because only an operator can fix corruption
+	minReopenDelay       = 100 * time.Millisecond
+	maxReopenDelay       = 5 * time.Second
+	ledgerStopTimeout    = 30 * time.Second // bounds stopping a released ledger
+)
+
+// retryDelay returns the delay before the next attempt to open the ledger. After ErrStale it spans
+// at least two heartbeats, which show whether this instance still holds the lease.
+func (s *leaseRunner) retryDelay(attempt int, err error) time.Duration {
+	if isCorruption(err) {
+		return corruptionRetryDelay
+	}
+	d := min(minReopenDelay<<min(attempt-1, 10), maxReopenDelay)
+	if errors.Is(err, ErrStale) {
+		d = max(d, 2*s.heartbeat)
+	}
+	return d
+}
+
+func isCorruption(err error) bool {
+	var corruption *CorruptionError
+	return errors.As(err, &corruption)
+}
+
+// wait waits for d or until ctx ends.
+func wait(ctx context.Context, d time.Duration) {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-t.C:
+	case <-ctx.Done():
+	}
+}

@@ -1,0 +1,121 @@
+package ledger
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/waybill-mq/waybill/internal/kvdoc"
+)
+
+// leaseTable assigns a service's ledgers to instances. It is a single record that every instance
+// updates with compare-and-set at each heartbeat, so each decision sees all assignments and
+// concurrent decisions cannot conflict.
+type leaseTable struct {
+	kvdoc.Header
+	// Tail is the highest stream sequence ever observed. A stream that ends before it has lost
+	// commits.
+	Tail uint64 `json:"tail"`
+	// Instances holds the heartbeat counter of each participating instance.
+	Instances map[string]holder `json:"instances"`
+	// Holders maps each leased ledger to its instance. Other ledgers are free.
+	Holders map[string]string `json:"holders"`
+}
+
+type holder struct {
+	Heartbeat uint64 `json:"heartbeat"`
+}
+
+// renew increments the heartbeat of self, removes the expired instances and frees their ledgers.
+func (t *leaseTable) renew(self string, silent map[string]bool) {
+	if t.Instances == nil {
+		t.Instances, t.Holders = map[string]holder{}, map[string]string{}
+	}
+	maps.DeleteFunc(t.Instances, func(id string, _ holder) bool { return silent[id] && id != self })
+	t.Instances[self] = holder{Heartbeat: t.Instances[self].Heartbeat + 1}
+	maps.DeleteFunc(t.Holders, func(_, holder string) bool { _, alive := t.Instances[holder]; return !alive })
+}
+
+// leave removes self and frees its ledgers.
+func (t *leaseTable) leave(self string) {
+	delete(t.Instances, self)
+	maps.DeleteFunc(t.Holders, func(_, holder string) bool { return holder == self })
+}
+
+// rebalance assigns free ledgers to self until it has its fair share. If self holds more, rebalance
+// returns the surplus, which the caller must close before freeing it. ledgers lists all ledgers of
+// the service.
+func (t *leaseTable) rebalance(self string, ledgers []string) (surplus []string) {
+	mine := make([]string, 0, len(ledgers))
+	share := t.fairShare(self, len(ledgers))
+	order := t.preference(self, ledgers)
+	for _, name := range order {
+		if t.Holders[name] == self {
+			mine = append(mine, name)
+		}
+	}
+	if len(mine) > share {
+		return mine[share:]
+	}
+	for _, name := range order {
+		if len(mine) == share {
+			break
+		}
+		if _, held := t.Holders[name]; !held {
+			t.Holders[name] = self
+			mine = append(mine, name)
+		}
+	}
+	return nil
+}
+
+// fairShare returns how many of total ledgers self may hold. Ledgers are divided evenly. The
+// remainder goes first to instances that already hold an extra ledger, to avoid moves, and then by
+// instance name.
+func (t *leaseTable) fairShare(self string, total int) int {
+	each, over := total/len(t.Instances), total%len(t.Instances)
+	count := map[string]int{}
+	for _, holder := range t.Holders {
+		count[holder]++
+	}
+	ids := slices.SortedFunc(maps.Keys(t.Instances), func(a, b string) int {
+		if more, less := count[a] > each, count[b] > each; more != less {
+			if more {
+				return -1
+			}
+			return 1
+		}
+		return strings.Compare(a, b)
+	})
+	if slices.Index(ids, self) < over {
+		return each + 1
+	}
+	return each
+}
+
+// preference orders the ledgers so that each instance prefers a different subset, which reduces
+// moves as instances join.
+func (t *leaseTable) preference(self string, ledgers []string) []string {
+	ids := slices.Sorted(maps.Keys(t.Instances))
+	rank, n := slices.Index(ids, self), len(ids)
+	var first, later []string
+	for i, name := range ledgers {
+		if i%n == rank {
+			first = append(first, name)
+		} else {
+			later = append(later, name)
+		}
+	}
+	return append(first, later...)
+}
+
+// held returns the ledgers assigned to self.
+func (t *leaseTable) held(self string) map[string]bool {
+	held := map[string]bool{}
+	for name, holder := range t.Holders {
+		if holder == self {
+			held[name] = true
+		}
+	}
+	return held
+}

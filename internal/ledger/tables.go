@@ -1,0 +1,100 @@
+package ledger
+
+import "slices"
+
+// MaxOutstanding is how far a handover number may be ahead of the oldest unfinished handover to the
+// same ledger.
+const MaxOutstanding = 65536
+
+// sender holds the last handover number assigned for one destination.
+type sender struct {
+	dest string
+	last uint64
+	at   *frame
+}
+
+func (s *sender) pinned() *frame { return s.at }
+
+func (s *sender) record() record {
+	return record{kind: kindSender, name: s.dest, number: s.last}
+}
+
+// receiver deduplicates the handovers from one sender. Every number below low has been received or
+// will never be sent, and seen holds the received numbers above it.
+type receiver struct {
+	sender string
+	low    uint64
+	seen   map[uint64]struct{}
+	at     *frame
+}
+
+func (w *receiver) pinned() *frame { return w.at }
+
+func (w *receiver) record() record {
+	r := record{kind: kindReceiver, name: w.sender, number: w.low}
+	for n := range w.seen {
+		r.keys = append(r.keys, Key(n))
+	}
+	slices.Sort(r.keys)
+	return r
+}
+
+func (w *receiver) has(number uint64) bool {
+	_, seen := w.seen[number]
+	return number < w.low || seen
+}
+
+// add records a received number and the sender's watermark, below which all handovers are done.
+func (w *receiver) add(number, watermark uint64) {
+	if number >= w.low {
+		w.seen[number] = struct{}{}
+	}
+	if watermark > w.low {
+		for n := range w.seen {
+			if n < watermark {
+				delete(w.seen, n)
+			}
+		}
+		w.low = watermark
+	}
+	for {
+		if _, ok := w.seen[w.low]; !ok {
+			return
+		}
+		delete(w.seen, w.low)
+		w.low++
+	}
+}
+
+// metadataEntry is a key-value pair that the owner stores in the ledger.
+type metadataEntry struct {
+	key   string
+	value []byte
+	at    *frame
+}
+
+func (n *metadataEntry) pinned() *frame { return n.at }
+
+func (n *metadataEntry) record() record {
+	return record{kind: KindMetadata, name: n.key, value: n.value}
+}
+
+func (q *Queue) pinned() *frame { return q.countersAt }
+
+func (q *Queue) record() record {
+	c := counters(q.Counters)
+	return record{kind: kindCounters, name: q.Name, counts: &c}
+}
+
+// Secret is a random value created with a ledger's first frame. It is used to make tokens
+// unguessable.
+type Secret [16]byte
+
+type secret struct {
+	value Secret
+	at    *frame
+}
+
+func (s *secret) pinned() *frame { return s.at }
+
+func (s *secret) record() record { return record{kind: kindSecret, value: s.value[:]} }

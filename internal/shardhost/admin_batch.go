@@ -1,0 +1,148 @@
+package shardhost
+
+import (
+	"context"
+	"sync/atomic"
+	"unicode/utf8"
+
+	"github.com/google/uuid"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// AdminBatch requests one batch of a bulk operation on a shard's messages. It selects messages by
+// ID, queue, topic or execution, or selects all of them. The reply is sent after the changes are
+// committed.
+type AdminBatch struct {
+	Action    string             `json:"action"`
+	ID        protocol.MessageID `json:"id,omitzero"`
+	Queue     string             `json:"queue,omitempty"`
+	Topic     string             `json:"topic,omitempty"`
+	Execution string             `json:"execution,omitempty"`
+	Actor     string             `json:"actor,omitempty"` // self-reported name of the initiator
+	// Until is the newest key at the time of the first batch, and 0 in the first batch itself. It
+	// limits the operation to the messages that existed when it began, even across a failover.
+	Until ledger.Key `json:"until,omitempty"`
+	Limit int        `json:"limit"`
+}
+
+// AdminBatchResult is the reply to an AdminBatch.
+type AdminBatchResult struct {
+	Count int64      `json:"count"`
+	Until ledger.Key `json:"until"`
+	More  bool       `json:"more,omitempty"`
+	// Refused counts the messages that were skipped because the operation is not allowed on them.
+	// The count is partial while More is true.
+	Refused int64 `json:"refused,omitempty"`
+}
+
+// BatchTracker tracks the uncommitted records of an AdminBatch and is used as their tag.
+type BatchTracker struct {
+	done    AdminBatchResult
+	pending int64
+	reply   func(AdminBatchResult)
+}
+
+// NewBatchTracker returns a tracker for s that calls reply with the result.
+func NewBatchTracker(s AdminBatch, more bool, reply func(AdminBatchResult)) *BatchTracker {
+	return &BatchTracker{done: AdminBatchResult{Until: s.Until, More: more}, reply: reply}
+}
+
+// Stage counts one pending record if staged is true.
+func (b *BatchTracker) Stage(staged bool) {
+	if staged {
+		b.pending++
+	}
+}
+
+// FinishStaging marks the end of staging. It replies immediately if no record was staged.
+func (b *BatchTracker) FinishStaging() {
+	if b.pending == 0 {
+		b.reply(b.done)
+	}
+}
+
+// Committed counts one committed record and replies after the last one.
+func (b *BatchTracker) Committed() {
+	b.pending--
+	b.done.Count++
+	if b.pending == 0 {
+		b.reply(b.done)
+	}
+}
+
+// RunAdminOp applies an operation to every shard in batches and returns the number of affected and
+// refused messages. It ignores messages that reach a shard after its first batch, so it always
+// terminates.
+func RunAdminOp[O Owner[O]](ctx context.Context, h *Host[O], req Request[O, AdminBatch, AdminBatchResult], first AdminBatch) (done AdminBatchResult, err error) {
+	var count, refused atomic.Int64
+	var group errgroup.Group
+	for i := range h.Total() {
+		group.Go(func() error { return runBatches(ctx, h, h.Name(i), req, first, &count, &refused) })
+	}
+	err = group.Wait()
+	done = AdminBatchResult{Count: count.Load(), Refused: refused.Load()}
+	if err != nil {
+		return done, protocol.Errorf(protocol.AsError(err).Code,
+			"operation stopped after at least %d messages (%s); repeat the request for the rest: %v", count.Load(), first.Action, err)
+	}
+	return done, nil
+}
+
+func runBatches[O Owner[O]](ctx context.Context, h *Host[O], name string, req Request[O, AdminBatch, AdminBatchResult], next AdminBatch, count, refused *atomic.Int64) error {
+	for {
+		done, err := SendRequest(ctx, h, name, req, next)
+		if err != nil {
+			return err
+		}
+		count.Add(done.Count)
+		if !done.More {
+			refused.Add(done.Refused)
+			return nil
+		}
+		next.Until = done.Until
+	}
+}
+
+// Target holds the messages that an operator selected for an operation.
+type Target struct {
+	MessageID, Queue, Topic, Execution string
+	All                                bool
+}
+
+// MatchesScope reports whether the queue called name is queue, subscribes to topic and belongs to
+// execution. An empty argument matches every queue.
+func MatchesScope(name, queue, topic, execution string) bool {
+	return (queue == "" || name == queue) && (topic == "" || scope.SubscribedTopic(name) == topic) && InExecution(name, execution)
+}
+
+// maxActorLen limits the length of the actor name, which is added to each message's history.
+const maxActorLen = 128
+
+// FirstBatch returns the first batch of an operation on the target. known is false if the message
+// ID is malformed, which is not an error. FirstBatch returns INVALID_ARGS unless exactly one
+// selector is set, or a message ID together with a queue or topic.
+func (t Target) FirstBatch(action, actor string, limit int) (first AdminBatch, known bool, err error) {
+	if len(actor) > maxActorLen || !utf8.ValidString(actor) {
+		return AdminBatch{}, false, protocol.Errorf(protocol.CodeInvalidArgs, "invalid actor name of %d bytes: it must be valid UTF-8 of at most %d bytes", len(actor), maxActorLen)
+	}
+	selectors := 0
+	inQueue := t.MessageID != "" && (t.Queue != "" || t.Topic != "")
+	for _, is := range []bool{t.MessageID != "" && !inQueue, t.Queue != "", t.Topic != "", t.Execution != "", t.All} {
+		if is {
+			selectors++
+		}
+	}
+	if selectors != 1 {
+		return AdminBatch{}, false, protocol.Errorf(protocol.CodeInvalidArgs, "nothing or too much selected to %s: set exactly one of message_id, queue, topic, execution and all (message_id may be combined with queue or topic)", action)
+	}
+	first = AdminBatch{Action: action, Actor: actor, Queue: t.Queue, Topic: t.Topic, Execution: t.Execution, Limit: limit}
+	if t.MessageID != "" {
+		first.ID, err = uuid.Parse(t.MessageID)
+		return first, err == nil && first.ID != uuid.Nil, nil
+	}
+	return first, true, nil
+}

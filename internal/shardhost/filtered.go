@@ -1,0 +1,67 @@
+package shardhost
+
+import (
+	"context"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/filter"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// filteredSubscriptions returns the subscriptions whose filters excluded a topic message. Filtering
+// is not recorded at publish time, so it re-evaluates the filters of the subscriptions that have
+// been registered unchanged since before the publish. It returns nil if the registry is
+// unavailable.
+func filteredSubscriptions(ctx context.Context, conn *nats.Conn, found []*ledger.EntryHistory) []protocol.FilteredSubscription {
+	reached, topic := map[string]bool{}, ""
+	for _, t := range found {
+		reached[t.Meta.Queue] = true
+		if name, ok := scope.ParseSubscriber(t.Meta.Queue); ok {
+			topic = name.Topic
+		}
+	}
+	if topic == "" {
+		return nil
+	}
+	message := found[0].Message
+	var document filter.Document
+	payload := document.Input(message.Body)
+	var out []protocol.FilteredSubscription
+	wanted := map[string]bool{} // queues with a subscription that matches the message
+	for offset := 0; ; {
+		page, err := mesh.Request[protocol.SubscriptionsPage](ctx, conn, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Topic: topic, Offset: offset})
+		if err != nil {
+			return nil
+		}
+		for i := range page.Subscriptions {
+			s := &page.Subscriptions[i]
+			f, err := filter.Compile(s.Filters)
+			switch {
+			case s.Topic != topic: // older registries ignore the topic in the request
+			case reached[s.Queue] || s.Since.UnixNano() > message.PublishedAt:
+			case len(s.Filters) == 0, err != nil, f.Match(payload):
+				wanted[s.Queue] = true
+			default:
+				out = append(out, protocol.FilteredSubscription{Queue: s.Queue, Subscription: s.ID, Worker: s.WorkerName, WorkerID: s.Worker, Filters: s.Filters})
+			}
+		}
+		if offset += len(page.Subscriptions); !page.More || len(page.Subscriptions) == 0 {
+			return excludeQueues(out, wanted)
+		}
+	}
+}
+
+// excludeQueues removes the subscriptions whose queue is in wanted.
+func excludeQueues(all []protocol.FilteredSubscription, wanted map[string]bool) []protocol.FilteredSubscription {
+	kept := all[:0]
+	for i := range all {
+		if !wanted[all[i].Queue] {
+			kept = append(kept, all[i])
+		}
+	}
+	return kept
+}

@@ -1,0 +1,104 @@
+package shardhost
+
+import (
+	"context"
+	"encoding/hex"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// maxSearches limits the concurrent log searches of an instance. Further searches wait.
+const maxSearches = 2
+
+// HistorySearcher serves message history requests from a service's log. Create it with
+// NewHistorySearcher.
+type HistorySearcher struct {
+	service string
+	conn    *nats.Conn
+	slots   chan struct{}
+}
+
+// NewHistorySearcher returns a searcher for the log of service.
+func NewHistorySearcher(conn *nats.Conn, service string) *HistorySearcher {
+	return &HistorySearcher{service: service, conn: conn, slots: make(chan struct{}, maxSearches)}
+}
+
+// Find searches the log for a message. The reply is empty if the message ID is malformed.
+func (t *HistorySearcher) Find(ctx context.Context, q protocol.HistoryRequest) (protocol.HistoryReply, error) {
+	reply := protocol.HistoryReply{Service: t.service, Histories: []protocol.History{}}
+	id, err := uuid.Parse(q.MessageID)
+	if err != nil || id == uuid.Nil {
+		return reply, nil
+	}
+	select {
+	case t.slots <- struct{}{}:
+		defer func() { <-t.slots }()
+	case <-ctx.Done():
+		return reply, ctx.Err()
+	}
+	found, since, err := ledger.Search(ctx, t.conn, t.service, id)
+	reply.Since = timeOf(since)
+	for _, one := range found {
+		reply.Histories = append(reply.Histories, HistoryOf(one))
+	}
+	if err == nil {
+		reply.Filtered = filteredSubscriptions(ctx, t.conn, found)
+	}
+	return reply, err
+}
+
+func timeOf(ns int64) time.Time {
+	if ns == 0 {
+		return time.Time{}
+	}
+	return time.Unix(0, ns).UTC()
+}
+
+// HistoryOf converts the history of a ledger entry to its wire form.
+func HistoryOf(t *ledger.EntryHistory) protocol.History {
+	m, meta := t.Message, &t.Meta
+	result := protocol.History{
+		Ledger: t.Ledger, Key: uint64(t.Key), Queue: meta.Queue, PublishedAt: timeOf(m.PublishedAt), Publisher: protocol.PublisherName(m.Publisher), SizeBytes: len(m.Body),
+		Group: m.Group, Priority: m.Priority, Attempt: meta.Attempt, Generation: meta.Generation,
+		WorkerLost: meta.WorkerLost, Incomplete: meta.Incomplete, Due: timeOf(meta.Due), LastFailure: timeOf(meta.LastFailure),
+		Reason: meta.Reason, Error: meta.Error, Subscription: meta.Source,
+		AcceptedAt: timeOf(t.AcceptedAt), Dest: t.Dest, DecidedAt: timeOf(t.DecidedAt), EndedAt: timeOf(t.EndedAt),
+	}
+	if t.FinalState != 0 {
+		result.FinalState = t.FinalState.String()
+		result.Worker, result.WorkerID, result.TookMs = t.SettledBy.Name, t.SettledBy.ID, t.Duration.Milliseconds()
+	}
+	if parent := m.Headers[protocol.HeaderTraceparent]; len(parent) > 0 {
+		result.Traceparent = parent[0]
+	}
+	events, omitted := ledger.HistoryOf(m, meta)
+	result.OmittedEvents, result.Events = omitted, make([]protocol.HistoryEvent, 0, len(events))
+	for i := range events {
+		result.Events = append(result.Events, eventOf(&events[i]))
+	}
+	return result
+}
+
+var eventKinds = map[ledger.EventKind]string{
+	ledger.EventAttempt: protocol.EventAttempt, ledger.EventRedriven: protocol.EventRedriven,
+	ledger.EventReleased: protocol.EventReleased, ledger.EventDiverted: protocol.EventDiverted,
+	ledger.EventDeadLettered: protocol.EventDeadLettered,
+}
+
+func eventOf(e *ledger.Event) protocol.HistoryEvent {
+	result := protocol.HistoryEvent{
+		Kind: eventKinds[e.Kind], At: timeOf(e.At), Generation: e.Generation, Attempt: e.Attempt, Outcome: e.Outcome,
+		TookMs: time.Duration(e.Duration).Milliseconds(), Worker: e.Worker, WorkerID: e.WorkerID, Subscription: e.Subscription,
+		Error: e.Error, Due: timeOf(e.Due), Actor: e.Actor, Reason: e.Reason,
+	}
+	const traceID, spanID = 16, 8
+	if len(e.Trace) >= traceID+spanID {
+		result.TraceID, result.SpanID = hex.EncodeToString(e.Trace[:traceID]), hex.EncodeToString(e.Trace[traceID:traceID+spanID])
+	}
+	return result
+}

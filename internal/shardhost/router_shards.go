@@ -1,0 +1,60 @@
+package shardhost
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+)
+
+const discoverInterval = 250 * time.Millisecond
+
+// RouterShards maps queues to router shards. The number of shards is fixed when the first router
+// starts, which may be after this service has started.
+type RouterShards struct{ total atomic.Int64 }
+
+// NewRouterShards returns a RouterShards for a known number of shards.
+func NewRouterShards(total int) *RouterShards {
+	l := &RouterShards{}
+	l.total.Store(int64(total))
+	return l
+}
+
+// Discover blocks until the number of router shards is known or ctx ends.
+func (l *RouterShards) Discover(ctx context.Context, js jetstream.JetStream) error {
+	ticker := time.NewTicker(discoverInterval)
+	defer ticker.Stop()
+	for {
+		n, err := ledger.Count(ctx, js, "router")
+		if err == nil && n > 0 {
+			l.total.Store(int64(n))
+			return nil
+		}
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return errors.Join(ctx.Err(), err)
+		}
+	}
+}
+
+// Known reports whether the number of router shards is known.
+func (l *RouterShards) Known() bool { return l.total.Load() > 0 }
+
+// All returns the names of all router shards. It is empty until their number is known.
+func (l *RouterShards) All() []string {
+	all := make([]string, l.total.Load())
+	for i := range all {
+		all[i] = ledger.Name("router", i)
+	}
+	return all
+}
+
+// ForQueue returns the name of the queue's router shard. Known must be true.
+func (l *RouterShards) ForQueue(queue string) string {
+	return ledger.Name("router", ledger.ShardIndex(queue, int(l.total.Load())))
+}

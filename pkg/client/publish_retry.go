@@ -1,0 +1,154 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"strconv"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+const (
+	// minPublishBackoff and maxPublishBackoff bound the delay between attempts to publish.
+	minPublishBackoff = 20 * time.Millisecond
+	maxPublishBackoff = time.Second
+	// resendInterval is how long a request waits for its reply before it is sent
+	// again. The router that received it may be dead or frozen.
+	resendInterval = 2 * time.Second
+)
+
+// publishRetry holds the retry state of one Client.Publish call.
+type publishRetry struct {
+	c           *Client
+	m           Message
+	generatedID bool // the client generated the DedupID
+	deadline    time.Time
+	backoff     time.Duration // delay before the next attempt
+	maybeStored bool          // an attempt had an unknown result
+}
+
+// publishWithRetry publishes m until it succeeds, fails permanently or runs out of time. All
+// attempts share one span, because an attempt that timed out may be the one that was stored and is
+// the parent of later spans.
+func (c *Client) publishWithRetry(ctx context.Context, m Message) (*Receipt, error) {
+	ctx, span := c.tracePublish(ctx, &m)
+	receipt, err := c.retryLoop(ctx, m)
+	endPublish(span, receipt, err)
+	return receipt, err
+}
+
+func (c *Client) retryLoop(ctx context.Context, m Message) (*Receipt, error) {
+	r := publishRetry{c: c, m: m, generatedID: m.DedupID == "", backoff: minPublishBackoff}
+	if r.generatedID {
+		r.m.DedupID = c.sender.nextID()
+	}
+	var isSet bool
+	if r.deadline, isSet = ctx.Deadline(); !isSet {
+		r.deadline = time.Now().Add(defaultRequestTimeout)
+	}
+	for {
+		receipt, err := r.attempt(ctx)
+		if err == nil {
+			receipt.Duplicate = receipt.Duplicate && !r.generatedID
+			return receipt, nil
+		}
+		if err = c.explainJobError(ctx, m.To, err); !r.shouldRetry(ctx, err) {
+			return nil, r.finalError(ctx, err)
+		}
+	}
+}
+
+// attempt publishes the message and waits for one reply.
+func (r *publishRetry) attempt(ctx context.Context) (*Receipt, error) {
+	ctx, cancel := context.WithDeadline(ctx, r.deadline)
+	defer cancel()
+	sender := r.c.sender
+	f := &Future{done: make(chan struct{})}
+	c, msg, err := sender.call(ctx, sender.unordered, &r.m, nil, f.resolve)
+	if err != nil {
+		return nil, err
+	}
+	f.call = c
+	resent := r.m.DedupID != "" && r.resend(ctx, f, msg)
+	receipt, err := sender.waitOrAbandon(ctx, f)
+	if err != nil && (resent || protocol.CodeOf(err) == protocol.CodeTimeout || protocol.CodeOf(err) == "") {
+		r.maybeStored = true
+		if limit := c.since.Add(protocol.PublishRetryWindow); limit.Before(r.deadline) {
+			r.deadline = limit
+		}
+	}
+	return receipt, err
+}
+
+// resend sends msg again until f resolves or ctx ends, and reports whether it sent
+// any copy. The copies share a reply subject: a new owner gets one soon after a
+// failover, and a slow owner's reply to the first still counts.
+func (r *publishRetry) resend(ctx context.Context, f *Future, msg *nats.Msg) (resent bool) {
+	tick := time.NewTicker(resendInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-f.done:
+			return resent
+		case <-ctx.Done():
+			return resent
+		case <-tick.C:
+			resent = r.c.nc.PublishMsg(msg) == nil || resent
+		}
+	}
+}
+
+// shouldRetry reports whether to make another attempt after err. It sleeps for the backoff before
+// returning true.
+func (r *publishRetry) shouldRetry(ctx context.Context, err error) bool {
+	if ctx.Err() != nil || !time.Now().Before(r.deadline) || r.c.checkOpen() != nil {
+		return false
+	}
+	switch protocol.CodeOf(err) {
+	case protocol.CodeTimeout, protocol.CodeUnavailable:
+		if time.Until(r.deadline) <= r.backoff {
+			return false // the deadline would pass during the backoff
+		}
+		pause(ctx, r.backoff)
+		r.backoff = min(2*r.backoff, maxPublishBackoff)
+		return true
+	case protocol.CodeLimitExceeded:
+		// The mesh's deduplication table is full. Try once more without the generated id.
+		again := r.generatedID && !r.maybeStored && r.m.DedupID != ""
+		r.m.DedupID = ""
+		return again
+	default:
+		return false
+	}
+}
+
+// finalError returns the error after the last attempt. It is TIMEOUT if any attempt may have been
+// stored.
+func (r *publishRetry) finalError(ctx context.Context, last error) error {
+	switch {
+	case errors.Is(ctx.Err(), context.Canceled):
+		return ctx.Err()
+	case r.maybeStored:
+		return protocol.Errorf(protocol.CodeTimeout, "publish timed out: %s", unknownOutcome)
+	default:
+		return last
+	}
+}
+
+// pause sleeps for d or until ctx is done.
+func pause(ctx context.Context, d time.Duration) {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-t.C:
+	case <-ctx.Done():
+	}
+}
+
+// nextID returns a globally unique id made of the publisher's inbox and a counter.
+func (p *Publisher) nextID() string {
+	return p.inbox + strconv.FormatUint(p.ids.Add(1), 36)
+}

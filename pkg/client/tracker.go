@@ -1,0 +1,247 @@
+package client
+
+import (
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Limits on the retained outcomes of finished deliveries.
+const (
+	outcomeRetention    = time.Minute
+	maxRetainedOutcomes = 65536
+	maxRetainedBytes    = 16 << 20 // total size of keys and error texts
+)
+
+// deliveryTracker records the running deliveries and the outcomes of the last minute, keyed by
+// outcome subject. It ensures that a duplicate delivery runs only once, and that an outcome lost
+// with a connection or router can be sent again.
+type deliveryTracker struct {
+	mu      sync.Mutex
+	records map[string]*deliveryRecord
+	running int
+	// Finished records form a linked list in order of completion. retained is its length.
+	oldest, newest *deliveryRecord
+	retained       int
+	bytes          int
+	lastSeq        uint64 // sequence number of the latest outcome
+	// confirmedSeq is the sequence number up to which the server has received all outcomes.
+	confirmedSeq uint64
+	shards       map[string]shardOwner // newest known owner of each shard
+}
+
+// shardOwner describes the router that owns a shard.
+type shardOwner struct {
+	epoch  uint64
+	frames bool // the owner accepts outcomes in frames
+}
+
+// deliveryRecord tracks one delivery. Its settlement is immutable once the delivery has finished.
+type deliveryRecord struct {
+	key    string // the outcome subject
+	shard  string
+	worker *Worker // nil once the delivery has finished
+	settlement
+	finishedAt time.Time
+	seq        uint64          // sequence number of the outcome, starting at 1
+	next       *deliveryRecord // the record that finished next
+}
+
+// afterMs returns the minimum retry delay, rounded up to milliseconds.
+func (j *deliveryRecord) afterMs() int64 {
+	ms := j.after.Milliseconds()
+	if j.after%time.Millisecond > 0 {
+		ms++
+	}
+	return ms
+}
+
+func newDeliveryTracker() *deliveryTracker {
+	return &deliveryTracker{records: make(map[string]*deliveryRecord), shards: make(map[string]shardOwner)}
+}
+
+// deliveryStatus classifies an incoming delivery.
+type deliveryStatus int
+
+const (
+	statusNew deliveryStatus = iota
+	statusRunning
+	statusFinished
+	statusStaleOwner // sent by a previous owner of the shard
+)
+
+// begin records a delivery as running. For a duplicate it returns the existing record, unless that
+// delivery was requeued and may therefore run again. An epoch of 0 skips the owner check.
+func (m *deliveryTracker) begin(key, shard string, o shardOwner, w *Worker) (deliveryStatus, *deliveryRecord) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if o.epoch > 0 && !m.updateOwner(shard, o) {
+		return statusStaleOwner, nil
+	}
+	j := m.records[key]
+	switch {
+	case j == nil, j.worker == nil && j.outcome == protocol.Cancelled:
+		j = &deliveryRecord{key: key, shard: shard, worker: w}
+		m.records[key] = j
+		m.running++
+		return statusNew, j
+	case j.worker != nil:
+		return statusRunning, j
+	default:
+		return statusFinished, j
+	}
+}
+
+// acceptsFrames reports whether the shard's owner accepts outcomes in frames.
+func (m *deliveryTracker) acceptsFrames(shard string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.shards[shard].frames
+}
+
+// finish records the outcome of a running delivery. It returns false if the delivery has already
+// finished.
+func (m *deliveryTracker) finish(j *deliveryRecord, end settlement) bool {
+	now := time.Now()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if j.worker == nil {
+		return false
+	}
+	m.running--
+	m.lastSeq++
+	j.worker, j.settlement, j.finishedAt, j.seq = nil, end, now, m.lastSeq
+	m.retain(j)
+	return true
+}
+
+// retain appends j to the finished records and evicts those that exceed the age, count or size
+// limit.
+func (m *deliveryTracker) retain(j *deliveryRecord) {
+	if m.newest != nil {
+		m.newest.next = j
+	} else {
+		m.oldest = j
+	}
+	m.newest = j
+	m.retained++
+	m.bytes += len(j.key) + len(j.text)
+	for o := m.oldest; o != j && (j.finishedAt.Sub(o.finishedAt) > outcomeRetention || m.retained > maxRetainedOutcomes || m.bytes > maxRetainedBytes); o = m.oldest {
+		m.oldest = o.next
+		m.retained--
+		m.bytes -= len(o.key) + len(o.text)
+		if m.isCurrent(o) {
+			delete(m.records, o.key)
+		}
+	}
+}
+
+// isCurrent returns false if j was requeued and its delivery has started again. The caller must
+// hold m.mu.
+func (m *deliveryTracker) isCurrent(j *deliveryRecord) bool { return m.records[j.key] == j }
+
+// drop deletes the record of an unfinished delivery without recording an outcome.
+func (m *deliveryTracker) drop(j *deliveryRecord) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if j.worker != nil {
+		j.worker = nil
+		delete(m.records, j.key)
+		m.running--
+	}
+}
+
+// latestSeq returns the sequence number of the latest outcome.
+func (m *deliveryTracker) latestSeq() uint64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.lastSeq
+}
+
+// confirm records that the server has received all outcomes up to the sequence number mark.
+func (m *deliveryTracker) confirm(mark uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.confirmedSeq = max(m.confirmedSeq, mark)
+}
+
+// unconfirmed returns the finished records whose outcomes may not have reached the server.
+func (m *deliveryTracker) unconfirmed() []*deliveryRecord {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var jobs []*deliveryRecord
+	for j := m.oldest; j != nil; j = j.next {
+		if j.seq > m.confirmedSeq && m.isCurrent(j) {
+			jobs = append(jobs, j)
+		}
+	}
+	return jobs
+}
+
+// observeOwner records a shard's owner, unless a newer owner is known.
+func (m *deliveryTracker) observeOwner(shard string, o shardOwner) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.updateOwner(shard, o)
+}
+
+// updateOwner records a shard's owner. It returns false if a newer owner is known. The caller must
+// hold m.mu.
+func (m *deliveryTracker) updateOwner(shard string, o shardOwner) bool {
+	switch known := m.shards[shard]; {
+	case o.epoch < known.epoch:
+		return false
+	case o.epoch > known.epoch, o.frames && !known.frames:
+		m.shards[shard] = o
+	}
+	return true
+}
+
+// inFlightReport lists all running deliveries of a shard, and as many recently finished ones as fit
+// in about limit bytes.
+func (m *deliveryTracker) inFlightReport(shard string, limit int) protocol.InFlightReport {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var c protocol.InFlightReport
+	var finished []*deliveryRecord
+	prefix := protocol.SubjectOutcome + shard + "."
+	for key, j := range m.records {
+		if token, ok := strings.CutPrefix(key, prefix); ok && j.worker != nil {
+			c.Running = append(c.Running, token)
+			limit -= len(token) + 8
+		}
+	}
+	for j := m.oldest; j != nil; j = j.next {
+		if strings.HasPrefix(j.key, prefix) && m.isCurrent(j) {
+			finished = append(finished, j)
+		}
+	}
+	for i := len(finished) - 1; i >= 0 && limit > 0; i-- {
+		j := finished[i]
+		token := j.key[len(prefix):]
+		c.Completed = append(c.Completed, protocol.CompletedDelivery{Token: token, Outcome: j.outcome, Error: j.text, RetryAfterMs: j.afterMs()})
+		limit -= len(token) + 2*len(j.text) + 64
+	}
+	return c
+}
+
+// runningOn returns the records of the unfinished deliveries of w.
+func (m *deliveryTracker) runningOn(w *Worker) []*deliveryRecord {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var jobs []*deliveryRecord
+	for _, j := range m.records {
+		if j.worker == w {
+			jobs = append(jobs, j)
+		}
+	}
+	return jobs
+}
+
+func (m *deliveryTracker) inFlight() int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.running
+}

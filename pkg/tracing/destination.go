@@ -1,0 +1,53 @@
+package tracing
+
+import (
+	"go.opentelemetry.io/otel/attribute"
+	semconv "go.opentelemetry.io/otel/semconv/v1.43.0"
+
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// Destination holds the span names and attributes of a queue or topic. Create it once and reuse it
+// for all spans.
+type Destination struct {
+	names      []string // low-cardinality span names, indexed like operations
+	attributes []attribute.KeyValue
+}
+
+func newDestination(name string, attributes ...attribute.KeyValue) *Destination {
+	p := &Destination{names: make([]string, len(operations)), attributes: append(attributes, system)}
+	for i, operation := range operations {
+		p.names[i] = operation + " " + name
+	}
+	return p
+}
+
+// executionTemplate replaces the execution id in span names.
+const executionTemplate = "{execution}"
+
+// NewDestination returns the Destination for a ledger queue name, or for a topic with
+// scope.TopicPrefix.
+func NewDestination(queue string) *Destination {
+	if n, ok := scope.ParseSubscriber(queue); ok {
+		return subscriberDestination(n)
+	}
+	destination := semconv.MessagingDestinationName(queue)
+	if _, route, err := scope.ParseScoped(queue); err == nil {
+		template := scope.ScopedName(executionTemplate, route)
+		return newDestination(template, destination, semconv.MessagingDestinationTemplate(template))
+	}
+	return newDestination(queue, destination)
+}
+
+// subscriberDestination returns the topic's Destination with an attribute that identifies the
+// subscriber.
+func subscriberDestination(n scope.Name) *Destination {
+	topic := scope.TopicPrefix + n.Topic
+	subscriber := semconv.MessagingDestinationSubscriptionName(n.Member)
+	if n.Kind == scope.KindGroup {
+		subscriber = semconv.MessagingConsumerGroupName(n.Member)
+	}
+	return newDestination(topic, semconv.MessagingDestinationName(topic), subscriber)
+}
+
+var system = semconv.MessagingSystemKey.String("waybill")

@@ -1,0 +1,88 @@
+package dlq
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+	"sort"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// deadLetter is an index item. It copies its sort key because the ledger may reuse the entry after
+// the dead letter is removed.
+type deadLetter struct {
+	entry    *ledger.Entry
+	failedAt int64 // time of the last failure, in Unix nanoseconds
+	id       protocol.MessageID
+	next     *deadLetter // the same message's dead letter in another queue or generation
+	removed  bool        // redriven or discarded
+}
+
+func compareDeadLetters(a, b *deadLetter) int {
+	return cmp.Or(cmp.Compare(a.failedAt, b.failedAt), bytes.Compare(a.id[:], b.id[:]))
+}
+
+// index is a list of dead letters sorted by failure time. Removed items stay in the slice until
+// they exceed half of it or a caller needs exact positions.
+type index struct {
+	items   []*deadLetter
+	removed int
+}
+
+// add inserts l in sorted order, which is almost always at the end.
+func (o *index) add(l *deadLetter) {
+	last := len(o.items) - 1
+	if last < 0 || compareDeadLetters(o.items[last], l) <= 0 {
+		o.items = append(o.items, l)
+		return
+	}
+	place, _ := slices.BinarySearchFunc(o.items, l, compareDeadLetters)
+	o.items = slices.Insert(o.items, place, l)
+}
+
+// markRemoved records that one item was removed, and compacts the index if necessary.
+func (o *index) markRemoved() {
+	o.removed++
+	if 2*o.removed > len(o.items) {
+		o.compact()
+	}
+}
+
+// compact deletes removed items from the slice.
+func (o *index) compact() {
+	if o.removed == 0 {
+		return
+	}
+	o.items = slices.DeleteFunc(o.items, func(l *deadLetter) bool { return l.removed })
+	o.removed = 0
+	if cap(o.items) > 4*len(o.items)+1024 {
+		o.items = slices.Clone(o.items)
+	}
+}
+
+// total returns the number of items that have not been removed.
+func (o *index) total() int { return len(o.items) - o.removed }
+
+// since returns the number of dead letters that failed before from, and the remaining dead letters.
+func (o *index) since(from int64) (before int, rest []*deadLetter) {
+	o.compact()
+	before = sort.Search(len(o.items), func(i int) bool { return o.items[i].failedAt >= from })
+	return before, o.items[before:]
+}
+
+// first returns the oldest dead letters whose key is at most until and for which skip is false, up
+// to limit. It also reports whether more match.
+func (o *index) first(until ledger.Key, limit int, skip func(l *deadLetter) bool) (found []*deadLetter, more bool) {
+	for _, l := range o.items {
+		if l.removed || l.entry.Key > until || skip(l) {
+			continue
+		}
+		if len(found) == limit {
+			return found, true
+		}
+		found = append(found, l)
+	}
+	return found, false
+}

@@ -1,0 +1,130 @@
+package dlq
+
+import (
+	"context"
+	"time"
+
+	"github.com/google/uuid"
+	"go.opentelemetry.io/otel/trace"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+)
+
+// batchSize is the maximum number of dead letters processed in one batch. It allows large commits
+// while letting list and show requests run between batches.
+const batchSize = 8192
+
+// applyBatch redrives or discards one batch. A dead letter leaves the index when its operation is
+// staged, so only one of several concurrent operations applies to it.
+func (d *dlqShard) applyBatch(s shardhost.AdminBatch, by trace.SpanContext, respond func(shardhost.AdminBatchResult)) {
+	if s.Until == 0 {
+		s.Until = d.newest
+	}
+	letters, refused, more := d.selectBatch(s)
+	b := shardhost.NewBatchTracker(s, more, func(done shardhost.AdminBatchResult) {
+		done.Refused = refused
+		respond(done)
+	})
+	for _, l := range letters {
+		b.Stage(d.stageOp(l, s, by, b))
+	}
+	b.FinishStaging()
+}
+
+// selectBatch returns the dead letters of a batch. Dead letters of a closed execution cannot be
+// redriven; they stay in the index and are counted as refused.
+func (d *dlqShard) selectBatch(s shardhost.AdminBatch) (letters []*deadLetter, refused int64, more bool) {
+	skip := func(l *deadLetter) bool {
+		if s.ID != uuid.Nil && !shardhost.MatchesScope(l.entry.Queue.Name, s.Queue, s.Topic, "") {
+			return true
+		}
+		if s.Action != redrive || d.closed.CheckOpen(l.entry.Queue.Name) == nil {
+			return false
+		}
+		refused++
+		return true
+	}
+	if s.ID == uuid.Nil {
+		idx := d.findIndex(s.Queue, s.Topic, s.Execution)
+		if idx == nil {
+			return nil, 0, false
+		}
+		letters, more = idx.first(s.Until, min(max(s.Limit, 1), batchSize), skip)
+		return letters, refused, more
+	}
+	for l := d.byID[s.ID]; l != nil; l = l.next {
+		if !skip(l) {
+			letters = append(letters, l)
+		}
+	}
+	return letters, refused, false
+}
+
+// stageOp stages the redrive or discard of a dead letter and reports whether it was staged.
+func (d *dlqShard) stageOp(l *deadLetter, s shardhost.AdminBatch, by trace.SpanContext, b *shardhost.BatchTracker) bool {
+	e := l.entry
+	d.remove(l)
+	spans := d.traceOp(by, s.Action, e)
+	if s.Action == discard {
+		return d.discard(e, b)
+	}
+	d.pendingRemoval[e.ID]++
+	meta := redriveMeta(e, spans)
+	meta.AddEvent(ledger.Event{Kind: ledger.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: s.Actor, Trace: redriveSpanRef(spans)})
+	staged := d.ledger.Decide(e, d.shards.ForQueue(e.Queue.Name), meta, b)
+	if staged {
+		d.ledger.CountWith(e.Queue, ledger.Redriven)
+	}
+	return staged
+}
+
+// redriveMeta returns the metadata of a redriven message: the next generation, the first attempt
+// and no failure.
+func redriveMeta(e *ledger.Entry, spans string) ledger.Meta {
+	return ledger.Meta{Queue: e.Queue.Name, Generation: e.Generation + 1, Attempt: 1, Spans: spans}
+}
+
+func handleOp(ctx context.Context, shard *shardhost.Shard[*dlqShard], s shardhost.AdminBatch) (shardhost.AdminBatchResult, error) {
+	if s.Action != redrive && s.Action != discard {
+		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: must be %s or %s", s.Action, redrive, discard)
+	}
+	by := trace.SpanContextFromContext(ctx)
+	return shardhost.Await(ctx, shard, func(d *dlqShard, respond func(shardhost.AdminBatchResult)) { d.applyBatch(s, by, respond) })
+}
+
+// applyOp redrives or discards the selected dead letters on all shards and remote brokers.
+func (s *Service) applyOp(ctx context.Context, op string, q protocol.DLQOpRequest) (protocol.DLQOpReply, error) {
+	target := shardhost.Target{MessageID: q.MessageID, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, All: q.All}
+	first, known, err := target.FirstBatch(op, q.Actor, batchSize)
+	if err == nil && !known {
+		err = s.checkDLQSupport(ctx, q.Queue, q.Topic)
+	}
+	if err != nil || !known {
+		return protocol.DLQOpReply{}, err
+	}
+	if op == redrive && !s.host.Routers.Known() {
+		return protocol.DLQOpReply{}, protocol.Errorf(protocol.CodeUnavailable, "cannot redrive: no router has started yet")
+	}
+	ctx, span := s.tracer.StartAdmin(ctx, op)
+	done, err := shardhost.RunAdminOp(ctx, s.host, opRPC, first)
+	if err == nil {
+		var remote protocol.DLQOpReply
+		remote, err = s.applyRemote(ctx, op, q)
+		done.Count += remote.Count
+		done.Refused += remote.Refused
+		if done.Count+done.Refused > 0 && protocol.CodeOf(err) == protocol.CodeUnsupported {
+			err = nil // The dead letters predate the queue's migration to a broker without a DLQ.
+		}
+	}
+	if done.Count > 0 && protocol.CodeOf(err) == protocol.CodeUnavailable {
+		err = protocol.Errorf(protocol.CodeUnavailable, "operation incomplete: %d dead letters were processed, but more may match: %s", done.Count, protocol.AsError(err).Message)
+	}
+	tracing.EndAdmin(span, done.Count, err)
+	if err == nil && done.Count == 0 && done.Refused > 0 {
+		err = protocol.Errorf(protocol.CodeExecutionClosed, "cannot redrive %d dead letters of closed executions: reopen the executions first (waybill execution reopen)", done.Refused)
+	}
+	return protocol.DLQOpReply{Count: done.Count, Refused: done.Refused}, err
+}

@@ -1,0 +1,267 @@
+package dlq
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/tombstone"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+)
+
+// dlqShard owns one ledger of dead letters. It indexes those that have not been redriven or
+// discarded. Payloads and error texts stay in the log and are read on demand.
+type dlqShard struct {
+	shards  *shardhost.RouterShards
+	tracer  *tracing.Tracer // nil if tracing is disabled
+	ledger  *ledger.Ledger
+	newest  ledger.Key
+	all     index
+	parents map[parent]*index // only parents that have dead letters
+	byID    map[protocol.MessageID]*deadLetter
+	reader  shardhost.Reader
+	// pendingRemoval counts, by message, the dead letters that have left the index but are still in
+	// the ledger.
+	pendingRemoval map[protocol.MessageID]int
+	closed         tombstone.Set
+}
+
+func newDLQShard(shards *shardhost.RouterShards, tracer *tracing.Tracer) *dlqShard {
+	return &dlqShard{
+		shards:         shards,
+		tracer:         tracer,
+		parents:        map[parent]*index{},
+		byID:           map[protocol.MessageID]*deadLetter{},
+		pendingRemoval: map[protocol.MessageID]int{},
+	}
+}
+
+// parent is the topic or execution that a queue belongs to. It is zero for a named queue.
+type parent struct{ topic, execution string }
+
+// queueState is the shard's state for one queue. It is stored in the ledger's queue.
+type queueState struct {
+	index      index
+	parent     parent
+	inHandover int64
+}
+
+func stateOf(q *ledger.Queue) *queueState {
+	if slot, ok := q.OwnerState.(*queueState); ok {
+		return slot
+	}
+	slot := &queueState{parent: parent{scope.SubscribedTopic(q.Name), tombstone.ExecutionOf(q.Name)}}
+	q.OwnerState = slot
+	return slot
+}
+
+// Ledger returns the shard's ledger.
+func (d *dlqShard) Ledger() *ledger.Ledger { return d.ledger }
+
+// InHandover returns the number of the queue's dead letters in handover to its router shard.
+func (d *dlqShard) InHandover(q *ledger.Queue) int64 { return stateOf(q).inHandover }
+
+// Opened builds the indexes from the recovered ledger.
+func (d *dlqShard) Opened(l *ledger.Ledger) {
+	d.ledger = l
+	var letters []*deadLetter
+	for e := range l.Entries() {
+		d.newest = max(d.newest, e.Key)
+		if e.Decided {
+			stateOf(e.Queue).inHandover++
+			d.pendingRemoval[e.ID]++
+			continue
+		}
+		letters = append(letters, newDeadLetter(e))
+	}
+	slices.SortFunc(letters, compareDeadLetters) // makes every insertion an append
+	for _, one := range letters {
+		d.insert(one)
+	}
+	d.closed.Open(l, d)
+}
+
+// Handle runs queued calls on the shard's goroutine.
+func (d *dlqShard) Handle(calls []shardhost.Call[*dlqShard]) {
+	for _, call := range calls {
+		call(d)
+	}
+}
+
+// Incoming accepts every message. It stores the time of the last failure in the otherwise unused
+// due time, so that the sort order is available in memory without reading each record at startup.
+func (d *dlqShard) Incoming(m *ledger.Message, meta *ledger.Meta) error {
+	d.traceDeadLetter(m, meta)
+	meta.Due = meta.LastFailure
+	if meta.Due == 0 {
+		meta.Due = m.PublishedAt
+	}
+	return nil
+}
+
+// Committed updates the indexes after a commit and notifies the batch that the commit belongs to.
+func (d *dlqShard) Committed(c *ledger.Commit) {
+	for _, e := range c.Entries {
+		switch c.Kind {
+		case ledger.KindAccept:
+			d.newest = max(d.newest, e.Key)
+			if d.closed.RecordArrival(e.Queue.Name) {
+				d.discard(e, nil)
+				continue
+			}
+			d.insert(newDeadLetter(e))
+		case ledger.KindDecide:
+			stateOf(e.Queue).inHandover++
+		case ledger.KindDone:
+			stateOf(e.Queue).inHandover--
+			d.finishRemoval(e)
+		case ledger.KindSettle:
+			d.finishRemoval(e)
+		default:
+		}
+	}
+	d.closed.Committed(c.Tag)
+	if b, ok := c.Tag.(*shardhost.BatchTracker); ok {
+		b.Committed()
+	}
+}
+
+// finishRemoval records that a removed dead letter has left the ledger.
+func (d *dlqShard) finishRemoval(e *ledger.Entry) {
+	d.pendingRemoval[e.ID]--
+	if d.pendingRemoval[e.ID] <= 0 {
+		delete(d.pendingRemoval, e.ID)
+	}
+}
+
+// Tick expires tombstones. Dead letters never expire.
+func (d *dlqShard) Tick(now time.Time) time.Time { return d.closed.Tick(now) }
+
+// Closed does nothing. Pending callers detect the shutdown through the ledger's Done channel.
+func (d *dlqShard) Closed(error, []any) {}
+
+func newDeadLetter(e *ledger.Entry) *deadLetter {
+	return &deadLetter{entry: e, failedAt: e.Due, id: e.ID}
+}
+
+func (d *dlqShard) insert(l *deadLetter) {
+	l.entry.OwnerState = l
+	l.next = d.byID[l.id]
+	d.byID[l.id] = l
+	for _, idx := range d.indexesOf(l) {
+		idx.add(l)
+	}
+}
+
+// indexesOf returns the indexes that l belongs to, creating its parent's index if necessary.
+func (d *dlqShard) indexesOf(l *deadLetter) []*index {
+	slot := stateOf(l.entry.Queue)
+	if slot.parent == (parent{}) {
+		return []*index{&d.all, &slot.index}
+	}
+	if d.parents[slot.parent] == nil {
+		d.parents[slot.parent] = &index{}
+	}
+	return []*index{&d.all, &slot.index, d.parents[slot.parent]}
+}
+
+// exists reports which of the given dead letters are in the ledger. Pending removals are tracked by
+// message id only, so one counts as present for every queue.
+func (d *dlqShard) exists(q protocol.DLQExistsRequest) protocol.DLQExistsReply {
+	reply := protocol.DLQExistsReply{Exists: make([]bool, len(q.DeadLetters))}
+	for i, name := range q.DeadLetters {
+		id, err := uuid.Parse(name.MessageID)
+		if err != nil {
+			continue
+		}
+		reply.Exists[i] = d.pendingRemoval[id] > 0
+		for l := d.byID[id]; l != nil; l = l.next {
+			reply.Exists[i] = reply.Exists[i] || l.entry.Queue.Name == name.Queue
+		}
+	}
+	return reply
+}
+
+func handleExists(ctx context.Context, shard *shardhost.Shard[*dlqShard], q protocol.DLQExistsRequest) (protocol.DLQExistsReply, error) {
+	return shardhost.Query(ctx, shard, func(d *dlqShard) protocol.DLQExistsReply { return d.exists(q) })
+}
+
+// remove deletes a dead letter from all indexes.
+func (d *dlqShard) remove(l *deadLetter) {
+	l.removed = true
+	for _, idx := range d.indexesOf(l) {
+		idx.markRemoved()
+	}
+	if p := stateOf(l.entry.Queue).parent; d.parents[p] != nil && d.parents[p].total() == 0 {
+		delete(d.parents, p)
+	}
+	first := d.byID[l.id]
+	if first != l {
+		for first.next != l {
+			first = first.next
+		}
+		first.next = l.next
+		return
+	}
+	if l.next == nil {
+		delete(d.byID, l.id)
+		return
+	}
+	d.byID[l.id] = l.next
+}
+
+// findIndex returns the index of a queue, of a topic's subscribers or of an execution, or the
+// global index if all arguments are empty. It returns nil if there is no such index.
+func (d *dlqShard) findIndex(queue, topic, execution string) *index {
+	switch {
+	case topic != "" || execution != "":
+		return d.parents[parent{topic, execution}]
+	case queue == "":
+		return &d.all
+	}
+	q := d.ledger.Queue(queue)
+	if q == nil {
+		return nil
+	}
+	return &stateOf(q).index
+}
+
+// lookup returns the dead letter with the given key, or nil if it was removed.
+func (d *dlqShard) lookup(key ledger.Key) *deadLetter {
+	e := d.ledger.Entry(key)
+	if e == nil {
+		return nil
+	}
+	l, ok := e.OwnerState.(*deadLetter)
+	if !ok || l.removed {
+		return nil
+	}
+	return l
+}
+
+// sortKeys returns the sort keys of the requested dead letters, in order.
+func (d *dlqShard) sortKeys(q sortKeysRequest) sortKeysReply {
+	idx := d.findIndex(q.Queue, q.Topic, q.Execution)
+	if idx == nil || idx.total() == 0 {
+		return sortKeysReply{}
+	}
+	before, rest := idx.since(q.From)
+	reply := sortKeysReply{
+		Total: len(idx.items), Before: before,
+		First: idx.items[0].failedAt, Last: idx.items[len(idx.items)-1].failedAt,
+	}
+	for _, l := range rest[:min(max(q.Limit, 0), len(rest))] {
+		reply.Keys = append(reply.Keys, sortKey{Key: l.entry.Key, FailedAt: l.failedAt, ID: l.id})
+	}
+	return reply
+}
+
+func handleSortKeys(ctx context.Context, shard *shardhost.Shard[*dlqShard], q sortKeysRequest) (sortKeysReply, error) {
+	return shardhost.Query(ctx, shard, func(d *dlqShard) sortKeysReply { return d.sortKeys(q) })
+}

@@ -1,0 +1,107 @@
+package diagnose
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+const (
+	// cleanupTimeout limits the cleanup. A later run removes any leftovers.
+	cleanupTimeout = 20 * time.Second
+	// purgeRetryInterval is the pause before an incomplete purge is repeated.
+	purgeRetryInterval = 100 * time.Millisecond
+	// cleanupConcurrency is the number of executions removed in parallel.
+	cleanupConcurrency = 4
+	// abandonedAge is the age at which a run removes the executions of another run, which was
+	// killed or could not reach a service.
+	abandonedAge = 10 * time.Minute
+)
+
+// recordExecutions records the executions that may contain messages. It skips probes that failed
+// with UNAVAILABLE, because their shard could not be cleaned up either.
+func (r *run) recordExecutions(probes []*probe) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, p := range probes {
+		if p.execution != "" && (p.err == nil || p.err.Code != protocol.CodeUnavailable) {
+			r.executions[p.execution] = true
+		}
+	}
+}
+
+// cleanup removes the executions of this run and of abandoned runs. Topic listeners need no
+// cleanup, because they end with their subscriptions.
+func (r *run) cleanup(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
+	defer cancel()
+	ids := make(chan string)
+	var wg sync.WaitGroup
+	for range cleanupConcurrency {
+		wg.Go(func() {
+			for id := range ids {
+				if err := Remove(ctx, r.o.NC, id); err != nil {
+					r.o.Logger.Warn("failed to remove diagnostic execution; a later run will retry", "execution", id, "error", err)
+				}
+			}
+		})
+	}
+	addAbandoned(ctx, r.o.NC, r.executions)
+	for id := range r.executions {
+		ids <- id
+	}
+	close(ids)
+	wg.Wait()
+}
+
+// Remove purges a diagnostic execution and then deletes its tombstone. The id is never reused, so
+// there are no late publishes to refuse.
+func Remove(ctx context.Context, nc *nats.Conn, id string) error {
+	for {
+		closed, err := mesh.Request[protocol.Execution](ctx, nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: id, Purge: true})
+		if err != nil {
+			return err
+		}
+		if closed.State == protocol.ExecutionDeleted {
+			break
+		}
+		select {
+		case <-time.After(purgeRetryInterval):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	_, err := mesh.Request[protocol.Empty](ctx, nc, protocol.SubjectExecutionReopen, protocol.ExecutionReopenRequest{Execution: id})
+	if protocol.CodeOf(err) == protocol.CodeNotFound {
+		return nil
+	}
+	return err
+}
+
+// addAbandoned adds to ids the executions of old runs that did not clean up.
+func addAbandoned(ctx context.Context, nc *nats.Conn, ids map[string]bool) {
+	addIfAbandoned := func(id string) {
+		if at, ok := parseStartTime(id); ok && time.Since(at) > abandonedAge {
+			ids[id] = true
+		}
+	}
+	q := protocol.ExecutionsRequest{After: scope.DiagnosisPrefix}
+	if page, err := mesh.Request[protocol.ExecutionsPage](ctx, nc, protocol.SubjectExecutions, q); err == nil {
+		for i := range page.Executions {
+			addIfAbandoned(page.Executions[i].Execution)
+		}
+	}
+	// A later run finds the executions of instances that do not respond now.
+	pages, _ := mesh.Gather[protocol.ExecutionCountsPage](ctx, nc, protocol.SubjectRouterExecutions, q, 0)
+	for i := range pages {
+		for j := range pages[i].Executions {
+			addIfAbandoned(pages[i].Executions[j].Execution)
+		}
+	}
+}

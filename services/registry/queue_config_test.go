@@ -1,0 +1,157 @@
+package registry_test
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry"
+)
+
+// withQueueConfig returns a registration of an observer with the given queue_config.
+func withQueueConfig(config string, change ...func(*protocol.SubscriptionSpec)) protocol.RegisterRequest {
+	return normalizeSource(`{"topic":"news","queue_config":`+config+`}`, change...)
+}
+
+// freshID gives an observer a new queue, so that it inherits no options.
+func freshID(spec *protocol.SubscriptionSpec) { spec.ObserverID = rand.Text() }
+
+func TestQueueConfig_Parse(t *testing.T) {
+	server := meshtest.Server(t)
+	mustStart(t, server, registry.Options{})
+	startFakeRouter(t, server)
+	nc := meshtest.Connect(t, server)
+	type policy struct {
+		Retries     int
+		Backoff     int64
+		Concurrency int
+		Type        protocol.QueueType
+		Dead        protocol.OnDeadLetter
+		Priority    uint8
+		protocol.Tuning
+	}
+	const unset = -1
+	plain, concurrent := policy{Concurrency: unset}, policy{Concurrency: unset, Type: protocol.TypeConcurrent}
+	with := func(change func(p *policy)) policy {
+		p := plain
+		change(&p)
+		return p
+	}
+	for config, want := range map[string]policy{
+		`null`: plain, `{}`: plain, `{"type":"concurrent"}`: concurrent, `{"type":"standard","concurrency":null}`: concurrent,
+		`{"maxRetries":7,"backoffDelayMs":9}`:    with(func(p *policy) { p.Retries, p.Backoff = 7, 9 }),
+		`{"max_retries":7,"backoff_ms":9}`:       with(func(p *policy) { p.Retries, p.Backoff = 7, 9 }),
+		`{"concurrency":0}`:                      with(func(p *policy) { p.Concurrency = 0 }),
+		`{"concurrency":25}`:                     with(func(p *policy) { p.Concurrency = 25 }),
+		`{"type":"fifo"}`:                        with(func(p *policy) { p.Type, p.Serial = protocol.TypeFIFO, true }),
+		`{"type":"fifo","concurrency":0}`:        with(func(p *policy) { p.Type, p.Serial = protocol.TypeFIFO, true }),
+		`{"delaySeconds":2}`:                     with(func(p *policy) { p.DelayMs = 2000 }),
+		`{"delay_seconds":0.25}`:                 with(func(p *policy) { p.DelayMs = 250 }),
+		`{"delaySeconds":0}`:                     with(func(p *policy) { p.NoDelay = true }),
+		`{"visibilityTimeout":5}`:                with(func(p *policy) { p.VisibilityMs = 5000 }),
+		`{"backoffType":"fixed"}`:                with(func(p *policy) { p.BackoffType = protocol.BackoffFixed }),
+		`{"backoff_type":"linear"}`:              with(func(p *policy) { p.BackoffType = protocol.BackoffLinear }),
+		`{"backoffType":"exponential"}`:          with(func(p *policy) { p.BackoffType = protocol.BackoffExponential }),
+		`{"maxPriority":1}`:                      with(func(p *policy) { p.Priority = 1 }),
+		`{"max_priority":255,"maxPriority":255}`: with(func(p *policy) { p.Priority = 255 }),
+		`{"type":"fifo","message_group_field":"account","concurrency":4,"on_dead_letter":"block"}`: with(func(p *policy) {
+			p.Type, p.GroupField, p.Concurrency, p.Dead = protocol.TypeFIFO, "account", 4, protocol.DeadLetterBlock
+		}),
+	} {
+		sub := registerObserver(t, nc, withQueueConfig(config, freshID))
+		if sub.ConcurrencyDefault {
+			sub.Concurrency = unset
+		}
+		got := policy{sub.MaxRetries, sub.BackoffMs, sub.Concurrency, sub.Type, sub.OnDeadLetter, sub.MaxPriority, sub.Tuning}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("%s: %s", config, diff)
+		}
+		want.NoDelay, want.VisibilityMs = false, 0 // these belong to the subscription, not to the queue
+		if kept := request[protocol.Policy](t, nc, protocol.SubjectPolicy, protocol.PolicyRequest{Queue: sub.Queue}); kept.Tuning != want.Tuning || kept.Type != want.Type {
+			t.Errorf("%s is stored as %+v", config, kept)
+		}
+	}
+	for _, config := range []string{
+		`{"x":1}`, `{"maxretries":1}`, `{"Type":"fifo"}`, `[]`, `7`, `"fifo"`, `{"type":"lifo"}`, `{"type":1}`,
+		`{"maxRetries":0}`, `{"maxRetries":1.5}`, `{"maxRetries":"3"}`, `{"maxRetries":1,"max_retries":2}`, `{"backoffDelayMs":0}`,
+		`{"concurrency":-1}`, `{"concurrency":65537}`, `{"maxPriority":0}`, `{"maxPriority":256}`, `{"maxPriority":-1}`,
+		`{"delaySeconds":-1}`, `{"delaySeconds":"1"}`, `{"delaySeconds":1e12}`, `{"visibilityTimeout":0}`, `{"visibilityTimeout":true}`,
+		`{"backoffType":"none"}`, `{"messageGroupField":""}`, `{"messageGroupField":7}`, `{"type":"fifo","onDeadLetter":"explode"}`,
+		`{"onDeadLetter":"block"}`, `{"concurrency":0,"x":null,"y":2}`,
+	} {
+		if code := registerErrorCode(t, nc, withQueueConfig(config)); code != protocol.CodeInvalidArgs {
+			t.Errorf("%s: %q", config, code)
+		}
+	}
+}
+
+func TestQueueConfig_ExplicitFieldsTakePrecedence(t *testing.T) {
+	server := meshtest.Server(t)
+	mustStart(t, server, registry.Options{})
+	startFakeRouter(t, server)
+	nc := meshtest.Connect(t, server)
+	sub := registerObserver(t, nc, normalizeSource(`{"topic":"news","max_retries":2,"backoffDelayMs":20,"queue_config":{"maxRetries":7,"backoffDelayMs":70}}`))
+	if sub.MaxRetries != 2 || sub.BackoffMs != 20 {
+		t.Errorf("%+v", sub)
+	}
+	five := 5
+	sub = registerObserver(t, nc, protocol.RegisterRequest{WorkerID: "w1", Name: "host/w1", Subscriptions: []protocol.SubscriptionSpec{{
+		Ref: "r", Kind: protocol.KindObserve, Topic: "news", MaxRetries: 2, BackoffMs: 20, Concurrency: &five, Type: protocol.TypeFIFO, MaxPriority: 2,
+		QueueConfig: json.RawMessage(`{"maxRetries":7,"backoffDelayMs":70,"concurrency":70,"type":"concurrent","maxPriority":70}`),
+	}}})
+	if sub.MaxRetries != 2 || sub.BackoffMs != 20 || sub.Concurrency != 5 || sub.Type != protocol.TypeFIFO || sub.MaxPriority != 2 || sub.Serial {
+		t.Errorf("%+v", sub)
+	}
+}
+
+func TestQueueConfig_WarnsOfIneffectiveOptions(t *testing.T) {
+	server := meshtest.Server(t)
+	mustStart(t, server, registry.Options{})
+	startFakeRouter(t, server)
+	nc := meshtest.Connect(t, server)
+	for config, want := range map[string]string{
+		`{"message_group_field":"a"}`:       "message_group_field",
+		`{"type":"fifo","maxPriority":3}`:   "max_priority",
+		`{"visibilityTimeout":30}`:          "visibilityTimeout",
+		`{"visibilityTimeout":29}`:          "",
+		`{"type":"fifo","concurrency":100}`: "",
+	} {
+		h := withQueueConfig(config, freshID)
+		h.Revision = nextRevision(t, nc)
+		if w := strings.Join(register(t, nc, h).Warnings, "\n"); (w == "") != (want == "") || !strings.Contains(w, want) {
+			t.Errorf("%s: %q", config, w)
+		}
+	}
+}
+
+// Filters are validated at registration and stored in canonical form.
+func TestFilters_ValidatedAtRegistration(t *testing.T) {
+	server := meshtest.Server(t)
+	mustStart(t, server, registry.Options{})
+	startFakeRouter(t, server)
+	nc := meshtest.Connect(t, server)
+	filtered := func(filter string) protocol.RegisterRequest {
+		return normalizeSource(`{"topic":"news"}`, func(s *protocol.SubscriptionSpec) { s.Filters = json.RawMessage(filter) })
+	}
+	for filter, want := range map[string]string{
+		`{}`: "", `null`: "", `{"input.priority": {"$eq": "high"}}`: `{"input.priority":{"$eq":"high"}}`,
+	} {
+		if got := string(registerObserver(t, nc, filtered(filter)).Filters); got != want {
+			t.Errorf("%s is stored as %s", filter, got)
+		}
+	}
+	for _, filter := range []string{`{"input.priority":"high"}`, `{"priority":{"$eq":1}}`, `[]`, `{"input.n":{"$regex":"x"}}`} {
+		h := filtered(filter)
+		h.Revision = 1 << 40
+		_, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, h)
+		if protocol.CodeOf(err) != protocol.CodeInvalidFilter || !strings.Contains(err.Error(), "news::observer:a") {
+			t.Errorf("%s: %v", filter, err)
+		}
+	}
+}

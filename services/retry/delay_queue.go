@@ -1,0 +1,235 @@
+package retry
+
+import (
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/tombstone"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+)
+
+const (
+	// maxReleasesPerTick limits the work of one Tick, so that a flood of due messages does not keep
+	// the ledger from committing.
+	maxReleasesPerTick = 4096
+	// maxSleep limits the wait for the next due time. Timers use the monotonic clock, which stops
+	// while the machine is suspended and ignores changes of the wall clock.
+	maxSleep = time.Second
+	// Payloads of messages due within readAhead are preloaded, so that the messages are released on
+	// time. A due message that exceeds the read-ahead limits is still released, and its payload is
+	// read during the handover.
+	readAhead         = 3 * time.Second
+	maxReadAheadCount = 8192
+	maxReadAheadBytes = 16 << 20
+)
+
+// delayQueue owns one ledger of delayed messages and hands each to its queue's router shard when it
+// is due. It never releases a message early: if the clock goes back, the message waits longer.
+// Messages move from the later heap to the soon heap when their payload is preloaded.
+type delayQueue struct {
+	shards    *shardhost.RouterShards
+	tracer    *tracing.Tracer // nil if tracing is disabled
+	ledger    *ledger.Ledger
+	later     dueHeap
+	soon      dueHeap
+	soonBytes int64 // total size of the messages in soon
+	newest    ledger.Key
+	reader    shardhost.Reader
+	closed    tombstone.Set
+}
+
+func newDelayQueue(shards *shardhost.RouterShards, tracer *tracing.Tracer) *delayQueue {
+	return &delayQueue{shards: shards, tracer: tracer}
+}
+
+// queueState is the shard's state for one queue. It is stored in the ledger's queue.
+type queueState struct{ inHandover int64 }
+
+func stateOf(q *ledger.Queue) *queueState {
+	if slot, ok := q.OwnerState.(*queueState); ok {
+		return slot
+	}
+	slot := &queueState{}
+	q.OwnerState = slot
+	return slot
+}
+
+// Ledger returns the shard's ledger.
+func (s *delayQueue) Ledger() *ledger.Ledger { return s.ledger }
+
+// InHandover returns the number of the queue's messages in handover to its router shard.
+func (s *delayQueue) InHandover(q *ledger.Queue) int64 { return stateOf(q).inHandover }
+
+// Opened builds the heap from the recovered ledger.
+func (s *delayQueue) Opened(l *ledger.Ledger) {
+	s.ledger = l
+	var delayed []*ledger.Entry
+	for e := range l.Entries() {
+		s.newest = max(s.newest, e.Key)
+		if e.Decided {
+			stateOf(e.Queue).inHandover++
+			continue
+		}
+		delayed = append(delayed, e)
+	}
+	s.later.reset(delayed)
+	s.closed.Open(l, s)
+}
+
+// Handle runs queued calls on the shard's goroutine.
+func (s *delayQueue) Handle(calls []shardhost.Call[*delayQueue]) {
+	for _, call := range calls {
+		call(s)
+	}
+}
+
+// Incoming accepts every message. The sender enforces retry limits and quotas.
+func (s *delayQueue) Incoming(*ledger.Message, *ledger.Meta) error { return nil }
+
+// Committed updates the heap and counts after a commit and notifies the batch that the commit
+// belongs to.
+func (s *delayQueue) Committed(c *ledger.Commit) {
+	switch c.Kind {
+	case ledger.KindAccept:
+		for _, e := range c.Entries {
+			s.newest = max(s.newest, e.Key)
+			if s.closed.RecordArrival(e.Queue.Name) {
+				s.discard(e, nil)
+				continue
+			}
+			s.later.push(e)
+		}
+	case ledger.KindDecide:
+		for _, e := range c.Entries {
+			stateOf(e.Queue).inHandover++
+		}
+	case ledger.KindDone:
+		for _, e := range c.Entries {
+			stateOf(e.Queue).inHandover--
+		}
+	default:
+	}
+	s.closed.Committed(c.Tag)
+	if b, ok := c.Tag.(*shardhost.BatchTracker); ok {
+		b.Committed()
+	}
+}
+
+// Tick releases due messages, expires tombstones and returns the time of the next Tick.
+func (s *delayQueue) Tick(now time.Time) time.Time {
+	next := s.sendDue(now)
+	if end := s.closed.Tick(now); next.IsZero() || !end.IsZero() && end.Before(next) {
+		return end
+	}
+	return next
+}
+
+// sendDue releases due messages and returns the next wakeup time, or zero if none is needed.
+func (s *delayQueue) sendDue(now time.Time) time.Time {
+	if !s.shards.Known() {
+		return time.Time{} // the host wakes its shards once the router shard count is known
+	}
+	for range maxReleasesPerTick {
+		e := s.takeDue(now.UnixNano())
+		if e == nil {
+			s.readAhead(now)
+			return s.nextWakeup(now)
+		}
+		s.release(e, nil)
+	}
+	return now
+}
+
+// takeDue removes and returns the earliest message, or returns nil if no message is due.
+func (s *delayQueue) takeDue(now int64) *ledger.Entry {
+	nextSoon, nextLater := s.soon.peek(), s.later.peek()
+	switch {
+	case nextSoon != nil && nextSoon.Due <= now && (nextLater == nil || dueBefore(nextSoon, nextLater)):
+		s.soonBytes -= int64(nextSoon.Size)
+		return s.soon.pop()
+	case nextLater != nil && nextLater.Due <= now:
+		return s.later.pop()
+	}
+	return nil
+}
+
+// release stages the handover of a message to its router shard, where it is ready immediately. It
+// returns false if the message has already left.
+func (s *delayQueue) release(e *ledger.Entry, tag any) bool {
+	return s.send(e, s.ledger.Meta(e), tag)
+}
+
+func (s *delayQueue) send(e *ledger.Entry, meta ledger.Meta, tag any) bool {
+	meta.Due = 0
+	s.traceDelay(e)
+	return s.ledger.Decide(e, s.shards.ForQueue(e.Queue.Name), meta, tag)
+}
+
+// readAhead moves messages that are almost due to the soon heap and preloads their payloads.
+func (s *delayQueue) readAhead(now time.Time) {
+	var unread []*ledger.Entry
+	horizon := now.Add(readAhead).UnixNano()
+	for e := s.later.peek(); e != nil && e.Due <= horizon && s.canReadAhead(); e = s.later.peek() {
+		s.later.pop()
+		s.soon.push(e)
+		s.soonBytes += int64(e.Size)
+		if s.ledger.Message(e) == nil {
+			unread = append(unread, e)
+		}
+	}
+	if len(unread) > 0 {
+		s.ledger.Load(unread...)
+	}
+}
+
+func (s *delayQueue) canReadAhead() bool {
+	return len(s.soon) < maxReadAheadCount && s.soonBytes < maxReadAheadBytes
+}
+
+// nextWakeup returns the time of the next release or read-ahead, or zero if the shard is empty.
+func (s *delayQueue) nextWakeup(now time.Time) time.Time {
+	nextSoon, nextLater := s.soon.peek(), s.later.peek()
+	if nextSoon == nil && nextLater == nil {
+		return time.Time{}
+	}
+	next := now.Add(maxSleep)
+	if nextSoon != nil {
+		next = earlier(next, time.Unix(0, nextSoon.Due))
+	}
+	if nextLater != nil {
+		due := time.Unix(0, nextLater.Due)
+		if s.canReadAhead() {
+			due = due.Add(-readAhead)
+		}
+		next = earlier(next, due)
+	}
+	return next
+}
+
+// overdue returns how far the earliest message is past its due time.
+func (s *delayQueue) overdue() time.Duration {
+	due := time.Now().UnixNano()
+	for _, e := range []*ledger.Entry{s.soon.peek(), s.later.peek()} {
+		if e != nil {
+			due = min(due, e.Due)
+		}
+	}
+	return time.Since(time.Unix(0, due)).Truncate(time.Millisecond)
+}
+
+func earlier(a, b time.Time) time.Time {
+	if a.Before(b) {
+		return a
+	}
+	return b
+}
+
+// Loaded passes a message read from the log to the callers waiting for it. A preloaded message has
+// none; it stays in the payload cache for the handover.
+func (s *delayQueue) Loaded(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error) {
+	s.reader.Loaded(e, m, meta, err)
+}
+
+// Closed does nothing. The next owner recovers the delayed messages from the log.
+func (s *delayQueue) Closed(error, []any) {}

@@ -1,0 +1,114 @@
+package retry
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/google/uuid"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Operations on delayed messages.
+const (
+	opRelease = "release"
+	opCancel  = "cancel"
+)
+
+// batchSize is the maximum number of messages processed in one batch. Each batch scans the whole
+// shard, and list requests run between batches.
+const batchSize = 16384
+
+var opRPC = shardhost.Request[*delayQueue, shardhost.AdminBatch, shardhost.AdminBatchResult]{Verb: "op", Handle: handleOp}
+
+func handleOp(ctx context.Context, shard *shardhost.Shard[*delayQueue], s shardhost.AdminBatch) (shardhost.AdminBatchResult, error) {
+	if s.Action != opRelease && s.Action != opCancel {
+		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: must be %s or %s", s.Action, opRelease, opCancel)
+	}
+	known, err := shardhost.Query(ctx, shard, func(queue *delayQueue) bool { return queue.shards.Known() })
+	switch {
+	case err != nil:
+		return shardhost.AdminBatchResult{}, err
+	case s.Action == opRelease && !known:
+		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeUnavailable, "cannot release messages: no router has started yet")
+	}
+	return shardhost.Await(ctx, shard, func(queue *delayQueue, respond func(shardhost.AdminBatchResult)) { queue.applyBatch(s, respond) })
+}
+
+// applyBatch releases or cancels one batch. A message leaves the heap when its record is staged, so
+// concurrent operations and the timer cannot process it twice.
+func (s *delayQueue) applyBatch(step shardhost.AdminBatch, respond func(shardhost.AdminBatchResult)) {
+	if step.Until == 0 {
+		step.Until = s.newest
+	}
+	taken, more := s.takeBatch(step)
+	b := shardhost.NewBatchTracker(step, more, respond)
+	for _, e := range taken {
+		if step.Action == opRelease {
+			b.Stage(s.releaseEarly(e, step.Actor, b))
+			continue
+		}
+		b.Stage(s.discard(e, b))
+	}
+	b.FinishStaging()
+}
+
+// releaseEarly releases a message before its due time and records the actor in its history.
+func (s *delayQueue) releaseEarly(e *ledger.Entry, by string, tag any) bool {
+	meta := s.ledger.Meta(e)
+	meta.AddEvent(ledger.Event{Kind: ledger.EventReleased, At: time.Now().UnixNano(), Generation: e.Generation, Attempt: e.Attempt, Actor: by})
+	return s.send(e, meta, tag)
+}
+
+// discard permanently deletes a delayed message and reports whether the deletion was staged.
+func (s *delayQueue) discard(e *ledger.Entry, tag any) bool {
+	if !s.ledger.Settle(e, ledger.Discarded, tag) {
+		return false
+	}
+	s.traceDelay(e)
+	return true
+}
+
+// takeBatch removes the messages of a batch from the heaps and reports whether more match.
+func (s *delayQueue) takeBatch(step shardhost.AdminBatch) (taken []*ledger.Entry, more bool) {
+	limit := min(max(step.Limit, 1), batchSize)
+	take := func(e *ledger.Entry) bool {
+		if e.Key > step.Until || step.ID != uuid.Nil && e.ID != step.ID || !shardhost.MatchesScope(e.Queue.Name, step.Queue, step.Topic, step.Execution) {
+			return false
+		}
+		if len(taken) == limit {
+			more = true
+			return false
+		}
+		taken = append(taken, e)
+		return true
+	}
+	s.soon.remove(take)
+	for _, e := range taken {
+		s.soonBytes -= int64(e.Size)
+	}
+	s.later.remove(take)
+	return taken, more
+}
+
+// applyOp releases or cancels the selected messages on all shards and remote brokers.
+func (s *Service) applyOp(ctx context.Context, op string, q protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
+	target := shardhost.Target{MessageID: q.MessageID, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, All: q.All}
+	first, known, err := target.FirstBatch(op, q.Actor, batchSize)
+	if err != nil || !known {
+		return protocol.DelayedOpReply{}, err
+	}
+	// Routers go first: a FIFO message released from here could fail, pause there and be
+	// released a second time.
+	paused, pausedErr := s.applyToPaused(ctx, first)
+	done, err := shardhost.RunAdminOp(ctx, s.host, opRPC, first)
+	done.Count += paused
+	if err != nil || q.MessageID != "" && done.Count > 0 {
+		return protocol.DelayedOpReply{Count: done.Count}, err
+	}
+	remote, err := s.applyRemote(ctx, op, q)
+	return protocol.DelayedOpReply{Count: done.Count + remote}, cmp.Or(pausedErr, err)
+}

@@ -1,0 +1,34 @@
+package policy
+
+import (
+	"slices"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// ActionSet is the set of actions that a caller can execute.
+type ActionSet struct{ supported []protocol.RetryAction }
+
+// ParseActions returns the set of actions listed in a request. It returns INVALID_ARGS unless the
+// list includes "return", the fallback for every other action. Unknown actions are ignored.
+func ParseActions(actions []protocol.RetryAction) (ActionSet, error) {
+	if !slices.Contains(actions, protocol.ActionReturn) {
+		return ActionSet{}, protocol.Errorf(protocol.CodeInvalidArgs,
+			"supported actions %q must include %q: the caller must be able to requeue a message", actions, protocol.ActionReturn)
+	}
+	return ActionSet{supported: actions}, nil
+}
+
+// closest returns v if it is supported, or else the closest action that does not lose the message:
+// hold if possible, otherwise return with the same due time. An acknowledged delivery that cannot
+// be settled is also returned for redelivery.
+func (s ActionSet) closest(v protocol.RetryAction) protocol.RetryAction {
+	if slices.Contains(s.supported, v) {
+		return v
+	}
+	waits := v == protocol.ActionRetryAt || v == protocol.ActionDeadLetter
+	if waits && slices.Contains(s.supported, protocol.ActionHold) {
+		return protocol.ActionHold
+	}
+	return protocol.ActionReturn
+}

@@ -1,0 +1,56 @@
+package retry
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Delayed messages of a remote queue stay on its broker. The router shard that owns the queue reads
+// and modifies them, so requests go to the router shards as well as to the retry shards.
+
+// addRemote adds the delayed messages on remote brokers to the page's total. On the last page it
+// also lists them, up to limit.
+func (s *Service) addRemote(ctx context.Context, q protocol.DelayedListRequest, page *protocol.DelayedPage, limit int) error {
+	q.Limit = 0
+	if page.Next == "" {
+		q.Limit = limit - len(page.Messages)
+	}
+	replies, err := shardhost.QueryRouterShards[protocol.DelayedPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, protocol.VerbDelayedList, q)
+	if err != nil {
+		return err
+	}
+	var remote []protocol.DelayedMessage
+	for _, a := range replies {
+		page.Total, page.UnavailableBrokers = page.Total+a.Total, append(page.UnavailableBrokers, a.UnavailableBrokers...)
+		remote = append(remote, a.Messages...)
+	}
+	slices.Sort(page.UnavailableBrokers)
+	page.UnavailableBrokers = slices.Compact(page.UnavailableBrokers)
+	slices.SortFunc(remote, compareDelayed)
+	page.Messages = append(page.Messages, remote[:min(len(remote), q.Limit)]...)
+	slices.SortStableFunc(page.Messages, compareDelayed)
+	return nil
+}
+
+func compareDelayed(a, b protocol.DelayedMessage) int {
+	return cmp.Or(a.Due.Compare(b.Due), cmp.Compare(a.MessageID, b.MessageID))
+}
+
+// applyRemote releases or cancels delayed messages on remote brokers. It returns UNAVAILABLE if an
+// unavailable broker may hold matching messages.
+func (s *Service) applyRemote(ctx context.Context, op string, q protocol.DelayedOpRequest) (sum int64, err error) {
+	request := protocol.BrokerDelayedOpRequest{Action: op, DelayedOpRequest: q}
+	replies, err := shardhost.QueryRouterShards[protocol.DelayedOpReply](ctx, s.host.Conn, &s.host.Routers, q.Queue, protocol.VerbDelayedOp, request)
+	var unavailable []string
+	for _, a := range replies {
+		sum, unavailable = sum+a.Count, append(unavailable, a.UnavailableBrokers...)
+	}
+	if err == nil && (q.MessageID == "" || sum == 0) {
+		err = shardhost.BrokersUnavailableError(unavailable)
+	}
+	return sum, err
+}

@@ -1,0 +1,153 @@
+//go:build !no_artemis
+
+package artemis
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/go-stomp/stomp/v3/frame"
+
+	"github.com/waybill-mq/waybill/services/router/broker/remote"
+)
+
+// shardConn implements remote.Conn for one shard. It publishes and consumes on separate
+// connections, so that a rejected message does not interrupt deliveries. Each connection is opened
+// on first use.
+type shardConn struct {
+	b       *Broker
+	ctx     context.Context //nolint:containedctx // the shard's lifetime
+	out, in *reconnector
+	size    atomic.Int64
+
+	mu        sync.Mutex
+	consumers int           // number of running consumers
+	drained   chan struct{} // closed when the last consumer stops
+}
+
+var _ remote.Conn = (*shardConn)(nil)
+
+func newShardConn(b *Broker, ctx context.Context) *shardConn { //nolint:revive // it keeps the context
+	s := &shardConn{b: b, ctx: ctx, out: newReconnector(b, "publish"), in: newReconnector(b, "consume")}
+	s.in.finish = s.awaitConsumers
+	return s
+}
+
+// awaitConsumers waits up to dialTimeout for all consumers to unsubscribe. The broker treats an
+// UNSUBSCRIBE after DISCONNECT as an error.
+func (s *shardConn) awaitConsumers() {
+	s.mu.Lock()
+	if s.consumers == 0 {
+		s.mu.Unlock()
+		return
+	}
+	left := make(chan struct{})
+	s.drained = left
+	s.mu.Unlock()
+	select {
+	case <-left:
+	case <-time.After(dialTimeout):
+	}
+}
+
+func (s *shardConn) addConsumer() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.consumers++
+}
+
+func (s *shardConn) removeConsumer() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.consumers--
+	if s.consumers == 0 && s.drained != nil {
+		close(s.drained)
+		s.drained = nil
+	}
+}
+
+// Unavailable implements remote.Conn.
+func (s *shardConn) Unavailable() error { return s.b.Unavailable() }
+
+// Epoch implements remote.Conn.
+func (s *shardConn) Epoch() uint64 { return s.b.management.link.epoch.Load() }
+
+// Queue implements remote.Conn.
+func (s *shardConn) Queue(queue string) (remote.Queue, error) { return s.b.queueHandle(queue) }
+
+// Encode implements remote.Conn.
+func (s *shardConn) Encode(w *remote.Outgoing) (err error) {
+	w.Encoded, err = encode(s.b, w)
+	return err
+}
+
+// outgoingBytes estimates a message's size excluding its body.
+const outgoingBytes = 512
+
+// Write implements remote.Conn.
+func (s *shardConn) Write(w *remote.Outgoing) {
+	f, _ := w.Encoded.(*frame.Frame)
+	size := int64(len(f.Body) + outgoingBytes)
+	s.size.Add(size)
+	s.out.start(s.ctx)
+	s.out.send(f, func(err error) {
+		s.size.Add(-size)
+		s.b.uncounted.confirm(addressOf(w))
+		if err == nil && w.Kind == remote.KindDeadLetter && w.Resent {
+			s.b.running.Go(func() { w.Done(s.awaitDeadLetter(w)) })
+			return
+		}
+		w.Done(err)
+	})
+}
+
+// enqueueTimeout bounds the time between the broker registering a duplicate id and enqueuing
+// the message. Artemis 2.44 can take 10 s if the sender's connection drops (AMQ212041).
+const enqueueTimeout = 30 * time.Second
+
+// awaitDeadLetter waits until a re-sent dead letter is visible in its queue, so that the
+// original is not acknowledged while neither can be counted. If the dead letter is still
+// absent after enqueueTimeout, the first copy has already been redriven or discarded.
+func (s *shardConn) awaitDeadLetter(w *remote.Outgoing) error {
+	at, _ := w.Target.(*queueHandle)
+	deadline := time.Now().Add(enqueueTimeout)
+	for wait := pollInterval; ; wait = min(2*wait, time.Second) {
+		n, err := s.b.countDeadLetters(s.ctx, at, withID(w.Message.ID))
+		if err != nil || n > 0 || time.Now().After(deadline) {
+			return err
+		}
+		if !remote.Sleep(s.ctx, wait) {
+			return s.ctx.Err()
+		}
+	}
+}
+
+// addressOf returns the address of a message's destination queue, or "" for a topic publish.
+func addressOf(w *remote.Outgoing) string {
+	at, ok := w.Target.(*queueHandle)
+	switch {
+	case !ok:
+		return ""
+	case w.Kind == remote.KindDeadLetter:
+		return at.deadletter
+	}
+	return at.address
+}
+
+// Backlog implements remote.Conn.
+func (s *shardConn) Backlog() int64 { return s.size.Load() }
+
+// Consume implements remote.Conn.
+func (s *shardConn) Consume(ctx context.Context, at remote.Queue, sink remote.Sink) remote.Consumer {
+	c := &consumer{ConsumeLoop: remote.NewConsumeLoop(ctx, s.b.log, at.Name()), shard: s, sink: sink}
+	c.handle, _ = at.(*queueHandle)
+	s.in.start(s.ctx)
+	s.addConsumer()
+	s.b.running.Go(func() {
+		defer s.removeConsumer()
+		c.Run(c.runSession)
+	})
+	return c
+}

@@ -1,0 +1,61 @@
+//go:build !no_artemis
+
+package artemis
+
+import (
+	"context"
+
+	"github.com/waybill-mq/waybill/services/router/broker/remote"
+)
+
+// consumer consumes a queue over its shard's inbound connection.
+type consumer struct {
+	*remote.ConsumeLoop
+	shard     *shardConn
+	handle    *queueHandle
+	sink      remote.Sink
+	unsettled []*heldDelivery // deliveries left over from the previous session
+}
+
+// runSession consumes for the lifetime of one session.
+func (c *consumer) runSession(ctx context.Context) error {
+	spec, topic := c.Config()
+	if err := c.handle.Declare(ctx, spec, topic); err != nil {
+		return err
+	}
+	conn, err := c.shard.in.connection(ctx)
+	if err != nil {
+		return err
+	}
+	x := newSession(c, conn, spec.FIFO)
+	if spec.MaxPriority > 0 {
+		x.initialBatch = c.availableCount(ctx)
+	}
+	x.expect(c.unsettled)
+	c.shard.b.sessions.Begin(c.handle.address, x)
+	c.Attach(x)
+	recoveryCtx, stopRecovery := context.WithCancel(ctx)
+	x.background.Go(func() { x.recoverStranded(recoveryCtx) })
+	err = x.run(ctx)
+	stopRecovery()
+	c.Detach()
+	c.shard.b.sessions.End(c.handle.address, x)
+	x.close()
+	x.background.Wait()
+	c.unsettled = x.unsettled(err != nil)
+	c.sink.Lost(x)
+	return err
+}
+
+// availableCount returns the number of messages in the queue, up to the window.
+func (c *consumer) availableCount(ctx context.Context) int {
+	replies, err := c.shard.b.call(ctx, barrierRequest(c.handle.address), request{resource: onQueue(c.handle.address), attribute: messageCount})
+	if err != nil {
+		return 0
+	}
+	n, err := replies[1].number()
+	if err != nil {
+		return 0
+	}
+	return min(int(n), c.Window())
+}

@@ -1,0 +1,202 @@
+//go:build !no_artemis
+
+package artemis
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/go-stomp/stomp/v3/frame"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/remote"
+)
+
+var _ broker.DelayedAdmin = (*Broker)(nil)
+
+// maxScheduledListed is the largest number of scheduled messages that can be listed. The broker
+// returns all of them in one reply and does not support paging.
+const maxScheduledListed = 10_000
+
+// managementProperties lists the properties that the management API adds to a message's headers.
+var managementProperties = map[string]bool{
+	"messageID": true, "userID": true, "address": true, "durable": true, "expiration": true, "timestamp": true, "priority": true,
+	"type": true, "largeMessage": true, "persistentSize": true, "protocol": true,
+}
+
+// listedMessage is an undelivered message as listed by the management API. It has no body, and its
+// values are truncated to the limit in the address settings.
+type listedMessage struct {
+	number  string // the broker's message number
+	message broker.StoredMessage
+}
+
+// parseListing decodes a management listing, sorted by due time. It skips external messages,
+// because the listing has too little data to identify them.
+func parseListing(queue, address, text string) ([]listedMessage, error) {
+	var listing []map[string]any
+	d := json.NewDecoder(bytes.NewReader([]byte(text)))
+	d.UseNumber() // message numbers exceed the precision of float64
+	if err := d.Decode(&listing); err != nil {
+		return nil, fmt.Errorf("message listing is not valid JSON: %w", err)
+	}
+	all := make([]listedMessage, 0, len(listing))
+	for _, properties := range listing {
+		f := frame.New(frame.MESSAGE)
+		for name, value := range properties {
+			if !managementProperties[name] && name != remote.HeaderChecksum { // the listing has no body to verify
+				f.Header.Add(name, fmt.Sprint(value))
+			}
+		}
+		own := decode(f)
+		if !own.Own {
+			continue
+		}
+		size, _ := strconv.Atoi(f.Header.Get(frame.ContentLength))
+		own.Meta.Queue = queue
+		all = append(all, listedMessage{
+			number:  fmt.Sprint(properties["messageID"]),
+			message: broker.StoredMessage{Message: own.Message, Meta: own.Meta, Size: size, BrokerQueue: address},
+		})
+	}
+	slices.SortStableFunc(all, func(a, b listedMessage) int { return cmp.Compare(a.message.Meta.Due, b.message.Meta.Due) })
+	return all, nil
+}
+
+// listScheduled returns a queue's scheduled messages, or only the one with the given ID. It returns
+// LIMIT_EXCEEDED if there are more than maxScheduledListed.
+func (b *Broker) listScheduled(ctx context.Context, s *queueHandle, queue string, id protocol.MessageID) ([]listedMessage, error) {
+	replies, err := b.call(ctx, barrierRequest(s.address), request{resource: onQueue(s.address), attribute: scheduledCount})
+	if err != nil {
+		return nil, err
+	}
+	n, err := replies[1].number()
+	if err == nil && n > maxScheduledListed {
+		return nil, protocol.Errorf(protocol.CodeLimitExceeded, "%d messages are delayed in %s on broker %s, which can only list all of them at once, and the limit is %d; wait until fewer remain or use the broker's console", n, s.address, b.DisplayName, maxScheduledListed)
+	}
+	if err != nil || n == 0 {
+		return nil, b.Wrap("failed to count delayed messages in "+s.address, err)
+	}
+	return b.list(ctx, s, queue, id, request{resource: onQueue(s.address), operation: "listScheduledMessagesAsJSON"})
+}
+
+// list runs a listing request and returns its messages, or only the one with the given ID.
+func (b *Broker) list(ctx context.Context, s *queueHandle, queue string, id protocol.MessageID, r request) (all []listedMessage, err error) {
+	replies, err := b.call(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	text, err := replies[0].text()
+	if isNotFound(err) {
+		return nil, nil
+	}
+	if err == nil {
+		all, err = parseListing(queue, s.address, text)
+	}
+	if id != noID {
+		all = slices.DeleteFunc(all, func(m listedMessage) bool { return m.message.Message.ID != id })
+	}
+	return all, b.Wrap("failed to inspect messages in "+s.address, err)
+}
+
+func storedMessages(all []listedMessage) []broker.StoredMessage {
+	messages := make([]broker.StoredMessage, len(all))
+	for i := range all {
+		messages[i] = all[i].message
+	}
+	return messages
+}
+
+// BrowseDelayed returns the messages that the broker has scheduled. It returns none if the queue
+// has too many to list.
+func (b *Broker) BrowseDelayed(ctx context.Context, queue string, _ []int64, n int, id protocol.MessageID) ([]broker.StoredMessage, error) {
+	s, err := b.queueHandle(queue)
+	if err != nil {
+		return nil, err
+	}
+	all, err := b.listScheduled(ctx, s, queue, id)
+	if protocol.CodeOf(err) == protocol.CodeLimitExceeded {
+		err = nil
+	}
+	return storedMessages(all[:min(n, len(all))]), err
+}
+
+// FindReady implements broker.DelayedAdmin.
+func (b *Broker) FindReady(ctx context.Context, queue string, id protocol.MessageID) ([]broker.StoredMessage, error) {
+	s, err := b.queueHandle(queue)
+	if err != nil {
+		return nil, err
+	}
+	all, err := b.list(ctx, s, queue, id, request{resource: onQueue(s.address), operation: "listMessagesAsJSON", arguments: []any{withID(id)}})
+	return storedMessages(all), err
+}
+
+// ApplyDelayedOp releases or removes scheduled messages.
+func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, _ []int64, a broker.AdminOp) (int64, error) {
+	s, err := b.queueHandle(queue)
+	if err != nil {
+		return 0, err
+	}
+	all, err := b.listScheduled(ctx, s, queue, a.ID)
+	total := int64(0)
+	for batch := range slices.Chunk(all, remote.AdminBatchSize) {
+		var n int64
+		if a.Redrive {
+			n, err = b.release(ctx, s, batch, a.MarkReleased)
+		} else {
+			n, err = b.remove(ctx, s, batch)
+		}
+		total += n
+		if err != nil {
+			break
+		}
+	}
+	return total, err
+}
+
+const deliverNow = "deliverScheduledMessage"
+
+// release makes the broker deliver scheduled messages now.
+func (b *Broker) release(ctx context.Context, s *queueHandle, all []listedMessage, markReleased func(context.Context, []broker.StoredMessage) error) (int64, error) {
+	if err := markReleased(ctx, storedMessages(all)); err != nil {
+		return 0, err
+	}
+	requests := make([]request, len(all))
+	for i := range all {
+		requests[i] = request{resource: onQueue(s.address), operation: deliverNow, arguments: []any{json.Number(all[i].number)}}
+	}
+	replies, err := b.call(ctx, requests...)
+	n := int64(0)
+	for _, a := range replies {
+		if err = errors.Join(err, a.err); a.err == nil {
+			n++
+		}
+	}
+	if isManagementError(err) && strings.Contains(err.Error(), deliverNow) {
+		return n, protocol.Errorf(protocol.CodeUnsupported, "broker %s cannot release delayed messages early (%v); upgrade Artemis", b.DisplayName, err)
+	}
+	return n, b.Wrap("failed to release delayed messages in "+s.address, err)
+}
+
+// remove deletes messages and returns the number deleted.
+func (b *Broker) remove(ctx context.Context, s *queueHandle, all []listedMessage) (n int64, err error) {
+	requests := make([]request, len(all))
+	for i := range all {
+		requests[i] = request{resource: onQueue(s.address), operation: "removeMessage", arguments: []any{json.Number(all[i].number)}}
+	}
+	replies, err := b.call(ctx, requests...)
+	for _, a := range replies {
+		if err = errors.Join(err, a.err); string(a.value) == "true" {
+			n++
+		}
+	}
+	return n, b.Wrap("failed to discard delayed messages in "+s.address, err)
+}

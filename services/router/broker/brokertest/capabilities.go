@@ -1,0 +1,103 @@
+package brokertest
+
+import (
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// expectUnsupportedHeader checks that a publish with the header fails with UNSUPPORTED and stores
+// nothing.
+func (s *suite) expectUnsupportedHeader(header, value string) {
+	s.Helper()
+	_, refused := s.tryPublish(protocol.PublishQueueSubject(s.execution, "r"), []byte("x"), pairs([]string{header, value}))
+	if refused == nil || refused.Code != protocol.CodeUnsupported {
+		s.Errorf("%s %s: %v, want %s", header, value, refused, protocol.CodeUnsupported)
+	}
+	equal(s, "stored", s.queue(s.execution, "r").Counters[protocol.CountPublished], 0)
+}
+
+// capabilities checks that a subscription option is accepted if the broker supports it and fails
+// with UNSUPPORTED otherwise.
+func (s *suite) capabilities() {
+	c := s.Capabilities
+	for what, scenario := range map[string]struct {
+		granted bool
+		change  func(*protocol.SubscriptionSpec)
+	}{
+		"fifo":    {c.FIFO, func(p *protocol.SubscriptionSpec) { p.Type = protocol.TypeFIFO }},
+		"retries": {c.Retries, func(p *protocol.SubscriptionSpec) { p.MaxRetries = 5 }},
+		"backoff": {c.Delay.IsArbitrary(), func(p *protocol.SubscriptionSpec) { p.MaxRetries, p.BackoffMs = 2, 77 }},
+		"delay": {c.Scheduling, func(p *protocol.SubscriptionSpec) {
+			*p = tuned(s.execution+"-"+"t", "late", `{"delaySeconds":1}`)
+		}},
+		"nothing": {true, func(*protocol.SubscriptionSpec) {}},
+	} {
+		spec := s.on("r-" + what)
+		scenario.change(&spec)
+		refused := s.unregistered().tryRegister(spec)
+		if scenario.granted && refused != nil || !scenario.granted && (refused == nil || refused.Code != protocol.CodeUnsupported) {
+			s.Errorf("%s: got %v; broker supports it: %v", what, refused, scenario.granted)
+		}
+	}
+}
+
+// delayedAdmin checks that delayed retries are listed with their due time and reason, and can be
+// released or canceled, wherever they are stored.
+func (s *suite) delayedAdmin() {
+	queue := scope.ScopedName(s.execution, "r")
+	spec := s.on("r")
+	spec.MaxRetries, spec.BackoffMs = 3, 3_600_000
+	if !s.Capabilities.Delay.IsArbitrary() {
+		return // the Capabilities case checks the rejection
+	}
+	w := s.worker(spec)
+	first := s.publish("r", []byte("1"), "x-own", "kept").MessageID
+	w.next().endWith(protocol.Failed, "no luck")
+	s.publish("r", []byte("2"))
+	w.next().endWith(protocol.Failed, "none either")
+	s.await("r", "both to be delayed", func(q protocol.QueueInfo) bool { return q.Delayed == 2 && q.Ready+q.InHandover+q.InFlight == 0 })
+	act := func(subject string, q protocol.DelayedOpRequest) int64 {
+		return mustRequest[protocol.DelayedOpReply](s, subject, q).Count
+	}
+	if !s.Capabilities.DelayedAdmin {
+		s.checkDelayedCountOnly(queue)
+		return
+	}
+	for range 2 { // listing has no side effects
+		list := mustRequest[protocol.DelayedPage](s, protocol.SubjectDelayedList, protocol.DelayedListRequest{Queue: queue})
+		if len(list.Messages) != 2 || list.Total != 2 {
+			s.Fatalf("got %+v, want 2 delayed messages", list)
+		}
+		m := list.Messages[0]
+		if m.MessageID != first || m.Reason != protocol.DelayRetry || m.Attempt != 2 || m.Error != "no luck" || m.Route != "r" || m.Due.Sub(m.LastFailure).Hours() != 1 {
+			s.Errorf("unexpected first message: %+v", m)
+		}
+	}
+	equal(s, "released", act(protocol.SubjectDelayedRelease, protocol.DelayedOpRequest{MessageID: first, Actor: "me"}), 1)
+	d := w.next()
+	equal(s, "message", d.id(), first)
+	equal(s, "attempt", d.attempt(), 2)
+	equal(s, "own header", d.Header.Get("x-own"), "kept")
+	d.end(protocol.Rejected)
+	equal(s, "cancelled", act(protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Queue: queue}), 1)
+	q := s.awaitEmpty("r", 1)
+	equal(s, "discarded", q.Counters[protocol.CountDiscarded], 1)
+	equal(s, "delivered", q.Counters[protocol.CountDelivered], 3)
+	equal(s, "canceled from an empty queue", act(protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Queue: queue}), 0)
+}
+
+// checkDelayedCountOnly checks a broker that cannot list delayed messages. They are still counted,
+// and release and cancel fail with UNSUPPORTED.
+func (s *suite) checkDelayedCountOnly(queue string) {
+	s.Helper()
+	list := mustRequest[protocol.DelayedPage](s, protocol.SubjectDelayedList, protocol.DelayedListRequest{Queue: queue})
+	if len(list.Messages) != 0 || list.Total != 2 {
+		s.Errorf("got %+v, want a total of 2 and no listed messages", list)
+	}
+	for _, subject := range []string{protocol.SubjectDelayedRelease, protocol.SubjectDelayedCancel} {
+		if _, err := mesh.Request[protocol.DelayedOpReply](s.callContext(), s.nc, subject, protocol.DelayedOpRequest{Queue: queue}); protocol.CodeOf(err) != protocol.CodeUnsupported {
+			s.Errorf("%s: %v, want %s", subject, err, protocol.CodeUnsupported)
+		}
+	}
+}

@@ -1,0 +1,214 @@
+package brokertest
+
+import (
+	"context"
+	"encoding/json"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// disconnect checks that a lost broker connection loses no message and consumes no attempt. Every
+// confirmed publish is handled without operator action, and no rejected publish is delivered.
+func (s *suite) disconnect() {
+	w := s.worker(s.on("r"))
+	var mu sync.Mutex
+	handled, bodies := map[string]int{}, map[string]bool{}
+	w.each(func(d delivery) protocol.Outcome {
+		mu.Lock()
+		defer mu.Unlock()
+		handled[d.id()] = max(handled[d.id()], d.attempt())
+		bodies[string(d.Data)] = true
+		return protocol.Acknowledged
+	})
+	publishing := s.keepPublishing("r")
+	publishing.awaitStored(50)
+	s.Disconnect(s.T)
+	publishing.awaitStored(50)
+	stored := publishing.end()
+	s.eventually("all confirmed messages to be handled", func() bool {
+		mu.Lock()
+		defer mu.Unlock()
+		for _, id := range stored {
+			if handled[id] == 0 {
+				return false
+			}
+		}
+		return true
+	})
+	q := s.awaitEmpty("r", 0)
+	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
+	mu.Lock()
+	defer mu.Unlock()
+	for id, attempt := range handled {
+		equal(s, "attempt of "+id, attempt, 1)
+	}
+	for body, cause := range publishing.refused {
+		if bodies[body] {
+			s.Errorf("message %s was rejected (%v) but delivered", body, cause)
+		}
+	}
+}
+
+// backgroundPublisher publishes continuously from several goroutines until it is stopped.
+type backgroundPublisher struct {
+	s      *suite
+	wg     sync.WaitGroup
+	stop   func()
+	number atomic.Int64
+	stored chan string
+
+	mu      sync.Mutex
+	refused map[string]error // publishes that were definitely not stored, by payload
+
+	ids []string
+}
+
+const publishers = 4
+
+func (s *suite) keepPublishing(route string) *backgroundPublisher {
+	ctx, cancel := context.WithCancel(s.Context())
+	p := &backgroundPublisher{s: s, stored: make(chan string, 1<<16), refused: map[string]error{}}
+	nc := s.connect()
+	for range publishers {
+		p.wg.Go(func() {
+			for ctx.Err() == nil {
+				p.publish(ctx, nc, route)
+			}
+		})
+	}
+	p.stop = func() {
+		cancel()
+		p.wg.Wait()
+	}
+	s.Cleanup(p.stop)
+	return p
+}
+
+// publish sends one message and records it as stored or rejected. It ignores a publish whose result
+// is unknown.
+func (p *backgroundPublisher) publish(ctx context.Context, nc *nats.Conn, route string) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	body := strconv.FormatInt(p.number.Add(1), 10)
+	response, err := nc.RequestWithContext(ctx, protocol.PublishQueueSubject(p.s.execution, route), []byte(body))
+	if err != nil {
+		return
+	}
+	if refusal := protocol.ParseErrorBody(response.Data); refusal != nil {
+		if refusal.Code != protocol.CodeTimeout {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.refused[body] = refusal
+		}
+		return
+	}
+	var ack protocol.PublishAck
+	if err := json.Unmarshal(response.Data, &ack); err == nil {
+		p.stored <- ack.MessageID
+	}
+}
+
+// awaitStored waits until n more messages are stored.
+func (p *backgroundPublisher) awaitStored(n int) {
+	p.s.Helper()
+	for range n {
+		select {
+		case id := <-p.stored:
+			p.ids = append(p.ids, id)
+		case <-time.After(testTimeout):
+			p.s.Fatalf("waited %v for a publish to be stored", testTimeout)
+		}
+	}
+}
+
+// end stops publishing and returns the IDs of all stored messages.
+func (p *backgroundPublisher) end() []string {
+	p.stop()
+	p.awaitStored(len(p.stored))
+	return p.ids
+}
+
+// disconnectInFlight checks that a lost broker connection neither loses an in-flight message nor
+// consumes an attempt.
+func (s *suite) disconnectInFlight() {
+	if !s.Capabilities.SurvivesFailover {
+		s.checkRedeliveredAfter(s.Disconnect)
+		return
+	}
+	w := s.worker(s.on("r"))
+	s.publish("r", []byte("x"))
+	d := w.next()
+	s.Disconnect(s.T)
+	s.await("r", "the router to recover", func(q protocol.QueueInfo) bool { return q.InFlight == 1 })
+	d.end(protocol.Acknowledged)
+	q := s.await("r", "the outcome to count", func(q protocol.QueueInfo) bool { return q.Counters[protocol.CountAcknowledged] == 1 })
+	equal(s, "delivered", q.Counters[protocol.CountDelivered], 1)
+	s.publish("r", []byte("y"))
+	w.next().end(protocol.Acknowledged)
+}
+
+// checkRedeliveredAfter checks a broker whose deliveries do not survive fault. The message is
+// redelivered without consuming an attempt, and the first delivery's outcome is superseded.
+func (s *suite) checkRedeliveredAfter(fault func(t *testing.T)) {
+	s.Helper()
+	w := s.worker(s.on("r"))
+	ack := s.publish("r", []byte("x"))
+	first := w.next()
+	fault(s.T)
+	again := w.next()
+	equal(s, "message", again.id(), ack.MessageID)
+	equal(s, "attempt", again.attempt(), 1)
+	before := s.counter(protocol.CountSuperseded)
+	first.end(protocol.Rejected)
+	s.eventually("the first outcome to be superseded", func() bool { return s.counter(protocol.CountSuperseded) > before })
+	again.end(protocol.Acknowledged)
+	q := s.awaitEmpty("r", 0)
+	equal(s, "acknowledged", q.Counters[protocol.CountAcknowledged], 1)
+	equal(s, "rejected", q.Counters[protocol.CountRejected], 0)
+	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
+}
+
+// disconnectAfterOutcome checks that an outcome sent before a disconnect counts even if the retry
+// service has not yet decided on it. No attempt is repeated, and FIFO order is preserved.
+func (s *suite) disconnectAfterOutcome() {
+	w := s.worker(s.on("r"), s.fifo("f"))
+	resume := s.SuspendRetry(s.T)
+	s.publish("r", []byte("fails"))
+	s.publish("f", []byte("fails"), protocol.HeaderGroup, "a")
+	s.publish("f", []byte("fails"), protocol.HeaderGroup, "b")
+	for range 3 {
+		d := w.next()
+		if d.Header.Get(protocol.HeaderGroup) == "b" {
+			d.end(protocol.Rejected)
+			continue
+		}
+		d.end(protocol.Failed)
+	}
+	s.publish("f", []byte("follows"), protocol.HeaderGroup, "a")
+	for _, route := range []string{"r", "f"} {
+		s.eventually("the outcomes to arrive", func() bool {
+			all := s.queues(protocol.SubjectQueues, protocol.QueuesRequest{Queue: scope.ScopedName(s.execution, route)})
+			return len(all) == 1 && all[0].InFlight == 0
+		})
+	}
+	s.Disconnect(s.T)
+	resume()
+	for range 3 {
+		d := w.next()
+		want := map[string]int{"fails": 2, "follows": 1}[string(d.Data)]
+		equal(s, "attempt of message "+string(d.Data), d.attempt(), want)
+		d.end(protocol.Acknowledged)
+	}
+	q := s.awaitEmpty("r", 0)
+	equal(s, "delivered", q.Counters[protocol.CountDelivered], 2)
+	q = s.awaitEmpty("f", 1)
+	equal(s, "delivered in order", q.Counters[protocol.CountDelivered], 4)
+}

@@ -1,0 +1,77 @@
+package broker
+
+import (
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// Feature is a capability that a subscription, queue or publish requires and that not every broker
+// has.
+type Feature int
+
+// The features that CheckSupport can check.
+const (
+	FeatureQueue      Feature = iota // queues
+	FeatureFIFO                      // queues that preserve the order of each message group
+	FeatureRetries                   // more than one attempt
+	FeatureBackoff                   // a custom retry delay
+	FeatureScheduling                // a publish with a due time
+	FeatureDedup                     // publish deduplication
+	FeatureDLQ                       // dead-letter operations
+	FeatureRetention                 // storing messages for an offline observer
+	numFeatures                      // the number of features
+)
+
+// features holds the description, support check and suggested alternative of each Feature.
+var features = [numFeatures]struct {
+	description string
+	supported   func(c Capabilities) bool
+	remedy      string
+}{
+	FeatureQueue:      {"queues", func(c Capabilities) bool { return !c.TopicsOnly }, "publish to a topic"},
+	FeatureFIFO:       {"FIFO queues", func(c Capabilities) bool { return c.FIFO }, "use the queue type concurrent"},
+	FeatureRetries:    {"retries", func(c Capabilities) bool { return c.Retries }, "set max_retries to 1"},
+	FeatureBackoff:    {"custom retry delays", func(c Capabilities) bool { return c.Delay.IsArbitrary() }, "omit backoff_ms and delays (reset a named queue's backoff_ms with null)"},
+	FeatureScheduling: {"scheduled messages", func(c Capabilities) bool { return c.Scheduling }, "publish the message when it is due"},
+	FeatureDedup:      {"publish deduplication", func(c Capabilities) bool { return c.Dedup > 0 }, "omit " + protocol.HeaderDedup + " and deduplicate in the handler"},
+	FeatureDLQ:        {"dead letters", func(c Capabilities) bool { return c.DeadLetters }, "store failed messages in the handler"},
+
+	FeatureRetention: {"retention for offline observers", func(c Capabilities) bool { return !c.TopicsOnly }, "omit the retention"},
+}
+
+// CheckSupport returns an UNSUPPORTED error if b lacks a required feature. The error names the
+// broker, the feature and a remedy.
+func CheckSupport(b Broker, required ...Feature) error {
+	c := b.Capabilities()
+	for _, w := range required {
+		if feature := features[w]; !feature.supported(c) {
+			return protocol.Errorf(protocol.CodeUnsupported, "broker %s does not support %s: %s, or use a broker that does (see `waybill broker capabilities`)", b.Name(), feature.description, feature.remedy)
+		}
+	}
+	return nil
+}
+
+// RequiredFeatures returns the features that a subscription needs. The default retry limit does not
+// require FeatureRetries: a broker without retries delivers each message once.
+func RequiredFeatures(sub *protocol.Subscription) []Feature {
+	var required []Feature
+	if scope.SubscribedTopic(sub.Queue) == "" {
+		required = append(required, FeatureQueue)
+	}
+	if sub.Type == protocol.TypeFIFO {
+		required = append(required, FeatureFIFO)
+	}
+	if sub.MaxRetries > 1 {
+		required = append(required, FeatureRetries)
+	}
+	if sub.DelayMs > 0 {
+		required = append(required, FeatureScheduling)
+	}
+	if sub.MaxRetries != 1 && sub.BackoffMs != 0 && sub.BackoffMs != protocol.DefaultBackoffMs {
+		required = append(required, FeatureBackoff)
+	}
+	if d, _ := sub.Retention.Duration(); d > 0 || sub.Retention == protocol.RetentionForever {
+		required = append(required, FeatureRetention)
+	}
+	return required
+}

@@ -1,0 +1,93 @@
+//go:build !no_pulsar
+
+package pulsar
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/apache/pulsar-client-go/pulsar"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker/remote"
+)
+
+// shardConn implements remote.Conn for one shard.
+type shardConn struct {
+	b    *Broker
+	ctx  context.Context //nolint:containedctx // the shard's lifetime
+	size atomic.Int64
+}
+
+var _ remote.Conn = (*shardConn)(nil)
+
+// Unavailable implements remote.Conn.
+func (s *shardConn) Unavailable() error { return s.b.Unavailable() }
+
+// Epoch implements remote.Conn.
+func (s *shardConn) Epoch() uint64 { return s.b.epoch.Load() }
+
+// Queue implements remote.Conn.
+func (s *shardConn) Queue(queue string) (remote.Queue, error) { return s.b.queueHandle(queue) }
+
+// Encode implements remote.Conn.
+func (s *shardConn) Encode(w *remote.Outgoing) (err error) {
+	if _, err := s.b.topicOf(w); err != nil {
+		return err
+	}
+	m, err := encode(w)
+	if err != nil {
+		return err
+	}
+	if size := sizeOf(m); size > s.b.maxMessageSize {
+		return protocol.Errorf(protocol.CodePayloadTooLarge, "the message is %d bytes including its properties, above the broker's limit of %d; send a reference to the data instead", size, s.b.maxMessageSize)
+	}
+	w.Encoded = m
+	return nil
+}
+
+// topicOf returns the Pulsar topic to write a message to.
+func (b *Broker) topicOf(w *remote.Outgoing) (string, error) {
+	at, ok := w.Target.(*queueHandle)
+	switch {
+	case !ok:
+		return b.names.Format(scope.TopicName(w.Topic))
+	case w.Kind == remote.KindDeadLetter:
+		return at.dead, nil
+	}
+	return at.topic, nil
+}
+
+// outgoingBytes estimates a message's size excluding its body.
+const outgoingBytes = 512
+
+// Write implements remote.Conn.
+func (s *shardConn) Write(w *remote.Outgoing) {
+	m, _ := w.Encoded.(*pulsar.ProducerMessage)
+	topic, err := s.b.topicOf(w)
+	if err != nil {
+		w.Done(err)
+		return
+	}
+	size := int64(len(m.Payload) + outgoingBytes)
+	s.size.Add(size)
+	s.b.write(topic, &outgoing{ctx: s.ctx, message: m, done: func(err error) {
+		s.size.Add(-size)
+		if err == nil && !m.DeliverAt.IsZero() {
+			s.b.delayed.add(topic, m.DeliverAt)
+		}
+		w.Done(err)
+	}})
+}
+
+// Backlog implements remote.Conn.
+func (s *shardConn) Backlog() int64 { return s.size.Load() }
+
+// Consume implements remote.Conn.
+func (s *shardConn) Consume(ctx context.Context, at remote.Queue, sink remote.Sink) remote.Consumer {
+	c := &consumer{ConsumeLoop: remote.NewConsumeLoop(ctx, s.b.log, at.Name()), b: s.b, sink: sink}
+	c.handle, _ = at.(*queueHandle)
+	s.b.running.Go(func() { c.Run(c.runSession) })
+	return c
+}

@@ -1,0 +1,63 @@
+//go:build !no_pulsar
+
+package pulsar
+
+import (
+	"context"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/remote"
+)
+
+// consumer consumes a queue from its own Pulsar topic and from the topic it is bound to.
+type consumer struct {
+	*remote.ConsumeLoop
+	b      *Broker
+	handle *queueHandle
+	sink   remote.Sink
+}
+
+// receives reports whether the queue is bound to a topic.
+func (c *consumer) receives(topic string) bool { return topic != "" && c.handle.from.isSet() }
+
+// updateWarning sets the topic's warning if err is a CONFLICT and clears it if err is nil. It
+// returns err.
+func (c *consumer) updateWarning(err error) error {
+	switch {
+	case err == nil:
+		c.b.SetWarnings(c.b.log, c.handle.topic)
+	case protocol.CodeOf(err) == protocol.CodeConflict:
+		c.b.SetWarnings(c.b.log, c.handle.topic, protocol.AsError(err).Message)
+	}
+	return err
+}
+
+// runSession consumes for the lifetime of one session.
+func (c *consumer) runSession(ctx context.Context) error {
+	created, topic := c.Config()
+	if c.receives(topic) {
+		defer c.b.receiving.Lock(c.handle.topic)()
+	}
+	if err := c.updateWarning(c.handle.Declare(ctx, created, topic)); err != nil {
+		return err
+	}
+	x := newSession(c, c.receives(topic))
+	if err := x.open(ctx, created.FIFO); err != nil {
+		return err
+	}
+	// The topic may have been created with partitions since the last check. That is impossible once
+	// a consumer is connected.
+	err := c.updateWarning(c.b.admin.checkUnpartitioned(ctx, c.handle.topic))
+	if err != nil {
+		x.close()
+		return err
+	}
+	c.Attach(x)
+	c.b.sessions.Begin(c.handle.topic, x)
+	err = x.run(ctx)
+	c.Detach()
+	x.close()
+	c.b.sessions.End(c.handle.topic, x)
+	c.sink.Lost(x)
+	return err
+}

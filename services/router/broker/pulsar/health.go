@@ -1,0 +1,181 @@
+//go:build !no_pulsar
+
+package pulsar
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/remote"
+)
+
+// healthCheckInterval is how often the broker is pinged. The client reconnects silently, so it
+// cannot report outages.
+const healthCheckInterval = time.Second
+
+// policyCheckInterval is how often the namespace's policies are checked again.
+const policyCheckInterval = 10 * time.Second
+
+// healthCheck holds the result of the last ping.
+type healthCheck struct {
+	mu  sync.Mutex
+	err error
+}
+
+// set records a result and reports whether the broker's availability changed.
+func (w *healthCheck) set(err error) (isNew bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	isNew = (w.err == nil) != (err == nil)
+	w.err = err
+	return isNew
+}
+
+// Unavailable implements broker.Remote.
+func (b *Broker) Unavailable() error {
+	b.health.mu.Lock()
+	defer b.health.mu.Unlock()
+	if b.health.err == nil {
+		return nil
+	}
+	if f, ok := errors.AsType[forbiddenError](b.health.err); ok {
+		return b.Errorf(protocol.CodeUnavailable, "no longer grants access (%s); set a valid, unexpired token in url", f.reason)
+	}
+	return b.UnavailableError(b.health.err)
+}
+
+func (b *Broker) monitorHealth(ctx context.Context) {
+	checked := time.Now()
+	for remote.Sleep(ctx, healthCheckInterval) {
+		err := b.ping(ctx)
+		if ctx.Err() != nil {
+			return
+		}
+		if err == nil && time.Since(checked) >= policyCheckInterval {
+			checked = time.Now()
+			b.checkPolicies(ctx)
+		}
+		switch isNew := b.health.set(err); {
+		case isNew && err != nil:
+			b.log.Warn("broker is unavailable", "address", b.Address, "error", err)
+		case isNew:
+			b.log.Info("broker is available again", "address", b.Address)
+		}
+	}
+}
+
+// ping sends a request that needs both the broker and its metadata store.
+func (b *Broker) ping(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	return b.admin.do(ctx, http.MethodGet, "namespaces/"+b.admin.namespace+"/messageTTL", nil, nil)
+}
+
+// checkPolicies updates the warnings about the namespace's policies.
+func (b *Broker) checkPolicies(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	problems, err := b.policyProblems(ctx)
+	if err != nil {
+		return // retried at the next interval
+	}
+	if len(problems) > 0 {
+		problems = []string{"namespace " + b.admin.namespace + " has " + strings.Join(problems, ", and ") + "; change this on the broker"}
+	}
+	b.SetWarnings(b.log, "", problems...)
+}
+
+// policies holds the namespace policies that affect the delivery guarantees.
+type policies struct {
+	TTL          *int `json:"message_ttl_in_seconds"`
+	Expiration   *int `json:"subscription_expiration_time_minutes"`
+	BacklogQuota map[string]struct {
+		Policy string `json:"policy"`
+	} `json:"backlog_quota_map"`
+	Delayed *struct {
+		Active bool `json:"active"`
+	} `json:"delayed_delivery_policies"`
+	//nolint:tagliatelle // Pulsar's own names
+	Inactive *struct {
+		Mode   string `json:"inactiveTopicDeleteMode"`
+		Delete bool   `json:"deleteWhileInactive"`
+	} `json:"inactive_topic_policies"`
+	//nolint:tagliatelle // Pulsar's own names
+	Persistence struct {
+		AckQuorum int `json:"bookkeeperAckQuorum"`
+	} `json:"persistence"`
+}
+
+// isReplicated reports whether several bookies acknowledge each write. The namespace's
+// policy overrides the broker's defaults.
+func (p *policies) isReplicated(defaults map[string]string) bool {
+	if p.Persistence.AckQuorum > 0 {
+		return p.Persistence.AckQuorum > 1
+	}
+	quorum, err := strconv.Atoi(defaults["managedLedgerDefaultAckQuorum"])
+	return err == nil && quorum > 1
+}
+
+// caughtUp is the mode in which the broker deletes topics without a backlog, along with their
+// subscriptions.
+const caughtUp = "delete_when_subscriptions_caught_up"
+
+// policyProblems describes the namespace policies that would break the delivery guarantees. The
+// broker's configuration applies where the namespace has no policy.
+func (b *Broker) policyProblems(ctx context.Context) (all []string, err error) {
+	var p policies
+	if err := b.admin.do(ctx, http.MethodGet, "namespaces/"+b.admin.namespace, nil, &p); err != nil {
+		return nil, err
+	}
+	set := b.admin.runtimeConfig(ctx)
+	b.replicated.Store(p.isReplicated(set))
+	isSet := func(value *int, name string) bool {
+		if value != nil {
+			return *value > 0
+		}
+		n, err := strconv.Atoi(set[name])
+		return err == nil && n > 0
+	}
+	if isSet(p.TTL, "ttlDurationDefaultInSeconds") {
+		all = append(all, "a message TTL, which drops queued messages")
+	}
+	if isSet(p.Expiration, "subscriptionExpirationTimeMinutes") {
+		all = append(all, "a subscription expiration time, which deletes queues without consumers")
+	}
+	if p.Delayed != nil && !p.Delayed.Active || p.Delayed == nil && set["delayedDeliveryEnabled"] == "false" {
+		all = append(all, "delayed delivery disabled, which redelivers failed messages immediately")
+	}
+	if p.Inactive != nil && p.Inactive.Delete && p.Inactive.Mode == caughtUp ||
+		p.Inactive == nil && set["brokerDeleteInactiveTopicsEnabled"] == "true" && set["brokerDeleteInactiveTopicsMode"] == caughtUp {
+		all = append(all, "the inactive topic policy "+caughtUp+", which deletes idle empty queues and loses the messages published afterwards")
+	}
+	for _, quota := range p.BacklogQuota {
+		if quota.Policy == "consumer_backlog_eviction" {
+			return append(all, "the backlog quota policy consumer_backlog_eviction, which drops queued messages"), nil
+		}
+	}
+	return all, nil
+}
+
+// preflight rejects a namespace that is missing, inaccessible or has unsafe policies.
+func (b *Broker) preflight(ctx context.Context) error {
+	problems, err := b.policyProblems(ctx)
+	f, isForbidden := errors.AsType[forbiddenError](err)
+	switch {
+	case errors.Is(err, errNotFound):
+		return b.Errorf(protocol.CodeUnavailable, "has no namespace %s; create it on the broker, or correct tenant and namespace", b.admin.namespace)
+	case isForbidden:
+		return b.authError(f.reason)
+	case err != nil:
+		return b.Errorf(protocol.CodeUnavailable, "cannot be reached through its admin API %s: %s; start it, or correct admin_url", b.admin.base, remote.DescribeDialError(err))
+	case len(problems) > 0:
+		return protocol.Errorf(protocol.CodeConflict, "namespace %s of broker %s at %s has %s; change this on the broker or use another namespace", b.admin.namespace, b.DisplayName, b.Address, strings.Join(problems, ", and "))
+	}
+	return nil
+}

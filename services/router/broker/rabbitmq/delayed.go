@@ -1,0 +1,77 @@
+//go:build !no_rabbitmq
+
+package rabbitmq
+
+import (
+	"context"
+	"time"
+
+	amqp "github.com/rabbitmq/amqp091-go"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/remote"
+)
+
+var _ broker.DelayedAdmin = (*Broker)(nil)
+
+// BrowseDelayed reads the holding queues. A message does not expire while it is being read, but
+// does once it is requeued.
+func (b *Broker) BrowseDelayed(ctx context.Context, queue string, delays []int64, n int, id protocol.MessageID) (all []broker.StoredMessage, err error) {
+	err = b.eachHolding(queue, delays, func(_ names, holding string) error {
+		found, err := b.browse(ctx, browser{name: holding}, queue, n, id)
+		all = append(all, found...)
+		return err
+	})
+	return all, err
+}
+
+// ApplyDelayedOp releases or discards messages in the holding queues.
+func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, delays []int64, a broker.AdminOp) (sum int64, err error) {
+	err = b.eachHolding(queue, delays, func(n names, holding string) error {
+		count, err := b.applyOp(ctx, browser{name: holding}, n, a, encodeRelease)
+		sum += count
+		return err
+	})
+	return sum, err
+}
+
+// FindReady implements broker.DelayedAdmin.
+func (b *Broker) FindReady(ctx context.Context, queue string, id protocol.MessageID) ([]broker.StoredMessage, error) {
+	n, err := b.namesOf(queue)
+	if err != nil {
+		return nil, err
+	}
+	return b.browse(ctx, browser{name: n.queue}, queue, 0, id)
+}
+
+func (b *Broker) eachHolding(queue string, delays []int64, f func(n names, holding string) error) error {
+	n, err := b.namesOf(queue)
+	if err != nil {
+		return err
+	}
+	for _, ms := range delays {
+		holding, err := b.holdingName(n, ms)
+		if err == nil {
+			err = f(n, holding)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// encodeRelease encodes a delayed message for immediate delivery. It keeps the copy number, so that
+// a duplicate is detected if the original also expires.
+func encodeRelease(d *amqp.Delivery, l *broker.StoredMessage, actor string) (amqp.Publishing, error) {
+	meta := l.Meta
+	meta.Due, meta.Reason = 0, ""
+	meta.AddEvent(ledger.Event{Kind: ledger.EventReleased, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})
+	message, err := encodeMessage(l.Message, &meta)
+	if err == nil {
+		message.Headers[remote.HeaderCopy] = d.Headers[remote.HeaderCopy]
+	}
+	return message, err
+}

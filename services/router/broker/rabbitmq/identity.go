@@ -1,0 +1,49 @@
+//go:build !no_rabbitmq
+
+package rabbitmq
+
+import (
+	"context"
+	"errors"
+
+	"github.com/nats-io/nuid"
+	amqp "github.com/rabbitmq/amqp091-go"
+
+	"github.com/waybill-mq/waybill/services/router/broker"
+)
+
+// SameBroker implements broker.Comparer. Cluster names need not be unique, so it creates an
+// exclusive queue on b and checks for it on other. Prefixes are ignored, because execution queues
+// do not use them.
+func (b *Broker) SameBroker(ctx context.Context, other broker.Remote) (same bool, err error) {
+	o, is := other.(*Broker)
+	if !is || o.cluster != b.cluster || o.vhost != b.vhost {
+		return false, nil
+	}
+	name := b.o.Prefix + ".__same." + nuid.Next()
+	err = b.manage(ctx, func(ch *amqp.Channel) error {
+		if _, err := ch.QueueDeclare(name, false, true, true, false, nil); err != nil {
+			return err
+		}
+		var found error
+		same, found = o.isLocked(ctx, name)
+		_, err := ch.QueueDelete(name, false, false, false)
+		return errors.Join(found, err)
+	})
+	return same, b.Wrap("failed to compare with broker "+o.DisplayName, err)
+}
+
+// isLocked reports whether the queue exists and is exclusive to another connection.
+func (b *Broker) isLocked(ctx context.Context, name string) (bool, error) {
+	err := b.manage(ctx, func(ch *amqp.Channel) error {
+		_, err := ch.QueueDeclarePassive(name, false, true, true, false, nil)
+		return err
+	})
+	if isCode(err, amqp.ResourceLocked) {
+		return true, nil
+	}
+	if isCode(err, amqp.NotFound) {
+		return false, nil
+	}
+	return false, err
+}

@@ -1,0 +1,181 @@
+package remote
+
+import (
+	"hash/maphash"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+)
+
+// expiringMap is a pair of maps that are rotated on insertion. An entry survives the first rotation
+// and is dropped by the second, so it is kept for at least the TTL unless a map fills up.
+type expiringMap[K comparable, V any] struct {
+	current, previous map[K]V
+	since             time.Time
+}
+
+// maxMapEntries limits the size of each map in an expiringMap.
+const maxMapEntries = 1 << 17
+
+func (g *expiringMap[K, V]) put(k K, v V, ttl time.Duration) {
+	if g.current == nil || len(g.current) >= maxMapEntries || time.Since(g.since) >= ttl {
+		g.previous, g.current, g.since = g.current, make(map[K]V), time.Now()
+	}
+	g.current[k] = v
+}
+
+func (g *expiringMap[K, V]) get(k K) (V, bool) {
+	if v, ok := g.current[k]; ok {
+		return v, true
+	}
+	v, ok := g.previous[k]
+	return v, ok
+}
+
+func (g *expiringMap[K, V]) remove(k K) {
+	delete(g.current, k)
+	delete(g.previous, k)
+}
+
+// SettledCache remembers recently settled messages.
+type SettledCache struct {
+	all expiringMap[copyKey, struct{}]
+}
+
+// copyKey is a pointer-free form of CopyID, so that the garbage collector need not scan the cache.
+type copyKey struct {
+	queue            uint64
+	id               protocol.MessageID
+	generation, copy uint32
+}
+
+var queueSeed = maphash.MakeSeed()
+
+// settledTTL exceeds the time needed to detect a lost connection.
+const settledTTL = time.Minute
+
+// Add records a settled copy.
+func (m *SettledCache) Add(i CopyID) { m.all.put(i.key(), struct{}{}, settledTTL) }
+
+// Has reports whether the copy was settled recently.
+func (m *SettledCache) Has(i CopyID) bool { _, has := m.all.get(i.key()); return has }
+
+// CopyID identifies one copy of a message. It is the same when the broker redelivers that copy.
+type CopyID struct {
+	Queue      string
+	ID         protocol.MessageID
+	Generation uint32
+	Copy       uint32 // the number of earlier copies in this generation
+}
+
+func (i CopyID) key() copyKey {
+	return copyKey{maphash.String(queueSeed, i.Queue), i.ID, i.Generation, i.Copy}
+}
+
+// DedupCache holds the deduplication IDs of recent publishes.
+type DedupCache struct {
+	all expiringMap[dedupKey, *dedupEntry]
+}
+
+type dedupKey struct{ queue, topic, id string }
+
+// dedupEntry holds the result of a publish with a deduplication ID, and the duplicates waiting for
+// that result.
+type dedupEntry struct {
+	at          time.Time
+	receipt     broker.Receipt
+	stored      bool
+	waiters     []any
+	retryable   bool // the result is unknown, so the next duplicate is written, using the ID in unconfirmed
+	unconfirmed unconfirmedPublish
+}
+
+// unconfirmedPublish identifies a message that may have been stored. The zero value means none.
+type unconfirmedPublish struct {
+	id        protocol.MessageID
+	published int64
+}
+
+func newDedupKey(p *broker.Publish) dedupKey { return dedupKey{p.Queue, p.Topic, p.Dedup} }
+
+// Deduplicate reports whether p is a duplicate, and if so arranges for it to receive the original's
+// result. Otherwise it records p as the original.
+func (d *DedupCache) Deduplicate(p *broker.Publish, shard broker.Shard) bool {
+	if p.Dedup == "" {
+		return false
+	}
+	first, known := d.all.get(newDedupKey(p))
+	switch {
+	case !known || time.Since(first.at) > protocol.DedupWindow:
+		d.all.put(newDedupKey(p), &dedupEntry{at: time.Now()}, protocol.DedupWindow)
+		return false
+	case first.retryable:
+		first.retryable = false
+		return false
+	case first.stored:
+		tag := p.Tag
+		shard.Post(func() { shard.Stored(tag, first.receipt) })
+	default:
+		first.waiters = append(first.waiters, p.Tag)
+	}
+	return true
+}
+
+// MarkUnconfirmed records that the result of p is unknown. The next publish with the same
+// deduplication ID reuses p's message ID, so that a second copy is detected on delivery.
+func (d *DedupCache) MarkUnconfirmed(p *broker.Publish) {
+	if first, known := d.all.get(newDedupKey(p)); known && p.Dedup != "" {
+		first.unconfirmed = unconfirmedPublish{p.Message.ID, p.Message.PublishedAt}
+	}
+}
+
+// ReuseID gives p the message ID and publish time of an unconfirmed publish with the same
+// deduplication ID.
+func (d *DedupCache) ReuseID(p *broker.Publish) {
+	first, known := d.all.get(newDedupKey(p))
+	if known && p.Dedup != "" && first.retryable && time.Since(first.at) <= protocol.DedupWindow {
+		p.Message.ID, p.Message.PublishedAt = first.unconfirmed.id, first.unconfirmed.published
+	}
+}
+
+// IsDuplicate reports whether p repeats an earlier publish.
+func (d *DedupCache) IsDuplicate(p *broker.Publish) bool {
+	first, known := d.all.get(newDedupKey(p))
+	return known && time.Since(first.at) <= protocol.DedupWindow
+}
+
+// Stored records the receipt of p and passes it to the waiting duplicates.
+func (d *DedupCache) Stored(p *broker.Publish, r broker.Receipt, shard broker.Shard) {
+	if p.Dedup == "" {
+		return
+	}
+	first, known := d.all.get(newDedupKey(p))
+	if !known {
+		return
+	}
+	r.Duplicate = true
+	first.receipt, first.stored = r, true
+	for _, tag := range first.waiters {
+		shard.Stored(tag, r)
+	}
+	first.waiters = nil
+}
+
+// Rejected fails the duplicates waiting for p and lets the next publish with its ID proceed.
+func (d *DedupCache) Rejected(p *broker.Publish, err error, shard broker.Shard) {
+	if p.Dedup == "" {
+		return
+	}
+	first, known := d.all.get(newDedupKey(p))
+	if !known {
+		return
+	}
+	if first.retryable = first.unconfirmed != (unconfirmedPublish{}); !first.retryable {
+		d.all.remove(newDedupKey(p))
+	}
+	for _, tag := range first.waiters {
+		shard.Rejected(tag, err)
+	}
+	first.waiters = nil
+}

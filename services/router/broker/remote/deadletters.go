@@ -1,0 +1,131 @@
+package remote
+
+import (
+	"context"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+)
+
+// DeadLetterReader reads the dead letters that existed when it was created, oldest first. Dead
+// letters that it does not settle are requeued when it is closed.
+type DeadLetterReader interface {
+	// Next returns the next dead letter, or nil at the end.
+	Next(ctx context.Context) (*Delivery, error)
+	// Redrive writes messages to their queue and returns once the broker has confirmed all of them.
+	Redrive(ctx context.Context, all []*Outgoing) error
+	// Settle removes dead letters from the dead-letter queue.
+	Settle(all []*Delivery) error
+}
+
+// ReceiveExpected receives the next of a previously counted set of messages. It returns false if no
+// more will arrive. Another consumer may have taken the messages, but that looks the same as a slow
+// connection. So after each idleTimeout without a message, it calls confirmed to check with the
+// broker. Only a further timeout after confirmed returns true ends the read.
+func ReceiveExpected[M any](ctx context.Context, arriving <-chan M, idleTimeout time.Duration, confirmed func(context.Context) (bool, error)) (m M, received bool, err error) {
+	for gone := false; err == nil; gone, err = confirmed(ctx) {
+		select {
+		case m, received = <-arriving:
+			return m, received, nil
+		case <-ctx.Done():
+			return m, false, ctx.Err()
+		case <-time.After(idleTimeout):
+		}
+		if gone {
+			break
+		}
+	}
+	return m, false, err
+}
+
+var noID protocol.MessageID
+
+// Browse returns the oldest limit dead letters of a queue, or only the one with the given ID.
+// brokerQueue is the name of the dead-letter queue on the broker.
+func Browse(ctx context.Context, r DeadLetterReader, queue, brokerQueue string, limit int, id protocol.MessageID) (deadLetters []broker.StoredMessage, err error) {
+	for id != noID || len(deadLetters) < limit {
+		d, err := r.Next(ctx)
+		if err != nil || d == nil {
+			return deadLetters, err
+		}
+		if id != noID && d.Message.ID != id {
+			continue
+		}
+		d.Meta.Queue = queue
+		deadLetters = append(deadLetters, broker.StoredMessage{Message: d.Message, Meta: d.Meta, BrokerQueue: brokerQueue})
+		if id != noID {
+			break
+		}
+	}
+	return deadLetters, nil
+}
+
+// AdminBatchSize is the number of messages that an admin operation processes at a time.
+const AdminBatchSize = 256
+
+// ApplyOp redrives or discards dead letters and returns the number affected. A redriven dead letter
+// is settled only after the broker confirms its new copy.
+func ApplyOp(ctx context.Context, r DeadLetterReader, a broker.AdminOp) (count int64, err error) {
+	for {
+		batch, err := nextBatch(ctx, r, a.ID)
+		if err == nil && a.Redrive && len(batch) > 0 {
+			err = r.Redrive(ctx, redriveMessages(batch, a.Actor))
+		}
+		if err == nil && len(batch) > 0 {
+			err = r.Settle(batch)
+		}
+		if err != nil {
+			return count, err
+		}
+		count += int64(len(batch))
+		if a.ID != noID || len(batch) < AdminBatchSize {
+			return count, nil
+		}
+	}
+}
+
+// nextBatch returns the next batch of dead letters, or only the one with the given ID.
+func nextBatch(ctx context.Context, r DeadLetterReader, id protocol.MessageID) (batch []*Delivery, err error) {
+	limit := AdminBatchSize
+	if id != noID {
+		limit = 1
+	}
+	for len(batch) < limit {
+		d, err := r.Next(ctx)
+		if err != nil || d == nil {
+			return batch, err
+		}
+		if id == noID || d.Message.ID == id {
+			batch = append(batch, d)
+		}
+	}
+	return batch, nil
+}
+
+// redriveMessages returns copies of the dead letters at attempt 1 of their next generation.
+func redriveMessages(batch []*Delivery, actor string) []*Outgoing {
+	all := make([]*Outgoing, len(batch))
+	for i, d := range batch {
+		meta := broker.Meta{Generation: d.Meta.Generation + 1, Attempt: 1, Spans: d.Meta.Spans}
+		meta.AddEvent(ledger.Event{Kind: ledger.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: actor})
+		all[i] = &Outgoing{Kind: KindPublish, Message: d.Message, Meta: &meta}
+	}
+	return all
+}
+
+// AwaitConfirms waits for n write results and returns the first error.
+func AwaitConfirms(ctx context.Context, n int, results <-chan error) error {
+	for range n {
+		select {
+		case err := <-results:
+			if err != nil {
+				return err
+			}
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}

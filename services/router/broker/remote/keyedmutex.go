@@ -1,0 +1,63 @@
+package remote
+
+import (
+	"context"
+	"sync"
+)
+
+// KeyedMutex provides one lock per name. The zero value is ready to use.
+type KeyedMutex struct {
+	mu    sync.Mutex
+	inUse map[string]*keyLock
+}
+
+type keyLock struct {
+	held  chan struct{} // contains one element while locked
+	users int
+}
+
+// Lock locks name and returns the unlock function.
+func (s *KeyedMutex) Lock(name string) func() {
+	return s.lock(name, nil)
+}
+
+// LockContext locks name and returns the unlock function, or ctx's error if ctx ends first.
+func (s *KeyedMutex) LockContext(ctx context.Context, name string) (func(), error) {
+	if unlock := s.lock(name, ctx.Done()); unlock != nil {
+		return unlock, nil
+	}
+	return nil, ctx.Err()
+}
+
+// lock returns nil if cancel is closed before the lock is acquired.
+func (s *KeyedMutex) lock(name string, cancel <-chan struct{}) func() {
+	s.mu.Lock()
+	if s.inUse == nil {
+		s.inUse = make(map[string]*keyLock)
+	}
+	entry := s.inUse[name]
+	if entry == nil {
+		entry = &keyLock{held: make(chan struct{}, 1)}
+		s.inUse[name] = entry
+	}
+	entry.users++
+	s.mu.Unlock()
+	release := func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		entry.users--
+		if entry.users == 0 {
+			delete(s.inUse, name)
+		}
+	}
+	select {
+	case entry.held <- struct{}{}:
+		return func() {
+			<-entry.held
+			release()
+		}
+	case <-cancel:
+		release()
+		return nil
+	}
+}

@@ -1,0 +1,43 @@
+package remote
+
+import "github.com/waybill-mq/waybill/internal/ledger"
+
+// metadataWriter writes queue metadata to the shard's ledger. Entries are committed in the order in
+// which they are put.
+type metadataWriter struct {
+	staged, committed uint64
+	callbacks         []commitCallback
+}
+
+// commitCallback is a function to call once the first number entries are committed.
+type commitCallback struct {
+	number uint64
+	f      func()
+}
+
+func (n *metadataWriter) put(l *ledger.Ledger, key string, value []byte) error {
+	err := l.PutMetadata(key, value, n)
+	if err == nil {
+		n.staged++
+	}
+	return err
+}
+
+// after calls f once all entries put so far are committed.
+func (n *metadataWriter) after(f func()) {
+	if n.committed == n.staged {
+		f()
+		return
+	}
+	n.callbacks = append(n.callbacks, commitCallback{n.staged, f})
+}
+
+// Committed implements broker.CommitNotifier.
+func (n *metadataWriter) Committed() {
+	n.committed++
+	for len(n.callbacks) > 0 && n.callbacks[0].number <= n.committed {
+		f := n.callbacks[0].f
+		n.callbacks = n.callbacks[1:]
+		f()
+	}
+}

@@ -1,0 +1,411 @@
+package remote
+
+import (
+	"context"
+	"encoding/json"
+	"iter"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+)
+
+// queueState is a shard's state for one queue on the broker.
+type queueState struct {
+	queue       string // ledger name
+	handle      Queue
+	ledgerQueue ledger.Queue // the value that the queue's entries point to
+	topic       string       // the topic it is bound to
+	staleTopic  string       // a topic it must still be unbound from
+	live        int          // number of unsettled messages
+
+	declared   bool
+	persisted  bool              // its metadata is committed, so the next shard owner can find it
+	waiters    []func(err error) // called once it is declared and persisted
+	declaring  bool              // a declaration or verification is running
+	declareErr error             // the error of the last declaration
+	retryAt    time.Time
+
+	verification verification
+
+	demand   broker.Demand
+	spec     QueueSpec
+	consumer Consumer
+	arrivals int // deliveries received by this shard owner
+
+	lastArrival     time.Time
+	lastUnconfirmed time.Time // of the last publish with an unknown result
+	inheritedDelays bool      // a previous shard owner may have left delayed messages
+
+	holding        map[int64]struct{} // retry delays in use, in milliseconds
+	declaredAt     declaredCache
+	dedupScheduled bool // a scan for duplicate dead letters is scheduled
+}
+
+// declareRetryDelay is the pause before a failed declaration is retried. conflictRetryDelay applies
+// instead if the queue exists but is unusable.
+const (
+	declareRetryDelay  = 500 * time.Millisecond
+	conflictRetryDelay = 3 * time.Second
+)
+
+// queueRecord is the ledger metadata of a queue.
+type queueRecord struct {
+	Spec       QueueSpec `json:"spec,omitzero"`
+	Holding    []int64   `json:"holding,omitempty"`     // retry delays in milliseconds
+	Removed    bool      `json:"removed,omitempty"`     // the queue and its messages must be deleted
+	StaleTopic string    `json:"stale_topic,omitempty"` // a topic the queue must be unbound from
+}
+
+func (s *Store) queueKey(queue string) string { return broker.QueueMetadataKey(s.host.ID, queue) }
+
+// loadQueues restores the queues that previous shard owners used.
+func (s *Store) loadQueues() {
+	for key, value := range s.ledger.AllMetadata() {
+		if strings.HasPrefix(key, broker.RetryStateKey(s.host.ID, "")) {
+			s.hasRetryState = true
+		}
+		queue, found := strings.CutPrefix(key, s.queueKey(""))
+		if !found {
+			continue
+		}
+		p, err := s.newQueueState(queue)
+		if err != nil {
+			s.host.Log.Error("invalid queue name in ledger metadata", "queue", queue, "error", err)
+			continue
+		}
+		var n queueRecord
+		if err := json.Unmarshal(value, &n); err != nil {
+			s.host.Log.Warn("failed to decode queue metadata", "queue", queue, "error", err)
+		}
+		p.spec, p.persisted, p.inheritedDelays = n.Spec, true, len(n.Holding) > 0
+		for _, ms := range n.Holding {
+			p.holding[ms] = struct{}{}
+		}
+		switch {
+		case n.Removed:
+			s.remove(p)
+		case n.StaleTopic != "":
+			p.staleTopic = n.StaleTopic
+			s.unbind(p, n.StaleTopic)
+		}
+	}
+}
+
+func (s *Store) newQueueState(queue string) (*queueState, error) {
+	handle, err := s.conn.Queue(queue)
+	if err != nil {
+		return nil, err
+	}
+	p := &queueState{queue: queue, handle: handle, ledgerQueue: ledger.Queue{Name: queue}, holding: make(map[int64]struct{}), declaredAt: make(declaredCache)}
+	s.queues[queue] = p
+	delete(s.removals, queue)
+	s.host.InTransit.deleteQueue(queue)
+	return p, nil
+}
+
+// useQueue returns the state of a queue, and records the queue in the ledger on first use.
+func (s *Store) useQueue(queue string) (*queueState, error) {
+	if p := s.queues[queue]; p != nil {
+		return p, nil
+	}
+	p, err := s.newQueueState(queue)
+	if err == nil {
+		s.saveQueue(p)
+		s.metadata.after(func() {
+			p.persisted = true
+			s.proceed(p)
+		})
+	}
+	return p, err
+}
+
+func (s *Store) saveQueue(p *queueState) {
+	s.saveQueueRecord(p, queueRecord{Spec: p.spec, Holding: p.delays(), StaleTopic: p.staleTopic})
+}
+
+func (s *Store) saveQueueRecord(p *queueState, n queueRecord) {
+	value, err := json.Marshal(n)
+	if err == nil {
+		err = s.metadata.put(s.ledger, s.queueKey(p.queue), value)
+	}
+	if err != nil {
+		s.host.Log.Error("failed to persist queue metadata", "queue", p.queue, "error", err)
+	}
+}
+
+func (p *queueState) delays() []int64 { return slices.Sorted(maps.Keys(p.holding)) }
+
+// recordDelay records that a queue uses a retry delay and calls f after the commit. The next shard
+// owner needs the delay to find the holding queue.
+func (s *Store) recordDelay(p *queueState, ms int64, f func()) {
+	if _, known := p.holding[ms]; !known {
+		p.holding[ms] = struct{}{}
+		s.saveQueue(p)
+	}
+	s.metadata.after(f)
+}
+
+// Queues implements broker.RemoteQueues.
+func (s *Store) Queues() iter.Seq2[string, []int64] {
+	return func(yield func(string, []int64) bool) {
+		for queue, p := range s.queues {
+			if !yield(queue, p.delays()) {
+				return
+			}
+		}
+	}
+}
+
+// HasQueue reports whether the shard has used the queue.
+func (s *Store) HasQueue(queue string) bool { return s.queues[queue] != nil }
+
+// isReady reports whether the queue can receive messages. Its metadata must be committed first, or
+// the next shard owner might not find them.
+func (p *queueState) isReady(epoch uint64) bool {
+	return p.declared && p.persisted && p.verification.isCurrent(epoch)
+}
+
+// ensureReady calls f once the queue is ready or its declaration has failed.
+func (s *Store) ensureReady(p *queueState, f func(err error)) {
+	if !p.declared && p.declareErr != nil && time.Now().Before(p.retryAt) {
+		f(p.declareErr)
+		return
+	}
+	p.waiters = append(p.waiters, f)
+	s.proceed(p)
+}
+
+// proceed notifies the queue's waiters if it is ready, and otherwise starts its declaration or
+// verification.
+func (s *Store) proceed(p *queueState) {
+	epoch := s.conn.Epoch()
+	switch {
+	case p.isReady(epoch):
+		s.notifyWaiters(p, nil)
+		return
+	case len(p.waiters) == 0 || p.declaring:
+		return
+	case p.declared:
+		if !p.verification.isCurrent(epoch) {
+			s.verify(p)
+		}
+		return
+	}
+	p.declaring = true
+	spec, topic := s.resolveSpec(p), p.topic
+	s.setup.Do(p.queue, func(ctx context.Context) {
+		err := p.handle.Declare(ctx, spec, topic)
+		s.post(func() { s.onDeclared(p, spec, topic, epoch, err) })
+	})
+}
+
+// resolveSpec returns the queue's specification, based on the current consumer demand or, without
+// consumers, the last one. On brokers with immutable queues, it returns the original specification.
+func (s *Store) resolveSpec(p *queueState) QueueSpec {
+	if f, immutable := s.conn.(ImmutableQueues); immutable && p.spec.Known {
+		f.ReportMismatch(p.handle, p.spec, p.demand)
+		return p.spec
+	}
+	wanted := p.spec
+	wanted.Known, wanted.FIFO = true, wanted.FIFO || p.demand.FIFO
+	if p.demand.Window > 0 || p.demand.MaxPriority > 0 {
+		wanted.MaxPriority = p.demand.MaxPriority
+	}
+	if wanted.FIFO {
+		wanted.MaxPriority = 0
+	}
+	if wanted != p.spec {
+		p.declared = p.declared && wanted.FIFO == p.spec.FIFO
+		p.spec = wanted
+		s.saveQueue(p)
+	}
+	return p.spec
+}
+
+// onDeclared handles the result of a declaration. The queue is declared again if its topic or FIFO
+// setting changed in the meantime.
+func (s *Store) onDeclared(p *queueState, spec QueueSpec, topic string, epoch uint64, err error) {
+	p.declaring = false
+	p.declared, p.declareErr, p.retryAt = err == nil && p.topic == topic && p.spec.FIFO == spec.FIFO, err, time.Now().Add(retryDelayFor(err))
+	if err != nil {
+		s.notifyWaiters(p, err)
+		return
+	}
+	s.markVerified(p, epoch)
+	s.proceed(p)
+}
+
+func (s *Store) notifyWaiters(p *queueState, err error) {
+	waiting := p.waiters
+	p.waiters = nil
+	for _, f := range waiting {
+		f(err)
+	}
+}
+
+func retryDelayFor(err error) time.Duration {
+	if protocol.CodeOf(err) == protocol.CodeConflict {
+		return conflictRetryDelay
+	}
+	return declareRetryDelay
+}
+
+// Demand sets the queue's prefetch window and starts consuming if necessary.
+func (s *Store) Demand(queue string, d broker.Demand) {
+	p := s.queues[queue]
+	if p == nil && d == (broker.Demand{}) {
+		return // nothing to record for an unused queue
+	}
+	p, err := s.useQueue(queue)
+	if err != nil {
+		s.host.Log.Error("queue is not valid on this broker", "queue", queue, "error", err)
+		return
+	}
+	p.demand = d
+	if p.consumer == nil {
+		if d.Window == 0 {
+			return
+		}
+		p.consumer = s.conn.Consume(s.ctx, p.handle, sink{s, p})
+		p.consumer.SetTopic(p.topic)
+	}
+	p.consumer.SetPrefetch(d, s.resolveSpec(p))
+}
+
+// pauseTimeout limits the wait for a consumer to become idle.
+const pauseTimeout = 5 * time.Second
+
+// Pause stops consuming the queue and calls done on the shard's goroutine once deliveries have
+// stopped. quiet is true if no message arrived or was requeued in the meantime.
+func (s *Store) Pause(queue string, done func(quiet bool)) {
+	p := s.queues[queue]
+	if p == nil || p.consumer == nil {
+		s.post(func() { done(true) })
+		return
+	}
+	s.Demand(queue, broker.Demand{FIFO: p.demand.FIFO, MaxPriority: p.demand.MaxPriority})
+	received, consumer := p.arrivals, p.consumer
+	s.host.Running.Go(func() {
+		quiet := true
+		if r, ok := consumer.(IdleWaiter); ok {
+			ctx, cancel := context.WithTimeout(s.ctx, pauseTimeout)
+			defer cancel()
+			quiet = r.WaitIdle(ctx)
+		}
+		s.post(func() { done(quiet && p.arrivals == received) })
+	})
+}
+
+// Bind subscribes the queue to a topic, retrying until it succeeds. If the queue is unusable, Bind
+// calls done early, and publishes to the topic are rejected.
+func (s *Store) Bind(queue, topic string, done func()) {
+	p, err := s.useQueue(queue)
+	if err != nil {
+		s.host.Log.Error("queue is not valid on this broker", "queue", queue, "error", err)
+		done()
+		return
+	}
+	p.setTopic(topic)
+	s.setStaleTopic(p, "")
+	s.bind(p, done)
+}
+
+// setStaleTopic records the topic that a queue must be unbound from, so that the next shard owner
+// can finish the work. An empty topic clears the record.
+func (s *Store) setStaleTopic(p *queueState, topic string) {
+	if p.staleTopic != topic {
+		p.staleTopic = topic
+		s.saveQueue(p)
+	}
+}
+
+// setTopic sets the topic to bind the queue to and forces a new declaration.
+func (p *queueState) setTopic(topic string) {
+	p.topic, p.declared = topic, false
+	if p.consumer != nil {
+		p.consumer.SetTopic(topic)
+	}
+}
+
+func (s *Store) bind(p *queueState, done func()) {
+	s.ensureReady(p, func(err error) {
+		if err == nil || p.topic == "" {
+			done()
+			return
+		}
+		if protocol.CodeOf(err) == protocol.CodeConflict {
+			done()
+			done = func() {}
+		} else {
+			s.host.Log.Warn("failed to bind queue to topic; retrying", "queue", p.queue, "error", err)
+		}
+		s.after(retryDelayFor(err), func() { s.bind(p, done) })
+	})
+}
+
+// Unbind unsubscribes the queue from a topic. New publishes to the topic wait for the attempt to
+// finish.
+func (s *Store) Unbind(queue, topic string) {
+	p := s.queues[queue]
+	if p == nil {
+		return
+	}
+	p.setTopic("")
+	s.setStaleTopic(p, topic)
+	s.unbind(p, topic)
+}
+
+func (s *Store) unbind(p *queueState, topic string) {
+	pending := s.unbinding[topic]
+	if pending == nil {
+		pending = &pendingUnbind{}
+		s.unbinding[topic] = pending
+	}
+	pending.queues++
+	s.setup.Do(p.queue, func(ctx context.Context) {
+		err := p.handle.Unbind(ctx, topic)
+		s.post(func() {
+			s.finishUnbind(topic, pending)
+			switch {
+			case s.queues[p.queue] != p || p.staleTopic != topic: // the queue was deleted or bound again
+			case err == nil:
+				s.setStaleTopic(p, "")
+			default:
+				s.host.Log.Warn("failed to unbind queue from topic; retrying", "queue", p.queue, "error", err)
+				s.after(unbindRetryDelay, func() { s.retryUnbind(p, topic) })
+			}
+		})
+	})
+}
+
+// unbindRetryDelay is the pause before a failed unbind is retried.
+const unbindRetryDelay = 5 * time.Second
+
+func (s *Store) retryUnbind(p *queueState, topic string) {
+	if s.queues[p.queue] == p && p.staleTopic == topic {
+		s.unbind(p, topic)
+	}
+}
+
+// pendingUnbind holds the publishes to a topic while queues are being unbound from it.
+type pendingUnbind struct {
+	queues  int
+	waiting []*pendingPublish
+}
+
+func (s *Store) finishUnbind(topic string, pending *pendingUnbind) {
+	pending.queues--
+	if pending.queues > 0 {
+		return
+	}
+	delete(s.unbinding, topic)
+	for _, x := range pending.waiting {
+		s.blockedBytes -= x.size()
+		s.write(x)
+	}
+}

@@ -1,0 +1,159 @@
+package router
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+)
+
+// listBrokers handles SubjectBrokers for the shards that this router owns.
+func (s *Service) listBrokers(ctx context.Context, q protocol.BrokersRequest) (protocol.BrokersPage, error) {
+	p := s.currentPlacement()
+	page := protocol.BrokersPage{Instance: s.opts.Instance, Revision: p.Revision, Total: len(s.shardRefs()), Brokers: []protocol.BrokerInfo{}}
+	remote, err := queryAllShards(ctx, s, func(sh *shard) []remoteQueue { return sh.remoteQueues(func(string) bool { return true }) })
+	if err != nil {
+		return page, err
+	}
+	page.Shards = len(remote)
+	if q.ID == "" || q.ID == s.builtin.Name() {
+		page.Brokers = append(page.Brokers, s.builtinInfo(p))
+	}
+	for _, b := range p.Brokers {
+		if q.ID != "" && q.ID != b.ID {
+			continue
+		}
+		info := p.brokerInfo(b)
+		pending, err := queryAllShards(ctx, s, func(sh *shard) int64 { return sh.pendingOps(b.ID) })
+		if err != nil {
+			return page, err
+		}
+		for _, n := range pending {
+			info.PendingOps += n
+		}
+		if q.Count && info.UnavailableReason == "" {
+			countBrokerMessages(ctx, &info, remote)
+		}
+		if info.Counted && b.State == protocol.BrokerDraining && info.Stored() == 0 {
+			checkDrained(ctx, s.shardRefs(), &info)
+		}
+		page.Brokers = append(page.Brokers, info)
+	}
+	return page, nil
+}
+
+// builtinInfo describes the builtin broker. It has no message counts, because other services also
+// store builtin messages.
+func (s *Service) builtinInfo(p *placement) protocol.BrokerInfo {
+	return protocol.BrokerInfo{ID: s.builtin.Name(), Name: s.builtin.Name(), Kind: s.builtin.Name(), State: protocol.BrokerActive, Routes: p.routesTo(s.builtin.Name())}
+}
+
+// brokerInfo describes a broker without querying its queues.
+func (p *placement) brokerInfo(b protocol.PlacedBroker) protocol.BrokerInfo {
+	info := protocol.BrokerInfo{
+		ID: b.ID, Name: b.Name, Kind: b.Adapter.Name, State: b.State, Address: b.Address, Replaced: b.Replaced, Routes: p.routesTo(b.ID),
+	}
+	for _, r := range p.brokers {
+		if r.id != b.ID {
+			continue
+		}
+		if w, ok := r.Remote.(broker.WarningReporter); ok {
+			info.Warnings = w.Warnings()
+		}
+		if err := r.Unavailable(); err != nil {
+			info.UnavailableReason = protocol.AsError(err).Message
+		}
+		if since := r.unavailableSince.Load(); since > 0 && info.UnavailableReason != "" {
+			info.Since = time.Unix(0, since).UTC()
+		}
+	}
+	for _, b := range p.pending {
+		if b.ID == info.ID {
+			info.UnavailableReason, info.Since = protocol.AsError(b.err).Message, b.since
+		}
+	}
+	return info
+}
+
+// routesTo returns the patterns of the routes that lead to a broker.
+func (p *placement) routesTo(id string) (patterns []string) {
+	for _, route := range p.Routes {
+		if route.Broker == id {
+			patterns = append(patterns, route.Pattern)
+		}
+	}
+	if p.Adapter == id {
+		patterns = append(patterns, catchAllPattern)
+	}
+	return patterns
+}
+
+// catchAllPattern stands for the queues that match no route.
+const catchAllPattern = "**"
+
+// countBrokerMessages queries the depth of each queue on a broker and adds the results to info.
+func countBrokerMessages(ctx context.Context, info *protocol.BrokerInfo, shards [][]remoteQueue) {
+	var mu sync.Mutex
+	var group errgroup.Group
+	group.SetLimit(maxConcurrentQueries)
+	for _, queues := range shards {
+		for _, rq := range queues {
+			if rq.id != info.ID {
+				continue
+			}
+			info.Queues++
+			group.Go(func() error {
+				depth, err := rq.depthWithTimeout(ctx)
+				mu.Lock()
+				defer mu.Unlock()
+				addDepth(info, depth, rq.live)
+				return err
+			})
+		}
+	}
+	err := group.Wait()
+	info.Counted = err == nil
+	if protocol.CodeOf(err) == protocol.CodeUnavailable {
+		info.UnavailableReason = protocol.AsError(err).Message
+	}
+}
+
+func addDepth(info *protocol.BrokerInfo, depth broker.Depth, live int64) {
+	info.Ready += depth.Ready
+	info.Delayed += depth.Delayed
+	info.Dead += depth.Dead
+	info.InFlight += live
+}
+
+// addGauges adds each broker's availability and cached depths to out.
+func (p *placement) addGauges(out *protocol.Stats, remote *remoteTotals) {
+	if len(p.Brokers) == 0 {
+		return
+	}
+	out.Gauges["messages_delayed"], out.Gauges["messages_dead"] = float64(remote.delayed), float64(remote.dead)
+	out.Brokers = make(map[string]protocol.BrokerStats, len(p.Brokers))
+	for _, b := range p.Brokers {
+		stats := remote.brokers[b.ID]
+		stats.Up = p.brokerInfo(b).UnavailableReason == ""
+		out.Brokers[b.Name] = stats
+	}
+}
+
+// unavailableBrokers describes the unavailable brokers. Active brokers make the router not ready;
+// the others only produce warnings.
+func (p *placement) unavailableBrokers() (notReady, warnings []string) {
+	for _, b := range p.Brokers {
+		switch reason := p.brokerInfo(b).UnavailableReason; {
+		case reason == "":
+		case b.State == protocol.BrokerActive:
+			notReady = append(notReady, reason)
+		default:
+			warnings = append(warnings, "broker "+b.Name+" is "+string(b.State)+" and unavailable: "+reason)
+		}
+	}
+	return notReady, warnings
+}

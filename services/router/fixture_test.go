@@ -1,0 +1,487 @@
+package router_test
+
+import (
+	"context"
+	"encoding/json"
+	"log/slog"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nuid"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/natsserver"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router"
+)
+
+const (
+	testTimeout  = 3 * time.Minute // only detects hangs; no test measures time with it
+	pollInterval = 5 * time.Millisecond
+)
+
+// fixture runs NATS with fakes of the router's dependencies: a registry, a retry decision endpoint,
+// and retry and DLQ ledgers that record handovers.
+type fixture struct {
+	*testing.T
+	url string
+	nc  *nats.Conn
+	log *slog.Logger
+
+	mu               sync.Mutex
+	revision         uint64
+	workers          map[string]protocol.Worker
+	settings         *protocol.Settings                          // nil if the registry sends no settings
+	registryFailures int                                         // number of registry requests that will fail
+	decide           func(protocol.DecideItem) protocol.Decision // nil simulates an unresponsive retry service
+	received         map[string][]ledger.Meta                    // handovers by service: "retry" or "dlq"
+}
+
+func newFixture(t *testing.T) *fixture {
+	t.Helper()
+	f := newFixtureWithoutSinks(t)
+	f.startSink("retry")
+	f.startSink("dlq")
+	return f
+}
+
+// newFixtureWithoutSinks returns a fixture without retry and DLQ ledgers.
+func newFixtureWithoutSinks(t *testing.T) *fixture { return newFixtureWithMaxPayload(t, 0) }
+
+// newFixtureWithMaxPayload returns a fixture without retry and DLQ ledgers whose NATS has the given
+// max_payload. Zero selects the default.
+func newFixtureWithMaxPayload(t *testing.T, maxPayload int32) *fixture {
+	t.Helper()
+	f := &fixture{
+		T: t, workers: make(map[string]protocol.Worker), received: make(map[string][]ledger.Meta),
+		log: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})),
+	}
+	f.decide = retryImmediately
+	ctx := f.timeoutContext()
+	server, err := natsserver.Start(ctx, natsserver.Options{DataDir: t.TempDir(), Port: -1, SyncInterval: time.Minute, MaxPayload: maxPayload, Logger: f.log})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { f.must(server.Stop(context.Background())) })
+	f.url = server.URL()
+	f.nc = f.connect()
+	f.serve(protocol.SubjectWorkers, f.listWorkers)
+	f.serve(protocol.SubjectDecide, f.handleDecide)
+	return f
+}
+
+// retryImmediately decides like the retry service, but without any backoff.
+func retryImmediately(i protocol.DecideItem) protocol.Decision {
+	d := protocol.Decision{Attempt: i.Attempt, WorkerLost: i.WorkerLost, Incomplete: i.Incomplete}
+	switch i.Outcome {
+	case protocol.Failed, protocol.Timeout:
+		d.Action, d.Attempt, d.Due = protocol.ActionRetryAt, i.Attempt+1, i.At
+		if int(i.Attempt) >= i.MaxRetries {
+			d.Action, d.Attempt, d.Reason = protocol.ActionDeadLetter, i.Attempt, protocol.ReasonFailed
+		}
+	case protocol.Rejected:
+		d.Action, d.Reason = protocol.ActionDeadLetter, protocol.ReasonRejected
+	case protocol.WorkerLost:
+		d.Action, d.WorkerLost = protocol.ActionReturn, i.WorkerLost+1
+	default:
+		d.Action, d.Incomplete = protocol.ActionReturn, i.Incomplete+1
+	}
+	return d
+}
+
+func (f *fixture) must(err error) {
+	f.Helper()
+	if err != nil {
+		f.Fatal(err)
+	}
+}
+
+func (f *fixture) timeoutContext() context.Context {
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
+	f.Cleanup(cancel)
+	return ctx
+}
+
+func (f *fixture) connect() *nats.Conn {
+	f.Helper()
+	nc, err := nats.Connect(f.url, nats.Timeout(testTimeout))
+	f.must(err)
+	f.Cleanup(nc.Close)
+	return nc
+}
+
+// serve replies to requests with h's result as JSON. It sends no reply if the result is nil.
+func (f *fixture) serve(subject string, h func(body []byte) any) {
+	f.Helper()
+	_, err := f.nc.Subscribe(subject, func(m *nats.Msg) {
+		reply := h(m.Data)
+		if reply == nil {
+			return
+		}
+		body, err := json.Marshal(reply)
+		if err == nil {
+			err = m.Respond(body)
+		}
+		if err != nil {
+			f.Error(err)
+		}
+	})
+	f.must(err)
+}
+
+func (f *fixture) listWorkers([]byte) any {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.registryFailures > 0 {
+		f.registryFailures--
+		return json.RawMessage(protocol.MarshalErrorBody(protocol.Errorf(protocol.CodeUnavailable, "not now")))
+	}
+	page := protocol.WorkersPage{Settings: f.settings}
+	for _, w := range f.workers {
+		page.Workers = append(page.Workers, w)
+	}
+	return page
+}
+
+func (f *fixture) handleDecide(body []byte) any {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	var q protocol.DecideRequest
+	if err := json.Unmarshal(body, &q); err != nil || f.decide == nil {
+		return nil
+	}
+	var r protocol.DecideReply
+	for _, i := range q.Items {
+		r.Items = append(r.Items, f.decide(i))
+	}
+	return r
+}
+
+// setDecider replaces the fake retry service's decision function.
+func (f *fixture) setDecider(decide func(protocol.DecideItem) protocol.Decision) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.decide = decide
+}
+
+// sink is a ledger owner that records the handovers it receives.
+type sink struct {
+	f       *fixture
+	service string
+}
+
+func (s *sink) Opened(*ledger.Ledger) {}
+func (s *sink) Handle([]struct{})     {}
+func (s *sink) Committed(c *ledger.Commit) {
+	if c.Kind != ledger.KindAccept {
+		return
+	}
+	s.f.mu.Lock()
+	defer s.f.mu.Unlock()
+	for _, e := range c.Entries {
+		s.f.received[s.service] = append(s.f.received[s.service], ledger.Meta{
+			Queue: e.Queue.Name, Attempt: e.Attempt, Generation: e.Generation, WorkerLost: e.WorkerLost, Incomplete: e.Incomplete, Due: e.Due,
+		})
+	}
+}
+func (s *sink) Loaded(*ledger.Entry, *ledger.Message, ledger.Meta, error) {}
+func (s *sink) Incoming(*ledger.Message, *ledger.Meta) error              { return nil }
+func (s *sink) Tick(time.Time) time.Time                                  { return time.Time{} }
+func (s *sink) Closed(error, []any)                                       {}
+
+// startSink runs the ledgers of a fake retry or DLQ service.
+func (f *fixture) startSink(service string) {
+	f.Helper()
+	conn, err := mesh.Connect(f.timeoutContext(), mesh.ConnectOptions{URL: f.url, Name: service, NoBuffer: true})
+	f.must(err)
+	f.Cleanup(conn.Close)
+	k := ledger.NewLeaseManager(ledger.LeaseOptions{
+		Conn: conn, Service: service, Ledgers: 2, Instance: service + "-a", Logger: f.log,
+		Open: func(ctx context.Context, name string) (ledger.Handle, error) {
+			return ledger.Open[struct{}](ctx, ledger.Options{
+				Conn: conn, Stream: ledger.StreamName(service), Name: name, Logger: f.log,
+			}, &sink{f: f, service: service})
+		},
+	})
+	f.must(k.Start(f.timeoutContext()))
+	f.Cleanup(func() { f.must(k.Stop(context.Background())) })
+}
+
+func (f *fixture) receivedBy(service string) []ledger.Meta {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return append([]ledger.Meta(nil), f.received[service]...)
+}
+
+// startRouter starts a router with four shards.
+func (f *fixture) startRouter(name string, change func(*router.Options)) *router.Service {
+	f.Helper()
+	o := router.Options{
+		Mesh: mesh.ConnectOptions{URL: f.url}, Instance: name, Shards: 4, Logger: f.log, DrainTimeout: time.Second,
+	}
+	if change != nil {
+		change(&o)
+	}
+	s, err := router.New(o)
+	f.must(err)
+	f.must(s.Start(f.timeoutContext()))
+	f.Cleanup(func() { f.must(s.Stop(context.Background())) })
+	return s
+}
+
+// fakeWorker is a worker that speaks the wire protocol directly.
+type fakeWorker struct {
+	f          *fixture
+	nc         *nats.Conn
+	record     protocol.Worker
+	deliveries chan *nats.Msg
+
+	mu       sync.Mutex
+	report   *protocol.InFlightReport // nil means that in-flight requests get no reply
+	finished map[string]bool          // by token; set only by runDeduplicating
+}
+
+// startWorker registers a worker with one subscription.
+func (f *fixture) startWorker(queue string, change func(*protocol.Subscription)) *fakeWorker {
+	f.Helper()
+	p := &fakeWorker{f: f, nc: f.connect(), deliveries: make(chan *nats.Msg, 10000), report: &protocol.InFlightReport{}}
+	id := nuid.Next()
+	sub := protocol.Subscription{
+		ID: id + "-1", Worker: id, Queue: queue, Deliver: protocol.DeliverSubject("local", id+"-1"),
+		Concurrency: 10, MaxRetries: 3, TimeoutMs: testTimeout.Milliseconds(),
+	}
+	if change != nil {
+		change(&sub)
+	}
+	sub.QueueOptions = protocol.QueueOptions{UpdatedAt: time.Now()}.Merge(&sub)
+	p.record = protocol.Worker{ID: id, Name: "program", Since: time.Now(), Subscriptions: []protocol.Subscription{sub}}
+	p.subscribe(sub.Deliver, func(m *nats.Msg) { p.deliveries <- m })
+	p.subscribe(protocol.WorkerSubject(id, protocol.VerbProbe), func(m *nats.Msg) { f.check(m.Respond(nil)) })
+	p.subscribe(protocol.WorkerSubject(id, protocol.VerbInFlight), p.handleInFlightRequest)
+	f.must(p.nc.Flush())
+	f.announceWorker(p.record)
+	return p
+}
+
+func (f *fixture) check(err error) {
+	if err != nil {
+		f.Error(err)
+	}
+}
+
+func (p *fakeWorker) subscribe(subject string, h nats.MsgHandler) {
+	p.f.Helper()
+	_, err := p.nc.Subscribe(subject, h)
+	p.f.must(err)
+}
+
+func (p *fakeWorker) handleInFlightRequest(m *nats.Msg) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	claims := p.report
+	if p.finished != nil {
+		claims = p.buildReport()
+	}
+	if claims == nil {
+		return
+	}
+	body, err := json.Marshal(claims)
+	p.f.check(err)
+	p.f.check(m.Respond(body))
+}
+
+// setReport replaces the worker's in-flight report.
+func (p *fakeWorker) setReport(c *protocol.InFlightReport) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.report = c
+}
+
+// announceWorker updates the fake registry with w and publishes the change event.
+func (f *fixture) announceWorker(w protocol.Worker) {
+	f.Helper()
+	f.mu.Lock()
+	f.revision++
+	w.KVRevision = f.revision
+	f.workers[w.ID] = w
+	if w.Removed {
+		delete(f.workers, w.ID)
+	}
+	settings := f.settings
+	f.mu.Unlock()
+	body, err := json.Marshal(protocol.WorkerChanged{Worker: w, Settings: settings})
+	f.must(err)
+	f.must(f.nc.Publish(protocol.SubjectWorkerChanged, body))
+}
+
+// updateSettings changes the mesh settings and publishes the change event.
+func (f *fixture) updateSettings(change func(*protocol.Settings)) {
+	f.Helper()
+	f.mu.Lock()
+	settings := protocol.DefaultSettings()
+	if f.settings != nil {
+		settings = *f.settings
+	}
+	change(&settings)
+	settings.Revision++
+	f.settings = &settings
+	f.mu.Unlock()
+	body, err := json.Marshal(settings)
+	f.must(err)
+	f.must(f.nc.Publish(protocol.SubjectSettingsChanged, body))
+}
+
+func (p *fakeWorker) deregister() {
+	p.f.Helper()
+	p.record.Removed = true
+	p.f.announceWorker(p.record)
+}
+
+func (p *fakeWorker) next() *nats.Msg {
+	p.f.Helper()
+	deadline := time.NewTimer(testTimeout)
+	defer deadline.Stop()
+	select {
+	case m := <-p.deliveries:
+		return m
+	case <-deadline.C:
+		p.f.Fatal("no delivery")
+		return nil
+	}
+}
+
+func (p *fakeWorker) reply(m *nats.Msg, o protocol.Outcome) {
+	p.f.Helper()
+	p.f.must(p.nc.PublishMsg(&nats.Msg{Subject: m.Reply, Header: nats.Header{protocol.HeaderOutcome: {string(o)}}}))
+}
+
+// runDeduplicating behaves like a conforming worker: it runs each delivery at most once,
+// acknowledges it, and reports running and completed deliveries.
+func (p *fakeWorker) runDeduplicating(run func(m *nats.Msg)) {
+	p.mu.Lock()
+	p.finished = map[string]bool{}
+	p.mu.Unlock()
+	p.ackAfter(func(m *nats.Msg) {
+		_, token, _ := protocol.SplitOutcome(m.Reply)
+		p.mu.Lock()
+		finished := p.finished[token]
+		p.finished[token] = finished
+		p.mu.Unlock()
+		if !finished {
+			run(m)
+		}
+		p.mu.Lock()
+		p.finished[token] = true
+		p.mu.Unlock()
+	})
+}
+
+// buildReport returns the in-flight report for runDeduplicating.
+func (p *fakeWorker) buildReport() *protocol.InFlightReport {
+	c := &protocol.InFlightReport{}
+	for token, finished := range p.finished {
+		if finished {
+			c.Completed = append(c.Completed, protocol.CompletedDelivery{Token: token, Outcome: protocol.Acknowledged})
+			continue
+		}
+		c.Running = append(c.Running, token)
+	}
+	return c
+}
+
+func (p *fakeWorker) acknowledgeAll() { p.ackAfter(func(*nats.Msg) {}) }
+
+// ackAfter acknowledges each delivery after calling run.
+func (p *fakeWorker) ackAfter(run func(m *nats.Msg)) {
+	p.handleAll(func(m *nats.Msg) protocol.Outcome {
+		run(m)
+		return protocol.Acknowledged
+	})
+}
+
+// handleAll replies to each delivery with the outcome that run returns.
+func (p *fakeWorker) handleAll(run func(m *nats.Msg) protocol.Outcome) {
+	var working sync.WaitGroup
+	stop := make(chan struct{})
+	working.Go(func() {
+		for {
+			select {
+			case m := <-p.deliveries:
+				o := run(m)
+				p.f.check(p.nc.PublishMsg(&nats.Msg{Subject: m.Reply, Header: nats.Header{protocol.HeaderOutcome: {string(o)}}}))
+			case <-stop:
+				return
+			}
+		}
+	})
+	p.f.Cleanup(func() {
+		close(stop)
+		working.Wait()
+	})
+}
+
+func (f *fixture) publish(route string) (protocol.PublishAck, *protocol.Error) {
+	f.Helper()
+	m, err := f.nc.RequestWithContext(f.timeoutContext(), protocol.PublishQueueSubject("e1", route), []byte("payload"))
+	f.must(err)
+	if refused := protocol.ParseErrorBody(m.Data); refused != nil {
+		return protocol.PublishAck{}, refused
+	}
+	var ack protocol.PublishAck
+	f.must(json.Unmarshal(m.Data, &ack))
+	return ack, nil
+}
+
+func (f *fixture) mustPublish(route string) protocol.PublishAck {
+	f.Helper()
+	ack, refused := f.publish(route)
+	if refused != nil {
+		f.Fatal(refused)
+	}
+	return ack
+}
+
+func queueOf(route string) string { return scope.ScopedName("e1", route) }
+
+// queue returns the routers' info about a route's queue.
+func (f *fixture) queue(route string) protocol.QueueInfo {
+	f.Helper()
+	pages, err := mesh.Gather[protocol.QueuesPage](f.timeoutContext(), f.nc, protocol.SubjectQueues, protocol.QueuesRequest{Queue: queueOf(route)}, 100*time.Millisecond)
+	f.must(err)
+	for _, page := range pages {
+		for _, q := range page.Queues {
+			return q
+		}
+	}
+	return protocol.QueueInfo{}
+}
+
+func (f *fixture) await(what string, condition func() bool) {
+	f.Helper()
+	ticker := time.NewTicker(pollInterval)
+	defer ticker.Stop()
+	deadline := time.NewTimer(testTimeout)
+	defer deadline.Stop()
+	for !condition() {
+		select {
+		case <-ticker.C:
+		case <-deadline.C:
+			f.Fatalf("timed out after %v waiting for %s", testTimeout, what)
+		}
+	}
+}
+
+// awaitEmpty waits until a route's queue has no ready, in-flight or handover messages.
+func (f *fixture) awaitEmpty(route string) protocol.QueueInfo {
+	f.Helper()
+	var q protocol.QueueInfo
+	f.await("an empty queue", func() bool {
+		q = f.queue(route)
+		return q.Queue != "" && q.Ready+q.InFlight+q.InHandover == 0
+	})
+	return q
+}

@@ -1,0 +1,106 @@
+package router
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+)
+
+// An entry that arrives after the previous segment has drained must not overtake the entries that
+// were parked.
+func TestMigration_NewEntriesDoNotOvertakeParked(t *testing.T) {
+	sh := &shard{svc: &Service{builtin: builtin.New("", nil)}, placement: &placement{}}
+	q := newQueue("q", sh)
+	q.policy = &policy{fifo: true}
+	q.groups = make(map[uint64]*fifoGroup)
+	q.segments = segments{{BrokerID: "rabbit"}, {BrokerID: builtin.Name, Since: 1, FirstKey: 5}}
+	first, second := &broker.Entry{Key: 5}, &broker.Entry{Key: 6}
+	q.add(first)
+	q.add(second)
+	if q.ready.size != 0 {
+		t.Error("entry is ready before the previous segment has drained")
+	}
+	if len(q.migration.get().parked) != 2 || q.migration.get().parked[0] != first || q.migration.get().parked[1] != second {
+		t.Errorf("parked = %v, want both entries in order", q.migration.get().parked)
+	}
+	q.segments = q.segments.withDrained(0)
+	q.unpark()
+	third := &broker.Entry{Key: 7}
+	q.add(third)
+	if next := q.ready.pop(); next != first || q.ready.size != 0 {
+		t.Errorf("first ready entry = %v, want the first parked one", next)
+	}
+	for _, want := range []*broker.Entry{second, third} {
+		q.markOutstanding(first)
+		q.markFinished(first)
+		if first = q.ready.pop(); first != want {
+			t.Errorf("next entry = %v, want %v", first, want)
+		}
+	}
+}
+
+// A message's segment is identified by its broker. If the queue has returned to that broker, the
+// tag or key decides.
+func TestSegments_LocateMessages(t *testing.T) {
+	s := segments{{BrokerID: "a"}, {BrokerID: builtin.Name, Since: 3}, {BrokerID: "b", Since: 5}, {BrokerID: "a", Since: 8}, {BrokerID: builtin.Name, Since: 9, FirstKey: 40}}
+	for _, c := range []struct {
+		at   string
+		mark ledger.Key
+		want int
+	}{{"a", 0, 0}, {"a", 7, 0}, {"a", 8, 3}, {"a", 20, 3}, {"b", 0, 2}, {"b", 9, 2}, {"c", 0, -1}} {
+		if got := s.indexOnBroker(c.at, c.mark); got != c.want {
+			t.Errorf("tag %d on %s: got segment %d, want %d", c.mark, c.at, got, c.want)
+		}
+	}
+	for key, want := range map[ledger.Key]int{1: 1, 39: 1, 40: 4} {
+		if got := s.indexOnBuiltin(builtin.Name, key); got != want {
+			t.Errorf("builtin key %d: got segment %d, want %d", key, got, want)
+		}
+	}
+	if s.publishTag() != 9 || s[:4].publishTag() != 8 || s[:3].publishTag() != 0 || !s.brokerRecurs(0) || s.brokerRecurs(2) {
+		t.Errorf("got tags %d, %d, %d, want 9, 8, 0 and a recurring first broker", s.publishTag(), s[:4].publishTag(), s[:3].publishTag())
+	}
+	if s.activeIndex() != 0 || !s.hasPending() || s.withDrained(0).activeIndex() != 1 || s.withDrained(0).withDrained(1).withDrained(2).withDrained(3).hasPending() {
+		t.Error("wrong active segment")
+	}
+}
+
+// Compaction drops only the segments that do not affect ordering.
+func TestSegments_Compact(t *testing.T) {
+	counts := func(x segment) bool { return x.BrokerID != "gone" }
+	a, b, gone := segment{BrokerID: "a"}, segment{BrokerID: "b", Since: 2}, segment{BrokerID: "gone", Since: 3}
+	again := segment{BrokerID: "a", Since: 4}
+	over := func(x segment) segment {
+		x.Drained = true
+		return x
+	}
+	for name, c := range map[string]struct{ have, want segments }{
+		"one broker":                     {segments{a}, nil},
+		"return with no segment between": {segments{a, gone, again}, nil},
+		"two brokers":                    {segments{a, b}, segments{a, b}},
+		"return with a segment between":  {segments{a, b, again}, segments{a, b, again}},
+		"return to a drained broker":     {segments{over(a), b, again}, segments{b, again}},
+		"drained but still declared":     {segments{over(a), b}, segments{over(a), b}},
+		"irrelevant segment between":     {segments{b, a, gone, again}, segments{b, a}},
+		"current segment is irrelevant":  {segments{a, gone}, segments{a, gone}},
+	} {
+		if got := c.have.compact(counts); !slices.Equal(got, c.want) {
+			t.Errorf("%s: compact(%v) = %v, want %v", name, c.have, got, c.want)
+		}
+	}
+}
+
+// The legacy single-migration format decodes to equivalent segments.
+func TestDecodeSegments_AcceptsLegacyFormat(t *testing.T) {
+	now, err := decodeSegments([]byte(`[{"at":"a"},{"at":"b","since":5}]`))
+	if want := (segments{{BrokerID: "a"}, {BrokerID: "b", Since: 5}}); err != nil || !slices.Equal(now, want) {
+		t.Errorf("current format: got %v, %v, want %v", now, err, want)
+	}
+	s, err := decodeSegments([]byte(`{"to":"b","from":7,"until":3,"emptied":["a"],"ended":true}`))
+	if want := (segments{{BrokerID: "a", Drained: true}, {BrokerID: "b", FirstKey: 7}}); err != nil || !slices.Equal(s, want) {
+		t.Errorf("legacy format: got %v, %v, want %v", s, err, want)
+	}
+}

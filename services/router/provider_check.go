@@ -1,0 +1,30 @@
+package router
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+const (
+	providerCheckTimeout = 2 * time.Second        // wait for the first reply
+	providerCheckStall   = 100 * time.Millisecond // wait for each further reply
+)
+
+// checkProvider returns CONFLICT if another program serves the enqueue function, because NATS would
+// split the jobs between both. It sends an empty request: a Waybill router rejects it with an error
+// code, whereas other providers accept it or fail without a code.
+func (s *Service) checkProvider(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, providerCheckTimeout)
+	defer cancel()
+	subject := protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue)
+	replies, err := mesh.Gather[json.RawMessage](ctx, s.conn, subject, protocol.Empty{}, providerCheckStall)
+	if len(replies) == 0 && !errors.Is(err, &protocol.Error{Code: protocol.CodeInternal}) {
+		return nil
+	}
+	return protocol.Errorf(protocol.CodeConflict, "another program on this NATS serves %s (%s) and would receive some of the jobs: stop it or use a different NATS", protocol.FunctionEnqueue, subject)
+}

@@ -1,0 +1,159 @@
+package router_test
+
+import (
+	"context"
+	"iter"
+	"maps"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router"
+	"github.com/waybill-mq/waybill/services/router/broker"
+)
+
+// minimalBroker accepts publishes and supports no optional feature.
+type minimalBroker struct{}
+
+func (minimalBroker) Name() string { return "minimal" }
+func (minimalBroker) Capabilities() broker.Capabilities {
+	return broker.Capabilities{Delay: broker.DelayNone}
+}
+func (minimalBroker) Durability(string) string    { return protocol.DurabilityFsync }
+func (minimalBroker) Open(context.Context) error  { return nil }
+func (minimalBroker) Close(context.Context) error { return nil }
+func (minimalBroker) Unavailable() error          { return nil }
+func (minimalBroker) Attach(_ *ledger.Ledger, shard broker.Shard) broker.Store {
+	return &minimalStore{shard: shard, queues: make(map[string][]int64)}
+}
+
+// Depth reports one delayed message in every queue.
+func (minimalBroker) Depth(context.Context, string, []int64) (broker.Depth, error) {
+	return broker.Depth{Delayed: 1}, nil
+}
+
+func (minimalBroker) BrowseDeadLetters(context.Context, string, int, protocol.MessageID) ([]broker.StoredMessage, error) {
+	panic("minimalBroker has no DLQ")
+}
+
+func (minimalBroker) ApplyDeadLetterOp(context.Context, string, broker.AdminOp) (int64, error) {
+	panic("minimalBroker has no DLQ")
+}
+
+type minimalStore struct {
+	shard  broker.Shard
+	queues map[string][]int64
+}
+
+func (s *minimalStore) Publish(p broker.Publish) error {
+	s.queues[p.Queue] = nil
+	s.shard.Post(func() { s.shard.Stored(p.Tag, broker.Receipt{ID: p.Message.ID}) })
+	return nil
+}
+
+func (s *minimalStore) Demand(string, broker.Demand)                   {}
+func (s *minimalStore) Message(*broker.Entry) *broker.Message          { return nil }
+func (s *minimalStore) Load([]*broker.Entry)                           {}
+func (s *minimalStore) Meta(*broker.Entry) broker.Meta                 { return broker.Meta{} }
+func (s *minimalStore) Settle(*broker.Entry, broker.Counter)           {}
+func (s *minimalStore) SettleSync(*broker.Entry, broker.Counter)       {}
+func (s *minimalStore) Return(*broker.Entry, broker.Meta) bool         { return false }
+func (s *minimalStore) Retry(*broker.Entry, broker.Meta) bool          { return false }
+func (s *minimalStore) Transfer(*broker.Entry, func(func()) bool) bool { return false }
+func (s *minimalStore) Close()                                         {}
+func (s *minimalStore) Requeue(*broker.Entry)                          {}
+func (s *minimalStore) Segment(*broker.Entry) ledger.Key               { return 0 }
+func (s *minimalStore) Entry(ledger.Key) *broker.Entry                 { return nil }
+func (s *minimalStore) Entries() iter.Seq[*broker.Entry]               { return func(func(*broker.Entry) bool) {} }
+func (s *minimalStore) LiveCount(string) int                           { return 0 }
+func (s *minimalStore) Queues() iter.Seq2[string, []int64]             { return maps.All(s.queues) }
+func (s *minimalStore) HasQueue(queue string) bool                     { _, has := s.queues[queue]; return has }
+func (s *minimalStore) InTransit(string) int                           { return 0 }
+func (s *minimalStore) Pause(_ string, done func(bool))                { done(true) }
+func (s *minimalStore) Bind(_, _ string, done func())                  { done() }
+func (s *minimalStore) Unbind(_, _ string)                             {}
+func (s *minimalStore) Activity(string) broker.Activity                { return broker.Activity{} }
+func (s *minimalStore) ClearTransit(string)                            {}
+func (s *minimalStore) DeleteQueue(queue string)                       { delete(s.queues, queue) }
+func (s *minimalStore) DeadLetter(*broker.Entry, broker.Meta) bool     { return false }
+
+// An unsupported feature that would change how a message is handled is refused with an error that
+// names the broker and a remedy. An unsupported tuning option causes only a warning.
+func TestCapabilities_UnsupportedFeaturesAreRefused(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.startRouter("a", func(o *router.Options) {
+		o.Shards, o.Brokers, o.Adapter = 1, []broker.Remote{minimalBroker{}}, "minimal"
+	})
+	refused := func(what string, err error) {
+		t.Helper()
+		if protocol.CodeOf(err) != protocol.CodeUnsupported || !strings.Contains(err.Error(), "minimal") || !strings.Contains(err.Error(), ": ") {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+	publish := func(header ...string) error {
+		m := &nats.Msg{Subject: protocol.PublishQueueSubject("run", "r"), Header: nats.Header{}}
+		for i := 0; i < len(header); i += 2 {
+			m.Header.Set(header[i], header[i+1])
+		}
+		reply, err := f.nc.RequestMsgWithContext(f.timeoutContext(), m)
+		f.must(err)
+		if e := protocol.ParseErrorBody(reply.Data); e != nil {
+			return e
+		}
+		return nil
+	}
+	f.await("a publish", func() bool { return publish() == nil })
+	refused("relative delay", publish(protocol.HeaderDelayMs, "1000"))
+	refused("delivery time", publish(protocol.HeaderDeliverAt, time.Now().Add(time.Hour).Format(time.RFC3339)))
+	refused("deduplication id", publish(protocol.HeaderDedup, "once"))
+
+	shard := protocol.SubjectRouterShard + ledger.Name("router", 0) + "."
+	grant := func(sub protocol.Subscription) ([]string, error) {
+		sub.Queue = "/queue/run/r"
+		granted, err := mesh.Request[protocol.ValidateReply](f.timeoutContext(), f.nc, shard+protocol.VerbValidate, protocol.ValidateRequest{Subscriptions: []protocol.Subscription{sub}})
+		return granted.Warnings, err
+	}
+	plain := protocol.Subscription{}
+	for what, change := range map[string]func(*protocol.Subscription){
+		"fifo":    func(s *protocol.Subscription) { s.Type = protocol.TypeFIFO },
+		"retries": func(s *protocol.Subscription) { s.MaxRetries = 3 },
+		"backoff": func(s *protocol.Subscription) { s.BackoffMs++ },
+		"delay":   func(s *protocol.Subscription) { s.DelayMs = 1 },
+	} {
+		sub := plain
+		change(&sub)
+		_, err := grant(sub)
+		refused(what, err)
+	}
+	if warnings, err := grant(plain); err != nil || len(warnings) > 0 {
+		t.Errorf("plain subscription: got %v, %v, want no warning or error", warnings, err)
+	}
+	urgent := plain
+	urgent.MaxPriority = 5
+	if warnings, err := grant(urgent); err != nil || len(warnings) != 1 || !strings.Contains(warnings[0], "max_priority 5") {
+		t.Errorf("max_priority: got %v, %v, want one warning", warnings, err)
+	}
+
+	for verb, q := range map[string]any{
+		protocol.VerbDLQList:   protocol.BrokerDLQListRequest{Queue: "/queue/run/r", Limit: 1},
+		protocol.VerbDLQOp:     protocol.BrokerDLQOpRequest{Action: "redrive", Queue: "/queue/run/r"},
+		protocol.VerbDelayedOp: protocol.BrokerDelayedOpRequest{Action: "release", DelayedOpRequest: protocol.DelayedOpRequest{Queue: "/queue/run/r"}},
+	} {
+		_, err := mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, shard+verb, q)
+		refused(verb, err)
+	}
+	page, err := mesh.Request[protocol.BrokerDLQPage](f.timeoutContext(), f.nc, shard+protocol.VerbDLQList, protocol.BrokerDLQListRequest{Limit: 1})
+	if err != nil || page.Total != 0 {
+		t.Errorf("listing all dead letters: got %+v, %v, want an empty page", page, err)
+	}
+	waiting, err := mesh.Request[protocol.DelayedPage](f.timeoutContext(), f.nc, shard+protocol.VerbDelayedList, protocol.DelayedListRequest{Limit: 1})
+	if err != nil || waiting.Total != 1 || len(waiting.Messages) != 0 {
+		t.Errorf("listing delayed messages: got %+v, %v, want a total of 1 and no messages", waiting, err)
+	}
+}

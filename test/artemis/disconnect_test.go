@@ -1,0 +1,91 @@
+//go:build integration
+
+package artemis_test
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// Frequent cuts occasionally make Artemis leave a message assigned to a closed consumer. Every
+// message must be redelivered (in order on FIFO queues), and none may reappear after it was
+// handled, even when a broker restart releases the stranded ones.
+func TestConnectionCut_RepeatedCutsRedeliverWithoutDuplicates(t *testing.T) {
+	t.Parallel()
+	const queues, messages = 24, 3
+	server := live.StartArtemis(t)
+	link := harness.NewProxy(t, server.Address())
+	p := newFixture(t, server, "stomp://waybill:waybill@"+link.Address())
+	all := make([]*cutQueue, queues)
+	for n := range all {
+		q := &cutQueue{T: t, name: "cut-" + strconv.Itoa(n), batchSize: messages}
+		opts := []client.WorkOption{client.Concurrency(1000)} // interrupted handlers keep running
+		if n%2 == 0 {
+			q.batchSize, opts = 1, append(opts, client.FIFO())
+		}
+		all[n] = q
+		q.deliveries, _ = p.work(q.name, "tasks", opts...)
+		for m := range messages {
+			p.publish(client.Queue(q.name, "tasks"), strconv.Itoa(m))
+		}
+	}
+	for range harness.Rounds(t, 10, 40) {
+		for _, q := range all {
+			q.receiveBatch(0)
+		}
+		link.Cut()
+	}
+	for _, q := range all {
+		for first := 0; first < messages; first += q.batchSize {
+			for _, d := range q.receiveBatch(first) {
+				d.End <- nil
+			}
+		}
+		p.awaitSettled(q.name, "tasks", 0)
+	}
+	server.Kill(t)
+	server.Start(t)
+	for _, q := range all {
+		harness.Await(t, q.name+" to be empty", func() bool { return server.Queues(t)[q.name+"/tasks"].Messages == 0 })
+	}
+	for _, q := range all {
+		if len(q.deliveries) > 0 {
+			t.Errorf("%s redelivered handled message %s", q.name, (<-q.deliveries).Data)
+		}
+	}
+	p.checkNoErrorFrames()
+	t.Logf("stranded messages were delivered from memory %d times", strings.Count(p.mesh.Process().Output(), "delivering them from memory"))
+}
+
+// cutQueue is a queue that delivers batchSize messages concurrently.
+type cutQueue struct {
+	*testing.T
+	name       string
+	batchSize  int
+	deliveries <-chan harness.ManualDelivery
+}
+
+// receiveBatch receives one batch of deliveries and checks that it starts at message number first.
+func (q *cutQueue) receiveBatch(first int) map[string]harness.ManualDelivery {
+	q.Helper()
+	batch := make(map[string]harness.ManualDelivery)
+	for len(batch) < q.batchSize {
+		d := harness.Receive(q, fmt.Sprintf("%s to deliver %d messages starting at %d", q.name, q.batchSize, first), q.deliveries)
+		batch[string(d.Data)] = d
+		if d.Attempt != 1 {
+			q.Errorf("%s delivered %s as attempt %d, want 1", q.name, d.Data, d.Attempt)
+		}
+	}
+	for n := range q.batchSize {
+		if _, is := batch[strconv.Itoa(first+n)]; !is {
+			q.Errorf("%s delivered %v, want a batch starting at %d", q.name, batch, first)
+		}
+	}
+	return batch
+}

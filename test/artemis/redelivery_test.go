@@ -1,0 +1,161 @@
+//go:build integration
+
+package artemis_test
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+// redeliveredOnSameConnection checks that a redelivery by the broker supersedes the first delivery,
+// and that the mesh's own retry copy is not mistaken for a redelivery.
+func (p *fixture) redeliveredOnSameConnection(tap *wiretap) {
+	deliveries, _ := p.work("reissued", "tasks", client.Concurrency(2), client.Backoff(50*time.Millisecond))
+	p.publish(client.Queue("reissued", "tasks"), "x")
+	first := harness.Receive(p, "the message", deliveries)
+	before := p.mesh.Counter(protocol.CountSuperseded)
+	tap.forceRedelivery(p.T, "/queue/reissued/tasks")
+	second := harness.Receive(p, "the message again", deliveries)
+	if second.ID != first.ID || second.Attempt != 1 {
+		p.Errorf("got redelivery %s at attempt %d, want %s at attempt 1", second.ID, second.Attempt, first.ID)
+	}
+	first.End <- nil
+	harness.Await(p, "the first delivery and its outcome to be superseded", func() bool { return p.mesh.Counter(protocol.CountSuperseded) == before+2 })
+	if q := p.server.Queues(p)["reissued/tasks"]; q.Delivering != 1 {
+		p.Errorf("superseded outcome settled the message: %+v", q)
+	}
+	second.End <- errFails
+	third := harness.Receive(p, "the copy", deliveries)
+	if third.Attempt != 2 {
+		p.Errorf("got a retry copy at attempt %d, want 2", third.Attempt)
+	}
+	third.End <- nil
+	p.awaitSettled("reissued", "tasks", 0)
+	q := p.mesh.Queue("reissued", "tasks")
+	if q.Counters[protocol.CountSuperseded] != 1 || q.Counters[protocol.CountAcknowledged] != 1 || q.Counters[protocol.CountRetried] != 1 {
+		p.Errorf("unexpected counters %v", q.Counters)
+	}
+	harness.Await(p, "the queue to be empty", func() bool { return p.server.Depth(p, "reissued/tasks") == 0 })
+}
+
+// testShardMovesToNewRouter adds a router while handlers run. The previous owner must not settle
+// messages of the moved shards, the redeliveries must not consume an attempt, and no connection may
+// drop.
+func testShardMovesToNewRouter(t *testing.T, server *live.Artemis) {
+	const routes = 32
+	tap := newTap(t, server)
+	p := newFixture(t, server, tap.url())
+	deliveries := make(chan harness.ManualDelivery, 4*routes)
+	for n := range routes {
+		route := strconv.Itoa(n)
+		p.handle("replaced", route, func(_ context.Context, d *client.Delivery) error {
+			end := make(chan error, 1)
+			deliveries <- harness.ManualDelivery{Delivery: d, End: end}
+			return <-end
+		})
+		p.publish(client.Queue("replaced", route), route)
+	}
+	running := p.take(deliveries, routes)
+	both := p.mesh.JoinRouter("router-2")
+	again := map[string]bool{}
+	first := p.take(deliveries, 1)[0]
+	again[string(first.Data)] = true
+	for _, d := range append(running, first) {
+		d.End <- nil
+	}
+	harness.Await(t, "all messages to be handled", func() bool {
+		for len(deliveries) > 0 {
+			d := <-deliveries
+			if d.Attempt != 1 || again[string(d.Data)] {
+				t.Errorf("%s: got attempt %d or a third delivery, want one redelivery of attempt 1", d.Data, d.Attempt)
+			}
+			again[string(d.Data)] = true
+			d.End <- nil
+		}
+		return both.Counter(protocol.CountAcknowledged) == routes
+	})
+	harness.Await(t, "the first outcomes to be superseded", func() bool { return both.Counter(protocol.CountSuperseded) == uint64(len(again)) })
+	if ids := tap.Violations(); len(ids) > 0 {
+		t.Errorf("stale frames were sent to the broker: %v", ids)
+	}
+	if n := tap.abortedConns(); n > 0 {
+		t.Errorf("%d connections were lost", n)
+	}
+	p.checkNoErrorFrames()
+}
+
+// A message scheduled on the broker keeps its due time when the router is killed. A message that
+// was released before the kill is delivered immediately.
+func TestDelayedMessages_SurviveRouterKill(t *testing.T) {
+	t.Parallel()
+	server := shared(t)
+	p := newFixture(t, server, server.URL())
+	const delay = 2 * time.Second
+	delays := map[string]time.Duration{"waits": delay, "hurried": time.Hour}
+	failed, ids := map[string]time.Time{}, map[string]string{}
+	for route, backoff := range delays {
+		deliveries, w := p.work("killed", route, client.Backoff(backoff))
+		ids[route] = p.publish(client.Queue("killed", route), route).MessageID
+		d := harness.Receive(t, "the first attempt", deliveries)
+		failed[route] = time.Now()
+		d.End <- errFails
+		p.awaitScheduled(route, func(waiting int64) bool { return waiting == 1 || time.Since(failed[route]) > backoff })
+		if err := w.Stop(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+	}
+	p.release(ids["hurried"])
+	p.awaitScheduled("hurried", func(waiting int64) bool { return waiting == 0 })
+	p.mesh.Kill()
+	p.mesh.Restart()
+	p.client = p.mesh.Connect()
+	for route := range delays {
+		deliveries, _ := p.work("killed", route)
+		d := harness.Receive(t, "the second attempt", deliveries)
+		if waited := time.Since(failed[route]); d.ID != ids[route] || d.Attempt != 2 || route == "waits" && waited < delay {
+			t.Errorf("%s: unexpected attempt %d after %v", d.Data, d.Attempt, waited)
+		}
+		if result := p.mesh.Run("history", d.ID); strings.Contains(result.Stdout, "released early") != (route == "hurried") {
+			t.Errorf("history has the wrong release state: %+v", result)
+		}
+		d.End <- nil
+		p.awaitSettled("killed", route, 0)
+	}
+}
+
+// awaitScheduled waits until the broker's count of scheduled messages for a route satisfies is.
+func (p *fixture) awaitScheduled(route string, is func(waiting int64) bool) {
+	p.Helper()
+	harness.Await(p, "the scheduled count of "+route, func() bool { return is(p.server.Queues(p)["killed/"+route].Scheduled) })
+}
+
+// testMigration migrates queues to Artemis and back under load, without loss, duplicates or
+// reordering. A configuration with an unreachable broker is rejected.
+func testMigration(t *testing.T, server *live.Artemis) {
+	m := harness.Start(t)
+	f := harness.StartTraffic(t, m)
+	f.AwaitPublishes(20)
+	refused := m.Run("config", "apply", harness.OnArtemis(t, "stomp://waybill:s3cret@127.0.0.1:1")[1])
+	if refused.Code == 0 || !strings.Contains(refused.Stderr, "127.0.0.1:1") || strings.Contains(refused.Stderr, "s3cret") {
+		t.Errorf("applying an unreachable broker: %+v", refused)
+	}
+	for _, adapter := range []string{fmt.Sprintf("{name: artemis, config: {url: %q}}", server.URL()), "{name: builtin}"} {
+		m.Apply("adapter: " + adapter)
+		f.AwaitPublishes(40)
+	}
+	f.End(false)
+	for _, name := range []string{"builtin", "artemis"} {
+		if !f.Brokers[name] {
+			t.Errorf("nothing was published to %s", name)
+		}
+	}
+}

@@ -1,0 +1,96 @@
+package main
+
+import "fmt"
+
+// target is a performance goal for a mesh that fsyncs every publish before confirming it. A missed
+// target is reported but does not fail the run.
+type target struct {
+	name    string
+	value   func(r *report) (float64, bool)
+	atLeast float64 // 0 means that below applies instead
+	below   float64
+	unit    string
+}
+
+var targets = []target{
+	{name: "one queue: ratio to raw JetStream with default sync", value: ratioToJobs("jobs", raw), atLeast: 1.5},
+	{name: "many queues: ratio to one raw JetStream queue with default sync", value: ratioToJobs("queues-many", raw), atLeast: 1.5},
+	{name: "one queue: ratio to raw JetStream with SyncAlways", value: ratioToJobs("jobs", rawAlways), atLeast: 25},
+	{name: "failing once: ratio to no failures", value: ratioToJobs("fail-once", meshAlways), atLeast: 0.4},
+	{name: "10% traced: ratio to untraced", value: tracingRatio("traced-10"), atLeast: 0.7},
+	{name: "redrive", value: meshMedian("redrive", ""), atLeast: 30_000, unit: "/s"},
+	{name: "latency p50", value: meshMedian("latency", "p50"), below: 0.8, unit: " ms"},
+	{name: "latency p99", value: meshMedian("latency", "p99"), below: 2, unit: " ms"},
+	{name: "one queue on RabbitMQ: ratio to a raw client", value: ratioToRaw("jobs", meshRabbit, rawRabbit), atLeast: 0.9},
+	{name: "10 queues on RabbitMQ: ratio to a raw client", value: ratioToRaw("queues-10", meshRabbit, rawRabbit), atLeast: 0.9},
+	{name: "one queue on Artemis: ratio to a raw client", value: ratioToRaw("jobs", meshArtemis, rawArtemis), atLeast: 0.9},
+	{name: "10 queues on Artemis: ratio to a raw client", value: ratioToRaw("queues-10", meshArtemis, rawArtemis), atLeast: 0.9},
+	{name: "one queue on Pulsar: ratio to a raw client", value: ratioToRaw("jobs", meshPulsar, rawPulsar), atLeast: 0.9},
+	{name: "10 queues on Pulsar: ratio to a raw client", value: ratioToRaw("queues-10", meshPulsar, rawPulsar), atLeast: 0.9},
+	{name: "lateness p99", value: meshMedian("lateness", "p99"), below: 5, unit: " ms"},
+}
+
+// ratioToJobs divides the mesh's result in scenario by system's result in the single-queue jobs
+// scenario.
+func ratioToJobs(scenario, system string) func(r *report) (float64, bool) {
+	return func(r *report) (float64, bool) {
+		return quotient(r.find(scenario, "", meshAlways), r.find("jobs", "", system))
+	}
+}
+
+// ratioToRaw divides the mesh's result on a broker by a raw client's result on the same broker.
+func ratioToRaw(scenario, mesh, raw string) func(r *report) (float64, bool) {
+	return func(r *report) (float64, bool) {
+		return quotient(r.find(scenario, "", mesh), r.find(scenario, "", raw))
+	}
+}
+
+// tracingRatio divides the mesh's result with tracing by its result without. Both use interval
+// sync, where CPU cost is most visible.
+func tracingRatio(scenario string) func(r *report) (float64, bool) {
+	return func(r *report) (float64, bool) {
+		return quotient(r.find(scenario, "", mesh2m), r.find("traced-off", "", mesh2m))
+	}
+}
+
+// meshMedian returns the mesh's median result for one row of a scenario.
+func meshMedian(scenario, row string) func(r *report) (float64, bool) {
+	return func(r *report) (float64, bool) {
+		res := r.find(scenario, row, meshAlways)
+		if res == nil {
+			return 0, false
+		}
+		return median(res.Values), true
+	}
+}
+
+func (a target) String() string {
+	if a.atLeast > 0 {
+		return fmt.Sprintf("at least %s%s", figure(a.atLeast), a.unit)
+	}
+	return fmt.Sprintf("below %s%s", figure(a.below), a.unit)
+}
+
+func (a target) reached(v float64) bool {
+	if a.atLeast > 0 {
+		return v >= a.atLeast
+	}
+	return v < a.below
+}
+
+// targetTable lists the measured targets and whether each was reached.
+func (r *report) targetTable() table {
+	t := table{{"target (fsync)", "", "measured", ""}}
+	for _, a := range targets {
+		v, ok := a.value(r)
+		if !ok {
+			continue
+		}
+		status := "missed"
+		if a.reached(v) {
+			status = "reached"
+		}
+		t = append(t, []string{a.name, a.String(), figure(v), status})
+	}
+	return t
+}

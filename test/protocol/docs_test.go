@@ -1,0 +1,341 @@
+// Package protocol_test checks that the protocol documentation matches pkg/protocol.
+package protocol_test
+
+import (
+	"bytes"
+	"encoding/json"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"os"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"unicode"
+
+	"github.com/santhosh-tekuri/jsonschema/v6"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/test/harness"
+)
+
+func TestMain(m *testing.M) { harness.Main(m) }
+
+const (
+	docs     = "../../docs/"
+	source   = "../../pkg/protocol/"
+	fixtures = source + "testdata/wire/v1/"
+)
+
+// internalSubjects lists the subjects used only between services.
+var internalSubjects = map[string]bool{
+	"SubjectDecide": true, "SubjectRouterShard": true, "SubjectHandover": true, "SubjectDLQShard": true, "SubjectRetryShard": true,
+	"SubjectEvent": true, "SubjectLeases": true, "SubjectLoad": true, "SubjectSpace": true,
+}
+
+// wireTypes lists the messages that clients exchange with the mesh. Each has a schema of the same
+// name.
+var wireTypes = []any{
+	protocol.RevalidateRequest{}, protocol.RevalidateReply{},
+	protocol.DeregisterRequest{}, protocol.InFlightReport{}, protocol.InFlightRequest{}, protocol.Empty{}, protocol.Error{}, protocol.CompletedDelivery{}, protocol.FunctionSpec{},
+	protocol.RegisterRequest{}, protocol.Keepalive{}, protocol.KeepaliveReply{}, protocol.PublishAck{}, protocol.RefusedSubscription{},
+	protocol.ShardInfo{}, protocol.RegisterReply{}, protocol.RegisteredSubscription{}, protocol.SubscriptionSpec{},
+	protocol.DeclaredFunction{}, protocol.ServedFunction{}, protocol.EnqueueRequest{}, protocol.EnqueueReply{}, protocol.DefineRequest{}, protocol.DefineReply{}, protocol.QueueDefinition{},
+}
+
+func read(t *testing.T, path string) string {
+	t.Helper()
+	text, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// asyncAPI returns the parsed asyncapi.yaml.
+func asyncAPI(t *testing.T) map[string]any {
+	t.Helper()
+	var document map[string]any
+	if err := yaml.Unmarshal([]byte(read(t, docs+"asyncapi.yaml")), &document); err != nil {
+		t.Fatal(err)
+	}
+	return document
+}
+
+func object(t *testing.T, document map[string]any, path ...string) map[string]any {
+	t.Helper()
+	for i, key := range path {
+		next, ok := document[key].(map[string]any)
+		if !ok {
+			t.Fatalf("asyncapi.yaml has no %s", strings.Join(path[:i+1], "."))
+		}
+		document = next
+	}
+	return document
+}
+
+// constants returns the string constants of pkg/protocol whose names start with prefix.
+func constants(t *testing.T, prefix string) map[string]string {
+	t.Helper()
+	text := map[string]string{}
+	files, err := filepath.Glob(source + "*.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, path := range files {
+		file, err := parser.ParseFile(token.NewFileSet(), path, nil, parser.SkipObjectResolution)
+		if err != nil {
+			t.Fatal(err)
+		}
+		ast.Inspect(file, func(n ast.Node) bool {
+			spec, ok := n.(*ast.ValueSpec)
+			for i := 0; ok && i < len(spec.Values); i++ {
+				if value, isText := stringValue(spec.Values[i], text); isText {
+					text[spec.Names[i].Name] = value
+				}
+			}
+			return true
+		})
+	}
+	named := map[string]string{}
+	for name, value := range text {
+		if strings.HasPrefix(name, prefix) {
+			named[name] = value
+		}
+	}
+	if len(named) < 5 {
+		t.Fatalf("found only %v of %s…", named, prefix)
+	}
+	return named
+}
+
+// stringValue evaluates a concatenation of string literals and known constants.
+func stringValue(e ast.Expr, known map[string]string) (string, bool) {
+	switch e := e.(type) {
+	case *ast.BasicLit:
+		s, err := strconv.Unquote(e.Value)
+		return s, err == nil && e.Kind == token.STRING
+	case *ast.Ident:
+		s, ok := known[e.Name]
+		return s, ok
+	case *ast.BinaryExpr:
+		left, ok1 := stringValue(e.X, known)
+		right, ok2 := stringValue(e.Y, known)
+		return left + right, ok1 && ok2
+	default:
+		return "", false
+	}
+}
+
+// Every public subject must be in protocol.md, and the AsyncAPI channels must match the client
+// subjects exactly.
+func TestDocs_MatchSubjects(t *testing.T) {
+	known := constants(t, "Subject")
+	page := read(t, docs+"protocol.md")
+	for name, subject := range known {
+		if !internalSubjects[name] && !mentionsSubject(page, subject) {
+			t.Errorf("protocol.md does not mention %s (%s): document it or add it to internalSubjects", subject, name)
+		}
+	}
+	program := []string{
+		"SubjectShard", "SubjectShardInfo",
+		"SubjectPublishQueue", "SubjectPublishTopic", "SubjectPublishJob", "SubjectDefine", "SubjectFunction", "SubjectDeliver", "SubjectOutcome", "SubjectKeepalive", "SubjectWorker", "SubjectRegister", "SubjectDeregister",
+		"SubjectRevalidate",
+	}
+	used := map[string]bool{}
+	for _, channel := range object(t, asyncAPI(t), "channels") {
+		address := channel.(map[string]any)["address"].(string)
+		fixed, _, _ := strings.Cut(address, "{")
+		i := slices.IndexFunc(program, func(name string) bool { return known[name] == fixed })
+		if i < 0 {
+			t.Errorf("asyncapi.yaml has channel %s, but pkg/protocol has no client subject %s", address, fixed)
+			continue
+		}
+		used[program[i]] = true
+	}
+	for _, name := range program {
+		if !used[name] {
+			t.Errorf("asyncapi.yaml has no channel for %s, %s", known[name], name)
+		}
+	}
+}
+
+// mentionsSubject reports whether page contains the subject, or its prefix followed by "…".
+func mentionsSubject(page, subject string) bool {
+	family := subject[:strings.LastIndexByte(strings.TrimSuffix(subject, "."), '.')+1]
+	return strings.Contains(page, "`"+subject) || strings.Contains(page, "`"+family+"…`")
+}
+
+func TestDocs_MatchHeaders(t *testing.T) {
+	page := read(t, docs+"protocol.md")
+	schemas := object(t, asyncAPI(t), "components", "schemas")
+	listed := map[string]bool{}
+	for name := range schemas {
+		if strings.HasSuffix(name, "Headers") {
+			for header := range object(t, schemas, name, "properties") {
+				listed[header] = true
+			}
+		}
+	}
+	for name, header := range constants(t, "Header") {
+		if !strings.Contains(page, "`"+header) {
+			t.Errorf("protocol.md does not name the header %s, %s", header, name)
+		}
+		if !listed[header] {
+			t.Errorf("no …Headers schema of asyncapi.yaml has %s, %s", header, name)
+		}
+		delete(listed, header)
+	}
+	for header := range listed {
+		t.Errorf("asyncapi.yaml has header %s, which pkg/protocol lacks", header)
+	}
+}
+
+func TestDocs_MatchCodesAndOutcomes(t *testing.T) {
+	schemas := object(t, asyncAPI(t), "components", "schemas")
+	var codes []string
+	for _, code := range object(t, schemas, "Code")["examples"].([]any) {
+		codes = append(codes, code.(string))
+	}
+	var want []string
+	for _, code := range protocol.Codes() {
+		want = append(want, string(code))
+	}
+	if !slices.Equal(codes, want) {
+		t.Errorf("asyncapi.yaml has the codes %v, want %v", codes, want)
+	}
+	page := read(t, docs+"protocol.md")
+	outcomes := object(t, schemas, "Outcome")["examples"].([]any)
+	for _, outcome := range []protocol.Outcome{
+		protocol.Acknowledged, protocol.Failed, protocol.Rejected, protocol.Cancelled, protocol.Pending, protocol.Delivered, protocol.Expired,
+	} {
+		if !slices.Contains(outcomes, any(string(outcome))) || !strings.Contains(page, "`"+string(outcome)+"`") {
+			t.Errorf("the outcome %s is not in both documents", outcome)
+		}
+	}
+}
+
+// Each wire type must have a schema with exactly its fields, and its golden examples must be valid
+// against that schema.
+func TestDocs_MatchSchemas(t *testing.T) {
+	document := asyncAPI(t)
+	compiler := jsonschema.NewCompiler()
+	compiler.DefaultDraft(jsonschema.Draft7) // the draft that AsyncAPI uses
+	if err := compiler.AddResource("asyncapi.json", toJSONValue(t, document)); err != nil {
+		t.Fatal(err)
+	}
+	for _, example := range wireTypes {
+		name := reflect.TypeOf(example).Name()
+		t.Run(name, func(t *testing.T) {
+			schema := object(t, document, "components", "schemas", name)
+			properties, _ := schema["properties"].(map[string]any)
+			got := make([]string, 0, len(properties))
+			for field := range properties {
+				got = append(got, field)
+			}
+			slices.Sort(got)
+			if want := fieldsOf(reflect.TypeOf(example)); !slices.Equal(got, want) {
+				t.Errorf("asyncapi.yaml has fields %v for %s, want %v: update docs/asyncapi.yaml and docs/protocol.md", got, name, want)
+			}
+			compiled, err := compiler.Compile("asyncapi.json#/components/schemas/" + name)
+			if err != nil {
+				t.Fatal(err)
+			}
+			validateFixtures(t, compiled, name)
+		})
+	}
+}
+
+// toJSONValue converts value to the generic JSON representation that the validator requires.
+func toJSONValue(t *testing.T, value any) any {
+	t.Helper()
+	text, err := json.Marshal(value)
+	if err != nil {
+		t.Fatal(err)
+	}
+	document, err := jsonschema.UnmarshalJSON(bytes.NewReader(text))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return document
+}
+
+func fieldsOf(document reflect.Type) []string {
+	names := []string{}
+	for _, field := range reflect.VisibleFields(document) {
+		if field.Anonymous {
+			continue
+		}
+		name, _, _ := strings.Cut(field.Tag.Get("json"), ",")
+		names = append(names, name)
+	}
+	slices.Sort(names)
+	return names
+}
+
+func validateFixtures(t *testing.T, schema *jsonschema.Schema, name string) {
+	t.Helper()
+	files, err := filepath.Glob(fixtures + snake(name) + ".*json")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if single, err := filepath.Glob(fixtures + snake(name) + ".json"); err != nil || len(files)+len(single) == 0 {
+		t.Fatalf("%s has no golden example (%v)", name, err)
+	}
+	for _, file := range files {
+		if strings.HasSuffix(file, ".empty.json") {
+			continue
+		}
+		value, err := jsonschema.UnmarshalJSON(strings.NewReader(read(t, file)))
+		if err != nil {
+			t.Fatalf("%s: %v", file, err)
+		}
+		if err := schema.Validate(value); err != nil {
+			t.Errorf("%s: %v", file, err)
+		}
+	}
+}
+
+// snake converts a name such as PublishAck to publish_ack.
+func snake(name string) string {
+	var b strings.Builder
+	for i, r := range name {
+		if unicode.IsUpper(r) && i > 0 {
+			b.WriteByte('_')
+		}
+		b.WriteRune(unicode.ToLower(r))
+	}
+	return b.String()
+}
+
+// Every JSON example in protocol.md must decode into a wire type without unknown fields.
+func TestDocs_JSONExamplesDecode(t *testing.T) {
+	blocks := regexp.MustCompile("(?s)```json\n(.*?)```").FindAllStringSubmatch(read(t, docs+"protocol.md"), -1)
+	if len(blocks) < 5 {
+		t.Fatalf("found only %d examples", len(blocks))
+	}
+	for _, block := range blocks {
+		understood := slices.ContainsFunc(append(slices.Clone(wireTypes), errorBody{}), func(document any) bool {
+			d := json.NewDecoder(strings.NewReader(block[1]))
+			d.DisallowUnknownFields()
+			return d.Decode(reflect.New(reflect.TypeOf(document)).Interface()) == nil
+		})
+		if !understood {
+			t.Errorf("example does not match any wire type:\n%s", block[1])
+		}
+	}
+}
+
+type errorBody struct {
+	protocol.Error
+
+	JetStream struct {
+		Code        int    `json:"code"`
+		Description string `json:"description"`
+	} `json:"error"`
+}

@@ -1,0 +1,54 @@
+package sdk_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func TestObserve_RegistersQueueOptions(t *testing.T) {
+	s := startFakeMesh(t)
+	c := s.connect()
+	declare := func(n int, opts ...client.WorkOption) protocol.SubscriptionSpec {
+		t.Helper()
+		if _, err := c.Observe(t.Context(), "news", done, opts...); err != nil {
+			t.Fatal(err)
+		}
+		return s.awaitSubscription(n)
+	}
+	if spec := declare(1, client.Filter(` {} `)); spec.Filters != nil || spec.QueueConfig != nil {
+		t.Errorf("got filters %s and queue config %s, want none", spec.Filters, spec.QueueConfig)
+	}
+	spec := declare(2, client.Filter(`{"input.n": {"$gt": 5}}`), client.Serial())
+	if string(spec.Filters) != `{"input.n":{"$gt":5}}` || spec.Type != protocol.TypeFIFO || string(spec.QueueConfig) != `{"type":"fifo"}` {
+		t.Errorf("declared: %+v", spec)
+	}
+	spec = declare(3, client.GroupField("account"), client.BackoffType(protocol.BackoffLinear), client.InitialDelay(1500*time.Millisecond), client.VisibilityTimeout(2*time.Second))
+	if want := `{"message_group_field":"account","backoff_type":"linear","delay_seconds":1.5,"visibility_timeout":2}`; spec.Type != protocol.TypeFIFO || string(spec.QueueConfig) != want {
+		t.Errorf("declared: %s, %+v", spec.QueueConfig, spec)
+	}
+}
+
+func TestObserve_RejectsInvalidQueueOptions(t *testing.T) {
+	s := startFakeMesh(t)
+	c := s.connect()
+	for what, opt := range map[string]client.WorkOption{
+		"backoff": client.BackoffType("wild"), "delay": client.InitialDelay(-1), "visibility": client.VisibilityTimeout(0), "field": client.GroupField(""),
+	} {
+		if _, err := c.Observe(t.Context(), "t", done, opt); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+	if _, err := c.Observe(t.Context(), "t", done, client.Filter(`{"n":1}`)); protocol.CodeOf(err) != protocol.CodeInvalidFilter {
+		t.Errorf("filter: %v", err)
+	}
+	_, work := c.Work(t.Context(), "e", "r", done, client.Filter(`{"input":{"$eq":1}}`))
+	_, listen := c.Listen(t.Context(), "t", done, client.Serial())
+	for what, err := range map[string]error{"work": work, "listen": listen} {
+		if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+}
