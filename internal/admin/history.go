@@ -13,7 +13,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -110,7 +110,7 @@ func (s *MessageHistory) searchBrokers(ctx context.Context, nc *nats.Conn, best 
 	if err != nil {
 		return err
 	}
-	shards, err := ledger.Count(ctx, js, "router")
+	shards, err := jslog.ShardCount(ctx, js, "router")
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return nil
 	}

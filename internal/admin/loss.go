@@ -10,8 +10,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -73,7 +74,7 @@ func pendingAudits(audits map[string]*protocol.LedgerAudit, limit time.Time) (pe
 func oldestFrames(ctx context.Context, nc *nats.Conn, audits map[string]*protocol.LedgerAudit) (map[string]uint64, error) {
 	oldest := make(map[string]uint64, len(audits))
 	for name := range audits {
-		seq, err := ledger.OldestStored(ctx, nc, name)
+		seq, err := jslog.OldestStored(ctx, nc, name)
 		if err != nil {
 			return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to read the log of %s: %v (check JetStream, then try again)", name, err)
 		}
@@ -89,7 +90,7 @@ func (r *Reconciliation) checkLogs(oldest map[string]uint64, audits map[string]*
 		if a := audits[name]; oldest[name] == 0 || oldest[name] > a.LowWatermark {
 			r.addGap(Gap{
 				Location: name, Equation: "JetStream stores the log from its low watermark on", Left: int64(oldest[name]), Right: int64(a.LowWatermark),
-				Hint: fmt.Sprintf("the stream %s, which was purged or deleted: up to %d messages are missing from storage", ledger.StreamName(serviceOf(name)), a.Entries),
+				Hint: fmt.Sprintf("the stream %s, which was purged or deleted: up to %d messages are missing from storage", shardmap.StreamName(serviceOf(name)), a.Entries),
 			})
 		}
 	}

@@ -14,8 +14,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -138,10 +139,10 @@ func allLedgers(ctx context.Context, nc *nats.Conn) ([]auditTarget, error) {
 	}
 	var all []auditTarget
 	for _, of := range [][2]string{{"router", protocol.SubjectRouterShard}, {"retry", protocol.SubjectRetryShard}, {"dlq", protocol.SubjectDLQShard}} {
-		n, err := ledger.Count(ctx, js, of[0])
+		n, err := jslog.ShardCount(ctx, js, of[0])
 		if protocol.CodeOf(err) == protocol.CodeNotFound {
 			// The service never started, unless an owner replies: then its stream was deleted.
-			first := auditTarget{name: ledger.Name(of[0], 0)}
+			first := auditTarget{name: shardmap.Name(of[0], 0)}
 			first.subject = of[1] + first.name + "." + protocol.VerbAudit
 			if _, err := auditOne(ctx, nc, first, time.Time{}); err == nil {
 				all = append(all, first)
@@ -152,7 +153,7 @@ func allLedgers(ctx context.Context, nc *nats.Conn) ([]auditTarget, error) {
 			return nil, err
 		}
 		for i := range n {
-			name := ledger.Name(of[0], i)
+			name := shardmap.Name(of[0], i)
 			all = append(all, auditTarget{name, of[1] + name + "." + protocol.VerbAudit})
 		}
 	}
@@ -244,7 +245,7 @@ func (r *Reconciliation) checkShards(audits map[string]*protocol.LedgerAudit) {
 		for _, g := range a.Gaps {
 			r.addGap(Gap{
 				Location: name, Queue: g.Queue, Equation: g.Equation, Left: g.Left, Right: g.Right, Counters: g.Counters,
-				Hint: fmt.Sprintf("the records of %s up to sequence %d (subject %s)", name, a.Seq, ledger.Subject(serviceOf(name), name)),
+				Hint: fmt.Sprintf("the records of %s up to sequence %d (subject %s)", name, a.Seq, shardmap.Subject(serviceOf(name), name)),
 			})
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 )
 
 // flow is an owner that settles every accepted message and closes done after total settlements.
@@ -78,8 +79,8 @@ func benchCommit(b *testing.B, ledgers, queues int) {
 		slots <- struct{}{}
 		q := names[i%queues]
 		running[i%queues%ledgers].Send(func(l *ledger.Ledger) {
-			m := &ledger.Message{PublishedAt: 1, Body: body}
-			if err := l.Accept(m, []ledger.Meta{{Queue: q, Attempt: 1}}, nil, nil); err != nil {
+			m := &message.Message{PublishedAt: 1, Body: body}
+			if err := l.Accept(m, []message.Meta{{Queue: q, Attempt: 1}}, nil, nil); err != nil {
 				b.Error(err)
 			}
 		})
@@ -105,9 +106,9 @@ func BenchmarkOpen(b *testing.B) {
 	for n := 0; n < waiting; n += 10_000 {
 		l.do(func(led *ledger.Ledger) {
 			for i := range 10_000 {
-				m := message("")
+				m := newMessage("")
 				m.Body = body
-				if err := led.Accept(m, []ledger.Meta{{Queue: fmt.Sprint("/queue/e/", i%1000), Attempt: 1}}, nil, nil); err != nil {
+				if err := led.Accept(m, []message.Meta{{Queue: fmt.Sprint("/queue/e/", i%1000), Attempt: 1}}, nil, nil); err != nil {
 					b.Error(err)
 				}
 			}

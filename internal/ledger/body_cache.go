@@ -4,6 +4,8 @@ import (
 	"container/list"
 	"sync"
 	"sync/atomic"
+
+	"github.com/waybill-mq/waybill/internal/message"
 )
 
 // DefaultBodyCacheSize is the size in bytes of the cache that a ledger uses if Options.BodyCache is
@@ -34,7 +36,7 @@ type cachedFrame struct {
 
 // body is a cached message with the number of entries that share it.
 type body struct {
-	message *Message
+	message *message.Message
 	refs    int32
 	cost    int64
 }

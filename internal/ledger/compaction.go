@@ -5,6 +5,10 @@ import (
 	"context"
 	"errors"
 	"slices"
+
+	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/pbwire"
 )
 
 // compaction rewrites the live state of old frames into new ones so that the log can be truncated.
@@ -136,18 +140,18 @@ func (t *fetcher) readFrames(ctx context.Context, requests []readRequest, runs [
 	read, bytes := map[uint64][]record{}, 0
 	var failed error
 	for _, r := range runs {
-		err := t.store.read(ctx, r.from, r.n, func(s storedFrame) bool {
-			if !slices.ContainsFunc(requests, func(w readRequest) bool { return w.seq == s.seq }) {
+		err := t.store.Read(ctx, r.from, r.n, func(s jslog.Frame) bool {
+			if !slices.ContainsFunc(requests, func(w readRequest) bool { return w.seq == s.Seq }) {
 				return true
 			}
-			_, records, err := decodeFrame(s.data)
+			_, records, err := decodeFrame(s.Data)
 			if err == nil {
-				read[s.seq], err = decodeRecords(nil, records, noIntern)
+				read[s.Seq], err = decodeRecords(nil, records, message.NoIntern)
 			}
 			if err != nil {
-				failed = &CorruptionError{Ledger: t.ledger, Seq: s.seq, Detail: err.Error()}
+				failed = &CorruptionError{Ledger: t.ledger, Seq: s.Seq, Detail: err.Error()}
 			}
-			bytes += len(s.data)
+			bytes += len(s.Data)
 			return failed == nil && bytes < maxCompactionBytes
 		})
 		if err = cmp.Or(failed, err); err != nil || bytes >= maxCompactionBytes {
@@ -387,14 +391,14 @@ func (w *headWriter) writeRewrite(c *rewrite) {
 	w.writeRewriteRecord(c.message, to)
 }
 
-func (w *headWriter) writeRewriteRecord(message []byte, to []encodedRecipient) {
+func (w *headWriter) writeRewriteRecord(encoded []byte, to []encodedRecipient) {
 	if len(to) == 0 {
 		return
 	}
 	start := len(w.buf)
-	w.buf = appendRewrite(w.buf, message, to)
+	w.buf = appendRewrite(w.buf, encoded, to)
 	// Decode the record just written, so that it is applied exactly as recovery would apply it.
-	r, err := decodeRecord(w.buf[start+1+lengthBytes:], noIntern)
+	r, err := decodeRecord(w.buf[start+1+pbwire.LengthBytes:], message.NoIntern)
 	if err != nil {
 		w.l.log.Error("compaction failed to rewrite message", "ledger", w.l.name, "key", to[0].key, "error", err)
 		w.buf = w.buf[:start]

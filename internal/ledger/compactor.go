@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/jslog"
 )
 
 const (
@@ -82,7 +84,7 @@ func (j *Compactor) Run(ctx context.Context) {
 // Sweep checks the stream once, truncating it and triggering compaction as needed.
 func (j *Compactor) Sweep(ctx context.Context) error {
 	j.behind = false
-	s, err := streamInfo(ctx, j.Conn, j.Stream, ">")
+	s, err := jslog.StreamInfo(ctx, j.Conn, j.Stream, ">")
 	many := s.Messages > frameSlack+s.Bytes/smallFrame
 	if err != nil || !many && s.Bytes <= j.slack() {
 		return err
@@ -96,10 +98,10 @@ func (j *Compactor) Sweep(ctx context.Context) error {
 	// Truncating needs no free space and may make a rewrite unnecessary, so it comes first.
 	oversized := func() bool { return s.Messages > frameSlack+s.Bytes/smallFrame || s.Bytes > 2*live+j.slack() }
 	if watermark > s.First && (oversized() || s.First < j.target) {
-		if err := jetStreamRequest(ctx, j.Conn, "STREAM.PURGE."+j.Stream, map[string]any{"seq": watermark}, &struct{}{}); err != nil {
+		if err := jslog.Purge(ctx, j.Conn, j.Stream, watermark); err != nil {
 			return err
 		}
-		if s, err = streamInfo(ctx, j.Conn, j.Stream, ">"); err != nil {
+		if s, err = jslog.StreamInfo(ctx, j.Conn, j.Stream, ">"); err != nil {
 			return err
 		}
 	}
@@ -123,17 +125,17 @@ func SlackForCapacity(capacity int64) int64 {
 	return min(DefaultSlack, max(minSlack, capacity/slackDivisor))
 }
 
-// measureSlack returns the slack for the storage of NATS, or DefaultSlack if the
+// MeasureSlack returns the slack for the storage of NATS, or DefaultSlack if the
 // storage cannot be measured.
-func measureSlack(ctx context.Context, nc *nats.Conn, log *slog.Logger) int64 {
-	space, err := (&SpaceProbe{Conn: nc, Logger: log}).Measure(ctx)
+func MeasureSlack(ctx context.Context, nc *nats.Conn, log *slog.Logger) int64 {
+	space, err := (&jslog.SpaceProbe{Conn: nc, Logger: log}).Measure(ctx)
 	if err != nil {
 		if ctx.Err() == nil {
 			log.Warn("failed to measure NATS storage; using the default compaction threshold", "error", err)
 		}
 		return DefaultSlack
 	}
-	return SlackForCapacity(Capacity(space))
+	return SlackForCapacity(jslog.Capacity(space))
 }
 
 func (j *Compactor) slack() int64 {
@@ -145,19 +147,19 @@ func (j *Compactor) slack() int64 {
 
 // readWatermarks reads the newest frame of each ledger in the stream and returns their total live
 // size and the lowest sequence that is still needed.
-func (j *Compactor) readWatermarks(ctx context.Context, s streamState) (live int64, watermark uint64, err error) {
+func (j *Compactor) readWatermarks(ctx context.Context, s jslog.StreamState) (live int64, watermark uint64, err error) {
 	watermark = s.Last
 	for subject := range s.Subjects {
-		newest, err := newestOf(ctx, j.Conn, j.Stream, subject)
+		newest, err := jslog.NewestOf(ctx, j.Conn, j.Stream, subject)
 		if err != nil {
 			return 0, 0, err
 		}
-		if newest.seq == 0 {
+		if newest.Seq == 0 {
 			continue
 		}
-		h, _, err := decodeFrame(newest.data)
+		h, _, err := decodeFrame(newest.Data)
 		if err != nil {
-			return 0, 0, fmt.Errorf("sequence %d on %s: %w", newest.seq, subject, err)
+			return 0, 0, fmt.Errorf("sequence %d on %s: %w", newest.Seq, subject, err)
 		}
 		live += int64(h.live)
 		watermark = min(watermark, h.lowWatermarkSeq)

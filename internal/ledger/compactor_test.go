@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 )
 
 // TestCompactor_TruncatesPastLongLivedMessages keeps a few messages live while many others are
@@ -36,7 +37,7 @@ func TestCompactor_TruncatesPastLongLivedMessages(t *testing.T) {
 	for round := range 60 {
 		busy.do(func(l *ledger.Ledger) {
 			for range 20 {
-				if err := l.Accept(message(body), []ledger.Meta{{Queue: "q"}}, nil, nil); err != nil {
+				if err := l.Accept(newMessage(body), []message.Meta{{Queue: "q"}}, nil, nil); err != nil {
 					t.Error(err)
 				}
 			}
@@ -100,7 +101,7 @@ func TestCompactor_TruncatesIdleEmptyLog(t *testing.T) {
 	const messages = 12
 	l.do(func(l *ledger.Ledger) {
 		for range messages {
-			if err := l.Accept(message(body), []ledger.Meta{{Queue: "q"}}, nil, nil); err != nil {
+			if err := l.Accept(newMessage(body), []message.Meta{{Queue: "q"}}, nil, nil); err != nil {
 				t.Error(err)
 			}
 		}

@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -60,8 +62,8 @@ type env interface {
 type hooks interface {
 	Opened(l *Ledger)
 	Committed(c *Commit)
-	Loaded(e *Entry, m *Message, meta Meta, err error)
-	Incoming(m *Message, meta *Meta) error
+	Loaded(e *Entry, m *message.Message, meta message.Meta, err error)
+	Incoming(m *message.Message, meta *message.Meta) error
 	Tick(now time.Time) time.Time
 	Closed(err error, tags []any)
 }
@@ -75,14 +77,14 @@ func maxMessageInBatch(batch int) int { return batch - batch/8 }
 // MaxMessageSize returns the maximum size in bytes of a message, including headers, on a NATS
 // server whose max_payload is natsPayload. Larger messages are rejected with PAYLOAD_TOO_LARGE.
 func MaxMessageSize(natsPayload int64) int {
-	return maxMessageInBatch(maxBatchSize(maxFrameSize(natsPayload)))
+	return maxMessageInBatch(maxBatchSize(jslog.MaxFrameSize(natsPayload)))
 }
 
 func newLedger(name string, s *state, st store, e env, bodies *BodyCache, log *slog.Logger) *Ledger {
 	l := &Ledger{
 		state: s, name: name, env: e, store: st, log: log, bodies: bodies,
 		fetcher:  fetcher{store: st, ledger: name, bodies: bodies},
-		maxBatch: maxBatchSize(st.maxFrame()),
+		maxBatch: maxBatchSize(st.MaxFrame()),
 		outbox:   map[string]*outbox{},
 		inbound:  map[handoverID][]*inboundBatch{},
 		done:     func(error) {},
@@ -257,8 +259,8 @@ func (l *Ledger) AllMetadata() iter.Seq2[string, []byte] {
 
 // Meta returns the in-memory part of an entry's Meta. It omits Reason, Error, Source and
 // LastFailure, which require Load.
-func (l *Ledger) Meta(e *Entry) Meta {
-	return Meta{
+func (l *Ledger) Meta(e *Entry) message.Meta {
+	return message.Meta{
 		Queue: e.Queue.Name, Generation: e.Generation, Attempt: e.Attempt,
 		WorkerLost: e.WorkerLost, Incomplete: e.Incomplete,
 		Due: e.Due, FirstFailure: e.FirstFailure, Group: e.ownGroup(), Spans: l.traced[e.Key].spans, History: l.histories[e.Key], Extra: l.extras[e.Key],
@@ -277,7 +279,7 @@ func (l *Ledger) TraceState(e *Entry) (spans string, lastFailure int64) {
 
 // Message returns the entry's message if it is cached, and nil otherwise. Use Load to read an
 // uncached message.
-func (l *Ledger) Message(e *Entry) *Message {
+func (l *Ledger) Message(e *Entry) *message.Message {
 	if e.body == nil {
 		return nil
 	}
@@ -285,7 +287,7 @@ func (l *Ledger) Message(e *Entry) *Message {
 }
 
 // cacheBody caches a message for entries if the cache has free space.
-func (l *Ledger) cacheBody(m *Message, size uint32, overhead int64, entries []*Entry) {
+func (l *Ledger) cacheBody(m *message.Message, size uint32, overhead int64, entries []*Entry) {
 	b := &body{message: m, cost: int64(size) + int64(len(m.History)) + overhead}
 	if !l.bodies.reserve(b.cost) {
 		return

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 )
 
 // blocks returns the paths of the stream's block files in order.
@@ -90,7 +91,7 @@ func TestOpen_ReportsCorruption(t *testing.T) {
 			l := openLedger(t, nc, "test-00")
 			for i := range 5 {
 				l.do(func(led *ledger.Ledger) {
-					_ = led.Accept(message(fmt.Sprint("q ", i)), []ledger.Meta{{Queue: "q"}}, nil, nil)
+					_ = led.Accept(newMessage(fmt.Sprint("q ", i)), []message.Meta{{Queue: "q"}}, nil, nil)
 				})
 				l.until(t, "a publish", func() bool { return l.commits(ledger.KindAccept) == i+1 })
 			}

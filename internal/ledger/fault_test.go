@@ -20,6 +20,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 )
 
 // process is a NATS server running in a child process.
@@ -111,8 +112,8 @@ func startPublishing(l *testLedger) *publisher {
 			case <-tick.C:
 			}
 			l.Send(func(led *ledger.Ledger) {
-				m := message(strconv.Itoa(i))
-				_ = led.Accept(m, []ledger.Meta{{Queue: "q", Attempt: 1}}, nil, m.ID)
+				m := newMessage(strconv.Itoa(i))
+				_ = led.Accept(m, []message.Meta{{Queue: "q", Attempt: 1}}, nil, m.ID)
 			})
 		}
 	}()
@@ -324,7 +325,7 @@ func TestStop_TimesOutWithoutServer(t *testing.T) {
 	l := openLedger(t, nc, "test-00")
 	stopServer(s)
 	l.Send(func(led *ledger.Ledger) {
-		_ = led.Accept(message("x"), []ledger.Meta{{Queue: "q"}}, nil, "x")
+		_ = led.Accept(newMessage("x"), []message.Meta{{Queue: "q"}}, nil, "x")
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()

@@ -6,6 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/pbwire"
 )
 
 // logPosition locates a record by frame sequence and index within the frame. Compaction changes it,
@@ -90,31 +93,31 @@ func (t *fetcher) fetch(ctx context.Context, requests []readRequest, runs []read
 }
 
 func (t *fetcher) fetchRange(ctx context.Context, r readRange, requests []readRequest, f func(readRequest, content) error, fail func(readRequest, error)) {
-	take := func(s storedFrame) bool {
+	take := func(s jslog.Frame) bool {
 		n := 0
-		for n < len(requests) && requests[n].seq == s.seq {
+		for n < len(requests) && requests[n].seq == s.Seq {
 			n++
 		}
 		if n > 0 {
-			t.bodies.putFrame(frameKey{t.ledger, s.seq}, s.data)
+			t.bodies.putFrame(frameKey{t.ledger, s.Seq}, s.Data)
 			t.extract(s, requests[:n], f, fail)
 			requests = requests[n:]
 		}
 		return len(requests) > 0
 	}
 	if data := t.bodies.frame(frameKey{t.ledger, r.from}); r.n == 1 && data != nil {
-		take(storedFrame{r.from, data})
+		take(jslog.Frame{r.from, data})
 		return
 	}
-	err := t.store.read(ctx, r.from, r.n, take)
+	err := t.store.Read(ctx, r.from, r.n, take)
 	for _, w := range requests {
 		fail(w, cmp.Or(err, errFramePurged))
 	}
 }
 
 // extract serves the requests that refer to frame s.
-func (t *fetcher) extract(s storedFrame, requests []readRequest, f func(readRequest, content) error, fail func(readRequest, error)) {
-	_, records, err := decodeFrame(s.data)
+func (t *fetcher) extract(s jslog.Frame, requests []readRequest, f func(readRequest, content) error, fail func(readRequest, error)) {
+	_, records, err := decodeFrame(s.Data)
 	if err == nil {
 		err = eachRecord(records, func(i uint32, raw []byte) error {
 			for len(requests) > 0 && requests[0].index == i {
@@ -134,7 +137,7 @@ func (t *fetcher) extract(s storedFrame, requests []readRequest, f func(readRequ
 		err = fmt.Errorf("frame has no record %d", requests[0].index)
 	}
 	for _, w := range requests {
-		fail(w, &CorruptionError{Ledger: t.ledger, Seq: s.seq, Detail: err.Error()})
+		fail(w, &CorruptionError{Ledger: t.ledger, Seq: s.Seq, Detail: err.Error()})
 	}
 }
 
@@ -146,29 +149,29 @@ type content struct {
 
 func contentOf(raw []byte, nth uint16) (c content, err error) {
 	n := uint16(0)
-	f := walk(raw)
-	for f.next() {
-		switch f.num {
+	f := pbwire.NewReader(raw)
+	for f.Next() {
+		switch f.Num {
 		case 2:
-			c.message = f.slice()
+			c.message = f.Slice()
 		case 3:
 			if n == nth {
-				c.meta, err = metaOf(f.slice())
+				c.meta, err = metaOf(f.Slice())
 			}
 			n++
 		case 7:
-			c.meta = f.slice()
+			c.meta = f.Slice()
 		}
 	}
-	return c, cmp.Or(err, f.err)
+	return c, cmp.Or(err, f.Err)
 }
 
 func metaOf(recipient []byte) (meta []byte, err error) {
-	f := walk(recipient)
-	for f.next() {
-		if f.num == 2 {
-			meta = f.slice()
+	f := pbwire.NewReader(recipient)
+	for f.Next() {
+		if f.Num == 2 {
+			meta = f.Slice()
 		}
 	}
-	return meta, f.err
+	return meta, f.Err
 }

@@ -6,6 +6,8 @@ import (
 	"hash/crc32"
 
 	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/waybill-mq/waybill/internal/pbwire"
 )
 
 const (
@@ -37,15 +39,15 @@ const crcBytes = 5
 func appendFrameHeader(b []byte, h *header) []byte {
 	b = protowire.AppendTag(b, 1, protowire.Fixed32Type)
 	b = append(b, 0, 0, 0, 0)
-	b = appendUint(b, 2, frameVersion)
-	b = appendString(b, 3, h.ledger)
-	b = appendUint(b, 4, h.epoch)
-	b = appendUint(b, 5, h.first)
-	b = appendUint(b, 6, h.count)
-	b = appendFixed(b, 7, uint64(h.time))
-	b = appendUint(b, 8, h.lowWatermark)
-	b = appendUint(b, 9, h.lowWatermarkSeq)
-	return appendUint(b, 10, h.live)
+	b = pbwire.AppendUint(b, 2, frameVersion)
+	b = pbwire.AppendString(b, 3, h.ledger)
+	b = pbwire.AppendUint(b, 4, h.epoch)
+	b = pbwire.AppendUint(b, 5, h.first)
+	b = pbwire.AppendUint(b, 6, h.count)
+	b = pbwire.AppendFixed(b, 7, uint64(h.time))
+	b = pbwire.AppendUint(b, 8, h.lowWatermark)
+	b = pbwire.AppendUint(b, 9, h.lowWatermarkSeq)
+	return pbwire.AppendUint(b, 10, h.live)
 }
 
 // sealFrame fills in the checksum.
@@ -63,16 +65,16 @@ func decodeFrame(b []byte) (h header, records []byte, err error) {
 		return h, nil, fmt.Errorf("frame checksum mismatch")
 	}
 	var version uint64
-	f := walk(b[crcBytes:])
-	for rest := f.rest; f.next(); rest = f.rest {
-		if f.num == fieldRecord {
+	f := pbwire.NewReader(b[crcBytes:])
+	for rest := f.Rest; f.Next(); rest = f.Rest {
+		if f.Num == fieldRecord {
 			records = rest
 			break
 		}
 		h.decode(&f, &version)
 	}
-	if f.err != nil {
-		return h, nil, f.err
+	if f.Err != nil {
+		return h, nil, f.Err
 	}
 	if version != frameVersion {
 		return h, nil, fmt.Errorf("unsupported frame format version %d, want %d: open the ledger with a later version of Waybill", version, frameVersion)
@@ -80,26 +82,26 @@ func decodeFrame(b []byte) (h header, records []byte, err error) {
 	return h, records, nil
 }
 
-func (h *header) decode(f *fields, version *uint64) {
-	switch f.num {
+func (h *header) decode(f *pbwire.Reader, version *uint64) {
+	switch f.Num {
 	case 2:
-		*version = f.uint()
+		*version = f.Uint()
 	case 3:
-		h.ledger = string(f.slice())
+		h.ledger = string(f.Slice())
 	case 4:
-		h.epoch = f.uint()
+		h.epoch = f.Uint()
 	case 5:
-		h.first = f.uint()
+		h.first = f.Uint()
 	case 6:
-		h.count = f.uint()
+		h.count = f.Uint()
 	case 7:
-		h.time = int64(f.uint())
+		h.time = int64(f.Uint())
 	case 8:
-		h.lowWatermark = f.uint()
+		h.lowWatermark = f.Uint()
 	case 9:
-		h.lowWatermarkSeq = f.uint()
+		h.lowWatermarkSeq = f.Uint()
 	case 10:
-		h.live = f.uint()
+		h.live = f.Uint()
 	}
 }
 
@@ -108,15 +110,15 @@ func (h *header) next() uint64 { return h.first + h.count }
 
 // eachRecord calls f with the index and encoding of each record. It stops at the first error.
 func eachRecord(records []byte, f func(index uint32, raw []byte) error) error {
-	w := walk(records)
-	for i := uint32(0); w.next(); {
-		if w.num != fieldRecord {
+	w := pbwire.NewReader(records)
+	for i := uint32(0); w.Next(); {
+		if w.Num != fieldRecord {
 			continue
 		}
-		if err := f(i, w.slice()); err != nil {
+		if err := f(i, w.Slice()); err != nil {
 			return err
 		}
 		i++
 	}
-	return w.err
+	return w.Err
 }

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/pbwire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -19,11 +21,11 @@ var (
 	goldenHash = DedupKey{0xd, 0xe, 0xd}
 	// unknownField is field 99 with the varint 7, as a later version might add.
 	unknownField  = []byte{0x98, 0x06, 0x07}
-	goldenMessage = &Message{
+	goldenMessage = &message.Message{
 		ID: goldenID, PublishedAt: 1_700_000_000_000_000_001, Priority: 9, Group: "g",
 		Headers: map[string][]string{"trace": {"a\x00b\xff", ""}}, Body: []byte("body\x00\xff"), Extra: unknownField,
 	}
-	goldenMeta = Meta{
+	goldenMeta = message.Meta{
 		Queue: "/queue/e/r", Generation: 1, Attempt: 2, WorkerLost: 3, Incomplete: 4, Due: 5, FirstFailure: -6, LastFailure: 7,
 		Reason: protocol.ReasonFailed, Error: "an error", Source: "a subscription", Extra: unknownField,
 	}
@@ -36,23 +38,24 @@ func goldenRecords() map[string][]byte {
 	for i := range Refused + 1 { // the counters of the first format version
 		all[i] = uint64(i) * 100
 	}
-	history := appendEvent(nil, &Event{
-		Kind: EventAttempt, At: -8, Generation: 1, Attempt: 2, Outcome: protocol.Failed, Duration: 300, Worker: "w", WorkerID: "id",
+	var failed message.Meta
+	failed.AddEvent(message.Event{
+		Kind: message.EventAttempt, At: -8, Generation: 1, Attempt: 2, Outcome: protocol.Failed, Duration: 300, Worker: "w", WorkerID: "id",
 		Subscription: "s", Error: "e", Due: 9, Actor: "b", Trace: []byte{0, 1},
 	})
-	history = appendUint(history, 2, 3)
-	encodedMessage := appendMessage(nil, goldenMessage)[1+lengthBytes:]
-	encodedMeta := appendMeta(nil, 7, &goldenMeta)[1+lengthBytes:]
+	history := pbwire.AppendUint(failed.History, 2, 3)
+	encodedMessage := message.Append(nil, goldenMessage)[1+pbwire.LengthBytes:]
+	encodedMeta := message.AppendMeta(nil, 7, &goldenMeta)[1+pbwire.LengthBytes:]
 	return map[string][]byte{
 		"epoch":  of(record{kind: kindEpoch, name: "owner", value: []byte("mark")}),
-		"accept": appendAccept(nil, goldenMessage, []Meta{goldenMeta, {Queue: "/topic/t", Attempt: 1}}, nil, &goldenHash),
-		"accept-handover": appendAccept(nil, &Message{ID: goldenID}, []Meta{{}},
+		"accept": appendAccept(nil, goldenMessage, []message.Meta{goldenMeta, {Queue: "/topic/t", Attempt: 1}}, nil, &goldenHash),
+		"accept-handover": appendAccept(nil, &message.Message{ID: goldenID}, []message.Meta{{}},
 			&origin{sender: "router-00", number: 300, watermark: 299}, nil),
 		"rewrite": appendRewrite(nil, encodedMessage, []encodedRecipient{
 			{key: 70, meta: encodedMeta}, {key: 71, meta: nil, out: &handover{dest: "dlq-01", number: 3}},
 		}),
-		"update-spans":       of(record{kind: KindUpdate, key: 6, meta: &Meta{Queue: "/queue/e/r", Attempt: 2, LastFailure: 7, Spans: "a trace's id, and a span"}}),
-		"update-group":       of(record{kind: KindUpdate, key: 3, meta: &Meta{Queue: "q", Attempt: 1, Group: 0x0102030405060708}}),
+		"update-spans":       of(record{kind: KindUpdate, key: 6, meta: &message.Meta{Queue: "/queue/e/r", Attempt: 2, LastFailure: 7, Spans: "a trace's id, and a span"}}),
+		"update-group":       of(record{kind: KindUpdate, key: 3, meta: &message.Meta{Queue: "q", Attempt: 1, Group: 0x0102030405060708}}),
 		"update":             of(record{kind: KindUpdate, key: 1 << 40, meta: &goldenMeta}),
 		"decide":             of(record{kind: KindDecide, key: 5, meta: &goldenMeta, dest: "retry-02", number: 9}),
 		"settle":             of(record{kind: KindSettle, keys: []Key{9, 3, 1 << 50, 4}}),
@@ -68,14 +71,14 @@ func goldenRecords() map[string][]byte {
 		"receiver":           of(record{kind: kindReceiver, name: "router-01", number: 12, keys: []Key{14, 20}}),
 		"counters":           of(record{kind: kindCounters, name: "/queue/e/r", counts: &all}),
 		"dedup":              of(record{kind: kindDedup, number: 1_700_000_000, dedupEntries: []dedupEntry{{goldenHash, goldenID, 77}, {DedupKey{1}, goldenID, 78}}}),
-		"accept-history":     appendAccept(nil, &Message{ID: goldenID, History: history}, []Meta{{Queue: "q", Spans: "s", History: history}}, nil, nil),
+		"accept-history":     appendAccept(nil, &message.Message{ID: goldenID, History: history}, []message.Meta{{Queue: "q", Spans: "s", History: history}}, nil, nil),
 		"delete-queue-into":  of(record{kind: kindDeleteQueue, name: "/queue/e/r", dest: "/queue//r", counts: &counters{Delivered: 2}}),
 		"settle-final-state": of(record{kind: KindSettle, keys: []Key{9}, finalState: Discarded}),
 		"settle-by": of(record{kind: KindSettle, keys: []Key{9, 8, 7}, finalState: Acknowledged, settlement: &settlementInfo{
 			workers: []Worker{{ID: "id", Name: "n"}, {ID: "other"}}, runs: []uint64{1, 2, 2, 1}, took: []uint64{0, 300, 1},
 		}}),
-		"accept-publisher": appendAccept(nil, &Message{ID: goldenID, Publisher: "a/b"}, []Meta{{Queue: "q"}}, nil, nil),
-		"accept-adopted":   appendAccept(nil, &Message{ID: goldenID}, []Meta{{Queue: "q", Attempt: 2, Due: 5}}, &origin{}, &goldenHash),
+		"accept-publisher": appendAccept(nil, &message.Message{ID: goldenID, Publisher: "a/b"}, []message.Meta{{Queue: "q"}}, nil, nil),
+		"accept-adopted":   appendAccept(nil, &message.Message{ID: goldenID}, []message.Meta{{Queue: "q", Attempt: 2, Due: 5}}, &origin{}, &goldenHash),
 		"counts-later":     of(record{kind: kindCounts, name: "q", counts: &counters{HandoversReceived: 1, HandoversSent: 2, Requeued: 3, WrittenOff: 4}}),
 	}
 }
@@ -87,7 +90,7 @@ func goldenFrames() map[string][]byte {
 	frame = append(frame, goldenRecords()["accept"]...)
 	first := header{ledger: "a", epoch: 1, first: 1, count: 1, lowWatermark: 1}
 	l := &handoverBatch{sender: "router-03", watermark: 8, items: []handoverItem{
-		{number: 9, message: goldenMessage, meta: &goldenMeta}, {number: 10, message: &Message{ID: goldenID}, meta: &Meta{}},
+		{number: 9, message: goldenMessage, meta: &goldenMeta}, {number: 10, message: &message.Message{ID: goldenID}, meta: &message.Meta{}},
 	}}
 	return map[string][]byte{
 		"frame":       sealFrame(frame),
@@ -132,7 +135,7 @@ func TestGolden_RecordsRoundTrip(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r, err := decodeRecord(b[1+lengthBytes:], noIntern)
+		r, err := decodeRecord(b[1+pbwire.LengthBytes:], message.NoIntern)
 		if err != nil {
 			t.Errorf("%s: %v", path, err)
 			continue
@@ -148,11 +151,11 @@ func encodeAgain(t *testing.T, r *record) []byte {
 	t.Helper()
 	switch r.kind {
 	case KindAccept:
-		m, err := decodeMessage(r.raw)
+		m, err := message.Decode(r.raw)
 		if err != nil {
 			t.Fatal(err)
 		}
-		metas := make([]Meta, len(r.to))
+		metas := make([]message.Meta, len(r.to))
 		for i := range metas {
 			metas[i] = r.to[i].meta
 		}
@@ -171,15 +174,15 @@ func encodeAgain(t *testing.T, r *record) []byte {
 }
 
 func TestMessage_RoundTrip(t *testing.T) {
-	m, err := decodeMessage(appendMessage(nil, goldenMessage)[1+lengthBytes:])
+	m, err := message.Decode(message.Append(nil, goldenMessage)[1+pbwire.LengthBytes:])
 	if err != nil || !reflect.DeepEqual(m, goldenMessage) {
 		t.Errorf("%+v %v", m, err)
 	}
-	got, err := decodeSummary(appendMessage(nil, goldenMessage)[1+lengthBytes:])
-	if err != nil || got != goldenMessage.summarize() || got.id != goldenID || got.group == 0 || got.priority == 0 {
+	got, err := message.DecodeSummary(message.Append(nil, goldenMessage)[1+pbwire.LengthBytes:])
+	if err != nil || got != goldenMessage.Summarize() || got.ID != goldenID || got.Group == 0 || got.Priority == 0 {
 		t.Errorf("decodeSummary returned %+v, %v; want the summary of goldenMessage", got, err)
 	}
-	meta, err := decodeMeta(appendMeta(nil, 7, &goldenMeta)[1+lengthBytes:], noIntern)
+	meta, err := message.DecodeMeta(message.AppendMeta(nil, 7, &goldenMeta)[1+pbwire.LengthBytes:], message.NoIntern)
 	if err != nil || !reflect.DeepEqual(meta, goldenMeta) {
 		t.Errorf("%+v %v", meta, err)
 	}
@@ -206,7 +209,7 @@ func TestDecodeFrame_RejectsNewerFormat(t *testing.T) {
 	} {
 		_, records, err := decodeFrame(b)
 		if err == nil {
-			_, err = decodeRecords(nil, records, noIntern)
+			_, err = decodeRecords(nil, records, message.NoIntern)
 		}
 		if err == nil || !strings.Contains(err.Error(), "later") {
 			t.Errorf("%s of a later version: got %v, want an error that recommends a later version", name, err)
@@ -231,7 +234,7 @@ func FuzzFrame(f *testing.F) {
 		if err != nil {
 			return
 		}
-		list, err := decodeRecords(nil, records, noIntern)
+		list, err := decodeRecords(nil, records, message.NoIntern)
 		if err != nil {
 			return
 		}
@@ -239,7 +242,7 @@ func FuzzFrame(f *testing.F) {
 		s.begin(&header{first: 1}, 1)
 		for i := range list {
 			s.apply(&list[i])
-			again, err := decodeRecord(plainAgain(&list[i]), noIntern)
+			again, err := decodeRecord(plainAgain(&list[i]), message.NoIntern)
 			if err == nil && again.kind != list[i].kind {
 				t.Errorf("kind %d became %d", list[i].kind, again.kind)
 			}
@@ -252,7 +255,7 @@ func plainAgain(r *record) []byte {
 	if r.kind == KindAccept || r.kind == kindRewrite {
 		return nil
 	}
-	return appendRecord(nil, r)[1+lengthBytes:]
+	return appendRecord(nil, r)[1+pbwire.LengthBytes:]
 }
 
 // FuzzBatch verifies that decoding arbitrary handover batches and replies does not panic.

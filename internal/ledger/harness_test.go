@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 )
 
 // testTimeout bounds every wait for an expected event.
@@ -89,8 +90,8 @@ type owner struct {
 
 type loadedMessage struct {
 	entry   *ledger.Entry
-	message *ledger.Message
-	meta    ledger.Meta
+	message *message.Message
+	meta    message.Meta
 	err     error
 }
 
@@ -122,14 +123,14 @@ func (o *owner) Committed(c *ledger.Commit) {
 	o.signal()
 }
 
-func (o *owner) Loaded(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error) {
+func (o *owner) Loaded(e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.loaded = append(o.loaded, loadedMessage{e, m, meta, err})
 	o.signal()
 }
 
-func (o *owner) Incoming(*ledger.Message, *ledger.Meta) error {
+func (o *owner) Incoming(*message.Message, *message.Meta) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.refuse
@@ -242,12 +243,12 @@ func (l *testLedger) stop() {
 	}
 }
 
-func message(body string) *ledger.Message {
+func newMessage(body string) *message.Message {
 	id, err := uuid.NewV7()
 	if err != nil {
 		panic(err)
 	}
-	return &ledger.Message{ID: id, PublishedAt: 1, Headers: map[string][]string{"k": {"v"}}, Body: []byte(body)}
+	return &message.Message{ID: id, PublishedAt: 1, Headers: map[string][]string{"k": {"v"}}, Body: []byte(body)}
 }
 
 // publish stores n messages and returns their entries.
@@ -259,7 +260,7 @@ func (l *testLedger) publish(n int, queue string) []*ledger.Entry {
 		before = l.commits(ledger.KindAccept)
 		l.mu.Unlock()
 		for i := range n {
-			if err := led.Accept(message(fmt.Sprintf("%s %d", queue, i)), []ledger.Meta{{Queue: queue, Attempt: 1}}, nil, i); err != nil {
+			if err := led.Accept(newMessage(fmt.Sprintf("%s %d", queue, i)), []message.Meta{{Queue: queue, Attempt: 1}}, nil, i); err != nil {
 				l.t.Error(err)
 			}
 		}

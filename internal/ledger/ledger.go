@@ -6,49 +6,13 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // Key identifies an entry within its ledger. It is the ordinal of the record that accepted the
 // entry, so keys are in arrival order. Compaction preserves keys.
 type Key uint64
-
-// Message holds the immutable part of a message. It must not be modified after it is passed to
-// Accept.
-type Message struct {
-	ID          protocol.MessageID
-	PublishedAt int64 // Unix nanoseconds
-	Priority    uint8
-	Group       string
-	Headers     map[string][]string
-	Body        []byte
-	Publisher   string // self-reported publisher name; may be empty
-	History     []byte // encoded events from before this ledger accepted the message; see HistoryOf
-	Extra       []byte // encoded unknown fields, preserved for newer versions
-}
-
-// Meta holds a message's mutable delivery state, such as its attempt, due time and last failure.
-type Meta struct {
-	Queue        string // full queue name; see package scope
-	Generation   uint32
-	Attempt      uint32 // 1-based number of the next delivery
-	WorkerLost   uint32
-	Incomplete   uint32
-	Due          int64 // earliest delivery in Unix nanoseconds; 0 means immediately
-	FirstFailure int64 // Unix nanoseconds; 0 if the message never failed
-	LastFailure  int64
-	Reason       protocol.Reason
-	Error        string
-	Source       string // subscription of the last failure
-	// Spans holds the trace spans that later spans link to, in an encoding defined by the owners.
-	// It is empty if the message is not traced. It stays in memory.
-	Spans   string
-	History []byte // encoded events since this ledger accepted the message; see AddEvent
-	// Group, if not 0, overrides the GroupHash of the message's group in this queue. It is set when
-	// the message is accepted and cannot change.
-	Group uint64
-	Extra []byte
-}
 
 // Entry is the in-memory state of a live message in one queue. Only the ledger modifies it, except
 // for OwnerState.
@@ -63,7 +27,7 @@ type Entry struct {
 	Incomplete uint32
 	// FirstFailure stays in memory, unlike Meta.LastFailure.
 	FirstFailure int64
-	Group        uint64 // Meta.Group if set, otherwise the GroupHash of Message.Group
+	Group        uint64 // Meta.Group if set, otherwise the message.GroupHash of Message.Group
 	Size         uint32 // bytes of headers and body
 	Priority     uint8  // copy of Message.Priority
 	Decided      bool   // the entry is in handover and must not be delivered
@@ -95,7 +59,7 @@ func (f flags) has(one flags) bool { return f&one != 0 }
 type handover struct {
 	dest   string
 	number uint64
-	meta   *Meta // complete Meta; nil if it must be read from the log
+	meta   *message.Meta // complete Meta; nil if it must be read from the log
 	state  handoverState
 }
 
@@ -127,7 +91,7 @@ type Options struct {
 	BodyCache *BodyCache
 	// Reporter, if set, is notified when the ledger's backlog changes significantly.
 	Reporter *LoadReporter
-	// Throttle, if set, paces incoming handovers. See LeaseManager.Throttle.
+	// Throttle, if set, paces incoming handovers. See lease.Manager.Throttle.
 	Throttle *Throttle
 	// AcceptLoss opens a corrupt ledger by skipping the unreadable records. If it is false, Open
 	// returns a *CorruptionError.
@@ -150,10 +114,10 @@ type Owner[E any] interface {
 	Committed(c *Commit)
 	// Loaded delivers the message and complete Meta requested with Ledger.Load. m is nil if the
 	// entry was removed in the meantime. err is a *CorruptionError if the entry cannot be read.
-	Loaded(e *Entry, m *Message, meta Meta, err error)
+	Loaded(e *Entry, m *message.Message, meta message.Meta, err error)
 	// Incoming is called before a handover from another ledger is accepted. It may modify meta. If
 	// it returns an error, the message stays with the sender, which retries later.
-	Incoming(m *Message, meta *Meta) error
+	Incoming(m *message.Message, meta *message.Meta) error
 	// Tick is called in every turn of the event loop. It returns the time by which it must be
 	// called again, or zero to wait for the next event.
 	Tick(now time.Time) time.Time
@@ -166,11 +130,11 @@ type Owner[E any] interface {
 // Commit describes one committed record.
 type Commit struct {
 	Kind      Kind
-	Entries   []*Entry // one per recipient, in order, for KindAccept; otherwise the affected entry
-	Message   *Message // set for KindAccept
-	Seq       uint64   // stream sequence of the frame
-	Handover  bool     // KindAccept: the message was handed over or adopted
-	Duplicate bool     // KindAccept: nothing was stored; ID and Seq refer to the original
+	Entries   []*Entry         // one per recipient, in order, for KindAccept; otherwise the affected entry
+	Message   *message.Message // set for KindAccept
+	Seq       uint64           // stream sequence of the frame
+	Handover  bool             // KindAccept: the message was handed over or adopted
+	Duplicate bool             // KindAccept: nothing was stored; ID and Seq refer to the original
 	ID        protocol.MessageID
 	Tag       any
 }

@@ -3,13 +3,16 @@ package ledger
 import (
 	"context"
 	"errors"
+
+	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/message"
 )
 
 // loadRequest tracks the loading of one entry.
 type loadRequest struct {
 	entry   *Entry
-	message *Message
-	meta    Meta
+	message *message.Message
+	meta    message.Meta
 	err     error
 
 	from     readRequest // position of the Meta being read
@@ -37,7 +40,7 @@ func (l *Ledger) load(queued []*loadRequest) {
 		e := x.entry
 		switch {
 		case e.flags.has(flagRemoved):
-			l.owner.Loaded(e, nil, Meta{}, nil)
+			l.owner.Loaded(e, nil, message.Meta{}, nil)
 		case e.body != nil && e.flags.has(flagMetaInMemory):
 			l.owner.Loaded(e, e.body.message, l.Meta(e), nil)
 		default:
@@ -67,12 +70,12 @@ func (l *Ledger) read(list []*loadRequest, requests []readRequest) {
 // fill decodes the content of a record into x.
 func (x *loadRequest) fill(w readRequest, c content) (err error) {
 	if c.message != nil && x.message == nil {
-		if x.message, err = decodeMessage(c.message); err != nil {
+		if x.message, err = message.Decode(c.message); err != nil {
 			return err
 		}
 	}
 	if w.logPosition == x.from.logPosition {
-		x.meta, err = decodeMeta(c.meta, noIntern)
+		x.meta, err = message.DecodeMeta(c.meta, message.NoIntern)
 	}
 	return err
 }
@@ -87,13 +90,13 @@ func (l *Ledger) onLoaded(list []*loadRequest) {
 		case l.closed:
 			return
 		case e.flags.has(flagRemoved):
-			l.owner.Loaded(e, nil, Meta{}, nil)
+			l.owner.Loaded(e, nil, message.Meta{}, nil)
 		case x.attempts < maxLoadAttempts && (errors.Is(x.err, errFramePurged) || e.metaRequest(x.from.entry) != x.from):
 			l.loadQueue = append(l.loadQueue, &loadRequest{entry: e, attempts: x.attempts + 1})
 		case errors.Is(x.err, errFramePurged):
 			lost = append(lost, x)
 		case x.err != nil:
-			l.owner.Loaded(e, nil, Meta{}, x.err)
+			l.owner.Loaded(e, nil, message.Meta{}, x.err)
 		default:
 			if e.body == nil {
 				l.cacheBody(x.message, e.Size, messageOverhead, []*Entry{e})
@@ -110,7 +113,7 @@ func (l *Ledger) onLoaded(list []*loadRequest) {
 // it has purged them and this ledger closes. Otherwise they are reported as corrupt.
 func (l *Ledger) handleMissingFrames(list []*loadRequest) {
 	l.env.spawn(func(ctx context.Context) func() {
-		newest, err := l.store.newest(ctx)
+		newest, err := l.store.Newest(ctx)
 		return func() {
 			if l.closed {
 				return
@@ -122,10 +125,10 @@ func (l *Ledger) handleMissingFrames(list []*loadRequest) {
 			for _, x := range list {
 				e := x.entry
 				if e.flags.has(flagRemoved) {
-					l.owner.Loaded(e, nil, Meta{}, nil)
+					l.owner.Loaded(e, nil, message.Meta{}, nil)
 					continue
 				}
-				l.owner.Loaded(e, nil, Meta{}, &CorruptionError{
+				l.owner.Loaded(e, nil, message.Meta{}, &CorruptionError{
 					Ledger: l.name, Seq: e.at.seq, First: uint64(e.Key), Last: uint64(e.Key),
 					Detail: "the frame that holds the record is missing from the stream",
 				})
@@ -134,7 +137,7 @@ func (l *Ledger) handleMissingFrames(list []*loadRequest) {
 	})
 }
 
-func (l *Ledger) isStale(newest storedFrame) bool {
-	h, _, err := decodeFrame(newest.data)
+func (l *Ledger) isStale(newest jslog.Frame) bool {
+	h, _, err := decodeFrame(newest.Data)
 	return err == nil && h.epoch > l.epoch
 }

@@ -8,6 +8,8 @@ import (
 	"unsafe"
 
 	"pgregory.net/rapid"
+
+	"github.com/waybill-mq/waybill/internal/message"
 )
 
 // reference is a minimal model of a ledger's entries, counters and metadata.
@@ -19,7 +21,7 @@ type reference struct {
 
 type refEntry struct {
 	body    string
-	meta    Meta
+	meta    message.Meta
 	decided string
 }
 
@@ -71,7 +73,7 @@ func (o *modelOwner) Committed(c *Commit) {
 	for i, e := range c.Entries {
 		switch c.Kind {
 		case KindAccept:
-			o.m.ref.live[e.Key] = refEntry{body: string(c.Message.Body), meta: c.Tag.([]Meta)[i]}
+			o.m.ref.live[e.Key] = refEntry{body: string(c.Message.Body), meta: c.Tag.([]message.Meta)[i]}
 			o.m.ref.queue(e.Queue.Name)[Published]++
 			o.m.keys = append(o.m.keys, e.Key)
 		case KindSettle:
@@ -81,7 +83,7 @@ func (o *modelOwner) Committed(c *Commit) {
 			delete(o.m.ref.live, e.Key)
 		case KindUpdate, KindDecide:
 			x := o.m.ref.live[e.Key]
-			x.meta = c.Tag.(Meta)
+			x.meta = c.Tag.(message.Meta)
 			if c.Kind == KindDecide {
 				x.decided = "sim-01"
 				o.m.ref.queue(e.Queue.Name)[HandoversSent]++
@@ -92,7 +94,7 @@ func (o *modelOwner) Committed(c *Commit) {
 	}
 }
 
-func (o *modelOwner) Loaded(e *Entry, msg *Message, meta Meta, err error) {
+func (o *modelOwner) Loaded(e *Entry, msg *message.Message, meta message.Meta, err error) {
 	x, live := o.m.ref.live[e.Key]
 	if err != nil || live != (msg != nil) || live && (string(msg.Body) != x.body || fmt.Sprint(meta) != fmt.Sprint(x.meta)) {
 		panic(fmt.Sprintf("entry %d loaded as %v %v %v, want %v", e.Key, msg, meta, err, x))
@@ -125,8 +127,8 @@ func (m *model) entry(rt *rapid.T) *Entry {
 	return m.l.Entry(rapid.SampledFrom(m.keys).Draw(rt, "key"))
 }
 
-func drawMeta(rt *rapid.T) Meta {
-	return Meta{
+func drawMeta(rt *rapid.T) message.Meta {
+	return message.Meta{
 		Queue:   queueName(rapid.IntRange(0, 2).Draw(rt, "queue")),
 		Attempt: rapid.Uint32().Draw(rt, "attempt"), Due: rapid.Int64().Draw(rt, "due"),
 		Error:       rapid.StringN(0, 20, 40).Draw(rt, "error"),
@@ -138,7 +140,7 @@ func drawMeta(rt *rapid.T) Meta {
 func (m *model) publish(rt *rapid.T) {
 	m.counter++
 	metas := rapid.SliceOfN(rapid.Custom(drawMeta), 1, 3).Draw(rt, "metas")
-	msg := &Message{Priority: rapid.Byte().Draw(rt, "priority"), Group: rapid.StringN(0, 8, -1).Draw(rt, "group"), Body: rapid.SliceOfN(rapid.Byte(), 0, 1000).Draw(rt, "body")}
+	msg := &message.Message{Priority: rapid.Byte().Draw(rt, "priority"), Group: rapid.StringN(0, 8, -1).Draw(rt, "group"), Body: rapid.SliceOfN(rapid.Byte(), 0, 1000).Draw(rt, "body")}
 	msg.ID[0] = m.counter
 	m.w.oracle.bodies[msg.ID] = string(msg.Body)
 	if err := m.l.Accept(msg, metas, nil, metas); err != nil {

@@ -5,6 +5,10 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/pbwire"
 )
 
 // outbox holds the unfinished handovers to one destination ledger. slots[i] is the entry with
@@ -16,7 +20,7 @@ type outbox struct {
 	next     uint64 // next number to consider for a batch
 	inFlight bool   // only one batch is sent at a time, to preserve order
 	retryAt  time.Time
-	backoff  backoff
+	backoff  jslog.Backoff
 	maxItems int // items per batch; 0 means maxHandoverItems
 }
 
@@ -100,7 +104,7 @@ func (l *Ledger) relayHandovers(now time.Time) (wake time.Time) {
 			wake = earliest(wake, b.retryAt)
 			continue
 		}
-		if items := b.nextBatch(min(maxHandoverBytes, l.store.maxFrame())); len(items) > 0 {
+		if items := b.nextBatch(min(maxHandoverBytes, l.store.MaxFrame())); len(items) > 0 {
 			l.sendBatch(b, items)
 		}
 	}
@@ -150,8 +154,8 @@ type handoverBatch struct {
 
 type handoverItem struct {
 	number  uint64
-	message *Message
-	meta    *Meta
+	message *message.Message
+	meta    *message.Meta
 	rawBody []byte // encoded message; used if message is nil
 	rawMeta []byte // encoded Meta; used if meta is nil
 }
@@ -202,25 +206,25 @@ func (t *handoverBatch) fill(w readRequest, c content) error {
 }
 
 func (t *handoverBatch) encode() []byte {
-	b := appendUint(make([]byte, 0, t.length()), 1, batchVersion)
-	b = appendString(b, 2, t.sender)
-	b = appendUint(b, 3, t.watermark)
+	b := pbwire.AppendUint(make([]byte, 0, t.length()), 1, batchVersion)
+	b = pbwire.AppendString(b, 2, t.sender)
+	b = pbwire.AppendUint(b, 3, t.watermark)
 	for i := range t.items {
 		it := &t.items[i]
 		var start int
-		b, start = beginNested(b, 4)
-		b = appendUint(b, 1, it.number)
+		b, start = pbwire.BeginNested(b, 4)
+		b = pbwire.AppendUint(b, 1, it.number)
 		if it.message != nil {
-			b = appendMessage(b, it.message)
+			b = message.Append(b, it.message)
 		} else {
-			b = appendPresent(b, 2, it.rawBody)
+			b = pbwire.AppendPresent(b, 2, it.rawBody)
 		}
 		if it.meta != nil {
-			b = appendMeta(b, 3, it.meta)
+			b = message.AppendMeta(b, 3, it.meta)
 		} else {
-			b = appendPresent(b, 3, it.rawMeta)
+			b = pbwire.AppendPresent(b, 3, it.rawMeta)
 		}
-		b = endNested(b, start)
+		b = pbwire.EndNested(b, start)
 	}
 	return b
 }
@@ -232,7 +236,7 @@ func (t *handoverBatch) length() int {
 		it := &t.items[i]
 		n += 2*acceptBytes + len(it.rawBody) + len(it.rawMeta)
 		if it.message != nil {
-			n += int(it.message.size())
+			n += int(it.message.Size())
 		}
 	}
 	return n
@@ -256,7 +260,7 @@ func (l *Ledger) onHandoverReply(b *outbox, items []*Entry, a handoverReply, err
 		b.next = min(b.next, e.out.number)
 	}
 	if !again {
-		b.backoff = backoff{}
+		b.backoff = jslog.Backoff{}
 		b.maxItems = min(2*b.maxItems, maxHandoverItems)
 		return
 	}
@@ -264,7 +268,7 @@ func (l *Ledger) onHandoverReply(b *outbox, items []*Entry, a handoverReply, err
 		b.maxItems = len(items) / 2
 		return
 	}
-	b.retryAt = l.env.now().Add(b.backoff.next())
+	b.retryAt = l.env.now().Add(b.backoff.Next())
 	if _, corrupt := errors.AsType[*CorruptionError](err); corrupt {
 		l.log.Error("failed to read message for handover", "shard", l.name, "dest", b.dest, "error", err)
 	} else {
@@ -276,7 +280,7 @@ func (l *Ledger) onHandoverReply(b *outbox, items []*Entry, a handoverReply, err
 // owner.
 func (l *Ledger) resetHandoverBackoff(dest string) {
 	if b := l.outbox[dest]; b != nil {
-		b.retryAt, b.backoff = time.Time{}, backoff{}
+		b.retryAt, b.backoff = time.Time{}, jslog.Backoff{}
 	}
 }
 
@@ -301,14 +305,14 @@ func (a handoverReply) accepted(number uint64) bool {
 }
 
 func encodeHandoverReply(refusals []refusal) []byte {
-	b := appendUint(nil, 1, batchVersion)
+	b := pbwire.AppendUint(nil, 1, batchVersion)
 	for _, r := range refusals {
 		var start int
-		b, start = beginNested(b, 2)
-		b = appendUint(b, 1, r.number)
-		b = appendString(b, 2, r.code)
-		b = appendString(b, 3, r.text)
-		b = endNested(b, start)
+		b, start = pbwire.BeginNested(b, 2)
+		b = pbwire.AppendUint(b, 1, r.number)
+		b = pbwire.AppendString(b, 2, r.code)
+		b = pbwire.AppendString(b, 3, r.text)
+		b = pbwire.EndNested(b, start)
 	}
 	return b
 }
@@ -318,36 +322,36 @@ var errMalformedReply = errors.New("ledger: malformed handover reply")
 func decodeHandoverReply(raw []byte) (a handoverReply, err error) {
 	a.refusals = map[uint64]refusal{}
 	version := uint64(0)
-	f := walk(raw)
-	for f.next() {
-		switch f.num {
+	f := pbwire.NewReader(raw)
+	for f.Next() {
+		switch f.Num {
 		case 1:
-			version = f.uint()
+			version = f.Uint()
 		case 2:
 			r := decodeRefusal(&f)
 			a.refusals[r.number] = r
 		}
 	}
-	if f.err != nil || version != batchVersion {
+	if f.Err != nil || version != batchVersion {
 		return a, errMalformedReply
 	}
 	return a, nil
 }
 
-func decodeRefusal(f *fields) (r refusal) {
-	w := walk(f.slice())
-	for w.next() {
-		switch w.num {
+func decodeRefusal(f *pbwire.Reader) (r refusal) {
+	w := pbwire.NewReader(f.Slice())
+	for w.Next() {
+		switch w.Num {
 		case 1:
-			r.number = w.uint()
+			r.number = w.Uint()
 		case 2:
-			r.code = string(w.slice())
+			r.code = string(w.Slice())
 		case 3:
-			r.text = string(w.slice())
+			r.text = string(w.Slice())
 		}
 	}
-	if w.err != nil {
-		f.fail(w.err)
+	if w.Err != nil {
+		f.Fail(w.Err)
 	}
 	return r
 }

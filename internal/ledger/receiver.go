@@ -1,6 +1,8 @@
 package ledger
 
 import (
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/pbwire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -21,8 +23,8 @@ type inboundBatch struct {
 // item is one message of an incoming batch.
 type item struct {
 	number  uint64
-	message *Message
-	meta    Meta
+	message *message.Message
+	meta    message.Meta
 }
 
 type decodedBatch struct {
@@ -75,13 +77,13 @@ func (l *Ledger) receiveItem(b *decodedBatch, it *item, o *inboundBatch) {
 		o.refuse(it.number, protocol.Errorf(protocol.CodeLimitExceeded, "handover %d is too far ahead of the oldest unfinished handover %d", it.number, low))
 		return
 	}
-	it.message.History, it.meta.History = JoinHistories(it.message.History, it.meta.History), nil
+	it.message.History, it.meta.History = message.JoinHistories(it.message.History, it.meta.History), nil
 	if err := l.owner.Incoming(it.message, &it.meta); err != nil {
 		o.refuse(it.number, protocol.AsError(err))
 		return
 	}
 	from := &origin{sender: b.sender, number: it.number, watermark: b.watermark}
-	if err := l.accept(it.message, []Meta{it.meta}, from, nil, nil); err != nil {
+	if err := l.accept(it.message, []message.Meta{it.meta}, from, nil, nil); err != nil {
 		o.refuse(it.number, protocol.AsError(err))
 		return
 	}
@@ -127,32 +129,32 @@ func (o *inboundBatch) abandon() {
 
 func decodeBatch(raw []byte) (b decodedBatch, err error) {
 	items := 0
-	for f := walk(raw); f.next(); {
-		if f.num == 4 {
+	for f := pbwire.NewReader(raw); f.Next(); {
+		if f.Num == 4 {
 			items++
 		}
 	}
 	b.items = make([]item, 0, items)
 	version := uint64(0)
-	f := walk(raw)
-	for f.next() {
-		switch f.num {
+	f := pbwire.NewReader(raw)
+	for f.Next() {
+		switch f.Num {
 		case 1:
-			version = f.uint()
+			version = f.Uint()
 		case 2:
-			b.sender = string(f.slice())
+			b.sender = string(f.Slice())
 		case 3:
-			b.watermark = f.uint()
+			b.watermark = f.Uint()
 		case 4:
-			it, err := decodeItem(f.slice())
+			it, err := decodeItem(f.Slice())
 			if err != nil {
 				return b, err
 			}
 			b.items = append(b.items, it)
 		}
 	}
-	if f.err != nil {
-		return b, f.err
+	if f.Err != nil {
+		return b, f.Err
 	}
 	if version != batchVersion || b.sender == "" || b.watermark == 0 {
 		return b, errBatch
@@ -163,22 +165,22 @@ func decodeBatch(raw []byte) (b decodedBatch, err error) {
 var errBatch = protocol.Errorf(protocol.CodeInvalidArgs, "batch has an unsupported version or lacks a sender or watermark")
 
 func decodeItem(raw []byte) (it item, err error) {
-	f := walk(raw)
-	for f.next() && err == nil {
-		switch f.num {
+	f := pbwire.NewReader(raw)
+	for f.Next() && err == nil {
+		switch f.Num {
 		case 1:
-			it.number = f.uint()
+			it.number = f.Uint()
 		case 2:
-			it.message, err = decodeMessage(f.slice())
+			it.message, err = message.Decode(f.Slice())
 		case 3:
-			it.meta, err = decodeMeta(f.slice(), noIntern)
+			it.meta, err = message.DecodeMeta(f.Slice(), message.NoIntern)
 		}
 	}
 	switch {
 	case err != nil:
 		return it, err
-	case f.err != nil:
-		return it, f.err
+	case f.Err != nil:
+		return it, f.Err
 	case it.number == 0 || it.message == nil:
 		return it, errItem
 	}

@@ -7,6 +7,8 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/pbwire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -15,13 +17,13 @@ import (
 type record struct {
 	kind Kind
 	raw  []byte // encoded message of a decoded accept or rewrite record
-	summary
+	message.Summary
 	to     []recipient
 	origin *origin // nil for a publish
 	dedup  *DedupKey
 
 	key          Key
-	meta         *Meta
+	meta         *message.Meta
 	dest         string
 	number       uint64
 	keys         []Key
@@ -35,7 +37,7 @@ type record struct {
 
 type recipient struct {
 	key    Key
-	meta   Meta
+	meta   message.Meta
 	raw    []byte // encoded Meta; set only by decoding
 	dest   string
 	number uint64
@@ -71,31 +73,31 @@ func (r *record) ordinals() uint64 {
 
 // appendAccept encodes an accept record. It is separate from appendRecord because it is on the hot
 // path.
-func appendAccept(b []byte, m *Message, metas []Meta, o *origin, dedup *DedupKey) []byte {
-	b, start := beginNested(b, fieldRecord)
-	b = appendUint(b, 1, uint64(KindAccept))
-	b = appendMessage(b, m)
+func appendAccept(b []byte, m *message.Message, metas []message.Meta, o *origin, dedup *DedupKey) []byte {
+	b, start := pbwire.BeginNested(b, fieldRecord)
+	b = pbwire.AppendUint(b, 1, uint64(KindAccept))
+	b = message.Append(b, m)
 	for i := range metas {
 		var to int
-		b, to = beginNested(b, 3)
-		b = appendMeta(b, 2, &metas[i])
-		b = endNested(b, to)
+		b, to = pbwire.BeginNested(b, 3)
+		b = message.AppendMeta(b, 2, &metas[i])
+		b = pbwire.EndNested(b, to)
 	}
 	if o != nil {
 		b = appendOrigin(b, o)
 	}
 	if dedup != nil {
-		b = appendPresent(b, 5, dedup[:])
+		b = pbwire.AppendPresent(b, 5, dedup[:])
 	}
-	return endNested(b, start)
+	return pbwire.EndNested(b, start)
 }
 
 func appendOrigin(b []byte, o *origin) []byte {
-	b, start := beginNested(b, 4)
-	b = appendString(b, 1, o.sender)
-	b = appendUint(b, 2, o.number)
-	b = appendUint(b, 3, o.watermark)
-	return endNested(b, start)
+	b, start := pbwire.BeginNested(b, 4)
+	b = pbwire.AppendString(b, 1, o.sender)
+	b = pbwire.AppendUint(b, 2, o.number)
+	b = pbwire.AppendUint(b, 3, o.watermark)
+	return pbwire.EndNested(b, start)
 }
 
 // encodedRecipient is a recipient of a rewrite record, with its Meta still encoded.
@@ -107,56 +109,56 @@ type encodedRecipient struct {
 
 // appendRewrite encodes a rewrite record. It copies the message and Meta bytes verbatim to preserve
 // fields added by newer versions.
-func appendRewrite(b, message []byte, to []encodedRecipient) []byte {
-	b, start := beginNested(b, fieldRecord)
-	b = appendUint(b, 1, uint64(kindRewrite))
-	b = appendPresent(b, 2, message)
+func appendRewrite(b, encoded []byte, to []encodedRecipient) []byte {
+	b, start := pbwire.BeginNested(b, fieldRecord)
+	b = pbwire.AppendUint(b, 1, uint64(kindRewrite))
+	b = pbwire.AppendPresent(b, 2, encoded)
 	for i := range to {
 		var pos int
-		b, pos = beginNested(b, 3)
-		b = appendUint(b, 1, uint64(to[i].key))
-		b = appendPresent(b, 2, to[i].meta)
+		b, pos = pbwire.BeginNested(b, 3)
+		b = pbwire.AppendUint(b, 1, uint64(to[i].key))
+		b = pbwire.AppendPresent(b, 2, to[i].meta)
 		if out := to[i].out; out != nil {
-			b = appendString(b, 3, out.dest)
-			b = appendUint(b, 4, out.number)
+			b = pbwire.AppendString(b, 3, out.dest)
+			b = pbwire.AppendUint(b, 4, out.number)
 		}
-		b = endNested(b, pos)
+		b = pbwire.EndNested(b, pos)
 	}
-	return endNested(b, start)
+	return pbwire.EndNested(b, start)
 }
 
 // appendRecord encodes any record other than an accept or rewrite record.
 func appendRecord(b []byte, r *record) []byte {
-	b, start := beginNested(b, fieldRecord)
-	b = appendUint(b, 1, uint64(r.kind))
-	b = appendUint(b, 6, uint64(r.key))
+	b, start := pbwire.BeginNested(b, fieldRecord)
+	b = pbwire.AppendUint(b, 1, uint64(r.kind))
+	b = pbwire.AppendUint(b, 6, uint64(r.key))
 	if r.meta != nil {
-		b = appendMeta(b, 7, r.meta)
+		b = message.AppendMeta(b, 7, r.meta)
 	}
-	b = appendString(b, 8, r.dest)
-	b = appendUint(b, 9, r.number)
+	b = pbwire.AppendString(b, 8, r.dest)
+	b = pbwire.AppendUint(b, 9, r.number)
 	b = appendKeys(b, r.keys)
-	b = appendString(b, 11, r.name)
+	b = pbwire.AppendString(b, 11, r.name)
 	b = appendValue(b, r)
 	if r.counts != nil {
 		b = appendCounters(b, r.counts)
 	}
-	b = appendUint(b, 14, uint64(r.finalState))
+	b = pbwire.AppendUint(b, 14, uint64(r.finalState))
 	b = appendSettlementInfo(b, r.settlement)
-	return endNested(b, start)
+	return pbwire.EndNested(b, start)
 }
 
 func appendKeys(b []byte, keys []Key) []byte {
 	if len(keys) == 0 {
 		return b
 	}
-	b, start := beginNested(b, 10)
+	b, start := pbwire.BeginNested(b, 10)
 	last := Key(0)
 	for _, k := range keys {
 		b = protowire.AppendVarint(b, protowire.EncodeZigZag(int64(k-last)))
 		last = k
 	}
-	return endNested(b, start)
+	return pbwire.EndNested(b, start)
 }
 
 func appendValue(b []byte, r *record) []byte {
@@ -166,50 +168,50 @@ func appendValue(b []byte, r *record) []byte {
 	if r.value == nil {
 		return b
 	}
-	return appendPresent(b, 12, r.value)
+	return pbwire.AppendPresent(b, 12, r.value)
 }
 
 func appendDedupEntries(b []byte, seen []dedupEntry) []byte {
-	b, start := beginNested(b, 12)
+	b, start := pbwire.BeginNested(b, 12)
 	for i := range seen {
 		b = append(b, seen[i].hash[:]...)
 		b = append(b, seen[i].id[:]...)
 		b = binary.LittleEndian.AppendUint64(b, seen[i].seq)
 	}
-	return endNested(b, start)
+	return pbwire.EndNested(b, start)
 }
 
 func appendCounters(b []byte, c *counters) []byte {
-	b, start := beginNested(b, 13)
+	b, start := pbwire.BeginNested(b, 13)
 	for i, n := range c {
 		if n > 0 {
 			b = protowire.AppendVarint(b, uint64(i))
 			b = protowire.AppendVarint(b, n)
 		}
 	}
-	return endNested(b, start)
+	return pbwire.EndNested(b, start)
 }
 
 // decodeRecord decodes one record. The raw fields of the record and its recipients alias b.
-func decodeRecord(b []byte, intern interner) (r record, err error) {
-	f := walk(b)
-	for f.next() {
-		switch f.num {
+func decodeRecord(b []byte, intern message.Interner) (r record, err error) {
+	f := pbwire.NewReader(b)
+	for f.Next() {
+		switch f.Num {
 		case 1:
-			r.kind = Kind(f.uint32())
+			r.kind = Kind(f.Uint32())
 		case 2:
-			r.raw = f.slice()
-			r.summary, err = decodeSummary(r.raw)
+			r.raw = f.Slice()
+			r.Summary, err = message.DecodeSummary(r.raw)
 		case 3:
-			err = r.decodeRecipient(f.slice(), intern)
+			err = r.decodeRecipient(f.Slice(), intern)
 		case 4:
-			r.origin, err = decodeOrigin(f.slice(), intern)
+			r.origin, err = decodeOrigin(f.Slice(), intern)
 		case 5:
-			h := DedupKey(f.fixed(len(DedupKey{})))
+			h := DedupKey(f.Fixed(len(DedupKey{})))
 			r.dedup = &h
 		case 7:
-			r.meta = new(Meta)
-			*r.meta, err = decodeMeta(f.slice(), intern)
+			r.meta = new(message.Meta)
+			*r.meta, err = message.DecodeMeta(f.Slice(), intern)
 		default:
 			r.decodePlain(&f, intern)
 		}
@@ -217,33 +219,33 @@ func decodeRecord(b []byte, intern interner) (r record, err error) {
 			return r, err
 		}
 	}
-	if err = f.err; err == nil {
+	if err = f.Err; err == nil {
 		err = r.check()
 	}
 	return r, err
 }
 
-func (r *record) decodePlain(f *fields, intern interner) {
-	switch f.num {
+func (r *record) decodePlain(f *pbwire.Reader, intern message.Interner) {
+	switch f.Num {
 	case 6:
-		r.key = Key(f.uint())
+		r.key = Key(f.Uint())
 	case 8:
-		r.dest = intern(f.slice())
+		r.dest = intern(f.Slice())
 	case 9:
-		r.number = f.uint()
+		r.number = f.Uint()
 	case 10:
 		r.keys = decodeKeys(f)
 	case 11:
-		r.name = intern(f.slice())
+		r.name = intern(f.Slice())
 	case 12:
-		r.value = bytes.Clone(f.slice())
+		r.value = bytes.Clone(f.Slice())
 		if r.value == nil {
 			r.value = []byte{}
 		}
 	case 13:
 		r.counts = decodeCounters(f)
 	case 14:
-		r.finalState = Counter(f.uint())
+		r.finalState = Counter(f.Uint())
 	case 15, 16, 17:
 		if r.settlement == nil {
 			r.settlement = &settlementInfo{}
@@ -252,47 +254,47 @@ func (r *record) decodePlain(f *fields, intern interner) {
 	}
 }
 
-func (r *record) decodeRecipient(b []byte, intern interner) (err error) {
+func (r *record) decodeRecipient(b []byte, intern message.Interner) (err error) {
 	var to recipient
-	f := walk(b)
-	for f.next() && err == nil {
-		switch f.num {
+	f := pbwire.NewReader(b)
+	for f.Next() && err == nil {
+		switch f.Num {
 		case 1:
-			to.key = Key(f.uint())
+			to.key = Key(f.Uint())
 		case 2:
-			to.raw = f.slice()
-			to.meta, err = decodeMeta(to.raw, intern)
+			to.raw = f.Slice()
+			to.meta, err = message.DecodeMeta(to.raw, intern)
 		case 3:
-			to.dest = intern(f.slice())
+			to.dest = intern(f.Slice())
 		case 4:
-			to.number = f.uint()
+			to.number = f.Uint()
 		}
 	}
 	r.to = append(r.to, to)
 	if err == nil {
-		err = f.err
+		err = f.Err
 	}
 	return err
 }
 
-func decodeOrigin(b []byte, intern interner) (*origin, error) {
+func decodeOrigin(b []byte, intern message.Interner) (*origin, error) {
 	o := &origin{}
-	f := walk(b)
-	for f.next() {
-		switch f.num {
+	f := pbwire.NewReader(b)
+	for f.Next() {
+		switch f.Num {
 		case 1:
-			o.sender = intern(f.slice())
+			o.sender = intern(f.Slice())
 		case 2:
-			o.number = f.uint()
+			o.number = f.Uint()
 		case 3:
-			o.watermark = f.uint()
+			o.watermark = f.Uint()
 		}
 	}
-	return o, f.err
+	return o, f.Err
 }
 
-func decodeKeys(f *fields) []Key {
-	diffs := f.uints(nil)
+func decodeKeys(f *pbwire.Reader) []Key {
+	diffs := f.Uints(nil)
 	keys := make([]Key, len(diffs))
 	last := Key(0)
 	for i, d := range diffs {
@@ -303,9 +305,9 @@ func decodeKeys(f *fields) []Key {
 }
 
 // decodeCounters decodes counter pairs and ignores counters added by newer versions.
-func decodeCounters(f *fields) *counters {
+func decodeCounters(f *pbwire.Reader) *counters {
 	c := &counters{}
-	pairs := f.uints(nil)
+	pairs := f.Uints(nil)
 	for ; len(pairs) >= 2; pairs = pairs[2:] {
 		if pairs[0] < uint64(NumCounters) {
 			c[pairs[0]] = pairs[1]

@@ -12,6 +12,9 @@ import (
 	"time"
 
 	"github.com/nats-io/nuid"
+
+	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/message"
 )
 
 // recovery takes ownership of a ledger. It replays the log, appends a record with a higher epoch,
@@ -75,36 +78,36 @@ func (t *recovery) run(ctx context.Context) error {
 func (t *recovery) replay(ctx context.Context) error {
 	t.state, t.nextOrdinal, t.lost = newState(), 1, 0
 	newest, err := t.newest(ctx)
-	if errors.Is(err, errUnreadable) {
+	if errors.Is(err, jslog.ErrUnreadable) {
 		return t.replayWithoutNewest(ctx, 0, err)
 	}
 	if err != nil {
 		return err
 	}
-	if newest.seq == 0 {
+	if newest.Seq == 0 {
 		return t.checkTail(ctx, 0)
 	}
-	h, _, err := decodeFrame(newest.data)
+	h, _, err := decodeFrame(newest.Data)
 	if err != nil {
-		return t.replayWithoutNewest(ctx, newest.seq, err)
+		return t.replayWithoutNewest(ctx, newest.Seq, err)
 	}
 	t.nextOrdinal = h.lowWatermark
-	if err := t.readTo(ctx, max(1, h.lowWatermarkSeq), newest.seq); err != nil {
+	if err := t.readTo(ctx, max(1, h.lowWatermarkSeq), newest.Seq); err != nil {
 		return err
 	}
-	return t.checkTail(ctx, newest.seq)
+	return t.checkTail(ctx, newest.Seq)
 }
 
 // replayWithoutNewest handles an unreadable newest frame. If loss is accepted, it replays from the
 // start of the stream, because the low watermark is unknown.
 func (t *recovery) replayWithoutNewest(ctx context.Context, seq uint64, cause error) error {
-	if err := t.unreadable(storedFrame{seq: seq}, cause); err != nil {
+	if err := t.unreadable(jslog.Frame{Seq: seq}, cause); err != nil {
 		return err
 	}
 	t.ordinalGap, t.last = lostOrdinals, seq
 	var failed error
-	err := t.store.read(ctx, 1, math.MaxInt, func(s storedFrame) bool {
-		if s.seq != seq {
+	err := t.store.Read(ctx, 1, math.MaxInt, func(s jslog.Frame) bool {
+		if s.Seq != seq {
 			failed = t.applyFrame(s)
 		}
 		return failed == nil
@@ -116,7 +119,7 @@ func (t *recovery) replayWithoutNewest(ctx context.Context, seq uint64, cause er
 // checkTail checks for sequences that were lost after the ledger's newest frame. They may have
 // belonged to this ledger.
 func (t *recovery) checkTail(ctx context.Context, newest uint64) error {
-	missing, err := t.store.missing(ctx, newest)
+	missing, err := t.store.Missing(ctx, newest)
 	if err != nil || len(missing) == 0 {
 		return err
 	}
@@ -142,16 +145,16 @@ func (t *recovery) missingError(gap *gapError) error {
 // readTo applies the frames between the sequences from and to, inclusive. It retries while the log
 // appears to end earlier.
 func (t *recovery) readTo(ctx context.Context, from, to uint64) error {
-	var wait backoff
+	var wait jslog.Backoff
 	var failed error
 	for attempts := 0; from <= to; attempts++ {
-		err := t.store.read(ctx, from, int(to-from)+2, func(s storedFrame) bool {
-			if s.seq > to {
+		err := t.store.Read(ctx, from, int(to-from)+2, func(s jslog.Frame) bool {
+			if s.Seq > to {
 				failed = t.checkOvershoot(s)
 				return false
 			}
 			failed = t.applyFrame(s)
-			from, attempts = s.seq+1, 0
+			from, attempts = s.Seq+1, 0
 			return failed == nil && from <= to
 		})
 		if err := cmp.Or(failed, err); err != nil || from > to {
@@ -160,7 +163,7 @@ func (t *recovery) readTo(ctx context.Context, from, to uint64) error {
 		if attempts == maxReadAttempts {
 			return t.endsEarly(to)
 		}
-		if err := t.store.sleep(ctx, wait.next()); err != nil {
+		if err := t.store.Sleep(ctx, wait.Next()); err != nil {
 			return err
 		}
 	}
@@ -169,12 +172,12 @@ func (t *recovery) readTo(ctx context.Context, from, to uint64) error {
 
 // checkOvershoot handles a frame past the requested range, which means that the requested frames
 // are gone.
-func (t *recovery) checkOvershoot(s storedFrame) error {
-	h, _, err := decodeFrame(s.data)
+func (t *recovery) checkOvershoot(s jslog.Frame) error {
+	h, _, err := decodeFrame(s.Data)
 	if err != nil {
 		return t.unreadable(s, err)
 	}
-	gap := gapError{want: t.nextOrdinal, found: h.first, seq: s.seq}
+	gap := gapError{want: t.nextOrdinal, found: h.first, seq: s.Seq}
 	if t.gaps[gap] >= gapConfirmations {
 		return nil // the gap is confirmed and the loss is accepted
 	}
@@ -197,12 +200,12 @@ func (t *recovery) endsEarly(to uint64) error {
 }
 
 // applyFrame validates and applies the next frame.
-func (t *recovery) applyFrame(s storedFrame) error {
-	h, records, err := decodeFrame(s.data)
+func (t *recovery) applyFrame(s jslog.Frame) error {
+	h, records, err := decodeFrame(s.Data)
 	if err != nil {
 		return t.unreadable(s, err)
 	}
-	if err := t.checkContinuity(&h, s.seq); err != nil {
+	if err := t.checkContinuity(&h, s.Seq); err != nil {
 		return err
 	}
 	list, err := decodeRecords(t.records[:0], records, t.state.intern)
@@ -213,7 +216,7 @@ func (t *recovery) applyFrame(s storedFrame) error {
 	if err != nil {
 		return t.unreadable(s, err)
 	}
-	t.state.begin(&h, s.seq)
+	t.state.begin(&h, s.Seq)
 	for i := range list {
 		t.state.apply(&list[i])
 	}
@@ -223,7 +226,7 @@ func (t *recovery) applyFrame(s storedFrame) error {
 }
 
 // decodeRecords appends a frame's records to list.
-func decodeRecords(list []record, records []byte, intern interner) ([]record, error) {
+func decodeRecords(list []record, records []byte, intern message.Interner) ([]record, error) {
 	err := eachRecord(records, func(_ uint32, raw []byte) error {
 		r, err := decodeRecord(raw, intern)
 		list = append(list, r)
@@ -269,16 +272,16 @@ func (t *recovery) checkContinuity(h *header, seq uint64) error {
 	return nil
 }
 
-func (t *recovery) unreadable(s storedFrame, cause error) error {
-	d := &CorruptionError{Ledger: t.ledger, Seq: s.seq, First: t.nextOrdinal, Detail: cause.Error()}
+func (t *recovery) unreadable(s jslog.Frame, cause error) error {
+	d := &CorruptionError{Ledger: t.ledger, Seq: s.Seq, First: t.nextOrdinal, Detail: cause.Error()}
 	d.Last = d.First
-	if h, _, err := decodeFrame(s.data); err == nil && h.count > 0 {
+	if h, _, err := decodeFrame(s.Data); err == nil && h.count > 0 {
 		d.First, d.Last = h.first, h.next()-1
 	}
 	if !t.acceptLoss {
 		return d
 	}
-	t.skip(0, s.seq, d) // its records are counted at the resulting gap
+	t.skip(0, s.Seq, d) // its records are counted at the resulting gap
 	return nil
 }
 
@@ -288,39 +291,39 @@ func (t *recovery) skip(n, seq uint64, what error) {
 	t.log.Error("skipping corrupt ledger records", "shard", t.ledger, "records", n, "error", what)
 }
 
-func (t *recovery) newest(ctx context.Context) (storedFrame, error) {
-	var wait backoff
+func (t *recovery) newest(ctx context.Context) (jslog.Frame, error) {
+	var wait jslog.Backoff
 	for {
-		newest, err := t.store.newest(ctx)
-		if err == nil || errors.Is(err, errUnreadable) {
+		newest, err := t.store.Newest(ctx)
+		if err == nil || errors.Is(err, jslog.ErrUnreadable) {
 			return newest, err
 		}
 		if ctx.Err() != nil {
-			return storedFrame{}, errors.Join(context.Cause(ctx), err)
+			return jslog.Frame{}, errors.Join(context.Cause(ctx), err)
 		}
-		if err := t.store.sleep(ctx, wait.next()); err != nil {
-			return storedFrame{}, err
+		if err := t.store.Sleep(ctx, wait.Next()); err != nil {
+			return jslog.Frame{}, err
 		}
 	}
 }
 
 // acquire appends the epoch record after the newest frame and replays up to it.
 func (t *recovery) acquire(ctx context.Context) error {
-	var wait backoff
+	var wait jslog.Backoff
 	for {
 		newest, err := t.newest(ctx)
-		if err != nil && (!t.acceptLoss || !errors.Is(err, errUnreadable)) {
+		if err != nil && (!t.acceptLoss || !errors.Is(err, jslog.ErrUnreadable)) {
 			return err
 		}
 		if t.isOwnEpochRecord(newest) {
-			return t.readTo(ctx, t.state.seq+1, newest.seq)
+			return t.readTo(ctx, t.state.seq+1, newest.Seq)
 		}
 		seq, err := t.appendEpoch(ctx, newest)
 		if err == nil {
 			return t.readTo(ctx, t.state.seq+1, seq)
 		}
 		t.updateLastSeq(err)
-		if err := t.store.sleep(ctx, wait.next()); err != nil {
+		if err := t.store.Sleep(ctx, wait.Next()); err != nil {
 			return err
 		}
 	}
@@ -328,29 +331,29 @@ func (t *recovery) acquire(ctx context.Context) error {
 
 // isOwnEpochRecord reports whether s holds this recovery's epoch record, whose acknowledgment may
 // have been lost.
-func (t *recovery) isOwnEpochRecord(s storedFrame) bool {
-	_, records, err := decodeFrame(s.data)
+func (t *recovery) isOwnEpochRecord(s jslog.Frame) bool {
+	_, records, err := decodeFrame(s.Data)
 	if err != nil {
 		return false
 	}
 	found := false
 	_ = eachRecord(records, func(_ uint32, raw []byte) error { // a malformed record is not ours
-		r, err := decodeRecord(raw, noIntern)
+		r, err := decodeRecord(raw, message.NoIntern)
 		found = found || err == nil && r.kind == kindEpoch && bytes.Equal(r.value, t.mark)
 		return err
 	})
 	return found
 }
 
-// updateLastSeq takes the newest sequence from a *fencedError.
+// updateLastSeq takes the newest sequence from a *jslog.FencedError.
 func (t *recovery) updateLastSeq(err error) {
-	if f, ok := errors.AsType[*fencedError](err); ok {
-		t.last = f.last
+	if f, ok := errors.AsType[*jslog.FencedError](err); ok {
+		t.last = f.Last
 	}
 }
 
 // appendEpoch appends the epoch record, and a new secret if the ledger has none.
-func (t *recovery) appendEpoch(ctx context.Context, newest storedFrame) (uint64, error) {
+func (t *recovery) appendEpoch(ctx context.Context, newest jslog.Frame) (uint64, error) {
 	h, expected := t.header(newest)
 	records := []record{{kind: kindEpoch, name: t.owner, value: t.mark}}
 	if expected == 0 || t.acceptLoss && t.state.secret.at == nil {
@@ -365,7 +368,7 @@ func (t *recovery) appendEpoch(ctx context.Context, newest storedFrame) (uint64,
 	for i := range records {
 		frame = appendRecord(frame, &records[i])
 	}
-	return t.store.append(ctx, expected, sealFrame(frame))
+	return t.store.Append(ctx, expected, sealFrame(frame))
 }
 
 // lostOrdinals is how many ordinals or handover numbers are skipped when it is unknown how many
@@ -374,14 +377,14 @@ const lostOrdinals = 1 << 20
 
 // header returns the header and expected sequence for the frame after newest. It reuses the low
 // watermark of newest, which remains valid.
-func (t *recovery) header(newest storedFrame) (h header, expected uint64) {
+func (t *recovery) header(newest jslog.Frame) (h header, expected uint64) {
 	now := t.now().UnixNano()
-	if newest.seq > 0 {
-		if old, _, err := decodeFrame(newest.data); err == nil {
+	if newest.Seq > 0 {
+		if old, _, err := decodeFrame(newest.Data); err == nil {
 			return header{
 				ledger: t.ledger, epoch: old.epoch + 1, first: old.next() + t.ordinalGap, time: max(old.time, now),
 				lowWatermark: old.lowWatermark, lowWatermarkSeq: old.lowWatermarkSeq, live: old.live,
-			}, newest.seq
+			}, newest.Seq
 		}
 	}
 	h = header{ledger: t.ledger, epoch: t.state.epoch + 1, first: t.nextOrdinal + t.ordinalGap, lowWatermark: 1, time: max(t.state.time, now)}

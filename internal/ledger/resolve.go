@@ -5,9 +5,10 @@ import (
 	"context"
 	"errors"
 	"sync/atomic"
-	"time"
 
 	"github.com/nats-io/nuid"
+
+	"github.com/waybill-mq/waybill/internal/jslog"
 )
 
 // commitResult is the outcome of a commit whose acknowledgment was lost.
@@ -28,7 +29,7 @@ func (l *Ledger) resolve(cause error) {
 	f.resolving = true
 	l.commitErr.Store(&cause)
 	l.log.Warn("resolving unconfirmed commit", "shard", l.name, "epoch", l.epoch, "after_seq", l.seq, "error", cause)
-	l.full.Store(isStorageFull(cause))
+	l.full.Store(jslog.IsStorageFull(cause))
 	r := resolver{store: l.store, epoch: l.epoch, frame: f.frame, after: f.expected, full: &l.full}
 	r.header = f.header
 	r.header.count = 1
@@ -90,7 +91,7 @@ type barrier struct {
 
 // run retries until the outcome is known or ctx ends.
 func (r *resolver) run(ctx context.Context) commitResult {
-	var wait backoff
+	var wait jslog.Backoff
 	for {
 		v, err := r.attempt(ctx)
 		if err == nil {
@@ -99,10 +100,10 @@ func (r *resolver) run(ctx context.Context) commitResult {
 		if ctx.Err() != nil {
 			return commitResult{err: context.Cause(ctx)}
 		}
-		if isStorageFull(err) {
+		if jslog.IsStorageFull(err) {
 			r.full.Store(true)
 		}
-		if err := r.store.sleep(ctx, wait.next()); err != nil {
+		if err := r.store.Sleep(ctx, wait.Next()); err != nil {
 			return commitResult{err: err}
 		}
 	}
@@ -111,18 +112,18 @@ func (r *resolver) run(ctx context.Context) commitResult {
 var errUnresolved = errors.New("commit outcome is not yet known")
 
 func (r *resolver) attempt(ctx context.Context) (commitResult, error) {
-	newest, err := r.store.newest(ctx)
+	newest, err := r.store.Newest(ctx)
 	if err != nil {
 		return commitResult{}, err
 	}
-	if newest.seq < r.after {
+	if newest.Seq < r.after {
 		return commitResult{}, errUnresolved // the replying server is lagging
 	}
-	if newest.seq > r.after {
+	if newest.Seq > r.after {
 		return r.classify(newest)
 	}
 	b := r.barrier()
-	seq, err := r.store.append(ctx, r.after, b.frame)
+	seq, err := r.store.Append(ctx, r.after, b.frame)
 	if err != nil {
 		return commitResult{}, err // the next attempt checks the newest frame, whatever the error
 	}
@@ -130,16 +131,16 @@ func (r *resolver) attempt(ctx context.Context) (commitResult, error) {
 }
 
 // classify determines the outcome from the newest frame, which is past r.after.
-func (r *resolver) classify(newest storedFrame) (commitResult, error) {
-	if bytes.Equal(newest.data, r.frame) {
-		return commitResult{written: true, seq: newest.seq}, nil
+func (r *resolver) classify(newest jslog.Frame) (commitResult, error) {
+	if bytes.Equal(newest.Data, r.frame) {
+		return commitResult{written: true, seq: newest.Seq}, nil
 	}
 	for _, b := range r.tried {
-		if bytes.Equal(newest.data, b.frame) {
-			return r.barrierResult(b, newest.seq), nil
+		if bytes.Equal(newest.Data, b.frame) {
+			return r.barrierResult(b, newest.Seq), nil
 		}
 	}
-	h, _, err := decodeFrame(newest.data)
+	h, _, err := decodeFrame(newest.Data)
 	if err == nil && h.epoch > r.epoch {
 		return commitResult{err: ErrStale}, nil
 	}
@@ -158,17 +159,4 @@ func (r *resolver) barrier() barrier {
 	b := barrier{frame: sealFrame(frame), mark: mark}
 	r.tried = append(r.tried, b)
 	return b
-}
-
-// backoff is an exponential delay from 20 ms to 1 s.
-type backoff struct{ last time.Duration }
-
-const (
-	minBackoff = 20 * time.Millisecond
-	maxBackoff = time.Second
-)
-
-func (b *backoff) next() time.Duration {
-	b.last = min(max(2*b.last, minBackoff), maxBackoff)
-	return b.last
 }

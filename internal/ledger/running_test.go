@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 )
 
 func TestOpen_RestoresUnsettledEntries(t *testing.T) {
@@ -57,7 +58,7 @@ func TestOpen_FencesPreviousOwner(t *testing.T) {
 	a.publish(3, "q")
 	b := openLedger(t, nc, "test-00")
 	a.Send(func(led *ledger.Ledger) {
-		_ = led.Accept(message("late"), []ledger.Meta{{Queue: "q"}}, nil, "late")
+		_ = led.Accept(newMessage("late"), []message.Meta{{Queue: "q"}}, nil, "late")
 	})
 	<-a.Done()
 	if !errors.Is(a.Err(), ledger.ErrStale) {

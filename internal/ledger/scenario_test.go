@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/waybill-mq/waybill/internal/message"
 )
 
 // These tests run the critical failure scenarios deterministically. The simulation only reaches
@@ -53,11 +55,11 @@ func (w *world) until(t *testing.T, what string, cond func() bool) {
 func (p *proc) put(t *testing.T, queues ...string) []*Entry {
 	t.Helper()
 	p.w.oracle.counter++
-	m := &Message{Body: []byte("body")}
+	m := &message.Message{Body: []byte("body")}
 	m.ID[15] = byte(p.w.oracle.counter)
-	metas := make([]Meta, len(queues))
+	metas := make([]message.Meta, len(queues))
 	for i, q := range queues {
-		metas[i] = Meta{Queue: q, Attempt: 1}
+		metas[i] = message.Meta{Queue: q, Attempt: 1}
 		p.w.oracle.copies[copyOf{m.ID, q}] = &copyState{}
 	}
 	p.w.oracle.bodies[m.ID] = "body"
@@ -249,10 +251,10 @@ func TestCompaction_KeepsNewestFrame(t *testing.T) {
 // when it finally arrives.
 func TestCommit_BarrierFencesLateFrame(t *testing.T) {
 	w, a, _ := stageWorld(t)
-	m := &Message{}
+	m := &message.Message{}
 	m.ID[15] = 77
 	w.oracle.copies[copyOf{m.ID, "/q"}] = &copyState{}
-	if err := a.l.Accept(m, []Meta{{Queue: "/q"}}, nil, nil); err != nil {
+	if err := a.l.Accept(m, []message.Meta{{Queue: "/q"}}, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	a.turn()
@@ -277,14 +279,14 @@ func TestCommit_BarrierFencesLateFrame(t *testing.T) {
 // before or after a failover.
 func TestAdopt_IsIdempotent(t *testing.T) {
 	_, a, _ := stageWorld(t)
-	m := &Message{Body: []byte("body")}
+	m := &message.Message{Body: []byte("body")}
 	m.ID[15] = 99
 	a.w.oracle.copies[copyOf{m.ID, "/q"}] = &copyState{}
 	a.w.oracle.bodies[m.ID] = "body"
 	once := NewDedupKey("/q", "\x00its name")
 	adopt := func() {
 		t.Helper()
-		if err := a.l.Adopt(m, Meta{Queue: "/q", Attempt: 2, Error: "no luck"}, &once, nil); err != nil {
+		if err := a.l.Adopt(m, message.Meta{Queue: "/q", Attempt: 2, Error: "no luck"}, &once, nil); err != nil {
 			t.Fatal(err)
 		}
 		a.w.finish(t)

@@ -3,12 +3,13 @@ package ledger
 import (
 	"bytes"
 	"context"
-	"math"
 	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -16,9 +17,9 @@ import (
 type EntryHistory struct {
 	Ledger     string
 	Key        Key
-	Message    *Message
-	Meta       Meta  // most recent Meta
-	AcceptedAt int64 // Unix nanoseconds; 0 if the accept record was purged
+	Message    *message.Message
+	Meta       message.Meta // most recent Meta
+	AcceptedAt int64        // Unix nanoseconds; 0 if the accept record was purged
 	Dest       string
 	DecidedAt  int64   // start of the handover to Dest; 0 if there is none or the record was purged
 	EndedAt    int64   // time of the settlement or finished handover; 0 while live
@@ -35,10 +36,8 @@ func (t *EntryHistory) Live() bool { return t.EndedAt == 0 }
 // scan is sequential and can be slow.
 func Search(ctx context.Context, conn *nats.Conn, service string, id protocol.MessageID) (histories []*EntryHistory, since int64, err error) {
 	s := &search{id: id, open: map[string][]*EntryHistory{}}
-	log := newNatsStore(conn, StreamName(service), service+"-", nil)
-	log.subject = Subject(service, ">")
 	var failed error
-	err = log.read(ctx, 1, math.MaxInt, func(at storedFrame) bool {
+	err = jslog.Scan(ctx, conn, service, func(at jslog.Frame) bool {
 		failed = s.frame(at)
 		return failed == nil
 	})
@@ -57,18 +56,18 @@ type search struct {
 
 // frame processes the next frame. It skips a corrupt frame, because reporting corruption is left to
 // Open.
-func (s *search) frame(at storedFrame) error {
-	h, records, err := decodeFrame(at.data)
+func (s *search) frame(at jslog.Frame) error {
+	h, records, err := decodeFrame(at.Data)
 	if err != nil {
 		return nil //nolint:nilerr // corrupt frames are skipped
 	}
 	if s.since == 0 {
 		s.since = h.time
 	}
-	if len(s.open[h.ledger]) == 0 && !bytes.Contains(at.data, s.id[:]) {
+	if len(s.open[h.ledger]) == 0 && !bytes.Contains(at.Data, s.id[:]) {
 		return nil
 	}
-	list, err := decodeRecords(nil, records, noIntern)
+	list, err := decodeRecords(nil, records, message.NoIntern)
 	if err != nil {
 		return err
 	}
@@ -85,10 +84,10 @@ func (s *search) frame(at storedFrame) error {
 func (s *search) record(h *header, ordinal uint64, r *record) error {
 	switch r.kind {
 	case KindAccept, kindRewrite:
-		if r.id != s.id {
+		if r.ID != s.id {
 			return nil
 		}
-		m, err := decodeMessage(r.raw)
+		m, err := message.Decode(r.raw)
 		if err != nil {
 			return err
 		}
@@ -116,7 +115,7 @@ func (s *search) record(h *header, ordinal uint64, r *record) error {
 }
 
 // recordEntry updates an entry's history from an accept or rewrite record.
-func (s *search) recordEntry(h *header, ordinal uint64, r *record, to *recipient, m *Message) {
+func (s *search) recordEntry(h *header, ordinal uint64, r *record, to *recipient, m *message.Message) {
 	key := Key(ordinal)
 	if r.kind == kindRewrite {
 		key = to.key

@@ -3,7 +3,7 @@ package ledger
 import (
 	"time"
 
-	"google.golang.org/protobuf/encoding/protowire"
+	"github.com/waybill-mq/waybill/internal/pbwire"
 )
 
 // Worker identifies a worker that settles entries. The ledger compares workers by pointer.
@@ -110,47 +110,36 @@ func appendSettlementInfo(b []byte, e *settlementInfo) []byte {
 	}
 	for i := range e.workers {
 		var start int
-		b, start = beginNested(b, 15)
-		b = appendString(b, 1, e.workers[i].ID)
-		b = appendString(b, 2, e.workers[i].Name)
-		b = endNested(b, start)
+		b, start = pbwire.BeginNested(b, 15)
+		b = pbwire.AppendString(b, 1, e.workers[i].ID)
+		b = pbwire.AppendString(b, 2, e.workers[i].Name)
+		b = pbwire.EndNested(b, start)
 	}
-	b = appendVarints(b, 16, e.runs)
-	return appendVarints(b, 17, e.took)
-}
-
-func appendVarints(b []byte, num protowire.Number, numbers []uint64) []byte {
-	if len(numbers) == 0 {
-		return b
-	}
-	b, start := beginNested(b, num)
-	for _, n := range numbers {
-		b = protowire.AppendVarint(b, n)
-	}
-	return endNested(b, start)
+	b = pbwire.AppendVarints(b, 16, e.runs)
+	return pbwire.AppendVarints(b, 17, e.took)
 }
 
 // decode decodes the current field of f, which must belong to the settlement info.
-func (e *settlementInfo) decode(f *fields) {
-	switch f.num {
+func (e *settlementInfo) decode(f *pbwire.Reader) {
+	switch f.Num {
 	case 15:
 		var w Worker
-		g := walk(f.slice())
-		for g.next() {
-			switch g.num {
+		g := pbwire.NewReader(f.Slice())
+		for g.Next() {
+			switch g.Num {
 			case 1:
-				w.ID = string(g.slice())
+				w.ID = string(g.Slice())
 			case 2:
-				w.Name = string(g.slice())
+				w.Name = string(g.Slice())
 			}
 		}
-		if g.err != nil {
-			f.fail(g.err)
+		if g.Err != nil {
+			f.Fail(g.Err)
 		}
 		e.workers = append(e.workers, w)
 	case 16:
-		e.runs = f.uints(e.runs)
+		e.runs = f.Uints(e.runs)
 	case 17:
-		e.took = f.uints(e.took)
+		e.took = f.Uints(e.took)
 	}
 }

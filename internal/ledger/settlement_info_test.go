@@ -3,6 +3,9 @@ package ledger
 import (
 	"testing"
 	"time"
+
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/pbwire"
 )
 
 // The workers and processing times in a settle record survive encoding, and unknown values stay
@@ -21,7 +24,7 @@ func TestSettlementInfo_RoundTrip(t *testing.T) {
 			keys[i] = Key(i + 1)
 		}
 		raw := appendRecord(nil, &record{kind: KindSettle, keys: keys, finalState: Acknowledged, settlement: newSettlementInfo(workers)})
-		r, err := decodeRecord(raw[1+lengthBytes:], noIntern)
+		r, err := decodeRecord(raw[1+pbwire.LengthBytes:], message.NoIntern)
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}

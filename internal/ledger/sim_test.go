@@ -14,6 +14,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -357,7 +358,7 @@ func (o *simOwner) Committed(c *Commit) {
 	}
 }
 
-func (o *simOwner) Loaded(e *Entry, m *Message, meta Meta, err error) {
+func (o *simOwner) Loaded(e *Entry, m *message.Message, meta message.Meta, err error) {
 	if err != nil {
 		panic(fmt.Sprintf("loading %d: %v", e.Key, err))
 	}
@@ -370,12 +371,12 @@ func (o *simOwner) Loaded(e *Entry, m *Message, meta Meta, err error) {
 	if string(m.Body) != o.p.w.oracle.bodies[e.ID] || m.ID != e.ID || meta.Queue != e.Queue.Name || meta.Attempt != e.Attempt {
 		panic(fmt.Sprintf("%s: entry %d loaded as %+v %+v", o.p.ledger, e.Key, m, meta))
 	}
-	if events, omitted := HistoryOf(m, &meta); uint64(len(events))+omitted != uint64(meta.Attempt-1+meta.Generation) {
+	if events, omitted := message.HistoryOf(m, &meta); uint64(len(events))+omitted != uint64(meta.Attempt-1+meta.Generation) {
 		panic(fmt.Sprintf("%s: entry %d at attempt %d of generation %d has %d history events and %d omitted", o.p.ledger, e.Key, meta.Attempt, meta.Generation, len(events), omitted))
 	}
 }
 
-func (o *simOwner) Incoming(m *Message, meta *Meta) error {
+func (o *simOwner) Incoming(m *message.Message, meta *message.Meta) error {
 	if string(m.Body) != o.p.w.oracle.bodies[m.ID] || meta.Generation > 0 && meta.Reason != protocol.ReasonFailed {
 		panic(fmt.Sprintf("%s: %s arrives as %+v %+v", o.p.ledger, m.ID, m, meta))
 	}
@@ -416,7 +417,7 @@ func (o *simOwner) one() {
 			m := l.Meta(e)
 			m.Attempt++
 			m.Error = strings.Repeat("x", w.rng.IntN(60))
-			m.AddEvent(Event{Kind: EventAttempt, Attempt: e.Attempt, Error: m.Error})
+			m.AddEvent(message.Event{Kind: message.EventAttempt, Attempt: e.Attempt, Error: m.Error})
 			l.UpdateMeta(e, m, nil)
 		})
 	case n < 88:
@@ -426,7 +427,7 @@ func (o *simOwner) one() {
 				m := l.Meta(e)
 				m.Generation++
 				m.Reason = protocol.ReasonFailed
-				m.AddEvent(Event{Kind: EventRedriven, Generation: m.Generation})
+				m.AddEvent(message.Event{Kind: message.EventRedriven, Generation: m.Generation})
 				if l.Decide(e, dest, m, nil) {
 					l.CountWith(e.Queue, Retried)
 				}
@@ -467,16 +468,16 @@ func (o *simOwner) with(f func(*Entry)) {
 func (o *simOwner) publish() {
 	w, or := o.p.w, o.p.w.oracle
 	or.counter++
-	m := &Message{PublishedAt: w.clock, Priority: uint8(w.clock % 3), Group: []string{"", "a", "b"}[w.clock/3%3], Headers: map[string][]string{"h": {"v", ""}}}
+	m := &message.Message{PublishedAt: w.clock, Priority: uint8(w.clock % 3), Group: []string{"", "a", "b"}[w.clock/3%3], Headers: map[string][]string{"h": {"v", ""}}}
 	binary.BigEndian.PutUint64(m.ID[8:], or.counter)
 	m.Body = []byte(fmt.Sprintf("%s %s", m.ID, strings.Repeat("b", w.rng.IntN(600))))
 	or.bodies[m.ID] = string(m.Body)
-	metas := make([]Meta, 1, 3)
+	metas := make([]message.Meta, 1, 3)
 	for i := range metas {
-		metas[i] = Meta{Queue: queueName(w.rng.IntN(3)), Attempt: 1}
+		metas[i] = message.Meta{Queue: queueName(w.rng.IntN(3)), Attempt: 1}
 	}
 	if w.chance(0.2) {
-		metas = []Meta{{Queue: queueName(0), Attempt: 1}, {Queue: queueName(1), Attempt: 1}, {Queue: queueName(2), Attempt: 1, Extra: []byte{0x98, 0x06, 0x01}}}
+		metas = []message.Meta{{Queue: queueName(0), Attempt: 1}, {Queue: queueName(1), Attempt: 1}, {Queue: queueName(2), Attempt: 1, Extra: []byte{0x98, 0x06, 0x01}}}
 	}
 	var d *DedupKey
 	if w.chance(0.2) {
@@ -525,7 +526,7 @@ func (w *world) checkDedup() {
 	for _, f := range w.all {
 		h, records, err := decodeFrame(f.data)
 		must(err)
-		list, err := decodeRecords(nil, records, noIntern)
+		list, err := decodeRecords(nil, records, message.NoIntern)
 		must(err)
 		for i := range list {
 			if r := &list[i]; r.kind == KindAccept && r.dedup != nil {
@@ -684,7 +685,7 @@ func (w *world) checkContents(p *proc) {
 		must(err)
 		ordinal := h.first
 		must(eachRecord(records, func(_ uint32, raw []byte) error {
-			r, err := decodeRecord(raw, noIntern)
+			r, err := decodeRecord(raw, message.NoIntern)
 			must(err)
 			switch r.kind {
 			case KindAccept:

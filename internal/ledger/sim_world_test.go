@@ -9,6 +9,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"time"
+
+	"github.com/waybill-mq/waybill/internal/jslog"
 )
 
 // world is a deterministic simulation of a log with JetStream semantics, a network that delays and
@@ -86,7 +88,7 @@ func (w *world) lastOf(ledger string) uint64 {
 // store appends a frame if its expected sequence is the subject's last one, as JetStream does.
 func (w *world) store(p *simPublish) (uint64, error) {
 	if w.lastOf(p.ledger) != p.expected {
-		return 0, &fencedError{}
+		return 0, &jslog.FencedError{}
 	}
 	w.all = append(w.all, simFrame{p.ledger, p.data})
 	w.tracef("log %d: frame of %s after %d", len(w.all), p.ledger, p.expected)
@@ -208,7 +210,7 @@ func (p *proc) spawn(work func(context.Context) func()) {
 
 // The following methods implement store.
 
-func (p *proc) publish(expected uint64, frame []byte, done func(uint64, error)) {
+func (p *proc) Publish(expected uint64, frame []byte, done func(uint64, error)) {
 	p.w.wire = append(p.w.wire, &simPublish{
 		ledger: p.ledger, expected: expected, data: slices.Clone(frame),
 		answer: func(seq uint64, err error) {
@@ -219,11 +221,11 @@ func (p *proc) publish(expected uint64, frame []byte, done func(uint64, error)) 
 	})
 }
 
-func (p *proc) connectionLost() bool { return false }
+func (p *proc) ConnectionLost() bool { return false }
 
 var errTimeout = errors.New("simulated timeout")
 
-func (p *proc) append(_ context.Context, expected uint64, frame []byte) (uint64, error) {
+func (p *proc) Append(_ context.Context, expected uint64, frame []byte) (uint64, error) {
 	type answer struct {
 		seq uint64
 		err error
@@ -249,22 +251,22 @@ func (p *proc) pause() {
 	}
 }
 
-func (p *proc) missing(context.Context, uint64) ([]uint64, error) { return nil, nil }
+func (p *proc) Missing(context.Context, uint64) ([]uint64, error) { return nil, nil }
 
-func (p *proc) newest(context.Context) (storedFrame, error) {
+func (p *proc) Newest(context.Context) (jslog.Frame, error) {
 	p.pause()
 	if p.w.faults && p.w.chance(0.05) {
-		return storedFrame{}, errTimeout
+		return jslog.Frame{}, errTimeout
 	}
 	last := p.w.lastOf(p.ledger)
 	if last == 0 {
-		return storedFrame{}, nil
+		return jslog.Frame{}, nil
 	}
-	return storedFrame{last, p.w.all[last-1].data}, nil
+	return jslog.Frame{last, p.w.all[last-1].data}, nil
 }
 
-// read simulates lagging replicas and purges during a read.
-func (p *proc) read(_ context.Context, from uint64, n int, f func(storedFrame) bool) error {
+// Read simulates lagging replicas and purges during a read.
+func (p *proc) Read(_ context.Context, from uint64, n int, f func(jslog.Frame) bool) error {
 	p.pause()
 	end := uint64(len(p.w.all))
 	if p.w.faults && p.w.chance(0.1) && end > 0 {
@@ -275,7 +277,7 @@ func (p *proc) read(_ context.Context, from uint64, n int, f func(storedFrame) b
 			continue
 		}
 		p.reads++
-		if !f(storedFrame{seq, p.w.all[seq-1].data}) {
+		if !f(jslog.Frame{seq, p.w.all[seq-1].data}) {
 			return nil
 		}
 		n--
@@ -298,13 +300,13 @@ func (p *proc) sendHandover(_ context.Context, dest string, batch []byte) ([]byt
 	return got, nil
 }
 
-func (p *proc) sleep(_ context.Context, d time.Duration) error {
+func (p *proc) Sleep(_ context.Context, d time.Duration) error {
 	p.w.current.until = p.w.clock + int64(d)
 	p.pause()
 	return nil
 }
 
-func (p *proc) maxFrame() int { return 8 << 10 }
+func (p *proc) MaxFrame() int { return 8 << 10 }
 
 // begin starts a process that recovers the named ledger.
 func (w *world) begin(name string) *proc {

@@ -9,8 +9,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
 const storeLimit = 30 << 20
@@ -52,21 +53,21 @@ func checkMeasuredLimit(t *testing.T, nc *nats.Conn) {
 		}
 	}
 	const stored = 1 << 20
-	ctx := testContext(t)
+	ctx := t.Context()
 	js, err := jetstream.New(nc)
 	must(err)
-	_, err = mesh.EnsureBucket(ctx, js, jetstream.KeyValueConfig{Bucket: ledger.LeaseBucket})
+	_, err = mesh.EnsureBucket(ctx, js, jetstream.KeyValueConfig{Bucket: shardmap.LeaseBucket})
 	must(err)
-	_, err = js.Publish(ctx, ledger.Subject("test", "test-00"), make([]byte, stored))
+	_, err = js.Publish(ctx, shardmap.Subject("test", "test-00"), make([]byte, stored))
 	must(err)
 	leaseConfig := func() jetstream.StreamConfig {
-		stream, err := js.Stream(ctx, "KV_"+ledger.LeaseBucket)
+		stream, err := js.Stream(ctx, "KV_"+shardmap.LeaseBucket)
 		must(err)
 		return stream.CachedInfo().Config
 	}
 	before := leaseConfig()
 
-	probe := ledger.SpaceProbe{Conn: nc, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))}
+	probe := jslog.SpaceProbe{Conn: nc, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))}
 	got, err := probe.Measure(ctx)
 	must(err)
 	if got.Total > storeLimit || got.Total < storeLimit*99/100 || got.Used/stored != 1 || got.Free != got.Total-got.Used {

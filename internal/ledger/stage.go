@@ -5,8 +5,8 @@ import (
 	"slices"
 	"sync"
 	"time"
-	"unicode/utf8"
 
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -65,9 +65,9 @@ const counterDeltaBytes = 128
 // stagedRecord is a record and the data needed to report it to the owner.
 type stagedRecord struct {
 	record
-	message *Message // set for accept records
-	entries []*Entry // set for settle and done records
-	tags    []any    // set for settle records
+	message *message.Message // set for accept records
+	entries []*Entry         // set for settle and done records
+	tags    []any            // set for settle records
 	tag     any
 }
 
@@ -168,17 +168,17 @@ func (l *Ledger) add(b *batch, r stagedRecord, before int) {
 //
 // Accept returns PAYLOAD_TOO_LARGE if the message does not fit into a commit, and LIMIT_EXCEEDED if
 // there are too many deduplication keys or recipients. Nothing is staged on error.
-func (l *Ledger) Accept(m *Message, metas []Meta, dedup *DedupKey, tag any) error {
+func (l *Ledger) Accept(m *message.Message, metas []message.Meta, dedup *DedupKey, tag any) error {
 	return l.acceptDeduplicated(m, metas, nil, dedup, tag)
 }
 
 // Adopt is like Accept for a single queue, but for a message that was published earlier and stored
 // outside the ledgers. It counts as a received handover instead of a publish.
-func (l *Ledger) Adopt(m *Message, meta Meta, dedup *DedupKey, tag any) error {
-	return l.acceptDeduplicated(m, []Meta{meta}, &origin{}, dedup, tag)
+func (l *Ledger) Adopt(m *message.Message, meta message.Meta, dedup *DedupKey, tag any) error {
+	return l.acceptDeduplicated(m, []message.Meta{meta}, &origin{}, dedup, tag)
 }
 
-func (l *Ledger) acceptDeduplicated(m *Message, metas []Meta, o *origin, dedup *DedupKey, tag any) error {
+func (l *Ledger) acceptDeduplicated(m *message.Message, metas []message.Meta, o *origin, dedup *DedupKey, tag any) error {
 	if dedup != nil && l.handleDuplicate(*dedup, tag) {
 		return nil
 	}
@@ -219,14 +219,14 @@ func (l *Ledger) handleDuplicate(h DedupKey, tag any) bool {
 	return ok
 }
 
-func (l *Ledger) accept(m *Message, metas []Meta, o *origin, dedup *DedupKey, tag any) error {
-	brief := m.summarize()
+func (l *Ledger) accept(m *message.Message, metas []message.Meta, o *origin, dedup *DedupKey, tag any) error {
+	brief := m.Summarize()
 	if len(metas) == 0 || len(metas) > maxRecipients {
 		return protocol.Errorf(protocol.CodeLimitExceeded, "message has %d recipient queues, want 1 to %d", len(metas), maxRecipients)
 	}
-	n := int(brief.size) + acceptBytes*(1+len(m.Headers)) + len(m.Group) + len(m.Publisher) + len(m.History) + len(m.Extra)
+	n := int(brief.Size) + acceptBytes*(1+len(m.Headers)) + len(m.Group) + len(m.Publisher) + len(m.History) + len(m.Extra)
 	for i := range metas {
-		n += metas[i].length()
+		n += metas[i].MaxEncodedSize()
 	}
 	if limit := maxMessageInBatch(l.maxBatch); n > limit {
 		return protocol.Errorf(protocol.CodePayloadTooLarge, "message of %d bytes including headers exceeds the commit limit of %d bytes", n, limit)
@@ -238,18 +238,13 @@ func (l *Ledger) accept(m *Message, metas []Meta, o *origin, dedup *DedupKey, ta
 	for i := range metas {
 		to[i].meta = metas[i]
 	}
-	r := record{kind: KindAccept, summary: brief, to: to, origin: o, dedup: dedup}
+	r := record{kind: KindAccept, Summary: brief, to: to, origin: o, dedup: dedup}
 	l.add(b, stagedRecord{record: r, message: m, tag: tag}, before)
 	return nil
 }
 
 // acceptBytes is an upper bound on the encoding overhead of a message and of each header.
 const acceptBytes = 96
-
-// length returns an upper bound on the encoded size of m.
-func (m *Meta) length() int {
-	return acceptBytes + len(m.Queue) + len(m.Reason) + len(m.Error) + len(m.Source) + len(m.Spans) + len(m.History) + len(m.Extra)
-}
 
 func (b *batch) recipients(n int) []recipient {
 	k := len(b.to)
@@ -261,7 +256,7 @@ func (b *batch) recipients(n int) []recipient {
 
 // UpdateMeta stages a change to the entry's Meta. A nil History or Extra keeps the current value.
 // It returns false if the entry is settled or decided, or if either is already staged.
-func (l *Ledger) UpdateMeta(e *Entry, meta Meta, tag any) bool {
+func (l *Ledger) UpdateMeta(e *Entry, meta message.Meta, tag any) bool {
 	if !l.isMutable(e) {
 		return false
 	}
@@ -273,7 +268,7 @@ func (l *Ledger) UpdateMeta(e *Entry, meta Meta, tag any) bool {
 // committed, the entry must not be delivered again. The ledger retries the handover until it
 // succeeds and then reports KindDone. Decide returns false if the entry is settled or decided, or
 // if either is already staged.
-func (l *Ledger) Decide(e *Entry, dest string, meta Meta, tag any) bool {
+func (l *Ledger) Decide(e *Entry, dest string, meta message.Meta, tag any) bool {
 	if !l.isMutable(e) {
 		return false
 	}
@@ -300,14 +295,14 @@ func (l *Ledger) isMutable(e *Entry) bool {
 
 // completeMeta returns the Meta to store for e. It fills in a nil Extra or History, truncates the
 // error text and keeps the entry's group.
-func (l *Ledger) completeMeta(e *Entry, meta Meta) *Meta {
+func (l *Ledger) completeMeta(e *Entry, meta message.Meta) *message.Meta {
 	if meta.Extra == nil {
 		meta.Extra = l.extras[e.Key]
 	}
 	if meta.History == nil {
 		meta.History = l.histories[e.Key]
 	}
-	meta.Error, meta.Group = truncate(meta.Error, protocol.MaxErrorText), e.ownGroup()
+	meta.Error, meta.Group = message.Truncate(meta.Error, protocol.MaxErrorText), e.ownGroup()
 	return &meta
 }
 
@@ -319,21 +314,10 @@ func (e *Entry) ownGroup() uint64 {
 	return 0
 }
 
-// truncate shortens s to at most n bytes without splitting a rune.
-func truncate(s string, n int) string {
-	if len(s) <= n {
-		return s
-	}
-	for n > 0 && !utf8.RuneStart(s[n]) {
-		n--
-	}
-	return s[:n]
-}
-
 func (l *Ledger) stageRecord(r *record, tag any) {
 	n := acceptBytes + len(r.dest) + len(r.name) + len(r.value)
 	if r.meta != nil {
-		n += r.meta.length()
+		n += r.meta.MaxEncodedSize()
 	}
 	b := l.batchFor(n)
 	before := len(b.buf)

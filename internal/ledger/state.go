@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"slices"
+
+	"github.com/waybill-mq/waybill/internal/message"
 )
 
 // state is the result of applying a ledger's records. apply depends only on the state and the
@@ -139,7 +141,7 @@ func (s *state) applyTable(r *record) {
 // accept creates an entry for each recipient, keyed by its ordinal.
 func (s *state) accept(r *record) {
 	for i := range r.to {
-		e := newEntry(Key(s.ordinal+uint64(i)), &r.summary)
+		e := newEntry(Key(s.ordinal+uint64(i)), &r.Summary)
 		e.nth = uint16(i)
 		s.add(e, &r.to[i].meta, len(r.to))
 		if r.origin == nil {
@@ -150,7 +152,7 @@ func (s *state) accept(r *record) {
 		s.pinCounters(e.Queue)
 	}
 	if r.dedup != nil {
-		s.dedup.put(dedupEntry{hash: *r.dedup, id: r.id, seq: s.frame.seq}, bucketOf(s.time), s.frame)
+		s.dedup.put(dedupEntry{hash: *r.dedup, id: r.ID, seq: s.frame.seq}, bucketOf(s.time), s.frame)
 	}
 	if o := r.origin; o != nil && !o.isAdopted() {
 		w := s.receiver(o.sender, o.watermark)
@@ -161,12 +163,12 @@ func (s *state) accept(r *record) {
 	}
 }
 
-func newEntry(k Key, m *summary) *Entry {
-	return &Entry{Key: k, ID: m.id, Size: m.size, Group: m.group, Priority: m.priority}
+func newEntry(k Key, m *message.Summary) *Entry {
+	return &Entry{Key: k, ID: m.ID, Size: m.Size, Group: m.Group, Priority: m.Priority}
 }
 
 // add inserts a new entry from a record with the given number of recipients.
-func (s *state) add(e *Entry, meta *Meta, recipients int) {
+func (s *state) add(e *Entry, meta *message.Meta, recipients int) {
 	s.entries[e.Key] = e
 	s.messages++
 	s.weight += weightEntry
@@ -213,7 +215,7 @@ func (s *state) applyRewrite(r *record) {
 		to := &r.to[i]
 		e := s.entries[to.key]
 		if e == nil {
-			e = newEntry(to.key, &r.summary)
+			e = newEntry(to.key, &r.Summary)
 			s.add(e, &to.meta, len(r.to))
 		} else {
 			s.setMeta(e, &to.meta)
@@ -385,7 +387,7 @@ func (s *state) pinQueue(q *Queue) {
 	s.pinTable(&q.countersAt, q)
 }
 
-func (s *state) setMeta(e *Entry, m *Meta) {
+func (s *state) setMeta(e *Entry, m *message.Meta) {
 	if q := e.Queue; q == nil || q.Name != m.Queue {
 		if q != nil {
 			q.Live--
@@ -399,7 +401,7 @@ func (s *state) setMeta(e *Entry, m *Meta) {
 	e.Generation, e.Attempt = m.Generation, m.Attempt
 	e.WorkerLost, e.Incomplete = m.WorkerLost, m.Incomplete
 	e.flags &^= flagMetaInMemory
-	if m.fitsInEntry() {
+	if fitsInEntry(m) {
 		e.flags |= flagMetaInMemory
 	}
 	if m.Group != 0 {
@@ -487,4 +489,9 @@ func (s *state) inOrder() []*Entry {
 	}
 	slices.SortFunc(list, func(a, b *Entry) int { return cmp.Compare(a.Key, b.Key) })
 	return list
+}
+
+// fitsInEntry reports whether m can be restored from an entry without reading the log.
+func fitsInEntry(m *message.Meta) bool {
+	return m.LastFailure == 0 && m.Reason == "" && m.Error == "" && m.Source == "" && len(m.History) == 0 && m.Group == 0 && len(m.Extra) == 0
 }

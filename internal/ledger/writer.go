@@ -54,7 +54,7 @@ func (l *Ledger) checkPending(now time.Time) time.Time {
 		l.resolve(errCommitTimeout)
 		return time.Time{}
 	}
-	if l.store.connectionLost() {
+	if l.store.ConnectionLost() {
 		l.resolve(errConnectionLost)
 		return time.Time{}
 	}
@@ -103,7 +103,7 @@ func (l *Ledger) commit(now time.Time) {
 		l.seal(f.batch)
 		size = f.batch.length()
 	}
-	space := l.store.maxFrame() - headroom
+	space := l.store.MaxFrame() - headroom
 	switch {
 	case f.batch == nil:
 	case l.compaction.exceeds(space - size):
@@ -154,7 +154,7 @@ func (l *Ledger) publishFrame(f *pendingCommit, head []byte) {
 	l.serial++
 	f.serial = l.serial
 	l.pending = f
-	l.store.publish(f.expected, f.frame, func(seq uint64, err error) { l.onCommitAck(f, seq, err) })
+	l.store.Publish(f.expected, f.frame, func(seq uint64, err error) { l.onCommitAck(f, seq, err) })
 }
 
 // nextHeader returns the header for the frame that follows the applied state.
@@ -188,7 +188,7 @@ func assemble(h *header, head []byte, b *batch) []byte {
 }
 
 // onCommitAck handles the result of a publish. Only success is conclusive. After any error, even a
-// *fencedError, the frame may be in the log.
+// *jslog.FencedError, the frame may be in the log.
 func (l *Ledger) onCommitAck(f *pendingCommit, seq uint64, err error) {
 	if l.pending != f || f.resolving || l.closed {
 		return
@@ -250,9 +250,9 @@ func (l *Ledger) onAccepted(r *stagedRecord) {
 	if r.origin == nil {
 		overhead = publishOverhead
 	}
-	l.cacheBody(r.message, r.size, overhead, l.touched)
+	l.cacheBody(r.message, r.Size, overhead, l.touched)
 	l.notifyOwner(Commit{
-		Kind: KindAccept, Entries: l.touched, Message: r.message, ID: r.id,
+		Kind: KindAccept, Entries: l.touched, Message: r.message, ID: r.ID,
 		Seq: l.seq, Handover: r.origin != nil, Tag: r.tag,
 	})
 	if r.dedup != nil {
@@ -271,7 +271,7 @@ func (l *Ledger) notifyDuplicates(r *stagedRecord) {
 		return
 	}
 	for _, tag := range *waiting {
-		l.notifyOwner(Commit{Kind: KindAccept, Duplicate: true, ID: r.id, Seq: l.seq, Tag: tag})
+		l.notifyOwner(Commit{Kind: KindAccept, Duplicate: true, ID: r.ID, Seq: l.seq, Tag: tag})
 	}
 }
 

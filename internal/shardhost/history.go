@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -76,7 +77,7 @@ func HistoryOf(t *ledger.EntryHistory) protocol.History {
 	if parent := m.Headers[protocol.HeaderTraceparent]; len(parent) > 0 {
 		result.Traceparent = parent[0]
 	}
-	events, omitted := ledger.HistoryOf(m, meta)
+	events, omitted := message.HistoryOf(m, meta)
 	result.OmittedEvents, result.Events = omitted, make([]protocol.HistoryEvent, 0, len(events))
 	for i := range events {
 		result.Events = append(result.Events, eventOf(&events[i]))
@@ -84,13 +85,13 @@ func HistoryOf(t *ledger.EntryHistory) protocol.History {
 	return result
 }
 
-var eventKinds = map[ledger.EventKind]string{
-	ledger.EventAttempt: protocol.EventAttempt, ledger.EventRedriven: protocol.EventRedriven,
-	ledger.EventReleased: protocol.EventReleased, ledger.EventDiverted: protocol.EventDiverted,
-	ledger.EventDeadLettered: protocol.EventDeadLettered,
+var eventKinds = map[message.EventKind]string{
+	message.EventAttempt: protocol.EventAttempt, message.EventRedriven: protocol.EventRedriven,
+	message.EventReleased: protocol.EventReleased, message.EventDiverted: protocol.EventDiverted,
+	message.EventDeadLettered: protocol.EventDeadLettered,
 }
 
-func eventOf(e *ledger.Event) protocol.HistoryEvent {
+func eventOf(e *message.Event) protocol.HistoryEvent {
 	result := protocol.HistoryEvent{
 		Kind: eventKinds[e.Kind], At: timeOf(e.At), Generation: e.Generation, Attempt: e.Attempt, Outcome: e.Outcome,
 		TookMs: time.Duration(e.Duration).Milliseconds(), Worker: e.Worker, WorkerID: e.WorkerID, Subscription: e.Subscription,

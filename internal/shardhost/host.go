@@ -13,9 +13,11 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/quota"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -79,7 +81,7 @@ type Host[O Owner[O]] struct {
 
 	o      HostOptions[O]
 	bodies *ledger.BodyCache
-	leases *ledger.LeaseManager
+	leases *lease.Manager
 	loads  *ledger.LoadReporter
 	stop   mesh.Lifecycle
 	served sync.WaitGroup // goroutines that drain the endpoints of closed shards
@@ -235,13 +237,13 @@ func ledgerConnOptions(o mesh.ConnectOptions) mesh.ConnectOptions {
 	return o
 }
 
-func (h *Host[O]) newLeaseManager(conn *nats.Conn) *ledger.LeaseManager {
-	return ledger.NewLeaseManager(ledger.LeaseOptions{
+func (h *Host[O]) newLeaseManager(conn *nats.Conn) *lease.Manager {
+	return lease.NewManager(lease.Options{
 		Conn: conn, Service: h.o.Service, Ledgers: h.o.Ledgers, Instance: h.o.Instance,
 		Replicas: h.o.Replicas, AcceptLoss: h.o.AcceptLoss, Slack: h.o.Slack, Memory: h.o.InMemory, Logger: h.o.Logger,
-		Open: func(ctx context.Context, name string) (ledger.Handle, error) {
+		Open: func(ctx context.Context, name string) (lease.Handle, error) {
 			shard, err := h.Owned.Open(ctx, ledger.Options{
-				Conn: conn, Stream: ledger.StreamName(h.o.Service), Name: name, Owner: h.o.Instance,
+				Conn: conn, Stream: shardmap.StreamName(h.o.Service), Name: name, Owner: h.o.Instance,
 				BodyCache: h.bodies, Reporter: h.loads, Throttle: h.leases.Throttle(), AcceptLoss: h.o.AcceptLoss, Logger: h.o.Logger,
 			}, h.o.NewOwner())
 			if err != nil {

@@ -1,6 +1,9 @@
 package shardhost
 
-import "github.com/waybill-mq/waybill/internal/ledger"
+import (
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
+)
 
 // Reader loads messages from the log for inspection. It must be used in the ledger's goroutine, and
 // the owner must pass its Loaded calls on to Reader.Loaded.
@@ -10,7 +13,7 @@ type Reader struct {
 
 // ReadFunc receives the result of loading an entry. m is nil if the entry was removed or err is not
 // nil.
-type ReadFunc func(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error)
+type ReadFunc func(e *ledger.Entry, m *message.Message, meta message.Meta, err error)
 
 // Load loads the entries as one batch and calls got for each of them.
 func (r *Reader) Load(l *ledger.Ledger, entries []*ledger.Entry, got ReadFunc) {
@@ -28,7 +31,7 @@ func (r *Reader) Load(l *ledger.Ledger, entries []*ledger.Entry, got ReadFunc) {
 }
 
 // Loaded passes a load result to all callbacks that are waiting for the entry.
-func (r *Reader) Loaded(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error) {
+func (r *Reader) Loaded(e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
 	waiting := r.waiting[e.Key]
 	delete(r.waiting, e.Key)
 	for _, got := range waiting {

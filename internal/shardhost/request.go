@@ -6,8 +6,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -73,6 +73,6 @@ func Serve[O Owner[O], Q, R any](h *Host[O], shard *Shard[O], req Request[O, Q, 
 }
 
 // Name returns the name of the service's i-th shard.
-func (h *Host[O]) Name(i int) string { return ledger.Name(h.o.Service, i) }
+func (h *Host[O]) Name(i int) string { return shardmap.Name(h.o.Service, i) }
 
 func (h *Host[O]) subjectOf(name, verb string) string { return h.o.ShardSubject + name + "." + verb }

@@ -8,7 +8,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
 const discoverInterval = 250 * time.Millisecond
@@ -29,7 +30,7 @@ func (l *RouterShards) Discover(ctx context.Context, js jetstream.JetStream) err
 	ticker := time.NewTicker(discoverInterval)
 	defer ticker.Stop()
 	for {
-		n, err := ledger.Count(ctx, js, "router")
+		n, err := jslog.ShardCount(ctx, js, "router")
 		if err == nil && n > 0 {
 			l.total.Store(int64(n))
 			return nil
@@ -49,12 +50,12 @@ func (l *RouterShards) Known() bool { return l.total.Load() > 0 }
 func (l *RouterShards) All() []string {
 	all := make([]string, l.total.Load())
 	for i := range all {
-		all[i] = ledger.Name("router", i)
+		all[i] = shardmap.Name("router", i)
 	}
 	return all
 }
 
 // ForQueue returns the name of the queue's router shard. Known must be true.
 func (l *RouterShards) ForQueue(queue string) string {
-	return ledger.Name("router", ledger.ShardIndex(queue, int(l.total.Load())))
+	return shardmap.Name("router", shardmap.Index(queue, int(l.total.Load())))
 }

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/mesh"
 )
 
@@ -16,7 +16,7 @@ type servedShard[O Owner[O]] struct {
 
 // serve adds a shard's endpoints and drains them when the shard closes for any reason. Otherwise
 // both this instance and the next owner would reply to a request.
-func (h *Host[O]) serve(ctx context.Context, shard *Shard[O]) (ledger.Handle, error) {
+func (h *Host[O]) serve(ctx context.Context, shard *Shard[O]) (lease.Handle, error) {
 	endpoints, err := h.endpoints(shard)
 	s := &servedShard[O]{Shard: shard, endpoints: endpoints}
 	if err != nil {

@@ -4,10 +4,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -16,7 +16,7 @@ import (
 func sendClose(t *testing.T, m *shardhosttest.Mesh, q protocol.CloseRequest) (left int64) {
 	t.Helper()
 	for i := range 4 {
-		left += request[protocol.CloseReply](t, m, protocol.SubjectDLQShard+ledger.Name("dlq", i)+"."+protocol.VerbClose, q).Live
+		left += request[protocol.CloseReply](t, m, protocol.SubjectDLQShard+shardmap.Name("dlq", i)+"."+protocol.VerbClose, q).Live
 	}
 	return left
 }

@@ -8,6 +8,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
@@ -73,7 +74,7 @@ func (d *dlqShard) stageOp(l *deadLetter, s shardhost.AdminBatch, by trace.SpanC
 	}
 	d.pendingRemoval[e.ID]++
 	meta := redriveMeta(e, spans)
-	meta.AddEvent(ledger.Event{Kind: ledger.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: s.Actor, Trace: redriveSpanRef(spans)})
+	meta.AddEvent(message.Event{Kind: message.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: s.Actor, Trace: redriveSpanRef(spans)})
 	staged := d.ledger.Decide(e, d.shards.ForQueue(e.Queue.Name), meta, b)
 	if staged {
 		d.ledger.CountWith(e.Queue, ledger.Redriven)
@@ -83,8 +84,8 @@ func (d *dlqShard) stageOp(l *deadLetter, s shardhost.AdminBatch, by trace.SpanC
 
 // redriveMeta returns the metadata of a redriven message: the next generation, the first attempt
 // and no failure.
-func redriveMeta(e *ledger.Entry, spans string) ledger.Meta {
-	return ledger.Meta{Queue: e.Queue.Name, Generation: e.Generation + 1, Attempt: 1, Spans: spans}
+func redriveMeta(e *ledger.Entry, spans string) message.Meta {
+	return message.Meta{Queue: e.Queue.Name, Generation: e.Generation + 1, Attempt: 1, Spans: spans}
 }
 
 func handleOp(ctx context.Context, shard *shardhost.Shard[*dlqShard], s shardhost.AdminBatch) (shardhost.AdminBatchResult, error) {

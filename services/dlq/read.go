@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -21,18 +22,18 @@ const (
 )
 
 // Loaded passes a message read from the log to the callers waiting for it.
-func (d *dlqShard) Loaded(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error) {
+func (d *dlqShard) Loaded(e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
 	d.reader.Loaded(e, m, meta, err)
 }
 
 // load reads dead letters from the log in one batch and calls got for each.
-func (d *dlqShard) load(letters []*deadLetter, got func(l *deadLetter, m *ledger.Message, meta ledger.Meta, err error)) {
+func (d *dlqShard) load(letters []*deadLetter, got func(l *deadLetter, m *message.Message, meta message.Meta, err error)) {
 	entries := make([]*ledger.Entry, len(letters))
 	byKey := make(map[ledger.Key]*deadLetter, len(letters))
 	for i, l := range letters {
 		entries[i], byKey[l.entry.Key] = l.entry, l
 	}
-	d.reader.Load(d.ledger, entries, func(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error) {
+	d.reader.Load(d.ledger, entries, func(e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
 		got(byKey[e.Key], m, meta, err)
 	})
 }
@@ -54,7 +55,7 @@ func (d *dlqShard) read(q readRequest, respond func([]*protocol.DeadLetter)) {
 		reply()
 		return
 	}
-	d.load(found, func(l *deadLetter, m *ledger.Message, meta ledger.Meta, err error) {
+	d.load(found, func(l *deadLetter, m *message.Message, meta message.Meta, err error) {
 		read[l.entry.Key] = listEntry(l, m, meta, q.Payloads, err)
 		left--
 		if left == 0 {
@@ -83,12 +84,12 @@ func (d *dlqShard) nextReadBatch(keys []ledger.Key) (first []ledger.Key, found [
 
 // listEntry returns a dead letter as it appears in a list. An unreadable dead letter is listed with
 // the read error, so that it does not fail the whole page.
-func listEntry(l *deadLetter, m *ledger.Message, meta ledger.Meta, payload bool, err error) *protocol.DeadLetter {
+func listEntry(l *deadLetter, m *message.Message, meta message.Meta, payload bool, err error) *protocol.DeadLetter {
 	if m == nil && err == nil {
 		return nil
 	}
 	if err != nil {
-		m = &ledger.Message{}
+		m = &message.Message{}
 		meta.Error = "failed to read dead letter from the log: " + err.Error()
 	}
 	letter := describe(l, m, meta)
@@ -98,7 +99,7 @@ func listEntry(l *deadLetter, m *ledger.Message, meta ledger.Meta, payload bool,
 	return letter
 }
 
-func describe(l *deadLetter, m *ledger.Message, meta ledger.Meta) *protocol.DeadLetter {
+func describe(l *deadLetter, m *message.Message, meta message.Meta) *protocol.DeadLetter {
 	letter := &protocol.DeadLetter{
 		MessageID:    l.id.String(),
 		Queue:        meta.Queue,

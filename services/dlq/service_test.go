@@ -13,10 +13,11 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/dlq"
 )
@@ -73,9 +74,9 @@ var epoch = time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)
 // newTestDeadLetter returns a dead letter whose last failure was at epoch + at.
 func newTestDeadLetter(queue string, at time.Duration) shardhosttest.TestMessage {
 	return shardhosttest.TestMessage{
-		Dest:    ledger.Name("dlq", ledger.ShardIndex(queue, 4)),
+		Dest:    shardmap.Name("dlq", shardmap.Index(queue, 4)),
 		Message: shardhosttest.Message([]byte("body"), map[string][]string{"x-own": {"value"}}),
-		Meta: ledger.Meta{
+		Meta: message.Meta{
 			Queue: queue, Attempt: 3, FirstFailure: epoch.UnixNano(), LastFailure: epoch.Add(at).UnixNano(),
 			Reason: protocol.ReasonFailed, Error: "because", Source: "sub:1",
 		},
@@ -232,7 +233,7 @@ func TestRedrive_ResetsAttempts(t *testing.T) {
 		t.Errorf("redrove %d, want 1", n)
 	}
 	got := m.Await(1)[0]
-	if want := (ledger.Meta{Queue: queueOf(1), Generation: 5, Attempt: 1}); fmt.Sprint(got.Meta) != fmt.Sprint(want) {
+	if want := (message.Meta{Queue: queueOf(1), Generation: 5, Attempt: 1}); fmt.Sprint(got.Meta) != fmt.Sprint(want) {
 		t.Errorf("got %+v, want %+v", got.Meta, want)
 	}
 	if got.Message.ID != one.Message.ID || len(got.Message.Body) != 0 ||
@@ -341,7 +342,7 @@ func TestRequests_RejectInvalidArguments(t *testing.T) {
 			t.Errorf("%+v: got %v, want INVALID_ARGS", q, err)
 		}
 	}
-	act := protocol.SubjectDLQShard + ledger.Name("dlq", ledger.ShardIndex(queueOf(1), 4)) + ".op"
+	act := protocol.SubjectDLQShard + shardmap.Name("dlq", shardmap.Index(queueOf(1), 4)) + ".op"
 	_, err := mesh.Request[protocol.Empty](meshtest.Context(t), m.Conn, act, map[string]any{"action": "whatever", "limit": 9})
 	if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 		t.Errorf("unknown action: got %v, want INVALID_ARGS", err)
@@ -501,7 +502,7 @@ func TestBatches_IgnoreLaterArrivals(t *testing.T) {
 	m := startMesh(t)
 	const n = 30
 	m.HandOver(newTestDeadLetters(n, 1)...)
-	subject := protocol.SubjectDLQShard + ledger.Name("dlq", ledger.ShardIndex(queueOf(0), 4)) + ".op"
+	subject := protocol.SubjectDLQShard + shardmap.Name("dlq", shardmap.Index(queueOf(0), 4)) + ".op"
 	type done struct {
 		Count int64  `json:"count"`
 		Until uint64 `json:"until"`

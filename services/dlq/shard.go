@@ -8,6 +8,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -96,7 +97,7 @@ func (d *dlqShard) Handle(calls []shardhost.Call[*dlqShard]) {
 
 // Incoming accepts every message. It stores the time of the last failure in the otherwise unused
 // due time, so that the sort order is available in memory without reading each record at startup.
-func (d *dlqShard) Incoming(m *ledger.Message, meta *ledger.Meta) error {
+func (d *dlqShard) Incoming(m *message.Message, meta *message.Meta) error {
 	d.traceDeadLetter(m, meta)
 	meta.Due = meta.LastFailure
 	if meta.Due == 0 {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -30,7 +30,7 @@ func (d *dlqShard) show(id protocol.MessageID, respond func(showResult)) {
 			last = l
 		}
 	}
-	d.load([]*deadLetter{last}, func(l *deadLetter, m *ledger.Message, meta ledger.Meta, err error) {
+	d.load([]*deadLetter{last}, func(l *deadLetter, m *message.Message, meta message.Meta, err error) {
 		if m == nil || err != nil {
 			respond(showResult{err: err})
 			return

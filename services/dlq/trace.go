@@ -6,6 +6,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
@@ -13,7 +14,7 @@ import (
 const tracerName = "github.com/waybill-mq/waybill/services/dlq"
 
 // traceDeadLetter records a span for a message that was dead-lettered.
-func (d *dlqShard) traceDeadLetter(m *ledger.Message, meta *ledger.Meta) {
+func (d *dlqShard) traceDeadLetter(m *message.Message, meta *message.Meta) {
 	if d.tracer == nil || meta.Spans == "" {
 		return
 	}

@@ -9,8 +9,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -41,7 +42,7 @@ func (s *Service) broadcast(ctx context.Context, q protocol.CloseRequest) (sum p
 		}
 		for i := range n {
 			group.Go(func() error {
-				r, err := s.sendClose(ctx, prefix+ledger.Name(service, i)+"."+protocol.VerbClose, q)
+				r, err := s.sendClose(ctx, prefix+shardmap.Name(service, i)+"."+protocol.VerbClose, q)
 				mu.Lock()
 				defer mu.Unlock()
 				sum.Live += r.Live
@@ -91,7 +92,7 @@ func (s *Service) shardCount(ctx context.Context, service string) (int, error) {
 	if n > 0 {
 		return n, nil
 	}
-	n, err := ledger.Count(ctx, s.store.js, service)
+	n, err := jslog.ShardCount(ctx, s.store.js, service)
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return 0, nil
 	}

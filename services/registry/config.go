@@ -8,7 +8,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -159,7 +159,7 @@ func (s *Service) checkStore(ctx context.Context, before, after *configState) er
 	if was.InMemory() || !now.InMemory() {
 		return nil
 	}
-	stream, err := s.store.js.Stream(ctx, ledger.StreamName("router"))
+	stream, err := s.store.js.Stream(ctx, shardmap.StreamName("router"))
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		return nil
 	}

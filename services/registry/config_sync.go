@@ -15,8 +15,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -110,7 +110,7 @@ func (s *Service) canReplaceSeed(ctx context.Context, doc *configDoc) bool {
 	if !doc.FromFile || len(doc.Brokers) == 0 || len(s.o.Config.Seed) == 0 {
 		return false
 	}
-	_, err := s.store.js.Stream(ctx, ledger.StreamName("router"))
+	_, err := s.store.js.Stream(ctx, shardmap.StreamName("router"))
 	return errors.Is(err, jetstream.ErrStreamNotFound)
 }
 
@@ -150,7 +150,7 @@ func (s *Service) confirmConfig(ctx context.Context, edit *editResult, purge boo
 	var group sync.WaitGroup
 	errs := make([]error, total)
 	for i := range total {
-		group.Go(func() { errs[i] = s.confirmSettings(ctx, ledger.Name("router", i), settings) })
+		group.Go(func() { errs[i] = s.confirmSettings(ctx, shardmap.Name("router", i), settings) })
 	}
 	defined := s.confirmDefinitions(ctx, edit, purge)
 	group.Wait()
@@ -166,7 +166,7 @@ func joinShardErrors(errs []error) error {
 	shards := map[string][]string{}
 	for i, err := range errs {
 		if err != nil {
-			shard := ledger.Name("router", i)
+			shard := shardmap.Name("router", i)
 			text := strings.ReplaceAll(err.Error(), "shard "+shard, "the shard")
 			shards[text] = append(shards[text], shard)
 		}

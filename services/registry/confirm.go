@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -112,7 +112,7 @@ func (s *Service) confirmQueues(ctx context.Context, now *workerDoc, queues []st
 	}
 	shards := map[string]bool{}
 	for _, queue := range queues {
-		shards[ledger.Name("router", ledger.ShardIndex(queue, total))] = true
+		shards[shardmap.Name("router", shardmap.Index(queue, total))] = true
 	}
 	var group sync.WaitGroup
 	errs := make([]error, len(shards))

@@ -7,9 +7,9 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -161,7 +161,7 @@ func (s *Service) sendDefinition(ctx context.Context, q protocol.ShardDefineRequ
 	if err != nil {
 		return reply, err
 	}
-	shard := ledger.Name("router", ledger.ShardIndex(scope.JobsQueue(q.Queue), total))
+	shard := shardmap.Name("router", shardmap.Index(scope.JobsQueue(q.Queue), total))
 	err = s.untilConfirmed(ctx, shard, func(ctx context.Context) error {
 		reply, err = mesh.Request[protocol.ShardDefineReply](ctx, s.nc, protocol.SubjectRouterShard+shard+"."+protocol.VerbDefine, q)
 		return err

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -23,14 +23,14 @@ func (s *Service) effectivePolicies(ctx context.Context, subs []protocol.Subscri
 	}
 	byShard := make(map[int][]int)
 	for i := range subs {
-		shard := ledger.ShardIndex(subs[i].Queue, total)
+		shard := shardmap.Index(subs[i].Queue, total)
 		byShard[shard] = append(byShard[shard], i)
 	}
 	var group errgroup.Group
 	for shard, at := range byShard {
 		group.Go(func() error {
 			for indexes := range slices.Chunk(at, maxPageItems) {
-				s.queryEffective(ctx, ledger.Name("router", shard), subs, indexes, all)
+				s.queryEffective(ctx, shardmap.Name("router", shard), subs, indexes, all)
 			}
 			return nil
 		})

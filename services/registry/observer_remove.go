@@ -6,8 +6,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -81,7 +81,7 @@ func (s *Service) shardOf(ctx context.Context, queue string) (string, error) {
 	if total == 0 {
 		return "", protocol.Errorf(protocol.CodeUnavailable, "no router has started yet: topics require a router")
 	}
-	return ledger.Name("router", ledger.ShardIndex(queue, total)), nil
+	return shardmap.Name("router", shardmap.Index(queue, total)), nil
 }
 
 // dropObserver deletes the id reservation and the policy of an observer or group, unless a worker

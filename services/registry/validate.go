@@ -7,8 +7,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -33,7 +33,7 @@ func (s *Service) validateWorker(ctx context.Context, w *protocol.Worker, change
 	byShard := make(map[int][]protocol.Subscription)
 	for _, sub := range w.Subscriptions {
 		if sub.Kind != protocol.KindListen && sub.Since.Equal(changed) {
-			i := ledger.ShardIndex(sub.Queue, total)
+			i := shardmap.Index(sub.Queue, total)
 			byShard[i] = append(byShard[i], sub)
 		}
 	}
@@ -41,7 +41,7 @@ func (s *Service) validateWorker(ctx context.Context, w *protocol.Worker, change
 	group, ctx := errgroup.WithContext(ctx)
 	for i, subs := range byShard {
 		group.Go(func() (err error) {
-			replies[i], err = s.validate(ctx, ledger.Name("router", i), subs)
+			replies[i], err = s.validate(ctx, shardmap.Name("router", i), subs)
 			return err
 		})
 	}
@@ -78,7 +78,7 @@ func (s *Service) validateDefinition(ctx context.Context, queue string, d *proto
 	if d.MaxRetries == protocol.DefaultMaxRetries {
 		sub.MaxRetries = 0
 	}
-	reply, err := s.validate(ctx, ledger.Name("router", ledger.ShardIndex(sub.Queue, total)), []protocol.Subscription{sub})
+	reply, err := s.validate(ctx, shardmap.Name("router", shardmap.Index(sub.Queue, total)), []protocol.Subscription{sub})
 	return reply.Warnings, err
 }
 

@@ -9,10 +9,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -33,7 +34,7 @@ func newDelayedMessages(n, queues int) []shardhosttest.TestMessage {
 	var messages []shardhosttest.TestMessage
 	for i := range n {
 		queue := queueOf(i % queues)
-		messages = append(messages, newDelayedMessage(ledger.Name("retry", i%4), queue, time.Hour+time.Duration(i*7919%n/2)*time.Second))
+		messages = append(messages, newDelayedMessage(shardmap.Name("retry", i%4), queue, time.Hour+time.Duration(i*7919%n/2)*time.Second))
 	}
 	return messages
 }
@@ -65,7 +66,7 @@ func TestList_ReportsDueTimeAndReason(t *testing.T) {
 	failed := newDelayedMessage("retry-01", queueOf(1), time.Hour)
 	failed.Meta.Error, failed.Meta.Generation = "line 1\nline 2", 2
 	scheduled := newDelayedMessage("retry-02", queueOf(2), 2*time.Hour)
-	scheduled.Meta = ledger.Meta{Queue: queueOf(2), Attempt: 1, Due: scheduled.Meta.Due}
+	scheduled.Meta = message.Meta{Queue: queueOf(2), Attempt: 1, Due: scheduled.Meta.Due}
 	m.HandOver(scheduled, failed)
 	got := listAll(t, m, protocol.DelayedListRequest{})
 	want := []protocol.DelayedMessage{
@@ -194,7 +195,7 @@ func TestConcurrentOps_ApplyOncePerMessage(t *testing.T) {
 	const n = 600
 	var messages []shardhosttest.TestMessage
 	for i := range n {
-		messages = append(messages, newDelayedMessage(ledger.Name("retry", i%4), queueOf(i%5), time.Duration(i)*2*time.Millisecond))
+		messages = append(messages, newDelayedMessage(shardmap.Name("retry", i%4), queueOf(i%5), time.Duration(i)*2*time.Millisecond))
 	}
 	m.HandOver(messages...)
 	var counts [4]int64

@@ -4,9 +4,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -67,7 +67,7 @@ func TestTombstone_Expires(t *testing.T) {
 		Execution: "e1", State: protocol.ExecutionPurged, Until: time.Now().Add(300 * time.Millisecond).UnixNano(),
 	})
 	meshtest.Eventually(t, "delayed messages are accepted again", func() bool {
-		m.HandOver(newDelayedMessage(ledger.Name("retry", 0), "/queue/e1/route.a", time.Hour))
+		m.HandOver(newDelayedMessage(shardmap.Name("retry", 0), "/queue/e1/route.a", time.Hour))
 		return len(listAll(t, m, protocol.DelayedListRequest{})) > 0
 	})
 }

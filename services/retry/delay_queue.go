@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/pkg/tracing"
@@ -85,7 +86,7 @@ func (s *delayQueue) Handle(calls []shardhost.Call[*delayQueue]) {
 }
 
 // Incoming accepts every message. The sender enforces retry limits and quotas.
-func (s *delayQueue) Incoming(*ledger.Message, *ledger.Meta) error { return nil }
+func (s *delayQueue) Incoming(*message.Message, *message.Meta) error { return nil }
 
 // Committed updates the heap and counts after a commit and notifies the batch that the commit
 // belongs to.
@@ -160,7 +161,7 @@ func (s *delayQueue) release(e *ledger.Entry, tag any) bool {
 	return s.send(e, s.ledger.Meta(e), tag)
 }
 
-func (s *delayQueue) send(e *ledger.Entry, meta ledger.Meta, tag any) bool {
+func (s *delayQueue) send(e *ledger.Entry, meta message.Meta, tag any) bool {
 	meta.Due = 0
 	s.traceDelay(e)
 	return s.ledger.Decide(e, s.shards.ForQueue(e.Queue.Name), meta, tag)
@@ -227,7 +228,7 @@ func earlier(a, b time.Time) time.Time {
 
 // Loaded passes a message read from the log to the callers waiting for it. A preloaded message has
 // none; it stays in the payload cache for the handover.
-func (s *delayQueue) Loaded(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error) {
+func (s *delayQueue) Loaded(e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
 	s.reader.Loaded(e, m, meta, err)
 }
 

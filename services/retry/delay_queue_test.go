@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
 
@@ -76,7 +77,7 @@ func TestTick_HandlesClockJumps(t *testing.T) {
 	m.HandOver(shardhosttest.TestMessage{
 		Dest:    "retry-00",
 		Message: shardhosttest.Message(nil, nil),
-		Meta:    ledger.Meta{Queue: "/queue/e/r", Attempt: 2, Due: start.Add(time.Minute).UnixNano()},
+		Meta:    message.Meta{Queue: "/queue/e/r", Attempt: 2, Due: start.Add(time.Minute).UnixNano()},
 	})
 	for _, step := range []struct {
 		name      string

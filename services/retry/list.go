@@ -13,6 +13,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -157,7 +158,7 @@ func (s *delayQueue) describe(entries []*ledger.Entry, reply *listReply, respond
 	for i, e := range entries {
 		keys[i], marks[e.Key] = e.Key, cursorOf(e)
 	}
-	s.reader.Load(s.ledger, entries, func(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error) {
+	s.reader.Load(s.ledger, entries, func(e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
 		if m != nil || err != nil {
 			row[e.Key] = listItem{marks[e.Key], describe(e, m, meta, err)}
 		}
@@ -196,7 +197,7 @@ func sizeOf(w listItem) int {
 
 // describe returns a message as it appears in a list. An unreadable message is listed with the read
 // error, so that it does not fail the whole page.
-func describe(e *ledger.Entry, m *ledger.Message, meta ledger.Meta, err error) protocol.DelayedMessage {
+func describe(e *ledger.Entry, m *message.Message, meta message.Meta, err error) protocol.DelayedMessage {
 	w := protocol.DelayedMessage{
 		MessageID: e.ID.String(), Queue: e.Queue.Name, Attempt: e.Attempt, Generation: e.Generation,
 		Reason: protocol.DelayRetry, Due: time.Unix(0, e.Due).UTC(),

@@ -8,6 +8,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -59,7 +60,7 @@ func (s *delayQueue) applyBatch(step shardhost.AdminBatch, respond func(shardhos
 // releaseEarly releases a message before its due time and records the actor in its history.
 func (s *delayQueue) releaseEarly(e *ledger.Entry, by string, tag any) bool {
 	meta := s.ledger.Meta(e)
-	meta.AddEvent(ledger.Event{Kind: ledger.EventReleased, At: time.Now().UnixNano(), Generation: e.Generation, Attempt: e.Attempt, Actor: by})
+	meta.AddEvent(message.Event{Kind: message.EventReleased, At: time.Now().UnixNano(), Generation: e.Generation, Attempt: e.Attempt, Actor: by})
 	return s.send(e, meta, tag)
 }
 

@@ -14,10 +14,11 @@ import (
 	"github.com/nats-io/nats.go"
 	"go.uber.org/goleak"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/retry"
 )
@@ -69,7 +70,7 @@ func newDelayedMessage(dest, queue string, after time.Duration) shardhosttest.Te
 	return shardhosttest.TestMessage{
 		Dest:    dest,
 		Message: shardhosttest.Message([]byte("body of "+queue), map[string][]string{"x-own": {"value"}}),
-		Meta: ledger.Meta{
+		Meta: message.Meta{
 			Queue: queue, Attempt: 2, WorkerLost: 3, Incomplete: 4, Due: now.Add(after).UnixNano(),
 			FirstFailure: now.UnixNano(), LastFailure: now.UnixNano(), Error: "because", Source: "sub",
 		},
@@ -140,7 +141,7 @@ func TestDelayedMessages_NeverEarlyOrLost(t *testing.T) {
 	due := map[protocol.MessageID]int64{}
 	var messages []shardhosttest.TestMessage
 	for i := range n {
-		p := newDelayedMessage(ledger.Name("retry", i%4), queueOf(i%7), time.Duration(i*7919%1000)*time.Millisecond)
+		p := newDelayedMessage(shardmap.Name("retry", i%4), queueOf(i%7), time.Duration(i*7919%1000)*time.Millisecond)
 		due[p.Message.ID] = p.Meta.Due
 		messages = append(messages, p)
 	}
@@ -197,7 +198,7 @@ func TestFailover_AfterGracefulStop(t *testing.T) {
 	first := start(t, m, "one")
 	var messages []shardhosttest.TestMessage
 	for i := range 40 {
-		messages = append(messages, newDelayedMessage(ledger.Name("retry", i%4), queueOf(i), 500*time.Millisecond))
+		messages = append(messages, newDelayedMessage(shardmap.Name("retry", i%4), queueOf(i), 500*time.Millisecond))
 	}
 	m.HandOver(messages...)
 	start(t, m, "two")
@@ -219,7 +220,7 @@ func TestFailover_AfterCrash(t *testing.T) {
 	start(t, m, "one")
 	var messages []shardhosttest.TestMessage
 	for i := range 200 {
-		messages = append(messages, newDelayedMessage(ledger.Name("retry", i%4), queueOf(i), time.Duration(i*3)*time.Millisecond))
+		messages = append(messages, newDelayedMessage(shardmap.Name("retry", i%4), queueOf(i), time.Duration(i*3)*time.Millisecond))
 	}
 	m.HandOver(messages...)
 	start(t, m, "one")

@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -303,7 +304,7 @@ func (sh *shard) deadLetterWithPolicy(q *queue, e *broker.Entry, meta broker.Met
 // returns false if e is no longer held or the DLQ shards are unknown.
 func (sh *shard) deadLetter(e *broker.Entry, meta broker.Meta) bool {
 	if meta.Reason != protocol.ReasonDiverted { // deadLetterSuccessors records its own event
-		meta.AddEvent(ledger.Event{Kind: ledger.EventDeadLettered, At: sh.wall, Generation: e.Generation, Attempt: e.Attempt, Reason: meta.Reason})
+		meta.AddEvent(message.Event{Kind: message.EventDeadLettered, At: sh.wall, Generation: e.Generation, Attempt: e.Attempt, Reason: meta.Reason})
 	}
 	return sh.countIf(sh.storeOf(e).DeadLetter(e, meta) || sh.transferToLedger(sh.remoteForEntry(e), e, meta), e, ledger.DeadLettered)
 }
@@ -332,9 +333,9 @@ func (sh *shard) countOutcome(e *broker.Entry, outcome protocol.Outcome) {
 }
 
 // historyEvent returns the history event for the delivery.
-func (d *delivery) historyEvent(v protocol.Decision) ledger.Event {
-	e := ledger.Event{
-		Kind: ledger.EventAttempt, At: d.endedAt, Generation: d.entry.Generation, Attempt: d.entry.Attempt,
+func (d *delivery) historyEvent(v protocol.Decision) message.Event {
+	e := message.Event{
+		Kind: message.EventAttempt, At: d.endedAt, Generation: d.entry.Generation, Attempt: d.entry.Attempt,
 		Outcome: d.outcome, Duration: d.duration, Error: d.errorText, Due: v.Due,
 	}
 	if d.consumer != nil {
@@ -347,7 +348,7 @@ func (d *delivery) historyEvent(v protocol.Decision) ledger.Event {
 }
 
 // recordFailure stores the time, error and subscription of the failed delivery in meta.
-func (d *delivery) recordFailure(meta *ledger.Meta) {
+func (d *delivery) recordFailure(meta *message.Meta) {
 	meta.LastFailure = d.endedAt
 	if meta.FirstFailure == 0 {
 		meta.FirstFailure = d.endedAt

@@ -11,6 +11,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -202,7 +203,7 @@ func (s *Service) shardForQueue(queue string) *shardRef {
 	if len(all) == 0 {
 		return nil
 	}
-	return all[ledger.ShardIndex(queue, len(all))]
+	return all[shardmap.Index(queue, len(all))]
 }
 
 // handleDefine applies a change to a named queue's definition and replies once the shard has

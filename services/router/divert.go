@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
@@ -78,7 +79,7 @@ func (sh *shard) deadLetterSuccessors(entries []*broker.Entry, reason string) {
 		if meta.FirstFailure == 0 {
 			meta.FirstFailure = sh.wall
 		}
-		meta.AddEvent(ledger.Event{Kind: ledger.EventDiverted, At: sh.wall, Generation: e.Generation, Attempt: e.Attempt, Error: reason})
+		meta.AddEvent(message.Event{Kind: message.EventDiverted, At: sh.wall, Generation: e.Generation, Attempt: e.Attempt, Error: reason})
 		if !sh.deadLetter(e, meta) {
 			sh.entryLogger(e).Error("failed to dead-letter diverted message")
 		}

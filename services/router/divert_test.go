@@ -8,7 +8,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -47,7 +47,7 @@ func (f *fixture) jetStream() jetstream.JetStream {
 // readLog returns the configuration and frames of the router's stream.
 func (f *fixture) readLog() (config jetstream.StreamConfig, frames []*jetstream.RawStreamMsg) {
 	f.Helper()
-	stream, err := f.jetStream().Stream(f.timeoutContext(), ledger.StreamName("router"))
+	stream, err := f.jetStream().Stream(f.timeoutContext(), shardmap.StreamName("router"))
 	f.must(err)
 	info := stream.CachedInfo()
 	for seq := uint64(1); seq <= info.State.LastSeq; seq++ {

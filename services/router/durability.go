@@ -3,7 +3,7 @@ package router
 import (
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
@@ -24,7 +24,7 @@ func weaker(a, b string) string {
 
 // streamDurability returns the durability of a commit to a stream. sync is the
 // server's sync mode, or empty if it is unknown.
-func streamDurability(stream ledger.StreamStorage, sync string) string {
+func streamDurability(stream lease.StreamStorage, sync string) string {
 	switch {
 	case stream.Memory:
 		return protocol.DurabilityMemory

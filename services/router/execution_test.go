@@ -7,8 +7,8 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -18,7 +18,7 @@ func (f *fixture) setExecutionState(q protocol.CloseRequest) (left, queues int64
 	f.Helper()
 	q.Execution = "e1"
 	for i := range 4 {
-		subject := protocol.SubjectRouterShard + ledger.Name("router", i) + "." + protocol.VerbClose
+		subject := protocol.SubjectRouterShard + shardmap.Name("router", i) + "." + protocol.VerbClose
 		r, err := mesh.Request[protocol.CloseReply](f.timeoutContext(), f.nc, subject, q)
 		f.must(err)
 		left, queues = left+r.Live, queues+r.Queues

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -115,7 +116,7 @@ func (sh *shard) resolveCopies(t *topic, p *publication) []broker.Copy {
 func (q *queue) newCopy(d *filter.Document) broker.Copy {
 	c := broker.Copy{Queue: q.name}
 	if field := q.policy.GroupField; field != "" {
-		c.Group = ledger.GroupHash(d.Member(field))
+		c.Group = message.GroupHash(d.Member(field))
 	}
 	if q.hasInitialDelay() {
 		c.Due = q.nextInitialDue()

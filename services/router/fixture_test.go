@@ -11,9 +11,12 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/natsserver"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router"
@@ -38,7 +41,7 @@ type fixture struct {
 	settings         *protocol.Settings                          // nil if the registry sends no settings
 	registryFailures int                                         // number of registry requests that will fail
 	decide           func(protocol.DecideItem) protocol.Decision // nil simulates an unresponsive retry service
-	received         map[string][]ledger.Meta                    // handovers by service: "retry" or "dlq"
+	received         map[string][]message.Meta                   // handovers by service: "retry" or "dlq"
 }
 
 func newFixture(t *testing.T) *fixture {
@@ -57,7 +60,7 @@ func newFixtureWithoutSinks(t *testing.T) *fixture { return newFixtureWithMaxPay
 func newFixtureWithMaxPayload(t *testing.T, maxPayload int32) *fixture {
 	t.Helper()
 	f := &fixture{
-		T: t, workers: make(map[string]protocol.Worker), received: make(map[string][]ledger.Meta),
+		T: t, workers: make(map[string]protocol.Worker), received: make(map[string][]message.Meta),
 		log: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})),
 	}
 	f.decide = retryImmediately
@@ -183,15 +186,15 @@ func (s *sink) Committed(c *ledger.Commit) {
 	s.f.mu.Lock()
 	defer s.f.mu.Unlock()
 	for _, e := range c.Entries {
-		s.f.received[s.service] = append(s.f.received[s.service], ledger.Meta{
+		s.f.received[s.service] = append(s.f.received[s.service], message.Meta{
 			Queue: e.Queue.Name, Attempt: e.Attempt, Generation: e.Generation, WorkerLost: e.WorkerLost, Incomplete: e.Incomplete, Due: e.Due,
 		})
 	}
 }
-func (s *sink) Loaded(*ledger.Entry, *ledger.Message, ledger.Meta, error) {}
-func (s *sink) Incoming(*ledger.Message, *ledger.Meta) error              { return nil }
-func (s *sink) Tick(time.Time) time.Time                                  { return time.Time{} }
-func (s *sink) Closed(error, []any)                                       {}
+func (s *sink) Loaded(*ledger.Entry, *message.Message, message.Meta, error) {}
+func (s *sink) Incoming(*message.Message, *message.Meta) error              { return nil }
+func (s *sink) Tick(time.Time) time.Time                                    { return time.Time{} }
+func (s *sink) Closed(error, []any)                                         {}
 
 // startSink runs the ledgers of a fake retry or DLQ service.
 func (f *fixture) startSink(service string) {
@@ -199,11 +202,11 @@ func (f *fixture) startSink(service string) {
 	conn, err := mesh.Connect(f.timeoutContext(), mesh.ConnectOptions{URL: f.url, Name: service, NoBuffer: true})
 	f.must(err)
 	f.Cleanup(conn.Close)
-	k := ledger.NewLeaseManager(ledger.LeaseOptions{
+	k := lease.NewManager(lease.Options{
 		Conn: conn, Service: service, Ledgers: 2, Instance: service + "-a", Logger: f.log,
-		Open: func(ctx context.Context, name string) (ledger.Handle, error) {
+		Open: func(ctx context.Context, name string) (lease.Handle, error) {
 			return ledger.Open[struct{}](ctx, ledger.Options{
-				Conn: conn, Stream: ledger.StreamName(service), Name: name, Logger: f.log,
+				Conn: conn, Stream: shardmap.StreamName(service), Name: name, Logger: f.log,
 			}, &sink{f: f, service: service})
 		},
 	})
@@ -211,10 +214,10 @@ func (f *fixture) startSink(service string) {
 	f.Cleanup(func() { f.must(k.Stop(context.Background())) })
 }
 
-func (f *fixture) receivedBy(service string) []ledger.Meta {
+func (f *fixture) receivedBy(service string) []message.Meta {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return append([]ledger.Meta(nil), f.received[service]...)
+	return append([]message.Meta(nil), f.received[service]...)
 }
 
 // startRouter starts a router with four shards.

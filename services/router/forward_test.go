@@ -6,8 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -32,9 +33,9 @@ func TestPublish_RefusedWhileShardHasNoOwner(t *testing.T) {
 	conn, err := mesh.Connect(f.timeoutContext(), mesh.ConnectOptions{URL: f.url, NoBuffer: true})
 	f.must(err)
 	t.Cleanup(conn.Close)
-	gone := ledger.NewLeaseManager(ledger.LeaseOptions{
+	gone := lease.NewManager(lease.Options{
 		Conn: conn, Service: "router", Ledgers: 4, Instance: "gone",
-		Open: func(context.Context, string) (ledger.Handle, error) {
+		Open: func(context.Context, string) (lease.Handle, error) {
 			return &unresponsiveShard{done: make(chan struct{})}, nil
 		},
 	})
@@ -85,7 +86,7 @@ const ownerProbeInterval = 250 * time.Millisecond
 func (f *fixture) routeInShard(shard string) string {
 	for i := 0; ; i++ {
 		route := "r" + strconv.Itoa(i)
-		if ledger.Name("router", ledger.ShardIndex(queueOf(route), 4)) == shard {
+		if shardmap.Name("router", shardmap.Index(queueOf(route), 4)) == shard {
 			return route
 		}
 	}

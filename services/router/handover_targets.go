@@ -7,7 +7,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
 // handoverTargets holds the shard counts of the retry and DLQ services, which receive the router's
@@ -45,7 +46,7 @@ func loadShardCount(ctx context.Context, js jetstream.JetStream, service string,
 	}
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	if found, err := ledger.Count(ctx, js, service); err == nil {
+	if found, err := jslog.ShardCount(ctx, js, service); err == nil {
 		n.Store(int64(found))
 	}
 }
@@ -57,5 +58,5 @@ func (s *Service) handoverTargetsOf(shard string) (retry, dlq string) {
 	if ref == nil || !s.handoverTargets.known() {
 		return "", ""
 	}
-	return ledger.Name("retry", ref.index%int(s.handoverTargets.retry.Load())), ledger.Name("dlq", ref.index%int(s.handoverTargets.dlq.Load()))
+	return shardmap.Name("retry", ref.index%int(s.handoverTargets.retry.Load())), shardmap.Name("dlq", ref.index%int(s.handoverTargets.dlq.Load()))
 }

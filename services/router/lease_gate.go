@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/mesh"
 )
 
@@ -19,14 +19,14 @@ type leaseGate struct {
 
 // wait reports whether this router holds the shard's lease. It blocks for at most
 // one lease period per expiry, however many publishes are buffered.
-func (g *leaseGate) wait(leaseState func() ledger.LeaseState) bool {
+func (g *leaseGate) wait(leaseState func() lease.State) bool {
 	for {
-		if state := leaseState(); state != ledger.LeaseExpired {
+		if state := leaseState(); state != lease.Expired {
 			g.deadline = time.Time{}
-			return state == ledger.LeaseHeld
+			return state == lease.Held
 		}
 		if g.deadline.IsZero() {
-			g.deadline = time.Now().Add(ledger.DefaultLease)
+			g.deadline = time.Now().Add(lease.DefaultTTL)
 		}
 		if !time.Now().Before(g.deadline) {
 			return false

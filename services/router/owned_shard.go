@@ -9,8 +9,10 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -75,7 +77,7 @@ func (s *Service) shardInfo(context.Context, protocol.Empty) (protocol.ShardInfo
 func (s *Service) initShardRefs(n int) {
 	all := make([]*shardRef, n)
 	for i := range all {
-		all[i] = &shardRef{name: ledger.Name(serviceName, i), index: i}
+		all[i] = &shardRef{name: shardmap.Name(serviceName, i), index: i}
 	}
 	s.refs.CompareAndSwap(nil, &all)
 }
@@ -98,7 +100,7 @@ func (s *Service) eachShard(f func(sh *shard)) {
 }
 
 // openShard opens a shard whose lease this router has acquired.
-func (s *Service) openShard(ctx context.Context, name string) (ledger.Handle, error) {
+func (s *Service) openShard(ctx context.Context, name string) (lease.Handle, error) {
 	s.initShardRefs(s.leases.Total())
 	ref := s.shardByName(name)
 	if ref == nil {
@@ -127,7 +129,7 @@ func (o *ownedShard) open(ctx context.Context) error {
 		return err
 	}
 	o.running, err = ledger.Open[event](ctx, ledger.Options{
-		Conn: o.svc.ledgerConn, Stream: ledger.StreamName(serviceName), Name: o.ref.name, Owner: o.svc.opts.Instance,
+		Conn: o.svc.ledgerConn, Stream: shardmap.StreamName(serviceName), Name: o.ref.name, Owner: o.svc.opts.Instance,
 		BodyCache: o.svc.bodies, Reporter: o.svc.loads, Throttle: o.svc.leases.Throttle(), AcceptLoss: o.svc.opts.AcceptLoss, Logger: o.svc.log,
 	}, o.shard)
 	opened()
@@ -244,7 +246,7 @@ func (o *ownedShard) subscribeStamped(name, plain string, newIngress func(prefix
 // awaitLease reports whether this router may reply to a publish for the shard. Full
 // storage also blocks lease renewal, and the producer needs to see that error.
 func (o *ownedShard) awaitLease(gate *leaseGate) bool {
-	return o.running.Full() || gate.wait(func() ledger.LeaseState { return o.svc.leases.LeaseState(o.ref.name) })
+	return o.running.Full() || gate.wait(func() lease.State { return o.svc.leases.LeaseState(o.ref.name) })
 }
 
 // drainPublishes ends the publish subscriptions while the ledger is still open, so

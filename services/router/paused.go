@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -86,7 +87,7 @@ func describePaused(store broker.Store, e *broker.Entry) protocol.DelayedMessage
 	} else {
 		m = &broker.Message{ID: e.ID, PublishedAt: time.Unix(e.ID.Time().UnixTime()).UnixNano()}
 	}
-	if last, ok := ledger.LastEvent(m, &meta); ok && last.Kind == ledger.EventAttempt {
+	if last, ok := message.LastEvent(m, &meta); ok && last.Kind == message.EventAttempt {
 		meta.Error, meta.Source, meta.LastFailure = cmp.Or(last.Error, string(last.Outcome)), last.Subscription, last.At
 	}
 	meta.Queue = e.Queue.Name
@@ -130,7 +131,7 @@ func (a *pausedAdmin) release(sh *shard, e *broker.Entry, actor string) bool {
 	store := sh.storeOf(e)
 	meta := store.Meta(e)
 	meta.Due = 0
-	meta.AddEvent(ledger.Event{Kind: ledger.EventReleased, At: sh.wall, Generation: e.Generation, Attempt: e.Attempt, Actor: actor})
+	meta.AddEvent(message.Event{Kind: message.EventReleased, At: sh.wall, Generation: e.Generation, Attempt: e.Attempt, Actor: actor})
 	if !store.Return(e, meta) {
 		return false
 	}

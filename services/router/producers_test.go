@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -58,22 +58,22 @@ func TestLeaseGate_WaitsForRenewal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var gate leaseGate
 		for _, c := range []struct {
-			after ledger.LeaseState // the state after one second
+			after lease.State // the state after one second
 			wait  time.Duration
 		}{
-			{ledger.LeaseHeld, time.Second},
-			{ledger.LeaseNotHeld, time.Second},
-			{ledger.LeaseExpired, ledger.DefaultLease},
-			{ledger.LeaseExpired, 0}, // the rest of the backlog does not wait again
+			{lease.Held, time.Second},
+			{lease.NotHeld, time.Second},
+			{lease.Expired, lease.DefaultTTL},
+			{lease.Expired, 0}, // the rest of the backlog does not wait again
 		} {
 			start := time.Now()
-			got := gate.wait(func() ledger.LeaseState {
+			got := gate.wait(func() lease.State {
 				if time.Since(start) < time.Second {
-					return ledger.LeaseExpired
+					return lease.Expired
 				}
 				return c.after
 			})
-			if want := c.after == ledger.LeaseHeld; got != want || time.Since(start) != c.wait {
+			if want := c.after == lease.Held; got != want || time.Since(start) != c.wait {
 				t.Errorf("state %d: got %t after %v, want %t after %v", c.after, got, time.Since(start), want, c.wait)
 			}
 		}

@@ -10,7 +10,10 @@ import (
 	"github.com/nats-io/nats.go"
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -34,7 +37,7 @@ var (
 
 // publication is the state of one publish from validation until it is stored or refused.
 type publication struct {
-	message        ledger.Message
+	message        message.Message
 	route          *route
 	targets        []*queue      // queues that receive a topic publish; set when it is staged
 	remainingParts []publishPart // parts of a topic publish that are not stored yet
@@ -224,7 +227,7 @@ func (s *Service) resolveQueue(rest string) *route {
 		return &route{err: err}
 	}
 	queue := scope.ScopedName(execution, name)
-	return &route{queue: queue, shard: s.shardRefs()[ledger.ShardIndex(queue, len(s.shardRefs()))]}
+	return &route{queue: queue, shard: s.shardRefs()[shardmap.Index(queue, len(s.shardRefs()))]}
 }
 
 // forward sends a publish to the shard's owner, which replies directly to the publisher. A publish
@@ -342,7 +345,7 @@ func (sh *shard) stagePublish(p *publication) error {
 		return p.rejection
 	case sh.draining:
 		return errDraining
-	case len(sh.remotes) > 0 && sh.svc.leases.LeaseState(sh.ref.name) != ledger.LeaseHeld:
+	case len(sh.remotes) > 0 && sh.svc.leases.LeaseState(sh.ref.name) != lease.Held:
 		return errNoLease // the log rejects a former owner's writes, but a remote broker does not
 	}
 	if p.route.topic != "" {

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -312,7 +313,7 @@ func (sh *shard) requeueToBrokers(q *queue, match func(r *shardRemote) bool) {
 // applyQueueOptions sets the group and initial delay of an entry received from a remote broker.
 func (sh *shard) applyQueueOptions(q *queue, e *broker.Entry, m *broker.Message) {
 	if field := q.policy.GroupField; field != "" {
-		e.Group = ledger.GroupHash(sh.document.Input(m.Body).Member(field))
+		e.Group = message.GroupHash(sh.document.Input(m.Body).Member(field))
 	}
 	if q.policy.DelayMs == 0 || e.Attempt > 1 || e.Generation > 0 || !isScheduled(e) {
 		return

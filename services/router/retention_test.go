@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -182,7 +182,7 @@ func TestMissed_ResetsWhenObserverIsRecreated(t *testing.T) {
 	f.startRouter("a", nil)
 	f.updateSettings(withRetention(0))
 	missed := func() uint64 { return f.queueNamed(newsObserverQueue).Counters[protocol.CountMissed] }
-	subject := protocol.SubjectRouterShard + ledger.Name("router", ledger.TopicShardIndex("news", shardCount)) + "." + protocol.VerbDeleteQueue
+	subject := protocol.SubjectRouterShard + shardmap.Name("router", shardmap.TopicIndex("news", shardCount)) + "." + protocol.VerbDeleteQueue
 	for range 2 {
 		observer := f.observer()
 		if got := missed(); got != 0 {

@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/nuid"
 	"go.opentelemetry.io/otel"
 
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/quota"
@@ -103,7 +104,7 @@ type Service struct {
 	conn       *nats.Conn // publishes, deliveries, outcomes and endpoints
 	ledgerConn *nats.Conn // ledger writes and reads
 	mesh       *mesh.Service
-	leases     *ledger.LeaseManager
+	leases     *lease.Manager
 	builtin    *builtin.Broker
 	bodies     *ledger.BodyCache
 
@@ -249,7 +250,7 @@ func (s *Service) acquireShards(ctx context.Context) (err error) {
 	}
 	s.lifecycle.Add("endpoints", s.mesh.Stop)
 	s.bodies = ledger.NewBodyCache(s.opts.BodyCacheBytes)
-	s.leases = ledger.NewLeaseManager(ledger.LeaseOptions{
+	s.leases = lease.NewManager(lease.Options{
 		Conn: s.ledgerConn, Service: serviceName, Ledgers: s.opts.Shards, Instance: s.opts.Instance,
 		Replicas: s.opts.Replicas, Open: s.openShard, AcceptLoss: s.opts.AcceptLoss, Slack: s.opts.Slack, Memory: s.opts.InMemory, Logger: s.log,
 	})

@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/quota"
 	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/pkg/filter"
@@ -201,13 +202,13 @@ func (sh *shard) Committed(c *ledger.Commit) {
 }
 
 // Loaded passes a loaded body to the builtin store.
-func (sh *shard) Loaded(e *ledger.Entry, m *ledger.Message, _ ledger.Meta, err error) {
+func (sh *shard) Loaded(e *ledger.Entry, m *message.Message, _ message.Meta, err error) {
 	sh.store.Loaded(e, m, err)
 }
 
 // Incoming accepts every handover from the retry and DLQ services. Quotas apply only to new
 // publishes.
-func (sh *shard) Incoming(*ledger.Message, *ledger.Meta) error { return nil }
+func (sh *shard) Incoming(*message.Message, *message.Meta) error { return nil }
 
 // Tick runs the shard's timers, dispatches messages and returns the time of the next tick.
 func (sh *shard) Tick(now time.Time) time.Time {

@@ -8,7 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/quota"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -41,7 +42,7 @@ func (s *storageReserve) admit(size int64) error {
 // the storage quota and the durability of builtin receipts up to date.
 type storageMonitor struct {
 	measure func(context.Context) (protocol.DiskSpace, error)
-	stream  func() ledger.StreamStorage
+	stream  func() lease.StreamStorage
 	reserve *storageReserve
 	quotas  *quota.Tracker
 	builtin *builtin.Broker
@@ -57,7 +58,7 @@ type storageMonitor struct {
 
 func newStorageMonitor(s *Service) *storageMonitor {
 	m := &storageMonitor{
-		measure: (&ledger.SpaceProbe{Conn: s.conn, Logger: s.log}).Measure, stream: s.leases.Storage,
+		measure: (&jslog.SpaceProbe{Conn: s.conn, Logger: s.log}).Measure, stream: s.leases.Storage,
 		reserve: &s.reserve, quotas: s.quotas, builtin: s.builtin, log: s.log, memoryLimit: s.opts.MemoryLimit,
 	}
 	if s.opts.Space != nil {
@@ -104,7 +105,7 @@ func (m *storageMonitor) apply(measured protocol.DiskSpace) {
 		m.log.Warn("ignoring --durability fsync: NATS reports that it syncs at an interval")
 	}
 	m.sync = measured.Sync
-	capacity, headroom := ledger.Capacity(measured), ledger.Headroom(measured)
+	capacity, headroom := jslog.Capacity(measured), jslog.Headroom(measured)
 	if m.stream().Memory {
 		capacity = quota.MemoryStoreSize(m.memoryLimit)
 	}

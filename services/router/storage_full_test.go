@@ -7,7 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -21,7 +21,7 @@ func TestPublish_RefusedWhileLogIsFull(t *testing.T) {
 	js, err := jetstream.New(f.nc)
 	f.must(err)
 	setMaxBytes := func(bytes int64) {
-		stream, err := js.Stream(f.timeoutContext(), ledger.StreamName("router"))
+		stream, err := js.Stream(f.timeoutContext(), shardmap.StreamName("router"))
 		f.must(err)
 		config := stream.CachedInfo().Config
 		config.MaxBytes, config.Discard = bytes, jetstream.DiscardNew

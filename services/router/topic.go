@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -47,7 +48,7 @@ func (s *Service) resolveTopic(rest string) *route {
 	if err := cmp.Or(scope.CheckTopic(rest), scope.CheckReserved(rest)); err != nil {
 		return &route{err: err}
 	}
-	return &route{topic: rest, shard: s.shardRefs()[ledger.TopicShardIndex(rest, len(s.shardRefs()))]}
+	return &route{topic: rest, shard: s.shardRefs()[shardmap.TopicIndex(rest, len(s.shardRefs()))]}
 }
 
 // stageTopic stages a publish for each matching queue of its topic. If there is none, the publish

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router"
 )
@@ -23,7 +23,7 @@ func (f *fixture) syncWorker(topic string, w protocol.Worker) {
 	f.mu.Lock()
 	w.KVRevision = f.revision
 	f.mu.Unlock()
-	subject := protocol.SubjectRouterShard + ledger.Name("router", ledger.TopicShardIndex(topic, shardCount)) + "." + protocol.VerbSyncWorker
+	subject := protocol.SubjectRouterShard + shardmap.Name("router", shardmap.TopicIndex(topic, shardCount)) + "." + protocol.VerbSyncWorker
 	f.await("the shard to confirm", func() bool {
 		_, err := mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, subject, protocol.WorkerChanged{Worker: w})
 		return err == nil
@@ -176,7 +176,7 @@ func TestSyncWorker_IgnoresOlderRecord(t *testing.T) {
 	now := p.record
 	now.Subscriptions = nil
 	f.syncWorker("news", now)
-	subject := protocol.SubjectRouterShard + ledger.Name("router", ledger.TopicShardIndex("news", shardCount)) + "." + protocol.VerbSyncWorker
+	subject := protocol.SubjectRouterShard + shardmap.Name("router", shardmap.TopicIndex("news", shardCount)) + "." + protocol.VerbSyncWorker
 	_, err := mesh.Request[protocol.Empty](f.timeoutContext(), f.nc, subject, protocol.WorkerChanged{Worker: old})
 	f.must(err)
 	if ack, refused := f.publishTopic("news", nil); refused != nil || ack.Listeners != 0 {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -113,7 +114,7 @@ func TestCapabilities_UnsupportedFeaturesAreRefused(t *testing.T) {
 	refused("delivery time", publish(protocol.HeaderDeliverAt, time.Now().Add(time.Hour).Format(time.RFC3339)))
 	refused("deduplication id", publish(protocol.HeaderDedup, "once"))
 
-	shard := protocol.SubjectRouterShard + ledger.Name("router", 0) + "."
+	shard := protocol.SubjectRouterShard + shardmap.Name("router", 0) + "."
 	grant := func(sub protocol.Subscription) ([]string, error) {
 		sub.Queue = "/queue/run/r"
 		granted, err := mesh.Request[protocol.ValidateReply](f.timeoutContext(), f.nc, shard+protocol.VerbValidate, protocol.ValidateRequest{Subscriptions: []protocol.Subscription{sub}})

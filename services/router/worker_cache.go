@@ -14,6 +14,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 )
@@ -270,7 +271,7 @@ func (d *workerCache) groupByShard(w protocol.Worker) map[int][]protocol.Subscri
 	n := len(d.svc.shardRefs())
 	byShard := make(map[int][]protocol.Subscription)
 	for _, sub := range w.Subscriptions {
-		i := ledger.ShardIndex(sub.Queue, n)
+		i := shardmap.Index(sub.Queue, n)
 		byShard[i] = append(byShard[i], sub)
 	}
 	return byShard

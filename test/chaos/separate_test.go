@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -101,7 +101,7 @@ func awaitShard(t *testing.T, c *client.Client, shard int, began time.Time) {
 func routeIn(shard int) string {
 	for i := 0; ; i++ {
 		route := "r" + strconv.Itoa(i)
-		if ledger.ShardIndex(scope.ScopedName("probe", route), shards) == shard {
+		if shardmap.Index(scope.ScopedName("probe", route), shards) == shard {
 			return route
 		}
 	}

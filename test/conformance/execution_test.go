@@ -13,6 +13,8 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry"
@@ -36,7 +38,7 @@ func TestPurgedExecutions_LeaveNoState(t *testing.T) {
 	defer nc.Close()
 	for service, ledgers := range map[string]int{"router": 16, "retry": 4, "dlq": 4} {
 		for i := range ledgers {
-			inspect(t, nc, ledger.StreamName(service), ledger.Name(service, i))
+			inspect(t, nc, shardmap.StreamName(service), shardmap.Name(service, i))
 		}
 	}
 }
@@ -175,9 +177,9 @@ func (i *inspector) Opened(l *ledger.Ledger) {
 	}
 }
 
-func (i *inspector) Handle([]struct{})                                         {}
-func (i *inspector) Committed(*ledger.Commit)                                  {}
-func (i *inspector) Loaded(*ledger.Entry, *ledger.Message, ledger.Meta, error) {}
-func (i *inspector) Incoming(*ledger.Message, *ledger.Meta) error              { return nil }
-func (i *inspector) Tick(time.Time) time.Time                                  { return time.Time{} }
-func (i *inspector) Closed(error, []any)                                       {}
+func (i *inspector) Handle([]struct{})                                           {}
+func (i *inspector) Committed(*ledger.Commit)                                    {}
+func (i *inspector) Loaded(*ledger.Entry, *message.Message, message.Meta, error) {}
+func (i *inspector) Incoming(*message.Message, *message.Meta) error              { return nil }
+func (i *inspector) Tick(time.Time) time.Time                                    { return time.Time{} }
+func (i *inspector) Closed(error, []any)                                         {}

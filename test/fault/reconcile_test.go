@@ -8,14 +8,14 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
 func TestReconcile_ReportsRemovedBuiltinLog(t *testing.T) {
 	t.Parallel()
-	name := ledger.StreamName("router")
+	name := shardmap.StreamName("router")
 	purge := func(opts ...jetstream.StreamPurgeOpt) func(context.Context, jetstream.JetStream) error {
 		return func(ctx context.Context, js jetstream.JetStream) error {
 			stream, err := js.Stream(ctx, name)

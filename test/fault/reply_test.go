@@ -12,8 +12,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nats.go/micro"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -95,7 +95,7 @@ func blockShards(ctx context.Context, t *testing.T, nc *nats.Conn, service strin
 	t.Helper()
 	js, err := jetstream.New(nc)
 	requireNoError(t, err)
-	stream, err := js.Stream(ctx, ledger.StreamName(service))
+	stream, err := js.Stream(ctx, shardmap.StreamName(service))
 	requireNoError(t, err)
 	limit := func(size int32) {
 		config := stream.CachedInfo().Config

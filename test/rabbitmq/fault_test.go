@@ -13,7 +13,7 @@ import (
 	"github.com/google/uuid"
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -269,10 +269,10 @@ func TestLeaderlessQueue_DoesNotBlockShard(t *testing.T) {
 // sameShard returns another route whose queue is in the same shard as route.
 func sameShard(execution, route string) string {
 	const shards = 16
-	shard := ledger.ShardIndex(scope.ScopedName(execution, route), shards)
+	shard := shardmap.Index(scope.ScopedName(execution, route), shards)
 	for n := 0; ; n++ {
 		other := "r" + strconv.Itoa(n)
-		if ledger.ShardIndex(scope.ScopedName(execution, other), shards) == shard {
+		if shardmap.Index(scope.ScopedName(execution, other), shards) == shard {
 			return other
 		}
 	}

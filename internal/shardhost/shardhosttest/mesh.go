@@ -14,11 +14,14 @@ import (
 	"github.com/google/uuid"
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/natsserver"
 	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
 // Mesh is a NATS server and, after StartRouter, the shards of a fake router.
@@ -38,15 +41,15 @@ type Mesh struct {
 // Arrival is a message that was handed over to a router shard.
 type Arrival struct {
 	At      time.Time
-	Message *ledger.Message
-	Meta    ledger.Meta
+	Message *message.Message
+	Meta    message.Meta
 }
 
 // TestMessage is a message that a router shard hands over to Dest with the given Meta.
 type TestMessage struct {
 	Dest    string
-	Message *ledger.Message
-	Meta    ledger.Meta
+	Message *message.Message
+	Meta    message.Meta
 }
 
 // Start starts a NATS server that stores its data in a temporary directory of the test.
@@ -69,10 +72,10 @@ func (m *Mesh) StartRouter(n int) {
 	conn, err := mesh.Connect(ctx, mesh.ConnectOptions{URL: m.URL, Name: "test-shards", NoBuffer: true})
 	must(m.t, err)
 	m.t.Cleanup(conn.Close)
-	leases := ledger.NewLeaseManager(ledger.LeaseOptions{
+	leases := lease.NewManager(lease.Options{
 		Conn: conn, Service: "router", Ledgers: n, Instance: "test",
-		Open: func(ctx context.Context, name string) (ledger.Handle, error) {
-			return m.shards.Open(ctx, ledger.Options{Conn: conn, Stream: ledger.StreamName("router"), Name: name, Owner: "test"}, newShard(m, name))
+		Open: func(ctx context.Context, name string) (lease.Handle, error) {
+			return m.shards.Open(ctx, ledger.Options{Conn: conn, Stream: shardmap.StreamName("router"), Name: name, Owner: "test"}, newShard(m, name))
 		},
 	})
 	must(m.t, leases.Start(ctx))
@@ -86,7 +89,7 @@ func (m *Mesh) HandOver(messages ...TestMessage) {
 	m.t.Helper()
 	perShard := map[string][]TestMessage{}
 	for _, p := range messages {
-		name := ledger.Name("router", ledger.ShardIndex(p.Meta.Queue, m.total))
+		name := shardmap.Name("router", shardmap.Index(p.Meta.Queue, m.total))
 		perShard[name] = append(perShard[name], p)
 	}
 	for name, messages := range perShard {
@@ -136,8 +139,8 @@ func (m *Mesh) arrived(a Arrival) {
 }
 
 // Message returns a message with a new ID.
-func Message(body []byte, headers map[string][]string) *ledger.Message {
-	return &ledger.Message{ID: uuid.Must(uuid.NewV7()), PublishedAt: time.Now().UnixNano(), Headers: headers, Body: body}
+func Message(body []byte, headers map[string][]string) *message.Message {
+	return &message.Message{ID: uuid.Must(uuid.NewV7()), PublishedAt: time.Now().UnixNano(), Headers: headers, Body: body}
 }
 
 // Logger returns a logger that writes warnings to standard error, which go test shows when a test

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -13,7 +14,7 @@ type shard struct {
 	mesh     *Mesh
 	ledger   *ledger.Ledger
 	pending  map[ledger.Key]*pendingHandover
-	incoming map[copyKey]ledger.Meta
+	incoming map[copyKey]message.Meta
 }
 
 // copyKey identifies the copy of a message in one queue.
@@ -35,13 +36,13 @@ type acceptTag struct {
 }
 
 func newShard(m *Mesh, _ string) *shard {
-	return &shard{mesh: m, pending: map[ledger.Key]*pendingHandover{}, incoming: map[copyKey]ledger.Meta{}}
+	return &shard{mesh: m, pending: map[ledger.Key]*pendingHandover{}, incoming: map[copyKey]message.Meta{}}
 }
 
 func (l *shard) handOver(messages []TestMessage, reply func(error)) {
 	h := &pendingHandover{remaining: len(messages), reply: reply}
 	for _, p := range messages {
-		err := l.ledger.Accept(p.Message, []ledger.Meta{{Queue: p.Meta.Queue, Attempt: 1}}, nil, acceptTag{h, p})
+		err := l.ledger.Accept(p.Message, []message.Meta{{Queue: p.Meta.Queue, Attempt: 1}}, nil, acceptTag{h, p})
 		if err != nil {
 			h.reply(err)
 			return
@@ -93,13 +94,13 @@ func (l *shard) Committed(c *ledger.Commit) {
 }
 
 // Incoming saves the full Meta of an incoming message for its Arrival.
-func (l *shard) Incoming(m *ledger.Message, meta *ledger.Meta) error {
+func (l *shard) Incoming(m *message.Message, meta *message.Meta) error {
 	l.incoming[copyKey{m.ID, meta.Queue}] = *meta
 	return nil
 }
 
 // Loaded does nothing, because the shard never loads messages.
-func (l *shard) Loaded(*ledger.Entry, *ledger.Message, ledger.Meta, error) {}
+func (l *shard) Loaded(*ledger.Entry, *message.Message, message.Meta, error) {}
 
 // Tick implements ledger.Owner.
 func (l *shard) Tick(time.Time) time.Time { return time.Time{} }

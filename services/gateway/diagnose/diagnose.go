@@ -13,7 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -121,7 +121,7 @@ func ListTargets(ctx context.Context, nc *nats.Conn) (*Report, error) {
 	report := &Report{Lines: summarize(subjects, nil)}
 	for i, s := range subjects {
 		for _, to := range s.targets {
-			report.Lines[i].addLocation(ledger.Name("router", to.shard), to.broker)
+			report.Lines[i].addLocation(shardmap.Name("router", to.shard), to.broker)
 		}
 	}
 	return report, nil

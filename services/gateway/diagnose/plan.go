@@ -15,8 +15,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -59,7 +60,7 @@ func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 		return nil, err
 	}
 	found := finder{seen: map[string]bool{}, subjects: map[[3]string]*subject{}}
-	if found.total, err = ledger.Count(ctx, js, "router"); err != nil {
+	if found.total, err = jslog.ShardCount(ctx, js, "router"); err != nil {
 		return nil, unavailable(err)
 	}
 	stored, err := mesh.Request[protocol.StoredConfig](ctx, nc, protocol.SubjectConfig, protocol.ConfigRequest{})
@@ -115,7 +116,7 @@ func (f *finder) add(sub *protocol.SubscriptionInfo) {
 		f.subjects[key] = s
 	}
 	s.queues++
-	at := probeTarget{ledger.ShardIndex(sub.Queue, f.total), f.brokerByID(f.routing.BrokerForQueue(sub.Queue))}
+	at := probeTarget{shardmap.Index(sub.Queue, f.total), f.brokerByID(f.routing.BrokerForQueue(sub.Queue))}
 	if !slices.Contains(s.targets, at) {
 		s.targets = append(s.targets, at)
 	}
@@ -134,7 +135,7 @@ func (f *finder) addNamedQueues(document json.RawMessage) error {
 	for name := range definitions {
 		queue := scope.JobsQueue(name)
 		if at := f.brokerByID(f.routing.BrokerForQueue(queue)); !at.topicsOnly {
-			f.subjects[[3]string{2: name}] = &subject{namedQueue: name, queues: 1, shardCount: f.total, targets: []probeTarget{{ledger.ShardIndex(queue, f.total), at}}}
+			f.subjects[[3]string{2: name}] = &subject{namedQueue: name, queues: 1, shardCount: f.total, targets: []probeTarget{{shardmap.Index(queue, f.total), at}}}
 		}
 	}
 	return nil
@@ -208,7 +209,7 @@ func (r *run) plan(subjects []*subject) []*probe {
 func (r *run) probe(s *subject, to probeTarget) *probe {
 	// Probes that shared a queue would consume each other's messages.
 	route := cmp.Or(s.route, defaultRoute+"-"+strconv.Itoa(s.index))
-	p := &probe{subject: s, shard: ledger.Name("router", to.shard), target: to.broker, route: route}
+	p := &probe{subject: s, shard: shardmap.Name("router", to.shard), target: to.broker, route: route}
 	for i := 0; ; i++ {
 		name := r.name + "-" + strconv.Itoa(i)
 		if to.broker.tag != "" {
@@ -218,11 +219,11 @@ func (r *run) probe(s *subject, to probeTarget) *probe {
 		case s.topic != "" && (to.broker.topicsOnly || to.broker.tag == ""):
 			// Each probe needs its own topic, because a topic delivers to all its listeners.
 			name += "." + strconv.Itoa(s.index)
-			if p.topic = name; ledger.TopicShardIndex(name, s.shardCount) == to.shard {
+			if p.topic = name; shardmap.TopicIndex(name, s.shardCount) == to.shard {
 				return p
 			}
 		default:
-			if p.execution = name; ledger.ShardIndex(scope.ScopedName(name, p.route), s.shardCount) == to.shard {
+			if p.execution = name; shardmap.Index(scope.ScopedName(name, p.route), s.shardCount) == to.shard {
 				return p
 			}
 		}

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -30,9 +31,9 @@ type (
 	// Queue holds the in-memory state of a queue.
 	Queue = ledger.Queue
 	// Message holds the immutable part of a message.
-	Message = ledger.Message
+	Message = message.Message
 	// Meta holds a message's mutable delivery state, such as its attempt and due time.
-	Meta = ledger.Meta
+	Meta = message.Meta
 	// Counter identifies a per-queue counter.
 	Counter = ledger.Counter
 )

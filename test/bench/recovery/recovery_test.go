@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
@@ -111,7 +111,7 @@ func newProbe(b *testing.B, m *harness.Mesh) *probe {
 	p := &probe{b: b, client: m.Connect(), routes: make(map[int]string)}
 	for i := 0; len(p.routes) < shards; i++ {
 		route := "r" + strconv.Itoa(i)
-		p.routes[ledger.ShardIndex(scope.ScopedName("probe", route), shards)] = route
+		p.routes[shardmap.Index(scope.ScopedName("probe", route), shards)] = route
 	}
 	for _, route := range p.routes {
 		harness.Work(b, p.client, "probe", route, func(_ context.Context, d *client.Delivery) error {

@@ -2,6 +2,7 @@ package builtin
 
 import (
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
@@ -11,17 +12,17 @@ type Store struct {
 	ledger  *ledger.Ledger
 	shard   broker.Shard
 	targets HandoverTargets
-	metas   []ledger.Meta // reused between calls, because the ledger copies its arguments
+	metas   []message.Meta // reused between calls, because the ledger copies its arguments
 }
 
 // Publish stores a message at attempt 1, in a single record for all its queues.
 func (s *Store) Publish(p broker.Publish) error {
 	s.metas = s.metas[:0]
 	if p.Topic == "" {
-		s.metas = append(s.metas, ledger.Meta{Queue: p.Queue, Attempt: 1, Due: p.Due, Spans: p.Spans})
+		s.metas = append(s.metas, message.Meta{Queue: p.Queue, Attempt: 1, Due: p.Due, Spans: p.Spans})
 	}
 	for _, to := range p.To {
-		s.metas = append(s.metas, ledger.Meta{Queue: to.Queue, Attempt: 1, Due: max(p.Due, to.Due), Group: to.Group, Spans: p.Spans})
+		s.metas = append(s.metas, message.Meta{Queue: to.Queue, Attempt: 1, Due: max(p.Due, to.Due), Group: to.Group, Spans: p.Spans})
 	}
 	var dedup *ledger.DedupKey
 	if p.Dedup != "" {

@@ -10,8 +10,8 @@ import (
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
@@ -327,7 +327,7 @@ func (b *Broker) newAdminBatch(ctx context.Context, ch *amqp.Channel, n names, s
 // encodeRedrive encodes a dead letter at attempt 1 of its next generation.
 func encodeRedrive(_ *amqp.Delivery, l *broker.StoredMessage, actor string) (amqp.Publishing, error) {
 	meta := broker.Meta{Queue: l.Meta.Queue, Generation: l.Meta.Generation + 1, Attempt: 1, Spans: l.Meta.Spans}
-	meta.AddEvent(ledger.Event{Kind: ledger.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: actor})
+	meta.AddEvent(message.Event{Kind: message.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: actor})
 	return encodeMessage(l.Message, &meta)
 }
 

@@ -8,7 +8,7 @@ import (
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
@@ -68,7 +68,7 @@ func (b *Broker) eachHolding(queue string, delays []int64, f func(n names, holdi
 func encodeRelease(d *amqp.Delivery, l *broker.StoredMessage, actor string) (amqp.Publishing, error) {
 	meta := l.Meta
 	meta.Due, meta.Reason = 0, ""
-	meta.AddEvent(ledger.Event{Kind: ledger.EventReleased, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})
+	meta.AddEvent(message.Event{Kind: message.EventReleased, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})
 	message, err := encodeMessage(l.Message, &meta)
 	if err == nil {
 		message.Headers[remote.HeaderCopy] = d.Headers[remote.HeaderCopy]

@@ -15,7 +15,7 @@ import (
 	"github.com/google/uuid"
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -58,7 +58,7 @@ func encodeMessage(m *broker.Message, meta *broker.Meta) (amqp.Publishing, error
 	}
 	for _, x := range [...]struct{ name, text string }{
 		{remote.HeaderReason, string(meta.Reason)}, {remote.HeaderError, meta.Error}, {remote.HeaderSource, meta.Source}, {remote.HeaderSpans, meta.Spans},
-		{protocol.HeaderGroup, m.Group}, {remote.HeaderHistory, string(ledger.JoinHistories(m.History, meta.History))},
+		{protocol.HeaderGroup, m.Group}, {remote.HeaderHistory, string(message.JoinHistories(m.History, meta.History))},
 	} {
 		if x.text != "" {
 			h[x.name] = x.text

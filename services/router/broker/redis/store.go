@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -156,7 +157,7 @@ func (s *store) arrive(p *queueState, m *broker.Message, meta broker.Meta) {
 	s.ledger.Count(p.queue, ledger.Published, 1)
 	meta.Queue = p.queue
 	v := &liveMessage{message: m, meta: meta, queue: p}
-	v.entry = broker.Entry{Key: s.shard.NextKey(), ID: m.ID, Queue: &p.ledgerQueue, Size: uint32(len(m.Body)), Priority: m.Priority, Group: ledger.GroupHash(m.Group)}
+	v.entry = broker.Entry{Key: s.shard.NextKey(), ID: m.ID, Queue: &p.ledgerQueue, Size: uint32(len(m.Body)), Priority: m.Priority, Group: message.GroupHash(m.Group)}
 	v.syncEntry()
 	s.live[v.entry.Key] = v
 	p.live++

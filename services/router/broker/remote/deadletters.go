@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
@@ -109,7 +109,7 @@ func redriveMessages(batch []*Delivery, actor string) []*Outgoing {
 	all := make([]*Outgoing, len(batch))
 	for i, d := range batch {
 		meta := broker.Meta{Generation: d.Meta.Generation + 1, Attempt: 1, Spans: d.Meta.Spans}
-		meta.AddEvent(ledger.Event{Kind: ledger.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: actor})
+		meta.AddEvent(message.Event{Kind: message.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: actor})
 		all[i] = &Outgoing{Kind: KindPublish, Message: d.Message, Meta: &meta}
 	}
 	return all

@@ -4,7 +4,7 @@ import (
 	"encoding/json"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
@@ -92,7 +92,7 @@ func (s *Store) MarkReleased(all []broker.StoredMessage, actor string, done func
 	for i := range all {
 		meta := all[i].Meta
 		meta.Due = 0
-		meta.AddEvent(ledger.Event{Kind: ledger.EventReleased, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})
+		meta.AddEvent(message.Event{Kind: message.EventReleased, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})
 		var last any
 		if i == len(all)-1 {
 			last = releaseTag(done)

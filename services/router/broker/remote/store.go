@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
@@ -165,7 +166,7 @@ func (s *Store) arrive(p *queueState, session Session, d *Delivery) {
 	}
 	v.entry = broker.Entry{
 		Key: s.shard.NextKey(), ID: m.ID, Queue: &p.ledgerQueue, Size: sizeOf(m), Priority: m.Priority,
-		Group: ledger.GroupHash(m.Group), Generation: meta.Generation,
+		Group: message.GroupHash(m.Group), Generation: meta.Generation,
 	}
 	v.syncEntry()
 	s.live[v.entry.Key] = v

@@ -7,7 +7,7 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
@@ -75,7 +75,7 @@ func (t *StringHeaders) AddMeshHeaders(w *Outgoing) {
 	}
 	for _, x := range []struct{ name, value string }{
 		{HeaderReason, string(meta.Reason)}, {HeaderError, meta.Error}, {HeaderSource, meta.Source}, {HeaderSpans, meta.Spans},
-		{protocol.HeaderGroup, m.Group}, {HeaderHistory, string(ledger.JoinHistories(m.History, meta.History))}, {HeaderQueue, queue},
+		{protocol.HeaderGroup, m.Group}, {HeaderHistory, string(message.JoinHistories(m.History, meta.History))}, {HeaderQueue, queue},
 	} {
 		if x.value != "" {
 			t.Add(x.name, x.value)

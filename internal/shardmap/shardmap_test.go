@@ -1,9 +1,9 @@
-package ledger_test
+package shardmap_test
 
 import (
 	"testing"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
 // Shard indexes must never change, or queues would lose their messages. A topic and its subscriber
@@ -16,17 +16,17 @@ func TestShardIndex_IsStable(t *testing.T) {
 		"orders.created::observer:a":     12,
 		"orders.created::@billing":       12,
 	} {
-		if got := ledger.ShardIndex(queue, 16); got != want {
+		if got := shardmap.Index(queue, 16); got != want {
 			t.Errorf("ShardIndex(%q) = %d, want %d", queue, got, want)
 		}
 	}
 }
 
 func TestName_Format(t *testing.T) {
-	if got := ledger.Name("router", 3); got != "router-03" {
+	if got := shardmap.Name("router", 3); got != "router-03" {
 		t.Errorf("Name = %s, want router-03", got)
 	}
-	if got := ledger.StreamName("router"); got != "WAYBILL_ROUTER" {
+	if got := shardmap.StreamName("router"); got != "WAYBILL_ROUTER" {
 		t.Errorf("StreamName = %s, want WAYBILL_ROUTER", got)
 	}
 }

@@ -1,4 +1,4 @@
-package ledger
+package jslog
 
 import (
 	"cmp"
@@ -7,17 +7,14 @@ import (
 	"fmt"
 	"log/slog"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
-
-// This file maps services to streams and queues to ledgers. The mapping is fixed when a stream is
-// created and is recorded in the stream's metadata.
 
 const (
 	defaultShards   = 16 // ledgers of the router
@@ -29,40 +26,21 @@ const (
 	hashXXH64   = "xxh64"
 )
 
-// ShardIndex returns the index, from 0 to n-1, of the queue's ledger. All subscriber queues of a
-// topic (<topic>::…) map to the same ledger, so that a message for all of them is one record. The
-// mapping must never change, or queues would lose their messages.
-func ShardIndex(queue string, n int) int { return protocol.ShardOf(queue, n) }
-
-// TopicShardIndex returns the ShardIndex that all subscriber queues of a topic share.
-func TopicShardIndex(topic string, n int) int { return ShardIndex(topic+"::", n) }
-
-// Name returns the name of a service's i-th ledger, such as router-03. It avoids fmt because it is
-// called for every handover.
-func Name(service string, i int) string {
-	if i < 10 {
-		return service + "-0" + strconv.Itoa(i)
-	}
-	return service + "-" + strconv.Itoa(i)
-}
-
-// StreamName returns the name of the stream that holds a service's ledgers, such as WAYBILL_ROUTER.
-func StreamName(service string) string { return "WAYBILL_" + strings.ToUpper(service) }
-
 // Count returns the number of a service's ledgers. It returns NOT_FOUND before the service's first
 // start.
-func Count(ctx context.Context, js jetstream.JetStream, service string) (int, error) {
-	stream, err := js.Stream(ctx, StreamName(service))
+func ShardCount(ctx context.Context, js jetstream.JetStream, service string) (int, error) {
+	stream, err := js.Stream(ctx, shardmap.StreamName(service))
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
-		return 0, protocol.Errorf(protocol.CodeNotFound, "stream %s does not exist: the %s service has never been started on this NATS server", StreamName(service), service)
+		return 0, protocol.Errorf(protocol.CodeNotFound, "stream %s does not exist: the %s service has never been started on this NATS server", shardmap.StreamName(service), service)
 	}
 	if err != nil {
-		return 0, fmt.Errorf("failed to read stream %s: %w", StreamName(service), err)
+		return 0, fmt.Errorf("failed to read stream %s: %w", shardmap.StreamName(service), err)
 	}
-	return countOf(stream)
+	return ShardCountOf(stream)
 }
 
-func countOf(stream jetstream.Stream) (int, error) {
+// ShardCountOf returns the number of ledgers recorded in a stream's metadata.
+func ShardCountOf(stream jetstream.Stream) (int, error) {
 	cfg := stream.CachedInfo().Config
 	n, err := strconv.Atoi(cfg.Metadata[metaLedgers])
 	if err != nil || n < 1 {
@@ -74,9 +52,18 @@ func countOf(stream jetstream.Stream) (int, error) {
 	return n, nil
 }
 
-// openStream returns the service's stream and creates it if needed.
-func openStream(ctx context.Context, js jetstream.JetStream, o LeaseOptions) (jetstream.Stream, error) {
-	name := StreamName(o.Service)
+// StreamOptions describes the stream that EnsureStream creates. An existing stream is not changed.
+type StreamOptions struct {
+	Service  string
+	Shards   int // the default is 16 for the router and 4 for other services
+	Replicas int // the default is 1
+	Memory   bool
+	Logger   *slog.Logger // receives a warning for each option that differs from the existing stream
+}
+
+// EnsureStream returns the service's stream and creates it if needed.
+func EnsureStream(ctx context.Context, js jetstream.JetStream, o StreamOptions) (jetstream.Stream, error) {
+	name := shardmap.StreamName(o.Service)
 	stream, err := mesh.Ensure(ctx, func(ctx context.Context) (jetstream.Stream, error) {
 		stream, err := js.Stream(ctx, name)
 		if errors.Is(err, jetstream.ErrStreamNotFound) {
@@ -90,7 +77,7 @@ func openStream(ctx context.Context, js jetstream.JetStream, o LeaseOptions) (je
 	if err != nil {
 		return nil, fmt.Errorf("failed to open stream %s: %w", name, err)
 	}
-	n, err := countOf(stream)
+	n, err := ShardCountOf(stream)
 	if err != nil {
 		return nil, err
 	}
@@ -98,10 +85,10 @@ func openStream(ctx context.Context, js jetstream.JetStream, o LeaseOptions) (je
 	return stream, nil
 }
 
-func warnConfigMismatch(o LeaseOptions, cfg jetstream.StreamConfig, n int) {
-	if o.Ledgers != 0 && o.Ledgers != n {
+func warnConfigMismatch(o StreamOptions, cfg jetstream.StreamConfig, n int) {
+	if o.Shards != 0 && o.Shards != n {
 		o.Logger.Warn("ignoring configured shard count; it was fixed at the first start",
-			slog.String("stream", cfg.Name), slog.Int("shards", n), slog.Int("configured", o.Ledgers))
+			slog.String("stream", cfg.Name), slog.Int("shards", n), slog.Int("configured", o.Shards))
 	}
 	if o.Replicas != 0 && o.Replicas != cfg.Replicas {
 		o.Logger.Warn("stream replica count differs from the configuration; change it with the nats CLI",
@@ -115,9 +102,9 @@ func warnConfigMismatch(o LeaseOptions, cfg jetstream.StreamConfig, n int) {
 
 // streamConfig returns a configuration without limits, because a limit would reject commits or drop
 // live records. Frames are only removed by purging below the low watermark.
-func streamConfig(o LeaseOptions) jetstream.StreamConfig {
+func streamConfig(o StreamOptions) jetstream.StreamConfig {
 	return jetstream.StreamConfig{
-		Name:        StreamName(o.Service),
+		Name:        shardmap.StreamName(o.Service),
 		Description: "Waybill: the log of the " + o.Service + " service's ledgers",
 		Subjects:    []string{"wb.log." + o.Service + ".*"},
 		Retention:   jetstream.LimitsPolicy,
@@ -133,7 +120,7 @@ func streamConfig(o LeaseOptions) jetstream.StreamConfig {
 	}
 }
 
-func storageOf(o LeaseOptions) jetstream.StorageType {
+func storageOf(o StreamOptions) jetstream.StorageType {
 	if o.Memory {
 		return jetstream.MemoryStorage
 	}
@@ -141,11 +128,11 @@ func storageOf(o LeaseOptions) jetstream.StorageType {
 }
 
 // initialLedgerCount returns the number of ledgers to create at a service's first start.
-func initialLedgerCount(o LeaseOptions) int {
-	if o.Ledgers == 0 && o.Service == "router" {
+func initialLedgerCount(o StreamOptions) int {
+	if o.Shards == 0 && o.Service == "router" {
 		return defaultShards
 	}
-	return cmp.Or(o.Ledgers, defaultLedgers)
+	return cmp.Or(o.Shards, defaultLedgers)
 }
 
 // minDuplicates is the smallest duplicate window that the server accepts.

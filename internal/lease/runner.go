@@ -1,4 +1,4 @@
-package ledger
+package lease
 
 import (
 	"context"
@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"sync"
 	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
 )
 
 // leaseRunner keeps one ledger open in its own goroutine until it is released.
@@ -25,7 +27,7 @@ type leaseRunner struct {
 	err     error           // reason that the ledger is not open
 }
 
-func newLeaseRunner(name string, o LeaseOptions, closed func()) *leaseRunner {
+func newLeaseRunner(name string, o Options, closed func()) *leaseRunner {
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &leaseRunner{
 		name: name, open: o.Open, log: o.Logger.With("shard", name), heartbeat: o.heartbeatInterval(), closed: closed, cancel: cancel,
@@ -128,21 +130,21 @@ const (
 	ledgerStopTimeout    = 30 * time.Second // bounds stopping a released ledger
 )
 
-// retryDelay returns the delay before the next attempt to open the ledger. After ErrStale it spans
+// retryDelay returns the delay before the next attempt to open the ledger. After ledger.ErrStale it spans
 // at least two heartbeats, which show whether this instance still holds the lease.
 func (s *leaseRunner) retryDelay(attempt int, err error) time.Duration {
 	if isCorruption(err) {
 		return corruptionRetryDelay
 	}
 	d := min(minReopenDelay<<min(attempt-1, 10), maxReopenDelay)
-	if errors.Is(err, ErrStale) {
+	if errors.Is(err, ledger.ErrStale) {
 		d = max(d, 2*s.heartbeat)
 	}
 	return d
 }
 
 func isCorruption(err error) bool {
-	var corruption *CorruptionError
+	var corruption *ledger.CorruptionError
 	return errors.As(err, &corruption)
 }
 

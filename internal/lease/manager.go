@@ -1,4 +1,5 @@
-package ledger
+// Package lease assigns a service's ledgers to its instances and keeps this instance's share open.
+package lease
 
 import (
 	"cmp"
@@ -15,21 +16,20 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// DefaultLease is how long an instance may miss heartbeats before other instances acquire its
+// DefaultTTL is how long an instance may miss heartbeats before other instances acquire its
 // ledgers.
-const DefaultLease = 5 * time.Second
+const DefaultTTL = 5 * time.Second
 
-// LeaseBucket is the KV bucket that holds, for each service, the assignment of ledgers to
-// instances.
-const LeaseBucket = "WAYBILL_LEASES"
-
-// Handle is the LeaseManager's view of an open ledger. *Running implements it.
+// Handle is the Manager's view of an open ledger. *ledger.Running implements it.
 type Handle interface {
-	Compactable
+	ledger.Compactable
 	// Stop closes the ledger and waits until it is closed.
 	Stop(ctx context.Context) error
 	// Done returns a channel that is closed when the ledger has closed for any reason.
@@ -40,8 +40,8 @@ type Handle interface {
 	CommitErr() error
 }
 
-// LeaseOptions configures a LeaseManager.
-type LeaseOptions struct {
+// Options configures a Manager.
+type Options struct {
 	Conn    *nats.Conn
 	Service string // router, retry or dlq
 	// Ledgers is the number of ledgers created at the service's first start. Later starts use the
@@ -57,10 +57,10 @@ type LeaseOptions struct {
 	// closes unexpectedly.
 	Open func(ctx context.Context, name string) (Handle, error)
 	// Lease is how long an instance may miss heartbeats before other instances acquire its ledgers.
-	// All instances must use the same value. The default is DefaultLease.
+	// All instances must use the same value. The default is DefaultTTL.
 	Lease time.Duration
 	// AcceptLoss allows starting with a stream that ends before the last sequence known to be
-	// committed. If it is false, Start returns a *CorruptionError in that case.
+	// committed. If it is false, Start returns a *ledger.CorruptionError in that case.
 	AcceptLoss bool
 	// Slack sets Compactor.Slack, in bytes. The default is SlackForCapacity of the measured
 	// storage, or DefaultSlack if it cannot be measured.
@@ -71,13 +71,13 @@ type LeaseOptions struct {
 	Logger *slog.Logger // nil discards logs
 }
 
-func (o LeaseOptions) heartbeatInterval() time.Duration { return o.Lease / 5 }
+func (o Options) heartbeatInterval() time.Duration { return o.Lease / 5 }
 
-// LeaseManager keeps this instance's share of a service's ledgers open and runs the Compactor for
+// Manager keeps this instance's share of a service's ledgers open and runs the Compactor for
 // their stream. Leases only decide which instance tries to open a ledger. The log's fencing
 // guarantees a single writer.
-type LeaseManager struct {
-	o      LeaseOptions
+type Manager struct {
+	o      Options
 	stream jetstream.Stream
 	kv     jetstream.KeyValue
 	all    []string // names of all ledgers of the service
@@ -92,7 +92,7 @@ type LeaseManager struct {
 	peers peerView // used only by Start and then by the heartbeat goroutine
 
 	storage  atomic.Pointer[StreamStorage]
-	throttle Throttle
+	throttle ledger.Throttle
 
 	mu          sync.Mutex
 	runners     map[string]*leaseRunner
@@ -103,23 +103,23 @@ type LeaseManager struct {
 	lastRenewal time.Time               // start time of the last successful renewal
 }
 
-// NewLeaseManager returns a LeaseManager that is idle until Start.
-func NewLeaseManager(o LeaseOptions) *LeaseManager {
-	o.Lease = cmp.Or(o.Lease, DefaultLease)
+// NewManager returns a Manager that is idle until Start.
+func NewManager(o Options) *Manager {
+	o.Lease = cmp.Or(o.Lease, DefaultTTL)
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	o.Logger = o.Logger.With("service", o.Service)
-	return &LeaseManager{
+	return &Manager{
 		o: o, wake: make(chan struct{}, 1),
 		peers: peerView{}, runners: map[string]*leaseRunner{}, leaving: map[string]*leaseRunner{},
 	}
 }
 
 // Start creates the stream and the lease bucket if needed, acquires this instance's share of the
-// ledgers and waits until they are open. On failure, including the first *CorruptionError, it
+// ledgers and waits until they are open. On failure, including the first *ledger.CorruptionError, it
 // closes all ledgers again. Start must be called at most once.
-func (k *LeaseManager) Start(ctx context.Context) error {
+func (k *Manager) Start(ctx context.Context) error {
 	if err := k.prepare(ctx); err != nil {
 		return err
 	}
@@ -135,10 +135,10 @@ func (k *LeaseManager) Start(ctx context.Context) error {
 	working, cancel := context.WithCancel(context.Background())
 	k.cancel = cancel
 	k.tasks.Go(func() { k.run(working) })
-	compactor := Compactor{Conn: k.o.Conn, Stream: StreamName(k.o.Service), LocalLedgers: k.openLedgers, Slack: k.o.Slack, Throttle: &k.throttle, Logger: k.o.Logger}
+	compactor := ledger.Compactor{Conn: k.o.Conn, Stream: shardmap.StreamName(k.o.Service), LocalLedgers: k.openLedgers, Slack: k.o.Slack, Throttle: &k.throttle, Logger: k.o.Logger}
 	k.tasks.Go(func() {
 		if compactor.Slack == 0 {
-			compactor.Slack = measureSlack(working, k.o.Conn, k.o.Logger)
+			compactor.Slack = ledger.MeasureSlack(working, k.o.Conn, k.o.Logger)
 		}
 		compactor.Run(working)
 	})
@@ -148,36 +148,38 @@ func (k *LeaseManager) Start(ctx context.Context) error {
 	return nil
 }
 
-func (k *LeaseManager) prepare(ctx context.Context) error {
+func (k *Manager) prepare(ctx context.Context) error {
 	js, err := jetstream.New(k.o.Conn)
 	if err != nil {
 		return err
 	}
-	if k.stream, err = openStream(ctx, js, k.o); err != nil {
+	if k.stream, err = jslog.EnsureStream(ctx, js, jslog.StreamOptions{
+		Service: k.o.Service, Shards: k.o.Ledgers, Replicas: k.o.Replicas, Memory: k.o.Memory, Logger: k.o.Logger,
+	}); err != nil {
 		return err
 	}
-	n, err := countOf(k.stream)
+	n, err := jslog.ShardCountOf(k.stream)
 	if err != nil {
 		return err
 	}
 	for i := range n {
-		k.all = append(k.all, Name(k.o.Service, i))
+		k.all = append(k.all, shardmap.Name(k.o.Service, i))
 	}
 	k.kv, err = mesh.EnsureBucket(ctx, js, jetstream.KeyValueConfig{
-		Bucket: LeaseBucket, Description: "Waybill: shard ownership leases", History: 1, Replicas: cmp.Or(k.o.Replicas, defaultReplicas),
+		Bucket: shardmap.LeaseBucket, Description: "Waybill: shard ownership leases", History: 1, Replicas: cmp.Or(k.o.Replicas, 1),
 	})
 	return err
 }
 
 // firstRenewal acquires the initial leases. It retries because a stream or bucket that another
 // instance has just created may not be visible on this server yet.
-func (k *LeaseManager) firstRenewal(ctx context.Context) error {
+func (k *Manager) firstRenewal(ctx context.Context) error {
 	_, err := mesh.Ensure(ctx, func(context.Context) (struct{}, error) { return struct{}{}, k.renew(ctx) })
 	return err
 }
 
 // awaitOpen waits until each currently assigned ledger has been opened once.
-func (k *LeaseManager) awaitOpen(ctx context.Context) error {
+func (k *Manager) awaitOpen(ctx context.Context) error {
 	k.mu.Lock()
 	slots := slices.Collect(maps.Values(k.runners))
 	k.mu.Unlock()
@@ -196,7 +198,7 @@ func (k *LeaseManager) awaitOpen(ctx context.Context) error {
 }
 
 // run renews the leases at every heartbeat interval and whenever it is woken.
-func (k *LeaseManager) run(ctx context.Context) {
+func (k *Manager) run(ctx context.Context) {
 	tick := time.NewTicker(k.o.heartbeatInterval())
 	defer tick.Stop()
 	failing := false
@@ -219,12 +221,12 @@ func (k *LeaseManager) run(ctx context.Context) {
 
 // Stop closes all ledgers, waiting at most until ctx ends, and releases their leases. Further calls
 // wait for the first. Stop may be called without Start.
-func (k *LeaseManager) Stop(ctx context.Context) error {
+func (k *Manager) Stop(ctx context.Context) error {
 	k.stop.Do(func() { k.stopErr = k.shutdown(ctx) })
 	return k.stopErr
 }
 
-func (k *LeaseManager) shutdown(ctx context.Context) error {
+func (k *Manager) shutdown(ctx context.Context) error {
 	if k.hints != nil {
 		_ = k.hints.Unsubscribe() // fails only if the connection is closed
 	}
@@ -256,28 +258,28 @@ func (k *LeaseManager) shutdown(ctx context.Context) error {
 	return err
 }
 
-func (k *LeaseManager) hintSubject() string { return protocol.SubjectLeases + k.o.Service }
+func (k *Manager) hintSubject() string { return protocol.SubjectLeases + k.o.Service }
 
 // notifyPeers makes the other instances read the lease table immediately. If the notification is
 // lost, they read it at their next heartbeat.
-func (k *LeaseManager) notifyPeers() {
+func (k *Manager) notifyPeers() {
 	if err := k.o.Conn.Publish(k.hintSubject(), nil); err != nil {
 		k.o.Logger.Debug("failed to notify peers of lease change", "error", err)
 	}
 }
 
 // Owned returns the sorted names of the ledgers that this instance has leased.
-func (k *LeaseManager) Owned() []string {
+func (k *Manager) Owned() []string {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return slices.Sorted(maps.Keys(k.runners))
 }
 
 // openLedgers returns the ledgers that are open on this instance.
-func (k *LeaseManager) openLedgers() []Compactable {
+func (k *Manager) openLedgers() []ledger.Compactable {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	var open []Compactable
+	var open []ledger.Compactable
 	for _, s := range k.runners {
 		if h := s.handle(); h != nil {
 			open = append(open, h)
@@ -287,7 +289,7 @@ func (k *LeaseManager) openLedgers() []Compactable {
 }
 
 // Alone reports whether no other instance of the service is known to be alive.
-func (k *LeaseManager) Alone() bool {
+func (k *Manager) Alone() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.others == 0
@@ -301,55 +303,55 @@ type StreamStorage struct {
 
 // Storage returns the stream's actual settings as of the last lease renewal. It must
 // be called after Start.
-func (k *LeaseManager) Storage() StreamStorage { return *k.storage.Load() }
+func (k *Manager) Storage() StreamStorage { return *k.storage.Load() }
 
 // Throttle returns the value for Options.Throttle of the managed ledgers.
-func (k *LeaseManager) Throttle() *Throttle { return &k.throttle }
+func (k *Manager) Throttle() *ledger.Throttle { return &k.throttle }
 
 // Total returns the number of the service's ledgers, or 0 before Start.
-func (k *LeaseManager) Total() int { return len(k.all) }
+func (k *Manager) Total() int { return len(k.all) }
 
 // Holds reports whether this instance certainly still holds the lease on a ledger: it was renewed
 // less than Lease ago on the monotonic clock and has not been released. Owners check it before side
 // effects that fencing cannot prevent, such as deliveries.
-func (k *LeaseManager) Holds(name string) bool {
+func (k *Manager) Holds(name string) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.runners[name] != nil && k.currentLocked()
 }
 
 // LeaseState is what an instance knows about its lease on a ledger.
-type LeaseState int
+type State int
 
 const (
-	// LeaseNotHeld means that the ledger is free or belongs to another instance.
-	LeaseNotHeld LeaseState = iota
-	// LeaseExpired means that the renewal is overdue, so the ledger may have a new owner.
-	LeaseExpired
-	// LeaseHeld means that no other instance can have opened the ledger.
-	LeaseHeld
+	// NotHeld means that the ledger is free or belongs to another instance.
+	NotHeld State = iota
+	// Expired means that the renewal is overdue, so the ledger may have a new owner.
+	Expired
+	// Held means that no other instance can have opened the ledger.
+	Held
 )
 
 // LeaseState returns the state of the lease on a ledger. Unlike Holds, it counts a
 // ledger that is closing for a planned move as held.
-func (k *LeaseManager) LeaseState(name string) LeaseState {
+func (k *Manager) LeaseState(name string) State {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	switch {
 	case !k.held[name]:
-		return LeaseNotHeld
+		return NotHeld
 	case !k.currentLocked():
-		return LeaseExpired
+		return Expired
 	default:
-		return LeaseHeld
+		return Held
 	}
 }
 
-func (k *LeaseManager) currentLocked() bool { return time.Since(k.lastRenewal) < k.o.Lease }
+func (k *Manager) currentLocked() bool { return time.Since(k.lastRenewal) < k.o.Lease }
 
 // Ready reports whether every ledger of the service has a live owner and all ledgers of this
 // instance are open and able to commit. If not, it returns the reasons.
-func (k *LeaseManager) Ready() (ok bool, reasons []string) {
+func (k *Manager) Ready() (ok bool, reasons []string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if !k.currentLocked() {
@@ -359,7 +361,7 @@ func (k *LeaseManager) Ready() (ok bool, reasons []string) {
 		switch open, err := k.runners[name].status(); {
 		case open && err != nil:
 			reasons = append(reasons, fmt.Sprintf("%s cannot commit: %v; check that JetStream is healthy and has free space, and that no other client publishes to %s",
-				name, err, Subject(k.o.Service, name)))
+				name, err, shardmap.Subject(k.o.Service, name)))
 		case open:
 		case err != nil:
 			reasons = append(reasons, fmt.Sprintf("%s is not open: %v", name, err))

@@ -1,4 +1,4 @@
-package ledger_test
+package lease_test
 
 import (
 	"context"
@@ -14,15 +14,18 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/natsserver"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 const (
-	// lease is short to keep the expiry tests fast.
-	lease = 500 * time.Millisecond
+	// shortLease is short to keep the expiry tests fast.
+	shortLease = 500 * time.Millisecond
 	// longLease is for tests without failures, so that a heartbeat delayed by machine load does not
 	// expire a lease.
 	longLease = 10 * time.Second
@@ -85,7 +88,7 @@ type fakeLedger struct {
 	err  error
 }
 
-func (f *fakes) Open(_ context.Context, name string) (ledger.Handle, error) {
+func (f *fakes) Open(_ context.Context, name string) (lease.Handle, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if err := f.refuse[name]; err != nil {
@@ -152,13 +155,13 @@ func (f *fakes) timesOpened(name string) int {
 	return f.opened[name]
 }
 
-func (f *fakes) newManager(nc *nats.Conn, instance string) *ledger.LeaseManager {
-	return ledger.NewLeaseManager(ledger.LeaseOptions{
+func (f *fakes) newManager(nc *nats.Conn, instance string) *lease.Manager {
+	return lease.NewManager(lease.Options{
 		Conn: nc, Service: "router", Ledgers: 8, Instance: instance, Lease: f.lease, Open: f.Open,
 	})
 }
 
-func (f *fakes) mustStart(nc *nats.Conn, instance string) *ledger.LeaseManager {
+func (f *fakes) mustStart(nc *nats.Conn, instance string) *lease.Manager {
 	f.t.Helper()
 	k := f.newManager(nc, instance)
 	if err := k.Start(testContext(f.t)); err != nil {
@@ -172,13 +175,13 @@ func (f *fakes) mustStart(nc *nats.Conn, instance string) *ledger.LeaseManager {
 	return k
 }
 
-func TestLeaseManager_FirstInstanceOwnsAll(t *testing.T) {
+func TestManager_FirstInstanceOwnsAll(t *testing.T) {
 	f, nc := newFakes(t), connectLeaseServer(t, startLeaseServer(t, t.TempDir()))
 	js, err := jetstream.New(nc)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := ledger.Count(t.Context(), js, "router"); protocol.CodeOf(err) != protocol.CodeNotFound {
+	if _, err := jslog.ShardCount(t.Context(), js, "router"); protocol.CodeOf(err) != protocol.CodeNotFound {
 		t.Errorf("Count before the first start: got %v, want NOT_FOUND", err)
 	}
 	k := f.mustStart(nc, "a")
@@ -188,10 +191,10 @@ func TestLeaseManager_FirstInstanceOwnsAll(t *testing.T) {
 	if ok, reasons := k.Ready(); !ok || !k.Holds("router-00") {
 		t.Errorf("not ready: %v", reasons)
 	}
-	if n, err := ledger.Count(t.Context(), js, "router"); err != nil || n != 8 {
+	if n, err := jslog.ShardCount(t.Context(), js, "router"); err != nil || n != 8 {
 		t.Errorf("Count = %d, %v; want 8", n, err)
 	}
-	again := ledger.NewLeaseManager(ledger.LeaseOptions{Conn: nc, Service: "router", Ledgers: 4, Instance: "a", Lease: longLease, Open: newFakes(t).Open})
+	again := lease.NewManager(lease.Options{Conn: nc, Service: "router", Ledgers: 4, Instance: "a", Lease: longLease, Open: newFakes(t).Open})
 	if err := again.Start(testContext(t)); err != nil || again.Total() != 8 {
 		t.Errorf("after a restart with another ledger count: got %d ledgers, %v; want 8", again.Total(), err)
 	}
@@ -200,12 +203,12 @@ func TestLeaseManager_FirstInstanceOwnsAll(t *testing.T) {
 	}
 }
 
-func TestLeaseManager_Rebalances(t *testing.T) {
+func TestManager_Rebalances(t *testing.T) {
 	f, server := newFakes(t), startLeaseServer(t, t.TempDir())
 	a := f.mustStart(connectLeaseServer(t, server), "a")
 	b := f.mustStart(connectLeaseServer(t, server), "b")
 	c := f.mustStart(connectLeaseServer(t, server), "c")
-	shared := func(managers ...*ledger.LeaseManager) func() bool {
+	shared := func(managers ...*lease.Manager) func() bool {
 		return func() bool {
 			share := (8 + len(managers) - 1) / len(managers)
 			all := map[string]bool{}
@@ -230,11 +233,11 @@ func TestLeaseManager_Rebalances(t *testing.T) {
 	f.until("the remaining two instances own all ledgers", shared(a, c))
 }
 
-// TestLeaseManager_FailsOverAfterLeaseExpiry simulates a killed process by closing its connection
+// TestManager_FailsOverAfterLeaseExpiry simulates a killed process by closing its connection
 // and discarding its fake ledgers.
-func TestLeaseManager_FailsOverAfterLeaseExpiry(t *testing.T) {
+func TestManager_FailsOverAfterLeaseExpiry(t *testing.T) {
 	f, server := newFakes(t), startLeaseServer(t, t.TempDir())
-	f.lease = lease
+	f.lease = shortLease
 	nc := connectLeaseServer(t, server)
 	dead := f.newManager(nc, "dead")
 	if err := dead.Start(testContext(t)); err != nil {
@@ -250,7 +253,7 @@ func TestLeaseManager_FailsOverAfterLeaseExpiry(t *testing.T) {
 
 	k := f.mustStart(connectLeaseServer(t, server), "alive")
 	ok, reasons := k.Ready()
-	if soon := time.Since(cut) < lease/2; soon && (ok || !strings.Contains(strings.Join(reasons, "\n"), "dead")) {
+	if soon := time.Since(cut) < shortLease/2; soon && (ok || !strings.Contains(strings.Join(reasons, "\n"), "dead")) {
 		t.Errorf("readiness before the lease expired does not report the dead owner: %v", reasons)
 	}
 	f.until("the live instance owns all ledgers", func() bool { ok, _ := k.Ready(); return ok && len(k.Owned()) == 8 })
@@ -263,7 +266,7 @@ func TestLeaseManager_FailsOverAfterLeaseExpiry(t *testing.T) {
 	}
 }
 
-func TestLeaseManager_RestartReclaimsImmediately(t *testing.T) {
+func TestManager_RestartReclaimsImmediately(t *testing.T) {
 	f, server := newFakes(t), startLeaseServer(t, t.TempDir())
 	nc := connectLeaseServer(t, server)
 	killed := f.newManager(nc, "a")
@@ -280,7 +283,7 @@ func TestLeaseManager_RestartReclaimsImmediately(t *testing.T) {
 
 // A restarted instance may hold more than its fair share if another instance joined while it was
 // down. It must free the surplus.
-func TestLeaseManager_RestartReleasesSurplus(t *testing.T) {
+func TestManager_RestartReleasesSurplus(t *testing.T) {
 	f, server := newFakes(t), startLeaseServer(t, t.TempDir())
 	nc := connectLeaseServer(t, server)
 	killed := newFakes(t).newManager(nc, "a")
@@ -299,7 +302,7 @@ func TestLeaseManager_RestartReleasesSurplus(t *testing.T) {
 	_ = killed.Stop(testContext(t)) // fails because the connection is closed
 }
 
-func TestLeaseManager_ReopensFailedLedger(t *testing.T) {
+func TestManager_ReopensFailedLedger(t *testing.T) {
 	f, nc := newFakes(t), connectLeaseServer(t, startLeaseServer(t, t.TempDir()))
 	f.lease = 2 * time.Second // a fenced ledger is reopened only after two heartbeats
 	k := f.mustStart(nc, "a")
@@ -309,7 +312,7 @@ func TestLeaseManager_ReopensFailedLedger(t *testing.T) {
 	}
 }
 
-func TestLeaseManager_StartFailsOnCorruption(t *testing.T) {
+func TestManager_StartFailsOnCorruption(t *testing.T) {
 	f, nc := newFakes(t), connectLeaseServer(t, startLeaseServer(t, t.TempDir()))
 	f.refuse["router-05"] = fmt.Errorf("opening: %w", &ledger.CorruptionError{Ledger: "router-05", Detail: "a gap"})
 	err := f.newManager(nc, "a").Start(testContext(t))
@@ -324,7 +327,7 @@ func TestLeaseManager_StartFailsOnCorruption(t *testing.T) {
 	f.mustStart(nc, "a")
 }
 
-func TestLeaseManager_StartNamesUnopenedLedger(t *testing.T) {
+func TestManager_StartNamesUnopenedLedger(t *testing.T) {
 	f, nc := newFakes(t), connectLeaseServer(t, startLeaseServer(t, t.TempDir()))
 	f.refuse["router-02"] = errors.New("no space")
 	ctx, cancel := context.WithCancel(t.Context())
@@ -342,13 +345,13 @@ func TestLeaseManager_StartNamesUnopenedLedger(t *testing.T) {
 	}
 }
 
-func TestLeaseManager_StartReportsFullStorage(t *testing.T) {
+func TestManager_StartReportsFullStorage(t *testing.T) {
 	f, nc := newFakes(t), connectLeaseServer(t, startLeaseServer(t, t.TempDir()))
 	js, err := jetstream.New(nc)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := js.CreateKeyValue(testContext(t), jetstream.KeyValueConfig{Bucket: ledger.LeaseBucket, MaxBytes: 1}); err != nil {
+	if _, err := js.CreateKeyValue(testContext(t), jetstream.KeyValueConfig{Bucket: shardmap.LeaseBucket, MaxBytes: 1}); err != nil {
 		t.Fatal(err)
 	}
 	err = f.newManager(nc, "a").Start(testContext(t))
@@ -357,7 +360,7 @@ func TestLeaseManager_StartReportsFullStorage(t *testing.T) {
 	}
 }
 
-func TestLeaseManager_RejectsTruncatedStream(t *testing.T) {
+func TestManager_RejectsTruncatedStream(t *testing.T) {
 	f, nc := newFakes(t), connectLeaseServer(t, startLeaseServer(t, t.TempDir()))
 	js, err := jetstream.New(nc)
 	if err != nil {
@@ -372,14 +375,14 @@ func TestLeaseManager_RejectsTruncatedStream(t *testing.T) {
 	if err := k.Stop(testContext(t)); err != nil { // records the stream's last sequence
 		t.Fatal(err)
 	}
-	if err := js.DeleteStream(t.Context(), ledger.StreamName("router")); err != nil {
+	if err := js.DeleteStream(t.Context(), shardmap.StreamName("router")); err != nil {
 		t.Fatal(err)
 	}
 	var corruption *ledger.CorruptionError
 	if err := f.newManager(nc, "a").Start(testContext(t)); !errors.As(err, &corruption) {
 		t.Fatalf("got %v, want a CorruptionError", err)
 	}
-	accepting := ledger.NewLeaseManager(ledger.LeaseOptions{
+	accepting := lease.NewManager(lease.Options{
 		Conn: nc, Service: "router", Instance: "a", Lease: longLease, Open: f.Open, AcceptLoss: true,
 	})
 	if err := accepting.Start(testContext(t)); err != nil {
@@ -391,7 +394,7 @@ func TestLeaseManager_RejectsTruncatedStream(t *testing.T) {
 	f.mustStart(nc, "a") // the loss only needs to be accepted once
 }
 
-func TestLeaseManager_RepeatedStartStop(t *testing.T) {
+func TestManager_RepeatedStartStop(t *testing.T) {
 	f, nc := newFakes(t), connectLeaseServer(t, startLeaseServer(t, t.TempDir()))
 	for range 10 {
 		k := f.newManager(nc, "a")
@@ -417,9 +420,9 @@ func TestLeaseManager_RepeatedStartStop(t *testing.T) {
 }
 
 // The numbers of ledgers per instance differ by at most one, even if they do not divide evenly.
-func TestLeaseManager_DistributesEvenly(t *testing.T) {
+func TestManager_DistributesEvenly(t *testing.T) {
 	f, server := newFakes(t), startLeaseServer(t, t.TempDir())
-	var managers []*ledger.LeaseManager
+	var managers []*lease.Manager
 	for _, name := range []string{"c", "a", "e", "b", "d"} {
 		managers = append(managers, f.mustStart(connectLeaseServer(t, server), name))
 		f.until(fmt.Sprintf("%d instances have even shares", len(managers)), func() bool {
@@ -438,10 +441,10 @@ func TestLeaseManager_DistributesEvenly(t *testing.T) {
 
 // An instance that stops notifies its peers, which acquire its ledgers without waiting for a
 // heartbeat or lease expiry.
-func TestLeaseManager_StopTransfersImmediately(t *testing.T) {
+func TestManager_StopTransfersImmediately(t *testing.T) {
 	f, server := newFakes(t), startLeaseServer(t, t.TempDir())
-	slow := func(name string) *ledger.LeaseManager {
-		k := ledger.NewLeaseManager(ledger.LeaseOptions{
+	slow := func(name string) *lease.Manager {
+		k := lease.NewManager(lease.Options{
 			Conn: connectLeaseServer(t, server), Service: "router", Ledgers: 8, Instance: name, Lease: 30 * time.Minute, Open: f.Open,
 		})
 		if err := k.Start(testContext(t)); err != nil {

@@ -1,6 +1,7 @@
-package ledger
+package message
 
 import (
+	"github.com/waybill-mq/waybill/internal/pbwire"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -50,7 +51,7 @@ const (
 
 // AddEvent appends an event to m.History.
 func (m *Meta) AddEvent(e Event) {
-	e.Error = truncate(e.Error, MaxEventError)
+	e.Error = Truncate(e.Error, MaxEventError)
 	history := append(make([]byte, 0, len(m.History)+e.length()), m.History...)
 	m.History = truncateHistory(appendEvent(history, &e))
 }
@@ -68,9 +69,9 @@ func LastEvent(m *Message, meta *Meta) (Event, bool) {
 		history = m.History
 	}
 	var last []byte
-	for f := walk(history); f.next(); {
-		if f.num == 1 {
-			last = f.slice()
+	for f := pbwire.NewReader(history); f.Next(); {
+		if f.Num == 1 {
+			last = f.Slice()
 		}
 	}
 	if last == nil {
@@ -95,8 +96,8 @@ func JoinHistories(first, then []byte) []byte {
 // truncateHistory drops the oldest events of a history that has more than MaxEvents.
 func truncateHistory(history []byte) []byte {
 	events := 0
-	for f := walk(history); f.next(); {
-		if f.num == 1 {
+	for f := pbwire.NewReader(history); f.Next(); {
+		if f.Num == 1 {
 			events++
 		}
 	}
@@ -104,29 +105,29 @@ func truncateHistory(history []byte) []byte {
 		return history
 	}
 	short, omitted := make([]byte, 0, len(history)), uint64(0)
-	for f := walk(history); f.next(); {
+	for f := pbwire.NewReader(history); f.Next(); {
 		switch {
-		case f.num == 2:
-			omitted += f.uint()
-		case f.num == 1 && events > MaxEvents:
+		case f.Num == 2:
+			omitted += f.Uint()
+		case f.Num == 1 && events > MaxEvents:
 			omitted++
 			events--
 		default:
-			short = append(short, f.raw...)
+			short = append(short, f.Raw...)
 		}
 	}
-	return appendUint(short, 2, omitted)
+	return pbwire.AppendUint(short, 2, omitted)
 }
 
 func decodeHistory(history []byte) (events []Event, omitted uint64) {
-	for f := walk(history); f.next(); {
-		switch f.num {
+	for f := pbwire.NewReader(history); f.Next(); {
+		switch f.Num {
 		case 1:
-			if e, err := decodeEvent(f.slice()); err == nil {
+			if e, err := decodeEvent(f.Slice()); err == nil {
 				events = append(events, e)
 			}
 		case 2:
-			omitted += f.uint()
+			omitted += f.Uint()
 		}
 	}
 	return events, omitted
@@ -134,69 +135,69 @@ func decodeHistory(history []byte) (events []Event, omitted uint64) {
 
 // length returns an upper bound on the encoded size of the event.
 func (e *Event) length() int {
-	return acceptBytes + len(e.Outcome) + len(e.Worker) + len(e.WorkerID) + len(e.Subscription) +
+	return fieldOverhead + len(e.Outcome) + len(e.Worker) + len(e.WorkerID) + len(e.Subscription) +
 		len(e.Error) + len(e.Actor) + len(e.Trace) + len(e.Reason)
 }
 
 func appendEvent(b []byte, e *Event) []byte {
-	b, start := beginNested(b, 1)
-	b = appendUint(b, 1, uint64(e.Kind))
-	b = appendFixed(b, 2, uint64(e.At))
-	b = appendUint(b, 3, uint64(e.Generation))
-	b = appendUint(b, 4, uint64(e.Attempt))
-	b = appendString(b, 5, e.Outcome)
-	b = appendUint(b, 6, uint64(e.Duration))
-	b = appendString(b, 7, e.Worker)
-	b = appendString(b, 8, e.WorkerID)
-	b = appendString(b, 9, e.Subscription)
-	b = appendString(b, 10, e.Error)
-	b = appendFixed(b, 11, uint64(e.Due))
-	b = appendString(b, 12, e.Actor)
-	b = appendString(b, 13, e.Trace)
-	b = appendString(b, 14, e.Reason)
-	return endNested(b, start)
+	b, start := pbwire.BeginNested(b, 1)
+	b = pbwire.AppendUint(b, 1, uint64(e.Kind))
+	b = pbwire.AppendFixed(b, 2, uint64(e.At))
+	b = pbwire.AppendUint(b, 3, uint64(e.Generation))
+	b = pbwire.AppendUint(b, 4, uint64(e.Attempt))
+	b = pbwire.AppendString(b, 5, e.Outcome)
+	b = pbwire.AppendUint(b, 6, uint64(e.Duration))
+	b = pbwire.AppendString(b, 7, e.Worker)
+	b = pbwire.AppendString(b, 8, e.WorkerID)
+	b = pbwire.AppendString(b, 9, e.Subscription)
+	b = pbwire.AppendString(b, 10, e.Error)
+	b = pbwire.AppendFixed(b, 11, uint64(e.Due))
+	b = pbwire.AppendString(b, 12, e.Actor)
+	b = pbwire.AppendString(b, 13, e.Trace)
+	b = pbwire.AppendString(b, 14, e.Reason)
+	return pbwire.EndNested(b, start)
 }
 
 func decodeEvent(b []byte) (e Event, err error) {
-	f := walk(b)
-	for f.next() {
-		switch f.num {
+	f := pbwire.NewReader(b)
+	for f.Next() {
+		switch f.Num {
 		case 1:
-			e.Kind = EventKind(f.uint())
+			e.Kind = EventKind(f.Uint())
 		case 2:
-			e.At = int64(f.uint())
+			e.At = int64(f.Uint())
 		case 3:
-			e.Generation = f.uint32()
+			e.Generation = f.Uint32()
 		case 4:
-			e.Attempt = f.uint32()
+			e.Attempt = f.Uint32()
 		case 5:
-			e.Outcome = protocol.Outcome(f.slice())
+			e.Outcome = protocol.Outcome(f.Slice())
 		case 6:
-			e.Duration = int64(f.uint())
+			e.Duration = int64(f.Uint())
 		default:
 			e.decodeRest(&f)
 		}
 	}
-	return e, f.err
+	return e, f.Err
 }
 
-func (e *Event) decodeRest(f *fields) {
-	switch f.num {
+func (e *Event) decodeRest(f *pbwire.Reader) {
+	switch f.Num {
 	case 7:
-		e.Worker = string(f.slice())
+		e.Worker = string(f.Slice())
 	case 8:
-		e.WorkerID = string(f.slice())
+		e.WorkerID = string(f.Slice())
 	case 9:
-		e.Subscription = string(f.slice())
+		e.Subscription = string(f.Slice())
 	case 10:
-		e.Error = string(f.slice())
+		e.Error = string(f.Slice())
 	case 11:
-		e.Due = int64(f.uint())
+		e.Due = int64(f.Uint())
 	case 12:
-		e.Actor = string(f.slice())
+		e.Actor = string(f.Slice())
 	case 13:
-		e.Trace = append([]byte(nil), f.slice()...)
+		e.Trace = append([]byte(nil), f.Slice()...)
 	case 14:
-		e.Reason = protocol.Reason(f.slice())
+		e.Reason = protocol.Reason(f.Slice())
 	}
 }

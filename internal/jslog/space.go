@@ -1,4 +1,4 @@
-package ledger
+package jslog
 
 import (
 	"cmp"
@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -48,7 +49,7 @@ type SpaceProbe struct {
 }
 
 // Measure returns the disk space of an embedded server, or the space left under the server and
-// account limits of an external one. A LeaseManager must have been started.
+// account limits of an external one. A lease.Manager must have been started.
 func (p *SpaceProbe) Measure(ctx context.Context) (protocol.DiskSpace, error) {
 	if n := p.Conn.Stats().Reconnects; n != p.reconnects {
 		p.reconnects, p.embedded, p.expires = n, false, time.Time{} // the server may have changed
@@ -68,7 +69,7 @@ func (p *SpaceProbe) measureExternal(ctx context.Context) (space protocol.DiskSp
 		Streams []jetstream.StreamInfo `json:"streams"`
 		Missing []string               `json:"missing"`
 	}
-	if err := jetStreamRequest(ctx, p.Conn, "STREAM.LIST", map[string]string{"subject": subjectPrefix + ">"}, &logs); err != nil {
+	if err := jetStreamRequest(ctx, p.Conn, "STREAM.LIST", map[string]string{"subject": shardmap.SubjectPrefix + ">"}, &logs); err != nil {
 		return space, fmt.Errorf("listing the ledger streams: %w", err)
 	}
 	if len(logs.Streams) == 0 || len(logs.Missing) > 0 {
@@ -127,7 +128,7 @@ func limitToAccount(space protocol.DiskSpace, account *jetstream.AccountInfo, re
 // the lease bucket that overlaps the ledger streams therefore always fails, changes
 // nothing, and reveals by its error code whether max_bytes would fit.
 func serverLimit(ctx context.Context, nc *nats.Conn) (int64, error) {
-	const stream, precision = "KV_" + LeaseBucket, 1.01
+	const stream, precision = "KV_" + shardmap.LeaseBucket, 1.01
 	var info struct {
 		Config map[string]json.RawMessage `json:"config"`
 	}
@@ -138,7 +139,7 @@ func serverLimit(ctx context.Context, nc *nats.Conn) (int64, error) {
 	for key, value := range info.Config {
 		update[key] = value
 	}
-	update["subjects"] = []string{"$KV." + LeaseBucket + ".>", subjectPrefix + ">"}
+	update["subjects"] = []string{"$KV." + shardmap.LeaseBucket + ".>", shardmap.SubjectPrefix + ">"}
 	fits, tooLarge := float64(1<<20), float64(unlimitedStorage)
 	for tooLarge > fits*precision {
 		size := math.Sqrt(fits * tooLarge)

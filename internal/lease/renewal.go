@@ -1,4 +1,4 @@
-package ledger
+package lease
 
 import (
 	"context"
@@ -10,13 +10,15 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // renew writes a heartbeat to the lease table, acquires and releases leases in the same update, and
 // then opens and closes ledgers to match.
-func (k *LeaseManager) renew(ctx context.Context) error {
+func (k *Manager) renew(ctx context.Context) error {
 	began := time.Now()
 	closed, kept := k.closedLedgers(), k.activeLedgers()
 	var (
@@ -56,7 +58,7 @@ func (k *LeaseManager) renew(ctx context.Context) error {
 }
 
 // closedLedgers returns the released ledgers that have closed, whose leases can now be freed.
-func (k *LeaseManager) closedLedgers() []string {
+func (k *Manager) closedLedgers() []string {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	var names []string
@@ -71,7 +73,7 @@ func (k *LeaseManager) closedLedgers() []string {
 }
 
 // activeLedgers returns the ledgers that this process runs or is still closing.
-func (k *LeaseManager) activeLedgers() map[string]bool {
+func (k *Manager) activeLedgers() map[string]bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	names := make(map[string]bool, len(k.runners)+len(k.leaving))
@@ -87,7 +89,7 @@ func (k *LeaseManager) activeLedgers() map[string]bool {
 // applyAssignments opens the ledgers that t assigns to this instance, and releases those that are
 // assigned elsewhere or in surplus. A ledger that is still closing is not reopened until it has
 // closed.
-func (k *LeaseManager) applyAssignments(t *leaseTable, surplus []string) {
+func (k *Manager) applyAssignments(t *leaseTable, surplus []string) {
 	held := t.held(k.o.Instance)
 	k.held = held
 	for name, s := range k.runners {
@@ -116,15 +118,15 @@ func (k *LeaseManager) applyAssignments(t *leaseTable, surplus []string) {
 }
 
 // wrapWriteError describes a failed write of the lease table and adds a remedy if storage is full.
-func (k *LeaseManager) wrapWriteError(err error) error {
-	if isStorageFull(err) {
+func (k *Manager) wrapWriteError(err error) error {
+	if jslog.IsStorageFull(err) {
 		return protocol.Errorf(protocol.CodeUnavailable, "NATS has no free storage for the leases of %s (%v); free disk space and restart it", k.o.Service, err)
 	}
 	return fmt.Errorf("failed to write the leases of %s: %w", k.o.Service, err)
 }
 
 // wakeUp triggers an immediate lease renewal.
-func (k *LeaseManager) wakeUp() {
+func (k *Manager) wakeUp() {
 	select {
 	case k.wake <- struct{}{}:
 	default:
@@ -133,7 +135,7 @@ func (k *LeaseManager) wakeUp() {
 
 // updateLeases applies change to the lease table with compare-and-set. It retries on conflicts
 // until ctx ends.
-func (k *LeaseManager) updateLeases(ctx context.Context, change func(*leaseTable)) error {
+func (k *Manager) updateLeases(ctx context.Context, change func(*leaseTable)) error {
 	for {
 		var t leaseTable
 		revision, err := k.read(ctx, &t)
@@ -159,7 +161,7 @@ func (k *LeaseManager) updateLeases(ctx context.Context, change func(*leaseTable
 }
 
 // read reads the lease table into t and returns its revision, or 0 if it does not exist.
-func (k *LeaseManager) read(ctx context.Context, t *leaseTable) (revision uint64, err error) {
+func (k *Manager) read(ctx context.Context, t *leaseTable) (revision uint64, err error) {
 	entry, err := k.kv.Get(ctx, k.o.Service)
 	if errors.Is(err, jetstream.ErrKeyNotFound) {
 		return 0, nil
@@ -171,7 +173,7 @@ func (k *LeaseManager) read(ctx context.Context, t *leaseTable) (revision uint64
 }
 
 // write stores the lease table if its revision is unchanged.
-func (k *LeaseManager) write(ctx context.Context, t *leaseTable, revision uint64) error {
+func (k *Manager) write(ctx context.Context, t *leaseTable, revision uint64) error {
 	data, err := kvdoc.Marshal(t)
 	if err != nil {
 		return err
@@ -186,7 +188,7 @@ func (k *LeaseManager) write(ctx context.Context, t *leaseTable, revision uint64
 
 // checkTail verifies that the stream has not shrunk below t.Tail and then updates t.Tail. The table
 // was read before the stream info, so an intact stream can only have grown.
-func (k *LeaseManager) checkTail(ctx context.Context, t *leaseTable) error {
+func (k *Manager) checkTail(ctx context.Context, t *leaseTable) error {
 	info, err := k.stream.Info(ctx)
 	if err != nil {
 		return fmt.Errorf("failed to read the stream of %s: %w", k.o.Service, err)
@@ -207,8 +209,8 @@ func (k *LeaseManager) checkTail(ctx context.Context, t *leaseTable) error {
 	return nil
 }
 
-func lostTail(stream string, last, seen uint64) *CorruptionError {
-	return &CorruptionError{
+func lostTail(stream string, last, seen uint64) *ledger.CorruptionError {
+	return &ledger.CorruptionError{
 		Ledger: stream,
 		Detail: fmt.Sprintf("the stream ends at sequence %d but previously reached %d: commits after %d are lost", last, seen, last),
 	}

@@ -1,0 +1,323 @@
+// Package jslog stores opaque frames in JetStream, with fenced appends, ranged reads and purges.
+package jslog
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nuid"
+
+	"github.com/waybill-mq/waybill/internal/shardmap"
+)
+
+const (
+	headerExpected = "Nats-Expected-Last-Subject-Sequence"
+	headerSequence = "Nats-Sequence"
+	headerStatus   = "Status"
+
+	errCodeFenced   = 10071 // wrong last sequence; the description includes the actual one
+	errCodeNotFound = 10037 // message not found
+
+	errCodeNoResources = 10023 // the server has reached a resource limit
+	errCodeNoStorage   = 10047 // the server's storage is full
+	errCodeNotStored   = 10077 // the stream is full, or the write failed
+
+	errCodeAccountFull    = 10002 // the account has reached its storage limit
+	errCodeSubjectOverlap = 10065 // another stream has one of the subjects
+	errCodeStreamTooLarge = 10122 // max_bytes exceeds the account's limit per stream
+
+	// requestTimeout bounds a single NATS request.
+	requestTimeout = 5 * time.Second
+	// readBytes and readFrames limit the size of one read, and maxReads limits the concurrent reads
+	// of a process. The server closes a connection that has more than 64 MiB pending (max_pending),
+	// which would affect all ledgers on it.
+	readBytes  = 16 << 20
+	readFrames = 512
+	maxReads   = 3
+	// maxFrame is the maximum frame size, regardless of the server's max_payload.
+	maxFrame = 4 << 20
+	// frameOverhead is the part of max_payload that is reserved for NATS headers.
+	frameOverhead = 4 << 10
+)
+
+// readSlots is a semaphore that limits the concurrent reads of the process.
+var readSlots = make(chan struct{}, maxReads)
+
+// Log is the log of one ledger: a subject of a JetStream stream. Publish and ConnectionLost must be
+// called from one goroutine, the one that runs the functions passed to post. The other methods are
+// safe for concurrent use.
+type Log struct {
+	conn    *nats.Conn
+	stream  string
+	subject string
+	post    func(func())
+	inbox   string
+
+	// The following fields are used only in the publishing goroutine.
+	serial     uint64
+	pending    func(uint64, error) // callback of the last publish; nil once called
+	reconnects uint64              // reconnect count at the last publish
+}
+
+// commitAckPrefix starts the reply subject of commits. It is reserved, unlike an inbox,
+// because a publish receipt directed there would parse as a JetStream acknowledgement.
+const commitAckPrefix = "wb.ack."
+
+// New returns the log of a ledger. post must run a function in the goroutine that calls Publish.
+func New(conn *nats.Conn, stream, ledger string, post func(func())) *Log {
+	return &Log{
+		conn: conn, stream: stream, post: post,
+		subject: shardmap.Subject(shardmap.ServiceOf(ledger), ledger), inbox: commitAckPrefix + nuid.Next(),
+	}
+}
+
+// message returns the NATS message for a frame, fenced by the expected sequence. All writes to the
+// log must use it.
+func (s *Log) message(expected uint64, frame []byte) *nats.Msg {
+	m := nats.NewMsg(s.subject)
+	m.Header.Set(headerExpected, strconv.FormatUint(expected, 10))
+	m.Data = frame
+	return m
+}
+
+// Publish is an asynchronous append. It calls done at most once, in the ledger's goroutine.
+// frame may be reused after publish returns.
+func (s *Log) Publish(expected uint64, frame []byte, done func(uint64, error)) {
+	s.serial++
+	serial := s.serial
+	s.pending = done
+	s.reconnects = s.conn.Stats().Reconnects
+	m := s.message(expected, frame)
+	m.Reply = s.inbox + "." + strconv.FormatUint(serial, 10)
+	if err := s.conn.PublishMsg(m); err != nil {
+		s.post(func() { s.completePublish(serial, 0, err) })
+	}
+}
+
+// ConnectionLost reports whether the connection was interrupted since the last publish.
+func (s *Log) ConnectionLost() bool {
+	return !s.conn.IsConnected() || s.conn.Stats().Reconnects != s.reconnects
+}
+
+// AckSubject returns the subject on which the acknowledgments of Publish arrive. The caller must
+// subscribe HandleAck to it.
+func (s *Log) AckSubject() string { return s.inbox + ".*" }
+
+// Scan calls f with every frame of a service's ledgers in order, until f returns false.
+func Scan(ctx context.Context, conn *nats.Conn, service string, f func(Frame) bool) error {
+	all := Log{conn: conn, stream: shardmap.StreamName(service), subject: shardmap.Subject(service, ">")}
+	return all.Read(ctx, 1, math.MaxInt, f)
+}
+
+// HandleAck handles a commit acknowledgment in the NATS client's goroutine.
+func (s *Log) HandleAck(m *nats.Msg) {
+	serial, err := strconv.ParseUint(m.Subject[len(s.inbox)+1:], 10, 64)
+	if err != nil {
+		return
+	}
+	seq, err := parseAck(m)
+	s.post(func() { s.completePublish(serial, seq, err) })
+}
+
+// completePublish runs in the publishing goroutine and reports the result of the latest publish.
+// Results of earlier publishes are ignored.
+func (s *Log) completePublish(serial, seq uint64, err error) {
+	if done := s.pending; serial == s.serial && done != nil {
+		s.pending = nil
+		done(seq, err)
+	}
+}
+
+var errNoResponders = errors.New("no stream responded to the commit")
+
+func parseAck(m *nats.Msg) (uint64, error) {
+	if m.Header.Get(headerStatus) != "" {
+		return 0, errNoResponders
+	}
+	var ack struct {
+		Seq   uint64    `json:"seq"`
+		Error *apiError `json:"error"`
+	}
+	if err := json.Unmarshal(m.Data, &ack); err != nil {
+		return 0, fmt.Errorf("malformed commit acknowledgment: %w", err)
+	}
+	if ack.Error != nil {
+		if ack.Error.ErrCode == errCodeFenced {
+			return 0, parseFencedError(ack.Error)
+		}
+		return 0, ack.Error
+	}
+	if ack.Seq == 0 {
+		return 0, errors.New("commit acknowledgment has no sequence")
+	}
+	return ack.Seq, nil
+}
+
+// parseFencedError extracts the sequence from a description such as "wrong last sequence: 42".
+func parseFencedError(e *apiError) error {
+	_, number, _ := strings.Cut(e.Description, ": ")
+	last, err := strconv.ParseUint(number, 10, 64)
+	if err != nil {
+		last = 0
+	}
+	return &FencedError{last}
+}
+
+// Append writes a frame if the ledger's newest frame has the sequence expected, and returns the
+// new sequence. Otherwise it returns a *FencedError. After any other error the frame may have
+// been written, or may still be written later.
+func (s *Log) Append(ctx context.Context, expected uint64, frame []byte) (uint64, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	m, err := s.conn.RequestMsgWithContext(ctx, s.message(expected, frame))
+	if err != nil {
+		return 0, err
+	}
+	return parseAck(m)
+}
+
+// Newest returns the ledger's newest frame according to the stream's leader, with sequence 0 if
+// there is none. It returns ErrUnreadable if the frame exists but cannot be read.
+func (s *Log) Newest(ctx context.Context) (Frame, error) {
+	newest, err := NewestOf(ctx, s.conn, s.stream, s.subject)
+	if err != nil || newest.Seq > 0 {
+		return newest, err
+	}
+	// JetStream reports a corrupt frame as not found, but still counts it for the subject.
+	info, err := StreamInfo(ctx, s.conn, s.stream, s.subject)
+	if err == nil && len(info.Subjects) > 0 {
+		err = ErrUnreadable
+	}
+	return Frame{}, err
+}
+
+// Missing returns the sequences greater than after that were lost from the stream rather than
+// purged. If after is 0, meaning that the ledger has no frame, the result also includes the
+// sequence before the stream's first one, because a purge never removes a ledger's newest
+// frame.
+func (s *Log) Missing(ctx context.Context, after uint64) ([]uint64, error) {
+	var wait Backoff
+	for {
+		info, err := StreamInfo(ctx, s.conn, s.stream, s.subject)
+		if err == nil {
+			gone := slices.DeleteFunc(info.Deleted, func(seq uint64) bool { return seq <= after })
+			if after == 0 && info.First > 1 {
+				gone = slices.Insert(gone, 0, info.First-1)
+			}
+			return gone, nil
+		}
+		if err := s.Sleep(ctx, wait.Next()); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// Read calls f with up to n of the ledger's frames in order, starting at sequence from, until f
+// returns false. It may return nil early, because a replica may not have the newest frames yet. It
+// retries failed requests until ctx ends.
+func (s *Log) Read(ctx context.Context, from uint64, n int, f func(Frame) bool) error {
+	var wait Backoff
+	for n > 0 {
+		took, last, err := s.readSome(ctx, from, min(n, readFrames), f)
+		if err == nil && (took == 0 || last == 0) {
+			return nil
+		}
+		if took > 0 {
+			from, n, wait = last+1, n-took, Backoff{}
+		}
+		if err != nil {
+			if err := s.Sleep(ctx, wait.Next()); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// readSome sends one read request. It returns the number of frames received and the sequence of the
+// last one, or 0 if f returned false.
+func (s *Log) readSome(ctx context.Context, from uint64, n int, f func(Frame) bool) (took int, last uint64, err error) {
+	select {
+	case readSlots <- struct{}{}:
+		defer func() { <-readSlots }()
+	case <-ctx.Done():
+		return 0, 0, context.Cause(ctx)
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	sub, err := s.conn.SubscribeSync(s.conn.NewInbox())
+	if err != nil {
+		return 0, 0, err
+	}
+	defer func() { _ = sub.Unsubscribe() }() // fails only if the connection is closed
+	_ = sub.SetPendingLimits(-1, -1)
+	request := fmt.Sprintf(`{"seq":%d,"batch":%d,"max_bytes":%d,"next_by_subj":%q}`, from, n, readBytes, s.subject)
+	if err := s.conn.PublishRequest("$JS.API.DIRECT.GET."+s.stream, sub.Subject, []byte(request)); err != nil {
+		return 0, 0, err
+	}
+	for {
+		m, err := sub.NextMsgWithContext(ctx)
+		if err != nil {
+			return took, last, err
+		}
+		switch status := m.Header.Get(headerStatus); {
+		case status == "204" || status == "404":
+			return took, last, nil
+		case status != "":
+			return took, last, fmt.Errorf("failed to read the log: %s %s", status, m.Header.Get("Description"))
+		}
+		seq, err := strconv.ParseUint(m.Header.Get(headerSequence), 10, 64)
+		if err != nil {
+			return took, last, err
+		}
+		took, last = took+1, seq
+		if !f(Frame{seq, m.Data}) {
+			return took, 0, nil
+		}
+	}
+}
+
+// Sleep waits for d. If ctx ends first, it returns the cause.
+func (*Log) Sleep(ctx context.Context, d time.Duration) error {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	case <-t.C:
+		return nil
+	}
+}
+
+// MaxFrame returns the maximum frame size in bytes.
+func (s *Log) MaxFrame() int {
+	return MaxFrameSize(s.conn.MaxPayload())
+}
+
+// MaxFrameSize returns the maximum frame size on a server whose max_payload is natsPayload.
+func MaxFrameSize(natsPayload int64) int { return min(maxFrame, int(natsPayload)-frameOverhead) }
+
+// Frame is a frame read from the log. Its data may be retained but must not be modified.
+type Frame struct {
+	Seq  uint64
+	Data []byte
+}
+
+// ErrUnreadable indicates that the newest frame exists but JetStream does not return it.
+var ErrUnreadable = errors.New("the newest frame cannot be read")
+
+// FencedError rejects a frame whose expected sequence is out of date. last is the actual newest
+// sequence, or 0 if unknown.
+type FencedError struct{ Last uint64 }
+
+func (e *FencedError) Error() string {
+	return "write fenced; the newest sequence is " + strconv.FormatUint(e.Last, 10)
+}

@@ -1,0 +1,51 @@
+// Package shardmap maps queues to shards and names the ledgers, streams and subjects that store them.
+package shardmap
+
+import (
+	"strconv"
+	"strings"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// SubjectPrefix starts the subject of every ledger.
+const SubjectPrefix = "wb.log."
+
+// LeaseBucket is the KV bucket that holds, for each service, the assignment of ledgers to
+// instances.
+const LeaseBucket = "WAYBILL_LEASES"
+
+// Index returns the index, from 0 to n-1, of the queue's ledger. All subscriber queues of a
+// topic (<topic>::…) map to the same ledger, so that a message for all of them is one record. The
+// mapping must never change, or queues would lose their messages.
+func Index(queue string, n int) int { return protocol.ShardOf(queue, n) }
+
+// TopicIndex returns the Index that all subscriber queues of a topic share.
+func TopicIndex(topic string, n int) int { return Index(topic+"::", n) }
+
+// Name returns the name of a service's i-th ledger, such as router-03. It avoids fmt because it is
+// called for every handover.
+func Name(service string, i int) string {
+	if i < 10 {
+		return service + "-0" + strconv.Itoa(i)
+	}
+	return service + "-" + strconv.Itoa(i)
+}
+
+// StreamName returns the name of the stream that holds a service's ledgers, such as WAYBILL_ROUTER.
+func StreamName(service string) string { return "WAYBILL_" + strings.ToUpper(service) }
+
+// Subject returns the subject on which a ledger's frames are published.
+func Subject(service, ledger string) string {
+	return SubjectPrefix + service + "." + ledger
+}
+
+// ServiceOf returns the service part of a ledger name.
+func ServiceOf(ledger string) string {
+	for i := len(ledger) - 1; i > 0; i-- {
+		if ledger[i] == '-' {
+			return ledger[:i]
+		}
+	}
+	return ledger
+}
