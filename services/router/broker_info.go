@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // listBrokers handles SubjectBrokers for the shards that this router owns.
@@ -61,10 +61,8 @@ func (p *placement) brokerInfo(b protocol.PlacedBroker) protocol.BrokerInfo {
 		if r.id != b.ID {
 			continue
 		}
-		if w, ok := r.Remote.(broker.WarningReporter); ok {
-			info.Warnings = w.Warnings()
-		}
-		if err := r.Unavailable(); err != nil {
+		info.Warnings = r.Health().Warnings
+		if err := r.Health().PublishErr; err != nil {
 			info.UnavailableReason = protocol.AsError(err).Message
 		}
 		if since := r.unavailableSince.Load(); since > 0 && info.UnavailableReason != "" {
@@ -122,7 +120,7 @@ func countBrokerMessages(ctx context.Context, info *protocol.BrokerInfo, shards 
 	}
 }
 
-func addDepth(info *protocol.BrokerInfo, depth broker.Depth, live int64) {
+func addDepth(info *protocol.BrokerInfo, depth driver.Depth, live int64) {
 	info.Ready += depth.Ready
 	info.Delayed += depth.Delayed
 	info.Dead += depth.Dead

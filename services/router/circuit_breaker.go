@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
-	remotes "github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // circuitBreaker fails broker queries immediately for 5 s once the broker stops responding. A hung
@@ -34,10 +34,7 @@ const breakerMinWait = time.Second
 // queryError returns an error if the broker is unreachable or its circuit breaker is open. A broker
 // that only refuses publishes can still be queried.
 func (r *remoteBroker) queryError() error {
-	err := r.Unavailable()
-	if h, ok := r.Remote.(broker.ReachabilityChecker); ok {
-		err = h.Unreachable()
-	}
+	err := r.Health().QueryErr
 	if err == nil && time.Now().UnixNano() < r.breaker.openUntil.Load() {
 		err = r.notRespondingError()
 	}
@@ -51,12 +48,12 @@ func (r *remoteBroker) notRespondingError() error {
 
 // Depth queries the broker through the circuit breaker. It returns when ctx ends, even if the
 // broker's client keeps waiting.
-func (r *remoteBroker) Depth(ctx context.Context, queue string, delays []int64) (broker.Depth, error) {
+func (r *remoteBroker) Depth(ctx context.Context, queue string, delays []int64) (driver.Depth, error) {
 	if err := r.queryError(); err != nil {
-		return broker.Depth{}, err
+		return driver.Depth{}, err
 	}
 	type result struct {
-		depth broker.Depth
+		depth driver.Depth
 		err   error
 	}
 	results, began := make(chan result, 1), time.Now()
@@ -66,7 +63,7 @@ func (r *remoteBroker) Depth(ctx context.Context, queue string, delays []int64) 
 		results <- result{depth, err}
 	})
 	if !started {
-		return broker.Depth{}, r.notRespondingError()
+		return driver.Depth{}, r.notRespondingError()
 	}
 	select {
 	case res := <-results:
@@ -75,7 +72,7 @@ func (r *remoteBroker) Depth(ctx context.Context, queue string, delays []int64) 
 		}
 	case <-ctx.Done():
 	}
-	return broker.Depth{}, r.recordTimeout(ctx, began)
+	return driver.Depth{}, r.recordTimeout(ctx, began)
 }
 
 // recordTimeout returns the error for a query whose context has ended. After a timeout, it opens
@@ -84,7 +81,7 @@ func (r *remoteBroker) recordTimeout(ctx context.Context, began time.Time) error
 	if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return ctx.Err()
 	}
-	if unavailable := r.Unavailable(); unavailable != nil {
+	if unavailable := r.Health().PublishErr; unavailable != nil {
 		return unavailable
 	}
 	if r.breaker.lastSuccess.Load() < began.UnixNano() && time.Since(began) >= breakerMinWait {
@@ -94,7 +91,7 @@ func (r *remoteBroker) recordTimeout(ctx context.Context, began time.Time) error
 }
 
 // BrowseDeadLetters reads dead letters through the circuit breaker.
-func (r *remoteBroker) BrowseDeadLetters(ctx context.Context, queue string, n int, id protocol.MessageID) ([]broker.StoredMessage, error) {
+func (r *remoteBroker) BrowseDeadLetters(ctx context.Context, queue string, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
 	if err := r.queryError(); err != nil {
 		return nil, err
 	}
@@ -104,7 +101,7 @@ func (r *remoteBroker) BrowseDeadLetters(ctx context.Context, queue string, n in
 }
 
 // ApplyDeadLetterOp redrives or discards dead letters through the circuit breaker.
-func (r *remoteBroker) ApplyDeadLetterOp(ctx context.Context, queue string, res broker.AdminOp) (int64, error) {
+func (r *remoteBroker) ApplyDeadLetterOp(ctx context.Context, queue string, res driver.AdminOp) (int64, error) {
 	if err := r.queryError(); err != nil {
 		return 0, err
 	}
@@ -140,5 +137,5 @@ func (h *circuitBreaker) close(ctx context.Context) error {
 	h.mu.Lock()
 	h.closed = true
 	h.mu.Unlock()
-	return remotes.RunWithContext(ctx, h.requests.Wait)
+	return driverutil.RunWithContext(ctx, h.requests.Wait)
 }

@@ -7,16 +7,17 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // hungBroker is connected but never replies to a depth request.
 type hungBroker struct{ broker.Remote }
 
-func (hungBroker) Unavailable() error { return nil }
+func (hungBroker) Health() driver.Health { return driver.Health{} }
 
-func (hungBroker) Depth(ctx context.Context, _ string, _ []int64) (broker.Depth, error) {
+func (hungBroker) Depth(ctx context.Context, _ string, _ []int64) (driver.Depth, error) {
 	<-ctx.Done()
-	return broker.Depth{}, ctx.Err()
+	return driver.Depth{}, ctx.Err()
 }
 
 func TestCircuitBreaker_IgnoresNearlyExpiredRequests(t *testing.T) {

@@ -18,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // maxPageBytes keeps the messages in one reply well below 1 MiB.
@@ -141,10 +142,10 @@ func (o *ownedShard) deadLetterQueues(ctx context.Context, queue, topic string) 
 	}
 	queues := slices.DeleteFunc(a.queues, func(rq remoteQueue) bool { return !rq.Capabilities().DeadLetters })
 	if a.noDLQ != nil && len(queues) == 0 {
-		if b, ok := a.noDLQ.Remote.(broker.NoDLQ); ok {
-			return nil, b.DLQError()
+		if err := a.noDLQ.Info().DLQError; err != nil {
+			return nil, err
 		}
-		return nil, broker.CheckSupport(a.noDLQ, broker.FeatureDLQ)
+		return nil, broker.CheckSupport(a.noDLQ.Info(), broker.FeatureDLQ)
 	}
 	return queues, nil
 }
@@ -223,7 +224,7 @@ func (s *locationCache) has(id protocol.MessageID, queue string) bool {
 
 // describeDeadLetter converts a stored dead letter to the DLQ service's format. includeBody adds
 // the headers and payload.
-func describeDeadLetter(stored *broker.StoredMessage, includeBody bool) protocol.DeadLetter {
+func describeDeadLetter(stored *driver.StoredMessage, includeBody bool) protocol.DeadLetter {
 	m, meta := stored.Message, &stored.Meta
 	deadLetter := protocol.DeadLetter{
 		MessageID: m.ID.String(), Queue: meta.Queue, Source: meta.Source, Reason: meta.Reason, Error: meta.Error,
@@ -321,7 +322,7 @@ func (o *ownedShard) applyDeadLetterOpToQueue(ctx context.Context, rq *remoteQue
 		return err
 	}
 	end := beginAdminOp(o, rq.queue)
-	n, err := rq.ApplyDeadLetterOp(ctx, rq.queue, broker.AdminOp{Redrive: q.Action == opRedrive, ID: id, Actor: q.Actor})
+	n, err := rq.ApplyDeadLetterOp(ctx, rq.queue, driver.AdminOp{Redrive: q.Action == opRedrive, ID: id, Actor: q.Actor})
 	reply.Count += n
 	o.countAdminOp(rq.queue, q.Action, n)
 	end(err != nil && q.Action == opDiscard)

@@ -2,15 +2,15 @@ package router
 
 import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// builtinDefaults apply to queues whose broker defines no defaults.
-var builtinDefaults = broker.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency}
+// builtinDefaults apply to queues on the builtin broker.
+var builtinDefaults = driver.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency}
 
 // defaults returns the values of options that no subscriber has set. After a migration, the
 // previous broker's FIFO default applies until its backlog has drained.
-func (q *queue) defaults() broker.Defaults {
+func (q *queue) defaults() driver.Defaults {
 	d := q.brokerDefaults()
 	d.FIFO = d.FIFO || q.segments.hasFIFOBacklog()
 	return d
@@ -24,11 +24,9 @@ func (q *queue) dropInheritedFIFO() {
 }
 
 // brokerDefaults returns the defaults of the queue's current broker.
-func (q *queue) brokerDefaults() broker.Defaults {
+func (q *queue) brokerDefaults() driver.Defaults {
 	if r := q.remote(); r != nil {
-		if b, ok := r.Remote.(broker.DefaultsProvider); ok {
-			return b.Defaults()
-		}
+		return r.Info().Defaults
 	}
 	return builtinDefaults
 }
@@ -36,7 +34,7 @@ func (q *queue) brokerDefaults() broker.Defaults {
 // adjustedForBroker returns p with the broker's retry delay if q's broker supports only a fixed
 // delay.
 func (p policy) adjustedForBroker(q *queue) policy {
-	if r := q.remote(); r != nil && r.Capabilities().Delay == broker.DelayFixed {
+	if r := q.remote(); r != nil && r.Capabilities().Delay == driver.DelayFixed {
 		p.backoffMs, p.BackoffType = q.defaults().RetryDelay.Milliseconds(), protocol.BackoffFixed
 	}
 	return p
@@ -56,8 +54,8 @@ func (q *queue) hasPriorities() bool {
 	if !q.isRemote() {
 		return false
 	}
-	store, ok := q.store.(broker.PriorityStore)
-	return q.policy.maxPriority > 0 || ok && store.MaxPriority(q.name) > 0
+	r := q.remote()
+	return q.policy.maxPriority > 0 || r != nil && r.store.MaxPriority(q.name) > 0
 }
 
 // applyPriorityField sets the priority of a publish that has none from a field of its payload. It

@@ -7,6 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // delayTransfer moves a message from a remote broker into the shard's ledger, from where it is
@@ -43,7 +44,7 @@ func (sh *shard) transferToLedger(r *shardRemote, e *broker.Entry, meta broker.M
 // otherwise.
 func (sh *shard) meshDelayRemote(e *broker.Entry) *shardRemote {
 	r := sh.remoteForEntry(e)
-	if r == nil || r.caps.Delay != broker.DelayMesh {
+	if r == nil || r.caps.Delay != driver.DelayMesh {
 		return nil
 	}
 	return r

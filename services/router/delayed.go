@@ -11,7 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // Operations on delayed messages.
@@ -70,18 +70,20 @@ func (o *ownedShard) listRemoteDelayed(ctx context.Context, q protocol.DelayedLi
 func (rq *remoteQueue) appendDelayed(ctx context.Context, limit int, page *protocol.DelayedPage) error {
 	depth, err := rq.Depth(ctx, rq.queue, rq.delays)
 	page.Total += depth.Delayed
-	inspector, ok := rq.Remote.(broker.DelayedAdmin)
-	if err != nil || !ok || depth.Delayed == 0 || limit <= 0 {
+	if err != nil || depth.Delayed == 0 || limit <= 0 {
 		return err
 	}
-	found, err := inspector.BrowseDelayed(ctx, rq.queue, rq.delays, limit, protocol.MessageID{})
+	found, err := rq.BrowseDelayed(ctx, rq.queue, rq.delays, limit, protocol.MessageID{})
+	if errors.Is(err, errors.ErrUnsupported) {
+		return nil
+	}
 	for i := range found {
 		page.Messages = append(page.Messages, describeDelayed(&found[i]))
 	}
 	return err
 }
 
-func describeDelayed(stored *broker.StoredMessage) protocol.DelayedMessage {
+func describeDelayed(stored *driver.StoredMessage) protocol.DelayedMessage {
 	m, meta := stored.Message, &stored.Meta
 	w := protocol.DelayedMessage{
 		MessageID: m.ID.String(), Queue: meta.Queue, Attempt: meta.Attempt, Generation: meta.Generation,
@@ -115,7 +117,7 @@ func (o *ownedShard) applyDelayedOp(ctx context.Context, q protocol.BrokerDelaye
 			continue
 		}
 		end := beginAdminOp(o, rq.queue)
-		n, err := rq.applyDelayedOp(ctx, broker.AdminOp{Redrive: q.Action == opRelease, ID: id, Actor: q.Actor, MarkReleased: o.releaseFunc(rq.Name(), q.Actor)})
+		n, err := rq.applyDelayedOp(ctx, driver.AdminOp{Redrive: q.Action == opRelease, ID: id, Actor: q.Actor, MarkReleased: o.releaseFunc(rq.Name(), q.Actor)})
 		reply.Count += n
 		if q.Action == opCancel {
 			o.countAdminOp(rq.queue, opDiscard, n)
@@ -131,19 +133,16 @@ func (o *ownedShard) applyDelayedOp(ctx context.Context, q protocol.BrokerDelaye
 
 // releaseFunc returns a function that records in the shard's store for a broker that the given
 // messages are due now.
-func (o *ownedShard) releaseFunc(name, actor string) func(ctx context.Context, all []broker.StoredMessage) error {
-	return func(ctx context.Context, all []broker.StoredMessage) error {
+func (o *ownedShard) releaseFunc(name, actor string) func(ctx context.Context, all []driver.StoredMessage) error {
+	return func(ctx context.Context, all []driver.StoredMessage) error {
 		done := make(chan error, 1)
 		started, err := queryShard(ctx, o, func(sh *shard) bool {
 			r := sh.activeRemote(name)
 			if r == nil {
 				return false
 			}
-			s, ok := r.store.(broker.DelayReleaser)
-			if ok {
-				s.MarkReleased(all, actor, func(err error) { done <- err })
-			}
-			return ok
+			r.store.MarkReleased(all, actor, func(err error) { done <- err })
+			return true
 		})
 		switch {
 		case err != nil:
@@ -162,15 +161,15 @@ func (o *ownedShard) releaseFunc(name, actor string) func(ctx context.Context, a
 	}
 }
 
-func (rq *remoteQueue) applyDelayedOp(ctx context.Context, a broker.AdminOp) (int64, error) {
+func (rq *remoteQueue) applyDelayedOp(ctx context.Context, a driver.AdminOp) (int64, error) {
 	depth, err := rq.Depth(ctx, rq.queue, rq.delays)
 	if err != nil || depth.Delayed == 0 {
 		return 0, err
 	}
-	inspector, ok := rq.Remote.(broker.DelayedAdmin)
+	n, err := rq.ApplyDelayedOp(ctx, rq.queue, rq.delays, a)
 	switch {
-	case ok:
-		return inspector.ApplyDelayedOp(ctx, rq.queue, rq.delays, a)
+	case !errors.Is(err, errors.ErrUnsupported):
+		return n, err
 	case a.ID != (protocol.MessageID{}):
 		return 0, nil // the message may not be on this broker
 	}
@@ -230,7 +229,7 @@ func (o *ownedShard) findOnBroker(ctx context.Context, rq *remoteQueue, id proto
 	if err != nil {
 		return err
 	}
-	add := func(state string, found []broker.StoredMessage, err error) error {
+	add := func(state string, found []driver.StoredMessage, err error) error {
 		for i := range found {
 			t := shardhost.HistoryOf(&ledger.EntryHistory{Ledger: o.ref.name, Message: found[i].Message, Meta: found[i].Meta})
 			t.State, t.BrokerQueue, t.SizeBytes = state, found[i].BrokerQueue+" on "+rq.Name(), found[i].SizeBytes()
@@ -244,20 +243,20 @@ func (o *ownedShard) findOnBroker(ctx context.Context, rq *remoteQueue, id proto
 			return err
 		}
 	}
-	inspector, ok := rq.Remote.(broker.DelayedAdmin)
-	if ok && depth.Delayed > 0 {
-		found, err := inspector.BrowseDelayed(ctx, rq.queue, rq.delays, 1, id)
-		if err := add(protocol.StateDelayed, found, err); err != nil {
+	if depth.Delayed > 0 {
+		found, err := rq.BrowseDelayed(ctx, rq.queue, rq.delays, 1, id)
+		if err := add(protocol.StateDelayed, found, err); err != nil && !errors.Is(err, errors.ErrUnsupported) {
 			return err
 		}
 	}
-	switch {
-	case depth.Ready == 0:
-	case !ok || rq.consumed:
-		reply.UncheckedQueues = append(reply.UncheckedQueues, rq.queue+" on "+rq.Name())
-	default:
-		found, err := inspector.FindReady(ctx, rq.queue, id)
-		return add(protocol.StateReady, found, err)
+	if depth.Ready == 0 {
+		return nil
 	}
+	if !rq.consumed {
+		if found, err := rq.FindReady(ctx, rq.queue, id); !errors.Is(err, errors.ErrUnsupported) {
+			return add(protocol.StateReady, found, err)
+		}
+	}
+	reply.UncheckedQueues = append(reply.UncheckedQueues, rq.queue+" on "+rq.Name())
 	return nil
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 const (
@@ -34,7 +34,7 @@ type queueKey struct{ broker, queue string }
 
 // depthSample is the last polled state of a remote queue.
 type depthSample struct {
-	broker.Depth
+	driver.Depth
 
 	// fresh reports whether the latest poll succeeded.
 	fresh bool
@@ -117,7 +117,7 @@ func (s *Service) refreshDepths(ctx context.Context) {
 }
 
 // advance returns the sample that follows this one, given a newly polled depth.
-func (sample depthSample) advance(depth broker.Depth, settled uint64, now int64) depthSample {
+func (sample depthSample) advance(depth driver.Depth, settled uint64, now int64) depthSample {
 	since := int64(0)
 	if depth.Ready > 0 {
 		since = now
@@ -129,7 +129,7 @@ func (sample depthSample) advance(depth broker.Depth, settled uint64, now int64)
 }
 
 // depthWithTimeout calls adjustedDepth with a timeout of brokerQueryTimeout.
-func (rq *remoteQueue) depthWithTimeout(ctx context.Context) (broker.Depth, error) {
+func (rq *remoteQueue) depthWithTimeout(ctx context.Context) (driver.Depth, error) {
 	ctx, cancel := context.WithTimeout(ctx, brokerQueryTimeout)
 	defer cancel()
 	return rq.adjustedDepth(ctx)

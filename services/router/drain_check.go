@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // This file detects when a migration segment of a FIFO queue has drained, which requires querying
@@ -169,26 +169,25 @@ func (sh *shard) scheduleDrainCheck(q *queue) {
 // predicate for queryBrokers, as are brokerIsDrained, which also requires that no message is
 // unacknowledged, and brokerHasNoOtherDeliveries, which requires that no message is delayed or held
 // by another consumer.
-func brokerIsEmpty(_ context.Context, _ *shardRemote, _ string, d broker.Depth) bool {
+func brokerIsEmpty(_ context.Context, _ *shardRemote, _ string, d driver.Depth) bool {
 	return d.Ready+d.Delayed == 0
 }
 
-func brokerIsDrained(_ context.Context, _ *shardRemote, _ string, d broker.Depth) bool {
+func brokerIsDrained(_ context.Context, _ *shardRemote, _ string, d driver.Depth) bool {
 	return d.Ready+d.Delayed+d.Active == 0
 }
 
-func brokerHasNoOtherDeliveries(ctx context.Context, r *shardRemote, queue string, d broker.Depth) bool {
-	s, ok := r.Remote.(broker.ConsumerCounter)
-	if d.Delayed > 0 || !ok {
-		return d.Delayed == 0
+func brokerHasNoOtherDeliveries(ctx context.Context, r *shardRemote, queue string, d driver.Depth) bool {
+	if d.Delayed > 0 {
+		return false
 	}
-	n, err := s.OtherConsumers(ctx, queue)
+	n, err := r.OtherConsumers(ctx, queue)
 	return err == nil && n == 0
 }
 
 // queryBrokers queries the queue's depth on each of sources in the background. It calls done on the
 // shard's goroutine with true if predicate holds for all of them.
-func (sh *shard) queryBrokers(q *queue, sources []*shardRemote, predicate func(ctx context.Context, r *shardRemote, queue string, d broker.Depth) bool, done func(ok bool)) {
+func (sh *shard) queryBrokers(q *queue, sources []*shardRemote, predicate func(ctx context.Context, r *shardRemote, queue string, d driver.Depth) bool, done func(ok bool)) {
 	delays := make([][]int64, len(sources))
 	for i, r := range sources {
 		delays[i] = r.delaysOf(q.name)

@@ -217,23 +217,18 @@ func (m *migrations) nextDeadline(sh *shard) int64 {
 // dedupStore returns the store that has already accepted p's deduplication id, so that it can
 // report the duplicate. If there is none, it returns to.
 func (sh *shard) dedupStore(p broker.Publish, to broker.Store) broker.Store {
-	if p.Dedup == "" || len(sh.remotes) == 0 || isDuplicate(to, p) {
+	if p.Dedup == "" || len(sh.remotes) == 0 || to.IsDuplicate(p) {
 		return to
 	}
-	if isDuplicate(sh.store, p) {
+	if sh.store.IsDuplicate(p) {
 		return sh.store
 	}
 	for _, r := range sh.remotes {
-		if isDuplicate(r.store, p) {
+		if r.store.IsDuplicate(p) {
 			return r.store
 		}
 	}
 	return to
-}
-
-func isDuplicate(s broker.Store, p broker.Publish) bool {
-	r, ok := s.(broker.Deduplicator)
-	return ok && r.IsDuplicate(p)
 }
 
 // addPendingPublishes adds n to the number of unconfirmed publishes of a remote store.

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
 // checkNames returns an error if p moves a subscriber's queue to a broker that cannot represent its
@@ -26,11 +25,9 @@ func (sh *shard) checkNames(p *placement) error {
 		if i < 0 {
 			continue
 		}
-		if n, ok := p.brokers[i].Remote.(broker.NameChecker); ok {
-			if err := n.CheckName(name); err != nil {
-				e := protocol.AsError(err)
-				return protocol.Errorf(e.Code, "cannot move %s to the broker of its route: %s: keep the queue on its current broker, or remove it first", name, e.Message)
-			}
+		if err := p.brokers[i].ValidateName(name); err != nil {
+			e := protocol.AsError(err)
+			return protocol.Errorf(e.Code, "cannot move %s to the broker of its route: %s: keep the queue on its current broker, or remove it first", name, e.Message)
 		}
 	}
 	return nil

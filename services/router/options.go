@@ -7,7 +7,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // optionsKeyPrefix prefixes the ledger metadata entry with a queue's options. The shard needs its
@@ -19,7 +19,7 @@ const optionsKeyPrefix = "options/"
 var noOptions protocol.QueueOptions
 
 // resolvePolicy fills unset options from the defaults of the queue's broker.
-func resolvePolicy(o protocol.QueueOptions, d broker.Defaults) policy {
+func resolvePolicy(o protocol.QueueOptions, d driver.Defaults) policy {
 	if o.Type == "" && d.FIFO {
 		o.Type, o.Serial = protocol.TypeFIFO, o.GroupField == ""
 	}

@@ -5,17 +5,17 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/services/router/broker/drivers"
 )
 
 func TestResolvePolicy_UsesBrokerDefaultsOnlyWhenUnset(t *testing.T) {
 	adapter := protocol.Adapter{Name: "rabbitmq", Config: []byte(`{"queue_mode": "fifo", "max_attempts": 5}`)}
-	remote, err := newBroker(protocol.PlacedBroker{ID: "b", Name: "named", Adapter: adapter}, slog.New(slog.DiscardHandler))
+	remote, err := drivers.New(protocol.PlacedBroker{ID: "b", Name: "named", Adapter: adapter}, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defaults := remote.(broker.DefaultsProvider).Defaults()
+	defaults := remote.Info().Defaults
 	if p := resolvePolicy(noOptions, defaults); !p.fifo || !p.Serial || p.maxRetries != 5 {
 		t.Errorf("unset options: got %+v, want serial FIFO with 5 attempts", p)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // pausedAdmin lists, releases and cancels the delayed messages that a shard holds itself
@@ -91,7 +92,7 @@ func describePaused(store broker.Store, e *broker.Entry) protocol.DelayedMessage
 		meta.Error, meta.Source, meta.LastFailure = cmp.Or(last.Error, string(last.Outcome)), last.Subscription, last.At
 	}
 	meta.Queue = e.Queue.Name
-	described := describeDelayed(&broker.StoredMessage{Message: m, Meta: meta})
+	described := describeDelayed(&driver.StoredMessage{Message: m, Meta: meta})
 	described.SizeBytes = size
 	return described
 }

@@ -14,6 +14,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/drivers"
 )
 
 const (
@@ -63,6 +65,12 @@ type remoteBroker struct {
 	lastRequested    time.Time    // when a placement last needed this connection
 }
 
+// Name returns the ID that identifies the broker in ledger metadata.
+func (r *remoteBroker) Name() string { return r.id }
+
+// Capabilities returns the broker's features.
+func (r *remoteBroker) Capabilities() driver.Capabilities { return r.Info().Capabilities }
+
 // brokerPool holds a router's open broker connections and its current placement.
 type brokerPool struct {
 	mu       sync.Mutex // held while a placement is built
@@ -97,7 +105,7 @@ func (p *placement) nameOf(id string) string {
 func (s *Service) initFixedPlacement() error {
 	p := &placement{Placement: protocol.Placement{Adapter: cmp.Or(s.opts.Adapter, s.builtin.Name())}}
 	for _, b := range s.opts.Brokers {
-		name := b.Name()
+		name := b.Info().ID
 		if name == s.builtin.Name() || p.brokerByID(name) != nil {
 			return protocol.Errorf(protocol.CodeInvalidArgs, "duplicate broker name %s: broker names must be unique", name)
 		}
@@ -252,12 +260,11 @@ func (s *Service) preparePlacement(ctx context.Context, p protocol.Placement) (p
 // cannot be compared and are skipped.
 func (p *placement) findDuplicates(ctx context.Context) (all []protocol.DuplicateBroker) {
 	for i, a := range p.brokers {
-		c, ok := a.Remote.(broker.Comparer)
 		for _, b := range p.brokers[i+1:] {
-			if !ok || a.adapter.Name != b.adapter.Name {
+			if a.adapter.Name != b.adapter.Name {
 				continue
 			}
-			if same, err := c.SameBroker(ctx, b.Remote); err == nil && same {
+			if same, err := a.SameBroker(ctx, b.Remote); err == nil && same {
 				all = append(all, protocol.DuplicateBroker{ID: a.id, Other: b.id})
 			}
 		}
@@ -348,7 +355,7 @@ func (s *Service) connectBrokerLocked(ctx context.Context, b protocol.PlacedBrok
 			return r, nil
 		}
 	}
-	built, err := newBroker(b, s.log)
+	built, err := drivers.New(b, s.log)
 	if err != nil {
 		return nil, err
 	}
@@ -438,7 +445,7 @@ func (s *Service) closeUnusedBrokers(ctx context.Context) {
 // updateUnavailableSince records when the broker's current outage was first observed.
 func (r *remoteBroker) updateUnavailableSince() {
 	switch {
-	case r.Unavailable() == nil:
+	case r.Health().PublishErr == nil:
 		r.unavailableSince.Store(0)
 	case r.unavailableSince.Load() == 0:
 		r.unavailableSince.Store(time.Now().UnixNano())

@@ -12,7 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/balance"
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // arrivalGrace is how long a check that finds a shortfall waits for deliveries on the wire.
@@ -28,7 +28,7 @@ type queueCheck struct {
 	before  queueSnapshot
 	repeats int
 
-	total       broker.Depth
+	total       driver.Depth
 	held        map[string]int64 // messages by broker id
 	unavailable string           // the name of a broker that did not reply
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/waybill-mq/waybill/services/router/balance"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 func TestQueueCheck_DrainedOnlyWhenCountersAgree(t *testing.T) {
@@ -23,7 +24,7 @@ func TestQueueCheck_DrainedOnlyWhenCountersAgree(t *testing.T) {
 		drained := func(elapsed time.Duration) bool {
 			c := queueCheck{
 				before: queueSnapshot{expected: 30, Activity: broker.Activity{Prefetch: 8}},
-				total:  broker.Depth{Ready: tc.found}, held: map[string]int64{"old": 0, "new": tc.found},
+				total:  driver.Depth{Ready: tc.found}, held: map[string]int64{"old": 0, "new": tc.found},
 			}
 			c.report.In, c.report.Stored = 30, tc.found
 			after := c.before

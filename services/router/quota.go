@@ -11,6 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // Limits are quotas on publishes. Zero means unlimited. Messages that were already accepted are
@@ -31,7 +32,7 @@ func (sh *shard) admitPublish(p *publication, to ...*queue) error {
 		return err
 	}
 	repeat := broker.Publish{Queue: p.route.queue, Topic: p.route.topic, Dedup: p.dedup}
-	if isDuplicate(sh.dedupStore(repeat, sh.store), repeat) {
+	if sh.dedupStore(repeat, sh.store).IsDuplicate(repeat) {
 		return nil
 	}
 	return err
@@ -81,7 +82,7 @@ func (sh *shard) remoteDepth(q *queue) int64 {
 	}
 	e := q.depth
 	if e.startPoll(sh.now, q.staged) {
-		sh.queryDepth(q.remote(), q.name, func(d broker.Depth, err error) {
+		sh.queryDepth(q.remote(), q.name, func(d driver.Depth, err error) {
 			e.finishPoll(sh.now, d.Ready+int64(q.remoteEntryCount()), err)
 		})
 	}

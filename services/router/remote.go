@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // shardRemote is a shard's attachment to a remote broker.
@@ -24,7 +25,7 @@ type shardRemote struct {
 	*remoteBroker
 	store       broker.RemoteStore
 	ackTemplate ackTemplate
-	caps        broker.Capabilities
+	caps        driver.Capabilities
 	// checkingEmpty holds the queues that are being checked for deletion. pausedQueues holds those
 	// whose consumption is paused for a drain check.
 	checkingEmpty, pausedQueues map[string]bool
@@ -57,11 +58,7 @@ func (sh *shard) attachRemotes() {
 			r.ackTemplate = newAckTemplate(name)
 			continue
 		}
-		store, ok := b.Attach(sh.ledger, sh).(broker.RemoteStore)
-		if !ok {
-			sh.svc.log.Error("broker store does not implement RemoteStore", "broker", b.id)
-			continue
-		}
+		store := b.Attach(sh.ledger, sh)
 		b.attachedShards.Add(1)
 		sh.remotes = append(sh.remotes, &shardRemote{
 			remoteBroker: b, store: store, ackTemplate: newAckTemplate(name), caps: b.Capabilities(),
@@ -153,6 +150,7 @@ func (sh *shard) remoteForEntry(e *broker.Entry) *shardRemote {
 type detachedStore struct{}
 
 func (detachedStore) Publish(broker.Publish) error               { return errShardMoving }
+func (detachedStore) IsDuplicate(broker.Publish) bool            { return false }
 func (detachedStore) Demand(string, broker.Demand)               {}
 func (detachedStore) Message(*broker.Entry) *broker.Message      { return nil }
 func (detachedStore) Load([]*broker.Entry)                       {}
@@ -539,7 +537,7 @@ func (sh *shard) NextKey() ledger.Key {
 }
 
 func (sh *shard) removeIfEmpty(r *shardRemote, name string) {
-	sh.queryDepth(r, name, func(depth broker.Depth, err error) {
+	sh.queryDepth(r, name, func(depth driver.Depth, err error) {
 		delete(r.checkingEmpty, name)
 		if err == nil && depth.Ready+depth.Delayed+depth.Dead == 0 && r.store.LiveCount(name)+r.store.InTransit(name) == 0 && sh.accounts.outstanding(name) == 0 {
 			r.store.DeleteQueue(name)
@@ -551,7 +549,7 @@ func (sh *shard) removeIfEmpty(r *shardRemote, name string) {
 }
 
 // queryDepth queries a queue's depth in the background and calls done on the shard's goroutine.
-func (sh *shard) queryDepth(r *shardRemote, name string, done func(broker.Depth, error)) {
+func (sh *shard) queryDepth(r *shardRemote, name string, done func(driver.Depth, error)) {
 	delays := r.delaysOf(name)
 	sh.svc.shardTasks.Go(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), brokerQueryTimeout)
@@ -639,7 +637,7 @@ func (sh *shard) remoteQueues(match func(queue string) bool) (all []remoteQueue)
 
 // adjustedDepth returns the queue's depth. It counts messages in transit between the broker's
 // internal queues as delayed, because the broker omits them.
-func (rq *remoteQueue) adjustedDepth(ctx context.Context) (broker.Depth, error) {
+func (rq *remoteQueue) adjustedDepth(ctx context.Context) (driver.Depth, error) {
 	d, err := rq.Depth(ctx, rq.queue, rq.delays)
 	d.Delayed = max(d.Delayed, rq.inTransit-d.Ready)
 	return d, err
@@ -651,7 +649,7 @@ var errBrokerUnavailable = errors.New("broker unavailable")
 // remoteQueueDepth is a remote queue with its depth.
 type remoteQueueDepth struct {
 	remoteQueue
-	broker.Depth
+	driver.Depth
 }
 
 // maxDepthAttempts limits the attempts to obtain a stable depth.

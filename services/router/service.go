@@ -174,8 +174,6 @@ func New(o Options) (*Service, error) {
 	return s, nil
 }
 
-var _ broker.Broker = (*builtin.Broker)(nil)
-
 // Start connects to NATS, acquires this router's shards and begins serving. It returns UNAVAILABLE
 // if NATS is unreachable until ctx ends, and a *ledger.CorruptionError if a log is corrupt.
 func (s *Service) Start(ctx context.Context) (err error) {

@@ -28,7 +28,7 @@ func (u unreachableBrokers) has(rq *remoteQueue) bool { return u[rq.id] != "" }
 // record marks rq's broker as unreachable and returns true if the broker is unavailable or err is a
 // timeout.
 func (u unreachableBrokers) record(rq *remoteQueue, err error) bool {
-	if unavailable := rq.Unavailable(); unavailable != nil {
+	if unavailable := rq.Health().PublishErr; unavailable != nil {
 		err = unavailable
 	}
 	if protocol.CodeOf(err) != protocol.CodeUnavailable && !errors.Is(err, context.DeadlineExceeded) {

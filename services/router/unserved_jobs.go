@@ -104,8 +104,8 @@ func (s *unservedJobs) nextDeadline(sh *shard) int64 {
 
 // requeueUnserved returns a deferred job to its broker if its function still has no worker.
 func (sh *shard) requeueUnserved(e *broker.Entry) {
-	r, ok := sh.storeOf(e).(broker.RemoteStore)
-	if !ok || e.OwnerState != nil {
+	r := sh.remoteForEntry(e)
+	if r == nil || e.OwnerState != nil {
 		return // the job is no longer held, or is being delivered
 	}
 	q := sh.queueOf(e)
@@ -113,7 +113,7 @@ func (sh *shard) requeueUnserved(e *broker.Entry) {
 		if len(fq.consumers) == 0 && fq.size > 0 && fq.remove(e) {
 			q.jobs.updateActive(fq)
 			q.markFinished(e)
-			r.Requeue(e)
+			r.store.Requeue(e)
 			return
 		}
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // handleValidate checks that the broker of each subscription's queue supports the requested
@@ -49,9 +50,9 @@ func (sh *shard) validateSubscription(sub *protocol.Subscription, reply *protoco
 
 // checkSubscription returns an error if the broker does not support sub's options or queue name.
 func (r *shardRemote) checkSubscription(sub *protocol.Subscription) error {
-	err := broker.CheckSupport(r, broker.RequiredFeatures(sub)...)
-	if n, ok := r.Remote.(broker.NameChecker); ok && err == nil {
-		err = n.CheckName(sub.Queue)
+	err := broker.CheckSupport(r.Info(), broker.RequiredFeatures(sub)...)
+	if err == nil {
+		err = r.ValidateName(sub.Queue)
 	}
 	if err == nil {
 		return nil
@@ -96,11 +97,11 @@ func (sh *shard) effectivePolicy(sub *protocol.Subscription) protocol.EffectiveP
 		e.MaxRetries = 1
 	}
 	switch r.caps.Delay {
-	case broker.DelayFixed:
+	case driver.DelayFixed:
 		e.BackoffMs, e.BackoffType = q.defaults().RetryDelay.Milliseconds(), protocol.BackoffFixed
-	case broker.DelayNone:
+	case driver.DelayNone:
 		e.BackoffMs, e.BackoffType = 0, ""
-	case broker.DelayExact, broker.DelayMesh: // the requested backoff applies
+	case driver.DelayExact, driver.DelayMesh: // the requested backoff applies
 	}
 	return e
 }
@@ -133,5 +134,5 @@ func checkPublishSupport(r *shardRemote, p *publication) error {
 	if p.dedup != "" {
 		features = append(features, broker.FeatureDedup)
 	}
-	return broker.CheckSupport(r, features...)
+	return broker.CheckSupport(r.Info(), features...)
 }

@@ -2,6 +2,7 @@ package router_test
 
 import (
 	"context"
+	"errors"
 	"iter"
 	"maps"
 	"strings"
@@ -16,37 +17,47 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // minimalBroker accepts publishes and supports no optional feature.
-type minimalBroker struct{}
+type minimalBroker struct{ broker.Remote }
 
-func (minimalBroker) Name() string { return "minimal" }
-func (minimalBroker) Capabilities() broker.Capabilities {
-	return broker.Capabilities{Delay: broker.DelayNone}
+func (minimalBroker) Info() driver.Info {
+	return driver.Info{ID: "minimal", Capabilities: driver.Capabilities{Delay: driver.DelayNone}, Defaults: driver.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency}}
 }
+func (minimalBroker) Health() driver.Health       { return driver.Health{} }
+func (minimalBroker) ValidateName(string) error   { return nil }
 func (minimalBroker) Durability(string) string    { return protocol.DurabilityFsync }
 func (minimalBroker) Open(context.Context) error  { return nil }
 func (minimalBroker) Close(context.Context) error { return nil }
-func (minimalBroker) Unavailable() error          { return nil }
-func (minimalBroker) Attach(_ *ledger.Ledger, shard broker.Shard) broker.Store {
+func (minimalBroker) Attach(_ *ledger.Ledger, shard broker.Shard) broker.RemoteStore {
 	return &minimalStore{shard: shard, queues: make(map[string][]int64)}
 }
 
 // Depth reports one delayed message in every queue.
-func (minimalBroker) Depth(context.Context, string, []int64) (broker.Depth, error) {
-	return broker.Depth{Delayed: 1}, nil
+func (minimalBroker) Depth(context.Context, string, []int64) (driver.Depth, error) {
+	return driver.Depth{Delayed: 1}, nil
 }
 
-func (minimalBroker) BrowseDeadLetters(context.Context, string, int, protocol.MessageID) ([]broker.StoredMessage, error) {
+func (minimalBroker) BrowseDeadLetters(context.Context, string, int, protocol.MessageID) ([]driver.StoredMessage, error) {
 	panic("minimalBroker has no DLQ")
 }
 
-func (minimalBroker) ApplyDeadLetterOp(context.Context, string, broker.AdminOp) (int64, error) {
+func (minimalBroker) ApplyDeadLetterOp(context.Context, string, driver.AdminOp) (int64, error) {
 	panic("minimalBroker has no DLQ")
+}
+
+func (minimalBroker) BrowseDelayed(context.Context, string, []int64, int, protocol.MessageID) ([]driver.StoredMessage, error) {
+	return nil, errors.ErrUnsupported
+}
+
+func (minimalBroker) ApplyDelayedOp(context.Context, string, []int64, driver.AdminOp) (int64, error) {
+	return 0, errors.ErrUnsupported
 }
 
 type minimalStore struct {
+	broker.RemoteStore
 	shard  broker.Shard
 	queues map[string][]int64
 }
@@ -66,6 +77,8 @@ func (s *minimalStore) SettleSync(*broker.Entry, broker.Counter)       {}
 func (s *minimalStore) Return(*broker.Entry, broker.Meta) bool         { return false }
 func (s *minimalStore) Retry(*broker.Entry, broker.Meta) bool          { return false }
 func (s *minimalStore) Transfer(*broker.Entry, func(func()) bool) bool { return false }
+func (s *minimalStore) MaxPriority(string) uint8                       { return 0 }
+func (s *minimalStore) IsDuplicate(broker.Publish) bool                { return false }
 func (s *minimalStore) Close()                                         {}
 func (s *minimalStore) Requeue(*broker.Entry)                          {}
 func (s *minimalStore) Segment(*broker.Entry) ledger.Key               { return 0 }

@@ -17,10 +17,10 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/artemis"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/test/conformance"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -35,7 +35,7 @@ func TestConformance_MeshDelay(t *testing.T) {
 	conformance.RunMeshDelay(t, conformanceTarget(t, config.DelayMesh, artemis.Capabilities.WithMeshDelay()))
 }
 
-func conformanceTarget(t *testing.T, delay string, capabilities broker.Capabilities) brokertest.Target {
+func conformanceTarget(t *testing.T, delay string, capabilities driver.Capabilities) brokertest.Target {
 	t.Helper()
 	server := live.SharedArtemis(t)
 	proxy := harness.NewProxy(t, server.Address())

@@ -22,8 +22,8 @@ import (
 	"github.com/waybill-mq/waybill/services/registry"
 	"github.com/waybill-mq/waybill/services/retry"
 	"github.com/waybill-mq/waybill/services/router"
-	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -79,7 +79,7 @@ func (m *Mesh) URL() string { return m.server.URL() }
 
 // Target describes the mesh to the conformance suite. Its Disconnect function restarts NATS; for an
 // external broker, the caller replaces Disconnect and sets Put.
-func (m *Mesh) Target(brokerName string, capabilities broker.Capabilities) brokertest.Target {
+func (m *Mesh) Target(brokerName string, capabilities driver.Capabilities) brokertest.Target {
 	return brokertest.Target{
 		URL: m.URL(), Broker: brokerName, Capabilities: capabilities,
 		Restart: m.restart, SuspendRetry: m.suspendRetry, Disconnect: m.restartNATS,

@@ -14,9 +14,9 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	adapter "github.com/waybill-mq/waybill/services/router/broker/pulsar"
 	"github.com/waybill-mq/waybill/test/conformance"
 )
@@ -32,7 +32,7 @@ func TestConformance_MeshDelay(t *testing.T) {
 }
 
 // conformanceTarget starts a mesh on a new Pulsar namespace.
-func conformanceTarget(t *testing.T, delay string, capabilities broker.Capabilities) brokertest.Target {
+func conformanceTarget(t *testing.T, delay string, capabilities driver.Capabilities) brokertest.Target {
 	t.Helper()
 	server := live.SharedPulsar(t)
 	namespace := server.Namespace(t)

@@ -9,9 +9,9 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/rabbitmq"
 	"github.com/waybill-mq/waybill/test/conformance"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -28,7 +28,7 @@ func TestConformance_MeshDelay(t *testing.T) {
 }
 
 // conformanceTarget starts a mesh on a new virtual host.
-func conformanceTarget(t *testing.T, delay string, capabilities broker.Capabilities) brokertest.Target {
+func conformanceTarget(t *testing.T, delay string, capabilities driver.Capabilities) brokertest.Target {
 	t.Helper()
 	server := live.SharedRabbitMQ(t)
 	address := server.VirtualHost(t)

@@ -13,14 +13,13 @@
 package broker
 
 import (
-	"context"
 	"iter"
 	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // These aliases are the ledger's in-memory types. A remote Store creates its own values, with keys
@@ -37,19 +36,6 @@ type (
 	// Counter identifies a per-queue counter.
 	Counter = ledger.Counter
 )
-
-// Broker is a message storage backend.
-type Broker interface {
-	// Name returns the name used in configuration and publish replies.
-	Name() string
-	Capabilities() Capabilities
-	// Durability returns the protocol.Durability value of a publish to queue that the
-	// broker has just confirmed. It does not block and is safe for concurrent use.
-	Durability(queue string) string
-	// Attach creates the broker's Store for a shard whose ledger is l. It is called on the shard's
-	// goroutine.
-	Attach(l *ledger.Ledger, shard Shard) Store
-}
 
 // Publish is a request to store a message in one queue, or in all queues bound to a topic. A topic
 // publish is stored in all of those queues or in none.
@@ -102,6 +88,9 @@ type Store interface {
 	// Publish stores a message and calls Shard.Stored once it is durable. If Publish returns an
 	// error, nothing was stored.
 	Publish(p Publish) error
+	// IsDuplicate reports whether p repeats a recent Publish.Dedup ID. The router checks it so that a
+	// duplicate is not stored on another broker after a queue migrates.
+	IsDuplicate(p Publish) bool
 	// Demand updates the consumer demand for a queue. The builtin store ignores it.
 	Demand(queue string, d Demand)
 	// Message returns the entry's message, or nil if it is not in memory.
@@ -142,25 +131,11 @@ func ParseQueueMetadataKey(key string) (string, bool) {
 // message that stays in its queue on the broker with the given ID.
 func RetryStateKey(id, message string) string { return "retry-state/" + id + "\n" + message }
 
-// Deduplicator is a Store that remembers recent Publish.Dedup IDs. The router checks it so that a
-// duplicate is not stored on another broker after a queue migrates.
-type Deduplicator interface{ IsDuplicate(p Publish) bool }
-
-// DelayReleaser is a Store for a broker whose delayed messages carry their own due time.
-type DelayReleaser interface {
-	// MarkReleased records that the messages are due now, regardless of the due time they carry. It
-	// calls done on the shard's goroutine once the record is committed or has failed.
-	MarkReleased(all []StoredMessage, actor string, done func(err error))
-}
-
-// KeyAllocator allocates keys for a shard's entries on remote brokers.
-type KeyAllocator interface {
+// Shard is the dispatcher as seen by a Store. Except for Post, its methods must be called on the
+// shard's goroutine.
+type Shard interface {
 	// NextKey returns a key for a newly arrived entry. Keys increase across all brokers.
 	NextKey() ledger.Key
-}
-
-// StoreCallbacks receives the results of Store operations.
-type StoreCallbacks interface {
 	// Stored reports a successful Publish.
 	Stored(tag any, r Receipt)
 	// Rejected reports a Publish that failed or whose result is unknown.
@@ -179,13 +154,6 @@ type StoreCallbacks interface {
 	// HandoverAborted reports that the handover may never complete. The entry is an external
 	// message that the broker has requeued and will redeliver as a new message.
 	HandoverAborted(e *Entry)
-}
-
-// Shard is the dispatcher as seen by a Store. Except for Post, its methods must be called on the
-// shard's goroutine.
-type Shard interface {
-	KeyAllocator
-	StoreCallbacks
 	// Post schedules f on the shard's goroutine. It returns false if the shard is closed. It is
 	// safe to call from any goroutine.
 	Post(f func()) bool
@@ -208,80 +176,18 @@ type Shard interface {
 // shard's ledger.
 const RemoteKey ledger.Key = 1 << 63
 
-// Remote is a Broker outside the mesh. Its messages are not stored in a ledger.
+// Remote is a broker outside the mesh: a driver together with the stores that run on it.
 type Remote interface {
-	Broker
-	// Open connects to the broker and reconnects whenever the connection is lost. If the broker
-	// cannot be reached, it returns an UNAVAILABLE error that includes the address.
-	Open(ctx context.Context) error
-	// Close requeues unsettled messages and disconnects.
-	Close(ctx context.Context) error
-	// Unavailable returns the reason the broker cannot be used now, or nil if it can.
-	Unavailable() error
-	QueueAdmin
-}
-
-// NameChecker is a Remote that restricts queue names.
-type NameChecker interface {
-	// CheckName returns an error if the broker cannot represent the queue's name.
-	CheckName(queue string) error
-}
-
-// ReachabilityChecker is a Remote that may still respond to queries while it rejects publishes (see
-// Remote.Unavailable).
-type ReachabilityChecker interface {
-	// Unreachable returns the reason the broker cannot be queried now, or nil if it can.
-	Unreachable() error
-}
-
-// Comparer is a Remote that can detect two configurations of the same broker.
-type Comparer interface {
-	// SameBroker reports whether other connects to the same broker and queues, possibly through a
-	// different address. Both brokers must be open.
-	SameBroker(ctx context.Context, other Remote) (bool, error)
-}
-
-// WarningReporter is a Remote that periodically checks whether the broker's configuration still
-// supports the delivery guarantees.
-type WarningReporter interface {
-	// Warnings returns the current problems and their remedies.
-	Warnings() []string
-}
-
-// ConsumerCounter is a Remote on which another consumer can hold the head of a FIFO queue for as
-// long as that consumer's connection appears to be alive.
-type ConsumerCounter interface {
-	// OtherConsumers returns the number of other consumers of a queue that the shard consumes.
-	OtherConsumers(ctx context.Context, queue string) (int64, error)
-}
-
-// DefaultsProvider is a Remote with its own configured subscriber defaults.
-type DefaultsProvider interface{ Defaults() Defaults }
-
-// PriorityStore is a Store whose queues are declared with or without priorities.
-type PriorityStore interface {
-	// MaxPriority returns the maximum priority the queue was declared with, or 0 if it has no
-	// priorities.
-	MaxPriority(queue string) uint8
-}
-
-// Defaults holds the settings for subscribers that do not specify their own.
-type Defaults struct {
-	MaxRetries, Concurrency int
-	// FIFO makes a queue strictly serial unless a subscriber has set its type.
-	FIFO bool
-	// PriorityField names the payload field that supplies the priority when the queue has
-	// priorities and the publisher sets none. Empty disables it.
-	PriorityField string
-	// RetryDelay is the delay of every retry when Capabilities.Delay is DelayFixed.
-	RetryDelay time.Duration
+	driver.Driver
+	// Attach creates the broker's store for a shard whose ledger is l. It is called on the shard's
+	// goroutine.
+	Attach(l *ledger.Ledger, shard Shard) RemoteStore
 }
 
 // RemoteStore is the Store of a Remote. If the broker redelivers a message because its
 // acknowledgment was lost, the store acknowledges it again without delivering it.
 type RemoteStore interface {
 	Store
-	RemoteQueues
 	// Entry returns the live entry with key k, or nil.
 	Entry(k ledger.Key) *Entry
 	// Entries iterates over the live entries, and LiveCount returns their number for one queue.
@@ -297,22 +203,19 @@ type RemoteStore interface {
 	Segment(e *Entry) ledger.Key
 	// Requeue returns an entry that is not in flight to its queue without consuming an attempt.
 	Requeue(e *Entry)
-	// Close abandons the unsettled entries when the shard moves to another owner.
-	Close()
-}
-
-// RemoteQueues manages a shard's queues on a Remote.
-type RemoteQueues interface {
+	// MarkReleased records that the messages are due now, regardless of the due time they carry. It
+	// calls done on the shard's goroutine once the record is committed or has failed.
+	MarkReleased(all []driver.StoredMessage, actor string, done func(err error))
 	// Queues iterates over the queues that the shard has used and not deleted, each with the retry
 	// delays used for it, in milliseconds.
 	Queues() iter.Seq2[string, []int64]
 	// HasQueue reports whether Queues includes the queue.
 	HasQueue(queue string) bool
 	// InTransit returns the number of due messages that the broker may be moving back to the queue.
-	// QueueAdmin.Depth does not count them.
+	// Admin.Depth does not count them.
 	InTransit(queue string) int
 	// Pause sets the queue's demand to zero and calls done on the shard's goroutine once deliveries
-	// have stopped. quiet is true if no message arrived in the meantime and QueueAdmin.Depth
+	// have stopped. quiet is true if no message arrived in the meantime and Admin.Depth
 	// includes all requeued messages.
 	Pause(queue string, done func(quiet bool))
 	// Bind subscribes the queue to the topic and calls done on the shard's goroutine once the
@@ -326,6 +229,11 @@ type RemoteQueues interface {
 	Activity(queue string) Activity
 	// ClearTransit stops expecting delayed messages to return to the queue.
 	ClearTransit(queue string)
+	// MaxPriority returns the maximum priority the queue was declared with, or 0 if it has no
+	// priorities.
+	MaxPriority(queue string) uint8
+	// Close abandons the unsettled entries when the shard moves to another owner.
+	Close()
 }
 
 // Activity describes the traffic between a shard and one queue on a remote broker.
@@ -342,69 +250,3 @@ type Activity struct {
 // CommitNotifier is the tag of a ledger metadata entry whose writer is notified when the entry is
 // committed.
 type CommitNotifier interface{ Committed() }
-
-// QueueAdmin inspects a Remote's queues and manages their dead letters. Each method takes the
-// queue's ledger name.
-type QueueAdmin interface {
-	// Depth returns the message counts of a queue. delays lists the retry delays used for the
-	// queue, in milliseconds.
-	Depth(ctx context.Context, queue string, delays []int64) (Depth, error)
-	// BrowseDeadLetters returns the oldest n dead letters in order without removing them. If id is
-	// nonzero, it searches all dead letters for that message.
-	BrowseDeadLetters(ctx context.Context, queue string, n int, id protocol.MessageID) ([]StoredMessage, error)
-	// ApplyDeadLetterOp redrives or discards the current dead letters, or only a.ID if it is set,
-	// and returns the number affected.
-	ApplyDeadLetterOp(ctx context.Context, queue string, a AdminOp) (int64, error)
-}
-
-// NoDLQ is a Remote without dead-letter queues that supplies its own error for DLQ operations.
-type NoDLQ interface{ DLQError() error }
-
-// DelayedAdmin is a Remote that can inspect and manage messages other than dead letters.
-type DelayedAdmin interface {
-	// BrowseDelayed returns at most n of a queue's delayed messages for each of the delays, which
-	// are in milliseconds. If id is nonzero, it returns only that message.
-	BrowseDelayed(ctx context.Context, queue string, delays []int64, n int, id protocol.MessageID) ([]StoredMessage, error)
-	// ApplyDelayedOp releases or discards delayed messages and returns the number affected.
-	ApplyDelayedOp(ctx context.Context, queue string, delays []int64, a AdminOp) (int64, error)
-	// FindReady searches for a message in a queue that has no consumer.
-	FindReady(ctx context.Context, queue string, id protocol.MessageID) ([]StoredMessage, error)
-}
-
-// Depth holds the broker's message counts for a queue.
-type Depth struct {
-	Ready   int64 // queued and not delivered
-	Delayed int64 // waiting for the next attempt
-	Dead    int64
-	// Active is the number of consumers or of unsettled deliveries, depending on the broker. It is
-	// sampled together with Ready. A nonzero value means that the queue may hold messages that the
-	// other counts omit.
-	Active int64
-	// Unacked is the number of delivered, unsettled messages, or 0 if the broker does not report it.
-	Unacked int64
-}
-
-// StoredMessage is a dead letter or another message read from a broker.
-type StoredMessage struct {
-	Message     *Message
-	Meta        Meta
-	BrokerQueue string // the name on the broker of the queue that holds the message
-	// Size is the body size in bytes when Message does not include the body.
-	Size int
-}
-
-// SizeBytes returns the size of the message body.
-func (l *StoredMessage) SizeBytes() int { return max(l.Size, len(l.Message.Body)) }
-
-// AdminOp describes an operation on dead letters or delayed messages.
-type AdminOp struct {
-	Redrive bool // redrive or release if true, discard if false
-	// ID selects one message. The zero value selects all.
-	ID protocol.MessageID
-	// Actor identifies who requested the operation.
-	Actor string
-	// MarkReleased makes the shard's owner treat released messages as due, although they still
-	// carry their original due time. It returns once that is durable. It is used only for delayed
-	// messages.
-	MarkReleased func(ctx context.Context, all []StoredMessage) error
-}

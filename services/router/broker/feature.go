@@ -3,6 +3,7 @@ package broker
 import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // Feature is a capability that a subscription, queue or publish requires and that not every broker
@@ -25,27 +26,27 @@ const (
 // features holds the description, support check and suggested alternative of each Feature.
 var features = [numFeatures]struct {
 	description string
-	supported   func(c Capabilities) bool
+	supported   func(c driver.Capabilities) bool
 	remedy      string
 }{
-	FeatureQueue:      {"queues", func(c Capabilities) bool { return !c.TopicsOnly }, "publish to a topic"},
-	FeatureFIFO:       {"FIFO queues", func(c Capabilities) bool { return c.FIFO }, "use the queue type concurrent"},
-	FeatureRetries:    {"retries", func(c Capabilities) bool { return c.Retries }, "set max_retries to 1"},
-	FeatureBackoff:    {"custom retry delays", func(c Capabilities) bool { return c.Delay.IsArbitrary() }, "omit backoff_ms and delays (reset a named queue's backoff_ms with null)"},
-	FeatureScheduling: {"scheduled messages", func(c Capabilities) bool { return c.Scheduling }, "publish the message when it is due"},
-	FeatureDedup:      {"publish deduplication", func(c Capabilities) bool { return c.Dedup > 0 }, "omit " + protocol.HeaderDedup + " and deduplicate in the handler"},
-	FeatureDLQ:        {"dead letters", func(c Capabilities) bool { return c.DeadLetters }, "store failed messages in the handler"},
+	FeatureQueue:      {"queues", func(c driver.Capabilities) bool { return !c.TopicsOnly }, "publish to a topic"},
+	FeatureFIFO:       {"FIFO queues", func(c driver.Capabilities) bool { return c.FIFO }, "use the queue type concurrent"},
+	FeatureRetries:    {"retries", func(c driver.Capabilities) bool { return c.Retries }, "set max_retries to 1"},
+	FeatureBackoff:    {"custom retry delays", func(c driver.Capabilities) bool { return c.Delay.IsArbitrary() }, "omit backoff_ms and delays (reset a named queue's backoff_ms with null)"},
+	FeatureScheduling: {"scheduled messages", func(c driver.Capabilities) bool { return c.Scheduling }, "publish the message when it is due"},
+	FeatureDedup:      {"publish deduplication", func(c driver.Capabilities) bool { return c.Dedup > 0 }, "omit " + protocol.HeaderDedup + " and deduplicate in the handler"},
+	FeatureDLQ:        {"dead letters", func(c driver.Capabilities) bool { return c.DeadLetters }, "store failed messages in the handler"},
 
-	FeatureRetention: {"retention for offline observers", func(c Capabilities) bool { return !c.TopicsOnly }, "omit the retention"},
+	FeatureRetention: {"retention for offline observers", func(c driver.Capabilities) bool { return !c.TopicsOnly }, "omit the retention"},
 }
 
 // CheckSupport returns an UNSUPPORTED error if b lacks a required feature. The error names the
 // broker, the feature and a remedy.
-func CheckSupport(b Broker, required ...Feature) error {
-	c := b.Capabilities()
+func CheckSupport(b driver.Info, required ...Feature) error {
+	c := b.Capabilities
 	for _, w := range required {
 		if feature := features[w]; !feature.supported(c) {
-			return protocol.Errorf(protocol.CodeUnsupported, "broker %s does not support %s: %s, or use a broker that does (see `waybill broker capabilities`)", b.Name(), feature.description, feature.remedy)
+			return protocol.Errorf(protocol.CodeUnsupported, "broker %s does not support %s: %s, or use a broker that does (see `waybill broker capabilities`)", b.ID, feature.description, feature.remedy)
 		}
 	}
 	return nil

@@ -16,13 +16,14 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
 // Broker is the driver for an Artemis server.
 type Broker struct {
-	remote.Identity
-	remote.ConfigWarnings
+	driverutil.Base
 	tlsConfig *tls.Config
 	o         Options
 	log       *slog.Logger
@@ -53,9 +54,7 @@ type Broker struct {
 }
 
 var (
-	_ broker.WarningReporter = (*Broker)(nil)
-	_ broker.Remote          = (*Broker)(nil)
-	_ broker.Comparer        = (*Broker)(nil)
+	_ broker.Remote = (*Broker)(nil)
 )
 
 // New validates the options and returns a broker. It does not connect until Open.
@@ -69,12 +68,12 @@ func New(o Options) (broker.Remote, error) {
 	if port == "" {
 		port = "61613"
 	}
-	tlsConfig, err := remote.LoadTLSConfig(o.CAFile)
+	tlsConfig, err := driverutil.LoadTLSConfig(o.CAFile)
 	if err != nil {
 		return nil, err
 	}
 	b := &Broker{o: o, tlsConfig: tlsConfig, log: o.Logger.With("broker", o.DisplayName), address: net.JoinHostPort(at.Hostname(), port), user: at.User, secure: at.Scheme == "stomps"}
-	b.Identity = remote.Identity{ID: o.Name, DisplayName: o.DisplayName, Address: at.Scheme + "://" + b.address}
+	b.Identity = driverutil.Identity{ID: o.Name, DisplayName: o.DisplayName, Address: at.Scheme + "://" + b.address}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.management = newManagementClient(b)
 	return b, nil
@@ -108,12 +107,19 @@ func (b *Broker) readDurability(ctx context.Context, conn *connection) error {
 	return nil
 }
 
-// Capabilities returns the features of Artemis with the configured options.
-func (b *Broker) Capabilities() broker.Capabilities {
+// Info implements driver.Driver.
+func (b *Broker) Info() driver.Info {
+	info := driver.Info{ID: b.ID, Capabilities: Capabilities, Defaults: driver.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency}}
 	if b.o.MeshDelay {
-		return Capabilities.WithMeshDelay()
+		info.Capabilities = Capabilities.WithMeshDelay()
 	}
-	return Capabilities
+	return info
+}
+
+// Health implements driver.Driver.
+func (b *Broker) Health() driver.Health {
+	err := b.Unavailable()
+	return driver.Health{PublishErr: err, QueryErr: err, Warnings: b.Warnings()}
 }
 
 // Open connects, validates the broker's version and settings, and keeps the connection open until
@@ -162,7 +168,7 @@ func (b *Broker) preflight(ctx context.Context, conn *connection) error {
 // Close closes all connections. The broker requeues unsettled messages.
 func (b *Broker) Close(ctx context.Context) error {
 	b.cancel()
-	return remote.RunWithContext(ctx, b.running.Wait)
+	return driverutil.RunWithContext(ctx, b.running.Wait)
 }
 
 // Unavailable implements broker.Remote.
@@ -172,7 +178,7 @@ func (b *Broker) Unavailable() error {
 }
 
 // Attach creates the store of a shard.
-func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.Store {
+func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.RemoteStore {
 	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Warnings: &b.ConfigWarnings, SetupConcurrency: 4}
 	return remote.NewStore(host, l, shard, func(ctx context.Context) remote.Conn { return newShardConn(b, ctx) })
 }

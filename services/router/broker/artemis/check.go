@@ -16,7 +16,8 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
@@ -32,7 +33,7 @@ func (b *Broker) checkVersion(server string) error {
 		return b.Errorf(protocol.CodeUnsupported, "is not Artemis (it identifies as %q); use an Artemis server or another adapter", server)
 	}
 	version, _, _ = strings.Cut(version, " ")
-	major, minor := remote.ParseVersion(version)
+	major, minor := driverutil.ParseVersion(version)
 	if major < minMajor || major == minMajor && minor < minMinor {
 		return b.Errorf(protocol.CodeUnsupported, "runs Artemis %s; %d.%d or later is required", version, minMajor, minMinor)
 	}
@@ -48,8 +49,8 @@ func (b *Broker) findNode(ctx context.Context, conn *connection) error {
 	return err
 }
 
-// SameBroker implements broker.Comparer.
-func (b *Broker) SameBroker(_ context.Context, other broker.Remote) (bool, error) {
+// SameBroker implements driver.Driver.
+func (b *Broker) SameBroker(_ context.Context, other driver.Driver) (bool, error) {
 	o, ok := other.(*Broker)
 	return ok && b.node != "" && o.node == b.node, nil
 }

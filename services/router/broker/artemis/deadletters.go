@@ -13,7 +13,7 @@ import (
 	"github.com/go-stomp/stomp/v3/frame"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
@@ -27,7 +27,7 @@ var noID protocol.MessageID
 
 // BrowseDeadLetters returns the oldest dead letters. It consumes them without acknowledging and
 // requeues them in order.
-func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, limit int, id protocol.MessageID) (messages []broker.StoredMessage, err error) {
+func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, limit int, id protocol.MessageID) (messages []driver.StoredMessage, err error) {
 	err = b.readDeadLetters(ctx, queue, id, func(r *deadLetterReader) (err error) {
 		messages, err = remote.Browse(ctx, r, queue, r.s.deadletter, limit, id)
 		return err
@@ -36,7 +36,7 @@ func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, limit int,
 }
 
 // ApplyDeadLetterOp redrives or discards dead letters.
-func (b *Broker) ApplyDeadLetterOp(ctx context.Context, queue string, a broker.AdminOp) (total int64, err error) {
+func (b *Broker) ApplyDeadLetterOp(ctx context.Context, queue string, a driver.AdminOp) (total int64, err error) {
 	if !a.Redrive {
 		if n, err := b.discard(ctx, queue, a.ID); n > 0 || err != nil || a.ID == noID {
 			return n, err

@@ -16,11 +16,9 @@ import (
 	"github.com/go-stomp/stomp/v3/frame"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
-
-var _ broker.DelayedAdmin = (*Broker)(nil)
 
 // maxScheduledListed is the largest number of scheduled messages that can be listed. The broker
 // returns all of them in one reply and does not support paging.
@@ -36,7 +34,7 @@ var managementProperties = map[string]bool{
 // values are truncated to the limit in the address settings.
 type listedMessage struct {
 	number  string // the broker's message number
-	message broker.StoredMessage
+	message driver.StoredMessage
 }
 
 // parseListing decodes a management listing, sorted by due time. It skips external messages,
@@ -64,7 +62,7 @@ func parseListing(queue, address, text string) ([]listedMessage, error) {
 		own.Meta.Queue = queue
 		all = append(all, listedMessage{
 			number:  fmt.Sprint(properties["messageID"]),
-			message: broker.StoredMessage{Message: own.Message, Meta: own.Meta, Size: size, BrokerQueue: address},
+			message: driver.StoredMessage{Message: own.Message, Meta: own.Meta, Size: size, BrokerQueue: address},
 		})
 	}
 	slices.SortStableFunc(all, func(a, b listedMessage) int { return cmp.Compare(a.message.Meta.Due, b.message.Meta.Due) })
@@ -107,8 +105,8 @@ func (b *Broker) list(ctx context.Context, s *queueHandle, queue string, id prot
 	return all, b.Wrap("failed to inspect messages in "+s.address, err)
 }
 
-func storedMessages(all []listedMessage) []broker.StoredMessage {
-	messages := make([]broker.StoredMessage, len(all))
+func storedMessages(all []listedMessage) []driver.StoredMessage {
+	messages := make([]driver.StoredMessage, len(all))
 	for i := range all {
 		messages[i] = all[i].message
 	}
@@ -117,7 +115,7 @@ func storedMessages(all []listedMessage) []broker.StoredMessage {
 
 // BrowseDelayed returns the messages that the broker has scheduled. It returns none if the queue
 // has too many to list.
-func (b *Broker) BrowseDelayed(ctx context.Context, queue string, _ []int64, n int, id protocol.MessageID) ([]broker.StoredMessage, error) {
+func (b *Broker) BrowseDelayed(ctx context.Context, queue string, _ []int64, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
 	s, err := b.queueHandle(queue)
 	if err != nil {
 		return nil, err
@@ -129,8 +127,8 @@ func (b *Broker) BrowseDelayed(ctx context.Context, queue string, _ []int64, n i
 	return storedMessages(all[:min(n, len(all))]), err
 }
 
-// FindReady implements broker.DelayedAdmin.
-func (b *Broker) FindReady(ctx context.Context, queue string, id protocol.MessageID) ([]broker.StoredMessage, error) {
+// FindReady implements driver.Driver.
+func (b *Broker) FindReady(ctx context.Context, queue string, id protocol.MessageID) ([]driver.StoredMessage, error) {
 	s, err := b.queueHandle(queue)
 	if err != nil {
 		return nil, err
@@ -140,7 +138,7 @@ func (b *Broker) FindReady(ctx context.Context, queue string, id protocol.Messag
 }
 
 // ApplyDelayedOp releases or removes scheduled messages.
-func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, _ []int64, a broker.AdminOp) (int64, error) {
+func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, _ []int64, a driver.AdminOp) (int64, error) {
 	s, err := b.queueHandle(queue)
 	if err != nil {
 		return 0, err
@@ -165,7 +163,7 @@ func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, _ []int64, a 
 const deliverNow = "deliverScheduledMessage"
 
 // release makes the broker deliver scheduled messages now.
-func (b *Broker) release(ctx context.Context, s *queueHandle, all []listedMessage, markReleased func(context.Context, []broker.StoredMessage) error) (int64, error) {
+func (b *Broker) release(ctx context.Context, s *queueHandle, all []listedMessage, markReleased func(context.Context, []driver.StoredMessage) error) (int64, error) {
 	if err := markReleased(ctx, storedMessages(all)); err != nil {
 		return 0, err
 	}

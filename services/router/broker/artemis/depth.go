@@ -7,16 +7,16 @@ import (
 	"errors"
 	"time"
 
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// Depth implements broker.QueueAdmin. The counts include dead letters that are being browsed or
+// Depth implements driver.Driver. The counts include dead letters that are being browsed or
 // processed.
-func (b *Broker) Depth(ctx context.Context, queue string, _ []int64) (broker.Depth, error) {
+func (b *Broker) Depth(ctx context.Context, queue string, _ []int64) (driver.Depth, error) {
 	s, err := b.queueHandle(queue)
 	if err != nil {
-		return broker.Depth{}, err
+		return driver.Depth{}, err
 	}
 	dispatched, _, _ := b.sessionCounts(s.address)
 	b.closing.wait(ctx, s.address)
@@ -25,7 +25,7 @@ func (b *Broker) Depth(ctx context.Context, queue string, _ []int64) (broker.Dep
 	if err == nil {
 		n, free, err = b.awaitDeliveries(ctx, s, n, dispatched)
 	}
-	return broker.Depth{Ready: max(0, n[0]-n[1]-n[2]) + free, Delayed: n[1], Dead: n[3], Active: n[2], Unacked: max(0, n[2]-free)}, b.Wrap("failed to inspect queue "+s.address, err)
+	return driver.Depth{Ready: max(0, n[0]-n[1]-n[2]) + free, Delayed: n[1], Dead: n[3], Active: n[2], Unacked: max(0, n[2]-free)}, b.Wrap("failed to inspect queue "+s.address, err)
 }
 
 // sessionCounts returns the counts of the session that consumes a queue, if there is one. The

@@ -13,7 +13,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // freshFlow checks that failing messages in backoff do not use up a consumer's concurrency.
@@ -243,7 +243,7 @@ func (s *suite) checkAttemptsSurviveRestarts(route string, wait time.Duration) b
 			return false
 		}
 		s.Restart(s.T)
-		if s.Capabilities.Delay == broker.DelayMesh { // the mesh now holds the message, so its delivery survives the restart
+		if s.Capabilities.Delay == driver.DelayMesh { // the mesh now holds the message, so its delivery survives the restart
 			d = w.next()
 		} else {
 			d = w.nextAfterRestart(d)

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // Target is a running mesh whose queues are on the broker under test.
@@ -17,7 +17,7 @@ type Target struct {
 	URL string
 	// Broker is the broker name expected in publish acknowledgments.
 	Broker       string
-	Capabilities broker.Capabilities
+	Capabilities driver.Capabilities
 	// Restart stops the mesh, NATS included, and starts it again on the same
 	// data and address.
 	Restart func(t *testing.T)

@@ -13,7 +13,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // worker is a minimal worker built on the wire protocol alone. It registers, sends keepalives,
@@ -156,7 +156,7 @@ func (s *suite) dropFastBackoff(specs []protocol.SubscriptionSpec) []protocol.Su
 }
 
 // hasFixedDelay reports whether the broker uses one retry delay for all messages.
-func (s *suite) hasFixedDelay() bool { return s.Capabilities.Delay == broker.DelayFixed }
+func (s *suite) hasFixedDelay() bool { return s.Capabilities.Delay == driver.DelayFixed }
 
 var ownDelay = regexp.MustCompile(`, ?"(backoffDelayMs|backoff_ms)": ?\d+`)
 

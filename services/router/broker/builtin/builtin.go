@@ -8,14 +8,15 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // Name is the adapter name of the builtin broker.
 const Name = "builtin"
 
 // Capabilities lists the features of the builtin broker.
-var Capabilities = broker.Capabilities{
-	Durable: true, Retries: true, Delay: broker.DelayExact, DeadLetters: true, DelayedAdmin: true,
+var Capabilities = driver.Capabilities{
+	Durable: true, Retries: true, Delay: driver.DelayExact, DeadLetters: true, DelayedAdmin: true,
 	FIFO: true, Priorities: true, Scheduling: true,
 	Dedup: protocol.DedupWindow, SurvivesFailover: true,
 }
@@ -47,13 +48,10 @@ func (b *Broker) Durability(string) string { return *b.durability.Load() }
 func (b *Broker) SetDurability(durability string) { b.durability.Store(&durability) }
 
 // Capabilities returns the features of the builtin broker.
-func (b *Broker) Capabilities() broker.Capabilities { return Capabilities }
+func (b *Broker) Capabilities() driver.Capabilities { return Capabilities }
 
-// Attach creates the store of a shard. The shard must forward its ledger's events to
-// Store.Committed and Store.Loaded, which invoke the broker.Shard callbacks.
-func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.Store { return b.Open(l, shard) }
-
-// Open is like Attach but returns the concrete type.
+// Open creates the store of a shard. The shard must forward its ledger's events to Store.Committed
+// and Store.Loaded, which invoke the broker.Shard callbacks.
 func (b *Broker) Open(l *ledger.Ledger, shard broker.Shard) *Store {
 	return &Store{ledger: l, shard: shard, targets: b.targets}
 }

@@ -11,17 +11,17 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar/backoff"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// Depth implements broker.QueueAdmin. It subtracts only the messages that were in flight for the
+// Depth implements driver.Driver. It subtracts only the messages that were in flight for the
 // whole request. Messages that arrive or leave meanwhile count as ready, so the result never misses
 // a message.
-func (b *Broker) Depth(ctx context.Context, queue string, _ []int64) (broker.Depth, error) {
+func (b *Broker) Depth(ctx context.Context, queue string, _ []int64) (driver.Depth, error) {
 	s, err := b.queueHandle(queue)
 	if err != nil {
-		return broker.Depth{}, err
+		return driver.Depth{}, err
 	}
 	x, seq := b.sessions.Get(s.topic), uint64(0)
 	if x != nil {
@@ -36,7 +36,7 @@ func (b *Broker) Depth(ctx context.Context, queue string, _ []int64) (broker.Dep
 		dead, err = b.admin.count(ctx, s.dead, subscription)
 	}
 	if err != nil {
-		return broker.Depth{}, b.Wrap("failed to inspect topic "+s.topic, err)
+		return driver.Depth{}, b.Wrap("failed to inspect topic "+s.topic, err)
 	}
 	held := int64(0)
 	if x != nil {
@@ -44,10 +44,10 @@ func (b *Broker) Depth(ctx context.Context, queue string, _ []int64) (broker.Dep
 	}
 	stats := max(0, own.Backlog+received.Backlog-held)
 	waiting := min(max(own.Delayed, b.delayed.count(s.topic)), own.Backlog, stats)
-	return broker.Depth{Ready: stats - waiting, Delayed: waiting, Dead: dead.Backlog}, nil
+	return driver.Depth{Ready: stats - waiting, Delayed: waiting, Dead: dead.Backlog}, nil
 }
 
-// OtherConsumers implements broker.ConsumerCounter. A consumer with a dead connection keeps the
+// OtherConsumers implements driver.Driver. A consumer with a dead connection keeps the
 // messages of its keys until the broker detects the failure, while other consumers receive the
 // remaining keys.
 func (b *Broker) OtherConsumers(ctx context.Context, queue string) (int64, error) {
@@ -70,7 +70,7 @@ func (b *Broker) OtherConsumers(ctx context.Context, queue string) (int64, error
 
 // BrowseDeadLetters returns the oldest dead letters. It consumes them without acknowledging and
 // requeues them in order.
-func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, limit int, id protocol.MessageID) (messages []broker.StoredMessage, err error) {
+func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, limit int, id protocol.MessageID) (messages []driver.StoredMessage, err error) {
 	err = b.readDeadLetters(ctx, queue, func(r *backlogReader) (err error) {
 		messages, err = remote.Browse(ctx, r, queue, r.s.dead, limit, id)
 		return err
@@ -79,7 +79,7 @@ func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, limit int,
 }
 
 // ApplyDeadLetterOp redrives or discards dead letters.
-func (b *Broker) ApplyDeadLetterOp(ctx context.Context, queue string, a broker.AdminOp) (total int64, err error) {
+func (b *Broker) ApplyDeadLetterOp(ctx context.Context, queue string, a driver.AdminOp) (total int64, err error) {
 	err = b.readDeadLetters(ctx, queue, func(r *backlogReader) (err error) {
 		total, err = remote.ApplyOp(ctx, r, a)
 		return err

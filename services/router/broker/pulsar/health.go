@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
@@ -173,7 +174,7 @@ func (b *Broker) preflight(ctx context.Context) error {
 	case isForbidden:
 		return b.authError(f.reason)
 	case err != nil:
-		return b.Errorf(protocol.CodeUnavailable, "cannot be reached through its admin API %s: %s; start it, or correct admin_url", b.admin.base, remote.DescribeDialError(err))
+		return b.Errorf(protocol.CodeUnavailable, "cannot be reached through its admin API %s: %s; start it, or correct admin_url", b.admin.base, driverutil.DescribeDialError(err))
 	case len(problems) > 0:
 		return protocol.Errorf(protocol.CodeConflict, "namespace %s of broker %s at %s has %s; change this on the broker or use another namespace", b.admin.namespace, b.DisplayName, b.Address, strings.Join(problems, ", and "))
 	}

@@ -23,6 +23,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
@@ -38,8 +40,7 @@ const (
 
 // Broker is the driver for one Pulsar namespace.
 type Broker struct {
-	remote.Identity
-	remote.ConfigWarnings
+	driverutil.Base
 	tlsConfig *tls.Config
 	o         Options
 	log       *slog.Logger
@@ -68,10 +69,7 @@ type Broker struct {
 }
 
 var (
-	_ broker.WarningReporter  = (*Broker)(nil)
-	_ broker.Remote           = (*Broker)(nil)
-	_ broker.DefaultsProvider = (*Broker)(nil)
-	_ broker.ConsumerCounter  = (*Broker)(nil)
+	_ broker.Remote = (*Broker)(nil)
 )
 
 // New validates the options and returns a broker. It does not connect until Open.
@@ -85,7 +83,7 @@ func New(o Options) (broker.Remote, error) {
 	if err != nil || adminURL.Hostname() == "" || adminURL.Scheme != "http" && adminURL.Scheme != "https" {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "admin_url is not a valid Pulsar admin API address (example: %s)", DefaultAdminURL)
 	}
-	tlsConfig, err := remote.LoadTLSConfig(o.CAFile)
+	tlsConfig, err := driverutil.LoadTLSConfig(o.CAFile)
 	if err != nil {
 		return nil, err
 	}
@@ -93,7 +91,7 @@ func New(o Options) (broker.Remote, error) {
 	if err != nil {
 		return nil, err
 	}
-	b := &Broker{o: o, tlsConfig: tlsConfig, log: o.Logger.With("broker", o.DisplayName), names: names, Identity: remote.Identity{ID: o.Name, DisplayName: o.DisplayName, Address: at.Scheme + "://" + at.Host}}
+	b := &Broker{o: o, tlsConfig: tlsConfig, log: o.Logger.With("broker", o.DisplayName), names: names, Base: driverutil.Base{Identity: driverutil.Identity{ID: o.Name, DisplayName: o.DisplayName, Address: at.Scheme + "://" + at.Host}}}
 	b.token, _ = at.User.Password()
 	b.admin = &adminClient{
 		base: adminURL.Scheme + "://" + adminURL.Host + "/admin/v2/", token: b.token, namespace: o.Tenant + "/" + o.Namespace,
@@ -113,23 +111,25 @@ func (b *Broker) Durability(string) string {
 	return protocol.DurabilityInterval
 }
 
-// Capabilities returns the features of Pulsar with the configured options.
-func (b *Broker) Capabilities() broker.Capabilities {
+// Info implements driver.Driver.
+func (b *Broker) Info() driver.Info {
+	info := driver.Info{ID: b.ID, Capabilities: Capabilities, Defaults: driver.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency, RetryDelay: b.o.RetryDelay}}
 	if b.o.MeshDelay {
-		return Capabilities.WithMeshDelay()
+		info.Capabilities = Capabilities.WithMeshDelay()
 	}
-	return Capabilities
+	return info
 }
 
-// Defaults returns the subscriber defaults.
-func (b *Broker) Defaults() broker.Defaults {
-	return broker.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency, RetryDelay: b.o.RetryDelay}
+// Health implements driver.Driver.
+func (b *Broker) Health() driver.Health {
+	err := b.Unavailable()
+	return driver.Health{PublishErr: err, QueryErr: err, Warnings: b.Warnings()}
 }
 
 // Open connects, validates the namespace and monitors the broker until Close.
 func (b *Broker) Open(ctx context.Context) error {
 	if err := b.dial(ctx); err != nil {
-		return b.Errorf(protocol.CodeUnavailable, "cannot be reached: %s; start it, or correct url", remote.DescribeDialError(err))
+		return b.Errorf(protocol.CodeUnavailable, "cannot be reached: %s; start it, or correct url", driverutil.DescribeDialError(err))
 	}
 	if err := b.preflight(ctx); err != nil {
 		return err
@@ -213,7 +213,7 @@ func (b *Broker) checkHandshake(o pulsar.ClientOptions) error {
 // Close closes all connections. The broker requeues unsettled messages.
 func (b *Broker) Close(ctx context.Context) error {
 	b.cancel()
-	return remote.RunWithContext(ctx, func() {
+	return driverutil.RunWithContext(ctx, func() {
 		b.running.Wait()
 		if b.client != nil {
 			b.client.Close()
@@ -223,7 +223,7 @@ func (b *Broker) Close(ctx context.Context) error {
 }
 
 // Attach creates the store of a shard.
-func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.Store {
+func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.RemoteStore {
 	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Warnings: &b.ConfigWarnings, SetupConcurrency: 4}
 	return remote.NewStore(host, l, shard, func(ctx context.Context) remote.Conn { return &shardConn{b: b, ctx: ctx} })
 }

@@ -14,17 +14,18 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-// Depth implements broker.QueueAdmin. It waits for running browse and admin operations, so that the
+// Depth implements driver.Driver. It waits for running browse and admin operations, so that the
 // messages they hold are counted.
-func (b *Broker) Depth(ctx context.Context, queue string, delays []int64) (broker.Depth, error) {
+func (b *Broker) Depth(ctx context.Context, queue string, delays []int64) (driver.Depth, error) {
 	n, err := b.namesOf(queue)
 	if err != nil {
-		return broker.Depth{}, err
+		return driver.Depth{}, err
 	}
-	var d broker.Depth
+	var d driver.Depth
 	if d.Ready, d.Active, err = b.reliableDepth(ctx, n.queue); err != nil {
 		return d, err
 	}
@@ -52,7 +53,7 @@ func (b *Broker) lockedDepth(ctx context.Context, queue string) (int64, error) {
 
 // BrowseDeadLetters returns the oldest dead letters. It consumes them without acknowledging and
 // then closes the channel, so the broker requeues them in order.
-func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, limit int, id protocol.MessageID) (messages []broker.StoredMessage, err error) {
+func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, limit int, id protocol.MessageID) (messages []driver.StoredMessage, err error) {
 	n, err := b.namesOf(queue)
 	if err != nil {
 		return nil, err
@@ -72,7 +73,7 @@ const browseAttempts = 3
 
 // browse returns the oldest messages of a queue, or the one with the given id. It repeats a
 // read that a reset of the inspection connection has interrupted (see inspect).
-func (b *Broker) browse(ctx context.Context, at browser, queue string, limit int, id protocol.MessageID) (messages []broker.StoredMessage, err error) {
+func (b *Broker) browse(ctx context.Context, at browser, queue string, limit int, id protocol.MessageID) (messages []driver.StoredMessage, err error) {
 	for range browseAttempts {
 		if messages, err = b.browseOnce(ctx, at, queue, limit, id); !errors.Is(err, errInterrupted) {
 			break
@@ -85,7 +86,7 @@ func (b *Broker) browse(ctx context.Context, at browser, queue string, limit int
 // queue, so that a second read will not miss any.
 var errInterrupted = errors.New("the read was interrupted")
 
-func (b *Broker) browseOnce(ctx context.Context, at browser, queue string, limit int, id protocol.MessageID) (messages []broker.StoredMessage, err error) {
+func (b *Broker) browseOnce(ctx context.Context, at browser, queue string, limit int, id protocol.MessageID) (messages []driver.StoredMessage, err error) {
 	byID := id != (protocol.MessageID{})
 	if byID {
 		limit = noLimit
@@ -236,14 +237,14 @@ const (
 
 // decode converts a delivery to a StoredMessage. If the broker itself dead-lettered the message,
 // the error holds the broker's reason.
-func (at browser) decode(d *amqp.Delivery, queue string) broker.StoredMessage {
+func (at browser) decode(d *amqp.Delivery, queue string) driver.StoredMessage {
 	m, meta, own := decodeMessage(d)
 	meta.Queue = queue
 	if reason := headerString(d.Headers["x-first-death-reason"]); at.dead && reason != "" && (!own || meta.Reason == "") {
 		meta.Reason = protocol.ReasonBroker
 		meta.Error = fmt.Sprintf("dead-lettered by the broker (%s) from %s", reason, headerString(d.Headers["x-first-death-queue"]))
 	}
-	return broker.StoredMessage{Message: m, Meta: meta, BrokerQueue: at.name}
+	return driver.StoredMessage{Message: m, Meta: meta, BrokerQueue: at.name}
 }
 
 // adminBatchSize is the number of messages that an admin operation processes at a time.
@@ -251,7 +252,7 @@ const adminBatchSize = 256
 
 // ApplyDeadLetterOp redrives or discards dead letters. A redriven dead letter is acknowledged only
 // after the broker confirms its new copy.
-func (b *Broker) ApplyDeadLetterOp(ctx context.Context, queue string, a broker.AdminOp) (int64, error) {
+func (b *Broker) ApplyDeadLetterOp(ctx context.Context, queue string, a driver.AdminOp) (int64, error) {
 	n, err := b.namesOf(queue)
 	if err != nil {
 		return 0, err
@@ -260,7 +261,7 @@ func (b *Broker) ApplyDeadLetterOp(ctx context.Context, queue string, a broker.A
 }
 
 // applyOp applies a to the messages in one broker queue. encode builds the copy to republish.
-func (b *Broker) applyOp(ctx context.Context, at browser, n names, a broker.AdminOp, encode func(*amqp.Delivery, *broker.StoredMessage, string) (amqp.Publishing, error)) (int64, error) {
+func (b *Broker) applyOp(ctx context.Context, at browser, n names, a driver.AdminOp, encode func(*amqp.Delivery, *driver.StoredMessage, string) (amqp.Publishing, error)) (int64, error) {
 	var batch *adminBatch
 	return b.read(ctx, at, noLimit, func(ch *amqp.Channel, d *amqp.Delivery) (_ int64, err error) {
 		l := at.decode(d, n.ledger)
@@ -325,7 +326,7 @@ func (b *Broker) newAdminBatch(ctx context.Context, ch *amqp.Channel, n names, s
 }
 
 // encodeRedrive encodes a dead letter at attempt 1 of its next generation.
-func encodeRedrive(_ *amqp.Delivery, l *broker.StoredMessage, actor string) (amqp.Publishing, error) {
+func encodeRedrive(_ *amqp.Delivery, l *driver.StoredMessage, actor string) (amqp.Publishing, error) {
 	meta := broker.Meta{Queue: l.Meta.Queue, Generation: l.Meta.Generation + 1, Attempt: 1, Spans: l.Meta.Spans}
 	meta.AddEvent(message.Event{Kind: message.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: actor})
 	return encodeMessage(l.Message, &meta)

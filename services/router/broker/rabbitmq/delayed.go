@@ -10,15 +10,13 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
-var _ broker.DelayedAdmin = (*Broker)(nil)
-
 // BrowseDelayed reads the holding queues. A message does not expire while it is being read, but
 // does once it is requeued.
-func (b *Broker) BrowseDelayed(ctx context.Context, queue string, delays []int64, n int, id protocol.MessageID) (all []broker.StoredMessage, err error) {
+func (b *Broker) BrowseDelayed(ctx context.Context, queue string, delays []int64, n int, id protocol.MessageID) (all []driver.StoredMessage, err error) {
 	err = b.eachHolding(queue, delays, func(_ names, holding string) error {
 		found, err := b.browse(ctx, browser{name: holding}, queue, n, id)
 		all = append(all, found...)
@@ -28,7 +26,7 @@ func (b *Broker) BrowseDelayed(ctx context.Context, queue string, delays []int64
 }
 
 // ApplyDelayedOp releases or discards messages in the holding queues.
-func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, delays []int64, a broker.AdminOp) (sum int64, err error) {
+func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, delays []int64, a driver.AdminOp) (sum int64, err error) {
 	err = b.eachHolding(queue, delays, func(n names, holding string) error {
 		count, err := b.applyOp(ctx, browser{name: holding}, n, a, encodeRelease)
 		sum += count
@@ -37,8 +35,8 @@ func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, delays []int6
 	return sum, err
 }
 
-// FindReady implements broker.DelayedAdmin.
-func (b *Broker) FindReady(ctx context.Context, queue string, id protocol.MessageID) ([]broker.StoredMessage, error) {
+// FindReady implements driver.Driver.
+func (b *Broker) FindReady(ctx context.Context, queue string, id protocol.MessageID) ([]driver.StoredMessage, error) {
 	n, err := b.namesOf(queue)
 	if err != nil {
 		return nil, err
@@ -65,7 +63,7 @@ func (b *Broker) eachHolding(queue string, delays []int64, f func(n names, holdi
 
 // encodeRelease encodes a delayed message for immediate delivery. It keeps the copy number, so that
 // a duplicate is detected if the original also expires.
-func encodeRelease(d *amqp.Delivery, l *broker.StoredMessage, actor string) (amqp.Publishing, error) {
+func encodeRelease(d *amqp.Delivery, l *driver.StoredMessage, actor string) (amqp.Publishing, error) {
 	meta := l.Meta
 	meta.Due, meta.Reason = 0, ""
 	meta.AddEvent(message.Event{Kind: message.EventReleased, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})

@@ -9,13 +9,13 @@ import (
 	"github.com/nats-io/nuid"
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// SameBroker implements broker.Comparer. Cluster names need not be unique, so it creates an
+// SameBroker implements driver.Driver. Cluster names need not be unique, so it creates an
 // exclusive queue on b and checks for it on other. Prefixes are ignored, because execution queues
 // do not use them.
-func (b *Broker) SameBroker(ctx context.Context, other broker.Remote) (same bool, err error) {
+func (b *Broker) SameBroker(ctx context.Context, other driver.Driver) (same bool, err error) {
 	o, is := other.(*Broker)
 	if !is || o.cluster != b.cluster || o.vhost != b.vhost {
 		return false, nil

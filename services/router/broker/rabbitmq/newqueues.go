@@ -115,7 +115,7 @@ func (b *Broker) watchNewQueue(owner context.Context, name string, q *newQueue, 
 	}
 	close(q.suspect)
 	for owner.Err() == nil && mesh.Sleep(b.ctx, minBackoff) {
-		if b.Unreachable() != nil {
+		if b.out.unreachable() != nil {
 			continue
 		}
 		if err = b.deleteIfLeaderless(owner, name, q); err == nil {

@@ -19,13 +19,14 @@ import (
 	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
 // Broker is the driver for a RabbitMQ server or cluster.
 type Broker struct {
-	remote.Identity
-	remote.ConfigWarnings
+	driverutil.Base
 	tlsConfig *tls.Config
 	o         Options
 	log       *slog.Logger
@@ -57,11 +58,7 @@ type Broker struct {
 }
 
 var (
-	_ broker.Remote      = (*Broker)(nil)
-	_ broker.NameChecker = (*Broker)(nil)
-
-	_ broker.WarningReporter = (*Broker)(nil)
-	_ broker.Comparer        = (*Broker)(nil)
+	_ broker.Remote = (*Broker)(nil)
 )
 
 // New validates the options and returns a broker. It does not connect until Open.
@@ -76,13 +73,13 @@ func New(o Options) (broker.Remote, error) {
 		return nil, err
 	}
 	at := uri.Scheme + "://" + uri.Host + ":" + strconv.Itoa(uri.Port) + "/" + strings.TrimPrefix(uri.Vhost, "/")
-	tlsConfig, err := remote.LoadTLSConfig(o.CAFile)
+	tlsConfig, err := driverutil.LoadTLSConfig(o.CAFile)
 	if err != nil {
 		return nil, err
 	}
 	b := &Broker{
 		tlsConfig: tlsConfig,
-		Identity:  remote.Identity{ID: o.Name, DisplayName: o.DisplayName, Address: at},
+		Base:      driverutil.Base{Identity: driverutil.Identity{ID: o.Name, DisplayName: o.DisplayName, Address: at}},
 		o:         o, log: o.Logger.With("broker", o.DisplayName), names: names, inTransit: remote.NewInTransitRetries(maxTransit), vhost: uri.Vhost,
 	}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
@@ -117,23 +114,24 @@ func (b *Broker) recordType(n names, name string, queueType any) {
 	}
 }
 
-// CheckName implements broker.NameChecker.
-func (b *Broker) CheckName(queue string) error {
+// ValidateName implements driver.Driver.
+func (b *Broker) ValidateName(queue string) error {
 	_, err := b.namesOf(queue)
 	return err
 }
 
-// Capabilities returns the features of RabbitMQ with the configured options.
-func (b *Broker) Capabilities() broker.Capabilities {
+// Info implements driver.Driver.
+func (b *Broker) Info() driver.Info {
+	info := driver.Info{ID: b.ID, Capabilities: Capabilities, Defaults: driver.Defaults{MaxRetries: b.o.MaxAttempts, Concurrency: b.o.PrefetchCount, FIFO: b.o.FIFO, PriorityField: b.o.PriorityField}}
 	if b.o.MeshDelay {
-		return Capabilities.WithMeshDelay()
+		info.Capabilities = Capabilities.WithMeshDelay()
 	}
-	return Capabilities
+	return info
 }
 
-// Defaults returns the subscriber defaults from the options.
-func (b *Broker) Defaults() broker.Defaults {
-	return broker.Defaults{MaxRetries: b.o.MaxAttempts, Concurrency: b.o.PrefetchCount, FIFO: b.o.FIFO, PriorityField: b.o.PriorityField}
+// Health implements driver.Driver.
+func (b *Broker) Health() driver.Health {
+	return driver.Health{PublishErr: b.out.unavailable(), QueryErr: b.out.unreachable(), Warnings: b.Warnings()}
 }
 
 // Open connects to the broker and keeps the connections open until Close.
@@ -148,7 +146,7 @@ func (b *Broker) Open(ctx context.Context) error {
 		return b.ConnectError(err)
 	}
 	version, _ := conn.Properties["version"].(string)
-	major, minor := remote.ParseVersion(version)
+	major, minor := driverutil.ParseVersion(version)
 	if major < 3 || major == 3 && minor < 10 {
 		return errors.Join(conn.Close(), b.Errorf(protocol.CodeUnsupported, "runs RabbitMQ %s; 3.10 or later is required", version))
 	}
@@ -166,18 +164,14 @@ func (b *Broker) Open(ctx context.Context) error {
 // Close closes all connections. The broker requeues unsettled messages.
 func (b *Broker) Close(ctx context.Context) error {
 	b.cancel()
-	return remote.RunWithContext(ctx, b.running.Wait)
+	return driverutil.RunWithContext(ctx, b.running.Wait)
 }
 
 // Unavailable implements broker.Remote.
 func (b *Broker) Unavailable() error { return b.out.unavailable() }
 
-// Unreachable implements broker.ReachabilityChecker. A broker that blocks publishes still responds
-// to queries.
-func (b *Broker) Unreachable() error { return b.out.unreachable() }
-
 // Attach creates the store of a shard.
-func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.Store {
+func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.RemoteStore {
 	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Warnings: &b.ConfigWarnings, SetupConcurrency: managementPoolSize, InTransit: b.inTransit}
 	return remote.NewStore(host, l, shard, func(ctx context.Context) remote.Conn { return newShardConn(b, ctx) })
 }

@@ -284,7 +284,7 @@ func (b *Broker) inspect(ctx context.Context, f func(ch *amqp.Channel) error) (e
 	for range maxProbeAttempts {
 		err = withChannel(ctx, b.inspectors, f)
 		e, ok := errors.AsType[*amqp.Error](err)
-		if err == nil || ok && e.Recover || b.Unreachable() != nil || !mesh.Sleep(ctx, probeRetryDelay) {
+		if err == nil || ok && e.Recover || b.out.unreachable() != nil || !mesh.Sleep(ctx, probeRetryDelay) {
 			break
 		}
 	}

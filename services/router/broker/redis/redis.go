@@ -19,6 +19,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
@@ -29,7 +31,7 @@ const (
 
 // Broker is the driver for a Redis server.
 type Broker struct {
-	remote.Identity
+	driverutil.Base
 	o                 Options
 	log               *slog.Logger
 	client            *client.Client
@@ -55,7 +57,7 @@ func New(o Options) (broker.Remote, error) {
 	case opts.Network != "tcp":
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "redis_url of broker %s is not a valid Redis address (example: %s)", o.Name, DefaultURL)
 	}
-	tlsConfig, err := remote.LoadTLSConfig(o.CAFile)
+	tlsConfig, err := driverutil.LoadTLSConfig(o.CAFile)
 	if err != nil {
 		return nil, err
 	}
@@ -66,7 +68,7 @@ func New(o Options) (broker.Remote, error) {
 	opts.MaxRetries = -1 // retrying an unanswered publish could deliver it twice
 	opts.DialTimeout, opts.ReadTimeout, opts.WriteTimeout, opts.ContextTimeoutEnabled = requestTimeout, requestTimeout, requestTimeout, true
 	opts.MaintNotificationsConfig = &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}
-	b := &Broker{o: o, log: o.Logger.With("broker", o.DisplayName), Identity: remote.Identity{ID: o.Name, DisplayName: o.DisplayName, Address: scheme(opts) + "://" + opts.Addr}, client: client.NewClient(opts)}
+	b := &Broker{o: o, log: o.Logger.With("broker", o.DisplayName), Base: driverutil.Base{Identity: driverutil.Identity{ID: o.Name, DisplayName: o.DisplayName, Address: scheme(opts) + "://" + opts.Addr}}, client: client.NewClient(opts)}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.writer, b.hub, b.drops.log = newWriter(b), newHub(b), b.log
 	return b, nil
@@ -90,12 +92,16 @@ func scheme(opts *client.Options) string {
 // Durability returns none, because Redis Pub/Sub stores nothing.
 func (b *Broker) Durability(string) string { return protocol.DurabilityNone }
 
-// Capabilities returns the features of Redis.
-func (b *Broker) Capabilities() broker.Capabilities { return Capabilities }
+// Info implements driver.Driver.
+func (b *Broker) Info() driver.Info {
+	info := driver.Info{ID: b.ID, Capabilities: Capabilities, Defaults: driver.Defaults{MaxRetries: 1, Concurrency: protocol.DefaultConcurrency}, DLQError: errNoDLQ}
+	return info
+}
 
-// Defaults returns the subscriber defaults, which allow one attempt per message.
-func (b *Broker) Defaults() broker.Defaults {
-	return broker.Defaults{MaxRetries: 1, Concurrency: protocol.DefaultConcurrency}
+// Health implements driver.Driver.
+func (b *Broker) Health() driver.Health {
+	err := b.Unavailable()
+	return driver.Health{PublishErr: err, QueryErr: err, Warnings: b.Warnings()}
 }
 
 // Open connects to Redis and monitors the connection until Close.
@@ -146,7 +152,7 @@ func (b *Broker) recordHealth(err error) {
 // Close closes all connections. Unhandled messages are lost.
 func (b *Broker) Close(ctx context.Context) error {
 	b.cancel()
-	err := errors.Join(remote.RunWithContext(ctx, b.running.Wait), b.client.Close())
+	err := errors.Join(driverutil.RunWithContext(ctx, b.running.Wait), b.client.Close())
 	b.drops.flush(0)
 	return err
 }
@@ -160,27 +166,24 @@ func (b *Broker) Unavailable() error {
 }
 
 // Attach creates the store of a shard.
-func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.Store {
+func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.RemoteStore {
 	return newStore(b, l, shard)
 }
 
 // Depth returns zero counts, because Redis stores no messages.
-func (b *Broker) Depth(context.Context, string, []int64) (broker.Depth, error) {
-	return broker.Depth{}, b.Unavailable()
+func (b *Broker) Depth(context.Context, string, []int64) (driver.Depth, error) {
+	return driver.Depth{}, b.Unavailable()
 }
 
 // errNoDLQ is returned by every dead-letter operation.
 var errNoDLQ = protocol.Errorf(protocol.CodeUnsupported, "RedisAdapter does not support DLQ operations (pub/sub only)")
 
-// DLQError implements broker.NoDLQ.
-func (b *Broker) DLQError() error { return errNoDLQ }
-
 // BrowseDeadLetters returns an UNSUPPORTED error.
-func (b *Broker) BrowseDeadLetters(context.Context, string, int, protocol.MessageID) ([]broker.StoredMessage, error) {
+func (b *Broker) BrowseDeadLetters(context.Context, string, int, protocol.MessageID) ([]driver.StoredMessage, error) {
 	return nil, errNoDLQ
 }
 
 // ApplyDeadLetterOp returns an UNSUPPORTED error.
-func (b *Broker) ApplyDeadLetterOp(context.Context, string, broker.AdminOp) (int64, error) {
+func (b *Broker) ApplyDeadLetterOp(context.Context, string, driver.AdminOp) (int64, error) {
 	return 0, errNoDLQ
 }

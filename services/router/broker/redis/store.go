@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
@@ -399,3 +400,9 @@ func (s *store) Requeue(e *broker.Entry) {
 		s.countDrop(v.queue)
 	}
 }
+
+// MaxPriority returns 0, because there is no queue to declare with priorities.
+func (s *store) MaxPriority(string) uint8 { return 0 }
+
+// MarkReleased does nothing, because no message is ever delayed.
+func (s *store) MarkReleased(_ []driver.StoredMessage, _ string, done func(error)) { done(nil) }

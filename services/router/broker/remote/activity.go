@@ -10,7 +10,7 @@ import (
 // receivingFor is how long after a delivery a queue counts as being consumed.
 const receivingFor = 2 * time.Second
 
-// Activity implements broker.RemoteQueues.
+// Activity implements broker.RemoteStore.
 func (s *Store) Activity(queue string) broker.Activity {
 	p := s.queues[queue]
 	if p == nil {
@@ -24,7 +24,7 @@ func (s *Store) Activity(queue string) broker.Activity {
 	}
 }
 
-// ClearTransit implements broker.RemoteQueues.
+// ClearTransit implements broker.RemoteStore.
 func (s *Store) ClearTransit(queue string) {
 	if p := s.queues[queue]; p != nil {
 		p.inheritedDelays = false

@@ -7,6 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // DeadLetterReader reads the dead letters that existed when it was created, oldest first. Dead
@@ -44,7 +45,7 @@ var noID protocol.MessageID
 
 // Browse returns the oldest limit dead letters of a queue, or only the one with the given ID.
 // brokerQueue is the name of the dead-letter queue on the broker.
-func Browse(ctx context.Context, r DeadLetterReader, queue, brokerQueue string, limit int, id protocol.MessageID) (deadLetters []broker.StoredMessage, err error) {
+func Browse(ctx context.Context, r DeadLetterReader, queue, brokerQueue string, limit int, id protocol.MessageID) (deadLetters []driver.StoredMessage, err error) {
 	for id != noID || len(deadLetters) < limit {
 		d, err := r.Next(ctx)
 		if err != nil || d == nil {
@@ -54,7 +55,7 @@ func Browse(ctx context.Context, r DeadLetterReader, queue, brokerQueue string, 
 			continue
 		}
 		d.Meta.Queue = queue
-		deadLetters = append(deadLetters, broker.StoredMessage{Message: d.Message, Meta: d.Meta, BrokerQueue: brokerQueue})
+		deadLetters = append(deadLetters, driver.StoredMessage{Message: d.Message, Meta: d.Meta, BrokerQueue: brokerQueue})
 		if id != noID {
 			break
 		}
@@ -67,7 +68,7 @@ const AdminBatchSize = 256
 
 // ApplyOp redrives or discards dead letters and returns the number affected. A redriven dead letter
 // is settled only after the broker confirms its new copy.
-func ApplyOp(ctx context.Context, r DeadLetterReader, a broker.AdminOp) (count int64, err error) {
+func ApplyOp(ctx context.Context, r DeadLetterReader, a driver.AdminOp) (count int64, err error) {
 	for {
 		batch, err := nextBatch(ctx, r, a.ID)
 		if err == nil && a.Redrive && len(batch) > 0 {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // fixture runs a Store on fakes, inside a synctest bubble. The test's goroutine acts as the
@@ -24,7 +25,7 @@ type fixture struct {
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	f := &fixture{t: t, conn: &fakeConn{}, shard: &fakeShard{posted: make(chan func(), 1)}}
-	host := Host{Log: slog.New(slog.DiscardHandler), Context: t.Context(), Running: &sync.WaitGroup{}, Warnings: &ConfigWarnings{}}
+	host := Host{Log: slog.New(slog.DiscardHandler), Context: t.Context(), Running: &sync.WaitGroup{}, Warnings: &driverutil.ConfigWarnings{}}
 	f.Store = newStore(host, nil, f.shard, func(context.Context) Conn { return f.conn })
 	t.Cleanup(host.Running.Wait)
 	return f

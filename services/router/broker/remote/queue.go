@@ -150,7 +150,7 @@ func (s *Store) recordDelay(p *queueState, ms int64, f func()) {
 	s.metadata.after(f)
 }
 
-// Queues implements broker.RemoteQueues.
+// Queues implements broker.RemoteStore.
 func (s *Store) Queues() iter.Seq2[string, []int64] {
 	return func(yield func(string, []int64) bool) {
 		for queue, p := range s.queues {

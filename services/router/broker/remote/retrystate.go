@@ -7,6 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // retryState is the ledger metadata of a message that stays in its queue without being rewritten,
@@ -88,7 +89,7 @@ func (r *returnTag) Committed() {
 // MarkReleased records that delayed messages are due now and calls done after the commit. The
 // messages carry their original due time, so without this record the store would delay them again
 // on arrival.
-func (s *Store) MarkReleased(all []broker.StoredMessage, actor string, done func(err error)) {
+func (s *Store) MarkReleased(all []driver.StoredMessage, actor string, done func(err error)) {
 	for i := range all {
 		meta := all[i].Meta
 		meta.Due = 0

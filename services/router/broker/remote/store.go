@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // maxBacklog is the number of unconfirmed bytes above which publishes are rejected.
@@ -21,13 +22,13 @@ var errOverload = protocol.Errorf(protocol.CodeUnavailable, "%d MiB of publishes
 
 // Host holds the state that all stores of one broker share.
 type Host struct {
-	Identity
+	driverutil.Identity
 	Log              *slog.Logger
-	Context          context.Context   //nolint:containedctx // the broker's lifetime
-	Running          *sync.WaitGroup   // goroutines that the broker waits for when it closes
-	SetupConcurrency int               // the number of queues that a shard declares concurrently
-	Warnings         *ConfigWarnings   // receives reports of missing queues
-	InTransit        *InTransitRetries // nil if the broker's counts always include delayed messages
+	Context          context.Context            //nolint:containedctx // the broker's lifetime
+	Running          *sync.WaitGroup            // goroutines that the broker waits for when it closes
+	SetupConcurrency int                        // the number of queues that a shard declares concurrently
+	Warnings         *driverutil.ConfigWarnings // receives reports of missing queues
+	InTransit        *InTransitRetries          // nil if the broker's counts always include delayed messages
 }
 
 // Store implements broker.RemoteStore for one shard. Its methods must be called on the shard's
@@ -59,10 +60,7 @@ type Store struct {
 }
 
 var (
-	_ broker.RemoteStore   = (*Store)(nil)
-	_ broker.PriorityStore = (*Store)(nil)
-	_ broker.Deduplicator  = (*Store)(nil)
-	_ broker.DelayReleaser = (*Store)(nil)
+	_ broker.RemoteStore = (*Store)(nil)
 )
 
 // liveMessage is a message that the broker has delivered and that is not yet settled.

@@ -1,4 +1,4 @@
-package remote
+package driverutil
 
 import (
 	"log/slog"
@@ -35,7 +35,7 @@ func (w *ConfigWarnings) SetWarnings(log *slog.Logger, source string, warnings .
 	}
 }
 
-// Warnings implements broker.WarningReporter.
+// Warnings returns the current warnings of all sources, sorted.
 func (w *ConfigWarnings) Warnings() (all []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -1,4 +1,4 @@
-package remote
+package driverutil
 
 import (
 	"context"
@@ -18,9 +18,6 @@ type Identity struct {
 	DisplayName string // the name shown to users
 	Address     string // without the password
 }
-
-// Name returns the name used in ledger metadata.
-func (i Identity) Name() string { return i.ID }
 
 // Errorf returns an error with the given code. The message begins with the broker's name and
 // address, which are the subject of format.

@@ -1,4 +1,5 @@
-package router
+// Package drivers lists the drivers in this build and creates brokers from their configuration.
+package drivers
 
 import (
 	"log/slog"
@@ -8,6 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/artemis"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/pulsar"
 	"github.com/waybill-mq/waybill/services/router/broker/rabbitmq"
 	"github.com/waybill-mq/waybill/services/router/broker/redis"
@@ -17,7 +19,7 @@ import (
 // internal/config, which defines its configuration keys.
 type adapter struct {
 	kind         string
-	capabilities broker.Capabilities
+	capabilities driver.Capabilities
 	// newBroker creates a broker from a validated configuration. The broker uses its id in ledger
 	// metadata and its name in messages. It does not connect until Open is called.
 	newBroker func(b protocol.PlacedBroker, log *slog.Logger) (broker.Remote, error)
@@ -56,13 +58,21 @@ func newPulsar(b protocol.PlacedBroker, log *slog.Logger) (broker.Remote, error)
 	})
 }
 
-// newBroker creates the broker for b's adapter. It returns UNSUPPORTED if this build does not have
+// New creates the broker for b's adapter. It returns UNSUPPORTED if this build does not have
 // that adapter.
-func newBroker(b protocol.PlacedBroker, log *slog.Logger) (broker.Remote, error) {
+func New(b protocol.PlacedBroker, log *slog.Logger) (broker.Remote, error) {
 	for _, k := range adapters {
 		if k.kind == b.Adapter.Name {
 			return k.newBroker(b, log)
 		}
 	}
 	return nil, protocol.Errorf(protocol.CodeUnsupported, "adapter %.64q is not supported by this router: upgrade the routers (waybill broker capabilities lists the supported adapters)", b.Adapter.Name)
+}
+
+// All returns the adapters in this build.
+func All() (all []driver.Adapter) {
+	for _, k := range adapters {
+		all = append(all, driver.Adapter{Name: k.kind, Capabilities: k.capabilities})
+	}
+	return all
 }

@@ -1,4 +1,4 @@
-package broker
+package driver
 
 import (
 	"strconv"
@@ -19,7 +19,7 @@ const (
 // IsArbitrary reports whether each message can have its own delay.
 func (d Delay) IsArbitrary() bool { return d == DelayExact || d == DelayMesh }
 
-// Capabilities describes the features of a broker. CheckSupport rejects requests for a missing
+// Capabilities describes the features of a broker. The router rejects requests for a missing
 // feature that would change the outcome of a message.
 type Capabilities struct {
 	// TopicsOnly means that the broker has no execution queues or named queues and stores nothing
@@ -31,7 +31,7 @@ type Capabilities struct {
 	// DeadLetters means that exhausted messages are kept and can be listed, redriven and discarded.
 	DeadLetters bool
 	// DelayedAdmin means that delayed messages can be listed, released and canceled, and not just
-	// counted. A Remote that delays such messages itself implements the DelayedAdmin interface.
+	// counted.
 	DelayedAdmin bool
 	FIFO         bool // queues can preserve the order of each message group
 	Priorities   bool // queues can deliver the highest priority first

@@ -1,0 +1,70 @@
+package driver
+
+import (
+	"context"
+
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Admin inspects a broker's queues and manages their delayed messages and dead letters. queue is
+// always the ledger name, and delays lists the queue's holding queues (see Queue.HoldingDelay). A
+// method that the broker does not support returns errors.ErrUnsupported.
+type Admin interface {
+	// Depth returns the message counts of a queue. They are zero if the queue does not exist.
+	Depth(ctx context.Context, queue string, delays []int64) (Depth, error)
+	// OtherConsumers returns the number of other consumers that can hold the head of a FIFO queue
+	// for as long as their connections appear to be alive. It is 0 on most brokers.
+	OtherConsumers(ctx context.Context, queue string) (int64, error)
+	// BrowseDeadLetters returns the oldest n dead letters in order without removing them. If id is
+	// nonzero, it searches all dead letters for that message.
+	BrowseDeadLetters(ctx context.Context, queue string, n int, id protocol.MessageID) ([]StoredMessage, error)
+	// ApplyDeadLetterOp redrives or discards the current dead letters, or only op.ID if it is set,
+	// and returns the number affected.
+	ApplyDeadLetterOp(ctx context.Context, queue string, op AdminOp) (int64, error)
+	// BrowseDelayed returns at most n of a queue's delayed messages for each of the delays. If id is
+	// nonzero, it returns only that message.
+	BrowseDelayed(ctx context.Context, queue string, delays []int64, n int, id protocol.MessageID) ([]StoredMessage, error)
+	// ApplyDelayedOp releases or discards delayed messages and returns the number affected.
+	ApplyDelayedOp(ctx context.Context, queue string, delays []int64, op AdminOp) (int64, error)
+	// FindReady searches for a message in a queue that has no consumer.
+	FindReady(ctx context.Context, queue string, id protocol.MessageID) ([]StoredMessage, error)
+}
+
+// Depth holds the broker's message counts for a queue.
+type Depth struct {
+	Ready   int64 // queued and not delivered
+	Delayed int64 // waiting for the next attempt
+	Dead    int64
+	// Active is the number of consumers or of unsettled deliveries, depending on the broker. It is
+	// sampled together with Ready. A nonzero value means that the queue may hold messages that the
+	// other counts omit.
+	Active int64
+	// Unacked is the number of delivered, unsettled messages, or 0 if the broker does not report it.
+	Unacked int64
+}
+
+// StoredMessage is a dead letter or another message read from a broker.
+type StoredMessage struct {
+	Message     *message.Message
+	Meta        message.Meta
+	BrokerQueue string // the name on the broker of the queue that holds the message
+	// Size is the body size in bytes when Message does not include the body.
+	Size int
+}
+
+// SizeBytes returns the size of the message body.
+func (l *StoredMessage) SizeBytes() int { return max(l.Size, len(l.Message.Body)) }
+
+// AdminOp describes an operation on dead letters or delayed messages.
+type AdminOp struct {
+	Redrive bool // redrive or release if true, discard if false
+	// ID selects one message. The zero value selects all.
+	ID protocol.MessageID
+	// Actor identifies who requested the operation.
+	Actor string
+	// MarkReleased makes the shard's owner treat released messages as due, although they still
+	// carry their original due time. It returns once that is durable. It is used only for delayed
+	// messages.
+	MarkReleased func(ctx context.Context, all []StoredMessage) error
+}

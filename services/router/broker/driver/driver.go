@@ -1,0 +1,75 @@
+// Package driver defines the contract between the router and a remote message broker.
+//
+// A driver only moves messages: it declares queues, writes messages and reports the broker's
+// confirmation, consumes, and acknowledges. The stores above it count attempts, detect duplicates
+// and decide when a delivery is acknowledged. See docs/development/write-a-driver.md.
+package driver
+
+import (
+	"context"
+	"time"
+)
+
+// Adapter is a kind of broker that the configuration can select by name.
+type Adapter struct {
+	Name string
+	// Capabilities are those of a driver with default options.
+	Capabilities Capabilities
+}
+
+// Driver is one configured broker. It is safe for concurrent use.
+type Driver interface {
+	// Info returns the broker's constant properties.
+	Info() Info
+	// Open connects to the broker and reconnects whenever the connection is lost. It returns
+	// UNAVAILABLE if the broker cannot be reached, and FORBIDDEN if it denies access.
+	Open(ctx context.Context) error
+	// Close disconnects and waits for the driver's goroutines. The broker requeues unsettled
+	// deliveries. Close is also called after a failed Open.
+	Close(ctx context.Context) error
+	// Health returns the last known state of the broker without blocking.
+	Health() Health
+	// Durability returns the protocol.Durability value of a publish to queue that the broker has
+	// just confirmed. It does not block.
+	Durability(queue string) string
+	// ValidateName returns an error if the broker cannot represent the queue's name.
+	ValidateName(queue string) error
+	// SameBroker reports whether other connects to the same broker and queues, possibly through a
+	// different address. Both drivers are open. It returns false if the driver cannot tell.
+	SameBroker(ctx context.Context, other Driver) (bool, error)
+	Admin
+}
+
+// Info holds the constant properties of a configured broker.
+type Info struct {
+	// ID identifies the broker in ledger metadata and never changes.
+	ID           string
+	Capabilities Capabilities
+	Defaults     Defaults
+	// DLQError optionally replaces the error for dead-letter operations on a broker without
+	// Capabilities.DeadLetters.
+	DLQError error
+}
+
+// Health is the state of a broker.
+type Health struct {
+	// PublishErr is the reason the broker cannot accept publishes now, or nil.
+	PublishErr error
+	// QueryErr is the reason the broker cannot be queried now, or nil. A broker that blocks
+	// publishes may still respond to queries.
+	QueryErr error
+	// Warnings lists the problems that threaten the delivery guarantees, each with its remedy.
+	Warnings []string
+}
+
+// Defaults holds the settings for subscribers that do not specify their own.
+type Defaults struct {
+	MaxRetries, Concurrency int
+	// FIFO makes a queue strictly serial unless a subscriber has set its type.
+	FIFO bool
+	// PriorityField names the payload field that supplies the priority when the queue has
+	// priorities and the publisher sets none. Empty disables it.
+	PriorityField string
+	// RetryDelay is the delay of every retry when Capabilities.Delay is DelayFixed.
+	RetryDelay time.Duration
+}
