@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
@@ -33,6 +34,10 @@ const (
 	errCodeAccountFull    = 10002 // the account has reached its storage limit
 	errCodeSubjectOverlap = 10065 // another stream has one of the subjects
 	errCodeStreamTooLarge = 10122 // max_bytes exceeds the account's limit per stream
+
+	minBackoff = 20 * time.Millisecond
+	maxBackoff = time.Second
+	jitter     = 0.25
 
 	// requestTimeout bounds a single NATS request.
 	requestTimeout = 5 * time.Second
@@ -204,7 +209,7 @@ func (s *Log) Newest(ctx context.Context) (Frame, error) {
 // sequence before the stream's first one, because a purge never removes a ledger's newest
 // frame.
 func (s *Log) Missing(ctx context.Context, after uint64) ([]uint64, error) {
-	var wait Backoff
+	wait := s.NewBackoff()
 	for {
 		info, err := StreamInfo(ctx, s.conn, s.stream, s.subject)
 		if err == nil {
@@ -214,7 +219,7 @@ func (s *Log) Missing(ctx context.Context, after uint64) ([]uint64, error) {
 			}
 			return gone, nil
 		}
-		if err := s.Sleep(ctx, wait.Next()); err != nil {
+		if err := s.Sleep(ctx, wait.NextBackOff()); err != nil {
 			return nil, err
 		}
 	}
@@ -224,17 +229,18 @@ func (s *Log) Missing(ctx context.Context, after uint64) ([]uint64, error) {
 // returns false. It may return nil early, because a replica may not have the newest frames yet. It
 // retries failed requests until ctx ends.
 func (s *Log) Read(ctx context.Context, from uint64, n int, f func(Frame) bool) error {
-	var wait Backoff
+	wait := s.NewBackoff()
 	for n > 0 {
 		took, last, err := s.readSome(ctx, from, min(n, readFrames), f)
 		if err == nil && (took == 0 || last == 0) {
 			return nil
 		}
 		if took > 0 {
-			from, n, wait = last+1, n-took, Backoff{}
+			from, n = last+1, n-took
+			wait.Reset()
 		}
 		if err != nil {
-			if err := s.Sleep(ctx, wait.Next()); err != nil {
+			if err := s.Sleep(ctx, wait.NextBackOff()); err != nil {
 				return err
 			}
 		}
@@ -283,6 +289,12 @@ func (s *Log) readSome(ctx context.Context, from uint64, n int, f func(Frame) bo
 			return took, 0, nil
 		}
 	}
+}
+
+// NewBackoff returns the delays between attempts at an operation on the log. They double from 20 ms
+// to 1 s, with jitter so that the ledgers of a process do not retry in lockstep.
+func (*Log) NewBackoff() backoff.BackOff {
+	return &backoff.ExponentialBackOff{InitialInterval: minBackoff, RandomizationFactor: jitter, Multiplier: 2, MaxInterval: maxBackoff}
 }
 
 // Sleep waits for d. If ctx ends first, it returns the cause.

@@ -95,12 +95,12 @@ type Manager struct {
 	throttle ledger.Throttle
 
 	mu          sync.Mutex
-	runners     map[string]*leaseRunner
-	leaving     map[string]*leaseRunner // released locally but not yet in the lease table
-	held        map[string]bool         // ledgers assigned to this instance at the last renewal
-	orphans     []string                // readiness messages for ledgers without a live owner
-	others      int                     // number of other live instances
-	lastRenewal time.Time               // start time of the last successful renewal
+	runners     map[string]*runner
+	leaving     map[string]*runner // released locally but not yet in the lease table
+	held        map[string]bool    // ledgers assigned to this instance at the last renewal
+	orphans     []string           // readiness messages for ledgers without a live owner
+	others      int                // number of other live instances
+	lastRenewal time.Time          // start time of the last successful renewal
 }
 
 // NewManager returns a Manager that is idle until Start.
@@ -112,82 +112,82 @@ func NewManager(o Options) *Manager {
 	o.Logger = o.Logger.With("service", o.Service)
 	return &Manager{
 		o: o, wake: make(chan struct{}, 1),
-		peers: peerView{}, runners: map[string]*leaseRunner{}, leaving: map[string]*leaseRunner{},
+		peers: peerView{}, runners: map[string]*runner{}, leaving: map[string]*runner{},
 	}
 }
 
 // Start creates the stream and the lease bucket if needed, acquires this instance's share of the
 // ledgers and waits until they are open. On failure, including the first *ledger.CorruptionError, it
 // closes all ledgers again. Start must be called at most once.
-func (k *Manager) Start(ctx context.Context) error {
-	if err := k.prepare(ctx); err != nil {
+func (m *Manager) Start(ctx context.Context) error {
+	if err := m.prepare(ctx); err != nil {
 		return err
 	}
-	if err := k.firstRenewal(ctx); err != nil {
-		return errors.Join(err, k.Stop(context.WithoutCancel(ctx)))
+	if err := m.firstRenewal(ctx); err != nil {
+		return errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
 	}
-	hints, err := k.o.Conn.Subscribe(k.hintSubject(), func(*nats.Msg) { k.wakeUp() })
+	hints, err := m.o.Conn.Subscribe(m.hintSubject(), func(*nats.Msg) { m.wakeUp() })
 	if err != nil {
-		return errors.Join(err, k.Stop(context.WithoutCancel(ctx)))
+		return errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
 	}
-	k.hints = hints
-	k.notifyPeers()
+	m.hints = hints
+	m.notifyPeers()
 	working, cancel := context.WithCancel(context.Background())
-	k.cancel = cancel
-	k.tasks.Go(func() { k.run(working) })
-	compactor := ledger.Compactor{Conn: k.o.Conn, Stream: shardmap.StreamName(k.o.Service), LocalLedgers: k.openLedgers, Slack: k.o.Slack, Throttle: &k.throttle, Logger: k.o.Logger}
-	k.tasks.Go(func() {
+	m.cancel = cancel
+	m.tasks.Go(func() { m.run(working) })
+	compactor := ledger.Compactor{Conn: m.o.Conn, Stream: shardmap.StreamName(m.o.Service), LocalLedgers: m.openLedgers, Slack: m.o.Slack, Throttle: &m.throttle, Logger: m.o.Logger}
+	m.tasks.Go(func() {
 		if compactor.Slack == 0 {
-			compactor.Slack = ledger.MeasureSlack(working, k.o.Conn, k.o.Logger)
+			compactor.Slack = ledger.MeasureSlack(working, m.o.Conn, m.o.Logger)
 		}
 		compactor.Run(working)
 	})
-	if err := k.awaitOpen(ctx); err != nil {
-		return errors.Join(err, k.Stop(context.WithoutCancel(ctx)))
+	if err := m.awaitOpen(ctx); err != nil {
+		return errors.Join(err, m.Stop(context.WithoutCancel(ctx)))
 	}
 	return nil
 }
 
-func (k *Manager) prepare(ctx context.Context) error {
-	js, err := jetstream.New(k.o.Conn)
+func (m *Manager) prepare(ctx context.Context) error {
+	js, err := jetstream.New(m.o.Conn)
 	if err != nil {
 		return err
 	}
-	if k.stream, err = jslog.EnsureStream(ctx, js, jslog.StreamOptions{
-		Service: k.o.Service, Shards: k.o.Ledgers, Replicas: k.o.Replicas, Memory: k.o.Memory, Logger: k.o.Logger,
+	if m.stream, err = jslog.EnsureStream(ctx, js, jslog.StreamOptions{
+		Service: m.o.Service, Shards: m.o.Ledgers, Replicas: m.o.Replicas, Memory: m.o.Memory, Logger: m.o.Logger,
 	}); err != nil {
 		return err
 	}
-	n, err := jslog.ShardCountOf(k.stream)
+	n, err := jslog.ShardCountOf(m.stream)
 	if err != nil {
 		return err
 	}
 	for i := range n {
-		k.all = append(k.all, shardmap.Name(k.o.Service, i))
+		m.all = append(m.all, shardmap.Name(m.o.Service, i))
 	}
-	k.kv, err = mesh.EnsureBucket(ctx, js, jetstream.KeyValueConfig{
-		Bucket: shardmap.LeaseBucket, Description: "Waybill: shard ownership leases", History: 1, Replicas: cmp.Or(k.o.Replicas, 1),
+	m.kv, err = mesh.EnsureBucket(ctx, js, jetstream.KeyValueConfig{
+		Bucket: shardmap.LeaseBucket, Description: "Waybill: shard ownership leases", History: 1, Replicas: cmp.Or(m.o.Replicas, 1),
 	})
 	return err
 }
 
 // firstRenewal acquires the initial leases. It retries because a stream or bucket that another
 // instance has just created may not be visible on this server yet.
-func (k *Manager) firstRenewal(ctx context.Context) error {
-	_, err := mesh.Ensure(ctx, func(context.Context) (struct{}, error) { return struct{}{}, k.renew(ctx) })
+func (m *Manager) firstRenewal(ctx context.Context) error {
+	_, err := mesh.Ensure(ctx, func(context.Context) (struct{}, error) { return struct{}{}, m.renew(ctx) })
 	return err
 }
 
 // awaitOpen waits until each currently assigned ledger has been opened once.
-func (k *Manager) awaitOpen(ctx context.Context) error {
-	k.mu.Lock()
-	slots := slices.Collect(maps.Values(k.runners))
-	k.mu.Unlock()
+func (m *Manager) awaitOpen(ctx context.Context) error {
+	m.mu.Lock()
+	slots := slices.Collect(maps.Values(m.runners))
+	m.mu.Unlock()
 	for _, s := range slots {
 		select {
 		case <-s.first:
 		case <-ctx.Done():
-			_, reasons := k.Ready()
+			_, reasons := m.Ready()
 			return protocol.Errorf(protocol.CodeUnavailable, "timed out opening ledgers: %v", reasons)
 		}
 		if _, err := s.status(); isCorruption(err) {
@@ -198,22 +198,22 @@ func (k *Manager) awaitOpen(ctx context.Context) error {
 }
 
 // run renews the leases at every heartbeat interval and whenever it is woken.
-func (k *Manager) run(ctx context.Context) {
-	tick := time.NewTicker(k.o.heartbeatInterval())
+func (m *Manager) run(ctx context.Context) {
+	tick := time.NewTicker(m.o.heartbeatInterval())
 	defer tick.Stop()
 	failing := false
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-k.wake:
+		case <-m.wake:
 		case <-tick.C:
 		}
-		bounded, cancel := context.WithTimeout(ctx, k.o.Lease)
-		err := k.renew(bounded)
+		bounded, cancel := context.WithTimeout(ctx, m.o.Lease)
+		err := m.renew(bounded)
 		cancel()
 		if err != nil && !failing && ctx.Err() == nil {
-			k.o.Logger.Warn("failed to renew leases; retrying", "error", err)
+			m.o.Logger.Warn("failed to renew leases; retrying", "error", err)
 		}
 		failing = err != nil
 	}
@@ -221,66 +221,66 @@ func (k *Manager) run(ctx context.Context) {
 
 // Stop closes all ledgers, waiting at most until ctx ends, and releases their leases. Further calls
 // wait for the first. Stop may be called without Start.
-func (k *Manager) Stop(ctx context.Context) error {
-	k.stop.Do(func() { k.stopErr = k.shutdown(ctx) })
-	return k.stopErr
+func (m *Manager) Stop(ctx context.Context) error {
+	m.stop.Do(func() { m.stopErr = m.shutdown(ctx) })
+	return m.stopErr
 }
 
-func (k *Manager) shutdown(ctx context.Context) error {
-	if k.hints != nil {
-		_ = k.hints.Unsubscribe() // fails only if the connection is closed
+func (m *Manager) shutdown(ctx context.Context) error {
+	if m.hints != nil {
+		_ = m.hints.Unsubscribe() // fails only if the connection is closed
 	}
-	if k.cancel != nil {
-		k.cancel()
-		k.tasks.Wait()
+	if m.cancel != nil {
+		m.cancel()
+		m.tasks.Wait()
 	}
-	k.mu.Lock()
-	for name, s := range k.runners {
+	m.mu.Lock()
+	for name, s := range m.runners {
 		s.release(ctx)
-		k.leaving[name] = s
+		m.leaving[name] = s
 	}
-	clear(k.runners)
-	leaving := slices.Collect(maps.Values(k.leaving))
-	k.mu.Unlock()
+	clear(m.runners)
+	leaving := slices.Collect(maps.Values(m.leaving))
+	m.mu.Unlock()
 	for _, s := range leaving {
 		<-s.done
 	}
-	k.mu.Lock()
-	k.held = nil
-	k.mu.Unlock()
-	if k.kv == nil {
+	m.mu.Lock()
+	m.held = nil
+	m.mu.Unlock()
+	if m.kv == nil {
 		return nil
 	}
-	err := k.updateLeases(ctx, func(t *leaseTable) { t.leave(k.o.Instance) })
+	err := m.updateLeases(ctx, func(t *table) { t.leave(m.o.Instance) })
 	if err == nil {
-		k.notifyPeers()
+		m.notifyPeers()
 	}
 	return err
 }
 
-func (k *Manager) hintSubject() string { return protocol.SubjectLeases + k.o.Service }
+func (m *Manager) hintSubject() string { return protocol.SubjectLeases + m.o.Service }
 
 // notifyPeers makes the other instances read the lease table immediately. If the notification is
 // lost, they read it at their next heartbeat.
-func (k *Manager) notifyPeers() {
-	if err := k.o.Conn.Publish(k.hintSubject(), nil); err != nil {
-		k.o.Logger.Debug("failed to notify peers of lease change", "error", err)
+func (m *Manager) notifyPeers() {
+	if err := m.o.Conn.Publish(m.hintSubject(), nil); err != nil {
+		m.o.Logger.Debug("failed to notify peers of lease change", "error", err)
 	}
 }
 
 // Owned returns the sorted names of the ledgers that this instance has leased.
-func (k *Manager) Owned() []string {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return slices.Sorted(maps.Keys(k.runners))
+func (m *Manager) Owned() []string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.Sorted(maps.Keys(m.runners))
 }
 
 // openLedgers returns the ledgers that are open on this instance.
-func (k *Manager) openLedgers() []ledger.Compactable {
-	k.mu.Lock()
-	defer k.mu.Unlock()
+func (m *Manager) openLedgers() []ledger.Compactable {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	var open []ledger.Compactable
-	for _, s := range k.runners {
+	for _, s := range m.runners {
 		if h := s.handle(); h != nil {
 			open = append(open, h)
 		}
@@ -289,10 +289,10 @@ func (k *Manager) openLedgers() []ledger.Compactable {
 }
 
 // Alone reports whether no other instance of the service is known to be alive.
-func (k *Manager) Alone() bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.others == 0
+func (m *Manager) Alone() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.others == 0
 }
 
 // StreamStorage describes how NATS stores a service's stream.
@@ -303,21 +303,21 @@ type StreamStorage struct {
 
 // Storage returns the stream's actual settings as of the last lease renewal. It must
 // be called after Start.
-func (k *Manager) Storage() StreamStorage { return *k.storage.Load() }
+func (m *Manager) Storage() StreamStorage { return *m.storage.Load() }
 
 // Throttle returns the value for Options.Throttle of the managed ledgers.
-func (k *Manager) Throttle() *ledger.Throttle { return &k.throttle }
+func (m *Manager) Throttle() *ledger.Throttle { return &m.throttle }
 
 // Total returns the number of the service's ledgers, or 0 before Start.
-func (k *Manager) Total() int { return len(k.all) }
+func (m *Manager) Total() int { return len(m.all) }
 
 // Holds reports whether this instance certainly still holds the lease on a ledger: it was renewed
 // less than Lease ago on the monotonic clock and has not been released. Owners check it before side
 // effects that fencing cannot prevent, such as deliveries.
-func (k *Manager) Holds(name string) bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.runners[name] != nil && k.currentLocked()
+func (m *Manager) Holds(name string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.runners[name] != nil && m.currentLocked()
 }
 
 // LeaseState is what an instance knows about its lease on a ledger.
@@ -334,34 +334,34 @@ const (
 
 // LeaseState returns the state of the lease on a ledger. Unlike Holds, it counts a
 // ledger that is closing for a planned move as held.
-func (k *Manager) LeaseState(name string) State {
-	k.mu.Lock()
-	defer k.mu.Unlock()
+func (m *Manager) LeaseState(name string) State {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	switch {
-	case !k.held[name]:
+	case !m.held[name]:
 		return NotHeld
-	case !k.currentLocked():
+	case !m.currentLocked():
 		return Expired
 	default:
 		return Held
 	}
 }
 
-func (k *Manager) currentLocked() bool { return time.Since(k.lastRenewal) < k.o.Lease }
+func (m *Manager) currentLocked() bool { return time.Since(m.lastRenewal) < m.o.Lease }
 
 // Ready reports whether every ledger of the service has a live owner and all ledgers of this
 // instance are open and able to commit. If not, it returns the reasons.
-func (k *Manager) Ready() (ok bool, reasons []string) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if !k.currentLocked() {
-		reasons = append(reasons, fmt.Sprintf("the leases of the %s ledgers have not been renewed; check that NATS is running with JetStream enabled", k.o.Service))
+func (m *Manager) Ready() (ok bool, reasons []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.currentLocked() {
+		reasons = append(reasons, fmt.Sprintf("the leases of the %s ledgers have not been renewed; check that NATS is running with JetStream enabled", m.o.Service))
 	}
-	for _, name := range slices.Sorted(maps.Keys(k.runners)) {
-		switch open, err := k.runners[name].status(); {
+	for _, name := range slices.Sorted(maps.Keys(m.runners)) {
+		switch open, err := m.runners[name].status(); {
 		case open && err != nil:
 			reasons = append(reasons, fmt.Sprintf("%s cannot commit: %v; check that JetStream is healthy and has free space, and that no other client publishes to %s",
-				name, err, shardmap.Subject(k.o.Service, name)))
+				name, err, shardmap.Subject(m.o.Service, name)))
 		case open:
 		case err != nil:
 			reasons = append(reasons, fmt.Sprintf("%s is not open: %v", name, err))
@@ -369,5 +369,5 @@ func (k *Manager) Ready() (ok bool, reasons []string) {
 			reasons = append(reasons, name+" is being opened")
 		}
 	}
-	return len(reasons)+len(k.orphans) == 0, append(reasons, k.orphans...)
+	return len(reasons)+len(m.orphans) == 0, append(reasons, m.orphans...)
 }

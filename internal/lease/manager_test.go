@@ -163,16 +163,16 @@ func (f *fakes) newManager(nc *nats.Conn, instance string) *lease.Manager {
 
 func (f *fakes) mustStart(nc *nats.Conn, instance string) *lease.Manager {
 	f.t.Helper()
-	k := f.newManager(nc, instance)
-	if err := k.Start(testContext(f.t)); err != nil {
+	m := f.newManager(nc, instance)
+	if err := m.Start(testContext(f.t)); err != nil {
 		f.t.Fatal(err)
 	}
 	f.t.Cleanup(func() {
-		if err := k.Stop(testContext(f.t)); err != nil {
+		if err := m.Stop(testContext(f.t)); err != nil {
 			f.t.Error(err)
 		}
 	})
-	return k
+	return m
 }
 
 func TestManager_FirstInstanceOwnsAll(t *testing.T) {
@@ -184,11 +184,11 @@ func TestManager_FirstInstanceOwnsAll(t *testing.T) {
 	if _, err := jslog.ShardCount(t.Context(), js, "router"); protocol.CodeOf(err) != protocol.CodeNotFound {
 		t.Errorf("Count before the first start: got %v, want NOT_FOUND", err)
 	}
-	k := f.mustStart(nc, "a")
-	if n := len(k.Owned()); n != 8 || k.Total() != 8 || len(f.open) != 8 {
-		t.Errorf("got %d leases, %d open and %d in total, want 8 each", n, len(f.open), k.Total())
+	m := f.mustStart(nc, "a")
+	if n := len(m.Owned()); n != 8 || m.Total() != 8 || len(f.open) != 8 {
+		t.Errorf("got %d leases, %d open and %d in total, want 8 each", n, len(f.open), m.Total())
 	}
-	if ok, reasons := k.Ready(); !ok || !k.Holds("router-00") {
+	if ok, reasons := m.Ready(); !ok || !m.Holds("router-00") {
 		t.Errorf("not ready: %v", reasons)
 	}
 	if n, err := jslog.ShardCount(t.Context(), js, "router"); err != nil || n != 8 {
@@ -212,11 +212,11 @@ func TestManager_Rebalances(t *testing.T) {
 		return func() bool {
 			share := (8 + len(managers) - 1) / len(managers)
 			all := map[string]bool{}
-			for _, k := range managers {
-				if ok, _ := k.Ready(); !ok || len(k.Owned()) > share {
+			for _, m := range managers {
+				if ok, _ := m.Ready(); !ok || len(m.Owned()) > share {
 					return false
 				}
-				for _, name := range k.Owned() {
+				for _, name := range m.Owned() {
 					all[name] = true
 				}
 			}
@@ -251,12 +251,12 @@ func TestManager_FailsOverAfterLeaseExpiry(t *testing.T) {
 	}
 	f.mu.Unlock()
 
-	k := f.mustStart(connectLeaseServer(t, server), "alive")
-	ok, reasons := k.Ready()
+	m := f.mustStart(connectLeaseServer(t, server), "alive")
+	ok, reasons := m.Ready()
 	if soon := time.Since(cut) < shortLease/2; soon && (ok || !strings.Contains(strings.Join(reasons, "\n"), "dead")) {
 		t.Errorf("readiness before the lease expired does not report the dead owner: %v", reasons)
 	}
-	f.until("the live instance owns all ledgers", func() bool { ok, _ := k.Ready(); return ok && len(k.Owned()) == 8 })
+	f.until("the live instance owns all ledgers", func() bool { ok, _ := m.Ready(); return ok && len(m.Owned()) == 8 })
 	f.until("the disconnected instance sees its lease expire", func() bool { return !dead.Holds("router-00") })
 	if ok, _ := dead.Ready(); ok {
 		t.Error("disconnected instance is ready, want not ready")
@@ -275,8 +275,8 @@ func TestManager_RestartReclaimsImmediately(t *testing.T) {
 	}
 	nc.Close()
 	restarted := newFakes(t)
-	if k := restarted.mustStart(connectLeaseServer(t, server), "a"); len(k.Owned()) != 8 || len(restarted.open) != 8 {
-		t.Errorf("got %d leases and %d open ledgers after Start, want 8 each", len(k.Owned()), len(restarted.open))
+	if m := restarted.mustStart(connectLeaseServer(t, server), "a"); len(m.Owned()) != 8 || len(restarted.open) != 8 {
+		t.Errorf("got %d leases and %d open ledgers after Start, want 8 each", len(m.Owned()), len(restarted.open))
 	}
 	_ = killed.Stop(testContext(t)) // fails because the connection is closed
 }
@@ -305,10 +305,10 @@ func TestManager_RestartReleasesSurplus(t *testing.T) {
 func TestManager_ReopensFailedLedger(t *testing.T) {
 	f, nc := newFakes(t), connectLeaseServer(t, startLeaseServer(t, t.TempDir()))
 	f.lease = 2 * time.Second // a fenced ledger is reopened only after two heartbeats
-	k := f.mustStart(nc, "a")
+	m := f.mustStart(nc, "a")
 	for i, err := range []error{errors.New("disk"), ledger.ErrStale} {
 		f.fail("router-03", err)
-		f.until("the ledger is reopened", func() bool { ok, _ := k.Ready(); return ok && f.timesOpened("router-03") == i+2 })
+		f.until("the ledger is reopened", func() bool { ok, _ := m.Ready(); return ok && f.timesOpened("router-03") == i+2 })
 	}
 }
 
@@ -366,13 +366,13 @@ func TestManager_RejectsTruncatedStream(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	k := f.mustStart(nc, "a")
+	m := f.mustStart(nc, "a")
 	for range 3 {
 		if _, err := js.Publish(t.Context(), "wb.log.router.router-00", []byte("x")); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := k.Stop(testContext(t)); err != nil { // records the stream's last sequence
+	if err := m.Stop(testContext(t)); err != nil { // records the stream's last sequence
 		t.Fatal(err)
 	}
 	if err := js.DeleteStream(t.Context(), shardmap.StreamName("router")); err != nil {
@@ -397,14 +397,14 @@ func TestManager_RejectsTruncatedStream(t *testing.T) {
 func TestManager_RepeatedStartStop(t *testing.T) {
 	f, nc := newFakes(t), connectLeaseServer(t, startLeaseServer(t, t.TempDir()))
 	for range 10 {
-		k := f.newManager(nc, "a")
-		if err := k.Start(testContext(t)); err != nil {
+		m := f.newManager(nc, "a")
+		if err := m.Start(testContext(t)); err != nil {
 			t.Fatal(err)
 		}
 		var stops sync.WaitGroup
 		for range 3 {
 			stops.Go(func() {
-				if err := k.Stop(testContext(t)); err != nil {
+				if err := m.Stop(testContext(t)); err != nil {
 					t.Error(err)
 				}
 			})
@@ -427,8 +427,8 @@ func TestManager_DistributesEvenly(t *testing.T) {
 		managers = append(managers, f.mustStart(connectLeaseServer(t, server), name))
 		f.until(fmt.Sprintf("%d instances have even shares", len(managers)), func() bool {
 			least, maxSize, sum := 8, 0, 0
-			for _, k := range managers {
-				n := len(k.Owned())
+			for _, m := range managers {
+				n := len(m.Owned())
 				least, maxSize, sum = min(least, n), max(maxSize, n), sum+n
 			}
 			return sum == 8 && maxSize-least <= 1
@@ -444,18 +444,18 @@ func TestManager_DistributesEvenly(t *testing.T) {
 func TestManager_StopTransfersImmediately(t *testing.T) {
 	f, server := newFakes(t), startLeaseServer(t, t.TempDir())
 	slow := func(name string) *lease.Manager {
-		k := lease.NewManager(lease.Options{
+		m := lease.NewManager(lease.Options{
 			Conn: connectLeaseServer(t, server), Service: "router", Ledgers: 8, Instance: name, Lease: 30 * time.Minute, Open: f.Open,
 		})
-		if err := k.Start(testContext(t)); err != nil {
+		if err := m.Start(testContext(t)); err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() {
-			if err := k.Stop(testContext(t)); err != nil {
+			if err := m.Stop(testContext(t)); err != nil {
 				t.Error(err)
 			}
 		})
-		return k
+		return m
 	}
 	a := slow("a")
 	b := slow("b")

@@ -13,26 +13,27 @@ import (
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/kvdoc"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // renew writes a heartbeat to the lease table, acquires and releases leases in the same update, and
 // then opens and closes ledgers to match.
-func (k *Manager) renew(ctx context.Context) error {
+func (m *Manager) renew(ctx context.Context) error {
 	began := time.Now()
-	closed, kept := k.closedLedgers(), k.activeLedgers()
+	closed, kept := m.closedLedgers(), m.activeLedgers()
 	var (
-		now     leaseTable
+		now     table
 		surplus []string
 	)
-	err := k.updateLeases(ctx, func(t *leaseTable) {
-		t.renew(k.o.Instance, k.peers.expired(time.Now(), k.o.Lease, t.Instances))
+	err := m.updateLeases(ctx, func(t *table) {
+		t.renew(m.o.Instance, m.peers.expired(time.Now(), m.o.Lease, t.Instances))
 		for _, name := range closed {
-			if t.Holders[name] == k.o.Instance {
+			if t.Holders[name] == m.o.Instance {
 				delete(t.Holders, name)
 			}
 		}
-		surplus = t.rebalance(k.o.Instance, k.all)
+		surplus = t.rebalance(m.o.Instance, m.all)
 		for _, name := range surplus {
 			if !kept[name] { // left over from a crashed run of this instance, so nothing is open
 				delete(t.Holders, name)
@@ -43,26 +44,26 @@ func (k *Manager) renew(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.lastRenewal = began
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.lastRenewal = began
 	for _, name := range closed {
-		delete(k.leaving, name)
+		delete(m.leaving, name)
 	}
 	if len(closed) > 0 {
-		k.notifyPeers()
+		m.notifyPeers()
 	}
-	k.others = k.peers.countAlive(k.o.Instance)
-	k.applyAssignments(&now, surplus)
+	m.others = m.peers.countAlive(m.o.Instance)
+	m.applyAssignments(&now, surplus)
 	return nil
 }
 
 // closedLedgers returns the released ledgers that have closed, whose leases can now be freed.
-func (k *Manager) closedLedgers() []string {
-	k.mu.Lock()
-	defer k.mu.Unlock()
+func (m *Manager) closedLedgers() []string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	var names []string
-	for name, s := range k.leaving {
+	for name, s := range m.leaving {
 		select {
 		case <-s.done:
 			names = append(names, name)
@@ -73,14 +74,14 @@ func (k *Manager) closedLedgers() []string {
 }
 
 // activeLedgers returns the ledgers that this process runs or is still closing.
-func (k *Manager) activeLedgers() map[string]bool {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	names := make(map[string]bool, len(k.runners)+len(k.leaving))
-	for name := range k.runners {
+func (m *Manager) activeLedgers() map[string]bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	names := make(map[string]bool, len(m.runners)+len(m.leaving))
+	for name := range m.runners {
 		names[name] = true
 	}
-	for name := range k.leaving {
+	for name := range m.leaving {
 		names[name] = true
 	}
 	return names
@@ -89,71 +90,71 @@ func (k *Manager) activeLedgers() map[string]bool {
 // applyAssignments opens the ledgers that t assigns to this instance, and releases those that are
 // assigned elsewhere or in surplus. A ledger that is still closing is not reopened until it has
 // closed.
-func (k *Manager) applyAssignments(t *leaseTable, surplus []string) {
-	held := t.held(k.o.Instance)
-	k.held = held
-	for name, s := range k.runners {
+func (m *Manager) applyAssignments(t *table, surplus []string) {
+	held := t.held(m.o.Instance)
+	m.held = held
+	for name, s := range m.runners {
 		if held[name] && !slices.Contains(surplus, name) {
 			continue
 		}
-		k.o.Logger.Info("releasing ledger", "shard", name, "holder", t.Holders[name])
+		m.o.Logger.Info("releasing ledger", "shard", name, "holder", t.Holders[name])
 		s.release(context.Background())
-		k.leaving[name] = s
-		delete(k.runners, name)
+		m.leaving[name] = s
+		delete(m.runners, name)
 	}
 	for name := range held {
-		if k.runners[name] == nil && k.leaving[name] == nil && !slices.Contains(surplus, name) {
-			k.runners[name] = newLeaseRunner(name, k.o, k.wakeUp)
+		if m.runners[name] == nil && m.leaving[name] == nil && !slices.Contains(surplus, name) {
+			m.runners[name] = newRunner(name, m.o, m.wakeUp)
 		}
 	}
-	k.orphans = nil
-	for _, name := range k.all {
+	m.orphans = nil
+	for _, name := range m.all {
 		switch holder, ok := t.Holders[name]; {
 		case !ok:
-			k.orphans = append(k.orphans, name+" has no owner yet")
-		case holder != k.o.Instance && !k.peers[holder].alive:
-			k.orphans = append(k.orphans, fmt.Sprintf("%s is assigned to %s, which has not sent a heartbeat yet", name, holder))
+			m.orphans = append(m.orphans, name+" has no owner yet")
+		case holder != m.o.Instance && !m.peers[holder].alive:
+			m.orphans = append(m.orphans, fmt.Sprintf("%s is assigned to %s, which has not sent a heartbeat yet", name, holder))
 		}
 	}
 }
 
 // wrapWriteError describes a failed write of the lease table and adds a remedy if storage is full.
-func (k *Manager) wrapWriteError(err error) error {
+func (m *Manager) wrapWriteError(err error) error {
 	if jslog.IsStorageFull(err) {
-		return protocol.Errorf(protocol.CodeUnavailable, "NATS has no free storage for the leases of %s (%v); free disk space and restart it", k.o.Service, err)
+		return protocol.Errorf(protocol.CodeUnavailable, "NATS has no free storage for the leases of %s (%v); free disk space and restart it", m.o.Service, err)
 	}
-	return fmt.Errorf("failed to write the leases of %s: %w", k.o.Service, err)
+	return fmt.Errorf("failed to write the leases of %s: %w", m.o.Service, err)
 }
 
 // wakeUp triggers an immediate lease renewal.
-func (k *Manager) wakeUp() {
+func (m *Manager) wakeUp() {
 	select {
-	case k.wake <- struct{}{}:
+	case m.wake <- struct{}{}:
 	default:
 	}
 }
 
 // updateLeases applies change to the lease table with compare-and-set. It retries on conflicts
 // until ctx ends.
-func (k *Manager) updateLeases(ctx context.Context, change func(*leaseTable)) error {
+func (m *Manager) updateLeases(ctx context.Context, change func(*table)) error {
 	for {
-		var t leaseTable
-		revision, err := k.read(ctx, &t)
+		var t table
+		revision, err := m.read(ctx, &t)
 		if err != nil {
-			return fmt.Errorf("failed to read the leases of %s: %w", k.o.Service, err)
+			return fmt.Errorf("failed to read the leases of %s: %w", m.o.Service, err)
 		}
-		if err := k.checkTail(ctx, &t); err != nil {
+		if err := m.checkTail(ctx, &t); err != nil {
 			return err
 		}
 		change(&t)
-		err = k.write(ctx, &t, revision)
+		err = m.write(ctx, &t, revision)
 		if err == nil {
 			return nil
 		}
 		if !errors.Is(err, jetstream.ErrKeyExists) && !errors.Is(err, jetstream.ErrKeyRevisionMismatch) {
-			return k.wrapWriteError(err)
+			return m.wrapWriteError(err)
 		}
-		wait(ctx, rand.N(20*time.Millisecond)) //nolint:gosec // jitter needs no secure randomness
+		mesh.Sleep(ctx, rand.N(20*time.Millisecond)) //nolint:gosec // jitter needs no secure randomness
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -161,8 +162,8 @@ func (k *Manager) updateLeases(ctx context.Context, change func(*leaseTable)) er
 }
 
 // read reads the lease table into t and returns its revision, or 0 if it does not exist.
-func (k *Manager) read(ctx context.Context, t *leaseTable) (revision uint64, err error) {
-	entry, err := k.kv.Get(ctx, k.o.Service)
+func (m *Manager) read(ctx context.Context, t *table) (revision uint64, err error) {
+	entry, err := m.kv.Get(ctx, m.o.Service)
 	if errors.Is(err, jetstream.ErrKeyNotFound) {
 		return 0, nil
 	}
@@ -173,37 +174,37 @@ func (k *Manager) read(ctx context.Context, t *leaseTable) (revision uint64, err
 }
 
 // write stores the lease table if its revision is unchanged.
-func (k *Manager) write(ctx context.Context, t *leaseTable, revision uint64) error {
+func (m *Manager) write(ctx context.Context, t *table, revision uint64) error {
 	data, err := kvdoc.Marshal(t)
 	if err != nil {
 		return err
 	}
 	if revision == 0 {
-		_, err = k.kv.Create(ctx, k.o.Service, data)
+		_, err = m.kv.Create(ctx, m.o.Service, data)
 		return err
 	}
-	_, err = k.kv.Update(ctx, k.o.Service, data, revision)
+	_, err = m.kv.Update(ctx, m.o.Service, data, revision)
 	return err
 }
 
 // checkTail verifies that the stream has not shrunk below t.Tail and then updates t.Tail. The table
 // was read before the stream info, so an intact stream can only have grown.
-func (k *Manager) checkTail(ctx context.Context, t *leaseTable) error {
-	info, err := k.stream.Info(ctx)
+func (m *Manager) checkTail(ctx context.Context, t *table) error {
+	info, err := m.stream.Info(ctx)
 	if err != nil {
-		return fmt.Errorf("failed to read the stream of %s: %w", k.o.Service, err)
+		return fmt.Errorf("failed to read the stream of %s: %w", m.o.Service, err)
 	}
-	k.storage.Store(&StreamStorage{Memory: info.Config.Storage == jetstream.MemoryStorage, Replicas: info.Config.Replicas})
+	m.storage.Store(&StreamStorage{Memory: info.Config.Storage == jetstream.MemoryStorage, Replicas: info.Config.Replicas})
 	if info.Config.Storage == jetstream.MemoryStorage { // a memory stream is reset when NATS restarts
 		t.Tail = 0
 		return nil
 	}
 	last := info.State.LastSeq
-	if last < t.Tail && !k.o.AcceptLoss {
+	if last < t.Tail && !m.o.AcceptLoss {
 		return lostTail(info.Config.Name, last, t.Tail)
 	}
 	if last < t.Tail {
-		k.o.Logger.Warn("stream has lost its newest frames; continuing because the loss was accepted", "stream", info.Config.Name, "last_seq", last, "expected_seq", t.Tail)
+		m.o.Logger.Warn("stream has lost its newest frames; continuing because the loss was accepted", "stream", info.Config.Name, "last_seq", last, "expected_seq", t.Tail)
 	}
 	t.Tail = last
 	return nil

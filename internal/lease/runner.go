@@ -7,11 +7,15 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+
 	"github.com/waybill-mq/waybill/internal/ledger"
 )
 
-// leaseRunner keeps one ledger open in its own goroutine until it is released.
-type leaseRunner struct {
+// runner keeps one ledger open in its own goroutine until it is released.
+type runner struct {
 	name      string
 	open      func(context.Context, string) (Handle, error)
 	log       *slog.Logger
@@ -27,9 +31,9 @@ type leaseRunner struct {
 	err     error           // reason that the ledger is not open
 }
 
-func newLeaseRunner(name string, o Options, closed func()) *leaseRunner {
+func newRunner(name string, o Options, closed func()) *runner {
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &leaseRunner{
+	s := &runner{
 		name: name, open: o.Open, log: o.Logger.With("shard", name), heartbeat: o.heartbeatInterval(), closed: closed, cancel: cancel,
 		done: make(chan struct{}), first: make(chan struct{}),
 	}
@@ -39,7 +43,7 @@ func newLeaseRunner(name string, o Options, closed func()) *leaseRunner {
 
 // release makes the runner stop its ledger within ctx. It does not wait; s.done is closed
 // afterward.
-func (s *leaseRunner) release(ctx context.Context) {
+func (s *runner) release(ctx context.Context) {
 	s.mu.Lock()
 	if s.stopCtx == nil {
 		s.stopCtx = ctx
@@ -49,7 +53,7 @@ func (s *leaseRunner) release(ctx context.Context) {
 }
 
 // status reports whether the ledger is open, and why it is closed or cannot commit.
-func (s *leaseRunner) status() (open bool, err error) {
+func (s *runner) status() (open bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.opened != nil {
@@ -59,19 +63,20 @@ func (s *leaseRunner) status() (open bool, err error) {
 }
 
 // handle returns the open ledger, or nil.
-func (s *leaseRunner) handle() Handle {
+func (s *runner) handle() Handle {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.opened
 }
 
 // run opens the ledger and reopens it whenever it closes unexpectedly.
-func (s *leaseRunner) run(ctx context.Context) {
+func (s *runner) run(ctx context.Context) {
 	defer s.closed()
 	defer close(s.done)
 	first := sync.OnceFunc(func() { close(s.first) })
 	defer first()
-	for attempt := 1; ctx.Err() == nil; attempt++ {
+	delays := newReopenBackoff()
+	for ctx.Err() == nil {
 		opened := time.Now()
 		h, err := s.open(ctx, s.name)
 		if err == nil {
@@ -88,16 +93,16 @@ func (s *leaseRunner) run(ctx context.Context) {
 			first()
 		}
 		if time.Since(opened) > stableOpenTime {
-			attempt = 1
+			delays.Reset()
 		}
 		s.log.Warn("ledger is not open; retrying", "error", err)
-		wait(ctx, s.retryDelay(attempt, err))
+		mesh.Sleep(ctx, s.retryDelay(delays, err))
 	}
 }
 
 // watch waits until the ledger closes and returns the reason. If the runner is released first,
 // watch stops the ledger and returns nil.
-func (s *leaseRunner) watch(ctx context.Context, h Handle) error {
+func (s *runner) watch(ctx context.Context, h Handle) error {
 	select {
 	case <-h.Done():
 		return errors.Join(h.Err(), errClosed)
@@ -114,7 +119,7 @@ func (s *leaseRunner) watch(ctx context.Context, h Handle) error {
 	return nil
 }
 
-func (s *leaseRunner) set(opened Handle, err error) {
+func (s *runner) set(opened Handle, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.opened, s.err = opened, err
@@ -127,16 +132,21 @@ const (
 	corruptionRetryDelay = 30 * time.Second // long, because only an operator can fix corruption
 	minReopenDelay       = 100 * time.Millisecond
 	maxReopenDelay       = 5 * time.Second
+	reopenJitter         = 0.25
 	ledgerStopTimeout    = 30 * time.Second // bounds stopping a released ledger
 )
 
+func newReopenBackoff() backoff.BackOff {
+	return &backoff.ExponentialBackOff{InitialInterval: minReopenDelay, RandomizationFactor: reopenJitter, Multiplier: 2, MaxInterval: maxReopenDelay}
+}
+
 // retryDelay returns the delay before the next attempt to open the ledger. After ledger.ErrStale it spans
 // at least two heartbeats, which show whether this instance still holds the lease.
-func (s *leaseRunner) retryDelay(attempt int, err error) time.Duration {
+func (s *runner) retryDelay(delays backoff.BackOff, err error) time.Duration {
 	if isCorruption(err) {
 		return corruptionRetryDelay
 	}
-	d := min(minReopenDelay<<min(attempt-1, 10), maxReopenDelay)
+	d := delays.NextBackOff()
 	if errors.Is(err, ledger.ErrStale) {
 		d = max(d, 2*s.heartbeat)
 	}
@@ -146,14 +156,4 @@ func (s *leaseRunner) retryDelay(attempt int, err error) time.Duration {
 func isCorruption(err error) bool {
 	var corruption *ledger.CorruptionError
 	return errors.As(err, &corruption)
-}
-
-// wait waits for d or until ctx ends.
-func wait(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
 }

@@ -8,10 +8,10 @@ import (
 	"github.com/waybill-mq/waybill/internal/kvdoc"
 )
 
-// leaseTable assigns a service's ledgers to instances. It is a single record that every instance
+// table assigns a service's ledgers to instances. It is a single record that every instance
 // updates with compare-and-set at each heartbeat, so each decision sees all assignments and
 // concurrent decisions cannot conflict.
-type leaseTable struct {
+type table struct {
 	kvdoc.Header
 	// Tail is the highest stream sequence ever observed. A stream that ends before it has lost
 	// commits.
@@ -27,7 +27,7 @@ type holder struct {
 }
 
 // renew increments the heartbeat of self, removes the expired instances and frees their ledgers.
-func (t *leaseTable) renew(self string, silent map[string]bool) {
+func (t *table) renew(self string, silent map[string]bool) {
 	if t.Instances == nil {
 		t.Instances, t.Holders = map[string]holder{}, map[string]string{}
 	}
@@ -37,7 +37,7 @@ func (t *leaseTable) renew(self string, silent map[string]bool) {
 }
 
 // leave removes self and frees its ledgers.
-func (t *leaseTable) leave(self string) {
+func (t *table) leave(self string) {
 	delete(t.Instances, self)
 	maps.DeleteFunc(t.Holders, func(_, holder string) bool { return holder == self })
 }
@@ -45,7 +45,7 @@ func (t *leaseTable) leave(self string) {
 // rebalance assigns free ledgers to self until it has its fair share. If self holds more, rebalance
 // returns the surplus, which the caller must close before freeing it. ledgers lists all ledgers of
 // the service.
-func (t *leaseTable) rebalance(self string, ledgers []string) (surplus []string) {
+func (t *table) rebalance(self string, ledgers []string) (surplus []string) {
 	mine := make([]string, 0, len(ledgers))
 	share := t.fairShare(self, len(ledgers))
 	order := t.preference(self, ledgers)
@@ -72,7 +72,7 @@ func (t *leaseTable) rebalance(self string, ledgers []string) (surplus []string)
 // fairShare returns how many of total ledgers self may hold. Ledgers are divided evenly. The
 // remainder goes first to instances that already hold an extra ledger, to avoid moves, and then by
 // instance name.
-func (t *leaseTable) fairShare(self string, total int) int {
+func (t *table) fairShare(self string, total int) int {
 	each, over := total/len(t.Instances), total%len(t.Instances)
 	count := map[string]int{}
 	for _, holder := range t.Holders {
@@ -95,7 +95,7 @@ func (t *leaseTable) fairShare(self string, total int) int {
 
 // preference orders the ledgers so that each instance prefers a different subset, which reduces
 // moves as instances join.
-func (t *leaseTable) preference(self string, ledgers []string) []string {
+func (t *table) preference(self string, ledgers []string) []string {
 	ids := slices.Sorted(maps.Keys(t.Instances))
 	rank, n := slices.Index(ids, self), len(ids)
 	var first, later []string
@@ -110,7 +110,7 @@ func (t *leaseTable) preference(self string, ledgers []string) []string {
 }
 
 // held returns the ledgers assigned to self.
-func (t *leaseTable) held(self string) map[string]bool {
+func (t *table) held(self string) map[string]bool {
 	held := map[string]bool{}
 	for name, holder := range t.Holders {
 		if holder == self {

@@ -98,3 +98,28 @@ func (b *BodyCache) evict(el *list.Element) {
 		b.frameBytes -= int64(len(old.data))
 	}
 }
+
+// attach caches a message for entries if the cache has free space.
+func (b *BodyCache) attach(m *message.Message, size uint32, overhead int64, entries []*Entry) {
+	cached := &body{message: m, cost: int64(size) + int64(len(m.History)) + overhead}
+	if !b.reserve(cached.cost) {
+		return
+	}
+	for _, e := range entries {
+		e.body = cached
+		cached.refs++
+	}
+}
+
+// detach releases the entry's reference to its cached message.
+func (b *BodyCache) detach(e *Entry) {
+	cached := e.body
+	if cached == nil {
+		return
+	}
+	e.body = nil
+	cached.refs--
+	if cached.refs == 0 {
+		b.release(cached.cost)
+	}
+}

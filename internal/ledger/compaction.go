@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
@@ -15,15 +16,25 @@ import (
 // Each round reads a few frames from the low watermark on and rewrites their live records in the
 // next commit, which advances the low watermark.
 type compaction struct {
+	state   *state
+	env     env
+	fetcher *fetcher
+	log     *slog.Logger
+
 	target          uint64 // frames below this sequence must be rewritten
 	repairing       bool   // the range includes corruption; the ledger stays open until it is rewritten
 	loggedWatermark uint64 // low watermark sequence in the newest committed frame
-	loading         bool
-	ready           bool     // a round is ready to be committed
-	frames          []*frame // source frames; if empty, the commit only updates the header
-	rewrites        []rewrite
-	dedupEntries    []pinnedDedup
-	largest         int // size in bytes of the largest rewritten record
+	round
+}
+
+// round holds the data of one round of compaction.
+type round struct {
+	loading      bool
+	ready        bool     // a round is ready to be committed
+	frames       []*frame // source frames; if empty, the commit only updates the header
+	rewrites     []rewrite
+	dedupEntries []pinnedDedup
+	largest      int // size in bytes of the largest rewritten record
 }
 
 // rewrite is a message to be rewritten, with its live recipients.
@@ -58,48 +69,48 @@ const (
 	rewriteOverhead = 256
 )
 
-// compactTo schedules a rewrite of all live state below the sequence target, followed by a commit
+// schedule schedules a rewrite of all live state below the sequence target, followed by a commit
 // of the new low watermark.
-func (l *Ledger) compactTo(target uint64) {
-	l.compaction.target = max(l.compaction.target, target)
+func (c *compaction) schedule(target uint64) {
+	c.target = max(c.target, target)
 }
 
-// advanceCompaction prepares the next round of compaction, if one is needed.
-func (l *Ledger) advanceCompaction() {
-	f := &l.compaction
-	if f.loading || f.ready || l.closing && !f.repairing {
+// advance prepares the next round of compaction, if one is needed. closing and idle describe the
+// ledger.
+func (c *compaction) advance(closing, idle bool) {
+	if c.loading || c.ready || closing && !c.repairing {
 		return
 	}
-	if f.target == 0 {
-		f.repairing = false
-		f.ready = l.liveSizeOverstated() && !l.closing
+	if c.target == 0 {
+		c.repairing = false
+		c.ready = idle && c.liveSizeOverstated() && !closing
 		return
 	}
-	list, requests := l.oldestPinnedFrames(f.target)
+	list, requests := c.oldestPinnedFrames(c.target)
 	switch {
 	case len(list) == 0: // an idle ledger must also commit its low watermark
-		f.target = 0
-		f.ready = l.frames.lowWatermark().seq > f.loggedWatermark
-		f.repairing = f.repairing && f.ready // until the low watermark is committed
+		c.target = 0
+		c.ready = c.state.frames.lowWatermark().seq > c.loggedWatermark
+		c.repairing = c.repairing && c.ready // until the low watermark is committed
 	case len(requests) == 0:
-		*f = f.cleared()
-		f.frames, f.ready = list, true
+		c.round = round{}
+		c.frames, c.ready = list, true
 	default:
-		l.readOldest(list, requests)
+		c.readOldest(list, requests)
 	}
 }
 
-// liveSizeOverstated reports whether the ledger is idle and its newest frame reports far more live
+// liveSizeOverstated reports whether the newest frame reports far more live
 // data than there is. A frame header holds the live size before the frame, so without another
 // commit the Compactor would not truncate the log.
-func (l *Ledger) liveSizeOverstated() bool {
-	return l.idle() && l.loggedWeight > 2*uint64(l.weight)+liveSizeTolerance
+func (c *compaction) liveSizeOverstated() bool {
+	return c.state.loggedWeight > 2*uint64(c.state.weight)+liveSizeTolerance
 }
 
 // oldestPinnedFrames returns the first pinned frames below target and the requests for those that
 // must be read.
-func (l *Ledger) oldestPinnedFrames(target uint64) (list []*frame, requests []readRequest) {
-	for _, f := range l.frames.live() {
+func (c *compaction) oldestPinnedFrames(target uint64) (list []*frame, requests []readRequest) {
+	for _, f := range c.state.frames.live() {
 		if f.seq >= target || len(list) == maxCompactionFrames {
 			break
 		}
@@ -107,7 +118,7 @@ func (l *Ledger) oldestPinnedFrames(target uint64) (list []*frame, requests []re
 			continue
 		}
 		list = append(list, f)
-		if !l.onlyTables(f) {
+		if !c.onlyTables(f) {
 			requests = append(requests, readRequest{logPosition: logPosition{seq: f.seq}})
 		}
 	}
@@ -116,9 +127,9 @@ func (l *Ledger) oldestPinnedFrames(target uint64) (list []*frame, requests []re
 
 // onlyTables reports whether only tables pin the frame. Tables are rewritten from memory, so such a
 // frame need not be read.
-func (l *Ledger) onlyTables(at *frame) bool {
+func (c *compaction) onlyTables(at *frame) bool {
 	n := 0
-	for _, t := range l.tables[at] {
+	for _, t := range c.state.tables[at] {
 		if t.pinned() == at {
 			n++
 		}
@@ -126,12 +137,12 @@ func (l *Ledger) onlyTables(at *frame) bool {
 	return n == at.pins
 }
 
-func (l *Ledger) readOldest(list []*frame, requests []readRequest) {
-	l.compaction.loading = true
-	runs := l.planReads(requests)
-	l.env.spawn(func(ctx context.Context) func() {
-		records, err := l.fetcher.readFrames(ctx, requests, runs)
-		return func() { l.onOldestRead(list, records, err) }
+func (c *compaction) readOldest(list []*frame, requests []readRequest) {
+	c.loading = true
+	runs := c.state.planReads(requests)
+	c.env.spawn(func(ctx context.Context) func() {
+		records, err := c.fetcher.readFrames(ctx, requests, runs)
+		return func() { c.onOldestRead(list, records, err) }
 	})
 }
 
@@ -163,88 +174,87 @@ func (t *fetcher) readFrames(ctx context.Context, requests []readRequest, runs [
 
 // onOldestRead collects the live state of the frames that were read, then starts reading the Meta
 // values that were updated in later frames.
-func (l *Ledger) onOldestRead(list []*frame, read map[uint64][]record, err error) {
-	f := &l.compaction
-	if _, first := read[list[0].seq]; err == nil && !first && !l.onlyTables(list[0]) {
+func (c *compaction) onOldestRead(list []*frame, read map[uint64][]record, err error) {
+	if _, first := read[list[0].seq]; err == nil && !first && !c.onlyTables(list[0]) {
 		err = errFramePurged
 	}
-	if err != nil || l.closed {
-		l.compactionFailed(list[0].seq, err)
+	if err != nil {
+		c.fail(list[0].seq, err)
 		return
 	}
-	*f = f.cleared()
-	f.loading = true
+	c.round = round{}
+	c.loading = true
 	for _, at := range list {
 		records, ok := read[at.seq]
-		if !ok && !l.onlyTables(at) {
+		if !ok && !c.onlyTables(at) {
 			break // leave the rest for the next round
 		}
-		f.frames = append(f.frames, at)
+		c.frames = append(c.frames, at)
 		ordinal := at.first
 		for i := range records {
-			l.collectLive(at, uint32(i), ordinal, &records[i])
+			c.collectLive(at, uint32(i), ordinal, &records[i])
 			ordinal += records[i].ordinals()
 		}
 	}
-	l.readUpdatedMetas()
+	c.readUpdatedMetas()
 }
 
 // readUpdatedMetas reads the Meta values that are stored in later update or decide records.
-func (l *Ledger) readUpdatedMetas() {
+func (c *compaction) readUpdatedMetas() {
 	var requests []readRequest
 	var into []*rewriteRecipient
-	for i := range l.compaction.rewrites {
-		c := &l.compaction.rewrites[i]
-		for j := range c.to {
-			if to := &c.to[j]; to.meta == nil {
+	for i := range c.rewrites {
+		r := &c.rewrites[i]
+		for j := range r.to {
+			if to := &r.to[j]; to.meta == nil {
 				requests = append(requests, to.entry.metaRequest(len(into)))
 				into = append(into, to)
 			}
 		}
 	}
 	if len(requests) == 0 {
-		l.compactionReady()
+		c.markReady()
 		return
 	}
-	l.readMetas(requests, into)
+	c.readMetas(requests, into)
 }
 
-func (l *Ledger) compactionFailed(seq uint64, err error) {
-	l.compaction.loading, l.compaction.target, l.compaction.repairing = false, 0, false
-	if !l.closed && !errors.Is(err, context.Canceled) {
-		l.log.Error("compaction failed to read frame", "shard", l.name, "seq", seq, "error", err)
+func (c *compaction) fail(seq uint64, err error) {
+	c.loading, c.target, c.repairing = false, 0, false
+	if !errors.Is(err, context.Canceled) {
+		c.log.Error("compaction failed to read frame", "seq", seq, "error", err)
 	}
 }
 
-func (l *Ledger) readMetas(requests []readRequest, into []*rewriteRecipient) {
-	runs := l.planReads(requests)
-	l.env.spawn(func(ctx context.Context) func() {
-		l.fetcher.fetch(ctx, requests, runs,
-			func(w readRequest, c content) error {
-				into[w.entry].meta = append([]byte{}, c.meta...)
+func (c *compaction) readMetas(requests []readRequest, into []*rewriteRecipient) {
+	runs := c.state.planReads(requests)
+	c.env.spawn(func(ctx context.Context) func() {
+		c.fetcher.fetch(ctx, requests, runs,
+			func(w readRequest, got content) error {
+				into[w.entry].meta = append([]byte{}, got.meta...)
 				return nil
 			},
 			func(readRequest, error) {}) // the entry has no Meta, so this round skips it
-		return l.compactionReady
+		return c.markReady
 	})
 }
 
 // collectLive adds the parts of record r that are still live and have not been rewritten to the
 // current round.
-func (l *Ledger) collectLive(at *frame, index uint32, ordinal uint64, r *record) {
+func (c *compaction) collectLive(at *frame, index uint32, ordinal uint64, r *record) {
 	if r.dedup != nil {
-		l.collectDedup(at, *r.dedup)
+		c.collectDedup(at, *r.dedup)
 	}
 	for _, s := range r.dedupEntries {
-		l.collectDedup(at, s.hash)
+		c.collectDedup(at, s.hash)
 	}
-	c := rewrite{at: at, message: r.raw}
+	live := rewrite{at: at, message: r.raw}
 	for i := range r.to {
 		key := r.to[i].key
 		if r.kind == KindAccept {
 			key = Key(ordinal + uint64(i))
 		}
-		e := l.entries[key]
+		e := c.state.entries[key]
 		if e == nil || e.at != at || e.index != index {
 			continue
 		}
@@ -252,50 +262,45 @@ func (l *Ledger) collectLive(at *frame, index uint32, ordinal uint64, r *record)
 		if e.metaAt == nil {
 			to.meta = append([]byte{}, r.to[i].raw...)
 		}
-		c.to = append(c.to, to)
+		live.to = append(live.to, to)
 	}
-	if len(c.to) > 0 {
-		l.compaction.rewrites = append(l.compaction.rewrites, c)
-	}
-}
-
-func (l *Ledger) collectDedup(at *frame, h DedupKey) {
-	if d, ok := l.dedup.seen[h]; ok && d.at == at {
-		l.compaction.dedupEntries = append(l.compaction.dedupEntries, pinnedDedup{dedupEntry{hash: h, id: d.id, seq: d.seq}, at})
+	if len(live.to) > 0 {
+		c.rewrites = append(c.rewrites, live)
 	}
 }
 
-func (l *Ledger) compactionReady() {
-	f := &l.compaction
-	f.loading, f.ready = false, true
-	for i := range f.rewrites {
-		for j := range f.rewrites[i].to {
-			f.largest = max(f.largest, rewriteOverhead+len(f.rewrites[i].message)+len(f.rewrites[i].to[j].meta))
+func (c *compaction) collectDedup(at *frame, h DedupKey) {
+	if d, ok := c.state.dedup.seen[h]; ok && d.at == at {
+		c.dedupEntries = append(c.dedupEntries, pinnedDedup{dedupEntry{hash: h, id: d.id, seq: d.seq}, at})
+	}
+}
+
+func (c *compaction) markReady() {
+	c.loading, c.ready = false, true
+	for i := range c.rewrites {
+		for j := range c.rewrites[i].to {
+			c.largest = max(c.largest, rewriteOverhead+len(c.rewrites[i].message)+len(c.rewrites[i].to[j].meta))
 		}
 	}
 }
 
-// cleared returns a copy of f without the current round's data.
-func (f *compaction) cleared() compaction {
-	return compaction{target: f.target, repairing: f.repairing, loggedWatermark: f.loggedWatermark}
-}
-
 // committed records the committed low watermark. If the commit included the current round, the next
 // round starts from whatever is still pinned.
-func (f *compaction) committed(h *header, written bool) {
-	f.loggedWatermark = h.lowWatermarkSeq
+func (c *compaction) committed(h *header, written bool) {
+	c.loggedWatermark = h.lowWatermarkSeq
 	if written {
-		*f = f.cleared()
+		c.round = round{}
 	}
 }
 
 // exceeds reports whether the current round has a record that is larger than space bytes.
-func (f *compaction) exceeds(space int) bool { return f.ready && f.largest > space }
+func (c *compaction) exceeds(space int) bool { return c.ready && c.largest > space }
 
 // headWriter encodes the records at the start of a frame, which describe state that is already
 // applied.
 type headWriter struct {
-	l       *Ledger
+	state   *state
+	log     *slog.Logger
 	buf     []byte
 	records []record
 	limit   int
@@ -309,18 +314,18 @@ func (w *headWriter) add(r record) {
 	w.records = append(w.records, r)
 }
 
-// writeCompaction writes as much of the current round as fits.
-func (w *headWriter) writeCompaction(f *compaction) {
-	if !f.ready {
+// writeRound writes as much of the current round as fits.
+func (w *headWriter) writeRound(c *round) {
+	if !c.ready {
 		return
 	}
-	w.limit = min(w.limit, len(w.buf)+max(maxCompactionBytes, f.largest))
-	for _, at := range f.frames {
+	w.limit = min(w.limit, len(w.buf)+max(maxCompactionBytes, c.largest))
+	for _, at := range c.frames {
 		w.writeTables(at)
 	}
-	w.writeDedup(f.dedupEntries)
-	for i := range f.rewrites {
-		w.writeRewrite(&f.rewrites[i])
+	w.writeDedup(c.dedupEntries)
+	for i := range c.rewrites {
+		w.writeRewrite(&c.rewrites[i])
 	}
 	if len(w.records) == 0 {
 		w.add(record{kind: kindBarrier})
@@ -329,7 +334,7 @@ func (w *headWriter) writeCompaction(f *compaction) {
 
 func (w *headWriter) writeTables(at *frame) {
 	done := map[table]bool{}
-	for _, t := range w.l.tables[at] {
+	for _, t := range w.state.tables[at] {
 		if t.pinned() != at || done[t] {
 			continue
 		}
@@ -347,7 +352,7 @@ func (w *headWriter) writeDedup(list []pinnedDedup) {
 	byBucket := map[int64][]dedupEntry{}
 	var order []int64
 	for i := range list {
-		d, ok := w.l.dedup.seen[list[i].hash]
+		d, ok := w.state.dedup.seen[list[i].hash]
 		if !ok || d.at != list[i].at {
 			continue
 		}
@@ -400,7 +405,7 @@ func (w *headWriter) writeRewriteRecord(encoded []byte, to []encodedRecipient) {
 	// Decode the record just written, so that it is applied exactly as recovery would apply it.
 	r, err := decodeRecord(w.buf[start+1+pbwire.LengthBytes:], message.NoIntern)
 	if err != nil {
-		w.l.log.Error("compaction failed to rewrite message", "ledger", w.l.name, "key", to[0].key, "error", err)
+		w.log.Error("compaction failed to rewrite message", "key", to[0].key, "error", err)
 		w.buf = w.buf[:start]
 		return
 	}

@@ -1,19 +1,16 @@
 package ledger
 
 import (
-	"cmp"
 	"context"
 	"iter"
 	"log/slog"
 	"maps"
 	"math"
-	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/message"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
@@ -27,26 +24,20 @@ type Ledger struct {
 	owner hooks
 	log   *slog.Logger
 
-	bodies   *BodyCache
-	throttle *Throttle
-	fetcher  fetcher
-	maxBatch int // record bytes per commit; compaction may add as many again
+	bodies     *BodyCache
+	stage      *stage
+	compaction compaction
+	relay      relay
+	inbox      inbox
+	loader     loader
 
-	stage         stage
 	pending       *pendingCommit // the commit in progress, or nil
-	serial        uint64         // number of commits started
 	commitScratch Commit         // reused by notifyOwner
-	outbox        map[string]*outbox
-	inbound       map[handoverID][]*inboundBatch // batches waiting for each staged handover
-	loadQueue     []*loadRequest                 // entries to load
-	compaction    compaction
 	closing       bool
 	closed        bool
 	err           error
-	done          func(error) // called when the ledger closes
-	backlog       atomic.Int64
-	full          atomic.Bool // the pending commit is blocked by full storage
 
+	full      atomic.Bool           // the pending commit is blocked by full storage
 	commitErr atomic.Pointer[error] // see Running.CommitErr
 }
 
@@ -54,7 +45,7 @@ type Ledger struct {
 type env interface {
 	now() time.Time
 	// spawn runs work outside the ledger's goroutine and then runs the returned function inside it.
-	// The context of work ends when the ledger closes.
+	// The context of work ends when the ledger closes, and the function is then dropped.
 	spawn(work func(context.Context) func())
 }
 
@@ -80,16 +71,18 @@ func MaxMessageSize(natsPayload int64) int {
 	return maxMessageInBatch(maxBatchSize(jslog.MaxFrameSize(natsPayload)))
 }
 
-func newLedger(name string, s *state, st store, e env, bodies *BodyCache, log *slog.Logger) *Ledger {
-	l := &Ledger{
-		state: s, name: name, env: e, store: st, log: log, bodies: bodies,
-		fetcher:  fetcher{store: st, ledger: name, bodies: bodies},
-		maxBatch: maxBatchSize(st.MaxFrame()),
-		outbox:   map[string]*outbox{},
-		inbound:  map[handoverID][]*inboundBatch{},
-		done:     func(error) {},
+// newLedger returns a ledger for the recovered state s. The defaults of o must be filled in.
+func newLedger(o *Options, s *state, st store, e env, owner hooks) *Ledger {
+	reads := &fetcher{store: st, ledger: o.Name, bodies: o.BodyCache}
+	staged := newStage(e, maxBatchSize(st.MaxFrame()))
+	l := &Ledger{state: s, name: o.Name, env: e, store: st, owner: owner, log: o.Logger, bodies: o.BodyCache, stage: staged}
+	l.compaction = compaction{state: s, env: e, fetcher: reads, log: o.Logger}
+	l.relay = relay{
+		name: o.Name, state: s, stage: staged, env: e, store: st, fetcher: reads, bodies: o.BodyCache, log: o.Logger,
+		byDest: map[string]*outbox{},
 	}
-	l.stage.init()
+	l.inbox = inbox{state: s, stage: staged, owner: owner, throttle: o.Throttle, log: o.Logger, waiting: map[handoverID][]*inboundBatch{}}
+	l.loader = loader{state: s, env: e, fetcher: reads, bodies: o.BodyCache, owner: owner, fenced: func() { l.close(ErrStale) }}
 	return l
 }
 
@@ -98,16 +91,7 @@ func (l *Ledger) start() {
 	for _, s := range l.senders {
 		l.stage.numbers[s.dest] = s.last + l.stage.numberGap
 	}
-	var decided []*Entry
-	for _, e := range l.entries {
-		if e.Decided {
-			decided = append(decided, e)
-		}
-	}
-	slices.SortFunc(decided, func(a, b *Entry) int { return cmp.Compare(a.out.number, b.out.number) })
-	for _, e := range decided {
-		l.enqueueHandover(e)
-	}
+	l.relay.resume()
 	l.owner.Opened(l)
 }
 
@@ -121,8 +105,10 @@ func (l *Ledger) turn() time.Time {
 	l.flushCallbacks()
 	wake := l.owner.Tick(now)
 	l.flushCallbacks()
-	wake = earliest(wake, l.relayHandovers(now))
-	l.advanceCompaction()
+	if !l.closing {
+		wake = earliest(wake, l.relay.sendDue(now))
+	}
+	l.compaction.advance(l.closing, l.idle())
 	wake = earliest(wake, l.write(now))
 	if l.closing && l.idle() && !l.compaction.repairing {
 		l.close(nil)
@@ -133,13 +119,13 @@ func (l *Ledger) turn() time.Time {
 // flushCallbacks processes the work that needs no commit: it reports duplicate publishes and starts
 // the queued loads.
 func (l *Ledger) flushCallbacks() {
-	for len(l.stage.duplicates) > 0 || len(l.loadQueue) > 0 {
-		answers, queued := l.stage.duplicates, l.loadQueue
-		l.stage.duplicates, l.loadQueue = nil, nil
+	for len(l.stage.duplicates) > 0 || len(l.loader.queue) > 0 {
+		answers, queued := l.stage.duplicates, l.loader.queue
+		l.stage.duplicates, l.loader.queue = nil, nil
 		for i := range answers {
 			l.owner.Committed(&answers[i])
 		}
-		l.load(queued)
+		l.loader.load(queued)
 	}
 }
 
@@ -155,17 +141,12 @@ func (l *Ledger) close(err error) {
 	}
 	l.flushCallbacks()
 	l.closed, l.err = true, err
-	for _, offers := range l.inbound {
-		for _, o := range offers {
-			o.abandon()
-		}
-	}
+	l.inbox.abandon()
 	l.owner.Closed(err, l.stage.tags())
 	for _, e := range l.entries {
-		l.dropBody(e)
-		l.dropHandoverMeta(e)
+		l.bodies.detach(e)
+		l.relay.dropMeta(e)
 	}
-	l.done(err)
 }
 
 func earliest(a, b time.Time) time.Time {
@@ -259,13 +240,7 @@ func (l *Ledger) AllMetadata() iter.Seq2[string, []byte] {
 
 // Meta returns the in-memory part of an entry's Meta. It omits Reason, Error, Source and
 // LastFailure, which require Load.
-func (l *Ledger) Meta(e *Entry) message.Meta {
-	return message.Meta{
-		Queue: e.Queue.Name, Generation: e.Generation, Attempt: e.Attempt,
-		WorkerLost: e.WorkerLost, Incomplete: e.Incomplete,
-		Due: e.Due, FirstFailure: e.FirstFailure, Group: e.ownGroup(), Spans: l.traced[e.Key].spans, History: l.histories[e.Key], Extra: l.extras[e.Key],
-	}
-}
+func (l *Ledger) Meta(e *Entry) message.Meta { return l.metaOf(e) }
 
 // TraceState returns an entry's Meta.Spans and the Meta.LastFailure recorded with them. It returns
 // zero values if the entry is not traced.
@@ -279,80 +254,13 @@ func (l *Ledger) TraceState(e *Entry) (spans string, lastFailure int64) {
 
 // Message returns the entry's message if it is cached, and nil otherwise. Use Load to read an
 // uncached message.
-func (l *Ledger) Message(e *Entry) *message.Message {
+func (l *Ledger) Message(e *Entry) *message.Message { return e.cachedMessage() }
+
+func (e *Entry) cachedMessage() *message.Message {
 	if e.body == nil {
 		return nil
 	}
 	return e.body.message
-}
-
-// cacheBody caches a message for entries if the cache has free space.
-func (l *Ledger) cacheBody(m *message.Message, size uint32, overhead int64, entries []*Entry) {
-	b := &body{message: m, cost: int64(size) + int64(len(m.History)) + overhead}
-	if !l.bodies.reserve(b.cost) {
-		return
-	}
-	for _, e := range entries {
-		e.body = b
-		b.refs++
-	}
-}
-
-func (l *Ledger) dropBody(e *Entry) {
-	b := e.body
-	if b == nil {
-		return
-	}
-	e.body = nil
-	b.refs--
-	if b.refs == 0 {
-		l.bodies.release(b.cost)
-	}
-}
-
-// String returns the counter's wire name.
-func (c Counter) String() string {
-	if c < NumCounters {
-		return counterNames[c]
-	}
-	return "unknown"
-}
-
-var counterNames = [NumCounters]string{
-	Published: protocol.CountPublished, Deduplicated: protocol.CountDeduplicated,
-	Delivered: protocol.CountDelivered, Acknowledged: protocol.CountAcknowledged,
-	Filtered: protocol.CountFiltered, Failed: protocol.CountFailed,
-	Rejected: protocol.CountRejected, Incomplete: protocol.CountIncomplete,
-	Retried: protocol.CountRetried, DeadLettered: protocol.CountDeadLettered,
-	Redriven: protocol.CountRedriven, Discarded: protocol.CountDiscarded,
-	Superseded: protocol.CountSuperseded, Lost: protocol.CountLost,
-	WorkerLost: protocol.CountWorkerLost, Refused: protocol.CountRefused, Missed: protocol.CountMissed,
-	HandoversReceived: protocol.CountHandoversReceived, HandoversSent: protocol.CountHandoversSent,
-	Requeued: protocol.CountRequeued, WrittenOff: protocol.CountWrittenOff,
-	Dropped: protocol.CountDropped,
-	Surplus: protocol.CountSurplus, Unverified: protocol.CountUnverified, UnverifiedAccepted: protocol.CountUnverifiedAccepted,
-}
-
-// CountersByName returns the nonzero counters, keyed by wire name.
-func CountersByName(c *[NumCounters]uint64) map[string]uint64 {
-	named := make(map[string]uint64)
-	for i, n := range c {
-		if n > 0 {
-			named[Counter(i).String()] = n
-		}
-	}
-	return named
-}
-
-// PublicCounters is like CountersByName, but omits the handover counters, which only describe
-// internal storage. It returns nil if all other counters are zero.
-func PublicCounters(c *[NumCounters]uint64) map[string]uint64 {
-	shown := *c
-	shown[HandoversReceived], shown[HandoversSent] = 0, 0
-	if shown == [NumCounters]uint64{} {
-		return nil
-	}
-	return CountersByName(&shown)
 }
 
 // maxRecipients is the maximum number of queues in one call to Accept.

@@ -14,7 +14,7 @@
 //
 // A handover moves a message to another ledger in three steps: the sender commits a decide record,
 // the receiver commits an accept record, and the sender commits a done record. Handovers are
-// numbered per pair of ledgers, which makes retries idempotent (outbox.go, receiver.go).
+// numbered per pair of ledgers, which makes retries idempotent (relay.go, inbox.go).
 //
 // Compaction rewrites the live state of old frames into new ones, so that the stream can be
 // truncated up to the low watermark (compaction.go, compactor.go).

@@ -96,7 +96,9 @@ type Options struct {
 	// AcceptLoss opens a corrupt ledger by skipping the unreadable records. If it is false, Open
 	// returns a *CorruptionError.
 	AcceptLoss bool
-	Logger     *slog.Logger
+	// Logger receives the log records, to which the ledger adds its name. If it is nil, they are
+	// discarded.
+	Logger *slog.Logger
 	// Now returns the current time. The default is time.Now.
 	Now func() time.Time
 }
@@ -167,38 +169,4 @@ const (
 	kindReceiver Kind = 18
 	kindCounters Kind = 19
 	kindDedup    Kind = 20
-)
-
-// Counter identifies a per-queue counter that is stored in the ledger and survives restarts. The
-// values are stored on disk, so new counters must be added at the end.
-type Counter uint8
-
-// The counters of a queue. Package protocol defines their wire names.
-const (
-	Published Counter = iota // counted by Accept
-	Deduplicated
-	Delivered
-	Acknowledged
-	Filtered
-	Failed
-	Rejected
-	Incomplete
-	Retried
-	DeadLettered
-	Redriven
-	Discarded
-	Superseded
-	Lost
-	WorkerLost
-	Refused
-	HandoversReceived  // accepted from another ledger; counted by the ledger
-	HandoversSent      // decided for another ledger; counted by the ledger
-	Requeued           // deliveries returned by a worker that shut down
-	WrittenOff         // lost from a corrupt log or a remote broker, and accepted by an operator
-	Dropped            // had no consumer on a broker that stores nothing; also counted as Discarded
-	Missed             // topic messages not stored for an observer whose retention had expired
-	Surplus            // found on a remote broker without having been counted as published
-	Unverified         // absent from a remote broker, possibly without loss
-	UnverifiedAccepted // the part of Unverified that an operator has accepted
-	NumCounters
 )

@@ -191,7 +191,7 @@ func (m *model) load(rt *rapid.T) {
 }
 
 func (m *model) compact(rt *rapid.T) {
-	m.l.compactTo(rapid.Uint64Range(1, uint64(len(m.w.all))).Draw(rt, "target"))
+	m.l.compaction.schedule(rapid.Uint64Range(1, uint64(len(m.w.all))).Draw(rt, "target"))
 	m.settle()
 	m.w.purge()
 }

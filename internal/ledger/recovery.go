@@ -145,7 +145,7 @@ func (t *recovery) missingError(gap *gapError) error {
 // readTo applies the frames between the sequences from and to, inclusive. It retries while the log
 // appears to end earlier.
 func (t *recovery) readTo(ctx context.Context, from, to uint64) error {
-	var wait jslog.Backoff
+	wait := t.store.NewBackoff()
 	var failed error
 	for attempts := 0; from <= to; attempts++ {
 		err := t.store.Read(ctx, from, int(to-from)+2, func(s jslog.Frame) bool {
@@ -163,7 +163,7 @@ func (t *recovery) readTo(ctx context.Context, from, to uint64) error {
 		if attempts == maxReadAttempts {
 			return t.endsEarly(to)
 		}
-		if err := t.store.Sleep(ctx, wait.Next()); err != nil {
+		if err := t.store.Sleep(ctx, wait.NextBackOff()); err != nil {
 			return err
 		}
 	}
@@ -288,11 +288,11 @@ func (t *recovery) unreadable(s jslog.Frame, cause error) error {
 func (t *recovery) skip(n, seq uint64, what error) {
 	t.lost += n
 	t.corruptSeq = max(t.corruptSeq, seq)
-	t.log.Error("skipping corrupt ledger records", "shard", t.ledger, "records", n, "error", what)
+	t.log.Error("skipping corrupt ledger records", "records", n, "error", what)
 }
 
 func (t *recovery) newest(ctx context.Context) (jslog.Frame, error) {
-	var wait jslog.Backoff
+	wait := t.store.NewBackoff()
 	for {
 		newest, err := t.store.Newest(ctx)
 		if err == nil || errors.Is(err, jslog.ErrUnreadable) {
@@ -301,7 +301,7 @@ func (t *recovery) newest(ctx context.Context) (jslog.Frame, error) {
 		if ctx.Err() != nil {
 			return jslog.Frame{}, errors.Join(context.Cause(ctx), err)
 		}
-		if err := t.store.Sleep(ctx, wait.Next()); err != nil {
+		if err := t.store.Sleep(ctx, wait.NextBackOff()); err != nil {
 			return jslog.Frame{}, err
 		}
 	}
@@ -309,7 +309,7 @@ func (t *recovery) newest(ctx context.Context) (jslog.Frame, error) {
 
 // acquire appends the epoch record after the newest frame and replays up to it.
 func (t *recovery) acquire(ctx context.Context) error {
-	var wait jslog.Backoff
+	wait := t.store.NewBackoff()
 	for {
 		newest, err := t.newest(ctx)
 		if err != nil && (!t.acceptLoss || !errors.Is(err, jslog.ErrUnreadable)) {
@@ -323,7 +323,7 @@ func (t *recovery) acquire(ctx context.Context) error {
 			return t.readTo(ctx, t.state.seq+1, seq)
 		}
 		t.updateLastSeq(err)
-		if err := t.store.Sleep(ctx, wait.Next()); err != nil {
+		if err := t.store.Sleep(ctx, wait.NextBackOff()); err != nil {
 			return err
 		}
 	}

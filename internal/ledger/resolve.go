@@ -28,7 +28,7 @@ func (l *Ledger) resolve(cause error) {
 	f := l.pending
 	f.resolving = true
 	l.commitErr.Store(&cause)
-	l.log.Warn("resolving unconfirmed commit", "shard", l.name, "epoch", l.epoch, "after_seq", l.seq, "error", cause)
+	l.log.Warn("resolving unconfirmed commit", "epoch", l.epoch, "after_seq", l.seq, "error", cause)
 	l.full.Store(jslog.IsStorageFull(cause))
 	r := resolver{store: l.store, epoch: l.epoch, frame: f.frame, after: f.expected, full: &l.full}
 	r.header = f.header
@@ -46,10 +46,10 @@ func (l *Ledger) onResolved(v commitResult) {
 	case v.err != nil:
 		l.close(v.err)
 	case v.written:
-		l.log.Info("unconfirmed commit was written", "shard", l.name, "seq", v.seq)
+		l.log.Info("unconfirmed commit was written", "seq", v.seq)
 		l.applyCommit(v.seq)
 	default:
-		l.log.Info("unconfirmed commit was not written; resending", "shard", l.name)
+		l.log.Info("unconfirmed commit was not written; resending")
 		l.retryCommit(v)
 	}
 }
@@ -91,7 +91,7 @@ type barrier struct {
 
 // run retries until the outcome is known or ctx ends.
 func (r *resolver) run(ctx context.Context) commitResult {
-	var wait jslog.Backoff
+	wait := r.store.NewBackoff()
 	for {
 		v, err := r.attempt(ctx)
 		if err == nil {
@@ -103,7 +103,7 @@ func (r *resolver) run(ctx context.Context) commitResult {
 		if jslog.IsStorageFull(err) {
 			r.full.Store(true)
 		}
-		if err := r.store.Sleep(ctx, wait.Next()); err != nil {
+		if err := r.store.Sleep(ctx, wait.NextBackOff()); err != nil {
 			return commitResult{err: err}
 		}
 	}

@@ -57,9 +57,8 @@ func Open[E any](ctx context.Context, o Options, owner Owner[E]) (*Running[E], e
 		return nil, err
 	}
 	r.ctx, r.cancel = context.WithCancelCause(context.Background())
-	r.ledger = newLedger(o.Name, t.state, r.store, r, o.BodyCache, o.Logger)
-	r.ledger.owner, r.epoch = owner, t.state.epoch
-	r.ledger.throttle = o.Throttle
+	r.ledger = newLedger(&o, t.state, r.store, r, owner)
+	r.epoch = t.state.epoch
 	r.ledger.recordAcceptedLoss(t)
 	if err := r.store.subscribe(r.ledger); err != nil {
 		r.cancel(err)
@@ -69,7 +68,7 @@ func Open[E any](ctx context.Context, o Options, owner Owner[E]) (*Running[E], e
 	opened := make(chan struct{})
 	go r.run(opened)
 	<-opened
-	o.Logger.Info("ledger recovered", "shard", o.Name, "epoch", epoch, "messages", messages, "seq", seq)
+	o.Logger.Info("ledger recovered", "epoch", epoch, "messages", messages, "seq", seq)
 	return r, nil
 }
 
@@ -77,6 +76,7 @@ func (o Options) withDefaults() Options {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
+	o.Logger = o.Logger.With("shard", o.Name)
 	if o.Now == nil {
 		o.Now = time.Now
 	}
@@ -103,7 +103,7 @@ func (l *Ledger) recordAcceptedLoss(t *recovery) {
 	l.stage.numberGap = lostOrdinals
 	l.Count("", Lost, t.lost)
 	l.writeOff()
-	l.compactTo(t.corruptSeq + 1)
+	l.compaction.schedule(t.corruptSeq + 1)
 	l.compaction.repairing = true
 }
 
@@ -229,7 +229,7 @@ func (r *Running[E]) Stop(ctx context.Context) error {
 // Compact schedules a rewrite of the live state below the stream sequence target, so that the log
 // can be truncated there. It does not wait.
 func (r *Running[E]) Compact(target uint64) {
-	r.post(func() { r.ledger.compactTo(target) })
+	r.post(func() { r.ledger.compaction.schedule(target) })
 }
 
 // Name returns the ledger's name.
@@ -266,4 +266,4 @@ func (r *Running[E]) Epoch() uint64 { return r.epoch }
 func (r *Running[E]) Full() bool { return r.ledger.full.Load() }
 
 // Backlog returns the number of bytes that are staged but not yet committed.
-func (r *Running[E]) Backlog() int { return int(r.ledger.backlog.Load()) }
+func (r *Running[E]) Backlog() int { return int(r.ledger.stage.backlog.Load()) }

@@ -172,14 +172,14 @@ func TestRecovery_RestartsAfterConcurrentPurge(t *testing.T) {
 	}
 	// Rewrite the live state, but stop before the new low watermark is committed.
 	watermark := a.l.frames.lowWatermark().seq
-	a.l.compactTo(uint64(len(w.all)) + 1)
+	a.l.compaction.schedule(uint64(len(w.all)) + 1)
 	a.wake = w.clock
 	w.until(t, "the live state to be rewritten", func() bool { return a.l.frames.lowWatermark().seq > watermark })
 	a.paused = true
 	reader := w.begin("sim-00")
 	w.until(t, "a partial replay", func() bool { return reader.reads >= 3 })
 	reader.paused, a.paused = true, false
-	b.l.compactTo(uint64(len(w.all)) + 1)
+	b.l.compaction.schedule(uint64(len(w.all)) + 1)
 	b.wake = w.clock
 	w.until(t, "the low watermarks to be committed", func() bool {
 		return a.l.compaction.target == 0 && a.l.idle() && b.l.compaction.target == 0 && b.l.idle()
@@ -205,7 +205,7 @@ func TestCompaction_SkipsSettledRecipients(t *testing.T) {
 	a.l.UpdateMeta(entries[2], m, nil)
 	w.finish(t)
 	a.put(t, "/4")
-	a.l.compactTo(uint64(len(w.all)))
+	a.l.compaction.schedule(uint64(len(w.all)))
 	a.wake = w.clock
 	w.finish(t)
 	w.purge()
@@ -229,7 +229,7 @@ func TestCompaction_KeepsNewestFrame(t *testing.T) {
 		w.finish(t)
 	}
 	for _, p := range slices.Clone(w.procs) {
-		p.l.compactTo(uint64(len(w.all)) + 1)
+		p.l.compaction.schedule(uint64(len(w.all)) + 1)
 		p.wake = w.clock
 	}
 	w.finish(t)

@@ -1,6 +1,7 @@
 package ledger
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"flag"
@@ -31,7 +32,7 @@ func TestSimulation(t *testing.T) {
 		simulate(t, *simSeed)
 		return
 	}
-	soak, err := time.ParseDuration(cmpOr(os.Getenv("WAYBILL_SOAK"), "0s"))
+	soak, err := time.ParseDuration(cmp.Or(os.Getenv("WAYBILL_SOAK"), "0s"))
 	if err != nil {
 		t.Fatalf("WAYBILL_SOAK: %v", err)
 	}
@@ -47,13 +48,6 @@ func TestSimulation(t *testing.T) {
 		}
 	}
 	t.Logf("%d histories", n)
-}
-
-func cmpOr(a, b string) string {
-	if a == "" {
-		return b
-	}
-	return a
 }
 
 // simulate runs one history and checks it.
@@ -125,7 +119,7 @@ func (w *world) fault() {
 		if p := w.pick(); p.l != nil && len(w.all) > 0 {
 			target := 1 + w.rng.Uint64N(uint64(len(w.all)))
 			w.tracef("%s#%d compacts to %d", p.ledger, p.id, target)
-			p.l.compactTo(target)
+			p.l.compaction.schedule(target)
 		}
 	case n < 92:
 		w.clock += int64(6 * time.Second)
@@ -194,7 +188,7 @@ func (w *world) deliverHandover() {
 		}
 		lost := w.faults && w.chance(0.1)
 		p.posts = append(p.posts, func() {
-			p.l.receive(c.data, func(b []byte) {
+			p.l.inbox.receive(c.data, p.l.closing, func(b []byte) {
 				if !lost {
 					c.answer(b)
 				}
@@ -224,7 +218,7 @@ func (w *world) quiesce() {
 			}
 			compact = false
 			for _, p := range w.procs {
-				p.l.compactTo(uint64(len(w.all)))
+				p.l.compaction.schedule(uint64(len(w.all)))
 				p.wake = w.clock
 			}
 			w.purge()
@@ -262,7 +256,7 @@ func (w *world) busy() string {
 		case p.l.compaction.target > 0 || p.l.compaction.ready:
 			return p.ledger + " is compacting"
 		}
-		for _, b := range p.l.outbox {
+		for _, b := range p.l.relay.outboxes {
 			if len(b.slots) > 0 {
 				return p.ledger + " has pending handovers"
 			}
@@ -709,7 +703,7 @@ func (w *world) checkContents(p *proc) {
 	}
 	runs := p.l.planReads(requests)
 	p.start(func() func() {
-		p.l.fetcher.fetch(context.Background(), requests, runs, func(wt readRequest, c content) error {
+		p.l.loader.fetcher.fetch(context.Background(), requests, runs, func(wt readRequest, c content) error {
 			e := list[wt.entry/2]
 			if wt.entry%2 == 0 && string(c.message) != messages[e.Key] {
 				panic(fmt.Sprintf("%s: message of %d differs", p.ledger, e.Key))

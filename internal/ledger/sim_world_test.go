@@ -10,6 +10,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
+
 	"github.com/waybill-mq/waybill/internal/jslog"
 )
 
@@ -262,7 +264,7 @@ func (p *proc) Newest(context.Context) (jslog.Frame, error) {
 	if last == 0 {
 		return jslog.Frame{}, nil
 	}
-	return jslog.Frame{last, p.w.all[last-1].data}, nil
+	return jslog.Frame{Seq: last, Data: p.w.all[last-1].data}, nil
 }
 
 // Read simulates lagging replicas and purges during a read.
@@ -277,7 +279,7 @@ func (p *proc) Read(_ context.Context, from uint64, n int, f func(jslog.Frame) b
 			continue
 		}
 		p.reads++
-		if !f(jslog.Frame{seq, p.w.all[seq-1].data}) {
+		if !f(jslog.Frame{Seq: seq, Data: p.w.all[seq-1].data}) {
 			return nil
 		}
 		n--
@@ -306,6 +308,11 @@ func (p *proc) Sleep(_ context.Context, d time.Duration) error {
 	return nil
 }
 
+// NewBackoff omits the jitter, which does not derive from the seed.
+func (p *proc) NewBackoff() backoff.BackOff {
+	return &backoff.ExponentialBackOff{InitialInterval: 20 * time.Millisecond, Multiplier: 2, MaxInterval: time.Second}
+}
+
 func (p *proc) MaxFrame() int { return 8 << 10 }
 
 // begin starts a process that recovers the named ledger.
@@ -328,8 +335,7 @@ func (p *proc) tookOver(t *recovery, err error) {
 	}
 	p.w.tracef("%s#%d owns epoch %d", p.ledger, p.id, t.state.epoch)
 	p.owner = &simOwner{p: p}
-	p.l = newLedger(p.ledger, t.state, p, p, p.bodies, slog.New(slog.DiscardHandler))
-	p.l.owner = p.owner
+	p.l = newLedger(&Options{Name: p.ledger, BodyCache: p.bodies, Logger: slog.New(slog.DiscardHandler)}, t.state, p, p, p.owner)
 	p.l.start()
 }
 

@@ -495,3 +495,12 @@ func (s *state) inOrder() []*Entry {
 func fitsInEntry(m *message.Meta) bool {
 	return m.LastFailure == 0 && m.Reason == "" && m.Error == "" && m.Source == "" && len(m.History) == 0 && m.Group == 0 && len(m.Extra) == 0
 }
+
+// metaOf returns the part of an entry's Meta that is in memory.
+func (s *state) metaOf(e *Entry) message.Meta {
+	return message.Meta{
+		Queue: e.Queue.Name, Generation: e.Generation, Attempt: e.Attempt,
+		WorkerLost: e.WorkerLost, Incomplete: e.Incomplete,
+		Due: e.Due, FirstFailure: e.FirstFailure, Group: e.ownGroup(), Spans: s.traced[e.Key].spans, History: s.histories[e.Key], Extra: s.extras[e.Key],
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/cenkalti/backoff/v5"
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
@@ -27,6 +28,7 @@ type store interface {
 	sendHandover(ctx context.Context, dest string, batch []byte) ([]byte, error)
 	Sleep(ctx context.Context, d time.Duration) error
 	MaxFrame() int
+	NewBackoff() backoff.BackOff
 }
 
 // errTooLong indicates that a handover batch exceeds the server's max_payload.
@@ -60,7 +62,7 @@ func (s *natsStore) subscribe(l *Ledger) error {
 		protocol.SubjectHandover + s.ledger: func(m *nats.Msg) { s.onHandover(l, m) },
 		subjectOpened: func(m *nats.Msg) {
 			dest := string(m.Data)
-			s.post(func() { l.resetHandoverBackoff(dest) })
+			s.post(func() { l.relay.resetBackoff(dest) })
 		},
 	}
 	for subject, h := range handlers {
@@ -84,7 +86,7 @@ func (s *natsStore) unsubscribe() {
 
 func (s *natsStore) onHandover(l *Ledger, m *nats.Msg) {
 	s.post(func() {
-		l.receive(m.Data, func(answer []byte) { _ = m.Respond(answer) }) // the sender retries if the reply is lost
+		l.inbox.receive(m.Data, l.closing, func(answer []byte) { _ = m.Respond(answer) }) // the sender retries if the reply is lost
 	})
 }
 

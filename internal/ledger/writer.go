@@ -16,7 +16,6 @@ type pendingCommit struct {
 	frame     []byte
 	began     time.Time
 	resolving bool // the outcome is unknown and is being resolved
-	serial    uint64
 	expected  uint64
 }
 
@@ -68,7 +67,7 @@ var (
 
 // nextCommitTime returns when the next commit is due, or zero if there is nothing to commit.
 func (l *Ledger) nextCommitTime() time.Time {
-	s := &l.stage
+	s := l.stage
 	at := time.Time{}
 	if len(s.batches) > 0 {
 		b := s.batches[0]
@@ -91,7 +90,7 @@ var immediately = time.Unix(0, 1)
 
 // commit publishes the next frame, which consists of the head records followed by a batch.
 func (l *Ledger) commit(now time.Time) {
-	s := &l.stage
+	s := l.stage
 	f := &pendingCommit{began: now, expected: l.seq}
 	if len(s.batches) > 0 {
 		f.batch = s.batches[0]
@@ -100,7 +99,7 @@ func (l *Ledger) commit(now time.Time) {
 	}
 	size := 0
 	if f.batch != nil {
-		l.seal(f.batch)
+		s.seal(f.batch)
 		size = f.batch.length()
 	}
 	space := l.store.MaxFrame() - headroom
@@ -123,7 +122,7 @@ func (l *Ledger) commit(now time.Time) {
 // writeHead encodes the queue deletions and the compaction round. They come first in the frame
 // because they describe the state before it.
 func (l *Ledger) writeHead(space int) *headWriter {
-	w := &headWriter{l: l, limit: space}
+	w := &headWriter{state: l.state, log: l.log, limit: space}
 	for _, name := range l.stage.deleteQueues {
 		q := l.queues[name]
 		switch {
@@ -136,7 +135,7 @@ func (l *Ledger) writeHead(space int) *headWriter {
 		}
 	}
 	l.stage.deleteQueues = nil
-	w.writeCompaction(&l.compaction)
+	w.writeRound(&l.compaction.round)
 	return w
 }
 
@@ -151,8 +150,6 @@ func (l *Ledger) publishFrame(f *pendingCommit, head []byte) {
 		}
 	}
 	f.frame = assemble(&f.header, head, f.batch)
-	l.serial++
-	f.serial = l.serial
 	l.pending = f
 	l.store.Publish(f.expected, f.frame, func(seq uint64, err error) { l.onCommitAck(f, seq, err) })
 }
@@ -217,7 +214,7 @@ func (l *Ledger) applyCommit(seq uint64) {
 	l.commitErr.Store(nil)
 	l.compaction.committed(&f.header, f.compacts)
 	if f.batch != nil {
-		l.backlog.Add(-int64(f.batch.backlogBytes))
+		l.stage.backlog.Add(-int64(f.batch.backlogBytes))
 		f.batch.reuse()
 	}
 }
@@ -250,7 +247,7 @@ func (l *Ledger) onAccepted(r *stagedRecord) {
 	if r.origin == nil {
 		overhead = publishOverhead
 	}
-	l.cacheBody(r.message, r.Size, overhead, l.touched)
+	l.bodies.attach(r.message, r.Size, overhead, l.touched)
 	l.notifyOwner(Commit{
 		Kind: KindAccept, Entries: l.touched, Message: r.message, ID: r.ID,
 		Seq: l.seq, Handover: r.origin != nil, Tag: r.tag,
@@ -259,7 +256,7 @@ func (l *Ledger) onAccepted(r *stagedRecord) {
 		l.notifyDuplicates(r)
 	}
 	if r.origin != nil && !r.origin.isAdopted() {
-		l.onHandoverCommitted(r.origin)
+		l.inbox.committed(r.origin)
 	}
 }
 
@@ -281,10 +278,8 @@ func (l *Ledger) onChanged(r *stagedRecord) {
 	}
 	e := l.touched[0]
 	if r.kind == KindDecide {
-		if l.bodies.reserve(metaOverhead) {
-			e.out.meta = r.meta
-		}
-		l.enqueueHandover(e)
+		l.relay.keepMeta(e, r.meta)
+		l.relay.enqueue(e)
 	}
 	l.notifyOwner(Commit{Kind: r.kind, Entries: l.touched, ID: e.ID, Seq: l.seq, Tag: r.tag})
 }
@@ -294,10 +289,10 @@ func (l *Ledger) onRemoved(r *stagedRecord) {
 		if !e.flags.has(flagRemoved) {
 			continue
 		}
-		l.dropBody(e)
+		l.bodies.detach(e)
 		c := Commit{Kind: r.kind, Entries: r.entries[i : i+1], ID: e.ID, Seq: l.seq}
 		if r.kind == KindDone {
-			l.dequeueHandover(e)
+			l.relay.dequeue(e)
 		} else {
 			c.Tag = r.tags[i]
 		}

@@ -4,12 +4,31 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"log/slog"
+	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/cenkalti/backoff/v5"
+
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/pbwire"
 )
+
+// relay sends decided entries to their destination ledgers and stages the removal of those that
+// were accepted.
+type relay struct {
+	name    string // of the sending ledger
+	state   *state
+	stage   *stage
+	env     env
+	store   store
+	fetcher *fetcher
+	bodies  *BodyCache
+	log     *slog.Logger
+
+	outboxes []*outbox // a slice, so that the simulation is deterministic
+	byDest   map[string]*outbox
+}
 
 // outbox holds the unfinished handovers to one destination ledger. slots[i] is the entry with
 // handover number base+i, or nil if that handover is done.
@@ -20,7 +39,7 @@ type outbox struct {
 	next     uint64 // next number to consider for a batch
 	inFlight bool   // only one batch is sent at a time, to preserve order
 	retryAt  time.Time
-	backoff  jslog.Backoff
+	backoff  backoff.BackOff
 	maxItems int // items per batch; 0 means maxHandoverItems
 }
 
@@ -40,13 +59,34 @@ const (
 	itemOverhead = 256
 )
 
-// enqueueHandover adds a decided entry to its outbox. Entries must be added in order of handover
+// resume enqueues the handovers that the previous owner left unfinished.
+func (r *relay) resume() {
+	var decided []*Entry
+	for _, e := range r.state.entries {
+		if e.Decided {
+			decided = append(decided, e)
+		}
+	}
+	slices.SortFunc(decided, func(a, b *Entry) int { return cmp.Compare(a.out.number, b.out.number) })
+	for _, e := range decided {
+		r.enqueue(e)
+	}
+}
+
+// keepMeta keeps the Meta of a decided entry in memory if the cache has free space.
+func (r *relay) keepMeta(e *Entry, meta *message.Meta) {
+	if r.bodies.reserve(metaOverhead) {
+		e.out.meta = meta
+	}
+}
+
+// enqueue adds a decided entry to its outbox. Entries must be added in order of handover
 // number.
-func (l *Ledger) enqueueHandover(e *Entry) {
-	b := l.outbox[e.out.dest]
+func (r *relay) enqueue(e *Entry) {
+	b := r.byDest[e.out.dest]
 	if b == nil {
-		b = &outbox{dest: e.out.dest}
-		l.outbox[b.dest] = b
+		b = &outbox{dest: e.out.dest, backoff: r.store.NewBackoff()}
+		r.byDest[b.dest], r.outboxes = b, append(r.outboxes, b)
 	}
 	b.put(e.out.number, e)
 }
@@ -68,9 +108,9 @@ func (b *outbox) at(number uint64) *Entry {
 	return nil
 }
 
-// dequeueHandover removes an entry whose handover is done from its outbox.
-func (l *Ledger) dequeueHandover(e *Entry) {
-	b := l.outbox[e.out.dest]
+// dequeue removes an entry whose handover is done from its outbox.
+func (r *relay) dequeue(e *Entry) {
+	b := r.byDest[e.out.dest]
 	if b.at(e.out.number) != nil {
 		b.slots[e.out.number-b.base] = nil
 	}
@@ -79,24 +119,21 @@ func (l *Ledger) dequeueHandover(e *Entry) {
 		b.base++
 	}
 	b.next = max(b.next, b.base)
-	l.dropHandoverMeta(e)
+	r.dropMeta(e)
 }
 
-func (l *Ledger) dropHandoverMeta(e *Entry) {
+func (r *relay) dropMeta(e *Entry) {
 	if e.out != nil && e.out.meta != nil {
 		e.out.meta = nil
-		l.bodies.release(metaOverhead)
+		r.bodies.release(metaOverhead)
 	}
 }
 
-// relayHandovers sends the pending handovers and returns the time of the next retry. Each
+// sendDue sends the pending handovers and returns the time of the next retry. Each
 // destination receives entries in the order they were decided. Delayed messages are decided in
 // order of due time, so those of a FIFO queue return in publish order.
-func (l *Ledger) relayHandovers(now time.Time) (wake time.Time) {
-	if l.closing {
-		return wake
-	}
-	for _, b := range l.outbox {
+func (r *relay) sendDue(now time.Time) (wake time.Time) {
+	for _, b := range r.outboxes {
 		if b.inFlight {
 			continue
 		}
@@ -104,8 +141,8 @@ func (l *Ledger) relayHandovers(now time.Time) (wake time.Time) {
 			wake = earliest(wake, b.retryAt)
 			continue
 		}
-		if items := b.nextBatch(min(maxHandoverBytes, l.store.MaxFrame())); len(items) > 0 {
-			l.sendBatch(b, items)
+		if items := b.nextBatch(min(maxHandoverBytes, r.store.MaxFrame())); len(items) > 0 {
+			r.sendBatch(b, items)
 		}
 	}
 	return wake
@@ -113,7 +150,7 @@ func (l *Ledger) relayHandovers(now time.Time) (wake time.Time) {
 
 // nextBatch selects the next pending handovers, up to maxSize bytes and no further than
 // MaxOutstanding past the oldest unfinished one. The size estimate excludes Meta, such as error
-// texts, so onHandoverReply halves a batch that turns out too large.
+// texts, so onReply halves a batch that turns out too large.
 func (b *outbox) nextBatch(maxSize int) (items []*Entry) {
 	bytes := 0
 	for ; b.next < b.base+min(uint64(len(b.slots)), MaxOutstanding); b.next++ {
@@ -132,12 +169,12 @@ func (b *outbox) nextBatch(maxSize int) (items []*Entry) {
 }
 
 // sendBatch sends a batch asynchronously, after reading any uncached messages from the log.
-func (l *Ledger) sendBatch(b *outbox, items []*Entry) {
+func (r *relay) sendBatch(b *outbox, items []*Entry) {
 	b.inFlight = true
-	outgoing := l.newHandoverBatch(b, items)
-	l.env.spawn(func(ctx context.Context) func() {
+	outgoing := r.newBatch(b, items)
+	r.env.spawn(func(ctx context.Context) func() {
 		answer, err := outgoing.send(ctx)
-		return func() { l.onHandoverReply(b, items, answer, err) }
+		return func() { r.onReply(b, items, answer, err) }
 	})
 }
 
@@ -160,12 +197,12 @@ type handoverItem struct {
 	rawMeta []byte // encoded Meta; used if meta is nil
 }
 
-func (l *Ledger) newHandoverBatch(b *outbox, items []*Entry) *handoverBatch {
-	t := &handoverBatch{fetcher: &l.fetcher, dest: b.dest, sender: l.name, watermark: b.base}
+func (r *relay) newBatch(b *outbox, items []*Entry) *handoverBatch {
+	t := &handoverBatch{fetcher: r.fetcher, dest: b.dest, sender: r.name, watermark: b.base}
 	t.items = make([]handoverItem, len(items))
 	for i, e := range items {
 		it := &t.items[i]
-		*it = handoverItem{number: e.out.number, message: l.Message(e), meta: e.out.meta}
+		*it = handoverItem{number: e.out.number, message: e.cachedMessage(), meta: e.out.meta}
 		if it.message == nil {
 			t.requests = append(t.requests, e.messageRequest(i))
 		}
@@ -173,7 +210,7 @@ func (l *Ledger) newHandoverBatch(b *outbox, items []*Entry) *handoverBatch {
 			t.requests = append(t.requests, e.metaRequest(i))
 		}
 	}
-	t.ranges = l.planReads(t.requests)
+	t.ranges = r.state.planReads(t.requests)
 	return t
 }
 
@@ -242,17 +279,14 @@ func (t *handoverBatch) length() int {
 	return n
 }
 
-// onHandoverReply completes the accepted handovers of a batch and schedules a retry for the rest.
-func (l *Ledger) onHandoverReply(b *outbox, items []*Entry, a handoverReply, err error) {
+// onReply completes the accepted handovers of a batch and schedules a retry for the rest.
+func (r *relay) onReply(b *outbox, items []*Entry, a handoverReply, err error) {
 	b.inFlight = false
-	if l.closed {
-		return
-	}
 	again := err != nil
 	for _, e := range items {
 		if err == nil && a.accepted(e.out.number) {
 			e.out.state = handoverAccepted
-			l.stageDone(e)
+			r.stage.addDone(e)
 			continue
 		}
 		again = true
@@ -260,7 +294,7 @@ func (l *Ledger) onHandoverReply(b *outbox, items []*Entry, a handoverReply, err
 		b.next = min(b.next, e.out.number)
 	}
 	if !again {
-		b.backoff = jslog.Backoff{}
+		b.backoff.Reset()
 		b.maxItems = min(2*b.maxItems, maxHandoverItems)
 		return
 	}
@@ -268,90 +302,19 @@ func (l *Ledger) onHandoverReply(b *outbox, items []*Entry, a handoverReply, err
 		b.maxItems = len(items) / 2
 		return
 	}
-	b.retryAt = l.env.now().Add(b.backoff.Next())
+	b.retryAt = r.env.now().Add(b.backoff.NextBackOff())
 	if _, corrupt := errors.AsType[*CorruptionError](err); corrupt {
-		l.log.Error("failed to read message for handover", "shard", l.name, "dest", b.dest, "error", err)
+		r.log.Error("failed to read message for handover", "dest", b.dest, "error", err)
 	} else {
-		l.log.Debug("retrying handover", "shard", l.name, "dest", b.dest, "error", err, "refusals", len(a.refusals))
+		r.log.Debug("retrying handover", "dest", b.dest, "error", err, "refusals", len(a.refusals))
 	}
 }
 
-// resetHandoverBackoff retries the handovers to dest immediately. It is called when dest has a new
+// resetBackoff retries the handovers to dest immediately. It is called when dest has a new
 // owner.
-func (l *Ledger) resetHandoverBackoff(dest string) {
-	if b := l.outbox[dest]; b != nil {
-		b.retryAt, b.backoff = time.Time{}, jslog.Backoff{}
+func (r *relay) resetBackoff(dest string) {
+	if b := r.byDest[dest]; b != nil {
+		b.retryAt = time.Time{}
+		b.backoff.Reset()
 	}
-}
-
-// batchVersion is the version of the handover wire format.
-const batchVersion = 1
-
-// handoverReply is the destination's reply to a batch.
-type handoverReply struct {
-	refusals map[uint64]refusal // by handover number; 0 refuses the whole batch
-}
-
-type refusal struct {
-	number uint64
-	code   string
-	text   string
-}
-
-func (a handoverReply) accepted(number uint64) bool {
-	_, all := a.refusals[0]
-	_, one := a.refusals[number]
-	return !all && !one
-}
-
-func encodeHandoverReply(refusals []refusal) []byte {
-	b := pbwire.AppendUint(nil, 1, batchVersion)
-	for _, r := range refusals {
-		var start int
-		b, start = pbwire.BeginNested(b, 2)
-		b = pbwire.AppendUint(b, 1, r.number)
-		b = pbwire.AppendString(b, 2, r.code)
-		b = pbwire.AppendString(b, 3, r.text)
-		b = pbwire.EndNested(b, start)
-	}
-	return b
-}
-
-var errMalformedReply = errors.New("ledger: malformed handover reply")
-
-func decodeHandoverReply(raw []byte) (a handoverReply, err error) {
-	a.refusals = map[uint64]refusal{}
-	version := uint64(0)
-	f := pbwire.NewReader(raw)
-	for f.Next() {
-		switch f.Num {
-		case 1:
-			version = f.Uint()
-		case 2:
-			r := decodeRefusal(&f)
-			a.refusals[r.number] = r
-		}
-	}
-	if f.Err != nil || version != batchVersion {
-		return a, errMalformedReply
-	}
-	return a, nil
-}
-
-func decodeRefusal(f *pbwire.Reader) (r refusal) {
-	w := pbwire.NewReader(f.Slice())
-	for w.Next() {
-		switch w.Num {
-		case 1:
-			r.number = w.Uint()
-		case 2:
-			r.code = string(w.Slice())
-		case 3:
-			r.text = string(w.Slice())
-		}
-	}
-	if w.Err != nil {
-		f.Fail(w.Err)
-	}
-	return r
 }

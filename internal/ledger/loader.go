@@ -8,6 +8,18 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 )
 
+// loader reads the messages and Meta values that the owner requests with Ledger.Load.
+type loader struct {
+	state   *state
+	env     env
+	fetcher *fetcher
+	bodies  *BodyCache
+	owner   hooks
+	fenced  func() // called when a newer owner is discovered
+
+	queue []*loadRequest // requests that have not been started
+}
+
 // loadRequest tracks the loading of one entry.
 type loadRequest struct {
 	entry   *Entry
@@ -23,17 +35,8 @@ type loadRequest struct {
 // only needed if the entry is rewritten or updated during the read.
 const maxLoadAttempts = 8
 
-// Load requests the message and complete Meta of each entry. The results are passed to Owner.Loaded
-// after Load returns, within the same turn if they are in memory. All loads of a turn are batched,
-// so that nearby frames are read together.
-func (l *Ledger) Load(entries ...*Entry) {
-	for _, e := range entries {
-		l.loadQueue = append(l.loadQueue, &loadRequest{entry: e})
-	}
-}
-
 // load reports the entries that are in memory and starts reading the rest.
-func (l *Ledger) load(queued []*loadRequest) {
+func (l *loader) load(queued []*loadRequest) {
 	var list []*loadRequest
 	var requests []readRequest
 	for _, x := range queued {
@@ -42,7 +45,7 @@ func (l *Ledger) load(queued []*loadRequest) {
 		case e.flags.has(flagRemoved):
 			l.owner.Loaded(e, nil, message.Meta{}, nil)
 		case e.body != nil && e.flags.has(flagMetaInMemory):
-			l.owner.Loaded(e, e.body.message, l.Meta(e), nil)
+			l.owner.Loaded(e, e.body.message, l.state.metaOf(e), nil)
 		default:
 			n := len(list)
 			x.from = e.metaRequest(n)
@@ -57,8 +60,8 @@ func (l *Ledger) load(queued []*loadRequest) {
 	}
 }
 
-func (l *Ledger) read(list []*loadRequest, requests []readRequest) {
-	runs := l.planReads(requests)
+func (l *loader) read(list []*loadRequest, requests []readRequest) {
+	runs := l.state.planReads(requests)
 	l.env.spawn(func(ctx context.Context) func() {
 		l.fetcher.fetch(ctx, requests, runs,
 			func(w readRequest, c content) error { return list[w.entry].fill(w, c) },
@@ -82,24 +85,22 @@ func (x *loadRequest) fill(w readRequest, c content) (err error) {
 
 // onLoaded reports the loaded entries to the owner. It requeues those that were rewritten or
 // updated during the read.
-func (l *Ledger) onLoaded(list []*loadRequest) {
+func (l *loader) onLoaded(list []*loadRequest) {
 	var lost []*loadRequest
 	for _, x := range list {
 		e := x.entry
 		switch {
-		case l.closed:
-			return
 		case e.flags.has(flagRemoved):
 			l.owner.Loaded(e, nil, message.Meta{}, nil)
 		case x.attempts < maxLoadAttempts && (errors.Is(x.err, errFramePurged) || e.metaRequest(x.from.entry) != x.from):
-			l.loadQueue = append(l.loadQueue, &loadRequest{entry: e, attempts: x.attempts + 1})
+			l.queue = append(l.queue, &loadRequest{entry: e, attempts: x.attempts + 1})
 		case errors.Is(x.err, errFramePurged):
 			lost = append(lost, x)
 		case x.err != nil:
 			l.owner.Loaded(e, nil, message.Meta{}, x.err)
 		default:
 			if e.body == nil {
-				l.cacheBody(x.message, e.Size, messageOverhead, []*Entry{e})
+				l.bodies.attach(x.message, e.Size, messageOverhead, []*Entry{e})
 			}
 			l.owner.Loaded(e, x.message, x.meta, nil)
 		}
@@ -111,15 +112,12 @@ func (l *Ledger) onLoaded(list []*loadRequest) {
 
 // handleMissingFrames handles entries whose frames are not in the log. If there is a newer owner,
 // it has purged them and this ledger closes. Otherwise they are reported as corrupt.
-func (l *Ledger) handleMissingFrames(list []*loadRequest) {
+func (l *loader) handleMissingFrames(list []*loadRequest) {
 	l.env.spawn(func(ctx context.Context) func() {
-		newest, err := l.store.Newest(ctx)
+		newest, err := l.fetcher.store.Newest(ctx)
 		return func() {
-			if l.closed {
-				return
-			}
 			if err == nil && l.isStale(newest) {
-				l.close(ErrStale)
+				l.fenced()
 				return
 			}
 			for _, x := range list {
@@ -129,7 +127,7 @@ func (l *Ledger) handleMissingFrames(list []*loadRequest) {
 					continue
 				}
 				l.owner.Loaded(e, nil, message.Meta{}, &CorruptionError{
-					Ledger: l.name, Seq: e.at.seq, First: uint64(e.Key), Last: uint64(e.Key),
+					Ledger: l.fetcher.ledger, Seq: e.at.seq, First: uint64(e.Key), Last: uint64(e.Key),
 					Detail: "the frame that holds the record is missing from the stream",
 				})
 			}
@@ -137,7 +135,7 @@ func (l *Ledger) handleMissingFrames(list []*loadRequest) {
 	})
 }
 
-func (l *Ledger) isStale(newest jslog.Frame) bool {
+func (l *loader) isStale(newest jslog.Frame) bool {
 	h, _, err := decodeFrame(newest.Data)
-	return err == nil && h.epoch > l.epoch
+	return err == nil && h.epoch > l.state.epoch
 }

@@ -1,0 +1,82 @@
+package ledger
+
+import "github.com/waybill-mq/waybill/pkg/protocol"
+
+// Counter identifies a per-queue counter that is stored in the ledger and survives restarts. The
+// values are stored on disk, so new counters must be added at the end.
+type Counter uint8
+
+// The counters of a queue. Package protocol defines their wire names.
+const (
+	Published Counter = iota // counted by Accept
+	Deduplicated
+	Delivered
+	Acknowledged
+	Filtered
+	Failed
+	Rejected
+	Incomplete
+	Retried
+	DeadLettered
+	Redriven
+	Discarded
+	Superseded
+	Lost
+	WorkerLost
+	Refused
+	HandoversReceived  // accepted from another ledger; counted by the ledger
+	HandoversSent      // decided for another ledger; counted by the ledger
+	Requeued           // deliveries returned by a worker that shut down
+	WrittenOff         // lost from a corrupt log or a remote broker, and accepted by an operator
+	Dropped            // had no consumer on a broker that stores nothing; also counted as Discarded
+	Missed             // topic messages not stored for an observer whose retention had expired
+	Surplus            // found on a remote broker without having been counted as published
+	Unverified         // absent from a remote broker, possibly without loss
+	UnverifiedAccepted // the part of Unverified that an operator has accepted
+	NumCounters
+)
+
+// String returns the counter's wire name.
+func (c Counter) String() string {
+	if c < NumCounters {
+		return counterNames[c]
+	}
+	return "unknown"
+}
+
+var counterNames = [NumCounters]string{
+	Published: protocol.CountPublished, Deduplicated: protocol.CountDeduplicated,
+	Delivered: protocol.CountDelivered, Acknowledged: protocol.CountAcknowledged,
+	Filtered: protocol.CountFiltered, Failed: protocol.CountFailed,
+	Rejected: protocol.CountRejected, Incomplete: protocol.CountIncomplete,
+	Retried: protocol.CountRetried, DeadLettered: protocol.CountDeadLettered,
+	Redriven: protocol.CountRedriven, Discarded: protocol.CountDiscarded,
+	Superseded: protocol.CountSuperseded, Lost: protocol.CountLost,
+	WorkerLost: protocol.CountWorkerLost, Refused: protocol.CountRefused, Missed: protocol.CountMissed,
+	HandoversReceived: protocol.CountHandoversReceived, HandoversSent: protocol.CountHandoversSent,
+	Requeued: protocol.CountRequeued, WrittenOff: protocol.CountWrittenOff,
+	Dropped: protocol.CountDropped,
+	Surplus: protocol.CountSurplus, Unverified: protocol.CountUnverified, UnverifiedAccepted: protocol.CountUnverifiedAccepted,
+}
+
+// CountersByName returns the nonzero counters, keyed by wire name.
+func CountersByName(c *[NumCounters]uint64) map[string]uint64 {
+	named := make(map[string]uint64)
+	for i, n := range c {
+		if n > 0 {
+			named[Counter(i).String()] = n
+		}
+	}
+	return named
+}
+
+// PublicCounters is like CountersByName, but omits the handover counters, which only describe
+// internal storage. It returns nil if all other counters are zero.
+func PublicCounters(c *[NumCounters]uint64) map[string]uint64 {
+	shown := *c
+	shown[HandoversReceived], shown[HandoversSent] = 0, 0
+	if shown == [NumCounters]uint64{} {
+		return nil
+	}
+	return CountersByName(&shown)
+}
