@@ -107,11 +107,12 @@ func (e *envReader) scalar(k *Key, at string) any {
 	return nil
 }
 
-// EnvVars returns a map whose keys are the names of all supported environment variables.
-func EnvVars(extraKeys []Key) map[string]string {
-	all := map[string]string{}
-	record := func(name string) (string, bool) { all[name] = ""; return "", false }
+// EnvVars returns the sorted names of all supported environment variables.
+func EnvVars(extraKeys []Key) []string {
+	var all []string
+	record := func(name string) (string, bool) { all = append(all, name); return "", false }
 	e := &envReader{lookup: record, variables: map[string]string{}}
 	e.section(append(Keys(), extraKeys...), "")
-	return all
+	slices.Sort(all)
+	return slices.Compact(all)
 }

@@ -105,15 +105,6 @@ func PlacementOf(c *protocol.Config, brokers []protocol.PlacedBroker) protocol.P
 	return p
 }
 
-// PlacementOfStored returns the placement of a stored configuration. It derives the placement if
-// the record, written by an earlier registry version, has none.
-func PlacementOfStored(stored *protocol.StoredConfig) protocol.Placement {
-	if stored.Placement.Adapter != "" {
-		return stored.Placement
-	}
-	return PlacementOf(&stored.Config, ResolveBrokers(&stored.Config, nil))
-}
-
 // Routing maps queues and topics to brokers.
 type Routing struct {
 	adapter           string

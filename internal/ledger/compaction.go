@@ -69,7 +69,7 @@ const (
 	rewriteOverhead = 256
 )
 
-// schedule schedules a rewrite of all live state below the sequence target, followed by a commit
+// schedule requests a rewrite of all live state below the sequence target, followed by a commit
 // of the new low watermark.
 func (c *compaction) schedule(target uint64) {
 	c.target = max(c.target, target)

@@ -48,9 +48,12 @@ func newModel(seed uint64) *model {
 	m.proc = w.begin(w.names[0])
 	w.begin(w.names[1])
 	m.settle()
-	m.l.owner = &modelOwner{simOwner: &simOwner{p: m.proc}, m: m}
+	m.setOwner(&modelOwner{simOwner: &simOwner{p: m.proc}, m: m})
 	return m
 }
+
+// setOwner replaces the owner of the open ledger.
+func (m *model) setOwner(o *modelOwner) { m.l.owner, m.l.loader.owner, m.l.inbox.owner = o, o, o }
 
 // settle runs the simulation until it is idle.
 func (m *model) settle() {
@@ -204,7 +207,7 @@ func (m *model) reopen(*rapid.T) {
 	m.proc = m.w.begin(m.ledger)
 	m.settle()
 	owner.simOwner.p = m.proc
-	m.l.owner = owner
+	m.setOwner(owner)
 }
 
 // compare waits for all commits and handovers and then compares the ledger with the reference.

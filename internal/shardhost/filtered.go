@@ -41,7 +41,6 @@ func filteredSubscriptions(ctx context.Context, conn *nats.Conn, found []*ledger
 			s := &page.Subscriptions[i]
 			f, err := filter.Compile(s.Filters)
 			switch {
-			case s.Topic != topic: // older registries ignore the topic in the request
 			case reached[s.Queue] || s.Since.UnixNano() > message.PublishedAt:
 			case len(s.Filters) == 0, err != nil, f.Match(payload):
 				wanted[s.Queue] = true

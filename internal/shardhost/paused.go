@@ -7,7 +7,7 @@ import "github.com/waybill-mq/waybill/pkg/protocol"
 // follow protocol.SubjectRouterShard and a shard name.
 const (
 	VerbPausedList = "paused-list" // PausedListRequest → PausedPage
-	VerbPausedOp   = "paused-op"   // Step → AdminBatchResult; one step covers all selected messages
+	VerbPausedOp   = "paused-op"   // AdminBatch → AdminBatchResult; one batch covers all selected messages
 )
 
 // PausedListRequest lists a shard's paused messages by due time and id, starting after

@@ -39,7 +39,7 @@ func (d *dlqShard) applyBatch(s shardhost.AdminBatch, by trace.SpanContext, resp
 // redriven; they stay in the index and are counted as refused.
 func (d *dlqShard) selectBatch(s shardhost.AdminBatch) (letters []*deadLetter, refused int64, more bool) {
 	skip := func(l *deadLetter) bool {
-		if s.ID != uuid.Nil && !shardhost.MatchesScope(l.entry.Queue.Name, s.Queue, s.Topic, "") {
+		if s.ID != uuid.Nil && !shardhost.MatchesScope(l.entry.Queue.Name, s.Queue, s.Topic, s.Execution) {
 			return true
 		}
 		if s.Action != redrive || d.closed.CheckOpen(l.entry.Queue.Name) == nil {

@@ -46,9 +46,9 @@ func (s *Service) readRemote(ctx context.Context, q protocol.DLQListRequest, lim
 		remote.total += a.Total
 		remote.unavailable = append(remote.unavailable, a.UnavailableBrokers...)
 		for k := range a.DeadLetters {
-			remote.items = append(remote.items, remoteDeadLetter{&a.DeadLetters[k], sortTime(a, k), i})
+			remote.items = append(remote.items, remoteDeadLetter{&a.DeadLetters[k], a.Order[k], i})
 		}
-		if n := len(a.DeadLetters); n > 0 && isTruncated(a, limit) && (lastComplete.DeadLetter == nil || sortTime(a, n-1) < lastComplete.sortTime) {
+		if n := len(a.DeadLetters); n > 0 && isTruncated(a, limit) && (lastComplete.DeadLetter == nil || a.Order[n-1] < lastComplete.sortTime) {
 			lastComplete = remote.items[len(remote.items)-1]
 		}
 	}
@@ -61,20 +61,18 @@ func (s *Service) readRemote(ctx context.Context, q protocol.DLQListRequest, lim
 	return remote, nil
 }
 
-// sortTime returns the time by which the i-th dead letter of a reply is ordered.
-func sortTime(a *protocol.BrokerDLQPage, i int) int64 {
-	if i < len(a.Order) {
-		return a.Order[i]
-	}
-	return a.DeadLetters[i].LastFailure.UnixNano() // older routers do not send sort times
-}
-
 // queryRemote requests dead letters from the router shards, and sends further requests for those
 // that did not fit into a reply.
 func (s *Service) queryRemote(ctx context.Context, q protocol.DLQListRequest, limit int) ([]protocol.BrokerDLQPage, error) {
 	request := protocol.BrokerDLQListRequest{Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, Limit: limit, Payloads: q.Payloads}
 	query := func() ([]protocol.BrokerDLQPage, error) {
-		return shardhost.QueryRouterShards[protocol.BrokerDLQPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, protocol.VerbDLQList, request)
+		replies, err := shardhost.QueryRouterShards[protocol.BrokerDLQPage](ctx, s.host.Conn, &s.host.Routers, q.Queue, protocol.VerbDLQList, request)
+		for i := range replies {
+			if a := &replies[i]; len(a.Order) != len(a.DeadLetters) {
+				return nil, protocol.Errorf(protocol.CodeInternal, "a router shard listed %d dead letters but %d sort keys", len(a.DeadLetters), len(a.Order))
+			}
+		}
+		return replies, err
 	}
 	replies, err := query()
 	for grew := true; grew && err == nil; {
@@ -110,11 +108,10 @@ func shortestTruncated(replies []protocol.BrokerDLQPage, limit int) (n int) {
 }
 
 // extend appends the new dead letters of more, which starts at offset skip, to a and reports
-// whether a grew. A reply from an older router that ignores skip is recognized by its first item
-// and ignored.
+// whether a grew.
 func extend(a, more *protocol.BrokerDLQPage, skip, limit int) bool {
 	known := len(a.DeadLetters) - skip
-	if !isTruncated(a, limit) || known < 0 || len(more.DeadLetters) <= known || len(more.Order) != len(more.DeadLetters) || more.DeadLetters[0].MessageID == a.DeadLetters[0].MessageID {
+	if !isTruncated(a, limit) || known < 0 || len(more.DeadLetters) <= known {
 		return false
 	}
 	a.DeadLetters, a.Order = append(a.DeadLetters, more.DeadLetters[known:]...), append(a.Order, more.Order[known:]...)

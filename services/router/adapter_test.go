@@ -22,7 +22,10 @@ func TestStart_WorkerNamespaceModeRequiresFunctionInfo(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	f.serve(protocol.SubjectConfig, func([]byte) any {
-		return protocol.StoredConfig{Config: protocol.Config{RunJobsIn: "worker", Adapter: protocol.Adapter{Name: "builtin"}}}
+		return protocol.StoredConfig{
+			Config:    protocol.Config{RunJobsIn: "worker", Adapter: protocol.Adapter{Name: "builtin"}},
+			Placement: protocol.Placement{Adapter: "builtin"},
+		}
 	})
 	start := func() error {
 		s, err := router.New(router.Options{Mesh: mesh.ConnectOptions{URL: f.url}, UseRegistryConfig: true, Shards: 1, Logger: f.log})

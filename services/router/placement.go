@@ -156,7 +156,7 @@ func (s *Service) loadPlacement(ctx context.Context) error {
 	for legacyChecks := 0; ; {
 		stored, err := mesh.Request[protocol.StoredConfig](ctx, s.conn, protocol.SubjectConfig, protocol.ConfigRequest{})
 		if err == nil {
-			return cmp.Or(s.configureJobNamespace(ctx, &stored.Config), withStartupRemedy(s.initPlacement(ctx, config.PlacementOfStored(&stored))))
+			return cmp.Or(s.configureJobNamespace(ctx, &stored.Config), withStartupRemedy(s.initPlacement(ctx, stored.Placement)))
 		}
 		legacyChecks++
 		if protocol.CodeOf(err) != protocol.CodeUnavailable || !s.hasRegistry(ctx) {
@@ -289,7 +289,7 @@ func (s *Service) syncPlacement(ctx context.Context, number uint64) error {
 	if stored.Placement.Revision < number {
 		return protocol.Errorf(protocol.CodeUnavailable, "the registry has not seen the latest configuration change yet: try again")
 	}
-	return s.replacePlacementLocked(ctx, config.PlacementOfStored(&stored))
+	return s.replacePlacementLocked(ctx, stored.Placement)
 }
 
 // replacePlacementLocked connects to the brokers of a placement and activates it. The caller must

@@ -272,7 +272,7 @@ func TestCompose_UsesKnownEnvVars(t *testing.T) {
 	known := config.EnvVars(nil)
 	for _, v := range variants[:5] {
 		for name := range v.mustLoad(t).Services["waybill"].Environment {
-			if _, ok := known[name]; strings.HasPrefix(name, "WAYBILL_") && !ok {
+			if strings.HasPrefix(name, "WAYBILL_") && !slices.Contains(known, name) {
 				t.Errorf("%v: unknown variable %s", v, name)
 			}
 		}

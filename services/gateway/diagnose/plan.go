@@ -67,7 +67,7 @@ func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 	if err != nil {
 		return nil, err
 	}
-	found.placement = config.PlacementOfStored(&stored)
+	found.placement = stored.Placement
 	if found.routing, err = config.NewRouting(&found.placement); err != nil {
 		return nil, err
 	}
