@@ -6,8 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/nats-io/nats.go"
-
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -18,12 +16,12 @@ const slowReplyTimeout = 6 * time.Second
 
 // Brokers returns the brokers of the mesh sorted by name, with the builtin broker first. If count
 // is true, it includes message counts summed over the shards of all routers.
-func Brokers(ctx context.Context, nc *nats.Conn, count bool) ([]protocol.BrokerInfo, error) {
+func (c *Client) Brokers(ctx context.Context, count bool) ([]protocol.BrokerInfo, error) {
 	timeout := time.Duration(0)
 	if count {
 		timeout = slowReplyTimeout
 	}
-	pages, err := mesh.GatherUntil(ctx, nc, protocol.SubjectBrokers, protocol.BrokersRequest{Count: count}, timeout, protocol.AllShards)
+	pages, err := mesh.GatherUntil(ctx, c.nc, protocol.SubjectBrokers, protocol.BrokersRequest{Count: count}, timeout, protocol.AllShards)
 	if err != nil {
 		return nil, err
 	}

@@ -4,8 +4,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/nats-io/nats.go"
-
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -21,11 +19,11 @@ type DeadLetterQuery struct {
 }
 
 // DeadLetters lists dead letters source by source, oldest first within each source.
-func DeadLetters(ctx context.Context, nc *nats.Conn, q DeadLetterQuery) (protocol.DLQPage, error) {
+func (c *Client) DeadLetters(ctx context.Context, q DeadLetterQuery) (protocol.DLQPage, error) {
 	all := protocol.DLQPage{DeadLetters: []protocol.DeadLetter{}}
 	for _, source := range orAll(q.Sources) {
 		precedingTotal := all.Total
-		if err := q.add(ctx, nc, source, precedingTotal, &all); err != nil {
+		if err := q.add(ctx, c, source, precedingTotal, &all); err != nil {
 			return all, err
 		}
 	}
@@ -43,12 +41,12 @@ func orAll(sources []Source) []Source {
 // add appends the dead letters of source to all, page by page. precedingTotal is the number of dead
 // letters in the earlier sources. A source outside the requested range only contributes to the
 // total.
-func (q *DeadLetterQuery) add(ctx context.Context, nc *nats.Conn, source Source, precedingTotal int64, all *protocol.DLQPage) error {
+func (q *DeadLetterQuery) add(ctx context.Context, c *Client, source Source, precedingTotal int64, all *protocol.DLQPage) error {
 	req := protocol.DLQListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Offset: max(q.Offset-int(precedingTotal), 0)}
 	for {
 		pageSize := nextPageSize(q.Limit, len(all.DeadLetters))
 		req.Limit, req.Payloads = max(pageSize, 1), q.Payloads > 0
-		page, err := requestPage[protocol.DLQPage](ctx, nc, protocol.SubjectDLQList, req)
+		page, err := requestPage(ctx, c.DeadLetterPage, req)
 		if err != nil {
 			return err
 		}
@@ -86,12 +84,34 @@ func nextPageSize(limit, have int) int {
 	return min(limit-have, MaxPage)
 }
 
-// ApplyDLQOp redrives or discards dead letters, depending on subject. It sends q once per source,
-// or once without a source if sources is empty, and sums the replies.
-func ApplyDLQOp(ctx context.Context, nc *nats.Conn, subject string, sources []Source, q protocol.DLQOpRequest) (sum protocol.DLQOpReply, err error) {
-	for _, source := range orAll(sources) {
-		q.Queue, q.Topic, q.Execution = source.Queue, source.Topic, source.Execution
-		reply, err := mesh.Request[protocol.DLQOpReply](ctx, nc, subject, q)
+// DeadLetterPage returns one page of dead letters, oldest first.
+func (c *Client) DeadLetterPage(ctx context.Context, q protocol.DLQListRequest) (protocol.DLQPage, error) {
+	return mesh.Request[protocol.DLQPage](ctx, c.nc, protocol.SubjectDLQList, q)
+}
+
+// DeadLetter returns a dead letter with its payload and headers, or NOT_FOUND.
+func (c *Client) DeadLetter(ctx context.Context, q protocol.DLQShowRequest) (protocol.DeadLetter, error) {
+	return mesh.Request[protocol.DeadLetter](ctx, c.nc, protocol.SubjectDLQShow, q)
+}
+
+// Redrive returns the selected dead letters to their queues and resets their attempts.
+func (c *Client) Redrive(ctx context.Context, s Selection) (protocol.DLQOpReply, error) {
+	return c.dlqOp(ctx, protocol.SubjectDLQRedrive, s)
+}
+
+// Discard permanently deletes the selected dead letters.
+func (c *Client) Discard(ctx context.Context, s Selection) (protocol.DLQOpReply, error) {
+	return c.dlqOp(ctx, protocol.SubjectDLQDiscard, s)
+}
+
+// dlqOp sends one request per source and sums the replies. It stops at the first error.
+func (c *Client) dlqOp(ctx context.Context, subject string, s Selection) (protocol.DLQOpReply, error) {
+	var sum protocol.DLQOpReply
+	for _, source := range orAll(s.Sources) {
+		reply, err := mesh.Request[protocol.DLQOpReply](ctx, c.nc, subject, protocol.DLQOpRequest{
+			Queue: source.Queue, Topic: source.Topic, Execution: source.Execution,
+			MessageID: s.MessageID, All: s.All, Actor: s.Actor,
+		})
 		if err != nil {
 			return sum, err
 		}

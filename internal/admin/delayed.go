@@ -3,19 +3,17 @@ package admin
 import (
 	"context"
 
-	"github.com/nats-io/nats.go"
-
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // DelayedMessages lists up to limit delayed messages source by source, sorted by due time within
 // each source. A limit of 0 means no limit.
-func DelayedMessages(ctx context.Context, nc *nats.Conn, sources []Source, limit int) (protocol.DelayedPage, error) {
+func (c *Client) DelayedMessages(ctx context.Context, sources []Source, limit int) (protocol.DelayedPage, error) {
 	all := protocol.DelayedPage{Messages: []protocol.DelayedMessage{}}
 	for _, source := range orAll(sources) {
 		req := protocol.DelayedListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution}
-		if err := appendDelayed(ctx, nc, req, limit, &all); err != nil {
+		if err := appendDelayed(ctx, c, req, limit, &all); err != nil {
 			return all, err
 		}
 	}
@@ -24,12 +22,12 @@ func DelayedMessages(ctx context.Context, nc *nats.Conn, sources []Source, limit
 
 // appendDelayed appends the delayed messages of one source to all, page by page. Once limit is
 // reached, a source only contributes to the total.
-func appendDelayed(ctx context.Context, nc *nats.Conn, req protocol.DelayedListRequest, limit int, all *protocol.DelayedPage) error {
+func appendDelayed(ctx context.Context, c *Client, req protocol.DelayedListRequest, limit int, all *protocol.DelayedPage) error {
 	precedingTotal := all.Total
 	for {
 		pageSize := nextPageSize(limit, len(all.Messages))
 		req.Limit = max(pageSize, 1)
-		page, err := requestPage[protocol.DelayedPage](ctx, nc, protocol.SubjectDelayedList, req)
+		page, err := requestPage(ctx, c.DelayedPage, req)
 		if err != nil {
 			return err
 		}
@@ -45,12 +43,29 @@ func appendDelayed(ctx context.Context, nc *nats.Conn, req protocol.DelayedListR
 	}
 }
 
-// ApplyDelayedOp releases or cancels delayed messages, depending on subject. It sends q once per
-// source, or once without a source if sources is empty, and sums the replies.
-func ApplyDelayedOp(ctx context.Context, nc *nats.Conn, subject string, sources []Source, q protocol.DelayedOpRequest) (sum protocol.DelayedOpReply, err error) {
-	for _, source := range orAll(sources) {
-		q.Queue, q.Topic, q.Execution = source.Queue, source.Topic, source.Execution
-		reply, err := mesh.Request[protocol.DelayedOpReply](ctx, nc, subject, q)
+// DelayedPage returns one page of delayed messages, sorted by due time.
+func (c *Client) DelayedPage(ctx context.Context, q protocol.DelayedListRequest) (protocol.DelayedPage, error) {
+	return mesh.Request[protocol.DelayedPage](ctx, c.nc, protocol.SubjectDelayedList, q)
+}
+
+// ReleaseDelayed makes the selected delayed messages due now, without consuming an attempt.
+func (c *Client) ReleaseDelayed(ctx context.Context, s Selection) (protocol.DelayedOpReply, error) {
+	return c.delayedOp(ctx, protocol.SubjectDelayedRelease, s)
+}
+
+// CancelDelayed permanently deletes the selected delayed messages.
+func (c *Client) CancelDelayed(ctx context.Context, s Selection) (protocol.DelayedOpReply, error) {
+	return c.delayedOp(ctx, protocol.SubjectDelayedCancel, s)
+}
+
+// delayedOp sends one request per source and sums the replies. It stops at the first error.
+func (c *Client) delayedOp(ctx context.Context, subject string, s Selection) (protocol.DelayedOpReply, error) {
+	var sum protocol.DelayedOpReply
+	for _, source := range orAll(s.Sources) {
+		reply, err := mesh.Request[protocol.DelayedOpReply](ctx, c.nc, subject, protocol.DelayedOpRequest{
+			Queue: source.Queue, Topic: source.Topic, Execution: source.Execution,
+			MessageID: s.MessageID, All: s.All, Actor: s.Actor,
+		})
 		if err != nil {
 			return sum, err
 		}

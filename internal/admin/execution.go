@@ -5,8 +5,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/nats-io/nats.go"
-
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -28,13 +26,13 @@ type ExecutionPage struct {
 
 // Executions returns the page of executions after q.After, including closed ones, with counts
 // summed over all services. It returns UNAVAILABLE if a service does not reply.
-func Executions(ctx context.Context, nc *nats.Conn, q protocol.ExecutionsRequest) (ExecutionPage, error) {
+func (c *Client) Executions(ctx context.Context, q protocol.ExecutionsRequest) (ExecutionPage, error) {
 	q.Limit = pageLimit(q.Limit)
 	parts, missing, err := fetchAll(ctx, []source[ExecutionInfo]{
-		gatherSource(nc, "router", protocol.SubjectRouterExecutions, q, executionCountsPart),
-		gatherSource(nc, "retry", protocol.SubjectRetryExecutions, q, executionCountsPart),
-		gatherSource(nc, "dlq", protocol.SubjectDLQExecutions, q, executionCountsPart),
-		{"registry", func(ctx context.Context) ([]part[ExecutionInfo], error) { return closedExecutions(ctx, nc, q) }},
+		gatherSource(c, "router", protocol.SubjectRouterExecutions, q, executionCountsPart),
+		gatherSource(c, "retry", protocol.SubjectRetryExecutions, q, executionCountsPart),
+		gatherSource(c, "dlq", protocol.SubjectDLQExecutions, q, executionCountsPart),
+		{"registry", func(ctx context.Context) ([]part[ExecutionInfo], error) { return closedPart(ctx, c, q) }},
 	})
 	if err != nil {
 		return ExecutionPage{}, err
@@ -45,14 +43,14 @@ func Executions(ctx context.Context, nc *nats.Conn, q protocol.ExecutionsRequest
 }
 
 // AllExecutions returns all executions as a single page.
-func AllExecutions(ctx context.Context, nc *nats.Conn) (ExecutionPage, error) {
+func (c *Client) AllExecutions(ctx context.Context) (ExecutionPage, error) {
 	all := ExecutionPage{Executions: []ExecutionInfo{}}
 	for q := (protocol.ExecutionsRequest{}); ; {
-		page, err := Executions(ctx, nc, q)
+		page, err := c.Executions(ctx, q)
 		if err != nil {
 			return all, err
 		}
-		all.Missing = all.Missing.merge(page.Missing)
+		all.Missing = appendUnique(all.Missing, page.Missing)
 		all.Executions = append(all.Executions, page.Executions...)
 		if !page.More || len(page.Executions) == 0 {
 			return all, nil
@@ -62,8 +60,8 @@ func AllExecutions(ctx context.Context, nc *nats.Conn) (ExecutionPage, error) {
 }
 
 // ExecutionExists reports whether the execution has a queue or is recorded as closed.
-func ExecutionExists(ctx context.Context, nc *nats.Conn, id string) (bool, error) {
-	page, err := Executions(ctx, nc, protocol.ExecutionsRequest{After: cursorBefore(id), Limit: 1})
+func (c *Client) ExecutionExists(ctx context.Context, id string) (bool, error) {
+	page, err := c.Executions(ctx, protocol.ExecutionsRequest{After: cursorBefore(id), Limit: 1})
 	known := len(page.Executions) > 0 && page.Executions[0].Execution == id
 	if !known && err == nil {
 		err = page.Missing.Err()
@@ -77,10 +75,9 @@ func cursorBefore(id string) string {
 	return id[:last] + string(id[last]-1) + "\x7f"
 }
 
-// closedExecutions requests the executions that are not open from the registry. The result has no
-// counts.
-func closedExecutions(ctx context.Context, nc *nats.Conn, q protocol.ExecutionsRequest) ([]part[ExecutionInfo], error) {
-	page, err := mesh.Request[protocol.ExecutionsPage](ctx, nc, protocol.SubjectExecutions, q)
+// closedPart returns the registry's part of a page: the closed executions, without counts.
+func closedPart(ctx context.Context, c *Client, q protocol.ExecutionsRequest) ([]part[ExecutionInfo], error) {
+	page, err := c.ClosedExecutions(ctx, q)
 	if err != nil {
 		return nil, err
 	}
@@ -94,7 +91,7 @@ func closedExecutions(ctx context.Context, nc *nats.Conn, q protocol.ExecutionsR
 }
 
 func executionCountsPart(page protocol.ExecutionCountsPage) part[ExecutionInfo] {
-	p := part[ExecutionInfo]{more: page.More, share: page.ShardCoverage}
+	p := part[ExecutionInfo]{more: page.More, coverage: page.ShardCoverage}
 	for _, c := range page.Executions {
 		p.items = append(p.items, ExecutionInfo{ExecutionCounts: c, State: protocol.ExecutionOpen})
 	}
@@ -114,4 +111,33 @@ func addExecution(sum, e *ExecutionInfo) {
 	sum.InHandover += e.InHandover
 	sum.Bytes += e.Bytes
 	sum.Consumers += e.Consumers
+}
+
+// ClosedExecutions returns one page of the executions that the registry records as closed.
+func (c *Client) ClosedExecutions(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionsPage, error) {
+	return mesh.Request[protocol.ExecutionsPage](ctx, c.nc, protocol.SubjectExecutions, q)
+}
+
+// CloseExecution makes an execution refuse new messages. With q.Purge, it also discards the stored
+// ones.
+func (c *Client) CloseExecution(ctx context.Context, q protocol.ExecutionCloseRequest) (protocol.Execution, error) {
+	return mesh.Request[protocol.Execution](ctx, c.nc, protocol.SubjectExecutionClose, q)
+}
+
+// ReopenExecution makes a closed execution accept messages again. It returns NOT_FOUND if the
+// execution is not closed.
+func (c *Client) ReopenExecution(ctx context.Context, q protocol.ExecutionReopenRequest) (protocol.Empty, error) {
+	return mesh.Request[protocol.Empty](ctx, c.nc, protocol.SubjectExecutionReopen, q)
+}
+
+// RouterExecutions returns the executions on the first page after q.After of each router. It
+// needs no other service and does not report routers that fail to reply. An execution appears once
+// per router that stores it.
+func (c *Client) RouterExecutions(ctx context.Context, q protocol.ExecutionsRequest) ([]protocol.ExecutionCounts, error) {
+	pages, err := mesh.Gather[protocol.ExecutionCountsPage](ctx, c.nc, protocol.SubjectRouterExecutions, q, 0)
+	var all []protocol.ExecutionCounts
+	for i := range pages {
+		all = append(all, pages[i].Executions...)
+	}
+	return all, err
 }

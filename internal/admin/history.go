@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/google/uuid"
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
@@ -51,13 +50,13 @@ var logServices = []string{"router", "retry", "dlq"}
 // History searches all logs and brokers for a message. It returns NOT_FOUND if there is no record
 // of the message, UNAVAILABLE if there is none but a broker could not be searched, and INVALID_ARGS
 // if id is not a message ID.
-func History(ctx context.Context, nc *nats.Conn, id string) (MessageHistory, error) {
+func (c *Client) History(ctx context.Context, id string) (MessageHistory, error) {
 	parsed, err := uuid.Parse(id)
 	if err != nil {
 		return MessageHistory{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid message ID %.64q: use the ID returned by a publish, such as 0198c5f2-7f5e-7c3a-9b1d-3f2a6c4e8d10", id)
 	}
 	history := MessageHistory{MessageID: parsed.String(), Queues: []QueueHistory{}, Filtered: []protocol.FilteredSubscription{}, Unchecked: []string{}}
-	replies, err := searchLogs(ctx, nc, history.MessageID, &history.Unchecked)
+	replies, err := searchLogs(ctx, c, history.MessageID, &history.Unchecked)
 	if err != nil {
 		return history, err
 	}
@@ -73,12 +72,12 @@ func History(ctx context.Context, nc *nats.Conn, id string) (MessageHistory, err
 			}
 		}
 	}
-	if err := history.searchBrokers(ctx, nc, best); err != nil {
+	if err := history.searchBrokers(ctx, c, best); err != nil {
 		return history, err
 	}
 	history.addFiltered(replies, best)
 	for _, t := range best {
-		history.Queues = append(history.Queues, newQueueHistory(ctx, nc, t))
+		history.Queues = append(history.Queues, newQueueHistory(ctx, c, t))
 	}
 	slices.SortFunc(history.Queues, func(a, b QueueHistory) int { return strings.Compare(a.Queue, b.Queue) })
 	if len(history.Queues) == 0 {
@@ -105,8 +104,8 @@ func (s *MessageHistory) addFiltered(replies []protocol.HistoryReply, reached ma
 }
 
 // searchBrokers adds the copies of the message on remote brokers to best.
-func (s *MessageHistory) searchBrokers(ctx context.Context, nc *nats.Conn, best map[string]protocol.History) error {
-	js, err := jetstream.New(nc)
+func (s *MessageHistory) searchBrokers(ctx context.Context, c *Client, best map[string]protocol.History) error {
+	js, err := jetstream.New(c.nc)
 	if err != nil {
 		return err
 	}
@@ -117,7 +116,7 @@ func (s *MessageHistory) searchBrokers(ctx context.Context, nc *nats.Conn, best 
 	if err != nil {
 		return err
 	}
-	replies, err := shardhost.QueryRouterShards[protocol.BrokerHistory](ctx, nc, shardhost.NewRouterShards(shards), "", protocol.VerbBrokerHistory, protocol.HistoryRequest{MessageID: s.MessageID})
+	replies, err := shardhost.QueryRouterShards[protocol.BrokerHistory](ctx, c.nc, shardhost.NewRouterShards(shards), "", protocol.VerbBrokerHistory, protocol.HistoryRequest{MessageID: s.MessageID})
 	if protocol.CodeOf(err) == protocol.CodeUnavailable { // still report the results from the logs
 		s.UnavailableBrokers, err = appendUnique(s.UnavailableBrokers, []string{protocol.AsError(err).Message}), nil
 	}
@@ -156,12 +155,12 @@ func unknownMessage(id uuid.UUID, since time.Time) error {
 	return protocol.Errorf(protocol.CodeNotFound, "message %s not found: it was never published to this mesh, matched no subscription of its topic, or was settled on a remote broker, which keeps no history", id)
 }
 
-func searchLogs(ctx context.Context, nc *nats.Conn, id string, unchecked *[]string) ([]protocol.HistoryReply, error) {
+func searchLogs(ctx context.Context, c *Client, id string, unchecked *[]string) ([]protocol.HistoryReply, error) {
 	replies, errs := make([]protocol.HistoryReply, len(logServices)), make([]error, len(logServices))
 	var wg sync.WaitGroup
 	for i, service := range logServices {
 		wg.Go(func() {
-			replies[i], errs[i] = mesh.Request[protocol.HistoryReply](ctx, nc, protocol.HistorySubject(service), protocol.HistoryRequest{MessageID: id})
+			replies[i], errs[i] = mesh.Request[protocol.HistoryReply](ctx, c.nc, protocol.HistorySubject(service), protocol.HistoryRequest{MessageID: id})
 		})
 	}
 	wg.Wait()
@@ -208,7 +207,7 @@ func lastChange(t protocol.History) time.Time {
 	return last
 }
 
-func newQueueHistory(ctx context.Context, nc *nats.Conn, t protocol.History) QueueHistory {
+func newQueueHistory(ctx context.Context, c *Client, t protocol.History) QueueHistory {
 	l := QueueHistory{History: t}
 	switch service := serviceOf(t.Ledger); {
 	case t.State != "":
@@ -222,16 +221,16 @@ func newQueueHistory(ctx context.Context, nc *nats.Conn, t protocol.History) Que
 	case service == "dlq":
 		l.State = protocol.StateDead
 	default:
-		l.queryShardState(ctx, nc)
+		l.queryShardState(ctx, c)
 	}
 	return l
 }
 
 // queryShardState requests the entry's state from the shard's owner. If the request fails, the
 // message is reported as ready.
-func (l *QueueHistory) queryShardState(ctx context.Context, nc *nats.Conn) {
+func (l *QueueHistory) queryShardState(ctx context.Context, c *Client) {
 	l.State = protocol.StateReady
-	state, err := mesh.Request[protocol.EntryState](ctx, nc, protocol.SubjectRouterShard+l.Ledger+"."+protocol.VerbEntry, protocol.EntryRequest{Key: l.Key})
+	state, err := mesh.Request[protocol.EntryState](ctx, c.nc, protocol.SubjectRouterShard+l.Ledger+"."+protocol.VerbEntry, protocol.EntryRequest{Key: l.Key})
 	if err != nil {
 		return
 	}

@@ -8,8 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/nats-io/nats.go"
-
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -30,7 +28,7 @@ const (
 
 // awaitPending repeats the audits that have a pending shortfall until it disappears or is
 // confirmed, and returns the newest audits. It does not wait for a window that outlasts ctx.
-func awaitPending(ctx context.Context, nc *nats.Conn, ledgers []auditTarget, audits map[string]*protocol.LedgerAudit) (map[string]*protocol.LedgerAudit, error) {
+func awaitPending(ctx context.Context, c *Client, ledgers []auditTarget, audits map[string]*protocol.LedgerAudit) (map[string]*protocol.LedgerAudit, error) {
 	limit := time.Now().Add(time.Hour)
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = deadline.Add(-pendingMargin)
@@ -41,7 +39,7 @@ func awaitPending(ctx context.Context, nc *nats.Conn, ledgers []auditTarget, aud
 		limit = end // shortfalls that appear later do not extend the wait
 	}
 	for len(pending) > 0 && mesh.Sleep(ctx, pendingPoll) {
-		newer, err := audit(ctx, nc, ledgers, pending)
+		newer, err := audit(ctx, c, ledgers, pending)
 		if err != nil {
 			return nil, err
 		}
@@ -70,10 +68,10 @@ func pendingAudits(audits map[string]*protocol.LedgerAudit, limit time.Time) (pe
 }
 
 // oldestFrames returns the oldest stream sequence that JetStream stores of each audited ledger.
-func oldestFrames(ctx context.Context, nc *nats.Conn, audits map[string]*protocol.LedgerAudit) (map[string]uint64, error) {
+func oldestFrames(ctx context.Context, c *Client, audits map[string]*protocol.LedgerAudit) (map[string]uint64, error) {
 	oldest := make(map[string]uint64, len(audits))
 	for name := range audits {
-		seq, err := ledger.OldestStored(ctx, nc, name)
+		seq, err := ledger.OldestStored(ctx, c.nc, name)
 		if err != nil {
 			return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to read the log of %s: %v (check JetStream, then try again)", name, err)
 		}
@@ -98,16 +96,16 @@ func (r *Reconciliation) checkLogs(oldest map[string]uint64, audits map[string]*
 // AcceptLoss reconciles, and then accepts the missing and unverified messages of q.Queue, or
 // of all queues. It returns NOT_FOUND if a named queue has none, and UNAVAILABLE, without
 // accepting anything, if a shard or broker could not be checked.
-func AcceptLoss(ctx context.Context, nc *nats.Conn, q protocol.AcceptLossRequest) (protocol.AcceptLossReply, error) {
+func (c *Client) AcceptLoss(ctx context.Context, q protocol.AcceptLossRequest) (protocol.AcceptLossReply, error) {
 	var sum protocol.AcceptLossReply
-	r, err := Reconcile(ctx, nc)
+	r, err := c.Reconcile(ctx)
 	if err != nil {
 		return sum, err
 	}
 	if err := r.incomplete(); err != nil {
 		return sum, err
 	}
-	ledgers, err := allLedgers(ctx, nc)
+	ledgers, err := allLedgers(ctx, c)
 	if err != nil {
 		return sum, err
 	}
@@ -115,7 +113,7 @@ func AcceptLoss(ctx context.Context, nc *nats.Conn, q protocol.AcceptLossRequest
 		if serviceOf(l.name) != "router" {
 			continue
 		}
-		reply, err := mesh.Request[protocol.AcceptLossReply](ctx, nc, protocol.SubjectRouterShard+l.name+"."+protocol.VerbAcceptLoss, q)
+		reply, err := mesh.Request[protocol.AcceptLossReply](ctx, c.nc, protocol.SubjectRouterShard+l.name+"."+protocol.VerbAcceptLoss, q)
 		if err != nil {
 			return sum, err
 		}

@@ -11,6 +11,14 @@ import (
 // by execution (all of its queues).
 type Source struct{ Queue, Topic, Execution string }
 
+// Selection selects the messages of a bulk operation. The services refuse an empty selection.
+type Selection struct {
+	Sources   []Source // processed in order
+	MessageID string   // restricts the operation to one message
+	All       bool     // selects all queues
+	Actor     string   // identifies the requester in message histories
+}
+
 // Sources returns the sources that name refers to, in listing order. A bare name, which has no "/"
 // or "::", refers to both the named queue and the topic. /topic/NAME refers to the topic only. Any
 // other name is parsed by QueueName.

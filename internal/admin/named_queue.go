@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 
-	"github.com/nats-io/nats.go"
-
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -18,12 +16,12 @@ type NamedQueue struct {
 	Counts protocol.QueueInfo `json:"counts"`
 }
 
-// GetNamedQueue returns a named queue, or NOT_FOUND if it is not defined.
-func GetNamedQueue(ctx context.Context, nc *nats.Conn, name string) (*NamedQueue, error) {
+// NamedQueue returns a named queue, or NOT_FOUND if it is not defined.
+func (c *Client) NamedQueue(ctx context.Context, name string) (*NamedQueue, error) {
 	if err := scope.CheckQueue(name); err != nil {
 		return nil, err
 	}
-	defined, err := mesh.Request[protocol.DefinitionsPage](ctx, nc, protocol.SubjectDefinitions, protocol.DefinitionsRequest{Queue: name, Effective: true})
+	defined, err := c.Definitions(ctx, protocol.DefinitionsRequest{Queue: name, Effective: true})
 	if err != nil {
 		return nil, err
 	}
@@ -31,28 +29,24 @@ func GetNamedQueue(ctx context.Context, nc *nats.Conn, name string) (*NamedQueue
 		return nil, protocol.Errorf(protocol.CodeNotFound, "named queue %s is not defined (run `waybill queue define`)", name)
 	}
 	q := &NamedQueue{DefinedQueue: defined.Queues[0], Counts: protocol.QueueInfo{Queue: scope.JobsQueue(name), Named: name}}
-	page, err := Queues(ctx, nc, protocol.QueuesRequest{Queue: q.Counts.Queue})
+	page, err := c.Queues(ctx, protocol.QueuesRequest{Queue: q.Counts.Queue})
 	if err == nil && len(page.Queues) > 0 {
 		q.Counts = page.Queues[0]
 	}
 	return q, cmp.Or(err, page.Missing.Err())
 }
 
-// NamedQueues returns the definitions of all named queues, sorted by name.
-func NamedQueues(ctx context.Context, nc *nats.Conn) ([]protocol.DefinedQueue, error) {
-	all := []protocol.DefinedQueue{}
-	for {
-		q := protocol.DefinitionsRequest{}
-		if len(all) > 0 {
-			q.After = all[len(all)-1].Queue
-		}
-		page, err := mesh.Request[protocol.DefinitionsPage](ctx, nc, protocol.SubjectDefinitions, q)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, page.Queues...)
-		if !page.More || len(page.Queues) == 0 {
-			return all, nil
-		}
-	}
+// Definitions returns one page of named queue definitions, sorted by name.
+func (c *Client) Definitions(ctx context.Context, q protocol.DefinitionsRequest) (protocol.DefinitionsPage, error) {
+	return mesh.Request[protocol.DefinitionsPage](ctx, c.nc, protocol.SubjectDefinitions, q)
+}
+
+// DefineQueue creates or updates a named queue.
+func (c *Client) DefineQueue(ctx context.Context, q protocol.DefineRequest) (protocol.DefineReply, error) {
+	return mesh.Request[protocol.DefineReply](ctx, c.nc, protocol.SubjectDefine, q)
+}
+
+// RemoveQueue removes a named queue. If the queue is not defined, Removed is false in the reply.
+func (c *Client) RemoveQueue(ctx context.Context, q protocol.QueueRemoveRequest) (protocol.QueueRemoveReply, error) {
+	return mesh.Request[protocol.QueueRemoveReply](ctx, c.nc, protocol.SubjectQueueRemove, q)
 }

@@ -1,5 +1,3 @@
-// Package admin is the client for operator requests that the CLI and the gateway share. It resolves
-// queue, topic and execution names and aggregates the replies of all service instances.
 package admin
 
 import (
@@ -9,8 +7,6 @@ import (
 	"slices"
 	"sync"
 	"time"
-
-	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -22,18 +18,18 @@ const MaxPage = 1000
 // pageTimeout bounds the request for one page. A whole listing has no time limit.
 const pageTimeout = 30 * time.Second
 
-// requestPage requests one page of a list.
-func requestPage[P any](ctx context.Context, nc *nats.Conn, subject string, q any) (P, error) {
+// requestPage calls list for one page of a listing.
+func requestPage[Q, P any](ctx context.Context, list func(context.Context, Q) (P, error), q Q) (P, error) {
 	ctx, cancel := context.WithTimeout(ctx, pageTimeout)
 	defer cancel()
-	return mesh.Request[P](ctx, nc, subject, q)
+	return list(ctx, q)
 }
 
 // part is one instance's contribution to a page, sorted by name.
 type part[T any] struct {
-	items []T
-	more  bool
-	share protocol.ShardCoverage
+	items    []T
+	more     bool
+	coverage protocol.ShardCoverage
 }
 
 // source fetches the parts of a page from all instances of a service.
@@ -42,42 +38,29 @@ type source[T any] struct {
 	fetch   func(ctx context.Context) ([]part[T], error)
 }
 
-// gatherTimeout is how long to wait for further replies when shard coverage does not show whether
-// all instances have replied.
-const gatherTimeout = 250 * time.Millisecond
-
 // gatherSource returns a source whose instances reply on subject with a P.
-func gatherSource[P, T any](nc *nats.Conn, service, subject string, q any, partOf func(P) part[T]) source[T] {
+func gatherSource[P, T any](c *Client, service, subject string, q any, partOf func(P) part[T]) source[T] {
 	return source[T]{service, func(ctx context.Context) ([]part[T], error) {
 		var parts []part[T]
-		_, err := mesh.GatherWhile(ctx, nc, subject, q, func(pages []P) time.Duration {
+		_, err := mesh.GatherWhile(ctx, c.nc, subject, q, func(pages []P) time.Duration {
 			parts = append(parts, partOf(pages[len(pages)-1]))
-			switch missing, known := countMissingShards(parts); {
-			case !known:
-				return gatherTimeout
-			case missing > 0:
+			if missing, _ := countMissingShards(parts); missing > 0 {
 				return slowReplyTimeout
-			default:
-				return 0
 			}
+			return 0
 		})
 		return parts, err
 	}}
 }
 
-// countMissingShards returns the number of shards that no part covers. known is false if a part
-// does not report its shard coverage.
-func countMissingShards[T any](parts []part[T]) (missing int, known bool) {
+// countMissingShards returns how many of a service's shards no part covers, and the service's
+// total number of shards.
+func countMissingShards[T any](parts []part[T]) (missing, total int) {
+	covered := 0
 	for _, p := range parts {
-		if p.share.Total == 0 {
-			return 0, false
-		}
-		missing = max(missing, p.share.Total)
+		covered, total = covered+p.coverage.Shards, max(total, p.coverage.Total)
 	}
-	for _, p := range parts {
-		missing -= p.share.Shards
-	}
-	return missing, true
+	return total - covered, total
 }
 
 // Missing describes the shards that did not reply in time. Their contents are neither listed nor
@@ -90,16 +73,6 @@ func (m Missing) Err() error {
 		return nil
 	}
 	return protocol.Errorf(protocol.CodeUnavailable, "%s (try again, or run `waybill stats` to see which services are running)", m[0])
-}
-
-// merge appends the entries of more that m does not contain yet.
-func (m Missing) merge(more Missing) Missing {
-	for _, text := range more {
-		if !slices.Contains(m, text) {
-			m = append(m, text)
-		}
-	}
-	return m
 }
 
 // fetchAll queries the sources concurrently, because each waits for multiple replies. It returns

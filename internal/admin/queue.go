@@ -5,8 +5,6 @@ import (
 	"context"
 	"maps"
 
-	"github.com/nats-io/nats.go"
-
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -21,12 +19,12 @@ type QueuePage struct {
 
 // Queues returns the page of queues after q.After, with counts summed over the router, retry and
 // dlq services. It returns UNAVAILABLE if a service does not reply.
-func Queues(ctx context.Context, nc *nats.Conn, q protocol.QueuesRequest) (QueuePage, error) {
+func (c *Client) Queues(ctx context.Context, q protocol.QueuesRequest) (QueuePage, error) {
 	q.Limit = pageLimit(q.Limit)
 	parts, missing, err := fetchAll(ctx, []source[protocol.QueueInfo]{
-		gatherSource(nc, "router", protocol.SubjectQueues, q, queuesOf),
-		gatherSource(nc, "retry", protocol.SubjectDelayedQueues, q, queuesOf),
-		gatherSource(nc, "dlq", protocol.SubjectDLQQueues, q, queuesOf),
+		gatherSource(c, "router", protocol.SubjectQueues, q, queuesOf),
+		gatherSource(c, "retry", protocol.SubjectDelayedQueues, q, queuesOf),
+		gatherSource(c, "dlq", protocol.SubjectDLQQueues, q, queuesOf),
 	})
 	if err != nil {
 		return QueuePage{}, err
@@ -42,20 +40,20 @@ func queuesOf(p protocol.QueuesPage) part[protocol.QueueInfo] {
 
 // AllQueues returns all queues as a single page. A non-empty execution selects only the queues of
 // that execution.
-func AllQueues(ctx context.Context, nc *nats.Conn, execution string) (QueuePage, error) {
-	return allPages(ctx, nc, protocol.QueuesRequest{Execution: execution}, nil)
+func (c *Client) AllQueues(ctx context.Context, execution string) (QueuePage, error) {
+	return allPages(ctx, c, protocol.QueuesRequest{Execution: execution}, nil)
 }
 
 // allPages returns all queues that match q. If wanted is not nil, it stops at the first queue for
 // which wanted returns false.
-func allPages(ctx context.Context, nc *nats.Conn, q protocol.QueuesRequest, wanted func(*protocol.QueueInfo) bool) (QueuePage, error) {
+func allPages(ctx context.Context, c *Client, q protocol.QueuesRequest, wanted func(*protocol.QueueInfo) bool) (QueuePage, error) {
 	all := QueuePage{Queues: []protocol.QueueInfo{}}
 	for {
-		page, err := Queues(ctx, nc, q)
+		page, err := c.Queues(ctx, q)
 		if err != nil {
 			return all, err
 		}
-		all.Missing = all.Missing.merge(page.Missing)
+		all.Missing = appendUnique(all.Missing, page.Missing)
 		for i := range page.Queues {
 			if wanted != nil && !wanted(&page.Queues[i]) {
 				return all, nil
@@ -70,8 +68,8 @@ func allPages(ctx context.Context, nc *nats.Conn, q protocol.QueuesRequest, want
 }
 
 // completeQueues is like allPages, but returns UNAVAILABLE if any shard is missing.
-func completeQueues(ctx context.Context, nc *nats.Conn, q protocol.QueuesRequest, wanted func(*protocol.QueueInfo) bool) ([]protocol.QueueInfo, error) {
-	page, err := allPages(ctx, nc, q, wanted)
+func completeQueues(ctx context.Context, c *Client, q protocol.QueuesRequest, wanted func(*protocol.QueueInfo) bool) ([]protocol.QueueInfo, error) {
+	page, err := allPages(ctx, c, q, wanted)
 	return page.Queues, cmp.Or(err, page.Missing.Err())
 }
 

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"golang.org/x/sync/errgroup"
 
@@ -89,25 +88,25 @@ const maxAudits = 4
 // service has ever been started on this NATS server. If a remote queue has a new shortfall,
 // Reconcile waits for the broker's uncounted window (normally 15 s), provided that ctx lasts long
 // enough.
-func Reconcile(ctx context.Context, nc *nats.Conn) (Reconciliation, error) {
-	ledgers, err := allLedgers(ctx, nc)
+func (c *Client) Reconcile(ctx context.Context) (Reconciliation, error) {
+	ledgers, err := allLedgers(ctx, c)
 	if err != nil {
 		return Reconciliation{}, err
 	}
 	r := Reconciliation{At: time.Now().UTC(), Ledgers: len(ledgers), Gaps: []Gap{}, Unchecked: []string{}, Routes: []RouteBalance{}}
-	first, err := audit(ctx, nc, ledgers, nil)
+	first, err := audit(ctx, c, ledgers, nil)
 	if err != nil {
 		return r, err
 	}
-	oldest, err := oldestFrames(ctx, nc, first)
+	oldest, err := oldestFrames(ctx, c, first)
 	if err != nil {
 		return r, err
 	}
-	second, err := audit(ctx, nc, ledgers, first)
+	second, err := audit(ctx, c, ledgers, first)
 	if err != nil {
 		return r, err
 	}
-	newest, err := awaitPending(ctx, nc, ledgers, second)
+	newest, err := awaitPending(ctx, c, ledgers, second)
 	if err != nil {
 		return r, err
 	}
@@ -131,8 +130,8 @@ func Reconcile(ctx context.Context, nc *nats.Conn) (Reconciliation, error) {
 // auditTarget is a ledger and the subject of its audit endpoint.
 type auditTarget struct{ name, subject string }
 
-func allLedgers(ctx context.Context, nc *nats.Conn) ([]auditTarget, error) {
-	js, err := jetstream.New(nc)
+func allLedgers(ctx context.Context, c *Client) ([]auditTarget, error) {
+	js, err := jetstream.New(c.nc)
 	if err != nil {
 		return nil, err
 	}
@@ -143,7 +142,7 @@ func allLedgers(ctx context.Context, nc *nats.Conn) ([]auditTarget, error) {
 			// The service never started, unless an owner replies: then its stream was deleted.
 			first := auditTarget{name: ledger.Name(of[0], 0)}
 			first.subject = of[1] + first.name + "." + protocol.VerbAudit
-			if _, err := auditOne(ctx, nc, first, time.Time{}); err == nil {
+			if _, err := auditOne(ctx, c, first, time.Time{}); err == nil {
 				all = append(all, first)
 			}
 			continue
@@ -166,7 +165,7 @@ const auditRetryInterval = 250 * time.Millisecond
 
 // audit requests an audit of each ledger, retrying for ownerTimeout while a ledger has no owner. If
 // seen is not nil, only the ledgers in seen are audited.
-func audit(ctx context.Context, nc *nats.Conn, ledgers []auditTarget, seen map[string]*protocol.LedgerAudit) (map[string]*protocol.LedgerAudit, error) {
+func audit(ctx context.Context, c *Client, ledgers []auditTarget, seen map[string]*protocol.LedgerAudit) (map[string]*protocol.LedgerAudit, error) {
 	replies := make([]*protocol.LedgerAudit, len(ledgers))
 	until := time.Now().Add(ownerTimeout)
 	group, ctx := errgroup.WithContext(ctx)
@@ -176,7 +175,7 @@ func audit(ctx context.Context, nc *nats.Conn, ledgers []auditTarget, seen map[s
 			continue
 		}
 		group.Go(func() error {
-			a, err := auditOne(ctx, nc, l, until)
+			a, err := auditOne(ctx, c, l, until)
 			if errors.Is(err, errNoOwner) {
 				return nil
 			}
@@ -200,11 +199,11 @@ const ownerTimeout = 10 * time.Second
 // errNoOwner indicates that no owner replied for a ledger.
 var errNoOwner = errors.New("ledger has no owner")
 
-func auditOne(ctx context.Context, nc *nats.Conn, l auditTarget, until time.Time) (protocol.LedgerAudit, error) {
+func auditOne(ctx context.Context, c *Client, l auditTarget, until time.Time) (protocol.LedgerAudit, error) {
 	ticker := time.NewTicker(auditRetryInterval)
 	defer ticker.Stop()
 	for {
-		a, err := mesh.Request[protocol.LedgerAudit](ctx, nc, l.subject, protocol.Empty{})
+		a, err := mesh.Request[protocol.LedgerAudit](ctx, c.nc, l.subject, protocol.Empty{})
 		switch {
 		case err == nil:
 			return a, nil

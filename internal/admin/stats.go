@@ -1,13 +1,12 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
 	"slices"
 	"time"
-
-	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -16,24 +15,41 @@ import (
 // statsTimeout is how long to wait for further replies while some shards are not covered.
 const statsTimeout = 2 * time.Second
 
-// Stats returns the statistics of every service instance. A service with no replying instance is
-// not reported in Missing.
-func Stats(ctx context.Context, nc *nats.Conn) ([]protocol.Stats, Missing, error) {
+// idleTimeout is how long to wait for further replies once all shards are covered. The registry
+// and the gateway have no shards, so their number of instances is unknown.
+const idleTimeout = 250 * time.Millisecond
+
+// Stats returns the statistics of every service instance, sorted by service and instance. A service
+// with no replying instance is not reported in Missing.
+func (c *Client) Stats(ctx context.Context) ([]protocol.Stats, Missing, error) {
 	var missing Missing
-	all, err := mesh.GatherWhile(ctx, nc, protocol.SubjectStats, protocol.Empty{}, func(all []protocol.Stats) time.Duration {
+	all, err := mesh.GatherWhile(ctx, c.nc, protocol.SubjectStats, protocol.Empty{}, func(all []protocol.Stats) time.Duration {
 		if missing = missingStats(all); len(missing) > 0 {
 			return statsTimeout
 		}
-		return gatherTimeout
+		return idleTimeout
+	})
+	slices.SortFunc(all, func(a, b protocol.Stats) int {
+		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Instance, b.Instance))
 	})
 	return all, missing, err
+}
+
+// Ready returns the readiness of every service instance, sorted by service and instance. It stops
+// waiting when no reply has arrived for idle; 0 selects 250 ms.
+func (c *Client) Ready(ctx context.Context, idle time.Duration) ([]protocol.Ready, error) {
+	all, err := mesh.Gather[protocol.Ready](ctx, c.nc, protocol.SubjectReady, protocol.Empty{}, idle)
+	slices.SortFunc(all, func(a, b protocol.Ready) int {
+		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Instance, b.Instance))
+	})
+	return all, err
 }
 
 // missingStats describes the shards that no reply covers.
 func missingStats(all []protocol.Stats) (missing Missing) {
 	services := map[string][]part[struct{}]{}
 	for i := range all {
-		services[all[i].Service] = append(services[all[i].Service], part[struct{}]{share: all[i].ShardCoverage})
+		services[all[i].Service] = append(services[all[i].Service], part[struct{}]{coverage: all[i].ShardCoverage})
 	}
 	for _, service := range slices.Sorted(maps.Keys(services)) {
 		missing = append(missing, missingFrom(service, services[service])...)
@@ -43,9 +59,9 @@ func missingStats(all []protocol.Stats) (missing Missing) {
 
 // missingFrom describes how many shards of a service no part covers, or returns nil.
 func missingFrom[T any](service string, parts []part[T]) Missing {
-	n, _ := countMissingShards(parts)
+	n, total := countMissingShards(parts)
 	if n <= 0 {
 		return nil
 	}
-	return Missing{fmt.Sprintf("the %s service did not respond for %d of its %d shards", service, n, parts[0].share.Total)}
+	return Missing{fmt.Sprintf("the %s service did not respond for %d of its %d shards", service, n, total)}
 }

@@ -6,7 +6,6 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -27,6 +26,6 @@ func (s *Service) registerBrokers(api huma.API) {
 }
 
 func (s *Service) listBrokers(ctx context.Context, in *brokersInput) (*response[brokerList], error) {
-	all, err := admin.Brokers(ctx, s.nc, in.Count)
+	all, err := s.admin.Brokers(ctx, in.Count)
 	return respond(brokerList{all}, err)
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -80,20 +79,21 @@ func (s *Service) registerDeadLetters(api huma.API) {
 		OperationID: "show-dead-letter", Method: http.MethodGet, Path: "/dead-letters/{id}", Tags: tags,
 		Summary: "Show a dead letter with its payload and headers",
 	}, s.showDeadLetter)
-	addBulkOperations(s, api, "/dead-letters/", tags, s.applyToDeadLetters, []bulkRoute{
-		{"redrive-dead-letters", "redrive", protocol.SubjectDLQRedrive, "Redrive dead letters to their queues and reset their attempts"},
-		{"discard-dead-letters", "discard", protocol.SubjectDLQDiscard, "Permanently delete dead letters"},
+	addBulkOperations(s, api, "/dead-letters/", tags, func(r protocol.DLQOpReply) int64 { return r.Count }, []bulkRoute[protocol.DLQOpReply]{
+		{"redrive-dead-letters", "redrive", "Redrive dead letters to their queues and reset their attempts", s.admin.Redrive},
+		{"discard-dead-letters", "discard", "Permanently delete dead letters", s.admin.Discard},
 	})
 }
 
 // bulkRoute describes the HTTP route of a bulk operation.
-type bulkRoute struct{ id, verb, subject, summary string }
+type bulkRoute[R any] struct {
+	id, verb, summary string
+	apply             func(context.Context, admin.Selection) (R, error)
+}
 
-// bulkOperation sends a request for the selected messages and returns the reply and their number.
-type bulkOperation[R any] func(ctx context.Context, subject string, in *Selection, source admin.Source) (R, int64, error)
-
-// addBulkOperations registers one POST operation under path for each route.
-func addBulkOperations[R any](s *Service, api huma.API, path string, tags []string, apply bulkOperation[R], routes []bulkRoute) {
+// addBulkOperations registers one POST operation under path for each route. count returns the number
+// of affected messages in a reply.
+func addBulkOperations[R any](s *Service, api huma.API, path string, tags []string, count func(R) int64, routes []bulkRoute[R]) {
 	for _, route := range routes {
 		addOperation(api, huma.Operation{
 			OperationID: route.id, Method: http.MethodPost, Path: path + route.verb, Tags: tags,
@@ -103,18 +103,13 @@ func addBulkOperations[R any](s *Service, api huma.API, path string, tags []stri
 			if err != nil {
 				return nil, err
 			}
-			reply, count, err := apply(ctx, route.subject, &in.Body, source)
-			if err == nil && count == 0 {
-				err = admin.CheckExists(ctx, s.nc, source)
+			reply, err := route.apply(ctx, admin.Selection{Sources: []admin.Source{source}, MessageID: in.Body.MessageID, All: in.Body.All, Actor: actorHTTP})
+			if err == nil && count(reply) == 0 {
+				err = s.admin.CheckExists(ctx, source)
 			}
 			return respond(reply, err)
 		})
 	}
-}
-
-func (s *Service) applyToDeadLetters(ctx context.Context, subject string, in *Selection, source admin.Source) (protocol.DLQOpReply, int64, error) {
-	reply, err := admin.ApplyDLQOp(ctx, s.nc, subject, []admin.Source{source}, protocol.DLQOpRequest{MessageID: in.MessageID, All: in.All, Actor: actorHTTP})
-	return reply, reply.Count, err
 }
 
 func (s *Service) listDeadLetters(ctx context.Context, in *deadLettersInput) (*response[protocol.DLQPage], error) {
@@ -123,13 +118,13 @@ func (s *Service) listDeadLetters(ctx context.Context, in *deadLettersInput) (*r
 		return nil, err
 	}
 	q := protocol.DLQListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Offset: in.Offset, Limit: in.Limit}
-	page, err := mesh.Request[protocol.DLQPage](ctx, s.nc, protocol.SubjectDLQList, q)
+	page, err := s.admin.DeadLetterPage(ctx, q)
 	if err == nil && page.Total == 0 && len(page.UnavailableBrokers) == 0 {
-		err = admin.CheckExists(ctx, s.nc, source)
+		err = s.admin.CheckExists(ctx, source)
 	}
 	return respond(page, err)
 }
 
 func (s *Service) showDeadLetter(ctx context.Context, in *messageInput) (*response[protocol.DeadLetter], error) {
-	return respond(mesh.Request[protocol.DeadLetter](ctx, s.nc, protocol.SubjectDLQShow, protocol.DLQShowRequest{MessageID: in.ID}))
+	return respond(s.admin.DeadLetter(ctx, protocol.DLQShowRequest{MessageID: in.ID}))
 }

@@ -6,8 +6,6 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -24,15 +22,10 @@ func (s *Service) registerDelayed(api huma.API) {
 		OperationID: "list-delayed", Method: http.MethodGet, Path: "/delayed", Tags: tags,
 		Summary: "List delayed messages with their due times and reasons, earliest first",
 	}, s.listDelayed)
-	addBulkOperations(s, api, "/delayed/", tags, s.applyToDelayed, []bulkRoute{
-		{"release-delayed", "release", protocol.SubjectDelayedRelease, "Release delayed messages immediately without consuming an attempt"},
-		{"cancel-delayed", "cancel", protocol.SubjectDelayedCancel, "Permanently delete delayed messages and count them as discarded"},
+	addBulkOperations(s, api, "/delayed/", tags, func(r protocol.DelayedOpReply) int64 { return r.Count }, []bulkRoute[protocol.DelayedOpReply]{
+		{"release-delayed", "release", "Release delayed messages immediately without consuming an attempt", s.admin.ReleaseDelayed},
+		{"cancel-delayed", "cancel", "Permanently delete delayed messages and count them as discarded", s.admin.CancelDelayed},
 	})
-}
-
-func (s *Service) applyToDelayed(ctx context.Context, subject string, in *Selection, source admin.Source) (protocol.DelayedOpReply, int64, error) {
-	reply, err := admin.ApplyDelayedOp(ctx, s.nc, subject, []admin.Source{source}, protocol.DelayedOpRequest{MessageID: in.MessageID, All: in.All, Actor: actorHTTP})
-	return reply, reply.Count, err
 }
 
 func (s *Service) listDelayed(ctx context.Context, in *delayedInput) (*response[protocol.DelayedPage], error) {
@@ -41,9 +34,9 @@ func (s *Service) listDelayed(ctx context.Context, in *delayedInput) (*response[
 		return nil, err
 	}
 	q := protocol.DelayedListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, After: in.After, Limit: in.Limit}
-	page, err := mesh.Request[protocol.DelayedPage](ctx, s.nc, protocol.SubjectDelayedList, q)
+	page, err := s.admin.DelayedPage(ctx, q)
 	if err == nil && page.Total == 0 && len(page.UnavailableBrokers) == 0 {
-		err = admin.CheckExists(ctx, s.nc, source)
+		err = s.admin.CheckExists(ctx, source)
 	}
 	return respond(page, err)
 }

@@ -7,7 +7,6 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -42,16 +41,16 @@ func (s *Service) registerExecutions(api huma.API) {
 }
 
 func (s *Service) listExecutions(ctx context.Context, in *Page) (*response[admin.ExecutionPage], error) {
-	return respond(admin.Executions(ctx, s.nc, protocol.ExecutionsRequest{After: in.After, Limit: in.Limit}))
+	return respond(s.admin.Executions(ctx, protocol.ExecutionsRequest{After: in.After, Limit: in.Limit}))
 }
 
 func (s *Service) closeHandler(purge bool) func(context.Context, string) (protocol.Execution, error) {
 	return func(ctx context.Context, execution string) (protocol.Execution, error) {
-		return mesh.Request[protocol.Execution](ctx, s.nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
+		return s.admin.CloseExecution(ctx, protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
 	}
 }
 
 func (s *Service) reopenExecution(ctx context.Context, execution string) (protocol.Execution, error) {
-	_, err := mesh.Request[protocol.Empty](ctx, s.nc, protocol.SubjectExecutionReopen, protocol.ExecutionReopenRequest{Execution: execution})
+	_, err := s.admin.ReopenExecution(ctx, protocol.ExecutionReopenRequest{Execution: execution})
 	return protocol.Execution{Execution: execution, State: protocol.ExecutionOpen}, err
 }

@@ -6,7 +6,6 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -32,7 +31,7 @@ func (s *Service) registerFunctions(api huma.API) {
 		OperationID: "list-functions", Method: http.MethodGet, Path: "/functions", Tags: tags,
 		Summary: "List the functions that workers serve",
 	}, func(ctx context.Context, in *functionsInput) (*response[protocol.FunctionsPage], error) {
-		return respond(mesh.Request[protocol.FunctionsPage](ctx, s.nc, protocol.SubjectFunctions, protocol.FunctionsRequest{Namespace: in.Namespace}))
+		return respond(s.admin.Functions(ctx, protocol.FunctionsRequest{Namespace: in.Namespace}))
 	})
 	const path = "/functions/{namespace}/{function}"
 	bytes := map[string]*huma.MediaType{octets: {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}

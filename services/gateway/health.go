@@ -1,11 +1,8 @@
 package gateway
 
 import (
-	"cmp"
 	"context"
 	"net/http"
-	"slices"
-	"strings"
 
 	"github.com/danielgtaylor/huma/v2"
 
@@ -36,9 +33,6 @@ func (s *Service) registerHealth(api huma.API) {
 }
 
 func (s *Service) listStats(ctx context.Context, _ *empty) (*response[statsResponse], error) {
-	all, missing, err := admin.Stats(ctx, s.nc)
-	slices.SortFunc(all, func(a, b protocol.Stats) int {
-		return cmp.Or(strings.Compare(a.Service, b.Service), strings.Compare(a.Instance, b.Instance))
-	})
+	all, missing, err := s.admin.Stats(ctx)
 	return respond(statsResponse{all, missing}, err)
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/danielgtaylor/huma/v2"
 
 	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -68,11 +67,11 @@ func (s *Service) registerJobs(api huma.API) {
 
 func (s *Service) listJobQueues(ctx context.Context, in *Page) (*response[protocol.DefinitionsPage], error) {
 	q := protocol.DefinitionsRequest{After: in.After, Limit: in.Limit, Effective: true}
-	return respond(mesh.Request[protocol.DefinitionsPage](ctx, s.nc, protocol.SubjectDefinitions, q))
+	return respond(s.admin.Definitions(ctx, q))
 }
 
 func (s *Service) showJobQueue(ctx context.Context, in *JobQueue) (*response[*admin.NamedQueue], error) {
-	return respond(admin.GetNamedQueue(ctx, s.nc, in.Queue))
+	return respond(s.admin.NamedQueue(ctx, in.Queue))
 }
 
 func (s *Service) defineJobQueue(ctx context.Context, in *definitionInput) (*response[protocol.DefineReply], error) {
@@ -81,11 +80,11 @@ func (s *Service) defineJobQueue(ctx context.Context, in *definitionInput) (*res
 		return nil, err
 	}
 	q := protocol.DefineRequest{Queue: in.Queue, Config: config}
-	return respond(mesh.Request[protocol.DefineReply](ctx, s.nc, protocol.SubjectDefine, q))
+	return respond(s.admin.DefineQueue(ctx, q))
 }
 
 func (s *Service) removeJobQueue(ctx context.Context, in *removeQueueInput) (*response[protocol.QueueRemoveReply], error) {
-	removed, err := mesh.Request[protocol.QueueRemoveReply](ctx, s.nc, protocol.SubjectQueueRemove, protocol.QueueRemoveRequest{Queue: in.Queue, Purge: in.Purge})
+	removed, err := s.admin.RemoveQueue(ctx, protocol.QueueRemoveRequest{Queue: in.Queue, Purge: in.Purge})
 	if err == nil && !removed.Removed {
 		err = protocol.Errorf(protocol.CodeNotFound, "named queue %s is not defined", in.Queue)
 	}

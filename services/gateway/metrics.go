@@ -14,7 +14,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/waybill-mq/waybill/internal/admin"
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -107,7 +106,7 @@ func (c *collector) gather() (stats []protocol.Stats, ready map[string]float64) 
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		ready = map[string]float64{}
-		all, err := mesh.Gather[protocol.Ready](ctx, c.nc, protocol.SubjectReady, protocol.Empty{}, 0)
+		all, err := admin.New(c.nc).Ready(ctx, 0)
 		for _, r := range all {
 			if r.Ready {
 				ready[r.Service]++
@@ -117,7 +116,7 @@ func (c *collector) gather() (stats []protocol.Stats, ready map[string]float64) 
 			c.log.Warn("failed to collect readiness from some services", "error", err)
 		}
 	})
-	stats, missing, err := admin.Stats(ctx, c.nc)
+	stats, missing, err := admin.New(c.nc).Stats(ctx)
 	if err = cmp.Or(err, missing.Err()); err != nil {
 		c.log.Warn("failed to collect statistics from some services", "error", err)
 	}

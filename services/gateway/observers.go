@@ -6,7 +6,6 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -42,11 +41,11 @@ func (s *Service) registerObservers(api huma.API) {
 
 func (s *Service) listObservers(ctx context.Context, in *observersInput) (*response[protocol.ObserversPage], error) {
 	q := protocol.ObserversRequest{Topic: in.Topic, Orphans: in.Orphans, After: in.After, Limit: in.Limit}
-	return respond(mesh.Request[protocol.ObserversPage](ctx, s.nc, protocol.SubjectObservers, q))
+	return respond(s.admin.Observers(ctx, q))
 }
 
 func (s *Service) showObserver(ctx context.Context, in *observerInput) (*response[protocol.ObserverInfo], error) {
-	page, err := mesh.Request[protocol.ObserversPage](ctx, s.nc, protocol.SubjectObservers, protocol.ObserversRequest{Queue: in.Queue})
+	page, err := s.admin.Observers(ctx, protocol.ObserversRequest{Queue: in.Queue})
 	if err != nil {
 		return nil, err
 	}
@@ -58,5 +57,5 @@ func (s *Service) showObserver(ctx context.Context, in *observerInput) (*respons
 
 func (s *Service) removeObserver(ctx context.Context, in *observerInput) (*response[protocol.ObserverRemoveReply], error) {
 	q := protocol.ObserverRemoveRequest{Queue: in.Queue}
-	return respond(mesh.Request[protocol.ObserverRemoveReply](ctx, s.nc, protocol.SubjectObserverRemove, q))
+	return respond(s.admin.RemoveObserver(ctx, q))
 }

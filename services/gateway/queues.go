@@ -42,7 +42,7 @@ func (s *Service) listQueues(ctx context.Context, in *queuesInput) (*response[ad
 			return nil, err
 		}
 	}
-	return respond(admin.Queues(ctx, s.nc, q))
+	return respond(s.admin.Queues(ctx, q))
 }
 
 // checkOptionalExecution validates an execution id unless it is empty. Without the check, an

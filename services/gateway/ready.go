@@ -1,15 +1,12 @@
 package gateway
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/http"
-	"slices"
 	"strings"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -66,13 +63,10 @@ func (s *Service) readiness(ctx context.Context) Readiness {
 	}
 	ctx, cancel := context.WithTimeout(ctx, gatherTimeout)
 	defer cancel()
-	replies, err := mesh.Gather[protocol.Ready](ctx, s.nc, protocol.SubjectReady, protocol.Empty{}, 0)
+	replies, err := s.admin.Ready(ctx, 0)
 	if err != nil {
 		r.NotReady = append(r.NotReady, err.Error())
 	}
-	slices.SortFunc(replies, func(a, b protocol.Ready) int {
-		return cmp.Or(strings.Compare(a.Service, b.Service), strings.Compare(a.Instance, b.Instance))
-	})
 	r.Services = append(r.Services, replies...)
 	r.NotReady = append(r.NotReady, notReadyReasons(replies)...)
 	for _, a := range replies {

@@ -29,7 +29,7 @@ func (s *Service) registerReconcile(api huma.API) {
 		Summary:     "Accept the missing and unverified messages of remote queues",
 		Description: "Missing messages are counted as `written_off` and no longer block the retirement of their broker.",
 	}, func(ctx context.Context, in *acceptLossInput) (*response[protocol.AcceptLossReply], error) {
-		return respond(admin.AcceptLoss(ctx, s.nc, protocol.AcceptLossRequest{Queue: in.Queue, Actor: actorHTTP}))
+		return respond(s.admin.AcceptLoss(ctx, protocol.AcceptLossRequest{Queue: in.Queue, Actor: actorHTTP}))
 	})
 }
 
@@ -46,7 +46,7 @@ func (s *Service) reconcile(ctx context.Context) (admin.Reconciliation, error) {
 	case <-ctx.Done():
 		return admin.Reconciliation{}, ctx.Err()
 	}
-	r, err := admin.Reconcile(ctx, s.nc)
+	r, err := s.admin.Reconcile(ctx)
 	if err == nil {
 		s.reconciled.last.Store(&r)
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/nats-io/nuid"
 	"go.opentelemetry.io/otel"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/bind"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -66,6 +67,7 @@ type Service struct {
 
 	tracer  *tracing.Tracer // nil if tracing is disabled
 	nc      *nats.Conn
+	admin   *admin.Client
 	client  *client.Client // publishes messages and subscribes for webhooks
 	mesh    *mesh.Service
 	address string
@@ -126,6 +128,7 @@ func (s *Service) start(ctx context.Context) (err error) {
 		return err
 	}
 	s.stop.Add("connection", func(context.Context) error { s.nc.Close(); return nil })
+	s.admin = admin.New(s.nc)
 	if err := s.startClient(ctx); err != nil {
 		return err
 	}

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -71,7 +71,7 @@ func (h *webhookManager) checkOrdering(ctx context.Context, q *protocol.WebhookS
 		ownName, group = scope.SubscriptionName(ownName, q.Execution), ""
 	}
 	for list := (protocol.SubscriptionsRequest{Execution: q.Execution, Topic: q.Topic}); ; {
-		page, err := mesh.Request[protocol.SubscriptionsPage](ctx, h.nc, protocol.SubjectSubscription, list)
+		page, err := admin.New(h.nc).Subscriptions(ctx, list)
 		for i := range page.Subscriptions {
 			sub := &page.Subscriptions[i]
 			if sub.Route == q.Route && sub.Group == group && sub.Name != ownName && requested.Conflicts(sub.Ordering()) {

@@ -6,7 +6,6 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -31,7 +30,7 @@ func (s *Service) registerSubscriptions(api huma.API) {
 
 func (s *Service) listSubscriptions(ctx context.Context, in *subscriptionsInput) (*response[protocol.SubscriptionsPage], error) {
 	q := protocol.SubscriptionsRequest{Execution: in.Execution, Offset: in.Offset, Limit: in.Limit, Effective: true}
-	return respond(mesh.Request[protocol.SubscriptionsPage](ctx, s.nc, protocol.SubjectSubscription, q))
+	return respond(s.admin.Subscriptions(ctx, q))
 }
 
 func (s *Service) registerWorkers(api huma.API) {
@@ -42,5 +41,5 @@ func (s *Service) registerWorkers(api huma.API) {
 }
 
 func (s *Service) listWorkers(ctx context.Context, in *Page) (*response[protocol.WorkersPage], error) {
-	return respond(mesh.Request[protocol.WorkersPage](ctx, s.nc, protocol.SubjectWorkers, protocol.WorkersRequest{After: in.After, Limit: in.Limit}))
+	return respond(s.admin.Workers(ctx, protocol.WorkersRequest{After: in.After, Limit: in.Limit}))
 }

@@ -32,21 +32,21 @@ func (s *Service) redriveTarget(ctx context.Context, q protocol.TargetRequest) (
 	if err != nil {
 		return protocol.RedriveReply{}, err
 	}
-	reply, err := admin.ApplyDLQOp(ctx, s.nc, protocol.SubjectDLQRedrive, sources, protocol.DLQOpRequest{Actor: actorFunction})
+	reply, err := admin.New(s.nc).Redrive(ctx, admin.Selection{Sources: sources, Actor: actorFunction})
 	return protocol.RedriveReply{Queue: name, Redriven: reply.Count}, err
 }
 
 func (s *Service) redriveMessage(ctx context.Context, q protocol.MessageRequest) (protocol.MessageReply, error) {
-	return s.applyToMessage(ctx, protocol.SubjectDLQRedrive, q)
+	return s.applyToMessage(ctx, admin.New(s.nc).Redrive, q)
 }
 
 func (s *Service) discardMessage(ctx context.Context, q protocol.MessageRequest) (protocol.MessageReply, error) {
-	return s.applyToMessage(ctx, protocol.SubjectDLQDiscard, q)
+	return s.applyToMessage(ctx, admin.New(s.nc).Discard, q)
 }
 
 // applyToMessage redrives or discards a message's dead letters in the target only. Its dead letters
 // in other queues are not affected.
-func (s *Service) applyToMessage(ctx context.Context, subject string, q protocol.MessageRequest) (protocol.MessageReply, error) {
+func (s *Service) applyToMessage(ctx context.Context, apply func(context.Context, admin.Selection) (protocol.DLQOpReply, error), q protocol.MessageRequest) (protocol.MessageReply, error) {
 	name, sources, err := sourcesOf(&q.TargetRequest)
 	if err == nil && q.MessageID == "" {
 		err = protocol.Errorf(protocol.CodeInvalidArgs, "message_id is required: set it to the id of the dead letter")
@@ -54,7 +54,7 @@ func (s *Service) applyToMessage(ctx context.Context, subject string, q protocol
 	if err != nil {
 		return protocol.MessageReply{}, err
 	}
-	reply, err := admin.ApplyDLQOp(ctx, s.nc, subject, sources, protocol.DLQOpRequest{MessageID: q.MessageID, Actor: actorFunction})
+	reply, err := apply(ctx, admin.Selection{Sources: sources, MessageID: q.MessageID, Actor: actorFunction})
 	return protocol.MessageReply{Queue: name, MessageID: q.MessageID, Redriven: reply.Count}, err
 }
 
@@ -70,7 +70,7 @@ func (s *Service) deadMessages(ctx context.Context, q protocol.DLQMessagesReques
 		q.Limit = deadMessagesPage
 	}
 	remaining := int(s.nc.MaxPayload() / 2)
-	page, err := admin.DeadLetters(ctx, s.nc, admin.DeadLetterQuery{Sources: sources, Offset: q.Offset, Limit: q.Limit, Payloads: remaining})
+	page, err := admin.New(s.nc).DeadLetters(ctx, admin.DeadLetterQuery{Sources: sources, Offset: q.Offset, Limit: q.Limit, Payloads: remaining})
 	if err == nil {
 		err = shardhost.BrokersUnavailableError(page.UnavailableBrokers)
 	}

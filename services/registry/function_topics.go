@@ -25,7 +25,7 @@ func (s *Service) listTopics(ctx context.Context, _ protocol.Empty) ([]protocol.
 	if err != nil {
 		return nil, err
 	}
-	topics, err := admin.Topics(ctx, s.nc, now.kindOf)
+	topics, err := admin.New(s.nc).Topics(ctx, now.kindOf)
 	if err != nil {
 		return nil, err
 	}
@@ -43,7 +43,7 @@ func (s *Service) topicStats(ctx context.Context, q protocol.TargetRequest) (pro
 	if err != nil {
 		return protocol.TopicStats{}, err
 	}
-	stats, err := admin.TopicStats(ctx, s.nc, sources)
+	stats, err := admin.New(s.nc).TopicStats(ctx, sources)
 	if err != nil {
 		return stats, err
 	}
@@ -93,7 +93,7 @@ func (s *Service) deadTopics(ctx context.Context, q protocol.DLQTopicsRequest) (
 	if err != nil {
 		return nil, err
 	}
-	dead, err := admin.DeadTopics(ctx, s.nc, now.kindOf)
+	dead, err := admin.New(s.nc).DeadTopics(ctx, now.kindOf)
 	if err != nil || !q.IncludeEmpty {
 		return dead, err
 	}

@@ -31,7 +31,7 @@ func (s *Service) observers(ctx context.Context, q protocol.ObserversRequest) (p
 			return page, err
 		}
 	}
-	queues, err := admin.Queues(ctx, s.nc, protocol.QueuesRequest{
+	queues, err := admin.New(s.nc).Queues(ctx, protocol.QueuesRequest{
 		Queue: q.Queue, Topic: q.Topic, Subscribers: true, After: q.After, Limit: min(limit, maxObserversPage),
 	})
 	if err := cmp.Or(err, queues.Missing.Err()); err != nil {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/client"
 )
 
@@ -29,6 +30,7 @@ type Mesh struct {
 	args          []string
 	process       *Process
 	nc            *nats.Conn
+	admin         *admin.Client
 	instanceCount func(service string) int // nil means one instance of each service
 }
 
@@ -164,6 +166,7 @@ func (m *Mesh) connect() {
 		m.t.Fatal(err)
 	}
 	m.t.Cleanup(m.nc.Close)
+	m.admin = admin.New(m.nc)
 }
 
 // Connect returns a client that logs to the test's output and is closed when the test ends.

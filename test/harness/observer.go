@@ -1,17 +1,24 @@
 package harness
 
-import "github.com/waybill-mq/waybill/pkg/protocol"
+import (
+	"context"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
 
 // Set changes the mesh's settings.
 func (m *Mesh) Set(change protocol.SettingsChange) {
 	m.t.Helper()
-	mustRequest[protocol.Settings](m, protocol.SubjectSettingsChange, change)
+	mustRequest(m, func(ctx context.Context, q protocol.SettingsChange) (protocol.Settings, error) {
+		return mesh.Request[protocol.Settings](ctx, m.nc, protocol.SubjectSettingsChange, q)
+	}, change)
 }
 
 // Observer returns the observer or consumer group that owns a queue, and whether it is listed.
 func (m *Mesh) Observer(queue string) (info protocol.ObserverInfo, listed bool) {
 	m.t.Helper()
-	page := mustRequest[protocol.ObserversPage](m, protocol.SubjectObservers, protocol.ObserversRequest{Queue: queue})
+	page := mustRequest(m, m.admin.Observers, protocol.ObserversRequest{Queue: queue})
 	if len(page.Observers) == 0 {
 		return info, false
 	}
@@ -31,5 +38,5 @@ func (m *Mesh) AwaitObserver(queue string, state protocol.ObserverState) (info p
 
 // RemoveObserver removes an observer or consumer group. It does not retry.
 func (m *Mesh) RemoveObserver(queue string) (protocol.ObserverRemoveReply, error) {
-	return requestWithin[protocol.ObserverRemoveReply](m.t.Context(), m.nc, Timeout, protocol.SubjectObserverRemove, protocol.ObserverRemoveRequest{Queue: queue})
+	return requestWithin(m, Timeout, m.admin.RemoveObserver, protocol.ObserverRemoveRequest{Queue: queue})
 }

@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
-	"fmt"
 	"maps"
 	"time"
 
-	"github.com/nats-io/nats.go"
-
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -20,49 +18,41 @@ const (
 	pageSize       = 500
 )
 
-// sendRequest sends one request to a service, as an admin client would.
-func sendRequest[A any](ctx context.Context, nc *nats.Conn, subject string, req any) (A, error) {
-	return requestWithin[A](ctx, nc, requestTimeout, subject, req)
-}
-
-func requestWithin[A any](ctx context.Context, nc *nats.Conn, within time.Duration, subject string, req any) (reply A, err error) {
-	body, err := json.Marshal(req)
-	if err != nil {
-		return reply, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, within)
+// requestWithin calls op, usually a method of the admin client, once with a timeout.
+func requestWithin[Q, A any](m *Mesh, within time.Duration, op func(context.Context, Q) (A, error), req Q) (A, error) {
+	ctx, cancel := context.WithTimeout(m.t.Context(), within)
 	defer cancel()
-	msg, err := nc.RequestWithContext(ctx, subject, body)
-	if err != nil {
-		return reply, fmt.Errorf("%s: %w", subject, err)
-	}
-	if e := protocol.ParseErrorBody(msg.Data); e != nil {
-		return reply, e
-	}
-	err = json.Unmarshal(msg.Data, &reply)
-	return reply, err
+	return op(ctx, req)
 }
 
-// mustRequest is like sendRequest but retries while the mesh is unavailable.
-func mustRequest[A any](m *Mesh, subject string, req any) A {
+// serviceQueues returns an operation that lists the queues of a single service. The admin client
+// offers only the sum over all services.
+func (m *Mesh) serviceQueues(subject string) func(context.Context, protocol.QueuesRequest) (protocol.QueuesPage, error) {
+	return func(ctx context.Context, q protocol.QueuesRequest) (protocol.QueuesPage, error) {
+		return mesh.Request[protocol.QueuesPage](ctx, m.nc, subject, q)
+	}
+}
+
+// mustRequest calls op and retries while the mesh is unavailable.
+func mustRequest[Q, A any](m *Mesh, op func(context.Context, Q) (A, error), req Q) A {
 	m.t.Helper()
-	return requestUntil(m, subject, req, func(A) bool { return true })
+	return requestUntil(m, op, req, func(A) bool { return true })
 }
 
 // requestUntil repeats a read-only request while its service is unavailable or the predicate
 // rejects the reply. Any other error fails the test immediately.
-func requestUntil[A any](m *Mesh, subject string, req any, is func(A) bool) A {
+func requestUntil[Q, A any](m *Mesh, op func(context.Context, Q) (A, error), req Q, is func(A) bool) A {
 	m.t.Helper()
 	var reply A
 	var err error
 	if !poll(Timeout, func() bool {
-		reply, err = sendRequest[A](m.t.Context(), m.nc, subject, req)
+		reply, err = requestWithin(m, requestTimeout, op, req)
 		if err != nil && !isUnavailable(err) {
-			m.t.Fatalf("%s %+v: %v", subject, req, err)
+			m.t.Fatalf("%T%+[1]v: %v", req, err)
 		}
 		return err == nil && is(reply)
 	}) {
-		m.t.Fatalf("%s %+v: %v, %+v", subject, req, err, reply)
+		m.t.Fatalf("%T%+[1]v: %v, %+v", req, err, reply)
 	}
 	return reply
 }
@@ -70,10 +60,8 @@ func requestUntil[A any](m *Mesh, subject string, req any, is func(A) bool) A {
 // isUnavailable reports whether a request failed because NATS, a service or a shard
 // could not be reached, which is expected just after an injected fault.
 func isUnavailable(err error) bool {
-	if coded, ok := errors.AsType[*protocol.Error](err); ok {
-		return coded.Code == protocol.CodeUnavailable || coded.Code == protocol.CodeTimeout
-	}
-	return errors.Is(err, nats.ErrNoResponders) || errors.Is(err, nats.ErrReconnectBufExceeded) || errors.Is(err, context.DeadlineExceeded)
+	code := protocol.CodeOf(err)
+	return code == protocol.CodeUnavailable || code == protocol.CodeTimeout
 }
 
 // coversAllShards reports whether the pages from a service's instances together cover all of its
@@ -130,7 +118,7 @@ func (m *Mesh) queues(req protocol.QueuesRequest) (all []protocol.QueueInfo) {
 			continue
 		}
 		for more := true; more; {
-			page := requestUntil(m, subject, req, func(p protocol.QueuesPage) bool { return coversAllShards(p) })
+			page := requestUntil(m, m.serviceQueues(subject), req, func(p protocol.QueuesPage) bool { return coversAllShards(p) })
 			all = append(all, page.Queues...)
 			if more = page.More && len(page.Queues) > 0; more {
 				req.After = page.Queues[len(page.Queues)-1].Queue
@@ -164,7 +152,7 @@ func add(sum *protocol.QueueInfo, q protocol.QueueInfo) {
 // those on a remote broker.
 func (m *Mesh) DelayedInMesh(queue string) (n int64) {
 	m.t.Helper()
-	page := mustRequest[protocol.QueuesPage](m, protocol.SubjectDelayedQueues, protocol.QueuesRequest{Queue: queue})
+	page := mustRequest(m, m.serviceQueues(protocol.SubjectDelayedQueues), protocol.QueuesRequest{Queue: queue})
 	for _, q := range page.Queues {
 		n += q.Delayed
 	}
@@ -213,7 +201,7 @@ func sameCounters(a, b protocol.QueueInfo) bool { return maps.Equal(a.Counters, 
 func (m *Mesh) DeadLetters(queue string) (deadLetters []protocol.DeadLetter) {
 	m.t.Helper()
 	for {
-		page := requestUntil(m, protocol.SubjectDLQList, protocol.DLQListRequest{
+		page := requestUntil(m, m.admin.DeadLetterPage, protocol.DLQListRequest{
 			Queue: queue, Offset: len(deadLetters), Limit: pageSize,
 		}, func(p protocol.DLQPage) bool { return len(p.UnavailableBrokers) == 0 })
 		deadLetters = append(deadLetters, page.DeadLetters...)
@@ -226,39 +214,42 @@ func (m *Mesh) DeadLetters(queue string) (deadLetters []protocol.DeadLetter) {
 // OldestDeadLetters returns up to limit of a queue's oldest dead letters. It does not retry if the
 // mesh is unavailable.
 func (m *Mesh) OldestDeadLetters(queue string, limit int) ([]protocol.DeadLetter, error) {
-	page, err := sendRequest[protocol.DLQPage](m.t.Context(), m.nc, protocol.SubjectDLQList, protocol.DLQListRequest{Queue: queue, Limit: limit})
+	page, err := requestWithin(m, requestTimeout, m.admin.DeadLetterPage, protocol.DLQListRequest{Queue: queue, Limit: limit})
 	return page.DeadLetters, err
 }
 
 // DeadLetter returns one dead letter, including its payload.
 func (m *Mesh) DeadLetter(id string) protocol.DeadLetter {
 	m.t.Helper()
-	return mustRequest[protocol.DeadLetter](m, protocol.SubjectDLQShow, protocol.DLQShowRequest{MessageID: id})
+	return mustRequest(m, m.admin.DeadLetter, protocol.DLQShowRequest{MessageID: id})
 }
 
 // Redrive sends one redrive request and returns the number of redriven dead letters.
 func (m *Mesh) Redrive(what protocol.DLQOpRequest) (int64, error) {
-	return m.deadLetterOp(Timeout, protocol.SubjectDLQRedrive, what)
+	return m.deadLetterOp(Timeout, m.admin.Redrive, what)
 }
 
 // Discard sends one discard request and returns the number of discarded dead letters.
 func (m *Mesh) Discard(what protocol.DLQOpRequest) (int64, error) {
-	return m.deadLetterOp(Timeout, protocol.SubjectDLQDiscard, what)
+	return m.deadLetterOp(Timeout, m.admin.Discard, what)
 }
 
 // TryRedrive is like Redrive with a short timeout, for a mesh that may be unavailable. After a
 // timeout, the redrive may still have happened.
 func (m *Mesh) TryRedrive(what protocol.DLQOpRequest) (int64, error) {
-	return m.deadLetterOp(requestTimeout, protocol.SubjectDLQRedrive, what)
+	return m.deadLetterOp(requestTimeout, m.admin.Redrive, what)
 }
 
 // TryDiscard is like Discard with a short timeout. See TryRedrive.
 func (m *Mesh) TryDiscard(what protocol.DLQOpRequest) (int64, error) {
-	return m.deadLetterOp(requestTimeout, protocol.SubjectDLQDiscard, what)
+	return m.deadLetterOp(requestTimeout, m.admin.Discard, what)
 }
 
-func (m *Mesh) deadLetterOp(within time.Duration, subject string, what protocol.DLQOpRequest) (int64, error) {
-	reply, err := requestWithin[protocol.DLQOpReply](m.t.Context(), m.nc, within, subject, what)
+func (m *Mesh) deadLetterOp(within time.Duration, op func(context.Context, admin.Selection) (protocol.DLQOpReply, error), what protocol.DLQOpRequest) (int64, error) {
+	reply, err := requestWithin(m, within, op, admin.Selection{
+		Sources:   []admin.Source{{Queue: what.Queue, Topic: what.Topic, Execution: what.Execution}},
+		MessageID: what.MessageID, All: what.All, Actor: what.Actor,
+	})
 	return reply.Count, err
 }
 
@@ -273,7 +264,7 @@ func (m *Mesh) TryClose(execution string, purge bool) (protocol.Execution, error
 }
 
 func (m *Mesh) close(within time.Duration, execution string, purge bool) (protocol.Execution, error) {
-	return requestWithin[protocol.Execution](m.t.Context(), m.nc, within, protocol.SubjectExecutionClose,
+	return requestWithin(m, within, m.admin.CloseExecution,
 		protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
 }
 

@@ -188,7 +188,7 @@ func (m *Separate) WorkerLists(requests int) map[string]int {
 	m.t.Helper()
 	lists := make(map[string]int)
 	for range requests {
-		page := mustRequest[protocol.WorkersPage](m.Mesh, protocol.SubjectWorkers, protocol.WorkersRequest{})
+		page := mustRequest(m.Mesh, m.admin.Workers, protocol.WorkersRequest{})
 		text, err := json.Marshal(page)
 		if err != nil {
 			m.t.Fatal(err)

@@ -12,6 +12,7 @@ import (
 	"github.com/lmittmann/tint"
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -102,35 +103,30 @@ func (a *app) client(opts ...client.Option) (*client.Client, error) {
 	return client.Connect(ctx, a.flags.NATS, append(opts, client.Logger(slog.New(consoleHandler{a: a})))...)
 }
 
-// request sends one request to a service and returns the decoded reply.
-func request[R any](a *app, subject string, q any) (R, error) {
-	return requestWithTimeout[R](a, requestTimeout, subject, q)
+// request calls one method of the admin client, such as (*admin.Client).Config, with the default
+// timeout.
+func request[Q, R any](a *app, method func(*admin.Client, context.Context, Q) (R, error), q Q) (R, error) {
+	return withAdmin(a, requestTimeout, func(ctx context.Context, ac *admin.Client) (R, error) { return method(ac, ctx, q) })
 }
 
-// requestWithTimeout is like request but uses the given timeout.
-func requestWithTimeout[R any](a *app, within time.Duration, subject string, q any) (R, error) {
-	answer, err := withConnTimeout(a, within, func(ctx context.Context, nc *nats.Conn) (R, error) {
-		return mesh.Request[R](ctx, nc, subject, q)
-	})
-	return answer, a.withServiceHint(err)
+// longRequest is like request, for bulk operations and for listings of any length.
+func longRequest[Q, R any](a *app, method func(*admin.Client, context.Context, Q) (R, error), q Q) (R, error) {
+	return withAdmin(a, longTimeout, func(ctx context.Context, ac *admin.Client) (R, error) { return method(ac, ctx, q) })
 }
 
-// withConn calls do with a new connection and the default request timeout.
-func withConn[R any](a *app, do func(ctx context.Context, nc *nats.Conn) (R, error)) (R, error) {
-	return withConnTimeout(a, requestTimeout, do)
-}
-
-// withConnTimeout is like withConn but uses the given timeout.
-func withConnTimeout[R any](a *app, within time.Duration, do func(ctx context.Context, nc *nats.Conn) (R, error)) (R, error) {
-	var none R
+// withAdmin calls do with an admin client on a new connection and a context that expires after
+// timeout.
+func withAdmin[R any](a *app, timeout time.Duration, do func(context.Context, *admin.Client) (R, error)) (R, error) {
 	nc, err := a.connect()
 	if err != nil {
+		var none R
 		return none, err
 	}
 	defer nc.Close()
-	ctx, cancel := context.WithTimeout(a.ctx, within)
+	ctx, cancel := context.WithTimeout(a.ctx, timeout)
 	defer cancel()
-	return do(ctx, nc)
+	reply, err := do(ctx, admin.New(nc))
+	return reply, a.withServiceHint(err)
 }
 
 // isTerminal reports whether w is a terminal.

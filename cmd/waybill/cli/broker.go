@@ -1,13 +1,9 @@
 package cli
 
 import (
-	"context"
 	"encoding/json"
 	"slices"
 	"strings"
-	"time"
-
-	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -20,9 +16,6 @@ type brokerCmd struct {
 	Retire       brokerRetireCmd       `cmd:"" help:"Stop using a drained broker, which must be empty."`
 	Capabilities brokerCapabilitiesCmd `cmd:"" help:"List the features that each broker supports."`
 }
-
-// brokerCountTimeout limits the time spent counting the messages on brokers.
-const brokerCountTimeout = 30 * time.Second
 
 type brokerLsCmd struct {
 	watchFlags
@@ -61,9 +54,7 @@ func (*brokerLsCmd) list(a *app) error {
 }
 
 func brokers(a *app, count bool) ([]protocol.BrokerInfo, error) {
-	return withConnTimeout(a, brokerCountTimeout, func(ctx context.Context, nc *nats.Conn) ([]protocol.BrokerInfo, error) {
-		return admin.Brokers(ctx, nc, count)
-	})
+	return request(a, (*admin.Client).Brokers, count)
 }
 
 func stateOf(b *protocol.BrokerInfo) string {

@@ -17,6 +17,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -78,7 +79,7 @@ func (c configFile) readChange(a *app, replace bool) (*config.File, error) {
 	if file, err = config.ParsePartial(name, text, keys); err != nil {
 		return file, err
 	}
-	stored, err := request[protocol.StoredConfig](a, protocol.SubjectConfig, protocol.ConfigRequest{})
+	stored, err := request(a, (*admin.Client).Config, protocol.ConfigRequest{})
 	if err != nil {
 		return nil, err
 	}
@@ -139,7 +140,7 @@ type configShowCmd struct {
 }
 
 func (c *configShowCmd) Run(a *app) error {
-	stored, err := request[protocol.StoredConfig](a, protocol.SubjectConfig, protocol.ConfigRequest{Revision: c.Revision})
+	stored, err := request(a, (*admin.Client).Config, protocol.ConfigRequest{Revision: c.Revision})
 	if err != nil {
 		return err
 	}
@@ -250,7 +251,7 @@ func (c *configApplyCmd) Run(a *app) error {
 }
 
 func editConfig(a *app, e protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
-	edited, err := request[protocol.ConfigEditReply](a, protocol.SubjectConfigEdit, e)
+	edited, err := request(a, (*admin.Client).EditConfig, e)
 	for i := range edited.Differences {
 		config.RedactDifference(&edited.Differences[i])
 	}
@@ -295,7 +296,7 @@ type configHistoryCmd struct {
 }
 
 func (c *configHistoryCmd) Run(a *app) error {
-	h, err := request[protocol.ConfigHistory](a, protocol.SubjectConfigHistory, protocol.ConfigHistoryRequest{Limit: c.Limit})
+	h, err := request(a, (*admin.Client).ConfigHistory, protocol.ConfigHistoryRequest{Limit: c.Limit})
 	if err != nil {
 		return err
 	}

@@ -6,8 +6,6 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/nats-io/nats.go"
-
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -54,8 +52,8 @@ func checkLimit(limit int) error {
 }
 
 func listDelayed(a *app, sources []admin.Source, limit int) (protocol.DelayedPage, error) {
-	return withConnTimeout(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.DelayedPage, error) {
-		return admin.DelayedMessages(ctx, nc, sources, limit)
+	return withAdmin(a, longTimeout, func(ctx context.Context, ac *admin.Client) (protocol.DelayedPage, error) {
+		return ac.DelayedMessages(ctx, sources, limit)
 	})
 }
 
@@ -87,7 +85,7 @@ func (c *delayedLsCmd) report(a *app, page *protocol.DelayedPage) {
 // maxAttemptsSuffix returns the queue's attempt limit in the form " of 3", or "" if the limit is
 // unknown.
 func maxAttemptsSuffix(a *app, queue string) string {
-	policy, err := request[protocol.Policy](a, protocol.SubjectPolicy, protocol.PolicyRequest{Queue: queue})
+	policy, err := request(a, (*admin.Client).Policy, protocol.PolicyRequest{Queue: queue})
 	if err != nil || policy.MaxRetries == 0 {
 		return ""
 	}
@@ -116,17 +114,14 @@ func delayReason(w *protocol.DelayedMessage) string {
 // delayedTarget selects the messages to release or cancel.
 type delayedTarget struct{ target }
 
-func (t *delayedTarget) apply(a *app, subject, done string) error {
+func (t *delayedTarget) apply(a *app, op func(*admin.Client, context.Context, admin.Selection) (protocol.DelayedOpReply, error), done string) error {
 	of, err := t.resolve(a)
 	if err != nil {
 		return err
 	}
 	var reply protocol.DelayedOpReply
 	err = a.withProgress(done, t.delayedCounter(a, &of), func() (err error) {
-		reply, err = withConnTimeout(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.DelayedOpReply, error) {
-			q := protocol.DelayedOpRequest{MessageID: of.message, All: of.all, Actor: actorName()}
-			return admin.ApplyDelayedOp(ctx, nc, subject, of.sources, q)
-		})
+		reply, err = longRequest(a, op, of.byOperator())
 		return err
 	})
 	if err == nil && reply.Count == 0 {
@@ -162,11 +157,11 @@ func (t *delayedTarget) delayedCounter(a *app, of *selection) func(context.Conte
 type delayedReleaseCmd struct{ delayedTarget }
 
 func (c *delayedReleaseCmd) Run(a *app) error {
-	return c.apply(a, protocol.SubjectDelayedRelease, "released")
+	return c.apply(a, (*admin.Client).ReleaseDelayed, "released")
 }
 
 type delayedCancelCmd struct{ delayedTarget }
 
 func (c *delayedCancelCmd) Run(a *app) error {
-	return c.apply(a, protocol.SubjectDelayedCancel, "cancelled")
+	return c.apply(a, (*admin.Client).CancelDelayed, "cancelled")
 }

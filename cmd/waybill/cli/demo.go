@@ -122,7 +122,7 @@ func deadLetters(a *app, executions []*demo.Execution) ([]protocol.DeadLetter, e
 			if err != nil {
 				return nil, err
 			}
-			page, err := request[protocol.DLQPage](a, protocol.SubjectDLQList, protocol.DLQListRequest{Queue: name, Limit: 3})
+			page, err := request(a, (*admin.Client).DeadLetterPage, protocol.DLQListRequest{Queue: name, Limit: 3})
 			if err != nil {
 				return nil, err
 			}

@@ -11,7 +11,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/google/uuid"
-	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -43,9 +42,7 @@ func (c *dlqLsCmd) list(a *app) error {
 	if err != nil {
 		return err
 	}
-	page, err := withConnTimeout(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.DLQPage, error) {
-		return admin.DeadLetters(ctx, nc, admin.DeadLetterQuery{Sources: sources, Offset: c.Offset, Limit: c.Limit})
-	})
+	page, err := longRequest(a, (*admin.Client).DeadLetters, admin.DeadLetterQuery{Sources: sources, Offset: c.Offset, Limit: c.Limit})
 	if err == nil && page.Total == 0 && len(page.UnavailableBrokers) == 0 {
 		err = checkExists(a, sources)
 	}
@@ -66,9 +63,7 @@ func resolveSources(a *app, name, execution string) ([]admin.Source, error) {
 	case name == "":
 		return nil, nil
 	}
-	return withConn(a, func(ctx context.Context, nc *nats.Conn) ([]admin.Source, error) {
-		return admin.Resolve(ctx, nc, name)
-	})
+	return request(a, (*admin.Client).Resolve, name)
 }
 
 var errExecutionConflict = protocol.Errorf(protocol.CodeInvalidArgs, "--execution cannot be combined with a queue, a message id or --all")
@@ -78,8 +73,8 @@ func checkExists(a *app, sources []admin.Source) error {
 	if len(sources) == 0 {
 		return nil
 	}
-	_, err := withConn(a, func(ctx context.Context, nc *nats.Conn) (struct{}, error) {
-		return struct{}{}, admin.CheckExists(ctx, nc, sources...)
+	_, err := withAdmin(a, requestTimeout, func(ctx context.Context, ac *admin.Client) (struct{}, error) {
+		return struct{}{}, ac.CheckExists(ctx, sources...)
 	})
 	return err
 }
@@ -118,7 +113,7 @@ type dlqShowCmd struct {
 }
 
 func (c *dlqShowCmd) Run(a *app) error {
-	deadLetter, err := request[protocol.DeadLetter](a, protocol.SubjectDLQShow, protocol.DLQShowRequest{MessageID: c.ID})
+	deadLetter, err := request(a, (*admin.Client).DeadLetter, protocol.DLQShowRequest{MessageID: c.ID})
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return protocol.Errorf(protocol.CodeNotFound, "no dead letter with id %s\n  next: list dead letters with %s", c.ID, command(a.flags.NATS, "dlq ls"))
 	}
@@ -207,6 +202,11 @@ func (t *target) resolve(a *app) (selection, error) {
 	return selection{sources: sources}, err
 }
 
+// byOperator returns the selection for a bulk operation of the current user.
+func (c *selection) byOperator() admin.Selection {
+	return admin.Selection{Sources: c.sources, MessageID: c.message, All: c.all, Actor: actorName()}
+}
+
 // describeEmpty appends a description of the selection to text, which reports an empty result.
 func (c *selection) describeEmpty(text string) string {
 	if c.message != "" {
@@ -233,16 +233,14 @@ func notFound(text, next string) error {
 }
 
 // apply redrives or discards the selected dead letters and prints their number.
-func (t *target) apply(a *app, subject, done string) error {
+func (t *target) apply(a *app, op func(*admin.Client, context.Context, admin.Selection) (protocol.DLQOpReply, error), done string) error {
 	of, err := t.resolve(a)
 	if err != nil {
 		return err
 	}
 	var reply protocol.DLQOpReply
 	err = a.withProgress(done, of.deadLetterCounter(a), func() (err error) {
-		reply, err = withConnTimeout(a, longTimeout, func(ctx context.Context, nc *nats.Conn) (protocol.DLQOpReply, error) {
-			return admin.ApplyDLQOp(ctx, nc, subject, of.sources, protocol.DLQOpRequest{MessageID: of.message, All: of.all, Actor: actorName()})
-		})
+		reply, err = longRequest(a, op, of.byOperator())
 		return err
 	})
 	if err == nil && reply.Count == 0 {
@@ -273,17 +271,15 @@ func (c *selection) deadLetterCounter(a *app) func(context.Context) (int64, erro
 		return nil
 	}
 	return func(context.Context) (int64, error) {
-		page, err := withConn(a, func(ctx context.Context, nc *nats.Conn) (protocol.DLQPage, error) {
-			return admin.DeadLetters(ctx, nc, admin.DeadLetterQuery{Sources: c.sources, Limit: 1})
-		})
+		page, err := request(a, (*admin.Client).DeadLetters, admin.DeadLetterQuery{Sources: c.sources, Limit: 1})
 		return page.Total, err
 	}
 }
 
 type dlqRedriveCmd struct{ target }
 
-func (c *dlqRedriveCmd) Run(a *app) error { return c.apply(a, protocol.SubjectDLQRedrive, "redriven") }
+func (c *dlqRedriveCmd) Run(a *app) error { return c.apply(a, (*admin.Client).Redrive, "redriven") }
 
 type dlqDiscardCmd struct{ target }
 
-func (c *dlqDiscardCmd) Run(a *app) error { return c.apply(a, protocol.SubjectDLQDiscard, "discarded") }
+func (c *dlqDiscardCmd) Run(a *app) error { return c.apply(a, (*admin.Client).Discard, "discarded") }

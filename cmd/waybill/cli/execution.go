@@ -3,8 +3,6 @@ package cli
 import (
 	"context"
 
-	"github.com/nats-io/nats.go"
-
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -22,7 +20,9 @@ type executionLsCmd struct{ watchFlags }
 func (c *executionLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (c *executionLsCmd) list(a *app) error {
-	page, err := withConn(a, admin.AllExecutions)
+	page, err := withAdmin(a, requestTimeout, func(ctx context.Context, ac *admin.Client) (admin.ExecutionPage, error) {
+		return ac.AllExecutions(ctx)
+	})
 	if err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func closeExecution(a *app, id string, purge bool) error {
 	}
 	var closed protocol.Execution
 	err := a.withProgress("dropped", left, func() (err error) {
-		closed, err = request[protocol.Execution](a, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: id, Purge: purge})
+		closed, err = request(a, (*admin.Client).CloseExecution, protocol.ExecutionCloseRequest{Execution: id, Purge: purge})
 		return err
 	})
 	if err != nil {
@@ -102,7 +102,7 @@ func isUnknownExecution(a *app, id string) bool {
 	if scope.CheckExecution(id) != nil {
 		return false
 	}
-	known, err := withConn(a, func(ctx context.Context, nc *nats.Conn) (bool, error) { return admin.ExecutionExists(ctx, nc, id) })
+	known, err := request(a, (*admin.Client).ExecutionExists, id)
 	return err == nil && !known
 }
 
@@ -121,7 +121,7 @@ type executionReopenCmd struct {
 }
 
 func (c *executionReopenCmd) Run(a *app) error {
-	_, err := request[protocol.Empty](a, protocol.SubjectExecutionReopen, protocol.ExecutionReopenRequest{Execution: c.Execution})
+	_, err := request(a, (*admin.Client).ReopenExecution, protocol.ExecutionReopenRequest{Execution: c.Execution})
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed\n  next: list executions with %s", c.Execution, command(a.flags.NATS, "execution ls"))
 	}

@@ -25,7 +25,7 @@ func (c *historyCmd) Run(a *app) error {
 	defer nc.Close()
 	ctx, cancel := context.WithTimeout(a.ctx, c.Timeout)
 	defer cancel()
-	history, err := admin.History(ctx, nc, c.ID)
+	history, err := admin.New(nc).History(ctx, c.ID)
 	if err != nil {
 		return a.withServiceHint(err)
 	}

@@ -1,13 +1,10 @@
 package cli
 
 import (
-	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
 	"strconv"
-
-	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -32,7 +29,7 @@ func (c *queueDefineCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	reply, err := request[protocol.DefineReply](a, protocol.SubjectDefine, protocol.DefineRequest{Queue: c.Queue, Config: config})
+	reply, err := request(a, (*admin.Client).DefineQueue, protocol.DefineRequest{Queue: c.Queue, Config: config})
 	if err != nil {
 		return err
 	}
@@ -97,9 +94,7 @@ type queueShowCmd struct {
 }
 
 func (c *queueShowCmd) Run(a *app) error {
-	q, err := withConn(a, func(ctx context.Context, nc *nats.Conn) (*admin.NamedQueue, error) {
-		return admin.GetNamedQueue(ctx, nc, c.Queue)
-	})
+	q, err := request(a, (*admin.Client).NamedQueue, c.Queue)
 	if err != nil {
 		return err
 	}
@@ -144,7 +139,7 @@ type queueRmCmd struct {
 }
 
 func (c *queueRmCmd) Run(a *app) error {
-	removed, err := request[protocol.QueueRemoveReply](a, protocol.SubjectQueueRemove, protocol.QueueRemoveRequest{Queue: c.Queue, Purge: c.Purge})
+	removed, err := request(a, (*admin.Client).RemoveQueue, protocol.QueueRemoveRequest{Queue: c.Queue, Purge: c.Purge})
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -25,7 +26,7 @@ type observerLsCmd struct {
 func (c *observerLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (c *observerLsCmd) list(a *app) error {
-	observers, err := observers(a, protocol.ObserversRequest{Topic: c.Topic, Orphans: c.Orphans})
+	observers, err := longRequest(a, (*admin.Client).AllObservers, protocol.ObserversRequest{Topic: c.Topic, Orphans: c.Orphans})
 	if err != nil {
 		return err
 	}
@@ -49,22 +50,6 @@ func (c *observerLsCmd) list(a *app) error {
 	})
 }
 
-// observers fetches all pages of the observer list.
-func observers(a *app, q protocol.ObserversRequest) ([]protocol.ObserverInfo, error) {
-	all := []protocol.ObserverInfo{}
-	for {
-		page, err := request[protocol.ObserversPage](a, protocol.SubjectObservers, q)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, page.Observers...)
-		if page.Next == "" {
-			return all, nil
-		}
-		q.After = page.Next
-	}
-}
-
 func lastWorker(o *protocol.ObserverInfo) string {
 	switch {
 	case o.Owner != nil:
@@ -81,7 +66,7 @@ type observerShowCmd struct {
 }
 
 func (c *observerShowCmd) Run(a *app) error {
-	found, err := observers(a, protocol.ObserversRequest{Queue: c.Queue})
+	found, err := longRequest(a, (*admin.Client).AllObservers, protocol.ObserversRequest{Queue: c.Queue})
 	if err != nil {
 		return err
 	}
@@ -151,7 +136,7 @@ func (c *observerRmCmd) Run(a *app) error {
 	}
 	all := []protocol.ObserverRemoveReply{}
 	for _, queue := range queues {
-		removed, err := request[protocol.ObserverRemoveReply](a, protocol.SubjectObserverRemove, protocol.ObserverRemoveRequest{Queue: queue})
+		removed, err := request(a, (*admin.Client).RemoveObserver, protocol.ObserverRemoveRequest{Queue: queue})
 		if err != nil {
 			return err
 		}
@@ -175,7 +160,7 @@ func (c *observerRmCmd) selectQueues(a *app) ([]string, error) {
 	if !c.Orphans {
 		return c.Queues, nil
 	}
-	found, err := observers(a, protocol.ObserversRequest{Topic: c.Topic, Orphans: true})
+	found, err := longRequest(a, (*admin.Client).AllObservers, protocol.ObserversRequest{Topic: c.Topic, Orphans: true})
 	if err != nil {
 		return nil, err
 	}

@@ -2,12 +2,9 @@ package cli
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"slices"
 	"strings"
-
-	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -109,9 +106,7 @@ func describeOrder(q *protocol.QueueInfo) string {
 
 // queues returns the queue list merged from all services.
 func queues(a *app, execution string) (admin.QueuePage, error) {
-	return withConn(a, func(ctx context.Context, nc *nats.Conn) (admin.QueuePage, error) {
-		return admin.AllQueues(ctx, nc, execution)
-	})
+	return request(a, (*admin.Client).AllQueues, execution)
 }
 
 type subscriptionCmd struct {
@@ -197,19 +192,11 @@ func concurrency(s *protocol.Subscription) any {
 	}
 }
 
+// subscriptions returns the subscriptions of an execution, or all of them, sorted by queue.
 func subscriptions(a *app, execution string) ([]protocol.SubscriptionInfo, error) {
-	all := []protocol.SubscriptionInfo{}
-	for {
-		page, err := request[protocol.SubscriptionsPage](a, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Execution: execution, Offset: len(all), Effective: true})
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, page.Subscriptions...)
-		if !page.More || len(page.Subscriptions) == 0 {
-			slices.SortFunc(all, func(x, y protocol.SubscriptionInfo) int {
-				return cmp.Or(strings.Compare(x.Queue, y.Queue), strings.Compare(x.ID, y.ID))
-			})
-			return all, nil
-		}
-	}
+	all, err := longRequest(a, (*admin.Client).AllSubscriptions, protocol.SubscriptionsRequest{Execution: execution, Effective: true})
+	slices.SortFunc(all, func(x, y protocol.SubscriptionInfo) int {
+		return cmp.Or(strings.Compare(x.Queue, y.Queue), strings.Compare(x.ID, y.ID))
+	})
+	return all, err
 }

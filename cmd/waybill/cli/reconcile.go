@@ -30,7 +30,7 @@ func (c *reconcileCmd) Run(a *app) error {
 	ctx, cancel := context.WithTimeout(a.ctx, c.Timeout)
 	defer cancel()
 	if c.AcceptLoss {
-		accepted, err := admin.AcceptLoss(ctx, nc, protocol.AcceptLossRequest{Queue: c.Queue, Actor: configActorName()})
+		accepted, err := admin.New(nc).AcceptLoss(ctx, protocol.AcceptLossRequest{Queue: c.Queue, Actor: configActorName()})
 		if err != nil {
 			return a.withServiceHint(err)
 		}
@@ -38,7 +38,7 @@ func (c *reconcileCmd) Run(a *app) error {
 			a.printf("accepted %d missing and %d unverified messages", accepted.Missing, accepted.Unverified)
 		})
 	}
-	r, err := admin.Reconcile(ctx, nc)
+	r, err := admin.New(nc).Reconcile(ctx)
 	if err != nil {
 		return a.withServiceHint(err)
 	}

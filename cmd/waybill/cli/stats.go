@@ -57,14 +57,13 @@ func (c *statsCmd) report(a *app, all []protocol.Stats, s *sample) {
 func gatherStats(a *app, nc *nats.Conn) ([]protocol.Stats, admin.Missing, error) {
 	ctx, cancel := context.WithTimeout(a.ctx, requestTimeout)
 	defer cancel()
-	all, missing, err := admin.Stats(ctx, nc)
+	all, missing, err := admin.New(nc).Stats(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
 	if len(all) == 0 {
 		return nil, nil, withStartHint(protocol.Errorf(protocol.CodeUnavailable, "NATS is running at %s, but no Waybill service responded", redact.URL(a.flags.NATS)))
 	}
-	slices.SortFunc(all, compareService)
 	return all, missing, nil
 }
 
@@ -170,13 +169,6 @@ func tabulateBrokers(a *app, all []protocol.Stats) {
 		}
 	}
 	a.printf("")
-}
-
-func compareService(x, y protocol.Stats) int {
-	if x.Service != y.Service {
-		return slices.Compare([]string{x.Service}, []string{y.Service})
-	}
-	return slices.Compare([]string{x.Instance}, []string{y.Instance})
 }
 
 // printStats prints the counters and gauges with one column per service, followed by the brokers

@@ -57,7 +57,7 @@ func (c *webhookAddCmd) Run(a *app) error {
 			return err
 		}
 	}
-	set, err := request[protocol.WebhookSecret](a, protocol.SubjectWebhookSet, q)
+	set, err := request(a, (*admin.Client).SetWebhook, q)
 	if err != nil {
 		return err
 	}
@@ -91,25 +91,17 @@ type webhookLsCmd struct{ watchFlags }
 func (c *webhookLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (c *webhookLsCmd) list(a *app) error {
-	all := protocol.WebhooksPage{Webhooks: []protocol.Webhook{}}
-	for q := (protocol.WebhooksRequest{}); ; {
-		page, err := request[protocol.WebhooksPage](a, protocol.SubjectWebhooks, q)
-		if err != nil {
-			return err
-		}
-		all.Webhooks = append(all.Webhooks, page.Webhooks...)
-		if !page.More || len(page.Webhooks) == 0 {
-			break
-		}
-		q.After = page.Webhooks[len(page.Webhooks)-1].Name
+	all, err := longRequest(a, (*admin.Client).AllWebhooks, protocol.WebhooksRequest{})
+	if err != nil {
+		return err
 	}
-	return a.show(all.Webhooks, func() {
-		if len(all.Webhooks) == 0 {
+	return a.show(all, func() {
+		if len(all) == 0 {
 			a.printf("no webhooks; create one with %s", command(a.flags.NATS, "webhook add NAME URL --queue EXECUTION/ROUTE"))
 			return
 		}
 		g := newGrid("NAME", "SOURCE", "URL", "CHANGED", "REVISION")
-		for _, w := range all.Webhooks {
+		for _, w := range all {
 			g.row(w.Name, webhookSource(&w), abbreviate(w.URL, 80), ago(w.UpdatedAt), w.Revision)
 		}
 		g.write(a.stdout)
@@ -123,7 +115,7 @@ type webhookNamed struct {
 type webhookShowCmd struct{ webhookNamed }
 
 func (c *webhookShowCmd) Run(a *app) error {
-	w, err := request[protocol.Webhook](a, protocol.SubjectWebhookShow, protocol.WebhookRequest{Name: c.Name})
+	w, err := request(a, (*admin.Client).Webhook, protocol.WebhookRequest{Name: c.Name})
 	if err != nil {
 		return err
 	}
@@ -167,7 +159,7 @@ type webhookRotateCmd struct {
 }
 
 func (c *webhookRotateCmd) Run(a *app) error {
-	w, err := request[protocol.WebhookSecret](a, protocol.SubjectWebhookRotate, protocol.WebhookRotateRequest{Name: c.Name, Secret: c.Secret})
+	w, err := request(a, (*admin.Client).RotateWebhook, protocol.WebhookRotateRequest{Name: c.Name, Secret: c.Secret})
 	if err != nil {
 		return err
 	}
@@ -180,7 +172,7 @@ func (c *webhookRotateCmd) Run(a *app) error {
 type webhookRmCmd struct{ webhookNamed }
 
 func (c *webhookRmCmd) Run(a *app) error {
-	_, err := request[protocol.Empty](a, protocol.SubjectWebhookRemove, protocol.WebhookRequest{Name: c.Name})
+	_, err := request(a, (*admin.Client).RemoveWebhook, protocol.WebhookRequest{Name: c.Name})
 	if err != nil {
 		return err
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/natsserver"
@@ -125,7 +126,7 @@ func (m *Mesh) startService(ctx context.Context, name string, build func() (serv
 // configure reads the stored settings that the remaining services need at startup.
 func (m *Mesh) configure(ctx context.Context) error {
 	return m.withConn(ctx, func(nc *nats.Conn) error {
-		stored, err := mesh.Request[protocol.StoredConfig](ctx, nc, protocol.SubjectConfig, protocol.ConfigRequest{})
+		stored, err := admin.New(nc).Config(ctx, protocol.ConfigRequest{})
 		m.inMemory = config.BuiltinOf(stored.Config.Adapter).InMemory()
 		m.hasRemote = stored.Config.Adapter.Name != protocol.BrokerBuiltin || len(stored.Config.Brokers) > 0
 		return err
@@ -154,7 +155,7 @@ const (
 func (m *Mesh) awaitReady(ctx context.Context) error {
 	return m.withConn(ctx, func(nc *nats.Conn) error {
 		for {
-			replies, err := mesh.Gather[protocol.Ready](ctx, nc, protocol.SubjectReady, protocol.Empty{}, readyPollInterval)
+			replies, err := admin.New(nc).Ready(ctx, readyPollInterval)
 			if err != nil {
 				return err
 			}

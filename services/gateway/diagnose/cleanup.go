@@ -7,7 +7,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -64,7 +64,7 @@ func (r *run) cleanup(ctx context.Context) {
 // there are no late publishes to refuse.
 func Remove(ctx context.Context, nc *nats.Conn, id string) error {
 	for {
-		closed, err := mesh.Request[protocol.Execution](ctx, nc, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: id, Purge: true})
+		closed, err := admin.New(nc).CloseExecution(ctx, protocol.ExecutionCloseRequest{Execution: id, Purge: true})
 		if err != nil {
 			return err
 		}
@@ -77,7 +77,7 @@ func Remove(ctx context.Context, nc *nats.Conn, id string) error {
 			return ctx.Err()
 		}
 	}
-	_, err := mesh.Request[protocol.Empty](ctx, nc, protocol.SubjectExecutionReopen, protocol.ExecutionReopenRequest{Execution: id})
+	_, err := admin.New(nc).ReopenExecution(ctx, protocol.ExecutionReopenRequest{Execution: id})
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return nil
 	}
@@ -92,16 +92,14 @@ func addAbandoned(ctx context.Context, nc *nats.Conn, ids map[string]bool) {
 		}
 	}
 	q := protocol.ExecutionsRequest{After: scope.DiagnosisPrefix}
-	if page, err := mesh.Request[protocol.ExecutionsPage](ctx, nc, protocol.SubjectExecutions, q); err == nil {
+	if page, err := admin.New(nc).ClosedExecutions(ctx, q); err == nil {
 		for i := range page.Executions {
 			addIfAbandoned(page.Executions[i].Execution)
 		}
 	}
 	// A later run finds the executions of instances that do not respond now.
-	pages, _ := mesh.Gather[protocol.ExecutionCountsPage](ctx, nc, protocol.SubjectRouterExecutions, q, 0)
-	for i := range pages {
-		for j := range pages[i].Executions {
-			addIfAbandoned(pages[i].Executions[j].Execution)
-		}
+	stored, _ := admin.New(nc).RouterExecutions(ctx, q)
+	for i := range stored {
+		addIfAbandoned(stored[i].Execution)
 	}
 }

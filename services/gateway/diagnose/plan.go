@@ -14,9 +14,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -62,7 +62,7 @@ func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 	if found.total, err = ledger.Count(ctx, js, "router"); err != nil {
 		return nil, unavailable(err)
 	}
-	stored, err := mesh.Request[protocol.StoredConfig](ctx, nc, protocol.SubjectConfig, protocol.ConfigRequest{})
+	stored, err := admin.New(nc).Config(ctx, protocol.ConfigRequest{})
 	if err != nil {
 		return nil, err
 	}
@@ -73,18 +73,14 @@ func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 	if err := found.addNamedQueues(stored.Set); err != nil {
 		return nil, err
 	}
-	for offset := 0; ; {
-		page, err := mesh.Request[protocol.SubscriptionsPage](ctx, nc, protocol.SubjectSubscription, protocol.SubscriptionsRequest{Offset: offset, Effective: true})
-		if err != nil {
-			return nil, err
-		}
-		for i := range page.Subscriptions {
-			found.add(&page.Subscriptions[i])
-		}
-		if offset += len(page.Subscriptions); !page.More || len(page.Subscriptions) == 0 {
-			return found.list(), nil
-		}
+	subscriptions, err := admin.New(nc).AllSubscriptions(ctx, protocol.SubscriptionsRequest{Effective: true})
+	if err != nil {
+		return nil, err
 	}
+	for i := range subscriptions {
+		found.add(&subscriptions[i])
+	}
+	return found.list(), nil
 }
 
 // unavailable converts an error from reading the shard count to UNAVAILABLE.
