@@ -12,7 +12,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -109,7 +109,7 @@ func (s *MessageHistory) searchBrokers(ctx context.Context, c *Client, best map[
 	if err != nil {
 		return err
 	}
-	shards, err := ledger.Count(ctx, js, "router")
+	shards, err := jslog.ShardCount(ctx, js, "router")
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return nil
 	}
