@@ -3,8 +3,6 @@ package config
 import (
 	"encoding/json"
 	"os"
-
-	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // Sources holds the configuration that a process was started with.
@@ -33,10 +31,26 @@ func Read(path string, extraKeys []Key, flags Document) (*Sources, error) {
 	return s, err
 }
 
-// SettingsDocument converts a settings change to a Document.
-func SettingsDocument(change protocol.SettingsChange) Document {
-	data, err := json.Marshal(change)
-	if err != nil { // SettingsChange is always encodable
+// Overrides holds the configuration keys that have command-line flags. Nil fields are left unchanged.
+type Overrides struct {
+	ActivationTimeoutMs   *int64
+	ObserverGraceMs       *int64
+	SubscriberRetentionMs *int64
+}
+
+// Document returns the overrides as a partial configuration.
+func (o Overrides) Document() Document {
+	var keys struct {
+		Observers struct {
+			ActivationTimeoutMs *int64 `json:"activation_timeout_ms,omitempty"`
+			ObserverGraceMs     *int64 `json:"observer_grace_ms,omitempty"`
+		} `json:"observers,omitzero"`
+		SubscriberRetentionMs *int64 `json:"subscriber_retention_ms,omitempty"`
+	}
+	keys.Observers.ActivationTimeoutMs, keys.Observers.ObserverGraceMs = o.ActivationTimeoutMs, o.ObserverGraceMs
+	keys.SubscriberRetentionMs = o.SubscriberRetentionMs
+	data, err := json.Marshal(keys)
+	if err != nil { // integers are always encodable
 		panic(err)
 	}
 	set, err := ParseDocument(data)

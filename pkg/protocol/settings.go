@@ -25,18 +25,6 @@ type ObserverSettings struct {
 	ObserverGraceMs int64 `json:"observer_grace_ms"`
 }
 
-// SettingsChange is a partial update of Settings. Nil fields are left unchanged.
-type SettingsChange struct {
-	Observers             ObserverSettingsChange `json:"observers,omitzero"`
-	SubscriberRetentionMs *int64                 `json:"subscriber_retention_ms,omitempty"`
-}
-
-// ObserverSettingsChange is a partial update of ObserverSettings.
-type ObserverSettingsChange struct {
-	ActivationTimeoutMs *int64 `json:"activation_timeout_ms,omitempty"`
-	ObserverGraceMs     *int64 `json:"observer_grace_ms,omitempty"`
-}
-
 // DefaultSettings returns the settings of an unconfigured mesh.
 func DefaultSettings() Settings {
 	return Settings{
@@ -45,29 +33,6 @@ func DefaultSettings() Settings {
 		},
 		SubscriberRetentionMs: DefaultSubscriberRetentionMs,
 	}
-}
-
-// Apply returns s with the change applied. It returns INVALID_ARGS if a value is out of range.
-func (c SettingsChange) Apply(s Settings) (Settings, error) {
-	for _, one := range []struct {
-		name      string
-		value     *int64
-		target    *int64
-		low, high int64
-	}{
-		{"observers.activation_timeout_ms", c.Observers.ActivationTimeoutMs, &s.Observers.ActivationTimeoutMs, 1, MaxObserverTimeoutMs},
-		{"observers.observer_grace_ms", c.Observers.ObserverGraceMs, &s.Observers.ObserverGraceMs, 0, maxSettingMs},
-		{"subscriber_retention_ms", c.SubscriberRetentionMs, &s.SubscriberRetentionMs, 0, maxSettingMs},
-	} {
-		if one.value == nil {
-			continue
-		}
-		if *one.value < one.low || *one.value > one.high {
-			return s, Errorf(CodeInvalidArgs, "invalid %s %d: must be from %d to %d", one.name, *one.value, one.low, one.high)
-		}
-		*one.target = *one.value
-	}
-	return s, nil
 }
 
 // ActivationTimeout returns ActivationTimeoutMs as a duration.

@@ -78,9 +78,6 @@ const (
 	SubjectObservers      = Prefix + "registry.observers"       // ObserversRequest → ObserversPage
 	SubjectObserverRemove = Prefix + "registry.observer.remove" // ObserverRemoveRequest → ObserverRemoveReply
 
-	SubjectSettings       = Prefix + "registry.settings"        // Empty → Settings
-	SubjectSettingsChange = Prefix + "registry.settings.change" // SettingsChange → Settings
-
 	SubjectConfig        = Prefix + "registry.config"         // ConfigRequest → StoredConfig
 	SubjectConfigEdit    = Prefix + "registry.config.change"  // ConfigEdit → ConfigEditReply
 	SubjectConfigHistory = Prefix + "registry.config.history" // ConfigHistoryRequest → ConfigHistory

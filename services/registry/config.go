@@ -145,12 +145,11 @@ func (s *Service) checkOffline(ctx context.Context, edit *editResult, abandon []
 }
 
 func revisionConflictError(doc *configDoc, format string, args ...any) error {
-	by := doc.By
-	if by == "" {
-		by = "an earlier version"
+	if doc.revision == 0 {
+		return protocol.Errorf(protocol.CodeConflict, "the mesh has no stored configuration, but "+format+"; read the configuration and edit it again", args...)
 	}
 	return protocol.Errorf(protocol.CodeConflict, "the configuration is at revision %d, stored by %s at %s: "+format+"; read the configuration and edit it again",
-		append([]any{doc.revision, by, doc.At.Format(time.RFC3339)}, args...)...)
+		append([]any{doc.revision, doc.By, doc.At.Format(time.RFC3339)}, args...)...)
 }
 
 // checkStore rejects a switch to in-memory storage if the mesh already stores messages on disk.

@@ -120,7 +120,7 @@ func (s *Service) prepareRouters(ctx context.Context, after *configState) (dupli
 	for _, r := range routers {
 		i := slices.IndexFunc(prepared, func(p protocol.PrepareReply) bool { return p.Instance == r.Instance })
 		if i < 0 {
-			return nil, protocol.Errorf(protocol.CodeUnavailable, "router %s did not confirm the new broker configuration, so nothing was changed: it is starting or runs an older version", r.Instance)
+			return nil, protocol.Errorf(protocol.CodeUnavailable, "router %s did not confirm the new broker configuration, so nothing was changed: it may be starting; try again", r.Instance)
 		}
 		duplicates = append(duplicates, prepared[i].Duplicates...)
 	}

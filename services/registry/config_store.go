@@ -13,15 +13,14 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// configKey is the bucket key of the configuration. Its name dates from when the record held only
-// the settings.
-const configKey = "settings"
+// configKey is the bucket key of the configuration.
+const configKey = "config"
 
 // configDoc is one stored revision of the configuration. The explicitly set keys are stored at the
 // top level, next to the metadata fields.
 type configDoc struct {
 	kvdoc.Header
-	// By is the author of the revision. It is empty in records written by older versions.
+	// By is the author of the revision.
 	By       string    `json:"changed_by,omitempty"`
 	At       time.Time `json:"changed_at,omitzero"`
 	Restores uint64    `json:"restores,omitempty"`
@@ -43,9 +42,6 @@ func readConfig(entry jetstream.KeyValueEntry) (*configDoc, error) {
 	d := &configDoc{revision: entry.Revision()}
 	if err := kvdoc.Unmarshal(entry.Value(), d); err != nil {
 		return nil, err
-	}
-	if d.At.IsZero() {
-		d.At = entry.Created()
 	}
 	rest, err := json.Marshal(d.UnknownFields())
 	if err != nil {

@@ -11,7 +11,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/config"
@@ -185,24 +184,8 @@ func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", ";
 func (s *Service) confirmSettings(ctx context.Context, shard string, settings protocol.Settings) error {
 	return s.untilConfirmed(ctx, shard, func(attempt context.Context) error {
 		_, err := mesh.Request[protocol.Empty](attempt, s.nc, protocol.SubjectRouterShard+shard+"."+protocol.VerbConfigure, settings)
-		if protocol.CodeOf(err) == protocol.CodeUnavailable && s.hasLegacyOwner(ctx, shard) {
-			return nil
-		}
 		return err
 	})
-}
-
-// hasLegacyOwner reports whether a shard's owner is an older router that follows configuration
-// events but does not confirm them. A current router subscribes to VerbConfigure before it responds
-// as the owner.
-func (s *Service) hasLegacyOwner(ctx context.Context, shard string) bool {
-	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
-	defer cancel()
-	if _, err := s.nc.RequestWithContext(ctx, protocol.SubjectRouterShard+shard+"."+protocol.VerbOwner, nil); err != nil {
-		return false
-	}
-	_, err := s.nc.RequestWithContext(ctx, protocol.SubjectRouterShard+shard+"."+protocol.VerbConfigure, nil)
-	return errors.Is(err, nats.ErrNoResponders)
 }
 
 // watchConfig keeps the cache in sync with edits by other registries.

@@ -12,7 +12,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
-	"github.com/waybill-mq/waybill/internal/natsserver"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry"
 )
@@ -121,8 +120,8 @@ func TestConfig_SeedEditAndRollback(t *testing.T) {
 	}
 }
 
-// Settings stored by an older version become part of the configuration and do not prevent seeding.
-func TestConfig_ReadsLegacySettings(t *testing.T) {
+// Startup options do not prevent later seeding, and keys of a newer version survive both.
+func TestConfig_PreservesUnknownKeys(t *testing.T) {
 	server := meshtest.Server(t)
 	r := mustStart(t, server, registry.Options{})
 	nc := meshtest.Connect(t, server)
@@ -135,8 +134,8 @@ func TestConfig_ReadsLegacySettings(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustStop(t, r)
-	earlier := `{"min_writer":1,"observers":{"activation_timeout_ms":9000,"observer_grace_ms":30000},"subscriber_retention_ms":5000,"of_a_later_one":{"x":1}}`
-	if _, err := kv.Put(meshtest.Context(t), "settings", []byte(earlier)); err != nil {
+	stored := `{"min_writer":1,"observers":{"activation_timeout_ms":9000,"observer_grace_ms":30000},"subscriber_retention_ms":5000,"of_a_later_one":{"x":1}}`
+	if _, err := kv.Put(meshtest.Context(t), "config", []byte(stored)); err != nil {
 		t.Fatal(err)
 	}
 	flags := registry.Options{Config: registry.ConfigOptions{Seed: config.Document{}, Change: config.Document{"run_jobs_in": "enqueuer"}}}
@@ -146,7 +145,7 @@ func TestConfig_ReadsLegacySettings(t *testing.T) {
 		t.Errorf("settings: %+v", got)
 	}
 	mustEdit(t, nc, `{"observers":{"activation_timeout_ms":8000}}`)
-	entry, err := kv.Get(meshtest.Context(t), "settings")
+	entry, err := kv.Get(meshtest.Context(t), "config")
 	if err != nil || !strings.Contains(string(entry.Value()), `"of_a_later_one":{"x":1}`) {
 		t.Errorf("unknown key was not preserved: %s, %v", entry.Value(), err)
 	}
@@ -269,31 +268,6 @@ func TestConfigEdit_Concurrent(t *testing.T) {
 	}
 	if now := configOf(t, nc); won != 1 || len(now.Config.QueueConfigs) != editors+2 {
 		t.Errorf("%d edits succeeded, want 1; got %d queues", won, len(now.Config.QueueConfigs))
-	}
-}
-
-// A router that cannot confirm configuration changes does not block edits.
-func TestConfigEdit_WithLegacyRouters(t *testing.T) {
-	server := meshtest.Server(t)
-	mustStart(t, server, registry.Options{})
-	startLegacyShards(t, server)
-	nc := meshtest.Connect(t, server)
-	if edited := mustEdit(t, nc, `{"subscriber_retention_ms":1}`); edited.Revision == 0 {
-		t.Errorf("edit reply: %+v", edited)
-	}
-}
-
-// startLegacyShards simulates routers that own shards but do not serve configuration requests.
-func startLegacyShards(t *testing.T, s *natsserver.Server) {
-	t.Helper()
-	l := startFakeRouter(t, s)
-	nc := meshtest.Connect(t, s)
-	l.nc.Close()
-	if _, err := nc.Subscribe(protocol.SubjectRouterShard+"*.owner", func(m *nats.Msg) { m.Respond(nil) }); err != nil {
-		t.Fatal(err)
-	}
-	if err := nc.FlushWithContext(meshtest.Context(t)); err != nil {
-		t.Fatal(err)
 	}
 }
 

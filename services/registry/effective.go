@@ -70,7 +70,7 @@ func (s *Service) queryEffective(ctx context.Context, shard string, subs []proto
 		q.Subscriptions = append(q.Subscriptions, query)
 	}
 	reply, err := s.requestValidation(ctx, shard, q)
-	if err != nil || len(reply.Effective) != len(indexes) { // older routers return no policies
+	if err != nil || len(reply.Effective) != len(indexes) {
 		return
 	}
 	for k, i := range indexes {

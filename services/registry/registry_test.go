@@ -882,7 +882,6 @@ func TestRemovedRecords_StayRemovedAfterNATSCrash(t *testing.T) {
 		}
 	})
 	nc := meshtest.Connect(t, server)
-	makeBucket(t, nc)
 	mustStart(t, server, registry.Options{})
 	register(t, nc, routeRequest("stays", execution, "a"))
 	left := routeRequest("left", execution, "a")
@@ -911,17 +910,5 @@ func TestRemovedRecords_StayRemovedAfterNATSCrash(t *testing.T) {
 	}
 	if page := request[protocol.ExecutionsPage](t, nc, protocol.SubjectExecutions, protocol.ExecutionsRequest{}); len(page.Executions) > 0 {
 		t.Errorf("closed executions after the crash: %+v, want none", page.Executions)
-	}
-}
-
-// makeBucket creates the bucket as older versions did, with one revision per key.
-func makeBucket(t *testing.T, nc *nats.Conn) {
-	t.Helper()
-	js, err := jetstream.New(nc)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := js.CreateKeyValue(meshtest.Context(t), jetstream.KeyValueConfig{Bucket: registry.Bucket, History: 1}); err != nil {
-		t.Fatal(err)
 	}
 }

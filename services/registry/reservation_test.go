@@ -17,7 +17,7 @@ import (
 
 func withGrace(grace time.Duration) registry.Options {
 	ms := grace.Milliseconds()
-	return registry.Options{Config: registry.ConfigOptions{Change: config.SettingsDocument(protocol.SettingsChange{Observers: protocol.ObserverSettingsChange{ObserverGraceMs: &ms}})}}
+	return registry.Options{Config: registry.ConfigOptions{Change: config.Overrides{ObserverGraceMs: &ms}.Document()}}
 }
 
 func namedObserver(worker, name, namespace string) protocol.RegisterRequest {
@@ -154,7 +154,7 @@ func TestObserverGrace_RestartsAfterNATSOutage(t *testing.T) {
 	second, back := mustRestart(t, first, dir, grace+time.Second)
 	fresh := meshtest.Connect(t, second)
 	meshtest.Eventually(t, "the registry has reconnected", func() bool {
-		_, err := mesh.Request[protocol.Settings](meshtest.Context(t), fresh, protocol.SubjectSettings, protocol.Empty{})
+		_, err := mesh.Request[protocol.StoredConfig](meshtest.Context(t), fresh, protocol.SubjectConfig, protocol.Empty{})
 		return err == nil
 	})
 	other := namedObserver("w3", "other", "")

@@ -196,8 +196,6 @@ func (s *Service) serve() error {
 		mesh.Endpoint(s.mesh, "policy", protocol.SubjectPolicy, s.policy),
 		mesh.Endpoint(s.mesh, "observers", protocol.SubjectObservers, s.observers),
 		mesh.Endpoint(s.mesh, "observer-remove", protocol.SubjectObserverRemove, s.removeObserver),
-		mesh.Endpoint(s.mesh, "settings", protocol.SubjectSettings, s.readSettings),
-		mesh.Endpoint(s.mesh, "settings-change", protocol.SubjectSettingsChange, s.changeSettings),
 		mesh.Endpoint(s.mesh, "config", protocol.SubjectConfig, s.readConfig),
 		mesh.Endpoint(s.mesh, "config-change", protocol.SubjectConfigEdit, s.changeConfig),
 		mesh.Endpoint(s.mesh, "config-history", protocol.SubjectConfigHistory, s.configHistory),

@@ -7,15 +7,19 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
+// settingsOf returns the cached settings of a registry, as the routers read them.
 func settingsOf(t *testing.T, nc *nats.Conn) protocol.Settings {
 	t.Helper()
-	return request[protocol.Settings](t, nc, protocol.SubjectSettings, protocol.Empty{})
+	page := request[protocol.WorkersPage](t, nc, protocol.SubjectWorkers, protocol.WorkersRequest{})
+	if page.Settings == nil {
+		t.Fatal("the workers page does not include the settings")
+	}
+	return *page.Settings
 }
 
 // Settings reach every registry and survive restarts. Startup options change only the keys that
@@ -32,9 +36,11 @@ func TestSettings_PersistAndPropagate(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustStart(t, server, registry.Options{Instance: "b"})
-	changed := request[protocol.Settings](t, nc, protocol.SubjectSettingsChange, protocol.SettingsChange{SubscriberRetentionMs: new(int64(5000))})
-	if changed.SubscriberRetentionMs != 5000 || changed.Revision == 0 || changed.Observers != protocol.DefaultSettings().Observers {
-		t.Errorf("changed: %+v", changed)
+	revision := mustEdit(t, nc, `{"subscriber_retention_ms":5000}`).Revision
+	changed := protocol.DefaultSettings()
+	changed.SubscriberRetentionMs, changed.Revision = 5000, revision
+	if stored := configOf(t, nc); revision == 0 || stored.Config.Settings(stored.Revision) != changed {
+		t.Errorf("stored configuration: got %+v, want the settings %+v", stored, changed)
 	}
 	msg, err := events.NextMsgWithContext(meshtest.Context(t))
 	if err != nil {
@@ -48,16 +54,13 @@ func TestSettings_PersistAndPropagate(t *testing.T) {
 		meshtest.Eventually(t, "every registry has the change", func() bool { return settingsOf(t, nc) == changed })
 	}
 	mustStop(t, a)
-	mustStart(t, server, registry.Options{Instance: "c", Config: registry.ConfigOptions{Change: config.SettingsDocument(protocol.SettingsChange{
-		Observers: protocol.ObserverSettingsChange{ActivationTimeoutMs: new(int64(7000))},
-	})}})
+	mustStart(t, server, registry.Options{Instance: "c", Config: registry.ConfigOptions{Change: config.Overrides{
+		ActivationTimeoutMs: new(int64(7000)),
+	}.Document()}})
 	meshtest.Eventually(t, "the startup options change only their own keys", func() bool {
 		got := settingsOf(t, nc)
 		return got.SubscriberRetentionMs == 5000 && got.Observers.ActivationTimeoutMs == 7000
 	})
-	if page := request[protocol.WorkersPage](t, nc, protocol.SubjectWorkers, protocol.WorkersRequest{}); page.Settings == nil {
-		t.Error("the workers page does not include the settings")
-	}
 }
 
 func TestSettings_RejectInvalidValues(t *testing.T) {
@@ -65,17 +68,17 @@ func TestSettings_RejectInvalidValues(t *testing.T) {
 	mustStart(t, server, registry.Options{})
 	nc := meshtest.Connect(t, server)
 	before := settingsOf(t, nc)
-	for _, change := range []protocol.SettingsChange{
+	for _, change := range []config.Overrides{
 		{SubscriberRetentionMs: new(int64(-1))},
-		{Observers: protocol.ObserverSettingsChange{ActivationTimeoutMs: new(int64(0))}},
-		{Observers: protocol.ObserverSettingsChange{ActivationTimeoutMs: new(int64(protocol.MaxObserverTimeoutMs + 1))}},
-		{Observers: protocol.ObserverSettingsChange{ObserverGraceMs: new(int64(-1))}},
+		{ActivationTimeoutMs: new(int64(0))},
+		{ActivationTimeoutMs: new(int64(protocol.MaxObserverTimeoutMs + 1))},
+		{ObserverGraceMs: new(int64(-1))},
 	} {
-		_, err := mesh.Request[protocol.Settings](meshtest.Context(t), nc, protocol.SubjectSettingsChange, change)
+		_, err := edit(t, nc, protocol.ConfigEdit{Change: change.Document().JSON()})
 		if protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%+v: %v", change, err)
 		}
-		if _, err := registry.New(registry.Options{Config: registry.ConfigOptions{Change: config.SettingsDocument(change)}}); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+		if _, err := registry.New(registry.Options{Config: registry.ConfigOptions{Change: change.Document()}}); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
 			t.Errorf("%+v as a startup option: got %v, want INVALID_ARGS", change, err)
 		}
 	}

@@ -82,12 +82,6 @@ func openStore(ctx context.Context, nc *nats.Conn, replicas int) (*store, error)
 	if err != nil {
 		return nil, fmt.Errorf("opening the bucket %s: %w", Bucket, err)
 	}
-	if cfg := stream.CachedInfo().Config; cfg.MaxMsgsPerSubject < maxRevisions { // created by an older version
-		cfg.MaxMsgsPerSubject = maxRevisions
-		if stream, err = js.UpdateStream(ctx, cfg); err != nil {
-			return nil, fmt.Errorf("updating the bucket %s: %w", Bucket, err)
-		}
-	}
 	return &store{js: js, kv: kv, stream: stream}, nil
 }
 

@@ -20,8 +20,8 @@ func hasBrokers(c *protocol.Config) bool {
 }
 
 // validateWorker checks with the router shards that the brokers support the subscriptions that
-// changed at the given time, and returns any warnings. A shard that has no owner or runs an older
-// version accepts everything.
+// changed at the given time, and returns any warnings. A shard that has no owner accepts
+// everything.
 func (s *Service) validateWorker(ctx context.Context, w *protocol.Worker, changed time.Time) ([]string, error) {
 	if !hasBrokers(s.configuration.state().config()) {
 		return nil, nil

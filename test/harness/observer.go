@@ -1,11 +1,14 @@
 package harness
 
-import "github.com/waybill-mq/waybill/pkg/protocol"
+import (
+	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
 
 // Set changes the mesh's settings.
-func (m *Mesh) Set(change protocol.SettingsChange) {
+func (m *Mesh) Set(change config.Overrides) {
 	m.t.Helper()
-	mustRequest[protocol.Settings](m, protocol.SubjectSettingsChange, change)
+	mustRequest[protocol.ConfigEditReply](m, protocol.SubjectConfigEdit, protocol.ConfigEdit{Change: change.Document().JSON()})
 }
 
 // Observer returns the observer or consumer group that owns a queue, and whether it is listed.

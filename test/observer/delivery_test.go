@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -190,7 +191,7 @@ func TestObserver_ActivationTimeoutFailsAttempt(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
 	const limit = 2000
-	m.Set(protocol.SettingsChange{Observers: protocol.ObserverSettingsChange{ActivationTimeoutMs: new(int64(limit))}})
+	m.Set(config.Overrides{ActivationTimeoutMs: new(int64(limit))})
 	c := m.Connect()
 	release := make(chan struct{})
 	begun := make(chan int, 10)

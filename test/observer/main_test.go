@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -21,9 +22,9 @@ const topic = "orders.created"
 
 func queueOf(id string) string { return topic + "::observer:" + id }
 
-func settings(graceMs, retentionMs int64) protocol.SettingsChange {
-	return protocol.SettingsChange{
-		Observers: protocol.ObserverSettingsChange{ObserverGraceMs: &graceMs}, SubscriberRetentionMs: &retentionMs,
+func settings(graceMs, retentionMs int64) config.Overrides {
+	return config.Overrides{
+		ObserverGraceMs: &graceMs, SubscriberRetentionMs: &retentionMs,
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/google/uuid"
 	amqp "github.com/rabbitmq/amqp091-go"
 
+	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
@@ -27,7 +28,7 @@ import (
 func (p *fixture) orphans() {
 	handle := func(context.Context, *client.Delivery) error { return nil }
 	zero := int64(0)
-	p.mesh.Set(protocol.SettingsChange{SubscriberRetentionMs: &zero})
+	p.mesh.Set(config.Overrides{SubscriberRetentionMs: &zero})
 	queues := make([]string, 0, 3)
 	for i := range 3 {
 		var opts []client.WorkOption

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/pkg/client"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
@@ -26,7 +26,7 @@ func TestAbandonedObserver_DiskUseIsBounded(t *testing.T) {
 	observe(t, c, "there", there.handle)
 	past := func(id string, retention int64, holds int64) {
 		t.Helper()
-		m.Set(protocol.SettingsChange{SubscriberRetentionMs: &retention})
+		m.Set(config.Overrides{SubscriberRetentionMs: &retention})
 		w, err := c.Observe(t.Context(), "news", there.handle, client.ObserverID(id))
 		if err != nil {
 			t.Fatal(err)

@@ -78,12 +78,10 @@ func startupError(a *app, command string, err error) error {
 // precedence.
 func (c *upCmd) options(a *app) (up.Options, error) {
 	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), AcceptLoss: c.AcceptLoss}
-	o.Change = config.SettingsDocument(protocol.SettingsChange{
-		Observers: protocol.ObserverSettingsChange{
-			ActivationTimeoutMs: c.ActivationTimeoutMs, ObserverGraceMs: c.ObserverGraceMs,
-		},
+	o.Change = config.Overrides{
+		ActivationTimeoutMs: c.ActivationTimeoutMs, ObserverGraceMs: c.ObserverGraceMs,
 		SubscriberRetentionMs: c.SubscriberRetentionMs,
-	})
+	}.Document()
 	warnings, err := up.ReadConfig(c.Config, &o)
 	if err != nil {
 		return o, err

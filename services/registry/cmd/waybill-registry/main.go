@@ -10,7 +10,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/daemon"
-	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/services/registry"
 )
@@ -34,12 +33,10 @@ func main() {
 }
 
 func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
-	sources, err := config.Read(f.Config, nil, config.SettingsDocument(protocol.SettingsChange{
-		Observers: protocol.ObserverSettingsChange{
-			ActivationTimeoutMs: f.ActivationTimeoutMs, ObserverGraceMs: f.ObserverGraceMs,
-		},
+	sources, err := config.Read(f.Config, nil, config.Overrides{
+		ActivationTimeoutMs: f.ActivationTimeoutMs, ObserverGraceMs: f.ObserverGraceMs,
 		SubscriberRetentionMs: f.SubscriberRetentionMs,
-	}))
+	}.Document())
 	if err != nil {
 		return nil, err
 	}
