@@ -8,9 +8,11 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // pausedAdmin lists, releases and cancels the delayed messages that a shard holds itself
@@ -86,11 +88,11 @@ func describePaused(store broker.Store, e *broker.Entry) protocol.DelayedMessage
 	} else {
 		m = &broker.Message{ID: e.ID, PublishedAt: time.Unix(e.ID.Time().UnixTime()).UnixNano()}
 	}
-	if last, ok := ledger.LastEvent(m, &meta); ok && last.Kind == ledger.EventAttempt {
+	if last, ok := message.LastEvent(m, &meta); ok && last.Kind == message.EventAttempt {
 		meta.Error, meta.Source, meta.LastFailure = cmp.Or(last.Error, string(last.Outcome)), last.Subscription, last.At
 	}
 	meta.Queue = e.Queue.Name
-	described := describeDelayed(&broker.StoredMessage{Message: m, Meta: meta})
+	described := describeDelayed(&driver.StoredMessage{Message: m, Meta: meta})
 	described.SizeBytes = size
 	return described
 }
@@ -130,7 +132,7 @@ func (a *pausedAdmin) release(sh *shard, e *broker.Entry, actor string) bool {
 	store := sh.storeOf(e)
 	meta := store.Meta(e)
 	meta.Due = 0
-	meta.AddEvent(ledger.Event{Kind: ledger.EventReleased, At: sh.wall, Generation: e.Generation, Attempt: e.Attempt, Actor: actor})
+	meta.AddEvent(message.Event{Kind: message.EventReleased, At: sh.wall, Generation: e.Generation, Attempt: e.Attempt, Actor: actor})
 	if !store.Return(e, meta) {
 		return false
 	}

@@ -8,9 +8,11 @@ import (
 	"sync/atomic"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
@@ -156,7 +158,7 @@ func (s *store) arrive(p *queueState, m *broker.Message, meta broker.Meta) {
 	s.ledger.Count(p.queue, ledger.Published, 1)
 	meta.Queue = p.queue
 	v := &liveMessage{message: m, meta: meta, queue: p}
-	v.entry = broker.Entry{Key: s.shard.NextKey(), ID: m.ID, Queue: &p.ledgerQueue, Size: uint32(len(m.Body)), Priority: m.Priority, Group: ledger.GroupHash(m.Group)}
+	v.entry = broker.Entry{Key: s.shard.NextKey(), ID: m.ID, Queue: &p.ledgerQueue, Size: uint32(len(m.Body)), Priority: m.Priority, Group: message.GroupHash(m.Group)}
 	v.syncEntry()
 	s.live[v.entry.Key] = v
 	p.live++
@@ -398,3 +400,9 @@ func (s *store) Requeue(e *broker.Entry) {
 		s.countDrop(v.queue)
 	}
 }
+
+// MaxPriority returns 0, because there is no queue to declare with priorities.
+func (s *store) MaxPriority(string) uint8 { return 0 }
+
+// MarkReleased does nothing, because no message is ever delayed.
+func (s *store) MarkReleased(_ []driver.StoredMessage, _ string, done func(error)) { done(nil) }

@@ -4,9 +4,10 @@ import (
 	"encoding/json"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // retryState is the ledger metadata of a message that stays in its queue without being rewritten,
@@ -88,11 +89,11 @@ func (r *returnTag) Committed() {
 // MarkReleased records that delayed messages are due now and calls done after the commit. The
 // messages carry their original due time, so without this record the store would delay them again
 // on arrival.
-func (s *Store) MarkReleased(all []broker.StoredMessage, actor string, done func(err error)) {
+func (s *Store) MarkReleased(all []driver.StoredMessage, actor string, done func(err error)) {
 	for i := range all {
 		meta := all[i].Meta
 		meta.Due = 0
-		meta.AddEvent(ledger.Event{Kind: ledger.EventReleased, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})
+		meta.AddEvent(message.Event{Kind: message.EventReleased, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})
 		var last any
 		if i == len(all)-1 {
 			last = releaseTag(done)
