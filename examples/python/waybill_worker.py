@@ -230,8 +230,8 @@ class Mesh:
             while True:
                 self.revision += 1
                 registration = {"worker_id": self.worker_id, "name": self.name, "revision": self.revision,
-                             "subscriptions": [{**spec, "draining": self.draining} for spec in self.specs],
-                             "functions": [] if self.draining else list(self.functions.values()),
+                                "subscriptions": [{**spec, "draining": self.draining} for spec in self.specs],
+                                "functions": [] if self.draining else list(self.functions.values()),
                                 "jobs": not self.draining}
                 try:
                     response = await self._request("wb.v1.registry.register", json.dumps(registration).encode())
