@@ -1,18 +1,14 @@
 package harness
 
 import (
-	"context"
-
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // Set changes the mesh's settings.
-func (m *Mesh) Set(change protocol.SettingsChange) {
+func (m *Mesh) Set(change config.Overrides) {
 	m.t.Helper()
-	mustRequest(m, func(ctx context.Context, q protocol.SettingsChange) (protocol.Settings, error) {
-		return mesh.Request[protocol.Settings](ctx, m.nc, protocol.SubjectSettingsChange, q)
-	}, change)
+	mustRequest(m, m.admin.EditConfig, protocol.ConfigEdit{Change: change.Document().JSON()})
 }
 
 // Observer returns the observer or consumer group that owns a queue, and whether it is listed.
