@@ -52,7 +52,7 @@ func (as *accounts) open(sh *shard) {
 		if queue, ok := strings.CutPrefix(key, missingKey); ok {
 			n, err := strconv.ParseInt(string(value), 10, 64)
 			if err != nil {
-				sh.svc.log.Error("failed to read reconciliation state", "queue", queue, "error", err)
+				sh.env.log.Error("failed to read reconciliation state", "queue", queue, "error", err)
 			}
 			as.accountFor(queue).Missing = n
 		}
@@ -85,7 +85,7 @@ func (as *accounts) accountFor(queue string) *account {
 
 func (as *accounts) put(key string, value []byte) {
 	if err := as.shard.ledger.PutMetadata(key, value, nil); err != nil {
-		as.shard.svc.log.Error("failed to persist reconciliation state", "key", key, "error", err)
+		as.shard.env.log.Error("failed to persist reconciliation state", "key", key, "error", err)
 	}
 }
 
@@ -105,7 +105,7 @@ func (as *accounts) tracks(queue string) bool {
 
 // pendingBrokerOf returns the name of a broker that has the queue and is not connected yet, or "".
 func (as *accounts) pendingBrokerOf(queue string) string {
-	for _, b := range as.shard.placement.pending {
+	for _, b := range as.shard.placement.Pending {
 		if as.shard.ledger.Metadata(broker.QueueMetadataKey(b.ID, queue)) != nil {
 			return b.Name
 		}
@@ -147,9 +147,9 @@ func (as *accounts) adjust(queue string, counter ledger.Counter, n int64, reason
 	if n <= 0 {
 		return
 	}
-	log := as.shard.svc.log.Warn
+	log := as.shard.env.log.Warn
 	if counter == ledger.Discarded || counter == ledger.Surplus {
-		log = as.shard.svc.log.Info
+		log = as.shard.env.log.Info
 	}
 	log("queue counter adjusted", "queue", queue, "counter", counter.String(), "messages", n, "reason", reason)
 	as.shard.ledger.Count(queue, counter, uint64(n))
@@ -260,7 +260,7 @@ func (as *accounts) observe(c *queueCheck) {
 		as.persistMissing(c.queue, a.Missing)
 	}
 	if a.Missing > c.report.Missing {
-		as.shard.svc.log.Error("messages are missing from the broker", "queue", c.queue, "broker", c.report.Broker, "messages", a.Missing)
+		as.shard.env.log.Error("messages are missing from the broker", "queue", c.queue, "broker", c.report.Broker, "messages", a.Missing)
 	}
 	as.adjust(c.queue, ledger.Unverified, result.Unverified, "shortfall after an unclean failover or with external consumers")
 	c.conclude(a, &sample, result)

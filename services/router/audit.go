@@ -11,7 +11,7 @@ import (
 )
 
 // audit compares the shard's counters with the messages in its ledger and on remote brokers.
-func (o *ownedShard) audit(ctx context.Context, _ protocol.Empty) (protocol.LedgerAudit, error) {
+func (o *shardHandle) Audit(ctx context.Context, _ protocol.Empty) (protocol.LedgerAudit, error) {
 	var unavailable []string
 	var queues []protocol.AuditOnBroker
 	local, err := queryShard(ctx, o, func(sh *shard) ledger.Audit {
@@ -67,7 +67,7 @@ type commitSignal chan struct{}
 func (c commitSignal) Committed() { close(c) }
 
 // acceptLoss accepts the shard's confirmed shortfalls. It replies once that is committed.
-func (o *ownedShard) acceptLoss(ctx context.Context, q protocol.AcceptLossRequest) (protocol.AcceptLossReply, error) {
+func (o *shardHandle) AcceptLoss(ctx context.Context, q protocol.AcceptLossRequest) (protocol.AcceptLossReply, error) {
 	var reply protocol.AcceptLossReply
 	committed := make(commitSignal)
 	failed, err := queryShard(ctx, o, func(sh *shard) error {
@@ -86,7 +86,7 @@ func (o *ownedShard) acceptLoss(ctx context.Context, q protocol.AcceptLossReques
 	case <-committed:
 		return reply, nil
 	case <-o.running.Done():
-		return reply, errShardMoving
+		return reply, Qpublish_ErrShardMoving
 	case <-ctx.Done():
 		return reply, ctx.Err()
 	}

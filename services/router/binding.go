@@ -99,7 +99,7 @@ func (sh *shard) restoreBindings() {
 		q := sh.getOrCreateQueue(name)
 		q.binding = new(binding)
 		if err := json.Unmarshal(value, q.binding); err != nil {
-			sh.svc.log.Warn("failed to decode topic binding; the queue stays bound", "queue", name, "error", err)
+			sh.env.log.Warn("failed to decode topic binding; the queue stays bound", "queue", name, "error", err)
 		}
 		if q.binding.Ended {
 			sh.missed.add(q.topic, q.name)
@@ -233,11 +233,11 @@ func (b *bindings) expireRetentions(sh *shard) {
 	if len(b.retained) == 0 || sh.wall < b.nextExpiry {
 		return
 	}
-	unavailable := max(b.openedAt, sh.svc.presence.lastReset())
-	if !sh.svc.workers.refreshedSince(unavailable) {
+	unavailable := max(b.openedAt, sh.env.presence.LastReset())
+	if !sh.env.workers.RefreshedSince(unavailable) {
 		return
 	}
-	settings := sh.svc.currentSettings()
+	settings := sh.env.currentSettings()
 	b.nextExpiry = math.MaxInt64
 	for q := range b.retained {
 		period, _ := q.retention().Duration()
@@ -256,14 +256,14 @@ func (sh *shard) persistBinding(q *queue) {
 	if q.binding != nil {
 		var err error
 		if value, err = json.Marshal(q.binding); err != nil {
-			sh.svc.log.Error("failed to encode topic binding", "queue", q.name, "error", err)
+			sh.env.log.Error("failed to encode topic binding", "queue", q.name, "error", err)
 			return
 		}
 	}
 	sh.bindings.staged++
 	if err := sh.ledger.PutMetadata(bindingKeyPrefix+q.name, value, bindingCommitTag{}); err != nil {
 		sh.bindings.committed++ // the entry will never commit, so waiters must not wait for it
-		sh.svc.log.Error("failed to persist topic binding", "queue", q.name, "error", err)
+		sh.env.log.Error("failed to persist topic binding", "queue", q.name, "error", err)
 	}
 }
 
@@ -285,10 +285,10 @@ func (b *bindings) tick(sh *shard) {
 // expireUnconfirmed detaches the restored bindings whose consumers have not reconnected in time.
 // Observers get the configured grace period.
 func (b *bindings) expireUnconfirmed(sh *shard) {
-	if len(b.unconfirmed) == 0 || sh.now < b.openedAt+workerTimeout || !sh.svc.workers.refreshedSince(b.openedAt) {
+	if len(b.unconfirmed) == 0 || sh.now < b.openedAt+Qworkers_Timeout || !sh.env.workers.RefreshedSince(b.openedAt) {
 		return
 	}
-	settings := sh.svc.currentSettings()
+	settings := sh.env.currentSettings()
 	inGracePeriod := sh.now < b.openedAt+int64(settings.ObserverGrace())
 	for q := range b.unconfirmed {
 		if q.kind == scope.KindListener || !inGracePeriod {
@@ -300,7 +300,7 @@ func (b *bindings) expireUnconfirmed(sh *shard) {
 func (b *bindings) nextDeadline(sh *shard) int64 {
 	next := sh.now + int64(idleInterval)
 	if len(b.unconfirmed) > 0 {
-		next = max(b.openedAt+workerTimeout, sh.now+int64(time.Second))
+		next = max(b.openedAt+Qworkers_Timeout, sh.now+int64(time.Second))
 	}
 	if len(b.retained) > 0 {
 		wait := b.nextExpiry - sh.wall
@@ -341,9 +341,9 @@ func (sh *shard) tryDeleteQueue(x pendingDelete) bool {
 	return true
 }
 
-// handleSyncWorker applies a worker record from the registry. It replies once the shard has applied
+// SyncWorker applies a worker record from the registry. It replies once the shard has applied
 // the record and persisted the worker's bindings.
-func (o *ownedShard) handleSyncWorker(m *nats.Msg) {
+func (o *shardHandle) SyncWorker(m *nats.Msg) {
 	var changed protocol.WorkerChanged
 	if err := json.Unmarshal(m.Data, &changed); err != nil || changed.Worker.ID == "" {
 		o.svc.respond(m.Reply, protocol.Errorf(protocol.CodeInvalidArgs, "invalid worker record: %v", err))
@@ -359,7 +359,7 @@ func (o *ownedShard) handleSyncWorker(m *nats.Msg) {
 	if !o.svc.workers.applyThen(o.ref, changed.Worker, func(sh *shard) {
 		sh.bindings.addWaiter(bindingWaiter{matches: func(q *queue) bool { return queues[q.name] }, reportUnavailable: true, done: done})
 	}) {
-		done(errShardMoving)
+		done(Qpublish_ErrShardMoving)
 	}
 }
 
@@ -418,7 +418,7 @@ func (b *bindings) bindStatus(w *bindingWaiter) (pending bool, unavailable error
 		if !w.matches(x.queue) {
 			continue
 		}
-		err := x.remote.queryError()
+		err := x.remote.QueryError()
 		pending = pending || err == nil
 		unavailable = cmp.Or(unavailable, err)
 	}
@@ -428,7 +428,7 @@ func (b *bindings) bindStatus(w *bindingWaiter) (pending bool, unavailable error
 // failWaiters fails all waiters because the shard has closed.
 func (b *bindings) failWaiters() {
 	for _, w := range b.waiters {
-		w.done(errShardMoving)
+		w.done(Qpublish_ErrShardMoving)
 	}
 	b.waiters = nil
 }

@@ -103,7 +103,7 @@ func (b *blockedGroups) add(sh *shard, q *queue, e *broker.Entry) {
 	}
 	name := groupKeyOf(e)
 	if err := sh.ledger.PutMetadata(name.metadataKey(), e.ID[:], nil); err != nil {
-		sh.svc.log.Error("failed to persist group block", "queue", q.name, "error", err)
+		sh.env.log.Error("failed to persist group block", "queue", q.name, "error", err)
 		return
 	}
 	b.byGroup[name] = &groupBlock{deadLetterID: e.ID, inShard: true}
@@ -114,7 +114,7 @@ func (b *blockedGroups) add(sh *shard, q *queue, e *broker.Entry) {
 func (b *blockedGroups) remove(sh *shard, name groupKey) {
 	delete(b.byGroup, name)
 	if err := sh.ledger.PutMetadata(name.metadataKey(), nil, nil); err != nil {
-		sh.svc.log.Error("failed to delete group block", "queue", name.queue, "error", err)
+		sh.env.log.Error("failed to delete group block", "queue", name.queue, "error", err)
 	}
 	if q := sh.queues[name.queue]; q != nil && q.groups != nil {
 		if g := q.groups[name.group]; g != nil {
@@ -154,7 +154,7 @@ func (b *blockedGroups) tick(sh *shard) {
 		return
 	}
 	b.nextPoll = sh.now + blockPollInterval
-	_, dlq := sh.svc.handoverTargetsOf(sh.ref.name)
+	_, dlq := sh.env.handoverTargetsOf(sh.handle.name)
 	if dlq == "" {
 		return
 	}
@@ -174,8 +174,8 @@ func (b *blockedGroups) tick(sh *shard) {
 		return
 	}
 	b.requestID++
-	if err := sh.svc.sendRequest(protocol.DLQExistsSubject(dlq), sh.replySubject(replyKindDeadLetters, b.requestID), q); err != nil {
-		sh.svc.log.Debug("failed to query the DLQ service for blocking dead letters", "error", err)
+	if err := sh.env.sendRequest(protocol.DLQExistsSubject(dlq), sh.replySubject(replyKindDeadLetters, b.requestID), q); err != nil {
+		sh.env.log.Debug("failed to query the DLQ service for blocking dead letters", "error", err)
 	}
 }
 

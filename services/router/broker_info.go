@@ -15,7 +15,7 @@ import (
 func (s *Service) listBrokers(ctx context.Context, q protocol.BrokersRequest) (protocol.BrokersPage, error) {
 	p := s.currentPlacement()
 	page := protocol.BrokersPage{Instance: s.opts.Instance, Revision: p.Revision, Total: len(s.shardRefs()), Brokers: []protocol.BrokerInfo{}}
-	remote, err := queryAllShards(ctx, s, func(sh *shard) []remoteQueue { return sh.remoteQueues(func(string) bool { return true }) })
+	remote, err := queryAllShards(ctx, s, func(sh *shard) []Qbrokerpool_Queue { return sh.remoteQueues(func(string) bool { return true }) })
 	if err != nil {
 		return page, err
 	}
@@ -27,7 +27,7 @@ func (s *Service) listBrokers(ctx context.Context, q protocol.BrokersRequest) (p
 		if q.ID != "" && q.ID != b.ID {
 			continue
 		}
-		info := p.brokerInfo(b)
+		info := p.Describe(b)
 		pending, err := queryAllShards(ctx, s, func(sh *shard) int64 { return sh.pendingOps(b.ID) })
 		if err != nil {
 			return page, err
@@ -48,17 +48,17 @@ func (s *Service) listBrokers(ctx context.Context, q protocol.BrokersRequest) (p
 
 // builtinInfo describes the builtin broker. It has no message counts, because other services also
 // store builtin messages.
-func (s *Service) builtinInfo(p *placement) protocol.BrokerInfo {
-	return protocol.BrokerInfo{ID: s.builtin.Name(), Name: s.builtin.Name(), Kind: s.builtin.Name(), State: protocol.BrokerActive, Routes: p.routesTo(s.builtin.Name())}
+func (s *Service) builtinInfo(p *Qbrokerpool_Placement) protocol.BrokerInfo {
+	return protocol.BrokerInfo{ID: s.builtin.Name(), Name: s.builtin.Name(), Kind: s.builtin.Name(), State: protocol.BrokerActive, Routes: p.RoutesTo(s.builtin.Name())}
 }
 
-// brokerInfo describes a broker without querying its queues.
-func (p *placement) brokerInfo(b protocol.PlacedBroker) protocol.BrokerInfo {
+// Describe describes a broker without querying its queues.
+func (p *Qbrokerpool_Placement) Describe(b protocol.PlacedBroker) protocol.BrokerInfo {
 	info := protocol.BrokerInfo{
-		ID: b.ID, Name: b.Name, Kind: b.Adapter.Name, State: b.State, Address: b.Address, Replaced: b.Replaced, Routes: p.routesTo(b.ID),
+		ID: b.ID, Name: b.Name, Kind: b.Adapter.Name, State: b.State, Address: b.Address, Replaced: b.Replaced, Routes: p.RoutesTo(b.ID),
 	}
-	for _, r := range p.brokers {
-		if r.id != b.ID {
+	for _, r := range p.Connected {
+		if r.ID != b.ID {
 			continue
 		}
 		info.Warnings = r.Health().Warnings
@@ -69,16 +69,16 @@ func (p *placement) brokerInfo(b protocol.PlacedBroker) protocol.BrokerInfo {
 			info.Since = time.Unix(0, since).UTC()
 		}
 	}
-	for _, b := range p.pending {
+	for _, b := range p.Pending {
 		if b.ID == info.ID {
-			info.UnavailableReason, info.Since = protocol.AsError(b.err).Message, b.since
+			info.UnavailableReason, info.Since = protocol.AsError(b.Err).Message, b.since
 		}
 	}
 	return info
 }
 
-// routesTo returns the patterns of the routes that lead to a broker.
-func (p *placement) routesTo(id string) (patterns []string) {
+// RoutesTo returns the patterns of the routes that lead to a broker.
+func (p *Qbrokerpool_Placement) RoutesTo(id string) (patterns []string) {
 	for _, route := range p.Routes {
 		if route.Broker == id {
 			patterns = append(patterns, route.Pattern)
@@ -94,21 +94,21 @@ func (p *placement) routesTo(id string) (patterns []string) {
 const catchAllPattern = "**"
 
 // countBrokerMessages queries the depth of each queue on a broker and adds the results to info.
-func countBrokerMessages(ctx context.Context, info *protocol.BrokerInfo, shards [][]remoteQueue) {
+func countBrokerMessages(ctx context.Context, info *protocol.BrokerInfo, shards [][]Qbrokerpool_Queue) {
 	var mu sync.Mutex
 	var group errgroup.Group
-	group.SetLimit(maxConcurrentQueries)
+	group.SetLimit(Qbrokerpool_MaxConcurrentQueries)
 	for _, queues := range shards {
 		for _, rq := range queues {
-			if rq.id != info.ID {
+			if rq.ID != info.ID {
 				continue
 			}
 			info.Queues++
 			group.Go(func() error {
-				depth, err := rq.depthWithTimeout(ctx)
+				depth, err := rq.DepthWithTimeout(ctx)
 				mu.Lock()
 				defer mu.Unlock()
-				addDepth(info, depth, rq.live)
+				addDepth(info, depth, rq.Live)
 				return err
 			})
 		}
@@ -128,24 +128,24 @@ func addDepth(info *protocol.BrokerInfo, depth driver.Depth, live int64) {
 }
 
 // addGauges adds each broker's availability and cached depths to out.
-func (p *placement) addGauges(out *protocol.Stats, remote *remoteTotals) {
+func (p *Qbrokerpool_Placement) addGauges(out *protocol.Stats, remote *Qreport_RemoteTotals) {
 	if len(p.Brokers) == 0 {
 		return
 	}
-	out.Gauges["messages_delayed"], out.Gauges["messages_dead"] = float64(remote.delayed), float64(remote.dead)
+	out.Gauges["messages_delayed"], out.Gauges["messages_dead"] = float64(remote.Delayed), float64(remote.Dead)
 	out.Brokers = make(map[string]protocol.BrokerStats, len(p.Brokers))
 	for _, b := range p.Brokers {
-		stats := remote.brokers[b.ID]
-		stats.Up = p.brokerInfo(b).UnavailableReason == ""
+		stats := remote.Brokers[b.ID]
+		stats.Up = p.Describe(b).UnavailableReason == ""
 		out.Brokers[b.Name] = stats
 	}
 }
 
-// unavailableBrokers describes the unavailable brokers. Active brokers make the router not ready;
+// UnavailableBrokers describes the unavailable brokers. Active brokers make the router not ready;
 // the others only produce warnings.
-func (p *placement) unavailableBrokers() (notReady, warnings []string) {
+func (p *Qbrokerpool_Placement) UnavailableBrokers() (notReady, warnings []string) {
 	for _, b := range p.Brokers {
-		switch reason := p.brokerInfo(b).UnavailableReason; {
+		switch reason := p.Describe(b).UnavailableReason; {
 		case reason == "":
 		case b.State == protocol.BrokerActive:
 			notReady = append(notReady, reason)

@@ -39,7 +39,7 @@ func (s *Service) newPublishCallIngress(canForward bool) *callIngress {
 // handleCall submits a call to its shard, forwards it to the shard's owner, or replies with an
 // error.
 func (in *callIngress) handleCall(m *nats.Msg) {
-	p := &publication{reply: m.Reply, isCall: true}
+	p := &publication{Reply: m.Reply, IsCall: true}
 	if err := in.admitCall(p, m); err != nil {
 		p.refuse(in.svc, err)
 	}
@@ -50,16 +50,16 @@ func (in *callIngress) admitCall(p *publication, m *nats.Msg) error {
 	if err != nil {
 		return err
 	}
-	p.route = in.lookupRoute(r.name)
-	if p.route.err != nil {
-		return p.route.err
+	p.Route = in.lookupRoute(r.name)
+	if p.Route.err != nil {
+		return p.Route.err
 	}
 	if in.svc.draining.Load() {
-		return errDraining
+		return Qpublish_ErrDraining
 	}
-	o := p.route.shard.owned.Load()
+	o := p.Route.shard.owned.Load()
 	if o == nil {
-		return in.forwardCall(p.route.shard, m)
+		return in.forwardCall(p.Route.shard, m)
 	}
 	if err := r.fill(p, in.svc.maxPayload); err != nil {
 		return err
@@ -70,7 +70,7 @@ func (in *callIngress) admitCall(p *publication, m *nats.Msg) error {
 // forwardCall forwards a call unchanged to the shard's owner.
 func (in *callIngress) forwardCall(ref *shardRef, m *nats.Msg) error {
 	if !in.canForward || !ref.forwarded.add(m.Reply) {
-		return errShardMoving
+		return Qpublish_ErrShardMoving
 	}
 	forward := nats.Msg{Subject: ref.subject(in.verb), Reply: m.Reply, Header: m.Header, Data: m.Data}
 	if err := in.svc.conn.PublishMsg(&forward); err != nil {
@@ -115,14 +115,14 @@ func messageHeadersOfCall(h nats.Header, trace bool) nats.Header {
 // replyToCall replies to a call whose message has been stored.
 func (sh *shard) replyToCall(p *publication, id uuid.UUID) {
 	body, err := []byte("null"), error(nil)
-	if p.route.namedQueue != "" {
+	if p.Route.NamedQueue != "" {
 		body, err = p.encodeEnqueueReply(id)
 	}
 	if err == nil {
-		err = sh.svc.conn.Publish(p.reply, body)
+		err = sh.env.conn.Publish(p.Reply, body)
 	}
 	if err != nil {
-		sh.svc.log.Debug("failed to reply to call", "error", err)
+		sh.env.log.Debug("failed to reply to call", "error", err)
 	}
 }
 

@@ -31,9 +31,9 @@ const breakerOpenDuration = 5 * time.Second
 // starts just before its caller's deadline is no evidence of a hung broker.
 const breakerMinWait = time.Second
 
-// queryError returns an error if the broker is unreachable or its circuit breaker is open. A broker
+// QueryError returns an error if the broker is unreachable or its circuit breaker is open. A broker
 // that only refuses publishes can still be queried.
-func (r *remoteBroker) queryError() error {
+func (r *Qbrokerpool_Broker) QueryError() error {
 	err := r.Health().QueryErr
 	if err == nil && time.Now().UnixNano() < r.breaker.openUntil.Load() {
 		err = r.notRespondingError()
@@ -42,14 +42,14 @@ func (r *remoteBroker) queryError() error {
 }
 
 // notRespondingError returns an UNAVAILABLE error with the broker's name and address.
-func (r *remoteBroker) notRespondingError() error {
+func (r *Qbrokerpool_Broker) notRespondingError() error {
 	return protocol.Errorf(protocol.CodeUnavailable, "broker %s at %s is not responding: try again later", r.displayName, r.address)
 }
 
 // Depth queries the broker through the circuit breaker. It returns when ctx ends, even if the
 // broker's client keeps waiting.
-func (r *remoteBroker) Depth(ctx context.Context, queue string, delays []int64) (driver.Depth, error) {
-	if err := r.queryError(); err != nil {
+func (r *Qbrokerpool_Broker) Depth(ctx context.Context, queue string, delays []int64) (driver.Depth, error) {
+	if err := r.QueryError(); err != nil {
 		return driver.Depth{}, err
 	}
 	type result struct {
@@ -77,7 +77,7 @@ func (r *remoteBroker) Depth(ctx context.Context, queue string, delays []int64) 
 
 // recordTimeout returns the error for a query whose context has ended. After a timeout, it opens
 // the breaker unless another query has succeeded since began.
-func (r *remoteBroker) recordTimeout(ctx context.Context, began time.Time) error {
+func (r *Qbrokerpool_Broker) recordTimeout(ctx context.Context, began time.Time) error {
 	if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return ctx.Err()
 	}
@@ -91,8 +91,8 @@ func (r *remoteBroker) recordTimeout(ctx context.Context, began time.Time) error
 }
 
 // BrowseDeadLetters reads dead letters through the circuit breaker.
-func (r *remoteBroker) BrowseDeadLetters(ctx context.Context, queue string, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
-	if err := r.queryError(); err != nil {
+func (r *Qbrokerpool_Broker) BrowseDeadLetters(ctx context.Context, queue string, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
+	if err := r.QueryError(); err != nil {
 		return nil, err
 	}
 	deadLetters, err := r.Remote.BrowseDeadLetters(ctx, queue, n, id)
@@ -101,8 +101,8 @@ func (r *remoteBroker) BrowseDeadLetters(ctx context.Context, queue string, n in
 }
 
 // ApplyDeadLetterOp redrives or discards dead letters through the circuit breaker.
-func (r *remoteBroker) ApplyDeadLetterOp(ctx context.Context, queue string, res driver.AdminOp) (int64, error) {
-	if err := r.queryError(); err != nil {
+func (r *Qbrokerpool_Broker) ApplyDeadLetterOp(ctx context.Context, queue string, res driver.AdminOp) (int64, error) {
+	if err := r.QueryError(); err != nil {
 		return 0, err
 	}
 	n, err := r.Remote.ApplyDeadLetterOp(ctx, queue, res)
@@ -111,7 +111,7 @@ func (r *remoteBroker) ApplyDeadLetterOp(ctx context.Context, queue string, res 
 }
 
 // Close closes the broker and waits for running queries.
-func (r *remoteBroker) Close(ctx context.Context) error {
+func (r *Qbrokerpool_Broker) Close(ctx context.Context) error {
 	return errors.Join(r.Remote.Close(ctx), r.breaker.close(ctx))
 }
 

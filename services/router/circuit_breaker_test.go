@@ -21,19 +21,19 @@ func (hungBroker) Depth(ctx context.Context, _ string, _ []int64) (driver.Depth,
 }
 
 func TestCircuitBreaker_IgnoresNearlyExpiredRequests(t *testing.T) {
-	for timeout, wantOpen := range map[time.Duration]bool{10 * time.Millisecond: false, brokerQueryTimeout: true} {
+	for timeout, wantOpen := range map[time.Duration]bool{10 * time.Millisecond: false, Qbrokerpool_QueryTimeout: true} {
 		synctest.Test(t, func(t *testing.T) {
-			r := &remoteBroker{Remote: hungBroker{}}
+			r := &Qbrokerpool_Broker{Remote: hungBroker{}}
 			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			defer cancel()
 			if _, err := r.Depth(ctx, "q", nil); err == nil {
 				t.Fatal("Depth succeeded, want an error")
 			}
-			if open := r.queryError() != nil; open != wantOpen {
+			if open := r.QueryError() != nil; open != wantOpen {
 				t.Errorf("after a timeout of %v: open = %v, want %v", timeout, open, wantOpen)
 			}
 			r.breaker.record(nil)
-			if err := r.queryError(); err != nil {
+			if err := r.QueryError(); err != nil {
 				t.Errorf("after a successful request: got %v, want nil", err)
 			}
 		})

@@ -13,19 +13,19 @@ import (
 
 // worker is a program that is connected to the mesh. One value is shared by all shards. Times are
 // Service.clock values.
-type worker struct {
-	id, name  string
-	ledgerRef ledger.Worker // id and name, as the ledger records them
-	inFlight  atomic.Int64  // deliveries in flight, across all shards
-	lastSeen  atomic.Int64  // time of the last keepalive, outcome or reply
-	suspect   suspectSlot
+type Qworkers_Worker struct {
+	ID, Name  string
+	LedgerRef ledger.Worker // id and name, as the ledger records them
+	InFlight  atomic.Int64  // deliveries in flight, across all shards
+	LastSeen  atomic.Int64  // time of the last keepalive, outcome or reply
+	Suspect   Qworkers_SuspectSlot
 }
 
 // consumer is a shard's dispatch state for one subscription.
 type consumer struct {
 	protocol.Subscription
 	queue    *queue
-	worker   *worker
+	worker   *Qworkers_Worker
 	inFlight int
 	removed  bool // unsubscribed; its in-flight deliveries may still complete
 
@@ -57,7 +57,7 @@ const (
 	maxConsumerBackoff = time.Second
 )
 
-func newConsumer(q *queue, w *worker, s protocol.Subscription) *consumer {
+func newConsumer(q *queue, w *Qworkers_Worker, s protocol.Subscription) *consumer {
 	c := &consumer{queue: q, worker: w}
 	c.update(s)
 	return c
@@ -85,7 +85,7 @@ func (c *consumer) applyDefaults() {
 func (c *consumer) updateTimeout() {
 	ms := c.TimeoutMs
 	if c.TimeoutDefault {
-		ms = c.queue.shard.svc.currentSettings().Observers.ActivationTimeoutMs
+		ms = c.queue.shard.env.currentSettings().Observers.ActivationTimeoutMs
 	}
 	if ms <= 0 {
 		ms = protocol.DefaultTimeoutMs

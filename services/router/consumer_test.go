@@ -7,7 +7,7 @@ import (
 )
 
 func testConsumer(n int) *consumer {
-	return newConsumer(newQueue("q", &shard{placement: &placement{}}), &worker{id: "w"}, protocol.Subscription{ID: "s", Concurrency: n})
+	return newConsumer(newQueue("q", &shard{placement: &Qbrokerpool_Placement{}}), &Qworkers_Worker{ID: "w"}, protocol.Subscription{ID: "s", Concurrency: n})
 }
 
 func TestConsumer_BacksOffExponentially(t *testing.T) {
@@ -56,7 +56,7 @@ func TestConsumer_BacksOffOncePerBurst(t *testing.T) {
 }
 
 func TestPickConsumer_RoundRobin(t *testing.T) {
-	q := newQueue("q", &shard{placement: &placement{}})
+	q := newQueue("q", &shard{placement: &Qbrokerpool_Placement{}})
 	var cs []*consumer
 	for range 3 {
 		c := testConsumer(2)

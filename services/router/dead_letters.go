@@ -31,7 +31,7 @@ const (
 )
 
 // serveDeadLetterRequests subscribes to the admin requests for dead letters and delayed messages.
-func (o *ownedShard) serveDeadLetterRequests() error {
+func (o *shardHandle) serveDeadLetterRequests() error {
 	return errors.Join(
 		serve(o, protocol.VerbDLQList, o.listDeadLetters),
 		serve(o, protocol.VerbDLQOp, o.applyDeadLetterOp),
@@ -54,7 +54,7 @@ func queueMatcher(queue, topic string) func(string) bool {
 }
 
 // listDeadLetters returns a page of the dead letters on remote brokers.
-func (o *ownedShard) listDeadLetters(ctx context.Context, q protocol.BrokerDLQListRequest) (protocol.BrokerDLQPage, error) {
+func (o *shardHandle) listDeadLetters(ctx context.Context, q protocol.BrokerDLQListRequest) (protocol.BrokerDLQPage, error) {
 	page := protocol.BrokerDLQPage{DeadLetters: []protocol.DeadLetter{}}
 	var all []orderedDeadLetter
 	id, err := parseMessageID(q.MessageID)
@@ -82,25 +82,25 @@ func (o *ownedShard) listDeadLetters(ctx context.Context, q protocol.BrokerDLQLi
 		page.DeadLetters, page.Order = append(page.DeadLetters, item.deadLetter), append(page.Order, item.sortKey)
 	}
 	o.svc.truncatePayloads(page.DeadLetters)
-	page.DeadLetters = trimToPage(page.DeadLetters)
+	page.DeadLetters = Qreport_TrimToPage(page.DeadLetters)
 	page.Order = page.Order[:len(page.DeadLetters)]
 	return page, nil
 }
 
 // selectDeadLetterQueues returns the remote queues that match a request, and the brokers that are
 // not connected. If cachedOnly is set, it returns only the queues in which id was seen recently.
-func (o *ownedShard) selectDeadLetterQueues(ctx context.Context, queue, topic, execution string, cachedOnly bool, id protocol.MessageID) ([]remoteQueue, unreachableBrokers, error) {
+func (o *shardHandle) selectDeadLetterQueues(ctx context.Context, queue, topic, execution string, cachedOnly bool, id protocol.MessageID) ([]Qbrokerpool_Queue, unreachableBrokers, error) {
 	queues, err := o.deadLetterQueues(ctx, queue, topic)
-	queues = slices.DeleteFunc(queues, func(rq remoteQueue) bool { return !shardhost.InExecution(rq.queue, execution) })
+	queues = slices.DeleteFunc(queues, func(rq Qbrokerpool_Queue) bool { return !shardhost.InExecution(rq.QueueName, execution) })
 	if !cachedOnly {
 		return queues, o.svc.pendingBrokerErrors(), err
 	}
-	return slices.DeleteFunc(queues, func(rq remoteQueue) bool { return !rq.deadLetterLocations.has(id, rq.queue) }), unreachableBrokers{}, err
+	return slices.DeleteFunc(queues, func(rq Qbrokerpool_Queue) bool { return !rq.DeadLetterLocations.Has(id, rq.QueueName) }), unreachableBrokers{}, err
 }
 
 // listDeadLetters returns the queue's number of dead letters and those that q selects.
-func (rq *remoteQueue) listDeadLetters(ctx context.Context, id protocol.MessageID, q *protocol.BrokerDLQListRequest) (int64, []protocol.DeadLetter, error) {
-	depth, err := rq.Depth(ctx, rq.queue, nil)
+func (rq *Qbrokerpool_Queue) listDeadLetters(ctx context.Context, id protocol.MessageID, q *protocol.BrokerDLQListRequest) (int64, []protocol.DeadLetter, error) {
+	depth, err := rq.Depth(ctx, rq.QueueName, nil)
 	if err != nil || depth.Dead == 0 || q.Limit <= 0 && id == (protocol.MessageID{}) {
 		return depth.Dead, nil, err
 	}
@@ -129,10 +129,10 @@ func withSortKeys(deadLetters []protocol.DeadLetter) []orderedDeadLetter {
 // deadLetterQueues returns the matching remote queues that can have dead letters. It returns an
 // error if the named queue or topic is on a broker without a DLQ and was never on a remote broker
 // with one.
-func (o *ownedShard) deadLetterQueues(ctx context.Context, queue, topic string) ([]remoteQueue, error) {
+func (o *shardHandle) deadLetterQueues(ctx context.Context, queue, topic string) ([]Qbrokerpool_Queue, error) {
 	type lookup struct {
 		noDLQ  *shardRemote
-		queues []remoteQueue
+		queues []Qbrokerpool_Queue
 	}
 	a, err := queryShard(ctx, o, func(sh *shard) lookup {
 		return lookup{sh.remoteWithoutDLQ(queue, topic), sh.remoteQueues(queueMatcher(queue, topic))}
@@ -140,7 +140,7 @@ func (o *ownedShard) deadLetterQueues(ctx context.Context, queue, topic string) 
 	if err != nil {
 		return nil, err
 	}
-	queues := slices.DeleteFunc(a.queues, func(rq remoteQueue) bool { return !rq.Capabilities().DeadLetters })
+	queues := slices.DeleteFunc(a.queues, func(rq Qbrokerpool_Queue) bool { return !rq.Capabilities().DeadLetters })
 	if a.noDLQ != nil && len(queues) == 0 {
 		if err := a.noDLQ.Info().DLQError; err != nil {
 			return nil, err
@@ -155,9 +155,9 @@ func (sh *shard) remoteWithoutDLQ(queue, topic string) *shardRemote {
 	if len(sh.remotes) == 0 || queue == "" && topic == "" {
 		return nil
 	}
-	id := sh.placement.routing.BrokerForTopic(topic)
+	id := sh.placement.Routing.BrokerForTopic(topic)
 	if queue != "" {
-		id = sh.placement.routing.BrokerForQueue(queue)
+		id = sh.placement.Routing.BrokerForQueue(queue)
 	}
 	if r := sh.activeRemote(id); r != nil && !r.caps.DeadLetters {
 		return r
@@ -178,15 +178,15 @@ func parseMessageID(text string) (protocol.MessageID, error) {
 }
 
 // readDeadLetters reads up to limit dead letters or, if id is not zero, the one with that id.
-func (rq *remoteQueue) readDeadLetters(ctx context.Context, id protocol.MessageID, limit int, payloads bool) ([]protocol.DeadLetter, error) {
+func (rq *Qbrokerpool_Queue) readDeadLetters(ctx context.Context, id protocol.MessageID, limit int, payloads bool) ([]protocol.DeadLetter, error) {
 	byID := id != (protocol.MessageID{})
-	found, err := rq.BrowseDeadLetters(ctx, rq.queue, limit, id)
+	found, err := rq.BrowseDeadLetters(ctx, rq.QueueName, limit, id)
 	for i := range found {
-		rq.deadLetterLocations.add(found[i].Message.ID, rq.queue)
+		rq.DeadLetterLocations.Add(found[i].Message.ID, rq.QueueName)
 	}
 	deadLetters := make([]protocol.DeadLetter, 0, len(found))
 	for i := range found {
-		deadLetter := describeDeadLetter(&found[i], byID)
+		deadLetter := Qreport_DescribeDeadLetter(&found[i], byID)
 		if payloads {
 			deadLetter.Payload = found[i].Message.Body
 		}
@@ -195,17 +195,17 @@ func (rq *remoteQueue) readDeadLetters(ctx context.Context, id protocol.MessageI
 	return deadLetters, err
 }
 
-// locationCache records the queues in which dead letters were recently seen, so that a lookup by id
+// Qbrokerpool_LocationCache records the queues in which dead letters were recently seen, so that a lookup by id
 // need not search every queue.
-type locationCache struct {
+type Qbrokerpool_LocationCache struct {
 	mu     sync.Mutex
 	queues map[protocol.MessageID][]string
 }
 
-// maxCachedLocations is the size at which a locationCache is cleared.
+// maxCachedLocations is the size at which a Qbrokerpool_LocationCache is cleared.
 const maxCachedLocations = 1 << 16
 
-func (s *locationCache) add(id protocol.MessageID, queue string) {
+func (s *Qbrokerpool_LocationCache) Add(id protocol.MessageID, queue string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.queues == nil || len(s.queues) >= maxCachedLocations {
@@ -216,15 +216,15 @@ func (s *locationCache) add(id protocol.MessageID, queue string) {
 	}
 }
 
-func (s *locationCache) has(id protocol.MessageID, queue string) bool {
+func (s *Qbrokerpool_LocationCache) Has(id protocol.MessageID, queue string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Contains(s.queues[id], queue)
 }
 
-// describeDeadLetter converts a stored dead letter to the DLQ service's format. includeBody adds
+// Qreport_DescribeDeadLetter converts a stored dead letter to the DLQ service's format. includeBody adds
 // the headers and payload.
-func describeDeadLetter(stored *driver.StoredMessage, includeBody bool) protocol.DeadLetter {
+func Qreport_DescribeDeadLetter(stored *driver.StoredMessage, includeBody bool) protocol.DeadLetter {
 	m, meta := stored.Message, &stored.Meta
 	deadLetter := protocol.DeadLetter{
 		MessageID: m.ID.String(), Queue: meta.Queue, Source: meta.Source, Reason: meta.Reason, Error: meta.Error,
@@ -272,9 +272,9 @@ func (s *Service) truncatePayloads(deadLetters []protocol.DeadLetter) {
 	}
 }
 
-// trimToPage returns the longest prefix that fits in maxPageBytes of JSON. The first element is
+// Qreport_TrimToPage returns the longest prefix that fits in maxPageBytes of JSON. The first element is
 // included even if it is too large.
-func trimToPage[L any](deadLetters []L) []L {
+func Qreport_TrimToPage[L any](deadLetters []L) []L {
 	remaining := maxPageBytes
 	for i := range deadLetters {
 		var size bytes.Buffer
@@ -290,7 +290,7 @@ func trimToPage[L any](deadLetters []L) []L {
 
 // applyDeadLetterOp redrives or discards the dead letters that are currently on remote brokers.
 // Dead letters of a closed execution are not redriven.
-func (o *ownedShard) applyDeadLetterOp(ctx context.Context, q protocol.BrokerDLQOpRequest) (protocol.DLQOpReply, error) {
+func (o *shardHandle) applyDeadLetterOp(ctx context.Context, q protocol.BrokerDLQOpRequest) (protocol.DLQOpReply, error) {
 	var reply protocol.DLQOpReply
 	if q.Action != opRedrive && q.Action != opDiscard {
 		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", q.Action, opRedrive, opDiscard)
@@ -315,33 +315,33 @@ func (o *ownedShard) applyDeadLetterOp(ctx context.Context, q protocol.BrokerDLQ
 	return reply, nil
 }
 
-func (o *ownedShard) applyDeadLetterOpToQueue(ctx context.Context, rq *remoteQueue, id protocol.MessageID, q *protocol.BrokerDLQOpRequest, reply *protocol.DLQOpReply) error {
-	if rq.executionClosed && q.Action == opRedrive {
+func (o *shardHandle) applyDeadLetterOpToQueue(ctx context.Context, rq *Qbrokerpool_Queue, id protocol.MessageID, q *protocol.BrokerDLQOpRequest, reply *protocol.DLQOpReply) error {
+	if rq.ExecutionClosed && q.Action == opRedrive {
 		n, err := rq.countDeadLetters(ctx, id)
 		reply.Refused += n
 		return err
 	}
-	end := beginAdminOp(o, rq.queue)
-	n, err := rq.ApplyDeadLetterOp(ctx, rq.queue, driver.AdminOp{Redrive: q.Action == opRedrive, ID: id, Actor: q.Actor})
+	end := beginAdminOp(o, rq.QueueName)
+	n, err := rq.ApplyDeadLetterOp(ctx, rq.QueueName, driver.AdminOp{Redrive: q.Action == opRedrive, ID: id, Actor: q.Actor})
 	reply.Count += n
-	o.countAdminOp(rq.queue, q.Action, n)
+	o.countAdminOp(rq.QueueName, q.Action, n)
 	end(err != nil && q.Action == opDiscard)
 	return err
 }
 
 // countDeadLetters returns the number of dead letters with the given id, or of all dead letters if
 // id is zero.
-func (rq *remoteQueue) countDeadLetters(ctx context.Context, id protocol.MessageID) (int64, error) {
+func (rq *Qbrokerpool_Queue) countDeadLetters(ctx context.Context, id protocol.MessageID) (int64, error) {
 	if id != (protocol.MessageID{}) {
-		found, err := rq.BrowseDeadLetters(ctx, rq.queue, 1, id)
+		found, err := rq.BrowseDeadLetters(ctx, rq.QueueName, 1, id)
 		return int64(len(found)), err
 	}
-	depth, err := rq.Depth(ctx, rq.queue, nil)
+	depth, err := rq.Depth(ctx, rq.QueueName, nil)
 	return depth.Dead, err
 }
 
 // countAdminOp adds n to the queue's redriven or discarded counter.
-func (o *ownedShard) countAdminOp(queue, action string, n int64) {
+func (o *shardHandle) countAdminOp(queue, action string, n int64) {
 	if n == 0 {
 		return
 	}

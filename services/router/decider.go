@@ -76,7 +76,7 @@ func (v *decider) tick(sh *shard) {
 			v.retryBatch(sh, i, "request timed out")
 		}
 	}
-	if sh.now < v.retryAt || !sh.svc.workers.loaded.Load() || !sh.svc.handoverTargets.known() {
+	if sh.now < v.retryAt || !sh.env.workers.loaded.Load() || !sh.env.handoverTargets.Known() {
 		return
 	}
 	for len(v.queued) > 0 && len(v.requests) < v.requestLimit() {
@@ -116,7 +116,7 @@ func (v *decider) sendBatch(sh *shard) {
 	v.queued = slices.Delete(v.queued, 0, n)
 	request := q.buildRequest()
 	v.requests = append(v.requests, q)
-	if err := sh.svc.sendRequest(protocol.SubjectDecide, sh.replySubject(replyKindActions, q.id), request); err != nil {
+	if err := sh.env.sendRequest(protocol.SubjectDecide, sh.replySubject(replyKindActions, q.id), request); err != nil {
 		v.retryBatch(sh, len(v.requests)-1, err.Error())
 	}
 }
@@ -172,7 +172,7 @@ func (d *delivery) policy() policy {
 // retryBatch queues the deliveries of the failed request i again and increases the backoff.
 func (v *decider) retryBatch(sh *shard, i int, reason string) {
 	if v.backoff == 0 {
-		sh.svc.log.Warn("retry service unavailable; holding failed deliveries", "shard", sh.ref.name, "error", reason)
+		sh.env.log.Warn("retry service unavailable; holding failed deliveries", "shard", sh.handle.name, "error", reason)
 	}
 	v.backoff = min(max(2*v.backoff, minDecideBackoff), maxDecideBackoff)
 	v.retryAt = sh.now + int64(v.backoff)
@@ -339,7 +339,7 @@ func (d *delivery) historyEvent(v protocol.Decision) message.Event {
 		Outcome: d.outcome, Duration: d.duration, Error: d.errorText, Due: v.Due,
 	}
 	if d.consumer != nil {
-		e.Worker, e.WorkerID, e.Subscription = d.consumer.worker.name, d.consumer.worker.id, d.consumer.ID
+		e.Worker, e.WorkerID, e.Subscription = d.consumer.worker.Name, d.consumer.worker.ID, d.consumer.ID
 	}
 	if d.span != nil {
 		e.Trace = []byte(tracing.Ref(d.span.SpanContext()))

@@ -62,14 +62,14 @@ func (q *queue) hasPriorities() bool {
 // does so only if a target queue has priorities and its broker is configured with a priority field.
 func (sh *shard) applyPriorityField(p *publication, queues ...*queue) {
 	for _, q := range queues {
-		if p.message.Priority > 0 {
+		if p.Message.Priority > 0 {
 			return
 		}
 		if q.jobs != nil || !q.hasPriorities() {
 			continue
 		}
 		if field := q.defaults().PriorityField; field != "" {
-			p.message.Priority = parsePriority(sh.document.Input(p.message.Body).Member(field))
+			p.Message.Priority = Qpublish_ParsePriority(sh.document.Input(p.Message.Body).Member(field))
 		}
 	}
 }

@@ -16,10 +16,10 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// definitionCache is this router's copy of the named queue definitions. It is refreshed from the
+// Qworkers_Definitions is this router's copy of the named queue definitions. It is refreshed from the
 // registry. The registry also sends each change directly to the queue's shard and waits for the
 // confirmation.
-type definitionCache struct {
+type Qworkers_Definitions struct {
 	svc        *Service
 	refreshNow chan struct{}
 
@@ -35,8 +35,8 @@ type definition struct {
 	revision uint64                    // revision of the configuration it came from
 }
 
-func newDefinitionCache(s *Service) *definitionCache {
-	return &definitionCache{svc: s, refreshNow: make(chan struct{}, 1), queues: make(map[string]definition)}
+func newDefinitionCache(s *Service) *Qworkers_Definitions {
+	return &Qworkers_Definitions{svc: s, refreshNow: make(chan struct{}, 1), queues: make(map[string]definition)}
 }
 
 var (
@@ -46,7 +46,7 @@ var (
 
 // get returns the definition of a named queue. It returns NOT_FOUND if the queue is not defined,
 // and UNAVAILABLE before the first refresh.
-func (d *definitionCache) get(name string) (*protocol.QueueDefinition, error) {
+func (d *Qworkers_Definitions) Get(name string) (*protocol.QueueDefinition, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if config := d.queues[name].config; config != nil {
@@ -63,7 +63,7 @@ func queueNotDefinedError(name string) error {
 }
 
 // run refreshes the definitions periodically until ctx ends.
-func (d *definitionCache) run(ctx context.Context) {
+func (d *Qworkers_Definitions) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		wait := refreshInterval
 		if err := d.refresh(ctx); err != nil {
@@ -81,7 +81,7 @@ func (d *definitionCache) run(ctx context.Context) {
 }
 
 // refreshSoon triggers an immediate refresh.
-func (d *definitionCache) refreshSoon() {
+func (d *Qworkers_Definitions) refreshSoon() {
 	select {
 	case d.refreshNow <- struct{}{}:
 	default:
@@ -89,7 +89,7 @@ func (d *definitionCache) refreshSoon() {
 }
 
 // handleConfigChanged triggers a refresh when the registry announces a new configuration.
-func (d *definitionCache) handleConfigChanged(m *nats.Msg) {
+func (d *Qworkers_Definitions) handleConfigChanged(m *nats.Msg) {
 	var e protocol.ConfigChanged
 	if err := json.Unmarshal(m.Data, &e); err != nil {
 		d.svc.log.Warn("failed to decode configuration event", "error", err)
@@ -102,14 +102,14 @@ func (d *definitionCache) handleConfigChanged(m *nats.Msg) {
 }
 
 // refresh reads all definitions. It fails if the configuration revision changes between pages.
-func (d *definitionCache) refresh(ctx context.Context) error {
+func (d *Qworkers_Definitions) refresh(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	var all protocol.DefinitionsPage
 	after := ""
 	for more := true; more; {
 		page, err := mesh.Request[protocol.DefinitionsPage](ctx, d.svc.conn, protocol.SubjectDefinitions, protocol.DefinitionsRequest{After: after})
-		if protocol.CodeOf(err) == protocol.CodeUnavailable && d.svc.workers.loaded.Load() && !d.isLoaded() {
+		if protocol.CodeOf(err) == protocol.CodeUnavailable && d.svc.workers.loaded.Load() && !d.Loaded() {
 			break // the registry predates named queues
 		}
 		if err != nil {
@@ -129,7 +129,7 @@ func (d *definitionCache) refresh(ctx context.Context) error {
 
 // applyAll applies the result of a full read. It returns an error if a newer revision is known to
 // exist.
-func (d *definitionCache) applyAll(all *protocol.DefinitionsPage) error {
+func (d *Qworkers_Definitions) applyAll(all *protocol.DefinitionsPage) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !slices.ContainsFunc(all.Queues, func(q protocol.DefinedQueue) bool { return q.Queue == protocol.DefaultQueue }) {
@@ -155,7 +155,7 @@ func (d *definitionCache) applyAll(all *protocol.DefinitionsPage) error {
 
 // applyLocked stores def unless a newer definition is cached, and notifies the queue's shard of a
 // change. The caller must hold d.mu.
-func (d *definitionCache) applyLocked(name string, def definition) {
+func (d *Qworkers_Definitions) applyLocked(name string, def definition) {
 	previous, known := d.queues[name]
 	if known && def.revision < previous.revision {
 		return
@@ -167,12 +167,12 @@ func (d *definitionCache) applyLocked(name string, def definition) {
 	d.notifyShard(name, def.config)
 }
 
-func (d *definitionCache) notifyShard(name string, config *protocol.QueueDefinition) {
+func (d *Qworkers_Definitions) notifyShard(name string, config *protocol.QueueDefinition) {
 	d.svc.shardForQueue(scope.JobsQueue(name)).send(funcEvent(func(sh *shard) { sh.applyDefinition(name, config) }))
 }
 
 // apply stores a definition that the registry sent directly.
-func (d *definitionCache) apply(name string, def definition) {
+func (d *Qworkers_Definitions) apply(name string, def definition) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.revision = max(d.revision, def.revision)
@@ -180,7 +180,7 @@ func (d *definitionCache) apply(name string, def definition) {
 }
 
 // attach sends a newly opened shard the definitions of its queues.
-func (d *definitionCache) attach(at *shardRef) {
+func (d *Qworkers_Definitions) attach(at *shardRef) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for name, def := range d.queues {
@@ -190,8 +190,8 @@ func (d *definitionCache) attach(at *shardRef) {
 	}
 }
 
-// isLoaded reports whether a full refresh has completed.
-func (d *definitionCache) isLoaded() bool {
+// Loaded reports whether a full refresh has completed.
+func (d *Qworkers_Definitions) Loaded() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.loaded
@@ -206,9 +206,9 @@ func (s *Service) shardForQueue(queue string) *shardRef {
 	return all[shardmap.Index(queue, len(all))]
 }
 
-// handleDefine applies a change to a named queue's definition and replies once the shard has
+// Define applies a change to a named queue's definition and replies once the shard has
 // applied it.
-func (o *ownedShard) handleDefine(ctx context.Context, q protocol.ShardDefineRequest) (protocol.ShardDefineReply, error) {
+func (o *shardHandle) Define(ctx context.Context, q protocol.ShardDefineRequest) (protocol.ShardDefineReply, error) {
 	if err := scope.CheckQueue(q.Queue); err != nil {
 		return protocol.ShardDefineReply{}, err
 	}

@@ -16,35 +16,35 @@ import (
 
 // Operations on delayed messages.
 const (
-	opRelease = "release"
-	opCancel  = "cancel"
+	Qreport_OpRelease = "release"
+	Qreport_OpCancel  = "cancel"
 )
 
 // serveDelayedRequests subscribes to the admin requests for delayed messages and remote history.
-func (o *ownedShard) serveDelayedRequests() error {
+func (o *shardHandle) serveDelayedRequests() error {
 	return errors.Join(
 		serve(o, protocol.VerbDelayedList, o.listRemoteDelayed),
 		serve(o, protocol.VerbDelayedOp, o.applyDelayedOp),
 		serve(o, protocol.VerbBrokerHistory, o.remoteHistory),
-		serve(o, shardhost.VerbPausedList, o.listPaused),
-		serve(o, shardhost.VerbPausedOp, o.applyToPaused),
+		serve(o, shardhost.VerbPausedList, o.ListPaused),
+		serve(o, shardhost.VerbPausedOp, o.ApplyToPaused),
 	)
 }
 
 // selectDelayedQueues returns the matching remote queues that can have delayed messages.
-func (o *ownedShard) selectDelayedQueues(ctx context.Context, queue, topic, execution string) ([]remoteQueue, error) {
+func (o *shardHandle) selectDelayedQueues(ctx context.Context, queue, topic, execution string) ([]Qbrokerpool_Queue, error) {
 	matches := queueMatcher(queue, topic)
-	queues, err := queryShard(ctx, o, func(sh *shard) []remoteQueue {
+	queues, err := queryShard(ctx, o, func(sh *shard) []Qbrokerpool_Queue {
 		return sh.remoteQueues(func(name string) bool {
 			return matches(name) && (execution == "" || tombstone.ExecutionOf(name) == execution)
 		})
 	})
-	return slices.DeleteFunc(queues, func(rq remoteQueue) bool { return rq.Capabilities().TopicsOnly }), err
+	return slices.DeleteFunc(queues, func(rq Qbrokerpool_Queue) bool { return rq.Capabilities().TopicsOnly }), err
 }
 
 // listRemoteDelayed returns a page of the delayed messages on remote brokers. A broker that cannot
 // list them contributes only to the total.
-func (o *ownedShard) listRemoteDelayed(ctx context.Context, q protocol.DelayedListRequest) (protocol.DelayedPage, error) {
+func (o *shardHandle) listRemoteDelayed(ctx context.Context, q protocol.DelayedListRequest) (protocol.DelayedPage, error) {
 	page := protocol.DelayedPage{Messages: []protocol.DelayedMessage{}}
 	queues, err := o.selectDelayedQueues(ctx, q.Queue, q.Topic, q.Execution)
 	if err != nil {
@@ -63,27 +63,27 @@ func (o *ownedShard) listRemoteDelayed(ctx context.Context, q protocol.DelayedLi
 	slices.SortFunc(page.Messages, func(a, b protocol.DelayedMessage) int {
 		return cmp.Or(a.Due.Compare(b.Due), cmp.Compare(a.MessageID, b.MessageID))
 	})
-	page.Messages = trimToPage(page.Messages[:min(len(page.Messages), q.Limit)])
+	page.Messages = Qreport_TrimToPage(page.Messages[:min(len(page.Messages), q.Limit)])
 	return page, nil
 }
 
-func (rq *remoteQueue) appendDelayed(ctx context.Context, limit int, page *protocol.DelayedPage) error {
-	depth, err := rq.Depth(ctx, rq.queue, rq.delays)
+func (rq *Qbrokerpool_Queue) appendDelayed(ctx context.Context, limit int, page *protocol.DelayedPage) error {
+	depth, err := rq.Depth(ctx, rq.QueueName, rq.Delays)
 	page.Total += depth.Delayed
 	if err != nil || depth.Delayed == 0 || limit <= 0 {
 		return err
 	}
-	found, err := rq.BrowseDelayed(ctx, rq.queue, rq.delays, limit, protocol.MessageID{})
+	found, err := rq.BrowseDelayed(ctx, rq.QueueName, rq.Delays, limit, protocol.MessageID{})
 	if errors.Is(err, errors.ErrUnsupported) {
 		return nil
 	}
 	for i := range found {
-		page.Messages = append(page.Messages, describeDelayed(&found[i]))
+		page.Messages = append(page.Messages, Qreport_DescribeDelayed(&found[i]))
 	}
 	return err
 }
 
-func describeDelayed(stored *driver.StoredMessage) protocol.DelayedMessage {
+func Qreport_DescribeDelayed(stored *driver.StoredMessage) protocol.DelayedMessage {
 	m, meta := stored.Message, &stored.Meta
 	w := protocol.DelayedMessage{
 		MessageID: m.ID.String(), Queue: meta.Queue, Attempt: meta.Attempt, Generation: meta.Generation,
@@ -99,9 +99,9 @@ func describeDelayed(stored *driver.StoredMessage) protocol.DelayedMessage {
 }
 
 // applyDelayedOp releases or cancels delayed messages on remote brokers.
-func (o *ownedShard) applyDelayedOp(ctx context.Context, q protocol.BrokerDelayedOpRequest) (reply protocol.DelayedOpReply, err error) {
-	if q.Action != opRelease && q.Action != opCancel {
-		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", q.Action, opRelease, opCancel)
+func (o *shardHandle) applyDelayedOp(ctx context.Context, q protocol.BrokerDelayedOpRequest) (reply protocol.DelayedOpReply, err error) {
+	if q.Action != Qreport_OpRelease && q.Action != Qreport_OpCancel {
+		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", q.Action, Qreport_OpRelease, Qreport_OpCancel)
 	}
 	id, err := parseMessageID(q.MessageID)
 	if err != nil {
@@ -116,13 +116,13 @@ func (o *ownedShard) applyDelayedOp(ctx context.Context, q protocol.BrokerDelaye
 		if unreachable.has(&rq) {
 			continue
 		}
-		end := beginAdminOp(o, rq.queue)
-		n, err := rq.applyDelayedOp(ctx, driver.AdminOp{Redrive: q.Action == opRelease, ID: id, Actor: q.Actor, MarkReleased: o.releaseFunc(rq.Name(), q.Actor)})
+		end := beginAdminOp(o, rq.QueueName)
+		n, err := rq.applyDelayedOp(ctx, driver.AdminOp{Redrive: q.Action == Qreport_OpRelease, ID: id, Actor: q.Actor, MarkReleased: o.releaseFunc(rq.Name(), q.Actor)})
 		reply.Count += n
-		if q.Action == opCancel {
-			o.countAdminOp(rq.queue, opDiscard, n)
+		if q.Action == Qreport_OpCancel {
+			o.countAdminOp(rq.QueueName, opDiscard, n)
 		}
-		end(err != nil && q.Action == opCancel && rq.Capabilities().DelayedAdmin)
+		end(err != nil && q.Action == Qreport_OpCancel && rq.Capabilities().DelayedAdmin)
 		if err != nil && !unreachable.record(&rq, err) {
 			return reply, err
 		}
@@ -133,7 +133,7 @@ func (o *ownedShard) applyDelayedOp(ctx context.Context, q protocol.BrokerDelaye
 
 // releaseFunc returns a function that records in the shard's store for a broker that the given
 // messages are due now.
-func (o *ownedShard) releaseFunc(name, actor string) func(ctx context.Context, all []driver.StoredMessage) error {
+func (o *shardHandle) releaseFunc(name, actor string) func(ctx context.Context, all []driver.StoredMessage) error {
 	return func(ctx context.Context, all []driver.StoredMessage) error {
 		done := make(chan error, 1)
 		started, err := queryShard(ctx, o, func(sh *shard) bool {
@@ -148,36 +148,36 @@ func (o *ownedShard) releaseFunc(name, actor string) func(ctx context.Context, a
 		case err != nil:
 			return err
 		case !started:
-			return errShardMoving
+			return Qpublish_ErrShardMoving
 		}
 		select {
 		case err := <-done:
 			return err
 		case <-o.running.Done():
-			return errShardMoving
+			return Qpublish_ErrShardMoving
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-func (rq *remoteQueue) applyDelayedOp(ctx context.Context, a driver.AdminOp) (int64, error) {
-	depth, err := rq.Depth(ctx, rq.queue, rq.delays)
+func (rq *Qbrokerpool_Queue) applyDelayedOp(ctx context.Context, a driver.AdminOp) (int64, error) {
+	depth, err := rq.Depth(ctx, rq.QueueName, rq.Delays)
 	if err != nil || depth.Delayed == 0 {
 		return 0, err
 	}
-	n, err := rq.ApplyDelayedOp(ctx, rq.queue, rq.delays, a)
+	n, err := rq.ApplyDelayedOp(ctx, rq.QueueName, rq.Delays, a)
 	switch {
 	case !errors.Is(err, errors.ErrUnsupported):
 		return n, err
 	case a.ID != (protocol.MessageID{}):
 		return 0, nil // the message may not be on this broker
 	}
-	return 0, protocol.Errorf(protocol.CodeUnsupported, "broker %s cannot release or cancel delayed messages (%s, %d messages): wait until they are due, or close the execution to discard them", rq.Name(), rq.queue, depth.Delayed)
+	return 0, protocol.Errorf(protocol.CodeUnsupported, "broker %s cannot release or cancel delayed messages (%s, %d messages): wait until they are due, or close the execution to discard them", rq.Name(), rq.QueueName, depth.Delayed)
 }
 
 // remoteHistory finds a message on the remote brokers and among the entries received from them.
-func (o *ownedShard) remoteHistory(ctx context.Context, q protocol.HistoryRequest) (protocol.BrokerHistory, error) {
+func (o *shardHandle) remoteHistory(ctx context.Context, q protocol.HistoryRequest) (protocol.BrokerHistory, error) {
 	reply := protocol.BrokerHistory{Histories: []protocol.History{}}
 	id, err := parseMessageID(q.MessageID)
 	if err != nil || id == (protocol.MessageID{}) {
@@ -185,7 +185,7 @@ func (o *ownedShard) remoteHistory(ctx context.Context, q protocol.HistoryReques
 	}
 	type lookup struct {
 		live   []*ledger.EntryHistory
-		queues []remoteQueue
+		queues []Qbrokerpool_Queue
 	}
 	found, err := queryShard(ctx, o, func(sh *shard) lookup {
 		return lookup{sh.liveHistories(id), sh.remoteQueues(func(string) bool { return true })}
@@ -215,7 +215,7 @@ func (sh *shard) liveHistories(id protocol.MessageID) (all []*ledger.EntryHistor
 		s := r.store
 		for e := range s.Entries() {
 			if m := s.Message(e); e.ID == id && m != nil {
-				all = append(all, &ledger.EntryHistory{Ledger: sh.ref.name, Key: e.Key, Message: m, Meta: s.Meta(e)})
+				all = append(all, &ledger.EntryHistory{Ledger: sh.handle.name, Key: e.Key, Message: m, Meta: s.Meta(e)})
 			}
 		}
 	}
@@ -224,8 +224,8 @@ func (sh *shard) liveHistories(id protocol.MessageID) (all []*ledger.EntryHistor
 
 // findOnBroker searches a remote queue's dead, delayed and ready messages for id and adds the
 // results to reply.
-func (o *ownedShard) findOnBroker(ctx context.Context, rq *remoteQueue, id protocol.MessageID, reply *protocol.BrokerHistory) error {
-	depth, err := rq.Depth(ctx, rq.queue, rq.delays)
+func (o *shardHandle) findOnBroker(ctx context.Context, rq *Qbrokerpool_Queue, id protocol.MessageID, reply *protocol.BrokerHistory) error {
+	depth, err := rq.Depth(ctx, rq.QueueName, rq.Delays)
 	if err != nil {
 		return err
 	}
@@ -238,13 +238,13 @@ func (o *ownedShard) findOnBroker(ctx context.Context, rq *remoteQueue, id proto
 		return err
 	}
 	if depth.Dead > 0 && rq.Capabilities().DeadLetters {
-		found, err := rq.BrowseDeadLetters(ctx, rq.queue, 1, id)
+		found, err := rq.BrowseDeadLetters(ctx, rq.QueueName, 1, id)
 		if err := add(protocol.StateDead, found, err); err != nil {
 			return err
 		}
 	}
 	if depth.Delayed > 0 {
-		found, err := rq.BrowseDelayed(ctx, rq.queue, rq.delays, 1, id)
+		found, err := rq.BrowseDelayed(ctx, rq.QueueName, rq.Delays, 1, id)
 		if err := add(protocol.StateDelayed, found, err); err != nil && !errors.Is(err, errors.ErrUnsupported) {
 			return err
 		}
@@ -252,11 +252,11 @@ func (o *ownedShard) findOnBroker(ctx context.Context, rq *remoteQueue, id proto
 	if depth.Ready == 0 {
 		return nil
 	}
-	if !rq.consumed {
-		if found, err := rq.FindReady(ctx, rq.queue, id); !errors.Is(err, errors.ErrUnsupported) {
+	if !rq.Consumed {
+		if found, err := rq.FindReady(ctx, rq.QueueName, id); !errors.Is(err, errors.ErrUnsupported) {
 			return add(protocol.StateReady, found, err)
 		}
 	}
-	reply.UncheckedQueues = append(reply.UncheckedQueues, rq.queue+" on "+rq.Name())
+	reply.UncheckedQueues = append(reply.UncheckedQueues, rq.QueueName+" on "+rq.Name())
 	return nil
 }

@@ -13,9 +13,9 @@ type deleteQueueResult struct {
 	err   error
 }
 
-// handleDeleteQueue deletes an observer's queue at an operator's request. It replies once the
+// DeleteQueue deletes an observer's queue at an operator's request. It replies once the
 // deletion is committed.
-func (o *ownedShard) handleDeleteQueue(ctx context.Context, r protocol.DeleteQueueRequest) (protocol.DeleteQueueReply, error) {
+func (o *shardHandle) DeleteQueue(ctx context.Context, r protocol.DeleteQueueRequest) (protocol.DeleteQueueReply, error) {
 	ready, dead, err := o.remoteCounts(ctx, r.Queue)
 	if err != nil {
 		return protocol.DeleteQueueReply{}, err
@@ -31,7 +31,7 @@ func (o *ownedShard) handleDeleteQueue(ctx context.Context, r protocol.DeleteQue
 		})
 	}))
 	if !sent {
-		return protocol.DeleteQueueReply{}, errShardMoving
+		return protocol.DeleteQueueReply{}, Qpublish_ErrShardMoving
 	}
 	select {
 	case result := <-results:
@@ -39,14 +39,14 @@ func (o *ownedShard) handleDeleteQueue(ctx context.Context, r protocol.DeleteQue
 		result.reply.DeadLetters = dead
 		return result.reply, result.err
 	case <-o.running.Done():
-		return protocol.DeleteQueueReply{}, errShardMoving
+		return protocol.DeleteQueueReply{}, Qpublish_ErrShardMoving
 	case <-ctx.Done():
 		return protocol.DeleteQueueReply{}, ctx.Err()
 	}
 }
 
 // remoteCounts returns the numbers of ready messages and dead letters of a queue on remote brokers.
-func (o *ownedShard) remoteCounts(ctx context.Context, queue string) (ready, dead int64, err error) {
+func (o *shardHandle) remoteCounts(ctx context.Context, queue string) (ready, dead int64, err error) {
 	depths, err := o.stableDepths(ctx, func(name string) bool { return name == queue })
 	for i := range depths {
 		ready, dead = ready+depths[i].Ready, dead+depths[i].Dead

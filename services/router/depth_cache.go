@@ -23,32 +23,32 @@ const (
 	depthRefreshPauseFactor = 10
 )
 
-// depthCache holds the last polled depths of this router's remote queues. Gauges are computed from
+// Qbrokerpool_DepthCache holds the last polled depths of this router's remote queues. Gauges are computed from
 // it, so a stats request never waits for a broker.
-type depthCache struct {
-	samples atomic.Pointer[map[queueKey]depthSample] // replaced, never modified
+type Qbrokerpool_DepthCache struct {
+	samples atomic.Pointer[map[queueKey]Qbrokerpool_DepthSample] // replaced, never modified
 }
 
 // queueKey identifies a queue on a broker.
 type queueKey struct{ broker, queue string }
 
-// depthSample is the last polled state of a remote queue.
-type depthSample struct {
+// Qbrokerpool_DepthSample is the last polled state of a remote queue.
+type Qbrokerpool_DepthSample struct {
 	driver.Depth
 
 	// fresh reports whether the latest poll succeeded.
-	fresh bool
+	Fresh bool
 	// settled is the number of the queue's messages that were delivered, filtered or discarded.
-	// stalledSince is the time (Service.clock) since which that number has not changed although
+	// StalledSince is the time (Service.clock) since which that number has not changed although
 	// messages were ready. It is 0 if none were ready.
 	settled      uint64
-	stalledSince int64
+	StalledSince int64
 }
 
 // get returns the sample of a queue, or the zero value if there is none yet.
-func (c *depthCache) get(key queueKey) depthSample { return c.all()[key] }
+func (c *Qbrokerpool_DepthCache) get(key queueKey) Qbrokerpool_DepthSample { return c.all()[key] }
 
-func (c *depthCache) all() map[queueKey]depthSample {
+func (c *Qbrokerpool_DepthCache) all() map[queueKey]Qbrokerpool_DepthSample {
 	if sample := c.samples.Load(); sample != nil {
 		return *sample
 	}
@@ -64,12 +64,12 @@ func (s *Service) runDepthRefresh(ctx context.Context) {
 	}
 }
 
-// depthTarget is a remote queue to poll, with the number of its messages that were delivered,
+// Qbrokerpool_DepthTarget is a remote queue to poll, with the number of its messages that were delivered,
 // filtered or discarded.
-type depthTarget struct {
-	remoteQueue
+type Qbrokerpool_DepthTarget struct {
+	Qbrokerpool_Queue
 
-	settled uint64
+	Settled uint64
 }
 
 // refreshDepths polls each remote queue once. After a broker fails to respond, its remaining queues
@@ -88,20 +88,20 @@ func (s *Service) refreshDepths(ctx context.Context) {
 		failed   sync.Map // broker ids
 		group    errgroup.Group
 		previous = s.depths.all()
-		now      = make(map[queueKey]depthSample)
+		now      = make(map[queueKey]Qbrokerpool_DepthSample)
 	)
-	group.SetLimit(maxConcurrentQueries)
+	group.SetLimit(Qbrokerpool_MaxConcurrentQueries)
 	for _, queues := range shards {
 		for _, q := range queues {
 			group.Go(func() error {
-				key := queueKey{q.id, q.queue}
+				key := queueKey{q.ID, q.QueueName}
 				sample := previous[key]
-				sample.fresh = false
-				if _, skip := failed.Load(q.id); !skip {
-					if depth, err := q.depthWithTimeout(ctx); err == nil {
-						sample = sample.advance(depth, q.settled, s.clock(time.Now()))
+				sample.Fresh = false
+				if _, skip := failed.Load(q.ID); !skip {
+					if depth, err := q.DepthWithTimeout(ctx); err == nil {
+						sample = sample.advance(depth, q.Settled, s.clock(time.Now()))
 					} else {
-						failed.Store(q.id, true)
+						failed.Store(q.ID, true)
 					}
 				}
 				mu.Lock()
@@ -117,32 +117,32 @@ func (s *Service) refreshDepths(ctx context.Context) {
 }
 
 // advance returns the sample that follows this one, given a newly polled depth.
-func (sample depthSample) advance(depth driver.Depth, settled uint64, now int64) depthSample {
+func (sample Qbrokerpool_DepthSample) advance(depth driver.Depth, settled uint64, now int64) Qbrokerpool_DepthSample {
 	since := int64(0)
 	if depth.Ready > 0 {
 		since = now
 		if sample.settled == settled {
-			since = cmp.Or(sample.stalledSince, now)
+			since = cmp.Or(sample.StalledSince, now)
 		}
 	}
-	return depthSample{Depth: depth, fresh: true, settled: settled, stalledSince: since}
+	return Qbrokerpool_DepthSample{Depth: depth, Fresh: true, settled: settled, StalledSince: since}
 }
 
-// depthWithTimeout calls adjustedDepth with a timeout of brokerQueryTimeout.
-func (rq *remoteQueue) depthWithTimeout(ctx context.Context) (driver.Depth, error) {
-	ctx, cancel := context.WithTimeout(ctx, brokerQueryTimeout)
+// DepthWithTimeout calls AdjustedDepth with a timeout of Qbrokerpool_QueryTimeout.
+func (rq *Qbrokerpool_Queue) DepthWithTimeout(ctx context.Context) (driver.Depth, error) {
+	ctx, cancel := context.WithTimeout(ctx, Qbrokerpool_QueryTimeout)
 	defer cancel()
-	return rq.adjustedDepth(ctx)
+	return rq.AdjustedDepth(ctx)
 }
 
 // depthTargets returns the shard's queues on remote brokers that store messages.
-func (sh *shard) depthTargets() (all []depthTarget) {
+func (sh *shard) depthTargets() (all []Qbrokerpool_DepthTarget) {
 	for _, rq := range sh.remoteQueues(countsInStats) {
 		if rq.Capabilities().TopicsOnly {
 			continue
 		}
-		c := sh.counters(rq.queue)
-		all = append(all, depthTarget{rq, c[ledger.Delivered] + c[ledger.Filtered] + c[ledger.Discarded]})
+		c := sh.counters(rq.QueueName)
+		all = append(all, Qbrokerpool_DepthTarget{rq, c[ledger.Delivered] + c[ledger.Filtered] + c[ledger.Discarded]})
 	}
 	return all
 }
@@ -150,24 +150,24 @@ func (sh *shard) depthTargets() (all []depthTarget) {
 // countsInStats reports whether a queue is included in statistics. Diagnostic queues are not.
 func countsInStats(queue string) bool { return !scope.IsDiagnostic(queue) }
 
-// remoteTotals sums the messages of a shard's remote queues.
-type remoteTotals struct {
-	live                 int64 // received by the shard and not settled
-	ready, delayed, dead int64
-	stalled              time.Duration
-	brokers              map[string]protocol.BrokerStats // by broker id
-	backlog              map[string]int64                // ready and received messages, by queue
+// Qreport_RemoteTotals sums the messages of a shard's remote queues.
+type Qreport_RemoteTotals struct {
+	Live                 int64 // received by the shard and not settled
+	Ready, Delayed, Dead int64
+	Stalled              time.Duration
+	Brokers              map[string]protocol.BrokerStats // by broker id
+	Backlog              map[string]int64                // ready and received messages, by queue
 }
 
 // sumRemoteTotals sums the cached depths of the shard's remote queues.
-func (sh *shard) sumRemoteTotals() remoteTotals {
-	t := remoteTotals{brokers: map[string]protocol.BrokerStats{}, backlog: map[string]int64{}}
+func (sh *shard) sumRemoteTotals() Qreport_RemoteTotals {
+	t := Qreport_RemoteTotals{Brokers: map[string]protocol.BrokerStats{}, Backlog: map[string]int64{}}
 	for _, r := range sh.remotes {
 		for queue := range r.store.Queues() {
 			if countsInStats(queue) {
 				live := int64(r.store.LiveCount(queue))
-				t.live += live
-				t.backlog[queue] += live
+				t.Live += live
+				t.Backlog[queue] += live
 				t.addQueue(sh, r, queue)
 			}
 		}
@@ -176,27 +176,27 @@ func (sh *shard) sumRemoteTotals() remoteTotals {
 }
 
 // addQueue adds the cached depth of one queue.
-func (t *remoteTotals) addQueue(sh *shard, r *shardRemote, queue string) {
+func (t *Qreport_RemoteTotals) addQueue(sh *shard, r *shardRemote, queue string) {
 	if r.detaching || r.caps.TopicsOnly { // counted through the new connection, or stores no messages
 		return
 	}
-	sample, stats := sh.svc.depths.get(queueKey{r.id, queue}), t.brokers[r.id]
-	if !sample.fresh {
+	sample, stats := sh.env.depths.get(queueKey{r.ID, queue}), t.Brokers[r.ID]
+	if !sample.Fresh {
 		stats.UnpolledQueues++
 	}
 	stats.Ready, stats.Delayed, stats.Dead = stats.Ready+sample.Ready, stats.Delayed+sample.Delayed, stats.Dead+sample.Dead
-	t.brokers[r.id] = stats
-	t.ready, t.delayed, t.dead = t.ready+sample.Ready, t.delayed+sample.Delayed, t.dead+sample.Dead
-	t.backlog[queue] += sample.Ready
-	if sample.stalledSince > 0 {
-		t.stalled = max(t.stalled, time.Duration(sh.now-sample.stalledSince))
+	t.Brokers[r.ID] = stats
+	t.Ready, t.Delayed, t.Dead = t.Ready+sample.Ready, t.Delayed+sample.Delayed, t.Dead+sample.Dead
+	t.Backlog[queue] += sample.Ready
+	if sample.StalledSince > 0 {
+		t.Stalled = max(t.Stalled, time.Duration(sh.now-sample.StalledSince))
 	}
 }
 
 // merge adds the totals of another shard.
-func (t *remoteTotals) merge(o *remoteTotals) {
-	t.live, t.ready, t.delayed, t.dead = t.live+o.live, t.ready+o.ready, t.delayed+o.delayed, t.dead+o.dead
-	for id, b := range o.brokers {
-		t.brokers[id] = t.brokers[id].Add(b) // placement.addGauges sets Up
+func (t *Qreport_RemoteTotals) merge(o *Qreport_RemoteTotals) {
+	t.Live, t.Ready, t.Delayed, t.Dead = t.Live+o.Live, t.Ready+o.Ready, t.Delayed+o.Delayed, t.Dead+o.Dead
+	for id, b := range o.Brokers {
+		t.Brokers[id] = t.Brokers[id].Add(b) // placement.addGauges sets Up
 	}
 }

@@ -59,7 +59,7 @@ func (sh *shard) dispatch() bool {
 	if sh.draining || sh.now < sh.stalledUntil || sh.roundFirst == nil {
 		return false
 	}
-	if !sh.svc.leases.Holds(sh.ref.name) { // another router may own the shard and deliver the same messages
+	if !sh.env.leases.Holds(sh.handle.name) { // another router may own the shard and deliver the same messages
 		sh.stalledUntil = sh.now + int64(dispatchStallDelay)
 		return false
 	}
@@ -206,7 +206,7 @@ func (sh *shard) startDelivery(e *broker.Entry, q *queue, c *consumer) *delivery
 	d := sh.newDelivery(e, q)
 	d.consumer, d.started = c, sh.now
 	c.inFlight++
-	c.worker.inFlight.Add(1)
+	c.worker.InFlight.Add(1)
 	q.inFlight++
 	sh.inFlight.Add(1)
 	limit := sh.deadlines[c.timeout]
@@ -233,7 +233,7 @@ func (sh *shard) newDelivery(e *broker.Entry, q *queue) *delivery {
 func (sh *shard) releaseCapacity(d *delivery) {
 	sh.cancelDeadline(d)
 	d.consumer.inFlight--
-	d.consumer.worker.inFlight.Add(-1)
+	d.consumer.worker.InFlight.Add(-1)
 	d.queue.inFlight--
 	sh.inFlight.Add(-1)
 	sh.markDispatchable(d.queue)
@@ -324,9 +324,9 @@ func (sh *shard) sendUnframed(d *delivery, m *broker.Message) {
 	} else if sh.isUnsampled(m) {
 		o.setHeader(slotTraceparent, protocol.HeaderTraceparent, tracing.UnsampledParent)
 	}
-	o.reply = sh.signer.appendSigned(append(o.reply[:0], sh.outcomePrefix...), sh.tokenOf(e))
+	o.reply = sh.signer.Append(append(o.reply[:0], sh.outcomePrefix...), sh.tokenOf(e))
 	o.msg = nats.Msg{Subject: c.Deliver, Reply: string(o.reply), Header: o.header, Data: m.Body}
-	err := sh.svc.conn.PublishMsg(&o.msg)
+	err := sh.env.conn.PublishMsg(&o.msg)
 	if err == nil {
 		return // counted when it ends, because it may have no responder
 	}
@@ -336,7 +336,7 @@ func (sh *shard) sendUnframed(d *delivery, m *broker.Message) {
 	}
 	if sh.now >= sh.nextStallLog {
 		sh.nextStallLog = sh.now + int64(stallLogInterval)
-		sh.svc.log.Warn("failed to send delivery; retrying", "queue", d.queue.name, "subscription", c.ID, "error", err)
+		sh.env.log.Warn("failed to send delivery; retrying", "queue", d.queue.name, "subscription", c.ID, "error", err)
 	}
 	sh.stalledUntil = sh.now + int64(dispatchStallDelay)
 	d.dropSpan()

@@ -57,7 +57,7 @@ func (sh *shard) divert(q *queue, e *broker.Entry, meta broker.Meta) bool {
 	}
 	key := divertKey(q, q.groupID(e))
 	if err := sh.ledger.PutMetadata(key, record.encode(), nil); err != nil {
-		sh.svc.log.Error("failed to persist diversion; successors are not dead-lettered", "queue", q.name, "error", err)
+		sh.env.log.Error("failed to persist diversion; successors are not dead-lettered", "queue", q.name, "error", err)
 		return sh.deadLetter(e, meta)
 	}
 	done := sh.deadLetter(e, meta)
@@ -89,7 +89,7 @@ func (sh *shard) deadLetterSuccessors(entries []*broker.Entry, reason string) {
 // clearDiversion deletes the record of a diversion whose dead letters are all staged.
 func (sh *shard) clearDiversion(key string) {
 	if err := sh.ledger.PutMetadata(key, nil, nil); err != nil {
-		sh.svc.log.Error("failed to delete diversion record", "key", key, "error", err)
+		sh.env.log.Error("failed to delete diversion record", "key", key, "error", err)
 	}
 }
 
@@ -105,7 +105,7 @@ func (sh *shard) resumeDiversions() bool {
 		if !found || len(rest) < 16 || len(value) != 16 {
 			continue
 		}
-		if !sh.svc.handoverTargets.known() {
+		if !sh.env.handoverTargets.Known() {
 			return false
 		}
 		d := diversion{ledger.Key(binary.BigEndian.Uint64(value)), ledger.Key(binary.BigEndian.Uint64(value[8:]))}

@@ -56,7 +56,7 @@ func (sh *shard) checkSegmentDrained(q *queue) {
 // broker's old connection is being replaced.
 func (sh *shard) remotesByID(id string) (all []*shardRemote) {
 	for _, r := range sh.remotes {
-		if r.id == id {
+		if r.ID == id {
 			all = append(all, r)
 		}
 	}
@@ -194,10 +194,10 @@ func (sh *shard) queryBrokers(q *queue, sources []*shardRemote, predicate func(c
 	}
 	all := slices.Clone(sources)
 	countersAgree := len(q.segments) == 0 || sh.countersShowDrained(q, q.segments[q.segments.activeIndex()])
-	sh.svc.shardTasks.Go(func() {
+	sh.env.shardTasks.Go(func() {
 		// A message that the broker has not counted yet would be overtaken by the next segment.
-		ok := countersAgree || !hasPendingShortfall(sh.ref, q.name)
-		ctx, cancel := context.WithTimeout(context.Background(), brokerQueryTimeout)
+		ok := countersAgree || !hasPendingShortfall(sh.handle, q.name)
+		ctx, cancel := context.WithTimeout(context.Background(), Qbrokerpool_QueryTimeout)
 		defer cancel()
 		for i, r := range all {
 			depth, err := r.Depth(ctx, q.name, delays[i])

@@ -43,11 +43,11 @@ func (p *publication) recordDurability(sh *shard) {
 	r := sh.remoteForStore(p.currentStore)
 	switch {
 	case p.currentStore == broker.Store(sh.store):
-		p.durability = weaker(p.durability, sh.svc.builtin.Durability(""))
+		p.durability = weaker(p.durability, sh.env.builtin.Durability(""))
 	case r == nil: // the broker was detached meanwhile, so nothing can be promised
 		p.durability = protocol.DurabilityNone
-	case p.route.topic == "":
-		p.durability = r.Durability(p.route.queue)
+	case p.Route.Topic == "":
+		p.durability = r.Durability(p.Route.Queue)
 	default:
 		for _, q := range p.targets {
 			p.durability = weaker(p.durability, r.Durability(q.name))

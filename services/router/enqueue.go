@@ -23,18 +23,18 @@ import (
 // newJobIngress returns an ingress for SubjectPublishJob.
 func (s *Service) newJobIngress(prefix string, canForward bool) *ingress {
 	return &ingress{
-		svc: s, prefix: prefix, verb: verbJob, resolve: s.resolveJob, canForward: canForward, routes: make(map[string]*route),
+		svc: s, prefix: prefix, verb: verbJob, resolve: s.resolveJob, canForward: canForward, routes: make(map[string]*Qpublish_Route),
 		document: new(filter.Document),
 	}
 }
 
 // resolveJob validates the queue name that follows SubjectPublishJob and returns its route.
-func (s *Service) resolveJob(rest string) *route {
+func (s *Service) resolveJob(rest string) *Qpublish_Route {
 	if err := cmp.Or(scope.CheckQueue(rest), scope.CheckReserved(rest)); err != nil {
-		return &route{err: err}
+		return &Qpublish_Route{err: err}
 	}
 	queue := scope.JobsQueue(rest)
-	return &route{queue: queue, namedQueue: rest, shard: s.shardForQueue(queue)}
+	return &Qpublish_Route{Queue: queue, NamedQueue: rest, shard: s.shardForQueue(queue)}
 }
 
 // extractJobHeaders moves the job headers from h into p and validates them. They must be removed
@@ -106,28 +106,28 @@ func (j *jobHeaders) addTo(h map[string][]string) map[string][]string {
 // setJobOrdering validates that the job's payload is JSON and sets its group and priority from the
 // fields that the queue definition names. An empty payload becomes null.
 func (p *publication) setJobOrdering(d *protocol.QueueDefinition, document *filter.Document) error {
-	if len(p.message.Body) == 0 {
-		p.message.Body = []byte("null")
+	if len(p.Message.Body) == 0 {
+		p.Message.Body = []byte("null")
 	}
-	if !document.Input(p.message.Body).IsJSON() {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "job data for queue %s is not valid JSON: send one UTF-8 JSON value, such as null", p.route.namedQueue)
+	if !document.Input(p.Message.Body).IsJSON() {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "job data for queue %s is not valid JSON: send one UTF-8 JSON value, such as null", p.Route.NamedQueue)
 	}
 	if d.Type == protocol.TypeFIFO {
 		group := document.Member(d.MessageGroupField)
 		if group == "" || len(group) > protocol.MaxGroup {
 			return protocol.Errorf(protocol.CodeInvalidArgs, "job data for queue %s has no valid group field %s: send a JSON object in which that field is a number or a non-empty string of at most %d bytes",
-				p.route.namedQueue, d.MessageGroupField, protocol.MaxGroup)
+				p.Route.NamedQueue, d.MessageGroupField, protocol.MaxGroup)
 		}
-		p.message.Group = group
+		p.Message.Group = group
 	}
 	if d.PriorityField != "" {
-		p.message.Priority = parsePriority(document.Member(d.PriorityField))
+		p.Message.Priority = Qpublish_ParsePriority(document.Member(d.PriorityField))
 	}
 	return nil
 }
 
 // parsePriority parses a non-negative integer and caps it at 255. It returns 0 for any other input.
-func parsePriority(text string) uint8 {
+func Qpublish_ParsePriority(text string) uint8 {
 	n, err := strconv.ParseFloat(text, 64)
 	if errors.Is(err, strconv.ErrSyntax) || n < 0 || n != math.Trunc(n) {
 		return 0
@@ -155,7 +155,7 @@ func (p *publication) fillFromEnqueue(q *protocol.EnqueueRequest, m *nats.Msg, m
 		j.namespace = []string{q.Namespace}
 	}
 	if q.ReceiptID != "" {
-		p.receiptID, j.receipt = q.ReceiptID, []string{q.ReceiptID}
+		p.ReceiptID, j.receipt = q.ReceiptID, []string{q.ReceiptID}
 	}
 	if err := j.validate(); err != nil {
 		return err
@@ -176,7 +176,7 @@ func (p *publication) fillFromEnqueue(q *protocol.EnqueueRequest, m *nats.Msg, m
 
 // encodeEnqueueReply returns the reply to an enqueue call.
 func (p *publication) encodeEnqueueReply(id uuid.UUID) ([]byte, error) {
-	return json.Marshal(protocol.EnqueueReply{ReceiptID: cmp.Or(p.receiptID, id.String())})
+	return json.Marshal(protocol.EnqueueReply{ReceiptID: cmp.Or(p.ReceiptID, id.String())})
 }
 
 // ensureDefined returns an error if q is a named queue without a definition. It checks the
@@ -185,7 +185,7 @@ func (sh *shard) ensureDefined(q *queue) error {
 	if q.jobs == nil || q.jobs.definition != nil {
 		return nil
 	}
-	config, err := sh.svc.definitions.get(q.jobs.name)
+	config, err := sh.env.definitions.Get(q.jobs.name)
 	if err == nil {
 		sh.applyDefinition(q.jobs.name, config)
 	}

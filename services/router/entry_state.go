@@ -8,8 +8,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// handleEntryState returns the delivery state of a message.
-func (o *ownedShard) handleEntryState(ctx context.Context, q protocol.EntryRequest) (protocol.EntryState, error) {
+// EntryState returns the delivery state of a message.
+func (o *shardHandle) EntryState(ctx context.Context, q protocol.EntryRequest) (protocol.EntryState, error) {
 	return queryShard(ctx, o, func(sh *shard) protocol.EntryState { return sh.describeEntry(ledger.Key(q.Key)) })
 }
 
@@ -26,7 +26,7 @@ func (sh *shard) describeEntry(key ledger.Key) protocol.EntryState {
 			state.State = protocol.StateDeciding
 		}
 		if at.consumer != nil {
-			state.Worker, state.WorkerID = at.consumer.worker.name, at.consumer.worker.id
+			state.Worker, state.WorkerID = at.consumer.worker.Name, at.consumer.worker.ID
 			state.Since = time.Unix(0, sh.wall-(sh.now-at.started)).UTC()
 		}
 	case entryState:

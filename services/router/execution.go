@@ -78,9 +78,9 @@ func (sh *shard) DeleteQueue(name string) bool {
 	return true
 }
 
-// handleExecutionState applies a change of an execution's state and replies with its remaining
+// SetExecutionState applies a change of an execution's state and replies with its remaining
 // messages.
-func (o *ownedShard) handleExecutionState(ctx context.Context, q protocol.CloseRequest) (protocol.CloseReply, error) {
+func (o *shardHandle) SetExecutionState(ctx context.Context, q protocol.CloseRequest) (protocol.CloseReply, error) {
 	results := make(chan closeResult, 1)
 	sent := o.running.Send(funcEvent(func(sh *shard) {
 		err := sh.tombstones.Apply(q, func(r protocol.CloseReply) { results <- closeResult{reply: r} })
@@ -93,7 +93,7 @@ func (o *ownedShard) handleExecutionState(ctx context.Context, q protocol.CloseR
 		}
 	}))
 	if !sent {
-		return protocol.CloseReply{}, errShardMoving
+		return protocol.CloseReply{}, Qpublish_ErrShardMoving
 	}
 	select {
 	case result := <-results:
@@ -102,7 +102,7 @@ func (o *ownedShard) handleExecutionState(ctx context.Context, q protocol.CloseR
 		}
 		return result.reply, result.err
 	case <-o.running.Done():
-		return protocol.CloseReply{}, errShardMoving
+		return protocol.CloseReply{}, Qpublish_ErrShardMoving
 	case <-ctx.Done():
 		return protocol.CloseReply{}, ctx.Err()
 	}

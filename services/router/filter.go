@@ -30,7 +30,7 @@ func (c *consumer) setFilter(s *protocol.Subscription) {
 	f, err := filter.Compile(s.Filters)
 	if err != nil {
 		c.invalidFilter = true
-		c.queue.shard.svc.log.Error("failed to compile observer filter; the observer receives nothing until this router is upgraded", "subscription", s.ID, "queue", s.Queue, "error", err)
+		c.queue.shard.env.log.Error("failed to compile observer filter; the observer receives nothing until this router is upgraded", "subscription", s.ID, "queue", s.Queue, "error", err)
 		return
 	}
 	c.filter = f
@@ -91,10 +91,10 @@ func (sh *shard) resolveCopies(t *topic, p *publication) []broker.Copy {
 		p.targets = t.queues
 		return t.copies
 	}
-	d := sh.document.Input(p.message.Body)
+	d := sh.document.Input(p.Message.Body)
 	sh.copies = sh.copies[:0]
 	for i, q := range t.queues {
-		if p.due == 0 && sh.workersLoaded && !q.isRemote() && !q.matchesAnyFilter(d) {
+		if p.Due == 0 && sh.workersLoaded && !q.isRemote() && !q.matchesAnyFilter(d) {
 			if p.filtered == nil {
 				p.targets = slices.Clone(t.queues[:i])
 			}

@@ -118,7 +118,7 @@ func (s *Service) failForwarded(ref *shardRef) {
 }
 
 // handleOwnerProbe replies to another router's probe.
-func (o *ownedShard) handleOwnerProbe(m *nats.Msg) {
+func (o *shardHandle) handleOwnerProbe(m *nats.Msg) {
 	if err := m.Respond(nil); err != nil {
 		o.svc.log.Debug("failed to reply to owner probe", "shard", o.ref.name, "error", err)
 	}

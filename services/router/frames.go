@@ -36,7 +36,7 @@ type openFrame struct {
 // add appends d to its worker's frame.
 func (f *frameBatcher) add(sh *shard, d *delivery, m *broker.Message) {
 	e, c := d.entry, d.consumer
-	f.token = sh.signer.appendSigned(f.token[:0], sh.tokenOf(e))
+	f.token = sh.signer.Append(f.token[:0], sh.tokenOf(e))
 	item := frame.Delivery{
 		Subscription: c.ID, Token: f.token, ID: e.ID, Attempt: e.Attempt, Generation: e.Generation,
 		MaxRetries: c.maxAttempts, TimeoutMs: c.timeout / int64(time.Millisecond),
@@ -85,14 +85,14 @@ func (f *frameBatcher) flush(sh *shard) {
 // send sends a frame. If that fails, its deliveries are requeued, except that a single oversized
 // delivery is rejected.
 func (f *frameBatcher) send(sh *shard, fr *openFrame) {
-	f.token = sh.signer.appendSigned(append(f.token[:0], sh.outcomePrefix...), frameToken(fr.number, sh.ledger.Epoch()))
-	err := sh.svc.conn.PublishMsg(&nats.Msg{Subject: fr.subject, Reply: string(f.token), Data: fr.buf})
+	f.token = sh.signer.Append(append(f.token[:0], sh.outcomePrefix...), Qtoken_ForFrame(fr.number, sh.ledger.Epoch()))
+	err := sh.env.conn.PublishMsg(&nats.Msg{Subject: fr.subject, Reply: string(f.token), Data: fr.buf})
 	switch {
 	case err == nil:
 	case errors.Is(err, nats.ErrMaxPayload) && len(fr.deliveries) == 1:
 		sh.rejectUnsendable(fr.deliveries[0], err)
 	default:
-		sh.svc.log.Warn("failed to send delivery frame; retrying", "shard", sh.ref.name, "error", err)
+		sh.env.log.Warn("failed to send delivery frame; retrying", "shard", sh.handle.name, "error", err)
 		sh.stalledUntil = sh.now + int64(dispatchStallDelay)
 		for _, d := range fr.deliveries {
 			d.dropSpan()
@@ -101,23 +101,23 @@ func (f *frameBatcher) send(sh *shard, fr *openFrame) {
 	}
 }
 
-// frameToken returns the token of a frame. Its attempt is 0, which no delivery token has. The epoch
+// Qtoken_ForFrame returns the token of a frame. Its attempt is 0, which no delivery token has. The epoch
 // distinguishes it from the frames of previous owners.
-func frameToken(number, epoch uint64) token {
-	return token{key: ledger.Key(number), generation: uint32(epoch)}
+func Qtoken_ForFrame(number, epoch uint64) Qtoken_Token {
+	return Qtoken_Token{Key: ledger.Key(number), Generation: uint32(epoch)}
 }
 
-func (t token) isFrame() bool { return t.attempt == 0 }
+func (t Qtoken_Token) IsFrame() bool { return t.Attempt == 0 }
 
 // handleNoResponders requeues the deliveries of a frame that had no subscriber.
-func (f *frameBatcher) handleNoResponders(sh *shard, t token) {
-	if t != frameToken(uint64(t.key), sh.ledger.Epoch()) {
+func (f *frameBatcher) handleNoResponders(sh *shard, t Qtoken_Token) {
+	if t != Qtoken_ForFrame(uint64(t.Key), sh.ledger.Epoch()) {
 		return
 	}
 	var all []*delivery
 	for _, list := range sh.deadlines {
 		for d := list.first; d != nil; d = d.next {
-			if d.frame == uint64(t.key) && d.stage == stageRunning {
+			if d.frame == uint64(t.Key) && d.stage == stageRunning {
 				all = append(all, d)
 			}
 		}

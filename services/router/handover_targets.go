@@ -13,11 +13,11 @@ import (
 
 // handoverTargets holds the shard counts of the retry and DLQ services, which receive the router's
 // handovers. Each count is fixed when its service first starts, which may be after the router does.
-type handoverTargets struct{ retry, dlq atomic.Int64 }
+type Qhandover_Targets struct{ retry, dlq atomic.Int64 }
 
 const handoverDiscoveryInterval = 250 * time.Millisecond
 
-func (n *handoverTargets) known() bool { return n.retry.Load() > 0 && n.dlq.Load() > 0 }
+func (n *Qhandover_Targets) Known() bool { return n.retry.Load() > 0 && n.dlq.Load() > 0 }
 
 // discoverHandoverTargets polls until both shard counts are known, and then wakes the shards.
 func (s *Service) discoverHandoverTargets(ctx context.Context) {
@@ -28,7 +28,7 @@ func (s *Service) discoverHandoverTargets(ctx context.Context) {
 	}
 	t := time.NewTicker(handoverDiscoveryInterval)
 	defer t.Stop()
-	for !s.handoverTargets.known() {
+	for !s.handoverTargets.Known() {
 		loadShardCount(ctx, js, "retry", &s.handoverTargets.retry)
 		loadShardCount(ctx, js, "dlq", &s.handoverTargets.dlq)
 		select {
@@ -55,7 +55,7 @@ func loadShardCount(ctx context.Context, js jetstream.JetStream, service string,
 // unknown. The mapping is fixed, so all dead letters of a queue are in one ledger.
 func (s *Service) handoverTargetsOf(shard string) (retry, dlq string) {
 	ref := s.shardByName(shard)
-	if ref == nil || !s.handoverTargets.known() {
+	if ref == nil || !s.handoverTargets.Known() {
 		return "", ""
 	}
 	return shardmap.Name("retry", ref.index%int(s.handoverTargets.retry.Load())), shardmap.Name("dlq", ref.index%int(s.handoverTargets.dlq.Load()))

@@ -19,11 +19,11 @@ const (
 
 // replySubject returns the reply subject for a request from this shard.
 func (sh *shard) replySubject(kind string, requestID uint64) string {
-	return sh.svc.inbox + "." + kind + "." + sh.ref.name + "." + strconv.FormatUint(requestID, 10)
+	return sh.env.inbox + "." + kind + "." + sh.handle.name + "." + strconv.FormatUint(requestID, 10)
 }
 
-func (sh *shard) inFlightReplySubject(w *worker) string {
-	return sh.svc.inbox + "." + replyKindInFlight + "." + sh.ref.name + "." + strconv.FormatInt(sh.now, 10) + "-" + w.id
+func (sh *shard) inFlightReplySubject(w *Qworkers_Worker) string {
+	return sh.env.inbox + "." + replyKindInFlight + "." + sh.handle.name + "." + strconv.FormatInt(sh.now, 10) + "-" + w.ID
 }
 
 // sendRequest publishes q as JSON without waiting. Service.routeReply receives any reply.
@@ -43,7 +43,7 @@ func (s *Service) routeReply(m *nats.Msg) {
 	case verbOwner:
 		s.handleOwnerReply(s.shardByName(sender), m)
 	case replyKindProbe:
-		s.presence.handleProbeReply(sender, m)
+		s.presence.HandleProbeReply(sender, m)
 	case replyKindActions:
 		if requestID, err := strconv.ParseUint(detail, 10, 64); err == nil {
 			s.shardByName(sender).send(funcEvent(func(sh *shard) { sh.decider.handleReply(sh, requestID, m) }))

@@ -8,11 +8,11 @@ import (
 )
 
 // jobWorker is the part of a worker's registration that concerns jobs.
-type jobWorker struct {
-	worker       *worker
-	namespace    string
-	frameSubject string
-	functions    []protocol.ServedFunction
+type Qworkers_JobWorker struct {
+	Worker       *Qworkers_Worker
+	Namespace    string
+	FrameSubject string
+	Functions    []protocol.ServedFunction
 }
 
 // jobFunctions returns the functions for which w accepts jobs.
@@ -31,25 +31,25 @@ func jobFunctions(w *protocol.Worker) []protocol.ServedFunction {
 
 // syncJobWorker replaces the set of functions for which a worker receives jobs, and schedules the
 // named queues for dispatch.
-func (sh *shard) syncJobWorker(current jobWorker) {
-	w, previous := current.worker, sh.jobWorkers[current.worker]
-	for _, f := range previous.functions {
-		if !slices.ContainsFunc(current.functions, func(x protocol.ServedFunction) bool { return x.FunctionSpec == f.FunctionSpec }) && sh.svc.acceptsJobs(&previous, f.FunctionSpec) {
-			sh.removeJobWorker(w, sh.svc.jobKey(f.FunctionSpec))
+func (sh *shard) syncJobWorker(current Qworkers_JobWorker) {
+	w, previous := current.Worker, sh.jobWorkers[current.Worker]
+	for _, f := range previous.Functions {
+		if !slices.ContainsFunc(current.Functions, func(x protocol.ServedFunction) bool { return x.FunctionSpec == f.FunctionSpec }) && sh.env.acceptsJobs(&previous, f.FunctionSpec) {
+			sh.removeJobWorker(w, sh.env.jobKey(f.FunctionSpec))
 		}
 	}
 	sh.jobWorkers[w] = current
-	if len(current.functions) == 0 {
+	if len(current.Functions) == 0 {
 		delete(sh.jobWorkers, w)
 	}
-	for i := range current.functions {
-		f := &current.functions[i]
-		if !sh.svc.acceptsJobs(&current, f.FunctionSpec) {
+	for i := range current.Functions {
+		f := &current.Functions[i]
+		if !sh.env.acceptsJobs(&current, f.FunctionSpec) {
 			continue
 		}
-		key := sh.svc.jobKey(f.FunctionSpec)
+		key := sh.env.jobKey(f.FunctionSpec)
 		if sh.workersByFunction[key] == nil {
-			sh.workersByFunction[key] = make(map[*worker]*protocol.ServedFunction)
+			sh.workersByFunction[key] = make(map[*Qworkers_Worker]*protocol.ServedFunction)
 		}
 		sh.workersByFunction[key][w] = f
 		for _, q := range sh.namedQueues {
@@ -66,7 +66,7 @@ func (sh *shard) syncJobWorker(current jobWorker) {
 }
 
 // removeJobWorker stops delivering jobs for f to w. Its in-flight jobs continue.
-func (sh *shard) removeJobWorker(w *worker, f protocol.FunctionSpec) {
+func (sh *shard) removeJobWorker(w *Qworkers_Worker, f protocol.FunctionSpec) {
 	delete(sh.workersByFunction[f], w)
 	if len(sh.workersByFunction[f]) == 0 {
 		delete(sh.workersByFunction, f)
@@ -86,7 +86,7 @@ func (sh *shard) removeJobWorker(w *worker, f protocol.FunctionSpec) {
 }
 
 // indexOfWorker returns the index of w's consumer, or -1.
-func (fq *functionQueue) indexOfWorker(w *worker) int {
+func (fq *functionQueue) indexOfWorker(w *Qworkers_Worker) int {
 	return slices.IndexFunc(fq.consumers, func(c *consumer) bool { return c.worker == w })
 }
 
@@ -98,7 +98,7 @@ func (fq *functionQueue) countLookup() {
 }
 
 // addJobWorker adds or updates w's consumer of fq.
-func (sh *shard) addJobWorker(q *queue, fq *functionQueue, w *worker, f *protocol.ServedFunction) {
+func (sh *shard) addJobWorker(q *queue, fq *functionQueue, w *Qworkers_Worker, f *protocol.ServedFunction) {
 	jw := sh.jobWorkers[w]
 	id := f.Deliver[strings.LastIndexByte(f.Deliver, '.')+1:]
 	sub := q.jobs.subscription(w, id, f.Deliver, &f.DeclaredFunction)
@@ -106,12 +106,12 @@ func (sh *shard) addJobWorker(q *queue, fq *functionQueue, w *worker, f *protoco
 		c := fq.consumers[i]
 		c.update(sub)
 		c.resetBackoff()
-		c.frameSubject, c.requestedConcurrency = jw.frameSubject, f.Concurrency
+		c.frameSubject, c.requestedConcurrency = jw.FrameSubject, f.Concurrency
 		return
 	}
 	fq.countLookup()
 	c := newConsumer(q, w, sub)
-	c.functionQueue, c.frameSubject, c.requestedConcurrency = fq, jw.frameSubject, f.Concurrency
+	c.functionQueue, c.frameSubject, c.requestedConcurrency = fq, jw.FrameSubject, f.Concurrency
 	fq.consumers = append(fq.consumers, c)
 	q.consumers = append(q.consumers, c)
 	q.jobs.updateActive(fq)

@@ -103,13 +103,13 @@ func (j *jobState) policy() policy {
 
 // subscription builds the subscription through which w receives the queue's jobs for f. f is nil
 // for a placeholder consumer.
-func (j *jobState) subscription(w *worker, id, deliver string, f *protocol.DeclaredFunction) protocol.Subscription {
+func (j *jobState) subscription(w *Qworkers_Worker, id, deliver string, f *protocol.DeclaredFunction) protocol.Subscription {
 	d := j.definition
 	if d == nil {
 		d = &placeholderDefinition
 	}
 	sub := protocol.Subscription{
-		ID: id, Worker: w.id, Queue: scope.JobsQueue(j.name), Deliver: deliver,
+		ID: id, Worker: w.ID, Queue: scope.JobsQueue(j.name), Deliver: deliver,
 		Concurrency: d.Concurrency, MaxRetries: d.MaxRetries, BackoffMs: d.BackoffMs, TimeoutMs: d.TimeoutMs,
 		OnDeadLetter: d.OnDeadLetter, MaxPriority: uint8(d.MaxPriority),
 	}
@@ -169,7 +169,7 @@ func (sh *shard) deliverJob(q *queue) bool {
 	if m == nil {
 		return false
 	}
-	fq := q.functionQueueFor(sh.svc.jobKey(functionOf(m)))
+	fq := q.functionQueueFor(sh.env.jobKey(functionOf(m)))
 	c := fq.pickConsumer(sh.now)
 	sh.popReady(q, first)
 	if c != nil && fq.size == 0 {

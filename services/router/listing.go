@@ -136,34 +136,34 @@ func (s *Service) stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, 
 	if err != nil {
 		return protocol.Stats{}, err
 	}
-	sum := shardTotals{remote: remoteTotals{brokers: map[string]protocol.BrokerStats{}}}
+	sum := Qreport_Totals{Remote: Qreport_RemoteTotals{Brokers: map[string]protocol.BrokerStats{}}}
 	for _, t := range found {
-		sum.counters.Add(&t.counters)
-		sum.queues += t.queues
-		sum.inHandover += t.inHandover
-		sum.remote.merge(&t.remote)
-		sum.withoutConsumers += t.withoutConsumers
-		sum.stalled = max(sum.stalled, t.stalled)
-		sum.messagesRatio, sum.bytesRatio = max(sum.messagesRatio, t.messagesRatio), max(sum.bytesRatio, t.bytesRatio)
-		sum.addBacklog(t.largest)
+		sum.Counters.Add(&t.Counters)
+		sum.Queues += t.Queues
+		sum.InHandover += t.InHandover
+		sum.Remote.merge(&t.Remote)
+		sum.WithoutConsumers += t.WithoutConsumers
+		sum.Stalled = max(sum.Stalled, t.Stalled)
+		sum.MessagesRatio, sum.BytesRatio = max(sum.MessagesRatio, t.MessagesRatio), max(sum.BytesRatio, t.BytesRatio)
+		sum.AddBacklog(t.Largest)
 	}
-	sum.counters.All[ledger.Superseded] += s.superseded.Load()
-	sum.counters.All[ledger.Refused] += s.refused.Load()
+	sum.Counters.All[ledger.Superseded] += s.superseded.Load()
+	sum.Counters.All[ledger.Refused] += s.refused.Load()
 	load, held := s.ownLoad(), float64(s.inFlightCount())
 	stats := protocol.Stats{
 		ShardCoverage: s.shardCoverage(len(found)),
 		Service:       serviceName, Instance: s.opts.Instance, Version: s.opts.Version,
-		Counters: namedCounters(&sum.counters), Routes: sum.counters.ByRoute(),
+		Counters: namedCounters(&sum.Counters), Routes: sum.Counters.ByRoute(),
 		Gauges: map[string]float64{
-			"shards": float64(len(found)), "queues": float64(sum.queues), "workers": float64(len(s.workers.all())),
-			"messages_ready": float64(load.Messages+sum.remote.live+sum.remote.ready) - float64(sum.inHandover) - held, "messages_in_flight": held,
-			"messages_in_handover": float64(sum.inHandover), "stored_bytes": float64(load.Bytes),
-			"queues_without_consumers": float64(sum.withoutConsumers), "stalled_seconds": sum.stalled.Seconds(),
+			"shards": float64(len(found)), "queues": float64(sum.Queues), "workers": float64(len(s.workers.All())),
+			"messages_ready": float64(load.Messages+sum.Remote.Live+sum.Remote.Ready) - float64(sum.InHandover) - held, "messages_in_flight": held,
+			"messages_in_handover": float64(sum.InHandover), "stored_bytes": float64(load.Bytes),
+			"queues_without_consumers": float64(sum.WithoutConsumers), "stalled_seconds": sum.Stalled.Seconds(),
 		},
 	}
-	s.currentPlacement().addGauges(&stats, &sum.remote)
-	maps.Copy(stats.Gauges, s.limitGauges(sum.messagesRatio, sum.bytesRatio))
-	stats.Gauges["memory_quota_ratio"], stats.Gauges["storage_quota_ratio"] = s.quotas.Ratios(sum.largest)
+	s.currentPlacement().addGauges(&stats, &sum.Remote)
+	maps.Copy(stats.Gauges, s.limitGauges(sum.MessagesRatio, sum.BytesRatio))
+	stats.Gauges["memory_quota_ratio"], stats.Gauges["storage_quota_ratio"] = s.quotas.Ratios(sum.Largest)
 	if s.reserve.measured.Load() {
 		stats.Gauges["disk_available_bytes"] = float64(s.reserve.headroom.Load())
 	}
@@ -185,21 +185,21 @@ func namedCounters(sum *shardhost.Counts) map[string]uint64 {
 	return all
 }
 
-type shardTotals struct {
-	counters         shardhost.Counts
-	queues           int
-	withoutConsumers int // queues with messages and no consumer
-	inHandover       int64
-	remote           remoteTotals
-	stalled          time.Duration
-	// messagesRatio and bytesRatio are the highest fractions of the per-queue limits that any queue
+type Qreport_Totals struct {
+	Counters         shardhost.Counts
+	Queues           int
+	WithoutConsumers int // queues with messages and no consumer
+	InHandover       int64
+	Remote           Qreport_RemoteTotals
+	Stalled          time.Duration
+	// MessagesRatio and BytesRatio are the highest fractions of the per-queue limits that any queue
 	// uses.
-	messagesRatio, bytesRatio float64
-	largest                   protocol.Usage // the largest backlog of a queue or topic
+	MessagesRatio, BytesRatio float64
+	Largest                   protocol.Usage // the largest backlog of a queue or topic
 }
 
-func (t *shardTotals) addBacklog(u protocol.Usage) {
-	t.largest = protocol.Usage{Memory: max(t.largest.Memory, u.Memory), Storage: max(t.largest.Storage, u.Storage)}
+func (t *Qreport_Totals) AddBacklog(u protocol.Usage) {
+	t.Largest = protocol.Usage{Memory: max(t.Largest.Memory, u.Memory), Storage: max(t.Largest.Storage, u.Storage)}
 }
 
 // stalledFor returns how long the same entry has been at the head of the queue, measured from the
@@ -216,16 +216,16 @@ func (q *queue) stalledFor(now int64) time.Duration {
 	return time.Duration(now - q.headSince)
 }
 
-func (sh *shard) sumTotals() shardTotals {
-	t := shardTotals{counters: shardhost.LedgerCounts(sh.ledger), remote: sh.sumRemoteTotals()}
-	t.stalled = t.remote.stalled
+func (sh *shard) sumTotals() Qreport_Totals {
+	t := Qreport_Totals{Counters: shardhost.LedgerCounts(sh.ledger), Remote: sh.sumRemoteTotals()}
+	t.Stalled = t.Remote.Stalled
 	for at := range sh.ledger.Queues() {
 		if scope.IsDiagnostic(at.Name) {
 			continue
 		}
-		t.messagesRatio = max(t.messagesRatio, ratio(at.Live, sh.svc.opts.Limits.QueueMessages))
-		t.bytesRatio = max(t.bytesRatio, ratio(at.Bytes, sh.svc.opts.Limits.QueueBytes))
-		t.addBacklog(ledger.EstimateUsage(at.Live, at.Bytes).Add(sh.svc.quotas.Reported(at.Name)))
+		t.MessagesRatio = max(t.MessagesRatio, Qlimits_Ratio(at.Live, sh.env.opts.Limits.QueueMessages))
+		t.BytesRatio = max(t.BytesRatio, Qlimits_Ratio(at.Bytes, sh.env.opts.Limits.QueueBytes))
+		t.AddBacklog(ledger.EstimateUsage(at.Live, at.Bytes).Add(sh.env.quotas.Reported(at.Name)))
 		q, ok := at.OwnerState.(*queue)
 		if !ok {
 			q = sh.queues[at.Name]
@@ -235,11 +235,11 @@ func (sh *shard) sumTotals() shardTotals {
 	for _, topic := range sh.topics {
 		var held protocol.Usage
 		for _, q := range topic.queues {
-			held = held.Add(ledger.EstimateUsage(q.storedSize())).Add(sh.svc.quotas.Reported(q.name))
+			held = held.Add(ledger.EstimateUsage(q.storedSize())).Add(sh.env.quotas.Reported(q.name))
 		}
-		t.addBacklog(held)
+		t.AddBacklog(held)
 	}
-	for name := range t.remote.backlog {
+	for name := range t.Remote.Backlog {
 		if sh.ledger.Queue(name) == nil {
 			t.addQueue(sh, sh.queues[name], 0)
 		}
@@ -249,16 +249,16 @@ func (sh *shard) sumTotals() shardTotals {
 
 // addQueue adds a queue with live messages in the ledger. q is nil if the shard has no state for
 // the queue yet.
-func (t *shardTotals) addQueue(sh *shard, q *queue, live int64) {
-	t.queues++
+func (t *Qreport_Totals) addQueue(sh *shard, q *queue, live int64) {
+	t.Queues++
 	if q == nil {
 		return
 	}
-	t.inHandover += q.inHandover
-	if len(q.consumers) == 0 && live+t.remote.backlog[q.name] > q.inHandover {
-		t.withoutConsumers++
+	t.InHandover += q.inHandover
+	if len(q.consumers) == 0 && live+t.Remote.Backlog[q.name] > q.inHandover {
+		t.WithoutConsumers++
 	}
-	t.stalled = max(t.stalled, q.stalledFor(sh.now))
+	t.Stalled = max(t.Stalled, q.stalledFor(sh.now))
 }
 
 // ready handles SubjectReady.
@@ -267,12 +267,12 @@ func (s *Service) ready(context.Context, protocol.Empty) (protocol.Ready, error)
 	if !s.workers.loaded.Load() {
 		notReady = append(notReady, "workers have not been loaded from the registry")
 	}
-	unavailable, warnings := s.currentPlacement().unavailableBrokers()
+	unavailable, warnings := s.currentPlacement().UnavailableBrokers()
 	notReady = append(notReady, unavailable...)
-	if !s.definitions.isLoaded() {
+	if !s.definitions.Loaded() {
 		notReady = append(notReady, "queue definitions have not been loaded from the registry")
 	}
-	if !s.handoverTargets.known() {
+	if !s.handoverTargets.Known() {
 		notReady = append(notReady, "the retry and dlq services have not been started on this NATS")
 	}
 	return protocol.Ready{Service: serviceName, Instance: s.opts.Instance, Ready: len(notReady) == 0, NotReady: notReady, Warnings: warnings}, nil

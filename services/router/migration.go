@@ -42,14 +42,14 @@ type pendingUnbind struct {
 
 // applyPlacement moves the shard's queues to the brokers that p specifies. It ignores p unless it
 // is newer than the current placement.
-func (sh *shard) applyPlacement(p *placement) {
-	if p.sequence <= sh.placement.sequence {
+func (sh *shard) applyPlacement(p *Qbrokerpool_Placement) {
+	if p.Sequence <= sh.placement.Sequence {
 		return
 	}
 	sh.migrations.recordRetired(sh.placement, p)
 	sh.placement = p
 	for _, r := range sh.remotes {
-		r.detaching = !slices.Contains(p.brokers, r.remoteBroker)
+		r.detaching = !slices.Contains(p.Connected, r.Qbrokerpool_Broker)
 		switch {
 		case !r.detaching:
 			r.detachDeadline = 0
@@ -106,7 +106,7 @@ func (sh *shard) isPreviousBroker(q *queue, r *shardRemote) bool {
 		return false
 	}
 	at := sh.remoteForStore(q.store)
-	return at == nil || at.id != r.id
+	return at == nil || at.ID != r.ID
 }
 
 // restartRetention restarts the retention period of a queue without consumers, using the retention
@@ -170,7 +170,7 @@ func (n segmentCommitTag) Committed() {
 // failHeldPublishes refuses the held publishes because the shard has closed.
 func (m *migrations) failHeldPublishes(s *Service) {
 	for _, p := range m.heldPublishes {
-		p.refuse(s, errShardMoving)
+		p.refuse(s, Qpublish_ErrShardMoving)
 	}
 	m.heldPublishes = nil
 }
@@ -255,12 +255,12 @@ func (sh *shard) tryUnbind(u pendingUnbind, at int64) bool {
 // pendingOps returns the number of unconfirmed publishes and pending unbinds on a broker.
 func (sh *shard) pendingOps(id string) (n int64) {
 	for _, r := range sh.remotes {
-		if r.id == id {
+		if r.ID == id {
 			n += int64(r.pendingPublishes)
 		}
 	}
 	for u := range sh.migrations.pendingUnbinds {
-		if u.remote.id == id {
+		if u.remote.ID == id {
 			n++
 		}
 	}
@@ -283,7 +283,7 @@ func (sh *shard) detachIdleRemotes() {
 			sh.Lost(e)
 		}
 		r.store.Close()
-		r.attachedShards.Add(-1)
+		r.AttachedShards.Add(-1)
 		sh.bindings.finishBinds(func(x remoteBinding) bool { return x.remote == r })
 		return true
 	})

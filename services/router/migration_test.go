@@ -12,7 +12,7 @@ import (
 // An entry that arrives after the previous segment has drained must not overtake the entries that
 // were parked.
 func TestMigration_NewEntriesDoNotOvertakeParked(t *testing.T) {
-	sh := &shard{svc: &Service{builtin: builtin.New("", nil)}, placement: &placement{}}
+	sh := &shard{env: &Service{builtin: builtin.New("", nil)}, placement: &Qbrokerpool_Placement{}}
 	q := newQueue("q", sh)
 	q.policy = &policy{fifo: true}
 	q.groups = make(map[uint64]*fifoGroup)

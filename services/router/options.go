@@ -66,7 +66,7 @@ func (q *queue) persistOptions() {
 		err = q.shard.ledger.PutMetadata(optionsKeyPrefix+q.name, value, nil)
 	}
 	if err != nil {
-		q.shard.svc.log.Error("failed to persist queue options", "queue", q.name, "error", err)
+		q.shard.env.log.Error("failed to persist queue options", "queue", q.name, "error", err)
 	}
 }
 
@@ -81,7 +81,7 @@ func restoreOptions(sh *shard) []*queue {
 		}
 		var o protocol.QueueOptions
 		if err := json.Unmarshal(value, &o); err != nil {
-			sh.svc.log.Error("failed to read queue options", "queue", name, "error", err)
+			sh.env.log.Error("failed to read queue options", "queue", name, "error", err)
 			continue
 		}
 		q, p := sh.getOrCreateQueue(name), defaultPolicy

@@ -29,7 +29,7 @@ func TestResolvePolicy_UsesBrokerDefaultsOnlyWhenUnset(t *testing.T) {
 }
 
 func TestMigration_KeepsDefaultFIFOUntilBacklogDrains(t *testing.T) {
-	q := newQueue("q", &shard{svc: &Service{builtin: builtin.New("", nil)}, placement: &placement{}})
+	q := newQueue("q", &shard{env: &Service{builtin: builtin.New("", nil)}, placement: &Qbrokerpool_Placement{}})
 	q.attach(&consumer{queue: q})
 	q.segments = segments{{BrokerID: "rabbit", FIFO: true}, {BrokerID: builtin.Name, Since: 1}}
 	inherited := resolvePolicy(noOptions, q.defaults())

@@ -27,10 +27,10 @@ func (o *outcomeEvent) apply(sh *shard) {
 		sh.applyOutcomeFrame(m.Data)
 		return
 	}
-	t, ok := sh.signer.verify(last)
+	t, ok := sh.signer.Verify(last)
 	switch {
 	case !ok:
-		sh.svc.log.Debug("ignored outcome with an invalid token", "shard", sh.ref.name)
+		sh.env.log.Debug("ignored outcome with an invalid token", "shard", sh.handle.name)
 	case len(m.Header[protocol.HeaderStatus]) > 0:
 		sh.handleNoResponders(t)
 	default:
@@ -42,10 +42,10 @@ func (o *outcomeEvent) apply(sh *shard) {
 func (sh *shard) applyOutcomeFrame(b []byte) {
 	for o, err := range frame.Outcomes(b) {
 		if err != nil {
-			sh.svc.log.Warn("failed to decode outcome frame", "shard", sh.ref.name, "error", err)
+			sh.env.log.Warn("failed to decode outcome frame", "shard", sh.handle.name, "error", err)
 			return
 		}
-		if t, ok := sh.signer.verify(o.Token); ok {
+		if t, ok := sh.signer.Verify(o.Token); ok {
 			sh.applyResult(t, deliveryResult{outcome: sanitizeOutcome(o.Outcome), errorText: truncateErrorText(o.Text), retryAfterMs: o.RetryAfterMs})
 		}
 	}
@@ -54,9 +54,9 @@ func (sh *shard) applyOutcomeFrame(b []byte) {
 // deliveryResult is a parsed outcome from a worker.
 type deliveryResult struct {
 	outcome      protocol.Outcome
-	errorText    string  // set for a failure
-	retryAfterMs int64   // minimum delay before a retry
-	worker       *worker // the reporting worker; nil if unknown
+	errorText    string           // set for a failure
+	retryAfterMs int64            // minimum delay before a retry
+	worker       *Qworkers_Worker // the reporting worker; nil if unknown
 }
 
 // parseOutcome parses a worker's reply. A reply without an outcome or error header is an
@@ -119,9 +119,9 @@ func truncateErrorText(s string) string {
 
 // applyResult applies a result to the delivery that t identifies. Only the first outcome of the
 // current attempt has an effect. Later outcomes and those of earlier attempts are superseded.
-func (sh *shard) applyResult(t token, result deliveryResult) {
-	e := sh.entryByKey(t.key)
-	if e == nil || e.Decided || e.Generation != t.generation || e.Attempt != t.attempt {
+func (sh *shard) applyResult(t Qtoken_Token, result deliveryResult) {
+	e := sh.entryByKey(t.Key)
+	if e == nil || e.Decided || e.Generation != t.Generation || e.Attempt != t.Attempt {
 		sh.countSuperseded(e)
 		return
 	}
@@ -129,7 +129,7 @@ func (sh *shard) applyResult(t token, result deliveryResult) {
 	switch {
 	case result.outcome == protocol.Revoked:
 		sh.countSuperseded(e) // another worker may hold the same token
-	case inFlight && d.stage == stageOverdue && t.redelivery == sh.redeliveryOf(e):
+	case inFlight && d.stage == stageOverdue && t.Redelivery == sh.redeliveryOf(e):
 		sh.countSuperseded(e)
 		sh.overdue.finish(sh, d)
 	case e.OwnerState == stateSettled, inFlight && d.stage != stageRunning:
@@ -137,7 +137,7 @@ func (sh *shard) applyResult(t token, result deliveryResult) {
 	case result.outcome == protocol.Acknowledged:
 		// An acknowledgement always counts, even from a worker that was declared lost.
 		sh.settleAcknowledged(e, result.worker)
-	case t.redelivery != sh.redeliveryOf(e):
+	case t.Redelivery != sh.redeliveryOf(e):
 		sh.countSuperseded(e)
 	case inFlight:
 		sh.finishUnacknowledged(d, result)
@@ -153,19 +153,19 @@ func (sh *shard) applyResult(t token, result deliveryResult) {
 // stored.
 func (sh *shard) countSuperseded(e *broker.Entry) {
 	if e == nil {
-		sh.svc.superseded.Add(1)
+		sh.env.superseded.Add(1)
 		return
 	}
 	sh.count(sh.queueOf(e), ledger.Superseded)
 }
 
 // settleAcknowledged settles e as acknowledged by w, which is nil if unknown.
-func (sh *shard) settleAcknowledged(e *broker.Entry, w *worker) {
+func (sh *shard) settleAcknowledged(e *broker.Entry, w *Qworkers_Worker) {
 	q, duration := sh.queueOf(e), int64(0)
 	if d, ok := e.OwnerState.(*delivery); ok {
 		w, duration = d.consumer.worker, sh.now-d.started
 		d.consumer.resetBackoff()
-		d.consumer.worker.lastSeen.Store(sh.now)
+		d.consumer.worker.LastSeen.Store(sh.now)
 		d.endSpan(protocol.Acknowledged, "")
 		sh.releaseCapacity(d)
 		sh.freeDelivery(e)
@@ -175,7 +175,7 @@ func (sh *shard) settleAcknowledged(e *broker.Entry, w *worker) {
 	delete(sh.requeueCounts, e.Key)
 	sh.settle(e, q, ledger.Acknowledged)
 	if w != nil {
-		sh.ledger.SetSettledBy(e, &w.ledgerRef, time.Duration(duration))
+		sh.ledger.SetSettledBy(e, &w.LedgerRef, time.Duration(duration))
 	}
 	sh.countWith(e, ledger.Delivered)
 }
@@ -195,7 +195,7 @@ func (sh *shard) settle(e *broker.Entry, q *queue, counter ledger.Counter) {
 // finishUnacknowledged requeues a canceled delivery and requests a retry action for any other
 // result.
 func (sh *shard) finishUnacknowledged(d *delivery, result deliveryResult) {
-	d.consumer.worker.lastSeen.Store(sh.now)
+	d.consumer.worker.LastSeen.Store(sh.now)
 	if result.outcome == protocol.Cancelled {
 		// The worker is shutting down, so prefer other consumers.
 		sh.backOffConsumer(d.consumer)
@@ -222,12 +222,12 @@ func (sh *shard) requestActionForResult(d *delivery, result deliveryResult) {
 }
 
 // handleNoResponders requeues a delivery or frame that had no subscriber.
-func (sh *shard) handleNoResponders(t token) {
-	if t.isFrame() {
+func (sh *shard) handleNoResponders(t Qtoken_Token) {
+	if t.IsFrame() {
 		sh.frames.handleNoResponders(sh, t)
 		return
 	}
-	e := sh.entryByKey(t.key)
+	e := sh.entryByKey(t.Key)
 	if e == nil {
 		return
 	}
@@ -263,13 +263,13 @@ func timeoutErrorText(limit int64) string {
 }
 
 // handleWorkerLost ends the in-flight deliveries of a lost worker.
-func (sh *shard) handleWorkerLost(w *worker) {
+func (sh *shard) handleWorkerLost(w *Qworkers_Worker) {
 	for _, d := range sh.inFlightOf(w) {
 		if !d.consumer.removed {
 			sh.backOffConsumer(d.consumer)
 		}
 		sh.releaseCapacity(d)
-		sh.requestAction(d, protocol.WorkerLost, fmt.Sprintf("worker %s (%s) was lost during the delivery", w.id, w.name))
+		sh.requestAction(d, protocol.WorkerLost, fmt.Sprintf("worker %s (%s) was lost during the delivery", w.ID, w.Name))
 	}
 	for _, d := range sh.overdue.byWorker(w) {
 		sh.overdue.finish(sh, d)
@@ -277,8 +277,8 @@ func (sh *shard) handleWorkerLost(w *worker) {
 }
 
 // inFlightOf returns w's in-flight deliveries in key order.
-func (sh *shard) inFlightOf(w *worker) []*delivery {
-	if w.inFlight.Load() == 0 {
+func (sh *shard) inFlightOf(w *Qworkers_Worker) []*delivery {
+	if w.InFlight.Load() == 0 {
 		return nil
 	}
 	var all []*delivery

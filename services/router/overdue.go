@@ -35,14 +35,14 @@ func (t *overdueTracker) add(sh *shard, d *delivery) {
 // finish records that d's handler has stopped, and reports the timeout to the retry service.
 func (t *overdueTracker) finish(sh *shard, d *delivery) {
 	t.deliveries = slices.DeleteFunc(t.deliveries, func(x *delivery) bool { return x == d })
-	d.consumer.worker.inFlight.Add(-1)
+	d.consumer.worker.InFlight.Add(-1)
 	d.queue.inFlight--
 	sh.inFlight.Add(-1)
 	sh.requestAction(d, protocol.Timeout, d.errorText)
 }
 
 // byWorker returns w's overdue deliveries.
-func (t *overdueTracker) byWorker(w *worker) []*delivery {
+func (t *overdueTracker) byWorker(w *Qworkers_Worker) []*delivery {
 	var all []*delivery
 	for _, d := range t.deliveries {
 		if d.consumer.worker == w {
@@ -58,7 +58,7 @@ func (t *overdueTracker) tick(sh *shard) {
 		return
 	}
 	t.nextPoll = sh.now + overduePollInterval
-	requested := make(map[*worker]bool)
+	requested := make(map[*Qworkers_Worker]bool)
 	for _, d := range t.deliveries {
 		if w := d.consumer.worker; !requested[w] {
 			requested[w] = true
@@ -75,7 +75,7 @@ func (t *overdueTracker) nextDeadline(sh *shard) int64 {
 }
 
 // finishUnreported finishes w's overdue deliveries that are missing from its report.
-func (t *overdueTracker) finishUnreported(sh *shard, w *worker, requested int64, reported map[token]bool) {
+func (t *overdueTracker) finishUnreported(sh *shard, w *Qworkers_Worker, requested int64, reported map[Qtoken_Token]bool) {
 	for _, d := range t.byWorker(w) {
 		if d.started < requested-overdueReportMargin && !reported[sh.tokenOf(d.entry)] {
 			t.finish(sh, d)

@@ -20,13 +20,13 @@ import (
 type shardRef struct {
 	name  string
 	index int
-	owned atomic.Pointer[ownedShard]
+	owned atomic.Pointer[shardHandle]
 
 	forwarded forwardedPublishes
 }
 
-// ownedShard is a shard that this router owns, with its subscriptions.
-type ownedShard struct {
+// shardHandle is a shard that this router owns, with its subscriptions.
+type shardHandle struct {
 	ref         *shardRef
 	svc         *Service
 	shard       *shard
@@ -107,7 +107,7 @@ func (s *Service) openShard(ctx context.Context, name string) (lease.Handle, err
 		return nil, errors.New("unknown shard " + name)
 	}
 	s.storage.prime(ctx)
-	o := &ownedShard{ref: ref, svc: s, shard: newShard(s, ref), opened: make(chan struct{})}
+	o := &shardHandle{ref: ref, svc: s, shard: newShard(s, ref), opened: make(chan struct{})}
 	if err := o.open(ctx); err != nil {
 		return nil, err
 	}
@@ -121,7 +121,7 @@ func (s *Service) openShard(ctx context.Context, name string) (lease.Handle, err
 
 // open opens the ledger and subscribes to the shard's subjects. It subscribes to outcomes first, so
 // that those arriving during the replay are not lost.
-func (o *ownedShard) open(ctx context.Context) error {
+func (o *shardHandle) open(ctx context.Context) error {
 	opened := sync.OnceFunc(func() { close(o.opened) })
 	defer opened()
 	err := o.subscribe("outcome-", o.shard.outcomePrefix+"*", o.handleOutcome)
@@ -148,8 +148,8 @@ func (o *ownedShard) open(ctx context.Context) error {
 		o.subscribeStamped("shard-queue-", protocol.SubjectPublishQueue, o.svc.newQueueIngress),
 		o.subscribeStamped("shard-topic-", protocol.SubjectPublishTopic, o.svc.newTopicIngress),
 		o.subscribeStamped("shard-job-", protocol.SubjectPublishJob, o.svc.newJobIngress),
-		o.subscribe("follow-", o.ref.subject(verbSyncWorker), o.handleSyncWorker),
-		serve(o, protocol.VerbConfigure, o.handleConfigure),
+		o.subscribe("follow-", o.ref.subject(verbSyncWorker), o.SyncWorker),
+		serve(o, protocol.VerbConfigure, o.Configure),
 		o.subscribe("owner-", o.ref.subject(verbOwner), o.handleOwnerProbe), // last, because a probe reply implies that the other subjects are served
 	)
 	if err != nil {
@@ -159,13 +159,13 @@ func (o *ownedShard) open(ctx context.Context) error {
 	o.svc.failForwarded(o.ref)
 	o.ref.forwarded.markOwned()
 	err = errors.Join(
-		serve(o, protocol.VerbClose, o.handleExecutionState),
-		serve(o, protocol.VerbDeleteQueue, o.handleDeleteQueue),
-		serve(o, protocol.VerbDefine, o.handleDefine),
-		serve(o, protocol.VerbValidate, o.handleValidate),
-		serve(o, protocol.VerbAudit, o.audit),
-		serve(o, protocol.VerbAcceptLoss, o.acceptLoss),
-		serve(o, protocol.VerbEntry, o.handleEntryState),
+		serve(o, protocol.VerbClose, o.SetExecutionState),
+		serve(o, protocol.VerbDeleteQueue, o.DeleteQueue),
+		serve(o, protocol.VerbDefine, o.Define),
+		serve(o, protocol.VerbValidate, o.Validate),
+		serve(o, protocol.VerbAudit, o.Audit),
+		serve(o, protocol.VerbAcceptLoss, o.AcceptLoss),
+		serve(o, protocol.VerbEntry, o.EntryState),
 		o.serveDeadLetterRequests(),
 		serveRevalidation(o),
 	)
@@ -177,7 +177,7 @@ func (o *ownedShard) open(ctx context.Context) error {
 }
 
 // serve subscribes h to the shard's requests for verb.
-func serve[Q, R any](o *ownedShard, verb string, h func(context.Context, Q) (R, error)) error {
+func serve[Q, R any](o *shardHandle, verb string, h func(context.Context, Q) (R, error)) error {
 	sub, err := mesh.Serve(o.svc.mesh, verb+"-"+o.ref.name, o.ref.subject(verb), h)
 	if err == nil {
 		o.subs = append(o.subs, sub)
@@ -186,23 +186,23 @@ func serve[Q, R any](o *ownedShard, verb string, h func(context.Context, Q) (R, 
 }
 
 // queryShard runs f on the shard's goroutine and returns its result.
-func queryShard[R any](ctx context.Context, o *ownedShard, f func(sh *shard) R) (R, error) {
+func queryShard[R any](ctx context.Context, o *shardHandle, f func(sh *shard) R) (R, error) {
 	var zero R
 	results := make(chan R, 1)
 	if !o.running.Send(funcEvent(func(sh *shard) { results <- f(sh) })) {
-		return zero, errShardMoving
+		return zero, Qpublish_ErrShardMoving
 	}
 	select {
 	case r := <-results:
 		return r, nil
 	case <-o.running.Done():
-		return zero, errShardMoving
+		return zero, Qpublish_ErrShardMoving
 	case <-ctx.Done():
 		return zero, ctx.Err()
 	}
 }
 
-func (o *ownedShard) handleOutcome(m *nats.Msg) {
+func (o *shardHandle) handleOutcome(m *nats.Msg) {
 	<-o.opened
 	if o.running != nil {
 		o.running.Send((*outcomeEvent)(m))
@@ -211,7 +211,7 @@ func (o *ownedShard) handleOutcome(m *nats.Msg) {
 
 // subscribe subscribes to one of the shard's subjects. It uses no queue group, because a shard has
 // one owner and NATS reports "no responders" only to a plain subscription.
-func (o *ownedShard) subscribe(name, subject string, h nats.MsgHandler) error {
+func (o *shardHandle) subscribe(name, subject string, h nats.MsgHandler) error {
 	sub, err := o.svc.mesh.Raw(name+o.ref.name, subject, "", h)
 	if err == nil {
 		o.subs = append(o.subs, sub)
@@ -222,7 +222,7 @@ func (o *ownedShard) subscribe(name, subject string, h nats.MsgHandler) error {
 // subscribeAsOwner subscribes to publishes addressed to the shard's owner. Without the
 // lease it drops them and does not reply: the new owner may have received and
 // stored the same publishes, so "not stored" could be false.
-func (o *ownedShard) subscribeAsOwner(name, subject string, h nats.MsgHandler) error {
+func (o *shardHandle) subscribeAsOwner(name, subject string, h nats.MsgHandler) error {
 	var gate leaseGate
 	err := o.subscribe(name, subject, func(m *nats.Msg) {
 		if o.awaitLease(&gate) {
@@ -238,20 +238,20 @@ func (o *ownedShard) subscribeAsOwner(name, subject string, h nats.MsgHandler) e
 }
 
 // subscribeStamped serves the shard subject that corresponds to a plain publish subject.
-func (o *ownedShard) subscribeStamped(name, plain string, newIngress func(prefix string, canForward bool) *ingress) error {
+func (o *shardHandle) subscribeStamped(name, plain string, newIngress func(prefix string, canForward bool) *ingress) error {
 	in := newIngress(protocol.ShardSubject(o.ref.index, plain), false)
 	return o.subscribeAsOwner(name, in.prefix+">", func(m *nats.Msg) { in.handleStampedPublish(o, m) })
 }
 
 // awaitLease reports whether this router may reply to a publish for the shard. Full
 // storage also blocks lease renewal, and the producer needs to see that error.
-func (o *ownedShard) awaitLease(gate *leaseGate) bool {
+func (o *shardHandle) awaitLease(gate *leaseGate) bool {
 	return o.running.Full() || gate.wait(func() lease.State { return o.svc.leases.LeaseState(o.ref.name) })
 }
 
 // drainPublishes ends the publish subscriptions while the ledger is still open, so
 // that buffered publishes get a reply and none also reaches the next owner.
-func (o *ownedShard) drainPublishes(ctx context.Context) {
+func (o *shardHandle) drainPublishes(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
 	if err := mesh.DrainAll(ctx, o.publishSubs); err != nil {
@@ -261,7 +261,7 @@ func (o *ownedShard) drainPublishes(ctx context.Context) {
 
 // awaitClose waits until the ledger has closed, for any reason, and then removes the shard from the
 // router.
-func (o *ownedShard) awaitClose() {
+func (o *shardHandle) awaitClose() {
 	<-o.running.Done()
 	o.ref.owned.CompareAndSwap(o, nil)
 	o.svc.workers.detach(o.ref)
@@ -270,7 +270,7 @@ func (o *ownedShard) awaitClose() {
 	o.drainSubscriptions(ctx)
 }
 
-func (o *ownedShard) drainSubscriptions(ctx context.Context) {
+func (o *shardHandle) drainSubscriptions(ctx context.Context) {
 	for _, sub := range o.subs {
 		if err := sub.Drain(ctx); err != nil {
 			o.svc.log.Debug("failed to drain shard subscription", "shard", o.ref.name, "error", err)
@@ -281,7 +281,7 @@ func (o *ownedShard) drainSubscriptions(ctx context.Context) {
 // Stop commits staged records and releases the shard. In-flight deliveries continue, and the next
 // owner receives their outcomes. Stop flushes the connection, so all deliveries are sent before the
 // next owner requests in-flight reports.
-func (o *ownedShard) Stop(ctx context.Context) error {
+func (o *shardHandle) Stop(ctx context.Context) error {
 	o.drainPublishes(ctx)
 	if o.svc.hasBrokers() && o.svc.ledgerConn.IsConnected() {
 		o.running.Send(funcEvent(func(sh *shard) { sh.accounts.stopping = true }))
@@ -294,13 +294,13 @@ func (o *ownedShard) Stop(ctx context.Context) error {
 }
 
 // Compact compacts the log by rewriting the live records below the sequence target.
-func (o *ownedShard) Compact(target uint64) { o.running.Compact(target) }
+func (o *shardHandle) Compact(target uint64) { o.running.Compact(target) }
 
 // Done returns a channel that is closed when the shard has closed.
-func (o *ownedShard) Done() <-chan struct{} { return o.running.Done() }
+func (o *shardHandle) Done() <-chan struct{} { return o.running.Done() }
 
 // Err returns the reason that the shard closed.
-func (o *ownedShard) Err() error { return o.running.Err() }
+func (o *shardHandle) Err() error { return o.running.Err() }
 
 // CommitErr returns the reason that the shard cannot commit, or nil.
-func (o *ownedShard) CommitErr() error { return o.running.CommitErr() }
+func (o *shardHandle) CommitErr() error { return o.running.CommitErr() }

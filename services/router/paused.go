@@ -28,18 +28,18 @@ type onCommit func()
 // Committed implements broker.CommitNotifier.
 func (f onCommit) Committed() { f() }
 
-func (o *ownedShard) listPaused(ctx context.Context, q shardhost.PausedListRequest) (shardhost.PausedPage, error) {
+func (o *shardHandle) ListPaused(ctx context.Context, q shardhost.PausedListRequest) (shardhost.PausedPage, error) {
 	page, err := queryShard(ctx, o, func(sh *shard) shardhost.PausedPage { return sh.pausedAdmin.list(sh, &q) })
-	if fit := trimToPage(page.Messages); len(fit) < len(page.Messages) {
+	if fit := Qreport_TrimToPage(page.Messages); len(fit) < len(page.Messages) {
 		page.Messages, page.More = fit, true
 	}
 	return page, err
 }
 
 // applyToPaused releases or cancels paused messages and returns when that is committed.
-func (o *ownedShard) applyToPaused(ctx context.Context, step shardhost.AdminBatch) (shardhost.AdminBatchResult, error) {
-	if step.Action != opRelease && step.Action != opCancel {
-		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", step.Action, opRelease, opCancel)
+func (o *shardHandle) ApplyToPaused(ctx context.Context, step shardhost.AdminBatch) (shardhost.AdminBatchResult, error) {
+	if step.Action != Qreport_OpRelease && step.Action != Qreport_OpCancel {
+		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", step.Action, Qreport_OpRelease, Qreport_OpCancel)
 	}
 	committed := make(chan int64, 1)
 	stageErr, err := queryShard(ctx, o, func(sh *shard) error { return sh.pausedAdmin.apply(sh, &step, committed) })
@@ -50,7 +50,7 @@ func (o *ownedShard) applyToPaused(ctx context.Context, step shardhost.AdminBatc
 	case n := <-committed:
 		return shardhost.AdminBatchResult{Count: n}, nil
 	case <-o.running.Done():
-		return shardhost.AdminBatchResult{}, errShardMoving
+		return shardhost.AdminBatchResult{}, Qpublish_ErrShardMoving
 	case <-ctx.Done():
 		return shardhost.AdminBatchResult{}, ctx.Err()
 	}
@@ -92,7 +92,7 @@ func describePaused(store broker.Store, e *broker.Entry) protocol.DelayedMessage
 		meta.Error, meta.Source, meta.LastFailure = cmp.Or(last.Error, string(last.Outcome)), last.Subscription, last.At
 	}
 	meta.Queue = e.Queue.Name
-	described := describeDelayed(&driver.StoredMessage{Message: m, Meta: meta})
+	described := Qreport_DescribeDelayed(&driver.StoredMessage{Message: m, Meta: meta})
 	described.SizeBytes = size
 	return described
 }
@@ -105,7 +105,7 @@ func (a *pausedAdmin) apply(sh *shard, step *shardhost.AdminBatch, committed cha
 	}) {
 		sh.recordDelaySpan(e)
 		switch {
-		case step.Action == opCancel:
+		case step.Action == Qreport_OpCancel:
 			delete(sh.requeueCounts, e.Key)
 			sh.settle(e, sh.queueOf(e), ledger.Discarded)
 			cancelled++

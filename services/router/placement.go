@@ -33,57 +33,57 @@ const (
 
 // placement is the mapping of queues to brokers, with this router's connections to them. It is
 // replaced, never modified.
-type placement struct {
+type Qbrokerpool_Placement struct {
 	protocol.Placement
 
-	sequence uint64 // increases with each placement that this router activates
-	routing  *config.Routing
-	brokers  []*remoteBroker // in the order of Placement.Brokers
-	pending  []pendingBroker
+	Sequence  uint64 // increases with each placement that this router activates
+	Routing   *config.Routing
+	Connected []*Qbrokerpool_Broker // in the order of Placement.Brokers
+	Pending   []Qbrokerpool_PendingBroker
 }
 
-// pendingBroker is a draining broker to which the router has not connected yet.
-type pendingBroker struct {
+// Qbrokerpool_PendingBroker is a draining broker to which the router has not connected yet.
+type Qbrokerpool_PendingBroker struct {
 	protocol.PlacedBroker
 
-	err   error
+	Err   error
 	since time.Time
 }
 
-// remoteBroker is a router's connection to a remote broker.
-type remoteBroker struct {
+// Qbrokerpool_Broker is a router's connection to a remote broker.
+type Qbrokerpool_Broker struct {
 	broker.Remote
-	id                  string
-	adapter             protocol.Adapter
+	ID                  string
+	Adapter             protocol.Adapter
 	displayName         string // for messages
 	address             string // for messages
-	deadLetterLocations locationCache
+	DeadLetterLocations Qbrokerpool_LocationCache
 	breaker             circuitBreaker
 
-	attachedShards   atomic.Int64 // shards that have a store on this broker
+	AttachedShards   atomic.Int64 // shards that have a store on this broker
 	unavailableSince atomic.Int64 // Unix nanoseconds; 0 while available
 	lastRequested    time.Time    // when a placement last needed this connection
 }
 
 // Name returns the ID that identifies the broker in ledger metadata.
-func (r *remoteBroker) Name() string { return r.id }
+func (r *Qbrokerpool_Broker) Name() string { return r.ID }
 
 // Capabilities returns the broker's features.
-func (r *remoteBroker) Capabilities() driver.Capabilities { return r.Info().Capabilities }
+func (r *Qbrokerpool_Broker) Capabilities() driver.Capabilities { return r.Info().Capabilities }
 
 // brokerPool holds a router's open broker connections and its current placement.
 type brokerPool struct {
 	mu       sync.Mutex // held while a placement is built
-	open     []*remoteBroker
+	open     []*Qbrokerpool_Broker
 	sequence uint64
 	changed  chan struct{} // signals that the configured placement may have changed
-	current  atomic.Pointer[placement]
+	current  atomic.Pointer[Qbrokerpool_Placement]
 }
 
-func (s *Service) currentPlacement() *placement { return s.brokers.current.Load() }
+func (s *Service) currentPlacement() *Qbrokerpool_Placement { return s.brokers.current.Load() }
 
 // brokerByID returns the configuration of a broker, or nil.
-func (p *placement) brokerByID(id string) *protocol.PlacedBroker {
+func (p *Qbrokerpool_Placement) BrokerByID(id string) *protocol.PlacedBroker {
 	for i := range p.Brokers {
 		if p.Brokers[i].ID == id {
 			return &p.Brokers[i]
@@ -93,8 +93,8 @@ func (p *placement) brokerByID(id string) *protocol.PlacedBroker {
 }
 
 // nameOf returns the name of a broker, or its id if it is not in the placement.
-func (p *placement) nameOf(id string) string {
-	if b := p.brokerByID(id); b != nil {
+func (p *Qbrokerpool_Placement) NameOf(id string) string {
+	if b := p.BrokerByID(id); b != nil {
 		return b.Name
 	}
 	return id
@@ -103,20 +103,20 @@ func (p *placement) nameOf(id string) string {
 // initFixedPlacement sets the placement from Options.Brokers and Options.Adapter. It applies unless
 // the mesh configuration replaces it.
 func (s *Service) initFixedPlacement() error {
-	p := &placement{Placement: protocol.Placement{Adapter: cmp.Or(s.opts.Adapter, s.builtin.Name())}}
+	p := &Qbrokerpool_Placement{Placement: protocol.Placement{Adapter: cmp.Or(s.opts.Adapter, s.builtin.Name())}}
 	for _, b := range s.opts.Brokers {
 		name := b.Info().ID
-		if name == s.builtin.Name() || p.brokerByID(name) != nil {
+		if name == s.builtin.Name() || p.BrokerByID(name) != nil {
 			return protocol.Errorf(protocol.CodeInvalidArgs, "duplicate broker name %s: broker names must be unique", name)
 		}
-		p.brokers = append(p.brokers, &remoteBroker{Remote: b, id: name, displayName: name, address: "its address"})
+		p.Connected = append(p.Connected, &Qbrokerpool_Broker{Remote: b, ID: name, displayName: name, address: "its address"})
 		p.Brokers = append(p.Brokers, protocol.PlacedBroker{ID: name, Name: name, Adapter: protocol.Adapter{Name: name}, State: protocol.BrokerActive})
 	}
-	if p.Adapter != s.builtin.Name() && p.brokerByID(p.Adapter) == nil {
+	if p.Adapter != s.builtin.Name() && p.BrokerByID(p.Adapter) == nil {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "adapter %s is not one of the configured brokers", p.Adapter)
 	}
 	var err error
-	p.routing, err = config.NewRouting(&p.Placement)
+	p.Routing, err = config.NewRouting(&p.Placement)
 	s.brokers.current.Store(p)
 	return err
 }
@@ -124,7 +124,7 @@ func (s *Service) initFixedPlacement() error {
 // openBrokers connects to Options.Brokers. It fails if any of them is unreachable.
 func (s *Service) openBrokers(ctx context.Context) error {
 	s.lifecycle.Add("brokers", s.closeBrokers)
-	for _, r := range s.currentPlacement().brokers {
+	for _, r := range s.currentPlacement().Connected {
 		if err := r.Open(ctx); err != nil {
 			return err
 		}
@@ -222,7 +222,7 @@ func (s *Service) initPlacement(ctx context.Context, p protocol.Placement) error
 func (s *Service) checkDuplicateBrokers(ctx context.Context) error {
 	p := s.currentPlacement()
 	for _, duplicate := range p.findDuplicates(ctx) {
-		a, b := p.brokerByID(duplicate.ID), p.brokerByID(duplicate.Other)
+		a, b := p.BrokerByID(duplicate.ID), p.BrokerByID(duplicate.Other)
 		err := config.DuplicateBrokerError(a, b)
 		if a.State != protocol.BrokerActive || b.State != protocol.BrokerActive {
 			s.log.Warn("two configured brokers are the same broker", "broker", a.Name, "other", b.Name, "error", err)
@@ -258,14 +258,14 @@ func (s *Service) preparePlacement(ctx context.Context, p protocol.Placement) (p
 
 // findDuplicates returns the pairs of entries that refer to the same broker. Unavailable brokers
 // cannot be compared and are skipped.
-func (p *placement) findDuplicates(ctx context.Context) (all []protocol.DuplicateBroker) {
-	for i, a := range p.brokers {
-		for _, b := range p.brokers[i+1:] {
-			if a.adapter.Name != b.adapter.Name {
+func (p *Qbrokerpool_Placement) findDuplicates(ctx context.Context) (all []protocol.DuplicateBroker) {
+	for i, a := range p.Connected {
+		for _, b := range p.Connected[i+1:] {
+			if a.Adapter.Name != b.Adapter.Name {
 				continue
 			}
 			if same, err := a.SameBroker(ctx, b.Remote); err == nil && same {
-				all = append(all, protocol.DuplicateBroker{ID: a.id, Other: b.id})
+				all = append(all, protocol.DuplicateBroker{ID: a.ID, Other: b.ID})
 			}
 		}
 	}
@@ -304,9 +304,9 @@ func (s *Service) replacePlacementLocked(ctx context.Context, to protocol.Placem
 
 // activatePlacementLocked makes p the current placement and sends it to the shards. The caller must
 // hold s.brokers.mu.
-func (s *Service) activatePlacementLocked(p *placement) {
+func (s *Service) activatePlacementLocked(p *Qbrokerpool_Placement) {
 	s.brokers.sequence++
-	p.sequence = s.brokers.sequence
+	p.Sequence = s.brokers.sequence
 	s.brokers.current.Store(p)
 	s.eachShard(func(sh *shard) { sh.applyPlacement(p) })
 }
@@ -314,21 +314,21 @@ func (s *Service) activatePlacementLocked(p *placement) {
 // buildPlacementLocked connects to the brokers of a placement. It fails if an active broker is
 // unreachable; other unreachable brokers become pending and are retried later. The caller must hold
 // s.brokers.mu.
-func (s *Service) buildPlacementLocked(ctx context.Context, to *protocol.Placement) (*placement, error) {
-	p := &placement{Placement: *to}
+func (s *Service) buildPlacementLocked(ctx context.Context, to *protocol.Placement) (*Qbrokerpool_Placement, error) {
+	p := &Qbrokerpool_Placement{Placement: *to}
 	var err error
-	if p.routing, err = config.NewRouting(to); err != nil {
+	if p.Routing, err = config.NewRouting(to); err != nil {
 		return nil, err
 	}
 	for _, b := range to.Brokers {
 		r, err := s.connectBrokerLocked(ctx, b)
 		switch {
 		case err == nil:
-			p.brokers = append(p.brokers, r)
+			p.Connected = append(p.Connected, r)
 		case b.State == protocol.BrokerActive:
 			return nil, err
 		default:
-			p.pending = append(p.pending, pendingBroker{b, err, s.pendingSince(b.ID)})
+			p.Pending = append(p.Pending, Qbrokerpool_PendingBroker{b, err, s.pendingSince(b.ID)})
 		}
 	}
 	return p, nil
@@ -337,7 +337,7 @@ func (s *Service) buildPlacementLocked(ctx context.Context, to *protocol.Placeme
 // pendingSince returns when the connection to a pending broker first failed.
 func (s *Service) pendingSince(id string) time.Time {
 	if current := s.currentPlacement(); current != nil {
-		for _, b := range current.pending {
+		for _, b := range current.Pending {
 			if b.ID == id {
 				return b.since
 			}
@@ -348,9 +348,9 @@ func (s *Service) pendingSince(id string) time.Time {
 
 // connectBrokerLocked returns the open connection to b, connecting if there is none. The caller
 // must hold s.brokers.mu.
-func (s *Service) connectBrokerLocked(ctx context.Context, b protocol.PlacedBroker) (*remoteBroker, error) {
+func (s *Service) connectBrokerLocked(ctx context.Context, b protocol.PlacedBroker) (*Qbrokerpool_Broker, error) {
 	for _, r := range s.brokers.open {
-		if r.id == b.ID && r.adapter.Name == b.Adapter.Name && bytes.Equal(r.adapter.Config, b.Adapter.Config) {
+		if r.ID == b.ID && r.Adapter.Name == b.Adapter.Name && bytes.Equal(r.Adapter.Config, b.Adapter.Config) {
 			r.lastRequested = time.Now()
 			return r, nil
 		}
@@ -362,7 +362,7 @@ func (s *Service) connectBrokerLocked(ctx context.Context, b protocol.PlacedBrok
 	if err := built.Open(ctx); err != nil {
 		return nil, errors.Join(err, built.Close(ctx))
 	}
-	r := &remoteBroker{Remote: built, id: b.ID, adapter: b.Adapter, displayName: b.Name, address: b.Address, lastRequested: time.Now()}
+	r := &Qbrokerpool_Broker{Remote: built, ID: b.ID, Adapter: b.Adapter, displayName: b.Name, address: b.Address, lastRequested: time.Now()}
 	s.brokers.open = append(s.brokers.open, r)
 	return r, nil
 }
@@ -405,19 +405,19 @@ func (s *Service) reconcilePlacement(ctx context.Context) bool {
 		return false
 	}
 	s.connectPendingBrokers(ctx)
-	return len(s.currentPlacement().pending) == 0
+	return len(s.currentPlacement().Pending) == 0
 }
 
 // connectPendingBrokers retries the connections to pending brokers.
 func (s *Service) connectPendingBrokers(ctx context.Context) {
-	if len(s.currentPlacement().pending) == 0 {
+	if len(s.currentPlacement().Pending) == 0 {
 		return
 	}
 	s.brokers.mu.Lock()
 	defer s.brokers.mu.Unlock()
 	before := s.currentPlacement()
 	p, err := s.buildPlacementLocked(ctx, &before.Placement)
-	if err == nil && len(p.pending) < len(before.pending) {
+	if err == nil && len(p.Pending) < len(before.Pending) {
 		s.activatePlacementLocked(p)
 	}
 }
@@ -428,22 +428,22 @@ func (s *Service) closeUnusedBrokers(ctx context.Context) {
 	s.brokers.mu.Lock()
 	defer s.brokers.mu.Unlock()
 	p := s.currentPlacement()
-	s.brokers.open = slices.DeleteFunc(s.brokers.open, func(r *remoteBroker) bool {
+	s.brokers.open = slices.DeleteFunc(s.brokers.open, func(r *Qbrokerpool_Broker) bool {
 		r.updateUnavailableSince()
-		if slices.Contains(p.brokers, r) || r.attachedShards.Load() > 0 || time.Since(r.lastRequested) < unusedBrokerTTL {
+		if slices.Contains(p.Connected, r) || r.AttachedShards.Load() > 0 || time.Since(r.lastRequested) < unusedBrokerTTL {
 			return false
 		}
 		ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 		defer cancel()
 		if err := r.Close(ctx); err != nil {
-			s.log.Warn("failed to close unused broker", "broker", r.id, "error", err)
+			s.log.Warn("failed to close unused broker", "broker", r.ID, "error", err)
 		}
 		return true
 	})
 }
 
 // updateUnavailableSince records when the broker's current outage was first observed.
-func (r *remoteBroker) updateUnavailableSince() {
+func (r *Qbrokerpool_Broker) updateUnavailableSince() {
 	switch {
 	case r.Health().PublishErr == nil:
 		r.unavailableSince.Store(0)

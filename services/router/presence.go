@@ -10,35 +10,35 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// presenceMonitor detects workers that are lost while they have deliveries in flight. Keepalives,
+// Qworkers_Presence detects workers that are lost while they have deliveries in flight. Keepalives,
 // outcomes and probe replies show that a worker is alive. Only silent workers with in-flight
 // deliveries are probed.
-type presenceMonitor struct {
+type Qworkers_Presence struct {
 	svc *Service
 
 	mu             sync.Mutex
 	listeningSince int64 // silence before this time is ignored, because the router was not listening
 	lastCheck      int64
-	misses         map[*worker]int
-	probed         map[string]*worker // by id; includes deregistered workers
-	deregistered   map[*worker]int64  // time of deregistration
+	misses         map[*Qworkers_Worker]int
+	probed         map[string]*Qworkers_Worker // by id; includes deregistered workers
+	deregistered   map[*Qworkers_Worker]int64  // time of deregistration
 }
 
 const (
 	probeInterval          = time.Second
 	maxProbeMisses         = 2                                // consecutive "no responders" replies
-	workerTimeout          = int64(protocol.KeepaliveTimeout) // maximum silence
-	presenceStallThreshold = workerTimeout / 3                // a longer gap between checks means this process was stalled
+	Qworkers_Timeout       = int64(protocol.KeepaliveTimeout) // maximum silence
+	presenceStallThreshold = Qworkers_Timeout / 3             // a longer gap between checks means this process was stalled
 )
 
-func newPresenceMonitor(s *Service) *presenceMonitor {
-	return &presenceMonitor{
-		svc: s, misses: make(map[*worker]int), probed: make(map[string]*worker), deregistered: make(map[*worker]int64),
+func newPresenceMonitor(s *Service) *Qworkers_Presence {
+	return &Qworkers_Presence{
+		svc: s, misses: make(map[*Qworkers_Worker]int), probed: make(map[string]*Qworkers_Worker), deregistered: make(map[*Qworkers_Worker]int64),
 	}
 }
 
 // run checks the workers periodically until ctx ends.
-func (p *presenceMonitor) run(ctx context.Context) {
+func (p *Qworkers_Presence) run(ctx context.Context) {
 	t := time.NewTicker(probeInterval)
 	defer t.Stop()
 	p.resetTimeouts()
@@ -54,15 +54,15 @@ func (p *presenceMonitor) run(ctx context.Context) {
 
 // resetTimeouts restarts every worker's timeout. The router cannot know which workers were silent
 // while it was disconnected or stalled.
-func (p *presenceMonitor) resetTimeouts() {
+func (p *Qworkers_Presence) resetTimeouts() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.listeningSince = p.svc.clock(time.Now())
 	clear(p.misses)
 }
 
-// lastReset returns when the router last started or resumed listening to workers.
-func (p *presenceMonitor) lastReset() int64 {
+// LastReset returns when the router last started or resumed listening to workers.
+func (p *Qworkers_Presence) LastReset() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.listeningSince
@@ -70,15 +70,15 @@ func (p *presenceMonitor) lastReset() int64 {
 
 // checkWorkers probes silent workers that have in-flight deliveries, and reports lost workers to
 // the shards.
-func (p *presenceMonitor) checkWorkers(now int64) {
+func (p *Qworkers_Presence) checkWorkers(now int64) {
 	if !p.svc.conn.IsConnected() {
 		return
 	}
 	if p.detectStall(now) {
 		p.resetTimeouts()
 	}
-	for _, w := range append(p.svc.workers.all(), p.deregisteredWorkers(now)...) {
-		if w.inFlight.Load() == 0 {
+	for _, w := range append(p.svc.workers.All(), p.deregisteredWorkers(now)...) {
+		if w.InFlight.Load() == 0 {
 			p.clearProbeState(w)
 			continue
 		}
@@ -87,7 +87,7 @@ func (p *presenceMonitor) checkWorkers(now int64) {
 			p.svc.eachShard(func(sh *shard) { sh.handleWorkerLost(w) })
 			continue
 		}
-		if now-w.lastSeen.Load() >= int64(probeInterval) {
+		if now-w.LastSeen.Load() >= int64(probeInterval) {
 			p.probe(w)
 		}
 	}
@@ -95,7 +95,7 @@ func (p *presenceMonitor) checkWorkers(now int64) {
 
 // detectStall records a check and reports whether the previous one was too long ago. After such a
 // stall, messages from workers may still be unread.
-func (p *presenceMonitor) detectStall(now int64) bool {
+func (p *Qworkers_Presence) detectStall(now int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	last := p.lastCheck
@@ -106,30 +106,30 @@ func (p *presenceMonitor) detectStall(now int64) bool {
 // isLost reports whether w has timed out, missed maxProbeMisses probes, or deregistered. A
 // deregistered worker gets one probe interval, because its last outcomes may arrive after the
 // deregistration.
-func (p *presenceMonitor) isLost(w *worker, now int64) bool {
+func (p *Qworkers_Presence) isLost(w *Qworkers_Worker, now int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if deregisteredAt, ok := p.deregistered[w]; ok && now-deregisteredAt >= int64(probeInterval) {
 		return true
 	}
-	if now-max(w.lastSeen.Load(), p.listeningSince) >= workerTimeout {
+	if now-max(w.LastSeen.Load(), p.listeningSince) >= Qworkers_Timeout {
 		return true
 	}
-	return p.misses[w] >= maxProbeMisses && now-p.listeningSince >= workerTimeout
+	return p.misses[w] >= maxProbeMisses && now-p.listeningSince >= Qworkers_Timeout
 }
 
-func (p *presenceMonitor) probe(w *worker) {
+func (p *Qworkers_Presence) probe(w *Qworkers_Worker) {
 	p.mu.Lock()
-	p.probed[w.id] = w
+	p.probed[w.ID] = w
 	p.mu.Unlock()
-	subject := protocol.WorkerSubject(w.id, protocol.VerbProbe)
-	if err := p.svc.conn.PublishRequest(subject, p.svc.inbox+"."+replyKindProbe+"."+w.id, nil); err != nil {
-		p.svc.log.Debug("failed to probe worker", "worker", w.id, "error", err)
+	subject := protocol.WorkerSubject(w.ID, protocol.VerbProbe)
+	if err := p.svc.conn.PublishRequest(subject, p.svc.inbox+"."+replyKindProbe+"."+w.ID, nil); err != nil {
+		p.svc.log.Debug("failed to probe worker", "worker", w.ID, "error", err)
 	}
 }
 
-// handleProbeReply records a worker's reply to a probe, or a miss.
-func (p *presenceMonitor) handleProbeReply(id string, m *nats.Msg) {
+// HandleProbeReply records a worker's reply to a probe, or a miss.
+func (p *Qworkers_Presence) HandleProbeReply(id string, m *nats.Msg) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	w := p.probed[id]
@@ -141,16 +141,16 @@ func (p *presenceMonitor) handleProbeReply(id string, m *nats.Msg) {
 		return
 	}
 	delete(p.misses, w)
-	w.lastSeen.Store(p.svc.clock(time.Now()))
+	w.LastSeen.Store(p.svc.clock(time.Now()))
 }
 
 // handleKeepalive records that a worker is alive.
-func (p *presenceMonitor) handleKeepalive(m *nats.Msg) {
-	w := p.svc.workers.worker(m.Subject[len(protocol.SubjectKeepalive):])
+func (p *Qworkers_Presence) handleKeepalive(m *nats.Msg) {
+	w := p.svc.workers.Worker(m.Subject[len(protocol.SubjectKeepalive):])
 	if w == nil {
 		return
 	}
-	w.lastSeen.Store(p.svc.clock(time.Now()))
+	w.LastSeen.Store(p.svc.clock(time.Now()))
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.misses, w)
@@ -158,7 +158,7 @@ func (p *presenceMonitor) handleKeepalive(m *nats.Msg) {
 
 // markDeregistered records that w has left the registry. Its remaining deliveries soon end with a
 // lost worker outcome.
-func (p *presenceMonitor) markDeregistered(w *worker) {
+func (p *Qworkers_Presence) markDeregistered(w *Qworkers_Worker) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.deregistered[w] = p.svc.clock(time.Now())
@@ -166,13 +166,13 @@ func (p *presenceMonitor) markDeregistered(w *worker) {
 
 // deregisteredWorkers returns the recently deregistered workers and drops expired ones from the
 // list.
-func (p *presenceMonitor) deregisteredWorkers(now int64) []*worker {
+func (p *Qworkers_Presence) deregisteredWorkers(now int64) []*Qworkers_Worker {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	ws := make([]*worker, 0, len(p.deregistered))
+	ws := make([]*Qworkers_Worker, 0, len(p.deregistered))
 	for w, deregisteredAt := range p.deregistered {
 		ws = append(ws, w)
-		if w.inFlight.Load() == 0 && now-deregisteredAt > workerTimeout {
+		if w.InFlight.Load() == 0 && now-deregisteredAt > Qworkers_Timeout {
 			delete(p.deregistered, w)
 		}
 	}
@@ -180,11 +180,11 @@ func (p *presenceMonitor) deregisteredWorkers(now int64) []*worker {
 }
 
 // clearProbeState deletes w's probe state.
-func (p *presenceMonitor) clearProbeState(w *worker) {
+func (p *Qworkers_Presence) clearProbeState(w *Qworkers_Worker) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.misses, w)
-	if p.probed[w.id] == w {
-		delete(p.probed, w.id)
+	if p.probed[w.ID] == w {
+		delete(p.probed, w.ID)
 	}
 }

@@ -17,7 +17,7 @@ func stampAt(sequence, previous uint64) protocol.PublishStamp {
 
 func wantAdmit(t *testing.T, table *producerTable, stamp protocol.PublishStamp, queue string, want error) {
 	t.Helper()
-	if got := table.admit(stamp, &route{queue: queue}, 0); !errors.Is(got, want) {
+	if got := table.admit(stamp, &Qpublish_Route{Queue: queue}, 0); !errors.Is(got, want) {
 		t.Fatalf("admit(%+v, %s) = %v, want %v", stamp, queue, got, want)
 	}
 }
@@ -33,7 +33,7 @@ func TestProducerTable_RetryableFailureRejectsSuccessors(t *testing.T) {
 		var table producerTable
 		wantAdmit(t, &table, stampAt(1, 0), "a", nil)
 		wantAdmit(t, &table, stampAt(2, 0), "b", nil)
-		table.fail(stampAt(1, 0), &route{queue: "a"}, protocol.Errorf(code, "failed"))
+		table.fail(stampAt(1, 0), &Qpublish_Route{Queue: "a"}, protocol.Errorf(code, "failed"))
 		wantAdmit(t, &table, stampAt(3, 1), "a", want)
 		wantAdmit(t, &table, stampAt(4, 3), "a", want)
 		wantAdmit(t, &table, stampAt(5, 2), "b", nil)

@@ -28,46 +28,46 @@ const maxBacklogBytes = 64 << 20
 const publicationOverhead = 512
 
 var (
-	errShardMoving     = protocol.Errorf(protocol.CodeUnavailable, "the queue's shard is moving to another router: publish again")
-	errShardOverloaded = protocol.Errorf(protocol.CodeUnavailable, "the queue's shard is overloaded with %d MiB of pending writes: publish again later", maxBacklogBytes>>20)
-	errStorageFull     = protocol.Errorf(protocol.CodeUnavailable, "NATS storage is full: free disk space, restart NATS if it does not recover, and publish again")
-	errNoLease         = protocol.Errorf(protocol.CodeUnavailable, "the router's lease on the shard has expired; the message was not stored: publish again, and check JetStream if this persists")
-	errDraining        = protocol.Errorf(protocol.CodeUnavailable, "this router is shutting down: publish again")
+	Qpublish_ErrShardMoving = protocol.Errorf(protocol.CodeUnavailable, "the queue's shard is moving to another router: publish again")
+	errShardOverloaded      = protocol.Errorf(protocol.CodeUnavailable, "the queue's shard is overloaded with %d MiB of pending writes: publish again later", maxBacklogBytes>>20)
+	errStorageFull          = protocol.Errorf(protocol.CodeUnavailable, "NATS storage is full: free disk space, restart NATS if it does not recover, and publish again")
+	Qpublish_ErrNoLease     = protocol.Errorf(protocol.CodeUnavailable, "the router's lease on the shard has expired; the message was not stored: publish again, and check JetStream if this persists")
+	Qpublish_ErrDraining    = protocol.Errorf(protocol.CodeUnavailable, "this router is shutting down: publish again")
 )
 
 // publication is the state of one publish from validation until it is stored or refused.
 type publication struct {
-	message        message.Message
-	route          *route
+	Message        message.Message
+	Route          *Qpublish_Route
 	targets        []*queue      // queues that receive a topic publish; set when it is staged
 	remainingParts []publishPart // parts of a topic publish that are not stored yet
 	filtered       []*queue      // queues whose filters rejected it
-	dedup          string
-	due            int64 // Unix nanoseconds; 0 means immediately
-	reply          string
-	size           int64        // bytes of headers and body
+	Dedup          string
+	Due            int64 // Unix nanoseconds; 0 means immediately
+	Reply          string
+	Size           int64        // bytes of headers and body
 	stagedAt       ledger.Key   // shard.lastRemoteKey when it was staged; comparable to segment.Since
 	segmentID      ledger.Key   // see segments.publishTag
 	receiptStore   broker.Store // the first store that it was sent to; nil if none
 	currentStore   broker.Store // the store that is currently storing it
-	span           trace.Span   // nil if the publisher supplied a span or tracing is off
+	Span           trace.Span   // nil if the publisher supplied a span or tracing is off
 
-	stamp     protocol.PublishStamp // zero for a publish on a plain subject
-	rejection error                 // set if the ingress rejected it; the shard only records its position
+	Stamp     protocol.PublishStamp // zero for a publish on a plain subject
+	Rejection error                 // set if the ingress rejected it; the shard only records its position
 
 	durability string // of the weakest confirmed copy; empty if nothing was stored
 
 	// The remaining fields apply to jobs and function calls.
 	*jobHeaders
-	isCall    bool   // the reply must use the function format
-	receiptID string // if empty, the message id is used
+	IsCall    bool   // the reply must use the function format
+	ReceiptID string // if empty, the message id is used
 }
 
 // route is the resolved destination of a publish subject.
-type route struct {
-	queue      string // either queue or topic is set
-	topic      string
-	namedQueue string // short name of a named queue; queue holds its full name
+type Qpublish_Route struct {
+	Queue      string // either queue or topic is set
+	Topic      string
+	NamedQueue string // short name of a named queue; queue holds its full name
 	shard      *shardRef
 	err        error // set if the subject is invalid
 
@@ -81,9 +81,9 @@ type ingress struct {
 	svc        *Service
 	prefix     string
 	verb       string // subject token for forwarding to a shard's owner
-	resolve    func(rest string) *route
-	routes     map[string]*route // cache, keyed by the subject without prefix
-	canForward bool              // publishes for another router's shard may be forwarded
+	resolve    func(rest string) *Qpublish_Route
+	routes     map[string]*Qpublish_Route // cache, keyed by the subject without prefix
+	canForward bool                       // publishes for another router's shard may be forwarded
 	lease      leaseGate
 
 	document *filter.Document // parses job payloads; nil for other publishes
@@ -97,11 +97,11 @@ const maxRoutes = 1 << 16
 const maxShardRoutes = maxRoutes / 16
 
 func (s *Service) newQueueIngress(prefix string, canForward bool) *ingress {
-	return &ingress{svc: s, prefix: prefix, verb: verbQueue, resolve: s.resolveQueue, canForward: canForward, routes: make(map[string]*route)}
+	return &ingress{svc: s, prefix: prefix, verb: verbQueue, resolve: s.resolveQueue, canForward: canForward, routes: make(map[string]*Qpublish_Route)}
 }
 
 func (s *Service) newTopicIngress(prefix string, canForward bool) *ingress {
-	return &ingress{svc: s, prefix: prefix, verb: verbTopic, resolve: s.resolveTopic, canForward: canForward, routes: make(map[string]*route)}
+	return &ingress{svc: s, prefix: prefix, verb: verbTopic, resolve: s.resolveTopic, canForward: canForward, routes: make(map[string]*Qpublish_Route)}
 }
 
 // handlePublish submits a publish to its shard, forwards it to the shard's owner, or replies with
@@ -113,7 +113,7 @@ func (in *ingress) handlePublish(m *nats.Msg) {
 }
 
 // handleStampedPublish handles a publish on one of the shard subjects of o.
-func (in *ingress) handleStampedPublish(o *ownedShard, m *nats.Msg) {
+func (in *ingress) handleStampedPublish(o *shardHandle, m *nats.Msg) {
 	r := in.lookupRoute(m.Subject[len(in.prefix):])
 	stamp, err := protocol.ParsePublishStamp(m.Reply)
 	if err = cmp.Or(r.err, err); err == nil && r.shard != o.ref {
@@ -129,23 +129,23 @@ func (in *ingress) handleStampedPublish(o *ownedShard, m *nats.Msg) {
 	in.svc.refusePublish(m.Reply, err)
 	if stamp.Sequence != 0 { // otherwise its successor would find a gap
 		o.shard.queuedBytes.Add(publicationOverhead)
-		o.running.Send(&publication{route: r, stamp: stamp, rejection: err})
+		o.running.Send(&publication{Route: r, Stamp: stamp, Rejection: err})
 	}
 }
 
-func (in *ingress) admit(m *nats.Msg, r *route, stamp protocol.PublishStamp) error {
+func (in *ingress) admit(m *nats.Msg, r *Qpublish_Route, stamp protocol.PublishStamp) error {
 	if r.err != nil {
 		return r.err
 	}
 	if in.svc.draining.Load() {
-		return errDraining
+		return Qpublish_ErrDraining
 	}
 	o := r.shard.owned.Load()
 	if o == nil {
 		return in.forward(r.shard, m)
 	}
-	p := &publication{route: r, reply: m.Reply, stamp: stamp}
-	if r.namedQueue != "" {
+	p := &publication{Route: r, Reply: m.Reply, Stamp: stamp}
+	if r.NamedQueue != "" {
 		if err := p.extractJobHeaders(m.Header); err != nil {
 			return err
 		}
@@ -157,12 +157,12 @@ func (in *ingress) admit(m *nats.Msg, r *route, stamp protocol.PublishStamp) err
 }
 
 // accept completes the validation of p and submits it to its shard.
-func (in *ingress) accept(o *ownedShard, p *publication) error {
+func (in *ingress) accept(o *shardHandle, p *publication) error {
 	if in.canForward && !o.awaitLease(&in.lease) { // subscribeAsOwner covers the other subjects
-		return errNoLease
+		return Qpublish_ErrNoLease
 	}
-	if p.route.namedQueue != "" {
-		config, err := in.svc.definitions.get(p.route.namedQueue)
+	if p.Route.NamedQueue != "" {
+		config, err := in.svc.definitions.Get(p.Route.NamedQueue)
 		if err == nil {
 			err = p.setJobOrdering(config, in.document)
 		}
@@ -173,7 +173,7 @@ func (in *ingress) accept(o *ownedShard, p *publication) error {
 	p.startSpan(in.svc.tracer)
 	p.computeSize()
 	if err := o.submit(p); err != nil {
-		tracing.EndPublish(p.span, "", err)
+		tracing.EndPublish(p.Span, "", err)
 		return err
 	}
 	return nil
@@ -181,24 +181,24 @@ func (in *ingress) accept(o *ownedShard, p *publication) error {
 
 // submit sends p to the shard's goroutine. It fails if the shard is overloaded, out of storage or
 // closed.
-func (o *ownedShard) submit(p *publication) error {
+func (o *shardHandle) submit(p *publication) error {
 	if o.running.Full() {
 		return errStorageFull
 	}
-	size := p.size + publicationOverhead
+	size := p.Size + publicationOverhead
 	if int64(o.running.Backlog())+o.shard.queuedBytes.Add(size) > maxBacklogBytes {
 		o.shard.queuedBytes.Add(-size)
 		return errShardOverloaded
 	}
 	if !o.running.Send(p) {
 		o.shard.queuedBytes.Add(-size)
-		return errShardMoving
+		return Qpublish_ErrShardMoving
 	}
 	return nil
 }
 
 // lookupRoute returns the route for a subject suffix, using the cache.
-func (in *ingress) lookupRoute(rest string) *route {
+func (in *ingress) lookupRoute(rest string) *Qpublish_Route {
 	r := in.routes[rest]
 	if r == nil {
 		rest = strings.Clone(rest) // the route outlives the message
@@ -214,27 +214,27 @@ func (in *ingress) lookupRoute(rest string) *route {
 }
 
 // resolveQueue validates the names that follow SubjectPublishQueue and returns their route.
-func (s *Service) resolveQueue(rest string) *route {
+func (s *Service) resolveQueue(rest string) *Qpublish_Route {
 	execution, name, found := strings.Cut(rest, ".")
 	if !found {
-		return &route{err: protocol.Errorf(protocol.CodeInvalidName, "the subject has no route: publish to %s<execution>.<route>", protocol.SubjectPublishQueue)}
+		return &Qpublish_Route{err: protocol.Errorf(protocol.CodeInvalidName, "the subject has no route: publish to %s<execution>.<route>", protocol.SubjectPublishQueue)}
 	}
 	if err := cmp.Or(scope.CheckExecution(execution), scope.CheckReserved(execution)); err != nil {
-		return &route{err: err}
+		return &Qpublish_Route{err: err}
 	}
 	name, err := scope.Route(execution, name)
 	if err != nil {
-		return &route{err: err}
+		return &Qpublish_Route{err: err}
 	}
 	queue := scope.ScopedName(execution, name)
-	return &route{queue: queue, shard: s.shardRefs()[shardmap.Index(queue, len(s.shardRefs()))]}
+	return &Qpublish_Route{Queue: queue, shard: s.shardRefs()[shardmap.Index(queue, len(s.shardRefs()))]}
 }
 
 // forward sends a publish to the shard's owner, which replies directly to the publisher. A publish
 // is forwarded at most once.
 func (in *ingress) forward(ref *shardRef, m *nats.Msg) error {
 	if !in.canForward || !ref.forwarded.add(m.Reply) {
-		return errShardMoving
+		return Qpublish_ErrShardMoving
 	}
 	forward := nats.Msg{
 		Subject: ref.subject(in.verb) + "." + m.Subject[len(in.prefix):],
@@ -258,22 +258,22 @@ func (p *publication) buildMessage(m *nats.Msg, maxPayload int) error {
 		}
 	}
 	if p.jobHeaders != nil {
-		p.message.Headers = p.addTo(p.message.Headers)
+		p.Message.Headers = p.addTo(p.Message.Headers)
 	}
 	id, err := uuid.NewV7()
 	if err != nil {
 		return err
 	}
-	p.message.ID, p.message.Body, p.message.PublishedAt = id, m.Data, now.UnixNano()
-	p.message.Publisher = protocol.PublisherOf(m.Reply)
+	p.Message.ID, p.Message.Body, p.Message.PublishedAt = id, m.Data, now.UnixNano()
+	p.Message.Publisher = protocol.PublisherOf(m.Reply)
 	return nil
 }
 
 // computeSize sets p.size to the size of the body and headers.
 func (p *publication) computeSize() {
-	p.size = int64(len(p.message.Body))
-	for name, values := range p.message.Headers {
-		p.size += int64(len(name) + len(values[0]))
+	p.Size = int64(len(p.Message.Body))
+	for name, values := range p.Message.Headers {
+		p.Size += int64(len(name) + len(values[0]))
 	}
 }
 
@@ -287,26 +287,26 @@ func (p *publication) parseHeaders(h nats.Header, now time.Time) error {
 	if err != nil {
 		return err
 	}
-	if p.message.Group, p.message.Priority, err = protocol.ExtractOrdering(h); err != nil {
+	if p.Message.Group, p.Message.Priority, err = protocol.ExtractOrdering(h); err != nil {
 		return err
 	}
 	if !due.IsZero() {
-		p.due = due.UnixNano()
+		p.Due = due.UnixNano()
 	}
 	for name, values := range h {
 		if strings.EqualFold(name, protocol.HeaderDedup) {
-			if p.dedup != "" {
+			if p.Dedup != "" {
 				return protocol.Errorf(protocol.CodeInvalidArgs, "duplicate %s header: send it once", protocol.HeaderDedup)
 			}
-			if p.dedup = values[0]; p.dedup == "" || len(p.dedup) > protocol.MaxDedupID {
-				return protocol.Errorf(protocol.CodeInvalidArgs, "%s has %d bytes: use 1 to %d", protocol.HeaderDedup, len(p.dedup), protocol.MaxDedupID)
+			if p.Dedup = values[0]; p.Dedup == "" || len(p.Dedup) > protocol.MaxDedupID {
+				return protocol.Errorf(protocol.CodeInvalidArgs, "%s has %d bytes: use 1 to %d", protocol.HeaderDedup, len(p.Dedup), protocol.MaxDedupID)
 			}
 			delete(h, name)
 		}
 	}
 	protocol.SanitizeTrace(h)
 	if len(h) > 0 {
-		p.message.Headers = h
+		p.Message.Headers = h
 	}
 	return nil
 }
@@ -316,45 +316,45 @@ func (p *publication) apply(sh *shard) {
 	if sh.migrations.holdPublish(p) {
 		return
 	}
-	sh.queuedBytes.Add(-p.size - publicationOverhead)
-	err := sh.producers.admit(p.stamp, p.route, sh.wall)
+	sh.queuedBytes.Add(-p.Size - publicationOverhead)
+	err := sh.producers.admit(p.Stamp, p.Route, sh.wall)
 	if err == nil {
 		if err = sh.stagePublish(p); err != nil {
-			sh.producers.fail(p.stamp, p.route, err)
+			sh.producers.fail(p.Stamp, p.Route, err)
 		}
 	}
-	if err != nil && p.rejection == nil {
-		p.refuse(sh.svc, err)
+	if err != nil && p.Rejection == nil {
+		p.refuse(sh.env, err)
 	}
 }
 
 // refuse replies to the publish with err.
 func (p *publication) refuse(s *Service, err error) {
-	tracing.EndPublish(p.span, "", err)
-	if p.isCall {
+	tracing.EndPublish(p.Span, "", err)
+	if p.IsCall {
 		s.refused.Add(1)
-		s.refuseCall(p.reply, err)
+		s.refuseCall(p.Reply, err)
 		return
 	}
-	s.refusePublish(p.reply, err)
+	s.refusePublish(p.Reply, err)
 }
 
 func (sh *shard) stagePublish(p *publication) error {
 	switch {
-	case p.rejection != nil:
-		return p.rejection
+	case p.Rejection != nil:
+		return p.Rejection
 	case sh.draining:
-		return errDraining
-	case len(sh.remotes) > 0 && sh.svc.leases.LeaseState(sh.ref.name) != lease.Held:
-		return errNoLease // the log rejects a former owner's writes, but a remote broker does not
+		return Qpublish_ErrDraining
+	case len(sh.remotes) > 0 && sh.env.leases.LeaseState(sh.handle.name) != lease.Held:
+		return Qpublish_ErrNoLease // the log rejects a former owner's writes, but a remote broker does not
 	}
-	if p.route.topic != "" {
+	if p.Route.Topic != "" {
 		return sh.stageTopic(p)
 	}
-	if err := sh.tombstones.CheckOpen(p.route.queue); err != nil {
+	if err := sh.tombstones.CheckOpen(p.Route.Queue); err != nil {
 		return err
 	}
-	q := sh.queueForRoute(p.route)
+	q := sh.queueForRoute(p.Route)
 	if err := sh.ensureDefined(q); err != nil {
 		return err
 	}
@@ -366,13 +366,13 @@ func (sh *shard) stagePublish(p *publication) error {
 	}
 	sh.applyPriorityField(p, q)
 	p.stagedAt, p.segmentID = sh.lastRemoteKey, q.segments.publishTag()
-	out := broker.Publish{Message: &p.message, Queue: q.name, Due: p.due, Spans: p.spanRef(sh.svc.tracer), Dedup: p.dedup, Segment: p.segmentID, Tag: p}
-	p.receiptStore = sh.dedupStore(out, q.publishStore(p.due))
+	out := broker.Publish{Message: &p.Message, Queue: q.name, Due: p.Due, Spans: p.spanRef(sh.env.tracer), Dedup: p.Dedup, Segment: p.segmentID, Tag: p}
+	p.receiptStore = sh.dedupStore(out, q.publishStore(p.Due))
 	p.currentStore = p.receiptStore
 	if err := p.receiptStore.Publish(out); err != nil {
 		return err
 	}
-	sh.addStaged(q, 1, p.size)
+	sh.addStaged(q, 1, p.Size)
 	sh.addPendingPublishes(p.currentStore, 1)
 	return nil
 }
@@ -395,12 +395,12 @@ func (sh *shard) Stored(tag any, r broker.Receipt) {
 	}
 	p.recordDurability(sh)
 	sh.addPendingPublishes(p.currentStore, -1)
-	if p.route.topic != "" {
+	if p.Route.Topic != "" {
 		sh.onPartStored(p, r)
 		return
 	}
-	q := sh.queueForRoute(p.route)
-	sh.addStaged(q, -1, -p.size)
+	q := sh.queueForRoute(p.Route)
+	sh.addStaged(q, -1, -p.Size)
 	sh.onPublishFinished(p, q)
 	if r.Duplicate {
 		sh.count(q, ledger.Deduplicated)
@@ -415,32 +415,32 @@ func (sh *shard) Rejected(tag any, err error) {
 		return
 	}
 	sh.addPendingPublishes(p.currentStore, -1)
-	if p.route.topic != "" {
+	if p.Route.Topic != "" {
 		sh.finishTopicPublish(p)
 	} else {
-		q := sh.queueForRoute(p.route)
-		sh.addStaged(q, -1, -p.size)
+		q := sh.queueForRoute(p.Route)
+		sh.addStaged(q, -1, -p.Size)
 		sh.onPublishFinished(p, q)
 	}
-	sh.producers.fail(p.stamp, p.route, err)
-	p.refuse(sh.svc, err)
+	sh.producers.fail(p.Stamp, p.Route, err)
+	p.refuse(sh.env, err)
 }
 
 // ackPublish sends the receipt of a publish.
 func (sh *shard) ackPublish(p *publication, r broker.Receipt, listeners int) {
-	if p.span != nil {
-		tracing.EndPublish(p.span, uuid.UUID(r.ID).String(), nil)
+	if p.Span != nil {
+		tracing.EndPublish(p.Span, uuid.UUID(r.ID).String(), nil)
 	}
-	if p.reply == "" {
+	if p.Reply == "" {
 		return
 	}
-	if p.isCall {
+	if p.IsCall {
 		sh.replyToCall(p, uuid.UUID(r.ID))
 		return
 	}
 	sh.ackBuffer = sh.ackTemplateFor(p).appendAck(sh.ackBuffer[:0], r, cmp.Or(p.durability, protocol.DurabilityNone), listeners)
-	if err := sh.svc.conn.Publish(p.reply, sh.ackBuffer); err != nil {
-		sh.svc.log.Debug("failed to send publish receipt", "error", err)
+	if err := sh.env.conn.Publish(p.Reply, sh.ackBuffer); err != nil {
+		sh.env.log.Debug("failed to send publish receipt", "error", err)
 	}
 }
 

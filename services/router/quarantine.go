@@ -15,42 +15,42 @@ import (
 )
 
 const (
-	// subjectSuspect carries "<worker id> <router instance>" while that router
+	// Qworkers_SubjectSuspect carries "<worker id> <router instance>" while that router
 	// has a suspect in flight to that worker.
-	subjectSuspect = protocol.SubjectEvent + "router.suspect"
+	Qworkers_SubjectSuspect = protocol.SubjectEvent + "router.suspect"
 
-	suspectRenewal     = int64(time.Second)
-	suspectReservation = 3 * suspectRenewal
-	suspectPoll        = int64(100 * time.Millisecond) // mean interval between retries of a deferred suspect
+	Qworkers_SuspectRenewal = int64(time.Second)
+	suspectReservation      = 3 * Qworkers_SuspectRenewal
+	Qworkers_SuspectPoll    = int64(100 * time.Millisecond) // mean interval between retries of a deferred suspect
 )
 
 // isSuspect reports whether e has lost so many workers that it may be crashing them.
 func isSuspect(e *broker.Entry) bool { return e.WorkerLost >= protocol.SuspectThreshold }
 
-// suspectSlot limits a worker to one suspect across all shards. A reservation
+// Qworkers_SuspectSlot limits a worker to one suspect across all shards. A reservation
 // expires unless it is renewed, so a closed shard or dead router cannot keep it.
-type suspectSlot struct {
+type Qworkers_SuspectSlot struct {
 	until atomic.Int64 // Service.clock; 0 before the first reservation
 }
 
 // reserve takes the slot if it is free. The first call always fails: all routers
 // learn of a new worker at once, and their randomized retries let one router's
 // announcement arrive before another router delivers.
-func (s *suspectSlot) reserve(now int64) bool {
-	s.until.CompareAndSwap(0, now+suspectPoll/2)
+func (s *Qworkers_SuspectSlot) Reserve(now int64) bool {
+	s.until.CompareAndSwap(0, now+Qworkers_SuspectPoll/2)
 	until := s.until.Load()
 	return now >= until && s.until.CompareAndSwap(until, now+suspectReservation)
 }
 
-func (s *suspectSlot) renew(now int64)   { s.until.Store(now + suspectReservation) }
-func (s *suspectSlot) release(now int64) { s.until.Store(now) }
+func (s *Qworkers_SuspectSlot) Renew(now int64)   { s.until.Store(now + suspectReservation) }
+func (s *Qworkers_SuspectSlot) Release(now int64) { s.until.Store(now) }
 
 // suspectAnnouncements returns the handler that applies other routers' reservations.
 func suspectAnnouncements(s *Service) nats.MsgHandler {
 	return func(m *nats.Msg) {
 		id, instance, _ := strings.Cut(string(m.Data), " ")
-		if w := s.workers.worker(id); w != nil && instance != s.opts.Instance {
-			w.suspect.renew(s.clock(time.Now()))
+		if w := s.workers.Worker(id); w != nil && instance != s.opts.Instance {
+			w.Suspect.Renew(s.clock(time.Now()))
 		}
 	}
 }
@@ -60,18 +60,18 @@ func suspectAnnouncements(s *Service) nats.MsgHandler {
 // messages pass a deferred suspect, except those of its FIFO group.
 type quarantine struct {
 	deferred map[*queue][]*broker.Entry
-	inFlight map[*broker.Entry]*worker
+	inFlight map[*broker.Entry]*Qworkers_Worker
 	retryAt  int64 // Service.clock
 	renewAt  int64 // Service.clock
 }
 
 func newQuarantine() quarantine {
-	return quarantine{deferred: make(map[*queue][]*broker.Entry), inFlight: make(map[*broker.Entry]*worker)}
+	return quarantine{deferred: make(map[*queue][]*broker.Entry), inFlight: make(map[*broker.Entry]*Qworkers_Worker)}
 }
 
 // admit reports whether the suspect e may be delivered to c now. If not, it defers e.
 func (qt *quarantine) admit(sh *shard, e *broker.Entry, c *consumer) bool {
-	if c.worker.suspect.reserve(sh.now) {
+	if c.worker.Suspect.Reserve(sh.now) {
 		return true
 	}
 	if len(qt.deferred) == 0 {
@@ -83,11 +83,11 @@ func (qt *quarantine) admit(sh *shard, e *broker.Entry, c *consumer) bool {
 }
 
 // track reserves w's slot on every router while the suspect e is in flight to w.
-func (qt *quarantine) track(sh *shard, e *broker.Entry, w *worker) {
+func (qt *quarantine) track(sh *shard, e *broker.Entry, w *Qworkers_Worker) {
 	qt.inFlight[e] = w
-	w.suspect.renew(sh.now)
-	if err := sh.svc.conn.Publish(subjectSuspect, []byte(w.id+" "+sh.svc.opts.Instance)); err != nil {
-		sh.svc.log.Debug("failed to announce a suspect delivery", "worker", w.id, "error", err)
+	w.Suspect.Renew(sh.now)
+	if err := sh.env.conn.Publish(Qworkers_SubjectSuspect, []byte(w.ID+" "+sh.env.opts.Instance)); err != nil {
+		sh.env.log.Debug("failed to announce a suspect delivery", "worker", w.ID, "error", err)
 	}
 }
 
@@ -118,14 +118,14 @@ func (qt *quarantine) tick(sh *shard) {
 	for e, w := range qt.inFlight {
 		if d, ok := e.OwnerState.(*delivery); !ok || d.stage != stageRunning && d.stage != stageOverdue {
 			delete(qt.inFlight, e)
-			w.suspect.release(sh.now)
+			w.Suspect.Release(sh.now)
 			qt.retryAt = sh.now
 		} else if sh.now >= qt.renewAt {
 			qt.track(sh, e, w)
 		}
 	}
 	if sh.now >= qt.renewAt {
-		qt.renewAt = sh.now + suspectRenewal
+		qt.renewAt = sh.now + Qworkers_SuspectRenewal
 	}
 	if len(qt.deferred) == 0 || sh.now < qt.retryAt {
 		return
@@ -141,7 +141,7 @@ func (qt *quarantine) tick(sh *shard) {
 }
 
 func (qt *quarantine) scheduleRetry(now int64) {
-	qt.retryAt = now + suspectPoll/2 + rand.Int64N(suspectPoll) //nolint:gosec // jitter
+	qt.retryAt = now + Qworkers_SuspectPoll/2 + rand.Int64N(Qworkers_SuspectPoll) //nolint:gosec // jitter
 }
 
 // nextDeadline returns the time at which tick is due.

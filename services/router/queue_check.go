@@ -24,7 +24,7 @@ const maxCheckRepeats = 2
 // queueCheck compares one queue's counters with the depths on all its remote brokers.
 type queueCheck struct {
 	queue   string
-	brokers []remoteQueue
+	brokers []Qbrokerpool_Queue
 	before  queueSnapshot
 	repeats int
 
@@ -39,22 +39,22 @@ type queueCheck struct {
 }
 
 // checkQueues checks the shard's remote queues that match. match runs in the shard's goroutine.
-func checkQueues(ctx context.Context, o *ownedShard, match func(queue string) bool) ([]*queueCheck, error) {
-	remote, err := queryShard(ctx, o, func(sh *shard) []remoteQueue { return sh.remoteQueues(match) })
+func checkQueues(ctx context.Context, o *shardHandle, match func(queue string) bool) ([]*queueCheck, error) {
+	remote, err := queryShard(ctx, o, func(sh *shard) []Qbrokerpool_Queue { return sh.remoteQueues(match) })
 	if err != nil {
 		return nil, err
 	}
 	var checks []*queueCheck
 	byQueue := make(map[string]*queueCheck)
 	for _, rq := range remote {
-		if byQueue[rq.queue] == nil {
-			byQueue[rq.queue] = &queueCheck{queue: rq.queue, held: make(map[string]int64)}
-			checks = append(checks, byQueue[rq.queue])
+		if byQueue[rq.QueueName] == nil {
+			byQueue[rq.QueueName] = &queueCheck{queue: rq.QueueName, held: make(map[string]int64)}
+			checks = append(checks, byQueue[rq.QueueName])
 		}
-		byQueue[rq.queue].brokers = append(byQueue[rq.queue].brokers, rq)
+		byQueue[rq.QueueName].brokers = append(byQueue[rq.QueueName].brokers, rq)
 	}
 	var group errgroup.Group
-	group.SetLimit(maxConcurrentQueries)
+	group.SetLimit(Qbrokerpool_MaxConcurrentQueries)
 	for _, c := range checks {
 		group.Go(func() error { return c.run(ctx, o) })
 	}
@@ -64,7 +64,7 @@ func checkQueues(ctx context.Context, o *ownedShard, match func(queue string) bo
 	return checks, nil
 }
 
-func (c *queueCheck) run(ctx context.Context, o *ownedShard) error {
+func (c *queueCheck) run(ctx context.Context, o *shardHandle) error {
 	_, err := queryShard(ctx, o, func(sh *shard) bool {
 		c.before, c.unavailable = sh.accounts.state(c.queue), sh.accounts.pendingBrokerOf(c.queue)
 		return true
@@ -89,21 +89,21 @@ func (c *queueCheck) run(ctx context.Context, o *ownedShard) error {
 }
 
 func (c *queueCheck) readDepths(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, brokerQueryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, Qbrokerpool_QueryTimeout)
 	defer cancel()
 	var names []string
 	for _, rq := range slices.Backward(c.brokers) {
-		_, seen := c.held[rq.id] // a reconfigured broker has two connections for a while; the last is current
-		c.held[rq.id] += rq.live
+		_, seen := c.held[rq.ID] // a reconfigured broker has two connections for a while; the last is current
+		c.held[rq.ID] += rq.Live
 		if seen {
 			continue
 		}
 		names = append(names, rq.Name())
-		d, err := rq.Depth(ctx, c.queue, rq.delays)
+		d, err := rq.Depth(ctx, c.queue, rq.Delays)
 		if err != nil {
 			c.unavailable = rq.Name()
 		}
-		c.held[rq.id] += d.Ready + d.Delayed + d.Dead
+		c.held[rq.ID] += d.Ready + d.Delayed + d.Dead
 		t := &c.total
 		t.Ready, t.Delayed, t.Dead, t.Unacked = t.Ready+d.Ready, t.Delayed+d.Delayed, t.Dead+d.Dead, t.Unacked+d.Unacked
 	}
@@ -127,7 +127,7 @@ func (c *queueCheck) sample(after *queueSnapshot, now time.Time) balance.Sample 
 		Unacked: max(0, c.total.Unacked-before.inFlight),
 		Transit: max(before.Transit, after.Transit),
 
-		ExternalConsumers: slices.ContainsFunc(c.brokers, func(rq remoteQueue) bool { return config.HasExternalConsumers(rq.adapter) }),
+		ExternalConsumers: slices.ContainsFunc(c.brokers, func(rq Qbrokerpool_Queue) bool { return config.HasExternalConsumers(rq.Adapter) }),
 	}
 	if !s.Exact {
 		s.Shortfall -= max(arrived, 0) + max(before.Prefetch, after.Prefetch)
@@ -190,7 +190,7 @@ func checkDrained(ctx context.Context, shards []*shardRef, info *protocol.Broker
 			continue
 		}
 		checks, err := checkQueues(ctx, o, func(queue string) bool {
-			return slices.ContainsFunc(o.shard.remotes, func(r *shardRemote) bool { return r.id == info.ID && r.store.HasQueue(queue) })
+			return slices.ContainsFunc(o.shard.remotes, func(r *shardRemote) bool { return r.ID == info.ID && r.store.HasQueue(queue) })
 		})
 		if err != nil {
 			info.Counted = false
@@ -210,7 +210,7 @@ func hasPendingShortfall(ref *shardRef, queue string) bool {
 	if o == nil {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 2*brokerQueryTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*Qbrokerpool_QueryTimeout)
 	defer cancel()
 	checks, err := checkQueues(ctx, o, func(name string) bool { return name == queue })
 	return err != nil || len(checks) > 0 && checks[0].report.Pending > 0
@@ -218,13 +218,13 @@ func hasPendingShortfall(ref *shardRef, queue string) bool {
 
 // outstanding returns the number of messages that the counters still expect of queues, if
 // all of them read empty. Otherwise it returns 0.
-func outstanding(ctx context.Context, o *ownedShard, queues []remoteQueueDepth) (int64, error) {
+func outstanding(ctx context.Context, o *shardHandle, queues []remoteQueueDepth) (int64, error) {
 	names := make(map[string]bool)
 	for i := range queues {
-		if q := &queues[i]; q.live+q.Ready+q.Delayed+q.Dead > 0 {
+		if q := &queues[i]; q.Live+q.Ready+q.Delayed+q.Dead > 0 {
 			return 0, nil
 		}
-		names[queues[i].queue] = true
+		names[queues[i].QueueName] = true
 	}
 	return queryShard(ctx, o, func(sh *shard) (n int64) {
 		for name := range names {
@@ -236,7 +236,7 @@ func outstanding(ctx context.Context, o *ownedShard, queues []remoteQueueDepth) 
 
 // beginAdminOp suspends the checks of a queue until end is called. If a discard fails, the
 // broker may have removed messages that were never counted.
-func beginAdminOp(o *ownedShard, queue string) (end func(discardFailed bool)) {
+func beginAdminOp(o *shardHandle, queue string) (end func(discardFailed bool)) {
 	var a *account
 	o.running.Send(funcEvent(func(sh *shard) {
 		a = sh.accounts.accountFor(queue)

@@ -28,10 +28,10 @@ type Limits struct {
 // the message was not stored.
 func (sh *shard) admitPublish(p *publication, to ...*queue) error {
 	err := sh.checkQuotas(p, to)
-	if err == nil || p.dedup == "" {
+	if err == nil || p.Dedup == "" {
 		return err
 	}
-	repeat := broker.Publish{Queue: p.route.queue, Topic: p.route.topic, Dedup: p.dedup}
+	repeat := broker.Publish{Queue: p.Route.Queue, Topic: p.Route.Topic, Dedup: p.Dedup}
 	if sh.dedupStore(repeat, sh.store).IsDuplicate(repeat) {
 		return nil
 	}
@@ -42,23 +42,23 @@ func (sh *shard) checkQuotas(p *publication, to []*queue) error {
 	var stored, cost protocol.Usage
 	var copies int64 // to be stored in the ledger
 	for _, q := range to {
-		if err := sh.checkQueueLimits(q, p.size); err != nil {
+		if err := sh.checkQueueLimits(q, p.Size); err != nil {
 			return err
 		}
-		stored = stored.Add(sh.svc.quotas.Reported(q.name))
-		if q.publishStore(p.due) == broker.Store(sh.store) {
+		stored = stored.Add(sh.env.quotas.Reported(q.name))
+		if q.publishStore(p.Due) == broker.Store(sh.store) {
 			copies++
-			stored, cost = stored.Add(ledger.EstimateUsage(q.storedSize())), ledger.EstimateUsage(copies, p.size)
+			stored, cost = stored.Add(ledger.EstimateUsage(q.storedSize())), ledger.EstimateUsage(copies, p.Size)
 		}
 	}
-	if err := sh.usage.Admit(cmp.Or(p.route.queue, p.route.topic), stored, cost); err != nil {
+	if err := sh.usage.Admit(cmp.Or(p.Route.Queue, p.Route.Topic), stored, cost); err != nil {
 		return err
 	}
-	return sh.checkMeshLimits(int64(len(to)), p.size)
+	return sh.checkMeshLimits(int64(len(to)), p.Size)
 }
 
 func (sh *shard) checkQueueLimits(q *queue, size int64) error {
-	lim := sh.svc.opts.Limits
+	lim := sh.env.opts.Limits
 	messages, bytes := q.storedSize()
 	if lim.QueueMessages > 0 && q.isRemote() {
 		messages += sh.remoteDepth(q) - q.staged
@@ -92,14 +92,14 @@ func (sh *shard) remoteDepth(q *queue) int64 {
 // checkMeshLimits returns QUOTA_EXCEEDED if n messages that share one body of size bytes exceed a
 // mesh-wide limit.
 func (sh *shard) checkMeshLimits(n, size int64) error {
-	if err := sh.svc.reserve.admit(size); err != nil {
+	if err := sh.env.reserve.admit(size); err != nil {
 		return err
 	}
-	lim := sh.svc.opts.Limits
+	lim := sh.env.opts.Limits
 	if lim.TotalMessages == 0 && lim.TotalBytes == 0 {
 		return nil
 	}
-	messages, bytes := sh.svc.meshLoad()
+	messages, bytes := sh.env.meshLoad()
 	if lim.TotalMessages > 0 && messages+n > lim.TotalMessages {
 		return protocol.Errorf(protocol.CodeQuotaExceeded, "the mesh has reached its limit with %d messages: check `waybill queue ls`, or raise limits.total_messages", messages)
 	}
@@ -110,7 +110,7 @@ func (sh *shard) checkMeshLimits(n, size int64) error {
 }
 
 // ratio returns the used fraction of a limit, or 0 if there is no limit.
-func ratio(used, limit int64) float64 {
+func Qlimits_Ratio(used, limit int64) float64 {
 	if limit <= 0 {
 		return 0
 	}
@@ -123,7 +123,7 @@ func (s *Service) limitGauges(queue, queueBytes float64) map[string]float64 {
 	messages, bytes := s.meshLoad()
 	return map[string]float64{
 		"queue_messages_ratio": queue, "queue_bytes_ratio": queueBytes,
-		"total_messages_ratio": ratio(messages, s.opts.Limits.TotalMessages), "total_bytes_ratio": ratio(bytes, s.opts.Limits.TotalBytes),
+		"total_messages_ratio": Qlimits_Ratio(messages, s.opts.Limits.TotalMessages), "total_bytes_ratio": Qlimits_Ratio(bytes, s.opts.Limits.TotalBytes),
 	}
 }
 

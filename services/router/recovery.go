@@ -20,8 +20,8 @@ type recovery struct {
 	active   bool
 	deadline int64 // when recovery stops waiting for workers
 	queues   []*queue
-	reported map[*worker]bool
-	retryAt  map[*worker]int64 // when to repeat the request
+	reported map[*Qworkers_Worker]bool
+	retryAt  map[*Qworkers_Worker]int64 // when to repeat the request
 }
 
 const inFlightRetryInterval = 500 * time.Millisecond
@@ -29,7 +29,7 @@ const inFlightRetryInterval = 500 * time.Millisecond
 func (rec *recovery) begin(sh *shard) {
 	*rec = recovery{
 		deadline: sh.now + int64(protocol.KeepaliveTimeout),
-		reported: make(map[*worker]bool), retryAt: make(map[*worker]int64),
+		reported: make(map[*Qworkers_Worker]bool), retryAt: make(map[*Qworkers_Worker]int64),
 	}
 	for _, q := range sh.queues {
 		if q.recovering.get().size > 0 {
@@ -67,7 +67,7 @@ func (rec *recovery) pollWorkers(sh *shard, q *queue) bool {
 		return true
 	}
 	workers := q.workers()
-	all := len(workers) > 0 && sh.svc.workers.loaded.Load()
+	all := len(workers) > 0 && sh.env.workers.loaded.Load()
 	for _, w := range workers {
 		if rec.reported[w] {
 			continue
@@ -83,11 +83,11 @@ func (rec *recovery) pollWorkers(sh *shard, q *queue) bool {
 
 // workers returns the workers that may be running a message of q. For a named queue these are all
 // job workers, because a job's function is unknown until its body is loaded.
-func (q *queue) workers() []*worker {
+func (q *queue) workers() []*Qworkers_Worker {
 	if q.jobs != nil {
 		return slices.Collect(maps.Keys(q.shard.jobWorkers))
 	}
-	workers := make([]*worker, len(q.consumers))
+	workers := make([]*Qworkers_Worker, len(q.consumers))
 	for i, c := range q.consumers {
 		workers[i] = c.worker
 	}
@@ -112,10 +112,10 @@ func (q *queue) finishRecovery(sh *shard) {
 	sh.markDispatchable(q)
 }
 
-func (sh *shard) requestInFlightReport(w *worker) {
-	q := protocol.InFlightRequest{Shard: sh.ref.name, Epoch: sh.ledger.Epoch(), Frames: true}
-	if err := sh.svc.sendRequest(protocol.WorkerSubject(w.id, protocol.VerbInFlight), sh.inFlightReplySubject(w), q); err != nil {
-		sh.svc.log.Debug("failed to request in-flight report", "worker", w.id, "error", err)
+func (sh *shard) requestInFlightReport(w *Qworkers_Worker) {
+	q := protocol.InFlightRequest{Shard: sh.handle.name, Epoch: sh.ledger.Epoch(), Frames: true}
+	if err := sh.env.sendRequest(protocol.WorkerSubject(w.ID, protocol.VerbInFlight), sh.inFlightReplySubject(w), q); err != nil {
+		sh.env.log.Debug("failed to request in-flight report", "worker", w.ID, "error", err)
 	}
 }
 
@@ -126,14 +126,14 @@ func (sh *shard) handleInFlightReport(id string, requested int64, m *nats.Msg) {
 	if m.Header.Get(protocol.HeaderStatus) != "" || json.Unmarshal(m.Data, &report) != nil {
 		return
 	}
-	w := sh.svc.workers.worker(id)
+	w := sh.env.workers.Worker(id)
 	if w == nil {
 		return
 	}
-	w.lastSeen.Store(sh.now)
-	reported := make(map[token]bool, len(report.Running)+len(report.Completed))
+	w.LastSeen.Store(sh.now)
+	reported := make(map[Qtoken_Token]bool, len(report.Running)+len(report.Completed))
 	for _, f := range report.Completed {
-		if t, ok := sh.signer.verify(f.Token); ok && !reported[t] {
+		if t, ok := sh.signer.Verify(f.Token); ok && !reported[t] {
 			reported[t] = true
 			if sh.awaitsOutcome(t) {
 				sh.applyResult(t, deliveryResult{outcome: sanitizeOutcome(f.Outcome), errorText: truncateErrorText(f.Error), retryAfterMs: f.RetryAfterMs, worker: w})
@@ -141,7 +141,7 @@ func (sh *shard) handleInFlightReport(id string, requested int64, m *nats.Msg) {
 		}
 	}
 	for _, text := range report.Running {
-		if t, ok := sh.signer.verify(text); ok {
+		if t, ok := sh.signer.Verify(text); ok {
 			reported[t] = true
 			sh.resumeDelivery(w, t)
 		}
@@ -154,8 +154,8 @@ func (sh *shard) handleInFlightReport(id string, requested int64, m *nats.Msg) {
 
 // awaitsOutcome reports whether the delivery that t identifies has no outcome yet. Workers report
 // the same completed delivery repeatedly.
-func (sh *shard) awaitsOutcome(t token) bool {
-	e := sh.entryByKey(t.key)
+func (sh *shard) awaitsOutcome(t Qtoken_Token) bool {
+	e := sh.entryByKey(t.Key)
 	if e == nil || e.Decided || e.OwnerState == stateSettled || t != sh.tokenOf(e) {
 		return false
 	}
@@ -165,8 +165,8 @@ func (sh *shard) awaitsOutcome(t token) bool {
 
 // resumeDelivery records that w is running a delivery from a previous owner. Its timeout restarts,
 // because the original start time is unknown.
-func (sh *shard) resumeDelivery(w *worker, t token) {
-	e := sh.entryByKey(t.key)
+func (sh *shard) resumeDelivery(w *Qworkers_Worker, t Qtoken_Token) {
+	e := sh.entryByKey(t.Key)
 	if e == nil || e.Decided || t != sh.tokenOf(e) {
 		return
 	}
@@ -187,8 +187,8 @@ func (sh *shard) resumeDelivery(w *worker, t token) {
 
 // consumerOf returns w's consumer of q. If w has unsubscribed, or q is a named queue and the job's
 // function is unknown, it returns a placeholder that receives no further deliveries.
-func (sh *shard) consumerOf(w *worker, q *queue) *consumer {
-	sub := protocol.Subscription{Worker: w.id, Queue: q.name, MaxRetries: q.policy.maxRetries, BackoffMs: q.policy.backoffMs}
+func (sh *shard) consumerOf(w *Qworkers_Worker, q *queue) *consumer {
+	sub := protocol.Subscription{Worker: w.ID, Queue: q.name, MaxRetries: q.policy.maxRetries, BackoffMs: q.policy.backoffMs}
 	if q.jobs != nil {
 		sub = q.jobs.subscription(w, "", "", nil)
 	}
@@ -216,7 +216,7 @@ func (a *inFlightAuditor) tick(sh *shard) {
 		return
 	}
 	a.nextAudit = sh.now + int64(auditInterval)
-	requested := make(map[*worker]bool)
+	requested := make(map[*Qworkers_Worker]bool)
 	for _, list := range sh.deadlines {
 		for d := list.first; d != nil && d.started < sh.now-int64(auditInterval); d = d.next {
 			if !requested[d.consumer.worker] {
@@ -235,10 +235,10 @@ func (a *inFlightAuditor) nextDeadline(sh *shard) int64 {
 }
 
 // requeueUnreported requeues the deliveries to w that are missing from its report.
-func (a *inFlightAuditor) requeueUnreported(sh *shard, w *worker, requested int64, reported map[token]bool) {
+func (a *inFlightAuditor) requeueUnreported(sh *shard, w *Qworkers_Worker, requested int64, reported map[Qtoken_Token]bool) {
 	for _, d := range sh.inFlightOf(w) {
 		if d.started < requested-int64(auditMargin) && !reported[sh.tokenOf(d.entry)] {
-			sh.entryLogger(d.entry).Warn("delivery did not reach the worker; redelivering", "worker", w.id)
+			sh.entryLogger(d.entry).Warn("delivery did not reach the worker; redelivering", "worker", w.ID)
 			d.dropSpan()
 			sh.requeue(d)
 		}

@@ -22,7 +22,7 @@ import (
 
 // shardRemote is a shard's attachment to a remote broker.
 type shardRemote struct {
-	*remoteBroker
+	*Qbrokerpool_Broker
 	store       broker.RemoteStore
 	ackTemplate ackTemplate
 	caps        driver.Capabilities
@@ -52,16 +52,16 @@ func newAckTemplate(name string) ackTemplate {
 // attachRemotes opens a store on each broker of the placement that the shard is not attached to
 // yet.
 func (sh *shard) attachRemotes() {
-	for _, b := range sh.placement.brokers {
-		name := sh.placement.nameOf(b.id)
-		if r := sh.activeRemote(b.id); r != nil && r.remoteBroker == b {
+	for _, b := range sh.placement.Connected {
+		name := sh.placement.NameOf(b.ID)
+		if r := sh.activeRemote(b.ID); r != nil && r.Qbrokerpool_Broker == b {
 			r.ackTemplate = newAckTemplate(name)
 			continue
 		}
 		store := b.Attach(sh.ledger, sh)
-		b.attachedShards.Add(1)
+		b.AttachedShards.Add(1)
 		sh.remotes = append(sh.remotes, &shardRemote{
-			remoteBroker: b, store: store, ackTemplate: newAckTemplate(name), caps: b.Capabilities(),
+			Qbrokerpool_Broker: b, store: store, ackTemplate: newAckTemplate(name), caps: b.Capabilities(),
 			checkingEmpty: make(map[string]bool), pausedQueues: make(map[string]bool),
 		})
 	}
@@ -75,7 +75,7 @@ func (sh *shard) attachRemotes() {
 // activeRemote returns the attachment to a broker, or nil if there is none or it is being detached.
 func (sh *shard) activeRemote(id string) *shardRemote {
 	for _, r := range sh.remotes {
-		if r.id == id && !r.detaching {
+		if r.ID == id && !r.detaching {
 			return r
 		}
 	}
@@ -85,7 +85,7 @@ func (sh *shard) activeRemote(id string) *shardRemote {
 func (sh *shard) closeRemotes() {
 	for _, r := range sh.remotes {
 		r.store.Close()
-		r.attachedShards.Add(-1)
+		r.AttachedShards.Add(-1)
 	}
 	sh.remotes = nil
 }
@@ -103,7 +103,7 @@ func (sh *shard) storeFor(q *queue) broker.Store {
 	if len(sh.remotes) == 0 {
 		return sh.store
 	}
-	r := sh.activeRemote(sh.placement.routing.BrokerForQueue(q.name))
+	r := sh.activeRemote(sh.placement.Routing.BrokerForQueue(q.name))
 	if r == nil || q.kind == scope.KindListener && !r.caps.TopicsOnly {
 		return sh.store
 	}
@@ -149,7 +149,7 @@ func (sh *shard) remoteForEntry(e *broker.Entry) *shardRemote {
 // detachedStore is a no-op store for an entry that has been returned to its broker.
 type detachedStore struct{}
 
-func (detachedStore) Publish(broker.Publish) error               { return errShardMoving }
+func (detachedStore) Publish(broker.Publish) error               { return Qpublish_ErrShardMoving }
 func (detachedStore) IsDuplicate(broker.Publish) bool            { return false }
 func (detachedStore) Demand(string, broker.Demand)               {}
 func (detachedStore) Message(*broker.Entry) *broker.Message      { return nil }
@@ -366,8 +366,8 @@ func (q *queue) publishStore(due int64) broker.Store {
 // returns that of the topic's broker.
 func (sh *shard) ackTemplateFor(p *publication) *ackTemplate {
 	store := p.receiptStore
-	if store == nil && len(sh.remotes) > 0 && p.route.topic != "" {
-		if r := sh.activeRemote(sh.placement.routing.BrokerForTopic(p.route.topic)); r != nil {
+	if store == nil && len(sh.remotes) > 0 && p.Route.Topic != "" {
+		if r := sh.activeRemote(sh.placement.Routing.BrokerForTopic(p.Route.Topic)); r != nil {
 			return &r.ackTemplate
 		}
 	}
@@ -376,7 +376,7 @@ func (sh *shard) ackTemplateFor(p *publication) *ackTemplate {
 			return &r.ackTemplate
 		}
 	}
-	return &sh.svc.ackTemplate
+	return &sh.env.ackTemplate
 }
 
 // pubSubRemote returns the topic's broker if it is a pure pub/sub broker, and nil otherwise. Such a
@@ -385,7 +385,7 @@ func (sh *shard) pubSubRemote(topic string) *shardRemote {
 	if len(sh.remotes) == 0 {
 		return nil
 	}
-	r := sh.activeRemote(sh.placement.routing.BrokerForTopic(topic))
+	r := sh.activeRemote(sh.placement.Routing.BrokerForTopic(topic))
 	if r == nil || !r.caps.TopicsOnly {
 		return nil
 	}
@@ -407,7 +407,7 @@ func (sh *shard) publishTopic(p *publication, copies []broker.Copy) error {
 	}
 	var builtinCopies []broker.Copy
 	for i, q := range p.targets {
-		at := q.publishStore(p.due)
+		at := q.publishStore(p.Due)
 		if at == broker.Store(sh.store) {
 			builtinCopies = append(builtinCopies, copies[i])
 			continue
@@ -422,7 +422,7 @@ func (sh *shard) publishTopic(p *publication, copies []broker.Copy) error {
 	if len(builtinCopies) > 0 {
 		p.remainingParts = append(p.remainingParts, publishPart{sh.store, builtinCopies})
 	}
-	repeat := broker.Publish{Topic: p.route.topic, Dedup: p.dedup}
+	repeat := broker.Publish{Topic: p.Route.Topic, Dedup: p.Dedup}
 	if at := sh.dedupStore(repeat, p.remainingParts[0].store); at != p.remainingParts[0].store {
 		p.remainingParts = []publishPart{{at, copies}}
 	}
@@ -439,7 +439,7 @@ func (sh *shard) publishNextPart(p *publication) error {
 func (sh *shard) storePart(p *publication, x publishPart) error {
 	p.currentStore = x.store
 	err := x.store.Publish(broker.Publish{
-		Message: &p.message, Topic: p.route.topic, To: x.copies, Due: p.due, Spans: p.spanRef(sh.svc.tracer), Dedup: p.dedup, Segment: p.segmentID, Tag: p,
+		Message: &p.Message, Topic: p.Route.Topic, To: x.copies, Due: p.Due, Spans: p.spanRef(sh.env.tracer), Dedup: p.Dedup, Segment: p.segmentID, Tag: p,
 	})
 	if err == nil {
 		sh.addPendingPublishes(x.store, 1)
@@ -524,7 +524,7 @@ func (sh *shard) cleanUpRemoteQueue(name string) bool {
 	return remote
 }
 
-const brokerQueryTimeout = 5 * time.Second
+const Qbrokerpool_QueryTimeout = 5 * time.Second
 
 // keyEpochShift is the bit position of the shard's epoch in a remote entry's key. Including the
 // epoch makes keys unique across owners.
@@ -551,8 +551,8 @@ func (sh *shard) removeIfEmpty(r *shardRemote, name string) {
 // queryDepth queries a queue's depth in the background and calls done on the shard's goroutine.
 func (sh *shard) queryDepth(r *shardRemote, name string, done func(driver.Depth, error)) {
 	delays := r.delaysOf(name)
-	sh.svc.shardTasks.Go(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), brokerQueryTimeout)
+	sh.env.shardTasks.Go(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), Qbrokerpool_QueryTimeout)
 		defer cancel()
 		depth, err := r.Depth(ctx, name, delays)
 		sh.Post(func() { done(depth, err) })
@@ -581,20 +581,20 @@ func (sh *shard) checkRemoteBlock(name groupKey, x *groupBlock) bool {
 	}
 	x.checking = true
 	step := x.version
-	var queues []remoteQueue
+	var queues []Qbrokerpool_Queue
 	if q := sh.queues[name.queue]; q != nil && q.remoteEntryCount() < q.fifoPrefetch() {
 		queues = sh.remoteQueues(func(queue string) bool { return queue == name.queue })
 	}
-	sh.svc.shardTasks.Go(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), brokerQueryTimeout)
+	sh.env.shardTasks.Go(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), Qbrokerpool_QueryTimeout)
 		defer cancel()
 		present := false
-		for _, r := range sh.svc.currentPlacement().brokers {
+		for _, r := range sh.env.currentPlacement().Connected {
 			found, err := r.BrowseDeadLetters(ctx, name.queue, 1, x.deadLetterID)
 			present = present || err != nil || len(found) > 0
 		}
 		for i := 0; i < len(queues) && !present; i++ {
-			depth, err := queues[i].adjustedDepth(ctx)
+			depth, err := queues[i].AdjustedDepth(ctx)
 			present = err != nil || depth.Ready > 0
 		}
 		sh.Post(func() {
@@ -607,27 +607,27 @@ func (sh *shard) checkRemoteBlock(name groupKey, x *groupBlock) bool {
 	return true
 }
 
-// remoteQueue is a snapshot of a shard's queue on one remote broker.
-type remoteQueue struct {
-	*remoteBroker
-	queue     string
-	delays    []int64
-	live      int64 // received by the shard and not settled
-	inTransit int64 // messages that may be moving to the queue within the broker
+// Qbrokerpool_Queue is a snapshot of a shard's queue on one remote broker.
+type Qbrokerpool_Queue struct {
+	*Qbrokerpool_Broker
+	QueueName string
+	Delays    []int64
+	Live      int64 // received by the shard and not settled
+	InTransit int64 // messages that may be moving to the queue within the broker
 	// executionClosed is set if the queue's execution is closed, which forbids redrives.
-	executionClosed bool
+	ExecutionClosed bool
 	// consumed is set if the shard is consuming from the queue.
-	consumed bool
+	Consumed bool
 }
 
 // remoteQueues returns snapshots of the shard's matching remote queues.
-func (sh *shard) remoteQueues(match func(queue string) bool) (all []remoteQueue) {
+func (sh *shard) remoteQueues(match func(queue string) bool) (all []Qbrokerpool_Queue) {
 	for _, r := range sh.remotes {
 		for queue, delays := range r.store.Queues() {
 			if match(queue) {
 				q := sh.queues[queue]
-				all = append(all, remoteQueue{
-					r.remoteBroker, queue, delays, int64(r.store.LiveCount(queue)), int64(r.store.InTransit(queue)), sh.tombstones.CheckOpen(queue) != nil, q != nil && q.totalConcurrency() > 0 && !sh.draining,
+				all = append(all, Qbrokerpool_Queue{
+					r.Qbrokerpool_Broker, queue, delays, int64(r.store.LiveCount(queue)), int64(r.store.InTransit(queue)), sh.tombstones.CheckOpen(queue) != nil, q != nil && q.totalConcurrency() > 0 && !sh.draining,
 				})
 			}
 		}
@@ -635,11 +635,11 @@ func (sh *shard) remoteQueues(match func(queue string) bool) (all []remoteQueue)
 	return all
 }
 
-// adjustedDepth returns the queue's depth. It counts messages in transit between the broker's
+// AdjustedDepth returns the queue's depth. It counts messages in transit between the broker's
 // internal queues as delayed, because the broker omits them.
-func (rq *remoteQueue) adjustedDepth(ctx context.Context) (driver.Depth, error) {
-	d, err := rq.Depth(ctx, rq.queue, rq.delays)
-	d.Delayed = max(d.Delayed, rq.inTransit-d.Ready)
+func (rq *Qbrokerpool_Queue) AdjustedDepth(ctx context.Context) (driver.Depth, error) {
+	d, err := rq.Depth(ctx, rq.QueueName, rq.Delays)
+	d.Delayed = max(d.Delayed, rq.InTransit-d.Ready)
 	return d, err
 }
 
@@ -648,7 +648,7 @@ var errBrokerUnavailable = errors.New("broker unavailable")
 
 // remoteQueueDepth is a remote queue with its depth.
 type remoteQueueDepth struct {
-	remoteQueue
+	Qbrokerpool_Queue
 	driver.Depth
 }
 
@@ -658,15 +658,15 @@ const maxDepthAttempts = 5
 // stableDepths returns the depths of the matching remote queues, and fails if a broker is
 // unavailable. A message requeued during the query would be counted twice and one received would be
 // missed, so it retries if the shard's count changes.
-func (o *ownedShard) stableDepths(ctx context.Context, match func(queue string) bool) (all []remoteQueueDepth, err error) {
-	list := func(sh *shard) []remoteQueue { return sh.remoteQueues(match) }
+func (o *shardHandle) stableDepths(ctx context.Context, match func(queue string) bool) (all []remoteQueueDepth, err error) {
+	list := func(sh *shard) []Qbrokerpool_Queue { return sh.remoteQueues(match) }
 	before, err := queryShard(ctx, o, list)
 	for range maxDepthAttempts {
 		all = all[:0]
 		for i := 0; i < len(before) && err == nil; i++ {
-			at := remoteQueueDepth{remoteQueue: before[i]}
+			at := remoteQueueDepth{Qbrokerpool_Queue: before[i]}
 			if !at.Capabilities().TopicsOnly { // pub/sub brokers store no messages
-				at.Depth, err = at.depthWithTimeout(ctx)
+				at.Depth, err = at.DepthWithTimeout(ctx)
 			}
 			if protocol.CodeOf(err) == protocol.CodeUnavailable {
 				err = fmt.Errorf("%w: %w", errBrokerUnavailable, err)
@@ -676,7 +676,7 @@ func (o *ownedShard) stableDepths(ctx context.Context, match func(queue string) 
 		if err != nil {
 			return nil, err
 		}
-		var after []remoteQueue
+		var after []Qbrokerpool_Queue
 		if after, err = queryShard(ctx, o, list); err != nil || sumLive(after) == sumLive(before) {
 			break
 		}
@@ -687,9 +687,9 @@ func (o *ownedShard) stableDepths(ctx context.Context, match func(queue string) 
 
 // sumLive returns the number of unsettled messages that the shard has received from the given
 // queues.
-func sumLive(remote []remoteQueue) (n int64) {
+func sumLive(remote []Qbrokerpool_Queue) (n int64) {
 	for i := range remote {
-		n += remote[i].live
+		n += remote[i].Live
 	}
 	return n
 }
@@ -704,7 +704,7 @@ func (s *Service) addRemoteDepths(ctx context.Context, queues []protocol.QueueIn
 	for i := range queues {
 		at[queues[i].Queue] = &queues[i]
 	}
-	found, err := queryAllShards(ctx, s, func(sh *shard) []remoteQueue {
+	found, err := queryAllShards(ctx, s, func(sh *shard) []Qbrokerpool_Queue {
 		return sh.remoteQueues(func(queue string) bool { return at[queue] != nil })
 	})
 	if err != nil {
@@ -712,16 +712,16 @@ func (s *Service) addRemoteDepths(ctx context.Context, queues []protocol.QueueIn
 	}
 	var mu sync.Mutex
 	var group errgroup.Group
-	group.SetLimit(maxConcurrentQueries)
+	group.SetLimit(Qbrokerpool_MaxConcurrentQueries)
 	for _, rq := range slices.Concat(found...) {
 		if rq.Capabilities().TopicsOnly {
 			continue // pub/sub brokers store no messages
 		}
 		group.Go(func() error {
-			depth, err := rq.depthWithTimeout(ctx)
+			depth, err := rq.DepthWithTimeout(ctx)
 			mu.Lock()
 			defer mu.Unlock()
-			q := at[rq.queue]
+			q := at[rq.QueueName]
 			if err != nil {
 				q.PartialReason = protocol.AsError(err).Message
 				return nil
@@ -735,15 +735,15 @@ func (s *Service) addRemoteDepths(ctx context.Context, queues []protocol.QueueIn
 	return group.Wait()
 }
 
-// maxConcurrentQueries limits the concurrent depth queries of one operation.
-const maxConcurrentQueries = 8
+// Qbrokerpool_MaxConcurrentQueries limits the concurrent depth queries of one operation.
+const Qbrokerpool_MaxConcurrentQueries = 8
 
 // hasBrokers reports whether the router is connected to any remote broker.
-func (s *Service) hasBrokers() bool { return len(s.currentPlacement().brokers) > 0 }
+func (s *Service) hasBrokers() bool { return len(s.currentPlacement().Connected) > 0 }
 
 // addRemoteLiveCount adds an execution's remote messages to reply. A message in transit may be
 // counted twice, which only delays finalizing the execution.
-func (o *ownedShard) addRemoteLiveCount(ctx context.Context, execution string, reply *protocol.CloseReply) error {
+func (o *shardHandle) addRemoteLiveCount(ctx context.Context, execution string, reply *protocol.CloseReply) error {
 	if !o.svc.hasBrokers() {
 		return nil
 	}
@@ -756,7 +756,7 @@ func (o *ownedShard) addRemoteLiveCount(ctx context.Context, execution string, r
 		return err
 	}
 	for i := range remote {
-		reply.Live += remote[i].live + remote[i].Ready + remote[i].Delayed + remote[i].Dead
+		reply.Live += remote[i].Live + remote[i].Ready + remote[i].Delayed + remote[i].Dead
 	}
 	n, err := outstanding(ctx, o, remote)
 	reply.Live += n
@@ -765,7 +765,7 @@ func (o *ownedShard) addRemoteLiveCount(ctx context.Context, execution string, r
 
 // countOrPurgeRemoteJobs adds a named queue's remote jobs to reply, and deletes the remote queue if
 // q requests a purge.
-func (o *ownedShard) countOrPurgeRemoteJobs(ctx context.Context, q *protocol.ShardDefineRequest, reply *protocol.ShardDefineReply) error {
+func (o *shardHandle) countOrPurgeRemoteJobs(ctx context.Context, q *protocol.ShardDefineRequest, reply *protocol.ShardDefineReply) error {
 	if !o.svc.hasBrokers() {
 		return nil
 	}
@@ -777,9 +777,9 @@ func (o *ownedShard) countOrPurgeRemoteJobs(ctx context.Context, q *protocol.Sha
 	purge := q.Purge && !q.Check
 	for i := range remote {
 		if purge {
-			reply.Discarded += remote[i].live + remote[i].Ready + remote[i].Delayed
+			reply.Discarded += remote[i].Live + remote[i].Ready + remote[i].Delayed
 		} else {
-			reply.Jobs += remote[i].live + remote[i].Ready // the caller counts delayed jobs separately
+			reply.Jobs += remote[i].Live + remote[i].Ready // the caller counts delayed jobs separately
 		}
 	}
 	if !purge || len(remote) == 0 {

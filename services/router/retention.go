@@ -19,7 +19,7 @@ func (q *queue) retention() protocol.Retention {
 	case q.isRemote():
 		return protocol.RetentionForever
 	default:
-		settings := q.shard.svc.currentSettings()
+		settings := q.shard.env.currentSettings()
 		return protocol.Retention(settings.SubscriberRetention().String())
 	}
 }

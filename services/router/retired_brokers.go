@@ -8,9 +8,9 @@ import (
 )
 
 // recordRetired records the brokers that are in previous but not in current.
-func (m *migrations) recordRetired(previous, current *placement) {
+func (m *migrations) recordRetired(previous, current *Qbrokerpool_Placement) {
 	for _, b := range previous.Brokers {
-		if current.brokerByID(b.ID) == nil {
+		if current.BrokerByID(b.ID) == nil {
 			m.retired = append(m.retired, b.ID)
 		}
 	}
@@ -20,10 +20,10 @@ func (m *migrations) recordRetired(previous, current *placement) {
 // new broker may reuse the id.
 func (sh *shard) cleanUpRetiredBrokers() {
 	sh.migrations.retired = slices.DeleteFunc(sh.migrations.retired, func(id string) bool {
-		if slices.ContainsFunc(sh.remotes, func(r *shardRemote) bool { return r.id == id }) {
+		if slices.ContainsFunc(sh.remotes, func(r *shardRemote) bool { return r.ID == id }) {
 			return false
 		}
-		if sh.placement.brokerByID(id) == nil {
+		if sh.placement.BrokerByID(id) == nil {
 			sh.deleteBrokerMetadata(id)
 		}
 		return true
@@ -44,7 +44,7 @@ func (sh *shard) deleteBrokerMetadata(id string) {
 	}
 	for _, key := range keys {
 		if err := sh.ledger.PutMetadata(key, nil, nil); err != nil {
-			sh.svc.log.Error("failed to delete metadata of retired broker", "broker", id, "error", err)
+			sh.env.log.Error("failed to delete metadata of retired broker", "broker", id, "error", err)
 		}
 	}
 	for _, name := range queues {

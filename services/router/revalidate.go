@@ -9,7 +9,7 @@ import (
 )
 
 // serveRevalidation subscribes to the workers' revalidation requests for a shard.
-func serveRevalidation(o *ownedShard) error {
+func serveRevalidation(o *shardHandle) error {
 	sub, err := mesh.Serve(o.svc.mesh, "revalidate-"+o.ref.name, protocol.SubjectRevalidate+o.ref.name,
 		func(ctx context.Context, r protocol.RevalidateRequest) (protocol.RevalidateReply, error) {
 			return queryShard(ctx, o, func(sh *shard) protocol.RevalidateReply { return revalidate(sh, r) })
@@ -23,12 +23,12 @@ func serveRevalidation(o *ownedShard) error {
 // revalidate reports which of a worker's deliveries are still assigned to it.
 func revalidate(sh *shard, r protocol.RevalidateRequest) protocol.RevalidateReply {
 	var reply protocol.RevalidateReply
-	if !sh.svc.leases.Holds(sh.ref.name) || !sh.workersLoaded {
+	if !sh.env.leases.Holds(sh.handle.name) || !sh.workersLoaded {
 		return reply // the shard's state may be stale or incomplete
 	}
-	w := sh.svc.workers.worker(r.WorkerID)
+	w := sh.env.workers.Worker(r.WorkerID)
 	if w != nil {
-		w.lastSeen.Store(sh.now) // do not declare the worker lost just after confirming its deliveries
+		w.LastSeen.Store(sh.now) // do not declare the worker lost just after confirming its deliveries
 	}
 	for _, text := range r.Tokens {
 		switch assignmentOf(sh, w, text) {
@@ -52,17 +52,17 @@ const (
 )
 
 // assignmentOf revalidates one token for w, which is nil if the worker is not registered.
-func assignmentOf(sh *shard, w *worker, text string) assignment {
-	t, ok := sh.signer.verify(text)
+func assignmentOf(sh *shard, w *Qworkers_Worker, text string) assignment {
+	t, ok := sh.signer.Verify(text)
 	if !ok {
 		// A NATS restart erases an in-memory store, including the signing key. Unless a remote
 		// broker can redeliver the message, the worker holds the only copy.
-		if len(sh.remotes) == 0 && sh.svc.builtin.Durability("") == protocol.DurabilityMemory {
+		if len(sh.remotes) == 0 && sh.env.builtin.Durability("") == protocol.DurabilityMemory {
 			return assignmentValid
 		}
 		return assignmentRevoked
 	}
-	e := sh.entryByKey(t.key)
+	e := sh.entryByKey(t.Key)
 	if e == nil && isOnlyCopy(sh, w, t) {
 		return assignmentValid
 	}
@@ -83,8 +83,8 @@ func assignmentOf(sh *shard, w *worker, text string) assignment {
 // isOnlyCopy reports whether a previous shard owner may have delivered t from a
 // broker that stores no messages. Such a message is never redelivered, so
 // revoking the delivery would lose it.
-func isOnlyCopy(sh *shard, w *worker, t token) bool {
-	if t.key&broker.RemoteKey == 0 || t.key>>keyEpochShift == sh.lastRemoteKey>>keyEpochShift {
+func isOnlyCopy(sh *shard, w *Qworkers_Worker, t Qtoken_Token) bool {
+	if t.Key&broker.RemoteKey == 0 || t.Key>>keyEpochShift == sh.lastRemoteKey>>keyEpochShift {
 		return false
 	}
 	for _, c := range sh.consumers[w] {

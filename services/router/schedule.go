@@ -37,7 +37,7 @@ func (sh *shard) wouldOvertake(e *broker.Entry) bool {
 // that fails or the retry service's shards are unknown.
 func (sh *shard) handOverScheduled(e *broker.Entry) bool {
 	store := sh.storeOf(e)
-	if !isRemote(e) && !sh.svc.handoverTargets.known() || !sh.delayEntry(e, store.Meta(e)) {
+	if !isRemote(e) && !sh.env.handoverTargets.Known() || !sh.delayEntry(e, store.Meta(e)) {
 		return false
 	}
 	e.OwnerState = stateSettled
@@ -46,7 +46,7 @@ func (sh *shard) handOverScheduled(e *broker.Entry) bool {
 
 // tick hands over the locally paused scheduled entries once the retry service's shards are known.
 func (s *scheduler) tick(sh *shard) {
-	if s.targetsKnown || !sh.svc.handoverTargets.known() {
+	if s.targetsKnown || !sh.env.handoverTargets.Known() {
 		return
 	}
 	s.targetsKnown = true

@@ -142,7 +142,7 @@ func (sh *shard) persistSegments(q *queue) {
 		err = sh.ledger.PutMetadata(segmentsKeyPrefix+q.name, value, segmentCommitTag{sh})
 	}
 	if err != nil {
-		sh.svc.log.Error("failed to persist migration segments", "queue", q.name, "error", err)
+		sh.env.log.Error("failed to persist migration segments", "queue", q.name, "error", err)
 		return
 	}
 	sh.migrations.uncommitted++
@@ -158,7 +158,7 @@ func (sh *shard) restoreSegments() {
 		}
 		s, err := decodeSegments(value)
 		if err != nil {
-			sh.svc.log.Warn("failed to decode migration segments", "queue", name, "error", err)
+			sh.env.log.Warn("failed to decode migration segments", "queue", name, "error", err)
 			continue
 		}
 		q := sh.getOrCreateQueue(name)
@@ -194,7 +194,7 @@ func (sh *shard) storeByID(id string) broker.Store {
 	if r := sh.activeRemote(id); r != nil {
 		return r.store
 	}
-	if id == sh.svc.builtin.Name() {
+	if id == sh.env.builtin.Name() {
 		return sh.store
 	}
 	return nil
@@ -203,10 +203,10 @@ func (sh *shard) storeByID(id string) broker.Store {
 // brokerIDOf returns the id of a store's broker, or "" if the broker was detached.
 func (sh *shard) brokerIDOf(s broker.Store) string {
 	if r := sh.remoteForStore(s); r != nil {
-		return r.id
+		return r.ID
 	}
 	if s == broker.Store(sh.store) {
-		return sh.svc.builtin.Name()
+		return sh.env.builtin.Name()
 	}
 	return ""
 }
@@ -248,7 +248,7 @@ func (sh *shard) startSegment(q *queue, to broker.Store) {
 // setSegments compacts s and, if the result differs, stores and persists it as q's segments.
 func (sh *shard) setSegments(q *queue, s segments) {
 	s = s.compact(func(seg segment) bool {
-		if seg.BrokerID == sh.svc.builtin.Name() {
+		if seg.BrokerID == sh.env.builtin.Name() {
 			return !seg.Drained
 		}
 		return sh.brokerMayHold(q, seg.BrokerID)
@@ -265,28 +265,28 @@ func (sh *shard) setSegments(q *queue, s segments) {
 
 // brokerMayHold reports whether a remote broker may have messages of q.
 func (sh *shard) brokerMayHold(q *queue, id string) bool {
-	has := func(r *shardRemote) bool { return r.id == id && r.store.HasQueue(q.name) }
+	has := func(r *shardRemote) bool { return r.ID == id && r.store.HasQueue(q.name) }
 	return slices.ContainsFunc(sh.remotes, has) || sh.isOnPendingBroker(q, id)
 }
 
 // isOnPendingBroker reports whether q was on a broker that is not connected yet, whose contents are
 // therefore unknown.
 func (sh *shard) isOnPendingBroker(q *queue, id string) bool {
-	matches := func(b pendingBroker) bool { return b.ID == id }
-	return slices.ContainsFunc(sh.placement.pending, matches) && sh.ledger.Metadata(broker.QueueMetadataKey(id, q.name)) != nil
+	matches := func(b Qbrokerpool_PendingBroker) bool { return b.ID == id }
+	return slices.ContainsFunc(sh.placement.Pending, matches) && sh.ledger.Metadata(broker.QueueMetadataKey(id, q.name)) != nil
 }
 
 // refreshSegments updates q's segments from the current broker state and releases the parked
 // entries that may now be delivered.
 func (sh *shard) refreshSegments(q *queue) {
-	if len(sh.remotes)+len(sh.placement.pending)+len(q.segments)+len(q.migration.get().parked) == 0 {
+	if len(sh.remotes)+len(sh.placement.Pending)+len(q.segments)+len(q.migration.get().parked) == 0 {
 		return
 	}
 	if !q.mayBeFIFO() {
 		sh.setSegments(q, nil)
 	} else {
 		sh.setSegments(q, append(sh.unrecordedSegments(q), q.segments...))
-		for i := q.segments.activeIndex(); q.segments.hasPending() && q.migration.get().stagedToPrevious == 0 && q.segments[i].BrokerID == sh.svc.builtin.Name(); i = q.segments.activeIndex() {
+		for i := q.segments.activeIndex(); q.segments.hasPending() && q.migration.get().stagedToPrevious == 0 && q.segments[i].BrokerID == sh.env.builtin.Name(); i = q.segments.activeIndex() {
 			sh.setSegments(q, q.segments.withDrained(i)) // all builtin entries are in memory, and their keys sort first
 		}
 	}
@@ -318,10 +318,10 @@ func (sh *shard) unrecordedSegments(q *queue) (s segments) {
 	}
 	for _, r := range sh.remotes {
 		if sh.isPreviousBroker(q, r) {
-			add(r.id)
+			add(r.ID)
 		}
 	}
-	for _, b := range sh.placement.pending {
+	for _, b := range sh.placement.Pending {
 		if sh.isOnPendingBroker(q, b.ID) {
 			add(b.ID)
 		}
@@ -335,13 +335,13 @@ func (sh *shard) unrecordedSegments(q *queue) (s segments) {
 // segmentOf returns the index of e's segment, or -1 if e belongs to none.
 func (q *queue) segmentOf(e *broker.Entry) int {
 	if !isRemote(e) {
-		return q.segments.indexOnBuiltin(q.shard.svc.builtin.Name(), e.Key)
+		return q.segments.indexOnBuiltin(q.shard.env.builtin.Name(), e.Key)
 	}
 	r := q.shard.remoteForEntry(e)
 	if r == nil {
 		return -1
 	}
-	return q.segments.indexOnBroker(r.id, r.store.Segment(e))
+	return q.segments.indexOnBroker(r.ID, r.store.Segment(e))
 }
 
 // holdsOnlyLaterSegments reports whether q is FIFO and all its messages on r belong to segments
@@ -351,7 +351,7 @@ func (q *queue) holdsOnlyLaterSegments(r *shardRemote) bool {
 		return false
 	}
 	first := q.segments.activeIndex()
-	return q.segments.indexOnBroker(r.id, 0) > first
+	return q.segments.indexOnBroker(r.ID, 0) > first
 }
 
 // watchIfMigrating reports whether q is FIFO and is waiting for an earlier segment to drain. If so,

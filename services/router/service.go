@@ -113,21 +113,21 @@ type Service struct {
 	maxPayload  int
 	ackTemplate ackTemplate // for publishes to builtin
 	brokers     brokerPool
-	depths      depthCache
+	depths      Qbrokerpool_DepthCache
 	// runJobsInWorkerNamespace is set if a job runs in the namespace of the worker that receives
 	// it.
 	runJobsInWorkerNamespace bool
 
 	settings        settingsCache
-	workers         *workerCache
-	definitions     *definitionCache
-	presence        *presenceMonitor
+	workers         *Qworkers_Cache
+	definitions     *Qworkers_Definitions
+	presence        *Qworkers_Presence
 	peers           peerLoads
 	reserve         storageReserve
 	storage         *storageMonitor
 	quotas          *quota.Tracker
 	loads           *ledger.LoadReporter
-	handoverTargets handoverTargets
+	handoverTargets Qhandover_Targets
 
 	draining   atomic.Bool
 	superseded atomic.Uint64 // outcomes for messages that are no longer stored
@@ -285,7 +285,7 @@ func (s *Service) subscribeEvents(context.Context) error {
 		{"workers", protocol.SubjectWorkerChanged, s.workers.handleWorkerChanged},
 		{"settings", protocol.SubjectSettingsChanged, s.handleSettingsChanged},
 		{"config", protocol.SubjectConfigChanged, s.definitions.handleConfigChanged},
-		{"suspects", subjectSuspect, suspectAnnouncements(s)},
+		{"suspects", Qworkers_SubjectSuspect, suspectAnnouncements(s)},
 	} {
 		if _, err := s.mesh.Raw(sub.name, sub.subject, "", sub.handle); err != nil {
 			return err

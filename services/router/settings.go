@@ -54,8 +54,8 @@ func (s *Service) handleSettingsChanged(m *nats.Msg) {
 	s.applySettings(&settings)
 }
 
-// handleConfigure applies settings and replies once the shard uses them and their placement.
-func (o *ownedShard) handleConfigure(ctx context.Context, settings protocol.Settings) (protocol.Empty, error) {
+// Configure applies settings and replies once the shard uses them and their placement.
+func (o *shardHandle) Configure(ctx context.Context, settings protocol.Settings) (protocol.Empty, error) {
 	o.svc.applySettings(&settings)
 	if err := o.svc.syncPlacement(ctx, settings.PlacementRevision); err != nil {
 		return protocol.Empty{}, err
@@ -72,7 +72,7 @@ func (o *ownedShard) handleConfigure(ctx context.Context, settings protocol.Sett
 	select {
 	case err = <-done:
 	case <-o.running.Done():
-		err = errShardMoving
+		err = Qpublish_ErrShardMoving
 	case <-ctx.Done():
 		err = ctx.Err()
 	}

@@ -20,30 +20,30 @@ import (
 // shard owns one ledger and dispatches the queues whose names hash to it. Its methods run on the
 // ledger's goroutine, so it needs no locks. Other goroutines send it events.
 type shard struct {
-	svc           *Service
-	ref           *shardRef
+	env           *Service
+	handle        *shardRef
 	outcomePrefix string // prefix of the reply subjects of its deliveries
 
 	ledger        *ledger.Ledger
 	store         *builtin.Store
-	placement     *placement
+	placement     *Qbrokerpool_Placement
 	remotes       []*shardRemote
 	migrations    migrations
 	lastRemoteKey ledger.Key // the last key that NextKey allocated
 	// divertedUntil holds, per remote group, the time of its last diversion in Unix nanoseconds.
 	// Messages published up to that time are dead-lettered on arrival.
 	divertedUntil map[groupKey]int64
-	signer        signer
+	signer        Qtoken_Signer
 	epoch         string
 
 	now  int64 // Service.clock; monotonic, for timeouts
 	wall int64 // Unix nanoseconds, for due times
 
 	queues            map[string]*queue
-	consumers         map[*worker]map[string]*consumer // by subscription id
-	namedQueues       map[string]*queue                // the subset of queues that hold jobs
-	jobWorkers        map[*worker]jobWorker
-	workersByFunction map[protocol.FunctionSpec]map[*worker]*protocol.ServedFunction
+	consumers         map[*Qworkers_Worker]map[string]*consumer // by subscription id
+	namedQueues       map[string]*queue                         // the subset of queues that hold jobs
+	jobWorkers        map[*Qworkers_Worker]Qworkers_JobWorker
+	workersByFunction map[protocol.FunctionSpec]map[*Qworkers_Worker]*protocol.ServedFunction
 	backingOff        []*consumer
 	deadlines         map[int64]*deadlineList
 	// requeueCounts counts the canceled deliveries of each entry.
@@ -109,13 +109,13 @@ func (c funcEvent) apply(sh *shard) { c(sh) }
 
 func newShard(s *Service, at *shardRef) *shard {
 	return &shard{
-		svc: s, ref: at, draining: s.draining.Load(),
+		env: s, handle: at, draining: s.draining.Load(),
 		outcomePrefix:     protocol.SubjectOutcome + at.name + ".",
 		queues:            make(map[string]*queue),
-		consumers:         make(map[*worker]map[string]*consumer),
+		consumers:         make(map[*Qworkers_Worker]map[string]*consumer),
 		namedQueues:       make(map[string]*queue),
-		jobWorkers:        make(map[*worker]jobWorker),
-		workersByFunction: make(map[protocol.FunctionSpec]map[*worker]*protocol.ServedFunction),
+		jobWorkers:        make(map[*Qworkers_Worker]Qworkers_JobWorker),
+		workersByFunction: make(map[protocol.FunctionSpec]map[*Qworkers_Worker]*protocol.ServedFunction),
 		deadlines:         make(map[int64]*deadlineList),
 		requeueCounts:     make(map[ledger.Key]uint16),
 		topics:            make(map[string]*topic),
@@ -127,17 +127,17 @@ func newShard(s *Service, at *shardRef) *shard {
 
 // Opened restores the shard's state from its replayed ledger.
 func (sh *shard) Opened(led *ledger.Ledger) {
-	sh.ledger, sh.store = led, sh.svc.builtin.Open(led, sh)
+	sh.ledger, sh.store = led, sh.env.builtin.Open(led, sh)
 	sh.lastRemoteKey = broker.RemoteKey | ledger.Key(led.Epoch()&(1<<(63-keyEpochShift)-1))<<keyEpochShift
-	sh.placement = sh.svc.currentPlacement()
-	sh.usage = sh.svc.quotas.Own(sh.ref.name)
+	sh.placement = sh.env.currentPlacement()
+	sh.usage = sh.env.quotas.Own(sh.handle.name)
 	sh.accounts.open(sh)
 	sh.attachRemotes()
 	sh.restoreSegments()
-	sh.signer = newSigner(led.Secret())
+	sh.signer = Qtoken_NewSigner(led.Secret())
 	sh.epoch = strconv.FormatUint(led.Epoch(), 10)
 	sh.setTime(time.Now())
-	sh.missed = newMissedTracker(sh.svc.log, func(queue string, n uint64) { led.Count(queue, ledger.Missed, n) })
+	sh.missed = newMissedTracker(sh.env.log, func(queue string, n uint64) { led.Count(queue, ledger.Missed, n) })
 	sh.blocks.restore(sh)
 	configured := restoreOptions(sh)
 	sh.restoreBindings()
@@ -241,7 +241,7 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	return now.Add(time.Duration(pause))
 }
 
-func (sh *shard) setTime(now time.Time) { sh.now, sh.wall = sh.svc.clock(now), now.UnixNano() }
+func (sh *shard) setTime(now time.Time) { sh.now, sh.wall = sh.env.clock(now), now.UnixNano() }
 
 // idleInterval is the longest time between two ticks.
 const idleInterval = 10 * time.Second
@@ -274,23 +274,23 @@ func (sh *shard) nextTick() int64 {
 func (sh *shard) Closed(_ error, tags []any) {
 	for _, tag := range tags {
 		if p, ok := tag.(*publication); ok {
-			p.refuse(sh.svc, errShardMoving)
+			p.refuse(sh.env, Qpublish_ErrShardMoving)
 		}
 	}
 	sh.bindings.failWaiters()
-	sh.migrations.failHeldPublishes(sh.svc)
+	sh.migrations.failHeldPublishes(sh.env)
 	sh.closeRemotes()
 	for _, d := range sh.deadlines {
 		for x := d.first; x != nil; x = x.next {
 			x.endSpan(outcomeMoved, "")
 			if x.consumer != nil {
-				x.consumer.worker.inFlight.Add(-1)
+				x.consumer.worker.InFlight.Add(-1)
 			}
 		}
 	}
 	for _, d := range sh.overdue.deliveries {
 		d.endSpan(outcomeMoved, "")
-		d.consumer.worker.inFlight.Add(-1)
+		d.consumer.worker.InFlight.Add(-1)
 	}
 	sh.inFlight.Store(0)
 	sh.liveBytes.Store(0)
@@ -319,9 +319,9 @@ func (sh *shard) queueOf(e *broker.Entry) *queue {
 }
 
 // queueForRoute returns r's queue and caches it in r.
-func (sh *shard) queueForRoute(r *route) *queue {
+func (sh *shard) queueForRoute(r *Qpublish_Route) *queue {
 	if r.cachedQueue == nil || r.cachedQueue.shard != sh {
-		r.cachedQueue = sh.getOrCreateQueue(r.queue)
+		r.cachedQueue = sh.getOrCreateQueue(r.Queue)
 	}
 	return r.cachedQueue
 }
@@ -367,7 +367,7 @@ func (sh *shard) flushCounts() {
 }
 
 // Post runs f on the shard's goroutine. It returns false if the shard is closed.
-func (sh *shard) Post(f func()) bool { return sh.ref.send(funcEvent(func(*shard) { f() })) }
+func (sh *shard) Post(f func()) bool { return sh.handle.send(funcEvent(func(*shard) { f() })) }
 
 // Arrived adds a new entry to its queue, or delays, discards or dead-letters it as its state
 // requires.

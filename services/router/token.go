@@ -12,13 +12,13 @@ import (
 
 // token identifies a delivery in its reply subject. It omits the shard's epoch, so an outcome
 // remains valid after a failover.
-type token struct {
-	key                 ledger.Key
-	generation, attempt uint32
+type Qtoken_Token struct {
+	Key                 ledger.Key
+	Generation, Attempt uint32
 	// redelivery distinguishes the deliveries of one attempt. It counts lost workers, incomplete
 	// outcomes and cancellations. Without it, a worker would treat a redelivery as a duplicate of
 	// one that it has finished.
-	redelivery uint16
+	Redelivery uint16
 }
 
 const (
@@ -28,15 +28,15 @@ const (
 
 // signer signs tokens with the shard's secret, so that a client cannot forge the outcome of a
 // delivery that it did not receive.
-type signer struct{ k0, k1 uint64 }
+type Qtoken_Signer struct{ k0, k1 uint64 }
 
-func newSigner(secret [16]byte) signer {
-	return signer{binary.LittleEndian.Uint64(secret[:8]), binary.LittleEndian.Uint64(secret[8:])}
+func Qtoken_NewSigner(secret [16]byte) Qtoken_Signer {
+	return Qtoken_Signer{binary.LittleEndian.Uint64(secret[:8]), binary.LittleEndian.Uint64(secret[8:])}
 }
 
 // tokenOf returns the token of e's current delivery, or of its next one if it is not in flight.
-func (sh *shard) tokenOf(e *broker.Entry) token {
-	return token{key: e.Key, generation: e.Generation, attempt: e.Attempt, redelivery: sh.redeliveryOf(e)}
+func (sh *shard) tokenOf(e *broker.Entry) Qtoken_Token {
+	return Qtoken_Token{Key: e.Key, Generation: e.Generation, Attempt: e.Attempt, Redelivery: sh.redeliveryOf(e)}
 }
 
 // redeliveryOf returns e's redelivery count. Cancellations are counted only in memory, so after a
@@ -50,33 +50,33 @@ func (sh *shard) redeliveryOf(e *broker.Entry) uint16 {
 	return turn
 }
 
-// appendSigned appends the signed encoding of t, which is a valid NATS subject token.
-func (s signer) appendSigned(to []byte, t token) []byte {
+// Append appends the signed encoding of t, which is a valid NATS subject token.
+func (s Qtoken_Signer) Append(to []byte, t Qtoken_Token) []byte {
 	var b [tokenSize]byte
-	binary.BigEndian.PutUint64(b[:], uint64(t.key))
-	binary.BigEndian.PutUint32(b[8:], t.generation)
-	binary.BigEndian.PutUint32(b[12:], t.attempt)
-	binary.BigEndian.PutUint16(b[16:], t.redelivery)
+	binary.BigEndian.PutUint64(b[:], uint64(t.Key))
+	binary.BigEndian.PutUint32(b[8:], t.Generation)
+	binary.BigEndian.PutUint32(b[12:], t.Attempt)
+	binary.BigEndian.PutUint16(b[16:], t.Redelivery)
 	binary.BigEndian.PutUint64(b[tokenBodySize:], siphash.Hash(s.k0, s.k1, b[:tokenBodySize]))
 	return base64.RawURLEncoding.AppendEncode(to, b[:])
 }
 
 // verify decodes a token and reports whether it has this shard's signature.
-func (s signer) verify(text string) (token, bool) {
+func (s Qtoken_Signer) Verify(text string) (Qtoken_Token, bool) {
 	var b [tokenSize]byte
 	if len(text) != base64.RawURLEncoding.EncodedLen(tokenSize) {
-		return token{}, false
+		return Qtoken_Token{}, false
 	}
 	if _, err := base64.RawURLEncoding.Decode(b[:], []byte(text)); err != nil {
-		return token{}, false
+		return Qtoken_Token{}, false
 	}
 	if binary.BigEndian.Uint64(b[tokenBodySize:]) != siphash.Hash(s.k0, s.k1, b[:tokenBodySize]) {
-		return token{}, false
+		return Qtoken_Token{}, false
 	}
-	return token{
-		key:        ledger.Key(binary.BigEndian.Uint64(b[:])),
-		generation: binary.BigEndian.Uint32(b[8:]),
-		attempt:    binary.BigEndian.Uint32(b[12:]),
-		redelivery: binary.BigEndian.Uint16(b[16:]),
+	return Qtoken_Token{
+		Key:        ledger.Key(binary.BigEndian.Uint64(b[:])),
+		Generation: binary.BigEndian.Uint32(b[8:]),
+		Attempt:    binary.BigEndian.Uint32(b[12:]),
+		Redelivery: binary.BigEndian.Uint16(b[16:]),
 	}, true
 }

@@ -44,21 +44,21 @@ func (sh *shard) removeFromTopic(q *queue) {
 }
 
 // resolveTopic validates the topic name that follows SubjectPublishTopic and returns its route.
-func (s *Service) resolveTopic(rest string) *route {
+func (s *Service) resolveTopic(rest string) *Qpublish_Route {
 	if err := cmp.Or(scope.CheckTopic(rest), scope.CheckReserved(rest)); err != nil {
-		return &route{err: err}
+		return &Qpublish_Route{err: err}
 	}
-	return &route{topic: rest, shard: s.shardRefs()[shardmap.TopicIndex(rest, len(s.shardRefs()))]}
+	return &Qpublish_Route{Topic: rest, shard: s.shardRefs()[shardmap.TopicIndex(rest, len(s.shardRefs()))]}
 }
 
 // stageTopic stages a publish for each matching queue of its topic. If there is none, the publish
 // succeeds immediately and nothing is stored.
 func (sh *shard) stageTopic(p *publication) error {
-	t := sh.topics[p.route.topic]
-	pubSub := sh.pubSubRemote(p.route.topic)
+	t := sh.topics[p.Route.Topic]
+	pubSub := sh.pubSubRemote(p.Route.Topic)
 	if t == nil && pubSub == nil {
-		sh.missed.recordPublish(p.route.topic)
-		sh.ackPublish(p, broker.Receipt{ID: p.message.ID}, 0)
+		sh.missed.recordPublish(p.Route.Topic)
+		sh.ackPublish(p, broker.Receipt{ID: p.Message.ID}, 0)
 		return nil
 	}
 	if t == nil {
@@ -66,9 +66,9 @@ func (sh *shard) stageTopic(p *publication) error {
 	}
 	copies := sh.resolveCopies(t, p)
 	if len(p.targets) == 0 {
-		sh.missed.recordPublish(p.route.topic)
+		sh.missed.recordPublish(p.Route.Topic)
 		sh.countFiltered(p)
-		sh.ackPublish(p, broker.Receipt{ID: p.message.ID}, len(p.filtered))
+		sh.ackPublish(p, broker.Receipt{ID: p.Message.ID}, len(p.filtered))
 		return nil
 	}
 	for _, q := range p.targets {
@@ -109,13 +109,13 @@ func (sh *shard) publishToPubSub(p *publication, r *shardRemote) error {
 func (sh *shard) addStagedTopic(p *publication, sign int64) {
 	for _, q := range p.targets {
 		q.staged += sign
-		q.stagedBytes += sign * p.size
+		q.stagedBytes += sign * p.Size
 	}
 	n := sign * int64(len(p.targets))
 	sh.liveEntries.Add(n)
-	sh.liveBytes.Add(sign * p.size)
+	sh.liveBytes.Add(sign * p.Size)
 	sh.stagedEntries += n
-	sh.stagedBytes += sign * p.size
+	sh.stagedBytes += sign * p.Size
 }
 
 // finishTopicPublish removes a stored or refused topic publish from the staged counts.
@@ -133,7 +133,7 @@ func (sh *shard) onTopicStored(p *publication, r broker.Receipt) {
 	if r.Duplicate {
 		sh.ledger.Count("", ledger.Deduplicated, 1)
 	} else {
-		sh.missed.recordPublish(p.route.topic)
+		sh.missed.recordPublish(p.Route.Topic)
 		sh.countFiltered(p)
 	}
 	sh.ackPublish(p, r, len(p.targets)+len(p.filtered))
@@ -165,7 +165,7 @@ func (sh *shard) handleOrphan(e *broker.Entry, q *queue) {
 
 // retryOrphans dead-letters the orphans that arrived before the DLQ shards were known.
 func (sh *shard) retryOrphans() {
-	if len(sh.orphans) == 0 || !sh.svc.handoverTargets.known() {
+	if len(sh.orphans) == 0 || !sh.env.handoverTargets.Known() {
 		return
 	}
 	orphans := sh.orphans

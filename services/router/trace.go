@@ -19,32 +19,32 @@ const instrumentationName = "github.com/waybill-mq/waybill/services/router"
 // startSpan starts a span for a publish without trace context and stores its traceparent in the
 // message. It starts none if the publisher has decided not to sample the message.
 func (p *publication) startSpan(t *tracing.Tracer) {
-	if len(p.message.Headers[protocol.HeaderTraceparent]) > 0 {
+	if len(p.Message.Headers[protocol.HeaderTraceparent]) > 0 {
 		return
 	}
-	switch unsampled := strings.HasSuffix(p.reply, protocol.ReplyUnsampled); {
+	switch unsampled := strings.HasSuffix(p.Reply, protocol.ReplyUnsampled); {
 	case unsampled && t == nil: // pass the decision on, because workers may have tracing enabled
-		if p.message.Headers == nil {
-			p.message.Headers = make(map[string][]string, 1)
+		if p.Message.Headers == nil {
+			p.Message.Headers = make(map[string][]string, 1)
 		}
-		p.message.Headers[protocol.HeaderTraceparent] = []string{tracing.UnsampledParent}
+		p.Message.Headers[protocol.HeaderTraceparent] = []string{tracing.UnsampledParent}
 	case !unsampled && t != nil:
-		p.message.Headers, p.span = t.PublishFor(p.message.Headers, p.route.destination(), len(p.message.Body))
+		p.Message.Headers, p.Span = t.PublishFor(p.Message.Headers, p.Route.Destination(), len(p.Message.Body))
 	}
 }
 
 // isUnsampled reports whether m was not sampled at publish time although it has no traceparent that
 // records the decision.
 func (sh *shard) isUnsampled(m *broker.Message) bool {
-	return sh.svc.tracer != nil && len(m.Headers[protocol.HeaderTraceparent]) == 0
+	return sh.env.tracer != nil && len(m.Headers[protocol.HeaderTraceparent]) == 0
 }
 
 // destination returns the route's destination for spans.
-func (r *route) destination() *tracing.Destination {
+func (r *Qpublish_Route) Destination() *tracing.Destination {
 	if r.spanDestination == nil {
-		name := r.queue
-		if r.topic != "" {
-			name = scope.TopicPrefix + r.topic
+		name := r.Queue
+		if r.Topic != "" {
+			name = scope.TopicPrefix + r.Topic
 		}
 		r.spanDestination = tracing.NewDestination(name)
 	}
@@ -55,10 +55,10 @@ func (r *route) destination() *tracing.Destination {
 // attempt, so that the delay can be traced. It returns "" if the message is not sampled or cannot
 // be delayed.
 func (p *publication) spanRef(t *tracing.Tracer) string {
-	if t == nil || p.due == 0 && len(p.targets) == 0 || !tracing.Sampled(p.message.Headers) {
+	if t == nil || p.Due == 0 && len(p.targets) == 0 || !tracing.Sampled(p.Message.Headers) {
 		return "" // topic publishes need a reference, because an observer may add an initial delay
 	}
-	return tracing.Ref(tracing.Parent(p.message.Headers))
+	return tracing.Ref(tracing.Parent(p.Message.Headers))
 }
 
 // destination returns the queue's destination for spans.
@@ -72,12 +72,12 @@ func (q *queue) destination() *tracing.Destination {
 // startDeliverySpan starts the span of a delivery and returns the value for protocol.HeaderSpan. It
 // returns "" if the message is not sampled.
 func (sh *shard) startDeliverySpan(d *delivery, m *broker.Message) string {
-	if sh.svc.tracer == nil || !tracing.Sampled(m.Headers) {
+	if sh.env.tracer == nil || !tracing.Sampled(m.Headers) {
 		return ""
 	}
 	e := d.entry
 	spans, _ := sh.traceState(e)
-	d.span = sh.svc.tracer.Deliver(m.Headers, spans, d.queue.destination(), tracing.Message{
+	d.span = sh.env.tracer.Deliver(m.Headers, spans, d.queue.destination(), tracing.Message{
 		ID: e.ID.String(), Size: len(m.Body), Attempt: e.Attempt, Generation: e.Generation,
 	})
 	if d.span == nil {
@@ -112,19 +112,19 @@ func (d *delivery) linkSpan(meta *broker.Meta) {
 
 // recordDelaySpan records a span for a retry delay that e spent paused in the shard.
 func (sh *shard) recordDelaySpan(e *broker.Entry) {
-	if sh.svc.tracer == nil {
+	if sh.env.tracer == nil {
 		return
 	}
 	spans, since := sh.traceState(e)
 	if spans == "" || since == 0 {
 		return
 	}
-	sh.svc.tracer.RecordDelay(spans, sh.queueOf(e).destination(), tracing.Message{ID: e.ID.String()}, time.Unix(0, since))
+	sh.env.tracer.RecordDelay(spans, sh.queueOf(e).destination(), tracing.Message{ID: e.ID.String()}, time.Unix(0, since))
 }
 
 // entryLogger returns a logger with e's queue, message id and trace ids.
 func (sh *shard) entryLogger(e *broker.Entry) *slog.Logger {
-	log := sh.svc.log.With("queue", e.Queue.Name, "message_id", e.ID)
+	log := sh.env.log.With("queue", e.Queue.Name, "message_id", e.ID)
 	sc := trace.SpanContext{}
 	if d, ok := e.OwnerState.(*delivery); ok && d.span != nil {
 		sc = d.span.SpanContext()

@@ -16,25 +16,25 @@ type unreachableBrokers map[string]string
 // pendingBrokerErrors returns the brokers to which the router has not connected yet.
 func (s *Service) pendingBrokerErrors() unreachableBrokers {
 	u := unreachableBrokers{}
-	for _, b := range s.currentPlacement().pending {
-		u[b.ID] = protocol.AsError(b.err).Message
+	for _, b := range s.currentPlacement().Pending {
+		u[b.ID] = protocol.AsError(b.Err).Message
 	}
 	return u
 }
 
 // has reports whether rq's broker is unreachable.
-func (u unreachableBrokers) has(rq *remoteQueue) bool { return u[rq.id] != "" }
+func (u unreachableBrokers) has(rq *Qbrokerpool_Queue) bool { return u[rq.ID] != "" }
 
 // record marks rq's broker as unreachable and returns true if the broker is unavailable or err is a
 // timeout.
-func (u unreachableBrokers) record(rq *remoteQueue, err error) bool {
+func (u unreachableBrokers) record(rq *Qbrokerpool_Queue, err error) bool {
 	if unavailable := rq.Health().PublishErr; unavailable != nil {
 		err = unavailable
 	}
 	if protocol.CodeOf(err) != protocol.CodeUnavailable && !errors.Is(err, context.DeadlineExceeded) {
 		return false
 	}
-	u[rq.id] = protocol.AsError(err).Message
+	u[rq.ID] = protocol.AsError(err).Message
 	return true
 }
 

@@ -26,8 +26,8 @@ func (s *Service) jobKey(f protocol.FunctionSpec) protocol.FunctionSpec {
 }
 
 // acceptsJobs reports whether w receives jobs for f, which is one of its functions.
-func (s *Service) acceptsJobs(w *jobWorker, f protocol.FunctionSpec) bool {
-	return !s.runJobsInWorkerNamespace || f.Namespace == w.namespace
+func (s *Service) acceptsJobs(w *Qworkers_JobWorker, f protocol.FunctionSpec) bool {
+	return !s.runJobsInWorkerNamespace || f.Namespace == w.Namespace
 }
 
 // configureJobNamespace applies the run_jobs_in setting at startup. Running jobs in the worker's
@@ -65,7 +65,7 @@ type unservedJob struct {
 // add schedules a job to be requeued if another mesh might serve it. FIFO jobs are never requeued,
 // because their queue has a single consumer and later jobs would overtake them.
 func (s *unservedJobs) add(sh *shard, e *broker.Entry) {
-	if !sh.svc.runJobsInWorkerNamespace || !isRemote(e) || sh.queueOf(e).groups != nil {
+	if !sh.env.runJobsInWorkerNamespace || !isRemote(e) || sh.queueOf(e).groups != nil {
 		return
 	}
 	job := unservedJob{e, sh.now + unservedJobDelay/2 + rand.Int64N(unservedJobDelay)} //nolint:gosec // jitter

@@ -9,9 +9,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// handleValidate checks that the broker of each subscription's queue supports the requested
+// Validate checks that the broker of each subscription's queue supports the requested
 // options. If q.Effective is set, it returns the effective policies instead.
-func (o *ownedShard) handleValidate(ctx context.Context, q protocol.ValidateRequest) (protocol.ValidateReply, error) {
+func (o *shardHandle) Validate(ctx context.Context, q protocol.ValidateRequest) (protocol.ValidateReply, error) {
 	type result struct {
 		reply protocol.ValidateReply
 		err   error
@@ -87,7 +87,7 @@ func (sh *shard) effectivePolicy(sub *protocol.Subscription) protocol.EffectiveP
 	if r == nil {
 		return e
 	}
-	e.Broker, e.Warnings = sh.placement.nameOf(r.id), r.subscriptionWarnings(sub)
+	e.Broker, e.Warnings = sh.placement.NameOf(r.ID), r.subscriptionWarnings(sub)
 	inherited := *sub
 	inherited.Type = e.Type
 	if err := r.checkSubscription(&inherited); err != nil {
@@ -125,13 +125,13 @@ func (q *queue) checkPublishSupport(p *publication) error {
 
 func checkPublishSupport(r *shardRemote, p *publication) error {
 	var features []broker.Feature
-	if p.route.topic == "" {
+	if p.Route.Topic == "" {
 		features = append(features, broker.FeatureQueue)
 	}
-	if p.due > 0 {
+	if p.Due > 0 {
 		features = append(features, broker.FeatureScheduling)
 	}
-	if p.dedup != "" {
+	if p.Dedup != "" {
 		features = append(features, broker.FeatureDedup)
 	}
 	return broker.CheckSupport(r.Info(), features...)

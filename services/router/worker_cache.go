@@ -22,7 +22,7 @@ import (
 // workerCache is this router's copy of the registry's worker records. Each change event carries a
 // whole record, and the higher revision wins. Events can be lost, so the cache also reads all
 // records at startup, after a reconnect and every refreshInterval.
-type workerCache struct {
+type Qworkers_Cache struct {
 	svc        *Service
 	loaded     atomic.Bool // a full refresh has completed
 	refreshNow chan struct{}
@@ -37,7 +37,7 @@ type workerCache struct {
 
 // registration is the cached record of one worker.
 type registration struct {
-	worker    *worker
+	worker    *Qworkers_Worker
 	record    protocol.Worker
 	byShard   map[int][]protocol.Subscription // the record's subscriptions by shard index
 	jobs      []protocol.ServedFunction       // the record's functions that accept jobs
@@ -58,15 +58,15 @@ const (
 	readTimeout       = 5 * time.Second
 )
 
-func newWorkerCache(s *Service) *workerCache {
-	return &workerCache{
+func newWorkerCache(s *Service) *Qworkers_Cache {
+	return &Qworkers_Cache{
 		svc: s, refreshNow: make(chan struct{}, 1),
 		workers: make(map[string]*registration), shards: make(map[*shardRef]bool), tombstones: make(map[string]workerTombstone),
 	}
 }
 
 // run refreshes the cache periodically until ctx ends.
-func (d *workerCache) run(ctx context.Context) {
+func (d *Qworkers_Cache) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		wait := refreshInterval
 		if err := d.refresh(ctx); err != nil {
@@ -84,7 +84,7 @@ func (d *workerCache) run(ctx context.Context) {
 }
 
 // refreshSoon triggers an immediate refresh.
-func (d *workerCache) refreshSoon() {
+func (d *Qworkers_Cache) refreshSoon() {
 	select {
 	case d.refreshNow <- struct{}{}:
 	default:
@@ -92,7 +92,7 @@ func (d *workerCache) refreshSoon() {
 }
 
 // refresh reads all worker records and removes the workers that are no longer listed.
-func (d *workerCache) refresh(ctx context.Context) error {
+func (d *Qworkers_Cache) refresh(ctx context.Context) error {
 	now := d.svc.clock(time.Now())
 	d.mu.Lock()
 	startSeq := d.changeSeq
@@ -123,7 +123,7 @@ func (d *workerCache) refresh(ctx context.Context) error {
 	return nil
 }
 
-func (d *workerCache) fetchPage(ctx context.Context, after string) (protocol.WorkersPage, error) {
+func (d *Qworkers_Cache) fetchPage(ctx context.Context, after string) (protocol.WorkersPage, error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
 	return mesh.Request[protocol.WorkersPage](ctx, d.svc.conn, protocol.SubjectWorkers, protocol.WorkersRequest{After: after})
@@ -131,12 +131,12 @@ func (d *workerCache) fetchPage(ctx context.Context, after string) (protocol.Wor
 
 // removeUnlisted removes the workers that the registry did not list. It keeps workers that changed
 // after startSeq or were seen recently, because a restarted registry may not know all workers yet.
-func (d *workerCache) removeUnlisted(listed map[string]bool, startSeq uint64) {
+func (d *Qworkers_Cache) removeUnlisted(listed map[string]bool, startSeq uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	cutoff := d.svc.clock(time.Now()) - workerTimeout
+	cutoff := d.svc.clock(time.Now()) - Qworkers_Timeout
 	for id, r := range d.workers {
-		if !listed[id] && r.changeSeq <= startSeq && r.worker.lastSeen.Load() <= cutoff {
+		if !listed[id] && r.changeSeq <= startSeq && r.worker.LastSeen.Load() <= cutoff {
 			removed := r.record
 			removed.Removed = true
 			d.applyLocked(removed)
@@ -145,7 +145,7 @@ func (d *workerCache) removeUnlisted(listed map[string]bool, startSeq uint64) {
 }
 
 // notifyLoaded notifies the shards that the first refresh has completed.
-func (d *workerCache) notifyLoaded() {
+func (d *Qworkers_Cache) notifyLoaded() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for ref := range d.shards {
@@ -154,7 +154,7 @@ func (d *workerCache) notifyLoaded() {
 }
 
 // handleWorkerChanged applies a worker event from the registry.
-func (d *workerCache) handleWorkerChanged(m *nats.Msg) {
+func (d *Qworkers_Cache) handleWorkerChanged(m *nats.Msg) {
 	var e protocol.WorkerChanged
 	if err := json.Unmarshal(m.Data, &e); err != nil || e.Worker.ID == "" {
 		d.svc.log.Warn("failed to decode worker event", "error", err)
@@ -164,8 +164,8 @@ func (d *workerCache) handleWorkerChanged(m *nats.Msg) {
 	d.apply(e.Worker)
 }
 
-// refreshedSince reports whether a refresh that started after since has completed.
-func (d *workerCache) refreshedSince(since int64) bool {
+// RefreshedSince reports whether a refresh that started after since has completed.
+func (d *Qworkers_Cache) RefreshedSince(since int64) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.refreshedAt > since
@@ -173,7 +173,7 @@ func (d *workerCache) refreshedSince(since int64) bool {
 
 // applyThen applies w and then runs f on the shard's goroutine. It returns false if the shard is
 // not attached or has closed.
-func (d *workerCache) applyThen(ref *shardRef, w protocol.Worker, f func(sh *shard)) bool {
+func (d *Qworkers_Cache) applyThen(ref *shardRef, w protocol.Worker, f func(sh *shard)) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if !d.shards[ref] {
@@ -184,7 +184,7 @@ func (d *workerCache) applyThen(ref *shardRef, w protocol.Worker, f func(sh *sha
 }
 
 // apply stores w unless a newer record is cached.
-func (d *workerCache) apply(w protocol.Worker) {
+func (d *Qworkers_Cache) apply(w protocol.Worker) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.applyIfNewerLocked(w)
@@ -199,7 +199,7 @@ func hasValidSubjects(w *protocol.Worker) bool {
 		!slices.ContainsFunc(w.Functions, func(f protocol.ServedFunction) bool { return invalid(f.Deliver) })
 }
 
-func (d *workerCache) applyIfNewerLocked(w protocol.Worker) {
+func (d *Qworkers_Cache) applyIfNewerLocked(w protocol.Worker) {
 	if !hasValidSubjects(&w) {
 		d.svc.log.Warn("ignored a worker record with an invalid delivery subject", "worker", w.Name)
 		return
@@ -218,7 +218,7 @@ func (d *workerCache) applyIfNewerLocked(w protocol.Worker) {
 }
 
 // nextChangeSeq returns a new change sequence if confirmed is set, and current otherwise.
-func (d *workerCache) nextChangeSeq(current uint64, confirmed bool) uint64 {
+func (d *Qworkers_Cache) nextChangeSeq(current uint64, confirmed bool) uint64 {
 	if !confirmed {
 		return current
 	}
@@ -226,15 +226,15 @@ func (d *workerCache) nextChangeSeq(current uint64, confirmed bool) uint64 {
 	return d.changeSeq
 }
 
-func (d *workerCache) applyLocked(w protocol.Worker) {
+func (d *Qworkers_Cache) applyLocked(w protocol.Worker) {
 	d.changeSeq++
 	r := d.workers[w.ID]
 	if r == nil {
 		if w.Removed {
 			return
 		}
-		r = &registration{worker: &worker{id: w.ID, name: w.Name, ledgerRef: ledger.Worker{ID: w.ID, Name: w.Name}}}
-		r.worker.lastSeen.Store(d.svc.clock(time.Now()))
+		r = &registration{worker: &Qworkers_Worker{ID: w.ID, Name: w.Name, LedgerRef: ledger.Worker{ID: w.ID, Name: w.Name}}}
+		r.worker.LastSeen.Store(d.svc.clock(time.Now()))
 		d.workers[w.ID] = r
 	}
 	previous, previousJobs := r.byShard, r.jobWorker()
@@ -250,21 +250,21 @@ func (d *workerCache) applyLocked(w protocol.Worker) {
 }
 
 // jobWorker returns the part of the record that concerns jobs.
-func (r *registration) jobWorker() jobWorker {
-	return jobWorker{worker: r.worker, namespace: cmp.Or(r.record.Namespace, protocol.DefaultNamespace), frameSubject: r.record.Frames, functions: r.jobs}
+func (r *registration) jobWorker() Qworkers_JobWorker {
+	return Qworkers_JobWorker{Worker: r.worker, Namespace: cmp.Or(r.record.Namespace, protocol.DefaultNamespace), FrameSubject: r.record.Frames, Functions: r.jobs}
 }
 
 // sendJobFunctions sends a shard the worker's job functions if they differ from previous.
-func (d *workerCache) sendJobFunctions(ref *shardRef, r *registration, previous *jobWorker) {
+func (d *Qworkers_Cache) sendJobFunctions(ref *shardRef, r *registration, previous *Qworkers_JobWorker) {
 	now := r.jobWorker()
-	if previous != nil && previous.frameSubject == now.frameSubject && slices.Equal(previous.functions, now.functions) || previous == nil && len(now.functions) == 0 {
+	if previous != nil && previous.FrameSubject == now.FrameSubject && slices.Equal(previous.Functions, now.Functions) || previous == nil && len(now.Functions) == 0 {
 		return
 	}
 	ref.send(funcEvent(func(sh *shard) { sh.syncJobWorker(now) }))
 }
 
 // groupByShard groups a worker's subscriptions by the shard index of their queues.
-func (d *workerCache) groupByShard(w protocol.Worker) map[int][]protocol.Subscription {
+func (d *Qworkers_Cache) groupByShard(w protocol.Worker) map[int][]protocol.Subscription {
 	if w.Removed {
 		return nil
 	}
@@ -279,7 +279,7 @@ func (d *workerCache) groupByShard(w protocol.Worker) map[int][]protocol.Subscri
 
 // sendSubscriptions sends a shard the worker's subscriptions in it, if there are any or were any
 // before.
-func (d *workerCache) sendSubscriptions(ref *shardRef, r *registration, previous map[int][]protocol.Subscription) {
+func (d *Qworkers_Cache) sendSubscriptions(ref *shardRef, r *registration, previous map[int][]protocol.Subscription) {
 	subs := r.byShard[ref.index]
 	if len(subs) == 0 && len(previous[ref.index]) == 0 {
 		return
@@ -289,7 +289,7 @@ func (d *workerCache) sendSubscriptions(ref *shardRef, r *registration, previous
 }
 
 // attach sends a shard all cached workers and registers it for updates.
-func (d *workerCache) attach(ref *shardRef) {
+func (d *Qworkers_Cache) attach(ref *shardRef) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.shards[ref] = true
@@ -302,14 +302,14 @@ func (d *workerCache) attach(ref *shardRef) {
 	}
 }
 
-func (d *workerCache) detach(ref *shardRef) {
+func (d *Qworkers_Cache) detach(ref *shardRef) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	delete(d.shards, ref)
 }
 
 // worker returns the worker with the given id, or nil.
-func (d *workerCache) worker(id string) *worker {
+func (d *Qworkers_Cache) Worker(id string) *Qworkers_Worker {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if r := d.workers[id]; r != nil {
@@ -319,10 +319,10 @@ func (d *workerCache) worker(id string) *worker {
 }
 
 // all returns all cached workers.
-func (d *workerCache) all() []*worker {
+func (d *Qworkers_Cache) All() []*Qworkers_Worker {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	ws := make([]*worker, 0, len(d.workers))
+	ws := make([]*Qworkers_Worker, 0, len(d.workers))
 	for _, r := range d.workers {
 		ws = append(ws, r.worker)
 	}
@@ -330,7 +330,7 @@ func (d *workerCache) all() []*worker {
 }
 
 // syncConsumers replaces w's consumers in the shard with those in subs.
-func (sh *shard) syncConsumers(w *worker, frames string, subs []protocol.Subscription) {
+func (sh *shard) syncConsumers(w *Qworkers_Worker, frames string, subs []protocol.Subscription) {
 	previous := sh.consumers[w]
 	now := make(map[string]*consumer, len(subs))
 	for _, sub := range subs {

@@ -7,7 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-func testWorkerCache(t *testing.T) *workerCache {
+func testWorkerCache(t *testing.T) *Qworkers_Cache {
 	t.Helper()
 	s, err := New(Options{})
 	if err != nil {
@@ -35,7 +35,7 @@ func TestWorkerCache_KeepsHigherRevision(t *testing.T) {
 	gone := workerRecord(6)
 	gone.Removed = true
 	d.apply(gone)
-	if d.worker("w") != nil {
+	if d.Worker("w") != nil {
 		t.Error("deregistered worker is still cached")
 	}
 }
@@ -43,23 +43,23 @@ func TestWorkerCache_KeepsHigherRevision(t *testing.T) {
 func TestWorkerCache_RemovesUnlistedWorkers(t *testing.T) {
 	d := testWorkerCache(t)
 	d.apply(workerRecord(1, "a"))
-	w := d.worker("w")
+	w := d.Worker("w")
 	d.removeUnlisted(nil, d.changeSeq)
-	if d.worker("w") == nil {
+	if d.Worker("w") == nil {
 		t.Error("recently seen worker was removed")
 	}
-	silent := d.svc.clock(time.Now()) - workerTimeout
-	w.lastSeen.Store(silent)
+	silent := d.svc.clock(time.Now()) - Qworkers_Timeout
+	w.LastSeen.Store(silent)
 	d.removeUnlisted(nil, d.changeSeq-1)
-	if d.worker("w") == nil {
+	if d.Worker("w") == nil {
 		t.Error("worker that changed during the refresh was removed")
 	}
 	d.removeUnlisted(map[string]bool{"w": true}, d.changeSeq)
-	if d.worker("w") == nil {
+	if d.Worker("w") == nil {
 		t.Error("listed worker was removed")
 	}
 	d.removeUnlisted(nil, d.changeSeq)
-	if d.worker("w") != nil {
+	if d.Worker("w") != nil {
 		t.Error("unlisted, silent worker is still cached")
 	}
 }
@@ -73,7 +73,7 @@ func TestWorkerCache_IgnoresForgedDeliverySubjects(t *testing.T) {
 		} {
 			d := testWorkerCache(t)
 			d.apply(w)
-			if d.worker(w.ID) != nil {
+			if d.Worker(w.ID) != nil {
 				t.Errorf("%s subject %q was accepted, want it ignored", w.ID, subject)
 			}
 		}
