@@ -9,26 +9,14 @@ import (
 	"github.com/waybill-mq/waybill/services/router"
 )
 
-// If the registry does not serve a configuration, the router starts with the builtin adapter.
-func TestStart_RegistryWithoutConfigUsesBuiltin(t *testing.T) {
-	t.Parallel()
-	f := newFixture(t)
-	f.startRouter("a", func(o *router.Options) { o.UseRegistryConfig = true })
-}
-
 // Running jobs in the worker's namespace requires the function info endpoint. Without it, Start
 // fails with an error that names the function.
 func TestStart_WorkerNamespaceModeRequiresFunctionInfo(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
-	f.serve(protocol.SubjectConfig, func([]byte) any {
-		return protocol.StoredConfig{
-			Config:    protocol.Config{RunJobsIn: "worker", Adapter: protocol.Adapter{Name: "builtin"}},
-			Placement: protocol.Placement{Adapter: "builtin"},
-		}
-	})
+	f.configure(func(c *protocol.StoredConfig) { c.Config.RunJobsIn = "worker" })
 	start := func() error {
-		s, err := router.New(router.Options{Mesh: mesh.ConnectOptions{URL: f.url}, UseRegistryConfig: true, Shards: 1, Logger: f.log})
+		s, err := router.New(router.Options{Mesh: mesh.ConnectOptions{URL: f.url}, Shards: 1, Logger: f.log})
 		f.must(err)
 		err = s.Start(f.timeoutContext())
 		f.must(s.Stop(f.timeoutContext()))

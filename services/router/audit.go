@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
 // audit compares the shard's counters with the messages in its ledger and on remote brokers.
@@ -46,7 +47,7 @@ func (o *shardHandle) Audit(ctx context.Context, _ protocol.Empty) (protocol.Led
 	}
 	slices.SortFunc(queues, bySeverity)
 	slices.Sort(unavailable)
-	reply := shardhost.NewAuditReply(o.ref.name, &local)
+	reply := shardhost.NewAuditReply(o.name, &local)
 	reply.OnBrokers, reply.UnavailableBrokers = queues[:min(len(queues), protocol.MaxAuditGaps)], slices.Compact(unavailable)
 	return reply, err
 }
@@ -86,7 +87,7 @@ func (o *shardHandle) AcceptLoss(ctx context.Context, q protocol.AcceptLossReque
 	case <-committed:
 		return reply, nil
 	case <-o.running.Done():
-		return reply, Qpublish_ErrShardMoving
+		return reply, publish.ErrShardMoving
 	case <-ctx.Done():
 		return reply, ctx.Err()
 	}

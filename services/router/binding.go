@@ -9,10 +9,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/nats-io/nats.go"
-
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // binding records that a queue receives its topic. It is stored as ledger metadata, so it survives
@@ -64,7 +64,7 @@ type bindings struct {
 // empty.
 type pendingDelete struct {
 	queue     *queue
-	notBefore int64 // Service.clock; allows the queue's last counts to be committed
+	notBefore int64 // clock.Clock; allows the queue's last counts to be committed
 }
 
 // queueDeleteDelay exceeds the time for which the ledger batches counter updates.
@@ -237,7 +237,7 @@ func (b *bindings) expireRetentions(sh *shard) {
 	if !sh.env.workers.RefreshedSince(unavailable) {
 		return
 	}
-	settings := sh.env.currentSettings()
+	settings := sh.env.settings.Current()
 	b.nextExpiry = math.MaxInt64
 	for q := range b.retained {
 		period, _ := q.retention().Duration()
@@ -285,10 +285,10 @@ func (b *bindings) tick(sh *shard) {
 // expireUnconfirmed detaches the restored bindings whose consumers have not reconnected in time.
 // Observers get the configured grace period.
 func (b *bindings) expireUnconfirmed(sh *shard) {
-	if len(b.unconfirmed) == 0 || sh.now < b.openedAt+Qworkers_Timeout || !sh.env.workers.RefreshedSince(b.openedAt) {
+	if len(b.unconfirmed) == 0 || sh.now < b.openedAt+workers.Timeout || !sh.env.workers.RefreshedSince(b.openedAt) {
 		return
 	}
-	settings := sh.env.currentSettings()
+	settings := sh.env.settings.Current()
 	inGracePeriod := sh.now < b.openedAt+int64(settings.ObserverGrace())
 	for q := range b.unconfirmed {
 		if q.kind == scope.KindListener || !inGracePeriod {
@@ -300,7 +300,7 @@ func (b *bindings) expireUnconfirmed(sh *shard) {
 func (b *bindings) nextDeadline(sh *shard) int64 {
 	next := sh.now + int64(idleInterval)
 	if len(b.unconfirmed) > 0 {
-		next = max(b.openedAt+Qworkers_Timeout, sh.now+int64(time.Second))
+		next = max(b.openedAt+workers.Timeout, sh.now+int64(time.Second))
 	}
 	if len(b.retained) > 0 {
 		wait := b.nextExpiry - sh.wall
@@ -339,28 +339,6 @@ func (sh *shard) tryDeleteQueue(x pendingDelete) bool {
 	}
 	sh.ledger.DeleteQueue(q.name)
 	return true
-}
-
-// SyncWorker applies a worker record from the registry. It replies once the shard has applied
-// the record and persisted the worker's bindings.
-func (o *shardHandle) SyncWorker(m *nats.Msg) {
-	var changed protocol.WorkerChanged
-	if err := json.Unmarshal(m.Data, &changed); err != nil || changed.Worker.ID == "" {
-		o.svc.respond(m.Reply, protocol.Errorf(protocol.CodeInvalidArgs, "invalid worker record: %v", err))
-		return
-	}
-	reply := m.Reply
-	done := func(err error) { o.svc.respond(reply, err) }
-	queues := make(map[string]bool, len(changed.Worker.Subscriptions))
-	for i := range changed.Worker.Subscriptions {
-		queues[changed.Worker.Subscriptions[i].Queue] = true
-	}
-	o.svc.applySettings(changed.Settings)
-	if !o.svc.workers.applyThen(o.ref, changed.Worker, func(sh *shard) {
-		sh.bindings.addWaiter(bindingWaiter{matches: func(q *queue) bool { return queues[q.name] }, reportUnavailable: true, done: done})
-	}) {
-		done(Qpublish_ErrShardMoving)
-	}
 }
 
 // afterCommit calls done once all binding changes staged so far are committed and bound on the
@@ -428,21 +406,7 @@ func (b *bindings) bindStatus(w *bindingWaiter) (pending bool, unavailable error
 // failWaiters fails all waiters because the shard has closed.
 func (b *bindings) failWaiters() {
 	for _, w := range b.waiters {
-		w.done(Qpublish_ErrShardMoving)
+		w.done(publish.ErrShardMoving)
 	}
 	b.waiters = nil
-}
-
-// respond replies with err, or with an empty JSON object if err is nil.
-func (s *Service) respond(reply string, err error) {
-	if reply == "" {
-		return
-	}
-	body := []byte("{}")
-	if err != nil {
-		body = protocol.MarshalErrorBody(protocol.AsError(err))
-	}
-	if err := s.conn.Publish(reply, body); err != nil {
-		s.log.Debug("failed to send reply", "error", err)
-	}
 }

@@ -154,7 +154,7 @@ func (b *blockedGroups) tick(sh *shard) {
 		return
 	}
 	b.nextPoll = sh.now + blockPollInterval
-	_, dlq := sh.env.handoverTargetsOf(sh.handle.name)
+	_, dlq := sh.env.handoverTargets.Of(sh.handle.name)
 	if dlq == "" {
 		return
 	}

@@ -1,9 +1,14 @@
 package router
 
 import (
+	"context"
+	"log/slog"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/drivers"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 )
 
 // KnownBroker describes a kind of broker that this build supports.
@@ -20,4 +25,15 @@ func KnownBrokers() []KnownBroker {
 		known = append(known, KnownBroker{k.Name, k.Capabilities.List()})
 	}
 	return known
+}
+
+// VerifyPlacement connects to the brokers of p and disconnects again. It returns the error
+// with which a router would refuse to start, such as UNAVAILABLE for an unreachable broker.
+func VerifyPlacement(ctx context.Context, p protocol.Placement) error {
+	pool := brokerpool.New(brokerpool.Options{Log: slog.New(slog.DiscardHandler), NewBroker: drivers.New, OnChange: func(*brokerpool.Placement) {}})
+	err := pool.Open(ctx, p)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
+	defer cancel()
+	_ = pool.Close(ctx) // a slow disconnect does not make the placement invalid
+	return err
 }

@@ -3,29 +3,18 @@ package router
 import (
 	"math"
 	"strconv"
-	"sync/atomic"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/filter"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
-
-// worker is a program that is connected to the mesh. One value is shared by all shards. Times are
-// Service.clock values.
-type Qworkers_Worker struct {
-	ID, Name  string
-	LedgerRef ledger.Worker // id and name, as the ledger records them
-	InFlight  atomic.Int64  // deliveries in flight, across all shards
-	LastSeen  atomic.Int64  // time of the last keepalive, outcome or reply
-	Suspect   Qworkers_SuspectSlot
-}
 
 // consumer is a shard's dispatch state for one subscription.
 type consumer struct {
 	protocol.Subscription
 	queue    *queue
-	worker   *Qworkers_Worker
+	worker   *workers.Worker
 	inFlight int
 	removed  bool // unsubscribed; its in-flight deliveries may still complete
 
@@ -57,7 +46,7 @@ const (
 	maxConsumerBackoff = time.Second
 )
 
-func newConsumer(q *queue, w *Qworkers_Worker, s protocol.Subscription) *consumer {
+func newConsumer(q *queue, w *workers.Worker, s protocol.Subscription) *consumer {
 	c := &consumer{queue: q, worker: w}
 	c.update(s)
 	return c
@@ -85,7 +74,7 @@ func (c *consumer) applyDefaults() {
 func (c *consumer) updateTimeout() {
 	ms := c.TimeoutMs
 	if c.TimeoutDefault {
-		ms = c.queue.shard.env.currentSettings().Observers.ActivationTimeoutMs
+		ms = c.queue.shard.env.settings.Current().Observers.ActivationTimeoutMs
 	}
 	if ms <= 0 {
 		ms = protocol.DefaultTimeoutMs

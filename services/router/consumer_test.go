@@ -4,10 +4,12 @@ import (
 	"testing"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 func testConsumer(n int) *consumer {
-	return newConsumer(newQueue("q", &shard{placement: &Qbrokerpool_Placement{}}), &Qworkers_Worker{ID: "w"}, protocol.Subscription{ID: "s", Concurrency: n})
+	return newConsumer(newQueue("q", &shard{placement: &brokerpool.Placement{}}), &workers.Worker{ID: "w"}, protocol.Subscription{ID: "s", Concurrency: n})
 }
 
 func TestConsumer_BacksOffExponentially(t *testing.T) {
@@ -56,7 +58,7 @@ func TestConsumer_BacksOffOncePerBurst(t *testing.T) {
 }
 
 func TestPickConsumer_RoundRobin(t *testing.T) {
-	q := newQueue("q", &shard{placement: &Qbrokerpool_Placement{}})
+	q := newQueue("q", &shard{placement: &brokerpool.Placement{}})
 	var cs []*consumer
 	for range 3 {
 		c := testConsumer(2)

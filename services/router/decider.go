@@ -76,7 +76,7 @@ func (v *decider) tick(sh *shard) {
 			v.retryBatch(sh, i, "request timed out")
 		}
 	}
-	if sh.now < v.retryAt || !sh.env.workers.loaded.Load() || !sh.env.handoverTargets.Known() {
+	if sh.now < v.retryAt || !sh.env.workers.Loaded() || !sh.env.handoverTargets.Known() {
 		return
 	}
 	for len(v.queued) > 0 && len(v.requests) < v.requestLimit() {

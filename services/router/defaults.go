@@ -3,6 +3,7 @@ package router
 import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
 // builtinDefaults apply to queues on the builtin broker.
@@ -69,7 +70,7 @@ func (sh *shard) applyPriorityField(p *publication, queues ...*queue) {
 			continue
 		}
 		if field := q.defaults().PriorityField; field != "" {
-			p.Message.Priority = Qpublish_ParsePriority(sh.document.Input(p.Message.Body).Member(field))
+			p.Message.Priority = publish.ParsePriority(sh.document.Input(p.Message.Body).Member(field))
 		}
 	}
 }

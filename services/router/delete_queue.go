@@ -5,6 +5,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
 // deleteQueueResult is the shard's result for a request to delete a queue.
@@ -31,7 +32,7 @@ func (o *shardHandle) DeleteQueue(ctx context.Context, r protocol.DeleteQueueReq
 		})
 	}))
 	if !sent {
-		return protocol.DeleteQueueReply{}, Qpublish_ErrShardMoving
+		return protocol.DeleteQueueReply{}, publish.ErrShardMoving
 	}
 	select {
 	case result := <-results:
@@ -39,7 +40,7 @@ func (o *shardHandle) DeleteQueue(ctx context.Context, r protocol.DeleteQueueReq
 		result.reply.DeadLetters = dead
 		return result.reply, result.err
 	case <-o.running.Done():
-		return protocol.DeleteQueueReply{}, Qpublish_ErrShardMoving
+		return protocol.DeleteQueueReply{}, publish.ErrShardMoving
 	case <-ctx.Done():
 		return protocol.DeleteQueueReply{}, ctx.Err()
 	}

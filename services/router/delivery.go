@@ -15,7 +15,7 @@ type delivery struct {
 	consumer *consumer // nil if the consumer is unknown
 
 	stage     deliveryStage
-	started   int64  // Service.clock
+	started   int64  // clock.Clock
 	frame     uint64 // number of the frame it was sent in; 0 if unframed
 	deadlines *deadlineList
 	prev      *delivery // links in deadlines

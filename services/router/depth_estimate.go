@@ -12,7 +12,7 @@ type depthEstimate struct {
 	messages int64
 	racing   int64 // publishes that the running poll may or may not count
 	polling  bool
-	nextPoll int64 // Service.clock
+	nextPoll int64 // clock.Clock
 }
 
 // admit counts one publish.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 )
 
 // This file detects when a migration segment of a FIFO queue has drained, which requires querying
@@ -197,7 +198,7 @@ func (sh *shard) queryBrokers(q *queue, sources []*shardRemote, predicate func(c
 	sh.env.shardTasks.Go(func() {
 		// A message that the broker has not counted yet would be overtaken by the next segment.
 		ok := countersAgree || !hasPendingShortfall(sh.handle, q.name)
-		ctx, cancel := context.WithTimeout(context.Background(), Qbrokerpool_QueryTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), brokerpool.QueryTimeout)
 		defer cancel()
 		for i, r := range all {
 			depth, err := r.Depth(ctx, q.name, delays[i])

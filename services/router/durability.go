@@ -3,7 +3,6 @@ package router
 import (
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
@@ -20,21 +19,6 @@ func weaker(a, b string) string {
 		return b
 	}
 	return a
-}
-
-// streamDurability returns the durability of a commit to a stream. sync is the
-// server's sync mode, or empty if it is unknown.
-func streamDurability(stream lease.StreamStorage, sync string) string {
-	switch {
-	case stream.Memory:
-		return protocol.DurabilityMemory
-	case stream.Replicas > 1:
-		return protocol.DurabilityReplicated
-	case sync == protocol.DurabilityFsync:
-		return protocol.DurabilityFsync
-	default:
-		return protocol.DurabilityInterval
-	}
 }
 
 // recordDurability accounts for the copies that p.currentStore has just confirmed. The receipt

@@ -4,14 +4,13 @@ import (
 	"context"
 	"iter"
 	"maps"
-	"slices"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/internal/tombstone"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
 // Purge discards the shard's messages of an execution. Running handlers continue, and their
@@ -93,7 +92,7 @@ func (o *shardHandle) SetExecutionState(ctx context.Context, q protocol.CloseReq
 		}
 	}))
 	if !sent {
-		return protocol.CloseReply{}, Qpublish_ErrShardMoving
+		return protocol.CloseReply{}, publish.ErrShardMoving
 	}
 	select {
 	case result := <-results:
@@ -102,7 +101,7 @@ func (o *shardHandle) SetExecutionState(ctx context.Context, q protocol.CloseReq
 		}
 		return result.reply, result.err
 	case <-o.running.Done():
-		return protocol.CloseReply{}, Qpublish_ErrShardMoving
+		return protocol.CloseReply{}, publish.ErrShardMoving
 	case <-ctx.Done():
 		return protocol.CloseReply{}, ctx.Err()
 	}
@@ -113,40 +112,7 @@ type closeResult struct {
 	err   error
 }
 
-// listExecutions returns the message counts of this router's shards by execution.
-func (s *Service) listExecutions(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionCountsPage, error) {
-	found, err := queryAllShards(ctx, s, func(sh *shard) []protocol.QueueInfo { return sh.listQueues(protocol.QueuesRequest{}) })
-	if err != nil {
-		return protocol.ExecutionCountsPage{}, err
-	}
-	page := shardhost.ByExecution(slices.Concat(found...), q)
-	if s.hasBrokers() {
-		if page, err = s.addRemoteExecutionCounts(ctx, slices.Concat(found...), page); err != nil {
-			return page, err
-		}
-	}
-	page.Instance, page.ShardCoverage = s.opts.Instance, s.shardCoverage(len(found))
-	return page, nil
-}
-
-// addRemoteExecutionCounts returns page with the messages on remote brokers added to its
-// executions.
-func (s *Service) addRemoteExecutionCounts(ctx context.Context, queues []protocol.QueueInfo, page protocol.ExecutionCountsPage) (protocol.ExecutionCountsPage, error) {
-	listed := make(map[string]bool, len(page.Executions))
-	for i := range page.Executions {
-		listed[page.Executions[i].Execution] = true
-	}
-	queues = slices.DeleteFunc(queues, func(q protocol.QueueInfo) bool { return !listed[tombstone.ExecutionOf(q.Queue)] })
-	if err := s.addRemoteDepths(ctx, queues); err != nil {
-		return page, err
-	}
-	more := page.More
-	page = shardhost.ByExecution(queues, protocol.ExecutionsRequest{Limit: max(1, len(listed))})
-	page.More = more
-	return page, nil
-}
-
-// nextTombstoneDeadline returns when the shard's next tombstone expires, as a Service.clock value.
+// nextTombstoneDeadline returns when the shard's next tombstone expires, as a clock.Clock value.
 func (sh *shard) nextTombstoneDeadline() int64 {
 	if sh.nextTombstoneExpiry.IsZero() {
 		return sh.now + int64(idleInterval)

@@ -36,6 +36,7 @@ type fixture struct {
 	log *slog.Logger
 
 	mu               sync.Mutex
+	config           protocol.StoredConfig
 	revision         uint64
 	workers          map[string]protocol.Worker
 	settings         *protocol.Settings                          // nil if the registry sends no settings
@@ -73,6 +74,13 @@ func newFixtureWithMaxPayload(t *testing.T, maxPayload int32) *fixture {
 	f.url = server.URL()
 	f.nc = f.connect()
 	f.serve(protocol.SubjectWorkers, f.listWorkers)
+	f.config.Placement.Adapter = "builtin"
+	f.serve(protocol.SubjectConfig, func([]byte) any {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		return f.config
+	})
+	f.serve(protocol.SubjectDefinitions, func([]byte) any { return protocol.DefinitionsPage{} })
 	f.serve(protocol.SubjectDecide, f.handleDecide)
 	return f
 }
@@ -218,6 +226,13 @@ func (f *fixture) receivedBy(service string) []message.Meta {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return append([]message.Meta(nil), f.received[service]...)
+}
+
+// configure changes the configuration that the fake registry serves.
+func (f *fixture) configure(change func(*protocol.StoredConfig)) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	change(&f.config)
 }
 
 // startRouter starts a router with four shards.

@@ -6,9 +6,9 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol/frame"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/token"
 )
 
 // maxFrameBytes limits a frame with several deliveries, because a worker retains the whole frame
@@ -85,7 +85,7 @@ func (f *frameBatcher) flush(sh *shard) {
 // send sends a frame. If that fails, its deliveries are requeued, except that a single oversized
 // delivery is rejected.
 func (f *frameBatcher) send(sh *shard, fr *openFrame) {
-	f.token = sh.signer.Append(append(f.token[:0], sh.outcomePrefix...), Qtoken_ForFrame(fr.number, sh.ledger.Epoch()))
+	f.token = sh.signer.Append(append(f.token[:0], sh.outcomePrefix...), token.ForFrame(fr.number, sh.ledger.Epoch()))
 	err := sh.env.conn.PublishMsg(&nats.Msg{Subject: fr.subject, Reply: string(f.token), Data: fr.buf})
 	switch {
 	case err == nil:
@@ -101,17 +101,9 @@ func (f *frameBatcher) send(sh *shard, fr *openFrame) {
 	}
 }
 
-// Qtoken_ForFrame returns the token of a frame. Its attempt is 0, which no delivery token has. The epoch
-// distinguishes it from the frames of previous owners.
-func Qtoken_ForFrame(number, epoch uint64) Qtoken_Token {
-	return Qtoken_Token{Key: ledger.Key(number), Generation: uint32(epoch)}
-}
-
-func (t Qtoken_Token) IsFrame() bool { return t.Attempt == 0 }
-
 // handleNoResponders requeues the deliveries of a frame that had no subscriber.
-func (f *frameBatcher) handleNoResponders(sh *shard, t Qtoken_Token) {
-	if t != Qtoken_ForFrame(uint64(t.Key), sh.ledger.Epoch()) {
+func (f *frameBatcher) handleNoResponders(sh *shard, t token.Token) {
+	if t != token.ForFrame(uint64(t.Key), sh.ledger.Epoch()) {
 		return
 	}
 	var all []*delivery

@@ -5,37 +5,16 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
-
-// jobWorker is the part of a worker's registration that concerns jobs.
-type Qworkers_JobWorker struct {
-	Worker       *Qworkers_Worker
-	Namespace    string
-	FrameSubject string
-	Functions    []protocol.ServedFunction
-}
-
-// jobFunctions returns the functions for which w accepts jobs.
-func jobFunctions(w *protocol.Worker) []protocol.ServedFunction {
-	if w.Removed {
-		return nil
-	}
-	var all []protocol.ServedFunction
-	for _, f := range w.Functions {
-		if f.Deliver != "" {
-			all = append(all, f)
-		}
-	}
-	return all
-}
 
 // syncJobWorker replaces the set of functions for which a worker receives jobs, and schedules the
 // named queues for dispatch.
-func (sh *shard) syncJobWorker(current Qworkers_JobWorker) {
+func (sh *shard) syncJobWorker(current workers.JobWorker) {
 	w, previous := current.Worker, sh.jobWorkers[current.Worker]
 	for _, f := range previous.Functions {
-		if !slices.ContainsFunc(current.Functions, func(x protocol.ServedFunction) bool { return x.FunctionSpec == f.FunctionSpec }) && sh.env.acceptsJobs(&previous, f.FunctionSpec) {
-			sh.removeJobWorker(w, sh.env.jobKey(f.FunctionSpec))
+		if !slices.ContainsFunc(current.Functions, func(x protocol.ServedFunction) bool { return x.FunctionSpec == f.FunctionSpec }) && sh.env.jobNamespace.Accepts(&previous, f.FunctionSpec) {
+			sh.removeJobWorker(w, sh.env.jobNamespace.Key(f.FunctionSpec))
 		}
 	}
 	sh.jobWorkers[w] = current
@@ -44,12 +23,12 @@ func (sh *shard) syncJobWorker(current Qworkers_JobWorker) {
 	}
 	for i := range current.Functions {
 		f := &current.Functions[i]
-		if !sh.env.acceptsJobs(&current, f.FunctionSpec) {
+		if !sh.env.jobNamespace.Accepts(&current, f.FunctionSpec) {
 			continue
 		}
-		key := sh.env.jobKey(f.FunctionSpec)
+		key := sh.env.jobNamespace.Key(f.FunctionSpec)
 		if sh.workersByFunction[key] == nil {
-			sh.workersByFunction[key] = make(map[*Qworkers_Worker]*protocol.ServedFunction)
+			sh.workersByFunction[key] = make(map[*workers.Worker]*protocol.ServedFunction)
 		}
 		sh.workersByFunction[key][w] = f
 		for _, q := range sh.namedQueues {
@@ -66,7 +45,7 @@ func (sh *shard) syncJobWorker(current Qworkers_JobWorker) {
 }
 
 // removeJobWorker stops delivering jobs for f to w. Its in-flight jobs continue.
-func (sh *shard) removeJobWorker(w *Qworkers_Worker, f protocol.FunctionSpec) {
+func (sh *shard) removeJobWorker(w *workers.Worker, f protocol.FunctionSpec) {
 	delete(sh.workersByFunction[f], w)
 	if len(sh.workersByFunction[f]) == 0 {
 		delete(sh.workersByFunction, f)
@@ -86,7 +65,7 @@ func (sh *shard) removeJobWorker(w *Qworkers_Worker, f protocol.FunctionSpec) {
 }
 
 // indexOfWorker returns the index of w's consumer, or -1.
-func (fq *functionQueue) indexOfWorker(w *Qworkers_Worker) int {
+func (fq *functionQueue) indexOfWorker(w *workers.Worker) int {
 	return slices.IndexFunc(fq.consumers, func(c *consumer) bool { return c.worker == w })
 }
 
@@ -98,7 +77,7 @@ func (fq *functionQueue) countLookup() {
 }
 
 // addJobWorker adds or updates w's consumer of fq.
-func (sh *shard) addJobWorker(q *queue, fq *functionQueue, w *Qworkers_Worker, f *protocol.ServedFunction) {
+func (sh *shard) addJobWorker(q *queue, fq *functionQueue, w *workers.Worker, f *protocol.ServedFunction) {
 	jw := sh.jobWorkers[w]
 	id := f.Deliver[strings.LastIndexByte(f.Deliver, '.')+1:]
 	sub := q.jobs.subscription(w, id, f.Deliver, &f.DeclaredFunction)

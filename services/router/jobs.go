@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // jobState is the additional state of a named queue: its definition and one functionQueue per
@@ -103,7 +105,7 @@ func (j *jobState) policy() policy {
 
 // subscription builds the subscription through which w receives the queue's jobs for f. f is nil
 // for a placeholder consumer.
-func (j *jobState) subscription(w *Qworkers_Worker, id, deliver string, f *protocol.DeclaredFunction) protocol.Subscription {
+func (j *jobState) subscription(w *workers.Worker, id, deliver string, f *protocol.DeclaredFunction) protocol.Subscription {
 	d := j.definition
 	if d == nil {
 		d = &placeholderDefinition
@@ -169,7 +171,7 @@ func (sh *shard) deliverJob(q *queue) bool {
 	if m == nil {
 		return false
 	}
-	fq := q.functionQueueFor(sh.env.jobKey(functionOf(m)))
+	fq := q.functionQueueFor(sh.env.jobNamespace.Key(functionOf(m)))
 	c := fq.pickConsumer(sh.now)
 	sh.popReady(q, first)
 	if c != nil && fq.size == 0 {
@@ -304,4 +306,22 @@ func (j *jobState) unserved() []protocol.UnservedFunction {
 		return cmp.Or(cmp.Compare(b.Jobs, a.Jobs), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.ID, b.ID))
 	})
 	return all[:min(len(all), maxUnservedListed)]
+}
+
+// countOrPurgeJobs discards the queue's jobs in the ledger if q requests a purge, and counts the
+// remaining ones.
+func (sh *shard) countOrPurgeJobs(q *protocol.ShardDefineRequest) (reply protocol.ShardDefineReply) {
+	at := sh.ledger.Queue(scope.JobsQueue(q.Queue))
+	if at == nil {
+		return reply
+	}
+	for e := range sh.ledger.EntriesIn(func(of *ledger.Queue) bool { return of == at }) {
+		if q.Purge && !q.Check && sh.discard(e) {
+			reply.Discarded++
+		}
+		if e.OwnerState != stateSettled {
+			reply.Jobs++
+		}
+	}
+	return reply
 }

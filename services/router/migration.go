@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
 // A queue can migrate to another broker at any time, and more than once. New publishes then go to
@@ -23,10 +25,10 @@ const (
 // migrations holds a shard's pending work for migrated queues.
 type migrations struct {
 	draining       map[*queue]bool         // FIFO queues with an undrained earlier segment; true while a check runs
-	pendingUnbinds map[pendingUnbind]int64 // due time (Service.clock)
+	pendingUnbinds map[pendingUnbind]int64 // due time (clock.Clock)
 	detaching      bool                    // at least one broker is being detached
 	retired        []string                // ids of retired brokers whose metadata must be deleted
-	nextCheck      int64                   // Service.clock
+	nextCheck      int64                   // clock.Clock
 
 	// uncommitted counts segment metadata entries that are being committed. Publishes wait in
 	// heldPublishes meanwhile, because a crash would otherwise lose the order of the segments.
@@ -42,14 +44,14 @@ type pendingUnbind struct {
 
 // applyPlacement moves the shard's queues to the brokers that p specifies. It ignores p unless it
 // is newer than the current placement.
-func (sh *shard) applyPlacement(p *Qbrokerpool_Placement) {
+func (sh *shard) applyPlacement(p *brokerpool.Placement) {
 	if p.Sequence <= sh.placement.Sequence {
 		return
 	}
 	sh.migrations.recordRetired(sh.placement, p)
 	sh.placement = p
 	for _, r := range sh.remotes {
-		r.detaching = !slices.Contains(p.Connected, r.Qbrokerpool_Broker)
+		r.detaching = !slices.Contains(p.Connected, r.Broker)
 		switch {
 		case !r.detaching:
 			r.detachDeadline = 0
@@ -168,9 +170,9 @@ func (n segmentCommitTag) Committed() {
 }
 
 // failHeldPublishes refuses the held publishes because the shard has closed.
-func (m *migrations) failHeldPublishes(s *Service) {
+func (m *migrations) failHeldPublishes(replier *publish.Replier) {
 	for _, p := range m.heldPublishes {
-		p.refuse(s, Qpublish_ErrShardMoving)
+		replier.Refuse(&p.Request, publish.ErrShardMoving)
 	}
 	m.heldPublishes = nil
 }

@@ -7,12 +7,13 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 )
 
 // An entry that arrives after the previous segment has drained must not overtake the entries that
 // were parked.
 func TestMigration_NewEntriesDoNotOvertakeParked(t *testing.T) {
-	sh := &shard{env: &Service{builtin: builtin.New("", nil)}, placement: &Qbrokerpool_Placement{}}
+	sh := &shard{env: &shardEnv{builtin: builtin.New("", nil)}, placement: &brokerpool.Placement{}}
 	q := newQueue("q", sh)
 	q.policy = &policy{fifo: true}
 	q.groups = make(map[uint64]*fifoGroup)
@@ -90,17 +91,5 @@ func TestSegments_Compact(t *testing.T) {
 		if got := c.have.compact(counts); !slices.Equal(got, c.want) {
 			t.Errorf("%s: compact(%v) = %v, want %v", name, c.have, got, c.want)
 		}
-	}
-}
-
-// The legacy single-migration format decodes to equivalent segments.
-func TestDecodeSegments_AcceptsLegacyFormat(t *testing.T) {
-	now, err := decodeSegments([]byte(`[{"at":"a"},{"at":"b","since":5}]`))
-	if want := (segments{{BrokerID: "a"}, {BrokerID: "b", Since: 5}}); err != nil || !slices.Equal(now, want) {
-		t.Errorf("current format: got %v, %v, want %v", now, err, want)
-	}
-	s, err := decodeSegments([]byte(`{"to":"b","from":7,"until":3,"emptied":["a"],"ended":true}`))
-	if want := (segments{{BrokerID: "a", Drained: true}, {BrokerID: "b", FirstKey: 7}}); err != nil || !slices.Equal(s, want) {
-		t.Errorf("legacy format: got %v, %v, want %v", s, err, want)
 	}
 }

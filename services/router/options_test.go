@@ -7,6 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/drivers"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 )
 
 func TestResolvePolicy_UsesBrokerDefaultsOnlyWhenUnset(t *testing.T) {
@@ -29,7 +30,7 @@ func TestResolvePolicy_UsesBrokerDefaultsOnlyWhenUnset(t *testing.T) {
 }
 
 func TestMigration_KeepsDefaultFIFOUntilBacklogDrains(t *testing.T) {
-	q := newQueue("q", &shard{env: &Service{builtin: builtin.New("", nil)}, placement: &Qbrokerpool_Placement{}})
+	q := newQueue("q", &shard{env: &shardEnv{builtin: builtin.New("", nil)}, placement: &brokerpool.Placement{}})
 	q.attach(&consumer{queue: q})
 	q.segments = segments{{BrokerID: "rabbit", FIFO: true}, {BrokerID: builtin.Name, Since: 1}}
 	inherited := resolvePolicy(noOptions, q.defaults())

@@ -15,6 +15,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/protocol/frame"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/token"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // outcomeEvent is a shard event that carries a worker's reply to a delivery.
@@ -54,9 +56,9 @@ func (sh *shard) applyOutcomeFrame(b []byte) {
 // deliveryResult is a parsed outcome from a worker.
 type deliveryResult struct {
 	outcome      protocol.Outcome
-	errorText    string           // set for a failure
-	retryAfterMs int64            // minimum delay before a retry
-	worker       *Qworkers_Worker // the reporting worker; nil if unknown
+	errorText    string          // set for a failure
+	retryAfterMs int64           // minimum delay before a retry
+	worker       *workers.Worker // the reporting worker; nil if unknown
 }
 
 // parseOutcome parses a worker's reply. A reply without an outcome or error header is an
@@ -119,7 +121,7 @@ func truncateErrorText(s string) string {
 
 // applyResult applies a result to the delivery that t identifies. Only the first outcome of the
 // current attempt has an effect. Later outcomes and those of earlier attempts are superseded.
-func (sh *shard) applyResult(t Qtoken_Token, result deliveryResult) {
+func (sh *shard) applyResult(t token.Token, result deliveryResult) {
 	e := sh.entryByKey(t.Key)
 	if e == nil || e.Decided || e.Generation != t.Generation || e.Attempt != t.Attempt {
 		sh.countSuperseded(e)
@@ -160,7 +162,7 @@ func (sh *shard) countSuperseded(e *broker.Entry) {
 }
 
 // settleAcknowledged settles e as acknowledged by w, which is nil if unknown.
-func (sh *shard) settleAcknowledged(e *broker.Entry, w *Qworkers_Worker) {
+func (sh *shard) settleAcknowledged(e *broker.Entry, w *workers.Worker) {
 	q, duration := sh.queueOf(e), int64(0)
 	if d, ok := e.OwnerState.(*delivery); ok {
 		w, duration = d.consumer.worker, sh.now-d.started
@@ -222,7 +224,7 @@ func (sh *shard) requestActionForResult(d *delivery, result deliveryResult) {
 }
 
 // handleNoResponders requeues a delivery or frame that had no subscriber.
-func (sh *shard) handleNoResponders(t Qtoken_Token) {
+func (sh *shard) handleNoResponders(t token.Token) {
 	if t.IsFrame() {
 		sh.frames.handleNoResponders(sh, t)
 		return
@@ -263,7 +265,7 @@ func timeoutErrorText(limit int64) string {
 }
 
 // handleWorkerLost ends the in-flight deliveries of a lost worker.
-func (sh *shard) handleWorkerLost(w *Qworkers_Worker) {
+func (sh *shard) handleWorkerLost(w *workers.Worker) {
 	for _, d := range sh.inFlightOf(w) {
 		if !d.consumer.removed {
 			sh.backOffConsumer(d.consumer)
@@ -277,7 +279,7 @@ func (sh *shard) handleWorkerLost(w *Qworkers_Worker) {
 }
 
 // inFlightOf returns w's in-flight deliveries in key order.
-func (sh *shard) inFlightOf(w *Qworkers_Worker) []*delivery {
+func (sh *shard) inFlightOf(w *workers.Worker) []*delivery {
 	if w.InFlight.Load() == 0 {
 		return nil
 	}

@@ -4,6 +4,8 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/token"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // overdueTracker holds FIFO deliveries that have timed out but may still be running. In a
@@ -42,7 +44,7 @@ func (t *overdueTracker) finish(sh *shard, d *delivery) {
 }
 
 // byWorker returns w's overdue deliveries.
-func (t *overdueTracker) byWorker(w *Qworkers_Worker) []*delivery {
+func (t *overdueTracker) byWorker(w *workers.Worker) []*delivery {
 	var all []*delivery
 	for _, d := range t.deliveries {
 		if d.consumer.worker == w {
@@ -58,7 +60,7 @@ func (t *overdueTracker) tick(sh *shard) {
 		return
 	}
 	t.nextPoll = sh.now + overduePollInterval
-	requested := make(map[*Qworkers_Worker]bool)
+	requested := make(map[*workers.Worker]bool)
 	for _, d := range t.deliveries {
 		if w := d.consumer.worker; !requested[w] {
 			requested[w] = true
@@ -75,7 +77,7 @@ func (t *overdueTracker) nextDeadline(sh *shard) int64 {
 }
 
 // finishUnreported finishes w's overdue deliveries that are missing from its report.
-func (t *overdueTracker) finishUnreported(sh *shard, w *Qworkers_Worker, requested int64, reported map[Qtoken_Token]bool) {
+func (t *overdueTracker) finishUnreported(sh *shard, w *workers.Worker, requested int64, reported map[token.Token]bool) {
 	for _, d := range t.byWorker(w) {
 		if d.started < requested-overdueReportMargin && !reported[sh.tokenOf(d.entry)] {
 			t.finish(sh, d)

@@ -13,6 +13,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/report"
 )
 
 // pausedAdmin lists, releases and cancels the delayed messages that a shard holds itself
@@ -30,7 +32,7 @@ func (f onCommit) Committed() { f() }
 
 func (o *shardHandle) ListPaused(ctx context.Context, q shardhost.PausedListRequest) (shardhost.PausedPage, error) {
 	page, err := queryShard(ctx, o, func(sh *shard) shardhost.PausedPage { return sh.pausedAdmin.list(sh, &q) })
-	if fit := Qreport_TrimToPage(page.Messages); len(fit) < len(page.Messages) {
+	if fit := report.TrimToPage(page.Messages); len(fit) < len(page.Messages) {
 		page.Messages, page.More = fit, true
 	}
 	return page, err
@@ -38,8 +40,8 @@ func (o *shardHandle) ListPaused(ctx context.Context, q shardhost.PausedListRequ
 
 // applyToPaused releases or cancels paused messages and returns when that is committed.
 func (o *shardHandle) ApplyToPaused(ctx context.Context, step shardhost.AdminBatch) (shardhost.AdminBatchResult, error) {
-	if step.Action != Qreport_OpRelease && step.Action != Qreport_OpCancel {
-		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", step.Action, Qreport_OpRelease, Qreport_OpCancel)
+	if step.Action != report.OpRelease && step.Action != report.OpCancel {
+		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", step.Action, report.OpRelease, report.OpCancel)
 	}
 	committed := make(chan int64, 1)
 	stageErr, err := queryShard(ctx, o, func(sh *shard) error { return sh.pausedAdmin.apply(sh, &step, committed) })
@@ -50,7 +52,7 @@ func (o *shardHandle) ApplyToPaused(ctx context.Context, step shardhost.AdminBat
 	case n := <-committed:
 		return shardhost.AdminBatchResult{Count: n}, nil
 	case <-o.running.Done():
-		return shardhost.AdminBatchResult{}, Qpublish_ErrShardMoving
+		return shardhost.AdminBatchResult{}, publish.ErrShardMoving
 	case <-ctx.Done():
 		return shardhost.AdminBatchResult{}, ctx.Err()
 	}
@@ -92,7 +94,7 @@ func describePaused(store broker.Store, e *broker.Entry) protocol.DelayedMessage
 		meta.Error, meta.Source, meta.LastFailure = cmp.Or(last.Error, string(last.Outcome)), last.Subscription, last.At
 	}
 	meta.Queue = e.Queue.Name
-	described := Qreport_DescribeDelayed(&driver.StoredMessage{Message: m, Meta: meta})
+	described := report.DescribeDelayed(&driver.StoredMessage{Message: m, Meta: meta})
 	described.SizeBytes = size
 	return described
 }
@@ -105,7 +107,7 @@ func (a *pausedAdmin) apply(sh *shard, step *shardhost.AdminBatch, committed cha
 	}) {
 		sh.recordDelaySpan(e)
 		switch {
-		case step.Action == Qreport_OpCancel:
+		case step.Action == report.OpCancel:
 			delete(sh.requeueCounts, e.Key)
 			sh.settle(e, sh.queueOf(e), ledger.Discarded)
 			cancelled++

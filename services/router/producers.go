@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
 // maxProducers bounds one generation of a producerTable.
@@ -36,13 +37,13 @@ type producerState struct {
 	failure  error // returned to publishes that name a predecessor
 }
 
-func producerKey(stamp protocol.PublishStamp, to *Qpublish_Route) uint64 {
+func producerKey(stamp protocol.PublishStamp, to *publish.Route) uint64 {
 	return maphash.Comparable(producerSeed, [...]string{stamp.Producer, to.Queue, to.Topic})
 }
 
 // admit records a publish, or returns an error if it is expired or out of order.
 // now is in nanoseconds since 1970. Publishes on plain subjects have a zero stamp.
-func (t *producerTable) admit(stamp protocol.PublishStamp, to *Qpublish_Route, now int64) error {
+func (t *producerTable) admit(stamp protocol.PublishStamp, to *publish.Route, now int64) error {
 	nowMs := now / int64(time.Millisecond)
 	switch {
 	case stamp.ExpiresMs == 0:
@@ -74,7 +75,7 @@ func (t *producerTable) admit(stamp protocol.PublishStamp, to *Qpublish_Route, n
 
 // fail records the failure of an admitted publish. If a retry could succeed, the
 // publish's successors are rejected so that they do not overtake the retry.
-func (t *producerTable) fail(stamp protocol.PublishStamp, to *Qpublish_Route, err error) {
+func (t *producerTable) fail(stamp protocol.PublishStamp, to *publish.Route, err error) {
 	code := protocol.CodeOf(err)
 	retryable := code == protocol.CodeUnavailable || code == protocol.CodeTimeout || code == protocol.CodeQuotaExceeded
 	if stamp.Sequence == 0 || !retryable {

@@ -4,11 +4,9 @@ import (
 	"errors"
 	"strconv"
 	"testing"
-	"testing/synctest"
-	"time"
 
-	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
 func stampAt(sequence, previous uint64) protocol.PublishStamp {
@@ -17,7 +15,7 @@ func stampAt(sequence, previous uint64) protocol.PublishStamp {
 
 func wantAdmit(t *testing.T, table *producerTable, stamp protocol.PublishStamp, queue string, want error) {
 	t.Helper()
-	if got := table.admit(stamp, &Qpublish_Route{Queue: queue}, 0); !errors.Is(got, want) {
+	if got := table.admit(stamp, &publish.Route{Queue: queue}, 0); !errors.Is(got, want) {
 		t.Fatalf("admit(%+v, %s) = %v, want %v", stamp, queue, got, want)
 	}
 }
@@ -33,7 +31,7 @@ func TestProducerTable_RetryableFailureRejectsSuccessors(t *testing.T) {
 		var table producerTable
 		wantAdmit(t, &table, stampAt(1, 0), "a", nil)
 		wantAdmit(t, &table, stampAt(2, 0), "b", nil)
-		table.fail(stampAt(1, 0), &Qpublish_Route{Queue: "a"}, protocol.Errorf(code, "failed"))
+		table.fail(stampAt(1, 0), &publish.Route{Queue: "a"}, protocol.Errorf(code, "failed"))
 		wantAdmit(t, &table, stampAt(3, 1), "a", want)
 		wantAdmit(t, &table, stampAt(4, 3), "a", want)
 		wantAdmit(t, &table, stampAt(5, 2), "b", nil)
@@ -51,31 +49,4 @@ func TestProducerTable_EvictsOnlyIdleProducers(t *testing.T) {
 		wantAdmit(t, &table, stampAt(i+1, i), "active", nil)
 	}
 	wantAdmit(t, &table, stampAt(2, 1), "idle", errSequenceGap)
-}
-
-func TestLeaseGate_WaitsForRenewal(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		var gate leaseGate
-		for _, c := range []struct {
-			after lease.State // the state after one second
-			wait  time.Duration
-		}{
-			{lease.Held, time.Second},
-			{lease.NotHeld, time.Second},
-			{lease.Expired, lease.DefaultTTL},
-			{lease.Expired, 0}, // the rest of the backlog does not wait again
-		} {
-			start := time.Now()
-			got := gate.wait(func() lease.State {
-				if time.Since(start) < time.Second {
-					return lease.Expired
-				}
-				return c.after
-			})
-			if want := c.after == lease.Held; got != want || time.Since(start) != c.wait {
-				t.Errorf("state %d: got %t after %v, want %t after %v", c.after, got, time.Since(start), want, c.wait)
-			}
-		}
-	})
 }

@@ -4,69 +4,27 @@ import (
 	"cmp"
 	"math/rand/v2"
 	"slices"
-	"strings"
-	"sync/atomic"
-	"time"
-
-	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
-)
-
-const (
-	// Qworkers_SubjectSuspect carries "<worker id> <router instance>" while that router
-	// has a suspect in flight to that worker.
-	Qworkers_SubjectSuspect = protocol.SubjectEvent + "router.suspect"
-
-	Qworkers_SuspectRenewal = int64(time.Second)
-	suspectReservation      = 3 * Qworkers_SuspectRenewal
-	Qworkers_SuspectPoll    = int64(100 * time.Millisecond) // mean interval between retries of a deferred suspect
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // isSuspect reports whether e has lost so many workers that it may be crashing them.
 func isSuspect(e *broker.Entry) bool { return e.WorkerLost >= protocol.SuspectThreshold }
-
-// Qworkers_SuspectSlot limits a worker to one suspect across all shards. A reservation
-// expires unless it is renewed, so a closed shard or dead router cannot keep it.
-type Qworkers_SuspectSlot struct {
-	until atomic.Int64 // Service.clock; 0 before the first reservation
-}
-
-// reserve takes the slot if it is free. The first call always fails: all routers
-// learn of a new worker at once, and their randomized retries let one router's
-// announcement arrive before another router delivers.
-func (s *Qworkers_SuspectSlot) Reserve(now int64) bool {
-	s.until.CompareAndSwap(0, now+Qworkers_SuspectPoll/2)
-	until := s.until.Load()
-	return now >= until && s.until.CompareAndSwap(until, now+suspectReservation)
-}
-
-func (s *Qworkers_SuspectSlot) Renew(now int64)   { s.until.Store(now + suspectReservation) }
-func (s *Qworkers_SuspectSlot) Release(now int64) { s.until.Store(now) }
-
-// suspectAnnouncements returns the handler that applies other routers' reservations.
-func suspectAnnouncements(s *Service) nats.MsgHandler {
-	return func(m *nats.Msg) {
-		id, instance, _ := strings.Cut(string(m.Data), " ")
-		if w := s.workers.Worker(id); w != nil && instance != s.opts.Instance {
-			w.Suspect.Renew(s.clock(time.Now()))
-		}
-	}
-}
 
 // quarantine delivers a shard's suspects one at a time per worker, so that a crash
 // is not charged to the same set of messages until all are dead-lettered. Other
 // messages pass a deferred suspect, except those of its FIFO group.
 type quarantine struct {
 	deferred map[*queue][]*broker.Entry
-	inFlight map[*broker.Entry]*Qworkers_Worker
-	retryAt  int64 // Service.clock
-	renewAt  int64 // Service.clock
+	inFlight map[*broker.Entry]*workers.Worker
+	retryAt  int64 // clock.Clock
+	renewAt  int64 // clock.Clock
 }
 
 func newQuarantine() quarantine {
-	return quarantine{deferred: make(map[*queue][]*broker.Entry), inFlight: make(map[*broker.Entry]*Qworkers_Worker)}
+	return quarantine{deferred: make(map[*queue][]*broker.Entry), inFlight: make(map[*broker.Entry]*workers.Worker)}
 }
 
 // admit reports whether the suspect e may be delivered to c now. If not, it defers e.
@@ -83,10 +41,10 @@ func (qt *quarantine) admit(sh *shard, e *broker.Entry, c *consumer) bool {
 }
 
 // track reserves w's slot on every router while the suspect e is in flight to w.
-func (qt *quarantine) track(sh *shard, e *broker.Entry, w *Qworkers_Worker) {
+func (qt *quarantine) track(sh *shard, e *broker.Entry, w *workers.Worker) {
 	qt.inFlight[e] = w
 	w.Suspect.Renew(sh.now)
-	if err := sh.env.conn.Publish(Qworkers_SubjectSuspect, []byte(w.ID+" "+sh.env.opts.Instance)); err != nil {
+	if err := sh.env.conn.Publish(workers.SubjectSuspect, []byte(w.ID+" "+sh.env.instance)); err != nil {
 		sh.env.log.Debug("failed to announce a suspect delivery", "worker", w.ID, "error", err)
 	}
 }
@@ -125,7 +83,7 @@ func (qt *quarantine) tick(sh *shard) {
 		}
 	}
 	if sh.now >= qt.renewAt {
-		qt.renewAt = sh.now + Qworkers_SuspectRenewal
+		qt.renewAt = sh.now + workers.SuspectRenewal
 	}
 	if len(qt.deferred) == 0 || sh.now < qt.retryAt {
 		return
@@ -141,7 +99,7 @@ func (qt *quarantine) tick(sh *shard) {
 }
 
 func (qt *quarantine) scheduleRetry(now int64) {
-	qt.retryAt = now + Qworkers_SuspectPoll/2 + rand.Int64N(Qworkers_SuspectPoll) //nolint:gosec // jitter
+	qt.retryAt = now + workers.SuspectPoll/2 + rand.Int64N(workers.SuspectPoll) //nolint:gosec // jitter
 }
 
 // nextDeadline returns the time at which tick is due.

@@ -9,6 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // queue is a shard's state for one queue. It is created for the first message or consumer.
@@ -59,7 +60,7 @@ type queue struct {
 	inRound bool // listed in the shard's dispatch round
 
 	head      ledger.Key // the next entry at the last stats request
-	headSince int64      // Service.clock
+	headSince int64      // clock.Clock
 
 	nextInRound *queue
 }
@@ -76,7 +77,7 @@ type migrationState struct {
 	stagedToPrevious int64           // staged publishes that go to the previous broker
 	segmentStart     ledger.Key      // Since of the newest migration segment
 	parked           []*broker.Entry // entries of segments after the active one
-	quietSince       int64           // start of the active segment's quiet period (Service.clock)
+	quietSince       int64           // start of the active segment's quiet period (clock.Clock)
 }
 
 func newQueue(name string, sh *shard) *queue {
@@ -203,3 +204,37 @@ func (q *queue) info() protocol.QueueInfo {
 
 // counterDeltas holds a pending increment for each ledger counter.
 type counterDeltas [ledger.NumCounters]uint64
+
+// syncConsumers replaces w's consumers in the shard with those in subs.
+func (sh *shard) syncConsumers(w *workers.Worker, frames string, subs []protocol.Subscription) {
+	previous := sh.consumers[w]
+	now := make(map[string]*consumer, len(subs))
+	for _, sub := range subs {
+		c := previous[sub.ID]
+		if c == nil || c.Queue != sub.Queue {
+			c = newConsumer(sh.getOrCreateQueue(sub.Queue), w, sub)
+		} else {
+			c.update(sub)
+			c.resetBackoff()
+		}
+		c.frameSubject = frames
+		now[sub.ID] = c
+		c.queue.adoptOptions(sub.QueueOptions)
+		c.queue.attach(c)
+		c.queue.updateDemand()
+		sh.onConsumerAttached(c.queue)
+		sh.markDispatchable(c.queue)
+	}
+	for id, c := range previous {
+		if now[id] != c {
+			c.queue.detach(c)
+			c.queue.updateDemand()
+			sh.onConsumerDetached(c.queue)
+		}
+	}
+	if len(now) == 0 {
+		delete(sh.consumers, w)
+		return
+	}
+	sh.consumers[w] = now
+}

@@ -13,6 +13,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/balance"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 )
 
 // arrivalGrace is how long a check that finds a shortfall waits for deliveries on the wire.
@@ -24,7 +25,7 @@ const maxCheckRepeats = 2
 // queueCheck compares one queue's counters with the depths on all its remote brokers.
 type queueCheck struct {
 	queue   string
-	brokers []Qbrokerpool_Queue
+	brokers []brokerpool.Queue
 	before  queueSnapshot
 	repeats int
 
@@ -40,7 +41,7 @@ type queueCheck struct {
 
 // checkQueues checks the shard's remote queues that match. match runs in the shard's goroutine.
 func checkQueues(ctx context.Context, o *shardHandle, match func(queue string) bool) ([]*queueCheck, error) {
-	remote, err := queryShard(ctx, o, func(sh *shard) []Qbrokerpool_Queue { return sh.remoteQueues(match) })
+	remote, err := queryShard(ctx, o, func(sh *shard) []brokerpool.Queue { return sh.remoteQueues(match) })
 	if err != nil {
 		return nil, err
 	}
@@ -54,7 +55,7 @@ func checkQueues(ctx context.Context, o *shardHandle, match func(queue string) b
 		byQueue[rq.QueueName].brokers = append(byQueue[rq.QueueName].brokers, rq)
 	}
 	var group errgroup.Group
-	group.SetLimit(Qbrokerpool_MaxConcurrentQueries)
+	group.SetLimit(brokerpool.MaxConcurrentQueries)
 	for _, c := range checks {
 		group.Go(func() error { return c.run(ctx, o) })
 	}
@@ -89,7 +90,7 @@ func (c *queueCheck) run(ctx context.Context, o *shardHandle) error {
 }
 
 func (c *queueCheck) readDepths(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, Qbrokerpool_QueryTimeout)
+	ctx, cancel := context.WithTimeout(ctx, brokerpool.QueryTimeout)
 	defer cancel()
 	var names []string
 	for _, rq := range slices.Backward(c.brokers) {
@@ -127,7 +128,7 @@ func (c *queueCheck) sample(after *queueSnapshot, now time.Time) balance.Sample 
 		Unacked: max(0, c.total.Unacked-before.inFlight),
 		Transit: max(before.Transit, after.Transit),
 
-		ExternalConsumers: slices.ContainsFunc(c.brokers, func(rq Qbrokerpool_Queue) bool { return config.HasExternalConsumers(rq.Adapter) }),
+		ExternalConsumers: slices.ContainsFunc(c.brokers, func(rq brokerpool.Queue) bool { return config.HasExternalConsumers(rq.Adapter) }),
 	}
 	if !s.Exact {
 		s.Shortfall -= max(arrived, 0) + max(before.Prefetch, after.Prefetch)
@@ -160,57 +161,9 @@ func (c *queueCheck) isDrained(id string) bool {
 	return c.exempt || slices.Contains(c.drained, id) || c.before.expected <= 0 && c.held[id] == 0
 }
 
-// watchUnresolved samples queues with a pending shortfall or uncertain counters until ctx
-// ends, so that they reach a conclusion without an operator's request.
-func watchUnresolved(ctx context.Context, shards []*shardRef) {
-	for wait := depthRefreshInterval; mesh.Sleep(ctx, wait); {
-		began := time.Now()
-		checkUnresolved(ctx, shards)
-		wait = max(depthRefreshInterval, 2*time.Since(began))
-	}
-}
-
-func checkUnresolved(ctx context.Context, shards []*shardRef) {
-	for _, ref := range shards {
-		o := ref.owned.Load()
-		if o == nil || !o.svc.hasBrokers() {
-			continue
-		}
-		if _, err := checkQueues(ctx, o, o.shard.accounts.needsSample); err != nil {
-			o.svc.log.Debug("failed to check remote queues", "shard", ref.name, "error", err)
-		}
-	}
-}
-
-// checkDrained adds to info the queues whose counters disagree that the broker is empty.
-func checkDrained(ctx context.Context, shards []*shardRef, info *protocol.BrokerInfo) {
-	for _, ref := range shards {
-		o := ref.owned.Load()
-		if o == nil {
-			continue
-		}
-		checks, err := checkQueues(ctx, o, func(queue string) bool {
-			return slices.ContainsFunc(o.shard.remotes, func(r *shardRemote) bool { return r.ID == info.ID && r.store.HasQueue(queue) })
-		})
-		if err != nil {
-			info.Counted = false
-		}
-		for _, c := range checks {
-			info.Missing += c.report.Missing
-			if !c.isDrained(info.ID) {
-				info.UnreconciledQueues++
-			}
-		}
-	}
-}
-
 // hasPendingShortfall reports whether a broker may still hold uncounted messages of the queue.
-func hasPendingShortfall(ref *shardRef, queue string) bool {
-	o := ref.owned.Load()
-	if o == nil {
-		return true
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), 2*Qbrokerpool_QueryTimeout)
+func hasPendingShortfall(o *shardHandle, queue string) bool {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*brokerpool.QueryTimeout)
 	defer cancel()
 	checks, err := checkQueues(ctx, o, func(name string) bool { return name == queue })
 	return err != nil || len(checks) > 0 && checks[0].report.Pending > 0
@@ -232,23 +185,4 @@ func outstanding(ctx context.Context, o *shardHandle, queues []remoteQueueDepth)
 		}
 		return n
 	})
-}
-
-// beginAdminOp suspends the checks of a queue until end is called. If a discard fails, the
-// broker may have removed messages that were never counted.
-func beginAdminOp(o *shardHandle, queue string) (end func(discardFailed bool)) {
-	var a *account
-	o.running.Send(funcEvent(func(sh *shard) {
-		a = sh.accounts.accountFor(queue)
-		a.adminOps++
-	}))
-	return func(discardFailed bool) {
-		o.running.Send(funcEvent(func(*shard) {
-			a.adminOps--
-			a.version++
-			if discardFailed {
-				a.MarkUncertain()
-			}
-		}))
-	}
 }

@@ -10,6 +10,8 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/token"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // recovery prevents duplicate deliveries after a failover. Dispatches are not persisted, so a new
@@ -20,8 +22,8 @@ type recovery struct {
 	active   bool
 	deadline int64 // when recovery stops waiting for workers
 	queues   []*queue
-	reported map[*Qworkers_Worker]bool
-	retryAt  map[*Qworkers_Worker]int64 // when to repeat the request
+	reported map[*workers.Worker]bool
+	retryAt  map[*workers.Worker]int64 // when to repeat the request
 }
 
 const inFlightRetryInterval = 500 * time.Millisecond
@@ -29,7 +31,7 @@ const inFlightRetryInterval = 500 * time.Millisecond
 func (rec *recovery) begin(sh *shard) {
 	*rec = recovery{
 		deadline: sh.now + int64(protocol.KeepaliveTimeout),
-		reported: make(map[*Qworkers_Worker]bool), retryAt: make(map[*Qworkers_Worker]int64),
+		reported: make(map[*workers.Worker]bool), retryAt: make(map[*workers.Worker]int64),
 	}
 	for _, q := range sh.queues {
 		if q.recovering.get().size > 0 {
@@ -66,9 +68,9 @@ func (rec *recovery) pollWorkers(sh *shard, q *queue) bool {
 	if q.recovering.get().size == 0 {
 		return true
 	}
-	workers := q.workers()
-	all := len(workers) > 0 && sh.env.workers.loaded.Load()
-	for _, w := range workers {
+	polled := q.workers()
+	all := len(polled) > 0 && sh.env.workers.Loaded()
+	for _, w := range polled {
 		if rec.reported[w] {
 			continue
 		}
@@ -83,15 +85,15 @@ func (rec *recovery) pollWorkers(sh *shard, q *queue) bool {
 
 // workers returns the workers that may be running a message of q. For a named queue these are all
 // job workers, because a job's function is unknown until its body is loaded.
-func (q *queue) workers() []*Qworkers_Worker {
+func (q *queue) workers() []*workers.Worker {
 	if q.jobs != nil {
 		return slices.Collect(maps.Keys(q.shard.jobWorkers))
 	}
-	workers := make([]*Qworkers_Worker, len(q.consumers))
+	polled := make([]*workers.Worker, len(q.consumers))
 	for i, c := range q.consumers {
-		workers[i] = c.worker
+		polled[i] = c.worker
 	}
-	return workers
+	return polled
 }
 
 func (rec *recovery) nextDeadline(sh *shard) int64 {
@@ -112,7 +114,7 @@ func (q *queue) finishRecovery(sh *shard) {
 	sh.markDispatchable(q)
 }
 
-func (sh *shard) requestInFlightReport(w *Qworkers_Worker) {
+func (sh *shard) requestInFlightReport(w *workers.Worker) {
 	q := protocol.InFlightRequest{Shard: sh.handle.name, Epoch: sh.ledger.Epoch(), Frames: true}
 	if err := sh.env.sendRequest(protocol.WorkerSubject(w.ID, protocol.VerbInFlight), sh.inFlightReplySubject(w), q); err != nil {
 		sh.env.log.Debug("failed to request in-flight report", "worker", w.ID, "error", err)
@@ -122,8 +124,8 @@ func (sh *shard) requestInFlightReport(w *Qworkers_Worker) {
 // handleInFlightReport applies a worker's in-flight report. It applies the outcomes of completed
 // deliveries, tracks the running ones, and requeues deliveries that the worker never received.
 func (sh *shard) handleInFlightReport(id string, requested int64, m *nats.Msg) {
-	var report protocol.InFlightReport
-	if m.Header.Get(protocol.HeaderStatus) != "" || json.Unmarshal(m.Data, &report) != nil {
+	var inFlight protocol.InFlightReport
+	if m.Header.Get(protocol.HeaderStatus) != "" || json.Unmarshal(m.Data, &inFlight) != nil {
 		return
 	}
 	w := sh.env.workers.Worker(id)
@@ -131,8 +133,8 @@ func (sh *shard) handleInFlightReport(id string, requested int64, m *nats.Msg) {
 		return
 	}
 	w.LastSeen.Store(sh.now)
-	reported := make(map[Qtoken_Token]bool, len(report.Running)+len(report.Completed))
-	for _, f := range report.Completed {
+	reported := make(map[token.Token]bool, len(inFlight.Running)+len(inFlight.Completed))
+	for _, f := range inFlight.Completed {
 		if t, ok := sh.signer.Verify(f.Token); ok && !reported[t] {
 			reported[t] = true
 			if sh.awaitsOutcome(t) {
@@ -140,7 +142,7 @@ func (sh *shard) handleInFlightReport(id string, requested int64, m *nats.Msg) {
 			}
 		}
 	}
-	for _, text := range report.Running {
+	for _, text := range inFlight.Running {
 		if t, ok := sh.signer.Verify(text); ok {
 			reported[t] = true
 			sh.resumeDelivery(w, t)
@@ -154,7 +156,7 @@ func (sh *shard) handleInFlightReport(id string, requested int64, m *nats.Msg) {
 
 // awaitsOutcome reports whether the delivery that t identifies has no outcome yet. Workers report
 // the same completed delivery repeatedly.
-func (sh *shard) awaitsOutcome(t Qtoken_Token) bool {
+func (sh *shard) awaitsOutcome(t token.Token) bool {
 	e := sh.entryByKey(t.Key)
 	if e == nil || e.Decided || e.OwnerState == stateSettled || t != sh.tokenOf(e) {
 		return false
@@ -165,7 +167,7 @@ func (sh *shard) awaitsOutcome(t Qtoken_Token) bool {
 
 // resumeDelivery records that w is running a delivery from a previous owner. Its timeout restarts,
 // because the original start time is unknown.
-func (sh *shard) resumeDelivery(w *Qworkers_Worker, t Qtoken_Token) {
+func (sh *shard) resumeDelivery(w *workers.Worker, t token.Token) {
 	e := sh.entryByKey(t.Key)
 	if e == nil || e.Decided || t != sh.tokenOf(e) {
 		return
@@ -187,7 +189,7 @@ func (sh *shard) resumeDelivery(w *Qworkers_Worker, t Qtoken_Token) {
 
 // consumerOf returns w's consumer of q. If w has unsubscribed, or q is a named queue and the job's
 // function is unknown, it returns a placeholder that receives no further deliveries.
-func (sh *shard) consumerOf(w *Qworkers_Worker, q *queue) *consumer {
+func (sh *shard) consumerOf(w *workers.Worker, q *queue) *consumer {
 	sub := protocol.Subscription{Worker: w.ID, Queue: q.name, MaxRetries: q.policy.maxRetries, BackoffMs: q.policy.backoffMs}
 	if q.jobs != nil {
 		sub = q.jobs.subscription(w, "", "", nil)
@@ -216,7 +218,7 @@ func (a *inFlightAuditor) tick(sh *shard) {
 		return
 	}
 	a.nextAudit = sh.now + int64(auditInterval)
-	requested := make(map[*Qworkers_Worker]bool)
+	requested := make(map[*workers.Worker]bool)
 	for _, list := range sh.deadlines {
 		for d := list.first; d != nil && d.started < sh.now-int64(auditInterval); d = d.next {
 			if !requested[d.consumer.worker] {
@@ -235,7 +237,7 @@ func (a *inFlightAuditor) nextDeadline(sh *shard) int64 {
 }
 
 // requeueUnreported requeues the deliveries to w that are missing from its report.
-func (a *inFlightAuditor) requeueUnreported(sh *shard, w *Qworkers_Worker, requested int64, reported map[Qtoken_Token]bool) {
+func (a *inFlightAuditor) requeueUnreported(sh *shard, w *workers.Worker, requested int64, reported map[token.Token]bool) {
 	for _, d := range sh.inFlightOf(w) {
 		if d.started < requested-int64(auditMargin) && !reported[sh.tokenOf(d.entry)] {
 			sh.entryLogger(d.entry).Warn("delivery did not reach the worker; redelivering", "worker", w.ID)

@@ -6,10 +6,7 @@ import (
 	"fmt"
 	"iter"
 	"slices"
-	"sync"
 	"time"
-
-	"golang.org/x/sync/errgroup"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
@@ -17,12 +14,15 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
 // shardRemote is a shard's attachment to a remote broker.
 type shardRemote struct {
-	*Qbrokerpool_Broker
+	*brokerpool.Broker
 	store       broker.RemoteStore
 	ackTemplate ackTemplate
 	caps        driver.Capabilities
@@ -31,7 +31,7 @@ type shardRemote struct {
 	checkingEmpty, pausedQueues map[string]bool
 	pendingPublishes            int // sent but not confirmed
 	// detaching is set when the placement no longer uses this connection. It is detached when it
-	// has no unsettled messages, or at detachDeadline (Service.clock).
+	// has no unsettled messages, or at detachDeadline (clock.Clock).
 	detaching      bool
 	detachDeadline int64
 }
@@ -41,6 +41,8 @@ type ackTemplate struct {
 	stream string // precedes the sequence number
 	broker string // between the message id and the durability
 }
+
+var builtinAckTemplate = newAckTemplate(builtin.Name)
 
 func newAckTemplate(name string) ackTemplate {
 	return ackTemplate{
@@ -54,14 +56,14 @@ func newAckTemplate(name string) ackTemplate {
 func (sh *shard) attachRemotes() {
 	for _, b := range sh.placement.Connected {
 		name := sh.placement.NameOf(b.ID)
-		if r := sh.activeRemote(b.ID); r != nil && r.Qbrokerpool_Broker == b {
+		if r := sh.activeRemote(b.ID); r != nil && r.Broker == b {
 			r.ackTemplate = newAckTemplate(name)
 			continue
 		}
 		store := b.Attach(sh.ledger, sh)
 		b.AttachedShards.Add(1)
 		sh.remotes = append(sh.remotes, &shardRemote{
-			Qbrokerpool_Broker: b, store: store, ackTemplate: newAckTemplate(name), caps: b.Capabilities(),
+			Broker: b, store: store, ackTemplate: newAckTemplate(name), caps: b.Capabilities(),
 			checkingEmpty: make(map[string]bool), pausedQueues: make(map[string]bool),
 		})
 	}
@@ -149,7 +151,7 @@ func (sh *shard) remoteForEntry(e *broker.Entry) *shardRemote {
 // detachedStore is a no-op store for an entry that has been returned to its broker.
 type detachedStore struct{}
 
-func (detachedStore) Publish(broker.Publish) error               { return Qpublish_ErrShardMoving }
+func (detachedStore) Publish(broker.Publish) error               { return publish.ErrShardMoving }
 func (detachedStore) IsDuplicate(broker.Publish) bool            { return false }
 func (detachedStore) Demand(string, broker.Demand)               {}
 func (detachedStore) Message(*broker.Entry) *broker.Message      { return nil }
@@ -376,7 +378,7 @@ func (sh *shard) ackTemplateFor(p *publication) *ackTemplate {
 			return &r.ackTemplate
 		}
 	}
-	return &sh.env.ackTemplate
+	return &builtinAckTemplate
 }
 
 // pubSubRemote returns the topic's broker if it is a pure pub/sub broker, and nil otherwise. Such a
@@ -524,8 +526,6 @@ func (sh *shard) cleanUpRemoteQueue(name string) bool {
 	return remote
 }
 
-const Qbrokerpool_QueryTimeout = 5 * time.Second
-
 // keyEpochShift is the bit position of the shard's epoch in a remote entry's key. Including the
 // epoch makes keys unique across owners.
 const keyEpochShift = 40
@@ -552,7 +552,7 @@ func (sh *shard) removeIfEmpty(r *shardRemote, name string) {
 func (sh *shard) queryDepth(r *shardRemote, name string, done func(driver.Depth, error)) {
 	delays := r.delaysOf(name)
 	sh.env.shardTasks.Go(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), Qbrokerpool_QueryTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), brokerpool.QueryTimeout)
 		defer cancel()
 		depth, err := r.Depth(ctx, name, delays)
 		sh.Post(func() { done(depth, err) })
@@ -581,15 +581,15 @@ func (sh *shard) checkRemoteBlock(name groupKey, x *groupBlock) bool {
 	}
 	x.checking = true
 	step := x.version
-	var queues []Qbrokerpool_Queue
+	var queues []brokerpool.Queue
 	if q := sh.queues[name.queue]; q != nil && q.remoteEntryCount() < q.fifoPrefetch() {
 		queues = sh.remoteQueues(func(queue string) bool { return queue == name.queue })
 	}
 	sh.env.shardTasks.Go(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), Qbrokerpool_QueryTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), brokerpool.QueryTimeout)
 		defer cancel()
 		present := false
-		for _, r := range sh.env.currentPlacement().Connected {
+		for _, r := range sh.env.brokers.Current().Connected {
 			found, err := r.BrowseDeadLetters(ctx, name.queue, 1, x.deadLetterID)
 			present = present || err != nil || len(found) > 0
 		}
@@ -607,27 +607,15 @@ func (sh *shard) checkRemoteBlock(name groupKey, x *groupBlock) bool {
 	return true
 }
 
-// Qbrokerpool_Queue is a snapshot of a shard's queue on one remote broker.
-type Qbrokerpool_Queue struct {
-	*Qbrokerpool_Broker
-	QueueName string
-	Delays    []int64
-	Live      int64 // received by the shard and not settled
-	InTransit int64 // messages that may be moving to the queue within the broker
-	// executionClosed is set if the queue's execution is closed, which forbids redrives.
-	ExecutionClosed bool
-	// consumed is set if the shard is consuming from the queue.
-	Consumed bool
-}
-
 // remoteQueues returns snapshots of the shard's matching remote queues.
-func (sh *shard) remoteQueues(match func(queue string) bool) (all []Qbrokerpool_Queue) {
+func (sh *shard) remoteQueues(match func(queue string) bool) (all []brokerpool.Queue) {
 	for _, r := range sh.remotes {
 		for queue, delays := range r.store.Queues() {
 			if match(queue) {
 				q := sh.queues[queue]
-				all = append(all, Qbrokerpool_Queue{
-					r.Qbrokerpool_Broker, queue, delays, int64(r.store.LiveCount(queue)), int64(r.store.InTransit(queue)), sh.tombstones.CheckOpen(queue) != nil, q != nil && q.totalConcurrency() > 0 && !sh.draining,
+				all = append(all, brokerpool.Queue{
+					Broker: r.Broker, QueueName: queue, Delays: delays, Live: int64(r.store.LiveCount(queue)), InTransit: int64(r.store.InTransit(queue)),
+					ExecutionClosed: sh.tombstones.CheckOpen(queue) != nil, Consumed: q != nil && q.totalConcurrency() > 0 && !sh.draining,
 				})
 			}
 		}
@@ -635,20 +623,12 @@ func (sh *shard) remoteQueues(match func(queue string) bool) (all []Qbrokerpool_
 	return all
 }
 
-// AdjustedDepth returns the queue's depth. It counts messages in transit between the broker's
-// internal queues as delayed, because the broker omits them.
-func (rq *Qbrokerpool_Queue) AdjustedDepth(ctx context.Context) (driver.Depth, error) {
-	d, err := rq.Depth(ctx, rq.QueueName, rq.Delays)
-	d.Delayed = max(d.Delayed, rq.InTransit-d.Ready)
-	return d, err
-}
-
 // errBrokerUnavailable wraps the error of a broker that cannot be queried.
 var errBrokerUnavailable = errors.New("broker unavailable")
 
 // remoteQueueDepth is a remote queue with its depth.
 type remoteQueueDepth struct {
-	Qbrokerpool_Queue
+	brokerpool.Queue
 	driver.Depth
 }
 
@@ -659,12 +639,12 @@ const maxDepthAttempts = 5
 // unavailable. A message requeued during the query would be counted twice and one received would be
 // missed, so it retries if the shard's count changes.
 func (o *shardHandle) stableDepths(ctx context.Context, match func(queue string) bool) (all []remoteQueueDepth, err error) {
-	list := func(sh *shard) []Qbrokerpool_Queue { return sh.remoteQueues(match) }
+	list := func(sh *shard) []brokerpool.Queue { return sh.remoteQueues(match) }
 	before, err := queryShard(ctx, o, list)
 	for range maxDepthAttempts {
 		all = all[:0]
 		for i := 0; i < len(before) && err == nil; i++ {
-			at := remoteQueueDepth{Qbrokerpool_Queue: before[i]}
+			at := remoteQueueDepth{Queue: before[i]}
 			if !at.Capabilities().TopicsOnly { // pub/sub brokers store no messages
 				at.Depth, err = at.DepthWithTimeout(ctx)
 			}
@@ -676,7 +656,7 @@ func (o *shardHandle) stableDepths(ctx context.Context, match func(queue string)
 		if err != nil {
 			return nil, err
 		}
-		var after []Qbrokerpool_Queue
+		var after []brokerpool.Queue
 		if after, err = queryShard(ctx, o, list); err != nil || sumLive(after) == sumLive(before) {
 			break
 		}
@@ -687,64 +667,17 @@ func (o *shardHandle) stableDepths(ctx context.Context, match func(queue string)
 
 // sumLive returns the number of unsettled messages that the shard has received from the given
 // queues.
-func sumLive(remote []Qbrokerpool_Queue) (n int64) {
+func sumLive(remote []brokerpool.Queue) (n int64) {
 	for i := range remote {
 		n += remote[i].Live
 	}
 	return n
 }
 
-// addRemoteDepths adds the depths on remote brokers to queues. If a query fails, it records the
-// error in that queue's info.
-func (s *Service) addRemoteDepths(ctx context.Context, queues []protocol.QueueInfo) error {
-	if !s.hasBrokers() || len(queues) == 0 {
-		return nil
-	}
-	at := make(map[string]*protocol.QueueInfo, len(queues))
-	for i := range queues {
-		at[queues[i].Queue] = &queues[i]
-	}
-	found, err := queryAllShards(ctx, s, func(sh *shard) []Qbrokerpool_Queue {
-		return sh.remoteQueues(func(queue string) bool { return at[queue] != nil })
-	})
-	if err != nil {
-		return err
-	}
-	var mu sync.Mutex
-	var group errgroup.Group
-	group.SetLimit(Qbrokerpool_MaxConcurrentQueries)
-	for _, rq := range slices.Concat(found...) {
-		if rq.Capabilities().TopicsOnly {
-			continue // pub/sub brokers store no messages
-		}
-		group.Go(func() error {
-			depth, err := rq.DepthWithTimeout(ctx)
-			mu.Lock()
-			defer mu.Unlock()
-			q := at[rq.QueueName]
-			if err != nil {
-				q.PartialReason = protocol.AsError(err).Message
-				return nil
-			}
-			q.Ready += depth.Ready
-			q.Delayed += depth.Delayed
-			q.Dead += depth.Dead
-			return nil
-		})
-	}
-	return group.Wait()
-}
-
-// Qbrokerpool_MaxConcurrentQueries limits the concurrent depth queries of one operation.
-const Qbrokerpool_MaxConcurrentQueries = 8
-
-// hasBrokers reports whether the router is connected to any remote broker.
-func (s *Service) hasBrokers() bool { return len(s.currentPlacement().Connected) > 0 }
-
 // addRemoteLiveCount adds an execution's remote messages to reply. A message in transit may be
 // counted twice, which only delays finalizing the execution.
 func (o *shardHandle) addRemoteLiveCount(ctx context.Context, execution string, reply *protocol.CloseReply) error {
-	if !o.svc.hasBrokers() {
+	if !o.env.brokers.HasBrokers() {
 		return nil
 	}
 	remote, err := o.stableDepths(ctx, func(queue string) bool { return tombstone.ExecutionOf(queue) == execution })
@@ -766,7 +699,7 @@ func (o *shardHandle) addRemoteLiveCount(ctx context.Context, execution string, 
 // countOrPurgeRemoteJobs adds a named queue's remote jobs to reply, and deletes the remote queue if
 // q requests a purge.
 func (o *shardHandle) countOrPurgeRemoteJobs(ctx context.Context, q *protocol.ShardDefineRequest, reply *protocol.ShardDefineReply) error {
-	if !o.svc.hasBrokers() {
+	if !o.env.brokers.HasBrokers() {
 		return nil
 	}
 	name := scope.JobsQueue(q.Queue)
@@ -802,4 +735,32 @@ func (sh *shard) purgeRemoteQueue(name string) bool {
 	}
 	sh.deleteRemoteQueue(name)
 	return true
+}
+
+// remoteWithoutDLQ returns the broker of the queue or topic if it has no DLQ, and nil otherwise.
+func (sh *shard) remoteWithoutDLQ(queue, topic string) *shardRemote {
+	if len(sh.remotes) == 0 || queue == "" && topic == "" {
+		return nil
+	}
+	id := sh.placement.Routing.BrokerForTopic(topic)
+	if queue != "" {
+		id = sh.placement.Routing.BrokerForQueue(queue)
+	}
+	if r := sh.activeRemote(id); r != nil && !r.caps.DeadLetters {
+		return r
+	}
+	return nil
+}
+
+// liveHistories returns the histories of the received remote entries with the given id.
+func (sh *shard) liveHistories(id protocol.MessageID) (all []*ledger.EntryHistory) {
+	for _, r := range sh.remotes {
+		s := r.store
+		for e := range s.Entries() {
+			if m := s.Message(e); e.ID == id && m != nil {
+				all = append(all, &ledger.EntryHistory{Ledger: sh.handle.name, Key: e.Key, Message: m, Meta: s.Meta(e)})
+			}
+		}
+	}
+	return all
 }

@@ -19,7 +19,7 @@ func (q *queue) retention() protocol.Retention {
 	case q.isRemote():
 		return protocol.RetentionForever
 	default:
-		settings := q.shard.env.currentSettings()
+		settings := q.shard.env.settings.Current()
 		return protocol.Retention(settings.SubscriberRetention().String())
 	}
 }
@@ -59,7 +59,7 @@ type missedTracker struct {
 
 	expired map[string]map[string]bool // by topic and queue: whether the first miss was logged
 	pending map[string]uint64          // by topic: publishes not yet counted
-	flushAt int64                      // Service.clock
+	flushAt int64                      // clock.Clock
 }
 
 func newMissedTracker(log *slog.Logger, count func(queue string, n uint64)) missedTracker {

@@ -5,10 +5,11 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 )
 
 // recordRetired records the brokers that are in previous but not in current.
-func (m *migrations) recordRetired(previous, current *Qbrokerpool_Placement) {
+func (m *migrations) recordRetired(previous, current *brokerpool.Placement) {
 	for _, b := range previous.Brokers {
 		if current.BrokerByID(b.ID) == nil {
 			m.retired = append(m.retired, b.ID)

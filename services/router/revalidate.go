@@ -1,24 +1,11 @@
 package router
 
 import (
-	"context"
-
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/token"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
-
-// serveRevalidation subscribes to the workers' revalidation requests for a shard.
-func serveRevalidation(o *shardHandle) error {
-	sub, err := mesh.Serve(o.svc.mesh, "revalidate-"+o.ref.name, protocol.SubjectRevalidate+o.ref.name,
-		func(ctx context.Context, r protocol.RevalidateRequest) (protocol.RevalidateReply, error) {
-			return queryShard(ctx, o, func(sh *shard) protocol.RevalidateReply { return revalidate(sh, r) })
-		})
-	if err == nil {
-		o.subs = append(o.subs, sub)
-	}
-	return err
-}
 
 // revalidate reports which of a worker's deliveries are still assigned to it.
 func revalidate(sh *shard, r protocol.RevalidateRequest) protocol.RevalidateReply {
@@ -52,7 +39,7 @@ const (
 )
 
 // assignmentOf revalidates one token for w, which is nil if the worker is not registered.
-func assignmentOf(sh *shard, w *Qworkers_Worker, text string) assignment {
+func assignmentOf(sh *shard, w *workers.Worker, text string) assignment {
 	t, ok := sh.signer.Verify(text)
 	if !ok {
 		// A NATS restart erases an in-memory store, including the signing key. Unless a remote
@@ -83,7 +70,7 @@ func assignmentOf(sh *shard, w *Qworkers_Worker, text string) assignment {
 // isOnlyCopy reports whether a previous shard owner may have delivered t from a
 // broker that stores no messages. Such a message is never redelivered, so
 // revoking the delivery would lose it.
-func isOnlyCopy(sh *shard, w *Qworkers_Worker, t Qtoken_Token) bool {
+func isOnlyCopy(sh *shard, w *workers.Worker, t token.Token) bool {
 	if t.Key&broker.RemoteKey == 0 || t.Key>>keyEpochShift == sh.lastRemoteKey>>keyEpochShift {
 		return false
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 )
 
 // segment is a period in which a queue's publishes went to one broker.
@@ -156,8 +157,8 @@ func (sh *shard) restoreSegments() {
 		if !found {
 			continue
 		}
-		s, err := decodeSegments(value)
-		if err != nil {
+		var s segments
+		if err := json.Unmarshal(value, &s); err != nil {
 			sh.env.log.Warn("failed to decode migration segments", "queue", name, "error", err)
 			continue
 		}
@@ -167,26 +168,6 @@ func (sh *shard) restoreSegments() {
 			q.store = at
 		}
 	}
-}
-
-// decodeSegments decodes persisted segments. It also accepts the legacy format, which describes a
-// single migration.
-func decodeSegments(value []byte) (segments, error) {
-	var s segments
-	if len(value) > 0 && value[0] == '[' {
-		err := json.Unmarshal(value, &s)
-		return s, err
-	}
-	var legacy struct {
-		To      string     `json:"to"`
-		From    ledger.Key `json:"from"`
-		Emptied []string   `json:"emptied"`
-	}
-	err := json.Unmarshal(value, &legacy)
-	for _, id := range legacy.Emptied {
-		s = append(s, segment{BrokerID: id, Drained: true})
-	}
-	return append(s, segment{BrokerID: legacy.To, FirstKey: legacy.From}), err
 }
 
 // storeByID returns the shard's store on a broker, or nil.
@@ -272,7 +253,7 @@ func (sh *shard) brokerMayHold(q *queue, id string) bool {
 // isOnPendingBroker reports whether q was on a broker that is not connected yet, whose contents are
 // therefore unknown.
 func (sh *shard) isOnPendingBroker(q *queue, id string) bool {
-	matches := func(b Qbrokerpool_PendingBroker) bool { return b.ID == id }
+	matches := func(b brokerpool.PendingBroker) bool { return b.ID == id }
 	return slices.ContainsFunc(sh.placement.Pending, matches) && sh.ledger.Metadata(broker.QueueMetadataKey(id, q.name)) != nil
 }
 

@@ -2,67 +2,20 @@ package router
 
 import (
 	"context"
-	"encoding/json"
-	"sync"
-
-	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
-
-// settingsCache is this router's copy of the mesh settings. The registry includes them in worker
-// listings and events, and publishes them when they change.
-type settingsCache struct {
-	mu      sync.Mutex
-	current protocol.Settings
-}
-
-func (s *Service) currentSettings() protocol.Settings {
-	s.settings.mu.Lock()
-	defer s.settings.mu.Unlock()
-	return s.settings.current
-}
-
-// applySettings applies settings if they are newer than the cached ones.
-func (s *Service) applySettings(settings *protocol.Settings) {
-	if settings == nil || !s.settings.update(*settings) {
-		return
-	}
-	if settings.PlacementRevision > s.currentPlacement().Revision {
-		s.signalPlacementChanged()
-	}
-	s.eachShard((*shard).applySettings)
-}
-
-func (s *settingsCache) update(settings protocol.Settings) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if settings.Revision <= s.current.Revision {
-		return false
-	}
-	s.current = settings
-	return true
-}
-
-// handleSettingsChanged applies a settings event from the registry.
-func (s *Service) handleSettingsChanged(m *nats.Msg) {
-	var settings protocol.Settings
-	if err := json.Unmarshal(m.Data, &settings); err != nil {
-		s.log.Warn("failed to decode settings event", "error", err)
-		return
-	}
-	s.applySettings(&settings)
-}
 
 // Configure applies settings and replies once the shard uses them and their placement.
 func (o *shardHandle) Configure(ctx context.Context, settings protocol.Settings) (protocol.Empty, error) {
-	o.svc.applySettings(&settings)
-	if err := o.svc.syncPlacement(ctx, settings.PlacementRevision); err != nil {
+	o.env.settings.Apply(&settings)
+	if err := o.env.brokers.Sync(ctx, settings.PlacementRevision); err != nil {
 		return protocol.Empty{}, err
 	}
 	done := make(chan error, 1)
 	_, err := queryShard(ctx, o, func(sh *shard) protocol.Empty {
-		sh.applyPlacement(o.svc.currentPlacement())
+		sh.applyPlacement(o.env.brokers.Current())
 		sh.bindings.afterCommit(func(err error) { done <- err })
 		return protocol.Empty{}
 	})
@@ -72,7 +25,7 @@ func (o *shardHandle) Configure(ctx context.Context, settings protocol.Settings)
 	select {
 	case err = <-done:
 	case <-o.running.Done():
-		err = Qpublish_ErrShardMoving
+		err = publish.ErrShardMoving
 	case <-ctx.Done():
 		err = ctx.Err()
 	}

@@ -15,35 +15,39 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/token"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // shard owns one ledger and dispatches the queues whose names hash to it. Its methods run on the
 // ledger's goroutine, so it needs no locks. Other goroutines send it events.
 type shard struct {
-	env           *Service
-	handle        *shardRef
+	env           *shardEnv
+	handle        *shardHandle
 	outcomePrefix string // prefix of the reply subjects of its deliveries
 
 	ledger        *ledger.Ledger
 	store         *builtin.Store
-	placement     *Qbrokerpool_Placement
+	placement     *brokerpool.Placement
 	remotes       []*shardRemote
 	migrations    migrations
 	lastRemoteKey ledger.Key // the last key that NextKey allocated
 	// divertedUntil holds, per remote group, the time of its last diversion in Unix nanoseconds.
 	// Messages published up to that time are dead-lettered on arrival.
 	divertedUntil map[groupKey]int64
-	signer        Qtoken_Signer
+	signer        token.Signer
 	epoch         string
 
-	now  int64 // Service.clock; monotonic, for timeouts
+	now  int64 // clock.Clock; monotonic, for timeouts
 	wall int64 // Unix nanoseconds, for due times
 
 	queues            map[string]*queue
-	consumers         map[*Qworkers_Worker]map[string]*consumer // by subscription id
-	namedQueues       map[string]*queue                         // the subset of queues that hold jobs
-	jobWorkers        map[*Qworkers_Worker]Qworkers_JobWorker
-	workersByFunction map[protocol.FunctionSpec]map[*Qworkers_Worker]*protocol.ServedFunction
+	consumers         map[*workers.Worker]map[string]*consumer // by subscription id
+	namedQueues       map[string]*queue                        // the subset of queues that hold jobs
+	jobWorkers        map[*workers.Worker]workers.JobWorker
+	workersByFunction map[protocol.FunctionSpec]map[*workers.Worker]*protocol.ServedFunction
 	backingOff        []*consumer
 	deadlines         map[int64]*deadlineList
 	// requeueCounts counts the canceled deliveries of each entry.
@@ -107,15 +111,15 @@ type funcEvent func(sh *shard)
 
 func (c funcEvent) apply(sh *shard) { c(sh) }
 
-func newShard(s *Service, at *shardRef) *shard {
+func newShard(at *shardHandle, draining bool) *shard {
 	return &shard{
-		env: s, handle: at, draining: s.draining.Load(),
+		env: at.env, handle: at, draining: draining,
 		outcomePrefix:     protocol.SubjectOutcome + at.name + ".",
 		queues:            make(map[string]*queue),
-		consumers:         make(map[*Qworkers_Worker]map[string]*consumer),
+		consumers:         make(map[*workers.Worker]map[string]*consumer),
 		namedQueues:       make(map[string]*queue),
-		jobWorkers:        make(map[*Qworkers_Worker]Qworkers_JobWorker),
-		workersByFunction: make(map[protocol.FunctionSpec]map[*Qworkers_Worker]*protocol.ServedFunction),
+		jobWorkers:        make(map[*workers.Worker]workers.JobWorker),
+		workersByFunction: make(map[protocol.FunctionSpec]map[*workers.Worker]*protocol.ServedFunction),
 		deadlines:         make(map[int64]*deadlineList),
 		requeueCounts:     make(map[ledger.Key]uint16),
 		topics:            make(map[string]*topic),
@@ -129,12 +133,12 @@ func newShard(s *Service, at *shardRef) *shard {
 func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.ledger, sh.store = led, sh.env.builtin.Open(led, sh)
 	sh.lastRemoteKey = broker.RemoteKey | ledger.Key(led.Epoch()&(1<<(63-keyEpochShift)-1))<<keyEpochShift
-	sh.placement = sh.env.currentPlacement()
-	sh.usage = sh.env.quotas.Own(sh.handle.name)
+	sh.placement = sh.env.brokers.Current()
+	sh.usage = sh.env.limits.Tracker.Own(sh.handle.name)
 	sh.accounts.open(sh)
 	sh.attachRemotes()
 	sh.restoreSegments()
-	sh.signer = Qtoken_NewSigner(led.Secret())
+	sh.signer = token.NewSigner(led.Secret())
 	sh.epoch = strconv.FormatUint(led.Epoch(), 10)
 	sh.setTime(time.Now())
 	sh.missed = newMissedTracker(sh.env.log, func(queue string, n uint64) { led.Count(queue, ledger.Missed, n) })
@@ -241,7 +245,7 @@ func (sh *shard) Tick(now time.Time) time.Time {
 	return now.Add(time.Duration(pause))
 }
 
-func (sh *shard) setTime(now time.Time) { sh.now, sh.wall = sh.env.clock(now), now.UnixNano() }
+func (sh *shard) setTime(now time.Time) { sh.now, sh.wall = sh.env.clock.At(now), now.UnixNano() }
 
 // idleInterval is the longest time between two ticks.
 const idleInterval = 10 * time.Second
@@ -274,11 +278,11 @@ func (sh *shard) nextTick() int64 {
 func (sh *shard) Closed(_ error, tags []any) {
 	for _, tag := range tags {
 		if p, ok := tag.(*publication); ok {
-			p.refuse(sh.env, Qpublish_ErrShardMoving)
+			sh.env.replier.Refuse(&p.Request, publish.ErrShardMoving)
 		}
 	}
 	sh.bindings.failWaiters()
-	sh.migrations.failHeldPublishes(sh.env)
+	sh.migrations.failHeldPublishes(sh.env.replier)
 	sh.closeRemotes()
 	for _, d := range sh.deadlines {
 		for x := d.first; x != nil; x = x.next {
@@ -319,11 +323,13 @@ func (sh *shard) queueOf(e *broker.Entry) *queue {
 }
 
 // queueForRoute returns r's queue and caches it in r.
-func (sh *shard) queueForRoute(r *Qpublish_Route) *queue {
-	if r.cachedQueue == nil || r.cachedQueue.shard != sh {
-		r.cachedQueue = sh.getOrCreateQueue(r.Queue)
+func (sh *shard) queueForRoute(r *publish.Route) *queue {
+	q, ok := r.ShardState.(*queue)
+	if !ok || q.shard != sh {
+		q = sh.getOrCreateQueue(r.Queue)
+		r.ShardState = q
 	}
-	return r.cachedQueue
+	return q
 }
 
 func (sh *shard) getOrCreateQueue(name string) *queue {

@@ -1,11 +1,9 @@
 package router
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
-	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -41,14 +39,6 @@ func (sh *shard) removeFromTopic(q *queue) {
 	if len(t.queues) == 0 {
 		delete(sh.topics, q.topic)
 	}
-}
-
-// resolveTopic validates the topic name that follows SubjectPublishTopic and returns its route.
-func (s *Service) resolveTopic(rest string) *Qpublish_Route {
-	if err := cmp.Or(scope.CheckTopic(rest), scope.CheckReserved(rest)); err != nil {
-		return &Qpublish_Route{err: err}
-	}
-	return &Qpublish_Route{Topic: rest, shard: s.shardRefs()[shardmap.TopicIndex(rest, len(s.shardRefs()))]}
 }
 
 // stageTopic stages a publish for each matching queue of its topic. If there is none, the publish

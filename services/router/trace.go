@@ -2,53 +2,19 @@ package router
 
 import (
 	"log/slog"
-	"strings"
 	"time"
 
 	"go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
-
-// instrumentationName is the OpenTelemetry scope name of the router's spans.
-const instrumentationName = "github.com/waybill-mq/waybill/services/router"
-
-// startSpan starts a span for a publish without trace context and stores its traceparent in the
-// message. It starts none if the publisher has decided not to sample the message.
-func (p *publication) startSpan(t *tracing.Tracer) {
-	if len(p.Message.Headers[protocol.HeaderTraceparent]) > 0 {
-		return
-	}
-	switch unsampled := strings.HasSuffix(p.Reply, protocol.ReplyUnsampled); {
-	case unsampled && t == nil: // pass the decision on, because workers may have tracing enabled
-		if p.Message.Headers == nil {
-			p.Message.Headers = make(map[string][]string, 1)
-		}
-		p.Message.Headers[protocol.HeaderTraceparent] = []string{tracing.UnsampledParent}
-	case !unsampled && t != nil:
-		p.Message.Headers, p.Span = t.PublishFor(p.Message.Headers, p.Route.Destination(), len(p.Message.Body))
-	}
-}
 
 // isUnsampled reports whether m was not sampled at publish time although it has no traceparent that
 // records the decision.
 func (sh *shard) isUnsampled(m *broker.Message) bool {
 	return sh.env.tracer != nil && len(m.Headers[protocol.HeaderTraceparent]) == 0
-}
-
-// destination returns the route's destination for spans.
-func (r *Qpublish_Route) Destination() *tracing.Destination {
-	if r.spanDestination == nil {
-		name := r.Queue
-		if r.Topic != "" {
-			name = scope.TopicPrefix + r.Topic
-		}
-		r.spanDestination = tracing.NewDestination(name)
-	}
-	return r.spanDestination
 }
 
 // spanRef returns the span reference to store with a message that may be delayed before its first

@@ -101,8 +101,12 @@ func (s *minimalStore) DeadLetter(*broker.Entry, broker.Meta) bool     { return 
 func TestCapabilities_UnsupportedFeaturesAreRefused(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
+	f.configure(func(c *protocol.StoredConfig) {
+		c.Placement = protocol.Placement{Adapter: "minimal", Brokers: []protocol.PlacedBroker{{ID: "minimal", Name: "minimal", State: protocol.BrokerActive}}}
+	})
 	f.startRouter("a", func(o *router.Options) {
-		o.Shards, o.Brokers, o.Adapter = 1, []broker.Remote{minimalBroker{}}, "minimal"
+		o.Shards = 1
+		o.UseBroker(minimalBroker{})
 	})
 	refused := func(what string, err error) {
 		t.Helper()

@@ -145,7 +145,7 @@ func (m *Mesh) newInstance(name, instance string) (service, error) {
 	case "dlq":
 		return dlq.New(dlq.Options{Mesh: connect, Instance: instance, Logger: m.log})
 	default:
-		return router.New(router.Options{Mesh: connect, Instance: instance, Logger: m.log, DrainTimeout: time.Second, UseRegistryConfig: true})
+		return router.New(router.Options{Mesh: connect, Instance: instance, Logger: m.log, DrainTimeout: time.Second})
 	}
 }
 

@@ -15,7 +15,7 @@ import (
 func (m *Mesh) JoinRouter(name string) *Separate {
 	m.t.Helper()
 	s, err := router.New(router.Options{
-		Mesh: mesh.ConnectOptions{URL: m.URL}, Instance: name, UseRegistryConfig: true, DrainTimeout: time.Second,
+		Mesh: mesh.ConnectOptions{URL: m.URL}, Instance: name, DrainTimeout: time.Second,
 		Logger: slog.New(slog.NewTextHandler(m.t.Output(), &slog.HandlerOptions{Level: slog.LevelWarn})),
 	})
 	if err != nil {

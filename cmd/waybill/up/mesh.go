@@ -243,7 +243,7 @@ func (m *Mesh) router() (service, error) {
 	return router.New(router.Options{
 		Mesh: m.dualConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
 		Limits: m.o.Limits, MaxPayload: m.o.MaxPayload,
-		UseRegistryConfig: true, Space: m.nats.Space, Slack: m.slack(), InMemory: m.inMemory,
+		Space: m.nats.Space, Slack: m.slack(), InMemory: m.inMemory,
 		// Leave a quarter of the timeout for final commits and the other services.
 		DrainTimeout: m.o.Drain * 3 / 4,
 	})

@@ -33,7 +33,7 @@ func main() {
 func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 	return router.New(router.Options{
 		Mesh: f.ConnectOptions(), Instance: f.Name, Version: version, Logger: log,
-		UseRegistryConfig: true, Replicas: f.Replicas, AcceptLoss: f.AcceptLoss,
+		Replicas: f.Replicas, AcceptLoss: f.AcceptLoss,
 		DrainTimeout: f.Drain, MaxPayload: f.MaxPayload, ExternalSyncAlways: f.Durability == protocol.DurabilityFsync, Limits: router.Limits(f.Limit),
 	})
 }

@@ -1,0 +1,243 @@
+package router
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"strings"
+	"sync/atomic"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/lease"
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/admin"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/ingress"
+	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// Kinds of reply that do not belong to a shard. The subject of a reply has the form
+// <inbox>.<kind>.<shard or worker>, followed by a detail for the kinds of a shard.
+const (
+	replyKindOwner = protocol.VerbOwner
+	replyKindProbe = "probe"
+)
+
+// host runs the shards that this router owns and attaches them to the components that feed them.
+type host struct {
+	env         *shardEnv
+	mesh        *mesh.Service
+	view        *workers.View
+	ingress     *ingress.Ingress
+	reports     *admin.Reports
+	storage     *limits.StorageMonitor
+	loads       *ledger.LoadReporter
+	ledger      ledger.Options // common to all shards
+	memoryLimit int64
+
+	// slots is nil until the shard count, which the first router ever started fixes, is known.
+	slots atomic.Pointer[[]slot]
+}
+
+// slot is one shard of the mesh.
+type slot struct {
+	name  string
+	owned atomic.Pointer[ownedShard] // nil unless this router owns the shard
+}
+
+// start opens this router's share of the shards.
+func (h *host) start(ctx context.Context) error {
+	if err := h.env.leases.Start(ctx); err != nil {
+		return err
+	}
+	h.initSlots()
+	return nil
+}
+
+// stop releases all shards and waits for their goroutines.
+func (h *host) stop(ctx context.Context) error {
+	err := h.env.leases.Stop(ctx)
+	h.env.shardTasks.Wait()
+	return err
+}
+
+// initSlots creates a slot for each shard of the mesh. Only the first call has an effect.
+func (h *host) initSlots() {
+	slots := make([]slot, h.env.leases.Total())
+	names := make([]string, len(slots))
+	for i := range slots {
+		names[i] = shardmap.Name(serviceName, i)
+		slots[i].name = names[i]
+	}
+	h.ingress.SetShards(names)
+	h.slots.CompareAndSwap(nil, &slots)
+}
+
+func (h *host) allSlots() []slot {
+	if slots := h.slots.Load(); slots != nil {
+		return *slots
+	}
+	return nil
+}
+
+func (h *host) shardCount() int { return len(h.allSlots()) }
+
+// indexOf returns the index of the named shard, or -1.
+func (h *host) indexOf(name string) int {
+	slots := h.allSlots()
+	for i := range slots {
+		if slots[i].name == name {
+			return i
+		}
+	}
+	return -1
+}
+
+// owned iterates over the shards that this router owns.
+func (h *host) owned(yield func(*ownedShard) bool) {
+	slots := h.allSlots()
+	for i := range slots {
+		if shard := slots[i].owned.Load(); shard != nil && !yield(shard) {
+			return
+		}
+	}
+}
+
+// open opens a shard whose lease this router has acquired.
+func (h *host) open(ctx context.Context, name string) (lease.Handle, error) {
+	h.initSlots()
+	index := h.indexOf(name)
+	if index < 0 {
+		return nil, errors.New("unknown shard " + name)
+	}
+	h.storage.Prime(ctx)
+	shard := &ownedShard{shardHandle: newShardHandle(h.env, name, index, h.ingress.Draining()), host: h}
+	if err := shard.open(ctx, index); err != nil {
+		return nil, err
+	}
+	owned := &h.allSlots()[index].owned
+	owned.Store(shard)
+	detachIngress := h.ingress.Attach(index, shard)
+	shard.ApplyPlacement(h.env.brokers.Current()) // the placement may have changed while the shard was opening
+	h.view.Attach(index, shard)
+	h.env.shardTasks.Go(func() {
+		<-shard.Done()
+		detachIngress()
+		owned.CompareAndSwap(shard, nil)
+		h.view.Detach(index, shard)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
+		defer cancel()
+		shard.drainSubscriptions(ctx)
+	})
+	return shard, nil
+}
+
+func (h *host) applyPlacement(p *brokerpool.Placement) {
+	for shard := range h.owned {
+		shard.ApplyPlacement(p)
+	}
+}
+
+// drain refuses further publishes and stops dispatching.
+func (h *host) drain() {
+	h.ingress.Drain()
+	for shard := range h.owned {
+		shard.Drain()
+	}
+}
+
+// unsettled returns the number of deliveries whose result is not committed.
+func (h *host) unsettled() (n int64) {
+	for shard := range h.owned {
+		n += shard.Unsettled()
+	}
+	return n
+}
+
+// routeReply passes a reply, which may be "no responders", to the component that sent the request.
+func (h *host) routeReply(m *nats.Msg) {
+	kind, rest, _ := strings.Cut(m.Subject[len(h.env.inbox)+1:], ".")
+	sender, detail, _ := strings.Cut(rest, ".")
+	switch kind {
+	case replyKindOwner:
+		h.ingress.HandleProbeReply(sender, m)
+	case replyKindProbe:
+		h.view.Presence.HandleProbeReply(sender, m)
+	default:
+		for shard := range h.owned {
+			if shard.Name() == sender {
+				shard.HandleReply(kind, detail, m)
+			}
+		}
+	}
+}
+
+// load returns the messages and bytes in this router's shards.
+func (h *host) load() (messages, bytes int64) {
+	for shard := range h.owned {
+		shardMessages, shardBytes := shard.Load()
+		messages, bytes = messages+shardMessages, bytes+shardBytes
+	}
+	return messages, bytes
+}
+
+func (h *host) loadReport() protocol.Load {
+	load := protocol.Load{Service: serviceName, Instance: h.env.instance, MemoryLimit: h.memoryLimit, Shards: map[string]protocol.ShardLoad{}}
+	load.Messages, load.Bytes = h.load()
+	for shard := range h.owned {
+		load.Shards[shard.Name()] = protocol.ShardLoad{Usage: shard.Usage()}
+	}
+	return load
+}
+
+// publishLoad publishes this router's load report.
+func (h *host) publishLoad() {
+	body, err := json.Marshal(h.loadReport())
+	if err == nil {
+		err = h.env.conn.Publish(protocol.SubjectLoad, body)
+	}
+	if err != nil {
+		h.env.log.Debug("failed to publish load report", "error", err)
+	}
+}
+
+// receiveLoad records the load report of another instance.
+func (h *host) receiveLoad(m *nats.Msg) {
+	var load protocol.Load
+	if json.Unmarshal(m.Data, &load) == nil && (load.Service != serviceName || load.Instance != h.env.instance) {
+		h.env.limits.RecordPeer(load)
+	}
+}
+
+func (h *host) reportShards() (all []admin.ReportShard) {
+	for shard := range h.owned {
+		all = append(all, shard)
+	}
+	return all
+}
+
+func (h *host) processStats() admin.ProcessStats {
+	return admin.ProcessStats{Load: h.loadReport(), Workers: len(h.view.Workers.All()), Superseded: h.env.superseded.Load(), Refused: h.env.replier.Refused()}
+}
+
+// ready handles SubjectReady.
+func (h *host) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
+	_, notReady := h.env.leases.Ready()
+	if !h.view.Workers.Loaded() {
+		notReady = append(notReady, "workers have not been loaded from the registry")
+	}
+	unavailable, warnings := h.env.brokers.Current().UnavailableBrokers()
+	notReady = append(notReady, unavailable...)
+	if !h.view.Definitions.Loaded() {
+		notReady = append(notReady, "queue definitions have not been loaded from the registry")
+	}
+	if !h.env.handoverTargets.Known() {
+		notReady = append(notReady, "the retry and dlq services have not been started on this NATS")
+	}
+	return protocol.Ready{Service: serviceName, Instance: h.env.instance, Ready: len(notReady) == 0, NotReady: notReady, Warnings: warnings}, nil
+}

@@ -1,0 +1,97 @@
+package admin
+
+import (
+	"context"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+)
+
+// ListBrokers handles SubjectBrokers for the shards that this router owns.
+func (r *Reports) ListBrokers(ctx context.Context, q protocol.BrokersRequest) (protocol.BrokersPage, error) {
+	p := r.Pool.Current()
+	page := protocol.BrokersPage{Instance: r.Instance, Revision: p.Revision, Total: r.ShardCount(), Brokers: []protocol.BrokerInfo{}}
+	remote, err := collect(r, func(shard ReportShard) ([]brokerpool.Queue, error) { return shard.RemoteQueues(ctx, anyQueue) })
+	if err != nil {
+		return page, err
+	}
+	page.Shards = len(remote)
+	if q.ID == "" || q.ID == builtin.Name {
+		page.Brokers = append(page.Brokers, builtinInfo(p))
+	}
+	for _, b := range p.Brokers {
+		if q.ID != "" && q.ID != b.ID {
+			continue
+		}
+		info := p.Describe(b)
+		pending, err := collect(r, func(shard ReportShard) (int64, error) { return shard.PendingOps(ctx, b.ID) })
+		if err != nil {
+			return page, err
+		}
+		for _, n := range pending {
+			info.PendingOps += n
+		}
+		if q.Count && info.UnavailableReason == "" {
+			countBrokerMessages(ctx, &info, remote)
+		}
+		if info.Counted && b.State == protocol.BrokerDraining && info.Stored() == 0 {
+			r.checkDrained(ctx, &info)
+		}
+		page.Brokers = append(page.Brokers, info)
+	}
+	return page, nil
+}
+
+// builtinInfo describes the builtin broker. It has no message counts, because other services also
+// store builtin messages.
+func builtinInfo(p *brokerpool.Placement) protocol.BrokerInfo {
+	return protocol.BrokerInfo{ID: builtin.Name, Name: builtin.Name, Kind: builtin.Name, State: protocol.BrokerActive, Routes: p.RoutesTo(builtin.Name)}
+}
+
+// countBrokerMessages queries the depth of each queue on a broker and adds the results to info.
+func countBrokerMessages(ctx context.Context, info *protocol.BrokerInfo, shards [][]brokerpool.Queue) {
+	var mu sync.Mutex
+	var group errgroup.Group
+	group.SetLimit(brokerpool.MaxConcurrentQueries)
+	for _, queues := range shards {
+		for _, rq := range queues {
+			if rq.ID != info.ID {
+				continue
+			}
+			info.Queues++
+			group.Go(func() error {
+				depth, err := rq.DepthWithTimeout(ctx)
+				mu.Lock()
+				defer mu.Unlock()
+				addDepth(info, depth, rq.Live)
+				return err
+			})
+		}
+	}
+	err := group.Wait()
+	info.Counted = err == nil
+	if protocol.CodeOf(err) == protocol.CodeUnavailable {
+		info.UnavailableReason = protocol.AsError(err).Message
+	}
+}
+
+func addDepth(info *protocol.BrokerInfo, depth driver.Depth, live int64) {
+	info.Ready += depth.Ready
+	info.Delayed += depth.Delayed
+	info.Dead += depth.Dead
+	info.InFlight += live
+}
+
+// checkDrained adds to info the queues whose counters disagree that the broker is empty.
+func (r *Reports) checkDrained(ctx context.Context, info *protocol.BrokerInfo) {
+	for _, shard := range r.Shards() {
+		if shard.CheckDrained(ctx, info) != nil {
+			info.Counted = false
+		}
+	}
+}

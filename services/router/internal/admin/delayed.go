@@ -1,0 +1,186 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/tombstone"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/report"
+)
+
+// selectDelayedQueues returns the matching remote queues that can have delayed messages.
+func (a *Messages) selectDelayedQueues(ctx context.Context, queue, topic, execution string) ([]brokerpool.Queue, error) {
+	matches := queueMatcher(queue, topic)
+	queues, err := a.Shard.RemoteQueues(ctx, func(name string) bool {
+		return matches(name) && (execution == "" || tombstone.ExecutionOf(name) == execution)
+	})
+	return slices.DeleteFunc(queues, func(rq brokerpool.Queue) bool { return rq.Capabilities().TopicsOnly }), err
+}
+
+// ListDelayed returns a page of the delayed messages on remote brokers. A broker that cannot
+// list them contributes only to the total.
+func (a *Messages) ListDelayed(ctx context.Context, q protocol.DelayedListRequest) (protocol.DelayedPage, error) {
+	page := protocol.DelayedPage{Messages: []protocol.DelayedMessage{}}
+	queues, err := a.selectDelayedQueues(ctx, q.Queue, q.Topic, q.Execution)
+	if err != nil {
+		return page, err
+	}
+	unreachable := pendingBrokers(a.Placement())
+	for _, rq := range queues {
+		if unreachable.has(&rq) {
+			continue
+		}
+		if err := appendDelayed(ctx, &rq, q.Limit, &page); err != nil && !unreachable.record(&rq, err) {
+			return page, err
+		}
+	}
+	page.UnavailableBrokers = unreachable.messages()
+	slices.SortFunc(page.Messages, func(a, b protocol.DelayedMessage) int {
+		return cmp.Or(a.Due.Compare(b.Due), cmp.Compare(a.MessageID, b.MessageID))
+	})
+	page.Messages = report.TrimToPage(page.Messages[:min(len(page.Messages), q.Limit)])
+	return page, nil
+}
+
+func appendDelayed(ctx context.Context, rq *brokerpool.Queue, limit int, page *protocol.DelayedPage) error {
+	depth, err := rq.Depth(ctx, rq.QueueName, rq.Delays)
+	page.Total += depth.Delayed
+	if err != nil || depth.Delayed == 0 || limit <= 0 {
+		return err
+	}
+	found, err := rq.BrowseDelayed(ctx, rq.QueueName, rq.Delays, limit, protocol.MessageID{})
+	if errors.Is(err, errors.ErrUnsupported) {
+		return nil
+	}
+	for i := range found {
+		page.Messages = append(page.Messages, report.DescribeDelayed(&found[i]))
+	}
+	return err
+}
+
+// ApplyDelayedOp releases or cancels delayed messages on remote brokers.
+func (a *Messages) ApplyDelayedOp(ctx context.Context, q protocol.BrokerDelayedOpRequest) (reply protocol.DelayedOpReply, err error) {
+	if q.Action != report.OpRelease && q.Action != report.OpCancel {
+		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", q.Action, report.OpRelease, report.OpCancel)
+	}
+	id, err := parseMessageID(q.MessageID)
+	if err != nil {
+		return reply, err
+	}
+	queues, err := a.selectDelayedQueues(ctx, q.Queue, q.Topic, q.Execution)
+	if err != nil {
+		return reply, err
+	}
+	unreachable := pendingBrokers(a.Placement())
+	for _, rq := range queues {
+		if unreachable.has(&rq) {
+			continue
+		}
+		end := a.Shard.BeginAdminOp(rq.QueueName)
+		n, err := applyDelayedOp(ctx, &rq, driver.AdminOp{Redrive: q.Action == report.OpRelease, ID: id, Actor: q.Actor, MarkReleased: func(ctx context.Context, all []driver.StoredMessage) error {
+			return a.Shard.MarkReleased(ctx, rq.Name(), q.Actor, all)
+		}})
+		reply.Count += n
+		if q.Action == report.OpRelease {
+			n = 0 // a released message stays in its queue
+		}
+		end(ledger.Discarded, n, err != nil && q.Action == report.OpCancel && rq.Capabilities().DelayedAdmin)
+		if err != nil && !unreachable.record(&rq, err) {
+			return reply, err
+		}
+	}
+	reply.UnavailableBrokers = unreachable.messages()
+	return reply, nil
+}
+
+func applyDelayedOp(ctx context.Context, rq *brokerpool.Queue, op driver.AdminOp) (int64, error) {
+	depth, err := rq.Depth(ctx, rq.QueueName, rq.Delays)
+	if err != nil || depth.Delayed == 0 {
+		return 0, err
+	}
+	n, err := rq.ApplyDelayedOp(ctx, rq.QueueName, rq.Delays, op)
+	switch {
+	case !errors.Is(err, errors.ErrUnsupported):
+		return n, err
+	case op.ID != (protocol.MessageID{}):
+		return 0, nil // the message may not be on this broker
+	}
+	return 0, protocol.Errorf(protocol.CodeUnsupported, "broker %s cannot release or cancel delayed messages (%s, %d messages): wait until they are due, or close the execution to discard them", rq.Name(), rq.QueueName, depth.Delayed)
+}
+
+// History finds a message on the remote brokers and among the entries received from them.
+func (a *Messages) History(ctx context.Context, q protocol.HistoryRequest) (protocol.BrokerHistory, error) {
+	reply := protocol.BrokerHistory{Histories: []protocol.History{}}
+	id, err := parseMessageID(q.MessageID)
+	if err != nil || id == (protocol.MessageID{}) {
+		return reply, err
+	}
+	live, err := a.Shard.LiveHistories(ctx, id)
+	if err != nil {
+		return reply, err
+	}
+	queues, err := a.Shard.RemoteQueues(ctx, anyQueue)
+	if err != nil {
+		return reply, err
+	}
+	for _, t := range live {
+		reply.Histories = append(reply.Histories, shardhost.HistoryOf(t))
+	}
+	unreachable := pendingBrokers(a.Placement())
+	for _, rq := range queues {
+		if unreachable.has(&rq) || rq.Capabilities().TopicsOnly { // pub/sub brokers store no messages
+			continue
+		}
+		if err := a.findOnBroker(ctx, &rq, id, &reply); err != nil && !unreachable.record(&rq, err) {
+			return reply, err
+		}
+	}
+	reply.UnavailableBrokers = unreachable.messages()
+	return reply, nil
+}
+
+// findOnBroker searches a remote queue's dead, delayed and ready messages for id and adds the
+// results to reply.
+func (a *Messages) findOnBroker(ctx context.Context, rq *brokerpool.Queue, id protocol.MessageID, reply *protocol.BrokerHistory) error {
+	depth, err := rq.Depth(ctx, rq.QueueName, rq.Delays)
+	if err != nil {
+		return err
+	}
+	add := func(state string, found []driver.StoredMessage, err error) error {
+		for i := range found {
+			t := shardhost.HistoryOf(&ledger.EntryHistory{Ledger: a.Shard.Name(), Message: found[i].Message, Meta: found[i].Meta})
+			t.State, t.BrokerQueue, t.SizeBytes = state, found[i].BrokerQueue+" on "+rq.Name(), found[i].SizeBytes()
+			reply.Histories = append(reply.Histories, t)
+		}
+		return err
+	}
+	if depth.Dead > 0 && rq.Capabilities().DeadLetters {
+		found, err := rq.BrowseDeadLetters(ctx, rq.QueueName, 1, id)
+		if err := add(protocol.StateDead, found, err); err != nil {
+			return err
+		}
+	}
+	if depth.Delayed > 0 {
+		found, err := rq.BrowseDelayed(ctx, rq.QueueName, rq.Delays, 1, id)
+		if err := add(protocol.StateDelayed, found, err); err != nil && !errors.Is(err, errors.ErrUnsupported) {
+			return err
+		}
+	}
+	if depth.Ready == 0 {
+		return nil
+	}
+	if !rq.Consumed {
+		if found, err := rq.FindReady(ctx, rq.QueueName, id); !errors.Is(err, errors.ErrUnsupported) {
+			return add(protocol.StateReady, found, err)
+		}
+	}
+	reply.UncheckedQueues = append(reply.UncheckedQueues, rq.QueueName+" on "+rq.Name())
+	return nil
+}

@@ -1,0 +1,76 @@
+// Package admin serves the operator and registry requests that span shards or query remote brokers.
+package admin
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+)
+
+// MessageShard is the shard whose remote messages are inspected. Methods that take a context return
+// publish.ErrShardMoving if the shard has closed.
+type MessageShard interface {
+	Name() string
+	// RemoteQueues returns snapshots of the matching queues on remote brokers.
+	RemoteQueues(ctx context.Context, match func(queue string) bool) ([]brokerpool.Queue, error)
+	// BrokerWithoutDLQ returns the broker of the queue or topic if it has no DLQ, and nil otherwise.
+	BrokerWithoutDLQ(ctx context.Context, queue, topic string) (*brokerpool.Broker, error)
+	// LiveHistories returns the histories of the unsettled messages with the given id that the shard
+	// has received from remote brokers.
+	LiveHistories(ctx context.Context, id protocol.MessageID) ([]*ledger.EntryHistory, error)
+	// MarkReleased durably records that delayed messages on a broker are due now.
+	MarkReleased(ctx context.Context, brokerID, actor string, all []driver.StoredMessage) error
+	// BeginAdminOp suspends the reconciliation of a queue until end is called. end adds n to counter.
+	// uncertain means that the broker may have removed further messages.
+	BeginAdminOp(queue string) (end func(counter ledger.Counter, n int64, uncertain bool))
+}
+
+// Messages lists and changes the dead letters and delayed messages that one shard has on remote
+// brokers. All fields are required.
+type Messages struct {
+	Shard MessageShard
+	// Placement returns the router's current placement.
+	Placement func() *brokerpool.Placement
+	// MaxPayload returns the maximum size of a NATS message in bytes.
+	MaxPayload func() int64
+}
+
+func anyQueue(string) bool { return true }
+
+// unreachableBrokers maps the ids of brokers that could not be queried to their error messages.
+// Replies include them so that a partial result is not mistaken for an empty one.
+type unreachableBrokers map[string]string
+
+// has reports whether rq's broker is unreachable.
+func (u unreachableBrokers) has(rq *brokerpool.Queue) bool { return u[rq.ID] != "" }
+
+// record marks rq's broker as unreachable and returns true if the broker is unavailable or err is a
+// timeout.
+func (u unreachableBrokers) record(rq *brokerpool.Queue, err error) bool {
+	if unavailable := rq.Health().PublishErr; unavailable != nil {
+		err = unavailable
+	}
+	if protocol.CodeOf(err) != protocol.CodeUnavailable && !errors.Is(err, context.DeadlineExceeded) {
+		return false
+	}
+	u[rq.ID] = protocol.AsError(err).Message
+	return true
+}
+
+// messages returns the sorted error messages.
+func (u unreachableBrokers) messages() []string { return slices.Sorted(maps.Values(u)) }
+
+// pendingBrokers returns the brokers of p to which the router has not connected yet.
+func pendingBrokers(p *brokerpool.Placement) unreachableBrokers {
+	u := unreachableBrokers{}
+	for _, b := range p.Pending {
+		u[b.ID] = protocol.AsError(b.Err).Message
+	}
+	return u
+}

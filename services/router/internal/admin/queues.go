@@ -1,0 +1,147 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/tombstone"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+)
+
+// defaultQueueListLimit is the page size for a request without a limit.
+const defaultQueueListLimit = 1000
+
+// ListQueues handles SubjectQueues for the shards that this router owns.
+func (r *Reports) ListQueues(ctx context.Context, q protocol.QueuesRequest) (protocol.QueuesPage, error) {
+	page, err := r.collectQueues(ctx, q)
+	for attempts := 1; err == nil && attempts < emptyQueueAttempts && r.Pool.HasBrokers() && slices.ContainsFunc(page.Queues, appearsEmpty); attempts++ {
+		if !mesh.Sleep(ctx, emptyQueueRetryDelay) {
+			return page, ctx.Err()
+		}
+		page, err = r.collectQueues(ctx, q)
+	}
+	return page, err
+}
+
+// A message in transit between a broker and its shard is counted in neither, so a queue that
+// appears empty is queried again.
+const (
+	emptyQueueAttempts   = 3
+	emptyQueueRetryDelay = 20 * time.Millisecond
+)
+
+func appearsEmpty(q protocol.QueueInfo) bool {
+	return q.Consumers > 0 && q.Ready+q.InFlight+q.Delayed == 0 && q.PartialReason == ""
+}
+
+func (r *Reports) collectQueues(ctx context.Context, q protocol.QueuesRequest) (protocol.QueuesPage, error) {
+	page := protocol.QueuesPage{Instance: r.Instance}
+	found, err := collect(r, func(shard ReportShard) ([]protocol.QueueInfo, error) { return shard.ListQueues(ctx, q) })
+	if err != nil {
+		return page, err
+	}
+	page.ShardCoverage, page.Queues = r.shardCoverage(len(found)), slices.Concat(found...)
+	slices.SortFunc(page.Queues, func(a, b protocol.QueueInfo) int { return cmp.Compare(a.Queue, b.Queue) })
+	if limit := cmp.Or(max(q.Limit, 0), defaultQueueListLimit); len(page.Queues) > limit {
+		page.Queues, page.More = page.Queues[:limit:limit], true
+	}
+	if err := r.addRemoteDepths(ctx, page.Queues); err != nil {
+		return page, err
+	}
+	for i := range page.Queues {
+		info := &page.Queues[i]
+		info.Execution, info.Route, _ = scope.ParseScoped(info.Queue)
+		info.Topic = scope.SubscribedTopic(info.Queue)
+	}
+	return page, nil
+}
+
+// shardCoverage reports how many of all shards a reply covers.
+func (r *Reports) shardCoverage(shards int) protocol.ShardCoverage {
+	return protocol.ShardCoverage{Shards: shards, Total: r.ShardCount()}
+}
+
+// addRemoteDepths adds the depths on remote brokers to queues. If a query fails, it records the
+// error in that queue's info.
+func (r *Reports) addRemoteDepths(ctx context.Context, queues []protocol.QueueInfo) error {
+	if !r.Pool.HasBrokers() || len(queues) == 0 {
+		return nil
+	}
+	at := make(map[string]*protocol.QueueInfo, len(queues))
+	for i := range queues {
+		at[queues[i].Queue] = &queues[i]
+	}
+	found, err := collect(r, func(shard ReportShard) ([]brokerpool.Queue, error) {
+		return shard.RemoteQueues(ctx, func(queue string) bool { return at[queue] != nil })
+	})
+	if err != nil {
+		return err
+	}
+	var mu sync.Mutex
+	var group errgroup.Group
+	group.SetLimit(brokerpool.MaxConcurrentQueries)
+	for _, rq := range slices.Concat(found...) {
+		if rq.Capabilities().TopicsOnly {
+			continue // pub/sub brokers store no messages
+		}
+		group.Go(func() error {
+			depth, err := rq.DepthWithTimeout(ctx)
+			mu.Lock()
+			defer mu.Unlock()
+			q := at[rq.QueueName]
+			if err != nil {
+				q.PartialReason = protocol.AsError(err).Message
+				return nil
+			}
+			q.Ready += depth.Ready
+			q.Delayed += depth.Delayed
+			q.Dead += depth.Dead
+			return nil
+		})
+	}
+	return group.Wait()
+}
+
+// ListExecutions returns the message counts of this router's shards by execution.
+func (r *Reports) ListExecutions(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionCountsPage, error) {
+	found, err := collect(r, func(shard ReportShard) ([]protocol.QueueInfo, error) {
+		return shard.ListQueues(ctx, protocol.QueuesRequest{})
+	})
+	if err != nil {
+		return protocol.ExecutionCountsPage{}, err
+	}
+	page := shardhost.ByExecution(slices.Concat(found...), q)
+	if r.Pool.HasBrokers() {
+		if page, err = r.addRemoteExecutionCounts(ctx, slices.Concat(found...), page); err != nil {
+			return page, err
+		}
+	}
+	page.Instance, page.ShardCoverage = r.Instance, r.shardCoverage(len(found))
+	return page, nil
+}
+
+// addRemoteExecutionCounts returns page with the messages on remote brokers added to its
+// executions.
+func (r *Reports) addRemoteExecutionCounts(ctx context.Context, queues []protocol.QueueInfo, page protocol.ExecutionCountsPage) (protocol.ExecutionCountsPage, error) {
+	listed := make(map[string]bool, len(page.Executions))
+	for i := range page.Executions {
+		listed[page.Executions[i].Execution] = true
+	}
+	queues = slices.DeleteFunc(queues, func(q protocol.QueueInfo) bool { return !listed[tombstone.ExecutionOf(q.Queue)] })
+	if err := r.addRemoteDepths(ctx, queues); err != nil {
+		return page, err
+	}
+	more := page.More
+	page = shardhost.ByExecution(queues, protocol.ExecutionsRequest{Limit: max(1, len(listed))})
+	page.More = more
+	return page, nil
+}

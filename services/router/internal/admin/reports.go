@@ -1,0 +1,137 @@
+package admin
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/report"
+)
+
+const (
+	backgroundInterval = 5 * time.Second // minimum pause between two rounds of broker queries
+	// depthRefreshPauseFactor is the minimum ratio of the pause between refreshes to the duration
+	// of a refresh. It limits the load on brokers with many queues.
+	depthRefreshPauseFactor = 10
+	checkPauseFactor        = 2 // the same for checks of unresolved queues
+)
+
+// ReportShard is a shard's contribution to the reports. Its methods return publish.ErrShardMoving if
+// the shard has closed.
+type ReportShard interface {
+	// ListQueues describes the queues that match r, without their messages on remote brokers.
+	ListQueues(ctx context.Context, r protocol.QueuesRequest) ([]protocol.QueueInfo, error)
+	// RemoteQueues returns snapshots of the matching queues on remote brokers.
+	RemoteQueues(ctx context.Context, match func(queue string) bool) ([]brokerpool.Queue, error)
+	Totals(ctx context.Context) (report.Totals, error)
+	// DepthTargets returns the queues whose depths must be cached.
+	DepthTargets(ctx context.Context) ([]brokerpool.DepthTarget, error)
+	// PendingOps returns the number of unconfirmed publishes and pending unbinds on a broker.
+	PendingOps(ctx context.Context, brokerID string) (int64, error)
+	// CheckNames returns an error if p moves a queue to a broker that cannot represent its name.
+	CheckNames(ctx context.Context, p *brokerpool.Placement) error
+	// CheckDrained adds to info the queues whose counters disagree that the broker is empty.
+	CheckDrained(ctx context.Context, info *protocol.BrokerInfo) error
+	// CheckUnresolved samples the queues with a pending shortfall or uncertain counters.
+	CheckUnresolved(ctx context.Context) error
+}
+
+// Reports serves the requests that concern all shards of a router. All fields are required.
+type Reports struct {
+	Instance, Version string
+	Log               *slog.Logger
+	Clock             clock.Clock
+	Pool              *brokerpool.Pool
+	Depths            *brokerpool.DepthCache
+	Limits            *limits.Enforcer
+	// Shards returns the shards that this router owns.
+	Shards func() []ReportShard
+	// ShardCount returns the number of router shards in the mesh.
+	ShardCount func() int
+	// Process returns the statistics that belong to no shard.
+	Process func() ProcessStats
+}
+
+// ProcessStats holds the statistics of a router as a whole.
+type ProcessStats struct {
+	Load                protocol.Load
+	Workers             int
+	Superseded, Refused uint64
+}
+
+// collect calls f for each shard and returns the results. It omits a shard that closes meanwhile,
+// because the next owner reports on it.
+func collect[R any](r *Reports, f func(shard ReportShard) (R, error)) ([]R, error) {
+	var all []R
+	for _, shard := range r.Shards() {
+		result, err := f(shard)
+		switch {
+		case err == nil:
+			all = append(all, result)
+		case err != publish.ErrShardMoving: //nolint:errorlint // errors.Is matches any error with the same code
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// ShardInfo handles SubjectShardInfo.
+func (r *Reports) ShardInfo(context.Context, protocol.Empty) (protocol.ShardInfo, error) {
+	return protocol.ShardInfo{Shards: r.ShardCount(), TimeMs: time.Now().UnixMilli()}, nil
+}
+
+// Prepare handles SubjectPrepare. It connects to the brokers of a proposed placement and validates
+// it, without activating it.
+func (r *Reports) Prepare(ctx context.Context, p protocol.Placement) (protocol.PrepareReply, error) {
+	duplicates, err := r.Pool.Prepare(ctx, p, func(ctx context.Context, built *brokerpool.Placement) error {
+		_, err := collect(r, func(shard ReportShard) (struct{}, error) { return struct{}{}, shard.CheckNames(ctx, built) })
+		return err
+	})
+	return protocol.PrepareReply{Instance: r.Instance, Duplicates: duplicates}, err
+}
+
+// RunDepthRefresh refreshes the depth cache periodically until ctx ends.
+func (r *Reports) RunDepthRefresh(ctx context.Context) {
+	repeat(ctx, depthRefreshPauseFactor, func() {
+		if !r.Pool.HasBrokers() {
+			r.Depths.Refresh(ctx, r.Clock, nil)
+			return
+		}
+		targets, err := collect(r, func(shard ReportShard) ([]brokerpool.DepthTarget, error) { return shard.DepthTargets(ctx) })
+		if err == nil {
+			r.Depths.Refresh(ctx, r.Clock, slices.Concat(targets...))
+		}
+	})
+}
+
+// RunChecks samples queues with a pending shortfall or uncertain counters until ctx ends, so that
+// they reach a conclusion without an operator's request.
+func (r *Reports) RunChecks(ctx context.Context) {
+	repeat(ctx, checkPauseFactor, func() {
+		if !r.Pool.HasBrokers() {
+			return
+		}
+		for _, shard := range r.Shards() {
+			if err := shard.CheckUnresolved(ctx); err != nil {
+				r.Log.Debug("failed to check remote queues", "error", err)
+			}
+		}
+	})
+}
+
+// repeat calls f until ctx ends. It pauses for pauseFactor times the duration of the last call, and
+// at least for backgroundInterval.
+func repeat(ctx context.Context, pauseFactor time.Duration, f func()) {
+	for wait := backgroundInterval; mesh.Sleep(ctx, wait); {
+		began := time.Now()
+		f()
+		wait = max(backgroundInterval, pauseFactor*time.Since(began))
+	}
+}

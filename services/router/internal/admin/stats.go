@@ -1,0 +1,77 @@
+package admin
+
+import (
+	"context"
+	"maps"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/report"
+)
+
+// Stats handles SubjectStats.
+func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, error) {
+	found, err := collect(r, func(shard ReportShard) (report.Totals, error) { return shard.Totals(ctx) })
+	if err != nil {
+		return protocol.Stats{}, err
+	}
+	var sum report.Totals
+	for i := range found {
+		sum.Merge(&found[i])
+	}
+	process := r.Process()
+	sum.Counters.All[ledger.Superseded] += process.Superseded
+	sum.Counters.All[ledger.Refused] += process.Refused
+	stats := protocol.Stats{
+		ShardCoverage: r.shardCoverage(len(found)),
+		Service:       process.Load.Service, Instance: r.Instance, Version: r.Version,
+		Counters: namedCounters(&sum.Counters), Routes: sum.Counters.ByRoute(),
+		Gauges: map[string]float64{
+			"shards":                   float64(len(found)),
+			"queues":                   float64(sum.Queues),
+			"workers":                  float64(process.Workers),
+			"messages_ready":           float64(process.Load.Messages + sum.Remote.Live + sum.Remote.Ready - sum.InHandover - sum.InFlight),
+			"messages_in_flight":       float64(sum.InFlight),
+			"messages_in_handover":     float64(sum.InHandover),
+			"stored_bytes":             float64(process.Load.Bytes),
+			"queues_without_consumers": float64(sum.WithoutConsumers),
+			"stalled_seconds":          sum.Stalled.Seconds(),
+			"queue_messages_ratio":     sum.MessagesRatio,
+			"queue_bytes_ratio":        sum.BytesRatio,
+		},
+	}
+	addBrokerGauges(&stats, r.Pool.Current(), &sum.Remote)
+	maps.Copy(stats.Gauges, r.Limits.Gauges(sum.Largest))
+	return stats, nil
+}
+
+// namedCounters returns the router's counters by name. It includes zero counters, so that
+// monitoring sees each series before its first increment.
+func namedCounters(sum *shardhost.Counts) map[string]uint64 {
+	all := make(map[string]uint64)
+	for _, c := range []ledger.Counter{
+		ledger.Published, ledger.Deduplicated, ledger.Refused, ledger.Delivered, ledger.Acknowledged, ledger.Filtered, ledger.Failed, ledger.Rejected,
+		ledger.Incomplete, ledger.WorkerLost, ledger.Retried, ledger.DeadLettered, ledger.Superseded, ledger.Lost, ledger.Discarded, ledger.Requeued,
+		ledger.Missed,
+	} {
+		all[c.String()] = 0
+	}
+	maps.Copy(all, sum.ByName())
+	return all
+}
+
+// addBrokerGauges adds each broker's availability and cached depths to out.
+func addBrokerGauges(out *protocol.Stats, p *brokerpool.Placement, remote *report.RemoteTotals) {
+	if len(p.Brokers) == 0 {
+		return
+	}
+	out.Gauges["messages_delayed"], out.Gauges["messages_dead"] = float64(remote.Delayed), float64(remote.Dead)
+	out.Brokers = make(map[string]protocol.BrokerStats, len(p.Brokers))
+	for _, b := range p.Brokers {
+		stats := remote.Brokers[b.ID]
+		stats.Up = p.Describe(b).UnavailableReason == ""
+		out.Brokers[b.Name] = stats
+	}
+}

@@ -1,0 +1,101 @@
+package brokerpool
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+)
+
+// DepthCache holds the last polled depths of this router's remote queues. Gauges are computed from
+// it, so a stats request never waits for a broker.
+type DepthCache struct {
+	samples atomic.Pointer[map[queueKey]DepthSample] // replaced, never modified
+}
+
+// queueKey identifies a queue on a broker.
+type queueKey struct{ broker, queue string }
+
+// DepthSample is the last polled state of a remote queue.
+type DepthSample struct {
+	driver.Depth
+
+	// fresh reports whether the latest poll succeeded.
+	Fresh bool
+	// settled is the number of the queue's messages that were delivered, filtered or discarded.
+	// StalledSince is the time (clock.Clock) since which that number has not changed although
+	// messages were ready. It is 0 if none were ready.
+	settled      uint64
+	StalledSince int64
+}
+
+// Get returns the sample of a queue on a broker, or the zero value if there is none yet.
+func (c *DepthCache) Get(brokerID, queue string) DepthSample {
+	return c.all()[queueKey{brokerID, queue}]
+}
+
+func (c *DepthCache) all() map[queueKey]DepthSample {
+	if sample := c.samples.Load(); sample != nil {
+		return *sample
+	}
+	return nil
+}
+
+// DepthTarget is a remote queue to poll, with the number of its messages that were delivered,
+// filtered or discarded.
+type DepthTarget struct {
+	Queue
+
+	Settled uint64
+}
+
+// Refresh polls each target once, replacing all samples. After a broker fails to respond, its remaining queues
+// are skipped and keep their previous samples.
+func (c *DepthCache) Refresh(ctx context.Context, now clock.Clock, targets []DepthTarget) {
+	var (
+		mu       sync.Mutex
+		failed   sync.Map // broker ids
+		group    errgroup.Group
+		previous = c.all()
+		samples  = make(map[queueKey]DepthSample)
+	)
+	group.SetLimit(MaxConcurrentQueries)
+	for _, q := range targets {
+		group.Go(func() error {
+			key := queueKey{q.ID, q.QueueName}
+			sample := previous[key]
+			sample.Fresh = false
+			if _, skip := failed.Load(q.ID); !skip {
+				if depth, err := q.DepthWithTimeout(ctx); err == nil {
+					sample = sample.advance(depth, q.Settled, now.Now())
+				} else {
+					failed.Store(q.ID, true)
+				}
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			samples[key] = sample
+			return nil
+		})
+	}
+	if group.Wait() == nil && ctx.Err() == nil {
+		c.samples.Store(&samples)
+	}
+}
+
+// advance returns the sample that follows this one, given a newly polled depth.
+func (sample DepthSample) advance(depth driver.Depth, settled uint64, now int64) DepthSample {
+	since := int64(0)
+	if depth.Ready > 0 {
+		since = now
+		if sample.settled == settled {
+			since = cmp.Or(sample.StalledSince, now)
+		}
+	}
+	return DepthSample{Depth: depth, Fresh: true, settled: settled, StalledSince: since}
+}

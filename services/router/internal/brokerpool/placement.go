@@ -1,0 +1,118 @@
+package brokerpool
+
+import (
+	"context"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// placement is the mapping of queues to brokers, with this router's connections to them. It is
+// replaced, never modified.
+type Placement struct {
+	protocol.Placement
+
+	Sequence  uint64 // increases with each placement that this router activates
+	Routing   *config.Routing
+	Connected []*Broker // in the order of Placement.Brokers
+	Pending   []PendingBroker
+}
+
+// PendingBroker is a draining broker to which the router has not connected yet.
+type PendingBroker struct {
+	protocol.PlacedBroker
+
+	Err   error
+	since time.Time
+}
+
+// brokerByID returns the configuration of a broker, or nil.
+func (p *Placement) BrokerByID(id string) *protocol.PlacedBroker {
+	for i := range p.Brokers {
+		if p.Brokers[i].ID == id {
+			return &p.Brokers[i]
+		}
+	}
+	return nil
+}
+
+// nameOf returns the name of a broker, or its id if it is not in the placement.
+func (p *Placement) NameOf(id string) string {
+	if b := p.BrokerByID(id); b != nil {
+		return b.Name
+	}
+	return id
+}
+
+// findDuplicates returns the pairs of entries that refer to the same broker. Unavailable brokers
+// cannot be compared and are skipped.
+func (p *Placement) findDuplicates(ctx context.Context) (all []protocol.DuplicateBroker) {
+	for i, a := range p.Connected {
+		for _, b := range p.Connected[i+1:] {
+			if a.Adapter.Name != b.Adapter.Name {
+				continue
+			}
+			if same, err := a.SameBroker(ctx, b.Remote); err == nil && same {
+				all = append(all, protocol.DuplicateBroker{ID: a.ID, Other: b.ID})
+			}
+		}
+	}
+	return all
+}
+
+// Describe describes a broker without querying its queues.
+func (p *Placement) Describe(b protocol.PlacedBroker) protocol.BrokerInfo {
+	info := protocol.BrokerInfo{
+		ID: b.ID, Name: b.Name, Kind: b.Adapter.Name, State: b.State, Address: b.Address, Replaced: b.Replaced, Routes: p.RoutesTo(b.ID),
+	}
+	for _, r := range p.Connected {
+		if r.ID != b.ID {
+			continue
+		}
+		info.Warnings = r.Health().Warnings
+		if err := r.Health().PublishErr; err != nil {
+			info.UnavailableReason = protocol.AsError(err).Message
+		}
+		if since := r.unavailableSince.Load(); since > 0 && info.UnavailableReason != "" {
+			info.Since = time.Unix(0, since).UTC()
+		}
+	}
+	for _, b := range p.Pending {
+		if b.ID == info.ID {
+			info.UnavailableReason, info.Since = protocol.AsError(b.Err).Message, b.since
+		}
+	}
+	return info
+}
+
+// RoutesTo returns the patterns of the routes that lead to a broker.
+func (p *Placement) RoutesTo(id string) (patterns []string) {
+	for _, route := range p.Routes {
+		if route.Broker == id {
+			patterns = append(patterns, route.Pattern)
+		}
+	}
+	if p.Adapter == id {
+		patterns = append(patterns, catchAllPattern)
+	}
+	return patterns
+}
+
+// catchAllPattern stands for the queues that match no route.
+const catchAllPattern = "**"
+
+// UnavailableBrokers describes the unavailable brokers. Active brokers make the router not ready;
+// the others only produce warnings.
+func (p *Placement) UnavailableBrokers() (notReady, warnings []string) {
+	for _, b := range p.Brokers {
+		switch reason := p.Describe(b).UnavailableReason; {
+		case reason == "":
+		case b.State == protocol.BrokerActive:
+			notReady = append(notReady, reason)
+		default:
+			warnings = append(warnings, "broker "+b.Name+" is "+string(b.State)+" and unavailable: "+reason)
+		}
+	}
+	return notReady, warnings
+}

@@ -1,0 +1,42 @@
+package brokerpool
+
+import (
+	"context"
+	"time"
+
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+)
+
+// QueryTimeout limits one query to a broker.
+const QueryTimeout = 5 * time.Second
+
+// MaxConcurrentQueries limits the concurrent depth queries of one operation.
+const MaxConcurrentQueries = 8
+
+// Queue is a snapshot of a shard's queue on one remote broker.
+type Queue struct {
+	*Broker
+	QueueName string
+	Delays    []int64
+	Live      int64 // received by the shard and not settled
+	InTransit int64 // messages that may be moving to the queue within the broker
+	// executionClosed is set if the queue's execution is closed, which forbids redrives.
+	ExecutionClosed bool
+	// consumed is set if the shard is consuming from the queue.
+	Consumed bool
+}
+
+// AdjustedDepth returns the queue's depth. It counts messages in transit between the broker's
+// internal queues as delayed, because the broker omits them.
+func (rq *Queue) AdjustedDepth(ctx context.Context) (driver.Depth, error) {
+	d, err := rq.Depth(ctx, rq.QueueName, rq.Delays)
+	d.Delayed = max(d.Delayed, rq.InTransit-d.Ready)
+	return d, err
+}
+
+// DepthWithTimeout calls AdjustedDepth with a timeout of QueryTimeout.
+func (rq *Queue) DepthWithTimeout(ctx context.Context) (driver.Depth, error) {
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	return rq.AdjustedDepth(ctx)
+}

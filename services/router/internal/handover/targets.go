@@ -1,0 +1,61 @@
+// Package handover finds the retry and DLQ shards that receive a router shard's handovers.
+package handover
+
+import (
+	"context"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
+)
+
+// handoverTargets holds the shard counts of the retry and DLQ services, which receive the router's
+// handovers. Each count is fixed when its service first starts, which may be after the router does.
+type Targets struct{ retry, dlq atomic.Int64 }
+
+const (
+	discoveryInterval = 250 * time.Millisecond
+	readTimeout       = 5 * time.Second
+)
+
+// Known reports whether both shard counts are known.
+func (t *Targets) Known() bool { return t.retry.Load() > 0 && t.dlq.Load() > 0 }
+
+func loadShardCount(ctx context.Context, js jetstream.JetStream, service string, n *atomic.Int64) {
+	if n.Load() > 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	if found, err := jslog.ShardCount(ctx, js, service); err == nil {
+		n.Store(int64(found))
+	}
+}
+
+// Discover polls until both shard counts are known. It returns false if ctx ends first.
+func (t *Targets) Discover(ctx context.Context, js jetstream.JetStream) bool {
+	for !t.Known() {
+		loadShardCount(ctx, js, "retry", &t.retry)
+		loadShardCount(ctx, js, "dlq", &t.dlq)
+		if !mesh.Sleep(ctx, discoveryInterval) {
+			return false
+		}
+	}
+	return true
+}
+
+// Of returns the retry and DLQ ledgers for a router shard, or empty strings if they are unknown.
+// The mapping is fixed, so all dead letters of a queue are in one ledger.
+func (t *Targets) Of(shard string) (retry, dlq string) {
+	index, err := strconv.Atoi(shard[strings.LastIndexByte(shard, '-')+1:])
+	if err != nil || !t.Known() {
+		return "", ""
+	}
+	return shardmap.Name("retry", index%int(t.retry.Load())), shardmap.Name("dlq", index%int(t.dlq.Load()))
+}

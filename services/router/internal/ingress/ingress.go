@@ -1,0 +1,181 @@
+// Package ingress validates publishes and passes each to its shard, or to the router that owns it.
+package ingress
+
+import (
+	"log/slog"
+	"sync/atomic"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/lease"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+)
+
+// Subject tokens of the publishes that are forwarded to a shard's owner.
+const (
+	verbQueue   = "pub"   // followed by the execution and the route
+	verbTopic   = "topic" // followed by the topic
+	verbJob     = "job"   // followed by the named queue
+	verbEnqueue = "enqueue"
+	verbData    = "data"
+)
+
+// Shard is a shard that this router owns. Its methods must be safe for concurrent use.
+type Shard interface {
+	// Submit passes a copy of r to the shard, which replies to the publisher. If it returns an
+	// error, the caller must reply.
+	Submit(r *publish.Request) error
+	// RecordRejection records the position of a stamped publish that was refused with err.
+	RecordRejection(to *publish.Route, stamp protocol.PublishStamp, err error)
+	// StorageFull reports whether the shard cannot commit because its storage is full.
+	StorageFull() bool
+}
+
+// Options configures an Ingress. All fields except Tracer are required.
+type Options struct {
+	Conn    publish.Sender
+	Replier *publish.Replier
+	Log     *slog.Logger
+	Tracer  *tracing.Tracer
+	// MaxPayload is the maximum payload size in bytes.
+	MaxPayload int
+	// ProbeInbox, followed by a shard name, is the reply subject of a probe. The caller must pass the
+	// replies to HandleProbeReply.
+	ProbeInbox string
+	// Definition returns the definition of a named queue.
+	Definition func(name string) (*protocol.QueueDefinition, error)
+	// LeaseState returns the state of this router's lease on a shard.
+	LeaseState func(shard string) lease.State
+}
+
+// Ingress routes publishes to shards. It is safe for concurrent use.
+type Ingress struct {
+	opts     Options
+	targets  atomic.Pointer[[]*target]
+	draining atomic.Bool
+}
+
+// target is one shard of the mesh, whether this router or another one owns it.
+type target struct {
+	name      string
+	index     int
+	local     atomic.Pointer[Shard] // nil unless this router owns the shard
+	forwarded forwardedPublishes
+}
+
+// subject returns the subject for sending verb to the shard's owner.
+func (t *target) subject(verb string) string {
+	return protocol.SubjectRouterShard + t.name + "." + verb
+}
+
+// Endpoint is a subscription that the router must serve. Calls of Handle must not overlap.
+type Endpoint struct {
+	Name, Subject string
+	Handle        nats.MsgHandler
+}
+
+// New returns an ingress. Call SetShards before serving its endpoints.
+func New(o Options) *Ingress { return &Ingress{opts: o} }
+
+// SetShards sets the names of all shards of the mesh, by index. Only the first call has an effect.
+func (in *Ingress) SetShards(names []string) {
+	all := make([]*target, len(names))
+	for i, name := range names {
+		all[i] = &target{name: name, index: i}
+	}
+	in.targets.CompareAndSwap(nil, &all)
+}
+
+func (in *Ingress) allTargets() []*target { return *in.targets.Load() }
+
+// targetOf returns the shard to which hash assigns name.
+func (in *Ingress) targetOf(hash func(name string, shards int) int, name string) *target {
+	all := in.allTargets()
+	return all[hash(name, len(all))]
+}
+
+// Attach directs a shard's publishes to shard until detach is called. It fails the publishes that
+// were forwarded to the previous owner.
+func (in *Ingress) Attach(index int, shard Shard) (detach func()) {
+	t := in.allTargets()[index]
+	in.failForwarded(t)
+	t.forwarded.markOwned()
+	t.local.Store(&shard)
+	return func() { t.local.CompareAndSwap(&shard, nil) }
+}
+
+// Drain makes the ingress refuse all further publishes.
+func (in *Ingress) Drain() { in.draining.Store(true) }
+
+// Draining reports whether Drain has been called.
+func (in *Ingress) Draining() bool { return in.draining.Load() }
+
+// PublicEndpoints returns the endpoints that accept publishes for any shard. All routers must serve
+// them in one queue group.
+func (in *Ingress) PublicEndpoints() []Endpoint {
+	newHandler := func(prefix, verb string) *handler { return in.newHandler(prefix, verb, true) }
+	return []Endpoint{
+		{"publish-queue", protocol.SubjectPublishQueue + ">", newHandler(protocol.SubjectPublishQueue, verbQueue).handlePublish},
+		{"publish-topic", protocol.SubjectPublishTopic + ">", newHandler(protocol.SubjectPublishTopic, verbTopic).handlePublish},
+		{"publish-job", protocol.SubjectPublishJob + ">", newHandler(protocol.SubjectPublishJob, verbJob).handlePublish},
+		{"enqueue", protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue), newHandler("", verbEnqueue).handleCalls(parseEnqueueCall)},
+		{"publish-data", protocol.FunctionSubject("*", protocol.FunctionPublish), newHandler("", verbData).handleCalls(parsePublishCall)},
+	}
+}
+
+// ShardEndpoints returns the endpoints for the publishes that are addressed to a shard's owner.
+// Without the lease they drop publishes and do not reply: the new owner may have received and stored
+// the same publishes, so "not stored" could be false.
+func (in *Ingress) ShardEndpoints(index int, shard Shard) []Endpoint {
+	t := in.allTargets()[index]
+	forwarded := func(name, verb string) Endpoint {
+		h := in.newHandler(t.subject(verb)+".", verb, false)
+		return Endpoint{name, h.prefix + ">", h.handlePublish}
+	}
+	stamped := func(name, plainSubject, verb string) Endpoint {
+		h := in.newHandler(protocol.ShardSubject(index, plainSubject), verb, false)
+		return Endpoint{name, h.prefix + ">", func(m *nats.Msg) { h.handleStampedPublish(t, shard, m) }}
+	}
+	all := []Endpoint{
+		forwarded("publish", verbQueue),
+		forwarded("topic", verbTopic),
+		forwarded("job", verbJob),
+		{"enqueue", t.subject(verbEnqueue), in.newHandler("", verbEnqueue, false).handleCalls(parseEnqueueCall)},
+		{"data", t.subject(verbData), in.newHandler("", verbData, false).handleCalls(parsePublishCall)},
+		stamped("shard-queue", protocol.SubjectPublishQueue, verbQueue),
+		stamped("shard-topic", protocol.SubjectPublishTopic, verbTopic),
+		stamped("shard-job", protocol.SubjectPublishJob, verbJob),
+	}
+	for i, e := range all {
+		var gate leaseGate
+		all[i].Handle = func(m *nats.Msg) {
+			if !in.awaitLease(&gate, t, shard) {
+				in.opts.Replier.Drop()
+				return
+			}
+			e.Handle(m)
+		}
+	}
+	return all
+}
+
+func (in *Ingress) newHandler(prefix, verb string, canForward bool) *handler {
+	h := &handler{Ingress: in, prefix: prefix, verb: verb, canForward: canForward, routes: make(map[string]*route)}
+	switch verb {
+	case verbQueue:
+		h.resolve = in.resolveQueue
+	case verbTopic, verbData:
+		h.resolve = in.resolveTopic
+	case verbJob, verbEnqueue:
+		h.resolve = in.resolveJob
+	}
+	return h
+}
+
+// awaitLease reports whether this router may reply to a publish for the shard. Full storage also
+// blocks lease renewal, and the producer needs to see that error.
+func (in *Ingress) awaitLease(gate *leaseGate, t *target, shard Shard) bool {
+	return shard.StorageFull() || gate.wait(func() lease.State { return in.opts.LeaseState(t.name) })
+}

@@ -1,0 +1,145 @@
+package ingress
+
+import (
+	"encoding/json"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/filter"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+)
+
+// A job is enqueued either by a publish that names its function in a header, or by a call of
+// protocol.FunctionEnqueue with a JSON object. Both are submitted to the queue's shard.
+
+// extractJobHeaders moves the job headers from h into p and validates them. They must be removed
+// before the remaining headers are validated, because their names are reserved.
+func (p *request) extractJobHeaders(h nats.Header) error {
+	p.jobHeaders = &jobHeaders{
+		function: popHeader(h, protocol.HeaderFunction), namespace: popHeader(h, protocol.HeaderNamespace), receipt: popHeader(h, protocol.HeaderReceipt),
+	}
+	return p.validate()
+}
+
+func popHeader(h nats.Header, name string) []string {
+	values := h[name]
+	delete(h, name)
+	return values
+}
+
+// jobHeaders holds the header values that are stored with a job.
+type jobHeaders struct{ function, namespace, receipt []string }
+
+func (j *jobHeaders) validate() error {
+	if max(len(j.function), len(j.namespace), len(j.receipt)) > 1 {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "duplicate %s, %s or %s header: send each at most once", protocol.HeaderFunction, protocol.HeaderNamespace, protocol.HeaderReceipt)
+	}
+	if len(j.function) == 0 {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "the job has no function: set the %s header", protocol.HeaderFunction)
+	}
+	if err := scope.CheckFunction(j.function[0]); err != nil {
+		return err
+	}
+	f := protocol.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: j.function[0]}
+	if len(j.namespace) > 0 {
+		f.Namespace = j.namespace[0]
+		if err := scope.CheckNamespace(f.Namespace); err != nil {
+			return err
+		}
+	}
+	if f.IsReserved() {
+		return protocol.Errorf(protocol.CodeForbidden, "%s is a built-in function and does not accept jobs: call it directly", f.ID)
+	}
+	if len(j.receipt) > 0 {
+		return checkReceipt(j.receipt[0])
+	}
+	return nil
+}
+
+func checkReceipt(receipt string) error {
+	if receipt == "" || len(receipt) > protocol.MaxReceipt || strings.ContainsAny(receipt, "\r\n\x00") || strings.TrimSpace(receipt) != receipt {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid job receipt id %.64q: use 1 to %d bytes on one line, without leading or trailing space", receipt, protocol.MaxReceipt)
+	}
+	return nil
+}
+
+// addTo adds the job headers to h, allocating h if it is nil, and returns it.
+func (j *jobHeaders) addTo(h map[string][]string) map[string][]string {
+	if h == nil {
+		h = make(map[string][]string, 3)
+	}
+	h[protocol.HeaderFunction] = j.function
+	if len(j.namespace) > 0 {
+		h[protocol.HeaderNamespace] = j.namespace
+	}
+	if len(j.receipt) > 0 {
+		h[protocol.HeaderReceipt] = j.receipt
+	}
+	return h
+}
+
+// setJobOrdering validates that the job's payload is JSON and sets its group and priority from the
+// fields that the queue definition names. An empty payload becomes null.
+func (p *request) setJobOrdering(d *protocol.QueueDefinition, document *filter.Document) error {
+	if len(p.Message.Body) == 0 {
+		p.Message.Body = []byte("null")
+	}
+	if !document.Input(p.Message.Body).IsJSON() {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "job data for queue %s is not valid JSON: send one UTF-8 JSON value, such as null", p.Route.NamedQueue)
+	}
+	if d.Type == protocol.TypeFIFO {
+		group := document.Member(d.MessageGroupField)
+		if group == "" || len(group) > protocol.MaxGroup {
+			return protocol.Errorf(protocol.CodeInvalidArgs, "job data for queue %s has no valid group field %s: send a JSON object in which that field is a number or a non-empty string of at most %d bytes",
+				p.Route.NamedQueue, d.MessageGroupField, protocol.MaxGroup)
+		}
+		p.Message.Group = group
+	}
+	if d.PriorityField != "" {
+		p.Message.Priority = publish.ParsePriority(document.Member(d.PriorityField))
+	}
+	return nil
+}
+
+// parseEnqueueCall decodes a call of protocol.FunctionEnqueue.
+func parseEnqueueCall(m *nats.Msg) (parsedCall, error) {
+	var q protocol.EnqueueRequest
+	if err := mesh.ReadInput(protocol.FunctionEnqueue, m.Data, &q); err != nil {
+		return parsedCall{}, err
+	}
+	if strings.TrimSpace(q.Queue) == "" || strings.TrimSpace(q.FunctionID) == "" {
+		return parsedCall{}, protocol.Errorf(protocol.CodeInvalidArgs, "queue and function_id are required")
+	}
+	return parsedCall{q.Queue, func(p *request, maxPayload int) error { return p.fillFromEnqueue(&q, m, maxPayload) }}, nil
+}
+
+// fillFromEnqueue builds the message of an enqueue call. Trace context in the request body takes
+// precedence over the call's headers.
+func (p *request) fillFromEnqueue(q *protocol.EnqueueRequest, m *nats.Msg, maxPayload int) error {
+	j := &jobHeaders{function: []string{q.FunctionID}}
+	if q.Namespace != "" {
+		j.namespace = []string{q.Namespace}
+	}
+	if q.ReceiptID != "" {
+		p.ReceiptID, j.receipt = q.ReceiptID, []string{q.ReceiptID}
+	}
+	if err := j.validate(); err != nil {
+		return err
+	}
+	p.jobHeaders = j
+	if len(q.Data) == 0 {
+		q.Data = json.RawMessage("null")
+	}
+	header := messageHeadersOfCall(m.Header, q.Traceparent+q.Baggage == "")
+	if q.Traceparent != "" {
+		header[protocol.HeaderTraceparent] = []string{q.Traceparent}
+	}
+	if q.Baggage != "" {
+		header[protocol.HeaderBaggage] = []string{q.Baggage}
+	}
+	return p.buildMessage(&nats.Msg{Header: header, Data: q.Data}, maxPayload)
+}

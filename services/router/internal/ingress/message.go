@@ -1,0 +1,102 @@
+package ingress
+
+import (
+	"strings"
+	"time"
+
+	"github.com/google/uuid"
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+)
+
+// request is a publish that is being validated.
+type request struct {
+	publish.Request
+
+	*jobHeaders // nil unless the publish is a job
+}
+
+// buildMessage validates m and builds p.message from it.
+func (p *request) buildMessage(m *nats.Msg, maxPayload int) error {
+	if len(m.Data) > maxPayload {
+		return protocol.Errorf(protocol.CodePayloadTooLarge, "the payload of %d bytes exceeds the limit of %d: store it elsewhere and publish a reference", len(m.Data), maxPayload)
+	}
+	now := time.Now()
+	if len(m.Header) > 0 {
+		if err := p.parseHeaders(m.Header, now); err != nil {
+			return err
+		}
+	}
+	if p.jobHeaders != nil {
+		p.Message.Headers = p.addTo(p.Message.Headers)
+	}
+	id, err := uuid.NewV7()
+	if err != nil {
+		return err
+	}
+	p.Message.ID, p.Message.Body, p.Message.PublishedAt = id, m.Data, now.UnixNano()
+	p.Message.Publisher = protocol.PublisherOf(m.Reply)
+	return nil
+}
+
+// computeSize sets p.size to the size of the body and headers.
+func (p *request) computeSize() {
+	p.Size = int64(len(p.Message.Body))
+	for name, values := range p.Message.Headers {
+		p.Size += int64(len(name) + len(values[0]))
+	}
+}
+
+// parseHeaders validates the publisher's headers. It moves the deduplication, schedule and ordering
+// headers into p and stores the others with the message.
+func (p *request) parseHeaders(h nats.Header, now time.Time) error {
+	if err := protocol.CheckHeaders(h); err != nil {
+		return err
+	}
+	due, err := protocol.ExtractSchedule(h, now)
+	if err != nil {
+		return err
+	}
+	if p.Message.Group, p.Message.Priority, err = protocol.ExtractOrdering(h); err != nil {
+		return err
+	}
+	if !due.IsZero() {
+		p.Due = due.UnixNano()
+	}
+	for name, values := range h {
+		if strings.EqualFold(name, protocol.HeaderDedup) {
+			if p.Dedup != "" {
+				return protocol.Errorf(protocol.CodeInvalidArgs, "duplicate %s header: send it once", protocol.HeaderDedup)
+			}
+			if p.Dedup = values[0]; p.Dedup == "" || len(p.Dedup) > protocol.MaxDedupID {
+				return protocol.Errorf(protocol.CodeInvalidArgs, "%s has %d bytes: use 1 to %d", protocol.HeaderDedup, len(p.Dedup), protocol.MaxDedupID)
+			}
+			delete(h, name)
+		}
+	}
+	protocol.SanitizeTrace(h)
+	if len(h) > 0 {
+		p.Message.Headers = h
+	}
+	return nil
+}
+
+// startSpan starts a span for a publish without trace context and stores its traceparent in the
+// message. It starts none if the publisher has decided not to sample the message.
+func (p *request) startSpan(t *tracing.Tracer) {
+	if len(p.Message.Headers[protocol.HeaderTraceparent]) > 0 {
+		return
+	}
+	switch unsampled := strings.HasSuffix(p.Reply, protocol.ReplyUnsampled); {
+	case unsampled && t == nil: // pass the decision on, because workers may have tracing enabled
+		if p.Message.Headers == nil {
+			p.Message.Headers = make(map[string][]string, 1)
+		}
+		p.Message.Headers[protocol.HeaderTraceparent] = []string{tracing.UnsampledParent}
+	case !unsampled && t != nil:
+		p.Message.Headers, p.Span = t.PublishFor(p.Message.Headers, p.Route.Destination(), len(p.Message.Body))
+	}
+}

@@ -1,0 +1,76 @@
+package ingress
+
+import (
+	"cmp"
+	"strings"
+
+	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+)
+
+// maxRoutes limits the route cache of a subscription.
+const maxRoutes = 1 << 16
+
+// maxShardRoutes is the lower limit for a subscription that serves one shard, because a router has
+// many of them.
+const maxShardRoutes = maxRoutes / 16
+
+// route is the resolved destination of a publish subject.
+type route struct {
+	publish.Route
+
+	target *target
+	err    error // set if the subject is invalid
+}
+
+// lookupRoute returns the route for a subject suffix, using the cache.
+func (h *handler) lookupRoute(rest string) *route {
+	r := h.routes[rest]
+	if r == nil {
+		rest = strings.Clone(rest) // the route outlives the message
+		r = h.resolve(rest)
+		if len(h.routes) >= maxRoutes || !h.canForward && len(h.routes) >= maxShardRoutes {
+			clear(h.routes)
+		}
+		if r.err == nil {
+			h.routes[rest] = r
+		}
+	}
+	return r
+}
+
+// resolveQueue validates the names that follow SubjectPublishQueue and returns their route.
+func (in *Ingress) resolveQueue(rest string) *route {
+	execution, name, found := strings.Cut(rest, ".")
+	if !found {
+		return &route{err: protocol.Errorf(protocol.CodeInvalidName, "the subject has no route: publish to %s<execution>.<route>", protocol.SubjectPublishQueue)}
+	}
+	if err := cmp.Or(scope.CheckExecution(execution), scope.CheckReserved(execution)); err != nil {
+		return &route{err: err}
+	}
+	name, err := scope.Route(execution, name)
+	if err != nil {
+		return &route{err: err}
+	}
+	queue := scope.ScopedName(execution, name)
+	return &route{Route: publish.Route{Queue: queue}, target: in.targetOf(shardmap.Index, queue)}
+}
+
+// resolveTopic validates the topic name that follows SubjectPublishTopic and returns its route.
+func (in *Ingress) resolveTopic(rest string) *route {
+	if err := cmp.Or(scope.CheckTopic(rest), scope.CheckReserved(rest)); err != nil {
+		return &route{err: err}
+	}
+	return &route{Route: publish.Route{Topic: rest}, target: in.targetOf(shardmap.TopicIndex, rest)}
+}
+
+// resolveJob validates the queue name that follows SubjectPublishJob and returns its route.
+func (in *Ingress) resolveJob(rest string) *route {
+	if err := cmp.Or(scope.CheckQueue(rest), scope.CheckReserved(rest)); err != nil {
+		return &route{err: err}
+	}
+	queue := scope.JobsQueue(rest)
+	return &route{Route: publish.Route{Queue: queue, NamedQueue: rest}, target: in.targetOf(shardmap.Index, queue)}
+}

@@ -1,0 +1,144 @@
+// Package limits decides whether the mesh has room for a publish.
+package limits
+
+import (
+	"sync"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/quota"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Limits are quotas on publishes. Zero means unlimited. Messages that were already accepted are
+// delivered, retried and dead-lettered regardless of the limits.
+type Limits struct {
+	QueueMessages int64 // ready and in-flight messages in one queue
+	QueueBytes    int64 // header and payload bytes in one queue
+	TotalMessages int64 // ready, delayed and dead messages in the whole mesh
+	TotalBytes    int64
+}
+
+// CheckQueue returns QUOTA_EXCEEDED if a queue that holds the given messages and bytes cannot accept
+// another message of size bytes.
+func (l Limits) CheckQueue(queue string, messages, bytes, size int64) error {
+	if l.QueueMessages > 0 && messages >= l.QueueMessages {
+		return protocol.Errorf(protocol.CodeQuotaExceeded, "queue %s has reached its limit with %d messages: start a worker for it, or raise limits.queue_messages", queue, messages)
+	}
+	if l.QueueBytes > 0 && bytes+size > l.QueueBytes {
+		return protocol.Errorf(protocol.CodeQuotaExceeded, "queue %s holds %d bytes, and the message would exceed its limit of %d: start a worker for it, or raise limits.queue_bytes", queue, bytes, l.QueueBytes)
+	}
+	return nil
+}
+
+// Enforcer tracks the load of the whole mesh and its free storage. It is safe for concurrent use.
+type Enforcer struct {
+	Limits Limits
+	// Tracker holds the quotas that are derived from memory and storage.
+	Tracker *quota.Tracker
+
+	memoryLimit int64
+	ownLoad     func() (messages, bytes int64)
+	peers       peerLoads
+	reserve     storageReserve
+}
+
+// NewEnforcer returns an enforcer for a router that may use memoryLimit bytes. ownLoad returns the
+// messages and bytes in that router's shards.
+func NewEnforcer(l Limits, memoryLimit int64, ownLoad func() (messages, bytes int64)) *Enforcer {
+	return &Enforcer{Limits: l, Tracker: quota.NewTracker(memoryLimit), memoryLimit: memoryLimit, ownLoad: ownLoad}
+}
+
+// RecordPeer records the load report of another instance.
+func (e *Enforcer) RecordPeer(load protocol.Load) {
+	e.peers.record(load)
+	e.Tracker.Report(load)
+}
+
+// meshLoad returns the messages and bytes in the whole mesh, based on the latest load reports.
+func (e *Enforcer) meshLoad() (messages, bytes int64) {
+	ownMessages, ownBytes := e.ownLoad()
+	messages, bytes = e.peers.sum()
+	return messages + ownMessages, bytes + ownBytes
+}
+
+// CheckMesh returns QUOTA_EXCEEDED if n messages that share one body of size bytes exceed a
+// mesh-wide limit.
+func (e *Enforcer) CheckMesh(n, size int64) error {
+	if err := e.reserve.admit(size); err != nil {
+		return err
+	}
+	lim := e.Limits
+	if lim.TotalMessages == 0 && lim.TotalBytes == 0 {
+		return nil
+	}
+	messages, bytes := e.meshLoad()
+	if lim.TotalMessages > 0 && messages+n > lim.TotalMessages {
+		return protocol.Errorf(protocol.CodeQuotaExceeded, "the mesh has reached its limit with %d messages: check `waybill queue ls`, or raise limits.total_messages", messages)
+	}
+	if lim.TotalBytes > 0 && bytes+size > lim.TotalBytes {
+		return protocol.Errorf(protocol.CodeQuotaExceeded, "the mesh holds %d bytes, and the message would exceed its limit of %d: check `waybill queue ls`, or raise limits.total_bytes", bytes, lim.TotalBytes)
+	}
+	return nil
+}
+
+// Gauges returns the used fractions of the mesh-wide limits and the available disk space, by gauge
+// name. largest is the largest backlog of a queue or topic.
+func (e *Enforcer) Gauges(largest protocol.Usage) map[string]float64 {
+	messages, bytes := e.meshLoad()
+	gauges := map[string]float64{
+		"total_messages_ratio": Ratio(messages, e.Limits.TotalMessages), "total_bytes_ratio": Ratio(bytes, e.Limits.TotalBytes),
+	}
+	gauges["memory_quota_ratio"], gauges["storage_quota_ratio"] = e.Tracker.Ratios(largest)
+	if e.reserve.measured.Load() {
+		gauges["disk_available_bytes"] = float64(e.reserve.headroom.Load())
+	}
+	return gauges
+}
+
+// ratio returns the used fraction of a limit, or 0 if there is no limit.
+func Ratio(used, limit int64) float64 {
+	if limit <= 0 {
+		return 0
+	}
+	return float64(used) / float64(limit)
+}
+
+// peerLoads holds the latest load report of each other instance in the mesh.
+type peerLoads struct {
+	mu    sync.Mutex
+	loads map[string]peerLoad
+}
+
+type peerLoad struct {
+	load       protocol.Load
+	receivedAt time.Time
+}
+
+// peerLoadTTL is how long a load report stays valid. After that time, a silent instance's ledgers
+// have new owners.
+const peerLoadTTL = 15 * time.Second
+
+func (p *peerLoads) record(load protocol.Load) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.loads == nil {
+		p.loads = make(map[string]peerLoad)
+	}
+	p.loads[load.Service+"/"+load.Instance] = peerLoad{load, time.Now()}
+}
+
+// sum returns the total load of the other instances.
+func (p *peerLoads) sum() (messages, bytes int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for key, x := range p.loads {
+		switch {
+		case time.Since(x.receivedAt) > peerLoadTTL:
+			delete(p.loads, key)
+		default:
+			messages += x.load.Messages
+			bytes += x.load.Bytes
+		}
+	}
+	return messages, bytes
+}

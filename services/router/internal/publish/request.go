@@ -1,0 +1,73 @@
+// Package publish defines a validated publish and the replies that refuse one.
+package publish
+
+import (
+	"errors"
+	"math"
+	"strconv"
+
+	"go.opentelemetry.io/otel/trace"
+
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+)
+
+// Errors with which a router refuses a publish or a request to a shard.
+var (
+	ErrShardMoving = protocol.Errorf(protocol.CodeUnavailable, "the queue's shard is moving to another router: publish again")
+	ErrNoLease     = protocol.Errorf(protocol.CodeUnavailable, "the router's lease on the shard has expired; the message was not stored: publish again, and check JetStream if this persists")
+	ErrDraining    = protocol.Errorf(protocol.CodeUnavailable, "this router is shutting down: publish again")
+)
+
+// Request is a validated publish.
+type Request struct {
+	Message message.Message
+	Route   *Route
+	Dedup   string // deduplication id; empty if there is none
+	Due     int64  // Unix nanoseconds; 0 means immediately
+	Reply   string
+	Size    int64      // bytes of headers and body
+	Span    trace.Span // nil if the publisher supplied a span or tracing is off
+
+	Stamp     protocol.PublishStamp // zero for a publish on a plain subject
+	Rejection error                 // set if it was already refused; the shard only records its position
+
+	IsCall    bool   // the reply must use the function format
+	ReceiptID string // of an enqueue call; if empty, the message id is used
+}
+
+// Route is the destination of a publish. All publishes of one subscription to that destination
+// share it.
+type Route struct {
+	Queue      string // either Queue or Topic is set
+	Topic      string
+	NamedQueue string // short name of a named queue; Queue holds its full name
+
+	// ShardState caches the shard's queue. It is accessed only on the shard's goroutine.
+	ShardState any
+
+	spanDestination *tracing.Destination // created on first use
+}
+
+// destination returns the route's destination for spans.
+func (r *Route) Destination() *tracing.Destination {
+	if r.spanDestination == nil {
+		name := r.Queue
+		if r.Topic != "" {
+			name = scope.TopicPrefix + r.Topic
+		}
+		r.spanDestination = tracing.NewDestination(name)
+	}
+	return r.spanDestination
+}
+
+// parsePriority parses a non-negative integer and caps it at 255. It returns 0 for any other input.
+func ParsePriority(text string) uint8 {
+	n, err := strconv.ParseFloat(text, 64)
+	if errors.Is(err, strconv.ErrSyntax) || n < 0 || n != math.Trunc(n) {
+		return 0
+	}
+	return uint8(min(n, math.MaxUint8))
+}

@@ -1,0 +1,61 @@
+package report
+
+import (
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Totals sums the queues of one or more shards.
+type Totals struct {
+	InFlight         int64
+	Counters         shardhost.Counts
+	Queues           int
+	WithoutConsumers int // queues with messages and no consumer
+	InHandover       int64
+	Remote           RemoteTotals
+	Stalled          time.Duration
+	// MessagesRatio and BytesRatio are the highest fractions of the per-queue limits that any queue
+	// uses.
+	MessagesRatio, BytesRatio float64
+	Largest                   protocol.Usage // the largest backlog of a queue or topic
+}
+
+// AddBacklog raises Largest to u.
+func (t *Totals) AddBacklog(u protocol.Usage) {
+	t.Largest = protocol.Usage{Memory: max(t.Largest.Memory, u.Memory), Storage: max(t.Largest.Storage, u.Storage)}
+}
+
+// Merge adds the totals of another shard.
+func (t *Totals) Merge(o *Totals) {
+	t.Counters.Add(&o.Counters)
+	t.Queues += o.Queues
+	t.InFlight += o.InFlight
+	t.InHandover += o.InHandover
+	t.Remote.merge(&o.Remote)
+	t.WithoutConsumers += o.WithoutConsumers
+	t.Stalled = max(t.Stalled, o.Stalled)
+	t.MessagesRatio, t.BytesRatio = max(t.MessagesRatio, o.MessagesRatio), max(t.BytesRatio, o.BytesRatio)
+	t.AddBacklog(o.Largest)
+}
+
+// RemoteTotals sums the messages of a shard's remote queues.
+type RemoteTotals struct {
+	Live                 int64 // received by the shard and not settled
+	Ready, Delayed, Dead int64
+	Stalled              time.Duration
+	Brokers              map[string]protocol.BrokerStats // by broker id
+	Backlog              map[string]int64                // ready and received messages, by queue
+}
+
+// merge adds the totals of another shard.
+func (t *RemoteTotals) merge(o *RemoteTotals) {
+	t.Live, t.Ready, t.Delayed, t.Dead = t.Live+o.Live, t.Ready+o.Ready, t.Delayed+o.Delayed, t.Dead+o.Dead
+	if t.Brokers == nil {
+		t.Brokers = make(map[string]protocol.BrokerStats, len(o.Brokers))
+	}
+	for id, b := range o.Brokers {
+		t.Brokers[id] = t.Brokers[id].Add(b)
+	}
+}

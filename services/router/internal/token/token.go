@@ -1,0 +1,76 @@
+// Package token signs and verifies the tokens that identify deliveries.
+package token
+
+import (
+	"encoding/base64"
+	"encoding/binary"
+
+	"github.com/dchest/siphash"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+)
+
+// token identifies a delivery in its reply subject. It omits the shard's epoch, so an outcome
+// remains valid after a failover.
+type Token struct {
+	Key                 ledger.Key
+	Generation, Attempt uint32
+	// redelivery distinguishes the deliveries of one attempt. It counts lost workers, incomplete
+	// outcomes and cancellations. Without it, a worker would treat a redelivery as a duplicate of
+	// one that it has finished.
+	Redelivery uint16
+}
+
+const (
+	tokenBodySize = 8 + 4 + 4 + 2
+	tokenSize     = tokenBodySize + 8 // including the signature
+)
+
+// signer signs tokens with the shard's secret, so that a client cannot forge the outcome of a
+// delivery that it did not receive.
+type Signer struct{ k0, k1 uint64 }
+
+// NewSigner returns a signer that uses secret as its key.
+func NewSigner(secret [16]byte) Signer {
+	return Signer{binary.LittleEndian.Uint64(secret[:8]), binary.LittleEndian.Uint64(secret[8:])}
+}
+
+// ForFrame returns the token of a frame. Its attempt is 0, which no delivery token has. The epoch
+// distinguishes it from the frames of previous owners.
+func ForFrame(number, epoch uint64) Token {
+	return Token{Key: ledger.Key(number), Generation: uint32(epoch)}
+}
+
+// IsFrame reports whether t identifies a frame instead of a delivery.
+func (t Token) IsFrame() bool { return t.Attempt == 0 }
+
+// Append appends the signed encoding of t, which is a valid NATS subject token.
+func (s Signer) Append(to []byte, t Token) []byte {
+	var b [tokenSize]byte
+	binary.BigEndian.PutUint64(b[:], uint64(t.Key))
+	binary.BigEndian.PutUint32(b[8:], t.Generation)
+	binary.BigEndian.PutUint32(b[12:], t.Attempt)
+	binary.BigEndian.PutUint16(b[16:], t.Redelivery)
+	binary.BigEndian.PutUint64(b[tokenBodySize:], siphash.Hash(s.k0, s.k1, b[:tokenBodySize]))
+	return base64.RawURLEncoding.AppendEncode(to, b[:])
+}
+
+// verify decodes a token and reports whether it has this shard's signature.
+func (s Signer) Verify(text string) (Token, bool) {
+	var b [tokenSize]byte
+	if len(text) != base64.RawURLEncoding.EncodedLen(tokenSize) {
+		return Token{}, false
+	}
+	if _, err := base64.RawURLEncoding.Decode(b[:], []byte(text)); err != nil {
+		return Token{}, false
+	}
+	if binary.BigEndian.Uint64(b[tokenBodySize:]) != siphash.Hash(s.k0, s.k1, b[:tokenBodySize]) {
+		return Token{}, false
+	}
+	return Token{
+		Key:        ledger.Key(binary.BigEndian.Uint64(b[:])),
+		Generation: binary.BigEndian.Uint32(b[8:]),
+		Attempt:    binary.BigEndian.Uint32(b[12:]),
+		Redelivery: binary.BigEndian.Uint16(b[16:]),
+	}, true
+}

@@ -1,0 +1,44 @@
+package token
+
+import (
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+)
+
+func TestToken_RoundTrip(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		var secret [16]byte
+		copy(secret[:], rapid.SliceOfN(rapid.Byte(), 16, 16).Draw(t, "secret"))
+		want := Token{
+			Key:        ledger.Key(rapid.Uint64().Draw(t, "key")),
+			Generation: rapid.Uint32().Draw(t, "generation"),
+			Attempt:    rapid.Uint32().Draw(t, "attempt"),
+			Redelivery: rapid.Uint16().Draw(t, "turn"),
+		}
+		text := string(NewSigner(secret).Append(nil, want))
+		got, ok := NewSigner(secret).Verify(text)
+		if !ok || got != want {
+			t.Fatalf("round trip of %v: got %v, ok %v", want, got, ok)
+		}
+		secret[rapid.IntRange(0, 15).Draw(t, "byte")] ^= 1
+		if _, ok := NewSigner(secret).Verify(text); ok {
+			t.Fatal("token was accepted with a different secret")
+		}
+	})
+}
+
+func FuzzTokenVerify(f *testing.F) {
+	s := NewSigner([16]byte{1, 2, 3})
+	f.Add(string(s.Append(nil, Token{Key: 1, Attempt: 1})))
+	f.Add("")
+	f.Add("AAAA.AAAA")
+	f.Fuzz(func(t *testing.T, text string) {
+		tok, ok := s.Verify(text)
+		if ok && string(s.Append(nil, tok)) != text {
+			t.Fatalf("%q was accepted as %v, which has a different encoding", text, tok)
+		}
+	})
+}

@@ -1,0 +1,306 @@
+package workers
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
+)
+
+// workerCache is this router's copy of the registry's worker records. Each change event carries a
+// whole record, and the higher revision wins. Events can be lost, so the cache also reads all
+// records at startup, after a reconnect and every refreshInterval.
+type Cache struct {
+	opts      *Options
+	settings  *Settings
+	presence  *Presence
+	loaded    atomic.Bool // a full refresh has completed
+	refresher refresher
+
+	mu          sync.Mutex
+	workers     map[string]*registration
+	shards      map[int]Shard // by index; the shards that receive updates
+	tombstones  map[string]workerTombstone
+	changeSeq   uint64 // counts changes, so that a refresh can detect records newer than its start
+	refreshedAt int64  // start of the last completed refresh (clock.Clock); 0 if there was none
+}
+
+// workerTombstoneTTL is longer than any listing takes.
+const workerTombstoneTTL = time.Minute
+
+// registration is the cached record of one worker.
+type registration struct {
+	worker    *Worker
+	record    protocol.Worker
+	byShard   map[int][]protocol.Subscription // the record's subscriptions by shard index
+	jobs      []protocol.ServedFunction       // the record's functions that accept jobs
+	changeSeq uint64
+}
+
+// workerTombstone records a deregistered worker, so that an older listing cannot restore it.
+type workerTombstone struct {
+	revision  uint64
+	createdAt time.Time
+}
+
+// refresh reads all worker records and removes the workers that are no longer listed.
+func (c *Cache) refresh(ctx context.Context) error {
+	now := c.opts.Clock.Now()
+	c.mu.Lock()
+	startSeq := c.changeSeq
+	c.mu.Unlock()
+	listed := make(map[string]bool)
+	after := ""
+	for more := true; more; {
+		page, err := c.fetchPage(ctx, after)
+		if err != nil {
+			return err
+		}
+		c.settings.Apply(page.Settings)
+		for _, w := range page.Workers {
+			listed[w.ID] = true
+			after = w.ID
+			c.apply(w)
+		}
+		more = page.More && len(page.Workers) > 0
+	}
+	c.removeUnlisted(listed, startSeq)
+	c.mu.Lock()
+	c.refreshedAt = now
+	maps.DeleteFunc(c.tombstones, func(_ string, e workerTombstone) bool { return time.Since(e.createdAt) > workerTombstoneTTL })
+	c.mu.Unlock()
+	if !c.loaded.Swap(true) {
+		c.notifyLoaded()
+	}
+	return nil
+}
+
+func (c *Cache) fetchPage(ctx context.Context, after string) (protocol.WorkersPage, error) {
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	return mesh.Request[protocol.WorkersPage](ctx, c.opts.Conn, protocol.SubjectWorkers, protocol.WorkersRequest{After: after})
+}
+
+// removeUnlisted removes the workers that the registry did not list. It keeps workers that changed
+// after startSeq or were seen recently, because a restarted registry may not know all workers yet.
+func (c *Cache) removeUnlisted(listed map[string]bool, startSeq uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	cutoff := c.opts.Clock.Now() - Timeout
+	for id, r := range c.workers {
+		if !listed[id] && r.changeSeq <= startSeq && r.worker.LastSeen.Load() <= cutoff {
+			removed := r.record
+			removed.Removed = true
+			c.applyLocked(removed)
+		}
+	}
+}
+
+// notifyLoaded notifies the shards that the first refresh has completed.
+func (c *Cache) notifyLoaded() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, shard := range c.shards {
+		shard.WorkersLoaded()
+	}
+}
+
+// handleWorkerChanged applies a worker event from the registry.
+func (c *Cache) handleWorkerChanged(m *nats.Msg) {
+	var e protocol.WorkerChanged
+	if err := json.Unmarshal(m.Data, &e); err != nil || e.Worker.ID == "" {
+		c.opts.Log.Warn("failed to decode worker event", "error", err)
+		return
+	}
+	c.settings.Apply(e.Settings)
+	c.apply(e.Worker)
+}
+
+// RefreshedSince reports whether a refresh that started after since has completed.
+func (c *Cache) RefreshedSince(since int64) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.refreshedAt > since
+}
+
+// apply stores w unless a newer record is cached.
+func (c *Cache) apply(w protocol.Worker) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.applyIfNewerLocked(w)
+}
+
+// hasValidSubjects reports whether w names only delivery subjects. Worker records also
+// arrive as events, which a client other than the registry could publish.
+func hasValidSubjects(w *protocol.Worker) bool {
+	invalid := func(subject string) bool { return subject != "" && !subjectguard.ValidDelivery(subject) }
+	return !invalid(w.Frames) &&
+		!slices.ContainsFunc(w.Subscriptions, func(s protocol.Subscription) bool { return invalid(s.Deliver) }) &&
+		!slices.ContainsFunc(w.Functions, func(f protocol.ServedFunction) bool { return invalid(f.Deliver) })
+}
+
+func (c *Cache) applyIfNewerLocked(w protocol.Worker) {
+	if !hasValidSubjects(&w) {
+		c.opts.Log.Warn("ignored a worker record with an invalid delivery subject", "worker", w.Name)
+		return
+	}
+	if e, removed := c.tombstones[w.ID]; removed && w.KVRevision <= e.revision {
+		return
+	}
+	if w.Removed {
+		c.tombstones[w.ID] = workerTombstone{revision: w.KVRevision, createdAt: time.Now()}
+	}
+	if r := c.workers[w.ID]; r != nil && (w.KVRevision < r.record.KVRevision || w.KVRevision == r.record.KVRevision && !w.Removed) {
+		r.changeSeq = c.nextChangeSeq(r.changeSeq, w.KVRevision == r.record.KVRevision)
+		return
+	}
+	c.applyLocked(w)
+}
+
+// nextChangeSeq returns a new change sequence if confirmed is set, and current otherwise.
+func (c *Cache) nextChangeSeq(current uint64, confirmed bool) uint64 {
+	if !confirmed {
+		return current
+	}
+	c.changeSeq++
+	return c.changeSeq
+}
+
+func (c *Cache) applyLocked(w protocol.Worker) {
+	c.changeSeq++
+	r := c.workers[w.ID]
+	if r == nil {
+		if w.Removed {
+			return
+		}
+		r = &registration{worker: &Worker{ID: w.ID, Name: w.Name, LedgerRef: ledger.Worker{ID: w.ID, Name: w.Name}}}
+		r.worker.LastSeen.Store(c.opts.Clock.Now())
+		c.workers[w.ID] = r
+	}
+	previous, previousJobs := r.byShard, r.jobWorker()
+	r.record, r.byShard, r.jobs, r.changeSeq = w, c.groupByShard(w), jobFunctions(&w), c.changeSeq
+	if w.Removed {
+		delete(c.workers, w.ID)
+		c.presence.markDeregistered(r.worker)
+	}
+	for index, shard := range c.shards {
+		sendSubscriptions(index, shard, r, previous)
+		sendJobFunctions(shard, r, &previousJobs)
+	}
+}
+
+// jobWorker returns the part of the record that concerns jobs.
+func (r *registration) jobWorker() JobWorker {
+	return JobWorker{Worker: r.worker, Namespace: cmp.Or(r.record.Namespace, protocol.DefaultNamespace), FrameSubject: r.record.Frames, Functions: r.jobs}
+}
+
+// sendJobFunctions sends a shard the worker's job functions if they differ from previous.
+func sendJobFunctions(shard Shard, r *registration, previous *JobWorker) {
+	now := r.jobWorker()
+	if previous != nil && previous.FrameSubject == now.FrameSubject && slices.Equal(previous.Functions, now.Functions) || previous == nil && len(now.Functions) == 0 {
+		return
+	}
+	shard.SyncJobWorker(now)
+}
+
+// groupByShard groups a worker's subscriptions by the shard index of their queues.
+func (c *Cache) groupByShard(w protocol.Worker) map[int][]protocol.Subscription {
+	if w.Removed {
+		return nil
+	}
+	n := c.opts.ShardCount()
+	byShard := make(map[int][]protocol.Subscription)
+	for _, sub := range w.Subscriptions {
+		i := shardmap.Index(sub.Queue, n)
+		byShard[i] = append(byShard[i], sub)
+	}
+	return byShard
+}
+
+// sendSubscriptions sends a shard the worker's subscriptions in it, if there are any or were any
+// before.
+func sendSubscriptions(index int, shard Shard, r *registration, previous map[int][]protocol.Subscription) {
+	subs := r.byShard[index]
+	if len(subs) == 0 && len(previous[index]) == 0 {
+		return
+	}
+	shard.SyncConsumers(r.worker, r.record.Frames, subs)
+}
+
+// attach sends a shard all cached workers and registers it for updates.
+func (c *Cache) attach(index int, shard Shard) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.shards[index] = shard
+	for _, r := range c.workers {
+		sendSubscriptions(index, shard, r, nil)
+		sendJobFunctions(shard, r, nil)
+	}
+	if c.loaded.Load() {
+		shard.WorkersLoaded()
+	}
+}
+
+// worker returns the worker with the given id, or nil.
+func (c *Cache) Worker(id string) *Worker {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if r := c.workers[id]; r != nil {
+		return r.worker
+	}
+	return nil
+}
+
+// all returns all cached workers.
+func (c *Cache) All() []*Worker {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	ws := make([]*Worker, 0, len(c.workers))
+	for _, r := range c.workers {
+		ws = append(ws, r.worker)
+	}
+	return ws
+}
+
+// Loaded reports whether a full refresh has completed.
+func (c *Cache) Loaded() bool { return c.loaded.Load() }
+
+// Sync applies a record that the registry sent directly to a shard. It returns false if that shard
+// is not attached. Otherwise the shard has been sent the record when Sync returns.
+func (c *Cache) Sync(index int, changed *protocol.WorkerChanged) bool {
+	c.settings.Apply(changed.Settings)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.shards[index] == nil {
+		return false
+	}
+	c.applyIfNewerLocked(changed.Worker)
+	return true
+}
+
+func (c *Cache) detach(index int, shard Shard) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.shards[index] == shard {
+		delete(c.shards, index)
+	}
+}
+
+// attached returns the shards that receive updates.
+func (c *Cache) attached() []Shard {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Collect(maps.Values(c.shards))
+}

@@ -1,0 +1,175 @@
+package workers
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"sync"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// Definitions is this router's copy of the named queue definitions. It is refreshed from the
+// registry. The registry also sends each change directly to the queue's shard and waits for the
+// confirmation.
+type Definitions struct {
+	opts      *Options
+	refresher refresher
+
+	mu       sync.Mutex
+	queues   map[string]definition // by queue name
+	shards   map[int]Shard         // by index; the shards that receive updates
+	loaded   bool                  // a full refresh has completed
+	revision uint64                // highest configuration revision known to exist
+}
+
+// definition is the cached definition of one named queue.
+type definition struct {
+	config   *protocol.QueueDefinition // nil if the queue was removed
+	revision uint64                    // revision of the configuration it came from
+}
+
+var (
+	errDefinitionsNotLoaded = protocol.Errorf(protocol.CodeUnavailable, "the router has not loaded the queue definitions yet: enqueue again")
+	errDefinitionsChanged   = protocol.Errorf(protocol.CodeConflict, "queue definitions changed while they were being read")
+)
+
+// get returns the definition of a named queue. It returns NOT_FOUND if the queue is not defined,
+// and UNAVAILABLE before the first refresh.
+func (d *Definitions) Get(name string) (*protocol.QueueDefinition, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if config := d.queues[name].config; config != nil {
+		return config, nil
+	}
+	if !d.loaded {
+		return nil, errDefinitionsNotLoaded
+	}
+	return nil, queueNotDefinedError(name)
+}
+
+func queueNotDefinedError(name string) error {
+	return protocol.Errorf(protocol.CodeNotFound, "queue %s is not defined: define it (waybill queue define %s) or list the existing queues (waybill queue ls)", name, name)
+}
+
+// handleConfigChanged triggers a refresh when the registry announces a new configuration.
+func (d *Definitions) handleConfigChanged(m *nats.Msg) {
+	var e protocol.ConfigChanged
+	if err := json.Unmarshal(m.Data, &e); err != nil {
+		d.opts.Log.Warn("failed to decode configuration event", "error", err)
+		return
+	}
+	d.mu.Lock()
+	d.revision = max(d.revision, e.Revision)
+	d.mu.Unlock()
+	d.refresher.trigger()
+}
+
+// refresh reads all definitions. It fails if the configuration revision changes between pages.
+func (d *Definitions) refresh(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	var all protocol.DefinitionsPage
+	after := ""
+	for more := true; more; {
+		page, err := mesh.Request[protocol.DefinitionsPage](ctx, d.opts.Conn, protocol.SubjectDefinitions, protocol.DefinitionsRequest{After: after})
+		if err != nil {
+			return err
+		}
+		if after != "" && page.Revision != all.Revision {
+			return errDefinitionsChanged
+		}
+		all.Revision = page.Revision
+		all.Queues = append(all.Queues, page.Queues...)
+		if more = page.More && len(page.Queues) > 0; more {
+			after = page.Queues[len(page.Queues)-1].Queue
+		}
+	}
+	return d.applyAll(&all)
+}
+
+// applyAll applies the result of a full read. It returns an error if a newer revision is known to
+// exist.
+func (d *Definitions) applyAll(all *protocol.DefinitionsPage) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !slices.ContainsFunc(all.Queues, func(q protocol.DefinedQueue) bool { return q.Queue == protocol.DefaultQueue }) {
+		all.Queues = append(all.Queues, protocol.DefinedQueue{Queue: protocol.DefaultQueue, Config: protocol.DefaultQueueDefinition()})
+	}
+	listed := make(map[string]bool, len(all.Queues))
+	for i := range all.Queues {
+		q := &all.Queues[i]
+		listed[q.Queue] = true
+		d.applyLocked(q.Queue, definition{config: &q.Config, revision: all.Revision})
+	}
+	for name := range d.queues {
+		if !listed[name] {
+			d.applyLocked(name, definition{revision: all.Revision})
+		}
+	}
+	d.loaded = true
+	if all.Revision < d.revision {
+		return errDefinitionsChanged
+	}
+	return nil
+}
+
+// applyLocked stores def unless a newer definition is cached, and notifies the queue's shard of a
+// change. The caller must hold d.mu.
+func (d *Definitions) applyLocked(name string, def definition) {
+	previous, known := d.queues[name]
+	if known && def.revision < previous.revision {
+		return
+	}
+	d.queues[name] = def
+	if previous.config == def.config || previous.config != nil && def.config != nil && *previous.config == *def.config {
+		return
+	}
+	if shard := d.shards[d.shardIndex(name)]; shard != nil {
+		shard.ApplyDefinition(name, def.config)
+	}
+}
+
+// Loaded reports whether a full refresh has completed.
+func (d *Definitions) Loaded() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.loaded
+}
+
+// Apply stores a definition that the registry sent directly. A nil definition removes the queue.
+func (d *Definitions) Apply(name string, queue *protocol.QueueDefinition, revision uint64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.revision = max(d.revision, revision)
+	d.applyLocked(name, definition{config: queue, revision: revision})
+}
+
+func (d *Definitions) shardIndex(name string) int {
+	return shardmap.Index(scope.JobsQueue(name), d.opts.ShardCount())
+}
+
+// attach sends a shard the definitions of its queues and registers it for updates.
+func (d *Definitions) attach(index int, shard Shard) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.shards[index] = shard
+	for name, def := range d.queues {
+		if def.config != nil && d.shardIndex(name) == index {
+			shard.ApplyDefinition(name, def.config)
+		}
+	}
+}
+
+func (d *Definitions) detach(index int, shard Shard) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.shards[index] == shard {
+		delete(d.shards, index)
+	}
+}

@@ -1,0 +1,189 @@
+package workers
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Timeout is the silence after which a worker is lost, in nanoseconds.
+const Timeout = int64(protocol.KeepaliveTimeout)
+
+const (
+	probeInterval          = time.Second
+	maxProbeMisses         = 2           // consecutive "no responders" replies
+	presenceStallThreshold = Timeout / 3 // a longer gap between checks means this process was stalled
+)
+
+// Presence detects workers that are lost while they have deliveries in flight. Keepalives,
+// outcomes and probe replies show that a worker is alive. Only silent workers with in-flight
+// deliveries are probed.
+type Presence struct {
+	opts  *Options
+	cache *Cache
+
+	mu             sync.Mutex
+	listeningSince int64 // silence before this time is ignored, because the router was not listening
+	lastCheck      int64
+	misses         map[*Worker]int
+	probed         map[string]*Worker // by id; includes deregistered workers
+	deregistered   map[*Worker]int64  // time of deregistration
+}
+
+// run checks the workers periodically until ctx ends.
+func (p *Presence) run(ctx context.Context) {
+	t := time.NewTicker(probeInterval)
+	defer t.Stop()
+	p.resetTimeouts()
+	for {
+		select {
+		case now := <-t.C:
+			p.checkWorkers(p.opts.Clock.At(now))
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// resetTimeouts restarts every worker's timeout. The router cannot know which workers were silent
+// while it was disconnected or stalled.
+func (p *Presence) resetTimeouts() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.listeningSince = p.opts.Clock.Now()
+	clear(p.misses)
+}
+
+// LastReset returns when the router last started or resumed listening to workers.
+func (p *Presence) LastReset() int64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.listeningSince
+}
+
+// checkWorkers probes silent workers that have in-flight deliveries, and reports lost workers to
+// the shards.
+func (p *Presence) checkWorkers(now int64) {
+	if !p.opts.Conn.IsConnected() {
+		return
+	}
+	if p.detectStall(now) {
+		p.resetTimeouts()
+	}
+	for _, w := range append(p.cache.All(), p.deregisteredWorkers(now)...) {
+		if w.InFlight.Load() == 0 {
+			p.clearProbeState(w)
+			continue
+		}
+		if p.isLost(w, now) {
+			p.clearProbeState(w)
+			for _, shard := range p.cache.attached() {
+				shard.WorkerLost(w)
+			}
+			continue
+		}
+		if now-w.LastSeen.Load() >= int64(probeInterval) {
+			p.probe(w)
+		}
+	}
+}
+
+// detectStall records a check and reports whether the previous one was too long ago. After such a
+// stall, messages from workers may still be unread.
+func (p *Presence) detectStall(now int64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	last := p.lastCheck
+	p.lastCheck = now
+	return now-last >= presenceStallThreshold
+}
+
+// isLost reports whether w has timed out, missed maxProbeMisses probes, or deregistered. A
+// deregistered worker gets one probe interval, because its last outcomes may arrive after the
+// deregistration.
+func (p *Presence) isLost(w *Worker, now int64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if deregisteredAt, ok := p.deregistered[w]; ok && now-deregisteredAt >= int64(probeInterval) {
+		return true
+	}
+	if now-max(w.LastSeen.Load(), p.listeningSince) >= Timeout {
+		return true
+	}
+	return p.misses[w] >= maxProbeMisses && now-p.listeningSince >= Timeout
+}
+
+func (p *Presence) probe(w *Worker) {
+	p.mu.Lock()
+	p.probed[w.ID] = w
+	p.mu.Unlock()
+	subject := protocol.WorkerSubject(w.ID, protocol.VerbProbe)
+	if err := p.opts.Conn.PublishRequest(subject, p.opts.ProbeInbox+w.ID, nil); err != nil {
+		p.opts.Log.Debug("failed to probe worker", "worker", w.ID, "error", err)
+	}
+}
+
+// HandleProbeReply records a worker's reply to a probe, or a miss.
+func (p *Presence) HandleProbeReply(id string, m *nats.Msg) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	w := p.probed[id]
+	if w == nil {
+		return
+	}
+	if m.Header.Get(protocol.HeaderStatus) != "" {
+		p.misses[w]++
+		return
+	}
+	delete(p.misses, w)
+	w.LastSeen.Store(p.opts.Clock.Now())
+}
+
+// handleKeepalive records that a worker is alive.
+func (p *Presence) handleKeepalive(m *nats.Msg) {
+	w := p.cache.Worker(m.Subject[len(protocol.SubjectKeepalive):])
+	if w == nil {
+		return
+	}
+	w.LastSeen.Store(p.opts.Clock.Now())
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.misses, w)
+}
+
+// markDeregistered records that w has left the registry. Its remaining deliveries soon end with a
+// lost worker outcome.
+func (p *Presence) markDeregistered(w *Worker) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.deregistered[w] = p.opts.Clock.Now()
+}
+
+// deregisteredWorkers returns the recently deregistered workers and drops expired ones from the
+// list.
+func (p *Presence) deregisteredWorkers(now int64) []*Worker {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	ws := make([]*Worker, 0, len(p.deregistered))
+	for w, deregisteredAt := range p.deregistered {
+		ws = append(ws, w)
+		if w.InFlight.Load() == 0 && now-deregisteredAt > Timeout {
+			delete(p.deregistered, w)
+		}
+	}
+	return ws
+}
+
+// clearProbeState deletes w's probe state.
+func (p *Presence) clearProbeState(w *Worker) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.misses, w)
+	if p.probed[w.ID] == w {
+		delete(p.probed, w.ID)
+	}
+}

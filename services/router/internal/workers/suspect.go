@@ -1,0 +1,52 @@
+package workers
+
+import (
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// SubjectSuspect carries "<worker id> <router instance>" while that router has a suspect in flight
+// to that worker. A suspect is a message that has lost so many workers that it may be crashing them.
+const SubjectSuspect = protocol.SubjectEvent + "router.suspect"
+
+// Intervals of suspect reservations, in nanoseconds.
+const (
+	SuspectRenewal = int64(time.Second)            // between renewals of a reservation
+	SuspectPoll    = int64(100 * time.Millisecond) // mean time between retries of a deferred suspect
+
+	suspectReservation = 3 * SuspectRenewal
+)
+
+// SuspectSlot limits a worker to one suspect across all shards. A reservation
+// expires unless it is renewed, so a closed shard or dead router cannot keep it.
+type SuspectSlot struct {
+	until atomic.Int64 // clock.Clock; 0 before the first reservation
+}
+
+// reserve takes the slot if it is free. The first call always fails: all routers
+// learn of a new worker at once, and their randomized retries let one router's
+// announcement arrive before another router delivers.
+func (s *SuspectSlot) Reserve(now int64) bool {
+	s.until.CompareAndSwap(0, now+SuspectPoll/2)
+	until := s.until.Load()
+	return now >= until && s.until.CompareAndSwap(until, now+suspectReservation)
+}
+
+// Renew extends the reservation, or takes the slot if it is free.
+func (s *SuspectSlot) Renew(now int64) { s.until.Store(now + suspectReservation) }
+
+// Release frees the slot.
+func (s *SuspectSlot) Release(now int64) { s.until.Store(now) }
+
+// handleSuspect applies another router's reservation.
+func (c *Cache) handleSuspect(m *nats.Msg) {
+	id, instance, _ := strings.Cut(string(m.Data), " ")
+	if w := c.Worker(id); w != nil && instance != c.opts.Instance {
+		w.Suspect.Renew(c.opts.Clock.Now())
+	}
+}

@@ -1,0 +1,170 @@
+// Package workers caches the registry's workers, queue definitions and settings, and detects lost
+// workers.
+package workers
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+)
+
+const (
+	refreshInterval   = 10 * time.Second
+	refreshRetryDelay = 250 * time.Millisecond
+	readTimeout       = 5 * time.Second
+)
+
+// Shard receives the updates that concern one shard. Its methods are called with locks held, so
+// they must only enqueue the update.
+type Shard interface {
+	// SyncConsumers replaces w's subscriptions in the shard.
+	SyncConsumers(w *Worker, frameSubject string, subs []protocol.Subscription)
+	// SyncJobWorker replaces the functions for which a worker receives jobs.
+	SyncJobWorker(w JobWorker)
+	// WorkersLoaded reports that the shard has received all registered workers.
+	WorkersLoaded()
+	// WorkerLost reports that w was lost while it had deliveries in flight.
+	WorkerLost(w *Worker)
+	// ApplyDefinition replaces a named queue's definition. It is nil if the queue was removed.
+	ApplyDefinition(name string, d *protocol.QueueDefinition)
+	// SettingsChanged reports that Settings.Current has changed.
+	SettingsChanged()
+}
+
+// Options configures a View. All fields are required.
+type Options struct {
+	Conn  *nats.Conn
+	Log   *slog.Logger
+	Clock clock.Clock
+	// Instance is the name of this router.
+	Instance string
+	// ProbeInbox, followed by a worker id, is the reply subject of a probe. The caller must pass the
+	// replies to Presence.HandleProbeReply.
+	ProbeInbox string
+	// ShardCount returns the number of router shards in the mesh.
+	ShardCount func() int
+	// OnSettings is called after the settings have changed.
+	OnSettings func()
+}
+
+// View is a router's view of the registry. It is safe for concurrent use.
+type View struct {
+	Settings    *Settings
+	Workers     *Cache
+	Presence    *Presence
+	Definitions *Definitions
+
+	opts *Options
+}
+
+// NewView returns an empty view. Call Subscribe and Run to keep it up to date.
+func NewView(o Options) *View {
+	v := &View{opts: &o}
+	v.Settings = NewSettings(func() {
+		o.OnSettings()
+		for _, shard := range v.Workers.attached() {
+			shard.SettingsChanged()
+		}
+	})
+	v.Workers = &Cache{
+		opts: &o, settings: v.Settings, refresher: newRefresher(),
+		workers: make(map[string]*registration), shards: make(map[int]Shard), tombstones: make(map[string]workerTombstone),
+	}
+	v.Presence = &Presence{
+		opts: &o, cache: v.Workers,
+		misses: make(map[*Worker]int), probed: make(map[string]*Worker), deregistered: make(map[*Worker]int64),
+	}
+	v.Workers.presence = v.Presence
+	v.Definitions = &Definitions{opts: &o, refresher: newRefresher(), queues: make(map[string]definition), shards: make(map[int]Shard)}
+	return v
+}
+
+// Attach sends a shard the cached definitions and workers, and registers it for updates.
+func (v *View) Attach(index int, shard Shard) {
+	v.Definitions.attach(index, shard)
+	v.Workers.attach(index, shard)
+}
+
+// Detach stops the updates to a shard. It does nothing if another value has replaced the shard.
+func (v *View) Detach(index int, shard Shard) {
+	v.Definitions.detach(index, shard)
+	v.Workers.detach(index, shard)
+}
+
+// Subscribe subscribes to keepalives, registry events and suspect announcements.
+func (v *View) Subscribe(service *mesh.Service) error {
+	for _, sub := range []struct {
+		name, subject string
+		handle        nats.MsgHandler
+	}{
+		{"keepalive", protocol.SubjectKeepalive + "*", v.Presence.handleKeepalive},
+		{"workers", protocol.SubjectWorkerChanged, v.Workers.handleWorkerChanged},
+		{"settings", protocol.SubjectSettingsChanged, v.Workers.handleSettingsChanged},
+		{"config", protocol.SubjectConfigChanged, v.Definitions.handleConfigChanged},
+		{"suspects", SubjectSuspect, v.Workers.handleSuspect},
+	} {
+		if _, err := service.Raw(sub.name, sub.subject, "", sub.handle); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Run refreshes the caches and checks the workers until ctx ends. After a reconnect it resets the
+// workers' timeouts and refreshes immediately, because events may have been lost.
+func (v *View) Run(ctx context.Context) {
+	reconnects := v.opts.Conn.StatusChanged(nats.CONNECTED)
+	var tasks sync.WaitGroup
+	defer tasks.Wait()
+	tasks.Go(func() { v.Workers.refresher.run(ctx, v.opts.Log.With("cache", "workers"), v.Workers.refresh) })
+	tasks.Go(func() {
+		v.Definitions.refresher.run(ctx, v.opts.Log.With("cache", "definitions"), v.Definitions.refresh)
+	})
+	tasks.Go(func() { v.Presence.run(ctx) })
+	for {
+		select {
+		case <-reconnects:
+			v.Presence.resetTimeouts()
+			v.Workers.refresher.trigger()
+			v.Definitions.refresher.trigger()
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// refresher schedules the refreshes of a cache.
+type refresher struct{ triggered chan struct{} }
+
+func newRefresher() refresher { return refresher{make(chan struct{}, 1)} }
+
+// trigger starts a refresh as soon as the running one, if any, has ended.
+func (r refresher) trigger() {
+	select {
+	case r.triggered <- struct{}{}:
+	default:
+	}
+}
+
+// run calls refresh periodically until ctx ends.
+func (r refresher) run(ctx context.Context, log *slog.Logger, refresh func(context.Context) error) {
+	for ctx.Err() == nil {
+		wait := refreshInterval
+		if err := refresh(ctx); err != nil {
+			log.Debug("failed to refresh from the registry", "error", err)
+			wait = refreshRetryDelay
+		}
+		select {
+		case <-time.After(wait):
+		case <-r.triggered:
+		case <-ctx.Done():
+		}
+	}
+}

@@ -1,0 +1,80 @@
+package workers
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// worker is a program that is connected to the mesh. One value is shared by all shards. Times are
+// clock.Clock values.
+type Worker struct {
+	ID, Name  string
+	LedgerRef ledger.Worker // id and name, as the ledger records them
+	InFlight  atomic.Int64  // deliveries in flight, across all shards
+	LastSeen  atomic.Int64  // time of the last keepalive, outcome or reply
+	Suspect   SuspectSlot
+}
+
+// jobWorker is the part of a worker's registration that concerns jobs.
+type JobWorker struct {
+	Worker       *Worker
+	Namespace    string
+	FrameSubject string
+	Functions    []protocol.ServedFunction
+}
+
+// jobFunctions returns the functions for which w accepts jobs.
+func jobFunctions(w *protocol.Worker) []protocol.ServedFunction {
+	if w.Removed {
+		return nil
+	}
+	var all []protocol.ServedFunction
+	for _, f := range w.Functions {
+		if f.Deliver != "" {
+			all = append(all, f)
+		}
+	}
+	return all
+}
+
+// JobNamespace is the rule by which jobs are matched to workers. By default a job runs in the
+// namespace in which it was enqueued.
+type JobNamespace struct {
+	// OfWorker is set by config.RunInWorker. A job then runs in the namespace of the worker that
+	// receives it, and is matched to that worker's own functions by id alone.
+	OfWorker bool
+}
+
+// Key returns the key by which jobs for f are matched to workers.
+func (n JobNamespace) Key(f protocol.FunctionSpec) protocol.FunctionSpec {
+	if n.OfWorker {
+		f.Namespace = ""
+	}
+	return f
+}
+
+// Accepts reports whether w receives jobs for f, which is one of its functions.
+func (n JobNamespace) Accepts(w *JobWorker, f protocol.FunctionSpec) bool {
+	return !n.OfWorker || f.Namespace == w.Namespace
+}
+
+// LoadJobNamespace returns the rule that the run_jobs_in setting selects. Running jobs in the worker's
+// namespace requires a registry that serves function info.
+func LoadJobNamespace(ctx context.Context, conn *nats.Conn, c *protocol.Config) (JobNamespace, error) {
+	if c.RunJobsIn != config.RunInWorker {
+		return JobNamespace{}, nil
+	}
+	subject := protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionFunctionsInfo)
+	_, err := mesh.Request[protocol.FunctionDetail](ctx, conn, subject, protocol.FunctionInfoRequest{FunctionID: protocol.FunctionFunctionsInfo})
+	if protocol.CodeOf(err) == protocol.CodeUnavailable {
+		return JobNamespace{}, protocol.Errorf(protocol.CodeUnsupported, "run_jobs_in %s requires the function %s, which is not served: start a registry of this version, or remove run_jobs_in", config.RunInWorker, protocol.FunctionFunctionsInfo)
+	}
+	return JobNamespace{OfWorker: true}, nil
+}

@@ -1,0 +1,187 @@
+package router
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+	"go.opentelemetry.io/otel"
+
+	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/lease"
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/services/router/internal/admin"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/handover"
+	"github.com/waybill-mq/waybill/services/router/internal/ingress"
+	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// instrumentationName is the OpenTelemetry scope name of the router's spans.
+const instrumentationName = "github.com/waybill-mq/waybill/services/router"
+
+// wire creates the router's components and connects them to each other. It starts none of them.
+func (s *Service) wire(context.Context) (err error) {
+	o := &s.opts
+	s.mesh, err = mesh.NewService(s.conn, mesh.ServiceOptions{Name: serviceName, Instance: o.Instance, Version: o.Version, Logger: s.log})
+	if err != nil {
+		return err
+	}
+	env := &shardEnv{
+		instance: o.Instance, inbox: nats.NewInbox(), log: s.log, conn: s.conn, clock: clock.New(),
+		tracer: tracing.New(otel.GetTracerProvider(), instrumentationName, o.Version), replier: publish.NewReplier(s.conn, s.log),
+		depths: new(brokerpool.DepthCache), handoverTargets: new(handover.Targets),
+		superseded: new(atomic.Uint64), shardTasks: new(sync.WaitGroup),
+	}
+	h := &host{env: env, mesh: s.mesh, loads: ledger.NewLoadReporter(), memoryLimit: o.MemoryLimit}
+	s.host = h
+	env.builtin = builtin.New(protocol.DurabilityMemory, env.handoverTargets.Of) // until the storage is measured
+	env.limits = limits.NewEnforcer(o.Limits, o.MemoryLimit, h.load)
+	env.leases = lease.NewManager(lease.Options{
+		Conn: s.ledgerConn, Service: serviceName, Ledgers: o.Shards, Instance: o.Instance,
+		Replicas: o.Replicas, Open: h.open, AcceptLoss: o.AcceptLoss, Slack: o.Slack, Memory: o.InMemory, Logger: s.log,
+	})
+	env.brokers = brokerpool.New(brokerpool.Options{
+		Conn: s.conn, Log: s.log, NewBroker: o.newBroker, OnChange: h.applyPlacement,
+		WantedRevision: func() uint64 { return env.settings.Current().PlacementRevision },
+	})
+	h.view = workers.NewView(workers.Options{
+		Conn: s.conn, Log: s.log, Clock: env.clock, Instance: o.Instance, ProbeInbox: env.inbox + "." + replyKindProbe + ".",
+		ShardCount: h.shardCount, OnSettings: env.brokers.SyncSoon,
+	})
+	env.workers, env.presence, env.settings, env.definitions = h.view.Workers, h.view.Presence, h.view.Settings, h.view.Definitions
+	h.ingress = ingress.New(ingress.Options{
+		Conn: s.conn, Replier: env.replier, Log: s.log, Tracer: env.tracer, MaxPayload: s.maxPayload,
+		ProbeInbox: env.inbox + "." + replyKindOwner + ".", Definition: env.definitions.Get, LeaseState: env.leases.LeaseState,
+	})
+	h.reports = &admin.Reports{
+		Instance: o.Instance, Version: o.Version, Log: s.log, Clock: env.clock, Pool: env.brokers, Depths: env.depths, Limits: env.limits,
+		Shards: h.reportShards, ShardCount: h.shardCount, Process: h.processStats,
+	}
+	h.storage = limits.NewStorageMonitor(env.limits, s.storageOptions())
+	h.ledger = ledger.Options{
+		Conn: s.ledgerConn, Stream: shardmap.StreamName(serviceName), Owner: o.Instance,
+		BodyCache: ledger.NewBodyCache(o.BodyCacheBytes), Reporter: h.loads, AcceptLoss: o.AcceptLoss, Logger: s.log,
+	}
+	s.lifecycle.Add("brokers", env.brokers.Close)
+	s.lifecycle.Add("endpoints", s.mesh.Stop)
+	return nil
+}
+
+func (s *Service) storageOptions() limits.StorageOptions {
+	o := limits.StorageOptions{
+		Measure: (&jslog.SpaceProbe{Conn: s.conn, Logger: s.log}).Measure, Stream: s.host.env.leases.Storage,
+		SetDurability: s.host.env.builtin.SetDurability, Log: s.log,
+	}
+	if s.opts.Space != nil {
+		o.Measure = func(context.Context) (protocol.DiskSpace, error) { return s.opts.Space() }
+	}
+	if s.opts.ExternalSyncAlways {
+		o.DeclaredSync = protocol.DurabilityFsync
+	}
+	return o
+}
+
+// loadConfig reads the mesh configuration and connects to its brokers. It fails if an active broker
+// is unreachable.
+func (s *Service) loadConfig(ctx context.Context) error {
+	stored, err := brokerpool.AwaitConfig(ctx, s.conn)
+	if err != nil {
+		return err
+	}
+	env := s.host.env
+	if env.jobNamespace, err = workers.LoadJobNamespace(ctx, s.conn, &stored.Config); err != nil {
+		return err
+	}
+	return brokerpool.WithStartupRemedy(env.brokers.Open(ctx, stored.Placement))
+}
+
+// acquireShards opens this router's share of the shards. They start dispatching once their workers
+// are loaded from the registry.
+func (s *Service) acquireShards(ctx context.Context) error {
+	h := s.host
+	if _, err := s.mesh.Raw("replies", h.env.inbox+".>", "", h.routeReply); err != nil {
+		return err
+	}
+	if err := mesh.BroadcastEndpoint(s.mesh, "ready", protocol.SubjectReady, h.ready); err != nil {
+		return err
+	}
+	// Opening a shard makes the other instances report their load.
+	if _, err := s.mesh.Raw("load", protocol.SubjectLoad, "", h.receiveLoad); err != nil {
+		return err
+	}
+	s.lifecycle.Add("shards", h.stop)
+	if err := h.start(ctx); err != nil {
+		return err
+	}
+	return h.view.Subscribe(s.mesh)
+}
+
+// startBackground starts the goroutines that monitor the registry, workers, brokers and storage.
+// They keep running while the shards drain.
+func (s *Service) startBackground(ctx context.Context) error {
+	js, err := jetstream.New(s.conn)
+	if err != nil {
+		return err
+	}
+	h := s.host
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	var tasks sync.WaitGroup
+	s.lifecycle.Add("background tasks", func(context.Context) error {
+		cancel()
+		tasks.Wait()
+		return nil
+	})
+	h.storage.Prime(ctx)
+	for _, run := range []func(context.Context){h.view.Run, h.storage.Run, h.ingress.Run, h.env.brokers.Run, h.reports.RunDepthRefresh, h.reports.RunChecks} {
+		tasks.Go(func() { run(ctx) })
+	}
+	tasks.Go(func() { h.loads.Run(ctx, s.conn, s.log, h.publishLoad) })
+	tasks.Go(func() {
+		if h.env.handoverTargets.Discover(ctx, js) {
+			for shard := range h.owned {
+				shard.Wake()
+			}
+		}
+	})
+	s.lifecycle.Add("deliveries", s.drain)
+	return nil
+}
+
+// serve subscribes to publishes and requests. It returns after NATS has registered the
+// subscriptions.
+func (s *Service) serve(ctx context.Context) error {
+	for _, e := range s.host.ingress.PublicEndpoints() {
+		sub, err := s.mesh.Raw(e.Name, e.Subject, mesh.QueueGroup, e.Handle)
+		if err != nil {
+			return err
+		}
+		s.lifecycle.Add(e.Name, sub.Drain) // other routers then receive the publishes
+	}
+	reports := s.host.reports
+	err := errors.Join(
+		mesh.BroadcastEndpoint(s.mesh, "shards", protocol.SubjectShardInfo, reports.ShardInfo),
+		mesh.BroadcastEndpoint(s.mesh, "prepare", protocol.SubjectPrepare, reports.Prepare),
+		mesh.BroadcastEndpoint(s.mesh, "brokers", protocol.SubjectBrokers, reports.ListBrokers),
+		mesh.BroadcastEndpoint(s.mesh, "queues", protocol.SubjectQueues, reports.ListQueues),
+		mesh.BroadcastEndpoint(s.mesh, "executions", protocol.SubjectRouterExecutions, reports.ListExecutions),
+		mesh.Endpoint(s.mesh, "history", protocol.HistorySubject(serviceName), shardhost.NewHistorySearcher(s.conn, serviceName).Find),
+		mesh.BroadcastEndpoint(s.mesh, "stats", protocol.SubjectStats, reports.Stats),
+	)
+	if err != nil {
+		return err
+	}
+	return s.mesh.Flush(ctx)
+}
