@@ -38,9 +38,8 @@ func TestConformance_MeshDelay(t *testing.T) {
 func conformanceTarget(t *testing.T, delay string, capabilities driver.Capabilities) brokertest.Target {
 	t.Helper()
 	server := live.SharedArtemis(t)
-	proxy := harness.NewProxy(t, server.Address())
-	target := startInProcess(t, strings.Replace(server.URL(), server.Address(), proxy.Address(), 1), delay).Target(artemis.Name, capabilities)
-	target.Disconnect = func(*testing.T) { proxy.Cut() }
+	target := startInProcess(t, server.URL(), delay).Target(artemis.Name, capabilities)
+	target.Disconnect = func(t *testing.T) { server.CloseConnections(t) }
 	target.Put = func(t *testing.T, queue string, headers map[string]any, body []byte) {
 		putSTOMP(t, server.URL(), queue, headers, body)
 	}
