@@ -373,3 +373,10 @@ func TestParse_SuggestedExamplesAreValid(t *testing.T) {
 var exampleKey = map[string]string{
 	config.AdapterRabbitMQ: "amqp_url", config.AdapterArtemis: "url", config.AdapterPulsar: "tenant", config.AdapterRedis: "redis_url",
 }
+
+func TestEnvVars_ListsSortedNames(t *testing.T) {
+	got := config.EnvVars([]config.Key{{Name: "extra", Kind: config.Flag}})
+	if !slices.IsSorted(got) || !slices.Contains(got, "WAYBILL_EXTRA") || !slices.Contains(got, "WAYBILL_ADAPTER_NAME") {
+		t.Errorf("got %v, want sorted names that include WAYBILL_EXTRA and WAYBILL_ADAPTER_NAME", got)
+	}
+}

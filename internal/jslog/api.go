@@ -35,7 +35,7 @@ func IsStorageFull(err error) bool {
 	return false
 }
 
-// StreamState is the subset of JetStream's stream state that this package uses.
+// StreamState is the subset of JetStream's stream state that Waybill uses.
 type StreamState struct {
 	Messages int64             `json:"messages"` // number of frames
 	Bytes    int64             `json:"bytes"`

@@ -26,7 +26,7 @@ const (
 	hashXXH64   = "xxh64"
 )
 
-// Count returns the number of a service's ledgers. It returns NOT_FOUND before the service's first
+// ShardCount returns the number of a service's ledgers. It returns NOT_FOUND before the service's first
 // start.
 func ShardCount(ctx context.Context, js jetstream.JetStream, service string) (int, error) {
 	stream, err := js.Stream(ctx, shardmap.StreamName(service))

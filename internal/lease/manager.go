@@ -320,7 +320,7 @@ func (m *Manager) Holds(name string) bool {
 	return m.runners[name] != nil && m.currentLocked()
 }
 
-// LeaseState is what an instance knows about its lease on a ledger.
+// State is what an instance knows about its lease on a ledger.
 type State int
 
 const (

@@ -140,8 +140,8 @@ func newReopenBackoff() backoff.BackOff {
 	return &backoff.ExponentialBackOff{InitialInterval: minReopenDelay, RandomizationFactor: reopenJitter, Multiplier: 2, MaxInterval: maxReopenDelay}
 }
 
-// retryDelay returns the delay before the next attempt to open the ledger. After ledger.ErrStale it spans
-// at least two heartbeats, which show whether this instance still holds the lease.
+// retryDelay returns the delay before the next attempt to open the ledger. After ledger.ErrStale it
+// spans at least two heartbeats, which show whether this instance still holds the lease.
 func (s *runner) retryDelay(delays backoff.BackOff, err error) time.Duration {
 	if isCorruption(err) {
 		return corruptionRetryDelay

@@ -9,6 +9,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
+	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
 )
@@ -53,16 +54,16 @@ func BenchmarkCommit(b *testing.B) {
 }
 
 func benchCommit(b *testing.B, ledgers, queues int) {
-	s := runServer(b, b.TempDir())
-	nc := connect(b, s.ClientURL())
-	makeStream(b, nc)
+	s := jslogtest.RunServer(b, b.TempDir())
+	nc := jslogtest.Connect(b, s.ClientURL())
+	jslogtest.MakeStream(b, nc)
 	var settled atomic.Int64
 	done := make(chan struct{})
 	slots := make(chan struct{}, 16384)
 	var running []*ledger.Running[event]
 	for i := range ledgers {
 		own := &flow{owner: newOwner(), settled: &settled, total: int64(b.N), done: done, slots: slots}
-		r, err := ledger.Open(b.Context(), ledger.Options{Conn: nc, Stream: streamName, Name: fmt.Sprintf("test-%02d", i)}, own)
+		r, err := ledger.Open(b.Context(), ledger.Options{Conn: nc, Stream: jslogtest.StreamName, Name: fmt.Sprintf("test-%02d", i)}, own)
 		if err != nil {
 			b.Fatal(err)
 		}
@@ -98,9 +99,9 @@ func benchCommit(b *testing.B, ledgers, queues int) {
 // BenchmarkOpen recovers a ledger with a million live messages and reports the memory per entry.
 func BenchmarkOpen(b *testing.B) {
 	const waiting = 1_000_000
-	s := runServer(b, b.TempDir(), func(o *server.Options) { o.SyncAlways = false })
-	nc := connect(b, s.ClientURL())
-	makeStream(b, nc)
+	s := jslogtest.RunServer(b, b.TempDir(), func(o *server.Options) { o.SyncAlways = false })
+	nc := jslogtest.Connect(b, s.ClientURL())
+	jslogtest.MakeStream(b, nc)
 	l := openLedger(b, nc, "test-00")
 	body := make([]byte, 128)
 	for n := 0; n < waiting; n += 10_000 {
@@ -135,8 +136,8 @@ func heap() uint64 {
 
 // BenchmarkHandover measures handovers from one ledger to another.
 func BenchmarkHandover(b *testing.B) {
-	nc := connect(b, runServer(b, b.TempDir()).ClientURL())
-	makeStream(b, nc)
+	nc := jslogtest.Connect(b, jslogtest.RunServer(b, b.TempDir()).ClientURL())
+	jslogtest.MakeStream(b, nc)
 	from, to := openLedger(b, nc, "test-00"), openLedger(b, nc, "test-01")
 	const round = 50_000
 	done := 0
@@ -159,8 +160,8 @@ func BenchmarkHandover(b *testing.B) {
 // BenchmarkLoad loads uncached messages in order, a thousand at a time, like the read-ahead of a
 // backlog.
 func BenchmarkLoad(b *testing.B) {
-	nc := connect(b, runServer(b, b.TempDir()).ClientURL())
-	makeStream(b, nc)
+	nc := jslogtest.Connect(b, jslogtest.RunServer(b, b.TempDir()).ClientURL())
+	jslogtest.MakeStream(b, nc)
 	l := openLedger(b, nc, "test-00")
 	const waiting = 100_000
 	l.publish(waiting, "q")

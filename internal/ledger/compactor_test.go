@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
 )
@@ -14,8 +15,8 @@ import (
 // TestCompactor_TruncatesPastLongLivedMessages keeps a few messages live while many others are
 // settled. The log must still be truncated, and the live messages must be readable after recovery.
 func TestCompactor_TruncatesPastLongLivedMessages(t *testing.T) {
-	nc := connect(t, runServer(t, t.TempDir()).ClientURL())
-	stream := makeStream(t, nc)
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	stream := jslogtest.MakeStream(t, nc)
 	busy, idle := openLedger(t, nc, "test-00"), openLedger(t, nc, "test-01")
 	stuck := busy.publish(3, "stuck")
 	busy.do(func(l *ledger.Ledger) {
@@ -26,7 +27,7 @@ func TestCompactor_TruncatesPastLongLivedMessages(t *testing.T) {
 	})
 	idle.publish(1, "idle")
 	j := &ledger.Compactor{
-		Conn: nc, Stream: streamName, Slack: 1 << 20, Interval: 20 * time.Millisecond,
+		Conn: nc, Stream: jslogtest.StreamName, Slack: 1 << 20, Interval: 20 * time.Millisecond,
 		LocalLedgers: func() []ledger.Compactable { return []ledger.Compactable{busy, idle} },
 	}
 	ctx, stop := context.WithCancel(t.Context())
@@ -94,8 +95,8 @@ func TestCompactor_TruncatesPastLongLivedMessages(t *testing.T) {
 // TestCompactor_TruncatesIdleEmptyLog settles all messages in one commit. The log must be truncated
 // even though that commit's header still reports them as live.
 func TestCompactor_TruncatesIdleEmptyLog(t *testing.T) {
-	nc := connect(t, runServer(t, t.TempDir()).ClientURL())
-	stream := makeStream(t, nc)
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	stream := jslogtest.MakeStream(t, nc)
 	l := openLedger(t, nc, "test-00")
 	body := string(bytes.Repeat([]byte("x"), 512<<10))
 	const messages = 12
@@ -114,7 +115,7 @@ func TestCompactor_TruncatesIdleEmptyLog(t *testing.T) {
 	})
 	l.until(t, "settlements", func() bool { return l.commits(ledger.KindSettle) == messages })
 	j := &ledger.Compactor{
-		Conn: nc, Stream: streamName, Slack: 1 << 20,
+		Conn: nc, Stream: jslogtest.StreamName, Slack: 1 << 20,
 		LocalLedgers: func() []ledger.Compactable { return []ledger.Compactable{l} },
 	}
 	awaitSize(t, func() uint64 {

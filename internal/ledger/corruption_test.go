@@ -13,6 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
 )
@@ -85,9 +86,9 @@ func TestOpen_ReportsCorruption(t *testing.T) {
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
-			s := runServer(t, dir)
-			nc := connect(t, s.ClientURL())
-			makeStream(t, nc)
+			s := jslogtest.RunServer(t, dir)
+			nc := jslogtest.Connect(t, s.ClientURL())
+			jslogtest.MakeStream(t, nc)
 			l := openLedger(t, nc, "test-00")
 			for i := range 5 {
 				l.do(func(led *ledger.Ledger) {
@@ -97,10 +98,10 @@ func TestOpen_ReportsCorruption(t *testing.T) {
 			}
 			l.stop()
 			nc.Close()
-			stopServer(s)
+			jslogtest.StopServer(s)
 			corruptFile(t, blocks(t, dir)[0], c.change)
 
-			nc = connect(t, runServer(t, dir).ClientURL())
+			nc = jslogtest.Connect(t, jslogtest.RunServer(t, dir).ClientURL())
 			before := sums(t, dir)
 			_, err := tryOpen(t, nc, "test-00")
 			t.Logf("%v", err)

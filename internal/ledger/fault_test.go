@@ -19,6 +19,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
 )
@@ -69,28 +70,6 @@ func (p *process) kill() {
 }
 
 func (p *process) url() string { return fmt.Sprintf("nats://127.0.0.1:%d", p.port) }
-
-// connectWithRetry connects to a server that may still be starting.
-func connectWithRetry(t *testing.T, address string) *nats.Conn {
-	t.Helper()
-	nc, err := nats.Connect(address, nats.Timeout(testTimeout), nats.ReconnectBufSize(-1), nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond), nats.RetryOnFailedConnect(true))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(nc.Close)
-	deadline := time.NewTimer(testTimeout)
-	defer deadline.Stop()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for !nc.IsConnected() {
-		select {
-		case <-tick.C:
-		case <-deadline.C:
-			t.Fatal("not connected")
-		}
-	}
-	return nc
-}
 
 // publisher publishes a message every millisecond in the background until end is called.
 type publisher struct {
@@ -161,8 +140,8 @@ func (o *owner) acceptedIDs() map[uuid.UUID]bool {
 // and store every acknowledged publish exactly once.
 func TestCommit_SurvivesServerKill(t *testing.T) {
 	p := startProcess(t)
-	nc := connectWithRetry(t, p.url())
-	makeStream(t, nc)
+	nc := jslogtest.ConnectWithRetry(t, p.url())
+	jslogtest.MakeStream(t, nc)
 	l := openLedger(t, nc, "test-00")
 	load := startPublishing(l)
 	for range 5 {
@@ -284,11 +263,11 @@ func (p *proxy) close() {
 // TestCommit_LostAcksDoNotDuplicate drops commit acknowledgments and then cuts the connection.
 // Every commit must be resolved without storing a message twice.
 func TestCommit_LostAcksDoNotDuplicate(t *testing.T) {
-	s := runServer(t, t.TempDir())
-	direct := connect(t, s.ClientURL())
-	stream := makeStream(t, direct)
+	s := jslogtest.RunServer(t, t.TempDir())
+	direct := jslogtest.Connect(t, s.ClientURL())
+	stream := jslogtest.MakeStream(t, direct)
 	p := startProxy(t, s.ClientURL())
-	nc := connectWithRetry(t, "nats://"+p.l.Addr().String())
+	nc := jslogtest.ConnectWithRetry(t, "nats://"+p.l.Addr().String())
 	l := openLedger(t, nc, "test-00")
 	load := startPublishing(l)
 	rng := rand.New(rand.NewPCG(1, 2))
@@ -319,11 +298,11 @@ func streamLast(t *testing.T, s jetstream.Stream) uint64 {
 }
 
 func TestStop_TimesOutWithoutServer(t *testing.T) {
-	s := runServer(t, t.TempDir())
-	nc := connect(t, s.ClientURL())
-	makeStream(t, nc)
+	s := jslogtest.RunServer(t, t.TempDir())
+	nc := jslogtest.Connect(t, s.ClientURL())
+	jslogtest.MakeStream(t, nc)
 	l := openLedger(t, nc, "test-00")
-	stopServer(s)
+	jslogtest.StopServer(s)
 	l.Send(func(led *ledger.Ledger) {
 		_ = led.Accept(newMessage("x"), []message.Meta{{Queue: "q"}}, nil, "x")
 	})

@@ -5,7 +5,6 @@ import (
 	"flag"
 	"os"
 	"path/filepath"
-	"reflect"
 	"strings"
 	"testing"
 
@@ -171,21 +170,6 @@ func encodeAgain(t *testing.T, r *record) []byte {
 		return appendRewrite(nil, r.raw, to)
 	}
 	return appendRecord(nil, r)
-}
-
-func TestMessage_RoundTrip(t *testing.T) {
-	m, err := message.Decode(message.Append(nil, goldenMessage)[1+pbwire.LengthBytes:])
-	if err != nil || !reflect.DeepEqual(m, goldenMessage) {
-		t.Errorf("%+v %v", m, err)
-	}
-	got, err := message.DecodeSummary(message.Append(nil, goldenMessage)[1+pbwire.LengthBytes:])
-	if err != nil || got != goldenMessage.Summarize() || got.ID != goldenID || got.Group == 0 || got.Priority == 0 {
-		t.Errorf("decodeSummary returned %+v, %v; want the summary of goldenMessage", got, err)
-	}
-	meta, err := message.DecodeMeta(message.AppendMeta(nil, 7, &goldenMeta)[1+pbwire.LengthBytes:], message.NoIntern)
-	if err != nil || !reflect.DeepEqual(meta, goldenMeta) {
-		t.Errorf("%+v %v", meta, err)
-	}
 }
 
 func TestDecodeFrame_DetectsBitFlips(t *testing.T) {

@@ -9,71 +9,15 @@ import (
 	"time"
 
 	"github.com/google/uuid"
-	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
 )
 
 // testTimeout bounds every wait for an expected event.
 const testTimeout = 3 * time.Minute
-
-// runServer starts a NATS server that stores its data in dir and stops when the test ends.
-func runServer(t testing.TB, dir string, change ...func(*server.Options)) *server.Server {
-	t.Helper()
-	o := &server.Options{Host: "127.0.0.1", Port: -1, JetStream: true, StoreDir: dir, NoSigs: true, NoLog: true, SyncAlways: true, MaxPayload: 8 << 20}
-	for _, f := range change {
-		f(o)
-	}
-	s, err := server.NewServer(o)
-	if err != nil {
-		t.Fatal(err)
-	}
-	s.Start()
-	t.Cleanup(func() { stopServer(s) })
-	if !s.ReadyForConnections(testTimeout) {
-		t.Fatal("the server is not ready")
-	}
-	return s
-}
-
-func stopServer(s *server.Server) {
-	s.Shutdown()
-	s.WaitForShutdown()
-}
-
-// connect returns a connection without a reconnect buffer, as ledgers require.
-func connect(t testing.TB, url string) *nats.Conn {
-	t.Helper()
-	nc, err := nats.Connect(url, nats.Timeout(testTimeout), nats.ReconnectBufSize(-1), nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(nc.Close)
-	return nc
-}
-
-// makeStream creates the stream for the test ledgers.
-func makeStream(t testing.TB, nc *nats.Conn) jetstream.Stream {
-	t.Helper()
-	js, err := jetstream.New(nc)
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
-	defer cancel()
-	s, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{
-		Name: streamName, Subjects: []string{"wb.log.test.*"}, AllowDirect: true, DenyDelete: true,
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return s
-}
-
-const streamName = "WAYBILL_TEST"
 
 // owner is a ledger.Owner that records its callbacks and runs functions as events.
 type owner struct {
@@ -193,7 +137,7 @@ func openLedger(t testing.TB, nc *nats.Conn, name string, change ...func(*ledger
 
 func tryOpen(t testing.TB, nc *nats.Conn, name string, change ...func(*ledger.Options)) (*testLedger, error) {
 	t.Helper()
-	o := ledger.Options{Conn: nc, Stream: streamName, Name: name, Owner: "test", Logger: slog.New(slog.NewTextHandler(testLog{t}, nil))}
+	o := ledger.Options{Conn: nc, Stream: jslogtest.StreamName, Name: name, Owner: "test", Logger: slog.New(slog.NewTextHandler(testLog{t}, nil))}
 	for _, f := range change {
 		f(&o)
 	}

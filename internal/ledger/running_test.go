@@ -2,15 +2,18 @@ package ledger_test
 
 import (
 	"errors"
+	"log/slog"
+	"strings"
 	"testing"
 
+	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/message"
 )
 
 func TestOpen_RestoresUnsettledEntries(t *testing.T) {
-	nc := connect(t, runServer(t, t.TempDir()).ClientURL())
-	makeStream(t, nc)
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	jslogtest.MakeStream(t, nc)
 	l := openLedger(t, nc, "test-00")
 	entries := l.publish(10, "q")
 	l.do(func(led *ledger.Ledger) {
@@ -52,8 +55,8 @@ func TestOpen_RestoresUnsettledEntries(t *testing.T) {
 }
 
 func TestOpen_FencesPreviousOwner(t *testing.T) {
-	nc := connect(t, runServer(t, t.TempDir()).ClientURL())
-	makeStream(t, nc)
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	jslogtest.MakeStream(t, nc)
 	a := openLedger(t, nc, "test-00")
 	a.publish(3, "q")
 	b := openLedger(t, nc, "test-00")
@@ -72,8 +75,8 @@ func TestOpen_FencesPreviousOwner(t *testing.T) {
 }
 
 func TestHandover_TransfersMessageAndMeta(t *testing.T) {
-	nc := connect(t, runServer(t, t.TempDir()).ClientURL())
-	makeStream(t, nc)
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	jslogtest.MakeStream(t, nc)
 	a := openLedger(t, nc, "test-00")
 	entries := a.publish(100, "q")
 	a.do(func(led *ledger.Ledger) {
@@ -106,5 +109,16 @@ func TestHandover_TransfersMessageAndMeta(t *testing.T) {
 		if x.err != nil || x.meta.Error != "it failed" || x.meta.Attempt != 2 || len(x.message.Headers) != 1 {
 			t.Fatalf("loaded %+v %+v %v", x.message, x.meta, x.err)
 		}
+	}
+}
+
+func TestOpen_LogsShardOnce(t *testing.T) {
+	t.Parallel()
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
+	jslogtest.MakeStream(t, nc)
+	var logged strings.Builder
+	openLedger(t, nc, "test-00", func(o *ledger.Options) { o.Logger = slog.New(slog.NewTextHandler(&logged, nil)) }).stop()
+	if got := logged.String(); got == "" || strings.Count(got, " shard=test-00") != strings.Count(got, "\n") {
+		t.Errorf("got log %q, want the shard once in each record", got)
 	}
 }

@@ -35,7 +35,7 @@ func appendHeader(b []byte, name string, values []string) []byte {
 	return pbwire.EndNested(b, start)
 }
 
-// decodeMessage decodes a message. The result does not alias b.
+// Decode decodes a message. The result does not alias b.
 func Decode(b []byte) (*Message, error) {
 	m := &Message{}
 	f := pbwire.NewReader(b)

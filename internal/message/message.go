@@ -11,7 +11,7 @@ import (
 )
 
 // Message holds the immutable part of a message. It must not be modified after it is passed to
-// Accept.
+// a ledger.
 type Message struct {
 	ID          protocol.MessageID
 	PublishedAt int64 // Unix nanoseconds
@@ -68,7 +68,7 @@ func GroupHash(group string) uint64 {
 	return max(xxhash.Sum64String(group), 1)
 }
 
-// Summary holds the message fields that are copied into an Entry.
+// Summary holds the message fields that are copied into a ledger entry.
 type Summary struct {
 	ID       protocol.MessageID
 	Size     uint32
@@ -85,7 +85,7 @@ func (m *Message) Summarize() Summary {
 // Meta or an Event.
 const fieldOverhead = 96
 
-// length returns an upper bound on the encoded size of m.
+// MaxEncodedSize returns an upper bound on the encoded size of m.
 func (m *Meta) MaxEncodedSize() int {
 	return fieldOverhead + len(m.Queue) + len(m.Reason) + len(m.Error) + len(m.Source) + len(m.Spans) + len(m.History) + len(m.Extra)
 }

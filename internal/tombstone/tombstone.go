@@ -16,6 +16,16 @@ import (
 // keyPrefix precedes the execution ID in a tombstone's metadata key.
 const keyPrefix = "closed/"
 
+// Ledger is the part of *ledger.Ledger that a Set needs.
+type Ledger interface {
+	Epoch() uint64
+	AllMetadata() iter.Seq2[string, []byte]
+	PutMetadata(key string, value []byte, tag any) error
+	Queues() iter.Seq[*ledger.Queue]
+	Queue(name string) *ledger.Queue
+	DeleteQueue(name string)
+}
+
 // Owner is the part of a ledger's owner that a Set needs.
 type Owner interface {
 	// Purge drops those messages of an execution that can be dropped now. It may be called
@@ -30,7 +40,7 @@ type Owner interface {
 
 // Set holds the closed executions of one ledger. It must only be used in the ledger's goroutine.
 type Set struct {
-	ledger     *ledger.Ledger
+	ledger     Ledger
 	owner      Owner
 	tombstones map[string]*tombstone
 	nextExpiry time.Time // earliest possible tombstone expiry; zero if none expires
@@ -54,7 +64,7 @@ type storedState struct {
 
 // Open loads the tombstones from the ledger and resumes unfinished purges. Call it at the end of
 // ledger.Owner.Opened.
-func (c *Set) Open(l *ledger.Ledger, owner Owner) {
+func (c *Set) Open(l Ledger, owner Owner) {
 	c.ledger, c.owner, c.tombstones = l, owner, map[string]*tombstone{}
 	for key, value := range l.AllMetadata() {
 		execution, ok := strings.CutPrefix(key, keyPrefix)

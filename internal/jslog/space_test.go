@@ -1,4 +1,4 @@
-package ledger_test
+package jslog_test
 
 import (
 	"log/slog"
@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 )
@@ -20,27 +21,27 @@ func limitStore(o *server.Options) { o.JetStreamMaxStore = storeLimit }
 
 func TestSpaceProbe_DetectsServerLimit(t *testing.T) {
 	t.Parallel()
-	nc := connect(t, runServer(t, t.TempDir(), limitStore).ClientURL())
-	makeStream(t, nc)
+	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir(), limitStore).ClientURL())
+	jslogtest.MakeStream(t, nc)
 	checkMeasuredLimit(t, nc)
 }
 
 func TestSpaceProbe_DetectsAccountLimit(t *testing.T) {
 	t.Parallel()
-	s := runServer(t, t.TempDir())
+	s := jslogtest.RunServer(t, t.TempDir())
 	err := s.GlobalAccount().UpdateJetStreamLimits(map[string]server.JetStreamAccountLimits{"": {MaxStore: storeLimit, MaxMemory: -1}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	nc := connect(t, s.ClientURL())
-	makeStream(t, nc)
+	nc := jslogtest.Connect(t, s.ClientURL())
+	jslogtest.MakeStream(t, nc)
 	checkMeasuredLimit(t, nc)
 }
 
 func TestSpaceProbe_DetectsClusterLimit(t *testing.T) {
 	t.Parallel()
-	nc := connectWithRetry(t, runCluster(t, limitStore)[0].ClientURL())
-	makeReplicatedStream(t, nc)
+	nc := jslogtest.ConnectWithRetry(t, jslogtest.RunCluster(t, limitStore)[0].ClientURL())
+	jslogtest.MakeReplicatedStream(t, nc)
 	checkMeasuredLimit(t, nc)
 }
 

@@ -1,0 +1,178 @@
+package jslog_test
+
+import (
+	"bytes"
+	"errors"
+	"log/slog"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/jslog/jslogtest"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func connect(t *testing.T) *nats.Conn {
+	t.Helper()
+	return jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir(), func(o *server.Options) { o.SyncAlways = false }).ClientURL())
+}
+
+// twoLogs returns two logs that share a stream. The first has the sequences 1, 3 and 5, and the
+// second has 2 and 4.
+func twoLogs(t *testing.T) (nc *nats.Conn, odd, even *jslog.Log) {
+	t.Helper()
+	nc = connect(t)
+	jslogtest.MakeStream(t, nc)
+	odd, even = jslog.New(nc, jslogtest.StreamName, "test-00", nil), jslog.New(nc, jslogtest.StreamName, "test-01", nil)
+	for i, log := range []*jslog.Log{odd, even, odd, even, odd} {
+		_, err := log.Append(t.Context(), uint64(max(i-1, 0)), []byte{byte(i + 1)})
+		must(t, err)
+	}
+	return nc, odd, even
+}
+
+func TestAppend_RejectsStaleSequence(t *testing.T) {
+	t.Parallel()
+	_, log, _ := twoLogs(t)
+	for _, expected := range []uint64{0, 3, 6} {
+		_, err := log.Append(t.Context(), expected, nil)
+		if fenced, ok := errors.AsType[*jslog.FencedError](err); !ok || fenced.Last != 5 {
+			t.Errorf("after %d: got %v, want a FencedError with sequence 5", expected, err)
+		}
+	}
+	if got, err := log.Newest(t.Context()); err != nil || got.Seq != 5 || !bytes.Equal(got.Data, []byte{5}) {
+		t.Errorf("got newest frame %v, %v, want frame 5", got, err)
+	}
+}
+
+func TestRead_ReturnsOwnFramesInRange(t *testing.T) {
+	t.Parallel()
+	nc, log, _ := twoLogs(t)
+	for _, c := range []struct {
+		from, stopAt uint64
+		n            int
+		want         []byte
+	}{
+		{from: 1, n: 10, want: []byte{1, 3, 5}},
+		{from: 2, n: 1, want: []byte{3}},
+		{from: 1, n: 10, stopAt: 3, want: []byte{1, 3}},
+		{from: 6, n: 10},
+	} {
+		var got []byte
+		must(t, log.Read(t.Context(), c.from, c.n, func(f jslog.Frame) bool { got = append(got, f.Data...); return f.Seq != c.stopAt }))
+		if !bytes.Equal(got, c.want) {
+			t.Errorf("%+v: got %v", c, got)
+		}
+	}
+	var got []byte
+	must(t, jslog.Scan(t.Context(), nc, "test", func(f jslog.Frame) bool { got = append(got, f.Data...); return true }))
+	if want := []byte{1, 2, 3, 4, 5}; !bytes.Equal(got, want) {
+		t.Errorf("Scan: got %v, want %v", got, want)
+	}
+}
+
+func TestPurge_IsNotReportedAsLoss(t *testing.T) {
+	t.Parallel()
+	nc, _, even := twoLogs(t)
+	must(t, jslog.Purge(t.Context(), nc, jslogtest.StreamName, 3))
+	for name, want := range map[string]uint64{"test-00": 3, "test-01": 4, "test-02": 0, "absent-00": 0} {
+		if got, err := jslog.OldestStored(t.Context(), nc, name); err != nil || got != want {
+			t.Errorf("OldestStored(%s) = %d, %v, want %d", name, got, err, want)
+		}
+	}
+	// A ledger without frames may have lost them all, because a purge keeps the newest one.
+	for after, want := range map[uint64][]uint64{4: nil, 0: {2}} {
+		if got, err := even.Missing(t.Context(), after); err != nil || !slices.Equal(got, want) {
+			t.Errorf("Missing(%d) = %v, %v, want %v", after, got, err, want)
+		}
+	}
+}
+
+func TestPublish_ReportsOnlyLatestResult(t *testing.T) {
+	t.Parallel()
+	nc, _, _ := twoLogs(t)
+	posts := make(chan func(), 2)
+	log := jslog.New(nc, jslogtest.StreamName, "test-00", func(f func()) { posts <- f })
+	_, err := nc.Subscribe(log.AckSubject(), log.HandleAck)
+	must(t, err)
+	var got []uint64
+	for _, expected := range []uint64{5, 6} {
+		log.Publish(expected, nil, func(seq uint64, err error) { must(t, err); got = append(got, seq) })
+	}
+	(<-posts)()
+	(<-posts)()
+	if !slices.Equal(got, []uint64{7}) || log.ConnectionLost() {
+		t.Errorf("got results %v and connection lost %t, want [7] and false", got, log.ConnectionLost())
+	}
+	nc.Close()
+	log.Publish(7, nil, func(_ uint64, failure error) { err = failure })
+	(<-posts)()
+	if !errors.Is(err, nats.ErrConnectionClosed) || !log.ConnectionLost() {
+		t.Errorf("got %v and connection lost %t, want a closed connection", err, log.ConnectionLost())
+	}
+}
+
+func TestEnsureStream_FixesShardCount(t *testing.T) {
+	t.Parallel()
+	js, err := jetstream.New(connect(t))
+	must(t, err)
+	if _, err := jslog.ShardCount(t.Context(), js, "router"); protocol.CodeOf(err) != protocol.CodeNotFound {
+		t.Errorf("before the first start: got %v, want NOT_FOUND", err)
+	}
+	for _, c := range []struct {
+		service      string
+		shards, want int
+	}{{"router", 0, 16}, {"router", 2, 16}, {"dlq", 0, 4}, {"retry", 3, 3}} {
+		var logged bytes.Buffer
+		_, err := jslog.EnsureStream(t.Context(), js, jslog.StreamOptions{Service: c.service, Shards: c.shards, Logger: slog.New(slog.NewTextHandler(&logged, nil))})
+		must(t, err)
+		if got, err := jslog.ShardCount(t.Context(), js, c.service); err != nil || got != c.want {
+			t.Errorf("%+v: got %d, %v", c, got, err)
+		}
+		if want := c.shards != 0 && c.shards != c.want; (logged.Len() > 0) != want {
+			t.Errorf("%+v: got log %q, want a warning: %t", c, &logged, want)
+		}
+	}
+}
+
+func TestShardCount_RejectsForeignStream(t *testing.T) {
+	t.Parallel()
+	js, err := jetstream.New(connect(t))
+	must(t, err)
+	for want, metadata := range map[protocol.Code]map[string]string{
+		protocol.CodeConflict:    {"waybill.shards": "0", "waybill.hash": "xxh64"},
+		protocol.CodeUnsupported: {"waybill.shards": "4", "waybill.hash": "other"},
+	} {
+		_, err := js.CreateOrUpdateStream(t.Context(), jetstream.StreamConfig{Name: "WAYBILL_DLQ", Metadata: metadata})
+		must(t, err)
+		if _, err := jslog.ShardCount(t.Context(), js, "dlq"); protocol.CodeOf(err) != want {
+			t.Errorf("%v: got %v, want %s", metadata, err, want)
+		}
+	}
+}
+
+func TestNewBackoff_DoublesWithJitter(t *testing.T) {
+	delays, jittered := new(jslog.Log).NewBackoff(), false
+	for _, ms := range []time.Duration{20, 40, 80, 160, 320, 640, 1000, 1000} {
+		got, want := delays.NextBackOff(), ms*time.Millisecond
+		if (got - want).Abs() > want/4+1 {
+			t.Errorf("got %v, want %v ± 25%%", got, want)
+		}
+		jittered = jittered || got != want
+	}
+	if !jittered {
+		t.Error("got exact delays, want jitter")
+	}
+}

@@ -1,0 +1,218 @@
+package shardhost_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/internal/shardhost/shardhosttest"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// owner is a minimal shard owner. The tags of its records are functions to call after the commit.
+type owner struct{ ledger *ledger.Ledger }
+
+func (o *owner) Ledger() *ledger.Ledger                                    { return o.ledger }
+func (o *owner) Opened(l *ledger.Ledger)                                   { o.ledger = l }
+func (*owner) InHandover(*ledger.Queue) int64                              { return 0 }
+func (*owner) Loaded(*ledger.Entry, *message.Message, message.Meta, error) {}
+func (*owner) Incoming(*message.Message, *message.Meta) error              { return nil }
+func (*owner) Tick(time.Time) time.Time                                    { return time.Time{} }
+func (*owner) Closed(error, []any)                                         {}
+
+func (*owner) Committed(c *ledger.Commit) {
+	if done, ok := c.Tag.(func()); ok {
+		done()
+	}
+}
+
+func (o *owner) Handle(calls []shardhost.Call[*owner]) {
+	for _, call := range calls {
+		call(o)
+	}
+}
+
+type (
+	host  = shardhost.Host[*owner]
+	shard = shardhost.Shard[*owner]
+)
+
+var nameRequest = shardhost.Request[*owner, protocol.Empty, string]{
+	Verb: "name",
+	Handle: func(ctx context.Context, s *shard, _ protocol.Empty) (string, error) {
+		return shardhost.Query(ctx, s, func(o *owner) string { return o.ledger.Name() })
+	},
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// startHost starts an instance of a service with two shards.
+func startHost(t *testing.T, m *shardhosttest.Mesh) (h *host) {
+	t.Helper()
+	h, err := shardhost.NewHost(shardhost.HostOptions[*owner]{
+		Service: "dlq", Mesh: mesh.ConnectOptions{URL: m.URL}, Ledgers: 2, InMemory: true, Gauge: "messages_dead",
+		ShardSubject: protocol.SubjectDLQShard, QueuesSubject: protocol.SubjectDLQQueues, ExecutionsSubject: protocol.SubjectDLQExecutions,
+		NewOwner: func() *owner { return &owner{} },
+		Fill:     func(info *protocol.QueueInfo, idle int64) { info.Dead = idle },
+		Serve: func(s *shard) ([]*mesh.Subscription, error) {
+			var served shardhost.Subscriptions
+			served.Add(shardhost.Serve(h, s, nameRequest))
+			return served.All, served.Err()
+		},
+	})
+	must(t, err)
+	must(t, h.Start(meshtest.Context(t), func() error { return nil }))
+	t.Cleanup(func() { must(t, h.Stop(meshtest.Context(t))) })
+	return h
+}
+
+// store commits a message with the given body to a queue and returns its ID.
+func store(t *testing.T, s *shard, queue, body string) string {
+	t.Helper()
+	m := shardhosttest.Message([]byte(body), nil)
+	refused, err := shardhost.Await(meshtest.Context(t), s, func(o *owner, reply func(error)) {
+		if err := o.ledger.Accept(m, []message.Meta{{Queue: queue}}, nil, func() { reply(nil) }); err != nil {
+			reply(err)
+		}
+	})
+	must(t, errors.Join(refused, err))
+	return m.ID.String()
+}
+
+func request[R any](t *testing.T, m *shardhosttest.Mesh, subject string, q any) R {
+	t.Helper()
+	r, err := mesh.Request[R](meshtest.Context(t), m.Conn, subject, q)
+	must(t, err)
+	return r
+}
+
+// serve replies to the requests on subject with reply.
+func serve(t *testing.T, m *shardhosttest.Mesh, subject string, reply any) {
+	t.Helper()
+	body, err := json.Marshal(reply)
+	must(t, err)
+	_, err = m.Conn.Subscribe(subject, func(q *nats.Msg) { _ = q.Respond(body) }) // a lost reply fails the request
+	must(t, errors.Join(err, m.Conn.Flush()))
+}
+
+func TestBroadcast_ReachesShardsOnEveryInstance(t *testing.T) {
+	t.Parallel()
+	m := shardhosttest.Start(t)
+	a, b := startHost(t, m), startHost(t, m)
+	meshtest.Eventually(t, "one shard each", func() bool { return len(a.Owned.All()) == 1 && len(b.Owned.All()) == 1 })
+	for _, when := range []string{"with two instances", "during failover"} {
+		got, err := shardhost.Broadcast(meshtest.Context(t), b, nameRequest, protocol.Empty{})
+		must(t, errors.Join(err, a.Stop(meshtest.Context(t))))
+		wantEqual(t, when, got, []string{"dlq-00", "dlq-01"})
+	}
+	wantEqual(t, "Start after Stop", protocol.CodeOf(a.Start(t.Context(), nil)), protocol.CodeConflict)
+}
+
+func TestHost_ReportsSumOfShards(t *testing.T) {
+	t.Parallel()
+	m := shardhosttest.Start(t)
+	shards := startHost(t, m).Owned.All()
+	store(t, shards[0], "/queue/e/b", "1")
+	store(t, shards[0], "/queue/e/a", "12")
+	store(t, shards[1], "/queue/e/a", "123")
+
+	page := request[protocol.QueuesPage](t, m, protocol.SubjectDLQQueues, protocol.QueuesRequest{Limit: 1})
+	wantEqual(t, "queues", page.Queues, []protocol.QueueInfo{
+		{Queue: "/queue/e/a", Execution: "e", Route: "a", Dead: 2, Bytes: 5, Counters: map[string]uint64{protocol.CountPublished: 2}},
+	})
+	wantEqual(t, "More", page.More, true)
+	stats := request[protocol.Stats](t, m, protocol.SubjectStats, protocol.Empty{})
+	wantEqual(t, "gauges", stats.Gauges, map[string]float64{
+		"messages_dead": 3, "messages_in_handover": 0, "stored_bytes": 6, "queues": 3, "shards": 2, "overdue_seconds": 0,
+	})
+}
+
+func TestHost_IsReadyOnceRouterHasStarted(t *testing.T) {
+	t.Parallel()
+	m := shardhosttest.Start(t)
+	h := startHost(t, m)
+	ready := func() bool { return request[protocol.Ready](t, m, protocol.SubjectReady, protocol.Empty{}).Ready }
+	wantEqual(t, "readiness without a router", ready(), false)
+	m.StartRouter(2)
+	meshtest.Eventually(t, "ready", ready)
+	wantEqual(t, "router shards", h.Routers.All(), []string{"router-00", "router-01"})
+}
+
+func TestAwait_DistinguishesUnknownOutcome(t *testing.T) {
+	t.Parallel()
+	h := startHost(t, shardhosttest.Start(t))
+	s := h.Owned.Get("dlq-00")
+	running, result := make(chan struct{}), make(chan error)
+	go func() {
+		_, err := shardhost.Await(t.Context(), s, func(*owner, func(int)) { close(running) })
+		result <- err
+	}()
+	<-running
+	must(t, h.Stop(meshtest.Context(t)))
+	wantEqual(t, "call that ran", protocol.CodeOf(<-result), protocol.CodeTimeout)
+	_, err := shardhost.Query(t.Context(), s, func(*owner) int { return 0 })
+	wantEqual(t, "call that did not run", protocol.CodeOf(err), protocol.CodeUnavailable)
+}
+
+func TestRunAdminOp_CarriesBoundAcrossBatches(t *testing.T) {
+	t.Parallel()
+	op := shardhost.Request[*owner, shardhost.AdminBatch, shardhost.AdminBatchResult]{
+		Handle: func(_ context.Context, _ *shard, b shardhost.AdminBatch) (shardhost.AdminBatchResult, error) {
+			return shardhost.AdminBatchResult{Count: 10, Refused: 1, Until: 7, More: b.Until != 7}, nil
+		},
+	}
+	got, err := shardhost.RunAdminOp(meshtest.Context(t), startHost(t, shardhosttest.Start(t)), op, shardhost.AdminBatch{})
+	must(t, err)
+	wantEqual(t, "result of two batches on two shards", got, shardhost.AdminBatchResult{Count: 40, Refused: 2})
+}
+
+func TestHistorySearcher_ListsFilteredSubscriptions(t *testing.T) {
+	t.Parallel()
+	m := shardhosttest.Start(t)
+	id := store(t, startHost(t, m).Owned.Get("dlq-01"), "t::@reached", `{"v":1}`)
+	subscription := func(group string, v int, since time.Time) (s protocol.SubscriptionInfo) {
+		s.Topic, s.Queue, s.Since, s.Filters = "t", "t::@"+group, since, fmt.Appendf(nil, `{"input.v":{"$eq":%d}}`, v)
+		return s
+	}
+	early, late := time.Unix(1, 0), time.Now().Add(time.Hour)
+	serve(t, m, protocol.SubjectSubscription, protocol.SubscriptionsPage{Subscriptions: []protocol.SubscriptionInfo{
+		subscription("reached", 2, early), subscription("filtered", 2, early), subscription("late", 2, late),
+		subscription("mixed", 2, early), subscription("mixed", 1, early),
+	}})
+	got := request[protocol.HistoryReply](t, m, protocol.HistorySubject("dlq"), protocol.HistoryRequest{MessageID: id})
+	if len(got.Histories) != 1 || got.Histories[0].Ledger != "dlq-01" || len(got.Filtered) != 1 || got.Filtered[0].Queue != "t::@filtered" {
+		t.Errorf("got %+v, want one history in dlq-01 and only t::@filtered excluded", got)
+	}
+}
+
+func TestQueryRouterShards_ReportsBrokersOfUnownedShard(t *testing.T) {
+	t.Parallel()
+	m := shardhosttest.Start(t)
+	query := func() []protocol.BrokerDLQPage {
+		replies, err := shardhost.QueryRouterShards[protocol.BrokerDLQPage](meshtest.Context(t), m.Conn, shardhost.NewRouterShards(2), "", "list", protocol.Empty{})
+		must(t, err)
+		return replies
+	}
+	serve(t, m, protocol.SubjectRouterShard+"router-01.list", protocol.BrokerDLQPage{Total: 3})
+	wantEqual(t, "replies without a registry", query(), []protocol.BrokerDLQPage{{Total: 3}})
+	serve(t, m, protocol.SubjectConfig, protocol.StoredConfig{Placement: protocol.Placement{Brokers: []protocol.PlacedBroker{{Name: "rabbit"}}}})
+	if got := query(); len(got) != 2 || !strings.Contains(fmt.Sprint(got[1].UnavailableBrokers), "rabbit") {
+		t.Errorf("got %+v, want a second reply that lists rabbit as unavailable", got)
+	}
+}

@@ -1,0 +1,208 @@
+package tombstone_test
+
+import (
+	"cmp"
+	"iter"
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/tombstone"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+const queueA, queueB, otherQueue = "/queue/e1/a", "/queue/e1/b", "/queue/e10/a"
+
+// fakeLedger stages changes until fixture.commit.
+type fakeLedger struct {
+	metadata map[string][]byte
+	queues   map[string]*ledger.Queue
+	staged   []func() (tag any)
+}
+
+func (*fakeLedger) Epoch() uint64                            { return 7 }
+func (l *fakeLedger) AllMetadata() iter.Seq2[string, []byte] { return maps.All(l.metadata) }
+func (l *fakeLedger) Queues() iter.Seq[*ledger.Queue]        { return maps.Values(l.queues) }
+func (l *fakeLedger) Queue(name string) *ledger.Queue        { return l.queues[name] }
+
+func (l *fakeLedger) DeleteQueue(name string) {
+	l.staged = append(l.staged, func() any { delete(l.queues, name); return nil })
+}
+
+func (l *fakeLedger) PutMetadata(key string, value []byte, tag any) error {
+	l.staged = append(l.staged, func() any {
+		if l.metadata[key] = value; value == nil {
+			delete(l.metadata, key)
+		}
+		return tag
+	})
+	return nil
+}
+
+// fixture is the owner of a Set.
+type fixture struct {
+	t       *testing.T
+	set     *tombstone.Set
+	ledger  fakeLedger
+	inUse   map[string]bool
+	purged  []string
+	replies []protocol.CloseReply
+}
+
+func (f *fixture) Purge(execution string)        { f.purged = append(f.purged, execution) }
+func (f *fixture) KnownQueues() iter.Seq[string] { return maps.Keys(f.inUse) }
+func (f *fixture) DeleteQueue(queue string) bool { return !f.inUse[queue] }
+
+// newFixture returns a fixture with two messages in queueA and five in otherQueue.
+func newFixture(t *testing.T) *fixture {
+	t.Helper()
+	f := &fixture{t: t, ledger: fakeLedger{
+		metadata: map[string][]byte{},
+		queues:   map[string]*ledger.Queue{queueA: {Name: queueA, Live: 2}, otherQueue: {Name: otherQueue, Live: 5}},
+	}}
+	f.restart()
+	return f
+}
+
+func (f *fixture) restart() {
+	f.set, f.purged, f.ledger.staged = &tombstone.Set{}, nil, nil
+	f.set.Open(&f.ledger, f)
+}
+
+func (f *fixture) stage(q protocol.CloseRequest) {
+	f.t.Helper()
+	q.Execution = cmp.Or(q.Execution, "e1")
+	if err := f.set.Apply(q, func(r protocol.CloseReply) { f.replies = append(f.replies, r) }); err != nil {
+		f.t.Fatal(err)
+	}
+}
+
+func (f *fixture) commit() {
+	for _, apply := range f.ledger.staged {
+		f.set.Committed(apply())
+	}
+	f.ledger.staged = nil
+}
+
+func (f *fixture) apply(q protocol.CloseRequest) protocol.CloseReply {
+	f.t.Helper()
+	f.replies = nil
+	f.stage(q)
+	f.commit()
+	if len(f.replies) != 1 {
+		f.t.Fatalf("got replies %+v, want one", f.replies)
+	}
+	return f.replies[0]
+}
+
+func (f *fixture) wantClosed(queue string, want bool) {
+	f.t.Helper()
+	if err := f.set.CheckOpen(queue); (protocol.CodeOf(err) == protocol.CodeExecutionClosed) != want {
+		f.t.Errorf("CheckOpen(%q) = %v, want closed: %t", queue, err, want)
+	}
+}
+
+func TestApply_ClosesAtOnceAndRepliesAfterCommit(t *testing.T) {
+	f := newFixture(t)
+	f.stage(protocol.CloseRequest{State: protocol.ExecutionClosed})
+	f.stage(protocol.CloseRequest{State: protocol.ExecutionClosed})
+	for queue, want := range map[string]bool{queueA: true, queueB: true, otherQueue: false, "e1::@group": false} {
+		f.wantClosed(queue, want)
+	}
+	if len(f.replies) != 0 || len(f.ledger.staged) != 1 {
+		t.Errorf("got %d replies and %d writes before the commit, want 0 and 1", len(f.replies), len(f.ledger.staged))
+	}
+	f.commit()
+	want := protocol.CloseReply{Live: 2, Queues: 1, Epoch: 7}
+	if !slices.Equal(f.replies, []protocol.CloseReply{want, want}) || f.purged != nil {
+		t.Errorf("got replies %+v and purges %v, want %+v twice and no purge", f.replies, f.purged, want)
+	}
+}
+
+func TestApply_RejectsInvalidRequest(t *testing.T) {
+	f := newFixture(t)
+	for _, q := range []protocol.CloseRequest{{State: protocol.ExecutionClosed}, {Execution: "e1", State: "unknown"}} {
+		if err := f.set.Apply(q, nil); err == nil || len(f.ledger.staged) > 0 {
+			t.Errorf("%+v: got %v and %d writes, want an error and none", q, err, len(f.ledger.staged))
+		}
+	}
+}
+
+func TestApply_PurgeSurvivesCloseAndRestart(t *testing.T) {
+	f := newFixture(t)
+	f.apply(protocol.CloseRequest{State: protocol.ExecutionPurged})
+	if want := []string{"e1"}; !slices.Equal(f.purged, want) {
+		t.Errorf("got purges %v, want %v", f.purged, want)
+	}
+	f.apply(protocol.CloseRequest{State: protocol.ExecutionClosed, Until: 5})
+	if got, want := string(f.ledger.metadata["closed/e1"]), `{"purged":true,"until":5}`; got != want {
+		t.Errorf("got stored state %s, want %s", got, want)
+	}
+	f.restart()
+	if !slices.Equal(f.purged, []string{"e1"}) || !f.set.IsPurged(queueB) || f.set.IsPurged(otherQueue) {
+		t.Errorf("got purges %v after a restart, want only e1 to be purged", f.purged)
+	}
+}
+
+func TestApply_ReopenDeletesTombstone(t *testing.T) {
+	f := newFixture(t)
+	for _, state := range []protocol.ExecutionState{protocol.ExecutionOpen, protocol.ExecutionPurged, protocol.ExecutionOpen} {
+		f.apply(protocol.CloseRequest{State: state})
+	}
+	f.wantClosed(queueA, false)
+	f.restart()
+	f.wantClosed(queueA, false)
+}
+
+func TestApply_DeletesOnlyEmptyUnusedQueues(t *testing.T) {
+	f := newFixture(t)
+	f.inUse = map[string]bool{queueB: true}
+	wantQueues := func(want int64) {
+		t.Helper()
+		if got := f.apply(protocol.CloseRequest{State: protocol.ExecutionClosed, Delete: true}).Queues; got != want {
+			t.Errorf("got %d queues, want %d", got, want)
+		}
+	}
+	wantQueues(2)
+	wantQueues(2)
+	f.ledger.queues[queueA].Live = 0
+	wantQueues(2) // the deletion is only staged
+	wantQueues(1)
+	f.inUse = nil
+	wantQueues(0)
+}
+
+func TestRecordArrival_CountsAndDropsAfterPurge(t *testing.T) {
+	f := newFixture(t)
+	for i, state := range []protocol.ExecutionState{protocol.ExecutionClosed, protocol.ExecutionPurged} {
+		f.apply(protocol.CloseRequest{State: state})
+		if got, want := f.set.RecordArrival(queueB), state == protocol.ExecutionPurged; got != want || f.set.RecordArrival(otherQueue) {
+			t.Errorf("%s: got drop %t, want %t, and never for another execution", state, got, want)
+		}
+		if got := f.apply(protocol.CloseRequest{State: state}); got.Arrived != uint64(i+1) || got.Queues != 2 {
+			t.Errorf("%s: got %+v, want %d arrivals and 2 queues", state, got, i+1)
+		}
+	}
+}
+
+func TestTick_ExpiresTombstonesInOrder(t *testing.T) {
+	f := newFixture(t)
+	for execution, until := range map[string]int64{"e1": 100, "e10": 200, "forever": 0} {
+		f.apply(protocol.CloseRequest{Execution: execution, State: protocol.ExecutionClosed, Until: until})
+	}
+	for _, c := range []struct {
+		now  int64
+		next time.Time
+		left int
+	}{{99, time.Unix(0, 100), 3}, {100, time.Unix(0, 200), 2}, {999, time.Time{}, 1}} {
+		f.restart()
+		next := f.set.Tick(time.Unix(0, c.now))
+		f.commit()
+		if !next.Equal(c.next) || len(f.ledger.metadata) != c.left {
+			t.Errorf("%+v: got next expiry %v and %d tombstones", c, next, len(f.ledger.metadata))
+		}
+		f.wantClosed(queueA, c.now < 100)
+	}
+}
