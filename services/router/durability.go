@@ -3,7 +3,6 @@ package router
 import (
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
@@ -22,32 +21,17 @@ func weaker(a, b string) string {
 	return a
 }
 
-// streamDurability returns the durability of a commit to a stream. sync is the
-// server's sync mode, or empty if it is unknown.
-func streamDurability(stream lease.StreamStorage, sync string) string {
-	switch {
-	case stream.Memory:
-		return protocol.DurabilityMemory
-	case stream.Replicas > 1:
-		return protocol.DurabilityReplicated
-	case sync == protocol.DurabilityFsync:
-		return protocol.DurabilityFsync
-	default:
-		return protocol.DurabilityInterval
-	}
-}
-
 // recordDurability accounts for the copies that p.currentStore has just confirmed. The receipt
 // reports the weakest copy.
 func (p *publication) recordDurability(sh *shard) {
 	r := sh.remoteForStore(p.currentStore)
 	switch {
 	case p.currentStore == broker.Store(sh.store):
-		p.durability = weaker(p.durability, sh.svc.builtin.Durability(""))
+		p.durability = weaker(p.durability, sh.env.builtin.Durability(""))
 	case r == nil: // the broker was detached meanwhile, so nothing can be promised
 		p.durability = protocol.DurabilityNone
-	case p.route.topic == "":
-		p.durability = r.Durability(p.route.queue)
+	case p.Route.Topic == "":
+		p.durability = r.Durability(p.Route.Queue)
 	default:
 		for _, q := range p.targets {
 			p.durability = weaker(p.durability, r.Durability(q.name))
