@@ -339,7 +339,7 @@ tests:
           - exp_labels: {severity: warning, service: router}
             exp_annotations:
               summary: 'Publishes are being rejected.'
-              description: 'A quota or the disk is full, an execution is closed, or a producer is sending invalid messages. The producer receives an error code; docs/errors.md gives the remedy for each code.'
+              description: 'A quota or the disk is full, an execution is closed, or a producer is sending invalid messages. The producer receives an error code; docs/reference/errors.md gives the remedy for each code.'
               runbook: docs/guides/operating.md#waybillpublishesrefused
   - name: WaybillPublishesRefused does not fire
     interval: 1m

@@ -122,7 +122,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Publishes are being rejected.'
-          description: 'A quota or the disk is full, an execution is closed, or a producer is sending invalid messages. The producer receives an error code; docs/errors.md gives the remedy for each code.'
+          description: 'A quota or the disk is full, an execution is closed, or a producer is sending invalid messages. The producer receives an error code; docs/reference/errors.md gives the remedy for each code.'
           runbook: docs/guides/operating.md#waybillpublishesrefused
       - alert: WaybillDiskNearlyFull
         expr: 'waybill_disk_available_bytes < 1e9'

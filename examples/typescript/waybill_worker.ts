@@ -1,4 +1,4 @@
-// A Waybill client and worker that depends only on @nats-io/transport-node. It implements docs/protocol.md.
+// A Waybill client and worker that depends only on @nats-io/transport-node. It implements docs/reference/protocol.md.
 
 import { randomInt } from "node:crypto";
 import { hostname } from "node:os";

@@ -9,7 +9,7 @@ import (
 	"slices"
 )
 
-// Code identifies a class of error on the wire. docs/errors.md lists the remedy for each code.
+// Code identifies a class of error on the wire. docs/reference/errors.md lists the remedy for each code.
 type Code string
 
 // Error codes.

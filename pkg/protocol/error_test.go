@@ -16,9 +16,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// docs/errors.md must list every code with its status, meaning and remedy.
+// docs/reference/errors.md must list every code with its status, meaning and remedy.
 func TestCodes_MatchDocumentation(t *testing.T) {
-	page, err := os.ReadFile("../../docs/errors.md")
+	page, err := os.ReadFile("../../docs/reference/errors.md")
 	if err != nil {
 		t.Fatal(err)
 	}

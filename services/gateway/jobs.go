@@ -21,7 +21,7 @@ type JobQueue struct {
 type definitionInput struct {
 	JobQueue
 
-	Body map[string]json.RawMessage `doc:"The queue definition (see protocol.md). An omitted field keeps its value; null resets it to the default."`
+	Body map[string]json.RawMessage `doc:"The queue definition (see docs/reference/protocol.md). An omitted field keeps its value; null resets it to the default."`
 }
 
 type removeQueueInput struct {

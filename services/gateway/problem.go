@@ -16,7 +16,7 @@ import (
 type Problem struct { //nolint:errname // the name follows RFC 9457
 	Title  string              `json:"title" doc:"The HTTP status text."`
 	Status int                 `json:"status" doc:"The HTTP status."`
-	Code   protocol.Code       `json:"code" doc:"The Waybill error code. See docs/errors.md for remedies."`
+	Code   protocol.Code       `json:"code" doc:"The Waybill error code. See docs/reference/errors.md for remedies."`
 	Detail string              `json:"detail" doc:"The cause of the error and its remedy."`
 	Errors []*huma.ErrorDetail `json:"errors,omitempty" doc:"Validation errors with their locations in the request."`
 }

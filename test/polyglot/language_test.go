@@ -20,7 +20,7 @@ import (
 )
 
 // language runs the test driver and the example program of one language. Both are based only on
-// docs/protocol.md.
+// docs/reference/protocol.md.
 type language struct {
 	name string
 	// command returns the command for program, which is "driver" or "example".

@@ -1,6 +1,6 @@
 //go:build integration
 
-// Package polyglot_test runs Python and TypeScript workers, written only from docs/protocol.md,
+// Package polyglot_test runs Python and TypeScript workers, written only from docs/reference/protocol.md,
 // against real meshes.
 package polyglot_test
 

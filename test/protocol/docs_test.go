@@ -27,7 +27,7 @@ import (
 func TestMain(m *testing.M) { harness.Main(m) }
 
 const (
-	docs     = "../../docs/"
+	docs     = "../../docs/reference/"
 	source   = "../../pkg/protocol/"
 	fixtures = source + "testdata/wire/v1/"
 )
@@ -240,7 +240,7 @@ func TestDocs_MatchSchemas(t *testing.T) {
 			}
 			slices.Sort(got)
 			if want := fieldsOf(reflect.TypeOf(example)); !slices.Equal(got, want) {
-				t.Errorf("asyncapi.yaml has fields %v for %s, want %v: update docs/asyncapi.yaml and docs/protocol.md", got, name, want)
+				t.Errorf("asyncapi.yaml has fields %v for %s, want %v: update docs/reference/asyncapi.yaml and docs/reference/protocol.md", got, name, want)
 			}
 			compiled, err := compiler.Compile("asyncapi.json#/components/schemas/" + name)
 			if err != nil {

@@ -341,7 +341,7 @@ components:
 
     Code:
       type: string
-      description: An error code from docs/errors.md. Treat an unknown code as INTERNAL.
+      description: An error code from docs/reference/errors.md. Treat an unknown code as INTERNAL.
       examples:
         - CONFLICT
         - EXECUTION_CLOSED
