@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/waybill-mq/waybill/services/gateway/internal/httpapi"
+
 	"github.com/nats-io/nats.go"
 	"go.uber.org/goleak"
 
@@ -134,7 +136,7 @@ func TestReadyz_RequiresAllServices(t *testing.T) {
 		t.Errorf("with a router that is not ready: %d %s", status, body)
 	}
 	status, body = get(t, g, "/readyz", func(r *http.Request) { r.Header.Set("Accept", "application/json") })
-	var readiness gateway.Readiness
+	var readiness httpapi.Readiness
 	if err := json.Unmarshal([]byte(body), &readiness); err != nil || status != http.StatusServiceUnavailable {
 		t.Fatalf("as JSON: %d %s, %v", status, body, err)
 	}
@@ -169,7 +171,7 @@ func TestReadyz_FailsWithoutNATS(t *testing.T) {
 func TestMetrics_SumInstances(t *testing.T) {
 	server := meshtest.Server(t)
 	g := mustStart(t, server)
-	runner, two := startFakeService(t, server, "router"), startFakeService(t, server, "router")
+	one, two := startFakeService(t, server, "router"), startFakeService(t, server, "router")
 	published := func(s *fakeService, n uint64) {
 		s.stats.Store(&protocol.Stats{
 			Service: "router", Instance: "i",
@@ -195,7 +197,7 @@ func TestMetrics_SumInstances(t *testing.T) {
 			t.Error("broker depths must be exported if and only if the broker is up")
 		}
 	}
-	published(runner, 5)
+	published(one, 5)
 	published(two, 7)
 	expect(`waybill_published_total{service="router"} 12`, `waybill_superseded_total{service="router"} 2`,
 		`waybill_shards{service="router"} 16`, `waybill_instances{service="router"} 2`, `waybill_instances{service="gateway"} 1`,
@@ -205,7 +207,7 @@ func TestMetrics_SumInstances(t *testing.T) {
 		`waybill_nats_connected 1`, `# TYPE waybill_published_total counter`, `# HELP waybill_published_total Messages published and committed.`)
 	published(two, 0) // its shards are failing over
 	expect(`waybill_published_total{service="router"} 12`)
-	published(runner, 20)
+	published(one, 20)
 	expect(`waybill_published_total{service="router"} 20`)
 }
 
@@ -318,7 +320,7 @@ func TestAPI_FailsFastWithoutNATS(t *testing.T) {
 	}
 	for _, path := range []string{"/system/reconcile", "/dead-letters", "/queues", "/delayed", "/executions", "/workers", "/stats", "/webhooks", "/functions"} {
 		status, text := get(t, g, "/api/v1"+path)
-		var p gateway.Problem
+		var p httpapi.Problem
 		if err := json.Unmarshal([]byte(text), &p); err != nil || status != http.StatusServiceUnavailable || p.Status != status || p.Code != protocol.CodeUnavailable || !strings.Contains(p.Detail, "NATS") {
 			t.Errorf("%s: %d %s", path, status, text)
 		}

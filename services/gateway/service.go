@@ -13,8 +13,11 @@ import (
 	"net/http"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
+
+	"github.com/waybill-mq/waybill/services/gateway/internal/httpapi"
+	"github.com/waybill-mq/waybill/services/gateway/internal/metrics"
+	"github.com/waybill-mq/waybill/services/gateway/internal/webhook"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
@@ -34,6 +37,12 @@ const serviceName = "gateway"
 
 // DefaultListen is the default HTTP listen address.
 const DefaultListen = "127.0.0.1:8000"
+
+// DefaultReconcile is the default interval between background reconciliations.
+const DefaultReconcile = 5 * time.Minute
+
+// tracerName is the instrumentation scope of the gateway's spans.
+const tracerName = "github.com/waybill-mq/waybill/services/gateway"
 
 // Options configures a Service.
 type Options struct {
@@ -65,19 +74,7 @@ type Service struct {
 	o   Options
 	log *slog.Logger
 
-	tracer  *tracing.Tracer // nil if tracing is disabled
-	nc      *nats.Conn
-	admin   *admin.Client
-	client  *client.Client // publishes messages and subscribes for webhooks
-	mesh    *mesh.Service
 	address string
-
-	reconciled reconcileCache
-	webhooks   *webhookManager
-
-	diagnosticSlots chan struct{}                   // semaphore for diagnostic runs
-	lastReport      atomic.Pointer[diagnose.Report] // last known diagnostic targets
-	targetsChanged  chan struct{}                   // signals that lastReport may be stale
 
 	stop mesh.Lifecycle
 	done chan struct{}
@@ -110,7 +107,7 @@ func New(o Options) (*Service, error) {
 	if err := bind.Check("HTTP", host); err != nil {
 		return nil, err
 	}
-	return &Service{o: o, tracer: tracing.New(otel.GetTracerProvider(), tracerName, o.Version), log: log, done: make(chan struct{}), diagnosticSlots: make(chan struct{}, maxConcurrentDiagnostics), targetsChanged: make(chan struct{}, 1), reconciled: reconcileCache{running: make(chan struct{}, 1)}}, nil
+	return &Service{o: o, log: log, done: make(chan struct{})}, nil
 }
 
 // Start connects to NATS and begins serving HTTP. If NATS is not reachable before ctx ends or the
@@ -123,72 +120,81 @@ func (s *Service) Start(ctx context.Context) error {
 	return nil
 }
 
-func (s *Service) start(ctx context.Context) (err error) {
-	if s.nc, err = mesh.Connect(ctx, s.o.Mesh); err != nil {
+func (s *Service) start(ctx context.Context) error {
+	nc, err := mesh.Connect(ctx, s.o.Mesh)
+	if err != nil {
 		return err
 	}
-	s.stop.Add("connection", func(context.Context) error { s.nc.Close(); return nil })
-	s.admin = admin.New(s.nc)
-	if err := s.startClient(ctx); err != nil {
+	s.stop.Add("connection", func(context.Context) error { nc.Close(); return nil })
+	sdk, err := s.connectClient(ctx)
+	if err != nil {
 		return err
 	}
-	s.mesh, err = mesh.NewService(s.nc, mesh.ServiceOptions{
+	s.stop.Add("client", sdk.Close)
+	endpoints, err := mesh.NewService(nc, mesh.ServiceOptions{
 		Name: serviceName, Instance: s.o.Instance, Version: s.o.Version, Logger: s.log,
 	})
 	if err != nil {
 		return err
 	}
-	s.stop.Add("endpoints", s.mesh.Stop)
-	err = errors.Join(
-		mesh.BroadcastEndpoint(s.mesh, "stats", protocol.SubjectStats, s.stats),
-		mesh.BroadcastEndpoint(s.mesh, "ready", protocol.SubjectReady, s.ready),
-	)
+	s.stop.Add("endpoints", endpoints.Stop)
+	webhooks, err := webhook.Open(ctx, nc, webhook.Options{SecretsDir: s.o.WebhookSecrets, Replicas: s.o.Replicas, Logger: s.log})
 	if err != nil {
 		return err
 	}
-	if err := s.startWebhooks(ctx); err != nil {
+	reconciler := metrics.NewReconciler(admin.New(nc).Reconcile, s.log)
+	collector := metrics.NewCollector(nc, reconciler, s.log)
+	monitor := diagnose.NewMonitor(diagnose.Options{NC: nc, Connect: s.connectClient, Logger: s.log})
+
+	s.background("webhooks", webhook.NewDispatcher(webhooks, sdk, collector.CountWebhookCall).Run) // stops within Options.Drain
+	if err := s.addEndpoints(endpoints, webhooks, monitor); err != nil {
 		return err
 	}
-	if err := s.listen(ctx); err != nil {
+	err = s.listen(ctx, httpapi.NewServer(httpapi.Options{
+		Version: s.o.Version, Tracing: tracing.New(otel.GetTracerProvider(), tracerName, s.o.Version) != nil, Logger: s.log,
+		Conn: nc, Client: sdk, Webhooks: webhooks, Monitor: monitor, Reconciler: reconciler, Metrics: collector.Handler(),
+	}))
+	if err != nil {
 		return err
 	}
-	if _, err := s.mesh.Raw("config", protocol.SubjectConfigChanged, "", s.workersChanged); err != nil { // named queues may have changed
-		return err
-	}
-	if _, err := s.mesh.Raw("workers", protocol.SubjectWorkerChanged, "", s.workersChanged); err != nil {
-		return err
-	}
-	started := time.Now()
-	known := s.refreshTargets(ctx)
-	took := time.Since(started)
-	s.background(func(ctx context.Context) { s.refreshTargetsLoop(ctx, known, took) })
+	monitor.Refresh(ctx)
+	s.background("diagnostic targets", monitor.Run)
 	if s.o.Reconcile > 0 {
-		s.background(s.reconcileLoop)
+		s.background("reconciliation", func(ctx context.Context) { reconciler.Run(ctx, s.o.Reconcile) })
 	}
-	return s.mesh.Flush(ctx)
+	return endpoints.Flush(ctx)
+}
+
+// addEndpoints subscribes to the NATS requests and events that the gateway handles.
+func (s *Service) addEndpoints(m *mesh.Service, webhooks *webhook.Store, monitor *diagnose.Monitor) error {
+	invalidate := func(*nats.Msg) { monitor.Invalidate() }
+	_, errConfig := m.Raw("config", protocol.SubjectConfigChanged, "", invalidate) // named queues may have changed
+	_, errWorkers := m.Raw("workers", protocol.SubjectWorkerChanged, "", invalidate)
+	return errors.Join(
+		errConfig, errWorkers,
+		mesh.BroadcastEndpoint(m, "stats", protocol.SubjectStats, s.stats),
+		mesh.BroadcastEndpoint(m, "ready", protocol.SubjectReady, s.ready),
+		mesh.Endpoint(m, "webhook-set", protocol.SubjectWebhookSet, webhooks.Set),
+		mesh.Endpoint(m, "webhook-show", protocol.SubjectWebhookShow, webhooks.Show),
+		mesh.Endpoint(m, "webhook-remove", protocol.SubjectWebhookRemove, webhooks.Remove),
+		mesh.Endpoint(m, "webhook-rotate", protocol.SubjectWebhookRotate, webhooks.Rotate),
+		mesh.Endpoint(m, "webhooks", protocol.SubjectWebhooks, webhooks.List),
+	)
 }
 
 // background runs work in a goroutine that Stop cancels and waits for.
-func (s *Service) background(work func(context.Context)) {
+func (s *Service) background(name string, work func(context.Context)) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
 		work(ctx)
 	}()
-	s.stop.Add("background", func(context.Context) error {
+	s.stop.Add(name, func(context.Context) error {
 		cancel()
 		<-ended
 		return nil
 	})
-}
-
-// startClient connects the client that is used for publishing and webhooks.
-func (s *Service) startClient(ctx context.Context) (err error) {
-	if s.client, err = s.connectClient(ctx); err == nil {
-		s.stop.Add("client", s.client.Close)
-	}
-	return err
 }
 
 // connectClient returns a new SDK client with the gateway's connection options.
@@ -202,14 +208,13 @@ func (s *Service) connectClient(ctx context.Context) (*client.Client, error) {
 }
 
 // listen binds the HTTP address and serves it in a goroutine that Stop waits for.
-func (s *Service) listen(ctx context.Context) error {
+func (s *Service) listen(ctx context.Context, server *http.Server) error {
 	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", s.o.Listen)
 	if err != nil {
 		return protocol.Errorf(protocol.CodeUnavailable, "failed to listen for HTTP on %s: %v; free the address or choose another with --http", s.o.Listen, err)
 	}
 	s.address = l.Addr().String()
 	s.log.Info("serving HTTP", "url", "http://"+s.address)
-	server := s.server()
 	served := make(chan struct{})
 	go func() {
 		defer close(served)

@@ -112,8 +112,8 @@ func Run(ctx context.Context, o Options) (*Report, error) {
 	return report, nil
 }
 
-// ListTargets returns a report of the lines that Run would probe, without probing them.
-func ListTargets(ctx context.Context, nc *nats.Conn) (*Report, error) {
+// listTargets returns a report of the lines that Run would probe, without probing them.
+func listTargets(ctx context.Context, nc *nats.Conn) (*Report, error) {
 	subjects, err := findSubjects(ctx, nc)
 	if err != nil {
 		return nil, err
@@ -127,9 +127,9 @@ func ListTargets(ctx context.Context, nc *nats.Conn) (*Report, error) {
 	return report, nil
 }
 
-// Unreachable returns a copy of earlier in which every line has failed with err. It substitutes for
+// unreachable returns a copy of earlier in which every line has failed with err. It substitutes for
 // Run when the subscriptions cannot be listed.
-func Unreachable(earlier *Report, err error) *Report {
+func unreachable(earlier *Report, err error) *Report {
 	report := &Report{Lines: slices.Clone(earlier.Lines)}
 	for i := range report.Lines {
 		l := &report.Lines[i]

@@ -1,0 +1,187 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func TestMain(m *testing.M) { meshtest.Main(m) }
+
+// newClient returns a client of an embedded NATS server that has no services.
+func newClient(t *testing.T) (context.Context, *Client) {
+	t.Helper()
+	t.Parallel()
+	return meshtest.Context(t), New(meshtest.Connect(t, meshtest.Server(t)))
+}
+
+func equal[T any](t *testing.T, what string, got, want T) {
+	t.Helper()
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("%s: got %+v, want %+v", what, got, want)
+	}
+}
+
+// wantError checks the code of err, which is empty for nil, and a fragment of its message.
+func wantError(t *testing.T, err error, code protocol.Code, fragment string) {
+	t.Helper()
+	if (err == nil) != (code == "") || protocol.CodeOf(err) != code || !strings.Contains(fmt.Sprint(err), fragment) {
+		t.Errorf("got error %v, want code %q and text %q", err, code, fragment)
+	}
+}
+
+func noError(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestDeadLetterOps_SendOneRequestPerSource(t *testing.T) {
+	ctx, c := newClient(t)
+	for subject, op := range map[string]func(context.Context, Selection) (protocol.DLQOpReply, error){
+		protocol.SubjectDLQRedrive: c.Redrive, protocol.SubjectDLQDiscard: c.Discard,
+	} {
+		requests := meshtest.Record[protocol.DLQOpRequest](t, c.nc, subject, protocol.DLQOpReply{Count: 2, Refused: 1})
+		sum, err := op(ctx, Selection{Sources: []Source{{Queue: "q"}, {Topic: "t"}, {Execution: "e"}}, MessageID: "m", Actor: "a"})
+		noError(t, err)
+		equal(t, subject, sum, protocol.DLQOpReply{Count: 6, Refused: 3})
+		_, err = op(ctx, Selection{All: true})
+		noError(t, err)
+		if len(requests) != 4 {
+			t.Fatalf("%s: got %d requests, want 4", subject, len(requests))
+		}
+		for _, want := range []protocol.DLQOpRequest{
+			{Queue: "q", MessageID: "m", Actor: "a"}, {Topic: "t", MessageID: "m", Actor: "a"}, {Execution: "e", MessageID: "m", Actor: "a"}, {All: true},
+		} {
+			equal(t, subject, <-requests, want)
+		}
+	}
+}
+
+func TestDelayedOps_StopAtFirstError(t *testing.T) {
+	ctx, c := newClient(t)
+	for subject, op := range map[string]func(context.Context, Selection) (protocol.DelayedOpReply, error){
+		protocol.SubjectDelayedRelease: c.ReleaseDelayed, protocol.SubjectDelayedCancel: c.CancelDelayed,
+	} {
+		meshtest.Respond(t, c.nc, subject, func(q protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
+			if q.Queue == "bad" {
+				return protocol.DelayedOpReply{}, protocol.Errorf(protocol.CodeUnsupported, "%s by %s", subject, q.Actor)
+			}
+			return protocol.DelayedOpReply{Count: 2}, nil
+		})
+		sum, err := op(ctx, Selection{Sources: []Source{{Topic: "t"}, {Execution: "e"}, {Queue: "bad"}, {Queue: "q"}}, Actor: "me"})
+		wantError(t, err, protocol.CodeUnsupported, subject+" by me")
+		equal(t, "count before the error", sum.Count, 4)
+	}
+}
+
+func TestDeadLetters_PageAcrossSources(t *testing.T) {
+	ctx, c := newClient(t)
+	meshtest.Respond(t, c.nc, protocol.SubjectDLQList, func(q protocol.DLQListRequest) (protocol.DLQPage, error) {
+		page := protocol.DLQPage{Total: 3, UnavailableBrokers: []string{"b"}}
+		for i := q.Offset; i < min(3, q.Offset+min(q.Limit, 2)); i++ { // at most two per page
+			id := q.Queue + strconv.Itoa(i)
+			if q.Payloads {
+				id += "+"
+			}
+			page.DeadLetters = append(page.DeadLetters, protocol.DeadLetter{MessageID: id, SizeBytes: 10})
+		}
+		return page, nil
+	})
+	for want, q := range map[string]DeadLetterQuery{
+		"a0 a1 a2 b0 b1 b2": {},
+		"a0":                {Limit: 1},
+		"a0 a1 a2":          {Limit: 3},
+		"a2 b0":             {Offset: 2, Limit: 2},
+		"b1 b2":             {Offset: 4},
+		"":                  {Offset: 6},
+		"a0+ a1+ a2 b0":     {Limit: 4, Payloads: 20},
+	} {
+		q.Sources = []Source{{Queue: "a"}, {Queue: "b"}}
+		page, err := c.DeadLetters(ctx, q)
+		noError(t, err)
+		var ids []string
+		for _, l := range page.DeadLetters {
+			ids = append(ids, l.MessageID)
+		}
+		equal(t, "ids", strings.Join(ids, " "), want)
+		equal(t, "total", page.Total, 6)
+		equal(t, "unavailable brokers", page.UnavailableBrokers, []string{"b"})
+	}
+}
+
+func TestDelayedMessages_CountSourcesBeyondLimit(t *testing.T) {
+	ctx, c := newClient(t)
+	meshtest.Respond(t, c.nc, protocol.SubjectDelayedList, func(q protocol.DelayedListRequest) (protocol.DelayedPage, error) {
+		page := protocol.DelayedPage{Total: 2, Messages: []protocol.DelayedMessage{{MessageID: q.Queue + q.After}}}
+		if q.After == "" {
+			page.Next = "2"
+		}
+		return page, nil
+	})
+	for limit, want := range map[int]string{0: "a a2 b b2", 1: "a", 3: "a a2 b"} {
+		page, err := c.DelayedMessages(ctx, []Source{{Queue: "a"}, {Queue: "b"}}, limit)
+		noError(t, err)
+		var ids []string
+		for _, m := range page.Messages {
+			ids = append(ids, m.MessageID)
+		}
+		equal(t, "ids", strings.Join(ids, " "), want)
+		equal(t, "total", page.Total, 4)
+	}
+}
+
+func TestListings_FollowAllPages(t *testing.T) {
+	ctx, c := newClient(t)
+	meshtest.Respond(t, c.nc, protocol.SubjectObservers, func(q protocol.ObserversRequest) (protocol.ObserversPage, error) {
+		if q.After == "" { // a filtered page can be empty without being the last
+			return protocol.ObserversPage{Next: "x"}, nil
+		}
+		return protocol.ObserversPage{Observers: make([]protocol.ObserverInfo, 2)}, nil
+	})
+	meshtest.Respond(t, c.nc, protocol.SubjectSubscription, func(q protocol.SubscriptionsRequest) (protocol.SubscriptionsPage, error) {
+		return protocol.SubscriptionsPage{Subscriptions: make([]protocol.SubscriptionInfo, 2), More: q.Offset < 4}, nil
+	})
+	meshtest.Respond(t, c.nc, protocol.SubjectWebhooks, func(q protocol.WebhooksRequest) (protocol.WebhooksPage, error) {
+		return protocol.WebhooksPage{Webhooks: []protocol.Webhook{{Name: q.After + "w"}}, More: q.After != "ww"}, nil
+	})
+	observers, errObservers := c.AllObservers(ctx, protocol.ObserversRequest{})
+	subscriptions, errSubscriptions := c.AllSubscriptions(ctx, protocol.SubscriptionsRequest{})
+	webhooks, errWebhooks := c.AllWebhooks(ctx, protocol.WebhooksRequest{})
+	noError(t, errors.Join(errObservers, errSubscriptions, errWebhooks))
+	equal(t, "observers, subscriptions and webhooks", []int{len(observers), len(subscriptions), len(webhooks)}, []int{2, 6, 3})
+}
+
+func TestBrokers_MergeRouters(t *testing.T) {
+	ctx, c := newClient(t)
+	_, err := c.Brokers(ctx, false)
+	wantError(t, err, protocol.CodeUnavailable, "no router")
+
+	early := time.Unix(100, 0).UTC()
+	all := mergeBroker(nil, &protocol.BrokerInfo{ID: "a", Counted: true, Ready: 1, Dead: 2, Warnings: []string{"w"}, UnavailableReason: "late", Since: early.Add(time.Hour)})
+	all = mergeBroker(all, &protocol.BrokerInfo{ID: "b"})
+	all = mergeBroker(all, &protocol.BrokerInfo{ID: "a", Ready: 3, Missing: 1, Warnings: []string{"v", "w"}, UnavailableReason: "early", Since: early})
+	equal(t, "brokers", all, []protocol.BrokerInfo{
+		{ID: "a", Ready: 4, Dead: 2, Missing: 1, Warnings: []string{"v", "w"}, UnavailableReason: "early", Since: early}, {ID: "b"},
+	})
+}
+
+func TestStats_ReportUncoveredShards(t *testing.T) {
+	ctx, c := newClient(t)
+	meshtest.Reply(t, c.nc, protocol.SubjectStats, protocol.Stats{Service: "router", ShardCoverage: protocol.ShardCoverage{Shards: 3, Total: 4}})
+	meshtest.Reply(t, c.nc, protocol.SubjectStats, protocol.Stats{Service: "registry"})
+	all, missing, err := c.Stats(ctx)
+	noError(t, err)
+	equal(t, "first service", all[0].Service, "registry")
+	equal(t, "missing", missing, Missing{"the router service did not respond for 1 of its 4 shards"})
+	wantError(t, missing.Err(), protocol.CodeUnavailable, "1 of its 4 shards")
+}

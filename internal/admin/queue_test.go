@@ -1,0 +1,169 @@
+package admin
+
+import (
+	"strconv"
+	"sync"
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// serveQueues fakes an instance that owns some of its service's two shards. It returns at most two
+// queues per page. queues must be sorted.
+func serveQueues(t *testing.T, c *Client, subject string, shards int, queues ...protocol.QueueInfo) {
+	t.Helper()
+	meshtest.Respond(t, c.nc, subject, func(q protocol.QueuesRequest) (protocol.QueuesPage, error) {
+		page := protocol.QueuesPage{ShardCoverage: protocol.ShardCoverage{Shards: shards, Total: 2}}
+		for _, one := range queues {
+			if one.Queue <= q.After || q.Queue != "" && q.Queue != one.Queue || q.Topic != "" && q.Topic != one.Topic || q.Subscribers && one.Topic == "" {
+				continue
+			}
+			if page.More = len(page.Queues) == 2; page.More {
+				break
+			}
+			page.Queues = append(page.Queues, one)
+		}
+		return page, nil
+	})
+}
+
+// serveMesh fakes complete services in which only the router has queues.
+func serveMesh(t *testing.T, c *Client, queues ...protocol.QueueInfo) {
+	t.Helper()
+	serveQueues(t, c, protocol.SubjectQueues, 2, queues...)
+	serveQueues(t, c, protocol.SubjectDelayedQueues, 2)
+	serveQueues(t, c, protocol.SubjectDLQQueues, 2)
+}
+
+// serveExecutions fakes services that each count one message in the open execution run.
+func serveExecutions(t *testing.T, c *Client, closed ...protocol.Execution) {
+	t.Helper()
+	for subject, counts := range map[string]protocol.ExecutionCounts{
+		protocol.SubjectRouterExecutions: {Execution: "run", Queues: 2, Ready: 1},
+		protocol.SubjectRetryExecutions:  {Execution: "run", Queues: 1, Delayed: 1},
+		protocol.SubjectDLQExecutions:    {Execution: "run", Queues: 1, Dead: 1},
+	} {
+		meshtest.Reply(t, c.nc, subject, protocol.ExecutionCountsPage{
+			Executions: []protocol.ExecutionCounts{counts}, ShardCoverage: protocol.ShardCoverage{Shards: 1, Total: 1},
+		})
+	}
+	meshtest.Reply(t, c.nc, protocol.SubjectExecutions, protocol.ExecutionsPage{Executions: closed})
+}
+
+func TestAllQueues_SumServicesAcrossPages(t *testing.T) {
+	ctx, c := newClient(t)
+	type info = protocol.QueueInfo
+	serveQueues(t, c, protocol.SubjectQueues, 1, info{Queue: "a", Ready: 1}, info{Queue: "b", Ready: 2}, info{Queue: "d", Ready: 3, Counters: map[string]uint64{"n": 1}})
+	serveQueues(t, c, protocol.SubjectQueues, 1, info{Queue: "c", InFlight: 4})
+	serveQueues(t, c, protocol.SubjectDelayedQueues, 2, info{Queue: "d", Delayed: 5, Counters: map[string]uint64{"n": 2}})
+	serveQueues(t, c, protocol.SubjectDLQQueues, 2, info{Queue: "a", Dead: 6})
+
+	first, err := c.Queues(ctx, protocol.QueuesRequest{})
+	noError(t, err)
+	if len(first.Queues) != 2 || !first.More {
+		t.Errorf("first page: got %+v, want it to end where the truncated reply ends", first)
+	}
+	all, err := c.AllQueues(ctx, "")
+	noError(t, err)
+	equal(t, "queues", all, QueuePage{Queues: []info{
+		{Queue: "a", Ready: 1, Dead: 6}, {Queue: "b", Ready: 2}, {Queue: "c", InFlight: 4},
+		{Queue: "d", Ready: 3, Delayed: 5, Counters: map[string]uint64{"n": 3}},
+	}})
+	limited, err := c.Queues(ctx, protocol.QueuesRequest{After: "b", Limit: 1})
+	noError(t, err)
+	equal(t, "limited page", limited.Queues, []info{{Queue: "c", InFlight: 4}})
+	equal(t, "more", limited.More, true)
+}
+
+func TestQueues_ReportMissingServicesAndShards(t *testing.T) {
+	ctx, c := newClient(t)
+	serveQueues(t, c, protocol.SubjectQueues, 2)
+	serveQueues(t, c, protocol.SubjectDLQQueues, 2)
+	_, err := c.Queues(ctx, protocol.QueuesRequest{})
+	wantError(t, err, protocol.CodeUnavailable, "the retry service is unavailable")
+
+	serveQueues(t, c, protocol.SubjectDelayedQueues, 1)
+	var wg sync.WaitGroup // each call waits for slowReplyTimeout
+	wg.Go(func() {
+		page, err := c.Queues(ctx, protocol.QueuesRequest{})
+		wantError(t, err, "", "")
+		equal(t, "missing", page.Missing, Missing{"the retry service did not respond for 1 of its 2 shards"})
+	})
+	wg.Go(func() {
+		_, err := c.TopicStats(ctx, []Source{{Topic: "t"}})
+		wantError(t, err, protocol.CodeUnavailable, "1 of its 2 shards")
+	})
+	wg.Go(func() { wantError(t, c.CheckExists(ctx, Source{Queue: "/jobs/on-the-missing-shard"}), "", "") })
+	wg.Wait()
+}
+
+func TestExecutions_MergeCountsWithRegistryState(t *testing.T) {
+	ctx, c := newClient(t)
+	serveExecutions(t, c, protocol.Execution{Execution: "run", State: protocol.ExecutionDeleted})
+	page, err := c.AllExecutions(ctx)
+	noError(t, err)
+	equal(t, "executions", page.Executions, []ExecutionInfo{{
+		ExecutionCounts: protocol.ExecutionCounts{Execution: "run", Queues: 2, Ready: 1, Delayed: 1, Dead: 1}, State: protocol.ExecutionDeleted,
+	}})
+}
+
+func TestResolve_KeepsExistingSources(t *testing.T) {
+	ctx, c := newClient(t)
+	sources, err := c.Resolve(ctx, "mail")
+	noError(t, err)
+	equal(t, "without services", sources, []Source{{Queue: "/jobs/mail"}, {Topic: "mail"}, {Execution: "mail"}})
+
+	serveMesh(t, c, protocol.QueueInfo{Queue: "/jobs/mail"}, protocol.QueueInfo{Queue: "orders::@billing", Topic: "orders"})
+	serveExecutions(t, c)
+	for name, want := range map[string]Source{
+		"mail": {Queue: "/jobs/mail"}, "orders": {Topic: "orders"}, "run": {Execution: "run"}, "default": {Queue: "/jobs/default"},
+	} {
+		sources, err := c.Resolve(ctx, name)
+		noError(t, err)
+		equal(t, name, sources, []Source{want})
+	}
+	_, err = c.Resolve(ctx, "mial")
+	wantError(t, err, protocol.CodeNotFound, "did you mean queue mail?")
+	wantError(t, c.CheckExists(ctx, Source{Topic: "unrelated"}), protocol.CodeNotFound, "waybill queue ls")
+}
+
+func TestTopics_GroupQueuesByBareName(t *testing.T) {
+	ctx, c := newClient(t)
+	serveMesh(t, c,
+		protocol.QueueInfo{Queue: "/jobs/mail", Consumers: 3},
+		protocol.QueueInfo{Queue: "/queue/run/parse", Dead: 1},
+		protocol.QueueInfo{Queue: "orders::@a", Topic: "orders", Receiving: true, Ready: 1, Delayed: 2, Dead: 2},
+		protocol.QueueInfo{Queue: "orders::@b", Topic: "orders", InFlight: 4, InHandover: 8, Dead: 3},
+	)
+	kindOf := func(string) string { return "k" }
+	topics, err := c.Topics(ctx, kindOf)
+	noError(t, err)
+	equal(t, "topics", topics, []protocol.TopicSummary{{Name: "mail", BrokerType: "k", Subscribers: 3}, {Name: "orders", BrokerType: "k", Subscribers: 1}})
+	dead, err := c.DeadTopics(ctx, kindOf)
+	noError(t, err)
+	equal(t, "dead topics", dead, []protocol.DLQTopic{{Topic: "/queue/run/parse", BrokerType: "k", Messages: 1}, {Topic: "orders", BrokerType: "k", Messages: 5}})
+	stats, err := c.TopicStats(ctx, []Source{{Topic: "orders"}})
+	noError(t, err)
+	equal(t, "stats", stats, protocol.TopicStats{Depth: 15, Dead: 5})
+}
+
+func TestSources_ParseNames(t *testing.T) {
+	for name, want := range map[string][]Source{
+		"mail":              {{Queue: "/jobs/mail"}, {Topic: "mail"}},
+		"/jobs/mail":        {{Queue: "/jobs/mail"}},
+		"/topic/orders":     {{Topic: "orders"}},
+		"run/parse":         {{Queue: "/queue/run/parse"}},
+		"/queue/run/parse":  {{Queue: "/queue/run/parse"}},
+		"orders::@billing":  {{Queue: "orders::@billing"}},
+		"orders::observer:": nil,
+		"run/":              nil,
+		"":                  nil,
+	} {
+		got, err := Sources(name)
+		if err != nil {
+			got = nil
+		}
+		equal(t, strconv.Quote(name), got, want)
+	}
+}

@@ -1,0 +1,156 @@
+package diagnose
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+func TestMain(m *testing.M) { meshtest.Main(m) }
+
+const testShards = 4
+
+// fakeMesh returns a connection to a mesh that has the given configuration and subscriptions but
+// no routers.
+func fakeMesh(t *testing.T, document string, subscriptions ...protocol.Subscription) *nats.Conn {
+	t.Helper()
+	t.Parallel()
+	nc := meshtest.Connect(t, meshtest.Server(t))
+	js, err := jetstream.New(nc)
+	if err == nil {
+		_, err = jslog.EnsureStream(t.Context(), js, jslog.StreamOptions{Service: "router", Shards: testShards, Memory: true})
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	meshtest.Reply(t, nc, protocol.SubjectConfig, protocol.StoredConfig{Set: json.RawMessage(document), Placement: protocol.Placement{Adapter: protocol.BrokerBuiltin}})
+	var page protocol.SubscriptionsPage
+	for _, s := range subscriptions {
+		page.Subscriptions = append(page.Subscriptions, protocol.SubscriptionInfo{Subscription: s})
+	}
+	meshtest.Reply(t, nc, protocol.SubjectSubscription, page)
+	return nc
+}
+
+func TestRun_ReportsEverySubjectWhenProbesFail(t *testing.T) {
+	nc := fakeMesh(t, `{"queue_configs": {"mail": {}}}`,
+		protocol.Subscription{Queue: "orders::@g", Topic: "orders"},
+		protocol.Subscription{Queue: "/queue/a/parse", Route: "parse"},
+		protocol.Subscription{Queue: "/queue/a/parse", Route: "parse"},
+		protocol.Subscription{Queue: "/queue/b/parse", Route: "parse"},
+		protocol.Subscription{Queue: scope.ScopedName(NewExecution(), "probe"), Route: "probe"},
+	)
+	report, err := Run(t.Context(), Options{NC: nc, Connect: func(context.Context) (*client.Client, error) {
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "down")
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for _, l := range report.Lines {
+		got = append(got, fmt.Sprint(l.name(), " ", l.Queues, l.OK, l.Error))
+	}
+	want := []string{"parse 2 false UNAVAILABLE: down", "/jobs/mail 1 false UNAVAILABLE: down", "/topic/orders 1 false UNAVAILABLE: down"}
+	if report.OK || !slices.Equal(got, want) {
+		t.Errorf("got OK %t and %q, want false and %q", report.OK, got, want)
+	}
+}
+
+func TestListTargets_CoversAllShardsOfIdleMesh(t *testing.T) {
+	report, err := listTargets(t.Context(), fakeMesh(t, `{}`))
+	if err != nil || len(report.Lines) != 1 || report.Lines[0].Route != defaultRoute || len(report.Lines[0].Shards) != testShards {
+		t.Errorf("got %+v, %v, want the default route on %d shards", report, err, testShards)
+	}
+}
+
+func TestPlan_HashesProbesToTheirShards(t *testing.T) {
+	var targets []probeTarget
+	for shard := range testShards {
+		targets = append(targets, probeTarget{shard: shard})
+	}
+	subjects := []*subject{{route: "r"}, {topic: "t"}, {topic: "u"}, {namedQueue: "a"}, {namedQueue: "b"}}
+	for i, s := range subjects {
+		s.index, s.targets, s.shardCount = i, targets, testShards
+	}
+	destinations := map[string]bool{}
+	for _, p := range (&run{name: newName(time.Now())}).plan(subjects) {
+		name, shard := p.topic, shardmap.TopicIndex(p.topic, testShards)
+		if p.subject.topic == "" {
+			name = scope.ScopedName(p.execution, p.route)
+			shard = shardmap.Index(name, testShards)
+		}
+		destinations[name] = true
+		if got := shardmap.Name("router", shard); got != p.shard {
+			t.Errorf("%s: got shard %s, want %s", name, got, p.shard)
+		}
+	}
+	if want := len(subjects) * testShards; len(destinations) != want {
+		t.Errorf("got %d distinct destinations, want %d", len(destinations), want)
+	}
+}
+
+func TestCleanup_RemovesOnlyOwnAndAbandonedExecutions(t *testing.T) {
+	nc := fakeMesh(t, `{}`)
+	old := time.Now().Add(-2 * abandonedAge)
+	closed, stored, own := newName(old)+"-0", newName(old)+"-1", NewExecution()
+	meshtest.Reply(t, nc, protocol.SubjectExecutions, protocol.ExecutionsPage{Executions: []protocol.Execution{{Execution: closed}, {Execution: "user-run-1"}}})
+	meshtest.Reply(t, nc, protocol.SubjectRouterExecutions, protocol.ExecutionCountsPage{Executions: []protocol.ExecutionCounts{{Execution: stored}, {Execution: NewExecution()}}})
+	var mu sync.Mutex
+	purges := map[string]int{}
+	meshtest.Respond(t, nc, protocol.SubjectExecutionClose, func(q protocol.ExecutionCloseRequest) (protocol.Execution, error) {
+		mu.Lock()
+		defer mu.Unlock()
+		if purges[q.Execution]++; purges[q.Execution] == 1 || !q.Purge { // messages remain
+			return protocol.Execution{}, nil
+		}
+		return protocol.Execution{State: protocol.ExecutionDeleted}, nil
+	})
+	reopened := meshtest.Record[protocol.ExecutionReopenRequest](t, nc, protocol.SubjectExecutionReopen, protocol.Empty{})
+
+	r := &run{o: Options{NC: nc, Logger: slog.Default()}, executions: map[string]bool{}}
+	r.recordExecutions([]*probe{{execution: own}, {topic: "t"}, {execution: NewExecution(), err: protocol.Errorf(protocol.CodeUnavailable, "down")}})
+	r.cleanup(t.Context())
+	mu.Lock()
+	defer mu.Unlock()
+	if want := map[string]int{closed: 2, stored: 2, own: 2}; !maps.Equal(purges, want) || len(reopened) != len(want) {
+		t.Errorf("got purges %v and %d reopened, want %v and all reopened", purges, len(reopened), want)
+	}
+}
+
+func TestReport_FailsLinesOnUnavailableActiveBrokers(t *testing.T) {
+	r := Report{
+		Lines: []Line{
+			{Route: "a", OK: true, Queues: 1, Shards: []string{"s"}, On: []string{"new"}},
+			{Topic: "t", OK: true, Queues: 2, Shards: []string{"s"}, On: []string{"old"}, PublishMs: 1, ConsumeMs: 2.5},
+		},
+		Brokers: []protocol.BrokerInfo{
+			{Name: "new", Kind: "redis", Address: "x", State: protocol.BrokerActive, UnavailableReason: "no\nreply"},
+			{Name: "old", Kind: "redis", Address: "y", State: protocol.BrokerDraining, UnavailableReason: "refused"},
+		},
+	}
+	r.failUnavailableBrokers()
+	const want = `FAILED  a         1 queue on 1 shard, on new  UNAVAILABLE: no reply
+ok      /topic/t  2 queues on 1 shard, on old  publish 1.0 ms, consume 2.5 ms
+FAILED  broker new  redis at x  active  no reply
+unavailable broker old  redis at y  draining  refused
+`
+	if got := r.Text(); got != want {
+		t.Errorf("got\n%s\nwant\n%s", got, want)
+	}
+}

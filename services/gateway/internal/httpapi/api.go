@@ -1,0 +1,192 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+	"path"
+	"reflect"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/services/gateway/diagnose"
+	"github.com/waybill-mq/waybill/services/gateway/internal/metrics"
+
+	"github.com/danielgtaylor/huma/v2"
+	"github.com/danielgtaylor/huma/v2/adapters/humago"
+	"github.com/swaggest/swgui"
+	"github.com/swaggest/swgui/v5emb"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// apiPrefix is the path prefix of every API operation.
+const apiPrefix = "/api/v1"
+
+// tagMesh is the OpenAPI tag for operations on the mesh as a whole.
+const tagMesh = "mesh"
+
+// operationTimeout limits an operation, including its requests to other services.
+const operationTimeout = 30 * time.Second
+
+// publishAPI handles the operations that send messages and call functions.
+type publishAPI struct {
+	client     *client.Client
+	maxPayload int64
+	tracing    bool
+}
+
+// queueAPI handles the operations on queues, executions and stored messages.
+type queueAPI struct{ admin *admin.Client }
+
+// workerAPI handles the operations on workers and their subscriptions, observers and functions.
+type workerAPI struct{ admin *admin.Client }
+
+// meshAPI handles the operations on the mesh as a whole.
+type meshAPI struct {
+	nc         *nats.Conn
+	admin      *admin.Client
+	monitor    *diagnose.Monitor
+	reconciler *metrics.Reconciler
+}
+
+// addAPI registers every operation on mux, along with /readyz, /openapi.json, /openapi.yaml
+// and /docs/.
+func addAPI(mux *http.ServeMux, o Options) {
+	replaceErrors()
+	config := huma.DefaultConfig("Waybill", o.Version)
+	config.Info.Description = "Publish messages and administer a Waybill mesh. Errors are RFC 9457 problem details that include a Waybill error code."
+	config.DocsPath, config.SchemasPath = "", ""
+	config.CreateHooks = nil // omit schema links from responses
+	config.RejectUnknownQueryParameters = true
+	api := humago.New(mux, config)
+	api.UseMiddleware(requireNATS(api, o.Conn))
+
+	ac := admin.New(o.Conn)
+	publish := &publishAPI{client: o.Client, maxPayload: o.Conn.MaxPayload(), tracing: o.Tracing}
+	queues, workers := &queueAPI{ac}, &workerAPI{ac}
+	system := &meshAPI{nc: o.Conn, admin: ac, monitor: o.Monitor, reconciler: o.Reconciler}
+	for _, register := range []func(huma.API){
+		publish.registerMessages, publish.registerBatch, publish.registerEnqueue, publish.registerCall,
+		queues.registerQueues, queues.registerJobs, queues.registerExecutions,
+		queues.registerDeadLetters, queues.registerDelayed, queues.registerHistory,
+		workers.registerSubscriptions, workers.registerWorkers, workers.registerObservers, workers.registerFunctions,
+		system.registerBrokers, system.registerHealth, system.registerDiagnostic, system.registerReconcile,
+	} {
+		register(api)
+	}
+	registerWebhooks(api, o.Webhooks)
+
+	mux.HandleFunc("GET /readyz", system.readyz)
+	ui := v5emb.NewWithConfig(swgui.Config{SettingsUI: map[string]string{"validatorUrl": "null"}})
+	mux.Handle("GET /docs/", ui("Waybill", "/openapi.json", "/docs/"))
+}
+
+// allowedWhileDisconnected lists the operations that handle a NATS outage themselves. Publishes and
+// calls wait for the reconnect, and the others report the outage.
+var allowedWhileDisconnected = map[string]bool{
+	"publish-to-queue": true, "publish-to-topic": true, "publish-batch": true, "enqueue-job": true, "call-function": true,
+	"mq-diagnostic": true, "ready": true,
+}
+
+// requireNATS returns middleware that fails operations immediately while NATS is disconnected,
+// instead of letting them time out.
+func requireNATS(api huma.API, nc *nats.Conn) func(huma.Context, func(huma.Context)) {
+	unavailable := problemOf(protocol.Errorf(protocol.CodeUnavailable, "NATS is unreachable: check that it is running; the gateway reconnects automatically"))
+	return func(ctx huma.Context, next func(huma.Context)) {
+		if nc.IsConnected() || allowedWhileDisconnected[ctx.Operation().OperationID] {
+			next(ctx)
+			return
+		}
+		// The write fails only if the client has disconnected.
+		_ = huma.WriteErr(api, ctx, unavailable.Status, unavailable.Detail, unavailable)
+	}
+}
+
+// addOperation registers an operation under apiPrefix, applies operationTimeout and converts its
+// errors to problem details.
+func addOperation[I, O any](api huma.API, op huma.Operation, do func(context.Context, *I) (*O, error)) {
+	op.Path = apiPrefix + op.Path
+	if op.Responses == nil {
+		op.Responses = map[string]*huma.Response{}
+	}
+	op.Responses["default"] = &huma.Response{
+		Description: "An error, identified by its code.",
+		Content:     map[string]*huma.MediaType{problemJSON: {Schema: api.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[Problem](), true, "")}},
+	}
+	huma.Register(api, op, func(ctx context.Context, in *I) (*O, error) {
+		ctx, cancel := context.WithTimeout(ctx, operationTimeout)
+		defer cancel()
+		out, err := do(ctx, in)
+		if err != nil {
+			return nil, problemOf(err)
+		}
+		return out, nil
+	})
+}
+
+// response wraps the body of an operation's response.
+type response[T any] struct{ Body T }
+
+// respond wraps value in a response, or returns err if it is not nil.
+func respond[T any](value T, err error) (*response[T], error) {
+	if err != nil {
+		return nil, err
+	}
+	return &response[T]{value}, nil
+}
+
+// withProblemErrors serves next and reports unknown paths and methods as problem details. It
+// responds to OPTIONS with the methods that a path allows.
+func withProblemErrors(next *http.ServeMux) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !isCleanPath(r.URL.EscapedPath()) {
+			writeError(w, pathNotFoundError(r))
+			return
+		}
+		h, pattern := next.Handler(r)
+		if pattern != "" {
+			next.ServeHTTP(w, r)
+			return
+		}
+		var recorder headerRecorder
+		h.ServeHTTP(&recorder, r)
+		allow := recorder.Header().Get("Allow")
+		switch {
+		case allow == "":
+			writeError(w, pathNotFoundError(r))
+		case r.Method == http.MethodOptions:
+			w.Header().Set("Allow", allow)
+			w.WriteHeader(http.StatusNoContent)
+		default:
+			w.Header().Set("Allow", allow)
+			p := problemOf(protocol.Errorf(protocol.CodeInvalidArgs, "%s does not allow method %s (allowed: %s)", r.URL.Path, r.Method, allow))
+			p.Status, p.Title = http.StatusMethodNotAllowed, http.StatusText(http.StatusMethodNotAllowed)
+			writeProblem(w, p)
+		}
+	})
+}
+
+func pathNotFoundError(r *http.Request) error {
+	return protocol.Errorf(protocol.CodeNotFound, "path %s not found: see /openapi.json or /docs/", r.URL.Path)
+}
+
+// isCleanPath reports whether p is canonical, so that the mux would not redirect it.
+func isCleanPath(p string) bool { return p == "/" || path.Clean(p) == strings.TrimSuffix(p, "/") }
+
+// headerRecorder is an http.ResponseWriter that keeps only the headers.
+type headerRecorder struct{ h http.Header }
+
+func (a *headerRecorder) Header() http.Header {
+	if a.h == nil {
+		a.h = http.Header{}
+	}
+	return a.h
+}
+
+func (a *headerRecorder) Write(b []byte) (int, error) { return len(b), nil }
+
+func (a *headerRecorder) WriteHeader(int) {}

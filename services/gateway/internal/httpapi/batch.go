@@ -1,0 +1,99 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Envelope is the JSON form of a message in a batch publish, with its destination and options.
+type Envelope struct {
+	Execution     string            `json:"execution,omitempty" doc:"The destination execution. Requires route."`
+	Route         string            `json:"route,omitempty"`
+	Topic         string            `json:"topic,omitempty" doc:"The destination topic. Excludes execution and route."`
+	Payload       string            `json:"payload,omitempty" doc:"The payload, if it is text."`
+	PayloadBase64 []byte            `json:"payload_base64,omitempty" doc:"A binary payload. Excludes payload."`
+	Headers       map[string]string `json:"headers,omitempty" doc:"Message headers. They are delivered unchanged, including their case."`
+	DedupID       string            `json:"dedup_id,omitempty" minLength:"1" doc:"Deduplication id. Another publish with this id to the same queue or topic within two minutes is ignored."`
+	DelayMs       int64             `json:"delay_ms,omitempty" minimum:"0" doc:"Delay before delivery, in milliseconds."`
+	DeliverAt     time.Time         `json:"deliver_at,omitzero" doc:"Scheduled delivery time."`
+	Group         string            `json:"group,omitempty" minLength:"1" doc:"The message's group, for FIFO queues."`
+	Priority      uint8             `json:"priority,omitempty" maximum:"255" doc:"In a priority queue, higher values are delivered first."`
+}
+
+type batchInput struct {
+	Body struct {
+		Messages []Envelope `json:"messages" minItems:"1" maxItems:"1000" nullable:"false"`
+	}
+}
+
+// batchResponse holds one result per message, in request order.
+type batchResponse struct {
+	Results []batchResult `json:"results" nullable:"false"`
+	Failed  int           `json:"failed" doc:"Number of messages that were not stored or whose outcome is unknown."`
+}
+
+// batchResult holds either an acknowledgment or an error.
+type batchResult struct {
+	Ack   *protocol.PublishAck `json:"ack,omitempty"`
+	Error *protocol.Error      `json:"error,omitempty"`
+}
+
+func (s *publishAPI) registerBatch(api huma.API) {
+	addOperation(api, huma.Operation{
+		OperationID: "publish-batch", Method: http.MethodPost, Path: "/messages", Tags: []string{"publish"},
+		Summary:      "Publish messages to queues and topics",
+		Description:  "Each message is stored or refused independently. The status is 200, and `results` has the outcome of each message. Messages to the same queue keep their order.",
+		MaxBodyBytes: s.maxPayload,
+	}, s.publishBatch)
+}
+
+func (s *publishAPI) publishBatch(ctx context.Context, in *batchInput) (*response[batchResponse], error) {
+	out := batchResponse{Results: make([]batchResult, len(in.Body.Messages))}
+	messages, indexes := []client.Message{}, []int{}
+	for i := range in.Body.Messages {
+		m, err := in.Body.Messages[i].message()
+		if err != nil {
+			out.Results[i].Error = protocol.AsError(err)
+			continue
+		}
+		messages, indexes = append(messages, m), append(indexes, i)
+	}
+	results, _ := s.client.PublishMany(ctx, messages) // errors are reported per message
+	for i, r := range results {
+		out.Results[indexes[i]] = batchResult{Ack: r.Receipt, Error: protocol.AsError(r.Err)}
+	}
+	for _, r := range out.Results {
+		if r.Error != nil {
+			out.Failed++
+		}
+	}
+	return respond(out, nil)
+}
+
+func (e *Envelope) message() (client.Message, error) {
+	none := client.Message{}
+	to := client.Topic(e.Topic)
+	switch {
+	case e.Topic != "" && e.Execution+e.Route != "":
+		return none, protocol.Errorf(protocol.CodeInvalidArgs, "topic cannot be combined with execution or route: set one destination")
+	case e.Topic == "":
+		to = client.Queue(e.Execution, e.Route)
+	}
+	if e.Payload != "" && len(e.PayloadBase64) > 0 {
+		return none, protocol.Errorf(protocol.CodeInvalidArgs, "payload and payload_base64 are mutually exclusive: set at most one")
+	}
+	data := e.PayloadBase64
+	if len(data) == 0 {
+		data = []byte(e.Payload)
+	}
+	return client.Message{
+		To: to, Data: data, Headers: e.Headers, DedupID: e.DedupID, Delay: delay(e.DelayMs), DeliverAt: e.DeliverAt,
+		Group: e.Group, Priority: e.Priority,
+	}, nil
+}

@@ -1,0 +1,31 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+type brokersInput struct {
+	Count bool `query:"count" default:"true" doc:"Count the messages on each broker. This is slow if there are many queues."`
+}
+
+// brokerList is the response of list-brokers.
+type brokerList struct {
+	Brokers []protocol.BrokerInfo `json:"brokers" nullable:"false"`
+}
+
+func (s *meshAPI) registerBrokers(api huma.API) {
+	addOperation(api, huma.Operation{
+		OperationID: "list-brokers", Method: http.MethodGet, Path: "/brokers", Tags: []string{tagMesh},
+		Summary: "List brokers with their states, routes and message counts",
+	}, s.listBrokers)
+}
+
+func (s *meshAPI) listBrokers(ctx context.Context, in *brokersInput) (*response[brokerList], error) {
+	all, err := s.admin.Brokers(ctx, in.Count)
+	return respond(brokerList{all}, err)
+}

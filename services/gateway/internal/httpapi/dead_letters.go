@@ -1,0 +1,130 @@
+package httpapi
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// messageInput identifies a message.
+type messageInput struct {
+	ID string `path:"id" format:"uuid" doc:"The message's id."`
+}
+
+// Source holds the query parameters that filter a list of messages.
+type Source struct {
+	Queue     string `query:"queue" doc:"Filter by queue: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
+	Topic     string `query:"topic" doc:"Filter by topic, including all its subscribers."`
+	Execution string `query:"execution" doc:"Filter by execution."`
+}
+
+// source validates the names and returns their canonical form.
+func (f *Source) source() (source admin.Source, err error) {
+	source.Execution = f.Execution
+	switch {
+	case f.Queue != "" && f.Topic != "":
+		return source, protocol.Errorf(protocol.CodeInvalidArgs, "queue and topic are mutually exclusive: set at most one")
+	case f.Queue != "":
+		source.Queue, err = admin.QueueName(f.Queue)
+	case f.Topic != "":
+		source.Topic, err = scope.Topic(f.Topic)
+	}
+	return source, cmp.Or(err, checkOptionalExecution(f.Execution))
+}
+
+type deadLettersInput struct {
+	Source
+	OffsetPage
+}
+
+// Selection selects the messages of a bulk operation. Exactly one field must be set, so that an
+// omitted field cannot select everything by accident.
+type Selection struct {
+	MessageID string `json:"message_id,omitempty" format:"uuid" doc:"Select one message."`
+	Queue     string `json:"queue,omitempty" doc:"Select a queue: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
+	Topic     string `json:"topic,omitempty" doc:"Select all subscribers of a topic."`
+	Execution string `json:"execution,omitempty" doc:"Select all queues of an execution."`
+	All       bool   `json:"all,omitempty" doc:"Select all queues."`
+}
+
+// source checks that exactly one field is set and returns the selected queues.
+func (s *Selection) source() (admin.Source, error) {
+	set := 0
+	for _, isSet := range []bool{s.MessageID != "", s.Queue != "", s.Topic != "", s.Execution != "", s.All} {
+		if isSet {
+			set++
+		}
+	}
+	if set != 1 {
+		return admin.Source{}, protocol.Errorf(protocol.CodeInvalidArgs, "the request sets %d selectors: set exactly one, or use {\"all\": true} to select everything", set)
+	}
+	return (&Source{s.Queue, s.Topic, s.Execution}).source()
+}
+
+type selectionInput struct{ Body Selection }
+
+func (s *queueAPI) registerDeadLetters(api huma.API) {
+	tags := []string{"dead letters"}
+	addOperation(api, huma.Operation{
+		OperationID: "list-dead-letters", Method: http.MethodGet, Path: "/dead-letters", Tags: tags,
+		Summary: "List dead letters, oldest first, without payloads and headers",
+	}, s.listDeadLetters)
+	addOperation(api, huma.Operation{
+		OperationID: "show-dead-letter", Method: http.MethodGet, Path: "/dead-letters/{id}", Tags: tags,
+		Summary: "Show a dead letter with its payload and headers",
+	}, s.showDeadLetter)
+	addBulkOperations(s, api, "/dead-letters/", tags, func(r protocol.DLQOpReply) int64 { return r.Count }, []bulkRoute[protocol.DLQOpReply]{
+		{"redrive-dead-letters", "redrive", "Redrive dead letters to their queues and reset their attempts", s.admin.Redrive},
+		{"discard-dead-letters", "discard", "Permanently delete dead letters", s.admin.Discard},
+	})
+}
+
+// bulkRoute describes the HTTP route of a bulk operation.
+type bulkRoute[R any] struct {
+	id, verb, summary string
+	apply             func(context.Context, admin.Selection) (R, error)
+}
+
+// addBulkOperations registers one POST operation under path for each route. count returns the number
+// of affected messages in a reply.
+func addBulkOperations[R any](s *queueAPI, api huma.API, path string, tags []string, count func(R) int64, routes []bulkRoute[R]) {
+	for _, route := range routes {
+		addOperation(api, huma.Operation{
+			OperationID: route.id, Method: http.MethodPost, Path: path + route.verb, Tags: tags,
+			Summary: route.summary, Description: "Set exactly one field. Messages that arrive after the request are not affected, and a count of 0 is not an error. An unknown queue, topic or execution returns NOT_FOUND.",
+		}, func(ctx context.Context, in *selectionInput) (*response[R], error) {
+			source, err := in.Body.source()
+			if err != nil {
+				return nil, err
+			}
+			reply, err := route.apply(ctx, admin.Selection{Sources: []admin.Source{source}, MessageID: in.Body.MessageID, All: in.Body.All, Actor: actorHTTP})
+			if err == nil && count(reply) == 0 {
+				err = s.admin.CheckExists(ctx, source)
+			}
+			return respond(reply, err)
+		})
+	}
+}
+
+func (s *queueAPI) listDeadLetters(ctx context.Context, in *deadLettersInput) (*response[protocol.DLQPage], error) {
+	source, err := in.source()
+	if err != nil {
+		return nil, err
+	}
+	q := protocol.DLQListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, Offset: in.Offset, Limit: in.Limit}
+	page, err := s.admin.DeadLetterPage(ctx, q)
+	if err == nil && page.Total == 0 && len(page.UnavailableBrokers) == 0 {
+		err = s.admin.CheckExists(ctx, source)
+	}
+	return respond(page, err)
+}
+
+func (s *queueAPI) showDeadLetter(ctx context.Context, in *messageInput) (*response[protocol.DeadLetter], error) {
+	return respond(s.admin.DeadLetter(ctx, protocol.DLQShowRequest{MessageID: in.ID}))
+}

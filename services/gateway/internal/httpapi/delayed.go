@@ -1,0 +1,42 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+type delayedInput struct {
+	Source
+
+	After string `query:"after" maxLength:"1000" doc:"The next field of the previous page."`
+	Limit int    `query:"limit" minimum:"1" maximum:"1000" default:"50" doc:"Maximum number of results."`
+}
+
+func (s *queueAPI) registerDelayed(api huma.API) {
+	tags := []string{"delayed messages"}
+	addOperation(api, huma.Operation{
+		OperationID: "list-delayed", Method: http.MethodGet, Path: "/delayed", Tags: tags,
+		Summary: "List delayed messages with their due times and reasons, earliest first",
+	}, s.listDelayed)
+	addBulkOperations(s, api, "/delayed/", tags, func(r protocol.DelayedOpReply) int64 { return r.Count }, []bulkRoute[protocol.DelayedOpReply]{
+		{"release-delayed", "release", "Release delayed messages immediately without consuming an attempt", s.admin.ReleaseDelayed},
+		{"cancel-delayed", "cancel", "Permanently delete delayed messages and count them as discarded", s.admin.CancelDelayed},
+	})
+}
+
+func (s *queueAPI) listDelayed(ctx context.Context, in *delayedInput) (*response[protocol.DelayedPage], error) {
+	source, err := in.source()
+	if err != nil {
+		return nil, err
+	}
+	q := protocol.DelayedListRequest{Queue: source.Queue, Topic: source.Topic, Execution: source.Execution, After: in.After, Limit: in.Limit}
+	page, err := s.admin.DelayedPage(ctx, q)
+	if err == nil && page.Total == 0 && len(page.UnavailableBrokers) == 0 {
+		err = s.admin.CheckExists(ctx, source)
+	}
+	return respond(page, err)
+}

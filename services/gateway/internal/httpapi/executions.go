@@ -1,0 +1,56 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+type executionInput struct {
+	Execution string `path:"execution" doc:"The execution's id."`
+}
+
+func (s *queueAPI) registerExecutions(api huma.API) {
+	addOperation(api, huma.Operation{
+		OperationID: "list-executions", Method: http.MethodGet, Path: "/executions", Tags: []string{"executions"},
+		Summary: "List open and closed executions with their message counts, ordered by id",
+	}, s.listExecutions)
+	for _, route := range []struct {
+		id, verb, summary string
+		do                func(context.Context, string) (protocol.Execution, error)
+	}{
+		{"close-execution", "close", "Close an execution: refuse new messages and finish existing ones", s.closeHandler(false)},
+		{"purge-execution", "purge", "Close an execution and delete its ready, delayed and dead-lettered messages", s.closeHandler(true)},
+		{"reopen-execution", "reopen", "Reopen a closed execution so that it accepts messages again", s.reopenExecution},
+	} {
+		addOperation(api, huma.Operation{
+			OperationID: route.id, Method: http.MethodPost, Path: "/executions/{execution}/" + route.verb, Tags: []string{"executions"},
+			Summary: route.summary,
+		}, func(ctx context.Context, in *executionInput) (*response[protocol.Execution], error) {
+			if err := scope.CheckExecution(in.Execution); err != nil {
+				return nil, err
+			}
+			return respond(route.do(ctx, in.Execution))
+		})
+	}
+}
+
+func (s *queueAPI) listExecutions(ctx context.Context, in *Page) (*response[admin.ExecutionPage], error) {
+	return respond(s.admin.Executions(ctx, protocol.ExecutionsRequest{After: in.After, Limit: in.Limit}))
+}
+
+func (s *queueAPI) closeHandler(purge bool) func(context.Context, string) (protocol.Execution, error) {
+	return func(ctx context.Context, execution string) (protocol.Execution, error) {
+		return s.admin.CloseExecution(ctx, protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
+	}
+}
+
+func (s *queueAPI) reopenExecution(ctx context.Context, execution string) (protocol.Execution, error) {
+	_, err := s.admin.ReopenExecution(ctx, protocol.ExecutionReopenRequest{Execution: execution})
+	return protocol.Execution{Execution: execution, State: protocol.ExecutionOpen}, err
+}

@@ -1,0 +1,56 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+type functionsInput struct {
+	Namespace string `query:"namespace" doc:"Filter by namespace."`
+}
+
+type functionInput struct {
+	Namespace string `path:"namespace" doc:"The function's namespace, such as default."`
+	Function  string `path:"function" doc:"The function's id."`
+	RawBody   []byte
+}
+
+// functionOutput holds the unmodified output of a function.
+type functionOutput struct {
+	ContentType string `header:"Content-Type"`
+	Body        []byte
+}
+
+func (s *workerAPI) registerFunctions(api huma.API) {
+	addOperation(api, huma.Operation{
+		OperationID: "list-functions", Method: http.MethodGet, Path: "/functions", Tags: []string{"functions"},
+		Summary: "List the functions that workers serve",
+	}, func(ctx context.Context, in *functionsInput) (*response[protocol.FunctionsPage], error) {
+		return respond(s.admin.Functions(ctx, protocol.FunctionsRequest{Namespace: in.Namespace}))
+	})
+}
+
+func (s *publishAPI) registerCall(api huma.API) {
+	const path = "/functions/{namespace}/{function}"
+	bytes := map[string]*huma.MediaType{octets: {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
+	addOperation(api, huma.Operation{
+		OperationID: "call-function", Method: http.MethodPost, Path: path, Tags: []string{"functions"}, MaxBodyBytes: s.maxPayload,
+		Summary: "Call a function", Description: "The request body is the function's input and the response body is its output. Both are passed unchanged.",
+		Responses: map[string]*huma.Response{"200": {Description: "The function's output.", Content: bytes}},
+	}, s.callFunction)
+	api.OpenAPI().Paths[apiPrefix+path].Post.RequestBody.Required = false // the input may be empty
+}
+
+const octets = "application/octet-stream"
+
+func (s *publishAPI) callFunction(ctx context.Context, in *functionInput) (*functionOutput, error) {
+	output, err := s.client.Call(ctx, in.Namespace, in.Function, in.RawBody)
+	if err != nil {
+		return nil, err
+	}
+	return &functionOutput{octets, output}, nil
+}

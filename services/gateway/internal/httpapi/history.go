@@ -1,0 +1,28 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+)
+
+// actorHTTP is the actor recorded in message histories for HTTP requests, which carry no identity.
+const actorHTTP = "HTTP"
+
+type historyInput struct {
+	ID string `path:"id" doc:"The message's id, as returned by the publish."`
+}
+
+func (s *queueAPI) registerHistory(api huma.API) {
+	addOperation(api, huma.Operation{
+		OperationID: "show-message-history", Method: http.MethodGet, Path: "/messages/{id}", Tags: []string{"queues"},
+		Summary: "Show a message's history in every queue that it reached",
+		Description: "This reads the logs of all services, so it takes longer as they grow. " +
+			"A message's history keeps its last 32 failed attempts, redrives and releases.",
+	}, func(ctx context.Context, in *historyInput) (*response[admin.MessageHistory], error) {
+		return respond(s.admin.History(ctx, in.ID))
+	})
+}

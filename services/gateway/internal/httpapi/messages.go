@@ -1,0 +1,177 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/waybill-mq/waybill/services/gateway/internal/webhook"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// singleValueHeaders lists, in lower case, the request headers that would be ambiguous if repeated.
+var singleValueHeaders = map[string]bool{
+	"nats-msg-id": true, "waybill-delay-ms": true, "waybill-deliver-at": true, "waybill-group": true, "waybill-priority": true,
+	"content-type": true, protocol.HeaderCorrelation: true,
+}
+
+// isControlHeader reports whether a request header controls deduplication, scheduling or ordering.
+func isControlHeader(name string) bool {
+	name = strings.ToLower(name)
+	return singleValueHeaders[name] && name != "content-type" && name != protocol.HeaderCorrelation
+}
+
+// Publication is a publish request whose body is the payload.
+type Publication struct {
+	DedupID   string `header:"Nats-Msg-Id" doc:"Deduplication id. Another publish with this id to the same queue or topic within two minutes is ignored."`
+	DelayMs   int64  `header:"Waybill-Delay-Ms" minimum:"0" doc:"Delay before delivery, in milliseconds."`
+	DeliverAt string `header:"Waybill-Deliver-At" doc:"Scheduled delivery time, as RFC 3339 with a time zone or as Unix milliseconds."`
+	Group     string `header:"Waybill-Group" doc:"The message's group, for FIFO queues."`
+	Priority  int    `header:"Waybill-Priority" minimum:"0" maximum:"255" doc:"In a priority queue, higher values are delivered first."`
+	RawBody   []byte
+
+	headers map[string]string
+}
+
+// Resolve implements huma.Resolver. It validates the request headers and collects the message
+// headers.
+func (in *Publication) Resolve(ctx huma.Context) []error {
+	in.headers = map[string]string{}
+	for _, name := range webhook.PassthroughHeaders {
+		if value := ctx.Header(name); value != "" {
+			in.headers[name] = value
+		}
+	}
+	var errs []error
+	given := map[string]int{}
+	ctx.EachHeader(func(name, value string) {
+		given[name]++
+		if given[name] > 1 && singleValueHeaders[strings.ToLower(name)] {
+			errs = append(errs, problemOf(protocol.Errorf(protocol.CodeInvalidArgs, "duplicate header %s: send it only once", name)))
+		}
+		if value == "" && isControlHeader(name) {
+			errs = append(errs, problemOf(protocol.Errorf(protocol.CodeInvalidArgs, "header %s is empty: set a value or omit it", name)))
+		}
+		name, ours := strings.CutPrefix(name, webhook.HeaderPrefix)
+		if !ours {
+			return
+		}
+		name = strings.ToLower(name)
+		if _, twice := in.headers[name]; twice {
+			errs = append(errs, problemOf(protocol.Errorf(protocol.CodeInvalidArgs, "duplicate header %.200q: a message header has only one value", name)))
+		}
+		in.headers[name] = value
+	})
+	return errs
+}
+
+func (in *Publication) message(to client.Destination) (client.Message, error) {
+	at, err := parseTime(in.DeliverAt)
+	return client.Message{
+		To: to, Data: in.RawBody, Headers: in.headers, DedupID: in.DedupID,
+		Delay: delay(in.DelayMs), DeliverAt: at,
+		Group: in.Group, Priority: uint8(in.Priority),
+	}, err
+}
+
+// delay converts milliseconds to a duration. To avoid overflow, it clamps the value to twice
+// protocol.MaxSchedule, which is still invalid.
+func delay(ms int64) time.Duration {
+	return time.Duration(min(ms, 2*protocol.MaxSchedule.Milliseconds())) * time.Millisecond
+}
+
+// parseTime parses a value of protocol.HeaderDeliverAt. It returns the zero time for the empty
+// string.
+func parseTime(text string) (time.Time, error) {
+	if text == "" {
+		return time.Time{}, nil
+	}
+	headers := map[string][]string{protocol.HeaderDeliverAt: {text}}
+	at, err := protocol.ExtractSchedule(headers, time.Now())
+	return at, err
+}
+
+type publishQueueInput struct {
+	Execution string `path:"execution" doc:"The execution's id."`
+	Route     string `path:"route" doc:"The route, such as parse or files.parse."`
+	Publication
+}
+
+type publishTopicInput struct {
+	Topic string `path:"topic" doc:"The topic, such as orders.created."`
+	Publication
+}
+
+const publishDescription = "The request body is stored unchanged as the payload and may have any content type. Request headers `Waybill-Header-<name>` become message headers " +
+	"(in lower case, without the prefix); `content-type`, `x-correlation-id`, `traceparent`, `tracestate` and `baggage` keep their names. " +
+	"The response is sent once the message is stored."
+
+func (s *publishAPI) registerMessages(api huma.API) {
+	tags := []string{"publish"}
+	limit := s.maxPayload
+	addOperation(api, huma.Operation{
+		OperationID: "publish-to-queue", Method: http.MethodPost, Path: "/queues/{execution}/{route}/messages", Tags: tags,
+		Summary: "Publish to a route of an execution", Description: publishDescription, MaxBodyBytes: limit,
+	}, func(ctx context.Context, in *publishQueueInput) (*response[protocol.PublishAck], error) {
+		return s.publish(ctx, client.Queue(in.Execution, in.Route), &in.Publication)
+	})
+	addOperation(api, huma.Operation{
+		OperationID: "publish-to-topic", Method: http.MethodPost, Path: "/topics/{topic}/messages", Tags: tags,
+		Summary: "Publish to a topic", Description: publishDescription + " Publishing to a topic without subscribers succeeds, and `listeners` is 0.", MaxBodyBytes: limit,
+	}, func(ctx context.Context, in *publishTopicInput) (*response[protocol.PublishAck], error) {
+		return s.publish(ctx, client.Topic(in.Topic), &in.Publication)
+	})
+	for _, path := range []string{"/queues/{execution}/{route}/messages", "/topics/{topic}/messages"} {
+		api.OpenAPI().Paths[apiPrefix+path].Post.RequestBody.Required = false // the payload may be empty
+	}
+}
+
+func (s *publishAPI) publish(ctx context.Context, to client.Destination, in *Publication) (*response[protocol.PublishAck], error) {
+	m, err := in.message(to)
+	if err != nil {
+		return nil, err
+	}
+	s.stripTraceHeaders(ctx, &m)
+	return s.publishMessage(ctx, m)
+}
+
+func (s *publishAPI) publishMessage(ctx context.Context, m client.Message) (*response[protocol.PublishAck], error) {
+	results, err := s.client.PublishMany(ctx, []client.Message{m})
+	if err != nil {
+		return nil, err
+	}
+	return &response[protocol.PublishAck]{*results[0].Receipt}, nil
+}
+
+type enqueueInput struct {
+	JobQueue
+
+	Function  string `query:"function" required:"true" doc:"The id of the function."`
+	Namespace string `query:"namespace" default:"default" doc:"The function's namespace."`
+	Receipt   string `query:"receipt" maxLength:"256" doc:"A caller-defined label that is delivered with the job."`
+	Publication
+}
+
+func (s *publishAPI) registerEnqueue(api huma.API) {
+	const path = "/job-queues/{queue}/jobs"
+	addOperation(api, huma.Operation{
+		OperationID: "enqueue-job", Method: http.MethodPost, Path: path, Tags: []string{"jobs"}, MaxBodyBytes: s.maxPayload,
+		Summary: "Enqueue a job for a function in a named queue", Description: "The request body is the function's input. " + publishDescription,
+	}, s.enqueueJob)
+	api.OpenAPI().Paths[apiPrefix+path].Post.RequestBody.Required = false // the input may be empty
+}
+
+func (s *publishAPI) enqueueJob(ctx context.Context, in *enqueueInput) (*response[protocol.PublishAck], error) {
+	m, err := in.message(client.Job(in.Queue, in.Namespace, in.Function))
+	if err != nil {
+		return nil, err
+	}
+	m.JobReceipt = in.Receipt
+	s.stripTraceHeaders(ctx, &m)
+	return s.publishMessage(ctx, m)
+}

@@ -1,0 +1,61 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+type observersInput struct {
+	Page
+
+	Topic   string `query:"topic" doc:"Filter by topic."`
+	Orphans bool   `query:"orphans" doc:"List only observers and groups without subscribers."`
+}
+
+// observerInput identifies an observer or a consumer group.
+type observerInput struct {
+	Queue string `path:"queue" maxLength:"600" doc:"TOPIC::observer:ID or TOPIC::@GROUP."`
+}
+
+func (s *workerAPI) registerObservers(api huma.API) {
+	tags := []string{"observers"}
+	addOperation(api, huma.Operation{
+		OperationID: "list-observers", Method: http.MethodGet, Path: "/observers", Tags: tags,
+		Summary:     "List observers and consumer groups with their message counts, members and state",
+		Description: "Results are ordered by queue. A page may be shorter than `limit`. If the response has `next`, pass it as `after` to get the following page.",
+	}, s.listObservers)
+	addOperation(api, huma.Operation{
+		OperationID: "show-observer", Method: http.MethodGet, Path: "/observers/{queue}", Tags: tags,
+		Summary: "Show an observer or consumer group",
+	}, s.showObserver)
+	addOperation(api, huma.Operation{
+		OperationID: "remove-observer", Method: http.MethodDelete, Path: "/observers/{queue}", Tags: tags,
+		Summary:     "Remove an observer or consumer group that has no subscribers",
+		Description: "All messages in its queue are discarded, including dead letters. Returns CONFLICT if a worker is still subscribed.",
+	}, s.removeObserver)
+}
+
+func (s *workerAPI) listObservers(ctx context.Context, in *observersInput) (*response[protocol.ObserversPage], error) {
+	q := protocol.ObserversRequest{Topic: in.Topic, Orphans: in.Orphans, After: in.After, Limit: in.Limit}
+	return respond(s.admin.Observers(ctx, q))
+}
+
+func (s *workerAPI) showObserver(ctx context.Context, in *observerInput) (*response[protocol.ObserverInfo], error) {
+	page, err := s.admin.Observers(ctx, protocol.ObserversRequest{Queue: in.Queue})
+	if err != nil {
+		return nil, err
+	}
+	if len(page.Observers) == 0 {
+		return nil, protocol.Errorf(protocol.CodeNotFound, "no observer or group has the queue %s", in.Queue)
+	}
+	return respond(page.Observers[0], nil)
+}
+
+func (s *workerAPI) removeObserver(ctx context.Context, in *observerInput) (*response[protocol.ObserverRemoveReply], error) {
+	q := protocol.ObserverRemoveRequest{Queue: in.Queue}
+	return respond(s.admin.RemoveObserver(ctx, q))
+}

@@ -1,0 +1,108 @@
+package httpapi
+
+import (
+	"encoding/json"
+	"net/http"
+	"sync"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
+)
+
+// Problem is an HTTP error response in RFC 9457 format. It holds the Waybill error code and
+// message, and any validation errors.
+type Problem struct { //nolint:errname // the name follows RFC 9457
+	Title  string              `json:"title" doc:"The HTTP status text."`
+	Status int                 `json:"status" doc:"The HTTP status."`
+	Code   protocol.Code       `json:"code" doc:"The Waybill error code. See docs/errors.md for remedies."`
+	Detail string              `json:"detail" doc:"The cause of the error and its remedy."`
+	Errors []*huma.ErrorDetail `json:"errors,omitempty" doc:"Validation errors with their locations in the request."`
+}
+
+// Error returns the detail message.
+func (p *Problem) Error() string { return p.Detail }
+
+// GetStatus returns the HTTP status code.
+func (p *Problem) GetStatus() int { return p.Status }
+
+// ContentType always returns application/problem+json.
+func (p *Problem) ContentType(string) string { return problemJSON }
+
+const problemJSON = "application/problem+json"
+
+// problemOf converts err to a Problem. It returns nil if err is nil.
+func problemOf(err error) *Problem {
+	e := protocol.AsError(err)
+	if e == nil {
+		return nil
+	}
+	status := e.Code.Status()
+	return &Problem{Title: http.StatusText(status), Status: status, Code: e.Code, Detail: e.Message}
+}
+
+// newProblem returns the Problem for a request that huma rejected before it reached its operation.
+func newProblem(status int, message string, errs ...error) huma.StatusError {
+	code := codeOf(status)
+	p := problemOf(protocol.Errorf(code, "%s", message))
+	for _, err := range errs {
+		switch e := err.(type) { //nolint:errorlint // huma never wraps these errors
+		case nil:
+		case *Problem:
+			return e
+		case huma.ErrorDetailer:
+			p.Errors = append(p.Errors, redactDetail(e.ErrorDetail()))
+		default:
+			p.Errors = append(p.Errors, &huma.ErrorDetail{Message: err.Error()})
+		}
+	}
+	return p
+}
+
+// redactDetail keeps a validation error from echoing secrets in the request body.
+func redactDetail(detail *huma.ErrorDetail) *huma.ErrorDetail {
+	switch value := detail.Value.(type) {
+	case string:
+		detail.Value = redact.Text(value)
+	case map[string]any, []any, []byte:
+		detail.Value = nil
+	}
+	return detail
+}
+
+// codeOf maps a status from huma to an error code. The response uses the status of that code, which
+// may differ.
+func codeOf(status int) protocol.Code {
+	switch {
+	case status == http.StatusRequestEntityTooLarge:
+		return protocol.CodePayloadTooLarge
+	case status == http.StatusRequestTimeout:
+		return protocol.CodeTimeout
+	case status == http.StatusNotFound:
+		return protocol.CodeNotFound
+	case status >= http.StatusInternalServerError:
+		return protocol.CodeInternal
+	default:
+		return protocol.CodeInvalidArgs
+	}
+}
+
+// replaceErrors makes huma return errors as Problem values. Huma supports this only through a
+// global variable.
+var replaceErrors = sync.OnceFunc(func() { huma.NewError = newProblem })
+
+// writeProblem writes p as the response of a handler outside huma.
+func writeProblem(w http.ResponseWriter, p *Problem) {
+	body, err := json.Marshal(p)
+	if err != nil {
+		writeText(w, http.StatusInternalServerError, "failed to encode the response\n")
+		return
+	}
+	w.Header().Set("Content-Type", problemJSON)
+	w.WriteHeader(p.Status)
+	_, _ = w.Write(append(body, '\n')) // fails only if the client has disconnected
+}
+
+// writeError writes err as a Problem.
+func writeError(w http.ResponseWriter, err error) { writeProblem(w, problemOf(err)) }

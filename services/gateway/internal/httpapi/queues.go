@@ -1,0 +1,55 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// Page holds the pagination parameters of a list ordered by name.
+type Page struct {
+	After string `query:"after" maxLength:"600" doc:"The last name of the previous page. Omit it for the first page."`
+	Limit int    `query:"limit" minimum:"1" maximum:"1000" default:"1000" doc:"Maximum number of results."`
+}
+
+type queuesInput struct {
+	Page
+
+	Execution string `query:"execution" doc:"Filter by execution."`
+	Queue     string `query:"queue" doc:"Filter by queue: EXECUTION/ROUTE, a named queue's NAME, TOPIC::observer:ID or TOPIC::@GROUP."`
+}
+
+func (s *queueAPI) registerQueues(api huma.API) {
+	addOperation(api, huma.Operation{
+		OperationID: "list-queues", Method: http.MethodGet, Path: "/queues", Tags: []string{"queues"},
+		Summary: "List queues with their message counts, ordered by name",
+	}, s.listQueues)
+}
+
+func (s *queueAPI) listQueues(ctx context.Context, in *queuesInput) (*response[admin.QueuePage], error) {
+	q := protocol.QueuesRequest{Execution: in.Execution, After: in.After, Limit: in.Limit}
+	err := checkOptionalExecution(in.Execution)
+	if err != nil {
+		return nil, err
+	}
+	if in.Queue != "" {
+		if q.Queue, err = admin.QueueName(in.Queue); err != nil {
+			return nil, err
+		}
+	}
+	return respond(s.admin.Queues(ctx, q))
+}
+
+// checkOptionalExecution validates an execution id unless it is empty. Without the check, an
+// invalid id would look like an empty execution.
+func checkOptionalExecution(execution string) error {
+	if execution == "" {
+		return nil
+	}
+	return scope.CheckExecution(execution)
+}

@@ -1,0 +1,101 @@
+package httpapi
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// requiredServices lists the services that must be running for the mesh to be ready.
+var requiredServices = []string{"router", "retry", "dlq", "registry"}
+
+// gatherTimeout limits the wait for replies from the services.
+const gatherTimeout = 3 * time.Second
+
+// Readiness is the JSON response of /readyz.
+type Readiness struct {
+	Ready bool `json:"ready"`
+	// NotReady lists the reasons why the mesh is not ready.
+	NotReady []string `json:"not_ready"`
+	// Warnings lists problems that do not affect readiness, such as an unreachable draining broker.
+	Warnings []string `json:"warnings,omitempty"`
+	// Services lists the instances that responded.
+	Services []protocol.Ready `json:"services"`
+}
+
+// readyz responds with 200 if every required service is running and all instances are ready, and
+// otherwise with 503 and the reasons. The body is JSON if the client accepts it, and text
+// otherwise.
+func (s *meshAPI) readyz(w http.ResponseWriter, r *http.Request) {
+	readiness := s.readiness(r.Context())
+	status := http.StatusOK
+	if !readiness.Ready {
+		status = http.StatusServiceUnavailable
+	}
+	if strings.Contains(r.Header.Get("Accept"), "json") {
+		writeJSON(w, status, readiness)
+		return
+	}
+	text := "ready\n"
+	if !readiness.Ready {
+		text = "not ready:\n" + bulletList(readiness.NotReady)
+	}
+	writeText(w, status, text+bulletList(readiness.Warnings))
+}
+
+func bulletList(lines []string) string {
+	var text strings.Builder
+	for _, line := range lines {
+		text.WriteString("- " + line + "\n")
+	}
+	return text.String()
+}
+
+func (s *meshAPI) readiness(ctx context.Context) Readiness {
+	r := Readiness{NotReady: []string{}, Services: []protocol.Ready{}}
+	if !s.nc.IsConnected() {
+		r.NotReady = append(r.NotReady, "NATS is not connected; reconnecting")
+		return r
+	}
+	ctx, cancel := context.WithTimeout(ctx, gatherTimeout)
+	defer cancel()
+	replies, err := s.admin.Ready(ctx, 0)
+	if err != nil {
+		r.NotReady = append(r.NotReady, err.Error())
+	}
+	r.Services = append(r.Services, replies...)
+	r.NotReady = append(r.NotReady, notReadyReasons(replies)...)
+	for _, a := range replies {
+		for _, warning := range a.Warnings {
+			r.Warnings = append(r.Warnings, fmt.Sprintf("%s %s: %s", a.Service, a.Instance, warning))
+		}
+	}
+	r.Ready = len(r.NotReady) == 0
+	return r
+}
+
+// notReadyReasons returns the reasons reported by instances that are not ready, followed by the
+// required services that did not respond.
+func notReadyReasons(replies []protocol.Ready) []string {
+	var lines []string
+	responded := map[string]bool{}
+	for _, a := range replies {
+		responded[a.Service] = true
+		if !a.Ready && len(a.NotReady) == 0 {
+			lines = append(lines, fmt.Sprintf("%s %s is not ready", a.Service, a.Instance))
+		}
+		for _, detail := range a.NotReady {
+			lines = append(lines, fmt.Sprintf("%s %s: %s", a.Service, a.Instance, detail))
+		}
+	}
+	for _, service := range requiredServices {
+		if !responded[service] {
+			lines = append(lines, service+": no instance responded; start one or check its log")
+		}
+	}
+	return lines
+}

@@ -1,0 +1,159 @@
+package httpapi
+
+import (
+	"log/slog"
+	"math"
+	"net/http"
+	"net/http/httptest"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func TestMain(m *testing.M) { meshtest.Main(m) }
+
+// testAPI is the HTTP handler of a mesh whose services the test fakes on nc.
+type testAPI struct {
+	t       *testing.T
+	nc      *nats.Conn
+	handler http.Handler
+}
+
+func newTestAPI(t *testing.T) *testAPI {
+	t.Helper()
+	t.Parallel()
+	nc := meshtest.Connect(t, meshtest.Server(t))
+	server := NewServer(Options{Version: "test", Conn: nc, Metrics: http.NotFoundHandler(), Logger: slog.New(slog.DiscardHandler)})
+	return &testAPI{t, nc, server.Handler}
+}
+
+// expect sends a request such as "GET /queues", with headers as name and value pairs, and checks
+// the status and a fragment of the response body.
+func (a *testAPI) expect(request, body string, status int, fragment string, headers ...string) *httptest.ResponseRecorder {
+	a.t.Helper()
+	method, path, _ := strings.Cut(request, " ")
+	r := httptest.NewRequestWithContext(a.t.Context(), method, "http://localhost"+apiPrefix+path, strings.NewReader(body))
+	for pair := range slices.Chunk(headers, 2) {
+		r.Header.Add(pair[0], pair[1])
+	}
+	w := httptest.NewRecorder()
+	a.handler.ServeHTTP(w, r)
+	if w.Code != status || !strings.Contains(w.Body.String(), fragment) {
+		a.t.Fatalf("%s %s: got %d %s, want %d with %q", request, body, w.Code, w.Body, status, fragment)
+	}
+	if got := w.Header().Get("Content-Type"); status >= http.StatusBadRequest && got != problemJSON {
+		a.t.Errorf("%s: got content type %q, want %q", request, got, problemJSON)
+	}
+	return w
+}
+
+func wantRequest[Q comparable](t *testing.T, requests <-chan Q, want Q) {
+	t.Helper()
+	select {
+	case got := <-requests:
+		if got != want {
+			t.Errorf("got request %+v, want %+v", got, want)
+		}
+	default:
+		t.Errorf("got no request, want %+v", want)
+	}
+}
+
+func TestBulkOperations_RequireExactlyOneSelector(t *testing.T) {
+	a := newTestAPI(t)
+	for path, subject := range map[string]string{
+		"/dead-letters/redrive": protocol.SubjectDLQRedrive, "/dead-letters/discard": protocol.SubjectDLQDiscard,
+		"/delayed/release": protocol.SubjectDelayedRelease, "/delayed/cancel": protocol.SubjectDelayedCancel,
+	} {
+		// Delayed operations have the same wire fields.
+		requests := meshtest.Record[protocol.DLQOpRequest](t, a.nc, subject, protocol.DLQOpReply{Count: 2})
+		a.expect("POST "+path, `{}`, http.StatusBadRequest, "0 selectors")
+		a.expect("POST "+path, `{"all": true, "topic": "t"}`, http.StatusBadRequest, "2 selectors")
+		a.expect("POST "+path, `{"queue": "run/parse"}`, http.StatusOK, `"count":2`)
+		wantRequest(t, requests, protocol.DLQOpRequest{Queue: "/queue/run/parse", Actor: actorHTTP})
+		a.expect("POST "+path, `{"all": true}`, http.StatusOK, `"count":2`)
+		wantRequest(t, requests, protocol.DLQOpRequest{All: true, Actor: actorHTTP})
+	}
+}
+
+func TestEmptyResults_ReportUnknownNames(t *testing.T) {
+	a := newTestAPI(t)
+	for _, subject := range []string{protocol.SubjectQueues, protocol.SubjectDelayedQueues, protocol.SubjectDLQQueues} {
+		meshtest.Reply(t, a.nc, subject, protocol.QueuesPage{ShardCoverage: protocol.ShardCoverage{Shards: 1, Total: 1}})
+	}
+	for _, subject := range []string{protocol.SubjectDLQList, protocol.SubjectDelayedList, protocol.SubjectDLQRedrive, protocol.SubjectObservers, protocol.SubjectQueueRemove} {
+		meshtest.Reply(t, a.nc, subject, protocol.Empty{})
+	}
+	a.expect("GET /dead-letters", "", http.StatusOK, "")
+	a.expect("GET /dead-letters?topic=typo", "", http.StatusNotFound, "unknown topic")
+	a.expect("GET /delayed?queue=typo", "", http.StatusNotFound, "unknown queue")
+	a.expect("POST /dead-letters/redrive", `{"topic": "typo"}`, http.StatusNotFound, "unknown topic")
+	a.expect("GET /observers/t::@typo", "", http.StatusNotFound, "no observer")
+	a.expect("DELETE /job-queues/typo", "", http.StatusNotFound, "not defined")
+}
+
+func TestExecutions_PurgeOnlyOnRequest(t *testing.T) {
+	a := newTestAPI(t)
+	requests := meshtest.Record[protocol.ExecutionCloseRequest](t, a.nc, protocol.SubjectExecutionClose, protocol.Execution{})
+	a.expect("POST /executions/run/purge", "", http.StatusForbidden, "cross-origin", "Sec-Fetch-Site", "cross-site")
+	a.expect("POST /executions/run/close", "", http.StatusOK, "")
+	wantRequest(t, requests, protocol.ExecutionCloseRequest{Execution: "run"})
+	a.expect("POST /executions/run/purge", "", http.StatusOK, "")
+	wantRequest(t, requests, protocol.ExecutionCloseRequest{Execution: "run", Purge: true})
+}
+
+func TestErrors_AreProblemDetails(t *testing.T) {
+	a := newTestAPI(t)
+	a.expect("GET /workers", "", http.StatusServiceUnavailable, "UNAVAILABLE")
+	a.expect("GET /workers?limit=0", "", http.StatusBadRequest, "query.limit")
+	a.expect("GET /workers?typo=1", "", http.StatusBadRequest, "INVALID_ARGS")
+	a.expect("GET /nowhere", "", http.StatusNotFound, "NOT_FOUND")
+	a.expect("GET /x/../workers", "", http.StatusNotFound, "NOT_FOUND")
+	a.expect("PUT /workers", "", http.StatusMethodNotAllowed, "allowed: GET")
+	a.expect("OPTIONS /workers", "", http.StatusNoContent, "")
+	if w := a.expect("POST /webhooks", `{"secret": "whsec_S3cret"}`, http.StatusBadRequest, "name"); strings.Contains(w.Body.String(), "S3cret") {
+		t.Errorf("got %s, want a validation error without the secret", w.Body)
+	}
+	a.nc.Close()
+	a.expect("GET /workers", "", http.StatusServiceUnavailable, "NATS is unreachable")
+	a.expect("GET /ready", "", http.StatusOK, "NATS is not connected")
+}
+
+func TestPublish_RefusesAmbiguousHeaders(t *testing.T) {
+	a := newTestAPI(t)
+	const publish = "POST /topics/t/messages"
+	a.expect(publish, "x", http.StatusBadRequest, "duplicate header", "Nats-Msg-Id", "1", "Nats-Msg-Id", "2")
+	a.expect(publish, "x", http.StatusBadRequest, "duplicate header", "Content-Type", "a/b", "Waybill-Header-Content-Type", "c/d")
+	a.expect(publish, "x", http.StatusBadRequest, "is empty", "Waybill-Group", "")
+	a.expect(publish, "x", http.StatusBadRequest, "INVALID_ARGS", "Waybill-Deliver-At", "tomorrow")
+}
+
+func TestEnvelope_ConvertsToMessage(t *testing.T) {
+	got, err := (&Envelope{Execution: "e", Route: "r", PayloadBase64: []byte{0}, DelayMs: math.MaxInt64, Group: "g", DedupID: "d"}).message()
+	want := client.Message{To: client.Queue("e", "r"), Data: []byte{0}, Delay: 2 * protocol.MaxSchedule, Group: "g", DedupID: "d"}
+	if err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v, %v, want %+v", got, err, want)
+	}
+	for _, e := range []Envelope{{Topic: "t", Route: "r"}, {Topic: "t", Payload: "a", PayloadBase64: []byte("b")}} {
+		if _, err := e.message(); protocol.CodeOf(err) != protocol.CodeInvalidArgs {
+			t.Errorf("%+v: got %v, want INVALID_ARGS", e, err)
+		}
+	}
+}
+
+func TestNotReadyReasons_ListInstancesThenAbsentServices(t *testing.T) {
+	got := notReadyReasons([]protocol.Ready{
+		{Service: "router", Instance: "a", NotReady: []string{"opening"}}, {Service: "retry", Instance: "b"}, {Service: "dlq", Ready: true},
+	})
+	want := []string{"router a: opening", "retry b is not ready", "registry: no instance responded; start one or check its log"}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -1,0 +1,85 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+
+	"github.com/waybill-mq/waybill/services/gateway/internal/webhook"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+type webhookInput struct {
+	Name string `path:"name" doc:"The webhook's name."`
+}
+
+type webhookAddInput struct{ Body NewWebhook }
+
+// NewWebhook is the request body that creates a webhook.
+type NewWebhook struct {
+	Name string `json:"name" doc:"[A-Za-z0-9_-]{1,64}"`
+	protocol.WebhookSpec
+
+	Secret string `json:"secret,omitempty" doc:"The signing secret: whsec_ followed by 24 to 64 bytes in base64. The default is a random secret."`
+}
+
+type webhookReplaceInput struct {
+	Name     string `path:"name" doc:"The webhook's name."`
+	Revision uint64 `query:"revision" doc:"Replace the webhook only if it is at this revision."`
+	Body     protocol.WebhookSpec
+}
+
+type webhookRotateInput struct {
+	Name string `path:"name" doc:"The webhook's name."`
+	Body *NewSecret
+}
+
+// NewSecret is the optional request body that rotates a webhook's secret.
+type NewSecret struct {
+	Secret string `json:"secret,omitempty" doc:"The new secret: whsec_ followed by 24 to 64 bytes in base64. The default is a random secret."`
+}
+
+func registerWebhooks(api huma.API, store *webhook.Store) {
+	tags := []string{"webhooks"}
+	addOperation(api, huma.Operation{
+		OperationID: "list-webhooks", Method: http.MethodGet, Path: "/webhooks", Tags: tags, Summary: "List webhooks, ordered by name",
+	}, func(ctx context.Context, in *Page) (*response[protocol.WebhooksPage], error) {
+		return respond(store.List(ctx, protocol.WebhooksRequest{After: in.After, Limit: in.Limit}))
+	})
+	addOperation(api, huma.Operation{
+		OperationID: "add-webhook", Method: http.MethodPost, Path: "/webhooks", Tags: tags, DefaultStatus: http.StatusCreated,
+		Summary: "Create a webhook that delivers messages by HTTP POST", Description: "The signing secret is returned only in this response.",
+	}, func(ctx context.Context, in *webhookAddInput) (*response[protocol.WebhookSecret], error) {
+		return respond(store.Set(ctx, protocol.WebhookSetRequest{Name: in.Body.Name, WebhookSpec: in.Body.WebhookSpec, Secret: in.Body.Secret}))
+	})
+	addOperation(api, huma.Operation{
+		OperationID: "show-webhook", Method: http.MethodGet, Path: "/webhooks/{name}", Tags: tags, Summary: "Show a webhook",
+	}, func(ctx context.Context, in *webhookInput) (*response[protocol.Webhook], error) {
+		return respond(store.Show(ctx, protocol.WebhookRequest{Name: in.Name}))
+	})
+	addOperation(api, huma.Operation{
+		OperationID: "replace-webhook", Method: http.MethodPut, Path: "/webhooks/{name}", Tags: tags,
+		Summary: "Replace a webhook's definition and keep its secret",
+	}, func(ctx context.Context, in *webhookReplaceInput) (*response[protocol.WebhookSecret], error) {
+		return respond(store.Set(ctx, protocol.WebhookSetRequest{Name: in.Name, WebhookSpec: in.Body, Replace: true, Revision: in.Revision}))
+	})
+	addOperation(api, huma.Operation{
+		OperationID: "remove-webhook", Method: http.MethodDelete, Path: "/webhooks/{name}", Tags: tags,
+		Summary: "Remove a webhook and keep the messages in its queue",
+	}, func(ctx context.Context, in *webhookInput) (*empty, error) {
+		_, err := store.Remove(ctx, protocol.WebhookRequest{Name: in.Name})
+		return nil, err
+	})
+	addOperation(api, huma.Operation{
+		OperationID: "rotate-webhook-secret", Method: http.MethodPost, Path: "/webhooks/{name}/rotate", Tags: tags,
+		Summary: "Rotate a webhook's secret; both secrets sign calls for one day",
+	}, func(ctx context.Context, in *webhookRotateInput) (*response[protocol.WebhookSecret], error) {
+		q := protocol.WebhookRotateRequest{Name: in.Name}
+		if in.Body != nil {
+			q.Secret = in.Body.Secret
+		}
+		return respond(store.Rotate(ctx, q))
+	})
+}

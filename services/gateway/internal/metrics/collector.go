@@ -1,0 +1,233 @@
+// Package metrics exports the statistics of the whole mesh in the Prometheus format.
+package metrics
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"maps"
+	"net/http"
+	"regexp"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+
+	"github.com/nats-io/nats.go"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Collector requests the statistics of every service at each scrape. Counters are stored in the
+// ledgers and survive restarts. They are summed per service, because shards move between instances.
+// Executions and workers are never labels, because their number is unbounded.
+type Collector struct {
+	nc           *nats.Conn
+	admin        *admin.Client
+	log          *slog.Logger
+	reconciler   *Reconciler
+	webhookCalls *prometheus.CounterVec
+
+	routes   routeNames
+	mu       sync.Mutex
+	counters map[series]*monotonicCounter
+}
+
+// series identifies a metric of either a service or a route.
+type series struct{ service, route, name string }
+
+// gatherTimeout limits the wait for replies from the services.
+const gatherTimeout = 3 * time.Second
+
+// maxScrapes limits concurrent requests to /metrics. Further requests get status 503.
+const maxScrapes = 8
+
+// NewCollector returns a collector that queries the services over nc and includes the last result
+// of reconciler.
+func NewCollector(nc *nats.Conn, reconciler *Reconciler, log *slog.Logger) *Collector {
+	return &Collector{
+		nc: nc, admin: admin.New(nc), log: log, reconciler: reconciler,
+		webhookCalls: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "waybill_webhook_calls_total",
+			Help: "Webhook calls since this gateway started, by result.",
+		}, []string{"webhook", "result"}),
+		counters: map[series]*monotonicCounter{},
+	}
+}
+
+// Handler returns the handler for /metrics. It adds the Go runtime and process metrics.
+func (c *Collector) Handler() http.Handler {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(c, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	return promhttp.HandlerFor(registry, promhttp.HandlerOpts{
+		MaxRequestsInFlight: maxScrapes,
+		ErrorHandling:       promhttp.ContinueOnError, // an invalid series must not hide the others
+		ErrorLog:            slog.NewLogLogger(c.log.Handler(), slog.LevelWarn),
+	})
+}
+
+// CountWebhookCall counts one webhook call. Unlike the ledger counters, the count is local to this
+// gateway process.
+func (c *Collector) CountWebhookCall(webhook string, result protocol.Outcome) {
+	c.webhookCalls.WithLabelValues(webhook, string(result)).Inc()
+}
+
+var (
+	connectedDesc  = prometheus.NewDesc("waybill_nats_connected", "Whether the gateway is connected to NATS.", nil, nil)
+	readyDesc      = prometheus.NewDesc("waybill_instances_ready", "Service instances that responded and are ready.", []string{"service"}, nil)
+	instancesDesc  = prometheus.NewDesc("waybill_instances", "Service instances that responded.", []string{"service"}, nil)
+	brokerUp       = brokerDesc("up", "Whether every router can use the broker.")
+	brokerReady    = brokerDesc("messages_ready", "Ready messages on the broker at the last poll.")
+	brokerDelayed  = brokerDesc("messages_delayed", "Messages delayed for a retry on the broker at the last poll.")
+	brokerDead     = brokerDesc("messages_dead", "Dead letters on the broker.")
+	brokerUnpolled = brokerDesc("unpolled_queues", "Queues on the broker that have not been polled yet or whose last poll failed.")
+	metricName     = regexp.MustCompile(`^[a-z][a-z0-9_]*$`)
+)
+
+func brokerDesc(name, text string) *prometheus.Desc {
+	return prometheus.NewDesc("waybill_broker_"+name, text, []string{"broker"}, nil)
+}
+
+// gatewayGauges lists the gauge names that the gateway exports itself. Service gauges with these
+// names are ignored.
+var gatewayGauges = map[string]bool{"nats_connected": true, "instances": true, "instances_ready": true}
+
+// Describe sends no descriptors, which makes this an unchecked collector. The metrics are known
+// only at collection time.
+func (c *Collector) Describe(chan<- *prometheus.Desc) {}
+
+// Collect implements prometheus.Collector.
+func (c *Collector) Collect(out chan<- prometheus.Metric) {
+	connected := 0.0
+	if c.nc.IsConnected() {
+		connected = 1
+	}
+	out <- prometheus.MustNewConstMetric(connectedDesc, prometheus.GaugeValue, connected)
+	c.reconciler.collect(out)
+	c.webhookCalls.Collect(out)
+	all, ready := c.gather()
+	instances, counters, gauges := sum(all)
+	for service, n := range instances {
+		out <- prometheus.MustNewConstMetric(instancesDesc, prometheus.GaugeValue, n, service)
+		out <- prometheus.MustNewConstMetric(readyDesc, prometheus.GaugeValue, ready[service], service)
+	}
+	maps.Copy(counters, c.routes.add(all))
+	for s, value := range counters {
+		emit(out, s, prometheus.CounterValue, float64(c.monotonicValue(s, value, time.Now())))
+	}
+	for name, b := range admin.BrokerStats(all) {
+		emitBroker(out, name, b)
+	}
+	for s, value := range gauges {
+		if gatewayGauges[s.name] {
+			continue
+		}
+		emit(out, s, prometheus.GaugeValue, value)
+	}
+}
+
+// gather concurrently requests the statistics and readiness of all instances.
+func (c *Collector) gather() (stats []protocol.Stats, ready map[string]float64) {
+	ctx, cancel := context.WithTimeout(context.Background(), gatherTimeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		ready = map[string]float64{}
+		all, err := c.admin.Ready(ctx, 0)
+		for _, r := range all {
+			if r.Ready {
+				ready[r.Service]++
+			}
+		}
+		if err != nil {
+			c.log.Warn("failed to collect readiness from some services", "error", err)
+		}
+	})
+	stats, missing, err := c.admin.Stats(ctx)
+	if err = cmp.Or(err, missing.Err()); err != nil {
+		c.log.Warn("failed to collect statistics from some services", "error", err)
+	}
+	wg.Wait()
+	return stats, ready
+}
+
+// sum aggregates the statistics by service. Gauges in seconds and ratios use the maximum; all other
+// values are added.
+func sum(all []protocol.Stats) (instances map[string]float64, counters map[series]uint64, gauges map[series]float64) {
+	instances, counters, gauges = map[string]float64{}, map[series]uint64{}, map[series]float64{}
+	for _, s := range all {
+		instances[s.Service]++
+		for name, value := range s.Counters {
+			counters[series{service: s.Service, name: name}] += value
+		}
+		for name, value := range s.Gauges {
+			at := series{service: s.Service, name: name}
+			if strings.HasSuffix(name, "_seconds") || strings.HasSuffix(name, "_ratio") {
+				gauges[at] = max(gauges[at], value)
+				continue
+			}
+			gauges[at] += value
+		}
+	}
+	return instances, counters, gauges
+}
+
+// emitBroker emits a broker's gauges. It omits the depths of an unavailable broker, because they
+// are unknown.
+func emitBroker(out chan<- prometheus.Metric, name string, b protocol.BrokerStats) {
+	if !b.Up {
+		out <- prometheus.MustNewConstMetric(brokerUp, prometheus.GaugeValue, 0, name)
+		return
+	}
+	out <- prometheus.MustNewConstMetric(brokerUp, prometheus.GaugeValue, 1, name)
+	out <- prometheus.MustNewConstMetric(brokerReady, prometheus.GaugeValue, float64(b.Ready), name)
+	out <- prometheus.MustNewConstMetric(brokerDelayed, prometheus.GaugeValue, float64(b.Delayed), name)
+	out <- prometheus.MustNewConstMetric(brokerDead, prometheus.GaugeValue, float64(b.Dead), name)
+	out <- prometheus.MustNewConstMetric(brokerUnpolled, prometheus.GaugeValue, float64(b.UnpolledQueues), name)
+}
+
+func emit(out chan<- prometheus.Metric, s series, kind prometheus.ValueType, value float64) {
+	if !metricName.MatchString(s.name) {
+		return // possibly from a newer service version
+	}
+	prefix, label, labelValue := "waybill_", "service", s.service
+	if s.route != "" {
+		prefix, label, labelValue = "waybill_route_", "route", s.route
+	}
+	suffix, help := "", gaugeHelp[s.name]
+	if kind == prometheus.CounterValue {
+		suffix, help = "_total", counterHelp[s.name]
+	}
+	desc := prometheus.NewDesc(prefix+s.name+suffix, help, []string{label}, nil)
+	out <- prometheus.MustNewConstMetric(desc, kind, value, labelValue)
+}
+
+// monotonicCounter hides temporary decreases of a counter. During a failover, a shard's share is
+// missing from the sum. Prometheus would treat that as a reset and count the whole value again when
+// the shard returns.
+type monotonicCounter struct {
+	value uint64
+	since time.Time // when value was last observed
+}
+
+// counterResetDelay is longer than a failover. A counter that stays lower for this long has really
+// decreased, because queues were deleted.
+const counterResetDelay = time.Minute
+
+func (c *Collector) monotonicValue(s series, value uint64, now time.Time) uint64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	held := c.counters[s]
+	if held == nil {
+		held = &monotonicCounter{}
+		c.counters[s] = held
+	}
+	if value >= held.value || now.Sub(held.since) > counterResetDelay {
+		held.value, held.since = value, now
+	}
+	return held.value
+}

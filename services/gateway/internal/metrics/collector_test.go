@@ -1,0 +1,126 @@
+package metrics
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func TestMain(m *testing.M) { meshtest.Main(m) }
+
+var discard = slog.New(slog.DiscardHandler)
+
+// newTestCollector returns a collector for a mesh whose instances reply with stats and whose
+// reconciliations return r.
+func newTestCollector(t *testing.T, r admin.Reconciliation, stats ...protocol.Stats) *Collector {
+	t.Helper()
+	nc := meshtest.Connect(t, meshtest.Server(t))
+	for _, s := range stats {
+		meshtest.Reply(t, nc, protocol.SubjectStats, s)
+		meshtest.Reply(t, nc, protocol.SubjectReady, protocol.Ready{Service: s.Service, Ready: s.Instance == "ready"})
+	}
+	reconciler := NewReconciler(func(context.Context) (admin.Reconciliation, error) { return r, nil }, discard)
+	if _, err := reconciler.Reconcile(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	return NewCollector(nc, reconciler, discard)
+}
+
+func TestHandler_AggregatesInstances(t *testing.T) {
+	instance := func(name string, n float64) protocol.Stats {
+		return protocol.Stats{
+			Service: "router", Instance: name,
+			Gauges: map[string]float64{"queues": n, "stalled_seconds": n, "queue_bytes_ratio": n / 10, "from_newer_version": n},
+			Routes: map[string]map[string]uint64{"parse": {protocol.CountFailed: uint64(n), protocol.CountHandoversSent: 1}},
+		}
+	}
+	c := newTestCollector(t, admin.Reconciliation{Gaps: make([]admin.Gap, 2), MoreGaps: 1, Missing: 4, Inconclusive: 5, At: time.UnixMilli(1500)},
+		instance("ready", 3), instance("starting", 2))
+	c.CountWebhookCall("w", protocol.Rejected)
+	scrape := httptest.NewRecorder()
+	c.Handler().ServeHTTP(scrape, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/metrics", http.NoBody))
+	got := scrape.Body.String()
+	for _, want := range []string{
+		`instances{service="router"} 2`, `instances_ready{service="router"} 1`, `queues{service="router"} 5`,
+		`stalled_seconds{service="router"} 3`, `queue_bytes_ratio{service="router"} 0.3`, `from_newer_version{service="router"} 5`,
+		`route_failed_total{route="parse"} 5`, `webhook_calls_total{result="rejected",webhook="w"} 1`,
+		"reconcile_gaps 3", "reconcile_missing_messages 4", "reconcile_inconclusive_queues 5", "reconcile_timestamp_seconds 1.5",
+	} {
+		if !strings.Contains(got, "\nwaybill_"+want+"\n") {
+			t.Errorf("want waybill_%s, got\n%s", want, got)
+		}
+	}
+	if strings.Contains(got, "route_handovers") {
+		t.Errorf("want no handover counters by route, got\n%s", got)
+	}
+}
+
+func TestMonotonicValue_HidesOnlyTemporaryDecreases(t *testing.T) {
+	c, start := NewCollector(nil, nil, discard), time.Now()
+	for _, step := range []struct {
+		after       time.Duration
+		value, want uint64
+	}{
+		{0, 10, 10}, {time.Hour, 10, 10}, {time.Hour + counterResetDelay, 4, 10}, {time.Hour + counterResetDelay + 1, 4, 4}, {2 * time.Hour, 5, 5},
+	} {
+		if got := c.monotonicValue(series{name: "n"}, step.value, start.Add(step.after)); got != step.want {
+			t.Errorf("%d after %v: got %d, want %d", step.value, step.after, got, step.want)
+		}
+	}
+}
+
+func TestRouteNames_LimitCardinality(t *testing.T) {
+	var names routeNames
+	routes := map[string]map[string]uint64{}
+	for i := range maxRoutes {
+		routes["r"+strconv.Itoa(i)] = map[string]uint64{"n": 1}
+	}
+	names.add([]protocol.Stats{{Routes: routes}})
+	routes["a"], routes["b"] = map[string]uint64{"n": 2}, map[string]uint64{"n": 3}
+	sums := names.add([]protocol.Stats{{Routes: routes}})
+	if other := sums[series{route: protocol.OtherRoutes, name: "n"}]; len(sums) != maxRoutes+1 || other != 5 {
+		t.Errorf("got %d series with %d under other routes, want %d with 5", len(sums), other, maxRoutes+1)
+	}
+}
+
+func TestReconciler_SerializesRunsAndKeepsLastSuccess(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var runs atomic.Int64
+		r := NewReconciler(func(ctx context.Context) (admin.Reconciliation, error) {
+			if runs.Add(1) == 1 {
+				return admin.Reconciliation{Missing: 7}, nil
+			}
+			<-ctx.Done()
+			return admin.Reconciliation{}, ctx.Err()
+		}, discard)
+		ctx, cancel := context.WithCancel(t.Context())
+		var wg sync.WaitGroup
+		wg.Go(func() { r.Run(ctx, time.Minute) })
+		time.Sleep(2*time.Minute + time.Second) // the second run hangs
+
+		waiting, stop := context.WithTimeout(ctx, time.Second)
+		defer stop()
+		if _, err := r.Reconcile(waiting); !errors.Is(err, context.DeadlineExceeded) || runs.Load() != 2 {
+			t.Errorf("during a run: got %v and %d runs, want a timeout and 2", err, runs.Load())
+		}
+		time.Sleep(time.Minute)
+		cancel()
+		wg.Wait()
+		if got := r.last.Load().Missing; got != 7 || runs.Load() != 3 {
+			t.Errorf("got %d missing after %d runs, want 7 after 3", got, runs.Load())
+		}
+	})
+}

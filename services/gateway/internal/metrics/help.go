@@ -1,0 +1,60 @@
+package metrics
+
+import "github.com/waybill-mq/waybill/pkg/protocol"
+
+// counterHelp maps the names of service counters to help texts. All services that report a
+// name share its text.
+var counterHelp = map[string]string{
+	protocol.CountPublished:         "Messages published and committed.",
+	protocol.CountDeduplicated:      "Publishes ignored because of a duplicate Nats-Msg-Id.",
+	protocol.CountDelivered:         "Deliveries sent to a worker.",
+	protocol.CountAcknowledged:      "Deliveries that were acknowledged.",
+	protocol.CountFiltered:          "Messages skipped by a subscription's filter.",
+	protocol.CountFailed:            "Deliveries that failed, including timeouts.",
+	protocol.CountRejected:          "Deliveries that were rejected.",
+	protocol.CountIncomplete:        "Deliveries that ended without an outcome.",
+	protocol.CountRetried:           "Messages scheduled for another attempt.",
+	protocol.CountDeadLettered:      "Messages that were dead-lettered.",
+	protocol.CountRedriven:          "Dead letters redriven by an operator.",
+	protocol.CountDiscarded:         "Messages discarded by an operator, by an execution purge, or because their listener left.",
+	protocol.CountSuperseded:        "Settlements ignored because their delivery was superseded.",
+	protocol.CountLost:              "Settlements that could not be recorded.",
+	protocol.CountWorkerLost:        "Deliveries interrupted because the worker disconnected.",
+	protocol.CountMissed:            "Topic messages not stored for an offline observer because its retention had expired.",
+	protocol.CountRefused:           "Publishes that were refused.",
+	protocol.CountRequeued:          "Deliveries requeued by a worker that was shutting down.",
+	protocol.CountHandoversReceived: "Messages received from another ledger by handover.",
+	protocol.CountHandoversSent:     "Messages committed for handover to another ledger.",
+	protocol.CountWrittenOff:        "Messages lost from a corrupt log or a remote broker, and accepted by an operator.",
+	protocol.CountDropped:           "Messages on a non-durable broker that were dropped because no consumer received them in time.",
+	protocol.CountFailovers:         "Changes of shard ownership.",
+
+	protocol.CountSurplus:            "Messages found on a remote broker that were not counted as published.",
+	protocol.CountUnverified:         "Messages absent from a remote broker after an unclean failover or with external consumers.",
+	protocol.CountUnverifiedAccepted: "Unverified messages that an operator has accepted.",
+}
+
+// gaugeHelp maps the names of service gauges to help texts.
+var gaugeHelp = map[string]string{
+	"messages_ready":           "Messages that are stored and waiting for delivery.",
+	"messages_in_flight":       "Messages that are delivered and not yet settled.",
+	"messages_delayed":         "Messages held until a retry or scheduled time.",
+	"messages_dead":            "Messages in dead-letter queues.",
+	"messages_in_handover":     "Messages being transferred between two ledgers.",
+	"stored_bytes":             "Size of the messages in the service's ledgers, in bytes.",
+	"shards":                   "Shards that the service's instances own.",
+	"queues":                   "Queues that the service stores.",
+	"workers":                  "Registered workers, summed over the service's instances.",
+	"subscriptions":            "Registered subscriptions, summed over the service's instances.",
+	"functions":                "Registered functions, summed over the service's instances.",
+	"queues_without_consumers": "Queues that hold messages and have no consumer.",
+	"stalled_seconds":          "Longest observed time, in seconds, that the same message has been at the head of its queue.",
+	"overdue_seconds":          "Seconds by which the oldest delayed message is past its due time.",
+	"disk_available_bytes":     "Disk space available for new messages, in bytes.",
+	"queue_messages_ratio":     "Fraction of limits.queue_messages used by the fullest queue; 0 if the limit is not set.",
+	"queue_bytes_ratio":        "Fraction of limits.queue_bytes used by the fullest queue; 0 if the limit is not set.",
+	"total_messages_ratio":     "Fraction of limits.total_messages used by the mesh; 0 if the limit is not set.",
+	"total_bytes_ratio":        "Fraction of limits.total_bytes used by the mesh; 0 if the limit is not set.",
+	"memory_quota_ratio":       "Fraction of the memory quota used by the fullest queue or topic. Publishes to it are refused at 1.",
+	"storage_quota_ratio":      "Fraction of the storage quota used by the fullest queue or topic. Publishes to it are refused at 1.",
+}

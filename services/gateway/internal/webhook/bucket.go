@@ -1,0 +1,149 @@
+package webhook
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
+)
+
+// bucketName is the KV bucket that stores webhooks by name.
+const bucketName = "WAYBILL_WEBHOOKS"
+
+// maxWebhooks limits the number of webhooks, because each is a subscription on every gateway.
+const maxWebhooks = 1000
+
+// record is the stored form of a webhook.
+type record struct {
+	kvdoc.Header
+	protocol.Webhook
+	// Keys lists the signing keys, newest first. It has two elements after a rotation, and none if
+	// SecretFile is set.
+	Keys []signingKey `json:"keys"`
+}
+
+// redacted returns the webhook for use in replies, with the secrets in its URL masked.
+func (d *record) redacted() protocol.Webhook {
+	w := d.Webhook
+	w.URL = redact.URL(w.URL)
+	return w
+}
+
+type signingKey struct {
+	Secret string    `json:"secret"`
+	Until  time.Time `json:"until,omitzero"` // expiry of a rotated key
+}
+
+// bucket provides access to the webhook bucket.
+type bucket struct{ kv jetstream.KeyValue }
+
+// openBucket opens the webhook bucket, creating it if necessary.
+func openBucket(ctx context.Context, nc *nats.Conn, replicas int) (bucket, error) {
+	js, err := jetstream.New(nc)
+	if err != nil {
+		return bucket{}, err
+	}
+	kv, err := mesh.EnsureBucket(ctx, js, jetstream.KeyValueConfig{
+		Bucket: bucketName, Description: "Waybill: webhooks", History: 1, Replicas: replicas,
+	})
+	return bucket{kv}, err
+}
+
+// read returns a webhook, or NOT_FOUND if it does not exist.
+func (b bucket) read(ctx context.Context, name string) (*record, error) {
+	entry, err := b.kv.Get(ctx, name)
+	if errors.Is(err, jetstream.ErrKeyNotFound) {
+		return nil, protocol.Errorf(protocol.CodeNotFound, "webhook %s not found (see `waybill webhook ls`)", name)
+	}
+	if err != nil {
+		return nil, bucketError(err)
+	}
+	return decodeRecord(entry)
+}
+
+func decodeRecord(entry jetstream.KeyValueEntry) (*record, error) {
+	d := &record{}
+	if err := kvdoc.Unmarshal(entry.Value(), d); err != nil {
+		return nil, err
+	}
+	d.Revision = entry.Revision()
+	return d, nil
+}
+
+// write stores a webhook and updates d.Revision. It returns CONFLICT unless the stored revision
+// equals d.Revision, which is 0 for a new webhook.
+func (b bucket) write(ctx context.Context, d *record) error {
+	data, err := kvdoc.Marshal(d)
+	if err != nil {
+		return err
+	}
+	var revision uint64
+	if d.Revision == 0 {
+		revision, err = b.kv.Create(ctx, d.Name, data)
+	} else {
+		revision, err = b.kv.Update(ctx, d.Name, data, d.Revision)
+	}
+	switch {
+	case errors.Is(err, jetstream.ErrKeyExists), errors.Is(err, jetstream.ErrKeyRevisionMismatch):
+		return protocol.Errorf(protocol.CodeConflict, "webhook %s was modified concurrently: read it, and replace it if necessary", d.Name)
+	case err != nil:
+		return bucketError(err)
+	}
+	d.Revision = revision
+	return nil
+}
+
+// remove deletes a webhook. It returns CONFLICT unless the stored revision equals d.Revision.
+func (b bucket) remove(ctx context.Context, d *record) error {
+	err := b.kv.Purge(ctx, d.Name, jetstream.LastRevision(d.Revision))
+	if errors.Is(err, jetstream.ErrKeyRevisionMismatch) {
+		return protocol.Errorf(protocol.CodeConflict, "webhook %s was modified concurrently: read it and remove it again", d.Name)
+	}
+	return bucketError(err)
+}
+
+// all returns the webhooks ordered by name.
+func (b bucket) all(ctx context.Context) ([]*record, error) {
+	w, err := b.kv.WatchAll(ctx, jetstream.IgnoreDeletes())
+	if err != nil {
+		return nil, bucketError(err)
+	}
+	defer w.Stop() //nolint:errcheck // fails only if the connection is closed
+	var all []*record
+	for {
+		select {
+		case <-ctx.Done():
+			return nil, protocol.Errorf(protocol.CodeTimeout, "timed out reading the webhook bucket")
+		case entry, open := <-w.Updates():
+			if !open {
+				return nil, protocol.Errorf(protocol.CodeUnavailable, "reading the webhook bucket was interrupted: try again")
+			}
+			if entry == nil {
+				slices.SortFunc(all, func(a, b *record) int { return strings.Compare(a.Name, b.Name) })
+				return all, nil
+			}
+			d, err := decodeRecord(entry)
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, d)
+		}
+	}
+}
+
+// bucketError converts a bucket error to UNAVAILABLE. It returns nil if err is nil.
+func bucketError(err error) error {
+	if err == nil {
+		return nil
+	}
+	return protocol.Errorf(protocol.CodeUnavailable, "the webhook bucket is not responding (%v): check that NATS is running with JetStream, and try again", err)
+}

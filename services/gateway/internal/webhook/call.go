@@ -1,0 +1,241 @@
+package webhook
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+
+	"go.opentelemetry.io/otel/propagation"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
+)
+
+const (
+	dialTimeout            = 5 * time.Second
+	idleConnTimeout        = 2 * time.Minute
+	maxIdleConnsPerHost    = 64
+	maxDrainBytes          = 64 << 10 // response bytes read so that the connection can be reused
+	maxExcerptBytes        = 512      // response bytes included in an error message
+	maxResponseHeaderBytes = 64 << 10
+)
+
+// HeaderPrefix marks the HTTP headers that carry message headers, in webhook calls and in publish
+// requests.
+const HeaderPrefix = "Waybill-Header-"
+
+// PassthroughHeaders lists the message headers that keep their names in HTTP, without HeaderPrefix.
+var PassthroughHeaders = []string{
+	"content-type", protocol.HeaderCorrelation, protocol.HeaderTraceparent, protocol.HeaderTracestate, protocol.HeaderBaggage,
+}
+
+// message is a delivery together with its message headers.
+type message struct {
+	*client.Delivery
+
+	headers map[string]string
+}
+
+// caller signs and sends the HTTP request for a delivery.
+type caller struct {
+	secrets    secretFiles
+	httpClient *http.Client
+	onCall     func(webhook string, result protocol.Outcome)
+}
+
+// newHTTPClient returns the HTTP client for webhook calls. It does not follow redirects, so
+// messages go only to the URL that the operator configured.
+func newHTTPClient() *http.Client {
+	return &http.Client{
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+		Transport: &http.Transport{
+			Proxy:                  http.ProxyFromEnvironment,
+			DialContext:            (&net.Dialer{Timeout: dialTimeout}).DialContext,
+			TLSHandshakeTimeout:    dialTimeout,
+			ForceAttemptHTTP2:      true,
+			DisableCompression:     true,
+			MaxIdleConnsPerHost:    maxIdleConnsPerHost,
+			IdleConnTimeout:        idleConnTimeout,
+			MaxResponseHeaderBytes: maxResponseHeaderBytes,
+		},
+	}
+}
+
+// call posts a delivery to a webhook and returns a client.Handler result.
+func (c *caller) call(ctx context.Context, d *record, m message) error {
+	keys, err := c.secrets.keysOf(d)
+	if err != nil {
+		return fmt.Errorf("webhook %s: %w", d.Name, err)
+	}
+	r, err := newRequest(ctx, d, keys, m, time.Now())
+	if err != nil {
+		return client.Reject(err) // a retry cannot succeed
+	}
+	resp, err := c.httpClient.Do(r)
+	c.count(ctx, d.Name, resp)
+	if err != nil {
+		return fmt.Errorf("webhook %s: %w", d.Name, withoutURL(err))
+	}
+	defer resp.Body.Close()                                              //nolint:errcheck // the body was already read
+	excerpt, _ := io.ReadAll(io.LimitReader(resp.Body, maxExcerptBytes)) // a partial body is sufficient
+	_, _ = io.CopyN(io.Discard, resp.Body, maxDrainBytes)
+	return handlerResult(d.Name, resp, maskEcho(excerpt, r.URL), time.Now())
+}
+
+// maskEcho masks the request's query and path in a response body. Error pages often repeat
+// them, and the body is stored in the message's history and traces.
+func maskEcho(body []byte, request *url.URL) []byte {
+	const origin = "http://host"
+	for _, part := range []string{"?" + request.RawQuery, request.EscapedPath()} {
+		if len(part) > 1 {
+			body = bytes.ReplaceAll(body, []byte(part), []byte(strings.TrimPrefix(redact.URL(origin+part), origin)))
+		}
+	}
+	return body
+}
+
+// withoutURL strips the request URL from err, because the URL may contain a token.
+func withoutURL(err error) error {
+	if e, ok := errors.AsType[*url.Error](err); ok {
+		return e.Err
+	}
+	return err
+}
+
+// count records the result of a call. A nil resp means that no response was received.
+func (c *caller) count(ctx context.Context, name string, resp *http.Response) {
+	result := protocol.Failed
+	switch {
+	case resp != nil:
+		result = outcomeOf(resp.StatusCode)
+	case errors.Is(ctx.Err(), context.Canceled): // the gateway is shutting down
+		result = protocol.Cancelled
+	}
+	c.onCall(name, result)
+}
+
+// outcomeOf maps an HTTP status to an outcome: 2xx is acknowledged, 4xx except 429 is rejected, and
+// any other status, including a redirect, is failed.
+func outcomeOf(status int) protocol.Outcome {
+	switch {
+	case status >= 200 && status < 300:
+		return protocol.Acknowledged
+	case status >= 400 && status < 500 && status != http.StatusTooManyRequests:
+		return protocol.Rejected
+	default:
+		return protocol.Failed
+	}
+}
+
+// handlerResult converts a response to a client.Handler result. The Retry-After header of a 429 or
+// 5xx response delays the next attempt.
+func handlerResult(name string, resp *http.Response, excerpt []byte, now time.Time) error {
+	err := fmt.Errorf("webhook %s returned %s%s", name, resp.Status, formatExcerpt(excerpt))
+	switch outcomeOf(resp.StatusCode) {
+	case protocol.Acknowledged:
+		return nil
+	case protocol.Rejected:
+		return client.Reject(err)
+	default:
+		if after := retryAfter(resp.Header.Get("Retry-After"), now); after > 0 && resp.StatusCode >= 400 {
+			return client.RetryAfter(err, after)
+		}
+		return err
+	}
+}
+
+func formatExcerpt(body []byte) string {
+	text := strings.TrimSpace(strings.ToValidUTF8(string(body), "\uFFFD"))
+	if text == "" {
+		return ""
+	}
+	return ": " + text
+}
+
+// retryAfter parses a Retry-After header, in seconds or as a date. It returns 0 if the header is
+// empty or invalid.
+func retryAfter(header string, now time.Time) time.Duration {
+	header = strings.TrimSpace(header)
+	if seconds, err := strconv.ParseInt(header, 10, 64); err == nil {
+		const limit = int64(protocol.MaxSchedule / time.Second)
+		return time.Duration(max(min(seconds, limit), 0)) * time.Second
+	}
+	at, err := http.ParseTime(header)
+	if err != nil {
+		return 0
+	}
+	return max(min(at.Sub(now), protocol.MaxSchedule), 0)
+}
+
+// newRequest builds the signed HTTP request for a delivery. It contains the unchanged payload, the
+// message headers with HeaderPrefix, and the delivery's metadata.
+func newRequest(ctx context.Context, d *record, keys []signingKey, m message, at time.Time) (*http.Request, error) {
+	signed, err := signatures(keys, m.ID, at, m.Data)
+	if err != nil {
+		return nil, err
+	}
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, d.URL, bytes.NewReader(m.Data))
+	if err != nil {
+		return nil, err
+	}
+	for name, value := range m.headers {
+		r.Header.Set(HeaderPrefix+name, value)
+	}
+	for _, name := range PassthroughHeaders {
+		if value := m.headers[name]; value != "" {
+			r.Header.Del(HeaderPrefix + name)
+			r.Header.Set(name, value)
+		}
+	}
+	r.Header.Set("Content-Type", cmp.Or(r.Header.Get("Content-Type"), "application/octet-stream"))
+	propagation.TraceContext{}.Inject(ctx, propagation.HeaderCarrier(r.Header))
+	for name, value := range map[string]string{
+		"User-Agent":              "Waybill",
+		"webhook-id":              m.ID,
+		"webhook-timestamp":       strconv.FormatInt(at.Unix(), 10),
+		"webhook-signature":       signed,
+		protocol.HeaderMessageID:  m.ID,
+		protocol.HeaderAttempt:    strconv.Itoa(m.Attempt),
+		protocol.HeaderMaxRetries: formatNonZero(m.MaxRetries),
+		protocol.HeaderGeneration: formatNonZero(m.Generation),
+		protocol.HeaderGroup:      m.Group,
+		protocol.HeaderPriority:   formatNonZero(int(m.Priority)),
+		"Waybill-Webhook":         d.Name,
+		"Waybill-Execution":       m.Execution,
+		"Waybill-Route":           m.Route,
+		"Waybill-Topic":           m.Topic,
+	} {
+		if value != "" {
+			r.Header.Set(name, value)
+		}
+	}
+	return r, checkSendable(r.Header)
+}
+
+// checkSendable rejects header values that are valid in NATS but not in HTTP.
+func checkSendable(headers http.Header) error {
+	for name, values := range headers {
+		if strings.ContainsFunc(values[0], func(c rune) bool { return c < ' ' && c != '\t' || c == 0x7f }) {
+			return protocol.Errorf(protocol.CodeInvalidArgs, "cannot send the message over HTTP: header %s contains a control character", name)
+		}
+	}
+	return nil
+}
+
+// formatNonZero formats n in decimal, or returns the empty string for 0.
+func formatNonZero(n int) string {
+	if n == 0 {
+		return ""
+	}
+	return strconv.Itoa(n)
+}

@@ -1,0 +1,82 @@
+package webhook
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/client"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func TestHandlerResult_MapsStatusAndRetryAfter(t *testing.T) {
+	failure := errors.New("webhook w returned status: body")
+	for status, want := range map[int]error{
+		200: nil, 299: nil, 302: failure, 400: client.Reject(failure), 499: client.Reject(failure),
+		429: client.RetryAfter(failure, 7*time.Second), 500: client.RetryAfter(failure, 7*time.Second),
+	} {
+		resp := &http.Response{StatusCode: status, Status: "status", Header: http.Header{"Retry-After": {"7"}}}
+		if got := handlerResult("w", resp, []byte(" body\n"), time.Now()); !reflect.DeepEqual(got, want) {
+			t.Errorf("status %d: got %#v, want %#v", status, got, want)
+		}
+	}
+}
+
+func TestCall_SignsAndHidesURL(t *testing.T) {
+	requests := make(chan *http.Request, 10)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		requests <- r
+		http.Redirect(w, r, "/elsewhere", http.StatusTemporaryRedirect)
+		_, _ = io.WriteString(w, "moved from /hook?token=S3cret")
+	}))
+	defer server.Close()
+	var results []protocol.Outcome
+	c := caller{httpClient: newHTTPClient(), onCall: func(_ string, r protocol.Outcome) { results = append(results, r) }}
+	rec := &record{Keys: []signingKey{{Secret: secretA}}}
+	rec.Name, rec.URL = "w", server.URL+"/hook?token=S3cret"
+	m := message{
+		&client.Delivery{ID: "id", Topic: "orders", Attempt: 2, Data: []byte("data")},
+		map[string]string{"kind": "k", protocol.HeaderCorrelation: "c"},
+	}
+	wantFailure := func(ctx context.Context, fragment string) {
+		t.Helper()
+		if got := fmt.Sprint(c.call(ctx, rec, m)); !strings.Contains(got, fragment) || strings.Contains(got, "S3cret") {
+			t.Errorf("got %q, want %q without the token", got, fragment)
+		}
+	}
+
+	wantFailure(t.Context(), "307 Temporary Redirect: moved from")
+	if len(requests) != 1 {
+		t.Fatalf("got %d requests, want 1 because redirects are not followed", len(requests))
+	}
+	headers := (<-requests).Header
+	seconds, _ := strconv.ParseInt(headers.Get("Webhook-Timestamp"), 10, 64)
+	signature, _ := signatures(rec.Keys, m.ID, time.Unix(seconds, 0), m.Data)
+	for name, want := range map[string]string{
+		"Webhook-Signature": signature, "Webhook-Id": "id", protocol.HeaderAttempt: "2", protocol.HeaderGeneration: "",
+		"Waybill-Topic": "orders", "Content-Type": "application/octet-stream",
+		HeaderPrefix + "kind": "k", protocol.HeaderCorrelation: "c", HeaderPrefix + protocol.HeaderCorrelation: "",
+	} {
+		if got := headers.Get(name); got != want {
+			t.Errorf("header %s: got %q, want %q", name, got, want)
+		}
+	}
+
+	canceled, cancel := context.WithCancel(t.Context())
+	cancel()
+	wantFailure(canceled, "canceled")
+	m.Group = "a\x00"
+	wantFailure(t.Context(), "control character")
+	if want := []protocol.Outcome{protocol.Failed, protocol.Cancelled}; !slices.Equal(results, want) {
+		t.Errorf("got results %v, want %v", results, want)
+	}
+}

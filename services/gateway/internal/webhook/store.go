@@ -1,0 +1,302 @@
+// Package webhook stores webhook definitions and delivers their messages as signed HTTP requests.
+package webhook
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"net/url"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+const (
+	maxURL       = 2048              // bytes
+	maxBackoffMs = 30 * 24 * 3600000 // 30 days
+)
+
+// Options configures a Store.
+type Options struct {
+	// SecretsDir is the directory of secret files. If it is empty, webhooks cannot use secret files.
+	SecretsDir string
+	Replicas   int // replication factor of a newly created bucket
+	Logger     *slog.Logger
+}
+
+// Store validates and stores the webhook definitions that all gateways share. It is safe for
+// concurrent use.
+type Store struct {
+	bucket  bucket
+	secrets secretFiles
+	admin   *admin.Client
+	log     *slog.Logger
+}
+
+// Open returns a Store on the webhook bucket, which it creates if necessary.
+func Open(ctx context.Context, nc *nats.Conn, o Options) (*Store, error) {
+	b, err := openBucket(ctx, nc, o.Replicas)
+	if err != nil {
+		return nil, err
+	}
+	return &Store{bucket: b, secrets: secretFiles(o.SecretsDir), admin: admin.New(nc), log: o.Logger}, nil
+}
+
+// Set creates or replaces a webhook.
+func (s *Store) Set(ctx context.Context, q protocol.WebhookSetRequest) (protocol.WebhookSecret, error) {
+	none := protocol.WebhookSecret{}
+	if err := checkWebhook(q.Name, &q.WebhookSpec); err != nil {
+		return none, err
+	}
+	if err := s.checkOrdering(ctx, &q); err != nil {
+		return none, err
+	}
+	if q.Replace {
+		return s.replace(ctx, q)
+	}
+	secret, keys, err := s.secretOf(&q)
+	if err != nil {
+		return none, err
+	}
+	all, err := s.bucket.all(ctx)
+	if err != nil {
+		return none, err
+	}
+	if slices.ContainsFunc(all, func(d *record) bool { return d.Name == q.Name }) {
+		return none, protocol.Errorf(protocol.CodeConflict, "webhook %s already exists: replace it or choose another name", q.Name)
+	}
+	if len(all) >= maxWebhooks {
+		return none, protocol.Errorf(protocol.CodeLimitExceeded, "the limit of %d webhooks is reached: remove one first", len(all))
+	}
+	now := time.Now().UTC()
+	d := &record{
+		Webhook: protocol.Webhook{Name: q.Name, WebhookSpec: q.WebhookSpec, CreatedAt: now, UpdatedAt: now},
+		Keys:    keys,
+	}
+	if err := s.bucket.write(ctx, d); err != nil {
+		return none, err
+	}
+	s.log.Info("webhook created", "webhook", d.Name, "revision", d.Revision)
+	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
+}
+
+// checkOrdering returns CONFLICT if the webhook's type contradicts another subscriber of its queue. The
+// registry enforces the same rule, but gateways subscribe in the background and can only log its refusal.
+func (s *Store) checkOrdering(ctx context.Context, q *protocol.WebhookSetRequest) error {
+	if q.Type == "" || q.ObserverID != "" {
+		return nil
+	}
+	requested := protocol.Ordering{Type: protocol.TypeConcurrent}
+	if q.Type == protocol.TypeFIFO {
+		requested.Type = protocol.TypeFIFO
+	}
+	ownName, group := "webhook:"+q.Name, cmp.Or(q.Group, defaultGroup(q.Name))
+	if q.Topic == "" {
+		ownName, group = scope.SubscriptionName(ownName, q.Execution), ""
+	}
+	others, err := s.admin.AllSubscriptions(ctx, protocol.SubscriptionsRequest{Execution: q.Execution, Topic: q.Topic})
+	for i := range others {
+		sub := &others[i]
+		if sub.Route == q.Route && sub.Group == group && sub.Name != ownName && requested.Conflicts(sub.Ordering()) {
+			return protocol.Errorf(protocol.CodeConflict, "type %s conflicts with the ordering that worker %q set on %s: omit the type, or stop that worker first",
+				q.Type, sub.WorkerName, sub.Queue)
+		}
+	}
+	return err
+}
+
+// secretOf returns a new webhook's secret and the keys to store. If the webhook uses a secret file,
+// secretOf only verifies the file.
+func (s *Store) secretOf(q *protocol.WebhookSetRequest) (string, []signingKey, error) {
+	if q.SecretFile != "" {
+		if q.Secret != "" {
+			return "", nil, protocol.Errorf(protocol.CodeInvalidArgs, "secret and secret_file are mutually exclusive: set at most one")
+		}
+		_, err := s.secrets.keys(q.SecretFile)
+		return "", nil, err
+	}
+	secret, err := newSecret(q.Secret)
+	return secret, []signingKey{{Secret: secret}}, err
+}
+
+func (s *Store) replace(ctx context.Context, q protocol.WebhookSetRequest) (protocol.WebhookSecret, error) {
+	none := protocol.WebhookSecret{}
+	if q.Secret != "" {
+		return none, protocol.Errorf(protocol.CodeInvalidArgs, "cannot set a secret when replacing a webhook: rotate the secret instead")
+	}
+	d, err := s.bucket.read(ctx, q.Name)
+	if err != nil {
+		return none, err
+	}
+	if q.Revision != 0 && q.Revision != d.Revision {
+		return none, protocol.Errorf(protocol.CodeConflict, "webhook %s is at revision %d, not %d: read it and replace it again", q.Name, d.Revision, q.Revision)
+	}
+	secret := "" // the secret is kept unless the old or new definition uses a secret file
+	if q.SecretFile != "" || d.SecretFile != "" {
+		if secret, d.Keys, err = s.secretOf(&q); err != nil {
+			return none, err
+		}
+	}
+	d.WebhookSpec, d.UpdatedAt = q.WebhookSpec, time.Now().UTC()
+	if err := s.bucket.write(ctx, d); err != nil {
+		return none, err
+	}
+	s.log.Info("webhook replaced", "webhook", d.Name, "revision", d.Revision)
+	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
+}
+
+// Rotate sets a new secret. The previous secret also signs calls for protocol.WebhookOverlap.
+func (s *Store) Rotate(ctx context.Context, q protocol.WebhookRotateRequest) (protocol.WebhookSecret, error) {
+	none := protocol.WebhookSecret{}
+	secret, err := newSecret(q.Secret)
+	if err != nil {
+		return none, err
+	}
+	d, err := s.get(ctx, q.Name)
+	if err != nil {
+		return none, err
+	}
+	if d.SecretFile != "" {
+		return none, protocol.Errorf(protocol.CodeInvalidArgs, "cannot rotate webhook %s: its secret is in the file %s on each gateway; add the new secret as the first line, and remove the old one once the receiver has switched", d.Name, d.SecretFile)
+	}
+	now := time.Now().UTC()
+	previous := signingKey{Secret: d.Keys[0].Secret, Until: now.Add(protocol.WebhookOverlap)}
+	d.Keys, d.UpdatedAt = []signingKey{{Secret: secret}, previous}, now
+	if err := s.bucket.write(ctx, d); err != nil {
+		return none, err
+	}
+	s.log.Info("webhook secret rotated", "webhook", d.Name, "revision", d.Revision)
+	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
+}
+
+// Show returns a webhook without its secret, or NOT_FOUND.
+func (s *Store) Show(ctx context.Context, q protocol.WebhookRequest) (protocol.Webhook, error) {
+	d, err := s.get(ctx, q.Name)
+	if err != nil {
+		return protocol.Webhook{}, err
+	}
+	return d.redacted(), nil
+}
+
+// Remove deletes a webhook. The messages in its queue are kept.
+func (s *Store) Remove(ctx context.Context, q protocol.WebhookRequest) (protocol.Empty, error) {
+	d, err := s.get(ctx, q.Name)
+	if err == nil {
+		err = s.bucket.remove(ctx, d)
+	}
+	if err == nil {
+		s.log.Info("webhook removed", "webhook", d.Name)
+	}
+	return protocol.Empty{}, err
+}
+
+func (s *Store) get(ctx context.Context, name string) (*record, error) {
+	if err := scope.CheckToken(name); err != nil {
+		return nil, err
+	}
+	return s.bucket.read(ctx, name)
+}
+
+// List returns the page of webhooks after q.After, sorted by name.
+func (s *Store) List(ctx context.Context, q protocol.WebhooksRequest) (protocol.WebhooksPage, error) {
+	page := protocol.WebhooksPage{Webhooks: []protocol.Webhook{}}
+	if q.Limit <= 0 || q.Limit > maxWebhooks {
+		q.Limit = maxWebhooks
+	}
+	all, err := s.bucket.all(ctx)
+	for _, d := range all {
+		if d.Name <= q.After {
+			continue
+		}
+		if page.More = len(page.Webhooks) == q.Limit; page.More {
+			break
+		}
+		page.Webhooks = append(page.Webhooks, d.redacted())
+	}
+	return page, err
+}
+
+// checkWebhook validates a webhook and converts its route or topic to canonical form.
+func checkWebhook(name string, w *protocol.WebhookSpec) error {
+	if err := scope.CheckToken(name); err != nil {
+		return err
+	}
+	if err := checkURL(w.URL); err != nil {
+		return err
+	}
+	if err := checkSource(w); err != nil {
+		return err
+	}
+	if w.Retention != "" && w.Topic == "" {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "retention applies only to a webhook of a topic: omit it")
+	}
+	if err := cmp.Or(w.Retention.Validate(), checkSecretFile(w.SecretFile)); err != nil {
+		return err
+	}
+	for _, n := range []struct {
+		field      string
+		value, max int64
+	}{
+		{"concurrency", int64(w.Concurrency), protocol.MaxConcurrency},
+		{"max_retries", int64(w.MaxRetries), protocol.MaxMaxRetries},
+		{"backoff_ms", w.BackoffMs, maxBackoffMs},
+		{"timeout_ms", w.TimeoutMs, protocol.DefaultTimeoutMs},
+	} {
+		if n.value < 0 || n.value > n.max {
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s %d: must be from 1 to %d, or omitted for the default", n.field, n.value, n.max)
+		}
+	}
+	switch w.Type {
+	case "", protocol.TypeConcurrent, protocol.TypeStandard, protocol.TypeFIFO:
+		return nil
+	default:
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid type %.64q: must be %s or %s", w.Type, protocol.TypeStandard, protocol.TypeFIFO)
+	}
+}
+
+// checkURL rejects URLs that cannot receive a POST or that would expose credentials in listings.
+func checkURL(text string) error {
+	u, err := url.Parse(text)
+	switch {
+	case len(text) > maxURL:
+		return protocol.Errorf(protocol.CodeInvalidArgs, "url is too long: %d bytes, the limit is %d", len(text), maxURL)
+	case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "":
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid url: must be an HTTP or HTTPS URL, such as https://example.com/hook")
+	case u.User != nil:
+		return protocol.Errorf(protocol.CodeInvalidArgs, "url must not contain user credentials, because webhook listings show it: verify the signature instead")
+	case redact.IsMasked(text):
+		return protocol.Errorf(protocol.CodeInvalidArgs, "the url was copied from redacted output: replace each %s with the real value", redact.Mask)
+	case u.Fragment != "":
+		return protocol.Errorf(protocol.CodeInvalidArgs, "url must not contain a fragment (#), because it is never sent to the server")
+	}
+	return nil
+}
+
+func checkSource(w *protocol.WebhookSpec) (err error) {
+	if err := scope.CheckReserved(w.Execution + w.Topic); err != nil { // only one of them is set in a valid webhook
+		return err
+	}
+	switch {
+	case w.Topic == "" && w.Execution != "" && w.Route != "" && w.ObserverID+w.Group == "":
+		w.Route, err = scope.Route(w.Execution, w.Route)
+		return err
+	case w.Topic == "" || w.Execution+w.Route != "" || w.ObserverID != "" && w.Group != "":
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid webhook source: set either execution and route, or topic with at most one of observer_id and group")
+	}
+	if w.Topic, err = scope.Topic(w.Topic); err != nil {
+		return err
+	}
+	if w.ObserverID != "" {
+		return scope.CheckObserver(w.ObserverID)
+	}
+	if w.Group != "" {
+		return scope.CheckGroup(w.Group)
+	}
+	return nil
+}

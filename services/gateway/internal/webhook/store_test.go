@@ -1,0 +1,133 @@
+package webhook
+
+import (
+	"fmt"
+	"log/slog"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func TestMain(m *testing.M) { meshtest.Main(m) }
+
+// The example secret of the Standard Webhooks specification, and a second one.
+const (
+	secretA = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
+	secretB = "whsec_BBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBB"
+)
+
+func openStore(t *testing.T) (*Store, *nats.Conn) {
+	t.Helper()
+	t.Parallel()
+	nc := meshtest.Connect(t, meshtest.Server(t))
+	s, err := Open(t.Context(), nc, Options{SecretsDir: t.TempDir(), Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s, nc
+}
+
+func definition(name string) protocol.WebhookSetRequest {
+	return protocol.WebhookSetRequest{Name: name, WebhookSpec: protocol.WebhookSpec{URL: "http://host/hook", Topic: "orders"}}
+}
+
+func mustSet(t *testing.T, s *Store, q protocol.WebhookSetRequest) protocol.WebhookSecret {
+	t.Helper()
+	w, err := s.Set(t.Context(), q)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return w
+}
+
+func wantCode(t *testing.T, what string, err error, want protocol.Code) {
+	t.Helper()
+	if (err == nil) != (want == "") || protocol.CodeOf(err) != want {
+		t.Errorf("%s: got %v, want code %q", what, err, want)
+	}
+}
+
+func TestStore_ReplaceKeepsSecretAndRotateOverlaps(t *testing.T) {
+	s, _ := openStore(t)
+	q := definition("w")
+	created := mustSet(t, s, q)
+	_, err := s.Set(t.Context(), q)
+	wantCode(t, "creating twice", err, protocol.CodeConflict)
+
+	q.Replace, q.Revision, q.URL = true, created.Revision, "http://host/hook?token=S3cret"
+	if got := mustSet(t, s, q); got.Secret != "" || strings.Contains(got.URL, "S3cret") {
+		t.Errorf("replace: got %+v, want no secret and a masked URL", got)
+	}
+	_, err = s.Set(t.Context(), q)
+	wantCode(t, "replacing a stale revision", err, protocol.CodeConflict)
+
+	rotated, err := s.Rotate(t.Context(), protocol.WebhookRotateRequest{Name: "w", Secret: secretB})
+	wantCode(t, "rotate", err, "")
+	stored, err := s.get(t.Context(), "w")
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := []signingKey{{Secret: secretB}, {Secret: created.Secret, Until: rotated.UpdatedAt.Add(protocol.WebhookOverlap)}}
+	if !reflect.DeepEqual(stored.Keys, want) || stored.URL != q.URL {
+		t.Errorf("got %+v, want keys %+v and the unmasked URL", stored, want)
+	}
+
+	_, err = s.Remove(t.Context(), protocol.WebhookRequest{Name: "w"})
+	wantCode(t, "remove", err, "")
+	_, err = s.Show(t.Context(), protocol.WebhookRequest{Name: "w"})
+	wantCode(t, "show after remove", err, protocol.CodeNotFound)
+	wantCode(t, "stale write after remove", s.bucket.write(t.Context(), stored), protocol.CodeConflict)
+}
+
+func TestStore_ListPagesByName(t *testing.T) {
+	s, _ := openStore(t)
+	for _, name := range []string{"c", "a", "b"} {
+		mustSet(t, s, definition(name))
+	}
+	for want, q := range map[string]protocol.WebhooksRequest{"abc false": {}, "ab true": {Limit: 2}, "bc false": {After: "a", Limit: 2}} {
+		page, err := s.List(t.Context(), q)
+		var names strings.Builder
+		for _, w := range page.Webhooks {
+			names.WriteString(w.Name)
+		}
+		if got := fmt.Sprint(names.String(), " ", page.More); err != nil || got != want {
+			t.Errorf("%+v: got %q, %v, want %q", q, got, err, want)
+		}
+	}
+}
+
+func TestStore_RefusesInvalidDefinitions(t *testing.T) {
+	s, _ := openStore(t)
+	for name, change := range map[string]func(*protocol.WebhookSetRequest){
+		"other scheme":       func(q *protocol.WebhookSetRequest) { q.URL = "ftp://host" },
+		"credentials":        func(q *protocol.WebhookSetRequest) { q.URL = "http://u:p@host" },
+		"two sources":        func(q *protocol.WebhookSetRequest) { q.Execution, q.Route = "e", "r" },
+		"observer and group": func(q *protocol.WebhookSetRequest) { q.ObserverID, q.Group = "o", "g" },
+		"negative backoff":   func(q *protocol.WebhookSetRequest) { q.BackoffMs = -1 },
+		"short secret":       func(q *protocol.WebhookSetRequest) { q.Secret = "whsec_AAAA" },
+		"missing file":       func(q *protocol.WebhookSetRequest) { q.SecretFile = "absent" },
+	} {
+		q := definition("w")
+		change(&q)
+		_, err := s.Set(t.Context(), q)
+		wantCode(t, name, err, protocol.CodeInvalidArgs)
+	}
+}
+
+func TestStore_RefusesConflictingOrdering(t *testing.T) {
+	s, nc := openStore(t)
+	meshtest.Reply(t, nc, protocol.SubjectSubscription, protocol.SubscriptionsPage{Subscriptions: []protocol.SubscriptionInfo{
+		{Subscription: protocol.Subscription{Name: "other", Topic: "orders", Group: "shared", Type: protocol.TypeFIFO}},
+	}})
+	q := definition("w")
+	q.Type, q.Group = protocol.TypeConcurrent, "shared"
+	_, err := s.Set(t.Context(), q)
+	wantCode(t, "concurrent webhook in a FIFO group", err, protocol.CodeConflict)
+	q.Group = "own"
+	mustSet(t, s, q)
+}
