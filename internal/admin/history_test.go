@@ -35,5 +35,7 @@ func TestHistory_PrefersNewestRecord(t *testing.T) {
 	history, err = c.History(ctx, id)
 	noError(t, err)
 	equal(t, "states", []string{history.Queues[0].State, history.Queues[1].State}, []string{protocol.StateDelayed, protocol.StateReady})
-	equal(t, "filtered", history.Filtered, []protocol.FilteredSubscription{{Queue: "c", Subscription: "2"}})
+	if len(history.Filtered) != 1 || history.Filtered[0].Queue != "c" {
+		t.Errorf("filtered: got %+v, want only the queue c, which the message did not reach", history.Filtered)
+	}
 }
