@@ -86,8 +86,9 @@ func (s *Store) Set(ctx context.Context, q protocol.WebhookSetRequest) (protocol
 	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
 }
 
-// checkOrdering returns CONFLICT if the webhook's type contradicts another subscriber of its queue. The
-// registry enforces the same rule, but gateways subscribe in the background and can only log its refusal.
+// checkOrdering returns CONFLICT if the webhook's type contradicts another subscriber of its queue.
+// The registry enforces the same rule, but gateways subscribe in the background and can only log
+// its refusal.
 func (s *Store) checkOrdering(ctx context.Context, q *protocol.WebhookSetRequest) error {
 	if q.Type == "" || q.ObserverID != "" {
 		return nil
