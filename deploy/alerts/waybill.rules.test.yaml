@@ -13,7 +13,7 @@ tests:
             exp_annotations:
               summary: 'The gateway has no connection to NATS.'
               description: 'No messages can be published or delivered without NATS. Check that NATS is running and reachable. Publishes fail or wait in the meantime; acknowledged messages are not lost.'
-              runbook: docs/guides/operating.md#waybilldisconnected
+              runbook: docs/how-to/runbooks.md#waybilldisconnected
   - name: WaybillDisconnected does not fire
     interval: 1m
     input_series:
@@ -36,7 +36,7 @@ tests:
             exp_annotations:
               summary: 'No registry instance is responding.'
               description: 'Start an instance. Delivery requires the router, retry decisions require the retry service, dead-lettering requires the dlq service, and worker registration requires the registry.'
-              runbook: docs/guides/operating.md#waybillservicemissing
+              runbook: docs/how-to/runbooks.md#waybillservicemissing
   - name: WaybillServiceMissing does not fire
     interval: 1m
     input_series:
@@ -61,7 +61,7 @@ tests:
             exp_annotations:
               summary: 'At least one router instance is not ready.'
               description: '/readyz and `waybill stats` show the reason. Common causes are a corrupt ledger and insufficient NATS storage.'
-              runbook: docs/guides/operating.md#waybillservicenotready
+              runbook: docs/how-to/runbooks.md#waybillservicenotready
   - name: WaybillServiceNotReady does not fire
     interval: 1m
     input_series:
@@ -84,7 +84,7 @@ tests:
             exp_annotations:
               summary: 'Broker orders is unavailable.'
               description: 'Publishes to this broker are rejected, its messages are not delivered, and its queue depths are unknown. `waybill broker ls` shows its address and the error. Routers reconnect automatically.'
-              runbook: docs/guides/operating.md#waybillbrokerdown
+              runbook: docs/how-to/runbooks.md#waybillbrokerdown
   - name: WaybillBrokerDown does not fire
     interval: 1m
     input_series:
@@ -105,7 +105,7 @@ tests:
             exp_annotations:
               summary: 'The backlog is growing.'
               description: 'Messages are published faster than they are handled. Find the queue with `waybill queue ls`, then add workers or raise their concurrency.'
-              runbook: docs/guides/operating.md#waybillbackloggrowing
+              runbook: docs/how-to/runbooks.md#waybillbackloggrowing
   - name: WaybillBacklogGrowing does not fire
     interval: 1m
     input_series:
@@ -126,7 +126,7 @@ tests:
             exp_annotations:
               summary: 'The message at the head of a queue has not changed for five minutes.'
               description: 'The workers of the queue are busy, hung or absent. In `waybill queue ls`, look for queues with a backlog and either no messages in flight or no consumers.'
-              runbook: docs/guides/operating.md#waybillqueuestalled
+              runbook: docs/how-to/runbooks.md#waybillqueuestalled
   - name: WaybillQueueStalled does not fire
     interval: 1m
     input_series:
@@ -147,7 +147,7 @@ tests:
             exp_annotations:
               summary: '1 queues have messages but no consumers.'
               description: 'Find them with `waybill queue ls`. Start their workers, or close finished executions with `waybill execution close`.'
-              runbook: docs/guides/operating.md#waybillnoconsumers
+              runbook: docs/how-to/runbooks.md#waybillnoconsumers
   - name: WaybillNoConsumers does not fire
     interval: 1m
     input_series:
@@ -168,7 +168,7 @@ tests:
             exp_annotations:
               summary: 'An offline observer is missing messages because its retention expired.'
               description: '`waybill observer ls --orphans` shows the missed count. Start the observer with a longer `--retention`, or delete it with `waybill observer rm`.'
-              runbook: docs/guides/operating.md#waybillobservermissingmessages
+              runbook: docs/how-to/runbooks.md#waybillobservermissingmessages
   - name: WaybillObserverMissingMessages does not fire
     interval: 1m
     input_series:
@@ -189,7 +189,7 @@ tests:
             exp_annotations:
               summary: 'parse has new dead letters.'
               description: '`waybill dlq ls` lists the dead letters with their errors, and `waybill history ID` shows the history of a message. Fix the cause, then run `waybill dlq redrive`.'
-              runbook: docs/guides/operating.md#waybilldeadletters
+              runbook: docs/how-to/runbooks.md#waybilldeadletters
   - name: WaybillDeadLetters does not fire
     interval: 1m
     input_series:
@@ -211,7 +211,7 @@ tests:
             exp_annotations:
               summary: 'More than 20% of deliveries on parse are failing.'
               description: 'Check the worker logs or `waybill delayed ls` for the errors. Failed messages are retried, and are dead-lettered when their attempts are exhausted.'
-              runbook: docs/guides/operating.md#waybillhighfailurerate
+              runbook: docs/how-to/runbooks.md#waybillhighfailurerate
   - name: WaybillHighFailureRate does not fire
     interval: 1m
     input_series:
@@ -233,7 +233,7 @@ tests:
             exp_annotations:
               summary: 'Workers reported outcomes too late, and the outcomes were ignored.'
               description: 'Handlers exceeded their timeout or workers lost their connection, so the messages were reassigned. Raise the subscription timeout or check the network.'
-              runbook: docs/guides/operating.md#waybillsuperseded
+              runbook: docs/how-to/runbooks.md#waybillsuperseded
   - name: WaybillSuperseded does not fire
     interval: 1m
     input_series:
@@ -254,7 +254,7 @@ tests:
             exp_annotations:
               summary: 'A write could not be recorded, or a corrupt ledger was opened with data loss.'
               description: 'The service logs identify the queue and message, or the ledger. Run `waybill reconcile` to list the missing data.'
-              runbook: docs/guides/operating.md#waybilllost
+              runbook: docs/how-to/runbooks.md#waybilllost
   - name: WaybillLost does not fire
     interval: 1m
     input_series:
@@ -275,7 +275,7 @@ tests:
             exp_annotations:
               summary: 'Delayed messages are overdue.'
               description: 'The retry service is short of CPU, or no router is accepting due messages. No messages are lost. Check the CPU load and /readyz.'
-              runbook: docs/guides/operating.md#waybillretryoverdue
+              runbook: docs/how-to/runbooks.md#waybillretryoverdue
   - name: WaybillRetryOverdue does not fire
     interval: 1m
     input_series:
@@ -296,7 +296,7 @@ tests:
             exp_annotations:
               summary: 'Handovers from dlq are not completing.'
               description: 'The receiving service is unavailable or its shards have no owner. Check /readyz and `waybill stats`. The messages remain stored until the service recovers.'
-              runbook: docs/guides/operating.md#waybillhandoverstuck
+              runbook: docs/how-to/runbooks.md#waybillhandoverstuck
   - name: WaybillHandoverStuck does not fire
     interval: 1m
     input_series:
@@ -318,7 +318,7 @@ tests:
             exp_annotations:
               summary: 'The dlq shards are failing over repeatedly.'
               description: 'Instances are restarting or missing heartbeats. Check for restarts, CPU starvation and clock skew.'
-              runbook: docs/guides/operating.md#waybillfrequentfailovers
+              runbook: docs/how-to/runbooks.md#waybillfrequentfailovers
   - name: WaybillFrequentFailovers does not fire
     interval: 1m
     input_series:
@@ -340,7 +340,7 @@ tests:
             exp_annotations:
               summary: 'Publishes are being rejected.'
               description: 'A quota or the disk is full, an execution is closed, or a producer is sending invalid messages. The producer receives an error code; docs/reference/errors.md gives the remedy for each code.'
-              runbook: docs/guides/operating.md#waybillpublishesrefused
+              runbook: docs/how-to/runbooks.md#waybillpublishesrefused
   - name: WaybillPublishesRefused does not fire
     interval: 1m
     input_series:
@@ -361,7 +361,7 @@ tests:
             exp_annotations:
               summary: 'Less than 1 GB of disk space remains for new messages.'
               description: 'Free disk space, or reduce the backlog by starting workers and by redriving or discarding dead letters. When the space runs out, publishes are rejected but other operations continue.'
-              runbook: docs/guides/operating.md#waybilldisknearlyfull
+              runbook: docs/how-to/runbooks.md#waybilldisknearlyfull
   - name: WaybillDiskNearlyFull does not fire
     interval: 1m
     input_series:
@@ -383,7 +383,7 @@ tests:
             exp_annotations:
               summary: 'A backlog uses more than 80% of its memory quota.'
               description: 'Publishes to the fullest queue will soon get QUOTA_EXCEEDED. Find it with `waybill queue ls`, then start workers, discard dead letters, or add memory or storage.'
-              runbook: docs/guides/operating.md#waybillbacklognearcapacity
+              runbook: docs/how-to/runbooks.md#waybillbacklognearcapacity
   - name: WaybillBacklogNearCapacity does not fire
     interval: 1m
     input_series:
@@ -408,12 +408,12 @@ tests:
             exp_annotations:
               summary: '90% of limits.queue_messages are used.'
               description: 'At the limit, publishes are rejected with QUOTA_EXCEEDED. Find the full queue with `waybill queue ls`, then start workers, redrive or discard dead letters, or raise the limit.'
-              runbook: docs/guides/operating.md#waybillquotanearlyfull
+              runbook: docs/how-to/runbooks.md#waybillquotanearlyfull
           - exp_labels: {severity: warning, limit: total_bytes}
             exp_annotations:
               summary: '85% of limits.total_bytes are used.'
               description: 'At the limit, publishes are rejected with QUOTA_EXCEEDED. Find the full queue with `waybill queue ls`, then start workers, redrive or discard dead letters, or raise the limit.'
-              runbook: docs/guides/operating.md#waybillquotanearlyfull
+              runbook: docs/how-to/runbooks.md#waybillquotanearlyfull
   - name: WaybillQuotaNearlyFull does not fire
     interval: 1m
     input_series:
@@ -437,7 +437,7 @@ tests:
             exp_annotations:
               summary: 'Reconciliation found 1 mismatches between counters and stored messages.'
               description: '`waybill reconcile` shows the queue, equation and ledger. The cause is an external change to the store or a bug in Waybill. Keep the data directory and report the problem.'
-              runbook: docs/guides/operating.md#waybillreconcilemismatch
+              runbook: docs/how-to/runbooks.md#waybillreconcilemismatch
   - name: WaybillReconcileMismatch does not fire
     interval: 1m
     input_series:
@@ -458,7 +458,7 @@ tests:
             exp_annotations:
               summary: '4 messages are missing from a broker.'
               description: '`waybill reconcile` names the queues. Check the broker for purges, expiry policies and data loss. Restore the messages, or run `waybill reconcile --accept-loss`.'
-              runbook: docs/guides/operating.md#waybillmessagesmissing
+              runbook: docs/how-to/runbooks.md#waybillmessagesmissing
       - eval_time: 9m
         alertname: WaybillMessagesMissing
         exp_alerts: []
@@ -474,7 +474,7 @@ tests:
             exp_annotations:
               summary: 'Reconciliation has not run for an hour, or did not cover all shards.'
               description: 'The gateway reconciles periodically; check its log for errors. Run `waybill reconcile` to reconcile now.'
-              runbook: docs/guides/operating.md#waybillreconcilestale
+              runbook: docs/how-to/runbooks.md#waybillreconcilestale
   - name: WaybillReconcileStale does not fire
     interval: 1m
     input_series:

@@ -1,4 +1,4 @@
-# Prometheus alerting rules for Waybill. docs/guides/operating.md describes each metric.
+# Prometheus alerting rules for Waybill. docs/reference/metrics.md describes each metric.
 groups:
   - name: waybill
     rules:
@@ -9,7 +9,7 @@ groups:
         annotations:
           summary: 'The gateway has no connection to NATS.'
           description: 'No messages can be published or delivered without NATS. Check that NATS is running and reachable. Publishes fail or wait in the meantime; acknowledged messages are not lost.'
-          runbook: docs/guides/operating.md#waybilldisconnected
+          runbook: docs/how-to/runbooks.md#waybilldisconnected
       - alert: WaybillServiceMissing
         expr: 'absent(waybill_instances{service="router"}) or absent(waybill_instances{service="retry"}) or absent(waybill_instances{service="dlq"}) or absent(waybill_instances{service="registry"})'
         for: 2m
@@ -17,7 +17,7 @@ groups:
         annotations:
           summary: 'No {{ $labels.service }} instance is responding.'
           description: 'Start an instance. Delivery requires the router, retry decisions require the retry service, dead-lettering requires the dlq service, and worker registration requires the registry.'
-          runbook: docs/guides/operating.md#waybillservicemissing
+          runbook: docs/how-to/runbooks.md#waybillservicemissing
       - alert: WaybillServiceNotReady
         expr: 'waybill_instances_ready < waybill_instances'
         for: 2m
@@ -25,7 +25,7 @@ groups:
         annotations:
           summary: 'At least one {{ $labels.service }} instance is not ready.'
           description: '/readyz and `waybill stats` show the reason. Common causes are a corrupt ledger and insufficient NATS storage.'
-          runbook: docs/guides/operating.md#waybillservicenotready
+          runbook: docs/how-to/runbooks.md#waybillservicenotready
       - alert: WaybillBrokerDown
         expr: 'waybill_broker_up == 0'
         for: 1m
@@ -33,7 +33,7 @@ groups:
         annotations:
           summary: 'Broker {{ $labels.broker }} is unavailable.'
           description: 'Publishes to this broker are rejected, its messages are not delivered, and its queue depths are unknown. `waybill broker ls` shows its address and the error. Routers reconnect automatically.'
-          runbook: docs/guides/operating.md#waybillbrokerdown
+          runbook: docs/how-to/runbooks.md#waybillbrokerdown
       - alert: WaybillBacklogGrowing
         expr: 'waybill_messages_ready{service="router"} > 1000 and deriv(waybill_messages_ready{service="router"}[15m]) > 0'
         for: 15m
@@ -41,7 +41,7 @@ groups:
         annotations:
           summary: 'The backlog is growing.'
           description: 'Messages are published faster than they are handled. Find the queue with `waybill queue ls`, then add workers or raise their concurrency.'
-          runbook: docs/guides/operating.md#waybillbackloggrowing
+          runbook: docs/how-to/runbooks.md#waybillbackloggrowing
       - alert: WaybillQueueStalled
         expr: 'waybill_stalled_seconds{service="router"} > 300'
         for: 5m
@@ -49,7 +49,7 @@ groups:
         annotations:
           summary: 'The message at the head of a queue has not changed for five minutes.'
           description: 'The workers of the queue are busy, hung or absent. In `waybill queue ls`, look for queues with a backlog and either no messages in flight or no consumers.'
-          runbook: docs/guides/operating.md#waybillqueuestalled
+          runbook: docs/how-to/runbooks.md#waybillqueuestalled
       - alert: WaybillNoConsumers
         expr: 'waybill_queues_without_consumers{service="router"} > 0'
         for: 15m
@@ -57,21 +57,21 @@ groups:
         annotations:
           summary: '{{ $value }} queues have messages but no consumers.'
           description: 'Find them with `waybill queue ls`. Start their workers, or close finished executions with `waybill execution close`.'
-          runbook: docs/guides/operating.md#waybillnoconsumers
+          runbook: docs/how-to/runbooks.md#waybillnoconsumers
       - alert: WaybillObserverMissingMessages
         expr: 'increase(waybill_missed_total{service="router"}[15m]) > 0'
         labels: {severity: warning}
         annotations:
           summary: 'An offline observer is missing messages because its retention expired.'
           description: '`waybill observer ls --orphans` shows the missed count. Start the observer with a longer `--retention`, or delete it with `waybill observer rm`.'
-          runbook: docs/guides/operating.md#waybillobservermissingmessages
+          runbook: docs/how-to/runbooks.md#waybillobservermissingmessages
       - alert: WaybillDeadLetters
         expr: 'increase(waybill_route_dead_lettered_total[15m]) > 0'
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.route }} has new dead letters.'
           description: '`waybill dlq ls` lists the dead letters with their errors, and `waybill history ID` shows the history of a message. Fix the cause, then run `waybill dlq redrive`.'
-          runbook: docs/guides/operating.md#waybilldeadletters
+          runbook: docs/how-to/runbooks.md#waybilldeadletters
       - alert: WaybillHighFailureRate
         expr: 'rate(waybill_route_failed_total[10m]) > 0.2 * rate(waybill_route_delivered_total[10m])'
         for: 10m
@@ -79,21 +79,21 @@ groups:
         annotations:
           summary: 'More than 20% of deliveries on {{ $labels.route }} are failing.'
           description: 'Check the worker logs or `waybill delayed ls` for the errors. Failed messages are retried, and are dead-lettered when their attempts are exhausted.'
-          runbook: docs/guides/operating.md#waybillhighfailurerate
+          runbook: docs/how-to/runbooks.md#waybillhighfailurerate
       - alert: WaybillSuperseded
         expr: 'increase(waybill_superseded_total[15m]) > 10'
         labels: {severity: info}
         annotations:
           summary: 'Workers reported outcomes too late, and the outcomes were ignored.'
           description: 'Handlers exceeded their timeout or workers lost their connection, so the messages were reassigned. Raise the subscription timeout or check the network.'
-          runbook: docs/guides/operating.md#waybillsuperseded
+          runbook: docs/how-to/runbooks.md#waybillsuperseded
       - alert: WaybillLost
         expr: 'increase(waybill_lost_total[1h]) > 0'
         labels: {severity: critical}
         annotations:
           summary: 'A write could not be recorded, or a corrupt ledger was opened with data loss.'
           description: 'The service logs identify the queue and message, or the ledger. Run `waybill reconcile` to list the missing data.'
-          runbook: docs/guides/operating.md#waybilllost
+          runbook: docs/how-to/runbooks.md#waybilllost
       - alert: WaybillRetryOverdue
         expr: 'waybill_overdue_seconds{service="retry"} > 5'
         for: 1m
@@ -101,21 +101,21 @@ groups:
         annotations:
           summary: 'Delayed messages are overdue.'
           description: 'The retry service is short of CPU, or no router is accepting due messages. No messages are lost. Check the CPU load and /readyz.'
-          runbook: docs/guides/operating.md#waybillretryoverdue
+          runbook: docs/how-to/runbooks.md#waybillretryoverdue
       - alert: WaybillHandoverStuck
         expr: 'min_over_time(waybill_messages_in_handover[10m]) > 0 and max_over_time(waybill_messages_in_handover[10m]) == min_over_time(waybill_messages_in_handover[10m])'
         labels: {severity: warning}
         annotations:
           summary: 'Handovers from {{ $labels.service }} are not completing.'
           description: 'The receiving service is unavailable or its shards have no owner. Check /readyz and `waybill stats`. The messages remain stored until the service recovers.'
-          runbook: docs/guides/operating.md#waybillhandoverstuck
+          runbook: docs/how-to/runbooks.md#waybillhandoverstuck
       - alert: WaybillFrequentFailovers
         expr: 'increase(waybill_failovers_total[15m]) > on (service) 3 * waybill_shards'
         labels: {severity: warning}
         annotations:
           summary: 'The {{ $labels.service }} shards are failing over repeatedly.'
           description: 'Instances are restarting or missing heartbeats. Check for restarts, CPU starvation and clock skew.'
-          runbook: docs/guides/operating.md#waybillfrequentfailovers
+          runbook: docs/how-to/runbooks.md#waybillfrequentfailovers
       - alert: WaybillPublishesRefused
         expr: 'increase(waybill_refused_total[5m]) > 0'
         for: 5m
@@ -123,7 +123,7 @@ groups:
         annotations:
           summary: 'Publishes are being rejected.'
           description: 'A quota or the disk is full, an execution is closed, or a producer is sending invalid messages. The producer receives an error code; docs/reference/errors.md gives the remedy for each code.'
-          runbook: docs/guides/operating.md#waybillpublishesrefused
+          runbook: docs/how-to/runbooks.md#waybillpublishesrefused
       - alert: WaybillDiskNearlyFull
         expr: 'waybill_disk_available_bytes < 1e9'
         for: 5m
@@ -131,7 +131,7 @@ groups:
         annotations:
           summary: 'Less than 1 GB of disk space remains for new messages.'
           description: 'Free disk space, or reduce the backlog by starting workers and by redriving or discarding dead letters. When the space runs out, publishes are rejected but other operations continue.'
-          runbook: docs/guides/operating.md#waybilldisknearlyfull
+          runbook: docs/how-to/runbooks.md#waybilldisknearlyfull
       - alert: WaybillQuotaNearlyFull
         expr: 'max by (limit) (label_replace(waybill_queue_messages_ratio, "limit", "queue_messages", "", "") or label_replace(waybill_queue_bytes_ratio, "limit", "queue_bytes", "", "") or label_replace(waybill_total_messages_ratio, "limit", "total_messages", "", "") or label_replace(waybill_total_bytes_ratio, "limit", "total_bytes", "", "")) > 0.8'
         for: 5m
@@ -139,7 +139,7 @@ groups:
         annotations:
           summary: '{{ $value | humanizePercentage }} of limits.{{ $labels.limit }} are used.'
           description: 'At the limit, publishes are rejected with QUOTA_EXCEEDED. Find the full queue with `waybill queue ls`, then start workers, redrive or discard dead letters, or raise the limit.'
-          runbook: docs/guides/operating.md#waybillquotanearlyfull
+          runbook: docs/how-to/runbooks.md#waybillquotanearlyfull
       - alert: WaybillBacklogNearCapacity
         expr: 'max by (resource) (label_replace(waybill_memory_quota_ratio, "resource", "memory", "", "") or label_replace(waybill_storage_quota_ratio, "resource", "storage", "", "")) > 0.8'
         for: 5m
@@ -147,25 +147,25 @@ groups:
         annotations:
           summary: 'A backlog uses more than 80% of its {{ $labels.resource }} quota.'
           description: 'Publishes to the fullest queue will soon get QUOTA_EXCEEDED. Find it with `waybill queue ls`, then start workers, discard dead letters, or add memory or storage.'
-          runbook: docs/guides/operating.md#waybillbacklognearcapacity
+          runbook: docs/how-to/runbooks.md#waybillbacklognearcapacity
       - alert: WaybillReconcileMismatch
         expr: 'waybill_reconcile_gaps > 0'
         labels: {severity: critical}
         annotations:
           summary: 'Reconciliation found {{ $value }} mismatches between counters and stored messages.'
           description: '`waybill reconcile` shows the queue, equation and ledger. The cause is an external change to the store or a bug in Waybill. Keep the data directory and report the problem.'
-          runbook: docs/guides/operating.md#waybillreconcilemismatch
+          runbook: docs/how-to/runbooks.md#waybillreconcilemismatch
       - alert: WaybillMessagesMissing
         expr: 'waybill_reconcile_missing_messages > 0'
         labels: {severity: critical}
         annotations:
           summary: '{{ $value }} messages are missing from a broker.'
           description: '`waybill reconcile` names the queues. Check the broker for purges, expiry policies and data loss. Restore the messages, or run `waybill reconcile --accept-loss`.'
-          runbook: docs/guides/operating.md#waybillmessagesmissing
+          runbook: docs/how-to/runbooks.md#waybillmessagesmissing
       - alert: WaybillReconcileStale
         expr: 'time() - waybill_reconcile_timestamp_seconds > 3600 or waybill_reconcile_unchecked_shards > 0'
         labels: {severity: info}
         annotations:
           summary: 'Reconciliation has not run for an hour, or did not cover all shards.'
           description: 'The gateway reconciles periodically; check its log for errors. Run `waybill reconcile` to reconcile now.'
-          runbook: docs/guides/operating.md#waybillreconcilestale
+          runbook: docs/how-to/runbooks.md#waybillreconcilestale

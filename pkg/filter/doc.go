@@ -6,5 +6,5 @@
 //
 // A filter is compiled once and evaluated without decoding the document. A payload is indexed at
 // most once, on first use, and its strings and numbers are compared in place. The language is
-// specified in docs/guides/filters.md.
+// specified in docs/reference/filters.md.
 package filter

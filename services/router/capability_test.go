@@ -10,12 +10,12 @@ import (
 	"github.com/waybill-mq/waybill/services/router"
 )
 
-var write = flag.Bool("write", false, "update the capability table in the guide")
+var write = flag.Bool("write", false, "update the capability table in docs/reference/broker-capabilities.md")
 
-// The capability table in the brokers guide must match the adapters.
+// The capability table in docs/reference/broker-capabilities.md must match the adapters.
 func TestCapabilities_MatchGuide(t *testing.T) {
 	const begin, end = "<!-- capabilities: written by go test ./services/router -run TestCapabilities_MatchGuide -write -->\n", "<!-- end of capabilities -->"
-	path := filepath.Join("..", "..", "docs", "guides", "brokers.md")
+	path := filepath.Join("..", "..", "docs", "reference", "broker-capabilities.md")
 	text, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)

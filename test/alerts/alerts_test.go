@@ -37,7 +37,7 @@ func TestAlertRules_PassPromtool(t *testing.T) {
 var (
 	metric = regexp.MustCompile(`waybill_[a-z_]+`)
 	alert  = regexp.MustCompile(`(?m)alert: (\w+)$`)
-	link   = regexp.MustCompile(`(?m)runbook: (docs/guides/operating\.md)#(\w+)$`)
+	link   = regexp.MustCompile(`(?m)runbook: (docs/how-to/runbooks\.md)#(\w+)$`)
 )
 
 // Every metric used by a rule must be exported by an active mesh, and every alert must link to an
@@ -75,25 +75,25 @@ func TestAlertRules_ReferenceExistingMetricsAndRunbooks(t *testing.T) {
 	if len(alerts) != len(expressions) || len(links) != len(alerts) {
 		t.Errorf("got %d alerts and %d runbook links, want one link per alert", len(alerts), len(links))
 	}
-	guide, err := os.ReadFile("../../docs/guides/operating.md")
+	runbooks, err := os.ReadFile("../../docs/how-to/runbooks.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for i, a := range alerts {
-		if !bytes.EqualFold(links[i][2], a[1]) || !strings.Contains(string(guide), "### "+string(a[1])+"\n") {
-			t.Errorf("the guide has no runbook for %s", a[1])
+		if !bytes.EqualFold(links[i][2], a[1]) || !strings.Contains(string(runbooks), "\n## "+string(a[1])+"\n") {
+			t.Errorf("runbooks.md has no section for %s", a[1])
 		}
 	}
 }
 
 func TestGuide_DocumentsEveryCounter(t *testing.T) {
-	guide, err := os.ReadFile("../../docs/guides/operating.md")
+	page, err := os.ReadFile("../../docs/reference/metrics.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for c := range ledger.NumCounters {
-		if !strings.Contains(string(guide), "`"+c.String()+"`") {
-			t.Errorf("the guide does not explain %s", c)
+		if !strings.Contains(string(page), "`waybill_"+c.String()+"_total`") {
+			t.Errorf("metrics.md does not explain %s", c)
 		}
 	}
 }
