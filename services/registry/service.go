@@ -1,8 +1,7 @@
 // Package registry implements the registry service. It tracks workers with their subscriptions and
 // functions, and stores the configuration and the closed executions.
 //
-// Worker records are stored in a KV bucket, so they survive restarts and are shared by all
-// registries. Each registry tracks liveness separately, in memory, from the workers' keepalives.
+// This package only wires, starts and stops the components under internal.
 package registry
 
 import (
@@ -11,19 +10,28 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/registry/internal/executions"
+	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
+	"github.com/waybill-mq/waybill/services/registry/internal/functions"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
+	"github.com/waybill-mq/waybill/services/registry/internal/workers"
 )
 
 const serviceName = "registry"
+
+// Bucket is the name of the KV bucket that stores the registry's records.
+const Bucket = kv.BucketName
 
 // Options configures a Service.
 type Options struct {
@@ -50,41 +58,20 @@ type Options struct {
 	Offline bool
 }
 
-// ConfigOptions controls how Start initializes the mesh's configuration.
-type ConfigOptions struct {
-	// Seed is the initial configuration. It applies only if the mesh is not configured yet.
-	Seed config.Document
-	// Change is merged into the stored configuration at every Start.
-	Change config.Document
-	// By is the author recorded in the configuration history. The default is "registry".
-	By string
-	// Verify, if set, is called before Start stores a configuration that changes the brokers
-	// or routes. If it returns an error, Start fails and stores nothing.
-	Verify func(ctx context.Context, p protocol.Placement) error
-}
-
-func (o Options) keepalive() time.Duration { return o.KeepaliveTimeout / 3 }
+// ConfigOptions controls how Start initializes the mesh's configuration. By defaults to "registry".
+type ConfigOptions = meshconfig.Startup
 
 // Service is one instance of the registry.
 type Service struct {
 	o   Options
 	log *slog.Logger
 
-	nc            *nats.Conn
-	mesh          *mesh.Service
-	store         *store
-	cache         *workerCache
-	presence      *presence
-	closed        closedExecutions
-	configuration configCache
-	confirmed     confirmedRevisions
-	events        chan event // pending change feed events
-	// watching is true while the worker cache is in sync with the bucket.
-	watching atomic.Bool
+	config     *meshconfig.Manager
+	workers    *workers.Directory
+	executions *executions.Manager
+	functions  *functions.Provider
 
 	stop mesh.Lifecycle
-	ctx  context.Context // context of the background goroutines
-	wg   sync.WaitGroup  // tracks the background goroutines
 	done chan struct{}
 	once sync.Once
 	err  error
@@ -107,17 +94,11 @@ func New(o Options) (*Service, error) {
 	}
 	log := o.Logger.With("service", serviceName)
 	o.Mesh.Logger = cmp.Or(o.Mesh.Logger, log)
-	s := &Service{o: o, log: log, done: make(chan struct{}), events: make(chan event, maxPendingEvents)}
-	s.cache = newWorkerCache()
-	s.closed = closedExecutions{docs: map[string]*executionDoc{}, shardCounts: map[string]int{}, locks: map[string]chan struct{}{}}
-	s.presence = newPresence(o.KeepaliveTimeout)
-	s.confirmed.revisions = map[string]uint64{}
-	s.configuration.update(newConfigState(&configDoc{}))
 	checked := config.Check(o.Config.Seed.Merge(o.Config.Change))
 	if err := checked.Err(); err != nil {
 		return nil, err
 	}
-	return s, nil
+	return &Service{o: o, log: log, done: make(chan struct{})}, nil
 }
 
 // Start connects to NATS, reads all records and begins serving requests. If NATS is not reachable
@@ -130,52 +111,75 @@ func (s *Service) Start(ctx context.Context) error {
 	return nil
 }
 
-func (s *Service) start(ctx context.Context) (err error) {
-	if s.nc, err = mesh.Connect(ctx, s.o.Mesh); err != nil {
+func (s *Service) start(ctx context.Context) error {
+	nc, err := mesh.Connect(ctx, s.o.Mesh)
+	if err != nil {
 		return err
 	}
-	s.stop.Add("connection", func(context.Context) error { s.nc.Close(); return nil })
-	if s.store, err = openStore(ctx, s.nc, s.o.Replicas); err != nil {
+	s.stop.Add("connection", func(context.Context) error { nc.Close(); return nil })
+	if err := s.createComponents(ctx, nc); err != nil {
 		return err
 	}
-	if err := s.initConfig(ctx); err != nil {
+	if err := s.config.Init(ctx); err != nil {
 		return err
 	}
 	if err := s.startBackground(ctx); err != nil {
 		return err
 	}
-	s.mesh, err = mesh.NewService(s.nc, mesh.ServiceOptions{
+	service, err := mesh.NewService(nc, mesh.ServiceOptions{
 		Name: serviceName, Instance: s.o.Instance, Version: s.o.Version, Logger: s.log,
 	})
 	if err != nil {
 		return err
 	}
-	s.stop.Add("endpoints", s.mesh.Stop)
-	if err := s.serve(); err != nil {
+	s.stop.Add("endpoints", service.Stop)
+	if err := s.serve(service); err != nil {
 		return err
 	}
-	return s.mesh.Flush(ctx)
+	return service.Flush(ctx)
+}
+
+// createComponents opens the bucket and connects the components to each other.
+func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
+	js, err := jetstream.New(nc)
+	if err != nil {
+		return err
+	}
+	bucket, err := kv.Open(ctx, js, s.o.Replicas)
+	if err != nil {
+		return err
+	}
+	shards := fanout.New(js)
+	s.config = meshconfig.New(meshconfig.Options{
+		Conn: nc, Bucket: bucket, Shards: shards, Logger: s.log, Startup: s.o.Config, Offline: s.o.Offline,
+		Subscriptions: func() []protocol.Subscription { return s.workers.Subscriptions() }, // s.workers is set below
+	})
+	s.workers = workers.New(workers.Options{
+		Conn: nc, Bucket: bucket, Shards: shards, Config: s.config, Logger: s.log, KeepaliveTimeout: s.o.KeepaliveTimeout,
+	})
+	s.executions = executions.New(executions.Options{
+		Bucket: bucket, Shards: shards, Subscriptions: s.workers, Tombstone: s.o.Tombstone, Logger: s.log,
+	})
+	s.functions = functions.New(nc, s.config, s.workers.Workers, s.log)
+	return nil
 }
 
 // startBackground starts the watches and periodic tasks. It returns once all worker records have
 // been read.
 func (s *Service) startBackground(ctx context.Context) error {
-	var cancel context.CancelFunc
-	s.ctx, cancel = context.WithCancel(context.Background())
+	background, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
 	s.stop.Add("watch", func(context.Context) error {
 		cancel()
-		s.wg.Wait()
+		wg.Wait()
+		s.workers.Wait()
 		return nil
 	})
-	s.presence.restart(time.Now())
-	read := make(chan struct{})
-	s.wg.Go(func() { s.watch(s.ctx, sync.OnceFunc(func() { close(read) })) })
-	s.wg.Go(func() { s.expire(s.ctx) })
-	s.wg.Go(func() { s.watchExecutions(s.ctx) })
-	s.wg.Go(func() { s.watchConfig(s.ctx) })
-	s.wg.Go(func() { s.finalizeLoop(s.ctx) })
-	s.wg.Go(func() { s.publishEvents(s.ctx) })
-	s.wg.Go(func() { s.retireReplaced(s.ctx) })
+	read := s.workers.Start(background)
+	wg.Go(func() { s.executions.Watch(background) })
+	wg.Go(func() { s.executions.RunFinalizer(background) })
+	wg.Go(func() { s.config.Watch(background) })
+	wg.Go(func() { s.config.RetireReplaced(background) })
 	select {
 	case <-read:
 		return nil
@@ -184,29 +188,29 @@ func (s *Service) startBackground(ctx context.Context) error {
 	}
 }
 
-func (s *Service) serve() error {
-	_, err := s.mesh.Raw("keepalive", protocol.SubjectKeepalive+"*", "", s.keepalive)
-	_, changedErr := s.mesh.Raw("workers-changed", protocol.SubjectWorkerChanged, "", s.handleWorkerChanged)
-	return errors.Join(err, changedErr, s.serveBuiltinFunctions(),
-		mesh.Endpoint(s.mesh, "register", protocol.SubjectRegister, s.register),
-		mesh.Endpoint(s.mesh, "deregister", protocol.SubjectDeregister, s.deregister),
-		mesh.Endpoint(s.mesh, "workers", protocol.SubjectWorkers, s.workers),
-		mesh.Endpoint(s.mesh, "subscriptions", protocol.SubjectSubscription, s.subscriptions),
-		mesh.Endpoint(s.mesh, "functions", protocol.SubjectFunctions, s.functions),
-		mesh.Endpoint(s.mesh, "policy", protocol.SubjectPolicy, s.policy),
-		mesh.Endpoint(s.mesh, "observers", protocol.SubjectObservers, s.observers),
-		mesh.Endpoint(s.mesh, "observer-remove", protocol.SubjectObserverRemove, s.removeObserver),
-		mesh.Endpoint(s.mesh, "config", protocol.SubjectConfig, s.readConfig),
-		mesh.Endpoint(s.mesh, "config-change", protocol.SubjectConfigEdit, s.changeConfig),
-		mesh.Endpoint(s.mesh, "config-history", protocol.SubjectConfigHistory, s.configHistory),
-		mesh.Endpoint(s.mesh, "define", protocol.SubjectDefine, s.define),
-		mesh.Endpoint(s.mesh, "definitions", protocol.SubjectDefinitions, s.listDefinitions),
-		mesh.Endpoint(s.mesh, "queue-remove", protocol.SubjectQueueRemove, s.removeQueue),
-		mesh.Endpoint(s.mesh, "executions", protocol.SubjectExecutions, s.executionsPage),
-		mesh.Endpoint(s.mesh, "execution-close", protocol.SubjectExecutionClose, s.closeExecution),
-		mesh.Endpoint(s.mesh, "execution-reopen", protocol.SubjectExecutionReopen, s.reopenExecution),
-		mesh.BroadcastEndpoint(s.mesh, "stats", protocol.SubjectStats, s.stats),
-		mesh.BroadcastEndpoint(s.mesh, "ready", protocol.SubjectReady, s.ready),
+func (s *Service) serve(service *mesh.Service) error {
+	_, err := service.Raw("keepalive", protocol.SubjectKeepalive+"*", "", s.workers.HandleKeepalive)
+	_, changedErr := service.Raw("workers-changed", protocol.SubjectWorkerChanged, "", s.workers.HandleWorkerChanged)
+	return errors.Join(err, changedErr, s.functions.Serve(service),
+		mesh.Endpoint(service, "register", protocol.SubjectRegister, s.workers.Register),
+		mesh.Endpoint(service, "deregister", protocol.SubjectDeregister, s.workers.Deregister),
+		mesh.Endpoint(service, "workers", protocol.SubjectWorkers, s.workers.ListWorkers),
+		mesh.Endpoint(service, "subscriptions", protocol.SubjectSubscription, s.workers.ListSubscriptions),
+		mesh.Endpoint(service, "functions", protocol.SubjectFunctions, s.workers.ListFunctions),
+		mesh.Endpoint(service, "policy", protocol.SubjectPolicy, s.workers.Policy),
+		mesh.Endpoint(service, "observers", protocol.SubjectObservers, s.workers.ListObservers),
+		mesh.Endpoint(service, "observer-remove", protocol.SubjectObserverRemove, s.workers.RemoveObserver),
+		mesh.Endpoint(service, "config", protocol.SubjectConfig, s.config.Get),
+		mesh.Endpoint(service, "config-change", protocol.SubjectConfigEdit, s.config.Edit),
+		mesh.Endpoint(service, "config-history", protocol.SubjectConfigHistory, s.config.History),
+		mesh.Endpoint(service, "define", protocol.SubjectDefine, s.config.Define),
+		mesh.Endpoint(service, "definitions", protocol.SubjectDefinitions, s.config.ListDefinitions),
+		mesh.Endpoint(service, "queue-remove", protocol.SubjectQueueRemove, s.config.RemoveQueue),
+		mesh.Endpoint(service, "executions", protocol.SubjectExecutions, s.executions.List),
+		mesh.Endpoint(service, "execution-close", protocol.SubjectExecutionClose, s.executions.Close),
+		mesh.Endpoint(service, "execution-reopen", protocol.SubjectExecutionReopen, s.executions.Reopen),
+		mesh.BroadcastEndpoint(service, "stats", protocol.SubjectStats, s.stats),
+		mesh.BroadcastEndpoint(service, "ready", protocol.SubjectReady, s.ready),
 	)
 }
 
@@ -227,12 +231,12 @@ func (s *Service) Done() <-chan struct{} { return s.done }
 func (s *Service) Err() error { return s.err }
 
 func (s *Service) stats(context.Context, protocol.Empty) (protocol.Stats, error) {
-	workers, subscriptions, functions := s.cache.size()
+	registered, subscriptions, served := s.workers.Size()
 	return protocol.Stats{
 		Service: serviceName, Instance: s.o.Instance, Version: s.o.Version,
 		Counters: map[string]uint64{},
 		Gauges: map[string]float64{
-			"workers": float64(workers), "subscriptions": float64(subscriptions), "functions": float64(functions),
+			"workers": float64(registered), "subscriptions": float64(subscriptions), "functions": float64(served),
 		},
 	}, nil
 }
@@ -240,7 +244,7 @@ func (s *Service) stats(context.Context, protocol.Empty) (protocol.Stats, error)
 // ready reports readiness. All records were read before the endpoint was registered, so only the
 // state of the watch matters.
 func (s *Service) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
-	r := protocol.Ready{Service: serviceName, Instance: s.o.Instance, Ready: s.watching.Load()}
+	r := protocol.Ready{Service: serviceName, Instance: s.o.Instance, Ready: s.workers.InSync()}
 	if !r.Ready {
 		r.NotReady = []string{"cannot watch the worker records: check that JetStream is available"}
 	}

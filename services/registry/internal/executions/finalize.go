@@ -1,0 +1,113 @@
+package executions
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+)
+
+const (
+	finalizeInterval  = 5 * time.Second // between checks of closed executions
+	maxDeleteAttempts = 40              // separated by pollInterval
+)
+
+// finalize deletes the queues, counters, policies and subscriptions of a closed execution that is
+// empty. It returns nil if messages remain. Shards are not queried atomically, so a message in
+// handover could be missed. The execution therefore counts as empty only if two rounds find no
+// messages and none arrived in between.
+func (m *Manager) finalize(ctx context.Context, doc *executionDoc) (*executionDoc, error) {
+	first, err := m.broadcastClosed(ctx, doc)
+	if err != nil || first.Live > 0 {
+		return nil, err
+	}
+	again, err := m.broadcastClosed(ctx, doc)
+	if err != nil || again.Live > 0 || again.Arrived != first.Arrived || again.Epoch != first.Epoch {
+		return nil, err
+	}
+	end := &executionDoc{Header: doc.Header, Execution: doc.Execution, revision: doc.revision}
+	end.State, end.Until = protocol.ExecutionDeleted, time.Now().UTC().Add(m.tombstone)
+	if err := m.put(ctx, end); err != nil {
+		return nil, err
+	}
+	return end, m.deleteExecution(ctx, end)
+}
+
+// deleteExecution removes a deleted execution's state from workers, policies and shards, and marks
+// its record as finalized once no shard has its queues.
+func (m *Manager) deleteExecution(ctx context.Context, doc *executionDoc) error {
+	id := doc.Execution.Execution
+	if err := m.subscriptions.SuspendExecution(ctx, id); err != nil {
+		return err
+	}
+	for range maxDeleteAttempts {
+		sum, err := m.broadcastClosed(ctx, doc)
+		if err != nil {
+			return err
+		}
+		if sum.Queues == 0 {
+			return m.markFinalized(ctx, doc)
+		}
+		if !mesh.Sleep(ctx, pollInterval) {
+			return ctx.Err()
+		}
+	}
+	return nil // RunFinalizer continues later
+}
+
+func (m *Manager) markFinalized(ctx context.Context, doc *executionDoc) error {
+	if doc.Finalized {
+		return nil
+	}
+	next := *doc
+	next.Finalized = true
+	err := m.put(ctx, &next)
+	if errors.Is(err, kv.ErrConflict) {
+		return nil // another registry finalized or reopened the execution
+	}
+	return err
+}
+
+// RunFinalizer periodically finalizes closed executions and removes expired tombstones.
+func (m *Manager) RunFinalizer(ctx context.Context) {
+	tick := time.NewTicker(min(finalizeInterval, m.tombstone/4))
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return
+		}
+		subscribed := m.subscriptions.SubscribedExecutions()
+		for _, doc := range m.closed.all() {
+			if err := m.checkClosed(ctx, doc, subscribed); err != nil && ctx.Err() == nil {
+				m.log.Debug("failed to finalize closed execution", "execution", doc.Execution.Execution, "error", err)
+			}
+		}
+	}
+}
+
+func (m *Manager) checkClosed(ctx context.Context, doc *executionDoc, subscribed map[string]bool) error {
+	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
+	defer cancel()
+	done, err := m.closed.lock(ctx, doc.Execution.Execution)
+	if err != nil {
+		return err
+	}
+	defer done()
+	switch {
+	case !m.closed.isCurrent(doc):
+		return nil // the record changed; the next check uses the new one
+	case doc.State != protocol.ExecutionDeleted:
+		_, err := m.finalize(ctx, doc)
+		return err
+	case time.Now().After(doc.Until):
+		return m.reopenRecord(ctx, doc) // the shards expire their tombstones themselves
+	case !doc.Finalized || subscribed[doc.Execution.Execution]:
+		return m.deleteExecution(ctx, doc)
+	}
+	return nil
+}

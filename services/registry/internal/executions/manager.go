@@ -1,0 +1,209 @@
+// Package executions closes, finalizes and reopens executions, and stores their records.
+package executions
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+	"github.com/waybill-mq/waybill/services/registry/internal/paging"
+)
+
+const (
+	closeTimeout = 20 * time.Second      // limits a close request; RunFinalizer completes any remaining work
+	pollInterval = 50 * time.Millisecond // pause between requests to shards that have not finished
+)
+
+// Shards sends an execution's state to the shards of all services.
+type Shards interface {
+	// Broadcast sends q to every shard and sums the replies.
+	Broadcast(ctx context.Context, q protocol.CloseRequest) (protocol.CloseReply, error)
+}
+
+// Subscriptions holds the workers' subscriptions to executions.
+type Subscriptions interface {
+	// SuspendExecution deactivates an execution's subscriptions and deletes its queue options.
+	SuspendExecution(ctx context.Context, execution string) error
+	// ResumeExecution restores an execution's suspended subscriptions.
+	ResumeExecution(ctx context.Context, execution string) error
+	// SubscribedExecutions returns the set of executions that have active subscriptions.
+	SubscribedExecutions() map[string]bool
+}
+
+// Options configures a Manager. All fields are required.
+type Options struct {
+	Bucket        *kv.Bucket
+	Shards        Shards
+	Subscriptions Subscriptions
+	// Tombstone is how long a deleted execution keeps refusing publishes.
+	Tombstone time.Duration
+	Logger    *slog.Logger
+}
+
+// Manager closes and reopens executions. It is safe for concurrent use.
+type Manager struct {
+	bucket        *kv.Bucket
+	shards        Shards
+	subscriptions Subscriptions
+	tombstone     time.Duration
+	log           *slog.Logger
+	closed        closedExecutions
+}
+
+// New returns a manager. The caller must run Watch and RunFinalizer.
+func New(o Options) *Manager {
+	return &Manager{
+		bucket: o.Bucket, shards: o.Shards, subscriptions: o.Subscriptions, tombstone: o.Tombstone, log: o.Logger,
+		closed: closedExecutions{docs: map[string]*executionDoc{}, locks: map[string]chan struct{}{}},
+	}
+}
+
+// List lists the closed executions, ordered by id.
+func (m *Manager) List(_ context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionsPage, error) {
+	page := protocol.ExecutionsPage{Executions: []protocol.Execution{}}
+	limit, err := paging.Size(q.Limit)
+	if err != nil {
+		return page, err
+	}
+	for _, doc := range m.closed.all() {
+		switch {
+		case doc.Execution.Execution <= q.After:
+		case len(page.Executions) == limit:
+			page.More = true
+			return page, nil
+		default:
+			page.Executions = append(page.Executions, doc.Execution)
+		}
+	}
+	return page, nil
+}
+
+// Close closes an execution and returns once every shard refuses new messages for it. A
+// purge also waits, up to closeTimeout, for the existing messages to be dropped.
+func (m *Manager) Close(ctx context.Context, q protocol.ExecutionCloseRequest) (protocol.Execution, error) {
+	if err := scope.CheckExecution(q.Execution); err != nil {
+		return protocol.Execution{}, err
+	}
+	done, err := m.closed.lock(ctx, q.Execution)
+	if err != nil {
+		return protocol.Execution{}, err
+	}
+	defer done()
+	doc, err := m.recordClose(ctx, q)
+	if err != nil {
+		return protocol.Execution{}, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
+	defer cancel()
+	if doc.State == protocol.ExecutionDeleted {
+		return doc.Execution, nil
+	}
+	sum, err := m.broadcastClosed(ctx, doc)
+	if err != nil {
+		return protocol.Execution{}, err
+	}
+	for doc.State == protocol.ExecutionPurged && sum.Live > 0 && sum.PartialReason == "" && mesh.Sleep(ctx, pollInterval) {
+		if sum, err = m.broadcastClosed(ctx, doc); err != nil {
+			return protocol.Execution{}, err
+		}
+	}
+	reply := doc.Execution
+	reply.Remaining, reply.PartialReason = sum.Live, sum.PartialReason
+	if sum.Live == 0 {
+		if finalized, err := m.finalize(ctx, doc); err == nil && finalized != nil {
+			reply = finalized.Execution
+		}
+	}
+	return reply, nil
+}
+
+// recordClose stores an execution's closed or purged state.
+func (m *Manager) recordClose(ctx context.Context, q protocol.ExecutionCloseRequest) (*executionDoc, error) {
+	for {
+		doc, err := m.read(ctx, q.Execution)
+		if err != nil {
+			return nil, err
+		}
+		switch {
+		case doc == nil:
+			doc = &executionDoc{Execution: protocol.Execution{
+				Execution: q.Execution, State: protocol.ExecutionClosed, ClosedAt: time.Now().UTC(),
+			}}
+		case doc.State == protocol.ExecutionDeleted, doc.State == protocol.ExecutionPurged, !q.Purge:
+			return doc, nil
+		}
+		if q.Purge {
+			doc.State = protocol.ExecutionPurged
+		}
+		if err := m.put(ctx, doc); !errors.Is(err, kv.ErrConflict) {
+			return doc, err
+		}
+	}
+}
+
+// Reopen makes a closed execution accept publishes again.
+func (m *Manager) Reopen(ctx context.Context, q protocol.ExecutionReopenRequest) (protocol.Empty, error) {
+	if err := scope.CheckExecution(q.Execution); err != nil {
+		return protocol.Empty{}, err
+	}
+	done, err := m.closed.lock(ctx, q.Execution)
+	if err != nil {
+		return protocol.Empty{}, err
+	}
+	defer done()
+	doc, err := m.read(ctx, q.Execution)
+	if err != nil {
+		return protocol.Empty{}, err
+	}
+	if doc == nil {
+		return protocol.Empty{}, protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed", q.Execution)
+	}
+	return protocol.Empty{}, m.reopenRecord(ctx, doc)
+}
+
+// reopenRecord reopens an execution on all shards. It deletes the record first, so that a concurrent
+// RunFinalizer does not close the execution again.
+func (m *Manager) reopenRecord(ctx context.Context, doc *executionDoc) error {
+	id := doc.Execution.Execution
+	if err := m.bucket.Delete(ctx, executionKey+id); err != nil {
+		return err
+	}
+	m.closed.update(id, doc.revision, nil)
+	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
+	defer cancel()
+	if _, err := m.shards.Broadcast(ctx, protocol.CloseRequest{Execution: id, State: protocol.ExecutionOpen}); err != nil {
+		return errors.Join(err, m.put(context.WithoutCancel(ctx), &executionDoc{Header: doc.Header, Execution: doc.Execution}))
+	}
+	return m.subscriptions.ResumeExecution(ctx, id)
+}
+
+// broadcastClosed notifies every shard that an execution is closed. If the execution was reopened
+// concurrently, it reopens the shards again and returns CONFLICT.
+func (m *Manager) broadcastClosed(ctx context.Context, doc *executionDoc) (sum protocol.CloseReply, err error) {
+	id := doc.Execution.Execution
+	if sum, err = m.shards.Broadcast(ctx, closeRequest(doc)); err != nil {
+		return sum, err
+	}
+	now, err := m.read(ctx, id)
+	if err != nil || now != nil {
+		return sum, err
+	}
+	if _, err := m.shards.Broadcast(ctx, protocol.CloseRequest{Execution: id, State: protocol.ExecutionOpen}); err != nil {
+		return sum, err
+	}
+	return sum, protocol.Errorf(protocol.CodeConflict, "execution %s was reopened concurrently: close it again", id)
+}
+
+// closeRequest returns the request that sends an execution's state to a shard.
+func closeRequest(doc *executionDoc) protocol.CloseRequest {
+	q := protocol.CloseRequest{Execution: doc.Execution.Execution, State: doc.State}
+	if doc.State == protocol.ExecutionDeleted {
+		q.State, q.Until, q.Delete = protocol.ExecutionClosed, doc.Until.UnixNano(), true
+	}
+	return q
+}

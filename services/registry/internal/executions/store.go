@@ -1,0 +1,45 @@
+package executions
+
+import (
+	"context"
+
+	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// executionKey is the key prefix for closed executions.
+const executionKey = "execution."
+
+// executionDoc is the record of a closed execution.
+type executionDoc struct {
+	kvdoc.Header
+	protocol.Execution
+	// Finalized is true once no shard has any queue of the deleted execution.
+	Finalized bool `json:"finalized,omitempty"`
+
+	revision uint64 // KV revision; 0 if not stored yet
+}
+
+// read reads an execution's record. It returns nil if the execution is not closed.
+func (m *Manager) read(ctx context.Context, id string) (*executionDoc, error) {
+	doc := &executionDoc{}
+	revision, err := m.bucket.Get(ctx, executionKey+id, doc)
+	if err != nil || revision == 0 {
+		return nil, err
+	}
+	doc.revision = revision
+	return doc, nil
+}
+
+// put stores and caches doc, and updates doc.revision. It returns kv.ErrConflict if the record
+// changed since it was read.
+func (m *Manager) put(ctx context.Context, doc *executionDoc) error {
+	id := doc.Execution.Execution
+	revision, err := m.bucket.Put(ctx, executionKey+id, doc, doc.revision)
+	if err != nil {
+		return err
+	}
+	doc.revision = revision
+	m.closed.update(id, revision, doc)
+	return nil
+}

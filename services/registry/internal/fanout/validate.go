@@ -1,0 +1,96 @@
+package fanout
+
+import (
+	"context"
+	"slices"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/paging"
+)
+
+// Validate checks with the router shards that the brokers support the subscriptions, and returns
+// any warnings. It returns UNSUPPORTED or INVALID_NAME if a broker rejects one. A shard that has no
+// owner accepts everything.
+func (c *Client) Validate(ctx context.Context, subs []protocol.Subscription) ([]string, error) {
+	total, err := c.shardCount(ctx, "router")
+	if total == 0 || err != nil {
+		return nil, err
+	}
+	byShard := make(map[int][]protocol.Subscription)
+	for _, sub := range subs {
+		i := shardmap.Index(sub.Queue, total)
+		byShard[i] = append(byShard[i], sub)
+	}
+	warnings := make([][]string, total)
+	group, ctx := errgroup.WithContext(ctx)
+	for i, subs := range byShard {
+		group.Go(func() error {
+			reply, err := c.requestValidation(ctx, shardmap.Name("router", i), protocol.ValidateRequest{Subscriptions: subs})
+			warnings[i] = reply.Warnings
+			if code := protocol.CodeOf(err); code == protocol.CodeUnsupported || code == protocol.CodeInvalidName {
+				return err
+			}
+			return nil
+		})
+	}
+	err = group.Wait()
+	return slices.Concat(warnings...), err
+}
+
+func (c *Client) requestValidation(ctx context.Context, shard string, q protocol.ValidateRequest) (protocol.ValidateReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	return mesh.Request[protocol.ValidateReply](ctx, c.nc, routerSubject(shard, protocol.VerbValidate), q)
+}
+
+// EffectivePolicies requests the effective policy of each subscription from its router shard. An
+// element of the result is nil if its shard did not respond.
+func (c *Client) EffectivePolicies(ctx context.Context, subs []protocol.Subscription) ([]*protocol.EffectivePolicy, error) {
+	all := make([]*protocol.EffectivePolicy, len(subs))
+	total, err := c.shardCount(ctx, "router")
+	if total == 0 || err != nil {
+		return all, err
+	}
+	byShard := make(map[int][]int)
+	for i := range subs {
+		shard := shardmap.Index(subs[i].Queue, total)
+		byShard[shard] = append(byShard[shard], i)
+	}
+	var group sync.WaitGroup
+	for shard, at := range byShard {
+		group.Go(func() {
+			for indexes := range slices.Chunk(at, paging.MaxItems) {
+				c.queryEffective(ctx, shardmap.Name("router", shard), subs, indexes, all)
+			}
+		})
+	}
+	group.Wait()
+	return all, nil
+}
+
+// queryEffective requests from one shard the policies of the subscriptions at the given indexes and
+// stores them in all.
+func (c *Client) queryEffective(ctx context.Context, shard string, subs []protocol.Subscription, indexes []int, all []*protocol.EffectivePolicy) {
+	q := protocol.ValidateRequest{Effective: true}
+	for _, i := range indexes {
+		sub := &subs[i]
+		query := protocol.Subscription{
+			Queue: sub.Queue, Type: sub.Type, MaxRetries: sub.MaxRetries, BackoffMs: sub.BackoffMs, MaxPriority: sub.MaxPriority,
+			Concurrency: sub.Concurrency, ConcurrencyDefault: sub.ConcurrencyDefault, Retention: sub.Retention, QueueOptions: sub.QueueOptions,
+		}
+		query.BackoffType, query.DelayMs = sub.BackoffType, sub.DelayMs
+		q.Subscriptions = append(q.Subscriptions, query)
+	}
+	reply, err := c.requestValidation(ctx, shard, q)
+	if err != nil || len(reply.Effective) != len(indexes) {
+		return
+	}
+	for k, i := range indexes {
+		all[i] = &reply.Effective[k]
+	}
+}

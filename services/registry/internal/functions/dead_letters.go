@@ -1,0 +1,131 @@
+package functions
+
+import (
+	"context"
+	"encoding/json"
+	"unicode/utf8"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+const (
+	deadMessagesPage = 50
+	// truncatedErrorBytes limits the error text of a dead letter whose payload is omitted.
+	truncatedErrorBytes = 128
+	// actorFunction is the actor recorded in message histories for built-in function calls.
+	actorFunction = "function"
+)
+
+// sourcesOf returns the target name of a request and the queues that it selects.
+func sourcesOf(r *protocol.TargetRequest) (name string, sources []admin.Source, err error) {
+	if name, err = r.Target(); err != nil {
+		return name, nil, err
+	}
+	sources, err = admin.Sources(name)
+	return name, sources, err
+}
+
+func (p *Provider) redriveTarget(ctx context.Context, q protocol.TargetRequest) (protocol.RedriveReply, error) {
+	name, sources, err := sourcesOf(&q)
+	if err != nil {
+		return protocol.RedriveReply{}, err
+	}
+	reply, err := admin.ApplyDLQOp(ctx, p.nc, protocol.SubjectDLQRedrive, sources, protocol.DLQOpRequest{Actor: actorFunction})
+	return protocol.RedriveReply{Queue: name, Redriven: reply.Count}, err
+}
+
+func (p *Provider) redriveMessage(ctx context.Context, q protocol.MessageRequest) (protocol.MessageReply, error) {
+	return p.applyToMessage(ctx, protocol.SubjectDLQRedrive, q)
+}
+
+func (p *Provider) discardMessage(ctx context.Context, q protocol.MessageRequest) (protocol.MessageReply, error) {
+	return p.applyToMessage(ctx, protocol.SubjectDLQDiscard, q)
+}
+
+// applyToMessage redrives or discards a message's dead letters in the target only. Its dead letters
+// in other queues are not affected.
+func (p *Provider) applyToMessage(ctx context.Context, subject string, q protocol.MessageRequest) (protocol.MessageReply, error) {
+	name, sources, err := sourcesOf(&q.TargetRequest)
+	if err == nil && q.MessageID == "" {
+		err = protocol.Errorf(protocol.CodeInvalidArgs, "message_id is required: set it to the id of the dead letter")
+	}
+	if err != nil {
+		return protocol.MessageReply{}, err
+	}
+	reply, err := admin.ApplyDLQOp(ctx, p.nc, subject, sources, protocol.DLQOpRequest{MessageID: q.MessageID, Actor: actorFunction})
+	return protocol.MessageReply{Queue: name, MessageID: q.MessageID, Redriven: reply.Count}, err
+}
+
+func (p *Provider) deadMessages(ctx context.Context, q protocol.DLQMessagesRequest) ([]json.RawMessage, error) {
+	_, sources, err := sourcesOf(&q.TargetRequest)
+	if err != nil {
+		return nil, err
+	}
+	if q.Offset < 0 || q.Limit < 0 || q.Limit > admin.MaxPage {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid offset %d or limit %d: offset must not be negative, and limit must be from 1 to %d", q.Offset, q.Limit, admin.MaxPage)
+	}
+	if q.Limit == 0 {
+		q.Limit = deadMessagesPage
+	}
+	remaining := int(p.nc.MaxPayload() / 2)
+	page, err := admin.DeadLetters(ctx, p.nc, admin.DeadLetterQuery{Sources: sources, Offset: q.Offset, Limit: q.Limit, Payloads: remaining})
+	if err == nil {
+		err = shardhost.BrokersUnavailableError(page.UnavailableBrokers)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return encodeDeadLetters(page.DeadLetters, remaining)
+}
+
+// encodeDeadLetters encodes dead letters for the function's reply. When the size limit is reached, it
+// omits payloads but never whole dead letters, because callers would take a short page for the last
+// one.
+func encodeDeadLetters(letters []protocol.DeadLetter, remaining int) ([]json.RawMessage, error) {
+	all := make([]json.RawMessage, 0, len(letters))
+	for i := range letters {
+		letter := &letters[i]
+		m := deadMessage(letter)
+		m.Truncated = len(letter.Payload) < letter.SizeBytes
+		text, err := json.Marshal(m)
+		if err == nil && (m.Truncated || len(text) > remaining) {
+			m.Payload, m.Truncated = json.RawMessage("null"), true
+			m.Error = m.Error[:min(len(m.Error), truncatedErrorBytes)]
+			text, err = json.Marshal(m)
+		}
+		if err != nil {
+			return nil, err
+		}
+		remaining -= len(text)
+		all = append(all, text)
+	}
+	return all, nil
+}
+
+func deadMessage(letter *protocol.DeadLetter) protocol.DLQMessage {
+	return protocol.DLQMessage{
+		ID: letter.MessageID, Payload: payloadJSON(letter.Payload), Error: letter.Error,
+		FailedAt: letter.LastFailure.UnixMilli(), Retries: letter.Attempts, Size: letter.SizeBytes,
+	}
+}
+
+// payloadJSON returns b unchanged if it is JSON, as a string if it is UTF-8, and as base64
+// otherwise.
+func payloadJSON(b []byte) json.RawMessage {
+	var text []byte
+	var err error
+	switch {
+	case json.Valid(b):
+		return b
+	case utf8.Valid(b):
+		text, err = json.Marshal(string(b))
+	default:
+		text, err = json.Marshal(b)
+	}
+	if err != nil {
+		return json.RawMessage("null")
+	}
+	return text
+}

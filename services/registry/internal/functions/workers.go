@@ -1,0 +1,98 @@
+package functions
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/registry/internal/spec"
+)
+
+// functionInfo returns the workers that serve a function.
+func (p *Provider) functionInfo(_ context.Context, q protocol.FunctionInfoRequest) (protocol.FunctionDetail, error) {
+	f := protocol.FunctionSpec{Namespace: cmp.Or(q.Namespace, protocol.DefaultNamespace), ID: q.FunctionID}
+	info := protocol.FunctionDetail{FunctionID: f.ID, Namespace: f.Namespace}
+	if err := cmp.Or(scope.CheckNamespace(f.Namespace), scope.CheckFunction(f.ID)); err != nil {
+		return info, err
+	}
+	if own := builtinWorkerName(f); own != "" {
+		info.Workers = []string{own}
+	} else {
+		info.Workers = functionWorkers(p.workers(), f)
+	}
+	if len(info.Workers) == 0 {
+		return info, protocol.Errorf(protocol.CodeFunctionNotFound, "no worker serves function %s in namespace %s: start its worker", f.ID, f.Namespace)
+	}
+	info.WorkerName = info.Workers[0]
+	return info, nil
+}
+
+// functionWorkers returns the sorted names of the workers that serve a function.
+func functionWorkers(workers []protocol.Worker, f protocol.FunctionSpec) []string {
+	var names []string
+	for _, w := range workers {
+		if slices.ContainsFunc(w.Functions, func(served protocol.ServedFunction) bool { return served.FunctionSpec == f }) {
+			names = append(names, w.Name)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// builtinWorkerName returns the worker name under which a built-in function is listed, or the empty
+// string if f is not built in.
+func builtinWorkerName(f protocol.FunctionSpec) string {
+	switch {
+	case !f.IsReserved():
+		return ""
+	case slices.Contains(protocol.ProviderFunctions(), f.ID):
+		return protocol.ProviderWorker
+	default:
+		return protocol.MeshWorker
+	}
+}
+
+// workersList lists the workers without their ids, which are secret. It includes the built-in
+// worker in every namespace that is in use.
+func (p *Provider) workersList(_ context.Context, q protocol.WorkersListRequest) (protocol.WorkersList, error) {
+	if q.Namespace != "" {
+		if err := scope.CheckNamespace(q.Namespace); err != nil {
+			return protocol.WorkersList{}, err
+		}
+	}
+	namespaces := map[string]bool{cmp.Or(q.Namespace, protocol.DefaultNamespace): true}
+	all := []protocol.ListedWorker{}
+	for _, w := range p.workers() {
+		namespaces[spec.Namespace(&w)] = true
+		all = append(all, listedWorker(&w))
+	}
+	for namespace := range namespaces {
+		all = append(all, newListedWorker(protocol.MeshWorker, namespace, protocol.ProjectFunctions()))
+	}
+	all = append(all, newListedWorker(protocol.ProviderWorker, protocol.DefaultNamespace, protocol.ProviderFunctions()))
+	all = slices.DeleteFunc(all, func(w protocol.ListedWorker) bool { return q.Namespace != "" && w.Namespace != q.Namespace })
+	slices.SortStableFunc(all, func(a, b protocol.ListedWorker) int {
+		return cmp.Or(cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name), cmp.Compare(a.ConnectedAt, b.ConnectedAt))
+	})
+	return protocol.WorkersList{Workers: all}, nil
+}
+
+const connected = "connected"
+
+func listedWorker(w *protocol.Worker) protocol.ListedWorker {
+	one := newListedWorker(w.Name, spec.Namespace(w), []string{})
+	one.ConnectedAt = w.Since.UnixMilli()
+	for _, f := range w.Functions {
+		one.Functions = append(one.Functions, f.ID)
+	}
+	slices.Sort(one.Functions)
+	one.Functions = slices.Compact(one.Functions)
+	one.Count = len(one.Functions)
+	return one
+}
+
+func newListedWorker(name, namespace string, functions []string) protocol.ListedWorker {
+	return protocol.ListedWorker{Name: name, Namespace: namespace, Status: connected, Functions: functions, Count: len(functions)}
+}

@@ -1,0 +1,139 @@
+// Package kv stores the registry's records in its NATS KV bucket with compare-and-swap writes.
+package kv
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// BucketName is the KV bucket that stores workers, queue options, observer id reservations, closed
+// executions and the configuration.
+const BucketName = "WAYBILL_REGISTRY"
+
+// MaxRevisions is the number of revisions that the bucket retains per key. NATS does not persist
+// the removal of revisions beyond this limit, so a crash can bring one back after its record was
+// deleted. Purges are persisted, so Put purges old revisions before the limit is reached.
+const MaxRevisions = 64
+
+// ErrConflict reports that another registry or request changed a record first.
+var ErrConflict = errors.New("the record was modified concurrently")
+
+// Bucket is the registry's KV bucket. It is safe for concurrent use. Its methods return UNAVAILABLE
+// if JetStream does not respond.
+type Bucket struct {
+	kv     jetstream.KeyValue
+	stream jetstream.Stream // backs kv
+}
+
+// Open opens the bucket. If it does not exist, Open creates it with the given replication factor.
+func Open(ctx context.Context, js jetstream.JetStream, replicas int) (*Bucket, error) {
+	kv, err := mesh.EnsureBucket(ctx, js, jetstream.KeyValueConfig{
+		Bucket: BucketName, Description: "Waybill: workers and policies", History: MaxRevisions, Replicas: replicas,
+	})
+	if err != nil {
+		return nil, err
+	}
+	stream, err := mesh.Ensure(ctx, func(ctx context.Context) (jetstream.Stream, error) { return js.Stream(ctx, "KV_"+BucketName) })
+	if err != nil {
+		return nil, fmt.Errorf("failed to open bucket %s: %w", BucketName, err)
+	}
+	return &Bucket{kv: kv, stream: stream}, nil
+}
+
+// Get decodes a key's newest revision into r and returns the revision. If the key does not exist,
+// it returns 0 and leaves r unchanged.
+func (b *Bucket) Get(ctx context.Context, key string, r kvdoc.Record) (uint64, error) {
+	entry, err := b.kv.Get(ctx, key)
+	if errors.Is(err, jetstream.ErrKeyNotFound) {
+		return 0, nil
+	}
+	if err != nil {
+		return 0, unavailable(err)
+	}
+	return entry.Revision(), kvdoc.Unmarshal(entry.Value(), r)
+}
+
+// Put stores r like Append and then purges the key's earlier revisions.
+func (b *Bucket) Put(ctx context.Context, key string, r kvdoc.Record, expected uint64) (uint64, error) {
+	data, err := kvdoc.Marshal(r)
+	if err != nil {
+		return 0, err
+	}
+	revision, err := b.Append(ctx, key, data, expected)
+	if err == nil && expected > 0 {
+		_ = b.PurgeThrough(ctx, key, revision-1) // the next Put purges again
+	}
+	return revision, err
+}
+
+// Append stores an encoded record and returns its revision. It keeps the earlier revisions as the
+// key's history. It returns ErrConflict unless the key is at the expected revision, which is 0 for
+// a new key, and LIMIT_EXCEEDED if data does not fit into a NATS message.
+func (b *Bucket) Append(ctx context.Context, key string, data []byte, expected uint64) (revision uint64, err error) {
+	if expected == 0 {
+		revision, err = b.kv.Create(ctx, key, data)
+	} else {
+		revision, err = b.kv.Update(ctx, key, data, expected)
+	}
+	switch {
+	case errors.Is(err, jetstream.ErrKeyExists), errors.Is(err, jetstream.ErrKeyRevisionMismatch):
+		return 0, ErrConflict
+	case errors.Is(err, nats.ErrMaxPayload):
+		return 0, protocol.Errorf(protocol.CodeLimitExceeded, "a record of %d bytes exceeds the NATS max_payload", len(data))
+	}
+	return revision, unavailable(err)
+}
+
+// History returns a key's retained revisions, oldest first, without delete markers.
+func (b *Bucket) History(ctx context.Context, key string) ([]jetstream.KeyValueEntry, error) {
+	entries, err := b.kv.History(ctx, key)
+	if errors.Is(err, jetstream.ErrKeyNotFound) {
+		return nil, nil
+	}
+	return slices.DeleteFunc(entries, func(e jetstream.KeyValueEntry) bool { return e.Operation() != jetstream.KeyValuePut }), unavailable(err)
+}
+
+// Delete deletes a key. The delete marker notifies the watchers and is then purged.
+func (b *Bucket) Delete(ctx context.Context, key string) error {
+	if err := b.kv.Delete(ctx, key); err != nil {
+		return unavailable(err)
+	}
+	return b.Purge(ctx, key)
+}
+
+// Purge removes all revisions of the keys that match a subject pattern. Watchers are not notified.
+func (b *Bucket) Purge(ctx context.Context, pattern string) error {
+	return unavailable(b.stream.Purge(ctx, matching(pattern)))
+}
+
+// PurgeThrough removes a key's revisions up to and including last. Watchers are not notified.
+func (b *Bucket) PurgeThrough(ctx context.Context, key string, last uint64) error {
+	return unavailable(b.stream.Purge(ctx, matching(key), jetstream.WithPurgeSequence(last+1)))
+}
+
+// Watch runs w on the bucket until ctx ends.
+func (b *Bucket) Watch(ctx context.Context, w mesh.Watcher) {
+	w.KV = b.kv
+	w.Run(ctx)
+}
+
+func matching(pattern string) jetstream.StreamPurgeOpt {
+	return jetstream.WithPurgeSubject("$KV." + BucketName + "." + pattern)
+}
+
+// unavailable converts a bucket error to UNAVAILABLE. It returns nil if err is nil.
+func unavailable(err error) error {
+	if err == nil {
+		return nil
+	}
+	return protocol.Errorf(protocol.CodeUnavailable, "the registry's bucket is not responding (%v): check that NATS is running with JetStream, and try again", err)
+}

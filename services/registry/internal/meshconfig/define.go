@@ -1,0 +1,146 @@
+package meshconfig
+
+import (
+	"context"
+	"encoding/json"
+	"maps"
+	"strings"
+
+	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// Define creates or updates a named queue. It returns once the definition is stored and the queue's
+// router shard has applied it. The later of two concurrent changes to a queue gets CONFLICT.
+func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protocol.DefineReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, defineTimeout)
+	defer cancel()
+	if err := checkQueueName(q.Queue); err != nil {
+		return protocol.DefineReply{}, err
+	}
+	edit, err := m.editConfig(ctx, configEdit{by: "define", change: func(now *State) (config.Document, error) {
+		return patchDefinition(now, q)
+	}})
+	if err != nil {
+		return protocol.DefineReply{}, err
+	}
+	wanted := edit.after.Config().QueueConfigs[q.Queue]
+	if len(edit.differences) == 0 { // the shard may not have applied an earlier identical definition yet
+		_, err = m.shards.Define(ctx, protocol.ShardDefineRequest{Queue: q.Queue, Config: &wanted, Revision: edit.after.doc.revision})
+	}
+	return protocol.DefineReply{
+		Queue: q.Queue, Changed: len(edit.differences) > 0, Revision: edit.after.doc.revision, Warnings: append(wanted.Warnings(), edit.warnings...),
+	}, err
+}
+
+// patchDefinition returns the configuration with the request's fields applied to the queue's definition. An
+// omitted field keeps its value, and null resets a field to its default.
+func patchDefinition(now *State, q protocol.DefineRequest) (config.Document, error) {
+	given, err := config.ParseDocument(orEmpty(q.Config))
+	if err != nil {
+		return nil, err
+	}
+	queues, _ := now.doc.set["queue_configs"].(map[string]any)
+	current, _ := queues[q.Queue].(map[string]any)
+	fields := config.Document{}.Merge(current)
+	if kind, isSet := given["type"]; isSet && kind != string(protocol.TypeFIFO) { // these fields apply only to FIFO
+		delete(fields, "message_group_field")
+		delete(fields, "on_dead_letter")
+	}
+	maps.Copy(fields, given)
+	wanted, err := protocol.ParseQueueDefinition(fields.JSON())
+	if err != nil || sameDefinition(now.Definition(q.Queue), &wanted) {
+		return now.doc.set, err
+	}
+	return withDefinition(now.doc.set, q.Queue, config.Document{}.Merge(fields)), nil
+}
+
+func orEmpty(object json.RawMessage) json.RawMessage {
+	if len(object) == 0 {
+		return json.RawMessage("{}")
+	}
+	return object
+}
+
+// withDefinition returns set with the queue's definition replaced, or removed if definition is nil.
+func withDefinition(set config.Document, queue string, definition config.Document) config.Document {
+	if all, _ := set["queue_configs"].(map[string]any); all[queue] != nil {
+		set = set.Merge(config.Document{"queue_configs": map[string]any{queue: nil}})
+	}
+	if definition == nil {
+		return set
+	}
+	return set.Merge(config.Document{"queue_configs": map[string]any{queue: map[string]any(definition)}})
+}
+
+// checkQueueName validates the name of a named queue. A blank or padded name returns INVALID_ARGS
+// and not INVALID_NAME, because it indicates a malformed request.
+func checkQueueName(name string) error {
+	if strings.TrimSpace(name) != name || name == "" {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid queue name %.64q: must not be blank or have leading or trailing whitespace", name)
+	}
+	if err := scope.CheckQueue(name); err != nil {
+		return err
+	}
+	return scope.CheckReserved(name)
+}
+
+func sameDefinition(a, b *protocol.QueueDefinition) bool {
+	return a == b || a != nil && b != nil && *a == *b
+}
+
+// checkChange rejects a change of max_priority, which is fixed while a queue exists.
+func checkChange(queue string, now, wanted *protocol.QueueDefinition) error {
+	if now == nil || wanted == nil || now.MaxPriority == wanted.MaxPriority {
+		return nil
+	}
+	return protocol.Errorf(protocol.CodeConflict, "cannot change max_priority of queue %s from %d to %d: remove and redefine the queue, or define another", queue, now.MaxPriority, wanted.MaxPriority)
+}
+
+// RemoveQueue removes the definition of a named queue. The queue must be empty unless q.Purge is
+// set. Its dead letters are kept.
+func (m *Manager) RemoveQueue(ctx context.Context, q protocol.QueueRemoveRequest) (protocol.QueueRemoveReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, defineTimeout)
+	defer cancel()
+	reply := protocol.QueueRemoveReply{Queue: q.Queue}
+	if err := checkQueueName(q.Queue); err != nil {
+		return reply, err
+	}
+	edit, err := m.editConfig(ctx, configEdit{by: "queue remove", purge: q.Purge, change: func(now *State) (config.Document, error) {
+		return withDefinition(now.doc.set, q.Queue, nil), nil
+	}})
+	if err != nil {
+		return reply, err
+	}
+	reply.Removed, reply.Revision, reply.Discarded = len(edit.differences) > 0, edit.after.doc.revision, edit.discarded
+	return reply, nil
+}
+
+// changesGrouping reports whether a new definition would assign existing jobs to different FIFO
+// groups.
+func changesGrouping(now, wanted *protocol.QueueDefinition) bool {
+	return now != nil && wanted != nil && wanted.Type == protocol.TypeFIFO &&
+		(now.Type != protocol.TypeFIFO || now.MessageGroupField != wanted.MessageGroupField)
+}
+
+// checkEmpty returns CONFLICT, with the given remedy, if a queue holds jobs.
+func (m *Manager) checkEmpty(ctx context.Context, queue, remedy string) error {
+	has, err := m.shards.Define(ctx, protocol.ShardDefineRequest{Queue: queue, Check: true})
+	if err != nil {
+		return err
+	}
+	delayed, err := mesh.Request[protocol.DelayedPage](ctx, m.nc, protocol.SubjectDelayedList, protocol.DelayedListRequest{Queue: scope.JobsQueue(queue), Limit: 1})
+	if err != nil {
+		return err
+	}
+	if len(delayed.UnavailableBrokers) > 0 {
+		return shardhost.BrokersUnavailableError(delayed.UnavailableBrokers)
+	}
+	if n := has.Jobs + delayed.Total; n > 0 {
+		return protocol.Errorf(protocol.CodeConflict, "queue %s holds %d jobs: %s", queue, n, remedy)
+	}
+	return nil
+}

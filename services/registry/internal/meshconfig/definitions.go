@@ -1,0 +1,177 @@
+package meshconfig
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"sort"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/registry/internal/paging"
+)
+
+// ListDefinitions lists the named queues, ordered by name.
+func (m *Manager) ListDefinitions(ctx context.Context, q protocol.DefinitionsRequest) (protocol.DefinitionsPage, error) {
+	page := protocol.DefinitionsPage{Queues: []protocol.DefinedQueue{}}
+	limit, err := paging.Size(q.Limit)
+	if err != nil {
+		return page, err
+	}
+	now, err := m.configForPage(ctx, q.After)
+	if err != nil {
+		return page, err
+	}
+	queues := now.Config().QueueConfigs
+	page.Revision = now.doc.revision
+	if q.Queue != "" {
+		if d, known := queues[q.Queue]; known {
+			page.Queues = append(page.Queues, protocol.DefinedQueue{Queue: q.Queue, Config: d})
+		}
+	} else {
+		names := slices.Sorted(maps.Keys(queues))
+		from := sort.Search(len(names), func(i int) bool { return names[i] > q.After })
+		to := min(from+min(limit, paging.MaxItems), len(names))
+		for _, name := range names[from:to] {
+			page.Queues = append(page.Queues, protocol.DefinedQueue{Queue: name, Config: queues[name]})
+		}
+		page.More = to < len(names)
+	}
+	if !q.Effective {
+		return page, nil
+	}
+	return page, m.addEffectiveToQueues(ctx, page.Queues)
+}
+
+// addEffectiveToQueues sets each queue's effective policy on its broker.
+func (m *Manager) addEffectiveToQueues(ctx context.Context, queues []protocol.DefinedQueue) error {
+	subs := make([]protocol.Subscription, len(queues))
+	for i := range queues {
+		subs[i] = subscriptionOf(queues[i].Queue, &queues[i].Config)
+	}
+	all, err := m.shards.EffectivePolicies(ctx, subs)
+	for i := range queues {
+		queues[i].Effective = all[i]
+	}
+	return err
+}
+
+// configForPage reads the configuration from the bucket for the first page and uses the cache for
+// later pages. Reading thousands of queues for every page would exceed the client's timeout, and
+// clients start over if the revision changes.
+func (m *Manager) configForPage(ctx context.Context, after string) (*State, error) {
+	if after != "" {
+		return m.Current(), nil
+	}
+	doc, err := m.readNewest(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if known := m.Current(); known.doc.revision == doc.revision {
+		return known, nil
+	}
+	now := newState(doc)
+	m.cache(now)
+	return now, nil
+}
+
+// checkDefinitions rejects queue changes that the shards or brokers cannot apply.
+func (m *Manager) checkDefinitions(ctx context.Context, edit *editResult, purge bool) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(maxConcurrentDefinitions)
+	var refused error
+	queues := edit.changedQueues()
+	warnings := make([][]string, len(queues))
+	for i, queue := range queues {
+		now, wanted := edit.before.Definition(queue), edit.after.Definition(queue)
+		if refused = checkChange(queue, now, wanted); refused != nil {
+			break
+		}
+		if wanted != nil && edit.after.HasRemoteBrokers() {
+			group.Go(func() (err error) {
+				warnings[i], err = m.validateDefinition(ctx, queue, wanted)
+				return err
+			})
+		}
+		switch {
+		case wanted == nil && !purge:
+			group.Go(func() error {
+				return m.checkEmpty(ctx, queue, "wait until they finish, or discard them (purge)")
+			})
+		case changesGrouping(now, wanted):
+			group.Go(func() error {
+				return m.checkEmpty(ctx, queue, "their groups were assigned at enqueue time, so wait until they finish before changing type or message_group_field")
+			})
+		}
+	}
+	err := group.Wait()
+	edit.warnings = slices.Concat(warnings...)
+	return cmp.Or(refused, err)
+}
+
+// changedQueues returns the sorted names of the queues that were added, changed or removed.
+func (e *editResult) changedQueues() []string {
+	var all []string
+	before, after := e.before.Config(), e.after.Config()
+	for queue := range before.QueueConfigs {
+		if !sameDefinition(e.before.Definition(queue), e.after.Definition(queue)) {
+			all = append(all, queue)
+		}
+	}
+	for queue := range after.QueueConfigs {
+		if _, was := before.QueueConfigs[queue]; !was {
+			all = append(all, queue)
+		}
+	}
+	slices.Sort(all)
+	return all
+}
+
+// maxConcurrentDefinitions limits the parallel shard requests of one edit.
+const maxConcurrentDefinitions = 64
+
+// confirmDefinitions waits until the shards have applied all changed definitions.
+func (m *Manager) confirmDefinitions(ctx context.Context, edit *editResult, purge bool) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(maxConcurrentDefinitions)
+	var discarded atomic.Int64
+	for _, queue := range edit.changedQueues() {
+		group.Go(func() error {
+			n, err := m.confirmDefinition(ctx, edit.after, queue, purge)
+			discarded.Add(n)
+			return err
+		})
+	}
+	err := group.Wait()
+	edit.discarded = discarded.Load()
+	return err
+}
+
+func (m *Manager) confirmDefinition(ctx context.Context, now *State, queue string, purge bool) (discarded int64, err error) {
+	reply, err := m.shards.Define(ctx, protocol.ShardDefineRequest{Queue: queue, Config: now.Definition(queue), Purge: purge, Revision: now.doc.revision})
+	if err != nil || !purge || now.Definition(queue) != nil {
+		return reply.Discarded, err
+	}
+	delayed, err := mesh.Request[protocol.DelayedOpReply](ctx, m.nc, protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Queue: scope.JobsQueue(queue)})
+	return reply.Discarded + delayed.Count, err
+}
+
+// validateDefinition rejects a definition that the queue's broker does not support, and returns
+// warnings for options that have no effect there.
+func (m *Manager) validateDefinition(ctx context.Context, queue string, d *protocol.QueueDefinition) ([]string, error) {
+	sub := subscriptionOf(queue, d)
+	if d.MaxRetries == protocol.DefaultMaxRetries {
+		sub.MaxRetries = 0
+	}
+	return m.shards.Validate(ctx, []protocol.Subscription{sub})
+}
+
+// subscriptionOf returns a subscription with the same requirements as a queue definition.
+func subscriptionOf(queue string, d *protocol.QueueDefinition) protocol.Subscription {
+	return protocol.Subscription{Queue: scope.JobsQueue(queue), Type: d.Type, MaxRetries: d.MaxRetries, BackoffMs: d.BackoffMs, MaxPriority: uint8(d.MaxPriority)}
+}

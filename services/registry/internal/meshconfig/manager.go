@@ -1,0 +1,114 @@
+// Package meshconfig stores the mesh's versioned configuration, including its named queues and
+// brokers, and applies edits to it.
+package meshconfig
+
+import (
+	"context"
+	"encoding/json"
+	"log/slog"
+	"sync"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+)
+
+// Options configures a Manager.
+type Options struct {
+	Conn    *nats.Conn
+	Bucket  *kv.Bucket
+	Shards  *fanout.Client
+	Logger  *slog.Logger
+	Startup Startup
+	// Subscriptions returns the subscriptions of all workers in a new slice. An edit that moves
+	// queues to another broker warns about the features that they lose.
+	Subscriptions func() []protocol.Subscription
+	// Offline indicates that no other service is running, so edits are stored without confirmation.
+	Offline bool
+}
+
+// Manager reads, caches and edits the configuration. It is safe for concurrent use.
+type Manager struct {
+	o      Options
+	nc     *nats.Conn
+	bucket *kv.Bucket
+	shards *fanout.Client
+	log    *slog.Logger
+
+	mu      sync.Mutex
+	current *State // the newest configuration that this registry has seen
+}
+
+// New returns a manager that holds the default configuration. The caller must call Init and then
+// run Watch and RetireReplaced.
+func New(o Options) *Manager {
+	return &Manager{o: o, nc: o.Conn, bucket: o.Bucket, shards: o.Shards, log: o.Logger, current: newState(&configDoc{})}
+}
+
+// Current returns the cached configuration, which may lag behind an edit by another registry.
+func (m *Manager) Current() *State {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.current
+}
+
+// Settings returns the settings of the cached configuration.
+func (m *Manager) Settings() protocol.Settings { return m.Current().settings() }
+
+// Load reads the configuration from the bucket, bypassing the cache.
+func (m *Manager) Load(ctx context.Context) (*State, error) {
+	doc, err := m.readNewest(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return newState(doc), nil
+}
+
+// cache replaces the cached configuration if now is newer.
+func (m *Manager) cache(now *State) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if now.doc.revision > m.current.doc.revision {
+		m.current = now
+	}
+}
+
+// broadcastConfig announces a configuration change. Delivery is best effort, because services also
+// read the configuration themselves.
+func (m *Manager) broadcastConfig(now *State) {
+	for subject, event := range map[string]any{
+		protocol.SubjectConfigChanged:   protocol.ConfigChanged{Revision: now.doc.revision},
+		protocol.SubjectSettingsChanged: now.settings(),
+	} {
+		body, err := json.Marshal(event)
+		if err == nil {
+			err = m.nc.Publish(subject, body)
+		}
+		if err != nil {
+			m.log.Warn("failed to announce configuration change", "error", err)
+		}
+	}
+}
+
+// Watch keeps the cache in sync with edits by other registries until ctx ends.
+func (m *Manager) Watch(ctx context.Context) {
+	m.bucket.Watch(ctx, mesh.Watcher{
+		Keys: configKey,
+		OnEntry: func(_ context.Context, entry jetstream.KeyValueEntry, _ bool) {
+			if entry.Operation() != jetstream.KeyValuePut {
+				return
+			}
+			doc, err := decodeEntry(entry)
+			if err != nil {
+				m.log.Warn("invalid configuration record", "error", err)
+				return
+			}
+			m.cache(newState(doc))
+		},
+		OnError: func(err error) { m.log.Debug("failed to watch configuration; retrying", "error", err) },
+	})
+}

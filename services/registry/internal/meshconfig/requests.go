@@ -1,0 +1,116 @@
+package meshconfig
+
+import (
+	"context"
+	"slices"
+
+	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+)
+
+// Get returns a revision of the configuration from the bucket, bypassing the cache.
+func (m *Manager) Get(ctx context.Context, q protocol.ConfigRequest) (protocol.StoredConfig, error) {
+	doc, err := m.configAt(ctx, q.Revision)
+	if err != nil {
+		return protocol.StoredConfig{}, err
+	}
+	state := newState(doc)
+	return protocol.StoredConfig{ConfigRevision: state.revision(), Config: *state.Config(), Set: doc.set.JSON(), Placement: state.placement()}, nil
+}
+
+// configAt reads the given revision, or the newest if revision is 0.
+func (m *Manager) configAt(ctx context.Context, revision uint64) (*configDoc, error) {
+	if revision == 0 {
+		return m.readNewest(ctx)
+	}
+	all, err := m.readHistory(ctx)
+	for _, doc := range all {
+		if doc.revision == revision {
+			return doc, err
+		}
+	}
+	if err == nil {
+		err = protocol.Errorf(protocol.CodeNotFound, "configuration revision %d not found: only the last %d revisions are kept", revision, kv.MaxRevisions)
+	}
+	return nil, err
+}
+
+// History lists the retained revisions, newest first.
+func (m *Manager) History(ctx context.Context, q protocol.ConfigHistoryRequest) (protocol.ConfigHistory, error) {
+	h := protocol.ConfigHistory{Revisions: []protocol.ConfigRevision{}}
+	all, err := m.readHistory(ctx)
+	for i := len(all) - 1; i >= 0 && (q.Limit <= 0 || len(h.Revisions) < q.Limit); i-- {
+		revision := newState(all[i]).revision()
+		if i > 0 {
+			revision.Differences = config.Diff(all[i-1].set, all[i].set)
+		} else if len(all) < kv.MaxRevisions { // otherwise the previous revision is no longer retained
+			revision.Differences = config.Diff(nil, all[i].set)
+		}
+		h.Revisions = append(h.Revisions, revision)
+	}
+	return h, err
+}
+
+// Edit handles a request to edit the configuration.
+func (m *Manager) Edit(ctx context.Context, q protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, editTimeout)
+	defer cancel()
+	e := configEdit{by: q.Actor, expect: q.IfRevision, dryRun: q.Check, purge: q.Purge, restores: q.Restore, abandon: q.Abandon}
+	var err error
+	if e.change, err = m.parseChange(ctx, q); err != nil {
+		return protocol.ConfigEditReply{}, err
+	}
+	edit, err := m.editConfig(ctx, e)
+	if err != nil {
+		return protocol.ConfigEditReply{}, err
+	}
+	reply := protocol.ConfigEditReply{ConfigRevision: edit.after.revision(), Warnings: edit.after.result.WarningTexts()}
+	reply.Differences = edit.differences
+	reply.Warnings = append(reply.Warnings, brokerWarnings(&edit)...)
+	if !q.Check {
+		edit.warnings = append(edit.warnings, m.unsupportedWarnings(ctx, &edit)...)
+	}
+	reply.Warnings = append(reply.Warnings, slices.Compact(slices.Sorted(slices.Values(edit.warnings)))...)
+	if edit.before.Config().RunJobsIn != edit.after.Config().RunJobsIn {
+		reply.Warnings = append(reply.Warnings, "key run_jobs_in: takes effect when the routers restart")
+	}
+	was, now := config.BuiltinOf(edit.before.Config().Adapter), config.BuiltinOf(edit.after.Config().Adapter)
+	if was.InMemory() && !now.InMemory() {
+		reply.Warnings = append(reply.Warnings, "key adapter.config.store_method: takes effect at the next start of NATS, which loses the messages in memory")
+	}
+	if was.FilePath != now.FilePath {
+		reply.Warnings = append(reply.Warnings, "key adapter.config.file_path: has no effect, because the store's location is fixed at the first start")
+	}
+	return reply, nil
+}
+
+// parseChange validates an edit request and returns the function that applies it.
+func (m *Manager) parseChange(ctx context.Context, q protocol.ConfigEdit) (func(*State) (config.Document, error), error) {
+	if len(q.Actor) > protocol.MaxConfigActor {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "by is too long: %d bytes, the limit is %d", len(q.Actor), protocol.MaxConfigActor)
+	}
+	if q.Restore == 0 {
+		change, err := config.ParseDocument(q.Change)
+		return mergePatch(change, q.Replace), err
+	}
+	if len(q.Change) > 0 {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "change and restore are mutually exclusive: set at most one")
+	}
+	doc, err := m.configAt(ctx, q.Restore)
+	if err != nil {
+		return nil, err
+	}
+	return func(*State) (config.Document, error) { return doc.set, nil }, nil
+}
+
+// mergePatch returns a function that applies change as a JSON merge patch to the current document,
+// or to an empty one if replace is true.
+func mergePatch(change config.Document, replace bool) func(*State) (config.Document, error) {
+	return func(now *State) (config.Document, error) {
+		if replace {
+			return config.Document{}.Merge(change), nil
+		}
+		return now.doc.set.Merge(change), nil
+	}
+}

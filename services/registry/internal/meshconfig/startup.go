@@ -1,0 +1,100 @@
+package meshconfig
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+)
+
+// Startup controls how a starting registry initializes the mesh's configuration.
+type Startup struct {
+	// Seed is the initial configuration. It applies only if the mesh is not configured yet.
+	Seed config.Document
+	// Change is merged into the stored configuration at every start.
+	Change config.Document
+	// By is the author recorded in the configuration history.
+	By string
+	// Verify, if set, is called before Init stores a configuration that changes the brokers
+	// or routes. If it returns an error, Init fails and stores nothing.
+	Verify func(ctx context.Context, p protocol.Placement) error
+}
+
+// Init reads the stored configuration and applies the startup options: the seed if the mesh
+// is not configured yet, and the change at every start.
+func (m *Manager) Init(ctx context.Context) error {
+	for {
+		if err := m.applyStartupConfig(ctx); !errors.Is(err, kv.ErrConflict) {
+			return err
+		}
+	}
+}
+
+// applyStartupConfig returns kv.ErrConflict if another registry stored a revision first.
+func (m *Manager) applyStartupConfig(ctx context.Context) error {
+	doc, err := m.readNewest(ctx)
+	if err != nil {
+		return err
+	}
+	now := *doc
+	var unusedBrokers []string
+	if m.canReplaceSeed(ctx, doc) {
+		now.set, now.Seeded = config.Document{}, false
+		for _, b := range doc.Brokers {
+			unusedBrokers = append(unusedBrokers, b.ID)
+		}
+	}
+	if !now.Seeded && len(m.o.Startup.Seed) > 0 {
+		now.set, now.Seeded, now.FromFile = now.set.Merge(m.o.Startup.Seed), true, true
+	}
+	now.set = now.set.Merge(m.o.Startup.Change)
+	m.warnIgnoredSeed(&now)
+	before, after := newState(doc), newState(&now)
+	if err := after.result.Err(before.result.Unknown()...); err != nil {
+		return err
+	}
+	if err := m.checkStore(ctx, before, after); err != nil {
+		return err
+	}
+	after.updatePlacement(before, unusedBrokers)
+	if len(config.Diff(doc.set, now.set)) == 0 && doc.Seeded == now.Seeded {
+		m.cache(after)
+		return nil
+	}
+	if verify := m.o.Startup.Verify; verify != nil && changesPlacement(before, after) {
+		if err := verify(ctx, after.placement()); err != nil {
+			cause := protocol.AsError(err)
+			return protocol.Errorf(cause.Code, "%s; the configuration was not stored: correct it and start again", cause.Message)
+		}
+	}
+	now.By, now.At, now.Restores = m.o.Startup.By, time.Now().UTC(), 0
+	if err := m.putConfig(ctx, &now); err != nil {
+		return err
+	}
+	m.cache(after)
+	m.broadcastConfig(after)
+	return nil
+}
+
+// canReplaceSeed reports whether doc came from a file with brokers that no router has used.
+// A standalone registry has no broker drivers and cannot verify the file, so it accepts a
+// corrected one until a router has connected to the brokers and created its stream.
+func (m *Manager) canReplaceSeed(ctx context.Context, doc *configDoc) bool {
+	if !doc.FromFile || len(doc.Brokers) == 0 || len(m.o.Startup.Seed) == 0 {
+		return false
+	}
+	stream, err := m.shards.RouterStream(ctx)
+	return stream == nil && err == nil
+}
+
+// warnIgnoredSeed logs each key whose stored value overrides the seed file.
+func (m *Manager) warnIgnoredSeed(now *configDoc) {
+	for _, d := range config.Diff(now.set, now.set.Merge(m.o.Startup.Seed).Merge(m.o.Startup.Change)) {
+		config.RedactDifference(&d)
+		m.log.Warn("stored configuration overrides the file; apply the file to change it",
+			"key", d.Key, "stored", string(d.Before), "file", string(d.After), "revision", now.revision)
+	}
+}

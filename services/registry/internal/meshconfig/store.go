@@ -1,0 +1,104 @@
+package meshconfig
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// configKey is the bucket key of the configuration.
+const configKey = "config"
+
+// configDoc is one stored revision of the configuration. The explicitly set keys are stored at the
+// top level, next to the metadata fields.
+type configDoc struct {
+	kvdoc.Header
+	// By is the author of the revision.
+	By       string    `json:"changed_by,omitempty"`
+	At       time.Time `json:"changed_at,omitzero"`
+	Restores uint64    `json:"restores,omitempty"`
+	// Seeded is true once a seed file was applied or the configuration was edited. Seed files are
+	// ignored from then on.
+	Seeded bool `json:"seeded,omitempty"`
+	// FromFile is true from the time a file seeds the configuration until the first edit.
+	FromFile bool `json:"from_file,omitempty"`
+	// Brokers lists the remote brokers that may hold messages, including those that are no longer
+	// configured. PlacementRevision counts the changes of the placement.
+	Brokers           []protocol.PlacedBroker `json:"placed_brokers,omitempty"`
+	PlacementRevision uint64                  `json:"placement_revision,omitempty"`
+
+	set      config.Document
+	revision uint64 // KV revision; 0 if the record does not exist
+}
+
+// parseKeys sets d.set from the fields of the record that are not metadata.
+func (d *configDoc) parseKeys() error {
+	keys, err := json.Marshal(d.UnknownFields())
+	if err == nil {
+		d.set, err = config.ParseDocument(keys)
+	}
+	return err
+}
+
+func decodeEntry(entry jetstream.KeyValueEntry) (*configDoc, error) {
+	d := &configDoc{revision: entry.Revision()}
+	if err := kvdoc.Unmarshal(entry.Value(), d); err != nil {
+		return nil, err
+	}
+	return d, d.parseKeys()
+}
+
+// readNewest reads the newest revision. An unconfigured mesh has an empty document at revision 0.
+func (m *Manager) readNewest(ctx context.Context) (*configDoc, error) {
+	d := &configDoc{set: config.Document{}}
+	revision, err := m.bucket.Get(ctx, configKey, d)
+	if err != nil || revision == 0 {
+		return d, err
+	}
+	d.revision = revision
+	return d, d.parseKeys()
+}
+
+// readHistory returns the retained revisions, oldest first.
+func (m *Manager) readHistory(ctx context.Context) ([]*configDoc, error) {
+	entries, err := m.bucket.History(ctx, configKey)
+	if err != nil {
+		return nil, err
+	}
+	docs := make([]*configDoc, len(entries))
+	for i, entry := range entries {
+		if docs[i], err = decodeEntry(entry); err != nil {
+			return nil, err
+		}
+	}
+	return docs, nil
+}
+
+// putConfig stores doc and updates doc.revision. It returns kv.ErrConflict if a newer revision
+// exists. The bucket retains earlier revisions as the history.
+func (m *Manager) putConfig(ctx context.Context, doc *configDoc) error {
+	var fields map[string]json.RawMessage
+	if err := json.Unmarshal(doc.set.JSON(), &fields); err != nil {
+		return err
+	}
+	doc.SetUnknownFields(fields)
+	data, err := kvdoc.Marshal(doc)
+	if err != nil {
+		return err
+	}
+	if limit := m.nc.MaxPayload() / 2; int64(len(data)) > limit {
+		return protocol.Errorf(protocol.CodeLimitExceeded, "the configuration is too large: %d bytes is more than half of the NATS max_payload (%d); define fewer queues or raise max_payload", len(data), m.nc.MaxPayload())
+	}
+	revision, err := m.bucket.Append(ctx, configKey, data, doc.revision)
+	if err != nil {
+		return err
+	}
+	doc.revision = revision
+	return nil
+}

@@ -1,0 +1,323 @@
+// Package spec validates worker registrations and converts them to normalized records, without I/O.
+package spec
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/base64"
+	"encoding/hex"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// Limits of a registration.
+const (
+	maxPerWorker = 4096                              // applies separately to subscriptions and functions
+	maxText      = 256                               // bytes in a worker name, SDK name or ref
+	maxMillis    = int64(365 * 24 * time.Hour / 1e6) // one year, for backoff_ms and timeout_ms
+	localUser    = "local"                           // the user of every worker, because there is no authentication
+)
+
+// DefaultTimeoutMs returns the delivery time limit for a subscriber of the queue that sets none.
+func DefaultTimeoutMs(queue string) int64 {
+	if n, ok := scope.ParseSubscriber(queue); ok && n.Kind != scope.KindListener {
+		return protocol.DefaultObserverTimeoutMs
+	}
+	return protocol.DefaultTimeoutMs
+}
+
+// BuildWorker validates a registration and builds the worker's record. For a new worker, before is
+// nil. A subscription whose queue options are unchanged keeps its Since and QueueOptions.
+func BuildWorker(h *protocol.RegisterRequest, before *protocol.Worker, now time.Time) (protocol.Worker, error) {
+	w := protocol.Worker{
+		ID: h.WorkerID, Name: h.Name, Namespace: cmp.Or(h.Namespace, protocol.DefaultNamespace), User: localUser, SDK: h.SDK, Revision: h.Revision, Since: now, Functions: servedFunctions(h),
+	}
+	if h.Frames {
+		w.Frames = deliverSubject(h, protocol.DeliverFrames)
+	}
+	if err := checkWorker(h); err != nil {
+		return w, err
+	}
+	earlier := map[string]protocol.Subscription{}
+	if before != nil {
+		w.Since = before.Since
+		for _, sub := range before.Subscriptions {
+			earlier[sub.ID] = sub
+		}
+	}
+	refs, observers := make(map[string]bool, len(h.Subscriptions)), make(map[string]bool)
+	for i := range h.Subscriptions {
+		sub, err := buildSubscription(h, h.Subscriptions[i])
+		if err != nil {
+			return w, err
+		}
+		if refs[sub.Ref] {
+			return w, protocol.Errorf(protocol.CodeInvalidArgs, "duplicate subscription ref %q: each ref must be unique", sub.Ref)
+		}
+		refs[sub.Ref] = true
+		if IsExclusive(&sub) && observers[sub.Queue] {
+			return w, protocol.Errorf(protocol.CodeInvalidArgs, "two subscriptions observe %s with the same id %q: use different ids or a group", sub.Topic, sub.ObserverID)
+		}
+		observers[sub.Queue] = true
+		sub.Since = now
+		if old, ok := earlier[sub.ID]; ok && old.Queue == sub.Queue && sameOptions(&old, &sub) {
+			sub.Since, sub.QueueOptions = old.Since, old.QueueOptions
+		}
+		w.Subscriptions = append(w.Subscriptions, sub)
+	}
+	return w, nil
+}
+
+func checkWorker(h *protocol.RegisterRequest) error {
+	if err := scope.CheckToken(h.WorkerID); err != nil {
+		return err
+	}
+	for field, text := range map[string]string{"name": h.Name, "sdk": h.SDK} {
+		if err := checkText(field, text); err != nil {
+			return err
+		}
+	}
+	if h.Namespace != "" {
+		if err := scope.CheckNamespace(h.Namespace); err != nil {
+			return err
+		}
+	}
+	if len(h.Subscriptions) > maxPerWorker || len(h.Functions) > maxPerWorker {
+		return protocol.Errorf(protocol.CodeLimitExceeded, "the worker has %d subscriptions and %d functions, but the limit is %d of each: use several workers",
+			len(h.Subscriptions), len(h.Functions), maxPerWorker)
+	}
+	for _, f := range h.Functions {
+		if err := checkFunction(f.FunctionSpec); err != nil {
+			return err
+		}
+		if f.Concurrency < 0 || f.Concurrency > protocol.MaxConcurrency {
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid concurrency for function %s: got %d, must be from 1 to %d, or omitted to use the limits of its queues", f.ID, f.Concurrency, protocol.MaxConcurrency)
+		}
+	}
+	return nil
+}
+
+// servedFunctions returns the worker's functions without duplicates, with their delivery subjects
+// if the worker accepts jobs.
+func servedFunctions(h *protocol.RegisterRequest) []protocol.ServedFunction {
+	var served []protocol.ServedFunction
+	known := make(map[protocol.FunctionSpec]bool, len(h.Functions))
+	for _, f := range h.Functions {
+		if known[f.FunctionSpec] {
+			continue
+		}
+		known[f.FunctionSpec] = true
+		one := protocol.ServedFunction{DeclaredFunction: f}
+		if h.Jobs {
+			one.Deliver = deliverSubject(h, subscriptionID(h.WorkerID, functionRef+f.Namespace+"\x00"+f.ID))
+		}
+		served = append(served, one)
+	}
+	return served
+}
+
+// functionRef prefixes the refs of functions. Its NUL byte prevents collisions with subscription
+// refs.
+const functionRef = "function\x00"
+
+func checkFunction(f protocol.FunctionSpec) error {
+	if f.IsReserved() {
+		return protocol.Errorf(protocol.CodeForbidden, "function %s in namespace %s is reserved by the mesh: choose another name", f.ID, f.Namespace)
+	}
+	if err := scope.CheckNamespace(f.Namespace); err != nil {
+		return err
+	}
+	return scope.CheckFunction(f.ID)
+}
+
+// checkText rejects text that is too long or cannot be printed in a listing.
+func checkText(field, text string) error {
+	if len(text) > maxText || !utf8.ValidString(text) || strings.ContainsFunc(text, unicode.IsControl) {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "%s must be at most %d bytes of UTF-8 without control characters", field, maxText)
+	}
+	return nil
+}
+
+// buildSubscription validates one subscription. It leaves unset options for the router to resolve.
+func buildSubscription(h *protocol.RegisterRequest, requested protocol.SubscriptionSpec) (protocol.Subscription, error) {
+	spec := &requested
+	if err := normalizeSource(spec); err != nil {
+		return protocol.Subscription{}, err
+	}
+	tuning, err := applyQueueConfig(spec)
+	if err != nil {
+		return protocol.Subscription{}, err
+	}
+	id := subscriptionID(h.WorkerID, spec.Ref)
+	sub := protocol.Subscription{
+		ID: id, Ref: spec.Ref, Worker: h.WorkerID, Kind: cmp.Or(spec.Kind, protocol.KindWork), Execution: spec.Execution,
+		Deliver:            deliverSubject(h, id),
+		ConcurrencyDefault: spec.Concurrency == nil, MaxRetries: spec.MaxRetries, BackoffMs: spec.BackoffMs,
+		Draining: spec.Draining, Tuning: tuning,
+	}
+	if spec.Concurrency != nil {
+		sub.Concurrency = *spec.Concurrency
+	}
+	subscribe := resolveRouteQueue
+	switch sub.Kind {
+	case protocol.KindWork:
+	case protocol.KindListen, protocol.KindObserve:
+		subscribe = resolveTopicQueue
+	default:
+		return sub, protocol.Errorf(protocol.CodeInvalidArgs, "invalid subscription kind %.64q: must be %s, %s or %s", spec.Kind, protocol.KindWork, protocol.KindListen, protocol.KindObserve)
+	}
+	if err := subscribe(spec, &sub); err != nil {
+		return sub, err
+	}
+	sub.TimeoutMs = cmp.Or(spec.TimeoutMs, DefaultTimeoutMs(sub.Queue))
+	sub.TimeoutDefault = sub.Kind == protocol.KindObserve && spec.TimeoutMs == 0
+	name := cmp.Or(spec.Name, sub.Route, sub.Topic)
+	sub.Name = name
+	if sub.Execution != "" {
+		sub.Name = scope.SubscriptionName(name, sub.Execution)
+	}
+	if err := scope.CheckSubscription(name); err != nil {
+		return sub, err
+	}
+	if err := applyOrdering(spec, &sub); err != nil {
+		return sub, err
+	}
+	if err := applyObserverOptions(spec, &sub, h); err != nil {
+		return sub, err
+	}
+	err = checkNumbers(&sub)
+	return sub, err
+}
+
+func resolveRouteQueue(spec *protocol.SubscriptionSpec, sub *protocol.Subscription) (err error) {
+	if spec.Topic+spec.ObserverID+spec.Group != "" {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "subscription to route %q cannot have a topic, observer id or group: these require kind %s or %s", spec.Route, protocol.KindListen, protocol.KindObserve)
+	}
+	if sub.Route, err = scope.Route(spec.Execution, spec.Route); err != nil {
+		return err
+	}
+	if err := scope.CheckReserved(sub.Execution); err != nil {
+		return err
+	}
+	sub.Queue = scope.ScopedName(sub.Execution, sub.Route)
+	return nil
+}
+
+// resolveTopicQueue validates a topic subscription and sets its queue.
+func resolveTopicQueue(spec *protocol.SubscriptionSpec, sub *protocol.Subscription) (err error) {
+	if spec.Route != "" {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "subscription of kind %s cannot have route %q: set a topic instead", spec.Kind, spec.Route)
+	}
+	if spec.Execution != "" {
+		if err := scope.CheckExecution(spec.Execution); err != nil {
+			return err
+		}
+	}
+	if sub.Topic, err = scope.Topic(spec.Topic); err != nil {
+		return err
+	}
+	if err := scope.CheckReserved(sub.Topic); err != nil {
+		return err
+	}
+	var name scope.Name
+	switch {
+	case sub.Kind == protocol.KindListen && (spec.ObserverID+spec.Group != "" || spec.MaxRetries > 1 || spec.BackoffMs != 0):
+		return protocol.Errorf(protocol.CodeInvalidArgs, "listener of %s cannot have retries, an id or a group: use kind %s instead", sub.Topic, protocol.KindObserve)
+	case sub.Kind == protocol.KindListen:
+		sub.MaxRetries = 1
+		name = scope.ListenerName(sub.Topic, sub.ID)
+	case spec.Group != "":
+		sub.ObserverID, sub.Group = spec.ObserverID, spec.Group
+		name = scope.GroupName(sub.Topic, sub.Group)
+	default:
+		sub.ObserverID = cmp.Or(spec.ObserverID, observerID(sub.ID))
+		name = scope.ObserverName(sub.Topic, sub.ObserverID)
+	}
+	sub.Queue, err = scope.Ledger{}.Format(name)
+	return err
+}
+
+// observerID derives the default observer id from a subscription id.
+func observerID(subscription string) string {
+	sum := sha256.Sum256([]byte(subscription))
+	return hex.EncodeToString(sum[:16])
+}
+
+func checkNumbers(sub *protocol.Subscription) error {
+	if sub.Ref == "" {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "subscription to %s has no ref: set a ref that is unique within the worker", sub.Queue)
+	}
+	if err := checkText("ref", sub.Ref); err != nil {
+		return err
+	}
+	longest := maxMillis
+	if sub.Kind == protocol.KindObserve {
+		longest = protocol.MaxObserverTimeoutMs
+	}
+	for _, n := range []struct {
+		name       string
+		value, low int64
+		high       int64
+		hint       string
+	}{
+		{"concurrency", int64(sub.Concurrency), 0, protocol.MaxConcurrency, "0 pauses"},
+		{"max_retries", int64(cmp.Or(sub.MaxRetries, 1)), 1, protocol.MaxMaxRetries, "it counts the failed deliveries before dead-lettering"},
+		{"backoff_ms", cmp.Or(sub.BackoffMs, 1), 1, maxMillis, "omit it for the default"},
+		{"timeout_ms", sub.TimeoutMs, 1, longest, "omit it for the default"},
+	} {
+		if n.value < n.low || n.value > n.high {
+			return protocol.Errorf(protocol.CodeInvalidArgs, "invalid %s for subscription to %s: got %d, must be from %d to %d; %s",
+				n.name, sub.Queue, n.value, n.low, n.high, n.hint)
+		}
+	}
+	return nil
+}
+
+// sameOptions reports whether a and b set the same queue options.
+func sameOptions(a, b *protocol.Subscription) bool {
+	var unset protocol.QueueOptions
+	return unset.Merge(a) == unset.Merge(b) && a.NoDelay == b.NoDelay
+}
+
+// deliverSubject returns a delivery subject that ends in last. The subjects of a worker that
+// accepts frames share a prefix, so that one wildcard subscription receives them all.
+func deliverSubject(h *protocol.RegisterRequest, last string) string {
+	if h.Frames {
+		last = subscriptionID(h.WorkerID, "") + "." + last
+	}
+	return protocol.DeliverSubject(localUser, last)
+}
+
+// subscriptionID returns an id that is stable for a worker and ref, and as hard to guess as the
+// worker's id.
+func subscriptionID(worker, ref string) string {
+	sum := sha256.Sum256([]byte(worker + "\x00" + ref))
+	return base64.RawURLEncoding.EncodeToString(sum[:16])
+}
+
+// RegisterReply builds the reply to a registration.
+func RegisterReply(w *protocol.Worker, keepalive time.Duration, warnings []string) protocol.RegisterReply {
+	r := protocol.RegisterReply{User: w.User, KeepaliveMs: keepalive.Milliseconds(), Warnings: warnings}
+	if all, ok := strings.CutSuffix(w.Frames, protocol.DeliverFrames); ok {
+		r.Deliver = all + "*"
+	}
+	if slices.ContainsFunc(w.Functions, func(f protocol.ServedFunction) bool { return f.Deliver != "" }) {
+		r.Functions = w.Functions
+	}
+	for i := range w.Subscriptions {
+		sub := &w.Subscriptions[i]
+		r.Subscriptions = append(r.Subscriptions, protocol.RegisteredSubscription{
+			Ref: sub.Ref, ID: sub.ID, Name: sub.Name, Queue: sub.Queue, Deliver: sub.Deliver,
+		})
+	}
+	return r
+}
+
+// Namespace returns a worker's namespace, or the default namespace if it has none.
+func Namespace(w *protocol.Worker) string { return cmp.Or(w.Namespace, protocol.DefaultNamespace) }

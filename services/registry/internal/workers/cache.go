@@ -1,0 +1,238 @@
+package workers
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// workerCache is this registry's copy of the worker records. Cached records are immutable; updates
+// replace them.
+type workerCache struct {
+	mu         sync.RWMutex
+	workers    map[string]*workerDoc
+	byQueue    map[string]map[string]*protocol.Subscription // by queue and subscription id
+	tombstones map[string]workerTombstone
+}
+
+// workerTombstone marks a removed worker, so that a stale record or a late registration does not
+// restore it.
+type workerTombstone struct {
+	revision         uint64 // KV revision of the removal
+	lastRegistration uint64 // last registration revision before deregistration
+	at               time.Time
+}
+
+// minTombstoneAge is the minimum lifetime of a workerTombstone.
+const minTombstoneAge = time.Minute
+
+func newWorkerCache() *workerCache {
+	return &workerCache{workers: map[string]*workerDoc{}, byQueue: map[string]map[string]*protocol.Subscription{}, tombstones: map[string]workerTombstone{}}
+}
+
+// apply stores a record if it is newer than the cached one, and reports whether it was. A record
+// that is marked as removed deletes the worker.
+func (c *workerCache) apply(doc *workerDoc) (changed bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	old := c.workers[doc.ID]
+	if old != nil && old.KVRevision >= doc.KVRevision || c.tombstones[doc.ID].revision >= doc.KVRevision {
+		return false
+	}
+	c.removeLocked(old)
+	if doc.Removed {
+		c.tombstones[doc.ID] = workerTombstone{revision: doc.KVRevision, lastRegistration: c.tombstones[doc.ID].lastRegistration, at: time.Now()}
+		return true
+	}
+	c.workers[doc.ID] = doc
+	for i := range doc.Subscriptions {
+		sub := &doc.Subscriptions[i]
+		if c.byQueue[sub.Queue] == nil {
+			c.byQueue[sub.Queue] = map[string]*protocol.Subscription{}
+		}
+		c.byQueue[sub.Queue][sub.ID] = sub
+	}
+	return true
+}
+
+// drop deletes a worker unless its cached record is newer than revision.
+func (c *workerCache) drop(id string, revision uint64) (dropped bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	old := c.workers[id]
+	if old == nil || old.KVRevision > revision {
+		return false
+	}
+	c.removeLocked(old)
+	return true
+}
+
+// isDeregistered reports whether a registration revision precedes the worker's deregistration.
+func (c *workerCache) isDeregistered(worker string, registration uint64) bool {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	last := c.tombstones[worker].lastRegistration
+	return last > 0 && registration <= last
+}
+
+// recordDeregistration records the last registration revision of a worker that deregistered.
+func (c *workerCache) recordDeregistration(worker string, registration uint64) {
+	if registration == 0 {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	e := c.tombstones[worker]
+	e.lastRegistration, e.at = max(e.lastRegistration, registration), time.Now()
+	c.tombstones[worker] = e
+}
+
+// pruneTombstones deletes the tombstones that are older than both before and minTombstoneAge. The
+// caller must have read all records written up to before.
+func (c *workerCache) pruneTombstones(before time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.tombstones, func(_ string, e workerTombstone) bool {
+		return e.at.Before(before) && time.Since(e.at) > minTombstoneAge
+	})
+}
+
+func (c *workerCache) removeLocked(doc *workerDoc) {
+	if doc == nil {
+		return
+	}
+	delete(c.workers, doc.ID)
+	for i := range doc.Subscriptions {
+		sub := &doc.Subscriptions[i]
+		delete(c.byQueue[sub.Queue], sub.ID)
+		if len(c.byQueue[sub.Queue]) == 0 {
+			delete(c.byQueue, sub.Queue)
+		}
+	}
+}
+
+// worker returns a worker's record, or nil if it is not cached.
+func (c *workerCache) worker(id string) *workerDoc {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return c.workers[id]
+}
+
+// revisions returns the KV revision of each cached worker.
+func (c *workerCache) revisions() map[string]uint64 {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	revisions := make(map[string]uint64, len(c.workers))
+	for id, doc := range c.workers {
+		revisions[id] = doc.KVRevision
+	}
+	return revisions
+}
+
+// all returns the workers, ordered by id.
+func (c *workerCache) all() []*workerDoc {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return slices.SortedFunc(maps.Values(c.workers), func(a, b *workerDoc) int { return strings.Compare(a.ID, b.ID) })
+}
+
+// isServed reports whether any worker serves a function with the given id, in any namespace.
+func (c *workerCache) isServed(id string) bool {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	for _, doc := range c.workers {
+		if slices.ContainsFunc(doc.Functions, func(f protocol.ServedFunction) bool { return f.ID == id }) {
+			return true
+		}
+	}
+	return false
+}
+
+func (c *workerCache) size() (workers, subscriptions, functions int) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	for _, doc := range c.workers {
+		subscriptions += len(doc.Subscriptions)
+		functions += len(doc.Functions)
+	}
+	return len(c.workers), subscriptions, functions
+}
+
+// optionWarnings returns a warning for each of w's subscriptions that sets an option to a different
+// value than another subscription of its queue.
+func (c *workerCache) optionWarnings(w *protocol.Worker) []string {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	var warnings []string
+	for i := range w.Subscriptions {
+		sub := &w.Subscriptions[i]
+		for _, other := range c.byQueue[sub.Queue] {
+			if (protocol.QueueOptions{}).Merge(sub).Merge(other) != (protocol.QueueOptions{}).Merge(other).Merge(sub) {
+				warnings = append(warnings, c.differenceLocked(sub, other))
+				break
+			}
+		}
+	}
+	return warnings
+}
+
+func (c *workerCache) differenceLocked(sub, other *protocol.Subscription) string {
+	name := "unknown"
+	if w := c.workers[other.Worker]; w != nil {
+		name = w.Name
+	}
+	return fmt.Sprintf("%s sets (%s) on %s, but %s of worker %s sets (%s): the queue keeps the value set last; use the same values",
+		sub.Name, describeOptions(sub), sub.Queue, other.Name, name, describeOptions(other))
+}
+
+// describeOptions lists the queue options that sub sets, apart from ordering.
+func describeOptions(sub *protocol.Subscription) string {
+	var parts []string
+	add := func(isSet bool, name string, value any) {
+		if isSet {
+			parts = append(parts, fmt.Sprintf("%s %v", name, value))
+		}
+	}
+	add(sub.MaxRetries > 0, "max_retries", sub.MaxRetries)
+	add(sub.BackoffMs > 0, "backoff_ms", sub.BackoffMs)
+	add(sub.BackoffType != "", "backoff_type", sub.BackoffType)
+	add(sub.DelayMs > 0 || sub.NoDelay, "delay_ms", sub.DelayMs)
+	add(sub.Retention != "", "retention", sub.Retention)
+	return strings.Join(parts, ", ")
+}
+
+// subscribers returns the subscriptions of a queue. Callers must not modify them.
+func (c *workerCache) subscribers(queue string) []*protocol.Subscription {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return slices.Collect(maps.Values(c.byQueue[queue]))
+}
+
+// hasEnded reports whether a worker deregistered or expired recently.
+func (c *workerCache) hasEnded(worker string) bool {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	_, ended := c.tombstones[worker]
+	return ended
+}
+
+// members returns a queue's subscriptions, ordered by id.
+func (c *workerCache) members(queue string) []protocol.SubscriptionInfo {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	members := make([]protocol.SubscriptionInfo, 0, len(c.byQueue[queue]))
+	for _, sub := range c.byQueue[queue] {
+		info := protocol.SubscriptionInfo{Subscription: *sub}
+		if w := c.workers[sub.Worker]; w != nil {
+			info.WorkerName, info.Namespace = w.Name, w.Namespace
+		}
+		members = append(members, info)
+	}
+	slices.SortFunc(members, func(a, b protocol.SubscriptionInfo) int { return strings.Compare(a.ID, b.ID) })
+	return members
+}

@@ -1,0 +1,100 @@
+package workers
+
+import (
+	"context"
+	"reflect"
+	"sync"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// confirm waits until the router shards of the worker's old and new topic subscriptions have
+// applied its record. Afterwards, new publishes are stored for added subscriptions, and removed
+// ListSubscriptions receive no more deliveries. If the previous record was confirmed, only the shards
+// with changes are contacted.
+func (d *Directory) confirm(ctx context.Context, before, now *workerDoc) error {
+	queues := topicQueues(before, now)
+	if before != nil && d.confirmed.has(before) {
+		queues = changedQueues(before, now)
+	}
+	if err := d.shards.SyncWorker(ctx, func() protocol.WorkerChanged { return d.changeEvent(now) }, queues); err != nil {
+		return err
+	}
+	d.confirmed.add(now)
+	return nil
+}
+
+// confirmedRevisions tracks the worker records that the routers have confirmed to this registry.
+type confirmedRevisions struct {
+	mu        sync.Mutex
+	revisions map[string]uint64 // by worker
+}
+
+func (c *confirmedRevisions) has(doc *workerDoc) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.revisions[doc.ID] == doc.KVRevision
+}
+
+func (c *confirmedRevisions) add(doc *workerDoc) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if doc.Removed {
+		delete(c.revisions, doc.ID)
+		return
+	}
+	c.revisions[doc.ID] = doc.KVRevision
+}
+
+// remove deletes the entry of a worker whose removal was not confirmed.
+func (c *confirmedRevisions) remove(id string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.revisions, id)
+}
+
+// changedQueues returns the queues of the topic subscriptions that were added, changed or removed.
+func changedQueues(before, now *workerDoc) []string {
+	earlier := make(map[string]*protocol.Subscription, len(before.Subscriptions))
+	for i := range before.Subscriptions {
+		earlier[before.Subscriptions[i].ID] = &before.Subscriptions[i]
+	}
+	var queues []string
+	for i := range now.Subscriptions {
+		sub := &now.Subscriptions[i]
+		old := earlier[sub.ID]
+		delete(earlier, sub.ID)
+		if old != nil && reflect.DeepEqual(old, sub) {
+			continue
+		}
+		queues = appendTopic(queues, sub)
+		if old != nil {
+			queues = appendTopic(queues, old)
+		}
+	}
+	for _, old := range earlier {
+		queues = appendTopic(queues, old)
+	}
+	return queues
+}
+
+// appendTopic appends the subscription's queue if it is a topic subscription.
+func appendTopic(queues []string, sub *protocol.Subscription) []string {
+	if sub.Topic == "" {
+		return queues
+	}
+	return append(queues, sub.Queue)
+}
+
+func topicQueues(docs ...*workerDoc) []string {
+	var queues []string
+	for _, doc := range docs {
+		if doc == nil {
+			continue
+		}
+		for i := range doc.Subscriptions {
+			queues = appendTopic(queues, &doc.Subscriptions[i])
+		}
+	}
+	return queues
+}

@@ -1,0 +1,117 @@
+// Package workers tracks the registered workers: their records, liveness, queue options and
+// observer ids.
+//
+// Worker records are stored in the KV bucket, so they survive restarts and are shared by all
+// registries. Each registry tracks liveness separately, in memory, from the workers' keepalives.
+package workers
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
+)
+
+// registerTimeout and deregisterTimeout limit the wait for the routers to confirm a change. Routers
+// that miss it detect the change later.
+const (
+	registerTimeout   = 8 * time.Second
+	deregisterTimeout = 2 * time.Second
+)
+
+// Options configures a Directory. All fields are required.
+type Options struct {
+	Conn   *nats.Conn
+	Bucket *kv.Bucket
+	Shards *fanout.Client
+	Config *meshconfig.Manager
+	Logger *slog.Logger
+	// KeepaliveTimeout is the time without keepalives after which a worker is removed.
+	KeepaliveTimeout time.Duration
+}
+
+// Directory registers, lists and expires workers. It is safe for concurrent use.
+type Directory struct {
+	nc     *nats.Conn
+	store  *store
+	shards *fanout.Client
+	config *meshconfig.Manager
+	log    *slog.Logger
+
+	cache     *workerCache
+	presence  *presence
+	confirmed confirmedRevisions
+	ids       *observerIDs
+	feed      *feed
+	watching  atomic.Bool // true while the cache is in sync with the bucket
+
+	ctx context.Context // context of the background goroutines
+	wg  sync.WaitGroup  // tracks the background goroutines
+}
+
+// New returns a directory that is ready to start.
+func New(o Options) *Directory {
+	d := &Directory{
+		nc: o.Conn, store: &store{bucket: o.Bucket}, shards: o.Shards, config: o.Config, log: o.Logger,
+		cache: newWorkerCache(), presence: newPresence(o.KeepaliveTimeout),
+		confirmed: confirmedRevisions{revisions: map[string]uint64{}},
+		feed:      &feed{nc: o.Conn, log: o.Logger, events: make(chan event, maxPendingEvents)},
+	}
+	d.ids = &observerIDs{
+		nc: d.nc, store: d.store, presence: d.presence, config: d.config, log: d.log,
+		evict: func(ctx context.Context, doc *workerDoc) error {
+			_, err := d.removeWorker(ctx, doc, 0)
+			return err
+		},
+	}
+	return d
+}
+
+// Start starts watching the bucket, expiring workers and publishing change events until ctx ends.
+// The returned channel is closed once all records have been read. The directory must not handle
+// requests before then.
+func (d *Directory) Start(ctx context.Context) <-chan struct{} {
+	d.ctx = ctx
+	d.presence.restart(time.Now())
+	read := make(chan struct{})
+	d.wg.Go(func() { d.watch(ctx, sync.OnceFunc(func() { close(read) })) })
+	d.wg.Go(func() { d.expire(ctx) })
+	d.wg.Go(func() { d.feed.run(ctx) })
+	return read
+}
+
+// Wait waits for the background goroutines to exit after the context of Start has ended.
+func (d *Directory) Wait() { d.wg.Wait() }
+
+// InSync reports whether the cached records are following the bucket.
+func (d *Directory) InSync() bool { return d.watching.Load() }
+
+// Size returns the numbers of registered workers, subscriptions and functions.
+func (d *Directory) Size() (workers, subscriptions, functions int) { return d.cache.size() }
+
+// Workers returns the registered workers, ordered by id. Callers must not modify their slices.
+func (d *Directory) Workers() []protocol.Worker {
+	docs := d.cache.all()
+	all := make([]protocol.Worker, len(docs))
+	for i, doc := range docs {
+		all[i] = doc.Worker
+	}
+	return all
+}
+
+// Subscriptions returns the subscriptions of all workers, ordered by queue and id.
+func (d *Directory) Subscriptions() []protocol.Subscription {
+	var all []protocol.Subscription
+	for _, info := range d.subscriptionsOf("", "") {
+		all = append(all, info.Subscription)
+	}
+	return all
+}

@@ -1,0 +1,81 @@
+package workers
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+)
+
+// SuspendExecution deactivates all subscriptions of a deleted execution and deletes its queue
+// options. The subscriptions are restored if the execution is reopened before their worker
+// registers again.
+func (d *Directory) SuspendExecution(ctx context.Context, execution string) error {
+	err := d.updateWorkers(ctx, func(doc *workerDoc) bool {
+		return moveSubscriptions(&doc.Subscriptions, &doc.Suspended, execution)
+	})
+	if err != nil {
+		return err
+	}
+	return d.store.dropPolicies(ctx, execution)
+}
+
+// ResumeExecution restores the suspended subscriptions of an execution.
+func (d *Directory) ResumeExecution(ctx context.Context, execution string) error {
+	return d.updateWorkers(ctx, func(doc *workerDoc) bool {
+		return moveSubscriptions(&doc.Suspended, &doc.Subscriptions, execution)
+	})
+}
+
+// moveSubscriptions moves an execution's subscriptions between two lists and reports whether there
+// were any.
+func moveSubscriptions(from, to *[]protocol.Subscription, execution string) bool {
+	var kept, moved []protocol.Subscription
+	for _, sub := range *from {
+		if sub.Execution == execution {
+			moved = append(moved, sub)
+			continue
+		}
+		kept = append(kept, sub)
+	}
+	*from, *to = kept, append(slices.Clip(*to), moved...)
+	return len(moved) > 0
+}
+
+// updateWorkers calls change on a copy of every worker record, and stores the copies for which it
+// returns true.
+func (d *Directory) updateWorkers(ctx context.Context, change func(doc *workerDoc) bool) error {
+	for _, doc := range d.cache.all() {
+		for doc != nil && !doc.Removed {
+			next := *doc
+			if !change(&next) {
+				break
+			}
+			err := d.store.put(ctx, &next)
+			if err == nil {
+				d.announce(&next)
+				break
+			}
+			if !errors.Is(err, kv.ErrConflict) {
+				return err
+			}
+			if doc, err = d.store.worker(ctx, doc.ID); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// SubscribedExecutions returns the set of executions that have subscriptions.
+func (d *Directory) SubscribedExecutions() map[string]bool {
+	subscribed := map[string]bool{}
+	for _, doc := range d.cache.all() {
+		for i := range doc.Subscriptions {
+			subscribed[doc.Subscriptions[i].Execution] = true
+		}
+	}
+	return subscribed
+}

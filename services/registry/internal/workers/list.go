@@ -1,0 +1,170 @@
+package workers
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"sort"
+	"strings"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/registry/internal/paging"
+	"github.com/waybill-mq/waybill/services/registry/internal/spec"
+)
+
+// ListWorkers lists the workers, ordered by id. A page may be shorter than the limit; More reports
+// whether others follow.
+func (d *Directory) ListWorkers(_ context.Context, q protocol.WorkersRequest) (protocol.WorkersPage, error) {
+	settings := d.config.Settings()
+	page := protocol.WorkersPage{Workers: []protocol.Worker{}, Settings: &settings}
+	limit, err := paging.Size(q.Limit)
+	if err != nil {
+		return page, err
+	}
+	all := d.cache.all()
+	from := sort.Search(len(all), func(i int) bool { return all[i].ID > q.After })
+	weight := 0
+	for _, doc := range all[from:] {
+		weight += len(doc.Subscriptions) + len(doc.Functions)
+		if len(page.Workers) == limit || (weight > paging.MaxItems && len(page.Workers) > 0) {
+			page.More = true
+			break
+		}
+		page.Workers = append(page.Workers, doc.Worker)
+	}
+	return page, nil
+}
+
+// ListSubscriptions lists the subscriptions, ordered by queue and id.
+func (d *Directory) ListSubscriptions(ctx context.Context, q protocol.SubscriptionsRequest) (protocol.SubscriptionsPage, error) {
+	page := protocol.SubscriptionsPage{Subscriptions: []protocol.SubscriptionInfo{}}
+	limit, err := paging.Size(q.Limit)
+	if err != nil {
+		return page, err
+	}
+	if q.Offset < 0 {
+		return page, protocol.Errorf(protocol.CodeInvalidArgs, "invalid offset %d: must not be negative", q.Offset)
+	}
+	if q.Execution != "" {
+		if err := scope.CheckExecution(q.Execution); err != nil {
+			return page, err
+		}
+	}
+	if q.Topic != "" {
+		if err := scope.CheckTopic(q.Topic); err != nil {
+			return page, err
+		}
+	}
+	all := d.subscriptionsOf(q.Execution, q.Topic)
+	from := min(q.Offset, len(all))
+	to := min(from+min(limit, paging.MaxItems), len(all))
+	page.Subscriptions = append(page.Subscriptions, all[from:to]...)
+	page.More = to < len(all)
+	if !q.Effective {
+		return page, nil
+	}
+	listed := make([]*protocol.SubscriptionInfo, len(page.Subscriptions))
+	for i := range listed {
+		listed[i] = &page.Subscriptions[i]
+	}
+	return page, d.addEffective(ctx, listed)
+}
+
+// subscriptionsOf returns the subscriptions that match an execution and a topic. An empty argument
+// matches all.
+func (d *Directory) subscriptionsOf(execution, topic string) []protocol.SubscriptionInfo {
+	var all []protocol.SubscriptionInfo
+	for _, doc := range d.cache.all() {
+		for _, sub := range doc.Subscriptions {
+			if (execution == "" || sub.Execution == execution) && (topic == "" || sub.Topic == topic) {
+				all = append(all, protocol.SubscriptionInfo{Subscription: sub, WorkerName: doc.Name, Namespace: doc.Namespace})
+			}
+		}
+	}
+	slices.SortFunc(all, func(a, b protocol.SubscriptionInfo) int {
+		return cmp.Or(strings.Compare(a.Queue, b.Queue), strings.Compare(a.ID, b.ID))
+	})
+	return all
+}
+
+// ListFunctions lists the functions and their workers, ordered by namespace and id.
+func (d *Directory) ListFunctions(_ context.Context, q protocol.FunctionsRequest) (protocol.FunctionsPage, error) {
+	page := protocol.FunctionsPage{Functions: []protocol.FunctionInfo{}}
+	if q.Namespace != "" {
+		if err := scope.CheckNamespace(q.Namespace); err != nil {
+			return page, err
+		}
+	}
+	workers := map[protocol.FunctionSpec][]string{}
+	for _, doc := range d.cache.all() {
+		for _, f := range doc.Functions {
+			if q.Namespace == "" || f.Namespace == q.Namespace {
+				workers[f.FunctionSpec] = append(workers[f.FunctionSpec], doc.ID)
+			}
+		}
+	}
+	specs := slices.SortedFunc(maps.Keys(workers), func(a, b protocol.FunctionSpec) int {
+		return cmp.Or(strings.Compare(a.Namespace, b.Namespace), strings.Compare(a.ID, b.ID))
+	})
+	for _, f := range specs {
+		page.Functions = append(page.Functions, protocol.FunctionInfo{FunctionSpec: f, Workers: slices.Compact(workers[f])})
+	}
+	return page, nil
+}
+
+// Policy returns the options that a new subscriber of a queue inherits, or a named
+// queue's definition.
+func (d *Directory) Policy(ctx context.Context, q protocol.PolicyRequest) (protocol.Policy, error) {
+	if name, ok := scope.NamedQueue(q.Queue); ok {
+		return d.definedPolicy(name)
+	}
+	doc, _, err := d.store.policy(ctx, q.Queue)
+	if err != nil {
+		return protocol.Policy{}, err
+	}
+	o := doc.Options
+	p := protocol.Policy{
+		MaxRetries: o.MaxRetries, BackoffMs: o.BackoffMs, TimeoutMs: spec.DefaultTimeoutMs(q.Queue),
+		Type: o.Type, OnDeadLetter: o.OnDeadLetter, MaxPriority: o.MaxPriority,
+		Tuning: protocol.Tuning{BackoffType: o.BackoffType, DelayMs: o.DelayMs, Serial: o.Serial, GroupField: o.GroupField},
+	}
+	resolved, err := d.shards.EffectivePolicies(ctx, []protocol.Subscription{{Queue: q.Queue, QueueOptions: o}})
+	if e := resolved[0]; e != nil {
+		p.MaxRetries, p.BackoffMs, p.BackoffType, p.Type = e.MaxRetries, e.BackoffMs, e.BackoffType, e.Type
+	}
+	return p, err
+}
+
+func (d *Directory) definedPolicy(queue string) (protocol.Policy, error) {
+	def := d.config.Current().Definition(queue)
+	if def == nil {
+		return protocol.Policy{}, protocol.Errorf(protocol.CodeNotFound, "queue %s is not defined: define it, or list the queues (waybill queue ls)", queue)
+	}
+	p := protocol.Policy{
+		MaxRetries: def.MaxRetries, BackoffMs: def.BackoffMs, TimeoutMs: def.TimeoutMs, OnDeadLetter: def.OnDeadLetter, MaxPriority: uint8(def.MaxPriority),
+	}
+	if def.Type == protocol.TypeFIFO {
+		p.Type = protocol.TypeFIFO
+	}
+	return p, nil
+}
+
+// addEffective sets the effective policy of each subscription and fills in its defaults.
+func (d *Directory) addEffective(ctx context.Context, all []*protocol.SubscriptionInfo) error {
+	subs := make([]protocol.Subscription, len(all))
+	for i := range all {
+		subs[i] = all[i].Subscription
+	}
+	policies, err := d.shards.EffectivePolicies(ctx, subs)
+	for i, e := range policies {
+		if e == nil {
+			continue
+		}
+		info := all[i]
+		info.Effective, info.Concurrency = e, e.Concurrency
+		info.MaxRetries, info.BackoffMs = cmp.Or(info.MaxRetries, e.MaxRetries), cmp.Or(info.BackoffMs, e.BackoffMs)
+	}
+	return err
+}

@@ -1,0 +1,110 @@
+package workers
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+)
+
+// HandleKeepalive handles a worker's keepalive. If the worker is not cached or reports a newer revision,
+// its record is read from the bucket. If that record is also missing or older, the reply makes the
+// worker register again.
+func (d *Directory) HandleKeepalive(m *nats.Msg) {
+	id := strings.TrimPrefix(m.Subject, protocol.SubjectKeepalive)
+	var k protocol.Keepalive
+	if err := json.Unmarshal(m.Data, &k); err != nil {
+		d.log.Debug("invalid keepalive", "worker", id, "error", err)
+		return
+	}
+	if doc := d.cache.worker(id); doc != nil {
+		d.presence.touch(id)
+		if k.Revision <= doc.Revision {
+			return
+		}
+	}
+	if d.presence.beginLookup(id) {
+		d.wg.Go(func() {
+			defer d.presence.endLookup(id)
+			d.lookUp(id, k.Revision, m)
+		})
+	}
+}
+
+// lookUp reads a worker's record and replies to the keepalive if the worker must register again. A
+// failed read is repeated at the next keepalive.
+func (d *Directory) lookUp(id string, revision uint64, m *nats.Msg) {
+	ctx, cancel := context.WithTimeout(d.ctx, d.presence.interval())
+	defer cancel()
+	doc, err := d.store.worker(ctx, id)
+	if err != nil {
+		d.log.Debug("failed to read worker record", "worker", id, "error", err)
+		return
+	}
+	if doc != nil && !doc.Removed && doc.Revision >= revision {
+		d.cache.apply(doc)
+		d.presence.touch(id)
+		return
+	}
+	if m.Reply == "" {
+		return
+	}
+	body, err := json.Marshal(protocol.KeepaliveReply{Known: false})
+	if err == nil {
+		err = m.Respond(body)
+	}
+	if err != nil {
+		d.log.Debug("failed to reply to keepalive", "worker", id, "error", err)
+	}
+}
+
+// expire periodically removes workers that have exceeded the keepalive timeout.
+func (d *Directory) expire(ctx context.Context) {
+	tick := time.NewTicker(d.presence.timeout / 15)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		now := time.Now()
+		d.presence.checkConnection(d.nc, now)
+		for _, doc := range d.cache.all() {
+			if d.presence.isExpired(doc.ID, d.recoveryGrace(doc), now) {
+				d.expireOne(ctx, doc)
+			}
+		}
+	}
+}
+
+// recoveryGrace returns how long a worker is protected from expiry after a registry or NATS outage.
+// Workers with observers get the observer grace period.
+func (d *Directory) recoveryGrace(doc *workerDoc) time.Duration {
+	if !slices.ContainsFunc(doc.Subscriptions, func(sub protocol.Subscription) bool { return sub.Kind == protocol.KindObserve }) {
+		return 0
+	}
+	settings := d.config.Settings()
+	return settings.ObserverGrace()
+}
+
+// expireOne removes a worker unless its record has changed, which means that another registry
+// updated or removed it.
+func (d *Directory) expireOne(ctx context.Context, doc *workerDoc) {
+	ctx, cancel := context.WithTimeout(ctx, d.presence.interval())
+	defer cancel()
+	switch _, err := d.removeWorker(ctx, doc, 0); {
+	case err == nil:
+		d.log.Info("worker expired after keepalive timeout", "worker", doc.ID, "name", doc.Name, "timeout", d.presence.timeout)
+	case errors.Is(err, kv.ErrConflict):
+	default:
+		d.log.Warn("failed to remove expired worker; retrying", "worker", doc.ID, "error", err)
+	}
+}

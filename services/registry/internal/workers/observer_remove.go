@@ -1,0 +1,66 @@
+package workers
+
+import (
+	"context"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+const (
+	removeTimeout       = 10 * time.Second
+	maxRemoveAttempts   = 40
+	removeRetryInterval = 50 * time.Millisecond
+)
+
+// RemoveObserver deletes the queue of an observer or group at an operator's request. It discards
+// the queue's messages in all services and frees the observer id.
+func (d *Directory) RemoveObserver(ctx context.Context, q protocol.ObserverRemoveRequest) (protocol.ObserverRemoveReply, error) {
+	removed := protocol.ObserverRemoveReply{Queue: q.Queue}
+	if _, err := parseObserverQueue(q.Queue); err != nil {
+		return removed, err
+	}
+	if members := d.cache.members(q.Queue); len(members) > 0 {
+		return removed, protocol.Errorf(protocol.CodeConflict, "%s is observed by %s: stop that worker, or wait until it expires", q.Queue, members[0].WorkerName)
+	}
+	ctx, cancel := context.WithTimeout(ctx, removeTimeout)
+	defer cancel()
+	known := false
+	for attempt := 0; ; attempt++ {
+		left, err := d.purgeQueue(ctx, &q, &removed, &known)
+		if err != nil {
+			return removed, err
+		}
+		if left == 0 {
+			break
+		}
+		if attempt == maxRemoveAttempts || !mesh.Sleep(ctx, removeRetryInterval) {
+			return removed, protocol.Errorf(protocol.CodeConflict, "%s still has %d messages in handover: remove it again", q.Queue, left)
+		}
+	}
+	reserved, err := d.store.dropObserver(ctx, q.Queue)
+	if err == nil && !known && !reserved && removed.Discarded+removed.DeadLetters == 0 {
+		err = protocol.Errorf(protocol.CodeNotFound, "no observer or group has the queue %s", q.Queue)
+	}
+	return removed, err
+}
+
+// purgeQueue discards a queue's delayed messages, then its ready messages, then its dead letters.
+// It returns the number of messages that may remain.
+func (d *Directory) purgeQueue(ctx context.Context, q *protocol.ObserverRemoveRequest, removed *protocol.ObserverRemoveReply, known *bool) (left int64, err error) {
+	cancelled, err := mesh.Request[protocol.DelayedOpReply](ctx, d.nc, protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Queue: q.Queue, Actor: q.Actor})
+	if err != nil {
+		return 0, err
+	}
+	removed.Discarded += cancelled.Count
+	deleted, err := d.shards.DeleteQueue(ctx, q.Queue)
+	if err != nil {
+		return 0, err
+	}
+	removed.Discarded += deleted.Discarded
+	*known = *known || deleted.Known
+	letters, err := mesh.Request[protocol.DLQOpReply](ctx, d.nc, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Queue: q.Queue, Actor: q.Actor})
+	removed.DeadLetters += letters.Count + deleted.DeadLetters
+	return deleted.Remaining + cancelled.Count, err
+}

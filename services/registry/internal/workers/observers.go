@@ -1,0 +1,112 @@
+package workers
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/registry/internal/paging"
+)
+
+// ListObservers lists observers and groups with their message counts, members and id owners.
+func (d *Directory) ListObservers(ctx context.Context, q protocol.ObserversRequest) (protocol.ObserversPage, error) {
+	page := protocol.ObserversPage{Observers: []protocol.ObserverInfo{}}
+	limit, err := paging.Size(q.Limit)
+	if err != nil {
+		return page, err
+	}
+	if q.Queue != "" {
+		if _, err := parseObserverQueue(q.Queue); err != nil {
+			return page, err
+		}
+	}
+	if q.Topic != "" {
+		if q.Topic, err = scope.Topic(q.Topic); err != nil {
+			return page, err
+		}
+	}
+	queues, err := admin.Queues(ctx, d.nc, protocol.QueuesRequest{
+		Queue: q.Queue, Topic: q.Topic, Subscribers: true, After: q.After, Limit: min(limit, maxObserversPage),
+	})
+	if err := cmp.Or(err, queues.Missing.Err()); err != nil {
+		return page, err
+	}
+	if queues.More && len(queues.Queues) > 0 {
+		page.Next = queues.Queues[len(queues.Queues)-1].Queue
+	}
+	weight := 0
+	for i := range queues.Queues {
+		info, ok := d.observer(&queues.Queues[i])
+		if !ok || q.Orphans && len(info.Members) > 0 {
+			continue
+		}
+		if weight += 1 + len(info.Members); weight > paging.MaxItems && len(page.Observers) > 0 {
+			page.Next = page.Observers[len(page.Observers)-1].Queue
+			break
+		}
+		page.Observers = append(page.Observers, info)
+	}
+	if err := d.addEffectiveToMembers(ctx, page.Observers); err != nil {
+		return page, err
+	}
+	return page, d.ids.addOwners(ctx, page.Observers)
+}
+
+// addEffectiveToMembers sets the effective policy of every member.
+func (d *Directory) addEffectiveToMembers(ctx context.Context, observers []protocol.ObserverInfo) error {
+	var members []*protocol.SubscriptionInfo
+	for i := range observers {
+		for k := range observers[i].Members {
+			members = append(members, &observers[i].Members[k])
+		}
+	}
+	return d.addEffective(ctx, members)
+}
+
+// maxObserversPage limits a page of observers, so that it fits into one NATS message.
+const maxObserversPage = 256
+
+// parseObserverQueue parses a queue name. It returns INVALID_ARGS unless the queue belongs to an
+// observer or group.
+func parseObserverQueue(queue string) (scope.Name, error) {
+	n, ok := scope.ParseSubscriber(queue)
+	if !ok || n.Kind == scope.KindListener {
+		return n, protocol.Errorf(protocol.CodeInvalidArgs, "invalid observer queue %.300q: must be TOPIC::observer:ID or TOPIC::@GROUP", queue)
+	}
+	return n, nil
+}
+
+// observer describes the queue of an observer or group. It reports false for other queues, and if
+// only counters or dead letters remain.
+func (d *Directory) observer(queue *protocol.QueueInfo) (info protocol.ObserverInfo, ok bool) {
+	n, err := parseObserverQueue(queue.Queue)
+	if err != nil {
+		return info, false
+	}
+	info = protocol.ObserverInfo{QueueInfo: *queue, Members: d.cache.members(queue.Queue)}
+	if n.Kind == scope.KindGroup {
+		info.Group = n.Member
+	} else {
+		info.ObserverID = n.Member
+	}
+	info.State = stateOf(&info)
+	held := queue.Ready + queue.InFlight + queue.Delayed + queue.InHandover
+	hasConsumers := len(info.Members) > 0 || queue.Consumers > 0
+	return info, hasConsumers || queue.Receiving || !queue.DetachedAt.IsZero() || held > 0 || queue.PartialReason != ""
+}
+
+func stateOf(info *protocol.ObserverInfo) protocol.ObserverState {
+	switch {
+	case slices.ContainsFunc(info.Members, func(m protocol.SubscriptionInfo) bool { return !m.Draining }):
+		return protocol.ObserverActive
+	case len(info.Members) > 0:
+		return protocol.ObserverNotActive
+	case info.Receiving && (info.DetachedAt.IsZero() || !info.RetainedUntil.IsZero() || !info.RetentionDefault):
+		return protocol.ObserverRetained
+	default:
+		return protocol.ObserverOrphan
+	}
+}

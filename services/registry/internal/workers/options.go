@@ -1,0 +1,173 @@
+package workers
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+	"github.com/waybill-mq/waybill/services/registry/internal/spec"
+)
+
+// orderingReservation protects a requested ordering until the worker's record is stored. It is written with
+// the queue's options, so two registries cannot accept conflicting registrations at the same time.
+type orderingReservation struct {
+	Worker   string            `json:"worker"`
+	Name     string            `json:"name"`
+	Revision uint64            `json:"revision"` // of the registration
+	Ordering protocol.Ordering `json:"ordering"`
+	Expires  time.Time         `json:"expires"`
+}
+
+// optionMerger merges the explicit options of one registration into the stored options of its queues.
+type optionMerger struct {
+	store  *store
+	cache  *workerCache
+	worker *protocol.Worker
+}
+
+// mergeAll merges the subscriptions that were added or changed at the given time. It removes those with an
+// ordering conflict from the worker and returns them.
+func (m optionMerger) mergeAll(ctx context.Context, changed time.Time) ([]protocol.RefusedSubscription, error) {
+	conflicts := m.ownConflicts(changed)
+	var mu sync.Mutex
+	err := forEachSubscription(ctx, m.worker.Subscriptions, func(ctx context.Context, sub *protocol.Subscription) error {
+		mu.Lock()
+		isRefused := conflicts[sub.Ref] != nil
+		mu.Unlock()
+		if isRefused || !sub.Since.Equal(changed) {
+			return nil
+		}
+		err := m.merge(ctx, sub)
+		for errors.Is(err, kv.ErrConflict) {
+			err = m.merge(ctx, sub)
+		}
+		if protocol.CodeOf(err) != protocol.CodeConflict {
+			return err
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		conflicts[sub.Ref] = err
+		return nil
+	})
+	var refused []protocol.RefusedSubscription
+	m.worker.Subscriptions = slices.DeleteFunc(m.worker.Subscriptions, func(sub protocol.Subscription) bool {
+		conflict := conflicts[sub.Ref]
+		if conflict != nil {
+			refused = append(refused, protocol.RefusedSubscription{Ref: sub.Ref, Error: *protocol.AsError(conflict)})
+		}
+		return conflict != nil
+	})
+	return refused, err
+}
+
+// ownConflicts returns, by ref, the conflicts among the worker's own subscriptions. Unchanged subscriptions
+// take precedence over changed ones.
+func (m optionMerger) ownConflicts(changed time.Time) map[string]error {
+	conflicts, accepted := map[string]error{}, map[string]protocol.Ordering{}
+	for _, isChanged := range []bool{false, true} {
+		for i := range m.worker.Subscriptions {
+			sub := &m.worker.Subscriptions[i]
+			switch held := accepted[sub.Queue]; {
+			case sub.Since.Equal(changed) != isChanged:
+			case held.Conflicts(sub.Ordering()):
+				conflicts[sub.Ref] = orderingConflict(sub, m.worker.Name, held)
+			default:
+				accepted[sub.Queue] = held.Merge(sub.Ordering())
+			}
+		}
+	}
+	return conflicts
+}
+
+// merge stores the options that sub sets and copies the result to sub.QueueOptions. It returns kv.ErrConflict if
+// another registration changed the queue's record first.
+func (m optionMerger) merge(ctx context.Context, sub *protocol.Subscription) error {
+	if sub.Kind == protocol.KindListen { // a listener's queue is private and ends with it
+		sub.QueueOptions = protocol.QueueOptions{UpdatedAt: sub.Since}.Merge(sub)
+		return nil
+	}
+	doc, revision, err := m.store.policy(ctx, sub.Queue)
+	if err != nil {
+		return err
+	}
+	peers := m.cache.subscribers(sub.Queue)
+	for _, peer := range peers { // a reopened execution has subscribers but no record
+		doc.Options = doc.Options.Newer(peer.QueueOptions)
+	}
+	reserved, err := m.reserve(ctx, sub, &doc, peers)
+	if err != nil {
+		return err
+	}
+	sub.QueueOptions = doc.Options.Merge(sub)
+	if sub.QueueOptions != doc.Options {
+		sub.QueueOptions.UpdatedAt = time.Now().UTC()
+		if earliest := doc.Options.UpdatedAt.Add(time.Nanosecond); sub.QueueOptions.UpdatedAt.Before(earliest) {
+			sub.QueueOptions.UpdatedAt = earliest // another registry's clock is ahead
+		}
+	} else if !reserved {
+		return nil
+	}
+	doc.Options = sub.QueueOptions
+	return m.store.putPolicy(ctx, sub.Queue, doc, revision)
+}
+
+// reserve returns CONFLICT if sub's ordering contradicts another worker's. Otherwise it adds a reservation to
+// doc and reports true, unless sub sets no ordering or a registered peer already protects the same one.
+func (m optionMerger) reserve(ctx context.Context, sub *protocol.Subscription, doc *policyDoc, peers []*protocol.Subscription) (bool, error) {
+	requested, now := sub.Ordering(), time.Now().UTC()
+	if requested == (protocol.Ordering{}) || spec.IsExclusive(sub) { // an observer id has one worker at a time
+		return false, nil
+	}
+	doc.Reservations = slices.DeleteFunc(doc.Reservations, func(r orderingReservation) bool { return r.Expires.Before(now) })
+	holders := slices.Clone(doc.Reservations)
+	protected := false
+	for _, peer := range peers {
+		holders = append(holders, orderingReservation{Worker: peer.Worker, Ordering: peer.Ordering()})
+		protected = protected || peer.Ordering() == requested
+	}
+	for _, holder := range holders {
+		if holder.Worker == m.worker.ID || !holder.Ordering.Conflicts(requested) {
+			continue
+		}
+		if err := m.verifyReleased(ctx, sub, holder); err != nil {
+			return false, err
+		}
+	}
+	if !protected {
+		doc.Reservations = append(doc.Reservations, orderingReservation{
+			Worker: m.worker.ID, Name: m.worker.Name, Revision: m.worker.Revision, Ordering: requested, Expires: now.Add(registerTimeout),
+		})
+	}
+	return !protected, nil
+}
+
+// verifyReleased returns CONFLICT unless holder has given up its conflicting ordering. It reads the
+// bucket, because the worker cache can lag behind another registry.
+func (m optionMerger) verifyReleased(ctx context.Context, sub *protocol.Subscription, holder orderingReservation) error {
+	record, err := m.store.worker(ctx, holder.Worker)
+	if err != nil {
+		return err
+	}
+	if record == nil || record.Revision < holder.Revision {
+		if holder.Expires.IsZero() || m.cache.hasEnded(holder.Worker) {
+			return nil
+		}
+		return orderingConflict(sub, holder.Name, holder.Ordering) // its registration is in progress
+	}
+	for i := range record.Subscriptions {
+		if other := &record.Subscriptions[i]; other.Queue == sub.Queue && other.Ordering().Conflicts(sub.Ordering()) {
+			return orderingConflict(sub, record.Name, other.Ordering())
+		}
+	}
+	return nil
+}
+
+func orderingConflict(sub *protocol.Subscription, worker string, held protocol.Ordering) error {
+	return protocol.Errorf(protocol.CodeConflict,
+		"cannot subscribe to %s with (%s): worker %q is subscribed with (%s); omit the conflicting option, or stop that worker first (a crashed worker counts until its keepalive expires)",
+		sub.Queue, spec.DescribeOrdering(sub.Ordering()), worker, spec.DescribeOrdering(held))
+}

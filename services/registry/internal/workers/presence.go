@@ -1,0 +1,93 @@
+package workers
+
+import (
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+)
+
+// presence tracks the last keepalive of each worker on this process's monotonic clock.
+type presence struct {
+	timeout time.Duration
+
+	mu             sync.Mutex
+	lastSeen       map[string]time.Time
+	listeningSince time.Time       // keepalives sent earlier may have been missed
+	lastCheck      time.Time       // last call of checkConnection
+	reconnects     uint64          // NATS reconnect count at lastCheck
+	lookups        map[string]bool // workers whose record is being read
+}
+
+func newPresence(timeout time.Duration) *presence {
+	return &presence{timeout: timeout, lastSeen: map[string]time.Time{}, lookups: map[string]bool{}}
+}
+
+// interval returns the interval at which workers send keepalives.
+func (p *presence) interval() time.Duration { return p.timeout / 3 }
+
+// restart records that keepalives sent before now may have been missed, which gives
+// every worker a full timeout again.
+func (p *presence) restart(now time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.listeningSince = now
+}
+
+func (p *presence) touch(id string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.lastSeen[id] = time.Now()
+}
+
+func (p *presence) remove(id string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.lastSeen, id)
+}
+
+// checkConnection restarts all timeouts if NATS is or was disconnected, or if this process stalled.
+// After a stall, keepalives may still be waiting to be read.
+func (p *presence) checkConnection(nc *nats.Conn, now time.Time) {
+	reconnects := nc.Stats().Reconnects
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	stalled := now.Sub(p.lastCheck) > p.interval()
+	if reconnects != p.reconnects || !nc.IsConnected() || stalled {
+		p.reconnects, p.listeningSince = reconnects, now
+	}
+	p.lastCheck = now
+}
+
+// listeningStart returns the time since which keepalives have been received without interruption.
+func (p *presence) listeningStart() time.Time {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.listeningSince
+}
+
+// isExpired reports whether a worker has exceeded the keepalive timeout. After an interruption, no
+// worker expires before both the timeout and grace have passed.
+func (p *presence) isExpired(id string, grace time.Duration, now time.Time) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return now.Sub(p.lastSeen[id]) > p.timeout && now.Sub(p.listeningSince) > max(p.timeout, grace)
+}
+
+// beginLookup reports whether no lookup of the worker is in progress. If it returns true, the
+// caller must call endLookup.
+func (p *presence) beginLookup(id string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.lookups[id] {
+		return false
+	}
+	p.lookups[id] = true
+	return true
+}
+
+func (p *presence) endLookup(id string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.lookups, id)
+}

@@ -1,0 +1,218 @@
+package workers
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+	"github.com/waybill-mq/waybill/services/registry/internal/spec"
+)
+
+// Register stores a worker's complete set of subscriptions and functions. It returns once the
+// record is stored and the routers have applied its topic subscriptions. A registration that is
+// older than the stored one returns CONFLICT.
+func (d *Directory) Register(ctx context.Context, h protocol.RegisterRequest) (protocol.RegisterReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
+	defer cancel()
+	if err := spec.CheckSources(&h, d.cache.isServed); err != nil {
+		return protocol.RegisterReply{}, err
+	}
+	doc := d.cache.worker(h.WorkerID)
+	for {
+		if d.cache.isDeregistered(h.WorkerID, h.Revision) {
+			return protocol.RegisterReply{}, staleRegistrationError(&h)
+		}
+		next, refused, err := d.buildRecord(ctx, &h, doc)
+		if err != nil {
+			return protocol.RegisterReply{}, err
+		}
+		err = d.store.put(ctx, next)
+		if err == nil && d.cache.isDeregistered(h.WorkerID, h.Revision) {
+			_, err = d.removeWorker(ctx, next, h.Revision)
+			return protocol.RegisterReply{}, errors.Join(staleRegistrationError(&h), err)
+		}
+		if err == nil {
+			d.announce(next)
+			d.feed.workerChanged(doc, next)
+			err = d.confirm(ctx, doc, next)
+			d.ids.releaseIDs(ctx, doc, next)
+			warnings := slices.Concat(d.cache.optionWarnings(&next.Worker), spec.OrderingWarnings(&next.Worker), next.brokerWarnings, spec.InactiveWarnings(&next.Worker))
+			r := spec.RegisterReply(&next.Worker, d.presence.interval(), warnings)
+			r.Refused = refused
+			return r, err
+		}
+		if !errors.Is(err, kv.ErrConflict) {
+			return protocol.RegisterReply{}, err
+		}
+		if doc, err = d.store.worker(ctx, h.WorkerID); err != nil {
+			return protocol.RegisterReply{}, err
+		}
+	}
+}
+
+func staleRegistrationError(h *protocol.RegisterRequest) error {
+	return protocol.Errorf(protocol.CodeConflict, "registration %d of worker %s arrived after its deregistration: register with a higher revision", h.Revision, h.WorkerID)
+}
+
+// buildRecord returns the new record for a registration, and the refused subscriptions. For a new
+// worker, before is nil. It stores the queue options first, because a stored record implies that
+// its options have been merged.
+func (d *Directory) buildRecord(ctx context.Context, h *protocol.RegisterRequest, before *workerDoc) (*workerDoc, []protocol.RefusedSubscription, error) {
+	next := &workerDoc{}
+	var worker *protocol.Worker
+	var revision uint64
+	if before != nil {
+		next.Header, revision = before.Header, before.KVRevision
+		if !before.Removed {
+			worker = &before.Worker
+		}
+	}
+	if worker != nil && worker.Revision > h.Revision {
+		return nil, nil, protocol.Errorf(protocol.CodeConflict, "registration %d of worker %s is older than the stored revision %d: send the latest registration", h.Revision, h.WorkerID, worker.Revision)
+	}
+	now := time.Now().UTC()
+	var err error
+	settings := d.config.Settings()
+	if next.Worker, err = spec.BuildWorker(h, worker, now); err != nil {
+		return nil, nil, err
+	}
+	next.KVRevision = revision
+	for i := range next.Subscriptions {
+		if sub := &next.Subscriptions[i]; sub.TimeoutDefault {
+			sub.TimeoutMs = settings.Observers.ActivationTimeoutMs
+		}
+	}
+	if next.brokerWarnings, err = d.validateWorker(ctx, &next.Worker, now); err != nil {
+		return nil, nil, err
+	}
+	refused, err := d.ids.reserveIDs(ctx, before, &next.Worker)
+	if err != nil {
+		return nil, nil, err
+	}
+	conflicts, err := optionMerger{store: d.store, cache: d.cache, worker: &next.Worker}.mergeAll(ctx, now)
+	return next, append(refused, conflicts...), err
+}
+
+// Deregister removes a worker. An unknown worker is not an error. Routers that do not confirm the
+// removal in time detect it later.
+func (d *Directory) Deregister(ctx context.Context, b protocol.DeregisterRequest) (protocol.Empty, error) {
+	if err := scope.CheckToken(b.WorkerID); err != nil {
+		return protocol.Empty{}, err
+	}
+	d.cache.recordDeregistration(b.WorkerID, b.Revision)
+	for {
+		doc, err := d.store.worker(ctx, b.WorkerID)
+		if err != nil {
+			return protocol.Empty{}, err
+		}
+		if doc == nil {
+			doc = &workerDoc{Worker: protocol.Worker{ID: b.WorkerID}}
+		}
+		if doc.Removed || doc.KVRevision == 0 && b.Revision == 0 {
+			d.presence.remove(b.WorkerID)
+			return protocol.Empty{}, nil
+		}
+		end, err := d.removeWorker(ctx, doc, b.Revision)
+		switch {
+		case errors.Is(err, kv.ErrConflict):
+			continue
+		case err != nil:
+			return protocol.Empty{}, err
+		}
+		d.confirmRemoval(ctx, doc, end)
+		return protocol.Empty{}, nil
+	}
+}
+
+func (d *Directory) confirmRemoval(ctx context.Context, doc, end *workerDoc) {
+	ctx, cancel := context.WithTimeout(ctx, deregisterTimeout)
+	defer cancel()
+	if err := d.confirm(ctx, doc, end); err != nil {
+		d.log.Debug("failed to confirm worker removal", "worker", doc.ID, "error", err)
+	}
+}
+
+// removeWorker marks a worker's record as removed and then purges it. The marker's revision orders
+// the removal among the worker's other changes. If the worker deregistered, left is its last
+// registration revision. It returns kv.ErrConflict if doc is stale.
+func (d *Directory) removeWorker(ctx context.Context, doc *workerDoc, left uint64) (*workerDoc, error) {
+	end := &workerDoc{Header: doc.Header, Worker: doc.Worker, LastRegistration: left}
+	end.Removed, end.Subscriptions, end.Functions = true, nil, nil
+	if err := d.store.put(ctx, end); err != nil {
+		return nil, err
+	}
+	d.announce(end)
+	d.feed.workerChanged(doc, end)
+	d.purgeRecord(ctx, end)
+	d.ids.releaseIDs(ctx, doc, end)
+	return end, nil
+}
+
+// purgeRecord purges a record that is marked as removed. If that fails, the next full read of the
+// bucket purges it.
+func (d *Directory) purgeRecord(ctx context.Context, end *workerDoc) {
+	if err := d.store.remove(ctx, end); err != nil {
+		d.log.Debug("failed to purge record of removed worker", "worker", end.ID, "error", err)
+	}
+}
+
+// updatePresence treats a record as a keepalive, or stops tracking the worker if it was removed.
+func (d *Directory) updatePresence(doc *workerDoc) {
+	if doc.Removed {
+		d.presence.remove(doc.ID)
+		d.confirmed.remove(doc.ID)
+		return
+	}
+	d.presence.touch(doc.ID)
+}
+
+// announce caches a stored record and publishes the change.
+func (d *Directory) announce(doc *workerDoc) {
+	d.cache.apply(doc)
+	d.updatePresence(doc)
+	body, err := json.Marshal(d.changeEvent(doc))
+	if err == nil {
+		err = d.nc.Publish(protocol.SubjectWorkerChanged, body)
+	}
+	if err != nil { // routers also reread the records themselves
+		d.log.Warn("failed to announce worker change", "worker", doc.ID, "error", err)
+	}
+}
+
+// HandleWorkerChanged applies a removal that another registry announced. The record may be purged
+// before this registry's watch sees it.
+func (d *Directory) HandleWorkerChanged(m *nats.Msg) {
+	var changed protocol.WorkerChanged
+	if err := json.Unmarshal(m.Data, &changed); err != nil || !changed.Worker.Removed {
+		return
+	}
+	if doc := (&workerDoc{Worker: changed.Worker}); d.cache.apply(doc) {
+		d.updatePresence(doc)
+	}
+}
+
+// changeEvent returns the event that notifies routers of a record. It includes the settings,
+// because the handling of the worker's queues depends on the settings at the time of the change.
+func (d *Directory) changeEvent(doc *workerDoc) protocol.WorkerChanged {
+	settings := d.config.Settings()
+	return protocol.WorkerChanged{Worker: doc.Worker, Settings: &settings}
+}
+
+// validateWorker checks with the router shards that the brokers support the subscriptions that
+// changed at the given time, and returns any warnings. A shard that has no owner accepts
+// everything.
+func (d *Directory) validateWorker(ctx context.Context, w *protocol.Worker, changed time.Time) ([]string, error) {
+	if !d.config.Current().HasRemoteBrokers() {
+		return nil, nil
+	}
+	return d.shards.Validate(ctx, slices.DeleteFunc(slices.Clone(w.Subscriptions), func(sub protocol.Subscription) bool {
+		return sub.Kind == protocol.KindListen || !sub.Since.Equal(changed)
+	}))
+}

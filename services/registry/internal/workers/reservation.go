@@ -1,0 +1,263 @@
+package workers
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
+	"github.com/waybill-mq/waybill/services/registry/internal/spec"
+)
+
+// idReservation records which worker owns an observer id. It is written before the worker's record,
+// so that only one of two competing workers gets the id. It remains after the observer disconnects.
+type idReservation struct {
+	kvdoc.Header
+	Topic          string    `json:"topic"`
+	ObserverID     string    `json:"observer_id"`
+	Worker         string    `json:"worker"`                   // empty if the id is not in use
+	WorkerName     string    `json:"worker_name"`              // of the most recent owner
+	Namespace      string    `json:"namespace,omitempty"`      // of the most recent owner; empty means protocol.DefaultNamespace
+	Since          time.Time `json:"since"`                    // when the id was reserved
+	DisconnectedAt time.Time `json:"disconnected_at,omitzero"` // when the most recent owner left
+	// Released is true if the worker removed the observer explicitly, in which case no grace period
+	// applies.
+	Released bool `json:"released,omitempty"`
+}
+
+// belongsTo reports whether the most recent owner has the same name and namespace as w.
+func (d *idReservation) belongsTo(w *protocol.Worker) bool {
+	return d.WorkerName == w.Name && cmp.Or(d.Namespace, protocol.DefaultNamespace) == spec.Namespace(w)
+}
+
+const (
+	// pendingReservationTTL is how long a reservation is honored while the worker's record lacks
+	// the observer, because the registration may still be in progress.
+	pendingReservationTTL    = 5 * time.Second
+	reservationRetryInterval = 50 * time.Millisecond
+	probeTimeout             = time.Second
+)
+
+// observerIDs ensures that each observer id belongs to one worker at a time.
+type observerIDs struct {
+	nc       *nats.Conn
+	store    *store
+	presence *presence
+	config   *meshconfig.Manager
+	log      *slog.Logger
+	// evict removes a crashed worker that still owns an id. It returns kv.ErrConflict if doc is stale.
+	evict func(ctx context.Context, doc *workerDoc) error
+}
+
+// reserveIDs reserves the observer ids of w that are not already in before. It removes the
+// ListSubscriptions whose id belongs to another worker from w and returns them.
+func (o *observerIDs) reserveIDs(ctx context.Context, before *workerDoc, w *protocol.Worker) (refused []protocol.RefusedSubscription, err error) {
+	conflicts := make(map[string]error)
+	var mu sync.Mutex
+	err = forEachSubscription(ctx, w.Subscriptions, func(ctx context.Context, sub *protocol.Subscription) error {
+		if !spec.IsExclusive(sub) || before != nil && observes(before, sub.Queue) {
+			return nil
+		}
+		err := o.reserveID(ctx, w, sub)
+		if protocol.CodeOf(err) != protocol.CodeObserverIDConflict {
+			return err
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		conflicts[sub.ID] = err
+		return nil
+	})
+	w.Subscriptions = slices.DeleteFunc(w.Subscriptions, func(sub protocol.Subscription) bool {
+		conflict := conflicts[sub.ID]
+		if conflict != nil {
+			refused = append(refused, protocol.RefusedSubscription{Ref: sub.Ref, Error: *protocol.AsError(conflict)})
+		}
+		return conflict != nil
+	})
+	return refused, err
+}
+
+// maxConcurrentLookups limits the parallel bucket operations of one request.
+const maxConcurrentLookups = 32
+
+// forEachSubscription calls do concurrently for every subscription. The first error cancels the
+// other calls.
+func forEachSubscription(ctx context.Context, subs []protocol.Subscription, do func(context.Context, *protocol.Subscription) error) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(maxConcurrentLookups)
+	for i := range subs {
+		group.Go(func() error { return do(ctx, &subs[i]) })
+	}
+	return group.Wait()
+}
+
+// reserveID reserves the subscription's observer id for w, or returns OBSERVER_ID_CONFLICT.
+func (o *observerIDs) reserveID(ctx context.Context, w *protocol.Worker, sub *protocol.Subscription) error {
+	for {
+		doc, revision, err := o.store.reservation(ctx, sub.Queue)
+		if err != nil || doc.Worker == w.ID {
+			return err
+		}
+		free, err := o.isIDAvailable(ctx, w, sub, &doc)
+		if err != nil {
+			return err
+		}
+		if !free {
+			if !mesh.Sleep(ctx, reservationRetryInterval) {
+				return o.idConflictError(sub, &doc)
+			}
+			continue
+		}
+		doc.Topic, doc.ObserverID, doc.Worker, doc.WorkerName, doc.Namespace = sub.Topic, sub.ObserverID, w.ID, w.Name, spec.Namespace(w)
+		doc.Since, doc.DisconnectedAt, doc.Released = time.Now().UTC(), time.Time{}, false
+		if err := o.store.putReservation(ctx, sub.Queue, &doc, revision); !errors.Is(err, kv.ErrConflict) {
+			return err
+		}
+	}
+}
+
+// isIDAvailable reports whether w can take over an observer id now. If it returns false without an
+// error, the caller should retry. A worker that restarts after a crash under the same name need not
+// wait for the keepalive timeout.
+func (o *observerIDs) isIDAvailable(ctx context.Context, w *protocol.Worker, sub *protocol.Subscription, doc *idReservation) (bool, error) {
+	if doc.Worker == "" {
+		if !doc.belongsTo(w) && time.Now().Before(o.reservedUntil(doc)) {
+			return false, o.idConflictError(sub, doc)
+		}
+		return true, nil
+	}
+	holder, err := o.store.worker(ctx, doc.Worker)
+	switch {
+	case err != nil:
+		return false, err
+	case holder == nil || !observes(holder, sub.Queue):
+		if time.Since(doc.Since) <= pendingReservationTTL {
+			return false, nil
+		}
+		return false, o.releaseID(ctx, doc.Worker, sub.Queue, false) // the owner left without releasing the id
+	case !doc.belongsTo(w) || o.isConnected(ctx, holder.ID):
+		return false, o.idConflictError(sub, doc)
+	}
+	if err := o.evict(ctx, holder); err != nil && !errors.Is(err, kv.ErrConflict) {
+		return false, err
+	}
+	o.log.Info("replaced unresponsive worker with a new worker of the same name", "worker", holder.ID, "name", holder.Name, "replacement", w.ID)
+	return false, nil // the caller retries
+}
+
+// reservedUntil returns the end of the grace period in which an id is reserved for its previous
+// owner. The period restarts after a registry or NATS outage, during which the owner could not
+// reconnect.
+func (o *observerIDs) reservedUntil(doc *idReservation) time.Time {
+	if doc.Released || doc.DisconnectedAt.IsZero() {
+		return time.Time{}
+	}
+	left := doc.DisconnectedAt
+	if back := o.presence.listeningStart(); back.After(left) {
+		left = back
+	}
+	settings := o.config.Settings()
+	return left.Add(settings.ObserverGrace())
+}
+
+func observes(doc *workerDoc, queue string) bool {
+	return !doc.Removed && slices.ContainsFunc(doc.Subscriptions, func(sub protocol.Subscription) bool { return sub.Queue == queue })
+}
+
+// isConnected reports whether a worker is connected to NATS.
+func (o *observerIDs) isConnected(ctx context.Context, worker string) bool {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	_, err := o.nc.RequestWithContext(ctx, protocol.WorkerSubject(worker, protocol.VerbProbe), nil)
+	return !errors.Is(err, nats.ErrNoResponders) // a timeout may mean that the worker is busy
+}
+
+// idConflictError returns an OBSERVER_ID_CONFLICT error that names the id's owner and the end of
+// its reservation.
+func (o *observerIDs) idConflictError(sub *protocol.Subscription, doc *idReservation) error {
+	settings := o.config.Settings()
+	detail := fmt.Sprintf("it has owned the id since %s and keeps it while connected and for %v afterwards",
+		doc.Since.Format(time.RFC3339), settings.ObserverGrace())
+	if doc.Worker == "" {
+		detail = fmt.Sprintf("it disconnected at %s, and the id is reserved until %s",
+			doc.DisconnectedAt.Format(time.RFC3339), o.reservedUntil(doc).UTC().Format(time.RFC3339Nano))
+	}
+	return protocol.Errorf(protocol.CodeObserverIDConflict, "observer id %q on topic %s belongs to worker %s in namespace %s: %s; choose another id, use a group, or wait",
+		sub.ObserverID, sub.Topic, doc.WorkerName, cmp.Or(doc.Namespace, protocol.DefaultNamespace), detail)
+}
+
+// releaseIDs releases the observer ids that are in before but not in now, because the worker
+// removed those observers or left. Failures are only logged, because isIDAvailable releases stale
+// reservations later.
+func (o *observerIDs) releaseIDs(ctx context.Context, before, now *workerDoc) {
+	if before == nil {
+		return
+	}
+	_ = forEachSubscription(ctx, before.Subscriptions, func(ctx context.Context, sub *protocol.Subscription) error {
+		if !spec.IsExclusive(sub) || observes(now, sub.Queue) {
+			return nil
+		}
+		if err := o.releaseID(ctx, before.ID, sub.Queue, !now.Removed); err != nil {
+			o.log.Debug("failed to release observer id", "topic", sub.Topic, "observer", sub.ObserverID, "error", err)
+		}
+		return nil
+	})
+}
+
+func (o *observerIDs) releaseID(ctx context.Context, worker, queue string, released bool) error {
+	for {
+		doc, revision, err := o.store.reservation(ctx, queue)
+		if err != nil || doc.Worker != worker {
+			return err
+		}
+		doc.Worker, doc.DisconnectedAt, doc.Released = "", time.Now().UTC(), released
+		if err := o.store.putReservation(ctx, queue, &doc, revision); !errors.Is(err, kv.ErrConflict) {
+			return err
+		}
+	}
+}
+
+// addOwners sets the owner of each observer's id.
+func (o *observerIDs) addOwners(ctx context.Context, observers []protocol.ObserverInfo) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(maxConcurrentLookups)
+	for i := range observers {
+		info := &observers[i]
+		if info.Group != "" {
+			continue
+		}
+		group.Go(func() error {
+			doc, revision, err := o.store.reservation(ctx, info.Queue)
+			if err == nil && revision > 0 {
+				info.Owner = o.ownerOf(&doc)
+			}
+			return err
+		})
+	}
+	return group.Wait()
+}
+
+func (o *observerIDs) ownerOf(doc *idReservation) *protocol.ObserverOwner {
+	owner := &protocol.ObserverOwner{
+		WorkerName: doc.WorkerName, Namespace: cmp.Or(doc.Namespace, protocol.DefaultNamespace), Since: doc.Since,
+	}
+	if doc.Worker == "" {
+		owner.DisconnectedAt = doc.DisconnectedAt
+		if until := o.reservedUntil(doc); until.After(time.Now()) {
+			owner.ReservedUntil = until.UTC()
+		}
+	}
+	return owner
+}

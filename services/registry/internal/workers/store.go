@@ -1,0 +1,151 @@
+package workers
+
+import (
+	"context"
+	"encoding/base64"
+	"strings"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+)
+
+const (
+	workerKey = "worker." // followed by the worker's id
+	policyKey = "policy." // followed by <execution>.<route>
+
+	// These prefixes are followed by a topic queue's name in base64, because the name contains
+	// characters that are invalid in keys.
+	topicPolicyKey = "policy-topic."
+	reservationKey = "observer."
+)
+
+// workerDoc is the stored form of a worker. A record that is marked as removed exists only to
+// notify the other registries and is then purged.
+type workerDoc struct {
+	kvdoc.Header
+	protocol.Worker
+	// Suspended lists the worker's subscriptions to deleted executions.
+	Suspended []protocol.Subscription `json:"suspended,omitempty"`
+	// LastRegistration is the last registration revision of a worker that deregistered.
+	LastRegistration uint64 `json:"deregistered_revision,omitempty"`
+
+	brokerWarnings []string // from validateWorker; not stored
+}
+
+type policyDoc struct {
+	kvdoc.Header
+	Options protocol.QueueOptions `json:"options"`
+	// Reservations are the orderings requested by recent registrations.
+	Reservations []orderingReservation `json:"reservations"`
+}
+
+func readWorker(entry jetstream.KeyValueEntry) (*workerDoc, error) {
+	d := &workerDoc{}
+	if err := kvdoc.Unmarshal(entry.Value(), d); err != nil {
+		return nil, err
+	}
+	d.KVRevision = entry.Revision()
+	return d, nil
+}
+
+// remove purges a removed worker's record without leaving a delete marker. Newer revisions are
+// kept.
+func (s *store) remove(ctx context.Context, d *workerDoc) error {
+	return s.bucket.PurgeThrough(ctx, workerKey+d.ID, d.KVRevision)
+}
+
+func keyOfPolicy(queue string) (string, error) {
+	if scope.SubscribedTopic(queue) != "" {
+		return topicPolicyKey + encodeQueue(queue), nil
+	}
+	execution, route, err := scope.ParseScoped(queue)
+	return policyKey + execution + "." + route, err
+}
+
+func encodeQueue(queue string) string { return base64.RawURLEncoding.EncodeToString([]byte(queue)) }
+
+// idOf returns the worker id in a bucket key.
+func idOf(key string) string { return strings.TrimPrefix(key, workerKey) }
+
+// store reads and writes worker records, queue options and observer id reservations. Writes return
+// kv.ErrConflict if the record changed since it was read.
+type store struct{ bucket *kv.Bucket }
+
+// worker reads a worker's record. It returns nil if there is none.
+func (s *store) worker(ctx context.Context, id string) (*workerDoc, error) {
+	d := &workerDoc{}
+	revision, err := s.bucket.Get(ctx, workerKey+id, d)
+	if err != nil || revision == 0 {
+		return nil, err
+	}
+	d.KVRevision = revision
+	return d, nil
+}
+
+// put stores d and updates d.KVRevision.
+func (s *store) put(ctx context.Context, d *workerDoc) error {
+	revision, err := s.bucket.Put(ctx, workerKey+d.ID, d, d.KVRevision)
+	if protocol.CodeOf(err) == protocol.CodeLimitExceeded {
+		return protocol.Errorf(protocol.CodeLimitExceeded, "the worker's registration is too large: %s; use several workers", protocol.AsError(err).Message)
+	}
+	if err == nil {
+		d.KVRevision = revision
+	}
+	return err
+}
+
+// policy reads a queue's stored options. The revision is 0 if there is no record.
+func (s *store) policy(ctx context.Context, queue string) (d policyDoc, revision uint64, err error) {
+	key, err := keyOfPolicy(queue)
+	if err == nil {
+		revision, err = s.bucket.Get(ctx, key, &d)
+	}
+	return d, revision, err
+}
+
+// putPolicy stores a queue's options if the record is still at the given revision. Queues with
+// default options have no record, because there may be very many.
+func (s *store) putPolicy(ctx context.Context, queue string, d policyDoc, revision uint64) error {
+	key, err := keyOfPolicy(queue)
+	if err == nil {
+		_, err = s.bucket.Put(ctx, key, &d, revision)
+	}
+	return err
+}
+
+// dropPolicies removes the stored options of an execution's queues.
+func (s *store) dropPolicies(ctx context.Context, execution string) error {
+	return s.bucket.Purge(ctx, policyKey+execution+".>")
+}
+
+// reservation reads the id reservation of an observer's queue. The revision is 0 if there is none.
+func (s *store) reservation(ctx context.Context, queue string) (d idReservation, revision uint64, err error) {
+	revision, err = s.bucket.Get(ctx, reservationKey+encodeQueue(queue), &d)
+	return d, revision, err
+}
+
+// putReservation stores an id reservation if the record is still at the given revision.
+func (s *store) putReservation(ctx context.Context, queue string, d *idReservation, revision uint64) error {
+	_, err := s.bucket.Put(ctx, reservationKey+encodeQueue(queue), d, revision)
+	return err
+}
+
+// dropObserver deletes the id reservation and the policy of an observer or group, unless a worker
+// has reserved the id again. It reports whether a reservation existed.
+func (s *store) dropObserver(ctx context.Context, queue string) (reserved bool, err error) {
+	doc, revision, err := s.reservation(ctx, queue)
+	if err != nil {
+		return false, err
+	}
+	if doc.Worker != "" {
+		return true, nil
+	}
+	if err := s.bucket.PurgeThrough(ctx, reservationKey+encodeQueue(queue), revision); err != nil {
+		return false, err
+	}
+	return revision > 0, s.bucket.Purge(ctx, topicPolicyKey+encodeQueue(queue))
+}

@@ -1,0 +1,85 @@
+package workers
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/services/registry/internal/kv"
+)
+
+// watch keeps the worker cache in sync with the bucket, which other registries also write. It calls
+// first after each full read of the records.
+func (d *Directory) watch(ctx context.Context, first func()) {
+	var (
+		missing map[string]uint64
+		started time.Time
+	)
+	d.store.bucket.Watch(ctx, mesh.Watcher{
+		Keys:    workerKey + ">",
+		OnStart: func() { missing, started = d.cache.revisions(), time.Now() },
+		OnEntry: func(ctx context.Context, entry jetstream.KeyValueEntry, initial bool) {
+			delete(missing, idOf(entry.Key()))
+			d.applyWorkerEntry(ctx, entry, initial)
+		},
+		OnSynced: func() {
+			for id, revision := range missing {
+				d.drop(id, revision)
+			}
+			d.cache.pruneTombstones(started)
+			d.watching.Store(true)
+			first()
+		},
+		OnError: func(err error) {
+			if d.watching.Swap(false) {
+				d.log.Warn("failed to watch worker records; retrying", "error", err)
+			}
+		},
+	})
+}
+
+// applyWorkerEntry applies a bucket entry to the cache. It purges leftover records of removed
+// ListWorkers that it finds during the initial read.
+func (d *Directory) applyWorkerEntry(ctx context.Context, entry jetstream.KeyValueEntry, initial bool) {
+	id := idOf(entry.Key())
+	if entry.Operation() != jetstream.KeyValuePut {
+		d.drop(id, entry.Revision())
+		return
+	}
+	doc, err := readWorker(entry)
+	if err != nil {
+		d.log.Warn("invalid worker record", "worker", id, "error", err)
+		return
+	}
+	if d.cache.apply(doc) {
+		d.updatePresence(doc)
+	}
+	d.removeStaleRegistration(ctx, doc)
+	if doc.Removed && initial {
+		d.purgeRecord(ctx, doc)
+	}
+}
+
+// removeStaleRegistration removes the worker again if a registration from before the deregistration
+// in doc was stored afterwards.
+func (d *Directory) removeStaleRegistration(ctx context.Context, doc *workerDoc) {
+	d.cache.recordDeregistration(doc.ID, doc.LastRegistration)
+	late := d.cache.worker(doc.ID)
+	if late == nil || !d.cache.isDeregistered(late.ID, late.Revision) {
+		return
+	}
+	if _, err := d.removeWorker(ctx, late, doc.LastRegistration); err != nil && !errors.Is(err, kv.ErrConflict) {
+		d.log.Warn("failed to remove deregistered worker; it will expire after the keepalive timeout", "worker", late.ID, "error", err)
+	}
+}
+
+// drop removes a worker whose record was deleted.
+func (d *Directory) drop(id string, revision uint64) {
+	if d.cache.drop(id, revision) {
+		d.presence.remove(id)
+		d.confirmed.remove(id)
+	}
+}
