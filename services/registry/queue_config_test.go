@@ -2,13 +2,11 @@ package registry_test
 
 import (
 	"crypto/rand"
-	"encoding/json"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry"
@@ -16,7 +14,7 @@ import (
 
 // withQueueConfig returns a registration of an observer with the given queue_config.
 func withQueueConfig(config string, change ...func(*protocol.SubscriptionSpec)) protocol.RegisterRequest {
-	return normalizeSource(`{"topic":"news","queue_config":`+config+`}`, change...)
+	return observerRequest(`{"topic":"news","queue_config":`+config+`}`, change...)
 }
 
 // freshID gives an observer a new queue, so that it inherits no options.
@@ -91,25 +89,6 @@ func TestQueueConfig_Parse(t *testing.T) {
 	}
 }
 
-func TestQueueConfig_ExplicitFieldsTakePrecedence(t *testing.T) {
-	server := meshtest.Server(t)
-	mustStart(t, server, registry.Options{})
-	startFakeRouter(t, server)
-	nc := meshtest.Connect(t, server)
-	sub := registerObserver(t, nc, normalizeSource(`{"topic":"news","max_retries":2,"backoffDelayMs":20,"queue_config":{"maxRetries":7,"backoffDelayMs":70}}`))
-	if sub.MaxRetries != 2 || sub.BackoffMs != 20 {
-		t.Errorf("%+v", sub)
-	}
-	five := 5
-	sub = registerObserver(t, nc, protocol.RegisterRequest{WorkerID: "w1", Name: "host/w1", Subscriptions: []protocol.SubscriptionSpec{{
-		Ref: "r", Kind: protocol.KindObserve, Topic: "news", MaxRetries: 2, BackoffMs: 20, Concurrency: &five, Type: protocol.TypeFIFO, MaxPriority: 2,
-		QueueConfig: json.RawMessage(`{"maxRetries":7,"backoffDelayMs":70,"concurrency":70,"type":"concurrent","maxPriority":70}`),
-	}}})
-	if sub.MaxRetries != 2 || sub.BackoffMs != 20 || sub.Concurrency != 5 || sub.Type != protocol.TypeFIFO || sub.MaxPriority != 2 || sub.Serial {
-		t.Errorf("%+v", sub)
-	}
-}
-
 func TestQueueConfig_WarnsOfIneffectiveOptions(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
@@ -126,32 +105,6 @@ func TestQueueConfig_WarnsOfIneffectiveOptions(t *testing.T) {
 		h.Revision = nextRevision(t, nc)
 		if w := strings.Join(register(t, nc, h).Warnings, "\n"); (w == "") != (want == "") || !strings.Contains(w, want) {
 			t.Errorf("%s: %q", config, w)
-		}
-	}
-}
-
-// Filters are validated at registration and stored in canonical form.
-func TestFilters_ValidatedAtRegistration(t *testing.T) {
-	server := meshtest.Server(t)
-	mustStart(t, server, registry.Options{})
-	startFakeRouter(t, server)
-	nc := meshtest.Connect(t, server)
-	filtered := func(filter string) protocol.RegisterRequest {
-		return normalizeSource(`{"topic":"news"}`, func(s *protocol.SubscriptionSpec) { s.Filters = json.RawMessage(filter) })
-	}
-	for filter, want := range map[string]string{
-		`{}`: "", `null`: "", `{"input.priority": {"$eq": "high"}}`: `{"input.priority":{"$eq":"high"}}`,
-	} {
-		if got := string(registerObserver(t, nc, filtered(filter)).Filters); got != want {
-			t.Errorf("%s is stored as %s", filter, got)
-		}
-	}
-	for _, filter := range []string{`{"input.priority":"high"}`, `{"priority":{"$eq":1}}`, `[]`, `{"input.n":{"$regex":"x"}}`} {
-		h := filtered(filter)
-		h.Revision = 1 << 40
-		_, err := mesh.Request[protocol.RegisterReply](meshtest.Context(t), nc, protocol.SubjectRegister, h)
-		if protocol.CodeOf(err) != protocol.CodeInvalidFilter || !strings.Contains(err.Error(), "news::observer:a") {
-			t.Errorf("%s: %v", filter, err)
 		}
 	}
 }

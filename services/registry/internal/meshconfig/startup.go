@@ -10,16 +10,12 @@ import (
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
-// Startup controls how a starting registry initializes the mesh's configuration.
+// Startup holds the configuration that Init applies.
 type Startup struct {
-	// Seed is the initial configuration. It applies only if the mesh is not configured yet.
-	Seed config.Document
-	// Change is merged into the stored configuration at every start.
-	Change config.Document
-	// By is the author recorded in the configuration history.
-	By string
-	// Verify, if set, is called before Init stores a configuration that changes the brokers
-	// or routes. If it returns an error, Init fails and stores nothing.
+	Seed   config.Document // applies only if the mesh is not configured yet
+	Change config.Document // merged into the stored configuration at every start
+	By     string          // author recorded in the history
+	// Verify, if set, can reject a change of the placement before it is stored.
 	Verify func(ctx context.Context, p protocol.Placement) error
 }
 

@@ -10,7 +10,7 @@ import (
 
 // confirm waits until the router shards of the worker's old and new topic subscriptions have
 // applied its record. Afterwards, new publishes are stored for added subscriptions, and removed
-// ListSubscriptions receive no more deliveries. If the previous record was confirmed, only the shards
+// subscriptions receive no more deliveries. If the previous record was confirmed, only the shards
 // with changes are contacted.
 func (d *Directory) confirm(ctx context.Context, before, now *workerDoc) error {
 	queues := topicQueues(before, now)

@@ -62,7 +62,7 @@ type observerIDs struct {
 }
 
 // reserveIDs reserves the observer ids of w that are not already in before. It removes the
-// ListSubscriptions whose id belongs to another worker from w and returns them.
+// subscriptions whose id belongs to another worker from w and returns them.
 func (o *observerIDs) reserveIDs(ctx context.Context, before *workerDoc, w *protocol.Worker) (refused []protocol.RefusedSubscription, err error) {
 	conflicts := make(map[string]error)
 	var mu sync.Mutex

@@ -42,7 +42,7 @@ func (d *Directory) watch(ctx context.Context, first func()) {
 }
 
 // applyWorkerEntry applies a bucket entry to the cache. It purges leftover records of removed
-// ListWorkers that it finds during the initial read.
+// workers that it finds during the initial read.
 func (d *Directory) applyWorkerEntry(ctx context.Context, entry jetstream.KeyValueEntry, initial bool) {
 	id := idOf(entry.Key())
 	if entry.Operation() != jetstream.KeyValuePut {

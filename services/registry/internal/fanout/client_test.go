@@ -1,0 +1,143 @@
+package fanout
+
+import (
+	"context"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
+)
+
+func TestMain(m *testing.M) { meshtest.Main(m) }
+
+const shards = 4
+
+func newClient(t *testing.T) (*Client, *registrytest.Env) {
+	t.Helper()
+	env := registrytest.New(t)
+	env.AddShards(t, "router", shards)
+	return New(env.JetStream), env
+}
+
+// queueOn returns the name of a queue that belongs to the given router shard.
+func queueOn(shard int) string {
+	for i := 0; ; i++ {
+		if queue := "news::@" + strconv.Itoa(i); shardmap.Index(queue, shards) == shard {
+			return queue
+		}
+	}
+}
+
+func TestBroadcast_SumsAllShardsAndRetriesUnavailable(t *testing.T) {
+	c, env := newClient(t)
+	env.AddShards(t, "dlq", 1) // the retry service has never started
+	registrytest.Respond(t, env, routerSubject("*", protocol.VerbClose), func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
+		return protocol.CloseReply{Live: 1, Queues: 2, Arrived: 3, Epoch: 4}, nil
+	})
+	attempts := 0
+	registrytest.Respond(t, env, protocol.SubjectDLQShard+"*."+protocol.VerbClose, func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
+		if attempts++; attempts == 1 {
+			return protocol.CloseReply{}, protocol.Errorf(protocol.CodeUnavailable, "failover")
+		}
+		return protocol.CloseReply{Live: 100, PartialReason: "broker is down"}, nil
+	})
+	got, err := c.Broadcast(t.Context(), protocol.CloseRequest{Execution: "e"})
+	registrytest.NoError(t, err)
+	registrytest.Equal(t, "sum", got, protocol.CloseReply{Live: 104, Queues: 8, Arrived: 12, Epoch: 16, PartialReason: "broker is down"})
+}
+
+func TestSyncWorker_ContactsEachAffectedShardOnce(t *testing.T) {
+	c, env := newClient(t)
+	var got registrytest.Recorder[string]
+	registrytest.Respond(t, env, routerSubject("*", protocol.VerbSyncWorker), func(subject string, q protocol.WorkerChanged) (protocol.Empty, error) {
+		got.Add(subject + " " + q.Worker.ID)
+		return protocol.Empty{}, nil
+	})
+	event := func() protocol.WorkerChanged { return protocol.WorkerChanged{Worker: protocol.Worker{ID: "w"}} }
+	registrytest.NoError(t, c.SyncWorker(t.Context(), event, []string{queueOn(3), queueOn(1), queueOn(3)}))
+	registrytest.Equal(t, "requests", slices.Sorted(slices.Values(got.Take())), []string{
+		routerSubject("router-1", protocol.VerbSyncWorker) + " w", routerSubject("router-3", protocol.VerbSyncWorker) + " w",
+	})
+}
+
+func TestConfigure_GroupsShardsByError(t *testing.T) {
+	c, env := newClient(t)
+	registrytest.Respond(t, env, routerSubject("*", protocol.VerbConfigure), func(subject string, _ protocol.Settings) (protocol.Empty, error) {
+		if strings.Contains(subject, "router-0") || strings.Contains(subject, "router-2") {
+			return protocol.Empty{}, protocol.Errorf(protocol.CodeInternal, "broken")
+		}
+		return protocol.Empty{}, nil
+	})
+	if err := c.Configure(t.Context(), protocol.Settings{}); err == nil || !strings.HasPrefix(err.Error(), "router-0, router-2: ") || strings.Count(err.Error(), "broken") != 1 {
+		t.Errorf("got %v, want one error for router-0 and router-2", err)
+	}
+}
+
+func TestValidate_FailsOnlyIfBrokerRejects(t *testing.T) {
+	c, env := newClient(t)
+	for shard, err := range []error{nil, protocol.Errorf(protocol.CodeInternal, "broken"), protocol.Errorf(protocol.CodeUnsupported, "no priorities")} {
+		registrytest.Respond(t, env, routerSubject(shardmap.Name("router", shard), protocol.VerbValidate), func(_ string, q protocol.ValidateRequest) (protocol.ValidateReply, error) {
+			return protocol.ValidateReply{Warnings: []string{q.Subscriptions[0].Queue}}, err
+		})
+	}
+	warnings, err := c.Validate(t.Context(), []protocol.Subscription{{Queue: queueOn(3)}, {Queue: queueOn(1)}, {Queue: queueOn(0)}})
+	registrytest.NoError(t, err)
+	registrytest.Equal(t, "warnings", warnings, []string{queueOn(0)})
+	_, err = c.Validate(t.Context(), []protocol.Subscription{{Queue: queueOn(0)}, {Queue: queueOn(2)}})
+	registrytest.WantError(t, err, protocol.CodeUnsupported, "no priorities")
+}
+
+func TestEffectivePolicies_MatchRequestOrder(t *testing.T) {
+	c, env := newClient(t)
+	for _, shard := range []string{"router-0", "router-1"} {
+		registrytest.Respond(t, env, routerSubject(shard, protocol.VerbValidate), func(_ string, q protocol.ValidateRequest) (r protocol.ValidateReply, err error) {
+			for _, sub := range q.Subscriptions {
+				r.Effective = append(r.Effective, protocol.EffectivePolicy{MaxRetries: sub.MaxRetries})
+			}
+			return r, nil
+		})
+	}
+	got, err := c.EffectivePolicies(t.Context(), []protocol.Subscription{
+		{Queue: queueOn(1), MaxRetries: 1}, {Queue: queueOn(2), MaxRetries: 2}, {Queue: queueOn(0), MaxRetries: 3}, {Queue: queueOn(1), MaxRetries: 4},
+	})
+	registrytest.NoError(t, err)
+	registrytest.Equal(t, "policies", got, []*protocol.EffectivePolicy{{MaxRetries: 1}, nil, {MaxRetries: 3}, {MaxRetries: 4}})
+}
+
+func TestClient_BeforeFirstRouter(t *testing.T) {
+	env := registrytest.New(t)
+	c := New(env.JetStream)
+	registrytest.NoError(t, c.Configure(t.Context(), protocol.Settings{}))
+	_, err := c.DeleteQueue(t.Context(), "q")
+	registrytest.WantError(t, err, protocol.CodeUnavailable, "no router has started")
+	if stream, err := c.RouterStream(t.Context()); stream != nil || err != nil {
+		t.Errorf("RouterStream = %v, %v; want nil, nil", stream, err)
+	}
+	env.AddShards(t, "router", shards)
+	n, err := c.shardCount(t.Context(), "router")
+	registrytest.NoError(t, err)
+	registrytest.Equal(t, "shards after the first start", n, shards)
+}
+
+func TestUntilConfirmed_RetriesOnlyTransientErrors(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		replies := []error{protocol.Errorf(protocol.CodeTimeout, "slow"), protocol.Errorf(protocol.CodeUnavailable, "failover"), protocol.Errorf(protocol.CodeConflict, "rejected")}
+		err := untilConfirmed(t.Context(), "router-0", func(context.Context) (err error) {
+			err, replies = replies[0], replies[1:]
+			return err
+		})
+		registrytest.WantError(t, err, protocol.CodeConflict, "rejected")
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		err = untilConfirmed(ctx, "router-0", func(context.Context) error { return protocol.Errorf(protocol.CodeUnavailable, "broker is down") })
+		registrytest.WantError(t, err, protocol.CodeUnavailable, "will apply it later: broker is down")
+	})
+}

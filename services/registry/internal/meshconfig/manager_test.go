@@ -1,0 +1,197 @@
+package meshconfig
+
+import (
+	"context"
+	"encoding/json"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
+	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
+)
+
+func TestMain(m *testing.M) { meshtest.Main(m) }
+
+func document(t *testing.T, text string) config.Document {
+	t.Helper()
+	d, err := config.ParseDocument([]byte(text))
+	registrytest.NoError(t, err)
+	return d
+}
+
+func newManager(t *testing.T, env *registrytest.Env, o Options) *Manager {
+	t.Helper()
+	o.Conn, o.Bucket, o.Shards, o.Logger = env.Conn, env.Bucket, fanout.New(env.JetStream), env.Logger
+	o.Subscriptions = func() []protocol.Subscription { return nil }
+	m := New(o)
+	registrytest.NoError(t, m.Init(t.Context()))
+	return m
+}
+
+func edit(t *testing.T, m *Manager, change string) (protocol.ConfigEditReply, error) {
+	t.Helper()
+	return m.Edit(t.Context(), protocol.ConfigEdit{Change: json.RawMessage(change), Actor: "ops"})
+}
+
+// serveShard simulates a mesh with one router shard whose queues hold the given numbers of jobs.
+func serveShard(t *testing.T, env *registrytest.Env, ready, delayed int64) {
+	t.Helper()
+	env.AddShards(t, "router", 1)
+	registrytest.Respond(t, env, protocol.SubjectRouterShard+"*."+protocol.VerbConfigure, func(string, protocol.Settings) (protocol.Empty, error) { return protocol.Empty{}, nil })
+	registrytest.Respond(t, env, protocol.SubjectRouterShard+"*."+protocol.VerbDefine, func(_ string, q protocol.ShardDefineRequest) (protocol.ShardDefineReply, error) {
+		if q.Purge {
+			return protocol.ShardDefineReply{Discarded: ready}, nil
+		}
+		return protocol.ShardDefineReply{Jobs: ready}, nil
+	})
+	registrytest.Respond(t, env, protocol.SubjectDelayedList, func(string, protocol.DelayedListRequest) (protocol.DelayedPage, error) {
+		return protocol.DelayedPage{Total: delayed}, nil
+	})
+	registrytest.Respond(t, env, protocol.SubjectDelayedCancel, func(string, protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
+		return protocol.DelayedOpReply{Count: delayed}, nil
+	})
+}
+
+const rabbitAdapter = `{"adapter":{"name":"rabbitmq","config":{"amqp_url":"amqp://one"}}}`
+
+func TestInit_StoresNothingIfVerifyFails(t *testing.T) {
+	env := registrytest.New(t)
+	m := newManager(t, env, Options{})
+	m.o.Startup = Startup{Seed: document(t, rabbitAdapter), Verify: func(context.Context, protocol.Placement) error {
+		return protocol.Errorf(protocol.CodeUnavailable, "connection refused")
+	}}
+	registrytest.WantError(t, m.Init(t.Context()), protocol.CodeUnavailable, "connection refused")
+	stored, err := m.Get(t.Context(), protocol.ConfigRequest{})
+	registrytest.NoError(t, err)
+	registrytest.Equal(t, "stored revision", stored.Revision, 0)
+	_, err = m.Edit(t.Context(), protocol.ConfigEdit{Change: json.RawMessage(`{}`), IfRevision: new(uint64(7))})
+	registrytest.WantError(t, err, protocol.CodeConflict, "no stored configuration")
+}
+
+func TestEdit_ConflictsOnlyOnSameKeys(t *testing.T) {
+	for concurrent, conflicts := range map[string]bool{`{"subscriber_retention_ms":2}`: true, `{"observers":{"observer_grace_ms":2}}`: false} {
+		env := registrytest.New(t)
+		m, other := newManager(t, env, Options{}), newManager(t, env, Options{})
+		interfere := sync.OnceFunc(func() {
+			_, err := edit(t, other, concurrent)
+			registrytest.NoError(t, err)
+		})
+		_, err := m.editConfig(t.Context(), configEdit{change: func(now *State) (config.Document, error) {
+			interfere()
+			return now.doc.set.Merge(document(t, `{"subscriber_retention_ms":1}`)), nil
+		}})
+		if conflicts {
+			registrytest.WantError(t, err, protocol.CodeConflict, "same keys")
+			continue
+		}
+		registrytest.NoError(t, err)
+		if got := m.Settings(); got.SubscriberRetentionMs != 1 || got.Observers.ObserverGraceMs != 2 {
+			t.Errorf("got settings %+v, want both edits", got)
+		}
+	}
+}
+
+func TestEdit_OfflineRejectsQueueChanges(t *testing.T) {
+	env := registrytest.New(t)
+	env.AddShards(t, "router", 1) // no owner would confirm the edit
+	m := newManager(t, env, Options{Offline: true})
+	_, err := edit(t, m, `{"queue_configs":{"mail":{}}}`)
+	registrytest.WantError(t, err, protocol.CodeUnavailable, "mail")
+	_, err = edit(t, m, `{"subscriber_retention_ms":1}`)
+	registrytest.NoError(t, err)
+}
+
+func TestDefine_PatchesDefinition(t *testing.T) {
+	env := registrytest.New(t)
+	serveShard(t, env, 0, 0)
+	m := newManager(t, env, Options{})
+	for _, step := range []struct {
+		patch      string
+		changed    bool
+		retries    int
+		groupField string
+	}{
+		{`{"type":"fifo","message_group_field":"user","max_retries":7}`, true, 7, "user"},
+		{`{"max_retries":7}`, false, 7, "user"},
+		{`{"type":"standard"}`, true, 7, ""},
+		{`{"max_retries":null}`, true, protocol.DefaultMaxRetries, ""},
+	} {
+		reply, err := m.Define(t.Context(), protocol.DefineRequest{Queue: "mail", Config: json.RawMessage(step.patch)})
+		registrytest.NoError(t, err)
+		if got := m.Current().Definition("mail"); reply.Changed != step.changed || got.MaxRetries != step.retries || got.MessageGroupField != step.groupField {
+			t.Errorf("got %+v and changed = %v, want %+v", got, reply.Changed, step)
+		}
+	}
+}
+
+func TestNamedQueue_WithJobsNeedsPurge(t *testing.T) {
+	env := registrytest.New(t)
+	serveShard(t, env, 2, 3)
+	m := newManager(t, env, Options{Startup: Startup{Seed: document(t, `{"queue_configs":{"mail":{}}}`)}})
+	_, err := m.Define(t.Context(), protocol.DefineRequest{Queue: "mail", Config: json.RawMessage(`{"type":"fifo","message_group_field":"user"}`)})
+	registrytest.WantError(t, err, protocol.CodeConflict, "holds 5 jobs")
+	_, err = m.RemoveQueue(t.Context(), protocol.QueueRemoveRequest{Queue: "mail"})
+	registrytest.WantError(t, err, protocol.CodeConflict, "holds 5 jobs")
+	reply, err := m.RemoveQueue(t.Context(), protocol.QueueRemoveRequest{Queue: "mail", Purge: true})
+	registrytest.NoError(t, err)
+	if !reply.Removed || reply.Discarded != 5 || m.Current().Definition("mail") != nil {
+		t.Errorf("got %+v, want the queue removed with 5 discarded jobs", reply)
+	}
+}
+
+func TestRetirementBlocker_RequiresConfirmedEmptyBroker(t *testing.T) {
+	env := registrytest.New(t)
+	m := newManager(t, env, Options{})
+	for want, broker := range map[string]protocol.BrokerInfo{
+		"":                  {Counted: true},
+		"cannot be counted": {},
+		"1 ready":           {Counted: true, Ready: 1},
+		"1 delayed":         {Counted: true, Delayed: 1},
+		"1 in flight":       {Counted: true, InFlight: 1},
+		"1 dead":            {Counted: true, Dead: 1},
+		"missing":           {Counted: true, Missing: 1},
+		"counters":          {Counted: true, UnreconciledQueues: 1},
+		"unbound":           {Counted: true, PendingOps: 1},
+	} {
+		page, err := json.Marshal(protocol.BrokersPage{Revision: 2, Shards: 1, Total: 1, Brokers: []protocol.BrokerInfo{broker}})
+		registrytest.NoError(t, err)
+		sub, err := env.Conn.Subscribe(protocol.SubjectBrokers, func(m *nats.Msg) { _ = m.Respond(page) })
+		registrytest.NoError(t, err)
+		for revision, want := range map[uint64]string{2: want, 3: "latest configuration"} {
+			got, err := m.retirementBlocker(t.Context(), "id", revision)
+			if err != nil || !strings.Contains(got, want) || (got == "") != (want == "") {
+				t.Errorf("%+v at revision %d: got %q, %v; want %q", broker, revision, got, err, want)
+			}
+		}
+		registrytest.NoError(t, sub.Unsubscribe())
+	}
+}
+
+func TestPlacement_BrokerKeepsIDAtNewAddress(t *testing.T) {
+	before := newState(&configDoc{set: document(t, rabbitAdapter)})
+	after := newState(&configDoc{set: document(t, strings.Replace(rabbitAdapter, "one", "two", 1))})
+	after.updatePlacement(before, nil)
+	if len(after.brokers) != 2 || after.placement().Revision != 1 {
+		t.Fatalf("got placement %+v, want the old and the new broker at revision 1", after.placement())
+	}
+	registrytest.NoError(t, after.mergeDuplicates(before, []protocol.DuplicateBroker{{ID: after.brokers[0].ID, Other: after.brokers[1].ID}}))
+	if got := after.doc.Brokers; len(got) != 1 || got[0].ID != before.brokers[0].ID || !strings.Contains(got[0].Address, "two") {
+		t.Errorf("got brokers %+v, want the new address with id %s", got, before.brokers[0].ID)
+	}
+	registrytest.Equal(t, "broker kind", after.BrokerKind("news::@g"), "rabbitmq")
+	registrytest.Equal(t, "has remote brokers", after.HasRemoteBrokers(), true)
+}
+
+func TestCache_KeepsNewestRevision(t *testing.T) {
+	m := New(Options{})
+	for _, revision := range []uint64{2, 1} {
+		m.cache(newState(&configDoc{revision: revision}))
+	}
+	registrytest.Equal(t, "revision", m.Settings().Revision, 2)
+}

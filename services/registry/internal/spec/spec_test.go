@@ -1,0 +1,192 @@
+package spec_test
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
+	"github.com/waybill-mq/waybill/services/registry/internal/spec"
+)
+
+// observerRequest returns a registration with one observer that is specified by function id and
+// args.
+func observerRequest(args string, change ...func(*protocol.SubscriptionSpec)) protocol.RegisterRequest {
+	spec := protocol.SubscriptionSpec{Ref: "r", FunctionID: protocol.FunctionOnMessage, Args: json.RawMessage(args), ObserverID: "a"}
+	for _, f := range change {
+		f(&spec)
+	}
+	return protocol.RegisterRequest{WorkerID: "w1", Name: "host/w1", Revision: 1, Subscriptions: []protocol.SubscriptionSpec{spec}}
+}
+
+// build validates a registration as the registry does, in a mesh that serves orders::created.
+func build(h protocol.RegisterRequest) (protocol.Worker, error) {
+	if err := spec.CheckSources(&h, func(id string) bool { return id == "orders::created" }); err != nil {
+		return protocol.Worker{}, err
+	}
+	return spec.BuildWorker(&h, nil, time.Now())
+}
+
+func mustBuild(t *testing.T, h protocol.RegisterRequest) protocol.Subscription {
+	t.Helper()
+	w, err := build(h)
+	if err != nil || len(w.Subscriptions) != 1 {
+		t.Fatalf("got %+v, %v; want one subscription", w, err)
+	}
+	return w.Subscriptions[0]
+}
+
+func errorCode(h protocol.RegisterRequest) protocol.Code {
+	_, err := build(h)
+	return protocol.CodeOf(err)
+}
+
+func TestOnMessage_Arguments(t *testing.T) {
+	for args, want := range map[string]protocol.Subscription{
+		`{"topic":"news"}`:              {Queue: "news::observer:a"},
+		`{"queue":"news","group":null}`: {Queue: "news::observer:a"},
+		`{"topic":"news","queue": "news","max_retries":1,"backoff_ms":50}`:     {Queue: "news::observer:a", MaxRetries: 1, BackoffMs: 50},
+		`{"topic":"/topic/news","maxRetries":7,"backoffDelayMs":9}`:            {Queue: "news::observer:a", MaxRetries: 7, BackoffMs: 9},
+		`{"topic":"news","group":"g","max_retries":2,"maxRetries":2}`:          {Queue: "news::@g", MaxRetries: 2},
+		`{"topic":"orders.created","backoff_ms":9007199254,"queue_config":{}}`: {Queue: "orders.created::observer:a", BackoffMs: 9007199254},
+	} {
+		got := mustBuild(t, observerRequest(args))
+		if got.Kind != protocol.KindObserve || got.Queue != want.Queue || got.MaxRetries != want.MaxRetries || got.BackoffMs != want.BackoffMs ||
+			got.TimeoutMs != protocol.DefaultObserverTimeoutMs || !got.ConcurrencyDefault {
+			t.Errorf("%s is %+v", args, got)
+		}
+	}
+	for _, args := range []string{
+		``, `null`, `[]`, `"news"`, `{}`, `{"topic":""}`, `{"topic":"  "}`, `{"topic":null}`, `{"topic":7}`, `{"queue":" \t"}`,
+		`{"topic":"news","x":1}`, `{"Topic":"news"}`, `{"topic":"news","filters":{}}`, `{"topic":"a","queue":"b"}`,
+		`{"topic":"news","max_retries":0}`, `{"topic":"news","max_retries":-1}`, `{"topic":"news","max_retries":"3"}`,
+		`{"topic":"news","max_retries":1.5}`, `{"topic":"news","max_retries":1000001}`, `{"topic":"news","max_retries":1,"maxRetries":2}`,
+		`{"topic":"news","max_retries":99999999999999999999}`, `{"topic":"news","backoff_ms":0}`, `{"topic":"news","backoffDelayMs":[]}`,
+		`{"topic":"news","group":7}`,
+	} {
+		if code := errorCode(observerRequest(args)); code != protocol.CodeInvalidArgs {
+			t.Errorf("%s: %s", args, code)
+		}
+	}
+	for _, args := range []string{`{"topic":"a b"}`, `{"topic":"a.>"}`, `{"topic":"news","group":""}`, `{"topic":"news","group":"a*"}`} {
+		if code := errorCode(observerRequest(args)); code != protocol.CodeInvalidName {
+			t.Errorf("%s: %s", args, code)
+		}
+	}
+}
+
+// A subscription is refused if it duplicates its args in fields or uses options of another kind.
+func TestObserve_RejectsConflictingFields(t *testing.T) {
+	const args = `{"topic":"news"}`
+	for field, refused := range map[string]struct {
+		change func(*protocol.SubscriptionSpec)
+		code   protocol.Code
+	}{
+		"kind":             {func(s *protocol.SubscriptionSpec) { s.Kind = protocol.KindListen }, protocol.CodeInvalidArgs},
+		"topic":            {func(s *protocol.SubscriptionSpec) { s.Topic = "news" }, protocol.CodeInvalidArgs},
+		"route":            {func(s *protocol.SubscriptionSpec) { s.Route = "r" }, protocol.CodeInvalidArgs},
+		"max_retries":      {func(s *protocol.SubscriptionSpec) { s.MaxRetries = 3 }, protocol.CodeInvalidArgs},
+		"queue_config":     {func(s *protocol.SubscriptionSpec) { s.QueueConfig = []byte(`{}`) }, protocol.CodeInvalidArgs},
+		"no function":      {func(s *protocol.SubscriptionSpec) { s.FunctionID = "" }, protocol.CodeInvalidArgs},
+		"unknown function": {func(s *protocol.SubscriptionSpec) { s.FunctionID = "queue::on-massage" }, protocol.CodeFunctionNotFound},
+		"other function":   {func(s *protocol.SubscriptionSpec) { s.FunctionID = "orders::created" }, protocol.CodeUnsupported},
+		"no topic": {func(s *protocol.SubscriptionSpec) {
+			*s = protocol.SubscriptionSpec{Ref: "r", Kind: protocol.KindObserve, Topic: " "}
+		}, protocol.CodeInvalidArgs},
+		"a queue's target": {func(s *protocol.SubscriptionSpec) {
+			*s = protocol.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", Target: &protocol.FunctionSpec{ID: "f"}}
+		}, protocol.CodeInvalidArgs},
+		"a queue's filters": {func(s *protocol.SubscriptionSpec) {
+			*s = protocol.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", Filters: []byte(`{}`)}
+		}, protocol.CodeInvalidArgs},
+		"a target's name": {func(s *protocol.SubscriptionSpec) { s.Target = &protocol.FunctionSpec{ID: "a b"} }, protocol.CodeInvalidName},
+		"built-in target": {func(s *protocol.SubscriptionSpec) {
+			s.Target = &protocol.FunctionSpec{ID: protocol.FunctionOnMessage}
+		}, protocol.CodeForbidden},
+	} {
+		if code := errorCode(observerRequest(args, refused.change)); code != refused.code {
+			t.Errorf("%s: %s", field, code)
+		}
+	}
+	h := observerRequest(args)
+	h.Namespace = "a.b"
+	if code := errorCode(h); code != protocol.CodeInvalidName {
+		t.Errorf("namespace: %s", code)
+	}
+}
+
+func TestQueueConfig_ExplicitFieldsTakePrecedence(t *testing.T) {
+	sub := mustBuild(t, observerRequest(`{"topic":"news","max_retries":2,"backoffDelayMs":20,"queue_config":{"maxRetries":7,"backoffDelayMs":70}}`))
+	if sub.MaxRetries != 2 || sub.BackoffMs != 20 {
+		t.Errorf("%+v", sub)
+	}
+	five := 5
+	sub = mustBuild(t, protocol.RegisterRequest{WorkerID: "w1", Name: "host/w1", Subscriptions: []protocol.SubscriptionSpec{{
+		Ref: "r", Kind: protocol.KindObserve, Topic: "news", MaxRetries: 2, BackoffMs: 20, Concurrency: &five, Type: protocol.TypeFIFO, MaxPriority: 2,
+		QueueConfig: json.RawMessage(`{"maxRetries":7,"backoffDelayMs":70,"concurrency":70,"type":"concurrent","maxPriority":70}`),
+	}}})
+	if sub.MaxRetries != 2 || sub.BackoffMs != 20 || sub.Concurrency != 5 || sub.Type != protocol.TypeFIFO || sub.MaxPriority != 2 || sub.Serial {
+		t.Errorf("%+v", sub)
+	}
+}
+
+// Filters are validated at registration and stored in canonical form.
+func TestFilters_ValidatedAtRegistration(t *testing.T) {
+	filtered := func(filter string) protocol.RegisterRequest {
+		return observerRequest(`{"topic":"news"}`, func(s *protocol.SubscriptionSpec) { s.Filters = json.RawMessage(filter) })
+	}
+	for filter, want := range map[string]string{
+		`{}`: "", `null`: "", `{"input.priority": {"$eq": "high"}}`: `{"input.priority":{"$eq":"high"}}`,
+	} {
+		if got := string(mustBuild(t, filtered(filter)).Filters); got != want {
+			t.Errorf("%s is stored as %s", filter, got)
+		}
+	}
+	for _, filter := range []string{`{"input.priority":"high"}`, `{"priority":{"$eq":1}}`, `[]`, `{"input.n":{"$regex":"x"}}`} {
+		h := filtered(filter)
+		_, err := build(h)
+		if protocol.CodeOf(err) != protocol.CodeInvalidFilter || !strings.Contains(err.Error(), "news::observer:a") {
+			t.Errorf("%s: %v", filter, err)
+		}
+	}
+}
+
+func TestBuildWorker_KeepsSinceUnlessQueueOptionsChange(t *testing.T) {
+	first, later := time.Unix(1, 0), time.Unix(2, 0)
+	h := observerRequest(`{"topic":"news","max_retries":3}`)
+	before, err := spec.BuildWorker(&h, nil, first)
+	registrytest.NoError(t, err)
+	for args, want := range map[string]time.Time{
+		`{"topic":"news","max_retries":3}`:                                   first,
+		`{"topic":"news","max_retries":3,"queue_config":{"concurrency":9}}`:  first,
+		`{"topic":"news","max_retries":3,"queue_config":{"delaySeconds":0}}`: later,
+		`{"topic":"news","max_retries":4}`:                                   later,
+		`{"topic":"other","max_retries":3}`:                                  later,
+	} {
+		h := observerRequest(args)
+		w, err := spec.BuildWorker(&h, &before, later)
+		registrytest.NoError(t, err)
+		registrytest.Equal(t, "worker's Since with "+args, w.Since, first)
+		registrytest.Equal(t, "subscription's Since with "+args, w.Subscriptions[0].Since, want)
+	}
+}
+
+func TestRegisterReply_WildcardCoversAllDeliverySubjects(t *testing.T) {
+	h := observerRequest(`{"topic":"news"}`)
+	f := protocol.DeclaredFunction{FunctionSpec: protocol.FunctionSpec{Namespace: "shop", ID: "f"}}
+	h.Frames, h.Jobs, h.Functions = true, true, []protocol.DeclaredFunction{f, f}
+	w, err := build(h)
+	registrytest.NoError(t, err)
+	r := spec.RegisterReply(&w, time.Second, nil)
+	prefix, ok := strings.CutSuffix(r.Deliver, "*")
+	if !ok || len(r.Functions) != 1 {
+		t.Fatalf("got %+v, want a wildcard subject and one function", r)
+	}
+	for _, subject := range []string{w.Frames, r.Subscriptions[0].Deliver, r.Functions[0].Deliver} {
+		if last, ok := strings.CutPrefix(subject, prefix); !ok || strings.Contains(last, ".") {
+			t.Errorf("got subject %s, want a match of %s", subject, r.Deliver)
+		}
+	}
+}

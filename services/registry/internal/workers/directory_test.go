@@ -1,0 +1,82 @@
+package workers
+
+import (
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
+	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
+	"github.com/waybill-mq/waybill/services/registry/internal/registrytest"
+)
+
+func TestMain(m *testing.M) { meshtest.Main(m) }
+
+// newDirectory returns a directory without background tasks, so its cache follows only its own writes.
+func newDirectory(env *registrytest.Env) *Directory {
+	return New(Options{
+		Conn: env.Conn, Bucket: env.Bucket, Shards: fanout.New(env.JetStream), Config: meshconfig.New(meshconfig.Options{}),
+		Logger: env.Logger, KeepaliveTimeout: time.Minute,
+	})
+}
+
+func register(t *testing.T, d *Directory, worker string, revision uint64, subs ...protocol.SubscriptionSpec) protocol.RegisterReply {
+	t.Helper()
+	reply, err := d.Register(t.Context(), protocol.RegisterRequest{WorkerID: worker, Name: worker, Revision: revision, Subscriptions: subs})
+	registrytest.NoError(t, err)
+	return reply
+}
+
+func TestRegister_ChecksBucketWhenCacheIsStale(t *testing.T) {
+	env := registrytest.New(t)
+	a, b := newDirectory(env), newDirectory(env)
+	register(t, a, "w1", 2, protocol.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", Type: protocol.TypeFIFO})
+	_, err := b.Register(t.Context(), protocol.RegisterRequest{WorkerID: "w1", Revision: 1})
+	registrytest.WantError(t, err, protocol.CodeConflict, "older than the stored revision 2")
+	reply := register(t, b, "w2", 1, protocol.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r", Type: protocol.TypeConcurrent})
+	if len(reply.Refused) != 1 || reply.Refused[0].Error.Code != protocol.CodeConflict {
+		t.Errorf("got refusals %+v, want CONFLICT for the contradicting ordering", reply.Refused)
+	}
+}
+
+func TestSuspendExecution_AffectsOnlyThatExecution(t *testing.T) {
+	d := newDirectory(registrytest.New(t))
+	register(t, d, "w", 1, protocol.SubscriptionSpec{Ref: "1", Execution: "e", Route: "r", MaxRetries: 7}, protocol.SubscriptionSpec{Ref: "2", Execution: "e2", Route: "r", MaxRetries: 7})
+	registrytest.NoError(t, d.SuspendExecution(t.Context(), "e"))
+	registrytest.Equal(t, "subscribed executions", d.SubscribedExecutions(), map[string]bool{"e2": true})
+	for execution, want := range map[string]int{"e": 0, "e2": 7} {
+		policy, err := d.Policy(t.Context(), protocol.PolicyRequest{Queue: scope.ScopedName(execution, "r")})
+		registrytest.NoError(t, err)
+		registrytest.Equal(t, "max_retries of "+execution, policy.MaxRetries, want)
+	}
+	registrytest.NoError(t, d.ResumeExecution(t.Context(), "e"))
+	registrytest.Equal(t, "subscribed executions after resuming", d.SubscribedExecutions(), map[string]bool{"e": true, "e2": true})
+}
+
+func TestRemoveObserver_DiscardsMessagesAndFreesID(t *testing.T) {
+	env := registrytest.New(t)
+	env.AddShards(t, "router", 1)
+	deletions := []protocol.DeleteQueueReply{{Known: true, Discarded: 2, Remaining: 1}, {Discarded: 1, DeadLetters: 4}, {}}
+	registrytest.Respond(t, env, protocol.SubjectRouterShard+"*."+protocol.VerbDeleteQueue, func(string, protocol.DeleteQueueRequest) (r protocol.DeleteQueueReply, err error) {
+		r, deletions = deletions[0], deletions[1:]
+		return r, nil
+	})
+	for _, subject := range []string{protocol.SubjectRouterShard + "*." + protocol.VerbSyncWorker, protocol.SubjectDelayedCancel, protocol.SubjectDLQDiscard} {
+		registrytest.Respond(t, env, subject, func(string, protocol.Empty) (protocol.Empty, error) { return protocol.Empty{}, nil })
+	}
+	d, observer := newDirectory(env), protocol.SubscriptionSpec{Ref: "r", Kind: protocol.KindObserve, Topic: "news", ObserverID: "a"}
+	q := protocol.ObserverRemoveRequest{Queue: register(t, d, "w1", 1, observer).Subscriptions[0].Queue}
+	_, err := d.RemoveObserver(t.Context(), q)
+	registrytest.WantError(t, err, protocol.CodeConflict, "observed by w1")
+	_, err = d.Deregister(t.Context(), protocol.DeregisterRequest{WorkerID: "w1"})
+	registrytest.NoError(t, err)
+	registrytest.Equal(t, "refusals within the grace period", len(register(t, d, "w2", 1, observer).Refused), 1)
+	got, err := d.RemoveObserver(t.Context(), q)
+	registrytest.NoError(t, err)
+	registrytest.Equal(t, "reply", got, protocol.ObserverRemoveReply{Queue: q.Queue, Discarded: 3, DeadLetters: 4})
+	_, err = d.RemoveObserver(t.Context(), q)
+	registrytest.WantError(t, err, protocol.CodeNotFound, q.Queue)
+	registrytest.Equal(t, "refusals after the removal", len(register(t, d, "w2", 2, observer).Refused), 0)
+}
