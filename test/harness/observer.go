@@ -8,13 +8,13 @@ import (
 // Set changes the mesh's settings.
 func (m *Mesh) Set(change config.Overrides) {
 	m.t.Helper()
-	mustRequest[protocol.ConfigEditReply](m, protocol.SubjectConfigEdit, protocol.ConfigEdit{Change: change.Document().JSON()})
+	mustRequest(m, m.admin.EditConfig, protocol.ConfigEdit{Change: change.Document().JSON()})
 }
 
 // Observer returns the observer or consumer group that owns a queue, and whether it is listed.
 func (m *Mesh) Observer(queue string) (info protocol.ObserverInfo, listed bool) {
 	m.t.Helper()
-	page := mustRequest[protocol.ObserversPage](m, protocol.SubjectObservers, protocol.ObserversRequest{Queue: queue})
+	page := mustRequest(m, m.admin.Observers, protocol.ObserversRequest{Queue: queue})
 	if len(page.Observers) == 0 {
 		return info, false
 	}
@@ -34,5 +34,5 @@ func (m *Mesh) AwaitObserver(queue string, state protocol.ObserverState) (info p
 
 // RemoveObserver removes an observer or consumer group. It does not retry.
 func (m *Mesh) RemoveObserver(queue string) (protocol.ObserverRemoveReply, error) {
-	return requestWithin[protocol.ObserverRemoveReply](m.t.Context(), m.nc, Timeout, protocol.SubjectObserverRemove, protocol.ObserverRemoveRequest{Queue: queue})
+	return requestWithin(m, Timeout, m.admin.RemoveObserver, protocol.ObserverRemoveRequest{Queue: queue})
 }

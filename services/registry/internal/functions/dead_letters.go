@@ -32,21 +32,21 @@ func (p *Provider) redriveTarget(ctx context.Context, q protocol.TargetRequest) 
 	if err != nil {
 		return protocol.RedriveReply{}, err
 	}
-	reply, err := admin.ApplyDLQOp(ctx, p.nc, protocol.SubjectDLQRedrive, sources, protocol.DLQOpRequest{Actor: actorFunction})
+	reply, err := p.admin.Redrive(ctx, admin.Selection{Sources: sources, Actor: actorFunction})
 	return protocol.RedriveReply{Queue: name, Redriven: reply.Count}, err
 }
 
 func (p *Provider) redriveMessage(ctx context.Context, q protocol.MessageRequest) (protocol.MessageReply, error) {
-	return p.applyToMessage(ctx, protocol.SubjectDLQRedrive, q)
+	return p.applyToMessage(ctx, p.admin.Redrive, q)
 }
 
 func (p *Provider) discardMessage(ctx context.Context, q protocol.MessageRequest) (protocol.MessageReply, error) {
-	return p.applyToMessage(ctx, protocol.SubjectDLQDiscard, q)
+	return p.applyToMessage(ctx, p.admin.Discard, q)
 }
 
 // applyToMessage redrives or discards a message's dead letters in the target only. Its dead letters
 // in other queues are not affected.
-func (p *Provider) applyToMessage(ctx context.Context, subject string, q protocol.MessageRequest) (protocol.MessageReply, error) {
+func (p *Provider) applyToMessage(ctx context.Context, apply func(context.Context, admin.Selection) (protocol.DLQOpReply, error), q protocol.MessageRequest) (protocol.MessageReply, error) {
 	name, sources, err := sourcesOf(&q.TargetRequest)
 	if err == nil && q.MessageID == "" {
 		err = protocol.Errorf(protocol.CodeInvalidArgs, "message_id is required: set it to the id of the dead letter")
@@ -54,7 +54,7 @@ func (p *Provider) applyToMessage(ctx context.Context, subject string, q protoco
 	if err != nil {
 		return protocol.MessageReply{}, err
 	}
-	reply, err := admin.ApplyDLQOp(ctx, p.nc, subject, sources, protocol.DLQOpRequest{MessageID: q.MessageID, Actor: actorFunction})
+	reply, err := apply(ctx, admin.Selection{Sources: sources, MessageID: q.MessageID, Actor: actorFunction})
 	return protocol.MessageReply{Queue: name, MessageID: q.MessageID, Redriven: reply.Count}, err
 }
 
@@ -70,7 +70,7 @@ func (p *Provider) deadMessages(ctx context.Context, q protocol.DLQMessagesReque
 		q.Limit = deadMessagesPage
 	}
 	remaining := int(p.nc.MaxPayload() / 2)
-	page, err := admin.DeadLetters(ctx, p.nc, admin.DeadLetterQuery{Sources: sources, Offset: q.Offset, Limit: q.Limit, Payloads: remaining})
+	page, err := p.admin.DeadLetters(ctx, admin.DeadLetterQuery{Sources: sources, Offset: q.Offset, Limit: q.Limit, Payloads: remaining})
 	if err == nil {
 		err = shardhost.BrokersUnavailableError(page.UnavailableBrokers)
 	}

@@ -7,7 +7,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/registry/internal/meshconfig"
@@ -26,7 +25,7 @@ func (p *Provider) listTopics(ctx context.Context, _ protocol.Empty) ([]protocol
 	if err != nil {
 		return nil, err
 	}
-	topics, err := admin.Topics(ctx, p.nc, now.BrokerKind)
+	topics, err := p.admin.Topics(ctx, now.BrokerKind)
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +43,7 @@ func (p *Provider) topicStats(ctx context.Context, q protocol.TargetRequest) (pr
 	if err != nil {
 		return protocol.TopicStats{}, err
 	}
-	stats, err := admin.TopicStats(ctx, p.nc, sources)
+	stats, err := p.admin.TopicStats(ctx, sources)
 	if err != nil {
 		return stats, err
 	}
@@ -72,7 +71,7 @@ func (p *Provider) dlqUnsupportedReason(ctx context.Context, now *meshconfig.Sta
 		if !config.IsTopicsOnly(now.BrokerKind(queue)) {
 			continue
 		}
-		_, err := mesh.Request[protocol.DLQPage](ctx, p.nc, protocol.SubjectDLQList, protocol.DLQListRequest{Queue: source.Queue, Topic: source.Topic, Limit: 1})
+		_, err := p.admin.DeadLetterPage(ctx, protocol.DLQListRequest{Queue: source.Queue, Topic: source.Topic, Limit: 1})
 		if protocol.CodeOf(err) == protocol.CodeUnsupported {
 			return protocol.AsError(err).Message
 		}
@@ -85,7 +84,7 @@ func (p *Provider) deadTopics(ctx context.Context, q protocol.DLQTopicsRequest) 
 	if err != nil {
 		return nil, err
 	}
-	dead, err := admin.DeadTopics(ctx, p.nc, now.BrokerKind)
+	dead, err := p.admin.DeadTopics(ctx, now.BrokerKind)
 	if err != nil || !q.IncludeEmpty {
 		return dead, err
 	}

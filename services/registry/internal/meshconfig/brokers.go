@@ -52,7 +52,7 @@ func (m *Manager) checkBrokers(ctx context.Context, before, after *State, abando
 // prepareRouters makes every router connect to the brokers of a configuration. It returns the pairs
 // of entries that refer to the same broker.
 func (m *Manager) prepareRouters(ctx context.Context, after *State) (duplicates []protocol.DuplicateBroker, err error) {
-	routers, err := mesh.Gather[protocol.Ready](ctx, m.nc, protocol.SubjectReady, protocol.Empty{}, 0)
+	routers, err := m.admin.Ready(ctx, 0)
 	if err != nil {
 		return nil, err
 	}

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -132,7 +131,7 @@ func (m *Manager) checkEmpty(ctx context.Context, queue, remedy string) error {
 	if err != nil {
 		return err
 	}
-	delayed, err := mesh.Request[protocol.DelayedPage](ctx, m.nc, protocol.SubjectDelayedList, protocol.DelayedListRequest{Queue: scope.JobsQueue(queue), Limit: 1})
+	delayed, err := m.admin.DelayedPage(ctx, protocol.DelayedListRequest{Queue: scope.JobsQueue(queue), Limit: 1})
 	if err != nil {
 		return err
 	}

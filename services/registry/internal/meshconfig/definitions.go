@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/registry/internal/paging"
@@ -157,7 +157,7 @@ func (m *Manager) confirmDefinition(ctx context.Context, now *State, queue strin
 	if err != nil || !purge || now.Definition(queue) != nil {
 		return reply.Discarded, err
 	}
-	delayed, err := mesh.Request[protocol.DelayedOpReply](ctx, m.nc, protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Queue: scope.JobsQueue(queue)})
+	delayed, err := m.admin.CancelDelayed(ctx, admin.Selection{Sources: []admin.Source{{Queue: scope.JobsQueue(queue)}}})
 	return reply.Discarded + delayed.Count, err
 }
 

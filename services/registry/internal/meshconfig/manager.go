@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
@@ -35,6 +36,7 @@ type Options struct {
 type Manager struct {
 	o      Options
 	nc     *nats.Conn
+	admin  *admin.Client
 	bucket *kv.Bucket
 	shards *fanout.Client
 	log    *slog.Logger
@@ -46,7 +48,7 @@ type Manager struct {
 // New returns a manager that holds the default configuration. The caller must call Init and then
 // run Watch and RetireReplaced.
 func New(o Options) *Manager {
-	return &Manager{o: o, nc: o.Conn, bucket: o.Bucket, shards: o.Shards, log: o.Logger, current: newState(&configDoc{})}
+	return &Manager{o: o, nc: o.Conn, admin: admin.New(o.Conn), bucket: o.Bucket, shards: o.Shards, log: o.Logger, current: newState(&configDoc{})}
 }
 
 // Current returns the cached configuration, which may lag behind an edit by another registry.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -41,6 +42,7 @@ type Options struct {
 // Directory registers, lists and expires workers. It is safe for concurrent use.
 type Directory struct {
 	nc     *nats.Conn
+	admin  *admin.Client
 	store  *store
 	shards *fanout.Client
 	config *meshconfig.Manager
@@ -60,7 +62,7 @@ type Directory struct {
 // New returns a directory that is ready to start.
 func New(o Options) *Directory {
 	d := &Directory{
-		nc: o.Conn, store: &store{bucket: o.Bucket}, shards: o.Shards, config: o.Config, log: o.Logger,
+		nc: o.Conn, admin: admin.New(o.Conn), store: &store{bucket: o.Bucket}, shards: o.Shards, config: o.Config, log: o.Logger,
 		cache: newWorkerCache(), presence: newPresence(o.KeepaliveTimeout),
 		confirmed: confirmedRevisions{revisions: map[string]uint64{}},
 		feed:      &feed{nc: o.Conn, log: o.Logger, events: make(chan event, maxPendingEvents)},

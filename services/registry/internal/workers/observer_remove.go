@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -49,7 +50,8 @@ func (d *Directory) RemoveObserver(ctx context.Context, q protocol.ObserverRemov
 // purgeQueue discards a queue's delayed messages, then its ready messages, then its dead letters.
 // It returns the number of messages that may remain.
 func (d *Directory) purgeQueue(ctx context.Context, q *protocol.ObserverRemoveRequest, removed *protocol.ObserverRemoveReply, known *bool) (left int64, err error) {
-	cancelled, err := mesh.Request[protocol.DelayedOpReply](ctx, d.nc, protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Queue: q.Queue, Actor: q.Actor})
+	messages := admin.Selection{Sources: []admin.Source{{Queue: q.Queue}}, Actor: q.Actor}
+	cancelled, err := d.admin.CancelDelayed(ctx, messages)
 	if err != nil {
 		return 0, err
 	}
@@ -60,7 +62,7 @@ func (d *Directory) purgeQueue(ctx context.Context, q *protocol.ObserverRemoveRe
 	}
 	removed.Discarded += deleted.Discarded
 	*known = *known || deleted.Known
-	letters, err := mesh.Request[protocol.DLQOpReply](ctx, d.nc, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{Queue: q.Queue, Actor: q.Actor})
+	letters, err := d.admin.Discard(ctx, messages)
 	removed.DeadLetters += letters.Count + deleted.DeadLetters
 	return deleted.Remaining + cancelled.Count, err
 }

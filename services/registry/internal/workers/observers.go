@@ -5,7 +5,6 @@ import (
 	"context"
 	"slices"
 
-	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/registry/internal/paging"
@@ -28,7 +27,7 @@ func (d *Directory) ListObservers(ctx context.Context, q protocol.ObserversReque
 			return page, err
 		}
 	}
-	queues, err := admin.Queues(ctx, d.nc, protocol.QueuesRequest{
+	queues, err := d.admin.Queues(ctx, protocol.QueuesRequest{
 		Queue: q.Queue, Topic: q.Topic, Subscribers: true, After: q.After, Limit: min(limit, maxObserversPage),
 	})
 	if err := cmp.Or(err, queues.Missing.Err()); err != nil {
