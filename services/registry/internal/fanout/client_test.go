@@ -29,7 +29,7 @@ func newClient(t *testing.T) (*Client, *registrytest.Env) {
 // queueOn returns the name of a queue that belongs to the given router shard.
 func queueOn(shard int) string {
 	for i := 0; ; i++ {
-		if queue := "news::@" + strconv.Itoa(i); shardmap.Index(queue, shards) == shard {
+		if queue := "topic" + strconv.Itoa(i) + "::@g"; shardmap.Index(queue, shards) == shard {
 			return queue
 		}
 	}
@@ -63,20 +63,20 @@ func TestSyncWorker_ContactsEachAffectedShardOnce(t *testing.T) {
 	event := func() protocol.WorkerChanged { return protocol.WorkerChanged{Worker: protocol.Worker{ID: "w"}} }
 	registrytest.NoError(t, c.SyncWorker(t.Context(), event, []string{queueOn(3), queueOn(1), queueOn(3)}))
 	registrytest.Equal(t, "requests", slices.Sorted(slices.Values(got.Take())), []string{
-		routerSubject("router-1", protocol.VerbSyncWorker) + " w", routerSubject("router-3", protocol.VerbSyncWorker) + " w",
+		routerSubject("router-01", protocol.VerbSyncWorker) + " w", routerSubject("router-03", protocol.VerbSyncWorker) + " w",
 	})
 }
 
 func TestConfigure_GroupsShardsByError(t *testing.T) {
 	c, env := newClient(t)
 	registrytest.Respond(t, env, routerSubject("*", protocol.VerbConfigure), func(subject string, _ protocol.Settings) (protocol.Empty, error) {
-		if strings.Contains(subject, "router-0") || strings.Contains(subject, "router-2") {
+		if strings.Contains(subject, "router-00") || strings.Contains(subject, "router-02") {
 			return protocol.Empty{}, protocol.Errorf(protocol.CodeInternal, "broken")
 		}
 		return protocol.Empty{}, nil
 	})
-	if err := c.Configure(t.Context(), protocol.Settings{}); err == nil || !strings.HasPrefix(err.Error(), "router-0, router-2: ") || strings.Count(err.Error(), "broken") != 1 {
-		t.Errorf("got %v, want one error for router-0 and router-2", err)
+	if err := c.Configure(t.Context(), protocol.Settings{}); err == nil || !strings.HasPrefix(err.Error(), "router-00, router-02: ") || strings.Count(err.Error(), "broken") != 1 {
+		t.Errorf("got %v, want one error for router-00 and router-02", err)
 	}
 }
 
@@ -96,7 +96,7 @@ func TestValidate_FailsOnlyIfBrokerRejects(t *testing.T) {
 
 func TestEffectivePolicies_MatchRequestOrder(t *testing.T) {
 	c, env := newClient(t)
-	for _, shard := range []string{"router-0", "router-1"} {
+	for _, shard := range []string{"router-00", "router-01"} {
 		registrytest.Respond(t, env, routerSubject(shard, protocol.VerbValidate), func(_ string, q protocol.ValidateRequest) (r protocol.ValidateReply, err error) {
 			for _, sub := range q.Subscriptions {
 				r.Effective = append(r.Effective, protocol.EffectivePolicy{MaxRetries: sub.MaxRetries})
@@ -129,7 +129,7 @@ func TestClient_BeforeFirstRouter(t *testing.T) {
 func TestUntilConfirmed_RetriesOnlyTransientErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		replies := []error{protocol.Errorf(protocol.CodeTimeout, "slow"), protocol.Errorf(protocol.CodeUnavailable, "failover"), protocol.Errorf(protocol.CodeConflict, "rejected")}
-		err := untilConfirmed(t.Context(), "router-0", func(context.Context) (err error) {
+		err := untilConfirmed(t.Context(), "router-00", func(context.Context) (err error) {
 			err, replies = replies[0], replies[1:]
 			return err
 		})
@@ -137,7 +137,7 @@ func TestUntilConfirmed_RetriesOnlyTransientErrors(t *testing.T) {
 
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		err = untilConfirmed(ctx, "router-0", func(context.Context) error { return protocol.Errorf(protocol.CodeUnavailable, "broker is down") })
+		err = untilConfirmed(ctx, "router-00", func(context.Context) error { return protocol.Errorf(protocol.CodeUnavailable, "broker is down") })
 		registrytest.WantError(t, err, protocol.CodeUnavailable, "will apply it later: broker is down")
 	})
 }
