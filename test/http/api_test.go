@@ -257,7 +257,7 @@ func TestLists_Paginate(t *testing.T) {
 	if len(executions) != 7 || executions[6] != "run-6" {
 		t.Errorf("executions %v", executions)
 	}
-	for _, bad := range []string{"queues?limit=0", "queues?limit=1001", "waiting?limit=-1", "dead-letters?offset=-1", "queues?queue=x::y", "queues?nonsense=1", "dead-letters?queue=a/b&topic=c"} {
+	for _, bad := range []string{"queues?limit=0", "queues?limit=1001", "delayed?limit=-1", "dead-letters?offset=-1", "queues?queue=x::y", "queues?nonsense=1", "dead-letters?queue=a/b&topic=c"} {
 		wantProblem(t, call(t, m.HTTP, "GET", api+"/"+bad, ""), http.StatusBadRequest, protocol.CodeInvalidArgs)
 	}
 }
