@@ -338,3 +338,26 @@ func TestShardRequests_AreValidated(t *testing.T) {
 		t.Errorf("got %d delayed messages, want 3", got)
 	}
 }
+
+// Release and cancel apply to recovered messages even if none has arrived since the restart.
+func TestOps_ApplyAfterRestart(t *testing.T) {
+	m := shardhosttest.Start(t)
+	m.StartRouter(2)
+	s := start(t, m, "one")
+	released, canceled := newDelayedMessage("retry-00", queueOf(1), time.Hour), newDelayedMessage("retry-01", queueOf(2), time.Hour)
+	m.HandOver(released, canceled)
+	stop(t, s)
+	start(t, m, "one")
+	meshtest.Eventually(t, "ready", func() bool {
+		return request[protocol.Ready](t, m, protocol.SubjectReady, protocol.Empty{}).Ready
+	})
+	if n := applyOp(t, m, protocol.SubjectDelayedCancel, protocol.DelayedOpRequest{Queue: queueOf(2)}); n != 1 {
+		t.Fatalf("canceled %d, want 1", n)
+	}
+	if n := applyOp(t, m, protocol.SubjectDelayedRelease, protocol.DelayedOpRequest{All: true}); n != 1 {
+		t.Fatalf("released %d, want 1", n)
+	}
+	if got := m.Await(1)[0].Message.ID; got != released.Message.ID {
+		t.Errorf("got message %s, want %s", got, released.Message.ID)
+	}
+}
