@@ -33,19 +33,15 @@ import (
 const instrumentationName = "github.com/waybill-mq/waybill/services/router"
 
 // wire creates the router's components and connects them to each other. It starts none of them.
-func (s *Service) wire(context.Context) (err error) {
+func (s *Service) wire(context.Context) error {
 	o := &s.opts
-	s.mesh, err = mesh.NewService(s.conn, mesh.ServiceOptions{Name: serviceName, Instance: o.Instance, Version: o.Version, Logger: s.log})
-	if err != nil {
-		return err
-	}
 	env := &shardEnv{
 		instance: o.Instance, inbox: nats.NewInbox(), log: s.log, conn: s.conn, clock: clock.New(),
 		tracer: tracing.New(otel.GetTracerProvider(), instrumentationName, o.Version), replier: publish.NewReplier(s.conn, s.log),
 		depths: new(brokerpool.DepthCache), handoverTargets: new(handover.Targets),
 		superseded: new(atomic.Uint64), shardTasks: new(sync.WaitGroup),
 	}
-	h := &host{env: env, mesh: s.mesh, loads: ledger.NewLoadReporter(), memoryLimit: o.MemoryLimit}
+	h := &host{env: env, loads: ledger.NewLoadReporter(), memoryLimit: o.MemoryLimit}
 	s.host = h
 	env.builtin = builtin.New(protocol.DurabilityMemory, env.handoverTargets.Of) // until the storage is measured
 	env.limits = limits.NewEnforcer(o.Limits, o.MemoryLimit, h.load)
@@ -76,7 +72,6 @@ func (s *Service) wire(context.Context) (err error) {
 		BodyCache: ledger.NewBodyCache(o.BodyCacheBytes), Reporter: h.loads, AcceptLoss: o.AcceptLoss, Logger: s.log,
 	}
 	s.lifecycle.Add("brokers", env.brokers.Close)
-	s.lifecycle.Add("endpoints", s.mesh.Stop)
 	return nil
 }
 
@@ -110,8 +105,14 @@ func (s *Service) loadConfig(ctx context.Context) error {
 
 // acquireShards opens this router's share of the shards. They start dispatching once their workers
 // are loaded from the registry.
-func (s *Service) acquireShards(ctx context.Context) error {
+func (s *Service) acquireShards(ctx context.Context) (err error) {
+	s.mesh, err = mesh.NewService(s.conn, mesh.ServiceOptions{Name: serviceName, Instance: s.opts.Instance, Version: s.opts.Version, Logger: s.log})
+	if err != nil {
+		return err
+	}
+	s.lifecycle.Add("endpoints", s.mesh.Stop)
 	h := s.host
+	h.mesh = s.mesh
 	if _, err := s.mesh.Raw("replies", h.env.inbox+".>", "", h.routeReply); err != nil {
 		return err
 	}

@@ -49,16 +49,14 @@ func (a *Messages) ListDeadLetters(ctx context.Context, q protocol.BrokerDLQList
 	if err != nil {
 		return page, err
 	}
-	for _, rq := range queues {
-		if unreachable.has(&rq) {
-			continue
-		}
-		total, found, err := listDeadLetters(ctx, &rq, id, &q)
-		if err != nil && !unreachable.record(&rq, err) {
-			return page, err
-		}
+	err = unreachable.visit(queues, func(rq *brokerpool.Queue) error {
+		total, found, err := listDeadLetters(ctx, rq, id, &q)
 		page.Total += total
 		all = append(all, withSortKeys(found)...)
+		return err
+	})
+	if err != nil {
+		return page, err
 	}
 	page.UnavailableBrokers = unreachable.messages()
 	slices.SortStableFunc(all, func(a, b orderedDeadLetter) int { return cmp.Compare(a.sortKey, b.sortKey) })
@@ -191,16 +189,9 @@ func (a *Messages) ApplyDeadLetterOp(ctx context.Context, q protocol.BrokerDLQOp
 	if err != nil {
 		return reply, err
 	}
-	for _, rq := range queues {
-		if unreachable.has(&rq) {
-			continue
-		}
-		if err := a.applyDeadLetterOpToQueue(ctx, &rq, id, &q, &reply); err != nil && !unreachable.record(&rq, err) {
-			return reply, err
-		}
-	}
+	err = unreachable.visit(queues, func(rq *brokerpool.Queue) error { return a.applyDeadLetterOpToQueue(ctx, rq, id, &q, &reply) })
 	reply.UnavailableBrokers = unreachable.messages()
-	return reply, nil
+	return reply, err
 }
 
 func (a *Messages) applyDeadLetterOpToQueue(ctx context.Context, rq *brokerpool.Queue, id protocol.MessageID, q *protocol.BrokerDLQOpRequest, reply *protocol.DLQOpReply) error {

@@ -15,8 +15,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/report"
 )
 
-// selectDelayedQueues returns the matching remote queues that can have delayed messages.
-func (a *Messages) selectDelayedQueues(ctx context.Context, queue, topic, execution string) ([]brokerpool.Queue, error) {
+// storingQueues returns the matching remote queues on brokers that store messages.
+func (a *Messages) storingQueues(ctx context.Context, queue, topic, execution string) ([]brokerpool.Queue, error) {
 	matches := queueMatcher(queue, topic)
 	queues, err := a.Shard.RemoteQueues(ctx, func(name string) bool {
 		return matches(name) && (execution == "" || tombstone.ExecutionOf(name) == execution)
@@ -28,24 +28,20 @@ func (a *Messages) selectDelayedQueues(ctx context.Context, queue, topic, execut
 // list them contributes only to the total.
 func (a *Messages) ListDelayed(ctx context.Context, q protocol.DelayedListRequest) (protocol.DelayedPage, error) {
 	page := protocol.DelayedPage{Messages: []protocol.DelayedMessage{}}
-	queues, err := a.selectDelayedQueues(ctx, q.Queue, q.Topic, q.Execution)
+	queues, err := a.storingQueues(ctx, q.Queue, q.Topic, q.Execution)
 	if err != nil {
 		return page, err
 	}
 	unreachable := pendingBrokers(a.Placement())
-	for _, rq := range queues {
-		if unreachable.has(&rq) {
-			continue
-		}
-		if err := appendDelayed(ctx, &rq, q.Limit, &page); err != nil && !unreachable.record(&rq, err) {
-			return page, err
-		}
+	err = unreachable.visit(queues, func(rq *brokerpool.Queue) error { return appendDelayed(ctx, rq, q.Limit, &page) })
+	if err != nil {
+		return page, err
 	}
 	page.UnavailableBrokers = unreachable.messages()
 	slices.SortFunc(page.Messages, func(a, b protocol.DelayedMessage) int {
 		return cmp.Or(a.Due.Compare(b.Due), cmp.Compare(a.MessageID, b.MessageID))
 	})
-	page.Messages = report.TrimToPage(page.Messages[:min(len(page.Messages), q.Limit)])
+	page.Messages = report.TrimToPage(page.Messages[:min(len(page.Messages), max(q.Limit, 0))])
 	return page, nil
 }
 
@@ -74,30 +70,26 @@ func (a *Messages) ApplyDelayedOp(ctx context.Context, q protocol.BrokerDelayedO
 	if err != nil {
 		return reply, err
 	}
-	queues, err := a.selectDelayedQueues(ctx, q.Queue, q.Topic, q.Execution)
+	queues, err := a.storingQueues(ctx, q.Queue, q.Topic, q.Execution)
 	if err != nil {
 		return reply, err
 	}
 	unreachable := pendingBrokers(a.Placement())
-	for _, rq := range queues {
-		if unreachable.has(&rq) {
-			continue
+	err = unreachable.visit(queues, func(rq *brokerpool.Queue) error {
+		markReleased := func(ctx context.Context, all []driver.StoredMessage) error {
+			return a.Shard.MarkReleased(ctx, rq.ID, q.Actor, all)
 		}
-		end := a.Shard.BeginAdminOp(rq.QueueName)
-		n, err := applyDelayedOp(ctx, &rq, driver.AdminOp{Redrive: q.Action == report.OpRelease, ID: id, Actor: q.Actor, MarkReleased: func(ctx context.Context, all []driver.StoredMessage) error {
-			return a.Shard.MarkReleased(ctx, rq.Name(), q.Actor, all)
-		}})
+		release, end := q.Action == report.OpRelease, a.Shard.BeginAdminOp(rq.QueueName)
+		n, err := applyDelayedOp(ctx, rq, driver.AdminOp{Redrive: release, ID: id, Actor: q.Actor, MarkReleased: markReleased})
 		reply.Count += n
-		if q.Action == report.OpRelease {
+		if release {
 			n = 0 // a released message stays in its queue
 		}
-		end(ledger.Discarded, n, err != nil && q.Action == report.OpCancel && rq.Capabilities().DelayedAdmin)
-		if err != nil && !unreachable.record(&rq, err) {
-			return reply, err
-		}
-	}
+		end(ledger.Discarded, n, err != nil && !release && rq.Capabilities().DelayedAdmin)
+		return err
+	})
 	reply.UnavailableBrokers = unreachable.messages()
-	return reply, nil
+	return reply, err
 }
 
 func applyDelayedOp(ctx context.Context, rq *brokerpool.Queue, op driver.AdminOp) (int64, error) {
@@ -126,7 +118,7 @@ func (a *Messages) History(ctx context.Context, q protocol.HistoryRequest) (prot
 	if err != nil {
 		return reply, err
 	}
-	queues, err := a.Shard.RemoteQueues(ctx, anyQueue)
+	queues, err := a.storingQueues(ctx, "", "", "")
 	if err != nil {
 		return reply, err
 	}
@@ -134,16 +126,9 @@ func (a *Messages) History(ctx context.Context, q protocol.HistoryRequest) (prot
 		reply.Histories = append(reply.Histories, shardhost.HistoryOf(t))
 	}
 	unreachable := pendingBrokers(a.Placement())
-	for _, rq := range queues {
-		if unreachable.has(&rq) || rq.Capabilities().TopicsOnly { // pub/sub brokers store no messages
-			continue
-		}
-		if err := a.findOnBroker(ctx, &rq, id, &reply); err != nil && !unreachable.record(&rq, err) {
-			return reply, err
-		}
-	}
+	err = unreachable.visit(queues, func(rq *brokerpool.Queue) error { return a.findOnBroker(ctx, rq, id, &reply) })
 	reply.UnavailableBrokers = unreachable.messages()
-	return reply, nil
+	return reply, err
 }
 
 // findOnBroker searches a remote queue's dead, delayed and ready messages for id and adds the

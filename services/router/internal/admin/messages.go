@@ -2,6 +2,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -47,20 +48,26 @@ func anyQueue(string) bool { return true }
 // Replies include them so that a partial result is not mistaken for an empty one.
 type unreachableBrokers map[string]string
 
-// has reports whether rq's broker is unreachable.
-func (u unreachableBrokers) has(rq *brokerpool.Queue) bool { return u[rq.ID] != "" }
-
-// record marks rq's broker as unreachable and returns true if the broker is unavailable or err is a
-// timeout.
-func (u unreachableBrokers) record(rq *brokerpool.Queue, err error) bool {
-	if unavailable := rq.Health().PublishErr; unavailable != nil {
-		err = unavailable
+// visit calls f for each queue whose broker is reachable. If f fails because the broker is
+// unavailable or has timed out, visit records that and skips the broker's other queues. It stops at
+// any other error and returns it.
+func (u unreachableBrokers) visit(queues []brokerpool.Queue, f func(rq *brokerpool.Queue) error) error {
+	for i := range queues {
+		rq := &queues[i]
+		if u[rq.ID] != "" {
+			continue
+		}
+		err := f(rq)
+		if err == nil {
+			continue
+		}
+		cause := cmp.Or(rq.Health().PublishErr, err)
+		if protocol.CodeOf(cause) != protocol.CodeUnavailable && !errors.Is(cause, context.DeadlineExceeded) {
+			return err
+		}
+		u[rq.ID] = protocol.AsError(cause).Message
 	}
-	if protocol.CodeOf(err) != protocol.CodeUnavailable && !errors.Is(err, context.DeadlineExceeded) {
-		return false
-	}
-	u[rq.ID] = protocol.AsError(err).Message
-	return true
+	return nil
 }
 
 // messages returns the sorted error messages.

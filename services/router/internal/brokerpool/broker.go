@@ -29,18 +29,18 @@ type Broker struct {
 }
 
 // Name returns the ID that identifies the broker in ledger metadata.
-func (r *Broker) Name() string { return r.ID }
+func (b *Broker) Name() string { return b.ID }
 
 // Capabilities returns the broker's features.
-func (r *Broker) Capabilities() driver.Capabilities { return r.Info().Capabilities }
+func (b *Broker) Capabilities() driver.Capabilities { return b.Info().Capabilities }
 
 // updateUnavailableSince records when the broker's current outage was first observed.
-func (r *Broker) updateUnavailableSince() {
+func (b *Broker) updateUnavailableSince() {
 	switch {
-	case r.Health().PublishErr == nil:
-		r.unavailableSince.Store(0)
-	case r.unavailableSince.Load() == 0:
-		r.unavailableSince.Store(time.Now().UnixNano())
+	case b.Health().PublishErr == nil:
+		b.unavailableSince.Store(0)
+	case b.unavailableSince.Load() == 0:
+		b.unavailableSince.Store(time.Now().UnixNano())
 	}
 }
 
@@ -65,23 +65,23 @@ const breakerMinWait = time.Second
 
 // QueryError returns an error if the broker is unreachable or its circuit breaker is open. A broker
 // that only refuses publishes can still be queried.
-func (r *Broker) QueryError() error {
-	err := r.Health().QueryErr
-	if err == nil && time.Now().UnixNano() < r.breaker.openUntil.Load() {
-		err = r.notRespondingError()
+func (b *Broker) QueryError() error {
+	err := b.Health().QueryErr
+	if err == nil && time.Now().UnixNano() < b.breaker.openUntil.Load() {
+		err = b.notRespondingError()
 	}
 	return err
 }
 
 // notRespondingError returns an UNAVAILABLE error with the broker's name and address.
-func (r *Broker) notRespondingError() error {
-	return protocol.Errorf(protocol.CodeUnavailable, "broker %s at %s is not responding: try again later", r.displayName, r.address)
+func (b *Broker) notRespondingError() error {
+	return protocol.Errorf(protocol.CodeUnavailable, "broker %s at %s is not responding: try again later", b.displayName, b.address)
 }
 
 // Depth queries the broker through the circuit breaker. It returns when ctx ends, even if the
 // broker's client keeps waiting.
-func (r *Broker) Depth(ctx context.Context, queue string, delays []int64) (driver.Depth, error) {
-	if err := r.QueryError(); err != nil {
+func (b *Broker) Depth(ctx context.Context, queue string, delays []int64) (driver.Depth, error) {
+	if err := b.QueryError(); err != nil {
 		return driver.Depth{}, err
 	}
 	type result struct {
@@ -89,13 +89,13 @@ func (r *Broker) Depth(ctx context.Context, queue string, delays []int64) (drive
 		err   error
 	}
 	results, began := make(chan result, 1), time.Now()
-	started := r.breaker.start(func() {
-		depth, err := r.Remote.Depth(ctx, queue, delays)
-		r.breaker.record(err)
+	started := b.breaker.start(func() {
+		depth, err := b.Remote.Depth(ctx, queue, delays)
+		b.breaker.record(err)
 		results <- result{depth, err}
 	})
 	if !started {
-		return driver.Depth{}, r.notRespondingError()
+		return driver.Depth{}, b.notRespondingError()
 	}
 	select {
 	case res := <-results:
@@ -104,70 +104,70 @@ func (r *Broker) Depth(ctx context.Context, queue string, delays []int64) (drive
 		}
 	case <-ctx.Done():
 	}
-	return driver.Depth{}, r.recordTimeout(ctx, began)
+	return driver.Depth{}, b.recordTimeout(ctx, began)
 }
 
 // recordTimeout returns the error for a query whose context has ended. After a timeout, it opens
 // the breaker unless another query has succeeded since began.
-func (r *Broker) recordTimeout(ctx context.Context, began time.Time) error {
+func (b *Broker) recordTimeout(ctx context.Context, began time.Time) error {
 	if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return ctx.Err()
 	}
-	if unavailable := r.Health().PublishErr; unavailable != nil {
+	if unavailable := b.Health().PublishErr; unavailable != nil {
 		return unavailable
 	}
-	if r.breaker.lastSuccess.Load() < began.UnixNano() && time.Since(began) >= breakerMinWait {
-		r.breaker.openUntil.Store(time.Now().Add(breakerOpenDuration).UnixNano())
+	if b.breaker.lastSuccess.Load() < began.UnixNano() && time.Since(began) >= breakerMinWait {
+		b.breaker.openUntil.Store(time.Now().Add(breakerOpenDuration).UnixNano())
 	}
-	return r.notRespondingError()
+	return b.notRespondingError()
 }
 
 // BrowseDeadLetters reads dead letters through the circuit breaker.
-func (r *Broker) BrowseDeadLetters(ctx context.Context, queue string, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
-	if err := r.QueryError(); err != nil {
+func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
+	if err := b.QueryError(); err != nil {
 		return nil, err
 	}
-	deadLetters, err := r.Remote.BrowseDeadLetters(ctx, queue, n, id)
-	r.breaker.record(err)
+	deadLetters, err := b.Remote.BrowseDeadLetters(ctx, queue, n, id)
+	b.breaker.record(err)
 	return deadLetters, err
 }
 
 // ApplyDeadLetterOp redrives or discards dead letters through the circuit breaker.
-func (r *Broker) ApplyDeadLetterOp(ctx context.Context, queue string, res driver.AdminOp) (int64, error) {
-	if err := r.QueryError(); err != nil {
+func (b *Broker) ApplyDeadLetterOp(ctx context.Context, queue string, op driver.AdminOp) (int64, error) {
+	if err := b.QueryError(); err != nil {
 		return 0, err
 	}
-	n, err := r.Remote.ApplyDeadLetterOp(ctx, queue, res)
-	r.breaker.record(err)
+	n, err := b.Remote.ApplyDeadLetterOp(ctx, queue, op)
+	b.breaker.record(err)
 	return n, err
 }
 
 // Close closes the broker and waits for running queries.
-func (r *Broker) Close(ctx context.Context) error {
-	return errors.Join(r.Remote.Close(ctx), r.breaker.close(ctx))
+func (b *Broker) Close(ctx context.Context) error {
+	return errors.Join(b.Remote.Close(ctx), b.breaker.close(ctx))
 }
 
 // record records the result of a query. Any success closes the circuit breaker.
-func (h *circuitBreaker) record(err error) {
+func (c *circuitBreaker) record(err error) {
 	if err == nil {
-		h.lastSuccess.Store(time.Now().UnixNano())
-		h.openUntil.Store(0)
+		c.lastSuccess.Store(time.Now().UnixNano())
+		c.openUntil.Store(0)
 	}
 }
 
 // start runs f in a new goroutine. It returns false if the broker has been closed.
-func (h *circuitBreaker) start(f func()) bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if !h.closed {
-		h.requests.Go(f)
+func (c *circuitBreaker) start(f func()) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.closed {
+		c.requests.Go(f)
 	}
-	return !h.closed
+	return !c.closed
 }
 
-func (h *circuitBreaker) close(ctx context.Context) error {
-	h.mu.Lock()
-	h.closed = true
-	h.mu.Unlock()
-	return driverutil.RunWithContext(ctx, h.requests.Wait)
+func (c *circuitBreaker) close(ctx context.Context) error {
+	c.mu.Lock()
+	c.closed = true
+	c.mu.Unlock()
+	return driverutil.RunWithContext(ctx, c.requests.Wait)
 }

@@ -25,7 +25,7 @@ type queueKey struct{ broker, queue string }
 type DepthSample struct {
 	driver.Depth
 
-	// fresh reports whether the latest poll succeeded.
+	// Fresh reports whether the latest poll succeeded.
 	Fresh bool
 	// settled is the number of the queue's messages that were delivered, filtered or discarded.
 	// StalledSince is the time (clock.Clock) since which that number has not changed although
@@ -54,8 +54,8 @@ type DepthTarget struct {
 	Settled uint64
 }
 
-// Refresh polls each target once, replacing all samples. After a broker fails to respond, its remaining queues
-// are skipped and keep their previous samples.
+// Refresh polls each target once and replaces all samples. After a broker fails to respond, its
+// remaining queues are skipped and keep their previous samples.
 func (c *DepthCache) Refresh(ctx context.Context, now clock.Clock, targets []DepthTarget) {
 	var (
 		mu       sync.Mutex

@@ -8,7 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// placement is the mapping of queues to brokers, with this router's connections to them. It is
+// Placement is the mapping of queues to brokers, with this router's connections to them. It is
 // replaced, never modified.
 type Placement struct {
 	protocol.Placement
@@ -27,7 +27,7 @@ type PendingBroker struct {
 	since time.Time
 }
 
-// brokerByID returns the configuration of a broker, or nil.
+// BrokerByID returns the configuration of a broker, or nil.
 func (p *Placement) BrokerByID(id string) *protocol.PlacedBroker {
 	for i := range p.Brokers {
 		if p.Brokers[i].ID == id {
@@ -37,7 +37,7 @@ func (p *Placement) BrokerByID(id string) *protocol.PlacedBroker {
 	return nil
 }
 
-// nameOf returns the name of a broker, or its id if it is not in the placement.
+// NameOf returns the name of a broker, or its id if it is not in the placement.
 func (p *Placement) NameOf(id string) string {
 	if b := p.BrokerByID(id); b != nil {
 		return b.Name

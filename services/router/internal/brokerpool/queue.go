@@ -20,9 +20,9 @@ type Queue struct {
 	Delays    []int64
 	Live      int64 // received by the shard and not settled
 	InTransit int64 // messages that may be moving to the queue within the broker
-	// executionClosed is set if the queue's execution is closed, which forbids redrives.
+	// ExecutionClosed is set if the queue's execution is closed, which forbids redrives.
 	ExecutionClosed bool
-	// consumed is set if the shard is consuming from the queue.
+	// Consumed is set if the shard is consuming from the queue.
 	Consumed bool
 }
 

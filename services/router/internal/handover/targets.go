@@ -15,7 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
-// handoverTargets holds the shard counts of the retry and DLQ services, which receive the router's
+// Targets holds the shard counts of the retry and DLQ services, which receive the router's
 // handovers. Each count is fixed when its service first starts, which may be after the router does.
 type Targets struct{ retry, dlq atomic.Int64 }
 

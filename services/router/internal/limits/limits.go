@@ -95,7 +95,7 @@ func (e *Enforcer) Gauges(largest protocol.Usage) map[string]float64 {
 	return gauges
 }
 
-// ratio returns the used fraction of a limit, or 0 if there is no limit.
+// Ratio returns the used fraction of a limit, or 0 if there is no limit.
 func Ratio(used, limit int64) float64 {
 	if limit <= 0 {
 		return 0

@@ -51,7 +51,7 @@ type Route struct {
 	spanDestination *tracing.Destination // created on first use
 }
 
-// destination returns the route's destination for spans.
+// Destination returns the route's destination for spans.
 func (r *Route) Destination() *tracing.Destination {
 	if r.spanDestination == nil {
 		name := r.Queue
@@ -63,7 +63,7 @@ func (r *Route) Destination() *tracing.Destination {
 	return r.spanDestination
 }
 
-// parsePriority parses a non-negative integer and caps it at 255. It returns 0 for any other input.
+// ParsePriority parses a non-negative integer and caps it at 255. It returns 0 for any other input.
 func ParsePriority(text string) uint8 {
 	n, err := strconv.ParseFloat(text, 64)
 	if errors.Is(err, strconv.ErrSyntax) || n < 0 || n != math.Trunc(n) {

@@ -25,18 +25,18 @@ const maxPageBytes = 768 << 10
 
 // TrimToPage returns the longest prefix that fits in maxPageBytes of JSON. The first element is
 // included even if it is too large.
-func TrimToPage[L any](deadLetters []L) []L {
+func TrimToPage[T any](items []T) []T {
 	remaining := maxPageBytes
-	for i := range deadLetters {
+	for i := range items {
 		var size bytes.Buffer
-		if err := json.NewEncoder(&size).Encode(&deadLetters[i]); err != nil {
-			return deadLetters[:i]
+		if err := json.NewEncoder(&size).Encode(&items[i]); err != nil {
+			return items[:i]
 		}
 		if remaining -= size.Len(); remaining < 0 && i > 0 {
-			return deadLetters[:i]
+			return items[:i]
 		}
 	}
-	return deadLetters
+	return items
 }
 
 // DescribeDeadLetter converts a stored dead letter to the DLQ service's format. includeBody adds
@@ -71,17 +71,17 @@ func DescribeDeadLetter(stored *driver.StoredMessage, includeBody bool) protocol
 // DescribeDelayed converts a stored delayed message to the retry service's format.
 func DescribeDelayed(stored *driver.StoredMessage) protocol.DelayedMessage {
 	m, meta := stored.Message, &stored.Meta
-	w := protocol.DelayedMessage{
+	delayed := protocol.DelayedMessage{
 		MessageID: m.ID.String(), Queue: meta.Queue, Attempt: meta.Attempt, Generation: meta.Generation,
 		Reason: protocol.DelayRetry, Due: timeFromNanos(meta.Due), Error: meta.Error, Source: meta.Source,
 		PublishedAt: timeFromNanos(m.PublishedAt), LastFailure: timeFromNanos(meta.LastFailure), SizeBytes: stored.SizeBytes(),
 	}
-	w.Execution, w.Route, _ = scope.ParseScoped(meta.Queue)
-	w.Topic = scope.SubscribedTopic(meta.Queue)
+	delayed.Execution, delayed.Route, _ = scope.ParseScoped(meta.Queue)
+	delayed.Topic = scope.SubscribedTopic(meta.Queue)
 	if meta.LastFailure == 0 {
-		w.Reason = protocol.DelayScheduled
+		delayed.Reason = protocol.DelayScheduled
 	}
-	return w
+	return delayed
 }
 
 func timeFromNanos(ns int64) time.Time {

@@ -10,12 +10,12 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 )
 
-// token identifies a delivery in its reply subject. It omits the shard's epoch, so an outcome
+// Token identifies a delivery in its reply subject. It omits the shard's epoch, so an outcome
 // remains valid after a failover.
 type Token struct {
 	Key                 ledger.Key
 	Generation, Attempt uint32
-	// redelivery distinguishes the deliveries of one attempt. It counts lost workers, incomplete
+	// Redelivery distinguishes the deliveries of one attempt. It counts lost workers, incomplete
 	// outcomes and cancellations. Without it, a worker would treat a redelivery as a duplicate of
 	// one that it has finished.
 	Redelivery uint16
@@ -26,7 +26,7 @@ const (
 	tokenSize     = tokenBodySize + 8 // including the signature
 )
 
-// signer signs tokens with the shard's secret, so that a client cannot forge the outcome of a
+// Signer signs tokens with the shard's secret, so that a client cannot forge the outcome of a
 // delivery that it did not receive.
 type Signer struct{ k0, k1 uint64 }
 
@@ -55,7 +55,7 @@ func (s Signer) Append(to []byte, t Token) []byte {
 	return base64.RawURLEncoding.AppendEncode(to, b[:])
 }
 
-// verify decodes a token and reports whether it has this shard's signature.
+// Verify decodes a token and reports whether it has this shard's signature.
 func (s Signer) Verify(text string) (Token, bool) {
 	var b [tokenSize]byte
 	if len(text) != base64.RawURLEncoding.EncodedLen(tokenSize) {

@@ -1,6 +1,7 @@
 package token
 
 import (
+	"slices"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -41,4 +42,28 @@ func FuzzTokenVerify(f *testing.F) {
 			t.Fatalf("%q was accepted as %v, which has a different encoding", text, tok)
 		}
 	})
+}
+
+func TestVerify_RejectsAlteredTokens(t *testing.T) {
+	s := NewSigner([16]byte{7})
+	text := s.Append(nil, Token{Key: 9, Generation: 1, Attempt: 2, Redelivery: 3})
+	for i := range len(text) - 1 { // the last character has unused bits
+		altered := slices.Clone(text)
+		altered[i] = 'A'
+		if text[i] == 'A' {
+			altered[i] = 'B'
+		}
+		if got, ok := s.Verify(string(altered)); ok {
+			t.Errorf("character %d altered: got %v, want a rejection", i, got)
+		}
+	}
+}
+
+func TestForFrame_DiffersFromDeliveriesAndOtherEpochs(t *testing.T) {
+	if frame := ForFrame(1, 2); !frame.IsFrame() || frame == ForFrame(1, 3) || frame == ForFrame(2, 2) {
+		t.Errorf("got %v, want a frame token that is unique to its number and epoch", frame)
+	}
+	if (Token{Key: 1, Attempt: 1}).IsFrame() {
+		t.Error("first attempt: got a frame, want a delivery")
+	}
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 )
 
-// workerCache is this router's copy of the registry's worker records. Each change event carries a
+// Cache is this router's copy of the registry's worker records. Each change event carries a
 // whole record, and the higher revision wins. Events can be lost, so the cache also reads all
 // records at startup, after a reconnect and every refreshInterval.
 type Cache struct {
@@ -163,19 +163,13 @@ func (c *Cache) applyIfNewerLocked(w protocol.Worker) {
 		c.tombstones[w.ID] = workerTombstone{revision: w.KVRevision, createdAt: time.Now()}
 	}
 	if r := c.workers[w.ID]; r != nil && (w.KVRevision < r.record.KVRevision || w.KVRevision == r.record.KVRevision && !w.Removed) {
-		r.changeSeq = c.nextChangeSeq(r.changeSeq, w.KVRevision == r.record.KVRevision)
+		if w.KVRevision == r.record.KVRevision { // the registry has confirmed the record
+			c.changeSeq++
+			r.changeSeq = c.changeSeq
+		}
 		return
 	}
 	c.applyLocked(w)
-}
-
-// nextChangeSeq returns a new change sequence if confirmed is set, and current otherwise.
-func (c *Cache) nextChangeSeq(current uint64, confirmed bool) uint64 {
-	if !confirmed {
-		return current
-	}
-	c.changeSeq++
-	return c.changeSeq
 }
 
 func (c *Cache) applyLocked(w protocol.Worker) {
@@ -201,7 +195,7 @@ func (c *Cache) applyLocked(w protocol.Worker) {
 	}
 }
 
-// jobWorker returns the part of the record that concerns jobs.
+// JobWorker returns the part of the record that concerns jobs.
 func (r *registration) jobWorker() JobWorker {
 	return JobWorker{Worker: r.worker, Namespace: cmp.Or(r.record.Namespace, protocol.DefaultNamespace), FrameSubject: r.record.Frames, Functions: r.jobs}
 }
@@ -253,7 +247,7 @@ func (c *Cache) attach(index int, shard Shard) {
 	}
 }
 
-// worker returns the worker with the given id, or nil.
+// Worker returns the worker with the given id, or nil.
 func (c *Cache) Worker(id string) *Worker {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -263,7 +257,7 @@ func (c *Cache) Worker(id string) *Worker {
 	return nil
 }
 
-// all returns all cached workers.
+// All returns all cached workers.
 func (c *Cache) All() []*Worker {
 	c.mu.Lock()
 	defer c.mu.Unlock()

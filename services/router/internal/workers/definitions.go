@@ -39,7 +39,7 @@ var (
 	errDefinitionsChanged   = protocol.Errorf(protocol.CodeConflict, "queue definitions changed while they were being read")
 )
 
-// get returns the definition of a named queue. It returns NOT_FOUND if the queue is not defined,
+// Get returns the definition of a named queue. It returns NOT_FOUND if the queue is not defined,
 // and UNAVAILABLE before the first refresh.
 func (d *Definitions) Get(name string) (*protocol.QueueDefinition, error) {
 	d.mu.Lock()

@@ -28,7 +28,7 @@ type SuspectSlot struct {
 	until atomic.Int64 // clock.Clock; 0 before the first reservation
 }
 
-// reserve takes the slot if it is free. The first call always fails: all routers
+// Reserve takes the slot if it is free. The first call always fails: all routers
 // learn of a new worker at once, and their randomized retries let one router's
 // announcement arrive before another router delivers.
 func (s *SuspectSlot) Reserve(now int64) bool {

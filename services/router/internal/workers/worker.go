@@ -12,7 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// worker is a program that is connected to the mesh. One value is shared by all shards. Times are
+// Worker is a program that is connected to the mesh. One value is shared by all shards. Times are
 // clock.Clock values.
 type Worker struct {
 	ID, Name  string
@@ -22,7 +22,7 @@ type Worker struct {
 	Suspect   SuspectSlot
 }
 
-// jobWorker is the part of a worker's registration that concerns jobs.
+// JobWorker is the part of a worker's registration that concerns jobs.
 type JobWorker struct {
 	Worker       *Worker
 	Namespace    string

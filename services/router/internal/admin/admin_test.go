@@ -1,0 +1,331 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/report"
+)
+
+var errDown = protocol.Errorf(protocol.CodeUnavailable, "broker is down")
+
+// fakeRemote stores dead letters and delayed messages by queue.
+type fakeRemote struct {
+	broker.Remote
+
+	down          bool
+	opErr         error // returned by operations after they have been applied
+	ready         int64
+	dead, delayed map[string][]driver.StoredMessage
+}
+
+func (*fakeRemote) Open(context.Context) error                              { return nil }
+func (*fakeRemote) SameBroker(context.Context, driver.Driver) (bool, error) { return false, nil }
+func (*fakeRemote) Info() driver.Info {
+	return driver.Info{Capabilities: driver.Capabilities{DeadLetters: true, DelayedAdmin: true}}
+}
+
+func (r *fakeRemote) Health() driver.Health {
+	if r.down {
+		return driver.Health{QueryErr: errDown}
+	}
+	return driver.Health{}
+}
+
+func (r *fakeRemote) Depth(_ context.Context, queue string, _ []int64) (driver.Depth, error) {
+	return driver.Depth{Ready: r.ready, Dead: int64(len(r.dead[queue])), Delayed: int64(len(r.delayed[queue]))}, nil
+}
+
+func browse(all []driver.StoredMessage, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
+	if id == (protocol.MessageID{}) {
+		return all[:min(n, len(all))], nil
+	}
+	return slices.DeleteFunc(slices.Clone(all), func(m driver.StoredMessage) bool { return m.Message.ID != id }), nil
+}
+
+func (r *fakeRemote) BrowseDeadLetters(_ context.Context, queue string, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
+	return browse(r.dead[queue], n, id)
+}
+
+func (r *fakeRemote) BrowseDelayed(_ context.Context, queue string, _ []int64, n int, id protocol.MessageID) ([]driver.StoredMessage, error) {
+	return browse(r.delayed[queue], n, id)
+}
+
+func (r *fakeRemote) ApplyDeadLetterOp(_ context.Context, queue string, _ driver.AdminOp) (int64, error) {
+	return int64(len(r.dead[queue])), r.opErr
+}
+
+func (r *fakeRemote) ApplyDelayedOp(_ context.Context, queue string, _ []int64, _ driver.AdminOp) (int64, error) {
+	return int64(len(r.delayed[queue])), r.opErr
+}
+
+// adminOp holds the arguments with which an operation was ended.
+type adminOp struct {
+	counter   ledger.Counter
+	n         int64
+	uncertain bool
+}
+
+// fakeShard serves fixed queues. Its methods return err.
+type fakeShard struct {
+	ReportShard
+
+	err          error
+	infos        []protocol.QueueInfo
+	queues       []brokerpool.Queue
+	totals       report.Totals
+	ops          []adminOp
+	unreconciled int
+}
+
+func (s *fakeShard) MarkReleased(context.Context, string, string, []driver.StoredMessage) error {
+	return s.err
+}
+func (*fakeShard) Name() string                                        { return "router-00" }
+func (s *fakeShard) Totals(context.Context) (report.Totals, error)     { return s.totals, s.err }
+func (s *fakeShard) PendingOps(context.Context, string) (int64, error) { return 1, s.err }
+func (s *fakeShard) BrokerWithoutDLQ(context.Context, string, string) (*brokerpool.Broker, error) {
+	return nil, s.err
+}
+func (s *fakeShard) LiveHistories(context.Context, protocol.MessageID) ([]*ledger.EntryHistory, error) {
+	return nil, s.err
+}
+func (s *fakeShard) ListQueues(context.Context, protocol.QueuesRequest) ([]protocol.QueueInfo, error) {
+	return s.infos, s.err
+}
+
+func (s *fakeShard) RemoteQueues(_ context.Context, match func(string) bool) ([]brokerpool.Queue, error) {
+	return slices.DeleteFunc(slices.Clone(s.queues), func(q brokerpool.Queue) bool { return !match(q.QueueName) }), s.err
+}
+
+func (s *fakeShard) BeginAdminOp(string) func(ledger.Counter, int64, bool) {
+	return func(counter ledger.Counter, n int64, uncertain bool) {
+		s.ops = append(s.ops, adminOp{counter, n, uncertain})
+	}
+}
+
+func (s *fakeShard) CheckDrained(_ context.Context, info *protocol.BrokerInfo) error {
+	for range s.unreconciled {
+		info.UnreconciledQueues++
+	}
+	return s.err
+}
+
+// fixture has a shard with the queues a and b on the draining broker up, and the queue c on the
+// unreachable broker down.
+type fixture struct {
+	*Messages
+	*Reports
+
+	up    *fakeRemote
+	shard *fakeShard
+}
+
+func newFixture(t *testing.T) *fixture {
+	t.Helper()
+	f := &fixture{shard: &fakeShard{infos: []protocol.QueueInfo{{Queue: "c"}, {Queue: "a", Ready: 1}, {Queue: "b"}}}, up: &fakeRemote{
+		dead:    map[string][]driver.StoredMessage{"a": {stored(1, 30), stored(2, 10)}, "b": {stored(3, 20)}},
+		delayed: map[string][]driver.StoredMessage{"a": {stored(4, 30)}, "b": {stored(5, 10), stored(6, 40)}},
+	}}
+	remotes := map[string]*fakeRemote{"up": f.up, "down": {down: true}}
+	pool := brokerpool.New(brokerpool.Options{
+		OnChange:  func(*brokerpool.Placement) {},
+		NewBroker: func(b protocol.PlacedBroker, _ *slog.Logger) (broker.Remote, error) { return remotes[b.ID], nil },
+	})
+	brokers := []protocol.PlacedBroker{{ID: "up", Name: "up", State: protocol.BrokerDraining}, {ID: "down", Name: "down", State: protocol.BrokerActive}}
+	if err := pool.Open(t.Context(), protocol.Placement{Adapter: "builtin", Brokers: brokers}); err != nil {
+		t.Fatal(err)
+	}
+	up, down := pool.Current().Connected[0], pool.Current().Connected[1]
+	f.shard.queues = []brokerpool.Queue{{Broker: down, QueueName: "c"}, {Broker: up, QueueName: "a"}, {Broker: up, QueueName: "b"}}
+	f.Messages = &Messages{Shard: f.shard, Placement: pool.Current, MaxPayload: func() int64 { return 1 << 20 }}
+	f.Reports = &Reports{
+		Pool: pool, Limits: limits.NewEnforcer(limits.Limits{}, 1<<30, func() (int64, int64) { return 0, 0 }),
+		Shards:     func() []ReportShard { return []ReportShard{&fakeShard{err: publish.ErrShardMoving}, f.shard} },
+		ShardCount: func() int { return 4 },
+		Process:    func() ProcessStats { return ProcessStats{Load: protocol.Load{Messages: 100}, Refused: 7} },
+	}
+	return f
+}
+
+// stored returns a message that failed and is due at the given time.
+func stored(number byte, at int64) driver.StoredMessage {
+	return driver.StoredMessage{Message: &message.Message{ID: protocol.MessageID{number}}, Meta: message.Meta{LastFailure: at, Due: at}}
+}
+
+func idOf(number byte) string { return protocol.MessageID{number}.String() }
+
+func TestListDeadLetters_MergesQueuesInTheirOwnOrder(t *testing.T) {
+	f := newFixture(t)
+	for skip, want := range [][]string{{idOf(3), idOf(1), idOf(2)}, {idOf(1), idOf(2)}} {
+		page, err := f.ListDeadLetters(t.Context(), protocol.BrokerDLQListRequest{Limit: 10, Skip: skip})
+		var got []string
+		for _, d := range page.DeadLetters {
+			got = append(got, d.MessageID)
+		}
+		if err != nil || page.Total != 3 || !slices.Equal(got, want) || len(page.UnavailableBrokers) != 1 {
+			t.Errorf("skip %d: got %v of %d, unavailable %q and %v, want %v of 3 and one unavailable broker", skip, got, page.Total, page.UnavailableBrokers, err, want)
+		}
+	}
+}
+
+func TestListDeadLetters_CachedLookupSearchesOnlyKnownLocations(t *testing.T) {
+	f := newFixture(t)
+	for i, step := range []struct {
+		cachedOnly bool
+		want       int
+	}{{true, 0}, {false, 1}, {true, 1}} {
+		page, err := f.ListDeadLetters(t.Context(), protocol.BrokerDLQListRequest{MessageID: idOf(3), CachedOnly: step.cachedOnly})
+		if err != nil || len(page.DeadLetters) != step.want {
+			t.Errorf("step %d: got %d dead letters and %v, want %d", i, len(page.DeadLetters), err, step.want)
+		}
+	}
+}
+
+func TestListDeadLetters_TruncatesOversizedPayload(t *testing.T) {
+	f := newFixture(t)
+	f.up.dead["b"][0].Message.Body = make([]byte, 1<<20)
+	page, err := f.ListDeadLetters(t.Context(), protocol.BrokerDLQListRequest{Queue: "b", Limit: 1, Payloads: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if d := page.DeadLetters[0]; !d.Truncated || len(d.Payload) != 384<<10 {
+		t.Errorf("got %d bytes, truncated = %t, want 384 KiB, truncated", len(d.Payload), d.Truncated)
+	}
+}
+
+func TestApplyOp_CountsMessagesThatLeaveTheQueue(t *testing.T) {
+	failure := errors.New("channel closed")
+	for _, c := range []struct {
+		action string
+		err    error
+		want   adminOp
+	}{
+		{opRedrive, nil, adminOp{ledger.Redriven, 1, false}},
+		{opRedrive, failure, adminOp{ledger.Redriven, 1, false}},
+		{opDiscard, nil, adminOp{ledger.Discarded, 1, false}},
+		{opDiscard, failure, adminOp{ledger.Discarded, 1, true}},
+		{report.OpRelease, failure, adminOp{ledger.Discarded, 0, false}},
+		{report.OpCancel, nil, adminOp{ledger.Discarded, 2, false}},
+		{report.OpCancel, failure, adminOp{ledger.Discarded, 2, true}},
+	} {
+		f := newFixture(t)
+		f.up.opErr = c.err
+		var err error
+		if c.action == opRedrive || c.action == opDiscard {
+			_, err = f.ApplyDeadLetterOp(t.Context(), protocol.BrokerDLQOpRequest{Action: c.action, Queue: "b"})
+		} else {
+			q := protocol.BrokerDelayedOpRequest{Action: c.action}
+			q.Queue = "b"
+			_, err = f.ApplyDelayedOp(t.Context(), q)
+		}
+		if !errors.Is(err, c.err) || !slices.Equal(f.shard.ops, []adminOp{c.want}) {
+			t.Errorf("%s: got %v and %v, want %v and %v", c.action, f.shard.ops, err, c.want, c.err)
+		}
+	}
+}
+
+func TestApplyDeadLetterOp_RefusesRedriveIntoClosedExecution(t *testing.T) {
+	f := newFixture(t)
+	f.shard.queues[1].ExecutionClosed = true
+	got, err := f.ApplyDeadLetterOp(t.Context(), protocol.BrokerDLQOpRequest{Action: opRedrive})
+	if err != nil || got.Count != 1 || got.Refused != 2 || len(got.UnavailableBrokers) != 1 {
+		t.Errorf("got %+v and %v, want 1 redriven, 2 refused and one unavailable broker", got, err)
+	}
+}
+
+func TestListDelayed_ReturnsEarliestFirst(t *testing.T) {
+	f := newFixture(t)
+	for limit, want := range map[int][]string{2: {idOf(5), idOf(4)}, 0: nil, -1: nil} {
+		page, err := f.ListDelayed(t.Context(), protocol.DelayedListRequest{Limit: limit})
+		var got []string
+		for _, m := range page.Messages {
+			got = append(got, m.MessageID)
+		}
+		if err != nil || page.Total != 3 || !slices.Equal(got, want) {
+			t.Errorf("limit %d: got %v of %d and %v, want %v of 3", limit, got, page.Total, err, want)
+		}
+	}
+}
+
+func TestHistory_ReportsQueuesThatCannotBeSearched(t *testing.T) {
+	f := newFixture(t)
+	f.up.ready, f.shard.queues[1].Consumed, f.shard.queues[2].Consumed = 1, true, true
+	for number, want := range map[byte]string{3: protocol.StateDead, 4: protocol.StateDelayed} {
+		got, err := f.History(t.Context(), protocol.HistoryRequest{MessageID: idOf(number)})
+		if err != nil || len(got.Histories) != 1 || got.Histories[0].State != want || len(got.UncheckedQueues) != 2 || len(got.UnavailableBrokers) != 1 {
+			t.Errorf("got %+v and %v, want one %s message, two unchecked queues and one unavailable broker", got, err, want)
+		}
+	}
+}
+
+func TestListQueues_AddsRemoteDepthsAndMarksPartialCounts(t *testing.T) {
+	f := newFixture(t)
+	f.up.ready = 5
+	page, err := f.ListQueues(t.Context(), protocol.QueuesRequest{})
+	if err != nil || len(page.Queues) != 3 || page.More || page.Shards != 1 || page.Total != 4 {
+		t.Fatalf("got %+v and %v, want 3 queues from 1 of 4 shards", page, err)
+	}
+	if a, c := page.Queues[0], page.Queues[2]; a.Ready != 6 || a.Dead != 2 || a.Delayed != 1 || a.PartialReason != "" || c.PartialReason == "" {
+		t.Errorf("got %+v and %+v, want 6 ready, 2 dead and 1 delayed in a, and a partial count for c", a, c)
+	}
+	if page, err = f.ListQueues(t.Context(), protocol.QueuesRequest{Limit: 2}); err != nil || len(page.Queues) != 2 || !page.More {
+		t.Errorf("limit 2: got %+v and %v, want 2 queues and more", page, err)
+	}
+	f.shard.err = errDown // has the same code as publish.ErrShardMoving
+	if _, err = f.ListQueues(t.Context(), protocol.QueuesRequest{}); err == nil {
+		t.Error("failing shard: got nil, want an error")
+	}
+}
+
+func TestListBrokers_ReconcilesDrainingBrokerOnceItIsEmpty(t *testing.T) {
+	f := newFixture(t)
+	f.shard.unreconciled = 1
+	f.Shards = func() []ReportShard { return []ReportShard{f.shard} }
+	list := func(id string) protocol.BrokerInfo {
+		t.Helper()
+		page, err := f.ListBrokers(t.Context(), protocol.BrokersRequest{ID: id, Count: true})
+		if err != nil || len(page.Brokers) != 1 {
+			t.Fatalf("got %+v and %v, want broker %s", page, err, id)
+		}
+		return page.Brokers[0]
+	}
+	if got := list("up"); !got.Counted || got.Queues != 2 || got.Dead != 3 || got.Delayed != 3 || got.PendingOps != 1 || got.UnreconciledQueues != 0 {
+		t.Errorf("got %+v, want 2 queues with 3 dead and 3 delayed, and 1 pending operation", got)
+	}
+	f.up.dead, f.up.delayed = nil, nil
+	if got := list("up"); !got.Counted || got.UnreconciledQueues != 1 {
+		t.Errorf("empty: got %+v, want 1 unreconciled queue", got)
+	}
+	if got := list("down"); got.Counted || got.UnavailableReason == "" {
+		t.Errorf("unreachable: got %+v, want a reason and no counts", got)
+	}
+}
+
+func TestStats_CombinesLedgersAndBrokers(t *testing.T) {
+	f := newFixture(t)
+	f.shard.totals = report.Totals{InFlight: 1, InHandover: 2, Remote: report.RemoteTotals{Live: 10, Ready: 20, Dead: 4}}
+	stats, err := f.Stats(t.Context(), protocol.Empty{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range map[string]float64{"messages_ready": 127, "messages_in_flight": 1, "messages_dead": 4, "shards": 1} {
+		if got := stats.Gauges[name]; got != want {
+			t.Errorf("%s: got %v, want %v", name, got, want)
+		}
+	}
+	if _, listed := stats.Counters[ledger.Lost.String()]; !listed || stats.Counters[ledger.Refused.String()] != 7 {
+		t.Errorf("got %v, want 7 refusals and the zero counters", stats.Counters)
+	}
+}

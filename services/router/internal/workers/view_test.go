@@ -1,0 +1,304 @@
+package workers
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strconv"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/internal/natsserver"
+	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+)
+
+func TestMain(m *testing.M) { meshtest.Main(m) }
+
+// fakeShard records the updates that it receives.
+type fakeShard struct{ updates []string }
+
+func (s *fakeShard) add(format string, args ...any) {
+	s.updates = append(s.updates, fmt.Sprintf(format, args...))
+}
+func (s *fakeShard) SyncConsumers(w *Worker, _ string, subs []protocol.Subscription) {
+	s.add("%s has %d consumers", w.ID, len(subs))
+}
+func (s *fakeShard) SyncJobWorker(w JobWorker) {
+	s.add("%s has %d functions", w.Worker.ID, len(w.Functions))
+}
+func (s *fakeShard) WorkersLoaded()       { s.add("loaded") }
+func (s *fakeShard) WorkerLost(w *Worker) { s.add("%s lost", w.ID) }
+func (s *fakeShard) SettingsChanged()     { s.add("settings") }
+func (s *fakeShard) ApplyDefinition(name string, d *protocol.QueueDefinition) {
+	s.add("%s defined: %t", name, d != nil)
+}
+
+// expect checks and clears the recorded updates.
+func (s *fakeShard) expect(t *testing.T, want ...string) {
+	t.Helper()
+	if !slices.Equal(s.updates, want) {
+		t.Errorf("got updates %q, want %q", s.updates, want)
+	}
+	s.updates = nil
+}
+
+// newTestView returns a view of a mesh whose only shard is attached.
+func newTestView(conn *nats.Conn) (*View, *fakeShard) {
+	v, shard := NewView(Options{
+		Conn: conn, Log: slog.New(slog.DiscardHandler), Clock: clock.New(), Instance: "self", ProbeInbox: "probes.",
+		ShardCount: func() int { return 1 }, OnSettings: func() {},
+	}), new(fakeShard)
+	v.Attach(0, shard)
+	return v, shard
+}
+
+func connect(t *testing.T) *nats.Conn {
+	t.Helper()
+	server, err := natsserver.Start(t.Context(), natsserver.Options{DataDir: t.TempDir(), Port: -1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := server.Stop(context.Background()); err != nil {
+			t.Error(err)
+		}
+	})
+	conn, err := nats.Connect(server.URL(), nats.Timeout(time.Minute))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(conn.Close)
+	return conn
+}
+
+// serve replies to the requests on subject with the result of h.
+func serve[Q, R any](t *testing.T, conn *nats.Conn, subject string, h func(Q) R) {
+	t.Helper()
+	_, err := conn.Subscribe(subject, func(m *nats.Msg) {
+		var q Q
+		errDecode := json.Unmarshal(m.Data, &q)
+		body, errEncode := json.Marshal(h(q))
+		if err := errors.Join(errDecode, errEncode, m.Respond(body)); err != nil {
+			t.Error(err)
+		}
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestView_SendsShardsOnlyTheirOwnSubscriptions(t *testing.T) {
+	v, first := newTestView(nil)
+	v.opts.ShardCount = func() int { return 2 }
+	var queues [2]string
+	for i := range 20 {
+		queues[shardmap.Index(strconv.Itoa(i), 2)] = strconv.Itoa(i)
+	}
+	v.Workers.apply(workerRecord(1, queues[1]))
+	first.expect(t)
+	second := new(fakeShard)
+	v.Attach(1, second)
+	second.expect(t, "w has 1 consumers")
+	v.Workers.apply(workerRecord(2, queues[0]))
+	first.expect(t, "w has 1 consumers")
+	second.expect(t, "w has 0 consumers")
+}
+
+func TestView_DetachIgnoresReplacedShard(t *testing.T) {
+	v, old := newTestView(nil)
+	reopened := new(fakeShard)
+	v.Attach(0, reopened)
+	v.Detach(0, old)
+	v.Definitions.Apply("q", &protocol.QueueDefinition{}, 1)
+	if !v.Workers.Sync(0, &protocol.WorkerChanged{Worker: workerRecord(1, "a")}) {
+		t.Error("attached shard: got false from Sync, want true")
+	}
+	reopened.expect(t, "q defined: true", "w has 1 consumers")
+	v.Detach(0, reopened)
+	v.Definitions.Apply("q", nil, 2)
+	if v.Workers.Sync(0, &protocol.WorkerChanged{Worker: workerRecord(2)}) {
+		t.Error("detached shard: got true from Sync, want false")
+	}
+	reopened.expect(t)
+	old.expect(t)
+}
+
+func TestWorkerCache_OlderRecordDoesNotRestoreRemovedWorker(t *testing.T) {
+	v, shard := newTestView(nil)
+	w := workerRecord(1)
+	w.Functions = []protocol.ServedFunction{{Deliver: protocol.DeliverSubject("local", "f")}, {}}
+	v.Workers.apply(w)
+	w.KVRevision = 2
+	v.Workers.apply(w)
+	shard.expect(t, "w has 1 functions")
+	v.Workers.apply(protocol.Worker{ID: w.ID, KVRevision: 3, Removed: true})
+	v.Workers.apply(w)
+	shard.expect(t, "w has 0 functions")
+}
+
+func TestWorkerCache_RefreshReadsAllPages(t *testing.T) {
+	conn := connect(t)
+	v, shard := newTestView(conn)
+	if err := v.Workers.refresh(t.Context()); err == nil || v.Workers.Loaded() || v.Workers.RefreshedSince(0) {
+		t.Fatalf("without a registry: got %v, want an error and an unloaded cache", err)
+	}
+	serve(t, conn, protocol.SubjectWorkers, func(q protocol.WorkersRequest) protocol.WorkersPage {
+		return protocol.WorkersPage{Workers: []protocol.Worker{{ID: q.After + "w"}}, More: q.After == "", Settings: &protocol.Settings{Revision: 4}}
+	})
+	before := v.opts.Clock.Now()
+	if err := errors.Join(v.Workers.refresh(t.Context()), v.Workers.refresh(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+	shard.expect(t, "settings", "loaded")
+	if got := len(v.Workers.All()); got != 2 {
+		t.Errorf("got %d workers, want 2", got)
+	}
+	if !v.Workers.RefreshedSince(before) || v.Workers.RefreshedSince(v.opts.Clock.Now()) {
+		t.Error("want RefreshedSince to hold only for times before the refresh")
+	}
+}
+
+func TestDefinitions_AreUnavailableUntilLoaded(t *testing.T) {
+	conn := connect(t)
+	v, shard := newTestView(conn)
+	v.Workers.loaded.Store(true)
+	expect := func(name string, want protocol.Code) {
+		t.Helper()
+		if _, err := v.Definitions.Get(name); (err == nil) != (want == "") || err != nil && protocol.CodeOf(err) != want {
+			t.Errorf("%s: got %v, want code %q", name, err, want)
+		}
+	}
+	if err := v.Definitions.refresh(t.Context()); err == nil {
+		t.Error("without a registry: got nil, want an error")
+	}
+	expect("q", protocol.CodeUnavailable)
+	serve(t, conn, protocol.SubjectDefinitions, func(q protocol.DefinitionsRequest) protocol.DefinitionsPage {
+		return protocol.DefinitionsPage{Revision: 1, Queues: []protocol.DefinedQueue{{Queue: q.After + "q"}}, More: q.After == ""}
+	})
+	if err := v.Definitions.refresh(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	shard.expect(t, "q defined: true", "qq defined: true", protocol.DefaultQueue+" defined: true")
+	expect("qq", "")
+	expect("other", protocol.CodeNotFound)
+}
+
+func TestDefinitions_StaleListingKeepsNewerChange(t *testing.T) {
+	v, shard := newTestView(nil)
+	v.Definitions.Apply("q", &protocol.QueueDefinition{}, 5)
+	if err := v.Definitions.applyAll(&protocol.DefinitionsPage{Revision: 4}); err == nil {
+		t.Error("stale listing: got nil, want an error")
+	}
+	shard.expect(t, "q defined: true", protocol.DefaultQueue+" defined: true")
+	if err := v.Definitions.applyAll(&protocol.DefinitionsPage{Revision: 6}); err != nil {
+		t.Fatal(err)
+	}
+	shard.expect(t, "q defined: false")
+}
+
+func TestPresence_DetectsLostWorkers(t *testing.T) {
+	conn := connect(t)
+	const second = int64(time.Second)
+	noResponders := &nats.Msg{Header: nats.Header{protocol.HeaderStatus: {"503"}}}
+	miss := func(v *View, w *Worker, n int) {
+		v.Presence.probe(w)
+		for range n {
+			v.Presence.HandleProbeReply(w.ID, noResponders)
+		}
+	}
+	for name, c := range map[string]struct {
+		prepare func(v *View, w *Worker, now int64)
+		lost    bool
+	}{
+		"silent":           {func(_ *View, w *Worker, now int64) { w.LastSeen.Store(now - Timeout) }, true},
+		"almost timed out": {func(_ *View, w *Worker, now int64) { w.LastSeen.Store(now - Timeout + 1) }, false},
+		"silent and idle":  {func(_ *View, w *Worker, _ int64) { w.LastSeen.Store(0); w.InFlight.Store(0) }, false},
+		"silent during a stall": {func(v *View, w *Worker, now int64) {
+			w.LastSeen.Store(now - Timeout)
+			v.Presence.lastCheck = now - Timeout
+		}, false},
+		"missed one probe":  {func(v *View, w *Worker, _ int64) { miss(v, w, maxProbeMisses-1) }, false},
+		"missed all probes": {func(v *View, w *Worker, _ int64) { miss(v, w, maxProbeMisses) }, true},
+		"keepalive after misses": {func(v *View, w *Worker, _ int64) {
+			miss(v, w, maxProbeMisses)
+			v.Presence.handleKeepalive(&nats.Msg{Subject: protocol.SubjectKeepalive + w.ID})
+		}, false},
+		"just deregistered": {func(v *View, w *Worker, _ int64) { v.Presence.markDeregistered(w) }, false},
+		"deregistered earlier": {func(v *View, w *Worker, now int64) {
+			delete(v.Workers.workers, w.ID)
+			v.Presence.deregistered[w] = now - second
+		}, true},
+	} {
+		v, shard := newTestView(conn)
+		v.Workers.apply(workerRecord(1))
+		w, now := v.Workers.Worker("w"), v.opts.Clock.Now()
+		w.InFlight.Store(1)
+		v.Presence.listeningSince, v.Presence.lastCheck = now-2*Timeout, now-second
+		c.prepare(v, w, now)
+		v.Presence.checkWorkers(now)
+		if lost := slices.Contains(shard.updates, "w lost"); lost != c.lost {
+			t.Errorf("%s: got lost = %t, want %t", name, lost, c.lost)
+		}
+	}
+}
+
+func TestSuspectSlot_HoldsOneReservation(t *testing.T) {
+	var slot SuspectSlot
+	expect := func(when string, now int64, want bool) {
+		t.Helper()
+		if got := slot.Reserve(now); got != want {
+			t.Errorf("%s: got %t, want %t", when, got, want)
+		}
+	}
+	expect("first call", 1, false)
+	expect("free", SuspectPoll, true)
+	expect("reserved", SuspectPoll+suspectReservation-1, false)
+	expect("expired", SuspectPoll+suspectReservation, true)
+	slot.Renew(2 * suspectReservation)
+	expect("renewed", 3*suspectReservation-1, false)
+	slot.Release(2 * suspectReservation)
+	expect("released", 2*suspectReservation, true)
+}
+
+func TestRefresher_RetriesSoonAfterFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		r, start := newRefresher(), time.Now()
+		var got []time.Duration
+		r.run(ctx, slog.New(slog.DiscardHandler), func(context.Context) error {
+			switch got = append(got, time.Since(start)); len(got) {
+			case 1:
+				return errors.New("timeout")
+			case 2:
+				r.trigger()
+			case 4:
+				cancel()
+			}
+			return nil
+		})
+		if want := []time.Duration{0, refreshRetryDelay, refreshRetryDelay, refreshRetryDelay + refreshInterval}; !slices.Equal(got, want) {
+			t.Errorf("got refreshes at %v, want %v", got, want)
+		}
+	})
+}
+
+func TestJobNamespace_MatchesByIDInWorkerMode(t *testing.T) {
+	w, foreign := &JobWorker{Namespace: "own"}, protocol.FunctionSpec{Namespace: "other", ID: "f"}
+	if n := (JobNamespace{}); n.Key(foreign) != foreign || !n.Accepts(w, foreign) {
+		t.Errorf("default: got key %v, want %v and acceptance of every namespace", n.Key(foreign), foreign)
+	}
+	n := JobNamespace{OfWorker: true}
+	if n.Key(foreign) != (protocol.FunctionSpec{ID: "f"}) || n.Accepts(w, foreign) || !n.Accepts(w, protocol.FunctionSpec{Namespace: "own"}) {
+		t.Errorf("worker mode: got key %v, want the id alone and acceptance of the worker's namespace only", n.Key(foreign))
+	}
+}
