@@ -1,0 +1,673 @@
+# Machine-readable description of the client protocol; protocol.md is the prose version. Tests validate this file
+# against pkg/protocol and its golden files.
+asyncapi: 3.0.0
+info:
+  title: Waybill
+  version: "1.0.0"
+  license: {name: Apache-2.0}
+  description: |
+    The NATS protocol for publishing to a Waybill mesh and running workers. Later versions only add fields, so clients
+    must ignore unknown fields. Error replies use the ErrorBody schema. Operations are described from the client's point
+    of view: `send` means that the client sends the message.
+defaultContentType: application/json
+
+servers:
+  mesh:
+    host: 127.0.0.1:4222
+    protocol: nats
+    description: The NATS server started by `waybill up`.
+
+channels:
+  publishToQueue:
+    address: wb.v1.pub.queue.{execution}.{route}
+    description: Publishes a message to a route of an execution. The reply is sent after the message is stored.
+    parameters:
+      execution: {$ref: "#/components/parameters/execution"}
+      route: {description: "Dot-separated tokens of [A-Za-z0-9_-], at most 200 bytes, not ending in .dlq, -dlq or .retry.<number>."}
+    messages:
+      publish: {$ref: "#/components/messages/publish"}
+      ack: {$ref: "#/components/messages/publishAck"}
+      error: {$ref: "#/components/messages/error"}
+  publishToTopic:
+    address: wb.v1.pub.topic.{topic}
+    description: Publishes a message to all subscribers of a topic. The publish succeeds even if there are none.
+    parameters:
+      topic: {description: "Same format as a route, except that tokens may contain single colons."}
+    messages:
+      publish: {$ref: "#/components/messages/publish"}
+      ack: {$ref: "#/components/messages/publishAck"}
+      error: {$ref: "#/components/messages/error"}
+  publishJob:
+    address: wb.v1.pub.job.{queue}
+    description: Enqueues a job for a function in a named queue. The reply is sent after the job is stored.
+    parameters:
+      queue: {description: "The name of a defined queue, or `default`."}
+    messages:
+      job: {$ref: "#/components/messages/job"}
+      ack: {$ref: "#/components/messages/publishAck"}
+      error: {$ref: "#/components/messages/error"}
+  shardInfo:
+    address: wb.v1.router.shards
+    description: Returns the shard count and the router's time. Every router replies; use the first reply.
+    messages:
+      request: {$ref: "#/components/messages/empty"}
+      info: {$ref: "#/components/messages/shardInfo"}
+  publishToShard:
+    address: wb.v1.shard.{shard}.{destination}
+    description: >-
+      Publishes directly to a shard's owner, which keeps pipelined publishes in order. The reply subject is
+      <producer>.<sequence>-<previous>-<expires>.<request id>; see "Pipelined publishing" in protocol.md.
+    parameters:
+      shard: {description: "The destination's shard, in decimal without padding."}
+      destination: {description: "queue.<execution>.<route>, topic.<topic> or job.<queue>."}
+    messages:
+      publish: {$ref: "#/components/messages/publish"}
+      job: {$ref: "#/components/messages/job"}
+      ack: {$ref: "#/components/messages/publishAck"}
+      error: {$ref: "#/components/messages/error"}
+  define:
+    address: wb.v1.registry.define
+    description: Creates or updates a named queue. The reply is sent after the definition is stored and in effect.
+    messages:
+      define: {$ref: "#/components/messages/define"}
+      defineReply: {$ref: "#/components/messages/defineReply"}
+      error: {$ref: "#/components/messages/error"}
+  register:
+    address: wb.v1.registry.register
+    description: Declares all subscriptions and functions of a worker, replacing its previous registration.
+    messages:
+      register: {$ref: "#/components/messages/register"}
+      registerReply: {$ref: "#/components/messages/registerReply"}
+      error: {$ref: "#/components/messages/error"}
+  deregister:
+    address: wb.v1.registry.deregister
+    description: Ends a worker's registration. Send this request after the worker's last outcome.
+    messages:
+      deregister: {$ref: "#/components/messages/deregister"}
+      done: {$ref: "#/components/messages/empty"}
+      error: {$ref: "#/components/messages/error"}
+  keepalive:
+    address: wb.v1.keepalive.{worker}
+    description: >-
+      A worker publishes a keepalive with a reply subject every keepalive_ms. The registry replies only if it does not
+      recognize the worker or its revision. The worker must then register again.
+    parameters:
+      worker: {$ref: "#/components/parameters/worker"}
+    messages:
+      keepalive: {$ref: "#/components/messages/keepalive"}
+      unknown: {$ref: "#/components/messages/keepaliveReply"}
+  probe:
+    address: wb.v1.worker.{worker}.probe
+    description: Checks whether the worker is still connected.
+    parameters:
+      worker: {$ref: "#/components/parameters/worker"}
+    messages:
+      probe: {$ref: "#/components/messages/noPayload"}
+  inflight:
+    address: wb.v1.worker.{worker}.inflight
+    description: >-
+      A router requests the worker's running and recently completed deliveries for one shard. A worker that has none
+      replies with {}.
+    parameters:
+      worker: {$ref: "#/components/parameters/worker"}
+    messages:
+      request: {$ref: "#/components/messages/inflightRequest"}
+      inflight: {$ref: "#/components/messages/inflight"}
+  revalidate:
+    address: wb.v1.revalidate.{shard}
+    description: A worker checks whether deliveries are still assigned to it.
+    parameters:
+      shard: {description: "The shard in the deliveries' reply subjects."}
+    messages:
+      request: {payload: {$ref: "#/components/schemas/RevalidateRequest"}}
+      reply: {payload: {$ref: "#/components/schemas/RevalidateReply"}}
+  deliver:
+    address: wb.v1.deliver.{user}.{subscription}
+    description: >-
+      Carries the deliveries of one subscription. The registration reply returns this subject as `deliver`. Each
+      delivery's reply subject belongs to the outcome channel.
+    parameters:
+      user: {description: "Assigned by the registry."}
+      subscription: {description: "The subscription id, assigned by the registry."}
+    messages:
+      delivery: {$ref: "#/components/messages/delivery"}
+  outcome:
+    address: wb.v1.outcome.{shard}.{token}
+    description: Receives the outcome of a delivery. There is no reply.
+    parameters:
+      shard: {description: "The shard of the delivery. A worker tracks the highest epoch of each shard."}
+      token: {description: "An unguessable token that identifies the delivery."}
+    messages:
+      outcome: {$ref: "#/components/messages/outcome"}
+  call:
+    address: wb.v1.fn.{namespace}.{function}
+    description: Calls a function. Workers that serve the function subscribe with the queue group `fn`.
+    parameters:
+      namespace: {description: "[A-Za-z0-9_-]{1,64}; usually `default`."}
+      function: {description: "The function's id, such as text::upper."}
+    messages:
+      input: {$ref: "#/components/messages/anyPayload"}
+      output: {$ref: "#/components/messages/anyPayload"}
+      failed: {$ref: "#/components/messages/error"}
+
+operations:
+  publishToQueue:
+    action: send
+    channel: {$ref: "#/channels/publishToQueue"}
+    messages: [{$ref: "#/channels/publishToQueue/messages/publish"}]
+    reply:
+      channel: {$ref: "#/channels/publishToQueue"}
+      messages:
+        - {$ref: "#/channels/publishToQueue/messages/ack"}
+        - {$ref: "#/channels/publishToQueue/messages/error"}
+  publishToTopic:
+    action: send
+    channel: {$ref: "#/channels/publishToTopic"}
+    messages: [{$ref: "#/channels/publishToTopic/messages/publish"}]
+    reply:
+      channel: {$ref: "#/channels/publishToTopic"}
+      messages:
+        - {$ref: "#/channels/publishToTopic/messages/ack"}
+        - {$ref: "#/channels/publishToTopic/messages/error"}
+  shardInfo:
+    action: send
+    channel: {$ref: "#/channels/shardInfo"}
+    messages: [{$ref: "#/channels/shardInfo/messages/request"}]
+    reply:
+      channel: {$ref: "#/channels/shardInfo"}
+      messages:
+        - {$ref: "#/channels/shardInfo/messages/info"}
+  publishToShard:
+    action: send
+    channel: {$ref: "#/channels/publishToShard"}
+    messages:
+      - {$ref: "#/channels/publishToShard/messages/publish"}
+      - {$ref: "#/channels/publishToShard/messages/job"}
+    reply:
+      channel: {$ref: "#/channels/publishToShard"}
+      messages:
+        - {$ref: "#/channels/publishToShard/messages/ack"}
+        - {$ref: "#/channels/publishToShard/messages/error"}
+  publishJob:
+    action: send
+    channel: {$ref: "#/channels/publishJob"}
+    messages: [{$ref: "#/channels/publishJob/messages/job"}]
+    reply:
+      channel: {$ref: "#/channels/publishJob"}
+      messages:
+        - {$ref: "#/channels/publishJob/messages/ack"}
+        - {$ref: "#/channels/publishJob/messages/error"}
+  define:
+    action: send
+    channel: {$ref: "#/channels/define"}
+    messages: [{$ref: "#/channels/define/messages/define"}]
+    reply:
+      channel: {$ref: "#/channels/define"}
+      messages:
+        - {$ref: "#/channels/define/messages/defineReply"}
+        - {$ref: "#/channels/define/messages/error"}
+  register:
+    action: send
+    channel: {$ref: "#/channels/register"}
+    messages: [{$ref: "#/channels/register/messages/register"}]
+    reply:
+      channel: {$ref: "#/channels/register"}
+      messages:
+        - {$ref: "#/channels/register/messages/registerReply"}
+        - {$ref: "#/channels/register/messages/error"}
+  deregister:
+    action: send
+    channel: {$ref: "#/channels/deregister"}
+    messages: [{$ref: "#/channels/deregister/messages/deregister"}]
+    reply:
+      channel: {$ref: "#/channels/deregister"}
+      messages:
+        - {$ref: "#/channels/deregister/messages/done"}
+        - {$ref: "#/channels/deregister/messages/error"}
+  keepalive:
+    action: send
+    channel: {$ref: "#/channels/keepalive"}
+    messages: [{$ref: "#/channels/keepalive/messages/keepalive"}]
+    reply:
+      channel: {$ref: "#/channels/keepalive"}
+      messages: [{$ref: "#/channels/keepalive/messages/unknown"}]
+  replyToProbe:
+    action: receive
+    channel: {$ref: "#/channels/probe"}
+    messages: [{$ref: "#/channels/probe/messages/probe"}]
+    reply:
+      channel: {$ref: "#/channels/probe"}
+      messages: [{$ref: "#/channels/probe/messages/probe"}]
+  reportInFlight:
+    action: receive
+    channel: {$ref: "#/channels/inflight"}
+    messages: [{$ref: "#/channels/inflight/messages/request"}]
+    reply:
+      channel: {$ref: "#/channels/inflight"}
+      messages: [{$ref: "#/channels/inflight/messages/inflight"}]
+  revalidate:
+    action: send
+    channel: {$ref: "#/channels/revalidate"}
+    messages: [{$ref: "#/channels/revalidate/messages/request"}]
+    reply:
+      channel: {$ref: "#/channels/revalidate"}
+      messages: [{$ref: "#/channels/revalidate/messages/reply"}]
+  handle:
+    action: receive
+    channel: {$ref: "#/channels/deliver"}
+    messages: [{$ref: "#/channels/deliver/messages/delivery"}]
+    reply:
+      channel: {$ref: "#/channels/outcome"}
+      messages: [{$ref: "#/channels/outcome/messages/outcome"}]
+  call:
+    action: send
+    channel: {$ref: "#/channels/call"}
+    messages: [{$ref: "#/channels/call/messages/input"}]
+    reply:
+      channel: {$ref: "#/channels/call"}
+      messages:
+        - {$ref: "#/channels/call/messages/output"}
+        - {$ref: "#/channels/call/messages/failed"}
+  serve:
+    action: receive
+    channel: {$ref: "#/channels/call"}
+    messages: [{$ref: "#/channels/call/messages/input"}]
+    reply:
+      channel: {$ref: "#/channels/call"}
+      messages:
+        - {$ref: "#/channels/call/messages/output"}
+        - {$ref: "#/channels/call/messages/failed"}
+
+components:
+  parameters:
+    execution: {description: "The execution's id: [A-Za-z0-9_-]{1,64}."}
+    worker: {description: "The worker id: [A-Za-z0-9_-]{1,64}. Use 22 random characters of [A-Za-z0-9] and keep the id secret."}
+
+  messages:
+    noPayload:
+      payload: {type: string, maxLength: 0}
+    anyPayload:
+      contentType: application/octet-stream
+      payload: {}
+    empty:
+      payload: {$ref: "#/components/schemas/Empty"}
+    error:
+      headers: {$ref: "#/components/schemas/ServiceErrorHeaders"}
+      payload: {$ref: "#/components/schemas/ErrorBody"}
+    publish:
+      contentType: application/octet-stream
+      headers: {$ref: "#/components/schemas/PublishHeaders"}
+      payload: {}
+    shardInfo:
+      payload: {$ref: "#/components/schemas/ShardInfo"}
+    publishAck:
+      payload: {$ref: "#/components/schemas/PublishAck"}
+    register:
+      payload: {$ref: "#/components/schemas/RegisterRequest"}
+    registerReply:
+      payload: {$ref: "#/components/schemas/RegisterReply"}
+    deregister:
+      payload: {$ref: "#/components/schemas/DeregisterRequest"}
+    keepalive:
+      payload: {$ref: "#/components/schemas/Keepalive"}
+    keepaliveReply:
+      payload: {$ref: "#/components/schemas/KeepaliveReply"}
+    inflightRequest:
+      payload: {$ref: "#/components/schemas/InFlightRequest"}
+    inflight:
+      payload: {$ref: "#/components/schemas/InFlightReport"}
+    job:
+      contentType: application/json
+      summary: The function's input, which can be any JSON value.
+      headers: {$ref: "#/components/schemas/JobHeaders"}
+      payload: {}
+    define:
+      payload: {$ref: "#/components/schemas/DefineRequest"}
+    defineReply:
+      payload: {$ref: "#/components/schemas/DefineReply"}
+    delivery:
+      contentType: application/octet-stream
+      headers: {$ref: "#/components/schemas/DeliveryHeaders"}
+      payload: {}
+    outcome:
+      contentType: text/plain
+      summary: The error text. It is ignored if the outcome is `acknowledged`.
+      headers: {$ref: "#/components/schemas/OutcomeHeaders"}
+      payload: {type: string}
+
+  schemas:
+    Empty:
+      type: object
+
+    Code:
+      type: string
+      description: An error code from docs/reference/errors.md. Treat an unknown code as INTERNAL.
+      examples:
+        - CONFLICT
+        - EXECUTION_CLOSED
+        - FORBIDDEN
+        - FUNCTION_FAILED
+        - FUNCTION_NOT_FOUND
+        - INTERNAL
+        - INVALID_ARGS
+        - INVALID_FILTER
+        - INVALID_NAME
+        - LIMIT_EXCEEDED
+        - NOT_FOUND
+        - OBSERVER_ID_CONFLICT
+        - OBSERVER_NOT_ACTIVE
+        - PAYLOAD_TOO_LARGE
+        - QUOTA_EXCEEDED
+        - RESERVED_HEADER
+        - TIMEOUT
+        - UNAVAILABLE
+        - UNSUPPORTED
+
+    Error:
+      type: object
+      required: [code, message]
+      properties:
+        code: {$ref: "#/components/schemas/Code"}
+        message: {type: string, description: "Describes the error and how to resolve it."}
+
+    ErrorBody:
+      description: The body of an error reply.
+      type: object
+      required: [code, message, error]
+      properties:
+        code: {$ref: "#/components/schemas/Code"}
+        message: {type: string}
+        error:
+          type: object
+          description: The same error in the format that JetStream clients expect.
+          properties:
+            code: {type: integer, description: "An HTTP-style status code."}
+            description: {type: string}
+
+    ServiceErrorHeaders:
+      description: Headers of an error reply. NATS itself sets Status; 503 means that there were no responders.
+      type: object
+      properties:
+        Nats-Service-Error: {type: string}
+        Nats-Service-Error-Code: {type: string}
+        Status: {type: string}
+
+    PublishHeaders:
+      description: Other headers are delivered unchanged. A publish that uses a reserved header name is rejected.
+      type: object
+      properties:
+        Nats-Msg-Id: {type: string, maxLength: 512, description: "Deduplication id. The deduplication window is two minutes."}
+        Waybill-Delay-Ms: {type: string, pattern: "^[0-9]+$", description: "Delivery delay in milliseconds, measured from arrival. Cannot be combined with Waybill-Deliver-At."}
+        Waybill-Deliver-At: {type: string, description: "Delivery time, as RFC 3339 with a time zone or as Unix milliseconds."}
+        Waybill-Group: {type: string, minLength: 1, maxLength: 256}
+        Waybill-Priority: {type: string, pattern: "^[0-9]{1,3}$"}
+        traceparent: {type: string}
+        tracestate: {type: string}
+        baggage: {type: string, maxLength: 8192}
+        x-correlation-id: {type: string, description: "Passed through; the mesh does not interpret it."}
+
+    PublishAck:
+      type: object
+      required: [stream, seq, message_id, broker, durability, listeners]
+      properties:
+        stream: {type: string, description: "WAYBILL_<broker>"}
+        seq: {type: integer, minimum: 0, description: "Increases within a queue; 0 if nothing was stored."}
+        duplicate: {type: boolean, default: false}
+        message_id: {type: string, description: "The message id. For a duplicate, the id of the original message."}
+        broker: {type: string}
+        durability: {type: string, description: "fsync, interval, replicated, memory or none."}
+        listeners: {type: integer, minimum: 0}
+
+    RegisterRequest:
+      type: object
+      required: [worker_id, name, revision]
+      properties:
+        worker_id: {type: string, pattern: "^[A-Za-z0-9_-]{1,64}$"}
+        name: {type: string, maxLength: 256, description: "A human-readable name, such as host/program. It identifies the owner of an observer."}
+        namespace: {type: string, pattern: "^[A-Za-z0-9_-]{1,64}$", description: "The namespace of the worker name.", default: default}
+        sdk: {type: string, maxLength: 256}
+        revision: {type: integer, minimum: 0, description: "Must increase with each registration request, including retries."}
+        frames: {type: boolean, description: "Whether the worker accepts frames, which batch deliveries. They arrive on the reply's `deliver` subject."}
+        outcomes: {type: array, items: {type: string}, description: "The outcomes that the worker can report. Informational only."}
+        subscriptions: {type: array, maxItems: 4096, items: {$ref: "#/components/schemas/SubscriptionSpec"}}
+        functions: {type: array, maxItems: 4096, items: {$ref: "#/components/schemas/DeclaredFunction"}}
+        jobs: {type: boolean, description: "Whether the worker accepts jobs for its functions. The reply lists the delivery subjects."}
+
+    SubscriptionSpec:
+      type: object
+      required: [ref]
+      properties:
+        ref: {type: string, minLength: 1, maxLength: 256, description: "A reference chosen by the worker, unique among its subscriptions."}
+        kind: {type: string, description: "work, listen or observe.", default: work}
+        execution: {type: string}
+        route: {type: string, description: "The route, for kind `work`."}
+        topic: {type: string, description: "The topic, for kinds `listen` and `observe`."}
+        observer_id: {type: string, description: "Observers only. A durable id; an observer that reconnects with it resumes its backlog."}
+        group: {type: string, description: "Observers only. The consumer group; its members share one queue."}
+        target:
+          allOf: [{$ref: "#/components/schemas/FunctionSpec"}]
+          description: Observers only. The observer is inactive unless the worker serves this function.
+        filters: {description: "Observers only. Selects the messages to receive."}
+        queue_config: {description: "Observers only. Options for the observer's queue."}
+        function_id: {type: string, description: "Set to queue::on-message as an alternative way to declare an observer."}
+        args: {description: "The arguments for function_id."}
+        name: {type: string, description: "A human-readable name."}
+        concurrency: {type: integer, minimum: 0, maximum: 65536, default: 10, description: "Maximum deliveries in flight; 0 pauses the subscription."}
+        max_retries: {type: integer, minimum: 0, description: "Failed attempts before a message is dead-lettered. Omitted or 0 keeps the queue's value."}
+        backoff_ms: {type: integer, minimum: 0, description: Omitted or 0 keeps the queue's value.}
+        timeout_ms: {type: integer, minimum: 0, default: 1800000, description: "Handler timeout; 0 selects the default, which is 30000 for observers."}
+        type: {type: string, description: "concurrent, standard or fifo. Omitted keeps the queue's value."}
+        on_dead_letter: {type: string, description: "continue, block or divert. Omitted keeps the queue's value."}
+        retention: {type: string, description: "How long an offline observer keeps receiving its topic: forever, or a duration such as 24h."}
+        max_priority: {type: integer, minimum: 0, maximum: 255}
+        draining: {type: boolean, default: false, description: "If true, the mesh sends no new deliveries."}
+
+    FunctionSpec:
+      type: object
+      required: [namespace, id]
+      properties:
+        namespace: {type: string}
+        id: {type: string}
+
+    DeclaredFunction:
+      type: object
+      required: [namespace, id]
+      properties:
+        namespace: {type: string}
+        id: {type: string}
+        concurrency: {type: integer, minimum: 0, maximum: 65536, default: 0, description: "Maximum jobs in flight on this worker. If 0, only the queues' limits apply."}
+
+    ServedFunction:
+      type: object
+      required: [namespace, id]
+      properties:
+        namespace: {type: string}
+        id: {type: string}
+        concurrency: {type: integer, minimum: 0, description: "The concurrency that the worker declared."}
+        deliver: {type: string, description: "The subject to subscribe to for this function's jobs."}
+
+    QueueDefinition:
+      description: The options of a named queue.
+      type: object
+      properties:
+        type: {type: string, description: "standard or fifo.", default: standard}
+        message_group_field: {type: string, description: "FIFO queues only. The payload field that holds the message group."}
+        concurrency: {type: integer, minimum: 1, maximum: 65536, default: 10, description: "Maximum jobs in flight across the mesh."}
+        max_retries: {type: integer, minimum: 1, default: 3, description: "Failed attempts before a job is dead-lettered."}
+        backoff_ms: {type: integer, minimum: 1, default: 1000}
+        timeout_ms: {type: integer, minimum: 1, default: 1800000}
+        max_priority: {type: integer, minimum: 0, maximum: 255, description: "The highest priority; 0 disables priorities. It cannot be changed."}
+        priority_field: {type: string, description: "The payload field that holds the priority."}
+        on_dead_letter: {type: string, description: "FIFO queues only: continue, block or divert."}
+        poll_interval_ms: {type: integer, minimum: 0, description: Has no effect.}
+        redeliver_on_engine_restart: {type: boolean, description: Has no effect.}
+
+    DefineRequest:
+      type: object
+      required: [queue]
+      properties:
+        queue: {type: string, description: "Dot-separated tokens of [A-Za-z0-9_-], at most 200 bytes."}
+        config: {description: A QueueDefinition. An omitted field keeps its value; null resets it to the default.}
+
+    DefineReply:
+      type: object
+      required: [queue, changed]
+      properties:
+        queue: {type: string}
+        changed: {type: boolean, description: "False if the queue already had this definition."}
+        revision: {type: integer, minimum: 0, description: "The configuration revision."}
+        warnings: {type: array, items: {type: string}}
+
+    EnqueueRequest:
+      description: The input of the function engine::queue::enqueue.
+      type: object
+      required: [queue, function_id]
+      properties:
+        queue: {type: string}
+        namespace: {type: string, default: default}
+        function_id: {type: string}
+        data: {description: "The function's input, which can be any JSON value."}
+        messageReceiptId: {type: string, maxLength: 256, description: "Defaults to the message id."}
+        traceparent: {type: string}
+        baggage: {type: string}
+
+    EnqueueReply:
+      type: object
+      required: [messageReceiptId]
+      properties:
+        messageReceiptId: {type: string}
+
+    JobHeaders:
+      description: >-
+        Headers of a job, in addition to PublishHeaders. Omit Waybill-Group and Waybill-Priority if the queue reads them
+        from the payload.
+      type: object
+      required: [Waybill-Function]
+      properties:
+        Waybill-Function: {type: string, description: The function's id.}
+        Waybill-Namespace: {type: string, default: default}
+        Waybill-Receipt: {type: string, maxLength: 256, description: "A job id chosen by the producer."}
+
+    RegisterReply:
+      type: object
+      required: [user, keepalive_ms]
+      properties:
+        user: {type: string}
+        keepalive_ms: {type: integer, minimum: 1}
+        deliver: {type: string, description: "A wildcard subject that covers all subscriptions. Set only if the worker accepts frames."}
+        subscriptions: {type: array, items: {$ref: "#/components/schemas/RegisteredSubscription"}}
+        functions: {type: array, items: {$ref: "#/components/schemas/ServedFunction"}, description: "Set only if the worker accepts jobs."}
+        warnings: {type: array, items: {type: string}}
+        refused: {type: array, items: {$ref: "#/components/schemas/RefusedSubscription"}}
+
+    RegisteredSubscription:
+      type: object
+      required: [ref, id, name, queue, deliver]
+      properties:
+        ref: {type: string}
+        id: {type: string}
+        name: {type: string}
+        queue: {type: string}
+        deliver: {type: string, description: The subject to subscribe to.}
+
+    RefusedSubscription:
+      type: object
+      required: [ref, error]
+      properties:
+        ref: {type: string}
+        error: {$ref: "#/components/schemas/Error"}
+
+    DeregisterRequest:
+      type: object
+      required: [worker_id]
+      properties:
+        worker_id: {type: string}
+        revision: {type: integer, minimum: 0, description: "The latest registration revision. Late registrations up to this revision are rejected."}
+
+    Keepalive:
+      type: object
+      properties:
+        revision: {type: integer, minimum: 0, description: "The latest registration revision."}
+        in_flight: {type: integer, minimum: 0}
+
+    KeepaliveReply:
+      type: object
+      required: [known]
+      properties:
+        known: {type: boolean, description: "If false, the worker must register again with the next revision."}
+
+    ShardInfo:
+      type: object
+      required: [shards, time_ms]
+      properties:
+        shards: {type: integer, description: "The number of router shards."}
+        time_ms: {type: integer, description: "The router's clock, in Unix milliseconds."}
+
+    RevalidateRequest:
+      type: object
+      required: [worker_id, tokens]
+      properties:
+        worker_id: {type: string}
+        tokens: {type: array, items: {type: string}}
+
+    RevalidateReply:
+      type: object
+      description: A token in neither list is undecided; repeat the request.
+      properties:
+        valid: {type: array, items: {type: string}, description: Tokens of deliveries that are assigned to the worker.}
+        revoked: {type: array, items: {type: string}, description: Tokens of deliveries that the worker must abandon.}
+
+    InFlightRequest:
+      type: object
+      required: [shard, epoch]
+      properties:
+        shard: {type: string}
+        epoch: {type: integer, minimum: 0, description: "The shard's epoch. The worker records it as it does for a delivery."}
+        frames: {type: boolean, description: "Whether the shard's owner accepts outcomes in frames."}
+
+    InFlightReport:
+      type: object
+      properties:
+        running: {type: array, items: {type: string}, description: "Tokens of deliveries whose handlers are running."}
+        completed: {type: array, items: {$ref: "#/components/schemas/CompletedDelivery"}}
+
+    CompletedDelivery:
+      type: object
+      required: [token, outcome]
+      properties:
+        token: {type: string}
+        outcome: {$ref: "#/components/schemas/Outcome"}
+        error: {type: string}
+        retry_after_ms: {type: integer, minimum: 0, description: "Same as the Waybill-Retry-After-Ms header."}
+
+    Outcome:
+      type: string
+      description: >-
+        The outcome of a delivery. Any other value, including timeout and worker_lost, counts as incomplete.
+      examples: [acknowledged, failed, rejected, cancelled, revoked, pending, delivered, expired]
+
+    DeliveryHeaders:
+      description: Headers that the mesh adds to the producer's headers.
+      type: object
+      required: [Waybill-Message-Id, x-delivery-attempt]
+      properties:
+        Waybill-Message-Id: {type: string, description: "The message id, which is stable across retries and redrives."}
+        x-delivery-attempt: {type: string, pattern: "^[1-9][0-9]*$"}
+        Waybill-Max-Retries: {type: string, pattern: "^[0-9]+$"}
+        Waybill-Timeout-Ms: {type: string, pattern: "^[0-9]+$"}
+        Waybill-Generation: {type: string, pattern: "^[0-9]+$", description: "The number of redrives; omitted if 0."}
+        Waybill-Epoch: {type: string, pattern: "^[0-9]+$", description: "The shard's epoch. Ignore a delivery whose epoch is below the highest seen for its shard."}
+        Waybill-Span: {type: string, pattern: "^[0-9a-f]{16}$", description: "The id of the mesh's delivery span, in the trace given by traceparent."}
+        Waybill-Group: {type: string}
+        Waybill-Priority: {type: string}
+
+    OutcomeHeaders:
+      description: >-
+        Without Waybill-Outcome, the outcome is `failed` if Nats-Service-Error is set and `acknowledged` otherwise.
+      type: object
+      properties:
+        Waybill-Outcome: {$ref: "#/components/schemas/Outcome"}
+        Waybill-Retry-After-Ms: {type: string, pattern: "^[0-9]+$", description: "Minimum delay before the next attempt. Applies only to `failed`."}
+        Waybill-Error: {type: string, description: "The error text on one line. The body takes precedence."}
+        Nats-Service-Error: {type: string}
+        Nats-Service-Error-Code: {type: string}
