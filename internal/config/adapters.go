@@ -7,8 +7,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// adapterKind describes one kind of adapter. The router's adapter table holds the constructor of
-// every kind except builtin.
+// adapterKind describes one kind of adapter. A driver without a kind of its own is configured
+// through the custom adapter.
 type adapterKind struct {
 	name string
 	keys []Key // the keys under config
@@ -32,6 +32,7 @@ func adapters() []adapterKind {
 		{name: AdapterArtemis, keys: artemisKeys(), location: artemisLocation, example: `{name: artemis, config: {url: "stomp://host:61613"}}`},
 		{name: AdapterPulsar, keys: pulsarKeys(), location: pulsarLocation, example: `{name: pulsar, config: {url: "pulsar://host:6650", admin_url: "http://host:8080"}}`},
 		{name: AdapterRedis, keys: redisKeys(), location: redisLocation, topicsOnly: true, example: `{name: redis, config: {redis_url: "redis://host:6379"}}`},
+		{name: AdapterCustom, keys: customKeys(), location: customLocation, example: `{name: custom, config: {driver: example, url: "example://host:1234"}}`},
 	}
 }
 

@@ -31,7 +31,8 @@ func decodeConfig[C any](name string, a protocol.Adapter, c C) (C, bool) {
 // or path, both of which are printed.
 var atSignAfterHost = regexp.MustCompile(`://.*[/?#].*@`)
 
-// urlValidator returns a Key.Check function that accepts only URLs with one of the given schemes.
+// urlValidator returns a Key.Check function that accepts only URLs with one of the given schemes,
+// or with any scheme if none is given.
 func urlValidator(example string, schemes ...string) func(text string) error {
 	return func(text string) error {
 		at, err := url.Parse(text)
@@ -46,7 +47,7 @@ func urlValidator(example string, schemes ...string) func(text string) error {
 				return errors.New("URL lists several hosts: use a single host or a load balancer")
 			case at.Port() != "" && !isPort(at.Port()):
 				return fmt.Errorf("invalid port %s: must be a number from 1 to %d", at.Port(), math.MaxUint16)
-			case at.Hostname() != "" && slices.Contains(schemes, at.Scheme):
+			case at.Hostname() != "" && (schemes == nil && at.Scheme != "" || slices.Contains(schemes, at.Scheme)):
 				return nil
 			}
 		}

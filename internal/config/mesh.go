@@ -28,6 +28,7 @@ const (
 	AdapterArtemis  = "artemis"
 	AdapterPulsar   = "pulsar"
 	AdapterRedis    = "redis"
+	AdapterCustom   = "custom" // selects any other driver by name
 )
 
 // maxMillis is one year in milliseconds.

@@ -3,6 +3,7 @@
 package artemis_test
 
 import (
+	"fmt"
 	"net"
 	"net/url"
 	"strings"
@@ -11,12 +12,13 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/artemis"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // open opens and closes a driver and returns the error from opening it.
 func open(t *testing.T, at string) error {
 	t.Helper()
-	b, err := artemis.New(artemis.Options{URL: at})
+	b, err := artemis.New(configFor(at))
 	if err != nil {
 		return err
 	}
@@ -86,8 +88,12 @@ func TestOpen_ReportsConnectionErrorsWithoutPassword(t *testing.T) {
 		}
 	}
 	for _, at := range []string{"localhost", "amqp://localhost", "stomp://", "stomp://x:s3cret@ :1"} {
-		if _, err := artemis.New(artemis.Options{URL: at}); protocol.CodeOf(err) != protocol.CodeInvalidArgs || strings.Contains(err.Error(), "s3cret") {
+		if _, err := artemis.New(configFor(at)); protocol.CodeOf(err) != protocol.CodeInvalidArgs || strings.Contains(err.Error(), "s3cret") {
 			t.Errorf("%s: %v", at, err)
 		}
 	}
+}
+
+func configFor(url string) driver.Config {
+	return driver.Config{ID: artemis.Name, Options: fmt.Appendf(nil, `{"url": %q}`, url)}
 }

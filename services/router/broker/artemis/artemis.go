@@ -4,40 +4,32 @@ package artemis
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
-	"log/slog"
 	"net"
 	"net/url"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
 // Broker is the driver for an Artemis server.
 type Broker struct {
 	driverutil.Base
-	tlsConfig *tls.Config
-	o         Options
-	log       *slog.Logger
-	address   string // host and port
-	user      *url.Userinfo
-	secure    bool
+	address string // host and port
+	user    *url.Userinfo
+	secure  bool
 
 	management      *managementClient
-	browsing        remote.KeyedMutex // serializes reads of a DLQ, since one reader would miss messages held by another
+	browsing        driverutil.KeyedMutex // serializes reads of a DLQ, since one reader would miss messages held by another
 	closing         closingConsumers
-	binding         remote.KeyedMutex // serializes bindings to a topic
+	binding         driverutil.KeyedMutex // serializes bindings to a topic
 	uncounted       uncounted
 	settledStranded settledStranded
-	sessions        remote.Sessions[*session]
+	sessions        driverutil.Sessions[*session]
 	used            sync.Map     // set of declared queues
 	lastLoss        atomic.Int64 // time of the last lost connection, in Unix nanoseconds
 
@@ -47,34 +39,35 @@ type Broker struct {
 
 	// The prefixes that the acceptor strips from destinations.
 	queuePrefix, topicPrefix string
-
-	ctx     context.Context //nolint:containedctx // the broker's lifetime
-	cancel  context.CancelFunc
-	running sync.WaitGroup
 }
 
-var (
-	_ broker.Remote = (*Broker)(nil)
-)
+var _ driver.Driver = (*Broker)(nil)
+
+const defaultURL = "stomp://localhost:61613"
+
+// options holds the configuration keys that are specific to this driver.
+type options struct {
+	URL string `json:"url"`
+}
 
 // New validates the options and returns a broker. It does not connect until Open.
-func New(o Options) (broker.Remote, error) {
-	o = o.withDefaults()
+func New(c driver.Config) (driver.Driver, error) {
+	o := options{URL: defaultURL}
+	if err := c.Decode(&o); err != nil {
+		return nil, err
+	}
 	at, err := url.Parse(o.URL)
 	if err != nil || at.Hostname() == "" || at.Scheme != "stomp" && at.Scheme != "stomps" {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "url is not a valid STOMP address (example: %s)", DefaultURL)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "url is not a valid STOMP address (example: %s)", defaultURL)
 	}
 	port := at.Port()
 	if port == "" {
 		port = "61613"
 	}
-	tlsConfig, err := driverutil.LoadTLSConfig(o.CAFile)
-	if err != nil {
+	b := &Broker{address: net.JoinHostPort(at.Hostname(), port), user: at.User, secure: at.Scheme == "stomps"}
+	if err := b.Init(c, at.Scheme+"://"+b.address); err != nil {
 		return nil, err
 	}
-	b := &Broker{o: o, tlsConfig: tlsConfig, log: o.Logger.With("broker", o.DisplayName), address: net.JoinHostPort(at.Hostname(), port), user: at.User, secure: at.Scheme == "stomps"}
-	b.Identity = driverutil.Identity{ID: o.Name, DisplayName: o.DisplayName, Address: at.Scheme + "://" + b.address}
-	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.management = newManagementClient(b)
 	return b, nil
 }
@@ -109,18 +102,11 @@ func (b *Broker) readDurability(ctx context.Context, conn *connection) error {
 
 // Info implements driver.Driver.
 func (b *Broker) Info() driver.Info {
-	info := driver.Info{ID: b.ID, Capabilities: Capabilities, Defaults: driver.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency}}
-	if b.o.MeshDelay {
-		info.Capabilities = Capabilities.WithMeshDelay()
-	}
-	return info
+	return b.NewInfo(Capabilities)
 }
 
 // Health implements driver.Driver.
-func (b *Broker) Health() driver.Health {
-	err := b.Unavailable()
-	return driver.Health{PublishErr: err, QueryErr: err, Warnings: b.Warnings()}
-}
+func (b *Broker) Health() driver.Health { return b.NewHealth(b.Unavailable()) }
 
 // Open connects, validates the broker's version and settings, and keeps the connection open until
 // Close.
@@ -137,9 +123,9 @@ func (b *Broker) Open(ctx context.Context) error {
 		conn.running.Wait()
 		return err
 	}
-	b.management.link.setConn(conn)
-	b.management.link.start(b.ctx)
-	b.running.Go(func() { b.monitorSettings(b.ctx) })
+	b.management.link.Set(conn)
+	b.management.link.start(b.Ctx)
+	b.Running.Go(func() { b.monitorSettings(b.Ctx) })
 	return nil
 }
 
@@ -165,30 +151,21 @@ func (b *Broker) preflight(ctx context.Context, conn *connection) error {
 	return err
 }
 
-// Close closes all connections. The broker requeues unsettled messages.
-func (b *Broker) Close(ctx context.Context) error {
-	b.cancel()
-	return driverutil.RunWithContext(ctx, b.running.Wait)
-}
-
-// Unavailable implements broker.Remote.
+// Unavailable returns the reason the broker cannot accept publishes now, or nil if it can.
 func (b *Broker) Unavailable() error {
 	_, err := b.management.link.live()
 	return err
 }
 
-// Attach creates the store of a shard.
-func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.RemoteStore {
-	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Warnings: &b.ConfigWarnings, SetupConcurrency: 4}
-	return remote.NewStore(host, l, shard, func(ctx context.Context) remote.Conn { return newShardConn(b, ctx) })
-}
+// Connect implements driver.Driver.
+func (b *Broker) Connect(ctx context.Context) driver.Conn { return newShardConn(ctx, b) }
 
 // lossLogger returns the log function for a lost connection. Of several connections lost together,
 // only the first is logged as a warning.
 func (b *Broker) lossLogger() func(string, ...any) {
 	now := time.Now().UnixNano()
 	if before := b.lastLoss.Swap(now); now-before < int64(time.Second) {
-		return b.log.Debug
+		return b.Log.Debug
 	}
-	return b.log.Warn
+	return b.Log.Warn
 }

@@ -18,7 +18,6 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
 // The earliest version that has all management operations the driver uses.
@@ -109,7 +108,7 @@ func (b *Broker) isPrefixStripped(ctx context.Context, conn *connection, prefix,
 		if err != nil || bare+whole > 0 {
 			return bare > 0, err
 		}
-		if !remote.Sleep(ctx, minBackoff/10) {
+		if !driverutil.Sleep(ctx, 10*time.Millisecond) {
 			return false, ctx.Err()
 		}
 	}
@@ -173,12 +172,12 @@ const maxChecked, checkBatchSize = 1000, 100
 // searches for stranded messages.
 func (b *Broker) monitorSettings(ctx context.Context) {
 	samples := make(map[string]strandedSample)
-	for remote.Sleep(ctx, checkInterval) {
+	for driverutil.Sleep(ctx, checkInterval) {
 		if b.Unavailable() != nil {
 			continue
 		}
 		if err := b.checkQueues(ctx, samples); err != nil {
-			b.log.Debug("failed to check broker queues", "error", err)
+			b.Log.Debug("failed to check broker queues", "error", err)
 		}
 	}
 }
@@ -238,14 +237,14 @@ func (b *Broker) updateSettingsWarning(queue string, reply response) {
 		return
 	}
 	if problem == "" {
-		b.SetWarnings(b.log, queue)
+		b.SetWarnings(b.Log, queue)
 		return
 	}
 	where := "queue " + queue
 	if strings.HasSuffix(queue, defaultsProbeQueue) {
 		where = "queues without their own settings"
 	}
-	b.SetWarnings(b.log, queue, fmt.Sprintf("an address setting for %s overrides Waybill and may lose or delay messages: %s", where, problem))
+	b.SetWarnings(b.Log, queue, fmt.Sprintf("an address setting for %s overrides Waybill and may lose or delay messages: %s", where, problem))
 }
 
 // problem describes the first unsafe setting and its remedy, or returns "" if there is none.

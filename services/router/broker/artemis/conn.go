@@ -10,13 +10,16 @@ import (
 
 	"github.com/go-stomp/stomp/v3/frame"
 
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// shardConn implements remote.Conn for one shard. It publishes and consumes on separate
+// shardConn implements driver.Conn for one shard. It publishes and consumes on separate
 // connections, so that a rejected message does not interrupt deliveries. Each connection is opened
 // on first use.
 type shardConn struct {
+	driverutil.BaseConn
+
 	b       *Broker
 	ctx     context.Context //nolint:containedctx // the shard's lifetime
 	out, in *reconnector
@@ -27,9 +30,9 @@ type shardConn struct {
 	drained   chan struct{} // closed when the last consumer stops
 }
 
-var _ remote.Conn = (*shardConn)(nil)
+var _ driver.Conn = (*shardConn)(nil)
 
-func newShardConn(b *Broker, ctx context.Context) *shardConn { //nolint:revive // it keeps the context
+func newShardConn(ctx context.Context, b *Broker) *shardConn {
 	s := &shardConn{b: b, ctx: ctx, out: newReconnector(b, "publish"), in: newReconnector(b, "consume")}
 	s.in.finish = s.awaitConsumers
 	return s
@@ -68,17 +71,17 @@ func (s *shardConn) removeConsumer() {
 	}
 }
 
-// Unavailable implements remote.Conn.
+// Unavailable implements driver.Conn.
 func (s *shardConn) Unavailable() error { return s.b.Unavailable() }
 
-// Epoch implements remote.Conn.
-func (s *shardConn) Epoch() uint64 { return s.b.management.link.epoch.Load() }
+// Epoch implements driver.Conn.
+func (s *shardConn) Epoch() uint64 { return s.b.management.link.Epoch.Load() }
 
-// Queue implements remote.Conn.
-func (s *shardConn) Queue(queue string) (remote.Queue, error) { return s.b.queueHandle(queue) }
+// Queue implements driver.Conn.
+func (s *shardConn) Queue(queue string) (driver.Queue, error) { return s.b.queueHandle(queue) }
 
-// Encode implements remote.Conn.
-func (s *shardConn) Encode(w *remote.Outgoing) (err error) {
+// Encode implements driver.Conn.
+func (s *shardConn) Encode(w *driver.Outgoing) (err error) {
 	w.Encoded, err = encode(s.b, w)
 	return err
 }
@@ -86,8 +89,8 @@ func (s *shardConn) Encode(w *remote.Outgoing) (err error) {
 // outgoingBytes estimates a message's size excluding its body.
 const outgoingBytes = 512
 
-// Write implements remote.Conn.
-func (s *shardConn) Write(w *remote.Outgoing) {
+// Write implements driver.Conn.
+func (s *shardConn) Write(w *driver.Outgoing) {
 	f, _ := w.Encoded.(*frame.Frame)
 	size := int64(len(f.Body) + outgoingBytes)
 	s.size.Add(size)
@@ -95,8 +98,8 @@ func (s *shardConn) Write(w *remote.Outgoing) {
 	s.out.send(f, func(err error) {
 		s.size.Add(-size)
 		s.b.uncounted.confirm(addressOf(w))
-		if err == nil && w.Kind == remote.KindDeadLetter && w.Resent {
-			s.b.running.Go(func() { w.Done(s.awaitDeadLetter(w)) })
+		if err == nil && w.Kind == driver.KindDeadLetter && w.Resent {
+			s.b.Running.Go(func() { w.Done(s.awaitDeadLetter(w)) })
 			return
 		}
 		w.Done(err)
@@ -110,7 +113,7 @@ const enqueueTimeout = 30 * time.Second
 // awaitDeadLetter waits until a re-sent dead letter is visible in its queue, so that the
 // original is not acknowledged while neither can be counted. If the dead letter is still
 // absent after enqueueTimeout, the first copy has already been redriven or discarded.
-func (s *shardConn) awaitDeadLetter(w *remote.Outgoing) error {
+func (s *shardConn) awaitDeadLetter(w *driver.Outgoing) error {
 	at, _ := w.Target.(*queueHandle)
 	deadline := time.Now().Add(enqueueTimeout)
 	for wait := pollInterval; ; wait = min(2*wait, time.Second) {
@@ -118,34 +121,34 @@ func (s *shardConn) awaitDeadLetter(w *remote.Outgoing) error {
 		if err != nil || n > 0 || time.Now().After(deadline) {
 			return err
 		}
-		if !remote.Sleep(s.ctx, wait) {
+		if !driverutil.Sleep(s.ctx, wait) {
 			return s.ctx.Err()
 		}
 	}
 }
 
 // addressOf returns the address of a message's destination queue, or "" for a topic publish.
-func addressOf(w *remote.Outgoing) string {
+func addressOf(w *driver.Outgoing) string {
 	at, ok := w.Target.(*queueHandle)
 	switch {
 	case !ok:
 		return ""
-	case w.Kind == remote.KindDeadLetter:
+	case w.Kind == driver.KindDeadLetter:
 		return at.deadletter
 	}
 	return at.address
 }
 
-// Backlog implements remote.Conn.
+// Backlog implements driver.Conn.
 func (s *shardConn) Backlog() int64 { return s.size.Load() }
 
-// Consume implements remote.Conn.
-func (s *shardConn) Consume(ctx context.Context, at remote.Queue, sink remote.Sink) remote.Consumer {
-	c := &consumer{ConsumeLoop: remote.NewConsumeLoop(ctx, s.b.log, at.Name()), shard: s, sink: sink}
+// Consume implements driver.Conn.
+func (s *shardConn) Consume(ctx context.Context, at driver.Queue, sink driver.Sink) driver.Consumer {
+	c := &consumer{ConsumeLoop: driverutil.NewConsumeLoop(ctx, s.b.Log, at.Name()), shard: s, sink: sink}
 	c.handle, _ = at.(*queueHandle)
 	s.in.start(s.ctx)
 	s.addConsumer()
-	s.b.running.Go(func() {
+	s.b.Running.Go(func() {
 		defer s.removeConsumer()
 		c.Run(c.runSession)
 	})

@@ -17,7 +17,7 @@ import (
 
 	"github.com/go-stomp/stomp/v3/frame"
 
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 const (
@@ -90,7 +90,7 @@ func (b *Broker) dial(ctx context.Context, role string) (*connection, error) {
 
 func (b *Broker) connect(ctx context.Context) (net.Conn, error) {
 	if b.secure {
-		d := tls.Dialer{Config: b.tlsConfig}
+		d := tls.Dialer{Config: b.TLS}
 		return d.DialContext(ctx, "tcp", b.address)
 	}
 	var d net.Dialer
@@ -167,7 +167,7 @@ func (c *connection) send(f *frame.Frame, done func(err error)) {
 	if err := c.endedLocked(); err != nil {
 		c.mu.Unlock()
 		if done != nil {
-			done(fmt.Errorf("%w (%w)", remote.ErrNotWritten, err))
+			done(fmt.Errorf("%w (%w)", driver.ErrNotWritten, err))
 		}
 		return
 	}
@@ -348,14 +348,14 @@ func (c *connection) abort(err error, refused string) {
 	c.nc.Close() //nolint:errcheck // the connection has already failed
 	for receipt, o := range pending {
 		if receipt == refused {
-			o.done(fmt.Errorf("%w: %w", remote.ErrRejected, err))
+			o.done(fmt.Errorf("%w: %w", driver.ErrRejected, err))
 			continue
 		}
-		o.done(fmt.Errorf("%w (%w)", remote.ErrUnconfirmed, err))
+		o.done(fmt.Errorf("%w (%w)", driver.ErrUnconfirmed, err))
 	}
 	for _, o := range waiting {
 		if o.done != nil {
-			o.done(fmt.Errorf("%w (%w)", remote.ErrNotWritten, err))
+			o.done(fmt.Errorf("%w (%w)", driver.ErrNotWritten, err))
 		}
 	}
 }

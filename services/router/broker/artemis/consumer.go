@@ -5,15 +5,16 @@ package artemis
 import (
 	"context"
 
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // consumer consumes a queue over its shard's inbound connection.
 type consumer struct {
-	*remote.ConsumeLoop
+	*driverutil.ConsumeLoop
 	shard     *shardConn
 	handle    *queueHandle
-	sink      remote.Sink
+	sink      driver.Sink
 	unsettled []*heldDelivery // deliveries left over from the previous session
 }
 

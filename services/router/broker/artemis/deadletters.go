@@ -14,7 +14,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // withID returns a selector for the message with the given ID. The prefix is needed because the
@@ -29,7 +29,7 @@ var noID protocol.MessageID
 // requeues them in order.
 func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, limit int, id protocol.MessageID) (messages []driver.StoredMessage, err error) {
 	err = b.readDeadLetters(ctx, queue, id, func(r *deadLetterReader) (err error) {
-		messages, err = remote.Browse(ctx, r, queue, r.s.deadletter, limit, id)
+		messages, err = driverutil.Browse(ctx, r, queue, r.s.deadletter, limit, id)
 		return err
 	})
 	return messages, err
@@ -43,7 +43,7 @@ func (b *Broker) ApplyDeadLetterOp(ctx context.Context, queue string, a driver.A
 		}
 	}
 	err = b.readDeadLetters(ctx, queue, a.ID, func(r *deadLetterReader) (err error) {
-		total, err = remote.ApplyOp(ctx, r, a)
+		total, err = driverutil.ApplyOp(ctx, r, a)
 		return err
 	})
 	return total, err
@@ -141,7 +141,7 @@ type deadLetterReader struct {
 
 // deadLetter is a delivery and the bytes it uses of the consumer window.
 type deadLetter struct {
-	remote.Delivery
+	driver.Delivery
 	size int64
 }
 
@@ -157,7 +157,7 @@ func (r *deadLetterReader) subscription(bytes int64) *frame.Frame {
 		}
 	})
 	f := frame.New(frame.SUBSCRIBE, frame.Id, id, frame.Destination, r.s.dead, "subscription-type", anycast,
-		frame.Ack, "client-individual", "consumer-window-size", strconv.FormatInt(bytes, 10), headerTimestamp, time.Now().UTC().Format(remote.TimeLayout))
+		frame.Ack, "client-individual", "consumer-window-size", strconv.FormatInt(bytes, 10), headerTimestamp, time.Now().UTC().Format(driverutil.TimeLayout))
 	if r.selector != "" {
 		f.Header.Add("selector", r.selector)
 	}
@@ -167,15 +167,15 @@ func (r *deadLetterReader) subscription(bytes int64) *frame.Frame {
 // deliveryWait exceeds the time a responsive broker needs to send a queued message.
 const deliveryWait = 2 * time.Second
 
-// Next implements remote.DeadLetterReader.
-func (r *deadLetterReader) Next(ctx context.Context) (*remote.Delivery, error) {
+// Next implements driverutil.DeadLetterReader.
+func (r *deadLetterReader) Next(ctx context.Context) (*driver.Delivery, error) {
 	if r.remaining == 0 {
 		return nil, nil //nolint:nilnil // nil marks the end
 	}
 	if r.size*10 >= r.credit*9 {
 		r.conn.send(r.subscription(r.credit), nil)
 	}
-	d, received, err := remote.ReceiveExpected(ctx, r.arrived, deliveryWait, r.confirmDrained)
+	d, received, err := driverutil.ReceiveExpected(ctx, r.arrived, deliveryWait, r.confirmDrained)
 	if !received {
 		return nil, r.b.Wrap("failed to read dead letters in "+r.s.deadletter, err)
 	}
@@ -206,8 +206,8 @@ func (r *deadLetterReader) close(ctx context.Context) error {
 	return r.b.Wrap("failed to requeue dead letters in "+r.s.deadletter, errors.Join(errs...))
 }
 
-// Redrive implements remote.DeadLetterReader.
-func (r *deadLetterReader) Redrive(ctx context.Context, all []*remote.Outgoing) error {
+// Redrive implements driverutil.DeadLetterReader.
+func (r *deadLetterReader) Redrive(ctx context.Context, all []*driver.Outgoing) error {
 	if err := r.s.restore(ctx); err != nil {
 		return err
 	}
@@ -223,12 +223,12 @@ func (r *deadLetterReader) Redrive(ctx context.Context, all []*remote.Outgoing) 
 			results <- err
 		})
 	}
-	return r.b.Wrap("failed to redrive dead letters of "+r.s.address+" (they remain in the dead-letter queue)", remote.AwaitConfirms(ctx, len(all), results))
+	return r.b.Wrap("failed to redrive dead letters of "+r.s.address+" (they remain in the dead-letter queue)", driverutil.AwaitConfirms(ctx, len(all), results))
 }
 
-// Settle implements remote.DeadLetterReader. If an acknowledgment is lost, the dead letter stays in
+// Settle implements driverutil.DeadLetterReader. If an acknowledgment is lost, the dead letter stays in
 // the queue.
-func (r *deadLetterReader) Settle(all []*remote.Delivery) error {
+func (r *deadLetterReader) Settle(all []*driver.Delivery) error {
 	for _, d := range all {
 		r.size -= r.sizes[d.Tag]
 		delete(r.sizes, d.Tag)
@@ -244,7 +244,7 @@ func (s *queueHandle) restore(ctx context.Context) error {
 		return err
 	}
 	if isNotFound(replies[0].err) {
-		return s.Declare(ctx, remote.QueueSpec{}, "")
+		return s.Declare(ctx, driver.QueueSpec{}, "")
 	}
 	var at string
 	return s.b.Wrap("failed to inspect queue "+s.address, errors.Join(replies[0].err, json.Unmarshal(replies[0].value, &at)))

@@ -17,7 +17,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // maxScheduledListed is the largest number of scheduled messages that can be listed. The broker
@@ -50,7 +50,7 @@ func parseListing(queue, address, text string) ([]listedMessage, error) {
 	for _, properties := range listing {
 		f := frame.New(frame.MESSAGE)
 		for name, value := range properties {
-			if !managementProperties[name] && name != remote.HeaderChecksum { // the listing has no body to verify
+			if !managementProperties[name] && name != driverutil.HeaderChecksum { // the listing has no body to verify
 				f.Header.Add(name, fmt.Sprint(value))
 			}
 		}
@@ -145,7 +145,7 @@ func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, _ []int64, a 
 	}
 	all, err := b.listScheduled(ctx, s, queue, a.ID)
 	total := int64(0)
-	for batch := range slices.Chunk(all, remote.AdminBatchSize) {
+	for batch := range slices.Chunk(all, driverutil.AdminBatchSize) {
 		var n int64
 		if a.Redrive {
 			n, err = b.release(ctx, s, batch, a.MarkReleased)

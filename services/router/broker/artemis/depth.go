@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // Depth implements driver.Driver. The counts include dead letters that are being browsed or
@@ -77,7 +77,7 @@ const (
 func (b *Broker) awaitDeliveries(ctx context.Context, s *queueHandle, n [4]int64, before int64) (_ [4]int64, free int64, err error) {
 	for until := time.Now().Add(wireWait); err == nil; n, err = b.counts(ctx, s) {
 		dispatched, buffered, consumed := b.sessionCounts(s.address)
-		if !consumed || n[2] <= dispatched+buffered || time.Now().After(until) || !remote.Sleep(ctx, pollInterval) {
+		if !consumed || n[2] <= dispatched+buffered || time.Now().After(until) || !driverutil.Sleep(ctx, pollInterval) {
 			return n, buffered + max(0, dispatched-before), nil
 		}
 	}

@@ -11,39 +11,27 @@
 package artemis
 
 import (
-	"cmp"
-	"log/slog"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // Name is the adapter name.
 const Name = "artemis"
 
-// DefaultURL is the default broker address.
-const DefaultURL = "stomp://localhost:61613"
+// Adapter registers the driver.
+var Adapter = driver.Adapter{Name: Name, Capabilities: Capabilities, New: New}
 
-// Options configures New.
-type Options struct {
-	// Name identifies the broker in ledger metadata and must never change. The default is the
-	// adapter name.
-	Name string
-	// DisplayName is the name used in logs and errors. The default is Name.
-	DisplayName string
-	// URL is the address of the STOMP acceptor: stomp://, or stomps:// for TLS, with a user and
-	// password if required. The default is DefaultURL. The password is never displayed.
-	URL string
-	// MeshDelay holds delayed retries in the mesh instead of on the broker.
-	MeshDelay bool
-	// CAFile optionally names a PEM file of CA certificates to trust in addition to the system
-	// roots.
-	CAFile string
-	Logger *slog.Logger // nil disables logging
+// Capabilities lists the features of Artemis. Deduplication works only while the queue's shard
+// keeps its owner. Scheduled messages are held in the mesh until they are due.
+var Capabilities = driver.Capabilities{
+	Durable: true, Retries: true, Delay: driver.DelayExact, DeadLetters: true, DelayedAdmin: true,
+	FIFO: true, Priorities: true, MaxPriority: highestPriority, Scheduling: true,
+	ExternalProducers: true, Dedup: protocol.DedupWindow,
 }
 
-func (o Options) withDefaults() Options {
-	o.Name, o.URL = cmp.Or(o.Name, Name), cmp.Or(o.URL, DefaultURL)
-	o.DisplayName = cmp.Or(o.DisplayName, o.Name)
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
-	return o
-}
+// The broker's default and maximum priority. Artemis confirms and then loses a message with a
+// priority above the maximum.
+const (
+	ordinaryPriority = 4
+	highestPriority  = 9
+)

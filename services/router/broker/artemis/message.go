@@ -11,9 +11,10 @@ import (
 
 	"github.com/go-stomp/stomp/v3/frame"
 
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // Headers that Artemis interprets.
@@ -29,7 +30,7 @@ const (
 )
 
 // frameHeaders lists the headers that STOMP or the broker interprets or adds to every message. A
-// publisher's header with one of these names, in any case, is stored in remote.HeaderEncoded.
+// publisher's header with one of these names, in any case, is stored in driverutil.HeaderEncoded.
 // protocol.CheckHeaders rejects the other reserved names.
 var frameHeaders = map[string]bool{
 	"timestamp": true, "type": true, "correlation-id": true, "content-type": true, "host": true, "login": true, "passcode": true,
@@ -45,7 +46,7 @@ const (
 )
 
 // encode returns the SEND frame for a message.
-func encode(b *Broker, w *remote.Outgoing) (*frame.Frame, error) {
+func encode(b *Broker, w *driver.Outgoing) (*frame.Frame, error) {
 	f := frame.New(frame.SEND)
 	if err := addRoutingHeaders(b, w, f); err != nil {
 		return nil, err
@@ -59,7 +60,7 @@ func encode(b *Broker, w *remote.Outgoing) (*frame.Frame, error) {
 }
 
 // addRoutingHeaders sets a frame's destination, priority and delivery time.
-func addRoutingHeaders(b *Broker, w *remote.Outgoing, f *frame.Frame) error {
+func addRoutingHeaders(b *Broker, w *driver.Outgoing, f *frame.Frame) error {
 	to, kind, err := destinationOf(b, w)
 	if err != nil {
 		return err
@@ -68,23 +69,23 @@ func addRoutingHeaders(b *Broker, w *remote.Outgoing, f *frame.Frame) error {
 	f.Header.Add(destinationType, kind)
 	f.Header.Add(headerPersistent, "true")
 	f.Header.Add(headerPriority, strconv.Itoa(priority(w)))
-	if w.Kind == remote.KindDeadLetter {
+	if w.Kind == driver.KindDeadLetter {
 		f.Header.Add(headerDuplicateID, fmt.Sprintf("%s/%d/%d", w.Message.ID, w.Meta.Generation, w.Copy))
 	}
-	if w.Kind == remote.KindRetry && w.Meta.Due > time.Now().UnixNano() {
+	if w.Kind == driver.KindRetry && w.Meta.Due > time.Now().UnixNano() {
 		ms := (w.Meta.Due + int64(time.Millisecond) - 1) / int64(time.Millisecond)
 		f.Header.Add(headerScheduled, strconv.FormatInt(ms, 10))
 	}
 	return nil
 }
 
-func destinationOf(b *Broker, w *remote.Outgoing) (to, kind string, err error) {
+func destinationOf(b *Broker, w *driver.Outgoing) (to, kind string, err error) {
 	s, _ := w.Target.(*queueHandle)
 	switch {
 	case s == nil:
 		to, _, err = b.topicOf(w.Topic)
 		return to, multicast, err
-	case w.Kind == remote.KindDeadLetter:
+	case w.Kind == driver.KindDeadLetter:
 		return s.dead, anycast, nil
 	}
 	return s.queue, anycast, nil
@@ -92,21 +93,21 @@ func destinationOf(b *Broker, w *remote.Outgoing) (to, kind string, err error) {
 
 // priority returns a message's priority on the broker. In a queue without priorities it is
 // constant, so that messages keep their order.
-func priority(w *remote.Outgoing) int {
-	if w.Spec.MaxPriority == 0 || w.Kind == remote.KindDeadLetter {
+func priority(w *driver.Outgoing) int {
+	if w.Spec.MaxPriority == 0 || w.Kind == driver.KindDeadLetter {
 		return ordinaryPriority
 	}
 	return int(min(w.Message.Priority, w.Spec.MaxPriority, highestPriority))
 }
 
 // addMessageHeaders adds the publisher's and the mesh's headers to a frame.
-func addMessageHeaders(w *remote.Outgoing, f *frame.Frame) error {
+func addMessageHeaders(w *driver.Outgoing, f *frame.Frame) error {
 	size := 0
 	put := func(name, value string) {
 		f.Header.Add(name, value)
 		size += len(name) + len(value)
 	}
-	h := remote.StringHeaders{Put: put, IsSafe: isSafeHeader}
+	h := driverutil.StringHeaders{Put: put, IsSafe: isSafeHeader}
 	for name, values := range w.Message.Headers {
 		if strings.EqualFold(name, frame.ContentType) {
 			f.Header.Add(frame.ContentType, strings.ToValidUTF8(values[0], "?")) // for programs that consume the queue directly
@@ -135,10 +136,10 @@ func isSafeHeader(name, value string) bool {
 // decode converts a MESSAGE frame. Invalid headers of an external message are dropped. The tag is
 // the message-id. The broker repeats that value in the ack header, but only after all other
 // headers, so an external producer could shadow it.
-func decode(f *frame.Frame) remote.Delivery {
-	d := remote.Delivery{Message: &broker.Message{Body: f.Body}, Tag: f.Header.Get(frame.MessageId), BrokerID: brokerID(f)}
+func decode(f *frame.Frame) driver.Delivery {
+	d := driver.Delivery{Message: &message.Message{Body: f.Body}, Tag: f.Header.Get(frame.MessageId), BrokerID: brokerID(f)}
 	d.Redelivered = f.Header.Get("redelivered") == "true"
-	if all := headersOf(f); !d.DecodeHeaders(all) {
+	if all := headersOf(f); !driverutil.DecodeHeaders(&d, all) {
 		decodeExternal(f, all, d.Message)
 	}
 	return d
@@ -169,19 +170,19 @@ func headersOf(f *frame.Frame) map[string]string {
 }
 
 // decodeExternal fills in m from a message written by an external producer.
-func decodeExternal(f *frame.Frame, all map[string]string, m *broker.Message) {
+func decodeExternal(f *frame.Frame, all map[string]string, m *message.Message) {
 	m.ID = externalID(f)
 	m.PublishedAt = time.Now().UnixNano()
 	if ms, err := strconv.ParseInt(f.Header.Get(headerTimestamp), 10, 64); err == nil && ms > 0 {
 		m.PublishedAt = ms * int64(time.Millisecond)
 	}
-	if n := remote.ParseCount(all[headerPriority]); n != ordinaryPriority && n <= highestPriority {
+	if n := driverutil.ParseCount(all[headerPriority]); n != ordinaryPriority && n <= highestPriority {
 		m.Priority = uint8(n)
 	}
-	m.Headers = remote.PublisherHeaders(all, false)
+	m.Headers = driverutil.PublisherHeaders(all, false)
 	for from, to := range map[string]string{frame.ContentType: "Content-Type", "correlation-id": protocol.HeaderCorrelation} {
-		if value := f.Header.Get(from); value != "" && m.Headers[to] == nil && remote.IsValidHeader(to, value) {
-			remote.AddHeader(m, to, value)
+		if value := f.Header.Get(from); value != "" && m.Headers[to] == nil && driverutil.IsValidHeader(to, value) {
+			driverutil.AddHeader(m, to, value)
 		}
 	}
 	protocol.SanitizeTrace(m.Headers)
@@ -191,5 +192,5 @@ func decodeExternal(f *frame.Frame, all map[string]string, m *broker.Message) {
 // queue, and its timestamp, destination and body.
 func externalID(f *frame.Frame) protocol.MessageID {
 	text := fmt.Appendf(nil, "%s\x00%s\x00%s\x00", brokerID(f), f.Header.Get(headerTimestamp), f.Header.Get(frame.Destination))
-	return remote.ExternalID(append(text, f.Body...))
+	return driverutil.ExternalID(append(text, f.Body...))
 }

@@ -11,7 +11,8 @@ import (
 
 	"github.com/go-stomp/stomp/v3/frame"
 
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // Artemis limits a subscription's unsettled deliveries in bytes, not messages. A session therefore
@@ -44,7 +45,7 @@ type session struct {
 	deliveries    map[string]*heldDelivery // by broker message number
 	requeueBuffer []string                 // tags of the deliveries held until there is demand
 	dispatching   int                      // number of deliveries being passed to the shard
-	batch         []remote.Delivery        // deliveries waiting to be dispatched together
+	batch         []driver.Delivery        // deliveries waiting to be dispatched together
 	initialBatch  int                      // minimum size of the first batch
 	lastSeq       uint64
 	wake          chan struct{}
@@ -54,15 +55,15 @@ type session struct {
 
 // heldDelivery is an unsettled delivery.
 type heldDelivery struct {
-	delivery remote.Delivery
+	delivery driver.Delivery
 	size     int64
 	seq      uint64 // arrival order
 	stranded bool   // delivered from memory; the broker has not redelivered it
 }
 
 var (
-	_ remote.Session        = (*session)(nil)
-	_ remote.SessionControl = (*session)(nil)
+	_ driver.Session            = (*session)(nil)
+	_ driverutil.SessionControl = (*session)(nil)
 )
 
 func newSession(c *consumer, conn *connection, fifo bool) *session {
@@ -84,7 +85,7 @@ func (x *session) run(ctx context.Context) error {
 		case <-x.idle:
 			return nil
 		case <-x.wake:
-			remote.Sleep(ctx, requeueDelay)
+			driverutil.Sleep(ctx, requeueDelay)
 			x.SetPrefetch(x.c.Window())
 		case <-ctx.Done():
 			return ctx.Err()
@@ -101,7 +102,7 @@ const initialBatchWait = 500 * time.Millisecond
 
 // enqueueLocked adds a delivery to the next batch, or to the requeue buffer if there is no demand.
 // x.mu must be held.
-func (x *session) enqueueLocked(d remote.Delivery) {
+func (x *session) enqueueLocked(d driver.Delivery) {
 	if x.window == 0 {
 		x.requeueBuffer = append(x.requeueBuffer, d.Tag)
 		return
@@ -111,25 +112,25 @@ func (x *session) enqueueLocked(d remote.Delivery) {
 
 // takeBatchLocked removes and returns the batch. It returns nil while the initial batch is
 // incomplete or a FIFO queue is waiting for earlier deliveries. x.mu must be held.
-func (x *session) takeBatchLocked() []remote.Delivery {
+func (x *session) takeBatchLocked() []driver.Delivery {
 	if len(x.batch) < x.initialBatch || x.fifo && len(x.expected) > 0 {
 		return nil
 	}
 	all := x.batch
 	x.initialBatch, x.batch = 0, nil
 	if x.fifo && len(all) > 1 {
-		slices.SortFunc(all, func(a, b remote.Delivery) int {
+		slices.SortFunc(all, func(a, b driver.Delivery) int {
 			return bySeq(x.deliveries[messageNumber(a.Tag)], x.deliveries[messageNumber(b.Tag)])
 		})
 	}
 	return all
 }
 
-// SetTopic implements remote.SessionControl. It does nothing, because diverts route topic messages
+// SetTopic implements driverutil.SessionControl. It does nothing, because diverts route topic messages
 // into the queue itself.
 func (x *session) SetTopic(string) {}
 
-// SetPrefetch implements remote.SessionControl.
+// SetPrefetch implements driverutil.SessionControl.
 func (x *session) SetPrefetch(window int) {
 	x.mu.Lock()
 	x.window = window
@@ -148,7 +149,7 @@ func (x *session) SetPrefetch(window int) {
 }
 
 // dispatchAndUnlock releases x.mu, which must be held, and passes deliveries to the shard.
-func (x *session) dispatchAndUnlock(all []remote.Delivery) {
+func (x *session) dispatchAndUnlock(all []driver.Delivery) {
 	x.dispatching += len(all)
 	x.mu.Unlock()
 	if len(all) == 0 {
@@ -197,7 +198,7 @@ func (x *session) subscribe(bytes int64) {
 	x.credit += bytes
 	x.conn.setHandler(id, x.deliver)
 	x.conn.send(frame.New(frame.SUBSCRIBE, frame.Id, id, frame.Destination, x.c.handle.queue, "subscription-type", anycast,
-		frame.Ack, "client-individual", "consumer-window-size", strconv.FormatInt(bytes, 10), headerTimestamp, time.Now().UTC().Format(remote.TimeLayout)), nil)
+		frame.Ack, "client-individual", "consumer-window-size", strconv.FormatInt(bytes, 10), headerTimestamp, time.Now().UTC().Format(driverutil.TimeLayout)), nil)
 }
 
 // closeLocked unsubscribes, which requeues the unsettled messages. x.mu must be held.
@@ -278,14 +279,14 @@ func sizeOf(f *frame.Frame) int64 {
 	return int64(n)
 }
 
-// Closed implements remote.Session.
+// Closed implements driver.Session.
 func (x *session) Closed() bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.closed || x.conn.ended() != nil
 }
 
-// Settle implements remote.Session.
+// Settle implements driver.Session.
 func (x *session) Settle(tag string, done func(taken bool)) {
 	x.mu.Lock()
 	h := x.lookupLocked(tag)
@@ -306,7 +307,7 @@ func (x *session) Settle(tag string, done func(taken bool)) {
 	}
 }
 
-// Requeue implements remote.Session. Artemis cannot requeue a single message, so the message is
+// Requeue implements driver.Session. Artemis cannot requeue a single message, so the message is
 // buffered until there is demand or the session ends.
 func (x *session) Requeue(tag string) {
 	x.mu.Lock()

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // A message is stranded when the broker leaves it assigned to a disconnected consumer, which can
@@ -61,7 +61,7 @@ func (x *session) expect(left []*heldDelivery) {
 func (x *session) recoverStranded(ctx context.Context) {
 	var before []*heldDelivery
 	twice := false
-	for wait := strandedRecheck; remote.Sleep(ctx, wait); wait = min(max(strandedAfter, 2*wait), maxStrandedInterval) {
+	for wait := strandedRecheck; driverutil.Sleep(ctx, wait); wait = min(max(strandedAfter, 2*wait), maxStrandedInterval) {
 		missing := x.missing()
 		if len(missing) == 0 {
 			return
@@ -76,12 +76,12 @@ func (x *session) recoverStranded(ctx context.Context) {
 		case fresh && found == locationStranded && !twice: // check again, because the broker may be about to requeue them
 			twice, wait = true, 0
 		case err != nil:
-			x.c.shard.b.log.Debug("failed to locate messages delivered before the connection was lost", "queue", x.c.handle.address, "error", err)
+			x.c.shard.b.Log.Debug("failed to locate messages delivered before the connection was lost", "queue", x.c.handle.address, "error", err)
 		case found == locationRemoved:
 			x.stopExpecting(missing)
 		case found == locationStranded:
 			if fresh {
-				x.c.shard.b.log.Warn("messages are stranded on a disconnected consumer; delivering them from memory", "queue", x.c.handle.address, "messages", len(missing))
+				x.c.shard.b.Log.Warn("messages are stranded on a disconnected consumer; delivering them from memory", "queue", x.c.handle.address, "messages", len(missing))
 			}
 			x.deliverFromMemory(missing)
 		}
@@ -246,11 +246,11 @@ func (b *Broker) reportStranded(ctx context.Context, queues []string, samples ma
 		before := samples[q]
 		delete(samples, q)
 		if now.orphaned <= 0 || consumers != subscriptions {
-			b.SetWarnings(b.log, strandedSourcePrefix+q)
+			b.SetWarnings(b.Log, strandedSourcePrefix+q)
 			continue
 		}
 		if samples[q] = now; now == before {
-			b.SetWarnings(b.log, strandedSourcePrefix+q, fmt.Sprintf("queue %s has %d stranded messages that count as delivered but have no consumer, which can follow a lost connection; restart the broker to redeliver them", q, now.orphaned))
+			b.SetWarnings(b.Log, strandedSourcePrefix+q, fmt.Sprintf("queue %s has %d stranded messages that count as delivered but have no consumer, which can follow a lost connection; restart the broker to redeliver them", q, now.orphaned))
 		}
 	}
 	return nil

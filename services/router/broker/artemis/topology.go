@@ -11,7 +11,8 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // Routing types, and the header that selects one.
@@ -21,14 +22,16 @@ const (
 	destinationType = "destination-type"
 )
 
-// queueHandle implements remote.Queue.
+// queueHandle implements driver.Queue.
 type queueHandle struct {
+	driverutil.BaseQueue
+
 	b                   *Broker
 	queue, dead         string // STOMP destinations of the queue and its DLQ
 	address, deadletter string // their addresses on the broker
 }
 
-var _ remote.Queue = (*queueHandle)(nil)
+var _ driver.Queue = (*queueHandle)(nil)
 
 // queueHandle returns the handle of the queue with the given ledger name.
 func (b *Broker) queueHandle(queue string) (*queueHandle, error) {
@@ -91,18 +94,18 @@ func temporaryQueue(name, routing string) queueConfig {
 	}
 }
 
-// Name implements remote.Queue.
+// Name implements driver.Queue.
 func (s *queueHandle) Name() string { return s.queue }
 
-// Declare implements remote.Queue.
-func (s *queueHandle) Declare(ctx context.Context, spec remote.QueueSpec, topic string) error {
+// Declare implements driver.Queue.
+func (s *queueHandle) Declare(ctx context.Context, spec driver.QueueSpec, topic string) error {
 	if err := s.create(ctx, s.address, spec.FIFO); err != nil || topic == "" {
 		return err
 	}
 	return s.bind(ctx, topic)
 }
 
-// Verify implements remote.Queue. Only topic subscribers need a check: a direct publish makes
+// Verify implements driver.Queue. Only topic subscribers need a check: a direct publish makes
 // the broker recreate its queue.
 func (s *queueHandle) Verify(ctx context.Context, topic string) (bool, error) {
 	if topic == "" {
@@ -132,7 +135,7 @@ func (s *queueHandle) isBound(bindings response) bool {
 	return json.Unmarshal(bindings.value, &names) == nil && slices.Contains(names, s.divert())
 }
 
-// DeclareDLQ implements remote.Queue.
+// DeclareDLQ implements driver.Queue.
 func (s *queueHandle) DeclareDLQ(ctx context.Context) error {
 	return s.create(ctx, s.deadletter, false)
 }
@@ -233,17 +236,17 @@ func (s *queueHandle) recreateDivert(ctx context.Context, create request) error 
 	return replies[1].err
 }
 
-// Unbind implements remote.Queue.
+// Unbind implements driver.Queue.
 func (s *queueHandle) Unbind(ctx context.Context, _ string) error {
 	return s.destroy(ctx, request{resource: onBroker, operation: "destroyDivert", arguments: []any{s.divert()}})
 }
 
-// Remove implements remote.Queue.
-func (s *queueHandle) Remove(ctx context.Context) error {
+// Remove implements driver.Queue.
+func (s *queueHandle) Remove(ctx context.Context, _ []int64) error {
 	for _, queue := range []string{s.address, s.deadletter} {
 		s.b.used.Delete(queue)
-		s.b.SetWarnings(s.b.log, queue)
-		s.b.SetWarnings(s.b.log, strandedSourcePrefix+queue)
+		s.b.SetWarnings(s.b.Log, queue)
+		s.b.SetWarnings(s.b.Log, strandedSourcePrefix+queue)
 	}
 	s.b.uncounted.deleteQueue(s.address)
 	s.b.uncounted.deleteQueue(s.deadletter)

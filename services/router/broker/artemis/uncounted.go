@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // enqueueLag is how long the broker may take to pass a confirmed message to its queue. The message
@@ -42,7 +42,7 @@ func (c *uncounted) waitEnqueued(ctx context.Context) {
 	wait := enqueueLag - time.Since(c.at)
 	c.mu.Unlock()
 	if wait > 0 {
-		remote.Sleep(ctx, wait)
+		driverutil.Sleep(ctx, wait)
 	}
 }
 

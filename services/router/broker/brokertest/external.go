@@ -7,7 +7,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // externalMessages checks that messages written directly to the broker are handled like published
@@ -80,8 +80,8 @@ func (s *suite) externalIdenticalFIFO() {
 // copied from one Waybill message.
 func (s *suite) externalWithCopiedHeaders() {
 	s.checkTrackedSeparately(s.on("r"), map[string]any{
-		protocol.HeaderMessageID: remote.NewID().String(), protocol.HeaderAttempt: "2",
-		remote.HeaderPublished: time.Now().Format(remote.TimeLayout), remote.HeaderChecksum: remote.Checksum([]byte("whole")),
+		protocol.HeaderMessageID: driverutil.NewID().String(), protocol.HeaderAttempt: "2",
+		driverutil.HeaderPublished: time.Now().Format(driverutil.TimeLayout), driverutil.HeaderChecksum: driverutil.Checksum([]byte("whole")),
 	}, "part 1", "part 2", "part 3")
 }
 

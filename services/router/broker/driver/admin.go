@@ -67,4 +67,7 @@ type AdminOp struct {
 	// carry their original due time. It returns once that is durable. It is used only for delayed
 	// messages.
 	MarkReleased func(ctx context.Context, all []StoredMessage) error
+	// Discarded receives each discarded delayed message. A driver with Info.MaxTransit must call it,
+	// so that the store stops expecting the message.
+	Discarded func(id CopyID)
 }

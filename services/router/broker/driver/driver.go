@@ -7,7 +7,11 @@ package driver
 
 import (
 	"context"
+	"encoding/json"
+	"log/slog"
 	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
 // Adapter is a kind of broker that the configuration can select by name.
@@ -15,6 +19,31 @@ type Adapter struct {
 	Name string
 	// Capabilities are those of a driver with default options.
 	Capabilities Capabilities
+	// New validates c and returns a driver without connecting. It returns INVALID_ARGS for invalid
+	// options.
+	New func(c Config) (Driver, error)
+}
+
+// Config is the configuration of one broker.
+type Config struct {
+	// ID identifies the broker in ledger metadata and never changes.
+	ID string
+	// Name is the name used in logs and errors. The default is ID.
+	Name string
+	// Options is the JSON object under the key config in the mesh configuration. It may be empty.
+	Options json.RawMessage
+	Logger  *slog.Logger // nil disables logging
+}
+
+// Decode decodes c.Options into options, whose fields keep their values if their keys are not set.
+func (c Config) Decode(options any) error {
+	if len(c.Options) == 0 {
+		return nil
+	}
+	if err := json.Unmarshal(c.Options, options); err != nil {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid configuration of broker %s: %v", c.ID, err)
+	}
+	return nil
 }
 
 // Driver is one configured broker. It is safe for concurrent use.
@@ -37,15 +66,27 @@ type Driver interface {
 	// SameBroker reports whether other connects to the same broker and queues, possibly through a
 	// different address. Both drivers are open. It returns false if the driver cannot tell.
 	SameBroker(ctx context.Context, other Driver) (bool, error)
+	// Connect returns the connection of one shard without blocking. ctx ends when the shard changes
+	// owner, and always before Close is called.
+	Connect(ctx context.Context) Conn
 	Admin
 }
 
 // Info holds the constant properties of a configured broker.
 type Info struct {
 	// ID identifies the broker in ledger metadata and never changes.
-	ID           string
-	Capabilities Capabilities
-	Defaults     Defaults
+	ID string
+	// Name and Address identify the broker in logs and errors. Address contains no password.
+	Name, Address string
+	Capabilities  Capabilities
+	Defaults      Defaults
+	// SetupConcurrency is the number of queues that a shard may declare concurrently.
+	SetupConcurrency int
+	// ImmutableQueues means that a queue keeps the QueueSpec that it was first declared with.
+	ImmutableQueues bool
+	// MaxTransit is the longest time for which Depth omits a due message while the broker moves it
+	// from a holding queue to its main queue. It is 0 if Depth never omits one.
+	MaxTransit time.Duration
 	// DLQError optionally replaces the error for dead-letter operations on a broker without
 	// Capabilities.DeadLetters.
 	DLQError error

@@ -3,18 +3,77 @@
 package driverutil
 
 import (
+	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
+	"log/slog"
+	"sync"
+	"time"
 
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// Base supplies the methods of driver.Driver that not every broker needs. A driver embeds it and
-// overrides the methods that its broker supports.
+// Base holds the state that every driver needs and supplies the methods of driver.Driver that not
+// every broker supports. A driver embeds it, calls Init, and overrides what its broker can do.
 type Base struct {
 	Identity
 	ConfigWarnings
+
+	Log *slog.Logger
+	// TLS trusts the system roots and the certificates in the option ca_file.
+	TLS *tls.Config
+	// Ctx ends when the driver is closed. Close then waits for Running.
+	Ctx     context.Context //nolint:containedctx // the driver's lifetime
+	Running sync.WaitGroup
+
+	cancel    context.CancelFunc
+	meshDelay bool
+}
+
+// Init applies the options that all drivers share, ca_file and delay. address is shown in logs and
+// errors, so it must not contain a password.
+func (b *Base) Init(c driver.Config, address string) (err error) {
+	var shared struct {
+		CAFile string `json:"ca_file"`
+		Delay  string `json:"delay"`
+	}
+	if err := c.Decode(&shared); err != nil {
+		return err
+	}
+	if b.TLS, err = loadTLSConfig(shared.CAFile); err != nil {
+		return err
+	}
+	b.Identity = Identity{ID: c.ID, DisplayName: cmp.Or(c.Name, c.ID), Address: address}
+	b.Log = cmp.Or(c.Logger, slog.New(slog.DiscardHandler)).With("broker", b.DisplayName)
+	b.meshDelay = shared.Delay == string(driver.DelayMesh)
+	b.Ctx, b.cancel = context.WithCancel(context.Background())
+	return nil
+}
+
+// NewInfo returns the Info of a broker with the given capabilities and the standard defaults.
+func (b *Base) NewInfo(c driver.Capabilities) driver.Info {
+	if b.meshDelay {
+		c = c.WithMeshDelay()
+	}
+	return driver.Info{
+		ID: b.ID, Name: b.DisplayName, Address: b.Address, Capabilities: c, SetupConcurrency: 4,
+		Defaults: driver.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency},
+	}
+}
+
+// NewHealth returns the Health of a broker that is unreachable because of err, or available if err
+// is nil.
+func (b *Base) NewHealth(err error) driver.Health {
+	return driver.Health{PublishErr: err, QueryErr: err, Warnings: b.Warnings()}
+}
+
+// Close ends Ctx and waits for Running.
+func (b *Base) Close(ctx context.Context) error {
+	b.cancel()
+	return RunWithContext(ctx, b.Running.Wait)
 }
 
 // ValidateName accepts every name.
@@ -39,4 +98,31 @@ func (*Base) ApplyDelayedOp(context.Context, string, []int64, driver.AdminOp) (i
 // FindReady returns errors.ErrUnsupported.
 func (*Base) FindReady(context.Context, string, protocol.MessageID) ([]driver.StoredMessage, error) {
 	return nil, errors.ErrUnsupported
+}
+
+// BaseConn supplies the methods of driver.Conn that a broker with queues does not use.
+type BaseConn struct{}
+
+// Subscribe does nothing.
+func (BaseConn) Subscribe(string, func(driver.Delivery), func()) {}
+
+// Unsubscribe does nothing.
+func (BaseConn) Unsubscribe(string) {}
+
+// BaseQueue supplies the methods of driver.Queue for a broker that needs neither holding queues nor
+// a scan for duplicate dead letters.
+type BaseQueue struct{}
+
+// HoldingDelay returns 0.
+func (BaseQueue) HoldingDelay(*message.Meta, time.Time) int64 { return 0 }
+
+// DeclareHolding returns errors.ErrUnsupported.
+func (BaseQueue) DeclareHolding(context.Context, int64) error { return errors.ErrUnsupported }
+
+// DedupDeadLetters does nothing.
+func (BaseQueue) DedupDeadLetters(context.Context) error { return nil }
+
+// Disabled returns the error with which New fails in a binary built with the tag no_<name>.
+func Disabled(name string) error {
+	return protocol.Errorf(protocol.CodeUnsupported, "this binary was built without the feature %s (-tags no_%[1]s); use a build that includes it, or another adapter", name)
 }

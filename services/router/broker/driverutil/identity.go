@@ -89,18 +89,3 @@ func ParseVersion(text string) (major, minor int) {
 	}
 	return major, minor
 }
-
-// RunWithContext runs f and returns when f returns or ctx ends. If ctx ends first, f keeps running.
-func RunWithContext(ctx context.Context, f func()) error {
-	done := make(chan struct{})
-	go func() {
-		f()
-		close(done)
-	}()
-	select {
-	case <-done:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}

@@ -10,10 +10,10 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// LoadTLSConfig returns a TLS configuration that trusts the system roots and, if file is not empty,
+// loadTLSConfig returns a TLS configuration that trusts the system roots and, if file is not empty,
 // the PEM certificates in it. It returns INVALID_ARGS if the file is unreadable or contains no
 // certificate.
-func LoadTLSConfig(file string) (*tls.Config, error) {
+func loadTLSConfig(file string) (*tls.Config, error) {
 	c := &tls.Config{MinVersion: tls.VersionTLS12}
 	if file == "" {
 		return c, nil

@@ -10,29 +10,32 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// shardConn implements remote.Conn for one shard.
+// shardConn implements driver.Conn for one shard.
 type shardConn struct {
+	driverutil.BaseConn
+
 	b    *Broker
 	ctx  context.Context //nolint:containedctx // the shard's lifetime
 	size atomic.Int64
 }
 
-var _ remote.Conn = (*shardConn)(nil)
+var _ driver.Conn = (*shardConn)(nil)
 
-// Unavailable implements remote.Conn.
+// Unavailable implements driver.Conn.
 func (s *shardConn) Unavailable() error { return s.b.Unavailable() }
 
-// Epoch implements remote.Conn.
+// Epoch implements driver.Conn.
 func (s *shardConn) Epoch() uint64 { return s.b.epoch.Load() }
 
-// Queue implements remote.Conn.
-func (s *shardConn) Queue(queue string) (remote.Queue, error) { return s.b.queueHandle(queue) }
+// Queue implements driver.Conn.
+func (s *shardConn) Queue(queue string) (driver.Queue, error) { return s.b.queueHandle(queue) }
 
-// Encode implements remote.Conn.
-func (s *shardConn) Encode(w *remote.Outgoing) (err error) {
+// Encode implements driver.Conn.
+func (s *shardConn) Encode(w *driver.Outgoing) (err error) {
 	if _, err := s.b.topicOf(w); err != nil {
 		return err
 	}
@@ -48,12 +51,12 @@ func (s *shardConn) Encode(w *remote.Outgoing) (err error) {
 }
 
 // topicOf returns the Pulsar topic to write a message to.
-func (b *Broker) topicOf(w *remote.Outgoing) (string, error) {
+func (b *Broker) topicOf(w *driver.Outgoing) (string, error) {
 	at, ok := w.Target.(*queueHandle)
 	switch {
 	case !ok:
 		return b.names.Format(scope.TopicName(w.Topic))
-	case w.Kind == remote.KindDeadLetter:
+	case w.Kind == driver.KindDeadLetter:
 		return at.dead, nil
 	}
 	return at.topic, nil
@@ -62,8 +65,8 @@ func (b *Broker) topicOf(w *remote.Outgoing) (string, error) {
 // outgoingBytes estimates a message's size excluding its body.
 const outgoingBytes = 512
 
-// Write implements remote.Conn.
-func (s *shardConn) Write(w *remote.Outgoing) {
+// Write implements driver.Conn.
+func (s *shardConn) Write(w *driver.Outgoing) {
 	m, _ := w.Encoded.(*pulsar.ProducerMessage)
 	topic, err := s.b.topicOf(w)
 	if err != nil {
@@ -81,13 +84,13 @@ func (s *shardConn) Write(w *remote.Outgoing) {
 	}})
 }
 
-// Backlog implements remote.Conn.
+// Backlog implements driver.Conn.
 func (s *shardConn) Backlog() int64 { return s.size.Load() }
 
-// Consume implements remote.Conn.
-func (s *shardConn) Consume(ctx context.Context, at remote.Queue, sink remote.Sink) remote.Consumer {
-	c := &consumer{ConsumeLoop: remote.NewConsumeLoop(ctx, s.b.log, at.Name()), b: s.b, sink: sink}
+// Consume implements driver.Conn.
+func (s *shardConn) Consume(ctx context.Context, at driver.Queue, sink driver.Sink) driver.Consumer {
+	c := &consumer{ConsumeLoop: driverutil.NewConsumeLoop(ctx, s.b.Log, at.Name()), b: s.b, sink: sink}
 	c.handle, _ = at.(*queueHandle)
-	s.b.running.Go(func() { c.Run(c.runSession) })
+	s.b.Running.Go(func() { c.Run(c.runSession) })
 	return c
 }

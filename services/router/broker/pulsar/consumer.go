@@ -6,15 +6,16 @@ import (
 	"context"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // consumer consumes a queue from its own Pulsar topic and from the topic it is bound to.
 type consumer struct {
-	*remote.ConsumeLoop
+	*driverutil.ConsumeLoop
 	b      *Broker
 	handle *queueHandle
-	sink   remote.Sink
+	sink   driver.Sink
 }
 
 // receives reports whether the queue is bound to a topic.
@@ -25,9 +26,9 @@ func (c *consumer) receives(topic string) bool { return topic != "" && c.handle.
 func (c *consumer) updateWarning(err error) error {
 	switch {
 	case err == nil:
-		c.b.SetWarnings(c.b.log, c.handle.topic)
+		c.b.SetWarnings(c.b.Log, c.handle.topic)
 	case protocol.CodeOf(err) == protocol.CodeConflict:
-		c.b.SetWarnings(c.b.log, c.handle.topic, protocol.AsError(err).Message)
+		c.b.SetWarnings(c.b.Log, c.handle.topic, protocol.AsError(err).Message)
 	}
 	return err
 }

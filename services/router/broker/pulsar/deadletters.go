@@ -12,7 +12,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // Depth implements driver.Driver. It subtracts only the messages that were in flight for the
@@ -72,7 +72,7 @@ func (b *Broker) OtherConsumers(ctx context.Context, queue string) (int64, error
 // requeues them in order.
 func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, limit int, id protocol.MessageID) (messages []driver.StoredMessage, err error) {
 	err = b.readDeadLetters(ctx, queue, func(r *backlogReader) (err error) {
-		messages, err = remote.Browse(ctx, r, queue, r.s.dead, limit, id)
+		messages, err = driverutil.Browse(ctx, r, queue, r.s.dead, limit, id)
 		return err
 	})
 	return messages, err
@@ -81,7 +81,7 @@ func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, limit int,
 // ApplyDeadLetterOp redrives or discards dead letters.
 func (b *Broker) ApplyDeadLetterOp(ctx context.Context, queue string, a driver.AdminOp) (total int64, err error) {
 	err = b.readDeadLetters(ctx, queue, func(r *backlogReader) (err error) {
-		total, err = remote.ApplyOp(ctx, r, a)
+		total, err = driverutil.ApplyOp(ctx, r, a)
 		return err
 	})
 	return total, err
@@ -148,7 +148,7 @@ func (r *backlogReader) receive(ctx context.Context) (pulsar.Message, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
-	m, received, err := remote.ReceiveExpected(ctx, r.consumer.Chan(), deliveryWait, r.confirmDrained)
+	m, received, err := driverutil.ReceiveExpected(ctx, r.consumer.Chan(), deliveryWait, r.confirmDrained)
 	if !received {
 		return nil, r.b.Wrap("failed to read messages in "+r.from.topic, err)
 	}
@@ -174,8 +174,8 @@ func (r *backlogReader) acknowledge(ids []pulsar.MessageID) error {
 	return r.consumer.AckIDList(ids)
 }
 
-// Next implements remote.DeadLetterReader.
-func (r *backlogReader) Next(ctx context.Context) (*remote.Delivery, error) {
+// Next implements driverutil.DeadLetterReader.
+func (r *backlogReader) Next(ctx context.Context) (*driver.Delivery, error) {
 	m, err := r.receive(ctx)
 	if m == nil {
 		return nil, err
@@ -185,9 +185,9 @@ func (r *backlogReader) Next(ctx context.Context) (*remote.Delivery, error) {
 	return &d, nil
 }
 
-// Redrive implements remote.DeadLetterReader.
-func (r *backlogReader) Redrive(ctx context.Context, all []*remote.Outgoing) error {
-	if err := r.s.Declare(ctx, remote.QueueSpec{}, ""); err != nil {
+// Redrive implements driverutil.DeadLetterReader.
+func (r *backlogReader) Redrive(ctx context.Context, all []*driver.Outgoing) error {
+	if err := r.s.Declare(ctx, driver.QueueSpec{}, ""); err != nil {
 		return err
 	}
 	messages := make([]*pulsar.ProducerMessage, len(all))
@@ -201,8 +201,8 @@ func (r *backlogReader) Redrive(ctx context.Context, all []*remote.Outgoing) err
 	return r.b.Wrap("failed to redrive dead letters of "+r.s.topic+" (they remain in the dead-letter queue)", r.b.writeAll(ctx, r.s.topic, messages))
 }
 
-// Settle implements remote.DeadLetterReader.
-func (r *backlogReader) Settle(all []*remote.Delivery) error {
+// Settle implements driverutil.DeadLetterReader.
+func (r *backlogReader) Settle(all []*driver.Delivery) error {
 	ids := make([]pulsar.MessageID, len(all))
 	for i, d := range all {
 		ids[i] = r.ids[d.Tag]
@@ -217,7 +217,7 @@ func (b *Broker) writeAll(ctx context.Context, topic string, all []*pulsar.Produ
 	for _, m := range all {
 		b.write(topic, &outgoing{ctx: ctx, message: m, done: func(err error) { results <- err }})
 	}
-	return remote.AwaitConfirms(ctx, len(all), results)
+	return driverutil.AwaitConfirms(ctx, len(all), results)
 }
 
 // move transfers a subscription's backlog unchanged to another topic.
@@ -242,7 +242,7 @@ func (b *Broker) moveBatch(ctx context.Context, from source, to string, n int64)
 	for {
 		var all []*pulsar.ProducerMessage
 		var ids []pulsar.MessageID
-		for len(all) < remote.AdminBatchSize {
+		for len(all) < driverutil.AdminBatchSize {
 			m, err := r.receive(ctx)
 			if err != nil {
 				return err

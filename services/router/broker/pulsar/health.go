@@ -13,7 +13,6 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
 // healthCheckInterval is how often the broker is pinged. The client reconnects silently, so it
@@ -38,7 +37,7 @@ func (w *healthCheck) set(err error) (isNew bool) {
 	return isNew
 }
 
-// Unavailable implements broker.Remote.
+// Unavailable returns the reason the broker cannot accept publishes now, or nil if it can.
 func (b *Broker) Unavailable() error {
 	b.health.mu.Lock()
 	defer b.health.mu.Unlock()
@@ -53,7 +52,7 @@ func (b *Broker) Unavailable() error {
 
 func (b *Broker) monitorHealth(ctx context.Context) {
 	checked := time.Now()
-	for remote.Sleep(ctx, healthCheckInterval) {
+	for driverutil.Sleep(ctx, healthCheckInterval) {
 		err := b.ping(ctx)
 		if ctx.Err() != nil {
 			return
@@ -64,9 +63,9 @@ func (b *Broker) monitorHealth(ctx context.Context) {
 		}
 		switch isNew := b.health.set(err); {
 		case isNew && err != nil:
-			b.log.Warn("broker is unavailable", "address", b.Address, "error", err)
+			b.Log.Warn("broker is unavailable", "address", b.Address, "error", err)
 		case isNew:
-			b.log.Info("broker is available again", "address", b.Address)
+			b.Log.Info("broker is available again", "address", b.Address)
 		}
 	}
 }
@@ -89,7 +88,7 @@ func (b *Broker) checkPolicies(ctx context.Context) {
 	if len(problems) > 0 {
 		problems = []string{"namespace " + b.admin.namespace + " has " + strings.Join(problems, ", and ") + "; change this on the broker"}
 	}
-	b.SetWarnings(b.log, "", problems...)
+	b.SetWarnings(b.Log, "", problems...)
 }
 
 // policies holds the namespace policies that affect the delivery guarantees.

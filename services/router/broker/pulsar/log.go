@@ -83,6 +83,6 @@ func (b *Broker) reportDiscarded(text string, fields log.Fields) {
 	if text != corruptMessageLog {
 		return
 	}
-	b.SetWarnings(b.log, corruptMessageLog, fmt.Sprintf("the Pulsar client discarded messages that it considers corrupt (%d), most recently from %v (%v, %v); "+
+	b.SetWarnings(b.Log, corruptMessageLog, fmt.Sprintf("the Pulsar client discarded messages that it considers corrupt (%d), most recently from %v (%v, %v); "+
 		"if a producer sends messages with neither payload nor properties, make it add a property", b.discarded.Add(1), fields["topic"], fields["msgID"], fields["validationError"]))
 }

@@ -10,9 +10,10 @@ import (
 
 	"github.com/apache/pulsar-client-go/pulsar"
 
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // HeaderKey holds a message's Pulsar key when that differs from its group. The group is then the
@@ -20,9 +21,9 @@ import (
 const HeaderKey = "X-Pulsar-Key"
 
 // encode converts a message to its Pulsar form.
-func encode(w *remote.Outgoing) (*pulsar.ProducerMessage, error) {
+func encode(w *driver.Outgoing) (*pulsar.ProducerMessage, error) {
 	properties := make(map[string]string, len(w.Message.Headers)+8)
-	p := remote.StringHeaders{Put: func(name, value string) { properties[name] = value }, IsSafe: isSafeHeader}
+	p := driverutil.StringHeaders{Put: func(name, value string) { properties[name] = value }, IsSafe: isSafeHeader}
 	for name, values := range w.Message.Headers {
 		p.Add(name, values[0])
 	}
@@ -32,7 +33,7 @@ func encode(w *remote.Outgoing) (*pulsar.ProducerMessage, error) {
 	}
 	m := &pulsar.ProducerMessage{Payload: w.Message.Body, Properties: properties}
 	setKeys(m, w.Message)
-	if w.Kind == remote.KindRetry && w.Meta.Due > time.Now().UnixNano() {
+	if w.Kind == driver.KindRetry && w.Meta.Due > time.Now().UnixNano() {
 		m.DeliverAt = time.Unix(0, w.Meta.Due).Add(time.Millisecond - 1)
 	}
 	return m, nil
@@ -54,7 +55,7 @@ func sizeOf(m *pulsar.ProducerMessage) int {
 }
 
 // setKeys sets a message's key and ordering key, so that Key_Shared routes by group.
-func setKeys(m *pulsar.ProducerMessage, msg *broker.Message) {
+func setKeys(m *pulsar.ProducerMessage, msg *message.Message) {
 	key, hasKey := msg.Headers[HeaderKey]
 	switch {
 	case hasKey:
@@ -70,10 +71,10 @@ func setKeys(m *pulsar.ProducerMessage, msg *broker.Message) {
 func isSafeHeader(name, value string) bool { return utf8.ValidString(name) && utf8.ValidString(value) }
 
 // decode converts a Pulsar message. Invalid headers of an external message are dropped.
-func decode(from pulsar.Message) remote.Delivery {
+func decode(from pulsar.Message) driver.Delivery {
 	place := brokerID(from.ID())
-	d := remote.Delivery{Message: &broker.Message{Body: from.Payload()}, Tag: place, BrokerID: place}
-	if all := from.Properties(); !d.DecodeHeaders(all) {
+	d := driver.Delivery{Message: &message.Message{Body: from.Payload()}, Tag: place, BrokerID: place}
+	if all := from.Properties(); !driverutil.DecodeHeaders(&d, all) {
 		decodeExternal(from, all, d.Message)
 	}
 	return d
@@ -90,17 +91,17 @@ func brokerID(id pulsar.MessageID) string {
 }
 
 // decodeExternal fills in m from a message written by an external producer.
-func decodeExternal(from pulsar.Message, all map[string]string, m *broker.Message) {
+func decodeExternal(from pulsar.Message, all map[string]string, m *message.Message) {
 	m.PublishedAt = from.PublishTime().UnixNano()
 	m.ID = externalID(from)
-	m.Headers = remote.PublisherHeaders(all, false)
+	m.Headers = driverutil.PublisherHeaders(all, false)
 	key, order := from.Key(), from.OrderingKey()
 	switch {
-	case order == "" && remote.IsValidHeader(protocol.HeaderGroup, key):
+	case order == "" && driverutil.IsValidHeader(protocol.HeaderGroup, key):
 		m.Group = key
-	case order != "" && remote.IsValidHeader(protocol.HeaderGroup, order) && remote.IsValidHeader(HeaderKey, key):
+	case order != "" && driverutil.IsValidHeader(protocol.HeaderGroup, order) && driverutil.IsValidHeader(HeaderKey, key):
 		m.Group = order
-		remote.AddHeader(m, HeaderKey, key)
+		driverutil.AddHeader(m, HeaderKey, key)
 	}
 	protocol.SanitizeTrace(m.Headers)
 }
@@ -109,5 +110,5 @@ func decodeExternal(from pulsar.Message, all map[string]string, m *broker.Messag
 // and payload.
 func externalID(from pulsar.Message) protocol.MessageID {
 	text := fmt.Appendf(nil, "%s\x00%d\x00%s\x00", brokerID(from.ID()), from.PublishTime().UnixNano(), from.ProducerName())
-	return remote.ExternalID(append(text, from.Payload()...))
+	return driverutil.ExternalID(append(text, from.Payload()...))
 }

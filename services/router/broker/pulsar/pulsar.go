@@ -7,7 +7,6 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
-	"log/slog"
 	"net"
 	"net/http"
 	"net/url"
@@ -19,13 +18,10 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
 const (
@@ -41,64 +37,75 @@ const (
 // Broker is the driver for one Pulsar namespace.
 type Broker struct {
 	driverutil.Base
-	tlsConfig *tls.Config
-	o         Options
-	log       *slog.Logger
-	names     scope.Pulsar
-	token     string
+	o     options
+	names scope.Pulsar
+	token string
 
 	client         pulsar.Client
 	maxMessageSize int // in bytes
 	admin          *adminClient
 	health         healthCheck
 	writers        writers
-	sessions       remote.Sessions[*session]
+	sessions       driverutil.Sessions[*session]
 	delayed        delayedTracker
-	declaring      remote.KeyedMutex // serializes the creation of a topic and its subscription
-	knownTopics    sync.Map          // set of topics known to exist
-	browsing       remote.KeyedMutex // serializes reads of a DLQ, since one reader would miss messages held by another
-	receiving      remote.KeyedMutex // serializes consumers of a queue's topic subscription
+	declaring      driverutil.KeyedMutex // serializes the creation of a topic and its subscription
+	knownTopics    sync.Map              // set of topics known to exist
+	browsing       driverutil.KeyedMutex // serializes reads of a DLQ, since one reader would miss messages held by another
+	receiving      driverutil.KeyedMutex // serializes consumers of a queue's topic subscription
 
 	epoch      atomic.Uint64 // counts disconnected producers; deleting a topic disconnects its producer
 	discarded  atomic.Int64  // messages that the client discarded as corrupt
 	replicated atomic.Bool   // the namespace's ack quorum is above 1
 
-	ctx     context.Context //nolint:containedctx // the broker's lifetime
-	cancel  context.CancelFunc
-	running sync.WaitGroup
 }
 
-var (
-	_ broker.Remote = (*Broker)(nil)
+var _ driver.Driver = (*Broker)(nil)
+
+const (
+	defaultURL          = "pulsar://localhost:6650"
+	defaultAdminURL     = "http://localhost:8080"
+	defaultRetryDelayMs = 1000
 )
 
+// options holds the configuration keys that are specific to this driver.
+type options struct {
+	// URL may contain a JSON Web Token as its password. The admin API uses the same token.
+	URL       string `json:"url"`
+	AdminURL  string `json:"admin_url"`
+	Tenant    string `json:"tenant"`
+	Namespace string `json:"namespace"`
+	// RetryDelayMs is the delay before every retry, in milliseconds.
+	RetryDelayMs int64 `json:"negative_ack_redelivery_delay_ms"`
+}
+
 // New validates the options and returns a broker. It does not connect until Open.
-func New(o Options) (broker.Remote, error) {
-	o = o.withDefaults()
+func New(c driver.Config) (driver.Driver, error) {
+	o := options{URL: defaultURL, AdminURL: defaultAdminURL, Tenant: scope.DefaultPulsarTenant, Namespace: scope.DefaultPulsarNamespace, RetryDelayMs: defaultRetryDelayMs}
+	if err := c.Decode(&o); err != nil {
+		return nil, err
+	}
 	at, err := url.Parse(o.URL)
 	if err != nil || at.Hostname() == "" || at.Scheme != "pulsar" && at.Scheme != "pulsar+ssl" {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "url is not a valid Pulsar address (example: %s)", DefaultURL)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "url is not a valid Pulsar address (example: %s)", defaultURL)
 	}
 	adminURL, err := url.Parse(o.AdminURL)
 	if err != nil || adminURL.Hostname() == "" || adminURL.Scheme != "http" && adminURL.Scheme != "https" {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "admin_url is not a valid Pulsar admin API address (example: %s)", DefaultAdminURL)
-	}
-	tlsConfig, err := driverutil.LoadTLSConfig(o.CAFile)
-	if err != nil {
-		return nil, err
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "admin_url is not a valid Pulsar admin API address (example: %s)", defaultAdminURL)
 	}
 	names, err := scope.NewPulsar(o.Tenant, o.Namespace)
 	if err != nil {
 		return nil, err
 	}
-	b := &Broker{o: o, tlsConfig: tlsConfig, log: o.Logger.With("broker", o.DisplayName), names: names, Base: driverutil.Base{Identity: driverutil.Identity{ID: o.Name, DisplayName: o.DisplayName, Address: at.Scheme + "://" + at.Host}}}
+	b := &Broker{o: o, names: names}
+	if err := b.Init(c, at.Scheme+"://"+at.Host); err != nil {
+		return nil, err
+	}
 	b.token, _ = at.User.Password()
 	b.admin = &adminClient{
 		base: adminURL.Scheme + "://" + adminURL.Host + "/admin/v2/", token: b.token, namespace: o.Tenant + "/" + o.Namespace,
-		client: http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 8, TLSClientConfig: tlsConfig.Clone(), TLSHandshakeTimeout: dialTimeout, IdleConnTimeout: time.Minute}, Timeout: callTimeout},
+		client: http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 8, TLSClientConfig: b.TLS.Clone(), TLSHandshakeTimeout: dialTimeout, IdleConnTimeout: time.Minute}, Timeout: callTimeout},
 	}
 	b.health.err = errors.New("not connected yet")
-	b.ctx, b.cancel = context.WithCancel(context.Background())
 	return b, nil
 }
 
@@ -113,18 +120,13 @@ func (b *Broker) Durability(string) string {
 
 // Info implements driver.Driver.
 func (b *Broker) Info() driver.Info {
-	info := driver.Info{ID: b.ID, Capabilities: Capabilities, Defaults: driver.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency, RetryDelay: b.o.RetryDelay}}
-	if b.o.MeshDelay {
-		info.Capabilities = Capabilities.WithMeshDelay()
-	}
+	info := b.NewInfo(Capabilities)
+	info.Defaults.RetryDelay = time.Duration(b.o.RetryDelayMs) * time.Millisecond
 	return info
 }
 
 // Health implements driver.Driver.
-func (b *Broker) Health() driver.Health {
-	err := b.Unavailable()
-	return driver.Health{PublishErr: err, QueryErr: err, Warnings: b.Warnings()}
-}
+func (b *Broker) Health() driver.Health { return b.NewHealth(b.Unavailable()) }
 
 // Open connects, validates the namespace and monitors the broker until Close.
 func (b *Broker) Open(ctx context.Context) error {
@@ -137,10 +139,10 @@ func (b *Broker) Open(ctx context.Context) error {
 	o := pulsar.ClientOptions{
 		URL: b.Address, ConnectionTimeout: dialTimeout, OperationTimeout: callTimeout, KeepAliveInterval: keepaliveInterval,
 		MemoryLimitBytes: -1, // the stores limit their backlog
-		Logger:           clientLog{log: b.log, onWarning: b.reportDiscarded}, MetricsRegisterer: prometheus.NewRegistry(),
+		Logger:           clientLog{log: b.Log, onWarning: b.reportDiscarded}, MetricsRegisterer: prometheus.NewRegistry(),
 	}
 	if b.isSecure() {
-		o.TLSConfig = b.tlsConfig
+		o.TLSConfig = b.TLS
 	}
 	if b.token != "" {
 		o.Authentication = pulsar.NewAuthenticationToken(b.token)
@@ -155,7 +157,7 @@ func (b *Broker) Open(ctx context.Context) error {
 	b.client = client
 	b.maxMessageSize = b.admin.maxMessageSize(ctx)
 	b.health.set(nil)
-	b.running.Go(func() { b.monitorHealth(b.ctx) })
+	b.Running.Go(func() { b.monitorHealth(b.Ctx) })
 	return nil
 }
 
@@ -173,7 +175,7 @@ func (b *Broker) dial(ctx context.Context) error {
 		DialContext(ctx context.Context, network, address string) (net.Conn, error)
 	} = &net.Dialer{}
 	if b.isSecure() {
-		port, d = cmp.Or(at.Port(), "6651"), &tls.Dialer{Config: b.tlsConfig}
+		port, d = cmp.Or(at.Port(), "6651"), &tls.Dialer{Config: b.TLS}
 	}
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
@@ -194,7 +196,7 @@ func (b *Broker) authError(reason string) error {
 func (b *Broker) checkHandshake(o pulsar.ClientOptions) error {
 	o.ConnectionTimeout, o.OperationTimeout = handshakeTimeout, handshakeTimeout
 	handshake := &handshakeError{}
-	o.Logger = clientLog{log: b.log, onWarning: handshake.observe}
+	o.Logger = clientLog{log: b.Log, onWarning: handshake.observe}
 	client, err := pulsar.NewClient(o)
 	if err != nil {
 		return b.ConnectError(err)
@@ -212,18 +214,15 @@ func (b *Broker) checkHandshake(o pulsar.ClientOptions) error {
 
 // Close closes all connections. The broker requeues unsettled messages.
 func (b *Broker) Close(ctx context.Context) error {
-	b.cancel()
-	return driverutil.RunWithContext(ctx, func() {
-		b.running.Wait()
+	err := b.Base.Close(ctx)
+	return cmp.Or(driverutil.RunWithContext(ctx, func() {
+		b.Running.Wait()
 		if b.client != nil {
 			b.client.Close()
 		}
 		b.admin.client.CloseIdleConnections()
-	})
+	}), err)
 }
 
-// Attach creates the store of a shard.
-func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.RemoteStore {
-	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Warnings: &b.ConfigWarnings, SetupConcurrency: 4}
-	return remote.NewStore(host, l, shard, func(ctx context.Context) remote.Conn { return &shardConn{b: b, ctx: ctx} })
-}
+// Connect implements driver.Driver.
+func (b *Broker) Connect(ctx context.Context) driver.Conn { return &shardConn{b: b, ctx: ctx} }

@@ -11,7 +11,8 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar"
 	"github.com/apache/pulsar-client-go/pulsar/backoff"
 
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // Reasons for a session to end.
@@ -60,7 +61,7 @@ type session struct {
 
 // heldDelivery is a delivery whose acknowledgment the broker has not confirmed.
 type heldDelivery struct {
-	delivery remote.Delivery
+	delivery driver.Delivery
 	consumer pulsar.Consumer
 	id       pulsar.MessageID
 	seq      uint64 // arrival order
@@ -69,8 +70,8 @@ type heldDelivery struct {
 }
 
 var (
-	_ remote.Session        = (*session)(nil)
-	_ remote.SessionControl = (*session)(nil)
+	_ driver.Session            = (*session)(nil)
+	_ driverutil.SessionControl = (*session)(nil)
 )
 
 func newSession(c *consumer, receives bool) *session {
@@ -208,7 +209,7 @@ func (x *session) capacity() int {
 }
 
 // receiveBatch tracks m and any other messages that have arrived, up to the session's capacity.
-func (x *session) receiveBatch(m pulsar.ConsumerMessage) (all []remote.Delivery) {
+func (x *session) receiveBatch(m pulsar.ConsumerMessage) (all []driver.Delivery) {
 	for n := x.capacity(); ; n-- {
 		d, ok := x.track(m)
 		if !ok {
@@ -228,7 +229,7 @@ func (x *session) receiveBatch(m pulsar.ConsumerMessage) (all []remote.Delivery)
 }
 
 // track records a delivery. It returns false if the message is already held.
-func (x *session) track(m pulsar.ConsumerMessage) (remote.Delivery, bool) {
+func (x *session) track(m pulsar.ConsumerMessage) (driver.Delivery, bool) {
 	h := &heldDelivery{delivery: decode(m.Message), consumer: m.Consumer, id: m.ID()}
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -241,14 +242,14 @@ func (x *session) track(m pulsar.ConsumerMessage) (remote.Delivery, bool) {
 	return h.delivery, true
 }
 
-// SetTopic implements remote.SessionControl.
+// SetTopic implements driverutil.SessionControl.
 func (x *session) SetTopic(topic string) {
 	if x.receives != x.c.receives(topic) {
 		x.finish(errTopicChanged)
 	}
 }
 
-// SetPrefetch implements remote.SessionControl.
+// SetPrefetch implements driverutil.SessionControl.
 func (x *session) SetPrefetch(window int) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -274,11 +275,11 @@ func (x *session) redeliverBuffered(ctx context.Context) {
 	x.mu.Lock()
 	again := x.redeliverPending && x.window > 0 && !x.closed
 	x.mu.Unlock()
-	if !again || !remote.Sleep(ctx, requeueDelay) {
+	if !again || !driverutil.Sleep(ctx, requeueDelay) {
 		return
 	}
 	x.mu.Lock()
-	var all []remote.Delivery
+	var all []driver.Delivery
 	if x.window > 0 && !x.closed {
 		for _, tag := range x.requeueBuffer {
 			all = append(all, x.deliveries[tag].delivery)
@@ -322,14 +323,14 @@ func (x *session) closeConsumers() {
 	}
 }
 
-// Closed implements remote.Session.
+// Closed implements driver.Session.
 func (x *session) Closed() bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.closed
 }
 
-// Settle implements remote.Session.
+// Settle implements driver.Session.
 func (x *session) Settle(tag string, done func(taken bool)) {
 	x.mu.Lock()
 	h := x.deliveries[tag]
@@ -422,7 +423,7 @@ func (x *session) sendAcks(acks []*heldDelivery) {
 	}
 }
 
-// Requeue implements remote.Session. Pulsar cannot return a single message to its position, so the
+// Requeue implements driver.Session. Pulsar cannot return a single message to its position, so the
 // message is buffered until there is demand or the session ends.
 func (x *session) Requeue(tag string) {
 	x.mu.Lock()

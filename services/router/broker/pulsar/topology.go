@@ -7,14 +7,17 @@ import (
 	"errors"
 
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // subscription is the subscription name on a queue's own topic and on its dead-letter topic.
 const subscription = "waybill"
 
-// queueHandle implements remote.Queue.
+// queueHandle implements driver.Queue.
 type queueHandle struct {
+	driverutil.BaseQueue
+
 	b     *Broker
 	topic string // the queue's own topic
 	dead  string // the dead-letter topic
@@ -26,7 +29,7 @@ type source struct{ topic, subscription string }
 
 func (s source) isSet() bool { return s.topic != "" }
 
-var _ remote.Queue = (*queueHandle)(nil)
+var _ driver.Queue = (*queueHandle)(nil)
 
 // queueHandle returns the handle of the queue with the given ledger name.
 func (b *Broker) queueHandle(queue string) (*queueHandle, error) {
@@ -56,19 +59,19 @@ func (b *Broker) queueHandle(queue string) (*queueHandle, error) {
 // own returns the subscription on the queue's own topic.
 func (s *queueHandle) own() source { return source{s.topic, subscription} }
 
-// Name implements remote.Queue.
+// Name implements driver.Queue.
 func (s *queueHandle) Name() string { return s.topic }
 
-// Declare implements remote.Queue. A new topic subscription receives only messages published after
+// Declare implements driver.Queue. A new topic subscription receives only messages published after
 // its creation.
-func (s *queueHandle) Declare(ctx context.Context, _ remote.QueueSpec, topic string) error {
+func (s *queueHandle) Declare(ctx context.Context, _ driver.QueueSpec, topic string) error {
 	if err := s.b.declare(ctx, s.own(), earliest); err != nil || topic == "" || !s.from.isSet() {
 		return err
 	}
 	return s.b.declare(ctx, s.from, latest)
 }
 
-// Verify implements remote.Queue.
+// Verify implements driver.Queue.
 func (s *queueHandle) Verify(ctx context.Context, topic string) (bool, error) {
 	intact, err := s.b.admin.hasSubscription(ctx, s.own())
 	if intact && topic != "" && s.from.isSet() {
@@ -77,7 +80,7 @@ func (s *queueHandle) Verify(ctx context.Context, topic string) (bool, error) {
 	return intact, s.b.Wrap("failed to verify the subscriptions of "+s.topic, err)
 }
 
-// DeclareDLQ implements remote.Queue.
+// DeclareDLQ implements driver.Queue.
 func (s *queueHandle) DeclareDLQ(ctx context.Context) error {
 	return s.b.declare(ctx, source{s.dead, subscription}, earliest)
 }
@@ -111,7 +114,7 @@ func (b *Broker) createSubscription(ctx context.Context, at source, from positio
 	return err
 }
 
-// Unbind implements remote.Queue. It moves the subscription's unhandled messages to the queue's own
+// Unbind implements driver.Queue. It moves the subscription's unhandled messages to the queue's own
 // topic.
 func (s *queueHandle) Unbind(ctx context.Context, _ string) error {
 	if !s.from.isSet() {
@@ -125,8 +128,8 @@ func (s *queueHandle) Unbind(ctx context.Context, _ string) error {
 	return s.b.Wrap("failed to drain and delete subscription "+s.from.subscription+" of "+s.from.topic, err)
 }
 
-// Remove implements remote.Queue.
-func (s *queueHandle) Remove(ctx context.Context) error {
+// Remove implements driver.Queue.
+func (s *queueHandle) Remove(ctx context.Context, _ []int64) error {
 	if s.from.isSet() {
 		if err := s.b.admin.unsubscribe(ctx, s.from.topic, s.from.subscription); err != nil {
 			return s.b.Wrap("failed to delete subscription "+s.from.subscription+" of "+s.from.topic, err)

@@ -15,7 +15,7 @@ import (
 	"github.com/apache/pulsar-client-go/pulsar/backoff"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 const (
@@ -26,8 +26,8 @@ const (
 	// producerIdleTimeout is how long an unused producer stays open.
 	producerIdleTimeout = time.Minute
 	// Reconnect backoff limits.
-	minBackoff = 100 * time.Millisecond
-	maxBackoff = 3 * time.Second
+	retryInterval = 100 * time.Millisecond
+	maxBackoff    = 3 * time.Second
 )
 
 // reconnectBackoff is an exponential backoff with jitter for the client.
@@ -37,7 +37,7 @@ func newReconnectBackoff() backoff.Policy { return &reconnectBackoff{} }
 
 // Next implements backoff.Policy.
 func (p *reconnectBackoff) Next() time.Duration {
-	p.wait = min(max(2*p.wait, minBackoff), maxBackoff)
+	p.wait = min(max(2*p.wait, retryInterval), maxBackoff)
 	return p.wait/2 + rand.N(p.wait/2) //nolint:gosec // jitter needs no secure randomness
 }
 
@@ -94,7 +94,7 @@ func (b *Broker) write(topic string, o *outgoing) {
 	if w == nil {
 		w = &writer{b: b, topic: topic, wake: make(chan struct{}, 1), stop: make(chan struct{}), stopped: make(chan struct{})}
 		b.writers.all[topic] = w
-		b.running.Go(w.run)
+		b.Running.Go(w.run)
 	}
 	w.mu.Lock()
 	w.waiting = append(w.waiting, o)
@@ -140,7 +140,7 @@ func (w *writer) run() {
 		if p != nil {
 			p.Close()
 		}
-		w.failPending(remote.ErrNotWritten)
+		w.failPending(driver.ErrNotWritten)
 	}()
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
@@ -154,7 +154,7 @@ func (w *writer) run() {
 			}
 		case <-w.stop:
 			return
-		case <-w.b.ctx.Done():
+		case <-w.b.Ctx.Done():
 			return
 		}
 		p = w.ensureProducer(p)
@@ -180,7 +180,7 @@ func (w *writer) ensureProducer(p *producer) *producer {
 	}
 	created, err := w.newProducer()
 	if err != nil {
-		w.failPending(fmt.Errorf("%w (%w)", remote.ErrNotWritten, err))
+		w.failPending(fmt.Errorf("%w (%w)", driver.ErrNotWritten, err))
 		return nil
 	}
 	return created
@@ -237,7 +237,7 @@ func (w *writer) send(p *producer) {
 		w.inFlight++
 		w.mu.Unlock()
 		if o.ctx.Err() != nil {
-			w.onSent(p, o, remote.ErrNotWritten)
+			w.onSent(p, o, driver.ErrNotWritten)
 			continue
 		}
 		p.SendAsync(context.Background(), o.message, func(_ pulsar.MessageID, _ *pulsar.ProducerMessage, err error) { w.onSent(p, o, err) })
@@ -269,11 +269,11 @@ func isFatal(err error) bool {
 // translateError converts a client error to one of the write errors of package remote.
 func translateError(err error) error {
 	switch {
-	case err == nil, errors.Is(err, remote.ErrNotWritten):
+	case err == nil, errors.Is(err, driver.ErrNotWritten):
 		return err
 	case errors.Is(err, pulsar.ErrProducerClosed):
-		return remote.ErrUnconfirmed
+		return driver.ErrUnconfirmed
 	default:
-		return fmt.Errorf("%w: %w", remote.ErrRejected, err)
+		return fmt.Errorf("%w: %w", driver.ErrRejected, err)
 	}
 }

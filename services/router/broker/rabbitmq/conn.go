@@ -4,16 +4,16 @@ package rabbitmq
 
 import (
 	"context"
-	"fmt"
-	"strconv"
 	"time"
 
-	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// shardConn implements remote.Conn for one shard.
+// shardConn implements driver.Conn for one shard.
 type shardConn struct {
+	driverutil.BaseConn
+
 	b      *Broker
 	out    *writer // writes publishes
 	copies *writer // writes copies, so that a stalled queue cannot block both kinds of message
@@ -21,67 +21,52 @@ type shardConn struct {
 	outGate, copyGate *gate
 }
 
-var (
-	_ remote.Conn            = (*shardConn)(nil)
-	_ remote.ImmutableQueues = (*shardConn)(nil)
-)
+var _ driver.Conn = (*shardConn)(nil)
 
 // newShardConn returns a connection whose writers run until ctx ends.
-func newShardConn(b *Broker, ctx context.Context) *shardConn { //nolint:revive // the context is the shard's lifetime
+func newShardConn(ctx context.Context, b *Broker) *shardConn {
 	s := &shardConn{b: b, out: newWriter(b.out), copies: newWriter(b.out)}
-	s.outGate = newGate(ctx, &b.running, &b.newQueues, s.out.write)
-	s.copyGate = newGate(ctx, &b.running, &b.newQueues, s.copies.write)
-	b.running.Go(func() { s.out.run(ctx) })
-	b.running.Go(func() { s.copies.run(ctx) })
+	s.outGate = newGate(ctx, &b.Running, &b.newQueues, s.out.write)
+	s.copyGate = newGate(ctx, &b.Running, &b.newQueues, s.copies.write)
+	b.Running.Go(func() { s.out.run(ctx) })
+	b.Running.Go(func() { s.copies.run(ctx) })
 	return s
 }
 
-// Unavailable implements remote.Conn.
+// Unavailable implements driver.Conn.
 func (s *shardConn) Unavailable() error { return s.b.Unavailable() }
 
-// Epoch implements remote.Conn.
-func (s *shardConn) Epoch() uint64 { return s.b.out.epoch.Load() }
+// Epoch implements driver.Conn.
+func (s *shardConn) Epoch() uint64 { return s.b.out.Epoch.Load() }
 
-// Queue implements remote.Conn.
-func (s *shardConn) Queue(queue string) (remote.Queue, error) {
+// Queue implements driver.Conn.
+func (s *shardConn) Queue(queue string) (driver.Queue, error) {
 	n, err := s.b.namesOf(queue)
 	return &queueHandle{s.b, n}, err
 }
 
-// Encode implements remote.Conn.
-func (s *shardConn) Encode(w *remote.Outgoing) error {
-	if size := headerSize(w.Message, w.Meta); w.Kind == remote.KindPublish && size > maxHeaders {
+// Encode implements driver.Conn.
+func (s *shardConn) Encode(w *driver.Outgoing) error {
+	if size := headerSize(w.Message, w.Meta); w.Kind == driver.KindPublish && size > maxHeaders {
 		return headersTooLong(size)
 	}
-	message, err := encodeMessage(w.Message, w.Meta)
+	p, err := s.b.encodeOutgoing(w)
 	if err != nil {
 		return err
 	}
-	if w.Copy > 0 {
-		message.Headers[remote.HeaderCopy] = int64(w.Copy)
-	}
-	if w.Segment > 0 {
-		message.Headers[remote.HeaderSegment] = strconv.FormatUint(uint64(w.Segment), 10)
-	}
-	if w.Kind == remote.KindDeadLetter {
-		message.Headers[remote.HeaderQueue] = w.Queue
-	}
-	if w.Kind != remote.KindPublish || w.Unprioritized || w.Spec.MaxPriority == 0 {
-		s.b.capPriority(&message)
-	}
-	w.Encoded = &outgoing{message: message}
+	w.Encoded = &outgoing{message: p}
 	return nil
 }
 
-// Write implements remote.Conn.
-func (s *shardConn) Write(w *remote.Outgoing) {
+// Write implements driver.Conn.
+func (s *shardConn) Write(w *driver.Outgoing) {
 	o, _ := w.Encoded.(*outgoing)
 	o.done, o.returned, o.epoch, o.message.Expiration = w.Done, false, w.Epoch, ""
 	if err := s.address(w, o); err != nil {
 		o.done(err)
 		return
 	}
-	if w.Kind == remote.KindPublish {
+	if w.Kind == driver.KindPublish {
 		s.outGate.write(o)
 	} else {
 		s.copyGate.write(o)
@@ -89,7 +74,7 @@ func (s *shardConn) Write(w *remote.Outgoing) {
 }
 
 // address sets the exchange and routing key of o.
-func (s *shardConn) address(w *remote.Outgoing, o *outgoing) (err error) {
+func (s *shardConn) address(w *driver.Outgoing, o *outgoing) (err error) {
 	at, _ := w.Target.(*queueHandle)
 	switch {
 	case at == nil:
@@ -98,7 +83,7 @@ func (s *shardConn) address(w *remote.Outgoing, o *outgoing) (err error) {
 		for _, to := range w.To {
 			o.queues = append(o.queues, to.Name())
 		}
-	case w.Kind == remote.KindDeadLetter:
+	case w.Kind == driver.KindDeadLetter:
 		o.target = target{s.b.deadExchange(), at.dead}
 	case w.Delay > 0:
 		o.key, err = s.b.holdingName(at.names, w.Delay)
@@ -109,25 +94,17 @@ func (s *shardConn) address(w *remote.Outgoing, o *outgoing) (err error) {
 	return err
 }
 
-// Backlog implements remote.Conn.
+// Backlog implements driver.Conn.
 func (s *shardConn) Backlog() int64 { return s.out.backlog() + s.outGate.size.Load() }
 
-// Consume implements remote.Conn.
-func (s *shardConn) Consume(ctx context.Context, at remote.Queue, sink remote.Sink) remote.Consumer {
-	c := &consumeLoop{b: s.b, link: s.b.inbound(), sink: sink, ended: make(chan struct{}), changed: make(chan struct{}, 1), idleChecks: make(chan chan<- bool)}
+// Consume implements driver.Conn.
+func (s *shardConn) Consume(ctx context.Context, at driver.Queue, sink driver.Sink) driver.Consumer {
+	c := &consumeLoop{ConsumeLoop: driverutil.NewConsumeLoop(ctx, s.b.Log, at.Name()), b: s.b, link: s.b.inbound(), sink: sink}
 	c.handle, _ = at.(*queueHandle)
-	ctx, c.cancel = context.WithCancel(ctx)
-	s.b.running.Go(func() { c.run(ctx) })
-	return c
-}
-
-// ReportMismatch implements remote.ImmutableQueues.
-func (s *shardConn) ReportMismatch(at remote.Queue, spec remote.QueueSpec, d broker.Demand) {
-	if d.MaxPriority == 0 || d.FIFO || d.MaxPriority == spec.MaxPriority {
-		return
-	}
-	s.b.conflicts.report(s.b, &ConflictError{
-		Queue: at.Name(), Argument: argumentPriority,
-		Text: fmt.Sprintf("declared with %d, but %d is requested; Waybill prioritizes among prefetched messages", spec.MaxPriority, d.MaxPriority),
+	c.LogError, c.Idle = c.logChannelClose, func() bool { return !c.requeuePending }
+	s.b.Running.Go(func() {
+		defer c.link.channels.Add(-1)
+		c.Run(c.runSession)
 	})
+	return c
 }

@@ -6,19 +6,16 @@ import (
 	"context"
 	"time"
 
-	amqp "github.com/rabbitmq/amqp091-go"
-
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
 // BrowseDelayed reads the holding queues. A message does not expire while it is being read, but
 // does once it is requeued.
 func (b *Broker) BrowseDelayed(ctx context.Context, queue string, delays []int64, n int, id protocol.MessageID) (all []driver.StoredMessage, err error) {
-	err = b.eachHolding(queue, delays, func(_ names, holding string) error {
-		found, err := b.browse(ctx, browser{name: holding}, queue, n, id)
+	err = b.eachHolding(queue, delays, func(at names, holding string) error {
+		found, err := b.browse(ctx, browser{name: holding}, at, n, id)
 		all = append(all, found...)
 		return err
 	})
@@ -28,7 +25,7 @@ func (b *Broker) BrowseDelayed(ctx context.Context, queue string, delays []int64
 // ApplyDelayedOp releases or discards messages in the holding queues.
 func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, delays []int64, a driver.AdminOp) (sum int64, err error) {
 	err = b.eachHolding(queue, delays, func(n names, holding string) error {
-		count, err := b.applyOp(ctx, browser{name: holding}, n, a, encodeRelease)
+		count, err := b.applyOp(ctx, browser{name: holding}, n, a, released)
 		sum += count
 		return err
 	})
@@ -41,7 +38,7 @@ func (b *Broker) FindReady(ctx context.Context, queue string, id protocol.Messag
 	if err != nil {
 		return nil, err
 	}
-	return b.browse(ctx, browser{name: n.queue}, queue, 0, id)
+	return b.browse(ctx, browser{name: n.queue}, n, 0, id)
 }
 
 func (b *Broker) eachHolding(queue string, delays []int64, f func(n names, holding string) error) error {
@@ -61,15 +58,11 @@ func (b *Broker) eachHolding(queue string, delays []int64, f func(n names, holdi
 	return nil
 }
 
-// encodeRelease encodes a delayed message for immediate delivery. It keeps the copy number, so that
-// a duplicate is detected if the original also expires.
-func encodeRelease(d *amqp.Delivery, l *driver.StoredMessage, actor string) (amqp.Publishing, error) {
-	meta := l.Meta
+// released returns a copy of a delayed message for immediate delivery. It keeps the copy number, so
+// that a duplicate is detected if the original also expires.
+func released(d *driver.Delivery, actor string) *driver.Outgoing {
+	meta := d.Meta
 	meta.Due, meta.Reason = 0, ""
 	meta.AddEvent(message.Event{Kind: message.EventReleased, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})
-	message, err := encodeMessage(l.Message, &meta)
-	if err == nil {
-		message.Headers[remote.HeaderCopy] = d.Headers[remote.HeaderCopy]
-	}
-	return message, err
+	return &driver.Outgoing{Kind: driver.KindRetry, Message: d.Message, Meta: &meta, Copy: d.Copy}
 }

@@ -3,11 +3,9 @@
 package rabbitmq
 
 import (
-	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // New returns an UNSUPPORTED error, because this binary was built without the adapter.
-func New(Options) (broker.Remote, error) {
-	return nil, protocol.Errorf(protocol.CodeUnsupported, "this binary was built without the feature rabbitmq (-tags no_rabbitmq); use a build that includes it, or another adapter")
-}
+func New(driver.Config) (driver.Driver, error) { return nil, driverutil.Disabled(Name) }

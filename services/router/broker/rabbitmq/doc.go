@@ -9,54 +9,24 @@
 package rabbitmq
 
 import (
-	"cmp"
-	"log/slog"
-
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // Name is the adapter name.
 const Name = "rabbitmq"
 
-// Defaults for Options.
-const (
-	DefaultURL = "amqp://localhost:5672"
-)
+// Adapter registers the driver.
+var Adapter = driver.Adapter{Name: Name, Capabilities: Capabilities, New: New}
 
-// Options configures New.
-type Options struct {
-	// Name identifies the broker in ledger metadata and must never change. The default is the
-	// adapter name.
-	Name string
-	// DisplayName is the name used in logs and errors. The default is Name.
-	DisplayName string
-	// URL is the broker's address. The default is DefaultURL. The password is never displayed.
-	URL string
-	// Prefix starts the names of observer queues, consumer group queues and the dead-letter
-	// exchange. The default is scope.DefaultAMQPPrefix.
-	Prefix string
-	// MaxAttempts and PrefetchCount apply to subscribers that do not set max_retries or
-	// concurrency. The defaults are protocol.DefaultMaxRetries and protocol.DefaultConcurrency.
-	MaxAttempts, PrefetchCount int
-	// FIFO makes a queue strictly serial unless a subscriber has set its type.
-	FIFO bool
-	// PriorityField names the payload field that supplies a message's priority, if any.
-	PriorityField string
-	// MeshDelay holds delayed retries in the mesh instead of on the broker.
-	MeshDelay bool
-	// CAFile optionally names a PEM file of CA certificates to trust in addition to the system
-	// roots.
-	CAFile string
-	Logger *slog.Logger // nil disables logging
-}
+// maxName is the maximum length of a queue name: AMQP's 255 bytes, less the suffix of a holding
+// queue.
+const maxName = 255 - len(".retry.") - 19
 
-func (o Options) withDefaults() Options {
-	o.Name, o.URL, o.Prefix = cmp.Or(o.Name, Name), cmp.Or(o.URL, DefaultURL), cmp.Or(o.Prefix, scope.DefaultAMQPPrefix)
-	o.DisplayName = cmp.Or(o.DisplayName, o.Name)
-	o.MaxAttempts, o.PrefetchCount = cmp.Or(o.MaxAttempts, protocol.DefaultMaxRetries), cmp.Or(o.PrefetchCount, protocol.DefaultConcurrency)
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
-	return o
+// Capabilities lists the features of RabbitMQ. Deduplication works only while the queue's shard
+// keeps its owner. Scheduled messages are held in the mesh until they are due.
+var Capabilities = driver.Capabilities{
+	Durable: true, Retries: true, Delay: driver.DelayExact, DeadLetters: true, DelayedAdmin: true,
+	FIFO: true, Priorities: true, Scheduling: true,
+	ExternalProducers: true, Dedup: protocol.DedupWindow, MaxName: maxName,
 }

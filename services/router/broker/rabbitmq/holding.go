@@ -9,7 +9,7 @@ import (
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/internal/message"
 )
 
 // Limits of holding queues, in milliseconds. A delay above maxTTL takes several passes.
@@ -25,7 +25,7 @@ const (
 // full backoff, counted from now. The remaining delay of a scheduled message varies with its
 // transit time, so it is rounded up to two significant digits to limit the number of holding
 // queues.
-func holdingDelay(meta *broker.Meta, now time.Time) int64 {
+func holdingDelay(meta *message.Meta, now time.Time) int64 {
 	if meta.Due == 0 {
 		return 0
 	}

@@ -9,7 +9,7 @@ import (
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // probePoolSize is the number of queues that can be probed concurrently.
@@ -32,7 +32,7 @@ func (b *Broker) probeDepth(ctx context.Context, queue string) (n int64, err err
 		}
 		n, err = b.probeDepthOnce(ctx, queue)
 		known := err == nil || isCode(err, amqp.NotFound) || isCode(err, amqp.ResourceLocked)
-		if known || b.Unavailable() != nil || !mesh.Sleep(ctx, probeRetryDelay) {
+		if known || b.Unavailable() != nil || !driverutil.Sleep(ctx, probeRetryDelay) {
 			break
 		}
 	}
@@ -52,9 +52,9 @@ func (b *Broker) probeDepthOnce(ctx context.Context, queue string) (int64, error
 		return 0, ctx.Err()
 	}
 	reply := make(chan probeResult, 1)
-	b.running.Go(func() { // takes over a minute if the queue has no leader
+	b.Running.Go(func() { // takes over a minute if the queue has no leader
 		var l probeResult
-		l.err = d.do(b.ctx, func(ch *amqp.Channel) error { return l.run(b.ctx, ch, queue) })
+		l.err = d.do(b.Ctx, func(ch *amqp.Channel) error { return l.run(b.Ctx, ch, queue) })
 		b.probes <- d
 		reply <- l
 	})
@@ -84,7 +84,7 @@ func (l *probeResult) run(ctx context.Context, ch *amqp.Channel, queue string) e
 	}
 	for range maxRequeuePolls {
 		q, err := ch.QueueDeclarePassive(queue, true, false, false, false, nil)
-		if err != nil || int64(q.Messages) >= l.n || !mesh.Sleep(ctx, requeuePollInterval) {
+		if err != nil || int64(q.Messages) >= l.n || !driverutil.Sleep(ctx, requeuePollInterval) {
 			return err
 		}
 	}
@@ -105,7 +105,7 @@ func (b *Broker) waitUntilResponsive(ctx context.Context, queues []string) bool 
 			if err == nil || isCode(err, amqp.NotFound) || isCode(err, amqp.ResourceLocked) {
 				break
 			}
-			if !mesh.Sleep(ctx, recheckInterval) {
+			if !driverutil.Sleep(ctx, recheckInterval) {
 				return false
 			}
 		}

@@ -18,8 +18,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // All headers and properties of a message must fit in one 128 KiB frame. A publish may use
@@ -31,8 +31,29 @@ const (
 	headerOverhead = 6 // bytes per header in addition to its name and value
 )
 
+// encodeOutgoing converts a message to its AMQP form, with the headers that depend on its destination.
+func (b *Broker) encodeOutgoing(w *driver.Outgoing) (amqp.Publishing, error) {
+	p, err := encodeMessage(w.Message, w.Meta)
+	if err != nil {
+		return p, err
+	}
+	if w.Copy > 0 {
+		p.Headers[driverutil.HeaderCopy] = int64(w.Copy)
+	}
+	if w.Segment > 0 {
+		p.Headers[driverutil.HeaderSegment] = strconv.FormatUint(w.Segment, 10)
+	}
+	if w.Kind == driver.KindDeadLetter {
+		p.Headers[driverutil.HeaderQueue] = w.Queue
+	}
+	if w.Kind != driver.KindPublish || w.Unprioritized || w.Spec.MaxPriority == 0 {
+		b.capPriority(&p)
+	}
+	return p, nil
+}
+
 // encodeMessage converts a message to its AMQP form.
-func encodeMessage(m *broker.Message, meta *broker.Meta) (amqp.Publishing, error) {
+func encodeMessage(m *message.Message, meta *message.Meta) (amqp.Publishing, error) {
 	h := make(amqp.Table, len(m.Headers)+4)
 	for name, values := range m.Headers {
 		if len(name) > 255 {
@@ -43,22 +64,22 @@ func encodeMessage(m *broker.Message, meta *broker.Meta) (amqp.Publishing, error
 	if size := headerSize(m, meta); size > maxCopyHeaders {
 		return amqp.Publishing{}, headersTooLong(size)
 	}
-	h[protocol.HeaderAttempt], h[remote.HeaderPublished] = int64(meta.Attempt), m.PublishedAt
-	h[remote.HeaderChecksum] = remote.Checksum(m.Body)
+	h[protocol.HeaderAttempt], h[driverutil.HeaderPublished] = int64(meta.Attempt), m.PublishedAt
+	h[driverutil.HeaderChecksum] = driverutil.Checksum(m.Body)
 	for _, x := range [...]struct {
 		name string
 		n    int64
 	}{
-		{protocol.HeaderGeneration, int64(meta.Generation)}, {remote.HeaderWorkerLost, int64(meta.WorkerLost)}, {remote.HeaderIncomplete, int64(meta.Incomplete)},
-		{remote.HeaderDue, meta.Due}, {remote.HeaderFirstFailure, meta.FirstFailure}, {remote.HeaderLastFailure, meta.LastFailure},
+		{protocol.HeaderGeneration, int64(meta.Generation)}, {driverutil.HeaderWorkerLost, int64(meta.WorkerLost)}, {driverutil.HeaderIncomplete, int64(meta.Incomplete)},
+		{driverutil.HeaderDue, meta.Due}, {driverutil.HeaderFirstFailure, meta.FirstFailure}, {driverutil.HeaderLastFailure, meta.LastFailure},
 	} {
 		if x.n != 0 {
 			h[x.name] = x.n
 		}
 	}
 	for _, x := range [...]struct{ name, text string }{
-		{remote.HeaderReason, string(meta.Reason)}, {remote.HeaderError, meta.Error}, {remote.HeaderSource, meta.Source}, {remote.HeaderSpans, meta.Spans},
-		{protocol.HeaderGroup, m.Group}, {remote.HeaderHistory, string(message.JoinHistories(m.History, meta.History))},
+		{driverutil.HeaderReason, string(meta.Reason)}, {driverutil.HeaderError, meta.Error}, {driverutil.HeaderSource, meta.Source}, {driverutil.HeaderSpans, meta.Spans},
+		{protocol.HeaderGroup, m.Group}, {driverutil.HeaderHistory, string(message.JoinHistories(m.History, meta.History))},
 	} {
 		if x.text != "" {
 			h[x.name] = x.text
@@ -85,7 +106,7 @@ func (b *Broker) capPriority(p *amqp.Publishing) {
 }
 
 // headerSize returns the size in bytes of a message's headers, including those the mesh adds.
-func headerSize(m *broker.Message, meta *broker.Meta) int {
+func headerSize(m *message.Message, meta *message.Meta) int {
 	size := len(meta.Error) + len(meta.Source) + len(meta.Spans) + len(m.History) + len(meta.History) + len(m.Group)
 	for name, values := range m.Headers {
 		size += len(name) + len(values[0]) + headerOverhead
@@ -126,14 +147,14 @@ func shortString(value string) string {
 }
 
 // decode converts an AMQP delivery from the given queue.
-func decode(d *amqp.Delivery, queue string) remote.Delivery {
+func decode(d *amqp.Delivery, queue string) driver.Delivery {
 	m, meta, own := decodeMessage(d)
-	r := remote.Delivery{Message: m, Meta: meta, Own: own, Tag: strconv.FormatUint(d.DeliveryTag, 10), Redelivered: d.Redelivered}
+	r := driver.Delivery{Message: m, Meta: meta, Own: own, Tag: strconv.FormatUint(d.DeliveryTag, 10), Redelivered: d.Redelivered}
 	if own {
-		r.Segment, r.Copy = remote.ParseSegment(headerString(d.Headers[remote.HeaderSegment])), headerCount(d.Headers[remote.HeaderCopy])
+		r.Segment, r.Copy = driverutil.ParseSegment(headerString(d.Headers[driverutil.HeaderSegment])), headerCount(d.Headers[driverutil.HeaderCopy])
 		return r
 	}
-	r.Fingerprint, m.ID = m.ID, remote.NewID()
+	r.Fingerprint, m.ID = m.ID, driverutil.NewID()
 	if _, named := scope.NamedQueue(queue); named {
 		m.Headers = addJobHeaders(m.Headers, d.Headers)
 	}
@@ -142,9 +163,9 @@ func decode(d *amqp.Delivery, queue string) remote.Delivery {
 
 // ownID returns the ID of a message written by the mesh. It returns false for an external message.
 func ownID(d *amqp.Delivery) (protocol.MessageID, bool) {
-	_, published := headerInt(d.Headers[remote.HeaderPublished])
+	_, published := headerInt(d.Headers[driverutil.HeaderPublished])
 	id, err := uuid.Parse(d.MessageId)
-	return id, published && err == nil && remote.ChecksumMatches(headerString(d.Headers[remote.HeaderChecksum]), d.Body)
+	return id, published && err == nil && driverutil.ChecksumMatches(headerString(d.Headers[driverutil.HeaderChecksum]), d.Body)
 }
 
 // HeaderMessageID holds the message-id property of an external message.
@@ -152,13 +173,13 @@ const HeaderMessageID = "X-Amqp-Message-Id"
 
 // decodeMessage converts an AMQP delivery. An external message starts at attempt 1 regardless of
 // its headers, and its invalid headers are dropped.
-func decodeMessage(d *amqp.Delivery) (m *broker.Message, meta broker.Meta, own bool) {
-	m = &broker.Message{Body: d.Body, Priority: d.Priority}
+func decodeMessage(d *amqp.Delivery) (m *message.Message, meta message.Meta, own bool) {
+	m = &message.Message{Body: d.Body, Priority: d.Priority}
 	meta.Attempt = 1
 	if m.ID, own = ownID(d); own {
-		m.PublishedAt, _ = headerInt(d.Headers[remote.HeaderPublished])
+		m.PublishedAt, _ = headerInt(d.Headers[driverutil.HeaderPublished])
 		m.Headers = userHeaders(d.Headers, true)
-		m.Group, m.History = headerString(d.Headers[protocol.HeaderGroup]), []byte(headerString(d.Headers[remote.HeaderHistory]))
+		m.Group, m.History = headerString(d.Headers[protocol.HeaderGroup]), []byte(headerString(d.Headers[driverutil.HeaderHistory]))
 		if n := headerCount(d.Headers[protocol.HeaderPriority]); n > 0 {
 			m.Priority = uint8(min(n, 255))
 		}
@@ -172,8 +193,8 @@ func decodeMessage(d *amqp.Delivery) (m *broker.Message, meta broker.Meta, own b
 	}
 	m.Headers = userHeaders(d.Headers, false)
 	for name, value := range map[string]string{headerContentType: d.ContentType, protocol.HeaderCorrelation: d.CorrelationId, HeaderMessageID: d.MessageId} {
-		if _, has := m.Headers[name]; value != "" && !has && remote.IsValidHeader(name, value) {
-			remote.AddHeader(m, name, value)
+		if _, has := m.Headers[name]; value != "" && !has && driverutil.IsValidHeader(name, value) {
+			driverutil.AddHeader(m, name, value)
 		}
 	}
 	protocol.SanitizeTrace(m.Headers)
@@ -189,18 +210,18 @@ func fingerprint(d *amqp.Delivery) protocol.MessageID {
 			text = fmt.Appendf(text, "%s\x00%v\x00", name, d.Headers[name])
 		}
 	}
-	return remote.ExternalID(append(text, d.Body...))
+	return driverutil.ExternalID(append(text, d.Body...))
 }
 
-func readMeta(h amqp.Table, meta *broker.Meta) {
+func readMeta(h amqp.Table, meta *message.Meta) {
 	meta.Attempt = max(1, headerCount(h[protocol.HeaderAttempt]))
 	meta.Generation = headerCount(h[protocol.HeaderGeneration])
-	meta.WorkerLost, meta.Incomplete = headerCount(h[remote.HeaderWorkerLost]), headerCount(h[remote.HeaderIncomplete])
-	meta.Due, _ = headerInt(h[remote.HeaderDue])
-	meta.FirstFailure, _ = headerInt(h[remote.HeaderFirstFailure])
-	meta.LastFailure, _ = headerInt(h[remote.HeaderLastFailure])
-	meta.Reason = protocol.Reason(headerString(h[remote.HeaderReason]))
-	meta.Error, meta.Source, meta.Spans = headerString(h[remote.HeaderError]), headerString(h[remote.HeaderSource]), headerString(h[remote.HeaderSpans])
+	meta.WorkerLost, meta.Incomplete = headerCount(h[driverutil.HeaderWorkerLost]), headerCount(h[driverutil.HeaderIncomplete])
+	meta.Due, _ = headerInt(h[driverutil.HeaderDue])
+	meta.FirstFailure, _ = headerInt(h[driverutil.HeaderFirstFailure])
+	meta.LastFailure, _ = headerInt(h[driverutil.HeaderLastFailure])
+	meta.Reason = protocol.Reason(headerString(h[driverutil.HeaderReason]))
+	meta.Error, meta.Source, meta.Spans = headerString(h[driverutil.HeaderError]), headerString(h[driverutil.HeaderSource]), headerString(h[driverutil.HeaderSpans])
 }
 
 // addJobHeaders copies the function and namespace of an external message into headers, if they are
@@ -221,11 +242,11 @@ func addJobHeaders(headers map[string][]string, h amqp.Table) map[string][]strin
 func userHeaders(h amqp.Table, mesh bool) map[string][]string {
 	var own map[string][]string
 	for name, value := range h {
-		if remote.IsMeshHeader(name) {
+		if driverutil.IsMeshHeader(name) {
 			continue
 		}
 		v := headerString(value)
-		if !remote.IsPublisherHeader(name, v, mesh) {
+		if !driverutil.IsPublisherHeader(name, v, mesh) {
 			continue
 		}
 		if own == nil {
@@ -279,11 +300,6 @@ func headerInt(v any) (int64, bool) {
 		return n, err == nil
 	}
 	return 0, false
-}
-
-// copyIDOf returns the CopyID of a delivery.
-func copyIDOf(d *amqp.Delivery, m *broker.Message, meta *broker.Meta) remote.CopyID {
-	return remote.CopyID{Queue: meta.Queue, ID: m.ID, Generation: meta.Generation, Copy: headerCount(d.Headers[remote.HeaderCopy])}
 }
 
 // headerCount returns a header value as a counter, or 0 if it is invalid.

@@ -11,7 +11,7 @@ import (
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 const (
@@ -107,22 +107,22 @@ func (b *Broker) isAbsent(ctx context.Context, name string) (bool, error) {
 // context ends no later than this router's ownership of the queue.
 func (b *Broker) watchNewQueue(owner context.Context, name string, q *newQueue, epoch uint64) {
 	defer b.newQueues.remove(name, q)
-	mesh.Sleep(b.ctx, durableAge)
+	driverutil.Sleep(b.Ctx, durableAge)
 	// A reply on the same connection proves that the broker has been running throughout.
-	err := b.manage(b.ctx, func(ch *amqp.Channel) error { return ch.Qos(0, 0, false) })
-	if err == nil && b.out.epoch.Load() == epoch {
+	err := b.manage(b.Ctx, func(ch *amqp.Channel) error { return ch.Qos(0, 0, false) })
+	if err == nil && b.out.Epoch.Load() == epoch {
 		return
 	}
 	close(q.suspect)
-	for owner.Err() == nil && mesh.Sleep(b.ctx, minBackoff) {
+	for owner.Err() == nil && driverutil.Sleep(b.Ctx, retryInterval) {
 		if b.out.unreachable() != nil {
 			continue
 		}
 		if err = b.deleteIfLeaderless(owner, name, q); err == nil {
 			return
 		}
-		b.log.Warn("failed to check a new queue after a lost connection; retrying", "queue", name, "error", err)
-		mesh.Sleep(owner, recheckInterval)
+		b.Log.Warn("failed to check a new queue after a lost connection; retrying", "queue", name, "error", err)
+		driverutil.Sleep(owner, recheckInterval)
 	}
 }
 
@@ -140,8 +140,8 @@ func (b *Broker) deleteIfLeaderless(owner context.Context, name string, q *newQu
 	case slow:
 		return errBusy
 	}
-	b.log.Warn("deleting a new, empty queue that has no leader after a broker crash", "queue", name)
-	defer b.out.epoch.Add(1) // the queue's bindings are deleted with it
+	b.Log.Warn("deleting a new, empty queue that has no leader after a broker crash", "queue", name)
+	defer b.out.Epoch.Add(1) // the queue's bindings are deleted with it
 	return b.remove(owner, name)
 }
 
@@ -158,7 +158,7 @@ func (b *Broker) isLeaderless(ctx context.Context, name string) (bool, error) {
 		return false, err
 	}
 	reply := make(chan error, 1)
-	b.running.Go(func() {
+	b.Running.Go(func() {
 		_, _, err := ch.Get(name, false)
 		reply <- err
 	})

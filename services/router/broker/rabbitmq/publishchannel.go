@@ -10,8 +10,8 @@ import (
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 const (
@@ -113,14 +113,14 @@ func (p *publishChannel) isStalled() bool {
 func (p *publishChannel) awaitConfirms() {
 	wait, cancel := context.WithTimeout(context.Background(), dialTimeout)
 	defer cancel()
-	for p.unconfirmed() > 0 && !p.ch.IsClosed() && mesh.Sleep(wait, minBackoff/10) {
+	for p.unconfirmed() > 0 && !p.ch.IsClosed() && driverutil.Sleep(wait, retryInterval/10) {
 	}
 }
 
 // abandon closes the channel. It may block for as long as the channel is stalled.
 func (p *publishChannel) abandon() {
 	if err := p.ch.Close(); err != nil {
-		p.w.link.b.log.Debug("failed to close channel", "error", err)
+		p.w.link.b.Log.Debug("failed to close channel", "error", err)
 	}
 	p.listening.Wait()
 }
@@ -141,8 +141,8 @@ func (p *publishChannel) takePending() []*outgoing {
 
 // send writes one message. It marks the message pending before the broker can receive it.
 func (p *publishChannel) send(o *outgoing) {
-	if o.queues != nil && o.epoch != p.w.link.epoch.Load() { // the bindings were verified on an earlier connection
-		p.w.finish([]*outgoing{o}, remote.ErrNotWritten)
+	if o.queues != nil && o.epoch != p.w.link.Epoch.Load() { // the bindings were verified on an earlier connection
+		p.w.finish([]*outgoing{o}, driver.ErrNotWritten)
 		return
 	}
 	p.mu.Lock()

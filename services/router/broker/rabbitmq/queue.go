@@ -4,31 +4,28 @@ package rabbitmq
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/services/router/broker"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// queueHandle implements remote.Queue.
+// queueHandle implements driver.Queue.
 type queueHandle struct {
 	b *Broker
 	names
 }
 
-var (
-	_ remote.Queue           = (*queueHandle)(nil)
-	_ remote.HoldingQueues   = (*queueHandle)(nil)
-	_ remote.DLQDeduplicator = (*queueHandle)(nil)
-)
+var _ driver.Queue = (*queueHandle)(nil)
 
-// Name implements remote.Queue.
+// Name implements driver.Queue.
 func (s *queueHandle) Name() string { return s.queue }
 
-// Declare implements remote.Queue.
-func (s *queueHandle) Declare(ctx context.Context, spec remote.QueueSpec, topic string) error {
+// Declare implements driver.Queue.
+func (s *queueHandle) Declare(ctx context.Context, spec driver.QueueSpec, topic string) error {
 	if err := s.b.declare(ctx, s.names, spec); err != nil {
 		return err
 	}
@@ -38,7 +35,7 @@ func (s *queueHandle) Declare(ctx context.Context, spec remote.QueueSpec, topic 
 	return s.b.bind(ctx, s.names, topic)
 }
 
-// Verify implements remote.Queue. Only topic subscribers need a check: the broker returns a
+// Verify implements driver.Queue. Only topic subscribers need a check: the broker returns a
 // direct publish whose queue is missing. AMQP cannot read bindings, so Verify repeats them.
 func (s *queueHandle) Verify(ctx context.Context, topic string) (bool, error) {
 	if topic == "" {
@@ -60,27 +57,37 @@ func (s *queueHandle) Verify(ctx context.Context, topic string) (bool, error) {
 	return err == nil, s.b.Wrap("failed to verify queue "+s.queue, err)
 }
 
-// DeclareDLQ implements remote.Queue.
+// DeclareDLQ implements driver.Queue.
 func (s *queueHandle) DeclareDLQ(ctx context.Context) error { return s.b.declareDead(ctx, s.names) }
 
-// Unbind implements remote.Queue.
+// Unbind implements driver.Queue.
 func (s *queueHandle) Unbind(ctx context.Context, topic string) error {
 	return s.b.unbind(ctx, s.names, topic)
 }
 
-// Remove implements remote.Queue.
-func (s *queueHandle) Remove(ctx context.Context) error {
+// Remove implements driver.Queue. It deletes the holding queues first, because they would return
+// messages to the main queue.
+func (s *queueHandle) Remove(ctx context.Context, delays []int64) error {
+	holdings := make([]string, 0, len(delays))
+	for _, ms := range delays {
+		if holding, err := s.b.holdingName(s.names, ms); err == nil {
+			holdings = append(holdings, holding)
+		}
+	}
+	holdingErr := s.b.remove(ctx, holdings...)
 	err := s.b.remove(ctx, s.queue, s.dead)
 	if err == nil {
 		s.b.classic.Delete(s.ledger)
 	}
-	return err
+	return errors.Join(holdingErr, err)
 }
 
-// Delay implements remote.HoldingQueues.
-func (s *queueHandle) Delay(meta *broker.Meta, now time.Time) int64 { return holdingDelay(meta, now) }
+// HoldingDelay implements driver.Queue.
+func (s *queueHandle) HoldingDelay(meta *message.Meta, now time.Time) int64 {
+	return holdingDelay(meta, now)
+}
 
-// DeclareHolding implements remote.HoldingQueues.
+// DeclareHolding implements driver.Queue.
 func (s *queueHandle) DeclareHolding(ctx context.Context, ms int64) error {
 	queue, err := s.b.holdingName(s.names, ms)
 	if err != nil {
@@ -89,23 +96,16 @@ func (s *queueHandle) DeclareHolding(ctx context.Context, ms int64) error {
 	return s.b.declareHolding(ctx, s.names, queue, ms)
 }
 
-// DeleteHoldings implements remote.HoldingQueues.
-func (s *queueHandle) DeleteHoldings(ctx context.Context, delays []int64) error {
-	all := make([]string, 0, len(delays))
-	for _, ms := range delays {
-		if holding, err := s.b.holdingName(s.names, ms); err == nil {
-			all = append(all, holding)
-		}
-	}
-	return s.b.remove(ctx, all...)
-}
-
 const maxDedupScan = 10_000 // dead letters
 
-// DedupDeadLetters implements remote.DLQDeduplicator. It scans only the oldest dead letters.
+// DedupDeadLetters implements driver.Queue. It scans only the oldest dead letters.
 func (s *queueHandle) DedupDeadLetters(ctx context.Context) error {
-	_, err := s.b.read(ctx, browser{s.dead, true}, maxDedupScan,
-		func(*amqp.Channel, *amqp.Delivery) (int64, error) { return 0, nil },
-		func() (int64, error) { return 0, nil })
-	return err
+	return s.b.read(ctx, browser{s.dead, true}, s.names, func(r *reader) error {
+		for range maxDedupScan { // Next deletes the duplicates that it passes
+			if d, err := r.Next(ctx); d == nil {
+				return err
+			}
+		}
+		return nil
+	})
 }

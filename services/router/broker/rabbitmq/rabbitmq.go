@@ -4,9 +4,7 @@ package rabbitmq
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
-	"log/slog"
 	"strconv"
 	"strings"
 	"sync"
@@ -14,24 +12,19 @@ import (
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
 // Broker is the driver for a RabbitMQ server or cluster.
 type Broker struct {
 	driverutil.Base
-	tlsConfig *tls.Config
-	o         Options
-	log       *slog.Logger
-	names     scope.AMQP
-	vhost     string
+	o     options
+	names scope.AMQP
+	vhost string
 
 	out        *reconnector   // publishes and topology
 	inspection *reconnector   // counts and browses queues
@@ -42,47 +35,54 @@ type Broker struct {
 	probes     chan *managementClient
 	inspectors chan *managementClient
 	newQueues  newQueues
-	browsing   remote.KeyedMutex // serializes reads of a queue, since one reader would miss messages held by another
-	declaring  remote.KeyedMutex // serializes declaring, counting and deleting a queue
+	browsing   driverutil.KeyedMutex // serializes reads of a queue, since one reader would miss messages held by another
+	declaring  driverutil.KeyedMutex // serializes declaring, counting and deleting a queue
 	conflicts  conflictLog
-	inTransit  *remote.InTransitRetries
 	classic    sync.Map // set of the ledger names of classic queues
 
 	cluster          string // the cluster name that the broker reports
 	quorumPriorities bool   // this version's quorum queues let high-priority messages overtake others
 	hasDeliveryLimit bool   // this version's quorum queues have a default delivery limit
 
-	ctx     context.Context
-	cancel  context.CancelFunc
-	running sync.WaitGroup
 }
 
-var (
-	_ broker.Remote = (*Broker)(nil)
-)
+var _ driver.Driver = (*Broker)(nil)
+
+const defaultURL = "amqp://localhost:5672"
+
+// options holds the configuration keys that are specific to this driver.
+type options struct {
+	URL string `json:"amqp_url"`
+	// Prefix starts the names of observer queues, consumer group queues and the dead-letter exchange.
+	Prefix string `json:"prefix"`
+	// MaxAttempts, PrefetchCount and QueueMode apply to subscribers that do not set max_retries,
+	// concurrency or a queue type.
+	MaxAttempts   int                `json:"max_attempts"`
+	PrefetchCount int                `json:"prefetch_count"`
+	QueueMode     protocol.QueueType `json:"queue_mode"`
+	// PriorityField names the payload field that supplies a message's priority, if any.
+	PriorityField string `json:"priority_field"`
+}
 
 // New validates the options and returns a broker. It does not connect until Open.
-func New(o Options) (broker.Remote, error) {
-	o = o.withDefaults()
+func New(c driver.Config) (driver.Driver, error) {
+	o := options{URL: defaultURL, Prefix: scope.DefaultAMQPPrefix, MaxAttempts: protocol.DefaultMaxRetries, PrefetchCount: protocol.DefaultConcurrency}
+	if err := c.Decode(&o); err != nil {
+		return nil, err
+	}
 	uri, err := amqp.ParseURI(o.URL)
 	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "amqp_url is not a valid AMQP address (example: %s): %v", DefaultURL, redact.Error(err, o.URL))
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "amqp_url is not a valid AMQP address (example: %s): %v", defaultURL, redact.Error(err, o.URL))
 	}
 	names, err := scope.NewAMQP(o.Prefix)
 	if err != nil {
 		return nil, err
 	}
 	at := uri.Scheme + "://" + uri.Host + ":" + strconv.Itoa(uri.Port) + "/" + strings.TrimPrefix(uri.Vhost, "/")
-	tlsConfig, err := driverutil.LoadTLSConfig(o.CAFile)
-	if err != nil {
+	b := &Broker{o: o, names: names, vhost: uri.Vhost}
+	if err := b.Init(c, at); err != nil {
 		return nil, err
 	}
-	b := &Broker{
-		tlsConfig: tlsConfig,
-		Base:      driverutil.Base{Identity: driverutil.Identity{ID: o.Name, DisplayName: o.DisplayName, Address: at}},
-		o:         o, log: o.Logger.With("broker", o.DisplayName), names: names, inTransit: remote.NewInTransitRetries(maxTransit), vhost: uri.Vhost,
-	}
-	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.out = newReconnector(b, "publish")
 	b.inspection = newReconnector(b, "inspect")
 	b.inspectors = newClientPool(managementPoolSize, b.inspection)
@@ -122,10 +122,9 @@ func (b *Broker) ValidateName(queue string) error {
 
 // Info implements driver.Driver.
 func (b *Broker) Info() driver.Info {
-	info := driver.Info{ID: b.ID, Capabilities: Capabilities, Defaults: driver.Defaults{MaxRetries: b.o.MaxAttempts, Concurrency: b.o.PrefetchCount, FIFO: b.o.FIFO, PriorityField: b.o.PriorityField}}
-	if b.o.MeshDelay {
-		info.Capabilities = Capabilities.WithMeshDelay()
-	}
+	info := b.NewInfo(Capabilities)
+	info.Defaults = driver.Defaults{MaxRetries: b.o.MaxAttempts, Concurrency: b.o.PrefetchCount, FIFO: b.o.QueueMode == protocol.TypeFIFO, PriorityField: b.o.PriorityField}
+	info.SetupConcurrency, info.ImmutableQueues, info.MaxTransit = managementPoolSize, true, maxTransit
 	return info
 }
 
@@ -152,29 +151,20 @@ func (b *Broker) Open(ctx context.Context) error {
 	}
 	b.hasDeliveryLimit, b.quorumPriorities = major >= 4, major >= 4
 	b.cluster, _ = conn.Properties["cluster_name"].(string)
-	b.out.setConn(conn)
-	b.running.Go(func() { b.out.run(b.ctx) })
-	b.running.Go(func() { b.inspection.run(b.ctx) })
+	b.out.Set(conn)
+	b.Running.Go(func() { b.out.Run(b.Ctx) })
+	b.Running.Go(func() { b.inspection.Run(b.Ctx) })
 	for _, l := range b.probeLinks {
-		b.running.Go(func() { l.run(b.ctx) })
+		b.Running.Go(func() { l.Run(b.Ctx) })
 	}
 	return nil
 }
 
-// Close closes all connections. The broker requeues unsettled messages.
-func (b *Broker) Close(ctx context.Context) error {
-	b.cancel()
-	return driverutil.RunWithContext(ctx, b.running.Wait)
-}
-
-// Unavailable implements broker.Remote.
+// Unavailable returns the reason the broker cannot accept publishes now, or nil if it can.
 func (b *Broker) Unavailable() error { return b.out.unavailable() }
 
-// Attach creates the store of a shard.
-func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.RemoteStore {
-	host := remote.Host{Identity: b.Identity, Log: b.log, Context: b.ctx, Running: &b.running, Warnings: &b.ConfigWarnings, SetupConcurrency: managementPoolSize, InTransit: b.inTransit}
-	return remote.NewStore(host, l, shard, func(ctx context.Context) remote.Conn { return newShardConn(b, ctx) })
-}
+// Connect implements driver.Driver.
+func (b *Broker) Connect(ctx context.Context) driver.Conn { return newShardConn(ctx, b) }
 
 // maxTransit is the longest time a due message takes to return to its queue. If the queue cannot
 // accept it immediately, such as during startup, RabbitMQ retries after three minutes. Neither
@@ -197,6 +187,6 @@ func (b *Broker) inbound() *reconnector {
 	l := newReconnector(b, "consume")
 	l.channels.Add(1)
 	b.in = append(b.in, l)
-	b.running.Go(func() { l.run(b.ctx) })
+	b.Running.Go(func() { l.Run(b.Ctx) })
 	return l
 }

@@ -5,39 +5,33 @@ package rabbitmq
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"net"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 const (
 	dialTimeout = 5 * time.Second
 	// heartbeat is the AMQP heartbeat interval. A peer that misses three is considered dead.
-	heartbeat  = 3 * time.Second
-	minBackoff = 100 * time.Millisecond // delay before reconnecting
-	maxBackoff = 3 * time.Second
+	heartbeat = 3 * time.Second
+	// retryInterval is the pause before a failed request is repeated.
+	retryInterval = 100 * time.Millisecond
 )
 
-// reconnector maintains one connection and redials when it is lost.
+// reconnector maintains one connection and tracks whether the broker blocks its publishes.
 type reconnector struct {
+	driverutil.Reconnector[*connection]
+
 	b        *Broker
 	role     string
 	channels atomic.Int64
-	epoch    atomic.Uint64 // see remote.Conn.Epoch
-
-	mu      sync.Mutex
-	conn    *connection   // nil while disconnected
-	since   time.Time     // when conn was established
-	err     error         // the cause of the disconnection
-	blocked string        // the broker's reason for blocking publishes, if any
-	changed chan struct{} // closed on the next state change
+	since    atomic.Pointer[time.Time] // when the last connection was established
+	blocked  atomic.Pointer[string]    // the broker's reason for blocking publishes, or nil
 }
 
 // connection is an AMQP connection and its underlying socket.
@@ -47,7 +41,11 @@ type connection struct {
 }
 
 func newReconnector(b *Broker, role string) *reconnector {
-	return &reconnector{b: b, role: role, changed: make(chan struct{}), err: errors.New("not connected yet")}
+	l := &reconnector{b: b, role: role}
+	l.Dial = func(ctx context.Context) (*connection, error) { return b.dial(ctx, role) }
+	l.Watch, l.OnConnect, l.OnError, l.Eager = l.watch, l.onConnect, l.onError, true
+	l.since.Store(&time.Time{})
+	return l
 }
 
 func (b *Broker) dial(ctx context.Context, role string) (*connection, error) {
@@ -55,7 +53,7 @@ func (b *Broker) dial(ctx context.Context, role string) (*connection, error) {
 	var result connection
 	var err error
 	result.Connection, err = amqp.DialConfig(b.o.URL, amqp.Config{
-		TLSClientConfig: b.tlsConfig.Clone(),
+		TLSClientConfig: b.TLS.Clone(),
 		Heartbeat:       heartbeat,
 		Properties:      amqp.Table{"connection_name": "waybill " + role, "product": "waybill"},
 		Dial: func(network, address string) (net.Conn, error) {
@@ -75,41 +73,8 @@ func (b *Broker) dial(ctx context.Context, role string) (*connection, error) {
 	return &result, nil
 }
 
-// run keeps the connection open until ctx ends.
-func (l *reconnector) run(ctx context.Context) {
-	wait := minBackoff
-	for ctx.Err() == nil {
-		conn, err := l.current(ctx)
-		if err != nil {
-			l.setError(err)
-			if !mesh.Sleep(ctx, wait/2+rand.N(wait/2)) { //nolint:gosec // jitter needs no secure randomness
-				return
-			}
-			wait = min(2*wait, maxBackoff)
-			continue
-		}
-		wait = minBackoff
-		l.watch(ctx, conn)
-	}
-}
-
-// current returns the connection, dialing if there is none.
-func (l *reconnector) current(ctx context.Context) (*connection, error) {
-	l.mu.Lock()
-	conn := l.conn
-	l.mu.Unlock()
-	if conn != nil {
-		return conn, nil
-	}
-	conn, err := l.b.dial(ctx, l.role)
-	if err == nil {
-		l.setConn(conn)
-	}
-	return conn, err
-}
-
-// watch blocks until the connection closes.
-func (l *reconnector) watch(ctx context.Context, conn *connection) {
+// watch blocks until the connection closes and returns the reason.
+func (l *reconnector) watch(ctx context.Context, conn *connection) error {
 	closed := conn.NotifyClose(make(chan *amqp.Error, 1))
 	blocked := conn.NotifyBlocked(make(chan amqp.Blocking, 1))
 	for {
@@ -121,13 +86,12 @@ func (l *reconnector) watch(ctx context.Context, conn *connection) {
 			}
 			l.setBlocked(now)
 		case err := <-closed:
-			l.drop(conn, closeError(err))
-			return
+			return closeError(err)
 		case <-ctx.Done():
 			if err := conn.CloseDeadline(time.Now().Add(dialTimeout)); err != nil {
-				l.b.log.Debug("failed to close connection", "error", err)
+				l.b.Log.Debug("failed to close connection", "error", err)
 			}
-			return
+			return ctx.Err()
 		}
 	}
 }
@@ -140,112 +104,63 @@ func closeError(err *amqp.Error) error {
 	return err
 }
 
-func (l *reconnector) setConn(conn *connection) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.epoch.Add(1)
-	again := l.err != nil && l.conn == nil
-	l.conn, l.since, l.err, l.blocked = conn, time.Now(), nil, ""
-	l.notifyLocked()
-	if again {
-		l.b.log.Info("connected", "connection", l.role, "address", l.b.Address)
-	}
+func (l *reconnector) onConnect(*connection) {
+	l.since.Store(new(time.Now()))
+	l.blocked.Store(nil)
+	l.b.Log.Info("connected", "connection", l.role, "address", l.b.Address)
 }
 
 // age returns the time since the connection was established.
-func (l *reconnector) age() time.Duration {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return time.Since(l.since)
-}
+func (l *reconnector) age() time.Duration { return time.Since(*l.since.Load()) }
 
-// drop discards a closed connection.
-func (l *reconnector) drop(conn *connection, err error) {
-	l.mu.Lock()
-	if l.conn == conn {
-		l.conn = nil
+func (l *reconnector) onError(err error, lost bool) {
+	if lost {
+		l.b.Log.Warn("broker connection lost; reconnecting", "connection", l.role, "address", l.b.Address, "error", err)
 	}
-	l.mu.Unlock()
-	l.setError(err)
-}
-
-func (l *reconnector) setError(err error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.err == nil {
-		l.b.log.Warn("broker connection lost; reconnecting", "connection", l.role, "address", l.b.Address, "error", err)
-	}
-	l.err = err
-	l.notifyLocked()
 }
 
 func (l *reconnector) setBlocked(now amqp.Blocking) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.blocked = ""
-	if now.Active {
-		l.blocked = now.Reason
-		l.b.log.Warn("broker is low on resources and is blocking publishes", "address", l.b.Address, "reason", now.Reason)
+	if !now.Active {
+		l.blocked.Store(nil)
+		return
 	}
-	l.notifyLocked()
-}
-
-// notifyLocked wakes the goroutines waiting for a state change. l.mu must be held.
-func (l *reconnector) notifyLocked() {
-	close(l.changed)
-	l.changed = make(chan struct{})
+	l.blocked.Store(&now.Reason)
+	l.b.Log.Warn("broker is low on resources and is blocking publishes", "address", l.b.Address, "reason", now.Reason)
 }
 
 // unavailable returns the reason publishing is impossible, or nil.
 func (l *reconnector) unavailable() error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	switch {
-	case l.conn == nil:
-		return l.b.UnavailableError(l.err)
-	case l.blocked != "":
-		return l.b.Errorf(protocol.CodeUnavailable, "is blocking publishes (%s); free resources on the broker and retry", l.blocked)
+	err := l.unreachable()
+	if reason := l.blocked.Load(); err == nil && reason != nil {
+		return l.b.Errorf(protocol.CodeUnavailable, "is blocking publishes (%s); free resources on the broker and retry", *reason)
 	}
-	return nil
+	return err
 }
 
 // unreachable returns the reason there is no connection, or nil.
 func (l *reconnector) unreachable() error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.conn == nil {
-		return l.b.UnavailableError(l.err)
+	if _, err := l.Current(); err != nil {
+		return l.b.UnavailableError(err)
 	}
 	return nil
 }
 
 // channel opens a channel. It waits for the connection until ctx ends.
-func (l *reconnector) channel(ctx context.Context) (*amqp.Channel, error) {
-	for {
-		l.mu.Lock()
-		conn, changed := l.conn, l.changed
-		l.mu.Unlock()
-		if conn != nil {
-			ch, err := conn.Channel()
-			if err == nil || !errors.Is(err, amqp.ErrClosed) {
-				return ch, err
-			}
-		}
-		select {
-		case <-changed:
-		case <-time.After(maxBackoff):
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
+func (l *reconnector) channel(ctx context.Context) (ch *amqp.Channel, err error) {
+	_, ended := l.Await(ctx, func(conn *connection) bool {
+		ch, err = conn.Channel()
+		return !errors.Is(err, amqp.ErrClosed)
+	})
+	if ended != nil {
+		return nil, ended
 	}
+	return ch, err
 }
 
 // batchWrites combines the frames that f writes into one socket write.
 func (l *reconnector) batchWrites(f func()) {
-	l.mu.Lock()
-	conn := l.conn
-	l.mu.Unlock()
-	if conn == nil {
+	conn, err := l.Current()
+	if err != nil {
 		f()
 		return
 	}
@@ -284,7 +199,7 @@ func (b *Broker) inspect(ctx context.Context, f func(ch *amqp.Channel) error) (e
 	for range maxProbeAttempts {
 		err = withChannel(ctx, b.inspectors, f)
 		e, ok := errors.AsType[*amqp.Error](err)
-		if err == nil || ok && e.Recover || b.out.unreachable() != nil || !mesh.Sleep(ctx, probeRetryDelay) {
+		if err == nil || ok && e.Recover || b.out.unreachable() != nil || !driverutil.Sleep(ctx, probeRetryDelay) {
 			break
 		}
 	}

@@ -14,8 +14,8 @@ import (
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // session is the consumer state for the lifetime of one channel. Only the session's goroutine uses
@@ -42,7 +42,7 @@ type session struct {
 	rejected          bool                // a message was requeued since the last round trip to the broker
 
 	// For a FIFO queue: the unsettled deliveries, and the tags of those waiting to be requeued.
-	deliveries    map[uint64]remote.Delivery
+	deliveries    map[uint64]driver.Delivery
 	requeueBuffer []uint64
 
 	mu          sync.Mutex
@@ -51,7 +51,7 @@ type session struct {
 	wake        chan struct{}
 }
 
-var _ remote.Session = (*session)(nil)
+var _ driver.Session = (*session)(nil)
 
 // consumer is an AMQP consumer with a fixed prefetch count.
 type consumer struct {
@@ -71,21 +71,21 @@ type settlement struct {
 func newSession(c *consumeLoop, ch *amqp.Channel, fifo bool) *session {
 	return &session{
 		c: c, ch: ch, fifo: fifo, incoming: make(chan amqp.Delivery, maxArrivalBatch), done: make(chan struct{}),
-		settled: make(map[uint64]struct{}), deliveries: make(map[uint64]remote.Delivery), wake: make(chan struct{}, 1),
+		settled: make(map[uint64]struct{}), deliveries: make(map[uint64]driver.Delivery), wake: make(chan struct{}, 1),
 	}
 }
 
-// Closed implements remote.Session.
+// Closed implements driver.Session.
 func (x *session) Closed() bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.closed
 }
 
-// Settle implements remote.Session.
+// Settle implements driver.Session.
 func (x *session) Settle(tag string, done func(written bool)) { x.settle(tag, false, done) }
 
-// Requeue implements remote.Session.
+// Requeue implements driver.Session.
 func (x *session) Requeue(tag string) { x.settle(tag, true, nil) }
 
 func (x *session) settle(tag string, requeue bool, done func(written bool)) {
@@ -125,8 +125,8 @@ func (x *session) run(ctx context.Context) error {
 				return closeReason(closed, err)
 			}
 			x.flush()
-		case <-x.c.changed:
-		case reply := <-x.c.idleChecks:
+		case <-x.c.Changed():
+		case reply := <-x.c.IdleChecks():
 			err := x.adjust()
 			reply <- err == nil && len(x.consumers)+len(x.requeueBuffer) == 0 && !x.rejected
 			if err != nil {
@@ -163,7 +163,7 @@ func closeReason(closed <-chan *amqp.Error, err error) error {
 func (x *session) shutdown() error {
 	x.flush()
 	if x.lowest+uint64(len(x.settled)) > 0 {
-		mesh.Sleep(context.Background(), ackFlushDelay)
+		driverutil.Sleep(context.Background(), ackFlushDelay)
 	}
 	return x.ch.Close()
 }
@@ -174,7 +174,7 @@ const ackFlushDelay = 50 * time.Millisecond
 func (x *session) close() {
 	if !x.ch.IsClosed() {
 		if err := x.ch.Close(); err != nil {
-			x.c.b.log.Debug("failed to close channel", "error", err)
+			x.c.b.Log.Debug("failed to close channel", "error", err)
 		}
 	}
 	close(x.done)
@@ -194,7 +194,7 @@ func (x *session) unsettled() int { return int(x.highest-x.lowest) - len(x.settl
 // so on a new window the existing consumers are canceled, and new ones start as the old deliveries
 // are settled. The number of unsettled messages never exceeds the larger of the two windows.
 func (x *session) adjust() error {
-	if window := min(x.c.currentDemand().Window, math.MaxUint16); window != x.window {
+	if window := min(x.c.Window(), math.MaxUint16); window != x.window {
 		if err := x.cancelConsumers(); err != nil {
 			return err
 		}
@@ -251,7 +251,7 @@ func (x *session) startConsumer(prefetch int) error {
 		return err
 	}
 	x.initialBatch = 0
-	if x.c.currentDemand().MaxPriority > 0 && len(x.consumers) == 0 {
+	if x.c.wanted.Load().MaxPriority > 0 && len(x.consumers) == 0 {
 		q, err := x.ch.QueueDeclarePassive(queue, true, false, false, false, nil)
 		if err != nil {
 			return err
@@ -317,7 +317,7 @@ const maxArrivalBatch = 256
 
 // deliver passes d to the shard, together with any deliveries already received.
 func (x *session) deliver(d amqp.Delivery) {
-	batch := make([]remote.Delivery, 0, 1+min(len(x.incoming), maxArrivalBatch))
+	batch := make([]driver.Delivery, 0, 1+min(len(x.incoming), maxArrivalBatch))
 	batch = append(batch, x.track(&d))
 	if x.initialBatch > 1 {
 		batch = x.collectInitialBatch(batch)
@@ -329,7 +329,7 @@ func (x *session) deliver(d amqp.Delivery) {
 	x.c.sink.Arrived(x, batch)
 }
 
-func (x *session) track(d *amqp.Delivery) remote.Delivery {
+func (x *session) track(d *amqp.Delivery) driver.Delivery {
 	x.highest = max(x.highest, d.DeliveryTag)
 	r := decode(d, x.c.handle.ledger)
 	if x.fifo {
@@ -340,7 +340,7 @@ func (x *session) track(d *amqp.Delivery) remote.Delivery {
 
 // collectInitialBatch waits briefly for the first messages of a priority queue, so that the shard
 // can sort them by priority.
-func (x *session) collectInitialBatch(batch []remote.Delivery) []remote.Delivery {
+func (x *session) collectInitialBatch(batch []driver.Delivery) []driver.Delivery {
 	t := time.NewTimer(initialBatchWait)
 	defer t.Stop()
 	for want := x.initialBatch; len(batch) < want; {
@@ -405,7 +405,7 @@ func (x *session) redeliverBuffered() {
 		return
 	}
 	slices.Sort(x.requeueBuffer)
-	again := make([]remote.Delivery, len(x.requeueBuffer))
+	again := make([]driver.Delivery, len(x.requeueBuffer))
 	for i, tag := range x.requeueBuffer {
 		again[i] = x.deliveries[tag]
 	}

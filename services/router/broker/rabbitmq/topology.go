@@ -12,7 +12,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // names holds a queue's ledger name and its names on the broker.
@@ -41,7 +41,7 @@ func (b *Broker) deadExchange() string { return b.o.Prefix + ".dlx" }
 
 // queueArgs returns the arguments of a main queue. Messages that the broker drops because of an
 // operator's policy are dead-lettered, and a full queue rejects publishes.
-func (b *Broker) queueArgs(n names, d remote.QueueSpec) amqp.Table {
+func (b *Broker) queueArgs(n names, d driver.QueueSpec) amqp.Table {
 	args := amqp.Table{argumentDLX: b.deadExchange(), argumentDLKey: n.dead, argumentOverflow: "reject-publish"}
 	if d.MaxPriority > 0 {
 		args[argumentType], args[argumentPriority] = typeClassic, int64(d.MaxPriority)
@@ -63,12 +63,12 @@ func (b *Broker) disableDeliveryLimit(args amqp.Table) {
 	}
 }
 
-// Is makes a ConflictError match remote.ErrHoldingConflict.
-func (e *ConflictError) Is(target error) bool { return target == remote.ErrHoldingConflict }
+// Is makes a ConflictError match driver.ErrHoldingConflict.
+func (e *ConflictError) Is(target error) bool { return target == driver.ErrHoldingConflict }
 
 // declare creates a queue and its dead-letter queue. An existing queue with different arguments is
 // used unchanged, unless it could lose messages, in which case declare returns CONFLICT.
-func (b *Broker) declare(ctx context.Context, n names, d remote.QueueSpec) error {
+func (b *Broker) declare(ctx context.Context, n names, d driver.QueueSpec) error {
 	if err := b.declareDead(ctx, n); err != nil {
 		return err
 	}
@@ -93,7 +93,7 @@ func (b *Broker) ensureQueue(ctx context.Context, n names, name string, args amq
 // restore recreates a queue if it was deleted. It returns CONFLICT if the existing queue could lose
 // messages.
 func (b *Broker) restore(ctx context.Context, n names) error {
-	args := b.queueArgs(n, remote.QueueSpec{})
+	args := b.queueArgs(n, driver.QueueSpec{})
 	err := b.declareQueue(ctx, n.queue, args)
 	if c, ok := errors.AsType[*ConflictError](err); ok {
 		return b.checkExisting(ctx, n, args, c)
@@ -121,7 +121,7 @@ func (b *Broker) declareDead(ctx context.Context, n names) error {
 // while another declaration is still creating it, and using it then closes the connection.
 func (b *Broker) declareQueue(ctx context.Context, name string, args amqp.Table) error {
 	defer b.declaring.Lock(name)()
-	epoch := b.out.epoch.Load()
+	epoch := b.out.Epoch.Load()
 	absent, err := b.isAbsent(ctx, name)
 	if err != nil {
 		return b.Wrap("failed to declare queue "+name, err)
@@ -129,7 +129,7 @@ func (b *Broker) declareQueue(ctx context.Context, name string, args amqp.Table)
 	if absent && args[argumentType] == typeQuorum {
 		q := b.newQueues.add(name)
 		// A declaration that fails may still have created the queue.
-		defer b.running.Go(func() { b.watchNewQueue(ctx, name, q, epoch) })
+		defer b.Running.Go(func() { b.watchNewQueue(ctx, name, q, epoch) })
 	}
 	var declareErr error
 	err = b.manage(ctx, func(ch *amqp.Channel) error {
@@ -259,7 +259,7 @@ func (c *conflictLog) report(b *Broker, e *ConflictError) {
 		c.reported = make(map[string]*ConflictError)
 	}
 	if known := c.reported[e.Queue]; known == nil || known.Argument != e.Argument {
-		b.log.Error("queue differs from its configuration", "code", protocol.CodeConflict, "queue", e.Queue, "argument", e.Argument, "error", e.Text)
+		b.Log.Error("queue differs from its configuration", "code", protocol.CodeConflict, "queue", e.Queue, "argument", e.Argument, "error", e.Text)
 	}
 	c.reported[e.Queue] = e
 }

@@ -12,14 +12,14 @@ import (
 
 	amqp "github.com/rabbitmq/amqp091-go"
 
-	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // Write errors specific to RabbitMQ.
 var (
-	errNacked  = fmt.Errorf("%w: the queue is full or limited by a policy", remote.ErrRejected)
+	errNacked  = fmt.Errorf("%w: the queue is full or limited by a policy", driver.ErrRejected)
 	errStalled = errors.New("the queue is not confirming messages and may have lost its leader")
 )
 
@@ -34,7 +34,7 @@ type outgoing struct {
 	message amqp.Publishing
 	done    func(err error)
 
-	epoch     uint64    // for a topic publish, remote.Outgoing.Epoch
+	epoch     uint64    // for a topic publish, driver.Outgoing.Epoch
 	due       time.Time // for a copy to a holding queue, the end of its delay
 	mainQueue string    // for a copy to a holding queue, the queue it returns to
 
@@ -59,7 +59,7 @@ func (o *outgoing) result(confirmed bool) error {
 	case !confirmed:
 		return errNacked
 	case o.returned:
-		return remote.ErrUnroutable
+		return driver.ErrUnroutable
 	}
 	return nil
 }
@@ -147,9 +147,9 @@ func (w *writer) run(ctx context.Context) {
 		if errors.Is(err, errStalled) {
 			continue
 		}
-		w.finish(w.take(math.MaxInt), remote.ErrNotWritten)
+		w.finish(w.take(math.MaxInt), driver.ErrNotWritten)
 		if err != nil && ctx.Err() == nil {
-			mesh.Sleep(ctx, minBackoff)
+			driverutil.Sleep(ctx, retryInterval)
 		}
 	}
 }
@@ -163,11 +163,11 @@ func (w *writer) runChannel(ctx context.Context, ch *amqp.Channel) error {
 	err = p.run(ctx)
 	if errors.Is(err, errStalled) {
 		w.markStalled(p.oldest)
-		w.link.b.running.Go(p.abandon)
+		w.link.b.Running.Go(p.abandon)
 	} else {
 		p.listening.Wait()
 	}
-	w.finish(p.takePending(), remote.ErrUnconfirmed)
+	w.finish(p.takePending(), driver.ErrUnconfirmed)
 	return err
 }
 
@@ -185,11 +185,11 @@ func (w *writer) markStalled(o *outgoing) {
 	}
 	queues := o.destinations()
 	b := w.link.b
-	b.log.Warn("queue is not confirming messages; rejecting publishes until it responds", "code", protocol.CodeUnavailable, "exchange", o.exchange, "queue", o.key)
-	b.running.Go(func() {
-		if b.waitUntilResponsive(b.ctx, queues) {
+	b.Log.Warn("queue is not confirming messages; rejecting publishes until it responds", "code", protocol.CodeUnavailable, "exchange", o.exchange, "queue", o.key)
+	b.Running.Go(func() {
+		if b.waitUntilResponsive(b.Ctx, queues) {
 			w.clearStalled(o.target)
-			b.log.Info("stalled queue is responding again", "exchange", o.exchange, "queue", o.key)
+			b.Log.Info("stalled queue is responding again", "exchange", o.exchange, "queue", o.key)
 		}
 	})
 }

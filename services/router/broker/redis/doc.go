@@ -8,37 +8,16 @@
 package redis
 
 import (
-	"cmp"
-	"log/slog"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // Name is the adapter name.
 const Name = "redis"
 
-// DefaultURL is the default broker address.
-const DefaultURL = "redis://localhost:6379"
+// Adapter registers the driver.
+var Adapter = driver.Adapter{Name: Name, Capabilities: Capabilities, New: New}
 
-// Options configures New.
-type Options struct {
-	// Name identifies the broker in ledger metadata and must never change. The default is the
-	// adapter name.
-	Name string
-	// DisplayName is the name used in logs and errors. The default is Name.
-	DisplayName string
-	// URL is the server's address: redis://, or rediss:// for TLS, with a user and password if
-	// required. The default is DefaultURL. The password is never displayed.
-	URL string
-	// CAFile optionally names a PEM file of CA certificates to trust in addition to the system
-	// roots.
-	CAFile string
-	Logger *slog.Logger // nil disables logging
-}
-
-func (o Options) withDefaults() Options {
-	o.Name, o.URL = cmp.Or(o.Name, Name), cmp.Or(o.URL, DefaultURL)
-	o.DisplayName = cmp.Or(o.DisplayName, o.Name)
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
-	return o
-}
+// Capabilities lists the features of Redis, which only forwards topic messages to connected
+// subscribers. Deduplication works only while the topic's shard keeps its owner.
+var Capabilities = driver.Capabilities{TopicsOnly: true, Delay: driver.DelayNone, ExternalProducers: true, Dedup: protocol.DedupWindow}

@@ -10,10 +10,10 @@ import (
 
 	client "github.com/redis/go-redis/v9"
 
-	"github.com/google/uuid"
-
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // channelOf returns the Redis channel of a topic.
@@ -35,13 +35,13 @@ type envelope struct {
 	Priority      uint8             `json:"priority,omitempty"`
 	Group         string            `json:"group,omitempty"`
 	Publisher     string            `json:"publisher,omitempty"`
-	Spans         []byte            `json:"spans,omitempty"` // broker.Meta.Spans
+	Spans         []byte            `json:"spans,omitempty"` // message.Meta.Spans
 }
 
 const envelopeVersion = 1
 
 // encode returns a message's envelope as JSON.
-func encode(topic string, m *broker.Message, spans string) ([]byte, error) {
+func encode(topic string, m *message.Message, spans string) ([]byte, error) {
 	e := envelope{
 		Waybill: envelopeVersion, ID: m.ID, Topic: topic, PublishedAt: m.PublishedAt,
 		Priority: m.Priority, Group: m.Group, Publisher: m.Publisher, Spans: []byte(spans),
@@ -73,12 +73,12 @@ func (e *envelope) setHeader(name, value string) {
 
 // decode parses a message from a channel. Anything that is not a valid envelope is an external
 // message and becomes the payload in full.
-func decode(payload string) (*broker.Message, broker.Meta, error) {
+func decode(payload string) driver.Delivery {
 	var e envelope
 	if json.Unmarshal([]byte(payload), &e) != nil || e.Waybill != envelopeVersion || e.ID == (protocol.MessageID{}) {
 		return decodeExternal(payload)
 	}
-	m := &broker.Message{ID: e.ID, PublishedAt: e.PublishedAt, Priority: e.Priority, Group: e.Group, Publisher: e.Publisher, Body: e.DataBase64}
+	m := &message.Message{ID: e.ID, PublishedAt: e.PublishedAt, Priority: e.Priority, Group: e.Group, Publisher: e.Publisher, Body: e.DataBase64}
 	if m.Body == nil {
 		m.Body = []byte(e.Data)
 	}
@@ -94,7 +94,7 @@ func decode(payload string) (*broker.Message, broker.Meta, error) {
 	if protocol.CheckHeaders(m.Headers) != nil {
 		return decodeExternal(payload)
 	}
-	return m, broker.Meta{Attempt: 1, Spans: string(e.Spans)}, nil
+	return driver.Delivery{Message: m, Meta: message.Meta{Attempt: 1, Spans: string(e.Spans)}, Own: true}
 }
 
 func putHeader(all map[string][]byte, name, value string) map[string][]byte {
@@ -105,9 +105,8 @@ func putHeader(all map[string][]byte, name, value string) map[string][]byte {
 	return all
 }
 
-func decodeExternal(payload string) (*broker.Message, broker.Meta, error) {
-	id, err := uuid.NewV7()
-	return &broker.Message{ID: id, PublishedAt: time.Now().UnixNano(), Body: []byte(payload)}, broker.Meta{Attempt: 1}, err
+func decodeExternal(payload string) driver.Delivery {
+	return driver.Delivery{Message: &message.Message{ID: driverutil.NewID(), PublishedAt: time.Now().UnixNano(), Body: []byte(payload)}, Meta: message.Meta{Attempt: 1}}
 }
 
 // isServerError reports whether err is an error reply from Redis.

@@ -13,7 +13,8 @@ import (
 
 	client "github.com/redis/go-redis/v9"
 
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 const (
@@ -21,7 +22,7 @@ const (
 	reconnectDelay = 200 * time.Millisecond
 )
 
-// hub receives the subscribed channels of all stores on one connection.
+// hub receives the subscribed channels of all shards on one connection.
 type hub struct {
 	b    *Broker
 	wake chan struct{}
@@ -32,10 +33,10 @@ type hub struct {
 	wanted map[string]*subscription // by channel
 }
 
-// subscription is a store's subscription to a channel.
+// subscription is a shard's subscription to a channel.
 type subscription struct {
-	store *store
-	topic string
+	conn    *shardConn
+	receive func(driver.Delivery)
 
 	confirmed bool     // on the current connection
 	waiters   []func() // called on confirmation
@@ -45,15 +46,15 @@ func newHub(b *Broker) *hub {
 	return &hub{b: b, wake: make(chan struct{}, 1), wanted: make(map[string]*subscription)}
 }
 
-// subscribe subscribes a store to a topic and calls done once Redis confirms.
-func (h *hub) subscribe(s *store, topic string, done func()) {
+// subscribe subscribes a shard to a topic and calls done once Redis confirms.
+func (h *hub) subscribe(s *shardConn, topic string, receive func(driver.Delivery), done func()) {
 	h.mu.Lock()
 	sub := h.wanted[channelOf(topic)]
 	if sub == nil {
 		sub = &subscription{}
 		h.wanted[channelOf(topic)] = sub
 	}
-	sub.store, sub.topic = s, topic
+	sub.conn, sub.receive = s, receive
 	if sub.confirmed {
 		h.mu.Unlock()
 		done()
@@ -64,12 +65,12 @@ func (h *hub) subscribe(s *store, topic string, done func()) {
 	h.notify()
 }
 
-// unsubscribe ends a store's subscription and releases its waiters. It does nothing if another
-// store has taken over the topic.
-func (h *hub) unsubscribe(s *store, topic string) {
+// unsubscribe ends a shard's subscription and releases its waiters. It does nothing if another
+// shard has taken over the topic.
+func (h *hub) unsubscribe(s *shardConn, topic string) {
 	h.mu.Lock()
 	sub := h.wanted[channelOf(topic)]
-	if sub == nil || sub.store != s {
+	if sub == nil || sub.conn != s {
 		h.mu.Unlock()
 		return
 	}
@@ -95,12 +96,12 @@ func (h *hub) run() {
 	for h.awaitWanted() {
 		err := h.session()
 		switch {
-		case h.b.ctx.Err() != nil:
+		case h.b.Ctx.Err() != nil:
 			return
 		case err != nil && h.received.Load(): // log once, not for every reconnect attempt
-			h.b.log.Warn("subscriber connection lost; reconnecting, and messages published meanwhile are lost", "address", h.b.Address, "error", err)
+			h.b.Log.Warn("subscriber connection lost; reconnecting, and messages published meanwhile are lost", "address", h.b.Address, "error", err)
 		}
-		remote.Sleep(h.b.ctx, reconnectDelay)
+		driverutil.Sleep(h.b.Ctx, reconnectDelay)
 	}
 }
 
@@ -111,11 +112,11 @@ func (h *hub) awaitWanted() bool {
 		n := len(h.wanted)
 		h.mu.Unlock()
 		if n > 0 {
-			return h.b.ctx.Err() == nil
+			return h.b.Ctx.Err() == nil
 		}
 		select {
 		case <-h.wake:
-		case <-h.b.ctx.Done():
+		case <-h.b.Ctx.Done():
 			return false
 		}
 	}
@@ -129,14 +130,14 @@ func (h *hub) session() error {
 		sub.confirmed = false
 	}
 	h.mu.Unlock()
-	ctx, cancel := context.WithCancel(h.b.ctx)
+	ctx, cancel := context.WithCancel(h.b.Ctx)
 	defer cancel()
 	conn := h.b.client.Subscribe(ctx)
 	ended := make(chan error, 1)
 	var receiving sync.WaitGroup
 	defer func() {
 		if err := conn.Close(); err != nil {
-			h.b.log.Debug("failed to close connection", "error", err)
+			h.b.Log.Debug("failed to close connection", "error", err)
 		}
 		receiving.Wait()
 	}()
@@ -207,8 +208,8 @@ func (h *hub) receive(ctx context.Context, conn *client.PubSub) error {
 func (h *hub) dispatch(got any) {
 	switch m := got.(type) {
 	case *client.Message:
-		if s, topic := h.receiver(m.Channel); s != nil {
-			s.receive(topic, m.Payload)
+		if receive := h.receiver(m.Channel); receive != nil {
+			receive(decode(m.Payload))
 		}
 	case *client.Subscription:
 		if m.Kind == "subscribe" {
@@ -217,15 +218,15 @@ func (h *hub) dispatch(got any) {
 	}
 }
 
-// receiver returns the store and topic subscribed to a channel, or a nil store.
-func (h *hub) receiver(channel string) (*store, string) {
+// receiver returns the function that receives a channel's messages, or nil.
+func (h *hub) receiver(channel string) func(driver.Delivery) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	sub := h.wanted[channel]
 	if sub == nil {
-		return nil, ""
+		return nil
 	}
-	return sub.store, sub.topic
+	return sub.receive
 }
 
 // confirm marks a subscription as confirmed and notifies its waiters.

@@ -5,7 +5,6 @@ package redis
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"slices"
 	"strings"
 	"sync"
@@ -15,13 +14,10 @@ import (
 	client "github.com/redis/go-redis/v9"
 	"github.com/redis/go-redis/v9/maintnotifications"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
-	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
-	"github.com/waybill-mq/waybill/services/router/broker/remote"
 )
 
 const (
@@ -32,45 +28,47 @@ const (
 // Broker is the driver for a Redis server.
 type Broker struct {
 	driverutil.Base
-	o                 Options
-	log               *slog.Logger
 	client            *client.Client
 	writer            *writer
 	hub               *hub
-	drops             dropLog
 	unavailableReason atomic.Pointer[string] // nil while Redis is available
 
-	ctx     context.Context //nolint:containedctx // the broker's lifetime
-	cancel  context.CancelFunc
-	running sync.WaitGroup
 }
 
-var _ broker.Remote = (*Broker)(nil)
+var _ driver.Driver = (*Broker)(nil)
+
+const defaultURL = "redis://localhost:6379"
+
+// options holds the configuration keys that are specific to this driver.
+type options struct {
+	URL string `json:"redis_url"`
+}
 
 // New validates the options and returns a broker. It does not connect until Open.
-func New(o Options) (broker.Remote, error) {
-	o = o.withDefaults()
+func New(c driver.Config) (driver.Driver, error) {
+	o := options{URL: defaultURL}
+	if err := c.Decode(&o); err != nil {
+		return nil, err
+	}
 	opts, err := client.ParseURL(o.URL)
 	switch {
 	case err != nil:
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "redis_url of broker %s is not a valid Redis address (example: %s): %v", o.Name, DefaultURL, redact.Error(err, o.URL))
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "redis_url of broker %s is not a valid Redis address (example: %s): %v", c.ID, defaultURL, redact.Error(err, o.URL))
 	case opts.Network != "tcp":
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "redis_url of broker %s is not a valid Redis address (example: %s)", o.Name, DefaultURL)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "redis_url of broker %s is not a valid Redis address (example: %s)", c.ID, defaultURL)
 	}
-	tlsConfig, err := driverutil.LoadTLSConfig(o.CAFile)
-	if err != nil {
+	b := &Broker{}
+	if err := b.Init(c, scheme(opts)+"://"+opts.Addr); err != nil {
 		return nil, err
 	}
 	if opts.TLSConfig != nil {
-		opts.TLSConfig.RootCAs = tlsConfig.RootCAs
+		opts.TLSConfig.RootCAs = b.TLS.RootCAs
 	}
 	disableClientLog()
 	opts.MaxRetries = -1 // retrying an unanswered publish could deliver it twice
 	opts.DialTimeout, opts.ReadTimeout, opts.WriteTimeout, opts.ContextTimeoutEnabled = requestTimeout, requestTimeout, requestTimeout, true
 	opts.MaintNotificationsConfig = &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}
-	b := &Broker{o: o, log: o.Logger.With("broker", o.DisplayName), Base: driverutil.Base{Identity: driverutil.Identity{ID: o.Name, DisplayName: o.DisplayName, Address: scheme(opts) + "://" + opts.Addr}}, client: client.NewClient(opts)}
-	b.ctx, b.cancel = context.WithCancel(context.Background())
-	b.writer, b.hub, b.drops.log = newWriter(b), newHub(b), b.log
+	b.client, b.writer, b.hub = client.NewClient(opts), newWriter(b), newHub(b)
 	return b, nil
 }
 
@@ -94,15 +92,13 @@ func (b *Broker) Durability(string) string { return protocol.DurabilityNone }
 
 // Info implements driver.Driver.
 func (b *Broker) Info() driver.Info {
-	info := driver.Info{ID: b.ID, Capabilities: Capabilities, Defaults: driver.Defaults{MaxRetries: 1, Concurrency: protocol.DefaultConcurrency}, DLQError: errNoDLQ}
+	info := b.NewInfo(Capabilities)
+	info.Defaults.MaxRetries, info.DLQError = 1, errNoDLQ
 	return info
 }
 
 // Health implements driver.Driver.
-func (b *Broker) Health() driver.Health {
-	err := b.Unavailable()
-	return driver.Health{PublishErr: err, QueryErr: err, Warnings: b.Warnings()}
-}
+func (b *Broker) Health() driver.Health { return b.NewHealth(b.Unavailable()) }
 
 // Open connects to Redis and monitors the connection until Close.
 func (b *Broker) Open(ctx context.Context) error {
@@ -111,9 +107,9 @@ func (b *Broker) Open(ctx context.Context) error {
 	} else if err != nil {
 		return b.ConnectError(err)
 	}
-	b.running.Go(b.monitorHealth)
-	b.running.Go(b.writer.run)
-	b.running.Go(b.hub.run)
+	b.Running.Go(b.monitorHealth)
+	b.Running.Go(b.writer.run)
+	b.Running.Go(b.hub.run)
 	return nil
 }
 
@@ -126,9 +122,8 @@ func isAuthError(err error) bool {
 
 // monitorHealth pings Redis, so that an outage is detected even without publishes.
 func (b *Broker) monitorHealth() {
-	for remote.Sleep(b.ctx, healthCheckInterval) {
-		b.recordHealth(b.client.Ping(b.ctx).Err())
-		b.drops.flush(dropLogInterval)
+	for driverutil.Sleep(b.Ctx, healthCheckInterval) {
+		b.recordHealth(b.client.Ping(b.Ctx).Err())
 	}
 }
 
@@ -136,28 +131,25 @@ func (b *Broker) monitorHealth() {
 func (b *Broker) recordHealth(err error) {
 	if err == nil {
 		if b.unavailableReason.Swap(nil) != nil {
-			b.log.Info("broker is available again", "address", b.Address)
+			b.Log.Info("broker is available again", "address", b.Address)
 		}
 		return
 	}
-	if b.ctx.Err() != nil {
+	if b.Ctx.Err() != nil {
 		return
 	}
 	reason := err.Error()
 	if b.unavailableReason.Swap(&reason) == nil {
-		b.log.Warn("broker is unavailable; retrying, and messages published meanwhile are lost", "address", b.Address, "error", err)
+		b.Log.Warn("broker is unavailable; retrying, and messages published meanwhile are lost", "address", b.Address, "error", err)
 	}
 }
 
 // Close closes all connections. Unhandled messages are lost.
 func (b *Broker) Close(ctx context.Context) error {
-	b.cancel()
-	err := errors.Join(driverutil.RunWithContext(ctx, b.running.Wait), b.client.Close())
-	b.drops.flush(0)
-	return err
+	return errors.Join(b.Base.Close(ctx), b.client.Close())
 }
 
-// Unavailable implements broker.Remote.
+// Unavailable returns the reason the broker cannot accept publishes now, or nil if it can.
 func (b *Broker) Unavailable() error {
 	if reason := b.unavailableReason.Load(); reason != nil {
 		return b.UnavailableError(errors.New(*reason))
@@ -165,10 +157,8 @@ func (b *Broker) Unavailable() error {
 	return nil
 }
 
-// Attach creates the store of a shard.
-func (b *Broker) Attach(l *ledger.Ledger, shard broker.Shard) broker.RemoteStore {
-	return newStore(b, l, shard)
-}
+// Connect implements driver.Driver.
+func (b *Broker) Connect(ctx context.Context) driver.Conn { return &shardConn{b} }
 
 // Depth returns zero counts, because Redis stores no messages.
 func (b *Broker) Depth(context.Context, string, []int64) (driver.Depth, error) {

@@ -48,7 +48,7 @@ func (w *writer) run() {
 	for {
 		select {
 		case <-w.wake:
-		case <-w.b.ctx.Done():
+		case <-w.b.Ctx.Done():
 			w.failPending()
 			return
 		}
@@ -68,7 +68,7 @@ func (w *writer) next() []outgoing {
 }
 
 func (w *writer) publish(batch []outgoing) {
-	ctx, cancel := context.WithTimeout(w.b.ctx, requestTimeout)
+	ctx, cancel := context.WithTimeout(w.b.Ctx, requestTimeout)
 	defer cancel()
 	pipe := w.b.client.Pipeline()
 	results := make([]*client.IntCmd, len(batch))
@@ -86,7 +86,7 @@ func (w *writer) publish(batch []outgoing) {
 
 func (w *writer) finish(o *outgoing, err error) {
 	w.size.Add(-int64(len(o.body)))
-	o.done(err)
+	o.done(writeError(err))
 }
 
 // failPending fails all queued messages.

@@ -11,7 +11,7 @@ import (
 const receivingFor = 2 * time.Second
 
 // Activity implements broker.RemoteStore.
-func (s *Store) Activity(queue string) broker.Activity {
+func (s *topology) Activity(queue string) broker.Activity {
 	p := s.queues[queue]
 	if p == nil {
 		return broker.Activity{}
@@ -20,35 +20,44 @@ func (s *Store) Activity(queue string) broker.Activity {
 		Arrivals: int64(p.arrivals), Prefetch: int64(p.demand.Window),
 		Receiving:   time.Since(p.lastArrival) < receivingFor,
 		Unconfirmed: time.Since(p.lastUnconfirmed) < protocol.DedupWindow,
-		Transit:     s.host.InTransit.transit(queue, p.inheritedDelays),
+		Transit:     s.owner.inTransit.transit(queue, p.inheritedDelays),
 	}
 }
 
 // ClearTransit implements broker.RemoteStore.
-func (s *Store) ClearTransit(queue string) {
+func (s *topology) ClearTransit(queue string) {
 	if p := s.queues[queue]; p != nil {
 		p.inheritedDelays = false
-		s.host.InTransit.deleteQueue(queue)
+		s.owner.inTransit.deleteQueue(queue)
 	}
 }
 
-// transit returns how long the broker may take to move a due copy back to the queue, or 0
-// if no copy is due. The due times of copies inherited from a previous owner are unknown.
-func (a *InTransitRetries) transit(queue string, inherited bool) time.Duration {
-	if a == nil {
+// LiveCount returns the number of the queue's deliveries that are neither settled nor returned to
+// the broker.
+func (s *topology) LiveCount(queue string) int {
+	p := s.queues[queue]
+	if p == nil {
 		return 0
 	}
-	if inherited {
-		return a.maxTransit
+	if p.consumer != nil {
+		return p.live + p.consumer.Buffered()
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if q, now := a.queues[queue], time.Now(); q != nil {
-		for _, due := range q.copies {
-			if !due.After(now) {
-				return a.maxTransit
-			}
-		}
+	return p.live
+}
+
+// InTransit returns the number of messages that may be returning to the queue and are missing from
+// the broker's counts.
+func (s *topology) InTransit(queue string) int {
+	if s.queues[queue] == nil {
+		return 0
+	}
+	return s.owner.inTransit.count(queue)
+}
+
+// MaxPriority returns the maximum priority that the queue was declared with.
+func (s *topology) MaxPriority(queue string) uint8 {
+	if p := s.queues[queue]; p != nil {
+		return p.spec.MaxPriority
 	}
 	return 0
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // expiringMap is a pair of maps that are rotated on insertion. An entry survives the first rotation
@@ -38,8 +39,8 @@ func (g *expiringMap[K, V]) remove(k K) {
 	delete(g.previous, k)
 }
 
-// SettledCache remembers recently settled messages.
-type SettledCache struct {
+// settledCache remembers recently settled messages.
+type settledCache struct {
 	all expiringMap[copyKey, struct{}]
 }
 
@@ -56,25 +57,17 @@ var queueSeed = maphash.MakeSeed()
 const settledTTL = time.Minute
 
 // Add records a settled copy.
-func (m *SettledCache) Add(i CopyID) { m.all.put(i.key(), struct{}{}, settledTTL) }
+func (m *settledCache) Add(i driver.CopyID) { m.all.put(keyOf(i), struct{}{}, settledTTL) }
 
 // Has reports whether the copy was settled recently.
-func (m *SettledCache) Has(i CopyID) bool { _, has := m.all.get(i.key()); return has }
+func (m *settledCache) Has(i driver.CopyID) bool { _, has := m.all.get(keyOf(i)); return has }
 
-// CopyID identifies one copy of a message. It is the same when the broker redelivers that copy.
-type CopyID struct {
-	Queue      string
-	ID         protocol.MessageID
-	Generation uint32
-	Copy       uint32 // the number of earlier copies in this generation
-}
-
-func (i CopyID) key() copyKey {
+func keyOf(i driver.CopyID) copyKey {
 	return copyKey{maphash.String(queueSeed, i.Queue), i.ID, i.Generation, i.Copy}
 }
 
-// DedupCache holds the deduplication IDs of recent publishes.
-type DedupCache struct {
+// dedupCache holds the deduplication IDs of recent publishes.
+type dedupCache struct {
 	all expiringMap[dedupKey, *dedupEntry]
 }
 
@@ -101,7 +94,7 @@ func newDedupKey(p *broker.Publish) dedupKey { return dedupKey{p.Queue, p.Topic,
 
 // Deduplicate reports whether p is a duplicate, and if so arranges for it to receive the original's
 // result. Otherwise it records p as the original.
-func (d *DedupCache) Deduplicate(p *broker.Publish, shard broker.Shard) bool {
+func (d *dedupCache) Deduplicate(p *broker.Publish, shard broker.Shard) bool {
 	if p.Dedup == "" {
 		return false
 	}
@@ -124,7 +117,7 @@ func (d *DedupCache) Deduplicate(p *broker.Publish, shard broker.Shard) bool {
 
 // MarkUnconfirmed records that the result of p is unknown. The next publish with the same
 // deduplication ID reuses p's message ID, so that a second copy is detected on delivery.
-func (d *DedupCache) MarkUnconfirmed(p *broker.Publish) {
+func (d *dedupCache) MarkUnconfirmed(p *broker.Publish) {
 	if first, known := d.all.get(newDedupKey(p)); known && p.Dedup != "" {
 		first.unconfirmed = unconfirmedPublish{p.Message.ID, p.Message.PublishedAt}
 	}
@@ -132,7 +125,7 @@ func (d *DedupCache) MarkUnconfirmed(p *broker.Publish) {
 
 // ReuseID gives p the message ID and publish time of an unconfirmed publish with the same
 // deduplication ID.
-func (d *DedupCache) ReuseID(p *broker.Publish) {
+func (d *dedupCache) ReuseID(p *broker.Publish) {
 	first, known := d.all.get(newDedupKey(p))
 	if known && p.Dedup != "" && first.retryable && time.Since(first.at) <= protocol.DedupWindow {
 		p.Message.ID, p.Message.PublishedAt = first.unconfirmed.id, first.unconfirmed.published
@@ -140,13 +133,13 @@ func (d *DedupCache) ReuseID(p *broker.Publish) {
 }
 
 // IsDuplicate reports whether p repeats an earlier publish.
-func (d *DedupCache) IsDuplicate(p *broker.Publish) bool {
+func (d *dedupCache) IsDuplicate(p *broker.Publish) bool {
 	first, known := d.all.get(newDedupKey(p))
 	return known && time.Since(first.at) <= protocol.DedupWindow
 }
 
 // Stored records the receipt of p and passes it to the waiting duplicates.
-func (d *DedupCache) Stored(p *broker.Publish, r broker.Receipt, shard broker.Shard) {
+func (d *dedupCache) Stored(p *broker.Publish, r broker.Receipt, shard broker.Shard) {
 	if p.Dedup == "" {
 		return
 	}
@@ -163,7 +156,7 @@ func (d *DedupCache) Stored(p *broker.Publish, r broker.Receipt, shard broker.Sh
 }
 
 // Rejected fails the duplicates waiting for p and lets the next publish with its ID proceed.
-func (d *DedupCache) Rejected(p *broker.Publish, err error, shard broker.Shard) {
+func (d *dedupCache) Rejected(p *broker.Publish, err error, shard broker.Shard) {
 	if p.Dedup == "" {
 		return
 	}

@@ -5,21 +5,21 @@ import (
 	"sync"
 )
 
-// KeyedExecutor runs slow tasks sequentially for each queue and concurrently across queues.
-type KeyedExecutor struct {
+// keyedExecutor runs slow tasks sequentially for each queue and concurrently across queues.
+type keyedExecutor struct {
 	mu    sync.Mutex
 	tasks map[string][]func(ctx context.Context) // by queue; the first task may be running
 	ready []string                               // queues whose first task has not started
 	wake  chan struct{}
 }
 
-// NewKeyedExecutor returns an executor that runs at most concurrency tasks at a time.
-func NewKeyedExecutor(concurrency int) *KeyedExecutor {
-	return &KeyedExecutor{tasks: make(map[string][]func(ctx context.Context)), wake: make(chan struct{}, concurrency)}
+// newKeyedExecutor returns an executor that runs at most concurrency tasks at a time.
+func newKeyedExecutor(concurrency int) *keyedExecutor {
+	return &keyedExecutor{tasks: make(map[string][]func(ctx context.Context)), wake: make(chan struct{}, concurrency)}
 }
 
 // Do schedules f to run after the queue's earlier tasks.
-func (q *KeyedExecutor) Do(queue string, f func(ctx context.Context)) {
+func (q *keyedExecutor) Do(queue string, f func(ctx context.Context)) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.tasks[queue] = append(q.tasks[queue], f)
@@ -28,7 +28,7 @@ func (q *KeyedExecutor) Do(queue string, f func(ctx context.Context)) {
 	}
 }
 
-func (q *KeyedExecutor) beginLocked(queue string) {
+func (q *keyedExecutor) beginLocked(queue string) {
 	q.ready = append(q.ready, queue)
 	select {
 	case q.wake <- struct{}{}:
@@ -37,7 +37,7 @@ func (q *KeyedExecutor) beginLocked(queue string) {
 }
 
 // Run executes tasks until ctx ends.
-func (q *KeyedExecutor) Run(ctx context.Context) {
+func (q *keyedExecutor) Run(ctx context.Context) {
 	var all sync.WaitGroup
 	for range cap(q.wake) {
 		all.Go(func() { q.work(ctx) })
@@ -45,7 +45,7 @@ func (q *KeyedExecutor) Run(ctx context.Context) {
 	all.Wait()
 }
 
-func (q *KeyedExecutor) work(ctx context.Context) {
+func (q *keyedExecutor) work(ctx context.Context) {
 	for {
 		select {
 		case <-q.wake:
@@ -60,7 +60,7 @@ func (q *KeyedExecutor) work(ctx context.Context) {
 }
 
 // next returns a task that can start, or a nil function if there is none.
-func (q *KeyedExecutor) next() (queue string, f func(ctx context.Context)) {
+func (q *keyedExecutor) next() (queue string, f func(ctx context.Context)) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if len(q.ready) == 0 {
@@ -70,7 +70,7 @@ func (q *KeyedExecutor) next() (queue string, f func(ctx context.Context)) {
 	return queue, q.tasks[queue][0]
 }
 
-func (q *KeyedExecutor) done(queue string) {
+func (q *keyedExecutor) done(queue string) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.tasks[queue] = q.tasks[queue][1:]; len(q.tasks[queue]) > 0 {

@@ -6,10 +6,11 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// Mailbox passes functions from any goroutine to a shard's goroutine, in order and in batches.
-type Mailbox struct {
+// mailbox passes functions from any goroutine to a shard's goroutine, in order and in batches.
+type mailbox struct {
 	ctx     context.Context //nolint:containedctx // the store's lifetime
 	shard   broker.Shard
 	running *sync.WaitGroup // tracks the goroutines that the mailbox starts
@@ -18,13 +19,13 @@ type Mailbox struct {
 	calls []func()
 }
 
-// NewMailbox returns a Mailbox for a store that owns its shard until ctx ends.
-func NewMailbox(ctx context.Context, shard broker.Shard, running *sync.WaitGroup) *Mailbox {
-	return &Mailbox{ctx: ctx, shard: shard, running: running}
+// newMailbox returns a mailbox for a store that owns its shard until ctx ends.
+func newMailbox(ctx context.Context, shard broker.Shard, running *sync.WaitGroup) *mailbox {
+	return &mailbox{ctx: ctx, shard: shard, running: running}
 }
 
 // Post schedules f on the shard's goroutine, batched with other pending functions.
-func (p *Mailbox) Post(f func()) {
+func (p *mailbox) Post(f func()) {
 	p.mu.Lock()
 	p.calls = append(p.calls, f)
 	first := len(p.calls) == 1
@@ -35,14 +36,14 @@ func (p *Mailbox) Post(f func()) {
 }
 
 // retryPost retries the post until the shard accepts it or the store is closed.
-func (p *Mailbox) retryPost() {
-	for Sleep(p.ctx, postRetryDelay) && !p.shard.Post(p.drain) {
+func (p *mailbox) retryPost() {
+	for driverutil.Sleep(p.ctx, postRetryDelay) && !p.shard.Post(p.drain) {
 	}
 }
 
 const postRetryDelay = 5 * time.Millisecond
 
-func (p *Mailbox) drain() {
+func (p *mailbox) drain() {
 	p.mu.Lock()
 	calls := p.calls
 	p.calls = nil

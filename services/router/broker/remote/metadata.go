@@ -1,7 +1,5 @@
 package remote
 
-import "github.com/waybill-mq/waybill/internal/ledger"
-
 // metadataWriter writes queue metadata to the shard's ledger. Entries are committed in the order in
 // which they are put.
 type metadataWriter struct {
@@ -15,7 +13,7 @@ type commitCallback struct {
 	f      func()
 }
 
-func (n *metadataWriter) put(l *ledger.Ledger, key string, value []byte) error {
+func (n *metadataWriter) put(l shardLedger, key string, value []byte) error {
 	err := l.PutMetadata(key, value, n)
 	if err == nil {
 		n.staged++

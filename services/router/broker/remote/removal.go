@@ -2,7 +2,6 @@ package remote
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -22,12 +21,12 @@ const (
 )
 
 // DeleteQueue deletes a queue and all its messages.
-func (s *Store) DeleteQueue(queue string) {
+func (s *topology) DeleteQueue(queue string) {
 	p := s.queues[queue]
 	if p == nil {
 		return
 	}
-	s.host.InTransit.deleteQueue(queue)
+	s.owner.inTransit.deleteQueue(queue)
 	if p.consumer != nil {
 		p.consumer.Stop()
 	}
@@ -36,14 +35,14 @@ func (s *Store) DeleteQueue(queue string) {
 }
 
 // remove deletes a queue from the broker, retrying until it succeeds or the queue is used again.
-func (s *Store) remove(p *queueState) {
+func (s *topology) remove(p *queueState) {
 	delete(s.queues, p.queue)
 	r := &removal{queueState: p, delays: p.delays(), wait: minRemoveBackoff}
 	s.removals[p.queue] = r
 	s.tryRemoval(r)
 }
 
-func (s *Store) tryRemoval(r *removal) {
+func (s *topology) tryRemoval(r *removal) {
 	if s.removals[r.queue] != r {
 		return // the queue is in use again
 	}
@@ -53,21 +52,17 @@ func (s *Store) tryRemoval(r *removal) {
 	})
 }
 
-// do stops the consumer and deletes the holding queues first, because both would return messages to
-// the main queue.
-func (r *removal) do(ctx context.Context) (err error) {
+// do waits for the consumer first, because it would return messages to the queue or declare it again.
+func (r *removal) do(ctx context.Context) error {
 	if r.consumer != nil {
 		r.consumer.Wait()
 	}
-	if h, ok := r.handle.(HoldingQueues); ok {
-		err = h.DeleteHoldings(ctx, r.delays)
-	}
-	return errors.Join(err, r.handle.Remove(ctx))
+	return r.handle.Remove(ctx, r.delays)
 }
 
-func (s *Store) onRemoveResult(r *removal, err error) {
+func (s *topology) onRemoveResult(r *removal, err error) {
 	if err != nil {
-		s.host.Log.Warn("failed to delete queue from broker; retrying", "queue", r.queue, "error", err)
+		s.log.Warn("failed to delete queue from broker; retrying", "queue", r.queue, "error", err)
 		s.after(r.wait, func() { s.tryRemoval(r) })
 		r.wait = min(2*r.wait, maxRemoveBackoff)
 		return
@@ -77,6 +72,6 @@ func (s *Store) onRemoveResult(r *removal, err error) {
 	}
 	delete(s.removals, r.queue)
 	if err := s.ledger.PutMetadata(s.queueKey(r.queue), nil, nil); err != nil {
-		s.host.Log.Error("failed to delete queue metadata", "queue", r.queue, "code", protocol.CodeOf(err), "error", err)
+		s.log.Error("failed to delete queue metadata", "queue", r.queue, "code", protocol.CodeOf(err), "error", err)
 	}
 }

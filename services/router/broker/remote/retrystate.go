@@ -2,6 +2,7 @@ package remote
 
 import (
 	"encoding/json"
+	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/message"
@@ -9,6 +10,22 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
+
+// retryStates reads and writes the retry states in a shard's ledger.
+type retryStates struct {
+	*shardEnv
+
+	inUse bool // the ledger may contain retry state
+}
+
+func newRetryStates(env *shardEnv) *retryStates {
+	s := &retryStates{shardEnv: env}
+	prefix := broker.RetryStateKey(env.owner.identity.ID, "")
+	for key := range env.ledger.AllMetadata() {
+		s.inUse = s.inUse || strings.HasPrefix(key, prefix)
+	}
+	return s
+}
 
 // retryState is the ledger metadata of a message that stays in its queue without being rewritten,
 // because the queue is FIFO or the delivery did not finish. It prevents a broker or router restart
@@ -27,69 +44,31 @@ type retryState struct {
 	History      []byte `json:"history,omitempty"`
 }
 
-func newRetryState(meta *broker.Meta) retryState {
+func newRetryState(meta *message.Meta) retryState {
 	return retryState{
 		meta.Generation, meta.Attempt, meta.WorkerLost, meta.Incomplete, meta.Due, meta.FirstFailure, meta.LastFailure,
 		meta.Error, meta.Source, meta.Spans, meta.History,
 	}
 }
 
-func (s *Store) retryStateKey(id protocol.MessageID, queue string) string {
-	return broker.RetryStateKey(s.host.ID, id.String()+"\n"+queue)
+func (s *retryStates) retryStateKey(id protocol.MessageID, queue string) string {
+	return broker.RetryStateKey(s.owner.identity.ID, id.String()+"\n"+queue)
 }
 
 // saveRetryState writes a message's retry state to the ledger.
-func (s *Store) saveRetryState(id protocol.MessageID, meta *broker.Meta, tag any) error {
+func (s *retryStates) saveRetryState(id protocol.MessageID, meta *message.Meta, tag any) error {
 	value, err := json.Marshal(newRetryState(meta))
 	if err != nil {
 		return err
 	}
-	s.hasRetryState = true
+	s.inUse = true
 	return s.ledger.PutMetadata(s.retryStateKey(id, meta.Queue), value, tag)
-}
-
-// returnTag is the commit tag of a retry state. The entry can be delivered again after the commit.
-type returnTag struct {
-	s    *Store
-	v    *liveMessage
-	meta broker.Meta
-}
-
-// Return persists the entry's retry state and keeps the entry in its queue.
-func (s *Store) Return(e *broker.Entry, meta broker.Meta) bool {
-	v := s.live[e.Key]
-	if v == nil || v.leaving {
-		return false
-	}
-	meta.Queue = v.queue.queue
-	if err := s.saveRetryState(v.retryStateID, &meta, &returnTag{s, v, meta}); err != nil {
-		s.host.Log.Error("failed to persist retry state", "queue", v.queue.queue, "message_id", e.ID, "error", err)
-		return false
-	}
-	v.hasRetryState = true
-	return true
-}
-
-// Committed makes the entry deliverable again.
-func (r *returnTag) Committed() {
-	v := r.v
-	if r.s.live[v.entry.Key] != v {
-		return // the broker redelivers the message
-	}
-	if v.lost { // the broker redelivers the message, and its saved state is loaded then
-		r.s.untrackRequeued(v)
-		r.s.shard.Lost(&v.entry)
-		return
-	}
-	v.meta = r.meta
-	v.syncEntry()
-	r.s.shard.Returned(&v.entry)
 }
 
 // MarkReleased records that delayed messages are due now and calls done after the commit. The
 // messages carry their original due time, so without this record the store would delay them again
 // on arrival.
-func (s *Store) MarkReleased(all []driver.StoredMessage, actor string, done func(err error)) {
+func (s *retryStates) MarkReleased(all []driver.StoredMessage, actor string, done func(err error)) {
 	for i := range all {
 		meta := all[i].Meta
 		meta.Due = 0
@@ -112,8 +91,8 @@ type releaseTag func(err error)
 func (done releaseTag) Committed() { done(nil) }
 
 // loadRetryState restores the saved retry state of a redelivered message.
-func (s *Store) loadRetryState(v *liveMessage) {
-	if !s.hasRetryState {
+func (s *retryStates) loadRetryState(v *liveMessage) {
+	if !s.inUse {
 		return
 	}
 	value := s.ledger.Metadata(s.retryStateKey(v.retryStateID, v.queue.queue))
@@ -123,7 +102,7 @@ func (s *Store) loadRetryState(v *liveMessage) {
 	v.hasRetryState = true
 	var k retryState
 	if err := json.Unmarshal(value, &k); err != nil {
-		s.host.Log.Warn("failed to decode retry state", "message_id", v.message.ID, "error", err)
+		s.log.Warn("failed to decode retry state", "message_id", v.message.ID, "error", err)
 		return
 	}
 	if k.Generation != v.meta.Generation || k.Attempt < v.meta.Attempt {
@@ -135,12 +114,12 @@ func (s *Store) loadRetryState(v *liveMessage) {
 }
 
 // deleteRetryState deletes the retry state of a message that leaves its queue.
-func (s *Store) deleteRetryState(v *liveMessage) {
+func (s *retryStates) deleteRetryState(v *liveMessage) {
 	if !v.hasRetryState {
 		return
 	}
 	v.hasRetryState = false
 	if err := s.ledger.PutMetadata(s.retryStateKey(v.retryStateID, v.queue.queue), nil, nil); err != nil {
-		s.host.Log.Error("failed to delete retry state", "message_id", v.message.ID, "error", err)
+		s.log.Error("failed to delete retry state", "message_id", v.message.ID, "error", err)
 	}
 }

@@ -3,27 +3,32 @@ package remote
 import (
 	"sync"
 	"time"
+
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// InTransitRetries tracks the retry copies that have not yet returned to their queues, as far as
+// inTransitRetries tracks the retry copies that have not yet returned to their queues, as far as
 // the current shard owner knows. It is needed for brokers that do not count a message while moving
 // it from a holding queue back to its main queue.
-type InTransitRetries struct {
+type inTransitRetries struct {
 	maxTransit time.Duration
 	mu         sync.Mutex
 	queues     map[string]*queueTransit
 }
 
-// NewInTransitRetries returns a tracker for a broker that takes at most maxTransit to move a
-// message back.
-func NewInTransitRetries(maxTransit time.Duration) *InTransitRetries {
-	return &InTransitRetries{maxTransit: maxTransit, queues: make(map[string]*queueTransit)}
+// newInTransitRetries returns a tracker for a broker that takes at most maxTransit to move a
+// message back. If maxTransit is 0, it returns nil, which is a valid tracker that tracks nothing.
+func newInTransitRetries(maxTransit time.Duration) *inTransitRetries {
+	if maxTransit == 0 {
+		return nil
+	}
+	return &inTransitRetries{maxTransit: maxTransit, queues: make(map[string]*queueTransit)}
 }
 
 // queueTransit holds the outstanding retry copies of one queue.
 type queueTransit struct {
-	copies map[CopyID]time.Time // due times
-	until  time.Time            // the latest time by which all copies are expected back
+	copies map[driver.CopyID]time.Time // due times
+	until  time.Time                   // the latest time by which all copies are expected back
 }
 
 // maxInTransit limits the copies tracked per queue. With more than this, the broker's own counts
@@ -31,7 +36,7 @@ type queueTransit struct {
 const maxInTransit = 1 << 16
 
 // add records a copy that returns after delay.
-func (a *InTransitRetries) add(i CopyID, delay time.Duration) {
+func (a *inTransitRetries) add(i driver.CopyID, delay time.Duration) {
 	if a == nil {
 		return
 	}
@@ -39,7 +44,7 @@ func (a *InTransitRetries) add(i CopyID, delay time.Duration) {
 	defer a.mu.Unlock()
 	q := a.queues[i.Queue]
 	if q == nil || time.Now().After(q.until) {
-		q = &queueTransit{copies: make(map[CopyID]time.Time)}
+		q = &queueTransit{copies: make(map[driver.CopyID]time.Time)}
 		a.queues[i.Queue] = q
 	}
 	if len(q.copies) < maxInTransit {
@@ -50,8 +55,8 @@ func (a *InTransitRetries) add(i CopyID, delay time.Duration) {
 	}
 }
 
-// Remove stops tracking a copy that has returned or was deleted while delayed.
-func (a *InTransitRetries) Remove(i CopyID) {
+// remove stops tracking a copy that has returned or was deleted while delayed.
+func (a *inTransitRetries) remove(i driver.CopyID) {
 	if a == nil {
 		return
 	}
@@ -67,7 +72,7 @@ func (a *InTransitRetries) Remove(i CopyID) {
 	}
 }
 
-func (a *InTransitRetries) count(queue string) int {
+func (a *inTransitRetries) count(queue string) int {
 	if a == nil {
 		return 0
 	}
@@ -84,11 +89,32 @@ func (a *InTransitRetries) count(queue string) int {
 }
 
 // deleteQueue stops tracking a queue that was deleted or has changed owner.
-func (a *InTransitRetries) deleteQueue(queue string) {
+func (a *inTransitRetries) deleteQueue(queue string) {
 	if a == nil {
 		return
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	delete(a.queues, queue)
+}
+
+// transit returns how long the broker may take to move a due copy back to the queue, or 0
+// if no copy is due. The due times of copies inherited from a previous owner are unknown.
+func (a *inTransitRetries) transit(queue string, inherited bool) time.Duration {
+	if a == nil {
+		return 0
+	}
+	if inherited {
+		return a.maxTransit
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if q, now := a.queues[queue], time.Now(); q != nil {
+		for _, due := range q.copies {
+			if !due.After(now) {
+				return a.maxTransit
+			}
+		}
+	}
+	return 0
 }

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"log/slog"
 	"time"
+
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 const (
@@ -27,7 +29,7 @@ type verification struct {
 func (v *verification) isCurrent(epoch uint64) bool { return v.valid && v.epoch == epoch }
 
 // markVerified records a successful check that started in epoch, and schedules its expiry.
-func (s *Store) markVerified(p *queueState, epoch uint64) {
+func (s *topology) markVerified(p *queueState, epoch uint64) {
 	v := &p.verification
 	v.epoch, v.valid = epoch, true
 	if v.scheduled {
@@ -43,7 +45,7 @@ func (s *Store) markVerified(p *queueState, epoch uint64) {
 }
 
 // verify checks a declared queue on the broker and declares it again if a part is missing.
-func (s *Store) verify(p *queueState) {
+func (s *topology) verify(p *queueState) {
 	p.declaring = true
 	epoch, topic := s.conn.Epoch(), p.topic
 	s.setup.Do(p.queue, func(ctx context.Context) {
@@ -67,14 +69,14 @@ func (s *Store) verify(p *queueState) {
 }
 
 // reportMissing logs a missing queue and lists it in the broker's warnings for warningDuration.
-func (s *Store) reportMissing(p *queueState) {
-	s.host.Log.Error("queue or topic binding is missing on the broker; recreating it", "queue", p.queue, "topic", p.topic)
+func (s *topology) reportMissing(p *queueState) {
+	s.log.Error("queue or topic binding is missing on the broker; recreating it", "queue", p.queue, "topic", p.topic)
 	warning := fmt.Sprintf("queue %q or its topic binding was missing on the broker at %s; messages may have been lost (run `waybill reconcile`)",
 		p.queue, time.Now().UTC().Format(time.RFC3339))
 	discard := slog.New(slog.DiscardHandler)
-	s.host.Warnings.SetWarnings(discard, warning, warning)
-	s.host.Running.Go(func() {
-		Sleep(s.host.Context, warningDuration)
-		s.host.Warnings.SetWarnings(discard, warning)
+	s.owner.warnings.SetWarnings(discard, warning, warning)
+	s.owner.running.Go(func() {
+		driverutil.Sleep(s.owner.ctx, warningDuration)
+		s.owner.warnings.SetWarnings(discard, warning)
 	})
 }

@@ -3,10 +3,11 @@ package remote
 import (
 	"errors"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 func (f *fixture) publish(body string, queues ...string) {
@@ -19,28 +20,15 @@ func (f *fixture) publish(body string, queues ...string) {
 	}
 }
 
-func (f *fixture) wantWritten(want string) {
-	f.t.Helper()
-	var got []byte
-	for _, w := range f.conn.written {
-		got = append(got, w.Message.Body...)
-	}
-	if string(got) != want {
-		f.t.Fatalf("got written messages %q, want %q", got, want)
-	}
-}
-
 func (f *fixture) wantRepaired(q *fakeQueue) {
 	f.t.Helper()
-	if warnings := f.host.Warnings.Warnings(); !q.exists || len(warnings) != 1 {
+	if warnings := f.broker.Health().Warnings; !q.exists || len(warnings) != 1 {
 		f.t.Fatalf("got exists = %v and warnings %q, want the queue and one warning", q.exists, warnings)
 	}
 }
 
 func TestVerify_RepairsBeforePublishAfterReconnect(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t)
+	run(t, func(f *fixture) {
 		q := f.addQueue("q")
 		q.exists = false
 		f.conn.epoch++
@@ -50,16 +38,14 @@ func TestVerify_RepairsBeforePublishAfterReconnect(t *testing.T) {
 		f.wantWritten("1")
 		f.wantRepaired(q)
 		f.advance(warningDuration)
-		if got := f.host.Warnings.Warnings(); len(got) != 0 {
-			t.Errorf("got warnings %q, want them expired", got)
+		if got := f.broker.Health().Warnings; len(got) != 0 {
+			f.t.Errorf("got warnings %q, want them expired", got)
 		}
 	})
 }
 
 func TestVerify_RepairsBusyQueueInBackground(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t)
+	run(t, func(f *fixture) {
 		q := f.addQueue("q")
 		f.publish("1", "q")
 		f.advance(verifyInterval)
@@ -72,14 +58,12 @@ func TestVerify_RepairsBusyQueueInBackground(t *testing.T) {
 }
 
 func TestVerify_ChecksIdleQueueOnPublishAndKeepsOrder(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t)
+	run(t, func(f *fixture) {
 		idle := f.addQueue("idle")
 		idle.exists = false
 		f.advance(time.Hour)
 		if idle.verified != 0 {
-			t.Errorf("got %d checks of an idle queue, want 0", idle.verified)
+			f.t.Errorf("got %d checks of an idle queue, want 0", idle.verified)
 		}
 		f.addQueue("fresh")
 		f.publish("1", "idle", "fresh")
@@ -92,42 +76,37 @@ func TestVerify_ChecksIdleQueueOnPublishAndKeepsOrder(t *testing.T) {
 }
 
 func TestVerify_FailureRefusesPublish(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t)
+	run(t, func(f *fixture) {
 		q := f.addQueue("q")
-		q.verifyErr = ErrUnconfirmed
+		q.err = driver.ErrUnconfirmed
 		f.conn.epoch++
 		f.publish("1", "q")
 		f.advance(0)
-		q.verifyErr = nil
+		q.err = nil
 		f.publish("2", "q")
 		f.advance(0)
 		f.wantWritten("2")
-		if f.shard.refused != 1 {
-			t.Errorf("got %d refused publishes, want 1", f.shard.refused)
-		}
+		f.wantEvents(string(protocol.CodeOf(protocol.AsError(driver.ErrUnconfirmed))))
 	})
 }
 
 func TestVerify_BlockedPublishesCountTowardsBacklog(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t)
+	run(t, func(f *fixture) {
 		f.addQueue("q")
 		f.conn.epoch++
 		p := broker.Publish{Queue: "q", Message: &broker.Message{Body: make([]byte, maxBacklog/64)}}
 		for range 64 {
 			if err := f.Publish(p); err != nil {
-				t.Fatal(err)
+				f.t.Fatal(err)
 			}
 		}
 		if err := f.Publish(p); !errors.Is(err, errOverload) {
-			t.Errorf("during verification: got %v, want %v", err, errOverload)
+			f.t.Errorf("during verification: got %v, want %v", err, errOverload)
 		}
 		f.advance(0)
-		if err := f.Publish(p); err != nil || f.blockedBytes != 0 {
-			t.Errorf("after verification: got %v and %d blocked bytes, want nil and 0", err, f.blockedBytes)
+		store, _ := f.RemoteStore.(*queueStore)
+		if err := f.Publish(p); err != nil || store.blockedBytes != 0 {
+			f.t.Errorf("after verification: got %v and %d blocked bytes, want nil and 0", err, store.blockedBytes)
 		}
 	})
 }

@@ -12,12 +12,24 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
+
+// topology keeps a shard's queues and bindings on the broker in sync with their metadata in the
+// ledger.
+type topology struct {
+	*shardEnv
+
+	queues    map[string]*queueState
+	removals  map[string]*removal       // by queue
+	unbinding map[string]*pendingUnbind // by topic
+	metadata  metadataWriter
+}
 
 // queueState is a shard's state for one queue on the broker.
 type queueState struct {
 	queue       string // ledger name
-	handle      Queue
+	handle      driver.Queue
 	ledgerQueue ledger.Queue // the value that the queue's entries point to
 	topic       string       // the topic it is bound to
 	staleTopic  string       // a topic it must still be unbound from
@@ -33,8 +45,8 @@ type queueState struct {
 	verification verification
 
 	demand   broker.Demand
-	spec     QueueSpec
-	consumer Consumer
+	spec     driver.QueueSpec
+	consumer driver.Consumer
 	arrivals int // deliveries received by this shard owner
 
 	lastArrival     time.Time
@@ -55,32 +67,31 @@ const (
 
 // queueRecord is the ledger metadata of a queue.
 type queueRecord struct {
-	Spec       QueueSpec `json:"spec,omitzero"`
-	Holding    []int64   `json:"holding,omitempty"`     // retry delays in milliseconds
-	Removed    bool      `json:"removed,omitempty"`     // the queue and its messages must be deleted
-	StaleTopic string    `json:"stale_topic,omitempty"` // a topic the queue must be unbound from
+	Spec       driver.QueueSpec `json:"spec,omitzero"`
+	Holding    []int64          `json:"holding,omitempty"`     // retry delays in milliseconds
+	Removed    bool             `json:"removed,omitempty"`     // the queue and its messages must be deleted
+	StaleTopic string           `json:"stale_topic,omitempty"` // a topic the queue must be unbound from
 }
 
-func (s *Store) queueKey(queue string) string { return broker.QueueMetadataKey(s.host.ID, queue) }
+func (s *topology) queueKey(queue string) string {
+	return broker.QueueMetadataKey(s.owner.identity.ID, queue)
+}
 
 // loadQueues restores the queues that previous shard owners used.
-func (s *Store) loadQueues() {
+func (s *topology) loadQueues() {
 	for key, value := range s.ledger.AllMetadata() {
-		if strings.HasPrefix(key, broker.RetryStateKey(s.host.ID, "")) {
-			s.hasRetryState = true
-		}
 		queue, found := strings.CutPrefix(key, s.queueKey(""))
 		if !found {
 			continue
 		}
 		p, err := s.newQueueState(queue)
 		if err != nil {
-			s.host.Log.Error("invalid queue name in ledger metadata", "queue", queue, "error", err)
+			s.log.Error("invalid queue name in ledger metadata", "queue", queue, "error", err)
 			continue
 		}
 		var n queueRecord
 		if err := json.Unmarshal(value, &n); err != nil {
-			s.host.Log.Warn("failed to decode queue metadata", "queue", queue, "error", err)
+			s.log.Warn("failed to decode queue metadata", "queue", queue, "error", err)
 		}
 		p.spec, p.persisted, p.inheritedDelays = n.Spec, true, len(n.Holding) > 0
 		for _, ms := range n.Holding {
@@ -96,7 +107,7 @@ func (s *Store) loadQueues() {
 	}
 }
 
-func (s *Store) newQueueState(queue string) (*queueState, error) {
+func (s *topology) newQueueState(queue string) (*queueState, error) {
 	handle, err := s.conn.Queue(queue)
 	if err != nil {
 		return nil, err
@@ -104,12 +115,12 @@ func (s *Store) newQueueState(queue string) (*queueState, error) {
 	p := &queueState{queue: queue, handle: handle, ledgerQueue: ledger.Queue{Name: queue}, holding: make(map[int64]struct{}), declaredAt: make(declaredCache)}
 	s.queues[queue] = p
 	delete(s.removals, queue)
-	s.host.InTransit.deleteQueue(queue)
+	s.owner.inTransit.deleteQueue(queue)
 	return p, nil
 }
 
 // useQueue returns the state of a queue, and records the queue in the ledger on first use.
-func (s *Store) useQueue(queue string) (*queueState, error) {
+func (s *topology) useQueue(queue string) (*queueState, error) {
 	if p := s.queues[queue]; p != nil {
 		return p, nil
 	}
@@ -124,17 +135,17 @@ func (s *Store) useQueue(queue string) (*queueState, error) {
 	return p, err
 }
 
-func (s *Store) saveQueue(p *queueState) {
+func (s *topology) saveQueue(p *queueState) {
 	s.saveQueueRecord(p, queueRecord{Spec: p.spec, Holding: p.delays(), StaleTopic: p.staleTopic})
 }
 
-func (s *Store) saveQueueRecord(p *queueState, n queueRecord) {
+func (s *topology) saveQueueRecord(p *queueState, n queueRecord) {
 	value, err := json.Marshal(n)
 	if err == nil {
 		err = s.metadata.put(s.ledger, s.queueKey(p.queue), value)
 	}
 	if err != nil {
-		s.host.Log.Error("failed to persist queue metadata", "queue", p.queue, "error", err)
+		s.log.Error("failed to persist queue metadata", "queue", p.queue, "error", err)
 	}
 }
 
@@ -142,7 +153,7 @@ func (p *queueState) delays() []int64 { return slices.Sorted(maps.Keys(p.holding
 
 // recordDelay records that a queue uses a retry delay and calls f after the commit. The next shard
 // owner needs the delay to find the holding queue.
-func (s *Store) recordDelay(p *queueState, ms int64, f func()) {
+func (s *topology) recordDelay(p *queueState, ms int64, f func()) {
 	if _, known := p.holding[ms]; !known {
 		p.holding[ms] = struct{}{}
 		s.saveQueue(p)
@@ -151,7 +162,7 @@ func (s *Store) recordDelay(p *queueState, ms int64, f func()) {
 }
 
 // Queues implements broker.RemoteStore.
-func (s *Store) Queues() iter.Seq2[string, []int64] {
+func (s *topology) Queues() iter.Seq2[string, []int64] {
 	return func(yield func(string, []int64) bool) {
 		for queue, p := range s.queues {
 			if !yield(queue, p.delays()) {
@@ -162,7 +173,7 @@ func (s *Store) Queues() iter.Seq2[string, []int64] {
 }
 
 // HasQueue reports whether the shard has used the queue.
-func (s *Store) HasQueue(queue string) bool { return s.queues[queue] != nil }
+func (s *topology) HasQueue(queue string) bool { return s.queues[queue] != nil }
 
 // isReady reports whether the queue can receive messages. Its metadata must be committed first, or
 // the next shard owner might not find them.
@@ -171,7 +182,7 @@ func (p *queueState) isReady(epoch uint64) bool {
 }
 
 // ensureReady calls f once the queue is ready or its declaration has failed.
-func (s *Store) ensureReady(p *queueState, f func(err error)) {
+func (s *topology) ensureReady(p *queueState, f func(err error)) {
 	if !p.declared && p.declareErr != nil && time.Now().Before(p.retryAt) {
 		f(p.declareErr)
 		return
@@ -182,7 +193,7 @@ func (s *Store) ensureReady(p *queueState, f func(err error)) {
 
 // proceed notifies the queue's waiters if it is ready, and otherwise starts its declaration or
 // verification.
-func (s *Store) proceed(p *queueState) {
+func (s *topology) proceed(p *queueState) {
 	epoch := s.conn.Epoch()
 	switch {
 	case p.isReady(epoch):
@@ -206,9 +217,8 @@ func (s *Store) proceed(p *queueState) {
 
 // resolveSpec returns the queue's specification, based on the current consumer demand or, without
 // consumers, the last one. On brokers with immutable queues, it returns the original specification.
-func (s *Store) resolveSpec(p *queueState) QueueSpec {
-	if f, immutable := s.conn.(ImmutableQueues); immutable && p.spec.Known {
-		f.ReportMismatch(p.handle, p.spec, p.demand)
+func (s *topology) resolveSpec(p *queueState) driver.QueueSpec {
+	if s.owner.info.ImmutableQueues && p.spec.Known {
 		return p.spec
 	}
 	wanted := p.spec
@@ -229,7 +239,7 @@ func (s *Store) resolveSpec(p *queueState) QueueSpec {
 
 // onDeclared handles the result of a declaration. The queue is declared again if its topic or FIFO
 // setting changed in the meantime.
-func (s *Store) onDeclared(p *queueState, spec QueueSpec, topic string, epoch uint64, err error) {
+func (s *topology) onDeclared(p *queueState, spec driver.QueueSpec, topic string, epoch uint64, err error) {
 	p.declaring = false
 	p.declared, p.declareErr, p.retryAt = err == nil && p.topic == topic && p.spec.FIFO == spec.FIFO, err, time.Now().Add(retryDelayFor(err))
 	if err != nil {
@@ -240,7 +250,7 @@ func (s *Store) onDeclared(p *queueState, spec QueueSpec, topic string, epoch ui
 	s.proceed(p)
 }
 
-func (s *Store) notifyWaiters(p *queueState, err error) {
+func (s *topology) notifyWaiters(p *queueState, err error) {
 	waiting := p.waiters
 	p.waiters = nil
 	for _, f := range waiting {
@@ -255,58 +265,12 @@ func retryDelayFor(err error) time.Duration {
 	return declareRetryDelay
 }
 
-// Demand sets the queue's prefetch window and starts consuming if necessary.
-func (s *Store) Demand(queue string, d broker.Demand) {
-	p := s.queues[queue]
-	if p == nil && d == (broker.Demand{}) {
-		return // nothing to record for an unused queue
-	}
-	p, err := s.useQueue(queue)
-	if err != nil {
-		s.host.Log.Error("queue is not valid on this broker", "queue", queue, "error", err)
-		return
-	}
-	p.demand = d
-	if p.consumer == nil {
-		if d.Window == 0 {
-			return
-		}
-		p.consumer = s.conn.Consume(s.ctx, p.handle, sink{s, p})
-		p.consumer.SetTopic(p.topic)
-	}
-	p.consumer.SetPrefetch(d, s.resolveSpec(p))
-}
-
-// pauseTimeout limits the wait for a consumer to become idle.
-const pauseTimeout = 5 * time.Second
-
-// Pause stops consuming the queue and calls done on the shard's goroutine once deliveries have
-// stopped. quiet is true if no message arrived or was requeued in the meantime.
-func (s *Store) Pause(queue string, done func(quiet bool)) {
-	p := s.queues[queue]
-	if p == nil || p.consumer == nil {
-		s.post(func() { done(true) })
-		return
-	}
-	s.Demand(queue, broker.Demand{FIFO: p.demand.FIFO, MaxPriority: p.demand.MaxPriority})
-	received, consumer := p.arrivals, p.consumer
-	s.host.Running.Go(func() {
-		quiet := true
-		if r, ok := consumer.(IdleWaiter); ok {
-			ctx, cancel := context.WithTimeout(s.ctx, pauseTimeout)
-			defer cancel()
-			quiet = r.WaitIdle(ctx)
-		}
-		s.post(func() { done(quiet && p.arrivals == received) })
-	})
-}
-
 // Bind subscribes the queue to a topic, retrying until it succeeds. If the queue is unusable, Bind
 // calls done early, and publishes to the topic are rejected.
-func (s *Store) Bind(queue, topic string, done func()) {
+func (s *topology) Bind(queue, topic string, done func()) {
 	p, err := s.useQueue(queue)
 	if err != nil {
-		s.host.Log.Error("queue is not valid on this broker", "queue", queue, "error", err)
+		s.log.Error("queue is not valid on this broker", "queue", queue, "error", err)
 		done()
 		return
 	}
@@ -317,7 +281,7 @@ func (s *Store) Bind(queue, topic string, done func()) {
 
 // setStaleTopic records the topic that a queue must be unbound from, so that the next shard owner
 // can finish the work. An empty topic clears the record.
-func (s *Store) setStaleTopic(p *queueState, topic string) {
+func (s *topology) setStaleTopic(p *queueState, topic string) {
 	if p.staleTopic != topic {
 		p.staleTopic = topic
 		s.saveQueue(p)
@@ -332,7 +296,7 @@ func (p *queueState) setTopic(topic string) {
 	}
 }
 
-func (s *Store) bind(p *queueState, done func()) {
+func (s *topology) bind(p *queueState, done func()) {
 	s.ensureReady(p, func(err error) {
 		if err == nil || p.topic == "" {
 			done()
@@ -342,7 +306,7 @@ func (s *Store) bind(p *queueState, done func()) {
 			done()
 			done = func() {}
 		} else {
-			s.host.Log.Warn("failed to bind queue to topic; retrying", "queue", p.queue, "error", err)
+			s.log.Warn("failed to bind queue to topic; retrying", "queue", p.queue, "error", err)
 		}
 		s.after(retryDelayFor(err), func() { s.bind(p, done) })
 	})
@@ -350,7 +314,7 @@ func (s *Store) bind(p *queueState, done func()) {
 
 // Unbind unsubscribes the queue from a topic. New publishes to the topic wait for the attempt to
 // finish.
-func (s *Store) Unbind(queue, topic string) {
+func (s *topology) Unbind(queue, topic string) {
 	p := s.queues[queue]
 	if p == nil {
 		return
@@ -360,7 +324,7 @@ func (s *Store) Unbind(queue, topic string) {
 	s.unbind(p, topic)
 }
 
-func (s *Store) unbind(p *queueState, topic string) {
+func (s *topology) unbind(p *queueState, topic string) {
 	pending := s.unbinding[topic]
 	if pending == nil {
 		pending = &pendingUnbind{}
@@ -376,7 +340,7 @@ func (s *Store) unbind(p *queueState, topic string) {
 			case err == nil:
 				s.setStaleTopic(p, "")
 			default:
-				s.host.Log.Warn("failed to unbind queue from topic; retrying", "queue", p.queue, "error", err)
+				s.log.Warn("failed to unbind queue from topic; retrying", "queue", p.queue, "error", err)
 				s.after(unbindRetryDelay, func() { s.retryUnbind(p, topic) })
 			}
 		})
@@ -386,26 +350,33 @@ func (s *Store) unbind(p *queueState, topic string) {
 // unbindRetryDelay is the pause before a failed unbind is retried.
 const unbindRetryDelay = 5 * time.Second
 
-func (s *Store) retryUnbind(p *queueState, topic string) {
+func (s *topology) retryUnbind(p *queueState, topic string) {
 	if s.queues[p.queue] == p && p.staleTopic == topic {
 		s.unbind(p, topic)
 	}
 }
 
-// pendingUnbind holds the publishes to a topic while queues are being unbound from it.
+// pendingUnbind counts the queues that are being unbound from a topic.
 type pendingUnbind struct {
 	queues  int
-	waiting []*pendingPublish
+	waiters []func()
 }
 
-func (s *Store) finishUnbind(topic string, pending *pendingUnbind) {
+func (s *topology) finishUnbind(topic string, pending *pendingUnbind) {
 	pending.queues--
 	if pending.queues > 0 {
 		return
 	}
 	delete(s.unbinding, topic)
-	for _, x := range pending.waiting {
-		s.blockedBytes -= x.size()
-		s.write(x)
+	for _, f := range pending.waiters {
+		f()
 	}
+}
+
+// isUnbinding reports whether a queue is being unbound from the topic.
+func (s *topology) isUnbinding(topic string) bool { return s.unbinding[topic] != nil }
+
+// afterUnbind calls f once isUnbinding, which must be true now, becomes false.
+func (s *topology) afterUnbind(topic string, f func()) {
+	s.unbinding[topic].waiters = append(s.unbinding[topic].waiters, f)
 }

@@ -6,7 +6,9 @@ import (
 	"maps"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 const (
@@ -18,38 +20,51 @@ const (
 	maxHoldingAttempts = 30
 )
 
+// copier moves a message out of its queue by writing a copy, and acknowledges the original only after
+// the broker has confirmed the copy.
+type copier struct {
+	*shardEnv
+
+	topology      *topology
+	live          *liveSet
+	interruptions expiringMap[driver.CopyID, *pendingCopy]
+}
+
 // pendingCopy is a retry copy or dead letter that is being written. The original stays
 // unacknowledged until the broker confirms the copy.
 type pendingCopy struct {
 	original *liveMessage
-	meta     broker.Meta
-	out      Outgoing
+	meta     message.Meta
+	out      driver.Outgoing
+	writing  bool // a result is expected
 }
 
 // Retry writes a copy of the entry that the broker delays until meta.Due.
-func (s *Store) Retry(e *broker.Entry, meta broker.Meta) bool { return s.copy(e, meta, KindRetry) }
-
-// DeadLetter writes a copy of the entry to the dead-letter queue.
-func (s *Store) DeadLetter(e *broker.Entry, meta broker.Meta) bool {
-	return s.copy(e, meta, KindDeadLetter)
+func (s *copier) Retry(e *broker.Entry, meta message.Meta) bool {
+	return s.copy(e, meta, driver.KindRetry)
 }
 
-func (s *Store) copy(e *broker.Entry, meta broker.Meta, kind Kind) bool {
-	v := s.live[e.Key]
+// DeadLetter writes a copy of the entry to the dead-letter queue.
+func (s *copier) DeadLetter(e *broker.Entry, meta message.Meta) bool {
+	return s.copy(e, meta, driver.KindDeadLetter)
+}
+
+func (s *copier) copy(e *broker.Entry, meta message.Meta, kind driver.Kind) bool {
+	v := s.live.byKey[e.Key]
 	if v == nil || v.leaving {
 		return false
 	}
 	c := &pendingCopy{original: v, meta: meta}
-	c.out = Outgoing{
+	c.out = driver.Outgoing{
 		Kind: kind, Target: v.queue.handle, Queue: v.queue.queue, Spec: v.queue.spec, Message: v.message, Meta: &c.meta, Copy: v.copyID.Copy + 1,
 		Resent: v.redelivered,
 		Done:   func(err error) { s.post(func() { s.onCopyResult(c, err) }) },
 	}
-	if h, ok := v.queue.handle.(HoldingQueues); ok && kind == KindRetry {
-		c.out.Delay = h.Delay(&meta, time.Now())
+	if kind == driver.KindRetry {
+		c.out.Delay = v.queue.handle.HoldingDelay(&meta, time.Now())
 	}
 	if err := s.encode(c); err != nil {
-		s.host.Log.Error("failed to encode message copy", "queue", v.queue.queue, "message_id", e.ID, "error", err)
+		s.log.Error("failed to encode message copy", "queue", v.queue.queue, "message_id", e.ID, "error", err)
 		return false
 	}
 	v.leaving = true
@@ -64,7 +79,7 @@ func (s *Store) copy(e *broker.Entry, meta broker.Meta, kind Kind) bool {
 // encode encodes the copy. An external message may be near the broker's size limit, so that the
 // mesh's headers no longer fit. In that case encode first drops the error, history and spans, and
 // then as many publisher headers as necessary, largest first.
-func (s *Store) encode(c *pendingCopy) error {
+func (s *copier) encode(c *pendingCopy) error {
 	err := s.conn.Encode(&c.out)
 	if err == nil {
 		return nil
@@ -79,12 +94,12 @@ func (s *Store) encode(c *pendingCopy) error {
 		c.out.Message, dropped = &trimmed, append(dropped, name)
 	}
 	if len(dropped) > 0 && err == nil {
-		s.host.Log.Warn("dropped headers from a message copy to fit the broker's limit", "queue", c.out.Queue, "message_id", c.original.entry.ID, "headers", dropped)
+		s.log.Warn("dropped headers from a message copy to fit the broker's limit", "queue", c.out.Queue, "message_id", c.original.entry.ID, "headers", dropped)
 	}
 	return err
 }
 
-func largestHeader(m *broker.Message) (largest string) {
+func largestHeader(m *message.Message) (largest string) {
 	maxSize := -1
 	for name, values := range m.Headers {
 		if n := len(name) + len(values[0]); n > maxSize {
@@ -95,8 +110,8 @@ func largestHeader(m *broker.Message) (largest string) {
 }
 
 // Transfer implements broker.RemoteStore.
-func (s *Store) Transfer(e *broker.Entry, persist func(persisted func()) bool) bool {
-	v := s.live[e.Key]
+func (s *copier) Transfer(e *broker.Entry, persist func(persisted func()) bool) bool {
+	v := s.live.byKey[e.Key]
 	if v == nil || v.leaving {
 		return false
 	}
@@ -106,18 +121,19 @@ func (s *Store) Transfer(e *broker.Entry, persist func(persisted func()) bool) b
 }
 
 // beginCopy writes the copy once its destination exists.
-func (s *Store) beginCopy(c *pendingCopy) {
+func (s *copier) beginCopy(c *pendingCopy) {
+	c.writing = true
 	switch {
 	case c.out.Delay > 0:
-		s.recordDelay(c.original.queue, c.out.Delay, func() { s.prepare(c) })
-	case c.out.Kind == KindDeadLetter:
+		s.topology.recordDelay(c.original.queue, c.out.Delay, func() { s.prepare(c) })
+	case c.out.Kind == driver.KindDeadLetter:
 		s.prepare(c)
 	default:
 		s.conn.Write(&c.out)
 	}
 }
 
-func (s *Store) prepare(c *pendingCopy) {
+func (s *copier) prepare(c *pendingCopy) {
 	p := c.original.queue
 	s.setup.Do(p.queue, func(ctx context.Context) {
 		if err := p.prepare(ctx, &c.out); err != nil {
@@ -130,16 +146,16 @@ func (s *Store) prepare(c *pendingCopy) {
 
 // declaredCache holds the time at which each of a queue's holding queues, keyed by delay, and its
 // dead-letter queue were last declared. It is accessed only from the queue's tasks in the
-// KeyedExecutor.
+// keyedExecutor.
 type declaredCache map[int64]time.Time
 
 // deadLetterKey is the declaredCache key of the dead-letter queue.
 const deadLetterKey int64 = -1
 
 // prepare declares the destination of a copy, unless a recent declaration is still trusted.
-func (p *queueState) prepare(ctx context.Context, w *Outgoing) error {
+func (p *queueState) prepare(ctx context.Context, w *driver.Outgoing) error {
 	key, ttl := w.Delay, declarationTTL
-	if w.Kind == KindDeadLetter { // Pulsar confirms and drops a message for a deleted dead-letter queue
+	if w.Kind == driver.KindDeadLetter { // Pulsar confirms and drops a message for a deleted dead-letter queue
 		key, ttl = deadLetterKey, verifyInterval
 	}
 	if at, done := p.declaredAt[key]; done && w.Failures == 0 && time.Since(at) < ttl {
@@ -153,15 +169,19 @@ func (p *queueState) prepare(ctx context.Context, w *Outgoing) error {
 }
 
 func (p *queueState) declareDestination(ctx context.Context, key int64) error {
-	if h, ok := p.handle.(HoldingQueues); ok && key != deadLetterKey {
-		return h.DeclareHolding(ctx, key)
+	if key != deadLetterKey {
+		return p.handle.DeclareHolding(ctx, key)
 	}
 	return p.handle.DeclareDLQ(ctx)
 }
 
 // onCopyResult settles the original once the copy is confirmed. It retries a failed copy unless the
 // broker has requeued the original.
-func (s *Store) onCopyResult(c *pendingCopy, err error) {
+func (s *copier) onCopyResult(c *pendingCopy, err error) {
+	if !c.writing {
+		return // a repeated result
+	}
+	c.writing = false
 	v := c.original
 	switch {
 	case err == nil:
@@ -169,10 +189,10 @@ func (s *Store) onCopyResult(c *pendingCopy, err error) {
 	case v.lost:
 		s.interruptCopy(c)
 	default:
-		s.host.Log.Warn("message copy was not confirmed; keeping the original and retrying", "queue", v.queue.queue, "message_id", v.entry.ID, "error", err)
+		s.log.Warn("message copy was not confirmed; keeping the original and retrying", "queue", v.queue.queue, "message_id", v.entry.ID, "error", err)
 		c.out.Failures++
 		c.out.Resent = true
-		if c.out.Delay > 0 && (errors.Is(err, ErrHoldingConflict) || c.out.Failures%maxHoldingAttempts == 0) {
+		if c.out.Delay > 0 && (errors.Is(err, driver.ErrHoldingConflict) || c.out.Failures%maxHoldingAttempts == 0) {
 			c.out.Delay++ // use another holding queue: this one has conflicting arguments or keeps failing
 		}
 		s.after(copyRetryDelay, func() { s.resumeCopy(c) })
@@ -180,10 +200,10 @@ func (s *Store) onCopyResult(c *pendingCopy, err error) {
 }
 
 // finishCopy settles the original of a confirmed copy.
-func (s *Store) finishCopy(c *pendingCopy) {
+func (s *copier) finishCopy(c *pendingCopy) {
 	v := c.original
 	switch {
-	case c.out.Kind == KindRetry:
+	case c.out.Kind == driver.KindRetry:
 		s.trackInTransit(v, time.Duration(c.out.Delay)*time.Millisecond)
 	case c.out.Failures > 0 || v.redelivered:
 		s.scheduleDLQDedup(v.queue)
@@ -192,26 +212,26 @@ func (s *Store) finishCopy(c *pendingCopy) {
 }
 
 // settleOriginal acknowledges a message that is now stored elsewhere and completes its handover.
-func (s *Store) settleOriginal(v *liveMessage) {
-	s.untrack(v)
-	s.deleteRetryState(v)
-	s.acknowledge(v, nil)
+func (s *copier) settleOriginal(v *liveMessage) {
+	s.live.untrack(v)
+	s.live.retryStates.deleteRetryState(v)
+	s.live.acknowledge(v, nil)
 	v.entry.Decided = true
 	s.shard.HandoverStarted(&v.entry)
 	s.shard.HandoverDone(&v.entry)
 }
 
 // trackInTransit records the retry copy of v, unless the copy has already arrived.
-func (s *Store) trackInTransit(v *liveMessage, delay time.Duration) {
+func (s *copier) trackInTransit(v *liveMessage, delay time.Duration) {
 	next := v.copyID
 	next.Copy++
-	if s.byCopyID[next] == nil && !s.settled.Has(next) {
-		s.host.InTransit.add(next, delay)
+	if !s.live.hasSeen(next) {
+		s.owner.inTransit.add(next, delay)
 	}
 }
 
 // resumeCopy writes the copy again, unless the original was lost in the meantime.
-func (s *Store) resumeCopy(c *pendingCopy) {
+func (s *copier) resumeCopy(c *pendingCopy) {
 	if c.original.lost {
 		s.interruptCopy(c)
 		return
@@ -222,14 +242,14 @@ func (s *Store) resumeCopy(c *pendingCopy) {
 // interruptCopy abandons a copy whose original the broker has requeued. The broker may or may not
 // have the copy. The handler's outcome is known, so when the original is redelivered, the same copy
 // is written again without running the handler.
-func (s *Store) interruptCopy(c *pendingCopy) {
+func (s *copier) interruptCopy(c *pendingCopy) {
 	v := c.original
 	if v.own {
 		s.interruptions.put(v.copyID, c, interruptedCopyTTL)
 	} else {
 		s.shard.HandoverAborted(&v.entry)
 	}
-	s.untrackRequeued(v)
+	s.live.untrackRequeued(v)
 	s.shard.Lost(&v.entry)
 }
 
@@ -238,7 +258,7 @@ const interruptedCopyTTL = 10 * time.Minute
 
 // resumeInterruptedCopy reports whether v is the original of an interrupted copy, and if so writes
 // that copy.
-func (s *Store) resumeInterruptedCopy(v *liveMessage) bool {
+func (s *copier) resumeInterruptedCopy(v *liveMessage) bool {
 	c, ok := s.interruptions.get(v.copyID)
 	if !ok || !v.own {
 		return false
@@ -257,9 +277,8 @@ const dedupDelay = time.Second
 
 // scheduleDLQDedup schedules the removal of duplicates from a queue's dead letters. A dead letter
 // may be written twice after a failed write or a redelivery of its original.
-func (s *Store) scheduleDLQDedup(p *queueState) {
-	t, ok := p.handle.(DLQDeduplicator)
-	if !ok || p.dedupScheduled {
+func (s *copier) scheduleDLQDedup(p *queueState) {
+	if p.dedupScheduled {
 		return
 	}
 	p.dedupScheduled = true
@@ -269,9 +288,9 @@ func (s *Store) scheduleDLQDedup(p *queueState) {
 			s.scheduleDLQDedup(p)
 			return
 		}
-		s.host.Running.Go(func() {
-			if err := t.DedupDeadLetters(s.ctx); err != nil {
-				s.host.Log.Warn("failed to remove duplicate dead letters", "queue", p.queue, "error", err)
+		s.owner.running.Go(func() {
+			if err := p.handle.DedupDeadLetters(s.ctx); err != nil {
+				s.log.Warn("failed to remove duplicate dead letters", "queue", p.queue, "error", err)
 			}
 		})
 	})

@@ -1,4 +1,4 @@
-package remote
+package driverutil
 
 import (
 	"encoding/json"
@@ -9,7 +9,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
 // HeaderEncoded holds the headers that a broker with string-only headers would alter, as a JSON
@@ -42,7 +42,7 @@ func (t *StringHeaders) Add(name, value string) {
 }
 
 // AddMeshHeaders adds the headers that hold the message's identity and delivery state.
-func (t *StringHeaders) AddMeshHeaders(w *Outgoing) {
+func (t *StringHeaders) AddMeshHeaders(w *driver.Outgoing) {
 	m, meta := w.Message, w.Meta
 	t.Put(protocol.HeaderMessageID, m.ID.String())
 	t.Put(HeaderChecksum, Checksum(m.Body))
@@ -67,10 +67,10 @@ func (t *StringHeaders) AddMeshHeaders(w *Outgoing) {
 		}
 	}
 	if w.Segment != 0 {
-		t.Put(HeaderSegment, strconv.FormatUint(uint64(w.Segment), 10))
+		t.Put(HeaderSegment, strconv.FormatUint(w.Segment, 10))
 	}
 	queue := ""
-	if w.Kind == KindDeadLetter {
+	if w.Kind == driver.KindDeadLetter {
 		queue = w.Queue
 	}
 	for _, x := range []struct{ name, value string }{
@@ -95,7 +95,7 @@ func (t *StringHeaders) Finish() error {
 
 // DecodeHeaders fills in d from the headers of a message written by the mesh. For an external
 // message it sets the attempt to 1, ignores the headers and returns false.
-func (d *Delivery) DecodeHeaders(all map[string]string) bool {
+func DecodeHeaders(d *driver.Delivery, all map[string]string) bool {
 	m, meta := d.Message, &d.Meta
 	meta.Attempt = 1
 	id, err := uuid.Parse(all[protocol.HeaderMessageID])
@@ -146,7 +146,7 @@ func PublisherHeaders(all map[string]string, own bool) map[string][]string {
 }
 
 // AddHeader sets a header, allocating the message's header map if necessary.
-func AddHeader(m *broker.Message, name, value string) {
+func AddHeader(m *message.Message, name, value string) {
 	if m.Headers == nil {
 		m.Headers = make(map[string][]string)
 	}

@@ -1,4 +1,4 @@
-package remote
+package driverutil
 
 import (
 	"crypto/sha256"
@@ -9,7 +9,6 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -72,9 +71,9 @@ func IsValidHeader(name, value string) bool {
 // would look like duplicates and only the first would be handled.
 func Checksum(body []byte) string { return strconv.FormatUint(uint64(crc32.ChecksumIEEE(body)), 16) }
 
-// ChecksumMatches reports whether checksum is empty or is the Checksum of body.
+// ChecksumMatches reports whether checksum is the Checksum of body.
 func ChecksumMatches(checksum string, body []byte) bool {
-	return checksum == "" || checksum == Checksum(body)
+	return checksum == Checksum(body)
 }
 
 // NewID returns a new ID for an external message that cannot be distinguished from identical ones.
@@ -101,7 +100,7 @@ func ParseTime(text string) int64 {
 }
 
 // ParseSegment parses an Outgoing.Segment value. It returns 0 for invalid input.
-func ParseSegment(text string) ledger.Key {
+func ParseSegment(text string) uint64 {
 	if text == "" {
 		return 0
 	}
@@ -109,7 +108,7 @@ func ParseSegment(text string) ledger.Key {
 	if err != nil {
 		return 0
 	}
-	return ledger.Key(n)
+	return n
 }
 
 // ParseCount parses a non-negative counter. It returns 0 for invalid input.

@@ -1,4 +1,4 @@
-package remote
+package driverutil
 
 import (
 	"context"
@@ -6,7 +6,6 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
@@ -14,11 +13,11 @@ import (
 // letters that it does not settle are requeued when it is closed.
 type DeadLetterReader interface {
 	// Next returns the next dead letter, or nil at the end.
-	Next(ctx context.Context) (*Delivery, error)
+	Next(ctx context.Context) (*driver.Delivery, error)
 	// Redrive writes messages to their queue and returns once the broker has confirmed all of them.
-	Redrive(ctx context.Context, all []*Outgoing) error
+	Redrive(ctx context.Context, all []*driver.Outgoing) error
 	// Settle removes dead letters from the dead-letter queue.
-	Settle(all []*Delivery) error
+	Settle(all []*driver.Delivery) error
 }
 
 // ReceiveExpected receives the next of a previously counted set of messages. It returns false if no
@@ -69,10 +68,19 @@ const AdminBatchSize = 256
 // ApplyOp redrives or discards dead letters and returns the number affected. A redriven dead letter
 // is settled only after the broker confirms its new copy.
 func ApplyOp(ctx context.Context, r DeadLetterReader, a driver.AdminOp) (count int64, err error) {
+	return ApplyOpWith(ctx, r, a, Redriven)
+}
+
+// ApplyOpWith is like ApplyOp, but rewrite builds the copies that are written to the queue.
+func ApplyOpWith(ctx context.Context, r DeadLetterReader, a driver.AdminOp, rewrite func(d *driver.Delivery, actor string) *driver.Outgoing) (count int64, err error) {
 	for {
 		batch, err := nextBatch(ctx, r, a.ID)
 		if err == nil && a.Redrive && len(batch) > 0 {
-			err = r.Redrive(ctx, redriveMessages(batch, a.Actor))
+			copies := make([]*driver.Outgoing, len(batch))
+			for i, d := range batch {
+				copies[i] = rewrite(d, a.Actor)
+			}
+			err = r.Redrive(ctx, copies)
 		}
 		if err == nil && len(batch) > 0 {
 			err = r.Settle(batch)
@@ -88,7 +96,7 @@ func ApplyOp(ctx context.Context, r DeadLetterReader, a driver.AdminOp) (count i
 }
 
 // nextBatch returns the next batch of dead letters, or only the one with the given ID.
-func nextBatch(ctx context.Context, r DeadLetterReader, id protocol.MessageID) (batch []*Delivery, err error) {
+func nextBatch(ctx context.Context, r DeadLetterReader, id protocol.MessageID) (batch []*driver.Delivery, err error) {
 	limit := AdminBatchSize
 	if id != noID {
 		limit = 1
@@ -105,15 +113,11 @@ func nextBatch(ctx context.Context, r DeadLetterReader, id protocol.MessageID) (
 	return batch, nil
 }
 
-// redriveMessages returns copies of the dead letters at attempt 1 of their next generation.
-func redriveMessages(batch []*Delivery, actor string) []*Outgoing {
-	all := make([]*Outgoing, len(batch))
-	for i, d := range batch {
-		meta := broker.Meta{Generation: d.Meta.Generation + 1, Attempt: 1, Spans: d.Meta.Spans}
-		meta.AddEvent(message.Event{Kind: message.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: actor})
-		all[i] = &Outgoing{Kind: KindPublish, Message: d.Message, Meta: &meta}
-	}
-	return all
+// Redriven returns a copy of a dead letter at attempt 1 of its next generation.
+func Redriven(d *driver.Delivery, actor string) *driver.Outgoing {
+	meta := message.Meta{Generation: d.Meta.Generation + 1, Attempt: 1, Spans: d.Meta.Spans}
+	meta.AddEvent(message.Event{Kind: message.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: actor})
+	return &driver.Outgoing{Kind: driver.KindPublish, Message: d.Message, Meta: &meta}
 }
 
 // AwaitConfirms waits for n write results and returns the first error.

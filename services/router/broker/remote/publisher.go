@@ -5,36 +5,58 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
+
+// publisher writes new messages, in order for each destination, once their queues are ready.
+type publisher struct {
+	*shardEnv
+
+	topology     *topology
+	blocked      map[destination][]*pendingPublish // waiting for a declaration or verification, oldest first
+	blockedBytes int64                             // size of the publishes in blocked or waiting for an unbind
+	dedups       dedupCache
+	stored       uint64
+}
+
+// maxBacklog is the number of unconfirmed bytes above which publishes are rejected.
+const maxBacklog = 64 << 20
+
+var errOverload = protocol.Errorf(protocol.CodeUnavailable, "%d MiB of publishes are waiting for broker confirmation; retry later", maxBacklog>>20)
 
 // pendingPublish is a publish that the broker has not yet confirmed.
 type pendingPublish struct {
 	broker.Publish
 	queues  []*queueState // the destination queues, which must be ready first
-	out     Outgoing
-	meta    broker.Meta
+	out     driver.Outgoing
+	meta    message.Meta
 	retried bool
+	writing bool // a result is expected from the driver
 
 	unchecked int   // number of queues still being declared or verified
 	err       error // the failures of those checks
 }
 
+// messageOverhead estimates the bytes that a message needs besides its body. It also bounds the number
+// of empty messages.
+const messageOverhead = 512
+
 // size estimates the bytes of memory that a waiting publish holds.
 func (x *pendingPublish) size() int64 {
-	const overhead = 512 // also bounds the number of empty messages
-	return overhead + int64(len(x.Message.Body))
+	return messageOverhead + int64(len(x.Message.Body))
 }
 
 // destination is the queue or the topic of a publish.
 type destination struct{ queue, topic string }
 
 // IsDuplicate reports whether p repeats an earlier publish.
-func (s *Store) IsDuplicate(p broker.Publish) bool { return s.dedups.IsDuplicate(&p) }
+func (s *publisher) IsDuplicate(p broker.Publish) bool { return s.dedups.IsDuplicate(&p) }
 
 // Publish writes a message to its queue or topic.
-func (s *Store) Publish(p broker.Publish) error {
+func (s *publisher) Publish(p broker.Publish) error {
 	if err := s.conn.Unavailable(); err != nil {
 		return err
 	}
@@ -46,11 +68,11 @@ func (s *Store) Publish(p broker.Publish) error {
 		return err
 	}
 	s.dedups.ReuseID(&p)
-	x := &pendingPublish{Publish: p, queues: to, meta: broker.Meta{Attempt: 1, Spans: p.Spans}}
-	x.out = Outgoing{Kind: KindPublish, Topic: p.Topic, Queue: p.Queue, Message: p.Message, Meta: &x.meta, Segment: p.Segment}
+	x := &pendingPublish{Publish: p, queues: to, meta: message.Meta{Attempt: 1, Spans: p.Spans}}
+	x.out = driver.Outgoing{Kind: driver.KindPublish, Topic: p.Topic, Queue: p.Queue, Message: p.Message, Meta: &x.meta, Segment: uint64(p.Segment)}
 	x.out.Done = func(err error) { s.post(func() { s.onWriteResult(x, err) }) }
 	for _, q := range to { // all queues of a topic receive the same message, and so the same priority
-		maxPriority := s.resolveSpec(q).MaxPriority
+		maxPriority := s.topology.resolveSpec(q).MaxPriority
 		x.out.Spec.MaxPriority, x.out.Unprioritized = max(x.out.Spec.MaxPriority, maxPriority), x.out.Unprioritized || maxPriority == 0
 	}
 	if p.Topic == "" {
@@ -68,14 +90,14 @@ func (s *Store) Publish(p broker.Publish) error {
 	return nil
 }
 
-func (s *Store) destinationQueues(p *broker.Publish) ([]*queueState, error) {
+func (s *publisher) destinationQueues(p *broker.Publish) ([]*queueState, error) {
 	if p.Topic == "" {
-		q, err := s.useQueue(p.Queue)
+		q, err := s.topology.useQueue(p.Queue)
 		return []*queueState{q}, err
 	}
 	all := make([]*queueState, 0, len(p.To))
 	for _, c := range p.To {
-		q, err := s.useQueue(c.Queue)
+		q, err := s.topology.useQueue(c.Queue)
 		if err != nil {
 			return nil, err
 		}
@@ -84,19 +106,22 @@ func (s *Store) destinationQueues(p *broker.Publish) ([]*queueState, error) {
 	return all, nil
 }
 
-func queueHandles(places []*queueState) []Queue {
-	all := make([]Queue, len(places))
-	for i, q := range places {
+func queueHandles(queues []*queueState) []driver.Queue {
+	all := make([]driver.Queue, len(queues))
+	for i, q := range queues {
 		all[i] = q.handle
 	}
 	return all
 }
 
 // write writes a publish once its queues are ready.
-func (s *Store) write(x *pendingPublish) {
-	if q := s.unbinding[x.Topic]; q != nil {
-		q.waiting = append(q.waiting, x)
+func (s *publisher) write(x *pendingPublish) {
+	if s.topology.isUnbinding(x.Topic) {
 		s.blockedBytes += x.size()
+		s.topology.afterUnbind(x.Topic, func() {
+			s.blockedBytes -= x.size()
+			s.write(x)
+		})
 		return
 	}
 	x.out.Epoch = s.conn.Epoch()
@@ -107,14 +132,14 @@ func (s *Store) write(x *pendingPublish) {
 		usable = usable && q.isReady(x.out.Epoch)
 	}
 	if usable {
-		s.conn.Write(&x.out)
+		s.send(x)
 		return
 	}
 	x.unchecked = len(x.queues)
 	s.blocked[to] = append(s.blocked[to], x)
 	s.blockedBytes += x.size()
 	for _, q := range x.queues {
-		s.ensureReady(q, func(err error) {
+		s.topology.ensureReady(q, func(err error) {
 			x.unchecked, x.err = x.unchecked-1, errors.Join(x.err, err)
 			s.unblock(to)
 		})
@@ -123,7 +148,7 @@ func (s *Store) write(x *pendingPublish) {
 
 // unblock writes or refuses the publishes whose queues have been checked, in publish order.
 // With filters, the publishes to one topic wait for different queues.
-func (s *Store) unblock(to destination) {
+func (s *publisher) unblock(to destination) {
 	for len(s.blocked[to]) > 0 && s.blocked[to][0].unchecked == 0 {
 		x := s.blocked[to][0]
 		s.blockedBytes -= x.size()
@@ -133,37 +158,46 @@ func (s *Store) unblock(to destination) {
 		if x.err != nil {
 			s.reject(x, protocol.AsError(x.err))
 		} else {
-			s.conn.Write(&x.out)
+			s.send(x)
 		}
 	}
 }
 
-// onWriteResult reports the result of a publish to the shard.
-func (s *Store) onWriteResult(x *pendingPublish, err error) {
+func (s *publisher) send(x *pendingPublish) {
+	x.writing = true
+	s.conn.Write(&x.out)
+}
+
+// onWriteResult reports the result of a publish to the shard. It ignores a repeated result.
+func (s *publisher) onWriteResult(x *pendingPublish, err error) {
+	if !x.writing {
+		return
+	}
+	x.writing = false
 	switch {
 	case err == nil:
 		s.accept(x)
-	case errors.Is(err, ErrUnroutable) && !x.retried:
+	case errors.Is(err, driver.ErrUnroutable) && !x.retried:
 		x.retried = true
 		s.invalidateDeclarations(x)
 		s.write(x)
-	case errors.Is(err, ErrUnroutable), errors.Is(err, ErrRejected):
+	case errors.Is(err, driver.ErrUnroutable), errors.Is(err, driver.ErrRejected):
 		s.invalidateDeclarations(x)
-		s.reject(x, s.host.Errorf(protocol.CodeUnavailable, "did not store the message for %s: %v; check the destination on the broker and publish again", x.name(), err))
-	case errors.Is(err, ErrUnconfirmed):
+		s.reject(x, s.owner.identity.Errorf(protocol.CodeUnavailable, "did not store the message for %s: %v; check the destination on the broker and publish again", x.name(), err))
+	case errors.Is(err, driver.ErrUnconfirmed):
 		s.dedups.MarkUnconfirmed(&x.Publish)
 		for _, q := range x.queues {
 			q.lastUnconfirmed = time.Now()
 		}
-		s.reject(x, s.host.Errorf(protocol.CodeTimeout, "may or may not have stored the message (%v); publish it again with the same %s", err, protocol.HeaderDedup))
+		s.reject(x, s.owner.identity.Errorf(protocol.CodeTimeout, "may or may not have stored the message (%v); publish it again with the same %s", err, protocol.HeaderDedup))
 	default:
-		s.reject(x, s.host.Errorf(protocol.CodeUnavailable, "did not store the message (%v); publish it again", err))
+		s.reject(x, s.owner.identity.Errorf(protocol.CodeUnavailable, "did not store the message (%v); publish it again", err))
 	}
 }
 
 // invalidateDeclarations forces the queues of a publish to be declared again, because they may have
 // been deleted.
-func (s *Store) invalidateDeclarations(x *pendingPublish) {
+func (s *publisher) invalidateDeclarations(x *pendingPublish) {
 	for _, q := range x.queues {
 		q.declared = false
 	}
@@ -176,7 +210,7 @@ func (x *pendingPublish) name() string {
 	return x.out.Target.Name()
 }
 
-func (s *Store) accept(x *pendingPublish) {
+func (s *publisher) accept(x *pendingPublish) {
 	s.stored++
 	if x.Topic == "" {
 		s.ledger.Count(x.Queue, ledger.Published, 1)
@@ -189,7 +223,7 @@ func (s *Store) accept(x *pendingPublish) {
 	s.dedups.Stored(&x.Publish, r, s.shard)
 }
 
-func (s *Store) reject(x *pendingPublish, err error) {
+func (s *publisher) reject(x *pendingPublish, err error) {
 	s.shard.Rejected(x.Tag, err)
 	s.dedups.Rejected(&x.Publish, err, s.shard)
 }

@@ -1,0 +1,53 @@
+package config
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/url"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// customKeys returns the keys of the custom adapter, which selects a driver that only the routers
+// know. The routers validate it when the configuration is applied.
+func customKeys() []Key {
+	return []Key{
+		{Name: "driver", Required: true, Check: checkDriverName, Doc: "Name of a driver that is compiled into the routers, as listed by waybill broker capabilities."},
+		{Name: "url", Required: true, Check: urlValidator("scheme://host:1234"), Doc: "URL of the broker. Driver-specific options go in the query string."},
+		caKey(),
+		delayKey(),
+		externalConsumersKey(),
+	}
+}
+
+// custom is the configuration of the custom adapter.
+type custom struct {
+	Driver string `json:"driver"`
+	URL    string `json:"url"`
+}
+
+func checkDriverName(name string) error {
+	if example := exampleOf(name); example != "" {
+		return fmt.Errorf("must not be the name of an adapter: configure that adapter directly, for example %s", example)
+	}
+	return scope.CheckToken(name)
+}
+
+// DriverName returns the name of the driver that an adapter selects.
+func DriverName(a protocol.Adapter) string {
+	if c, ok := decodeConfig(AdapterCustom, a, custom{}); ok {
+		return c.Driver
+	}
+	return a.Name
+}
+
+// customLocation identifies a broker by its URL without credentials and query, and by its driver.
+func customLocation(config json.RawMessage) (string, error) {
+	c, _ := decodeConfig(AdapterCustom, protocol.Adapter{Name: AdapterCustom, Config: config}, custom{})
+	at, err := url.Parse(c.URL)
+	if err != nil {
+		return "", protocol.Errorf(protocol.CodeInvalidArgs, "url is not a valid URL")
+	}
+	return fmt.Sprintf("%s://%s%s (%s)", at.Scheme, at.Host, at.Path, c.Driver), nil
+}

@@ -1,0 +1,192 @@
+package driver
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Conn is one shard's connection to a broker. Its methods must not block, because they run on the
+// shard's goroutine. Write may also be called from other goroutines.
+type Conn interface {
+	// Unavailable returns the reason the broker cannot accept publishes now, or nil if it can.
+	Unavailable() error
+	// Epoch returns a number that changes whenever the broker may have lost queues or bindings, such
+	// as on a reconnect.
+	Epoch() uint64
+	// Queue returns a handle for the queue with the given ledger name, or an error if the name is
+	// invalid on the broker. It does not create the queue.
+	Queue(queue string) (Queue, error)
+	// Encode prepares w for Write. An error rejects the message.
+	Encode(w *Outgoing) error
+	// Write sends w after all earlier writes of its kind and calls w.Done once, from any goroutine.
+	// After a failure, the store may write w again without calling Encode.
+	Write(w *Outgoing)
+	// Backlog returns the number of bytes that are queued or unconfirmed.
+	Backlog() int64
+	// Consume returns a consumer for a queue, initially with a zero window. The consumer runs until
+	// ctx ends or it is stopped.
+	Consume(ctx context.Context, handle Queue, sink Sink) Consumer
+
+	// Subscribe passes a topic's messages to receive, and calls confirmed once the subscription is
+	// active. A second call for the topic replaces receive. Unsubscribe ends the subscription and
+	// calls any pending confirmed. These two methods replace Queue and Consume on brokers with
+	// Capabilities.TopicsOnly, and are never called on others.
+	Subscribe(topic string, receive func(Delivery), confirmed func())
+	Unsubscribe(topic string)
+}
+
+// Queue is a handle for a queue on the broker. Its methods are idempotent.
+type Queue interface {
+	// Name returns the queue's name on the broker.
+	Name() string
+	// Declare creates the queue and binds it to topic, if topic is not empty.
+	Declare(ctx context.Context, spec QueueSpec, topic string) error
+	// Verify reports whether the queue and its binding to topic, if not empty, still exist.
+	// It may skip parts whose absence cannot make the broker drop a confirmed publish.
+	Verify(ctx context.Context, topic string) (intact bool, err error)
+	// DeclareDLQ creates the queue's dead-letter queue.
+	DeclareDLQ(ctx context.Context) error
+	// Unbind stops the queue from receiving the topic's messages.
+	Unbind(ctx context.Context, topic string) error
+	// Remove deletes the queue, including its delayed messages and dead letters. delays lists its
+	// holding queues.
+	Remove(ctx context.Context, delays []int64) error
+
+	// HoldingDelay selects the holding queue of a retry copy by its delay in milliseconds. The store
+	// persists the delays in use, because not every broker can list its queues. HoldingDelay returns
+	// 0 if the message is due or if the broker delays messages in the main queue. It does not block.
+	HoldingDelay(meta *message.Meta, now time.Time) int64
+	// DeclareHolding declares the holding queue for a delay, so that it outlives any message written
+	// within the next hour. It returns ErrHoldingConflict if the queue cannot be used.
+	DeclareHolding(ctx context.Context, delay int64) error
+	// DedupDeadLetters removes the duplicates that unconfirmed writes left in the dead-letter queue.
+	DedupDeadLetters(ctx context.Context) error
+}
+
+// QueueSpec holds the properties that a queue is declared with.
+type QueueSpec struct {
+	Known       bool  `json:"known,omitempty"`
+	FIFO        bool  `json:"fifo,omitempty"`         // never reset once true
+	MaxPriority uint8 `json:"max_priority,omitempty"` // 0 disables priorities
+}
+
+// Kind selects the destination of an Outgoing message.
+type Kind int
+
+// The kinds of outgoing message.
+const (
+	KindPublish    Kind = iota // a new message for a queue or topic
+	KindRetry                  // a retry copy, delivered from its queue at Meta.Due
+	KindDeadLetter             // a copy for the dead-letter queue
+)
+
+// Outgoing is a message to be written to the broker.
+type Outgoing struct {
+	Kind          Kind
+	Target        Queue     // the destination queue; nil for a topic publish
+	Topic         string    // the destination topic
+	To            []Queue   // for a topic, the bound queues
+	Spec          QueueSpec // the specification of the destination queue
+	Unprioritized bool      // for a topic, whether any bound queue lacks priorities
+	Queue         string    // the ledger name of the queue
+	Message       *message.Message
+	Meta          *message.Meta
+	Copy          uint32 // the number of this copy within the message's generation
+	Segment       uint64 // for KindPublish, the migration segment ID, or 0
+	Delay         int64  // for KindRetry, the result of Queue.HoldingDelay
+	Failures      int    // the number of failed writes
+	Resent        bool   // the broker may already have received this copy
+	Epoch         uint64 // for KindPublish, Conn.Epoch before the queues were checked
+	// Done is called with nil once the broker has confirmed the message, or with one of this
+	// package's write errors.
+	Done func(err error)
+	// Encoded holds the driver's result of Conn.Encode.
+	Encoded any
+}
+
+// Consumer consumes a queue and resumes after lost connections.
+type Consumer interface {
+	// SetPrefetch sets the maximum number of unsettled deliveries. Zero stops consumption, but
+	// earlier deliveries can still be settled. spec is the queue's specification. wanted is what its
+	// subscribers request, which can differ from spec if Info.ImmutableQueues is set.
+	SetPrefetch(window int, spec, wanted QueueSpec)
+	// SetTopic sets the topic that the queue is bound to.
+	SetTopic(topic string)
+	// Stop stops the consumer. Wait blocks until it has stopped and the broker has requeued its
+	// unsettled messages.
+	Stop()
+	Wait()
+	// WaitIdle waits until deliveries have stopped after the window was set to zero. It reports
+	// whether the broker's counts include all requeued messages.
+	WaitIdle(ctx context.Context) bool
+	// Buffered returns the number of requeued messages that the consumer holds, and that the broker's
+	// counts omit, until it can return them in order.
+	Buffered() int
+}
+
+// Sink receives a consumer's deliveries. Its methods may be called from any goroutine.
+type Sink interface {
+	// Arrived passes deliveries to the store, which takes ownership of batch.
+	Arrived(x Session, batch []Delivery)
+	// Lost reports that the broker has requeued the unsettled deliveries of x.
+	Lost(x Session)
+}
+
+// Session is the scope in which deliveries can be settled: the lifetime of a connection, channel or
+// subscription.
+type Session interface {
+	// Closed reports whether the session can no longer settle deliveries.
+	Closed() bool
+	// Settle acknowledges a delivery. If done is not nil, it is called once, from any goroutine,
+	// and reports whether the acknowledgment was written.
+	Settle(tag string, done func(confirmed bool))
+	// Requeue returns a delivery to its queue.
+	Requeue(tag string)
+}
+
+// Delivery is a message received from a broker.
+type Delivery struct {
+	Message     *message.Message
+	Meta        message.Meta // Queue is not set
+	Own         bool         // written by the mesh, not by an external producer
+	Copy        uint32       // see Outgoing.Copy
+	Segment     uint64       // see Outgoing.Segment
+	Redelivered bool         // the message may have been delivered before
+	Tag         string       // identifies the delivery to its Session
+	// BrokerID identifies the message within its queue across redeliveries. It is empty if the
+	// broker provides no such ID.
+	BrokerID string
+	// Fingerprint identifies an external message without a BrokerID by its content, so identical
+	// messages share it. Message.ID is new on every delivery, because identical messages must not
+	// share an ID.
+	Fingerprint protocol.MessageID
+}
+
+// CopyID identifies one copy of a message. It is the same when the broker redelivers that copy.
+type CopyID struct {
+	Queue      string
+	ID         protocol.MessageID
+	Generation uint32
+	Copy       uint32 // the number of earlier copies in this generation
+}
+
+// Errors that a driver reports for a failed write.
+var (
+	// ErrRejected means that the broker rejected the message.
+	ErrRejected = errors.New("the broker rejected the message")
+	// ErrUnroutable means that no queue received the message, usually because the queues were
+	// deleted. The store declares them again and repeats the write once.
+	ErrUnroutable = errors.New("the message was not routed to any queue")
+	// ErrUnconfirmed means that the broker may or may not have the message.
+	ErrUnconfirmed = errors.New("the connection was lost before the message was confirmed")
+	// ErrNotWritten means that the broker does not have the message.
+	ErrNotWritten = errors.New("the connection was lost before the message was written")
+)
+
+// ErrHoldingConflict is returned by Queue.DeclareHolding if the holding queue exists but
+// was not created by Waybill. The store then uses a slightly longer delay.
+var ErrHoldingConflict = errors.New("the holding queue was not created by Waybill")

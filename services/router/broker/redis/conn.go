@@ -1,0 +1,60 @@
+//go:build !no_redis
+
+package redis
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+)
+
+// shardConn implements driver.Conn for one shard. All shards share the broker's connections.
+type shardConn struct{ b *Broker }
+
+// Unavailable implements driver.Conn.
+func (s *shardConn) Unavailable() error { return s.b.Unavailable() }
+
+// Epoch returns 0, because there are no queues to lose.
+func (s *shardConn) Epoch() uint64 { return 0 }
+
+// Queue returns errors.ErrUnsupported.
+func (s *shardConn) Queue(string) (driver.Queue, error) { return nil, errors.ErrUnsupported }
+
+// Consume is never called, because Queue returns no handles.
+func (s *shardConn) Consume(context.Context, driver.Queue, driver.Sink) driver.Consumer { return nil }
+
+// Encode implements driver.Conn.
+func (s *shardConn) Encode(w *driver.Outgoing) (err error) {
+	w.Encoded, err = encode(w.Topic, w.Message, w.Meta.Spans)
+	return err
+}
+
+// Write publishes to the topic's channel, whether or not it has subscribers.
+func (s *shardConn) Write(w *driver.Outgoing) {
+	body, _ := w.Encoded.([]byte)
+	s.b.writer.write(outgoing{channel: channelOf(w.Topic), body: body, done: w.Done})
+}
+
+// writeError converts the result of a PUBLISH command to the result of a write.
+func writeError(err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case isServerError(err):
+		return fmt.Errorf("%w: %w", driver.ErrRejected, err)
+	}
+	return fmt.Errorf("%w: %w", driver.ErrUnconfirmed, err)
+}
+
+// Backlog implements driver.Conn.
+func (s *shardConn) Backlog() int64 { return s.b.writer.size.Load() }
+
+// Subscribe implements driver.Conn.
+func (s *shardConn) Subscribe(topic string, receive func(driver.Delivery), confirmed func()) {
+	s.b.hub.subscribe(s, topic, receive, confirmed)
+}
+
+// Unsubscribe implements driver.Conn.
+func (s *shardConn) Unsubscribe(topic string) { s.b.hub.unsubscribe(s, topic) }

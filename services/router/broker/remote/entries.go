@@ -1,0 +1,104 @@
+package remote
+
+import (
+	"iter"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+)
+
+// entryTable holds a store's unsettled messages by entry key.
+type entryTable struct {
+	*shardEnv
+
+	byKey map[ledger.Key]*liveMessage
+}
+
+func newEntryTable(env *shardEnv) entryTable {
+	return entryTable{shardEnv: env, byKey: make(map[ledger.Key]*liveMessage)}
+}
+
+// liveMessage is a message that the broker has delivered and that is not yet settled.
+type liveMessage struct {
+	entry         broker.Entry
+	message       *message.Message
+	meta          message.Meta
+	queue         *queueState
+	copyID        driver.CopyID
+	own           bool
+	hasRetryState bool               // the ledger holds its retry state
+	retryStateID  protocol.MessageID // the ID under which its retry state is stored
+
+	session  driver.Session
+	tag      string
+	brokerID string     // see Delivery.BrokerID
+	segment  ledger.Key // see broker.Publish.Segment
+
+	leaving     bool // a copy is being written
+	lost        bool // the broker has requeued it
+	redelivered bool // the broker has delivered it before
+}
+
+// syncEntry copies the delivery state from meta to the entry.
+func (v *liveMessage) syncEntry() {
+	e, m := &v.entry, &v.meta
+	e.Attempt, e.WorkerLost, e.Incomplete, e.Due, e.FirstFailure = m.Attempt, m.WorkerLost, m.Incomplete, m.Due, m.FirstFailure
+}
+
+// Entry returns the live entry with key k, or nil.
+func (s *entryTable) Entry(k ledger.Key) *broker.Entry {
+	if v := s.byKey[k]; v != nil {
+		return &v.entry
+	}
+	return nil
+}
+
+// Segment returns the migration segment in which the message was published.
+func (s *entryTable) Segment(e *broker.Entry) ledger.Key {
+	if v := s.byKey[e.Key]; v != nil {
+		return v.segment
+	}
+	return 0
+}
+
+// Entries iterates over the live entries.
+func (s *entryTable) Entries() iter.Seq[*broker.Entry] {
+	return func(yield func(*broker.Entry) bool) {
+		for _, v := range s.byKey {
+			if !yield(&v.entry) {
+				return
+			}
+		}
+	}
+}
+
+// Message returns the entry's message, or nil if the entry is not live.
+func (s *entryTable) Message(e *broker.Entry) *message.Message {
+	if v := s.byKey[e.Key]; v != nil {
+		return v.message
+	}
+	return nil
+}
+
+// Load reports each entry's message without I/O, because live messages are in memory.
+func (s *entryTable) Load(entries []*broker.Entry) {
+	s.post(func() {
+		for _, e := range entries {
+			s.shard.Read(e, s.Message(e), nil)
+		}
+	})
+}
+
+// Meta returns the entry's delivery state.
+func (s *entryTable) Meta(e *broker.Entry) message.Meta {
+	v := s.byKey[e.Key]
+	if v == nil {
+		return message.Meta{Queue: e.Queue.Name, Generation: e.Generation, Attempt: e.Attempt}
+	}
+	meta := v.meta
+	meta.Due = e.Due
+	return meta
+}

@@ -1,0 +1,191 @@
+package remote
+
+import (
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+)
+
+// liveSet tracks the deliveries that are not yet settled, settles them in their sessions, and
+// recognizes their redeliveries.
+type liveSet struct {
+	entryTable
+
+	retryStates *retryStates
+	byCopyID    map[driver.CopyID]*liveMessage // excludes external messages
+	settled     settledCache
+}
+
+// handleDuplicate reports whether v duplicates a known message, and handles it if so. A delivery
+// that was already settled or written twice is acknowledged. If the message's handler finished
+// while the connection was down, the pending outcome is applied to this delivery. If the broker
+// redelivers a message whose handler is still running, the delivery counts as new, and the earlier
+// one can no longer be settled.
+func (s *liveSet) handleDuplicate(v *liveMessage) bool {
+	existing := s.byCopyID[v.copyID]
+	reissued := existing != nil && existing.brokerID != "" && existing.brokerID == v.brokerID
+	switch {
+	case existing != nil && (existing.lost || reissued && s.isFinishing(existing)):
+		existing.session, existing.tag, existing.lost, existing.redelivered = v.session, v.tag, false, true
+	case reissued:
+		s.untrack(existing)
+		s.shard.Lost(&existing.entry)
+		return false
+	case existing != nil || s.settled.Has(v.copyID):
+		v.session.Settle(v.tag, nil)
+	default:
+		return false
+	}
+	return true
+}
+
+// onSessionLost marks the deliveries of a closed session as lost.
+func (s *liveSet) onSessionLost(session driver.Session) {
+	for _, v := range s.byKey {
+		if v.session != session || v.lost {
+			continue
+		}
+		v.lost = true
+		if !s.isFinishing(v) {
+			s.untrackRequeued(v)
+			s.shard.Lost(&v.entry)
+		}
+	}
+}
+
+// isFinishing reports whether the message's handler has finished. Such a message stays live when
+// the broker requeues it, so that it is not handled again.
+func (s *liveSet) isFinishing(v *liveMessage) bool {
+	return v.leaving || v.own && s.shard.HandlerFinished(&v.entry)
+}
+
+// untrackRequeued stops tracking a message that has returned to the broker.
+func (s *liveSet) untrackRequeued(v *liveMessage) {
+	s.untrack(v)
+	if v.copyID.Copy > 0 {
+		s.owner.inTransit.add(v.copyID, 0)
+	}
+}
+
+// track adds a message to the live set.
+func (s *liveSet) track(v *liveMessage) {
+	s.byKey[v.entry.Key] = v
+	v.queue.live++
+	if v.own {
+		s.byCopyID[v.copyID] = v
+	}
+}
+
+// hasSeen reports whether a copy is live or was settled recently.
+func (s *liveSet) hasSeen(id driver.CopyID) bool { return s.byCopyID[id] != nil || s.settled.Has(id) }
+
+// untrack removes a message from the live set.
+func (s *liveSet) untrack(v *liveMessage) {
+	if s.byKey[v.entry.Key] != v {
+		return
+	}
+	delete(s.byKey, v.entry.Key)
+	v.queue.live--
+	if s.byCopyID[v.copyID] == v {
+		delete(s.byCopyID, v.copyID)
+	}
+}
+
+// Settle acknowledges the delivery.
+func (s *liveSet) Settle(e *broker.Entry, counter broker.Counter) { s.settle(e, counter, nil) }
+
+// SettleSync acknowledges the delivery and then calls Shard.Settled.
+func (s *liveSet) SettleSync(e *broker.Entry, counter broker.Counter) {
+	s.settle(e, counter, func() { s.shard.Settled(e) })
+}
+
+// settle updates the counters immediately. If the acknowledgment is lost, the redelivery is
+// recognized and acknowledged again. The exception is an external message, whose redelivery looks
+// like a new message.
+func (s *liveSet) settle(e *broker.Entry, counter broker.Counter, then func()) {
+	v := s.byKey[e.Key]
+	if v == nil || v.leaving {
+		return
+	}
+	s.untrack(v)
+	s.retryStates.deleteRetryState(v)
+	s.ledger.Count(v.queue.queue, counter, 1)
+	if !v.own { // an external message was never counted as published
+		s.ledger.Count(v.queue.queue, ledger.Surplus, 1)
+	}
+	if v.own && then == nil {
+		s.acknowledge(v, nil)
+		return
+	}
+	s.acknowledge(v, func(confirmed bool) {
+		if confirmed && then == nil {
+			return
+		}
+		s.post(func() {
+			if !confirmed && !v.own {
+				s.ledger.Count(v.queue.queue, ledger.Superseded, 1)
+			}
+			if then != nil {
+				then()
+			}
+		})
+	})
+}
+
+// acknowledge settles the delivery in its session and remembers it for a while, in case the
+// acknowledgment does not reach the broker.
+func (s *liveSet) acknowledge(v *liveMessage, done func(confirmed bool)) {
+	if v.own {
+		s.settled.Add(v.copyID)
+	}
+	v.session.Settle(v.tag, done)
+}
+
+// Requeue returns an entry to its queue.
+func (s *liveSet) Requeue(e *broker.Entry) {
+	v := s.byKey[e.Key]
+	if v == nil || v.leaving {
+		return
+	}
+	s.untrackRequeued(v)
+	v.session.Requeue(v.tag)
+}
+
+// returnTag is the commit tag of a retry state. The entry can be delivered again after the commit.
+type returnTag struct {
+	s    *liveSet
+	v    *liveMessage
+	meta message.Meta
+}
+
+// Return persists the entry's retry state and keeps the entry in its queue.
+func (s *liveSet) Return(e *broker.Entry, meta message.Meta) bool {
+	v := s.byKey[e.Key]
+	if v == nil || v.leaving {
+		return false
+	}
+	meta.Queue = v.queue.queue
+	if err := s.retryStates.saveRetryState(v.retryStateID, &meta, &returnTag{s, v, meta}); err != nil {
+		s.log.Error("failed to persist retry state", "queue", v.queue.queue, "message_id", e.ID, "error", err)
+		return false
+	}
+	v.hasRetryState = true
+	return true
+}
+
+// Committed makes the entry deliverable again.
+func (r *returnTag) Committed() {
+	v := r.v
+	if r.s.byKey[v.entry.Key] != v {
+		return // the broker redelivers the message
+	}
+	if v.lost { // the broker redelivers the message, and its saved state is loaded then
+		r.s.untrackRequeued(v)
+		r.s.shard.Lost(&v.entry)
+		return
+	}
+	v.meta = r.meta
+	v.syncEntry()
+	r.s.shard.Returned(&v.entry)
+}

@@ -1,0 +1,144 @@
+package remote
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+)
+
+func TestSettle_LostAcknowledgmentIsRepeatedWithoutDelivery(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		first := f.deliver(own(1))
+		f.Settle(f.shard.entry, ledger.Acknowledged)
+		f.lose(first)
+		want(f, "acknowledgments of the redelivery", f.deliver(own(1)).acknowledged, 1)
+		want(f, "acknowledged counter", f.ledger.counts[ledger.Acknowledged], 1)
+		f.wantEvents("arrived")
+		redriven := own(1)
+		redriven.Meta.Generation = 1
+		f.deliver(redriven)
+		f.wantEvents("arrived")
+	})
+}
+
+func TestSettleSync_WaitsForLateConfirmation(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		session := f.deliver(own(1))
+		f.SettleSync(f.shard.entry, ledger.Acknowledged)
+		f.advance(time.Minute)
+		f.wantEvents("arrived")
+		session.confirm(true)
+		f.advance(0)
+		f.wantEvents("settled")
+	})
+}
+
+func TestSettle_CountsExternalMessageAsSurplus(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		session := f.deliver(driver.Delivery{Message: &message.Message{}})
+		f.Settle(f.shard.entry, ledger.Acknowledged)
+		session.confirm(false)
+		f.advance(0)
+		want(f, "surplus", f.ledger.counts[ledger.Surplus], 1)
+		want(f, "superseded", f.ledger.counts[ledger.Superseded], 1)
+	})
+}
+
+func TestArrive_AcknowledgesMessageWrittenTwice(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		want(f, "acknowledgments", f.deliver(own(1), own(1)).acknowledged, 1)
+		want(f, "live", f.LiveCount("q"), 1)
+		f.wantEvents("arrived")
+	})
+}
+
+func TestArrive_RedeliveryReplacesRunningDelivery(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		d := own(1)
+		d.BrokerID = "7"
+		f.deliver(d)
+		want(f, "acknowledgments", f.deliver(d).acknowledged, 0)
+		f.wantEvents("arrived", "lost", "arrived")
+	})
+}
+
+func TestArrive_DelaysMessageThatIsNotDue(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		d := own(1)
+		d.Meta.Due = time.Now().Add(time.Hour).UnixNano()
+		f.wantCopies(f.deliver(d), 1, 0)
+		f.wantEvents()
+		d.Copy = 1
+		d.Meta.Queue = "q"
+		f.MarkReleased([]driver.StoredMessage{{Message: d.Message, Meta: d.Meta}}, "operator", func(err error) { f.shard.record(fmt.Sprint(err)) })
+		f.deliver(d)
+		f.wantEvents("<nil>", "arrived")
+		want(f, "due time after the release", f.shard.entry.Due, 0)
+	})
+}
+
+func TestArrive_RequeuesWhilePaused(t *testing.T) {
+	run(t, func(f *fixture) {
+		q := f.addQueue("q")
+		f.Pause("q", func(quiet bool) { f.shard.record(fmt.Sprint("quiet ", quiet)) })
+		f.advance(0)
+		want(f, "window", q.window, 0)
+		want(f, "requeued", f.deliver(own(1)).requeued, 1)
+		f.wantEvents("quiet true")
+	})
+}
+
+func TestSessionLost_DropsRunningDeliveryOnly(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		f.deliver(own(1))
+		session := f.deliver(own(2))
+		f.lose(session)
+		f.Settle(f.shard.entry, ledger.Acknowledged)
+		f.conn.queues["q"].sink.Arrived(session, []driver.Delivery{own(3)})
+		f.advance(0)
+		f.wantEvents("arrived", "arrived", "lost")
+		want(f, "acknowledgments in the lost session", session.acknowledged, 0)
+		want(f, "live", f.LiveCount("q"), 1)
+	})
+}
+
+func TestSessionLost_AppliesFinishedOutcomeToRedelivery(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		f.shard.finished = true
+		f.lose(f.deliver(own(1)))
+		second := f.deliver(own(1))
+		f.wantEvents("arrived")
+		want(f, "acknowledgments before the outcome", second.acknowledged, 0)
+		f.Settle(f.shard.entry, ledger.Acknowledged)
+		want(f, "acknowledgments", second.acknowledged, 1)
+	})
+}
+
+func TestReturn_AttemptSurvivesFailover(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		f.deliver(own(1))
+		f.Return(f.shard.entry, message.Meta{Attempt: 3})
+		f.wantEvents("arrived")
+		f.advance(0)
+		f.wantEvents("returned")
+		f.failOver()
+		f.addQueue("q")
+		f.deliver(own(1))
+		want(f, "attempt", f.shard.entry.Attempt, 3)
+		f.Settle(f.shard.entry, ledger.Acknowledged)
+		want(f, "metadata entries, including the queue's", len(f.ledger.metadata), 1)
+	})
+}

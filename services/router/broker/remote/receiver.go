@@ -1,0 +1,120 @@
+package remote
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+)
+
+// receiver runs the consumers of a shard's queues and passes their deliveries to the shard.
+type receiver struct {
+	*shardEnv
+
+	topology *topology
+	live     *liveSet
+	copier   *copier
+}
+
+// Demand sets the queue's prefetch window and starts consuming if necessary.
+func (s *receiver) Demand(queue string, d broker.Demand) {
+	p := s.topology.queues[queue]
+	if p == nil && d == (broker.Demand{}) {
+		return // nothing to record for an unused queue
+	}
+	p, err := s.topology.useQueue(queue)
+	if err != nil {
+		s.log.Error("queue is not valid on this broker", "queue", queue, "error", err)
+		return
+	}
+	p.demand = d
+	if p.consumer == nil {
+		if d.Window == 0 {
+			return
+		}
+		p.consumer = s.conn.Consume(s.ctx, p.handle, sink{s, p})
+		p.consumer.SetTopic(p.topic)
+	}
+	p.consumer.SetPrefetch(d.Window, s.topology.resolveSpec(p), driver.QueueSpec{FIFO: d.FIFO, MaxPriority: d.MaxPriority})
+}
+
+// pauseTimeout limits the wait for a consumer to become idle.
+const pauseTimeout = 5 * time.Second
+
+// Pause stops consuming the queue and calls done on the shard's goroutine once deliveries have
+// stopped. quiet is true if no message arrived or was requeued in the meantime.
+func (s *receiver) Pause(queue string, done func(quiet bool)) {
+	p := s.topology.queues[queue]
+	if p == nil || p.consumer == nil {
+		s.post(func() { done(true) })
+		return
+	}
+	s.Demand(queue, broker.Demand{FIFO: p.demand.FIFO, MaxPriority: p.demand.MaxPriority})
+	received, consumer := p.arrivals, p.consumer
+	s.owner.running.Go(func() {
+		ctx, cancel := context.WithTimeout(s.ctx, pauseTimeout)
+		defer cancel()
+		quiet := consumer.WaitIdle(ctx)
+		s.post(func() { done(quiet && p.arrivals == received) })
+	})
+}
+
+// sink receives the deliveries of one queue.
+type sink struct {
+	s *receiver
+	p *queueState
+}
+
+// Arrived implements driver.Sink.
+func (k sink) Arrived(session driver.Session, batch []driver.Delivery) {
+	k.s.post(func() {
+		if session.Closed() {
+			return // the broker redelivers them
+		}
+		k.p.arrivals += len(batch)
+		k.p.lastArrival = time.Now()
+		for i := range batch {
+			if k.p.demand.Window == 0 { // the message was already on the wire when consumption stopped
+				session.Requeue(batch[i].Tag)
+				continue
+			}
+			k.s.arrive(k.p, session, &batch[i])
+		}
+	})
+}
+
+// Lost implements driver.Sink.
+func (k sink) Lost(session driver.Session) { k.s.post(func() { k.s.live.onSessionLost(session) }) }
+
+// arrive processes one delivery. A message that is already live or was recently settled is a
+// duplicate: either its copy was written twice or its acknowledgment was lost.
+func (s *receiver) arrive(p *queueState, session driver.Session, d *driver.Delivery) {
+	m, meta := d.Message, d.Meta
+	meta.Queue = p.queue
+	v := &liveMessage{message: m, meta: meta, queue: p, own: d.Own, session: session, tag: d.Tag, brokerID: d.BrokerID, segment: ledger.Key(d.Segment), redelivered: d.Redelivered}
+	v.copyID = driver.CopyID{Queue: meta.Queue, ID: m.ID, Generation: meta.Generation, Copy: d.Copy}
+	if v.own && s.live.handleDuplicate(v) {
+		return
+	}
+	s.owner.inTransit.remove(v.copyID)
+	if v.retryStateID = cmp.Or(d.Fingerprint, m.ID); v.retryStateID == m.ID || d.Redelivered { // otherwise any saved state belongs to an identical message
+		s.live.retryStates.loadRetryState(v)
+	}
+	v.entry = broker.Entry{
+		Key: s.shard.NextKey(), ID: m.ID, Queue: &p.ledgerQueue, Size: m.Size(), Priority: m.Priority,
+		Group: message.GroupHash(m.Group), Generation: meta.Generation,
+	}
+	v.syncEntry()
+	s.live.track(v)
+	if !v.hasRetryState && v.meta.Due > time.Now().Add(time.Second).UnixNano() {
+		s.copier.Retry(&v.entry, v.meta) // not yet due: the broker's clock is ahead or its maximum delay is too short
+		return
+	}
+	if !s.copier.resumeInterruptedCopy(v) {
+		s.shard.Arrived(&v.entry, m)
+	}
+}

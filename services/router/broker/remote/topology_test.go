@@ -1,0 +1,58 @@
+package remote
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+)
+
+func TestUnbind_HoldsPublishesAndResumesAfterFailover(t *testing.T) {
+	run(t, func(f *fixture) {
+		q := f.addQueue("q")
+		f.addQueue("other")
+		q.err = driver.ErrUnconfirmed
+		f.Unbind("q", "t")
+		f.publish("1", "other")
+		f.wantWritten("")
+		f.advance(0)
+		f.wantWritten("1")
+		want(f, "topic after a failed unbind", q.topic, "t")
+		q.err = nil
+		f.failOver()
+		f.advance(0)
+		want(f, "topic after the failover", q.topic, "")
+	})
+}
+
+func TestDeleteQueue_RetriesAndResumesAfterFailover(t *testing.T) {
+	run(t, func(f *fixture) {
+		q := f.addQueue("q")
+		q.err = driver.ErrUnconfirmed
+		f.DeleteQueue("q")
+		f.advance(0)
+		f.failOver()
+		f.advance(0)
+		want(f, "HasQueue", f.HasQueue("q"), false)
+		want(f, "metadata entries while the queue exists", len(f.ledger.metadata), 1)
+		q.err = nil
+		f.advance(minRemoveBackoff)
+		want(f, "queue exists", q.exists, false)
+		want(f, "metadata entries", len(f.ledger.metadata), 0)
+	})
+}
+
+func TestDemand_ChangesSpecUnlessQueuesAreImmutable(t *testing.T) {
+	t.Parallel()
+	for immutable, wantPriority := range map[bool]uint8{false: 9, true: 5} {
+		t.Run(fmt.Sprint(immutable), func(t *testing.T) {
+			run(t, func(f *fixture) {
+				f.Demand("q", broker.Demand{Window: 1, MaxPriority: 5})
+				f.failOver()
+				f.Demand("q", broker.Demand{Window: 1, MaxPriority: 9})
+				want(f, "spec", f.conn.queues["q"].spec, driver.QueueSpec{Known: true, MaxPriority: wantPriority})
+			}, func(i *driver.Info) { i.ImmutableQueues = immutable })
+		})
+	}
+}
