@@ -21,6 +21,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/drivertest"
 	"github.com/waybill-mq/waybill/test/conformance"
 	"github.com/waybill-mq/waybill/test/harness"
 )
@@ -145,4 +146,14 @@ func TestPlainAcceptor_KeepsFullDestinationNames(t *testing.T) {
 	if err := publish(client.Queue("plain", "taken"), nil); protocol.CodeOf(err) != protocol.CodeConflict || !strings.Contains(err.Error(), "elsewhere") {
 		t.Errorf("publishing to a queue whose name is taken: %v", err)
 	}
+}
+
+// TestDriver runs the driver suite, without a mesh.
+func TestDriver(t *testing.T) {
+	server := live.SharedArtemis(t)
+	proxy := harness.NewProxy(t, server.Address())
+	drivertest.Run(t, drivertest.Options{
+		Adapter: artemis.Adapter, Config: map[string]any{"url": strings.Replace(server.URL(), server.Address(), proxy.Address(), 1)},
+		Disconnect: func(*testing.T) { proxy.Cut() },
+	})
 }

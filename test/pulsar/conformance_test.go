@@ -17,6 +17,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/drivertest"
 	adapter "github.com/waybill-mq/waybill/services/router/broker/pulsar"
 	"github.com/waybill-mq/waybill/test/conformance"
 )
@@ -82,4 +83,15 @@ func putPulsar(t *testing.T, address, namespace, queue string, headers map[strin
 	if _, err := p.Send(t.Context(), m); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// TestDriver runs the driver suite, without a mesh.
+func TestDriver(t *testing.T) {
+	t.Parallel()
+	server := live.SharedPulsar(t)
+	namespace := server.Namespace(t)
+	drivertest.Run(t, drivertest.Options{
+		Adapter: adapter.Adapter, Config: map[string]any{"url": server.URL(), "admin_url": server.AdminURL(), "tenant": live.Tenant, "namespace": namespace},
+		Disconnect: func(t *testing.T) { server.Unload(t, namespace) },
+	})
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/drivertest"
 	"github.com/waybill-mq/waybill/services/router/broker/rabbitmq"
 	"github.com/waybill-mq/waybill/test/conformance"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -106,4 +107,15 @@ func inTable(value any) any {
 	default:
 		return v
 	}
+}
+
+// TestDriver runs the driver suite, without a mesh.
+func TestDriver(t *testing.T) {
+	t.Parallel()
+	server := live.SharedRabbitMQ(t)
+	address := server.VirtualHost(t)
+	drivertest.Run(t, drivertest.Options{
+		Adapter: rabbitmq.Adapter, Config: map[string]any{"amqp_url": address},
+		Disconnect: func(t *testing.T) { server.CloseConnections(t, address) },
+	})
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest"
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
+	"github.com/waybill-mq/waybill/services/router/broker/drivertest"
 	"github.com/waybill-mq/waybill/services/router/broker/redis"
 	"github.com/waybill-mq/waybill/test/conformance"
 )
@@ -17,4 +18,9 @@ func TestConformance(t *testing.T) {
 	target := m.Target(redis.Name, redis.Capabilities)
 	target.Disconnect = func(t *testing.T) { server.CloseConnections(t) }
 	brokertest.RunPubSub(t, target)
+}
+
+// TestDriver runs the driver suite, without a mesh.
+func TestDriver(t *testing.T) {
+	drivertest.Run(t, drivertest.Options{Adapter: redis.Adapter, Config: map[string]any{"redis_url": live.SharedRedis(t).URL()}})
 }

@@ -120,6 +120,15 @@ func Redriven(d *driver.Delivery, actor string) *driver.Outgoing {
 	return &driver.Outgoing{Kind: driver.KindPublish, Message: d.Message, Meta: &meta}
 }
 
+// Released returns a copy of a delayed message for immediate delivery. It keeps the copy number, so
+// that a duplicate is detected if the original also expires.
+func Released(d *driver.Delivery, actor string) *driver.Outgoing {
+	meta := d.Meta
+	meta.Due, meta.Reason = 0, ""
+	meta.AddEvent(message.Event{Kind: message.EventReleased, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})
+	return &driver.Outgoing{Kind: driver.KindRetry, Message: d.Message, Meta: &meta, Copy: d.Copy}
+}
+
 // AwaitConfirms waits for n write results and returns the first error.
 func AwaitConfirms(ctx context.Context, n int, results <-chan error) error {
 	for range n {

@@ -4,11 +4,10 @@ package rabbitmq
 
 import (
 	"context"
-	"time"
 
-	"github.com/waybill-mq/waybill/internal/message"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
 // BrowseDelayed reads the holding queues. A message does not expire while it is being read, but
@@ -25,7 +24,7 @@ func (b *Broker) BrowseDelayed(ctx context.Context, queue string, delays []int64
 // ApplyDelayedOp releases or discards messages in the holding queues.
 func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, delays []int64, a driver.AdminOp) (sum int64, err error) {
 	err = b.eachHolding(queue, delays, func(n names, holding string) error {
-		count, err := b.applyOp(ctx, browser{name: holding}, n, a, released)
+		count, err := b.applyOp(ctx, browser{name: holding}, n, a, driverutil.Released)
 		sum += count
 		return err
 	})
@@ -56,13 +55,4 @@ func (b *Broker) eachHolding(queue string, delays []int64, f func(n names, holdi
 		}
 	}
 	return nil
-}
-
-// released returns a copy of a delayed message for immediate delivery. It keeps the copy number, so
-// that a duplicate is detected if the original also expires.
-func released(d *driver.Delivery, actor string) *driver.Outgoing {
-	meta := d.Meta
-	meta.Due, meta.Reason = 0, ""
-	meta.AddEvent(message.Event{Kind: message.EventReleased, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: meta.Attempt, Actor: actor})
-	return &driver.Outgoing{Kind: driver.KindRetry, Message: d.Message, Meta: &meta, Copy: d.Copy}
 }
