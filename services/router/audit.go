@@ -8,10 +8,11 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
 // audit compares the shard's counters with the messages in its ledger and on remote brokers.
-func (o *ownedShard) audit(ctx context.Context, _ protocol.Empty) (protocol.LedgerAudit, error) {
+func (o *shardHandle) Audit(ctx context.Context, _ protocol.Empty) (protocol.LedgerAudit, error) {
 	var unavailable []string
 	var queues []protocol.AuditOnBroker
 	local, err := queryShard(ctx, o, func(sh *shard) ledger.Audit {
@@ -46,7 +47,7 @@ func (o *ownedShard) audit(ctx context.Context, _ protocol.Empty) (protocol.Ledg
 	}
 	slices.SortFunc(queues, bySeverity)
 	slices.Sort(unavailable)
-	reply := shardhost.NewAuditReply(o.ref.name, &local)
+	reply := shardhost.NewAuditReply(o.name, &local)
 	reply.OnBrokers, reply.UnavailableBrokers = queues[:min(len(queues), protocol.MaxAuditGaps)], slices.Compact(unavailable)
 	return reply, err
 }
@@ -67,7 +68,7 @@ type commitSignal chan struct{}
 func (c commitSignal) Committed() { close(c) }
 
 // acceptLoss accepts the shard's confirmed shortfalls. It replies once that is committed.
-func (o *ownedShard) acceptLoss(ctx context.Context, q protocol.AcceptLossRequest) (protocol.AcceptLossReply, error) {
+func (o *shardHandle) AcceptLoss(ctx context.Context, q protocol.AcceptLossRequest) (protocol.AcceptLossReply, error) {
 	var reply protocol.AcceptLossReply
 	committed := make(commitSignal)
 	failed, err := queryShard(ctx, o, func(sh *shard) error {
@@ -86,7 +87,7 @@ func (o *ownedShard) acceptLoss(ctx context.Context, q protocol.AcceptLossReques
 	case <-committed:
 		return reply, nil
 	case <-o.running.Done():
-		return reply, errShardMoving
+		return reply, publish.ErrShardMoving
 	case <-ctx.Done():
 		return reply, ctx.Err()
 	}
