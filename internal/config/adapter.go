@@ -29,10 +29,6 @@ type RabbitMQ struct {
 	PriorityField string `json:"priority_field"`
 }
 
-// FIFO reports whether subscribers that do not set a queue type default to FIFO. An unknown mode is
-// treated as standard.
-func (r RabbitMQ) FIFO() bool { return r.QueueMode == string(protocol.TypeFIFO) }
-
 // RabbitMQOf returns the RabbitMQ configuration of a. It reports false if a is another kind of
 // adapter or cannot be decoded.
 func RabbitMQOf(a protocol.Adapter) (RabbitMQ, bool) {

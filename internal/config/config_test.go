@@ -95,14 +95,10 @@ func TestCheck_RabbitMQKeys(t *testing.T) {
 	if !is || got != want || len(r.Problems)+len(r.Warnings) > 0 || r.Config.RunJobsIn != "worker" {
 		t.Errorf("defaults: got %+v, problems %v, warnings %v", got, r.Problems, r.Warnings)
 	}
-	for mode, c := range map[string]struct {
-		fifo   bool
-		warned int
-	}{"fifo": {true, 0}, "standard": {false, 0}, "x": {false, 1}, "FIFO": {false, 1}} {
+	for mode, warned := range map[string]int{"fifo": 0, "standard": 0, "x": 1, "FIFO": 1} {
 		r := config.Check(adapter(map[string]any{"queue_mode": mode}))
-		got, _ := config.RabbitMQOf(r.Config.Adapter)
-		if r.Err() != nil || got.FIFO() != c.fifo || len(r.Warnings) != c.warned {
-			t.Errorf("queue_mode %s: got FIFO %v, problems %v, warnings %v", mode, got.FIFO(), r.Problems, r.Warnings)
+		if r.Err() != nil || len(r.Warnings) != warned {
+			t.Errorf("queue_mode %s: got problems %v and warnings %v, want %d warnings", mode, r.Problems, r.Warnings, warned)
 		}
 	}
 	for key, value := range map[string]any{"max_attempts": int64(0), "prefetch_count": int64(0), "priority_field": "", "queue_mode": int64(3)} {
@@ -166,11 +162,11 @@ func TestParsePartial_ValidatesFormatOnly(t *testing.T) {
 
 func TestParse_ReportsInvalidKeys(t *testing.T) {
 	for text, want := range map[string]string{
-		"adapter: {name: memory}":                                         "line 1, key adapter.name: invalid value \"memory\": must be artemis, builtin, pulsar, rabbitmq, redis, file_based or in_memory",
+		"adapter: {name: memory}":                                         "line 1, key adapter.name: invalid value \"memory\": must be artemis, builtin, custom, pulsar, rabbitmq, redis, file_based or in_memory",
 		"adapter: {name: 3}":                                              "line 1, key adapter.name: invalid value 3",
 		"adapter: {config: {url: 'stomp://a:61613'}}":                     "key adapter.config.url: unknown key; valid keys are file_path, save_interval_ms, store_method; the key belongs to artemis: also set the name, for example {name: artemis, config: {url: \"stomp://host:61613\"}}",
-		"adapter: {name: stomp, config: {url: 'stomp://a:1'}}":            "key adapter.name: invalid value \"stomp\": must be artemis, builtin, pulsar, rabbitmq, redis, file_based or in_memory, for example {name: artemis, config: {url: ",
-		"brokers: {b: {config: {url: 'stomp://a:61613'}}}":                "key brokers.b.name: missing value: must be artemis, pulsar, rabbitmq or redis, for example {name: artemis, config: {url: \"stomp://host:61613\"}}",
+		"adapter: {name: stomp, config: {url: 'stomp://a:1'}}":            "key adapter.name: invalid value \"stomp\": must be artemis, builtin, custom, pulsar, rabbitmq, redis, file_based or in_memory, for example {name: artemis, config: {url: ",
+		"brokers: {b: {config: {url: 'stomp://a:61613'}}}":                "key brokers.b.name: missing value: must be artemis, custom, pulsar, rabbitmq or redis, for example {name: artemis, config: {url: \"stomp://host:61613\"}}",
 		"brokers: {b: {config: {admin_url: 'http://a:1'}}}":               "for example {name: pulsar, config: {url: \"pulsar://host:6650\", admin_url: ",
 		"adapter: {name: rabbitmq, config: {amqp_url: 'amqp://a:99999'}}": "key adapter.config.amqp_url: invalid port 99999: must be a number from 1 to 65535",
 		"brokers: {b: {config: {redis_url: 'redis://a:1'}}}":              "for example {name: redis, ",

@@ -48,14 +48,3 @@ func TestCheck_RejectsNamedQueuesOnTopicOnlyBroker(t *testing.T) {
 		t.Errorf("got %v, want UNSUPPORTED", r.Err())
 	}
 }
-
-func TestIsMeshDelay_ReadsDelayKey(t *testing.T) {
-	for text, want := range map[string]bool{
-		"adapter: {name: rabbitmq}": false, "adapter: {name: rabbitmq, config: {delay: native}}": false,
-		"adapter: {name: rabbitmq, config: {delay: mesh}}": true, "adapter: {name: artemis, config: {delay: mesh}}": true, "adapter: {name: redis}": false, "adapter: {}": false,
-	} {
-		if c := config.Check(mustParse(t, text)); c.Err() != nil || config.IsMeshDelay(c.Config.Adapter) != want {
-			t.Errorf("%s: %v, %v", text, config.IsMeshDelay(c.Config.Adapter), c.Err())
-		}
-	}
-}
