@@ -45,7 +45,7 @@ func urlValidator(example string, schemes ...string) func(text string) error {
 			case strings.Contains(at.Host, ","):
 				return errors.New("URL lists several hosts: use a single host or a load balancer")
 			case at.Port() != "" && !isPort(at.Port()):
-				return fmt.Errorf("invalid port %s: must be a number from 1 to %d", at.Port(), math.MaxUint16)
+				return fmt.Errorf("invalid port: must be a number from 1 to %d", math.MaxUint16) // without a host, the port is the password
 			case at.Hostname() != "" && slices.Contains(schemes, at.Scheme):
 				return nil
 			}

@@ -22,7 +22,7 @@ func ArtemisOf(a protocol.Adapter) (Artemis, bool) {
 
 func artemisKeys() []Key {
 	return []Key{
-		{Name: "url", Default: DefaultSTOMPURL, Check: urlValidator(DefaultSTOMPURL, "stomp", "stomps"), Doc: "URL of the Artemis STOMP acceptor, with user and password if required. Use stomps:// for TLS."},
+		{Name: "url", Default: DefaultSTOMPURL, Secret: true, Check: urlValidator(DefaultSTOMPURL, "stomp", "stomps"), Doc: "URL of the Artemis STOMP acceptor, with user and password if required. Use stomps:// for TLS."},
 		caKey(),
 		delayKey(),
 		externalConsumersKey(),

@@ -159,8 +159,11 @@ func (c *checker) checkKnown(keys []Key, at string, given map[string]any) map[st
 
 // rejectUnknown records a problem for each unrecognized key of a section.
 func (c *checker) rejectUnknown(keys []Key, at string, given map[string]any) {
-	for _, name := range slices.Sorted(maps.Keys(given)) {
+	names := slices.Sorted(maps.Keys(given))
+	hasSecret := slices.ContainsFunc(names, startsSecret)
+	for _, name := range names {
 		if findKey(keys, name) == nil {
+			name = printableName(name, hasSecret && given[name] == nil)
 			c.problems = append(c.problems, Problem{Key: join(at, name), Unknown: true, Text: "unknown key; valid keys are " + formatKeyNames(keys)})
 		}
 	}
@@ -389,6 +392,8 @@ func (k *Key) checkScalar(value any) error {
 func (k *Key) checkText(value any) error {
 	text, is := value.(string)
 	switch {
+	case !is && k.Secret:
+		return fmt.Errorf("invalid value: must be %s (put strings in quotes)", k.describeType())
 	case !is:
 		return fmt.Errorf("invalid value %s: must be %s (put strings in quotes)", formatValue(value), k.describeType())
 	case len(k.Allowed) > 0 && !slices.Contains(k.Allowed, text):
@@ -399,8 +404,15 @@ func (k *Key) checkText(value any) error {
 	return nil
 }
 
-// formatValue formats a value for an error message, redacted and truncated to 64 characters.
+// formatValue formats a value for an error message, redacted and truncated to 64 characters. It
+// omits the contents of a list or mapping, which may include secrets.
 func formatValue(value any) string {
+	switch value.(type) {
+	case []any:
+		return "[…]"
+	case map[string]any:
+		return "{…}"
+	}
 	data, err := json.Marshal(value)
 	if err != nil {
 		return fmt.Sprintf("%.64v", value)

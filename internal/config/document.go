@@ -3,6 +3,7 @@ package config
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"math"
@@ -20,7 +21,7 @@ func ParseDocument(data []byte) (Document, error) {
 	d.UseNumber()
 	var tree map[string]any
 	if err := d.Decode(&tree); err != nil || d.More() {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid configuration %.64q: must be a JSON object", data)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid configuration: must be a JSON object")
 	}
 	plain, err := normalizeMap(tree)
 	if err != nil {
@@ -142,6 +143,8 @@ func normalize(value any) (any, error) {
 			}
 		}
 		return out, nil
+	case map[any]any:
+		return nil, errors.New("mapping keys must be strings (put them in quotes)")
 	default:
 		return nil, fmt.Errorf("unsupported value %v (put strings in quotes)", v)
 	}
@@ -156,6 +159,9 @@ func normalizeMap(m map[string]any) (map[string]any, error) {
 	out := make(map[string]any, len(m))
 	for key, inner := range m {
 		value, err := normalize(inner)
+		if err != nil && startsSecret(key) {
+			return nil, fmt.Errorf("unsupported value under key %s", printableName(key, false))
+		}
 		if err != nil {
 			return nil, err
 		}

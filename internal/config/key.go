@@ -29,6 +29,8 @@ type Key struct {
 	Default any
 	// Required means that the key must be set whenever its parent is.
 	Required bool
+	// Secret means that the value may contain credentials. It is never printed unmasked.
+	Secret bool
 	// Min and Max are the inclusive bounds of a Number.
 	Min, Max int64
 	// Allowed lists the valid values of a Text. If it is empty, any value is valid.

@@ -80,7 +80,7 @@ func builtinKeys() []Key {
 
 func rabbitKeys() []Key {
 	return []Key{
-		{Name: "amqp_url", Default: DefaultAMQPURL, Check: urlValidator(DefaultAMQPURL, "amqp", "amqps"), Doc: "RabbitMQ URL. Use amqps:// for TLS."},
+		{Name: "amqp_url", Default: DefaultAMQPURL, Secret: true, Check: urlValidator(DefaultAMQPURL, "amqp", "amqps"), Doc: "RabbitMQ URL. Use amqps:// for TLS."},
 		caKey(),
 		{Name: "prefix", Default: scope.DefaultAMQPPrefix, Check: scope.CheckAMQPPrefix, Doc: "Name prefix of exchanges and of the queues of observers, consumer groups and named queues."},
 		{

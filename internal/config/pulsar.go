@@ -34,8 +34,8 @@ func PulsarOf(a protocol.Adapter) (Pulsar, bool) {
 
 func pulsarKeys() []Key {
 	return []Key{
-		{Name: "url", Default: DefaultPulsarURL, Check: urlValidator(DefaultPulsarURL, "pulsar", "pulsar+ssl"), Doc: "Pulsar service URL. Use pulsar://token:TOKEN@… for token authentication and pulsar+ssl:// for TLS."},
-		{Name: "admin_url", Default: DefaultPulsarAdminURL, Check: urlValidator(DefaultPulsarAdminURL, "http", "https"), Doc: "URL of the Pulsar admin API. Requests use the token from url."},
+		{Name: "url", Default: DefaultPulsarURL, Secret: true, Check: urlValidator(DefaultPulsarURL, "pulsar", "pulsar+ssl"), Doc: "Pulsar service URL. Use pulsar://token:TOKEN@… for token authentication and pulsar+ssl:// for TLS."},
+		{Name: "admin_url", Default: DefaultPulsarAdminURL, Secret: true, Check: urlValidator(DefaultPulsarAdminURL, "http", "https"), Doc: "URL of the Pulsar admin API. Requests use the token from url."},
 		caKey(),
 		{Name: "tenant", Default: scope.DefaultPulsarTenant, Check: scope.CheckToken, Doc: "Pulsar tenant that owns the namespace."},
 		{Name: "namespace", Default: scope.DefaultPulsarNamespace, Check: scope.CheckToken, Doc: "Pulsar namespace for the topics. It must already exist."},

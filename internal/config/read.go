@@ -7,6 +7,7 @@ import (
 	"io"
 	"maps"
 	"os"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -174,7 +175,8 @@ func (r *reader) document(text []byte) (document yaml.Node, err error) {
 	}
 }
 
-// recordLines recursively records the line of each mapping key and list entry.
+// recordLines recursively records the line of each mapping key and list entry. It replaces an
+// invalid value of a secret key with an empty list, so that no later error can quote the value.
 func (r *reader) recordLines(at string, n *yaml.Node) error {
 	if n.Kind == yaml.SequenceNode {
 		for i, entry := range n.Content {
@@ -189,10 +191,16 @@ func (r *reader) recordLines(at string, n *yaml.Node) error {
 	if n.Kind != yaml.MappingNode {
 		return nil
 	}
+	hasSecret := false
 	for i := 0; i+1 < len(n.Content); i += 2 {
 		name := n.Content[i]
+		hasSecret = hasSecret || startsSecret(name.Value)
+		if isSecret(at, name.Value) && !isStringOrEmpty(n.Content[i+1]) {
+			n.Content[i+1] = &yaml.Node{Kind: yaml.SequenceNode}
+		}
 		key := join(at, name.Value)
 		if tag := name.ShortTag(); name.Kind == yaml.ScalarNode && tag != "!!str" && tag != "!!merge" {
+			key = join(at, printableName(name.Value, hasSecret))
 			return protocol.Errorf(protocol.CodeInvalidArgs, "%s, line %d, key %s: key must be a string (put it in quotes)", r.path, name.Line, key)
 		}
 		r.lines[key] = name.Line
@@ -201,6 +209,14 @@ func (r *reader) recordLines(at string, n *yaml.Node) error {
 		}
 	}
 	return nil
+}
+
+// isStringOrEmpty reports whether n is a string, an alias of one, or a missing value.
+func isStringOrEmpty(n *yaml.Node) bool {
+	if n.Kind == yaml.AliasNode {
+		n = n.Alias
+	}
+	return n.Kind == yaml.ScalarNode && (n.ShortTag() == "!!str" || n.ShortTag() == "!!null" && n.Style&yaml.TaggedStyle == 0)
 }
 
 // formatProblem prefixes p with the file name and the line of its key or nearest ancestor.
@@ -215,11 +231,15 @@ func (r *reader) formatProblem(p Problem) string {
 	}
 }
 
+// quotedInput matches the parts of a YAML error that repeat a value from the file: the name of an
+// unknown anchor, and a list or mapping that was used as a key.
+var quotedInput = regexp.MustCompile(`(unknown anchor|invalid map key)\b.*`)
+
 // wrapYAMLError converts an error of the YAML library to INVALID_ARGS.
 func (r *reader) wrapYAMLError(err error) error {
 	text := strings.TrimPrefix(err.Error(), "yaml: ")
 	if types, ok := errors.AsType[*yaml.TypeError](err); ok && len(types.Errors) > 0 {
 		text = strings.Join(types.Errors, "; ")
 	}
-	return protocol.Errorf(protocol.CodeInvalidArgs, "%s: %s", r.path, text)
+	return protocol.Errorf(protocol.CodeInvalidArgs, "%s: %s", r.path, quotedInput.ReplaceAllString(text, "$1"))
 }

@@ -2,54 +2,119 @@ package config
 
 import (
 	"encoding/json"
+	"regexp"
+	"slices"
 	"strings"
+	"sync"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
-// Redacted returns a JSON value with its password fields and URL passwords masked.
-func Redacted(data json.RawMessage) json.RawMessage {
-	if len(data) == 0 {
-		return data
-	}
-	var value any
-	if json.Unmarshal(data, &value) != nil || !strings.Contains(string(data), "://") && !strings.Contains(string(data), secretKey) {
-		return data
-	}
-	return mustMarshal(redacted(value))
-}
+// passwordKey is not a key of any adapter, but a document from another version may contain it.
+const passwordKey = "password"
 
-// RedactDifference masks the secrets in d.
-func RedactDifference(d *protocol.ConfigDifference) {
-	for _, value := range []*json.RawMessage{&d.Before, &d.After} {
-		if *value != nil && strings.HasSuffix(d.Key, "."+secretKey) {
-			*value = mustMarshal(redact.Mask)
+// secretKeys returns the names of the keys whose values may contain a secret.
+var secretKeys = sync.OnceValue(func() []string {
+	names := []string{passwordKey}
+	for _, kind := range adapters() {
+		for i := range kind.keys {
+			if kind.keys[i].Secret {
+				names = append(names, kind.keys[i].Name)
+			}
 		}
-		*value = Redacted(*value)
+	}
+	return names
+})
+
+// isSecret reports whether the key name, under the path at, may contain a secret. A misplaced key
+// counts too, but a broker or queue with the same name does not.
+func isSecret(at, name string) bool {
+	return at != "brokers" && !strings.HasPrefix(at, "queue_configs") && slices.Contains(secretKeys(), name)
+}
+
+// Redacted returns a JSON value with its secrets masked. A URL keeps its user, host and path. Any
+// other value of a secret key is masked entirely.
+func Redacted(data json.RawMessage) json.RawMessage { return redactJSON("", data) }
+
+// redactJSON masks the secrets in the value of the key at.
+func redactJSON(at string, data json.RawMessage) json.RawMessage {
+	var value any
+	if json.Unmarshal(data, &value) != nil || value == nil {
+		return data
+	}
+	return mustMarshal(redactValue(at, value))
+}
+
+// RedactDifference masks the secrets in d. If d is nested in the value of a secret key, its path is
+// cut off at that key.
+func RedactDifference(d *protocol.ConfigDifference) {
+	var masked json.RawMessage
+	if key, isNested := enclosingSecret(d.Key); isNested {
+		d.Key, masked = key, mustMarshal(redact.Mask)
+	}
+	for _, value := range []*json.RawMessage{&d.Before, &d.After} {
+		if *value != nil && masked != nil {
+			*value = masked
+		}
+		*value = redactJSON(d.Key, *value)
 	}
 }
 
-const secretKey = "password"
+// enclosingSecret returns the outermost secret key among the ancestors of the key at.
+func enclosingSecret(at string) (key string, found bool) {
+	names := strings.Split(at, ".")
+	for _, name := range names[:len(names)-1] {
+		if isSecret(key, name) {
+			return join(key, name), true
+		}
+		key = join(key, name)
+	}
+	return "", false
+}
 
-func redacted(value any) any {
+// redactValue masks the secrets in the value of the key at. It modifies maps and slices in place.
+func redactValue(at string, value any) any {
+	dot := strings.LastIndexByte(at, '.')
+	name := at[dot+1:]
+	text, _ := value.(string)
+	switch {
+	case strings.Contains(text, "://") && name != passwordKey:
+		return redact.URL(text)
+	case isSecret(at[:max(dot, 0)], name):
+		return redact.Mask
+	}
 	switch v := value.(type) {
 	case map[string]any:
 		for key, inner := range v {
-			if _, isText := inner.(string); isText && key == secretKey {
-				v[key] = redact.Mask
-				continue
-			}
-			v[key] = redacted(inner)
+			v[key] = redactValue(join(at, key), inner)
 		}
 	case []any:
 		for i, inner := range v {
-			v[i] = redacted(inner)
-		}
-	case string:
-		if strings.Contains(v, "://") {
-			return redact.URL(v)
+			v[i] = redactValue(at, inner)
 		}
 	}
 	return value
+}
+
+// plainName matches the start of a name up to the first character that no key contains.
+var plainName = regexp.MustCompile(`^[\w.-]*`)
+
+// printableName returns the name of an invalid key for an error message. In a YAML flow mapping, a
+// missing space after a colon or a comma in an unquoted URL turns part of a secret into a key
+// without a value. isFragment reports that this may have happened to name.
+func printableName(name string, isFragment bool) string {
+	start := plainName.FindString(name)
+	switch {
+	case start != name && slices.Contains(secretKeys(), start):
+		return start + ":" + redact.Mask
+	case isFragment, strings.Contains(name, "@"):
+		return redact.Mask
+	}
+	return name
+}
+
+// startsSecret reports whether name is a secret key, with or without a value joined to it.
+func startsSecret(name string) bool {
+	return slices.Contains(secretKeys(), plainName.FindString(name))
 }
