@@ -42,3 +42,19 @@ func (c *Client) AllSubscriptions(ctx context.Context, q protocol.SubscriptionsR
 		q.Offset += len(page.Subscriptions)
 	}
 }
+
+// AllWorkers returns all registered workers, sorted by ID.
+func (c *Client) AllWorkers(ctx context.Context, q protocol.WorkersRequest) ([]protocol.Worker, error) {
+	all := []protocol.Worker{}
+	for {
+		page, err := requestPage(ctx, c.Workers, q)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, page.Workers...)
+		if !page.More || len(page.Workers) == 0 {
+			return all, nil
+		}
+		q.After = all[len(all)-1].ID
+	}
+}

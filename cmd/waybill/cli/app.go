@@ -1,16 +1,20 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"io"
 	"log/slog"
 	"os"
+	"os/user"
+	"strings"
 	"time"
 
 	"github.com/lmittmann/tint"
 	"github.com/nats-io/nats.go"
+	"golang.org/x/term"
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -132,9 +136,19 @@ func withAdmin[R any](a *app, timeout time.Duration, do func(context.Context, *a
 // isTerminal reports whether w is a terminal.
 func isTerminal(w any) bool {
 	f, ok := w.(*os.File)
-	if !ok {
-		return false
+	return ok && term.IsTerminal(int(f.Fd()))
+}
+
+// actorName returns user@host, which identifies the operator in message and configuration
+// histories.
+func actorName() string {
+	const maxBytes = 100 // fits protocol.MaxConfigActor, and a client name after the "cli/" prefix
+	name := cmp.Or(os.Getenv("USER"), unknown)
+	if u, err := user.Current(); err == nil {
+		name = u.Username
 	}
-	info, err := f.Stat()
-	return err == nil && info.Mode()&os.ModeCharDevice != 0
+	if host, err := os.Hostname(); err == nil {
+		name += "@" + host
+	}
+	return strings.ToValidUTF8(name[:min(len(name), maxBytes)], "")
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"sync"
@@ -79,8 +80,8 @@ func (m *benchResult) report(a *app) {
 		g.row(row.name, msText(row.l.Median), msText(row.l.P99), msText(row.l.Max))
 	}
 	g.write(a.stdout)
-	a.printf("%.0f messages/s published, stored (%s) and handled: %d of %d bytes in %.1f s over %s",
-		m.PerSecond, m.Durability, m.Messages, m.SizeBytes, m.Seconds, plural(int64(m.Routes), "route", "routes"))
+	a.printf("%v messages/s published, stored (%s) and handled: %v of %s in %.1f s over %s",
+		count(math.Round(m.PerSecond)), m.Durability, count(m.Messages), byteSize(int64(m.SizeBytes)), m.Seconds, plural(int64(m.Routes), "route", "routes"))
 }
 
 func msText(ms float64) string { return fmt.Sprintf("%.2f ms", ms) }
@@ -203,11 +204,13 @@ func (b *bench) throughput(ctx context.Context, within time.Duration, m *benchRe
 
 // await waits until n messages have been handled.
 func (b *bench) await(ctx context.Context, n int64) error {
-	ctx, cancel := context.WithTimeout(ctx, benchTimeout)
-	defer cancel()
+	deadline := time.Now().Add(benchTimeout)
 	for b.handled.Load() < n {
+		if !time.Now().Before(deadline) {
+			return protocol.Errorf(protocol.CodeTimeout, "%s stored but not handled within %v", plural(n-b.handled.Load(), "message was", "messages were"), benchTimeout)
+		}
 		if !mesh.Sleep(ctx, time.Millisecond) {
-			return protocol.Errorf(protocol.CodeTimeout, "%d messages were stored but not handled within %v", n-b.handled.Load(), requestTimeout)
+			return ctx.Err()
 		}
 	}
 	return nil

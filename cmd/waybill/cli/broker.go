@@ -11,8 +11,8 @@ import (
 )
 
 type brokerCmd struct {
-	Ls           brokerLsCmd           `cmd:"" help:"List brokers with their state, message counts and routes."`
-	Drain        brokerDrainCmd        `cmd:"" help:"Stop sending new messages to a broker while its backlog is delivered."`
+	Ls           brokerLsCmd           `cmd:"" help:"List brokers with their state and message counts."`
+	Drain        brokerDrainCmd        `cmd:"" help:"Stop sending new messages to a broker."`
 	Retire       brokerRetireCmd       `cmd:"" help:"Stop using a drained broker, which must be empty."`
 	Capabilities brokerCapabilitiesCmd `cmd:"" help:"List the features that each broker supports."`
 }
@@ -53,8 +53,8 @@ func (*brokerLsCmd) list(a *app) error {
 	})
 }
 
-func brokers(a *app, count bool) ([]protocol.BrokerInfo, error) {
-	return request(a, (*admin.Client).Brokers, count)
+func brokers(a *app, withCounts bool) ([]protocol.BrokerInfo, error) {
+	return request(a, (*admin.Client).Brokers, withCounts)
 }
 
 func stateOf(b *protocol.BrokerInfo) string {
@@ -92,11 +92,16 @@ func (c *brokerDrainCmd) Run(a *app) error {
 type brokerRetireCmd struct {
 	Broker string `arg:"" help:"Broker name, as listed by broker ls."`
 	Force  bool   `help:"Abandon the messages on the broker, even if it is unavailable."`
+
+	confirmFlag
 }
 
 func (c *brokerRetireCmd) Run(a *app) error {
 	var abandon []string
 	if c.Force {
+		if err := c.confirm(a, "Retire broker "+c.Broker+" and abandon its messages", nil); err != nil {
+			return err
+		}
 		abandon = []string{c.Broker}
 	}
 	return changeBroker(a, c.Broker, protocol.BrokerRetired, abandon)
@@ -110,7 +115,7 @@ func changeBroker(a *app, name string, state protocol.BrokerState, abandon []str
 		return err
 	}
 	i := slices.IndexFunc(all, func(b protocol.BrokerInfo) bool { return b.Name == name })
-	edit := protocol.ConfigEdit{Change: json.RawMessage("{}"), Abandon: abandon, Actor: configActorName()}
+	edit := protocol.ConfigEdit{Change: json.RawMessage("{}"), Abandon: abandon, Actor: actorName()}
 	switch {
 	case i < 0:
 		return protocol.Errorf(protocol.CodeNotFound, "unknown broker %.64q\n  next: list brokers with %s", name, command(a.flags.NATS, "broker ls"))

@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -9,7 +8,6 @@ import (
 	"io"
 	"log/slog"
 	"os"
-	"os/user"
 	"strconv"
 	"strings"
 	"time"
@@ -28,7 +26,7 @@ type configCmd struct {
 	Check    configCheckCmd    `cmd:"" help:"Validate a configuration file."`
 	Show     configShowCmd     `cmd:"" help:"Print the mesh configuration as YAML."`
 	Diff     configDiffCmd     `cmd:"" help:"Show the changes that applying a file would make."`
-	Apply    configApplyCmd    `cmd:"" help:"Apply a configuration file, keeping the keys that it omits."`
+	Apply    configApplyCmd    `cmd:"" help:"Apply a configuration file."`
 	History  configHistoryCmd  `cmd:"" help:"List recent configuration revisions."`
 	Rollback configRollbackCmd `cmd:"" help:"Restore the configuration of an earlier revision."`
 	Schema   configSchemaCmd   `cmd:"" help:"Print the JSON schema of configuration files."`
@@ -157,7 +155,7 @@ func (c *configShowCmd) Run(a *app) error {
 		return err
 	}
 	if stored.Revision > 0 {
-		a.printf("# revision %d, %s by %s", stored.Revision, stored.At.Local().Format(time.DateTime), revisionAuthor(&stored.ConfigRevision))
+		a.printf("# revision %d, %s by %s", stored.Revision, stored.At.Local().Format(time.DateTime), stored.Actor)
 	} else {
 		a.printf("# no stored configuration; showing the defaults")
 	}
@@ -233,6 +231,8 @@ type configApplyCmd struct {
 	Replace    bool    `help:"Reset omitted keys to their defaults and remove omitted queues."`
 	Purge      bool    `help:"Discard the jobs of removed queues."`
 	IfRevision *uint64 `help:"Apply only if the configuration is still at this revision." placeholder:"REVISION"`
+
+	confirmFlag
 }
 
 func (c *configApplyCmd) Run(a *app) error {
@@ -240,7 +240,12 @@ func (c *configApplyCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	edited, err := editConfig(a, protocol.ConfigEdit{Change: file.Document.JSON(), Replace: c.Replace, Purge: c.Purge, IfRevision: c.IfRevision, Actor: configActorName()})
+	if c.Purge {
+		if err := c.confirm(a, "Apply the configuration and discard the jobs of the queues that it removes", nil); err != nil {
+			return err
+		}
+	}
+	edited, err := editConfig(a, protocol.ConfigEdit{Change: file.Document.JSON(), Replace: c.Replace, Purge: c.Purge, IfRevision: c.IfRevision, Actor: actorName()})
 	if err != nil {
 		return err
 	}
@@ -276,20 +281,6 @@ func printEdited(a *app, edited protocol.ConfigEditReply, unchanged string) erro
 	})
 }
 
-// configActorName returns user@host, which identifies the operator in the configuration history.
-func configActorName() string {
-	name := os.Getenv("USER")
-	if u, err := user.Current(); err == nil {
-		name = u.Username
-	}
-	host, err := os.Hostname()
-	if err != nil {
-		host = "?"
-	}
-	who := cmp.Or(name, "?") + "@" + host
-	return who[:min(len(who), protocol.MaxConfigActor)]
-}
-
 type configHistoryCmd struct {
 	Limit int  `default:"20" help:"Maximum number of recent revisions to list. Default 20." placeholder:"N"`
 	Diff  bool `help:"Show the changes of each revision."`
@@ -317,7 +308,7 @@ func (c *configHistoryCmd) Run(a *app) error {
 		g := newGrid("REVISION", "WHEN", "BY", "CHANGED")
 		for i := range h.Revisions {
 			r := &h.Revisions[i]
-			g.row(strconv.FormatUint(r.Revision, 10), r.At.Local().Format(time.DateTime), revisionAuthor(r), changeSummary(r))
+			g.row(strconv.FormatUint(r.Revision, 10), r.At.Local().Format(time.DateTime), r.Actor, changeSummary(r))
 		}
 		g.write(a.stdout)
 	})
@@ -334,12 +325,10 @@ func printRevisions(a *app, all []protocol.ConfigRevision) {
 		if i > 0 {
 			a.printf("")
 		}
-		a.printf("# revision %d, %s by %s%s", r.Revision, r.At.Local().Format(time.DateTime), revisionAuthor(r), back)
+		a.printf("# revision %d, %s by %s%s", r.Revision, r.At.Local().Format(time.DateTime), r.Actor, back)
 		printDifferences(a, r.Differences)
 	}
 }
-
-func revisionAuthor(r *protocol.ConfigRevision) string { return cmp.Or(r.Actor, "an earlier version") }
 
 // changeSummary lists the keys that a revision changed on one line.
 func changeSummary(r *protocol.ConfigRevision) string {
@@ -357,10 +346,17 @@ func changeSummary(r *protocol.ConfigRevision) string {
 type configRollbackCmd struct {
 	Revision uint64 `arg:"" help:"Revision to restore (see config history)."`
 	Purge    bool   `help:"Discard the jobs of queues that the restored revision does not define."`
+
+	confirmFlag
 }
 
 func (c *configRollbackCmd) Run(a *app) error {
-	edited, err := editConfig(a, protocol.ConfigEdit{Restore: c.Revision, Purge: c.Purge, Actor: configActorName()})
+	if c.Purge {
+		if err := c.confirm(a, "Restore the revision and discard the jobs of the queues that it removes", nil); err != nil {
+			return err
+		}
+	}
+	edited, err := editConfig(a, protocol.ConfigEdit{Restore: c.Revision, Purge: c.Purge, Actor: actorName()})
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return protocol.Errorf(protocol.CodeNotFound, "%s\n  next: list revisions with %s", protocol.AsError(err).Message, command(a.flags.NATS, "config history"))
 	}

@@ -12,12 +12,12 @@ import (
 
 type delayedCmd struct {
 	Ls      delayedLsCmd      `cmd:"" help:"List delayed messages, earliest due first."`
-	Release delayedReleaseCmd `cmd:"" help:"Release delayed messages immediately, without consuming an attempt."`
-	Cancel  delayedCancelCmd  `cmd:"" help:"Delete delayed messages permanently and count them as discarded."`
+	Release delayedReleaseCmd `cmd:"" help:"Release delayed messages immediately."`
+	Cancel  delayedCancelCmd  `cmd:"" help:"Delete delayed messages permanently."`
 }
 
 type delayedLsCmd struct {
-	Queue     string `arg:"" optional:"" help:"EXECUTION, EXECUTION/ROUTE, a named queue, a topic (all its subscribers), TOPIC::observer:ID or TOPIC::@GROUP. Default all."`
+	Queue     string `arg:"" optional:"" help:"A queue as printed by queue ls, EXECUTION/ROUTE, an execution, a named queue, or a topic (all its subscribers). Default all."`
 	Execution string `help:"Limit the listing to this execution." placeholder:"ID"`
 	Limit     int    `default:"50" help:"Maximum number of messages to list; 0 lists all. Default 50."`
 
@@ -77,7 +77,7 @@ func (c *delayedLsCmd) report(a *app, page *protocol.DelayedPage) {
 	}
 	g.write(a.stdout)
 	if shown := int64(len(page.Messages)); shown < page.Total {
-		a.hintf("showing %d of %d; raise --limit to see more", shown, page.Total)
+		a.hintf("showing %v of %v; raise --limit to see more", count(shown), count(page.Total))
 	}
 	a.hintf("release: %s; cancel: %s", command(a.flags.NATS, "delayed release ID"), command(a.flags.NATS, "delayed cancel ID"))
 }
@@ -111,57 +111,65 @@ func delayReason(w *protocol.DelayedMessage) string {
 	return abbreviate(string(w.Reason), 70)
 }
 
-// delayedTarget selects the messages to release or cancel.
-type delayedTarget struct{ target }
-
-func (t *delayedTarget) apply(a *app, op func(*admin.Client, context.Context, admin.Selection) (protocol.DelayedOpReply, error), done string) error {
-	of, err := t.resolve(a)
-	if err != nil {
-		return err
-	}
+// applyToDelayed releases or cancels the selected delayed messages and prints their number.
+func (c *selection) applyToDelayed(a *app, op func(*admin.Client, context.Context, admin.Selection) (protocol.DelayedOpReply, error), done string) error {
 	var reply protocol.DelayedOpReply
-	err = a.withProgress(done, t.delayedCounter(a, &of), func() (err error) {
-		reply, err = longRequest(a, op, of.byOperator())
+	err := a.withProgress(done, c.delayedCounter(a), func() (err error) {
+		reply, err = longRequest(a, op, c.byOperator())
 		return err
 	})
 	if err == nil && reply.Count == 0 {
-		err = checkExists(a, of.sources)
+		err = checkExists(a, c.sources)
 	}
 	if err != nil {
 		return err
 	}
 	next := command(a.flags.NATS, "delayed ls")
-	if reply.Count == 0 && of.message != "" {
-		return notFound(of.describeEmpty("no delayed messages"), next)
+	if reply.Count == 0 && c.message != "" {
+		return notFound(c.describe("no delayed messages"), next)
 	}
 	return a.show(reply, func() {
 		a.printf("%s %s", done, plural(reply.Count, "message", "messages"))
 		if reply.Count == 0 {
-			a.hintf("%s; see %s", of.describeEmpty("no delayed messages"), next)
+			a.hintf("%s; see %s", c.describe("no delayed messages"), next)
 		}
 	})
 }
 
 // delayedCounter returns a function that counts the selected delayed messages, or nil if a single
 // message is selected.
-func (t *delayedTarget) delayedCounter(a *app, of *selection) func(context.Context) (int64, error) {
-	if of.message != "" {
+func (c *selection) delayedCounter(a *app) func(context.Context) (int64, error) {
+	if c.message != "" {
 		return nil
 	}
 	return func(context.Context) (int64, error) {
-		page, err := listDelayed(a, of.sources, 1)
+		page, err := listDelayed(a, c.sources, 1)
 		return page.Total, err
 	}
 }
 
-type delayedReleaseCmd struct{ delayedTarget }
+type delayedReleaseCmd struct{ target }
 
 func (c *delayedReleaseCmd) Run(a *app) error {
-	return c.apply(a, (*admin.Client).ReleaseDelayed, "released")
+	of, err := c.resolve(a)
+	if err != nil {
+		return err
+	}
+	return of.applyToDelayed(a, (*admin.Client).ReleaseDelayed, "released")
 }
 
-type delayedCancelCmd struct{ delayedTarget }
+type delayedCancelCmd struct {
+	target
+	confirmFlag
+}
 
 func (c *delayedCancelCmd) Run(a *app) error {
-	return c.apply(a, (*admin.Client).CancelDelayed, "cancelled")
+	of, err := c.resolve(a)
+	if err == nil && of.message == "" {
+		err = c.confirm(a, of.describe("Delete the delayed messages"), of.delayedCounter(a))
+	}
+	if err != nil {
+		return err
+	}
+	return of.applyToDelayed(a, (*admin.Client).CancelDelayed, "cancelled")
 }

@@ -18,13 +18,13 @@ import (
 
 type dlqCmd struct {
 	Ls      dlqLsCmd      `cmd:"" help:"List dead letters, oldest first."`
-	Show    dlqShowCmd    `cmd:"" help:"Show a dead letter with its headers, error and payload."`
-	Redrive dlqRedriveCmd `cmd:"" help:"Return dead letters to their queues and reset their attempt count."`
+	Show    dlqShowCmd    `cmd:"" help:"Show a dead letter's headers, error and payload."`
+	Redrive dlqRedriveCmd `cmd:"" help:"Return dead letters to their queues."`
 	Discard dlqDiscardCmd `cmd:"" help:"Delete dead letters permanently."`
 }
 
 type dlqLsCmd struct {
-	Queue     string `arg:"" optional:"" help:"EXECUTION, EXECUTION/ROUTE, a named queue, a topic (all its subscribers), TOPIC::observer:ID or TOPIC::@GROUP. Default all."`
+	Queue     string `arg:"" optional:"" help:"A queue as printed by queue ls, EXECUTION/ROUTE, an execution, a named queue, or a topic (all its subscribers). Default all."`
 	Execution string `help:"List only the dead letters of this execution." placeholder:"ID"`
 	Limit     int    `default:"50" help:"Maximum number of messages to list; 0 lists all. Default 50."`
 	Offset    int    `help:"Number of dead letters to skip."`
@@ -91,7 +91,7 @@ func (c *dlqLsCmd) report(a *app, page *protocol.DLQPage) {
 	if len(page.DeadLetters) == 0 {
 		switch {
 		case page.Total > 0:
-			a.printf("no dead letters after the first %d", page.Total)
+			a.printf("no dead letters after the first %v", count(page.Total))
 		case len(page.UnavailableBrokers) == 0:
 			a.printf("no dead letters")
 		}
@@ -103,7 +103,7 @@ func (c *dlqLsCmd) report(a *app, page *protocol.DLQPage) {
 	}
 	g.write(a.stdout)
 	if shown := int64(c.Offset + len(page.DeadLetters)); shown < page.Total {
-		a.hintf("showing %d of %d; next page: --offset %d", shown, page.Total, shown)
+		a.hintf("showing %v of %v; next page: --offset %d", count(shown), count(page.Total), shown)
 	}
 	a.hintf("inspect: %s; redrive: %s", command(a.flags.NATS, "dlq show ID"), command(a.flags.NATS, "dlq redrive ID"))
 }
@@ -129,7 +129,7 @@ func printDeadLetter(a *app, l *protocol.DeadLetter) {
 		{"reason", string(l.Reason)}, {"attempts", strconv.FormatUint(uint64(l.Attempts), 10)}, {"redriven", strconv.FormatUint(uint64(l.Generation), 10)},
 		{"published", l.PublishedAt.Format(time.RFC3339Nano)},
 		{"first failure", l.FirstFailure.Format(time.RFC3339Nano)}, {"last failure", l.LastFailure.Format(time.RFC3339Nano)},
-		{"size", plural(int64(l.SizeBytes), "byte", "bytes")},
+		{"size", byteSize(int64(l.SizeBytes))},
 	} {
 		a.printf("%-14s %s", line[0], printable(line[1]))
 	}
@@ -138,7 +138,7 @@ func printDeadLetter(a *app, l *protocol.DeadLetter) {
 	}
 	a.printf("error\n%s", indented(printable(l.Error)))
 	if l.Truncated {
-		a.printf("payload (first %d bytes)", len(l.Payload))
+		a.printf("payload (first %s)", byteSize(int64(len(l.Payload))))
 	} else {
 		a.printf("payload")
 	}
@@ -167,7 +167,7 @@ func payloadText(b []byte) string {
 
 // target holds the arguments that select the messages of a bulk operation.
 type target struct {
-	What string `arg:"" optional:"" name:"queue-or-id" help:"EXECUTION, EXECUTION/ROUTE, a named queue, a topic (all its subscribers), TOPIC::observer:ID, TOPIC::@GROUP or a message id."`
+	What string `arg:"" optional:"" name:"queue-or-id" help:"A queue as printed by queue ls, EXECUTION/ROUTE, an execution, a named queue, a topic (all its subscribers), or a message id."`
 	All  bool   `help:"Select the messages of all queues."`
 
 	Execution string `help:"Select the messages of this execution." placeholder:"ID"`
@@ -207,10 +207,13 @@ func (c *selection) byOperator() admin.Selection {
 	return admin.Selection{Sources: c.sources, MessageID: c.message, All: c.all, Actor: actorName()}
 }
 
-// describeEmpty appends a description of the selection to text, which reports an empty result.
-func (c *selection) describeEmpty(text string) string {
+// describe appends a description of the selection to text, such as "no dead letters".
+func (c *selection) describe(text string) string {
 	if c.message != "" {
 		return text + " with message id " + c.message
+	}
+	if c.all {
+		return text + " in all queues"
 	}
 	var of []string
 	for _, s := range c.sources {
@@ -232,26 +235,22 @@ func notFound(text, next string) error {
 	return protocol.Errorf(protocol.CodeNotFound, "%s\n  next: list them with %s", text, next)
 }
 
-// apply redrives or discards the selected dead letters and prints their number.
-func (t *target) apply(a *app, op func(*admin.Client, context.Context, admin.Selection) (protocol.DLQOpReply, error), done string) error {
-	of, err := t.resolve(a)
-	if err != nil {
-		return err
-	}
+// applyToDeadLetters redrives or discards the selected dead letters and prints their number.
+func (c *selection) applyToDeadLetters(a *app, op func(*admin.Client, context.Context, admin.Selection) (protocol.DLQOpReply, error), done string) error {
 	var reply protocol.DLQOpReply
-	err = a.withProgress(done, of.deadLetterCounter(a), func() (err error) {
-		reply, err = longRequest(a, op, of.byOperator())
+	err := a.withProgress(done, c.deadLetterCounter(a), func() (err error) {
+		reply, err = longRequest(a, op, c.byOperator())
 		return err
 	})
 	if err == nil && reply.Count == 0 {
-		err = checkExists(a, of.sources)
+		err = checkExists(a, c.sources)
 	}
 	if err != nil {
 		return err
 	}
 	next := command(a.flags.NATS, "dlq ls")
-	if reply.Count+reply.Refused == 0 && of.message != "" {
-		return notFound(of.describeEmpty("no dead letters"), next)
+	if reply.Count+reply.Refused == 0 && c.message != "" {
+		return notFound(c.describe("no dead letters"), next)
 	}
 	return a.show(reply, func() {
 		a.printf("%s %s", done, plural(reply.Count, "dead letter", "dead letters"))
@@ -259,7 +258,7 @@ func (t *target) apply(a *app, op func(*admin.Client, context.Context, admin.Sel
 			a.hintf("%s in closed executions and remained in the dead-letter queue", plural(reply.Refused, "dead letter is", "dead letters are"))
 		}
 		if reply.Count == 0 {
-			a.hintf("%s; see %s", of.describeEmpty("no dead letters"), next)
+			a.hintf("%s; see %s", c.describe("no dead letters"), next)
 		}
 	})
 }
@@ -278,8 +277,26 @@ func (c *selection) deadLetterCounter(a *app) func(context.Context) (int64, erro
 
 type dlqRedriveCmd struct{ target }
 
-func (c *dlqRedriveCmd) Run(a *app) error { return c.apply(a, (*admin.Client).Redrive, "redriven") }
+func (c *dlqRedriveCmd) Run(a *app) error {
+	of, err := c.resolve(a)
+	if err != nil {
+		return err
+	}
+	return of.applyToDeadLetters(a, (*admin.Client).Redrive, "redriven")
+}
 
-type dlqDiscardCmd struct{ target }
+type dlqDiscardCmd struct {
+	target
+	confirmFlag
+}
 
-func (c *dlqDiscardCmd) Run(a *app) error { return c.apply(a, (*admin.Client).Discard, "discarded") }
+func (c *dlqDiscardCmd) Run(a *app) error {
+	of, err := c.resolve(a)
+	if err == nil && of.message == "" {
+		err = c.confirm(a, of.describe("Discard the dead letters"), of.deadLetterCounter(a))
+	}
+	if err != nil {
+		return err
+	}
+	return of.applyToDeadLetters(a, (*admin.Client).Discard, "discarded")
+}

@@ -7,7 +7,7 @@ import (
 )
 
 type enqueueCmd struct {
-	Queue     string   `arg:"" help:"Named queue, such as default."`
+	Queue     string   `arg:"" help:"Named queue, such as default or /jobs/default."`
 	Function  string   `arg:"" help:"Function id, such as text::upper."`
 	Data      string   `arg:"" optional:"" default:"null" help:"Function input as JSON; - reads it from stdin. Default null."`
 	Namespace string   `default:"default" help:"Namespace of the function." placeholder:"NAMESPACE"`
@@ -19,22 +19,26 @@ type enqueueCmd struct {
 }
 
 func (c *enqueueCmd) Run(a *app) error {
-	p := publishFlags{Payload: c.Data, Header: c.Header, DedupID: c.DedupID, pubSchedule: c.pubSchedule}
-	receipt, err := p.publish(a, client.Job(c.Queue, c.Namespace, c.Function), client.JobReceipt(c.Receipt))
+	name, err := parseNamedQueue(c.Queue)
 	if err != nil {
 		return err
 	}
-	return a.show(receipt, func() { c.report(a, receipt) })
+	p := publishFlags{Payload: c.Data, Header: c.Header, DedupID: c.DedupID, pubSchedule: c.pubSchedule}
+	receipt, err := p.publish(a, client.Job(name, c.Namespace, c.Function), client.JobReceipt(c.Receipt))
+	if err != nil {
+		return err
+	}
+	return a.show(receipt, func() { c.report(a, name, receipt) })
 }
 
-func (c *enqueueCmd) report(a *app, r *client.Receipt) {
+func (c *enqueueCmd) report(a *app, queue string, r *client.Receipt) {
 	if r.Duplicate {
-		a.printf("%s was already enqueued in %s; nothing was stored", r.MessageID, c.Queue)
+		a.printf("%s was already enqueued in %s; nothing was stored", r.MessageID, queue)
 		return
 	}
-	a.printf("%s enqueued in %s for %s (%s)", r.MessageID, c.Queue, c.Function, r.Durability)
+	a.printf("%s enqueued in %s for %s (%s)", r.MessageID, queue, c.Function, r.Durability)
 	if due := c.due(); !due.IsZero() {
-		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), command(a.flags.NATS, "delayed ls /jobs/"+c.Queue))
+		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), command(a.flags.NATS, "delayed ls /jobs/"+queue))
 	}
 	if r.Listeners == 0 {
 		a.hintf("no worker serves this queue yet; start one with %s", command(a.flags.NATS, "serve "+c.Function))

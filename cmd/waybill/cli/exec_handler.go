@@ -34,8 +34,36 @@ type execHandler struct {
 	mu             sync.Mutex // serializes writes to stdout and stderr
 }
 
+// handle runs the command for d and reports the outcome on stderr.
 func (c *execHandler) handle(ctx context.Context, d *client.Delivery) error {
-	return c.run(ctx, d.Data, environment(d), &lockedWriter{mu: &c.mu, w: c.stdout})
+	began := time.Now()
+	err := c.run(ctx, d.Data, environment(d), &lockedWriter{mu: &c.mu, w: c.stdout})
+	line := fmt.Sprintf("%s attempt %d of %d: %s after %v", d.ID, d.Attempt, d.MaxRetries, describeOutcome(err), time.Since(began).Round(time.Millisecond))
+	if err != nil {
+		line += ": " + abbreviate(err.Error(), 200)
+	}
+	_, _ = fmt.Fprintln(&lockedWriter{mu: &c.mu, w: c.stderr}, line)
+	return err
+}
+
+// rejectedError is the error of a command that exited with exitRejected.
+type rejectedError struct{ error }
+
+// describeOutcome names the outcome of a delivery whose command returned err.
+func describeOutcome(err error) string {
+	_, isRejected := errors.AsType[rejectedError](err)
+	switch {
+	case err == nil:
+		return "acknowledged"
+	case isRejected:
+		return "rejected"
+	case errors.Is(err, context.DeadlineExceeded):
+		return "timed out"
+	case errors.Is(err, context.Canceled):
+		return "cancelled"
+	default:
+		return "failed"
+	}
 }
 
 // run runs the command once.
@@ -69,7 +97,7 @@ func exitError(ctx context.Context, err error, stderr *tailBuffer) error {
 	case ctx.Err() != nil:
 		return fmt.Errorf("%w: %w", context.Cause(ctx), ctx.Err())
 	case exited && failure.ExitCode() == exitRejected:
-		return client.Reject(stderr.errorOr(failure))
+		return client.Reject(rejectedError{stderr.errorOr(failure)})
 	case exited:
 		return stderr.errorOr(failure)
 	default:

@@ -9,9 +9,9 @@ import (
 )
 
 type executionCmd struct {
-	Ls     executionLsCmd     `cmd:"" help:"List open and closed executions with their message counts."`
+	Ls     executionLsCmd     `cmd:"" help:"List executions with their message counts."`
 	Close  executionCloseCmd  `cmd:"" help:"Stop accepting messages for an execution."`
-	Purge  executionPurgeCmd  `cmd:"" help:"Close an execution and discard its ready, delayed and dead messages."`
+	Purge  executionPurgeCmd  `cmd:"" help:"Close an execution and discard its messages."`
 	Reopen executionReopenCmd `cmd:"" help:"Accept messages for a closed execution again."`
 }
 
@@ -30,7 +30,7 @@ func (c *executionLsCmd) list(a *app) error {
 	defer printMissing(a, page.Missing)
 	return a.show(all, func() {
 		if len(all) == 0 {
-			a.printf("no executions yet; create one with %s", command(a.flags.NATS, "pub queue EXECUTION ROUTE PAYLOAD"))
+			a.printf("no executions yet; create one with %s", command(a.flags.NATS, "pub queue EXECUTION/ROUTE PAYLOAD"))
 			return
 		}
 		g := newGrid("EXECUTION", "STATE", "QUEUES", "READY", "IN FLIGHT", "DELAYED", "DEAD", "IN HANDOVER", "CONSUMERS")
@@ -50,21 +50,32 @@ func (c *executionLsCmd) list(a *app) error {
 type executionCloseCmd struct {
 	Execution string `arg:"" help:"Execution id."`
 	Purge     bool   `help:"Also discard the stored messages. By default they are still delivered."`
+
+	confirmFlag
 }
 
-func (c *executionCloseCmd) Run(a *app) error { return closeExecution(a, c.Execution, c.Purge) }
+func (c *executionCloseCmd) Run(a *app) error {
+	return closeExecution(a, c.Execution, c.Purge, c.confirmFlag)
+}
 
 type executionPurgeCmd struct {
 	Execution string `arg:"" help:"Execution id."`
+
+	confirmFlag
 }
 
-func (c *executionPurgeCmd) Run(a *app) error { return closeExecution(a, c.Execution, true) }
+func (c *executionPurgeCmd) Run(a *app) error {
+	return closeExecution(a, c.Execution, true, c.confirmFlag)
+}
 
-func closeExecution(a *app, id string, purge bool) error {
+func closeExecution(a *app, id string, purge bool, confirmation confirmFlag) error {
 	isUnknown := isUnknownExecution(a, id)
 	var left func(context.Context) (int64, error)
 	if purge {
 		left = func(context.Context) (int64, error) { return countMessages(a, id) }
+		if err := confirmation.confirm(a, "Close execution "+id+" and discard its messages", left); err != nil {
+			return err
+		}
 	}
 	var closed protocol.Execution
 	err := a.withProgress("dropped", left, func() (err error) {

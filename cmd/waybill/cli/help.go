@@ -1,10 +1,59 @@
 package cli
 
 import (
+	"fmt"
 	"strings"
 
 	"github.com/alecthomas/kong"
 )
+
+const description = "Run and operate a Waybill message queue mesh."
+
+// commandGroups are the sections of the top-level help.
+var commandGroups = []kong.Group{
+	{Key: "run", Title: "Run a mesh:"},
+	{Key: "messages", Title: "Publish and consume:"},
+	{Key: "functions", Title: "Run functions and jobs:"},
+	{Key: "manage", Title: "Manage:"},
+	{Key: "monitor", Title: "Monitor and troubleshoot:"},
+	{Key: "other", Title: "Other commands:"},
+}
+
+// helpFooter ends the top-level help.
+const helpFooter = `Commands connect to the mesh at --nats. Only up, nats, demo, filter, broker
+capabilities, config check and config schema work without a running mesh. To
+configure a stopped mesh, use config --data DIR.
+
+Queue names, as printed by queue ls or in short form:
+  /queue/EXECUTION/ROUTE or EXECUTION/ROUTE    an execution's queue
+  /jobs/NAME or NAME                           a named queue
+  TOPIC::observer:ID                           an observer's queue
+  TOPIC::@GROUP                                a consumer group's queue
+
+Exit codes:
+  0  success
+  1  failure (filter test: no match; config diff: differences found)
+  2  invalid usage
+  3  rejected by the mesh
+  4  mesh or service unavailable
+  5  timed out; the operation may have taken effect
+  6  not found
+  7  the demo's totals differ
+  8  reconcile is inconclusive
+`
+
+// printHelp prints the help of the selected command, or the top-level help.
+func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
+	if selected := ctx.Selected(); selected != nil {
+		selected.Group = nil // list its subcommands under "Commands:"
+		return kong.DefaultHelpPrinter(options, ctx)
+	}
+	if err := kong.DefaultHelpPrinter(options, ctx); err != nil {
+		return err
+	}
+	_, err := fmt.Fprint(ctx.Stdout, "\n", helpFooter)
+	return err
+}
 
 // examples holds the examples that --help shows for each command. A test checks that every command
 // has examples and that they parse.
@@ -13,9 +62,9 @@ var examples = map[string]string{
 	"nats": "waybill nats --data /var/lib/waybill",
 	"demo": "waybill demo\nwaybill demo ./src ./docs",
 
-	"pub queue": "waybill pub queue run-1 parse hello\necho hello | waybill pub queue run-1 parse - --header kind=greeting\nwaybill pub queue run-1 parse hello --dedup-id order-7 --delay 5m",
+	"pub queue": "waybill pub queue run-1/parse hello\necho hello | waybill pub queue run-1/parse - --header kind=greeting\nwaybill pub queue run-1 parse hello --dedup-id order-7 --delay 5m",
 	"pub topic": "waybill pub topic orders.created '{\"order\": 7}'",
-	"work":      "waybill work run-1 parse\nwaybill work run-1 parse --exec './parse.sh' --concurrency 4 --max-retries 5 --backoff-ms 500\nwaybill work run-1 parse --count 1 --json",
+	"work":      "waybill work run-1/parse\nwaybill work run-1/parse --exec './parse.sh' --concurrency 4 --max-retries 5 --backoff-ms 500\nwaybill work run-1 parse --count 1 --json",
 	"listen":    "waybill listen orders.created",
 	"observe":   "waybill observe orders.created --id billing --exec './bill.sh'\nwaybill observe orders.created --group mailers",
 	"call":      "waybill call text::upper hello",
@@ -36,14 +85,15 @@ var examples = map[string]string{
 
 	"queue ls":        "waybill queue ls\nwaybill queue ls --execution run-1 --watch",
 	"queue define":    "waybill queue define mails --concurrency 4 --max-retries 5\nwaybill queue define turns --group-field session_id\nwaybill queue define turns --config turns.json",
-	"queue show":      "waybill queue show turns",
+	"queue show":      "waybill queue show turns\nwaybill queue show run-1/parse",
 	"queue rm":        "waybill queue rm mails\nwaybill queue rm mails --purge",
+	"worker ls":       "waybill worker ls\nwaybill worker ls --watch",
 	"subscription ls": "waybill subscription ls --execution run-1",
 
 	"dlq ls":      "waybill dlq ls\nwaybill dlq ls run-1/parse --limit 10\nwaybill dlq ls orders.created::observer:billing --json",
 	"dlq show":    "waybill dlq show 01a22903-c22f-72ef-812a-e20f3ee053c3",
 	"dlq redrive": "waybill dlq redrive 01a22903-c22f-72ef-812a-e20f3ee053c3\nwaybill dlq redrive run-1/parse\nwaybill dlq redrive --all",
-	"dlq discard": "waybill dlq discard run-1/parse",
+	"dlq discard": "waybill dlq discard run-1/parse\nwaybill dlq discard --all --yes",
 
 	"execution ls":     "waybill execution ls --watch",
 	"execution close":  "waybill execution close run-1",
@@ -63,7 +113,7 @@ var examples = map[string]string{
 	"config schema":   "waybill config schema > waybill.schema.json",
 
 	"stats":               "waybill stats\nwaybill stats --watch --interval 1s",
-	"reconcile":           "waybill reconcile\nwaybill reconcile --accept-loss --queue /queue/run-1/parse",
+	"reconcile":           "waybill reconcile\nwaybill reconcile --accept-loss --queue run-1/parse",
 	"history":             "waybill history 01a22903-c22f-72ef-812a-e20f3ee053c3\nwaybill history 01a22903-c22f-72ef-812a-e20f3ee053c3 --json",
 	"diagnose":            "waybill diagnose\nwaybill diagnose --json",
 	"broker ls":           "waybill broker ls\nwaybill broker ls --json",
@@ -79,24 +129,37 @@ var examples = map[string]string{
 // details holds the long help of the commands that need more than their summary line.
 var details = map[string]string{
 	"broker capabilities": "Does not need a running mesh. Using a feature that a broker lacks fails with UNSUPPORTED.",
+	"broker drain":        "The broker's backlog is still delivered.",
+	"config apply":        "Keys that the file omits keep their values, unless --replace is set.",
 	"config check":        "Does not need a running mesh.",
 	"config diff":         "Exits with 1 if there are differences.",
-	"diagnose":            "Exits with 1 if a test message is not delivered.",
+	"delayed cancel":      "The messages are counted as discarded.",
+	"delayed release":     "This does not consume an attempt.",
+	"diagnose":            "Tests every named queue and every subscribed route and topic. Exits with 1 if a test message is not delivered.",
+	"dlq redrive":         "A redriven message starts again at attempt 1.",
 	"enqueue":             "Returns when the job is stored.",
+	"execution purge":     "Discards the ready, delayed and dead messages.",
 	"filter test":         "Does not need a running mesh. Exits with 0 on a match, 1 on no match, and 2 if the filter is invalid.",
+	"observer rm":         "Also deletes their messages and dead letters.",
+	"pub queue":           "Returns when the message is stored. Name the queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION ROUTE. The payload follows the queue.",
+	"pub topic":           "Returns when the message is stored for all subscribers.",
 	"queue define":        "Returns when the definition is in effect. An omitted option keeps its current value; the defaults apply to a new queue.",
+	"queue show":          "For a named queue, the output includes its definition.",
 	"reconcile":           "Exits with 1 on a mismatch or missing messages, 4 if the check is incomplete, and 8 if it is inconclusive.",
+	"serve":               "Prints each input, or passes it to the --exec command.",
 	"webhook rotate":      "Calls are signed with both the old and the new secret for one day.",
+	"work":                "Prints each message, or passes it to the --exec command and reports the outcome on stderr. Name the queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION ROUTE.",
 }
 
-// addExamples sets each command's long help from details and examples.
-func addExamples(parser *kong.Kong) {
+// addLongHelp sets each command's long help from details and examples.
+func addLongHelp(parser *kong.Kong) error {
 	for _, command := range parser.Model.Leaves(true) {
 		command.Detail = details[pathOf(command)]
 		if text, ok := examples[pathOf(command)]; ok {
 			command.Detail = strings.TrimSpace(command.Detail + "\n\nExamples:\n\n  " + strings.ReplaceAll(text, "\n", "\n  "))
 		}
 	}
+	return nil
 }
 
 // pathOf returns a command's name without its arguments, such as "queue ls".

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -10,7 +11,7 @@ import (
 
 func TestExamples_ParseAndCoverEveryCommand(t *testing.T) {
 	missing := map[string]bool{}
-	for _, command := range newParser(t).Model.Leaves(true) {
+	for _, command := range mustParser(t).Model.Leaves(true) {
 		missing[pathOf(command)] = true
 	}
 	for path, text := range examples {
@@ -20,7 +21,7 @@ func TestExamples_ParseAndCoverEveryCommand(t *testing.T) {
 		delete(missing, path)
 		for line := range strings.Lines(text) {
 			args := words(line)
-			context, err := newParser(t).Parse(args)
+			context, err := mustParser(t).Parse(args)
 			if err != nil {
 				t.Errorf("%s: %v (%q)", strings.TrimSpace(line), err, args)
 				continue
@@ -31,13 +32,34 @@ func TestExamples_ParseAndCoverEveryCommand(t *testing.T) {
 		}
 	}
 	for path := range missing {
-		t.Errorf("%q has no example: add one to examples.go", path)
+		t.Errorf("%q has no example: add one to help.go", path)
 	}
 }
 
-func newParser(t *testing.T) *kong.Kong {
+func TestHelp_EveryCommandHasOneShortLine(t *testing.T) {
+	const width, padding = 80, 6
+	var visit func(parent *kong.Node)
+	visit = func(parent *kong.Node) {
+		longest := 0
+		for _, command := range parent.Children {
+			longest = max(longest, len(pathOf(command)))
+		}
+		for _, command := range parent.Children {
+			if limit := width - padding - longest; len(command.Help) > limit || !strings.HasSuffix(command.Help, ".") || strings.Contains(command.Help, ". ") {
+				t.Errorf("%s: got summary %q, want one sentence of at most %d characters", pathOf(command), command.Help, limit)
+			}
+			if group := command.ClosestGroup(); group == nil || !slices.Contains(commandGroups, *group) {
+				t.Errorf("%s: got group %v, want one of commandGroups", pathOf(command), group)
+			}
+			visit(command)
+		}
+	}
+	visit(mustParser(t).Model.Node)
+}
+
+func mustParser(t *testing.T) *kong.Kong {
 	t.Helper()
-	parser, err := kong.New(&commands{}, kong.Name("waybill"), kong.Exit(func(int) {}))
+	parser, err := newParser(&commands{}, "v1.2.3", kong.Exit(func(int) {}))
 	if err != nil {
 		t.Fatal(err)
 	}

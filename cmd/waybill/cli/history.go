@@ -3,8 +3,6 @@ package cli
 import (
 	"context"
 	"fmt"
-	"os"
-	"os/user"
 	"strings"
 	"time"
 
@@ -66,7 +64,7 @@ type historyLine struct {
 }
 
 func historyLines(l *admin.QueueHistory) []historyLine {
-	published := "published" + byActor(l.Publisher) + ", " + plural(int64(l.SizeBytes), "byte", "bytes")
+	published := "published" + byActor(l.Publisher) + ", " + byteSize(int64(l.SizeBytes))
 	if l.Group != "" {
 		published += ", group " + l.Group
 	}
@@ -192,23 +190,4 @@ func describeState(l *admin.QueueHistory) string {
 		text += fmt.Sprintf(", requeued %s", plural(int64(l.Entry.Requeued), "time", "times"))
 	}
 	return text
-}
-
-// actorName returns user@host, which identifies the operator in message histories.
-func actorName() string {
-	name := "unknown"
-	if u, err := user.Current(); err == nil {
-		name = u.Username
-	}
-	if host, err := os.Hostname(); err == nil {
-		name += "@" + host
-	}
-	return truncateBytes(name, 100)
-}
-
-func truncateBytes(s string, n int) string {
-	if len(s) > n {
-		s = s[:n]
-	}
-	return strings.ToValidUTF8(s, "")
 }

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -8,10 +9,11 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 type queueDefineCmd struct {
-	Queue         string `arg:"" help:"Named queue, such as turns."`
+	Queue         string `arg:"" help:"Named queue, such as turns or /jobs/turns."`
 	Config        string `help:"Queue definition as JSON: a file name, or - for stdin. Other flags take precedence." placeholder:"FILE"`
 	Type          string `help:"Queue type: standard or fifo. Like every omitted option, it keeps its current value by default." placeholder:"TYPE"`
 	GroupField    string `name:"group-field" help:"Group jobs by this field of their data and handle each group in order. Implies --type fifo." placeholder:"FIELD"`
@@ -25,11 +27,15 @@ type queueDefineCmd struct {
 }
 
 func (c *queueDefineCmd) Run(a *app) error {
+	name, err := parseNamedQueue(c.Queue)
+	if err != nil {
+		return err
+	}
 	config, err := c.config(a)
 	if err != nil {
 		return err
 	}
-	reply, err := request(a, (*admin.Client).DefineQueue, protocol.DefineRequest{Queue: c.Queue, Config: config})
+	reply, err := request(a, (*admin.Client).DefineQueue, protocol.DefineRequest{Queue: name, Config: config})
 	if err != nil {
 		return err
 	}
@@ -38,10 +44,10 @@ func (c *queueDefineCmd) Run(a *app) error {
 	}
 	return a.show(reply, func() {
 		if reply.Changed {
-			a.printf("%s is defined", c.Queue)
+			a.printf("%s is defined", name)
 			return
 		}
-		a.printf("%s is unchanged", c.Queue)
+		a.printf("%s is unchanged", name)
 	})
 }
 
@@ -90,24 +96,52 @@ func (c *queueDefineCmd) flags() map[string]any {
 }
 
 type queueShowCmd struct {
-	Queue string `arg:"" help:"Named queue."`
+	Queue string `arg:"" help:"Queue name as printed by queue ls, EXECUTION/ROUTE, or the name of a named queue."`
 }
 
 func (c *queueShowCmd) Run(a *app) error {
-	q, err := request(a, (*admin.Client).NamedQueue, c.Queue)
+	name, err := parseQueue(c.Queue)
+	if err != nil {
+		return err
+	}
+	if name.Kind != scope.KindJobs {
+		return showQueue(a, name.full)
+	}
+	q, err := request(a, (*admin.Client).NamedQueue, name.Route)
 	if err != nil {
 		return err
 	}
 	return a.show(q, func() { reportNamed(a, q) })
 }
 
+// showQueue prints a queue that has no definition, such as an execution's or an observer's.
+func showQueue(a *app, queue string) error {
+	page, err := request(a, (*admin.Client).Queues, protocol.QueuesRequest{Queue: queue})
+	if err = cmp.Or(err, page.Missing.Err()); err != nil {
+		return err
+	}
+	if len(page.Queues) == 0 {
+		return cmp.Or(checkExists(a, []admin.Source{{Queue: queue}}), notFound("unknown queue "+queue, command(a.flags.NATS, "queue ls")))
+	}
+	q := &page.Queues[0]
+	// The JSON has the same shape as that of a named queue, without the definition.
+	return a.show(map[string]any{"queue": q.Queue, "counts": q}, func() {
+		a.printf("%-14s %s", "queue", q.Queue)
+		a.printf("%-14s %s", "type", cmp.Or(describeOrder(q), string(protocol.TypeStandard)))
+		a.printf("%-14s %s", "messages", describeCounts(q))
+		a.printf("%-14s %v", "consumers", count(q.Consumers))
+		if q.PartialReason != "" {
+			a.printf("%-14s %s", unknown, printable(q.PartialReason))
+		}
+	})
+}
+
 func reportNamed(a *app, q *admin.NamedQueue) {
 	d, holds := &q.Config, &q.Counts
-	ready, delayed, dead := counts(holds)
 	e := effective(q.Effective, d.MaxRetries, d.BackoffMs)
 	lines := [][2]string{
 		{"queue", q.Queue}, {"type", string(d.Type)},
-		{"messages", fmt.Sprintf("%v ready, %d in flight, %v delayed, %v dead", ready, holds.InFlight, delayed, dead)},
+		{"messages", describeCounts(holds)},
 		{"concurrency", strconv.Itoa(d.Concurrency)}, {"max retries", strconv.Itoa(e.MaxRetries)},
 		{"backoff", backoff(&e)}, {"timeout", milliseconds(d.TimeoutMs)},
 	}
@@ -134,17 +168,28 @@ func reportNamed(a *app, q *admin.NamedQueue) {
 }
 
 type queueRmCmd struct {
-	Queue string `arg:"" help:"Named queue."`
+	Queue string `arg:"" help:"Named queue: NAME or /jobs/NAME."`
 	Purge bool   `help:"Discard the queue's jobs but keep its dead letters. Without this flag, removing a non-empty queue fails with CONFLICT."`
+
+	confirmFlag
 }
 
 func (c *queueRmCmd) Run(a *app) error {
-	removed, err := request(a, (*admin.Client).RemoveQueue, protocol.QueueRemoveRequest{Queue: c.Queue, Purge: c.Purge})
+	name, err := parseNamedQueue(c.Queue)
+	if err != nil {
+		return err
+	}
+	if c.Purge {
+		if err := c.confirm(a, "Remove named queue "+name+" and discard its jobs", nil); err != nil {
+			return err
+		}
+	}
+	removed, err := request(a, (*admin.Client).RemoveQueue, protocol.QueueRemoveRequest{Queue: name, Purge: c.Purge})
 	if err != nil {
 		return err
 	}
 	if !removed.Removed {
-		return protocol.Errorf(protocol.CodeNotFound, "no named queue %s is defined\n  next: %s", c.Queue, command(a.flags.NATS, "queue ls"))
+		return protocol.Errorf(protocol.CodeNotFound, "no named queue %s is defined\n  next: %s", name, command(a.flags.NATS, "queue ls"))
 	}
-	return a.show(removed, func() { a.printf("removed %s with %s", c.Queue, plural(removed.Discarded, "job", "jobs")) })
+	return a.show(removed, func() { a.printf("removed %s with %s", name, plural(removed.Discarded, "job", "jobs")) })
 }

@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"fmt"
-	"strconv"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/admin"
@@ -11,9 +10,9 @@ import (
 )
 
 type observerCmd struct {
-	Ls   observerLsCmd   `cmd:"" help:"List observers and consumer groups with their state and message counts."`
+	Ls   observerLsCmd   `cmd:"" help:"List observers and consumer groups."`
 	Show observerShowCmd `cmd:"" help:"Show the details of an observer or consumer group."`
-	Rm   observerRmCmd   `cmd:"" help:"Remove offline observers and consumer groups, including their messages and dead letters."`
+	Rm   observerRmCmd   `cmd:"" help:"Remove offline observers and consumer groups."`
 }
 
 type observerLsCmd struct {
@@ -78,11 +77,10 @@ func (c *observerShowCmd) Run(a *app) error {
 }
 
 func reportObserver(a *app, o *protocol.ObserverInfo) {
-	ready, delayed, dead := counts(&o.QueueInfo)
 	lines := [][2]string{
 		{"queue", o.Queue}, {"topic", o.Topic}, {"state", string(o.State)},
-		{"messages", fmt.Sprintf("%v ready, %d in flight, %v delayed, %v dead", ready, o.InFlight, delayed, dead)},
-		{"retention", string(cmp.Or(o.Retention, "-"))}, {"missed", strconv.FormatUint(o.Counters[protocol.CountMissed], 10)},
+		{"messages", describeCounts(&o.QueueInfo)},
+		{"retention", string(cmp.Or(o.Retention, "-"))}, {"missed", count(o.Counters[protocol.CountMissed]).String()},
 	}
 	if o.PartialReason != "" {
 		lines = append(lines, [2]string{unknown, o.PartialReason})
@@ -127,10 +125,15 @@ type observerRmCmd struct {
 	Queues  []string `arg:"" optional:"" name:"queue" help:"TOPIC::observer:ID or TOPIC::@GROUP, one or more."`
 	Orphans bool     `help:"Remove all observers that have no worker and no longer receive their topic."`
 	Topic   string   `help:"With --orphans, remove only the observers of this topic." placeholder:"TOPIC"`
+
+	confirmFlag
 }
 
 func (c *observerRmCmd) Run(a *app) error {
 	queues, err := c.selectQueues(a)
+	if err == nil && len(queues) > 0 {
+		err = c.confirm(a, "Remove "+abbreviateList(queues)+" with all messages and dead letters", nil)
+	}
 	if err != nil {
 		return err
 	}

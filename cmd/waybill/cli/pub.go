@@ -13,8 +13,8 @@ import (
 )
 
 type pubCmd struct {
-	Queue pubQueueCmd `cmd:"" help:"Publish to a route of an execution and wait until the message is stored."`
-	Topic pubTopicCmd `cmd:"" help:"Publish to a topic and wait until the message is stored for all subscribers."`
+	Queue pubQueueCmd `cmd:"" help:"Publish a message to an execution's queue."`
+	Topic pubTopicCmd `cmd:"" help:"Publish a message to a topic."`
 }
 
 // publishFlags are the payload and options shared by the publishing commands.
@@ -112,32 +112,34 @@ func (c *publishFlags) headers() ([]client.PublishOption, error) {
 }
 
 type pubQueueCmd struct {
-	Execution string `arg:"" help:"Execution id."`
-	Route     string `arg:"" help:"Route of the execution, such as parse or files.parse."`
+	queueArgs
 	publishFlags
 }
 
 func (c *pubQueueCmd) Run(a *app) error {
-	receipt, err := c.publish(a, client.Queue(c.Execution, c.Route))
+	execution, route, err := c.parse(&c.Payload)
 	if err != nil {
 		return err
 	}
-	return a.show(receipt, func() { c.report(a, receipt) })
+	receipt, err := c.publish(a, client.Queue(execution, route))
+	if err != nil {
+		return err
+	}
+	return a.show(receipt, func() { c.report(a, execution, route, receipt) })
 }
 
-func (c *pubQueueCmd) report(a *app, r *client.Receipt) {
-	route, _ := scope.Route(c.Execution, c.Route)
-	queue := scope.ScopedName(c.Execution, route)
+func (c *pubQueueCmd) report(a *app, execution, route string, r *client.Receipt) {
+	queue := scope.ScopedName(execution, route)
 	if r.Duplicate {
 		a.printf("%s was already published to %s; nothing was stored", r.MessageID, queue)
 		return
 	}
 	a.printf("%s published to %s (%s)", r.MessageID, queue, r.Durability)
 	if due := c.due(); !due.IsZero() {
-		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), command(a.flags.NATS, "delayed ls "+c.Execution+"/"+route))
+		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), command(a.flags.NATS, "delayed ls "+execution+"/"+route))
 	}
 	if r.Listeners == 0 {
-		a.hintf("no worker consumes this queue yet; start one with %s", command(a.flags.NATS, "work "+c.Execution+" "+route))
+		a.hintf("no worker consumes this queue yet; start one with %s", command(a.flags.NATS, "work "+execution+"/"+route))
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 type queueCmd struct {
 	Ls     queueLsCmd     `cmd:"" help:"List queues with their message counts."`
 	Define queueDefineCmd `cmd:"" help:"Create or update a named queue for jobs."`
-	Show   queueShowCmd   `cmd:"" help:"Show a named queue's definition and message counts."`
+	Show   queueShowCmd   `cmd:"" help:"Show a queue's message counts and settings."`
 	Rm     queueRmCmd     `cmd:"" help:"Remove an empty named queue."`
 }
 
@@ -38,7 +38,7 @@ func (c *queueLsCmd) list(a *app) error {
 	defer printMissing(a, page.Missing)
 	return a.show(queues, func() {
 		if len(queues) == 0 {
-			a.printf("no queues yet; create one with %s", command(a.flags.NATS, "pub queue EXECUTION ROUTE PAYLOAD"))
+			a.printf("no queues yet; create one with %s", command(a.flags.NATS, "pub queue EXECUTION/ROUTE PAYLOAD"))
 			return
 		}
 		g := newGrid("QUEUE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "IN HANDOVER", "CONSUMERS", "TYPE")
@@ -57,7 +57,13 @@ func counts(q *protocol.QueueInfo) (ready, delayed, dead any) {
 	if q.PartialReason != "" {
 		return unknown, unknown, unknown
 	}
-	return q.Ready, q.Delayed, q.Dead
+	return count(q.Ready), count(q.Delayed), count(q.Dead)
+}
+
+// describeCounts returns a queue's message counts on one line.
+func describeCounts(q *protocol.QueueInfo) string {
+	ready, delayed, dead := counts(q)
+	return fmt.Sprintf("%v ready, %v in flight, %v delayed, %v dead", ready, count(q.InFlight), delayed, dead)
 }
 
 const unknown = "unknown"
@@ -96,10 +102,10 @@ func describeOrder(q *protocol.QueueInfo) string {
 	}
 	text := "fifo, " + plural(int64(q.Groups), "group", "groups")
 	if q.HeldGroups > 0 {
-		text += fmt.Sprintf(", %d held", q.HeldGroups)
+		text += fmt.Sprintf(", %v held", count(q.HeldGroups))
 	}
 	if q.BlockedGroups > 0 {
-		text += fmt.Sprintf(", %d blocked", q.BlockedGroups)
+		text += fmt.Sprintf(", %v blocked", count(q.BlockedGroups))
 	}
 	return text
 }
@@ -131,7 +137,7 @@ func (c *subscriptionLsCmd) list(a *app) error {
 	}
 	return a.show(subscriptions, func() {
 		if len(subscriptions) == 0 {
-			a.printf("no subscriptions; start a worker with %s", command(a.flags.NATS, "work EXECUTION ROUTE"))
+			a.printf("no subscriptions; start a worker with %s", command(a.flags.NATS, "work EXECUTION/ROUTE"))
 			return
 		}
 		g := newGrid("NAME", "QUEUE", "WORKER", "CONCURRENCY", "MAX ATTEMPTS", "BACKOFF", "TIMEOUT", "SINCE", "ID")

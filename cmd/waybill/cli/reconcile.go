@@ -15,12 +15,19 @@ import (
 type reconcileCmd struct {
 	Timeout    time.Duration `default:"60s" help:"Maximum duration of the reconciliation. Default 60s." placeholder:"TIME"`
 	AcceptLoss bool          `help:"Accept the missing and unverified messages of remote queues. This unblocks the retirement of their broker."`
-	Queue      string        `help:"Limit --accept-loss to one queue, named as in the report. Default all queues." placeholder:"NAME"`
+	Queue      string        `help:"Limit --accept-loss to one queue, named as in the report or as EXECUTION/ROUTE. Default all queues." placeholder:"NAME"`
 }
 
 func (c *reconcileCmd) Run(a *app) error {
 	if c.Queue != "" && !c.AcceptLoss {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "--queue requires --accept-loss; omit it to reconcile all queues")
+	}
+	if c.Queue != "" {
+		q, err := parseQueue(c.Queue)
+		if err != nil {
+			return err
+		}
+		c.Queue = q.full
 	}
 	nc, err := a.connect()
 	if err != nil {
@@ -30,12 +37,12 @@ func (c *reconcileCmd) Run(a *app) error {
 	ctx, cancel := context.WithTimeout(a.ctx, c.Timeout)
 	defer cancel()
 	if c.AcceptLoss {
-		accepted, err := admin.New(nc).AcceptLoss(ctx, protocol.AcceptLossRequest{Queue: c.Queue, Actor: configActorName()})
+		accepted, err := admin.New(nc).AcceptLoss(ctx, protocol.AcceptLossRequest{Queue: c.Queue, Actor: actorName()})
 		if err != nil {
 			return a.withServiceHint(err)
 		}
 		return a.show(accepted, func() {
-			a.printf("accepted %d missing and %d unverified messages", accepted.Missing, accepted.Unverified)
+			a.printf("accepted %v missing and %v unverified messages", count(accepted.Missing), count(accepted.Unverified))
 		})
 	}
 	r, err := admin.New(nc).Reconcile(ctx)
@@ -107,11 +114,11 @@ func printGap(a *app, g *admin.Gap) {
 	if name := g.Queue + g.Route; name != "" {
 		what += ", " + name
 	}
-	a.printf("gap: %s: %d != %d\n  %s", printable(what), g.Left, g.Right, g.Equation)
+	a.printf("gap: %s: %v != %v\n  %s", printable(what), count(g.Left), count(g.Right), g.Equation)
 	if len(g.Counters) > 0 {
 		parts := make([]string, 0, len(g.Counters))
 		for _, name := range slices.Sorted(maps.Keys(g.Counters)) {
-			parts = append(parts, fmt.Sprintf("%s %d", name, g.Counters[name]))
+			parts = append(parts, fmt.Sprintf("%s %v", name, count(g.Counters[name])))
 		}
 		a.printf("  %s", strings.Join(parts, ", "))
 	}

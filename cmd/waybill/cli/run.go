@@ -33,12 +33,6 @@ const (
 	ExitInconclusive = 8 // waybill reconcile: a difference is neither proven to be a loss nor ruled out
 )
 
-const description = `Run and operate a Waybill message queue mesh.
-
-Commands other than up, nats, demo, filter, broker capabilities, config check and config schema connect to the running mesh at --nats or WAYBILL_NATS. Use config --data DIR for a stopped mesh.
-
-Exit codes: 0 success; 1 failure (filter test: no match; config diff: differences found); 2 invalid usage; 3 rejected by the mesh; 4 mesh or service unavailable; 5 timed out, and the operation may have taken effect; 6 not found; 7 the demo's totals differ; 8 reconcile is inconclusive.`
-
 type globals struct {
 	NATS string `name:"nats" default:"nats://127.0.0.1:4222" env:"WAYBILL_NATS" help:"URL of the mesh's NATS server. Default nats://127.0.0.1:4222." placeholder:"URL"`
 	JSON bool   `name:"json" help:"Write output as JSON."`
@@ -47,50 +41,64 @@ type globals struct {
 type commands struct {
 	globals
 
-	Up           upCmd           `cmd:"" help:"Run NATS and all services in one process."`
-	NATS         natsCmd         `cmd:"" name:"nats" help:"Run only NATS, configured for separately deployed services."`
-	Demo         demoCmd         `cmd:"" help:"Run a sample pipeline on a temporary mesh."`
-	Pub          pubCmd          `cmd:"" help:"Publish a message."`
-	Work         workCmd         `cmd:"" help:"Consume a route, printing each message or passing it to a command."`
-	Listen       listenCmd       `cmd:"" help:"Consume a topic without a durable queue or retries."`
-	Observe      observeCmd      `cmd:"" help:"Consume a topic from a durable queue, with retries."`
-	Filter       filterCmd       `cmd:"" help:"Test observer filters."`
-	Call         callCmd         `cmd:"" help:"Call a function and print its result."`
-	Enqueue      enqueueCmd      `cmd:"" help:"Add a job for a function to a named queue."`
-	Serve        serveCmd        `cmd:"" help:"Serve a function's calls and jobs, printing each input or passing it to a command."`
-	Queue        queueCmd        `cmd:"" help:"Inspect and manage queues."`
-	Subscription subscriptionCmd `cmd:"" help:"Inspect subscriptions."`
-	Observer     observerCmd     `cmd:"" help:"Inspect and remove observers."`
-	DLQ          dlqCmd          `cmd:"" name:"dlq" help:"Inspect, redrive and discard dead letters."`
-	Execution    executionCmd    `cmd:"" help:"Inspect, close and purge executions."`
-	Delayed      delayedCmd      `cmd:"" help:"Inspect, release and cancel delayed messages."`
-	Webhook      webhookCmd      `cmd:"" help:"Manage webhooks, which receive messages over HTTP."`
-	Config       configCmd       `cmd:"" help:"Inspect, change and roll back the mesh configuration."`
-	Stats        statsCmd        `cmd:"" help:"Show counters and gauges."`
-	History      historyCmd      `cmd:"" help:"Show a message's history and current state."`
-	Reconcile    reconcileCmd    `cmd:"" help:"Compare the counters with the stored messages."`
-	Diagnose     diagnoseCmd     `cmd:"" help:"Test delivery on every named queue and every subscribed route and topic."`
-	Broker       brokerCmd       `cmd:"" help:"Inspect, drain and retire brokers."`
-	Bench        benchCmd        `cmd:"" help:"Measure latency and throughput with test messages."`
-	Completion   completionCmd   `cmd:"" help:"Print a shell completion script."`
-	Version      versionCmd      `cmd:"" help:"Print the version."`
+	ShowVersion kong.VersionFlag `name:"version" help:"Print the version and exit."`
+
+	Up   upCmd   `cmd:"" group:"run" help:"Run NATS and all services in one process."`
+	NATS natsCmd `cmd:"" name:"nats" group:"run" help:"Run only NATS, for separately deployed services."`
+	Demo demoCmd `cmd:"" group:"run" help:"Run a sample pipeline on a temporary mesh."`
+
+	Pub     pubCmd     `cmd:"" group:"messages" help:"Publish a message to a queue or topic."`
+	Work    workCmd    `cmd:"" group:"messages" help:"Consume an execution's queue."`
+	Observe observeCmd `cmd:"" group:"messages" help:"Consume a topic from a durable queue, with retries."`
+	Listen  listenCmd  `cmd:"" group:"messages" help:"Consume a topic without a durable queue or retries."`
+	Filter  filterCmd  `cmd:"" group:"messages" help:"Test observer filters."`
+
+	Call    callCmd    `cmd:"" group:"functions" help:"Call a function and print its result."`
+	Enqueue enqueueCmd `cmd:"" group:"functions" help:"Add a job for a function to a named queue."`
+	Serve   serveCmd   `cmd:"" group:"functions" help:"Serve a function's calls and jobs."`
+
+	Queue        queueCmd        `cmd:"" group:"manage" help:"Inspect queues and manage named queues."`
+	DLQ          dlqCmd          `cmd:"" name:"dlq" group:"manage" help:"Inspect, redrive and discard dead letters."`
+	Delayed      delayedCmd      `cmd:"" group:"manage" help:"Inspect, release and cancel delayed messages."`
+	Execution    executionCmd    `cmd:"" group:"manage" help:"Inspect, close and purge executions."`
+	Worker       workerCmd       `cmd:"" group:"manage" help:"Inspect connected workers."`
+	Subscription subscriptionCmd `cmd:"" group:"manage" help:"Inspect subscriptions."`
+	Observer     observerCmd     `cmd:"" group:"manage" help:"Inspect and remove observers."`
+	Webhook      webhookCmd      `cmd:"" group:"manage" help:"Manage webhooks, which receive messages over HTTP."`
+	Broker       brokerCmd       `cmd:"" group:"manage" help:"Inspect, drain and retire brokers."`
+	Config       configCmd       `cmd:"" group:"manage" help:"Inspect, change and roll back the configuration."`
+
+	Stats     statsCmd     `cmd:"" group:"monitor" help:"Show counters and gauges."`
+	History   historyCmd   `cmd:"" group:"monitor" help:"Show a message's history and current state."`
+	Reconcile reconcileCmd `cmd:"" group:"monitor" help:"Compare the counters with the stored messages."`
+	Diagnose  diagnoseCmd  `cmd:"" group:"monitor" help:"Send test messages to check delivery."`
+	Bench     benchCmd     `cmd:"" group:"monitor" help:"Measure latency and throughput with test messages."`
+
+	Completion completionCmd `cmd:"" group:"other" help:"Print a shell completion script."`
+	Version    versionCmd    `cmd:"" group:"other" help:"Print the version."`
+}
+
+// newParser returns the command-line parser, which stores the parsed values in c.
+func newParser(c *commands, version string, options ...kong.Option) (*kong.Kong, error) {
+	return kong.New(c, append([]kong.Option{
+		kong.Name("waybill"), kong.Description(description), kong.Vars{"version": versionText(version)},
+		kong.ExplicitGroups(commandGroups), kong.PostBuild(addLongHelp), kong.Help(printHelp),
+		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true, FlagsLast: true}),
+	}, options...)...)
 }
 
 // Run executes the command line and returns the exit code. Canceling ctx starts a graceful
 // shutdown.
 func Run(ctx context.Context, args []string, version string, stdin io.Reader, stdout, stderr io.Writer) (code int) {
 	var c commands
-	parser, err := kong.New(&c,
-		kong.Name("waybill"), kong.Description(description), kong.UsageOnError(),
-		kong.Writers(stdout, stderr), kong.ConfigureHelp(kong.HelpOptions{Compact: true}),
-		kong.Exit(func(code int) { panic(exit(code)) }), // --help exits through this hook
+	parser, err := newParser(&c, version, kong.Writers(stdout, stderr),
+		kong.Exit(func(code int) { panic(exit(code)) }), // --help and --version exit through this hook
 	)
 	if err != nil {
 		_, _ = fmt.Fprintln(stderr, "waybill:", err)
 		return ExitFailure
 	}
 	defer catchExit(&code)
-	addExamples(parser)
 	kongplete.Complete(parser) // exits if the shell requested completions
 	command, err := parser.Parse(rewriteHelpArgs(args))
 	if err != nil {

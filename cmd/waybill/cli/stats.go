@@ -111,7 +111,7 @@ func (s *sample) report(a *app) {
 	a.printf("")
 	now := newGrid("GAUGE", "MESSAGES")
 	for _, name := range slices.Sorted(maps.Keys(s.Gauges)) {
-		now.row(name, s.Gauges[name])
+		now.row(name, count(s.Gauges[name]))
 	}
 	now.write(a.stdout)
 }
@@ -215,7 +215,7 @@ func tabulate[N uint64 | float64](a *app, title string, services []string, sums 
 		row := []any{name}
 		for _, s := range services {
 			if n, ok := sums[name][s]; ok {
-				row = append(row, n)
+				row = append(row, metricCell(name, n))
 			} else {
 				row = append(row, "")
 			}

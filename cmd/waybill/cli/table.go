@@ -25,7 +25,20 @@ func newGrid(columns ...any) *grid {
 	return &grid{t}
 }
 
-func (g *grid) row(cells ...any) { g.t.AppendRow(cells) }
+// row adds a row. Integers are printed as counts, so pass an identifier as a string.
+func (g *grid) row(cells ...any) {
+	for i, cell := range cells {
+		switch n := cell.(type) {
+		case int:
+			cells[i] = count(n)
+		case int64:
+			cells[i] = count(n)
+		case uint64:
+			cells[i] = count(n)
+		}
+	}
+	g.t.AppendRow(cells)
+}
 
 func (g *grid) write(w io.Writer) {
 	for line := range strings.Lines(g.t.Render()) {
@@ -69,7 +82,7 @@ func plural(n int64, one, many string) string {
 	if n == 1 {
 		return "1 " + one
 	}
-	return fmt.Sprintf("%d %s", n, many)
+	return count(n).String() + " " + many
 }
 
 // abbreviateList joins words for a table cell. A long list is reduced to its first three words and

@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -70,7 +71,7 @@ func (c *listenCmd) Run(a *app) error {
 }
 
 type observeCmd struct {
-	Topic     string `arg:"" help:"Topic name."`
+	Topic     string `arg:"" help:"Topic name, or a queue as printed by queue ls: TOPIC::observer:ID or TOPIC::@GROUP."`
 	ID        string `name:"id" help:"Observer id; reuse it to resume the same durable queue. Default: a new UUID, which leaves an orphaned queue on exit. With --group, the id only identifies the group member." placeholder:"ID"`
 	Group     string `help:"Share one durable queue with the other members of this consumer group." placeholder:"GROUP"`
 	Namespace string `default:"default" help:"Namespace of --name. A killed observer reclaims its id by restarting with the same name and namespace." placeholder:"NAMESPACE"`
@@ -82,7 +83,29 @@ type observeCmd struct {
 	TimeoutMs int64 `help:"Timeout of one attempt in milliseconds, at most 1800000. Default: the mesh's activation_timeout_ms." placeholder:"MS"`
 }
 
+// expandQueue converts a queue name in the topic argument to the topic and --id or --group.
+func (c *observeCmd) expandQueue() error {
+	if !strings.Contains(c.Topic, "::") {
+		return nil
+	}
+	q, err := parseQueue(c.Topic)
+	switch {
+	case err != nil:
+		return err
+	case q.Kind == scope.KindObserver && c.ID == "" && c.Group == "":
+		c.Topic, c.ID = q.Topic, q.Member
+	case q.Kind == scope.KindGroup && c.Group == "":
+		c.Topic, c.Group = q.Topic, q.Member
+	default:
+		return protocol.Errorf(protocol.CodeInvalidArgs, "cannot observe %q: use either TOPIC::observer:ID or TOPIC::@GROUP, or a topic with --id or --group", c.Topic)
+	}
+	return nil
+}
+
 func (c *observeCmd) Run(a *app) error {
+	if err := c.expandQueue(); err != nil {
+		return err
+	}
 	opts := slices.Concat(c.handlerFlags.options(c.TimeoutMs), c.retryFlags.options(), c.orderFlags.options(), c.executionFlag.options())
 	tuned, err := c.observerFlags.options(a)
 	if err != nil {

@@ -9,5 +9,7 @@ func (versionCmd) Run(a *app) error {
 		Version string `json:"version"`
 		Wire    string `json:"wire"`
 	}{a.version, protocol.Version}
-	return a.show(value, func() { a.printf("waybill %s, wire %s", value.Version, value.Wire) })
+	return a.show(value, func() { a.printf("%s", versionText(a.version)) })
 }
+
+func versionText(version string) string { return "waybill " + version + ", wire " + protocol.Version }

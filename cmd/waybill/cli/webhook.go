@@ -10,7 +10,7 @@ import (
 )
 
 type webhookCmd struct {
-	Add    webhookAddCmd    `cmd:"" help:"Deliver the messages of a queue or topic to a URL by HTTP POST."`
+	Add    webhookAddCmd    `cmd:"" help:"Deliver a queue or topic to a URL by HTTP POST."`
 	Ls     webhookLsCmd     `cmd:"" help:"List webhooks."`
 	Show   webhookShowCmd   `cmd:"" help:"Show one webhook, without its secret."`
 	Rotate webhookRotateCmd `cmd:"" help:"Replace a webhook's secret."`
@@ -49,11 +49,8 @@ func (c *webhookAddCmd) Run(a *app) error {
 		q.Type = protocol.TypeConcurrent
 	}
 	if c.Queue != "" {
-		queue, err := admin.QueueName(c.Queue)
-		if err != nil {
-			return err
-		}
-		if q.Execution, q.Route, err = scope.ParseScoped(queue); err != nil {
+		var err error
+		if q.Execution, q.Route, err = parseExecutionQueue(c.Queue); err != nil {
 			return err
 		}
 	}
@@ -102,7 +99,7 @@ func (c *webhookLsCmd) list(a *app) error {
 		}
 		g := newGrid("NAME", "SOURCE", "URL", "CHANGED", "REVISION")
 		for _, w := range all {
-			g.row(w.Name, webhookSource(&w), abbreviate(w.URL, 80), ago(w.UpdatedAt), w.Revision)
+			g.row(w.Name, webhookSource(&w), abbreviate(w.URL, 80), ago(w.UpdatedAt), strconv.FormatUint(w.Revision, 10))
 		}
 		g.write(a.stdout)
 	})

@@ -18,7 +18,7 @@ import (
 
 // handlerFlags are the flags shared by the commands that consume messages.
 type handlerFlags struct {
-	Exec         string        `help:"Run this command with sh -c for each message, with the payload on stdin and headers in WAYBILL_HEADER_… variables. Exit code 0 acknowledges, 65 rejects, and any other code fails the attempt with stderr as the error. By default messages are printed and acknowledged." placeholder:"COMMAND"`
+	Exec         string        `help:"Run this command with sh -c for each message, with the payload on stdin and headers in WAYBILL_HEADER_… variables. Exit code 0 acknowledges, 65 rejects, and any other code fails the attempt with stderr as the error. Each outcome is reported on stderr. By default messages are printed and acknowledged." placeholder:"COMMAND"`
 	Concurrency  *int          `help:"Maximum number of messages handled concurrently; 0 pauses. Default 10, or the broker's configured default." placeholder:"N"`
 	Name         string        `help:"Worker and subscription name in listings. Default host/waybill for the worker, and the route or topic for the subscription." placeholder:"NAME"`
 	Count        int64         `help:"Exit after this many messages. Default: run until Ctrl-C." placeholder:"N"`
@@ -134,8 +134,7 @@ func (c *orderFlags) options() []client.WorkOption {
 }
 
 type workCmd struct {
-	Execution string `arg:"" help:"Execution id."`
-	Route     string `arg:"" help:"Route of the execution."`
+	queueArgs
 	handlerFlags
 	retryFlags
 	orderFlags
@@ -143,9 +142,13 @@ type workCmd struct {
 }
 
 func (c *workCmd) Run(a *app) error {
+	execution, route, err := c.parse(nil)
+	if err != nil {
+		return err
+	}
 	opts := slices.Concat(c.handlerFlags.options(c.TimeoutMs), c.retryFlags.options(), c.orderFlags.options())
-	return c.run(a, "working "+c.Route+" of "+c.Execution, func(ctx context.Context, cl *client.Client, h client.Handler) (*client.Worker, error) {
-		return cl.Work(ctx, c.Execution, c.Route, h, opts...)
+	return c.run(a, "working "+route+" of "+execution, func(ctx context.Context, cl *client.Client, h client.Handler) (*client.Worker, error) {
+		return cl.Work(ctx, execution, route, h, opts...)
 	})
 }
 
@@ -157,19 +160,19 @@ func stopAfter(n int64, h client.Handler, stop func()) client.Handler {
 	}
 	var mu sync.Mutex
 	begun, done := int64(0), int64(0)
-	count := func(counter *int64) int64 {
+	increment := func(counter *int64) int64 {
 		mu.Lock()
 		defer mu.Unlock()
 		*counter++
 		return *counter
 	}
 	return func(ctx context.Context, d *client.Delivery) error {
-		if count(&begun) > n {
+		if increment(&begun) > n {
 			<-ctx.Done() // shutdown follows shortly
 			return ctx.Err()
 		}
 		defer func() {
-			if count(&done) == n {
+			if increment(&done) == n {
 				stop()
 			}
 		}()

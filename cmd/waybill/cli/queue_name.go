@@ -1,0 +1,68 @@
+package cli
+
+import (
+	"strings"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// queueName is a parsed queue argument.
+type queueName struct {
+	scope.Name
+
+	full string // as printed by queue ls
+}
+
+// parseQueue parses any form of queue name that admin.QueueName accepts.
+func parseQueue(arg string) (queueName, error) {
+	full, err := admin.QueueName(arg)
+	if err != nil {
+		return queueName{}, err
+	}
+	name, err := scope.Ledger{}.Parse(full)
+	return queueName{name, full}, err
+}
+
+// parseNamedQueue returns the short name of the named queue that arg refers to.
+func parseNamedQueue(arg string) (string, error) {
+	q, err := parseQueue(arg)
+	if err == nil && q.Kind != scope.KindJobs {
+		err = protocol.Errorf(protocol.CodeInvalidArgs, "%q is not a named queue: use NAME or /jobs/NAME", arg)
+	}
+	return q.Route, err
+}
+
+// parseExecutionQueue returns the execution and route of the queue that arg refers to.
+func parseExecutionQueue(arg string) (execution, route string, err error) {
+	q, err := parseQueue(arg)
+	if err == nil && q.Kind != scope.KindQueue {
+		err = protocol.Errorf(protocol.CodeInvalidArgs, "%q is not an execution's queue: use EXECUTION/ROUTE", arg)
+	}
+	return q.Execution, q.Route, err
+}
+
+// queueArgs name an execution's queue with one argument, EXECUTION/ROUTE, or with two.
+type queueArgs struct {
+	Queue string `arg:"" help:"EXECUTION/ROUTE or /queue/EXECUTION/ROUTE, or an execution id followed by the route."`
+	Route string `arg:"" optional:"" help:"Route, such as parse or files.parse. Omit it if the first argument includes the route."`
+}
+
+// parse returns the queue's execution and route. If the first argument names the whole queue, the
+// second one belongs to the command's next parameter and is moved to next. next is nil if the
+// command has no such parameter.
+func (q *queueArgs) parse(next *string) (execution, route string, err error) {
+	if q.Route != "" && !strings.Contains(q.Queue, "/") {
+		route, err = scope.Route(q.Queue, q.Route)
+		return q.Queue, route, err
+	}
+	if execution, route, err = parseExecutionQueue(q.Queue); err != nil || q.Route == "" {
+		return execution, route, err
+	}
+	if next == nil || *next != "" {
+		return "", "", protocol.Errorf(protocol.CodeInvalidArgs, "too many arguments: %q already includes the route", q.Queue)
+	}
+	*next = q.Route
+	return execution, route, nil
+}

@@ -1,0 +1,43 @@
+package cli
+
+import (
+	"cmp"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+type workerCmd struct {
+	Ls workerLsCmd `cmd:"" help:"List workers with their queues and functions."`
+}
+
+type workerLsCmd struct{ watchFlags }
+
+func (c *workerLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
+
+func (*workerLsCmd) list(a *app) error {
+	workers, err := longRequest(a, (*admin.Client).AllWorkers, protocol.WorkersRequest{})
+	if err != nil {
+		return err
+	}
+	return a.show(workers, func() {
+		if len(workers) == 0 {
+			a.printf("no workers; start one with %s", command(a.flags.NATS, "work EXECUTION/ROUTE"))
+			return
+		}
+		g := newGrid("NAME", "NAMESPACE", "QUEUES", "FUNCTIONS", "SDK", "SINCE", "ID")
+		for i := range workers {
+			w := &workers[i]
+			var queues, functions []string
+			for j := range w.Subscriptions {
+				queues = append(queues, w.Subscriptions[j].Queue)
+			}
+			for _, f := range w.Functions {
+				functions = append(functions, f.ID)
+			}
+			g.row(abbreviate(w.Name, 40), cmp.Or(w.Namespace, protocol.DefaultNamespace), orDash(abbreviateList(queues)),
+				orDash(abbreviateList(functions)), orDash(abbreviate(w.SDK, 40)), ago(w.Since), w.ID)
+		}
+		g.write(a.stdout)
+	})
+}
