@@ -245,8 +245,7 @@ class Mesh:
                 delay = min(delay * 2, 10)
             refs_by_subject = {entry["deliver"]: entry["ref"] for entry in response.get("subscriptions", [])}
             for entry in response.get("functions", []):
-                if entry.get("deliver"):  # absent if the mesh does not support jobs
-                    refs_by_subject[entry["deliver"]] = f"{entry['namespace']}.{entry['id']}"
+                refs_by_subject[entry["deliver"]] = f"{entry['namespace']}.{entry['id']}"
             for deliver, ref in refs_by_subject.items():
                 if deliver not in self.subjects:
                     self.subjects.add(deliver)

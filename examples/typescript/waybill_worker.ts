@@ -87,7 +87,7 @@ interface RefusedSubscription { ref: string; error: { code: string; message: str
 interface RegisterReply {
   keepalive_ms: number;
   subscriptions?: { ref: string; deliver: string }[];
-  functions?: { namespace: string; id: string; deliver?: string }[];
+  functions?: { namespace: string; id: string; deliver: string }[];
   refused?: RefusedSubscription[];
   warnings?: string[];
 }
@@ -262,7 +262,7 @@ export class Mesh {
       this.subscribeDeliveries(s, deliver);
     }
     for (const { namespace, id, deliver } of r.functions ?? []) {
-      if (deliver) this.subscribeDeliveries(this.functions.get(`${namespace}.${id}`)!, deliver); // absent if the mesh does not support jobs
+      this.subscribeDeliveries(this.functions.get(`${namespace}.${id}`)!, deliver);
     }
     await this.sendKeepalive();
   }

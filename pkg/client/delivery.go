@@ -45,9 +45,8 @@ type Delivery struct {
 	Priority   uint8
 	Data       []byte
 
-	msg          *nats.Msg // holds the headers
-	framedMsg    nats.Msg  // backs msg if the delivery arrived in a frame
-	unsampled    bool      // the frame marked the message as not sampled
+	header       nats.Header
+	unsampled    bool // the frame marked the message as not sampled
 	record       *deliveryRecord
 	deadline     time.Time // zero if there is no timeout
 	limit        time.Duration
@@ -57,27 +56,8 @@ type Delivery struct {
 	assignment assignment
 }
 
-func newDelivery(spec *protocol.SubscriptionSpec, msg *nats.Msg, j *deliveryRecord) *Delivery {
-	d := &Delivery{
-		ID:         headerOf(msg, protocol.HeaderMessageID),
-		Execution:  spec.Execution,
-		Route:      spec.Route,
-		Topic:      spec.Topic,
-		Attempt:    max(intHeader(msg, protocol.HeaderAttempt), 1),
-		MaxRetries: intHeader(msg, protocol.HeaderMaxRetries),
-		Generation: intHeader(msg, protocol.HeaderGeneration),
-		Group:      headerOf(msg, protocol.HeaderGroup),
-		Priority:   uint8(min(intHeader(msg, protocol.HeaderPriority), 255)),
-		Data:       msg.Data,
-		msg:        msg,
-		record:     j,
-	}
-	d.startTimeout(int64(intHeader(msg, protocol.HeaderTimeout)))
-	return d
-}
-
-// framedDelivery converts a delivery that arrived in a frame.
-func framedDelivery(spec *protocol.SubscriptionSpec, f *frame.Delivery, j *deliveryRecord) *Delivery {
+// newDelivery converts a delivery that arrived in a frame.
+func newDelivery(spec *protocol.SubscriptionSpec, f *frame.Delivery, j *deliveryRecord) *Delivery {
 	d := &Delivery{
 		ID:         f.ID.String(),
 		Execution:  spec.Execution,
@@ -89,11 +69,10 @@ func framedDelivery(spec *protocol.SubscriptionSpec, f *frame.Delivery, j *deliv
 		Group:      f.Group,
 		Priority:   f.Priority,
 		Data:       f.Body,
-		framedMsg:  nats.Msg{Header: f.Headers},
+		header:     f.Headers,
 		unsampled:  f.Unsampled,
 		record:     j,
 	}
-	d.msg = &d.framedMsg
 	d.startTimeout(f.TimeoutMs)
 	return d
 }
@@ -107,13 +86,13 @@ func (d *Delivery) startTimeout(ms int64) {
 }
 
 // Header returns the value of a message header, or "" if it is absent. Names are case-sensitive.
-func (d *Delivery) Header(name string) string { return headerOf(d.msg, name) }
+func (d *Delivery) Header(name string) string { return d.header.Get(name) }
 
 // Headers returns a copy of the headers set by the publisher. The group and priority are excluded,
 // because they have their own fields.
 func (d *Delivery) Headers() map[string]string {
-	headers := make(map[string]string, len(d.msg.Header))
-	for name, values := range d.msg.Header {
+	headers := make(map[string]string, len(d.header))
+	for name, values := range d.header {
 		if len(values) > 0 && !protocol.ReservedHeader(name) && name != protocol.HeaderGroup && name != protocol.HeaderPriority {
 			headers[name] = values[0]
 		}

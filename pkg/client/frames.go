@@ -9,24 +9,10 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol/frame"
 )
 
-// receive dispatches a delivery or a frame of deliveries to the client's workers. It never blocks.
-func (p *session) receive(msg *nats.Msg) {
-	last := lastToken(msg.Subject)
-	if last == protocol.DeliverFrames {
-		p.receiveFrame(msg)
-		return
-	}
-	if w := p.workerOf(last); w != nil {
-		w.receive(msg)
-		return
-	}
-	p.replyNoResponders(msg.Reply)
-}
-
 func lastToken(subject string) string { return subject[strings.LastIndexByte(subject, '.')+1:] }
 
-// receiveFrame dispatches each delivery in a frame.
-func (p *session) receiveFrame(msg *nats.Msg) {
+// receive dispatches each delivery in a frame to its worker. It never blocks.
+func (p *session) receive(msg *nats.Msg) {
 	shard, _, ok := protocol.SplitOutcome(msg.Reply)
 	if !ok {
 		p.c.log.Warn("ignoring deliveries without an outcome subject", "subject", msg.Subject)
@@ -34,7 +20,6 @@ func (p *session) receiveFrame(msg *nats.Msg) {
 	}
 	prefix := protocol.SubjectOutcome + shard + "."
 	epoch, all := frame.Deliveries(msg.Data)
-	o := shardOwner{epoch: epoch, frames: true}
 	var w *Worker
 	subscription := "" // the subscription id of w
 	for d, err := range all {
@@ -49,11 +34,11 @@ func (p *session) receiveFrame(msg *nats.Msg) {
 		key := prefix + string(d.Token)
 		if w == nil {
 			p.replyNoResponders(key)
-		} else if j := w.begin(key, shard, o); j != nil {
+		} else if j := w.begin(key, shard, epoch); j != nil {
 			if w.fifo.Load() != d.FIFO {
 				w.fifo.Store(d.FIFO)
 			}
-			w.submit(framedDelivery(&w.spec, d, j))
+			w.submit(newDelivery(&w.spec, d, j))
 		}
 	}
 }

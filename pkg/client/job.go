@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -33,33 +32,10 @@ func Job(queue, namespace, function string) Destination {
 // the client's namespace, and data is its input.
 //
 // In addition to the errors of Publish, Enqueue returns NOT_FOUND if the queue does not exist (see
-// Define), and UNSUPPORTED if the mesh's version has no named queues.
+// Define).
 func (c *Client) Enqueue(ctx context.Context, queue, function string, data []byte, opts ...PublishOption) (*Receipt, error) {
 	return c.Publish(ctx, Job(queue, c.namespace, function), data, opts...)
 }
-
-// explainJobError converts UNAVAILABLE to UNSUPPORTED if the routers are running but do not accept
-// jobs. It returns other errors unchanged.
-func (c *Client) explainJobError(ctx context.Context, to Destination, err error) error {
-	if to.job.ID == "" || protocol.CodeOf(err) != protocol.CodeUnavailable || !c.routersLackSubject(ctx, to.subject) {
-		return err
-	}
-	return protocol.Errorf(protocol.CodeUnsupported, "the routers of this mesh do not support named queues: upgrade them, or publish to a route or topic instead")
-}
-
-// routersLackSubject reports whether routers are running but none of them subscribes to subject.
-func (c *Client) routersLackSubject(ctx context.Context, subject string) bool {
-	ctx, cancel := context.WithTimeout(ctx, routersTimeout)
-	defer cancel()
-	if _, err := c.nc.RequestWithContext(ctx, protocol.SubjectQueues, []byte("{}")); err != nil {
-		return false
-	}
-	_, err := c.nc.RequestWithContext(ctx, subject, nil) // not a valid job, so it is never stored
-	return errors.Is(err, nats.ErrNoResponders)
-}
-
-// routersTimeout limits the requests of routersLackSubject.
-const routersTimeout = time.Second
 
 // JobReceipt sets Message.JobReceipt.
 func JobReceipt(receipt string) PublishOption {
@@ -175,14 +151,6 @@ func (f *Function) initJobWorker(concurrency int) {
 		return err
 	})
 	f.jobs.function, f.jobs.destination = f.spec.ID, tracing.NewDestination(f.spec.ID)
-}
-
-// attach records the delivery subject that the registry assigned to the function's jobs.
-func (f *Function) attach(served *protocol.ServedFunction, sharedSubject bool) error {
-	if served.Deliver == "" {
-		return nil
-	}
-	return f.jobs.attach(&protocol.RegisteredSubscription{ID: lastToken(served.Deliver), Deliver: served.Deliver}, sharedSubject)
 }
 
 // declaration returns the function's entry in a registration request.

@@ -13,7 +13,7 @@ import (
 // outboxBytes is the batch size at which put flushes synchronously.
 const outboxBytes = 64 << 10
 
-// outbox batches outcomes for shards that accept frames. Outcomes that are added during a send go
+// outbox batches outcomes into one frame per shard. Outcomes that are added during a send go
 // into the next frame.
 type outbox struct {
 	nc   *nats.Conn

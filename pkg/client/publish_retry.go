@@ -55,7 +55,7 @@ func (c *Client) retryLoop(ctx context.Context, m Message) (*Receipt, error) {
 			receipt.Duplicate = receipt.Duplicate && !r.generatedID
 			return receipt, nil
 		}
-		if err = c.explainJobError(ctx, m.To, err); !r.shouldRetry(ctx, err) {
+		if !r.shouldRetry(ctx, err) {
 			return nil, r.finalError(ctx, err)
 		}
 	}
@@ -112,8 +112,7 @@ func (r *publishRetry) shouldRetry(ctx context.Context, err error) bool {
 		if time.Until(r.deadline) <= r.backoff {
 			return false // the deadline would pass during the backoff
 		}
-		pause(ctx, r.backoff)
-		r.backoff = min(2*r.backoff, maxPublishBackoff)
+		r.backoff = backOff(ctx, r.backoff, maxPublishBackoff)
 		return true
 	case protocol.CodeLimitExceeded:
 		// The mesh's deduplication table is full. Try once more without the generated id.
@@ -135,16 +134,6 @@ func (r *publishRetry) finalError(ctx context.Context, last error) error {
 		return protocol.Errorf(protocol.CodeTimeout, "publish timed out: %s", unknownOutcome)
 	default:
 		return last
-	}
-}
-
-// pause sleeps for d or until ctx is done.
-func pause(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
 	}
 }
 

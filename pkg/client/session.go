@@ -373,8 +373,7 @@ func (p *session) resume(ctx context.Context) {
 			return
 		}
 		p.c.log.Warn("registration failed; retrying", "error", err, "wait", wait)
-		waitFor(ctx, nil, wait)
-		wait = min(2*wait, maxRegisterBackoff)
+		wait = backOff(ctx, wait, maxRegisterBackoff)
 	}
 }
 
@@ -471,16 +470,12 @@ func (p *session) hasRejected() bool {
 func (p *session) apply(ctx context.Context, d *registration, r *protocol.RegisterReply) error {
 	for i := range r.Subscriptions {
 		if w := d.workers[r.Subscriptions[i].Ref]; w != nil {
-			if err := w.attach(&r.Subscriptions[i], r.Deliver != ""); err != nil {
-				return err
-			}
+			w.attach(r.Subscriptions[i].ID)
 		}
 	}
 	for i := range r.Functions {
 		if f := d.functions[r.Functions[i].FunctionSpec]; f != nil {
-			if err := f.attach(&r.Functions[i], r.Deliver != ""); err != nil {
-				return err
-			}
+			f.jobs.attach(lastToken(r.Functions[i].Deliver)) // the subject ends with the subscription id
 		}
 	}
 	if err := p.attach(r.Deliver); err != nil {
@@ -516,12 +511,15 @@ func (p *session) apply(ctx context.Context, d *registration, r *protocol.Regist
 func (p *session) attach(subject string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if subject == "" || p.deliveries != nil && p.deliveries.Subject == subject {
+	if p.deliveries != nil && p.deliveries.Subject == subject {
 		return nil
 	}
-	sub, err := p.c.subscribeDeliveries(subject, p.receive)
+	sub, err := p.c.nc.Subscribe(subject, p.receive)
+	if err == nil {
+		err = sub.SetPendingLimits(-1, -1) // the routers bound the deliveries by each subscription's concurrency
+	}
 	if err != nil {
-		return err
+		return sendError(err)
 	}
 	previous := p.deliveries
 	p.deliveries = sub
@@ -571,26 +569,10 @@ func (p *session) settle(j *deliveryRecord, end settlement) {
 	}
 }
 
-// sendOutcome publishes a delivery's outcome. It ignores send errors, because unconfirmed outcomes
-// are resent after a reconnect.
+// sendOutcome queues a delivery's outcome for the next frame to its shard.
 func (p *session) sendOutcome(j *deliveryRecord) {
-	if p.tracker.acceptsFrames(j.shard) {
-		token := j.key[len(protocol.SubjectOutcome)+len(j.shard)+1:]
-		p.outbox.put(j.shard, &frame.Outcome{Token: token, Outcome: j.outcome, Text: j.text, RetryAfterMs: j.afterMs()})
-		return
-	}
-	if j.outcome == protocol.Acknowledged {
-		_ = p.c.nc.Publish(j.key, nil)
-		return
-	}
-	msg := &nats.Msg{
-		Subject: j.key, Data: []byte(j.text),
-		Header: nats.Header{protocol.HeaderOutcome: []string{string(j.outcome)}},
-	}
-	if j.after > 0 {
-		setHeader(msg, protocol.HeaderRetryAfter, strconv.FormatInt(j.afterMs(), 10))
-	}
-	_ = p.c.nc.PublishMsg(msg)
+	token := j.key[len(protocol.SubjectOutcome)+len(j.shard)+1:]
+	p.outbox.put(j.shard, &frame.Outcome{Token: token, Outcome: j.outcome, Text: j.text, RetryAfterMs: j.afterMs()})
 }
 
 func (p *session) onInFlightRequest(msg *nats.Msg) {
@@ -599,7 +581,7 @@ func (p *session) onInFlightRequest(msg *nats.Msg) {
 		p.c.log.Warn("ignoring malformed request", "subject", msg.Subject, "error", err)
 		return
 	}
-	p.tracker.observeOwner(q.Shard, shardOwner{epoch: q.Epoch, frames: q.Frames})
+	p.tracker.observeOwner(q.Shard, q.Epoch)
 	claims, err := json.Marshal(p.tracker.inFlightReport(q.Shard, int(p.c.nc.MaxPayload()/2)))
 	if err != nil {
 		p.c.log.Error("failed to encode the in-flight report", "error", err)

@@ -107,11 +107,11 @@ func (w *Worker) traceHandler(d *Delivery) (context.Context, trace.Span) {
 	if d.unsampled {
 		return w.unsampledParents[turn], nil
 	}
-	ctx := tracing.Extract(w.parents[turn], tracing.Headers(d.msg.Header))
+	ctx := tracing.Extract(w.parents[turn], tracing.Headers(d.header))
 	if w.c.tracer == nil {
 		return ctx, nil
 	}
-	return w.c.tracer.Process(ctx, d.msg.Header, w.destination, tracing.Message{
+	return w.c.tracer.Process(ctx, d.header, w.destination, tracing.Message{
 		ID: d.ID, Size: len(d.Data), Attempt: uint32(d.Attempt), Generation: uint32(d.Generation),
 	})
 }

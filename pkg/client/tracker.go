@@ -29,13 +29,7 @@ type deliveryTracker struct {
 	lastSeq        uint64 // sequence number of the latest outcome
 	// confirmedSeq is the sequence number up to which the server has received all outcomes.
 	confirmedSeq uint64
-	shards       map[string]shardOwner // newest known owner of each shard
-}
-
-// shardOwner describes the router that owns a shard.
-type shardOwner struct {
-	epoch  uint64
-	frames bool // the owner accepts outcomes in frames
+	epochs       map[string]uint64 // epoch of the newest known owner of each shard
 }
 
 // deliveryRecord tracks one delivery. Its settlement is immutable once the delivery has finished.
@@ -59,7 +53,7 @@ func (j *deliveryRecord) afterMs() int64 {
 }
 
 func newDeliveryTracker() *deliveryTracker {
-	return &deliveryTracker{records: make(map[string]*deliveryRecord), shards: make(map[string]shardOwner)}
+	return &deliveryTracker{records: make(map[string]*deliveryRecord), epochs: make(map[string]uint64)}
 }
 
 // deliveryStatus classifies an incoming delivery.
@@ -73,11 +67,11 @@ const (
 )
 
 // begin records a delivery as running. For a duplicate it returns the existing record, unless that
-// delivery was requeued and may therefore run again. An epoch of 0 skips the owner check.
-func (m *deliveryTracker) begin(key, shard string, o shardOwner, w *Worker) (deliveryStatus, *deliveryRecord) {
+// delivery was requeued and may therefore run again.
+func (m *deliveryTracker) begin(key, shard string, epoch uint64, w *Worker) (deliveryStatus, *deliveryRecord) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if o.epoch > 0 && !m.updateOwner(shard, o) {
+	if !m.updateOwner(shard, epoch) {
 		return statusStaleOwner, nil
 	}
 	j := m.records[key]
@@ -92,13 +86,6 @@ func (m *deliveryTracker) begin(key, shard string, o shardOwner, w *Worker) (del
 	default:
 		return statusFinished, j
 	}
-}
-
-// acceptsFrames reports whether the shard's owner accepts outcomes in frames.
-func (m *deliveryTracker) acceptsFrames(shard string) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.shards[shard].frames
 }
 
 // finish records the outcome of a running delivery. It returns false if the delivery has already
@@ -181,22 +168,20 @@ func (m *deliveryTracker) unconfirmed() []*deliveryRecord {
 }
 
 // observeOwner records a shard's owner, unless a newer owner is known.
-func (m *deliveryTracker) observeOwner(shard string, o shardOwner) {
+func (m *deliveryTracker) observeOwner(shard string, epoch uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.updateOwner(shard, o)
+	m.updateOwner(shard, epoch)
 }
 
 // updateOwner records a shard's owner. It returns false if a newer owner is known. The caller must
 // hold m.mu.
-func (m *deliveryTracker) updateOwner(shard string, o shardOwner) bool {
-	switch known := m.shards[shard]; {
-	case o.epoch < known.epoch:
-		return false
-	case o.epoch > known.epoch, o.frames && !known.frames:
-		m.shards[shard] = o
+func (m *deliveryTracker) updateOwner(shard string, epoch uint64) bool {
+	known := m.epochs[shard]
+	if epoch > known {
+		m.epochs[shard] = epoch
 	}
-	return true
+	return epoch >= known
 }
 
 // inFlightReport lists all running deliveries of a shard, and as many recently finished ones as fit

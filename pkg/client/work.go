@@ -4,11 +4,8 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"strconv"
 	"sync"
 	"sync/atomic"
-
-	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -40,9 +37,8 @@ type Worker struct {
 	drainErr error
 
 	mu        sync.Mutex
-	id        string             // subscription id assigned by the registry
-	sub       *nats.Subscription // set only if the subscription has its own delivery subject
-	rejection error              // set while the registry rejects the subscription
+	id        string // subscription id assigned by the registry
+	rejection error  // set while the registry rejects the subscription
 }
 
 // Work subscribes h to a route of an execution and returns once the subscription is registered. It
@@ -180,62 +176,22 @@ func (w *Worker) Ready(ctx context.Context) error {
 	}
 }
 
-// attach records the subscription id assigned by the registry. Unless the client has a shared
-// delivery subject, it also subscribes to the subscription's own subject.
-func (w *Worker) attach(r *protocol.RegisteredSubscription, sharedSubject bool) error {
-	w.c.session.bindSubscription(w, r.ID)
+// attach records the subscription id assigned by the registry.
+func (w *Worker) attach(id string) {
+	w.c.session.bindSubscription(w, id)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.id, w.rejection = r.ID, nil
-	if sharedSubject || w.sub != nil && w.sub.Subject == r.Deliver {
-		return nil
-	}
-	sub, err := w.c.subscribeDeliveries(r.Deliver, w.receive)
-	if err != nil {
-		return err
-	}
-	previous := w.sub
-	w.sub = sub
-	if previous != nil {
-		return sendError(previous.Drain())
-	}
-	return nil
-}
-
-// subscribeDeliveries subscribes without pending limits. The router bounds the number of deliveries
-// by the subscription's concurrency.
-func (c *Client) subscribeDeliveries(subject string, h nats.MsgHandler) (*nats.Subscription, error) {
-	sub, err := c.nc.Subscribe(subject, h)
-	if err != nil {
-		return nil, sendError(err)
-	}
-	return sub, sendError(sub.SetPendingLimits(-1, -1))
-}
-
-// receive queues a single delivery. It never blocks.
-func (w *Worker) receive(msg *nats.Msg) {
-	shard, _, ok := protocol.SplitOutcome(msg.Reply)
-	if !ok {
-		w.c.log.Warn("ignoring delivery without an outcome subject", "subject", msg.Subject)
-		return
-	}
-	epoch, err := strconv.ParseUint(headerOf(msg, protocol.HeaderEpoch), 10, 64)
-	if err != nil {
-		epoch = 0 // the owner's epoch is unknown
-	}
-	if j := w.begin(msg.Reply, shard, shardOwner{epoch: epoch}); j != nil {
-		w.submit(newDelivery(&w.spec, msg, j))
-	}
+	w.id, w.rejection = id, nil
 }
 
 // begin records an incoming delivery. It returns nil for a duplicate or stale delivery, which must
 // not run.
-func (w *Worker) begin(key, shard string, o shardOwner) *deliveryRecord {
-	switch state, j := w.c.session.tracker.begin(key, shard, o, w); state {
+func (w *Worker) begin(key, shard string, epoch uint64) *deliveryRecord {
+	switch state, j := w.c.session.tracker.begin(key, shard, epoch, w); state {
 	case statusNew:
 		return j
 	case statusStaleOwner:
-		w.c.log.Debug("ignoring delivery from a previous shard owner", "shard", shard, "epoch", o.epoch)
+		w.c.log.Debug("ignoring delivery from a previous shard owner", "shard", shard, "epoch", epoch)
 	case statusFinished:
 		w.c.session.sendOutcome(j)
 	case statusRunning: // the running handler will send the outcome
@@ -331,12 +287,6 @@ func (w *Worker) drain(ctx context.Context) error {
 		w.drainErr = w.finish(ctx)
 		if r := w.c.session.revalidator; r != nil {
 			r.abandon(w)
-		}
-		w.mu.Lock()
-		sub := w.sub
-		w.mu.Unlock()
-		if sub != nil {
-			drainSubscription(ctx, sub)
 		}
 	})
 	return w.drainErr

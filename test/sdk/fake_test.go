@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/protocol/frame"
 )
 
 // testTimeout makes a broken test fail instead of hanging.
@@ -33,8 +35,6 @@ type fakeMesh struct {
 	server *server.Server
 	nc     *nats.Conn
 
-	frames bool // offer frame delivery to workers
-
 	mu              sync.Mutex
 	validate        func(h protocol.RegisterRequest) *protocol.Error // returns the error for a registration, or nil
 	takenIDs        []string                                         // observer ids that are rejected as conflicts
@@ -44,6 +44,7 @@ type fakeMesh struct {
 	publish         func(m *nats.Msg)
 
 	revoked sync.Map // tokens that fail revalidation
+	workers sync.Map // worker ids by subscription id
 }
 
 func startFakeMesh(t testing.TB) *fakeMesh {
@@ -158,10 +159,7 @@ func (s *fakeMesh) register(m *nats.Msg) {
 			return
 		}
 	}
-	reply := protocol.RegisterReply{User: "local", KeepaliveMs: 200}
-	if s.frames && h.Frames {
-		reply.Deliver = frameSubject(h.WorkerID, "*")
-	}
+	reply := protocol.RegisterReply{User: "local", KeepaliveMs: 200, Deliver: frameSubject(h.WorkerID, "*")}
 	for _, spec := range h.Subscriptions {
 		if slices.Contains(s.currentTakenIDs(), spec.ObserverID) {
 			reply.Refused = append(reply.Refused, protocol.RefusedSubscription{
@@ -169,9 +167,10 @@ func (s *fakeMesh) register(m *nats.Msg) {
 			})
 			continue
 		}
+		s.workers.Store(h.WorkerID+spec.Ref, h.WorkerID)
 		reply.Subscriptions = append(reply.Subscriptions, protocol.RegisteredSubscription{
 			Ref: spec.Ref, ID: h.WorkerID + spec.Ref, Name: spec.Route, Queue: "/queue/" + spec.Execution + "/" + spec.Route,
-			Deliver: protocol.DeliverSubject("local", h.WorkerID+spec.Ref),
+			Deliver: frameSubject(h.WorkerID, h.WorkerID+spec.Ref),
 		})
 	}
 	s.respond(m, reply)
@@ -232,8 +231,33 @@ func (s *fakeMesh) disconnect() {
 	receive(s.t, closed)
 }
 
-// outcomes subscribes to the outcomes sent to a shard.
+// outcomes subscribes to the outcomes sent to a shard. It splits each frame into one message per
+// outcome, in the protocol's unframed form.
 func (s *fakeMesh) outcomes(shard string) chan *nats.Msg {
+	s.t.Helper()
+	outcomes := make(chan *nats.Msg, 4096)
+	s.on(protocol.SubjectOutcome+shard+".*", func(m *nats.Msg) {
+		prefix, isFrame := strings.CutSuffix(m.Subject, "."+protocol.OutcomeFrame)
+		if !isFrame {
+			outcomes <- m
+			return
+		}
+		for o, err := range frame.Outcomes(m.Data) {
+			if err != nil {
+				s.t.Errorf("%s: %v", m.Subject, err)
+				return
+			}
+			outcomes <- &nats.Msg{Subject: prefix + "." + o.Token, Data: []byte(o.Text), Header: nats.Header{
+				protocol.HeaderOutcome: {string(o.Outcome)}, protocol.HeaderRetryAfter: {strconv.FormatInt(o.RetryAfterMs, 10)},
+			}}
+		}
+	})
+	s.flush()
+	return outcomes
+}
+
+// outcomeMessages subscribes to the messages on a shard's outcome subjects, without decoding frames.
+func (s *fakeMesh) outcomeMessages(shard string) chan *nats.Msg {
 	s.t.Helper()
 	outcomes := make(chan *nats.Msg, 4096)
 	if _, err := s.nc.ChanSubscribe(protocol.SubjectOutcome+shard+".*", outcomes); err != nil {
@@ -248,31 +272,19 @@ type delivery struct {
 	shard, token string
 	epoch        uint64
 	attempt      int
+	generation   uint32
+	priority     uint8
+	group        string
 	timeout      time.Duration
 	headers      map[string]string
 	data         string
 }
 
+// deliver sends d to w in a frame of its own.
 func (s *fakeMesh) deliver(w *client.Worker, d delivery) {
 	s.t.Helper()
-	m := nats.NewMsg(protocol.DeliverSubject("local", w.ID()))
-	m.Reply = protocol.SubjectOutcome + d.shard + "." + d.token
-	m.Header = nats.Header{
-		protocol.HeaderMessageID:  {"0199-" + d.token},
-		protocol.HeaderAttempt:    {strconv.Itoa(max(d.attempt, 1))},
-		protocol.HeaderMaxRetries: {"3"},
-		protocol.HeaderEpoch:      {strconv.FormatUint(max(d.epoch, 1), 10)},
-	}
-	if d.timeout > 0 {
-		m.Header[protocol.HeaderTimeout] = []string{strconv.FormatInt(d.timeout.Milliseconds(), 10)}
-	}
-	for k, v := range d.headers {
-		m.Header[k] = []string{v}
-	}
-	m.Data = []byte(d.data)
-	if err := s.nc.PublishMsg(m); err != nil {
-		s.t.Fatal(err)
-	}
+	worker, _ := s.workers.Load(w.ID())
+	s.deliverFrame(worker.(string), w.ID(), d)
 }
 
 func (s *fakeMesh) connect(opts ...client.Option) *client.Client {
@@ -316,14 +328,43 @@ func receiveUntil[T any](t testing.TB, c <-chan T, wanted func(T) bool) T {
 	}
 }
 
-// wantNone flushes the fake's connection and checks that c is empty.
-func (s *fakeMesh) wantNone(c <-chan *nats.Msg) {
+// closeAndCollect closes c and returns the outcomes that the test has not received yet. Closing
+// makes the client settle every delivery that was sent to it, so no outcome can arrive later.
+func (s *fakeMesh) closeAndCollect(c *client.Client, outcomes <-chan *nats.Msg) (left []*nats.Msg) {
 	s.t.Helper()
-	s.flush()
-	select {
-	case m := <-c:
-		s.t.Fatalf("unexpected: %s %v %s", m.Subject, m.Header, m.Data)
-	default:
+	s.flush()              // the server has forwarded all deliveries
+	c.Close(s.t.Context()) // after an earlier Close, this returns that call's error
+	s.flush()              // the fake has read all outcomes
+	handled := make(chan struct{})
+	if err := s.nc.Barrier(func() { close(handled) }); err != nil {
+		s.t.Fatal(err)
+	}
+	receive(s.t, handled)
+	for len(outcomes) > 0 {
+		left = append(left, <-outcomes)
+	}
+	return left
+}
+
+// wantNone closes c and checks that it sent no further outcome.
+func (s *fakeMesh) wantNone(c *client.Client, outcomes <-chan *nats.Msg) {
+	s.t.Helper()
+	for _, m := range s.closeAndCollect(c, outcomes) {
+		s.t.Errorf("got %s %v %s, want no further outcome", m.Subject, m.Header, m.Data)
+	}
+}
+
+func TestFakeMesh_CollectsOutcomesOfUnfinishedDeliveries(t *testing.T) {
+	s := startFakeMesh(t)
+	outcomes := s.outcomes("shard")
+	c := s.connect(client.DrainTimeout(time.Millisecond))
+	w := s.work(c, func(ctx context.Context, _ *client.Delivery) error {
+		<-ctx.Done()
+		return ctx.Err()
+	})
+	s.deliver(w, delivery{shard: "shard", token: "a"})
+	if got := len(s.closeAndCollect(c, outcomes)); got != 1 {
+		t.Errorf("got %d outcomes, want 1", got)
 	}
 }
 

@@ -2,7 +2,6 @@ package sdk_test
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"testing"
 	"time"
@@ -19,12 +18,6 @@ func frameSubject(worker, last string) string {
 	return protocol.DeliverSubject("local", worker+"."+last)
 }
 
-func startFramingFakeMesh(t testing.TB) *fakeMesh {
-	s := startFakeMesh(t)
-	s.frames = true
-	return s
-}
-
 // deliverFrame sends deliveries of one shard in a single frame, with the epoch of the first
 // delivery.
 func (s *fakeMesh) deliverFrame(worker, subscription string, all ...delivery) {
@@ -37,7 +30,7 @@ func (s *fakeMesh) deliverFrame(worker, subscription string, all ...delivery) {
 		}
 		b = frame.AppendDelivery(b, &frame.Delivery{
 			Subscription: subscription, Token: []byte(d.token), ID: protocol.MessageID{1}, Attempt: uint32(max(d.attempt, 1)),
-			Generation: 2, MaxRetries: 3, TimeoutMs: d.timeout.Milliseconds(), Priority: 4, Group: "g", Headers: headers, Body: []byte(d.data),
+			Generation: d.generation, MaxRetries: 3, TimeoutMs: d.timeout.Milliseconds(), Priority: d.priority, Group: d.group, Headers: headers, Body: []byte(d.data),
 		})
 	}
 	m := &nats.Msg{Subject: frameSubject(worker, protocol.DeliverFrames), Reply: protocol.SubjectOutcome + all[0].shard + ".whole", Data: b}
@@ -66,8 +59,8 @@ func framedOutcomes(t *testing.T, outcomes <-chan *nats.Msg, n int) map[string]f
 }
 
 func TestFrames_CarryDeliveriesAndOutcomes(t *testing.T) {
-	s := startFramingFakeMesh(t)
-	outcomes := s.outcomes("shard")
+	s := startFakeMesh(t)
+	outcomes := s.outcomeMessages("shard")
 	seen := make(chan *client.Delivery, 8)
 	w := s.work(s.connect(), func(_ context.Context, d *client.Delivery) error {
 		seen <- d
@@ -82,7 +75,7 @@ func TestFrames_CarryDeliveriesAndOutcomes(t *testing.T) {
 	})
 	worker := receive(t, s.registrations).WorkerID
 	s.deliverFrame(worker, w.ID(),
-		delivery{shard: "shard", token: "a", data: "ok", attempt: 2, timeout: time.Minute, headers: map[string]string{"x": "y"}},
+		delivery{shard: "shard", token: "a", data: "ok", attempt: 2, generation: 2, priority: 4, group: "g", timeout: time.Minute, headers: map[string]string{"x": "y"}},
 		delivery{shard: "shard", token: "b", data: "fail"},
 		delivery{shard: "shard", token: "c", data: "reject"},
 		delivery{shard: "shard", token: "a", data: "ok"}) // duplicate
@@ -108,55 +101,10 @@ func TestFrames_CarryDeliveriesAndOutcomes(t *testing.T) {
 	}
 }
 
-// The worker's wildcard subscription also receives deliveries that are not in a frame.
-func TestFrames_SingleDeliveryStillAccepted(t *testing.T) {
-	s := startFramingFakeMesh(t)
-	outcomes := s.outcomes("shard")
-	w := s.work(s.connect(), func(context.Context, *client.Delivery) error { return nil })
-	worker := receive(t, s.registrations).WorkerID
-	m := nats.NewMsg(frameSubject(worker, w.ID()))
-	m.Reply = protocol.SubjectOutcome + "shard.alone"
-	if err := s.nc.PublishMsg(m); err != nil {
-		t.Fatal(err)
-	}
-	wantOutcome(t, receive(t, outcomes), "alone", protocol.Acknowledged)
-}
-
-// After a shard owner without frame support takes over, the worker sends it individual outcomes,
-// even for deliveries that arrived in frames.
-func TestFrames_OwnerWithoutSupportGetsSingleOutcomes(t *testing.T) {
-	s := startFramingFakeMesh(t)
-	outcomes := s.outcomes("shard")
-	begun, end := make(chan struct{}, 2), make(chan struct{})
-	w := s.work(s.connect(), func(context.Context, *client.Delivery) error {
-		begun <- struct{}{}
-		<-end
-		return nil
-	})
-	worker := receive(t, s.registrations).WorkerID
-	s.deliverFrame(worker, w.ID(), delivery{shard: "shard", token: "a", epoch: 3})
-	receive(t, begun)
-	q, err := json.Marshal(protocol.InFlightRequest{Shard: "shard", Epoch: 4})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := s.nc.Request(protocol.WorkerSubject(worker, protocol.VerbInFlight), q, testTimeout); err != nil {
-		t.Fatal(err)
-	}
-	s.deliverFrame(worker, w.ID(), delivery{shard: "shard", token: "b", epoch: 3}) // from the former owner
-	close(end)
-	wantOutcome(t, receive(t, outcomes), "a", protocol.Acknowledged)
-	s.deliverFrame(worker, w.ID(), delivery{shard: "shard", token: "c", epoch: 5})
-	receive(t, begun)
-	if got := framedOutcomes(t, outcomes, 1); got["c"].Outcome != protocol.Acknowledged {
-		t.Errorf("unexpected outcomes for the later owner: %v", got)
-	}
-}
-
 // The no-responders status makes the router redeliver the message.
 func TestDelivery_UnknownSubscriptionRepliesNoResponders(t *testing.T) {
-	s := startFramingFakeMesh(t)
-	outcomes := s.outcomes("shard")
+	s := startFakeMesh(t)
+	outcomes := s.outcomeMessages("shard")
 	s.work(s.connect(), func(context.Context, *client.Delivery) error { return nil })
 	worker := receive(t, s.registrations).WorkerID
 	s.deliverFrame(worker, "another", delivery{shard: "shard", token: "a"})
@@ -167,8 +115,8 @@ func TestDelivery_UnknownSubscriptionRepliesNoResponders(t *testing.T) {
 }
 
 func TestFrames_OutcomesResentAfterReconnect(t *testing.T) {
-	s := startFramingFakeMesh(t)
-	outcomes := s.outcomes("shard")
+	s := startFakeMesh(t)
+	outcomes := s.outcomeMessages("shard")
 	begun, end := make(chan struct{}, 1), make(chan struct{})
 	w := s.work(s.connect(), func(context.Context, *client.Delivery) error {
 		begun <- struct{}{}

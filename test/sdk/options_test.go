@@ -22,8 +22,8 @@ func TestOptions_ExplicitDefaultsAreSent(t *testing.T) {
 
 // Requeuing the message would let another worker run its group at the same time.
 func TestStop_KeepsRunningDeliveryOfInheritedFIFO(t *testing.T) {
-	s := startFramingFakeMesh(t)
-	outcomes := s.outcomes("shard")
+	s := startFakeMesh(t)
+	outcomes := s.outcomeMessages("shard")
 	started, release := make(chan struct{}, 1), make(chan struct{})
 	w := s.work(s.connect(client.DrainTimeout(time.Millisecond)), func(context.Context, *client.Delivery) error {
 		started <- struct{}{}

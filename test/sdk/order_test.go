@@ -86,7 +86,10 @@ func TestFIFO_RunningHandlerIsNotRequeuedOnStop(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
 	wantCode(t, w.Stop(ctx), protocol.CodeTimeout)
-	s.wantNone(outcomes)
+	// A shard's outcomes are sent in order, so an outcome for a would arrive before the marker's.
+	other := s.work(c, func(context.Context, *client.Delivery) error { return nil })
+	s.deliver(other, delivery{shard: "shard", token: "marker"})
+	wantOutcome(t, receive(t, outcomes), "marker", protocol.Acknowledged)
 	close(stuck)
 	wantOutcome(t, receive(t, outcomes), "a", protocol.Acknowledged)
 }

@@ -106,8 +106,8 @@ func TestDelivery_ExposesMetadata(t *testing.T) {
 		}
 		return nil
 	})
-	s.deliver(w, delivery{shard: "shard", token: "t", attempt: 2, data: "\x00\xff", headers: map[string]string{
-		"X-Own": "ä b", "x-correlation-id": "c", protocol.HeaderGeneration: "4",
+	s.deliver(w, delivery{shard: "shard", token: "t", attempt: 2, generation: 4, data: "\x00\xff", headers: map[string]string{
+		"X-Own": "ä b", "x-correlation-id": "c",
 		protocol.HeaderTraceparent: "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
 	}})
 	receive(t, outcomes)
@@ -235,7 +235,8 @@ func TestDelivery_DuplicateRunsOnce(t *testing.T) {
 func TestDelivery_StaleEpochIsIgnored(t *testing.T) {
 	s := startFakeMesh(t)
 	outcomes := s.outcomes("*")
-	w := s.work(s.connect(), func(context.Context, *client.Delivery) error { return nil })
+	c := s.connect()
+	w := s.work(c, func(context.Context, *client.Delivery) error { return nil })
 	s.deliver(w, delivery{shard: "shard", token: "a", epoch: 7})
 	s.deliver(w, delivery{shard: "shard", token: "b", epoch: 6})
 	s.deliver(w, delivery{shard: "other", token: "c", epoch: 1})
@@ -248,14 +249,15 @@ func TestDelivery_StaleEpochIsIgnored(t *testing.T) {
 	if !got["a"] || !got["c"] || !got["d"] {
 		t.Fatalf("outcomes of %v", got)
 	}
-	s.wantNone(outcomes)
+	s.wantNone(c, outcomes)
 }
 
 func TestInFlightReport_ListsRunningAndCompleted(t *testing.T) {
 	s := startFakeMesh(t)
 	outcomes := s.outcomes("*")
 	release, begun := make(chan struct{}), make(chan struct{}, 2)
-	w := s.work(s.connect(), func(_ context.Context, d *client.Delivery) error {
+	c := s.connect()
+	w := s.work(c, func(_ context.Context, d *client.Delivery) error {
 		if string(d.Data) == "long" {
 			begun <- struct{}{}
 			<-release
@@ -286,7 +288,7 @@ func TestInFlightReport_ListsRunningAndCompleted(t *testing.T) {
 	close(release)
 	receive(t, outcomes)
 	receive(t, outcomes)
-	s.wantNone(outcomes)
+	s.wantNone(c, outcomes)
 }
 
 func TestKeepalive_UnknownWorkerRegistersAgain(t *testing.T) {
@@ -495,7 +497,7 @@ func TestDrainTimeout_CancelsAndRequeuesHandlers(t *testing.T) {
 		t.Fatal("deregistration has no worker id")
 	}
 	close(stuck)
-	s.wantNone(outcomes)
+	s.wantNone(c, outcomes)
 }
 
 func TestOutcomes_ResentAfterReconnect(t *testing.T) {
