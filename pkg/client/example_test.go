@@ -204,7 +204,7 @@ func ExampleClient_Observe() {
 	_, err = c.Observe(ctx, "orders.created", func(_ context.Context, d *client.Delivery) error {
 		billed <- string(d.Data)
 		return nil
-	}, client.ObserverID("billing"), client.Filter(`{"input": {"total": {"$gt": 0}}}`))
+	}, client.ObserverID("billing"), client.Filter(`{"input.total": {"$gt": 0}}`))
 	if err != nil {
 		log.Fatal(err)
 	}

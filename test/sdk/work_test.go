@@ -112,7 +112,7 @@ func TestDelivery_ExposesMetadata(t *testing.T) {
 	}})
 	receive(t, outcomes)
 	got := receive(t, views)
-	want := client.Delivery{ID: "0199-t", Execution: "run", Route: "step", Attempt: 2, MaxRetries: 3, Generation: 4, Data: []byte("\x00\xff")}
+	want := client.Delivery{ID: protocol.MessageID{1}.String(), Execution: "run", Route: "step", Attempt: 2, MaxRetries: 3, Generation: 4, Data: []byte("\x00\xff")}
 	if fmt.Sprint(&got.Delivery) != fmt.Sprint(&want) {
 		t.Errorf("delivery %+v, want %+v", &got.Delivery, &want)
 	}
