@@ -106,7 +106,7 @@ func printTotals(a *app, executions []*demo.Execution) {
 	a.printf("")
 	for _, e := range executions {
 		if e.Agrees() {
-			a.printf("%s: totals match a direct walk: %d files stored with %d functions", e.ID, e.Want.Files, e.Want.Functions)
+			a.printf("%s: totals match a direct walk: %v files stored with %v functions", e.ID, count(e.Want.Files), count(e.Want.Functions))
 		} else {
 			a.printf("%s: totals DIFFER from a direct walk, which expects %+v", e.ID, e.Want)
 		}
