@@ -18,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/ingress"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/shard"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -30,7 +31,7 @@ const (
 
 // host runs the shards that this router owns and attaches them to the components that feed them.
 type host struct {
-	env         *shardEnv
+	env         *shard.Env
 	mesh        *mesh.Service
 	view        *workers.View
 	ingress     *ingress.Ingress
@@ -52,7 +53,7 @@ type slot struct {
 
 // start opens this router's share of the shards.
 func (h *host) start(ctx context.Context) error {
-	if err := h.env.leases.Start(ctx); err != nil {
+	if err := h.env.Leases.Start(ctx); err != nil {
 		return err
 	}
 	h.initSlots()
@@ -61,14 +62,14 @@ func (h *host) start(ctx context.Context) error {
 
 // stop releases all shards and waits for their goroutines.
 func (h *host) stop(ctx context.Context) error {
-	err := h.env.leases.Stop(ctx)
-	h.env.shardTasks.Wait()
+	err := h.env.Leases.Stop(ctx)
+	h.env.ShardTasks.Wait()
 	return err
 }
 
 // initSlots creates a slot for each shard of the mesh. Only the first call has an effect.
 func (h *host) initSlots() {
-	slots := make([]slot, h.env.leases.Total())
+	slots := make([]slot, h.env.Leases.Total())
 	names := make([]string, len(slots))
 	for i := range slots {
 		names[i] = shardmap.Name(serviceName, i)
@@ -102,7 +103,7 @@ func (h *host) indexOf(name string) int {
 func (h *host) owned(yield func(*ownedShard) bool) {
 	slots := h.allSlots()
 	for i := range slots {
-		if shard := slots[i].owned.Load(); shard != nil && !yield(shard) {
+		if sh := slots[i].owned.Load(); sh != nil && !yield(sh) {
 			return
 		}
 	}
@@ -116,52 +117,52 @@ func (h *host) open(ctx context.Context, name string) (lease.Handle, error) {
 		return nil, errors.New("unknown shard " + name)
 	}
 	h.storage.Prime(ctx)
-	shard := &ownedShard{shardHandle: newShardHandle(h.env, name, index, h.ingress.Draining()), host: h}
-	if err := shard.open(ctx, index); err != nil {
+	sh := &ownedShard{Handle: shard.NewHandle(h.env, name, index, h.ingress.Draining()), host: h}
+	if err := sh.open(ctx, index); err != nil {
 		return nil, err
 	}
 	owned := &h.allSlots()[index].owned
-	owned.Store(shard)
-	detachIngress := h.ingress.Attach(index, shard)
-	shard.ApplyPlacement(h.env.brokers.Current()) // the placement may have changed while the shard was opening
-	h.view.Attach(index, shard)
-	h.env.shardTasks.Go(func() {
-		<-shard.Done()
+	owned.Store(sh)
+	detachIngress := h.ingress.Attach(index, sh)
+	sh.ApplyPlacement(h.env.Brokers.Current()) // the placement may have changed while the shard was opening
+	h.view.Attach(index, sh)
+	h.env.ShardTasks.Go(func() {
+		<-sh.Done()
 		detachIngress()
-		owned.CompareAndSwap(shard, nil)
-		h.view.Detach(index, shard)
+		owned.CompareAndSwap(sh, nil)
+		h.view.Detach(index, sh)
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 		defer cancel()
-		shard.drainSubscriptions(ctx)
+		sh.drainSubscriptions(ctx)
 	})
-	return shard, nil
+	return sh, nil
 }
 
 func (h *host) applyPlacement(p *brokerpool.Placement) {
-	for shard := range h.owned {
-		shard.ApplyPlacement(p)
+	for sh := range h.owned {
+		sh.ApplyPlacement(p)
 	}
 }
 
 // drain refuses further publishes and stops dispatching.
 func (h *host) drain() {
 	h.ingress.Drain()
-	for shard := range h.owned {
-		shard.Drain()
+	for sh := range h.owned {
+		sh.Drain()
 	}
 }
 
 // unsettled returns the number of deliveries whose result is not committed.
 func (h *host) unsettled() (n int64) {
-	for shard := range h.owned {
-		n += shard.Unsettled()
+	for sh := range h.owned {
+		n += sh.Unsettled()
 	}
 	return n
 }
 
 // routeReply passes a reply, which may be "no responders", to the component that sent the request.
 func (h *host) routeReply(m *nats.Msg) {
-	kind, rest, _ := strings.Cut(m.Subject[len(h.env.inbox)+1:], ".")
+	kind, rest, _ := strings.Cut(m.Subject[len(h.env.Inbox)+1:], ".")
 	sender, detail, _ := strings.Cut(rest, ".")
 	switch kind {
 	case replyKindOwner:
@@ -169,9 +170,9 @@ func (h *host) routeReply(m *nats.Msg) {
 	case replyKindProbe:
 		h.view.Presence.HandleProbeReply(sender, m)
 	default:
-		for shard := range h.owned {
-			if shard.Name() == sender {
-				shard.HandleReply(kind, detail, m)
+		for sh := range h.owned {
+			if sh.Name() == sender {
+				sh.HandleReply(kind, detail, m)
 			}
 		}
 	}
@@ -179,18 +180,18 @@ func (h *host) routeReply(m *nats.Msg) {
 
 // load returns the messages and bytes in this router's shards.
 func (h *host) load() (messages, bytes int64) {
-	for shard := range h.owned {
-		shardMessages, shardBytes := shard.Load()
+	for sh := range h.owned {
+		shardMessages, shardBytes := sh.Load()
 		messages, bytes = messages+shardMessages, bytes+shardBytes
 	}
 	return messages, bytes
 }
 
 func (h *host) loadReport() protocol.Load {
-	load := protocol.Load{Service: serviceName, Instance: h.env.instance, MemoryLimit: h.memoryLimit, Shards: map[string]protocol.ShardLoad{}}
+	load := protocol.Load{Service: serviceName, Instance: h.env.Instance, MemoryLimit: h.memoryLimit, Shards: map[string]protocol.ShardLoad{}}
 	load.Messages, load.Bytes = h.load()
-	for shard := range h.owned {
-		load.Shards[shard.Name()] = protocol.ShardLoad{Usage: shard.Usage()}
+	for sh := range h.owned {
+		load.Shards[sh.Name()] = protocol.ShardLoad{Usage: sh.Usage()}
 	}
 	return load
 }
@@ -199,45 +200,45 @@ func (h *host) loadReport() protocol.Load {
 func (h *host) publishLoad() {
 	body, err := json.Marshal(h.loadReport())
 	if err == nil {
-		err = h.env.conn.Publish(protocol.SubjectLoad, body)
+		err = h.env.Conn.Publish(protocol.SubjectLoad, body)
 	}
 	if err != nil {
-		h.env.log.Debug("failed to publish load report", "error", err)
+		h.env.Log.Debug("failed to publish load report", "error", err)
 	}
 }
 
 // receiveLoad records the load report of another instance.
 func (h *host) receiveLoad(m *nats.Msg) {
 	var load protocol.Load
-	if json.Unmarshal(m.Data, &load) == nil && (load.Service != serviceName || load.Instance != h.env.instance) {
-		h.env.limits.RecordPeer(load)
+	if json.Unmarshal(m.Data, &load) == nil && (load.Service != serviceName || load.Instance != h.env.Instance) {
+		h.env.Limits.RecordPeer(load)
 	}
 }
 
 func (h *host) reportShards() (all []admin.ReportShard) {
-	for shard := range h.owned {
-		all = append(all, shard)
+	for sh := range h.owned {
+		all = append(all, sh)
 	}
 	return all
 }
 
 func (h *host) processStats() admin.ProcessStats {
-	return admin.ProcessStats{Load: h.loadReport(), Workers: len(h.view.Workers.All()), Superseded: h.env.superseded.Load(), Refused: h.env.replier.Refused()}
+	return admin.ProcessStats{Load: h.loadReport(), Workers: len(h.view.Workers.All()), Superseded: h.env.Superseded.Load(), Refused: h.env.Replier.Refused()}
 }
 
 // ready handles SubjectReady.
 func (h *host) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
-	_, notReady := h.env.leases.Ready()
+	_, notReady := h.env.Leases.Ready()
 	if !h.view.Workers.Loaded() {
 		notReady = append(notReady, "workers have not been loaded from the registry")
 	}
-	unavailable, warnings := h.env.brokers.Current().UnavailableBrokers()
+	unavailable, warnings := h.env.Brokers.Current().UnavailableBrokers()
 	notReady = append(notReady, unavailable...)
 	if !h.view.Definitions.Loaded() {
 		notReady = append(notReady, "queue definitions have not been loaded from the registry")
 	}
-	if !h.env.handoverTargets.Known() {
+	if !h.env.HandoverTargets.Known() {
 		notReady = append(notReady, "the retry and dlq services have not been started on this NATS")
 	}
-	return protocol.Ready{Service: serviceName, Instance: h.env.instance, Ready: len(notReady) == 0, NotReady: notReady, Warnings: warnings}, nil
+	return protocol.Ready{Service: serviceName, Instance: h.env.Instance, Ready: len(notReady) == 0, NotReady: notReady, Warnings: warnings}, nil
 }

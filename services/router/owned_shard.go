@@ -10,11 +10,12 @@ import (
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/internal/admin"
+	"github.com/waybill-mq/waybill/services/router/internal/shard"
 )
 
 // ownedShard is a shard that this router owns, with its subscriptions.
 type ownedShard struct {
-	*shardHandle
+	*shard.Handle
 
 	host        *host
 	subs        []*mesh.Subscription
@@ -28,14 +29,14 @@ func (o *ownedShard) open(ctx context.Context, index int) error {
 		return err
 	}
 	options := o.host.ledger
-	options.Name, options.Throttle = o.Name(), o.host.env.leases.Throttle()
+	options.Name, options.Throttle = o.Name(), o.host.env.Leases.Throttle()
 	if err := o.Open(ctx, options); err != nil {
 		o.drainSubscriptions(ctx)
 		return err
 	}
 	if err := o.serve(index); err != nil {
 		o.drainSubscriptions(ctx)
-		return errors.Join(err, o.shardHandle.Stop(ctx, false))
+		return errors.Join(err, o.Handle.Stop(ctx, false))
 	}
 	return nil
 }
@@ -48,7 +49,7 @@ func (o *ownedShard) serve(index int) error {
 		}
 		o.publishSubs = append(o.publishSubs, o.subs[len(o.subs)-1])
 	}
-	remote := &admin.Messages{Shard: o, Placement: o.host.env.brokers.Current, MaxPayload: o.host.env.conn.MaxPayload}
+	remote := &admin.Messages{Shard: o, Placement: o.host.env.Brokers.Current, MaxPayload: o.host.env.Conn.MaxPayload}
 	probe := o.host.ingress.ProbeEndpoint(index)
 	return errors.Join(
 		o.subscribe("sync-worker", o.subject(protocol.VerbSyncWorker), o.SyncWorker),
@@ -102,14 +103,14 @@ func (o *ownedShard) drainPublishes(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
 	if err := mesh.DrainAll(ctx, o.publishSubs); err != nil {
-		o.host.env.log.Debug("failed to drain publish subscriptions", "shard", o.Name(), "error", err)
+		o.host.env.Log.Debug("failed to drain publish subscriptions", "shard", o.Name(), "error", err)
 	}
 }
 
 func (o *ownedShard) drainSubscriptions(ctx context.Context) {
 	for _, sub := range o.subs {
 		if err := sub.Drain(ctx); err != nil {
-			o.host.env.log.Debug("failed to drain shard subscription", "shard", o.Name(), "error", err)
+			o.host.env.Log.Debug("failed to drain shard subscription", "shard", o.Name(), "error", err)
 		}
 	}
 }
@@ -119,8 +120,8 @@ func (o *ownedShard) drainSubscriptions(ctx context.Context) {
 // next owner requests in-flight reports.
 func (o *ownedShard) Stop(ctx context.Context) error {
 	o.drainPublishes(ctx)
-	err := o.shardHandle.Stop(ctx, o.host.env.brokers.HasBrokers() && o.host.ledger.Conn.IsConnected())
-	if !o.host.env.conn.IsConnected() {
+	err := o.Handle.Stop(ctx, o.host.env.Brokers.HasBrokers() && o.host.ledger.Conn.IsConnected())
+	if !o.host.env.Conn.IsConnected() {
 		return err
 	}
 	return errors.Join(err, o.host.mesh.Flush(ctx))

@@ -214,7 +214,7 @@ func (s *Service) Err() error { return s.err }
 // outcomes.
 func (s *Service) drain(ctx context.Context) error {
 	s.host.drain()
-	if !s.host.env.leases.Alone() {
+	if !s.host.env.Leases.Alone() {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.opts.DrainTimeout)

@@ -26,6 +26,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/ingress"
 	"github.com/waybill-mq/waybill/services/router/internal/limits"
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/shard"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
@@ -39,51 +40,51 @@ func (s *Service) wire(context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	env := &shardEnv{
-		instance: o.Instance, inbox: nats.NewInbox(), log: s.log, conn: s.conn, clock: clock.New(),
-		tracer: tracing.New(otel.GetTracerProvider(), instrumentationName, o.Version), replier: publish.NewReplier(s.conn, s.log),
-		depths: new(brokerpool.DepthCache), handoverTargets: new(handover.Targets),
-		superseded: new(atomic.Uint64), shardTasks: new(sync.WaitGroup),
+	env := &shard.Env{
+		Instance: o.Instance, Inbox: nats.NewInbox(), Log: s.log, Conn: s.conn, Clock: clock.New(),
+		Tracer: tracing.New(otel.GetTracerProvider(), instrumentationName, o.Version), Replier: publish.NewReplier(s.conn, s.log),
+		Depths: new(brokerpool.DepthCache), HandoverTargets: new(handover.Targets),
+		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup),
 	}
 	h := &host{env: env, mesh: s.mesh, loads: ledger.NewLoadReporter(), memoryLimit: o.MemoryLimit}
 	s.host = h
-	env.builtin = builtin.New(protocol.DurabilityMemory, env.handoverTargets.Of) // until the storage is measured
-	env.limits = limits.NewEnforcer(o.Limits, o.MemoryLimit, h.load)
-	env.leases = lease.NewManager(lease.Options{
+	env.Builtin = builtin.New(protocol.DurabilityMemory, env.HandoverTargets.Of) // until the storage is measured
+	env.Limits = limits.NewEnforcer(o.Limits, o.MemoryLimit, h.load)
+	env.Leases = lease.NewManager(lease.Options{
 		Conn: s.ledgerConn, Service: serviceName, Ledgers: o.Shards, Instance: o.Instance,
 		Replicas: o.Replicas, Open: h.open, AcceptLoss: o.AcceptLoss, Slack: o.Slack, Memory: o.InMemory, Logger: s.log,
 	})
-	env.brokers = brokerpool.New(brokerpool.Options{
+	env.Brokers = brokerpool.New(brokerpool.Options{
 		Conn: s.conn, Log: s.log, NewBroker: o.newBroker, OnChange: h.applyPlacement,
-		WantedRevision: func() uint64 { return env.settings.Current().PlacementRevision },
+		WantedRevision: func() uint64 { return env.Settings.Current().PlacementRevision },
 	})
 	h.view = workers.NewView(workers.Options{
-		Conn: s.conn, Log: s.log, Clock: env.clock, Instance: o.Instance, ProbeInbox: env.inbox + "." + replyKindProbe + ".",
-		ShardCount: h.shardCount, OnSettings: env.brokers.SyncSoon,
+		Conn: s.conn, Log: s.log, Clock: env.Clock, Instance: o.Instance, ProbeInbox: env.Inbox + "." + replyKindProbe + ".",
+		ShardCount: h.shardCount, OnSettings: env.Brokers.SyncSoon,
 	})
-	env.workers, env.presence, env.settings, env.definitions = h.view.Workers, h.view.Presence, h.view.Settings, h.view.Definitions
+	env.Workers, env.Presence, env.Settings, env.Definitions = h.view.Workers, h.view.Presence, h.view.Settings, h.view.Definitions
 	h.ingress = ingress.New(ingress.Options{
-		Conn: s.conn, Replier: env.replier, Log: s.log, Tracer: env.tracer, MaxPayload: s.maxPayload,
-		ProbeInbox: env.inbox + "." + replyKindOwner + ".", Definition: env.definitions.Get, LeaseState: env.leases.LeaseState,
+		Conn: s.conn, Replier: env.Replier, Log: s.log, Tracer: env.Tracer, MaxPayload: s.maxPayload,
+		ProbeInbox: env.Inbox + "." + replyKindOwner + ".", Definition: env.Definitions.Get, LeaseState: env.Leases.LeaseState,
 	})
 	h.reports = &admin.Reports{
-		Instance: o.Instance, Version: o.Version, Log: s.log, Clock: env.clock, Pool: env.brokers, Depths: env.depths, Limits: env.limits,
+		Instance: o.Instance, Version: o.Version, Log: s.log, Clock: env.Clock, Pool: env.Brokers, Depths: env.Depths, Limits: env.Limits,
 		Shards: h.reportShards, ShardCount: h.shardCount, Process: h.processStats,
 	}
-	h.storage = limits.NewStorageMonitor(env.limits, s.storageOptions())
+	h.storage = limits.NewStorageMonitor(env.Limits, s.storageOptions())
 	h.ledger = ledger.Options{
 		Conn: s.ledgerConn, Stream: shardmap.StreamName(serviceName), Owner: o.Instance,
 		BodyCache: ledger.NewBodyCache(o.BodyCacheBytes), Reporter: h.loads, AcceptLoss: o.AcceptLoss, Logger: s.log,
 	}
-	s.lifecycle.Add("brokers", env.brokers.Close)
+	s.lifecycle.Add("brokers", env.Brokers.Close)
 	s.lifecycle.Add("endpoints", s.mesh.Stop)
 	return nil
 }
 
 func (s *Service) storageOptions() limits.StorageOptions {
 	o := limits.StorageOptions{
-		Measure: (&jslog.SpaceProbe{Conn: s.conn, Logger: s.log}).Measure, Stream: s.host.env.leases.Storage,
-		SetDurability: s.host.env.builtin.SetDurability, Log: s.log,
+		Measure: (&jslog.SpaceProbe{Conn: s.conn, Logger: s.log}).Measure, Stream: s.host.env.Leases.Storage,
+		SetDurability: s.host.env.Builtin.SetDurability, Log: s.log,
 	}
 	if s.opts.Space != nil {
 		o.Measure = func(context.Context) (protocol.DiskSpace, error) { return s.opts.Space() }
@@ -102,17 +103,17 @@ func (s *Service) loadConfig(ctx context.Context) error {
 		return err
 	}
 	env := s.host.env
-	if env.jobNamespace, err = workers.LoadJobNamespace(ctx, s.conn, &stored.Config); err != nil {
+	if env.JobNamespace, err = workers.LoadJobNamespace(ctx, s.conn, &stored.Config); err != nil {
 		return err
 	}
-	return brokerpool.WithStartupRemedy(env.brokers.Open(ctx, stored.Placement))
+	return brokerpool.WithStartupRemedy(env.Brokers.Open(ctx, stored.Placement))
 }
 
 // acquireShards opens this router's share of the shards. They start dispatching once their workers
 // are loaded from the registry.
 func (s *Service) acquireShards(ctx context.Context) error {
 	h := s.host
-	if _, err := s.mesh.Raw("replies", h.env.inbox+".>", "", h.routeReply); err != nil {
+	if _, err := s.mesh.Raw("replies", h.env.Inbox+".>", "", h.routeReply); err != nil {
 		return err
 	}
 	if err := mesh.BroadcastEndpoint(s.mesh, "ready", protocol.SubjectReady, h.ready); err != nil {
@@ -145,14 +146,14 @@ func (s *Service) startBackground(ctx context.Context) error {
 		return nil
 	})
 	h.storage.Prime(ctx)
-	for _, run := range []func(context.Context){h.view.Run, h.storage.Run, h.ingress.Run, h.env.brokers.Run, h.reports.RunDepthRefresh, h.reports.RunChecks} {
+	for _, run := range []func(context.Context){h.view.Run, h.storage.Run, h.ingress.Run, h.env.Brokers.Run, h.reports.RunDepthRefresh, h.reports.RunChecks} {
 		tasks.Go(func() { run(ctx) })
 	}
 	tasks.Go(func() { h.loads.Run(ctx, s.conn, s.log, h.publishLoad) })
 	tasks.Go(func() {
-		if h.env.handoverTargets.Discover(ctx, js) {
-			for shard := range h.owned {
-				shard.Wake()
+		if h.env.HandoverTargets.Discover(ctx, js) {
+			for sh := range h.owned {
+				sh.Wake()
 			}
 		}
 	})

@@ -250,3 +250,9 @@ type Activity struct {
 // CommitNotifier is the tag of a ledger metadata entry whose writer is notified when the entry is
 // committed.
 type CommitNotifier interface{ Committed() }
+
+// OnCommit adapts a function to a CommitNotifier.
+type OnCommit func()
+
+// Committed calls f.
+func (f OnCommit) Committed() { f() }

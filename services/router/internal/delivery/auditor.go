@@ -1,0 +1,184 @@
+package delivery
+
+import (
+	"encoding/json"
+	"log/slog"
+	"strconv"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+	"github.com/waybill-mq/waybill/services/router/internal/token"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+const (
+	auditInterval = 10 * time.Second
+	auditMargin   = 5 * time.Second // a younger delivery may not have reached its worker yet
+)
+
+const (
+	overduePollInterval = int64(protocol.LoadInterval) // between requests to a worker
+	// overdueReportMargin is the age at which a delivery has certainly reached its worker.
+	overdueReportMargin = int64(protocol.LoadInterval)
+)
+
+// Auditor requests in-flight reports from workers and applies them. It detects a delivery or
+// outcome that was lost with a connection before the delivery times out.
+type Auditor struct {
+	ShardName string
+	Clock     *clock.Tick
+	Log       *slog.Logger
+	Ledger    Ledger
+	Stores    *stores.Set
+	Queues    *queue.Table
+	Consumers *queue.Consumers
+	Tracker   *Tracker
+	Outcomes  *Outcomes
+	// Request sends body as JSON without waiting. The reply is identified by detail.
+	Request func(subject, detail string, body any) error
+	// WorkerByID returns a registered worker, or nil.
+	WorkerByID func(id string) *workers.Worker
+
+	nextAudit int64
+}
+
+// Tick requests the reports that are due.
+func (au *Auditor) Tick() {
+	au.pollOldDeliveries()
+	au.pollOverdue()
+}
+
+// pollOldDeliveries periodically requests reports from the workers with long-running deliveries.
+func (au *Auditor) pollOldDeliveries() {
+	if au.Clock.Now < au.nextAudit {
+		return
+	}
+	au.nextAudit = au.Clock.Now + int64(auditInterval)
+	requested := make(map[*workers.Worker]bool)
+	for _, list := range au.Tracker.deadlines {
+		for d := list.first; d != nil && d.Started < au.Clock.Now-int64(auditInterval); d = d.next {
+			if !requested[d.Consumer.Worker] {
+				requested[d.Consumer.Worker] = true
+				au.requestReport(d.Consumer.Worker)
+			}
+		}
+	}
+}
+
+// pollOverdue requests in-flight reports from the workers with overdue deliveries.
+func (au *Auditor) pollOverdue() {
+	if len(au.Tracker.overdue) == 0 || au.Clock.Now < au.Tracker.nextOverduePoll {
+		return
+	}
+	au.Tracker.nextOverduePoll = au.Clock.Now + overduePollInterval
+	requested := make(map[*workers.Worker]bool)
+	for _, d := range au.Tracker.overdue {
+		if w := d.Consumer.Worker; !requested[w] {
+			requested[w] = true
+			au.requestReport(w)
+		}
+	}
+}
+
+// NextDeadline returns when tick must run next.
+func (au *Auditor) NextDeadline() int64 {
+	next := clock.Never
+	if au.Tracker.InFlightCount() > 0 {
+		next = au.nextAudit
+	}
+	if len(au.Tracker.overdue) > 0 {
+		next = min(next, au.Tracker.nextOverduePoll)
+	}
+	return next
+}
+
+func (au *Auditor) requestReport(w *workers.Worker) {
+	q := protocol.InFlightRequest{Shard: au.ShardName, Epoch: au.Ledger.Epoch(), Frames: true}
+	if err := au.Request(protocol.WorkerSubject(w.ID, protocol.VerbInFlight), strconv.FormatInt(au.Clock.Now, 10)+"-"+w.ID, q); err != nil {
+		au.Log.Debug("failed to request in-flight report", "worker", w.ID, "error", err)
+	}
+}
+
+// applyReport applies a worker's in-flight report. It applies the outcomes of completed
+// deliveries, tracks the running ones, and requeues deliveries that the worker never received. It
+// returns the worker, or nil if the report is invalid or the worker is unknown.
+func (au *Auditor) applyReport(id string, requested int64, m *nats.Msg) *workers.Worker {
+	var inFlight protocol.InFlightReport
+	if m.Header.Get(protocol.HeaderStatus) != "" || json.Unmarshal(m.Data, &inFlight) != nil {
+		return nil
+	}
+	w := au.WorkerByID(id)
+	if w == nil {
+		return nil
+	}
+	w.LastSeen.Store(au.Clock.Now)
+	reported := make(map[token.Token]bool, len(inFlight.Running)+len(inFlight.Completed))
+	for _, f := range inFlight.Completed {
+		if t, ok := au.Tracker.signer.Verify(f.Token); ok && !reported[t] {
+			reported[t] = true
+			if au.awaitsOutcome(t) {
+				au.Outcomes.applyResult(t, deliveryResult{outcome: sanitizeOutcome(f.Outcome), errorText: truncateErrorText(f.Error), retryAfterMs: f.RetryAfterMs, worker: w})
+			}
+		}
+	}
+	for _, text := range inFlight.Running {
+		if t, ok := au.Tracker.signer.Verify(text); ok {
+			reported[t] = true
+			au.resumeDelivery(w, t)
+		}
+	}
+	au.requeueUnreported(w, requested, reported)
+	return w
+}
+
+// awaitsOutcome reports whether the delivery that t identifies has no outcome yet. Workers report
+// the same completed delivery repeatedly.
+func (au *Auditor) awaitsOutcome(t token.Token) bool {
+	e := au.Stores.Entry(t.Key)
+	if e == nil || e.Decided || queue.StateOf(e) == queue.StateSettled || t != au.Tracker.tokenOf(e) {
+		return false
+	}
+	d, inFlight := DeliveryOf(e)
+	return !inFlight || d.stage == stageRunning || d.stage == stageOverdue
+}
+
+// resumeDelivery records that w is running a delivery from a previous owner. Its timeout restarts,
+// because the original start time is unknown.
+func (au *Auditor) resumeDelivery(w *workers.Worker, t token.Token) {
+	e := au.Stores.Entry(t.Key)
+	if e == nil || e.Decided || t != au.Tracker.tokenOf(e) {
+		return
+	}
+	if queue.StateOf(e) != queue.StateRecovering {
+		return // the entry is already in flight, or the report came late and it is deliverable again
+	}
+	q := au.Queues.Of(e)
+	q.RemoveRecovering(e)
+	au.Tracker.start(e, q, au.Consumers.ConsumerOf(w, q))
+}
+
+// requeueUnreported requeues the deliveries to w that are missing from its report.
+func (au *Auditor) requeueUnreported(w *workers.Worker, requested int64, reported map[token.Token]bool) {
+	for _, d := range au.Tracker.byWorker(w) {
+		if d.Started < requested-int64(auditMargin) && !reported[au.Tracker.tokenOf(d.Entry)] {
+			au.Queues.EntryLogger(d.Entry).Warn("delivery did not reach the worker; redelivering", "worker", w.ID)
+			d.dropSpan()
+			au.Tracker.requeue(d)
+		}
+	}
+	au.finishUnreported(w, requested, reported)
+}
+
+// finishUnreported finishes w's overdue deliveries that are missing from its report.
+func (au *Auditor) finishUnreported(w *workers.Worker, requested int64, reported map[token.Token]bool) {
+	for _, d := range au.Tracker.overdueByWorker(w) {
+		if d.Started < requested-overdueReportMargin && !reported[au.Tracker.tokenOf(d.Entry)] {
+			au.Tracker.finishOverdue(d)
+		}
+	}
+}

@@ -1,0 +1,188 @@
+// Package delivery sends messages to workers and tracks each delivery until it has an outcome,
+// across failovers.
+package delivery
+
+import (
+	"go.opentelemetry.io/otel/trace"
+
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+)
+
+// Delivery is one attempt, from dispatch until its result is committed. During that time it is
+// attached to its entry; see DeliveryOf.
+type Delivery struct {
+	Entry    *broker.Entry
+	Queue    *queue.Queue
+	Consumer *queue.Consumer // nil if the consumer is unknown
+
+	stage     Stage
+	Started   int64
+	frame     uint64 // number of the frame it was sent in; 0 if unframed
+	deadlines *deadlineList
+	prev      *Delivery // links in deadlines
+	next      *Delivery
+
+	// The following fields are set when a delivery ends without an acknowledgement.
+	Outcome      protocol.Outcome
+	errorText    string
+	endedAt      int64 // Unix nanoseconds
+	duration     int64 // nanoseconds; after a failover, measured from the worker's report
+	retryAfterMs int64 // minimum retry delay that the worker requested
+
+	span trace.Span // nil if the message is not traced
+}
+
+// Stage is the progress of a delivery.
+type Stage uint8
+
+// The stages of a delivery.
+const (
+	stageRunning   Stage = iota
+	stageOverdue         // timed out, but possibly still running; see tracker.markOverdue
+	stageDeciding        // ended; waiting for the retry service's decision
+	stageRecording       // the decision is being committed
+)
+
+// DeliveryOf returns e's delivery and reports whether it has one.
+func DeliveryOf(e *broker.Entry) (*Delivery, bool) { return queue.InFlightOf[*Delivery](e) }
+
+// HandlerFinished reports whether e's delivery has failed and its retry action is not committed
+// yet.
+func HandlerFinished(e *broker.Entry) bool {
+	d, ok := DeliveryOf(e)
+	return ok && (d.stage == stageDeciding || d.stage == stageRecording)
+}
+
+// IsRecording reports whether e's retry action is being committed.
+func IsRecording(e *broker.Entry) bool {
+	d, ok := DeliveryOf(e)
+	return ok && d.stage == stageRecording
+}
+
+// DecideItem describes the delivery for the retry service.
+func (d *Delivery) DecideItem() protocol.DecideItem {
+	p := d.policy().AdjustedForBroker(d.Queue)
+	return protocol.DecideItem{
+		Outcome: d.Outcome, At: d.endedAt, Attempt: d.Entry.Attempt,
+		WorkerLost: d.Entry.WorkerLost, Incomplete: d.Entry.Incomplete,
+		MaxRetries: p.MaxRetries, BackoffMs: p.BackoffMs, BackoffType: p.BackoffType,
+		FIFO: d.Queue.IsFIFO(), RetryAfterMs: d.retryAfterMs,
+	}
+}
+
+func (d *Delivery) policy() queue.Policy {
+	if d.Consumer != nil {
+		return d.Consumer.Policy()
+	}
+	return *d.Queue.Policy
+}
+
+// HistoryEvent returns the history event for the delivery.
+func (d *Delivery) HistoryEvent(v protocol.Decision) message.Event {
+	e := message.Event{
+		Kind: message.EventAttempt, At: d.endedAt, Generation: d.Entry.Generation, Attempt: d.Entry.Attempt,
+		Outcome: d.Outcome, Duration: d.duration, Error: d.errorText, Due: v.Due,
+	}
+	if d.Consumer != nil {
+		e.Worker, e.WorkerID, e.Subscription = d.Consumer.Worker.Name, d.Consumer.Worker.ID, d.Consumer.ID
+	}
+	if d.span != nil {
+		e.Trace = []byte(tracing.Ref(d.span.SpanContext()))
+	}
+	return e
+}
+
+// RecordFailure stores the time, error and subscription of the failed delivery in meta.
+func (d *Delivery) RecordFailure(meta *message.Meta) {
+	meta.LastFailure = d.endedAt
+	if meta.FirstFailure == 0 {
+		meta.FirstFailure = d.endedAt
+	}
+	meta.Error = d.errorText
+	meta.Source = ""
+	if d.Consumer != nil {
+		meta.Source = d.Consumer.ID
+	}
+	if d.errorText == "" && d.Outcome != protocol.Failed && d.Outcome != protocol.Rejected {
+		meta.Error = "the outcome was " + string(d.Outcome)
+	}
+}
+
+// unlink removes d from its deadline list.
+func (d *Delivery) unlink() {
+	list := d.deadlines
+	if list == nil {
+		return
+	}
+	if d.prev != nil {
+		d.prev.next = d.next
+	} else {
+		list.first = d.next
+	}
+	if d.next != nil {
+		d.next.prev = d.prev
+	} else {
+		list.last = d.prev
+	}
+	d.deadlines, d.prev, d.next = nil, nil, nil
+	list.size--
+}
+
+// endSpan ends the delivery's span if it is still recording.
+func (d *Delivery) endSpan(outcome protocol.Outcome, text string) {
+	if d.span != nil && d.span.IsRecording() {
+		tracing.EndDelivery(d.span, outcome, text)
+	}
+}
+
+// dropSpan discards the span of a delivery that reached no worker. A span that is never ended is
+// not exported.
+func (d *Delivery) dropSpan() { d.span = nil }
+
+// LinkSpan stores a reference to the delivery's span in meta, for later spans to link to.
+func (d *Delivery) LinkSpan(meta *broker.Meta) {
+	if d.span != nil {
+		meta.Spans = tracing.Ref(d.span.SpanContext())
+	}
+}
+
+// SpanContext returns the context of the delivery's span, which is invalid if there is none.
+func (d *Delivery) SpanContext() trace.SpanContext {
+	if d.span == nil {
+		return trace.SpanContext{}
+	}
+	return d.span.SpanContext()
+}
+
+// BeginRecording records that the delivery's retry action is being committed.
+func (d *Delivery) BeginRecording() { d.stage = stageRecording }
+
+// Span outcomes for deliveries that end without a worker's reply.
+const (
+	outcomeMoved   = protocol.Outcome("moved")   // the shard's next owner receives the reply
+	outcomeDropped = protocol.Outcome("dropped") // the execution was purged, or the broker has requeued the message
+)
+
+// deadlineList links the deliveries that have the same timeout in start order, so only the first
+// one needs to be checked for expiry.
+type deadlineList struct {
+	timeout     int64
+	first, last *Delivery
+	size        int
+}
+
+// add appends d. Its timeout runs from d.started.
+func (list *deadlineList) add(d *Delivery) {
+	d.deadlines, d.prev, d.next = list, list.last, nil
+	if list.last != nil {
+		list.last.next = d
+	} else {
+		list.first = d
+	}
+	list.last = d
+	list.size++
+}

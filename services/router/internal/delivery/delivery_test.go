@@ -1,0 +1,262 @@
+package delivery
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/token"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+type fixture struct {
+	*shardtest.Fixture
+	tracker    Tracker
+	sender     Sender
+	outcomes   Outcomes
+	auditor    Auditor
+	quarantine Quarantine
+
+	worker   *workers.Worker
+	sent     []nats.Msg
+	sendErr  error
+	failed   []protocol.Outcome
+	requests int
+}
+
+// newFixture returns a shard with one worker, whose deliveries time out after a minute.
+func newFixture(t *testing.T, sub protocol.Subscription) *fixture {
+	t.Helper()
+	f := &fixture{Fixture: shardtest.New(t)}
+	f.quarantine = Quarantine{Clock: &f.Clock, Queues: &f.Queues, Send: func(string, []byte) error { return nil }}
+	f.tracker = Tracker{
+		Clock: &f.Clock, Queues: &f.Queues, Backlog: &f.Backlog, Consumers: &f.Consumers, Quarantine: &f.quarantine,
+		OnFailed: func(d *Delivery) { f.failed = append(f.failed, d.Outcome) },
+	}
+	f.sender = Sender{
+		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Tracker: &f.tracker, Quarantine: &f.quarantine,
+		SendMsg: func(m *nats.Msg) error {
+			f.sent = append(f.sent, nats.Msg{Reply: m.Reply, Data: slices.Clone(m.Data)})
+			return f.sendErr
+		},
+	}
+	f.outcomes = Outcomes{
+		Clock: &f.Clock, Log: f.Log, Ledger: f.Ledger, Superseded: new(atomic.Uint64), Stores: &f.Stores, Queues: &f.Queues,
+		Backlog: &f.Backlog, Consumers: &f.Consumers, Tracker: &f.tracker, UpdateDemand: func(*queue.Queue) {},
+	}
+	f.auditor = Auditor{
+		Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Consumers: &f.Consumers, Tracker: &f.tracker, Outcomes: &f.outcomes,
+		WorkerByID: func(string) *workers.Worker { return f.worker },
+		Request: func(string, string, any) error {
+			f.requests++
+			return nil
+		},
+	}
+	f.tracker.Open([16]byte{1})
+	f.sender.Open()
+	sub.Queue, sub.TimeoutMs = "q", time.Minute.Milliseconds()
+	f.worker = f.Subscribe("w", sub)
+	return f
+}
+
+// dispatch returns the NATS messages that one dispatch sends.
+func (f *fixture) dispatch() []nats.Msg {
+	f.sent = nil
+	f.Dispatch(func(e *broker.Entry, c *queue.Consumer, m *broker.Message) {
+		f.sender.Deliver(e, c, m)
+		for f.sender.IsStalled() && f.Queues.NextInRound() != nil {
+			c.Draining = true // ends the dispatch, as the shard does
+		}
+	})
+	f.sender.Flush()
+	return f.sent
+}
+
+func (f *fixture) reply(to *nats.Msg, outcome protocol.Outcome) {
+	f.outcomes.Handle(&nats.Msg{Subject: to.Reply, Header: nats.Header{protocol.HeaderOutcome: {string(outcome)}}})
+}
+
+func (f *fixture) tokenOf(e *broker.Entry) string {
+	return string(f.tracker.signer.Append(nil, f.tracker.tokenOf(e)))
+}
+
+func reportOf(t *testing.T, running ...string) *nats.Msg {
+	t.Helper()
+	data, err := json.Marshal(protocol.InFlightReport{Running: running})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &nats.Msg{Data: data}
+}
+
+func TestOutcomes_OnlyFirstOutcomeCounts(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{Concurrency: 2})
+	f.Enqueue("q", 0, "good")
+	f.Enqueue("q", 0, "bad")
+	sent := f.dispatch()
+	f.outcomes.Handle(&nats.Msg{Subject: "forged"})
+	shardtest.Equal(t, "in flight", f.tracker.InFlightCount(), 2)
+	f.reply(&sent[0], protocol.Acknowledged)
+	f.reply(&sent[0], protocol.Failed)
+	f.reply(&sent[1], protocol.Failed)
+	f.reply(&sent[1], protocol.Acknowledged)
+	shardtest.Equal(t, "store", f.Builtin.Ops(), "acknowledged good")
+	shardtest.Equal(t, "failures", fmt.Sprint(f.failed), fmt.Sprint([]protocol.Outcome{protocol.Failed}))
+	shardtest.Equal(t, "superseded", f.Count("q", ledger.Superseded)+f.outcomes.Superseded.Load(), 2)
+	shardtest.Equal(t, "in flight at the worker", f.worker.InFlight.Load(), 0)
+	shardtest.Equal(t, "unsettled", f.tracker.UnsettledCount(), 1)
+}
+
+func TestOutcomes_CancellationRedeliversWithNewToken(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{})
+	f.Enqueue("q", 0, "m")
+	first := f.dispatch()[0]
+	f.reply(&first, protocol.Cancelled)
+	shardtest.Equal(t, "deliveries during the backoff", len(f.dispatch()), 0)
+	f.Advance(time.Second)
+	f.Consumers.Tick()
+	shardtest.Equal(t, "token is reused", f.dispatch()[0].Reply == first.Reply, false)
+	f.reply(&first, protocol.Failed)
+	shardtest.Equal(t, "failures after a stale outcome", len(f.failed), 0)
+}
+
+func TestTracker_PostponesTimeoutAfterProcessStall(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{})
+	f.Enqueue("q", 0, "m")
+	f.dispatch()
+	shardtest.Equal(t, "deadline", f.tracker.NextDeadline(), f.Clock.Now+int64(time.Minute))
+	f.tracker.PlanWakeup(f.Clock.Now)
+	f.Advance(time.Minute)
+	f.tracker.Expire()
+	shardtest.Equal(t, "timeouts just after the stall", len(f.failed), 0)
+	f.Advance(time.Duration(stallGrace))
+	f.tracker.PlanWakeup(f.Clock.Now)
+	f.tracker.Expire()
+	shardtest.Equal(t, "timeouts after the grace period", len(f.failed), 1)
+}
+
+func TestTracker_TimedOutFIFODeliveryWaitsForItsHandler(t *testing.T) {
+	f := newFixture(t, shardtest.FIFO("q", ""))
+	f.Enqueue("q", 1, "m")
+	sent := f.dispatch()[0]
+	f.Advance(time.Minute)
+	f.tracker.Expire()
+	f.auditor.Tick()
+	f.auditor.applyReport("w", f.Clock.Now, reportOf(t, sent.Reply))
+	shardtest.Equal(t, "report requests", f.requests, 1)
+	shardtest.Equal(t, "failures while it runs", len(f.failed), 0)
+	f.reply(&sent, protocol.Acknowledged)
+	shardtest.Equal(t, "failures", fmt.Sprint(f.failed), fmt.Sprint([]protocol.Outcome{protocol.Timeout}))
+	shardtest.Equal(t, "store", f.Builtin.Ops(), "")
+}
+
+func TestTracker_LostWorkerFailsItsDeliveries(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{})
+	f.Subscribe("other", protocol.Subscription{Queue: "q"})
+	f.Enqueue("q", 0, "a")
+	f.Enqueue("q", 0, "b")
+	f.dispatch()
+	f.tracker.HandleWorkerLost(f.worker)
+	shardtest.Equal(t, "failures", fmt.Sprint(f.failed), fmt.Sprint([]protocol.Outcome{protocol.WorkerLost}))
+	shardtest.Equal(t, "in flight", f.tracker.InFlightCount(), 1)
+}
+
+func TestSender_RequeuesAfterSendErrorUnlessTooLarge(t *testing.T) {
+	for err, want := range map[error]queue.State{nats.ErrConnectionClosed: queue.StateReady, nats.ErrMaxPayload: queue.StateInFlight} {
+		f := newFixture(t, protocol.Subscription{})
+		e := f.Enqueue("q", 0, "m")
+		f.sendErr = err
+		f.dispatch()
+		shardtest.Equal(t, "state", queue.StateOf(e), want)
+		shardtest.Equal(t, "stalled", f.sender.IsStalled(), want == queue.StateReady)
+		shardtest.Equal(t, "rejected", slices.Contains(f.failed, protocol.Rejected), want != queue.StateReady)
+	}
+}
+
+func TestSender_FrameWithoutRespondersIsRequeued(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{Concurrency: 2})
+	f.Queues.Lookup("q").Consumers[0].FrameSubject = "frames"
+	f.Enqueue("q", 0, "a")
+	f.Enqueue("q", 0, "b")
+	sent := f.dispatch()
+	shardtest.Equal(t, "frames", len(sent), 1)
+	shardtest.Equal(t, "in flight", f.tracker.InFlightCount(), 2)
+	f.outcomes.Handle(&nats.Msg{Subject: sent[0].Reply, Header: nats.Header{protocol.HeaderStatus: {"503"}}})
+	shardtest.Equal(t, "unsettled after no responders", f.tracker.UnsettledCount(), 0)
+}
+
+func TestAuditor_RequeuesOnlyOldUnreportedDeliveries(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{Concurrency: 3})
+	running, lost := f.Enqueue("q", 0, "running"), f.Enqueue("q", 0, "lost")
+	f.dispatch()
+	f.Advance(auditMargin + 1)
+	young := f.Enqueue("q", 0, "young")
+	f.dispatch()
+	f.auditor.applyReport("w", f.Clock.Now, reportOf(t, f.tokenOf(running)))
+	got := [...]queue.State{queue.StateOf(running), queue.StateOf(lost), queue.StateOf(young)}
+	shardtest.Equal(t, "states", got, [...]queue.State{queue.StateInFlight, queue.StateReady, queue.StateInFlight})
+}
+
+func TestRecovery_RedeliversOnlyWhatNoWorkerRuns(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{Concurrency: 5})
+	running, idle := f.NewEntry(f.Builtin, "q", 0, "running"), f.NewEntry(f.Builtin, "q", 0, "idle")
+	f.Queues.Of(running).HoldForRecovery(running)
+	f.Queues.Of(idle).HoldForRecovery(idle)
+	rec := Recovery{Clock: &f.Clock, Queues: &f.Queues, Jobs: &f.Jobs, Auditor: &f.auditor, WorkersKnown: func() bool { return true }}
+	rec.Begin()
+	rec.Tick()
+	rec.Tick()
+	shardtest.Equal(t, "report requests", f.requests, 1)
+	shardtest.Equal(t, "deliveries before the report", f.Deliveries(), "")
+	rec.HandleReport("w", f.Clock.Now, reportOf(t, f.tokenOf(running)))
+	rec.Tick()
+	shardtest.Equal(t, "deliveries after the report", f.Deliveries(), "idle>w")
+	shardtest.Equal(t, "resumed deliveries", f.tracker.InFlightCount(), 1)
+}
+
+func TestQuarantine_DeliversOneSuspectPerWorker(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{Concurrency: 5})
+	for range 2 {
+		f.Enqueue("q", 0, "suspect").WorkerLost = protocol.SuspectThreshold
+	}
+	f.Enqueue("q", 0, "healthy")
+	shardtest.Equal(t, "first delivery", string(f.dispatch()[0].Data), "healthy")
+	for range 10 {
+		f.Advance(time.Second)
+		f.quarantine.Tick()
+		f.dispatch()
+	}
+	shardtest.Equal(t, "in flight", f.tracker.InFlightCount(), 2)
+}
+
+func TestRevalidator_KeepsDeliveryFromErasedMemoryStore(t *testing.T) {
+	old := string(token.NewSigner([16]byte{9}).Append(nil, token.Token{Key: 1}))
+	for durability, want := range map[string]assignment{
+		protocol.DurabilityMemory: assignmentValid,
+		protocol.DurabilityFsync:  assignmentRevoked,
+	} {
+		f := newFixture(t, protocol.Subscription{})
+		rv := Revalidator{Stores: &f.Stores, Tracker: &f.tracker, BuiltinDurability: func(string) string { return durability }}
+		shardtest.Equal(t, durability, rv.assignmentOf(nil, old), want)
+	}
+}
+
+func TestRevalidator_ConfirmsOnlyTheAssignedWorker(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{})
+	running, waiting := f.Enqueue("q", 0, "running"), f.Enqueue("q", 0, "waiting")
+	f.dispatch()
+	rv := Revalidator{Stores: &f.Stores, Tracker: &f.tracker}
+	shardtest.Equal(t, "own delivery", rv.assignmentOf(f.worker, f.tokenOf(running)), assignmentValid)
+	shardtest.Equal(t, "another worker's delivery", rv.assignmentOf(new(workers.Worker), f.tokenOf(running)), assignmentRevoked)
+	shardtest.Equal(t, "entry that is not in flight", rv.assignmentOf(f.worker, f.tokenOf(waiting)), assignmentUndecided)
+}

@@ -1,0 +1,198 @@
+package delivery
+
+import (
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/protocol/frame"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+	"github.com/waybill-mq/waybill/services/router/internal/token"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// Outcomes applies the workers' replies to the deliveries that they identify.
+type Outcomes struct {
+	ShardName string
+	Clock     *clock.Tick
+	Log       *slog.Logger
+	Ledger    Ledger
+	// OutcomePrefix starts the reply subject of each delivery.
+	OutcomePrefix string
+	// Superseded counts outcomes for messages that are no longer stored.
+	Superseded *atomic.Uint64
+	Stores     *stores.Set
+	Queues     *queue.Table
+	Backlog    *queue.Backlog
+	Consumers  *queue.Consumers
+	Tracker    *Tracker
+	// UpdateDemand is called when a queue's consumers or their concurrency have changed.
+	UpdateDemand func(q *queue.Queue)
+}
+
+// Handle applies a worker's reply to a delivery or frame, or the "no responders" reply of NATS.
+func (oc *Outcomes) Handle(m *nats.Msg) {
+	last := m.Subject[len(oc.OutcomePrefix):]
+	if last == protocol.OutcomeFrame {
+		oc.applyFrame(m.Data)
+		return
+	}
+	t, ok := oc.Tracker.signer.Verify(last)
+	switch {
+	case !ok:
+		oc.Log.Debug("ignored outcome with an invalid token", "shard", oc.ShardName)
+	case len(m.Header[protocol.HeaderStatus]) > 0:
+		oc.handleNoResponders(t)
+	default:
+		oc.applyResult(t, parseOutcome(m))
+	}
+}
+
+// applyFrame applies each outcome in a frame.
+func (oc *Outcomes) applyFrame(b []byte) {
+	for o, err := range frame.Outcomes(b) {
+		if err != nil {
+			oc.Log.Warn("failed to decode outcome frame", "shard", oc.ShardName, "error", err)
+			return
+		}
+		if t, ok := oc.Tracker.signer.Verify(o.Token); ok {
+			oc.applyResult(t, deliveryResult{outcome: sanitizeOutcome(o.Outcome), errorText: truncateErrorText(o.Text), retryAfterMs: o.RetryAfterMs})
+		}
+	}
+}
+
+// applyResult applies a result to the delivery that t identifies. Only the first outcome of the
+// current attempt has an effect. Later outcomes and those of earlier attempts are superseded.
+func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
+	e := oc.Stores.Entry(t.Key)
+	if e == nil || e.Decided || e.Generation != t.Generation || e.Attempt != t.Attempt {
+		oc.countSuperseded(e)
+		return
+	}
+	d, inFlight := DeliveryOf(e)
+	switch {
+	case result.outcome == protocol.Revoked:
+		oc.countSuperseded(e) // another worker may hold the same token
+	case inFlight && d.stage == stageOverdue && t.Redelivery == oc.Tracker.redeliveryOf(e):
+		oc.countSuperseded(e)
+		oc.Tracker.finishOverdue(d)
+	case queue.StateOf(e) == queue.StateSettled, inFlight && d.stage != stageRunning:
+		oc.countSuperseded(e)
+	case result.outcome == protocol.Acknowledged:
+		// An acknowledgement always counts, even from a worker that was declared lost.
+		oc.settleAcknowledged(e, result.worker)
+	case t.Redelivery != oc.Tracker.redeliveryOf(e):
+		oc.countSuperseded(e)
+	case inFlight:
+		oc.finishUnacknowledged(d, result)
+	case result.outcome == protocol.Cancelled || queue.StateOf(e) == queue.StateUnreadable:
+		// The entry is not in flight, so there is nothing to requeue.
+	default:
+		oc.Backlog.Unlink(e)
+		oc.fail(oc.Tracker.newDelivery(e, oc.Queues.Of(e)), result)
+	}
+}
+
+// countSuperseded counts an outcome that has no effect. e is nil if the message is no longer
+// stored.
+func (oc *Outcomes) countSuperseded(e *broker.Entry) {
+	if e == nil {
+		oc.Superseded.Add(1)
+		return
+	}
+	oc.Queues.Count(oc.Queues.Of(e), ledger.Superseded)
+}
+
+// settleAcknowledged settles e as acknowledged by w, which is nil if unknown.
+func (oc *Outcomes) settleAcknowledged(e *broker.Entry, w *workers.Worker) {
+	q, duration := oc.Queues.Of(e), int64(0)
+	if d, ok := DeliveryOf(e); ok {
+		w, duration = d.Consumer.Worker, oc.Clock.Now-d.Started
+		d.Consumer.ResetBackoff()
+		d.Consumer.Worker.LastSeen.Store(oc.Clock.Now)
+		d.endSpan(protocol.Acknowledged, "")
+		oc.Tracker.releaseCapacity(d)
+		oc.Tracker.Free(e)
+	} else {
+		oc.Backlog.Unlink(e)
+	}
+	oc.Tracker.ForgetRequeues(e)
+	oc.Backlog.Settle(e, q, ledger.Acknowledged)
+	if w != nil {
+		oc.Ledger.SetSettledBy(e, &w.LedgerRef, time.Duration(duration))
+	}
+	oc.Queues.CountWith(e, ledger.Delivered)
+}
+
+// finishUnacknowledged requeues a canceled delivery and requests a retry action for any other
+// result.
+func (oc *Outcomes) finishUnacknowledged(d *Delivery, result deliveryResult) {
+	d.Consumer.Worker.LastSeen.Store(oc.Clock.Now)
+	if result.outcome == protocol.Cancelled {
+		// The worker is shutting down, so prefer other consumers.
+		oc.Consumers.BackOff(d.Consumer)
+		oc.Tracker.requeueCounts[d.Entry.Key]++
+		oc.Queues.Count(d.Queue, ledger.Delivered)
+		d.endSpan(protocol.Cancelled, "")
+		oc.Queues.Count(d.Queue, ledger.Requeued)
+		q, deregistered := d.Queue, d.Consumer.Removed
+		oc.Tracker.requeue(d)
+		if deregistered && q.InFlight == 0 {
+			// The deregistration overtook this outcome. Without consumers, remote messages return to their broker.
+			oc.UpdateDemand(q)
+		}
+		return
+	}
+	d.Consumer.ResetBackoff()
+	oc.Tracker.releaseCapacity(d)
+	oc.fail(d, result)
+}
+
+func (oc *Outcomes) fail(d *Delivery, result deliveryResult) {
+	d.retryAfterMs = result.retryAfterMs
+	oc.Tracker.fail(d, result.outcome, result.errorText)
+}
+
+// handleNoResponders requeues a delivery or frame that had no subscriber.
+func (oc *Outcomes) handleNoResponders(t token.Token) {
+	if t.IsFrame() {
+		oc.requeueFrame(t)
+		return
+	}
+	e := oc.Stores.Entry(t.Key)
+	if e == nil {
+		return
+	}
+	d, ok := DeliveryOf(e)
+	if !ok || d.stage != stageRunning || t != oc.Tracker.tokenOf(e) {
+		return
+	}
+	oc.Consumers.BackOff(d.Consumer)
+	d.dropSpan()
+	oc.Tracker.requeue(d)
+}
+
+// requeueFrame requeues the deliveries of a frame that had no subscriber.
+func (oc *Outcomes) requeueFrame(t token.Token) {
+	if t != token.ForFrame(uint64(t.Key), oc.Ledger.Epoch()) {
+		return
+	}
+	var all []*Delivery
+	for d := range oc.Tracker.running() {
+		if d.frame == uint64(t.Key) && d.stage == stageRunning {
+			all = append(all, d)
+		}
+	}
+	for _, d := range all {
+		d.dropSpan()
+		oc.Consumers.BackOff(d.Consumer)
+		oc.Tracker.requeue(d)
+	}
+}

@@ -1,0 +1,102 @@
+package delivery
+
+import (
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+const inFlightRetryInterval = 500 * time.Millisecond
+
+// Recovery prevents duplicate deliveries after a failover. Dispatches are not persisted, so a new
+// owner does not know which messages are in flight. It requests an in-flight report from each
+// worker and holds back the replayed entries until the reports arrive. Newly published messages are
+// not held back. A handler that is running during a restart therefore runs only once.
+type Recovery struct {
+	Clock   *clock.Tick
+	Queues  *queue.Table
+	Jobs    *queue.JobRouter
+	Auditor *Auditor
+	// WorkersKnown reports whether the workers have been read from the registry.
+	WorkersKnown func() bool
+
+	active   bool
+	deadline int64 // when recovery stops waiting for workers
+	pending  []*queue.Queue
+	reported map[*workers.Worker]bool
+	retryAt  map[*workers.Worker]int64 // when to repeat the request
+}
+
+// Begin starts the recovery of the queues that hold replayed entries.
+func (rec *Recovery) Begin() {
+	rec.deadline = rec.Clock.Now + int64(protocol.KeepaliveTimeout)
+	rec.reported, rec.retryAt = make(map[*workers.Worker]bool), make(map[*workers.Worker]int64)
+	for _, q := range rec.Queues.All() {
+		if q.IsRecovering() {
+			rec.pending = append(rec.pending, q)
+		}
+	}
+	rec.active = len(rec.pending) > 0
+}
+
+// Tick requests the missing reports and releases each queue whose workers have all reported.
+func (rec *Recovery) Tick() {
+	if !rec.active {
+		return
+	}
+	expired := rec.Clock.Now >= rec.deadline
+	kept := rec.pending[:0]
+	for _, q := range rec.pending {
+		if expired || rec.pollWorkers(q) {
+			q.FinishRecovery()
+			continue
+		}
+		kept = append(kept, q)
+	}
+	rec.pending = kept
+	if len(kept) == 0 {
+		rec.active, rec.pending, rec.reported, rec.retryAt = false, nil, nil, nil
+	}
+}
+
+// pollWorkers reports whether every worker of q has sent its in-flight report, and requests the
+// missing reports. It returns false for a queue without workers, because they may be about to
+// reconnect.
+func (rec *Recovery) pollWorkers(q *queue.Queue) bool {
+	if !q.IsRecovering() {
+		return true
+	}
+	polled := rec.Jobs.WorkersOf(q)
+	all := len(polled) > 0 && rec.WorkersKnown()
+	for _, w := range polled {
+		if rec.reported[w] {
+			continue
+		}
+		all = false
+		if rec.Clock.Now >= rec.retryAt[w] {
+			rec.retryAt[w] = rec.Clock.Now + int64(inFlightRetryInterval)
+			rec.Auditor.requestReport(w)
+		}
+	}
+	return all
+}
+
+// HandleReport applies the in-flight report that worker id sent for a request made at requested.
+func (rec *Recovery) HandleReport(id string, requested int64, m *nats.Msg) {
+	if w := rec.Auditor.applyReport(id, requested, m); w != nil && rec.active {
+		rec.reported[w] = true
+	}
+}
+
+// NextDeadline returns when tick must run next.
+func (rec *Recovery) NextDeadline() int64 {
+	if !rec.active {
+		return clock.Never
+	}
+	return min(rec.deadline, rec.Clock.Now+int64(inFlightRetryInterval))
+}

@@ -1,0 +1,79 @@
+package delivery
+
+import (
+	"cmp"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// deliveryResult is a parsed outcome from a worker.
+type deliveryResult struct {
+	outcome      protocol.Outcome
+	errorText    string          // set for a failure
+	retryAfterMs int64           // minimum delay before a retry
+	worker       *workers.Worker // the reporting worker; nil if unknown
+}
+
+// parseOutcome parses a worker's reply. A reply without an outcome or error header is an
+// acknowledgement.
+func parseOutcome(m *nats.Msg) deliveryResult {
+	if len(m.Header) == 0 {
+		return deliveryResult{outcome: protocol.Acknowledged}
+	}
+	outcome := sanitizeOutcome(protocol.Outcome(m.Header.Get(protocol.HeaderOutcome)))
+	failure := cmp.Or(m.Header.Get(protocol.HeaderServiceError), m.Header.Get(protocol.HeaderServiceErrorCode))
+	if outcome == "" {
+		if failure == "" {
+			return deliveryResult{outcome: protocol.Acknowledged}
+		}
+		outcome = protocol.Failed
+	}
+	if outcome == protocol.Acknowledged {
+		return deliveryResult{outcome: outcome}
+	}
+	return deliveryResult{
+		outcome: outcome, errorText: truncateErrorText(cmp.Or(string(m.Data), m.Header.Get(protocol.HeaderError), failure)),
+		retryAfterMs: parseMilliseconds(m.Header.Get(protocol.HeaderRetryAfter)),
+	}
+}
+
+// parseMilliseconds parses a header value. It returns 0 if the value is not an integer.
+func parseMilliseconds(header string) int64 {
+	ms, err := strconv.ParseInt(header, 10, 64)
+	if err != nil {
+		return 0
+	}
+	return ms
+}
+
+// maxOutcomeLength exceeds the length of any outcome name, including those of future versions.
+const maxOutcomeLength = 64
+
+// sanitizeOutcome replaces outcomes that a worker may not report with protocol.Pending. Only the
+// router determines timeouts and lost workers, and the length limit keeps requests to the retry
+// service small.
+func sanitizeOutcome(outcome protocol.Outcome) protocol.Outcome {
+	if outcome == protocol.Timeout || outcome == protocol.WorkerLost || len(outcome) > maxOutcomeLength {
+		return protocol.Pending
+	}
+	return outcome
+}
+
+// truncateErrorText truncates s to protocol.MaxErrorText bytes at a character boundary and replaces
+// invalid UTF-8.
+func truncateErrorText(s string) string {
+	if len(s) <= protocol.MaxErrorText {
+		return strings.ToValidUTF8(s, "\uFFFD")
+	}
+	cut := protocol.MaxErrorText
+	for cut > 0 && !utf8.RuneStart(s[cut]) {
+		cut--
+	}
+	return strings.ToValidUTF8(s[:cut], "\uFFFD")
+}

@@ -1,0 +1,92 @@
+package delivery
+
+import (
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+	"github.com/waybill-mq/waybill/services/router/internal/token"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// Revalidator tells a worker that was disconnected which of its deliveries it may still run.
+type Revalidator struct {
+	Clock     *clock.Tick
+	Stores    *stores.Set
+	Queues    *queue.Table
+	Consumers *queue.Consumers
+	Tracker   *Tracker
+	// HoldsLease reports whether this router holds the shard's lease.
+	HoldsLease func() bool
+	// WorkerByID returns a registered worker, or nil.
+	WorkerByID func(id string) *workers.Worker
+	// BuiltinDurability returns the durability of a commit to the ledger.
+	BuiltinDurability func(queueName string) string
+}
+
+// Revalidate reports which of a worker's deliveries are still assigned to it.
+func (rv *Revalidator) Revalidate(r protocol.RevalidateRequest) protocol.RevalidateReply {
+	var reply protocol.RevalidateReply
+	if !rv.HoldsLease() || !rv.Queues.WorkersLoaded {
+		return reply // the shard's state may be stale or incomplete
+	}
+	w := rv.WorkerByID(r.WorkerID)
+	if w != nil {
+		w.LastSeen.Store(rv.Clock.Now) // do not declare the worker lost just after confirming its deliveries
+	}
+	for _, text := range r.Tokens {
+		switch rv.assignmentOf(w, text) {
+		case assignmentValid:
+			reply.Valid = append(reply.Valid, text)
+		case assignmentRevoked:
+			reply.Revoked = append(reply.Revoked, text)
+		case assignmentUndecided:
+		}
+	}
+	return reply
+}
+
+// assignment is the result of revalidating one delivery.
+type assignment uint8
+
+const (
+	assignmentUndecided assignment = iota
+	assignmentValid
+	assignmentRevoked
+)
+
+// assignmentOf revalidates one token for w, which is nil if the worker is not registered.
+func (rv *Revalidator) assignmentOf(w *workers.Worker, text string) assignment {
+	t, ok := rv.Tracker.signer.Verify(text)
+	if !ok {
+		// A NATS restart erases an in-memory store, including the signing key. Unless a remote
+		// broker can redeliver the message, the worker holds the only copy.
+		if len(rv.Stores.Remotes) == 0 && rv.BuiltinDurability("") == protocol.DurabilityMemory {
+			return assignmentValid
+		}
+		return assignmentRevoked
+	}
+	e := rv.Stores.Entry(t.Key)
+	if e == nil && rv.isOnlyCopy(w, t) {
+		return assignmentValid
+	}
+	if e == nil || e.Decided || queue.StateOf(e) == queue.StateSettled || t != rv.Tracker.tokenOf(e) {
+		return assignmentRevoked
+	}
+	switch d, inFlight := DeliveryOf(e); {
+	case !inFlight:
+		// After a failover the same token may still be assigned to w.
+		return assignmentUndecided
+	case d.stage == stageRunning && d.Consumer.Worker == w:
+		return assignmentValid
+	default:
+		return assignmentRevoked
+	}
+}
+
+// isOnlyCopy reports whether a previous shard owner may have delivered t from a
+// broker that stores no messages. Such a message is never redelivered, so
+// revoking the delivery would lose it.
+func (rv *Revalidator) isOnlyCopy(w *workers.Worker, t token.Token) bool {
+	return rv.Stores.IsFromPreviousOwner(t.Key) && rv.Consumers.ConsumesEphemeral(w)
+}

@@ -1,0 +1,183 @@
+package delivery
+
+import (
+	"errors"
+	"log/slog"
+	"maps"
+	"strconv"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+const (
+	dispatchStallDelay = 100 * time.Millisecond // pause after a failed send or without the lease
+	stallLogInterval   = time.Minute            // minimum time between log lines about failed sends
+)
+
+// Sender sends deliveries to workers, singly or in frames.
+type Sender struct {
+	ShardName string
+	Clock     *clock.Tick
+	Log       *slog.Logger
+	// Tracer is nil if tracing is disabled.
+	Tracer *tracing.Tracer
+	Ledger Ledger
+	// OutcomePrefix starts the reply subject of each delivery.
+	OutcomePrefix string
+	Stores        *stores.Set
+	Queues        *queue.Table
+	Tracker       *Tracker
+	Quarantine    *Quarantine
+	// SendMsg publishes m and does not retain it.
+	SendMsg func(m *nats.Msg) error
+
+	epoch        string
+	buffer       deliveryBuffer
+	frames       frameBatcher
+	stalledUntil int64 // nothing is dispatched before this time
+	nextStallLog int64 // earliest time to log another failed send
+}
+
+// Open prepares the sender for use.
+func (sn *Sender) Open() {
+	sn.epoch, sn.buffer.header = strconv.FormatUint(sn.Ledger.Epoch(), 10), make(nats.Header, 16)
+}
+
+// Deliver sends e to c's worker, unless the quarantine defers it.
+func (sn *Sender) Deliver(e *broker.Entry, c *queue.Consumer, m *broker.Message) {
+	if queue.IsSuspect(e) && !sn.Quarantine.admit(e, c) {
+		return
+	}
+	d := sn.Tracker.start(e, c.Source, c)
+	if d.Consumer.FrameSubject != "" {
+		sn.addToFrame(d, m)
+		return
+	}
+	sn.sendUnframed(d, m)
+}
+
+// sendUnframed sends a delivery as a NATS message of its own.
+func (sn *Sender) sendUnframed(d *Delivery, m *broker.Message) {
+	o, e, c := &sn.buffer, d.Entry, d.Consumer
+	clear(o.header)
+	maps.Copy(o.header, m.Headers)
+	o.setHeader(slotAttempt, protocol.HeaderAttempt, strconv.FormatUint(uint64(e.Attempt), 10))
+	o.setHeader(slotMessageID, protocol.HeaderMessageID, e.ID.String())
+	o.setHeader(slotTimeout, protocol.HeaderTimeout, c.TimeoutText)
+	o.setHeader(slotMaxRetries, protocol.HeaderMaxRetries, c.MaxAttemptsText)
+	o.setHeader(slotEpoch, protocol.HeaderEpoch, sn.epoch)
+	if e.Generation > 0 {
+		o.setHeader(slotGeneration, protocol.HeaderGeneration, strconv.FormatUint(uint64(e.Generation), 10))
+	}
+	if m.Group != "" {
+		o.setHeader(slotGroup, protocol.HeaderGroup, m.Group)
+	}
+	if m.Priority > 0 {
+		o.setHeader(slotPriority, protocol.HeaderPriority, strconv.Itoa(int(m.Priority)))
+	}
+	if span := sn.startSpan(d, m); span != "" {
+		o.setHeader(slotSpan, protocol.HeaderSpan, span)
+	} else if sn.isUnsampled(m) {
+		o.setHeader(slotTraceparent, protocol.HeaderTraceparent, tracing.UnsampledParent)
+	}
+	o.reply = sn.Tracker.signer.Append(append(o.reply[:0], sn.OutcomePrefix...), sn.Tracker.tokenOf(e))
+	o.msg = nats.Msg{Subject: c.Deliver, Reply: string(o.reply), Header: o.header, Data: m.Body}
+	err := sn.SendMsg(&o.msg)
+	if err == nil {
+		return // counted when it ends, because it may have no responder
+	}
+	if errors.Is(err, nats.ErrMaxPayload) || errors.Is(err, nats.ErrBadHeaderMsg) {
+		sn.rejectUnsendable(d, err)
+		return
+	}
+	if sn.Clock.Now >= sn.nextStallLog {
+		sn.nextStallLog = sn.Clock.Now + int64(stallLogInterval)
+		sn.Log.Warn("failed to send delivery; retrying", "queue", d.Queue.Name, "subscription", c.ID, "error", err)
+	}
+	sn.Stall()
+	d.dropSpan()
+	sn.Tracker.requeue(d)
+}
+
+// rejectUnsendable rejects a message that NATS cannot carry, for example because max_payload was
+// lowered after the publish. Retrying it would block the queue.
+func (sn *Sender) rejectUnsendable(d *Delivery, err error) {
+	sn.Queues.EntryLogger(d.Entry).Warn("rejecting message that cannot be sent to a worker", "error", err)
+	sn.Tracker.releaseCapacity(d)
+	sn.Tracker.fail(d, protocol.Rejected, "failed to send the message to a worker: "+err.Error())
+}
+
+// Stall suspends dispatching briefly.
+func (sn *Sender) Stall() { sn.stalledUntil = sn.Clock.Now + int64(dispatchStallDelay) }
+
+// IsStalled reports whether dispatching is suspended.
+func (sn *Sender) IsStalled() bool { return sn.Clock.Now < sn.stalledUntil }
+
+// NextDeadline returns when dispatching resumes, if it is suspended.
+func (sn *Sender) NextDeadline() int64 {
+	if sn.IsStalled() {
+		return sn.stalledUntil
+	}
+	return clock.Never
+}
+
+// startSpan starts the span of a delivery and returns the value for protocol.HeaderSpan. It
+// returns "" if the message is not sampled.
+func (sn *Sender) startSpan(d *Delivery, m *broker.Message) string {
+	if sn.Tracer == nil || !tracing.Sampled(m.Headers) {
+		return ""
+	}
+	e := d.Entry
+	spans, _ := sn.Stores.TraceState(e)
+	d.span = sn.Tracer.Deliver(m.Headers, spans, d.Queue.Destination(), tracing.Message{
+		ID: e.ID.String(), Size: len(m.Body), Attempt: e.Attempt, Generation: e.Generation,
+	})
+	if d.span == nil {
+		return ""
+	}
+	return d.span.SpanContext().SpanID().String()
+}
+
+// isUnsampled reports whether m was not sampled at publish time although it has no traceparent that
+// records the decision.
+func (sn *Sender) isUnsampled(m *broker.Message) bool {
+	return sn.Tracer != nil && len(m.Headers[protocol.HeaderTraceparent]) == 0
+}
+
+// deliveryBuffer holds reusable memory for sending deliveries. The NATS connection copies the data
+// before its publish call returns.
+type deliveryBuffer struct {
+	msg    nats.Msg
+	header nats.Header
+	values [numHeaderSlots]string
+	reply  []byte
+}
+
+// Indexes into deliveryBuffer.values, one for each header that the router adds.
+const (
+	slotAttempt = iota
+	slotMessageID
+	slotTimeout
+	slotMaxRetries
+	slotEpoch
+	slotGeneration
+	slotGroup
+	slotPriority
+	slotSpan
+	slotTraceparent
+	numHeaderSlots
+)
+
+// setHeader sets a header without allocating, using slot i for its value.
+func (o *deliveryBuffer) setHeader(i int, name, value string) {
+	o.values[i] = value
+	o.header[name] = o.values[i : i+1 : i+1]
+}

@@ -1,0 +1,102 @@
+package delivery
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// Expire ends the deliveries that have timed out. It does nothing just after a process
+// stall, when their outcomes may still be unread.
+func (tr *Tracker) Expire() {
+	tr.stallDetector.observe(tr.Clock.Now)
+	if tr.Clock.Now < tr.stallDetector.graceUntil {
+		return
+	}
+	for _, list := range tr.deadlines {
+		for d := list.first; d != nil && d.Started+list.timeout <= tr.Clock.Now; d = list.first {
+			if d.Queue.IsFIFO() {
+				tr.markOverdue(d)
+				continue
+			}
+			tr.releaseCapacity(d)
+			tr.fail(d, protocol.Timeout, timeoutErrorText(list.timeout))
+		}
+	}
+}
+
+func timeoutErrorText(limit int64) string {
+	return fmt.Sprintf("TIMEOUT: no reply within %v", time.Duration(limit))
+}
+
+// NextDeadline returns when the next delivery times out.
+func (tr *Tracker) NextDeadline() int64 {
+	next := clock.Never
+	for _, list := range tr.deadlines {
+		if list.first != nil {
+			next = min(next, max(list.first.Started+list.timeout, tr.stallDetector.graceUntil))
+		}
+	}
+	return next
+}
+
+// PlanWakeup records the latest time of the next tick, so that a process stall can be detected.
+func (tr *Tracker) PlanWakeup(at int64) { tr.stallDetector.plannedWakeup = at }
+
+// markOverdue tracks a FIFO delivery that has timed out but may still be running. It no longer counts
+// against its consumer's concurrency. In a concurrent queue, a retry may overlap the timed-out handler.
+// A FIFO group must not run twice at once, so it waits until the handler replies, the worker no longer
+// reports the delivery, or the worker is lost. The result is always a timeout.
+func (tr *Tracker) markOverdue(d *Delivery) {
+	d.errorText = timeoutErrorText(d.deadlines.timeout)
+	d.stage = stageOverdue
+	tr.cancelDeadline(d)
+	d.Consumer.InFlight--
+	tr.overdue = append(tr.overdue, d)
+	tr.nextOverduePoll = tr.Clock.Now
+	tr.Queues.MarkDispatchable(d.Queue)
+}
+
+// finishOverdue records that d's handler has stopped, and reports the timeout to the retry service.
+func (tr *Tracker) finishOverdue(d *Delivery) {
+	tr.overdue = slices.DeleteFunc(tr.overdue, func(x *Delivery) bool { return x == d })
+	d.Consumer.Worker.InFlight.Add(-1)
+	d.Queue.InFlight--
+	tr.inFlight.Add(-1)
+	tr.fail(d, protocol.Timeout, d.errorText)
+}
+
+// overdueByWorker returns w's overdue deliveries.
+func (tr *Tracker) overdueByWorker(w *workers.Worker) []*Delivery {
+	var all []*Delivery
+	for _, d := range tr.overdue {
+		if d.Consumer.Worker == w {
+			all = append(all, d)
+		}
+	}
+	return all
+}
+
+// stallDetector detects that the shard woke up much later than planned, because the process was
+// suspended or starved. Timeouts are then postponed, so that outcomes buffered in the connection
+// are read first.
+type stallDetector struct {
+	plannedWakeup int64 // latest planned time of the next tick; 0 before the first
+	graceUntil    int64 // no delivery times out before this time
+}
+
+const (
+	stallThreshold = int64(time.Second)     // lateness that counts as a stall
+	stallGrace     = int64(2 * time.Second) // time to read the buffered outcomes
+)
+
+// observe checks for a stall. It is called on every tick.
+func (s *stallDetector) observe(now int64) {
+	if s.plannedWakeup > 0 && now-s.plannedWakeup >= stallThreshold {
+		s.graceUntil = now + stallGrace
+	}
+}

@@ -1,0 +1,279 @@
+package delivery
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/freelist"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/token"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// maxIdleDeadlineLists is the number of deadline lists beyond which empty ones are deleted.
+const maxIdleDeadlineLists = 16
+
+// Ledger is the part of ledger.Ledger that this package uses.
+type Ledger interface {
+	Epoch() uint64
+	SetSettledBy(e *ledger.Entry, worker *ledger.Worker, took time.Duration)
+}
+
+// Tracker is a shard's in-flight table. It tracks each delivery from dispatch until its result is
+// committed, and times it out.
+type Tracker struct {
+	Clock      *clock.Tick
+	Queues     *queue.Table
+	Backlog    *queue.Backlog
+	Consumers  *queue.Consumers
+	Quarantine *Quarantine
+	// OnFailed receives each delivery that ends without an acknowledgement.
+	OnFailed func(d *Delivery)
+
+	signer    token.Signer
+	deadlines map[int64]*deadlineList // running deliveries by timeout
+	// overdue holds FIFO deliveries that have timed out but may still be running; see markOverdue.
+	overdue         []*Delivery
+	nextOverduePoll int64
+	stallDetector   stallDetector
+	requeueCounts   map[ledger.Key]uint16 // canceled deliveries of each entry
+	freeDeliveries  freelist.List[Delivery]
+	inFlight        atomic.Int64
+	unrecorded      atomic.Int64 // ended deliveries whose retry action is not committed
+}
+
+// Open prepares the tracker for use. secret signs the delivery tokens.
+func (tr *Tracker) Open(secret [16]byte) {
+	tr.signer = token.NewSigner(secret)
+	tr.deadlines, tr.requeueCounts = make(map[int64]*deadlineList), make(map[ledger.Key]uint16)
+}
+
+// start records a delivery of e to c and starts its timeout.
+func (tr *Tracker) start(e *broker.Entry, q *queue.Queue, c *queue.Consumer) *Delivery {
+	d := tr.newDelivery(e, q)
+	d.Consumer, d.Started = c, tr.Clock.Now
+	c.InFlight++
+	c.Worker.InFlight.Add(1)
+	q.InFlight++
+	tr.inFlight.Add(1)
+	limit := tr.deadlines[c.Timeout]
+	if limit == nil {
+		limit = &deadlineList{timeout: c.Timeout}
+		tr.deadlines[c.Timeout] = limit
+	}
+	limit.add(d)
+	if queue.IsSuspect(e) {
+		tr.Quarantine.track(e, c.Worker)
+	}
+	return d
+}
+
+func (tr *Tracker) newDelivery(e *broker.Entry, q *queue.Queue) *Delivery {
+	d := tr.freeDeliveries.Get()
+	d.Entry, d.Queue = e, q
+	queue.MarkInFlight(e, d)
+	q.MarkOutstanding(e)
+	return d
+}
+
+// HoldUntilRecorded treats e, which is not in flight, like a failed delivery whose retry action is
+// being committed.
+func (tr *Tracker) HoldUntilRecorded(e *broker.Entry) {
+	queue.MarkInFlight(e, &Delivery{Entry: e, Queue: tr.Queues.Of(e), stage: stageRecording})
+	tr.unrecorded.Add(1)
+}
+
+// tokenOf returns the token of e's current delivery, or of its next one if it is not in flight.
+func (tr *Tracker) tokenOf(e *broker.Entry) token.Token {
+	return token.Token{Key: e.Key, Generation: e.Generation, Attempt: e.Attempt, Redelivery: tr.redeliveryOf(e)}
+}
+
+// redeliveryOf returns e's redelivery count. Cancellations are counted only in memory, so after a
+// restart a worker may receive a token that it has already canceled. It then cancels the delivery
+// again.
+func (tr *Tracker) redeliveryOf(e *broker.Entry) uint16 {
+	turn := uint16(e.WorkerLost + e.Incomplete) // both are limited to protocol.MaxRedeliveries
+	if len(tr.requeueCounts) > 0 {
+		turn += tr.requeueCounts[e.Key]
+	}
+	return turn
+}
+
+// releaseCapacity removes d from the in-flight counts and schedules its queue for dispatch.
+func (tr *Tracker) releaseCapacity(d *Delivery) {
+	tr.cancelDeadline(d)
+	d.Consumer.InFlight--
+	d.Consumer.Worker.InFlight.Add(-1)
+	d.Queue.InFlight--
+	tr.inFlight.Add(-1)
+	tr.Queues.MarkDispatchable(d.Queue)
+}
+
+// cancelDeadline stops d's timeout.
+func (tr *Tracker) cancelDeadline(d *Delivery) {
+	limit := d.deadlines
+	d.unlink()
+	if limit.size == 0 && len(tr.deadlines) > maxIdleDeadlineLists {
+		delete(tr.deadlines, limit.timeout)
+	}
+}
+
+// requeue returns an unfinished delivery to its position in the queue. It writes nothing and does
+// not consume an attempt.
+func (tr *Tracker) requeue(d *Delivery) {
+	e, q := d.Entry, d.Queue
+	tr.releaseCapacity(d)
+	tr.Free(e)
+	q.Add(e)
+}
+
+// fail records that a delivery has ended without an acknowledgement and passes it to OnFailed.
+func (tr *Tracker) fail(d *Delivery, outcome protocol.Outcome, text string) {
+	d.stage, d.Outcome, d.errorText, d.endedAt = stageDeciding, outcome, text, tr.Clock.Wall
+	d.endSpan(outcome, text)
+	if d.Consumer != nil {
+		d.duration = tr.Clock.Now - d.Started
+	}
+	d.Queue.Deciding++
+	tr.unrecorded.Add(1)
+	tr.OnFailed(d)
+}
+
+// Free resets e's state and recycles its delivery, if it has one.
+func (tr *Tracker) Free(e *broker.Entry) {
+	if d, ok := DeliveryOf(e); ok {
+		if d.stage != stageRunning {
+			tr.unrecorded.Add(-1)
+		}
+		d.endSpan(outcomeDropped, "")
+		*d = Delivery{}
+		tr.freeDeliveries = append(tr.freeDeliveries, d)
+	}
+	queue.SetState(e, queue.StateReady)
+}
+
+// ForgetRequeues drops the count of canceled deliveries of an entry that is leaving the shard.
+func (tr *Tracker) ForgetRequeues(e *broker.Entry) { delete(tr.requeueCounts, e.Key) }
+
+// Requeues returns the number of e's deliveries that workers have canceled.
+func (tr *Tracker) Requeues(e *broker.Entry) int { return int(tr.requeueCounts[e.Key]) }
+
+// SettleFiltered settles an entry that matches no consumer's filter.
+func (tr *Tracker) SettleFiltered(e *broker.Entry, q *queue.Queue) {
+	tr.ForgetRequeues(e)
+	tr.Backlog.Settle(e, q, ledger.Filtered)
+}
+
+// Discard discards e and reports whether it did. It skips an entry that is already being settled,
+// decided or handed over.
+func (tr *Tracker) Discard(e *broker.Entry) (discarded bool) {
+	if e.Decided || queue.StateOf(e) == queue.StateSettled {
+		return false
+	}
+	d, inFlight := DeliveryOf(e)
+	switch {
+	case inFlight && d.stage != stageRunning:
+		return false
+	case inFlight:
+		tr.releaseCapacity(d)
+		tr.Free(e)
+	default:
+		tr.Backlog.Unlink(e)
+	}
+	q := tr.Queues.Of(e)
+	tr.ForgetRequeues(e)
+	tr.Backlog.Settle(e, q, ledger.Discarded)
+	return true
+}
+
+// Drop forgets an entry that can no longer be settled on its broker.
+func (tr *Tracker) Drop(e *broker.Entry) {
+	d, ok := DeliveryOf(e)
+	switch {
+	case !ok:
+		tr.Backlog.Unlink(e)
+		tr.Queues.Of(e).MarkFinished(e)
+	case d.stage == stageRunning:
+		tr.releaseCapacity(d)
+		tr.Queues.Count(d.Queue, ledger.Superseded)
+		q := d.Queue
+		tr.Free(e)
+		q.MarkFinished(e)
+	case d.stage == stageRecording: // the store remembers the decision and applies it on redelivery
+		q := d.Queue
+		tr.Free(e)
+		q.MarkFinished(e)
+	default: // ApplyDecision will find that the entry is gone
+	}
+}
+
+// HandleWorkerLost ends the in-flight deliveries of a lost worker.
+func (tr *Tracker) HandleWorkerLost(w *workers.Worker) {
+	for _, d := range tr.byWorker(w) {
+		if !d.Consumer.Removed {
+			tr.Consumers.BackOff(d.Consumer)
+		}
+		tr.releaseCapacity(d)
+		tr.fail(d, protocol.WorkerLost, fmt.Sprintf("worker %s (%s) was lost during the delivery", w.ID, w.Name))
+	}
+	for _, d := range tr.overdueByWorker(w) {
+		tr.finishOverdue(d)
+	}
+}
+
+// byWorker returns w's in-flight deliveries in key order.
+func (tr *Tracker) byWorker(w *workers.Worker) []*Delivery {
+	if w.InFlight.Load() == 0 {
+		return nil
+	}
+	var all []*Delivery
+	for d := range tr.running() {
+		if d.Consumer.Worker == w {
+			all = append(all, d)
+		}
+	}
+	slices.SortFunc(all, func(a, b *Delivery) int { return cmp.Compare(a.Entry.Key, b.Entry.Key) })
+	return all
+}
+
+// running iterates over the deliveries that have not ended or timed out.
+func (tr *Tracker) running() iter.Seq[*Delivery] {
+	return func(yield func(*Delivery) bool) {
+		for _, list := range tr.deadlines {
+			for d := list.first; d != nil; d = d.next {
+				if !yield(d) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// Deliveries returns the running and overdue deliveries.
+func (tr *Tracker) Deliveries() []*Delivery {
+	return append(slices.Collect(tr.running()), tr.overdue...)
+}
+
+// InFlightCount returns the number of in-flight deliveries. It is safe for concurrent use.
+func (tr *Tracker) InFlightCount() int64 { return tr.inFlight.Load() }
+
+// UnsettledCount returns the number of in-flight deliveries plus the failed ones whose retry action
+// is not committed. It is safe for concurrent use.
+func (tr *Tracker) UnsettledCount() int64 { return tr.inFlight.Load() + tr.unrecorded.Load() }
+
+// Close abandons the in-flight deliveries to the shard's next owner.
+func (tr *Tracker) Close() {
+	for _, d := range tr.Deliveries() {
+		d.endSpan(outcomeMoved, "")
+		d.Consumer.Worker.InFlight.Add(-1)
+	}
+	tr.inFlight.Store(0)
+}

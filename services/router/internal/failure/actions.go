@@ -1,0 +1,131 @@
+package failure
+
+import (
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// Actions applies the retry service's decisions to failed deliveries.
+type Actions struct {
+	Stores     *stores.Set
+	Queues     *queue.Table
+	Backlog    *queue.Backlog
+	Tracker    *delivery.Tracker
+	Mover      *Mover
+	Blocks     *Blocks
+	Diversions *Diversions
+	// IsPurged reports whether a queue's execution was purged.
+	IsPurged func(queueName string) bool
+}
+
+// Apply stages the retry service's decision for a delivery.
+func (ac *Actions) Apply(d *delivery.Delivery, v protocol.Decision) {
+	e, q, outcome := d.Entry, d.Queue, d.Outcome
+	q.Deciding--
+	if ac.IsPurged(q.Name) {
+		ac.Tracker.Free(e)
+		ac.Tracker.Discard(e)
+		ac.countOutcome(e, outcome)
+		return
+	}
+	d.BeginRecording()
+	meta := ac.Stores.Of(e).Meta(e)
+	meta.Attempt, meta.WorkerLost, meta.Incomplete, meta.Due = v.Attempt, v.WorkerLost, v.Incomplete, v.Due
+	d.LinkSpan(&meta)
+	meta.AddEvent(d.HistoryEvent(v))
+	if q.IsFIFO() && v.Action == protocol.ActionRetryAt {
+		v.Action = protocol.ActionHold // a FIFO retry must keep its position, even if the retry service ignores ordering
+	}
+	v.Action = ac.supportedAction(e, v.Action)
+	var done bool
+	switch v.Action {
+	case protocol.ActionSettle:
+		ac.Tracker.Free(e)
+		ac.Backlog.Settle(e, q, ledger.Discarded)
+		done = true
+	case protocol.ActionHold:
+		d.RecordFailure(&meta)
+		done = ac.Mover.countIf(ac.Stores.Of(e).Return(e, meta), e, ledger.Retried)
+	case protocol.ActionRetryAt:
+		d.RecordFailure(&meta)
+		done = ac.Mover.countIf(ac.Mover.delay(e, meta), e, ledger.Retried)
+	case protocol.ActionDeadLetter:
+		d.RecordFailure(&meta)
+		meta.Reason, meta.Due = v.Reason, 0
+		done = ac.deadLetterWithPolicy(q, e, meta)
+	default: // requeue; also used for unknown actions
+		done = ac.Stores.Of(e).Return(e, meta)
+	}
+	if !done && stores.IsRemote(e) && ac.Stores.Entry(e.Key) == nil {
+		ac.AbortHandover(e) // the broker has requeued the message and will redeliver it
+		ac.Tracker.Free(e)
+		q.MarkFinished(e)
+		return
+	}
+	if !done {
+		ac.Queues.EntryLogger(e).Error("failed to record retry action", "action", v.Action)
+		ac.Queues.Count(q, ledger.Lost)
+		ac.Tracker.Free(e)
+		return
+	}
+	ac.countOutcome(e, outcome)
+	ac.Queues.MarkDispatchable(q)
+}
+
+// supportedAction downgrades an action to one that e's broker supports. Without retries a message
+// is dead-lettered, and without a DLQ it is settled.
+func (ac *Actions) supportedAction(e *broker.Entry, v protocol.RetryAction) protocol.RetryAction {
+	r := ac.Stores.RemoteOf(e)
+	if r == nil {
+		return v
+	}
+	if !r.Caps.Retries && (v == protocol.ActionRetryAt || v == protocol.ActionHold) {
+		v = protocol.ActionDeadLetter
+	}
+	if !r.Caps.DeadLetters && v == protocol.ActionDeadLetter {
+		v = protocol.ActionSettle
+	}
+	return v
+}
+
+// deadLetterWithPolicy dead-letters e. In a FIFO queue it first stages the block or diversion that
+// the queue's policy requires.
+func (ac *Actions) deadLetterWithPolicy(q *queue.Queue, e *broker.Entry, meta broker.Meta) bool {
+	if !q.IsFIFO() {
+		return ac.Mover.DeadLetter(e, meta)
+	}
+	switch q.Policy.OnDeadLetter {
+	case protocol.DeadLetterBlock:
+		ac.Blocks.add(q, e)
+	case protocol.DeadLetterDivert:
+		return ac.Diversions.divert(q, e, meta)
+	case protocol.DeadLetterContinue, "":
+	}
+	return ac.Mover.DeadLetter(e, meta)
+}
+
+// AbortHandover records that e's handover may never complete. If e blocks its group, the group
+// resumes unless a later poll finds the dead letter.
+func (ac *Actions) AbortHandover(e *broker.Entry) {
+	ac.Queues.Count(ac.Queues.Of(e), ledger.Superseded)
+	ac.Blocks.SetLocation(e, false, false)
+}
+
+// countOutcome counts an unacknowledged delivery and its outcome.
+func (ac *Actions) countOutcome(e *broker.Entry, outcome protocol.Outcome) {
+	ac.Queues.CountWith(e, ledger.Delivered)
+	switch outcome {
+	case protocol.Failed, protocol.Timeout:
+		ac.Queues.CountWith(e, ledger.Failed)
+	case protocol.Rejected:
+		ac.Queues.CountWith(e, ledger.Rejected)
+	case protocol.WorkerLost:
+		ac.Queues.CountWith(e, ledger.WorkerLost)
+	default:
+		ac.Queues.CountWith(e, ledger.Incomplete)
+	}
+}

@@ -1,0 +1,264 @@
+package failure
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"strconv"
+	"strings"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+const (
+	blockKeyPrefix      = "block/" // followed by the group id and the queue name
+	blockPollInterval   = int64(protocol.LoadInterval)
+	maxBlocksPerRequest = 1000
+)
+
+// Blocks tracks the FIFO groups that are blocked by a dead letter
+// (protocol.DeadLetterBlock). A blocked group delivers only that dead letter, after it is redriven.
+// Each block is written to the ledger's metadata before the message is dead-lettered, so a restart
+// cannot unblock the group. The shard polls the DLQ service to detect that a dead letter was
+// discarded.
+type Blocks struct {
+	ShardName string
+	Clock     *clock.Tick
+	Log       *slog.Logger
+	Ledger    Ledger
+	Stores    *stores.Set
+	Queues    *queue.Table
+	// Request sends body as JSON without waiting. The reply is identified by detail.
+	Request func(subject, detail string, body any) error
+	// TargetsOf returns the ledgers that receive a shard's handovers, or empty names.
+	TargetsOf func(shard string) (retry, dlq string)
+	// CurrentPlacement returns the router's placement. It is called from other goroutines.
+	CurrentPlacement func() *brokerpool.Placement
+	// Spawn runs f on a goroutine that the router waits for.
+	Spawn func(f func())
+	// Post runs f on the shard's goroutine, unless the shard has closed.
+	Post func(f func()) bool
+
+	byGroup   map[groupKey]*groupBlock
+	queried   []blockSnapshot
+	requestID uint64
+	nextPoll  int64
+}
+
+type groupKey struct {
+	queue string
+	group uint64 // see queue.GroupID
+}
+
+// groupBlock is the state of one blocked group.
+type groupBlock struct {
+	deadLetterID protocol.MessageID
+	// inShard is set while the message is live in this shard, and InHandover while it is being
+	// handed over to the DLQ. version is incremented on every update of either.
+	inShard, inHandover bool
+	version             uint64
+	checking            bool // a lookup on a remote broker is running
+}
+
+// blockSnapshot identifies a block and its version at the time of a request to the DLQ service.
+type blockSnapshot struct {
+	key     groupKey
+	version uint64
+}
+
+// groupKeyOf returns the key of e's group.
+func groupKeyOf(e *broker.Entry) groupKey {
+	if q := queue.CachedQueue(e); q != nil {
+		return groupKey{q.Name, q.GroupID(e)}
+	}
+	return groupKey{e.Queue.Name, e.Group}
+}
+
+func (n groupKey) metadataKey() string {
+	return fmt.Sprintf("%s%016x%s", blockKeyPrefix, n.group, n.queue)
+}
+
+// Restore loads the blocks from the ledger's metadata. It must run before entries are replayed.
+func (b *Blocks) Restore() {
+	b.byGroup = make(map[groupKey]*groupBlock)
+	for key, value := range b.Ledger.AllMetadata() {
+		rest, found := strings.CutPrefix(key, blockKeyPrefix)
+		if !found || len(rest) < 16 || len(value) != len(protocol.MessageID{}) {
+			continue
+		}
+		if group, err := strconv.ParseUint(rest[:16], 16, 64); err == nil {
+			b.byGroup[groupKey{rest[16:], group}] = &groupBlock{deadLetterID: protocol.MessageID(value)}
+		}
+	}
+}
+
+// blockFor returns the block that e caused, or nil.
+func (b *Blocks) blockFor(e *broker.Entry) *groupBlock {
+	if len(b.byGroup) == 0 {
+		return nil
+	}
+	if block := b.byGroup[groupKeyOf(e)]; block != nil && block.deadLetterID == e.ID {
+		return block
+	}
+	return nil
+}
+
+// SetLocation records where e is, if e blocks its group.
+func (b *Blocks) SetLocation(e *broker.Entry, inShard, inHandover bool) {
+	if block := b.blockFor(e); block != nil {
+		block.inShard, block.inHandover = inShard, inHandover
+		block.version++
+	}
+}
+
+// add blocks e's group. It is called just before e is dead-lettered.
+func (b *Blocks) add(q *queue.Queue, e *broker.Entry) {
+	if b.blockFor(e) != nil {
+		return // e was redriven and has failed again
+	}
+	name := groupKeyOf(e)
+	if err := b.Ledger.PutMetadata(name.metadataKey(), e.ID[:], nil); err != nil {
+		b.Log.Error("failed to persist group block", "queue", q.Name, "error", err)
+		return
+	}
+	b.byGroup[name] = &groupBlock{deadLetterID: e.ID, inShard: true}
+	q.Block(q.GroupID(e), e.ID)
+}
+
+// remove unblocks a group.
+func (b *Blocks) remove(name groupKey) {
+	delete(b.byGroup, name)
+	if err := b.Ledger.PutMetadata(name.metadataKey(), nil, nil); err != nil {
+		b.Log.Error("failed to delete group block", "queue", name.queue, "error", err)
+	}
+	if q := b.Queues.Lookup(name.queue); q != nil {
+		q.Unblock(name.group)
+	}
+}
+
+// OnSettled unblocks e's group if e was blocking it.
+func (b *Blocks) OnSettled(e *broker.Entry) {
+	if b.blockFor(e) != nil {
+		b.remove(groupKeyOf(e))
+	}
+}
+
+// RemoveAll unblocks all groups of a queue.
+func (b *Blocks) RemoveAll(queueName string) {
+	for name := range b.byGroup {
+		if name.queue == queueName {
+			b.remove(name)
+		}
+	}
+}
+
+// ApplyToQueue marks the blocked groups of q.
+func (b *Blocks) ApplyToQueue(q *queue.Queue) {
+	for name, block := range b.byGroup {
+		if name.queue == q.Name {
+			q.Block(name.group, block.deadLetterID)
+		}
+	}
+}
+
+// Tick polls whether the blocking dead letters still exist.
+func (b *Blocks) Tick() {
+	if len(b.byGroup) == 0 || b.Clock.Now < b.nextPoll {
+		return
+	}
+	b.nextPoll = b.Clock.Now + blockPollInterval
+	_, dlq := b.TargetsOf(b.ShardName)
+	if dlq == "" {
+		return
+	}
+	b.queried = b.queried[:0]
+	var q protocol.DLQExistsRequest
+	for name, block := range b.byGroup {
+		if block.inShard || block.inHandover || b.checkRemote(name, block) {
+			continue
+		}
+		b.queried = append(b.queried, blockSnapshot{name, block.version})
+		q.DeadLetters = append(q.DeadLetters, protocol.DeadLetterRef{Queue: name.queue, MessageID: block.deadLetterID.String()})
+		if len(q.DeadLetters) == maxBlocksPerRequest {
+			break // map order is random, so later polls cover the rest
+		}
+	}
+	if len(q.DeadLetters) == 0 {
+		return
+	}
+	b.requestID++
+	if err := b.Request(protocol.DLQExistsSubject(dlq), strconv.FormatUint(b.requestID, 10), q); err != nil {
+		b.Log.Debug("failed to query the DLQ service for blocking dead letters", "error", err)
+	}
+}
+
+// NextDeadline returns when tick must run next.
+func (b *Blocks) NextDeadline() int64 {
+	if len(b.byGroup) == 0 {
+		return clock.Never
+	}
+	return b.nextPoll
+}
+
+// HandleReply unblocks the groups whose dead letters no longer exist. It ignores blocks that have
+// changed since the request.
+func (b *Blocks) HandleReply(requestID uint64, m *nats.Msg) {
+	var reply protocol.DLQExistsReply
+	if requestID != b.requestID || m.Header.Get(protocol.HeaderStatus) != "" ||
+		json.Unmarshal(m.Data, &reply) != nil || len(reply.Exists) != len(b.queried) {
+		return
+	}
+	for i, snapshot := range b.queried {
+		if block := b.byGroup[snapshot.key]; block != nil && block.version == snapshot.version && !reply.Exists[i] {
+			b.remove(snapshot.key)
+		}
+	}
+	b.queried = b.queried[:0]
+}
+
+// checkRemote starts a search for a blocking dead letter on the remote brokers. It returns
+// false if the queue is not remote, in which case the caller must query the DLQ service. The group
+// is unblocked if the dead letter is gone and cannot be among the broker's ready messages after a
+// redrive.
+func (b *Blocks) checkRemote(name groupKey, x *groupBlock) bool {
+	if !b.Stores.IsOnRemote(name.queue) {
+		return false
+	}
+	if x.checking {
+		return true
+	}
+	x.checking = true
+	step := x.version
+	var queues []brokerpool.Queue
+	if q := b.Queues.Lookup(name.queue); q != nil && q.RemoteEntryCount() < q.FifoPrefetch() {
+		queues = b.Stores.RemoteQueues(func(queueName string) bool { return queueName == name.queue })
+	}
+	b.Spawn(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), brokerpool.QueryTimeout)
+		defer cancel()
+		present := false
+		for _, r := range b.CurrentPlacement().Connected {
+			found, err := r.BrowseDeadLetters(ctx, name.queue, 1, x.deadLetterID)
+			present = present || err != nil || len(found) > 0
+		}
+		for i := 0; i < len(queues) && !present; i++ {
+			depth, err := queues[i].AdjustedDepth(ctx)
+			present = err != nil || depth.Ready > 0
+		}
+		b.Post(func() {
+			x.checking = false
+			if b.byGroup[name] == x && x.version == step && !present {
+				b.remove(name)
+			}
+		})
+	})
+	return true
+}

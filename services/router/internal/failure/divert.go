@@ -1,0 +1,165 @@
+package failure
+
+import (
+	"encoding/binary"
+	"fmt"
+	"log/slog"
+	"strconv"
+	"strings"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// divertKeyPrefix prefixes the ledger metadata key of a diversion in progress. With
+// protocol.DeadLetterDivert, a dead letter's successors in its group are dead-lettered too, which
+// can take several commits. The metadata entry is written first, so the shard's next owner can
+// finish the diversion after a crash.
+const divertKeyPrefix = "divert/" // followed by the group id and the queue name
+
+// maxDivertedGroups is the size at which diversions.until is cleared.
+const maxDivertedGroups = 1 << 14
+
+// Diversions dead-letters the successors of a dead letter in its FIFO group
+// (protocol.DeadLetterDivert).
+type Diversions struct {
+	Clock   *clock.Tick
+	Log     *slog.Logger
+	Ledger  Ledger
+	Stores  *stores.Set
+	Queues  *queue.Table
+	Backlog *queue.Backlog
+	Mover   *Mover
+	// TargetsKnown reports whether the shards of the retry and DLQ services are known.
+	TargetsKnown func() bool
+
+	// until holds, per remote group, the time of its last diversion in Unix nanoseconds.
+	// Messages published up to that time are dead-lettered on arrival.
+	until   map[groupKey]int64
+	resumed bool // the previous owner's diversions are finished
+}
+
+// diversion is the persisted range of a diversion: the dead letter and its last successor.
+type diversion struct{ deadLetter, last ledger.Key }
+
+func (d diversion) encode() []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, uint64(d.deadLetter)), uint64(d.last))
+}
+
+func divertKey(q *queue.Queue, group uint64) string {
+	return fmt.Sprintf("%s%016x%s", divertKeyPrefix, group, q.Name)
+}
+
+// divert dead-letters e with meta, followed by its successors in its group. It reports whether e
+// was dead-lettered.
+func (dv *Diversions) divert(q *queue.Queue, e *broker.Entry, meta broker.Meta) bool {
+	successors := q.Successors(e)
+	dv.divertArrivals(q, e)
+	if len(successors) == 0 {
+		return dv.Mover.DeadLetter(e, meta)
+	}
+	record := diversion{deadLetter: e.Key}
+	for _, x := range successors {
+		record.last = max(record.last, x.Key)
+	}
+	key := divertKey(q, q.GroupID(e))
+	if err := dv.Ledger.PutMetadata(key, record.encode(), nil); err != nil {
+		dv.Log.Error("failed to persist diversion; successors are not dead-lettered", "queue", q.Name, "error", err)
+		return dv.Mover.DeadLetter(e, meta)
+	}
+	done := dv.Mover.DeadLetter(e, meta)
+	if done {
+		dv.DeadLetterSuccessors(successors, fmt.Sprintf("earlier message %s in the same group was dead-lettered: %s", e.ID, meta.Reason))
+	}
+	dv.clear(key)
+	return done
+}
+
+// divertArrivals arranges for the messages of e's group that are still on the broker to be
+// dead-lettered when they arrive.
+func (dv *Diversions) divertArrivals(q *queue.Queue, e *broker.Entry) {
+	if !stores.IsRemote(e) {
+		return
+	}
+	if dv.until == nil || len(dv.until) >= maxDivertedGroups {
+		dv.until = make(map[groupKey]int64)
+	}
+	dv.until[groupKey{q.Name, q.GroupID(e)}] = dv.Clock.Wall
+}
+
+// ShouldDivert reports whether a remote entry was published before its group was diverted, and so
+// must be dead-lettered.
+func (dv *Diversions) ShouldDivert(q *queue.Queue, e *broker.Entry, m *broker.Message) bool {
+	if len(dv.until) == 0 || !stores.IsRemote(e) || !q.IsFIFO() || e.Generation > 0 {
+		return false
+	}
+	return m.PublishedAt <= dv.until[groupKey{q.Name, q.GroupID(e)}]
+}
+
+// DeadLetterSuccessors dead-letters entries because an earlier message of their group was
+// dead-lettered.
+func (dv *Diversions) DeadLetterSuccessors(entries []*broker.Entry, reason string) {
+	for _, e := range entries {
+		dv.Backlog.Unlink(e)
+		queue.SetState(e, queue.StateSettled)
+		meta := dv.Stores.Of(e).Meta(e)
+		meta.Reason, meta.Error, meta.LastFailure, meta.Due = protocol.ReasonDiverted, reason, dv.Clock.Wall, 0
+		if meta.FirstFailure == 0 {
+			meta.FirstFailure = dv.Clock.Wall
+		}
+		meta.AddEvent(message.Event{Kind: message.EventDiverted, At: dv.Clock.Wall, Generation: e.Generation, Attempt: e.Attempt, Error: reason})
+		if !dv.Mover.DeadLetter(e, meta) {
+			dv.Queues.EntryLogger(e).Error("failed to dead-letter diverted message")
+		}
+	}
+}
+
+// clear deletes the record of a diversion whose dead letters are all staged.
+func (dv *Diversions) clear(key string) {
+	if err := dv.Ledger.PutMetadata(key, nil, nil); err != nil {
+		dv.Log.Error("failed to delete diversion record", "key", key, "error", err)
+	}
+}
+
+// Resume finishes the diversions that the shard's previous owner started. It returns
+// false until the DLQ shards are known. If the first message is still undecided, it was never
+// dead-lettered, and its successors are not diverted.
+func (dv *Diversions) Resume() bool {
+	if dv.resumed {
+		return true
+	}
+	for key, value := range dv.Ledger.AllMetadata() {
+		rest, found := strings.CutPrefix(key, divertKeyPrefix)
+		if !found || len(rest) < 16 || len(value) != 16 {
+			continue
+		}
+		if !dv.TargetsKnown() {
+			return false
+		}
+		d := diversion{ledger.Key(binary.BigEndian.Uint64(value)), ledger.Key(binary.BigEndian.Uint64(value[8:]))}
+		group, err := strconv.ParseUint(rest[:16], 16, 64)
+		if deadLetter := dv.Ledger.Entry(d.deadLetter); err == nil && (deadLetter == nil || deadLetter.Decided) {
+			q := dv.Queues.GetOrCreate(rest[16:])
+			dv.DeadLetterSuccessors(entriesInDiversion(q, group, d), "an earlier message in the same group was dead-lettered")
+		}
+		dv.clear(key)
+	}
+	dv.resumed = true
+	return true
+}
+
+// entriesInDiversion returns the replayed entries of a group that fall within d.
+func entriesInDiversion(q *queue.Queue, group uint64, d diversion) []*broker.Entry {
+	var all []*broker.Entry
+	for e := range q.RecoveringEntries() {
+		if q.GroupID(e) == group && e.Key > d.deadLetter && e.Key <= d.last {
+			all = append(all, e)
+		}
+	}
+	return all
+}

@@ -1,0 +1,237 @@
+package failure
+
+import (
+	"encoding/json"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/report"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+type fixture struct {
+	*shardtest.Fixture
+	tracker    delivery.Tracker
+	decider    Decider
+	actions    Actions
+	mover      Mover
+	blocks     Blocks
+	diversions Diversions
+
+	requests     []any
+	targetsKnown bool
+}
+
+func newFixture(t *testing.T) *fixture {
+	t.Helper()
+	f := &fixture{Fixture: shardtest.New(t), targetsKnown: true}
+	known := func() bool { return f.targetsKnown }
+	request := func(_, _ string, body any) error {
+		f.requests = append(f.requests, body)
+		return nil
+	}
+	f.tracker = delivery.Tracker{Clock: &f.Clock, Queues: &f.Queues, Backlog: &f.Backlog, Consumers: &f.Consumers, OnFailed: f.decider.Add}
+	f.decider = Decider{Clock: &f.Clock, Log: f.Log, Request: request, WorkersKnown: known, TargetsKnown: known, ApplyDecision: f.actions.Apply}
+	f.mover = Mover{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, TargetsKnown: known}
+	f.blocks = Blocks{
+		Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Request: request,
+		TargetsOf: func(string) (string, string) { return "retry", "dlq" },
+	}
+	f.diversions = Diversions{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Mover: &f.mover, TargetsKnown: known}
+	f.actions = Actions{
+		Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Tracker: &f.tracker, Mover: &f.mover, Blocks: &f.blocks,
+		Diversions: &f.diversions, IsPurged: func(name string) bool { return name == "purged" },
+	}
+	f.Queues.ApplyBlocks, f.Queues.UnblockGroups = f.blocks.ApplyToQueue, f.blocks.RemoveAll
+	f.tracker.Open([16]byte{})
+	f.blocks.Restore()
+	return f
+}
+
+// fail delivers the deliverable entries to w, loses w and sends the request for decisions.
+func (f *fixture) fail(w *workers.Worker) {
+	sender := delivery.Sender{Ledger: f.Ledger, Tracker: &f.tracker, SendMsg: func(*nats.Msg) error { return nil }}
+	sender.Open()
+	f.Dispatch(sender.Deliver)
+	f.tracker.HandleWorkerLost(w)
+	f.Advance(time.Second) // ends the consumer's backoff
+	f.decider.Tick()
+}
+
+func (f *fixture) decide(t *testing.T, action protocol.RetryAction) {
+	t.Helper()
+	f.decider.HandleReply(f.decider.lastRequestID, jsonMsg(t, protocol.DecideReply{Items: []protocol.Decision{{Action: action, Attempt: 2}}}))
+}
+
+func jsonMsg(t *testing.T, v any) *nats.Msg {
+	t.Helper()
+	data, err := json.Marshal(v)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return &nats.Msg{Data: data}
+}
+
+func TestActions_ApplyWhatQueueAndBrokerSupport(t *testing.T) {
+	for name, c := range map[string]struct {
+		sub    protocol.Subscription
+		caps   driver.Capabilities
+		action protocol.RetryAction
+		want   string
+	}{
+		"retry":             {protocol.Subscription{Queue: "q"}, builtin.Capabilities, protocol.ActionRetryAt, "retry m"},
+		"FIFO retry":        {shardtest.FIFO("q", ""), builtin.Capabilities, protocol.ActionRetryAt, "return m"},
+		"dead letter":       {protocol.Subscription{Queue: "q"}, builtin.Capabilities, protocol.ActionDeadLetter, "dead-letter m"},
+		"unknown action":    {protocol.Subscription{Queue: "q"}, builtin.Capabilities, "future", "return m"},
+		"purged execution":  {protocol.Subscription{Queue: "purged"}, builtin.Capabilities, protocol.ActionRetryAt, "discarded m"},
+		"no retries":        {protocol.Subscription{Queue: "q"}, driver.Capabilities{DeadLetters: true}, protocol.ActionRetryAt, "dead-letter m"},
+		"no retries or DLQ": {protocol.Subscription{Queue: "q"}, driver.Capabilities{}, protocol.ActionRetryAt, "discarded m"},
+	} {
+		f, b := newFixture(t), shardtest.NewBroker("b")
+		b.Config.Capabilities = c.caps
+		f.UseBroker(b)
+		w, e := f.Subscribe("w", c.sub), f.NewEntry(b.Store, c.sub.Queue, 1, "m")
+		f.Queues.Of(e).Add(e)
+		f.fail(w)
+		f.decide(t, c.action)
+		shardtest.Equal(t, name, b.Store.Ops(), c.want)
+		shardtest.Equal(t, name+": lost workers", f.Count(c.sub.Queue, ledger.WorkerLost), 1)
+		shardtest.Equal(t, name+": deciding", f.Queues.Of(e).Deciding, 0)
+	}
+}
+
+func TestDecider_RepeatsTimedOutRequestAndIgnoresLateReply(t *testing.T) {
+	f := newFixture(t)
+	w := f.Subscribe("w", protocol.Subscription{Queue: "q", Concurrency: 2})
+	a := f.Enqueue("q", 0, "a")
+	f.Enqueue("q", 0, "b")
+	f.fail(w)
+	f.Advance(decideTimeout)
+	f.decider.Tick()
+	f.decide(t, protocol.ActionSettle)
+	shardtest.Equal(t, "store after a late reply", f.Builtin.Ops(), "")
+	shardtest.Equal(t, "limit while unavailable", f.decider.QueueLimit(), maxDecidingWhileUnavailable)
+	f.Advance(minDecideBackoff)
+	f.decider.Tick()
+	shardtest.Equal(t, "requests", len(f.requests), 2)
+	f.decide(t, protocol.ActionRetryAt) // identical failures share one item
+	shardtest.Equal(t, "store", f.Builtin.Ops(), "retry a, retry b")
+	shardtest.Equal(t, "next attempt", f.Builtin.Metas[a].Attempt, 2)
+	shardtest.Equal(t, "limit", f.decider.QueueLimit(), maxDeciding)
+}
+
+func TestBlocks_GroupResumesWhenDeadLetterIsGone(t *testing.T) {
+	f := newFixture(t)
+	w, dead := f.Subscribe("w", shardtest.FIFO("q", protocol.DeadLetterBlock)), f.Enqueue("q", 1, "dead")
+	f.Enqueue("q", 1, "next")
+	f.fail(w)
+	f.decide(t, protocol.ActionDeadLetter)
+	f.Queues.Of(dead).MarkFinished(dead)
+	f.blocks.SetLocation(dead, false, false)
+
+	successor := newFixture(t)
+	successor.Ledger.CopyMetadata(f.Ledger)
+	successor.blocks.Restore()
+	successor.Subscribe("w", shardtest.FIFO("q", protocol.DeadLetterBlock))
+	_, _, _, blocked := successor.Queues.Lookup("q").GroupCounts()
+	shardtest.Equal(t, "blocked groups after a failover", blocked, 1)
+
+	for _, poll := range []struct {
+		exists, redriven bool
+		want             string
+	}{{true, false, ""}, {false, true, ""}, {false, false, "next>w"}} {
+		f.Advance(protocol.LoadInterval)
+		f.blocks.Tick()
+		if poll.redriven {
+			f.blocks.SetLocation(dead, false, false)
+		}
+		f.blocks.HandleReply(f.blocks.requestID, jsonMsg(t, protocol.DLQExistsReply{Exists: []bool{poll.exists}}))
+		shardtest.Equal(t, fmt.Sprintf("deliveries after %+v", poll), f.Deliveries(), poll.want)
+	}
+}
+
+func TestDiversions_DeadLetterSuccessorsOfTheSameGroup(t *testing.T) {
+	f := newFixture(t)
+	w := f.Subscribe("w", shardtest.FIFO("q", protocol.DeadLetterDivert))
+	f.Enqueue("q", 1, "dead")
+	next := f.Enqueue("q", 1, "next")
+	f.fail(w)
+	f.Enqueue("q", 2, "other")
+	f.decide(t, protocol.ActionDeadLetter)
+	shardtest.Equal(t, "store", f.Builtin.Ops(), "dead-letter dead, dead-letter next")
+	shardtest.Equal(t, "reason", f.Builtin.Metas[next].Reason, protocol.ReasonDiverted)
+	shardtest.Equal(t, "deliveries", f.Deliveries(), "other>w")
+}
+
+func TestDiversions_ResumeOnlyIfFirstMessageWasDeadLettered(t *testing.T) {
+	for decided, want := range map[bool]string{true: "dead-letter next", false: ""} {
+		f := newFixture(t)
+		first, next, later := f.NewEntry(f.Builtin, "q", 1, "first"), f.NewEntry(f.Builtin, "q", 1, "next"), f.NewEntry(f.Builtin, "q", 1, "later")
+		q := f.Queues.Of(first)
+		first.Decided = decided
+		q.HoldForRecovery(next)
+		q.HoldForRecovery(later)
+		if err := f.Ledger.PutMetadata(divertKey(q, 1), diversion{first.Key, next.Key}.encode(), nil); err != nil {
+			t.Fatal(err)
+		}
+		shardtest.Equal(t, "resumed", f.diversions.Resume(), true)
+		shardtest.Equal(t, "store", f.Builtin.Ops(), want)
+		shardtest.Equal(t, "remaining record", len(f.Ledger.Metadata(divertKey(q, 1))), 0)
+	}
+}
+
+func TestMover_HoldsScheduledEntryUntilRetryServiceIsKnown(t *testing.T) {
+	f := newFixture(t)
+	f.targetsKnown = false
+	f.mover.DeferUntilDue(f.NewEntry(f.Builtin, "q", 0, "m"))
+	f.mover.Tick()
+	shardtest.Equal(t, "store before", f.Builtin.Ops(), "")
+	f.targetsKnown = true
+	f.mover.Tick()
+	shardtest.Equal(t, "store after", f.Builtin.Ops(), "retry m")
+	shardtest.Equal(t, "paused entries", len(f.Backlog.PausedEntries()), 0)
+}
+
+func TestMover_SettlesTransferredMessageOnlyAfterCommit(t *testing.T) {
+	f, b := newFixture(t), shardtest.NewBroker("b")
+	b.Config.Capabilities.Delay = driver.DelayMesh
+	f.UseBroker(b)
+	e := f.NewEntry(b.Store, "q", 0, "m")
+	shardtest.Equal(t, "known before the transfer", f.mover.SettleIfTransferred(e), false)
+	f.mover.DeferUntilDue(e)
+	shardtest.Equal(t, "broker before the commit", b.Store.Ops(), "")
+	shardtest.Equal(t, "redelivery is recognized", f.mover.SettleIfTransferred(e), true)
+	transfer, ok := f.Ledger.Adopted[0].(*Transfer)
+	if !ok {
+		t.Fatalf("got the tag %T, want a transfer", f.Ledger.Adopted[0])
+	}
+	transfer.OnStored()
+	shardtest.Equal(t, "broker after the commit", b.Store.Ops(), "transferred m")
+}
+
+func TestPausedAdmin_RepliesAfterCommit(t *testing.T) {
+	for action, want := range map[string]string{report.OpRelease: "return m", report.OpCancel: "discarded m"} {
+		f := newFixture(t)
+		admin := PausedAdmin{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Backlog: &f.Backlog, Tracker: &f.tracker}
+		f.Backlog.Pause(f.NewEntry(f.Builtin, "q", 0, "m"))
+		f.Backlog.Pause(f.NewEntry(f.Builtin, "other", 0, "kept"))
+		committed := make(chan int64, 1)
+		step := shardhost.AdminBatch{}
+		step.Action, step.Queue = action, "q"
+		shardtest.Equal(t, "error", admin.Apply(&step, committed), nil)
+		shardtest.Equal(t, "replies before the commit", len(committed), 0)
+		f.Ledger.Commit()
+		shardtest.Equal(t, "affected messages", <-committed, 1)
+		shardtest.Equal(t, "store", f.Builtin.Ops(), want)
+	}
+}

@@ -1,0 +1,118 @@
+package failure
+
+import (
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// Mover moves entries out of their queues, to be delayed or dead-lettered. The retry service holds
+// scheduled messages without consuming an attempt. Until that service has started once, its shards
+// are unknown and they wait in the router's shard.
+type Mover struct {
+	Clock   *clock.Tick
+	Ledger  Ledger
+	Stores  *stores.Set
+	Queues  *queue.Table
+	Backlog *queue.Backlog
+	// TargetsKnown reports whether the shards of the retry and DLQ services are known.
+	TargetsKnown func() bool
+
+	handedOver bool // the entries that waited for the retry service were handed over
+}
+
+// DeadLetter moves e to its broker's DLQ, or to the mesh's if the broker cannot store the copy. It
+// returns false if e is no longer held or the DLQ shards are unknown.
+func (mv *Mover) DeadLetter(e *broker.Entry, meta broker.Meta) bool {
+	if meta.Reason != protocol.ReasonDiverted { // DeadLetterSuccessors records its own event
+		meta.AddEvent(message.Event{Kind: message.EventDeadLettered, At: mv.Clock.Wall, Generation: e.Generation, Attempt: e.Attempt, Reason: meta.Reason})
+	}
+	return mv.countIf(mv.Stores.Of(e).DeadLetter(e, meta) || mv.transferToLedger(mv.Stores.RemoteOf(e), e, meta), e, ledger.DeadLettered)
+}
+
+// RejectNonJob dead-letters a message without a function, which an external producer wrote directly
+// to a named queue.
+func (mv *Mover) RejectNonJob(e *broker.Entry) {
+	meta := mv.Stores.Of(e).Meta(e)
+	meta.Reason, meta.Error = protocol.ReasonRejected, "the message has no function in the header "+protocol.HeaderFunction+": enqueue a job instead, or discard the message"
+	meta.LastFailure, meta.FirstFailure, meta.Due = mv.Clock.Wall, mv.Clock.Wall, 0
+	mv.DeadLetter(e, meta)
+	queue.SetState(e, queue.StateSettled)
+}
+
+// countIf increments c if staged is true, and returns staged.
+func (mv *Mover) countIf(staged bool, e *broker.Entry, c ledger.Counter) bool {
+	if staged {
+		mv.Queues.CountWith(e, c)
+	}
+	return staged
+}
+
+// delay delays e until meta.Due, on its broker or in the mesh as the broker is configured. If
+// e is too large for the preferred location, the other one is used, and if it fits neither, it is
+// delayed in place. It returns false if e is no longer held or cannot be stored.
+func (mv *Mover) delay(e *broker.Entry, meta broker.Meta) bool {
+	store := mv.Stores.Of(e)
+	if r := mv.meshDelayRemote(e); r != nil {
+		return mv.transferToLedger(r, e, meta) || store.Retry(e, meta) || store.Return(e, meta)
+	}
+	return store.Retry(e, meta) || mv.transferToLedger(mv.Stores.RemoteOf(e), e, meta) || store.Return(e, meta)
+}
+
+// DeferUntilDue hands e over to the retry service or pauses it in the shard.
+func (mv *Mover) DeferUntilDue(e *broker.Entry) {
+	if queue.IsScheduled(e) && !mv.mustDelayInPlace(e) && mv.handOverScheduled(e) {
+		return
+	}
+	if mv.mustDelayInPlace(e) {
+		mv.Queues.Of(e).MarkOutstanding(e)
+	}
+	mv.Backlog.Pause(e)
+}
+
+// mustDelayInPlace reports whether e is a remote FIFO entry, which must be delayed in the shard to
+// keep its position.
+func (mv *Mover) mustDelayInPlace(e *broker.Entry) bool {
+	return stores.IsRemote(e) && mv.Queues.Of(e).IsFIFO()
+}
+
+// WouldOvertake reports whether e is a scheduled builtin FIFO entry. Such an entry must go through
+// the retry service even if it is already due, or it would overtake earlier entries of its group
+// that are there.
+func (mv *Mover) WouldOvertake(e *broker.Entry) bool {
+	return e.Due > 0 && queue.IsScheduled(e) && !stores.IsRemote(e) && mv.Queues.Of(e).IsFIFO()
+}
+
+// handOverScheduled stages the delay of a scheduled entry outside the shard. It returns false if
+// that fails or the retry service's shards are unknown.
+func (mv *Mover) handOverScheduled(e *broker.Entry) bool {
+	store := mv.Stores.Of(e)
+	if !stores.IsRemote(e) && !mv.TargetsKnown() || !mv.delay(e, store.Meta(e)) {
+		return false
+	}
+	queue.SetState(e, queue.StateSettled)
+	return true
+}
+
+// Tick hands over the locally paused scheduled entries once the retry service's shards are known.
+func (mv *Mover) Tick() {
+	if mv.handedOver || !mv.TargetsKnown() {
+		return
+	}
+	mv.handedOver = true
+	var held []*broker.Entry
+	for _, e := range mv.Backlog.PausedEntries() {
+		if queue.IsScheduled(e) {
+			held = append(held, e)
+		}
+	}
+	for _, e := range held {
+		if mv.handOverScheduled(e) {
+			mv.Backlog.Unpause(e)
+		}
+	}
+}

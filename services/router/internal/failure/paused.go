@@ -1,0 +1,126 @@
+package failure
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/report"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// PausedAdmin lists, releases and cancels the delayed messages that a shard holds itself,
+// such as FIFO messages in backoff.
+type PausedAdmin struct {
+	Clock   *clock.Tick
+	Ledger  Ledger
+	Stores  *stores.Set
+	Queues  *queue.Table
+	Backlog *queue.Backlog
+	Tracker *delivery.Tracker
+
+	// releasing holds the entries whose release is being committed, oldest first.
+	releasing []*broker.Entry
+}
+
+// List returns a page of the paused messages that match q, by due time.
+func (pa *PausedAdmin) List(q *shardhost.PausedListRequest) (page shardhost.PausedPage) {
+	compare := func(a, b *broker.Entry) int {
+		return cmp.Or(cmp.Compare(a.Due, b.Due), bytes.Compare(a.ID[:], b.ID[:]))
+	}
+	cursor := &broker.Entry{Due: q.AfterDue, ID: q.AfterID}
+	var entries []*broker.Entry
+	for _, e := range pa.Backlog.PausedEntries() {
+		if !shardhost.MatchesScope(e.Queue.Name, q.Queue, q.Topic, q.Execution) {
+			continue
+		}
+		page.Total++
+		if compare(e, cursor) > 0 {
+			entries = append(entries, e)
+		}
+	}
+	slices.SortFunc(entries, compare)
+	for _, e := range entries[:min(len(entries), max(q.Limit, 1))] {
+		page.Messages = append(page.Messages, describePaused(pa.Stores.Of(e), e))
+	}
+	page.More = len(page.Messages) < len(entries)
+	return page
+}
+
+// Apply stages the step and sends the number of affected messages once it is committed.
+func (pa *PausedAdmin) Apply(step *shardhost.AdminBatch, committed chan<- int64) error {
+	released, cancelled := 0, 0
+	for _, e := range pa.Backlog.ExtractPaused(func(e *broker.Entry) bool {
+		return (step.ID == protocol.MessageID{} || step.ID == e.ID) && shardhost.MatchesScope(e.Queue.Name, step.Queue, step.Topic, step.Execution)
+	}) {
+		pa.Backlog.RecordDelaySpan(e)
+		switch {
+		case step.Action == report.OpCancel:
+			pa.Tracker.ForgetRequeues(e)
+			pa.Backlog.Settle(e, pa.Queues.Of(e), ledger.Discarded)
+			cancelled++
+		case pa.release(e, step.Actor):
+			released++
+		default:
+			pa.Backlog.Pause(e)
+		}
+	}
+	if released+cancelled == 0 {
+		committed <- 0
+		return nil
+	}
+	// Records commit in order, so deleting an unused key acts as a barrier.
+	return pa.Ledger.PutMetadata("barrier", nil, broker.OnCommit(func() {
+		pa.releasing = slices.Delete(pa.releasing, 0, released)
+		committed <- int64(released + cancelled)
+	}))
+}
+
+// release stages that e is due. As after a failed delivery, the entry is in stageRecording until
+// shard.Returned makes it deliverable.
+func (pa *PausedAdmin) release(e *broker.Entry, actor string) bool {
+	store := pa.Stores.Of(e)
+	meta := store.Meta(e)
+	meta.Due = 0
+	meta.AddEvent(message.Event{Kind: message.EventReleased, At: pa.Clock.Wall, Generation: e.Generation, Attempt: e.Attempt, Actor: actor})
+	if !store.Return(e, meta) {
+		return false
+	}
+	pa.Tracker.HoldUntilRecorded(e)
+	pa.releasing = append(pa.releasing, e)
+	return true
+}
+
+// Uncommitted returns the released entries that are not deliverable yet. They keep their
+// position in their FIFO groups.
+func (pa *PausedAdmin) Uncommitted() []*broker.Entry {
+	return slices.DeleteFunc(slices.Clone(pa.releasing), func(e *broker.Entry) bool { return !delivery.IsRecording(e) })
+}
+
+// describePaused describes e without reading the log. If the body is not cached, the
+// publish time comes from the message id and the size includes the headers.
+func describePaused(store broker.Store, e *broker.Entry) protocol.DelayedMessage {
+	m, meta, size := store.Message(e), store.Meta(e), int(e.Size)
+	if m != nil {
+		size = len(m.Body)
+	} else {
+		m = &broker.Message{ID: e.ID, PublishedAt: time.Unix(e.ID.Time().UnixTime()).UnixNano()}
+	}
+	if last, ok := message.LastEvent(m, &meta); ok && last.Kind == message.EventAttempt {
+		meta.Error, meta.Source, meta.LastFailure = cmp.Or(last.Error, string(last.Outcome)), last.Subscription, last.At
+	}
+	meta.Queue = e.Queue.Name
+	described := report.DescribeDelayed(&driver.StoredMessage{Message: m, Meta: meta})
+	described.SizeBytes = size
+	return described
+}

@@ -1,0 +1,116 @@
+package failure
+
+import (
+	"fmt"
+	"strconv"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// Transfer moves a message from a remote broker into the shard's ledger, from where it is
+// handed over to the retry or DLQ service. The remote message is settled only after the ledger
+// commit. If the router crashes in between, the broker redelivers the message and the next owner
+// recognizes it by its deduplication key.
+type Transfer struct {
+	meta     broker.Meta
+	OnStored func() // settles the remote message
+}
+
+// transferToLedger moves a remote entry into the mesh, to be delayed or, if meta has a reason,
+// dead-lettered. It returns false if r is nil, or if e is no longer held or cannot be stored.
+func (mv *Mover) transferToLedger(r *stores.Remote, e *broker.Entry, meta broker.Meta) bool {
+	if r == nil {
+		return false
+	}
+	m := r.Store.Message(e)
+	return m != nil && r.Store.Transfer(e, func(onStored func()) bool { return mv.stageTransfer(e, m, meta, onStored) })
+}
+
+// meshDelayRemote returns e's broker if it is configured to delay messages in the mesh, and nil
+// otherwise.
+func (mv *Mover) meshDelayRemote(e *broker.Entry) *stores.Remote {
+	r := mv.Stores.RemoteOf(e)
+	if r == nil || r.Caps.Delay != driver.DelayMesh {
+		return nil
+	}
+	return r
+}
+
+func (mv *Mover) stageTransfer(e *broker.Entry, m *broker.Message, meta broker.Meta, onStored func()) bool {
+	dedupKey := transferDedupKey(e)
+	repeated := mv.Ledger.IsDuplicate(dedupKey)
+	err := mv.Ledger.Adopt(m, meta, &dedupKey, &Transfer{meta, onStored})
+	if protocol.CodeOf(err) == protocol.CodePayloadTooLarge { // retry without the metadata that the mesh added
+		meta.Error, meta.History, meta.Spans = "", nil, ""
+		err = mv.Ledger.Adopt(m, meta, &dedupKey, &Transfer{meta, onStored})
+	}
+	if protocol.CodeOf(err) == protocol.CodePayloadTooLarge && meta.Reason != "" { // a truncated dead letter is better than none
+		m, meta.Error = truncateMessage(m)
+		err = mv.Ledger.Adopt(m, meta, &dedupKey, &Transfer{meta, onStored})
+	}
+	if protocol.CodeOf(err) == protocol.CodeLimitExceeded { // too many deduplication keys; a crash now may duplicate the message
+		err = mv.Ledger.Adopt(m, meta, nil, &Transfer{meta, onStored})
+	}
+	if err != nil {
+		mv.Queues.EntryLogger(e).Warn("failed to transfer remote message to the ledger", "error", err)
+		return false
+	}
+	if !repeated {
+		mv.Queues.CountWith(e, ledger.HandoversSent) // balances the ledger's count of a received handover
+	}
+	return true
+}
+
+// FinishTransfer hands the ledger's copy of a transferred message over to the retry or DLQ service.
+func (mv *Mover) FinishTransfer(t *Transfer, e *broker.Entry) {
+	if t.meta.Reason != "" && mv.Stores.Builtin.DeadLetter(e, t.meta) || t.meta.Reason == "" && mv.Stores.Builtin.Retry(e, t.meta) {
+		queue.SetState(e, queue.StateSettled)
+		return
+	}
+	mv.Backlog.Pause(e)
+}
+
+// truncatedBodySize is the number of bytes kept of a dead letter that is too large for the ledger.
+const truncatedBodySize = 512 << 10
+
+// headerTruncatedFrom holds the original size in bytes of a truncated body.
+const headerTruncatedFrom = "x-shortened-from"
+
+// truncateMessage returns a copy of m with a truncated body, and an error text that explains the
+// truncation.
+func truncateMessage(m *broker.Message) (*broker.Message, string) {
+	truncated := *m
+	truncated.Body = m.Body[:min(len(m.Body), truncatedBodySize)]
+	truncated.Headers = map[string][]string{headerTruncatedFrom: {strconv.Itoa(len(m.Body))}}
+	return &truncated, fmt.Sprintf("the message of %d bytes is too large for the dead-letter queue and was truncated to its first %d bytes", len(m.Body), len(truncated.Body))
+}
+
+// transferDedupKey returns the deduplication key for transferring one attempt of a message. The NUL
+// prefix separates it from publishers' ids, which cannot contain NUL.
+func transferDedupKey(e *broker.Entry) ledger.DedupKey {
+	return ledger.NewDedupKey(e.Queue.Name, fmt.Sprintf("\x00%x %d %d", e.ID, e.Generation, e.Attempt))
+}
+
+// largeMessageSize is the size from which a broker may reject a copy of a message with the mesh's
+// added metadata.
+const largeMessageSize = 256 << 10
+
+// SettleIfTransferred settles e and returns true if the broker has redelivered a message that was
+// already transferred to the ledger.
+func (mv *Mover) SettleIfTransferred(e *broker.Entry) bool {
+	r := mv.meshDelayRemote(e)
+	if r == nil && e.Size >= largeMessageSize {
+		r = mv.Stores.RemoteOf(e)
+	}
+	if r == nil || !mv.Ledger.IsDuplicate(transferDedupKey(e)) {
+		return false
+	}
+	return r.Store.Transfer(e, func(onStored func()) bool {
+		return mv.Ledger.Adopt(r.Store.Message(e), r.Store.Meta(e), new(transferDedupKey(e)), &Transfer{OnStored: onStored}) == nil
+	})
+}

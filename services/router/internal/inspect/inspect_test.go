@@ -1,0 +1,72 @@
+package inspect
+
+import (
+	"testing"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/topic"
+)
+
+func newInspector(f *shardtest.Fixture) *Inspector {
+	return &Inspector{
+		Clock: &f.Clock, Ledger: f.Ledger, Limits: limits.NewEnforcer(limits.Limits{QueueMessages: 4}, 1<<30, nil),
+		Stores: &f.Stores, Queues: &f.Queues, Tracker: new(delivery.Tracker), Bindings: new(topic.Bindings),
+		LedgerCounts: func() shardhost.Counts { return shardhost.Counts{} },
+	}
+}
+
+func TestListQueues_OmitsUnusedQueues(t *testing.T) {
+	f := shardtest.New(t)
+	f.Queues.GetOrCreate("unused")
+	f.Subscribe("w", protocol.Subscription{Queue: "q"})
+	f.Enqueue("q", 0, "a")
+	f.Enqueue("q", 0, "b")
+	f.Deliveries()
+	infos := newInspector(f).ListQueues(protocol.QueuesRequest{})
+	if len(infos) != 1 || infos[0].Ready != 1 || infos[0].InFlight != 1 || infos[0].Consumers != 1 {
+		t.Errorf("got %+v, want one queue with a ready message, one in flight and a consumer", infos)
+	}
+}
+
+func TestDescribeEntry_ReportsState(t *testing.T) {
+	f := shardtest.New(t)
+	paused, decided := f.NewEntry(f.Builtin, "q", 0, ""), f.NewEntry(f.Builtin, "q", 0, "")
+	f.Backlog.Pause(paused)
+	decided.Decided = true
+	for key, want := range map[ledger.Key]string{
+		paused.Key: protocol.StatePaused, decided.Key: protocol.StateInHandover, f.Enqueue("q", 0, "").Key: protocol.StateReady, 99: "",
+	} {
+		shardtest.Equal(t, "state", newInspector(f).DescribeEntry(key).State, want)
+	}
+}
+
+func TestTotals_ReportStalledQueueWithoutConsumers(t *testing.T) {
+	f := shardtest.New(t)
+	f.Enqueue("q", 0, "m")
+	in := newInspector(f)
+	in.Totals()
+	f.Advance(time.Minute)
+	got := in.Totals()
+	shardtest.Equal(t, "queues without consumers", got.WithoutConsumers, 1)
+	shardtest.Equal(t, "stalled", got.Stalled, time.Minute)
+	shardtest.Equal(t, "used fraction of the limit", got.MessagesRatio, 0.25)
+}
+
+func TestValidate_AppliesBrokerCapabilities(t *testing.T) {
+	f, b := shardtest.New(t), shardtest.NewBroker("b")
+	b.Config.Capabilities.FIFO, b.Config.Capabilities.Retries = false, false
+	f.UseBroker(b)
+	sub := protocol.Subscription{Queue: "q", Type: protocol.TypeFIFO}
+	_, err := newInspector(f).Validate(protocol.ValidateRequest{Subscriptions: []protocol.Subscription{sub}})
+	shardtest.Equal(t, "error", protocol.CodeOf(err), protocol.CodeUnsupported)
+	reply, err := newInspector(f).Validate(protocol.ValidateRequest{Subscriptions: []protocol.Subscription{sub}, Effective: true})
+	shardtest.Equal(t, "error for the effective policy", err, nil)
+	shardtest.Equal(t, "effective attempts", reply.Effective[0].MaxRetries, 1)
+	shardtest.Equal(t, "queue was created", f.Queues.Lookup("q") != nil, false)
+}

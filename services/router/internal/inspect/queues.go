@@ -1,0 +1,135 @@
+// Package inspect describes a shard's queues and messages for operators and the registry.
+package inspect
+
+import (
+	"iter"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+	"github.com/waybill-mq/waybill/services/router/internal/topic"
+)
+
+// Ledger is the part of ledger.Ledger that this package uses.
+type Ledger interface {
+	Queue(name string) *ledger.Queue
+	Queues() iter.Seq[*ledger.Queue]
+}
+
+// Inspector describes a shard's queues and messages for operators and the registry.
+type Inspector struct {
+	Clock      *clock.Tick
+	Ledger     Ledger
+	Limits     *limits.Enforcer
+	DepthCache *brokerpool.DepthCache
+	Stores     *stores.Set
+	Queues     *queue.Table
+	Tracker    *delivery.Tracker
+	Bindings   *topic.Bindings
+	// LedgerCounts returns the sums of the ledger's counters.
+	LedgerCounts func() shardhost.Counts
+}
+
+// ListQueues describes the shard's queues that match r.
+func (in *Inspector) ListQueues(r protocol.QueuesRequest) []protocol.QueueInfo {
+	if r.Queue != "" {
+		if at := in.Ledger.Queue(r.Queue); at != nil {
+			return []protocol.QueueInfo{in.describeQueue(at)}
+		}
+		if q := in.Queues.Lookup(r.Queue); q != nil && (in.isListed(q) || in.Stores.IsOnRemote(r.Queue)) {
+			return []protocol.QueueInfo{in.info(q)}
+		}
+		return nil
+	}
+	var infos []protocol.QueueInfo
+	for at := range in.Ledger.Queues() {
+		if shardhost.MatchesRequest(at.Name, &r) {
+			infos = append(infos, in.describeQueue(at))
+		}
+	}
+	for name, q := range in.Queues.All() {
+		if in.Ledger.Queue(name) == nil && (in.isListed(q) || in.Stores.IsOnRemote(name)) && shardhost.MatchesRequest(name, &r) {
+			infos = append(infos, in.info(q))
+		}
+	}
+	return infos
+}
+
+// isListed reports whether a queue without messages appears in listings. It does if it has a
+// consumer, a topic binding or an explicit definition.
+func (in *Inspector) isListed(q *queue.Queue) bool {
+	return len(q.Consumers) > 0 || in.Bindings.IsBound(q) || q.Jobs != nil && q.Jobs.Definition != nil && q.Jobs.Name != protocol.DefaultQueue
+}
+
+// describeQueue describes a ledger queue, even if the shard has no state for it yet.
+func (in *Inspector) describeQueue(at *ledger.Queue) protocol.QueueInfo {
+	if q := in.Queues.Lookup(at.Name); q != nil {
+		q.Link(at)
+		return in.info(q)
+	}
+	return in.info(&queue.Queue{Name: at.Name, Stored: at})
+}
+
+// info describes the queue for listings.
+func (in *Inspector) info(q *queue.Queue) protocol.QueueInfo {
+	i := protocol.QueueInfo{
+		Queue: q.Name, InFlight: int64(q.InFlight), InHandover: q.InHandover, Consumers: len(q.Consumers),
+	}
+	if q.Jobs != nil {
+		i.Named, i.Unserved = q.Jobs.Name, q.Jobs.Unserved()
+	}
+	if q.IsFIFO() {
+		i.Type, i.Groups, i.HeldGroups, i.BlockedGroups = q.GroupCounts()
+	}
+	remote := int64(q.RemoteEntryCount())
+	i.Ready = max(0, remote-i.InFlight)
+	if in.Queues.Owns(q) && in.Stores.IsOnRemote(q.Name) {
+		i.Counters = ledger.PublicCounters(in.Queues.Counters(q.Name))
+	} else if q.Stored != nil {
+		i.Counters = ledger.PublicCounters(&q.Stored.Counters)
+	}
+	in.Bindings.Describe(q, &i)
+	if q.Stored != nil {
+		i.Ready = max(0, q.Stored.Live+remote-q.InHandover-i.InFlight)
+		i.Bytes = q.Stored.Bytes
+	}
+	return i
+}
+
+// DescribeEntry returns the delivery state of the message with the given key.
+func (in *Inspector) DescribeEntry(key ledger.Key) protocol.EntryState {
+	e := in.Stores.Entry(key)
+	if e == nil {
+		return protocol.EntryState{}
+	}
+	state := protocol.EntryState{State: entryStateNames[queue.StateOf(e)], Requeued: in.Tracker.Requeues(e), Consumers: len(in.Queues.Of(e).Consumers)}
+	if at, ok := delivery.DeliveryOf(e); ok {
+		if delivery.HandlerFinished(e) {
+			state.State = protocol.StateDeciding
+		}
+		if at.Consumer != nil {
+			state.Worker, state.WorkerID = at.Consumer.Worker.Name, at.Consumer.Worker.ID
+			state.Since = time.Unix(0, in.Clock.Wall-(in.Clock.Now-at.Started)).UTC()
+		}
+	}
+	if queue.StateOf(e) == queue.StatePaused {
+		state.Due = time.Unix(0, e.Due).UTC()
+	}
+	if e.Decided {
+		state.State = protocol.StateInHandover
+	}
+	return state
+}
+
+var entryStateNames = map[queue.State]string{
+	queue.StateReady: protocol.StateReady, queue.StatePrefetched: protocol.StateReady, queue.StateInFlight: protocol.StateInFlight,
+	queue.StateLoading: protocol.StateReady, queue.StateRecovering: protocol.StateRecovering, queue.StatePaused: protocol.StatePaused,
+	queue.StateSettled: protocol.StateEnded, queue.StateUnreadable: protocol.StateUnreadable, queue.StateOrphaned: protocol.StateDeciding,
+}

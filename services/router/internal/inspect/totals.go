@@ -1,0 +1,103 @@
+package inspect
+
+import (
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/reconcile"
+	"github.com/waybill-mq/waybill/services/router/internal/report"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// Totals returns the sums over the shard's queues.
+func (in *Inspector) Totals() report.Totals {
+	t := report.Totals{InFlight: in.Tracker.InFlightCount(), Counters: in.LedgerCounts(), Remote: in.sumRemoteTotals()}
+	t.Stalled = t.Remote.Stalled
+	for at := range in.Ledger.Queues() {
+		if scope.IsDiagnostic(at.Name) {
+			continue
+		}
+		t.MessagesRatio = max(t.MessagesRatio, limits.Ratio(at.Live, in.Limits.Limits.QueueMessages))
+		t.BytesRatio = max(t.BytesRatio, limits.Ratio(at.Bytes, in.Limits.Limits.QueueBytes))
+		t.AddBacklog(ledger.EstimateUsage(at.Live, at.Bytes).Add(in.Limits.Tracker.Reported(at.Name)))
+		in.addQueueTotals(&t, in.Queues.Lookup(at.Name), at.Live)
+	}
+	for topic := range in.Bindings.Topics() {
+		var held protocol.Usage
+		for _, q := range topic.Queues {
+			held = held.Add(ledger.EstimateUsage(q.StoredSize())).Add(in.Limits.Tracker.Reported(q.Name))
+		}
+		t.AddBacklog(held)
+	}
+	for name := range t.Remote.Backlog {
+		if in.Ledger.Queue(name) == nil {
+			in.addQueueTotals(&t, in.Queues.Lookup(name), 0)
+		}
+	}
+	return t
+}
+
+// addQueueTotals adds a queue with live messages in the ledger. q is nil if the shard has no state for
+// the queue yet.
+func (in *Inspector) addQueueTotals(t *report.Totals, q *queue.Queue, live int64) {
+	t.Queues++
+	if q == nil {
+		return
+	}
+	t.InHandover += q.InHandover
+	if len(q.Consumers) == 0 && live+t.Remote.Backlog[q.Name] > q.InHandover {
+		t.WithoutConsumers++
+	}
+	t.Stalled = max(t.Stalled, q.StalledFor(in.Clock.Now))
+}
+
+// sumRemoteTotals sums the cached depths of the shard's remote queues.
+func (in *Inspector) sumRemoteTotals() report.RemoteTotals {
+	t := report.RemoteTotals{Brokers: map[string]protocol.BrokerStats{}, Backlog: map[string]int64{}}
+	for _, r := range in.Stores.Remotes {
+		for queueName := range r.Store.Queues() {
+			if reconcile.CountsInStats(queueName) {
+				live := int64(r.Store.LiveCount(queueName))
+				t.Live += live
+				t.Backlog[queueName] += live
+				in.addCachedDepth(&t, r, queueName)
+			}
+		}
+	}
+	return t
+}
+
+// addCachedDepth adds the cached depth of one queue.
+func (in *Inspector) addCachedDepth(t *report.RemoteTotals, r *stores.Remote, queueName string) {
+	if r.Detaching || r.Caps.TopicsOnly { // counted through the new connection, or stores no messages
+		return
+	}
+	sample, stats := in.DepthCache.Get(r.ID, queueName), t.Brokers[r.ID]
+	if !sample.Fresh {
+		stats.UnpolledQueues++
+	}
+	stats.Ready, stats.Delayed, stats.Dead = stats.Ready+sample.Ready, stats.Delayed+sample.Delayed, stats.Dead+sample.Dead
+	t.Brokers[r.ID] = stats
+	t.Ready, t.Delayed, t.Dead = t.Ready+sample.Ready, t.Delayed+sample.Delayed, t.Dead+sample.Dead
+	t.Backlog[queueName] += sample.Ready
+	if sample.StalledSince > 0 {
+		t.Stalled = max(t.Stalled, time.Duration(in.Clock.Now-sample.StalledSince))
+	}
+}
+
+// DepthTargets returns the shard's queues on remote brokers that store messages.
+func (in *Inspector) DepthTargets() (all []brokerpool.DepthTarget) {
+	for _, rq := range in.Stores.RemoteQueues(reconcile.CountsInStats) {
+		if rq.Capabilities().TopicsOnly {
+			continue
+		}
+		c := in.Queues.Counters(rq.QueueName)
+		all = append(all, brokerpool.DepthTarget{Queue: rq, Settled: c[ledger.Delivered] + c[ledger.Filtered] + c[ledger.Discarded]})
+	}
+	return all
+}

@@ -1,0 +1,121 @@
+package inspect
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// Validate checks that the broker of each subscription's queue supports the requested options. If
+// r.Effective is set, it returns the effective policies instead.
+func (in *Inspector) Validate(r protocol.ValidateRequest) (reply protocol.ValidateReply, err error) {
+	for i := 0; i < len(r.Subscriptions) && err == nil; i++ {
+		if r.Effective {
+			reply.Effective = append(reply.Effective, in.effectivePolicy(&r.Subscriptions[i]))
+		} else {
+			err = in.validateSubscription(&r.Subscriptions[i], &reply)
+		}
+	}
+	return reply, err
+}
+
+// validateSubscription returns an error if the broker of sub's queue does not support sub. It adds
+// warnings about ignored options to reply.
+func (in *Inspector) validateSubscription(sub *protocol.Subscription, reply *protocol.ValidateReply) error {
+	q := in.Queues.GetOrTemporary(sub.Queue)
+	r := q.Remote()
+	if r == nil {
+		return nil
+	}
+	err := checkSubscription(r, sub)
+	if err == nil {
+		reply.Warnings = append(reply.Warnings, subscriptionWarnings(r, sub)...)
+	}
+	if sub.MaxPriority > 0 && q.Defaults().FIFO && q.Options.Merge(sub).Type == "" {
+		reply.Warnings = append(reply.Warnings, fmt.Sprintf("max_priority on %s has no effect because the broker's queue_mode is fifo: set the type concurrent", sub.Queue))
+	}
+	return err
+}
+
+// checkSubscription returns an error if the broker does not support sub's options or queue name.
+func checkSubscription(r *stores.Remote, sub *protocol.Subscription) error {
+	err := broker.CheckSupport(r.Info(), broker.RequiredFeatures(sub)...)
+	if err == nil {
+		err = r.ValidateName(sub.Queue)
+	}
+	if err == nil {
+		return nil
+	}
+	e := protocol.AsError(err)
+	return protocol.Errorf(e.Code, "%s: %s", sub.Queue, e.Message)
+}
+
+// subscriptionWarnings returns warnings about the options of sub that the broker ignores or limits.
+func subscriptionWarnings(r *stores.Remote, sub *protocol.Subscription) []string {
+	switch limit := r.Caps.MaxPriority; {
+	case sub.MaxPriority > 0 && !r.Caps.Priorities:
+		return []string{fmt.Sprintf("max_priority %d on %s has no effect: broker %s does not support priorities", sub.MaxPriority, sub.Queue, r.Name())}
+	case limit > 0 && int(sub.MaxPriority) > int(limit):
+		return []string{fmt.Sprintf("max_priority %d on %s is too high: broker %s caps priorities at %d", sub.MaxPriority, sub.Queue, r.Name(), limit)}
+	}
+	return nil
+}
+
+// effectivePolicy returns the options that apply to sub on its queue's broker.
+func (in *Inspector) effectivePolicy(sub *protocol.Subscription) protocol.EffectivePolicy {
+	q := in.Queues.GetOrTemporary(sub.Queue)
+	p := queue.ResolvePolicy(q.Options.Newer(sub.QueueOptions).Merge(sub), q.Defaults())
+	e := protocol.EffectivePolicy{Concurrency: sub.Concurrency, MaxRetries: p.MaxRetries, BackoffMs: p.BackoffMs, BackoffType: p.BackoffType}
+	if sub.ConcurrencyDefault {
+		e.Concurrency = q.Defaults().Concurrency
+	}
+	if p.FIFO {
+		e.Type = protocol.TypeFIFO
+	}
+	r := q.Remote()
+	if r == nil {
+		return e
+	}
+	e.Broker, e.Warnings = in.Stores.Placement.NameOf(r.ID), subscriptionWarnings(r, sub)
+	inherited := *sub
+	inherited.Type = e.Type
+	if err := checkSubscription(r, &inherited); err != nil {
+		e.Unsupported = protocol.AsError(err).Message
+	}
+	if !r.Caps.Retries {
+		e.MaxRetries = 1
+	}
+	switch r.Caps.Delay {
+	case driver.DelayFixed:
+		e.BackoffMs, e.BackoffType = q.Defaults().RetryDelay.Milliseconds(), protocol.BackoffFixed
+	case driver.DelayNone:
+		e.BackoffMs, e.BackoffType = 0, ""
+	case driver.DelayExact, driver.DelayMesh: // the requested backoff applies
+	}
+	return e
+}
+
+// CheckNames returns an error if p moves a subscriber's queue to a broker that cannot represent its name.
+func (in *Inspector) CheckNames(p *brokerpool.Placement) error {
+	for name, q := range in.Queues.All() {
+		id := p.Routing.BrokerForQueue(name)
+		if !in.Bindings.IsBound(q) && len(q.Consumers) == 0 || id == in.Stores.Placement.Routing.BrokerForQueue(name) {
+			continue
+		}
+		i := slices.IndexFunc(p.Connected, func(r *brokerpool.Broker) bool { return r.ID == id })
+		if i < 0 {
+			continue
+		}
+		if err := p.Connected[i].ValidateName(name); err != nil {
+			e := protocol.AsError(err)
+			return protocol.Errorf(e.Code, "cannot move %s to the broker of its route: %s: keep the queue on its current broker, or remove it first", name, e.Message)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,21 @@
+// Package lazy defers the allocation of rarely used struct fields.
+package lazy
+
+// Value is a T that takes one pointer of memory until it is first modified.
+type Value[T any] struct{ value *T }
+
+// Get returns a copy of the value, which is zero if it was never modified.
+func (z *Value[T]) Get() (value T) {
+	if z.value != nil {
+		value = *z.value
+	}
+	return value
+}
+
+// Edit returns the value for modification, allocating it if necessary.
+func (z *Value[T]) Edit() *T {
+	if z.value == nil {
+		z.value = new(T)
+	}
+	return z.value
+}

@@ -1,0 +1,59 @@
+package migrate
+
+import (
+	"slices"
+
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// Demand controls how many messages each remote broker sends to the shard.
+type Demand struct {
+	Stores   *stores.Set
+	Segments *Segments
+}
+
+// Update sets the prefetch on each broker that has the queue. It requeues prefetched messages
+// that cannot be delivered.
+func (dm *Demand) Update(q *queue.Queue) {
+	if len(dm.Stores.Remotes) == 0 {
+		return
+	}
+	d := q.Demand()
+	dm.Segments.watchIfMigrating(q)
+	for _, r := range dm.Stores.Remotes {
+		switch {
+		case r.Detaching, dm.Segments.holdsOnlyLaterSegments(q, r), r.PausedQueues[q.Name]:
+			r.Store.Demand(q.Name, broker.Demand{FIFO: d.FIFO, MaxPriority: d.MaxPriority})
+		case r.Store == q.Store || r.Store.HasQueue(q.Name):
+			r.Store.Demand(q.Name, d)
+		}
+	}
+	// Requeue only after consumption has stopped, or the messages would be redelivered behind later
+	// ones.
+	dm.requeueToBrokers(q, func(r *stores.Remote) bool {
+		return d.Window == 0 || r.Detaching || dm.Segments.holdsOnlyLaterSegments(q, r)
+	})
+}
+
+// requeueToBrokers returns q's prefetched messages that are not in flight to the matching brokers.
+func (dm *Demand) requeueToBrokers(q *queue.Queue, match func(r *stores.Remote) bool) {
+	for _, r := range dm.Stores.Remotes {
+		if !match(r) {
+			continue
+		}
+		var requeued []*broker.Entry
+		for e := range r.Store.Entries() {
+			if e.Queue.Name == q.Name && queue.StateOf(e) == queue.StateReady {
+				requeued = append(requeued, e)
+			}
+		}
+		slices.SortFunc(requeued, func(a, b *broker.Entry) int { return int(a.Key) - int(b.Key) })
+		for _, e := range requeued {
+			q.Remove(e)
+			q.MarkFinished(e)
+			r.Store.Requeue(e)
+		}
+	}
+}

@@ -1,0 +1,208 @@
+package queue
+
+import (
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/ready"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// Limits on the bodies that are loaded ahead of delivery.
+const (
+	maxPrefetchEntries    = 256     // bodies in one load for a queue
+	maxPrefetchBatchBytes = 1 << 20 // bytes in one load for a queue
+	maxPrefetchScan       = 4096    // entries scanned for one load
+	maxPrefetchedBytes    = 8 << 20 // per shard; the next entry is always loaded
+)
+
+// Backlog manages the entries that are not in flight. It loads the bodies of ready entries ahead of
+// delivery and holds paused entries until they are due.
+type Backlog struct {
+	Clock *clock.Tick
+	// Tracer is nil if tracing is disabled.
+	Tracer *tracing.Tracer
+	Stores *stores.Set
+	Queues *Table
+
+	paused          ready.Heap // entries that are not due, by due time
+	prefetchedBytes int        // size of the bodies loaded ahead of delivery
+}
+
+// Open prepares the backlog for use.
+func (bl *Backlog) Open() { bl.paused = ready.NewDueHeap() }
+
+// popReady removes e, the queue's next entry, from the ready list.
+func (bl *Backlog) popReady(q *Queue, e *broker.Entry) {
+	q.ready.Pop()
+	bl.refillPrefetch(q, e)
+}
+
+// refillPrefetch releases e's prefetched body, if any, and loads more bodies when few remain.
+func (bl *Backlog) refillPrefetch(q *Queue, e *broker.Entry) {
+	if prefetchedBody(e) != nil {
+		bl.releasePrefetched(q, e)
+		if int(q.prefetched) < q.prefetchLimit()/4 && q.loading == 0 {
+			bl.prefetchBodies(q)
+		}
+	}
+}
+
+// cachedMessage returns e's message. If the body is not in memory, it starts loading it and returns
+// nil.
+func (bl *Backlog) cachedMessage(q *Queue, e *broker.Entry) *broker.Message {
+	if m := prefetchedBody(e); m != nil || StateOf(e) != StateReady {
+		return m
+	}
+	if m := bl.Stores.Of(e).Message(e); m != nil {
+		return m
+	}
+	bl.prefetchBodies(q)
+	return nil
+}
+
+// prefetchBodies starts loading the bodies of upcoming entries, skipping those that are already in
+// memory.
+func (bl *Backlog) prefetchBodies(q *Queue) {
+	var batch []*broker.Entry
+	limit, budget := q.prefetchLimit(), min(maxPrefetchBatchBytes, maxPrefetchedBytes-bl.prefetchedBytes)
+	scanned := 0
+	q.scanUpcoming(func(e *broker.Entry) bool {
+		scanned++
+		if StateOf(e) != StateReady || bl.Stores.Of(e).Message(e) != nil {
+			return scanned < maxPrefetchScan
+		}
+		budget -= int(e.Size)
+		if len(batch) > 0 && budget < 0 {
+			return false
+		}
+		SetState(e, StateLoading)
+		bl.prefetchedBytes += int(e.Size)
+		batch = append(batch, e)
+		return len(batch) < limit
+	})
+	if len(batch) == 0 {
+		return
+	}
+	q.loading += int32(len(batch))
+	bl.Stores.Builtin.Load(batch)
+}
+
+// OnLoaded receives the result of loading a body. An entry with a corrupt body stays in the ledger for
+// an operator to handle, and delivery continues without it.
+func (bl *Backlog) OnLoaded(e *broker.Entry, m *broker.Message, err error) {
+	q := bl.Queues.Of(e)
+	q.loading--
+	defer bl.Queues.MarkDispatchable(q)
+	if StateOf(e) != StateLoading {
+		return // the entry was settled or received an outcome meanwhile
+	}
+	if m == nil {
+		bl.prefetchedBytes -= int(e.Size)
+	}
+	switch {
+	case err != nil:
+		bl.Queues.EntryLogger(e).Error("failed to read stored message; it will not be delivered", "error", err)
+		q.Remove(e)
+		SetState(e, StateUnreadable)
+		q.keepGroupPosition(e)
+	case m == nil:
+		q.Remove(e)
+		q.MarkFinished(e)
+		SetState(e, StateReady)
+	default:
+		q.prefetched++
+		markPrefetched(e, m)
+	}
+}
+
+// releasePrefetched subtracts e from the prefetch counts.
+func (bl *Backlog) releasePrefetched(q *Queue, e *broker.Entry) {
+	q.prefetched--
+	bl.prefetchedBytes -= int(e.Size)
+}
+
+// Pause holds e in the shard until it is due.
+func (bl *Backlog) Pause(e *broker.Entry) {
+	SetState(e, StatePaused)
+	bl.paused.Add(e)
+}
+
+// ResumeDue makes the paused entries that are due deliverable.
+func (bl *Backlog) ResumeDue() {
+	for e := bl.paused.First(); e != nil && e.Due <= bl.Clock.Wall; e = bl.paused.First() {
+		bl.paused.RemoveFirst()
+		SetState(e, StateReady)
+		bl.RecordDelaySpan(e)
+		bl.Queues.Of(e).Add(e)
+	}
+}
+
+// NextDeadline returns when the first paused entry is due.
+func (bl *Backlog) NextDeadline() int64 {
+	if e := bl.paused.First(); e != nil {
+		return bl.Clock.Now + e.Due - bl.Clock.Wall
+	}
+	return clock.Never
+}
+
+// PausedEntries returns the paused entries in no particular order. The caller must not modify the
+// slice.
+func (bl *Backlog) PausedEntries() []*broker.Entry { return bl.paused.All() }
+
+// ExtractPaused removes the matching paused entries and returns them in key order. The caller must
+// give each a new state.
+func (bl *Backlog) ExtractPaused(match func(*broker.Entry) bool) []*broker.Entry {
+	return bl.paused.Extract(match)
+}
+
+// Unpause removes an entry whose state has changed from the paused entries.
+func (bl *Backlog) Unpause(e *broker.Entry) { bl.paused.Remove(e) }
+
+// RecordDelaySpan records a span for a retry delay that e spent paused in the shard.
+func (bl *Backlog) RecordDelaySpan(e *broker.Entry) {
+	if bl.Tracer == nil {
+		return
+	}
+	spans, since := bl.Stores.TraceState(e)
+	if spans == "" || since == 0 {
+		return
+	}
+	bl.Tracer.RecordDelay(spans, bl.Queues.Of(e).Destination(), tracing.Message{ID: e.ID.String()}, time.Unix(0, since))
+}
+
+// Unlink removes an entry that is not in flight from the list that holds it.
+func (bl *Backlog) Unlink(e *broker.Entry) {
+	q := bl.Queues.Of(e)
+	switch StateOf(e) {
+	case StateReady, StateUnreadable:
+		q.Remove(e)
+	case StateLoading:
+		bl.prefetchedBytes -= int(e.Size)
+		q.Remove(e)
+	case StatePrefetched:
+		bl.releasePrefetched(q, e)
+		q.Remove(e)
+	case StateRecovering:
+		q.RemoveRecovering(e)
+	case StatePaused:
+		bl.paused.Remove(e)
+	case StateInFlight, StateSettled, StateOrphaned:
+	}
+	SetState(e, StateReady)
+}
+
+// Settle settles e and increments counter. In a FIFO queue the group waits for the commit, because
+// a lost settlement would redeliver e after its successors.
+func (bl *Backlog) Settle(e *broker.Entry, q *Queue, counter ledger.Counter) {
+	SetState(e, StateSettled)
+	if !q.IsFIFO() {
+		bl.Stores.Of(e).Settle(e, counter)
+		return
+	}
+	q.MarkOutstanding(e)
+	bl.Stores.Of(e).SettleSync(e, counter)
+}

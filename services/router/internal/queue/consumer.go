@@ -1,0 +1,115 @@
+package queue
+
+import (
+	"math"
+	"strconv"
+	"time"
+
+	"github.com/waybill-mq/waybill/pkg/filter"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// Consumer is a shard's dispatch state for one subscription.
+type Consumer struct {
+	protocol.Subscription
+	Source   *Queue
+	Worker   *workers.Worker
+	InFlight int
+	Removed  bool // unsubscribed; its in-flight deliveries may still complete
+
+	filter        *filter.Filter
+	filterIndex   int  // index into filterState.filters
+	invalidFilter bool // the filter failed to compile
+
+	functionQueue        *functionQueue // set only in a named queue
+	requestedConcurrency int            // set by a job worker; 0 means the queue's concurrency
+
+	FrameSubject                 string // empty if the worker does not accept frames
+	Timeout                      int64  // nanoseconds
+	MaxAttempts                  uint32
+	TimeoutText, MaxAttemptsText string
+
+	// After a delivery is not accepted, the consumer backs off exponentially until backoffUntil. It
+	// is then limited to one delivery until probationUntil.
+	backoffs       int
+	backoffUntil   int64
+	probationUntil int64
+}
+
+// probationPeriod is how long a consumer is limited to one delivery after a backoff. A "no
+// responders" reply arrives within one round trip.
+const probationPeriod = 50 * time.Millisecond
+
+const (
+	minConsumerBackoff = 20 * time.Millisecond
+	maxConsumerBackoff = time.Second
+)
+
+func newConsumer(q *Queue, w *workers.Worker, s protocol.Subscription) *Consumer {
+	c := &Consumer{Source: q, Worker: w}
+	c.update(s)
+	return c
+}
+
+// update applies a new version of the subscription.
+func (c *Consumer) update(s protocol.Subscription) {
+	c.setFilter(&s)
+	c.Subscription = s
+	c.applyDefaults()
+}
+
+// applyDefaults fills the options that the subscription leaves unset from the mesh settings and the
+// queue's broker.
+func (c *Consumer) applyDefaults() {
+	c.updateTimeout()
+	if c.ConcurrencyDefault {
+		c.Concurrency = c.Source.Defaults().Concurrency
+	}
+	c.MaxAttempts = uint32(min(c.Policy().MaxRetries, math.MaxUint32))
+	c.MaxAttemptsText = strconv.FormatUint(uint64(c.MaxAttempts), 10)
+}
+
+// updateTimeout computes the timeout for the consumer's future deliveries.
+func (c *Consumer) updateTimeout() {
+	ms := c.TimeoutMs
+	if c.TimeoutDefault {
+		ms = c.Source.table.Settings().Observers.ActivationTimeoutMs
+	}
+	if ms <= 0 {
+		ms = protocol.DefaultTimeoutMs
+	}
+	if c.VisibilityMs > 0 {
+		ms = min(ms, c.VisibilityMs)
+	}
+	c.Timeout = min(ms, math.MaxInt64/int64(time.Millisecond)) * int64(time.Millisecond)
+	c.TimeoutText = strconv.FormatInt(ms, 10)
+}
+
+// Policy returns the retry policy for the consumer's deliveries.
+func (c *Consumer) Policy() Policy {
+	return ResolvePolicy(c.Source.Options.Merge(&c.Subscription), c.Source.Defaults())
+}
+
+// hasCapacity reports whether the consumer can accept another delivery now.
+func (c *Consumer) hasCapacity(now int64) bool {
+	if c.Draining || c.invalidFilter || c.InFlight >= c.Concurrency || now < c.backoffUntil {
+		return false
+	}
+	return now >= c.probationUntil || c.InFlight == 0
+}
+
+// backOff pauses deliveries to a consumer that was unreachable or requeued a delivery.
+func (c *Consumer) backOff(now int64) {
+	if now < c.backoffUntil {
+		return // several deliveries of one burst count as one failure
+	}
+	c.backoffUntil = now + int64(min(minConsumerBackoff<<min(c.backoffs, 10), maxConsumerBackoff))
+	c.probationUntil = c.backoffUntil + int64(probationPeriod)
+	c.backoffs++
+}
+
+// ResetBackoff ends the backoff of a consumer that has proved to be reachable.
+func (c *Consumer) ResetBackoff() {
+	c.backoffs, c.backoffUntil, c.probationUntil = 0, 0, 0
+}

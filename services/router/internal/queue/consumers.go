@@ -1,0 +1,135 @@
+package queue
+
+import (
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// Consumers holds the consumers that the workers' subscriptions define, and times their backoffs.
+type Consumers struct {
+	Clock  *clock.Tick
+	Queues *Table
+	// UpdateDemand is called when a queue's consumers or their concurrency have changed.
+	UpdateDemand func(q *Queue)
+	// OnConsumerAttached is called after a consumer is added to a queue or updated.
+	OnConsumerAttached func(q *Queue)
+	// OnConsumerDetached is called after a consumer is removed from a queue.
+	OnConsumerDetached func(q *Queue)
+
+	byWorker   map[*workers.Worker]map[string]*Consumer // by subscription id
+	backingOff []*Consumer
+}
+
+// Sync replaces w's consumers in the shard with those in subs.
+func (cs *Consumers) Sync(w *workers.Worker, frames string, subs []protocol.Subscription) {
+	previous := cs.byWorker[w]
+	now := make(map[string]*Consumer, len(subs))
+	for _, sub := range subs {
+		c := previous[sub.ID]
+		if c == nil || c.Queue != sub.Queue {
+			c = newConsumer(cs.Queues.GetOrCreate(sub.Queue), w, sub)
+		} else {
+			c.update(sub)
+			c.ResetBackoff()
+		}
+		c.FrameSubject = frames
+		now[sub.ID] = c
+		cs.Queues.adoptOptions(c.Source, sub.QueueOptions)
+		c.Source.attach(c)
+		cs.UpdateDemand(c.Source)
+		cs.OnConsumerAttached(c.Source)
+		cs.Queues.MarkDispatchable(c.Source)
+	}
+	for id, c := range previous {
+		if now[id] != c {
+			c.Source.detach(c)
+			cs.UpdateDemand(c.Source)
+			cs.OnConsumerDetached(c.Source)
+		}
+	}
+	if len(now) == 0 {
+		delete(cs.byWorker, w)
+		return
+	}
+	if cs.byWorker == nil {
+		cs.byWorker = make(map[*workers.Worker]map[string]*Consumer)
+	}
+	cs.byWorker[w] = now
+}
+
+// ApplySettings applies the current settings and broker defaults to future deliveries.
+func (cs *Consumers) ApplySettings() {
+	for _, q := range cs.Queues.All() {
+		if q.RefreshDefaults() {
+			cs.UpdateDemand(q)
+			cs.Queues.MarkDispatchable(q)
+		}
+	}
+}
+
+// ConsumerOf returns w's consumer of q. If w has unsubscribed, or q is a named queue and the job's
+// function is unknown, it returns a placeholder that receives no further deliveries.
+func (cs *Consumers) ConsumerOf(w *workers.Worker, q *Queue) *Consumer {
+	sub := protocol.Subscription{Worker: w.ID, Queue: q.Name, MaxRetries: q.Policy.MaxRetries, BackoffMs: q.Policy.BackoffMs}
+	if q.Jobs != nil {
+		sub = q.Jobs.subscription(w, "", "", nil)
+	}
+	for _, c := range q.Consumers {
+		if c.Worker == w && q.Jobs == nil {
+			return c
+		}
+	}
+	c := newConsumer(q, w, sub)
+	c.Removed = true
+	return c
+}
+
+// ConsumesEphemeral reports whether w consumes from a broker that stores no messages.
+func (cs *Consumers) ConsumesEphemeral(w *workers.Worker) bool {
+	for _, c := range cs.byWorker[w] {
+		if c.Source.IsEphemeral() {
+			return true
+		}
+	}
+	return false
+}
+
+// BackOff starts a backoff for c and schedules a wakeup for its end.
+func (cs *Consumers) BackOff(c *Consumer) {
+	if cs.Clock.Now >= c.probationUntil {
+		cs.backingOff = append(cs.backingOff, c)
+	}
+	c.backOff(cs.Clock.Now)
+}
+
+// Tick schedules the queues of consumers in backoff for dispatch, and forgets expired
+// backoffs.
+func (cs *Consumers) Tick() {
+	kept := cs.backingOff[:0]
+	for _, c := range cs.backingOff {
+		cs.Queues.MarkDispatchable(c.Source)
+		if cs.nextBackoffChange(c) > cs.Clock.Now {
+			kept = append(kept, c)
+		}
+	}
+	clear(cs.backingOff[len(kept):])
+	cs.backingOff = kept
+}
+
+// NextDeadline returns when the next backoff or probation ends.
+func (cs *Consumers) NextDeadline() int64 {
+	next := clock.Never
+	for _, c := range cs.backingOff {
+		next = min(next, cs.nextBackoffChange(c))
+	}
+	return next
+}
+
+// nextBackoffChange returns when c's backoff ends or, after that, when its probation ends.
+func (cs *Consumers) nextBackoffChange(c *Consumer) int64 {
+	if cs.Clock.Now < c.backoffUntil {
+		return c.backoffUntil
+	}
+	return c.probationUntil
+}

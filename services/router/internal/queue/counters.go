@@ -1,0 +1,50 @@
+package queue
+
+import (
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/services/router/broker"
+)
+
+// counterDeltas holds a pending increment for each ledger counter.
+type counterDeltas [ledger.NumCounters]uint64
+
+// Count increments a counter of q. FlushCounts passes the increments to the ledger once per tick.
+func (tb *Table) Count(q *Queue, c ledger.Counter) {
+	if q.counts == nil {
+		q.counts = tb.freeCounts.Get()
+		tb.dirtyCounters = append(tb.dirtyCounters, q)
+	}
+	q.counts[c]++
+}
+
+// CountWith increments a counter of e's queue atomically with the record that was just staged.
+func (tb *Table) CountWith(e *broker.Entry, c ledger.Counter) { tb.Ledger.CountWith(e.Queue, c) }
+
+// FlushCounts passes the pending increments to the ledger.
+func (tb *Table) FlushCounts() {
+	for _, q := range tb.dirtyCounters {
+		tb.Ledger.CountAll(q.Name, (*[ledger.NumCounters]uint64)(q.counts))
+		*q.counts = counterDeltas{}
+		tb.freeCounts = append(tb.freeCounts, q.counts)
+		q.counts = nil
+	}
+	clear(tb.dirtyCounters)
+	tb.dirtyCounters = tb.dirtyCounters[:0]
+}
+
+// Counters returns a queue's counters, including uncommitted counts, because operations on remote
+// messages do not wait for a ledger commit.
+func (tb *Table) Counters(name string) *[ledger.NumCounters]uint64 {
+	sum := tb.Ledger.Uncommitted(name)
+	if at := tb.Ledger.Queue(name); at != nil {
+		for i, n := range at.Counters {
+			sum[i] += n
+		}
+	}
+	if q := tb.Lookup(name); q != nil && q.counts != nil {
+		for i, n := range q.counts {
+			sum[i] += n
+		}
+	}
+	return &sum
+}

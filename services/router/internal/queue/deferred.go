@@ -1,0 +1,128 @@
+package queue
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/ready"
+)
+
+// deferredList holds entries whose matching consumers were all at capacity, so that they do not
+// block entries for other consumers. They take precedence over ready entries as soon as a matching
+// consumer has capacity.
+type deferredList struct {
+	ready.PriorityQueue
+	matches matchSet
+}
+
+// matchSet is a bit set of the filters that match a message, indexed like filterState.filters.
+type matchSet uint64
+
+// matchSetSize is the number of bits in a matchSet. A queue with more distinct filters does not
+// defer entries, so a busy consumer can block the others.
+const matchSetSize = 64
+
+func (matches matchSet) has(c *Consumer) bool {
+	return matches>>min(c.filterIndex, matchSetSize-1)&1 != 0
+}
+
+// removeDeliverable removes e from the ready or deferred entries and reports whether it was found.
+func (q *Queue) removeDeliverable(e *broker.Entry) bool {
+	return q.ready.Remove(e) || slices.ContainsFunc(q.filtering.Get().deferred, func(s *deferredList) bool { return s.Remove(e) }) ||
+		q.Jobs != nil && q.Jobs.remove(e) || IsSuspect(e) && q.table.removeSuspect(q, e)
+}
+
+// requeueDeferred moves all deferred entries back to the ready list.
+func (q *Queue) requeueDeferred() {
+	for _, s := range q.filtering.Get().deferred {
+		for e := s.Pop(); e != nil; e = s.Pop() {
+			q.ready.Push(e)
+		}
+	}
+	q.filtering.Edit().deferred = nil
+	if q.table != nil {
+		q.table.requeueSuspects(q)
+	}
+	if q.Jobs != nil {
+		q.Jobs.requeueAll(&q.ready)
+	}
+}
+
+// deliverableCount returns the number of entries that are waiting for a consumer's capacity.
+func (q *Queue) deliverableCount() int {
+	n := q.ready.Len()
+	for _, s := range q.filtering.Get().deferred {
+		n += s.Len()
+	}
+	if q.Jobs != nil {
+		n += q.Jobs.deferredCount()
+	}
+	return n
+}
+
+// scanDeliverable calls f for the deliverable entries in approximate order. It stops and returns
+// false when f does.
+func (q *Queue) scanDeliverable(f func(*broker.Entry) bool) bool {
+	for _, s := range q.filtering.Get().deferred {
+		hasCapacity := func(c *Consumer) bool { return c.hasCapacity(q.table.Clock.Now) && s.matches.has(c) }
+		if s.Len() > 0 && slices.ContainsFunc(q.Consumers, hasCapacity) && !s.Scan(f) {
+			return false
+		}
+	}
+	if q.Jobs != nil && !q.Jobs.scanUpcoming(q.table.Clock.Now, f) {
+		return false
+	}
+	return q.ready.Scan(f)
+}
+
+// scanUpcoming calls f for the upcoming entries, in approximate delivery order, until f returns
+// false.
+func (q *Queue) scanUpcoming(f func(*broker.Entry) bool) {
+	if !q.scanDeliverable(f) || !q.IsFIFO() {
+		return
+	}
+	q.ready.Scan(func(e *broker.Entry) bool { return q.groups[q.GroupID(e)].pending.Scan(f) })
+}
+
+// DeferSuspect sets a suspect aside until RetrySuspects.
+func (tb *Table) DeferSuspect(q *Queue, e *broker.Entry) {
+	SetState(e, StateReady) // the body is read again for the next delivery
+	tb.suspects[q] = append(tb.suspects[q], e)
+}
+
+// HasSuspects reports whether any suspect is deferred.
+func (tb *Table) HasSuspects() bool { return len(tb.suspects) > 0 }
+
+// removeSuspect takes e out of q's deferred suspects and reports whether it was one.
+func (tb *Table) removeSuspect(q *Queue, e *broker.Entry) bool {
+	i := slices.Index(tb.suspects[q], e)
+	if i < 0 {
+		return false
+	}
+	tb.suspects[q] = slices.Delete(tb.suspects[q], i, i+1)
+	if len(tb.suspects[q]) == 0 {
+		delete(tb.suspects, q)
+	}
+	return true
+}
+
+// requeueSuspects returns all of q's deferred suspects to its ready entries.
+func (tb *Table) requeueSuspects(q *Queue) {
+	for _, e := range tb.suspects[q] {
+		q.ready.Push(e)
+		tb.MarkDispatchable(q)
+	}
+	delete(tb.suspects, q)
+}
+
+// RetrySuspects makes one deferred suspect of each queue deliverable.
+func (tb *Table) RetrySuspects() {
+	for q, entries := range tb.suspects {
+		// The message with the fewest lost workers is the most likely to succeed.
+		e := slices.MinFunc(entries, func(a, b *broker.Entry) int { return cmp.Compare(a.WorkerLost, b.WorkerLost) })
+		tb.removeSuspect(q, e)
+		q.ready.Push(e)
+		tb.MarkDispatchable(q)
+	}
+}

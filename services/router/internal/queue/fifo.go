@@ -1,0 +1,277 @@
+package queue
+
+import (
+	"slices"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/ready"
+)
+
+// fifoGroup is a message group of a FIFO queue. Its messages are delivered in order, one at a time.
+// The group does not advance while one of its entries is outstanding.
+type fifoGroup struct {
+	id          uint64 // see queue.GroupID
+	pending     ready.List
+	next        *broker.Entry   // the group's entry in queue.ready
+	outstanding []*broker.Entry // in flight, awaiting a decision, paused or being settled
+	recovering  int             // number of its entries in queue.recovering
+	// blockedBy is the id of the dead letter that blocks the group, or zero; see Blocks.
+	// redriven is that message's entry after a redrive.
+	blockedBy protocol.MessageID
+	redriven  *broker.Entry
+}
+
+// push adds e to the group.
+func (g *fifoGroup) push(e *broker.Entry) {
+	if g.isBlocked() && e.ID == g.blockedBy {
+		g.redriven = e
+		return
+	}
+	g.pending.Push(e)
+}
+
+func (g *fifoGroup) isBlocked() bool { return g.blockedBy != protocol.MessageID{} }
+
+// popNext removes and returns the entry to deliver next, or nil.
+func (g *fifoGroup) popNext() *broker.Entry {
+	if g.isBlocked() {
+		e := g.redriven
+		g.redriven = nil
+		return e
+	}
+	e := g.pending.Peek()
+	if e == nil || StateOf(e) == StateUnreadable {
+		return nil
+	}
+	return g.pending.Pop()
+}
+
+// isIdle reports whether the group has no ready, outstanding or recovering entry.
+func (g *fifoGroup) isIdle() bool {
+	return g.next == nil && len(g.outstanding) == 0 && g.recovering == 0
+}
+
+func (g *fifoGroup) isEmpty() bool { return g.isIdle() && g.pending.Len() == 0 && !g.isBlocked() }
+
+// clearOutstanding removes e from the outstanding entries.
+func (g *fifoGroup) clearOutstanding(e *broker.Entry) {
+	if i := slices.Index(g.outstanding, e); i >= 0 {
+		g.outstanding = slices.Delete(g.outstanding, i, i+1)
+	}
+}
+
+// GroupID returns the id of e's group. A serial queue has a single group, 0.
+func (q *Queue) GroupID(e *broker.Entry) uint64 {
+	if q.Policy.Serial {
+		return 0
+	}
+	return e.Group
+}
+
+// IsFIFO reports whether the queue delivers each group's messages in order, one at a time.
+func (q *Queue) IsFIFO() bool { return q.groups != nil }
+
+// groupFor returns e's group, creating it if necessary.
+func (q *Queue) groupFor(e *broker.Entry) *fifoGroup { return q.groupByID(q.GroupID(e)) }
+
+func (q *Queue) groupByID(id uint64) *fifoGroup {
+	g := q.groups[id]
+	if g == nil {
+		g = &fifoGroup{id: id}
+		q.groups[id] = g
+	}
+	return g
+}
+
+// Add makes e deliverable. In a FIFO queue, e first waits for the earlier entries of its group.
+func (q *Queue) Add(e *broker.Entry) {
+	if !q.IsFIFO() {
+		q.ready.Push(e)
+		q.table.MarkDispatchable(q)
+		return
+	}
+	g := q.groupFor(e)
+	g.clearOutstanding(e)
+	if q.park(e) {
+		q.advanceGroup(g)
+		return
+	}
+	if next := g.next; next != nil && e.Key < next.Key && !g.isBlocked() {
+		q.removeDeliverable(next)
+		g.next = nil
+		g.pending.Push(next)
+	}
+	g.push(e)
+	q.advanceGroup(g)
+}
+
+// advanceGroup makes the group's first entry deliverable if the group is idle. An entry with a
+// corrupt body blocks its group until an operator intervenes.
+func (q *Queue) advanceGroup(g *fifoGroup) {
+	if !g.isIdle() {
+		return
+	}
+	if e := g.popNext(); e != nil {
+		g.next = e
+		q.ready.Push(e)
+		q.table.MarkDispatchable(q)
+		return
+	}
+	if g.isEmpty() {
+		delete(q.groups, g.id)
+	}
+}
+
+// Block stops a group from delivering anything but the dead letter with the given id.
+func (q *Queue) Block(group uint64, id protocol.MessageID) { q.groupByID(group).blockedBy = id }
+
+// Unblock resumes a group that was blocked by a dead letter.
+func (q *Queue) Unblock(group uint64) {
+	g := q.groups[group]
+	if g == nil {
+		return
+	}
+	g.blockedBy = protocol.MessageID{}
+	if e := g.redriven; e != nil {
+		g.redriven = nil
+		g.pending.Push(e)
+	}
+	q.advanceGroup(g)
+}
+
+// MarkOutstanding records that e has left the ready list and may return. Its group waits for it.
+func (q *Queue) MarkOutstanding(e *broker.Entry) {
+	if !q.IsFIFO() {
+		return
+	}
+	g := q.groupFor(e)
+	if g.next == e {
+		g.next = nil
+	}
+	if !slices.Contains(g.outstanding, e) {
+		g.outstanding = append(g.outstanding, e)
+	}
+}
+
+// MarkFinished records that e has left the queue permanently, and advances its group.
+func (q *Queue) MarkFinished(e *broker.Entry) {
+	if !q.IsFIFO() {
+		return
+	}
+	if g := q.groups[q.GroupID(e)]; g != nil {
+		g.clearOutstanding(e)
+		q.advanceGroup(g)
+	}
+}
+
+// Remove removes a deliverable, pending or parked entry. The caller must then call MarkOutstanding
+// or MarkFinished.
+func (q *Queue) Remove(e *broker.Entry) {
+	removed := q.removeDeliverable(e)
+	if !q.IsFIFO() {
+		return
+	}
+	g := q.groupFor(e)
+	switch {
+	case removed:
+		g.next = nil
+	case g.redriven == e:
+		g.redriven = nil
+	case g.pending.Remove(e):
+	default:
+		*q.parked.Edit() = slices.DeleteFunc(q.parked.Get(), func(x *broker.Entry) bool { return x == e })
+	}
+}
+
+// keepGroupPosition returns an undeliverable entry to its group, so that later entries cannot
+// overtake it.
+func (q *Queue) keepGroupPosition(e *broker.Entry) {
+	if q.IsFIFO() {
+		q.groupFor(e).pending.Push(e)
+	}
+}
+
+// park holds e back if it belongs to a segment after the active one. It reports whether e was
+// parked.
+func (q *Queue) park(e *broker.Entry) bool {
+	if !q.table.MustPark(q, e) {
+		return false
+	}
+	*q.parked.Edit() = append(q.parked.Get(), e)
+	return true
+}
+
+// Unpark adds the parked entries to the queue again. Those of later segments are parked again.
+func (q *Queue) Unpark() {
+	parked := q.parked.Get()
+	if len(parked) == 0 {
+		return
+	}
+	*q.parked.Edit() = nil
+	for _, e := range parked {
+		q.Add(e)
+	}
+}
+
+// ParkedCount returns the number of entries that wait for an earlier migration segment.
+func (q *Queue) ParkedCount() int { return len(q.parked.Get()) }
+
+// enableGroups converts the queue to FIFO. This also happens after a failover, when the queue's
+// type first becomes known.
+func (q *Queue) enableGroups() {
+	entries := q.ready
+	q.ready, q.groups = ready.PriorityQueue{}, make(map[uint64]*fifoGroup)
+	q.table.ApplyBlocks(q)
+	q.recovering.Edit().Scan(func(e *broker.Entry) bool {
+		q.groupFor(e).recovering++
+		return true
+	})
+	for _, e := range q.table.Outstanding(q) {
+		q.MarkOutstanding(e)
+	}
+	entries.SetMaxPriority(0)
+	for e := entries.Pop(); e != nil; e = entries.Pop() {
+		q.Add(e)
+	}
+}
+
+// disableGroups converts a FIFO queue to a concurrent one.
+func (q *Queue) disableGroups() {
+	groups := q.groups
+	q.groups = nil
+	for _, g := range groups {
+		for e := g.pending.Pop(); e != nil; e = g.pending.Pop() {
+			q.ready.Push(e)
+		}
+	}
+	q.table.MarkDispatchable(q)
+}
+
+// Successors returns the pending entries that follow e in its group.
+func (q *Queue) Successors(e *broker.Entry) []*broker.Entry {
+	var all []*broker.Entry
+	collect := func(x *broker.Entry) bool {
+		if q.GroupID(x) == q.GroupID(e) && x.Key > e.Key && StateOf(x) != StateUnreadable {
+			all = append(all, x)
+		}
+		return true
+	}
+	q.recovering.Edit().Scan(collect)
+	q.groupFor(e).pending.Scan(collect)
+	return all
+}
+
+// GroupCounts returns the queue type and the numbers of all groups, groups with a paused entry, and
+// blocked groups.
+func (q *Queue) GroupCounts() (kind protocol.QueueType, all, held, blocked int) {
+	for _, g := range q.groups {
+		if slices.ContainsFunc(g.outstanding, func(e *broker.Entry) bool { return StateOf(e) == StatePaused }) {
+			held++
+		}
+		if g.isBlocked() {
+			blocked++
+		}
+	}
+	return protocol.TypeFIFO, len(q.groups), held, blocked
+}

@@ -1,0 +1,96 @@
+package queue
+
+import (
+	"bytes"
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/pkg/filter"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+)
+
+// An observer's filter is evaluated twice. At publish time, a message that matches no current
+// consumer is not stored. A queue without consumers stores everything, because the next consumer
+// may have a different filter. At delivery time, the current filters make the final decision. In
+// both cases a message that does not match is counted as filtered and never delivered.
+
+// setFilter compiles the subscription's filter. If the filter uses syntax from a newer version, the
+// consumer matches every message, so that none is dropped, but receives no deliveries.
+func (c *Consumer) setFilter(s *protocol.Subscription) {
+	if c.filter != nil && bytes.Equal(s.Filters, c.Filters) {
+		return
+	}
+	c.filter, c.invalidFilter = &filter.Filter{}, false
+	if len(s.Filters) == 0 {
+		return
+	}
+	f, err := filter.Compile(s.Filters)
+	if err != nil {
+		c.invalidFilter = true
+		c.Source.table.Log.Error("failed to compile observer filter; the observer receives nothing until this router is upgraded", "subscription", s.ID, "queue", s.Queue, "error", err)
+		return
+	}
+	c.filter = f
+}
+
+// rebuildFilters collects the distinct filters of the queue's consumers. The list is empty if any
+// consumer accepts all messages.
+func (q *Queue) rebuildFilters() {
+	if q.Jobs != nil {
+		return // jobs are not filtered
+	}
+	q.requeueDeferred()
+	q.filtering.Edit().filters = nil
+	for _, c := range q.Consumers {
+		if c.filter.MatchesAll() && !c.invalidFilter {
+			q.filtering.Edit().filters = nil
+			return
+		}
+		c.filterIndex = slices.IndexFunc(q.filtering.Get().filters, func(f *filter.Filter) bool { return f.String() == c.filter.String() })
+		if c.filterIndex < 0 {
+			c.filterIndex = len(q.filtering.Get().filters)
+			filtering := q.filtering.Edit()
+			filtering.filters = append(filtering.filters, c.filter)
+		}
+	}
+}
+
+// MatchesAnyFilter reports whether any consumer of the queue accepts the payload d.
+func (q *Queue) MatchesAnyFilter(d *filter.Document) bool {
+	return len(q.filtering.Get().filters) == 0 || slices.ContainsFunc(q.filtering.Get().filters, func(f *filter.Filter) bool { return f.Match(d) })
+}
+
+// ReceivesUnmodified reports whether the queue has no filter, initial delay or group field.
+func (q *Queue) ReceivesUnmodified() bool {
+	return len(q.filtering.Get().filters) == 0 && !q.hasInitialDelay() && q.Policy.GroupField == ""
+}
+
+// hasInitialDelay reports whether a message published now must be delayed.
+func (q *Queue) hasInitialDelay() bool {
+	return q.Policy.DelayMs > 0 || q.filtering.Get().lastDue > q.table.Clock.Wall
+}
+
+// NewCopy returns q's copy of a publish, with its group and due time.
+func (q *Queue) NewCopy(d *filter.Document) broker.Copy {
+	c := broker.Copy{Queue: q.Name}
+	if field := q.Policy.GroupField; field != "" {
+		c.Group = message.GroupHash(d.Member(field))
+	}
+	if q.hasInitialDelay() {
+		c.Due = q.nextInitialDue()
+	}
+	return c
+}
+
+// nextInitialDue returns the due time of a message published now. In a FIFO queue due times never
+// decrease, even if the delay is shortened.
+func (q *Queue) nextInitialDue() int64 {
+	due := q.table.Clock.Wall + q.Policy.DelayMs*int64(time.Millisecond)
+	if q.Policy.FIFO {
+		due = max(due, q.filtering.Get().lastDue)
+		q.filtering.Edit().lastDue = due
+	}
+	return due
+}

@@ -1,0 +1,178 @@
+package queue
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// JobRouter connects named queues to the workers that serve the functions of their jobs.
+type JobRouter struct {
+	Clock     *clock.Tick
+	Namespace workers.JobNamespace
+	Stores    *stores.Set
+	Queues    *Table
+	// Definition returns the definition of a named queue.
+	Definition func(name string) (*protocol.QueueDefinition, error)
+	// UpdateDemand is called when a queue's consumers or their concurrency have changed.
+	UpdateDemand func(q *Queue)
+
+	jobWorkers        map[*workers.Worker]workers.JobWorker
+	workersByFunction map[protocol.FunctionSpec]map[*workers.Worker]*protocol.ServedFunction
+	unserved          unservedJobs
+}
+
+// Open prepares the router for use.
+func (jr *JobRouter) Open() {
+	jr.jobWorkers = make(map[*workers.Worker]workers.JobWorker)
+	jr.workersByFunction = make(map[protocol.FunctionSpec]map[*workers.Worker]*protocol.ServedFunction)
+}
+
+// ApplyDefinition applies a named queue's definition. If config is nil, the queue keeps its jobs
+// but delivers none until it is defined again.
+func (jr *JobRouter) ApplyDefinition(name string, config *protocol.QueueDefinition) {
+	queue := scope.JobsQueue(name)
+	if config == nil && jr.Queues.Lookup(queue) == nil {
+		return
+	}
+	q := jr.Queues.GetOrCreate(queue)
+	q.Jobs.Definition = config
+	if config == nil {
+		q.Jobs.removeIdleFunctions(q)
+		return
+	}
+	q.setPolicy(q.Jobs.policy())
+	for _, c := range q.Consumers {
+		served := protocol.DeclaredFunction{FunctionSpec: c.functionQueue.function, Concurrency: c.requestedConcurrency}
+		c.update(q.Jobs.subscription(c.Worker, c.Subscription.ID, c.Deliver, &served))
+	}
+	jr.UpdateDemand(q)
+	jr.Queues.MarkDispatchable(q)
+}
+
+// EnsureDefined returns an error if q is a named queue without a definition. It checks the
+// definition cache, because an update may not have reached the shard yet.
+func (jr *JobRouter) EnsureDefined(q *Queue) error {
+	if q.Jobs == nil || q.Jobs.Definition != nil {
+		return nil
+	}
+	config, err := jr.Definition(q.Jobs.Name)
+	if err == nil {
+		jr.ApplyDefinition(q.Jobs.Name, config)
+	}
+	return err
+}
+
+// SyncWorker replaces the set of functions for which a worker receives jobs, and schedules the
+// named queues for dispatch.
+func (jr *JobRouter) SyncWorker(current workers.JobWorker) {
+	w, previous := current.Worker, jr.jobWorkers[current.Worker]
+	for _, f := range previous.Functions {
+		if !slices.ContainsFunc(current.Functions, func(x protocol.ServedFunction) bool { return x.FunctionSpec == f.FunctionSpec }) && jr.Namespace.Accepts(&previous, f.FunctionSpec) {
+			jr.removeWorker(w, jr.Namespace.Key(f.FunctionSpec))
+		}
+	}
+	jr.jobWorkers[w] = current
+	if len(current.Functions) == 0 {
+		delete(jr.jobWorkers, w)
+	}
+	for i := range current.Functions {
+		f := &current.Functions[i]
+		if !jr.Namespace.Accepts(&current, f.FunctionSpec) {
+			continue
+		}
+		key := jr.Namespace.Key(f.FunctionSpec)
+		if jr.workersByFunction[key] == nil {
+			jr.workersByFunction[key] = make(map[*workers.Worker]*protocol.ServedFunction)
+		}
+		jr.workersByFunction[key][w] = f
+		for _, q := range jr.Queues.namedQueues {
+			if fq := q.Jobs.byFunction[key]; fq != nil {
+				jr.addWorker(q, fq, w, f)
+			}
+		}
+	}
+	jr.Queues.hasJobWorkers, jr.unserved.workersChanged = len(jr.workersByFunction) > 0, true
+	for _, q := range jr.Queues.namedQueues {
+		jr.UpdateDemand(q)
+		jr.Queues.MarkDispatchable(q)
+	}
+}
+
+// removeWorker stops delivering jobs for f to w. Its in-flight jobs continue.
+func (jr *JobRouter) removeWorker(w *workers.Worker, f protocol.FunctionSpec) {
+	delete(jr.workersByFunction[f], w)
+	if len(jr.workersByFunction[f]) == 0 {
+		delete(jr.workersByFunction, f)
+	}
+	for _, q := range jr.Queues.namedQueues {
+		fq := q.Jobs.byFunction[f]
+		if fq == nil {
+			continue
+		}
+		if i := fq.indexOfWorker(w); i >= 0 {
+			q.detach(fq.consumers[i])
+			fq.consumers = slices.Delete(fq.consumers, i, i+1)
+			q.Jobs.updateActive(fq)
+		}
+		fq.countLookup()
+	}
+}
+
+// addWorker adds or updates w's consumer of fq.
+func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f *protocol.ServedFunction) {
+	jw := jr.jobWorkers[w]
+	id := f.Deliver[strings.LastIndexByte(f.Deliver, '.')+1:]
+	sub := q.Jobs.subscription(w, id, f.Deliver, &f.DeclaredFunction)
+	if i := fq.indexOfWorker(w); i >= 0 {
+		c := fq.consumers[i]
+		c.update(sub)
+		c.ResetBackoff()
+		c.FrameSubject, c.requestedConcurrency = jw.FrameSubject, f.Concurrency
+		return
+	}
+	fq.countLookup()
+	c := newConsumer(q, w, sub)
+	c.functionQueue, c.FrameSubject, c.requestedConcurrency = fq, jw.FrameSubject, f.Concurrency
+	fq.consumers = append(fq.consumers, c)
+	q.Consumers = append(q.Consumers, c)
+	q.Jobs.updateActive(fq)
+}
+
+// functionQueueFor returns the queue for f, creating it for the first job.
+func (jr *JobRouter) functionQueueFor(q *Queue, f protocol.FunctionSpec) *functionQueue {
+	fq := q.Jobs.byFunction[f]
+	if fq == nil {
+		fq = &functionQueue{function: f}
+		q.Jobs.byFunction[f] = fq
+		jr.addAllWorkers(q, fq)
+	}
+	return fq
+}
+
+// addAllWorkers adds a consumer to a new function queue for each worker that serves its
+// function.
+func (jr *JobRouter) addAllWorkers(q *Queue, fq *functionQueue) {
+	for w, f := range jr.workersByFunction[fq.function] {
+		jr.addWorker(q, fq, w, f)
+	}
+}
+
+// WorkersOf returns the workers that may be running a message of q. For a named queue these are all
+// job workers, because a job's function is unknown until its body is loaded.
+func (jr *JobRouter) WorkersOf(q *Queue) []*workers.Worker {
+	if q.Jobs != nil {
+		return slices.Collect(maps.Keys(jr.jobWorkers))
+	}
+	polled := make([]*workers.Worker, len(q.Consumers))
+	for i, c := range q.Consumers {
+		polled[i] = c.Worker
+	}
+	return polled
+}

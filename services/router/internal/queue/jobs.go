@@ -1,0 +1,214 @@
+package queue
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/ready"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// JobState is the additional state of a named queue: its definition and one functionQueue per
+// function. A job whose function has no worker with capacity is deferred to that functionQueue, so
+// jobs for other functions can pass it. Jobs for a function without workers stay there until a
+// worker registers.
+type JobState struct {
+	Name       string
+	Definition *protocol.QueueDefinition // nil if not received yet or removed
+	byFunction map[protocol.FunctionSpec]*functionQueue
+	active     []*functionQueue // those with both jobs and consumers
+}
+
+// functionQueue holds a named queue's deferred jobs and consumers for one function.
+type functionQueue struct {
+	ready.PriorityQueue
+	function     protocol.FunctionSpec
+	consumers    []*Consumer
+	nextConsumer int   // round-robin position
+	lookups      int64 // times a worker was needed and none was registered
+}
+
+// maxDeferredJobs limits the jobs of a queue that are deferred because their workers are at
+// capacity. At the limit, the whole queue waits. Jobs for functions without workers do not count.
+const maxDeferredJobs = 1024
+
+// FunctionOf returns the function that a job names.
+func FunctionOf(m *broker.Message) protocol.FunctionSpec {
+	return protocol.FunctionSpec{
+		Namespace: cmp.Or(headerOf(m, protocol.HeaderNamespace), protocol.DefaultNamespace),
+		ID:        headerOf(m, protocol.HeaderFunction),
+	}
+}
+
+func headerOf(m *broker.Message, name string) string {
+	if v := m.Headers[name]; len(v) > 0 {
+		return v[0]
+	}
+	return ""
+}
+
+// placeholderDefinition is used until a queue's definition arrives.
+var placeholderDefinition = protocol.DefaultQueueDefinition()
+
+// maxUnservedListed limits the unserved functions that are listed per queue.
+const maxUnservedListed = 100
+
+// removeIdleFunctions removes the function queues that have no jobs, and their consumers.
+func (j *JobState) removeIdleFunctions(q *Queue) {
+	for f, fq := range j.byFunction {
+		if fq.Len() > 0 {
+			continue
+		}
+		for _, c := range fq.consumers {
+			q.detach(c)
+		}
+		delete(j.byFunction, f)
+	}
+}
+
+// policy returns the policy that the queue's definition specifies.
+func (j *JobState) policy() Policy {
+	d := j.Definition
+	p := Policy{MaxRetries: d.MaxRetries, BackoffMs: d.BackoffMs, OnDeadLetter: d.OnDeadLetter, MaxPriority: uint8(d.MaxPriority)}
+	p.FIFO = d.Type == protocol.TypeFIFO
+	return p
+}
+
+// subscription builds the subscription through which w receives the queue's jobs for f. f is nil
+// for a placeholder consumer.
+func (j *JobState) subscription(w *workers.Worker, id, deliver string, f *protocol.DeclaredFunction) protocol.Subscription {
+	d := j.Definition
+	if d == nil {
+		d = &placeholderDefinition
+	}
+	sub := protocol.Subscription{
+		ID: id, Worker: w.ID, Queue: scope.JobsQueue(j.Name), Deliver: deliver,
+		Concurrency: d.Concurrency, MaxRetries: d.MaxRetries, BackoffMs: d.BackoffMs, TimeoutMs: d.TimeoutMs,
+		OnDeadLetter: d.OnDeadLetter, MaxPriority: uint8(d.MaxPriority),
+	}
+	if d.Type == protocol.TypeFIFO {
+		sub.Type = protocol.TypeFIFO
+	}
+	if f != nil && f.Concurrency > 0 {
+		sub.Concurrency = min(sub.Concurrency, f.Concurrency)
+	}
+	return sub
+}
+
+// nextDeferred returns the function queue whose first job is next in delivery order among those
+// with an available consumer, and that consumer.
+func (j *JobState) nextDeferred(now int64) (found *functionQueue, c *Consumer) {
+	for _, fq := range j.active {
+		if found != nil && !deliversBefore(fq.Peek(), found.Peek(), fq.MaxPriority()) {
+			continue
+		}
+		if candidate := fq.pickConsumer(now); candidate != nil {
+			found, c = fq, candidate
+		}
+	}
+	return found, c
+}
+
+// deferredCount returns the number of jobs that are deferred because their workers are at capacity.
+func (j *JobState) deferredCount() (size int) {
+	for _, fq := range j.active {
+		size += fq.Len()
+	}
+	return size
+}
+
+// updateActive updates j.active after the jobs or consumers of fq have changed.
+func (j *JobState) updateActive(fq *functionQueue) {
+	i := slices.Index(j.active, fq)
+	switch active := fq.Len() > 0 && len(fq.consumers) > 0; {
+	case active && i < 0:
+		j.active = append(j.active, fq)
+	case !active && i >= 0:
+		j.active = slices.Delete(j.active, i, i+1)
+	}
+}
+
+// remove removes a deferred job and reports whether it was found.
+func (j *JobState) remove(e *broker.Entry) bool {
+	for _, fq := range j.byFunction {
+		if fq.Len() > 0 && fq.Remove(e) {
+			j.updateActive(fq)
+			return true
+		}
+	}
+	return false
+}
+
+// requeueAll moves all deferred jobs back to ready.
+func (j *JobState) requeueAll(entries *ready.PriorityQueue) {
+	for _, fq := range j.byFunction {
+		for e := fq.Pop(); e != nil; e = fq.Pop() {
+			entries.Push(e)
+		}
+		j.updateActive(fq)
+	}
+}
+
+// scanUpcoming calls f for the deferred jobs that have an available consumer, in approximate order.
+// It stops and returns false when f does.
+func (j *JobState) scanUpcoming(now int64, f func(*broker.Entry) bool) bool {
+	for _, fq := range j.active {
+		hasCapacity := func(c *Consumer) bool { return c.hasCapacity(now) }
+		if slices.ContainsFunc(fq.consumers, hasCapacity) && !fq.Scan(f) {
+			return false
+		}
+	}
+	return true
+}
+
+// Unserved returns the functions that have jobs but no worker, by descending number of jobs.
+func (j *JobState) Unserved() []protocol.UnservedFunction {
+	var all []protocol.UnservedFunction
+	for f, fq := range j.byFunction {
+		if fq.Len() > 0 && len(fq.consumers) == 0 {
+			all = append(all, protocol.UnservedFunction{FunctionSpec: f, Jobs: int64(fq.Len()), Lookups: fq.lookups})
+		}
+	}
+	slices.SortFunc(all, func(a, b protocol.UnservedFunction) int {
+		return cmp.Or(cmp.Compare(b.Jobs, a.Jobs), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.ID, b.ID))
+	})
+	return all[:min(len(all), maxUnservedListed)]
+}
+
+// deliversBefore orders entries by descending priority, then by key.
+func deliversBefore(a, b *broker.Entry, maxPriority uint8) bool {
+	if p, q := min(a.Priority, maxPriority), min(b.Priority, maxPriority); p != q {
+		return p > q
+	}
+	return a.Key < b.Key
+}
+
+// indexOfWorker returns the index of w's consumer, or -1.
+func (fq *functionQueue) indexOfWorker(w *workers.Worker) int {
+	return slices.IndexFunc(fq.consumers, func(c *Consumer) bool { return c.Worker == w })
+}
+
+// countLookup counts a worker lookup if fq has jobs but no consumer.
+func (fq *functionQueue) countLookup() {
+	if fq.Len() > 0 && len(fq.consumers) == 0 {
+		fq.lookups++
+	}
+}
+
+// pickConsumer returns the next consumer with capacity in round-robin order, or nil.
+func (fq *functionQueue) pickConsumer(now int64) *Consumer {
+	for range fq.consumers {
+		if fq.nextConsumer >= len(fq.consumers) {
+			fq.nextConsumer = 0
+		}
+		c := fq.consumers[fq.nextConsumer]
+		fq.nextConsumer++
+		if c.hasCapacity(now) {
+			return c
+		}
+	}
+	return nil
+}

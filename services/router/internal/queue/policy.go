@@ -1,0 +1,202 @@
+package queue
+
+import (
+	"cmp"
+	"encoding/json"
+	"strings"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+)
+
+// Policy holds retry and ordering options. A delivery uses its subscription's policy, or the
+// queue's if the subscription is no longer known.
+type Policy struct {
+	MaxRetries int
+	BackoffMs  int64
+
+	// The remaining fields, except BackoffType, apply only to a queue as a whole.
+	FIFO         bool
+	OnDeadLetter protocol.OnDeadLetter
+	MaxPriority  uint8
+	protocol.Tuning
+}
+
+// defaultPolicy is the policy of a queue without subscriptions. Policies are shared, so they are
+// replaced and never modified.
+var defaultPolicy = Policy{MaxRetries: protocol.DefaultMaxRetries, BackoffMs: protocol.DefaultBackoffMs}
+
+// builtinDefaults apply to queues on the builtin broker.
+var builtinDefaults = driver.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency}
+
+// ResolvePolicy fills unset options from the defaults of the queue's broker.
+func ResolvePolicy(o protocol.QueueOptions, d driver.Defaults) Policy {
+	if o.Type == "" && d.FIFO {
+		o.Type, o.Serial = protocol.TypeFIFO, o.GroupField == ""
+	}
+	return Policy{
+		MaxRetries: cmp.Or(o.MaxRetries, d.MaxRetries), BackoffMs: cmp.Or(o.BackoffMs, protocol.DefaultBackoffMs),
+		FIFO: o.Type == protocol.TypeFIFO, OnDeadLetter: o.OnDeadLetter, MaxPriority: o.MaxPriority,
+		Tuning: protocol.Tuning{BackoffType: o.BackoffType, DelayMs: o.DelayMs, Serial: o.Serial, GroupField: o.GroupField},
+	}
+}
+
+// AdjustedForBroker returns p with the broker's retry delay if q's broker supports only a fixed
+// delay.
+func (p Policy) AdjustedForBroker(q *Queue) Policy {
+	if r := q.Remote(); r != nil && r.Capabilities().Delay == driver.DelayFixed {
+		p.BackoffMs, p.BackoffType = q.Defaults().RetryDelay.Milliseconds(), protocol.BackoffFixed
+	}
+	return p
+}
+
+// Defaults returns the values of options that no subscriber has set. After a migration, the
+// previous broker's FIFO default applies until its backlog has drained.
+func (q *Queue) Defaults() driver.Defaults {
+	d := q.BrokerDefaults()
+	d.FIFO = d.FIFO || q.InheritsFIFO
+	return d
+}
+
+// BrokerDefaults returns the defaults of the queue's current broker.
+func (q *Queue) BrokerDefaults() driver.Defaults {
+	if r := q.Remote(); r != nil {
+		return r.Info().Defaults
+	}
+	return builtinDefaults
+}
+
+// RefreshDefaults reapplies the current defaults to the queue and its consumers. It does nothing
+// and returns false for a named queue or a queue without consumers.
+func (q *Queue) RefreshDefaults() bool {
+	if q.Jobs != nil || len(q.Consumers) == 0 {
+		return false
+	}
+	for _, c := range q.Consumers {
+		c.applyDefaults()
+	}
+	q.ApplyOptions()
+	return true
+}
+
+// DropInheritedFIFO makes the queue concurrent once a previous broker's FIFO default no longer applies.
+func (q *Queue) DropInheritedFIFO() {
+	if q.Policy.FIFO && q.Options.Type == "" && !q.Defaults().FIFO && q.RefreshDefaults() {
+		q.table.MarkDispatchable(q)
+	}
+}
+
+// ApplyOptions derives the queue's policy from its options and its current broker.
+func (q *Queue) ApplyOptions() { q.setPolicy(ResolvePolicy(*q.Options, q.Defaults())) }
+
+// setPolicy applies p to the queue and regroups its messages if the ordering changed.
+func (q *Queue) setPolicy(p Policy) {
+	q.requeueDeferred()
+	renumbered := q.Policy.Serial != p.Serial
+	if !p.FIFO || p.OnDeadLetter != protocol.DeadLetterBlock || renumbered {
+		q.table.UnblockGroups(q.Name)
+	}
+	if q.IsFIFO() && (!p.FIFO || renumbered) {
+		q.disableGroups()
+	}
+	requested := p
+	q.Policy = &requested
+	q.table.OnPolicyChanged(q) // a FIFO queue may have to wait for messages on a previous broker
+	if p.FIFO {
+		p.MaxPriority = 0
+	}
+	if p.FIFO && !q.IsFIFO() {
+		q.enableGroups()
+	}
+	q.ready.SetMaxPriority(p.MaxPriority)
+}
+
+// optionsKeyPrefix prefixes the ledger metadata entry with a queue's options. The shard needs its
+// own copy because after a failover the remaining subscribers may carry only older copies, or there
+// may be no subscriber.
+const optionsKeyPrefix = "options/"
+
+// noOptions is shared by all queues on which no subscriber has set an option.
+var noOptions protocol.QueueOptions
+
+// HasOptions reports whether a subscriber has set an option of the queue.
+func (q *Queue) HasOptions() bool { return q.Options != &noOptions }
+
+// adoptOptions replaces and persists the queue's options if o is newer.
+func (tb *Table) adoptOptions(q *Queue, o protocol.QueueOptions) {
+	if !o.UpdatedAt.After(q.Options.UpdatedAt) {
+		return
+	}
+	q.Options = &o
+	tb.persistOptions(q)
+	for _, c := range q.Consumers {
+		c.applyDefaults()
+	}
+}
+
+// ClearOptions drops the options of a queue that is being deleted.
+func (tb *Table) ClearOptions(q *Queue) {
+	if q.Options != &noOptions {
+		q.Options = &noOptions
+		tb.persistOptions(q)
+	}
+}
+
+func (tb *Table) persistOptions(q *Queue) {
+	if q.Kind == scope.KindListener { // its only subscriber always carries the current options
+		return
+	}
+	var value []byte // nil deletes the entry
+	var err error
+	if q.Options != &noOptions {
+		value, err = json.Marshal(q.Options)
+	}
+	if err == nil {
+		err = tb.Ledger.PutMetadata(optionsKeyPrefix+q.Name, value, nil)
+	}
+	if err != nil {
+		tb.Log.Error("failed to persist queue options", "queue", q.Name, "error", err)
+	}
+}
+
+// RestoreOptions loads the persisted options and returns their queues. The caller applies the options after
+// it has replayed the queues' messages.
+func (tb *Table) RestoreOptions() []*Queue {
+	var restored []*Queue
+	for key, value := range tb.Ledger.AllMetadata() {
+		name, found := strings.CutPrefix(key, optionsKeyPrefix)
+		if !found {
+			continue
+		}
+		var o protocol.QueueOptions
+		if err := json.Unmarshal(value, &o); err != nil {
+			tb.Log.Error("failed to read queue options", "queue", name, "error", err)
+			continue
+		}
+		q, p := tb.GetOrCreate(name), defaultPolicy
+		p.Tuning = ResolvePolicy(o, q.Defaults()).Tuning // setPolicy would unblock groups if Serial appeared to change
+		q.Options, q.Policy = &o, &p
+		restored = append(restored, q)
+	}
+	return restored
+}
+
+// ApplyArrivalOptions sets the group and initial delay of an entry received from a remote broker.
+func (tb *Table) ApplyArrivalOptions(q *Queue, e *broker.Entry, m *broker.Message) {
+	if field := q.Policy.GroupField; field != "" {
+		e.Group = message.GroupHash(tb.document.Input(m.Body).Member(field))
+	}
+	if q.Policy.DelayMs == 0 || e.Attempt > 1 || e.Generation > 0 || !IsScheduled(e) {
+		return
+	}
+	due := m.PublishedAt + q.Policy.DelayMs*int64(time.Millisecond)
+	if q.Policy.FIFO {
+		due = max(due, q.filtering.Get().lastDue)
+		q.filtering.Edit().lastDue = due
+	}
+	e.Due = max(e.Due, due)
+}

@@ -1,0 +1,239 @@
+// Package queue holds a shard's queues and consumers and chooses which entry is delivered next, and
+// to whom.
+package queue
+
+import (
+	"slices"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/filter"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/lazy"
+	"github.com/waybill-mq/waybill/services/router/internal/ready"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// Queue is a shard's state for one queue. It is created for the first message or consumer.
+type Queue struct {
+	Name   string
+	table  *Table        // nil once the queue is deleted
+	Stored *broker.Queue // nil before the first message
+	Store  broker.Store  // receives new publishes; use stores.Set.Of for an existing entry
+
+	ready ready.PriorityQueue
+	// groups holds the non-empty groups of a FIFO queue, and is nil for other queues. Each group
+	// has at most one entry in ready.
+	groups map[uint64]*fifoGroup
+	// recovering holds the entries replayed after a failover until the workers have reported which
+	// of them are in flight.
+	recovering lazy.Value[ready.List]
+
+	Consumers    []*Consumer
+	nextConsumer int // round-robin position
+	filtering    lazy.Value[filterState]
+	Jobs         *JobState              // nil unless this is a named queue
+	Options      *protocol.QueueOptions // set explicitly by subscribers; replaced, never modified
+	Policy       *Policy                // shared between queues; replaced, never modified
+
+	InFlight    int   // unsettled deliveries at workers
+	Deciding    int   // failed deliveries that await a retry decision
+	InHandover  int64 // entries being handed over to another ledger
+	Staged      int64 // publishes being committed
+	StagedBytes int64
+	// parked holds the entries that wait for an earlier migration segment to drain.
+	parked lazy.Value[[]*broker.Entry]
+
+	loading    int32 // entries whose bodies are being loaded
+	prefetched int32 // ready entries whose bodies are loaded
+
+	counts          *counterDeltas       // changes since the last flush; nil if there are none
+	spanDestination *tracing.Destination // created on first use
+
+	// The following fields apply to the queue of a topic subscriber.
+	Topic string
+	Kind  scope.Kind
+
+	// InheritsFIFO is set while messages that were published under a previous broker's FIFO default remain.
+	InheritsFIFO bool
+	inRound      bool // listed in the shard's dispatch round
+
+	head      ledger.Key // the next entry at the last stats request
+	headSince int64
+
+	nextInRound *Queue
+}
+
+// filterState is the part of a queue that only filters and initial delays use.
+type filterState struct {
+	filters  []*filter.Filter // the consumers' distinct filters; see rebuildFilters
+	lastDue  int64            // latest due time given to a message; see nextInitialDue
+	deferred []*deferredList  // entries whose matching consumers were at capacity
+}
+
+// pickConsumer returns the next consumer with capacity in round-robin order, or nil.
+func (q *Queue) pickConsumer(now int64) *Consumer {
+	return q.pickMatchingConsumer(now, func(*Consumer) bool { return true })
+}
+
+// pickMatchingConsumer is like pickConsumer but considers only the consumers that match accepts.
+func (q *Queue) pickMatchingConsumer(now int64, match func(*Consumer) bool) *Consumer {
+	for range q.Consumers {
+		if q.nextConsumer >= len(q.Consumers) {
+			q.nextConsumer = 0
+		}
+		c := q.Consumers[q.nextConsumer]
+		q.nextConsumer++
+		if c.hasCapacity(now) && match(c) {
+			return c
+		}
+	}
+	return nil
+}
+
+// attach adds c to the queue, or applies its changes if it is already attached.
+func (q *Queue) attach(c *Consumer) {
+	if !slices.Contains(q.Consumers, c) {
+		q.Consumers = append(q.Consumers, c)
+	}
+	c.applyDefaults()
+	q.rebuildFilters()
+	q.ApplyOptions()
+}
+
+// detach removes c from the queue. Its in-flight deliveries continue.
+func (q *Queue) detach(c *Consumer) {
+	c.Removed = true
+	kept := q.Consumers[:0]
+	for _, other := range q.Consumers {
+		if other != c {
+			kept = append(kept, other)
+		}
+	}
+	clear(q.Consumers[len(kept):])
+	q.Consumers = kept
+	q.rebuildFilters()
+}
+
+// TotalConcurrency returns how many messages the queue's consumers can process at once.
+func (q *Queue) TotalConcurrency() int {
+	n := 0
+	if q.Jobs != nil {
+		if d := q.Jobs.Definition; d != nil && q.table.hasJobWorkers {
+			n = d.Concurrency
+		}
+		return n
+	}
+	for _, c := range q.Consumers {
+		if !c.Draining {
+			n += c.Concurrency
+		}
+	}
+	return n
+}
+
+// prefetchLimit returns how many bodies to load ahead of delivery, in proportion to the queue's
+// concurrency.
+func (q *Queue) prefetchLimit() int { return min(maxPrefetchEntries, 4*q.TotalConcurrency()+4) }
+
+// remotePrefetch is the number of extra messages to prefetch from a remote queue in which entries
+// can be deferred or reordered.
+const remotePrefetch = 256
+
+// Demand returns what the queue's consumers need from a remote broker.
+func (q *Queue) Demand() broker.Demand {
+	d := broker.Demand{Window: q.TotalConcurrency(), FIFO: q.Policy.FIFO, MaxPriority: q.Policy.MaxPriority}
+	switch {
+	case d.Window == 0 || q.table.Draining:
+		d.Window = 0
+	case q.Policy.Serial, q.Policy.FIFO: // constant, because changing the prefetch can reorder messages
+		d.Window = q.FifoPrefetch()
+	case len(q.filtering.Get().filters) > 0, q.Jobs != nil, q.Policy.MaxPriority > 0:
+		d.Window += remotePrefetch
+	}
+	return d
+}
+
+// FifoPrefetch returns the prefetch of a remote FIFO queue.
+func (q *Queue) FifoPrefetch() int {
+	if q.Policy.Serial {
+		return 1
+	}
+	return 2 * remotePrefetch
+}
+
+// StoredSize returns the queue's messages and bytes in the ledger, including staged publishes.
+func (q *Queue) StoredSize() (messages, bytes int64) {
+	if q.Stored == nil {
+		return q.Staged, q.StagedBytes
+	}
+	return q.Stored.Live + q.Staged, q.Stored.Bytes + q.StagedBytes
+}
+
+// IsIdle reports whether the queue has no consumer and no operation in progress.
+func (q *Queue) IsIdle() bool {
+	return len(q.Consumers) == 0 && q.InFlight+q.Deciding == 0 && q.Staged == 0 && q.InHandover == 0 && !q.inRound && q.counts == nil
+}
+
+// Remote returns the remote broker that receives the queue's publishes, or nil for builtin.
+func (q *Queue) Remote() *stores.Remote {
+	if q.table == nil {
+		return nil
+	}
+	return q.table.Stores.RemoteOfStore(q.Store)
+}
+
+// IsPreviousBroker reports whether r has q but is not q's current broker.
+func (q *Queue) IsPreviousBroker(r *stores.Remote) bool {
+	if r.Store == q.Store || !r.Store.HasQueue(q.Name) {
+		return false
+	}
+	at := q.table.Stores.RemoteOfStore(q.Store)
+	return at == nil || at.ID != r.ID
+}
+
+// Link associates q with its state in the ledger.
+func (q *Queue) Link(at *broker.Queue) { q.Stored, at.OwnerState = at, q }
+
+// IsRemote reports whether the queue's publishes go to a remote broker.
+func (q *Queue) IsRemote() bool { return q.table != nil && q.Store != q.table.Stores.Builtin }
+
+// IsEphemeral reports whether the queue's broker drops messages when no consumer is connected.
+func (q *Queue) IsEphemeral() bool {
+	r := q.Remote()
+	return r != nil && r.Caps.TopicsOnly
+}
+
+// RemoteEntryCount returns the number of unsettled messages of q that the shard has received from
+// remote brokers.
+func (q *Queue) RemoteEntryCount() int {
+	if q.table == nil {
+		return 0
+	}
+	return q.table.Stores.LiveCount(q.Name)
+}
+
+// StalledFor returns how long the same entry has been at the head of the queue, measured from the
+// first call that observed it.
+func (q *Queue) StalledFor(now int64) time.Duration {
+	e := q.ready.Peek()
+	if e == nil {
+		q.head = 0
+		return 0
+	}
+	if e.Key != q.head {
+		q.head, q.headSince = e.Key, now
+	}
+	return time.Duration(now - q.headSince)
+}
+
+// Destination returns the queue's destination for spans.
+func (q *Queue) Destination() *tracing.Destination {
+	if q.spanDestination == nil {
+		q.spanDestination = tracing.NewDestination(q.Name)
+	}
+	return q.spanDestination
+}

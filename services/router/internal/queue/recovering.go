@@ -1,0 +1,54 @@
+package queue
+
+import (
+	"iter"
+
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/lazy"
+	"github.com/waybill-mq/waybill/services/router/internal/ready"
+)
+
+// HoldForRecovery holds a replayed entry back until FinishRecovery, because it may be in flight.
+func (q *Queue) HoldForRecovery(e *broker.Entry) {
+	SetState(e, StateRecovering)
+	q.recovering.Edit().Push(e)
+}
+
+// IsRecovering reports whether any entry is held back for recovery.
+func (q *Queue) IsRecovering() bool {
+	held := q.recovering.Get()
+	return held.Len() > 0
+}
+
+// RecoveringEntries iterates over the entries that are held back for recovery.
+func (q *Queue) RecoveringEntries() iter.Seq[*broker.Entry] {
+	return func(yield func(*broker.Entry) bool) { q.recovering.Edit().Scan(yield) }
+}
+
+// RemoveRecovering removes e from the entries that are held back for recovery.
+func (q *Queue) RemoveRecovering(e *broker.Entry) {
+	if q.recovering.Edit().Remove(e) && q.IsFIFO() {
+		q.groupFor(e).recovering--
+	}
+}
+
+// FinishRecovery makes the queue's remaining replayed entries deliverable.
+func (q *Queue) FinishRecovery() {
+	held := q.recovering.Edit()
+	for e := range q.RecoveringEntries() {
+		SetState(e, StateReady)
+	}
+	if !q.IsFIFO() {
+		q.ready.Absorb(held)
+	}
+	for e := held.Pop(); e != nil; e = held.Pop() {
+		g := q.groupFor(e)
+		g.recovering--
+		if !q.park(e) {
+			g.push(e)
+		}
+		q.advanceGroup(g)
+	}
+	q.recovering = lazy.Value[ready.List]{}
+	q.table.MarkDispatchable(q)
+}

@@ -1,0 +1,199 @@
+package queue
+
+import (
+	"slices"
+
+	"github.com/waybill-mq/waybill/pkg/filter"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/ready"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// Selector chooses a queue's next entry and the consumer that receives it.
+type Selector struct {
+	Clock     *clock.Tick
+	Namespace workers.JobNamespace
+	Stores    *stores.Set
+	Queues    *Table
+	Backlog   *Backlog
+	Jobs      *JobRouter
+	// Deliver sends e to c's worker, unless the quarantine defers it.
+	Deliver func(e *broker.Entry, c *Consumer, m *broker.Message)
+	// SettleFiltered settles an entry that matches no consumer's filter.
+	SettleFiltered func(e *broker.Entry, q *Queue)
+
+	document filter.Document // reused to parse payloads
+}
+
+// DeliverNext delivers the queue's next message if its body is in memory and a consumer has
+// capacity. It reports whether it made progress.
+func (sel *Selector) DeliverNext(q *Queue) bool {
+	if q.Jobs != nil {
+		return sel.deliverJob(q)
+	}
+	if len(q.filtering.Get().filters) > 0 {
+		return sel.deliverFiltered(q)
+	}
+	e := q.ready.Peek()
+	if e == nil {
+		return false
+	}
+	c := q.pickConsumer(sel.Clock.Now)
+	if c == nil {
+		return false
+	}
+	m := sel.Backlog.cachedMessage(q, e)
+	if m == nil {
+		return false
+	}
+	sel.Backlog.popReady(q, e)
+	sel.Deliver(e, c, m)
+	return true
+}
+
+// deliverFiltered implements DeliverNext for a queue whose consumers have filters.
+func (sel *Selector) deliverFiltered(q *Queue) bool {
+	if s, c := sel.nextDeferred(q, sel.Clock.Now); s != nil {
+		e := s.Peek()
+		m := sel.Backlog.cachedMessage(q, e)
+		if m == nil {
+			return false
+		}
+		q.removeDeliverable(e)
+		sel.Backlog.refillPrefetch(q, e)
+		sel.Deliver(e, c, m)
+		return true
+	}
+	e := q.ready.Peek()
+	if e == nil || q.pickConsumer(sel.Clock.Now) == nil {
+		return false
+	}
+	m := sel.Backlog.cachedMessage(q, e)
+	if m == nil {
+		return false
+	}
+	return sel.deliverToMatching(q, e, m, sel.matchFilters(q, sel.document.Input(m.Body)))
+}
+
+// deliverToMatching delivers e to a matching consumer, defers it if they are all busy, or settles
+// it as filtered if none matches.
+func (sel *Selector) deliverToMatching(q *Queue, e *broker.Entry, m *broker.Message, matches matchSet) bool {
+	wants := func(c *Consumer) bool {
+		return matches.has(c) && (len(q.filtering.Get().filters) <= matchSetSize || c.filter.Match(sel.document.Input(m.Body)))
+	}
+	c := q.pickMatchingConsumer(sel.Clock.Now, wants)
+	if matches == 0 && !sel.Queues.WorkersLoaded || c == nil && matches != 0 && len(q.filtering.Get().filters) > matchSetSize {
+		return false
+	}
+	sel.Backlog.popReady(q, e)
+	switch {
+	case c != nil:
+		sel.Deliver(e, c, m)
+	case matches == 0:
+		sel.SettleFiltered(e, q)
+	default:
+		SetState(e, StateReady) // the body is loaded again before delivery
+		sel.deferEntry(q, e, matches)
+	}
+	return true
+}
+
+// matchFilters evaluates each filter once. Filters beyond matchSetSize share the last bit.
+func (sel *Selector) matchFilters(q *Queue, d *filter.Document) matchSet {
+	var matches matchSet
+	for i, f := range q.filtering.Get().filters {
+		if f.Match(d) {
+			matches |= 1 << min(i, matchSetSize-1)
+		}
+	}
+	return matches
+}
+
+func (sel *Selector) deferEntry(q *Queue, e *broker.Entry, matches matchSet) {
+	i := slices.IndexFunc(q.filtering.Get().deferred, func(s *deferredList) bool { return s.matches == matches })
+	if i < 0 {
+		i = len(q.filtering.Get().deferred)
+		filtering := q.filtering.Edit()
+		filtering.deferred = append(filtering.deferred, &deferredList{matches: matches, PriorityQueue: ready.NewPriorityQueue(q.ready.MaxPriority())})
+	}
+	q.filtering.Get().deferred[i].Push(e)
+}
+
+// nextDeferred returns a non-empty deferred list and a matching consumer with capacity, or nil.
+func (sel *Selector) nextDeferred(q *Queue, now int64) (*deferredList, *Consumer) {
+	for _, s := range q.filtering.Get().deferred {
+		if s.Len() == 0 {
+			continue
+		}
+		if c := q.pickMatchingConsumer(now, s.matches.has); c != nil {
+			return s, c
+		}
+	}
+	return nil, nil
+}
+
+// deliverJob implements DeliverNext for a named queue. It delivers nothing during recovery, because
+// the previous owner's deliveries may already use the queue's whole concurrency.
+func (sel *Selector) deliverJob(q *Queue) bool {
+	j := q.Jobs
+	if j.Definition == nil || q.InFlight >= j.Definition.Concurrency || q.IsRecovering() {
+		return false
+	}
+	first := q.ready.Peek()
+	if fq, c := j.nextDeferred(sel.Clock.Now); fq != nil && !hasHigherPriority(first, fq.Peek(), &q.ready) {
+		return sel.deliverDeferredJob(q, fq, c)
+	}
+	if first == nil || j.deferredCount() >= maxDeferredJobs || !sel.Queues.hasJobWorkers && sel.Stores.Of(first).Message(first) == nil {
+		return false // without any job worker, bodies are not loaded
+	}
+	m := sel.Backlog.cachedMessage(q, first)
+	if m == nil {
+		return false
+	}
+	fq := sel.Jobs.functionQueueFor(q, sel.Namespace.Key(FunctionOf(m)))
+	c := fq.pickConsumer(sel.Clock.Now)
+	sel.Backlog.popReady(q, first)
+	if c != nil && fq.Len() == 0 {
+		sel.Deliver(first, c, m)
+		return true
+	}
+	SetState(first, StateReady) // the body is loaded again before delivery
+	sel.deferJob(q, fq, first)
+	if len(fq.consumers) == 0 {
+		sel.Jobs.addUnserved(first)
+	}
+	return true
+}
+
+// hasHigherPriority reports whether a is non-nil and has a higher priority than b in pq.
+func hasHigherPriority(a, b *broker.Entry, pq *ready.PriorityQueue) bool {
+	return a != nil && min(a.Priority, pq.MaxPriority()) > min(b.Priority, pq.MaxPriority())
+}
+
+// deliverDeferredJob delivers the first job of fq to c.
+func (sel *Selector) deliverDeferredJob(q *Queue, fq *functionQueue, c *Consumer) bool {
+	e := fq.Peek()
+	m := sel.Backlog.cachedMessage(q, e)
+	if m == nil {
+		return false
+	}
+	fq.Pop()
+	q.Jobs.updateActive(fq)
+	sel.Backlog.refillPrefetch(q, e)
+	sel.Deliver(e, c, m)
+	return true
+}
+
+// deferJob adds a job to its function queue.
+func (sel *Selector) deferJob(q *Queue, fq *functionQueue, e *broker.Entry) {
+	if fq.Len() == 0 {
+		fq.PriorityQueue = ready.NewPriorityQueue(q.ready.MaxPriority())
+		if len(fq.consumers) == 0 {
+			fq.lookups++
+		}
+	}
+	fq.Push(e)
+	q.Jobs.updateActive(fq)
+}

@@ -1,0 +1,82 @@
+package queue
+
+import (
+	"go.opentelemetry.io/otel/trace"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+)
+
+// State is the position of an entry in its shard. It is kept in the entry's OwnerState, which
+// only the functions of this file access.
+type State uint8
+
+// The states of an entry.
+const (
+	StateLoading    State = iota + 1 // ready, but its body is being loaded
+	StateReady                       // in its queue, without a loaded body
+	StatePrefetched                  // ready, and its body is loaded
+	StateInFlight                    // it has a delivery, whose result is not committed
+	StateRecovering                  // held back after a failover
+	StatePaused                      // in the backlog until it is due
+	StateSettled                     // its settlement is being committed
+	StateUnreadable                  // its body is corrupt; it stays in the ledger
+	StateOrphaned                    // its queue is defunct, and it cannot be dead-lettered yet
+)
+
+// InFlight is the delivery of an entry in StateInFlight.
+type InFlight interface {
+	// SpanContext returns the context of the delivery's span, which is invalid if there is none.
+	SpanContext() trace.SpanContext
+}
+
+// StateOf returns e's state.
+func StateOf(e *broker.Entry) State {
+	switch s := e.OwnerState.(type) {
+	case nil:
+		return StateReady
+	case State:
+		return s
+	case *broker.Message:
+		return StatePrefetched
+	default:
+		return StateInFlight
+	}
+}
+
+// SetState sets e's state, which must not be StatePrefetched or StateInFlight.
+func SetState(e *broker.Entry, s State) {
+	if s == StateReady {
+		e.OwnerState = nil
+		return
+	}
+	e.OwnerState = s
+}
+
+// MarkInFlight puts e in StateInFlight with the delivery d.
+func MarkInFlight(e *broker.Entry, d InFlight) { e.OwnerState = d }
+
+// InFlightOf returns e's delivery and reports whether e is in StateInFlight.
+func InFlightOf[D InFlight](e *broker.Entry) (D, bool) {
+	d, ok := e.OwnerState.(D)
+	return d, ok
+}
+
+func markPrefetched(e *broker.Entry, m *broker.Message) { e.OwnerState = m }
+
+// prefetchedBody returns the message of an entry in StatePrefetched, and nil for any other entry.
+func prefetchedBody(e *broker.Entry) *broker.Message {
+	if m, ok := e.OwnerState.(*broker.Message); ok {
+		return m
+	}
+	return nil
+}
+
+// IsScheduled reports whether e has had no unsuccessful delivery, so that its delay is a schedule
+// and not a retry backoff.
+func IsScheduled(e *broker.Entry) bool {
+	return e.FirstFailure == 0 && e.Incomplete == 0 && e.WorkerLost == 0
+}
+
+// IsSuspect reports whether e has lost so many workers that it may be crashing them.
+func IsSuspect(e *broker.Entry) bool { return e.WorkerLost >= protocol.SuspectThreshold }

@@ -1,0 +1,214 @@
+package queue
+
+import (
+	"iter"
+	"log/slog"
+	"maps"
+
+	"go.opentelemetry.io/otel/trace"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/filter"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/freelist"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// Ledger is the part of ledger.Ledger that this package uses.
+type Ledger interface {
+	AllMetadata() iter.Seq2[string, []byte]
+	CountAll(queue string, counts *[ledger.NumCounters]uint64)
+	CountWith(q *ledger.Queue, c ledger.Counter)
+	PutMetadata(key string, value []byte, tag any) error
+	Queue(name string) *ledger.Queue
+	Uncommitted(queue string) (sum [ledger.NumCounters]uint64)
+}
+
+// Table holds a shard's queues, their unflushed counters and the round in which they are
+// dispatched.
+type Table struct {
+	Clock  *clock.Tick
+	Log    *slog.Logger
+	Ledger Ledger
+	Stores *stores.Set
+	// Settings returns the mesh settings.
+	Settings func() protocol.Settings
+	// OnCreated is called for each new queue.
+	OnCreated func(queue string)
+	// UnblockGroups unblocks all groups of a queue.
+	UnblockGroups func(queue string)
+	// OnPolicyChanged is called after a queue's policy is replaced and before its entries are
+	// regrouped.
+	OnPolicyChanged func(q *Queue)
+	// MustPark reports whether e belongs to a migration segment after the one that q delivers from.
+	MustPark func(q *Queue, e *broker.Entry) bool
+	// ApplyBlocks marks the blocked groups of q.
+	ApplyBlocks func(q *Queue)
+	// Outstanding returns the entries of q that are paused, in flight or awaiting a decision, and
+	// so may return to the queue.
+	Outstanding func(q *Queue) (all []*broker.Entry)
+
+	// Draining is set when the router is shutting down. No queue is then published to or consumed.
+	Draining bool
+	// WorkersLoaded is set once the shard knows all registered workers.
+	WorkersLoaded bool
+
+	byName        map[string]*Queue
+	namedQueues   map[string]*Queue // the subset of byName that holds jobs
+	hasJobWorkers bool
+	suspects      map[*Queue][]*broker.Entry // deferred until a worker has no other suspect
+	roundFirst    *Queue                     // the dispatch round lists the queues that may have deliverable entries
+	roundLast     *Queue
+	dirtyCounters []*Queue
+	freeCounts    freelist.List[counterDeltas]
+	document      filter.Document // reused to parse payloads
+}
+
+// Open prepares the table for use.
+func (tb *Table) Open() {
+	tb.byName, tb.namedQueues = make(map[string]*Queue), make(map[string]*Queue)
+	tb.suspects = make(map[*Queue][]*broker.Entry)
+}
+
+func (tb *Table) newQueue(name string) *Queue {
+	q := &Queue{Name: name, table: tb, Options: &noOptions, Policy: &defaultPolicy}
+	if n, ok := scope.ParseSubscriber(name); ok {
+		q.Topic, q.Kind = n.Topic, n.Kind
+	}
+	if named, ok := scope.NamedQueue(name); ok {
+		q.Jobs = &JobState{Name: named, byFunction: make(map[protocol.FunctionSpec]*functionQueue)}
+	}
+	q.Store = tb.Stores.ForQueue(q.Name, q.Kind)
+	return q
+}
+
+// Of returns e's queue, creating it if necessary.
+func (tb *Table) Of(e *broker.Entry) *Queue {
+	if q, ok := e.Queue.OwnerState.(*Queue); ok && q.table != nil {
+		return q
+	}
+	q := tb.GetOrCreate(e.Queue.Name)
+	if !stores.IsRemote(e) {
+		q.Stored = e.Queue
+	}
+	e.Queue.OwnerState = q
+	return q
+}
+
+// CachedQueue returns the queue that Table.queueOf last found for e's stored queue, or nil.
+func CachedQueue(e *broker.Entry) *Queue {
+	if q, ok := e.Queue.OwnerState.(*Queue); ok {
+		return q
+	}
+	return nil
+}
+
+// Lookup returns the named queue, or nil.
+func (tb *Table) Lookup(name string) *Queue { return tb.byName[name] }
+
+// GetOrCreate returns the named queue, creating it if necessary.
+func (tb *Table) GetOrCreate(name string) *Queue {
+	q := tb.Lookup(name)
+	if q == nil {
+		q = tb.newQueue(name)
+		q.Stored = tb.Ledger.Queue(name)
+		if q.Stored != nil {
+			q.Stored.OwnerState = q
+		}
+		tb.byName[name] = q
+		if q.Jobs != nil {
+			tb.namedQueues[name] = q
+		}
+		tb.OnCreated(name)
+	}
+	return q
+}
+
+// GetOrTemporary returns the named queue, or a temporary one that is not added to the shard.
+func (tb *Table) GetOrTemporary(name string) *Queue {
+	if q := tb.Lookup(name); q != nil {
+		return q
+	}
+	return tb.newQueue(name)
+}
+
+// All iterates over the queues by name.
+func (tb *Table) All() iter.Seq2[string, *Queue] { return maps.All(tb.byName) }
+
+// Names iterates over the names of the queues.
+func (tb *Table) Names() iter.Seq[string] { return maps.Keys(tb.byName) }
+
+// Owns reports whether q belongs to this table and has not been deleted.
+func (tb *Table) Owns(q *Queue) bool { return q.table == tb }
+
+// Remove deletes an idle queue and its persisted options.
+func (tb *Table) Remove(q *Queue) {
+	if q.Stored != nil {
+		q.Stored.OwnerState = nil
+	}
+	tb.ClearOptions(q)
+	q.table = nil
+	delete(tb.byName, q.Name)
+	delete(tb.namedQueues, q.Name)
+}
+
+// MarkDispatchable adds q to the dispatch round if it may have a message to deliver.
+func (tb *Table) MarkDispatchable(q *Queue) {
+	if q.inRound || q.deliverableCount() == 0 || len(q.Consumers) == 0 && q.Jobs == nil {
+		return
+	}
+	q.inRound = true
+	if tb.roundLast != nil {
+		tb.roundLast.nextInRound = q
+	} else {
+		tb.roundFirst = q
+	}
+	tb.roundLast = q
+}
+
+// NextInRound removes and returns the first queue of the dispatch round, or nil.
+func (tb *Table) NextInRound() *Queue {
+	q := tb.roundFirst
+	if q == nil {
+		return nil
+	}
+	tb.roundFirst = q.nextInRound
+	if tb.roundFirst == nil {
+		tb.roundLast = nil
+	}
+	q.nextInRound, q.inRound = nil, false
+	return q
+}
+
+// HasRound reports whether any queue is waiting to be dispatched.
+func (tb *Table) HasRound() bool { return tb.roundFirst != nil }
+
+// MarkWorkersLoaded records that the shard knows all registered workers. Only then may it drop
+// messages that match no filter, because an unknown consumer might match them.
+func (tb *Table) MarkWorkersLoaded() {
+	tb.WorkersLoaded = true
+	for _, q := range tb.byName {
+		if len(q.filtering.Get().filters) > 0 {
+			tb.MarkDispatchable(q)
+		}
+	}
+}
+
+// EntryLogger returns a logger with e's queue, message id and trace ids.
+func (tb *Table) EntryLogger(e *broker.Entry) *slog.Logger {
+	log := tb.Log.With("queue", e.Queue.Name, "message_id", e.ID)
+	sc := trace.SpanContext{}
+	if d, ok := InFlightOf[InFlight](e); ok && d.SpanContext().IsValid() {
+		sc = d.SpanContext()
+	} else if spans, _ := tb.Stores.TraceState(e); spans != "" {
+		sc = tracing.Refs(spans)[0]
+	}
+	if !sc.IsValid() {
+		return log
+	}
+	return log.With("trace_id", sc.TraceID().String(), "span_id", sc.SpanID().String())
+}

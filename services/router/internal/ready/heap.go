@@ -1,0 +1,99 @@
+package ready
+
+import (
+	"cmp"
+	"container/heap"
+	"slices"
+
+	"github.com/waybill-mq/waybill/services/router/broker"
+)
+
+// Heap is a min-heap of entries, by key or by due time.
+type Heap struct {
+	entries []*broker.Entry
+	byDue   bool
+}
+
+// Len implements heap.Interface.
+func (h *Heap) Len() int { return len(h.entries) }
+
+// Less implements heap.Interface.
+func (h *Heap) Less(i, j int) bool {
+	a, b := h.entries[i], h.entries[j]
+	if h.byDue && a.Due != b.Due {
+		return a.Due < b.Due
+	}
+	return a.Key < b.Key
+}
+
+// Swap implements heap.Interface.
+func (h *Heap) Swap(i, j int) { h.entries[i], h.entries[j] = h.entries[j], h.entries[i] }
+
+// Push implements heap.Interface.
+func (h *Heap) Push(x any) {
+	h.entries = append(h.entries, x.(*broker.Entry)) //nolint:errcheck,forcetypeassert // add is the only caller
+}
+
+// Pop implements heap.Interface.
+func (h *Heap) Pop() any {
+	last := len(h.entries) - 1
+	e := h.entries[last]
+	h.entries[last] = nil
+	h.entries = h.entries[:last]
+	return e
+}
+
+// All returns the entries in heap order. A nil heap is empty.
+func (h *Heap) All() []*broker.Entry {
+	if h == nil {
+		return nil
+	}
+	return h.entries
+}
+
+// Add inserts e.
+func (h *Heap) Add(e *broker.Entry) { heap.Push(h, e) }
+
+// First returns the smallest entry, or nil.
+func (h *Heap) First() *broker.Entry {
+	if len(h.All()) == 0 {
+		return nil
+	}
+	return h.entries[0]
+}
+
+// RemoveFirst removes the smallest entry.
+func (h *Heap) RemoveFirst() { heap.Pop(h) }
+
+// Remove removes e and reports whether it was present.
+func (h *Heap) Remove(e *broker.Entry) bool {
+	i := slices.Index(h.All(), e)
+	if i < 0 {
+		return false
+	}
+	heap.Remove(h, i)
+	return true
+}
+
+// Extract removes and returns the entries that match, in order of key.
+func (h *Heap) Extract(match func(*broker.Entry) bool) (removed []*broker.Entry) {
+	h.entries = slices.DeleteFunc(h.entries, func(e *broker.Entry) bool {
+		if !match(e) {
+			return false
+		}
+		removed = append(removed, e)
+		return true
+	})
+	heap.Init(h)
+	slices.SortFunc(removed, func(a, b *broker.Entry) int { return cmp.Compare(a.Key, b.Key) })
+	return removed
+}
+
+// merge adds all entries of other.
+func (h *Heap) merge(other *Heap) {
+	h.entries = append(h.entries, other.All()...)
+	heap.Init(h)
+}
+
+// NewDueHeap returns an empty heap that is ordered by due time. The zero value is ordered by key.
+func NewDueHeap() Heap { return Heap{byDue: true} }

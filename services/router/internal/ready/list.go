@@ -1,0 +1,159 @@
+// Package ready orders the entries that wait for delivery by priority, key or due time.
+package ready
+
+import (
+	"slices"
+
+	"github.com/waybill-mq/waybill/services/router/broker"
+)
+
+// List holds deliverable entries in key order. New entries have the highest key and are
+// appended. Requeued entries go to a small heap, so they keep their position regardless of the
+// backlog.
+type List struct {
+	fifo     []*broker.Entry // sorted by key from head on; nil marks a removed entry
+	head     int
+	requeued *Heap // nil until an entry is requeued
+	size     int
+}
+
+// Push inserts e.
+func (r *List) Push(e *broker.Entry) {
+	r.size++
+	if last := r.last(); last == nil || last.Key < e.Key {
+		r.fifo = append(r.fifo, e)
+		return
+	}
+	if r.requeued == nil {
+		r.requeued = new(Heap)
+	}
+	r.requeued.Add(e)
+}
+
+// last returns the newest entry in r.fifo, or nil.
+func (r *List) last() *broker.Entry {
+	for i := len(r.fifo) - 1; i >= r.head; i-- {
+		if r.fifo[i] != nil {
+			return r.fifo[i]
+		}
+	}
+	return nil
+}
+
+// Peek returns the entry with the lowest key, or nil.
+func (r *List) Peek() *broker.Entry {
+	r.compact()
+	var e *broker.Entry
+	if r.head < len(r.fifo) {
+		e = r.fifo[r.head]
+	}
+	if b := r.requeued.First(); b != nil && (e == nil || b.Key < e.Key) {
+		e = b
+	}
+	return e
+}
+
+// Pop removes and returns the entry with the lowest key, or nil.
+func (r *List) Pop() *broker.Entry {
+	e := r.Peek()
+	if e == nil {
+		return nil
+	}
+	r.size--
+	if r.requeued.First() == e {
+		r.requeued.RemoveFirst()
+		return e
+	}
+	r.fifo[r.head] = nil
+	r.compact()
+	return e
+}
+
+// compact advances head past removed entries and releases unused memory.
+func (r *List) compact() {
+	for r.head < len(r.fifo) && r.fifo[r.head] == nil {
+		r.head++
+	}
+	switch {
+	case r.head == len(r.fifo):
+		r.fifo, r.head = r.fifo[:0], 0
+		if cap(r.fifo) > 1024 {
+			r.fifo = nil
+		}
+	case r.head > 1024 && r.head > len(r.fifo)/2:
+		r.fifo = slices.Clone(r.fifo[r.head:])
+		r.head = 0
+	}
+}
+
+// Remove removes e and reports whether it was present.
+func (r *List) Remove(e *broker.Entry) bool {
+	if r.requeued.Remove(e) {
+		r.size--
+		return true
+	}
+	i := r.find(e)
+	if i < 0 {
+		return false
+	}
+	r.fifo[i] = nil
+	r.size--
+	if i == r.head {
+		r.compact()
+	}
+	return true
+}
+
+// find returns e's index in r.fifo, or -1. The binary search skips the holes that removed entries
+// leave.
+func (r *List) find(e *broker.Entry) int {
+	lo, hi := r.head, len(r.fifo)
+	for lo < hi {
+		mid := int(uint(lo+hi) >> 1)
+		probe := mid
+		for probe < hi && r.fifo[probe] == nil {
+			probe++
+		}
+		switch {
+		case probe == hi || r.fifo[probe].Key > e.Key:
+			hi = mid
+		case r.fifo[probe].Key < e.Key:
+			lo = probe + 1
+		default:
+			return probe
+		}
+	}
+	return -1
+}
+
+// Scan calls f for the requeued entries in heap order, then for the others in key order. It stops
+// and returns false when f does.
+func (r *List) Scan(f func(*broker.Entry) bool) bool {
+	for _, e := range r.requeued.All() {
+		if !f(e) {
+			return false
+		}
+	}
+	for _, e := range r.fifo[r.head:] {
+		if e != nil && !f(e) {
+			return false
+		}
+	}
+	return true
+}
+
+// absorb moves all entries of other into r. Their keys must be lower than those in r.fifo.
+func (r *List) absorb(other *List) {
+	other.compact()
+	r.fifo, r.head = append(other.fifo[other.head:], r.fifo[r.head:]...), 0
+	if r.requeued == nil {
+		r.requeued = other.requeued
+	} else {
+		r.requeued.merge(other.requeued)
+	}
+	r.size += other.size
+	*other = List{}
+}
+
+// Len returns the number of entries.
+func (r *List) Len() int { return r.size }

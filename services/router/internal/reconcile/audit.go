@@ -1,0 +1,78 @@
+package reconcile
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+)
+
+// Audit compares the shard's counters with the messages in its ledger and on remote brokers.
+func (as *Accounts) Audit(ctx context.Context) (protocol.LedgerAudit, error) {
+	var unavailable []string
+	var queues []protocol.AuditOnBroker
+	var a ledger.Audit
+	err := as.Exec(ctx, func() {
+		a = as.Ledger.Audit()
+		for i := range a.Queues {
+			q := &a.Queues[i]
+			q.OnBroker = as.Stores.IsOnRemote(q.Name)
+			if n := as.unverified(q.Name); n > 0 && !q.OnBroker {
+				queues = append(queues, protocol.AuditOnBroker{Queue: q.Name, Unverified: n})
+			}
+			if name := as.pendingBrokerOf(q.Name); name != "" {
+				q.OnBroker, unavailable = true, append(unavailable, name)
+			}
+			// The closing counts of a queue that has just left its broker may be uncommitted.
+			if ledger.TotalIn(&q.Counters) != ledger.TotalOut(&q.Counters)+q.Owned && as.Ledger.Uncommitted(q.Name) != [ledger.NumCounters]uint64{} {
+				q.OnBroker = q.OnBroker || as.expectedOnBrokers(q.Name) == 0
+			}
+		}
+	})
+	if err != nil {
+		return protocol.LedgerAudit{}, err
+	}
+	checks, err := as.checkQueues(ctx, func(string) bool { return true })
+	for _, c := range checks {
+		if c.unavailable != "" {
+			unavailable = append(unavailable, c.unavailable)
+		}
+		if r := c.report; r.Missing > 0 || c.unavailable == "" && (r.In != 0 || r.Out != 0 || r.Stored != 0) {
+			queues = append(queues, r)
+		}
+	}
+	slices.SortFunc(queues, bySeverity)
+	slices.Sort(unavailable)
+	reply := shardhost.NewAuditReply(as.ShardName, &a)
+	reply.OnBrokers, reply.UnavailableBrokers = queues[:min(len(queues), protocol.MaxAuditGaps)], slices.Compact(unavailable)
+	return reply, err
+}
+
+func bySeverity(a, b protocol.AuditOnBroker) int {
+	return cmp.Or(
+		cmp.Compare(b.Missing, a.Missing), cmp.Compare(b.Pending, a.Pending), cmp.Compare(b.Unverified, a.Unverified),
+		cmp.Compare(abs(b.Difference()), abs(a.Difference())), cmp.Compare(a.Queue, b.Queue),
+	)
+}
+
+func abs(n int64) int64 { return max(n, -n) }
+
+// AcceptLosses accepts the confirmed shortfalls of the queues that r selects, and calls done once
+// that is committed or has failed.
+func (as *Accounts) AcceptLosses(r protocol.AcceptLossRequest, done func(protocol.AcceptLossReply, error)) {
+	var reply protocol.AcceptLossReply
+	for at := range as.Ledger.CounterQueues() {
+		if r.Queue == "" || r.Queue == at.Name {
+			missing, unverified := as.acceptLoss(at.Name, cmp.Or(r.Actor, "unknown"))
+			reply.Missing, reply.Unverified = reply.Missing+missing, reply.Unverified+unverified
+		}
+	}
+	// The entry deletes nothing, but the counts are committed with it.
+	if err := as.Ledger.PutMetadata(missingKey, nil, broker.OnCommit(func() { done(reply, nil) })); err != nil {
+		done(protocol.AcceptLossReply{}, err)
+	}
+}

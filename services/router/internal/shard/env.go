@@ -1,0 +1,61 @@
+package shard
+
+import (
+	"log/slog"
+	"sync"
+	"sync/atomic"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/lease"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/handover"
+	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// Env holds the dependencies that all shards of a router share.
+type Env struct {
+	Instance string
+	Inbox    string // prefix of the reply subjects of asynchronous requests
+	Log      *slog.Logger
+	Conn     *nats.Conn
+	Clock    clock.Clock
+	Tracer   *tracing.Tracer // nil if tracing is disabled
+	Replier  *publish.Replier
+
+	Leases          *lease.Manager
+	Builtin         *builtin.Broker
+	Brokers         *brokerpool.Pool
+	Depths          *brokerpool.DepthCache
+	HandoverTargets *handover.Targets
+	Limits          *limits.Enforcer
+
+	Workers      *workers.Cache
+	Presence     *workers.Presence
+	Settings     *workers.Settings
+	Definitions  *workers.Definitions
+	JobNamespace workers.JobNamespace
+
+	Superseded *atomic.Uint64  // counts outcomes for messages that are no longer stored
+	ShardTasks *sync.WaitGroup // goroutines that belong to open shards
+}
+
+// respond replies with err, or with an empty JSON object if err is nil.
+func (s *Env) respond(reply string, err error) {
+	if reply == "" {
+		return
+	}
+	body := []byte("{}")
+	if err != nil {
+		body = protocol.MarshalErrorBody(protocol.AsError(err))
+	}
+	if err := s.Conn.Publish(reply, body); err != nil {
+		s.Log.Debug("failed to send reply", "error", err)
+	}
+}

@@ -1,0 +1,334 @@
+package shard
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"strconv"
+	"strings"
+	"sync/atomic"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/staging"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// maxBacklogBytes is the number of uncommitted bytes at which a shard refuses publishes.
+const maxBacklogBytes = 64 << 20
+
+var (
+	errShardOverloaded = protocol.Errorf(protocol.CodeUnavailable, "the queue's shard is overloaded with %d MiB of pending writes: publish again later", maxBacklogBytes>>20)
+	errStorageFull     = protocol.Errorf(protocol.CodeUnavailable, "NATS storage is full: free disk space, restart NATS if it does not recover, and publish again")
+)
+
+// Handle gives other goroutines access to a shard. It is safe for concurrent use.
+type Handle struct {
+	name          string
+	index         int
+	outcomePrefix string // starts the reply subject of each delivery
+	opensDraining bool
+	env           *Env
+	shard         *shard
+	running       *ledger.Running[event]
+	started       atomic.Bool   // running is set
+	opened        chan struct{} // closed once running is set or opening has failed
+}
+
+// NewHandle returns the handle of a shard that is not open yet. If draining is set, the shard
+// neither accepts publishes nor dispatches.
+func NewHandle(env *Env, name string, index int, draining bool) *Handle {
+	o := &Handle{
+		name: name, index: index, outcomePrefix: protocol.SubjectOutcome + name + ".", opensDraining: draining,
+		env: env, opened: make(chan struct{}),
+	}
+	o.shard = &shard{env: env, handle: o}
+	return o
+}
+
+// Open replays the shard's ledger and starts its goroutine. Before Open has succeeded, only Name,
+// OutcomeSubject and HandleOutcome may be called.
+func (o *Handle) Open(ctx context.Context, options ledger.Options) (err error) {
+	defer close(o.opened)
+	o.running, err = ledger.Open[event](ctx, options, o.shard)
+	o.started.Store(err == nil)
+	return err
+}
+
+// Stop commits staged records and closes the ledger. If clean is set, the next owner can rely on the
+// counters of remote queues.
+func (o *Handle) Stop(ctx context.Context, clean bool) error {
+	if clean {
+		o.send(funcEvent(func(sh *shard) { sh.accounts.Stop() }))
+	}
+	return o.running.Stop(ctx)
+}
+
+// Name returns the name of the shard's ledger.
+func (o *Handle) Name() string { return o.name }
+
+// OutcomeSubject returns the wildcard subject whose messages must be passed to HandleOutcome.
+func (o *Handle) OutcomeSubject() string { return o.outcomePrefix + "*" }
+
+// send sends an event to the shard. It returns false if the shard is not open.
+func (o *Handle) send(e event) bool { return o.started.Load() && o.running.Send(e) }
+
+// queryShard runs f on the shard's goroutine and returns its result.
+func queryShard[R any](ctx context.Context, o *Handle, f func(sh *shard) R) (R, error) {
+	results := make(chan R, 1)
+	if !o.send(funcEvent(func(sh *shard) { results <- f(sh) })) {
+		var zero R
+		return zero, publish.ErrShardMoving
+	}
+	return awaitResult(ctx, o, results)
+}
+
+// HandleOutcome passes a worker's reply to the shard. It blocks until Open has returned.
+func (o *Handle) HandleOutcome(m *nats.Msg) {
+	<-o.opened
+	if o.running != nil {
+		o.running.Send(m)
+	}
+}
+
+// Compact compacts the log by rewriting the live records below the sequence target.
+func (o *Handle) Compact(target uint64) { o.running.Compact(target) }
+
+// Done returns a channel that is closed when the shard has closed.
+func (o *Handle) Done() <-chan struct{} { return o.running.Done() }
+
+// Err returns the reason that the shard closed.
+func (o *Handle) Err() error { return o.running.Err() }
+
+// CommitErr returns the reason that the shard cannot commit, or nil.
+func (o *Handle) CommitErr() error { return o.running.CommitErr() }
+
+// Submit implements ingress.Shard. It fails if the shard is overloaded, out of storage or closed.
+func (o *Handle) Submit(r *publish.Request) error {
+	if o.running.Full() {
+		return errStorageFull
+	}
+	if int64(o.running.Backlog())+o.shard.admission.Reserve(r.Size) > maxBacklogBytes {
+		o.shard.admission.Unreserve(r.Size)
+		return errShardOverloaded
+	}
+	if !o.running.Send(&staging.Publication{Request: *r}) {
+		o.shard.admission.Unreserve(r.Size)
+		return publish.ErrShardMoving
+	}
+	return nil
+}
+
+// RecordRejection implements ingress.Shard.
+func (o *Handle) RecordRejection(to *publish.Route, stamp protocol.PublishStamp, err error) {
+	o.shard.admission.Reserve(0)
+	o.running.Send(&staging.Publication{Request: publish.Request{Route: to, Stamp: stamp, Rejection: err}})
+}
+
+// StorageFull implements ingress.Shard.
+func (o *Handle) StorageFull() bool { return o.running.Full() }
+
+// Drain stops the shard from accepting publishes, dispatching, and consuming from brokers.
+func (o *Handle) Drain() { o.send(funcEvent((*shard).drain)) }
+
+// Wake makes the shard run its timers.
+func (o *Handle) Wake() { o.send(funcEvent(func(*shard) {})) }
+
+// ApplyPlacement moves the shard's queues to the brokers of p, unless it has a newer placement.
+func (o *Handle) ApplyPlacement(p *brokerpool.Placement) {
+	o.send(funcEvent(func(sh *shard) { sh.migrator.ApplyPlacement(p) }))
+}
+
+// Load returns the messages and bytes in the shard's ledger, including staged publishes.
+func (o *Handle) Load() (messages, bytes int64) {
+	return o.shard.admission.Load()
+}
+
+// Usage returns the memory and storage that the shard uses.
+func (o *Handle) Usage() protocol.Usage { return o.shard.admission.Usage.Usage() }
+
+// Unsettled returns the number of in-flight deliveries plus the failed ones whose retry action is not
+// committed.
+func (o *Handle) Unsettled() int64 { return o.shard.tracker.UnsettledCount() }
+
+// SyncConsumers implements workers.Shard.
+func (o *Handle) SyncConsumers(w *workers.Worker, frameSubject string, subs []protocol.Subscription) {
+	o.send(funcEvent(func(sh *shard) { sh.consumers.Sync(w, frameSubject, subs) }))
+}
+
+// SyncJobWorker implements workers.Shard.
+func (o *Handle) SyncJobWorker(w workers.JobWorker) {
+	o.send(funcEvent(func(sh *shard) { sh.jobs.SyncWorker(w) }))
+}
+
+// WorkersLoaded implements workers.Shard.
+func (o *Handle) WorkersLoaded() {
+	o.send(funcEvent(func(sh *shard) { sh.queues.MarkWorkersLoaded() }))
+}
+
+// WorkerLost implements workers.Shard.
+func (o *Handle) WorkerLost(w *workers.Worker) {
+	o.send(funcEvent(func(sh *shard) { sh.tracker.HandleWorkerLost(w) }))
+}
+
+// ApplyDefinition implements workers.Shard.
+func (o *Handle) ApplyDefinition(name string, d *protocol.QueueDefinition) {
+	o.send(funcEvent(func(sh *shard) { sh.jobs.ApplyDefinition(name, d) }))
+}
+
+// SettingsChanged implements workers.Shard.
+func (o *Handle) SettingsChanged() {
+	o.send(funcEvent(func(sh *shard) { sh.consumers.ApplySettings() }))
+}
+
+// SyncWorker applies a worker record from the registry. It replies once the shard has applied the
+// record and persisted the worker's bindings.
+func (o *Handle) SyncWorker(m *nats.Msg) {
+	var changed protocol.WorkerChanged
+	if err := json.Unmarshal(m.Data, &changed); err != nil || changed.Worker.ID == "" {
+		o.env.respond(m.Reply, protocol.Errorf(protocol.CodeInvalidArgs, "invalid worker record: %v", err))
+		return
+	}
+	reply := m.Reply
+	done := func(err error) { o.env.respond(reply, err) }
+	queues := make(map[string]bool, len(changed.Worker.Subscriptions))
+	for i := range changed.Worker.Subscriptions {
+		queues[changed.Worker.Subscriptions[i].Queue] = true
+	}
+	if !o.env.Workers.Sync(o.index, &changed) || !o.send(funcEvent(func(sh *shard) { sh.bindings.Waiters.AfterBound(queues, done) })) {
+		done(publish.ErrShardMoving)
+	}
+}
+
+// Define applies a change to a named queue's definition and replies once the shard has
+// applied it.
+func (o *Handle) Define(ctx context.Context, q protocol.ShardDefineRequest) (protocol.ShardDefineReply, error) {
+	if err := scope.CheckQueue(q.Queue); err != nil {
+		return protocol.ShardDefineReply{}, err
+	}
+	if q.Config != nil {
+		if err := q.Config.Validate(); err != nil {
+			return protocol.ShardDefineReply{}, err
+		}
+	}
+	if !q.Check {
+		o.env.Definitions.Apply(q.Queue, q.Config, q.Revision)
+	}
+	reply, err := queryShard(ctx, o, func(sh *shard) protocol.ShardDefineReply { return sh.countOrPurgeJobs(&q) })
+	if err == nil {
+		err = o.countOrPurgeRemoteJobs(ctx, &q, &reply)
+	}
+	return reply, err
+}
+
+// Revalidate reports which of a worker's deliveries are still assigned to it.
+func (o *Handle) Revalidate(ctx context.Context, r protocol.RevalidateRequest) (protocol.RevalidateReply, error) {
+	return queryShard(ctx, o, func(sh *shard) protocol.RevalidateReply { return sh.revalidator.Revalidate(r) })
+}
+
+// exec runs f on the shard's goroutine and waits for it.
+func (o *Handle) exec(ctx context.Context, f func()) error {
+	_, err := callShard(ctx, o, func(_ *shard, done func(struct{}, error)) {
+		f()
+		done(struct{}{}, nil)
+	})
+	return err
+}
+
+// Kinds of asynchronous request. All replies, including "no responders", arrive on one
+// subscription. Their subjects have the form <inbox>.<kind>.<shard>.<detail>.
+const (
+	replyKindActions     = "actions"    // detail: request id
+	replyKindInFlight    = "inflight"   // detail: <request time>-<worker id>
+	replyKindDeadLetters = "dlq-exists" // detail: request id
+)
+
+// HandleReply passes a reply to the component of the shard that sent the request.
+func (o *Handle) HandleReply(kind, detail string, m *nats.Msg) {
+	switch kind {
+	case replyKindActions:
+		if requestID, err := strconv.ParseUint(detail, 10, 64); err == nil {
+			o.send(funcEvent(func(sh *shard) { sh.decider.HandleReply(requestID, m) }))
+		}
+	case replyKindDeadLetters:
+		if requestID, err := strconv.ParseUint(detail, 10, 64); err == nil {
+			o.send(funcEvent(func(sh *shard) { sh.blocks.HandleReply(requestID, m) }))
+		}
+	case replyKindInFlight:
+		timestamp, worker, _ := strings.Cut(detail, "-")
+		if requestedAt, err := strconv.ParseInt(timestamp, 10, 64); err == nil {
+			o.send(funcEvent(func(sh *shard) { sh.recovery.HandleReport(worker, requestedAt, m) }))
+		}
+	}
+}
+
+// Configure applies settings and replies once the shard uses them and their placement.
+func (o *Handle) Configure(ctx context.Context, settings protocol.Settings) (protocol.Empty, error) {
+	o.env.Settings.Apply(&settings)
+	if err := o.env.Brokers.Sync(ctx, settings.PlacementRevision); err != nil {
+		return protocol.Empty{}, err
+	}
+	return callShard(ctx, o, func(sh *shard, done func(protocol.Empty, error)) {
+		sh.migrator.ApplyPlacement(o.env.Brokers.Current())
+		sh.bindings.Waiters.AfterCommit(func(err error) { done(protocol.Empty{}, err) })
+	})
+}
+
+// Validate checks that the broker of each subscription's queue supports the requested
+// options. If q.Effective is set, it returns the effective policies instead.
+func (o *Handle) Validate(ctx context.Context, q protocol.ValidateRequest) (protocol.ValidateReply, error) {
+	return callShard(ctx, o, func(sh *shard, done func(protocol.ValidateReply, error)) { done(sh.inspector.Validate(q)) })
+}
+
+// SetExecutionState applies a change of an execution's state and replies with its remaining
+// messages.
+func (o *Handle) SetExecutionState(ctx context.Context, q protocol.CloseRequest) (protocol.CloseReply, error) {
+	reply, err := callShard(ctx, o, func(sh *shard, done func(protocol.CloseReply, error)) {
+		if err := sh.tombstones.Apply(q, func(r protocol.CloseReply) { done(r, nil) }); err != nil {
+			done(protocol.CloseReply{}, err)
+			return
+		}
+		if q.State == protocol.ExecutionPurged && len(sh.stores.Remotes) > 0 {
+			sh.Purge(q.Execution) // remote brokers may have messages even if the ledger has none
+		}
+	})
+	if err == nil {
+		err = o.addRemoteLiveCount(ctx, q.Execution, &reply)
+	}
+	return reply, err
+}
+
+// awaitResult receives from results, unless the shard closes or ctx ends first.
+func awaitResult[R any](ctx context.Context, o *Handle, results <-chan R) (r R, err error) {
+	select {
+	case r = <-results:
+	case <-o.running.Done():
+		err = publish.ErrShardMoving
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	return r, err
+}
+
+// result is the value and error of an operation on the shard's goroutine.
+type result[R any] struct {
+	value R
+	err   error
+}
+
+// callShard runs start on the shard's goroutine and waits until start, or a later event, calls
+// done.
+func callShard[R any](ctx context.Context, o *Handle, start func(sh *shard, done func(R, error))) (R, error) {
+	results := make(chan result[R], 1)
+	if !o.send(funcEvent(func(sh *shard) { start(sh, func(value R, err error) { results <- result[R]{value, err} }) })) {
+		var zero R
+		return zero, publish.ErrShardMoving
+	}
+	r, err := awaitResult(ctx, o, results)
+	return r.value, cmp.Or(err, r.err)
+}

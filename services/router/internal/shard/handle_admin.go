@@ -1,0 +1,151 @@
+package shard
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/report"
+)
+
+// RemoteQueues implements admin.MessageShard and admin.ReportShard.
+func (o *Handle) RemoteQueues(ctx context.Context, match func(queue string) bool) ([]brokerpool.Queue, error) {
+	return queryShard(ctx, o, func(sh *shard) []brokerpool.Queue { return sh.snapshotRemoteQueues(match) })
+}
+
+// BrokerWithoutDLQ implements admin.MessageShard.
+func (o *Handle) BrokerWithoutDLQ(ctx context.Context, queue, topic string) (*brokerpool.Broker, error) {
+	return queryShard(ctx, o, func(sh *shard) *brokerpool.Broker {
+		if r := sh.stores.RemoteWithoutDLQ(queue, topic); r != nil {
+			return r.Broker
+		}
+		return nil
+	})
+}
+
+// LiveHistories implements admin.MessageShard.
+func (o *Handle) LiveHistories(ctx context.Context, id protocol.MessageID) ([]*ledger.EntryHistory, error) {
+	return queryShard(ctx, o, func(sh *shard) []*ledger.EntryHistory { return sh.stores.LiveHistories(id) })
+}
+
+// MarkReleased implements admin.MessageShard.
+func (o *Handle) MarkReleased(ctx context.Context, brokerID, actor string, all []driver.StoredMessage) error {
+	_, err := callShard(ctx, o, func(sh *shard, done func(struct{}, error)) {
+		if r := sh.stores.Active(brokerID); r != nil {
+			r.Store.MarkReleased(all, actor, func(err error) { done(struct{}{}, err) })
+			return
+		}
+		done(struct{}{}, publish.ErrShardMoving)
+	})
+	return err
+}
+
+// BeginAdminOp implements admin.MessageShard.
+func (o *Handle) BeginAdminOp(queue string) (end func(counter ledger.Counter, n int64, uncertain bool)) {
+	var resume func(uncertain bool)
+	o.send(funcEvent(func(sh *shard) { resume = sh.accounts.BeginAdminOp(queue) }))
+	return func(counter ledger.Counter, n int64, uncertain bool) {
+		o.send(funcEvent(func(sh *shard) {
+			if n > 0 {
+				sh.ledger.Count(queue, counter, uint64(n))
+			}
+			resume(uncertain)
+		}))
+	}
+}
+
+// ListQueues implements admin.ReportShard.
+func (o *Handle) ListQueues(ctx context.Context, r protocol.QueuesRequest) ([]protocol.QueueInfo, error) {
+	return queryShard(ctx, o, func(sh *shard) []protocol.QueueInfo { return sh.inspector.ListQueues(r) })
+}
+
+// Totals implements admin.ReportShard.
+func (o *Handle) Totals(ctx context.Context) (report.Totals, error) {
+	return queryShard(ctx, o, func(sh *shard) report.Totals { return sh.inspector.Totals() })
+}
+
+// DepthTargets implements admin.ReportShard.
+func (o *Handle) DepthTargets(ctx context.Context) ([]brokerpool.DepthTarget, error) {
+	return queryShard(ctx, o, func(sh *shard) []brokerpool.DepthTarget { return sh.inspector.DepthTargets() })
+}
+
+// PendingOps implements admin.ReportShard.
+func (o *Handle) PendingOps(ctx context.Context, brokerID string) (int64, error) {
+	return queryShard(ctx, o, func(sh *shard) int64 { return sh.migrator.PendingOps(brokerID) })
+}
+
+// CheckNames implements admin.ReportShard. Every publish to the topic of a subscriber's queue would
+// fail, for all subscribers, if that queue could not be created.
+func (o *Handle) CheckNames(ctx context.Context, p *brokerpool.Placement) error {
+	invalid, err := queryShard(ctx, o, func(sh *shard) error { return sh.inspector.CheckNames(p) })
+	return cmp.Or(err, invalid)
+}
+
+// CheckUnresolved implements admin.ReportShard.
+func (o *Handle) CheckUnresolved(ctx context.Context) error {
+	return o.shard.accounts.CheckUnresolved(ctx)
+}
+
+// CheckDrained implements admin.ReportShard.
+func (o *Handle) CheckDrained(ctx context.Context, info *protocol.BrokerInfo) error {
+	return o.shard.accounts.CheckDrained(ctx, info)
+}
+
+// Audit compares the shard's counters with the messages in its ledger and on remote brokers.
+func (o *Handle) Audit(ctx context.Context, _ protocol.Empty) (protocol.LedgerAudit, error) {
+	return o.shard.accounts.Audit(ctx)
+}
+
+// AcceptLoss accepts the shard's confirmed shortfalls. It replies once that is committed.
+func (o *Handle) AcceptLoss(ctx context.Context, q protocol.AcceptLossRequest) (protocol.AcceptLossReply, error) {
+	return callShard(ctx, o, func(sh *shard, done func(protocol.AcceptLossReply, error)) { sh.accounts.AcceptLosses(q, done) })
+}
+
+// EntryState returns the delivery state of a message.
+func (o *Handle) EntryState(ctx context.Context, q protocol.EntryRequest) (protocol.EntryState, error) {
+	return queryShard(ctx, o, func(sh *shard) protocol.EntryState { return sh.inspector.DescribeEntry(ledger.Key(q.Key)) })
+}
+
+// ListPaused returns a page of the delayed messages that the shard holds itself.
+func (o *Handle) ListPaused(ctx context.Context, q shardhost.PausedListRequest) (shardhost.PausedPage, error) {
+	page, err := queryShard(ctx, o, func(sh *shard) shardhost.PausedPage { return sh.pausedAdmin.List(&q) })
+	if fit := report.TrimToPage(page.Messages); len(fit) < len(page.Messages) {
+		page.Messages, page.More = fit, true
+	}
+	return page, err
+}
+
+// ApplyToPaused releases or cancels paused messages and returns when that is committed.
+func (o *Handle) ApplyToPaused(ctx context.Context, step shardhost.AdminBatch) (shardhost.AdminBatchResult, error) {
+	if step.Action != report.OpRelease && step.Action != report.OpCancel {
+		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", step.Action, report.OpRelease, report.OpCancel)
+	}
+	committed := make(chan int64, 1)
+	stageErr, err := queryShard(ctx, o, func(sh *shard) error { return sh.pausedAdmin.Apply(&step, committed) })
+	if err := cmp.Or(err, stageErr); err != nil {
+		return shardhost.AdminBatchResult{}, err
+	}
+	n, err := awaitResult(ctx, o, committed)
+	return shardhost.AdminBatchResult{Count: n}, err
+}
+
+// DeleteQueue deletes an observer's queue at an operator's request. It replies once the
+// deletion is committed.
+func (o *Handle) DeleteQueue(ctx context.Context, r protocol.DeleteQueueRequest) (protocol.DeleteQueueReply, error) {
+	ready, dead, err := o.remoteCounts(ctx, r.Queue)
+	if err != nil {
+		return protocol.DeleteQueueReply{}, err
+	}
+	reply, err := callShard(ctx, o, func(sh *shard, done func(protocol.DeleteQueueReply, error)) {
+		reply, err := sh.bindings.DeleteObserverQueue(r.Queue)
+		sh.bindings.Waiters.AfterCommit(func(commitErr error) { done(reply, cmp.Or(err, commitErr)) })
+	})
+	reply.Discarded += ready
+	reply.DeadLetters = dead
+	return reply, err
+}

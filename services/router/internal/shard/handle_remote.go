@@ -1,0 +1,153 @@
+package shard
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/waybill-mq/waybill/internal/tombstone"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+)
+
+// snapshotRemoteQueues returns snapshots of the shard's matching remote queues.
+func (sh *shard) snapshotRemoteQueues(match func(queue string) bool) []brokerpool.Queue {
+	all := sh.stores.RemoteQueues(match)
+	for i := range all {
+		rq := &all[i]
+		q := sh.queues.Lookup(rq.QueueName)
+		rq.ExecutionClosed = sh.tombstones.CheckOpen(rq.QueueName) != nil
+		rq.Consumed = q != nil && q.TotalConcurrency() > 0 && !sh.queues.Draining
+	}
+	return all
+}
+
+// errBrokerUnavailable wraps the error of a broker that cannot be queried.
+var errBrokerUnavailable = errors.New("broker unavailable")
+
+// remoteQueueDepth is a remote queue with its depth.
+type remoteQueueDepth struct {
+	brokerpool.Queue
+	driver.Depth
+}
+
+// maxDepthAttempts limits the attempts to obtain a stable depth.
+const maxDepthAttempts = 5
+
+// stableDepths returns the depths of the matching remote queues, and fails if a broker is
+// unavailable. A message requeued during the query would be counted twice and one received would be
+// missed, so it retries if the shard's count changes.
+func (o *Handle) stableDepths(ctx context.Context, match func(queue string) bool) (all []remoteQueueDepth, err error) {
+	list := func(sh *shard) []brokerpool.Queue { return sh.stores.RemoteQueues(match) }
+	before, err := queryShard(ctx, o, list)
+	for range maxDepthAttempts {
+		all = all[:0]
+		for i := 0; i < len(before) && err == nil; i++ {
+			at := remoteQueueDepth{Queue: before[i]}
+			if !at.Capabilities().TopicsOnly { // pub/sub brokers store no messages
+				at.Depth, err = at.DepthWithTimeout(ctx)
+			}
+			if protocol.CodeOf(err) == protocol.CodeUnavailable {
+				err = fmt.Errorf("%w: %w", errBrokerUnavailable, err)
+			}
+			all = append(all, at)
+		}
+		if err != nil {
+			return nil, err
+		}
+		var after []brokerpool.Queue
+		if after, err = queryShard(ctx, o, list); err != nil || sumLive(after) == sumLive(before) {
+			break
+		}
+		before = after
+	}
+	return all, err
+}
+
+// sumLive returns the number of unsettled messages that the shard has received from the given
+// queues.
+func sumLive(remote []brokerpool.Queue) (n int64) {
+	for i := range remote {
+		n += remote[i].Live
+	}
+	return n
+}
+
+// outstanding returns the number of messages that the counters still expect of queues, if
+// all of them read empty. Otherwise it returns 0.
+func outstanding(ctx context.Context, o *Handle, queues []remoteQueueDepth) (int64, error) {
+	names := make(map[string]bool)
+	for i := range queues {
+		if q := &queues[i]; q.Live+q.Ready+q.Delayed+q.Dead > 0 {
+			return 0, nil
+		}
+		names[queues[i].QueueName] = true
+	}
+	return queryShard(ctx, o, func(sh *shard) (n int64) {
+		for name := range names {
+			n += sh.accounts.Outstanding(name)
+		}
+		return n
+	})
+}
+
+// remoteCounts returns the numbers of ready messages and dead letters of a queue on remote brokers.
+func (o *Handle) remoteCounts(ctx context.Context, queue string) (ready, dead int64, err error) {
+	depths, err := o.stableDepths(ctx, func(name string) bool { return name == queue })
+	for i := range depths {
+		ready, dead = ready+depths[i].Ready, dead+depths[i].Dead
+	}
+	return ready, dead, err
+}
+
+// addRemoteLiveCount adds an execution's remote messages to reply. A message in transit may be
+// counted twice, which only delays finalizing the execution.
+func (o *Handle) addRemoteLiveCount(ctx context.Context, execution string, reply *protocol.CloseReply) error {
+	if !o.env.Brokers.HasBrokers() {
+		return nil
+	}
+	remote, err := o.stableDepths(ctx, func(queue string) bool { return tombstone.ExecutionOf(queue) == execution })
+	if errors.Is(err, errBrokerUnavailable) {
+		reply.Live, reply.PartialReason = reply.Live+1, protocol.AsError(err).Message
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	for i := range remote {
+		reply.Live += remote[i].Live + remote[i].Ready + remote[i].Delayed + remote[i].Dead
+	}
+	n, err := outstanding(ctx, o, remote)
+	reply.Live += n
+	return err
+}
+
+// countOrPurgeRemoteJobs adds a named queue's remote jobs to reply, and deletes the remote queue if
+// q requests a purge.
+func (o *Handle) countOrPurgeRemoteJobs(ctx context.Context, q *protocol.ShardDefineRequest, reply *protocol.ShardDefineReply) error {
+	if !o.env.Brokers.HasBrokers() {
+		return nil
+	}
+	name := scope.JobsQueue(q.Queue)
+	remote, err := o.stableDepths(ctx, func(queue string) bool { return queue == name })
+	if err != nil {
+		return err
+	}
+	purge := q.Purge && !q.Check
+	for i := range remote {
+		if purge {
+			reply.Discarded += remote[i].Live + remote[i].Ready + remote[i].Delayed
+		} else {
+			reply.Jobs += remote[i].Live + remote[i].Ready // the caller counts delayed jobs separately
+		}
+	}
+	if !purge || len(remote) == 0 {
+		n, err := outstanding(ctx, o, remote)
+		reply.Jobs += n
+		return err
+	}
+	_, err = queryShard(ctx, o, func(sh *shard) bool { return sh.purgeRemoteQueue(name) })
+	return err
+}

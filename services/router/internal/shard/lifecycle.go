@@ -1,0 +1,131 @@
+package shard
+
+import (
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+)
+
+// Opened restores the shard's state from its replayed ledger.
+func (sh *shard) Opened(led *ledger.Ledger) {
+	sh.ledger, sh.builtinStore = led, sh.env.Builtin.Open(led, sh)
+	sh.setTime(time.Now())
+	sh.wire()
+	sh.stores.Open(sh.builtinStore, sh.env.Brokers.Current(), led.Epoch())
+	sh.queues.Open()
+	sh.queues.Draining = sh.handle.opensDraining
+	sh.backlog.Open()
+	sh.jobs.Open()
+	sh.tracker.Open(led.Secret())
+	sh.sender.Open()
+	sh.accounts.Open()
+	sh.migrator.AttachBrokers()
+	sh.segments.Restore()
+	sh.blocks.Restore()
+	configured := sh.queues.RestoreOptions()
+	sh.bindings.Restore()
+	for e := range led.Entries() {
+		sh.restoreEntry(e)
+	}
+	sh.tombstones.Open(led, sh)
+	sh.migrator.PlaceAll() // the placement may have changed while the shard had no owner
+	sh.recovery.Begin()
+	for _, q := range configured {
+		q.ApplyOptions()
+	}
+	sh.admission.PublishGauges()
+}
+
+// restoreEntry restores an entry that a previous owner left. Only an entry that is due can be in
+// flight, so only those are held back for recovery.
+func (sh *shard) restoreEntry(e *broker.Entry) {
+	q := sh.queues.Of(e)
+	sh.blocks.SetLocation(e, !e.Decided, e.Decided)
+	switch {
+	case e.Decided:
+		q.InHandover++
+	case sh.bindings.IsDefunct(q):
+		sh.orphans.Add(e, q)
+	case e.Due > sh.clock.Wall:
+		sh.mover.DeferUntilDue(e)
+	default:
+		q.HoldForRecovery(e)
+	}
+}
+
+// Tick runs the shard's timers, dispatches messages and returns the time of the next tick.
+func (sh *shard) Tick(now time.Time) time.Time {
+	sh.setTime(now)
+	sh.tracker.Expire()
+	sh.backlog.ResumeDue()
+	sh.consumers.Tick()
+	sh.mover.Tick()
+	sh.nextTombstoneExpiry = sh.tombstones.Tick(now)
+	if sh.diversions.Resume() {
+		sh.recovery.Tick()
+	}
+	sh.bindings.Tick()
+	sh.orphans.Tick()
+	sh.auditor.Tick()
+	sh.jobs.Tick()
+	sh.blocks.Tick()
+	sh.decider.Tick()
+	sh.migrator.Tick()
+	sh.quarantine.Tick()
+	more := sh.dispatch()
+	sh.queues.FlushCounts()
+	sh.accounts.RecordCleanStop()
+	sh.admission.PublishGauges()
+	pause := int64(0)
+	if !more {
+		pause = sh.nextTick()
+	}
+	sh.tracker.PlanWakeup(sh.clock.Now + pause)
+	return now.Add(time.Duration(pause))
+}
+
+func (sh *shard) setTime(now time.Time) {
+	sh.clock.Now, sh.clock.Wall = sh.env.Clock.At(now), now.UnixNano()
+}
+
+// idleInterval is the longest time between two ticks.
+const idleInterval = 10 * time.Second
+
+// nextTick returns the nanoseconds until the earliest deadline.
+func (sh *shard) nextTick() int64 {
+	next := min(
+		sh.clock.Now+int64(idleInterval), sh.tracker.NextDeadline(), sh.backlog.NextDeadline(), sh.consumers.NextDeadline(),
+		sh.nextTombstoneDeadline(), sh.recovery.NextDeadline(), sh.bindings.NextDeadline(), sh.auditor.NextDeadline(),
+		sh.jobs.NextDeadline(), sh.blocks.NextDeadline(), sh.decider.NextDeadline(), sh.migrator.NextDeadline(),
+		sh.quarantine.NextDeadline(), sh.sender.NextDeadline(),
+	)
+	return max(0, next-sh.clock.Now)
+}
+
+// nextTombstoneDeadline returns when the shard's next tombstone expires, as a clock.Clock value.
+func (sh *shard) nextTombstoneDeadline() int64 {
+	if sh.nextTombstoneExpiry.IsZero() {
+		return clock.Never
+	}
+	return sh.clock.Now + int64(sh.nextTombstoneExpiry.Sub(time.Unix(0, sh.clock.Wall)))
+}
+
+// drain stops the shard from accepting publishes, dispatching, and consuming from brokers.
+func (sh *shard) drain() {
+	sh.queues.Draining = true
+	for _, q := range sh.queues.All() {
+		sh.demand.Update(q)
+	}
+}
+
+// Closed shuts the shard down. It refuses the publishes in tags, which were certainly not written.
+// Publishes whose write was in progress get no reply, because their result is unknown.
+func (sh *shard) Closed(_ error, tags []any) {
+	sh.stager.RefuseAll(tags)
+	sh.bindings.Waiters.FailWaiters()
+	sh.stores.Close()
+	sh.tracker.Close()
+	sh.admission.Close()
+}

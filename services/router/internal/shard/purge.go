@@ -1,0 +1,76 @@
+package shard
+
+import (
+	"iter"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/tombstone"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+)
+
+// Purge discards the shard's messages of an execution. Running handlers continue, and their
+// outcomes are superseded. A message whose retry decision is pending is discarded once the decision
+// arrives or is committed.
+func (sh *shard) Purge(execution string) {
+	inExecution := func(q *ledger.Queue) bool { return tombstone.ExecutionOf(q.Name) == execution }
+	for e := range sh.stores.EntriesIn(inExecution) {
+		sh.tracker.Discard(e)
+	}
+	sh.accounts.PurgeExecution(execution)
+}
+
+// KnownQueues returns the names of the queues for which the shard has state, including queues that only
+// have consumers.
+func (sh *shard) KnownQueues() iter.Seq[string] { return sh.queues.Names() }
+
+// DeleteQueue deletes the shard's state for a queue. It returns false if the queue is still in use.
+func (sh *shard) DeleteQueue(name string) bool {
+	q := sh.queues.Lookup(name)
+	if q == nil {
+		return true
+	}
+	if sh.accounts.CleanUpRemoteQueue(name) {
+		return false
+	}
+	if !q.IsIdle() {
+		return false
+	}
+	sh.segments.Forget(q)
+	sh.queues.Remove(q)
+	sh.admission.Forget(q)
+	sh.accounts.Forget(name)
+	return true
+}
+
+// countOrPurgeJobs discards the queue's jobs in the ledger if q requests a purge, and counts the
+// remaining ones.
+func (sh *shard) countOrPurgeJobs(q *protocol.ShardDefineRequest) (reply protocol.ShardDefineReply) {
+	at := sh.ledger.Queue(scope.JobsQueue(q.Queue))
+	if at == nil {
+		return reply
+	}
+	for e := range sh.ledger.EntriesIn(func(of *ledger.Queue) bool { return of == at }) {
+		if q.Purge && !q.Check && sh.tracker.Discard(e) {
+			reply.Discarded++
+		}
+		if queue.StateOf(e) != queue.StateSettled {
+			reply.Jobs++
+		}
+	}
+	return reply
+}
+
+// purgeRemoteQueue discards a queue's remote messages and deletes the remote queue.
+func (sh *shard) purgeRemoteQueue(name string) bool {
+	for _, r := range sh.stores.Remotes {
+		for e := range r.Store.Entries() {
+			if e.Queue.Name == name {
+				sh.tracker.Discard(e)
+			}
+		}
+	}
+	sh.accounts.DeleteRemoteQueue(name)
+	return true
+}

@@ -1,0 +1,295 @@
+// Package shard runs the event loop that connects the components of one shard. shard.go shows the
+// path of a message through them.
+package shard
+
+import (
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/internal/tombstone"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/failure"
+	"github.com/waybill-mq/waybill/services/router/internal/inspect"
+	"github.com/waybill-mq/waybill/services/router/internal/migrate"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/reconcile"
+	"github.com/waybill-mq/waybill/services/router/internal/staging"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+	"github.com/waybill-mq/waybill/services/router/internal/topic"
+)
+
+// shard owns one ledger and connects the components that serve its queues. It runs on the ledger's
+// goroutine, so neither it nor its components need locks. Other goroutines use its Handle.
+type shard struct {
+	env                 *Env
+	handle              *Handle
+	ledger              *ledger.Ledger
+	builtinStore        *builtin.Store
+	clock               clock.Tick
+	tombstones          tombstone.Set
+	nextTombstoneExpiry time.Time // zero if no tombstone expires
+
+	stores stores.Set
+
+	queues    queue.Table
+	backlog   queue.Backlog
+	consumers queue.Consumers
+	jobs      queue.JobRouter
+	selector  queue.Selector
+
+	tracker     delivery.Tracker
+	sender      delivery.Sender
+	outcomes    delivery.Outcomes
+	auditor     delivery.Auditor
+	recovery    delivery.Recovery
+	quarantine  delivery.Quarantine
+	revalidator delivery.Revalidator
+
+	decider     failure.Decider
+	actions     failure.Actions
+	mover       failure.Mover
+	blocks      failure.Blocks
+	diversions  failure.Diversions
+	pausedAdmin failure.PausedAdmin
+
+	accounts reconcile.Accounts
+
+	bindings topic.Bindings
+	orphans  topic.Orphans
+
+	segments migrate.Segments
+	demand   migrate.Demand
+	drains   migrate.DrainChecker
+	migrator migrate.Migrator
+
+	stager    staging.Stager
+	admission staging.Admission
+	receipts  staging.Receipts
+
+	inspector inspect.Inspector
+}
+
+// event is a unit of work for a shard's goroutine: a *publication, a *nats.Msg with an outcome, or
+// a funcEvent.
+type event any
+
+// funcEvent adapts a function to an event. It is meant for infrequent events, because the closure
+// allocates.
+type funcEvent func(sh *shard)
+
+// Handle applies events in order. A message passes through the shard in these steps:
+//
+//  1. The stager admits the publish, expands a topic into its queues and passes it to their stores.
+//  2. A store confirms it (Stored), and the stager sends the receipt.
+//  3. The store reports each new entry (Arrived), which joins its queue.
+//  4. dispatch selects an entry and a consumer. The sender signs a token and sends the message, and
+//
+// the
+//
+//	   tracker starts its timeout.
+//	5. The worker's outcome arrives here and is matched to its delivery.
+//	6. An acknowledged entry is settled in its store. Its FIFO group then advances (Settled).
+//	7. For any other outcome, the decider requests a decision from the retry service, and actions
+//
+// applies
+//
+//	it. The entry returns to its queue (Returned), or leaves to be delayed or dead-lettered
+//	(HandoverStarted).
+func (sh *shard) Handle(events []event) {
+	sh.setTime(time.Now())
+	for _, e := range events {
+		switch e := e.(type) {
+		case *staging.Publication: // step 1
+			sh.stager.Submit(e)
+		case *nats.Msg: // step 5
+			sh.outcomes.Handle(e)
+		case funcEvent:
+			e(sh)
+		}
+	}
+}
+
+// Committed passes a commit to the component that staged it. The builtin store translates
+// message commits into the broker.Shard callbacks that all stores use.
+func (sh *shard) Committed(c *ledger.Commit) {
+	if t, ok := c.Tag.(*failure.Transfer); ok {
+		sh.onTransferred(t, c)
+		return
+	}
+	if tag, ok := c.Tag.(broker.CommitNotifier); ok {
+		tag.Committed()
+		return
+	}
+	if !sh.tombstones.Committed(c.Tag) {
+		sh.builtinStore.Committed(c)
+	}
+}
+
+// Stored (step 2) acknowledges a publish that a store has confirmed.
+func (sh *shard) Stored(tag any, r broker.Receipt) { sh.stager.OnStored(tag, r) }
+
+// Rejected refuses a publish that a store did not accept.
+func (sh *shard) Rejected(tag any, err error) { sh.stager.OnRejected(tag, err) }
+
+// Arrived (step 3) adds a new entry to its queue, or delays, discards or dead-letters it as its
+// state requires.
+func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
+	q := sh.queues.Of(e)
+	if stores.IsRemote(e) {
+		if sh.mover.SettleIfTransferred(e) {
+			return
+		}
+		sh.queues.ApplyArrivalOptions(q, e, m)
+	}
+	sh.blocks.SetLocation(e, true, false)
+	switch {
+	case sh.tombstones.RecordArrival(q.Name):
+		sh.tracker.Discard(e)
+		return
+	case sh.bindings.IsDefunct(q):
+		sh.orphans.Add(e, q)
+		return
+	case q.Jobs != nil && stores.IsRemote(e) && queue.FunctionOf(m).ID == "":
+		sh.mover.RejectNonJob(e)
+		return
+	case sh.diversions.ShouldDivert(q, e, m):
+		sh.diversions.DeadLetterSuccessors([]*broker.Entry{e}, "an earlier message in the same group was dead-lettered")
+		return
+	case e.Due > sh.clock.Wall, sh.mover.WouldOvertake(e):
+		sh.mover.DeferUntilDue(e)
+		return
+	}
+	q.Add(e)
+}
+
+// onTransferred settles the remote message and hands the ledger's copy over to the retry or DLQ
+// service.
+func (sh *shard) onTransferred(t *failure.Transfer, c *ledger.Commit) {
+	t.OnStored()
+	if c.Duplicate {
+		return
+	}
+	e := c.Entries[0]
+	q := sh.queues.Of(e)
+	sh.blocks.SetLocation(e, true, false)
+	switch {
+	case sh.tombstones.RecordArrival(q.Name):
+		sh.tracker.Discard(e)
+	case sh.bindings.IsDefunct(q):
+		sh.orphans.Add(e, q)
+	default:
+		sh.mover.FinishTransfer(t, e)
+	}
+}
+
+// maxDeliveriesPerTick limits one dispatch, so that events are not starved.
+const maxDeliveriesPerTick = 2048
+
+// dispatch (step 4) delivers messages round robin, one per queue, so that a backlog does not delay
+// other queues. The selector picks each entry and its consumer and passes them to the sender.
+// It reports whether more work is ready immediately.
+func (sh *shard) dispatch() bool {
+	if sh.queues.Draining || sh.sender.IsStalled() || !sh.queues.HasRound() {
+		return false
+	}
+	if !sh.holdsLease() { // another router may own the shard and deliver the same messages
+		sh.sender.Stall()
+		return false
+	}
+	defer sh.sender.Flush()
+	for range maxDeliveriesPerTick {
+		q := sh.queues.NextInRound()
+		if q == nil {
+			return false
+		}
+		if q.Deciding < sh.decider.QueueLimit() && sh.selector.DeliverNext(q) {
+			sh.queues.MarkDispatchable(q)
+		}
+		if sh.sender.IsStalled() {
+			return false
+		}
+	}
+	return sh.queues.HasRound()
+}
+
+// Loaded passes a loaded body to the builtin store.
+func (sh *shard) Loaded(e *ledger.Entry, m *message.Message, _ message.Meta, err error) {
+	sh.builtinStore.Loaded(e, m, err)
+}
+
+// Read receives a body that dispatch has requested.
+func (sh *shard) Read(e *broker.Entry, m *broker.Message, err error) { sh.backlog.OnLoaded(e, m, err) }
+
+// Settled (step 6) advances e's group after e's settlement is committed.
+func (sh *shard) Settled(e *broker.Entry) {
+	sh.queues.Of(e).MarkFinished(e)
+	sh.blocks.OnSettled(e)
+}
+
+// Returned (step 7) puts a requeued entry back in its queue, or pauses it until it is due.
+func (sh *shard) Returned(e *broker.Entry) {
+	q := sh.queues.Of(e)
+	sh.tracker.Free(e)
+	switch {
+	case sh.tombstones.IsPurged(q.Name):
+		sh.tracker.Discard(e)
+		return
+	case sh.bindings.IsDefunct(q):
+		sh.orphans.Add(e, q)
+		return
+	case e.Due > sh.clock.Wall:
+		sh.backlog.Pause(e)
+		return
+	}
+	q.Add(e)
+}
+
+// HandoverStarted (step 7) removes an entry whose handover to another ledger has started.
+func (sh *shard) HandoverStarted(e *broker.Entry) {
+	q := sh.queues.Of(e)
+	sh.tracker.Free(e)
+	sh.tracker.ForgetRequeues(e)
+	q.InHandover++
+	sh.blocks.SetLocation(e, false, true)
+	q.MarkFinished(e)
+	sh.queues.MarkDispatchable(q)
+}
+
+// HandoverDone records that e's handover has completed.
+func (sh *shard) HandoverDone(e *broker.Entry) {
+	sh.queues.Of(e).InHandover--
+	sh.blocks.SetLocation(e, false, false)
+}
+
+// HandoverAborted records that e's handover may never complete.
+func (sh *shard) HandoverAborted(e *broker.Entry) { sh.actions.AbortHandover(e) }
+
+// Lost drops an entry that can no longer be settled on its broker.
+func (sh *shard) Lost(e *broker.Entry) { sh.tracker.Drop(e) }
+
+// HandlerFinished implements broker.Shard.
+func (sh *shard) HandlerFinished(e *broker.Entry) bool { return delivery.HandlerFinished(e) }
+
+// MarkLeaving implements broker.Shard. In a FIFO queue, e's successors wait until it is settled.
+func (sh *shard) MarkLeaving(e *broker.Entry) {
+	q := sh.queues.Of(e)
+	sh.blocks.SetLocation(e, true, false)
+	q.MarkOutstanding(e)
+	queue.SetState(e, queue.StateSettled)
+}
+
+// Incoming accepts every handover from the retry and DLQ services. Quotas apply only to new
+// publishes.
+func (sh *shard) Incoming(*message.Message, *message.Meta) error { return nil }
+
+// NextKey allocates the key for an entry received from a remote broker.
+func (sh *shard) NextKey() ledger.Key { return sh.stores.NextKey() }
+
+// Post runs f on the shard's goroutine. It returns false if the shard is closed.
+func (sh *shard) Post(f func()) bool { return sh.handle.send(funcEvent(func(*shard) { f() })) }

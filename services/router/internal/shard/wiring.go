@@ -1,0 +1,211 @@
+package shard
+
+import (
+	"encoding/json"
+	"slices"
+
+	"github.com/waybill-mq/waybill/internal/lease"
+	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/delivery"
+	"github.com/waybill-mq/waybill/services/router/internal/failure"
+	"github.com/waybill-mq/waybill/services/router/internal/inspect"
+	"github.com/waybill-mq/waybill/services/router/internal/migrate"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/reconcile"
+	"github.com/waybill-mq/waybill/services/router/internal/staging"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+	"github.com/waybill-mq/waybill/services/router/internal/topic"
+)
+
+// wire connects the components to each other and to the open ledger. A component calls those in lower
+// packages directly, and those in higher packages through functions.
+func (sh *shard) wire() {
+	sh.wireQueues()
+	sh.wireDelivery()
+	sh.wireFailure()
+	sh.wirePlacement()
+	sh.wireRequests()
+}
+
+func (sh *shard) wireQueues() {
+	sh.stores = stores.Set{
+		ShardName: sh.handle.name, Ledger: sh.ledger, Spawn: sh.env.ShardTasks.Go, Post: sh.Post,
+		OpenStore: sh.openStore,
+	}
+	sh.queues = queue.Table{
+		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Settings: sh.env.Settings.Current,
+		OnCreated: sh.tombstones.TrackQueue, UnblockGroups: sh.blocks.RemoveAll, OnPolicyChanged: sh.segments.Refresh,
+		MustPark: sh.segments.MustPark, ApplyBlocks: sh.blocks.ApplyToQueue, Outstanding: sh.outstandingEntries,
+	}
+	sh.backlog = queue.Backlog{
+		Clock: &sh.clock, Tracer: sh.env.Tracer, Stores: &sh.stores, Queues: &sh.queues,
+	}
+	sh.consumers = queue.Consumers{
+		Clock: &sh.clock, Queues: &sh.queues, UpdateDemand: sh.demand.Update,
+		OnConsumerAttached: sh.bindings.OnConsumerAttached, OnConsumerDetached: sh.bindings.OnConsumerDetached,
+	}
+	sh.jobs = queue.JobRouter{
+		Clock: &sh.clock, Namespace: sh.env.JobNamespace, Stores: &sh.stores, Queues: &sh.queues,
+		Definition: sh.env.Definitions.Get, UpdateDemand: sh.demand.Update,
+	}
+	sh.selector = queue.Selector{
+		Clock: &sh.clock, Namespace: sh.env.JobNamespace, Stores: &sh.stores, Queues: &sh.queues,
+		Backlog: &sh.backlog, Jobs: &sh.jobs, Deliver: sh.sender.Deliver, SettleFiltered: sh.tracker.SettleFiltered,
+	}
+}
+
+func (sh *shard) wireDelivery() {
+	sh.tracker = delivery.Tracker{
+		Clock: &sh.clock, Queues: &sh.queues, Backlog: &sh.backlog, Consumers: &sh.consumers,
+		Quarantine: &sh.quarantine, OnFailed: sh.decider.Add,
+	}
+	sh.sender = delivery.Sender{
+		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Tracer: sh.env.Tracer, Ledger: sh.ledger,
+		OutcomePrefix: sh.handle.outcomePrefix, Stores: &sh.stores, Queues: &sh.queues, Tracker: &sh.tracker,
+		Quarantine: &sh.quarantine, SendMsg: sh.env.Conn.PublishMsg,
+	}
+	sh.outcomes = delivery.Outcomes{
+		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger,
+		OutcomePrefix: sh.handle.outcomePrefix, Superseded: sh.env.Superseded, Stores: &sh.stores, Queues: &sh.queues,
+		Backlog: &sh.backlog, Consumers: &sh.consumers, Tracker: &sh.tracker, UpdateDemand: sh.demand.Update,
+	}
+	sh.auditor = delivery.Auditor{
+		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores,
+		Queues: &sh.queues, Consumers: &sh.consumers, Tracker: &sh.tracker, Outcomes: &sh.outcomes,
+		Request: sh.requester(replyKindInFlight), WorkerByID: sh.env.Workers.Worker,
+	}
+	sh.recovery = delivery.Recovery{
+		Clock: &sh.clock, Queues: &sh.queues, Jobs: &sh.jobs, Auditor: &sh.auditor,
+		WorkersKnown: sh.env.Workers.Loaded,
+	}
+	sh.quarantine = delivery.Quarantine{
+		Clock: &sh.clock, Log: sh.env.Log, Instance: sh.env.Instance, Queues: &sh.queues, Send: sh.env.Conn.Publish,
+	}
+	sh.revalidator = delivery.Revalidator{
+		Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Consumers: &sh.consumers, Tracker: &sh.tracker,
+		HoldsLease: sh.holdsLease, WorkerByID: sh.env.Workers.Worker, BuiltinDurability: sh.env.Builtin.Durability,
+	}
+}
+
+func (sh *shard) wireFailure() {
+	sh.decider = failure.Decider{
+		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Request: sh.requester(replyKindActions),
+		WorkersKnown: sh.env.Workers.Loaded, TargetsKnown: sh.env.HandoverTargets.Known,
+		ApplyDecision: sh.actions.Apply,
+	}
+	sh.actions = failure.Actions{
+		Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog, Tracker: &sh.tracker, Mover: &sh.mover,
+		Blocks: &sh.blocks, Diversions: &sh.diversions, IsPurged: sh.tombstones.IsPurged,
+	}
+	sh.mover = failure.Mover{
+		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
+		TargetsKnown: sh.env.HandoverTargets.Known,
+	}
+	sh.blocks = failure.Blocks{
+		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores,
+		Queues: &sh.queues, Request: sh.requester(replyKindDeadLetters), TargetsOf: sh.env.HandoverTargets.Of,
+		CurrentPlacement: sh.env.Brokers.Current, Spawn: sh.env.ShardTasks.Go, Post: sh.Post,
+	}
+	sh.diversions = failure.Diversions{
+		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
+		Backlog: &sh.backlog, Mover: &sh.mover, TargetsKnown: sh.env.HandoverTargets.Known,
+	}
+	sh.pausedAdmin = failure.PausedAdmin{
+		Clock: &sh.clock, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues, Backlog: &sh.backlog,
+		Tracker: &sh.tracker,
+	}
+}
+
+func (sh *shard) wirePlacement() {
+	sh.accounts = reconcile.Accounts{
+		ShardName: sh.handle.name, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
+		Exec: sh.handle.exec,
+	}
+	sh.bindings = topic.Bindings{
+		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
+		Settings: sh.env.Settings.Current, RefreshedSince: sh.env.Workers.RefreshedSince,
+		LastReconnect: sh.env.Presence.LastReset, Discard: sh.tracker.Discard, OnBound: sh.migrator.ScheduleUnbinds,
+		DeleteRemoteQueue: sh.accounts.DeleteRemoteQueue, DeleteQueue: sh.DeleteQueue,
+	}
+	sh.orphans = topic.Orphans{
+		Clock: &sh.clock, Stores: &sh.stores, Queues: &sh.queues, Bindings: &sh.bindings,
+		TargetsKnown: sh.env.HandoverTargets.Known, Discard: sh.tracker.Discard, DeadLetter: sh.mover.DeadLetter,
+	}
+	sh.segments = migrate.Segments{
+		Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
+		OnCommitted: sh.stager.ReleaseHeld,
+	}
+	sh.demand = migrate.Demand{Stores: &sh.stores, Segments: &sh.segments}
+	sh.drains = migrate.DrainChecker{
+		Clock: &sh.clock, OpenedAt: sh.clock.Now, Stores: &sh.stores, Queues: &sh.queues, Segments: &sh.segments,
+		Demand: &sh.demand, Spawn: sh.env.ShardTasks.Go, Post: sh.Post,
+		HasPendingShortfall: sh.accounts.HasPendingShortfall,
+	}
+	sh.migrator = migrate.Migrator{
+		Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores, Queues: &sh.queues,
+		Bindings: &sh.bindings, Segments: &sh.segments, Demand: &sh.demand, Drains: &sh.drains, Lost: sh.Lost,
+		BrokerRetired: sh.accounts.BrokerRetired,
+	}
+}
+
+func (sh *shard) wireRequests() {
+	sh.stager = staging.Stager{
+		Clock: &sh.clock, Tracer: sh.env.Tracer, Ledger: sh.ledger, Replier: sh.env.Replier, Stores: &sh.stores,
+		Queues: &sh.queues, Jobs: &sh.jobs, Bindings: &sh.bindings, Segments: &sh.segments, Admission: &sh.admission,
+		Receipts: &sh.receipts, LeaseState: sh.leaseState, CheckOpen: sh.tombstones.CheckOpen,
+		DeleteQueue: sh.DeleteQueue,
+	}
+	sh.admission = staging.Admission{
+		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, Usage: sh.env.Limits.Tracker.Own(sh.handle.name),
+		Stores: &sh.stores,
+	}
+	sh.receipts = staging.Receipts{
+		Log: sh.env.Log, Stores: &sh.stores, Send: sh.env.Conn.Publish, BuiltinDurability: sh.env.Builtin.Durability,
+	}
+	sh.inspector = inspect.Inspector{
+		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, DepthCache: sh.env.Depths, Stores: &sh.stores,
+		Queues: &sh.queues, Tracker: &sh.tracker, Bindings: &sh.bindings, LedgerCounts: sh.ledgerCounts,
+	}
+}
+
+// requester returns a function that publishes a request as JSON without waiting.
+// Handle.HandleReply receives any reply, with the given kind and the request's detail.
+func (sh *shard) requester(kind string) func(subject, detail string, body any) error {
+	prefix := sh.env.Inbox + "." + kind + "." + sh.handle.name + "."
+	return func(subject, detail string, body any) error {
+		data, err := json.Marshal(body)
+		if err != nil {
+			return err
+		}
+		return sh.env.Conn.PublishRequest(subject, prefix+detail, data)
+	}
+}
+
+func (sh *shard) holdsLease() bool { return sh.env.Leases.Holds(sh.handle.name) }
+
+func (sh *shard) leaseState() lease.State { return sh.env.Leases.LeaseState(sh.handle.name) }
+
+func (sh *shard) openStore(b *brokerpool.Broker) broker.RemoteStore { return b.Attach(sh.ledger, sh) }
+
+func (sh *shard) ledgerCounts() shardhost.Counts { return shardhost.LedgerCounts(sh.ledger) }
+
+// outstandingEntries returns the entries of q that are paused, in flight or awaiting a decision,
+// and so may return to the queue.
+func (sh *shard) outstandingEntries(q *queue.Queue) (all []*broker.Entry) {
+	for _, e := range slices.Concat(sh.backlog.PausedEntries(), sh.pausedAdmin.Uncommitted()) {
+		if sh.queues.Of(e) == q && !queue.IsScheduled(e) {
+			all = append(all, e)
+		}
+	}
+	if q.InFlight+q.Deciding == 0 {
+		return all
+	}
+	for _, d := range slices.Concat(sh.tracker.Deliveries(), sh.decider.Deliveries()) {
+		if d.Queue == q {
+			all = append(all, d.Entry)
+		}
+	}
+	return all
+}

@@ -1,0 +1,156 @@
+package staging
+
+import (
+	"cmp"
+	"sync/atomic"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/quota"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// publicationOverhead approximates the memory of a publication, excluding its body.
+const publicationOverhead = 512
+
+// Admission enforces the quotas and tracks the shard's size, including uncommitted publishes.
+type Admission struct {
+	Clock  *clock.Tick
+	Ledger Ledger
+	Limits *limits.Enforcer
+	Usage  *quota.Shard
+	Stores *stores.Set
+
+	depths        map[*queue.Queue]*depthEstimate // of remote queues with a message limit
+	stagedEntries int64                           // publishes being committed
+	stagedBytes   int64
+	queuedBytes   atomic.Int64 // size of the publishes submitted but not staged yet
+	liveEntries   atomic.Int64
+	liveBytes     atomic.Int64
+}
+
+// Reserve counts a publish of size bytes as submitted, and returns the memory of all submitted
+// publishes that are not staged yet. It is safe for concurrent use.
+func (ad *Admission) Reserve(size int64) int64 { return ad.queuedBytes.Add(size + publicationOverhead) }
+
+// Unreserve reverses reserve. It is safe for concurrent use.
+func (ad *Admission) Unreserve(size int64) { ad.queuedBytes.Add(-size - publicationOverhead) }
+
+// admit returns QUOTA_EXCEEDED if a publish to the given queues exceeds a quota. A repeat of
+// a stored publish is always admitted: it stores nothing, and a refusal would wrongly report that
+// the message was not stored.
+func (ad *Admission) admit(p *Publication, to ...*queue.Queue) error {
+	err := ad.checkQuotas(p, to)
+	if err == nil || p.Dedup == "" {
+		return err
+	}
+	repeat := broker.Publish{Queue: p.Route.Queue, Topic: p.Route.Topic, Dedup: p.Dedup}
+	if ad.Stores.DedupStore(repeat, ad.Stores.Builtin).IsDuplicate(repeat) {
+		return nil
+	}
+	return err
+}
+
+func (ad *Admission) checkQuotas(p *Publication, to []*queue.Queue) error {
+	var stored, cost protocol.Usage
+	var copies int64 // to be stored in the ledger
+	for _, q := range to {
+		if err := ad.checkQueueLimits(q, p.Size); err != nil {
+			return err
+		}
+		stored = stored.Add(ad.Limits.Tracker.Reported(q.Name))
+		if publishStore(ad.Stores, q, p.Due) == ad.Stores.Builtin {
+			copies++
+			stored, cost = stored.Add(ledger.EstimateUsage(q.StoredSize())), ledger.EstimateUsage(copies, p.Size)
+		}
+	}
+	if err := ad.Usage.Admit(cmp.Or(p.Route.Queue, p.Route.Topic), stored, cost); err != nil {
+		return err
+	}
+	return ad.Limits.CheckMesh(int64(len(to)), p.Size)
+}
+
+func (ad *Admission) checkQueueLimits(q *queue.Queue, size int64) error {
+	lim := ad.Limits.Limits
+	messages, bytes := q.StoredSize()
+	if lim.QueueMessages > 0 && q.IsRemote() {
+		messages += ad.remoteDepth(q) - q.Staged
+	}
+	if err := lim.CheckQueue(q.Name, messages, bytes, size); err != nil {
+		return err
+	}
+	if estimate := ad.depths[q]; estimate != nil {
+		estimate.admit()
+	}
+	return nil
+}
+
+// remoteDepth estimates the depth of a remote queue and starts a poll if one is due.
+func (ad *Admission) remoteDepth(q *queue.Queue) int64 {
+	if ad.depths == nil {
+		ad.depths = make(map[*queue.Queue]*depthEstimate)
+	}
+	e := ad.depths[q]
+	if e == nil {
+		e = new(depthEstimate)
+		ad.depths[q] = e
+	}
+	if e.startPoll(ad.Clock.Now, q.Staged) {
+		ad.Stores.QueryDepth(q.Remote(), q.Name, func(d driver.Depth, err error) {
+			e.finishPoll(ad.Clock.Now, d.Ready+int64(q.RemoteEntryCount()), err)
+		})
+	}
+	return e.messages
+}
+
+// Forget drops the depth estimate of a deleted queue.
+func (ad *Admission) Forget(q *queue.Queue) { delete(ad.depths, q) }
+
+// addStaged adjusts the counts of uncommitted publishes, which count toward the limits.
+func (ad *Admission) addStaged(q *queue.Queue, messages, bytes int64) {
+	q.Staged += messages
+	q.StagedBytes += bytes
+	ad.liveEntries.Add(messages)
+	ad.liveBytes.Add(bytes)
+	ad.stagedEntries += messages
+	ad.stagedBytes += bytes
+}
+
+// addStagedTopic adds (sign 1) or removes (sign -1) a topic publish in the staged counts. Each
+// queue counts a message and its bytes, but the shard counts the shared body only once.
+func (ad *Admission) addStagedTopic(p *Publication, sign int64) {
+	for _, q := range p.targets {
+		q.Staged += sign
+		q.StagedBytes += sign * p.Size
+	}
+	n := sign * int64(len(p.targets))
+	ad.liveEntries.Add(n)
+	ad.liveBytes.Add(sign * p.Size)
+	ad.stagedEntries += n
+	ad.stagedBytes += sign * p.Size
+}
+
+// PublishGauges updates the size counters that other goroutines read.
+func (ad *Admission) PublishGauges() {
+	messages, bytes := ad.Ledger.Live()
+	ad.liveEntries.Store(messages + ad.stagedEntries)
+	ad.liveBytes.Store(bytes + ad.stagedBytes)
+	ad.Usage.Set(ad.Ledger.Usage(ad.Clock.Wall).Add(ledger.EstimateUsage(ad.stagedEntries, ad.stagedBytes)))
+}
+
+// Load returns the messages and bytes in the shard's ledger, including staged publishes. It is safe
+// for concurrent use.
+func (ad *Admission) Load() (messages, bytes int64) {
+	return ad.liveEntries.Load(), ad.liveBytes.Load()
+}
+
+// Close makes load report an empty shard.
+func (ad *Admission) Close() {
+	ad.liveBytes.Store(0)
+	ad.liveEntries.Store(0)
+}

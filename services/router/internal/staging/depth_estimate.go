@@ -1,0 +1,43 @@
+package staging
+
+import (
+	"time"
+)
+
+// depthPollInterval is the minimum time between two depth polls of a remote queue.
+const depthPollInterval = int64(500 * time.Millisecond)
+
+// depthEstimate tracks how many ready and in-flight messages a remote queue holds, so
+// that its quota is checked without a broker request per publish. It counts admitted
+// publishes, and polls correct it for consumers and external producers.
+type depthEstimate struct {
+	messages int64
+	racing   int64 // publishes that the running poll may or may not count
+	polling  bool
+	nextPoll int64
+}
+
+// admit counts one publish.
+func (e *depthEstimate) admit() {
+	e.messages++
+	e.racing++
+}
+
+// startPoll reports whether a poll is due and, if so, marks it as running. unconfirmed is
+// the number of admitted publishes that the broker has not confirmed yet.
+func (e *depthEstimate) startPoll(now, unconfirmed int64) bool {
+	if e.polling || now < e.nextPoll {
+		return false
+	}
+	e.polling, e.racing = true, unconfirmed
+	return true
+}
+
+// finishPoll applies the result of a poll. The true depth lies between polled and polled
+// plus the racing publishes, so an estimate within that range is kept.
+func (e *depthEstimate) finishPoll(now, polled int64, err error) {
+	e.polling, e.nextPoll = false, now+depthPollInterval
+	if err == nil {
+		e.messages = min(max(e.messages, polled), polled+e.racing)
+	}
+}

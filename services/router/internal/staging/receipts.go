@@ -1,0 +1,108 @@
+package staging
+
+import (
+	"cmp"
+	"encoding/json"
+	"log/slog"
+	"slices"
+
+	"github.com/google/uuid"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// Receipts replies to stored publishes.
+type Receipts struct {
+	Log    *slog.Logger
+	Stores *stores.Set
+	// Send publishes data and does not retain it.
+	Send func(subject string, data []byte) error
+	// BuiltinDurability returns the durability of a commit to the ledger.
+	BuiltinDurability func(queue string) string
+
+	buffer []byte
+}
+
+// ack sends the receipt of a publish.
+func (rc *Receipts) ack(p *Publication, r broker.Receipt, listeners int) {
+	if p.Span != nil {
+		tracing.EndPublish(p.Span, uuid.UUID(r.ID).String(), nil)
+	}
+	if p.Reply == "" {
+		return
+	}
+	if p.IsCall {
+		rc.replyToCall(p, uuid.UUID(r.ID))
+		return
+	}
+	rc.buffer = rc.ackTemplateFor(p).AppendAck(rc.buffer[:0], r, cmp.Or(p.durability, protocol.DurabilityNone), listeners)
+	if err := rc.Send(p.Reply, rc.buffer); err != nil {
+		rc.Log.Debug("failed to send publish receipt", "error", err)
+	}
+}
+
+// replyToCall replies to a call whose message has been stored.
+func (rc *Receipts) replyToCall(p *Publication, id uuid.UUID) {
+	body, err := []byte("null"), error(nil)
+	if p.Route.NamedQueue != "" {
+		body, err = json.Marshal(protocol.EnqueueReply{ReceiptID: cmp.Or(p.ReceiptID, id.String())})
+	}
+	if err == nil {
+		err = rc.Send(p.Reply, body)
+	}
+	if err != nil {
+		rc.Log.Debug("failed to reply to call", "error", err)
+	}
+}
+
+// ackTemplateFor returns the template of the broker that stored p. If nothing was stored, it
+// returns that of the topic's broker.
+func (rc *Receipts) ackTemplateFor(p *Publication) *stores.AckTemplate {
+	store := p.receiptStore
+	if store == nil && len(rc.Stores.Remotes) > 0 && p.Route.Topic != "" {
+		if r := rc.Stores.Active(rc.Stores.Placement.Routing.BrokerForTopic(p.Route.Topic)); r != nil {
+			return &r.AckTemplate
+		}
+	}
+	for _, r := range rc.Stores.Remotes {
+		if r.Store == store {
+			return &r.AckTemplate
+		}
+	}
+	return &stores.BuiltinAckTemplate
+}
+
+// durabilityLevels lists the receipt values from weakest to strongest.
+var durabilityLevels = []string{
+	protocol.DurabilityNone, protocol.DurabilityMemory, protocol.DurabilityInterval,
+	protocol.DurabilityReplicated, protocol.DurabilityFsync,
+}
+
+// weaker returns the weaker of two durability levels, or b if a is empty.
+func weaker(a, b string) string {
+	if a == "" || a == b || slices.Index(durabilityLevels, b) < slices.Index(durabilityLevels, a) {
+		return b
+	}
+	return a
+}
+
+// recordDurability accounts for the copies that p.currentStore has just confirmed. The receipt
+// reports the weakest copy.
+func (rc *Receipts) recordDurability(p *Publication) {
+	r := rc.Stores.RemoteOfStore(p.currentStore)
+	switch {
+	case p.currentStore == rc.Stores.Builtin:
+		p.durability = weaker(p.durability, rc.BuiltinDurability(""))
+	case r == nil: // the broker was detached meanwhile, so nothing can be promised
+		p.durability = protocol.DurabilityNone
+	case p.Route.Topic == "":
+		p.durability = r.Durability(p.Route.Queue)
+	default:
+		for _, q := range p.targets {
+			p.durability = weaker(p.durability, r.Durability(q.Name))
+		}
+	}
+}

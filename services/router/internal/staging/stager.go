@@ -1,0 +1,264 @@
+// Package staging admits a shard's publishes, passes them to their stores and sends their receipts.
+package staging
+
+import (
+	"cmp"
+
+	"github.com/waybill-mq/waybill/internal/lease"
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/filter"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/migrate"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+	"github.com/waybill-mq/waybill/services/router/internal/topic"
+)
+
+// Publication is the state of one publish from its submission until it is stored or refused.
+type Publication struct {
+	publish.Request
+
+	targets        []*queue.Queue // queues that receive a topic publish; set when it is staged
+	remainingParts []publishPart  // parts of a topic publish that are not stored yet
+	filtered       []*queue.Queue // queues whose filters rejected it
+	stagedAt       ledger.Key     // stores.Set.LastKey when it was staged; comparable to segment.Since
+	segmentID      ledger.Key     // see migrate.Segments.PublishTag
+	receiptStore   broker.Store   // the first store that it was sent to; nil if none
+	currentStore   broker.Store   // the store that is currently storing it
+	durability     string         // of the weakest confirmed copy; empty if nothing was stored
+}
+
+// Ledger is the part of ledger.Ledger that this package uses.
+type Ledger interface {
+	Count(queueName string, c ledger.Counter, n uint64)
+	Live() (messages, bytes int64)
+	Usage(now int64) protocol.Usage
+}
+
+// Stager passes publishes to the stores of their queues and replies when they are stored.
+type Stager struct {
+	Clock *clock.Tick
+	// Tracer is nil if tracing is disabled.
+	Tracer    *tracing.Tracer
+	Ledger    Ledger
+	Replier   *publish.Replier
+	Stores    *stores.Set
+	Queues    *queue.Table
+	Jobs      *queue.JobRouter
+	Bindings  *topic.Bindings
+	Segments  *migrate.Segments
+	Admission *Admission
+	Receipts  *Receipts
+	// LeaseState returns the state of this router's lease on the shard.
+	LeaseState func() lease.State
+	// CheckOpen returns an error if a queue's execution is closed.
+	CheckOpen func(queueName string) error
+	// DeleteQueue deletes the shard's state for a queue.
+	DeleteQueue func(name string) bool
+
+	producers producerTable
+	// held lists the publishes that wait while segment metadata is uncommitted, because a crash would
+	// otherwise lose the order of the segments.
+	held     []*Publication
+	document filter.Document // reused to parse payloads
+	copies   []broker.Copy   // reused by resolveCopies
+}
+
+// Submit stages the publish, or refuses it.
+func (st *Stager) Submit(p *Publication) {
+	if st.Segments.HasUncommitted() {
+		st.held = append(st.held, p)
+		return
+	}
+	st.Admission.Unreserve(p.Size)
+	err := st.producers.admit(p.Stamp, p.Route, st.Clock.Wall)
+	if err == nil {
+		if err = st.stage(p); err != nil {
+			st.producers.fail(p.Stamp, p.Route, err)
+		}
+	}
+	if err != nil && p.Rejection == nil {
+		st.Replier.Refuse(&p.Request, err)
+	}
+}
+
+// ReleaseHeld submits the publishes that were held back.
+func (st *Stager) ReleaseHeld() {
+	held := st.held
+	st.held = nil
+	for _, p := range held {
+		st.Submit(p)
+	}
+}
+
+// RefuseAll refuses the held publishes, and those among the tags of unwritten records, because the
+// shard has closed.
+func (st *Stager) RefuseAll(tags []any) {
+	for _, tag := range tags {
+		if p, ok := tag.(*Publication); ok {
+			st.Replier.Refuse(&p.Request, publish.ErrShardMoving)
+		}
+	}
+	for _, p := range st.held {
+		st.Replier.Refuse(&p.Request, publish.ErrShardMoving)
+	}
+	st.held = nil
+}
+
+func (st *Stager) stage(p *Publication) error {
+	switch {
+	case p.Rejection != nil:
+		return p.Rejection
+	case st.Queues.Draining:
+		return publish.ErrDraining
+	case len(st.Stores.Remotes) > 0 && st.LeaseState() != lease.Held:
+		return publish.ErrNoLease // the log rejects a former owner's writes, but a remote broker does not
+	}
+	if p.Route.Topic != "" {
+		return st.stageTopic(p)
+	}
+	if err := st.CheckOpen(p.Route.Queue); err != nil {
+		return err
+	}
+	q := st.queueForRoute(p.Route)
+	if err := st.Jobs.EnsureDefined(q); err != nil {
+		return err
+	}
+	if err := cmp.Or(st.checkQueueSupport(q, p), st.Admission.admit(p, q)); err != nil {
+		if q.Stored == nil && q.Jobs == nil && !st.Segments.IsMigrating(q) && !q.HasOptions() && !st.Stores.IsOnRemote(q.Name) {
+			st.DeleteQueue(q.Name) // refused publishes to new queues must not use up memory
+		}
+		return err
+	}
+	st.applyPriorityField(p, q)
+	p.stagedAt, p.segmentID = st.Stores.LastKey(), st.Segments.PublishTag(q)
+	out := broker.Publish{Message: &p.Message, Queue: q.Name, Due: p.Due, Spans: p.spanRef(st.Tracer), Dedup: p.Dedup, Segment: p.segmentID, Tag: p}
+	p.receiptStore = st.Stores.DedupStore(out, publishStore(st.Stores, q, p.Due))
+	p.currentStore = p.receiptStore
+	if err := p.receiptStore.Publish(out); err != nil {
+		return err
+	}
+	st.Admission.addStaged(q, 1, p.Size)
+	st.Stores.AddPendingPublishes(p.currentStore, 1)
+	return nil
+}
+
+// queueForRoute returns r's queue and caches it in r.
+func (st *Stager) queueForRoute(r *publish.Route) *queue.Queue {
+	q, ok := r.ShardState.(*queue.Queue)
+	if !ok || !st.Queues.Owns(q) {
+		q = st.Queues.GetOrCreate(r.Queue)
+		r.ShardState = q
+	}
+	return q
+}
+
+// publishStore returns the store for a publish. Scheduled messages always go to builtin.
+func publishStore(set *stores.Set, q *queue.Queue, due int64) broker.Store {
+	if due > 0 {
+		return set.Builtin
+	}
+	return q.Store
+}
+
+// checkQueueSupport returns an error if p needs a feature that the queue's broker lacks.
+func (st *Stager) checkQueueSupport(q *queue.Queue, p *Publication) error {
+	r := q.Remote()
+	if r == nil {
+		return nil
+	}
+	return checkPublishSupport(r, p)
+}
+
+func checkPublishSupport(r *stores.Remote, p *Publication) error {
+	var features []broker.Feature
+	if p.Route.Topic == "" {
+		features = append(features, broker.FeatureQueue)
+	}
+	if p.Due > 0 {
+		features = append(features, broker.FeatureScheduling)
+	}
+	if p.Dedup != "" {
+		features = append(features, broker.FeatureDedup)
+	}
+	return broker.CheckSupport(r.Info(), features...)
+}
+
+// hasPriorities reports whether q is a remote queue with priorities. It also checks the broker's
+// queue, because the subscriber that requested priorities may not be registered.
+func (st *Stager) hasPriorities(q *queue.Queue) bool {
+	if !q.IsRemote() {
+		return false
+	}
+	r := q.Remote()
+	return q.Policy.MaxPriority > 0 || r != nil && r.Store.MaxPriority(q.Name) > 0
+}
+
+// applyPriorityField sets the priority of a publish that has none from a field of its payload. It
+// does so only if a target queue has priorities and its broker is configured with a priority field.
+func (st *Stager) applyPriorityField(p *Publication, queues ...*queue.Queue) {
+	for _, q := range queues {
+		if p.Message.Priority > 0 {
+			return
+		}
+		if q.Jobs != nil || !st.hasPriorities(q) {
+			continue
+		}
+		if field := q.Defaults().PriorityField; field != "" {
+			p.Message.Priority = publish.ParsePriority(st.document.Input(p.Message.Body).Member(field))
+		}
+	}
+}
+
+// OnStored acknowledges a publish that a store has confirmed.
+func (st *Stager) OnStored(tag any, r broker.Receipt) {
+	p, ok := tag.(*Publication)
+	if !ok {
+		return
+	}
+	st.Receipts.recordDurability(p)
+	st.Stores.AddPendingPublishes(p.currentStore, -1)
+	if p.Route.Topic != "" {
+		st.onPartStored(p, r)
+		return
+	}
+	q := st.queueForRoute(p.Route)
+	st.Admission.addStaged(q, -1, -p.Size)
+	st.Segments.OnPublishFinished(q, p.stagedAt)
+	if r.Duplicate {
+		st.Queues.Count(q, ledger.Deduplicated)
+	}
+	st.Receipts.ack(p, r, len(q.Consumers))
+}
+
+// OnRejected replies with an error to a publish that a store did not accept.
+func (st *Stager) OnRejected(tag any, err error) {
+	p, ok := tag.(*Publication)
+	if !ok {
+		return
+	}
+	st.Stores.AddPendingPublishes(p.currentStore, -1)
+	if p.Route.Topic != "" {
+		st.finishTopicPublish(p)
+	} else {
+		q := st.queueForRoute(p.Route)
+		st.Admission.addStaged(q, -1, -p.Size)
+		st.Segments.OnPublishFinished(q, p.stagedAt)
+	}
+	st.producers.fail(p.Stamp, p.Route, err)
+	st.Replier.Refuse(&p.Request, err)
+}
+
+// spanRef returns the span reference to store with a message that may be delayed before its first
+// attempt, so that the delay can be traced. It returns "" if the message is not sampled or cannot
+// be delayed.
+func (p *Publication) spanRef(t *tracing.Tracer) string {
+	if t == nil || p.Due == 0 && len(p.targets) == 0 || !tracing.Sampled(p.Message.Headers) {
+		return "" // topic publishes need a reference, because an observer may add an initial delay
+	}
+	return tracing.Ref(tracing.Parent(p.Message.Headers))
+}

@@ -1,0 +1,138 @@
+package staging
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/lease"
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/limits"
+	"github.com/waybill-mq/waybill/services/router/internal/migrate"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+	"github.com/waybill-mq/waybill/services/router/internal/topic"
+)
+
+type fixture struct {
+	*shardtest.Fixture
+	stager   Stager
+	segments migrate.Segments
+
+	replies []string
+	lease   lease.State
+}
+
+func newFixture(t *testing.T, l limits.Limits) *fixture {
+	t.Helper()
+	f := &fixture{Fixture: shardtest.New(t), lease: lease.Held}
+	f.segments = migrate.Segments{Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnCommitted: f.stager.ReleaseHeld}
+	bindings := &topic.Bindings{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, OnBound: func(*queue.Queue) {}}
+	admission := &Admission{Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores}
+	admission.Limits = limits.NewEnforcer(l, 1<<30, admission.Load)
+	admission.Usage = admission.Limits.Tracker.Own("shard")
+	f.stager = Stager{
+		Clock: &f.Clock, Ledger: f.Ledger, Replier: publish.NewReplier(f, f.Log), Stores: &f.Stores, Queues: &f.Queues, Jobs: &f.Jobs,
+		Bindings: bindings, Segments: &f.segments, Admission: admission, LeaseState: func() lease.State { return f.lease },
+		CheckOpen: func(string) error { return nil }, DeleteQueue: func(string) bool { return true },
+		Receipts: &Receipts{
+			Stores: &f.Stores, BuiltinDurability: func(string) string { return protocol.DurabilityFsync },
+			Send: func(_ string, data []byte) error { return f.PublishMsg(&nats.Msg{Data: data}) },
+		},
+	}
+	f.Consumers.OnConsumerAttached = bindings.OnConsumerAttached
+	f.segments.Restore()
+	bindings.Restore()
+	return f
+}
+
+func (f *fixture) PublishMsg(m *nats.Msg) error {
+	f.replies = append(f.replies, string(m.Data))
+	return nil
+}
+
+func (f *fixture) submit(to publish.Route, dedup string) {
+	f.stager.Submit(&Publication{Request: publish.Request{Route: &to, Reply: "reply", Dedup: dedup, Message: message.Message{Body: []byte(`{"k":1}`)}}})
+}
+
+// wantReply checks that there was one reply since the last call, and that it contains all parts.
+func (f *fixture) wantReply(t *testing.T, parts ...string) {
+	t.Helper()
+	for _, part := range parts {
+		if len(f.replies) != 1 || !strings.Contains(f.replies[0], part) {
+			t.Errorf("got the replies %q, want one that contains %q", f.replies, part)
+		}
+	}
+	f.replies = nil
+}
+
+func TestStager_RepliesOnlyWhenStored(t *testing.T) {
+	f := newFixture(t, limits.Limits{})
+	f.submit(publish.Route{Queue: "q"}, "")
+	f.submit(publish.Route{Queue: "q"}, "")
+	shardtest.Equal(t, "replies before the commit", len(f.replies), 0)
+	f.stager.OnStored(f.Builtin.Published[0].Tag, broker.Receipt{Seq: 7})
+	f.wantReply(t, `"seq":7`, `"broker":"builtin"`, `"durability":"fsync"`)
+	f.stager.OnRejected(f.Builtin.Published[1].Tag, protocol.Errorf(protocol.CodeTimeout, "unconfirmed"))
+	f.wantReply(t, "unconfirmed")
+	shardtest.Equal(t, "staged", f.Queues.Lookup("q").Staged, 0)
+}
+
+func TestAdmission_CountsStagedPublishesButAdmitsRepeats(t *testing.T) {
+	f := newFixture(t, limits.Limits{QueueMessages: 1})
+	f.submit(publish.Route{Queue: "q"}, "first")
+	f.submit(publish.Route{Queue: "q"}, "second")
+	f.wantReply(t, string(protocol.CodeQuotaExceeded))
+	f.submit(publish.Route{Queue: "q"}, "first")
+	shardtest.Equal(t, "publishes passed to the store", len(f.Builtin.Published), 2)
+}
+
+func TestStager_RefusesRemotePublishWithoutLease(t *testing.T) {
+	f, b := newFixture(t, limits.Limits{}), shardtest.NewBroker("b")
+	f.UseBroker(b)
+	f.lease = lease.Expired
+	f.submit(publish.Route{Queue: "q"}, "")
+	f.wantReply(t, "lease")
+	shardtest.Equal(t, "publishes passed to the broker", len(b.Store.Published), 0)
+}
+
+func TestStager_StoresTopicRemoteFirstAndReportsWeakestCopy(t *testing.T) {
+	f, b := newFixture(t, limits.Limits{}), shardtest.NewBroker("b")
+	f.UseBroker(b)
+	f.Subscribe("listener", protocol.Subscription{Queue: shardtest.Listener})
+	f.Subscribe("observer", protocol.Subscription{Queue: shardtest.Observer})
+	f.submit(publish.Route{Topic: "t"}, "")
+	shardtest.Equal(t, "builtin parts before the broker confirms", len(f.Builtin.Published), 0)
+	f.stager.OnStored(b.Store.Published[0].Tag, broker.Receipt{})
+	shardtest.Equal(t, "replies before the last part", len(f.replies), 0)
+	f.stager.OnStored(f.Builtin.Published[0].Tag, broker.Receipt{})
+	f.wantReply(t, `"broker":"b"`, `"durability":"`+protocol.DurabilityInterval, `"listeners":2`)
+}
+
+func TestStager_DoesNotStoreFilteredTopicMessage(t *testing.T) {
+	f := newFixture(t, limits.Limits{})
+	sub := protocol.Subscription{Queue: shardtest.Observer}
+	sub.Filters = []byte(`{"k":2}`)
+	f.Subscribe("w", sub)
+	f.Queues.MarkWorkersLoaded()
+	f.submit(publish.Route{Topic: "t"}, "")
+	f.wantReply(t, `"durability":"none"`, `"listeners":1`)
+	shardtest.Equal(t, "filtered", f.Count(sub.Queue, ledger.Filtered), 1)
+}
+
+func TestStager_HoldsPublishesWhileSegmentsAreUncommitted(t *testing.T) {
+	f, previous := newFixture(t, limits.Limits{}), shardtest.NewBroker("previous")
+	q := f.Queues.GetOrCreate("q")
+	f.UseBroker(previous)
+	previous.Store.Declared["q"] = true
+	f.segments.Refresh(q)
+	f.submit(publish.Route{Queue: "q"}, "")
+	shardtest.Equal(t, "publishes before the commit", len(f.Builtin.Published), 0)
+	f.Ledger.Commit()
+	shardtest.Equal(t, "publishes after the commit", len(f.Builtin.Published), 1)
+}

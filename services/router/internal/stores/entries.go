@@ -1,0 +1,140 @@
+package stores
+
+import (
+	"context"
+	"iter"
+	"slices"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+)
+
+// IsRemote reports whether e is stored on a remote broker.
+func IsRemote(e *broker.Entry) bool { return e.Key&broker.RemoteKey != 0 }
+
+// Entry returns the live entry with key k, or nil.
+func (ss *Set) Entry(k ledger.Key) *broker.Entry {
+	if k&broker.RemoteKey == 0 {
+		return ss.Ledger.Entry(k)
+	}
+	for _, r := range ss.Remotes {
+		if e := r.Store.Entry(k); e != nil {
+			return e
+		}
+	}
+	return nil
+}
+
+// EntriesIn iterates over the live entries of the matching queues in all stores.
+func (ss *Set) EntriesIn(match func(q *ledger.Queue) bool) iter.Seq[*broker.Entry] {
+	return func(yield func(*broker.Entry) bool) {
+		for e := range ss.Ledger.EntriesIn(match) {
+			if !yield(e) {
+				return
+			}
+		}
+		for _, r := range ss.Remotes {
+			for e := range r.Store.Entries() {
+				if match(e.Queue) && !yield(e) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// EntriesOf iterates over the live entries of a queue in all stores.
+func (ss *Set) EntriesOf(name string) iter.Seq[*broker.Entry] {
+	return ss.EntriesIn(func(at *ledger.Queue) bool { return at.Name == name })
+}
+
+// IsOnRemote reports whether a remote broker may hold messages of the queue.
+func (ss *Set) IsOnRemote(name string) bool {
+	return slices.ContainsFunc(ss.Remotes, func(r *Remote) bool { return r.Store.HasQueue(name) })
+}
+
+// LiveCount returns the number of unsettled messages of a queue that the shard has received from
+// remote brokers.
+func (ss *Set) LiveCount(name string) (n int) {
+	for _, r := range ss.Remotes {
+		n += r.Store.LiveCount(name)
+	}
+	return n
+}
+
+// TraceState returns e's span references and the time of its last failure.
+func (ss *Set) TraceState(e *broker.Entry) (spans string, lastFailure int64) {
+	if !IsRemote(e) {
+		return ss.Ledger.TraceState(e)
+	}
+	meta := ss.Of(e).Meta(e)
+	return meta.Spans, meta.LastFailure
+}
+
+// LiveHistories returns the histories of the received remote entries with the given id.
+func (ss *Set) LiveHistories(id protocol.MessageID) (all []*ledger.EntryHistory) {
+	for _, r := range ss.Remotes {
+		s := r.Store
+		for e := range s.Entries() {
+			if m := s.Message(e); e.ID == id && m != nil {
+				all = append(all, &ledger.EntryHistory{Ledger: ss.ShardName, Key: e.Key, Message: m, Meta: s.Meta(e)})
+			}
+		}
+	}
+	return all
+}
+
+// RemoteQueues returns snapshots of the shard's matching remote queues. It leaves ExecutionClosed and
+// Consumed unset.
+func (ss *Set) RemoteQueues(match func(queue string) bool) (all []brokerpool.Queue) {
+	for _, r := range ss.Remotes {
+		for queue, delays := range r.Store.Queues() {
+			if match(queue) {
+				all = append(all, brokerpool.Queue{
+					Broker: r.Broker, QueueName: queue, Delays: delays, Live: int64(r.Store.LiveCount(queue)), InTransit: int64(r.Store.InTransit(queue)),
+				})
+			}
+		}
+	}
+	return all
+}
+
+// QueryDepth queries a queue's depth in the background and calls done on the shard's goroutine.
+func (ss *Set) QueryDepth(r *Remote, name string, done func(driver.Depth, error)) {
+	delays := r.Delays(name)
+	ss.Spawn(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), brokerpool.QueryTimeout)
+		defer cancel()
+		depth, err := r.Depth(ctx, name, delays)
+		ss.Post(func() { done(depth, err) })
+	})
+}
+
+// detachedStore is a no-op store for an entry that has been returned to its broker.
+type detachedStore struct{}
+
+func (detachedStore) Publish(broker.Publish) error { return publish.ErrShardMoving }
+
+func (detachedStore) IsDuplicate(broker.Publish) bool { return false }
+
+func (detachedStore) Demand(string, broker.Demand) {}
+
+func (detachedStore) Message(*broker.Entry) *broker.Message { return nil }
+
+func (detachedStore) Load([]*broker.Entry) {}
+
+func (detachedStore) Meta(e *broker.Entry) broker.Meta { return broker.Meta{Queue: e.Queue.Name} }
+
+func (detachedStore) Settle(*broker.Entry, broker.Counter) {}
+
+func (detachedStore) SettleSync(*broker.Entry, broker.Counter) {}
+
+func (detachedStore) Return(*broker.Entry, broker.Meta) bool { return false }
+
+func (detachedStore) Retry(*broker.Entry, broker.Meta) bool { return false }
+
+func (detachedStore) DeadLetter(*broker.Entry, broker.Meta) bool { return false }

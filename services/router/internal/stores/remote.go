@@ -1,0 +1,71 @@
+package stores
+
+import (
+	"strconv"
+
+	"github.com/google/uuid"
+
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+)
+
+// Remote is a shard's attachment to a remote broker.
+type Remote struct {
+	*brokerpool.Broker
+	Store       broker.RemoteStore
+	AckTemplate AckTemplate
+	Caps        driver.Capabilities
+	// CheckingEmpty holds the queues that are being checked for deletion. PausedQueues holds those
+	// whose consumption is paused for a drain check.
+	CheckingEmpty, PausedQueues map[string]bool
+	PendingPublishes            int // sent but not confirmed
+	// Detaching is set when the placement no longer uses this connection. It is detached when it
+	// has no unsettled messages, or at DetachDeadline.
+	Detaching      bool
+	DetachDeadline int64
+}
+
+// Delays returns the retry delays, in milliseconds, that a queue has used on the broker.
+func (r *Remote) Delays(name string) []int64 {
+	for queue, delays := range r.Store.Queues() {
+		if queue == name {
+			return delays
+		}
+	}
+	return nil
+}
+
+// AckTemplate holds the pre-encoded, broker-specific parts of a publish receipt.
+type AckTemplate struct {
+	stream string // precedes the sequence number
+	broker string // between the message id and the durability
+}
+
+// BuiltinAckTemplate is the template for publishes to the builtin broker.
+var BuiltinAckTemplate = newAckTemplate(builtin.Name)
+
+func newAckTemplate(name string) AckTemplate {
+	return AckTemplate{
+		stream: `{"stream":"WAYBILL_` + name + `","seq":`,
+		broker: `","broker":"` + name + `","durability":"`,
+	}
+}
+
+// AppendAck appends a protocol.PublishAck as JSON. It avoids encoding/json because it runs for
+// every message.
+func (w *AckTemplate) AppendAck(b []byte, r broker.Receipt, durability string, listeners int) []byte {
+	b = append(b, w.stream...)
+	b = strconv.AppendUint(b, r.Seq, 10)
+	if r.Duplicate {
+		b = append(b, `,"duplicate":true`...)
+	}
+	b = append(b, `,"message_id":"`...)
+	b = append(b, uuid.UUID(r.ID).String()...)
+	b = append(b, w.broker...)
+	b = append(b, durability...)
+	b = append(b, `","listeners":`...)
+	b = strconv.AppendInt(b, int64(listeners), 10)
+	return append(b, '}')
+}

@@ -1,0 +1,232 @@
+// Package stores finds the store, builtin or remote, that holds each of a shard's queues and
+// entries.
+package stores
+
+import (
+	"iter"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/builtin"
+	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
+)
+
+// Ledger is the part of ledger.Ledger that this package uses.
+type Ledger interface {
+	EntriesIn(in func(q *ledger.Queue) bool) iter.Seq[*ledger.Entry]
+	Entry(k ledger.Key) *ledger.Entry
+	TraceState(e *ledger.Entry) (spans string, lastFailure int64)
+}
+
+// Set holds a shard's builtin store and its stores on remote brokers.
+type Set struct {
+	ShardName string
+	Ledger    Ledger
+	// Spawn runs f on a goroutine that the router waits for.
+	Spawn func(f func())
+	// Post runs f on the shard's goroutine, unless the shard has closed.
+	Post func(f func()) bool
+	// OpenStore creates the shard's store on b.
+	OpenStore func(b *brokerpool.Broker) broker.RemoteStore
+
+	Builtin   broker.Store
+	Remotes   []*Remote
+	Placement *brokerpool.Placement
+
+	lastRemoteKey ledger.Key // the last key that NextKey allocated
+}
+
+// Open sets the builtin store and the first placement. epoch is that of the shard's ledger.
+func (ss *Set) Open(builtin broker.Store, p *brokerpool.Placement, epoch uint64) {
+	ss.Builtin, ss.Placement = builtin, p
+	ss.lastRemoteKey = broker.RemoteKey | ledger.Key(epoch&(1<<(63-keyEpochShift)-1))<<keyEpochShift
+}
+
+// Attach opens a store on each broker of the placement that the shard is not attached to
+// yet.
+func (ss *Set) Attach() {
+	for _, b := range ss.Placement.Connected {
+		name := ss.Placement.NameOf(b.ID)
+		if r := ss.Active(b.ID); r != nil && r.Broker == b {
+			r.AckTemplate = newAckTemplate(name)
+			continue
+		}
+		store := ss.OpenStore(b)
+		b.AttachedShards.Add(1)
+		ss.Remotes = append(ss.Remotes, &Remote{
+			Broker: b, Store: store, AckTemplate: newAckTemplate(name), Caps: b.Capabilities(),
+			CheckingEmpty: make(map[string]bool), PausedQueues: make(map[string]bool),
+		})
+	}
+}
+
+// Close closes all remote stores.
+func (ss *Set) Close() {
+	for _, r := range ss.Remotes {
+		r.Store.Close()
+		r.AttachedShards.Add(-1)
+	}
+	ss.Remotes = nil
+}
+
+// Active returns the attachment to a broker, or nil if there is none or it is being detached.
+func (ss *Set) Active(id string) *Remote {
+	for _, r := range ss.Remotes {
+		if r.ID == id && !r.Detaching {
+			return r
+		}
+	}
+	return nil
+}
+
+// RemotesByID returns the shard's attachments to a broker. There are two while a reconfigured
+// broker's old connection is being replaced.
+func (ss *Set) RemotesByID(id string) (all []*Remote) {
+	for _, r := range ss.Remotes {
+		if r.ID == id {
+			all = append(all, r)
+		}
+	}
+	return all
+}
+
+// ForQueue returns the store that the placement assigns to a queue.
+func (ss *Set) ForQueue(name string, kind scope.Kind) broker.Store {
+	if len(ss.Remotes) == 0 {
+		return ss.Builtin
+	}
+	r := ss.Active(ss.Placement.Routing.BrokerForQueue(name))
+	if r == nil || kind == scope.KindListener && !r.Caps.TopicsOnly {
+		return ss.Builtin
+	}
+	return r.Store
+}
+
+// Of returns the store that holds e.
+func (ss *Set) Of(e *broker.Entry) broker.Store {
+	if !IsRemote(e) {
+		return ss.Builtin
+	}
+	if r := ss.RemoteOf(e); r != nil {
+		return r.Store
+	}
+	return detachedStore{}
+}
+
+// ByID returns the shard's store on a broker, or nil.
+func (ss *Set) ByID(id string) broker.Store {
+	if r := ss.Active(id); r != nil {
+		return r.Store
+	}
+	if id == builtin.Name {
+		return ss.Builtin
+	}
+	return nil
+}
+
+// BrokerIDOf returns the id of a store's broker, or "" if the broker was detached.
+func (ss *Set) BrokerIDOf(s broker.Store) string {
+	if r := ss.RemoteOfStore(s); r != nil {
+		return r.ID
+	}
+	if s == ss.Builtin {
+		return builtin.Name
+	}
+	return ""
+}
+
+// RemoteOfStore returns the remote broker that s belongs to, or nil for builtin.
+func (ss *Set) RemoteOfStore(s broker.Store) *Remote {
+	for _, r := range ss.Remotes {
+		if r.Store == s {
+			return r
+		}
+	}
+	return nil
+}
+
+// RemoteOf returns the remote broker that holds e, or nil.
+func (ss *Set) RemoteOf(e *broker.Entry) *Remote {
+	if !IsRemote(e) {
+		return nil
+	}
+	for _, r := range ss.Remotes {
+		if r.Store.Entry(e.Key) == e {
+			return r
+		}
+	}
+	return nil
+}
+
+// PubSubRemote returns the topic's broker if it is a pure pub/sub broker, and nil otherwise. Such a
+// broker receives every publish, because it may have external subscribers.
+func (ss *Set) PubSubRemote(topic string) *Remote {
+	if len(ss.Remotes) == 0 {
+		return nil
+	}
+	r := ss.Active(ss.Placement.Routing.BrokerForTopic(topic))
+	if r == nil || !r.Caps.TopicsOnly {
+		return nil
+	}
+	return r
+}
+
+// RemoteWithoutDLQ returns the broker of the queue or topic if it has no DLQ, and nil otherwise.
+func (ss *Set) RemoteWithoutDLQ(queue, topic string) *Remote {
+	if len(ss.Remotes) == 0 || queue == "" && topic == "" {
+		return nil
+	}
+	id := ss.Placement.Routing.BrokerForTopic(topic)
+	if queue != "" {
+		id = ss.Placement.Routing.BrokerForQueue(queue)
+	}
+	if r := ss.Active(id); r != nil && !r.Caps.DeadLetters {
+		return r
+	}
+	return nil
+}
+
+// DedupStore returns the store that has already accepted p's deduplication id, so that it can
+// report the duplicate. If there is none, it returns to.
+func (ss *Set) DedupStore(p broker.Publish, to broker.Store) broker.Store {
+	if p.Dedup == "" || len(ss.Remotes) == 0 || to.IsDuplicate(p) {
+		return to
+	}
+	if ss.Builtin.IsDuplicate(p) {
+		return ss.Builtin
+	}
+	for _, r := range ss.Remotes {
+		if r.Store.IsDuplicate(p) {
+			return r.Store
+		}
+	}
+	return to
+}
+
+// AddPendingPublishes adds n to the number of unconfirmed publishes of a remote store.
+func (ss *Set) AddPendingPublishes(at broker.Store, n int) {
+	for _, r := range ss.Remotes {
+		if r.Store == at {
+			r.PendingPublishes += n
+		}
+	}
+}
+
+// keyEpochShift is the bit position of the shard's epoch in a remote entry's key. Including the
+// epoch makes keys unique across owners.
+const keyEpochShift = 40
+
+// NextKey allocates the key for an entry received from a remote broker.
+func (ss *Set) NextKey() ledger.Key {
+	ss.lastRemoteKey++
+	return ss.lastRemoteKey
+}
+
+// LastKey returns the last key that NextKey allocated.
+func (ss *Set) LastKey() ledger.Key { return ss.lastRemoteKey }
+
+// IsFromPreviousOwner reports whether another owner of the shard allocated k for a remote entry.
+func (ss *Set) IsFromPreviousOwner(k ledger.Key) bool {
+	return k&broker.RemoteKey != 0 && k>>keyEpochShift != ss.lastRemoteKey>>keyEpochShift
+}

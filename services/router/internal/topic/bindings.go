@@ -1,0 +1,327 @@
+// Package topic binds subscribers' queues to topics and unbinds them when their retention ends.
+package topic
+
+import (
+	"encoding/json"
+	"iter"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
+)
+
+// binding records that a queue receives its topic. It is stored as ledger metadata, so it survives
+// a failover.
+type binding struct {
+	BoundAt time.Time `json:"bound_at"`
+	// DetachedAt is when the queue lost its last consumer. It is zero while the queue has one.
+	DetachedAt time.Time `json:"detached_at,omitzero"`
+	// Until is when a queue without consumers stops receiving its topic. It is zero if the
+	// retention is unlimited.
+	Until time.Time `json:"until,omitzero"`
+	// Ended is set once the retention has expired. The queue keeps its messages but receives no new
+	// ones.
+	Ended bool `json:"ended,omitempty"`
+	// MissedBefore is the part of the missed counter that belongs to a deleted queue of the same name.
+	MissedBefore uint64 `json:"missed_before,omitempty"`
+}
+
+// bindingKeyPrefix, followed by a queue name, is the ledger metadata key of a binding.
+const bindingKeyPrefix = "bind/"
+
+// Ledger is the part of ledger.Ledger that this package uses.
+type Ledger interface {
+	AllMetadata() iter.Seq2[string, []byte]
+	Count(queueName string, c ledger.Counter, n uint64)
+	DeleteQueue(name string)
+	PutMetadata(key string, value []byte, tag any) error
+	Queue(name string) *ledger.Queue
+	Queues() iter.Seq[*ledger.Queue]
+}
+
+// Bindings holds a shard's topics, the bindings of their queues and the timers that end them.
+type Bindings struct {
+	Clock  *clock.Tick
+	Log    *slog.Logger
+	Ledger Ledger
+	Stores *stores.Set
+	Queues *queue.Table
+	// Settings returns the mesh settings.
+	Settings func() protocol.Settings
+	// RefreshedSince reports whether the workers were read from the registry after t.
+	RefreshedSince func(t int64) bool
+	// LastReconnect returns when the workers last became able to reach this router.
+	LastReconnect func() int64
+	// Discard discards e and reports whether it did.
+	Discard func(e *broker.Entry) (discarded bool)
+	// OnBound is called when a queue starts to receive its topic.
+	OnBound func(q *queue.Queue)
+	// DeleteRemoteQueue deletes a queue and its messages from all remote brokers.
+	DeleteRemoteQueue func(name string)
+	// DeleteQueue deletes the shard's state for a queue.
+	DeleteQueue func(name string) bool
+
+	// Waiters holds the requests that wait for bindings to be committed and confirmed.
+	Waiters Waiters
+
+	byQueue map[*queue.Queue]*binding
+	byTopic map[string]*Topic
+	missed  missedTracker
+	// unconfirmed holds restored bindings for which no consumer has been reported since the shard
+	// was opened at openedAt. They lose their consumers once the registry has been read and the
+	// workers have had time to reconnect.
+	unconfirmed map[*queue.Queue]struct{}
+	openedAt    int64
+	// retained holds the queues that receive their topics without a consumer. nextExpiry is the
+	// earliest end of their retention, in Unix nanoseconds.
+	retained        map[*queue.Queue]struct{}
+	nextExpiry      int64
+	deleted         map[*queue.Queue]bool // by an operator
+	pendingDeletes  []pendingDelete
+	deleteScheduled map[*queue.Queue]bool // listed in pendingDeletes
+}
+
+// Restore loads the bindings that previous owners of the shard persisted.
+func (b *Bindings) Restore() {
+	b.unconfirmed, b.openedAt = make(map[*queue.Queue]struct{}), b.Clock.Now
+	b.retained = make(map[*queue.Queue]struct{})
+	b.byQueue, b.byTopic = make(map[*queue.Queue]*binding), make(map[string]*Topic)
+	b.deleted, b.deleteScheduled = make(map[*queue.Queue]bool), make(map[*queue.Queue]bool)
+	b.missed = newMissedTracker(b.Log, func(name string, n uint64) { b.Ledger.Count(name, ledger.Missed, n) })
+	for key, value := range b.Ledger.AllMetadata() {
+		name, found := strings.CutPrefix(key, bindingKeyPrefix)
+		if !found {
+			continue
+		}
+		q := b.Queues.GetOrCreate(name)
+		b.byQueue[q] = new(binding)
+		if err := json.Unmarshal(value, b.byQueue[q]); err != nil {
+			b.Log.Warn("failed to decode topic binding; the queue stays bound", "queue", name, "error", err)
+		}
+		if b.byQueue[q].Ended {
+			b.missed.add(q.Topic, q.Name)
+			b.UnbindIfExpired(q) // the previous owner may have stopped before unbinding
+			continue
+		}
+		b.addToTopic(q)
+		switch {
+		case b.byQueue[q].DetachedAt.IsZero(), q.IsEphemeral():
+			b.unconfirmed[q] = struct{}{}
+		case b.retention(q) != protocol.RetentionForever:
+			b.retain(q)
+		}
+	}
+	for stored := range b.Ledger.Queues() {
+		if n, ok := scope.ParseSubscriber(stored.Name); ok && n.Kind == scope.KindListener {
+			if q := b.Queues.GetOrCreate(stored.Name); b.IsDefunct(q) {
+				b.scheduleQueueDelete(q)
+			}
+		}
+	}
+}
+
+// IsBound reports whether q has a binding, even one whose retention has expired.
+func (b *Bindings) IsBound(q *queue.Queue) bool { return b.byQueue[q] != nil }
+
+// OnConsumerAttached binds q to its topic and cancels its retention timer.
+func (b *Bindings) OnConsumerAttached(q *queue.Queue) {
+	if q.Topic == "" {
+		return
+	}
+	delete(b.unconfirmed, q)
+	delete(b.retained, q)
+	missedBefore := b.missedBefore(q)
+	delete(b.deleted, q)
+	switch {
+	case b.byQueue[q] == nil || b.byQueue[q].Ended:
+		b.byQueue[q] = &binding{BoundAt: time.Unix(0, b.Clock.Wall).UTC(), MissedBefore: missedBefore}
+		b.missed.remove(q.Topic, q.Name)
+		b.addToTopic(q)
+	case !b.byQueue[q].DetachedAt.IsZero():
+		b.byQueue[q].DetachedAt, b.byQueue[q].Until = time.Time{}, time.Time{}
+	default:
+		return
+	}
+	b.persist(q)
+}
+
+// OnConsumerDetached updates the binding of q if q has lost its last consumer. A listener's queue
+// is deleted. An observer's queue keeps receiving its topic for the current retention period,
+// unless its broker stores no messages.
+func (b *Bindings) OnConsumerDetached(q *queue.Queue) {
+	if b.byQueue[q] == nil || len(q.Consumers) > 0 {
+		return
+	}
+	delete(b.unconfirmed, q)
+	switch {
+	case q.Kind == scope.KindListener:
+		b.unbind(q)
+		for e := range b.Stores.EntriesOf(q.Name) {
+			b.Discard(e)
+		}
+		b.scheduleQueueDelete(q)
+	case q.IsEphemeral():
+		b.leaveTopic(q)
+	case b.byQueue[q].DetachedAt.IsZero():
+		b.startRetention(q)
+	}
+}
+
+// OnMigrated binds q on its new broker and restarts its retention.
+func (b *Bindings) OnMigrated(q *queue.Queue) {
+	if x := b.byQueue[q]; x != nil && !x.Ended && !b.leaveTopicIfUnconsumed(q) {
+		b.bindRemote(q)
+		b.restartRetention(q)
+	}
+}
+
+// leaveTopicIfUnconsumed removes q from its topic if q is on a broker that stores no messages and
+// is known to have no consumer. It reports whether q was removed.
+func (b *Bindings) leaveTopicIfUnconsumed(q *queue.Queue) bool {
+	_, unconfirmed := b.unconfirmed[q]
+	shouldLeave := !unconfirmed && q.IsEphemeral() && len(q.Consumers) == 0
+	if shouldLeave {
+		b.leaveTopic(q)
+	}
+	return shouldLeave
+}
+
+// leaveTopic removes q from its topic. The binding is kept as expired while q may still have
+// messages on a previous broker.
+func (b *Bindings) leaveTopic(q *queue.Queue) {
+	mayHold := func(r *stores.Remote) bool { return q.IsPreviousBroker(r) }
+	if slices.ContainsFunc(b.Stores.Remotes, mayHold) || q.Stored != nil && q.Stored.Live > 0 {
+		b.endRetention(q)
+		return
+	}
+	b.unbind(q)
+}
+
+// unbind removes q from its topic and deletes its binding.
+func (b *Bindings) unbind(q *queue.Queue) {
+	delete(b.unconfirmed, q)
+	delete(b.retained, q)
+	if !b.byQueue[q].Ended {
+		b.removeFromTopic(q)
+	}
+	b.missed.remove(q.Topic, q.Name)
+	delete(b.byQueue, q)
+	b.unbindRemote(q)
+	b.persist(q)
+}
+
+func (b *Bindings) persist(q *queue.Queue) {
+	var value []byte // nil deletes the entry
+	if b.byQueue[q] != nil {
+		var err error
+		if value, err = json.Marshal(b.byQueue[q]); err != nil {
+			b.Log.Error("failed to encode topic binding", "queue", q.Name, "error", err)
+			return
+		}
+	}
+	b.Waiters.staged++
+	if err := b.Ledger.PutMetadata(bindingKeyPrefix+q.Name, value, &b.Waiters); err != nil {
+		b.Waiters.committed++ // the entry will never commit, so waiters must not wait for it
+		b.Log.Error("failed to persist topic binding", "queue", q.Name, "error", err)
+	}
+}
+
+// bindRemote binds q to its topic on its remote broker. Waiters are notified when the broker
+// confirms.
+func (b *Bindings) bindRemote(q *queue.Queue) {
+	r := b.Stores.RemoteOfStore(q.Store)
+	if r == nil {
+		return
+	}
+	key := remoteBinding{q, r}
+	if b.Waiters.pendingBinds == nil {
+		b.Waiters.pendingBinds = make(map[remoteBinding]struct{})
+	}
+	b.Waiters.pendingBinds[key] = struct{}{}
+	r.Store.Bind(q.Name, q.Topic, func() { b.Waiters.finishBinds(func(x remoteBinding) bool { return x == key }) })
+}
+
+func (b *Bindings) unbindRemote(q *queue.Queue) {
+	for _, r := range b.Stores.Remotes {
+		r.Store.Unbind(q.Name, q.Topic)
+	}
+}
+
+// Tick expires unconfirmed bindings and retentions, deletes defunct queues and counts missed messages.
+func (b *Bindings) Tick() {
+	b.expireUnconfirmed()
+	b.expireRetentions()
+	b.Waiters.notifyWaiters() // a broker may have become unavailable
+	kept := b.pendingDeletes[:0]
+	for _, x := range b.pendingDeletes {
+		if !b.tryDeleteQueue(x) {
+			kept = append(kept, x)
+		}
+	}
+	clear(b.pendingDeletes[len(kept):])
+	b.pendingDeletes = kept
+	b.missed.tick(b.Clock.Now)
+}
+
+// expireUnconfirmed detaches the restored bindings whose consumers have not reconnected in time.
+// Observers get the configured grace period.
+func (b *Bindings) expireUnconfirmed() {
+	if len(b.unconfirmed) == 0 || b.Clock.Now < b.openedAt+workers.Timeout || !b.RefreshedSince(b.openedAt) {
+		return
+	}
+	settings := b.Settings()
+	inGracePeriod := b.Clock.Now < b.openedAt+int64(settings.ObserverGrace())
+	for q := range b.unconfirmed {
+		if q.Kind == scope.KindListener || !inGracePeriod {
+			b.OnConsumerDetached(q)
+		}
+	}
+}
+
+// NextDeadline returns when tick must run next.
+func (b *Bindings) NextDeadline() int64 {
+	next := clock.Never
+	if len(b.unconfirmed) > 0 {
+		next = max(b.openedAt+workers.Timeout, b.Clock.Now+int64(time.Second))
+	}
+	if len(b.retained) > 0 {
+		wait := b.nextExpiry - b.Clock.Wall
+		if wait <= 0 { // expired, but the registry has not been read yet
+			wait = int64(100 * time.Millisecond)
+		}
+		next = min(next, b.Clock.Now+wait)
+	}
+	if len(b.Waiters.waiting) > 0 && len(b.Waiters.pendingBinds) > 0 {
+		next = min(next, b.Clock.Now+int64(time.Second))
+	}
+	for _, x := range b.pendingDeletes {
+		next = min(next, max(x.notBefore, b.Clock.Now+int64(time.Second)))
+	}
+	return min(next, b.missed.nextDeadline())
+}
+
+// Describe adds q's binding to info, and subtracts the misses of a deleted queue of the same
+// name from its counters.
+func (b *Bindings) Describe(q *queue.Queue, info *protocol.QueueInfo) {
+	if x := b.byQueue[q]; x != nil {
+		info.DetachedAt, info.Receiving = x.DetachedAt, !x.Ended
+		if q.Kind != scope.KindListener {
+			info.Retention, info.RetentionDefault = b.retention(q), q.Options.Retention == ""
+		}
+		if info.Receiving {
+			info.RetainedUntil = x.Until
+		}
+	}
+	if n := info.Counters[protocol.CountMissed]; n > 0 {
+		info.Counters[protocol.CountMissed] = n - min(n, b.missedBefore(q))
+	}
+}

@@ -1,0 +1,59 @@
+package topic
+
+import (
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/internal/clock"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+	"github.com/waybill-mq/waybill/services/router/internal/stores"
+)
+
+// Orphans disposes of the entries that arrive in the queue of a departed listener or a deleted
+// observer.
+type Orphans struct {
+	Clock    *clock.Tick
+	Stores   *stores.Set
+	Queues   *queue.Table
+	Bindings *Bindings
+	// TargetsKnown reports whether the shards of the retry and DLQ services are known.
+	TargetsKnown func() bool
+	// Discard discards e and reports whether it did.
+	Discard func(e *broker.Entry) (discarded bool)
+	// DeadLetter moves e to its broker's DLQ, or to the mesh's if the broker cannot store the copy.
+	DeadLetter func(e *broker.Entry, meta broker.Meta) bool
+
+	waiting []*broker.Entry // to be dead-lettered once the DLQ shards are known
+}
+
+// Add disposes of an entry in a defunct queue. It discards a new message, and dead-letters
+// a redriven one again with an explanation.
+func (op *Orphans) Add(e *broker.Entry, q *queue.Queue) {
+	op.Bindings.scheduleQueueDelete(q)
+	if e.Generation == 0 {
+		op.Discard(e)
+		return
+	}
+	meta := op.Stores.Of(e).Meta(e)
+	meta.Reason, meta.Error = protocol.ReasonListenerGone, "the listener is no longer connected: discard the message, or publish it again"
+	meta.LastFailure, meta.FirstFailure, meta.Due = op.Clock.Wall, op.Clock.Wall, 0
+	if op.DeadLetter(e, meta) {
+		queue.SetState(e, queue.StateSettled)
+		return
+	}
+	queue.SetState(e, queue.StateOrphaned)
+	op.waiting = append(op.waiting, e)
+}
+
+// Tick dead-letters the orphans that arrived before the DLQ shards were known.
+func (op *Orphans) Tick() {
+	if len(op.waiting) == 0 || !op.TargetsKnown() {
+		return
+	}
+	orphans := op.waiting
+	op.waiting = nil
+	for _, e := range orphans {
+		if queue.StateOf(e) == queue.StateOrphaned {
+			op.Add(e, op.Queues.Of(e))
+		}
+	}
+}

@@ -1,0 +1,113 @@
+package topic
+
+import (
+	"math"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/internal/queue"
+)
+
+// retention returns how long the queue keeps receiving its topic without a subscriber.
+func (b *Bindings) retention(q *queue.Queue) protocol.Retention {
+	switch {
+	case q.IsEphemeral():
+		return "0s"
+	case q.Options.Retention != "":
+		return q.Options.Retention
+	case q.IsRemote():
+		return protocol.RetentionForever
+	default:
+		settings := b.Settings()
+		return protocol.Retention(settings.SubscriberRetention().String())
+	}
+}
+
+// startRetention starts the period in which q receives its topic without a consumer.
+func (b *Bindings) startRetention(q *queue.Queue) {
+	b.byQueue[q].DetachedAt = time.Unix(0, b.Clock.Wall).UTC()
+	b.restartRetention(q)
+	if b.byQueue[q].Until.Equal(b.byQueue[q].DetachedAt) { // the retention is zero
+		b.endRetention(q)
+	}
+}
+
+// restartRetention restarts the retention period of a queue without consumers, using the retention
+// of its current broker.
+func (b *Bindings) restartRetention(q *queue.Queue) {
+	if b.byQueue[q].DetachedAt.IsZero() {
+		return
+	}
+	delete(b.retained, q)
+	b.byQueue[q].Until = time.Time{}
+	if period, limited := b.retention(q).Duration(); limited {
+		b.byQueue[q].Until = time.Unix(0, b.Clock.Wall).UTC().Add(period)
+		b.retain(q)
+	}
+	b.persist(q)
+}
+
+// retain tracks q until its retention expires.
+func (b *Bindings) retain(q *queue.Queue) {
+	b.retained[q] = struct{}{}
+	b.nextExpiry = min(b.nextExpiry, b.byQueue[q].Until.UnixNano()) // expireRetentions recomputes the minimum
+}
+
+// expireRetentions ends the retentions that have expired. After a failover or a NATS outage,
+// observers first get a grace period to reconnect.
+func (b *Bindings) expireRetentions() {
+	if len(b.retained) == 0 || b.Clock.Wall < b.nextExpiry {
+		return
+	}
+	unavailable := max(b.openedAt, b.LastReconnect())
+	if !b.RefreshedSince(unavailable) {
+		return
+	}
+	settings := b.Settings()
+	b.nextExpiry = math.MaxInt64
+	for q := range b.retained {
+		period, _ := b.retention(q).Duration()
+		graceEnd := b.Clock.Wall - (b.Clock.Now - unavailable) + int64(min(period, settings.ObserverGrace()))
+		until := max(b.byQueue[q].Until.UnixNano(), graceEnd)
+		if until > b.Clock.Wall {
+			b.nextExpiry = min(b.nextExpiry, until)
+			continue
+		}
+		b.endRetention(q)
+	}
+}
+
+// endRetention removes q from its topic. The queue keeps its messages.
+func (b *Bindings) endRetention(q *queue.Queue) {
+	delete(b.retained, q)
+	b.byQueue[q].Ended = true
+	b.removeFromTopic(q)
+	b.missed.add(q.Topic, q.Name)
+	b.UnbindIfExpired(q)
+	b.persist(q)
+}
+
+// UnbindIfExpired removes the broker's topic binding of a queue whose retention has expired. It does nothing
+// while publishes addressed to the queue are unconfirmed, because the broker still has to route them.
+func (b *Bindings) UnbindIfExpired(q *queue.Queue) {
+	if r := q.Remote(); r != nil && q.Staged == 0 && b.byQueue[q] != nil && b.byQueue[q].Ended {
+		r.Store.Unbind(q.Name, q.Topic)
+	}
+}
+
+// missedBefore returns the misses of a deleted queue of the same name. The ledger keeps a deleted
+// queue's counters for queueDeleteDelay, so a queue recreated within that time inherits them.
+func (b *Bindings) missedBefore(q *queue.Queue) uint64 {
+	switch {
+	case b.byQueue[q] != nil:
+		return b.byQueue[q].MissedBefore
+	case b.deleted[q]:
+		return b.Queues.Counters(q.Name)[ledger.Missed]
+	default:
+		return 0
+	}
+}
+
+// RecordPublish counts an accepted publish as missed by the topic's expired queues.
+func (b *Bindings) RecordPublish(name string) { b.missed.recordPublish(name) }
