@@ -71,7 +71,7 @@ func TestSelector_DefersForBusyFilterAndSettlesUnmatched(t *testing.T) {
 	f := shardtest.New(t)
 	for _, id := range []string{"1", "2"} {
 		sub := protocol.Subscription{Queue: "q"}
-		sub.Filters = []byte(`{"k":` + id + `}`)
+		sub.Filters = []byte(`{"input.k":{"$eq":` + id + `}}`)
 		f.Subscribe("w"+id, sub)
 	}
 	for _, body := range []string{`{"k":1}`, `{"k":1,"n":2}`, `{"k":3}`, `{"k":2}`} {

@@ -117,7 +117,7 @@ func TestStager_StoresTopicRemoteFirstAndReportsWeakestCopy(t *testing.T) {
 func TestStager_DoesNotStoreFilteredTopicMessage(t *testing.T) {
 	f := newFixture(t, limits.Limits{})
 	sub := protocol.Subscription{Queue: shardtest.Observer}
-	sub.Filters = []byte(`{"k":2}`)
+	sub.Filters = []byte(`{"input.k":{"$eq":2}}`)
 	f.Subscribe("w", sub)
 	f.Queues.MarkWorkersLoaded()
 	f.submit(publish.Route{Topic: "t"}, "")

@@ -1,0 +1,297 @@
+package remote
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+)
+
+const (
+	// copyRetryDelay is the pause before a failed copy is written again.
+	copyRetryDelay = time.Second
+	// declarationTTL is how long the declaration of a holding queue is trusted.
+	declarationTTL = time.Hour
+	// maxHoldingAttempts is the number of failed writes after which another holding queue is used.
+	maxHoldingAttempts = 30
+)
+
+// copier moves a message out of its queue by writing a copy, and acknowledges the original only after
+// the broker has confirmed the copy.
+type copier struct {
+	*shardEnv
+
+	topology      *topology
+	live          *liveSet
+	interruptions expiringMap[driver.CopyID, *pendingCopy]
+}
+
+// pendingCopy is a retry copy or dead letter that is being written. The original stays
+// unacknowledged until the broker confirms the copy.
+type pendingCopy struct {
+	original *liveMessage
+	meta     message.Meta
+	out      driver.Outgoing
+	writing  bool // a result is expected
+}
+
+// Retry writes a copy of the entry that the broker delays until meta.Due.
+func (s *copier) Retry(e *broker.Entry, meta message.Meta) bool {
+	return s.copy(e, meta, driver.KindRetry)
+}
+
+// DeadLetter writes a copy of the entry to the dead-letter queue.
+func (s *copier) DeadLetter(e *broker.Entry, meta message.Meta) bool {
+	return s.copy(e, meta, driver.KindDeadLetter)
+}
+
+func (s *copier) copy(e *broker.Entry, meta message.Meta, kind driver.Kind) bool {
+	v := s.live.byKey[e.Key]
+	if v == nil || v.leaving {
+		return false
+	}
+	c := &pendingCopy{original: v, meta: meta}
+	c.out = driver.Outgoing{
+		Kind: kind, Target: v.queue.handle, Queue: v.queue.queue, Spec: v.queue.spec, Message: v.message, Meta: &c.meta, Copy: v.copyID.Copy + 1,
+		Resent: v.redelivered,
+		Done:   func(err error) { s.post(func() { s.onCopyResult(c, err) }) },
+	}
+	if kind == driver.KindRetry {
+		c.out.Delay = v.queue.handle.HoldingDelay(&meta, time.Now())
+	}
+	if err := s.encode(c); err != nil {
+		s.log.Error("failed to encode message copy", "queue", v.queue.queue, "message_id", e.ID, "error", err)
+		return false
+	}
+	v.leaving = true
+	if v.lost { // write the copy only after the broker has redelivered the original
+		s.post(func() { s.resumeCopy(c) })
+		return true
+	}
+	s.beginCopy(c)
+	return true
+}
+
+// encode encodes the copy. An external message may be near the broker's size limit, so that the
+// mesh's headers no longer fit. In that case encode first drops the error, history and spans, and
+// then as many publisher headers as necessary, largest first.
+func (s *copier) encode(c *pendingCopy) error {
+	err := s.conn.Encode(&c.out)
+	if err == nil {
+		return nil
+	}
+	c.meta.Error, c.meta.History, c.meta.Spans = "", nil, ""
+	var dropped []string
+	for err = s.conn.Encode(&c.out); err != nil && len(c.out.Message.Headers) > 0; err = s.conn.Encode(&c.out) {
+		name := largestHeader(c.out.Message)
+		trimmed := *c.out.Message
+		trimmed.Headers = maps.Clone(trimmed.Headers)
+		delete(trimmed.Headers, name)
+		c.out.Message, dropped = &trimmed, append(dropped, name)
+	}
+	if len(dropped) > 0 && err == nil {
+		s.log.Warn("dropped headers from a message copy to fit the broker's limit", "queue", c.out.Queue, "message_id", c.original.entry.ID, "headers", dropped)
+	}
+	return err
+}
+
+func largestHeader(m *message.Message) (largest string) {
+	maxSize := -1
+	for name, values := range m.Headers {
+		if n := len(name) + len(values[0]); n > maxSize {
+			largest, maxSize = name, n
+		}
+	}
+	return largest
+}
+
+// Transfer implements broker.RemoteStore.
+func (s *copier) Transfer(e *broker.Entry, persist func(persisted func()) bool) bool {
+	v := s.live.byKey[e.Key]
+	if v == nil || v.leaving {
+		return false
+	}
+	v.leaving = true
+	v.leaving = persist(func() { s.settleOriginal(v) })
+	return v.leaving
+}
+
+// beginCopy writes the copy once its destination exists.
+func (s *copier) beginCopy(c *pendingCopy) {
+	c.writing = true
+	switch {
+	case c.out.Delay > 0:
+		s.topology.recordDelay(c.original.queue, c.out.Delay, func() { s.prepare(c) })
+	case c.out.Kind == driver.KindDeadLetter:
+		s.prepare(c)
+	default:
+		s.conn.Write(&c.out)
+	}
+}
+
+func (s *copier) prepare(c *pendingCopy) {
+	p := c.original.queue
+	s.setup.Do(p.queue, func(ctx context.Context) {
+		if err := p.prepare(ctx, &c.out); err != nil {
+			c.out.Done(err)
+			return
+		}
+		s.conn.Write(&c.out)
+	})
+}
+
+// declaredCache holds the time at which each of a queue's holding queues, keyed by delay, and its
+// dead-letter queue were last declared. It is accessed only from the queue's tasks in the
+// keyedExecutor.
+type declaredCache map[int64]time.Time
+
+// deadLetterKey is the declaredCache key of the dead-letter queue.
+const deadLetterKey int64 = -1
+
+// prepare declares the destination of a copy, unless a recent declaration is still trusted.
+func (p *queueState) prepare(ctx context.Context, w *driver.Outgoing) error {
+	key, ttl := w.Delay, declarationTTL
+	if w.Kind == driver.KindDeadLetter { // Pulsar confirms and drops a message for a deleted dead-letter queue
+		key, ttl = deadLetterKey, verifyInterval
+	}
+	if at, done := p.declaredAt[key]; done && w.Failures == 0 && time.Since(at) < ttl {
+		return nil
+	}
+	err := p.declareDestination(ctx, key)
+	if err == nil {
+		p.declaredAt[key] = time.Now()
+	}
+	return err
+}
+
+func (p *queueState) declareDestination(ctx context.Context, key int64) error {
+	if key != deadLetterKey {
+		return p.handle.DeclareHolding(ctx, key)
+	}
+	return p.handle.DeclareDLQ(ctx)
+}
+
+// onCopyResult settles the original once the copy is confirmed. It retries a failed copy unless the
+// broker has requeued the original.
+func (s *copier) onCopyResult(c *pendingCopy, err error) {
+	if !c.writing {
+		return // a repeated result
+	}
+	c.writing = false
+	v := c.original
+	switch {
+	case err == nil:
+		s.finishCopy(c)
+	case v.lost:
+		s.interruptCopy(c)
+	default:
+		s.log.Warn("message copy was not confirmed; keeping the original and retrying", "queue", v.queue.queue, "message_id", v.entry.ID, "error", err)
+		c.out.Failures++
+		c.out.Resent = true
+		if c.out.Delay > 0 && (errors.Is(err, driver.ErrHoldingConflict) || c.out.Failures%maxHoldingAttempts == 0) {
+			c.out.Delay++ // use another holding queue: this one has conflicting arguments or keeps failing
+		}
+		s.after(copyRetryDelay, func() { s.resumeCopy(c) })
+	}
+}
+
+// finishCopy settles the original of a confirmed copy.
+func (s *copier) finishCopy(c *pendingCopy) {
+	v := c.original
+	switch {
+	case c.out.Kind == driver.KindRetry:
+		s.trackInTransit(v, time.Duration(c.out.Delay)*time.Millisecond)
+	case c.out.Failures > 0 || v.redelivered:
+		s.scheduleDLQDedup(v.queue)
+	}
+	s.settleOriginal(v)
+}
+
+// settleOriginal acknowledges a message that is now stored elsewhere and completes its handover.
+func (s *copier) settleOriginal(v *liveMessage) {
+	s.live.untrack(v)
+	s.live.retryStates.deleteRetryState(v)
+	s.live.acknowledge(v, nil)
+	v.entry.Decided = true
+	s.shard.HandoverStarted(&v.entry)
+	s.shard.HandoverDone(&v.entry)
+}
+
+// trackInTransit records the retry copy of v, unless the copy has already arrived.
+func (s *copier) trackInTransit(v *liveMessage, delay time.Duration) {
+	next := v.copyID
+	next.Copy++
+	if !s.live.hasSeen(next) {
+		s.owner.inTransit.add(next, delay)
+	}
+}
+
+// resumeCopy writes the copy again, unless the original was lost in the meantime.
+func (s *copier) resumeCopy(c *pendingCopy) {
+	if c.original.lost {
+		s.interruptCopy(c)
+		return
+	}
+	s.beginCopy(c)
+}
+
+// interruptCopy abandons a copy whose original the broker has requeued. The broker may or may not
+// have the copy. The handler's outcome is known, so when the original is redelivered, the same copy
+// is written again without running the handler.
+func (s *copier) interruptCopy(c *pendingCopy) {
+	v := c.original
+	if v.own {
+		s.interruptions.put(v.copyID, c, interruptedCopyTTL)
+	} else {
+		s.shard.HandoverAborted(&v.entry)
+	}
+	s.live.untrackRequeued(v)
+	s.shard.Lost(&v.entry)
+}
+
+// interruptedCopyTTL is the length of broker outage for which interrupted copies are remembered.
+const interruptedCopyTTL = 10 * time.Minute
+
+// resumeInterruptedCopy reports whether v is the original of an interrupted copy, and if so writes
+// that copy.
+func (s *copier) resumeInterruptedCopy(v *liveMessage) bool {
+	c, ok := s.interruptions.get(v.copyID)
+	if !ok || !v.own {
+		return false
+	}
+	s.interruptions.remove(v.copyID)
+	v.redelivered = true
+	if !s.copy(&v.entry, c.meta, c.out.Kind) {
+		return false
+	}
+	s.shard.MarkLeaving(&v.entry)
+	return true
+}
+
+// dedupDelay is the delay before a dead-letter queue is scanned for duplicates.
+const dedupDelay = time.Second
+
+// scheduleDLQDedup schedules the removal of duplicates from a queue's dead letters. A dead letter
+// may be written twice after a failed write or a redelivery of its original.
+func (s *copier) scheduleDLQDedup(p *queueState) {
+	if p.dedupScheduled {
+		return
+	}
+	p.dedupScheduled = true
+	s.after(dedupDelay, func() {
+		p.dedupScheduled = false
+		if s.conn.Unavailable() != nil {
+			s.scheduleDLQDedup(p)
+			return
+		}
+		s.owner.running.Go(func() {
+			if err := p.handle.DedupDeadLetters(s.ctx); err != nil {
+				s.log.Warn("failed to remove duplicate dead letters", "queue", p.queue, "error", err)
+			}
+		})
+	})
+}

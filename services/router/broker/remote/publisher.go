@@ -1,0 +1,229 @@
+package remote
+
+import (
+	"errors"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/message"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/router/broker"
+	"github.com/waybill-mq/waybill/services/router/broker/driver"
+)
+
+// publisher writes new messages, in order for each destination, once their queues are ready.
+type publisher struct {
+	*shardEnv
+
+	topology     *topology
+	blocked      map[destination][]*pendingPublish // waiting for a declaration or verification, oldest first
+	blockedBytes int64                             // size of the publishes in blocked or waiting for an unbind
+	dedups       dedupCache
+	stored       uint64
+}
+
+// maxBacklog is the number of unconfirmed bytes above which publishes are rejected.
+const maxBacklog = 64 << 20
+
+var errOverload = protocol.Errorf(protocol.CodeUnavailable, "%d MiB of publishes are waiting for broker confirmation; retry later", maxBacklog>>20)
+
+// pendingPublish is a publish that the broker has not yet confirmed.
+type pendingPublish struct {
+	broker.Publish
+	queues  []*queueState // the destination queues, which must be ready first
+	out     driver.Outgoing
+	meta    message.Meta
+	retried bool
+	writing bool // a result is expected from the driver
+
+	unchecked int   // number of queues still being declared or verified
+	err       error // the failures of those checks
+}
+
+// messageOverhead estimates the bytes that a message needs besides its body. It also bounds the number
+// of empty messages.
+const messageOverhead = 512
+
+// size estimates the bytes of memory that a waiting publish holds.
+func (x *pendingPublish) size() int64 {
+	return messageOverhead + int64(len(x.Message.Body))
+}
+
+// destination is the queue or the topic of a publish.
+type destination struct{ queue, topic string }
+
+// IsDuplicate reports whether p repeats an earlier publish.
+func (s *publisher) IsDuplicate(p broker.Publish) bool { return s.dedups.IsDuplicate(&p) }
+
+// Publish writes a message to its queue or topic.
+func (s *publisher) Publish(p broker.Publish) error {
+	if err := s.conn.Unavailable(); err != nil {
+		return err
+	}
+	if s.conn.Backlog()+s.blockedBytes > maxBacklog {
+		return errOverload
+	}
+	to, err := s.destinationQueues(&p)
+	if err != nil {
+		return err
+	}
+	s.dedups.ReuseID(&p)
+	x := &pendingPublish{Publish: p, queues: to, meta: message.Meta{Attempt: 1, Spans: p.Spans}}
+	x.out = driver.Outgoing{Kind: driver.KindPublish, Topic: p.Topic, Queue: p.Queue, Message: p.Message, Meta: &x.meta, Segment: uint64(p.Segment)}
+	x.out.Done = func(err error) { s.post(func() { s.onWriteResult(x, err) }) }
+	for _, q := range to { // all queues of a topic receive the same message, and so the same priority
+		maxPriority := s.topology.resolveSpec(q).MaxPriority
+		x.out.Spec.MaxPriority, x.out.Unprioritized = max(x.out.Spec.MaxPriority, maxPriority), x.out.Unprioritized || maxPriority == 0
+	}
+	if p.Topic == "" {
+		x.out.Target = to[0].handle
+	} else {
+		x.out.To = queueHandles(to)
+	}
+	if err := s.conn.Encode(&x.out); err != nil {
+		return err
+	}
+	if s.dedups.Deduplicate(&p, s.shard) {
+		return nil
+	}
+	s.write(x)
+	return nil
+}
+
+func (s *publisher) destinationQueues(p *broker.Publish) ([]*queueState, error) {
+	if p.Topic == "" {
+		q, err := s.topology.useQueue(p.Queue)
+		return []*queueState{q}, err
+	}
+	all := make([]*queueState, 0, len(p.To))
+	for _, c := range p.To {
+		q, err := s.topology.useQueue(c.Queue)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, q)
+	}
+	return all, nil
+}
+
+func queueHandles(queues []*queueState) []driver.Queue {
+	all := make([]driver.Queue, len(queues))
+	for i, q := range queues {
+		all[i] = q.handle
+	}
+	return all
+}
+
+// write writes a publish once its queues are ready.
+func (s *publisher) write(x *pendingPublish) {
+	if s.topology.isUnbinding(x.Topic) {
+		s.blockedBytes += x.size()
+		s.topology.afterUnbind(x.Topic, func() {
+			s.blockedBytes -= x.size()
+			s.write(x)
+		})
+		return
+	}
+	x.out.Epoch = s.conn.Epoch()
+	to := destination{x.Queue, x.Topic}
+	usable := len(s.blocked[to]) == 0
+	for _, q := range x.queues {
+		q.verification.used = true
+		usable = usable && q.isReady(x.out.Epoch)
+	}
+	if usable {
+		s.send(x)
+		return
+	}
+	x.unchecked = len(x.queues)
+	s.blocked[to] = append(s.blocked[to], x)
+	s.blockedBytes += x.size()
+	for _, q := range x.queues {
+		s.topology.ensureReady(q, func(err error) {
+			x.unchecked, x.err = x.unchecked-1, errors.Join(x.err, err)
+			s.unblock(to)
+		})
+	}
+}
+
+// unblock writes or refuses the publishes whose queues have been checked, in publish order.
+// With filters, the publishes to one topic wait for different queues.
+func (s *publisher) unblock(to destination) {
+	for len(s.blocked[to]) > 0 && s.blocked[to][0].unchecked == 0 {
+		x := s.blocked[to][0]
+		s.blockedBytes -= x.size()
+		if s.blocked[to] = s.blocked[to][1:]; len(s.blocked[to]) == 0 {
+			delete(s.blocked, to)
+		}
+		if x.err != nil {
+			s.reject(x, protocol.AsError(x.err))
+		} else {
+			s.send(x)
+		}
+	}
+}
+
+func (s *publisher) send(x *pendingPublish) {
+	x.writing = true
+	s.conn.Write(&x.out)
+}
+
+// onWriteResult reports the result of a publish to the shard. It ignores a repeated result.
+func (s *publisher) onWriteResult(x *pendingPublish, err error) {
+	if !x.writing {
+		return
+	}
+	x.writing = false
+	switch {
+	case err == nil:
+		s.accept(x)
+	case errors.Is(err, driver.ErrUnroutable) && !x.retried:
+		x.retried = true
+		s.invalidateDeclarations(x)
+		s.write(x)
+	case errors.Is(err, driver.ErrUnroutable), errors.Is(err, driver.ErrRejected):
+		s.invalidateDeclarations(x)
+		s.reject(x, s.owner.identity.Errorf(protocol.CodeUnavailable, "did not store the message for %s: %v; check the destination on the broker and publish again", x.name(), err))
+	case errors.Is(err, driver.ErrUnconfirmed):
+		s.dedups.MarkUnconfirmed(&x.Publish)
+		for _, q := range x.queues {
+			q.lastUnconfirmed = time.Now()
+		}
+		s.reject(x, s.owner.identity.Errorf(protocol.CodeTimeout, "may or may not have stored the message (%v); publish it again with the same %s", err, protocol.HeaderDedup))
+	default:
+		s.reject(x, s.owner.identity.Errorf(protocol.CodeUnavailable, "did not store the message (%v); publish it again", err))
+	}
+}
+
+// invalidateDeclarations forces the queues of a publish to be declared again, because they may have
+// been deleted.
+func (s *publisher) invalidateDeclarations(x *pendingPublish) {
+	for _, q := range x.queues {
+		q.declared = false
+	}
+}
+
+func (x *pendingPublish) name() string {
+	if x.Topic != "" {
+		return "topic " + x.Topic
+	}
+	return x.out.Target.Name()
+}
+
+func (s *publisher) accept(x *pendingPublish) {
+	s.stored++
+	if x.Topic == "" {
+		s.ledger.Count(x.Queue, ledger.Published, 1)
+	}
+	for _, to := range x.To {
+		s.ledger.Count(to.Queue, ledger.Published, 1)
+	}
+	r := broker.Receipt{Seq: s.stored, ID: x.Message.ID}
+	s.shard.Stored(x.Tag, r)
+	s.dedups.Stored(&x.Publish, r, s.shard)
+}
+
+func (s *publisher) reject(x *pendingPublish, err error) {
+	s.shard.Rejected(x.Tag, err)
+	s.dedups.Rejected(&x.Publish, err, s.shard)
+}
