@@ -42,7 +42,7 @@ type Stage uint8
 // The stages of a delivery.
 const (
 	stageRunning   Stage = iota
-	stageOverdue         // timed out, but possibly still running; see tracker.markOverdue
+	stageOverdue         // timed out, but possibly still running; see Tracker.markOverdue
 	stageDeciding        // ended; waiting for the retry service's decision
 	stageRecording       // the decision is being committed
 )

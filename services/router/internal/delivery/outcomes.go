@@ -145,7 +145,8 @@ func (oc *Outcomes) finishUnacknowledged(d *Delivery, result deliveryResult) {
 		q, deregistered := d.Queue, d.Consumer.Removed
 		oc.Tracker.requeue(d)
 		if deregistered && q.InFlight == 0 {
-			// The deregistration overtook this outcome. Without consumers, remote messages return to their broker.
+			// The deregistration overtook this outcome. Without consumers, remote messages return
+			// to their broker.
 			oc.UpdateDemand(q)
 		}
 		return

@@ -47,10 +47,11 @@ func (tr *Tracker) NextDeadline() int64 {
 // PlanWakeup records the latest time of the next tick, so that a process stall can be detected.
 func (tr *Tracker) PlanWakeup(at int64) { tr.stallDetector.plannedWakeup = at }
 
-// markOverdue tracks a FIFO delivery that has timed out but may still be running. It no longer counts
-// against its consumer's concurrency. In a concurrent queue, a retry may overlap the timed-out handler.
-// A FIFO group must not run twice at once, so it waits until the handler replies, the worker no longer
-// reports the delivery, or the worker is lost. The result is always a timeout.
+// markOverdue tracks a FIFO delivery that has timed out but may still be running. It no longer
+// counts against its consumer's concurrency. In a concurrent queue, a retry may overlap the
+// timed-out handler. A FIFO group must not run twice at once, so it waits until the handler
+// replies, the worker no longer reports the delivery, or the worker is lost. The result is always a
+// timeout.
 func (tr *Tracker) markOverdue(d *Delivery) {
 	d.errorText = timeoutErrorText(d.deadlines.timeout)
 	d.stage = stageOverdue

@@ -61,7 +61,7 @@ type groupKey struct {
 // groupBlock is the state of one blocked group.
 type groupBlock struct {
 	deadLetterID protocol.MessageID
-	// inShard is set while the message is live in this shard, and InHandover while it is being
+	// inShard is set while the message is live in this shard, and inHandover while it is being
 	// handed over to the DLQ. version is incremented on every update of either.
 	inShard, inHandover bool
 	version             uint64

@@ -22,7 +22,7 @@ import (
 // finish the diversion after a crash.
 const divertKeyPrefix = "divert/" // followed by the group id and the queue name
 
-// maxDivertedGroups is the size at which diversions.until is cleared.
+// maxDivertedGroups is the size at which Diversions.until is cleared.
 const maxDivertedGroups = 1 << 14
 
 // Diversions dead-letters the successors of a dead letter in its FIFO group

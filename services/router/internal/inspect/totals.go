@@ -42,8 +42,8 @@ func (in *Inspector) Totals() report.Totals {
 	return t
 }
 
-// addQueueTotals adds a queue with live messages in the ledger. q is nil if the shard has no state for
-// the queue yet.
+// addQueueTotals adds a queue with live messages in the ledger. q is nil if the shard has no state
+// for the queue yet.
 func (in *Inspector) addQueueTotals(t *report.Totals, q *queue.Queue, live int64) {
 	t.Queues++
 	if q == nil {

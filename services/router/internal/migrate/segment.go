@@ -9,8 +9,8 @@ import (
 // segment is a period in which a queue's publishes went to one broker.
 type segment struct {
 	BrokerID string `json:"at"`
-	// Since marks the start of the segment with a key from stores.Set.NextKey. These keys increase across
-	// owners.
+	// Since marks the start of the segment with a key from stores.Set.NextKey. These keys increase
+	// across owners.
 	Since ledger.Key `json:"since,omitempty"`
 	// FirstKey is the lowest ledger key that belongs to a builtin segment.
 	FirstKey ledger.Key `json:"from,omitempty"`

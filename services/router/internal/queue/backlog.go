@@ -91,8 +91,8 @@ func (bl *Backlog) prefetchBodies(q *Queue) {
 	bl.Stores.Builtin.Load(batch)
 }
 
-// OnLoaded receives the result of loading a body. An entry with a corrupt body stays in the ledger for
-// an operator to handle, and delivery continues without it.
+// OnLoaded receives the result of loading a body. An entry with a corrupt body stays in the ledger
+// for an operator to handle, and delivery continues without it.
 func (bl *Backlog) OnLoaded(e *broker.Entry, m *broker.Message, err error) {
 	q := bl.Queues.Of(e)
 	q.loading--

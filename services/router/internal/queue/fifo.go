@@ -13,9 +13,9 @@ import (
 type fifoGroup struct {
 	id          uint64 // see queue.GroupID
 	pending     ready.List
-	next        *broker.Entry   // the group's entry in queue.ready
+	next        *broker.Entry   // the group's entry in Queue.ready
 	outstanding []*broker.Entry // in flight, awaiting a decision, paused or being settled
-	recovering  int             // number of its entries in queue.recovering
+	recovering  int             // number of its entries in Queue.recovering
 	// blockedBy is the id of the dead letter that blocks the group, or zero; see Blocks.
 	// redriven is that message's entry after a redrive.
 	blockedBy protocol.MessageID

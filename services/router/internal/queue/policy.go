@@ -83,7 +83,8 @@ func (q *Queue) RefreshDefaults() bool {
 	return true
 }
 
-// DropInheritedFIFO makes the queue concurrent once a previous broker's FIFO default no longer applies.
+// DropInheritedFIFO makes the queue concurrent once a previous broker's FIFO default no longer
+// applies.
 func (q *Queue) DropInheritedFIFO() {
 	if q.Policy.FIFO && q.Options.Type == "" && !q.Defaults().FIFO && q.RefreshDefaults() {
 		q.table.MarkDispatchable(q)
@@ -163,8 +164,8 @@ func (tb *Table) persistOptions(q *Queue) {
 	}
 }
 
-// RestoreOptions loads the persisted options and returns their queues. The caller applies the options after
-// it has replayed the queues' messages.
+// RestoreOptions loads the persisted options and returns their queues. The caller applies the
+// options after it has replayed the queues' messages.
 func (tb *Table) RestoreOptions() []*Queue {
 	var restored []*Queue
 	for key, value := range tb.Ledger.AllMetadata() {

@@ -57,7 +57,8 @@ type Queue struct {
 	Topic string
 	Kind  scope.Kind
 
-	// InheritsFIFO is set while messages that were published under a previous broker's FIFO default remain.
+	// InheritsFIFO is set while messages that were published under a previous broker's FIFO default
+	// remain.
 	InheritsFIFO bool
 	inRound      bool // listed in the shard's dispatch round
 

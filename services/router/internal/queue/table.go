@@ -99,7 +99,7 @@ func (tb *Table) Of(e *broker.Entry) *Queue {
 	return q
 }
 
-// CachedQueue returns the queue that Table.queueOf last found for e's stored queue, or nil.
+// CachedQueue returns the queue that Table.Of last found for e's stored queue, or nil.
 func CachedQueue(e *broker.Entry) *Queue {
 	if q, ok := e.Queue.OwnerState.(*Queue); ok {
 		return q

@@ -29,8 +29,8 @@ type unservedJob struct {
 	requeueAt int64
 }
 
-// addUnserved schedules a job to be requeued if another mesh might serve it. FIFO jobs are never requeued,
-// because their queue has a single consumer and later jobs would overtake them.
+// addUnserved schedules a job to be requeued if another mesh might serve it. FIFO jobs are never
+// requeued, because their queue has a single consumer and later jobs would overtake them.
 func (jr *JobRouter) addUnserved(e *broker.Entry) {
 	if !jr.Namespace.OfWorker || !stores.IsRemote(e) || jr.Queues.Of(e).IsFIFO() {
 		return

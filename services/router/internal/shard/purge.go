@@ -21,8 +21,8 @@ func (sh *shard) Purge(execution string) {
 	sh.accounts.PurgeExecution(execution)
 }
 
-// KnownQueues returns the names of the queues for which the shard has state, including queues that only
-// have consumers.
+// KnownQueues returns the names of the queues for which the shard has state, including queues that
+// only have consumers.
 func (sh *shard) KnownQueues() iter.Seq[string] { return sh.queues.Names() }
 
 // DeleteQueue deletes the shard's state for a queue. It returns false if the queue is still in use.

@@ -75,8 +75,8 @@ type shard struct {
 	inspector inspect.Inspector
 }
 
-// event is a unit of work for a shard's goroutine: a *publication, a *nats.Msg with an outcome, or
-// a funcEvent.
+// event is a unit of work for a shard's goroutine: a *staging.Publication, a *nats.Msg with an
+// outcome, or a funcEvent.
 type event any
 
 // funcEvent adapts a function to an event. It is meant for infrequent events, because the closure
@@ -88,19 +88,12 @@ type funcEvent func(sh *shard)
 //  1. The stager admits the publish, expands a topic into its queues and passes it to their stores.
 //  2. A store confirms it (Stored), and the stager sends the receipt.
 //  3. The store reports each new entry (Arrived), which joins its queue.
-//  4. dispatch selects an entry and a consumer. The sender signs a token and sends the message, and
-//
-// the
-//
-//	   tracker starts its timeout.
-//	5. The worker's outcome arrives here and is matched to its delivery.
-//	6. An acknowledged entry is settled in its store. Its FIFO group then advances (Settled).
-//	7. For any other outcome, the decider requests a decision from the retry service, and actions
-//
-// applies
-//
-//	it. The entry returns to its queue (Returned), or leaves to be delayed or dead-lettered
-//	(HandoverStarted).
+//  4. The selector picks an entry and a consumer (dispatch). The sender signs a token and sends
+//     the message, and the tracker starts its timeout.
+//  5. The worker's outcome arrives here and is matched to its delivery.
+//  6. An acknowledged entry is settled in its store. Its FIFO group then advances (Settled).
+//  7. For any other outcome, the decider requests an action from the retry service. The entry then
+//     returns to its queue (Returned), or is delayed or dead-lettered (HandoverStarted).
 func (sh *shard) Handle(events []event) {
 	sh.setTime(time.Now())
 	for _, e := range events {

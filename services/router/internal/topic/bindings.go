@@ -31,7 +31,8 @@ type binding struct {
 	// Ended is set once the retention has expired. The queue keeps its messages but receives no new
 	// ones.
 	Ended bool `json:"ended,omitempty"`
-	// MissedBefore is the part of the missed counter that belongs to a deleted queue of the same name.
+	// MissedBefore is the part of the missed counter that belongs to a deleted queue of the same
+	// name.
 	MissedBefore uint64 `json:"missed_before,omitempty"`
 }
 
@@ -256,7 +257,8 @@ func (b *Bindings) unbindRemote(q *queue.Queue) {
 	}
 }
 
-// Tick expires unconfirmed bindings and retentions, deletes defunct queues and counts missed messages.
+// Tick expires unconfirmed bindings and retentions, deletes defunct queues and counts missed
+// messages.
 func (b *Bindings) Tick() {
 	b.expireUnconfirmed()
 	b.expireRetentions()

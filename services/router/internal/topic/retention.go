@@ -88,8 +88,9 @@ func (b *Bindings) endRetention(q *queue.Queue) {
 	b.persist(q)
 }
 
-// UnbindIfExpired removes the broker's topic binding of a queue whose retention has expired. It does nothing
-// while publishes addressed to the queue are unconfirmed, because the broker still has to route them.
+// UnbindIfExpired removes the broker's topic binding of a queue whose retention has expired. It
+// does nothing while publishes addressed to the queue are unconfirmed, because the broker still has
+// to route them.
 func (b *Bindings) UnbindIfExpired(q *queue.Queue) {
 	if r := q.Remote(); r != nil && q.Staged == 0 && b.byQueue[q] != nil && b.byQueue[q].Ended {
 		r.Store.Unbind(q.Name, q.Topic)
