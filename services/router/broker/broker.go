@@ -1,11 +1,11 @@
-// Package broker defines the interface between the router's dispatcher, which is the same for every
-// broker, and the drivers that store messages.
+// Package broker defines the interface between a shard, which is the same for every broker, and the
+// stores that hold its messages.
 //
 // Every queue belongs to a shard: an event loop with a single owner in the mesh, backed by a
 // ledger. The shard manages prefetch windows, timeouts, tokens, in-flight reports and retry actions
-// without locks. A Broker attaches a Store to each shard for the queues placed on that broker. The
-// builtin Store keeps messages in the shard's own ledger. Other stores keep messages on a remote
-// broker and use the ledger for counters and metadata.
+// without locks. It has one Store for each broker. The builtin Store keeps messages in the shard's
+// own ledger. The stores of package remote keep them on a remote broker, through the contract in
+// package driver, and use the ledger for counters and metadata.
 //
 // All stores follow the same state machine. After Shard.Arrived, the shard may deliver a message
 // until it is settled, handed over or reported Lost. A handover is recorded durably before the next
@@ -131,7 +131,8 @@ func ParseQueueMetadataKey(key string) (string, bool) {
 // message that stays in its queue on the broker with the given ID.
 func RetryStateKey(id, message string) string { return "retry-state/" + id + "\n" + message }
 
-// Shard is the dispatcher as seen by a Store. Except for Post, its methods must be called on the
+// Shard receives a Store's entries and the results of its operations.
+// Except for Post, its methods must be called on the
 // shard's goroutine.
 type Shard interface {
 	// NextKey returns a key for a newly arrived entry. Keys increase across all brokers.

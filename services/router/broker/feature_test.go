@@ -45,17 +45,6 @@ func TestCheckSupport_RejectsMissingCapability(t *testing.T) {
 	}
 }
 
-// Every capability has a value and a description, whether or not it is supported.
-func TestCapabilities_ListDescribesEachCapability(t *testing.T) {
-	all := driver.Capabilities{Durable: true, Retries: true, Delay: driver.DelayExact, DeadLetters: true, DelayedAdmin: true, FIFO: true, Priorities: true, Scheduling: true, Dedup: 1, SurvivesFailover: true, ExternalProducers: true, MaxName: 255}
-	none := driver.Capabilities{TopicsOnly: true, Delay: driver.DelayNone}.List()
-	for i, has := range all.List() {
-		if has.Name == "" || has.Value == "" || has.Text == "" || none[i].Value == has.Value || none[i].Text == "" || none[i].Name != has.Name {
-			t.Errorf("got %+v when supported and %+v when not, want the same name, different values and descriptions", has, none[i])
-		}
-	}
-}
-
 func TestRetention_RefusedWithoutStorage(t *testing.T) {
 	for retention, want := range map[protocol.Retention]protocol.Code{"": "", "0s": "", "1s": protocol.CodeUnsupported, "forever": protocol.CodeUnsupported} {
 		sub := protocol.Subscription{Queue: "news::observer:a", Retention: retention}

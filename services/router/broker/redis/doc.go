@@ -2,9 +2,7 @@
 // queues, retries or dead letters.
 //
 // Each topic is a Redis channel. The topic's shard subscribes to the channel while the topic has an
-// observer or listener, and keeps received messages in memory until a worker has handled them.
-// Messages that arrive without a consumer, or faster than they are consumed, are dropped and
-// counted.
+// observer or listener.
 package redis
 
 import (
