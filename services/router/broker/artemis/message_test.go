@@ -3,6 +3,7 @@
 package artemis
 
 import (
+	"encoding/json"
 	"reflect"
 	"slices"
 	"strconv"
@@ -92,5 +93,23 @@ func TestDecode_ExternalIDDependsOnBrokerNumber(t *testing.T) {
 	}
 	if again, other := external("b,1").Message.ID, external("a,2").Message.ID; again != d.Message.ID || other == d.Message.ID {
 		t.Errorf("got ID %s on redelivery and %s for another message, want only the first to be %s", again, other, d.Message.ID)
+	}
+}
+
+func TestParseListing_DecodesOwnMessagesWithoutBody(t *testing.T) {
+	t.Parallel()
+	w := sample(driver.KindRetry)
+	f, own := mustEncode(t, w), map[string]any{"messageID": int64(1<<53 + 1)}
+	for i := range f.Header.Len() {
+		name, value := f.Header.GetAt(i)
+		own[name] = value
+	}
+	text, err := json.Marshal([]map[string]any{{"messageID": 1}, own})
+	if err != nil {
+		t.Fatal(err)
+	}
+	got, err := parseListing("queue", "address", string(text))
+	if err != nil || len(got) != 1 || got[0].number != "9007199254740993" || got[0].message.Message.ID != w.Message.ID || got[0].message.Size != len(w.Message.Body) {
+		t.Errorf("got %+v, %v, want only message %s with its exact number and size", got, err, w.Message.ID)
 	}
 }

@@ -71,9 +71,10 @@ func IsValidHeader(name, value string) bool {
 // would look like duplicates and only the first would be handled.
 func Checksum(body []byte) string { return strconv.FormatUint(uint64(crc32.ChecksumIEEE(body)), 16) }
 
-// ChecksumMatches reports whether checksum is the Checksum of body.
+// ChecksumMatches reports whether checksum is empty or is the Checksum of body. A driver omits the
+// checksum when it decodes a listing that has no bodies.
 func ChecksumMatches(checksum string, body []byte) bool {
-	return checksum == Checksum(body)
+	return checksum == "" || checksum == Checksum(body)
 }
 
 // NewID returns a new ID for an external message that cannot be distinguished from identical ones.
