@@ -110,9 +110,10 @@ type Outgoing struct {
 
 // Consumer consumes a queue and resumes after lost connections.
 type Consumer interface {
-	// SetPrefetch sets the maximum number of unsettled deliveries. Zero stops consumption, but
-	// earlier deliveries can still be settled. spec is the queue's specification. wanted is what its
-	// subscribers request, which can differ from spec if Info.ImmutableQueues is set.
+	// SetPrefetch sets the number of unsettled deliveries to aim for. A driver may exceed it by a
+	// bounded amount. Zero stops consumption, but earlier deliveries can still be settled. spec is
+	// the queue's specification. wanted is what its subscribers request, which can differ from spec
+	// if Info.ImmutableQueues is set.
 	SetPrefetch(window int, spec, wanted QueueSpec)
 	// SetTopic sets the topic that the queue is bound to.
 	SetTopic(topic string)

@@ -80,20 +80,22 @@ func (s *suite) roundTrip() {
 	q.wantDepth(0, 0, 0)
 }
 
+// prefetch checks that the driver fills the window and delivers nothing while it is zero. It does not
+// check an upper limit, because some brokers measure their window in bytes.
 func (s *suite) prefetch() {
 	q := s.newQueue()
-	s.write(q.publish("1"), q.publish("2"), q.publish("3"), q.publish("4"))
+	s.write(q.publish("1"), q.publish("2"))
 	c := q.consume(2)
 	first, second := c.receive("1"), c.receive("2")
-	c.wantQuiet("while the window is full")
 	s.settle(second, true)
+	s.write(q.publish("3"))
 	third := c.receive("3")
 	c.setWindow(0)
 	c.WaitIdle(s.ctx)
-	c.wantQuiet("while the window is full")
 	s.settle(first, true)
-	s.settle(third, true)
+	s.write(q.publish("4"))
 	c.wantQuiet("while the window is zero")
+	s.settle(third, true)
 	c.setWindow(1)
 	c.receive("4")
 }
