@@ -14,7 +14,7 @@ import (
 func customKeys() []Key {
 	return []Key{
 		{Name: "driver", Required: true, Check: checkDriverName, Doc: "Name of a driver that is compiled into the routers, as listed by waybill broker capabilities."},
-		{Name: "url", Required: true, Check: urlValidator("scheme://host:1234"), Doc: "URL of the broker. Driver-specific options go in the query string."},
+		{Name: "url", Required: true, Secret: true, Check: urlValidator("scheme://host:1234"), Doc: "URL of the broker. Driver-specific options go in the query string."},
 		caKey(),
 		delayKey(),
 		externalConsumersKey(),
