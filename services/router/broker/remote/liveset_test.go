@@ -142,3 +142,20 @@ func TestReturn_AttemptSurvivesFailover(t *testing.T) {
 		want(f, "metadata entries, including the queue's", len(f.ledger.metadata), 1)
 	})
 }
+
+func TestArrive_IgnoresRetryStateOfEarlierGeneration(t *testing.T) {
+	run(t, func(f *fixture) {
+		f.addQueue("q")
+		f.deliver(own(1))
+		f.Return(f.shard.entry, message.Meta{Attempt: 3})
+		f.advance(0)
+		f.failOver()
+		f.addQueue("q")
+		redriven := own(1)
+		redriven.Meta.Generation = 1
+		f.deliver(redriven)
+		want(f, "attempt", f.shard.entry.Attempt, 1)
+		f.Settle(f.shard.entry, ledger.Acknowledged)
+		want(f, "metadata entries, including the queue's", len(f.ledger.metadata), 1)
+	})
+}

@@ -56,3 +56,17 @@ func TestDemand_ChangesSpecUnlessQueuesAreImmutable(t *testing.T) {
 		})
 	}
 }
+
+func TestDeleteQueue_StopsRetryingWhenQueueIsReused(t *testing.T) {
+	run(t, func(f *fixture) {
+		q := f.addQueue("q")
+		q.err = driver.ErrUnconfirmed
+		f.DeleteQueue("q")
+		f.advance(0)
+		q.err = nil
+		f.addQueue("q")
+		f.advance(minRemoveBackoff)
+		want(f, "queue exists", q.exists, true)
+		want(f, "metadata entries", len(f.ledger.metadata), 1)
+	})
+}

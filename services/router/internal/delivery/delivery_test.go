@@ -260,3 +260,19 @@ func TestRevalidator_ConfirmsOnlyTheAssignedWorker(t *testing.T) {
 	shardtest.Equal(t, "another worker's delivery", rv.assignmentOf(new(workers.Worker), f.tokenOf(running)), assignmentRevoked)
 	shardtest.Equal(t, "entry that is not in flight", rv.assignmentOf(f.worker, f.tokenOf(waiting)), assignmentUndecided)
 }
+
+// A redrive resets the attempt, so only the generation distinguishes the two tokens.
+func TestOutcomes_EarlierGenerationIsSuperseded(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{})
+	e := f.Enqueue("q", 0, "m")
+	stale := nats.Msg{Reply: f.tokenOf(e)}
+	e.Generation++
+	current := f.dispatch()[0]
+	f.reply(&stale, protocol.Failed)
+	f.reply(&stale, protocol.Acknowledged)
+	shardtest.Equal(t, "failures", len(f.failed), 0)
+	shardtest.Equal(t, "superseded", f.Count("q", ledger.Superseded), 2)
+	shardtest.Equal(t, "store after the stale outcomes", f.Builtin.Ops(), "")
+	f.reply(&current, protocol.Acknowledged)
+	shardtest.Equal(t, "store after the current outcome", f.Builtin.Ops(), "acknowledged m")
+}

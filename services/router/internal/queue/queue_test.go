@@ -8,6 +8,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
@@ -147,4 +148,18 @@ func TestTable_OptionsSurviveFailoverUntilQueueIsRemoved(t *testing.T) {
 	f.Queues.Remove(q)
 	shardtest.Equal(t, "owned after removal", f.Queues.Owns(q), false)
 	shardtest.Equal(t, "queues with options", len(f.Queues.RestoreOptions()), 0)
+}
+
+func TestFIFO_ConversionWaitsForOutstandingEntries(t *testing.T) {
+	f := shardtest.New(t)
+	f.Subscribe("w", protocol.Subscription{Queue: "q"})
+	running, q := f.Enqueue("q", 1, "running"), f.Queues.Lookup("q")
+	f.Enqueue("q", 1, "same")
+	f.Enqueue("q", 2, "other")
+	shardtest.Equal(t, "before the conversion", f.Deliveries(), "running>w")
+	f.Queues.Outstanding = func(*queue.Queue) []*broker.Entry { return []*broker.Entry{running} }
+	f.Subscribe("fifo", shardtest.FIFO("q", ""))
+	shardtest.Equal(t, "after the conversion", f.Deliveries(), "other>fifo")
+	q.MarkFinished(running)
+	shardtest.Equal(t, "after the running entry has finished", f.Deliveries(), "same>fifo")
 }

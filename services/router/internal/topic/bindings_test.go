@@ -133,3 +133,18 @@ func TestOrphans_DiscardNewAndDeadLetterRedrivenMessages(t *testing.T) {
 	orphans.Tick()
 	shardtest.Equal(t, "store with a DLQ", f.Builtin.Ops(), "dead-letter redriven")
 }
+
+func TestBindings_ObserverGetsGracePeriodAfterNATSOutage(t *testing.T) {
+	f := shardtest.New(t)
+	b := newBindings(f)
+	f.Consumers.Sync(f.Subscribe("w", protocol.Subscription{Queue: observer}), "", nil)
+	f.Advance(f.Settings.SubscriberRetention()) // the retention expires during the outage
+	reconnected := f.Clock.Now
+	b.LastReconnect = func() int64 { return reconnected }
+	f.Advance(f.Settings.ObserverGrace() - 1)
+	b.Tick()
+	shardtest.Equal(t, "receives just before the grace period ends", b.Lookup("t") != nil, true)
+	f.Advance(1)
+	b.Tick()
+	shardtest.Equal(t, "receives after the grace period", b.Lookup("t") != nil, false)
+}
