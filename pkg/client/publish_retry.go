@@ -109,6 +109,9 @@ func (r *publishRetry) shouldRetry(ctx context.Context, err error) bool {
 	}
 	switch protocol.CodeOf(err) {
 	case protocol.CodeTimeout, protocol.CodeUnavailable:
+		if r.maybeStored && r.m.DedupID == "" {
+			return false // without an id, another attempt could store a second copy
+		}
 		if time.Until(r.deadline) <= r.backoff {
 			return false // the deadline would pass during the backoff
 		}

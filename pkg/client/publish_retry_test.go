@@ -31,3 +31,18 @@ func TestPublishRetry_DropsDedupIDOnlyIfSafe(t *testing.T) {
 		}
 	}
 }
+
+func TestPublishRetry_StopsAfterUnknownResultWithoutDedupID(t *testing.T) {
+	t.Parallel()
+	for _, code := range []protocol.Code{protocol.CodeTimeout, protocol.CodeUnavailable} {
+		for id, want := range map[string]bool{"id": true, "": false} {
+			r := publishRetry{
+				c: &Client{}, m: Message{DedupID: id}, deadline: time.Now().Add(time.Hour),
+				generatedID: true, maybeStored: true,
+			}
+			if got := r.shouldRetry(t.Context(), protocol.Errorf(code, "no reply")); got != want {
+				t.Errorf("%s with id %q: shouldRetry() = %v, want %v", code, id, got, want)
+			}
+		}
+	}
+}
