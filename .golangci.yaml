@@ -98,6 +98,127 @@ linters:
           files: ["${base-path}/services/gateway/**"]
           allow: [github.com/waybill-mq/waybill/services/gateway]
           deny: [{ pkg: github.com/waybill-mq/waybill/services, desc: services communicate only over NATS }]
+        # Imports go one way. Each rule names a layer and the packages that it may import.
+        router-leaves:
+          list-mode: lax
+          files: ["${base-path}/services/router/internal/{clock,freelist,handover,lazy,limits,publish,ready,report,token}/*.go", "!$test"]
+          allow:
+            - github.com/waybill-mq/waybill/services/router/internal/lazy$
+          deny:
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal, desc: these are the lowest layer of the router }
+        router-services:
+          list-mode: lax
+          files: ["${base-path}/services/router/internal/{admin,brokerpool,ingress,stores,workers}/*.go", "!$test"]
+          allow:
+            - github.com/waybill-mq/waybill/services/router/internal/brokerpool$
+            - github.com/waybill-mq/waybill/services/router/internal/clock$
+            - github.com/waybill-mq/waybill/services/router/internal/limits$
+            - github.com/waybill-mq/waybill/services/router/internal/publish$
+            - github.com/waybill-mq/waybill/services/router/internal/report$
+          deny:
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal, desc: only the shard components may use its queues }
+        router-queue:
+          list-mode: lax
+          files: ["${base-path}/services/router/internal/queue/*.go", "!$test"]
+          allow:
+            - github.com/waybill-mq/waybill/services/router/internal/clock$
+            - github.com/waybill-mq/waybill/services/router/internal/freelist$
+            - github.com/waybill-mq/waybill/services/router/internal/lazy$
+            - github.com/waybill-mq/waybill/services/router/internal/ready$
+            - github.com/waybill-mq/waybill/services/router/internal/stores$
+            - github.com/waybill-mq/waybill/services/router/internal/workers$
+          deny:
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal, desc: queue is the lowest shard component }
+        router-delivery:
+          list-mode: lax
+          files: ["${base-path}/services/router/internal/{delivery,reconcile,topic}/*.go", "!$test"]
+          deny:
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/admin, desc: this is a higher layer }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/failure, desc: this is a higher layer }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/ingress, desc: this is a higher layer }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/inspect, desc: this is a higher layer }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/migrate, desc: this is a higher layer }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/shard, desc: this is a higher layer }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/staging, desc: this is a higher layer }
+        router-components:
+          list-mode: lax
+          files: ["${base-path}/services/router/internal/{failure,inspect,migrate,staging}/*.go", "!$test"]
+          deny:
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/admin, desc: components never receive the shard }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/ingress, desc: components never receive the shard }
+            - { pkg: github.com/waybill-mq/waybill/services/router/internal/shard, desc: components never receive the shard }
+        router-drivers:
+          list-mode: lax
+          files: ["${base-path}/services/router/broker/{artemis,driver,driverutil,pulsar,rabbitmq,redis}/*.go", "!$test"]
+          allow:
+            - github.com/waybill-mq/waybill/services/router/broker/driver$
+            - github.com/waybill-mq/waybill/services/router/broker/driverutil$
+            - github.com/waybill-mq/waybill/internal/message$
+          deny:
+            - { pkg: github.com/waybill-mq/waybill/internal, desc: drivers use only the driver contract }
+            - { pkg: github.com/waybill-mq/waybill/services, desc: drivers use only the driver contract }
+        registry-leaves:
+          list-mode: lax
+          files: ["${base-path}/services/registry/internal/{fanout,kv,paging,spec}/*.go", "!$test"]
+          allow:
+            - github.com/waybill-mq/waybill/services/registry/internal/paging$
+          deny:
+            - { pkg: github.com/waybill-mq/waybill/services/registry/internal, desc: these are the lowest layer of the registry }
+        registry-stores:
+          list-mode: lax
+          files: ["${base-path}/services/registry/internal/{executions,meshconfig}/*.go", "!$test"]
+          allow:
+            - github.com/waybill-mq/waybill/services/registry/internal/fanout$
+            - github.com/waybill-mq/waybill/services/registry/internal/kv$
+            - github.com/waybill-mq/waybill/services/registry/internal/paging$
+          deny:
+            - { pkg: github.com/waybill-mq/waybill/services/registry/internal, desc: this is a higher layer }
+        registry-workers:
+          list-mode: lax
+          files: ["${base-path}/services/registry/internal/{functions,workers}/*.go", "!$test"]
+          allow:
+            - github.com/waybill-mq/waybill/services/registry/internal/fanout$
+            - github.com/waybill-mq/waybill/services/registry/internal/kv$
+            - github.com/waybill-mq/waybill/services/registry/internal/meshconfig$
+            - github.com/waybill-mq/waybill/services/registry/internal/paging$
+            - github.com/waybill-mq/waybill/services/registry/internal/spec$
+          deny:
+            - { pkg: github.com/waybill-mq/waybill/services/registry/internal, desc: the registry connects these packages through interfaces }
+        gateway-components:
+          list-mode: lax
+          files: ["${base-path}/services/gateway/internal/{metrics,webhook}/*.go", "!$test"]
+          deny:
+            - { pkg: github.com/waybill-mq/waybill/services/gateway, desc: only httpapi combines the components }
+        storage-leaves:
+          list-mode: lax
+          files: ["${base-path}/internal/{jslog,message,pbwire,shardmap}/*.go", "!$test"]
+          allow:
+            - github.com/waybill-mq/waybill/internal/mesh$
+            - github.com/waybill-mq/waybill/internal/pbwire$
+            - github.com/waybill-mq/waybill/internal/shardmap$
+          deny:
+            - { pkg: github.com/waybill-mq/waybill/internal, desc: this is a higher layer }
+        storage-ledger:
+          list-mode: lax
+          files: ["${base-path}/internal/ledger/*.go", "!$test"]
+          allow:
+            - github.com/waybill-mq/waybill/internal/jslog$
+            - github.com/waybill-mq/waybill/internal/mesh$
+            - github.com/waybill-mq/waybill/internal/message$
+            - github.com/waybill-mq/waybill/internal/pbwire$
+          deny:
+            - { pkg: github.com/waybill-mq/waybill/internal, desc: this is a higher layer }
+        storage-hosting:
+          list-mode: lax
+          files: ["${base-path}/internal/{lease,tombstone}/*.go", "!$test"]
+          allow:
+            - github.com/waybill-mq/waybill/internal/jslog$
+            - github.com/waybill-mq/waybill/internal/kvdoc$
+            - github.com/waybill-mq/waybill/internal/ledger$
+            - github.com/waybill-mq/waybill/internal/mesh$
+            - github.com/waybill-mq/waybill/internal/shardmap$
+          deny:
+            - { pkg: github.com/waybill-mq/waybill/internal, desc: this is a higher layer }
     dogsled:
       max-blank-identifiers: 3
     errcheck:

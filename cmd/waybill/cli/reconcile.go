@@ -57,7 +57,7 @@ func (c *reconcileCmd) Run(a *app) error {
 
 func reportBalance(a *app, r *admin.Reconciliation) {
 	if len(r.Routes) > 0 {
-		g := newGrid("ROUTE", "PUBLISHED", "ACKNOWLEDGED", "FILTERED", "DISCARDED", "CORRUPT DROPPED", "LIVE")
+		g := newGrid("ROUTE", "PUBLISHED", "ACKNOWLEDGED", "FILTERED", "DISCARDED", "WRITTEN OFF", "LIVE")
 		for _, b := range r.Routes {
 			g.row(b.Route, b.Published, b.Acknowledged, b.Filtered, b.Discarded, b.WrittenOff, b.Live)
 		}
