@@ -61,7 +61,7 @@ func (q *queueArgs) parse(next *string) (execution, route string, err error) {
 		return execution, route, err
 	}
 	if next == nil || *next != "" {
-		return "", "", protocol.Errorf(protocol.CodeInvalidArgs, "too many arguments: %q already includes the route", q.Queue)
+		return "", "", protocol.Errorf(protocol.CodeInvalidName, "invalid execution id %q: remove the slash, or omit the route argument if the first argument is EXECUTION/ROUTE", q.Queue)
 	}
 	*next = q.Route
 	return execution, route, nil

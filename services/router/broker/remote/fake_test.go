@@ -44,11 +44,13 @@ func run(t *testing.T, test func(f *fixture), configure ...func(*driver.Info)) {
 			c(&d.info)
 		}
 		f.broker = New(d, slog.New(slog.DiscardHandler))
+		defer func() { // also after Fatalf, because the bubble must not keep goroutines
+			if err := f.broker.Close(t.Context()); err != nil {
+				t.Errorf("Close: %v", err)
+			}
+		}()
 		f.failOver()
 		test(f)
-		if err := f.broker.Close(t.Context()); err != nil {
-			t.Errorf("Close: %v", err)
-		}
 	})
 }
 
