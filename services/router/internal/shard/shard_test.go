@@ -1,0 +1,140 @@
+package shard
+
+import (
+	"errors"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/pkg/tracing"
+	"github.com/waybill-mq/waybill/services/router/internal/publish"
+	"github.com/waybill-mq/waybill/services/router/internal/shardtest"
+)
+
+const execution = "run1"
+
+var orders = scope.ScopedName(execution, "orders")
+
+// Components declare their dependencies and callbacks as exported fields. A missing one would panic
+// only on first use, which may be on a rare failure path.
+func TestWire_LeavesNoDependencyNil(t *testing.T) {
+	t.Parallel()
+	var missing []string
+	newFixture(t, new(tracing.Tracer)).run(func(sh *shard) {
+		v := reflect.ValueOf(sh).Elem()
+		for i := range v.NumField() {
+			missing = append(missing, nilFields(v.Type().Field(i).Name, v.Field(i))...)
+		}
+	})
+	if len(missing) > 0 {
+		t.Errorf("nil dependencies: got %v, want none", missing)
+	}
+}
+
+// nilFields returns the paths of the nil functions, pointers, channels and interfaces in v and,
+// recursively, its exported fields. It does not follow pointers.
+func nilFields(path string, v reflect.Value) (paths []string) {
+	switch kind := v.Kind(); {
+	case kind == reflect.Struct:
+		for i := range v.NumField() {
+			if field := v.Type().Field(i); field.IsExported() {
+				paths = append(paths, nilFields(path+"."+field.Name, v.Field(i))...)
+			}
+		}
+	case kind == reflect.Interface && !v.IsNil():
+		return nilFields(path, v.Elem()) // it may hold a nil pointer
+	case kind == reflect.Func, kind == reflect.Pointer, kind == reflect.Chan, kind == reflect.Interface:
+		if v.IsNil() {
+			return []string{path}
+		}
+	}
+	return paths
+}
+
+func wantDelivery(t *testing.T, m *nats.Msg, id protocol.MessageID, body string) {
+	t.Helper()
+	shardtest.Equal(t, "delivered id", m.Header.Get(protocol.HeaderMessageID), id.String())
+	shardtest.Equal(t, "delivered body", string(m.Data), body)
+	shardtest.Equal(t, "attempt", m.Header.Get(protocol.HeaderAttempt), "1")
+}
+
+func TestShard_DeliversPublishAndSettlesAcknowledgment(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, nil)
+	id, receipt := f.publish(orders, "order")
+	if !strings.Contains(receipt, id.String()) {
+		t.Fatalf("receipt: got %s, want one with the id %s", receipt, id)
+	}
+	f.wantCounts("after the receipt", orders, counts{ready: 1, published: 1})
+
+	delivery := f.receive(f.subscribe(orders))
+	wantDelivery(t, delivery, id, "order")
+	f.wantCounts("after the delivery", orders, counts{inFlight: 1, published: 1})
+
+	f.acknowledge(delivery)
+	f.reopen()
+	f.wantCounts("after the acknowledgment", orders, counts{published: 1, acknowledged: 1})
+}
+
+func TestShard_RecoversStoredEntryAfterReopen(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, nil)
+	id, _ := f.publish(orders, "order")
+	f.reopen()
+	f.wantCounts("after reopening", orders, counts{ready: 1, published: 1})
+
+	deliveries := f.subscribe(orders)
+	// The worker sends no in-flight report, so the entry is held back until recovery times out.
+	f.run(func(sh *shard) { sh.Tick(time.Now().Add(protocol.KeepaliveTimeout)) })
+	wantDelivery(t, f.receive(deliveries), id, "order")
+}
+
+func TestPurge_DiscardsEntriesOfClosedExecution(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t, nil)
+	other := scope.ScopedName("run2", "orders")
+	f.publish(orders, "in flight")
+	f.publish(orders, "ready")
+	f.publish(other, "kept")
+	f.receive(f.subscribe(orders))
+	setState := func(state protocol.ExecutionState) (live int64) {
+		reply, err := f.SetExecutionState(meshtest.Context(t), protocol.CloseRequest{Execution: execution, State: state})
+		f.must(err)
+		return reply.Live
+	}
+
+	shardtest.Equal(t, "messages after closing", setState(protocol.ExecutionClosed), 2)
+	if _, reply := f.publish(orders, "late"); !strings.Contains(reply, string(protocol.CodeExecutionClosed)) {
+		t.Errorf("publish after closing: got %s, want %s", reply, protocol.CodeExecutionClosed)
+	}
+
+	setState(protocol.ExecutionPurged)
+	// The discards may be in a later commit than the tombstone, which is all that the reply awaits.
+	// Reopening would hide a failed purge, because a new owner repeats it.
+	meshtest.Eventually(t, "the execution to be empty", func() bool { return setState(protocol.ExecutionClosed) == 0 })
+	f.wantCounts("after the purge", orders, counts{published: 2, discarded: 2})
+	f.wantCounts("after the purge", other, counts{ready: 1, published: 1})
+}
+
+func TestHandle_RefusesWorkAfterClose(t *testing.T) {
+	t.Parallel()
+	f, ctx := newFixture(t, nil), meshtest.Context(t)
+	f.stop()
+	shardtest.Equal(t, "close reason", f.Err(), nil)
+
+	submitErr := f.Submit(&publish.Request{Route: &publish.Route{Queue: orders}, Size: 1})
+	_, listErr := f.ListQueues(ctx, protocol.QueuesRequest{})
+	_, closeErr := f.SetExecutionState(ctx, protocol.CloseRequest{Execution: execution, State: protocol.ExecutionClosed})
+	for name, err := range map[string]error{"Submit": submitErr, "ListQueues": listErr, "SetExecutionState": closeErr} {
+		if !errors.Is(err, publish.ErrShardMoving) {
+			t.Errorf("%s: got %v, want %v", name, err, publish.ErrShardMoving)
+		}
+	}
+	shardtest.Equal(t, "Post accepted a task", f.shard.Post(func() {}), false)
+}
