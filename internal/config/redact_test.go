@@ -80,7 +80,8 @@ func TestRedact_KeepsQueuesAndBrokersNamedLikeSecretKeys(t *testing.T) {
 	}
 	const key = "queue_configs.reset.password.concurrency"
 	d := protocol.ConfigDifference{Key: key, After: json.RawMessage("2")}
-	if config.RedactDifference(&d); d.Key != key || string(d.After) != "2" || d.Before != nil {
+	config.RedactDifference(&d)
+	if d.Key != key || string(d.After) != "2" || d.Before != nil {
 		t.Errorf("got %s: %s to %s, want the difference unchanged", d.Key, d.Before, d.After)
 	}
 }

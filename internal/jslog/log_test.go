@@ -165,8 +165,8 @@ func TestShardCount_RejectsForeignStream(t *testing.T) {
 
 func TestNewBackoff_DoublesWithJitter(t *testing.T) {
 	delays, jittered := new(jslog.Log).NewBackoff(), false
-	for _, ms := range []time.Duration{20, 40, 80, 160, 320, 640, 1000, 1000} {
-		got, want := delays.NextBackOff(), ms*time.Millisecond
+	for _, ms := range []int{20, 40, 80, 160, 320, 640, 1000, 1000} {
+		got, want := delays.NextBackOff(), time.Duration(ms)*time.Millisecond
 		if (got - want).Abs() > want/4+1 {
 			t.Errorf("got %v, want %v ± 25%%", got, want)
 		}

@@ -106,7 +106,7 @@ func (t *fetcher) fetchRange(ctx context.Context, r readRange, requests []readRe
 		return len(requests) > 0
 	}
 	if data := t.bodies.frame(frameKey{t.ledger, r.from}); r.n == 1 && data != nil {
-		take(jslog.Frame{r.from, data})
+		take(jslog.Frame{Seq: r.from, Data: data})
 		return
 	}
 	err := t.store.Read(ctx, r.from, r.n, take)

@@ -2,7 +2,7 @@ package client
 
 import (
 	"flag"
-	"log"
+	"fmt"
 	"os"
 	"strings"
 	"testing"
@@ -15,7 +15,8 @@ var meshURL = flag.String("mesh", "", "NATS URL of a disposable mesh for the exa
 func TestMain(m *testing.M) {
 	flag.Parse()
 	if err := setUpExamples(); err != nil {
-		log.Fatal(err)
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
 	}
 	goleak.VerifyTestMain(m)
 }

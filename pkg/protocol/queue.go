@@ -137,7 +137,7 @@ type Ready struct {
 	Warnings []string `json:"warnings,omitempty"`  // problems that do not affect readiness
 }
 
-// Space describes the storage of NATS. Sizes are in bytes.
+// DiskSpace describes the storage of NATS. Sizes are in bytes.
 type DiskSpace struct {
 	Free  int64 `json:"free"`
 	Total int64 `json:"total"`

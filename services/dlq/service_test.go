@@ -294,13 +294,13 @@ func TestDiscard_DeletesDeadLetters(t *testing.T) {
 // shards.
 func TestDeadLetters_SameMessageInSeveralQueues(t *testing.T) {
 	m := startMesh(t)
-	message := shardhosttest.Message([]byte("one body"), nil)
+	msg := shardhosttest.Message([]byte("one body"), nil)
 	for i := range 6 {
 		p := newTestDeadLetter(queueOf(i), time.Duration(i*5%6)*time.Hour) // the second failed last
-		p.Message = message
+		p.Message = msg
 		m.HandOver(p)
 	}
-	id := message.ID.String()
+	id := msg.ID.String()
 	shown := func() string {
 		return request[protocol.DeadLetter](t, m, protocol.SubjectDLQShow, protocol.DLQShowRequest{MessageID: id}).Queue
 	}

@@ -255,7 +255,7 @@ func merge(page *protocol.DelayedPage, rows []listReply, limit int) {
 	for {
 		first := -1
 		for i := range rows {
-			if len(rows[i].Messages) > 0 && (first < 0 || rows[i].Messages[0].Cursor.compare(rows[first].Messages[0].Cursor) < 0) {
+			if len(rows[i].Messages) > 0 && (first < 0 || rows[i].Messages[0].Cursor.compare(rows[first].Messages[0].Cursor) < 0) { //nolint:gosec // G602: first is an earlier index of rows
 				first = i
 			}
 		}

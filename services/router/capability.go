@@ -20,8 +20,10 @@ type KnownBroker struct {
 // KnownBrokers returns the supported kinds of broker, starting with builtin. It does not connect to
 // any broker.
 func KnownBrokers() []KnownBroker {
-	known := []KnownBroker{{builtin.Name, builtin.Capabilities.List()}}
-	for _, k := range drivers.All() {
+	adapters := drivers.All()
+	known := make([]KnownBroker, 0, 1+len(adapters))
+	known = append(known, KnownBroker{builtin.Name, builtin.Capabilities.List()})
+	for _, k := range adapters {
 		known = append(known, KnownBroker{k.Name, k.Capabilities.List()})
 	}
 	return known

@@ -94,6 +94,6 @@ func TestOpen_ReportsConnectionErrorsWithoutPassword(t *testing.T) {
 	}
 }
 
-func configFor(url string) driver.Config {
-	return driver.Config{ID: artemis.Name, Options: fmt.Appendf(nil, `{"url": %q}`, url)}
+func configFor(address string) driver.Config {
+	return driver.Config{ID: artemis.Name, Options: fmt.Appendf(nil, `{"url": %q}`, address)}
 }

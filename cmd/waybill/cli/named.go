@@ -117,7 +117,7 @@ func (c *queueShowCmd) Run(a *app) error {
 // showQueue prints a queue that has no definition, such as an execution's or an observer's.
 func showQueue(a *app, queue string) error {
 	page, err := request(a, (*admin.Client).Queues, protocol.QueuesRequest{Queue: queue})
-	if err = cmp.Or(err, page.Missing.Err()); err != nil {
+	if err := cmp.Or(err, page.Missing.Err()); err != nil {
 		return err
 	}
 	if len(page.Queues) == 0 {

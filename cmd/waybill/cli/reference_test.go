@@ -27,7 +27,7 @@ func TestReference_CLIIsCurrent(t *testing.T) {
 	p.text("This page lists every command of `waybill`. `waybill help COMMAND` prints the same text.")
 	var index [][]string
 	for _, c := range root.Children {
-		index = append(index, []string{strings.TrimSuffix(c.Group.Title, ":"), fmt.Sprintf("[`%s`](#waybill-%[1]s)", c.Name), escape(c.Help)})
+		index = append(index, []string{strings.TrimSuffix(c.Group.Title, ":"), fmt.Sprintf("[%#q](#waybill-%[1]s)", c.Name), escape(c.Help)})
 	}
 	p.table(index, "Group", "Command", "Description")
 	p.heading(2, "Global flags")
@@ -200,7 +200,7 @@ func nestedKeys(k *config.Key) []config.Key {
 	}
 	doc := "Kind of broker."
 	for _, alias := range slices.Sorted(maps.Keys(k.Aliases)) {
-		doc += fmt.Sprintf(" `%s` is an alias of `%s`.", alias, k.Aliases[alias])
+		doc += fmt.Sprintf(" %#q is an alias of %#q.", alias, k.Aliases[alias])
 	}
 	return append([]config.Key{
 		{Name: "name", Allowed: slices.Sorted(maps.Keys(k.Choices)), Default: k.Default, Required: k.Default == nil, Doc: doc},

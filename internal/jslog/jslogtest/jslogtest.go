@@ -46,9 +46,9 @@ func StopServer(s *server.Server) {
 }
 
 // Connect returns a connection without a reconnect buffer, as ledgers require.
-func Connect(t testing.TB, url string) *nats.Conn {
+func Connect(t testing.TB, address string) *nats.Conn {
 	t.Helper()
-	nc, err := nats.Connect(url, nats.Timeout(testTimeout), nats.ReconnectBufSize(-1), nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond))
+	nc, err := nats.Connect(address, nats.Timeout(testTimeout), nats.ReconnectBufSize(-1), nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -99,17 +99,20 @@ func MakeStream(t testing.TB, nc *nats.Conn) jetstream.Stream {
 // RunCluster starts three servers.
 func RunCluster(t *testing.T, change ...func(*server.Options)) []*server.Server {
 	t.Helper()
-	var routes []*url.URL
-	var ports []int
+	routes := make([]*url.URL, 0, 3)
+	ports := make([]int, 0, 3)
 	for range 3 {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
+		l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
 		}
-		port := l.Addr().(*net.TCPAddr).Port
+		addr, ok := l.Addr().(*net.TCPAddr)
 		_ = l.Close()
-		ports = append(ports, port)
-		routes = append(routes, &url.URL{Scheme: "nats", Host: fmt.Sprintf("127.0.0.1:%d", port)})
+		if !ok {
+			t.Fatalf("got listener address %T, want *net.TCPAddr", l.Addr())
+		}
+		ports = append(ports, addr.Port)
+		routes = append(routes, &url.URL{Scheme: "nats", Host: fmt.Sprintf("127.0.0.1:%d", addr.Port)})
 	}
 	servers := make([]*server.Server, 3)
 	for i := range servers {

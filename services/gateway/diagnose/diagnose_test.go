@@ -116,7 +116,8 @@ func TestCleanup_RemovesOnlyOwnAndAbandonedExecutions(t *testing.T) {
 	meshtest.Respond(t, nc, protocol.SubjectExecutionClose, func(q protocol.ExecutionCloseRequest) (protocol.Execution, error) {
 		mu.Lock()
 		defer mu.Unlock()
-		if purges[q.Execution]++; purges[q.Execution] == 1 || !q.Purge { // messages remain
+		purges[q.Execution]++
+		if purges[q.Execution] == 1 || !q.Purge { // messages remain
 			return protocol.Execution{}, nil
 		}
 		return protocol.Execution{State: protocol.ExecutionDeleted}, nil

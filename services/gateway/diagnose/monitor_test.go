@@ -35,7 +35,7 @@ func TestMonitor_LimitsConcurrentRuns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := NewMonitor(Options{})
 		m.diagnose = func(context.Context) (*Report, error) {
-			time.Sleep(time.Minute)
+			<-time.After(time.Minute)
 			return &Report{}, nil
 		}
 		var wg sync.WaitGroup
@@ -65,7 +65,7 @@ func TestMonitor_PacesRefreshes(t *testing.T) {
 			case 1:
 				return nil, errOutage // retried after the minimum pause
 			case 3:
-				time.Sleep(time.Second) // a slow refresh lengthens the pause
+				<-time.After(time.Second) // a slow refresh lengthens the pause
 				m.Invalidate()
 				m.Invalidate()
 			}

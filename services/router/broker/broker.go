@@ -84,7 +84,7 @@ type Receipt struct {
 
 // Store holds the messages of a shard's queues on one broker. The shard calls it only from its own
 // goroutine. Its methods never block and report results through Shard.
-type Store interface {
+type Store interface { //nolint:interfacebloat // every store implements the whole contract
 	// Publish stores a message and calls Shard.Stored once it is durable. If Publish returns an
 	// error, nothing was stored.
 	Publish(p Publish) error
@@ -129,12 +129,12 @@ func ParseQueueMetadataKey(key string) (string, bool) {
 
 // RetryStateKey returns the key of the ledger metadata entry that holds the retry state of a
 // message that stays in its queue on the broker with the given ID.
-func RetryStateKey(id, message string) string { return "retry-state/" + id + "\n" + message }
+func RetryStateKey(id, messageID string) string { return "retry-state/" + id + "\n" + messageID }
 
 // Shard receives a Store's entries and the results of its operations.
 // Except for Post, its methods must be called on the
 // shard's goroutine.
-type Shard interface {
+type Shard interface { //nolint:interfacebloat // one callback for each result that a store reports
 	// NextKey returns a key for a newly arrived entry. Keys increase across all brokers.
 	NextKey() ledger.Key
 	// Stored reports a successful Publish.
@@ -187,7 +187,7 @@ type Remote interface {
 
 // RemoteStore is the Store of a Remote. If the broker redelivers a message because its
 // acknowledgment was lost, the store acknowledges it again without delivering it.
-type RemoteStore interface {
+type RemoteStore interface { //nolint:interfacebloat // the shard needs all of these operations from every remote store
 	Store
 	// Entry returns the live entry with key k, or nil.
 	Entry(k ledger.Key) *Entry

@@ -38,7 +38,8 @@ func TestTutorial_ShowsProgramOutput(t *testing.T) {
 	if err := run(ctx, mesh.NATS(), log.New(out, "", 0)); err != nil {
 		t.Fatal(err)
 	}
-	if slices.Sort(out.lines); !slices.Equal(out.lines, want) {
+	slices.Sort(out.lines)
+	if !slices.Equal(out.lines, want) {
 		t.Errorf("output = %q, want %q", out.lines, want)
 	}
 }

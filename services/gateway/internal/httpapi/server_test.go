@@ -1,11 +1,11 @@
 package httpapi
 
 import (
+	"fmt"
 	"log/slog"
 	"math"
 	"net/http"
 	"net/http/httptest"
-	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -138,7 +138,7 @@ func TestPublish_RefusesAmbiguousHeaders(t *testing.T) {
 func TestEnvelope_ConvertsToMessage(t *testing.T) {
 	got, err := (&Envelope{Execution: "e", Route: "r", PayloadBase64: []byte{0}, DelayMs: math.MaxInt64, Group: "g", DedupID: "d"}).message()
 	want := client.Message{To: client.Queue("e", "r"), Data: []byte{0}, Delay: 2 * protocol.MaxSchedule, Group: "g", DedupID: "d"}
-	if err != nil || !reflect.DeepEqual(got, want) {
+	if err != nil || fmt.Sprintf("%#v", got) != fmt.Sprintf("%#v", want) {
 		t.Errorf("got %+v, %v, want %+v", got, err, want)
 	}
 	for _, e := range []Envelope{{Topic: "t", Route: "r"}, {Topic: "t", Payload: "a", PayloadBase64: []byte("b")}} {

@@ -109,14 +109,14 @@ func TestReconciler_SerializesRunsAndKeepsLastSuccess(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
 		wg.Go(func() { r.Run(ctx, time.Minute) })
-		time.Sleep(2*time.Minute + time.Second) // the second run hangs
+		<-time.After(2*time.Minute + time.Second) // the second run hangs
 
 		waiting, stop := context.WithTimeout(ctx, time.Second)
 		defer stop()
 		if _, err := r.Reconcile(waiting); !errors.Is(err, context.DeadlineExceeded) || runs.Load() != 2 {
 			t.Errorf("during a run: got %v and %d runs, want a timeout and 2", err, runs.Load())
 		}
-		time.Sleep(time.Minute)
+		<-time.After(time.Minute)
 		cancel()
 		wg.Wait()
 		if got := r.last.Load().Missing; got != 7 || runs.Load() != 3 {

@@ -20,7 +20,8 @@ import (
 
 func TestHandlerResult_MapsStatusAndRetryAfter(t *testing.T) {
 	failure := errors.New("webhook w returned status: body")
-	for status, want := range map[int]error{
+	// The results are compared by structure, because the SDK does not export their types or delays.
+	for status, want := range map[int]any{
 		200: nil, 299: nil, 302: failure, 400: client.Reject(failure), 499: client.Reject(failure),
 		429: client.RetryAfter(failure, 7*time.Second), 500: client.RetryAfter(failure, 7*time.Second),
 	} {

@@ -43,7 +43,8 @@ func TestBroadcast_SumsAllShardsAndRetriesUnavailable(t *testing.T) {
 	})
 	attempts := 0
 	registrytest.Respond(t, env, protocol.SubjectDLQShard+"*."+protocol.VerbClose, func(string, protocol.CloseRequest) (protocol.CloseReply, error) {
-		if attempts++; attempts == 1 {
+		attempts++
+		if attempts == 1 {
 			return protocol.CloseReply{}, protocol.Errorf(protocol.CodeUnavailable, "failover")
 		}
 		return protocol.CloseReply{Live: 100, PartialReason: "broker is down"}, nil

@@ -51,7 +51,8 @@ func decodeEntry(entry jetstream.KeyValueEntry) (*configDoc, error) {
 	if err := kvdoc.Unmarshal(entry.Value(), d); err != nil {
 		return nil, err
 	}
-	return d, d.parseKeys()
+	err := d.parseKeys()
+	return d, err
 }
 
 // readNewest reads the newest revision. An unconfigured mesh has an empty document at revision 0.
@@ -62,7 +63,8 @@ func (m *Manager) readNewest(ctx context.Context) (*configDoc, error) {
 		return d, err
 	}
 	d.revision = revision
-	return d, d.parseKeys()
+	err = d.parseKeys()
+	return d, err
 }
 
 // readHistory returns the retained revisions, oldest first.

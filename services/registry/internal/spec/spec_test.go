@@ -14,11 +14,11 @@ import (
 // observerRequest returns a registration with one observer that is specified by function id and
 // args.
 func observerRequest(args string, change ...func(*protocol.SubscriptionSpec)) protocol.RegisterRequest {
-	spec := protocol.SubscriptionSpec{Ref: "r", FunctionID: protocol.FunctionOnMessage, Args: json.RawMessage(args), ObserverID: "a"}
+	sub := protocol.SubscriptionSpec{Ref: "r", FunctionID: protocol.FunctionOnMessage, Args: json.RawMessage(args), ObserverID: "a"}
 	for _, f := range change {
-		f(&spec)
+		f(&sub)
 	}
-	return protocol.RegisterRequest{WorkerID: "w1", Name: "host/w1", Revision: 1, Subscriptions: []protocol.SubscriptionSpec{spec}}
+	return protocol.RegisterRequest{WorkerID: "w1", Name: "host/w1", Revision: 1, Subscriptions: []protocol.SubscriptionSpec{sub}}
 }
 
 // build validates a registration as the registry does, in a mesh that serves orders::created.

@@ -56,9 +56,9 @@ func TestCache_TombstoneRejectsLateRegistrationUntilPruned(t *testing.T) {
 		c.recordDeregistration("w", 2)
 		c.apply(removed("w", 9))
 		registrytest.Equal(t, "newer registration is rejected", c.isDeregistered("w", 4), false)
-		time.Sleep(minTombstoneAge)
+		<-time.After(minTombstoneAge)
 		c.pruneTombstones(time.Now()) // too young
-		time.Sleep(time.Second)
+		<-time.After(time.Second)
 		c.pruneTombstones(start) // not covered by the full read
 		registrytest.Equal(t, "late registration is rejected", c.isDeregistered("w", 3), true)
 		c.pruneTombstones(time.Now())

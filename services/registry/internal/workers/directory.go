@@ -8,6 +8,7 @@ package workers
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -111,8 +112,9 @@ func (d *Directory) Workers() []protocol.Worker {
 
 // Subscriptions returns the subscriptions of all workers, ordered by queue and id.
 func (d *Directory) Subscriptions() []protocol.Subscription {
-	var all []protocol.Subscription
-	for _, info := range d.subscriptionsOf("", "") {
+	infos := d.subscriptionsOf("", "")
+	all := slices.Grow([]protocol.Subscription(nil), len(infos)) // nil if there are none
+	for _, info := range infos {
 		all = append(all, info.Subscription)
 	}
 	return all

@@ -52,12 +52,6 @@ func readWorker(entry jetstream.KeyValueEntry) (*workerDoc, error) {
 	return d, nil
 }
 
-// remove purges a removed worker's record without leaving a delete marker. Newer revisions are
-// kept.
-func (s *store) remove(ctx context.Context, d *workerDoc) error {
-	return s.bucket.PurgeThrough(ctx, workerKey+d.ID, d.KVRevision)
-}
-
 func keyOfPolicy(queue string) (string, error) {
 	if scope.SubscribedTopic(queue) != "" {
 		return topicPolicyKey + encodeQueue(queue), nil
@@ -74,6 +68,12 @@ func idOf(key string) string { return strings.TrimPrefix(key, workerKey) }
 // store reads and writes worker records, queue options and observer id reservations. Writes return
 // kv.ErrConflict if the record changed since it was read.
 type store struct{ bucket *kv.Bucket }
+
+// remove purges a removed worker's record without leaving a delete marker. Newer revisions are
+// kept.
+func (s *store) remove(ctx context.Context, d *workerDoc) error {
+	return s.bucket.PurgeThrough(ctx, workerKey+d.ID, d.KVRevision)
+}
 
 // worker reads a worker's record. It returns nil if there is none.
 func (s *store) worker(ctx context.Context, id string) (*workerDoc, error) {

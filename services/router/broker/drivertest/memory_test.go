@@ -26,7 +26,8 @@ func TestRun_MemoryDriver(t *testing.T) {
 	var b *memory
 	adapter := driver.Adapter{Name: "memory", Capabilities: capabilities, New: func(c driver.Config) (driver.Driver, error) {
 		b = &memory{queues: map[string]*queue{}, changed: make(chan struct{})}
-		return b, b.Init(c, "memory://")
+		err := b.Init(c, "memory://")
+		return b, err
 	}}
 	drivertest.Run(t, drivertest.Options{Adapter: adapter, Disconnect: func(*testing.T) { b.update(func() { b.epoch++ }) }})
 }

@@ -14,7 +14,8 @@ import (
 type fakeReader struct{ left, redriven, settled int }
 
 func (r *fakeReader) Next(context.Context) (d *driver.Delivery, err error) {
-	if r.left--; r.left >= 0 {
+	r.left--
+	if r.left >= 0 {
 		d = &driver.Delivery{Message: &message.Message{}}
 	}
 	return d, nil

@@ -19,7 +19,8 @@ func startReconnector(t *testing.T, eager bool) (*driverutil.Reconnector[int], c
 	lose, dials := make(chan error), 0
 	r := &driverutil.Reconnector[int]{Eager: eager, OnConnect: func(int) {}, OnError: func(error, bool) {}}
 	r.Dial = func(context.Context) (int, error) {
-		if dials++; dials >= 2 && dials <= 4 {
+		dials++
+		if dials >= 2 && dials <= 4 {
 			return 0, io.ErrUnexpectedEOF
 		}
 		return dials, nil
@@ -68,7 +69,8 @@ func TestReconnector_ClosesInitialConnectionAfterCancel(t *testing.T) {
 	r.Set(7)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if r.Run(ctx); closed != 7 {
+	r.Run(ctx)
+	if closed != 7 {
 		t.Errorf("got closed connection %d, want 7", closed)
 	}
 }

@@ -158,7 +158,7 @@ func (b *Broker) Unavailable() error {
 }
 
 // Connect implements driver.Driver.
-func (b *Broker) Connect(ctx context.Context) driver.Conn { return &shardConn{b} }
+func (b *Broker) Connect(context.Context) driver.Conn { return &shardConn{b} }
 
 // Depth returns zero counts, because Redis stores no messages.
 func (b *Broker) Depth(context.Context, string, []int64) (driver.Depth, error) {

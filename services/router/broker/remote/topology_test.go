@@ -1,7 +1,7 @@
 package remote
 
 import (
-	"fmt"
+	"strconv"
 	"testing"
 
 	"github.com/waybill-mq/waybill/services/router/broker"
@@ -46,7 +46,7 @@ func TestDeleteQueue_RetriesAndResumesAfterFailover(t *testing.T) {
 func TestDemand_ChangesSpecUnlessQueuesAreImmutable(t *testing.T) {
 	t.Parallel()
 	for immutable, wantPriority := range map[bool]uint8{false: 9, true: 5} {
-		t.Run(fmt.Sprint(immutable), func(t *testing.T) {
+		t.Run(strconv.FormatBool(immutable), func(t *testing.T) {
 			run(t, func(f *fixture) {
 				f.Demand("q", broker.Demand{Window: 1, MaxPriority: 5})
 				f.failOver()

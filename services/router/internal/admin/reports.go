@@ -128,10 +128,10 @@ func (r *Reports) RunChecks(ctx context.Context) {
 
 // repeat calls f until ctx ends. It pauses for pauseFactor times the duration of the last call, and
 // at least for backgroundInterval.
-func repeat(ctx context.Context, pauseFactor time.Duration, f func()) {
+func repeat(ctx context.Context, pauseFactor int, f func()) {
 	for wait := backgroundInterval; mesh.Sleep(ctx, wait); {
 		began := time.Now()
 		f()
-		wait = max(backgroundInterval, pauseFactor*time.Since(began))
+		wait = max(backgroundInterval, time.Duration(pauseFactor)*time.Since(began))
 	}
 }

@@ -34,7 +34,7 @@ func (r fakeRemote) Open(context.Context) error {
 	r.server.connections.Add(1)
 	if r.server.hangs > 0 {
 		r.server.hangs--
-		time.Sleep(2 * slowConnectThreshold)
+		<-time.After(2 * slowConnectThreshold)
 		return errRefused
 	}
 	return r.Health().PublishErr
@@ -126,14 +126,14 @@ func TestRun_ConnectsPendingBrokerOnceItIsBack(t *testing.T) {
 		if err := pool.Open(t.Context(), placementOf(b)); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(time.Minute)
+		<-time.After(time.Minute)
 		before := pool.Current()
 		notReady, warnings := before.UnavailableBrokers()
 		if since := before.Describe(b).Since; pool.HasBrokers() || len(notReady) != 0 || len(warnings) != 1 || !since.Equal(start) {
 			t.Errorf("got not ready %q and warnings %q since %v, want only a warning since %v", notReady, warnings, since, start)
 		}
 		server.down.Store(false)
-		time.Sleep(2 * brokerRetryDelay)
+		<-time.After(2 * brokerRetryDelay)
 		if p := pool.Current(); !pool.HasBrokers() || len(p.Pending) != 0 || p.Sequence != before.Sequence+1 {
 			t.Errorf("got %+v, want the next placement with the broker connected", p)
 		}
@@ -149,7 +149,7 @@ func TestRun_ReportsOutageOfActiveBroker(t *testing.T) {
 		}
 		server.down.Store(true)
 		want := time.Now().Add(brokerMaintenanceInterval)
-		time.Sleep(time.Minute)
+		<-time.After(time.Minute)
 		notReady, _ := pool.Current().UnavailableBrokers()
 		if since := pool.Current().Describe(b).Since; len(notReady) != 1 || !since.Equal(want) {
 			t.Errorf("got not ready %q since %v, want one reason since %v", notReady, since, want)
@@ -164,7 +164,7 @@ func TestPrepare_KeepsConnectionUntilItIsUnused(t *testing.T) {
 		var prepared *Broker
 		expect := func(when string, after time.Duration, want int64) {
 			t.Helper()
-			time.Sleep(after)
+			<-time.After(after)
 			if got := server.connections.Load(); got != want {
 				t.Errorf("%s: got %d connections, want %d", when, got, want)
 			}
@@ -204,7 +204,7 @@ func TestDepthCache_TracksStallsAndFailedPolls(t *testing.T) {
 			{0, 1, true, 7, 3 * time.Second},
 			{0, 1, false, 0, 0},
 		} {
-			time.Sleep(time.Second)
+			<-time.After(time.Second)
 			server.ready = step.ready
 			server.down.Store(step.down)
 			cache.Refresh(t.Context(), now, []DepthTarget{{Queue: queue, Settled: step.settled}})

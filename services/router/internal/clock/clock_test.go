@@ -12,7 +12,7 @@ func TestClock_MeasuresNanosecondsSinceCreation(t *testing.T) {
 		if got := c.Now(); got != 0 {
 			t.Errorf("Now at creation: got %d, want 0", got)
 		}
-		time.Sleep(time.Minute)
+		<-time.After(time.Minute)
 		if got, want := c.Now(), int64(time.Minute); got != want {
 			t.Errorf("Now after a minute: got %d, want %d", got, want)
 		}

@@ -239,7 +239,8 @@ func TestForward_ReachesOwnerAtMostOnce(t *testing.T) {
 		forwarded := other.takeSent()
 		other.receive(forwarded)
 		other.expectRefusal("reply", protocol.CodeUnavailable)
-		if owner.receive(forwarded); len(owner.submitted) != 1 || owner.submitted[0].Reply != "reply" {
+		owner.receive(forwarded)
+		if len(owner.submitted) != 1 || owner.submitted[0].Reply != "reply" {
 			t.Errorf("%s: got submissions %+v at the owner, want one with the publisher's reply subject", m.Subject, owner.submitted)
 		}
 	}
@@ -257,7 +258,7 @@ func TestForward_FailsOnlyPublishesThatOwnerMayHaveMissed(t *testing.T) {
 		}
 		send("before")
 		f.takeSent()
-		time.Sleep(ownerPollInterval + 1)
+		<-time.After(ownerPollInterval + 1)
 		if got, want := f.takeSent().Subject, f.ProbeEndpoint(0).Subject; got != want {
 			t.Errorf("got a probe on %s, want %s", got, want)
 		}
@@ -280,7 +281,8 @@ func TestDetach_KeepsReopenedShard(t *testing.T) {
 	f := newFixture(t)
 	f.Attach(0, f)
 	f.detach()
-	if f.receive(toQueue(nil)); len(f.submitted) != 1 {
+	f.receive(toQueue(nil))
+	if len(f.submitted) != 1 {
 		t.Errorf("got %d submissions, want 1", len(f.submitted))
 	}
 }

@@ -51,7 +51,7 @@ func TestCheckMesh_CountsLatestReportOfLivePeers(t *testing.T) {
 		if got := e.Gauges(protocol.Usage{})["total_bytes_ratio"]; got != 0.8 {
 			t.Errorf("got total_bytes_ratio %v, want 0.8", got)
 		}
-		time.Sleep(peerLoadTTL + 1)
+		<-time.After(peerLoadTTL + 1)
 		expect(8, 80, false)
 	})
 }

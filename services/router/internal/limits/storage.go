@@ -114,15 +114,15 @@ func (m *StorageMonitor) apply(measured protocol.DiskSpace) {
 	}
 }
 
-// streamDurability returns the durability of a commit to a stream. sync is the
+// streamDurability returns the durability of a commit to a stream. syncMode is the
 // server's sync mode, or empty if it is unknown.
-func streamDurability(stream lease.StreamStorage, sync string) string {
+func streamDurability(stream lease.StreamStorage, syncMode string) string {
 	switch {
 	case stream.Memory:
 		return protocol.DurabilityMemory
 	case stream.Replicas > 1:
 		return protocol.DurabilityReplicated
-	case sync == protocol.DurabilityFsync:
+	case syncMode == protocol.DurabilityFsync:
 		return protocol.DurabilityFsync
 	default:
 		return protocol.DurabilityInterval

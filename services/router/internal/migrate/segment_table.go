@@ -70,7 +70,8 @@ func (sg *Segments) HasUncommitted() bool { return sg.uncommitted > 0 }
 
 // Committed implements broker.CommitNotifier for the segment metadata.
 func (sg *Segments) Committed() {
-	if sg.uncommitted--; sg.uncommitted == 0 {
+	sg.uncommitted--
+	if sg.uncommitted == 0 {
 		sg.OnCommitted()
 	}
 }

@@ -26,20 +26,20 @@ func TestMain(m *testing.M) { meshtest.Main(m) }
 // fakeShard records the updates that it receives.
 type fakeShard struct{ updates []string }
 
-func (s *fakeShard) add(format string, args ...any) {
+func (s *fakeShard) addf(format string, args ...any) {
 	s.updates = append(s.updates, fmt.Sprintf(format, args...))
 }
 func (s *fakeShard) SyncConsumers(w *Worker, _ string, subs []protocol.Subscription) {
-	s.add("%s has %d consumers", w.ID, len(subs))
+	s.addf("%s has %d consumers", w.ID, len(subs))
 }
 func (s *fakeShard) SyncJobWorker(w JobWorker) {
-	s.add("%s has %d functions", w.Worker.ID, len(w.Functions))
+	s.addf("%s has %d functions", w.Worker.ID, len(w.Functions))
 }
-func (s *fakeShard) WorkersLoaded()       { s.add("loaded") }
-func (s *fakeShard) WorkerLost(w *Worker) { s.add("%s lost", w.ID) }
-func (s *fakeShard) SettingsChanged()     { s.add("settings") }
+func (s *fakeShard) WorkersLoaded()       { s.addf("loaded") }
+func (s *fakeShard) WorkerLost(w *Worker) { s.addf("%s lost", w.ID) }
+func (s *fakeShard) SettingsChanged()     { s.addf("settings") }
 func (s *fakeShard) ApplyDefinition(name string, d *protocol.QueueDefinition) {
-	s.add("%s defined: %t", name, d != nil)
+	s.addf("%s defined: %t", name, d != nil)
 }
 
 // expect checks and clears the recorded updates.
