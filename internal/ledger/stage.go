@@ -289,8 +289,8 @@ func (b *batch) sealCount(queue string, counts *counters) {
 	b.records = append(b.records, stagedRecord{record: r})
 }
 
-// sealCounts adds the increments from Count to b. Those that do not fit are left for the next
-// commit.
+// sealCounts moves the pending increments of per-queue counters, which Ledger.Count collects, into b.
+// Increments that do not fit are left for the next commit.
 func (s *stage) sealCounts(b *batch) {
 	limit := len(b.buf) + s.maxBatch/4
 	for name, c := range s.counts {

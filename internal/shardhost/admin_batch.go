@@ -107,7 +107,7 @@ func runBatches[O Owner[O]](ctx context.Context, h *Host[O], name string, req Re
 	}
 }
 
-// Target holds the messages that an operator selected for an operation.
+// Target selects the messages that an operator's request applies to.
 type Target struct {
 	MessageID, Queue, Topic, Execution string
 	All                                bool

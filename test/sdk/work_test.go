@@ -280,7 +280,8 @@ func TestInFlightReport_ListsRunningAndCompleted(t *testing.T) {
 	if string(reply.Data) != want {
 		t.Fatalf("got in-flight report %s, want %s", reply.Data, want)
 	}
-	// The requesting owner has epoch 3, so deliveries with older epochs are now ignored.
+	// The in-flight request came from a shard owner with epoch 3. The worker now ignores deliveries
+	// with a lower epoch, because they come from a previous owner.
 	s.deliver(w, delivery{shard: "shard", token: "old", epoch: 2})
 	if _, err := s.nc.Request(protocol.WorkerSubject(h.WorkerID, protocol.VerbProbe), nil, testTimeout); err != nil {
 		t.Fatal(err)

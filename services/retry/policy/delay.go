@@ -47,7 +47,8 @@ func delayOf(attempt uint32, item protocol.DecideItem) time.Duration {
 	return max(Delay(attempt, item.BackoffMs, item.BackoffType), requested)
 }
 
-// Pause returns the delay before redelivery after the nth incomplete outcome.
+// Pause returns the delay before a message is redelivered after its nth incomplete delivery, which
+// is one that the worker ended with a non-final or unknown outcome.
 func Pause(n uint32) time.Duration { return double(minPause, n, maxPause) }
 
 // double returns base doubled n-1 times, capped at limit.

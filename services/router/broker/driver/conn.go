@@ -27,8 +27,8 @@ type Conn interface {
 	Write(w *Outgoing)
 	// Backlog returns the number of bytes that are queued or unconfirmed.
 	Backlog() int64
-	// Consume returns a consumer for a queue, initially with a zero window. The consumer runs until
-	// ctx ends or it is stopped.
+	// Consume returns a consumer for a queue. Its prefetch window is zero until SetPrefetch is called.
+	// The consumer runs until ctx ends or it is stopped.
 	Consume(ctx context.Context, handle Queue, sink Sink) Consumer
 
 	// Subscribe passes a topic's messages to receive, and calls confirmed once the subscription is
