@@ -22,7 +22,7 @@ func WriteConfig(t testing.TB, text string) string {
 }
 
 // unresponsive matches the errors about a broker or service that did not respond in time.
-var unresponsive = regexp.MustCompile(`no response from|not respond|does not answer`)
+var unresponsive = regexp.MustCompile(`no response from|not respond`)
 
 // Apply applies a configuration or fails the test. It retries if a broker does not respond in time,
 // which can happen to a new broker on a busy machine.

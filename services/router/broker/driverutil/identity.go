@@ -39,7 +39,7 @@ func protocolHint(err error) string {
 	if isNet && opErr.Op == "dial" || untrusted || noTLS {
 		return ""
 	}
-	return "; check that the broker listens on this port and that the address matches its TLS setting"
+	return "; if the port or the TLS setting does not match the broker, correct the address"
 }
 
 // AuthError returns the error for a broker that is reachable but denies access.
