@@ -14,6 +14,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 type dlqCmd struct {
@@ -62,6 +63,9 @@ func resolveSources(a *app, name, execution string) ([]admin.Source, error) {
 		return []admin.Source{{Execution: execution}}, checkExecutionFlag(execution)
 	case name == "":
 		return nil, nil
+	case strings.HasPrefix(name, "/") && !strings.HasPrefix(name, scope.TopicPrefix):
+		q, err := parseQueue(name, "/topic/TOPIC, "+queueForms)
+		return []admin.Source{{Queue: q.full}}, err
 	}
 	return request(a, (*admin.Client).Resolve, name)
 }
@@ -197,9 +201,25 @@ func (t *target) resolve(a *app) (selection, error) {
 	sources, err := resolveSources(a, t.What, t.Execution)
 	if len(sources) > 1 && slices.Contains(sources, admin.Source{Execution: t.What}) {
 		return selection{}, protocol.Errorf(protocol.CodeInvalidArgs,
-			"%q is ambiguous and nothing was changed: use --execution %[1]s, /jobs/%[1]s or /topic/%[1]s", t.What)
+			"%q is ambiguous and nothing was changed: use %s", t.What, explicitForms(sources))
 	}
 	return selection{sources: sources}, err
+}
+
+// explicitForms lists the unambiguous argument for each source.
+func explicitForms(sources []admin.Source) string {
+	var forms []string
+	for _, s := range sources {
+		switch {
+		case s.Execution != "":
+			forms = append(forms, "--execution "+s.Execution)
+		case s.Topic != "":
+			forms = append(forms, scope.TopicPrefix+s.Topic)
+		default:
+			forms = append(forms, s.Queue)
+		}
+	}
+	return strings.Join(forms, " or ")
 }
 
 // byOperator returns the selection for a bulk operation of the current user.

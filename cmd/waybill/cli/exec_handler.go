@@ -38,12 +38,17 @@ type execHandler struct {
 func (c *execHandler) handle(ctx context.Context, d *client.Delivery) error {
 	began := time.Now()
 	err := c.run(ctx, d.Data, environment(d), &lockedWriter{mu: &c.mu, w: c.stdout})
+	c.report(d, began, err)
+	return err
+}
+
+// report prints the outcome of a delivery on stderr. err is the result of its command.
+func (c *execHandler) report(d *client.Delivery, began time.Time, err error) {
 	line := fmt.Sprintf("%s attempt %d of %d: %s after %v", d.ID, d.Attempt, d.MaxRetries, describeOutcome(err), time.Since(began).Round(time.Millisecond))
 	if err != nil {
 		line += ": " + abbreviate(err.Error(), 200)
 	}
 	_, _ = fmt.Fprintln(&lockedWriter{mu: &c.mu, w: c.stderr}, line)
-	return err
 }
 
 // rejectedError is the error of a command that exited with exitRejected.

@@ -86,7 +86,7 @@ func closeExecution(a *app, id string, purge bool, confirmation confirmFlag) err
 		return err
 	}
 	if isUnknown {
-		a.hintf("unknown execution %s was closed in advance; if the id is misspelled, undo this with %s and list the executions with %s",
+		a.hintf("unknown execution %q was closed in advance; if the id is misspelled, undo this with %s and list the executions with %s",
 			id, command(a.flags.NATS, "execution reopen "+id), command(a.flags.NATS, "execution ls"))
 	}
 	return a.show(closed, func() {

@@ -141,7 +141,7 @@ var details = map[string]string{
 	"execution purge":     "Discards the ready, delayed and dead messages.",
 	"filter test":         "Does not need a running mesh. Exits with 0 on a match, 1 on no match, and 2 if the filter is invalid.",
 	"observer rm":         "Also deletes their messages and dead letters.",
-	"pub queue":           "Returns when the message is stored. Name the queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION ROUTE. The payload follows the queue.",
+	"pub queue":           "Returns when the message is stored. Name the queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION ROUTE. The payload follows the queue. Without one, the message is empty and a warning is printed.",
 	"pub topic":           "Returns when the message is stored for all subscribers.",
 	"queue define":        "Returns when the definition is in effect. An omitted option keeps its current value; the defaults apply to a new queue.",
 	"queue show":          "For a named queue, the output includes its definition.",

@@ -100,7 +100,7 @@ type queueShowCmd struct {
 }
 
 func (c *queueShowCmd) Run(a *app) error {
-	name, err := parseQueue(c.Queue)
+	name, err := parseQueue(c.Queue, queueForms)
 	if err != nil {
 		return err
 	}
@@ -188,8 +188,18 @@ func (c *queueRmCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
+	if !removed.Removed && name == protocol.DefaultQueue {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "cannot remove queue %q: it always exists and already has the default settings; nothing was changed", name)
+	}
 	if !removed.Removed {
 		return protocol.Errorf(protocol.CodeNotFound, "no named queue %s is defined\n  next: %s", name, command(a.flags.NATS, "queue ls"))
 	}
-	return a.show(removed, func() { a.printf("removed %s with %s", name, plural(removed.Discarded, "job", "jobs")) })
+	return a.show(removed, func() {
+		jobs := plural(removed.Discarded, "job", "jobs")
+		if name == protocol.DefaultQueue {
+			a.printf("reset the settings of queue %q, which always exists, and discarded %s", name, jobs)
+			return
+		}
+		a.printf("removed %s with %s", name, jobs)
+	})
 }

@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/admin"
@@ -16,7 +17,7 @@ type observerCmd struct {
 }
 
 type observerLsCmd struct {
-	Topic   string `arg:"" optional:"" help:"Limit the listing to this topic."`
+	Topic   string `arg:"" optional:"" help:"Limit the listing to this topic, or to one queue: TOPIC::observer:ID or TOPIC::@GROUP."`
 	Orphans bool   `help:"List only observers without a connected worker."`
 
 	watchFlags
@@ -25,7 +26,11 @@ type observerLsCmd struct {
 func (c *observerLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (c *observerLsCmd) list(a *app) error {
-	observers, err := longRequest(a, (*admin.Client).AllObservers, protocol.ObserversRequest{Topic: c.Topic, Orphans: c.Orphans})
+	q := protocol.ObserversRequest{Topic: c.Topic, Orphans: c.Orphans}
+	if strings.Contains(c.Topic, "::") {
+		q.Topic, q.Queue = "", c.Topic
+	}
+	observers, err := longRequest(a, (*admin.Client).AllObservers, q)
 	if err != nil {
 		return err
 	}
@@ -132,7 +137,7 @@ type observerRmCmd struct {
 func (c *observerRmCmd) Run(a *app) error {
 	queues, err := c.selectQueues(a)
 	if err == nil && len(queues) > 0 {
-		err = c.confirm(a, "Remove "+abbreviateList(queues)+" with all messages and dead letters", nil)
+		err = c.confirm(a, "Remove "+joinAbbreviated(queues, ", ")+" with all messages and dead letters", nil)
 	}
 	if err != nil {
 		return err

@@ -4,8 +4,11 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"slices"
 	"strings"
 	"time"
+
+	"github.com/alecthomas/kong"
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -116,7 +119,7 @@ type pubQueueCmd struct {
 	publishFlags
 }
 
-func (c *pubQueueCmd) Run(a *app) error {
+func (c *pubQueueCmd) Run(a *app, parsed *kong.Context) error {
 	execution, route, err := c.parse(&c.Payload)
 	if err != nil {
 		return err
@@ -124,6 +127,9 @@ func (c *pubQueueCmd) Run(a *app) error {
 	receipt, err := c.publish(a, client.Queue(execution, route))
 	if err != nil {
 		return err
+	}
+	if c.Payload == "" && !slices.Contains(parsed.Args, "") { // an explicit empty payload is intentional
+		a.hintf("warning: no payload was given, so the message for route %q of execution %q is empty; use EXECUTION/ROUTE PAYLOAD, or waybill enqueue for a named queue", route, execution)
 	}
 	return a.show(receipt, func() { c.report(a, execution, route, receipt) })
 }

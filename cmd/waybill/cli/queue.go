@@ -19,6 +19,7 @@ type queueCmd struct {
 }
 
 type queueLsCmd struct {
+	Queue     string `arg:"" optional:"" help:"A queue as printed by queue ls, EXECUTION/ROUTE, an execution, a named queue, or a topic (all its subscribers). Default all."`
 	Execution string `help:"Limit the listing to this execution." placeholder:"ID"`
 
 	watchFlags
@@ -27,7 +28,8 @@ type queueLsCmd struct {
 func (c *queueLsCmd) Run(a *app) error { return c.watchFlags.run(a, c.list) }
 
 func (c *queueLsCmd) list(a *app) error {
-	if err := checkExecutionFlag(c.Execution); err != nil {
+	sources, err := resolveSources(a, c.Queue, c.Execution)
+	if err != nil {
 		return err
 	}
 	page, err := queues(a, c.Execution)
@@ -35,8 +37,20 @@ func (c *queueLsCmd) list(a *app) error {
 		return err
 	}
 	queues := page.Queues
+	if c.Queue != "" {
+		queues = slices.DeleteFunc(queues, func(q protocol.QueueInfo) bool { return !isSelected(q.Queue, sources) })
+		if len(queues) == 0 {
+			if err := checkExists(a, sources); err != nil {
+				return err
+			}
+		}
+	}
 	defer printMissing(a, page.Missing)
 	return a.show(queues, func() {
+		if len(queues) == 0 && c.Queue != "" {
+			a.printf("no queues to list for %q", c.Queue)
+			return
+		}
 		if len(queues) == 0 {
 			a.printf("no queues yet; create one with %s", command(a.flags.NATS, "pub queue EXECUTION/ROUTE PAYLOAD"))
 			return
@@ -48,6 +62,14 @@ func (c *queueLsCmd) list(a *app) error {
 		}
 		g.write(a.stdout)
 		printPartialReasons(a, queues, func(q *protocol.QueueInfo) string { return q.PartialReason })
+	})
+}
+
+// isSelected reports whether one of the sources includes queue.
+func isSelected(queue string, sources []admin.Source) bool {
+	execution, _, _ := scope.ParseScoped(queue)
+	return slices.ContainsFunc(sources, func(s admin.Source) bool {
+		return s.Queue == queue || s == admin.Source{Execution: execution, Topic: scope.SubscribedTopic(queue)}
 	})
 }
 

@@ -15,10 +15,25 @@ type queueName struct {
 	full string // as printed by queue ls
 }
 
-// parseQueue parses any form of queue name that admin.QueueName accepts.
-func parseQueue(arg string) (queueName, error) {
+// Accepted forms of queue arguments, for error messages.
+const (
+	namedQueueForms     = "NAME or /jobs/NAME"
+	executionQueueForms = "EXECUTION/ROUTE or /queue/EXECUTION/ROUTE"
+	subscriberForms     = "TOPIC::observer:ID or TOPIC::@GROUP"
+	queueForms          = "NAME, EXECUTION/ROUTE, " + subscriberForms
+)
+
+// parseQueue parses any form of queue name that admin.QueueName accepts. If arg has no such form,
+// the error suggests forms, which lists the ones that the command accepts.
+func parseQueue(arg, forms string) (queueName, error) {
 	full, err := admin.QueueName(arg)
-	if err != nil {
+	switch {
+	case err == nil:
+	case strings.HasPrefix(arg, scope.TopicPrefix) && arg != scope.TopicPrefix:
+		return queueName{}, protocol.Errorf(protocol.CodeInvalidName, "%.300q is a topic, not a queue: use %s", arg, forms)
+	case full == "", strings.HasPrefix(full, scope.QueuePrefix+"/"): // no route, or no execution
+		return queueName{}, protocol.Errorf(protocol.CodeOf(err), "%.300q is not a queue name: use %s", arg, forms)
+	default:
 		return queueName{}, err
 	}
 	name, err := scope.Ledger{}.Parse(full)
@@ -27,18 +42,18 @@ func parseQueue(arg string) (queueName, error) {
 
 // parseNamedQueue returns the short name of the named queue that arg refers to.
 func parseNamedQueue(arg string) (string, error) {
-	q, err := parseQueue(arg)
+	q, err := parseQueue(arg, namedQueueForms)
 	if err == nil && q.Kind != scope.KindJobs {
-		err = protocol.Errorf(protocol.CodeInvalidArgs, "%q is not a named queue: use NAME or /jobs/NAME", arg)
+		err = protocol.Errorf(protocol.CodeInvalidArgs, "%q is not a named queue: use %s", arg, namedQueueForms)
 	}
 	return q.Route, err
 }
 
 // parseExecutionQueue returns the execution and route of the queue that arg refers to.
 func parseExecutionQueue(arg string) (execution, route string, err error) {
-	q, err := parseQueue(arg)
+	q, err := parseQueue(arg, executionQueueForms)
 	if err == nil && q.Kind != scope.KindQueue {
-		err = protocol.Errorf(protocol.CodeInvalidArgs, "%q is not an execution's queue: use EXECUTION/ROUTE", arg)
+		err = protocol.Errorf(protocol.CodeInvalidArgs, "%q is not an execution's queue: use %s", arg, executionQueueForms)
 	}
 	return q.Execution, q.Route, err
 }

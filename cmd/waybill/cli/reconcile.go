@@ -23,7 +23,7 @@ func (c *reconcileCmd) Run(a *app) error {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "--queue requires --accept-loss; omit it to reconcile all queues")
 	}
 	if c.Queue != "" {
-		q, err := parseQueue(c.Queue)
+		q, err := parseQueue(c.Queue, queueForms)
 		if err != nil {
 			return err
 		}

@@ -13,7 +13,7 @@ import (
 
 type serveCmd struct {
 	Function     string        `arg:"" help:"Function id, such as text::upper."`
-	Exec         string        `help:"Run this command with sh -c for each call and job, with the input on stdin and the output on stdout. Exit code 0 succeeds, 65 rejects a job, and any other code fails with stderr as the error. By default the input is printed and returned." placeholder:"COMMAND"`
+	Exec         string        `help:"Run this command with sh -c for each call and job, with the input on stdin and the output on stdout. Exit code 0 succeeds, 65 rejects a job, and any other code fails with stderr as the error. The outcome of each job is reported on stderr. By default the input is printed and returned." placeholder:"COMMAND"`
 	Namespace    string        `default:"default" help:"Namespace of the function and of this worker." placeholder:"NAMESPACE"`
 	Concurrency  int           `default:"10" help:"Maximum number of concurrent calls, and of concurrent jobs per queue. Default 10."`
 	Name         string        `help:"Name of this worker in listings. Default host/waybill." placeholder:"NAME"`
@@ -50,11 +50,16 @@ func (c *serveCmd) handler(a *app) client.FunctionHandler {
 	child := &execHandler{command: c.Exec, stderr: a.stderr}
 	return func(ctx context.Context, input []byte) ([]byte, error) {
 		env := []string{"WAYBILL_FUNCTION=" + c.Function, "WAYBILL_NAMESPACE=" + c.Namespace}
-		if job := client.JobFromContext(ctx); job != nil {
+		job := client.JobFromContext(ctx)
+		if job != nil {
 			env = append(append(env, "WAYBILL_RECEIPT="+job.Header(protocol.HeaderReceipt)), environment(job)...)
 		}
 		var output bytes.Buffer
+		began := time.Now()
 		err := child.run(ctx, input, env, &output)
+		if job != nil { // a call returns its outcome to the caller
+			child.report(job, began, err)
+		}
 		return output.Bytes(), err
 	}
 }

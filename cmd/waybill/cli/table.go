@@ -87,10 +87,13 @@ func plural(n int64, one, many string) string {
 
 // abbreviateList joins words for a table cell. A long list is reduced to its first three words and
 // the number omitted.
-func abbreviateList(words []string) string {
+func abbreviateList(words []string) string { return joinAbbreviated(words, " ") }
+
+// joinAbbreviated is like abbreviateList, but separates the words with sep.
+func joinAbbreviated(words []string, sep string) string {
 	const first = 3
 	if len(words) <= first+1 {
-		return strings.Join(words, " ")
+		return strings.Join(words, sep)
 	}
-	return fmt.Sprintf("%s and %d more", strings.Join(words[:first], " "), len(words)-first)
+	return fmt.Sprintf("%s and %d more", strings.Join(words[:first], sep), len(words)-first)
 }

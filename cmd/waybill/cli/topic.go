@@ -88,7 +88,7 @@ func (c *observeCmd) expandQueue() error {
 	if !strings.Contains(c.Topic, "::") {
 		return nil
 	}
-	q, err := parseQueue(c.Topic)
+	q, err := parseQueue(c.Topic, subscriberForms)
 	switch {
 	case err != nil:
 		return err
