@@ -5,9 +5,11 @@ import (
 	"slices"
 )
 
-// A message enters a ledger by a publish or a handover and stays until it is settled or decided for
-// another ledger. Each transition is counted in the frame that commits it. At every log position,
-// the messages that entered therefore equal those that left plus those still owned.
+// A message enters a ledger by a publish or a handover (a transfer from another ledger). It leaves
+// when it is settled (acknowledged, filtered or discarded) or decided (its handover to another
+// ledger starts). Each transition is counted in the frame, or log message, that commits it. At
+// every log position, the messages that entered therefore equal those that left plus those still
+// owned.
 
 // Audit is a snapshot of a ledger at one log position. It pairs the counters with entry counts
 // obtained by scanning, so that they can be checked against each other.
@@ -26,11 +28,13 @@ type QueueAudit struct {
 	Owned      int64 // entries that are not decided
 	InHandover int64 // decided entries, which another ledger has or will receive
 	// OnBroker indicates that the counters include messages on a remote broker. The ledger does not
-	// know this, so its owner sets the field.
+	// know where a queue's messages are stored, so the service that owns the ledger sets this
+	// field.
 	OnBroker bool
 }
 
-// Handovers describes the handover numbers exchanged with one other ledger.
+// Handovers describes the handovers exchanged with one other ledger. Handovers are numbered
+// consecutively per pair of ledgers.
 type Handovers struct {
 	Ledger string
 	// Below is, for a receiver, the lowest number not yet received; Spans lists the numbers

@@ -14,7 +14,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 )
 
-// flow is an owner that settles every accepted message and closes done after total settlements.
+// flow is a ledger.Owner that acknowledges every stored message and closes done after total
+// acknowledgments are committed.
 type flow struct {
 	*owner
 	settled *atomic.Int64
@@ -134,7 +135,7 @@ func heap() uint64 {
 	return m.HeapAlloc
 }
 
-// BenchmarkHandover measures handovers from one ledger to another.
+// BenchmarkHandover measures the rate of message transfers from one ledger to another.
 func BenchmarkHandover(b *testing.B) {
 	nc := jslogtest.Connect(b, jslogtest.RunServer(b, b.TempDir()).ClientURL())
 	jslogtest.MakeStream(b, nc)

@@ -13,7 +13,7 @@ import (
 const DefaultBodyCacheSize = 64 << 20
 
 // BodyCache limits the memory that the ledgers of a process use for recently committed or loaded
-// messages and for recently read frames.
+// messages and for recently read frames. A frame is the log message that holds one commit.
 type BodyCache struct {
 	limit int64
 	used  atomic.Int64
@@ -34,15 +34,18 @@ type cachedFrame struct {
 	data []byte
 }
 
-// body is a cached message with the number of entries that share it.
+// body is a cached message with the number of entries (one per queue that holds the message) that
+// share it.
 type body struct {
 	message *message.Message
 	refs    int32
 	cost    int64
 }
 
-// Approximate memory overhead in bytes, excluding headers and body, of a loaded or handed-over
-// message, of a published message including its NATS buffers, and of the Meta of a decided entry.
+// These constants approximate memory overhead in bytes, excluding headers and body. messageOverhead
+// applies to a message read from the log or received from another ledger. publishOverhead applies
+// to a published message and includes its NATS buffers. metaOverhead applies to the delivery state
+// (message.Meta) of a message that is being transferred to another ledger.
 const (
 	messageOverhead = 256
 	publishOverhead = 512

@@ -13,6 +13,9 @@ import (
 )
 
 // compaction rewrites the live state of old frames into new ones so that the log can be truncated.
+// A frame is the log message of one commit. A frame is pinned while it stores live state, and the
+// oldest pinned frame is the low watermark.
+//
 // Each round reads a few frames from the low watermark on and rewrites their live records in the
 // next commit, which advances the low watermark.
 type compaction struct {
@@ -37,7 +40,8 @@ type round struct {
 	largest      int // size in bytes of the largest rewritten record
 }
 
-// rewrite is a message to be rewritten, with its live recipients.
+// rewrite is a message to be rewritten, with its live recipients. A recipient is the message's
+// entry in one queue and has its own delivery state (Meta).
 type rewrite struct {
 	at      *frame
 	message []byte // encoded
@@ -75,8 +79,8 @@ func (c *compaction) schedule(target uint64) {
 	c.target = max(c.target, target)
 }
 
-// advance prepares the next round of compaction, if one is needed. closing and idle describe the
-// ledger.
+// advance prepares the next round of compaction, if one is needed. closing is true while the ledger
+// shuts down, and idle is true if the ledger has no uncommitted changes.
 func (c *compaction) advance(closing, idle bool) {
 	if c.loading || c.ready || closing && !c.repairing {
 		return
@@ -91,7 +95,7 @@ func (c *compaction) advance(closing, idle bool) {
 	case len(list) == 0: // an idle ledger must also commit its low watermark
 		c.target = 0
 		c.ready = c.state.frames.lowWatermark().seq > c.loggedWatermark
-		c.repairing = c.repairing && c.ready // until the low watermark is committed
+		c.repairing = c.repairing && c.ready // The repair lasts until the low watermark is committed.
 	case len(requests) == 0:
 		c.round = round{}
 		c.frames, c.ready = list, true
@@ -107,8 +111,8 @@ func (c *compaction) liveSizeOverstated() bool {
 	return c.state.loggedWeight > 2*uint64(c.state.weight)+liveSizeTolerance
 }
 
-// oldestPinnedFrames returns the first pinned frames below target and the requests for those that
-// must be read.
+// oldestPinnedFrames returns the first pinned frames below target, and a read request for each of
+// those frames that cannot be rewritten from memory.
 func (c *compaction) oldestPinnedFrames(target uint64) (list []*frame, requests []readRequest) {
 	for _, f := range c.state.frames.live() {
 		if f.seq >= target || len(list) == maxCompactionFrames {
@@ -125,8 +129,8 @@ func (c *compaction) oldestPinnedFrames(target uint64) (list []*frame, requests 
 	return list, requests
 }
 
-// onlyTables reports whether only tables pin the frame. Tables are rewritten from memory, so such a
-// frame need not be read.
+// onlyTables reports whether only tables pin the frame. A table is a part of the state, such as a
+// queue's counters, that is rewritten from memory, so such a frame need not be read.
 func (c *compaction) onlyTables(at *frame) bool {
 	n := 0
 	for _, t := range c.state.tables[at] {
@@ -199,7 +203,8 @@ func (c *compaction) onOldestRead(list []*frame, read map[uint64][]record, err e
 	c.readUpdatedMetas()
 }
 
-// readUpdatedMetas reads the Meta values that are stored in later update or decide records.
+// readUpdatedMetas reads the Meta values that were replaced after their message was stored, either
+// by an update or at the start of a transfer to another ledger.
 func (c *compaction) readUpdatedMetas() {
 	var requests []readRequest
 	var into []*rewriteRecipient
@@ -372,8 +377,8 @@ func (w *headWriter) writeDedup(list []pinnedDedup) {
 	}
 }
 
-// writeRewrite rewrites a message for the recipients that have not changed since it was read. It
-// uses several records if they do not fit into one.
+// writeRewrite rewrites a message for the recipients that have not changed since the message was
+// read. It uses several records if the recipients do not fit into one.
 func (w *headWriter) writeRewrite(c *rewrite) {
 	var to []encodedRecipient
 	n := rewriteOverhead + len(c.message)

@@ -14,23 +14,27 @@ import (
 const (
 	// DefaultSlack is the default number of bytes by which a stream may exceed twice its live size.
 	DefaultSlack = 64 << 20
-	// slackDivisor limits the slack to a fraction of a small store.
+	// slackDivisor limits the slack to a fraction of the storage capacity when that capacity is
+	// small.
 	slackDivisor = 16
-	// frameSlack is the number of small frames that a stream may hold. A message published on its
-	// own takes a whole frame, and each frame costs memory and recovery time.
+	// frameSlack is the number of small frames (log messages, one per commit) that a stream may
+	// hold. A message published on its own takes a whole frame, and each frame costs memory and
+	// recovery time.
 	frameSlack = 100_000
 	smallFrame = 64 << 10 // bytes
 	// DefaultSweepInterval is the default interval between checks of a stream's size.
 	DefaultSweepInterval = 2 * time.Second
-	// minSlack and minSweepInterval apply to the smallest stores.
+	// minSlack and minSweepInterval are the lower bounds that apply when NATS has very little
+	// storage.
 	minSlack         = 256 << 10
 	minSweepInterval = 50 * time.Millisecond
 )
 
 // Compactor limits the size of a stream of ledgers. When the stream exceeds twice its live size
 // plus Slack, or holds too many small frames, the Compactor makes the local ledgers rewrite the
-// older half and truncates the stream at the lowest low watermark of all its ledgers. Each process
-// runs one per stream. Concurrent Compactors are safe because low watermarks only increase.
+// older half. It truncates the stream at the lowest low watermark of all its ledgers, where a low
+// watermark is the oldest sequence that a ledger still needs. Each process runs one Compactor per
+// stream. Concurrent Compactors are safe because low watermarks only increase.
 type Compactor struct {
 	// Conn may be any connection. Stream is the name of the stream that holds the ledgers.
 	Conn   *nats.Conn
@@ -43,7 +47,8 @@ type Compactor struct {
 	// proportion to Slack because a small store fills sooner.
 	Interval time.Duration
 	Logger   *slog.Logger // nil discards logs
-	// Throttle, if set, is refilled after each sweep when Slack is below DefaultSlack.
+	// Throttle, if set, paces incoming transfers from other ledgers. When Slack is below
+	// DefaultSlack, the Compactor refills the throttle's byte allowance after each sweep.
 	Throttle *Throttle
 
 	behind bool   // the last sweep left the stream oversized

@@ -92,8 +92,9 @@ func TestCompactor_TruncatesPastLongLivedMessages(t *testing.T) {
 	})
 }
 
-// TestCompactor_TruncatesIdleEmptyLog settles all messages in one commit. The log must be truncated
-// even though that commit's header still reports them as live.
+// TestCompactor_TruncatesIdleEmptyLog acknowledges all messages in one commit. A commit's header
+// records the live size before the commit, so the newest header still counts the messages. The log
+// must be truncated anyway.
 func TestCompactor_TruncatesIdleEmptyLog(t *testing.T) {
 	nc := jslogtest.Connect(t, jslogtest.RunServer(t, t.TempDir()).ClientURL())
 	stream := jslogtest.MakeStream(t, nc)

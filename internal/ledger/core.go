@@ -14,7 +14,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Ledger is the owner's view of an open ledger. Its methods must only be called in the ledger's
+// Ledger is an open ledger as seen by its owner, the service logic that implements Owner. A ledger
+// stores one entry for each message in each queue. Its methods must only be called in the ledger's
 // goroutine, that is, from the methods of Owner.
 type Ledger struct {
 	*state
@@ -32,13 +33,13 @@ type Ledger struct {
 	loader     loader
 
 	pending       *pendingCommit // the commit in progress, or nil
-	commitScratch Commit         // reused by notifyOwner
+	commitScratch Commit         // This value is reused for every call to Owner.Committed.
 	closing       bool
 	closed        bool
 	err           error
 
 	full      atomic.Bool           // the pending commit is blocked by full storage
-	commitErr atomic.Pointer[error] // see Running.CommitErr
+	commitErr atomic.Pointer[error] // This is the error of the commit that is being retried, or nil.
 }
 
 // env abstracts the clock and goroutines, so that a ledger can be simulated.
@@ -59,7 +60,8 @@ type hooks interface {
 	Closed(err error, tags []any)
 }
 
-// maxBatchSize returns the record bytes allowed per commit for a given maximum frame size.
+// maxBatchSize returns the record bytes allowed per commit, given the maximum size of a frame (the
+// log message that holds a commit).
 func maxBatchSize(frame int) int { return frame/2 - headroom }
 
 // maxMessageInBatch returns the bytes of a batch that a single message may use.
@@ -86,7 +88,8 @@ func newLedger(o *Options, s *state, st store, e env, owner hooks) *Ledger {
 	return l
 }
 
-// start resumes the unfinished handovers of the previous owner and calls Owner.Opened.
+// start resumes the previous owner's unfinished message transfers to other ledgers and calls
+// Owner.Opened.
 func (l *Ledger) start() {
 	for _, s := range l.senders {
 		l.stage.numbers[s.dest] = s.last + l.stage.numberGap
@@ -129,12 +132,12 @@ func (l *Ledger) flushCallbacks() {
 	}
 }
 
-// idle reports whether nothing is staged and no commit is in progress.
+// idle reports whether no change is waiting for a commit and no commit is in progress.
 func (l *Ledger) idle() bool {
 	return l.pending == nil && l.stage.empty()
 }
 
-// close closes the ledger. Staged records are guaranteed not to be written.
+// close closes the ledger. Records whose commit has not started are guaranteed not to be written.
 func (l *Ledger) close(err error) {
 	if l.closed {
 		return
@@ -165,9 +168,9 @@ func (l *Ledger) Epoch() uint64 { return l.epoch }
 // Secret returns the ledger's random secret, which is the same for every owner.
 func (l *Ledger) Secret() Secret { return l.secret.value }
 
-// Live returns the number of live entries, including decided ones, and the size of their headers
-// and bodies. A message accepted for several queues counts once per queue, but its bytes count only
-// once.
+// Live returns the number of live entries, including those being transferred to another ledger, and
+// the size of their headers and bodies. A message accepted for several queues counts once per
+// queue, but its bytes count only once.
 func (l *Ledger) Live() (messages, bytes int64) { return l.messages, l.state.bytes }
 
 // Entry returns the live entry with key k, or nil.
@@ -212,8 +215,8 @@ func (l *Ledger) Queues() iter.Seq[*Queue] {
 	}
 }
 
-// CounterQueues is like Queues, but includes the pseudo-queues that only hold counters: the
-// aggregates of deleted queues and the queue "".
+// CounterQueues is like Queues, but includes the pseudo-queues that only hold counters: those that
+// total the counters of deleted queues, and the queue "".
 func (l *Ledger) CounterQueues() iter.Seq[*Queue] { return maps.Values(l.queues) }
 
 func isCounterOnly(name string) bool { return name == "" || scope.IsAggregate(name) }
@@ -238,12 +241,12 @@ func (l *Ledger) AllMetadata() iter.Seq2[string, []byte] {
 	}
 }
 
-// Meta returns the in-memory part of an entry's Meta. It omits Reason, Error, Source and
-// LastFailure, which require Load.
+// Meta returns the in-memory part of an entry's delivery state. It omits Reason, Error, Source and
+// LastFailure, which Load must read from the log.
 func (l *Ledger) Meta(e *Entry) message.Meta { return l.metaOf(e) }
 
-// TraceState returns an entry's Meta.Spans and the Meta.LastFailure recorded with them. It returns
-// zero values if the entry is not traced.
+// TraceState returns an entry's tracing context (Meta.Spans) and the time of the last failure that
+// was recorded with it. It returns zero values if the entry is not traced.
 func (l *Ledger) TraceState(e *Entry) (spans string, lastFailure int64) {
 	if len(l.traced) == 0 {
 		return "", 0

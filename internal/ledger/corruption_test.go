@@ -125,7 +125,8 @@ func TestOpen_ReportsCorruption(t *testing.T) {
 	}
 }
 
-// checkReopens verifies that the ledger opens without AcceptLoss after the loss was accepted once.
+// checkReopens verifies that a ledger that was opened once with Options.AcceptLoss, which skips
+// corrupt records, now opens without that option.
 func checkReopens(t *testing.T, nc *nats.Conn, live int) {
 	t.Helper()
 	l, err := tryOpen(t, nc, "test-00")

@@ -6,9 +6,9 @@ import "github.com/waybill-mq/waybill/pkg/protocol"
 // values are stored on disk, so new counters must be added at the end.
 type Counter uint8
 
-// The counters of a queue. Package protocol defines their wire names.
+// These are the counters of a queue. Package protocol defines their wire names.
 const (
-	Published Counter = iota // counted by Accept
+	Published Counter = iota // Ledger.Accept counts each stored publish.
 	Deduplicated
 	Delivered
 	Acknowledged
@@ -25,11 +25,11 @@ const (
 	WorkerLost
 	Refused
 	HandoversReceived  // accepted from another ledger; counted by the ledger
-	HandoversSent      // decided for another ledger; counted by the ledger
+	HandoversSent      // The ledger counts each message whose transfer to another ledger has started.
 	Requeued           // deliveries returned by a worker that shut down
 	WrittenOff         // lost from a corrupt log or a remote broker, and accepted by an operator
 	Dropped            // had no consumer on a broker that stores nothing; also counted as Discarded
-	Missed             // topic messages not stored for an observer whose retention had expired
+	Missed             // These topic messages were not stored for a durable subscriber whose retention had expired.
 	Surplus            // found on a remote broker without having been counted as published
 	Unverified         // absent from a remote broker, possibly without loss
 	UnverifiedAccepted // the part of Unverified that an operator has accepted
@@ -70,8 +70,8 @@ func CountersByName(c *[NumCounters]uint64) map[string]uint64 {
 	return named
 }
 
-// PublicCounters is like CountersByName, but omits the handover counters, which only describe
-// internal storage. It returns nil if all other counters are zero.
+// PublicCounters is like CountersByName, but omits HandoversReceived and HandoversSent, which only
+// describe internal transfers between ledgers. It returns nil if all other counters are zero.
 func PublicCounters(c *[NumCounters]uint64) map[string]uint64 {
 	shown := *c
 	shown[HandoversReceived], shown[HandoversSent] = 0, 0

@@ -52,15 +52,15 @@ func bucketOf(t int64) int64 { return t - t%dedupBucket }
 
 func expired(bucket, now int64) bool { return bucket+dedupBucket+dedupWindow <= now }
 
-// find looks up a key that has not expired at now. The record being staged is committed at now or
+// find looks up a key that has not expired at now. The publish being checked is committed at now or
 // later.
 func (d *dedupIndex) find(h DedupKey, now int64) (dedupState, bool) {
 	s, ok := d.seen[h]
 	return s, ok && !expired(s.bucket, now)
 }
 
-// put adds a key and pins frame at for it. If the key exists, as after compaction, its pin moves to
-// at.
+// put adds a key and pins at, the frame (log message) that stores the key, so that the frame is not
+// truncated. If the key exists, as after compaction, its previous frame is unpinned.
 func (d *dedupIndex) put(e dedupEntry, bucket int64, at *frame) {
 	if d.seen == nil {
 		d.seen = make(map[DedupKey]dedupState)

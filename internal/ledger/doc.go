@@ -17,7 +17,7 @@
 // numbered per pair of ledgers, which makes retries idempotent (relay.go, inbox.go).
 //
 // Compaction rewrites the live state of old frames into new ones, so that the stream can be
-// truncated up to the low watermark (compaction.go, compactor.go).
+// truncated up to the low watermark, the oldest frame still needed (compaction.go, compactor.go).
 //
 // Only the goroutine started by Open accesses a ledger's state. Slow operations, such as reads,
 // handovers and commit resolution, run in other goroutines and post their results back.

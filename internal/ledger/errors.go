@@ -16,8 +16,8 @@ var errStopped = errors.New("ledger: stopped")
 // records.
 type CorruptionError struct {
 	Ledger string
-	Seq    uint64 // stream sequence; 0 if no single frame is affected
-	First  uint64 // First and Last are the affected ordinals; 0 if unknown
+	Seq    uint64 // Seq is the stream sequence, or 0 if no single log message is affected.
+	First  uint64 // First and Last are the running numbers of the affected records, or 0 if unknown.
 	Last   uint64
 	Detail string
 }

@@ -11,22 +11,24 @@ import (
 	"github.com/waybill-mq/waybill/internal/pbwire"
 )
 
-// logPosition locates a record by frame sequence and index within the frame. Compaction changes it,
-// so it must only be used for reading.
+// logPosition locates a record by the stream sequence of its frame (the log message of one commit)
+// and its index within the frame. Compaction moves records, so a position must only be used for
+// reading.
 type logPosition struct {
 	seq   uint64
 	index uint32
 }
 
-// readRequest identifies the part of a record to read for one entry.
+// readRequest identifies the part of a record to read for one entry, which is a message in one
+// queue.
 type readRequest struct {
 	logPosition
-	nth   uint16 // index among the record's recipients
+	nth   uint16 // This is the entry's index among the queues that the record addresses.
 	entry int    // caller-defined index of the entry
 }
 
 // messageRequest returns the request for the record that holds the entry's message. That record
-// also holds the current Meta unless it was updated later.
+// also holds the entry's current delivery state (Meta), unless the state was updated later.
 func (e *Entry) messageRequest(i int) readRequest {
 	return readRequest{logPosition{e.at.seq, e.index}, e.nth, i}
 }
@@ -143,7 +145,7 @@ func (t *fetcher) extract(s jslog.Frame, requests []readRequest, f func(readRequ
 
 // content is the encoded data that a record holds for one entry.
 type content struct {
-	message []byte // nil in update and decide records
+	message []byte // The message is nil in records that only change the delivery state.
 	meta    []byte
 }
 

@@ -13,7 +13,8 @@ import (
 const (
 	frameVersion = 1
 	fieldRecord  = 15
-	// headroom is the space reserved for the frame header in front of a batch's records.
+	// headroom is the number of bytes reserved for the frame header in front of the encoded
+	// records.
 	headroom = 320
 	// MaxName is the maximum length of a ledger name in bytes.
 	MaxName = 128
@@ -21,7 +22,9 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// header is the header of a frame.
+// header is the header of a frame, the JetStream message that holds the records of one commit.
+// Ordinals number a ledger's records consecutively across frames. An accept record, which stores a
+// message, uses one ordinal per destination queue.
 type header struct {
 	ledger          string
 	epoch           uint64

@@ -2,14 +2,15 @@ package ledger
 
 import "sort"
 
-// frame tracks a frame of the log that may still be needed. Live state pins the frame that stores
-// it, and the oldest pinned frame is the low watermark.
+// frame tracks one log message, holding the records of one commit, that may still be needed. Each
+// piece of live state pins (holds a reference count on) the frame that stores it. The oldest pinned
+// frame is the low watermark, below which the log can be truncated.
 type frame struct {
 	seq   uint64 // stream sequence
-	first uint64 // first ordinal
+	first uint64 // This is the ordinal (running number) of the first record.
 	pins  int
-	// bodies counts, by record index, the live entries that share the message of a multi-recipient
-	// record.
+	// bodies counts, by record index, the queues that still hold the message of a record that was
+	// addressed to several queues.
 	bodies map[uint32]int
 }
 
@@ -30,7 +31,8 @@ func (s *frames) push(f *frame) { s.list = append(s.list, f) }
 func (s *frames) live() []*frame { return s.list[s.head:] }
 
 // trim removes the frames below the low watermark and calls gone for each. It always keeps the
-// newest frame, because fencing requires that a ledger's subject is never empty.
+// newest frame, because JetStream can only reject the writes of a previous owner if the ledger's
+// subject is never empty.
 func (s *frames) trim(gone func(*frame)) {
 	for s.head < len(s.list)-1 && s.list[s.head].pins == 0 {
 		gone(s.list[s.head])

@@ -82,7 +82,8 @@ func goldenRecords() map[string][]byte {
 	}
 }
 
-// goldenFrames returns encoded frames and handover messages.
+// goldenFrames returns encoded frames (the log messages that hold commits) and the encoded requests
+// and replies that transfer messages between ledgers.
 func goldenFrames() map[string][]byte {
 	h := header{ledger: "router-03", epoch: 7, first: 1000, count: 2, time: 1_700_000_000_000_000_000, lowWatermark: 900, lowWatermarkSeq: 55, live: 12345}
 	frame := appendFrameHeader(nil, &h)
@@ -242,7 +243,8 @@ func plainAgain(r *record) []byte {
 	return appendRecord(nil, r)[1+pbwire.LengthBytes:]
 }
 
-// FuzzBatch verifies that decoding arbitrary handover batches and replies does not panic.
+// FuzzBatch verifies that decoding arbitrary requests and replies of message transfers between
+// ledgers does not panic.
 func FuzzBatch(f *testing.F) {
 	f.Add(goldenFrames()["batch"])
 	f.Add(goldenFrames()["reply"])

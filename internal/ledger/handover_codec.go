@@ -8,7 +8,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// batchVersion is the version of the handover wire format.
+// batchVersion is the version of the wire format for handovers, which are numbered message
+// transfers between ledgers that are sent in batches.
 const batchVersion = 1
 
 // handoverReply is the destination's reply to a batch.

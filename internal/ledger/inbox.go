@@ -7,7 +7,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// inbox stages the handovers from other ledgers and replies once they are committed.
+// inbox receives handovers, which are numbered message transfers from other ledgers. It stages them
+// (queues them for the next commit) and replies to the sender once they are committed.
 type inbox struct {
 	state    *state
 	stage    *stage
@@ -90,7 +91,8 @@ func (in *inbox) receiveItem(b *decodedBatch, it *item, o *inboundBatch) {
 	in.waiting[key] = []*inboundBatch{o}
 }
 
-// committed notifies the batches that are waiting for a handover.
+// committed notifies the batches that are waiting for the commit of the handover identified by
+// from.
 func (in *inbox) committed(from *origin) {
 	key := handoverID{from.sender, from.number}
 	waiting := in.waiting[key]

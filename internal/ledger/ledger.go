@@ -10,12 +10,13 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Key identifies an entry within its ledger. It is the ordinal of the record that accepted the
-// entry, so keys are in arrival order. Compaction preserves keys.
+// Key identifies an entry within its ledger. It is the ordinal (running number) of the log record
+// that first stored the entry, so keys are in arrival order. Compaction preserves keys.
 type Key uint64
 
 // Entry is the in-memory state of a live message in one queue. Only the ledger modifies it, except
-// for OwnerState.
+// for OwnerState. The message and its complete delivery state (message.Meta) are stored in frames,
+// the log messages that each hold one commit.
 type Entry struct {
 	Key        Key
 	ID         protocol.MessageID
@@ -25,14 +26,15 @@ type Entry struct {
 	Attempt    uint32
 	WorkerLost uint32
 	Incomplete uint32
-	// FirstFailure stays in memory, unlike Meta.LastFailure.
+	// FirstFailure is the time of the first failed delivery. It stays in memory, unlike the time of
+	// the last failure (Meta.LastFailure).
 	FirstFailure int64
 	Group        uint64 // Meta.Group if set, otherwise the message.GroupHash of Message.Group
 	Size         uint32 // bytes of headers and body
 	Priority     uint8  // copy of Message.Priority
-	Decided      bool   // the entry is in handover and must not be delivered
+	Decided      bool   // The entry is being transferred to another ledger and must not be delivered.
 	flags        flags
-	nth          uint16 // index among the recipients of the record in at
+	nth          uint16 // This is the entry's index among the queues of the record that stores its message.
 	OwnerState   any    // reserved for the owner
 
 	at        *frame // frame with the entry's accept or rewrite record
@@ -50,12 +52,13 @@ const (
 	flagRemoved                         // settled or done, and no longer in the ledger
 	flagMetaInMemory                    // the complete Meta is available without a read
 	flagGroupOverride                   // Group comes from Meta.Group
-	flagSharedBody                      // other entries may share the message; see frame.bodies
+	flagSharedBody                      // Entries in other queues may share the message.
 )
 
 func (f flags) has(one flags) bool { return f&one != 0 }
 
-// handover holds the destination and progress of a decided entry.
+// handover holds the destination and progress of an entry's transfer to another ledger. An entry in
+// handover is called decided.
 type handover struct {
 	dest   string
 	number uint64
@@ -72,8 +75,8 @@ type Queue struct {
 	OwnerState any // reserved for the owner
 
 	countersAt *frame // oldest frame needed to restore Counters
-	deltaBatch uint64 // serial of the last batch with a delta for this queue
-	deltaIndex int    // index into that batch's deltas
+	deltaBatch uint64 // This is the serial number of the last commit batch that increments the queue's counters.
+	deltaIndex int    // This is the index of the queue's increments in that batch.
 }
 
 // Options configures Open.
@@ -91,7 +94,8 @@ type Options struct {
 	BodyCache *BodyCache
 	// Reporter, if set, is notified when the ledger's backlog changes significantly.
 	Reporter *LoadReporter
-	// Throttle, if set, paces incoming handovers. See lease.Manager.Throttle.
+	// Throttle, if set, paces incoming handovers so that they do not fill the storage faster than
+	// compaction frees it. See lease.Manager.Throttle.
 	Throttle *Throttle
 	// AcceptLoss opens a corrupt ledger by skipping the unreadable records. If it is false, Open
 	// returns a *CorruptionError.
@@ -111,8 +115,9 @@ type Owner[E any] interface {
 	Opened(l *Ledger)
 	// Handle receives the events passed to Running.Send, in order.
 	Handle(events []E)
-	// Committed is called for each staged record after it is committed and applied. c is only valid
-	// during the call. Records rewritten by compaction are not reported.
+	// Committed is called for each record that the ledger had staged (queued for a commit), after
+	// the record is committed and applied. c is only valid during the call. Records rewritten by
+	// compaction are not reported.
 	Committed(c *Commit)
 	// Loaded delivers the message and complete Meta requested with Ledger.Load. m is nil if the
 	// entry was removed in the meantime. err is a *CorruptionError if the entry cannot be read.
@@ -123,9 +128,10 @@ type Owner[E any] interface {
 	// Tick is called in every turn of the event loop. It returns the time by which it must be
 	// called again, or zero to wait for the next event.
 	Tick(now time.Time) time.Time
-	// Closed is the last call. err is nil after Stop and ErrStale after another owner has opened
-	// the ledger. tags belong to the staged records that were certainly not written. The outcome of
-	// a commit in progress is unknown and is not reported.
+	// Closed is the last call. err is nil after Running.Stop and ErrStale after another owner has
+	// opened the ledger. tags holds the tag arguments of the operations, such as Ledger.Accept,
+	// whose records were certainly not written. The outcome of a commit in progress is unknown and
+	// is not reported.
 	Closed(err error, tags []any)
 }
 
@@ -135,7 +141,7 @@ type Commit struct {
 	Entries   []*Entry         // one per recipient, in order, for KindAccept; otherwise the affected entry
 	Message   *message.Message // set for KindAccept
 	Seq       uint64           // stream sequence of the frame
-	Handover  bool             // KindAccept: the message was handed over or adopted
+	Handover  bool             // KindAccept: the message came from another ledger or from Ledger.Adopt.
 	Duplicate bool             // KindAccept: nothing was stored; ID and Seq refer to the original
 	ID        protocol.MessageID
 	Tag       any
@@ -160,7 +166,7 @@ const (
 	kindRewrite     Kind = 3  // an entry's complete state, rewritten by compaction
 	kindCounts      Kind = 9  // increments a queue's counters
 	kindBarrier     Kind = 10 // no-op that prevents an unconfirmed frame from being written
-	kindDeleteQueue Kind = 11 // deletes an empty queue and aggregates its counters
+	kindDeleteQueue Kind = 11 // This kind deletes an empty queue and adds its counters to the totals of deleted queues.
 
 	// A table record is a snapshot of one part of the state. It supersedes the earlier records for
 	// that part.

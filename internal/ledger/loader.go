@@ -8,7 +8,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 )
 
-// loader reads the messages and Meta values that the owner requests with Ledger.Load.
+// loader reads the messages and their delivery state (Meta) that the service that owns the ledger
+// requests with Ledger.Load.
 type loader struct {
 	state   *state
 	env     env
@@ -20,7 +21,7 @@ type loader struct {
 	queue []*loadRequest // requests that have not been started
 }
 
-// loadRequest tracks the loading of one entry.
+// loadRequest tracks the loading of one entry, which is a message in one queue.
 type loadRequest struct {
 	entry   *Entry
 	message *message.Message
@@ -35,7 +36,8 @@ type loadRequest struct {
 // only needed if the entry is rewritten or updated during the read.
 const maxLoadAttempts = 8
 
-// load reports the entries that are in memory and starts reading the rest.
+// load passes the entries that are in memory to the owner's Loaded callback and starts reading the
+// rest from the log.
 func (l *loader) load(queued []*loadRequest) {
 	var list []*loadRequest
 	var requests []readRequest
@@ -110,8 +112,9 @@ func (l *loader) onLoaded(list []*loadRequest) {
 	}
 }
 
-// handleMissingFrames handles entries whose frames are not in the log. If there is a newer owner,
-// it has purged them and this ledger closes. Otherwise they are reported as corrupt.
+// handleMissingFrames handles entries whose frames (log messages) are not in the log. If another
+// instance has taken over the ledger, that instance has purged the frames, and this ledger closes.
+// Otherwise the entries are reported as corrupt.
 func (l *loader) handleMissingFrames(list []*loadRequest) {
 	l.env.spawn(func(ctx context.Context) func() {
 		newest, err := l.fetcher.store.Newest(ctx)

@@ -210,7 +210,8 @@ func (m *model) reopen(*rapid.T) {
 	m.setOwner(owner)
 }
 
-// compare waits for all commits and handovers and then compares the ledger with the reference.
+// compare waits for all commits and all transfers between ledgers and then compares the ledger with
+// the reference.
 func (m *model) compare(rt *rapid.T) {
 	m.settle()
 	if have, want := slices.Collect(maps.Keys(m.l.entries)), slices.Collect(maps.Keys(m.ref.live)); len(have) != len(want) {
@@ -238,7 +239,9 @@ func (m *model) compare(rt *rapid.T) {
 	m.w.checkPins(m.proc)
 }
 
-// TestReceiver_WindowMatchesSet compares a receiver's window with the set of all received numbers.
+// TestReceiver_WindowMatchesSet checks the deduplication of numbered transfers from another ledger.
+// The receiver, which stores only a lower bound and the numbers above it, must agree with the set
+// of all received numbers.
 func TestReceiver_WindowMatchesSet(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := &receiver{low: 1, seen: map[uint64]struct{}{}}
@@ -262,7 +265,8 @@ func TestReceiver_WindowMatchesSet(t *testing.T) {
 	})
 }
 
-// Every live message has an Entry in memory, so its size determines the cost of a backlog.
+// TestEntry_FitsSizeClass limits the size of Entry. Every live message has an Entry in memory, so
+// that size determines the cost of a backlog.
 func TestEntry_FitsSizeClass(t *testing.T) {
 	if n := unsafe.Sizeof(Entry{}); n > 144 {
 		t.Errorf("Entry has %d bytes, want at most 144 (its allocation size class)", n)

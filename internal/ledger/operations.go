@@ -8,18 +8,20 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Accept stages a message with one entry for each element of metas. If dedup is not nil and the
-// same key was accepted within protocol.DedupWindow, nothing is stored and Owner.Committed reports
-// a duplicate.
+// Accept stages a message (queues it for the next commit) with one entry for each element of metas.
+// An entry is the message in one queue, and its Meta is its delivery state. tag is an opaque value
+// that Owner.Committed receives after the commit. If dedup is not nil and the same key was accepted
+// within protocol.DedupWindow, nothing is stored and Owner.Committed reports a duplicate.
 //
 // Accept returns PAYLOAD_TOO_LARGE if the message does not fit into a commit, and LIMIT_EXCEEDED if
-// there are too many deduplication keys or recipients. Nothing is staged on error.
+// there are too many deduplication keys or queues. Nothing is staged on error.
 func (l *Ledger) Accept(m *message.Message, metas []message.Meta, dedup *DedupKey, tag any) error {
 	return l.acceptDeduplicated(m, metas, nil, dedup, tag)
 }
 
 // Adopt is like Accept for a single queue, but for a message that was published earlier and stored
-// outside the ledgers. It counts as a received handover instead of a publish.
+// outside the ledgers. The message counts as a received handover (a transfer into this ledger)
+// instead of a publish.
 func (l *Ledger) Adopt(m *message.Message, meta message.Meta, dedup *DedupKey, tag any) error {
 	return l.acceptDeduplicated(m, []message.Meta{meta}, &origin{}, dedup, tag)
 }
@@ -66,7 +68,7 @@ func (l *Ledger) handleDuplicate(h DedupKey, tag any) bool {
 }
 
 // UpdateMeta stages a change to the entry's Meta. A nil History or Extra keeps the current value.
-// It returns false if the entry is settled or decided, or if either is already staged.
+// It returns false if the entry has already been passed to Settle or Decide.
 func (l *Ledger) UpdateMeta(e *Entry, meta message.Meta, tag any) bool {
 	if !e.isMutable() {
 		return false
@@ -75,10 +77,10 @@ func (l *Ledger) UpdateMeta(e *Entry, meta message.Meta, tag any) bool {
 	return true
 }
 
-// Decide stages a handover of the entry to the ledger dest with the given Meta. Once this is
-// committed, the entry must not be delivered again. The ledger retries the handover until it
-// succeeds and then reports KindDone. Decide returns false if the entry is settled or decided, or
-// if either is already staged.
+// Decide stages a handover, which transfers the entry to the ledger dest with the given Meta. Once
+// the change is committed, the entry must not be delivered again. The ledger retries the handover
+// until it succeeds and then calls Owner.Committed with KindDone. Decide returns false if the entry
+// has already been passed to Settle or Decide.
 func (l *Ledger) Decide(e *Entry, dest string, meta message.Meta, tag any) bool {
 	if !e.isMutable() {
 		return false
@@ -107,10 +109,10 @@ func (l *Ledger) completeMeta(e *Entry, meta message.Meta) *message.Meta {
 	return &meta
 }
 
-// Settle stages the removal of the entry and increments finalState, which must be Acknowledged,
-// Filtered or Discarded. With a nil tag the commit may be deferred by up to 50 ms, because losing
-// the record only causes a redelivery. Settle returns false if the entry is settled or decided, or
-// if either is already staged.
+// Settle stages the removal of the entry and increments the counter finalState, which must be
+// Acknowledged, Filtered or Discarded. With a nil tag the commit may be deferred by up to 50 ms,
+// because losing the record only causes a redelivery. Settle returns false if the entry has already
+// been passed to Settle or Decide.
 func (l *Ledger) Settle(e *Entry, finalState Counter, tag any) bool {
 	if !e.isMutable() {
 		return false
@@ -162,9 +164,9 @@ func (l *Ledger) CountAll(queue string, counts *[NumCounters]uint64) {
 	}
 }
 
-// DeleteQueue stages the deletion of an empty queue. Its counters are added to the queue's
-// aggregate so that totals are preserved, unless it is a diagnostic queue. The queue is kept if it
-// has entries at the next commit.
+// DeleteQueue stages the deletion of an empty queue. To preserve totals, the queue's counters are
+// added to an aggregate that holds the counters of deleted queues. The counters of a queue created
+// for diagnostics are dropped instead. The queue is kept if it has entries at the next commit.
 func (l *Ledger) DeleteQueue(name string) {
 	if q := l.queues[name]; q != nil && q.Live == 0 {
 		l.stage.deleteQueues = append(l.stage.deleteQueues, name)
@@ -176,8 +178,8 @@ func (l *Ledger) DeleteQueue(name string) {
 const MaxMetadataSize = 64 << 10
 
 // Load requests the message and complete Meta of each entry. The results are passed to Owner.Loaded
-// after Load returns, within the same turn if they are in memory. All loads of a turn are batched,
-// so that nearby frames are read together.
+// after Load returns, within the same iteration of the ledger's event loop if they are in memory.
+// All loads of one iteration are batched, so that nearby parts of the log are read together.
 func (l *Ledger) Load(entries ...*Entry) {
 	for _, e := range entries {
 		l.loader.queue = append(l.loader.queue, &loadRequest{entry: e})

@@ -12,8 +12,10 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// record is one state transition in a ledger's log. state.apply treats it the same whether it was
-// just committed or is being replayed.
+// record is one state transition in a ledger's log. A record has the same effect whether it was
+// just committed or is being replayed. An accept record stores a new message for one or more
+// recipients (queues), each with its own delivery state (Meta). A rewrite record is a copy of such
+// a message written by compaction.
 type record struct {
 	kind Kind
 	raw  []byte // encoded message of a decoded accept or rewrite record
@@ -27,7 +29,7 @@ type record struct {
 	dest         string
 	number       uint64
 	keys         []Key
-	finalState   Counter // outcome counter of a settle record; 0 if unspecified
+	finalState   Counter // This counter is the outcome of a record that removes finished messages, or 0 if unspecified.
 	settlement   *settlementInfo
 	name         string
 	value        []byte // nil means absent
@@ -43,13 +45,13 @@ type recipient struct {
 	number uint64
 }
 
-// origin identifies the handover that delivered a message.
+// origin identifies the handover (transfer from another ledger) that delivered a message.
 type origin struct {
 	sender            string
 	number, watermark uint64
 }
 
-// isAdopted reports whether the message came from Adopt rather than from another ledger.
+// isAdopted reports whether Ledger.Adopt imported the message from storage outside the ledgers.
 func (o *origin) isAdopted() bool { return o.sender == "" }
 
 type counters [NumCounters]uint64
@@ -63,7 +65,8 @@ type dedupEntry struct {
 
 const dedupEntryBytes = 40
 
-// ordinals returns the number of ordinals that the record uses.
+// ordinals returns how many of the log's running record numbers the record uses: one per recipient
+// for an accept record, and otherwise one.
 func (r *record) ordinals() uint64 {
 	if r.kind == KindAccept {
 		return uint64(len(r.to))

@@ -17,9 +17,13 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 )
 
-// recovery takes ownership of a ledger. It replays the log, appends a record with a higher epoch,
-// and continues replaying up to that record. The state is then complete, because the epoch record
-// fences all earlier owners.
+// recovery takes ownership of a ledger. It replays the log, appends a record with a higher epoch
+// (the number that increases with each owner), and continues replaying up to that record. The state
+// is then complete, because the log rejects the writes of all earlier owners after the epoch
+// record.
+//
+// The log consists of frames, one JetStream message per commit. Records have consecutive numbers,
+// called ordinals, so a gap reveals missing records.
 type recovery struct {
 	store      store
 	ledger     string
@@ -74,7 +78,8 @@ func (t *recovery) run(ctx context.Context) error {
 	}
 }
 
-// replay rebuilds the state from the low watermark to the newest frame.
+// replay rebuilds the state from the low watermark (the oldest frame that is still needed) to the
+// newest frame.
 func (t *recovery) replay(ctx context.Context) error {
 	t.state, t.nextOrdinal, t.lost = newState(), 1, 0
 	newest, err := t.newest(ctx)
@@ -281,7 +286,7 @@ func (t *recovery) unreadable(s jslog.Frame, cause error) error {
 	if !t.acceptLoss {
 		return d
 	}
-	t.skip(0, s.Seq, d) // its records are counted at the resulting gap
+	t.skip(0, s.Seq, d) // The frame's records are counted as lost at the resulting gap in the ordinals.
 	return nil
 }
 
@@ -337,7 +342,7 @@ func (t *recovery) isOwnEpochRecord(s jslog.Frame) bool {
 		return false
 	}
 	found := false
-	_ = eachRecord(records, func(_ uint32, raw []byte) error { // a malformed record is not ours
+	_ = eachRecord(records, func(_ uint32, raw []byte) error { // A malformed record is not this recovery's epoch record.
 		r, err := decodeRecord(raw, message.NoIntern)
 		found = found || err == nil && r.kind == kindEpoch && bytes.Equal(r.value, t.mark)
 		return err
@@ -352,7 +357,8 @@ func (t *recovery) updateLastSeq(err error) {
 	}
 }
 
-// appendEpoch appends the epoch record, and a new secret if the ledger has none.
+// appendEpoch appends the epoch record. It also creates the ledger's random secret if the ledger
+// has none.
 func (t *recovery) appendEpoch(ctx context.Context, newest jslog.Frame) (uint64, error) {
 	h, expected := t.header(newest)
 	records := []record{{kind: kindEpoch, name: t.owner, value: t.mark}}
@@ -371,8 +377,9 @@ func (t *recovery) appendEpoch(ctx context.Context, newest jslog.Frame) (uint64,
 	return t.store.Append(ctx, expected, sealFrame(frame))
 }
 
-// lostOrdinals is how many ordinals or handover numbers are skipped when it is unknown how many
-// lost records used, so that none is reused.
+// lostOrdinals is how many ordinals, or sequence numbers of transfers to other ledgers, are skipped
+// after data loss. The lost records may have used an unknown number of them, and none may be
+// reused.
 const lostOrdinals = 1 << 20
 
 // header returns the header and expected sequence for the frame after newest. It reuses the low

@@ -14,10 +14,12 @@ import (
 	"github.com/waybill-mq/waybill/internal/pbwire"
 )
 
-// relay sends decided entries to their destination ledgers and stages the removal of those that
-// were accepted.
+// relay performs handovers, which are numbered message transfers to other ledgers. An entry (a
+// message in one queue) is decided once the start of its handover is committed. The relay sends
+// decided entries to their destinations and queues the removal of each accepted entry for the next
+// commit.
 type relay struct {
-	name    string // of the sending ledger
+	name    string // This is the name of the sending ledger.
 	state   *state
 	stage   *stage
 	env     env
@@ -73,7 +75,8 @@ func (r *relay) resume() {
 	}
 }
 
-// keepMeta keeps the Meta of a decided entry in memory if the cache has free space.
+// keepMeta keeps the delivery state (Meta) of a decided entry in memory if the cache has free
+// space.
 func (r *relay) keepMeta(e *Entry, meta *message.Meta) {
 	if r.bodies.reserve(metaOverhead) {
 		e.out.meta = meta
@@ -129,9 +132,9 @@ func (r *relay) dropMeta(e *Entry) {
 	}
 }
 
-// sendDue sends the pending handovers and returns the time of the next retry. Each
-// destination receives entries in the order they were decided. Delayed messages are decided in
-// order of due time, so those of a FIFO queue return in publish order.
+// sendDue sends the pending handovers and returns the time of the next retry. Each destination
+// receives entries in the order they were decided. The retry service decides delayed messages in
+// order of due time, so the messages of a FIFO queue return to that queue in publish order.
 func (r *relay) sendDue(now time.Time) (wake time.Time) {
 	for _, b := range r.outboxes {
 		if b.inFlight {
@@ -229,8 +232,8 @@ func (t *handoverBatch) send(ctx context.Context) (handoverReply, error) {
 	return decodeHandoverReply(reply)
 }
 
-// fill copies the content of a record into its item. Records are read in log order, so the last
-// Meta, which is the decided one, wins.
+// fill copies the content of a record into its item. Records are read in log order, so the item
+// keeps the last Meta, which is the one stored at the start of the handover.
 func (t *handoverBatch) fill(w readRequest, c content) error {
 	it := &t.items[w.entry]
 	if it.message == nil && c.message != nil {

@@ -11,7 +11,9 @@ import (
 	"github.com/waybill-mq/waybill/internal/jslog"
 )
 
-// commitResult is the outcome of a commit whose acknowledgment was lost.
+// commitResult is the outcome of a commit whose acknowledgment was lost. Either the commit is in
+// the log, or a barrier has taken its position. A barrier is a no-op frame (log message) that
+// prevents the commit from being written later.
 type commitResult struct {
 	written bool   // the commit is in the log at seq
 	seq     uint64 // sequence of the commit or of the barrier
@@ -54,7 +56,8 @@ func (l *Ledger) onResolved(v commitResult) {
 	}
 }
 
-// retryCommit applies the barrier and stages the records of the unwritten commit again.
+// retryCommit applies the barrier and queues the records of the unwritten commit for the next
+// commit.
 func (l *Ledger) retryCommit(v commitResult) {
 	f := l.pending
 	l.begin(&v.barrier, v.seq)

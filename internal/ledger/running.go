@@ -36,9 +36,9 @@ type Running[E any] struct {
 	reported    int64 // live bytes when reporter was last notified
 }
 
-// Open takes ownership of a ledger. It replays the log from the low watermark, fences the previous
-// owner and starts the ledger's goroutine. It returns after Owner.Opened has returned. The stream
-// must exist.
+// Open takes ownership of a ledger. It replays the log from the oldest position that is still
+// needed, fences the previous owner so that its writes are rejected, and starts the ledger's
+// goroutine. It returns after Owner.Opened has returned. The stream must exist.
 //
 // Open returns a *CorruptionError if records are missing or unreadable. It retries failed NATS
 // requests until ctx ends and then returns the context's error.
@@ -93,9 +93,10 @@ func (o Options) check() error {
 	return nil
 }
 
-// recordAcceptedLoss counts the records that recovery skipped and compacts past the corruption, so
-// that the next Open succeeds without AcceptLoss. It also skips a range of handover numbers,
-// because the lost records may have used some.
+// recordAcceptedLoss counts the corrupt records that recovery skipped and compacts past the
+// corruption, so that the next Open succeeds without Options.AcceptLoss. It also skips a range of
+// the numbers that identify transfers to other ledgers, because the lost records may have used
+// some.
 func (l *Ledger) recordAcceptedLoss(t *recovery) {
 	if t.corruptSeq == 0 {
 		return
@@ -126,8 +127,8 @@ func (r *Running[E]) run(opened chan struct{}) {
 	r.work.Wait()
 }
 
-// turn runs the posted functions, passes the events to the owner and then runs the ledger's own
-// turn.
+// turn runs one iteration of the event loop. It runs the posted functions, passes the events to the
+// owner and then lets the ledger do its own work, such as starting a commit.
 func (r *Running[E]) turn() time.Time {
 	events, posts := r.take()
 	for i := range posts {
@@ -202,16 +203,17 @@ func (r *Running[E]) wakeUp() {
 	}
 }
 
-// now and spawn implement env.
+// now returns the current time. Together with spawn, it implements env, the ledger's interface to
+// the clock and goroutines.
 func (r *Running[E]) now() time.Time { return r.clock() }
 
 func (r *Running[E]) spawn(work func(context.Context) func()) {
 	r.work.Go(func() { r.post(work(r.ctx)) })
 }
 
-// Stop commits the staged records and closes the ledger. A ledger opened with AcceptLoss first
-// compacts past the corruption. If ctx ends first, Stop abandons the uncommitted records and
-// returns the context's error.
+// Stop commits the pending changes and closes the ledger. A ledger that skipped corrupt records
+// (Options.AcceptLoss) first compacts past the corruption. If ctx ends first, Stop abandons the
+// uncommitted records and returns the context's error.
 func (r *Running[E]) Stop(ctx context.Context) error {
 	r.post(func() { r.ledger.closing = true })
 	select {
@@ -265,5 +267,5 @@ func (r *Running[E]) Epoch() uint64 { return r.epoch }
 // Full reports whether commits are failing because storage is full. The ledger keeps retrying.
 func (r *Running[E]) Full() bool { return r.ledger.full.Load() }
 
-// Backlog returns the number of bytes that are staged but not yet committed.
+// Backlog returns the size in bytes of the records that are queued for a commit or being committed.
 func (r *Running[E]) Backlog() int { return int(r.ledger.stage.backlog.Load()) }

@@ -90,7 +90,7 @@ func TestHandover_TransfersMessageAndMeta(t *testing.T) {
 	})
 	a.until(t, "decisions", func() bool { return a.commits(ledger.KindDecide) == 100 })
 	a.stop()
-	// The next owner resumes the handovers, and the destination opens only now.
+	// The next owner of test-00 resumes the transfers to test-01, which opens only now.
 	a = openLedger(t, nc, "test-00")
 	b := openLedger(t, nc, "test-01")
 	a.until(t, "handovers", func() bool { return a.commits(ledger.KindDone) == 100 })

@@ -9,8 +9,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 )
 
-// These tests run the critical failure scenarios deterministically. The simulation only reaches
-// them at random.
+// These tests run the critical failure scenarios deterministically. TestSimulation, which injects
+// random faults, reaches these scenarios only by chance.
 
 // stageWorld starts a fault-free simulation with two open ledgers.
 func stageWorld(t *testing.T) (w *world, a, b *proc) {
@@ -95,7 +95,9 @@ func (p *proc) live() (undecided, decided int) {
 	return undecided, decided
 }
 
-// After a crash, a decided entry must not become deliverable again, and its handover must finish.
+// TestHandover_ResumesAfterCrash crashes a ledger's owner after Decide has committed a handover (a
+// message transfer to another ledger). The message must not become deliverable again, and the
+// handover must finish.
 func TestHandover_ResumesAfterCrash(t *testing.T) {
 	w, a, b := stageWorld(t)
 	b.paused = true // the destination accepts nothing yet
@@ -131,8 +133,9 @@ func (p *proc) putWhilePaused(t *testing.T, other *proc) *Entry {
 	return e
 }
 
-// A paused owner's handover arrives after its successor has completed the same handover. The
-// destination must not store the message twice.
+// TestHandover_StaleOwnerDoesNotDuplicate delivers a paused owner's handover request after the
+// ledger's next owner has completed the same handover. The destination must not store the message
+// twice.
 func TestHandover_StaleOwnerDoesNotDuplicate(t *testing.T) {
 	w, a, b := stageWorld(t)
 	e := a.put(t, "/q")[0]
@@ -170,7 +173,8 @@ func TestRecovery_RestartsAfterConcurrentPurge(t *testing.T) {
 		a.l.Settle(e, Acknowledged, nil)
 		w.finish(t)
 	}
-	// Rewrite the live state, but stop before the new low watermark is committed.
+	// Rewrite the live state, but stop before the new low watermark (the oldest log position still
+	// needed) is committed.
 	watermark := a.l.frames.lowWatermark().seq
 	a.l.compaction.schedule(uint64(len(w.all)) + 1)
 	a.wake = w.clock
@@ -220,8 +224,9 @@ func TestCompaction_SkipsSettledRecipients(t *testing.T) {
 	w.checkContents(a)
 }
 
-// Even if nothing is live, a purge must keep the newest frame, which fences a writer that assumes
-// an empty ledger.
+// TestCompaction_KeepsNewestFrame checks that a purge keeps each ledger's newest frame (log
+// message) even if no message is live. That frame makes the log reject a writer that assumes an
+// empty ledger.
 func TestCompaction_KeepsNewestFrame(t *testing.T) {
 	w, a, _ := stageWorld(t)
 	for range 5 {
@@ -247,8 +252,9 @@ func TestCompaction_KeepsNewestFrame(t *testing.T) {
 	}
 }
 
-// A commit that times out is fenced by a barrier and resent. The original frame must be rejected
-// when it finally arrives.
+// TestCommit_BarrierFencesLateFrame lets a commit time out, so that the ledger writes a barrier (a
+// no-op frame) at the commit's log position and resends the records. The original frame must be
+// rejected when it finally arrives.
 func TestCommit_BarrierFencesLateFrame(t *testing.T) {
 	w, a, _ := stageWorld(t)
 	m := &message.Message{}
@@ -275,8 +281,9 @@ func TestCommit_BarrierFencesLateFrame(t *testing.T) {
 	w.checkLog(a)
 }
 
-// An adopted message counts as a received handover and is stored once, even if it is adopted again
-// before or after a failover.
+// TestAdopt_IsIdempotent checks that a message imported from outside the ledgers with Adopt counts
+// as a received handover and is stored once, even if it is adopted again before or after a
+// failover.
 func TestAdopt_IsIdempotent(t *testing.T) {
 	_, a, _ := stageWorld(t)
 	m := &message.Message{Body: []byte("body")}

@@ -13,7 +13,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// EntryHistory summarizes the records of one entry in a service's log.
+// EntryHistory summarizes the log records of one entry, which is a message in one queue of one
+// ledger. An entry ends when it is settled (acknowledged, filtered or discarded) or handed over to
+// the ledger Dest.
 type EntryHistory struct {
 	Ledger     string
 	Key        Key
@@ -31,9 +33,9 @@ type EntryHistory struct {
 // Live reports whether the entry is still in its ledger.
 func (t *EntryHistory) Live() bool { return t.EndedAt == 0 }
 
-// Search scans a service's entire log for a message while the owners keep writing. It also returns
-// the time since which the log is complete; entries that ended earlier may have been purged. The
-// scan is sequential and can be slow.
+// Search scans a service's entire log for a message while the service's instances keep writing. It
+// also returns the time since which the log is complete; entries that ended earlier may have been
+// purged. The scan is sequential and can be slow.
 func Search(ctx context.Context, conn *nats.Conn, service string, id protocol.MessageID) (histories []*EntryHistory, since int64, err error) {
 	s := &search{id: id, open: map[string][]*EntryHistory{}}
 	var failed error
@@ -54,8 +56,8 @@ type search struct {
 	since     int64
 }
 
-// frame processes the next frame. It skips a corrupt frame, because reporting corruption is left to
-// Open.
+// frame processes the next frame, the log message that holds the records of one commit. It skips a
+// corrupt frame, because corruption is reported when the ledger is opened.
 func (s *search) frame(at jslog.Frame) error {
 	h, records, err := decodeFrame(at.Data)
 	if err != nil {
@@ -114,7 +116,8 @@ func (s *search) record(h *header, ordinal uint64, r *record) error {
 	return nil
 }
 
-// recordEntry updates an entry's history from an accept or rewrite record.
+// recordEntry updates an entry's history from the record that first stored the message or from a
+// copy written by compaction.
 func (s *search) recordEntry(h *header, ordinal uint64, r *record, to *recipient, m *message.Message) {
 	key := Key(ordinal)
 	if r.kind == kindRewrite {

@@ -6,7 +6,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/pbwire"
 )
 
-// Worker identifies a worker that settles entries. The ledger compares workers by pointer.
+// Worker identifies a worker that settles entries, that is, finishes queued messages so that the
+// ledger removes them. The ledger compares workers by pointer.
 type Worker struct {
 	ID, Name string
 }
@@ -43,8 +44,8 @@ func (l *Ledger) SetSettledBy(e *Entry, worker *Worker, took time.Duration) {
 	}
 }
 
-// settlementInfo is the stored form of the workers and processing times in a settle record. Each
-// worker is listed once.
+// settlementInfo is the stored form of the workers and processing times in a settle record, which
+// lists the keys of the entries that it removes. Each worker is listed once.
 type settlementInfo struct {
 	workers []Worker
 	runs    []uint64 // pairs of key count and 1-based index into workers; index 0 means unknown

@@ -8,8 +8,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/pbwire"
 )
 
-// The workers and processing times in a settle record survive encoding, and unknown values stay
-// unknown.
+// TestSettlementInfo_RoundTrip checks that the workers and processing times in a settle record,
+// which removes finished messages, survive encoding, and that unknown values stay unknown.
 func TestSettlementInfo_RoundTrip(t *testing.T) {
 	a, b := &Worker{ID: "a", Name: "first"}, &Worker{ID: "b"}
 	for name, workers := range map[string][]settledBy{

@@ -24,9 +24,10 @@ var (
 	simCount = flag.Int("ledger.histories", 400, "simulated histories")
 )
 
-// TestSimulation runs random histories of several ledgers that exchange handovers, with crashes,
-// paused owners that resume after being fenced, lost acknowledgments, late frames and purges. Set
-// WAYBILL_SOAK to a duration to run it for that long.
+// TestSimulation runs random histories of several ledgers that transfer messages to each other
+// (handovers). The histories include crashes, paused owners that resume after another process has
+// taken over their ledger, lost acknowledgments, late frames (the log messages of commits) and
+// purges. Set WAYBILL_SOAK to a duration to run the test for that long.
 func TestSimulation(t *testing.T) {
 	if *simSeed != 0 {
 		simulate(t, *simSeed)
@@ -227,7 +228,8 @@ func (w *world) quiesce() {
 	panic("simulation did not become idle: " + w.busy())
 }
 
-// nudge makes every idle owner commit, so that stale owners detect that they are fenced.
+// nudge makes every idle owner commit, so that a replaced owner detects that the log rejects its
+// writes.
 func (w *world) nudge() {
 	for _, p := range w.procs {
 		if p.l != nil && p.l.idle() {
@@ -292,7 +294,8 @@ type keyOf struct {
 	key    Key
 }
 
-// logEvent is the log position at which an entry was decided, settled or done.
+// logEvent is the log position at which an entry began its handover (decided), was acknowledged
+// (settled) or finished its handover (done).
 type logEvent struct {
 	kind Kind
 	seq  uint64
@@ -384,7 +387,7 @@ func (o *simOwner) Incoming(m *message.Message, meta *message.Meta) error {
 func (o *simOwner) Tick(time.Time) time.Time { return time.Time{} }
 func (o *simOwner) Closed(error, []any)      {}
 
-// act stages a few random records.
+// act queues a few random operations for the next commit.
 func (o *simOwner) act() {
 	for range o.p.w.rng.IntN(4) {
 		o.one()
@@ -444,7 +447,7 @@ func (o *simOwner) one() {
 
 func queueName(i int) string { return fmt.Sprintf("/queue/e/%d", i) }
 
-// with calls f with a random undecided entry, if there is one.
+// with calls f with a random live entry that is not in handover, if there is one.
 func (o *simOwner) with(f func(*Entry)) {
 	for len(o.entries) > 0 {
 		i := o.p.w.rng.IntN(len(o.entries))
@@ -566,7 +569,8 @@ func (w *world) checkLog(p *proc) {
 	checkBalance(p)
 }
 
-// checkBalance verifies for each queue that the messages in equal those out plus those owned.
+// checkBalance verifies for each queue that the number of messages that entered equals the number
+// that left plus the number that the ledger still holds.
 func checkBalance(p *proc) {
 	for _, q := range p.l.Audit().Queues {
 		if in, out := TotalIn(&q.Counters), TotalOut(&q.Counters); in != out+q.Owned {
@@ -605,7 +609,8 @@ func (w *world) replay(ledger string, from uint64) *state {
 	return s
 }
 
-// checkPins recomputes the pin counts and sizes and compares them with the state.
+// checkPins recomputes the sizes and each frame's pin count (the number of live objects stored in
+// the frame) and compares them with the state.
 func (w *world) checkPins(p *proc) {
 	pins := map[*frame]int{}
 	s := p.l.state

@@ -43,7 +43,8 @@ type simFrame struct {
 	data   []byte
 }
 
-// simPublish is a frame in transit to the log. It can arrive after its writer has crashed.
+// simPublish is a frame (the log message of one commit) in transit to the log. It can arrive after
+// its writer has crashed.
 type simPublish struct {
 	ledger   string
 	expected uint64
@@ -116,7 +117,7 @@ func (w *world) arrive(i int) {
 	}
 }
 
-// purge truncates the log at the lowest low watermark, like Compactor.
+// purge truncates the log at the oldest frame that any ledger still needs, as Compactor does.
 func (w *world) purge() {
 	low := uint64(len(w.all)) + 1
 	for _, name := range w.names {
@@ -203,14 +204,15 @@ func (p *proc) crash() {
 	p.w.procs = slices.DeleteFunc(p.w.procs, func(q *proc) bool { return q == p })
 }
 
-// now and spawn implement env.
+// now returns the simulated time. Together with spawn, it implements env, the ledger's interface to
+// the clock and goroutines.
 func (p *proc) now() time.Time { return time.Unix(0, p.w.clock) }
 
 func (p *proc) spawn(work func(context.Context) func()) {
 	p.start(func() func() { return work(context.Background()) })
 }
 
-// The following methods implement store.
+// The following methods implement store, the ledger's I/O interface.
 
 func (p *proc) Publish(expected uint64, frame []byte, done func(uint64, error)) {
 	p.w.wire = append(p.w.wire, &simPublish{
@@ -308,7 +310,8 @@ func (p *proc) Sleep(_ context.Context, d time.Duration) error {
 	return nil
 }
 
-// NewBackoff omits the jitter, which does not derive from the seed.
+// NewBackoff returns a backoff without jitter, because jitter would not derive from the
+// simulation's seed.
 func (p *proc) NewBackoff() backoff.BackOff {
 	return &backoff.ExponentialBackOff{InitialInterval: 20 * time.Millisecond, Multiplier: 2, MaxInterval: time.Second}
 }
@@ -339,7 +342,7 @@ func (p *proc) tookOver(t *recovery, err error) {
 	p.l.start()
 }
 
-// turn simulates Running.turn.
+// turn simulates one iteration of the ledger's event loop (Running.turn).
 func (p *proc) turn() {
 	posts := p.posts
 	p.posts = nil

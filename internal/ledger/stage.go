@@ -9,8 +9,12 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// stage holds the uncommitted changes. Records are encoded as they are staged, directly into the
-// batch that becomes a frame.
+// stage holds a ledger's uncommitted changes. Records are encoded as they are staged, directly into
+// the batch that becomes a frame, the log message of one commit.
+//
+// An entry is a message in one queue. It is removed by a settle record when it is finished, or by a
+// done record when its handover (transfer to another ledger) is complete. A tag is a caller's
+// opaque value that is passed back to the ledger's owner when the change is committed.
 type stage struct {
 	env      env
 	maxBatch int          // record bytes per commit; compaction may add as many again
@@ -18,7 +22,7 @@ type stage struct {
 
 	batches    []*batch            // in commit order; only the last one accepts records
 	numbers    map[string]uint64   // last handover number assigned per destination
-	numberGap  uint64              // handover numbers to skip after an accepted loss
+	numberGap  uint64              // This many handover numbers are skipped after corrupt records were dropped.
 	dedup      map[DedupKey]*[]any // staged deduplication keys, with the tags of their duplicates
 	duplicates []Commit            // duplicate publishes to report
 
@@ -30,13 +34,13 @@ type stage struct {
 
 // batch holds the records of one commit.
 type batch struct {
-	buf          []byte // headroom, then the encoded records
+	buf          []byte // The buffer holds space for the frame header, then the encoded records.
 	records      []stagedRecord
 	to           []recipient // backing array for the records' recipients
 	settled      [len(settleCounters)]settlementGroup
 	done         []*Entry
 	deltas       []counterDelta
-	extraBytes   int // upper bound on the size of the deltas and settlement info
+	extraBytes   int // This bounds the encoded size of the deltas and of the settling workers' details.
 	serial       uint64
 	eager        bool      // commit immediately because a caller is waiting
 	since        time.Time // when the first lazily committed record was staged
@@ -75,8 +79,8 @@ type stagedRecord struct {
 }
 
 const (
-	// maxSettleDelay and maxLazySettlements limit how long and how many untagged settlements are
-	// buffered before they trigger a commit.
+	// maxSettleDelay and maxLazySettlements limit how long and how many settlements without a tag,
+	// for which no caller is waiting, are buffered before they trigger a commit.
 	maxSettleDelay     = 50 * time.Millisecond
 	maxLazySettlements = 512
 	// maxCountDelay limits how long counter increments are buffered before they trigger a commit.
@@ -207,7 +211,8 @@ func (s *stage) number(dest string) uint64 {
 	return n + 1
 }
 
-// ownGroup returns the entry's Meta.Group.
+// ownGroup returns the message group that was set for this entry alone in its Meta.Group, or 0 if
+// the entry uses the group of its message.
 func (e *Entry) ownGroup() uint64 {
 	if e.flags.has(flagGroupOverride) {
 		return e.Group
@@ -235,7 +240,8 @@ func (b *batch) count(q *Queue, c Counter) {
 	b.deltas[q.deltaIndex].counts[c]++
 }
 
-// lazyBatch returns a batch with space for one more key and starts its commit timer.
+// lazyBatch returns a batch with space for the key of one more removed entry and starts the batch's
+// commit timer.
 func (s *stage) lazyBatch() *batch {
 	b := s.batchFor(keyBytes)
 	if b.since.IsZero() {
@@ -247,7 +253,7 @@ func (s *stage) lazyBatch() *batch {
 // keyBytes is an upper bound on the encoded size of a key.
 const keyBytes = 10
 
-// addDone stages the removal of an entry whose handover was accepted.
+// addDone stages the removal of an entry whose handover the destination ledger has accepted.
 func (s *stage) addDone(e *Entry) {
 	b := s.lazyBatch()
 	b.done = append(b.done, e)

@@ -11,9 +11,13 @@ import (
 // state is the result of applying a ledger's records. apply depends only on the state and the
 // record, never on a clock or I/O, so replay reproduces the writer's state exactly.
 //
-// Replaying from the low watermark yields the same state as replaying the whole log, because all
-// live state either pins the frame that stores it or has been completely rewritten in a later
-// frame.
+// Records are numbered by ordinals and stored in frames, one log message per commit. An entry is a
+// message in one queue, and its Meta is its delivery state. An entry is decided once its handover
+// (transfer to another ledger) has started.
+//
+// Live state pins the frame that stores it, which prevents the frame's truncation, until compaction
+// rewrites that state completely in a later frame. Replaying from the oldest pinned frame (the low
+// watermark) therefore yields the same state as replaying the whole log.
 type state struct {
 	epoch        uint64
 	last         uint64 // ordinal of the newest record
@@ -134,11 +138,12 @@ func (s *state) applyTable(r *record) {
 		for _, e := range r.dedupEntries {
 			s.dedup.put(e, int64(r.number), s.frame)
 		}
-	default: // epoch and barrier records do not change the state
+	default: // Records that only fence out other writes (epoch and barrier) do not change the state.
 	}
 }
 
-// accept creates an entry for each recipient, keyed by its ordinal.
+// accept creates an entry for each recipient (destination queue) of the record's message. Each
+// entry's key is its ordinal.
 func (s *state) accept(r *record) {
 	for i := range r.to {
 		e := newEntry(Key(s.ordinal+uint64(i)), &r.Summary)
@@ -208,8 +213,9 @@ func (s *state) removeSize(e *Entry) {
 	s.weight -= int64(e.Size)
 }
 
-// applyRewrite moves existing entries to the current frame. It creates the entries that do not
-// exist, whose accept records were purged before replay.
+// applyRewrite applies a record written by compaction, which moves existing entries to the current
+// frame. It creates any entry that is missing because the record that first stored it was purged
+// before replay.
 func (s *state) applyRewrite(r *record) {
 	for i := range r.to {
 		to := &r.to[i]
@@ -255,12 +261,12 @@ func (s *state) decide(r *record) {
 func (s *state) markDecided(e *Entry, dest string, number uint64) {
 	sender := s.recordHandover(dest, number)
 	e.Decided = true
-	delete(s.histories, e.Key) // no more events are added in this ledger
+	delete(s.histories, e.Key) // This ledger adds no history events after the handover starts.
 	e.out = &handover{dest: sender.dest, number: number}
 }
 
-// recordHandover records that a handover number was assigned. The sender table pins the frame with
-// the highest number.
+// recordHandover records that a handover number was assigned for the ledger dest. The state for
+// dest pins the frame that holds the highest number.
 func (s *state) recordHandover(dest string, number uint64) *sender {
 	t := s.senders[dest]
 	if t == nil {

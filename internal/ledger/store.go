@@ -14,8 +14,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 )
 
-// store abstracts a ledger's I/O: its log and its handovers to other ledgers. Methods that take a
-// context block and are called outside the ledger's goroutine. See jslog.Log for the log methods.
+// store abstracts a ledger's I/O: its log and its handovers (message transfers) to other ledgers.
+// Methods that take a context block and are called outside the ledger's goroutine. The exported
+// methods match those of jslog.Log, the JetStream implementation of the log.
 type store interface {
 	Newest(ctx context.Context) (jslog.Frame, error)
 	Missing(ctx context.Context, after uint64) ([]uint64, error)

@@ -3,7 +3,8 @@ package ledger
 import "slices"
 
 // MaxOutstanding is how far a handover number may be ahead of the oldest unfinished handover to the
-// same ledger.
+// same ledger. A handover transfers a message to another ledger, and handovers are numbered
+// consecutively per destination.
 const MaxOutstanding = 65536
 
 // sender holds the last handover number assigned for one destination.
@@ -19,8 +20,8 @@ func (s *sender) record() record {
 	return record{kind: kindSender, name: s.dest, number: s.last}
 }
 
-// receiver deduplicates the handovers from one sender. Every number below low has been received or
-// will never be sent, and seen holds the received numbers above it.
+// receiver deduplicates the handovers from one sending ledger. Every handover number below low has
+// been received or will never be sent, and seen holds the received numbers above low.
 type receiver struct {
 	sender string
 	low    uint64
@@ -66,7 +67,7 @@ func (w *receiver) add(number, watermark uint64) {
 	}
 }
 
-// metadataEntry is a key-value pair that the owner stores in the ledger.
+// metadataEntry is a key-value pair that the service that owns the ledger stores in it.
 type metadataEntry struct {
 	key   string
 	value []byte
@@ -86,7 +87,7 @@ func (q *Queue) record() record {
 	return record{kind: kindCounters, name: q.Name, counts: &c}
 }
 
-// Secret is a random value created with a ledger's first frame. It is used to make tokens
+// Secret is a random value created with a ledger's first commit. It is used to make tokens
 // unguessable.
 type Secret [16]byte
 

@@ -5,12 +5,14 @@ import (
 	"time"
 )
 
-// maxThrottlePause bounds a pause, so that handovers progress even if compaction cannot.
+// maxThrottlePause limits how long a Throttle pauses incoming messages, so that transfers between
+// ledgers progress even if compaction cannot.
 const maxThrottlePause = time.Second
 
-// Throttle paces the handovers into one stream on a small store. Each retry copies
-// a message twice without passing a quota, so a failing backlog could otherwise fill
-// the store faster than compaction frees it. A nil or zero Throttle admits everything.
+// Throttle paces handovers (message transfers between ledgers) into one stream when NATS has little
+// storage. Each retry of a message copies it twice without a quota check, so a backlog of failing
+// messages could otherwise fill the storage faster than compaction frees it. A nil or zero Throttle
+// admits everything.
 type Throttle struct {
 	active atomic.Bool
 	credit atomic.Int64 // bytes

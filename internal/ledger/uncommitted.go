@@ -1,7 +1,8 @@
 package ledger
 
-// Uncommitted returns the increments for a queue that are not yet in its Counters. Remote queues
-// need this because they have no record whose commit could be awaited.
+// Uncommitted returns the counter increments for a queue that are not yet committed to
+// Queue.Counters. Queues on a remote broker need this method because their messages have no ledger
+// record whose commit could be awaited.
 func (l *Ledger) Uncommitted(queue string) (sum [NumCounters]uint64) {
 	add := func(c *counters) {
 		for i, n := range c {
@@ -20,8 +21,8 @@ func (l *Ledger) Uncommitted(queue string) (sum [NumCounters]uint64) {
 	return sum
 }
 
-// countsOf calls found with each of the batch's increments for a queue. A sealed batch holds them
-// as records.
+// countsOf calls found with each of the batch's counter increments for a queue. A sealed batch,
+// which is closed for its commit, holds the increments as records instead of deltas.
 func (b *batch) countsOf(queue string, found func(*counters)) {
 	if !b.sealed {
 		for i := range b.deltas {
@@ -38,8 +39,8 @@ func (b *batch) countsOf(queue string, found func(*counters)) {
 	}
 }
 
-// Unsettled returns the number of the queue's live entries, without those whose settlement
-// is already included in Uncommitted.
+// Unsettled returns the number of the queue's live messages, excluding those whose removal by
+// Settle is not yet committed. Uncommitted already counts those removals.
 func (l *Ledger) Unsettled(queue string) int64 {
 	q := l.queues[queue]
 	if q == nil || q.Live == 0 {
@@ -66,5 +67,5 @@ func (b *batch) settlements(q *Queue) (n int64) {
 	return n
 }
 
-// AllCommitted reports whether every staged record and count is in the log.
+// AllCommitted reports whether every requested change and counter increment is in the log.
 func (l *Ledger) AllCommitted() bool { return l.idle() }

@@ -11,8 +11,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Estimated bytes of memory per object, including the owner's indexes. A message is
-// charged for its most expensive state, because it changes state without admission.
+// These constants estimate the bytes of memory per object, including the indexes of the service
+// that owns the ledger. A message is charged for its most expensive state, because no quota is
+// checked when it changes state.
 const (
 	memoryPerMessage = 512
 	memoryPerQueue   = 1024
@@ -37,7 +38,8 @@ func EstimateUsage(messages, bytes int64) protocol.Usage {
 // Usage estimates the memory and storage of the ledger's live state at time now,
 // in nanoseconds since the epoch.
 func (l *Ledger) Usage(now int64) protocol.Usage {
-	// Expired ids are deleted only by the next commit, so they must not prevent it.
+	// Expired deduplication IDs are deleted only by the next commit. They are not counted, so that
+	// they cannot prevent that commit.
 	var ids int64
 	for _, b := range l.dedup.buckets {
 		if !expired(b.start, now) {

@@ -7,7 +7,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// pendingCommit is a commit in progress.
+// pendingCommit is a commit in progress. A commit is written as one log message, called a frame,
+// which holds the head records followed by a batch of the changes that the ledger's owner has
+// requested.
 type pendingCommit struct {
 	batch     *batch   // nil if the frame only has head records
 	head      []record // compaction and queue deletion records, applied first
@@ -42,8 +44,8 @@ func (l *Ledger) write(now time.Time) time.Time {
 	return now.Add(connCheckInterval)
 }
 
-// checkPending starts resolving the pending commit if it timed out or the connection was lost. It
-// returns the time of the next check.
+// checkPending checks whether the pending commit timed out or the connection was lost. If so, it
+// starts determining whether the commit was written. It returns the time of the next check.
 func (l *Ledger) checkPending(now time.Time) time.Time {
 	f := l.pending
 	if f.resolving {
@@ -119,8 +121,8 @@ func (l *Ledger) commit(now time.Time) {
 	l.publishFrame(f, head.buf)
 }
 
-// writeHead encodes the queue deletions and the compaction round. They come first in the frame
-// because they describe the state before it.
+// writeHead encodes the queue deletions and the records that compaction is rewriting. These head
+// records come first in the frame because they describe the state before the frame.
 func (l *Ledger) writeHead(space int) *headWriter {
 	w := &headWriter{state: l.state, log: l.log, limit: space}
 	for _, name := range l.stage.deleteQueues {
@@ -219,7 +221,8 @@ func (l *Ledger) applyCommit(seq uint64) {
 	}
 }
 
-// applyAndNotify applies a committed record and reports it to the owner and any waiting senders.
+// applyAndNotify applies a committed record and reports it to the owner and to any other ledger
+// that is waiting for its transferred message to be stored.
 func (l *Ledger) applyAndNotify(r *stagedRecord) {
 	l.apply(&r.record)
 	switch r.kind {

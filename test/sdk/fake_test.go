@@ -28,8 +28,9 @@ const fakeRouterTimeMs = 1_000_000
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// fakeMesh implements the mesh's side of the protocol, so that tests can simulate faults such as
-// lost replies, duplicate deliveries and stale epochs.
+// fakeMesh implements the server side of the protocol, in place of the router and registry
+// services. Tests use it to simulate faults such as lost replies, duplicate deliveries and
+// deliveries from a router that no longer owns the queue.
 type fakeMesh struct {
 	t      testing.TB
 	server *server.Server
@@ -37,13 +38,13 @@ type fakeMesh struct {
 
 	mu              sync.Mutex
 	validate        func(h protocol.RegisterRequest) *protocol.Error // returns the error for a registration, or nil
-	takenIDs        []string                                         // observer ids that are rejected as conflicts
+	takenIDs        []string                                         // Registration rejects these durable subscriber IDs as conflicts.
 	registrations   chan protocol.RegisterRequest
 	deregistrations chan protocol.DeregisterRequest
 	keepalives      chan *nats.Msg
 	publish         func(m *nats.Msg)
 
-	revoked sync.Map // tokens that fail revalidation
+	revoked sync.Map // The keys are the delivery tokens that the fake reports as no longer valid.
 	workers sync.Map // worker ids by subscription id
 }
 
@@ -231,8 +232,9 @@ func (s *fakeMesh) disconnect() {
 	receive(s.t, closed)
 }
 
-// outcomes subscribes to the outcomes sent to a shard. It splits each frame into one message per
-// outcome, in the protocol's unframed form.
+// outcomes subscribes to the outcomes (handler results) that clients send to a shard, which is a
+// partition of the queues. It splits each frame (a batch of outcomes in one NATS message) into one
+// message per outcome, in the protocol's unframed form.
 func (s *fakeMesh) outcomes(shard string) chan *nats.Msg {
 	s.t.Helper()
 	outcomes := make(chan *nats.Msg, 4096)
@@ -280,7 +282,7 @@ type delivery struct {
 	data         string
 }
 
-// deliver sends d to w in a frame of its own.
+// deliver sends d to w in a NATS message that contains no other delivery.
 func (s *fakeMesh) deliver(w *client.Worker, d delivery) {
 	s.t.Helper()
 	worker, _ := s.workers.Load(w.ID())
@@ -329,7 +331,8 @@ func receiveUntil[T any](t testing.TB, c <-chan T, wanted func(T) bool) T {
 }
 
 // closeAndCollect closes c and returns the outcomes that the test has not received yet. Closing
-// makes the client settle every delivery that was sent to it, so no outcome can arrive later.
+// makes the client report an outcome for every delivery that was sent to it, so no outcome can
+// arrive later.
 func (s *fakeMesh) closeAndCollect(c *client.Client, outcomes <-chan *nats.Msg) (left []*nats.Msg) {
 	s.t.Helper()
 	s.flush()              // the server has forwarded all deliveries

@@ -13,13 +13,15 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol/frame"
 )
 
-// frameSubject returns a delivery subject for a worker that accepts frames.
+// frameSubject returns a delivery subject for a worker that accepts frames, which are NATS messages
+// that carry a batch of deliveries or of their outcomes (handler results).
 func frameSubject(worker, last string) string {
 	return protocol.DeliverSubject("local", worker+"."+last)
 }
 
-// deliverFrame sends deliveries of one shard in a single frame, with the epoch of the first
-// delivery.
+// deliverFrame sends deliveries of one shard (a partition of the queues) in a single frame. The
+// frame carries the first delivery's epoch, the number that increases with each new owner of the
+// shard.
 func (s *fakeMesh) deliverFrame(worker, subscription string, all ...delivery) {
 	s.t.Helper()
 	b := frame.BeginDeliveries(nil, max(all[0].epoch, 1))
@@ -39,7 +41,8 @@ func (s *fakeMesh) deliverFrame(worker, subscription string, all ...delivery) {
 	}
 }
 
-// framedOutcomes reads outcome frames until it has outcomes for n tokens.
+// framedOutcomes reads outcome frames until it has the outcomes of n deliveries. It returns them
+// keyed by the token that identifies each delivery.
 func framedOutcomes(t *testing.T, outcomes <-chan *nats.Msg, n int) map[string]frame.Outcome {
 	t.Helper()
 	got := map[string]frame.Outcome{}
@@ -101,7 +104,9 @@ func TestFrames_CarryDeliveriesAndOutcomes(t *testing.T) {
 	}
 }
 
-// The no-responders status makes the router redeliver the message.
+// TestDelivery_UnknownSubscriptionRepliesNoResponders checks that the client replies to a delivery
+// for an unknown subscription with the NATS no-responders status, which makes the router redeliver
+// the message.
 func TestDelivery_UnknownSubscriptionRepliesNoResponders(t *testing.T) {
 	s := startFakeMesh(t)
 	outcomes := s.outcomeMessages("shard")

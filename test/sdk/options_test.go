@@ -20,7 +20,9 @@ func TestOptions_ExplicitDefaultsAreSent(t *testing.T) {
 	}
 }
 
-// Requeuing the message would let another worker run its group at the same time.
+// TestStop_KeepsRunningDeliveryOfInheritedFIFO checks that Stop does not requeue a running delivery
+// that is marked FIFO, even though the worker did not set the FIFO option. Requeuing the message
+// would let another worker process the same message group at the same time.
 func TestStop_KeepsRunningDeliveryOfInheritedFIFO(t *testing.T) {
 	s := startFakeMesh(t)
 	outcomes := s.outcomeMessages("shard")

@@ -47,8 +47,8 @@ func TestWork_RegistersOrderingOptions(t *testing.T) {
 	}
 }
 
-// The mesh waits for the outcome of every FIFO delivery, so the worker must report one that expired
-// before it started.
+// TestFIFO_ExpiredDeliveryIsRequeued checks that the worker reports a FIFO delivery that expired
+// before its handler started as canceled. The router waits for the outcome of every FIFO delivery.
 func TestFIFO_ExpiredDeliveryIsRequeued(t *testing.T) {
 	s := startFakeMesh(t)
 	outcomes := s.outcomes("shard")
@@ -69,7 +69,8 @@ func TestFIFO_ExpiredDeliveryIsRequeued(t *testing.T) {
 	wantOutcome(t, receive(t, outcomes), "b", protocol.Cancelled)
 }
 
-// Requeuing a message whose handler ignores cancellation would let another worker run its group
+// TestFIFO_RunningHandlerIsNotRequeuedOnStop checks that Stop does not requeue a message whose
+// handler ignores cancellation. Requeuing would let another worker process the same message group
 // concurrently.
 func TestFIFO_RunningHandlerIsNotRequeuedOnStop(t *testing.T) {
 	s := startFakeMesh(t)
@@ -86,7 +87,8 @@ func TestFIFO_RunningHandlerIsNotRequeuedOnStop(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
 	wantCode(t, w.Stop(ctx), protocol.CodeTimeout)
-	// A shard's outcomes are sent in order, so an outcome for a would arrive before the marker's.
+	// The client sends outcomes to the same shard (queue partition) in order. If Stop had requeued
+	// delivery "a", that outcome would arrive before the outcome of "marker".
 	other := s.work(c, func(context.Context, *client.Delivery) error { return nil })
 	s.deliver(other, delivery{shard: "shard", token: "marker"})
 	wantOutcome(t, receive(t, outcomes), "marker", protocol.Acknowledged)

@@ -11,7 +11,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// revalidate confirms every token that the test has not revoked.
+// revalidate replies to a client's request to check whether its deliveries are still valid. A token
+// identifies one delivery, and every token that is not in s.revoked is valid.
 func (s *fakeMesh) revalidate(m *nats.Msg) {
 	var request protocol.RevalidateRequest
 	var reply protocol.RevalidateReply
@@ -38,8 +39,9 @@ func TestRevalidation_ReconnectStartsOnlyValidDeliveries(t *testing.T) {
 		}
 		return nil
 	}, client.Concurrency(1))
-	// The client repeats the outcome of a duplicate at once, which shows that it has
-	// received the deliveries before it.
+	// The client immediately resends the outcome (handler result) of a duplicate delivery. The test
+	// therefore sends "marker" twice: its second outcome shows that the client has received all
+	// earlier deliveries.
 	s.deliver(w, delivery{shard: "shard", token: "marker"})
 	receive(t, started)
 	receive(t, outcomes)

@@ -23,7 +23,7 @@ func TestPublish_SendsSchedule(t *testing.T) {
 		name, value string
 	}{
 		{client.Delay(1500 * time.Millisecond), "Waybill-Delay-Ms", "1500"},
-		{client.Delay(time.Millisecond + 1), "Waybill-Delay-Ms", "2"}, // never early
+		{client.Delay(time.Millisecond + 1), "Waybill-Delay-Ms", "2"}, // The delay is rounded up so that delivery is never early.
 		{client.DeliverAt(time.Date(2031, 1, 2, 3, 4, 5, 6, time.FixedZone("", 3600))), "Waybill-Deliver-At", "2031-01-02T02:04:05.000000006Z"},
 		{client.Delay(0), "Waybill-Delay-Ms", ""},
 		{client.DeliverAt(time.Time{}), "Waybill-Deliver-At", ""},

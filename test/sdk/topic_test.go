@@ -42,7 +42,8 @@ func TestTopic_RegistersListenersAndObservers(t *testing.T) {
 	}
 }
 
-// A generated observer id is unique and survives reconnects.
+// TestObserve_GeneratedIDIsStable checks that the ID that the client generates for an observer (a
+// durable topic subscriber) is unique and survives reconnects.
 func TestObserve_GeneratedIDIsStable(t *testing.T) {
 	s := startFakeMesh(t)
 	c := s.connect(client.Name("host/billing"), client.Namespace("shop"))
@@ -90,8 +91,9 @@ func TestSubscribe_RejectsInvalidOptions(t *testing.T) {
 
 func second[T any](_ T, err error) error { return err }
 
-// A conflict fails only the new subscription. A subscription that was accepted earlier keeps
-// retrying until it is accepted again.
+// TestObserve_IDConflictFailsOrRetries checks registration with an observer ID that is already in
+// use. A new subscription fails. A subscription that was accepted earlier keeps retrying until the
+// registry accepts it again.
 func TestObserve_IDConflictFailsOrRetries(t *testing.T) {
 	s := startFakeMesh(t)
 	c := s.connect()
@@ -109,7 +111,7 @@ func TestObserve_IDConflictFailsOrRetries(t *testing.T) {
 	defer cancel()
 	ticker := time.NewTicker(10 * time.Millisecond)
 	defer ticker.Stop()
-	for readyWithin(w, 100*time.Millisecond) { // an earlier reply may still be in transit
+	for readyWithin(w, 100*time.Millisecond) { // The reply to an earlier, successful registration may still be in transit.
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():

@@ -33,7 +33,7 @@ func TestHandler_ReturnValueDeterminesOutcome(t *testing.T) {
 		"after":   func(context.Context) error { return client.RetryAfter(errors.New("busy"), 1500*time.Microsecond) },
 		"exit":    func(context.Context) error { runtime.Goexit(); return nil },
 		"late":    func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() },
-		"cancel":  func(context.Context) error { return context.Canceled }, // not caused by the SDK's context
+		"cancel":  func(context.Context) error { return context.Canceled }, // The handler returns this error although its context is not canceled.
 	}
 	w := s.work(s.connect(), func(ctx context.Context, d *client.Delivery) error { return handlers[string(d.Data)](ctx) })
 	for name, want := range map[string]struct {
@@ -66,7 +66,9 @@ func TestHandler_ReturnValueDeterminesOutcome(t *testing.T) {
 	}
 }
 
-// Only the handler's return value settles a delivery, so it cannot be settled early or twice.
+// TestDelivery_HasNoSettleMethods checks that Delivery has no method to acknowledge or reject a
+// message. Only the handler's return value determines the outcome, so an outcome cannot be reported
+// early or twice.
 func TestDelivery_HasNoSettleMethods(t *testing.T) {
 	var methods []string
 	for method := range reflect.TypeFor[*client.Delivery]().Methods() {
@@ -155,8 +157,9 @@ func TestConcurrency_ReachesButNeverExceedsLimit(t *testing.T) {
 	}
 }
 
-// A handler that ignores its deadline must not block the next delivery, because the router has
-// already reused its slot.
+// TestConcurrency_TimedOutHandlerFreesSlot checks that a handler that ignores its deadline does not
+// block the next delivery. After the timeout, the router no longer counts that handler against the
+// worker's concurrency limit.
 func TestConcurrency_TimedOutHandlerFreesSlot(t *testing.T) {
 	s := startFakeMesh(t)
 	outcomes := s.outcomes("shard")
@@ -173,10 +176,12 @@ func TestConcurrency_TimedOutHandlerFreesSlot(t *testing.T) {
 	s.deliver(w, delivery{shard: "shard", token: "b", timeout: testTimeout})
 	wantOutcome(t, receive(t, outcomes), "b", protocol.Acknowledged)
 	close(release)
-	wantOutcome(t, receive(t, outcomes), "a", protocol.Acknowledged) // the router decides about late outcomes
+	wantOutcome(t, receive(t, outcomes), "a", protocol.Acknowledged) // The client still reports the late outcome, and the router decides whether to use it.
 }
 
-// The router has already counted the timeout and may have redelivered the message elsewhere.
+// TestDelivery_ExpiredBeforeStartIsSkipped checks that the client skips a delivery that times out
+// before its handler starts. The router has already counted the timeout and may have redelivered
+// the message elsewhere.
 func TestDelivery_ExpiredBeforeStartIsSkipped(t *testing.T) {
 	s := startFakeMesh(t)
 	outcomes := s.outcomes("shard")
@@ -280,8 +285,9 @@ func TestInFlightReport_ListsRunningAndCompleted(t *testing.T) {
 	if string(reply.Data) != want {
 		t.Fatalf("got in-flight report %s, want %s", reply.Data, want)
 	}
-	// The in-flight request came from a shard owner with epoch 3. The worker now ignores deliveries
-	// with a lower epoch, because they come from a previous owner.
+	// The in-flight request came from the router that owns the shard (a partition of the queues) at
+	// epoch 3. The epoch increases with each new owner, so the worker now ignores deliveries with a
+	// lower epoch.
 	s.deliver(w, delivery{shard: "shard", token: "old", epoch: 2})
 	if _, err := s.nc.Request(protocol.WorkerSubject(h.WorkerID, protocol.VerbProbe), nil, testTimeout); err != nil {
 		t.Fatal(err)
@@ -385,7 +391,7 @@ func TestStop_DrainsRunningAndRequeuesPending(t *testing.T) {
 	w := s.work(s.connect(), func(ctx context.Context, _ *client.Delivery) error {
 		begun <- struct{}{}
 		<-release
-		return ctx.Err() // not canceled within the drain timeout
+		return ctx.Err() // The error is nil, because the context is not canceled within the drain timeout.
 	}, client.Concurrency(1))
 	s.deliver(w, delivery{shard: "shard", token: "a"})
 	receive(t, begun)
@@ -396,7 +402,7 @@ func TestStop_DrainsRunningAndRequeuesPending(t *testing.T) {
 	go func() { stopped <- w.Stop(context.Background()) }()
 	draining := receiveUntil(t, s.registrations, func(h protocol.RegisterRequest) bool { return h.Subscriptions[0].Draining })
 	wantOutcome(t, receive(t, outcomes), "b", protocol.Cancelled)
-	s.deliver(w, delivery{shard: "shard", token: "c"}) // sent before the router saw the draining flag
+	s.deliver(w, delivery{shard: "shard", token: "c"}) // This simulates a delivery sent before the router learned that the worker is draining.
 	wantOutcome(t, receive(t, outcomes), "c", protocol.Cancelled)
 	close(release)
 	wantOutcome(t, receive(t, outcomes), "a", protocol.Acknowledged)
@@ -412,8 +418,9 @@ func TestStop_DrainsRunningAndRequeuesPending(t *testing.T) {
 	}
 }
 
-// A requeued message returns with the same token, possibly to another worker of the same client,
-// and must not be treated as a duplicate.
+// TestDelivery_RequeuedRunsOnRedelivery checks that the client does not treat a requeued message as
+// a duplicate. The message returns with the same delivery token, possibly to another worker of the
+// same client.
 func TestDelivery_RequeuedRunsOnRedelivery(t *testing.T) {
 	s := startFakeMesh(t)
 	outcomes := s.outcomes("shard")
@@ -525,8 +532,8 @@ func TestOutcomes_ResentAfterReconnect(t *testing.T) {
 	}
 }
 
-// workAll registers the routes concurrently, starting all before the first registration gets a
-// reply, and returns the errors by route.
+// workAll calls Client.Work for all routes concurrently and returns the errors by route. The fake
+// registry withholds its replies until every goroutine has started.
 func (s *fakeMesh) workAll(c *client.Client, routes []string) map[string]error {
 	var all, begun sync.WaitGroup
 	begun.Add(len(routes))

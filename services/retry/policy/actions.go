@@ -19,9 +19,10 @@ func ParseActions(actions []protocol.RetryAction) (ActionSet, error) {
 	return ActionSet{supported: actions}, nil
 }
 
-// closest returns v if it is supported, or else the closest action that does not lose the message:
-// hold if possible, otherwise return with the same due time. An acknowledged delivery that cannot
-// be settled is also returned for redelivery.
+// closest returns v if it is supported, or else the closest action that does not lose the message.
+// A retry or dead-letter action becomes "hold" (keep the message in its queue until it is due) if
+// that is supported. Every other case becomes "return" (requeue the message), even for an
+// acknowledged delivery that the caller cannot settle.
 func (s ActionSet) closest(v protocol.RetryAction) protocol.RetryAction {
 	if slices.Contains(s.supported, v) {
 		return v

@@ -7,7 +7,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// The pause before an incomplete delivery is repeated doubles from minPause to maxPause.
+// The pause before a message is redelivered doubles from minPause to maxPause with each incomplete
+// delivery, which is one that the worker ended with a non-final or unknown outcome.
 const (
 	minPause = 100 * time.Millisecond
 	maxPause = 30 * time.Second
