@@ -95,7 +95,7 @@ func newTestDeadLetters(n, queues int) []shardhosttest.TestMessage {
 func queueOf(i int) string { return fmt.Sprintf("/queue/e%d/route.a", i) }
 
 // listAll reads every page of dead letters.
-func listEntry(t *testing.T, m *shardhosttest.Mesh, queue string, limit int) []protocol.DeadLetter {
+func listAll(t *testing.T, m *shardhosttest.Mesh, queue string, limit int) []protocol.DeadLetter {
 	t.Helper()
 	var all []protocol.DeadLetter
 	for {
@@ -154,7 +154,7 @@ func TestList_PaginatesInOrder(t *testing.T) {
 	const n = 120
 	m.HandOver(newTestDeadLetters(n, 7)...)
 	for _, limit := range []int{0, 1, 7, 1000} {
-		all := listEntry(t, m, "", limit)
+		all := listAll(t, m, "", limit)
 		seen := map[string]bool{}
 		for i, letter := range all {
 			if seen[letter.MessageID] {
@@ -172,7 +172,7 @@ func TestList_PaginatesInOrder(t *testing.T) {
 			t.Errorf("limit %d: got %d dead letters, want %d", limit, len(all), n)
 		}
 	}
-	of := listEntry(t, m, queueOf(3), 5)
+	of := listAll(t, m, queueOf(3), 5)
 	for _, letter := range of {
 		if letter.Queue != queueOf(3) || letter.Error != "because" || letter.Attempts != 3 {
 			t.Errorf("got %+v", letter)
@@ -181,7 +181,7 @@ func TestList_PaginatesInOrder(t *testing.T) {
 	if len(of) != (n+6-3)/7 {
 		t.Errorf("unexpected number of dead letters in the queue: %d", len(of))
 	}
-	if none := listEntry(t, m, "/queue/e1/nothing.here", 0); len(none) != 0 {
+	if none := listAll(t, m, "/queue/e1/nothing.here", 0); len(none) != 0 {
 		t.Errorf("unknown queue has %d dead letters, want 0", len(none))
 	}
 }
@@ -190,7 +190,7 @@ func TestList_LargeOffsets(t *testing.T) {
 	m := startMesh(t)
 	const n = 3000
 	m.HandOver(newTestDeadLetters(n, 16)...)
-	all := listEntry(t, m, "", 1000)
+	all := listAll(t, m, "", 1000)
 	if len(all) != n {
 		t.Fatalf("got %d dead letters, want %d", len(all), n)
 	}
@@ -218,7 +218,7 @@ func TestList_LimitsPageSize(t *testing.T) {
 	if len(respond.Data) > 1<<20 {
 		t.Errorf("page has %d bytes, want at most 1 MiB", len(respond.Data))
 	}
-	if all := listEntry(t, m, "", 1000); len(all) != len(messages) {
+	if all := listAll(t, m, "", 1000); len(all) != len(messages) {
 		t.Errorf("got %d dead letters, want %d", len(all), len(messages))
 	}
 }
@@ -412,7 +412,7 @@ func TestRedrive_IgnoresNewDeadLetters(t *testing.T) {
 			t.Errorf("round %d redrove %d, want %d", round, got, n)
 		}
 	}
-	for _, letter := range listEntry(t, m, "", 1000) {
+	for _, letter := range listAll(t, m, "", 1000) {
 		if letter.Generation != rounds {
 			t.Errorf("%s has generation %d, want %d", letter.MessageID, letter.Generation, rounds)
 		}
@@ -427,13 +427,13 @@ func TestDeadLetters_SurviveRestart(t *testing.T) {
 		return request[protocol.Ready](t, m, protocol.SubjectReady, protocol.Empty{}).Ready
 	})
 	m.HandOver(newTestDeadLetters(60, 5)...)
-	before := listEntry(t, m, "", 7)
+	before := listAll(t, m, "", 7)
 	applyOp(t, m, protocol.SubjectDLQDiscard, protocol.DLQOpRequest{MessageID: before[10].MessageID})
 	applyOp(t, m, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{MessageID: before[20].MessageID})
 	want := slices.Delete(slices.Delete(slices.Clone(before), 20, 21), 10, 11)
 	stop(t, s)
 	start(t, m, "one")
-	after := listEntry(t, m, "", 7)
+	after := listAll(t, m, "", 7)
 	if !slices.EqualFunc(after, want, func(a, b protocol.DeadLetter) bool { return fmt.Sprint(a) == fmt.Sprint(b) }) {
 		t.Errorf("dead letters differ after restart: %d before, %d after", len(want), len(after))
 	}
@@ -452,12 +452,12 @@ func TestService_AnyInstanceServesAllShards(t *testing.T) {
 	const n = 80
 	m.HandOver(newTestDeadLetters(n, 11)...)
 	for range 6 { // either instance may serve a request
-		if all := listEntry(t, m, "", 30); len(all) != n {
+		if all := listAll(t, m, "", 30); len(all) != n {
 			t.Fatalf("got %d dead letters, want %d", len(all), n)
 		}
 	}
 	stop(t, first)
-	if all := listEntry(t, m, "", 30); len(all) != n {
+	if all := listAll(t, m, "", 30); len(all) != n {
 		t.Fatalf("after stopping one instance: got %d dead letters, want %d", len(all), n)
 	}
 	if got := applyOp(t, m, protocol.SubjectDLQRedrive, protocol.DLQOpRequest{All: true}); got != n {

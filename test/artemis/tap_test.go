@@ -40,7 +40,7 @@ type tappedConn struct {
 	disconnected bool              // the client has sent DISCONNECT
 }
 
-// Hear implements harness.Ear.
+// OnFrame implements harness.Ear.
 func (c *tappedConn) OnFrame(f *frame.Frame) {
 	if f == nil {
 		return
@@ -69,7 +69,7 @@ func (c *tappedConn) OnFrame(f *frame.Frame) {
 	}
 }
 
-// Stale implements harness.Ear.
+// Violations implements harness.Ear.
 func (c *tappedConn) Violations() []string { return c.stale }
 
 func newTap(t *testing.T, server *live.Artemis) *wiretap {

@@ -133,7 +133,7 @@ type tappedConn struct {
 	stale  []string          // invalid acknowledgments
 }
 
-// Hear implements harness.Ear.
+// OnFrame implements harness.Ear.
 func (c *tappedConn) OnFrame(s *wireFrame) {
 	switch s.kind {
 	case cmdSubscribe:
@@ -154,7 +154,7 @@ func (c *tappedConn) OnFrame(s *wireFrame) {
 	}
 }
 
-// Stale implements harness.Ear.
+// Violations implements harness.Ear.
 func (c *tappedConn) Violations() []string { return c.stale }
 
 // invalidate marks all open deliveries of a consumer as stale.

@@ -93,7 +93,7 @@ func get(ts *testscript.TestScript, _ bool, args []string) {
 	fmt.Fprintf(ts.Stdout(), "%d %s", answer.StatusCode, body)
 }
 
-// json N checks that the last stdout is N JSON values and nothing else.
+// isJSON implements the command "json N", which checks that the last stdout is N JSON values and nothing else.
 func isJSON(ts *testscript.TestScript, _ bool, args []string) {
 	want, err := strconv.Atoi(strings.Join(args, " "))
 	ts.Check(err)

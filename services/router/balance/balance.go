@@ -58,7 +58,7 @@ type Account struct {
 	matchedAt int64
 }
 
-// suspect is a shortfall in excess of Account.Missing that is not confirmed yet.
+// suspectedShortfall is a shortfall in excess of Account.Missing that is not confirmed yet.
 type suspectedShortfall struct {
 	messages    int64
 	samples     int

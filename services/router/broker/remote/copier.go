@@ -76,9 +76,9 @@ func (s *copier) copy(e *broker.Entry, meta message.Meta, kind driver.Kind) bool
 	return true
 }
 
-// encode encodes the copy. An external message may be near the broker's size limit, so that the
-// mesh's headers no longer fit. In that case encode first drops the error, history and spans, and
-// then as many publisher headers as necessary, largest first.
+// encode encodes the copy. A message that another program wrote to the broker may be near its size
+// limit, so that Waybill's headers no longer fit. In that case encode first drops the error,
+// history and spans, and then as many publisher headers as necessary, largest first.
 func (s *copier) encode(c *pendingCopy) error {
 	err := s.conn.Encode(&c.out)
 	if err == nil {

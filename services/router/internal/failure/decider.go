@@ -62,7 +62,7 @@ type Decider struct {
 	WorkersKnown func() bool
 	// TargetsKnown reports whether the shards of the retry and DLQ services are known.
 	TargetsKnown func() bool
-	// ApplyDecision stages the retry service's decision for a delivery.
+	// ApplyDecision applies the retry service's decision to a delivery. It is recorded asynchronously.
 	ApplyDecision func(d *delivery.Delivery, v protocol.Decision)
 
 	queued        []*delivery.Delivery

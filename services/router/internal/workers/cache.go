@@ -195,7 +195,7 @@ func (c *Cache) applyLocked(w protocol.Worker) {
 	}
 }
 
-// JobWorker returns the part of the record that concerns jobs.
+// jobWorker returns the part of the record that concerns jobs.
 func (r *registration) jobWorker() JobWorker {
 	return JobWorker{Worker: r.worker, Namespace: cmp.Or(r.record.Namespace, protocol.DefaultNamespace), FrameSubject: r.record.Frames, Functions: r.jobs}
 }
