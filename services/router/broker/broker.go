@@ -129,7 +129,7 @@ func ParseQueueMetadataKey(key string) (string, bool) {
 
 // RetryStateKey returns the key of the ledger metadata entry that holds the retry state of a
 // message that stays in its queue on the broker with the given ID.
-func RetryStateKey(id, messageID string) string { return "retry-state/" + id + "\n" + messageID }
+func RetryStateKey(id, messageKey string) string { return "retry-state/" + id + "\n" + messageKey }
 
 // Shard receives a Store's entries and the results of its operations.
 // Except for Post, its methods must be called on the
