@@ -41,7 +41,7 @@ func TestRedrive_SkipsClosedExecutions(t *testing.T) {
 		t.Errorf("redriving all: got %+v, want 40, and 20 refused", all)
 	}
 	m.Await(40)
-	if got := listEntry(t, m, "", 50); len(got) != 20 {
+	if got := listAll(t, m, "", 50); len(got) != 20 {
 		t.Errorf("%d dead letters remain, want 20", len(got))
 	}
 	sendClose(t, m, protocol.CloseRequest{Execution: "e1", State: protocol.ExecutionOpen})
