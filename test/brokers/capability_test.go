@@ -44,10 +44,10 @@ func TestRouting_WarnsOfUnsupportedFeatures(t *testing.T) {
 	}{
 		"the change":                  {led.Stderr, []string{on(slower, "far"), on(retries, "live"), urgent + "far", "/jobs/mail: broker far does not support custom retry delays"}},
 		"the log":                     {m.Process().Output(), []string{on(slower, "far")}},
-		"a list of subscribers":       {run("subscription", "ls"), []string{on(slower, "far"), on(retries, "live"), backoff.String() + " always"}},
+		"a list of subscribers":       {run("subscription", "ls"), []string{on(slower, "far"), on(retries, "live"), backoff.String() + " fixed"}},
 		"a list of observers":         {run("observer", "ls"), []string{on(retries, "live")}},
 		"an observer":                 {run("observer", "show", "prices::observer:audit"), []string{on(retries, "live")}},
-		"a named queue":               {run("queue", "show", "mail"), []string{backoff.String() + " always", urgent + "far", "broker         far"}},
+		"a named queue":               {run("queue", "show", "mail"), []string{backoff.String() + " fixed", urgent + "far", "broker         far"}},
 		"the diagnosis":               {run("diagnose"), []string{on(slower, "far"), on(retries, "live")}},
 		"a definition on that broker": {m.Run("queue", "define", "mail", "--config", `{"backoff_ms": null}`, "--max-priority", "9").Stderr, []string{urgent + "far"}},
 	} {

@@ -131,7 +131,7 @@ func (l *OutageFixture) CheckWithoutRouter() {
 	t, m := l.mesh.t, l.mesh
 	t.Helper()
 	reason := "the broker " + l.broker + " is unreachable because some router shards have no owner"
-	for _, list := range []string{"dlq", "retry"} {
+	for _, list := range []string{"dlq", "delayed"} {
 		if r := m.Run(list, "ls"); r.Code != 0 || !strings.Contains(r.Stdout, reason) {
 			t.Errorf("%s ls: exit code %d: %s%s", list, r.Code, r.Stdout, r.Stderr)
 		}

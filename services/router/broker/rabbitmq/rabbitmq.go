@@ -87,7 +87,7 @@ func New(c driver.Config) (driver.Driver, error) {
 	b.inspection = newReconnector(b, "inspect")
 	b.inspectors = newClientPool(managementPoolSize, b.inspection)
 	for range probePoolSize {
-		b.probeLinks = append(b.probeLinks, newReconnector(b, "look"))
+		b.probeLinks = append(b.probeLinks, newReconnector(b, "probe"))
 	}
 	b.managers, b.probes = newClientPool(managementPoolSize, b.out), newClientPool(probePoolSize, b.probeLinks...)
 	return b, nil
