@@ -11,7 +11,7 @@ import (
 )
 
 var (
-	codeBlock   = regexp.MustCompile("(?ms)^[ \t]*```.*?^[ \t]*```")
+	codeBlock   = regexp.MustCompile("(?ms)^[ \t]*```.*?\n[ \t]*```")
 	codeSpan    = regexp.MustCompile("`[^`\n]*`")
 	linkTarget  = regexp.MustCompile(`(?m)(?:\]\(|^\[[^\]^]+\]: +|\b(?:href|src)=")([^\s)"]+)`)
 	inlineLink  = regexp.MustCompile(`\[([^\]]*)\]\([^)]*\)`)

@@ -131,6 +131,6 @@ func awaitQuotaFree(t *testing.T, m *harness.Mesh) {
 	t.Helper()
 	harness.Await(t, "the quota is free and the logs are truncated", func() bool {
 		gauges := m.Stats()["router"].Gauges
-		return max(gauges["memory_quota_ratio"], gauges["storage_quota_ratio"]) < 0.05 && gauges["disk_room_bytes"] > 16*mebibyte
+		return max(gauges["memory_quota_ratio"], gauges["storage_quota_ratio"]) < 0.05 && gauges["disk_available_bytes"] > 16*mebibyte
 	})
 }

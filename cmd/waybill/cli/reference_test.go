@@ -198,12 +198,13 @@ func nestedKeys(k *config.Key) []config.Key {
 	if k.Choices == nil {
 		return k.Keys
 	}
-	doc := "Kind of broker."
+	var doc strings.Builder
+	doc.WriteString("Kind of broker.")
 	for _, alias := range slices.Sorted(maps.Keys(k.Aliases)) {
-		doc += fmt.Sprintf(" %#q is an alias of %#q.", alias, k.Aliases[alias])
+		fmt.Fprintf(&doc, " %#q is an alias of %#q.", alias, k.Aliases[alias])
 	}
 	return append([]config.Key{
-		{Name: "name", Allowed: slices.Sorted(maps.Keys(k.Choices)), Default: k.Default, Required: k.Default == nil, Doc: doc},
+		{Name: "name", Allowed: slices.Sorted(maps.Keys(k.Choices)), Default: k.Default, Required: k.Default == nil, Doc: doc.String()},
 		{Name: "config", Kind: config.Section, Doc: "Settings for that kind of broker; see [Adapter keys](#adapter-keys)."},
 	}, k.Keys...)
 }
