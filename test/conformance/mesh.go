@@ -10,8 +10,11 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"sync"
 	"testing"
 	"time"
+
+	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -59,6 +62,9 @@ type Mesh struct {
 
 	server    *natsserver.Server
 	instances map[string][]service // by service name
+
+	mu    sync.Mutex
+	conns []*nats.Conn // every NATS connection that a service has opened
 }
 
 // Start starts a mesh and waits until it is ready. The mesh stops when the test ends.
@@ -134,7 +140,7 @@ func (m *Mesh) startService(t *testing.T, name string) {
 }
 
 func (m *Mesh) newInstance(name, instance string) (service, error) {
-	connect := mesh.ConnectOptions{URL: m.URL()}
+	connect := mesh.ConnectOptions{URL: m.URL(), Options: []nats.Option{nats.ConnectHandler(m.addConn)}}
 	switch name {
 	case "registry":
 		return registry.New(registry.Options{
@@ -149,8 +155,24 @@ func (m *Mesh) newInstance(name, instance string) (service, error) {
 	}
 }
 
+func (m *Mesh) addConn(nc *nats.Conn) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.conns = append(m.conns, nc)
+}
+
+// isReconnected reports whether every open connection of the services is connected.
+func (m *Mesh) isReconnected() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return !slices.ContainsFunc(m.conns, func(nc *nats.Conn) bool { return !nc.IsConnected() && !nc.IsClosed() })
+}
+
+// stopService stops all instances of a service. It first waits for the services to reconnect after
+// an earlier NATS restart, because Stop returns an error if it cannot release its leases.
 func (m *Mesh) stopService(t *testing.T, name string) {
 	t.Helper()
+	meshtest.Eventually(t, "the services to reconnect to NATS", m.isReconnected)
 	for _, s := range m.instances[name] {
 		if err := s.Stop(meshtest.Context(t)); err != nil {
 			t.Errorf("stop %s: %v", name, err)
