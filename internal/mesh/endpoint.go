@@ -66,7 +66,10 @@ func endpoint[Q, R any](s *Service, e *Subscription, h func(ctx context.Context,
 			s.respondJSON(m, reply)
 		})
 	})
-	return e, err
+	if err != nil {
+		return nil, err
+	}
+	return e, nil
 }
 
 func handle[Q, R any](ctx context.Context, body []byte, h func(ctx context.Context, q Q) (R, error)) (r R, err error) {

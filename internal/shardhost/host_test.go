@@ -216,3 +216,14 @@ func TestQueryRouterShards_ReportsBrokersOfUnownedShard(t *testing.T) {
 		t.Errorf("got %+v, want a second reply that lists rabbit as unavailable", got)
 	}
 }
+
+// Stop ends the endpoints before the lease manager, which may open a shard in between.
+func TestHost_StopsWhileShardOpens(t *testing.T) {
+	t.Parallel()
+	h := startHost(t, shardhosttest.Start(t))
+	ctx := meshtest.Context(t)
+	must(t, h.Mesh.Stop(ctx))
+	if err := h.ServeShard(ctx, h.Owned.All()[0]); err == nil {
+		t.Error("serving a shard after the endpoints stopped: got nil, want an error")
+	}
+}

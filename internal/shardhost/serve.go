@@ -35,8 +35,11 @@ func (h *Host[O]) serve(ctx context.Context, shard *Shard[O]) (lease.Handle, err
 
 func (h *Host[O]) endpoints(shard *Shard[O]) ([]*mesh.Subscription, error) {
 	audit, err := Serve(h, shard, auditRequest[O]())
-	if err != nil || h.o.Serve == nil {
-		return []*mesh.Subscription{audit}, err
+	if err != nil {
+		return nil, err
+	}
+	if h.o.Serve == nil {
+		return []*mesh.Subscription{audit}, nil
 	}
 	own, err := h.o.Serve(shard)
 	return append(own, audit), err
