@@ -1,6 +1,6 @@
 // Package admin is the typed client for operator requests, shared by the CLI, the gateway and the
-// built-in functions. It resolves queue, topic and execution names and aggregates the replies of
-// all service instances.
+// built-in functions. It resolves the names of queues, topics and executions (pipeline runs), and
+// aggregates the replies of all service instances.
 package admin
 
 import "github.com/nats-io/nats.go"

@@ -10,7 +10,7 @@ import (
 
 // DeadLetterQuery selects the dead letters to list.
 type DeadLetterQuery struct {
-	Sources []Source // listed in order; empty selects all dead letters
+	Sources []Source // queues, topics or executions, listed in order; empty selects all
 	Offset  int
 	Limit   int // 0 means no limit
 	// Payloads is the byte budget for payloads. Once it is used up, further pages are returned

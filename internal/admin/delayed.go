@@ -7,8 +7,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// DelayedMessages lists up to limit delayed messages source by source, sorted by due time within
-// each source. A limit of 0 means no limit.
+// DelayedMessages lists up to limit delayed messages of the queues, topics or executions in
+// sources. They are grouped by source and sorted by due time within each. A limit of 0 means no
+// limit.
 func (c *Client) DelayedMessages(ctx context.Context, sources []Source, limit int) (protocol.DelayedPage, error) {
 	all := protocol.DelayedPage{Messages: []protocol.DelayedMessage{}}
 	for _, source := range orAll(sources) {

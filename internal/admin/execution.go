@@ -9,7 +9,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// ExecutionInfo holds the state and message counts of an execution.
+// ExecutionInfo holds the state and message counts of an execution (one run of a pipeline, with its
+// own queues).
 type ExecutionInfo struct {
 	protocol.ExecutionCounts
 
@@ -75,7 +76,8 @@ func cursorBefore(id string) string {
 	return id[:last] + string(id[last]-1) + "\x7f"
 }
 
-// closedPart returns the registry's part of a page: the closed executions, without counts.
+// closedPart requests the closed executions from the registry, as one input to a merged page. They
+// have a state but no message counts.
 func closedPart(ctx context.Context, c *Client, q protocol.ExecutionsRequest) ([]part[ExecutionInfo], error) {
 	page, err := c.ClosedExecutions(ctx, q)
 	if err != nil {

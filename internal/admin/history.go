@@ -34,8 +34,8 @@ type MessageHistory struct {
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 }
 
-// QueueHistory is the history of a message in one queue. Past events come from the message's own
-// record and the final state from the log that stores it.
+// QueueHistory is the history of a message in one queue. Past events are stored with the message.
+// The final state comes from the log of the service that held it last.
 type QueueHistory struct {
 	protocol.History
 
@@ -44,7 +44,7 @@ type QueueHistory struct {
 	Entry *protocol.EntryState `json:"entry,omitempty"` // set while the message is in a router shard
 }
 
-// logServices lists the services that store messages.
+// logServices lists the services that store messages, each in its own append-only logs (ledgers).
 var logServices = []string{"router", "retry", "dlq"}
 
 // History searches all logs and brokers for a message. It returns NOT_FOUND if there is no record
@@ -103,7 +103,8 @@ func (s *MessageHistory) addFiltered(replies []protocol.HistoryReply, reached ma
 	})
 }
 
-// searchBrokers adds the copies of the message on remote brokers to best.
+// searchBrokers searches the remote brokers for the message and adds the results to best, which
+// holds the most recent history for each queue.
 func (s *MessageHistory) searchBrokers(ctx context.Context, c *Client, best map[string]protocol.History) error {
 	js, err := jetstream.New(c.nc)
 	if err != nil {
@@ -136,7 +137,7 @@ func (s *MessageHistory) searchBrokers(ctx context.Context, c *Client, best map[
 // notFoundError returns the error for a message that was found nowhere.
 func (s *MessageHistory) notFoundError(id uuid.UUID, since time.Time) error {
 	if len(s.UnavailableBrokers) > 0 {
-		return protocol.Errorf(protocol.CodeUnavailable, "message %s is not in any log, and some brokers are unavailable: %s", id, strings.Join(s.UnavailableBrokers, "; "))
+		return protocol.Errorf(protocol.CodeUnavailable, "message %s was not found in Waybill's own storage, and some brokers are unavailable: %s", id, strings.Join(s.UnavailableBrokers, "; "))
 	}
 	if len(s.UncheckedQueues) > 0 {
 		return protocol.Errorf(protocol.CodeNotFound, "message %s not found in any log or broker: it has been settled, or is currently being consumed from %s", id, strings.Join(s.UncheckedQueues, ", "))
@@ -188,8 +189,8 @@ func compareHistories(a, b protocol.History) int {
 	)
 }
 
-// handoverRank returns 1 if the message was or is being handed over, in which case another ledger
-// has newer state, and 0 otherwise.
+// handoverRank returns 1 if the message was or is being transferred to another service's ledger,
+// which then has newer state. Otherwise it returns 0.
 func handoverRank(t protocol.History) int {
 	if t.Dest != "" {
 		return 1
@@ -226,8 +227,8 @@ func newQueueHistory(ctx context.Context, c *Client, t protocol.History) QueueHi
 	return l
 }
 
-// queryShardState requests the entry's state from the shard's owner. If the request fails, the
-// message is reported as ready.
+// queryShardState requests the message's current state from the router that owns its shard. If the
+// request fails, the message is reported as ready.
 func (l *QueueHistory) queryShardState(ctx context.Context, c *Client) {
 	l.State = protocol.StateReady
 	state, err := mesh.Request[protocol.EntryState](ctx, c.nc, protocol.SubjectRouterShard+l.Ledger+"."+protocol.VerbEntry, protocol.EntryRequest{Key: l.Key})

@@ -14,21 +14,25 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Errors of Reconciliation.Err about queues on remote brokers.
+// Errors that Reconciliation.Err returns when a remote broker's message counts differ from the
+// mesh's counters.
 var (
 	ErrMissing      = errors.New("messages are missing from a broker")
 	ErrInconclusive = errors.New("reconciliation is inconclusive")
 )
 
 const (
-	// pendingPoll is the interval between audits of a shard that has a pending shortfall.
+	// pendingPoll is the interval between audits of a shard that has a pending shortfall (see
+	// awaitPending).
 	pendingPoll = time.Second
-	// pendingMargin is the time allowed for the last audits after a window has ended.
+	// pendingMargin is the time allowed for the last audits after a confirmation window has ended.
 	pendingMargin = 5 * time.Second
 )
 
 // awaitPending repeats the audits that have a pending shortfall until it disappears or is
-// confirmed, and returns the newest audits. It does not wait for a window that outlasts ctx.
+// confirmed, and returns the newest audits. A shortfall means that a broker reports fewer messages
+// than expected. Broker counts can lag, so it stays pending for a confirmation window. awaitPending
+// does not wait for a window that outlasts ctx.
 func awaitPending(ctx context.Context, c *Client, ledgers []auditTarget, audits map[string]*protocol.LedgerAudit) (map[string]*protocol.LedgerAudit, error) {
 	limit := time.Now().Add(time.Hour)
 	if deadline, ok := ctx.Deadline(); ok {
@@ -50,7 +54,8 @@ func awaitPending(ctx context.Context, c *Client, ledgers []auditTarget, audits 
 	return audits, nil
 }
 
-// pendingAudits returns the audits with a window that ends before limit, and the last such end.
+// pendingAudits returns the audits that have a pending shortfall whose confirmation window ends
+// before limit. last is when the latest of those windows ends.
 func pendingAudits(audits map[string]*protocol.LedgerAudit, limit time.Time) (pending map[string]*protocol.LedgerAudit, last time.Time) {
 	pending = make(map[string]*protocol.LedgerAudit)
 	for name, a := range audits {
@@ -68,7 +73,8 @@ func pendingAudits(audits map[string]*protocol.LedgerAudit, limit time.Time) (pe
 	return pending, last
 }
 
-// oldestFrames returns the oldest stream sequence that JetStream stores of each audited ledger.
+// oldestFrames returns, for each audited ledger (a shard's log), the sequence of the oldest record
+// that JetStream still stores.
 func oldestFrames(ctx context.Context, c *Client, audits map[string]*protocol.LedgerAudit) (map[string]uint64, error) {
 	oldest := make(map[string]uint64, len(audits))
 	for name := range audits {
@@ -81,22 +87,23 @@ func oldestFrames(ctx context.Context, c *Client, audits map[string]*protocol.Le
 	return oldest, nil
 }
 
-// checkLogs reports the ledgers whose stream was purged or deleted under their owner. The
-// audits must be newer than oldest, or a concurrent compaction would look like a loss.
+// checkLogs reports the ledgers whose stream was purged or deleted while still in use. The audits
+// must have been taken after oldest was read, or a concurrent compaction would look like a loss.
 func (r *Reconciliation) checkLogs(oldest map[string]uint64, audits map[string]*protocol.LedgerAudit) {
 	for _, name := range slices.Sorted(maps.Keys(audits)) {
 		if a := audits[name]; oldest[name] == 0 || oldest[name] > a.LowWatermark {
 			r.addGap(Gap{
-				Location: name, Equation: "JetStream stores the log from its low watermark on", Left: int64(oldest[name]), Right: int64(a.LowWatermark),
+				Location: name, Equation: "JetStream stores every log record that the shard still needs", Left: int64(oldest[name]), Right: int64(a.LowWatermark),
 				Hint: fmt.Sprintf("the stream %s, which was purged or deleted: up to %d messages are missing from storage", shardmap.StreamName(serviceOf(name)), a.Entries),
 			})
 		}
 	}
 }
 
-// AcceptLoss reconciles, and then accepts the missing and unverified messages of q.Queue, or
-// of all queues. It returns NOT_FOUND if a named queue has none, and UNAVAILABLE, without
-// accepting anything, if a shard or broker could not be checked.
+// AcceptLoss records that an operator accepts the loss of messages from remote brokers, for q.Queue
+// or for all queues. It reconciles first, and covers both missing messages and unverified ones
+// (absent, but possibly not lost). It returns NOT_FOUND if q.Queue has neither, and UNAVAILABLE,
+// without accepting anything, if a shard or broker could not be checked.
 func (c *Client) AcceptLoss(ctx context.Context, q protocol.AcceptLossRequest) (protocol.AcceptLossReply, error) {
 	var sum protocol.AcceptLossReply
 	r, err := c.Reconcile(ctx)

@@ -8,7 +8,7 @@ import (
 )
 
 // Source selects messages by queue (its full name in the mesh), by topic (all subscriber queues) or
-// by execution (all of its queues).
+// by execution (all queues of one pipeline run).
 type Source struct{ Queue, Topic, Execution string }
 
 // Selection selects the messages of a bulk operation. The services refuse an empty selection.
@@ -20,8 +20,8 @@ type Selection struct {
 }
 
 // Sources returns the sources that name refers to, in listing order. A bare name, which has no "/"
-// or "::", refers to both the named queue and the topic. /topic/NAME refers to the topic only. Any
-// other name is parsed by QueueName.
+// or "::", refers to both the named queue (job queue) and the topic of that name. /topic/NAME
+// refers to the topic only. Any other name is parsed by QueueName.
 func Sources(name string) ([]Source, error) {
 	if topic, ok := strings.CutPrefix(name, scope.TopicPrefix); ok {
 		return []Source{{Topic: topic}}, scope.CheckTopic(topic)
@@ -39,7 +39,7 @@ func Sources(name string) ([]Source, error) {
 
 // QueueName returns the full name of a queue in the mesh. It accepts NAME for a named queue,
 // EXECUTION/ROUTE, and the full forms /jobs/NAME, /queue/EXECUTION/ROUTE and the queue name of an
-// observer or consumer group.
+// observer (durable topic subscriber) or consumer group.
 func QueueName(s string) (string, error) {
 	if _, ok := scope.ParseSubscriber(s); ok {
 		return s, nil

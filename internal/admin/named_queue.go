@@ -9,7 +9,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// NamedQueue holds the definition and message counts of a named queue.
+// NamedQueue holds the definition and message counts of a named queue, a mesh-wide queue of jobs.
 type NamedQueue struct {
 	protocol.DefinedQueue
 

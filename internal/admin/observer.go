@@ -7,7 +7,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Observers returns one page of observers and consumer groups, sorted by queue.
+// Observers returns one page of observers (durable topic subscribers) and consumer groups, sorted
+// by queue.
 func (c *Client) Observers(ctx context.Context, q protocol.ObserversRequest) (protocol.ObserversPage, error) {
 	return mesh.Request[protocol.ObserversPage](ctx, c.nc, protocol.SubjectObservers, q)
 }

@@ -38,7 +38,8 @@ type source[T any] struct {
 	fetch   func(ctx context.Context) ([]part[T], error)
 }
 
-// gatherSource returns a source whose instances reply on subject with a P.
+// gatherSource returns a source that sends q to all instances listening on subject and converts
+// each reply with partOf. It waits longer while the replies do not cover all shards.
 func gatherSource[P, T any](c *Client, service, subject string, q any, partOf func(P) part[T]) source[T] {
 	return source[T]{service, func(ctx context.Context) ([]part[T], error) {
 		var parts []part[T]

@@ -21,14 +21,14 @@ import (
 )
 
 // Reconciliation reports whether the mesh's counters agree with the messages it stores. It is valid
-// under load: each ledger is audited at a single log position, and the checks across ledgers hold
-// regardless of what happened between their audits.
+// under load: each ledger (a shard's log and message state) is audited at a single log position,
+// and the checks across ledgers hold regardless of what happened between their audits.
 type Reconciliation struct {
 	Balanced bool      `json:"balanced"`
 	At       time.Time `json:"at"`
 	Ledgers  int       `json:"shards"`
 	Queues   int       `json:"queues"`
-	Messages int64     `json:"messages"` // number of entries audited
+	Messages int64     `json:"messages"` // number of stored messages audited
 	Gaps     []Gap     `json:"gaps"`
 	MoreGaps int       `json:"more_gaps,omitempty"`
 	// Unchecked lists the shards whose owners did not reply.
@@ -40,7 +40,8 @@ type Reconciliation struct {
 	UnavailableBrokers []string        `json:"unavailable_brokers,omitempty"`
 	// Missing is the number of messages missing from remote brokers.
 	Missing int64 `json:"missing"`
-	// Inconclusive is the number of remote queues with that status.
+	// Inconclusive is the number of remote queues for which message loss can be neither confirmed
+	// nor ruled out.
 	Inconclusive int `json:"inconclusive"`
 }
 
@@ -49,8 +50,9 @@ type Reconciliation struct {
 type BrokerBalance struct {
 	protocol.AuditOnBroker
 
-	// Difference is In - Out - Held. External messages make it negative. Counts lost when a router
-	// was killed can move it in either direction.
+	// Difference is In - Out - Stored: messages written to the broker, minus those removed, minus
+	// those still there. Messages that other programs wrote to the broker make it negative. Counts
+	// lost when a router was killed can move it in either direction.
 	Difference int64 `json:"difference"`
 	// Status is balanced, inconclusive or missing.
 	Status string `json:"status"`
@@ -58,7 +60,7 @@ type BrokerBalance struct {
 
 // Gap describes an accounting equation that does not hold.
 type Gap struct {
-	Location string            `json:"location"`        // the ledger, or both ledgers of a handover
+	Location string            `json:"location"`        // the ledger, or the sending and receiving ledgers of a transfer
 	Queue    string            `json:"queue,omitempty"` // at most one of Queue and Route is set
 	Route    string            `json:"route,omitempty"`
 	Equation string            `json:"equation"`
@@ -68,8 +70,9 @@ type Gap struct {
 	Hint     string            `json:"hint"` // where to investigate
 }
 
-// RouteBalance counts a route's messages by outcome. Services are audited at different times, so
-// under load Live can be off by the messages that moved in between.
+// RouteBalance counts the messages of a route (a queue name, summed over all pipeline runs) by
+// outcome. Services are audited at different times, so under load Live can be off by the messages
+// that moved in between.
 type RouteBalance struct {
 	Route        string `json:"route"`
 	Published    int64  `json:"published"`
@@ -79,16 +82,16 @@ type RouteBalance struct {
 	WrittenOff   int64  `json:"written_off"`
 	Surplus      int64  `json:"surplus,omitempty"`
 	Unverified   int64  `json:"unverified,omitempty"`
-	Live         int64  `json:"live"` // ready, in flight, delayed, dead or in handover
+	Live         int64  `json:"live"` // ready, in flight, delayed, dead or moving between services
 }
 
 // maxAudits limits concurrent audits, because each scans all entries of a ledger.
 const maxAudits = 4
 
 // Reconcile audits every ledger twice and compares the results. It returns UNAVAILABLE if no
-// service has ever been started on this NATS server. If a remote queue has a new shortfall,
-// Reconcile waits for the broker's uncounted window (normally 15 s), provided that ctx lasts long
-// enough.
+// service has ever been started on this NATS server. If a remote broker newly reports fewer
+// messages than expected, Reconcile waits for the broker's counts to catch up (normally 15 s),
+// provided that ctx lasts long enough.
 func (c *Client) Reconcile(ctx context.Context) (Reconciliation, error) {
 	ledgers, err := allLedgers(ctx, c)
 	if err != nil {
@@ -140,7 +143,8 @@ func allLedgers(ctx context.Context, c *Client) ([]auditTarget, error) {
 	for _, of := range [][2]string{{"router", protocol.SubjectRouterShard}, {"retry", protocol.SubjectRetryShard}, {"dlq", protocol.SubjectDLQShard}} {
 		n, err := jslog.ShardCount(ctx, js, of[0])
 		if protocol.CodeOf(err) == protocol.CodeNotFound {
-			// The service never started, unless an owner replies: then its stream was deleted.
+			// The service has no stream, which normally means that it never started. If the owner
+			// of its first shard replies anyway, the stream was deleted.
 			first := auditTarget{name: shardmap.Name(of[0], 0)}
 			first.subject = of[1] + first.name + "." + protocol.VerbAudit
 			if _, err := auditOne(ctx, c, first, time.Time{}); err == nil {
@@ -250,9 +254,9 @@ func (r *Reconciliation) checkShards(audits map[string]*protocol.LedgerAudit) {
 	}
 }
 
-// checkHandovers compares senders with receivers. A handover that the sender had completed in the
-// first audit must have been received by the second, and every received handover must have been
-// sent.
+// checkHandovers compares the senders and receivers of handovers, the numbered transfers of
+// messages between ledgers. A handover that the sender had completed in the first audit must have
+// been received by the second, and every received handover must have been sent.
 func (r *Reconciliation) checkHandovers(first, second map[string]*protocol.LedgerAudit) {
 	for _, name := range slices.Sorted(maps.Keys(first)) {
 		for _, sent := range first[name].Sending {
@@ -262,8 +266,8 @@ func (r *Reconciliation) checkHandovers(first, second map[string]*protocol.Ledge
 			}
 			if missing := missingHandovers(sent, received(to, name)); len(missing) > 0 {
 				r.addGap(Gap{
-					Location: name + " → " + sent.Ledger, Equation: "every completed handover was received", Left: count(missing), Right: 0,
-					Hint: fmt.Sprintf("handovers %v, which %s marked as done but %s never received", missing, name, sent.Ledger),
+					Location: name + " → " + sent.Ledger, Equation: "every completed message transfer between services was received", Left: count(missing), Right: 0,
+					Hint: fmt.Sprintf("message transfers %v, which %s marked as done but %s never received", missing, name, sent.Ledger),
 				})
 			}
 		}
@@ -274,8 +278,8 @@ func (r *Reconciliation) checkHandovers(first, second map[string]*protocol.Ledge
 			}
 			if given, highest := nextOf(from, name), highestOf(got); highest >= given {
 				r.addGap(Gap{
-					Location: got.Ledger + " → " + name, Equation: "every received handover was sent", Left: int64(highest), Right: int64(given) - 1,
-					Hint: fmt.Sprintf("handover %d, which %s received but %s never sent", highest, name, got.Ledger),
+					Location: got.Ledger + " → " + name, Equation: "every message transfer received from another service was sent", Left: int64(highest), Right: int64(given) - 1,
+					Hint: fmt.Sprintf("message transfer %d, which %s received but %s never sent", highest, name, got.Ledger),
 				})
 			}
 		}
@@ -370,12 +374,12 @@ func (s sums) inHandover(services ...string) (n int64) {
 	return n
 }
 
-// flows lists the handover equations. They omit the dead-lettered counter, because it can include
-// messages on a broker that is no longer configured.
+// flows lists the equations that must hold between the handovers sent and received. They omit the
+// dead-lettered counter, because it can include messages on a broker that is no longer configured.
 var flows = []flow{
 	{
 		from:     []string{"router"},
-		equation: "router sent = retry received + dlq received, except messages in handover",
+		equation: "router sent = retry received + dlq received, except messages still in transit",
 		sent:     func(s sums) int64 { return s.of("router", protocol.CountHandoversSent) },
 		received: func(s sums) int64 {
 			return s.of("retry", protocol.CountHandoversReceived) + s.of("dlq", protocol.CountHandoversReceived)
@@ -383,7 +387,7 @@ var flows = []flow{
 	},
 	{
 		from:     []string{"retry", "dlq"},
-		equation: "retry sent + dlq sent = router received, except messages in handover",
+		equation: "retry sent + dlq sent = router received, except messages still in transit",
 		sent: func(s sums) int64 {
 			return s.of("retry", protocol.CountHandoversSent) + s.of("dlq", protocol.CountHandoversSent)
 		},
@@ -392,7 +396,7 @@ var flows = []flow{
 }
 
 // checkRoutes compares sent and received handovers per route. It skips routes with written-off
-// messages, because it is unknown which records were lost.
+// messages (losses that an operator accepted), because it is unknown which records were lost.
 func (r *Reconciliation) checkRoutes(first, second map[string]*protocol.LedgerAudit) {
 	one, two := byRoute(first), byRoute(second)
 	for _, route := range slices.Sorted(maps.Keys(one)) {
@@ -511,7 +515,7 @@ func serviceOf(name string) string {
 	return name[:max(strings.LastIndexByte(name, '-'), 0)]
 }
 
-// ErrGap indicates that a reconciliation found a gap.
+// ErrGap indicates that a reconciliation found an accounting equation that does not hold.
 var ErrGap = errors.New("counters do not match the stored messages")
 
 // Err returns the most severe result: ErrGap, ErrMissing, UNAVAILABLE if a shard or broker

@@ -13,9 +13,11 @@ import (
 
 const maxSuggestions = 5
 
-// Resolve is like Sources, but a bare name may also be an execution. For a bare name it
-// omits the sources that do not exist, and returns NOT_FOUND with suggestions if none does.
-// It keeps a source whose existence cannot be checked because a service is unavailable.
+// Resolve converts a name typed by an operator to the queues, topics or executions (pipeline runs)
+// that it selects. Unlike Sources, it also treats a bare name, one without "/" or "::", as an
+// execution ID. For a bare name it omits the sources that do not exist, and returns NOT_FOUND with
+// suggestions if none does. It keeps a source whose existence cannot be checked because a service
+// is unavailable.
 func (c *Client) Resolve(ctx context.Context, name string) ([]Source, error) {
 	sources, err := Sources(name)
 	if err != nil || scope.CheckExecution(name) != nil {

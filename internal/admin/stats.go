@@ -57,7 +57,8 @@ func missingStats(all []protocol.Stats) (missing Missing) {
 	return missing
 }
 
-// missingFrom describes how many shards of a service no part covers, or returns nil.
+// missingFrom describes how many of a service's shards the replies in parts do not cover. It
+// returns nil if they cover all.
 func missingFrom[T any](service string, parts []part[T]) Missing {
 	n, total := countMissingShards(parts)
 	if n <= 0 {

@@ -11,8 +11,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Topics returns the topics that have subscriber queues and the named queues that are in use,
-// sorted by name. kindOf returns the type of the broker that stores a queue.
+// Topics returns the topics that have subscriber queues and the named queues (job queues) that are
+// in use, sorted by name. kindOf returns the type of the broker that stores a queue.
 func (c *Client) Topics(ctx context.Context, kindOf func(queue string) string) ([]protocol.TopicSummary, error) {
 	subscribers, err := completeQueues(ctx, c, protocol.QueuesRequest{Subscribers: true}, nil)
 	if err != nil {

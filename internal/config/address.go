@@ -46,7 +46,7 @@ func urlValidator(example string, schemes ...string) func(text string) error {
 			case strings.Contains(at.Host, ","):
 				return errors.New("URL lists several hosts: use a single host or a load balancer")
 			case at.Port() != "" && !isPort(at.Port()):
-				return fmt.Errorf("invalid port: must be a number from 1 to %d", math.MaxUint16) // without a host, the port is the password
+				return fmt.Errorf("invalid port: must be a number from 1 to %d", math.MaxUint16) // The port is not quoted: in a URL without a host, it is really the password.
 			case at.Hostname() != "" && (schemes == nil && at.Scheme != "" || slices.Contains(schemes, at.Scheme)):
 				return nil
 			}
@@ -60,8 +60,9 @@ func isPort(text string) bool {
 	return err == nil && n > 0 && n <= math.MaxUint16
 }
 
-// splitURL splits the URL in a key's value into the server (scheme, host and port) and the path. If
-// the URL has no port, the default is plain or tls, depending on the scheme.
+// splitURL splits address, the value of the configuration key named key, into the server (scheme,
+// host and port) and the path. If the URL has no port, it uses the port tls for a TLS scheme and
+// the port plain otherwise.
 func splitURL(key, address, plain, tls string) (server, path string, err error) {
 	at, err := url.Parse(address)
 	if err != nil {

@@ -29,8 +29,8 @@ func routeKeys() []Key {
 
 var brokerName = regexp.MustCompile(`^[a-z][a-z0-9-]{0,31}$`)
 
-// checkBrokerName validates a broker name. The names of adapter kinds are reserved, because the
-// adapter is named after its kind.
+// checkBrokerName validates a name under the brokers key. Adapter names such as rabbitmq are
+// reserved, because routes use them to refer to the default broker (the adapter key).
 func checkBrokerName(name string) error {
 	if !brokerName.MatchString(name) {
 		return errors.New("broker name must be 1 to 32 lowercase letters, digits or hyphens, starting with a letter")
@@ -106,8 +106,8 @@ func matchesOnlyQueues(pattern string) bool {
 	return strings.HasPrefix(pattern, "/queue/") || strings.HasPrefix(pattern, "/jobs/")
 }
 
-// checkQueues rejects named queues on brokers that support only topics. The default queue exists
-// implicitly, so it is exempt unless it was customized.
+// checkQueues rejects job queues (queue_configs) that are routed to a broker that supports only
+// topics. The default queue exists implicitly, so it is exempt unless it was customized.
 func (r *Result) checkQueues() {
 	brokers := ResolveBrokers(&r.Config, nil)
 	placement := PlacementOf(&r.Config, brokers)
@@ -136,7 +136,8 @@ type configuredBroker struct {
 	name, key string
 }
 
-// configuredBrokers returns the remote brokers that are not retired, starting with the adapter.
+// configuredBrokers returns the external brokers that are not retired, starting with the default
+// broker (the adapter key).
 func configuredBrokers(c *protocol.Config) []configuredBroker {
 	var all []configuredBroker
 	if IsRemote(c.Adapter) {

@@ -118,7 +118,8 @@ type checker struct {
 	applySetters bool
 	// skipDefaults limits the result to the keys that were set.
 	skipDefaults bool
-	// partial allows the name of a Choice to be set outside this document.
+	// partial allows a Choice key, such as adapter, to omit the name that selects its variant,
+	// because another document may set it.
 	partial bool
 }
 
@@ -211,7 +212,7 @@ func (c *checker) nested(k *Key, at string, given map[string]any) any {
 	}
 }
 
-// entries validates the entries of a Named.
+// entries validates the entries of a key of kind Named, a mapping with user-defined names.
 func (c *checker) entries(k *Key, at string, given map[string]any) any {
 	if given == nil && k.Implicit == nil {
 		return nil
@@ -249,7 +250,8 @@ func (c *checker) list(k *Key, at string, given []any) any {
 	return result
 }
 
-// choice validates the name of a Choice and the keys that the name selects.
+// choice validates a key of kind Choice, such as adapter: its name field selects a variant, which
+// determines the keys allowed in its config field.
 func (c *checker) choice(k *Key, at string, given map[string]any) any {
 	if given[choiceName] == nil && given != nil && c.partial {
 		return c.unnamedChoice(k, at, given)

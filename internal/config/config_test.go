@@ -83,8 +83,8 @@ func TestCheck_Defaults(t *testing.T) {
 	}
 }
 
-// RabbitMQ's keys have defaults, an unknown queue_mode only causes a warning, and run_jobs_in may
-// be worker.
+// RabbitMQ's keys have defaults, an unknown queue_mode only causes a warning, and the rabbitmq
+// adapter permits "run_jobs_in: worker".
 func TestCheck_RabbitMQKeys(t *testing.T) {
 	adapter := func(settings map[string]any) config.Document {
 		return config.Document{"adapter": map[string]any{"name": "rabbitmq", "config": settings}, "run_jobs_in": "worker"}

@@ -9,8 +9,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// customKeys returns the keys of the custom adapter, which selects a driver that only the routers
-// know. The routers validate it when the configuration is applied.
+// customKeys returns the keys of the custom adapter, which selects a broker driver by name. Only
+// the router service knows which drivers exist, so it checks the name when the configuration is
+// applied.
 func customKeys() []Key {
 	return []Key{
 		{Name: "driver", Required: true, Check: checkDriverName, Doc: "Name of a driver that is compiled into the routers, as listed by waybill broker capabilities."},

@@ -55,8 +55,8 @@ func (d Document) Merge(change Document) Document {
 	return mergeMap(base, change)
 }
 
-// dropStaleConfig returns value without the config of each Choice for which change selects a
-// different name.
+// dropStaleConfig returns value without the config field of each adapter or broker whose type (its
+// name field) is altered by change.
 func (k *Key) dropStaleConfig(value, change any) any {
 	switch of, isMap := value.(map[string]any); {
 	case k.Kind == Choice && k.selectedChoice(value) != k.selectedChoice(mergeValue(value, change)):
@@ -97,8 +97,8 @@ func mergeMap(old, changes map[string]any) map[string]any {
 	return out
 }
 
-// selectedChoice returns the choice that value selects, or the default if value has no name. It
-// returns "" for an unknown name.
+// selectedChoice returns the variant, such as an adapter type, that the name field of value
+// selects, or the default if value has no name. It returns "" for an unknown name.
 func (k *Key) selectedChoice(value any) string {
 	of, _ := value.(map[string]any)
 	name, isText := of[choiceName].(string)

@@ -58,7 +58,8 @@ func (e *envReader) value(k *Key, at string) any {
 	}
 }
 
-// choiceKeys returns the keys of a Choice, with the union of all choices' keys under config.
+// choiceKeys returns the keys of a setting with variants, such as adapter: name, and under config
+// the union of all variants' keys.
 func (k *Key) choiceKeys() []Key {
 	var all []Key
 	for _, name := range slices.Sorted(maps.Keys(k.Choices)) {

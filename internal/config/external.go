@@ -6,11 +6,12 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// externalConsumersKey returns the key that every durable remote broker accepts.
+// externalConsumersKey returns the external_consumers key, which every external broker that stores
+// messages accepts.
 func externalConsumersKey() Key {
 	return Key{
 		Name: "external_consumers", Kind: Flag,
-		Doc: "Declares that other programs remove messages from Waybill's queues on this broker. Reconciliation then reports a shortfall as inconclusive instead of missing. Default false.",
+		Doc: "Declares that other programs remove messages from Waybill's queues on this broker. waybill reconcile then reports absent messages as inconclusive instead of missing. Default false.",
 	}
 }
 

@@ -40,7 +40,7 @@ func Keys() []Key {
 		*adapterKey(),
 		{
 			Name: "subscriber_retention_ms", Kind: Number, Default: int64(protocol.DefaultSubscriberRetentionMs), Max: maxMillis,
-			Doc: "How long the queue of an observer or consumer group keeps receiving messages after its last subscriber leaves, in milliseconds. 0 stops it immediately.",
+			Doc: "How long the queue of an observer (durable topic subscriber) or consumer group keeps receiving messages after its last subscriber leaves, in milliseconds. 0 stops it immediately.",
 		},
 		{
 			Name: "run_jobs_in", Default: RunInEnqueuer, Allowed: []string{RunInEnqueuer, RunInWorker},
@@ -48,8 +48,8 @@ func Keys() []Key {
 		},
 		{Name: "queue_configs", Kind: Named, Keys: queueKeys(), Implicit: []string{protocol.DefaultQueue}, Check: scope.CheckQueue, Doc: "Named queue definitions, keyed by queue name."},
 		{Name: "brokers", Kind: Named, Choices: adapterKeys(isRemoteKind), Keys: brokerKeys(), Check: checkBrokerName, Doc: "Additional brokers, keyed by name. Use routes to place queues and topics on them."},
-		{Name: "routes", Kind: List, Keys: routeKeys(), Doc: "Rules that place queues and topics on brokers. The first matching pattern wins; unmatched names use the adapter."},
-		{Name: "observers", Kind: Section, Keys: observerKeys(), Doc: "Settings for all observers."},
+		{Name: "routes", Kind: List, Keys: routeKeys(), Doc: "Rules that place queues and topics on brokers. The first matching pattern wins; unmatched names use the default broker (adapter)."},
+		{Name: "observers", Kind: Section, Keys: observerKeys(), Doc: "Settings for all observers (durable topic subscribers)."},
 	}
 }
 
@@ -83,7 +83,7 @@ func rabbitKeys() []Key {
 	return []Key{
 		{Name: "amqp_url", Default: DefaultAMQPURL, Secret: true, Check: urlValidator(DefaultAMQPURL, "amqp", "amqps"), Doc: "RabbitMQ URL. Use amqps:// for TLS."},
 		caKey(),
-		{Name: "prefix", Default: scope.DefaultAMQPPrefix, Check: scope.CheckAMQPPrefix, Doc: "Name prefix of exchanges and of the queues of observers, consumer groups and named queues."},
+		{Name: "prefix", Default: scope.DefaultAMQPPrefix, Check: scope.CheckAMQPPrefix, Doc: "Name prefix of exchanges and of the queues of durable topic subscribers, consumer groups and jobs."},
 		{
 			Name: "max_attempts", Kind: Number, Default: int64(protocol.DefaultMaxRetries), Min: 1, Max: protocol.MaxMaxRetries,
 			Doc: "Maximum delivery attempts for subscribers that do not set max_retries.",
@@ -122,11 +122,11 @@ func observerKeys() []Key {
 	return []Key{
 		{
 			Name: "activation_timeout_ms", Kind: Number, Default: int64(protocol.DefaultObserverTimeoutMs), Min: 1, Max: protocol.MaxObserverTimeoutMs,
-			Doc: "Delivery timeout for observers that do not set their own, in milliseconds.",
+			Doc: "Delivery timeout for observers (durable topic subscribers) that do not set their own, in milliseconds.",
 		},
 		{
 			Name: "observer_grace_ms", Kind: Number, Default: int64(protocol.DefaultObserverGraceMs), Max: maxMillis,
-			Doc: "How long an observer ID stays reserved after its worker disconnects, in milliseconds.",
+			Doc: "How long the ID of an observer (durable topic subscriber) stays reserved after its worker disconnects, in milliseconds.",
 		},
 	}
 }

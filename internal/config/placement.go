@@ -83,8 +83,8 @@ func uniqueName(name, location string) string {
 	return fmt.Sprintf("%s-%06x", name, h.Sum32()&0xffffff)
 }
 
-// PlacementOf returns the placement that routers apply for a configuration and its resolved
-// brokers.
+// PlacementOf returns the placement (the mapping of queues to brokers) for a configuration and the
+// brokers that ResolveBrokers returned for it.
 func PlacementOf(c *protocol.Config, brokers []protocol.PlacedBroker) protocol.Placement {
 	p := protocol.Placement{Brokers: brokers, Adapter: AdapterBuiltin, Routes: make([]protocol.Route, len(c.Routes))}
 	ids := map[string]string{}
@@ -142,10 +142,10 @@ func compilePattern(pattern string) *regexp.Regexp {
 	return regexp.MustCompile("^" + strings.Join(parts, many) + "$")
 }
 
-// BrokerForQueue returns the ID of the broker for a queue, given the queue's ledger name. It
-// returns AdapterBuiltin for a queue that is stored in the mesh. A subscriber's queue uses the
-// broker of its topic. A diagnostic queue ignores the routes, because its name identifies the
-// broker.
+// BrokerForQueue returns the ID of the broker for a queue, given the queue's full name. It returns
+// AdapterBuiltin for a queue that Waybill stores itself. A subscriber's queue uses the broker of
+// its topic. A diagnostic queue, which exists to test one broker, ignores the routes because its
+// name identifies that broker.
 func (r *Routing) BrokerForQueue(queue string) string {
 	if scope.IsDiagnostic(queue) {
 		execution, _, _ := strings.Cut(strings.TrimPrefix(queue, scope.QueuePrefix), "/")
@@ -169,8 +169,8 @@ func (r *Routing) BrokerForTopic(topic string) string {
 	return r.match("/topic/" + topic)
 }
 
-// brokerForDiagnostic returns the ID of the broker that the name of a diagnostic execution or topic
-// identifies.
+// brokerForDiagnostic returns the ID of the broker whose tag is embedded in name, which was
+// generated for a diagnostic test. It returns AdapterBuiltin if no broker has that tag.
 func (r *Routing) brokerForDiagnostic(name string) string {
 	return cmp.Or(r.idByDiagnosticTag[scope.ParseDiagnosticTag(name)], AdapterBuiltin)
 }

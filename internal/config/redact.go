@@ -27,8 +27,9 @@ var secretKeys = sync.OnceValue(func() []string {
 	return names
 })
 
-// isSecret reports whether the key name, under the path at, may contain a secret. A misplaced key
-// counts too, but a broker or queue with the same name does not.
+// isSecret reports whether the key name, under the path at, may contain a secret. It matches the
+// name of a secret key, such as url, at any path, in case the key was misplaced. A broker or queue
+// that happens to have such a name does not match.
 func isSecret(at, name string) bool {
 	return at != "brokers" && !strings.HasPrefix(at, "queue_configs") && slices.Contains(secretKeys(), name)
 }
@@ -100,9 +101,9 @@ func redactValue(at string, value any) any {
 // plainName matches the start of a name up to the first character that no key contains.
 var plainName = regexp.MustCompile(`^[\w.-]*`)
 
-// printableName returns the name of an invalid key for an error message. In a YAML flow mapping, a
-// missing space after a colon or a comma in an unquoted URL turns part of a secret into a key
-// without a value. isFragment reports that this may have happened to name.
+// printableName returns the name of an invalid key for an error message, with any secret masked. In
+// a YAML flow mapping, a missing space after a colon or a comma in an unquoted URL turns part of a
+// secret into a key without a value. The caller sets isFragment if name may be such a key.
 func printableName(name string, isFragment bool) string {
 	start := plainName.FindString(name)
 	switch {

@@ -73,7 +73,8 @@ func (k *Key) schema() map[string]any {
 	return schema
 }
 
-// choiceSchema returns a schema in which the keys of config depend on name.
+// choiceSchema returns the schema of a setting with variants, such as adapter, in which the name
+// field determines the keys allowed in the config field.
 func (k *Key) choiceSchema() map[string]any {
 	each := make([]any, 0, len(k.Choices))
 	for _, choice := range slices.Sorted(maps.Keys(k.Choices)) {

@@ -27,7 +27,8 @@ type StorageFlags struct {
 	Replicas int `default:"1" help:"Number of NATS servers that store a copy of the data. Fixed at the first start." placeholder:"N"`
 }
 
-// LedgerFlags holds the flags of services that own ledgers.
+// LedgerFlags holds the flags of services that store messages in ledgers (append-only logs in
+// JetStream).
 type LedgerFlags struct {
 	StorageFlags
 	AcceptLoss bool `help:"Start even if a log is damaged, dropping the unreadable data."`

@@ -26,8 +26,8 @@ const (
 // TuneGC adjusts the GC target to the live heap until stop is called. It keeps garbage from
 // doubling a large heap, such as one with a million queued messages, and avoids frequent
 // collections of a small one. An explicit GOGC disables this tuning. TuneGC also sets the runtime's
-// memory limit to quota.MemoryLimit. Call it before the ledgers are replayed, because replay is
-// when memory use peaks.
+// memory limit to quota.MemoryLimit. Call it before the service replays its logs at startup,
+// because that is when memory use peaks.
 func TuneGC() (stop func()) {
 	if limit := quota.MemoryLimit(); limit > 0 {
 		debug.SetMemoryLimit(limit)
@@ -44,8 +44,8 @@ func TuneGC() (stop func()) {
 	}
 }
 
-// runGCTuner recomputes the GC percentage after every collection. A stale percentage would allow a
-// heap that has grown too much garbage.
+// runGCTuner recomputes the GC percentage after every collection. With a stale percentage, a heap
+// that has since grown would accumulate too much garbage.
 func runGCTuner(ctx context.Context) {
 	defer debug.SetGCPercent(defaultGCPercent)
 	collected := make(chan struct{}, 1)

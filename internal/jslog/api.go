@@ -37,7 +37,7 @@ func IsStorageFull(err error) bool {
 
 // StreamState is the subset of JetStream's stream state that Waybill uses.
 type StreamState struct {
-	Messages int64             `json:"messages"` // number of frames
+	Messages int64             `json:"messages"` // number of frames (stream messages, one per commit)
 	Bytes    int64             `json:"bytes"`
 	First    uint64            `json:"first_seq"`
 	Last     uint64            `json:"last_seq"`
@@ -101,8 +101,8 @@ func NewestOf(ctx context.Context, conn *nats.Conn, stream, subject string) (Fra
 	return Frame{got.Message.Seq, got.Message.Data}, nil
 }
 
-// OldestStored returns the stream sequence of the oldest frame that JetStream stores of the
-// named ledger. It returns 0 if there is no frame or no stream.
+// OldestStored returns the stream sequence of the oldest frame in the named ledger, which is one
+// log within a service's stream. It returns 0 if there is no frame or no stream.
 func OldestStored(ctx context.Context, conn *nats.Conn, name string) (uint64, error) {
 	var got struct {
 		Message struct {

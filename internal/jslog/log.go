@@ -1,4 +1,6 @@
-// Package jslog stores opaque frames in JetStream, with fenced appends, ranged reads and purges.
+// Package jslog stores append-only logs in JetStream, with fenced appends, ranged reads and purges.
+// Each log belongs to one ledger (a shard's message store) and consists of frames, opaque JetStream
+// messages that each hold one commit.
 package jslog
 
 import (
@@ -72,8 +74,9 @@ type Log struct {
 	reconnects uint64              // reconnect count at the last publish
 }
 
-// commitAckPrefix starts the reply subject of commits. It is reserved, unlike an inbox,
-// because a publish receipt directed there would parse as a JetStream acknowledgement.
+// commitAckPrefix starts the reply subject of commits. Waybill reserves this prefix. With an
+// ordinary inbox, a client could direct Waybill's reply to its own publish there, and that reply
+// would parse as a JetStream acknowledgment.
 const commitAckPrefix = "wb.ack."
 
 // New returns the log of a ledger. post must run a function in the goroutine that calls Publish.
@@ -93,8 +96,8 @@ func (s *Log) message(expected uint64, frame []byte) *nats.Msg {
 	return m
 }
 
-// Publish is an asynchronous append. It calls done at most once, in the ledger's goroutine.
-// frame may be reused after publish returns.
+// Publish is an asynchronous Append. It calls done at most once, in the goroutine that calls
+// Publish. frame may be reused after Publish returns.
 func (s *Log) Publish(expected uint64, frame []byte, done func(uint64, error)) {
 	s.serial++
 	serial := s.serial
@@ -324,12 +327,12 @@ type Frame struct {
 }
 
 // ErrUnreadable indicates that the newest frame exists but JetStream does not return it.
-var ErrUnreadable = errors.New("the newest frame cannot be read")
+var ErrUnreadable = errors.New("the newest commit in the log cannot be read")
 
-// FencedError rejects a frame whose expected sequence is out of date. last is the actual newest
+// FencedError rejects a frame whose expected sequence is out of date. Last is the actual newest
 // sequence, or 0 if unknown.
 type FencedError struct{ Last uint64 }
 
 func (e *FencedError) Error() string {
-	return "write fenced; the newest sequence is " + strconv.FormatUint(e.Last, 10)
+	return "log write rejected because its expected sequence is out of date; the newest sequence is " + strconv.FormatUint(e.Last, 10)
 }

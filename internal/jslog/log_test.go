@@ -92,7 +92,8 @@ func TestPurge_IsNotReportedAsLoss(t *testing.T) {
 			t.Errorf("OldestStored(%s) = %d, %v, want %d", name, got, err, want)
 		}
 	}
-	// A ledger without frames may have lost them all, because a purge keeps the newest one.
+	// A purge never removes a log's newest frame. For a log with no frame (after = 0), Missing
+	// therefore reports the sequence before the stream's first one as possibly lost.
 	for after, want := range map[uint64][]uint64{4: nil, 0: {2}} {
 		if got, err := even.Missing(t.Context(), after); err != nil || !slices.Equal(got, want) {
 			t.Errorf("Missing(%d) = %v, %v, want %v", after, got, err, want)

@@ -30,8 +30,8 @@ const (
 	spaceTimeout = 2 * time.Second
 )
 
-// Headroom returns the bytes that publishes may still use. It excludes a reserve
-// for settlements, leases and registrations: a quarter of the store, at most 256 MiB.
+// Headroom returns the bytes that publishes may still use. It excludes a reserve for writing
+// acknowledgments, leases and worker registrations: a quarter of the store, at most 256 MiB.
 func Headroom(s protocol.DiskSpace) int64 { return s.Free - min(maxReserve, s.Total/4) }
 
 // Capacity returns the bytes that the logs may occupy in total.
@@ -49,7 +49,8 @@ type SpaceProbe struct {
 }
 
 // Measure returns the disk space of an embedded server, or the space left under the server and
-// account limits of an external one. A lease.Manager must have been started.
+// account limits of an external one. A lease.Manager must have been started, because Measure
+// inspects the stream and bucket that it creates.
 func (p *SpaceProbe) Measure(ctx context.Context) (protocol.DiskSpace, error) {
 	if n := p.Conn.Stats().Reconnects; n != p.reconnects {
 		p.reconnects, p.embedded, p.expires = n, false, time.Time{} // the server may have changed
@@ -87,14 +88,16 @@ func (p *SpaceProbe) measureExternal(ctx context.Context) (space protocol.DiskSp
 	}
 	space.Total, space.Free = p.serverLimit, p.serverLimit-space.Used
 	if p.Conn.ConnectedClusterName() == "" {
-		// All streams of the account share this server. Its limit already excludes reservations.
+		// Without a cluster, the account's other streams use the same server, so subtract their
+		// data too. serverLimit already excludes reserved storage.
 		space.Free -= max(0, int64(account.Store)-int64(account.ReservedStore)-space.Used)
 	}
 	return limitToAccount(space, &account, int64(replicas)), nil
 }
 
-// refreshServerLimit keeps the previous limit on failure, so that account limits
-// still apply to credentials that may not update streams.
+// refreshServerLimit measures the server's storage limit again once the cached value has expired.
+// Measuring requires permission to update streams. On failure it keeps the previous limit instead
+// of returning an error, so that the account limits are still applied.
 func (p *SpaceProbe) refreshServerLimit(ctx context.Context) {
 	if time.Now().Before(p.expires) {
 		return

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	defaultShards   = 16 // ledgers of the router
-	defaultLedgers  = 4  // ledgers of each other service
+	defaultShards   = 16 // shards of the router service; each has one ledger (log)
+	defaultLedgers  = 4  // shards of each other service
 	defaultReplicas = 1
 
 	metaLedgers = "waybill.shards"
@@ -101,7 +101,7 @@ func warnConfigMismatch(o StreamOptions, cfg jetstream.StreamConfig, n int) {
 }
 
 // streamConfig returns a configuration without limits, because a limit would reject commits or drop
-// live records. Frames are only removed by purging below the low watermark.
+// live records. Messages are only removed by purging those that no ledger needs any longer.
 func streamConfig(o StreamOptions) jetstream.StreamConfig {
 	return jetstream.StreamConfig{
 		Name:        shardmap.StreamName(o.Service),
@@ -115,7 +115,7 @@ func streamConfig(o StreamOptions) jetstream.StreamConfig {
 		Compression: jetstream.NoCompression,
 		AllowDirect: true,
 		DenyDelete:  true,
-		Duplicates:  minDuplicates, // frames have no message ID
+		Duplicates:  minDuplicates, // log writes have no Nats-Msg-Id, so deduplication is unused
 		Metadata:    map[string]string{metaLedgers: strconv.Itoa(initialLedgerCount(o)), metaHash: hashXXH64},
 	}
 }

@@ -1,4 +1,5 @@
 // Package lease assigns a service's ledgers to its instances and keeps this instance's share open.
+// A ledger is the append-only log and state of one shard.
 package lease
 
 import (
@@ -62,8 +63,9 @@ type Options struct {
 	// AcceptLoss allows starting with a stream that ends before the last sequence known to be
 	// committed. If it is false, Start returns a *ledger.CorruptionError in that case.
 	AcceptLoss bool
-	// Slack sets Compactor.Slack, in bytes. The default is SlackForCapacity of the measured
-	// storage, or DefaultSlack if it cannot be measured.
+	// Slack is the number of bytes by which the stream may exceed twice its live data before it is
+	// compacted. The default is ledger.SlackForCapacity of the measured storage, or
+	// ledger.DefaultSlack if the storage cannot be measured.
 	Slack int64
 	// Memory creates the stream, if it does not exist, with memory storage. Its contents are then
 	// lost when NATS stops.
@@ -305,7 +307,8 @@ type StreamStorage struct {
 // be called after Start.
 func (m *Manager) Storage() StreamStorage { return *m.storage.Load() }
 
-// Throttle returns the value for Options.Throttle of the managed ledgers.
+// Throttle returns the rate limiter for message transfers into the managed ledgers. Pass it as
+// ledger.Options.Throttle when opening them.
 func (m *Manager) Throttle() *ledger.Throttle { return &m.throttle }
 
 // Total returns the number of the service's ledgers, or 0 before Start.
@@ -332,8 +335,8 @@ const (
 	Held
 )
 
-// LeaseState returns the state of the lease on a ledger. Unlike Holds, it counts a
-// ledger that is closing for a planned move as held.
+// LeaseState returns the state of the lease on a ledger. Unlike Holds, it counts a ledger as held
+// while this instance is closing it to pass it to another instance.
 func (m *Manager) LeaseState(name string) State {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -62,8 +62,8 @@ func connectLeaseServer(t *testing.T, s *natsserver.Server) *nats.Conn {
 	return nc
 }
 
-// fakes provides fake ledgers to several instances. It fails the test if a ledger is open twice at
-// the same time.
+// fakes provides fake ledgers (shard logs) to several instances. It fails the test if a ledger is
+// open twice at the same time.
 type fakes struct {
 	t     *testing.T
 	lease time.Duration

@@ -18,7 +18,7 @@ import (
 )
 
 // renew writes a heartbeat to the lease table, acquires and releases leases in the same update, and
-// then opens and closes ledgers to match.
+// then opens and closes ledgers (the shards' logs) to match.
 func (m *Manager) renew(ctx context.Context) error {
 	began := time.Now()
 	closed, kept := m.closedLedgers(), m.activeLedgers()
@@ -187,8 +187,9 @@ func (m *Manager) write(ctx context.Context, t *table, revision uint64) error {
 	return err
 }
 
-// checkTail verifies that the stream has not shrunk below t.Tail and then updates t.Tail. The table
-// was read before the stream info, so an intact stream can only have grown.
+// checkTail verifies that the stream has not shrunk below t.Tail, the highest sequence seen so far,
+// and then updates t.Tail. The table was read before the stream info, so an intact stream can only
+// have grown.
 func (m *Manager) checkTail(ctx context.Context, t *table) error {
 	info, err := m.stream.Info(ctx)
 	if err != nil {
@@ -204,7 +205,7 @@ func (m *Manager) checkTail(ctx context.Context, t *table) error {
 		return lostTail(info.Config.Name, last, t.Tail)
 	}
 	if last < t.Tail {
-		m.o.Logger.Warn("stream has lost its newest frames; continuing because the loss was accepted", "stream", info.Config.Name, "last_seq", last, "expected_seq", t.Tail)
+		m.o.Logger.Warn("stream has lost its newest commits; continuing because the loss was accepted", "stream", info.Config.Name, "last_seq", last, "expected_seq", t.Tail)
 	}
 	t.Tail = last
 	return nil

@@ -14,7 +14,7 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 )
 
-// runner keeps one ledger open in its own goroutine until it is released.
+// runner keeps one ledger (a shard's log and state) open in its own goroutine until it is released.
 type runner struct {
 	name      string
 	open      func(context.Context, string) (Handle, error)
@@ -140,8 +140,9 @@ func newReopenBackoff() backoff.BackOff {
 	return &backoff.ExponentialBackOff{InitialInterval: minReopenDelay, RandomizationFactor: reopenJitter, Multiplier: 2, MaxInterval: maxReopenDelay}
 }
 
-// retryDelay returns the delay before the next attempt to open the ledger. After ledger.ErrStale it
-// spans at least two heartbeats, which show whether this instance still holds the lease.
+// retryDelay returns the delay before the next attempt to open the ledger. If another instance has
+// taken the ledger over (ledger.ErrStale), the delay spans at least two heartbeats, which show
+// whether this instance still holds the lease.
 func (s *runner) retryDelay(delays backoff.BackOff, err error) time.Duration {
 	if isCorruption(err) {
 		return corruptionRetryDelay

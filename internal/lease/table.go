@@ -8,9 +8,9 @@ import (
 	"github.com/waybill-mq/waybill/internal/kvdoc"
 )
 
-// table assigns a service's ledgers to instances. It is a single record that every instance
-// updates with compare-and-set at each heartbeat, so each decision sees all assignments and
-// concurrent decisions cannot conflict.
+// table assigns a service's ledgers (one log per shard) to instances. It is a single record that
+// every instance updates with compare-and-set at each heartbeat, so each decision sees all
+// assignments and concurrent decisions cannot conflict.
 type table struct {
 	kvdoc.Header
 	// Tail is the highest stream sequence ever observed. A stream that ends before it has lost

@@ -10,8 +10,8 @@ import (
 
 var fiveLedgers = []string{"s-0", "s-1", "s-2", "s-3", "s-4"}
 
-// converge lets the instances renew and release their surplus until the table is stable. It returns
-// the number of ledgers that were released.
+// converge lets the instances renew their leases and release those above their fair share until the
+// table is stable. It returns the number of leases that were released.
 func converge(t *table, instances ...string) (released int) {
 	for range 3 {
 		for _, self := range instances {

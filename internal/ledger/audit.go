@@ -25,8 +25,8 @@ type Audit struct {
 type QueueAudit struct {
 	Name       string
 	Counters   [NumCounters]uint64
-	Owned      int64 // entries that are not decided
-	InHandover int64 // decided entries, which another ledger has or will receive
+	Owned      int64 // messages whose handover has not started
+	InHandover int64 // messages whose handover to another ledger has started but not finished
 	// OnBroker indicates that the counters include messages on a remote broker. The ledger does not
 	// know where a queue's messages are stored, so the service that owns the ledger sets this
 	// field.
@@ -37,9 +37,9 @@ type QueueAudit struct {
 // consecutively per pair of ledgers.
 type Handovers struct {
 	Ledger string
-	// Below is, for a receiver, the lowest number not yet received; Spans lists the numbers
-	// received above it. For a sender it is the next number to assign; Spans lists the numbers
-	// below it that are not yet done.
+	// Below and Spans describe sets of handover numbers. For a receiver, Below is the lowest number
+	// not yet received, and Spans lists the numbers received above Below. For a sender, Below is
+	// the next number to assign, and Spans lists the lower numbers whose handover is unfinished.
 	Below uint64
 	Spans []Span
 }
@@ -113,7 +113,8 @@ func TotalOut(c *[NumCounters]uint64) int64 {
 	return int64(c[Acknowledged] + c[Filtered] + c[Discarded] + c[HandoversSent] + c[WrittenOff] + c[Unverified])
 }
 
-// writeOff rebalances the counters after corrupt records, and the counts in them, were skipped.
+// writeOff rebalances the counters after recovery skipped corrupt records. It adjusts them so that,
+// in each queue, the messages that entered again equal those that left plus those still stored.
 func (l *Ledger) writeOff() {
 	holdings := l.countEntries()
 	for name, q := range l.queues {

@@ -65,8 +65,8 @@ const (
 	// approximate.
 	maxCompactionBytes  = 1 << 20
 	maxCompactionFrames = 64
-	// liveSizeTolerance is how far the live size in an idle ledger's newest frame may exceed twice
-	// the actual size.
+	// liveSizeTolerance is the margin, in bytes, by which the live data size recorded in the newest
+	// frame may exceed twice the actual size before an idle ledger commits a corrected value.
 	liveSizeTolerance = 1 << 20
 	// rewriteOverhead is an upper bound on the size of a rewritten record, excluding its message
 	// and Meta values.
@@ -227,7 +227,7 @@ func (c *compaction) readUpdatedMetas() {
 func (c *compaction) fail(seq uint64, err error) {
 	c.loading, c.target, c.repairing = false, 0, false
 	if !errors.Is(err, context.Canceled) {
-		c.log.Error("compaction failed to read frame", "seq", seq, "error", err)
+		c.log.Error("compaction failed to read a commit from the log", "seq", seq, "error", err)
 	}
 }
 
@@ -239,7 +239,7 @@ func (c *compaction) readMetas(requests []readRequest, into []*rewriteRecipient)
 				into[w.entry].meta = append([]byte{}, got.meta...)
 				return nil
 			},
-			func(readRequest, error) {}) // the entry has no Meta, so this round skips it
+			func(readRequest, error) {}) // the Meta could not be read, so this round skips the entry
 		return c.markReady
 	})
 }
@@ -301,8 +301,8 @@ func (c *compaction) committed(h *header, written bool) {
 // exceeds reports whether the current round has a record that is larger than space bytes.
 func (c *compaction) exceeds(space int) bool { return c.ready && c.largest > space }
 
-// headWriter encodes the records at the start of a frame, which describe state that is already
-// applied.
+// headWriter encodes the records at the start of a frame. They restate existing state, as
+// compaction does, and precede the new changes.
 type headWriter struct {
 	state   *state
 	log     *slog.Logger

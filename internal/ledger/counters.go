@@ -27,11 +27,11 @@ const (
 	HandoversReceived  // accepted from another ledger; counted by the ledger
 	HandoversSent      // The ledger counts each message whose transfer to another ledger has started.
 	Requeued           // deliveries returned by a worker that shut down
-	WrittenOff         // lost from a corrupt log or a remote broker, and accepted by an operator
-	Dropped            // had no consumer on a broker that stores nothing; also counted as Discarded
+	WrittenOff         // messages lost from a corrupt log or an external broker, whose loss an operator accepted
+	Dropped            // messages with no consumer on a broker that stores nothing; also counted as Discarded
 	Missed             // These topic messages were not stored for a durable subscriber whose retention had expired.
-	Surplus            // found on a remote broker without having been counted as published
-	Unverified         // absent from a remote broker, possibly without loss
+	Surplus            // messages found on an external broker that were never counted as published
+	Unverified         // messages missing from an external broker that are not known to be lost
 	UnverifiedAccepted // the part of Unverified that an operator has accepted
 	NumCounters
 )

@@ -52,8 +52,8 @@ func bucketOf(t int64) int64 { return t - t%dedupBucket }
 
 func expired(bucket, now int64) bool { return bucket+dedupBucket+dedupWindow <= now }
 
-// find looks up a key that has not expired at now. The publish being checked is committed at now or
-// later.
+// find looks up a key and reports whether it is present and unexpired at now. The caller's publish
+// is committed at now or later, so a key that has expired at now is also expired at that commit.
 func (d *dedupIndex) find(h DedupKey, now int64) (dedupState, bool) {
 	s, ok := d.seen[h]
 	return s, ok && !expired(s.bucket, now)

@@ -4,10 +4,10 @@
 // A ledger is an append-only log of records on one subject of a JetStream stream, plus a
 // deterministic state machine over those records. Several ledgers share a stream.
 //
-// A commit publishes all staged records as one frame. The frame is a single JetStream message, so
-// it is atomic and synced once. It also names the sequence that it must follow, which limits a
-// ledger to one writer. A new owner writes a record with a higher epoch, after which JetStream
-// rejects the previous owner's commits (recovery.go).
+// A commit publishes all staged (pending) records as one frame. The frame is a single JetStream
+// message, so it is atomic and synced once. It also names the sequence that it must follow, which
+// limits a ledger to one writer. A new owner writes a record with a higher epoch, after which
+// JetStream rejects the previous owner's commits (recovery.go).
 //
 // If the acknowledgment of a commit is lost, the ledger determines whether the commit was written
 // before it writes anything else (resolve.go).

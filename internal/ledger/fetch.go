@@ -49,7 +49,7 @@ type readRange struct {
 
 // errFramePurged indicates that a frame is no longer in the log, normally because compaction has
 // rewritten its live records.
-var errFramePurged = errors.New("ledger: the frame is no longer in the log")
+var errFramePurged = errors.New("ledger: the requested commit is no longer in the log")
 
 // maxReadRange is the maximum number of frames in a readRange.
 const maxReadRange = 64

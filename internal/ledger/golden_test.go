@@ -30,7 +30,7 @@ var (
 	}
 )
 
-// goldenRecords returns encoded records that cover every kind and field.
+// goldenRecords returns encoded log records that cover every record kind and field.
 func goldenRecords() map[string][]byte {
 	of := func(r record) []byte { return appendRecord(nil, &r) }
 	var all counters

@@ -42,7 +42,7 @@ func encodeHandoverReply(refusals []refusal) []byte {
 	return b
 }
 
-var errMalformedReply = errors.New("ledger: malformed handover reply")
+var errMalformedReply = errors.New("ledger: malformed reply to a message transfer between shards")
 
 func decodeHandoverReply(raw []byte) (a handoverReply, err error) {
 	a.refusals = map[uint64]refusal{}
@@ -129,7 +129,7 @@ func decodeBatch(raw []byte) (b decodedBatch, err error) {
 	return b, nil
 }
 
-var errBatch = protocol.Errorf(protocol.CodeInvalidArgs, "batch has an unsupported version or lacks a sender or watermark")
+var errBatch = protocol.Errorf(protocol.CodeInvalidArgs, "batch of transferred messages has an unsupported version or lacks a sender or watermark")
 
 func decodeItem(raw []byte) (it item, err error) {
 	f := pbwire.NewReader(raw)
@@ -154,4 +154,4 @@ func decodeItem(raw []byte) (it item, err error) {
 	return it, nil
 }
 
-var errItem = protocol.Errorf(protocol.CodeInvalidArgs, "batch item lacks a number or message")
+var errItem = protocol.Errorf(protocol.CodeInvalidArgs, "item in a batch of transferred messages lacks its transfer number or message")

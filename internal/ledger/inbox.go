@@ -46,8 +46,8 @@ func (in *inbox) receive(raw []byte, closing bool, reply func([]byte)) {
 	}
 	b, err := decodeBatch(raw)
 	if err != nil {
-		in.log.Warn("received malformed handover", "sender", b.sender, "error", err)
-		o.refuse(0, protocol.Errorf(protocol.CodeInvalidArgs, "malformed handover: %v", err))
+		in.log.Warn("received malformed message transfer from another shard", "sender", b.sender, "error", err)
+		o.refuse(0, protocol.Errorf(protocol.CodeInvalidArgs, "malformed message transfer between shards: %v", err))
 		o.sendReply()
 		return
 	}
@@ -74,7 +74,7 @@ func (in *inbox) receiveItem(b *decodedBatch, it *item, o *inboundBatch) {
 		low = max(low, w.low)
 	}
 	if it.number >= low+MaxOutstanding {
-		o.refuse(it.number, protocol.Errorf(protocol.CodeLimitExceeded, "handover %d is too far ahead of the oldest unfinished handover %d", it.number, low))
+		o.refuse(it.number, protocol.Errorf(protocol.CodeLimitExceeded, "message transfer %d is too far ahead of the sender's oldest unfinished transfer %d", it.number, low))
 		return
 	}
 	it.message.History, it.meta.History = message.JoinHistories(it.message.History, it.meta.History), nil

@@ -29,16 +29,16 @@ type Entry struct {
 	// FirstFailure is the time of the first failed delivery. It stays in memory, unlike the time of
 	// the last failure (Meta.LastFailure).
 	FirstFailure int64
-	Group        uint64 // Meta.Group if set, otherwise the message.GroupHash of Message.Group
+	Group        uint64 // hash of the FIFO ordering key: Meta.Group if set, otherwise from Message.Group
 	Size         uint32 // bytes of headers and body
 	Priority     uint8  // copy of Message.Priority
 	Decided      bool   // The entry is being transferred to another ledger and must not be delivered.
 	flags        flags
 	nth          uint16 // This is the entry's index among the queues of the record that stores its message.
-	OwnerState   any    // reserved for the owner
+	OwnerState   any    // for use by the ledger's Owner
 
-	at        *frame // frame with the entry's accept or rewrite record
-	metaAt    *frame // frame with the newest update or decide record after at, or nil
+	at        *frame // frame with the record that stores the entry's message
+	metaAt    *frame // frame with the newest later change to the entry's Meta, or nil
 	index     uint32 // record index within at
 	metaIndex uint32 // record index within metaAt
 	body      *body  // nil if the message is not cached
@@ -48,8 +48,8 @@ type Entry struct {
 type flags uint8
 
 const (
-	flagRemoving      flags = 1 << iota // a settle or decide record is staged
-	flagRemoved                         // settled or done, and no longer in the ledger
+	flagRemoving      flags = 1 << iota // the entry's removal or transfer is waiting for a commit
+	flagRemoved                         // finished or transferred, and no longer in the ledger
 	flagMetaInMemory                    // the complete Meta is available without a read
 	flagGroupOverride                   // Group comes from Meta.Group
 	flagSharedBody                      // Entries in other queues may share the message.
@@ -69,10 +69,10 @@ type handover struct {
 // Queue holds a ledger's state for one queue.
 type Queue struct {
 	Name       string
-	Live       int64 // number of entries, including decided ones
+	Live       int64 // number of entries, including those being transferred
 	Bytes      int64
 	Counters   [NumCounters]uint64
-	OwnerState any // reserved for the owner
+	OwnerState any // for use by the ledger's Owner
 
 	countersAt *frame // oldest frame needed to restore Counters
 	deltaBatch uint64 // This is the serial number of the last commit batch that increments the queue's counters.
@@ -94,8 +94,8 @@ type Options struct {
 	BodyCache *BodyCache
 	// Reporter, if set, is notified when the ledger's backlog changes significantly.
 	Reporter *LoadReporter
-	// Throttle, if set, paces incoming handovers so that they do not fill the storage faster than
-	// compaction frees it. See lease.Manager.Throttle.
+	// Throttle, if set, paces messages transferred from other ledgers so that they do not fill the
+	// storage faster than compaction frees it. See lease.Manager.Throttle.
 	Throttle *Throttle
 	// AcceptLoss opens a corrupt ledger by skipping the unreadable records. If it is false, Open
 	// returns a *CorruptionError.
@@ -138,11 +138,11 @@ type Owner[E any] interface {
 // Commit describes one committed record.
 type Commit struct {
 	Kind      Kind
-	Entries   []*Entry         // one per recipient, in order, for KindAccept; otherwise the affected entry
+	Entries   []*Entry         // for KindAccept, one per destination queue, in order; otherwise the affected entry
 	Message   *message.Message // set for KindAccept
 	Seq       uint64           // stream sequence of the frame
 	Handover  bool             // KindAccept: the message came from another ledger or from Ledger.Adopt.
-	Duplicate bool             // KindAccept: nothing was stored; ID and Seq refer to the original
+	Duplicate bool             // KindAccept: a duplicate publish was not stored; ID and Seq refer to the original
 	ID        protocol.MessageID
 	Tag       any
 }
@@ -165,11 +165,11 @@ const (
 	kindEpoch       Kind = 1  // starts a new owner's epoch
 	kindRewrite     Kind = 3  // an entry's complete state, rewritten by compaction
 	kindCounts      Kind = 9  // increments a queue's counters
-	kindBarrier     Kind = 10 // no-op that prevents an unconfirmed frame from being written
+	kindBarrier     Kind = 10 // no-op that takes the log position of a timed-out commit, so that it cannot be written later
 	kindDeleteQueue Kind = 11 // This kind deletes an empty queue and adds its counters to the totals of deleted queues.
 
-	// A table record is a snapshot of one part of the state. It supersedes the earlier records for
-	// that part.
+	// The following kinds are table records. Each is a snapshot of one part of the state and
+	// replaces the earlier records for that part.
 	kindSecret   Kind = 16
 	kindSender   Kind = 17
 	kindReceiver Kind = 18

@@ -131,7 +131,7 @@ func (l *loader) handleMissingFrames(list []*loadRequest) {
 				}
 				l.owner.Loaded(e, nil, message.Meta{}, &CorruptionError{
 					Ledger: l.fetcher.ledger, Seq: e.at.seq, First: uint64(e.Key), Last: uint64(e.Key),
-					Detail: "the frame that holds the record is missing from the stream",
+					Detail: "the commit that holds the record is missing from the stream",
 				})
 			}
 		}

@@ -20,8 +20,8 @@ func (l *Ledger) Accept(m *message.Message, metas []message.Meta, dedup *DedupKe
 }
 
 // Adopt is like Accept for a single queue, but for a message that was published earlier and stored
-// outside the ledgers. The message counts as a received handover (a transfer into this ledger)
-// instead of a publish.
+// outside the ledgers, such as on an external broker. The message is counted as a transfer into
+// this ledger (HandoversReceived) instead of a publish.
 func (l *Ledger) Adopt(m *message.Message, meta message.Meta, dedup *DedupKey, tag any) error {
 	return l.acceptDeduplicated(m, []message.Meta{meta}, &origin{}, dedup, tag)
 }
@@ -97,7 +97,7 @@ func (e *Entry) isMutable() bool {
 }
 
 // completeMeta returns the Meta to store for e. It fills in a nil Extra or History, truncates the
-// error text and keeps the entry's group.
+// error text and keeps the entry's FIFO message group.
 func (l *Ledger) completeMeta(e *Entry, meta message.Meta) *message.Meta {
 	if meta.Extra == nil {
 		meta.Extra = l.extras[e.Key]

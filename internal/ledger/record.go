@@ -319,12 +319,13 @@ func decodeCounters(f *pbwire.Reader) *counters {
 	return c
 }
 
-// check rejects an incomplete record or one of an unknown kind. Replay cannot continue past either.
+// check rejects a record that is incomplete or of an unknown kind. Replay cannot continue past such
+// a record.
 func (r *record) check() error {
 	switch r.kind {
 	case KindAccept, kindRewrite:
 		if r.raw == nil || len(r.to) == 0 {
-			return fmt.Errorf("accept record lacks a message or recipients")
+			return fmt.Errorf("log record that stores a message lacks the message or its destination queues")
 		}
 	case kindDedup:
 		return r.decodeDedupEntries()
@@ -338,7 +339,7 @@ func (r *record) check() error {
 		}
 	case KindUpdate, KindDecide:
 		if r.meta == nil {
-			return fmt.Errorf("update or decide record has no meta")
+			return fmt.Errorf("log record that updates or transfers a message lacks the delivery state")
 		}
 	case KindSettle, KindDone, KindMetadata, kindEpoch, kindBarrier, kindDeleteQueue, kindSender, kindReceiver:
 	default:

@@ -50,7 +50,7 @@ type gapError struct {
 }
 
 func (e *gapError) Error() string {
-	return fmt.Sprintf("record %d is followed by %d", e.want-1, e.found)
+	return fmt.Sprintf("gap in the log: record %d is followed by %d", e.want-1, e.found)
 }
 
 // gapConfirmations is how often the same gap must be found before it counts as corruption.
@@ -131,7 +131,7 @@ func (t *recovery) checkTail(ctx context.Context, newest uint64) error {
 	last := missing[len(missing)-1]
 	d := &CorruptionError{
 		Ledger: t.ledger, Seq: missing[0], First: t.nextOrdinal, Last: t.nextOrdinal,
-		Detail: fmt.Sprintf("stream sequences %d to %d are missing and may have held this ledger's newest frames", missing[0], last),
+		Detail: fmt.Sprintf("stream sequences %d to %d are missing and may have held this ledger's newest commits", missing[0], last),
 	}
 	if !t.acceptLoss {
 		return d
@@ -200,7 +200,7 @@ func (t *recovery) endsEarly(to uint64) error {
 	}
 	return &CorruptionError{
 		Ledger: t.ledger, Seq: to, First: t.nextOrdinal, Last: t.nextOrdinal,
-		Detail: "the stream reports this sequence but does not return its frame or those before it",
+		Detail: "the stream reports this sequence but does not return its message or those before it",
 	}
 }
 
@@ -258,7 +258,7 @@ func (t *recovery) checkContinuity(h *header, seq uint64) error {
 		return &CorruptionError{Ledger: t.ledger, Seq: seq, Detail: fmt.Sprintf("the frame belongs to ledger %q", h.ledger)}
 	}
 	if h.epoch < t.state.epoch {
-		return &CorruptionError{Ledger: t.ledger, Seq: seq, First: h.first, Last: h.next() - 1, Detail: "the records were written by a fenced owner"}
+		return &CorruptionError{Ledger: t.ledger, Seq: seq, First: h.first, Last: h.next() - 1, Detail: "the records were written by a previous owner after a newer one took over"}
 	}
 	if h.first < t.nextOrdinal {
 		return &CorruptionError{Ledger: t.ledger, Seq: seq, First: h.first, Last: t.nextOrdinal - 1, Detail: "the records are duplicated"}

@@ -133,8 +133,9 @@ func (r *relay) dropMeta(e *Entry) {
 }
 
 // sendDue sends the pending handovers and returns the time of the next retry. Each destination
-// receives entries in the order they were decided. The retry service decides delayed messages in
-// order of due time, so the messages of a FIFO queue return to that queue in publish order.
+// receives entries in the order in which their handovers started. The retry service starts the
+// handovers of delayed messages in order of due time, so the messages of a FIFO queue return to
+// that queue in publish order.
 func (r *relay) sendDue(now time.Time) (wake time.Time) {
 	for _, b := range r.outboxes {
 		if b.inFlight {
@@ -307,9 +308,9 @@ func (r *relay) onReply(b *outbox, items []*Entry, a handoverReply, err error) {
 	}
 	b.retryAt = r.env.now().Add(b.backoff.NextBackOff())
 	if _, corrupt := errors.AsType[*CorruptionError](err); corrupt {
-		r.log.Error("failed to read message for handover", "dest", b.dest, "error", err)
+		r.log.Error("failed to read message for transfer to another shard", "dest", b.dest, "error", err)
 	} else {
-		r.log.Debug("retrying handover", "dest", b.dest, "error", err, "refusals", len(a.refusals))
+		r.log.Debug("retrying message transfer to another shard", "dest", b.dest, "error", err, "refusals", len(a.refusals))
 	}
 }
 

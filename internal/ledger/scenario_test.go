@@ -163,8 +163,8 @@ func TestHandover_StaleOwnerDoesNotDuplicate(t *testing.T) {
 	w.finish(t)
 }
 
-// If the log is purged during replay, recovery must start over and must not resurrect settled
-// entries.
+// If the log is truncated during replay, recovery must start over and must not bring back
+// acknowledged messages.
 func TestRecovery_RestartsAfterConcurrentPurge(t *testing.T) {
 	w, a, b := stageWorld(t)
 	keep := a.put(t, "/q")[0]
@@ -199,7 +199,8 @@ func TestRecovery_RestartsAfterConcurrentPurge(t *testing.T) {
 	}
 }
 
-// Compaction must rewrite a fan-out message only for its unsettled recipients.
+// When a message is stored for several queues, compaction must rewrite it only for the queues that
+// have not acknowledged it.
 func TestCompaction_SkipsSettledRecipients(t *testing.T) {
 	w, a, _ := stageWorld(t)
 	entries := a.put(t, "/1", "/2", "/3")

@@ -273,7 +273,7 @@ type oracle struct {
 	counter uint64
 	bodies  map[uuid.UUID]string
 	copies  map[copyOf]*copyState
-	gone    map[keyOf]logEvent // entries reported as decided, settled or done
+	gone    map[keyOf]logEvent // entries reported as acknowledged or transferred, or whose transfer has started
 	dedups  map[string]DedupKey
 }
 
@@ -285,8 +285,8 @@ type copyOf struct {
 
 type copyState struct {
 	acked        bool // the publish was reported as committed
-	settleStaged bool // a settlement was staged
-	ended        bool // the settlement was reported as committed
+	settleStaged bool // an acknowledgment was queued for a commit
+	ended        bool // that acknowledgment was reported as committed
 }
 
 type keyOf struct {
@@ -307,7 +307,7 @@ func newOracle() *oracle {
 	}
 }
 
-// simOwner stages random operations and validates every callback.
+// simOwner is a ledger owner that requests random operations and validates every callback.
 type simOwner struct {
 	p       *proc
 	entries []*Entry
@@ -544,7 +544,7 @@ func must(err error) {
 }
 
 // checkLog verifies that replaying from the start and from valid truncation points yields the live
-// state, and then checks pins, contents and counters.
+// state. It then calls checkPins, checkContents and checkBalance.
 func (w *world) checkLog(p *proc) {
 	want := snapshot(p.l.state)
 	watermark := p.l.compaction.loggedWatermark

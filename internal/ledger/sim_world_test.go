@@ -98,7 +98,8 @@ func (w *world) store(p *simPublish) (uint64, error) {
 	return uint64(len(w.all)), nil
 }
 
-// arrive delivers a publish that is on the wire.
+// arrive delivers the i-th in-transit publish to the log. With faults enabled, it may lose the
+// publish or its acknowledgment.
 func (w *world) arrive(i int) {
 	p := w.wire[i]
 	w.wire = slices.Delete(w.wire, i, i+1)
@@ -149,7 +150,7 @@ type proc struct {
 	owner  *simOwner
 	posts  []func()
 	coros  []*coro
-	wake   int64 // time of the next turn; 0 if none is due
+	wake   int64 // time of the next event loop iteration; 0 if none is due
 	paused bool
 	dead   bool
 	reads  int // number of frames read

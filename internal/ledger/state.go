@@ -34,7 +34,7 @@ type state struct {
 	secret       secret
 	dedup        dedupIndex
 	frames       frames
-	tables       map[*frame][]table // tables stored in each frame
+	tables       map[*frame][]table // the parts of the state (see table) stored in each frame
 	messages     int64
 	bytes        int64  // size of all live messages
 	weight       int64  // approximate size of all live state
@@ -289,8 +289,8 @@ func (s *state) receiver(name string, low uint64) *receiver {
 	return w
 }
 
-// settle removes entries. It does not change counters, because they must not depend on whether an
-// entry's accept record is still in the log.
+// settle removes the entries that r lists. It does not change counters: during replay an entry may
+// be absent because the record that stored it was purged, and the counters must not depend on that.
 func (s *state) settle(r *record) {
 	for _, k := range r.keys {
 		e := s.entries[k]
@@ -476,7 +476,8 @@ func (s *state) pinMeta(e *Entry) {
 	e.metaIndex = s.index
 }
 
-// intern converts b to a string, reusing the string of a known queue or destination.
+// intern converts b to a string. To avoid an allocation, it reuses the name of a known queue or
+// destination ledger.
 func (s *state) intern(b []byte) string {
 	if q := s.queues[string(b)]; q != nil {
 		return q.Name

@@ -87,8 +87,8 @@ func (q *Queue) record() record {
 	return record{kind: kindCounters, name: q.Name, counts: &c}
 }
 
-// Secret is a random value created with a ledger's first commit. It is used to make tokens
-// unguessable.
+// Secret is a random value created with a ledger's first commit. Services use it to make the tokens
+// that they issue unguessable.
 type Secret [16]byte
 
 type secret struct {

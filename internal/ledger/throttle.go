@@ -10,9 +10,9 @@ import (
 const maxThrottlePause = time.Second
 
 // Throttle paces handovers (message transfers between ledgers) into one stream when NATS has little
-// storage. Each retry of a message copies it twice without a quota check, so a backlog of failing
-// messages could otherwise fill the storage faster than compaction frees it. A nil or zero Throttle
-// admits everything.
+// storage. Each retry writes a message twice, to the retry service and back, without a quota check.
+// A backlog of failing messages could therefore fill the storage faster than compaction frees it. A
+// nil or zero Throttle admits everything.
 type Throttle struct {
 	active atomic.Bool
 	credit atomic.Int64 // bytes

@@ -1,8 +1,8 @@
 package ledger
 
 // Uncommitted returns the counter increments for a queue that are not yet committed to
-// Queue.Counters. Queues on a remote broker need this method because their messages have no ledger
-// record whose commit could be awaited.
+// Queue.Counters. It gives current counts for a queue on an external broker: such a queue's
+// messages are not written to the ledger, so there is no commit to wait for.
 func (l *Ledger) Uncommitted(queue string) (sum [NumCounters]uint64) {
 	add := func(c *counters) {
 		for i, n := range c {

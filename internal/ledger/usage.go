@@ -38,8 +38,8 @@ func EstimateUsage(messages, bytes int64) protocol.Usage {
 // Usage estimates the memory and storage of the ledger's live state at time now,
 // in nanoseconds since the epoch.
 func (l *Ledger) Usage(now int64) protocol.Usage {
-	// Expired deduplication IDs are deleted only by the next commit. They are not counted, so that
-	// they cannot prevent that commit.
+	// Expired deduplication IDs are deleted only by the next commit. If they counted toward the
+	// quota, they could block the publish that would cause that commit.
 	var ids int64
 	for _, b := range l.dedup.buckets {
 		if !expired(b.start, now) {
@@ -68,10 +68,10 @@ func (l *Ledger) LargestQueues() map[string]protocol.Usage {
 	return largest
 }
 
-// LoadReporter schedules the load reports of one instance. Besides the periodic
-// report it triggers one when a backlog changes quickly, because a burst can exhaust
-// a small quota within one period, and when any ledger opens, so that a restarted
-// router learns the existing backlog immediately.
+// LoadReporter schedules the load reports of one instance, from which routers compute quota usage.
+// Besides the periodic report, it triggers a report in two cases. The first is a quickly changing
+// backlog, because a burst can exhaust a small quota within one period. The second is the opening
+// of any ledger, so that a restarted router learns the existing backlog immediately.
 type LoadReporter struct{ changed chan struct{} }
 
 // NewLoadReporter returns a reporter for Options.Reporter.

@@ -7,9 +7,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// pendingCommit is a commit in progress. A commit is written as one log message, called a frame,
-// which holds the head records followed by a batch of the changes that the ledger's owner has
-// requested.
+// pendingCommit is a commit in progress. A commit is written as one log message, called a frame.
+// The frame holds the head records (compaction rewrites and queue deletions), followed by a batch
+// of the changes that the ledger's owner has requested.
 type pendingCommit struct {
 	batch     *batch   // nil if the frame only has head records
 	head      []record // compaction and queue deletion records, applied first
@@ -130,7 +130,7 @@ func (l *Ledger) writeHead(space int) *headWriter {
 		switch {
 		case q == nil || q.Live > 0:
 		case scope.IsDiagnostic(name):
-			w.add(record{kind: kindDeleteQueue, name: name}) // drop the counters of diagnostic queues
+			w.add(record{kind: kindDeleteQueue, name: name}) // a diagnostic test created the queue, so its counters are not added to the totals
 		default:
 			counts := counters(q.Counters)
 			w.add(record{kind: kindDeleteQueue, name: name, dest: scope.AggregateName(name), counts: &counts})

@@ -26,7 +26,8 @@ type ConnectOptions struct {
 	// Logger receives connection events. If nil, they are discarded.
 	Logger *slog.Logger
 	// NoBuffer disables the reconnect buffer. Publishing while disconnected fails immediately, and
-	// no earlier publish is sent after a reconnect. Ledgers require this.
+	// no earlier publish is sent after a reconnect. Connections that write to a ledger (a shard's
+	// log) require this.
 	NoBuffer bool
 	// Timeout is how long Connect retries, since NATS may still be starting. The default is 5 s.
 	Timeout time.Duration

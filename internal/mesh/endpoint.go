@@ -40,8 +40,8 @@ func BroadcastEndpoint[Q, R any](s *Service, name, subject string, h func(ctx co
 	return err
 }
 
-// Serve is like BroadcastEndpoint for a resource that only this instance currently owns, such as an
-// open ledger. The endpoint lasts until it is drained or the service stops.
+// Serve is like BroadcastEndpoint for a resource that only this instance currently owns, such as a
+// shard. The endpoint lasts until it is drained or the service stops.
 func Serve[Q, R any](s *Service, name, subject string, h func(ctx context.Context, q Q) (R, error)) (*Subscription, error) {
 	return endpoint(s, &Subscription{name: name, subject: subject, ownerOnly: true}, h)
 }

@@ -10,8 +10,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// ReadInput decodes the input of function id into into. The input must be a JSON object without
-// unknown fields; empty input counts as an empty object. Invalid input yields INVALID_ARGS.
+// ReadInput decodes input, the arguments of a call to the function named id, and stores the result
+// in into. The input must be a JSON object without unknown fields; empty input counts as an empty
+// object. Invalid input yields INVALID_ARGS.
 func ReadInput(id string, input []byte, into any) error {
 	if len(input) == 0 {
 		return nil

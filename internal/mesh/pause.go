@@ -27,8 +27,8 @@ type pauseGuard struct {
 	heartbeat atomic.Int64 // nanoseconds after started
 }
 
-// stale reports whether the process is recovering from a pause. Handlers read the
-// clock themselves because they may resume before run does.
+// stale reports whether the process is recovering from a pause. It reads the clock on every call,
+// because request handlers may resume before the run goroutine notices the pause.
 func (g *pauseGuard) stale() bool { return g.staleAt(time.Since(g.started)) }
 
 func (g *pauseGuard) staleAt(uptime time.Duration) bool {
@@ -50,7 +50,8 @@ func (g *pauseGuard) run(ctx context.Context, awaitBacklog func(context.Context)
 func awaitBacklog(ctx context.Context, nc *nats.Conn, subs []*Subscription) bool {
 	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
 	defer cancel()
-	// A round trip moves the socket's backlog to the subscriptions; a disconnect drops it.
+	// Flushing makes the client read all messages that wait in the socket into their subscriptions.
+	// If the connection is lost instead, those messages are gone.
 	if nc.IsConnected() && nc.FlushWithContext(ctx) != nil && nc.IsConnected() {
 		return false
 	}

@@ -16,8 +16,8 @@ import (
 // Requirements and recommendations for the NATS server.
 const (
 	minAPILevel        = 1         // NATS 2.11, the first version with batched direct gets
-	minPayload         = 256 << 10 // smaller ledger frames would be inefficient
-	recommendedPayload = 8 << 20   // comfortably fits a frame and the largest payloads
+	minPayload         = 256 << 10 // a lower limit would make log commits too small to be efficient
+	recommendedPayload = 8 << 20   // comfortably fits a log commit and the largest payloads
 )
 
 // ServerInfo describes the NATS server that Probe checked.
@@ -28,7 +28,7 @@ type ServerInfo struct {
 	MaxPayload int64  // in bytes
 }
 
-// LogValue implements slog.LogValuer.
+// LogValue returns the server's URL, version, cluster and max_payload as a group of log attributes.
 func (f *ServerInfo) LogValue() slog.Value {
 	cluster := f.Cluster
 	if cluster == "" {
@@ -38,8 +38,8 @@ func (f *ServerInfo) LogValue() slog.Value {
 		slog.String("cluster", cluster), slog.Int64("max_payload", f.MaxPayload))
 }
 
-// HasSmallMaxPayload reports whether max_payload is below the recommended size, which limits ledger
-// frames and message payloads.
+// HasSmallMaxPayload reports whether max_payload is below the recommended size, which limits the
+// size of log commits and message payloads.
 func (f *ServerInfo) HasSmallMaxPayload() bool { return f.MaxPayload < recommendedPayload }
 
 // Probe checks that NATS has the features that a service needs. If one is missing, it returns

@@ -33,7 +33,7 @@ type Service struct {
 	requests sync.WaitGroup // handler goroutines
 
 	pauses  pauseGuard
-	monitor sync.WaitGroup // the goroutine that runs pauses
+	monitor sync.WaitGroup // the goroutine that calls pauses.run
 
 	mu            sync.Mutex
 	subs          []*Subscription
@@ -80,7 +80,8 @@ func NewService(nc *nats.Conn, o ServiceOptions) (*Service, error) {
 	return s, nil
 }
 
-// discardBacklog waits while the guarded endpoints discard their buffered requests.
+// discardBacklog is called after the process was suspended. It waits until the endpoints have
+// discarded the requests buffered in the meantime, and reports whether that was confirmed.
 func (s *Service) discardBacklog(ctx context.Context) bool {
 	s.o.Logger.Warn("process was suspended; discarding buffered requests")
 	s.mu.Lock()
@@ -89,9 +90,9 @@ func (s *Service) discardBacklog(ctx context.Context) bool {
 	return awaitBacklog(ctx, s.nc, subs)
 }
 
-// unlessStale wraps h to discard requests that were buffered during a pause. Only
-// a queue-group request gets an error reply: a request to a shard's owner may also
-// have reached the new owner, whose reply must be the only one.
+// unlessStale wraps h to discard requests that were buffered while the process was suspended. Only
+// a queue-group request gets an error reply: a request to a shard's owner may also have reached the
+// new owner, whose reply must be the only one.
 func (s *Service) unlessStale(e *Subscription, h nats.MsgHandler) nats.MsgHandler {
 	return func(m *nats.Msg) {
 		if !s.pauses.stale() {
@@ -159,7 +160,8 @@ type Subscription struct {
 	counts  endpointStats
 }
 
-// guarded reports whether another instance takes over the endpoint's work while this one is frozen.
+// guarded reports whether the endpoint must discard requests buffered while the process was
+// suspended, because another instance takes over its work in that time.
 func (e *Subscription) guarded() bool { return e.queue != "" || e.ownerOnly }
 
 // Drain stops receiving messages and waits until the handler has processed those already received.
@@ -206,8 +208,8 @@ func (s *Service) Raw(name, subject, queue string, h nats.MsgHandler) (*Subscrip
 	return e, nil
 }
 
-// subscribe starts e and appends it to list. Every endpoint subscribes here, so no
-// handler receives a message with a reserved reply subject.
+// subscribe starts e and appends it to list. All endpoints subscribe through this method, which
+// drops requests whose reply subject is reserved for Waybill's internal use.
 func (s *Service) subscribe(e *Subscription, list *[]*Subscription, h nats.MsgHandler) (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

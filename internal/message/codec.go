@@ -9,7 +9,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Append appends m as field 2, its number in both Record and Item.
+// Append appends m to b as protobuf field 2. That is the number of the message field in both a log
+// record and an item transferred between logs (internal/ledger/format.proto).
 func Append(b []byte, m *Message) []byte {
 	b, start := pbwire.BeginNested(b, 2)
 	b = pbwire.AppendPresent(b, 1, m.ID[:])
@@ -176,5 +177,5 @@ func DecodeMeta(b []byte, intern Interner) (m Meta, err error) {
 	return m, f.Err
 }
 
-// NoIntern is an interner that always allocates.
+// NoIntern is an Interner that always allocates.
 func NoIntern(b []byte) string { return string(b) }

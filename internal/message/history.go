@@ -5,8 +5,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Event is one entry in a message's history. The history moves with the message from ledger to
-// ledger.
+// Event is one entry in a message's history. The history moves with the message between the router,
+// retry and dlq services.
 type Event struct {
 	Kind       EventKind
 	At         int64 // end of the event in Unix nanoseconds
@@ -37,7 +37,7 @@ const (
 	EventAttempt      EventKind = 1 // a delivery ended without being acknowledged
 	EventRedriven     EventKind = 2 // a dead letter was redriven
 	EventReleased     EventKind = 3 // a delayed message was released before its due time
-	EventDiverted     EventKind = 4 // dead-lettered because of another message's outcome
+	EventDiverted     EventKind = 4 // dead-lettered because it follows a dead letter in its FIFO group
 	EventDeadLettered EventKind = 5 // dead-lettered for Event.Reason
 )
 

@@ -35,7 +35,7 @@ func TestAddEvent_RoundTripsAndTruncatesError(t *testing.T) {
 	}
 }
 
-// The entries of a topic message start with the same history.
+// The copies of a topic message in different queues initially share one History slice.
 func TestAddEvent_DoesNotModifySharedHistory(t *testing.T) {
 	a := message.Meta{History: slices.Grow(attempts(1, 1), 100)}
 	b := a

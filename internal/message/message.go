@@ -10,8 +10,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Message holds the immutable part of a message. It must not be modified after it is passed to
-// a ledger.
+// Message holds the immutable part of a message. It must not be modified after it is passed to a
+// ledger, the log that stores a shard's messages.
 type Message struct {
 	ID          protocol.MessageID
 	PublishedAt int64 // Unix nanoseconds
@@ -27,22 +27,22 @@ type Message struct {
 // Meta holds a message's mutable delivery state, such as its attempt, due time and last failure.
 type Meta struct {
 	Queue        string // full queue name; see package scope
-	Generation   uint32
+	Generation   uint32 // number of times that the message was redriven
 	Attempt      uint32 // 1-based number of the next delivery
-	WorkerLost   uint32
-	Incomplete   uint32
-	Due          int64 // earliest delivery in Unix nanoseconds; 0 means immediately
-	FirstFailure int64 // Unix nanoseconds; 0 if the message never failed
+	WorkerLost   uint32 // number of deliveries during which the worker disconnected
+	Incomplete   uint32 // number of deliveries that ended without a final outcome
+	Due          int64  // earliest delivery in Unix nanoseconds; 0 means immediately
+	FirstFailure int64  // Unix nanoseconds; 0 if the message never failed
 	LastFailure  int64
 	Reason       protocol.Reason
 	Error        string
 	Source       string // subscription of the last failure
-	// Spans holds the trace spans that later spans link to, in an encoding defined by the owners.
-	// It is empty if the message is not traced. It stays in memory.
+	// Spans holds the trace spans that later spans link to, in an encoding defined by the services.
+	// It is empty if the message is not traced. The ledger keeps this field in memory.
 	Spans   string
 	History []byte // encoded events since this ledger accepted the message; see AddEvent
-	// Group, if not 0, overrides the GroupHash of the message's group in this queue. It is set when
-	// the message is accepted and cannot change.
+	// Group, if not 0, replaces GroupHash(Message.Group) as the message's FIFO ordering key in this
+	// queue. It is set when the message is stored and cannot change.
 	Group uint64
 	Extra []byte
 }
@@ -59,7 +59,7 @@ func (m *Message) Size() uint32 {
 	return uint32(n)
 }
 
-// GroupHash returns the hash that an entry stores for its message group, or 0 for the empty group.
+// GroupHash returns the hash of a message group (FIFO ordering key), or 0 for the empty group.
 // Groups with the same hash are ordered as one group.
 func GroupHash(group string) uint64 {
 	if group == "" {
@@ -68,7 +68,7 @@ func GroupHash(group string) uint64 {
 	return max(xxhash.Sum64String(group), 1)
 }
 
-// Summary holds the message fields that are copied into a ledger entry.
+// Summary holds the message fields that a ledger keeps in memory for every queued message.
 type Summary struct {
 	ID       protocol.MessageID
 	Size     uint32

@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	// highWaterFile, in the JetStream directory, maps stream names to their marks.
+	// highWaterFile, in the JetStream directory, maps stream names to their high-water marks.
 	highWaterFile = "high-water.json"
-	// minCheckpointInterval is the shortest time between two checkpoints.
+	// minCheckpointInterval is the shortest time between two checkpoints (writes of highWaterFile).
 	minCheckpointInterval = time.Second
 	// leaseStream gets no mark. Leases are rewritten every second, so losing the
 	// latest write loses no data.

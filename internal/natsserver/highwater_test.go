@@ -112,7 +112,7 @@ func TestHighWater_RecoversFromCrash(t *testing.T) {
 	mustStart(t, tornMarks)
 
 	check(t, stream.Purge(meshtest.Context(t), jetstream.WithPurgeSubject("s.c")))
-	mustStart(t, crashCopy(t, dir)) // deleting the marked record is not a loss
+	mustStart(t, crashCopy(t, dir)) // deleting the message at the recorded high-water mark is not data loss
 }
 
 func TestHighWater_IgnoresLossOfUnsyncedWrites(t *testing.T) {

@@ -20,7 +20,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// DefaultMaxPayload is large enough for a ledger frame to fit in one message.
+// DefaultMaxPayload is the default max_payload in bytes. It is large enough for Waybill's largest
+// log commit to fit in one NATS message.
 const DefaultMaxPayload = 8 << 20
 
 // Options configures Start.
@@ -142,7 +143,7 @@ func (o Options) checkStore(marks *highWater) error {
 	}
 	backupDir := filepath.Join(o.StoreDir, "damaged")
 	if o.Logger != nil {
-		if damage, ok := errors.AsType[*StoreError](err); ok { // its message describes a refused start
+		if damage, ok := errors.AsType[*StoreError](err); ok { // StoreError's text says that nothing was changed, which no longer holds
 			err = fmt.Errorf("%s: %s", damage.File, damage.Reason)
 		}
 		o.Logger.Warn("store is damaged; dropping unreadable data because of --accept-loss", "error", err, "backup_dir", backupDir)
@@ -165,10 +166,11 @@ func (o Options) server(name string) *server.Options {
 		StoreDir:          o.StoreDir, // the server adds /jetstream
 		JetStreamMaxStore: maxStore,
 		SyncAlways:        o.SyncInterval == 0, SyncInterval: o.SyncInterval,
-		// Half of the mesh's messages go to single-use subjects (tokens and inboxes), so the
-		// subject cache would only churn.
+		// Half of Waybill's messages go to single-use subjects (per-delivery acknowledgment
+		// subjects and inboxes), so the subject cache would only churn.
 		NoSublistCache: true,
-		// A frozen service keeps its share of queue-group requests until it is disconnected.
+		// Pings detect a frozen service, which keeps receiving its share of queue-group requests
+		// until it is disconnected.
 		PingInterval: protocol.PingInterval,
 		MaxPingsOut:  protocol.MaxPingsOutstanding,
 	}

@@ -31,9 +31,9 @@ func (b *budget) fits(held, cost int64) bool {
 	return limit == 0 || held+cost == 0 || b.used.Load()+cost+held/queueFactor <= limit
 }
 
-// fitsOverdraft reports whether a nearly empty queue may exceed the budget, by at
-// most half. A message in handover counts in two shards for a moment. On a small
-// store that would otherwise let one full queue block the others.
+// fitsOverdraft reports whether a nearly empty queue may exceed the budget, by at most half. A
+// message that is moving between services briefly counts in two shards. On a small store, that
+// double counting would otherwise let one full queue block the others.
 func (b *budget) fitsOverdraft(held, cost int64) bool {
 	limit := b.limit.Load()
 	return held < limit/smallQueueDivisor && b.used.Load()+cost <= limit+limit/2
@@ -52,7 +52,8 @@ func (b *budget) ratio(held int64) float64 {
 // stopped service still counts. It is safe for concurrent use.
 type Tracker struct {
 	memory, storage budget
-	// reported is the delayed and dead backlog of the largest queues.
+	// reported is the usage of the delayed messages and dead letters of the largest queues, as
+	// reported by other instances.
 	reported atomic.Pointer[map[string]protocol.Usage]
 
 	mu          sync.Mutex
@@ -114,8 +115,8 @@ func (t *Tracker) summarize() {
 	t.reported.Store(&queues)
 }
 
-// Reported returns the delayed and dead backlog of a queue, or zero if it is too
-// small to be reported.
+// Reported returns the usage of a queue's delayed messages and dead letters, as reported by other
+// instances. It returns zero if the queue is too small to be included in their reports.
 func (t *Tracker) Reported(queue string) protocol.Usage { return (*t.reported.Load())[queue] }
 
 // Ratios returns how close a queue with the given backlog is to the memory quota
@@ -145,8 +146,9 @@ func (s *Shard) Set(u protocol.Usage) {
 	s.tracker.storage.used.Add(u.Storage - s.storage.Swap(u.Storage))
 }
 
-// Admit charges the cost of a publish to a queue or topic whose backlog is held.
-// It returns QUOTA_EXCEEDED, and charges nothing, if the publish does not fit.
+// Admit charges the cost of a publish to destination, a queue or topic. held is the usage of the
+// destination's current backlog. Admit returns QUOTA_EXCEEDED, and charges nothing, if the publish
+// does not fit.
 func (s *Shard) Admit(destination string, held, cost protocol.Usage) error {
 	t := s.tracker
 	if !t.memory.fits(held.Memory, cost.Memory) {

@@ -13,9 +13,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// AdminBatch requests one batch of a bulk operation on a shard's messages. It selects messages by
-// ID, queue, topic or execution, or selects all of them. The reply is sent after the changes are
-// committed.
+// AdminBatch requests one batch of a bulk operation, such as a redrive or discard, on a shard's
+// messages. It selects messages by ID, queue, topic or execution (pipeline run), or selects all of
+// them. The reply is sent after the changes are committed.
 type AdminBatch struct {
 	Action    string             `json:"action"`
 	ID        protocol.MessageID `json:"id,omitzero"`
@@ -23,8 +23,9 @@ type AdminBatch struct {
 	Topic     string             `json:"topic,omitempty"`
 	Execution string             `json:"execution,omitempty"`
 	Actor     string             `json:"actor,omitempty"` // self-reported name of the initiator
-	// Until is the newest key at the time of the first batch, and 0 in the first batch itself. It
-	// limits the operation to the messages that existed when it began, even across a failover.
+	// Until is the key of the shard's newest message at the time of the first batch, and 0 in the
+	// first batch itself. Keys increase in arrival order, so Until limits the operation to the
+	// messages that existed when it began, even across a failover.
 	Until ledger.Key `json:"until,omitempty"`
 	Limit int        `json:"limit"`
 }
@@ -39,7 +40,8 @@ type AdminBatchResult struct {
 	Refused int64 `json:"refused,omitempty"`
 }
 
-// BatchTracker tracks the uncommitted records of an AdminBatch and is used as their tag.
+// BatchTracker counts the changes of an AdminBatch that are not yet committed to the shard's log.
+// Pass it as the tag of each change, so that the commit callback can call Committed.
 type BatchTracker struct {
 	done    AdminBatchResult
 	pending int64
@@ -51,14 +53,16 @@ func NewBatchTracker(s AdminBatch, more bool, reply func(AdminBatchResult)) *Bat
 	return &BatchTracker{done: AdminBatchResult{Until: s.Until, More: more}, reply: reply}
 }
 
-// Stage counts one pending record if staged is true.
+// Stage counts one more pending change if staged is true, meaning that the change was added to the
+// shard's next commit.
 func (b *BatchTracker) Stage(staged bool) {
 	if staged {
 		b.pending++
 	}
 }
 
-// FinishStaging marks the end of staging. It replies immediately if no record was staged.
+// FinishStaging must be called after the last call to Stage. It replies immediately if no change is
+// pending.
 func (b *BatchTracker) FinishStaging() {
 	if b.pending == 0 {
 		b.reply(b.done)

@@ -9,19 +9,21 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Equations that hold for every queue in every ledger, at any time.
+// Equations that hold at any time for the counters of every queue in every ledger (a shard's log).
+// A handover is the transfer of a message from one ledger to another.
 const (
 	// EquationOwned states that every message that entered the ledger has left it or is still
 	// stored.
 	EquationOwned = "published + handovers_received + surplus = acknowledged + filtered + discarded + handovers_sent + written_off + unverified + owned"
 	// EquationDelivered states that every delivery has exactly one outcome.
 	EquationDelivered = "delivered = acknowledged + failed + rejected + incomplete + worker_lost + requeued"
-	// EquationRedriven states that a DLQ shard only hands over redriven messages. It does not apply
-	// to other shards.
+	// EquationRedriven states that messages are transferred out of a dead-letter shard only by a
+	// redrive. It does not apply to other shards.
 	EquationRedriven = "redriven = handovers_sent"
 )
 
-// auditRequest returns the request that audits all entries of a shard.
+// auditRequest returns the request that checks a shard's counters against the messages that it
+// stores.
 func auditRequest[O Owner[O]]() Request[O, protocol.Empty, protocol.LedgerAudit] {
 	return Request[O, protocol.Empty, protocol.LedgerAudit]{
 		Verb: protocol.VerbAudit,
@@ -69,7 +71,7 @@ func gaps(name string, q *ledger.QueueAudit) (found []protocol.AuditGap) {
 	}
 	check(EquationDelivered, int64(c[ledger.Delivered]), int64(c[ledger.Acknowledged]+c[ledger.Failed]+c[ledger.Rejected]+
 		c[ledger.Incomplete]+c[ledger.WorkerLost]+c[ledger.Requeued]))
-	if c[ledger.Redriven] > 0 && strings.HasPrefix(name, "dlq-") { // router shards count redrives on remote brokers, which have no handover
+	if c[ledger.Redriven] > 0 && strings.HasPrefix(name, "dlq-") { // Router shards also count redrives, but those happen on an external broker without a transfer between ledgers.
 		check(EquationRedriven, int64(c[ledger.Redriven]), int64(c[ledger.HandoversSent]))
 	}
 	return found
@@ -88,8 +90,8 @@ func addRoute(sums map[string]*ledger.QueueAudit, q *ledger.QueueAudit) {
 	sum.OnBroker = sum.OnBroker || q.OnBroker
 }
 
-// routes converts the per-route sums to their wire form. If there are more than
-// protocol.MaxStatsRoutes, it merges them all into protocol.OtherRoutes.
+// routes converts the sums per route (a queue name without its execution ID) to their wire form. If
+// there are more than protocol.MaxStatsRoutes, it merges them all into protocol.OtherRoutes.
 func routes(sums map[string]*ledger.QueueAudit) map[string]protocol.AuditRoute {
 	if len(sums) > protocol.MaxStatsRoutes {
 		var all ledger.QueueAudit

@@ -14,9 +14,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// QueryRouterShards sends a request about remote brokers to the router shard of queue, or to all
-// router shards if queue is "". If a shard has no owner and the mesh has remote brokers, the result
-// has one extra reply that only lists those brokers as unavailable.
+// QueryRouterShards sends a request about external brokers, such as RabbitMQ, to the router shard
+// of queue, or to all router shards if queue is "". If a shard has no owner and external brokers
+// are configured, the result has one extra reply that only lists those brokers as unavailable.
 func QueryRouterShards[R any](ctx context.Context, conn *nats.Conn, in *RouterShards, queue, verb string, q any) ([]R, error) {
 	if !in.Known() {
 		return nil, nil
@@ -51,9 +51,10 @@ func QueryRouterShards[R any](ctx context.Context, conn *nats.Conn, in *RouterSh
 	return append(all, fallback...), err
 }
 
-// unownedShardReply returns a substitute reply for shards without an owner. It reports every remote
-// broker as unavailable, so that unknown contents are not mistaken for empty queues. If the
-// registry is down too, it returns no reply, so that operations on builtin queues still work.
+// unownedShardReply returns a substitute reply for shards without an owner. It reports every
+// external broker as unavailable, so that unknown contents are not mistaken for empty queues. If
+// the registry service, which lists the brokers, is down too, it returns no reply, so that
+// operations on queues that Waybill stores itself still work.
 func unownedShardReply[R any](ctx context.Context, conn *nats.Conn) ([]R, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

@@ -9,15 +9,16 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Counts holds counter sums, in total and per route as defined by scope.Template.
+// Counts holds counter sums, in total and per route. A route is a queue name without its execution
+// (pipeline run) ID, as returned by scope.Template.
 type Counts struct {
 	All       [ledger.NumCounters]uint64
 	Routes    map[string]*[ledger.NumCounters]uint64
 	Failovers uint64 // number of ownership changes, summed over the ledgers
 }
 
-// LedgerCounts returns the counter sums of a ledger. It includes deleted queues and excludes
-// diagnostic queues.
+// LedgerCounts returns the counter sums of a ledger (a shard's log and state). It includes deleted
+// queues and excludes the queues created by diagnostic tests.
 func LedgerCounts(l *ledger.Ledger) Counts {
 	c := Counts{Routes: map[string]*[ledger.NumCounters]uint64{}, Failovers: l.Epoch()}
 	for q := range l.CounterQueues() {

@@ -10,7 +10,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Executions sums the queues of the open shards by execution.
+// Executions sums the message counts of the open shards' queues by execution (one run of a
+// pipeline).
 func Executions[O Owner[O]](ctx context.Context, b *Set[O], q protocol.ExecutionsRequest, fill func(info *protocol.QueueInfo, idle int64)) (protocol.ExecutionCountsPage, error) {
 	found, err := queryAll(ctx, b, func(owner O) []protocol.QueueInfo { return queuesOf(owner, protocol.QueuesRequest{}, fill) })
 	if err != nil {
@@ -69,15 +70,15 @@ func page(sums map[string]*protocol.ExecutionCounts, limit int) protocol.Executi
 	return p
 }
 
-// Closer is an Owner that tracks closed executions.
+// Closer is a shard Owner that tracks closed executions, which accept no more messages.
 type Closer[O any] interface {
 	Owner[O]
-	// Tombstones returns the closed executions of the owner's ledger.
+	// Tombstones returns the shard's set of closed executions.
 	Tombstones() *tombstone.Set
 }
 
-// CloseExecutionRequest returns the request with which the registry sends an execution's state to a
-// shard.
+// CloseExecutionRequest returns the request with which the registry service notifies a shard that
+// an execution was closed, purged, deleted or reopened.
 func CloseExecutionRequest[O Closer[O]]() Request[O, protocol.CloseRequest, protocol.CloseReply] {
 	return Request[O, protocol.CloseRequest, protocol.CloseReply]{
 		Verb: protocol.VerbClose,

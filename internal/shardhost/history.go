@@ -60,7 +60,7 @@ func timeOf(ns int64) time.Time {
 	return time.Unix(0, ns).UTC()
 }
 
-// HistoryOf converts the history of a ledger entry to its wire form.
+// HistoryOf converts the history of a message in one shard's log to its wire form.
 func HistoryOf(t *ledger.EntryHistory) protocol.History {
 	m, meta := t.Message, &t.Meta
 	result := protocol.History{

@@ -47,7 +47,8 @@ type HostOptions[O Owner[O]] struct {
 	// are then lost when NATS stops.
 	InMemory bool
 
-	// NewOwner returns the owner for a ledger that is about to be opened.
+	// NewOwner returns the service logic for a shard whose ledger (log and state) is about to be
+	// opened.
 	NewOwner func() O
 	// ShardSubject is the subject prefix of requests to a shard's owner. It is followed by
 	// <shard>.<verb>.
@@ -56,9 +57,11 @@ type HostOptions[O Owner[O]] struct {
 	Serve func(shard *Shard[O]) ([]*mesh.Subscription, error)
 	// QueuesSubject is the subject that lists queues.
 	QueuesSubject string
-	// ExecutionsSubject is the subject that sums queues by execution. For both listings, Fill
-	// stores the number of a queue's messages that are not in handover in the service's field of
-	// info.
+	// ExecutionsSubject is the subject that sums queues by execution (pipeline run).
+	//
+	// Fill is called for each queue in the queue and execution listings. It stores idle, the number
+	// of messages that are not being transferred to another service, in the field of info that this
+	// service reports, such as Delayed or Dead.
 	ExecutionsSubject string
 	Fill              func(info *protocol.QueueInfo, idle int64)
 	// Gauge is the name of the gauge that counts the service's messages in protocol.Stats.
@@ -68,12 +71,13 @@ type HostOptions[O Owner[O]] struct {
 	Overdue func(owner O) time.Duration
 }
 
-// Host runs the parts that ledger-backed services share: connections, shard ownership and the
+// Host runs the parts that the retry and dlq services share: connections, shard ownership and the
 // reporting endpoints.
 type Host[O Owner[O]] struct {
 	// Owned holds the shards that are open on this instance.
 	Owned Set[O]
-	// Routers maps queues to the router shards that receive their handovers.
+	// Routers maps each queue to the router shard to which this service returns the queue's
+	// messages.
 	Routers RouterShards
 	// Mesh and Conn are set by Start.
 	Mesh *mesh.Service
@@ -179,7 +183,7 @@ func (h *Host[O]) start(ctx context.Context, endpoints func() error) (err error)
 	return h.Mesh.Flush(ctx) // ensure that the server has registered the subscriptions
 }
 
-// Stop handles the requests already received, commits staged records, releases the shards and
+// Stop handles the requests already received, commits pending changes, releases the shards and
 // disconnects. It gives up when ctx ends. Stop cancels a Start in progress, and further calls wait
 // for the first.
 func (h *Host[O]) Stop(ctx context.Context) error {
@@ -285,7 +289,7 @@ func (h *Host[O]) closeLedgers(ctx context.Context) error {
 	return err
 }
 
-// addCommonEndpoints adds the endpoints that all ledger-backed services provide.
+// addCommonEndpoints adds the stats, history, executions and queues endpoints.
 func (h *Host[O]) addCommonEndpoints() error {
 	return errors.Join(
 		mesh.BroadcastEndpoint(h.Mesh, "stats", protocol.SubjectStats, h.stats),
@@ -306,7 +310,7 @@ func (h *Host[O]) addCommonEndpoints() error {
 func (h *Host[O]) ready() protocol.Ready {
 	open, waiting := h.leases.Ready()
 	if !h.Routers.Known() {
-		waiting = append(waiting, "no router has started on this NATS server yet, so messages cannot be handed over")
+		waiting = append(waiting, "no router has started on this NATS server yet, so messages cannot be returned to their queues")
 	}
 	return protocol.Ready{
 		Service: h.o.Service, Instance: h.o.Instance, Ready: open && h.Routers.Known(), NotReady: waiting,

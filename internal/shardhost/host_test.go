@@ -20,7 +20,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// owner is a minimal shard owner. The tags of its records are functions to call after the commit.
+// owner is a minimal shard owner. If the tag passed with a change is a function, owner calls it
+// once the change is committed.
 type owner struct{ ledger *ledger.Ledger }
 
 func (o *owner) Ledger() *ledger.Ledger                                    { return o.ledger }
@@ -217,7 +218,8 @@ func TestQueryRouterShards_ReportsBrokersOfUnownedShard(t *testing.T) {
 	}
 }
 
-// Stop ends the endpoints before the lease manager, which may open a shard in between.
+// Host.Stop stops the endpoints before the lease manager, so the manager may still open a shard in
+// between. Serving that shard must fail cleanly.
 func TestHost_StopsWhileShardOpens(t *testing.T) {
 	t.Parallel()
 	h := startHost(t, shardhosttest.Start(t))

@@ -2,9 +2,9 @@ package shardhost
 
 import "github.com/waybill-mq/waybill/pkg/protocol"
 
-// A paused message is a delayed message that stays in its router shard, such as a FIFO
-// message in backoff. The retry service reaches paused messages with these verbs, which
-// follow protocol.SubjectRouterShard and a shard name.
+// A paused message is a delayed message that stays in its router shard instead of moving to the
+// retry service, such as a FIFO message in backoff. The retry service lists and changes paused
+// messages by sending requests to protocol.SubjectRouterShard + <shard> + "." + one of these verbs.
 const (
 	VerbPausedList = "paused-list" // PausedListRequest → PausedPage
 	VerbPausedOp   = "paused-op"   // AdminBatch → AdminBatchResult; one batch covers all selected messages
@@ -24,6 +24,6 @@ type PausedListRequest struct {
 // PausedPage is the reply to PausedListRequest.
 type PausedPage struct {
 	Messages []protocol.DelayedMessage `json:"messages"`
-	Total    int64                     `json:"total"` // on all pages
+	Total    int64                     `json:"total"` // number of matching messages across all pages
 	More     bool                      `json:"more,omitempty"`
 }

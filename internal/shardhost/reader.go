@@ -5,14 +5,14 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 )
 
-// Reader loads messages from the log for inspection. It must be used in the ledger's goroutine, and
-// the owner must pass its Loaded calls on to Reader.Loaded.
+// Reader loads messages from a shard's log for inspection. It must be used in the shard's
+// goroutine. The shard's ledger.Owner must forward its Loaded calls to Reader.Loaded.
 type Reader struct {
 	waiting map[ledger.Key][]ReadFunc
 }
 
-// ReadFunc receives the result of loading an entry. m is nil if the entry was removed or err is not
-// nil.
+// ReadFunc receives the result of loading an entry (a queued message). m is nil if the entry was
+// removed or err is not nil.
 type ReadFunc func(e *ledger.Entry, m *message.Message, meta message.Meta, err error)
 
 // Load loads the entries as one batch and calls got for each of them.

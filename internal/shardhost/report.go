@@ -33,15 +33,17 @@ func queryAll[R any, O Owner[O]](ctx context.Context, b *Set[O], f func(owner O)
 	return replies, nil
 }
 
-// Queues lists the queues of the open shards that have messages or nonzero counters. fill stores
-// the number of messages that are not in handover in the service's field of info.
+// Queues lists the queues of the open shards that have messages or nonzero counters. For each queue
+// it calls fill with idle, the number of messages that are not being transferred to another
+// service. fill stores idle in the field of info that the calling service reports, such as Delayed
+// or Dead.
 func Queues[O Owner[O]](ctx context.Context, b *Set[O], q protocol.QueuesRequest, fill func(info *protocol.QueueInfo, idle int64)) (protocol.QueuesPage, error) {
 	var page protocol.QueuesPage
 	found, err := queryAll(ctx, b, func(owner O) []protocol.QueueInfo { return queuesOf(owner, q, fill) })
 	if err != nil {
 		return page, err
 	}
-	// Sort here to avoid blocking the ledger goroutines.
+	// Sort here to avoid blocking the shards' goroutines.
 	page.Shards, page.Queues = len(found), slices.Concat(found...)
 	slices.SortFunc(page.Queues, func(a, b protocol.QueueInfo) int { return cmp.Compare(a.Queue, b.Queue) })
 	page.Queues = mergeQueueInfos(page.Queues)
@@ -122,8 +124,8 @@ func MatchesRequest(queue string, q *protocol.QueuesRequest) bool {
 	return topic != "" && (q.Topic == "" || q.Topic == topic)
 }
 
-// InExecution reports whether a queue belongs to an execution. The execution "" matches every
-// queue.
+// InExecution reports whether a queue belongs to an execution (one run of a pipeline). The
+// execution "" matches every queue.
 func InExecution(queue, execution string) bool {
 	return execution == "" || strings.HasPrefix(queue, scope.QueuePrefix+execution+"/")
 }
@@ -161,7 +163,8 @@ func totalsOf[O Owner[O]](owner O) Totals {
 	return t
 }
 
-// reportLoad adds the backlog of the open ledgers to load and publishes it.
+// reportLoad adds the backlog of the open shards to load and publishes it, so that routers can
+// enforce quotas.
 func reportLoad[O Owner[O]](ctx context.Context, b *Set[O], nc *nats.Conn, load protocol.Load) error {
 	type shard struct {
 		name            string

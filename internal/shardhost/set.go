@@ -1,6 +1,7 @@
-// Package shardhost runs the shards that a service instance owns. It provides the set of open
-// shards, requests to a shard's owner from other goroutines or instances, and the queue, counter
-// and load reports that all ledger-backed services share.
+// Package shardhost runs the shards that a service instance owns. Each shard stores its messages in
+// a ledger, an append-only log with its own goroutine. The package provides the set of open shards,
+// requests to a shard's owner from other goroutines or instances, and the queue, counter and load
+// reports that the services share.
 package shardhost
 
 import (
@@ -18,12 +19,12 @@ import (
 // It is the event type of the owners in this package.
 type Call[O any] func(owner O)
 
-// Owner is the owner of a shard in a Set.
+// Owner is the service logic attached to a shard in a Set.
 type Owner[O any] interface {
 	ledger.Owner[Call[O]]
 	// Ledger returns the ledger that was passed to Opened.
 	Ledger() *ledger.Ledger
-	// InHandover returns the number of the queue's messages that are being handed over to another
+	// InHandover returns the number of the queue's messages that are being transferred to another
 	// ledger.
 	InHandover(q *ledger.Queue) int64
 }
@@ -81,14 +82,14 @@ func (b *Set[O]) All() []*Shard[O] {
 	return all
 }
 
-// Wake schedules a turn of every shard's event loop.
+// Wake makes every shard run one iteration of its event loop.
 func (b *Set[O]) Wake() {
 	for _, shard := range b.All() {
 		shard.Send(func(O) {})
 	}
 }
 
-// Stop removes the shard from its set, commits the staged records and closes the ledger.
+// Stop removes the shard from its set, commits the pending changes and closes the ledger.
 func (k *Shard[O]) Stop(ctx context.Context) error {
 	k.set.mu.Lock()
 	if k.set.open[k.Name()] == k {

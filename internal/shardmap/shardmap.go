@@ -1,4 +1,5 @@
-// Package shardmap maps queues to shards and names the ledgers, streams and subjects that store them.
+// Package shardmap maps queues to shards and names the ledgers, streams and subjects that store
+// them. A ledger is the append-only log of one shard.
 package shardmap
 
 import (
@@ -15,16 +16,16 @@ const SubjectPrefix = "wb.log."
 // instances.
 const LeaseBucket = "WAYBILL_LEASES"
 
-// Index returns the index, from 0 to n-1, of the queue's ledger. All subscriber queues of a
-// topic (<topic>::…) map to the same ledger, so that a message for all of them is one record. The
-// mapping must never change, or queues would lose their messages.
+// Index returns the index, from 0 to n-1, of the queue's ledger. All subscriber queues of a topic
+// (<topic>::…) map to the same ledger, so that a message published to the topic is stored only
+// once. The mapping must never change, or queues would lose their messages.
 func Index(queue string, n int) int { return protocol.ShardOf(queue, n) }
 
 // TopicIndex returns the Index that all subscriber queues of a topic share.
 func TopicIndex(topic string, n int) int { return Index(topic+"::", n) }
 
 // Name returns the name of a service's i-th ledger, such as router-03. It avoids fmt because it is
-// called for every handover.
+// called for every message that moves between services.
 func Name(service string, i int) string {
 	if i < 10 {
 		return service + "-0" + strconv.Itoa(i)
@@ -35,7 +36,7 @@ func Name(service string, i int) string {
 // StreamName returns the name of the stream that holds a service's ledgers, such as WAYBILL_ROUTER.
 func StreamName(service string) string { return "WAYBILL_" + strings.ToUpper(service) }
 
-// Subject returns the subject on which a ledger's frames are published.
+// Subject returns the subject on which a ledger's commits are published.
 func Subject(service, ledger string) string {
 	return SubjectPrefix + service + "." + ledger
 }

@@ -1,5 +1,6 @@
-// Package tombstone tracks closed executions within a ledger. Each tombstone is stored as a ledger
-// metadata entry, so every owner rejects and drops the same messages across restarts and failovers.
+// Package tombstone tracks closed executions (pipeline runs that accept no more messages) within a
+// ledger, the log of one shard. Each tombstone is stored as a ledger metadata entry, so every owner
+// of the shard rejects and drops the same messages across restarts and failovers.
 package tombstone
 
 import (
@@ -26,7 +27,7 @@ type Ledger interface {
 	DeleteQueue(name string)
 }
 
-// Owner is the part of a ledger's owner that a Set needs.
+// Owner is the part of the service logic attached to a ledger that a Set needs.
 type Owner interface {
 	// Purge drops those messages of an execution that can be dropped now. It may be called
 	// repeatedly.
@@ -148,7 +149,8 @@ func (c *Set) RecordArrival(queue string) (drop bool) {
 }
 
 // Apply applies an execution state sent by the registry and calls respond once it is committed. It
-// validates q first, because a tombstone for the execution "" would match every topic.
+// validates q first, because a tombstone for the execution "" would match every queue that belongs
+// to no execution.
 func (c *Set) Apply(q protocol.CloseRequest, respond func(protocol.CloseReply)) error {
 	if err := check(q); err != nil {
 		return err
@@ -211,7 +213,8 @@ func (c *Set) reopen(t *tombstone, respond func(protocol.CloseReply)) error {
 	return nil
 }
 
-// put stages a write of the tombstone's state, or its deletion if n is nil.
+// put adds a write of the tombstone's state, or its deletion if n is nil, to the ledger's next
+// commit.
 func (c *Set) put(t *tombstone, n *storedState) (err error) {
 	var value []byte
 	if n != nil {
@@ -226,8 +229,9 @@ func (c *Set) put(t *tombstone, n *storedState) (err error) {
 	return nil
 }
 
-// Committed handles the tag of a committed metadata write. It returns false if the tag does not
-// belong to a tombstone.
+// Committed is called with the tag that was passed to PutMetadata once that write is committed.
+// After a tombstone's last pending write, it sends the waiting replies. It returns false if the tag
+// does not belong to a tombstone.
 func (c *Set) Committed(tag any) bool {
 	t, ok := tag.(*tombstone)
 	if !ok {

@@ -15,7 +15,7 @@ import (
 
 const queueA, queueB, otherQueue = "/queue/e1/a", "/queue/e1/b", "/queue/e10/a"
 
-// fakeLedger stages changes until fixture.commit.
+// fakeLedger is an in-memory tombstone.Ledger that buffers changes until fixture.commit.
 type fakeLedger struct {
 	metadata map[string][]byte
 	queues   map[string]*ledger.Queue
@@ -41,7 +41,7 @@ func (l *fakeLedger) PutMetadata(key string, value []byte, tag any) error {
 	return nil
 }
 
-// fixture is the owner of a Set.
+// fixture holds a Set with its fake ledger and acts as the Set's tombstone.Owner.
 type fixture struct {
 	t       *testing.T
 	set     *tombstone.Set
@@ -168,7 +168,7 @@ func TestApply_DeletesOnlyEmptyUnusedQueues(t *testing.T) {
 	wantQueues(2)
 	wantQueues(2)
 	f.ledger.queues[queueA].Live = 0
-	wantQueues(2) // the deletion is only staged
+	wantQueues(2) // the deletion takes effect only with the commit that follows the reply
 	wantQueues(1)
 	f.inUse = nil
 	wantQueues(0)

@@ -32,7 +32,7 @@ type Client struct {
 	nc               *nats.Conn
 	address          string // the address passed to Connect, with secrets masked
 	name             string
-	inboxSuffix      string // appended to publisher inboxes; identifies a named client
+	inboxSuffix      string // appended to publisher inboxes; carries the client's name, if set
 	namespace        string
 	log              *slog.Logger
 	drainTimeout     time.Duration
@@ -105,7 +105,7 @@ func (c *Client) natsOptions(ctx context.Context, o *options) []nats.Option {
 		nats.ReconnectWait(100*time.Millisecond),
 		nats.ReconnectJitter(200*time.Millisecond, 200*time.Millisecond),
 		// Disable buffering, so that a failed send is never transmitted later. Publishes wait for
-		// the connection, and the session resends outcomes.
+		// the connection instead, and delivery outcomes are resent after a reconnect.
 		nats.ReconnectBufSize(-1),
 		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) { c.onDisconnect(err) }),
 		nats.ReconnectHandler(func(*nats.Conn) { c.onReconnect() }),

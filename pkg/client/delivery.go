@@ -37,7 +37,7 @@ type Delivery struct {
 	ID         string
 	Execution  string
 	Route      string
-	Topic      string // set instead of Route for a topic message
+	Topic      string // set instead of Route (the queue's name in its execution) for a topic message
 	Attempt    int    // starts at 1 and is reset by a redrive
 	MaxRetries int    // failed attempts before the message is dead-lettered
 	Generation int    // number of times the message was redriven
@@ -46,17 +46,17 @@ type Delivery struct {
 	Data       []byte
 
 	header       nats.Header
-	unsampled    bool // the frame marked the message as not sampled
+	unsampled    bool // the router marked the message as not sampled for tracing
 	record       *deliveryRecord
 	deadline     time.Time // zero if there is no timeout
 	limit        time.Duration
 	slotReleased atomic.Bool // the delivery no longer counts against the concurrency limit
-	watch        watchEntry  // owned by the watchdog
+	watch        watchEntry  // state for enforcing the timeout; accessed only by the watchdog
 
 	assignment assignment
 }
 
-// newDelivery converts a delivery that arrived in a frame.
+// newDelivery builds a Delivery from its wire form f and starts its timeout.
 func newDelivery(spec *protocol.SubscriptionSpec, f *frame.Delivery, j *deliveryRecord) *Delivery {
 	d := &Delivery{
 		ID:         f.ID.String(),

@@ -12,5 +12,8 @@
 //		return parse(ctx, d.Data)
 //	})
 //
+// In this example, "run-7" is an execution (one run of a pipeline) and "parse" is a route (the
+// name of a queue within that execution).
+//
 // Errors carry a code such as UNAVAILABLE or TIMEOUT, which protocol.CodeOf returns.
 package client

@@ -11,11 +11,12 @@ import (
 
 func lastToken(subject string) string { return subject[strings.LastIndexByte(subject, '.')+1:] }
 
-// receive dispatches each delivery in a frame to its worker. It never blocks.
+// receive dispatches each delivery in a frame (a batch in one NATS message) to its worker. It never
+// blocks.
 func (p *session) receive(msg *nats.Msg) {
 	shard, _, ok := protocol.SplitOutcome(msg.Reply)
 	if !ok {
-		p.c.log.Warn("ignoring deliveries without an outcome subject", "subject", msg.Subject)
+		p.c.log.Warn("ignoring deliveries without a valid reply subject for their outcomes", "subject", msg.Subject)
 		return
 	}
 	prefix := protocol.SubjectOutcome + shard + "."

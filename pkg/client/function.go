@@ -27,7 +27,7 @@ type Function struct {
 	handler FunctionHandler
 	limiter *limiter[*functionCall]
 	sub     *nats.Subscription
-	jobs    *Worker // handles the jobs from named queues
+	jobs    *Worker // runs the handler for jobs added with Enqueue
 
 	ctx      context.Context
 	cancel   context.CancelCauseFunc
@@ -86,7 +86,7 @@ func (f *Function) start(ctx context.Context, subject string) error {
 	if f.sub, err = f.c.nc.QueueSubscribe(subject, protocol.FunctionGroup, subjectguard.Requests(f.c.log, f.receive)); err != nil {
 		return sendError(err)
 	}
-	return f.c.session.addFunction(ctx, f) // the keepalive sent here also flushes the subscription
+	return f.c.session.addFunction(ctx, f) // registration ends with a flush, so the NATS subscription is then active
 }
 
 // receive queues an incoming call. It never blocks.

@@ -12,9 +12,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
-// Job returns the destination for jobs of a function in a named queue. The payload is the
-// function's input. A job stays queued until a client serves the function with Handle. If a name is
-// invalid, publishing to the destination returns INVALID_NAME.
+// Job returns the destination for jobs of a function in a named queue (a mesh-wide job queue; see
+// Define). The payload is the function's input. A job stays queued until a client serves the
+// function with Handle. If a name is invalid, publishing to the destination returns INVALID_NAME.
 func Job(queue, namespace, function string) Destination {
 	for _, err := range []error{scope.CheckQueue(queue), scope.CheckNamespace(namespace), scope.CheckFunction(function)} {
 		if err != nil {
@@ -37,7 +37,7 @@ func (c *Client) Enqueue(ctx context.Context, queue, function string, data []byt
 	return c.Publish(ctx, Job(queue, c.namespace, function), data, opts...)
 }
 
-// JobReceipt sets Message.JobReceipt.
+// JobReceipt sets Message.JobReceipt, a caller-defined identifier that is delivered with the job.
 func JobReceipt(receipt string) PublishOption {
 	return func(m *Message) { m.JobReceipt = receipt }
 }

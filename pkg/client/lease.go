@@ -38,8 +38,8 @@ func newLease() *lease {
 	return l
 }
 
-// isFresh checks the wall clock too, because the monotonic clock stops while the
-// machine is suspended.
+// isFresh reports whether the lease was renewed within leaseTTL. It checks the wall clock too,
+// because the monotonic clock stops while the machine is suspended.
 func (s *leaseState) isFresh() bool {
 	now := time.Now()
 	return now.Sub(s.renewed) < leaseTTL && now.Unix()-s.renewed.Unix() <= int64(leaseTTL/time.Second)
@@ -89,8 +89,9 @@ func (l *lease) renew(ctx context.Context, nc leaseConn) bool {
 		return false
 	}
 	if !previous.isFresh() {
-		// The flush has only moved buffered deliveries to their subscriptions.
-		// Wait until they have been received under the old term.
+		// After the flush, older deliveries may still be queued in their NATS subscriptions. Wait
+		// for those callbacks to run before starting the new term, so that the deliveries are
+		// tagged with the old one.
 		received := make(chan struct{})
 		if nc.Barrier(func() { close(received) }) != nil || !waitFor(ctx, received, leaseTTL) {
 			return false

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// fakeLeaseConn calls its hooks, if set, during the two steps of a renewal.
+// fakeLeaseConn calls its hooks, if set, from FlushWithContext and Barrier, the two steps of a
+// lease renewal.
 type fakeLeaseConn struct{ onFlush, onBarrier func() }
 
 func (c fakeLeaseConn) FlushWithContext(context.Context) error {
@@ -51,7 +52,7 @@ func TestLease_InterruptionEndsTerm(t *testing.T) {
 			if l.covers(l.term()) {
 				t.Errorf("%s: covers() = true before renewal, want false", name)
 			}
-			buffered := l.term() + 1 // a delivery that the renewal does not wait for gets the new term
+			buffered := l.term() + 1 // term of a buffered delivery if renew skips the barrier
 			l.renew(t.Context(), fakeLeaseConn{onBarrier: func() { buffered = l.term() }})
 			if l.covers(buffered) || !l.covers(l.term()) {
 				t.Errorf("%s: covers(buffered) = %v, covers(new) = %v; want false, true", name, l.covers(buffered), l.covers(l.term()))

@@ -15,13 +15,13 @@ import (
 // Destination identifies where a message is published. Create one with Queue, Topic or Job.
 type Destination struct {
 	subject  string
-	shardKey string                // the argument for protocol.ShardOf
+	shardKey string                // hashed to select the shard
 	job      protocol.FunctionSpec // set only for jobs
 	err      error
 }
 
-// Queue returns the destination for a route of an execution. If a name is invalid, publishing to
-// the destination returns INVALID_NAME.
+// Queue returns the destination for a route (a queue name) within an execution (one run of a
+// pipeline). If a name is invalid, publishing to the destination returns INVALID_NAME.
 func Queue(execution, route string) Destination {
 	route, err := scope.Route(execution, route)
 	if err != nil {
@@ -30,8 +30,9 @@ func Queue(execution, route string) Destination {
 	return Destination{subject: protocol.PublishQueueSubject(execution, route), shardKey: scope.ScopedName(execution, route)}
 }
 
-// Topic returns the destination for a topic. Every listener and observer of the topic receives a
-// copy of each message. If the name is invalid, publishing to the destination returns INVALID_NAME.
+// Topic returns the destination for a topic. Every subscriber of the topic (see Listen and Observe)
+// receives a copy of each message. If the name is invalid, publishing to the destination returns
+// INVALID_NAME.
 func Topic(name string) Destination {
 	topic, err := scope.Topic(name)
 	if err != nil {

@@ -8,7 +8,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// queueConfig holds the queue options that only observers have.
+// queueConfig holds the queue options that only observers have. An observer is a durable topic
+// subscriber, created with Observe.
 type queueConfig struct {
 	Type              protocol.QueueType   `json:"type,omitempty"`
 	GroupField        string               `json:"message_group_field,omitempty"`
@@ -105,15 +106,14 @@ func VisibilityTimeout(d time.Duration) WorkOption {
 	})
 }
 
-// Retention sets how long an observer's queue keeps receiving its topic after its
-// last subscriber goes offline, from 0 to one year. The observer misses messages
-// published after that. The default is the mesh's subscriber_retention_ms (30 s) on
-// builtin and unlimited on other durable brokers. On a broker that stores no
-// messages, Observe returns UNSUPPORTED unless d is 0.
+// Retention sets how long an observer's queue keeps receiving its topic after its last subscriber
+// goes offline, from 0 to one year. The observer misses messages published after that. The default
+// is the mesh's subscriber_retention_ms (30 s) on the builtin broker and unlimited on other durable
+// brokers. On a broker that stores no messages, Observe returns UNSUPPORTED unless d is 0.
 func Retention(d time.Duration) WorkOption { return withRetention(protocol.Retention(d.String())) }
 
-// RetainForever keeps an offline observer's queue receiving its topic until an
-// operator removes it. The backlog counts against the quotas. See also Retention.
+// RetainForever keeps an offline observer's queue receiving its topic until an operator removes it.
+// The backlog counts against the mesh's quotas. See also Retention.
 func RetainForever() WorkOption { return withRetention(protocol.RetentionForever) }
 
 func withRetention(r protocol.Retention) WorkOption {

@@ -91,8 +91,9 @@ func (n NameOption) work(o *workOptions) error {
 	return nil
 }
 
-// Namespace sets the namespace of the client's name. It is also the default namespace for Enqueue
-// and ObserveFunction. The default is protocol.DefaultNamespace.
+// Namespace sets the namespace that qualifies the client's name (see Name). Enqueue and
+// ObserveFunction also look up functions in it by default. The default is
+// protocol.DefaultNamespace.
 func Namespace(namespace string) Option {
 	return connectFunc(func(o *options) error {
 		o.namespace = namespace

@@ -16,9 +16,9 @@ func FIFO() WorkOption {
 	})
 }
 
-// Concurrent turns FIFO order off for the queue. Omitting FIFO does not: a
-// subscriber that sets no type keeps the queue's current one. Subscribing fails with
-// CONFLICT while another registered subscriber has requested FIFO order.
+// Concurrent turns FIFO order off for the queue. Merely omitting the FIFO option is not enough,
+// because the queue remembers its ordering. Subscribing fails with CONFLICT while another
+// registered subscriber has requested FIFO order.
 func Concurrent() WorkOption {
 	return workFunc(func(o *workOptions) error {
 		o.concurrent = true

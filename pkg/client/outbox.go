@@ -13,8 +13,8 @@ import (
 // outboxBytes is the batch size at which put flushes synchronously.
 const outboxBytes = 64 << 10
 
-// outbox batches outcomes into one frame per shard. Outcomes that are added during a send go
-// into the next frame.
+// outbox batches delivery outcomes into one NATS message (a frame) per shard. Outcomes that are
+// added during a send go into the next frame.
 type outbox struct {
 	nc   *nats.Conn
 	wake chan struct{}

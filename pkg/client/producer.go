@@ -19,8 +19,9 @@ type producer struct {
 	last map[string]uint64
 }
 
-// send calls publish with the next stamp. The lock keeps concurrent publishes in
-// sequence order on the connection. A publish that was not sent leaves no gap.
+// send calls publish with a stamp that holds the producer's id, the expiry and, if ordered, the
+// next sequence number. The lock keeps concurrent publishes in sequence order on the connection. A
+// publish that failed to send is not recorded as a predecessor, so it does not block later ones.
 func (p *producer) send(subject string, expiresMs int64, publish func(protocol.PublishStamp) error) error {
 	stamp := protocol.PublishStamp{Producer: p.id, ExpiresMs: expiresMs}
 	if !p.ordered {

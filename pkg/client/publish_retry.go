@@ -31,8 +31,8 @@ type publishRetry struct {
 }
 
 // publishWithRetry publishes m until it succeeds, fails permanently or runs out of time. All
-// attempts share one span, because an attempt that timed out may be the one that was stored and is
-// the parent of later spans.
+// attempts share one trace span, so that the message's later spans have the right parent whichever
+// attempt was stored.
 func (c *Client) publishWithRetry(ctx context.Context, m Message) (*Receipt, error) {
 	ctx, span := c.tracePublish(ctx, &m)
 	receipt, err := c.retryLoop(ctx, m)
@@ -83,9 +83,9 @@ func (r *publishRetry) attempt(ctx context.Context) (*Receipt, error) {
 	return receipt, err
 }
 
-// resend sends msg again until f resolves or ctx ends, and reports whether it sent
-// any copy. The copies share a reply subject: a new owner gets one soon after a
-// failover, and a slow owner's reply to the first still counts.
+// resend sends msg again every resendInterval until f resolves or ctx ends, and reports whether it
+// resent at all. Resending reaches the shard's new owner soon after a failover. All sends use the
+// same reply subject, so a slow reply to the first one is still accepted.
 func (r *publishRetry) resend(ctx context.Context, f *Future, msg *nats.Msg) (resent bool) {
 	tick := time.NewTicker(resendInterval)
 	defer tick.Stop()

@@ -211,8 +211,8 @@ func (p *Publisher) begin(ctx context.Context, from *producer, m *Message, done 
 	return c, err
 }
 
-// call sends m once and also returns its wire form. If the connection is down, it
-// waits for the next one.
+// call sends m once and returns the pending call and the NATS message that it sent. If the
+// connection is down, it waits for the reconnect.
 func (p *Publisher) call(ctx context.Context, from *producer, m *Message, span trace.Span, done func(*Receipt, error)) (*call, *nats.Msg, error) {
 	msg, err := m.encode(ctx)
 	if err != nil {
@@ -247,8 +247,9 @@ func (p *Publisher) call(ctx context.Context, from *producer, m *Message, span t
 	}
 }
 
-// send writes msg to the connection and withdraws c if that fails. If a disconnect
-// has already failed c, the message counts as sent and lost.
+// send writes msg to the connection. If that fails, it frees the slot of c and returns the error.
+// It returns nil if a disconnect has already completed c with an error, so that the failure is
+// reported only once.
 func (p *Publisher) send(c *call, msg *nats.Msg) (err error) {
 	select {
 	case <-p.stop:
@@ -314,7 +315,7 @@ func (p *Publisher) receive(msg *nats.Msg) {
 	if err == nil {
 		p.lastReceipt = *receipt
 	} else if protocol.CodeOf(err) == protocol.CodeUnavailable {
-		p.c.shards.invalidate() // the cause may be a wrong estimate of the routers' time
+		p.c.shards.invalidate() // the publish may have expired because the cached router clock is wrong
 	}
 	p.finish(c, receipt, err)
 }

@@ -15,12 +15,13 @@ import (
 )
 
 const (
-	// revalidateInterval is how often a running handler's delivery is checked.
+	// revalidateInterval is how often the client checks that a running handler's delivery is still
+	// assigned to it.
 	revalidateInterval = 5 * time.Second
-	revalidateBatch    = 1024 // tokens per request
+	revalidateBatch    = 1024 // deliveries per request
 )
 
-// assignment is the revalidation state of one delivery.
+// assignment tracks whether one delivery is still assigned to this client.
 type assignment struct {
 	worker  *Worker
 	term    uint64             // lease term in which the delivery was received or last confirmed
@@ -29,9 +30,10 @@ type assignment struct {
 	ended   atomic.Bool        // set by the handler's return or by revocation, whichever is first
 }
 
-// revalidator confirms with the shard owners that deliveries are still assigned to
-// this client. It defers the deliveries that the lease does not cover and cancels
-// the handlers of revoked deliveries.
+// revalidator confirms with the shard owners that deliveries are still assigned to this client, and
+// cancels the handlers of those that are not (revoked deliveries). The lease divides time into
+// terms of uninterrupted contact with NATS. A delivery from an earlier or expired term may have
+// been reassigned, so its handler is deferred until the delivery is confirmed.
 type revalidator struct {
 	p      *session
 	lease  *lease
@@ -58,8 +60,9 @@ func (r *revalidator) admit(d *Delivery) bool {
 	return false
 }
 
-// abandon drops the deferred deliveries of a stopping worker. It does not requeue
-// them, because another worker may hold the same token by now.
+// abandon drops the deferred deliveries of a stopping worker. It sends no requeue outcome, because
+// a delivery may have been reassigned under the same token (its identifier), and the outcome would
+// then affect the other worker.
 func (r *revalidator) abandon(w *Worker) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -114,7 +117,9 @@ func (r *revalidator) due(term uint64) map[string][]*Delivery {
 	return due
 }
 
-// check revalidates deliveries of one shard. Undecided deliveries remain due.
+// check asks the shard's owner whether the deliveries are still assigned to this client. It starts
+// the confirmed ones that were deferred and revokes those that were reassigned. Deliveries that the
+// reply omits are checked again later.
 func (r *revalidator) check(ctx context.Context, shard string, term uint64, deliveries []*Delivery) {
 	tokens := make([]string, len(deliveries))
 	for i, d := range deliveries {
@@ -122,7 +127,7 @@ func (r *revalidator) check(ctx context.Context, shard string, term uint64, deli
 	}
 	reply, err := r.request(ctx, shard, tokens)
 	if err != nil {
-		r.p.c.log.Debug("failed to revalidate deliveries", "shard", shard, "error", err)
+		r.p.c.log.Debug("failed to check whether deliveries are still assigned to this worker", "shard", shard, "error", err)
 		return
 	}
 	for i, d := range deliveries {
@@ -169,12 +174,13 @@ func (r *revalidator) revoke(d *Delivery) {
 	case r.takeDeferred(d):
 		r.discard(d)
 	case a.cancel != nil && !a.ended.Swap(true):
-		r.p.c.log.Warn("cancelling the handler of a revoked delivery", "message_id", d.ID, "queue", a.worker.source())
+		r.p.c.log.Warn("canceling a handler whose delivery is no longer assigned to this worker", "message_id", d.ID, "queue", a.worker.source())
 		a.cancel()
 	}
 }
 
-// discard reports d as revoked and deletes its token, which a new delivery may reuse.
+// discard reports d to the router as revoked and deletes its record, so that a new delivery with
+// the same token is not mistaken for a duplicate.
 func (r *revalidator) discard(d *Delivery) {
 	r.p.tracker.drop(d.record)
 	r.p.sendOutcome(&deliveryRecord{key: d.record.key, shard: d.record.shard, settlement: settlement{outcome: protocol.Revoked}})

@@ -7,12 +7,12 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Scoped is a Client confined to one execution. Create one with
-// scope.Scoped(c, execution).
+// Scoped is a Client confined to the queues of one execution (one run of a pipeline). Create one
+// with scope.Scoped(c, execution).
 type Scoped = scope.ScopedQueue[PublishOption, *Receipt, Handler, WorkOption, *Worker]
 
-// PublishTo implements scope.Queue. It calls Publish for /queue/<execution>/<route>
-// or /topic/<topic>, and returns INVALID_NAME for any other name.
+// PublishTo publishes to a destination given by its full name, /queue/<execution>/<route> or
+// /topic/<topic>. It returns INVALID_NAME for any other name. It implements scope.Queue.
 func (c *Client) PublishTo(ctx context.Context, name string, data []byte, opts ...PublishOption) (*Receipt, error) {
 	if strings.HasPrefix(name, scope.TopicPrefix) {
 		return c.Publish(ctx, Topic(name), data, opts...)
@@ -28,7 +28,8 @@ func (c *Client) PublishTo(ctx context.Context, name string, data []byte, opts .
 // /topic/<topic> it calls Observe if opts include ObserverID or ConsumerGroup, and Listen
 // otherwise. It returns INVALID_NAME for any other name.
 func (c *Client) SubscribeTo(ctx context.Context, name string, identity scope.Subscriber, h Handler, opts ...WorkOption) (*Worker, error) {
-	// The registry appends the execution suffix itself.
+	// Remove the ":<execution id prefix>" suffix from the name, because the registry appends it
+	// again.
 	subscriber := strings.TrimSuffix(identity.Name, scope.SubscriptionName("", identity.Execution))
 	opts = append([]WorkOption{Name(subscriber)}, opts...)
 	if !strings.HasPrefix(name, scope.TopicPrefix) {

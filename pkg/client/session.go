@@ -319,8 +319,9 @@ func (p *session) keepaliveInterval() time.Duration {
 	return p.interval
 }
 
-// sendKeepalive sends a keepalive and confirms the outcomes sent before it. Outcomes from an
-// earlier connection are confirmed only after they have been resent.
+// sendKeepalive sends a keepalive, flushes the connection, and marks the earlier outcomes as
+// received by NATS. Outcomes from a previous connection are marked only after they have been
+// resent.
 func (p *session) sendKeepalive(ctx context.Context) {
 	p.mu.Lock()
 	body, err := json.Marshal(protocol.Keepalive{Revision: p.revision, InFlight: p.tracker.inFlight()})
@@ -506,8 +507,8 @@ func (p *session) apply(ctx context.Context, d *registration, r *protocol.Regist
 	return nil
 }
 
-// attach subscribes to the shared delivery subject. An empty subject keeps the existing
-// subscription, because another registry instance may have assigned it.
+// attach subscribes to the subject on which all of the client's deliveries arrive. If the subject
+// has changed, it replaces and drains the previous subscription.
 func (p *session) attach(subject string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -547,7 +548,8 @@ func (p *session) warn(warnings []string) {
 	}
 }
 
-// onDisconnect expires the lease and marks all workers as not ready.
+// onDisconnect marks all workers as not ready and expires the lease, so that deliveries already
+// received must be confirmed with their router before they start.
 func (p *session) onDisconnect() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -569,7 +571,7 @@ func (p *session) settle(j *deliveryRecord, end settlement) {
 	}
 }
 
-// sendOutcome queues a delivery's outcome for the next frame to its shard.
+// sendOutcome queues a delivery's outcome for the next batch to its shard.
 func (p *session) sendOutcome(j *deliveryRecord) {
 	token := j.key[len(protocol.SubjectOutcome)+len(j.shard)+1:]
 	p.outbox.put(j.shard, &frame.Outcome{Token: token, Outcome: j.outcome, Text: j.text, RetryAfterMs: j.afterMs()})

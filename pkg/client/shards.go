@@ -12,19 +12,22 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// shardInfoTTL bounds the drift between the routers' clock and the client's estimate of it.
+// shardInfoTTL is how long a router's reply is cached. Refreshing it bounds the drift between the
+// routers' clock and the client's estimate of that clock.
 const shardInfoTTL = 10 * time.Minute
 
 var errNoRouter = protocol.Errorf(protocol.CodeUnavailable, "no router is available for this destination; the message was not stored (check `waybill stats` or run `waybill up`)")
 
-// shardInfo is a router's reply and the local time at which it arrived.
+// shardInfo holds the shard count and clock reading from a router, and the local time at which they
+// arrived.
 type shardInfo struct {
 	protocol.ShardInfo
 	received time.Time
 }
 
-// expiry returns the router time at which a publish sent now expires. It uses only
-// the local monotonic clock. A delayed reply makes the expiry earlier, never later.
+// expiry returns when a publish sent now expires, in Unix milliseconds on the routers' clock. It
+// adds the elapsed local monotonic time to the router's reading, so the local wall clock does not
+// matter. If the router's reply was delayed, the result is too early, never too late.
 func (i *shardInfo) expiry(now time.Time) int64 {
 	return i.TimeMs + (now.Sub(i.received) + protocol.PublishTTL).Milliseconds()
 }
@@ -69,7 +72,8 @@ func (s *shardCache) get(ctx context.Context) (*shardInfo, error) {
 	return nil, contextError(ctx, timedOut)
 }
 
-// fetch uses the first reply. Every router replies, so a frozen one causes no delay.
+// fetch requests and caches the shard count and the routers' time. Every router replies and the
+// first reply is used, so a frozen router causes no delay.
 func (s *shardCache) fetch(ctx context.Context, timeout time.Duration) (*shardInfo, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -11,11 +11,11 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Listen creates a non-durable subscription to a topic and returns once the mesh stores messages
-// for it. Each message gets one attempt. If the handler fails or exceeds its Timeout (default
-// protocol.DefaultTimeoutMs), the message is dead-lettered for this listener only. Unhandled
-// messages are discarded when the listener stops or its process exits. Use Observe for durability
-// and retries.
+// Listen creates a listener, a non-durable subscription to a topic, and returns once the mesh
+// stores messages for it. Each message gets one attempt. If the handler fails or exceeds its
+// Timeout (default protocol.DefaultTimeoutMs), the message is dead-lettered for this listener only.
+// Unhandled messages are discarded when the listener stops or its process exits. Use Observe for
+// durability and retries.
 //
 // Listen accepts the options Name, Concurrency, Timeout and InExecution, and returns the same
 // errors as Work.
@@ -27,10 +27,11 @@ func (c *Client) Listen(ctx context.Context, topic string, h Handler, opts ...Wo
 	return c.subscribe(ctx, spec, h)
 }
 
-// Observe creates a durable subscription to a topic and returns once the mesh stores messages for
-// it. The observer has its own queue (see ObserverID) or shares one (see ConsumerGroup). A failed
-// message is retried for this observer only, up to MaxRetries attempts. Timeout defaults to the
-// mesh's activation_timeout_ms setting (initially protocol.DefaultObserverTimeoutMs).
+// Observe creates an observer, a durable subscription to a topic, and returns once the mesh stores
+// messages for it. The observer has its own queue (see ObserverID) or shares one (see
+// ConsumerGroup). A failed message is retried for this observer only, up to MaxRetries attempts.
+// Timeout defaults to the mesh's activation_timeout_ms setting (initially
+// protocol.DefaultObserverTimeoutMs).
 //
 // After the observer disconnects, its queue keeps receiving the topic for the Retention period. The
 // queued messages are kept for the next observer with the same id.
@@ -116,7 +117,7 @@ func topicSpec(kind protocol.Kind, topic string, h Handler, opts []WorkOption) (
 		return spec, err
 	}
 	if kind == protocol.KindListen && (spec.MaxRetries != 0 || spec.BackoffMs != 0 || spec.ObserverID+spec.Group != "") {
-		return spec, protocol.Errorf(protocol.CodeInvalidArgs, "MaxRetries, Backoff, ObserverID and ConsumerGroup do not apply to a listener: omit them or use Observe")
+		return spec, protocol.Errorf(protocol.CodeInvalidArgs, "MaxRetries, Backoff, ObserverID and ConsumerGroup do not apply to Listen, which is not durable: omit them or use Observe")
 	}
 	return spec, nil
 }

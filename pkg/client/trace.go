@@ -94,8 +94,8 @@ func (d Destination) spanDestination() *tracing.Destination {
 	return tracing.NewDestination(scope.ScopedName(execution, route))
 }
 
-// isUnsampled reports whether msg, which has no trace context, must be marked so that the router
-// does not sample it either.
+// isUnsampled reports whether msg has no trace context because the client chose not to sample it.
+// Such a publish is marked, so that the router does not start a trace for it either.
 func (c *Client) isUnsampled(ctx context.Context, msg *nats.Msg) bool {
 	return headerOf(msg, protocol.HeaderTraceparent) == "" && (c.tracer != nil || tracing.IsUnsampled(ctx))
 }

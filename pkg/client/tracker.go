@@ -15,9 +15,9 @@ const (
 	maxRetainedBytes    = 16 << 20 // total size of keys and error texts
 )
 
-// deliveryTracker records the running deliveries and the outcomes of the last minute, keyed by
-// outcome subject. It ensures that a duplicate delivery runs only once, and that an outcome lost
-// with a connection or router can be sent again.
+// deliveryTracker records the running deliveries and the outcomes of the last minute. The key is a
+// delivery's reply subject, to which its outcome is sent. The tracker ensures that a duplicate
+// delivery runs only once, and that an outcome lost with a connection or router can be sent again.
 type deliveryTracker struct {
 	mu      sync.Mutex
 	records map[string]*deliveryRecord
@@ -34,7 +34,7 @@ type deliveryTracker struct {
 
 // deliveryRecord tracks one delivery. Its settlement is immutable once the delivery has finished.
 type deliveryRecord struct {
-	key    string // the outcome subject
+	key    string // the delivery's reply subject
 	shard  string
 	worker *Worker // nil once the delivery has finished
 	settlement

@@ -41,9 +41,9 @@ type Worker struct {
 	rejection error  // set while the registry rejects the subscription
 }
 
-// Work subscribes h to a route of an execution and returns once the subscription is registered. It
-// returns INVALID_NAME or INVALID_ARGS for invalid arguments, and UNAVAILABLE or TIMEOUT if the
-// registry cannot be reached.
+// Work subscribes h to a route (a queue name) within an execution (one run of a pipeline) and
+// returns once the subscription is registered. It returns INVALID_NAME or INVALID_ARGS for invalid
+// arguments, and UNAVAILABLE or TIMEOUT if the registry cannot be reached.
 //
 // Any number of workers, in any number of programs, may share a route: each message goes to one of
 // them. The queue stores its ordering and retry options, and a worker that omits one inherits the
@@ -149,7 +149,7 @@ func newSpec(h Handler, opts []WorkOption) (protocol.SubscriptionSpec, error) {
 // isFIFO reports whether the worker requested FIFO order or inherited it from its queue.
 func (w *Worker) isFIFO() bool { return w.spec.Type == protocol.TypeFIFO || w.fifo.Load() }
 
-// rejectObserverOptions returns INVALID_ARGS if spec has options that only observers support.
+// rejectObserverOptions returns INVALID_ARGS if spec has options that only Observe supports.
 func rejectObserverOptions(spec *protocol.SubscriptionSpec) error {
 	if spec.Filters != nil || spec.QueueConfig != nil || spec.Retention != "" {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "Filter, Serial, GroupField, BackoffType, InitialDelay, VisibilityTimeout and Retention apply only to Observe: omit them")
@@ -199,7 +199,8 @@ func (w *Worker) begin(key, shard string, epoch uint64) *deliveryRecord {
 	return nil
 }
 
-// submit records the current lease term in d and enqueues it.
+// submit enqueues d. It first tags d with the current lease term (period of uninterrupted contact
+// with NATS), so that run can detect a loss of contact before starting the handler.
 func (w *Worker) submit(d *Delivery) {
 	d.assignment.worker, d.assignment.term = w, w.c.session.revalidator.lease.term()
 	w.enqueue(d)
@@ -276,8 +277,8 @@ func (w *Worker) Stop(ctx context.Context) error {
 	return err
 }
 
-// drain stops the handlers and the NATS subscription. The caller must have announced the drain to
-// the registry.
+// drain requeues the deliveries that have not started and waits for the running handlers. The
+// caller must already have told the registry that the worker is draining.
 func (w *Worker) drain(ctx context.Context) error {
 	w.drained.Do(func() {
 		for _, d := range w.limiter.takeQueued() {

@@ -1,6 +1,6 @@
-// Package filter implements the language that selects the topic messages delivered to an observer.
-// A filter is a JSON object that is evaluated against a document with the roots input, output,
-// error, caller and metadata.
+// Package filter implements the language that selects the topic messages delivered to an observer
+// (a durable topic subscriber). A filter is a JSON object that is evaluated against a document. The
+// document's top-level fields, called roots, are input, output, error, caller and metadata.
 //
 //	{"input.priority": {"$eq": "high"}, "input.items": {"$any": {"@.qty": {"$gt": 8}}}}
 //

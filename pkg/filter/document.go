@@ -10,7 +10,8 @@ import (
 // roots are the names with which a path may begin.
 var roots = []string{"input", "output", "error", "caller", "metadata"}
 
-// maxRetainedNodes is the largest index capacity that a Document reuses for the next payload.
+// maxRetainedNodes limits the parsed-node buffer that a Document keeps for the next payload. A
+// larger buffer is released.
 const maxRetainedNodes = 1 << 14
 
 // Document is the input to filter evaluation. It is parsed lazily, once for all filters, and can be
@@ -32,12 +33,12 @@ const (
 	notJSON
 )
 
-// Input resets d to a document with payload as its only root, input, and returns d. The caller must
-// not modify payload while d is in use.
+// Input resets d to the equivalent of {"input": payload} and returns d. The caller must not modify
+// payload while d is in use.
 func (d *Document) Input(payload []byte) *Document { return d.reset(payload, true) }
 
-// Roots resets d to the JSON object raw, whose members are the roots, and returns d. Other members
-// are ignored.
+// Roots resets d to the JSON object raw and returns d. Filters can refer to its members input,
+// output, error, caller and metadata. Other members are ignored.
 func (d *Document) Roots(raw []byte) *Document { return d.reset(raw, false) }
 
 func (d *Document) reset(raw []byte, isInput bool) *Document {
@@ -88,7 +89,7 @@ func (d *Document) Member(name string) string {
 	}
 }
 
-// root returns the node of the named root, or none.
+// root returns the node index of the top-level field name, or the constant none if it is absent.
 func (d *Document) root(name string) uint32 {
 	switch {
 	case !d.isInput:

@@ -25,7 +25,8 @@ type group []clause
 
 // clause is one member of a filter: a path with its tests, or $and, $or, $not.
 type clause interface {
-	// eval reports whether the clause matches. element is the node that @ refers to.
+	// eval reports whether the clause matches. Inside $any, element is the node index of the array
+	// element being tested, which paths refer to as @.
 	eval(d *Document, element uint32) bool
 	// explain evaluates the clause and returns the reasons for its result.
 	explain(d *Document, element uint32) []Reason
@@ -67,7 +68,7 @@ func (g group) eval(d *Document, element uint32) bool {
 // path is a clause that tests one value.
 type path struct {
 	name     string // the path's source text
-	root     string // "" for @
+	root     string // first name of the path, such as input; "" for @, the current array element
 	segments []segment
 	tests    []test
 }

@@ -137,7 +137,7 @@ func TestMatch_EdgeCases(t *testing.T) {
 		{`{"input":{"$eq":[1]}}`, `[1,2]`, false},
 		{`{"input":{"$eq":[]}}`, `{}`, false},
 		{`{"input":{"$nin":[1,[2],{"a":3}]}}`, `{"a":3}`, false},
-		// $any within $any, and @ being the innermost element.
+		// In nested $any, @ refers to the element of the innermost array.
 		{`{"input":{"$any":{"$any":{"$eq":3}}}}`, `[[1],[2,3]]`, true},
 		{`{"input":{"$any":{"@":{"$any":{"@.k":{"$eq":3}}}}}}`, `[[{"k":1}],[{"k":3}]]`, true},
 		{`{"input":{"$any":{"@.a":{"$eq":1},"@.b":{"$eq":2}}}}`, `[{"a":1,"b":1},{"a":2,"b":2}]`, false},

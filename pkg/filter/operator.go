@@ -4,9 +4,10 @@ import "strings"
 
 // test is an operator with its operand.
 type test interface {
-	// passes evaluates the test on node n, which is none for an absent value.
+	// passes evaluates the test on the value at node index n. If the value is absent, n is the
+	// constant none.
 	passes(d *Document, n uint32) bool
-	// describe describes node n for a Reason.
+	// describe returns the text about the value at node n that Filter.Explain shows.
 	describe(d *Document, n uint32) string
 	// String returns the test's source text.
 	String() string
@@ -91,8 +92,8 @@ func (t *hasPrefix) passes(d *Document, n uint32) bool {
 	return len(s) >= len(t.prefix) && string(s[:len(t.prefix)]) == t.prefix
 }
 
-// anyElement implements $any. It passes if an array element passes all tests and matches group as
-// @.
+// anyElement implements $any. It passes if some element of the array passes all of tests and
+// matches group, a nested filter in which @ refers to that element.
 type anyElement struct {
 	operatorText
 	tests []test

@@ -1,7 +1,7 @@
 package protocol
 
 // VerbAudit requests an audit from the owner of a router, retry or DLQ shard: Empty →
-// LedgerAudit. The owner checks every message in the shard's ledger.
+// LedgerAudit. The owner checks every message in the shard's ledger (its log and message state).
 const VerbAudit = "audit"
 
 // LedgerAudit compares a ledger's counters with its stored messages at one log position.
@@ -16,10 +16,11 @@ type LedgerAudit struct {
 	// the number of further gaps.
 	Gaps     []AuditGap `json:"gaps,omitempty"`
 	MoreGaps int        `json:"more_gaps,omitempty"`
-	// Routes holds totals by route, with the same keys as Stats.Routes.
+	// Routes holds totals by route: a queue's name without its execution (pipeline run) ID. The
+	// keys are the same as in Stats.Routes.
 	Routes    map[string]AuditRoute `json:"routes,omitempty"`
-	Sending   []AuditHandovers      `json:"sending,omitempty"`   // to other ledgers
-	Receiving []AuditHandovers      `json:"receiving,omitempty"` // from other ledgers
+	Sending   []AuditHandovers      `json:"sending,omitempty"`   // handovers (numbered message transfers) to other ledgers
+	Receiving []AuditHandovers      `json:"receiving,omitempty"` // handovers from other ledgers
 	// OnBrokers lists up to MaxAuditGaps queues that have messages or counters on a remote broker,
 	// the most severe first.
 	OnBrokers []AuditOnBroker `json:"on_brokers,omitempty"`
@@ -27,8 +28,9 @@ type LedgerAudit struct {
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 }
 
-// AuditOnBroker compares the counters of a queue with the messages on its remote brokers.
-// Broker is empty for a queue that has left its brokers with unverified messages.
+// AuditOnBroker compares the counters of a queue with the messages on its remote brokers. A
+// shortfall means that the brokers hold fewer messages than the counters imply. Broker is empty if
+// the queue no longer uses a remote broker but still has an Unverified count.
 type AuditOnBroker struct {
 	Queue  string `json:"queue"`
 	Broker string `json:"broker"`
@@ -38,13 +40,16 @@ type AuditOnBroker struct {
 	Out int64 `json:"out"`
 	// Stored is the number of ready, in-flight, delayed and dead messages on the broker.
 	Stored int64 `json:"stored"`
-	// Missing is the unexplained shortfall that has outlasted the broker's uncounted window.
+	// Missing is the unexplained shortfall that has outlasted the confirmation window, the time for
+	// which a broker's counts may lag.
 	Missing int64 `json:"missing,omitempty"`
-	// Pending is the shortfall that has not outlasted the window, which ends in ConfirmInMs.
+	// Pending is the shortfall that is too recent to be confirmed. Its confirmation window ends in
+	// ConfirmInMs.
 	Pending     int64 `json:"pending,omitempty"`
 	ConfirmInMs int64 `json:"confirm_in_ms,omitempty"`
-	// Unverified is the lasting shortfall that an unclean failover or a declared external
-	// consumer can explain, and that no operator has accepted.
+	// Unverified is the lasting shortfall that need not be a loss: a router crash may have lost
+	// counter updates, or the broker is configured as having consumers outside Waybill. It excludes
+	// what an operator has accepted.
 	Unverified int64 `json:"unverified,omitempty"`
 	// Uncertain reports that counter updates may have been lost.
 	Uncertain bool `json:"uncertain,omitempty"`
@@ -59,8 +64,9 @@ const (
 	AuditMissing      = "missing"
 )
 
-// Status returns the result of the comparison. A surplus is balanced unless the counters are
-// uncertain, because external producers and duplicates cause it without any loss.
+// Status returns the result of the comparison. More messages than expected count as balanced unless
+// the counters are uncertain, because duplicates and other programs' writes to the broker cause
+// that without any loss.
 func (a *AuditOnBroker) Status() string {
 	switch {
 	case a.Missing > 0:
@@ -71,8 +77,8 @@ func (a *AuditOnBroker) Status() string {
 	return AuditBalanced
 }
 
-// VerbAcceptLoss requests that a router shard accept a confirmed loss: AcceptLossRequest →
-// AcceptLossReply.
+// VerbAcceptLoss makes a router shard record that an operator accepts a confirmed loss of messages:
+// AcceptLossRequest → AcceptLossReply.
 const VerbAcceptLoss = "accept-loss"
 
 // AcceptLossRequest accepts the missing and unverified messages of remote queues.
@@ -108,16 +114,17 @@ type AuditGap struct {
 // AuditRoute holds one ledger's totals for a route.
 type AuditRoute struct {
 	Counters   map[string]uint64 `json:"counters"`
-	Owned      int64             `json:"owned,omitempty"`       // messages that the ledger owns
-	InHandover int64             `json:"in_handover,omitempty"` // messages in handover; the receiver may already have them
+	Owned      int64             `json:"owned,omitempty"`       // stored messages, excluding those being transferred out
+	InHandover int64             `json:"in_handover,omitempty"` // messages being transferred to another ledger, which may already have them
 	// OnBroker reports that some of the route's messages are or were on a remote broker, and
 	// therefore bypassed handovers between ledgers.
 	OnBroker bool `json:"on_broker,omitempty"`
 }
 
-// AuditHandovers describes the handover numbers exchanged with one other ledger. For a sender,
-// Below is the next number and Spans are the unfinished handovers below it. For a receiver, Below
-// is the lowest number not yet received and Spans are the numbers received above it.
+// AuditHandovers describes the handovers between this ledger and one other. A handover transfers a
+// message, and the sender numbers its handovers consecutively. For a sender, Below is the next
+// number and Spans are the unfinished handovers below it. For a receiver, Below is the lowest
+// number not yet received and Spans are the numbers received above it.
 type AuditHandovers struct {
 	Ledger string      `json:"ledger"`
 	Below  uint64      `json:"below"`

@@ -26,9 +26,9 @@ type Route struct {
 	Broker  string `json:"broker"`
 }
 
-// PlacedBroker is a remote broker in a Placement.
+// PlacedBroker is a remote broker in a Placement, the mapping of queues to brokers.
 type PlacedBroker struct {
-	// ID is the permanent identifier under which ledgers store metadata about the broker.
+	// ID is the permanent identifier under which shards store their metadata about the broker.
 	ID string `json:"id"`
 	// Name is the display name.
 	Name    string      `json:"name"`
@@ -101,8 +101,8 @@ type BrokerInfo struct {
 	Kind     string      `json:"kind"`
 	State    BrokerState `json:"state"`
 	Address  string      `json:"address,omitempty"`  // location without credentials
-	Replaced bool        `json:"replaced,omitempty"` // see PlacedBroker
-	Routes   []string    `json:"routes,omitempty"`   // patterns; "**" for the default adapter
+	Replaced bool        `json:"replaced,omitempty"` // no longer in the configuration; retired once empty
+	Routes   []string    `json:"routes,omitempty"`   // name patterns routed to the broker; "**" for the default broker
 	// UnavailableReason explains why the broker cannot be used. Since is the start of the outage.
 	UnavailableReason string    `json:"unavailable_reason,omitempty"`
 	Since             time.Time `json:"since,omitzero"`
@@ -118,9 +118,9 @@ type BrokerInfo struct {
 	// PendingOps is the number of unconfirmed publishes plus the number of queues that remain to be
 	// unbound from their topics.
 	PendingOps int64 `json:"pending_ops,omitempty"`
-	// UnreconciledQueues is the number of queues whose counters do not confirm that the broker
-	// is empty, and Missing their confirmed shortfall. Both block retirement. They are set
-	// only for a draining broker that reads empty.
+	// UnreconciledQueues is the number of queues whose counters do not confirm that the broker is
+	// empty. Missing is the number of their messages confirmed as lost. Either prevents the broker
+	// from being retired. They are set only for a draining broker that reports no messages.
 	UnreconciledQueues int   `json:"unreconciled_queues,omitempty"`
 	Missing            int64 `json:"missing,omitempty"`
 	// Warnings describe broker settings, changed while the mesh was running, that can lose, delay

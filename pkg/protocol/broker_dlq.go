@@ -1,7 +1,7 @@
 package protocol
 
 // Verbs under SubjectRouterShard for dead letters on remote brokers. The DLQ service uses them to
-// list, show, redrive and discard dead letters that are not in its own ledgers. They have no
+// list, show, redrive and discard dead letters that it does not store itself. They have no
 // responders if the mesh has no remote broker.
 const (
 	// VerbDLQList lists dead letters: BrokerDLQListRequest → BrokerDLQPage.
@@ -18,8 +18,8 @@ type BrokerDLQListRequest struct {
 	Topic     string `json:"topic,omitempty"`
 	Execution string `json:"execution,omitempty"`
 	MessageID string `json:"message_id,omitempty"`
-	// CachedOnly looks for MessageID only at its cached location. A full search reads every dead
-	// letter.
+	// CachedOnly looks for MessageID only where the router last saw it. Otherwise the search may
+	// read every dead letter.
 	CachedOnly bool `json:"cached_only,omitempty"`
 	// Limit is the maximum number of dead letters read from each queue. With 0, only the total is
 	// returned.
@@ -37,10 +37,11 @@ type BrokerDLQListRequest struct {
 type BrokerDLQPage struct {
 	DeadLetters []DeadLetter `json:"dead_letters"`
 	Total       int64        `json:"total"`
-	// Order holds each dead letter's sort key in Unix nanoseconds: its last failure time, or that
-	// of a dead letter ahead of it in its queue.
+	// Order holds each dead letter's sort key in Unix nanoseconds. The key is its last failure
+	// time, or that of a dead letter ahead of it in its queue, so that sorting preserves the
+	// queue's order.
 	Order []int64 `json:"order,omitempty"`
-	// UnavailableBrokers is described in DLQPage.
+	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 }
 
@@ -50,9 +51,9 @@ type BrokerDLQPage struct {
 type BrokerDLQOpRequest struct {
 	Action     string `json:"action"` // redrive or discard
 	MessageID  string `json:"message_id,omitempty"`
-	CachedOnly bool   `json:"cached_only,omitempty"` // as in BrokerDLQListRequest
+	CachedOnly bool   `json:"cached_only,omitempty"` // look for MessageID only where the router last saw it
 	Queue      string `json:"queue,omitempty"`
 	Topic      string `json:"topic,omitempty"`
 	Execution  string `json:"execution,omitempty"`
-	Actor      string `json:"actor,omitempty"` // as in DLQOpRequest
+	Actor      string `json:"actor,omitempty"` // requester, recorded in the history of redriven messages
 }

@@ -9,8 +9,8 @@ import (
 // one document, together with its history.
 type Config struct {
 	Adapter               Adapter                    `json:"adapter"`
-	SubscriberRetentionMs int64                      `json:"subscriber_retention_ms"` // see Settings
-	QueueConfigs          map[string]QueueDefinition `json:"queue_configs"`           // named queues
+	SubscriberRetentionMs int64                      `json:"subscriber_retention_ms"` // how long an offline durable subscriber's queue keeps receiving
+	QueueConfigs          map[string]QueueDefinition `json:"queue_configs"`           // job queues, by name
 	RunJobsIn             string                     `json:"run_jobs_in"`             // namespace of the functions that run jobs
 	Observers             ObserverSettings           `json:"observers"`
 	Brokers               map[string]Broker          `json:"brokers,omitempty"` // brokers other than Adapter, by name
@@ -86,8 +86,8 @@ type ConfigEdit struct {
 	Check bool `json:"check,omitempty"`
 	// Purge allows the removal of named queues that hold jobs, and discards those jobs.
 	Purge bool `json:"purge,omitempty"`
-	// Abandon names brokers that may be retired even if they hold messages or are unavailable.
-	// Those that the configuration no longer refers to are retired by this edit.
+	// Abandon names brokers that the mesh may stop using even if they hold messages or are
+	// unavailable. This edit retires each of them that the configuration no longer refers to.
 	Abandon []string `json:"abandon,omitempty"`
 }
 

@@ -5,7 +5,7 @@ import "time"
 // DLQListRequest lists dead letters, oldest first. It selects one queue, the subscribers of a topic
 // or one execution. Without a selector it lists all dead letters.
 type DLQListRequest struct {
-	Queue     string `json:"queue,omitempty"` // as in Subscription
+	Queue     string `json:"queue,omitempty"` // full name, such as /queue/<execution>/<route>
 	Topic     string `json:"topic,omitempty"`
 	Execution string `json:"execution,omitempty"`
 	Offset    int    `json:"offset,omitempty"`
@@ -54,8 +54,8 @@ type DeadLetter struct {
 	// their invalid bytes are replaced with U+FFFD.
 	HeadersBase64 map[string][][]byte `json:"headers_base64,omitempty"`
 	Payload       []byte              `json:"payload,omitempty"` // base64 in JSON
-	// Truncated reports that Payload is only a prefix of the SizeBytes bytes, because an external
-	// producer wrote a message that is too large for a reply.
+	// Truncated reports that Payload is only a prefix of the SizeBytes bytes. This happens if a
+	// program other than Waybill wrote a message to the broker that is too large for a reply.
 	Truncated bool `json:"truncated,omitempty"`
 }
 
@@ -72,7 +72,7 @@ type DeadLetterRef struct {
 }
 
 // DLQExistsReply has one element for each dead letter in a DLQExistsRequest, in the same order. A
-// dead letter that is being handed over still exists.
+// dead letter that is still being transferred to another service counts as existing.
 type DLQExistsReply struct {
 	Exists []bool `json:"exists"`
 }

@@ -10,8 +10,8 @@ import (
 	"strings"
 )
 
-// QueueDefinition configures a named queue. Its limits apply across the whole mesh.
-// DefaultQueueDefinition returns the defaults.
+// QueueDefinition configures a named queue, a queue of jobs addressed to functions. Its limits
+// apply across the whole mesh. DefaultQueueDefinition returns the defaults.
 type QueueDefinition struct {
 	// Type is TypeStandard or TypeFIFO. A FIFO queue runs the jobs of each group in order, one at a
 	// time.
@@ -33,7 +33,8 @@ type QueueDefinition struct {
 	// not poll, and always redelivers jobs that a restart interrupted.
 	PollIntervalMs           int64 `json:"poll_interval_ms,omitempty"`
 	RedeliverOnEngineRestart bool  `json:"redeliver_on_engine_restart,omitempty"`
-	// OnDeadLetter applies to TypeFIFO. The default is DeadLetterContinue.
+	// OnDeadLetter sets what happens to the rest of a FIFO group when one of its jobs is
+	// dead-lettered. The default is DeadLetterContinue.
 	OnDeadLetter OnDeadLetter `json:"on_dead_letter,omitempty"`
 }
 

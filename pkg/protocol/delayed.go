@@ -5,7 +5,7 @@ import "time"
 // DelayedListRequest lists delayed messages in order of due time. It selects one queue, the
 // subscribers of a topic or one execution. Without a selector it lists all delayed messages.
 type DelayedListRequest struct {
-	Queue     string `json:"queue,omitempty"` // as in Subscription
+	Queue     string `json:"queue,omitempty"` // full name, such as /queue/<execution>/<route>
 	Topic     string `json:"topic,omitempty"`
 	Execution string `json:"execution,omitempty"`
 	// After is DelayedPage.Next from the previous page.
@@ -19,7 +19,7 @@ type DelayedPage struct {
 	Messages []DelayedMessage `json:"messages"`
 	Total    int64            `json:"total"` // delayed messages on all pages
 	Next     string           `json:"next,omitempty"`
-	// UnavailableBrokers is described in DLQPage.
+	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 }
 
@@ -59,13 +59,13 @@ type DelayedOpRequest struct {
 	Topic     string `json:"topic,omitempty"`
 	Execution string `json:"execution,omitempty"`
 	All       bool   `json:"all,omitempty"`
-	Actor     string `json:"actor,omitempty"` // requester, as in DLQOpRequest
+	Actor     string `json:"actor,omitempty"` // identifies the requester in message histories
 }
 
 // DelayedOpReply gives the number of messages that were released or canceled. A count of 0 is not
 // an error.
 type DelayedOpReply struct {
 	Count int64 `json:"count"`
-	// UnavailableBrokers is described in DLQOpReply.
+	// UnavailableBrokers lists the brokers that could not be queried, each with the reason.
 	UnavailableBrokers []string `json:"unavailable_brokers,omitempty"`
 }

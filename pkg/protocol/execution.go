@@ -2,7 +2,8 @@ package protocol
 
 import "time"
 
-// ExecutionState is the lifecycle state of an execution.
+// ExecutionState is the lifecycle state of an execution: one run of a pipeline, with its own
+// queues.
 type ExecutionState string
 
 // Execution states. An execution that was never closed is open and has no stored record.
@@ -79,7 +80,7 @@ type ExecutionCounts struct {
 	InFlight      int64  `json:"in_flight"`
 	Delayed       int64  `json:"delayed"`
 	Dead          int64  `json:"dead"`
-	PartialReason string `json:"partial_reason,omitempty"` // as in QueueInfo
+	PartialReason string `json:"partial_reason,omitempty"` // set if an unavailable broker makes the counts incomplete
 	InHandover    int64  `json:"in_handover"`
 	Bytes         int64  `json:"bytes"`
 	Consumers     int64  `json:"consumers"`
@@ -96,10 +97,10 @@ type CloseRequest struct {
 
 // CloseReply describes an execution's remaining contents in one shard.
 type CloseReply struct {
-	Live    int64  `json:"live"`    // messages, including those in handover
+	Live    int64  `json:"live"`    // messages, including those being transferred to another service
 	Queues  int64  `json:"queues"`  // queues not yet deleted
-	Arrived uint64 `json:"arrived"` // messages received since the ledger opened or the execution closed
-	Epoch   uint64 `json:"epoch"`   // the ledger's epoch
+	Arrived uint64 `json:"arrived"` // messages received since the shard was loaded or the execution closed
+	Epoch   uint64 `json:"epoch"`   // epoch of the shard's owner
 	// PartialReason, if set, explains why the number of messages is unknown. Live is then at least
 	// 1.
 	PartialReason string `json:"partial_reason,omitempty"`

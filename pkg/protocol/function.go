@@ -20,8 +20,9 @@ const (
 	FunctionWorkersList   = "engine::workers::list"       // WorkersListRequest → WorkersList
 )
 
-// Reserved function IDs. Calling them fails with FORBIDDEN. Observers of a feed receive an event
-// for each change. FunctionOnEngineChange is internal to the mesh.
+// Reserved function IDs. Calling them fails with FORBIDDEN. The two feeds can be subscribed to
+// instead, and send an event whenever the functions or workers change. FunctionOnEngineChange is
+// internal to the mesh.
 const (
 	FeedFunctions          = "engine::on-functions-changed" // FunctionsEvent
 	FeedWorkers            = "engine::on-workers-changed"   // WorkersEvent
@@ -41,7 +42,8 @@ const (
 	ProviderWorker = "queue-engine"
 )
 
-// BrokerBuiltin is the name of the default broker, which stores messages in the mesh's own ledgers.
+// BrokerBuiltin is the name of the default broker, which stores messages in the mesh's own
+// JetStream logs.
 const BrokerBuiltin = "builtin"
 
 // ProjectFunctions returns the IDs of the built-in functions that are available in every namespace.
@@ -81,7 +83,7 @@ var reservedFunctions = func() map[string]string {
 // TargetRequest selects a queue or topic. Queue and Topic are synonyms, and exactly one must be
 // set.
 //
-// A bare name selects both the named queue and the subscribers of the topic with that name.
+// A bare name selects both the named (job) queue and the subscribers of the topic with that name.
 // /jobs/NAME and /topic/NAME select only one of the two. A subscriber's queue name or
 // /queue/EXECUTION/ROUTE selects that queue.
 type TargetRequest struct {
@@ -144,7 +146,7 @@ type TopicStats struct {
 	Failed    uint64           `json:"failed"`
 	// DLQUnsupported, if set, explains that the topic's broker does not support dead letters.
 	DLQUnsupported string `json:"dlq_unsupported,omitempty"`
-	// PartialReason, if set, explains why the counts are incomplete. See QueueInfo.
+	// PartialReason is set if the counts are incomplete because a broker is unavailable.
 	PartialReason string `json:"partial_reason,omitempty"`
 }
 
@@ -159,7 +161,7 @@ type DLQTopic struct {
 	Topic      string `json:"topic"`
 	BrokerType string `json:"broker_type"`
 	Messages   int64  `json:"message_count"`
-	// PartialReason, if set, explains why the count is incomplete. See QueueInfo.
+	// PartialReason is set if the count is incomplete because a broker is unavailable.
 	PartialReason string `json:"partial_reason,omitempty"`
 }
 
@@ -215,7 +217,7 @@ type WorkersList struct {
 type ListedWorker struct {
 	Name        string   `json:"name"`
 	Namespace   string   `json:"namespace"`
-	Status      string   `json:"status"`                    // connected
+	Status      string   `json:"status"`                    // always "connected"
 	ConnectedAt int64    `json:"connected_at_ms,omitempty"` // Unix milliseconds; absent for the mesh itself
 	Functions   []string `json:"functions"`                 // function IDs in all namespaces
 	Count       int      `json:"function_count"`

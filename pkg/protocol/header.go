@@ -69,7 +69,8 @@ const (
 	ReplyUnsampled = "~"
 
 	// HeaderTraceparent, HeaderTracestate and HeaderBaggage carry the publisher's W3C Trace Context
-	// and W3C Baggage. They are delivered unchanged, subject to SanitizeTrace.
+	// and W3C Baggage. They are delivered unchanged, except that SanitizeTrace removes malformed or
+	// oversized parts.
 	HeaderTraceparent = "traceparent"
 	HeaderTracestate  = "tracestate"
 	HeaderBaggage     = "baggage"

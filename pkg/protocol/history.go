@@ -31,10 +31,10 @@ type FilteredSubscription struct {
 	Filters      json.RawMessage `json:"filters"`
 }
 
-// History is a log's record of one message in one queue.
+// History is the record of one message in one queue, as found in a ledger (the log of one shard).
 type History struct {
 	Ledger       string    `json:"ledger"`
-	Key          uint64    `json:"key"` // entry key in the ledger
+	Key          uint64    `json:"key"` // identifies the message within the ledger
 	Queue        string    `json:"queue"`
 	PublishedAt  time.Time `json:"published_at"`
 	Publisher    string    `json:"publisher,omitempty"` // self-reported name
@@ -53,11 +53,12 @@ type History struct {
 	Subscription string    `json:"subscription,omitempty"` // subscription of the last failed delivery
 
 	AcceptedAt time.Time `json:"accepted_at,omitzero"` // arrival in this ledger; zero if before the start of the log
-	Dest       string    `json:"dest,omitempty"`       // destination ledger of a handover
+	Dest       string    `json:"dest,omitempty"`       // ledger to which the message was or is being transferred
 	DecidedAt  time.Time `json:"decided_at,omitzero"`
 	EndedAt    time.Time `json:"ended_at,omitzero"` // zero while this ledger owns the message
-	// FinalState is the name of the counter that recorded the message's end. It is empty if the
-	// message was handed over to Dest or the state was not recorded.
+	// FinalState is the name of the counter that recorded the message's end, such as acknowledged
+	// or discarded. It is empty if the message was transferred to Dest or the state was not
+	// recorded.
 	FinalState string `json:"final_state,omitempty"`
 	// Worker and WorkerID identify the worker that acknowledged the message, and TookMs is the time
 	// from delivery to acknowledgment. They are empty if not recorded.
@@ -79,7 +80,7 @@ const (
 	EventAttempt  = "attempt"  // a delivery that was not acknowledged
 	EventRedriven = "redriven" // redriven from the dead-letter queue
 	EventReleased = "released" // released before its due time
-	EventDiverted = "diverted" // dead-lettered because another message in its group was
+	EventDiverted = "diverted" // dead-lettered along with another message of its FIFO group
 
 	EventDeadLettered = "dead_lettered" // moved to the dead-letter queue for HistoryEvent.Reason
 )
@@ -108,7 +109,7 @@ const VerbEntry = "entry"
 
 // EntryRequest reads the current state of a message in a router shard.
 type EntryRequest struct {
-	Key uint64 `json:"key"` // History.Key
+	Key uint64 `json:"key"` // the message's key in the shard, from History.Key
 }
 
 // EntryState is the current state of a message in a router shard.
@@ -127,10 +128,10 @@ const (
 	StateReady      = "ready"      // awaiting its turn and a consumer with capacity
 	StateInFlight   = "in_flight"  // delivered and not yet settled
 	StateDeciding   = "deciding"   // the delivery ended and the next action is pending
-	StateRecovering = "recovering" // awaiting the workers' in-flight reports after a failover
+	StateRecovering = "recovering" // after a failover, waiting for workers to report the deliveries they hold
 	StatePaused     = "paused"     // held in its queue until it is due
 	StateUnreadable = "unreadable"
-	StateInHandover = "in_handover" // being handed over to another service
+	StateInHandover = "in_handover" // being transferred to another service
 	StateDelayed    = "delayed"     // awaiting a retry or scheduled time
 	StateDead       = "dead"
 	StateEnded      = "ended"

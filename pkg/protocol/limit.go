@@ -9,17 +9,18 @@ const (
 	DefaultConcurrency = 10      // concurrent deliveries per subscription
 	DefaultTimeoutMs   = 1800000 // a delivery's time limit on a queue: 30 minutes
 	// DefaultObserverTimeoutMs and MaxObserverTimeoutMs are the default and maximum time limits of
-	// a delivery to an observer.
+	// a delivery to an observer (a durable topic subscriber).
 	DefaultObserverTimeoutMs = 30000
 	MaxObserverTimeoutMs     = DefaultTimeoutMs
-	// DefaultObserverGraceMs and DefaultSubscriberRetentionMs are the defaults for Settings.
+	// DefaultObserverGraceMs is how long a disconnected observer's ID stays reserved by default,
+	// and DefaultSubscriberRetentionMs how long its queue keeps receiving the topic.
 	DefaultObserverGraceMs       = 30000
 	DefaultSubscriberRetentionMs = 30000
 	MaxConcurrency               = 65536
 	MaxMaxRetries                = 1000000
 
 	MaxBackoffCap   = time.Hour // maximum retry delay, unless backoff_ms is larger
-	MaxRedeliveries = 20        // lost workers, or incomplete outcomes, before a message is dead-lettered
+	MaxRedeliveries = 20        // deliveries lost with a worker, or ended without a final outcome, before dead-lettering
 
 	KeepaliveInterval = 5 * time.Second
 	KeepaliveTimeout  = 15 * time.Second // a worker without a keepalive for this long is lost
@@ -39,6 +40,6 @@ const (
 	MaxDedupID        = 512
 )
 
-// SuspectThreshold is the number of lost workers after which a message is suspected
-// of crashing them. A worker receives one suspect at a time.
+// SuspectThreshold is the number of workers that must be lost while handling a message before the
+// message is suspected of crashing them. A worker receives only one such message at a time.
 const SuspectThreshold = 3

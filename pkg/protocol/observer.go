@@ -2,8 +2,8 @@ package protocol
 
 import "time"
 
-// FunctionOnMessage is the reserved function whose observers are topic subscribers. Calling it
-// fails with FORBIDDEN.
+// FunctionOnMessage is a reserved function ID that a subscription can name to become an observer: a
+// topic subscriber with its own durable queue. Calling the function fails with FORBIDDEN.
 const FunctionOnMessage = "queue::on-message"
 
 // DefaultNamespace is the namespace of workers and functions that do not specify one.
@@ -14,7 +14,7 @@ const DefaultNamespace = "default"
 // consumers.
 type ObserversRequest struct {
 	Topic   string `json:"topic,omitempty"`
-	Queue   string `json:"queue,omitempty"` // as in Subscription
+	Queue   string `json:"queue,omitempty"` // full name: <topic>::observer:<id> or <topic>::@<group>
 	Orphans bool   `json:"orphans,omitempty"`
 	After   string `json:"after,omitempty"`
 	Limit   int    `json:"limit,omitempty"`
@@ -33,7 +33,7 @@ type ObserverState string
 // Observer states.
 const (
 	ObserverActive    ObserverState = "active"     // a worker consumes the queue
-	ObserverNotActive ObserverState = "not_active" // workers are connected but draining or OBSERVER_NOT_ACTIVE
+	ObserverNotActive ObserverState = "not_active" // workers are connected, but draining or not serving the target function
 	ObserverRetained  ObserverState = "retained"   // no worker; the queue receives messages until RetainedUntil, or forever
 	ObserverOrphan    ObserverState = "orphan"     // no worker; the queue keeps its backlog, and keeps receiving on a remote broker
 )
@@ -63,7 +63,7 @@ type ObserverOwner struct {
 // messages. It fails with CONFLICT if a worker is still subscribed, and with NOT_FOUND if the
 // observer does not exist.
 type ObserverRemoveRequest struct {
-	Queue string `json:"queue"` // as in Subscription
+	Queue string `json:"queue"` // full name: <topic>::observer:<id> or <topic>::@<group>
 	Actor string `json:"actor,omitempty"`
 }
 

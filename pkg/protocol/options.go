@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// Retention is how long the queue of an offline observer or consumer group keeps receiving its topic:
-// RetentionForever, or a duration such as "0s", "90s" or "24h". The empty value means unset.
+// Retention is how long the queue of an offline observer (durable topic subscriber) or consumer
+// group keeps receiving its topic: RetentionForever, or a duration such as "0s", "90s" or "24h".
+// The empty value means unset.
 type Retention string
 
 // RetentionForever keeps a queue subscribed until an operator removes it.
@@ -28,7 +29,9 @@ func (r Retention) Validate() error {
 
 // Ordering holds the options that determine a queue's delivery order. Zero values mean unset.
 type Ordering struct {
-	// Type is TypeConcurrent or TypeFIFO. Setting it also sets Serial and GroupField, which Tuning describes.
+	// Type is TypeConcurrent or TypeFIFO. Serial treats all messages as one FIFO group, and
+	// GroupField names the payload field that holds the group. When Merge sets Type, it replaces
+	// both.
 	Type         QueueType    `json:"type,omitempty"`
 	Serial       bool         `json:"serial,omitempty"`
 	GroupField   string       `json:"group_field,omitempty"`
@@ -54,8 +57,9 @@ func (s *Subscription) Ordering() Ordering {
 	return Ordering{Type: s.Type, Serial: s.Serial, GroupField: s.GroupField, OnDeadLetter: s.OnDeadLetter, MaxPriority: s.MaxPriority}
 }
 
-// QueueOptions holds the last explicit value of each option that a queue's subscribers share. The values
-// outlive the subscribers. Zero values mean unset; the router resolves them by the queue's broker.
+// QueueOptions holds the last explicit value of each option that a queue's subscribers share. The
+// values outlive the subscribers. Zero values mean unset, in which case the router uses the
+// defaults of the queue's broker.
 type QueueOptions struct {
 	Ordering
 	MaxRetries  int         `json:"max_retries,omitempty"`

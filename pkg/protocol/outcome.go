@@ -9,7 +9,7 @@ const (
 	Failed       Outcome = "failed"       // retry after a delay, or dead-letter if no attempts remain
 	Rejected     Outcome = "rejected"     // the message can never succeed; dead-letter it immediately
 	Cancelled    Outcome = "cancelled"    // requeue without consuming an attempt, as on shutdown
-	Revoked      Outcome = "revoked"      // abandoned after revalidation; only counted as superseded
+	Revoked      Outcome = "revoked"      // the worker found the delivery no longer assigned to it; the message is unaffected
 )
 
 // Non-final outcomes. Like unknown outcomes, they mark the delivery as incomplete, and the message
@@ -33,7 +33,7 @@ type RetryAction string
 // Retry actions.
 const (
 	ActionSettle     RetryAction = "settle"      // remove the message; no further delivery
-	ActionRetryAt    RetryAction = "retry_at"    // hand the message to the retry service until it is due
+	ActionRetryAt    RetryAction = "retry_at"    // transfer the message to the retry service until it is due
 	ActionHold       RetryAction = "hold"        // keep the message in its queue position until it is due
 	ActionDeadLetter RetryAction = "dead_letter" // dead-letter the message
 	ActionReturn     RetryAction = "return"      // redeliver in place when due, without consuming an attempt
@@ -48,8 +48,8 @@ const (
 	ReasonTimeout      Reason = "timeout"       // the last attempt timed out
 	ReasonRejected     Reason = "rejected"      // a handler rejected the message
 	ReasonWorkerLost   Reason = "worker_lost"   // its worker was lost MaxRedeliveries times
-	ReasonIncomplete   Reason = "incomplete"    // MaxRedeliveries deliveries were incomplete
+	ReasonIncomplete   Reason = "incomplete"    // MaxRedeliveries deliveries ended without a final outcome
 	ReasonDiverted     Reason = "diverted"      // an earlier message in its group was dead-lettered; see DeadLetterDivert
 	ReasonBroker       Reason = "broker"        // the broker dead-lettered it under its own limit or policy
-	ReasonListenerGone Reason = "listener_gone" // it was redriven to a listener that no longer exists
+	ReasonListenerGone Reason = "listener_gone" // it was redriven to a non-durable topic subscriber that no longer exists
 )

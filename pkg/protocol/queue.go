@@ -31,13 +31,13 @@ type ShardCoverage struct {
 
 // QueueInfo is one service's view of a queue. Counts from different services can be summed.
 type QueueInfo struct {
-	Queue     string `json:"queue"` // as in Subscription
+	Queue     string `json:"queue"` // full name, such as /queue/<execution>/<route>
 	Execution string `json:"execution,omitempty"`
 	Route     string `json:"route,omitempty"`
-	Topic     string `json:"topic,omitempty"` // set for the queue of an observer, consumer group or listener
-	// DetachedAt is when an observer's or consumer group's queue lost its last consumer. Receiving
-	// reports whether the queue still receives its topic. Unless a consumer returns, it stops at
-	// RetainedUntil.
+	Topic     string `json:"topic,omitempty"` // set for the queue of a topic subscriber
+	// DetachedAt is when the queue of an observer (durable topic subscriber) or consumer group lost
+	// its last consumer. Receiving reports whether the queue still receives its topic. Unless a
+	// consumer returns, it stops at RetainedUntil.
 	DetachedAt    time.Time `json:"detached_at,omitzero"`
 	Receiving     bool      `json:"receiving,omitempty"`
 	RetainedUntil time.Time `json:"retained_until,omitzero"`
@@ -45,14 +45,14 @@ type QueueInfo struct {
 	InFlight      int64     `json:"in_flight"` // delivered and not yet settled
 	Delayed       int64     `json:"delayed"`   // awaiting a retry or scheduled time
 	Dead          int64     `json:"dead"`
-	InHandover    int64     `json:"in_handover"` // being handed over to another service
+	InHandover    int64     `json:"in_handover"` // being transferred to another service
 	// PartialReason is set if a broker that holds messages of the queue is unavailable. Ready,
 	// Delayed and Dead then count only the messages stored in the mesh.
 	PartialReason string `json:"partial_reason,omitempty"`
 	Bytes         int64  `json:"bytes"`
 	Consumers     int    `json:"consumers"`
-	// Retention is the effective retention of an observer's or group's queue.
-	// RetentionDefault reports that no subscriber has set it.
+	// Retention is how long an observer's or group's queue keeps receiving its topic without a
+	// consumer. RetentionDefault reports that no subscriber has set it.
 	Retention        Retention `json:"retention,omitempty"`
 	RetentionDefault bool      `json:"retention_default,omitempty"`
 	// Type is the queue's effective type; empty for TypeConcurrent.
@@ -62,8 +62,8 @@ type QueueInfo struct {
 	Groups        int `json:"groups,omitempty"`
 	HeldGroups    int `json:"held_groups,omitempty"`
 	BlockedGroups int `json:"blocked_groups,omitempty"`
-	// Named is the name of a named queue. Unserved lists up to 100 functions that have jobs but no
-	// worker, those with the most jobs first.
+	// Named is the short name of a job queue, without /jobs/. Unserved lists up to 100 functions
+	// that have jobs but no worker, those with the most jobs first.
 	Named    string             `json:"named,omitempty"`
 	Unserved []UnservedFunction `json:"unserved,omitempty"`
 	// Counters holds the queue's totals since it was first used.
@@ -84,14 +84,14 @@ const (
 	CountDeadLettered      = "dead_lettered"
 	CountRedriven          = "redriven"
 	CountDiscarded         = "discarded"
-	CountSuperseded        = "superseded" // settlements ignored because the delivery was no longer current
-	CountLost              = "lost"       // settlements that could not be recorded
+	CountSuperseded        = "superseded" // outcomes ignored because the delivery had timed out or been reassigned
+	CountLost              = "lost"       // outcomes that could not be recorded
 	CountWorkerLost        = "worker_lost"
 	CountMissed            = "missed" // topic messages not stored for an offline observer whose retention had expired
 	CountRefused           = "refused"
 	CountRequeued          = "requeued"           // deliveries returned by a worker that was shutting down
-	CountHandoversReceived = "handovers_received" // messages received from another ledger
-	CountHandoversSent     = "handovers_sent"     // messages committed for handover to another ledger
+	CountHandoversReceived = "handovers_received" // messages transferred in from another service
+	CountHandoversSent     = "handovers_sent"     // messages committed for transfer to another service
 	CountWrittenOff        = "written_off"        // messages lost from a corrupt log or a remote broker, and accepted by an operator
 	CountDropped           = "dropped"            // discarded messages that a non-durable broker could not deliver in time
 
@@ -112,9 +112,9 @@ type Stats struct {
 	Version  string             `json:"version"`
 	Counters map[string]uint64  `json:"counters"`
 	Gauges   map[string]float64 `json:"gauges"`
-	// Routes holds the queue counters by route, summed over all executions. A key is a route,
-	// <topic>::observer:<id>, <topic>::@<group> or <topic>::listen. Routes beyond MaxStatsRoutes
-	// are summed under OtherRoutes.
+	// Routes holds the queue counters, summed over all executions (pipeline runs). A key is a route
+	// (a queue's name within an execution), <topic>::observer:<id>, <topic>::@<group> or
+	// <topic>::listen. Routes beyond MaxStatsRoutes are summed under OtherRoutes.
 	Routes map[string]map[string]uint64 `json:"routes,omitempty"`
 	// Brokers holds a router's view of the remote brokers, by name. Their messages are also
 	// included in Gauges.

@@ -13,8 +13,8 @@ type DecideItem struct {
 	Outcome    Outcome `json:"outcome"`
 	At         int64   `json:"at"` // end of the delivery, in Unix nanoseconds
 	Attempt    uint32  `json:"attempt"`
-	WorkerLost uint32  `json:"worker_lost,omitempty"` // count before this delivery
-	Incomplete uint32  `json:"incomplete,omitempty"`  // count before this delivery
+	WorkerLost uint32  `json:"worker_lost,omitempty"` // earlier deliveries whose worker was lost
+	Incomplete uint32  `json:"incomplete,omitempty"`  // earlier deliveries that ended without a final outcome
 	MaxRetries int     `json:"max_retries"`
 	BackoffMs  int64   `json:"backoff_ms"`
 	// BackoffType is treated as BackoffExponential if it is empty or unknown.

@@ -1,7 +1,8 @@
 package protocol
 
-// RevalidateRequest checks whether deliveries of one shard are still assigned
-// to a worker. It is sent to SubjectRevalidate and changes no delivery.
+// RevalidateRequest checks whether deliveries of one shard are still assigned to a worker. Each
+// delivery is identified by the last token of its reply subject. The request is sent to
+// SubjectRevalidate and has no side effects.
 type RevalidateRequest struct {
 	WorkerID string   `json:"worker_id"`
 	Tokens   []string `json:"tokens"`

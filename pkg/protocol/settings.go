@@ -5,13 +5,14 @@ import "time"
 // Settings holds mesh-wide options. The registry stores them and sends changes to the routers.
 type Settings struct {
 	Observers ObserverSettings `json:"observers"`
-	// SubscriberRetentionMs is how long the queue of an observer or consumer group keeps receiving
-	// its topic after its last consumer leaves. With 0 it stops immediately. A change affects only
-	// consumers that leave afterwards.
+	// SubscriberRetentionMs is how long the queue of an observer (durable topic subscriber) or
+	// consumer group keeps receiving its topic after its last consumer leaves. With 0 it stops
+	// immediately. A change affects only consumers that leave afterwards.
 	SubscriberRetentionMs int64 `json:"subscriber_retention_ms"`
 	// Revision orders changes. It is 0 if the mesh has never been configured.
 	Revision uint64 `json:"revision,omitempty"`
-	// PlacementRevision is the Placement.Revision that belongs to these settings.
+	// PlacementRevision is the revision of the queue-to-broker mapping (Placement) that belongs to
+	// these settings.
 	PlacementRevision uint64 `json:"placement_revision,omitempty"`
 }
 

@@ -8,8 +8,8 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// These limits add up to DedupWindow, so every attempt to publish one message is
-// either deduplicated or rejected as expired.
+// These limits add up to DedupWindow, the time for which a publish's deduplication ID is
+// remembered. A retried publish is therefore either deduplicated or rejected as expired.
 const (
 	// PublishTTL is how long a publish on a shard subject stays valid after it is sent.
 	PublishTTL = 30 * time.Second

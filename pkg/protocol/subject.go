@@ -28,10 +28,10 @@ const (
 	SubjectShardInfo = Prefix + "router.shards"
 	// SubjectFunction is followed by <namespace>.<function id>.
 	SubjectFunction = Prefix + "fn."
-	// SubjectDeliver is followed by <user>.<subscription id>. For a worker that accepts frames it
-	// is followed by <user>.<worker token>.<subscription id> or <user>.<worker token>.frames.
-	// Workers subscribe to the subjects in RegisterReply.Deliver and RegisteredSubscription.Deliver
-	// instead of building them.
+	// SubjectDeliver is followed by <user>.<subscription id>. For a worker that accepts frames
+	// (batches in one NATS message) it is followed by <user>.<worker token>.<subscription id> or
+	// <user>.<worker token>.frames. Workers subscribe to the subjects in RegisterReply.Deliver and
+	// RegisteredSubscription.Deliver instead of building them.
 	SubjectDeliver = Prefix + "deliver."
 	// DeliverFrames is the last token of the subject for delivery frames (see package frame).
 	DeliverFrames = "frames"
@@ -41,8 +41,8 @@ const (
 	// frames.
 	SubjectOutcome = Prefix + "outcome."
 	OutcomeFrame   = "frame"
-	// SubjectRevalidate is followed by <shard>. The shard's owner replies to a
-	// RevalidateRequest with a RevalidateReply.
+	// SubjectRevalidate is followed by <shard>. Workers use it to check that deliveries are still
+	// assigned to them: RevalidateRequest → RevalidateReply.
 	SubjectRevalidate = Prefix + "revalidate."
 	// SubjectKeepalive is followed by <worker id>. Each worker publishes a Keepalive on it every
 	// KeepaliveInterval. The registry and all routers subscribe.
@@ -137,11 +137,11 @@ const (
 	// VerbDefine sends a named queue's definition to a router shard: ShardDefineRequest →
 	// ShardDefineReply.
 	VerbDefine = "define"
-	// VerbDeleteQueue deletes an observer's queue in a router shard: DeleteQueueRequest →
-	// DeleteQueueReply.
+	// VerbDeleteQueue deletes a durable topic subscriber's queue in a router shard:
+	// DeleteQueueRequest → DeleteQueueReply.
 	VerbDeleteQueue = "delete-queue"
-	// SubjectHandover is followed by <ledger>. It carries a batch of handovers, in the ledger's
-	// binary encoding, to that ledger's owner.
+	// SubjectHandover is followed by <ledger>, the name of a shard's log. It carries a
+	// binary-encoded batch of messages that another service is transferring to that shard's owner.
 	SubjectHandover = Prefix + "handover."
 	// SubjectDLQShard is followed by <shard name>.<verb> and reaches the owner of a DLQ shard. Most
 	// of its verbs are private to the DLQ service.
@@ -160,8 +160,8 @@ const (
 	// SubjectConfigChanged carries a ConfigChanged after each change of the
 	// configuration.
 	SubjectConfigChanged = SubjectEvent + "registry.config"
-	// SubjectLeases is followed by <service>. An instance publishes an empty message on it when it
-	// starts or releases ledgers.
+	// SubjectLeases is followed by <service>. An instance publishes an empty message on it when the
+	// instance starts or gives up shards.
 	SubjectLeases = SubjectEvent + "leases."
 	// SubjectLoad carries a Load from each instance that owns shards, every LoadInterval.
 	SubjectLoad = SubjectEvent + "mesh.load"
@@ -211,5 +211,6 @@ func DLQExistsSubject(ledger string) string {
 	return SubjectDLQShard + ledger + "." + VerbExists
 }
 
-// VerbExists is the verb of DLQExistsSubject.
+// VerbExists checks which of a list of dead letters a DLQ shard holds: DLQExistsRequest →
+// DLQExistsReply.
 const VerbExists = "exists"

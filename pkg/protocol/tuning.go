@@ -11,8 +11,8 @@ const (
 	BackoffFixed       BackoffType = "fixed"       // stays constant
 )
 
-// Tuning holds the options from an observer's queue_config that have no field of their own in
-// SubscriptionSpec.
+// Tuning holds the queue_config options of an observer (a durable topic subscriber) that have no
+// field of their own in SubscriptionSpec.
 type Tuning struct {
 	// BackoffType is empty if unset. The default is BackoffExponential.
 	BackoffType BackoffType `json:"backoff_type,omitempty"`

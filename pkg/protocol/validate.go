@@ -10,8 +10,8 @@ const VerbValidate = "validate"
 // on.
 type ValidateRequest struct {
 	Subscriptions []Subscription `json:"subscriptions"`
-	// Effective requests each subscription's effective policy instead. No subscription is rejected
-	// then.
+	// Effective requests each subscription's effective policy instead of validation. No
+	// subscription is then rejected.
 	Effective bool `json:"effective,omitempty"`
 }
 
@@ -27,12 +27,12 @@ type ValidateReply struct {
 // EffectivePolicy holds the options that apply to a subscription or named queue on its current
 // broker. They can differ from the requested options, because brokers differ in their capabilities.
 type EffectivePolicy struct {
-	Broker      string    `json:"broker,omitempty"` // configured name; empty for builtin
+	Broker      string    `json:"broker,omitempty"` // configured name; empty for the builtin broker
 	Type        QueueType `json:"type,omitempty"`   // empty for TypeConcurrent
 	Concurrency int       `json:"concurrency,omitempty"`
 	MaxRetries  int       `json:"max_retries"`
 	BackoffMs   int64     `json:"backoff_ms"` // 0 if the broker does not delay retries
-	// BackoffType is described in Tuning.
+	// BackoffType is how the retry delay grows. Empty means BackoffExponential.
 	BackoffType BackoffType `json:"backoff_type,omitempty"`
 	// Unsupported describes options that were accepted on a previous broker and that the current
 	// broker would reject.

@@ -18,8 +18,9 @@ const DefaultWebhookTimeoutMs = 30000
 // rotation.
 const WebhookOverlap = 24 * time.Hour
 
-// WebhookSpec configures a webhook that consumes a route of an execution or observes a topic. Zero
-// values take the defaults of SubscriptionSpec unless noted.
+// WebhookSpec configures a webhook. It consumes either a queue, given by Execution and Route, or a
+// topic, through a durable subscription. Zero values take the defaults of SubscriptionSpec unless
+// noted.
 type WebhookSpec struct {
 	URL       string `json:"url"` // http or https
 	Execution string `json:"execution,omitempty"`
@@ -34,7 +35,7 @@ type WebhookSpec struct {
 	MaxRetries  int       `json:"max_retries,omitempty"`
 	BackoffMs   int64     `json:"backoff_ms,omitempty"`
 	TimeoutMs   int64     `json:"timeout_ms,omitempty"` // default DefaultWebhookTimeoutMs
-	Type        QueueType `json:"type,omitempty"`       // queue type
+	Type        QueueType `json:"type,omitempty"`       // delivery order: concurrent or fifo
 	// Retention is how long a topic's queue keeps receiving while no gateway runs the webhook.
 	Retention Retention `json:"retention,omitempty"`
 	// SecretFile names a file in each gateway's secrets directory, with one signing secret per

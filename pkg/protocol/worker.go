@@ -11,7 +11,7 @@ type RegisterRequest struct {
 	WorkerID string `json:"worker_id"` // chosen by the worker; must be unguessable (22 random characters)
 	Name     string `json:"name"`      // display name, such as host/program
 	// Namespace qualifies Name. A restarted worker with the same name and namespace can reclaim its
-	// observers. The default is DefaultNamespace.
+	// observers (durable topic subscriptions). The default is DefaultNamespace.
 	Namespace     string             `json:"namespace,omitempty"`
 	SDK           string             `json:"sdk,omitempty"`
 	Revision      uint64             `json:"revision"` // increases with each request
@@ -42,9 +42,9 @@ const (
 	KindObserve Kind = "observe"
 )
 
-// SubscriptionSpec requests the deliveries of one route of an execution, or of one topic. Zero
-// values mean unset: the queue keeps its QueueOptions, or else uses its broker's defaults.
-// Concurrency is a pointer because 0 pauses the subscription.
+// SubscriptionSpec requests the deliveries of one topic, or of one route (queue name) within an
+// execution (pipeline run). Zero values mean unset: the queue keeps its stored QueueOptions, or
+// else uses its broker's defaults. Concurrency is a pointer because 0 pauses the subscription.
 type SubscriptionSpec struct {
 	Ref string `json:"ref"` // chosen by the worker and unique among its subscriptions
 	// Execution and Route name the queue for KindWork. A topic subscription may set Execution,
@@ -81,13 +81,15 @@ type SubscriptionSpec struct {
 	TimeoutMs   int64           `json:"timeout_ms,omitempty"`
 	// Type is the queue's ordering. The default is TypeConcurrent.
 	Type QueueType `json:"type,omitempty"`
-	// OnDeadLetter applies to TypeFIFO. The default is DeadLetterContinue.
+	// OnDeadLetter sets what happens to the rest of a FIFO group when one of its messages is
+	// dead-lettered. The default is DeadLetterContinue.
 	OnDeadLetter OnDeadLetter `json:"on_dead_letter,omitempty"`
 	// MaxPriority enables priorities. Messages with higher priority are delivered first, and values
 	// above MaxPriority count as MaxPriority. FIFO queues ignore priorities.
 	MaxPriority uint8 `json:"max_priority,omitempty"`
-	// Retention applies to KindObserve. The default is Settings.SubscriberRetentionMs
-	// on builtin and RetentionForever on other durable brokers.
+	// Retention is how long an offline observer's queue keeps receiving its topic. The default is
+	// Settings.SubscriberRetentionMs on the builtin broker and RetentionForever on other durable
+	// brokers.
 	Retention Retention `json:"retention,omitempty"`
 	// Draining stops new deliveries without affecting those in flight.
 	Draining bool `json:"draining,omitempty"`
@@ -175,8 +177,9 @@ type InFlightRequest struct {
 	Frames bool `json:"frames,omitempty"`
 }
 
-// InFlightReport is the reply to InFlightRequest. Running holds the tokens of deliveries whose
-// handlers are running. Completed repeats recent outcomes, which the router may have missed.
+// InFlightReport is the reply to InFlightRequest. Running lists the deliveries whose handlers are
+// running, each by the last token of its reply subject. Completed repeats recent outcomes, which
+// the router may have missed.
 type InFlightReport struct {
 	Running   []string            `json:"running,omitempty"`
 	Completed []CompletedDelivery `json:"completed,omitempty"`
@@ -187,7 +190,7 @@ type CompletedDelivery struct {
 	Token   string  `json:"token"`
 	Outcome Outcome `json:"outcome"`
 	Error   string  `json:"error,omitempty"`
-	// RetryAfterMs is the value of HeaderRetryAfter.
+	// RetryAfterMs is the minimum retry delay that the handler requested after a failure.
 	RetryAfterMs int64 `json:"retry_after_ms,omitempty"`
 }
 

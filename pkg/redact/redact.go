@@ -103,7 +103,8 @@ func maskTail(scheme, tail string) string {
 // copied from redacted output.
 func IsMasked(address string) bool { return maskedPart.MatchString(address) }
 
-// errMalformed contains no example URL, because Writer would mask it.
+// errMalformed replaces an error that could reveal credentials. Its text contains no example URL,
+// because Writer would mask it.
 var errMalformed = errors.New("the URL is malformed or ambiguous: write credentials as user:password@host:port and percent-encode their special characters")
 
 // Error returns a printable form of err, which must be the non-nil result of parsing or

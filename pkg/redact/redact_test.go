@@ -60,7 +60,7 @@ func FuzzURL_NeverShowsPassword(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, infix string) {
 		if strings.Contains(infix, "S3cret") {
-			return // the infix could place it in the host of another list element
+			return // the secret could end up in a host name, which is not masked
 		}
 		for _, prefix := range []string{"", "amqp://", "https://", "nats://a:1,nats://"} {
 			address := prefix + "user:S3cret" + infix + "S3cret@host:1/path?key=S3cret"

@@ -15,6 +15,8 @@ import (
 //	consumer group  iii.<topic>.@<group>.queue
 //	named queue     iii.__fn_queue::<name>.queue
 //
+// An observer is a durable topic subscriber, and a named queue holds jobs.
+//
 // A dead-letter queue ends in .dlq instead of .queue, except that of a named queue, which is
 // iii.__fn_queue::<name>::dlq.queue. Delayed retries are held in <queue>.retry.<milliseconds>.
 //
@@ -56,7 +58,8 @@ func CheckAMQPPrefix(prefix string) error {
 	return CheckQueue(prefix)
 }
 
-// Format implements Strategy.
+// Format returns the RabbitMQ queue or exchange name for n. It returns UNSUPPORTED for a listener
+// (a non-durable topic subscriber).
 func (a AMQP) Format(n Name) (string, error) {
 	if err := n.Check(); err != nil {
 		return "", err
@@ -97,7 +100,8 @@ func (a AMQP) base(n Name) (base, end string) {
 	}
 }
 
-// Parse implements Strategy.
+// Parse converts a RabbitMQ name produced by Format back to a Name. It returns INVALID_NAME for any
+// other name.
 func (a AMQP) Parse(name string) (Name, error) { return parse(a, amqpName, name, a.read) }
 
 func (a AMQP) read(name string) Name {

@@ -1,6 +1,6 @@
-// Package scope isolates executions from each other by naming.
+// Package scope isolates executions (runs of a pipeline) from each other by naming.
 //
-// Concurrent executions of a pipeline use the same routes, so each route of an execution is a
+// Concurrent executions use the same queue names, called routes, so each route of an execution is a
 // separate queue, /queue/<execution>/<route>. A topic, /topic/<topic>, is shared by all executions.
 //
 // The package validates and normalizes names, confines a queue client to one execution (Scoped),

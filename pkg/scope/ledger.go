@@ -11,13 +11,15 @@ import "strings"
 //	listener        <topic>::listen:<subscription>
 //	named queue     /jobs/<name>
 //
-// Dead letters and delayed messages have no separate names. They are stored in other ledgers under
-// their queue's name.
+// An observer is a durable topic subscriber, and a listener is a non-durable one. Dead letters and
+// delayed messages have no separate names. The DLQ and retry services store them under their
+// queue's name.
 type Ledger struct{}
 
 const ledgerName = "the builtin broker"
 
-// Format implements Strategy.
+// Format returns the builtin broker's name for n. It returns UNSUPPORTED for a dead-letter or retry
+// queue.
 func (Ledger) Format(n Name) (string, error) {
 	if err := n.Check(); err != nil {
 		return "", err
@@ -42,7 +44,8 @@ func (Ledger) Format(n Name) (string, error) {
 	}
 }
 
-// Parse implements Strategy.
+// Parse converts a name produced by Format back to a Name. It returns INVALID_NAME for any other
+// name.
 func (l Ledger) Parse(name string) (Name, error) { return parse(l, ledgerName, name, l.read) }
 
 func (Ledger) read(name string) Name {
@@ -66,8 +69,8 @@ func (Ledger) read(name string) Name {
 	return n
 }
 
-// ParseSubscriber parses the ledger name of an observer, consumer group or listener queue. It
-// returns false for any other name.
+// ParseSubscriber parses the name that Ledger gives to an observer, consumer group or listener
+// queue. It returns false for any other name.
 func ParseSubscriber(queue string) (Name, bool) {
 	if !strings.Contains(queue, memberSeparator) {
 		return Name{}, false

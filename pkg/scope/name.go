@@ -57,7 +57,8 @@ func CheckRoute(route string) error { return routeGrammar.check(route) }
 func CheckQueue(name string) error { return queueGrammar.check(name) }
 
 // CheckTopic validates a topic by the rules of CheckRoute, except that tokens may contain single
-// colons. No token may begin with "observer:", which is reserved for observer queues.
+// colons. No token may begin with "observer:", which is reserved for the queues of observers
+// (durable topic subscribers).
 func CheckTopic(topic string) error {
 	if err := topicGrammar.check(topic); err != nil {
 		return err

@@ -12,8 +12,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// pieces are the fragments of adversarial names. They include every marker that has a meaning to a
-// strategy or broker.
+// pieces are the fragments from which adversarial names are generated. They include every prefix,
+// suffix and separator that is special in a broker's names.
 var pieces = []string{
 	"a", "B", "0", "_", "-", "x1", "dlq", "DLQ", "retry", "5", "queue", "topic", "iii", "group", "observer", "observer:x",
 	"observer:", "-dlq", ".dlq", ".retry.5", ".retry.", ".queue", "partition-0", "-partition-7", "exchange",

@@ -16,6 +16,8 @@ import (
 //	consumer group  group:<topic>@<group>
 //	named queue     jobs:<name>
 //
+// An observer is a durable topic subscriber, and a named queue holds jobs.
+//
 // A dead-letter topic has the suffix -dlq. Delayed retries stay in the queue itself.
 //
 // Pulsar treats a topic that contains -partition- as a partition of another topic, so that string
@@ -54,7 +56,8 @@ func NewPulsar(tenant, namespace string) (Pulsar, error) {
 	return Pulsar{prefix: "persistent://" + tenant + "/" + namespace + "/"}, firstError(CheckToken(tenant), CheckToken(namespace))
 }
 
-// Format implements Strategy.
+// Format returns the Pulsar topic for n. It returns UNSUPPORTED for a retry queue or a listener (a
+// non-durable topic subscriber).
 func (p Pulsar) Format(n Name) (string, error) {
 	if err := n.Check(); err != nil {
 		return "", err
@@ -87,7 +90,8 @@ func pulsarLocal(n Name) string {
 	}
 }
 
-// Parse implements Strategy.
+// Parse converts a Pulsar topic produced by Format back to a Name. It returns INVALID_NAME for any
+// other name.
 func (p Pulsar) Parse(name string) (Name, error) { return parse(p, pulsarName, name, p.read) }
 
 func (p Pulsar) read(name string) Name {

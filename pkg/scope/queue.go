@@ -10,12 +10,12 @@ import (
 const (
 	QueuePrefix = "/queue/"
 	TopicPrefix = "/topic/"
-	JobsPrefix  = "/jobs/" // named queues
+	JobsPrefix  = "/jobs/" // named queues, which hold jobs
 )
 
-// Route normalizes name to a bare route of execution. It accepts <route>, /queue/<route> and
-// /queue/<execution>/<route>, so that a prefix is never applied twice. It returns INVALID_NAME for
-// an invalid name or another execution's queue.
+// Route normalizes name to a route: the unprefixed name of a queue within an execution (a pipeline
+// run). It accepts <route>, /queue/<route> and /queue/<execution>/<route>, so that a prefix is
+// never applied twice. It returns INVALID_NAME for an invalid name or another execution's queue.
 func Route(execution, name string) (string, error) {
 	if err := CheckExecution(execution); err != nil {
 		return "", err

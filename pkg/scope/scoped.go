@@ -22,8 +22,8 @@ type Subscriber struct {
 	Execution string
 }
 
-// ScopedQueue confines a Queue to one execution. It rewrites each route to
-// /queue/<execution>/<route>. Topics (/topic/<topic>) are shared by all executions
+// ScopedQueue confines a Queue to one execution (a pipeline run). It rewrites each route (a bare
+// queue name) to /queue/<execution>/<route>. Topics (/topic/<topic>) are shared by all executions
 // and are not rewritten. It is safe for concurrent use if the Queue is.
 type ScopedQueue[P, R, H, O, S any] struct {
 	queue     Queue[P, R, H, O, S]

@@ -10,6 +10,8 @@ import "strings"
 //	consumer group  /queue/@group/<topic>/<group>
 //	named queue     /queue/@jobs/<name>
 //
+// An observer is a durable topic subscriber, and a named queue holds jobs.
+//
 // A dead-letter queue has the suffix .dlq. Delayed retries are scheduled by the broker in the queue
 // itself.
 type STOMP struct{}
@@ -21,7 +23,8 @@ const (
 	stompJobs     = QueuePrefix + "@jobs/"
 )
 
-// Format implements Strategy.
+// Format returns the Artemis destination for n. It returns UNSUPPORTED for a retry queue or a
+// listener (a non-durable topic subscriber).
 func (STOMP) Format(n Name) (string, error) {
 	if err := n.Check(); err != nil {
 		return "", err
@@ -50,7 +53,8 @@ func (STOMP) Format(n Name) (string, error) {
 	}
 }
 
-// Parse implements Strategy.
+// Parse converts an Artemis destination produced by Format back to a Name. It returns INVALID_NAME
+// for any other name.
 func (s STOMP) Parse(name string) (Name, error) { return parse(s, stompName, name, s.read) }
 
 func (STOMP) read(name string) Name {

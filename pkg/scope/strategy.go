@@ -12,12 +12,12 @@ type Kind string
 
 // Kinds of names.
 const (
-	KindQueue    Kind = "queue"    // a route of an execution
+	KindQueue    Kind = "queue"    // a queue (route) of one pipeline run (execution)
 	KindTopic    Kind = "topic"    // a topic
-	KindObserver Kind = "observer" // an observer's queue
+	KindObserver Kind = "observer" // a durable topic subscriber's queue
 	KindGroup    Kind = "group"    // a consumer group's shared queue
-	KindListener Kind = "listener" // a listener's non-durable queue
-	KindJobs     Kind = "jobs"     // a named queue, shared by all executions
+	KindListener Kind = "listener" // a non-durable topic subscriber's queue
+	KindJobs     Kind = "jobs"     // a named queue of jobs, shared by all executions
 )
 
 // Name identifies a queue, a topic, or a queue's dead-letter or retry queue, independently of the
@@ -136,7 +136,7 @@ const (
 	observerPrefix  = "observer:"
 	groupPrefix     = "@"
 	listenerPrefix  = "listen:"
-	memberSeparator = "::" // separates the topic from the subscriber in a ledger name
+	memberSeparator = "::" // separates the topic from the subscriber on the builtin broker
 )
 
 // parse decodes a broker name with read and accepts it only if Format reproduces it exactly.
@@ -172,7 +172,7 @@ func unsupported(broker, feature string) error {
 	return protocol.Errorf(protocol.CodeUnsupported, "%s has no separate queue for %s", broker, feature)
 }
 
-// cutMember splits s at mark into a topic and a member.
+// cutMember splits s at mark into a topic and the id or group name of its subscriber.
 func cutMember(kind Kind, s, mark string) (Name, bool) {
 	topic, member, found := strings.Cut(s, mark)
 	return Name{Kind: kind, Topic: topic, Member: member}, found

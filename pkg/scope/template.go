@@ -2,9 +2,9 @@ package scope
 
 import "strings"
 
-// Template returns a ledger queue name without its execution or listener id. The result is the
-// route for an execution's queue, <topic>::listen for a listener's queue, and the unchanged name
-// for any other queue.
+// Template removes the short-lived id from a full queue name, so that related queues can be
+// grouped. It returns <route> for /queue/<execution>/<route>, <topic>::listen for
+// <topic>::listen:<id>, and any other name unchanged.
 func Template(queue string) string {
 	if rest, ok := strings.CutPrefix(queue, QueuePrefix); ok {
 		_, route, _ := strings.Cut(rest, "/")

@@ -27,14 +27,14 @@ func newBufferedSpan(span trace.Span) *bufferedSpan {
 	return &bufferedSpan{Span: span, attributes: attributePool.Get().(*[]attribute.KeyValue)} //nolint:errcheck,forcetypeassert // nothing else is put there
 }
 
-// SetAttributes implements trace.Span.
+// SetAttributes buffers the attributes until End.
 func (p *bufferedSpan) SetAttributes(more ...attribute.KeyValue) {
 	if p.attributes != nil {
 		*p.attributes = append(*p.attributes, more...)
 	}
 }
 
-// End implements trace.Span.
+// End sets the buffered attributes on the underlying span and ends it.
 func (p *bufferedSpan) End(options ...trace.SpanEndOption) {
 	all := p.attributes
 	if all == nil {

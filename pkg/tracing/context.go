@@ -192,10 +192,10 @@ func traceparent(sc trace.SpanContext) string {
 	return string(b[:])
 }
 
-// refBytes is the size of an encoded span reference in a ledger's Meta.Spans.
+// refBytes is the size of a span reference encoded by Ref.
 const refBytes = 24
 
-// Ref encodes the trace id and span id of sc for storage in a ledger.
+// Ref encodes the trace id and span id of sc, so that they can be stored with a message.
 func Ref(sc trace.SpanContext) string {
 	id, span := sc.TraceID(), sc.SpanID()
 	return string(append(id[:], span[:]...))

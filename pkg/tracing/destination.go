@@ -25,8 +25,8 @@ func newDestination(name string, attributes ...attribute.KeyValue) *Destination 
 // executionTemplate replaces the execution id in span names.
 const executionTemplate = "{execution}"
 
-// NewDestination returns the Destination for a ledger queue name, or for a topic with
-// scope.TopicPrefix.
+// NewDestination returns the Destination for a full queue name, such as /queue/<execution>/<route>,
+// or for /topic/<topic>.
 func NewDestination(queue string) *Destination {
 	if n, ok := scope.ParseSubscriber(queue); ok {
 		return subscriberDestination(n)

@@ -164,7 +164,8 @@ func EndPublish(span trace.Span, id string, err error) {
 }
 
 // Deliver starts the span of an attempt. headers must carry a sampled trace. The span links to the
-// publish and to spans, the references stored in the ledger.
+// publish and to the earlier spans in spans, a concatenation of Ref results that is stored with the
+// message.
 func (t *Tracer) Deliver(headers map[string][]string, spans string, at *Destination, m Message) trace.Span {
 	parent := Parent(headers)
 	links := []trace.Link{{SpanContext: parent}}
@@ -258,7 +259,7 @@ func EndAdmin(span trace.Span, count int64, err error) {
 }
 
 // RecordAdmin records a redrive or discard of one message as a child of action. It returns the span
-// references to store in the ledger, so that later spans link to both the failure and this
+// references to store with the message, so that later spans link to both the failure and this
 // operation.
 func (t *Tracer) RecordAdmin(action trace.SpanContext, name, spans string, at *Destination, m Message) string {
 	o := adminOperations[name]

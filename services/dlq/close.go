@@ -32,10 +32,12 @@ func (d *dlqShard) Purge(execution string) {
 // KnownQueues yields no queues, because the shard tracks only queues that are in its ledger.
 func (d *dlqShard) KnownQueues() iter.Seq[string] { return func(func(string) bool) {} }
 
-// DeleteQueue always reports true, because the shard's state for a queue is deleted with the ledger's.
+// DeleteQueue always reports true. The shard stores its per-queue state in the ledger's queue, so
+// it has nothing else to delete.
 func (d *dlqShard) DeleteQueue(string) bool { return true }
 
-// discard permanently deletes a dead letter and reports whether the deletion was staged.
+// discard adds the permanent deletion of a dead letter to the next ledger commit and reports
+// whether it was added.
 func (d *dlqShard) discard(e *ledger.Entry, tag any) bool {
 	if !d.ledger.Settle(e, ledger.Discarded, tag) {
 		return false

@@ -16,7 +16,7 @@ type deadLetter struct {
 	entry    *ledger.Entry
 	failedAt int64 // time of the last failure, in Unix nanoseconds
 	id       protocol.MessageID
-	next     *deadLetter // the same message's dead letter in another queue or generation
+	next     *deadLetter // next dead letter with the same message id, such as one in another queue
 	removed  bool        // redriven or discarded
 }
 

@@ -48,7 +48,7 @@ func (s *Service) list(ctx context.Context, q protocol.DLQListRequest) (protocol
 	}
 	refs, total, err := s.findRefs(ctx, q)
 	if err == nil && total == 0 {
-		err = remoteErr // the broker has no DLQ, and no dead letters predate the migration to it
+		err = remoteErr // keep UNSUPPORTED: the broker has no DLQ, and the DLQ shards hold no older dead letters
 	}
 	if err != nil {
 		return protocol.DLQPage{}, err
@@ -155,8 +155,8 @@ func (s *Service) readRefs(ctx context.Context, refs []deadLetterRef, payloads b
 	return merge(refs, read), nil
 }
 
-// merge arranges the shards' replies in the order of refs. It stops when a truncated reply is
-// exhausted or the page is full.
+// merge arranges the shards' replies in the order of refs. It stops when the page is full, or when
+// the next dead letter was cut from its shard's reply by the size limit.
 func merge(refs []deadLetterRef, read []readReply) []protocol.DeadLetter {
 	page := []protocol.DeadLetter{}
 	remaining := maxPageBytes

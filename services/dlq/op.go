@@ -18,8 +18,9 @@ import (
 // while letting list and show requests run between batches.
 const batchSize = 8192
 
-// applyBatch redrives or discards one batch. A dead letter leaves the index when its operation is
-// staged, so only one of several concurrent operations applies to it.
+// applyBatch redrives or discards one batch. A dead letter leaves the index as soon as its
+// operation is staged (added to the shard's next ledger commit), so only one of several concurrent
+// operations applies to it.
 func (d *dlqShard) applyBatch(s shardhost.AdminBatch, by trace.SpanContext, respond func(shardhost.AdminBatchResult)) {
 	if s.Until == 0 {
 		s.Until = d.newest
@@ -64,7 +65,8 @@ func (d *dlqShard) selectBatch(s shardhost.AdminBatch) (letters []*deadLetter, r
 	return letters, refused, false
 }
 
-// stageOp stages the redrive or discard of a dead letter and reports whether it was staged.
+// stageOp adds the redrive or discard of a dead letter to the next ledger commit and reports
+// whether it was added.
 func (d *dlqShard) stageOp(l *deadLetter, s shardhost.AdminBatch, by trace.SpanContext, b *shardhost.BatchTracker) bool {
 	e := l.entry
 	d.remove(l)
@@ -82,8 +84,8 @@ func (d *dlqShard) stageOp(l *deadLetter, s shardhost.AdminBatch, by trace.SpanC
 	return staged
 }
 
-// redriveMeta returns the metadata of a redriven message: the next generation, the first attempt
-// and no failure.
+// redriveMeta returns the metadata of a redriven message: Generation, which counts redrives, is
+// incremented, the attempt is reset to 1 and the failure details are cleared.
 func redriveMeta(e *ledger.Entry, spans string) message.Meta {
 	return message.Meta{Queue: e.Queue.Name, Generation: e.Generation + 1, Attempt: 1, Spans: spans}
 }

@@ -64,8 +64,9 @@ func (d *dlqShard) read(q readRequest, respond func([]*protocol.DeadLetter)) {
 	})
 }
 
-// nextReadBatch returns the longest prefix of keys that fits into one read, at least one key, and
-// the dead letters that still exist for it.
+// nextReadBatch returns the longest prefix of keys that fits into one read, and the dead letters
+// that still exist for that prefix. The prefix includes at least one key, even if its dead letter
+// exceeds maxReadBytes.
 func (d *dlqShard) nextReadBatch(keys []ledger.Key) (first []ledger.Key, found []*deadLetter) {
 	size := 0
 	for i, key := range keys {

@@ -9,15 +9,17 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Dead letters of a remote queue stay on its broker. The router shard that owns the queue reads and
-// modifies them, so requests go to the router shards as well as to the DLQ shards.
+// The dead letters of a queue on a remote broker, such as RabbitMQ, stay on that broker. The router
+// shard that owns the queue reads and modifies them, so requests go to the router shards as well as
+// to the DLQ shards.
 
 // maxOffset limits the offset of a list that includes remote dead letters, because brokers are
 // always read from the start of the queue.
 const maxOffset = 10_000
 
-// remotePage holds dead letters from remote brokers, oldest failure first. The first contiguous
-// items have no gaps between them.
+// remotePage holds dead letters from remote brokers, oldest failure first. items[:contiguous] is
+// complete. After that point, dead letters may be missing because a router shard truncated its
+// reply.
 type remotePage struct {
 	items       []remoteDeadLetter
 	contiguous  int
@@ -40,7 +42,7 @@ func (s *Service) readRemote(ctx context.Context, q protocol.DLQListRequest, lim
 		return remotePage{}, err
 	}
 	var remote remotePage
-	var lastComplete remoteDeadLetter // the earliest item that may be followed by a gap
+	var lastComplete remoteDeadLetter // the earliest of the items that end a truncated reply
 	for i := range replies {
 		a := &replies[i]
 		remote.total += a.Total
@@ -107,8 +109,8 @@ func shortestTruncated(replies []protocol.BrokerDLQPage, limit int) (n int) {
 	return n
 }
 
-// extend appends the new dead letters of more, which starts at offset skip, to a and reports
-// whether a grew.
+// extend appends to page a the dead letters of page more that a does not have yet, and reports
+// whether it appended any. The page more starts at offset skip of the same list.
 func extend(a, more *protocol.BrokerDLQPage, skip, limit int) bool {
 	known := len(a.DeadLetters) - skip
 	if !isTruncated(a, limit) || known < 0 || len(more.DeadLetters) <= known {
@@ -140,8 +142,9 @@ func (s *Service) listMerged(ctx context.Context, q protocol.DLQListRequest) (pr
 	return protocol.DLQPage{DeadLetters: letters, Total: total + remote.total, UnavailableBrokers: remote.unavailable}, err
 }
 
-// mergeRemote merges remote dead letters into refs by failure time. The result ends before the
-// first possible gap in the remote items.
+// mergeRemote merges remote dead letters into refs by failure time. If a truncated reply may have
+// omitted remote dead letters, the result ends before the first position where one could be
+// missing.
 func mergeRemote(refs []deadLetterRef, remote remotePage) []deadLetterRef {
 	for _, l := range remote.items[:remote.contiguous] {
 		refs = append(refs, deadLetterRef{sortKey: sortKey{FailedAt: l.sortTime}, remote: l.DeadLetter})

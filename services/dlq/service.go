@@ -103,8 +103,9 @@ func (s *Service) serve(shard *shardhost.Shard[*dlqShard]) ([]*mesh.Subscription
 	return served.All, served.Err()
 }
 
-// Stop finishes pending requests, commits, and releases the shards to other instances. It waits at
-// most until ctx ends. Later calls wait for the first.
+// Stop finishes pending requests, commits outstanding ledger writes and releases the shards to
+// other instances. It waits at most until ctx ends. Repeated calls wait for the first call to
+// finish.
 func (s *Service) Stop(ctx context.Context) error { return s.host.Stop(ctx) }
 
 // Done returns a channel that is closed when the service has stopped.

@@ -388,7 +388,7 @@ func TestConcurrentOps_ApplyOncePerDeadLetter(t *testing.T) {
 }
 
 // A redrive applies only to the dead letters that existed when it began, even if they fail again
-// while it runs. Each redrive increments the generation.
+// while it runs. Each redrive increments Generation, the message's redrive count.
 func TestRedrive_IgnoresNewDeadLetters(t *testing.T) {
 	m := startMesh(t)
 	const n, rounds = 12, 3
@@ -496,8 +496,8 @@ func TestRedrive_SurvivesFailover(t *testing.T) {
 	}
 }
 
-// The test uses the wire format of shard requests, because instances of other versions send them
-// too.
+// The test builds shard requests in their wire format, because instances that run other versions
+// also send these requests.
 func TestBatches_IgnoreLaterArrivals(t *testing.T) {
 	m := startMesh(t)
 	const n = 30

@@ -46,7 +46,7 @@ func newDLQShard(shards *shardhost.RouterShards, tracer *tracing.Tracer) *dlqSha
 // parent is the topic or execution that a queue belongs to. It is zero for a named queue.
 type parent struct{ topic, execution string }
 
-// queueState is the shard's state for one queue. It is stored in the ledger's queue.
+// queueState is the shard's state for one queue. It is stored in ledger.Queue.OwnerState.
 type queueState struct {
 	index      index
 	parent     parent
@@ -65,7 +65,8 @@ func stateOf(q *ledger.Queue) *queueState {
 // Ledger returns the shard's ledger.
 func (d *dlqShard) Ledger() *ledger.Ledger { return d.ledger }
 
-// InHandover returns the number of the queue's dead letters in handover to its router shard.
+// InHandover returns the number of the queue's redriven dead letters that are still being
+// transferred to the router shard that owns the queue.
 func (d *dlqShard) InHandover(q *ledger.Queue) int64 { return stateOf(q).inHandover }
 
 // Opened builds the indexes from the recovered ledger.
@@ -81,7 +82,7 @@ func (d *dlqShard) Opened(l *ledger.Ledger) {
 		}
 		letters = append(letters, newDeadLetter(e))
 	}
-	slices.SortFunc(letters, compareDeadLetters) // makes every insertion an append
+	slices.SortFunc(letters, compareDeadLetters) // sorted input lets each index insertion append instead of shifting items
 	for _, one := range letters {
 		d.insert(one)
 	}
@@ -106,7 +107,8 @@ func (d *dlqShard) Incoming(m *message.Message, meta *message.Meta) error {
 	return nil
 }
 
-// Committed updates the indexes after a commit and notifies the batch that the commit belongs to.
+// Committed updates the indexes after a ledger commit. If the commit is part of a bulk redrive or
+// discard, Committed also notifies that operation's BatchTracker.
 func (d *dlqShard) Committed(c *ledger.Commit) {
 	for _, e := range c.Entries {
 		switch c.Kind {
@@ -141,7 +143,8 @@ func (d *dlqShard) finishRemoval(e *ledger.Entry) {
 	}
 }
 
-// Tick expires tombstones. Dead letters never expire.
+// Tick expires the records of closed executions and returns the time of the next Tick. Dead letters
+// never expire.
 func (d *dlqShard) Tick(now time.Time) time.Time { return d.closed.Tick(now) }
 
 // Closed does nothing. Pending callers detect the shutdown through the ledger's Done channel.
@@ -172,8 +175,9 @@ func (d *dlqShard) indexesOf(l *deadLetter) []*index {
 	return []*index{&d.all, &slot.index, d.parents[slot.parent]}
 }
 
-// exists reports which of the given dead letters are in the ledger. Pending removals are tracked by
-// message id only, so one counts as present for every queue.
+// exists reports which of the given dead letters are in the ledger, including those whose redrive
+// or discard is still pending. Pending removals are tracked by message id only, so such a dead
+// letter is reported as present whichever queue the request names.
 func (d *dlqShard) exists(q protocol.DLQExistsRequest) protocol.DLQExistsReply {
 	reply := protocol.DLQExistsReply{Exists: make([]bool, len(q.DeadLetters))}
 	for i, name := range q.DeadLetters {

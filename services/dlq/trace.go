@@ -23,8 +23,8 @@ func (d *dlqShard) traceDeadLetter(m *message.Message, meta *message.Meta) {
 		time.Unix(0, meta.LastFailure), meta.Reason)
 }
 
-// traceOp records a span for a redrive or discard as a child of by, and returns the span references
-// for the message's next attempt.
+// traceOp records a span for a redrive or discard, with the span context "by" as its parent. It
+// returns the encoded span references that link the message's next attempt to the trace.
 func (d *dlqShard) traceOp(by trace.SpanContext, action string, e *ledger.Entry) (spans string) {
 	spans, _ = d.ledger.TraceState(e)
 	if d.tracer == nil || spans == "" {

@@ -27,7 +27,8 @@ type sortKeysRequest struct {
 	Limit     int    `json:"limit"` // 0 returns only the counts and bounds
 }
 
-// sortKeysReply is the reply to a sortKeysRequest.
+// sortKeysReply holds one shard's counts and time bounds for the selected dead letters, and the
+// first sort keys at or after the requested time.
 type sortKeysReply struct {
 	Total  int       `json:"total"`
 	Before int       `json:"before"` // number that failed before From

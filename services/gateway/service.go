@@ -38,7 +38,8 @@ const serviceName = "gateway"
 // DefaultListen is the default HTTP listen address.
 const DefaultListen = "127.0.0.1:8000"
 
-// DefaultReconcile is the default interval between background reconciliations.
+// DefaultReconcile is the default interval between background reconciliations, which compare the
+// message counters with the stored messages to detect loss.
 const DefaultReconcile = 5 * time.Minute
 
 // tracerName is the instrumentation scope of the gateway's spans.
@@ -236,8 +237,8 @@ func (s *Service) listen(ctx context.Context, server *http.Server) error {
 // Address returns the bound HTTP address, including the actual port. It is empty before Start.
 func (s *Service) Address() string { return s.address }
 
-// Stop finishes active requests and disconnects. It waits at most until ctx ends. Later calls wait
-// for the first.
+// Stop finishes active requests and disconnects. It waits at most until ctx ends. Repeated calls
+// wait for the first call to finish.
 func (s *Service) Stop(ctx context.Context) error {
 	err := s.stop.Stop(ctx)
 	s.finish(err)

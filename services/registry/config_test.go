@@ -76,8 +76,8 @@ func seeded(t *testing.T, text string) registry.Options {
 	return registry.Options{Config: registry.ConfigOptions{Seed: document, By: "waybill up"}}
 }
 
-// The seed applies only to an unconfigured mesh. Later edits survive a restart with the same seed
-// until they are rolled back.
+// The initial configuration (Seed) applies only to an unconfigured mesh. Later edits survive a
+// restart with the same seed until they are rolled back.
 func TestConfig_SeedEditAndRollback(t *testing.T) {
 	server := meshtest.Server(t)
 	file := `{"subscriber_retention_ms":1000,"queue_configs":{"mail":{"max_retries":7}},"adapter":{"name":"builtin","config":{"save_interval_ms":100}}}`
@@ -120,7 +120,8 @@ func TestConfig_SeedEditAndRollback(t *testing.T) {
 	}
 }
 
-// Startup options do not prevent later seeding, and keys of a newer version survive both.
+// Applying ConfigOptions.Change does not prevent a later Seed from being applied. Unknown keys, as
+// written by a newer version, survive both.
 func TestConfig_PreservesUnknownKeys(t *testing.T) {
 	server := meshtest.Server(t)
 	r := mustStart(t, server, registry.Options{})

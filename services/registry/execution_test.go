@@ -58,7 +58,8 @@ func TestCloseExecution_VisibleToAllRegistries(t *testing.T) {
 	meshtest.Eventually(t, "none is closed", func() bool { return len(closed()) == 0 })
 }
 
-// When a tombstone expires, the execution's subscriptions are restored.
+// When a deleted execution's period of refusing publishes (Options.Tombstone) ends, its
+// subscriptions are restored.
 func TestTombstone_Expires(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{KeepaliveTimeout: time.Minute, Tombstone: 500 * time.Millisecond})

@@ -13,8 +13,8 @@ import (
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
-// observerRequest returns a registration with one observer that is specified by function id and
-// args.
+// observerRequest returns a registration with one observer (a durable topic subscriber) that is
+// specified by function id and args.
 func observerRequest(args string, change ...func(*protocol.SubscriptionSpec)) protocol.RegisterRequest {
 	spec := protocol.SubscriptionSpec{Ref: "r", FunctionID: protocol.FunctionOnMessage, Args: json.RawMessage(args), ObserverID: "a"}
 	for _, f := range change {
@@ -47,7 +47,8 @@ func registerErrorCode(t *testing.T, nc *nats.Conn, h protocol.RegisterRequest) 
 	return protocol.CodeOf(err)
 }
 
-// Workers can neither call nor serve the function. Messages come only from publishes.
+// Workers can neither call nor serve protocol.FunctionOnMessage. Its observers receive messages
+// only from publishes.
 func TestOnMessage_IsPrivate(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})

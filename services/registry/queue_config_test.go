@@ -12,7 +12,8 @@ import (
 	"github.com/waybill-mq/waybill/services/registry"
 )
 
-// withQueueConfig returns a registration of an observer with the given queue_config.
+// withQueueConfig returns a registration of an observer (a durable topic subscriber) with the given
+// queue_config.
 func withQueueConfig(config string, change ...func(*protocol.SubscriptionSpec)) protocol.RegisterRequest {
 	return observerRequest(`{"topic":"news","queue_config":`+config+`}`, change...)
 }

@@ -26,8 +26,8 @@ func namedObserver(worker, name, namespace string) protocol.RegisterRequest {
 	return h
 }
 
-// tryObserve registers a worker and reports whether its observer was accepted. If not, it also
-// returns the error message.
+// tryObserve registers a worker and reports whether its observer (a durable topic subscriber) was
+// accepted. If not, it also returns the error message.
 func tryObserve(t *testing.T, nc *nats.Conn, h protocol.RegisterRequest) (bool, string) {
 	t.Helper()
 	r := register(t, nc, h)
@@ -91,7 +91,7 @@ func TestObserverGrace_IsConfigurable(t *testing.T) {
 	}
 }
 
-// An explicitly removed observer has no grace period.
+// The id of an explicitly removed observer is available to other workers immediately.
 func TestObserverID_FreeAfterUnsubscribe(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})

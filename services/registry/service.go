@@ -1,7 +1,7 @@
 // Package registry implements the registry service. It tracks workers with their subscriptions and
 // functions, and stores the configuration and the closed executions.
 //
-// This package only wires, starts and stops the components under internal.
+// This package only wires, starts and stops the components in its internal directory.
 package registry
 
 import (
@@ -224,8 +224,8 @@ func (s *Service) serve(service *mesh.Service) error {
 	)
 }
 
-// Stop finishes pending requests and disconnects. It waits at most until ctx ends. Later calls wait
-// for the first.
+// Stop finishes pending requests and disconnects. It waits at most until ctx ends. Repeated calls
+// wait for the first call to finish.
 func (s *Service) Stop(ctx context.Context) error {
 	s.once.Do(func() {
 		s.err = s.stop.Stop(ctx)
@@ -251,8 +251,8 @@ func (s *Service) stats(context.Context, protocol.Empty) (protocol.Stats, error)
 	}, nil
 }
 
-// ready reports readiness. All records were read before the endpoint was registered, so only the
-// state of the watch matters.
+// ready reports whether the watch of the worker records is in sync with the bucket. It need not
+// check the initial read, which finished before this endpoint was registered.
 func (s *Service) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
 	r := protocol.Ready{Service: serviceName, Instance: s.o.Instance, Ready: s.workers.InSync()}
 	if !r.Ready {

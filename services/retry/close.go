@@ -28,5 +28,6 @@ func (s *delayQueue) Purge(execution string) {
 // KnownQueues yields no queues, because the shard tracks only queues that are in its ledger.
 func (s *delayQueue) KnownQueues() iter.Seq[string] { return func(func(string) bool) {} }
 
-// DeleteQueue always reports true, because the shard's state for a queue is deleted with the ledger's.
+// DeleteQueue always reports true. The shard stores its per-queue state in the ledger's queue, so
+// it has nothing else to delete.
 func (s *delayQueue) DeleteQueue(string) bool { return true }

@@ -7,8 +7,8 @@ import (
 	"github.com/waybill-mq/waybill/services/retry/policy"
 )
 
-// decide returns the action for each delivery in the request. It is stateless, so a router can
-// repeat a request whose reply was lost.
+// decide returns the action, such as retry or dead-letter, for each delivery in the request. It is
+// stateless, so a router can repeat a request whose reply was lost.
 func decide(_ context.Context, q protocol.DecideRequest) (protocol.DecideReply, error) {
 	supported, err := policy.ParseActions(q.Actions)
 	if err != nil {

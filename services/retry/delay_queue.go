@@ -19,7 +19,7 @@ const (
 	maxSleep = time.Second
 	// Payloads of messages due within readAhead are preloaded, so that the messages are released on
 	// time. A due message that exceeds the read-ahead limits is still released, and its payload is
-	// read during the handover.
+	// read when it is sent to the router shard.
 	readAhead         = 3 * time.Second
 	maxReadAheadCount = 8192
 	maxReadAheadBytes = 16 << 20
@@ -44,7 +44,7 @@ func newDelayQueue(shards *shardhost.RouterShards, tracer *tracing.Tracer) *dela
 	return &delayQueue{shards: shards, tracer: tracer}
 }
 
-// queueState is the shard's state for one queue. It is stored in the ledger's queue.
+// queueState is the shard's state for one queue. It is stored in ledger.Queue.OwnerState.
 type queueState struct{ inHandover int64 }
 
 func stateOf(q *ledger.Queue) *queueState {
@@ -59,7 +59,8 @@ func stateOf(q *ledger.Queue) *queueState {
 // Ledger returns the shard's ledger.
 func (s *delayQueue) Ledger() *ledger.Ledger { return s.ledger }
 
-// InHandover returns the number of the queue's messages in handover to its router shard.
+// InHandover returns the number of the queue's released messages that are still being transferred
+// to the router shard that owns the queue.
 func (s *delayQueue) InHandover(q *ledger.Queue) int64 { return stateOf(q).inHandover }
 
 // Opened builds the heap from the recovered ledger.
@@ -88,8 +89,8 @@ func (s *delayQueue) Handle(calls []shardhost.Call[*delayQueue]) {
 // Incoming accepts every message. The sender enforces retry limits and quotas.
 func (s *delayQueue) Incoming(*message.Message, *message.Meta) error { return nil }
 
-// Committed updates the heap and counts after a commit and notifies the batch that the commit
-// belongs to.
+// Committed updates the heap and counts after a ledger commit. If the commit is part of a bulk
+// release or cancel, Committed also notifies that operation's BatchTracker.
 func (s *delayQueue) Committed(c *ledger.Commit) {
 	switch c.Kind {
 	case ledger.KindAccept:
@@ -117,7 +118,8 @@ func (s *delayQueue) Committed(c *ledger.Commit) {
 	}
 }
 
-// Tick releases due messages, expires tombstones and returns the time of the next Tick.
+// Tick releases due messages, expires the records of closed executions and returns the time of the
+// next Tick.
 func (s *delayQueue) Tick(now time.Time) time.Time {
 	next := s.sendDue(now)
 	if end := s.closed.Tick(now); next.IsZero() || !end.IsZero() && end.Before(next) {
@@ -155,8 +157,9 @@ func (s *delayQueue) takeDue(now int64) *ledger.Entry {
 	return nil
 }
 
-// release stages the handover of a message to its router shard, where it is ready immediately. It
-// returns false if the message has already left.
+// release adds to the next ledger commit the transfer of a message to its router shard, where it
+// can be delivered immediately. It returns false if the message has already been released or
+// deleted.
 func (s *delayQueue) release(e *ledger.Entry, tag any) bool {
 	return s.send(e, s.ledger.Meta(e), tag)
 }
@@ -226,8 +229,8 @@ func earlier(a, b time.Time) time.Time {
 	return b
 }
 
-// Loaded passes a message read from the log to the callers waiting for it. A preloaded message has
-// none; it stays in the payload cache for the handover.
+// Loaded passes a message read from the log to the callers waiting for it. No caller waits for a
+// preloaded message, which stays in the payload cache until it is sent to the router shard.
 func (s *delayQueue) Loaded(e *ledger.Entry, m *message.Message, meta message.Meta, err error) {
 	s.reader.Loaded(e, m, meta, err)
 }

@@ -248,8 +248,8 @@ func (s *Service) list(ctx context.Context, q protocol.DelayedListRequest) (prot
 	return page, err
 }
 
-// merge merges the shards' sorted replies into page. It stops when a truncated reply is exhausted
-// or the page is full.
+// merge merges the shards' sorted replies into page. It stops when the page is full, or after the
+// last message of a truncated reply, because that shard's omitted messages might come next.
 func merge(page *protocol.DelayedPage, rows []listReply, limit int) {
 	remaining := maxPageBytes
 	for {

@@ -39,8 +39,9 @@ func handleOp(ctx context.Context, shard *shardhost.Shard[*delayQueue], s shardh
 	return shardhost.Await(ctx, shard, func(queue *delayQueue, respond func(shardhost.AdminBatchResult)) { queue.applyBatch(s, respond) })
 }
 
-// applyBatch releases or cancels one batch. A message leaves the heap when its record is staged, so
-// concurrent operations and the timer cannot process it twice.
+// applyBatch releases or cancels one batch. A message leaves the heap as soon as its operation is
+// added to the shard's next ledger commit, so concurrent operations and the timer cannot process it
+// twice.
 func (s *delayQueue) applyBatch(step shardhost.AdminBatch, respond func(shardhost.AdminBatchResult)) {
 	if step.Until == 0 {
 		step.Until = s.newest
@@ -64,7 +65,8 @@ func (s *delayQueue) releaseEarly(e *ledger.Entry, by string, tag any) bool {
 	return s.send(e, meta, tag)
 }
 
-// discard permanently deletes a delayed message and reports whether the deletion was staged.
+// discard adds the permanent deletion of a delayed message to the next ledger commit and reports
+// whether it was added.
 func (s *delayQueue) discard(e *ledger.Entry, tag any) bool {
 	if !s.ledger.Settle(e, ledger.Discarded, tag) {
 		return false
@@ -102,8 +104,9 @@ func (s *Service) applyOp(ctx context.Context, op string, q protocol.DelayedOpRe
 	if err != nil || !known {
 		return protocol.DelayedOpReply{}, err
 	}
-	// Routers go first: a FIFO message released from here could fail, pause there and be
-	// released a second time.
+	// Router shards hold failed FIFO messages during their backoff, so apply the operation there
+	// first. Otherwise a FIFO message released by a retry shard could fail, be held by a router
+	// shard, and be released again by this same operation.
 	paused, pausedErr := s.applyToPaused(ctx, first)
 	done, err := shardhost.RunAdminOp(ctx, s.host, opRPC, first)
 	done.Count += paused

@@ -9,10 +9,12 @@ import (
 	"github.com/waybill-mq/waybill/internal/shardhost"
 )
 
-// routerTimeout bounds a request for paused messages, in case a router hangs.
+// routerTimeout limits a request for paused messages, in case a router hangs. A paused message is a
+// delayed message that a router shard holds itself instead of the retry service, such as a failed
+// FIFO message during its backoff.
 const routerTimeout = 20 * time.Second
 
-// listPaused returns one page per router shard of the delayed messages that it holds.
+// listPaused returns one page of paused messages from each router shard.
 func (s *Service) listPaused(ctx context.Context, q listRequest) ([]listReply, error) {
 	ctx, stop := context.WithTimeout(ctx, routerTimeout)
 	defer stop()

@@ -9,8 +9,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Delayed messages of a remote queue stay on its broker. The router shard that owns the queue reads
-// and modifies them, so requests go to the router shards as well as to the retry shards.
+// The delayed messages of a queue on a remote broker, such as RabbitMQ, stay on that broker. The
+// router shard that owns the queue reads and modifies them, so requests go to the router shards as
+// well as to the retry shards.
 
 // addRemote adds the delayed messages on remote brokers to the page's total. On the last page it
 // also lists them, up to limit.

@@ -1,5 +1,5 @@
-// Package retry implements the retry service. It decides the action for unacknowledged deliveries
-// and stores delayed messages until they are due.
+// Package retry implements the retry service. It decides whether a message is retried, requeued or
+// dead-lettered after an unacknowledged delivery, and stores delayed messages until they are due.
 package retry
 
 import (
@@ -101,8 +101,9 @@ func (s *Service) serve(shard *shardhost.Shard[*delayQueue]) ([]*mesh.Subscripti
 	return served.All, served.Err()
 }
 
-// Stop finishes pending requests, commits, and releases the shards to other instances. It waits at
-// most until ctx ends. Later calls wait for the first.
+// Stop finishes pending requests, commits outstanding ledger writes and releases the shards to
+// other instances. It waits at most until ctx ends. Repeated calls wait for the first call to
+// finish.
 func (s *Service) Stop(ctx context.Context) error { return s.host.Stop(ctx) }
 
 // Done returns a channel that is closed when the service has stopped.

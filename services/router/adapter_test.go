@@ -9,8 +9,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router"
 )
 
-// Running jobs in the worker's namespace requires the function info endpoint. Without it, Start
-// fails with an error that names the function.
+// The setting run_jobs_in: worker requires the endpoint that describes registered functions. If
+// nothing serves that endpoint, Start fails with an error that names it.
 func TestStart_WorkerNamespaceModeRequiresFunctionInfo(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)

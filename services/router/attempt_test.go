@@ -10,7 +10,8 @@ func TestOutcome_EarlierAttemptIsSuperseded(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	f.startRouter("a", nil)
-	// A FIFO retry keeps its ledger key, so the two tokens differ only in the attempt.
+	// A FIFO message is retried in place and keeps its storage key, so the tokens of the two
+	// deliveries differ only in the attempt number.
 	p := f.startWorker(queueOf("r"), func(s *protocol.Subscription) { s.Type = protocol.TypeFIFO })
 	f.mustPublish("r")
 	first := p.next()

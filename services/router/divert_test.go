@@ -14,7 +14,7 @@ import (
 
 const (
 	successorCount = 1500
-	smallFrames    = 84 << 10 // forces the diversion to take several commits
+	smallFrames    = 84 << 10 // a NATS max_payload so small that dead-lettering all successors takes several commits
 )
 
 func withDivertPolicy(s *protocol.Subscription) {
@@ -44,7 +44,8 @@ func (f *fixture) jetStream() jetstream.JetStream {
 	return js
 }
 
-// readLog returns the configuration and frames of the router's stream.
+// readLog returns the configuration of the router's stream and its frames (one stream message per
+// commit).
 func (f *fixture) readLog() (config jetstream.StreamConfig, frames []*jetstream.RawStreamMsg) {
 	f.Helper()
 	stream, err := f.jetStream().Stream(f.timeoutContext(), shardmap.StreamName("router"))
@@ -72,9 +73,10 @@ func (f *fixture) restoreLog(config jetstream.StreamConfig, frames []*jetstream.
 	}
 }
 
-// A diversion takes several commits, and a crash can occur after any of them. If the first message
-// was not dead-lettered yet, the next owner redelivers it. Otherwise the next owner dead-letters
-// all its successors and delivers none of them.
+// When a FIFO message is dead-lettered, the divert policy also dead-letters its successors in the
+// group. This diversion takes several commits, and a crash can occur after any of them. If the
+// first message was not dead-lettered yet, the shard's next owner redelivers it. Otherwise the next
+// owner dead-letters all its successors and delivers none of them.
 func TestDivert_ResumesAfterCrash(t *testing.T) {
 	t.Parallel()
 	f := newFixtureWithMaxPayload(t, smallFrames)
@@ -112,7 +114,7 @@ func checkDiversionResumes(t *testing.T, config jetstream.StreamConfig, frames [
 	f := newFixtureWithMaxPayload(t, smallFrames)
 	f.restoreLog(config, frames)
 	f.startRouter("b", nil)
-	before := f.queue("r") // the DLQ shards are not known yet
+	before := f.queue("r") // no DLQ service has started, so no dead letter has left the router yet
 	decided := before.Counters[protocol.CountDeadLettered] > 0
 	p := f.startWorker(queueOf("r"), withDivertPolicy)
 	f.startSink("retry")

@@ -26,8 +26,9 @@ func (f *fixture) setExecutionState(q protocol.CloseRequest) (left, queues int64
 	return left, queues
 }
 
-// A purge also discards unsettled deliveries. One that awaits a decision is not retried, and the
-// outcome of one in flight is superseded.
+// Purging an execution also discards its unsettled deliveries. A failed delivery that awaits the
+// retry service's decision is not retried, and the outcome of a delivery still in flight is
+// ignored.
 func TestPurge_DiscardsUnsettledDeliveries(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -74,7 +75,7 @@ func TestPurge_DiscardsUnsettledDeliveries(t *testing.T) {
 }
 
 // Until the retry service first starts, the shard holds scheduled messages and delivers them on
-// time. Afterward it hands them over.
+// time. Afterward the shard transfers them to the retry service.
 func TestSchedule_HoldsMessagesUntilRetryServiceStarts(t *testing.T) {
 	t.Parallel()
 	f := newFixtureWithoutSinks(t)

@@ -72,7 +72,7 @@ func TestFilter_DistributesBacklogToMatchingMembers(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	first := f.startRouter("a", nil)
-	f.updateSettings(withRetention(3_600_000)) // the retention must outlast the publishing
+	f.updateSettings(withRetention(3_600_000)) // keeps the queue receiving without subscribers until all messages are published
 	const queue, messages, kinds = "news::@g", 3000, 6
 	f.groupMember("news", "g", `{}`, nil).deregister()
 	f.await("the queue to be detached", func() bool { return !f.queueNamed(queue).DetachedAt.IsZero() })

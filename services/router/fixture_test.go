@@ -28,7 +28,8 @@ const (
 )
 
 // fixture runs NATS with fakes of the router's dependencies: a registry, a retry decision endpoint,
-// and retry and DLQ ledgers that record handovers.
+// and retry and DLQ ledgers (message logs) that record handovers, the messages that the router
+// transfers to them.
 type fixture struct {
 	*testing.T
 	url string
@@ -179,7 +180,7 @@ func (f *fixture) setDecider(decide func(protocol.DecideItem) protocol.Decision)
 	f.decide = decide
 }
 
-// sink is a ledger owner that records the handovers it receives.
+// sink is a fake retry or DLQ shard that records the messages transferred to it.
 type sink struct {
 	f       *fixture
 	service string
@@ -312,7 +313,8 @@ func (p *fakeWorker) handleInFlightRequest(m *nats.Msg) {
 	p.f.check(m.Respond(body))
 }
 
-// setReport replaces the worker's in-flight report.
+// setReport replaces the list of running and completed deliveries that the worker reports to the
+// router.
 func (p *fakeWorker) setReport(c *protocol.InFlightReport) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -493,7 +495,8 @@ func (f *fixture) await(what string, condition func() bool) {
 	}
 }
 
-// awaitEmpty waits until a route's queue has no ready, in-flight or handover messages.
+// awaitEmpty waits until a route's queue has no messages that are ready, in flight or being
+// transferred to another service.
 func (f *fixture) awaitEmpty(route string) protocol.QueueInfo {
 	f.Helper()
 	var q protocol.QueueInfo

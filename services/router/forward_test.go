@@ -44,7 +44,7 @@ func TestPublish_RefusedWhileShardHasNoOwner(t *testing.T) {
 	f.startRouter("b", nil)
 	f.await("the router to own half of the shards", func() bool { return f.ownedShards("b") == 2 })
 	route := f.routeInShard(gone.Owned()[0])
-	want := protocol.CodeTimeout // the first publish is forwarded, so its result is unknown
+	want := protocol.CodeTimeout // the first publish is forwarded to the dead owner, so its result is unknown
 	for range 10 {
 		if _, refused := f.publish(route); refused == nil || refused.Code != want {
 			t.Fatalf("publish without an owner: got %v, want %s", refused, want)
@@ -56,7 +56,8 @@ func TestPublish_RefusedWhileShardHasNoOwner(t *testing.T) {
 	f.mustPublish(route)
 }
 
-// Each router accepts publishes for any shard, including while owner probes run.
+// Each router accepts publishes for any shard, including during its periodic checks that the
+// shards' owners are alive.
 func TestPublish_ForwardedToShardOwner(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -79,7 +80,8 @@ func TestPublish_ForwardedToShardOwner(t *testing.T) {
 	}
 }
 
-// ownerProbeInterval matches the router's interval between owner probes.
+// ownerProbeInterval matches the interval at which a router checks that other shards' owners are
+// alive.
 const ownerProbeInterval = 250 * time.Millisecond
 
 // routeInShard returns a route of execution e1 that hashes to the given shard out of four.

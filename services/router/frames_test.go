@@ -10,8 +10,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol/frame"
 )
 
-// framedWorker starts a worker that accepts frames. It unpacks them into individual messages on its
-// deliveries channel.
+// framedWorker starts a worker that accepts frames, which are batches of deliveries in one NATS
+// message. It unpacks them into individual messages on its deliveries channel.
 func (f *fixture) framedWorker(queue string, change func(*protocol.Subscription)) *fakeWorker {
 	f.Helper()
 	p := f.startWorker(queue, change)
@@ -67,7 +67,7 @@ func TestFrames_CarryDeliveriesAndOutcomes(t *testing.T) {
 	p.replyInFrame(map[*nats.Msg]protocol.Outcome{
 		a: protocol.Acknowledged, b: protocol.Failed, c: protocol.Rejected, d: protocol.Cancelled,
 	})
-	again := p.next() // the canceled delivery; the failed ones were handed over
+	again := p.next() // the canceled delivery; the failed and rejected messages went to the retry and DLQ services
 	if again.Header.Get(protocol.HeaderMessageID) != d.Header.Get(protocol.HeaderMessageID) || again.Header.Get(protocol.HeaderAttempt) != "1" {
 		t.Errorf("redelivered %v, want %v", again.Header, d.Header)
 	}
@@ -82,7 +82,8 @@ func TestFrames_CarryDeliveriesAndOutcomes(t *testing.T) {
 	}
 }
 
-// A frame without a subscriber is requeued and delivered once the worker subscribes.
+// If nothing subscribes to the worker's frame subject, the frame's deliveries are requeued. They
+// are delivered once the worker subscribes.
 func TestFrames_NoRespondersRequeuesFrame(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -94,7 +95,7 @@ func TestFrames_NoRespondersRequeuesFrame(t *testing.T) {
 	f.await("the worker to register", func() bool { return f.queue("r").Consumers == 1 })
 	p.record.Frames = protocol.DeliverSubject("local", p.record.ID+"."+protocol.DeliverFrames)
 	p.record.Subscriptions[0].Concurrency = 5
-	p.setReport(nil) // keeps an in-flight report from requeuing the deliveries
+	p.setReport(nil) // the worker does not report its running deliveries, so only "no responders" can requeue them
 	f.announceWorker(p.record)
 	f.await("the deliveries to be requeued", func() bool { return f.queue("r").InFlight == 0 })
 	p.enableFrames(p.record.Frames)

@@ -22,14 +22,16 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
-// Kinds of reply that do not belong to a shard. The subject of a reply has the form
-// <inbox>.<kind>.<shard or worker>, followed by a detail for the kinds of a shard.
+// Kinds of reply that the router handles itself instead of passing them to a shard: replies to
+// liveness probes of shard owners and of workers. A reply subject has the form
+// <inbox>.<kind>.<shard or worker>. Replies for a shard append .<detail>.
 const (
 	replyKindOwner = protocol.VerbOwner
 	replyKindProbe = "probe"
 )
 
-// host runs the shards that this router owns and attaches them to the components that feed them.
+// host runs the shards that this router owns and connects them to incoming publishes and worker
+// updates.
 type host struct {
 	env         *shard.Env
 	mesh        *mesh.Service
@@ -41,7 +43,8 @@ type host struct {
 	ledger      ledger.Options // common to all shards
 	memoryLimit int64
 
-	// slots is nil until the shard count, which the first router ever started fixes, is known.
+	// slots has one entry per shard of the mesh. It is nil until the shard count is known. The
+	// first router that ever starts sets that count.
 	slots atomic.Pointer[[]slot]
 }
 
@@ -124,7 +127,7 @@ func (h *host) open(ctx context.Context, name string) (lease.Handle, error) {
 	owned := &h.allSlots()[index].owned
 	owned.Store(sh)
 	detachIngress := h.ingress.Attach(index, sh)
-	sh.ApplyPlacement(h.env.Brokers.Current()) // the placement may have changed while the shard was opening
+	sh.ApplyPlacement(h.env.Brokers.Current()) // the mapping of queues to brokers may have changed while the shard was opening
 	h.view.Attach(index, sh)
 	h.env.ShardTasks.Go(func() {
 		<-sh.Done()
@@ -226,7 +229,7 @@ func (h *host) processStats() admin.ProcessStats {
 	return admin.ProcessStats{Load: h.loadReport(), Workers: len(h.view.Workers.All()), Superseded: h.env.Superseded.Load(), Refused: h.env.Replier.Refused()}
 }
 
-// ready handles SubjectReady.
+// ready replies to a readiness request with the reasons, if any, why this router is not ready.
 func (h *host) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
 	_, notReady := h.env.Leases.Ready()
 	if !h.view.Workers.Loaded() {

@@ -22,8 +22,9 @@ type ownedShard struct {
 	publishSubs []*mesh.Subscription // the subset of subs that receives publishes
 }
 
-// open opens the ledger and subscribes to the shard's subjects. It subscribes to outcomes first, so
-// that those arriving during the replay are not lost.
+// open opens the shard's ledger (its message log) and subscribes to the shard's subjects. It
+// subscribes to delivery outcomes first, so that outcomes that arrive while the log is replayed are
+// not lost.
 func (o *ownedShard) open(ctx context.Context, index int) error {
 	if err := o.subscribe("outcome", o.OutcomeSubject(), o.HandleOutcome); err != nil {
 		return err
@@ -115,9 +116,9 @@ func (o *ownedShard) drainSubscriptions(ctx context.Context) {
 	}
 }
 
-// Stop commits staged records and releases the shard. In-flight deliveries continue, and the next
-// owner receives their outcomes. Stop flushes the connection, so all deliveries are sent before the
-// next owner requests in-flight reports.
+// Stop commits pending ledger records and releases the shard. In-flight deliveries continue, and
+// the next owner receives their outcomes. Stop flushes the connection, so all deliveries are sent
+// before the next owner asks the workers which deliveries they are running.
 func (o *ownedShard) Stop(ctx context.Context) error {
 	o.drainPublishes(ctx)
 	err := o.Handle.Stop(ctx, o.host.env.Brokers.HasBrokers() && o.host.ledger.Conn.IsConnected())

@@ -15,9 +15,10 @@ const (
 	providerCheckStall   = 100 * time.Millisecond // wait for each further reply
 )
 
-// checkProvider returns CONFLICT if another program serves the enqueue function, because NATS would
-// split the jobs between both. It sends an empty request: a Waybill router rejects it with an error
-// code, whereas other providers accept it or fail without a code.
+// checkProvider returns CONFLICT if a program other than Waybill serves the NATS subject for
+// enqueueing jobs, because NATS would split the jobs between that program and the routers. It sends
+// an empty request: a Waybill router rejects it with an error code, whereas other programs accept
+// it or fail without a code.
 func (s *Service) checkProvider(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, providerCheckTimeout)
 	defer cancel()

@@ -11,8 +11,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router"
 )
 
-// A router starts next to another router, but not next to a different provider of the enqueue
-// function.
+// A router starts next to another router, but not if a different program serves the subject for
+// enqueueing jobs.
 func TestStart_RejectsConflictingEnqueueProvider(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)

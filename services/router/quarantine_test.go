@@ -22,7 +22,9 @@ func TestQuarantine_SharesReservationsBetweenRouters(t *testing.T) {
 	f.mustPublish("r")
 	first := p.next()
 
-	// Router b announces a suspect once and dies; its reservation lasts 3 s.
+	// A suspect is a message that may be crashing workers, and a worker runs only one at a time.
+	// Router b announces once that it gave this worker a suspect, and then dies. The announcement
+	// reserves the worker for 3 s.
 	announced := time.Now()
 	f.must(f.nc.Publish(subject, []byte(p.record.ID+" b")))
 	f.queue("r") // a round trip through router a
@@ -31,7 +33,7 @@ func TestQuarantine_SharesReservationsBetweenRouters(t *testing.T) {
 	if waited := time.Since(announced); waited < 3*time.Second {
 		t.Errorf("suspect delivered %v after another router's reservation, want at least 3s", waited)
 	}
-	for _, want := range []string{"b", "a", "a"} { // router a announces and renews its own
+	for _, want := range []string{"b", "a", "a"} { // router a announces its own reservation and then renews it
 		m, err := announcements.NextMsg(testTimeout)
 		f.must(err)
 		if got := strings.TrimPrefix(string(m.Data), p.record.ID+" "); got != want {

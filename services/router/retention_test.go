@@ -47,8 +47,9 @@ func (p *fakeWorker) expectAndAck(texts ...string) {
 	}
 }
 
-// A queue without observers receives its topic until the retention expires, and then keeps its
-// backlog. The next observer receives that backlog and new messages.
+// After its last observer (durable topic subscriber) leaves, a queue keeps receiving the topic's
+// messages for the retention period. Then it stops receiving but keeps its backlog. The next
+// observer receives that backlog and new messages.
 func TestRetention_ExpiresAndResumes(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -107,7 +108,8 @@ func TestRetention_ChangeAffectsOnlyLaterDisconnects(t *testing.T) {
 	}
 }
 
-// A running retention continues across a restart and expires on time. An expired one stays expired.
+// A retention period in progress continues across a restart and ends on time. A queue whose
+// retention had already expired does not resume receiving.
 func TestRetention_SurvivesRestart(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -140,7 +142,8 @@ func TestRetention_SurvivesRestart(t *testing.T) {
 	}
 }
 
-// A subscription without an explicit timeout uses the current setting.
+// A subscription without an explicit delivery timeout follows the current mesh-wide
+// ActivationTimeoutMs setting.
 func TestActivationTimeout_FollowsSetting(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)

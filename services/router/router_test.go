@@ -265,9 +265,9 @@ func TestWorkerLost_RedeliversInFlightMessage(t *testing.T) {
 	if second.Header.Get(protocol.HeaderAttempt) != "1" {
 		t.Errorf("attempt %s", second.Header.Get(protocol.HeaderAttempt))
 	}
-	p.reply(first, protocol.Failed) // a failure of the superseded delivery has no effect
+	p.reply(first, protocol.Failed) // the message was reassigned, so a failure from the first worker has no effect
 	f.await("the late failure to be superseded", func() bool { return f.queue("r").Counters[protocol.CountSuperseded] == 1 })
-	p.reply(first, protocol.Acknowledged) // but its acknowledgement counts
+	p.reply(first, protocol.Acknowledged) // an acknowledgment from the first worker still counts
 	q := f.awaitEmpty("r")
 	if q.Counters[protocol.CountWorkerLost] != 1 || q.Counters[protocol.CountAcknowledged] != 1 || q.Counters[protocol.CountFailed] != 0 {
 		t.Errorf("unexpected counters: %v", q.Counters)

@@ -1,6 +1,6 @@
 // Package router accepts publishes, delivers messages to workers and settles them according to
-// their outcomes. Queues are hashed to a fixed number of shards. Each shard has one ledger and is
-// owned by one router at a time.
+// their outcomes. Queues are hashed to a fixed number of shards. Each shard has one ledger (an
+// append-only log in JetStream) and is owned by one router at a time.
 package router
 
 import (
@@ -49,21 +49,23 @@ type Options struct {
 	Logger   *slog.Logger
 	// Shards is the number of shards that is created when the mesh first starts. The default is 16.
 	Shards int
-	// Replicas is the number of replicas of the log. The default is 1.
+	// Replicas is the number of replicas of the JetStream stream that holds the shards' logs. The
+	// default is 1.
 	Replicas int
 	// ExternalSyncAlways declares that an external NATS syncs every write, which it does
 	// not report to clients. The sync mode that an embedded NATS reports takes precedence.
 	ExternalSyncAlways bool
-	// MemoryLimit is the limit in bytes from which the memory quota is derived. The
-	// default is quota.MemoryLimit.
+	// MemoryLimit is the process's memory limit in bytes, from which the backlog's memory quota is
+	// derived. By default it is detected from GOMEMLIMIT, the cgroup, the rlimits and physical
+	// memory.
 	MemoryLimit int64
 	// Limits are optional quotas in addition to those derived from memory and storage.
 	Limits Limits
-	// Space measures the storage of a NATS server in this process. By default the
-	// router measures it over its connection.
+	// Space returns the free and total storage of a NATS server that runs in this process. If Space
+	// is nil, the router measures the storage over its NATS connection.
 	Space func() (protocol.DiskSpace, error)
-	// Slack is the number of bytes by which the log may exceed twice its live data. The default is
-	// ledger.DefaultSlack, or less on a small disk.
+	// Slack is the number of bytes by which the log may exceed twice its live data before it is
+	// compacted. The default is ledger.DefaultSlack, or less on a small disk.
 	Slack int64
 	// InMemory stores the log in memory. It takes effect only at the mesh's first start. Messages
 	// are then lost when NATS stops, which publish receipts report.
@@ -80,7 +82,7 @@ type Options struct {
 	// AcceptLoss allows the router to open a corrupt log and lose the unreadable records.
 	AcceptLoss bool
 
-	// newBroker replaces the adapters in tests.
+	// newBroker creates the client of a remote broker. Tests replace it with a fake.
 	newBroker func(b protocol.PlacedBroker, log *slog.Logger) (broker.Remote, error)
 }
 

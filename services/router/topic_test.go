@@ -115,7 +115,7 @@ func TestTopic_EnforcesLimits(t *testing.T) {
 		t.Fatalf("above the queue limit: got %v, want QUOTA_EXCEEDED", refused)
 	}
 	f.subscriber("other", "other::observer:x", protocol.KindObserve).deregister()
-	for range 4 { // nine bodies in total, including the five of news
+	for range 4 { // nine bodies in total, including the five published to the topic "news"
 		if _, refused := f.publishTopic("other", make([]byte, size)); refused != nil {
 			t.Fatal(refused)
 		}
@@ -130,8 +130,8 @@ func TestTopic_EnforcesLimits(t *testing.T) {
 	}
 }
 
-// A shard's new owner restores the topic bindings, and removes a listener that is no longer
-// registered.
+// A shard's new owner restores which queues receive each topic. It then removes the queue of a
+// listener (non-durable subscriber) that is no longer registered.
 func TestBindings_SurviveFailover(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)

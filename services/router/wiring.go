@@ -44,7 +44,7 @@ func (s *Service) wire(context.Context) error {
 	}
 	h := &host{env: env, loads: ledger.NewLoadReporter(), memoryLimit: o.MemoryLimit}
 	s.host = h
-	env.Builtin = builtin.New(protocol.DurabilityMemory, env.HandoverTargets.Of) // until the storage is measured
+	env.Builtin = builtin.New(protocol.DurabilityMemory, env.HandoverTargets.Of) // publish receipts report the weakest durability until the storage has been inspected
 	env.Limits = limits.NewEnforcer(o.Limits, o.MemoryLimit, h.load)
 	env.Leases = lease.NewManager(lease.Options{
 		Conn: s.ledgerConn, Service: serviceName, Ledgers: o.Shards, Instance: o.Instance,
@@ -120,7 +120,7 @@ func (s *Service) acquireShards(ctx context.Context) (err error) {
 	if err := mesh.BroadcastEndpoint(s.mesh, "ready", protocol.SubjectReady, h.ready); err != nil {
 		return err
 	}
-	// Opening a shard makes the other instances report their load.
+	// Subscribe first, because opening a shard prompts the other instances to publish their load.
 	if _, err := s.mesh.Raw("load", protocol.SubjectLoad, "", h.receiveLoad); err != nil {
 		return err
 	}
@@ -170,7 +170,7 @@ func (s *Service) serve(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		s.lifecycle.Add(e.Name, sub.Drain) // other routers then receive the publishes
+		s.lifecycle.Add(e.Name, sub.Drain) // after this subscription is drained at shutdown, the other routers receive the publishes
 	}
 	reports := s.host.reports
 	err := errors.Join(

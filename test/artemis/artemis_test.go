@@ -1,8 +1,8 @@
 //go:build integration
 
 // Package artemis_test tests a mesh against a real Artemis broker, using its management API, a
-// plain STOMP client and a wiretap. It covers message locations, external messages, the frames sent
-// and broker outages.
+// plain STOMP client and a frame-decoding proxy. It covers where messages are stored, messages sent
+// by other programs, the STOMP frames that the mesh sends, and broker outages.
 package artemis_test
 
 import (
@@ -76,7 +76,8 @@ func (p *fixture) externalConn() *stomp.Conn {
 	return conn
 }
 
-// put sends an external message. The headers are name and value pairs.
+// put sends a message directly to the broker, bypassing the mesh. The headers are name and value
+// pairs.
 func (p *fixture) put(conn *stomp.Conn, destination, body string, headers ...string) {
 	p.Helper()
 	opts := []func(*frame.Frame) error{stomp.SendOpt.Receipt, stomp.SendOpt.Header("persistent", "true")}
@@ -112,9 +113,10 @@ func (p *fixture) awaitSettled(execution, route string, dead int64) {
 	p.mesh.AwaitDead(execution, route, dead)
 }
 
-// awaitDrained waits until the broker's queue is empty after a connection cut. Artemis
-// sometimes leaves a message assigned to a closed consumer until it restarts, and no client
-// can acknowledge it. Only messages that the router logged as such may remain.
+// awaitDrained waits until the broker's queue is empty after a connection cut. Artemis sometimes
+// leaves a message assigned to a closed consumer until the broker restarts, and no client can
+// acknowledge that message. Such messages may remain only if the router logged a warning about
+// them.
 func (p *fixture) awaitDrained(queue string) {
 	p.Helper()
 	warning := regexp.MustCompile(`delivering them from memory".* queue=` + regexp.QuoteMeta(queue) + ` messages=(\d+)`)
@@ -129,8 +131,8 @@ func (p *fixture) awaitDrained(queue string) {
 	})
 }
 
-// faults matches every ERROR frame with a message in the broker's log. Artemis logs an
-// ERROR frame without a message when a connection is lost.
+// errorFrame matches the broker's log line for an ERROR frame that has a message. It skips ERROR
+// frames without a message, which Artemis logs when a connection is lost.
 var errorFrame = regexp.MustCompile(`Sent ERROR frame to STOMP client \S+ \S`)
 
 // connectionLost matches the errors that injected faults cause: a heartbeat timeout

@@ -90,8 +90,9 @@ func putSTOMP(t *testing.T, address, queue string, headers map[string]any, body 
 	}
 }
 
-// On an acceptor without destination prefixes, queues keep their full names. The test also covers
-// messages that exceed one subscription's window and a queue name that is bound to another address.
+// On an Artemis acceptor (listening port) that does not strip destination prefixes, queues keep
+// their full names. The test also covers messages that exceed one subscription's consumer window
+// and a queue name that is bound to another address.
 func TestPlainAcceptor_KeepsFullDestinationNames(t *testing.T) {
 	a := live.SharedArtemis(t)
 	m := startInProcess(t, a.PlainURL(), config.DelayNative)
@@ -151,7 +152,8 @@ func TestPlainAcceptor_KeepsFullDestinationNames(t *testing.T) {
 	}
 }
 
-// TestDriver runs the driver suite, without a mesh.
+// TestDriver runs the shared broker driver tests directly against the Artemis driver, without a
+// mesh.
 func TestDriver(t *testing.T) {
 	server := live.SharedArtemis(t)
 	proxy := harness.NewProxy(t, server.Address())

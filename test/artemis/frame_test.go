@@ -90,8 +90,9 @@ func (p *fixture) checkTimestamps(f *frame.Frame) {
 	}
 }
 
-// copyUnconfirmed checks that the original stays on the broker until the retry copy is confirmed.
-// If the connection drops meanwhile, the attempt does not run again, because its outcome is known.
+// copyUnconfirmed checks that a failed message stays on the broker until the broker confirms its
+// retry copy, the new message that carries the next attempt. If the connection drops meanwhile, the
+// failed attempt does not run again, because the router knows its outcome.
 func (p *fixture) copyUnconfirmed(tap *wiretap) { p.copyInterrupted(tap, "unconfirmed", frame.RECEIPT) }
 
 // copyUnwritten is like copyUnconfirmed, but the retry copy never reaches the broker.
@@ -137,7 +138,7 @@ func (p *fixture) publishUnconfirmed(tap *wiretap) {
 	harness.Receive(p, "the receipt to be lost", stopped)
 	tap.Cut()
 	tap.Restore()
-	if harness.Receive(p, "the publish result", result) != nil { // otherwise the client has already retried
+	if harness.Receive(p, "the publish result", result) != nil { // a nil result means that the client's own retry succeeded
 		harness.Await(p, "the publish retry to succeed", func() bool { return publish() == nil })
 	}
 	harness.Await(p, "both copies to be on the broker", func() bool { return p.server.Depth(p, "doubt/tasks") == 2 })

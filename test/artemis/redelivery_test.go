@@ -16,8 +16,9 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// redeliveredOnSameConnection checks that a redelivery by the broker supersedes the first delivery,
-// and that the mesh's own retry copy is not mistaken for a redelivery.
+// redeliveredOnSameConnection checks that a redelivery by the broker replaces the first delivery,
+// and that the copy that the mesh publishes to retry a failed message is not mistaken for a
+// redelivery.
 func (p *fixture) redeliveredOnSameConnection(tap *wiretap) {
 	deliveries, _ := p.work("reissued", "tasks", client.Concurrency(2), client.Backoff(50*time.Millisecond))
 	p.publish(client.Queue("reissued", "tasks"), "x")
@@ -93,8 +94,8 @@ func testShardMovesToNewRouter(t *testing.T, server *live.Artemis) {
 	p.checkNoErrorFrames()
 }
 
-// A message scheduled on the broker keeps its due time when the router is killed. A message that
-// was released before the kill is delivered immediately.
+// A message scheduled on the broker keeps its due time when the router is killed. A message that an
+// operator made due early (released) before the kill is delivered immediately.
 func TestDelayedMessages_SurviveRouterKill(t *testing.T) {
 	t.Parallel()
 	server := shared(t)

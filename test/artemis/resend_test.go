@@ -16,12 +16,14 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// stall imitates an Artemis that has registered a copy's duplicate id but has not enqueued the
-// copy: it holds the first matching SEND, and confirms and drops a repeat with the same id.
+// stall imitates an Artemis that has recorded a message's duplicate-detection id but has not yet
+// enqueued the message. The message is a copy that the mesh sends to retry or dead-letter the
+// original. The stall withholds the first matching SEND. If the mesh resends it with the same id,
+// the stall confirms and drops the repeat.
 type stall struct {
 	held, resent chan struct{}
 	first        *frame.Frame
-	conn         *harness.TappedConn[*frame.Frame, *tappedConn] // the connection of the repeat
+	conn         *harness.TappedConn[*frame.Frame, *tappedConn] // the connection that carried the repeated SEND
 }
 
 func stallFirstCopy(t *testing.T, tap *wiretap, match func(*frame.Frame) bool) *stall {
@@ -49,7 +51,7 @@ func stallFirstCopy(t *testing.T, tap *wiretap, match func(*frame.Frame) bool) *
 	return s
 }
 
-// cut drops the connections once the first copy is held, and waits for the repeat.
+// cut drops the connections once the first SEND is withheld, and waits for the mesh to resend it.
 func (s *stall) cut(t *testing.T, tap *wiretap) {
 	t.Helper()
 	harness.Receive(t, "the first copy", s.held)
@@ -66,8 +68,9 @@ func (s *stall) release(t *testing.T) {
 	}
 }
 
-// stalledRetryCopy checks that all 30 messages are handled while the first retry copy is still
-// invisible, so that retiring the broker cannot abandon one, and that the late copy is dropped.
+// stalledRetryCopy checks that all 30 messages are handled while the copy sent to retry the first
+// one is still withheld from the queue. Otherwise, removing the seemingly empty broker could
+// abandon that message. When the withheld copy finally arrives, it must be dropped as a duplicate.
 func stalledRetryCopy(t *testing.T, server *live.Artemis) {
 	const messages = 30
 	tap := newTap(t, server)
@@ -96,7 +99,8 @@ func stalledRetryCopy(t *testing.T, server *live.Artemis) {
 	}
 }
 
-// stalledDeadLetter checks that the original stays in its queue until the dead letter is visible.
+// stalledDeadLetter checks that a rejected message stays in its queue until its copy appears in the
+// dead-letter queue.
 func stalledDeadLetter(t *testing.T, server *live.Artemis) {
 	tap := newTap(t, server)
 	p := newFixture(t, server, tap.url())

@@ -126,8 +126,8 @@ func (p *fixture) checkDeadLetter(id string) {
 	}
 }
 
-// externalConsumer checks that a plain STOMP client can read a queue by its scoped name and that a
-// retry copy has each header once.
+// externalConsumer checks that a plain STOMP client can read a queue by its full name, and that the
+// copy that the mesh publishes to retry a message has each header once.
 func (p *fixture) externalConsumer() {
 	headers := map[string]string{"x-tenant": "acme", "x-mark": `a:b\c`, "x-empty": "", "content-type": "application/json"}
 	var opts []client.PublishOption
@@ -171,8 +171,8 @@ func (p *fixture) externalConsumer() {
 	harness.Await(p, "the queue to be empty", func() bool { return p.server.Depth(p, "plain/tasks") == 0 })
 }
 
-// externalMessages checks that external messages get the normal number of attempts, regardless of
-// forged headers.
+// externalMessages checks that external messages (sent to the broker by a program other than
+// Waybill) get the normal number of attempts, regardless of forged headers.
 func (p *fixture) externalMessages() {
 	p.publish(client.Queue("foreign", "tasks"), "ours    ")
 	var mu sync.Mutex
@@ -279,8 +279,8 @@ func total(of map[string]int) (n int) {
 	return n
 }
 
-// topic checks that a plain STOMP subscriber and the observers receive messages from both the mesh
-// and an external producer.
+// topic checks that a plain STOMP subscriber and the mesh's durable subscribers receive messages
+// from both the mesh and an external producer.
 func (p *fixture) topic() {
 	got := make(chan string, 10)
 	for _, opt := range []client.WorkOption{client.ObserverID("audit"), client.ConsumerGroup("mail")} {

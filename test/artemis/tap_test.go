@@ -27,7 +27,7 @@ type wiretap struct {
 
 	target        *url.URL
 	discardFrames bool                    // do not record frames
-	match         func(*frame.Frame) bool // selects the frame that closes matched
+	match         func(*frame.Frame) bool // the matched channel is closed when this returns true for a frame
 	matched       chan struct{}
 }
 
@@ -40,7 +40,8 @@ type tappedConn struct {
 	disconnected bool              // the client has sent DISCONNECT
 }
 
-// OnFrame implements harness.Ear.
+// OnFrame records a frame, tracks unacknowledged deliveries and notes frames that the broker would
+// reject.
 func (c *tappedConn) OnFrame(f *frame.Frame) {
 	if f == nil {
 		return
@@ -69,7 +70,7 @@ func (c *tappedConn) OnFrame(f *frame.Frame) {
 	}
 }
 
-// Violations implements harness.Ear.
+// Violations describes the frames that the broker would reject with an ERROR.
 func (c *tappedConn) Violations() []string { return c.stale }
 
 func newTap(t *testing.T, server *live.Artemis) *wiretap {
@@ -110,7 +111,8 @@ func (p *wiretap) forceRedelivery(t *testing.T, destination string) {
 	}
 }
 
-// subscription returns the newest subscription to a queue and marks its open deliveries as stale.
+// subscription returns the newest subscription to a queue. It marks the subscription's
+// unacknowledged deliveries as stale, so that acknowledging one counts as a violation.
 func (p *wiretap) subscription(destination string) (at *harness.TappedConn[*frame.Frame, *tappedConn], subscribe *frame.Frame) {
 	p.WithConns(func(all []*harness.TappedConn[*frame.Frame, *tappedConn]) {
 		for _, c := range all {
@@ -128,8 +130,8 @@ func (p *wiretap) subscription(destination string) (at *harness.TappedConn[*fram
 	return at, subscribe
 }
 
-// holdNext withholds the next SEND that matches which, or its RECEIPT, as selected by command. The
-// returned channel is closed when that happens.
+// holdNext withholds the next SEND frame that matches the predicate or, if command is RECEIPT, the
+// receipt for that SEND. The returned channel is closed when the frame is withheld.
 func (p *wiretap) holdNext(command string, which func(*frame.Frame) bool) <-chan struct{} {
 	stopped := make(chan struct{})
 	var sender *harness.TappedConn[*frame.Frame, *tappedConn]

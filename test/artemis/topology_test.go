@@ -9,7 +9,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/brokertest/live"
 )
 
-// topicAddressDeleted checks that the diverts of all subscribers are restored and reported.
+// topicAddressDeleted checks that after a topic's address is deleted on the broker, the mesh
+// restores the Artemis diverts that copy its messages to each subscriber's queue, and reports the
+// repair.
 func topicAddressDeleted(t *testing.T, server *live.Artemis) {
 	p := newFixture(t, server, server.URL())
 	first := p.mesh.OfflineObserver(p.client, "repaired", "first")

@@ -13,7 +13,7 @@ import (
 // broker process.
 type baseline struct {
 	systems []system
-	key     string // adapter config key for the address; empty if the address is the whole config
+	key     string // key is the broker configuration key that takes the address. It is empty if provision returns the whole configuration as JSON.
 	// needsJITWarmup is set for JVM brokers, which at first spend more CPU on JIT compilation than
 	// on messages.
 	needsJITWarmup bool

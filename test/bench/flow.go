@@ -24,8 +24,8 @@ type flow struct {
 	broker broker
 	queues int
 	size   int // payload size in bytes, at least 16
-	// observers is the number of topic observers, each of which handles every message. If it is 0,
-	// messages go to queues instead.
+	// observers is the number of durable topic subscribers, each of which handles every message. If
+	// it is 0, messages go to queues instead.
 	observers int
 	filter    string // observer filter; empty for none
 	sent      int
@@ -76,7 +76,7 @@ func (f *flow) publish(ctx context.Context, queue int) error {
 	return f.broker.publish(ctx, queue, payload)
 }
 
-// publishMany sends n messages as fast as the window allows.
+// publishMany sends n messages as fast as the limit on unconfirmed publishes allows.
 func (f *flow) publishMany(ctx context.Context, n int) error {
 	for range n {
 		if err := f.publish(ctx, f.sent%f.queues); err != nil {
@@ -86,7 +86,7 @@ func (f *flow) publishMany(ctx context.Context, n int) error {
 	return f.broker.flush(ctx)
 }
 
-// publishFor sends messages for duration d, as fast as the window allows.
+// publishFor sends messages for duration d, as fast as the limit on unconfirmed publishes allows.
 func (f *flow) publishFor(ctx context.Context, d time.Duration) error {
 	for end := time.Now().Add(d); time.Now().Before(end); {
 		if err := f.publish(ctx, f.sent%f.queues); err != nil {
@@ -113,7 +113,7 @@ func (f *flow) publishPaced(ctx context.Context, queue, rate int, d time.Duratio
 	return f.broker.flush(ctx)
 }
 
-// awaitHandled waits until there have been times handler calls per sent message.
+// awaitHandled waits until the total number of handler calls reaches times for each message sent.
 func (f *flow) awaitHandled(ctx context.Context, times int) error {
 	want := int64(f.sent * times)
 	err := poll(ctx, pollInterval, func() (bool, error) { return f.handled.Load() >= want, nil })
@@ -149,8 +149,8 @@ func (f *flow) finish(ctx context.Context, times int) error {
 	return f.check(0, times)
 }
 
-// check returns an error unless every message numbered from or higher was handled the given number
-// of times.
+// check returns an error unless every message with a number of at least from was handled the given
+// number of times.
 func (f *flow) check(from, times int) error {
 	for message := from; message < f.sent; message++ {
 		if n := f.calls[message].Load(); n != uint32(times) {

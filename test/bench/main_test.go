@@ -29,8 +29,8 @@ var smokeSettings = settings{
 func TestScenarios_HandleEveryMessage(t *testing.T) {
 	for _, sys := range systems {
 		for _, sc := range scenarios(smokeSettings) {
-			// These two systems differ from the others only in their sync interval, and fsyncs are
-			// slow.
+			// Skip mesh2m and rawAlways unless the scenario is traced. They differ from other
+			// systems only in their fsync interval, and fsyncs are slow.
 			if (sys.name == mesh2m || sys.name == rawAlways) && sc.traced == "" || !sc.runsOn(sys) {
 				continue
 			}

@@ -99,7 +99,7 @@ func handler(w work) client.Handler {
 	}
 }
 
-// observe starts all observers of the topic on one client.
+// observe starts all observers (durable subscribers) of the topic on one client.
 func (b *meshBroker) observe(ctx context.Context, w work) error {
 	b.destinations = []client.Destination{client.Topic(meshExecution)}
 	c, err := client.Connect(ctx, b.url, client.Name("bench/observer"))
@@ -119,7 +119,7 @@ func (b *meshBroker) observe(ctx context.Context, w work) error {
 	return nil
 }
 
-// workOn concurrently registers the queues from first up to, but excluding, end.
+// workOn concurrently starts a worker on each queue numbered from first up to, but excluding, end.
 func workOn(ctx context.Context, c *client.Client, w work, first, end int) error {
 	handle := handler(w)
 	var registering errgroup.Group
@@ -143,8 +143,8 @@ func (b *meshBroker) publish(ctx context.Context, queue int, payload []byte) err
 
 func (b *meshBroker) flush(ctx context.Context) error { return b.publisher.Flush(ctx) }
 
-// remaining sums the message counts of the services. A message in handover is counted by both
-// services.
+// remaining sums the message counts of the services. A message that is being transferred from one
+// service to another is counted by both.
 func (b *meshBroker) remaining(ctx context.Context) (unsettled, dead int64, err error) {
 	stats, err := b.stats(ctx)
 	for service, s := range stats {

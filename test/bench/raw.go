@@ -14,9 +14,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// Names of the raw JetStream work queue, which is one stream with a subject per queue. It has
-// either one shared consumer, which is fastest, or one consumer per queue, which isolates slow
-// queues as the mesh does.
+// Stream, subject and consumer names of the raw JetStream setup. Its work queue is one stream with
+// a subject per queue. The stream has either one shared consumer, which is fastest, or one consumer
+// per queue, which isolates slow queues as the mesh does.
 const (
 	rawStream    = "JOBS"
 	rawQueues    = "job."
@@ -44,7 +44,7 @@ type rawBroker struct {
 	wg     sync.WaitGroup // waits for mover
 }
 
-// maxStallWait is how long a publish may wait for room in the window.
+// maxStallWait is how long a publish may block while too many earlier publishes are unconfirmed.
 const maxStallWait = time.Minute
 
 func connectRaw(ctx context.Context, url string) (broker, error) {
@@ -140,7 +140,7 @@ func (b *rawBroker) workOnEach(ctx context.Context, w work) error {
 	return nil
 }
 
-// observe creates a stream with interest retention and one consumer per observer.
+// observe creates a stream with interest retention and one durable consumer per topic subscriber.
 func (b *rawBroker) observe(ctx context.Context, w work) (err error) {
 	b.prefix = rawTopic
 	b.stream, err = b.js.CreateStream(ctx, jetstream.StreamConfig{

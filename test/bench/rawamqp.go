@@ -60,7 +60,7 @@ func (b *amqpBroker) fail(err error) {
 	}
 }
 
-// readConfirms frees one window slot per publisher confirm.
+// readConfirms releases one slot of b.pending per publisher confirm, which admits another publish.
 func (b *amqpBroker) readConfirms() {
 	for c := range b.confirms {
 		if !c.Ack {

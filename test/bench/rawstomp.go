@@ -76,7 +76,8 @@ func (b *stompBroker) work(_ context.Context, w work) error {
 	return nil
 }
 
-// credit is the maximum number of bytes of consumer window that one benchmark message uses.
+// credit is the number of bytes reserved for each message in Artemis's consumer window, which is
+// its prefetch limit in bytes.
 const credit = 2048
 
 func (b *stompBroker) consume(w work, queue string) error {

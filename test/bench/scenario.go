@@ -41,8 +41,8 @@ type settings struct {
 	Compile    time.Duration `json:"compile_ns"`  // JIT warmup per system on a JVM broker
 	Publish    time.Duration `json:"publish_ns"`  // publish duration of the throughput scenarios
 	Pace       time.Duration `json:"pace_ns"`     // duration of the latency scenario
-	Queues     int           `json:"queues"`      // queue count of queues-each
-	ManyQueues int           `json:"many_queues"` // queue count of queues-many
+	Queues     int           `json:"queues"`      // number of queues in the queues-each scenario
+	ManyQueues int           `json:"many_queues"` // number of queues in the queues-many scenario
 	Redriven   int           `json:"redriven"`    // dead letter count of the redrive scenario
 	Waiting    int           `json:"delayed"`     // delayed messages that do not become due in the lateness scenario
 	Due        time.Duration `json:"due_ns"`      // period during which 1,000 messages per second become due
@@ -132,8 +132,9 @@ func jobs(queues, size, calls int) func(ctx context.Context, m *measurement) ([]
 	}
 }
 
-// throughput returns the number of messages per second that are published and settled. It expects
-// calls handler calls per message and fails those numbered below attempts.
+// throughput returns the number of messages per second that are published and settled. The calls
+// parameter is the expected number of handler calls per message. A message fails until it reaches
+// the attempt number given by attempts.
 func throughput(ctx context.Context, m *measurement, f *flow, calls, attempts int) (float64, error) {
 	err := f.work(ctx, backoffOf(attempts), func(c call) outcome {
 		if c.nth < attempts {
@@ -161,7 +162,8 @@ func throughput(ctx context.Context, m *measurement, f *flow, calls, attempts in
 	return float64(f.sent-warm) / took.Seconds(), err
 }
 
-// backoffOf returns nil if no call fails, which lets raw JetStream limit its in-flight messages.
+// backoffOf returns the retry backoff for messages that are handled calls times. It returns nil if
+// no call fails, which lets raw JetStream keep its limit on in-flight messages.
 func backoffOf(calls int) func(int) time.Duration {
 	if calls == 1 {
 		return nil

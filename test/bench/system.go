@@ -45,10 +45,11 @@ var systems = []system{
 
 // broker is the client interface to a system. Queues are identified by number.
 type broker interface {
-	// work consumes all queues, or one topic with each observer, until close.
+	// work consumes all queues until close. If w.observers is positive, it instead consumes one
+	// topic with that many durable subscribers.
 	work(ctx context.Context, w work) error
-	// publish sends a message without waiting for its confirmation. It blocks while the window is
-	// full.
+	// publish sends a message without waiting for its confirmation. It blocks while the maximum
+	// number of publishes is unconfirmed.
 	publish(ctx context.Context, queue int, payload []byte) error
 	// flush waits for all confirmations and returns an error if a publish was rejected.
 	flush(ctx context.Context) error

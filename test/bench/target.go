@@ -7,7 +7,7 @@ import "fmt"
 type target struct {
 	name    string
 	value   func(r *report) (float64, bool)
-	atLeast float64 // 0 means that below applies instead
+	atLeast float64 // minimum value; if 0, the value must instead be less than the field below
 	below   float64
 	unit    string
 }
@@ -30,8 +30,8 @@ var targets = []target{
 	{name: "lateness p99", value: meshMedian("lateness", "p99"), below: 5, unit: " ms"},
 }
 
-// ratioToJobs divides the mesh's result in scenario by system's result in the single-queue jobs
-// scenario.
+// ratioToJobs divides the mesh's result in the given scenario by the given system's result in the
+// single-queue "jobs" scenario.
 func ratioToJobs(scenario, system string) func(r *report) (float64, bool) {
 	return func(r *report) (float64, bool) {
 		return quotient(r.find(scenario, "", meshAlways), r.find("jobs", "", system))
@@ -45,8 +45,8 @@ func ratioToRaw(scenario, mesh, raw string) func(r *report) (float64, bool) {
 	}
 }
 
-// tracingRatio divides the mesh's result with tracing by its result without. Both use interval
-// sync, where CPU cost is most visible.
+// tracingRatio divides the mesh's result with tracing by its result without. Both runs fsync only
+// every two minutes, so that disk waits do not hide the CPU cost of tracing.
 func tracingRatio(scenario string) func(r *report) (float64, bool) {
 	return func(r *report) (float64, bool) {
 		return quotient(r.find(scenario, "", mesh2m), r.find("traced-off", "", mesh2m))

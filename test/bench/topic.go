@@ -6,11 +6,11 @@ import (
 	"encoding/base64"
 )
 
-// benchFilter matches every message of a flow.
+// benchFilter is a subscriber filter that matches every benchmark message.
 const benchFilter = `{"input.kind":{"$in":["test","bench"]},"input.data":{"$exists":true}}`
 
-// topic measures messages per second that are published to a topic and handled by every observer.
-// With a filter, the payloads are JSON.
+// topic measures messages per second that are published to a topic and handled by every observer
+// (durable subscriber). With a filter, the payloads are JSON.
 func topic(observers int, filter string) func(ctx context.Context, m *measurement) ([]float64, error) {
 	return func(ctx context.Context, m *measurement) ([]float64, error) {
 		size := 128

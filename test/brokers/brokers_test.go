@@ -42,8 +42,8 @@ type kind struct {
 	name string
 	// start provisions a broker for the test and returns its configuration as YAML.
 	start func(t *testing.T) string
-	// fixedDelay is set if the broker supports only its configured retry delay, which equals
-	// backoff.
+	// fixedDelay is set if the broker supports only the retry delay in its configuration, so that a
+	// subscriber cannot choose its own backoff.
 	fixedDelay bool
 }
 

@@ -17,8 +17,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// Probes go to the broker that holds the queues, so an outage fails only that broker's lines. No
-// probe queue may remain afterward.
+// The diagnostic sends each probe message through the broker that holds the probed queue, so an
+// outage fails only the report lines of that broker's queues. No probe queue may remain afterward.
 func TestDiagnostic_FailsOnlyRoutesOnUnavailableBroker(t *testing.T) {
 	t.Parallel()
 	server := live.SharedRabbitMQ(t)

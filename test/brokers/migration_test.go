@@ -12,8 +12,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// The routing changes twice while a queue has no worker. The queue must follow when a worker
-// arrives, or immediately if its broker is draining.
+// The routing changes twice while a queue has no worker. The queue must migrate to its new broker
+// when a worker arrives, or immediately if its current broker is draining.
 func TestMigration_FollowsRepeatedRouteChanges(t *testing.T) {
 	t.Parallel()
 	rabbit, artemis := kinds[1].start(t), kinds[2].start(t)
@@ -47,8 +47,8 @@ func TestMigration_FollowsRepeatedRouteChanges(t *testing.T) {
 	harness.Await(t, "the draining broker to be empty", func() bool { return m.Run("broker", "retire", "stomp").Code == 0 })
 }
 
-// Reconciliation must balance after the forced retirement, and the message must be delivered if the
-// broker is added again.
+// A broker that still holds a message is removed by force. The mesh's counters must still match its
+// stored messages, and the message must be delivered if the broker is added again.
 func TestForcedRetire_CountsMessagesAsDiscarded(t *testing.T) {
 	t.Parallel()
 	there := "adapter: {name: builtin}\nbrokers:\n  rabbit: {state: active, " + kinds[1].start(t)[1:] + "\nroutes:\n  - {pattern: /queue/left/**, broker: rabbit}\n"

@@ -55,7 +55,7 @@ type lifecycle struct {
 	done   chan struct{}
 
 	mu   sync.Mutex
-	runs []string // generation and attempt
+	runs []string // redrive count and attempt number of each delivery
 	last time.Time
 }
 
@@ -210,7 +210,8 @@ func testDLQByTopicName(t *testing.T, m *harness.Mesh) {
 	}
 }
 
-// testPubSub checks that Redis delivers a message once to each connected observer, without retries.
+// testPubSub checks that Redis delivers a message once to each connected topic subscriber, without
+// retries.
 func testPubSub(t *testing.T, m *harness.Mesh) {
 	c := m.Connect()
 	observers := []string{"a", "b"}
@@ -246,7 +247,7 @@ func testPoisonMessage(t *testing.T, m *harness.Mesh) {
 	for _, k := range kinds {
 		poison[publish(t, c, client.Queue(k.execution(), spec.Route), harness.Hold).MessageID] = k
 	}
-	startWorkers := func() (workers []*harness.Worker) { // one per broker: a worker receives one suspect at a time
+	startWorkers := func() (workers []*harness.Worker) { // one per broker, because a worker receives only one suspected poison message at a time
 		for _, k := range kinds {
 			spec.Execution = k.execution()
 			workers = append(workers, harness.StartWorker(t, spec))

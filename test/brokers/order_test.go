@@ -48,8 +48,9 @@ func (s *sequence) handle(_ context.Context, d *client.Delivery) error {
 	return nil
 }
 
-// gatedHandler returns a handler that blocks until release is closed. Each kill adds a delivery of
-// the first message, so a call returns only after all concurrent calls have been recorded.
+// gatedHandler returns a handler that blocks until release is closed. Each mesh kill redelivers the
+// first message, so several calls may be waiting. No call returns until all of them have been
+// recorded, which keeps the next message from overtaking a duplicate.
 func (s *sequence) gatedHandler(release <-chan struct{}) client.Handler {
 	var running sync.RWMutex
 	return func(ctx context.Context, d *client.Delivery) error {
@@ -85,7 +86,8 @@ func (s *sequence) finish(t *testing.T) {
 	}
 }
 
-// registerOfflineObserver creates an observer's queue and disconnects the observer.
+// registerOfflineObserver creates the queue of a durable topic subscriber and disconnects the
+// subscriber.
 func registerOfflineObserver(t *testing.T, m *harness.Mesh, s *sequence) {
 	t.Helper()
 	c := m.Connect()

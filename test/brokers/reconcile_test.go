@@ -63,8 +63,8 @@ func purgeablePulsar(t *testing.T) purgeable {
 	}}
 }
 
-// fill stores two messages each as ready, delayed and dead, and in an observer's queue.
-// It returns the names of the four queues.
+// fill stores two messages in each of four queues: ready messages, delayed messages, dead letters
+// and the backlog of a durable topic subscriber. It returns the names of the four queues.
 func fill(t *testing.T, m *harness.Mesh, k kind) []string {
 	t.Helper()
 	c, offline, e := m.Connect(), m.Connect(), k.execution()
@@ -108,7 +108,8 @@ func wantOutput(t *testing.T, got harness.CommandResult, code int, text string) 
 	}
 }
 
-// One mesh uses all durable brokers, so that the test waits for only one window.
+// Reconciliation waits about 15 s before it reports a broker's messages as missing. One mesh uses
+// all durable brokers, so that the test does not wait once per broker.
 func TestReconcile_ReportsDeletedMessagesUntilAccepted(t *testing.T) {
 	t.Parallel()
 	brokers := []purgeable{purgeableRabbitMQ(t, ""), purgeableArtemis(t), purgeablePulsar(t)}

@@ -104,8 +104,9 @@ func (p *pipeline) checkOutcomes() {
 	p.awaitSettled("outcomes", "tasks", 0)
 }
 
-// checkBroadcast checks that each listener receives a copy and that one listener's failure is
-// dead-lettered without affecting the other.
+// checkBroadcast checks that each listener (non-durable topic subscriber) receives a copy of a
+// message, and that one listener's failed copy is dead-lettered without affecting the other
+// listener.
 func (p *pipeline) checkBroadcast() {
 	var runs [2]atomic.Int64
 	for n := range runs {

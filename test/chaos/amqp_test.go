@@ -25,8 +25,9 @@ const (
 	protocolBegin = "AMQP\x00\x00\x09\x01"
 )
 
-// amqpTap is a proxy between a mesh and RabbitMQ that tracks unconfirmed publishes and retry
-// copies.
+// amqpTap is a proxy between a mesh and RabbitMQ that tracks unconfirmed publishes. It
+// distinguishes new messages from retry copies, which the mesh publishes for the next attempt of a
+// failed message.
 type amqpTap struct {
 	*harness.Proxy
 

@@ -188,7 +188,7 @@ func (d *delayProbe) handle(_ context.Context, m *client.Delivery) error {
 	if d.tried[m.ID] == nil {
 		d.tried[m.ID] = make(map[int]time.Time)
 	}
-	if _, repeated := d.tried[m.ID][m.Attempt]; !repeated { // the retry copy of the first run may already be stored
+	if _, repeated := d.tried[m.ID][m.Attempt]; !repeated { // keep the first failure time: its retry may already be scheduled
 		d.tried[m.ID][m.Attempt] = time.Now()
 	}
 	return errScripted

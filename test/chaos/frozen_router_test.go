@@ -85,7 +85,8 @@ func drainProbeQueue(t *testing.T, c *client.Client, route string) (payloads []s
 	return payloads
 }
 
-// With the default ping settings of NATS, the disconnect takes longer than harness.Timeout.
+// NATS must disconnect a paused service instance, so that it receives no more requests. With the
+// default ping settings of NATS, the disconnect would take longer than harness.Timeout.
 func TestFrozenInstance_LeavesQueueGroups(t *testing.T) {
 	t.Parallel()
 	m := harness.StartSeparate(t, nil)

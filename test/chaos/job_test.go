@@ -174,8 +174,8 @@ func enqueueOne(t *testing.T, c *client.Client, queue string, job groupedJob) {
 	})
 }
 
-// A queue definition and the jobs for an unserved function survive a kill. The jobs consume no
-// attempts, cause only one worker lookup, and all run when a worker registers.
+// A queue definition and the jobs for a function that no worker serves survive a mesh kill. The
+// jobs consume no attempts, cause only one worker lookup, and all run when a worker registers.
 func TestUnservedJobs_SurviveMeshKill(t *testing.T) {
 	t.Parallel()
 	const n = 10000

@@ -15,8 +15,8 @@ const (
 	killsInSoak   = 60
 )
 
-// scriptedOutcome derives an outcome from the job number, generation and attempt, so that every
-// job's deliveries are predictable.
+// scriptedOutcome derives an outcome from the job number, generation (redrive count) and attempt,
+// so that every job's deliveries are predictable.
 func scriptedOutcome(job, generation, attempt int) protocol.Outcome {
 	switch job % 20 {
 	case 1, 2:

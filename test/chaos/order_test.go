@@ -173,7 +173,7 @@ func (o *fifoRun) spawn() *harness.Worker {
 	var reading sync.WaitGroup
 	reading.Go(func() {
 		for range w.Events {
-			continue // the event file has the same information
+			continue // discard the event; the event log file has the same information
 		}
 	})
 	o.t.Cleanup(func() { w.Kill(); reading.Wait() })
@@ -238,7 +238,7 @@ func (o *fifoRun) check() {
 	for _, line := range o.lines() {
 		words := strings.Fields(line)
 		switch {
-		case len(words) == 2: // killed
+		case len(words) == 2: // a worker was killed, which ends its deliveries
 			for group, run := range running {
 				if strings.HasPrefix(run, words[1]+"-") {
 					delete(running, group)

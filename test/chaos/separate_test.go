@@ -165,7 +165,7 @@ func TestLongHandler_SurvivesRouterRestarts(t *testing.T) {
 	router := m.Instance("router-1")
 	router.Kill()
 	router = m.Add("router", "router-1", "--drain-timeout", "300ms")
-	m.AwaitReady() // the router has the worker's in-flight report, so a stop waits for the handler
+	m.AwaitReady() // the router now knows of the running handler, so a graceful stop waits for it
 	for n := range restarts {
 		if n%3 == 0 {
 			router.End()

@@ -12,7 +12,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// Observers must receive every confirmed message once while the routers are killed one at a time.
+// Durable topic subscribers must receive every confirmed message once while the routers are killed
+// one at a time.
 func TestObservers_SurviveRouterKills(t *testing.T) {
 	t.Parallel()
 	const topics = 4

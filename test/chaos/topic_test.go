@@ -16,7 +16,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// observerSet subscribes to one topic and records the messages handled per queue.
+// observerSet runs subscribers of one topic and records the messages handled per queue. An observer
+// is a durable subscriber. A listener receives messages only while it is connected.
 type observerSet struct {
 	t     *testing.T
 	topic string
@@ -30,7 +31,8 @@ func newObserverSet(t *testing.T, topic string) *observerSet {
 	return &observerSet{t: t, topic: topic, handled: map[string]map[string]int{}, members: map[string]int{}}
 }
 
-// member starts an observer of queue, which opts identify by observer id or consumer group.
+// member starts an observer and records its deliveries under queue. The options must give an
+// observer id or a consumer group.
 func (c *observerSet) member(cl *client.Client, queue, name string, opts ...client.WorkOption) *client.Worker {
 	c.t.Helper()
 	w, err := cl.Observe(c.t.Context(), c.topic, c.recordingHandler(queue, name), append(opts, client.Name(name), client.Concurrency(4))...)

@@ -61,7 +61,7 @@ func TestOfflineConfig_DrainsUnreachableBroker(t *testing.T) {
 	}
 }
 
-// The command runs twice to show that it does not create a configuration.
+// The command runs twice to show that the first failure does not create a configuration.
 func TestOfflineConfig_FailsOnEmptyDataDir(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

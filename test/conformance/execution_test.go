@@ -21,15 +21,17 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// After the tombstones of purged executions expire, the registry has no record of them. The ledgers
-// have no messages, no metadata entries and no queues except the one for aggregate counters.
+// A purged execution leaves a tombstone, a record that keeps it closed for a while. After the
+// tombstones expire, the registry has no record of the executions. The ledgers (the shards' storage
+// logs) have no messages, no metadata entries and no queues except the one that sums the counters
+// of deleted queues.
 func TestPurgedExecutions_LeaveNoState(t *testing.T) {
 	t.Parallel()
 	const executions = 128
 	m := Start(t, Options{Tombstone: 3 * time.Second})
 	before := m.recordsAfter(t, "first", 1)
 	after := m.recordsAfter(t, "run", executions)
-	if after > before { // it may be lower, because the first client's record may have expired
+	if after > before { // the count may drop, because the first client's record may have expired
 		t.Errorf("got %d registry records, want at most the %d from before the %d executions", after, before, executions)
 	}
 	m.restart(t) // makes every ledger check for expired tombstones
@@ -160,7 +162,8 @@ func inspect(t *testing.T, nc *nats.Conn, stream, name string) {
 	}
 }
 
-// inspector is a ledger owner that only checks the contents.
+// inspector receives the callbacks of an opened ledger and checks its contents without changing
+// them.
 type inspector struct{ *testing.T }
 
 func (i *inspector) Opened(l *ledger.Ledger) {

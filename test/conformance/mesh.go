@@ -83,8 +83,9 @@ func Start(t *testing.T, opts Options) *Mesh {
 // URL returns the address of the NATS server. It does not change across restarts.
 func (m *Mesh) URL() string { return m.server.URL() }
 
-// Target describes the mesh to the conformance suite. Its Disconnect function restarts NATS; for an
-// external broker, the caller replaces Disconnect and sets Put.
+// Target describes the mesh to the conformance suite. Its Disconnect function restarts NATS. For an
+// external broker, the caller replaces Disconnect and sets Put, which writes a message directly to
+// the broker.
 func (m *Mesh) Target(brokerName string, capabilities driver.Capabilities) brokertest.Target {
 	return brokertest.Target{
 		URL: m.URL(), Broker: brokerName, Capabilities: capabilities,
@@ -92,8 +93,9 @@ func (m *Mesh) Target(brokerName string, capabilities driver.Capabilities) broke
 	}
 }
 
-// RunMeshDelay runs the suite on a broker configured with `delay: mesh`. An ordinary
-// run covers the cases that involve delayed messages; a soak run covers all cases.
+// RunMeshDelay runs the suite on a broker configured with `delay: mesh`, which makes Waybill hold
+// delayed messages instead of the broker. An ordinary run covers the cases that involve delayed
+// messages; a soak run covers all cases.
 func RunMeshDelay(t *testing.T, target brokertest.Target) {
 	t.Helper()
 	if harness.Soak(t) > 0 {
@@ -247,8 +249,8 @@ func (m *Mesh) awaitReady(t *testing.T) {
 	}
 }
 
-// awaitBalanced waits until every instance has opened its share of the shards. A
-// new instance reports ready while the others still own all of them.
+// awaitBalanced waits until every instance has opened its share of the shards. Readiness does not
+// imply this, because a new instance reports ready while the other instances still own all shards.
 func (m *Mesh) awaitBalanced(t *testing.T) {
 	t.Helper()
 	ctx := meshtest.Context(t)

@@ -171,7 +171,7 @@ func TestCompose_ReferencedPathsExist(t *testing.T) {
 
 var pinned = regexp.MustCompile(`^[a-z0-9./-]+:\d+\.\d+\.\d+[a-z0-9.-]*$`)
 
-// This includes the base images of builds.
+// Every image must have a pinned version, including the base images of builds.
 func TestCompose_PinsImageVersions(t *testing.T) {
 	for name, s := range allServices(t) {
 		images := []string{s.Image}

@@ -63,8 +63,9 @@ func awaitHealthy(t *testing.T, m *harness.Mesh, query, accept string) (body str
 	return body
 }
 
-// subscribeAll starts workers on three routes (one in two executions) and an observer and a
-// listener on a topic. It returns a counter of handler calls.
+// subscribeAll starts workers on three routes, one of which exists in two executions. It also
+// starts an observer (durable subscriber) and a listener (non-durable subscriber) on a topic. It
+// returns a counter of handler calls.
 func subscribeAll(t *testing.T, c *client.Client) (called *atomic.Int64) {
 	t.Helper()
 	called = &atomic.Int64{}
@@ -212,8 +213,8 @@ func TestDiagnosis_ConcurrentRunsAreIsolated(t *testing.T) {
 	}
 }
 
-// Every line must fail with an error code, and the diagnostic must succeed again after the router
-// returns.
+// Every line of the diagnostic report must fail with an error code, and the diagnostic must succeed
+// again after the router returns.
 func TestDiagnosis_FailsWithoutRouter(t *testing.T) {
 	m := harness.StartSeparate(t, map[string]int{"router": 1})
 	subscribeAll(t, m.Connect())
@@ -250,8 +251,8 @@ func TestDiagnosis_FailsWithoutRouter(t *testing.T) {
 	awaitHealthy(t, m.Mesh, "", "")
 }
 
-// The previously known lines must all be reported as failed, even by a gateway that has not run a
-// diagnostic before.
+// While NATS is down, the report must still list every previously known route and topic, as failed.
+// This applies even to a gateway that has not run a diagnostic before.
 func TestDiagnosis_FailsWithoutNATS(t *testing.T) {
 	m := harness.StartSeparate(t, map[string]int{"gateway": 2})
 	subscribeAll(t, m.Connect())

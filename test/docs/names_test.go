@@ -24,11 +24,12 @@ var (
 // testNames holds the names that one package defines.
 type testNames struct {
 	tests    map[string]bool
-	subtests map[string]bool // candidates: string literals and the names of testdata files
+	subtests map[string]bool // possible subtest names: string literals and the names of testdata files
 }
 
-// A Tests cell holds groups separated by "; ". A group is a list of links, or a location followed by test names
-// separated by ", ". A location is a package directory in backticks or the word "conformance".
+// In the requirements page's table, each cell of the Tests column holds groups separated by "; ". A
+// group is a list of links, or a location followed by test names separated by ", ". A location is a
+// package directory in backticks or the word "conformance".
 func TestRequirements_NameExistingTests(t *testing.T) {
 	page := readFile(t, requirementsPage)
 	rows := requirementRow.FindAllStringSubmatch(page, -1)

@@ -11,8 +11,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// The handler outlasts both the keepalive timeout and the recovery window of a new shard owner, and
-// must run only once.
+// The handler must run only once. It outlasts both the keepalive timeout and the time that a
+// shard's new owner waits for workers to report their running deliveries.
 func TestLongHandler_SurvivesMeshRestart(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(*harness.Mesh){

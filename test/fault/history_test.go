@@ -77,8 +77,8 @@ func TestHistory_ListsEventsInOrder(t *testing.T) {
 	}
 }
 
-// A topic message has one history per queue, including filtered and discarded copies. Unknown and
-// malformed ids fail.
+// A topic message has one history per subscriber queue, including queues that filtered it out or
+// discarded it. Requests for unknown and malformed ids fail.
 func TestHistory_CoversTopicsAndUnknownIDs(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)

@@ -62,8 +62,8 @@ func TestConnectionCut_HandlerOutcomeStillCounts(t *testing.T) {
 	b.first.wantNone(t)
 }
 
-// Another worker receives the message with the same attempt number, and the first worker's late
-// outcome is superseded.
+// Another worker receives the message with the same attempt number. The first worker's late outcome
+// is ignored and counted as superseded.
 func TestPartitionedWorker_MessageIsRedelivered(t *testing.T) {
 	t.Parallel()
 	b := startProxyFixture(t)

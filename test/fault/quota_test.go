@@ -102,7 +102,7 @@ func TestTotalQuota_CountsDelayedAndDeadMessages(t *testing.T) {
 	})
 	harness.Await(t, "the mesh is full", func() bool {
 		full := overQuota(t, c, "r")
-		if !full { // services exchange their usage once per second
+		if !full { // the router's view may lag, because services exchange their usage once per second
 			h.next(t)
 			h.results <- nil
 		}

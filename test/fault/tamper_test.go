@@ -36,8 +36,8 @@ const (
 	counterAcknowledged = 3
 )
 
-// A modified record with a valid checksum loads normally. Reconciliation must report the affected
-// queue or handover.
+// A modified log record with a valid checksum loads normally. Reconciliation must report the
+// affected queue, or the affected transfer of messages between two services.
 func TestReconcile_LocatesTamperedRecords(t *testing.T) {
 	t.Parallel()
 	m := harness.StartSeparate(t, nil)
@@ -54,7 +54,7 @@ func TestReconcile_LocatesTamperedRecords(t *testing.T) {
 	harness.Await(t, "the message to be dead-lettered", func() bool { return m.Queue("e", "handed").Dead == 1 })
 	m.AwaitIdle("e", harness.Timeout)
 	m.Balanced()
-	c.Close(t.Context()) // no worker may consume the messages that reappear
+	c.Close(t.Context()) // no worker may consume the messages that the tampering makes unsettled again
 
 	all := m.Instances()
 	for _, i := range slices.Backward(all) {
@@ -68,7 +68,7 @@ func TestReconcile_LocatesTamperedRecords(t *testing.T) {
 				r.setCount(counterAcknowledged, 2)
 				done = true
 			case r.kind == kindSettle && has(records, kindCounts, settled):
-				r.bytes(recordKeys)[0] ^= 0x40 // now a key that matches no entry
+				r.bytes(recordKeys)[0] ^= 0x40 // the record now settles a key that matches no stored message
 				done = true
 			}
 		}
@@ -109,7 +109,8 @@ func TestReconcile_LocatesTamperedRecords(t *testing.T) {
 	}
 }
 
-// rawRecord is an encoded record. It aliases the bytes of its frame.
+// rawRecord is an encoded log record. It aliases the bytes of its frame, the NATS message that
+// holds the records of one commit.
 type rawRecord struct {
 	kind uint64
 	name string

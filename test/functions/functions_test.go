@@ -83,7 +83,8 @@ func (c caller) wantError(namespace, id, input string, code protocol.Code) {
 	}
 }
 
-// observer starts a single-attempt observer whose handler returns result().
+// observer starts a durable topic subscriber that allows one attempt per message and whose handler
+// returns result().
 func observer(t testing.TB, c *client.Client, topic, id string, result func() error) *client.Worker {
 	t.Helper()
 	w, err := c.Observe(t.Context(), topic, func(context.Context, *client.Delivery) error { return result() }, client.ObserverID(id), client.MaxRetries(1))
@@ -421,7 +422,8 @@ func workers(t *testing.T, m *harness.Mesh, c caller) {
 	c.wantError("default", protocol.FunctionFunctionsInfo, `{"function_id":"text::upper","namespace":"texts"}`, protocol.CodeFunctionNotFound)
 }
 
-// Change feeds are observed like topics and do not accept a topic argument.
+// Change feeds report changes to the mesh's functions and workers. A worker subscribes to them as
+// it does to topics, but they do not accept a topic argument.
 func feeds(t *testing.T, m *harness.Mesh, c caller) {
 	events := make(chan string, 256)
 	for verb, reply := range map[string]string{"probe": "", "inflight": "{}"} {
@@ -592,7 +594,8 @@ func jobs(t *testing.T, m *harness.Mesh, c caller) {
 	c.wantError("default", protocol.FunctionEnqueue, `{"queue":"tasks","function_id":"task::do","prio":1}`, protocol.CodeInvalidArgs)
 }
 
-// A bare name selects both the named queue and the topic. A prefixed name selects only one.
+// When a named queue and a topic share a name, the bare name selects both. A prefixed name selects
+// only one.
 func ambiguousName(t *testing.T, m *harness.Mesh, c caller) {
 	const name = "mixed"
 	w := m.Connect()

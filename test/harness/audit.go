@@ -33,7 +33,8 @@ type message struct {
 	discarded certainty
 }
 
-// run is one delivery and its outcome.
+// run is one delivery and its outcome. Its generation is the number of times that the message had
+// been redriven from the dead-letter queue.
 type run struct {
 	generation, attempt int
 	outcome             protocol.Outcome
@@ -88,8 +89,8 @@ func (a *Audit) RecordOutcome(d *client.Delivery, o protocol.Outcome) {
 	a.RecordEvent(Event{ID: d.ID, Attempt: d.Attempt, MaxRetries: d.MaxRetries, Generation: d.Generation, Outcome: o})
 }
 
-// RecordEvent is like RecordOutcome for a worker process. An outcome reported just before a kill
-// counts, because the mesh may have received it.
+// RecordEvent is like RecordOutcome but takes an event reported by a worker process. An outcome
+// reported just before the worker is killed still counts, because the mesh may have received it.
 func (a *Audit) RecordEvent(e Event) {
 	if e.Outcome == "" {
 		return
@@ -139,9 +140,9 @@ type AuditResult struct {
 	Redriven     int // total number of redrives
 }
 
-// awaitCompletion waits until the mesh reports the execution idle and verifies that claim
-// against the history. A message that completes only afterwards was hidden from the
-// mesh's counts, which fails the test as a loss does.
+// awaitCompletion waits until the mesh reports the execution idle, then verifies that the recorded
+// history has no unfinished message. An unfinished message fails the test even if it completes
+// later, because the mesh's counts omitted it.
 func (a *Audit) awaitCompletion(t testing.TB, m *Mesh, execution string) {
 	t.Helper()
 	m.AwaitIdle(execution, 2*Timeout)
@@ -151,7 +152,8 @@ func (a *Audit) awaitCompletion(t testing.TB, m *Mesh, execution string) {
 	}
 }
 
-// unfinished counts the messages that are still due a delivery.
+// unfinished counts the messages that still need a delivery: those neither acknowledged nor
+// dead-lettered.
 func (a *Audit) unfinished() (n int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -192,9 +194,9 @@ func (a *Audit) Check(t testing.TB, m *Mesh, execution string) AuditResult {
 	return v
 }
 
-// CheckAtLeastOnce is Check for an external broker, which redelivers a message if its
-// acknowledgement was lost. It verifies that no message is lost, no attempt is skipped,
-// and every duplicate is explained by a Fault.
+// CheckAtLeastOnce is like Check but for an external broker, which redelivers a message if its
+// acknowledgment was lost. It verifies that no message is lost, no attempt is skipped, and every
+// duplicate is explained by a Fault.
 func (a *Audit) CheckAtLeastOnce(t testing.TB, m *Mesh, execution string) {
 	t.Helper()
 	a.awaitCompletion(t, m, execution)
@@ -254,7 +256,8 @@ func (m *message) checkNotLost(dead bool) (fault string) {
 	return ""
 }
 
-// settle adds the message to v and describes its violation, if any.
+// settle adds the message to the totals in v. It describes what is wrong with the message's
+// history, or returns "" if the history is valid.
 func (m *message) settle(v *AuditResult, deadLetters []protocol.DeadLetter) (fault string) {
 	if m.confirmed {
 		v.Confirmed++

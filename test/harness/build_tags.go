@@ -8,8 +8,9 @@ import (
 	"testing"
 )
 
-// CheckBuildWithout builds the program without an adapter and checks that starting it with that
-// adapter fails with an error that names the missing feature.
+// CheckBuildWithout builds waybill without the driver for one broker type (adapter). It checks that
+// starting that build with the adapter configured fails with an error that names the missing
+// feature.
 func CheckBuildWithout(t *testing.T, adapter string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*Timeout)

@@ -81,7 +81,7 @@ func TracerProvider(t *testing.T) *sdk.TracerProvider {
 	return p
 }
 
-// ServeHTTP implements http.Handler.
+// ServeHTTP stores the spans of an OTLP trace export request and rejects any other request.
 func (c *Collector) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	request, err := decodeExport(r)
 	if r.URL.Path != "/v1/traces" || err != nil {

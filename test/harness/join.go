@@ -11,7 +11,8 @@ import (
 )
 
 // JoinRouter adds an in-process router to the mesh until the test ends. It waits until the two
-// routers share the shards evenly and returns a view of the mesh that expects both.
+// routers share the shards evenly and returns a handle to the mesh whose queries wait for replies
+// from both routers.
 func (m *Mesh) JoinRouter(name string) *Separate {
 	m.t.Helper()
 	s, err := router.New(router.Options{

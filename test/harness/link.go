@@ -38,7 +38,8 @@ func (l *Link) Slow(milliseconds, kilobytes int) {
 // Throttle limits the data from the broker to kilobytes per second on each connection.
 func (l *Link) Throttle(kilobytes int) { l.proxy.shape(FromMesh, shaping{rate: kilobytes * 1000}) }
 
-// CutAfter closes each connection after the broker has sent that many more bytes on it.
+// CutAfter closes each connection after the broker has sent the given number of additional bytes on
+// it.
 func (l *Link) CutAfter(bytes int) { l.proxy.shape(FromMesh, shaping{limit: bytes}) }
 
 // Restore removes all faults. It closes half-open connections, because they have lost data.

@@ -14,8 +14,8 @@ import (
 )
 
 // Load continuously publishes to one queue and handles the messages. It rejects one message in ten
-// and fails half of them on the first attempt. Tests run it while injecting broker or network
-// faults.
+// and fails every second message on its first attempt. Tests run it while injecting broker or
+// network faults.
 type Load struct {
 	t         testing.TB
 	mesh      *Mesh
@@ -66,7 +66,7 @@ func (l *Load) publish(ctx context.Context) {
 var errLoad = errors.New("not yet")
 
 func (l *Load) handle(_ context.Context, d *client.Delivery) error {
-	rejected, fails := d.Data[0] == '3', d.Data[0]%2 == 0 // an even digit
+	rejected, fails := d.Data[0] == '3', d.Data[0]%2 == 0 // payloads that are even digits fail their first attempt
 	switch {
 	case rejected:
 		l.audit.RecordOutcome(d, protocol.Rejected)
@@ -94,8 +94,8 @@ func (l *Load) Progress(n int64) {
 	})
 }
 
-// Fault calls inject, which must cause one fault and repair it, and waits until messages
-// flow again. Finish rejects duplicates that no Fault explains.
+// Fault calls inject, which must cause one fault and repair it, and waits until messages flow
+// again. Finish accepts duplicate deliveries only of messages that existed during a call to Fault.
 func (l *Load) Fault(inject func()) {
 	l.t.Helper()
 	l.audit.Fault(func() {

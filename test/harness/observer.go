@@ -11,7 +11,8 @@ func (m *Mesh) Set(change config.Overrides) {
 	mustRequest(m, m.admin.EditConfig, protocol.ConfigEdit{Change: change.Document().JSON()})
 }
 
-// Observer returns the observer or consumer group that owns a queue, and whether it is listed.
+// Observer returns the observer (durable topic subscriber) or consumer group that owns a queue, and
+// whether the mesh lists one.
 func (m *Mesh) Observer(queue string) (info protocol.ObserverInfo, listed bool) {
 	m.t.Helper()
 	page := mustRequest(m, m.admin.Observers, protocol.ObserversRequest{Queue: queue})

@@ -80,7 +80,7 @@ func (m *Mesh) Queue(execution, route string) protocol.QueueInfo {
 	return m.QueueNamed(scope.ScopedName(execution, route))
 }
 
-// QueueNamed is like Queue but takes the queue's ledger name.
+// QueueNamed is like Queue but takes the queue's full name, such as /queue/<execution>/<route>.
 func (m *Mesh) QueueNamed(name string) protocol.QueueInfo {
 	m.t.Helper()
 	sum := protocol.QueueInfo{Queue: name, Counters: make(map[string]uint64)}

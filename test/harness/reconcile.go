@@ -16,7 +16,8 @@ func (m *Mesh) Reconcile() (r admin.Reconciliation, code int) {
 	return r, output.Code
 }
 
-// Balanced fails the test unless reconciliation finds that the counters match the stored messages.
+// Balanced runs `waybill reconcile` and fails the test unless the mesh's counters match the stored
+// messages.
 func (m *Mesh) Balanced() admin.Reconciliation {
 	m.t.Helper()
 	r, code := m.Reconcile()
@@ -26,7 +27,8 @@ func (m *Mesh) Balanced() admin.Reconciliation {
 	return r
 }
 
-// ExitInconclusive is the exit code of an inconclusive `waybill reconcile`.
+// ExitInconclusive is the exit code of `waybill reconcile` when it cannot determine whether a
+// remote broker is missing messages.
 const ExitInconclusive = 8
 
 // NothingMissing fails the test unless reconciliation is balanced or inconclusive. Use it

@@ -52,7 +52,7 @@ func StartSeparateOn(t testing.TB, data string, instances map[string]int) *Separ
 	return m
 }
 
-// StartExternal is StartSeparate on a NATS server that the test runs itself.
+// StartExternal is like StartSeparate but uses the NATS server at url, which the test runs itself.
 func StartExternal(t testing.TB, url string, instances map[string]int) *Separate {
 	t.Helper()
 	m := newSeparate(t, "")

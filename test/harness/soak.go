@@ -21,8 +21,9 @@ func Soak(t testing.TB) time.Duration {
 	return d
 }
 
-// Rounds yields round numbers. An ordinary run has few rounds. A soak run has at least many rounds
-// and continues for the soak duration.
+// Rounds yields round numbers, starting at 0. In an ordinary run, the parameter few is the number
+// of rounds. In a soak run, the parameter many is the minimum, and rounds continue until the soak
+// duration has passed.
 func Rounds(t testing.TB, few, many int) iter.Seq[int] {
 	t.Helper()
 	soak, began := Soak(t), time.Now()

@@ -34,7 +34,8 @@ func Python(t testing.TB, packages ...string) string {
 }
 
 // NodeModules returns a directory whose node_modules contains the given packages (NAME@VERSION) and
-// their dependencies. Install scripts are not run. The directory is cached like that of Python.
+// their dependencies. Install scripts are not run. The directory is created once, in the user's
+// cache directory.
 func NodeModules(t testing.TB, packages ...string) string {
 	t.Helper()
 	return installed(t, "node", packages, func(dir string) error {
@@ -139,8 +140,8 @@ func Program(t testing.TB, name string, cmd *exec.Cmd) *Process {
 	return spawn(t, name, cmd, nil)
 }
 
-// Promtool returns the path of Prometheus's promtool. It is extracted from the Debian package,
-// without installing the package, and cached like Python.
+// Promtool returns the path of Prometheus's promtool. It is extracted once from the Debian package
+// into the user's cache directory, without installing the package.
 func Promtool(t testing.TB) string {
 	t.Helper()
 	dir := installed(t, "promtool", []string{"prometheus"}, func(dir string) error {

@@ -8,8 +8,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 )
 
-// OfflineObserver subscribes an observer to a topic and stops it. The returned function
-// restarts the observer and waits until it has received the messages with the given ids.
+// OfflineObserver subscribes an observer (a durable subscriber) to a topic and stops it. The
+// returned function restarts the observer and waits until it has received the messages with the
+// given ids.
 func (m *Mesh) OfflineObserver(c *client.Client, topic, id string) (receive func(ids []string)) {
 	m.t.Helper()
 	received := make(chan string, 100)

@@ -128,8 +128,9 @@ func (f *Traffic) AwaitPublishes(n int) {
 	})
 }
 
-// End stops publishing and waits until every message has been handled. It fails the test if a group
-// was out of order or, unless twice is set, a message was handled more than once.
+// End stops publishing and waits until every message has been handled. It fails the test if a FIFO
+// message group was handled out of order or, unless twice is set, a message was handled more than
+// once.
 func (f *Traffic) End(twice bool) {
 	f.t.Helper()
 	f.stop()

@@ -27,9 +27,9 @@ type WorkerSpec struct {
 	Execution   string        `json:"execution"`
 	Route       string        `json:"route"`
 	Topic       string        `json:"topic,omitempty"` // subscribe to this topic instead of a route
-	ID          string        `json:"id,omitempty"`    // the observer ID
+	ID          string        `json:"id,omitempty"`    // the ID of the durable topic subscriber
 	Group       string        `json:"group,omitempty"` // the consumer group, instead of ID
-	Listen      bool          `json:"listen"`          // subscribe as a listener
+	Listen      bool          `json:"listen"`          // subscribe to the topic non-durably: only while connected
 	Name        string        `json:"name,omitempty"`  // the program name; default: the client's default
 	Concurrency int           `json:"concurrency"`     // default: 1
 	MaxRetries  int           `json:"max_retries"`     // default: the mesh's
@@ -39,10 +39,10 @@ type WorkerSpec struct {
 	Handler     string        `json:"handler"` // a name from RegisterHandler; default: runPayloadCommand
 }
 
-// Payloads that control the default handler. It acknowledges any other payload.
+// Payloads that control the default handler, which acknowledges any other payload.
 const (
 	Hold     = "hold"      // run until canceled, then requeue the message
-	FailHold = "fail-hold" // fail the first attempt, hold the next
+	FailHold = "fail-hold" // fail the first attempt, then behave like Hold
 	Slow     = "slow"      // run for a second, then acknowledge
 )
 

@@ -84,7 +84,7 @@ func TestOpenAPIFuzz_EmptyMesh(t *testing.T) {
 	}
 }
 
-// Names of existing resources let requests reach more code.
+// The fuzzer uses the names of existing resources, so that its requests reach more code.
 func TestOpenAPIFuzz_ExistingResources(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)

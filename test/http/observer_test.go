@@ -11,7 +11,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// Deleting an observer's queue fails while the observer is connected.
+// Deleting the queue of an observer (durable topic subscriber) fails while the observer is
+// connected.
 func TestObservers_ListShowAndDelete(t *testing.T) {
 	m := harness.Start(t)
 	c := m.Connect()

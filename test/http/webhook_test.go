@@ -427,8 +427,8 @@ func TestWebhookSecret_RotatesAndStaysHidden(t *testing.T) {
 	}
 }
 
-// Only the file name is stored. Each line of the file signs the next call, so edits take effect
-// immediately.
+// The mesh stores only the name of the secret file. Each call is signed with every secret in the
+// file, one per line, so edits take effect immediately.
 func TestWebhookSecret_IsReadFromFile(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -577,7 +577,8 @@ func TestWebhook_GatewaysShareWorkAndFailOver(t *testing.T) {
 	harness.Await(t, "all messages to be settled", func() bool { return m.Queue("e", "r").Counters[protocol.CountAcknowledged] == 2 })
 }
 
-// One gateway at a time owns an observer id. Another takes over when the owner is killed.
+// Only one gateway at a time holds the durable subscriber id of a topic webhook. Another gateway
+// takes over when the holder is killed.
 func TestWebhook_ObserverIDFailsOver(t *testing.T) {
 	t.Parallel()
 	mesh := harness.StartSeparate(t, map[string]int{"gateway": 1})

@@ -34,8 +34,8 @@ func TestObservers_EachReceiveMessageOnce(t *testing.T) {
 	}
 }
 
-// A failure is retried only for the failing observer, by default after 1 s and 2 s, and is then
-// dead-lettered in that observer's queue.
+// A failure is retried only for the failing observer (durable topic subscriber), by default after 1
+// s and 2 s. The message is then dead-lettered in that observer's queue.
 func TestObserver_RetriesIndependently(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
@@ -185,8 +185,8 @@ func TestObserver_WaitsForUnservedFunction(t *testing.T) {
 	}
 }
 
-// A call that exceeds the activation timeout is retried while it is still running. Its late outcome
-// is ignored.
+// A handler call that exceeds the activation timeout (the time limit of one delivery) is retried
+// while it is still running. Its late outcome is ignored.
 func TestObserver_ActivationTimeoutFailsAttempt(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)

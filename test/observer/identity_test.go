@@ -14,8 +14,9 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// A killed worker that restarts under the same name reclaims its observer id immediately and
-// receives each missed message once. Other workers get a conflict that names the owner.
+// A killed worker that restarts under the same name immediately reclaims its observer id, which
+// identifies its durable topic subscription. It receives each missed message once. Other workers
+// get a conflict that names the owner.
 func TestObserverID_ReclaimedAfterKill(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
@@ -62,8 +63,9 @@ func TestObserverID_ReclaimedAfterKill(t *testing.T) {
 	}
 }
 
-// The mesh and NATS are down for longer than the grace period. Observer ids must keep their owners,
-// and messages published after the restart must be received.
+// The mesh and NATS are down for longer than the grace period for which a disconnected worker's
+// observer id stays reserved. Observer ids must keep their owners, and messages published after the
+// restart must be received.
 func TestObserverID_DoesNotExpireDuringOutage(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)
@@ -82,7 +84,7 @@ func TestObserverID_DoesNotExpireDuringOutage(t *testing.T) {
 	harness.Wait(t, (grace+1000)*time.Millisecond)
 	m.Restart()
 	other := m.Connect(client.Name("other"))
-	publish(t, other, 2, "at once") // both queues: the offline observer could not reconnect during the outage
+	publish(t, other, 2, "at once") // the offline observer's queue still receives it: the outage does not count against retention
 	for _, id := range []string{"a", "b"} {
 		if _, err := other.Observe(t.Context(), topic, d.handle, client.ObserverID(id)); protocol.CodeOf(err) != protocol.CodeObserverIDConflict {
 			t.Errorf("claiming %s right after the restart: got %v, want a conflict", id, err)

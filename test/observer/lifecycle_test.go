@@ -9,9 +9,9 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// An observer that returns within the retention period receives everything published meanwhile.
-// After the period, its queue keeps its backlog but receives nothing new until the observer
-// returns.
+// An observer (durable topic subscriber) that reconnects within the retention period receives
+// everything published meanwhile. After the period, its queue keeps its backlog but receives
+// nothing new until the observer reconnects.
 func TestRetention_KeepsMessagesUntilExpiry(t *testing.T) {
 	t.Parallel()
 	m := harness.Start(t)

@@ -1,5 +1,5 @@
-// Package observer_test tests topic observers against a running mesh: fan-out, retries, id
-// ownership and queue retention.
+// Package observer_test tests observers (durable topic subscribers) against a running mesh:
+// fan-out, retries, id ownership and queue retention.
 package observer_test
 
 import (
@@ -92,7 +92,8 @@ func observe(t *testing.T, c *client.Client, h client.Handler, opts ...client.Wo
 	return w
 }
 
-// publish publishes each payload and checks the number of listeners in its receipt.
+// publish publishes each payload and checks that its receipt reports the given number of subscriber
+// queues.
 func publish(t *testing.T, c *client.Client, listeners int, payloads ...string) {
 	t.Helper()
 	for _, payload := range payloads {

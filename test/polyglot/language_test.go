@@ -19,8 +19,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// language runs the test driver and the example program of one language. Both are based only on
-// docs/reference/protocol.md.
+// language runs the test driver (a worker program that the tests control) and the example program
+// of one language. Both are based only on docs/reference/protocol.md.
 type language struct {
 	name string
 	// command returns the command for program, which is "driver" or "example".
@@ -150,8 +150,8 @@ type options struct {
 	Window    float64 `json:"window"` // drain timeout in seconds
 }
 
-// start starts a driver and waits until it has registered. It restarts the driver while its
-// observer id is still taken.
+// start starts a driver and waits until it has registered. It restarts the driver while another
+// worker still holds its durable subscriber id.
 func (l *language) start(t *testing.T, o options) *driver {
 	t.Helper()
 	arg, err := json.Marshal(o)

@@ -18,7 +18,8 @@ import (
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
-// instruction is a message payload that selects the behavior of the driver's handler.
+// instruction is a message payload that selects the behavior of the handler in the driver, which is
+// the Python or TypeScript worker program under test.
 type instruction struct {
 	Do        string `json:"do"`
 	Name      string `json:"name"`
@@ -175,8 +176,8 @@ func checkJobs(t *testing.T, m *harness.Mesh, c *client.Client, d *driver, l *la
 	}
 }
 
-// checkLateOutcome checks that an outcome sent after the handler's timeout is counted as superseded
-// and has no other effect.
+// checkLateOutcome checks that an outcome sent after the handler's timeout is ignored and only
+// increments the "superseded" counter.
 func checkLateOutcome(t *testing.T, m *harness.Mesh, c *client.Client, d *driver, l *language) {
 	t.Helper()
 	publish(t, c, client.Queue(l.name, "hasty"), instruction{Do: "late", Name: "slow"})

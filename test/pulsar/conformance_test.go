@@ -85,7 +85,8 @@ func putPulsar(t *testing.T, address, namespace, queue string, headers map[strin
 	}
 }
 
-// TestDriver runs the driver suite, without a mesh.
+// TestDriver runs the shared broker driver tests directly against the Pulsar driver, without a
+// mesh.
 func TestDriver(t *testing.T) {
 	t.Parallel()
 	server := live.SharedPulsar(t)

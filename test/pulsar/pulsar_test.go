@@ -1,7 +1,7 @@
 //go:build integration
 
 // Package pulsar_test tests a mesh against a real Pulsar broker, using its admin API and a plain
-// client. It covers message locations, external messages and broker crashes.
+// client. It covers where messages are stored, messages sent by other programs, and broker crashes.
 package pulsar_test
 
 import (
@@ -75,7 +75,7 @@ func (p *fixture) topic(name string) string {
 	return "persistent://" + live.Tenant + "/" + p.namespace + "/" + name
 }
 
-// put sends external messages to a topic.
+// put sends messages directly to a Pulsar topic, bypassing the mesh.
 func (p *fixture) put(c pulsar.Client, topic string, all ...*pulsar.ProducerMessage) {
 	p.Helper()
 	producer, err := c.CreateProducer(pulsar.ProducerOptions{Topic: p.topic(topic), SendTimeout: -1})

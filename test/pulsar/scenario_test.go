@@ -95,9 +95,9 @@ func (p *fixture) first(topic string) (pulsar.Message, error) {
 	return r.Next(p.Context())
 }
 
-// externalMessages checks that messages sent before the first subscription are delivered and that
-// batches are split. Keys, ordering keys and properties must be preserved on retries and in the
-// dead letter.
+// externalMessages checks that external messages (sent by a program other than Waybill) are
+// delivered even if they predate the first subscription, and that batches are split. Keys, ordering
+// keys and properties must be preserved on retries and in the dead letter.
 func (p *fixture) externalMessages() {
 	const topic = "queue:foreign:tasks"
 	c := p.externalClient()
@@ -152,8 +152,8 @@ func (p *fixture) batch(c pulsar.Client, topic string, deliveries <-chan harness
 	harness.Await(p, "the batch to be settled", func() bool { return p.backlog(topic, "waybill") == 0 })
 }
 
-// topics checks that each observer and group has its own subscription, receives external messages
-// too, and retries independently.
+// topics checks that each observer (durable topic subscriber) and consumer group has its own Pulsar
+// subscription, receives external messages too, and retries independently.
 func (p *fixture) topics() {
 	got := map[string]chan harness.ManualDelivery{}
 	for name, opt := range map[string]client.WorkOption{"observer:audit": client.ObserverID("audit"), "@mail": client.ConsumerGroup("mail")} {

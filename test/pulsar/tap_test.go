@@ -133,7 +133,8 @@ type tappedConn struct {
 	stale  []string          // invalid acknowledgments
 }
 
-// OnFrame implements harness.Ear.
+// OnFrame tracks each consumer's unacknowledged deliveries and records acknowledgments that match
+// none.
 func (c *tappedConn) OnFrame(s *wireFrame) {
 	switch s.kind {
 	case cmdSubscribe:
@@ -154,10 +155,11 @@ func (c *tappedConn) OnFrame(s *wireFrame) {
 	}
 }
 
-// Violations implements harness.Ear.
+// Violations describes the acknowledgments that matched no unacknowledged delivery.
 func (c *tappedConn) Violations() []string { return c.stale }
 
-// invalidate marks all open deliveries of a consumer as stale.
+// invalidate marks a consumer's unacknowledged deliveries as stale, so that acknowledging one
+// counts as a violation.
 func (c *tappedConn) invalidate(consumer uint64) {
 	maps.DeleteFunc(c.open, func(id string, _ bool) bool { return strings.HasPrefix(id, fmt.Sprint(consumer, ":")) })
 }
@@ -211,7 +213,7 @@ func (p *wiretap) consumer(topic string) (at *harness.TappedConn[*wireFrame, *ta
 	return at, number
 }
 
-// hold withholds the frames that match which. A nil function withholds none.
+// hold withholds the frames that match the predicate. A nil predicate withholds none.
 func (p *wiretap) hold(which func(*wireFrame) bool) {
 	if which == nil {
 		p.Drop(nil)

@@ -14,7 +14,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// awaitWarning waits until the broker has a warning that contains of or, if present is false, has none.
+// awaitWarning waits until the named broker has a warning that contains the given text or, if
+// present is false, has no such warning.
 func awaitWarning(t *testing.T, m *harness.Mesh, name, of string, present bool) {
 	t.Helper()
 	harness.Await(t, "the expected warning state for "+of, func() bool {

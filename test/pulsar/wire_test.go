@@ -27,8 +27,9 @@ func TestWire_NoStaleAcksAfterInterruptions(t *testing.T) {
 	}
 }
 
-// copyUnconfirmed checks that the original stays on the broker until the retry copy is confirmed,
-// and that the retry runs after a connection cut.
+// copyUnconfirmed checks that a failed message stays on the broker until the broker confirms its
+// retry copy, the new message that carries the next attempt. The retry must still run after a
+// connection cut.
 func (p *fixture) copyUnconfirmed(tap *wiretap) {
 	held, settled := make(chan bool, 100), make(chan string, 100)
 	type message struct{ producer, sequence uint64 }
@@ -70,7 +71,7 @@ func (p *fixture) copyUnconfirmed(tap *wiretap) {
 	harness.Await(p, "the queue to be empty", func() bool { return p.backlog("queue:unconfirmed:tasks", "waybill") == 0 })
 }
 
-// redeliveredOnSameConnection checks that a redelivery by the broker supersedes the first delivery,
+// redeliveredOnSameConnection checks that a redelivery by the broker replaces the first delivery,
 // and that the mesh's own retry copy is not mistaken for a redelivery.
 func (p *fixture) redeliveredOnSameConnection(tap *wiretap) {
 	const topic = "queue:reissued:tasks"

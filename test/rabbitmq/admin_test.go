@@ -23,8 +23,9 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// orphans checks that an offline observer's queue stays bound regardless of retention and is listed
-// as an orphan until an operator removes it. This includes observers with generated ids.
+// orphans checks that the queue of an offline observer (durable topic subscriber) stays bound
+// regardless of the retention period. The queue is listed as an orphan until an operator removes
+// it. This includes observers with generated ids.
 func (p *fixture) orphans() {
 	handle := func(context.Context, *client.Delivery) error { return nil }
 	zero := int64(0)
@@ -166,8 +167,8 @@ func (p *fixture) call(function, input string, into any) {
 	}
 }
 
-// externalJobs checks that an external message in a named queue runs as a job if it has a function
-// header, and is otherwise dead-lettered with an explanation.
+// externalJobs checks that a message that another program writes directly to a named queue runs as
+// a job if it has a function header, and is otherwise dead-lettered with an explanation.
 func (p *fixture) externalJobs() {
 	if _, err := p.client.Define(p.Context(), "open", client.QueueConfig{}); err != nil {
 		p.Fatal(err)

@@ -17,8 +17,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// holdingQueue checks that an idle holding queue outlives its messages' TTL more than twice, and
-// that no queue has a delivery limit.
+// holdingQueue checks the queue in which failed messages wait for their retry. When idle, it must
+// expire only after more than twice its message TTL. No queue may have a delivery limit.
 func (p *fixture) holdingQueue() {
 	const execution, prefix = "holding", "queue:holding:r"
 	p.publish(execution, "r", "x")

@@ -109,7 +109,8 @@ func inTable(value any) any {
 	}
 }
 
-// TestDriver runs the driver suite, without a mesh.
+// TestDriver runs the shared broker driver tests directly against the RabbitMQ driver, without a
+// mesh.
 func TestDriver(t *testing.T) {
 	t.Parallel()
 	server := live.SharedRabbitMQ(t)

@@ -16,8 +16,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// copiedHeaders checks that external messages that reuse another message's id and headers are
-// treated as distinct messages.
+// copiedHeaders checks that external messages (published by a program other than Waybill) that
+// reuse another message's id and headers are treated as distinct messages.
 func (p *fixture) copiedHeaders() {
 	id := p.publish("split", "whole", "x")
 	whole, there, err := p.channel().Get("queue:split:whole", true)
@@ -69,8 +69,8 @@ func (p *fixture) externalMessageKeepsAttempts() {
 	d.End <- nil
 }
 
-// If an external message's dead letter is lost with the connection, the message is redelivered
-// under a new id. Its group must not stay blocked.
+// If the connection drops while an external message is being dead-lettered and the dead letter is
+// lost, the message is redelivered under a new id. Its FIFO message group must not stay blocked.
 func TestBlockedGroup_RecoversFromLostDeadLetter(t *testing.T) {
 	t.Parallel()
 	server := live.SharedRabbitMQ(t)

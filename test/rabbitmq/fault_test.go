@@ -21,9 +21,10 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// holdingQueueDeleted checks that a deleted holding queue is redeclared without losing the retry.
+// holdingQueueDeleted checks that a deleted holding queue, in which failed messages wait for their
+// retry, is redeclared without losing the retry.
 func (p *fixture) holdingQueueDeleted() {
-	deliveries := p.work("gone", "r", client.Backoff(2*time.Second)) // a shorter delay would bypass the new holding queue
+	deliveries := p.work("gone", "r", client.Backoff(2*time.Second)) // a shorter delay could pass before the holding queue is declared
 	for range 2 {
 		id := p.publish("gone", "r", "x")
 		first := harness.Receive(p, "the first attempt", deliveries)

@@ -68,7 +68,8 @@ func (p *fixture) channel() *amqp.Channel {
 	return ch
 }
 
-// put publishes an external message, retrying until the queue accepts it.
+// put publishes a message directly to RabbitMQ, bypassing the mesh. It retries until the queue
+// accepts the message.
 func (p *fixture) put(queue string, message amqp.Publishing) {
 	p.Helper()
 	ch := p.channel()

@@ -57,7 +57,7 @@ func (p *fixture) prefetchResize() {
 	if err := harness.Receive(p, "the first worker to stop", stopped); err != nil {
 		p.Error(err)
 	}
-	for i := range last { // earlier deliveries stop counting once they are settled
+	for i := range last { // settle the deliveries received under the old, higher prefetch limit
 		last[i].End <- nil
 		last[i] = harness.Receive(p, "another", two)
 	}

@@ -1,7 +1,8 @@
 //go:build integration
 
 // Package rabbitmq_test tests a mesh against a real RabbitMQ broker, using RabbitMQ's own tools. It
-// covers message locations, external messages and broker outages.
+// covers where messages are stored, external messages (published by a program other than Waybill)
+// and broker outages.
 package rabbitmq_test
 
 import (
@@ -166,7 +167,7 @@ func TestExternalMessages_IgnoreForgedHeaders(t *testing.T) {
 	}
 	many := amqp.Table{}
 	for i := range 12 {
-		many[fmt.Sprint("h", i)] = strings.Repeat("x", 10_000) // nearly a whole frame
+		many[fmt.Sprint("h", i)] = strings.Repeat("x", 10_000) // together, the headers nearly fill one AMQP frame
 	}
 	for name, message := range map[string]amqp.Publishing{
 		"plain   ": {}, "fail-bad": {Headers: forged}, "fail-big": {Headers: many}, "fail-not": {Headers: amqp.Table{protocol.HeaderAttempt: "soon"}},
@@ -227,8 +228,8 @@ func TestExistingQueues_AreUsedWithBacklog(t *testing.T) {
 	consumeExistingBacklog(t, c)
 }
 
-// seedExistingBacklog stores messages for an observer, a group and a named queue, as a previous
-// system would have.
+// seedExistingBacklog stores messages for a durable topic subscriber, a consumer group and a named
+// queue, as a previous system would have.
 func seedExistingBacklog(t *testing.T, ch *amqp.Channel) {
 	t.Helper()
 	err := ch.ExchangeDeclare("iii.moved.exchange", amqp.ExchangeFanout, true, false, false, false, nil)
@@ -278,7 +279,8 @@ func consumeExistingBacklog(t *testing.T, c *client.Client) {
 	}
 }
 
-// The running handler's outcome is superseded, and the redelivery does not consume an attempt.
+// The outcome of the handler that was running during the cut is ignored, and the redelivery does
+// not consume an attempt.
 func TestConnectionCut_RedeliversInFlightMessage(t *testing.T) {
 	address := live.SharedRabbitMQ(t).VirtualHost(t)
 	at, err := amqp.ParseURI(address)

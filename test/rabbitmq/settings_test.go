@@ -126,8 +126,8 @@ func (s *settingsFixture) prefetch() {
 	s.awaitPrefetch("queue:prefetch:own", 7)
 }
 
-// fifoByDefault checks that with queue_mode: fifo, a subscriber without a type gets one message at
-// a time from a single-active-consumer queue.
+// fifoByDefault checks that with queue_mode: fifo, a subscriber that does not choose a queue type
+// gets one message at a time from a single-active-consumer queue.
 func (s *settingsFixture) fifoByDefault() {
 	type running struct {
 		data string
@@ -265,7 +265,8 @@ func (s *settingsFixture) jobsRunInWorker() {
 	s.awaitDepth("iii.__fn_queue::shared.queue", 0)
 }
 
-// quota checks that the queue limit counts all messages on the broker, including external ones.
+// quota checks that the queue limit counts all messages on the broker, including those published by
+// other programs.
 func (s *settingsFixture) quota() {
 	const queue = "queue:quota:r"
 	full := func() bool {

@@ -27,7 +27,8 @@ func startOn(t *testing.T, server *live.RabbitMQ) *fixture {
 	return &fixture{T: t, mesh: m, server: server, amqp: at, client: m.Connect()}
 }
 
-// RabbitMQ loses only its most recently created queue, so each kind of queue needs its own crash.
+// A crash can make RabbitMQ lose a queue that was just created, but only the most recent one. Each
+// kind of queue therefore needs its own crash.
 func TestNewQueue_SurvivesBrokerCrash(t *testing.T) { //nolint:tparallel // each subtest kills the broker
 	t.Parallel()
 	server := live.StartRabbitMQ(t)
@@ -46,7 +47,7 @@ func TestNewQueue_SurvivesBrokerCrash(t *testing.T) { //nolint:tparallel // each
 	})
 }
 
-// crashAfterFirstRetry kills the broker as soon as the holding queue exists.
+// crashAfterFirstRetry kills the broker as soon as the queue that holds delayed retries exists.
 func (p *fixture) crashAfterFirstRetry() {
 	ids := p.mesh.PublishNumbers(p.client, client.Queue("crash", "r"), 100)
 	var handled sync.Map
@@ -99,7 +100,8 @@ type noHook struct{}
 func (noHook) OnFrame([]byte)       {}
 func (noHook) Violations() []string { return nil }
 
-// resetOn returns a byte stream that ends the first connection to carry the text in trigger.
+// resetOn returns a proxy codec that forwards bytes unchanged, but closes the first connection that
+// carries the text stored in trigger.
 func resetOn(trigger *atomic.Pointer[string]) harness.Codec[[]byte] {
 	return harness.Codec[[]byte]{
 		Reader: func(from io.Reader) func() ([]byte, error) {

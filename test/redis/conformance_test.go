@@ -20,7 +20,7 @@ func TestConformance(t *testing.T) {
 	brokertest.RunPubSub(t, target)
 }
 
-// TestDriver runs the driver suite, without a mesh.
+// TestDriver runs the shared broker driver tests directly against the Redis driver, without a mesh.
 func TestDriver(t *testing.T) {
 	drivertest.Run(t, drivertest.Options{Adapter: redis.Adapter, Config: map[string]any{"redis_url": live.SharedRedis(t).URL()}})
 }

@@ -70,7 +70,7 @@ func (p *fixture) observe(topic, id string, h client.Handler, opts ...client.Wor
 }
 
 // envelope checks that a topic's channel carries a JSON envelope with the message's headers and
-// trace context, even if the topic has no observers.
+// trace context, even if the topic has no observers (subscribers in the mesh).
 func (p *fixture) envelope() {
 	sub := p.redis.Subscribe(p.Context(), "topic:orders.created")
 	defer sub.Close()
@@ -102,7 +102,8 @@ func (p *fixture) envelope() {
 	}
 }
 
-// externalMessages checks that external messages on a topic's channel reach observers unchanged.
+// externalMessages checks that messages that another program publishes on a topic's channel reach
+// observers unchanged.
 func (p *fixture) externalMessages() {
 	got := make(chan *client.Delivery, 1)
 	p.observe("theirs", "a", func(_ context.Context, d *client.Delivery) error {

@@ -14,8 +14,8 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// An abandoned observer uses disk only for messages published within its retention period. Removing
-// it frees that space.
+// An observer (durable topic subscriber) that never reconnects uses disk only for messages
+// published within its retention period. Removing the observer frees that space.
 func TestAbandonedObserver_DiskUseIsBounded(t *testing.T) {
 	parallelUnlessSoak(t)
 	const size = 16 << 10

@@ -1,7 +1,7 @@
 //go:build integration
 
 // Package scale_test measures how the mesh scales with many queues, large backlogs, stalled
-// observers and a full disk.
+// topic subscribers and a full disk.
 //
 // By default the tests are small and check only correctness. With WAYBILL_SOAK they run at full
 // size and also enforce memory and time limits. The disk tests need Linux with unprivileged user

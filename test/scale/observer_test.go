@@ -14,12 +14,13 @@ import (
 	"github.com/waybill-mq/waybill/test/harness"
 )
 
-// logSlack is how far a log may exceed twice its live data. It covers the garbage that compaction
-// tolerates and the data written before the next compaction finishes.
+// logSlack is the number of bytes by which the on-disk log may exceed twice the size of its
+// unsettled messages. It covers the garbage that compaction tolerates and the data written before
+// the next compaction finishes.
 const logSlack = (64 + 192) * mebibyte
 
-// While one observer is stuck, the log may hold at most twice its backlog plus logSlack. After the
-// observer catches up, the log must shrink.
+// While one observer (durable topic subscriber) is stuck, the log may hold at most twice its
+// backlog plus logSlack. After the observer catches up, the log must shrink.
 func TestStuckObserver_DiskUseIsBounded(t *testing.T) {
 	parallelUnlessSoak(t)
 	const size = 16 << 10

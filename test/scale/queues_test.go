@@ -38,7 +38,7 @@ func (e workload) publish(p *loadPublisher) {
 	p.finish()
 }
 
-// work concurrently starts workers on the queues selected by of.
+// work concurrently starts workers on the queues whose numbers satisfy the predicate.
 func (e workload) work(t *testing.T, m *harness.Mesh, b *deliveryCounter, of func(number int) bool) {
 	t.Helper()
 	const share = 500 // queues per client

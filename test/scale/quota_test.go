@@ -19,7 +19,7 @@ import (
 var errHandler = errors.New("handler failed")
 
 func TestDefaultQuota_MemoryLimit(t *testing.T) {
-	harness.Binary(t) // the compiler must not inherit the limit
+	harness.Binary(t) // build first, so that the compiler does not inherit GOMEMLIMIT
 	t.Setenv("GOMEMLIMIT", "96MiB")
 	m := harness.Start(t)
 	checkBacklogs(t, m, 16, 100_000, client.Reject(errHandler), func() {
@@ -63,7 +63,8 @@ func checkBacklogs(t *testing.T, m *harness.Mesh, size, limit int, failure error
 	harness.Await(t, "the backlog is drained", func() bool { return handled.Load() == stored })
 	awaitQuotaFree(t, m)
 
-	// Every retry copies the whole backlog to another log and back.
+	// Every retry copies the whole backlog from the router's log to the retry service's log and
+	// back.
 	failing := client.Message{To: client.Queue("dead", "r"), Data: make([]byte, size)}
 	stored = fillQuota(t, m, failing, limit)
 	startWorker(t, m, "dead", func(context.Context, *client.Delivery) error { return failure })

@@ -111,7 +111,7 @@ func notSampled(t *testing.T, f *tracedRawClient) {
 			t.Errorf("unexpected delivery headers %v", d.Header)
 		}
 	}
-	publishedWithoutTrace(t, f) // once this trace is exported, earlier spans would be too
+	publishedWithoutTrace(t, f) // once this trace is exported, any span of the unsampled message would have been exported too
 	if spans := f.c.Spans(trace, ""); len(spans) > 0 {
 		t.Errorf("%d spans were exported, the first %v", len(spans), spans[0])
 	}

@@ -48,7 +48,7 @@ func TestSampling_UnsampledDecisionPropagates(t *testing.T) {
 	}
 	publish(t, t.Context(), unsampledClient(m), "declined")
 	f.wantUnsampledDeliveries(t, nil)
-	publishedWithoutTrace(t, f) // once this trace is exported, earlier spans would be too
+	publishedWithoutTrace(t, f) // once this trace is exported, any span of the unsampled message would have been exported too
 	if ended := spans.Ended(); len(ended) > 0 {
 		t.Errorf("the worker made %d spans, the first %s", len(ended), ended[0].Name())
 	}

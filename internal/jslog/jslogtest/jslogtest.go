@@ -45,7 +45,8 @@ func StopServer(s *server.Server) {
 	s.WaitForShutdown()
 }
 
-// Connect returns a connection without a reconnect buffer, as ledgers require.
+// Connect returns a connection without a reconnect buffer, so that the client does not resend old
+// log writes after it reconnects.
 func Connect(t testing.TB, address string) *nats.Conn {
 	t.Helper()
 	nc, err := nats.Connect(address, nats.Timeout(testTimeout), nats.ReconnectBufSize(-1), nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond))

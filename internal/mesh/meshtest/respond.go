@@ -35,7 +35,7 @@ func Respond[Q, R any](t testing.TB, nc *nats.Conn, subject string, handle func(
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { _ = sub.Unsubscribe() }) // as above
+	t.Cleanup(func() { _ = sub.Unsubscribe() }) // fails only if the test has closed the connection
 }
 
 // Reply is like Respond with a constant reply.

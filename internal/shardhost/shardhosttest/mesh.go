@@ -1,5 +1,6 @@
-// Package shardhosttest provides a test environment for ledger-backed services: a real NATS server
-// and a fake router that sends and receives handovers.
+// Package shardhosttest provides a test environment for the retry and dlq services: a real NATS
+// server and a fake router that sends and receives handovers (transfers of messages between the
+// services' logs).
 package shardhosttest
 
 import (
@@ -45,7 +46,8 @@ type Arrival struct {
 	Meta    message.Meta
 }
 
-// TestMessage is a message that a router shard hands over to Dest with the given Meta.
+// TestMessage is a message that a router shard hands over to the shard named Dest, with the
+// delivery state Meta.
 type TestMessage struct {
 	Dest    string
 	Message *message.Message

@@ -9,7 +9,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// shard is a minimal owner of a router ledger that only sends and receives handovers.
+// shard is a minimal router shard that only sends and receives handovers, which are transfers of
+// messages between its ledger (log) and those of other services.
 type shard struct {
 	mesh     *Mesh
 	ledger   *ledger.Ledger
@@ -29,7 +30,8 @@ type pendingHandover struct {
 	reply     func(error)
 }
 
-// acceptTag is the tag of a test message's accept record.
+// acceptTag is passed to Ledger.Accept with a test message and returned to Committed once the
+// message is stored.
 type acceptTag struct {
 	*pendingHandover
 	message TestMessage
@@ -50,7 +52,7 @@ func (l *shard) handOver(messages []TestMessage, reply func(error)) {
 	}
 }
 
-// Ledger implements shardhost.Owner.
+// Ledger returns the ledger that was passed to Opened.
 func (l *shard) Ledger() *ledger.Ledger { return l.ledger }
 
 // InHandover always returns 0.
@@ -66,7 +68,8 @@ func (l *shard) Handle(calls []shardhost.Call[*shard]) {
 	}
 }
 
-// Committed advances outgoing messages from accept to done and records incoming ones.
+// Committed starts the handover of each stored outgoing message and replies once all handovers of a
+// call have finished. It records each incoming message as an Arrival.
 func (l *shard) Committed(c *ledger.Commit) {
 	switch c.Kind {
 	case ledger.KindAccept:
@@ -102,8 +105,8 @@ func (l *shard) Incoming(m *message.Message, meta *message.Meta) error {
 // Loaded does nothing, because the shard never loads messages.
 func (l *shard) Loaded(*ledger.Entry, *message.Message, message.Meta, error) {}
 
-// Tick implements ledger.Owner.
+// Tick returns the zero time, because the shard has no timers.
 func (l *shard) Tick(time.Time) time.Time { return time.Time{} }
 
-// Closed implements ledger.Owner.
+// Closed does nothing, because the shard holds no resources.
 func (l *shard) Closed(error, []any) {}

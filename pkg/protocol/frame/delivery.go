@@ -7,10 +7,10 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Delivery is one delivery in a frame.
+// Delivery is one delivery in a frame, a batch of deliveries in one NATS message.
 type Delivery struct {
 	Subscription string // subscription ID
-	Token        []byte // last token of the outcome subject
+	Token        []byte // identifies the delivery; last token of the subject for its outcome
 	ID           protocol.MessageID
 	Attempt      uint32
 	Generation   uint32
@@ -19,7 +19,7 @@ type Delivery struct {
 	Priority     uint8
 	Group        string
 	Headers      map[string][]string // the publisher's headers
-	Span         string              // if set, encoded as protocol.HeaderSpan and decoded into Headers
+	Span         string              // ID of the delivery's trace span; decoded into Headers as protocol.HeaderSpan
 	Body         []byte
 	Unsampled    bool // the message has no traceparent and must not be sampled
 	FIFO         bool // the queue is FIFO, whether or not this subscriber requested it
@@ -84,7 +84,7 @@ func AppendDelivery(b []byte, d *Delivery) []byte {
 
 // Size returns an upper bound on the encoded size of d, in bytes.
 func (d *Delivery) Size() int {
-	const fixed = 64 // numbers and lengths
+	const fixed = 64 // upper bound for the numeric fields and length prefixes
 	n := fixed + len(protocol.HeaderSpan) + len(d.Span) + len(d.Subscription) + len(d.Token) + len(d.ID) + len(d.Group) + len(d.Body)
 	for name, values := range d.Headers {
 		n += len(name) + 10

@@ -115,7 +115,7 @@ type Outcome struct {
 	Token   string // last token of the delivery's reply subject
 	Outcome protocol.Outcome
 	Text    string // error text
-	// RetryAfterMs is the value of protocol.HeaderRetryAfter.
+	// RetryAfterMs is the minimum retry delay that the worker requests after a failure.
 	RetryAfterMs int64
 }
 

@@ -2,7 +2,7 @@
 //
 // The sender of a request chooses its reply subject, but the receiver publishes the reply
 // with its own permissions. Without validation, a sender could make a service or a worker
-// write to a ledger or call the JetStream API.
+// write to the mesh's message logs or call the JetStream API.
 package subjectguard
 
 import (

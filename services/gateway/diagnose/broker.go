@@ -27,8 +27,8 @@ func isActiveAndUnavailable(b protocol.BrokerInfo) bool {
 	return b.State == protocol.BrokerActive && b.UnavailableReason != ""
 }
 
-// failUnavailableBrokers fails every line that has a queue on an active but unavailable broker,
-// even if no probe used that broker.
+// failUnavailableBrokers marks as failed every report line that has a queue on an active but
+// unavailable broker, even if no probe used that broker.
 func (r *Report) failUnavailableBrokers() {
 	for _, b := range r.Brokers {
 		if !isActiveAndUnavailable(b) {

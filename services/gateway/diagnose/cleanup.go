@@ -19,13 +19,13 @@ const (
 	purgeRetryInterval = 100 * time.Millisecond
 	// cleanupConcurrency is the number of executions removed in parallel.
 	cleanupConcurrency = 4
-	// abandonedAge is the age at which a run removes the executions of another run, which was
-	// killed or could not reach a service.
+	// abandonedAge is the age after which a diagnostic run removes the temporary executions left by
+	// an earlier run that was killed or could not reach a service.
 	abandonedAge = 10 * time.Minute
 )
 
-// recordExecutions records the executions that may contain messages. It skips probes that failed
-// with UNAVAILABLE, because their shard could not be cleaned up either.
+// recordExecutions marks the probes' temporary executions for cleanup. It skips probes that failed
+// with UNAVAILABLE, because a cleanup request to their shard would fail too.
 func (r *run) recordExecutions(probes []*probe) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -36,8 +36,8 @@ func (r *run) recordExecutions(probes []*probe) {
 	}
 }
 
-// cleanup removes the executions of this run and of abandoned runs. Topic listeners need no
-// cleanup, because they end with their subscriptions.
+// cleanup removes the temporary executions of this run and of abandoned runs. Topic probes need no
+// cleanup, because their subscriptions are not durable.
 func (r *run) cleanup(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, cleanupTimeout)
 	defer cancel()
@@ -60,8 +60,9 @@ func (r *run) cleanup(ctx context.Context) {
 	wg.Wait()
 }
 
-// Remove purges a diagnostic execution and then deletes its tombstone. The id is never reused, so
-// there are no late publishes to refuse.
+// Remove purges a diagnostic execution and then deletes its tombstone, the record that makes shards
+// refuse publishes to a closed execution. The tombstone is not needed, because the id is never
+// reused.
 func Remove(ctx context.Context, nc *nats.Conn, id string) error {
 	for {
 		closed, err := admin.New(nc).CloseExecution(ctx, protocol.ExecutionCloseRequest{Execution: id, Purge: true})
@@ -97,7 +98,7 @@ func addAbandoned(ctx context.Context, nc *nats.Conn, ids map[string]bool) {
 			addIfAbandoned(page.Executions[i].Execution)
 		}
 	}
-	// A later run finds the executions of instances that do not respond now.
+	// Errors are ignored: a later run finds the executions on routers that do not respond now.
 	stored, _ := admin.New(nc).RouterExecutions(ctx, q)
 	for i := range stored {
 		addIfAbandoned(stored[i].Execution)

@@ -64,7 +64,7 @@ type Line struct {
 	Queues int `json:"queues"`
 	// Shards lists the shards that were probed.
 	Shards []string `json:"shards" nullable:"false"`
-	// Broker is the broker that accepted the last probe.
+	// Broker is the broker that accepted the last probe message.
 	Broker string `json:"broker,omitempty"`
 	// On lists the remote brokers that store the line's queues.
 	On []string `json:"remote_brokers,omitempty"`
@@ -127,8 +127,8 @@ func listTargets(ctx context.Context, nc *nats.Conn) (*Report, error) {
 	return report, nil
 }
 
-// unreachable returns a copy of earlier in which every line has failed with err. It substitutes for
-// Run when the subscriptions cannot be listed.
+// unreachable returns a copy of the earlier report in which every line has failed with err. It is
+// used in place of Run's result when the subscriptions cannot be listed.
 func unreachable(earlier *Report, err error) *Report {
 	report := &Report{Lines: slices.Clone(earlier.Lines)}
 	for i := range report.Lines {

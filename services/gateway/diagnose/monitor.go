@@ -22,8 +22,9 @@ const (
 // maxConcurrentRuns limits parallel diagnostic runs. Further callers wait.
 const maxConcurrentRuns = 4
 
-// Monitor runs diagnostics for a long-running process. It caches the targets, so that it can still
-// report them as failed while the subscriptions cannot be listed.
+// Monitor runs diagnostics for a long-running process. It caches the targets (the routes, named
+// queues and topics to probe), so that it can still report them as failed while the subscriptions
+// cannot be listed.
 type Monitor struct {
 	diagnose    func(context.Context) (*Report, error)
 	listTargets func(context.Context) (*Report, error)

@@ -22,8 +22,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// defaultRoute is probed if there are no subscriptions. It also stands in for topics on a durable
-// broker, where a temporary route subscriber leaves nothing behind.
+// defaultRoute is probed if there are no subscriptions. It is also probed in place of a topic that
+// is on a durable broker, because a temporary route subscriber leaves nothing behind on that
+// broker.
 const defaultRoute = "diagnosis"
 
 // subject is a route, named queue or topic to probe, with the locations of its queues.
@@ -186,8 +187,9 @@ func (f *finder) defaultSubject() *subject {
 	return s
 }
 
-// plan returns one probe per target of each subject. If that would exceed maxProbes, it gives each
-// subject a rotating subset of its targets.
+// plan returns one probe per target of each subject. If that would exceed maxProbes, each subject
+// gets a subset of its targets, starting at a different offset so that the probes spread over the
+// shards.
 func (r *run) plan(subjects []*subject) []*probe {
 	var probes []*probe
 	perSubject := max(maxProbes/len(subjects), 1)
@@ -213,7 +215,8 @@ func (r *run) probe(s *subject, to probeTarget) *probe {
 		}
 		switch {
 		case s.topic != "" && (to.broker.topicsOnly || to.broker.tag == ""):
-			// Each probe needs its own topic, because a topic delivers to all its listeners.
+			// Each probe needs its own topic, because a topic delivers every message to all its
+			// subscribers.
 			name += "." + strconv.Itoa(s.index)
 			if p.topic = name; shardmap.TopicIndex(name, s.shardCount) == to.shard {
 				return p

@@ -6,7 +6,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// ActionSet is the set of actions that a caller can execute.
+// ActionSet is the set of retry actions, such as retry or dead-letter, that the caller requesting a
+// decision can execute.
 type ActionSet struct{ supported []protocol.RetryAction }
 
 // ParseActions returns the set of actions listed in a request. It returns INVALID_ARGS unless the

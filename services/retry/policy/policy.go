@@ -1,6 +1,7 @@
-// Package policy decides the action for a delivery that was not acknowledged. It is the only code
-// that computes attempt numbers, retry limits, backoff and the redelivery limit. Its functions are
-// pure, so repeated requests give the same result.
+// Package policy decides whether a message is retried, requeued or dead-lettered after a delivery
+// that was not acknowledged. It is the only code that computes attempt numbers, retry limits,
+// backoff and the redelivery limit. Its functions are pure, so repeated requests give the same
+// result.
 package policy
 
 import (
@@ -17,8 +18,8 @@ func Decide(item protocol.DecideItem, supported ActionSet) protocol.Decision {
 	decision := decide(item)
 	action := supported.closest(decision.Action)
 	if action != decision.Action && decision.Action == protocol.ActionDeadLetter {
-		// The caller cannot dead-letter the message. A slow retry avoids both losing it and a busy
-		// loop.
+		// The caller cannot dead-letter the message. Redelivering it after a long pause neither
+		// loses the message nor causes a busy loop.
 		decision.Reason = ""
 		decision.Due = addSaturating(item.At, maxPause)
 	}

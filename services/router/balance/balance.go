@@ -14,8 +14,8 @@ const (
 	Window = 15 * time.Second
 	// minSamples is the number of samples that must show a shortfall to confirm it.
 	minSamples = 3
-	// maxUnsupported is how long a suspected shortfall survives approximate samples that
-	// do not show it.
+	// maxUnsupported is how long a suspected shortfall is kept while only inexact samples arrive
+	// and none of them shows it.
 	maxUnsupported = 10 * time.Second
 )
 
@@ -27,8 +27,8 @@ type Sample struct {
 	Shortfall int64
 	// Exact reports that no message moved while the sample was taken.
 	Exact bool
-	// Arrivals is the number of deliveries that this shard owner has received from the
-	// brokers. Idle reports that none of them is recent.
+	// Arrivals is the number of deliveries that the router that owns the queue has received from
+	// the brokers. Idle reports that no delivery has arrived recently.
 	Arrivals int64
 	Idle     bool
 	// Drained reports that the brokers hold nothing except dead letters.
@@ -36,7 +36,8 @@ type Sample struct {
 	// Unacked is the number of messages that a broker reports as delivered to another
 	// consumer. They are part of Shortfall, but they are not lost.
 	Unacked int64
-	// Transit replaces Window if it is longer.
+	// Transit is how long the broker may take to move a delayed message back to its queue. It is
+	// used instead of Window if it is longer.
 	Transit time.Duration
 	// ExternalConsumers reports that other programs are declared to consume the queue.
 	ExternalConsumers bool
@@ -51,9 +52,10 @@ type Account struct {
 	suspect suspectedShortfall
 	// uncertain is set while the counters may lack updates.
 	uncertain bool
-	// matched is set once uncertain counters have agreed with the brokers, at matchedAt
-	// arrivals. The match holds only until the next arrival, because a duplicate on the
-	// broker can hide a lost count until the duplicate is delivered and dropped.
+	// matched is set once uncertain counters have agreed with the brokers, and matchedAt is
+	// Sample.Arrivals at that time. The match holds only until the next delivery arrives, because a
+	// duplicate on the broker can offset a lost counter update until the duplicate is delivered and
+	// dropped.
 	matched   bool
 	matchedAt int64
 }
@@ -67,8 +69,8 @@ type suspectedShortfall struct {
 
 // Result is the outcome of one sample.
 type Result struct {
-	// Pending is the shortfall that has not outlasted the window. ConfirmIn is the rest
-	// of that window.
+	// Pending is the shortfall that has not yet persisted long enough to be confirmed. ConfirmIn is
+	// how much longer it must persist.
 	Pending   int64
 	ConfirmIn time.Duration
 	// Unverified is a newly confirmed shortfall that uncertain counters or an external
@@ -89,7 +91,8 @@ func (a *Account) Unresolved(arrivals int64) bool {
 	return a.suspect.messages > 0 || a.unreliable(arrivals)
 }
 
-// Interrupt restarts the window. Time in which a broker is unavailable does not count.
+// Interrupt discards the unconfirmed shortfall, which restarts its confirmation window. Call it
+// when a broker is unavailable, because that time must not count toward the window.
 func (a *Account) Interrupt() { a.suspect = suspectedShortfall{} }
 
 func (a *Account) unreliable(arrivals int64) bool {
@@ -136,7 +139,7 @@ func (p *suspectedShortfall) observe(s *Sample, excess int64) {
 		if s.Exact || s.At.Sub(p.last) > maxUnsupported {
 			*p = suspectedShortfall{}
 		}
-	case p.messages == 0, s.Exact && excess < p.messages: // a shrinking shortfall is still arriving
+	case p.messages == 0, s.Exact && excess < p.messages: // a shrinking shortfall means that messages are still reappearing, so restart the window
 		*p = suspectedShortfall{messages: excess, samples: 1, first: s.At, last: s.At}
 	default:
 		p.messages, p.last = min(p.messages, excess), s.At

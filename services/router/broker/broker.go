@@ -1,15 +1,17 @@
 // Package broker defines the interface between a shard, which is the same for every broker, and the
 // stores that hold its messages.
 //
-// Every queue belongs to a shard: an event loop with a single owner in the mesh, backed by a
-// ledger. The shard manages prefetch windows, timeouts, tokens, in-flight reports and retry actions
-// without locks. It has one Store for each broker. The builtin Store keeps messages in the shard's
-// own ledger. The stores of package remote keep them on a remote broker, through the contract in
-// package driver, and use the ledger for counters and metadata.
+// Every queue belongs to a shard: an event loop that runs on one router at a time and persists its
+// state in a ledger (an append-only log). The shard manages prefetch windows, timeouts, delivery
+// tokens, workers' in-flight reports and retry decisions without locks. It has one Store for each
+// broker. The builtin Store keeps messages in the shard's own ledger. The stores of package remote
+// keep them on a remote broker, through the contract in package driver, and use the ledger for
+// counters and metadata.
 //
 // All stores follow the same state machine. After Shard.Arrived, the shard may deliver a message
-// until it is settled, handed over or reported Lost. A handover is recorded durably before the next
-// owner is notified, so a message is never delivered by this shard again after HandoverStarted.
+// until it is settled, handed over or reported Lost. A handover transfers a failed message to the
+// place that holds delayed retries or dead letters. It is recorded durably before the receiver is
+// notified, so a message is never delivered by this shard again after HandoverStarted.
 package broker
 
 import (
@@ -46,11 +48,12 @@ type Publish struct {
 	To      []Copy // the topic's destination queues; at least one
 	// Due is the earliest delivery time in Unix nanoseconds, or 0 for immediate delivery.
 	Due int64
-	// Spans is the Meta.Spans value of a traced message that is not yet due.
+	// Spans is the encoded tracing state (Meta.Spans) of a traced message that is not yet due.
 	Spans string
 	// Dedup is the publisher's deduplication ID, if any.
 	Dedup string
-	// Segment is the migration segment ID that RemoteStore.Segment later returns, or 0.
+	// Segment identifies the period between two broker migrations of the queue in which the message
+	// was published, or is 0. RemoteStore.Segment later returns it.
 	Segment ledger.Key
 	// Tag is passed back to Shard.Stored or Shard.Rejected.
 	Tag any
@@ -108,10 +111,10 @@ type Store interface { //nolint:interfacebloat // every store implements the who
 	// Return records meta, keeps the entry in its queue and then calls Shard.Returned. It returns
 	// false if the entry has already left the queue.
 	Return(e *Entry, meta Meta) bool
-	// Retry hands the entry over to be delayed until meta.Due, and DeadLetter hands it over to the
-	// dead-letter queue. Both call Shard.HandoverStarted once the handover is recorded and
-	// Shard.HandoverDone once the next owner has the message. They return false if the entry has
-	// already left the queue.
+	// Retry hands the entry over (transfers it out of its queue) to be delayed until meta.Due, and
+	// DeadLetter hands it over to the dead-letter queue. Both call Shard.HandoverStarted once the
+	// handover is recorded and Shard.HandoverDone once the receiver has the message. They return
+	// false if the entry has already left the queue.
 	Retry(e *Entry, meta Meta) bool
 	DeadLetter(e *Entry, meta Meta) bool
 }
@@ -150,10 +153,12 @@ type Shard interface { //nolint:interfacebloat // one callback for each result t
 	Settled(e *Entry)
 	// HandoverStarted reports that the entry's handover has been recorded.
 	HandoverStarted(e *Entry)
-	// HandoverDone reports that the next owner has received the entry.
+	// HandoverDone reports that the entry's message has reached its destination, such as the
+	// dead-letter queue.
 	HandoverDone(e *Entry)
-	// HandoverAborted reports that the handover may never complete. The entry is an external
-	// message that the broker has requeued and will redeliver as a new message.
+	// HandoverAborted reports that the handover may never complete. It applies to a message written
+	// by a program other than Waybill: the broker has requeued it, and its redelivery will be
+	// treated as a new message.
 	HandoverAborted(e *Entry)
 	// Post schedules f on the shard's goroutine. It returns false if the shard is closed. It is
 	// safe to call from any goroutine.
@@ -161,8 +166,8 @@ type Shard interface { //nolint:interfacebloat // one callback for each result t
 	// Arrived passes the shard an entry to deliver. m may be nil.
 	Arrived(e *Entry, m *Message)
 	// Lost reports that the broker requeued the entry because its connection or consumer closed.
-	// The message arrives again as a new entry. A later outcome for the old entry is not applied
-	// and is counted as superseded.
+	// The message arrives again as a new entry. A handler result that arrives later for the old
+	// entry is ignored and counted as superseded.
 	Lost(e *Entry)
 	// HandlerFinished reports whether the entry's handler has finished and its outcome is not yet
 	// recorded. After a lost connection, the Store keeps such an entry if it can recognize the
@@ -200,7 +205,7 @@ type RemoteStore interface { //nolint:interfacebloat // the shard needs all of t
 	// Transfer returns false if persist does, in which case the entry stays, or if the entry has
 	// already left.
 	Transfer(e *Entry, persist func(persisted func()) bool) bool
-	// Segment returns the Publish.Segment of the entry's message, or 0.
+	// Segment returns the Publish.Segment value with which the entry's message was published, or 0.
 	Segment(e *Entry) ledger.Key
 	// Requeue returns an entry that is not in flight to its queue without consuming an attempt.
 	Requeue(e *Entry)
@@ -212,8 +217,8 @@ type RemoteStore interface { //nolint:interfacebloat // the shard needs all of t
 	Queues() iter.Seq2[string, []int64]
 	// HasQueue reports whether Queues includes the queue.
 	HasQueue(queue string) bool
-	// InTransit returns the number of due messages that the broker may be moving back to the queue.
-	// Admin.Depth does not count them.
+	// InTransit returns the number of delayed messages that are due and that the broker may still
+	// be moving back to the queue. The driver's Depth does not count them.
 	InTransit(queue string) int
 	// Pause sets the queue's demand to zero and calls done on the shard's goroutine once deliveries
 	// have stopped. quiet is true if no message arrived in the meantime and Admin.Depth
@@ -226,7 +231,8 @@ type RemoteStore interface { //nolint:interfacebloat // the shard needs all of t
 	// DeleteQueue deletes the queue from the broker, including its delayed messages and dead
 	// letters.
 	DeleteQueue(queue string)
-	// Activity returns the state of the queue that affects how reliable its depth is.
+	// Activity returns the queue's recent traffic, from which the caller judges whether the
+	// broker's message counts are reliable.
 	Activity(queue string) Activity
 	// ClearTransit stops expecting delayed messages to return to the queue.
 	ClearTransit(queue string)

@@ -19,7 +19,7 @@ const (
 	FeatureScheduling                // a publish with a due time
 	FeatureDedup                     // publish deduplication
 	FeatureDLQ                       // dead-letter operations
-	FeatureRetention                 // storing messages for an offline observer
+	FeatureRetention                 // storing messages for a durable topic subscriber while it is offline
 	numFeatures                      // the number of features
 )
 

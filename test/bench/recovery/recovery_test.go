@@ -99,7 +99,8 @@ func measure(b *testing.B, m *harness.Mesh, round func(*probe) time.Duration) {
 	}
 }
 
-// probe has a worker on one queue of every shard.
+// probe checks that every shard stores and delivers messages. It runs a worker on one queue of each
+// shard.
 type probe struct {
 	b       *testing.B
 	client  *client.Client

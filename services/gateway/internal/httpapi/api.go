@@ -42,7 +42,8 @@ type publishAPI struct {
 // queueAPI handles the operations on queues, executions and stored messages.
 type queueAPI struct{ admin *admin.Client }
 
-// workerAPI handles the operations on workers and their subscriptions, observers and functions.
+// workerAPI handles the operations on workers and their subscriptions, observers (durable topic
+// subscribers) and functions.
 type workerAPI struct{ admin *admin.Client }
 
 // meshAPI handles the operations on the mesh as a whole.
@@ -86,7 +87,7 @@ func addAPI(mux *http.ServeMux, o Options) {
 }
 
 // allowedWhileDisconnected lists the operations that handle a NATS outage themselves. Publishes and
-// calls wait for the reconnect, and the others report the outage.
+// function calls wait for the reconnect. The diagnostic and readiness operations report the outage.
 var allowedWhileDisconnected = map[string]bool{
 	"publish-to-queue": true, "publish-to-topic": true, "publish-batch": true, "enqueue-job": true, "call-function": true,
 	"mq-diagnostic": true, "ready": true,

@@ -14,7 +14,8 @@ import (
 	"github.com/waybill-mq/waybill/services/gateway/diagnose"
 )
 
-// diagnosticWriteTimeout leaves time for a run with a slow cleanup.
+// diagnosticWriteTimeout is the HTTP write timeout for a diagnostic request. It leaves time for a
+// slow cleanup after the probes.
 const diagnosticWriteTimeout = 2 * writeTimeout
 
 type diagnosticInput struct {

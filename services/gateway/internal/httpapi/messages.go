@@ -80,7 +80,7 @@ func (in *Publication) message(to client.Destination) (client.Message, error) {
 }
 
 // delay converts milliseconds to a duration. To avoid overflow, it clamps the value to twice
-// protocol.MaxSchedule, which is still invalid.
+// protocol.MaxSchedule, so that an excessive delay still fails validation later.
 func delay(ms int64) time.Duration {
 	return time.Duration(min(ms, 2*protocol.MaxSchedule.Milliseconds())) * time.Millisecond
 }

@@ -16,7 +16,8 @@ type observersInput struct {
 	Orphans bool   `query:"orphans" doc:"List only observers and groups without subscribers."`
 }
 
-// observerInput identifies an observer or a consumer group.
+// observerInput identifies an observer (a durable topic subscriber) or a consumer group by its
+// queue.
 type observerInput struct {
 	Queue string `path:"queue" maxLength:"600" doc:"TOPIC::observer:ID or TOPIC::@GROUP."`
 }

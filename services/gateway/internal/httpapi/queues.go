@@ -46,7 +46,7 @@ func (s *queueAPI) listQueues(ctx context.Context, in *queuesInput) (*response[a
 }
 
 // checkOptionalExecution validates an execution id unless it is empty. Without the check, an
-// invalid id would look like an empty execution.
+// invalid id would return an empty list instead of an error.
 func checkOptionalExecution(execution string) error {
 	if execution == "" {
 		return nil

@@ -72,7 +72,7 @@ func TestBulkOperations_RequireExactlyOneSelector(t *testing.T) {
 		"/dead-letters/redrive": protocol.SubjectDLQRedrive, "/dead-letters/discard": protocol.SubjectDLQDiscard,
 		"/delayed/release": protocol.SubjectDelayedRelease, "/delayed/cancel": protocol.SubjectDelayedCancel,
 	} {
-		// Delayed operations have the same wire fields.
+		// Operations on delayed messages use the same JSON fields, so the DLQ types serve for both.
 		requests := meshtest.Record[protocol.DLQOpRequest](t, a.nc, subject, protocol.DLQOpReply{Count: 2})
 		a.expect("POST "+path, `{}`, http.StatusBadRequest, "0 selectors")
 		a.expect("POST "+path, `{"all": true, "topic": "t"}`, http.StatusBadRequest, "2 selectors")

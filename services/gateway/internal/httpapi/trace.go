@@ -31,9 +31,9 @@ func withTraceContext(next http.Handler) http.Handler {
 	})
 }
 
-// stripTraceHeaders removes the request's trace headers from m, so that the client injects its
-// publish span, a child of the request's span. If tracing is disabled, the message keeps the
-// request's headers.
+// stripTraceHeaders removes the HTTP request's trace headers from m, so that the SDK client
+// replaces them with those of its publish span, a child of the request's span. If tracing is
+// disabled, the message keeps the request's headers.
 func (s *publishAPI) stripTraceHeaders(ctx context.Context, m *client.Message) {
 	if !s.tracing || !trace.SpanContextFromContext(ctx).IsValid() {
 		return

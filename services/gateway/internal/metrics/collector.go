@@ -100,7 +100,8 @@ var gatewayGauges = map[string]bool{"nats_connected": true, "instances": true, "
 // only at collection time.
 func (c *Collector) Describe(chan<- *prometheus.Desc) {}
 
-// Collect implements prometheus.Collector.
+// Collect requests the statistics and readiness of all service instances and sends them to out,
+// together with the gateway's own metrics.
 func (c *Collector) Collect(out chan<- prometheus.Metric) {
 	connected := 0.0
 	if c.nc.IsConnected() {
@@ -192,7 +193,7 @@ func emitBroker(out chan<- prometheus.Metric, name string, b protocol.BrokerStat
 
 func emit(out chan<- prometheus.Metric, s series, kind prometheus.ValueType, value float64) {
 	if !metricName.MatchString(s.name) {
-		return // possibly from a newer service version
+		return // skip an invalid metric name, which a newer service version might report
 	}
 	prefix, label, labelValue := "waybill_", "service", s.service
 	if s.route != "" {
@@ -206,9 +207,9 @@ func emit(out chan<- prometheus.Metric, s series, kind prometheus.ValueType, val
 	out <- prometheus.MustNewConstMetric(desc, kind, value, labelValue)
 }
 
-// monotonicCounter hides temporary decreases of a counter. During a failover, a shard's share is
-// missing from the sum. Prometheus would treat that as a reset and count the whole value again when
-// the shard returns.
+// monotonicCounter hides temporary decreases of a counter. During a failover, the affected shard's
+// count is missing from the sum. Prometheus would treat that as a reset and count the whole value
+// again when the shard returns.
 type monotonicCounter struct {
 	value uint64
 	since time.Time // when value was last observed

@@ -14,7 +14,8 @@ import (
 // reconcileTimeout limits one background reconciliation.
 const reconcileTimeout = 30 * time.Second
 
-// Reconciler serializes reconciliations and keeps the last result for the Collector.
+// Reconciler runs reconciliations one at a time and keeps the last result for the Collector. A
+// reconciliation compares the message counters with the stored messages to detect loss.
 type Reconciler struct {
 	reconcile func(context.Context) (admin.Reconciliation, error)
 	log       *slog.Logger

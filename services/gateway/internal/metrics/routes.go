@@ -12,7 +12,8 @@ import (
 // until the gateway restarts. All others are summed under protocol.OtherRoutes.
 const maxRoutes = 500
 
-// excludedFromRoutes lists the handover counters, which describe storage and not routes.
+// excludedFromRoutes lists the counters that are not exported per route. They count internal
+// transfers of messages between services, not a route's traffic.
 var excludedFromRoutes = map[string]bool{protocol.CountHandoversReceived: true, protocol.CountHandoversSent: true}
 
 // routeNames is the set of routes that have their own series.

@@ -114,8 +114,8 @@ func (d *Dispatcher) applyEntry(ctx context.Context, entry jetstream.KeyValueEnt
 	d.start(ctx, rec, previous)
 }
 
-// sameSubscription reports whether a and b differ only in the URL and keys, which each call reads
-// anew.
+// sameSubscription reports whether a and b differ at most in the URL and signing keys. Every HTTP
+// call reads those from the current record, so changing them needs no new subscription.
 func sameSubscription(a, b *record) bool {
 	x, y := a.WebhookSpec, b.WebhookSpec
 	x.URL, y.URL = "", ""
@@ -168,7 +168,7 @@ func (d *Dispatcher) serve(ctx context.Context, sub *subscription) {
 func (sub *subscription) subscribe(ctx context.Context, c *client.Client, caller *caller) (*client.Worker, error) {
 	rec := sub.doc.Load()
 	if _, err := caller.secrets.keysOf(rec); err != nil {
-		return nil, err // another gateway may have the secret file
+		return nil, err // leave the messages to a gateway that has the secret file
 	}
 	handler := func(ctx context.Context, m *client.Delivery) error {
 		return caller.call(ctx, sub.doc.Load(), message{m, m.Headers()})

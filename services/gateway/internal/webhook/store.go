@@ -86,9 +86,10 @@ func (s *Store) Set(ctx context.Context, q protocol.WebhookSetRequest) (protocol
 	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
 }
 
-// checkOrdering returns CONFLICT if the webhook's type contradicts another subscriber of its queue.
-// The registry enforces the same rule, but gateways subscribe in the background and can only log
-// its refusal.
+// checkOrdering returns CONFLICT if the webhook's type (FIFO or concurrent) conflicts with that of
+// another subscriber of its queue. The registry enforces the same rule, but gateways subscribe in
+// the background, so they could only log the registry's error instead of returning it to the
+// caller.
 func (s *Store) checkOrdering(ctx context.Context, q *protocol.WebhookSetRequest) error {
 	if q.Type == "" || q.ObserverID != "" {
 		return nil
@@ -152,7 +153,8 @@ func (s *Store) replace(ctx context.Context, q protocol.WebhookSetRequest) (prot
 	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
 }
 
-// Rotate sets a new secret. The previous secret also signs calls for protocol.WebhookOverlap.
+// Rotate sets a new secret. For the duration protocol.WebhookOverlap, calls are signed with both
+// the new and the previous secret.
 func (s *Store) Rotate(ctx context.Context, q protocol.WebhookRotateRequest) (protocol.WebhookSecret, error) {
 	none := protocol.WebhookSecret{}
 	secret, err := newSecret(q.Secret)
@@ -280,7 +282,7 @@ func checkURL(text string) error {
 }
 
 func checkSource(w *protocol.WebhookSpec) (err error) {
-	if err := scope.CheckReserved(w.Execution + w.Topic); err != nil { // only one of them is set in a valid webhook
+	if err := scope.CheckReserved(w.Execution + w.Topic); err != nil { // a valid webhook sets only one of Execution and Topic
 		return err
 	}
 	switch {

@@ -20,9 +20,9 @@ type flags struct {
 	daemon.Flags
 	daemon.StorageFlags
 	Config                string           `help:"YAML file with the initial configuration. A stored configuration takes precedence; change it with waybill config apply." placeholder:"FILE" type:"path"`
-	ActivationTimeoutMs   *int64           `help:"Set the default delivery timeout for observers, in milliseconds (initially 30000)." placeholder:"MS"`
-	ObserverGraceMs       *int64           `help:"Set how long an observer id stays reserved after its worker disconnects, in milliseconds (initially 30000)." placeholder:"MS"`
-	SubscriberRetentionMs *int64           `help:"Set how long a disconnected observer's queue keeps receiving messages, in milliseconds (initially 30000)." placeholder:"MS"`
+	ActivationTimeoutMs   *int64           `help:"Set the default time that an observer (a durable topic subscriber) has to handle a delivery, in milliseconds (initially 30000)." placeholder:"MS"`
+	ObserverGraceMs       *int64           `help:"Set how long the id of an observer (a durable topic subscriber) stays reserved for its disconnected worker, in milliseconds (initially 30000). During that time, only a worker with the same name and namespace can subscribe with that id." placeholder:"MS"`
+	SubscriberRetentionMs *int64           `help:"Set how long the queue of a disconnected observer (a durable topic subscriber) keeps receiving messages, in milliseconds (initially 30000)." placeholder:"MS"`
 	Version               kong.VersionFlag `help:"Print the version."`
 }
 

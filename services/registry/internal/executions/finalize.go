@@ -15,10 +15,10 @@ const (
 	maxDeleteAttempts = 40              // separated by pollInterval
 )
 
-// finalize deletes the queues, counters, policies and subscriptions of a closed execution that is
-// empty. It returns nil if messages remain. Shards are not queried atomically, so a message in
-// handover could be missed. The execution therefore counts as empty only if two rounds find no
-// messages and none arrived in between.
+// finalize deletes the queues, counters, stored queue options and subscriptions of a closed
+// execution that is empty. It returns a nil record if messages remain. Shards are not queried
+// atomically, so a message moving between two services could be missed. The execution therefore
+// counts as empty only if two rounds of queries find no messages and none arrived in between.
 func (m *Manager) finalize(ctx context.Context, doc *executionDoc) (*executionDoc, error) {
 	first, err := m.broadcastClosed(ctx, doc)
 	if err != nil || first.Live > 0 {
@@ -36,8 +36,8 @@ func (m *Manager) finalize(ctx context.Context, doc *executionDoc) (*executionDo
 	return end, m.deleteExecution(ctx, end)
 }
 
-// deleteExecution removes a deleted execution's state from workers, policies and shards, and marks
-// its record as finalized once no shard has its queues.
+// deleteExecution removes a deleted execution's subscriptions, stored queue options and shard
+// state. It marks the execution's record as finalized once no shard has any of its queues.
 func (m *Manager) deleteExecution(ctx context.Context, doc *executionDoc) error {
 	id := doc.Execution.Execution
 	if err := m.subscriptions.SuspendExecution(ctx, id); err != nil {
@@ -71,7 +71,9 @@ func (m *Manager) markFinalized(ctx context.Context, doc *executionDoc) error {
 	return err
 }
 
-// RunFinalizer periodically finalizes closed executions and removes expired tombstones.
+// RunFinalizer periodically deletes the state of closed executions that have become empty, and
+// removes the records of deleted executions whose period of refusing publishes has ended. It runs
+// until ctx ends.
 func (m *Manager) RunFinalizer(ctx context.Context) {
 	tick := time.NewTicker(min(finalizeInterval, m.tombstone/4))
 	defer tick.Stop()
@@ -105,7 +107,7 @@ func (m *Manager) checkClosed(ctx context.Context, doc *executionDoc, subscribed
 		_, err := m.finalize(ctx, doc)
 		return err
 	case time.Now().After(doc.Until):
-		return m.reopenRecord(ctx, doc) // the shards expire their tombstones themselves
+		return m.reopenRecord(ctx, doc) // delete the expired record; shards stop refusing publishes by themselves
 	case !doc.Finalized || subscribed[doc.Execution.Execution]:
 		return m.deleteExecution(ctx, doc)
 	}

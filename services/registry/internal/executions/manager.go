@@ -1,4 +1,5 @@
-// Package executions closes, finalizes and reopens executions, and stores their records.
+// Package executions closes and reopens executions (pipeline runs), deletes closed executions once
+// they are empty, and stores their records.
 package executions
 
 import (
@@ -25,7 +26,7 @@ type Shards interface {
 	Broadcast(ctx context.Context, q protocol.CloseRequest) (protocol.CloseReply, error)
 }
 
-// Subscriptions holds the workers' subscriptions to executions.
+// Subscriptions gives access to the workers' subscriptions to the queues of executions.
 type Subscriptions interface {
 	// SuspendExecution deactivates an execution's subscriptions and deletes its queue options.
 	SuspendExecution(ctx context.Context, execution string) error

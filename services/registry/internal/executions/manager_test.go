@@ -15,7 +15,7 @@ import (
 
 func TestMain(m *testing.M) { meshtest.Main(m) }
 
-// fakeMesh implements Shards and Subscriptions and records the calls.
+// fakeMesh is a fake of both the Shards and Subscriptions interfaces that records the calls.
 type fakeMesh struct {
 	calls   []string
 	replies []protocol.CloseReply // consumed in order; an empty reply follows the last

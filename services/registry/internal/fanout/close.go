@@ -13,8 +13,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Broadcast sends q to every shard of every service and sums the replies. It returns UNAVAILABLE if
-// a shard has no owner until ctx ends.
+// Broadcast sends an execution's close or reopen request to every router, retry and DLQ shard and
+// sums the replies. It returns UNAVAILABLE if a shard still has no owner when ctx ends.
 func (c *Client) Broadcast(ctx context.Context, q protocol.CloseRequest) (sum protocol.CloseReply, err error) {
 	var mu sync.Mutex
 	group, ctx := errgroup.WithContext(ctx)

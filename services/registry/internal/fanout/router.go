@@ -82,8 +82,8 @@ func joinShardErrors(errs []error) error {
 	return errors.Join(all...)
 }
 
-// Define sends a definition to the owner of the queue's shard and retries until it is
-// confirmed.
+// Define sends a named queue's definition to the owner of the queue's router shard and retries
+// until the owner confirms it.
 func (c *Client) Define(ctx context.Context, q protocol.ShardDefineRequest) (reply protocol.ShardDefineReply, err error) {
 	total, err := c.awaitShardCount(ctx)
 	if err != nil {

@@ -14,8 +14,8 @@ import (
 )
 
 // Validate checks with the router shards that the brokers support the subscriptions, and returns
-// any warnings. It returns UNSUPPORTED or INVALID_NAME if a broker rejects one. A shard that has no
-// owner accepts everything.
+// any warnings. It returns UNSUPPORTED or INVALID_NAME if a broker rejects a subscription.
+// Subscriptions on a shard that has no owner are accepted unchecked.
 func (c *Client) Validate(ctx context.Context, subs []protocol.Subscription) ([]string, error) {
 	total, err := c.shardCount(ctx, "router")
 	if total == 0 || err != nil {
@@ -48,8 +48,9 @@ func (c *Client) requestValidation(ctx context.Context, shard string, q protocol
 	return mesh.Request[protocol.ValidateReply](ctx, c.nc, routerSubject(shard, protocol.VerbValidate), q)
 }
 
-// EffectivePolicies requests the effective policy of each subscription from its router shard. An
-// element of the result is nil if its shard did not respond.
+// EffectivePolicies requests from the router shards the effective policy of each subscription: the
+// options that actually apply on its broker. An element of the result is nil if its shard did not
+// respond.
 func (c *Client) EffectivePolicies(ctx context.Context, subs []protocol.Subscription) ([]*protocol.EffectivePolicy, error) {
 	all := make([]*protocol.EffectivePolicy, len(subs))
 	total, err := c.shardCount(ctx, "router")

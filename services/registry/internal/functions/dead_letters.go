@@ -18,7 +18,8 @@ const (
 	actorFunction = "function"
 )
 
-// sourcesOf returns the target name of a request and the queues that it selects.
+// sourcesOf returns the queue or topic name given in a request, and the queues that the name
+// selects.
 func sourcesOf(r *protocol.TargetRequest) (name string, sources []admin.Source, err error) {
 	if name, err = r.Target(); err != nil {
 		return name, nil, err
@@ -44,8 +45,8 @@ func (p *Provider) discardMessage(ctx context.Context, q protocol.MessageRequest
 	return p.applyToMessage(ctx, p.admin.Discard, q)
 }
 
-// applyToMessage redrives or discards a message's dead letters in the target only. Its dead letters
-// in other queues are not affected.
+// applyToMessage redrives or discards a message's dead letters in the queue or topic that the
+// request names. Its dead letters in other queues are not affected.
 func (p *Provider) applyToMessage(ctx context.Context, apply func(context.Context, admin.Selection) (protocol.DLQOpReply, error), q protocol.MessageRequest) (protocol.MessageReply, error) {
 	name, sources, err := sourcesOf(&q.TargetRequest)
 	if err == nil && q.MessageID == "" {
@@ -80,9 +81,9 @@ func (p *Provider) deadMessages(ctx context.Context, q protocol.DLQMessagesReque
 	return encodeDeadLetters(page.DeadLetters, remaining)
 }
 
-// encodeDeadLetters encodes dead letters for the function's reply. When the size limit is reached, it
-// omits payloads but never whole dead letters, because callers would take a short page for the last
-// one.
+// encodeDeadLetters encodes dead letters for the function's reply. When the size limit is reached,
+// it omits payloads but never whole dead letters, because callers would mistake a short page for
+// the last page.
 func encodeDeadLetters(letters []protocol.DeadLetter, remaining int) ([]json.RawMessage, error) {
 	all := make([]json.RawMessage, 0, len(letters))
 	for i := range letters {

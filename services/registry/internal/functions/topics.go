@@ -60,8 +60,8 @@ func (p *Provider) topicStats(ctx context.Context, q protocol.TargetRequest) (pr
 	return stats, nil
 }
 
-// dlqUnsupportedReason returns the error message of a source's broker that has no DLQ, or the empty
-// string if all sources support dead letters.
+// dlqUnsupportedReason returns the UNSUPPORTED error message for the first source whose broker has
+// no dead-letter queue, or the empty string if all sources support dead letters.
 func (p *Provider) dlqUnsupportedReason(ctx context.Context, now *meshconfig.State, sources []admin.Source) string {
 	for _, source := range sources {
 		queue := source.Queue

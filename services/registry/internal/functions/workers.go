@@ -54,8 +54,8 @@ func builtinWorkerName(f protocol.FunctionSpec) string {
 	}
 }
 
-// workersList lists the workers without their ids, which are secret. It includes the built-in
-// worker in every namespace that is in use.
+// workersList lists the workers without their ids, which are secret. In every namespace that is in
+// use, it adds the pseudo-worker under which the built-in functions are listed.
 func (p *Provider) workersList(_ context.Context, q protocol.WorkersListRequest) (protocol.WorkersList, error) {
 	if q.Namespace != "" {
 		if err := scope.CheckNamespace(q.Namespace); err != nil {

@@ -15,13 +15,13 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// BucketName is the KV bucket that stores workers, queue options, observer id reservations, closed
-// executions and the configuration.
+// BucketName is the KV bucket that stores workers, queue options, the id reservations of durable
+// topic subscribers, closed executions and the configuration.
 const BucketName = "WAYBILL_REGISTRY"
 
 // MaxRevisions is the number of revisions that the bucket retains per key. NATS does not persist
-// the removal of revisions beyond this limit, so a crash can bring one back after its record was
-// deleted. Purges are persisted, so Put purges old revisions before the limit is reached.
+// the removal of revisions beyond this limit, so after a crash an old revision of a deleted record
+// can reappear. Purges are persisted, so Put purges old revisions before the limit is reached.
 const MaxRevisions = 64
 
 // ErrConflict reports that another registry or request changed a record first.
@@ -70,7 +70,7 @@ func (b *Bucket) Put(ctx context.Context, key string, r kvdoc.Record, expected u
 	}
 	revision, err := b.Append(ctx, key, data, expected)
 	if err == nil && expected > 0 {
-		_ = b.PurgeThrough(ctx, key, revision-1) // the next Put purges again
+		_ = b.PurgeThrough(ctx, key, revision-1) // if this fails, the next Put purges these revisions
 	}
 	return revision, err
 }

@@ -27,8 +27,8 @@ const (
 	retireJitter      = 0.1              // spreads the checks of several registries
 )
 
-// checkBrokers verifies that retired brokers are empty and that every router can connect to the
-// brokers of the new placement.
+// checkBrokers verifies that the brokers that an edit removes are empty and that every router can
+// connect to the brokers of the new configuration.
 func (m *Manager) checkBrokers(ctx context.Context, before, after *State, abandon []string) error {
 	if err := m.checkRetired(ctx, before, after, abandon); err != nil {
 		return err
@@ -174,7 +174,8 @@ func (m *Manager) retire(ctx context.Context, b protocol.PlacedBroker) {
 	m.log.Info("retired empty broker that is no longer configured", "broker", b.Name, "address", b.Address)
 }
 
-// brokerWarnings returns a warning for each broker that the edit starts to drain implicitly.
+// brokerWarnings returns a warning for each broker that the edit replaces. Such a broker starts
+// draining although the operator did not request it.
 func brokerWarnings(edit *editResult) (warnings []string) {
 	for _, b := range edit.after.brokers {
 		was := slices.ContainsFunc(edit.before.brokers, func(p protocol.PlacedBroker) bool { return p.ID == b.ID && p.Replaced })

@@ -75,8 +75,8 @@ func withDefinition(set config.Document, queue string, definition config.Documen
 	return set.Merge(config.Document{"queue_configs": map[string]any{queue: map[string]any(definition)}})
 }
 
-// checkQueueName validates the name of a named queue. A blank or padded name returns INVALID_ARGS
-// and not INVALID_NAME, because it indicates a malformed request.
+// checkQueueName validates the name of a named queue. A name that is blank or has surrounding
+// whitespace returns INVALID_ARGS and not INVALID_NAME, because it indicates a malformed request.
 func checkQueueName(name string) error {
 	if strings.TrimSpace(name) != name || name == "" {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid queue name %.64q: must not be blank or have leading or trailing whitespace", name)

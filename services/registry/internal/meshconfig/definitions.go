@@ -48,7 +48,8 @@ func (m *Manager) ListDefinitions(ctx context.Context, q protocol.DefinitionsReq
 	return page, m.addEffectiveToQueues(ctx, page.Queues)
 }
 
-// addEffectiveToQueues sets each queue's effective policy on its broker.
+// addEffectiveToQueues sets each queue's Effective field to the options that actually apply on its
+// broker.
 func (m *Manager) addEffectiveToQueues(ctx context.Context, queues []protocol.DefinedQueue) error {
 	subs := make([]protocol.Subscription, len(queues))
 	for i := range queues {
@@ -62,8 +63,8 @@ func (m *Manager) addEffectiveToQueues(ctx context.Context, queues []protocol.De
 }
 
 // configForPage reads the configuration from the bucket for the first page and uses the cache for
-// later pages. Reading thousands of queues for every page would exceed the client's timeout, and
-// clients start over if the revision changes.
+// later pages. Reading thousands of queues for every page would exceed the client's timeout. The
+// cache is safe to use, because clients restart the listing if the revision changes between pages.
 func (m *Manager) configForPage(ctx context.Context, after string) (*State, error) {
 	if after != "" {
 		return m.Current(), nil
@@ -171,7 +172,8 @@ func (m *Manager) validateDefinition(ctx context.Context, queue string, d *proto
 	return m.shards.Validate(ctx, []protocol.Subscription{sub})
 }
 
-// subscriptionOf returns a subscription with the same requirements as a queue definition.
+// subscriptionOf converts a queue definition to a subscription with the same options, which is the
+// form in which router shards check broker support.
 func subscriptionOf(queue string, d *protocol.QueueDefinition) protocol.Subscription {
 	return protocol.Subscription{Queue: scope.JobsQueue(queue), Type: d.Type, MaxRetries: d.MaxRetries, BackoffMs: d.BackoffMs, MaxPriority: uint8(d.MaxPriority)}
 }

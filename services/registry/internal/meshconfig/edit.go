@@ -23,7 +23,7 @@ type configEdit struct {
 	purge    bool     // discard the jobs of removed queues
 	abandon  []string // names of brokers that may be retired although they hold messages
 	retire   []string // ids of empty brokers to retire
-	// change returns the new document. It must not modify the current one.
+	// change returns the new document. It must not modify the document in now.
 	change func(now *State) (config.Document, error)
 }
 
@@ -35,8 +35,8 @@ type editResult struct {
 	warnings      []string // queue options that have no effect on their brokers
 }
 
-// editConfig validates an edit as a whole, including with the affected routers, and stores it with
-// a compare-and-swap. It returns once every shard has applied the edit. An invalid edit changes
+// editConfig validates an edit as a whole, has the affected routers check it, and stores it with a
+// compare-and-swap. It returns once every shard has applied the edit. An invalid edit changes
 // nothing.
 //
 // A concurrent edit causes CONFLICT only if it changes the same keys.

@@ -26,7 +26,7 @@ type Options struct {
 	Logger  *slog.Logger
 	Startup Startup
 	// Subscriptions returns the subscriptions of all workers in a new slice. An edit that moves
-	// queues to another broker warns about the features that they lose.
+	// queues to another broker uses it to warn about requested features that the new broker lacks.
 	Subscriptions func() []protocol.Subscription
 	// Offline indicates that no other service is running, so edits are stored without confirmation.
 	Offline bool
@@ -70,7 +70,7 @@ func (m *Manager) Load(ctx context.Context) (*State, error) {
 	return newState(doc), nil
 }
 
-// cache replaces the cached configuration if now is newer.
+// cache replaces the cached configuration if the given state has a higher revision.
 func (m *Manager) cache(now *State) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -44,7 +44,7 @@ func (m *Manager) History(ctx context.Context, q protocol.ConfigHistoryRequest) 
 		revision := newState(all[i]).revision()
 		if i > 0 {
 			revision.Differences = config.Diff(all[i-1].set, all[i].set)
-		} else if len(all) < kv.MaxRevisions { // otherwise the previous revision is no longer retained
+		} else if len(all) < kv.MaxRevisions { // in a full history, the oldest revision's predecessor may have been dropped
 			revision.Differences = config.Diff(nil, all[i].set)
 		}
 		h.Revisions = append(h.Revisions, revision)
@@ -88,7 +88,7 @@ func (m *Manager) Edit(ctx context.Context, q protocol.ConfigEdit) (protocol.Con
 // parseChange validates an edit request and returns the function that applies it.
 func (m *Manager) parseChange(ctx context.Context, q protocol.ConfigEdit) (func(*State) (config.Document, error), error) {
 	if len(q.Actor) > protocol.MaxConfigActor {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "by is too long: %d bytes, the limit is %d", len(q.Actor), protocol.MaxConfigActor)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "actor is too long: %d bytes, the limit is %d", len(q.Actor), protocol.MaxConfigActor)
 	}
 	if q.Restore == 0 {
 		change, err := config.ParseDocument(q.Change)

@@ -12,15 +12,15 @@ import (
 
 // Startup holds the configuration that Init applies.
 type Startup struct {
-	Seed   config.Document // applies only if the mesh is not configured yet
+	Seed   config.Document // initial configuration; applies only if the mesh is not configured yet
 	Change config.Document // merged into the stored configuration at every start
 	By     string          // author recorded in the history
-	// Verify, if set, can reject a change of the placement before it is stored.
+	// Verify, if set, can reject a change to the mapping of queues to brokers before it is stored.
 	Verify func(ctx context.Context, p protocol.Placement) error
 }
 
-// Init reads the stored configuration and applies the startup options: the seed if the mesh
-// is not configured yet, and the change at every start.
+// Init reads the stored configuration and applies the startup options: Startup.Seed if the mesh is
+// not configured yet, and Startup.Change at every start.
 func (m *Manager) Init(ctx context.Context) error {
 	for {
 		if err := m.applyStartupConfig(ctx); !errors.Is(err, kv.ErrConflict) {
@@ -29,7 +29,8 @@ func (m *Manager) Init(ctx context.Context) error {
 	}
 }
 
-// applyStartupConfig returns kv.ErrConflict if another registry stored a revision first.
+// applyStartupConfig merges the startup options into the stored configuration and stores any
+// change. It returns kv.ErrConflict if another registry stored a revision first.
 func (m *Manager) applyStartupConfig(ctx context.Context) error {
 	doc, err := m.readNewest(ctx)
 	if err != nil {
@@ -75,9 +76,10 @@ func (m *Manager) applyStartupConfig(ctx context.Context) error {
 	return nil
 }
 
-// canReplaceSeed reports whether doc came from a file with brokers that no router has used.
-// A standalone registry has no broker drivers and cannot verify the file, so it accepts a
-// corrected one until a router has connected to the brokers and created its stream.
+// canReplaceSeed reports whether the seed file may replace doc, which is the case if doc came from
+// a file and names brokers that no router has used yet. A standalone registry has no broker
+// drivers, so it cannot detect a wrong broker setting in the file. It therefore accepts a corrected
+// file until a router has connected to the brokers and created the routers' stream.
 func (m *Manager) canReplaceSeed(ctx context.Context, doc *configDoc) bool {
 	if !doc.FromFile || len(doc.Brokers) == 0 || len(m.o.Startup.Seed) == 0 {
 		return false

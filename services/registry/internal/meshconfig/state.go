@@ -83,8 +83,9 @@ func (c *State) idsOf(names []string) (ids []string) {
 	return ids
 }
 
-// updatePlacement derives c's brokers from those of before, dropping the replaced brokers whose ids
-// are in left. It increments the placement revision if the placement changed.
+// updatePlacement derives c's brokers from those of before. It drops each broker that is no longer
+// configured and whose id is in left. It increments PlacementRevision if the mapping of queues to
+// brokers changed.
 func (c *State) updatePlacement(before *State, left []string) {
 	c.brokers = slices.DeleteFunc(config.ResolveBrokers(c.Config(), before.brokers), func(b protocol.PlacedBroker) bool {
 		return b.Replaced && slices.Contains(left, b.ID)
@@ -101,8 +102,9 @@ func changesPlacement(before, after *State) bool {
 	return !reflect.DeepEqual(was, current)
 }
 
-// mergeDuplicates gives a broker whose address changed its previous id. It rejects two configured
-// entries for the same broker, because they would consume each other's queues.
+// mergeDuplicates handles pairs of entries that the routers found to be the same broker. If only
+// the broker's address changed, the new entry takes over the id of the old entry. If both entries
+// are configured, it returns an error, because they would consume each other's queues.
 func (c *State) mergeDuplicates(before *State, duplicates []protocol.DuplicateBroker) error {
 	for _, pair := range duplicates {
 		a, b := c.brokerByID(pair.ID), c.brokerByID(pair.Other)

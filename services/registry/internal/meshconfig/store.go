@@ -23,13 +23,13 @@ type configDoc struct {
 	By       string    `json:"changed_by,omitempty"`
 	At       time.Time `json:"changed_at,omitzero"`
 	Restores uint64    `json:"restores,omitempty"`
-	// Seeded is true once a seed file was applied or the configuration was edited. Seed files are
-	// ignored from then on.
+	// Seeded is true once an initial configuration file (a seed file) was applied or the
+	// configuration was edited. Seed files are ignored from then on.
 	Seeded bool `json:"seeded,omitempty"`
 	// FromFile is true from the time a file seeds the configuration until the first edit.
 	FromFile bool `json:"from_file,omitempty"`
 	// Brokers lists the remote brokers that may hold messages, including those that are no longer
-	// configured. PlacementRevision counts the changes of the placement.
+	// configured. PlacementRevision counts the changes to the mapping of queues to brokers.
 	Brokers           []protocol.PlacedBroker `json:"placed_brokers,omitempty"`
 	PlacementRevision uint64                  `json:"placement_revision,omitempty"`
 

@@ -12,8 +12,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// normalizeSource converts a subscription's FunctionID and Args to the equivalent fields, so that
-// later code handles only one way to observe a topic.
+// normalizeSource converts a subscription's FunctionID and Args to the equivalent fields, such as
+// Topic and Group. Later code then handles only one way to declare an observer (a durable topic
+// subscriber).
 func normalizeSource(spec *protocol.SubscriptionSpec) error {
 	if spec.FunctionID == "" && spec.Args == nil {
 		return checkTopic(spec)
@@ -44,7 +45,9 @@ func checkTopic(spec *protocol.SubscriptionSpec) error {
 	return nil
 }
 
-// readArgs parses the args of protocol.FunctionOnMessage or of a change feed, whose topic is fixed.
+// readArgs copies spec.Args into the fields of spec. For protocol.FunctionOnMessage, the args name
+// the topic. For a change feed (a built-in topic of worker or function changes), the function id
+// determines the topic.
 func readArgs(spec *protocol.SubscriptionSpec) error {
 	args := map[string]json.RawMessage{}
 	if spec.Args != nil {
@@ -171,8 +174,9 @@ func applyObserverOptions(spec *protocol.SubscriptionSpec, sub *protocol.Subscri
 	return nil
 }
 
-// CheckSources rejects subscriptions to functions that cannot be observed. isServed reports
-// whether any worker serves a function, which determines the error code.
+// CheckSources rejects a subscription whose function_id is neither protocol.FunctionOnMessage nor a
+// change feed. The isServed callback reports whether any worker serves the function, which
+// determines the error code.
 func CheckSources(h *protocol.RegisterRequest, isServed func(id string) bool) error {
 	const can = protocol.FunctionOnMessage + ", " + protocol.FeedFunctions + " and " + protocol.FeedWorkers + " can be observed"
 	for i := range h.Subscriptions {

@@ -19,8 +19,8 @@ var queueConfigFields = [][2]string{
 	{"maxPriority", "max_priority"}, {"messageGroupField", "message_group_field"}, {"onDeadLetter", "on_dead_letter"},
 }
 
-// applyQueueConfig copies an observer's queue_config into the unset fields of spec and returns the
-// options that have no such field.
+// applyQueueConfig copies the queue_config of an observer (a durable topic subscriber) into the
+// unset fields of spec. It returns the options for which spec has no field.
 func applyQueueConfig(spec *protocol.SubscriptionSpec) (protocol.Tuning, error) {
 	t := protocol.Tuning{}
 	if spec.QueueConfig == nil || spec.Kind != protocol.KindObserve {
@@ -125,7 +125,8 @@ func (c *queueConfigParser) number(name string, low, high int64) *int64 {
 	return &n
 }
 
-// seconds reads seconds as milliseconds, at least lowMs. It returns nil if the field is unset.
+// seconds reads a field given in seconds and returns it in milliseconds. A value below lowMs is
+// invalid. It returns nil if the field is unset.
 func (c *queueConfigParser) seconds(name string, lowMs int64) *int64 {
 	v := c.take(name)
 	if v == nil {

@@ -19,7 +19,7 @@ import (
 // Limits of a registration.
 const (
 	maxPerWorker = 4096                              // applies separately to subscriptions and functions
-	maxText      = 256                               // bytes in a worker name, SDK name or ref
+	maxText      = 256                               // bytes in a worker name, SDK name or subscription ref (its worker-chosen label)
 	maxMillis    = int64(365 * 24 * time.Hour / 1e6) // one year, for backoff_ms and timeout_ms
 	localUser    = "local"                           // the user of every worker, because there is no authentication
 )
@@ -122,8 +122,9 @@ func servedFunctions(h *protocol.RegisterRequest) []protocol.ServedFunction {
 	return served
 }
 
-// functionRef prefixes the refs of functions. Its NUL byte prevents collisions with subscription
-// refs.
+// functionRef is prepended to a function's name when its id is derived with subscriptionID. The NUL
+// byte is invalid in a subscription's ref, so the ids of functions and subscriptions cannot
+// collide.
 const functionRef = "function\x00"
 
 func checkFunction(f protocol.FunctionSpec) error {
@@ -228,7 +229,7 @@ func resolveTopicQueue(spec *protocol.SubscriptionSpec, sub *protocol.Subscripti
 	var name scope.Name
 	switch {
 	case sub.Kind == protocol.KindListen && (spec.ObserverID+spec.Group != "" || spec.MaxRetries > 1 || spec.BackoffMs != 0):
-		return protocol.Errorf(protocol.CodeInvalidArgs, "listener of %s cannot have retries, an id or a group: use kind %s instead", sub.Topic, protocol.KindObserve)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "listener of %s cannot have retries, an id or a group, because it is a non-durable subscription: use kind %s instead", sub.Topic, protocol.KindObserve)
 	case sub.Kind == protocol.KindListen:
 		sub.MaxRetries = 1
 		name = scope.ListenerName(sub.Topic, sub.ID)
@@ -243,7 +244,8 @@ func resolveTopicQueue(spec *protocol.SubscriptionSpec, sub *protocol.Subscripti
 	return err
 }
 
-// observerID derives the default observer id from a subscription id.
+// observerID derives the default id of an observer (a durable topic subscriber) from its
+// subscription id.
 func observerID(subscription string) string {
 	sum := sha256.Sum256([]byte(subscription))
 	return hex.EncodeToString(sum[:16])
@@ -285,8 +287,9 @@ func sameOptions(a, b *protocol.Subscription) bool {
 	return unset.Merge(a) == unset.Merge(b) && a.NoDelay == b.NoDelay
 }
 
-// deliverSubject returns a delivery subject that ends in last. The subjects of a worker that
-// accepts frames share a prefix, so that one wildcard subscription receives them all.
+// deliverSubject returns a delivery subject whose final token is last. If the worker accepts frames
+// (several deliveries batched in one NATS message), its subjects share a prefix, so that one
+// wildcard subscription receives them all.
 func deliverSubject(h *protocol.RegisterRequest, last string) string {
 	if h.Frames {
 		last = subscriptionID(h.WorkerID, "") + "." + last

@@ -11,8 +11,8 @@ import (
 	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
 
-// observerRequest returns a registration with one observer that is specified by function id and
-// args.
+// observerRequest returns a registration with one observer (a durable topic subscriber) that is
+// specified by function id and args.
 func observerRequest(args string, change ...func(*protocol.SubscriptionSpec)) protocol.RegisterRequest {
 	sub := protocol.SubscriptionSpec{Ref: "r", FunctionID: protocol.FunctionOnMessage, Args: json.RawMessage(args), ObserverID: "a"}
 	for _, f := range change {
@@ -21,7 +21,8 @@ func observerRequest(args string, change ...func(*protocol.SubscriptionSpec)) pr
 	return protocol.RegisterRequest{WorkerID: "w1", Name: "host/w1", Revision: 1, Subscriptions: []protocol.SubscriptionSpec{sub}}
 }
 
-// build validates a registration as the registry does, in a mesh that serves orders::created.
+// build validates a registration as the registry does, assuming that a worker serves the function
+// orders::created.
 func build(h protocol.RegisterRequest) (protocol.Worker, error) {
 	if err := spec.CheckSources(&h, func(id string) bool { return id == "orders::created" }); err != nil {
 		return protocol.Worker{}, err

@@ -92,8 +92,8 @@ func (c *workerCache) recordDeregistration(worker string, registration uint64) {
 	c.tombstones[worker] = e
 }
 
-// pruneTombstones deletes the tombstones that are older than both before and minTombstoneAge. The
-// caller must have read all records written up to before.
+// pruneTombstones deletes the tombstones that were created earlier than the given time and are
+// older than minTombstoneAge. The caller must have read all records written up to that time.
 func (c *workerCache) pruneTombstones(before time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

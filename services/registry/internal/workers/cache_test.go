@@ -57,9 +57,9 @@ func TestCache_TombstoneRejectsLateRegistrationUntilPruned(t *testing.T) {
 		c.apply(removed("w", 9))
 		registrytest.Equal(t, "newer registration is rejected", c.isDeregistered("w", 4), false)
 		<-time.After(minTombstoneAge)
-		c.pruneTombstones(time.Now()) // too young
+		c.pruneTombstones(time.Now()) // kept: not older than minTombstoneAge
 		<-time.After(time.Second)
-		c.pruneTombstones(start) // not covered by the full read
+		c.pruneTombstones(start) // kept: not created before the given time
 		registrytest.Equal(t, "late registration is rejected", c.isDeregistered("w", 3), true)
 		c.pruneTombstones(time.Now())
 		registrytest.Equal(t, "rejected after pruning", c.isDeregistered("w", 3), false)

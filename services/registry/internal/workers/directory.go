@@ -1,5 +1,5 @@
-// Package workers tracks the registered workers: their records, liveness, queue options and
-// observer ids.
+// Package workers tracks the registered workers: their records, liveness and queue options, and the
+// ids of their observers (durable topic subscribers).
 //
 // Worker records are stored in the KV bucket, so they survive restarts and are shared by all
 // registries. Each registry tracks liveness separately, in memory, from the workers' keepalives.
@@ -94,13 +94,14 @@ func (d *Directory) Start(ctx context.Context) <-chan struct{} {
 // Wait waits for the background goroutines to exit after the context of Start has ended.
 func (d *Directory) Wait() { d.wg.Wait() }
 
-// InSync reports whether the cached records are following the bucket.
+// InSync reports whether the watch that keeps the cached worker records up to date is working.
 func (d *Directory) InSync() bool { return d.watching.Load() }
 
 // Size returns the numbers of registered workers, subscriptions and functions.
 func (d *Directory) Size() (workers, subscriptions, functions int) { return d.cache.size() }
 
-// Workers returns the registered workers, ordered by id. Callers must not modify their slices.
+// Workers returns the registered workers, ordered by id. Callers must not modify the slices inside
+// the returned workers.
 func (d *Directory) Workers() []protocol.Worker {
 	docs := d.cache.all()
 	all := make([]protocol.Worker, len(docs))

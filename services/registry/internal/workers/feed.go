@@ -23,14 +23,15 @@ const (
 	feedRetryInterval = 250 * time.Millisecond
 )
 
-// feed publishes the events of the worker and function change feeds.
+// feed publishes to the two change feeds: built-in topics that announce when workers join or leave,
+// and when their functions change.
 type feed struct {
 	nc     *nats.Conn
 	log    *slog.Logger
 	events chan event // waiting to be published
 }
 
-// event is a message for the observers of a change feed.
+// event is a message for the subscribers of a change feed.
 type event struct {
 	topic string
 	body  any
@@ -93,8 +94,8 @@ func (f *feed) run(ctx context.Context) {
 	}
 }
 
-// publishEvent publishes an event, which is stored only if the feed has observers. The publish is
-// not traced, because it does not belong to a user request.
+// publishEvent publishes an event, which is stored only if the feed's topic has subscribers. The
+// publish is not traced, because it does not belong to a user request.
 func (f *feed) publishEvent(ctx context.Context, e event) error {
 	ctx, cancel := context.WithTimeout(tracing.MarkUnsampled(ctx), feedTimeout)
 	defer cancel()

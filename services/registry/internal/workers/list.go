@@ -151,7 +151,8 @@ func (d *Directory) definedPolicy(queue string) (protocol.Policy, error) {
 	return p, nil
 }
 
-// addEffective sets the effective policy of each subscription and fills in its defaults.
+// addEffective sets each subscription's effective policy, the options that actually apply on its
+// broker, and fills in the subscription's unset options from that policy.
 func (d *Directory) addEffective(ctx context.Context, all []*protocol.SubscriptionInfo) error {
 	subs := make([]protocol.Subscription, len(all))
 	for i := range all {

@@ -85,8 +85,9 @@ func (d *Directory) expire(ctx context.Context) {
 	}
 }
 
-// recoveryGrace returns how long a worker is protected from expiry after a registry or NATS outage.
-// Workers with observers get the observer grace period.
+// recoveryGrace returns the minimum time that a worker is protected from expiry after a registry or
+// NATS outage. For a worker with durable topic subscriptions (observers), this is the configured
+// observer grace period. For other workers it is 0, so only the keepalive timeout applies.
 func (d *Directory) recoveryGrace(doc *workerDoc) time.Duration {
 	if !slices.ContainsFunc(doc.Subscriptions, func(sub protocol.Subscription) bool { return sub.Kind == protocol.KindObserve }) {
 		return 0

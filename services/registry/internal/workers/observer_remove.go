@@ -15,8 +15,9 @@ const (
 	removeRetryInterval = 50 * time.Millisecond
 )
 
-// RemoveObserver deletes the queue of an observer or group at an operator's request. It discards
-// the queue's messages in all services and frees the observer id.
+// RemoveObserver deletes the queue of an observer (a durable topic subscriber) or consumer group at
+// an operator's request. It discards the queue's messages in all services and frees the observer
+// id.
 func (d *Directory) RemoveObserver(ctx context.Context, q protocol.ObserverRemoveRequest) (protocol.ObserverRemoveReply, error) {
 	removed := protocol.ObserverRemoveReply{Queue: q.Queue}
 	if _, err := parseObserverQueue(q.Queue); err != nil {
@@ -37,7 +38,7 @@ func (d *Directory) RemoveObserver(ctx context.Context, q protocol.ObserverRemov
 			break
 		}
 		if attempt == maxRemoveAttempts || !mesh.Sleep(ctx, removeRetryInterval) {
-			return removed, protocol.Errorf(protocol.CodeConflict, "%s still has %d messages in handover: remove it again", q.Queue, left)
+			return removed, protocol.Errorf(protocol.CodeConflict, "cannot remove %s yet: %d messages are still being transferred between services; repeat the removal", q.Queue, left)
 		}
 	}
 	reserved, err := d.store.dropObserver(ctx, q.Queue)

@@ -10,7 +10,8 @@ import (
 	"github.com/waybill-mq/waybill/services/registry/internal/paging"
 )
 
-// ListObservers lists observers and groups with their message counts, members and id owners.
+// ListObservers lists observers (durable topic subscribers) and consumer groups with their message
+// counts, their current subscriptions (members) and the worker that owns each observer id.
 func (d *Directory) ListObservers(ctx context.Context, q protocol.ObserversRequest) (protocol.ObserversPage, error) {
 	page := protocol.ObserversPage{Observers: []protocol.ObserverInfo{}}
 	limit, err := paging.Size(q.Limit)
@@ -54,7 +55,8 @@ func (d *Directory) ListObservers(ctx context.Context, q protocol.ObserversReque
 	return page, d.ids.addOwners(ctx, page.Observers)
 }
 
-// addEffectiveToMembers sets the effective policy of every member.
+// addEffectiveToMembers adds to every member subscription the options that actually apply on its
+// broker.
 func (d *Directory) addEffectiveToMembers(ctx context.Context, observers []protocol.ObserverInfo) error {
 	var members []*protocol.SubscriptionInfo
 	for i := range observers {
@@ -78,8 +80,8 @@ func parseObserverQueue(queue string) (scope.Name, error) {
 	return n, nil
 }
 
-// observer describes the queue of an observer or group. It reports false for other queues, and if
-// only counters or dead letters remain.
+// observer describes the queue of an observer or group. It reports false for any other kind of
+// queue, and for a queue of which only counters or dead letters remain.
 func (d *Directory) observer(queue *protocol.QueueInfo) (info protocol.ObserverInfo, ok bool) {
 	n, err := parseObserverQueue(queue.Queue)
 	if err != nil {

@@ -12,8 +12,9 @@ import (
 	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
 
-// orderingReservation protects a requested ordering until the worker's record is stored. It is written with
-// the queue's options, so two registries cannot accept conflicting registrations at the same time.
+// orderingReservation blocks registrations with conflicting ordering options, such as FIFO versus
+// concurrent, until the requesting worker's record is stored. It is written with the queue's
+// options, so two registries cannot accept conflicting registrations at the same time.
 type orderingReservation struct {
 	Worker   string            `json:"worker"`
 	Name     string            `json:"name"`
@@ -29,8 +30,8 @@ type optionMerger struct {
 	worker *protocol.Worker
 }
 
-// mergeAll merges the subscriptions that were added or changed at the given time. It removes those with an
-// ordering conflict from the worker and returns them.
+// mergeAll merges the options of the subscriptions that were added or changed at the given time.
+// Subscriptions with an ordering conflict are removed from the worker and returned.
 func (m optionMerger) mergeAll(ctx context.Context, changed time.Time) ([]protocol.RefusedSubscription, error) {
 	conflicts := m.ownConflicts(changed)
 	var mu sync.Mutex
@@ -86,7 +87,7 @@ func (m optionMerger) ownConflicts(changed time.Time) map[string]error {
 // merge stores the options that sub sets and copies the result to sub.QueueOptions. It returns kv.ErrConflict if
 // another registration changed the queue's record first.
 func (m optionMerger) merge(ctx context.Context, sub *protocol.Subscription) error {
-	if sub.Kind == protocol.KindListen { // a listener's queue is private and ends with it
+	if sub.Kind == protocol.KindListen { // a non-durable subscriber's queue is private, so its options are not stored
 		sub.QueueOptions = protocol.QueueOptions{UpdatedAt: sub.Since}.Merge(sub)
 		return nil
 	}
@@ -95,7 +96,7 @@ func (m optionMerger) merge(ctx context.Context, sub *protocol.Subscription) err
 		return err
 	}
 	peers := m.cache.subscribers(sub.Queue)
-	for _, peer := range peers { // a reopened execution has subscribers but no record
+	for _, peer := range peers { // a reopened execution has subscribers but no stored options
 		doc.Options = doc.Options.Newer(peer.QueueOptions)
 	}
 	reserved, err := m.reserve(ctx, sub, &doc, peers)
@@ -115,11 +116,12 @@ func (m optionMerger) merge(ctx context.Context, sub *protocol.Subscription) err
 	return m.store.putPolicy(ctx, sub.Queue, doc, revision)
 }
 
-// reserve returns CONFLICT if sub's ordering contradicts another worker's. Otherwise it adds a reservation to
-// doc and reports true, unless sub sets no ordering or a registered peer already protects the same one.
+// reserve returns CONFLICT if sub's ordering contradicts another worker's. Otherwise it adds a
+// reservation to doc and reports true. It adds none if sub sets no ordering, if its queue allows
+// only one worker, or if a registered subscriber of the queue already has the same ordering.
 func (m optionMerger) reserve(ctx context.Context, sub *protocol.Subscription, doc *policyDoc, peers []*protocol.Subscription) (bool, error) {
 	requested, now := sub.Ordering(), time.Now().UTC()
-	if requested == (protocol.Ordering{}) || spec.IsExclusive(sub) { // an observer id has one worker at a time
+	if requested == (protocol.Ordering{}) || spec.IsExclusive(sub) { // an exclusive queue has one worker at a time
 		return false, nil
 	}
 	doc.Reservations = slices.DeleteFunc(doc.Reservations, func(r orderingReservation) bool { return r.Expires.Before(now) })
@@ -156,7 +158,7 @@ func (m optionMerger) verifyReleased(ctx context.Context, sub *protocol.Subscrip
 		if holder.Expires.IsZero() || m.cache.hasEnded(holder.Worker) {
 			return nil
 		}
-		return orderingConflict(sub, holder.Name, holder.Ordering) // its registration is in progress
+		return orderingConflict(sub, holder.Name, holder.Ordering) // the holder's registration is still in progress
 	}
 	for i := range record.Subscriptions {
 		if other := &record.Subscriptions[i]; other.Queue == sub.Queue && other.Ordering().Conflicts(sub.Ordering()) {

@@ -66,16 +66,17 @@ func (p *presence) listeningStart() time.Time {
 	return p.listeningSince
 }
 
-// isExpired reports whether a worker has exceeded the keepalive timeout. After an interruption, no
-// worker expires before both the timeout and grace have passed.
+// isExpired reports whether a worker has exceeded the keepalive timeout. After an interruption in
+// which keepalives may have been missed, no worker expires until the longer of the timeout and
+// grace has passed.
 func (p *presence) isExpired(id string, grace time.Duration, now time.Time) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return now.Sub(p.lastSeen[id]) > p.timeout && now.Sub(p.listeningSince) > max(p.timeout, grace)
 }
 
-// beginLookup reports whether no lookup of the worker is in progress. If it returns true, the
-// caller must call endLookup.
+// beginLookup marks a worker's record as being read from the bucket. It returns false if a read is
+// already in progress. If it returns true, the caller must call endLookup.
 func (p *presence) beginLookup(id string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -21,8 +21,10 @@ import (
 	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
 
-// idReservation records which worker owns an observer id. It is written before the worker's record,
-// so that only one of two competing workers gets the id. It remains after the observer disconnects.
+// idReservation records which worker owns the id of an observer (a durable topic subscriber). It is
+// written before the worker's record, so that only one of two competing workers gets the id. It
+// remains after the worker disconnects, so that the id stays reserved for that worker during a
+// grace period.
 type idReservation struct {
 	kvdoc.Header
 	Topic          string    `json:"topic"`
@@ -61,8 +63,8 @@ type observerIDs struct {
 	evict func(ctx context.Context, doc *workerDoc) error
 }
 
-// reserveIDs reserves the observer ids of w that are not already in before. It removes the
-// subscriptions whose id belongs to another worker from w and returns them.
+// reserveIDs reserves the observer ids of w that its previous record, before, does not already
+// have. Subscriptions whose id belongs to another worker are removed from w and returned.
 func (o *observerIDs) reserveIDs(ctx context.Context, before *workerDoc, w *protocol.Worker) (refused []protocol.RefusedSubscription, err error) {
 	conflicts := make(map[string]error)
 	var mu sync.Mutex
@@ -198,9 +200,9 @@ func (o *observerIDs) idConflictError(sub *protocol.Subscription, doc *idReserva
 		sub.ObserverID, sub.Topic, doc.WorkerName, cmp.Or(doc.Namespace, protocol.DefaultNamespace), detail)
 }
 
-// releaseIDs releases the observer ids that are in before but not in now, because the worker
-// removed those observers or left. Failures are only logged, because isIDAvailable releases stale
-// reservations later.
+// releaseIDs releases the observer ids that the worker's old record (before) has and its new record
+// (now) lacks, because the worker removed those observers or left. Failures are only logged,
+// because isIDAvailable releases stale reservations later.
 func (o *observerIDs) releaseIDs(ctx context.Context, before, now *workerDoc) {
 	if before == nil {
 		return

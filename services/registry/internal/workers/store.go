@@ -39,7 +39,8 @@ type workerDoc struct {
 type policyDoc struct {
 	kvdoc.Header
 	Options protocol.QueueOptions `json:"options"`
-	// Reservations are the orderings requested by recent registrations.
+	// Reservations are the ordering options, such as FIFO, that recent registrations requested.
+	// They block conflicting registrations until those workers' records are stored.
 	Reservations []orderingReservation `json:"reservations"`
 }
 
@@ -65,8 +66,9 @@ func encodeQueue(queue string) string { return base64.RawURLEncoding.EncodeToStr
 // idOf returns the worker id in a bucket key.
 func idOf(key string) string { return strings.TrimPrefix(key, workerKey) }
 
-// store reads and writes worker records, queue options and observer id reservations. Writes return
-// kv.ErrConflict if the record changed since it was read.
+// store reads and writes worker records, queue options, and the reservations that assign the id of
+// an observer (a durable topic subscriber) to one worker. Writes return kv.ErrConflict if the
+// record changed since it was read.
 type store struct{ bucket *kv.Bucket }
 
 // remove purges a removed worker's record without leaving a delete marker. Newer revisions are
@@ -134,8 +136,8 @@ func (s *store) putReservation(ctx context.Context, queue string, d *idReservati
 	return err
 }
 
-// dropObserver deletes the id reservation and the policy of an observer or group, unless a worker
-// has reserved the id again. It reports whether a reservation existed.
+// dropObserver deletes the id reservation and the stored queue options of an observer or consumer
+// group, unless a worker has reserved the id again. It reports whether a reservation existed.
 func (s *store) dropObserver(ctx context.Context, queue string) (reserved bool, err error) {
 	doc, revision, err := s.reservation(ctx, queue)
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
-// watch keeps the worker cache in sync with the bucket, which other registries also write. It calls
-// first after each full read of the records.
+// watch keeps the worker cache in sync with the bucket, which other registries also write. It
+// invokes the callback "first" after each full read of the records.
 func (d *Directory) watch(ctx context.Context, first func()) {
 	var (
 		missing map[string]uint64
@@ -63,8 +63,9 @@ func (d *Directory) applyWorkerEntry(ctx context.Context, entry jetstream.KeyVal
 	}
 }
 
-// removeStaleRegistration removes the worker again if a registration from before the deregistration
-// in doc was stored afterwards.
+// removeStaleRegistration handles a registration that was sent before the deregistration recorded
+// in doc but stored after it. Such a registration restores the worker, so the worker is removed
+// again.
 func (d *Directory) removeStaleRegistration(ctx context.Context, doc *workerDoc) {
 	d.cache.recordDeregistration(doc.ID, doc.LastRegistration)
 	late := d.cache.worker(doc.ID)

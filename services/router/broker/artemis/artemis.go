@@ -37,7 +37,8 @@ type Broker struct {
 
 	durability atomic.Pointer[string]
 
-	// The prefixes that the acceptor strips from destinations.
+	// The prefixes that the broker's STOMP acceptor strips from destinations. They are empty if it
+	// strips none.
 	queuePrefix, topicPrefix string
 }
 
@@ -100,12 +101,12 @@ func (b *Broker) readDurability(ctx context.Context, conn *connection) error {
 	return nil
 }
 
-// Info implements driver.Driver.
+// Info returns the broker's name, address, capabilities and subscriber defaults.
 func (b *Broker) Info() driver.Info {
 	return b.NewInfo(Capabilities)
 }
 
-// Health implements driver.Driver.
+// Health returns the state of the management connection and the current configuration warnings.
 func (b *Broker) Health() driver.Health { return b.NewHealth(b.Unavailable()) }
 
 // Open connects, validates the broker's version and settings, and keeps the connection open until
@@ -157,7 +158,8 @@ func (b *Broker) Unavailable() error {
 	return err
 }
 
-// Connect implements driver.Driver.
+// Connect returns the connection of one shard. It does not dial until the shard first publishes or
+// consumes.
 func (b *Broker) Connect(ctx context.Context) driver.Conn { return newShardConn(ctx, b) }
 
 // lossLogger returns the log function for a lost connection. Of several connections lost together,

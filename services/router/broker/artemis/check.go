@@ -48,7 +48,7 @@ func (b *Broker) findNode(ctx context.Context, conn *connection) error {
 	return err
 }
 
-// SameBroker implements driver.Driver.
+// SameBroker reports whether other is an Artemis driver whose server has the same node ID.
 func (b *Broker) SameBroker(_ context.Context, other driver.Driver) (bool, error) {
 	o, ok := other.(*Broker)
 	return ok && b.node != "" && o.node == b.node, nil
@@ -135,14 +135,16 @@ func (s settings) number(name string, fallback int64) int64 {
 	return fallback
 }
 
-// minDeliveryAttempts exceeds the number of times a message is normally requeued.
+// minDeliveryAttempts is the lowest accepted value of the broker's max-delivery-attempts. The
+// broker counts every requeue as an attempt, so the value must exceed the number of times a message
+// is normally requeued.
 const minDeliveryAttempts = 100
 
 // defaultDeliveryAttempts is the broker's default for max-delivery-attempts.
 const defaultDeliveryAttempts = 10
 
-// defaultsProbeQueue names a nonexistent queue. Its settings are those of any queue without its
-// own.
+// defaultsProbeQueue names a queue that does not exist. Requesting its address settings returns the
+// broker's defaults.
 const defaultsProbeQueue = "waybill/check"
 
 // checkSettings rejects a broker whose settings would lose, delay or reorder messages.
@@ -168,8 +170,8 @@ const checkInterval = 10 * time.Second
 // maxChecked limits the queues per check, and checkBatchSize the queues per batch of requests.
 const maxChecked, checkBatchSize = 1000, 100
 
-// monitorSettings periodically checks the default settings and those of each queue in use, and
-// searches for stranded messages.
+// monitorSettings periodically checks the default settings and those of each queue in use. It also
+// warns about stranded messages, which the broker has left assigned to a disconnected consumer.
 func (b *Broker) monitorSettings(ctx context.Context) {
 	samples := make(map[string]strandedSample)
 	for driverutil.Sleep(ctx, checkInterval) {

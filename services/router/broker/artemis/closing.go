@@ -7,8 +7,8 @@ import (
 	"sync"
 )
 
-// closingConsumers tracks the queues whose sessions are unsubscribing. The broker counts their
-// messages as delivered until it has requeued them.
+// closingConsumers tracks the queues that have a consumer in the process of unsubscribing. The
+// broker counts that consumer's messages as delivered until it has requeued them.
 type closingConsumers struct {
 	mu  sync.Mutex
 	all map[string]*closingQueue

@@ -71,16 +71,17 @@ func (s *shardConn) removeConsumer() {
 	}
 }
 
-// Unavailable implements driver.Conn.
+// Unavailable returns the reason the broker cannot accept publishes now, or nil if it can.
 func (s *shardConn) Unavailable() error { return s.b.Unavailable() }
 
-// Epoch implements driver.Conn.
+// Epoch returns a number that changes whenever the management connection is reopened, after which
+// queues may be missing.
 func (s *shardConn) Epoch() uint64 { return s.b.management.link.Epoch.Load() }
 
-// Queue implements driver.Conn.
+// Queue returns a handle for the named queue without creating the queue.
 func (s *shardConn) Queue(queue string) (driver.Queue, error) { return s.b.queueHandle(queue) }
 
-// Encode implements driver.Conn.
+// Encode builds the SEND frame of w and stores it in w.Encoded.
 func (s *shardConn) Encode(w *driver.Outgoing) (err error) {
 	w.Encoded, err = encode(s.b, w)
 	return err
@@ -89,7 +90,7 @@ func (s *shardConn) Encode(w *driver.Outgoing) (err error) {
 // outgoingBytes estimates a message's size excluding its body.
 const outgoingBytes = 512
 
-// Write implements driver.Conn.
+// Write sends w's frame on the publishing connection and calls w.Done with the result.
 func (s *shardConn) Write(w *driver.Outgoing) {
 	f, _ := w.Encoded.(*frame.Frame)
 	size := int64(len(f.Body) + outgoingBytes)
@@ -110,9 +111,10 @@ func (s *shardConn) Write(w *driver.Outgoing) {
 // the message. Artemis 2.44 can take 10 s if the sender's connection drops (AMQ212041).
 const enqueueTimeout = 30 * time.Second
 
-// awaitDeadLetter waits until a re-sent dead letter is visible in its queue, so that the
-// original is not acknowledged while neither can be counted. If the dead letter is still
-// absent after enqueueTimeout, the first copy has already been redriven or discarded.
+// awaitDeadLetter waits until a dead letter that was sent more than once is visible in the
+// dead-letter queue. The failed message is acknowledged only afterwards, so that the broker's
+// counts always include it or its dead letter. If the dead letter is still absent after
+// enqueueTimeout, an earlier send stored it and it has already been redriven or discarded.
 func (s *shardConn) awaitDeadLetter(w *driver.Outgoing) error {
 	at, _ := w.Target.(*queueHandle)
 	deadline := time.Now().Add(enqueueTimeout)
@@ -139,10 +141,10 @@ func addressOf(w *driver.Outgoing) string {
 	return at.address
 }
 
-// Backlog implements driver.Conn.
+// Backlog returns the estimated size in bytes of the writes that the broker has not confirmed yet.
 func (s *shardConn) Backlog() int64 { return s.size.Load() }
 
-// Consume implements driver.Conn.
+// Consume starts a consumer that passes the queue's deliveries to sink.
 func (s *shardConn) Consume(ctx context.Context, at driver.Queue, sink driver.Sink) driver.Consumer {
 	c := &consumer{ConsumeLoop: driverutil.NewConsumeLoop(ctx, s.b.Log, at.Name()), shard: s, sink: sink}
 	c.handle, _ = at.(*queueHandle)

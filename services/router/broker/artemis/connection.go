@@ -332,8 +332,9 @@ func (c *connection) handleReceipt(receipt string) {
 	}
 }
 
-// abort ends the connection. The frame whose receipt ID is refused fails as rejected. Other written
-// frames fail as unconfirmed.
+// abort ends the connection. refused is the receipt ID of the frame that the broker rejected, if
+// any; that frame fails with driver.ErrRejected. Other written frames fail with
+// driver.ErrUnconfirmed, and unwritten ones with driver.ErrNotWritten.
 func (c *connection) abort(err error, refused string) {
 	c.mu.Lock()
 	if c.err != nil {

@@ -18,7 +18,8 @@ type consumer struct {
 	unsettled []*heldDelivery // deliveries left over from the previous session
 }
 
-// runSession consumes for the lifetime of one session.
+// runSession declares the queue, subscribes to it, and consumes until the connection is lost, no
+// more messages are needed, or ctx ends.
 func (c *consumer) runSession(ctx context.Context) error {
 	spec, topic := c.Config()
 	if err := c.handle.Declare(ctx, spec, topic); err != nil {
@@ -48,7 +49,8 @@ func (c *consumer) runSession(ctx context.Context) error {
 	return err
 }
 
-// availableCount returns the number of messages in the queue, up to the window.
+// availableCount returns the number of messages in the queue, capped at the prefetch window. It
+// returns 0 on an error.
 func (c *consumer) availableCount(ctx context.Context) int {
 	replies, err := c.shard.b.call(ctx, barrierRequest(c.handle.address), request{resource: onQueue(c.handle.address), attribute: messageCount})
 	if err != nil {

@@ -91,8 +91,7 @@ func (b *Broker) countDeadLetters(ctx context.Context, s *queueHandle, selector 
 }
 
 // readDeadLetters calls f with a reader on a dedicated connection and requeues the dead letters
-// that f does not settle. If id belongs to a message written by the mesh, only that message is
-// read.
+// that f does not settle. If id belongs to a message written by Waybill, only that message is read.
 func (b *Broker) readDeadLetters(ctx context.Context, queue string, id protocol.MessageID, f func(r *deadLetterReader) error) error {
 	s, err := b.queueHandle(queue)
 	if err != nil {
@@ -104,7 +103,7 @@ func (b *Broker) readDeadLetters(ctx context.Context, queue string, id protocol.
 		selector = withID(id)
 	}
 	count, err := b.countDeadLetters(ctx, s, selector)
-	if err == nil && count == 0 && id != noID { // an external message has no ID header to select on
+	if err == nil && count == 0 && id != noID { // a message written by another program has no ID header to select on
 		selector = ""
 		count, err = b.countDeadLetters(ctx, s, selector)
 	}
@@ -139,7 +138,7 @@ type deadLetterReader struct {
 	sizes     map[string]int64 // size of each unsettled dead letter, by tag
 }
 
-// deadLetter is a delivery and the bytes it uses of the consumer window.
+// deadLetter is a delivery and the number of bytes that it occupies in the consumer window.
 type deadLetter struct {
 	driver.Delivery
 	size int64
@@ -167,7 +166,8 @@ func (r *deadLetterReader) subscription(bytes int64) *frame.Frame {
 // deliveryWait exceeds the time a responsive broker needs to send a queued message.
 const deliveryWait = 2 * time.Second
 
-// Next implements driverutil.DeadLetterReader.
+// Next returns the next dead letter, or nil at the end. It adds a subscription when the consumer
+// window is nearly full.
 func (r *deadLetterReader) Next(ctx context.Context) (*driver.Delivery, error) {
 	if r.remaining == 0 {
 		return nil, nil //nolint:nilnil // nil marks the end
@@ -185,8 +185,8 @@ func (r *deadLetterReader) Next(ctx context.Context) (*driver.Delivery, error) {
 	return &d.Delivery, nil
 }
 
-// confirmDrained subscribes once more and waits for the receipt, which arrives after all deliveries
-// on the wire.
+// confirmDrained subscribes once more and waits for the receipt. The receipt arrives after every
+// delivery that the broker has already sent.
 func (r *deadLetterReader) confirmDrained(ctx context.Context) (bool, error) {
 	return true, r.conn.do(ctx, r.subscription(minWindowBytes))
 }
@@ -206,7 +206,8 @@ func (r *deadLetterReader) close(ctx context.Context) error {
 	return r.b.Wrap("failed to requeue dead letters in "+r.s.deadletter, errors.Join(errs...))
 }
 
-// Redrive implements driverutil.DeadLetterReader.
+// Redrive writes messages to the main queue, which it recreates if necessary, and waits for the
+// broker to confirm them.
 func (r *deadLetterReader) Redrive(ctx context.Context, all []*driver.Outgoing) error {
 	if err := r.s.restore(ctx); err != nil {
 		return err
@@ -226,8 +227,8 @@ func (r *deadLetterReader) Redrive(ctx context.Context, all []*driver.Outgoing) 
 	return r.b.Wrap("failed to redrive dead letters of "+r.s.address+" (they remain in the dead-letter queue)", driverutil.AwaitConfirms(ctx, len(all), results))
 }
 
-// Settle implements driverutil.DeadLetterReader. If an acknowledgment is lost, the dead letter stays in
-// the queue.
+// Settle acknowledges dead letters, which removes them. If an acknowledgment is lost, the dead
+// letter stays in the queue.
 func (r *deadLetterReader) Settle(all []*driver.Delivery) error {
 	for _, d := range all {
 		r.size -= r.sizes[d.Tag]

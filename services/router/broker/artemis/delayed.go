@@ -37,8 +37,8 @@ type listedMessage struct {
 	message driver.StoredMessage
 }
 
-// parseListing decodes a management listing, sorted by due time. It skips external messages,
-// because the listing has too little data to identify them.
+// parseListing decodes a management listing, sorted by due time. It skips messages written by
+// programs other than Waybill, because the listing has too little data to identify them.
 func parseListing(queue, address, text string) ([]listedMessage, error) {
 	var listing []map[string]any
 	d := json.NewDecoder(bytes.NewReader([]byte(text)))
@@ -127,7 +127,8 @@ func (b *Broker) BrowseDelayed(ctx context.Context, queue string, _ []int64, n i
 	return storedMessages(all[:min(n, len(all))]), err
 }
 
-// FindReady implements driver.Driver.
+// FindReady searches the queue for the message with the given ID, using the management API. The
+// result has no body.
 func (b *Broker) FindReady(ctx context.Context, queue string, id protocol.MessageID) ([]driver.StoredMessage, error) {
 	s, err := b.queueHandle(queue)
 	if err != nil {

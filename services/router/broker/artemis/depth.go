@@ -11,8 +11,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// Depth implements driver.Driver. The counts include dead letters that are being browsed or
-// processed.
+// Depth returns the message counts of a queue. The counts include dead letters that are being
+// browsed or processed.
 func (b *Broker) Depth(ctx context.Context, queue string, _ []int64) (driver.Depth, error) {
 	s, err := b.queueHandle(queue)
 	if err != nil {
@@ -28,8 +28,10 @@ func (b *Broker) Depth(ctx context.Context, queue string, _ []int64) (driver.Dep
 	return driver.Depth{Ready: max(0, n[0]-n[1]-n[2]) + free, Delayed: n[1], Dead: n[3], Active: n[2], Unacked: max(0, n[2]-free)}, b.Wrap("failed to inspect queue "+s.address, err)
 }
 
-// sessionCounts returns the counts of the session that consumes a queue, if there is one. The
-// broker cannot know whether a delivery has arrived.
+// sessionCounts returns how many unsettled messages this driver's consumer of a queue has
+// dispatched to the shard, and how many it has buffered. consumed is false if there is no such
+// consumer. The broker's counts cannot replace these, because the broker does not know whether a
+// delivery has arrived.
 func (b *Broker) sessionCounts(address string) (dispatched, buffered int64, consumed bool) {
 	x := b.sessions.Get(address)
 	if x == nil {
@@ -64,16 +66,18 @@ func (b *Broker) flushedCounts(ctx context.Context, s *queueHandle) ([4]int64, e
 	return n, err
 }
 
-// The broker counts deliveries and acknowledgments that are still on the wire as delivered. They
-// arrive within wireWait, unless they belong to another consumer.
+// The broker counts a message as delivered while its delivery or acknowledgment is still on the
+// network. Depth polls every pollInterval, for at most wireWait, until those frames have arrived.
+// Messages that are unaccounted for after that belong to another consumer.
 const (
 	wireWait     = 100 * time.Millisecond
 	pollInterval = 5 * time.Millisecond
 )
 
-// awaitDeliveries refreshes the counts n until the session has received everything that the broker
-// counts as delivered. free is the number of those messages that were not in flight when Depth was
-// called: the ones buffered in the session, and the ones dispatched in excess of before.
+// awaitDeliveries refreshes the counts n until this driver's consumer has received every message
+// that the broker counts as delivered. before is the number of messages that had been dispatched to
+// the shard when Depth was called. free is the number of delivered messages that Depth reports as
+// ready: those buffered in the consumer, and those dispatched since that call.
 func (b *Broker) awaitDeliveries(ctx context.Context, s *queueHandle, n [4]int64, before int64) (_ [4]int64, free int64, err error) {
 	for until := time.Now().Add(wireWait); err == nil; n, err = b.counts(ctx, s) {
 		dispatched, buffered, consumed := b.sessionCounts(s.address)
@@ -84,9 +88,9 @@ func (b *Broker) awaitDeliveries(ctx context.Context, s *queueHandle, n [4]int64
 	return n, 0, err
 }
 
-// barrierRequest returns a request that makes the broker finish the enqueues in progress, as it
-// does before reading the first message's timestamp. It does not wait for enqueues that have not
-// started.
+// barrierRequest returns a request that makes the broker finish the enqueues in progress, so that
+// later counts include them. It reads the first message's timestamp, which has that side effect. It
+// does not wait for enqueues that have not started.
 func barrierRequest(queue string) request {
 	return request{resource: onQueue(queue), attribute: "firstMessageTimestamp"}
 }
@@ -109,7 +113,8 @@ func (b *Broker) counts(ctx context.Context, s *queueHandle, first ...request) (
 	return n, err
 }
 
-// numbers sends first followed by all, and returns the numeric replies to all.
+// numbers sends the requests in first, ignoring their replies, and then the requests in all. It
+// returns the replies to the latter as integers.
 func (b *Broker) numbers(ctx context.Context, first []request, all ...request) ([]int64, error) {
 	replies, err := b.call(ctx, append(first, all...)...)
 	if err != nil {
@@ -124,10 +129,10 @@ func (b *Broker) numbers(ctx context.Context, first []request, all ...request) (
 	return n, err
 }
 
-// flushRequest returns a request that makes a queue process its confirmed messages, as it does
-// before removing messages by filter. The filter matches nothing. The request scans the whole
-// queue, so it is used only below maxFlushDepth. In larger queues a small error matters little, and
-// barrierRequest covers nearly all messages.
+// flushRequest returns a request that makes the broker finish adding all confirmed messages to a
+// queue. It removes messages with a filter that matches nothing, which has that side effect. The
+// request scans the whole queue, so it is used only below maxFlushDepth. In larger queues a small
+// error matters little, and barrierRequest covers nearly all messages.
 func flushRequest(queue string) request {
 	return request{resource: onQueue(queue), operation: "removeMessages", arguments: []any{"AMQDurable='NEITHER'"}}
 }

@@ -1,7 +1,7 @@
 // Package artemis stores queues on Apache ActiveMQ Artemis, using STOMP 1.2.
 //
 // Each queue is a durable anycast queue that its shard consumes. A topic is a multicast address
-// with one divert per observer or consumer group, each leading to a separate queue. A failed
+// with one divert per durable subscriber or consumer group, each leading to its own queue. A failed
 // message is sent again as a scheduled message, and an exhausted one is sent to <queue>.dlq. The
 // original is acknowledged once the broker confirms the copy.
 //
@@ -22,7 +22,8 @@ const Name = "artemis"
 var Adapter = driver.Adapter{Name: Name, Capabilities: Capabilities, New: New}
 
 // Capabilities lists the features of Artemis. Deduplication works only while the queue's shard
-// keeps its owner. Scheduled messages are held in the mesh until they are due.
+// keeps its owner. Messages published with a due time are held by Waybill, not by the broker, until
+// they are due.
 var Capabilities = driver.Capabilities{
 	Durable: true, Retries: true, Delay: driver.DelayExact, DeadLetters: true, DelayedAdmin: true,
 	FIFO: true, Priorities: true, MaxPriority: highestPriority, Scheduling: true,

@@ -23,9 +23,9 @@ const (
 	headerPriority   = "priority"
 	headerPersistent = "persistent"
 	headerTimestamp  = "timestamp"
-	// headerDuplicateID makes the broker drop a repeated dead letter. The broker confirms the repeat
-	// even if it has not enqueued the first one yet (see awaitDeadLetter). Retry copies do not
-	// use the header: the router drops their duplicates on delivery.
+	// headerDuplicateID makes the broker drop a repeated dead letter. The broker confirms the
+	// repeat even if it has not enqueued the first one yet (see awaitDeadLetter). Messages sent
+	// again for a retry do not use the header: the router drops their duplicates on delivery.
 	headerDuplicateID = "_AMQ_DUPL_ID"
 )
 
@@ -100,7 +100,7 @@ func priority(w *driver.Outgoing) int {
 	return int(min(w.Message.Priority, w.Spec.MaxPriority, highestPriority))
 }
 
-// addMessageHeaders adds the publisher's and the mesh's headers to a frame.
+// addMessageHeaders adds the publisher's headers and Waybill's own headers to a frame.
 func addMessageHeaders(w *driver.Outgoing, f *frame.Frame) error {
 	size := 0
 	put := func(name, value string) {
@@ -133,9 +133,11 @@ func isSafeHeader(name, value string) bool {
 	return !frameHeaders[strings.ToLower(name)] && utf8.ValidString(value) && strings.TrimSpace(value) == value && !strings.ContainsRune(value, 0)
 }
 
-// decode converts a MESSAGE frame. Invalid headers of an external message are dropped. The tag is
-// the message-id. The broker repeats that value in the ack header, but only after all other
-// headers, so an external producer could shadow it.
+// decode converts a MESSAGE frame to a delivery. If a program other than Waybill wrote the message
+// (an external message), its invalid headers are dropped.
+//
+// The delivery's tag is the message-id header. The broker repeats that value in the ack header, but
+// puts ack last, so a header of the same name from an external producer would hide it.
 func decode(f *frame.Frame) driver.Delivery {
 	d := driver.Delivery{Message: &message.Message{Body: f.Body}, Tag: f.Header.Get(frame.MessageId), BrokerID: brokerID(f)}
 	d.Redelivered = f.Header.Get("redelivered") == "true"

@@ -14,8 +14,8 @@ import (
 )
 
 // reader is a lenient STOMP frame reader. The library's reader drops the connection on a malformed
-// frame. Artemis lets external messages have any header name, including empty and reserved ones,
-// and would redeliver such a message on every new connection.
+// frame. Artemis lets other programs write messages with any header name, including empty and
+// reserved ones, and would redeliver such a message on every new connection.
 type reader struct {
 	in      *bufio.Reader
 	headers []string // names and values of the current frame
@@ -92,8 +92,8 @@ func (r *reader) body(length *bodyLength) ([]byte, error) {
 }
 
 // bodyLength determines a frame's real content-length. The broker adds none to a message without a
-// body, so the header may come from an external producer. The broker writes its own either before
-// message-id or as the last header.
+// body, so a content-length header may be one that the message's producer set. The broker writes
+// its own either before message-id or as the last header.
 type bodyLength struct {
 	text     string
 	last     bool // content-length was the last header so far

@@ -32,7 +32,7 @@ type session struct {
 	c    *consumer
 	conn *connection
 	fifo bool
-	idle chan struct{} // closed when there is no demand and no message is in flight
+	idle chan struct{} // closed when the prefetch window is zero and no message is in flight
 
 	background sync.WaitGroup // done once the broker has requeued the unsettled messages
 
@@ -43,7 +43,7 @@ type session struct {
 	credit        int64                    // total window of all subscriptions, in bytes
 	size          int64                    // unsettled bytes
 	deliveries    map[string]*heldDelivery // by broker message number
-	requeueBuffer []string                 // tags of the deliveries held until there is demand
+	requeueBuffer []string                 // tags of the deliveries held back until the shard can accept messages
 	dispatching   int                      // number of deliveries being passed to the shard
 	batch         []driver.Delivery        // deliveries waiting to be dispatched together
 	initialBatch  int                      // minimum size of the first batch
@@ -58,7 +58,7 @@ type heldDelivery struct {
 	delivery driver.Delivery
 	size     int64
 	seq      uint64 // arrival order
-	stranded bool   // delivered from memory; the broker has not redelivered it
+	stranded bool   // the broker never redelivered it, so it was dispatched from memory
 }
 
 var (
@@ -70,7 +70,8 @@ func newSession(c *consumer, conn *connection, fifo bool) *session {
 	return &session{c: c, conn: conn, fifo: fifo, idle: make(chan struct{}), deliveries: make(map[string]*heldDelivery), wake: make(chan struct{}, 1)}
 }
 
-// run blocks until the session ends. It returns nil if the session ended for lack of demand.
+// run blocks until the session ends. It returns nil if the session ended because the prefetch
+// window was zero and no message was in flight.
 func (x *session) run(ctx context.Context) error {
 	batchTimer := time.NewTimer(initialBatchWait)
 	defer batchTimer.Stop()
@@ -100,8 +101,8 @@ const requeueDelay = 20 * time.Millisecond
 // together so that the shard can sort them.
 const initialBatchWait = 500 * time.Millisecond
 
-// enqueueLocked adds a delivery to the next batch, or to the requeue buffer if there is no demand.
-// x.mu must be held.
+// enqueueLocked adds a delivery to the next batch, or to the requeue buffer if the prefetch window
+// is zero. x.mu must be held.
 func (x *session) enqueueLocked(d driver.Delivery) {
 	if x.window == 0 {
 		x.requeueBuffer = append(x.requeueBuffer, d.Tag)
@@ -126,11 +127,12 @@ func (x *session) takeBatchLocked() []driver.Delivery {
 	return all
 }
 
-// SetTopic implements driverutil.SessionControl. It does nothing, because diverts route topic messages
-// into the queue itself.
+// SetTopic does nothing, because an Artemis divert routes the topic's messages into the queue
+// itself.
 func (x *session) SetTopic(string) {}
 
-// SetPrefetch implements driverutil.SessionControl.
+// SetPrefetch sets the number of unsettled deliveries to aim for. If that is nonzero, it also
+// dispatches the buffered deliveries to the shard.
 func (x *session) SetPrefetch(window int) {
 	x.mu.Lock()
 	x.window = window
@@ -279,14 +281,16 @@ func sizeOf(f *frame.Frame) int64 {
 	return int64(n)
 }
 
-// Closed implements driver.Session.
+// Closed reports whether the session or its connection has ended, after which deliveries cannot be
+// settled.
 func (x *session) Closed() bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.closed || x.conn.ended() != nil
 }
 
-// Settle implements driver.Session.
+// Settle acknowledges a delivery. If done is not nil, it is called with false if the session has
+// ended or does not hold the delivery.
 func (x *session) Settle(tag string, done func(taken bool)) {
 	x.mu.Lock()
 	h := x.lookupLocked(tag)
@@ -307,8 +311,8 @@ func (x *session) Settle(tag string, done func(taken bool)) {
 	}
 }
 
-// Requeue implements driver.Session. Artemis cannot requeue a single message, so the message is
-// buffered until there is demand or the session ends.
+// Requeue makes a delivery available again. Artemis cannot requeue a single message, so the message
+// is buffered until the shard can accept it or the session ends.
 func (x *session) Requeue(tag string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()

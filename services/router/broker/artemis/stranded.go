@@ -22,8 +22,8 @@ import (
 // deliveries and dispatches from memory those that the broker does not redeliver.
 
 const (
-	// strandedAfter is how long to wait for a redelivery before locating the message.
-	// strandedRecheck applies to messages that were already stranded.
+	// strandedAfter is how long to wait for a redelivery before querying the broker for the
+	// message. strandedRecheck is the shorter wait for messages that were already found stranded.
 	strandedAfter       = 3 * time.Second
 	strandedRecheck     = 300 * time.Millisecond
 	maxStrandedInterval = time.Minute
@@ -99,7 +99,7 @@ type location int
 
 const (
 	locationUnknown  location = iota // some may be in the queue or with another consumer
-	locationRemoved                  // deleted, or acknowledged after all
+	locationRemoved                  // deleted, or the acknowledgment reached the broker before the connection was lost
 	locationStranded                 // counted as delivered, but no consumer has them
 )
 
@@ -128,7 +128,7 @@ func (x *session) locate(ctx context.Context, missing []*heldDelivery) (location
 	return locationUnknown, nil
 }
 
-// withIDs returns a selector for the given messages, which must have been written by the mesh.
+// withIDs returns a selector for the given messages, which must have been written by Waybill.
 func withIDs(all []*heldDelivery) string {
 	ids := make([]string, len(all))
 	for i, h := range all {
@@ -223,9 +223,9 @@ type strandedSample struct {
 	orphaned int64 // messages counted as delivered that no consumer has
 }
 
-// reportStranded warns about stranded messages that cannot be delivered from memory, because they
-// are external or their router has stopped. It warns only if the current sample equals the previous
-// one in samples.
+// reportStranded warns about stranded messages that cannot be delivered from memory, because a
+// program other than Waybill wrote them or the router that received them has stopped. It warns only
+// if a queue's current sample equals its previous one in samples.
 func (b *Broker) reportStranded(ctx context.Context, queues []string, samples map[string]strandedSample) error {
 	requests := make([]request, 0, 2*len(queues))
 	for _, q := range queues {

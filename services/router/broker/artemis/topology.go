@@ -22,7 +22,8 @@ const (
 	destinationType = "destination-type"
 )
 
-// queueHandle implements driver.Queue.
+// queueHandle manages one queue on the broker, together with its dead-letter queue and topic
+// binding.
 type queueHandle struct {
 	driverutil.BaseQueue
 
@@ -33,7 +34,7 @@ type queueHandle struct {
 
 var _ driver.Queue = (*queueHandle)(nil)
 
-// queueHandle returns the handle of the queue with the given ledger name.
+// queueHandle returns the handle of a queue, given its broker-independent name.
 func (b *Broker) queueHandle(queue string) (*queueHandle, error) {
 	n, err := scope.Ledger{}.Parse(queue)
 	if err != nil {
@@ -94,10 +95,10 @@ func temporaryQueue(name, routing string) queueConfig {
 	}
 }
 
-// Name implements driver.Queue.
+// Name returns the queue's STOMP destination.
 func (s *queueHandle) Name() string { return s.queue }
 
-// Declare implements driver.Queue.
+// Declare creates the queue if it does not exist, and binds it to topic if topic is not empty.
 func (s *queueHandle) Declare(ctx context.Context, spec driver.QueueSpec, topic string) error {
 	if err := s.create(ctx, s.address, spec.FIFO); err != nil || topic == "" {
 		return err
@@ -105,8 +106,8 @@ func (s *queueHandle) Declare(ctx context.Context, spec driver.QueueSpec, topic 
 	return s.bind(ctx, topic)
 }
 
-// Verify implements driver.Queue. Only topic subscribers need a check: a direct publish makes
-// the broker recreate its queue.
+// Verify reports whether the queue and its binding to topic still exist. A queue without a topic is
+// not checked, because a direct publish makes the broker recreate it.
 func (s *queueHandle) Verify(ctx context.Context, topic string) (bool, error) {
 	if topic == "" {
 		return true, nil
@@ -135,7 +136,7 @@ func (s *queueHandle) isBound(bindings response) bool {
 	return json.Unmarshal(bindings.value, &names) == nil && slices.Contains(names, s.divert())
 }
 
-// DeclareDLQ implements driver.Queue.
+// DeclareDLQ creates the queue's dead-letter queue if it does not exist.
 func (s *queueHandle) DeclareDLQ(ctx context.Context) error {
 	return s.create(ctx, s.deadletter, false)
 }
@@ -236,12 +237,13 @@ func (s *queueHandle) recreateDivert(ctx context.Context, create request) error 
 	return replies[1].err
 }
 
-// Unbind implements driver.Queue.
+// Unbind deletes the divert that routes the topic's messages to the queue.
 func (s *queueHandle) Unbind(ctx context.Context, _ string) error {
 	return s.destroy(ctx, request{resource: onBroker, operation: "destroyDivert", arguments: []any{s.divert()}})
 }
 
-// Remove implements driver.Queue.
+// Remove deletes the queue, its dead-letter queue and its divert, and clears the driver's state for
+// them.
 func (s *queueHandle) Remove(ctx context.Context, _ []int64) error {
 	for _, queue := range []string{s.address, s.deadletter} {
 		s.b.used.Delete(queue)

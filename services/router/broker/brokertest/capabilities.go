@@ -49,7 +49,7 @@ func (s *suite) delayedAdmin() {
 	spec := s.on("r")
 	spec.MaxRetries, spec.BackoffMs = 3, 3_600_000
 	if !s.Capabilities.Delay.IsArbitrary() {
-		return // the Capabilities case checks the rejection
+		return // the capabilities test checks that this broker rejects a custom backoff
 	}
 	w := s.worker(spec)
 	first := s.publish("r", []byte("1"), "x-own", "kept").MessageID

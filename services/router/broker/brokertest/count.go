@@ -134,7 +134,7 @@ func (s *suite) superseded() {
 	w := s.worker(spec)
 	s.publish("r", []byte("x"))
 	first := w.next()
-	spec.TimeoutMs = testTimeout.Milliseconds() // applies to the second attempt, unless that is delivered before the update
+	spec.TimeoutMs = testTimeout.Milliseconds() // the long timeout applies to the second attempt, unless that attempt is delivered before the update
 	w.register(spec)
 	second := w.next()
 	equal(s, "attempt", second.attempt(), 2)

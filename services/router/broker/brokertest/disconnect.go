@@ -155,8 +155,9 @@ func (s *suite) disconnectInFlight() {
 	w.next().end(protocol.Acknowledged)
 }
 
-// checkRedeliveredAfter checks a broker whose deliveries do not survive fault. The message is
-// redelivered without consuming an attempt, and the first delivery's outcome is superseded.
+// checkRedeliveredAfter checks a broker that loses its in-flight deliveries when fault runs. The
+// message must be redelivered without consuming an attempt, and the first delivery's outcome must
+// be ignored and counted as superseded.
 func (s *suite) checkRedeliveredAfter(fault func(t *testing.T)) {
 	s.Helper()
 	w := s.worker(s.on("r"))
@@ -177,7 +178,8 @@ func (s *suite) checkRedeliveredAfter(fault func(t *testing.T)) {
 }
 
 // disconnectAfterOutcome checks that an outcome sent before a disconnect counts even if the retry
-// service has not yet decided on it. No attempt is repeated, and FIFO order is preserved.
+// service has not yet chosen between retrying and dead-lettering the message. No attempt is
+// repeated, and FIFO order is preserved.
 func (s *suite) disconnectAfterOutcome() {
 	w := s.worker(s.on("r"), s.fifo("f"))
 	resume := s.SuspendRetry(s.T)

@@ -8,7 +8,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// close closes an execution.
+// close closes an execution (one run of a pipeline), so that its queues reject publishes. If purge
+// is set, its messages are discarded too.
 func (s *suite) close(execution string, purge bool) protocol.Execution {
 	s.Helper()
 	return mustRequest[protocol.Execution](s, protocol.SubjectExecutionClose, protocol.ExecutionCloseRequest{Execution: execution, Purge: purge})
@@ -23,7 +24,8 @@ func (s *suite) expectClosed(execution, route string, headers ...string) {
 	}
 }
 
-// awaitDeleted waits until only the tombstone of an execution remains.
+// awaitDeleted waits until a closed execution has no queues left, and checks that it has no
+// subscriptions.
 func (s *suite) awaitDeleted(execution string) {
 	s.Helper()
 	for _, subject := range queueSubjects {
@@ -164,8 +166,8 @@ func (s *suite) closedOverRestart() {
 	s.awaitDeleted(s.execution + "p")
 }
 
-// deadLettersByExecution checks that an execution selects the dead letters of all its
-// routes and no others.
+// deadLettersByExecution checks that listing or discarding dead letters by execution ID covers all
+// routes of that execution and no other execution.
 func (s *suite) deadLettersByExecution() {
 	for _, route := range []string{"a", "b"} {
 		s.publish(route, []byte(route))

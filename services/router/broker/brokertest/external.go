@@ -10,8 +10,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// externalMessages checks that messages written directly to the broker are handled like published
-// ones, regardless of their headers.
+// externalMessages checks that external messages, which a program other than Waybill writes
+// directly to the broker, are handled like published ones, regardless of their headers.
 func (s *suite) externalMessages() {
 	if !s.Capabilities.ExternalProducers {
 		return // the broker does not support external producers
@@ -64,8 +64,8 @@ func (s *suite) checkExternalMessage(route string, headers map[string]any, body 
 	s.awaitEmpty(route, 0)
 }
 
-// externalIdentical checks that identical external messages are each retried, dead-lettered and
-// redriven.
+// externalIdentical checks that identical messages written directly to the broker are each retried,
+// dead-lettered and redriven.
 func (s *suite) externalIdentical() { s.checkTrackedSeparately(s.on("r"), nil, "tick", "tick", "tick") }
 
 // externalIdenticalFIFO is externalIdentical for a FIFO queue, where a failed message keeps its

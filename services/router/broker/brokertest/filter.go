@@ -9,14 +9,15 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// filtered returns an observer subscription with a filter.
+// filtered returns the subscription of an observer (a topic subscriber with its own durable queue)
+// with a filter.
 func filtered(topic, id, filter string) protocol.SubscriptionSpec {
 	spec := observe(topic, id)
 	spec.Filters = json.RawMessage(filter)
 	return spec
 }
 
-// tuned returns an observer subscription with a queue_config.
+// tuned returns an observer subscription whose queue options are the JSON object config.
 func tuned(topic, id, config string) protocol.SubscriptionSpec {
 	spec := observe(topic, id)
 	spec.QueueConfig = json.RawMessage(config)
@@ -258,8 +259,8 @@ func (s *suite) filterRefused() {
 	equal(s, "listeners", s.publishTopic(topic, nil).Listeners, 0)
 }
 
-// serial checks that queue_config type fifo delivers strictly one message at a time, even across a
-// failure, regardless of message groups and concurrency.
+// serial checks that an observer queue of type fifo without a message_group_field delivers strictly
+// one message at a time, even across a failure, regardless of group headers and concurrency.
 func (s *suite) serial() {
 	topic := s.topic()
 	w := s.worker(tuned(topic, "a", `{"type":"fifo","concurrency":0,"backoffDelayMs":50}`))
@@ -388,7 +389,7 @@ func (s *suite) delayedOrder() {
 // backoffTypes checks that no attempt arrives early with fixed, linear or exponential backoff.
 func (s *suite) backoffTypes() {
 	if s.hasFixedDelay() {
-		return // the Capabilities case checks the rejection
+		return // the capabilities test checks that this broker rejects a custom backoff
 	}
 	for kind, delays := range map[string][]int{
 		"fixed": {200, 200, 200}, "linear": {200, 400, 600}, "exponential": {200, 400, 800},
@@ -464,7 +465,7 @@ func (s *suite) pausedObserver() {
 // observedPriority checks that maxPriority enables priorities on an observer's queue.
 func (s *suite) observedPriority() {
 	if !s.Capabilities.Priorities {
-		return // the Priority case checks the warning
+		return // the priority test in order.go checks that this broker warns instead
 	}
 	topic := s.topic()
 	spec := tuned(topic, "a", `{"maxPriority":9,"concurrency":1}`)

@@ -243,7 +243,7 @@ func (s *suite) checkAttemptsSurviveRestarts(route string, wait time.Duration) b
 			return false
 		}
 		s.Restart(s.T)
-		if s.Capabilities.Delay == driver.DelayMesh { // the mesh now holds the message, so its delivery survives the restart
+		if s.Capabilities.Delay == driver.DelayMesh { // Waybill holds the delayed retry, not the broker, so its delivery survives the restart
 			d = w.next()
 		} else {
 			d = w.nextAfterRestart(d)
@@ -300,7 +300,7 @@ func (s *suite) longHandlerOverRestart() {
 	s.publish("r", []byte("long"))
 	long := s.next(all)
 	s.Restart(s.T)
-	s.publish("r", []byte("fresh")) // not blocked by the recovering delivery
+	s.publish("r", []byte("fresh")) // must not wait while the new router recovers the long delivery
 	fresh := s.next(all)
 	equal(s, "message", string(fresh.Data), "fresh")
 	fresh.end(protocol.Acknowledged)

@@ -71,7 +71,7 @@ func (s *suite) jobHeader(function string) nats.Header {
 	return nats.Header{protocol.HeaderFunction: {function}, protocol.HeaderNamespace: {s.execution}}
 }
 
-// callEnqueue enqueues a job through the enqueue function.
+// callEnqueue submits a job by calling the mesh's built-in enqueue function.
 func (s *suite) callEnqueue(q protocol.EnqueueRequest) (protocol.EnqueueReply, error) {
 	s.Helper()
 	return mesh.Request[protocol.EnqueueReply](s.callContext(), s.nc, protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue), q)
@@ -88,8 +88,8 @@ func (s *suite) awaitDone(dead int64) protocol.QueueInfo {
 	return s.settled(scope.JobsQueue(s.execution), dead)
 }
 
-// jobRuns checks that a job reaches its function unchanged, whether it was published or enqueued
-// through the function.
+// jobRuns checks that a job reaches its function unchanged, whether it was published to the queue's
+// subject or submitted by calling the mesh's enqueue function.
 func (s *suite) jobRuns() {
 	s.define(`{}`)
 	w := s.jobWorker("text::upper")
@@ -130,7 +130,7 @@ func (s *suite) jobRuns() {
 func (s *suite) jobDefined() {
 	first := s.define(`{"max_retries": 5, "max_priority": 5, "poll_interval_ms": 100}`)
 	equal(s, "changed", first.Changed, true)
-	warnings := 1 // for poll_interval_ms
+	warnings := 1 // poll_interval_ms is ignored and always causes a warning
 	if !s.Capabilities.Priorities {
 		warnings++
 	}
@@ -209,7 +209,8 @@ func (s *suite) jobRefused() {
 	}
 	equal(s, "jobs", s.jobs().Ready, 0)
 	s.enqueue("f", `{"session": 7}`)
-	// While a broker is delivering the job, neither the broker nor the shard counts it.
+	// The count is eventual: while the job travels from the broker to the router, neither counts
+	// it.
 	s.eventually("the valid job to be ready", func() bool { return s.jobs().Ready == 1 })
 }
 
@@ -388,7 +389,7 @@ func (s *suite) jobRetryLimit() {
 // jobPriority checks that jobs run in descending order of the payload's priority field.
 func (s *suite) jobPriority() {
 	if !s.Capabilities.Priorities {
-		return // the Priority case checks the warning
+		return // the priority test in order.go checks that this broker warns instead
 	}
 	s.define(`{"max_priority": 9, "priority_field": "urgency", "concurrency": 1}`)
 	for _, data := range []string{`{"urgency": 1}`, `{"urgency": 300}`, `{"urgency": "no"}`, `{"urgency": 5}`, `[]`} {

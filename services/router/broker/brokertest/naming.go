@@ -41,7 +41,8 @@ func (s *suite) names() {
 	}
 }
 
-// topicNames checks that similarly named topics, observers, groups and routes stay distinct.
+// topicNames checks that similarly named topics, observers (durable topic subscribers), consumer
+// groups and routes stay distinct.
 func (s *suite) topicNames() {
 	base := s.topic()
 	subscribers := [][2]string{ // the topic, and an observer or group

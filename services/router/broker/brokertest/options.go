@@ -38,7 +38,8 @@ func (s *suite) unsetKeepsFIFO() {
 	s.awaitEmpty("r", 0)
 }
 
-// optionsSurviveRestart leaves only a subscriber that registered before the options were set.
+// optionsSurviveRestart checks that queue options survive a restart after the subscriber that set
+// them has left. The remaining subscriber sets no options, so they must come from stored state.
 func (s *suite) optionsSurviveRestart() {
 	w := s.worker(s.on("r"))
 	spec := s.fifo("r")
@@ -78,7 +79,8 @@ func (s *suite) defineKeepsOmittedFields() {
 	equal(s, "type after an explicit change", s.queueNamed(scope.JobsQueue(s.execution)).Type, "")
 }
 
-// largeGroupKeys uses two ids that are equal as float64.
+// largeGroupKeys checks that two large numeric group keys form separate message groups, although
+// they are equal when converted to float64.
 func (s *suite) largeGroupKeys() {
 	const config = `{"type": "fifo", "message_group_field": "user"}`
 	topic := s.topic()
@@ -102,8 +104,9 @@ func (s *suite) largeGroupKeys() {
 	s.settled(observerQueue(topic, "a"), 0)
 }
 
-// retentionCountsMissed checks that an expired observer keeps its backlog and that each message it misses is
-// counted, while an observer with unlimited retention misses none.
+// retentionCountsMissed checks an observer (durable topic subscriber) that stays offline for longer
+// than its retention period. It keeps its backlog, and each later message is counted as missed. An
+// observer with unlimited retention misses none.
 func (s *suite) retentionCountsMissed() {
 	topic := s.topic()
 	short, forever := observe(topic, "@short"), observe(topic, "@forever")

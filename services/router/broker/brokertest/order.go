@@ -214,8 +214,9 @@ func (s *suite) fifoWorkerLost() {
 	s.awaitEmpty("r", 0)
 }
 
-// fifoObserved checks that a FIFO observer and a FIFO consumer group handle each message group in
-// order and one message at a time, despite random failures. A standard observer shares the topic.
+// fifoObserved checks that a FIFO observer (durable topic subscriber) and a FIFO consumer group
+// handle each message group in order and one message at a time, despite random failures. A non-FIFO
+// observer shares the topic.
 func (s *suite) fifoObserved() {
 	const groups, each = 3, 15
 	seed := uint64(time.Now().UnixNano())
@@ -289,8 +290,8 @@ func (s *suite) fifoObservedBlocks() {
 	equal(s, "delivered to the other", s.settled(observerQueue(topic, "other"), 0).Counters[protocol.CountDelivered], 2)
 }
 
-// blocked checks that a dead letter blocks only its own group, until it is redriven and handled, or
-// discarded.
+// blocked checks the block policy: a dead letter stops only its own message group, until it is
+// redriven and handled, or discarded.
 func (s *suite) blocked() {
 	spec := s.fifo("r")
 	spec.OnDeadLetter = protocol.DeadLetterBlock
@@ -330,8 +331,9 @@ func (s *suite) blocked() {
 	equal(s, "blocked groups", q.BlockedGroups, 0)
 }
 
-// diverted checks that the messages queued behind a dead letter in its group are dead-lettered with
-// the reason diverted. Other groups and later publishes are unaffected.
+// diverted checks the divert policy: when a message is dead-lettered, the messages queued behind it
+// in its group are dead-lettered too, with the reason "diverted". Other groups and later publishes
+// are unaffected.
 func (s *suite) diverted() {
 	spec := s.fifo("r")
 	spec.OnDeadLetter = protocol.DeadLetterDivert

@@ -109,7 +109,7 @@ func (s *suite) retryLimit() {
 // backoff checks that the delay doubles and that no retry is early.
 func (s *suite) backoff() {
 	if s.hasFixedDelay() {
-		return // the Capabilities case checks the rejection
+		return // the capabilities test checks that this broker rejects a custom backoff
 	}
 	const base = 100 * time.Millisecond
 	spec := s.on("r")
@@ -189,8 +189,9 @@ func (s *suite) incomplete() {
 	equal(s, "failed", q.Counters[protocol.CountFailed], 0)
 }
 
-// reservedOutcomes checks that outcomes which only the mesh may assign, and oversized ones, count
-// as incomplete when a worker sends them.
+// reservedOutcomes checks that a worker cannot report an oversized outcome or one that only the
+// router may assign, such as a timeout. The delivery is counted as incomplete and repeated without
+// consuming an attempt.
 func (s *suite) reservedOutcomes() {
 	w := s.worker(s.on("r"))
 	outcomes := []protocol.Outcome{protocol.Timeout, protocol.WorkerLost, protocol.Outcome(strings.Repeat("x", 64<<10))}
@@ -207,8 +208,9 @@ func (s *suite) reservedOutcomes() {
 	equal(s, "worker_lost", q.Counters[protocol.CountWorkerLost], 0)
 }
 
-// incompleteBackoff checks that repeated incomplete outcomes are redelivered with exponential
-// backoff. The backoff grows to 30 s, so only the first steps are checked.
+// incompleteBackoff checks that a message whose worker keeps replying with a non-final outcome is
+// redelivered with exponential backoff. The backoff grows to 30 s, so only the first steps are
+// checked.
 func (s *suite) incompleteBackoff() {
 	w := s.worker(s.on("r"))
 	s.publish("r", []byte("x"))

@@ -13,9 +13,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// pipelinedOrder checks that a batch is delivered in publish order to a queue, an
-// observer and a function. It publishes with the Go SDK, so it also checks that
-// the SDK and the routers agree on each destination's shard.
+// pipelinedOrder checks that a batch is delivered in publish order to a queue, a durable topic
+// subscriber and a job function. It publishes with the Go SDK, so it also checks that the SDK and
+// the routers agree on each destination's shard.
 func (s *suite) pipelinedOrder() {
 	const messages = 50
 	c, err := client.Connect(s.callContext(), s.URL)
@@ -55,7 +55,9 @@ func (s *suite) pipelinedOrder() {
 	}
 }
 
-// publishStamps checks which publishes a shard subject accepts.
+// publishStamps checks how a shard validates the stamp (the producer's sequence numbers and an
+// expiry time) of a publish sent directly to it. It must reject publishes that are out of order,
+// expired, malformed or meant for another shard.
 func (s *suite) publishStamps() {
 	info := mustRequest[protocol.ShardInfo](s, protocol.SubjectShardInfo, protocol.Empty{})
 	queue := scope.ScopedName(s.execution, "r")

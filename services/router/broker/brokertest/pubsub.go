@@ -25,7 +25,7 @@ var pubSubCases = []testCase{
 	{"TopicRefused", (*suite).topicRefused},
 }
 
-// pubSubSerialCases are the cases for such a broker that restart or disconnect the mesh.
+// pubSubSerialCases are the cases for a topics-only broker that restart or disconnect the mesh.
 var pubSubSerialCases = []testCase{
 	{"TopicDisconnect", (*suite).topicDisconnect},
 	{"TopicAfterRestart", (*suite).topicAfterRestart},
@@ -40,8 +40,8 @@ func RunPubSub(t *testing.T, target Target) {
 	run(t, target, pubSubCases, pubSubSerialCases)
 }
 
-// pubSubObserver returns an observer subscription without a backoff, for a broker that does not
-// retry.
+// pubSubObserver returns the subscription of an observer (a named topic subscriber with its own
+// queue) without a backoff, for a broker that does not retry.
 func pubSubObserver(topic, id string) protocol.SubscriptionSpec {
 	spec := observe(topic, id)
 	spec.BackoffMs = 0
@@ -83,8 +83,8 @@ func (s *suite) topicCapabilities() {
 	s.unsupported("a scheduled publish", refused)
 }
 
-// topicDelivers checks that each connected observer, each listener and one member of each group
-// receive an identical copy.
+// topicDelivers checks that each connected observer, each listener (a subscriber without a durable
+// queue) and one member of each consumer group receive an identical copy of a message.
 func (s *suite) topicDelivers() {
 	topic := s.topic()
 	copies := map[string]*worker{"one": s.worker(pubSubObserver(topic, "one")), "two": s.worker(pubSubObserver(topic, "two")), "raw": s.worker(listenTo(topic))}

@@ -24,11 +24,12 @@ type Target struct {
 	// Disconnect closes every connection between the running mesh and its message store. The mesh
 	// may then reconnect.
 	Disconnect func(t *testing.T)
-	// SuspendRetry stops the retry service, which decides the action for unacknowledged deliveries,
-	// until resume is called.
+	// SuspendRetry stops the retry service, which decides whether a failed delivery is retried or
+	// dead-lettered, until resume is called.
 	SuspendRetry func(t *testing.T) (resume func())
-	// Put writes a message directly to the broker, as an external producer would. The queue is
-	// given by its ledger name. Put is nil if the broker does not support external producers.
+	// Put writes a message directly to the broker, as a program other than Waybill would. The queue
+	// is given by its full Waybill name, such as /queue/<execution>/<route>. Put is nil if the
+	// broker does not support such producers.
 	Put func(t *testing.T, queue string, headers map[string]any, body []byte)
 }
 
@@ -170,7 +171,7 @@ var parallelCases = []testCase{
 // the connection during a listing.
 var serialCases = []testCase{
 	{"Diverted", (*suite).diverted},
-	{"Retention_CountsMissedMessages", (*suite).retentionCountsMissed}, // before other restarts, which delay expiry
+	{"Retention_CountsMissedMessages", (*suite).retentionCountsMissed}, // runs before the other restarts, which would delay the expiry that it waits for
 	{"Disconnect", (*suite).disconnect},
 	{"DisconnectInFlight", (*suite).disconnectInFlight},
 	{"DisconnectAfterOutcome", (*suite).disconnectAfterOutcome},
@@ -188,8 +189,8 @@ var serialCases = []testCase{
 	{"ClosedOverRestart", (*suite).closedOverRestart},
 }
 
-// Run runs the suite. Most cases run in parallel, each in its own executions. The cases that
-// disrupt the mesh run afterwards, one at a time.
+// Run runs the suite. Most cases run in parallel, each with its own queues. The cases that disrupt
+// the mesh run afterwards, one at a time.
 func Run(t *testing.T, target Target) {
 	if target.Restart == nil || target.Disconnect == nil || target.SuspendRetry == nil || target.Capabilities.ExternalProducers != (target.Put != nil) {
 		t.Fatal("the target must set Restart, Disconnect and SuspendRetry, and must set Put exactly if the broker supports external producers")

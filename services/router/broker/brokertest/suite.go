@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	testTimeout     = 3 * time.Minute        // only prevents hangs
+	testTimeout     = 3 * time.Minute        // only prevents hangs; no test measures time with it
 	requestTimeout  = 10 * time.Second       // a possibly lost request is retried after this time
 	minPollInterval = 10 * time.Millisecond  // the initial polling interval
 	maxPollInterval = 160 * time.Millisecond // the limit of the polling backoff
@@ -241,8 +241,8 @@ func (s *suite) awaitEmpty(route string, dead int64) protocol.QueueInfo {
 }
 
 // settled waits until a queue has the given number of dead letters and no other messages. The
-// services are polled in turn and could miss a message in handover, so two consecutive polls must
-// have equal counters.
+// services are polled in turn and could miss a message that is moving from one to another, so two
+// consecutive polls must have equal counters.
 func (s *suite) settled(queue string, dead int64) protocol.QueueInfo {
 	s.Helper()
 	var before, now protocol.QueueInfo

@@ -23,12 +23,12 @@ func (s *suite) topic() string {
 	return topic
 }
 
-// observe returns an observer subscription with a 1 ms backoff. An id that starts with
-// "@" names a consumer group.
+// observe returns the subscription of an observer (a topic subscriber with its own durable queue)
+// with a 1 ms backoff. An id that starts with "@" names a consumer group.
 //
-// Cases hold deliveries while they publish or restart the mesh, which can outlast the
-// default observer timeout of 30 s on a loaded machine. The subscription therefore uses
-// the suite's timeout, and cases that test delivery timeouts set their own.
+// Cases hold deliveries while they publish or restart the mesh, which can outlast the default
+// observer timeout of 30 s on a loaded machine. The subscription therefore uses the suite's
+// timeout, and cases that test delivery timeouts set their own.
 func observe(topic, id string) protocol.SubscriptionSpec {
 	spec := protocol.SubscriptionSpec{Ref: topic + "/" + id, Kind: protocol.KindObserve, Topic: topic, ObserverID: id, BackoffMs: 1}
 	spec.TimeoutMs = testTimeout.Milliseconds()
@@ -65,7 +65,8 @@ func (w *worker) rejectedSubscriptions(specs ...protocol.SubscriptionSpec) []pro
 	return mustRequest[protocol.RegisterReply](w.s, protocol.SubjectRegister, req).Refused
 }
 
-// topicCopies checks that every subscriber, in any execution, receives exactly one identical copy.
+// topicCopies checks that every subscriber of a topic receives exactly one identical copy of a
+// message, whichever execution (pipeline run) the subscriber belongs to.
 func (s *suite) topicCopies() {
 	topic, payload := s.topic(), []byte{0, 255, '{', 10, 0}
 	inOne, inOther := observe(topic, "one"), listenTo(topic)
@@ -297,8 +298,9 @@ func (s *suite) groupMemberKilled() {
 	equal(s, "worker_lost", q.Counters[protocol.CountWorkerLost], 10)
 }
 
-// listener checks that a listener gets one attempt. A failure creates a dead letter for that
-// listener only. A pending or canceled delivery is repeated.
+// listener checks that a listener (a topic subscriber that receives messages only while connected)
+// gets one attempt. A failure creates a dead letter for that listener only. A pending or canceled
+// delivery is repeated.
 func (s *suite) listener() {
 	topic := s.topic()
 	slow := listenTo(topic)
@@ -331,8 +333,8 @@ func (s *suite) listener() {
 	s.settled(topic+"::listen:"+fine.ids[topic], 0)
 }
 
-// listenerGone checks that a listener's queue is deleted when it leaves. Its messages are
-// discarded, and a later redrive produces a dead letter again.
+// listenerGone checks that a listener's queue is deleted when the listener leaves. Its messages are
+// discarded, and redriving one of its dead letters afterward dead-letters the message again.
 func (s *suite) listenerGone() {
 	topic := s.topic()
 	spec := listenTo(topic)

@@ -17,7 +17,8 @@ import (
 )
 
 // worker is a minimal worker built on the wire protocol alone. It registers, sends keepalives,
-// responds to probes and in-flight requests, and replies to deliveries.
+// responds to liveness probes, reports its running deliveries on request, and replies to
+// deliveries.
 type worker struct {
 	s    *suite
 	nc   *nats.Conn
@@ -248,7 +249,7 @@ func (w *worker) keepalive(inbox string) {
 	body, err := json.Marshal(protocol.Keepalive{Revision: w.revision, InFlight: len(w.running)})
 	w.mu.Unlock()
 	if err == nil && w.nc.IsConnected() {
-		_ = w.nc.PublishRequest(protocol.SubjectKeepalive+w.id, inbox, body) // the next keepalive retries
+		_ = w.nc.PublishRequest(protocol.SubjectKeepalive+w.id, inbox, body) // on failure, the next keepalive serves as the retry
 	}
 }
 
@@ -369,8 +370,9 @@ func (w *worker) sendReply(reply *nats.Msg) {
 }
 
 // nextAfterRestart returns the next delivery that is still valid after a restart. On a slow
-// machine, the old router may deliver a retry before it stops. If deliveries do not survive a
-// failover, that delivery is repeated, so those with the epoch of earlier are skipped.
+// machine, the old router may deliver a retry before it stops. If the broker's deliveries do not
+// survive a failover, the new router repeats that delivery. The function then skips deliveries from
+// the old router, which have the same epoch as the argument earlier.
 func (w *worker) nextAfterRestart(earlier delivery) delivery {
 	w.s.Helper()
 	for {

@@ -16,8 +16,9 @@ type crashQueue struct {
 	worker  *worker
 }
 
-// crashQueues returns one queue for each dispatch path that the broker supports.
-// Listeners are absent because their queues are deleted with their workers.
+// crashQueues returns one queue of each kind that the broker supports: topic with and without a
+// filter, standard, FIFO and job queue. Non-durable topic subscribers are left out because their
+// queues are deleted with their workers.
 func (s *suite) crashQueues() []*crashQueue {
 	observer := func(filter []byte) *crashQueue {
 		spec := pubSubObserver(s.topic(), "@g")
@@ -55,8 +56,9 @@ func (q *crashQueue) crash() {
 
 func numberedPayload(n int) string { return `{"n":` + strconv.Itoa(n) + `}` }
 
-// poisonMessage checks that messages which repeatedly lose their worker together
-// are then delivered one at a time, so that the next crash is charged to only one.
+// poisonMessage checks that messages which were repeatedly in flight together when their worker
+// crashed are then delivered one at a time, so that the next crash is attributed to only one
+// message.
 func (s *suite) poisonMessage() {
 	const messages = 5
 	queues := s.crashQueues()
@@ -96,7 +98,8 @@ func (s *suite) poisonMessage() {
 	}
 }
 
-// isAssigned revalidates d for w until the shard's owner has decided.
+// isAssigned asks the router whether delivery d is still assigned to worker w. It repeats the
+// request until the reply is conclusive.
 func (s *suite) isAssigned(d delivery, w *worker) bool {
 	s.Helper()
 	shard, token, _ := protocol.SplitOutcome(d.Reply)
@@ -132,8 +135,8 @@ func (s *suite) revalidation() {
 	}
 }
 
-// revalidationKeepsOnlyCopy checks that a restart does not revoke a delivery that
-// the broker cannot repeat.
+// revalidationKeepsOnlyCopy checks that a delivery stays assigned to its worker across a restart if
+// the broker cannot redeliver the message.
 func (s *suite) revalidationKeepsOnlyCopy() {
 	topic := s.topic()
 	w := s.worker(pubSubObserver(topic, "a"))

@@ -1,5 +1,5 @@
-// Package builtin implements the default broker, which stores a queue's messages in the ledger of
-// its shard and needs no external server.
+// Package builtin implements the default broker, which stores a queue's messages in the ledger
+// (append-only log) of its shard and needs no external server.
 package builtin
 
 import (
@@ -27,8 +27,9 @@ type Broker struct {
 	targets    HandoverTargets
 }
 
-// HandoverTargets returns the names of the retry and DLQ ledgers that receive a shard's messages. A
-// name is empty while it is unknown, and no handover starts until it is known.
+// HandoverTargets returns the names of the retry and DLQ ledgers to which a shard transfers its
+// failed messages. A name is empty while it is unknown, and no message is transferred until it is
+// known.
 type HandoverTargets func(shard string) (retry, dlq string)
 
 // New returns a Broker that reports the given durability in publish replies.

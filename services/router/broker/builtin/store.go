@@ -7,7 +7,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// Store implements broker.Store on a shard's ledger.
+// Store keeps the messages of a shard's queues in the shard's ledger (append-only log). It
+// implements broker.Store.
 type Store struct {
 	ledger  *ledger.Ledger
 	shard   broker.Shard
@@ -70,13 +71,16 @@ func (s *Store) Return(e *broker.Entry, meta broker.Meta) bool {
 	return s.ledger.UpdateMeta(e, meta, nil)
 }
 
-// Retry starts a handover to the shard's retry ledger.
+// Retry starts transferring the message to the retry service's ledger, which holds it until
+// meta.Due. It returns false if that ledger is not known yet or the entry has already left its
+// queue.
 func (s *Store) Retry(e *broker.Entry, meta broker.Meta) bool {
 	retry, _ := s.targets(s.ledger.Name())
 	return retry != "" && s.ledger.Decide(e, retry, meta, nil)
 }
 
-// DeadLetter starts a handover to the shard's DLQ ledger.
+// DeadLetter starts transferring the message to the DLQ service's ledger. It returns false if that
+// ledger is not known yet or the entry has already left its queue.
 func (s *Store) DeadLetter(e *broker.Entry, meta broker.Meta) bool {
 	_, dlq := s.targets(s.ledger.Name())
 	return dlq != "" && s.ledger.Decide(e, dlq, meta, nil)
@@ -101,8 +105,9 @@ func (s *Store) Committed(c *ledger.Commit) {
 	}
 }
 
-// accepted replies to the publisher before it dispatches the message. This does not determine which
-// of the two arrives first, but the publisher need not wait for the dispatch.
+// accepted handles a committed publish. It replies to the publisher before it dispatches the
+// message, so that the reply does not wait for the dispatch. The delivery may still arrive before
+// the reply.
 func (s *Store) accepted(c *ledger.Commit) {
 	if c.Tag != nil {
 		s.shard.Stored(c.Tag, broker.Receipt{Seq: c.Seq, Duplicate: c.Duplicate, ID: c.ID})

@@ -8,13 +8,15 @@ import (
 )
 
 // Admin inspects a broker's queues and manages their delayed messages and dead letters. queue is
-// always the ledger name, and delays lists the queue's holding queues (see Queue.HoldingDelay). A
-// method that the broker does not support returns errors.ErrUnsupported.
+// always the broker-independent queue name. delays identifies, by delay in milliseconds, the
+// auxiliary queues that hold the queue's delayed messages (see Queue.HoldingDelay). A method that
+// the broker does not support returns errors.ErrUnsupported.
 type Admin interface {
 	// Depth returns the message counts of a queue. They are zero if the queue does not exist.
 	Depth(ctx context.Context, queue string, delays []int64) (Depth, error)
-	// OtherConsumers returns the number of other consumers that can hold the head of a FIFO queue
-	// for as long as their connections appear to be alive. It is 0 on most brokers.
+	// OtherConsumers returns the number of consumers outside this driver that could block a FIFO
+	// queue by holding its first message, which they can do until the broker detects that their
+	// connections are dead. It is 0 on most brokers.
 	OtherConsumers(ctx context.Context, queue string) (int64, error)
 	// BrowseDeadLetters returns the oldest n dead letters in order without removing them. If id is
 	// nonzero, it searches all dead letters for that message.
@@ -67,7 +69,8 @@ type AdminOp struct {
 	// carry their original due time. It returns once that is durable. It is used only for delayed
 	// messages.
 	MarkReleased func(ctx context.Context, all []StoredMessage) error
-	// Discarded receives each discarded delayed message. A driver with Info.MaxTransit must call it,
-	// so that the store stops expecting the message.
+	// Discarded is called for each discarded delayed message. A driver with a nonzero
+	// Info.MaxTransit must call it, so that the router stops expecting the message to return to its
+	// queue.
 	Discarded func(id CopyID)
 }

@@ -11,7 +11,7 @@ type Delay string
 // The supported delay modes.
 const (
 	DelayExact Delay = "exact" // any delay, with millisecond resolution
-	DelayMesh  Delay = "mesh"  // like DelayExact, but the message is held in the mesh
+	DelayMesh  Delay = "mesh"  // like DelayExact, but Waybill holds the message instead of the broker
 	DelayFixed Delay = "fixed" // one delay for all messages
 	DelayNone  Delay = "none"
 )
@@ -46,8 +46,8 @@ type Capabilities struct {
 	// ExternalProducers means that other programs can write directly to the broker's queues. Their
 	// messages are handled like published ones.
 	ExternalProducers bool
-	// MaxName is the maximum length of a scoped name in bytes, or 0 if the broker has no limit of
-	// its own.
+	// MaxName is the maximum length in bytes of a queue's full name on the broker, or 0 if the
+	// broker has no limit of its own.
 	MaxName int
 }
 
@@ -58,7 +58,8 @@ type Capability struct {
 	Text  string `json:"text"`  // explanation of the value
 }
 
-// WithMeshDelay returns c adjusted for a broker whose delayed messages are held in the mesh.
+// WithMeshDelay returns c adjusted for a broker whose delayed messages are held by Waybill instead
+// of by the broker itself.
 func (c Capabilities) WithMeshDelay() Capabilities {
 	c.Delay, c.DelayedAdmin = DelayMesh, true
 	return c

@@ -17,8 +17,8 @@ type Conn interface {
 	// Epoch returns a number that changes whenever the broker may have lost queues or bindings, such
 	// as on a reconnect.
 	Epoch() uint64
-	// Queue returns a handle for the queue with the given ledger name, or an error if the name is
-	// invalid on the broker. It does not create the queue.
+	// Queue returns a handle for the queue with the given broker-independent name, or an error if
+	// the name is invalid on the broker. It does not create the queue.
 	Queue(queue string) (Queue, error)
 	// Encode prepares w for Write. An error rejects the message.
 	Encode(w *Outgoing) error
@@ -52,13 +52,15 @@ type Queue interface {
 	DeclareDLQ(ctx context.Context) error
 	// Unbind stops the queue from receiving the topic's messages.
 	Unbind(ctx context.Context, topic string) error
-	// Remove deletes the queue, including its delayed messages and dead letters. delays lists its
-	// holding queues.
+	// Remove deletes the queue, including its delayed messages and dead letters. delays lists the
+	// results of HoldingDelay that have been used for the queue.
 	Remove(ctx context.Context, delays []int64) error
 
-	// HoldingDelay selects the holding queue of a retry copy by its delay in milliseconds. The store
-	// persists the delays in use, because not every broker can list its queues. HoldingDelay returns
-	// 0 if the message is due or if the broker delays messages in the main queue. It does not block.
+	// HoldingDelay selects the holding queue in which a failed message waits for its retry, and
+	// returns that queue's delay in milliseconds. A holding queue is an auxiliary queue with one
+	// fixed delay. The store persists the delays in use, because not every broker can list its
+	// queues. HoldingDelay returns 0 if the message is due or if the broker delays messages in the
+	// main queue. It does not block.
 	HoldingDelay(meta *message.Meta, now time.Time) int64
 	// DeclareHolding declares the holding queue for a delay, so that it outlives any message written
 	// within the next hour. It returns ErrHoldingConflict if the queue cannot be used.
@@ -80,7 +82,7 @@ type Kind int
 // The kinds of outgoing message.
 const (
 	KindPublish    Kind = iota // a new message for a queue or topic
-	KindRetry                  // a retry copy, delivered from its queue at Meta.Due
+	KindRetry                  // a copy of a failed message, delivered from its queue at Meta.Due
 	KindDeadLetter             // a copy for the dead-letter queue
 )
 
@@ -92,11 +94,11 @@ type Outgoing struct {
 	To            []Queue   // for a topic, the bound queues
 	Spec          QueueSpec // the specification of the destination queue
 	Unprioritized bool      // for a topic, whether any bound queue lacks priorities
-	Queue         string    // the ledger name of the queue
+	Queue         string    // the broker-independent name of the queue
 	Message       *message.Message
 	Meta          *message.Meta
-	Copy          uint32 // the number of this copy within the message's generation
-	Segment       uint64 // for KindPublish, the migration segment ID, or 0
+	Copy          uint32 // how often the message was rewritten since it was published or last redriven
+	Segment       uint64 // for KindPublish, identifies the period between two broker migrations of the queue, or 0
 	Delay         int64  // for KindRetry, the result of Queue.HoldingDelay
 	Failures      int    // the number of failed writes
 	Resent        bool   // the broker may already have received this copy
@@ -153,26 +155,27 @@ type Session interface {
 type Delivery struct {
 	Message     *message.Message
 	Meta        message.Meta // Queue is not set
-	Own         bool         // written by the mesh, not by an external producer
-	Copy        uint32       // see Outgoing.Copy
-	Segment     uint64       // see Outgoing.Segment
+	Own         bool         // written by Waybill, not directly by another program
+	Copy        uint32       // the Outgoing.Copy value with which the message was written
+	Segment     uint64       // the Outgoing.Segment value with which the message was written
 	Redelivered bool         // the message may have been delivered before
 	Tag         string       // identifies the delivery to its Session
 	// BrokerID identifies the message within its queue across redeliveries. It is empty if the
 	// broker provides no such ID.
 	BrokerID string
-	// Fingerprint identifies an external message without a BrokerID by its content, so identical
-	// messages share it. Message.ID is new on every delivery, because identical messages must not
-	// share an ID.
+	// Fingerprint is a content hash. It is set for a message that another program wrote and that
+	// has no BrokerID, and identical messages share it. The Message.ID of such a message is new on
+	// every delivery, because identical messages must not share an ID.
 	Fingerprint protocol.MessageID
 }
 
-// CopyID identifies one copy of a message. It is the same when the broker redelivers that copy.
+// CopyID identifies one copy of a message on the broker; retrying or dead-lettering a message
+// writes a new copy. The ID is the same when the broker redelivers that copy.
 type CopyID struct {
 	Queue      string
 	ID         protocol.MessageID
 	Generation uint32
-	Copy       uint32 // the number of earlier copies in this generation
+	Copy       uint32 // the number of earlier copies since the publish or the last redrive
 }
 
 // Errors that a driver reports for a failed write.

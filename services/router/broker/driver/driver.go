@@ -26,7 +26,7 @@ type Adapter struct {
 
 // Config is the configuration of one broker.
 type Config struct {
-	// ID identifies the broker in ledger metadata and never changes.
+	// ID identifies the broker in the router's persisted state and never changes.
 	ID string
 	// Name is the name used in logs and errors. The default is ID.
 	Name string
@@ -74,7 +74,7 @@ type Driver interface {
 
 // Info holds the constant properties of a configured broker.
 type Info struct {
-	// ID identifies the broker in ledger metadata and never changes.
+	// ID identifies the broker in the router's persisted state and never changes.
 	ID string
 	// Name and Address identify the broker in logs and errors. Address contains no password.
 	Name, Address string
@@ -84,8 +84,8 @@ type Info struct {
 	SetupConcurrency int
 	// ImmutableQueues means that a queue keeps the QueueSpec that it was first declared with.
 	ImmutableQueues bool
-	// MaxTransit is the longest time for which Depth omits a due message while the broker moves it
-	// from a holding queue to its main queue. It is 0 if Depth never omits one.
+	// MaxTransit is the longest time for which Depth omits a delayed message that has become due,
+	// while the broker moves it back to its main queue. It is 0 if Depth never omits one.
 	MaxTransit time.Duration
 	// DLQError optionally replaces the error for dead-letter operations on a broker without
 	// Capabilities.DeadLetters.

@@ -103,7 +103,7 @@ func open(t *testing.T, o Options) driver.Driver {
 
 const brokerID = "drivertest"
 
-// suite is the state of one case. It calls the driver in the same order as a store does.
+// suite is the state of one test case. It calls the driver in the same order as the router does.
 type suite struct {
 	*testing.T
 
@@ -192,7 +192,7 @@ type queue struct {
 	driver.Queue
 
 	s           *suite
-	name, topic string // name is the ledger name
+	name, topic string // name is the broker-independent queue name
 	spec        driver.QueueSpec
 	delays      []int64
 }
@@ -226,8 +226,8 @@ func (q *queue) publish(body string) *driver.Outgoing {
 	return w
 }
 
-// failed returns a retry copy or dead letter with every field of its delivery state set. It
-// declares the destination.
+// failed returns a failed message to be written for a retry or as a dead letter, with every field
+// of its delivery state set. It declares the destination.
 func (q *queue) failed(kind driver.Kind, body string, delay time.Duration) *driver.Outgoing {
 	q.s.Helper()
 	w, now := Sample(), time.Now()
@@ -283,14 +283,14 @@ func (q *queue) consume(window int) *consumer {
 	return c
 }
 
-// Arrived implements driver.Sink.
+// Arrived sends each delivery and its session to c.arrived.
 func (c *consumer) Arrived(x driver.Session, batch []driver.Delivery) {
 	for i := range batch {
 		c.arrived <- delivery{batch[i], x}
 	}
 }
 
-// Lost implements driver.Sink.
+// Lost records that the session has ended.
 func (c *consumer) Lost(x driver.Session) { c.lost.Store(x, nil) }
 
 func (c *consumer) setWindow(n int) { c.SetPrefetch(n, c.q.spec, c.q.spec) }
@@ -347,8 +347,9 @@ func describe(m *message.Message, meta message.Meta, copyNumber uint32, segment 
 		m.ID, m.PublishedAt, m.Priority, m.Group, m.Headers, m.Body, history, copyNumber, segment, meta)
 }
 
-// Sample returns a retry copy that is due, with every preserved field set. Some values are difficult
-// to encode. Use it with Diff to test a codec without a broker.
+// Sample returns a failed message that is due for its retry, with every field that a driver must
+// preserve set. Some values are difficult to encode. Use it with Diff to test a codec without a
+// broker.
 func Sample() *driver.Outgoing {
 	w := newPublish("binary \x00\xff body")
 	w.Kind, w.Copy, w.Segment = driver.KindRetry, 2, 1<<63|7

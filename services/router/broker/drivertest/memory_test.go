@@ -19,7 +19,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// This file is a complete driver for a broker in memory. The guide uses it as its example.
+// This file is a complete driver for a broker in memory. It is the example in
+// docs/development/write-a-driver.md.
 
 func TestRun_MemoryDriver(t *testing.T) {
 	t.Parallel()

@@ -79,10 +79,11 @@ func (b *Base) Close(ctx context.Context) error {
 // ValidateName accepts every name.
 func (*Base) ValidateName(string) error { return nil }
 
-// SameBroker returns false, which means that duplicates are detected by address only.
+// SameBroker returns false, so two configurations are recognized as the same broker only by their
+// addresses.
 func (*Base) SameBroker(context.Context, driver.Driver) (bool, error) { return false, nil }
 
-// OtherConsumers returns 0.
+// OtherConsumers returns 0, meaning that no consumer outside the driver can block a FIFO queue.
 func (*Base) OtherConsumers(context.Context, string) (int64, error) { return 0, nil }
 
 // BrowseDelayed returns errors.ErrUnsupported.
@@ -109,11 +110,11 @@ func (BaseConn) Subscribe(string, func(driver.Delivery), func()) {}
 // Unsubscribe does nothing.
 func (BaseConn) Unsubscribe(string) {}
 
-// BaseQueue supplies the methods of driver.Queue for a broker that needs neither holding queues nor
-// a scan for duplicate dead letters.
+// BaseQueue supplies the methods of driver.Queue for a broker that needs neither auxiliary queues
+// for delayed messages nor a scan for duplicate dead letters.
 type BaseQueue struct{}
 
-// HoldingDelay returns 0.
+// HoldingDelay returns 0, meaning that the broker delays messages in the main queue.
 func (BaseQueue) HoldingDelay(*message.Meta, time.Time) int64 { return 0 }
 
 // DeclareHolding returns errors.ErrUnsupported.

@@ -16,13 +16,15 @@ const (
 	stableAge = 5 * time.Second
 )
 
-// ConsumeLoop is a Consumer that runs one session after another while there is demand. A delivery
-// can be settled only in the session that received it.
+// ConsumeLoop is a driver.Consumer that runs one session after another while the prefetch window is
+// nonzero. A session is the lifetime of a connection, channel or subscription. A delivery can be
+// settled only in the session that received it.
 type ConsumeLoop struct {
 	// LogError optionally replaces the logging of failed sessions.
 	LogError func(err error)
-	// Idle is optional. If it is set, WaitIdle returns its result while no session is needed, and
-	// sessions must reply to IdleChecks. It is called on Run's goroutine.
+	// Idle optionally supplies the result of WaitIdle between sessions, while the prefetch window
+	// is zero. If it is set, a running session must supply that result itself, by replying to
+	// IdleChecks. Idle is called on Run's goroutine.
 	Idle func() bool
 
 	log        *slog.Logger
@@ -55,7 +57,8 @@ func NewConsumeLoop(ctx context.Context, log *slog.Logger, queue string) *Consum
 	return t
 }
 
-// SetPrefetch implements driver.Consumer.
+// SetPrefetch stores the prefetch window and the queue's specification, and passes the window to
+// the current session.
 func (t *ConsumeLoop) SetPrefetch(window int, spec, _ driver.QueueSpec) {
 	t.mu.Lock()
 	t.window, t.spec = window, spec
@@ -70,7 +73,7 @@ func (t *ConsumeLoop) SetPrefetch(window int, spec, _ driver.QueueSpec) {
 	}
 }
 
-// SetTopic implements driver.Consumer.
+// SetTopic stores the topic that the queue is bound to and passes it to the current session.
 func (t *ConsumeLoop) SetTopic(topic string) {
 	t.mu.Lock()
 	t.topic = topic
@@ -81,16 +84,17 @@ func (t *ConsumeLoop) SetTopic(topic string) {
 	}
 }
 
-// Stop implements driver.Consumer.
+// Stop ends the loop without waiting for it.
 func (t *ConsumeLoop) Stop() { t.cancel() }
 
-// Wait implements driver.Consumer.
+// Wait blocks until Run has returned.
 func (t *ConsumeLoop) Wait() { <-t.ended }
 
-// Buffered implements driver.Consumer for sessions that do not buffer requeues.
+// Buffered returns 0. A driver whose sessions buffer requeued messages overrides it.
 func (t *ConsumeLoop) Buffered() int { return 0 }
 
-// WaitIdle implements driver.Consumer. It returns true immediately unless Idle is set.
+// WaitIdle waits until deliveries have stopped and reports whether the broker's counts include all
+// requeued messages. It returns true immediately unless Idle is set.
 func (t *ConsumeLoop) WaitIdle(ctx context.Context) bool {
 	if t.Idle == nil {
 		return true

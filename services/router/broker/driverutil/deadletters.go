@@ -22,8 +22,9 @@ type DeadLetterReader interface {
 
 // ReceiveExpected receives the next of a previously counted set of messages. It returns false if no
 // more will arrive. Another consumer may have taken the messages, but that looks the same as a slow
-// connection. So after each idleTimeout without a message, it calls confirmed to check with the
-// broker. Only a further timeout after confirmed returns true ends the read.
+// connection. So after each idleTimeout without a message, it calls confirmed, which queries the
+// broker and reports whether the messages are gone. If they are, the read ends after one more
+// idleTimeout without a message.
 func ReceiveExpected[M any](ctx context.Context, arriving <-chan M, idleTimeout time.Duration, confirmed func(context.Context) (bool, error)) (m M, received bool, err error) {
 	for gone := false; err == nil; gone, err = confirmed(ctx) {
 		select {
@@ -113,15 +114,17 @@ func nextBatch(ctx context.Context, r DeadLetterReader, id protocol.MessageID) (
 	return batch, nil
 }
 
-// Redriven returns a copy of a dead letter at attempt 1 of its next generation.
+// Redriven returns a copy of a dead letter with its attempt reset to 1 and its generation (redrive
+// count) incremented.
 func Redriven(d *driver.Delivery, actor string) *driver.Outgoing {
 	meta := message.Meta{Generation: d.Meta.Generation + 1, Attempt: 1, Spans: d.Meta.Spans}
 	meta.AddEvent(message.Event{Kind: message.EventRedriven, At: time.Now().UnixNano(), Generation: meta.Generation, Attempt: 1, Actor: actor})
 	return &driver.Outgoing{Kind: driver.KindPublish, Message: d.Message, Meta: &meta}
 }
 
-// Released returns a copy of a delayed message for immediate delivery. It keeps the copy number, so
-// that a duplicate is detected if the original also expires.
+// Released returns a copy of a delayed message for immediate delivery. It keeps the Copy number, so
+// that if the broker also delivers the original when its delay ends, the router detects the
+// duplicate.
 func Released(d *driver.Delivery, actor string) *driver.Outgoing {
 	meta := d.Meta
 	meta.Due, meta.Reason = 0, ""

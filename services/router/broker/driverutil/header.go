@@ -12,9 +12,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Headers that the mesh adds to messages on a broker, in addition to protocol.HeaderAttempt. A
-// message that lacks HeaderPublished, or whose HeaderChecksum does not match its body, is an
-// external message, and these headers are ignored.
+// Headers that Waybill adds to messages on a broker, in addition to protocol.HeaderAttempt. A
+// message that lacks HeaderPublished, or whose HeaderChecksum does not match its body, is treated
+// as an external message (written by a program other than Waybill), and these headers are ignored.
 const (
 	HeaderPublished    = "Waybill-Published-At"
 	HeaderChecksum     = "Waybill-Checksum"
@@ -33,17 +33,17 @@ const (
 	HeaderSegment      = "Waybill-Segment"
 )
 
-// jobHeaders lists the mesh headers that the enqueuer sets on a job.
+// jobHeaders lists the Waybill headers that a client sets when it enqueues a job.
 var jobHeaders = map[string]bool{protocol.HeaderFunction: true, protocol.HeaderNamespace: true, protocol.HeaderReceipt: true}
 
-// meshHeaders lists the headers that only the mesh sets.
+// meshHeaders lists the headers that only Waybill sets.
 var meshHeaders = map[string]bool{
 	protocol.HeaderAttempt: true, protocol.HeaderGeneration: true, protocol.HeaderGroup: true, HeaderChecksum: true,
 	HeaderPublished: true, HeaderWorkerLost: true, HeaderIncomplete: true, HeaderDue: true, HeaderFirstFailure: true, HeaderLastFailure: true, HeaderReason: true,
 	HeaderError: true, HeaderSource: true, HeaderSpans: true, HeaderHistory: true, HeaderQueue: true, HeaderCopy: true, HeaderSegment: true,
 }
 
-// IsMeshHeader reports whether only the mesh sets the named header.
+// IsMeshHeader reports whether only Waybill sets the named header.
 func IsMeshHeader(name string) bool { return meshHeaders[name] }
 
 // IsPublisherHeader reports whether a header belongs to the publisher. own is false for an external
@@ -66,7 +66,7 @@ func IsValidHeader(name, value string) bool {
 	return !protocol.ReservedHeader(name) && protocol.CheckHeaders(map[string][]string{name: {value}}) == nil
 }
 
-// Checksum returns the CRC-32 of body in hexadecimal. It ties the mesh's headers to one body.
+// Checksum returns the CRC-32 of body in hexadecimal. It ties Waybill's headers to one body.
 // Without it, if a program copied the headers of a consumed message to new messages, all of them
 // would look like duplicates and only the first would be handled.
 func Checksum(body []byte) string { return strconv.FormatUint(uint64(crc32.ChecksumIEEE(body)), 16) }

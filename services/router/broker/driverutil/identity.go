@@ -14,13 +14,13 @@ import (
 
 // Identity identifies a broker in metadata, errors and logs.
 type Identity struct {
-	ID          string // the name used in ledger metadata
+	ID          string // the name used in the router's persisted state
 	DisplayName string // the name shown to users
 	Address     string // without the password
 }
 
-// Errorf returns an error with the given code. The message begins with the broker's name and
-// address, which are the subject of format.
+// Errorf returns an error with the given code. The message is "broker <name> at <address>" followed
+// by the formatted text, so format should begin with a verb.
 func (i Identity) Errorf(code protocol.Code, format string, args ...any) error {
 	return protocol.Errorf(code, "broker %s at %s %s", i.DisplayName, i.Address, fmt.Sprintf(format, args...))
 }

@@ -23,7 +23,8 @@ type Reconnector[C comparable] struct {
 	OnError func(err error, lost bool)
 	// Eager redials without a delay after a lost connection.
 	Eager bool
-	// Epoch counts the connections. A driver may also increment it; see driver.Conn.
+	// Epoch is incremented for each new connection. A driver may also increment it whenever the
+	// broker may have lost queues or bindings.
 	Epoch atomic.Uint64
 
 	mu      sync.Mutex

@@ -93,8 +93,9 @@ func (t *StringHeaders) Finish() error {
 	return err
 }
 
-// DecodeHeaders fills in d from the headers of a message written by the mesh. For an external
-// message it sets the attempt to 1, ignores the headers and returns false.
+// DecodeHeaders fills in d from the headers of a message written by Waybill. For an external
+// message (written by another program) it sets the attempt to 1, ignores the headers and returns
+// false.
 func DecodeHeaders(d *driver.Delivery, all map[string]string) bool {
 	m, meta := d.Message, &d.Meta
 	meta.Attempt = 1
@@ -129,8 +130,8 @@ func mergeEncodedHeaders(all map[string]string) {
 	}
 }
 
-// PublisherHeaders returns the headers that belong to the publisher. own is false for an external
-// message.
+// PublisherHeaders returns the headers that belong to the publisher. own reports whether Waybill
+// wrote the message.
 func PublisherHeaders(all map[string]string, own bool) map[string][]string {
 	var headers map[string][]string
 	for name, value := range all {

@@ -116,8 +116,8 @@ func (a *adminClient) createTopic(ctx context.Context, topic string) error {
 	return ignore(errAlreadyExists, a.do(ctx, http.MethodPut, topicPath(topic), nil, nil))
 }
 
-// checkUnpartitioned returns CONFLICT for a partitioned topic, which would be counted as empty and
-// could then be deleted.
+// checkUnpartitioned returns CONFLICT for a partitioned topic. The driver would count such a topic
+// as empty, so Waybill could delete it while it still holds messages.
 func (a *adminClient) checkUnpartitioned(ctx context.Context, topic string) error {
 	var stats struct {
 		Partitions int `json:"partitions"`

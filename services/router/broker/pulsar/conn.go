@@ -14,7 +14,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// shardConn implements driver.Conn for one shard.
+// shardConn is the driver.Conn of one shard. It publishes and consumes through the Pulsar client
+// that all shards share.
 type shardConn struct {
 	driverutil.BaseConn
 
@@ -25,16 +26,18 @@ type shardConn struct {
 
 var _ driver.Conn = (*shardConn)(nil)
 
-// Unavailable implements driver.Conn.
+// Unavailable returns the reason the broker cannot accept publishes now, or nil if it can.
 func (s *shardConn) Unavailable() error { return s.b.Unavailable() }
 
-// Epoch implements driver.Conn.
+// Epoch returns a number that changes whenever a producer is disconnected, which can mean that its
+// topic was deleted.
 func (s *shardConn) Epoch() uint64 { return s.b.epoch.Load() }
 
-// Queue implements driver.Conn.
+// Queue returns a handle for the named queue without creating the queue.
 func (s *shardConn) Queue(queue string) (driver.Queue, error) { return s.b.queueHandle(queue) }
 
-// Encode implements driver.Conn.
+// Encode converts w to a Pulsar message and stores it in w.Encoded. It returns PAYLOAD_TOO_LARGE if
+// the message exceeds the broker's size limit.
 func (s *shardConn) Encode(w *driver.Outgoing) (err error) {
 	if _, err := s.b.topicOf(w); err != nil {
 		return err
@@ -65,7 +68,7 @@ func (b *Broker) topicOf(w *driver.Outgoing) (string, error) {
 // outgoingBytes estimates a message's size excluding its body.
 const outgoingBytes = 512
 
-// Write implements driver.Conn.
+// Write queues the encoded message for its topic and calls w.Done with the result.
 func (s *shardConn) Write(w *driver.Outgoing) {
 	m, _ := w.Encoded.(*pulsar.ProducerMessage)
 	topic, err := s.b.topicOf(w)
@@ -84,10 +87,10 @@ func (s *shardConn) Write(w *driver.Outgoing) {
 	}})
 }
 
-// Backlog implements driver.Conn.
+// Backlog returns the estimated size in bytes of the writes that the broker has not confirmed yet.
 func (s *shardConn) Backlog() int64 { return s.size.Load() }
 
-// Consume implements driver.Conn.
+// Consume starts a consumer that passes the queue's deliveries to sink.
 func (s *shardConn) Consume(ctx context.Context, at driver.Queue, sink driver.Sink) driver.Consumer {
 	c := &consumer{ConsumeLoop: driverutil.NewConsumeLoop(ctx, s.b.Log, at.Name()), b: s.b, sink: sink}
 	c.handle, _ = at.(*queueHandle)

@@ -21,8 +21,8 @@ type consumer struct {
 // receives reports whether the queue is bound to a topic.
 func (c *consumer) receives(topic string) bool { return topic != "" && c.handle.from.isSet() }
 
-// updateWarning sets the topic's warning if err is a CONFLICT and clears it if err is nil. It
-// returns err.
+// updateWarning publishes err as the health warning for the queue's topic if err is a CONFLICT, and
+// clears that warning if err is nil. It returns err.
 func (c *consumer) updateWarning(err error) error {
 	switch {
 	case err == nil:
@@ -33,7 +33,8 @@ func (c *consumer) updateWarning(err error) error {
 	return err
 }
 
-// runSession consumes for the lifetime of one session.
+// runSession declares the queue, subscribes to its topics, and consumes until those subscriptions
+// end or ctx does.
 func (c *consumer) runSession(ctx context.Context) error {
 	created, topic := c.Config()
 	if c.receives(topic) {
@@ -46,8 +47,8 @@ func (c *consumer) runSession(ctx context.Context) error {
 	if err := x.open(ctx, created.FIFO); err != nil {
 		return err
 	}
-	// The topic may have been created with partitions since the last check. That is impossible once
-	// a consumer is connected.
+	// Check again, because the topic may have been created with partitions since Declare checked
+	// it. That can no longer happen now that a consumer is connected.
 	err := c.updateWarning(c.b.admin.checkUnpartitioned(ctx, c.handle.topic))
 	if err != nil {
 		x.close()

@@ -15,9 +15,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// Depth implements driver.Driver. It subtracts only the messages that were in flight for the
-// whole request. Messages that arrive or leave meanwhile count as ready, so the result never misses
-// a message.
+// Depth returns the message counts of a queue. From the broker's backlog it subtracts only the
+// messages that were in flight for the whole request. Messages that arrive or leave meanwhile count
+// as ready, so the result never misses a message.
 func (b *Broker) Depth(ctx context.Context, queue string, _ []int64) (driver.Depth, error) {
 	s, err := b.queueHandle(queue)
 	if err != nil {
@@ -47,9 +47,9 @@ func (b *Broker) Depth(ctx context.Context, queue string, _ []int64) (driver.Dep
 	return driver.Depth{Ready: stats - waiting, Delayed: waiting, Dead: dead.Backlog}, nil
 }
 
-// OtherConsumers implements driver.Driver. A consumer with a dead connection keeps the
-// messages of its keys until the broker detects the failure, while other consumers receive the
-// remaining keys.
+// OtherConsumers returns the number of consumers of the queue that do not belong to this driver. A
+// consumer with a dead connection keeps the messages of its keys until the broker detects the
+// failure, while other consumers receive the remaining keys.
 func (b *Broker) OtherConsumers(ctx context.Context, queue string) (int64, error) {
 	s, err := b.queueHandle(queue)
 	if err != nil {
@@ -174,7 +174,7 @@ func (r *backlogReader) acknowledge(ids []pulsar.MessageID) error {
 	return r.consumer.AckIDList(ids)
 }
 
-// Next implements driverutil.DeadLetterReader.
+// Next returns the next dead letter, or nil at the end.
 func (r *backlogReader) Next(ctx context.Context) (*driver.Delivery, error) {
 	m, err := r.receive(ctx)
 	if m == nil {
@@ -185,7 +185,8 @@ func (r *backlogReader) Next(ctx context.Context) (*driver.Delivery, error) {
 	return &d, nil
 }
 
-// Redrive implements driverutil.DeadLetterReader.
+// Redrive writes messages to the queue's own topic, which it creates if necessary, and waits for
+// the broker to confirm them.
 func (r *backlogReader) Redrive(ctx context.Context, all []*driver.Outgoing) error {
 	if err := r.s.Declare(ctx, driver.QueueSpec{}, ""); err != nil {
 		return err
@@ -201,7 +202,7 @@ func (r *backlogReader) Redrive(ctx context.Context, all []*driver.Outgoing) err
 	return r.b.Wrap("failed to redrive dead letters of "+r.s.topic+" (they remain in the dead-letter queue)", r.b.writeAll(ctx, r.s.topic, messages))
 }
 
-// Settle implements driverutil.DeadLetterReader.
+// Settle acknowledges dead letters, which removes them from the dead-letter topic.
 func (r *backlogReader) Settle(all []*driver.Delivery) error {
 	ids := make([]pulsar.MessageID, len(all))
 	for i, d := range all {

@@ -16,8 +16,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// HeaderKey holds a message's Pulsar key when that differs from its group. The group is then the
-// ordering key.
+// HeaderKey is the header that holds a message's Pulsar key when the key differs from the message's
+// FIFO group. The group is then sent as Pulsar's ordering key.
 const HeaderKey = "X-Pulsar-Key"
 
 // encode converts a message to its Pulsar form.
@@ -70,7 +70,8 @@ func setKeys(m *pulsar.ProducerMessage, msg *message.Message) {
 // isSafeHeader reports whether the broker transmits a header unchanged.
 func isSafeHeader(name, value string) bool { return utf8.ValidString(name) && utf8.ValidString(value) }
 
-// decode converts a Pulsar message. Invalid headers of an external message are dropped.
+// decode converts a Pulsar message to a delivery. If a program other than Waybill wrote the message
+// (an external message), its invalid headers are dropped.
 func decode(from pulsar.Message) driver.Delivery {
 	place := brokerID(from.ID())
 	d := driver.Delivery{Message: &message.Message{Body: from.Payload()}, Tag: place, BrokerID: place}

@@ -118,14 +118,15 @@ func (b *Broker) Durability(string) string {
 	return protocol.DurabilityInterval
 }
 
-// Info implements driver.Driver.
+// Info returns the broker's name, address, capabilities and subscriber defaults, including the
+// configured retry delay.
 func (b *Broker) Info() driver.Info {
 	info := b.NewInfo(Capabilities)
 	info.Defaults.RetryDelay = time.Duration(b.o.RetryDelayMs) * time.Millisecond
 	return info
 }
 
-// Health implements driver.Driver.
+// Health returns the result of the last ping and the current configuration warnings.
 func (b *Broker) Health() driver.Health { return b.NewHealth(b.Unavailable()) }
 
 // Open connects, validates the namespace and monitors the broker until Close.
@@ -138,7 +139,7 @@ func (b *Broker) Open(ctx context.Context) error {
 	}
 	o := pulsar.ClientOptions{
 		URL: b.Address, ConnectionTimeout: dialTimeout, OperationTimeout: callTimeout, KeepAliveInterval: keepaliveInterval,
-		MemoryLimitBytes: -1, // the stores limit their backlog
+		MemoryLimitBytes: -1, // no limit, because the router already limits its unconfirmed publishes
 		Logger:           clientLog{log: b.Log, onWarning: b.reportDiscarded}, MetricsRegisterer: prometheus.NewRegistry(),
 	}
 	if b.isSecure() {
@@ -224,5 +225,5 @@ func (b *Broker) Close(ctx context.Context) error {
 	}), err)
 }
 
-// Connect implements driver.Driver.
+// Connect returns the connection of one shard. All shards share one Pulsar client.
 func (b *Broker) Connect(ctx context.Context) driver.Conn { return &shardConn{b: b, ctx: ctx} }

@@ -26,8 +26,8 @@ var (
 const (
 	// maxPrefetch limits the messages buffered in the client.
 	maxPrefetch = 256
-	// clientMaxDeliveries is the redelivery count at which the client itself dead-letters a
-	// message. The mesh normally dead-letters messages, so this applies only to those that another
+	// clientMaxDeliveries is the redelivery count at which the Pulsar client itself dead-letters a
+	// message. Waybill normally dead-letters messages, so this applies only to those that another
 	// consumer keeps rejecting.
 	clientMaxDeliveries = 1000
 )
@@ -41,20 +41,20 @@ type session struct {
 	arriving  chan pulsar.ConsumerMessage
 	acking    sync.WaitGroup
 	joining   sync.WaitGroup // the goroutine that subscribes to the bound topic later
-	wake      chan struct{}  // signaled when demand or capacity changes
+	wake      chan struct{}  // signaled when the prefetch window or the free capacity changes
 	settled   chan struct{}  // signaled when an acknowledgment is queued
 	urgent    chan struct{}  // signaled when a caller waits for an acknowledgment
 	done      chan struct{}  // closed when the session must end
 	closing   chan struct{}  // closed when no more deliveries will be settled
 
 	mu               sync.Mutex
-	err              error // the reason the session ended; nil for lack of demand
+	err              error // the reason the session ended; nil if it was idle with a zero window
 	closed           bool
 	window           int
 	last             uint64
 	deliveries       map[string]*heldDelivery
 	ackPending       int      // number of deliveries being acknowledged
-	requeueBuffer    []string // tags of the deliveries held until there is demand
+	requeueBuffer    []string // tags of the deliveries held back until the shard can accept messages
 	redeliverPending bool     // requeueBuffer should be dispatched again
 	acks             []*heldDelivery
 }
@@ -82,8 +82,9 @@ func newSession(c *consumer, receives bool) *session {
 	}
 }
 
-// open starts consuming. A FIFO queue reads its own topic before the bound topic, because its own
-// topic holds older messages from before a migration or an unbind.
+// open starts consuming. A FIFO queue reads its own Pulsar topic before the shared topic that it is
+// bound to, because its own topic holds the older messages, left from a migration between brokers
+// or an earlier unbind.
 func (x *session) open(ctx context.Context, fifo bool) error {
 	err := x.consume(x.c.handle.own(), fifo)
 	switch {
@@ -170,7 +171,8 @@ func (x *session) options(at source, fifo bool) pulsar.ConsumerOptions {
 	return o
 }
 
-// run blocks until the session ends. It returns nil if the session ended for lack of demand.
+// run blocks until the session ends. It returns nil if the session ended because the prefetch
+// window was zero and no message was in flight.
 func (x *session) run(ctx context.Context) error {
 	for {
 		var arriving chan pulsar.ConsumerMessage
@@ -242,14 +244,16 @@ func (x *session) track(m pulsar.ConsumerMessage) (driver.Delivery, bool) {
 	return h.delivery, true
 }
 
-// SetTopic implements driverutil.SessionControl.
+// SetTopic ends the session if the queue has gained or lost its topic binding, so that the next
+// session subscribes to the right topics.
 func (x *session) SetTopic(topic string) {
 	if x.receives != x.c.receives(topic) {
 		x.finish(errTopicChanged)
 	}
 }
 
-// SetPrefetch implements driverutil.SessionControl.
+// SetPrefetch sets the maximum number of unsettled deliveries. With a window of zero, the session
+// ends once no message is in flight.
 func (x *session) SetPrefetch(window int) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -270,7 +274,8 @@ func (x *session) adjust() {
 // requeueDelay is the pause before a requeued message is dispatched again.
 const requeueDelay = 20 * time.Millisecond
 
-// redeliverBuffered dispatches the requeued messages again if there is demand.
+// redeliverBuffered passes the requeued messages to the shard again if the prefetch window is
+// nonzero.
 func (x *session) redeliverBuffered(ctx context.Context) {
 	x.mu.Lock()
 	again := x.redeliverPending && x.window > 0 && !x.closed
@@ -292,7 +297,7 @@ func (x *session) redeliverBuffered(ctx context.Context) {
 	}
 }
 
-// finish ends the session.
+// finish ends the session with the given reason, unless it has already ended.
 func (x *session) finish(reason error) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -323,14 +328,15 @@ func (x *session) closeConsumers() {
 	}
 }
 
-// Closed implements driver.Session.
+// Closed reports whether the session has ended, after which deliveries cannot be settled.
 func (x *session) Closed() bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.closed
 }
 
-// Settle implements driver.Session.
+// Settle queues the acknowledgment of a delivery. If done is not nil, it is called once and reports
+// whether the broker accepted the acknowledgment.
 func (x *session) Settle(tag string, done func(taken bool)) {
 	x.mu.Lock()
 	h := x.deliveries[tag]
@@ -384,8 +390,8 @@ func (x *session) ackLoop() {
 	}
 }
 
-// ackBatchDelay is how long to collect acknowledgments that no caller is waiting for. One command
-// costs the broker about as much as many message IDs within it.
+// ackBatchDelay is how long to collect acknowledgments that no caller is waiting for. Batching them
+// reduces the broker's load, because a command costs much more than an additional message ID in it.
 const ackBatchDelay = 2 * time.Millisecond
 
 // waitForMoreAcks pauses for ackBatchDelay, unless a caller is waiting for an acknowledgment or the
@@ -423,8 +429,8 @@ func (x *session) sendAcks(acks []*heldDelivery) {
 	}
 }
 
-// Requeue implements driver.Session. Pulsar cannot return a single message to its position, so the
-// message is buffered until there is demand or the session ends.
+// Requeue makes a delivery available again. Pulsar cannot return a single message to its position,
+// so the message is buffered until the shard can accept it or the session ends.
 func (x *session) Requeue(tag string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -14,14 +14,14 @@ import (
 // subscription is the subscription name on a queue's own topic and on its dead-letter topic.
 const subscription = "waybill"
 
-// queueHandle implements driver.Queue.
+// queueHandle manages the Pulsar topics and subscriptions that make up one queue.
 type queueHandle struct {
 	driverutil.BaseQueue
 
 	b     *Broker
 	topic string // the queue's own topic
 	dead  string // the dead-letter topic
-	from  source // for an observer or consumer group, its subscription on the shared topic
+	from  source // for the queue of a topic subscriber, its subscription on the shared topic
 }
 
 // source identifies a subscription on a topic.
@@ -31,7 +31,7 @@ func (s source) isSet() bool { return s.topic != "" }
 
 var _ driver.Queue = (*queueHandle)(nil)
 
-// queueHandle returns the handle of the queue with the given ledger name.
+// queueHandle returns the handle of a queue, given its broker-independent name.
 func (b *Broker) queueHandle(queue string) (*queueHandle, error) {
 	n, err := scope.Ledger{}.Parse(queue)
 	if err != nil {
@@ -59,11 +59,12 @@ func (b *Broker) queueHandle(queue string) (*queueHandle, error) {
 // own returns the subscription on the queue's own topic.
 func (s *queueHandle) own() source { return source{s.topic, subscription} }
 
-// Name implements driver.Queue.
+// Name returns the name of the queue's own Pulsar topic.
 func (s *queueHandle) Name() string { return s.topic }
 
-// Declare implements driver.Queue. A new topic subscription receives only messages published after
-// its creation.
+// Declare creates the queue's own topic and subscription and, if topic is not empty, its
+// subscription on that topic. A new subscription on a shared topic receives only messages published
+// after its creation.
 func (s *queueHandle) Declare(ctx context.Context, _ driver.QueueSpec, topic string) error {
 	if err := s.b.declare(ctx, s.own(), earliest); err != nil || topic == "" || !s.from.isSet() {
 		return err
@@ -71,7 +72,8 @@ func (s *queueHandle) Declare(ctx context.Context, _ driver.QueueSpec, topic str
 	return s.b.declare(ctx, s.from, latest)
 }
 
-// Verify implements driver.Queue.
+// Verify reports whether the queue's own subscription and, if topic is not empty, its subscription
+// on that topic still exist.
 func (s *queueHandle) Verify(ctx context.Context, topic string) (bool, error) {
 	intact, err := s.b.admin.hasSubscription(ctx, s.own())
 	if intact && topic != "" && s.from.isSet() {
@@ -80,7 +82,7 @@ func (s *queueHandle) Verify(ctx context.Context, topic string) (bool, error) {
 	return intact, s.b.Wrap("failed to verify the subscriptions of "+s.topic, err)
 }
 
-// DeclareDLQ implements driver.Queue.
+// DeclareDLQ creates the queue's dead-letter topic and its subscription.
 func (s *queueHandle) DeclareDLQ(ctx context.Context) error {
 	return s.b.declare(ctx, source{s.dead, subscription}, earliest)
 }
@@ -114,8 +116,8 @@ func (b *Broker) createSubscription(ctx context.Context, at source, from positio
 	return err
 }
 
-// Unbind implements driver.Queue. It moves the subscription's unhandled messages to the queue's own
-// topic.
+// Unbind moves the unhandled messages of the queue's subscription on the shared topic to the
+// queue's own topic, and then deletes that subscription.
 func (s *queueHandle) Unbind(ctx context.Context, _ string) error {
 	if !s.from.isSet() {
 		return nil
@@ -128,7 +130,8 @@ func (s *queueHandle) Unbind(ctx context.Context, _ string) error {
 	return s.b.Wrap("failed to drain and delete subscription "+s.from.subscription+" of "+s.from.topic, err)
 }
 
-// Remove implements driver.Queue.
+// Remove deletes the queue's own topic, its dead-letter topic and its subscription on the shared
+// topic.
 func (s *queueHandle) Remove(ctx context.Context, _ []int64) error {
 	if s.from.isSet() {
 		if err := s.b.admin.unsubscribe(ctx, s.from.topic, s.from.subscription); err != nil {

@@ -35,16 +35,17 @@ type reconnectBackoff struct{ wait time.Duration }
 
 func newReconnectBackoff() backoff.Policy { return &reconnectBackoff{} }
 
-// Next implements backoff.Policy.
+// Next returns the delay before the next reconnect. The delay doubles up to maxBackoff, and jitter
+// shortens it by up to half.
 func (p *reconnectBackoff) Next() time.Duration {
 	p.wait = min(max(2*p.wait, retryInterval), maxBackoff)
 	return p.wait/2 + rand.N(p.wait/2) //nolint:gosec // jitter needs no secure randomness
 }
 
-// IsMaxBackoffReached implements backoff.Policy.
+// IsMaxBackoffReached reports whether the delay has grown to maxBackoff.
 func (p *reconnectBackoff) IsMaxBackoffReached() bool { return p.wait >= maxBackoff }
 
-// Reset implements backoff.Policy.
+// Reset restarts the backoff at its shortest delay.
 func (p *reconnectBackoff) Reset() { p.wait = 0 }
 
 // outgoing is a message to be written. done is called once, from any goroutine:
@@ -76,8 +77,8 @@ type writer struct {
 	lastProgress time.Time // time of the last confirm, or of the first send after being idle
 }
 
-// producer is a Pulsar producer that is discarded when its connection is lost. If it were left to
-// reconnect, the client could write with it while modifying it.
+// producer is a Pulsar producer that is discarded when its connection is lost. Letting it reconnect
+// would cause a race in the client library, which could send on the producer while modifying it.
 type producer struct {
 	pulsar.Producer
 	lost atomic.Bool
@@ -266,7 +267,7 @@ func isFatal(err error) bool {
 		errors.Is(err, pulsar.ErrTopicTerminated) || errors.Is(err, pulsar.ErrProducerFenced)
 }
 
-// translateError converts a client error to one of the write errors of package remote.
+// translateError converts a client error to one of the write errors of package driver.
 func translateError(err error) error {
 	switch {
 	case err == nil, errors.Is(err, driver.ErrNotWritten):

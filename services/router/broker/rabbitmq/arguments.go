@@ -80,7 +80,7 @@ func parseMismatch(err error) *argumentMismatch {
 type queueProperties struct {
 	durable, autoDelete, exclusive bool
 	args                           amqp.Table
-	unknownArgument                string // an argument whose value could not be determined
+	unknownArgument                string // the name of an argument whose value could not be determined
 }
 
 // maxProbes exceeds the number of arguments that a queue can have.

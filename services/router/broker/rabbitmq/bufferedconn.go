@@ -30,10 +30,11 @@ func newBufferedConn(conn net.Conn) *bufferedConn {
 	return &bufferedConn{Conn: conn, in: bufio.NewReaderSize(conn, readBufferSize)}
 }
 
-// Read implements net.Conn.
+// Read reads from the socket through the read buffer.
 func (w *bufferedConn) Read(b []byte) (int, error) { return w.in.Read(b) }
 
-// Write implements net.Conn.
+// Write buffers b while a batchWrites call is running, and otherwise writes it to the socket
+// directly.
 func (w *bufferedConn) Write(b []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

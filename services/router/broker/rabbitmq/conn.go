@@ -10,13 +10,14 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// shardConn implements driver.Conn for one shard.
+// shardConn is the driver.Conn of one shard. It writes on two channels of the broker's shared
+// publishing connection.
 type shardConn struct {
 	driverutil.BaseConn
 
 	b      *Broker
-	out    *writer // writes publishes
-	copies *writer // writes copies, so that a stalled queue cannot block both kinds of message
+	out    *writer // writes new messages
+	copies *writer // writes retries and dead letters, so that a stalled queue cannot block both writers
 
 	outGate, copyGate *gate
 }
@@ -33,19 +34,21 @@ func newShardConn(ctx context.Context, b *Broker) *shardConn {
 	return s
 }
 
-// Unavailable implements driver.Conn.
+// Unavailable returns the reason the broker cannot accept publishes now, or nil if it can.
 func (s *shardConn) Unavailable() error { return s.b.Unavailable() }
 
-// Epoch implements driver.Conn.
+// Epoch returns a number that changes whenever queues or bindings may have been lost, such as on a
+// reconnect.
 func (s *shardConn) Epoch() uint64 { return s.b.out.Epoch.Load() }
 
-// Queue implements driver.Conn.
+// Queue returns a handle for the named queue without creating the queue.
 func (s *shardConn) Queue(queue string) (driver.Queue, error) {
 	n, err := s.b.namesOf(queue)
 	return &queueHandle{s.b, n}, err
 }
 
-// Encode implements driver.Conn.
+// Encode converts w to an AMQP message and stores it in w.Encoded. It returns LIMIT_EXCEEDED if the
+// headers are too large.
 func (s *shardConn) Encode(w *driver.Outgoing) error {
 	if size := headerSize(w.Message, w.Meta); w.Kind == driver.KindPublish && size > maxHeaders {
 		return headersTooLong(size)
@@ -58,7 +61,8 @@ func (s *shardConn) Encode(w *driver.Outgoing) error {
 	return nil
 }
 
-// Write implements driver.Conn.
+// Write sends the encoded message once its destination queues are durable, and calls w.Done with
+// the result.
 func (s *shardConn) Write(w *driver.Outgoing) {
 	o, _ := w.Encoded.(*outgoing)
 	o.done, o.returned, o.epoch, o.message.Expiration = w.Done, false, w.Epoch, ""
@@ -94,10 +98,11 @@ func (s *shardConn) address(w *driver.Outgoing, o *outgoing) (err error) {
 	return err
 }
 
-// Backlog implements driver.Conn.
+// Backlog returns the estimated size in bytes of the new messages that the broker has not confirmed
+// yet.
 func (s *shardConn) Backlog() int64 { return s.out.backlog() + s.outGate.size.Load() }
 
-// Consume implements driver.Conn.
+// Consume starts a consumer that passes the queue's deliveries to sink.
 func (s *shardConn) Consume(ctx context.Context, at driver.Queue, sink driver.Sink) driver.Consumer {
 	c := &consumeLoop{ConsumeLoop: driverutil.NewConsumeLoop(ctx, s.b.Log, at.Name()), b: s.b, link: s.b.inbound(), sink: sink}
 	c.handle, _ = at.(*queueHandle)

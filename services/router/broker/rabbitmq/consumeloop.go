@@ -32,8 +32,8 @@ type consumeLoop struct {
 
 var _ driver.Consumer = (*consumeLoop)(nil)
 
-// SetPrefetch implements driver.Consumer. It reports a maximum priority that differs from the one
-// that the queue was declared with.
+// SetPrefetch sets the number of unsettled deliveries to aim for. It logs a conflict if subscribers
+// request a maximum priority other than the one that the queue was declared with.
 func (c *consumeLoop) SetPrefetch(window int, spec, wanted driver.QueueSpec) {
 	if wanted.MaxPriority > 0 && !wanted.FIFO && wanted.MaxPriority != spec.MaxPriority {
 		c.b.conflicts.report(c.b, &ConflictError{
@@ -45,7 +45,8 @@ func (c *consumeLoop) SetPrefetch(window int, spec, wanted driver.QueueSpec) {
 	c.ConsumeLoop.SetPrefetch(window, spec, wanted)
 }
 
-// Buffered implements driver.Consumer.
+// Buffered returns the number of requeued messages that the consumer holds until it can return them
+// in order.
 func (c *consumeLoop) Buffered() int { return int(c.buffered.Load()) }
 
 // logChannelClose logs the end of a channel. The reconnector logs lost connections.

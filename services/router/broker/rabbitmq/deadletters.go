@@ -11,8 +11,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// Depth implements driver.Driver. It waits for running browse and admin operations, so that the
-// messages they hold are counted.
+// Depth returns the message counts of a queue. It waits for running browse and admin operations, so
+// that the messages they hold are counted.
 func (b *Broker) Depth(ctx context.Context, queue string, delays []int64) (driver.Depth, error) {
 	n, err := b.namesOf(queue)
 	if err != nil {
@@ -54,8 +54,8 @@ func (b *Broker) BrowseDeadLetters(ctx context.Context, queue string, limit int,
 	return b.browse(ctx, browser{n.dead, true}, n, limit, id)
 }
 
-// browser reads one broker queue for inspection. Unlike other queues, a dead-letter queue never
-// loses messages by itself.
+// browser identifies a broker queue to read for inspection. dead marks a dead-letter queue, whose
+// messages, unlike those of other queues, do not expire or get consumed during the read.
 type browser struct {
 	name string
 	dead bool
@@ -95,8 +95,8 @@ func (b *Broker) ApplyDeadLetterOp(ctx context.Context, queue string, a driver.A
 }
 
 // applyOp applies a to the messages in one broker queue. rewrite builds the copy to republish. An
-// operation on one ID reads the whole queue, because identical external messages share their ID and
-// a dead letter may have been written twice.
+// operation on one ID reads the whole queue, because the ID can occur more than once: identical
+// messages written by other programs share their ID, and a dead letter may have been written twice.
 func (b *Broker) applyOp(ctx context.Context, at browser, n names, a driver.AdminOp, rewrite func(*driver.Delivery, string) *driver.Outgoing) (total int64, err error) {
 	err = b.read(ctx, at, n, func(r *reader) error {
 		r.selective = a.ID != (protocol.MessageID{})

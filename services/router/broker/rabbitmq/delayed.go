@@ -10,8 +10,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// BrowseDelayed reads the holding queues. A message does not expire while it is being read, but
-// does once it is requeued.
+// BrowseDelayed reads the holding queues, in which delayed messages wait until their TTL expires.
+// There is one holding queue per delay. A message does not expire while it is being read, but does
+// once it is requeued.
 func (b *Broker) BrowseDelayed(ctx context.Context, queue string, delays []int64, n int, id protocol.MessageID) (all []driver.StoredMessage, err error) {
 	err = b.eachHolding(queue, delays, func(at names, holding string) error {
 		found, err := b.browse(ctx, browser{name: holding}, at, n, id)
@@ -31,7 +32,7 @@ func (b *Broker) ApplyDelayedOp(ctx context.Context, queue string, delays []int6
 	return sum, err
 }
 
-// FindReady implements driver.Driver.
+// FindReady searches the main queue for the message with the given ID without removing it.
 func (b *Broker) FindReady(ctx context.Context, queue string, id protocol.MessageID) ([]driver.StoredMessage, error) {
 	n, err := b.namesOf(queue)
 	if err != nil {

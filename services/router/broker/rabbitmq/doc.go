@@ -24,7 +24,8 @@ var Adapter = driver.Adapter{Name: Name, Capabilities: Capabilities, New: New}
 const maxName = 255 - len(".retry.") - 19
 
 // Capabilities lists the features of RabbitMQ. Deduplication works only while the queue's shard
-// keeps its owner. Scheduled messages are held in the mesh until they are due.
+// keeps its owner. Messages published with a due time are held by Waybill, not by the broker, until
+// they are due.
 var Capabilities = driver.Capabilities{
 	Durable: true, Retries: true, Delay: driver.DelayExact, DeadLetters: true, DelayedAdmin: true,
 	FIFO: true, Priorities: true, Scheduling: true,

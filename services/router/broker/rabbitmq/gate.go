@@ -11,8 +11,9 @@ import (
 	"time"
 )
 
-// gate holds messages back until their destination queues are durable. It preserves the order
-// of the messages for one target. Different targets wait independently.
+// gate holds messages back until their destination queues are old enough to survive a broker crash,
+// which a newly created quorum queue is not. It preserves the order of the messages for one target
+// (exchange and routing key). Different targets wait independently.
 type gate struct {
 	ctx     context.Context //nolint:containedctx // the lifetime of the shard
 	running *sync.WaitGroup
@@ -65,8 +66,9 @@ func (g *gate) take(to target) []*outgoing {
 	return batch
 }
 
-// release waits for a message's queues and forwards it. The wait counts towards the delay of
-// a retry copy, and a copy that becomes due meanwhile bypasses its holding queue.
+// release waits until a message's queues are durable and forwards it. For a delayed retry, the wait
+// counts toward the delay. A retry that becomes due meanwhile goes directly to its main queue
+// instead of to the queue that would have delayed it.
 func (g *gate) release(o *outgoing) {
 	ctx, delayed := g.ctx, !o.due.IsZero()
 	if delayed {

@@ -12,7 +12,9 @@ import (
 	"github.com/waybill-mq/waybill/internal/message"
 )
 
-// Limits of holding queues, in milliseconds. A delay above maxTTL takes several passes.
+// Limits of holding queues, in milliseconds. A holding queue delays messages until its TTL expires
+// and then dead-letters them back to their main queue. A message with a delay above maxTTL passes
+// through a holding queue several times.
 const (
 	maxTTL = int64(20 * 24 * 3600 * 1000)
 	// expiryMargin is how much longer than its messages an unused holding queue lives. The margin
@@ -22,9 +24,9 @@ const (
 )
 
 // holdingDelay returns a message's delay in milliseconds, rounded up. After a failure it is the
-// full backoff, counted from now. The remaining delay of a scheduled message varies with its
-// transit time, so it is rounded up to two significant digits to limit the number of holding
-// queues.
+// full backoff, counted from now. For a message published with a due time, the remaining delay
+// depends on how long the message took to get here, so it is rounded up to two significant digits
+// to limit the number of holding queues.
 func holdingDelay(meta *message.Meta, now time.Time) int64 {
 	if meta.Due == 0 {
 		return 0

@@ -12,9 +12,10 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// SameBroker implements driver.Driver. Cluster names need not be unique, so it creates an
-// exclusive queue on b and checks for it on other. Prefixes are ignored, because execution queues
-// do not use them.
+// SameBroker reports whether other connects to the same cluster and virtual host. Cluster names
+// need not be unique, so it creates an exclusive queue on b and checks for it on other. The prefix
+// option is not compared, because some queue names do not include the prefix and would still
+// collide.
 func (b *Broker) SameBroker(ctx context.Context, other driver.Driver) (same bool, err error) {
 	o, is := other.(*Broker)
 	if !is || o.cluster != b.cluster || o.vhost != b.vhost {

@@ -22,9 +22,10 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// All headers and properties of a message must fit in one 128 KiB frame. A publish may use
-// maxHeaders bytes, which leaves space for retry state. A copy may use maxCopyHeaders bytes, since
-// external messages can exceed maxHeaders.
+// All headers and properties of a message must fit in one 128 KiB AMQP frame. A publish may use
+// maxHeaders bytes, which leaves space for retry state. The copy written for a retry or dead letter
+// may use maxCopyHeaders bytes, since external messages (written by a program other than Waybill)
+// can exceed maxHeaders.
 const (
 	maxHeaders     = 96 << 10
 	maxCopyHeaders = 125 << 10
@@ -105,7 +106,7 @@ func (b *Broker) capPriority(p *amqp.Publishing) {
 	}
 }
 
-// headerSize returns the size in bytes of a message's headers, including those the mesh adds.
+// headerSize returns the size in bytes of a message's headers, including those that Waybill adds.
 func headerSize(m *message.Message, meta *message.Meta) int {
 	size := len(meta.Error) + len(meta.Source) + len(meta.Spans) + len(m.History) + len(meta.History) + len(m.Group)
 	for name, values := range m.Headers {
@@ -161,7 +162,8 @@ func decode(d *amqp.Delivery, queue string) driver.Delivery {
 	return r
 }
 
-// ownID returns the ID of a message written by the mesh. It returns false for an external message.
+// ownID returns the ID of a message written by Waybill. It returns false for a message written by
+// another program.
 func ownID(d *amqp.Delivery) (protocol.MessageID, bool) {
 	_, published := headerInt(d.Headers[driverutil.HeaderPublished])
 	id, err := uuid.Parse(d.MessageId)

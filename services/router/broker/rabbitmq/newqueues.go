@@ -32,7 +32,8 @@ type newQueues struct {
 	byName sync.Map // string to *newQueue
 }
 
-// newQueue is one creation of a queue.
+// newQueue tracks one newly created queue. A queue that is deleted and created again gets another
+// newQueue.
 type newQueue struct {
 	suspect chan struct{} // closed if the broker may have crashed before durableAge
 	done    chan struct{} // closed when tracking ends
@@ -61,8 +62,8 @@ func (n *newQueues) find(names ...string) *newQueue {
 	return nil
 }
 
-// wait blocks until none of the named queues is tracked. It returns errRecovering if one of
-// them is suspect.
+// wait blocks until none of the named queues is tracked. It returns errRecovering if the broker may
+// have crashed before one of them became durable.
 func (n *newQueues) wait(ctx context.Context, names ...string) error {
 	for q := n.find(names...); q != nil; q = n.find(names...) {
 		select {
@@ -103,8 +104,9 @@ func (b *Broker) isAbsent(ctx context.Context, name string) (bool, error) {
 	return false, err
 }
 
-// watchNewQueue tracks a queue created in epoch until it is durable or deleted. The owner
-// context ends no later than this router's ownership of the queue.
+// watchNewQueue tracks a new queue until it is durable or deleted. epoch identifies the connection
+// on which the queue was created. The owner context ends no later than this router's ownership of
+// the queue.
 func (b *Broker) watchNewQueue(owner context.Context, name string, q *newQueue, epoch uint64) {
 	defer b.newQueues.remove(name, q)
 	driverutil.Sleep(b.Ctx, durableAge)

@@ -13,7 +13,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// queueHandle implements driver.Queue.
+// queueHandle manages one queue on the broker, together with its dead-letter queue, its topic
+// binding and its holding queues, in which delayed messages wait.
 type queueHandle struct {
 	b *Broker
 	names
@@ -21,10 +22,11 @@ type queueHandle struct {
 
 var _ driver.Queue = (*queueHandle)(nil)
 
-// Name implements driver.Queue.
+// Name returns the queue's name on the broker.
 func (s *queueHandle) Name() string { return s.queue }
 
-// Declare implements driver.Queue.
+// Declare creates the queue and its dead-letter queue, and binds the queue to topic if topic is not
+// empty.
 func (s *queueHandle) Declare(ctx context.Context, spec driver.QueueSpec, topic string) error {
 	if err := s.b.declare(ctx, s.names, spec); err != nil {
 		return err
@@ -35,8 +37,9 @@ func (s *queueHandle) Declare(ctx context.Context, spec driver.QueueSpec, topic 
 	return s.b.bind(ctx, s.names, topic)
 }
 
-// Verify implements driver.Queue. Only topic subscribers need a check: the broker returns a
-// direct publish whose queue is missing. AMQP cannot read bindings, so Verify repeats them.
+// Verify reports whether the queue and the exchanges of topic still exist. AMQP cannot read
+// bindings, so Verify creates them again. A queue without a topic is not checked, because the
+// broker returns a direct publish whose queue is missing.
 func (s *queueHandle) Verify(ctx context.Context, topic string) (bool, error) {
 	if topic == "" {
 		return true, nil
@@ -57,16 +60,16 @@ func (s *queueHandle) Verify(ctx context.Context, topic string) (bool, error) {
 	return err == nil, s.b.Wrap("failed to verify queue "+s.queue, err)
 }
 
-// DeclareDLQ implements driver.Queue.
+// DeclareDLQ creates the queue's dead-letter queue and binds it to the dead-letter exchange.
 func (s *queueHandle) DeclareDLQ(ctx context.Context) error { return s.b.declareDead(ctx, s.names) }
 
-// Unbind implements driver.Queue.
+// Unbind stops the queue from receiving the topic's messages.
 func (s *queueHandle) Unbind(ctx context.Context, topic string) error {
 	return s.b.unbind(ctx, s.names, topic)
 }
 
-// Remove implements driver.Queue. It deletes the holding queues first, because they would return
-// messages to the main queue.
+// Remove deletes the queue, its dead-letter queue and the holding queues for delays. It deletes the
+// holding queues first, because they would return messages to the main queue.
 func (s *queueHandle) Remove(ctx context.Context, delays []int64) error {
 	holdings := make([]string, 0, len(delays))
 	for _, ms := range delays {
@@ -82,12 +85,14 @@ func (s *queueHandle) Remove(ctx context.Context, delays []int64) error {
 	return errors.Join(holdingErr, err)
 }
 
-// HoldingDelay implements driver.Queue.
+// HoldingDelay returns the delay, in milliseconds, of the holding queue in which the message must
+// wait, or 0 if it needs none.
 func (s *queueHandle) HoldingDelay(meta *message.Meta, now time.Time) int64 {
 	return holdingDelay(meta, now)
 }
 
-// DeclareHolding implements driver.Queue.
+// DeclareHolding creates the holding queue for a delay of ms milliseconds, or resets its expiry
+// timer if it exists.
 func (s *queueHandle) DeclareHolding(ctx context.Context, ms int64) error {
 	queue, err := s.b.holdingName(s.names, ms)
 	if err != nil {
@@ -96,9 +101,9 @@ func (s *queueHandle) DeclareHolding(ctx context.Context, ms int64) error {
 	return s.b.declareHolding(ctx, s.names, queue, ms)
 }
 
-const maxDedupScan = 10_000 // dead letters
+const maxDedupScan = 10_000 // the number of dead letters that DedupDeadLetters reads
 
-// DedupDeadLetters implements driver.Queue. It scans only the oldest dead letters.
+// DedupDeadLetters deletes duplicates among the oldest maxDedupScan dead letters.
 func (s *queueHandle) DedupDeadLetters(ctx context.Context) error {
 	return s.b.read(ctx, browser{s.dead, true}, s.names, func(r *reader) error {
 		for range maxDedupScan { // Next deletes the duplicates that it passes

@@ -26,11 +26,11 @@ type Broker struct {
 	names scope.AMQP
 	vhost string
 
-	out        *reconnector   // publishes and topology
+	out        *reconnector   // the connection for publishing and for declaring queues
 	inspection *reconnector   // counts and browses queues
 	probeLinks []*reconnector // each probes one queue at a time
 	mu         sync.Mutex
-	in         []*reconnector // consumers
+	in         []*reconnector // the connections for consumers
 	managers   chan *managementClient
 	probes     chan *managementClient
 	inspectors chan *managementClient
@@ -38,7 +38,7 @@ type Broker struct {
 	browsing   driverutil.KeyedMutex // serializes reads of a queue, since one reader would miss messages held by another
 	declaring  driverutil.KeyedMutex // serializes declaring, counting and deleting a queue
 	conflicts  conflictLog
-	classic    sync.Map // set of the ledger names of classic queues
+	classic    sync.Map // set of the broker-independent names of classic queues
 
 	cluster          string // the cluster name that the broker reports
 	quorumPriorities bool   // this version's quorum queues let high-priority messages overtake others
@@ -53,7 +53,7 @@ const defaultURL = "amqp://localhost:5672"
 // options holds the configuration keys that are specific to this driver.
 type options struct {
 	URL string `json:"amqp_url"`
-	// Prefix starts the names of observer queues, consumer group queues and the dead-letter exchange.
+	// Prefix starts the names of the topic subscribers' queues and of the dead-letter exchange.
 	Prefix string `json:"prefix"`
 	// MaxAttempts, PrefetchCount and QueueMode apply to subscribers that do not set max_retries,
 	// concurrency or a queue type.
@@ -102,8 +102,8 @@ func (b *Broker) Durability(queue string) string {
 	return protocol.DurabilityFsync
 }
 
-// recordType records the type of the broker queue called name, unless it is one of
-// n's auxiliary queues.
+// recordType records whether a queue is classic or quorum, for Durability. It does nothing unless
+// name is n's main queue.
 func (b *Broker) recordType(n names, name string, queueType any) {
 	switch {
 	case name != n.queue:
@@ -114,13 +114,13 @@ func (b *Broker) recordType(n names, name string, queueType any) {
 	}
 }
 
-// ValidateName implements driver.Driver.
+// ValidateName returns an error if the queue's name cannot be represented on RabbitMQ.
 func (b *Broker) ValidateName(queue string) error {
 	_, err := b.namesOf(queue)
 	return err
 }
 
-// Info implements driver.Driver.
+// Info returns the broker's name, address and capabilities, and the configured subscriber defaults.
 func (b *Broker) Info() driver.Info {
 	info := b.NewInfo(Capabilities)
 	info.Defaults = driver.Defaults{MaxRetries: b.o.MaxAttempts, Concurrency: b.o.PrefetchCount, FIFO: b.o.QueueMode == protocol.TypeFIFO, PriorityField: b.o.PriorityField}
@@ -128,7 +128,8 @@ func (b *Broker) Info() driver.Info {
 	return info
 }
 
-// Health implements driver.Driver.
+// Health reports whether the broker is reachable and accepts publishes, and lists the current
+// warnings.
 func (b *Broker) Health() driver.Health {
 	return driver.Health{PublishErr: b.out.unavailable(), QueryErr: b.out.unreachable(), Warnings: b.Warnings()}
 }
@@ -163,12 +164,13 @@ func (b *Broker) Open(ctx context.Context) error {
 // Unavailable returns the reason the broker cannot accept publishes now, or nil if it can.
 func (b *Broker) Unavailable() error { return b.out.unavailable() }
 
-// Connect implements driver.Driver.
+// Connect returns the connection of one shard. Its writers run until ctx ends.
 func (b *Broker) Connect(ctx context.Context) driver.Conn { return newShardConn(ctx, b) }
 
-// maxTransit is the longest time a due message takes to return to its queue. If the queue cannot
-// accept it immediately, such as during startup, RabbitMQ retries after three minutes. Neither
-// queue counts the message in the meantime.
+// maxTransit is the longest time that a delayed message takes, once it is due, to move from the
+// queue that delayed it back to its main queue. If the main queue cannot accept it immediately,
+// such as during startup, RabbitMQ retries after three minutes. Neither queue counts the message in
+// the meantime.
 const maxTransit = 200 * time.Second
 
 // maxChannelsPerConn is below the broker's default channel limit.

@@ -16,7 +16,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// reader implements driverutil.DeadLetterReader for any broker queue, on a dedicated channel.
+// reader reads, republishes and removes the messages of one broker queue, on a dedicated channel.
+// It implements driverutil.DeadLetterReader but also works on other queues.
 type reader struct {
 	b          *Broker
 	at         browser
@@ -113,7 +114,8 @@ func (r *reader) prepareWrites(ctx context.Context) error {
 	return nil
 }
 
-// Settle acknowledges a batch with a single frame. A selective operation has batches of one message.
+// Settle acknowledges a batch with a single AMQP frame. If r.selective is set, the batch has one
+// message and only that message is acknowledged.
 func (r *reader) Settle(all []*driver.Delivery) error {
 	last, err := strconv.ParseUint(all[len(all)-1].Tag, 10, 64)
 	if err == nil {
@@ -137,8 +139,8 @@ type seenKey struct {
 	generation uint32
 }
 
-// isRepeat records a dead letter and reports whether it was already read. It returns false for
-// external messages.
+// isRepeat records a dead letter and reports whether it was already read. It returns false for a
+// message written by a program other than Waybill.
 func (s seenSet) isRepeat(d *amqp.Delivery) bool {
 	if _, own := ownID(d); !own {
 		return false
@@ -190,7 +192,7 @@ func (b *Broker) requeueBrowsed(ctx context.Context, ch *amqp.Channel, at browse
 	}
 	polls := maxDLQRequeuePolls
 	if !at.dead && lost == nil {
-		polls = maxRequeuePolls // due messages leave this queue by themselves
+		polls = maxRequeuePolls // wait less, because messages that are due can leave this queue meanwhile
 	}
 	for range polls {
 		q, exists, err := b.passive(ctx, at.name)

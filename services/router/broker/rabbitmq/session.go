@@ -75,17 +75,18 @@ func newSession(c *consumeLoop, ch *amqp.Channel, fifo bool) *session {
 	}
 }
 
-// Closed implements driver.Session.
+// Closed reports whether the session has ended, after which deliveries cannot be settled.
 func (x *session) Closed() bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return x.closed
 }
 
-// Settle implements driver.Session.
+// Settle queues the acknowledgment of a delivery. If done is not nil, it is called once and reports
+// whether the acknowledgment was written to the channel.
 func (x *session) Settle(tag string, done func(written bool)) { x.settle(tag, false, done) }
 
-// Requeue implements driver.Session.
+// Requeue queues a request to return a delivery to its queue.
 func (x *session) Requeue(tag string) { x.settle(tag, true, nil) }
 
 func (x *session) settle(tag string, requeue bool, done func(written bool)) {
@@ -217,8 +218,9 @@ func (x *session) adjust() error {
 	return x.startConsumer(more)
 }
 
-// shouldAddConsumer reports whether the extra capacity justifies another consumer. Their number is
-// kept low, and on a FIFO queue only one consumer receives messages.
+// shouldAddConsumer reports whether the capacity for more messages justifies starting another
+// consumer. It keeps the number of consumers low, and avoids a second one on a FIFO queue, where
+// only one consumer receives messages.
 func (x *session) shouldAddConsumer(more int) bool {
 	switch {
 	case len(x.consumers) == 0, x.canceledUnsettled == 0:
@@ -399,7 +401,8 @@ func (x *session) bufferRequeues(all []settlement) []settlement {
 	return now
 }
 
-// redeliverBuffered passes the buffered requeues to the shard again when demand resumes.
+// redeliverBuffered passes the messages that were waiting to be requeued to the shard again, once
+// the prefetch window is nonzero.
 func (x *session) redeliverBuffered() {
 	if x.window == 0 || len(x.requeueBuffer) == 0 {
 		return

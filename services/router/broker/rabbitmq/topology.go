@@ -15,13 +15,13 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// names holds a queue's ledger name and its names on the broker.
+// names holds a queue's broker-independent name (ledger) and its names on the broker.
 type names struct {
 	ledger, queue, dead string
 	scoped              scope.Name
 }
 
-// namesOf returns the names of the queue with the given ledger name.
+// namesOf returns the names of a queue, given its broker-independent name.
 func (b *Broker) namesOf(queue string) (names, error) {
 	n, err := scope.Ledger{}.Parse(queue)
 	if err != nil {
@@ -55,8 +55,8 @@ func (b *Broker) queueArgs(n names, d driver.QueueSpec) amqp.Table {
 	return args
 }
 
-// disableDeliveryLimit removes the broker's default delivery limit, because the mesh counts
-// attempts itself.
+// disableDeliveryLimit removes the broker's default delivery limit, because Waybill counts attempts
+// itself.
 func (b *Broker) disableDeliveryLimit(args amqp.Table) {
 	if b.hasDeliveryLimit {
 		args[argumentLimit] = int64(-1)
@@ -142,8 +142,9 @@ func (b *Broker) declareQueue(ctx context.Context, name string, args amqp.Table)
 	return b.Wrap("failed to declare queue "+name, err)
 }
 
-// bind subscribes a queue to a topic. The subscribers' exchange is bound to the topic's exchange,
-// so other programs can bind to either.
+// bind subscribes a queue to a topic. A topic has two exchanges: messages are published to the
+// first, which forwards them to the second, to which the queue is bound. Other programs can bind to
+// either.
 func (b *Broker) bind(ctx context.Context, n names, topic string) error {
 	own, members, err := b.exchanges(topic)
 	if err != nil {
@@ -231,8 +232,8 @@ func (b *Broker) reliableDepth(ctx context.Context, queue string) (messages, con
 	return n, 0, b.Wrap("failed to probe queue "+queue, err)
 }
 
-// timedPassive is like passive, but also reports whether an empty result was so slow that the
-// broker may have timed out.
+// timedPassive declares a queue passively to get its counts. slow reports that the counts were zero
+// and the reply took so long that the broker may have timed out waiting for the queue.
 func (b *Broker) timedPassive(ctx context.Context, queue string) (q amqp.Queue, exists, slow bool, err error) {
 	start := time.Now()
 	q, exists, err = b.passive(ctx, queue)

@@ -34,9 +34,9 @@ type outgoing struct {
 	message amqp.Publishing
 	done    func(err error)
 
-	epoch     uint64    // for a topic publish, driver.Outgoing.Epoch
-	due       time.Time // for a copy to a holding queue, the end of its delay
-	mainQueue string    // for a copy to a holding queue, the queue it returns to
+	epoch     uint64    // for a topic publish, the connection epoch in which its bindings were verified
+	due       time.Time // for a delayed message, the end of its delay
+	mainQueue string    // for a delayed message, the queue that it returns to when due
 
 	returned bool
 }

@@ -13,7 +13,7 @@ import (
 // shardConn implements driver.Conn for one shard. All shards share the broker's connections.
 type shardConn struct{ b *Broker }
 
-// Unavailable implements driver.Conn.
+// Unavailable returns the reason the broker cannot accept publishes now, or nil if it can.
 func (s *shardConn) Unavailable() error { return s.b.Unavailable() }
 
 // Epoch returns 0, because there are no queues to lose.
@@ -25,7 +25,7 @@ func (s *shardConn) Queue(string) (driver.Queue, error) { return nil, errors.Err
 // Consume is never called, because Queue returns no handles.
 func (s *shardConn) Consume(context.Context, driver.Queue, driver.Sink) driver.Consumer { return nil }
 
-// Encode implements driver.Conn.
+// Encode wraps the message in a JSON envelope and stores it in w.Encoded.
 func (s *shardConn) Encode(w *driver.Outgoing) (err error) {
 	w.Encoded, err = encode(w.Topic, w.Message, w.Meta.Spans)
 	return err
@@ -48,13 +48,15 @@ func writeError(err error) error {
 	return fmt.Errorf("%w: %w", driver.ErrUnconfirmed, err)
 }
 
-// Backlog implements driver.Conn.
+// Backlog returns the number of bytes, from all shards, that are queued or waiting for a reply from
+// Redis.
 func (s *shardConn) Backlog() int64 { return s.b.writer.size.Load() }
 
-// Subscribe implements driver.Conn.
+// Subscribe passes the topic's messages to receive, and calls confirmed once Redis confirms the
+// subscription.
 func (s *shardConn) Subscribe(topic string, receive func(driver.Delivery), confirmed func()) {
 	s.b.hub.subscribe(s, topic, receive, confirmed)
 }
 
-// Unsubscribe implements driver.Conn.
+// Unsubscribe ends this shard's subscription to the topic.
 func (s *shardConn) Unsubscribe(topic string) { s.b.hub.unsubscribe(s, topic) }

@@ -1,8 +1,8 @@
 // Package redis implements topics on Redis Pub/Sub. Messages are not stored, so there are no
 // queues, retries or dead letters.
 //
-// Each topic is a Redis channel. The topic's shard subscribes to the channel while the topic has an
-// observer or listener.
+// Each topic is a Redis channel. The topic's shard subscribes to the channel while the topic has
+// any subscriber.
 package redis
 
 import (

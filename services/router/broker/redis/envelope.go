@@ -35,7 +35,7 @@ type envelope struct {
 	Priority      uint8             `json:"priority,omitempty"`
 	Group         string            `json:"group,omitempty"`
 	Publisher     string            `json:"publisher,omitempty"`
-	Spans         []byte            `json:"spans,omitempty"` // message.Meta.Spans
+	Spans         []byte            `json:"spans,omitempty"` // encoded tracing state
 }
 
 const envelopeVersion = 1
@@ -71,8 +71,8 @@ func (e *envelope) setHeader(name, value string) {
 	e.HeadersBase64[name] = []byte(value)
 }
 
-// decode parses a message from a channel. Anything that is not a valid envelope is an external
-// message and becomes the payload in full.
+// decode parses a message from a channel. Anything that is not a valid envelope is treated as
+// published by another program, and becomes the payload in full.
 func decode(payload string) driver.Delivery {
 	var e envelope
 	if json.Unmarshal([]byte(payload), &e) != nil || e.Waybill != envelopeVersion || e.ID == (protocol.MessageID{}) {

@@ -90,14 +90,15 @@ func scheme(opts *client.Options) string {
 // Durability returns none, because Redis Pub/Sub stores nothing.
 func (b *Broker) Durability(string) string { return protocol.DurabilityNone }
 
-// Info implements driver.Driver.
+// Info returns the broker's name, address and capabilities. Subscribers default to one attempt,
+// because Redis cannot retry.
 func (b *Broker) Info() driver.Info {
 	info := b.NewInfo(Capabilities)
 	info.Defaults.MaxRetries, info.DLQError = 1, errNoDLQ
 	return info
 }
 
-// Health implements driver.Driver.
+// Health reports whether the last request to Redis succeeded.
 func (b *Broker) Health() driver.Health { return b.NewHealth(b.Unavailable()) }
 
 // Open connects to Redis and monitors the connection until Close.
@@ -157,7 +158,7 @@ func (b *Broker) Unavailable() error {
 	return nil
 }
 
-// Connect implements driver.Driver.
+// Connect returns the connection of one shard. All shards share the broker's Redis connections.
 func (b *Broker) Connect(context.Context) driver.Conn { return &shardConn{b} }
 
 // Depth returns zero counts, because Redis stores no messages.

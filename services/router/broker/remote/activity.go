@@ -10,7 +10,8 @@ import (
 // receivingFor is how long after a delivery a queue counts as being consumed.
 const receivingFor = 2 * time.Second
 
-// Activity implements broker.RemoteStore.
+// Activity returns the queue's recent traffic, from which the caller judges whether the broker's
+// message counts are reliable.
 func (s *topology) Activity(queue string) broker.Activity {
 	p := s.queues[queue]
 	if p == nil {
@@ -24,7 +25,7 @@ func (s *topology) Activity(queue string) broker.Activity {
 	}
 }
 
-// ClearTransit implements broker.RemoteStore.
+// ClearTransit stops expecting delayed messages to return to the queue.
 func (s *topology) ClearTransit(queue string) {
 	if p := s.queues[queue]; p != nil {
 		p.inheritedDelays = false
@@ -45,8 +46,8 @@ func (s *topology) LiveCount(queue string) int {
 	return p.live
 }
 
-// InTransit returns the number of messages that may be returning to the queue and are missing from
-// the broker's counts.
+// InTransit returns the number of delayed messages that the broker may be moving back to the queue,
+// and that its counts omit meanwhile.
 func (s *topology) InTransit(queue string) int {
 	if s.queues[queue] == nil {
 		return 0

@@ -39,7 +39,8 @@ func (g *expiringMap[K, V]) remove(k K) {
 	delete(g.previous, k)
 }
 
-// settledCache remembers recently settled messages.
+// settledCache remembers recently settled messages, so that their redeliveries can be recognized.
+// Each copy of a message (a retry writes a new one) has its own entry.
 type settledCache struct {
 	all expiringMap[copyKey, struct{}]
 }
@@ -80,7 +81,7 @@ type dedupEntry struct {
 	receipt     broker.Receipt
 	stored      bool
 	waiters     []any
-	retryable   bool // the result is unknown, so the next duplicate is written, using the ID in unconfirmed
+	retryable   bool // the result is unknown, so the next duplicate is written, with the message ID in the field unconfirmed
 	unconfirmed unconfirmedPublish
 }
 

@@ -14,14 +14,15 @@ import (
 const (
 	// copyRetryDelay is the pause before a failed copy is written again.
 	copyRetryDelay = time.Second
-	// declarationTTL is how long the declaration of a holding queue is trusted.
+	// declarationTTL is how long a holding queue, in which delayed messages wait on the broker, is
+	// assumed to exist after it was declared.
 	declarationTTL = time.Hour
 	// maxHoldingAttempts is the number of failed writes after which another holding queue is used.
 	maxHoldingAttempts = 30
 )
 
-// copier moves a message out of its queue by writing a copy, and acknowledges the original only after
-// the broker has confirmed the copy.
+// copier retries or dead-letters a message by writing a copy of it to the broker. It acknowledges
+// the original only after the broker has confirmed the copy.
 type copier struct {
 	*shardEnv
 
@@ -36,7 +37,7 @@ type pendingCopy struct {
 	original *liveMessage
 	meta     message.Meta
 	out      driver.Outgoing
-	writing  bool // a result is expected
+	writing  bool // the driver has not yet reported the result of the current write
 }
 
 // Retry writes a copy of the entry that the broker delays until meta.Due.
@@ -109,7 +110,9 @@ func largestHeader(m *message.Message) (largest string) {
 	return largest
 }
 
-// Transfer implements broker.RemoteStore.
+// Transfer moves a message to another store by calling persist, and acknowledges the original once
+// persist reports that the message is durable there. It returns false if persist does, or if the
+// entry has already left its queue or is leaving it.
 func (s *copier) Transfer(e *broker.Entry, persist func(persisted func()) bool) bool {
 	v := s.live.byKey[e.Key]
 	if v == nil || v.leaving {
@@ -211,7 +214,8 @@ func (s *copier) finishCopy(c *pendingCopy) {
 	s.settleOriginal(v)
 }
 
-// settleOriginal acknowledges a message that is now stored elsewhere and completes its handover.
+// settleOriginal acknowledges a message that is now stored elsewhere, and notifies the shard that
+// the message has left its queue.
 func (s *copier) settleOriginal(v *liveMessage) {
 	s.live.untrack(v)
 	s.live.retryStates.deleteRetryState(v)
@@ -221,7 +225,8 @@ func (s *copier) settleOriginal(v *liveMessage) {
 	s.shard.HandoverDone(&v.entry)
 }
 
-// trackInTransit records the retry copy of v, unless the copy has already arrived.
+// trackInTransit records that the retry copy of v is expected back in its queue after delay, unless
+// the copy has already arrived.
 func (s *copier) trackInTransit(v *liveMessage, delay time.Duration) {
 	next := v.copyID
 	next.Copy++
@@ -230,7 +235,7 @@ func (s *copier) trackInTransit(v *liveMessage, delay time.Duration) {
 	}
 }
 
-// resumeCopy writes the copy again, unless the original was lost in the meantime.
+// resumeCopy writes the copy again, unless the broker has requeued the original in the meantime.
 func (s *copier) resumeCopy(c *pendingCopy) {
 	if c.original.lost {
 		s.interruptCopy(c)
@@ -253,7 +258,8 @@ func (s *copier) interruptCopy(c *pendingCopy) {
 	s.shard.Lost(&v.entry)
 }
 
-// interruptedCopyTTL is the length of broker outage for which interrupted copies are remembered.
+// interruptedCopyTTL is how long an interrupted copy is remembered while waiting for the redelivery
+// of its original. It is the longest broker outage that this covers.
 const interruptedCopyTTL = 10 * time.Minute
 
 // resumeInterruptedCopy reports whether v is the original of an interrupted copy, and if so writes

@@ -16,7 +16,8 @@ func (f *fixture) wantCopies(session *fakeSession, written, acknowledged int) {
 	}
 }
 
-// forEachCopy runs test with an unconfirmed retry copy and with an unconfirmed dead letter.
+// forEachCopy runs test twice: after d was rewritten to the broker for a retry, and after it was
+// rewritten as a dead letter. In both cases the broker has not yet confirmed the write.
 func forEachCopy(t *testing.T, d driver.Delivery, test func(f *fixture, session *fakeSession)) {
 	t.Helper()
 	t.Parallel()

@@ -1,5 +1,7 @@
-// Package remote implements the stores that run on a driver: it confirms copies before settling their
-// originals, detects duplicate deliveries, and keeps queue metadata in the shard's ledger.
+// Package remote stores a shard's messages on an external broker, through a driver. To retry or
+// dead-letter a message, it writes a copy and acknowledges the original once the broker confirms
+// the copy. It also detects duplicate deliveries and keeps queue metadata in the shard's ledger
+// (append-only log).
 //
 // Broker pairs a driver with the state that its stores share. A store for a broker with queues
 // consists of six parts. Each uses only those listed after it:

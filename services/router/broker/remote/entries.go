@@ -21,7 +21,8 @@ func newEntryTable(env *shardEnv) entryTable {
 	return entryTable{shardEnv: env, byKey: make(map[ledger.Key]*liveMessage)}
 }
 
-// liveMessage is a message that the broker has delivered and that is not yet settled.
+// liveMessage is a message that the broker has delivered and that is not yet settled. Its entry is
+// live until then.
 type liveMessage struct {
 	entry         broker.Entry
 	message       *message.Message
@@ -29,15 +30,15 @@ type liveMessage struct {
 	queue         *queueState
 	copyID        driver.CopyID
 	own           bool
-	hasRetryState bool               // the ledger holds its retry state
+	hasRetryState bool               // the shard's ledger holds its attempt count and last failure
 	retryStateID  protocol.MessageID // the ID under which its retry state is stored
 
 	session  driver.Session
 	tag      string
-	brokerID string     // see Delivery.BrokerID
-	segment  ledger.Key // see broker.Publish.Segment
+	brokerID string     // the broker's ID for the message, if it has one
+	segment  ledger.Key // the result of Segment
 
-	leaving     bool // a copy is being written
+	leaving     bool // the message is being rewritten for a retry, as a dead letter or to another store
 	lost        bool // the broker has requeued it
 	redelivered bool // the broker has delivered it before
 }
@@ -56,7 +57,8 @@ func (s *entryTable) Entry(k ledger.Key) *broker.Entry {
 	return nil
 }
 
-// Segment returns the migration segment in which the message was published.
+// Segment returns the ID of the period between two broker migrations of the queue in which the
+// message was published, or 0.
 func (s *entryTable) Segment(e *broker.Entry) ledger.Key {
 	if v := s.byKey[e.Key]; v != nil {
 		return v.segment

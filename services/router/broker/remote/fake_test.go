@@ -95,7 +95,7 @@ func (f *fixture) finish(i int, err error) {
 	f.advance(0)
 }
 
-// own returns a delivery of a message that the mesh wrote.
+// own returns a delivery of a message that Waybill wrote, as opposed to another program.
 func own(id byte) driver.Delivery {
 	return driver.Delivery{Message: &message.Message{ID: protocol.MessageID{id}}, Meta: message.Meta{Attempt: 1}, Own: true}
 }
@@ -315,7 +315,7 @@ func (q *fakeQueue) DeclareHolding(_ context.Context, delay int64) error {
 type fakeSession struct {
 	closed                 bool
 	acknowledged, requeued int
-	confirm                func(written bool) // of the last acknowledgment
+	confirm                func(written bool) // the callback of the last acknowledgment
 }
 
 func (s *fakeSession) Closed() bool   { return s.closed }

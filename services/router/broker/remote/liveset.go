@@ -13,7 +13,7 @@ type liveSet struct {
 	entryTable
 
 	retryStates *retryStates
-	byCopyID    map[driver.CopyID]*liveMessage // excludes external messages
+	byCopyID    map[driver.CopyID]*liveMessage // excludes external messages, which a program other than Waybill wrote
 	settled     settledCache
 }
 
@@ -60,7 +60,9 @@ func (s *liveSet) isFinishing(v *liveMessage) bool {
 	return v.leaving || v.own && s.shard.HandlerFinished(&v.entry)
 }
 
-// untrackRequeued stops tracking a message that has returned to the broker.
+// untrackRequeued stops tracking a message that has returned to the broker. A message that was
+// rewritten for a retry is recorded as expected back, because the broker's counts may omit it for a
+// while.
 func (s *liveSet) untrackRequeued(v *liveMessage) {
 	s.untrack(v)
 	if v.copyID.Copy > 0 {
@@ -77,7 +79,7 @@ func (s *liveSet) track(v *liveMessage) {
 	}
 }
 
-// hasSeen reports whether a copy is live or was settled recently.
+// hasSeen reports whether this copy of a message is unsettled or was settled recently.
 func (s *liveSet) hasSeen(id driver.CopyID) bool { return s.byCopyID[id] != nil || s.settled.Has(id) }
 
 // untrack removes a message from the live set.
@@ -100,9 +102,9 @@ func (s *liveSet) SettleSync(e *broker.Entry, counter broker.Counter) {
 	s.settle(e, counter, func() { s.shard.Settled(e) })
 }
 
-// settle updates the counters immediately. If the acknowledgment is lost, the redelivery is
-// recognized and acknowledged again. The exception is an external message, whose redelivery looks
-// like a new message.
+// settle acknowledges a delivery and updates the counters without waiting for the broker. If the
+// acknowledgment is lost, the redelivery is recognized and acknowledged again. The exception is a
+// message written by a program other than Waybill, whose redelivery looks like a new message.
 func (s *liveSet) settle(e *broker.Entry, counter broker.Counter, then func()) {
 	v := s.byKey[e.Key]
 	if v == nil || v.leaving {
@@ -152,7 +154,8 @@ func (s *liveSet) Requeue(e *broker.Entry) {
 	v.session.Requeue(v.tag)
 }
 
-// returnTag is the commit tag of a retry state. The entry can be delivered again after the commit.
+// returnTag is notified when the retry state that Return wrote is committed to the ledger. The
+// entry can be delivered again after that commit.
 type returnTag struct {
 	s    *liveSet
 	v    *liveMessage
@@ -178,7 +181,7 @@ func (s *liveSet) Return(e *broker.Entry, meta message.Meta) bool {
 func (r *returnTag) Committed() {
 	v := r.v
 	if r.s.byKey[v.entry.Key] != v {
-		return // the broker redelivers the message
+		return // the entry is no longer tracked, and the broker will redeliver the message
 	}
 	if v.lost { // the broker redelivers the message, and its saved state is loaded then
 		r.s.untrackRequeued(v)

@@ -7,7 +7,7 @@ type metadataWriter struct {
 	callbacks         []commitCallback
 }
 
-// commitCallback is a function to call once the first number entries are committed.
+// commitCallback holds a function to call once the count of committed entries reaches number.
 type commitCallback struct {
 	number uint64
 	f      func()
@@ -30,7 +30,7 @@ func (n *metadataWriter) after(f func()) {
 	n.callbacks = append(n.callbacks, commitCallback{n.staged, f})
 }
 
-// Committed implements broker.CommitNotifier.
+// Committed counts one committed entry and runs the callbacks that were waiting for it.
 func (n *metadataWriter) Committed() {
 	n.committed++
 	for len(n.callbacks) > 0 && n.callbacks[0].number <= n.committed {

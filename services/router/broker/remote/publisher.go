@@ -40,8 +40,8 @@ type pendingPublish struct {
 	err       error // the failures of those checks
 }
 
-// messageOverhead estimates the bytes that a message needs besides its body. It also bounds the number
-// of empty messages.
+// messageOverhead estimates the bytes that a message needs besides its body. Counting it makes the
+// byte limits apply to empty messages too.
 const messageOverhead = 512
 
 // size estimates the bytes of memory that a waiting publish holds.
@@ -146,8 +146,9 @@ func (s *publisher) write(x *pendingPublish) {
 	}
 }
 
-// unblock writes or refuses the publishes whose queues have been checked, in publish order.
-// With filters, the publishes to one topic wait for different queues.
+// unblock writes or rejects the publishes whose queues have been checked, in publish order. Checks
+// can finish out of order, because subscriber filters give the publishes to one topic different
+// destination queues.
 func (s *publisher) unblock(to destination) {
 	for len(s.blocked[to]) > 0 && s.blocked[to][0].unchecked == 0 {
 		x := s.blocked[to][0]

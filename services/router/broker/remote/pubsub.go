@@ -31,7 +31,7 @@ type pubSubStore struct {
 	dedups dedupCache
 	stored uint64
 
-	arriving atomic.Int64 // bytes
+	arriving atomic.Int64 // size in bytes of the received messages that are waiting for the shard's goroutine
 }
 
 func newPubSubStore(env *shardEnv) *pubSubStore {
@@ -288,7 +288,9 @@ func (s *pubSubStore) Retry(*broker.Entry, message.Meta) bool { return false }
 // DeadLetter returns false, because the broker has no dead-letter queues.
 func (s *pubSubStore) DeadLetter(*broker.Entry, message.Meta) bool { return false }
 
-// Transfer implements broker.RemoteStore.
+// Transfer moves a message to another store by calling persist, and removes it from memory once
+// persist reports that it is durable there. It returns false if persist does, or if the entry is
+// gone.
 func (s *pubSubStore) Transfer(e *broker.Entry, persist func(persisted func()) bool) bool {
 	v := s.byKey[e.Key]
 	return v != nil && persist(func() {

@@ -69,11 +69,12 @@ type sink struct {
 	p *queueState
 }
 
-// Arrived implements driver.Sink.
+// Arrived processes a batch of deliveries on the shard's goroutine. It requeues them if the queue
+// is paused.
 func (k sink) Arrived(session driver.Session, batch []driver.Delivery) {
 	k.s.post(func() {
 		if session.Closed() {
-			return // the broker redelivers them
+			return // the broker will redeliver these messages
 		}
 		k.p.arrivals += len(batch)
 		k.p.lastArrival = time.Now()
@@ -87,11 +88,12 @@ func (k sink) Arrived(session driver.Session, batch []driver.Delivery) {
 	})
 }
 
-// Lost implements driver.Sink.
+// Lost records, on the shard's goroutine, that the broker has requeued the session's unsettled
+// deliveries.
 func (k sink) Lost(session driver.Session) { k.s.post(func() { k.s.live.onSessionLost(session) }) }
 
-// arrive processes one delivery. A message that is already live or was recently settled is a
-// duplicate: either its copy was written twice or its acknowledgment was lost.
+// arrive processes one delivery. A message that is already being tracked or was recently settled is
+// a duplicate: either it was written to the broker twice or its acknowledgment was lost.
 func (s *receiver) arrive(p *queueState, session driver.Session, d *driver.Delivery) {
 	m, meta := d.Message, d.Meta
 	meta.Queue = p.queue
@@ -101,7 +103,7 @@ func (s *receiver) arrive(p *queueState, session driver.Session, d *driver.Deliv
 		return
 	}
 	s.owner.inTransit.remove(v.copyID)
-	if v.retryStateID = cmp.Or(d.Fingerprint, m.ID); v.retryStateID == m.ID || d.Redelivered { // otherwise any saved state belongs to an identical message
+	if v.retryStateID = cmp.Or(d.Fingerprint, m.ID); v.retryStateID == m.ID || d.Redelivered { // identical messages share a fingerprint, so on a first delivery any saved state is another message's
 		s.live.retryStates.loadRetryState(v)
 	}
 	v.entry = broker.Entry{

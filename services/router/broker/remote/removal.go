@@ -52,7 +52,8 @@ func (s *topology) tryRemoval(r *removal) {
 	})
 }
 
-// do waits for the consumer first, because it would return messages to the queue or declare it again.
+// do deletes the queue from the broker. It first waits for the consumer to stop, because a running
+// consumer would return messages to the queue or declare it again.
 func (r *removal) do(ctx context.Context) error {
 	if r.consumer != nil {
 		r.consumer.Wait()

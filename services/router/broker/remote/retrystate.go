@@ -27,9 +27,10 @@ func newRetryStates(env *shardEnv) *retryStates {
 	return s
 }
 
-// retryState is the ledger metadata of a message that stays in its queue without being rewritten,
-// because the queue is FIFO or the delivery did not finish. It prevents a broker or router restart
-// from resetting the message to its first attempt.
+// retryState is the attempt count and last failure of a message, persisted in the shard's ledger
+// (append-only log). It is used when a message stays in its queue instead of being rewritten with
+// new headers, because the queue is FIFO or the delivery did not finish. It prevents a broker or
+// router restart from resetting the message to its first attempt.
 type retryState struct {
 	Generation   uint32 `json:"generation,omitempty"`
 	Attempt      uint32 `json:"attempt"`
@@ -84,7 +85,8 @@ func (s *retryStates) MarkReleased(all []driver.StoredMessage, actor string, don
 	}
 }
 
-// releaseTag is the commit tag of the last record that MarkReleased writes.
+// releaseTag is the callback attached to the last record that MarkReleased writes. It runs when
+// that record is committed.
 type releaseTag func(err error)
 
 // Committed reports that all release records are committed.

@@ -15,8 +15,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driverutil"
 )
 
-// Broker implements broker.Remote for a driver. It holds the state that the stores of all shards
-// share.
+// Broker wraps a driver as a broker.Remote, which creates one message store per shard. It holds the
+// state that the stores of all shards share.
 type Broker struct {
 	driver.Driver
 
@@ -124,8 +124,8 @@ func (s *shardEnv) after(d time.Duration, f func()) {
 	})
 }
 
-// queueStore implements broker.RemoteStore for a broker with queues. Each method belongs to one of
-// its parts.
+// queueStore is the broker.RemoteStore for a broker with queues. Except for Close, its methods come
+// from its embedded parts.
 type queueStore struct {
 	*receiver
 	*copier

@@ -28,7 +28,7 @@ type topology struct {
 
 // queueState is a shard's state for one queue on the broker.
 type queueState struct {
-	queue       string // ledger name
+	queue       string // broker-independent name
 	handle      driver.Queue
 	ledgerQueue ledger.Queue // the value that the queue's entries point to
 	topic       string       // the topic it is bound to
@@ -152,7 +152,7 @@ func (s *topology) saveQueueRecord(p *queueState, n queueRecord) {
 func (p *queueState) delays() []int64 { return slices.Sorted(maps.Keys(p.holding)) }
 
 // recordDelay records that a queue uses a retry delay and calls f after the commit. The next shard
-// owner needs the delay to find the holding queue.
+// owner needs the delay to find the auxiliary broker queue that holds the messages with that delay.
 func (s *topology) recordDelay(p *queueState, ms int64, f func()) {
 	if _, known := p.holding[ms]; !known {
 		p.holding[ms] = struct{}{}
@@ -161,7 +161,8 @@ func (s *topology) recordDelay(p *queueState, ms int64, f func()) {
 	s.metadata.after(f)
 }
 
-// Queues implements broker.RemoteStore.
+// Queues iterates over the queues that the shard has used and not deleted, each with its retry
+// delays in milliseconds.
 func (s *topology) Queues() iter.Seq2[string, []int64] {
 	return func(yield func(string, []int64) bool) {
 		for queue, p := range s.queues {
@@ -176,7 +177,7 @@ func (s *topology) Queues() iter.Seq2[string, []int64] {
 func (s *topology) HasQueue(queue string) bool { return s.queues[queue] != nil }
 
 // isReady reports whether the queue can receive messages. Its metadata must be committed first, or
-// the next shard owner might not find them.
+// the next shard owner might not find the queue and its messages.
 func (p *queueState) isReady(epoch uint64) bool {
 	return p.declared && p.persisted && p.verification.isCurrent(epoch)
 }
@@ -215,8 +216,9 @@ func (s *topology) proceed(p *queueState) {
 	})
 }
 
-// resolveSpec returns the queue's specification, based on the current consumer demand or, without
-// consumers, the last one. On brokers with immutable queues, it returns the original specification.
+// resolveSpec updates and returns the queue's specification. It follows what the current consumers
+// request, and keeps the last specification while there are none. On brokers with immutable queues,
+// it returns the original specification.
 func (s *topology) resolveSpec(p *queueState) driver.QueueSpec {
 	if s.owner.info.ImmutableQueues && p.spec.Known {
 		return p.spec

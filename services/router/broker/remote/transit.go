@@ -7,9 +7,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/driver"
 )
 
-// inTransitRetries tracks the retry copies that have not yet returned to their queues, as far as
-// the current shard owner knows. It is needed for brokers that do not count a message while moving
-// it from a holding queue back to its main queue.
+// inTransitRetries tracks the copies of failed messages that the broker is delaying for a retry and
+// has not yet returned to their queues, as far as the current shard owner knows. It is needed for
+// brokers that delay a message in a separate queue and do not count it while moving it back.
 type inTransitRetries struct {
 	maxTransit time.Duration
 	mu         sync.Mutex
@@ -31,8 +31,8 @@ type queueTransit struct {
 	until  time.Time                   // the latest time by which all copies are expected back
 }
 
-// maxInTransit limits the copies tracked per queue. With more than this, the broker's own counts
-// include some of them.
+// maxInTransit limits the copies tracked per queue. The rest need not be tracked, because with that
+// many copies the broker's own counts include some of them.
 const maxInTransit = 1 << 16
 
 // add records a copy that returns after delay.

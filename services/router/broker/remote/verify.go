@@ -20,7 +20,7 @@ const (
 // A queue that receives publishes is verified in the background. An idle queue causes no
 // requests: its verification expires, and its next publish waits for a new one.
 type verification struct {
-	epoch     uint64 // Conn.Epoch when the last successful check started
+	epoch     uint64 // the connection's epoch (see driver.Conn) when the last successful check started
 	valid     bool
 	used      bool // a publish has relied on the last check
 	scheduled bool // the expiry timer is running

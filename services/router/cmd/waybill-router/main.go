@@ -18,7 +18,7 @@ var version = "dev" // set by the build
 type flags struct {
 	daemon.Flags
 	daemon.LedgerFlags
-	Durability string           `default:"auto" enum:"auto,fsync" help:"Set to fsync to declare that an external NATS runs with sync_interval always, which it does not report. Replicas and the sync mode of waybill nats are detected."`
+	Durability string           `default:"auto" enum:"auto,fsync" help:"Set to fsync if an external NATS server runs with 'sync_interval: always', which clients cannot detect. With auto, the router detects replication and the sync mode of a server started by 'waybill nats'."`
 	MaxPayload int              `default:"1048576" help:"Maximum payload size in bytes. It is reduced if NATS has a lower limit." placeholder:"BYTES"`
 	Limit      limits           `embed:"" prefix:"limit-"`
 	Version    kong.VersionFlag `help:"Print the version."`

@@ -70,7 +70,7 @@ func (r *fakeRemote) ApplyDelayedOp(_ context.Context, queue string, _ []int64, 
 	return int64(len(r.delayed[queue])), r.opErr
 }
 
-// adminOp holds the arguments with which an operation was ended.
+// adminOp records the arguments of one call of the function that BeginAdminOp returns.
 type adminOp struct {
 	counter   ledger.Counter
 	n         int64
@@ -122,8 +122,8 @@ func (s *fakeShard) CheckDrained(_ context.Context, info *protocol.BrokerInfo) e
 	return s.err
 }
 
-// fixture has a shard with the queues a and b on the draining broker up, and the queue c on the
-// unreachable broker down.
+// fixture has a shard with the queues a and b on the draining broker named "up", and the queue c on
+// the unreachable broker named "down".
 type fixture struct {
 	*Messages
 	*Reports

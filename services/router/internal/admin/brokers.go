@@ -12,7 +12,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 )
 
-// ListBrokers handles SubjectBrokers for the shards that this router owns.
+// ListBrokers returns the state of each broker and, if q.Count is set, its message counts. It
+// covers only the shards that this router owns.
 func (r *Reports) ListBrokers(ctx context.Context, q protocol.BrokersRequest) (protocol.BrokersPage, error) {
 	p := r.Pool.Current()
 	page := protocol.BrokersPage{Instance: r.Instance, Revision: p.Revision, Total: r.ShardCount(), Brokers: []protocol.BrokerInfo{}}
@@ -87,7 +88,8 @@ func addDepth(info *protocol.BrokerInfo, depth driver.Depth, live int64) {
 	info.InFlight += live
 }
 
-// checkDrained adds to info the queues whose counters disagree that the broker is empty.
+// checkDrained adds to info the queues whose message counters indicate that the broker still holds
+// messages, although it reports none.
 func (r *Reports) checkDrained(ctx context.Context, info *protocol.BrokerInfo) {
 	for _, shard := range r.Shards() {
 		if shard.CheckDrained(ctx, info) != nil {

@@ -107,7 +107,8 @@ func applyDelayedOp(ctx context.Context, rq *brokerpool.Queue, op driver.AdminOp
 	return 0, protocol.Errorf(protocol.CodeUnsupported, "broker %s cannot release or cancel delayed messages (%s, %d messages): wait until they are due, or close the execution to discard them", rq.Name(), rq.QueueName, depth.Delayed)
 }
 
-// History finds a message on the remote brokers and among the entries received from them.
+// History returns the recorded events of a message. It searches the remote brokers and the
+// unsettled messages that the shard has received from them.
 func (a *Messages) History(ctx context.Context, q protocol.HistoryRequest) (protocol.BrokerHistory, error) {
 	reply := protocol.BrokerHistory{Histories: []protocol.History{}}
 	id, err := parseMessageID(q.MessageID)

@@ -27,8 +27,9 @@ type MessageShard interface {
 	LiveHistories(ctx context.Context, id protocol.MessageID) ([]*ledger.EntryHistory, error)
 	// MarkReleased durably records that delayed messages on a broker are due now.
 	MarkReleased(ctx context.Context, brokerID, actor string, all []driver.StoredMessage) error
-	// BeginAdminOp suspends the reconciliation of a queue until end is called. end adds n to counter.
-	// uncertain means that the broker may have removed further messages.
+	// BeginAdminOp stops comparing a queue's counters with its stored messages until end is called,
+	// because an operator is changing the queue. end adds n to counter. uncertain means that the
+	// broker may have removed more than n messages.
 	BeginAdminOp(queue string) (end func(counter ledger.Counter, n int64, uncertain bool))
 }
 
@@ -36,7 +37,7 @@ type MessageShard interface {
 // brokers. All fields are required.
 type Messages struct {
 	Shard MessageShard
-	// Placement returns the router's current placement.
+	// Placement returns the router's current mapping of queues to brokers.
 	Placement func() *brokerpool.Placement
 	// MaxPayload returns the maximum size of a NATS message in bytes.
 	MaxPayload func() int64

@@ -20,7 +20,8 @@ import (
 // defaultQueueListLimit is the page size for a request without a limit.
 const defaultQueueListLimit = 1000
 
-// ListQueues handles SubjectQueues for the shards that this router owns.
+// ListQueues returns a page of the queues in this router's shards, with their message counts. If a
+// consumed queue appears empty, it queries again; see emptyQueueAttempts.
 func (r *Reports) ListQueues(ctx context.Context, q protocol.QueuesRequest) (protocol.QueuesPage, error) {
 	page, err := r.collectQueues(ctx, q)
 	for attempts := 1; err == nil && attempts < emptyQueueAttempts && r.Pool.HasBrokers() && slices.ContainsFunc(page.Queues, appearsEmpty); attempts++ {

@@ -20,7 +20,7 @@ const (
 	// depthRefreshPauseFactor is the minimum ratio of the pause between refreshes to the duration
 	// of a refresh. It limits the load on brokers with many queues.
 	depthRefreshPauseFactor = 10
-	checkPauseFactor        = 2 // the same for checks of unresolved queues
+	checkPauseFactor        = 2 // the same ratio for the pause between rounds of RunChecks
 )
 
 // ReportShard is a shard's contribution to the reports. Its methods return publish.ErrShardMoving if
@@ -33,13 +33,17 @@ type ReportShard interface {
 	Totals(ctx context.Context) (report.Totals, error)
 	// DepthTargets returns the queues whose depths must be cached.
 	DepthTargets(ctx context.Context) ([]brokerpool.DepthTarget, error)
-	// PendingOps returns the number of unconfirmed publishes and pending unbinds on a broker.
+	// PendingOps returns the number of unconfirmed publishes to a broker, plus the queues that
+	// still have to be unbound from their topics on it.
 	PendingOps(ctx context.Context, brokerID string) (int64, error)
-	// CheckNames returns an error if p moves a queue to a broker that cannot represent its name.
+	// CheckNames returns an error if the queue-to-broker mapping p moves a queue to a broker that
+	// cannot represent its name.
 	CheckNames(ctx context.Context, p *brokerpool.Placement) error
-	// CheckDrained adds to info the queues whose counters disagree that the broker is empty.
+	// CheckDrained adds to info the queues whose message counters indicate that the broker still
+	// holds messages, although it reports none.
 	CheckDrained(ctx context.Context, info *protocol.BrokerInfo) error
-	// CheckUnresolved samples the queues with a pending shortfall or uncertain counters.
+	// CheckUnresolved compares counters with broker depths again for the queues that appeared to be
+	// missing messages or whose counters are uncertain.
 	CheckUnresolved(ctx context.Context) error
 }
 
@@ -82,13 +86,13 @@ func collect[R any](r *Reports, f func(shard ReportShard) (R, error)) ([]R, erro
 	return all, nil
 }
 
-// ShardInfo handles SubjectShardInfo.
+// ShardInfo returns the number of router shards and this router's current time.
 func (r *Reports) ShardInfo(context.Context, protocol.Empty) (protocol.ShardInfo, error) {
 	return protocol.ShardInfo{Shards: r.ShardCount(), TimeMs: time.Now().UnixMilli()}, nil
 }
 
-// Prepare handles SubjectPrepare. It connects to the brokers of a proposed placement and validates
-// it, without activating it.
+// Prepare connects to the brokers of a proposed placement (mapping of queues to brokers) and
+// validates the placement without activating it.
 func (r *Reports) Prepare(ctx context.Context, p protocol.Placement) (protocol.PrepareReply, error) {
 	duplicates, err := r.Pool.Prepare(ctx, p, func(ctx context.Context, built *brokerpool.Placement) error {
 		_, err := collect(r, func(shard ReportShard) (struct{}, error) { return struct{}{}, shard.CheckNames(ctx, built) })
@@ -111,8 +115,9 @@ func (r *Reports) RunDepthRefresh(ctx context.Context) {
 	})
 }
 
-// RunChecks samples queues with a pending shortfall or uncertain counters until ctx ends, so that
-// they reach a conclusion without an operator's request.
+// RunChecks periodically rechecks the remote queues that appeared to be missing messages or whose
+// counters are uncertain, so that a loss is confirmed or ruled out without an operator's request.
+// It returns when ctx ends.
 func (r *Reports) RunChecks(ctx context.Context) {
 	repeat(ctx, checkPauseFactor, func() {
 		if !r.Pool.HasBrokers() {

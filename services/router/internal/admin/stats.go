@@ -11,7 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/report"
 )
 
-// Stats handles SubjectStats.
+// Stats returns the router's counters and gauges, summed over the shards that it owns.
 func (r *Reports) Stats(ctx context.Context, _ protocol.Empty) (protocol.Stats, error) {
 	found, err := collect(r, func(shard ReportShard) (report.Totals, error) { return shard.Totals(ctx) })
 	if err != nil {

@@ -18,14 +18,14 @@ type Broker struct {
 	broker.Remote
 	ID                  string
 	Adapter             protocol.Adapter
-	displayName         string // for messages
-	address             string // for messages
+	displayName         string // used in error messages
+	address             string // used in error messages
 	DeadLetterLocations LocationCache
 	breaker             circuitBreaker
 
 	AttachedShards   atomic.Int64 // shards that have a store on this broker
 	unavailableSince atomic.Int64 // Unix nanoseconds; 0 while available
-	lastRequested    time.Time    // when a placement last needed this connection
+	lastRequested    time.Time    // when a current or proposed configuration last needed this connection
 }
 
 // Name returns the ID that identifies the broker in ledger metadata.

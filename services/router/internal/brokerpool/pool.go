@@ -1,5 +1,5 @@
-// Package brokerpool connects to the configured remote brokers and resolves which of them stores a
-// queue.
+// Package brokerpool connects to the configured remote brokers and maintains the placement: the
+// mapping that determines which broker stores each queue.
 package brokerpool
 
 import (
@@ -36,8 +36,8 @@ type Options struct {
 	Log  *slog.Logger
 	// NewBroker creates a broker that is not connected yet.
 	NewBroker func(b protocol.PlacedBroker, log *slog.Logger) (broker.Remote, error)
-	// WantedRevision returns the placement revision that the registry has announced. Only SyncSoon
-	// and Run use it.
+	// WantedRevision returns the latest revision of the placement (the mapping of queues to
+	// brokers) that the registry has announced. Only SyncSoon and Run use it.
 	WantedRevision func() uint64
 	// OnChange is called with each placement that becomes current, in order.
 	OnChange func(p *Placement)
@@ -287,7 +287,7 @@ func (pl *Pool) reconcilePlacement(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, brokerConnectTimeout)
 	defer cancel()
 	if err := pl.Sync(ctx, pl.opts.WantedRevision()); err != nil {
-		pl.opts.Log.Warn("failed to apply broker placement; retrying", "error", err)
+		pl.opts.Log.Warn("failed to apply the mapping of queues to brokers; retrying", "error", err)
 		return false
 	}
 	pl.connectPendingBrokers(ctx)

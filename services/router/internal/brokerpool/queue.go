@@ -19,7 +19,7 @@ type Queue struct {
 	QueueName string
 	Delays    []int64
 	Live      int64 // received by the shard and not settled
-	InTransit int64 // messages that may be moving to the queue within the broker
+	InTransit int64 // delayed messages that the broker may be moving back into the queue
 	// ExecutionClosed is set if the queue's execution is closed, which forbids redrives.
 	ExecutionClosed bool
 	// Consumed is set if the shard is consuming from the queue.

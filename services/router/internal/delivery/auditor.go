@@ -27,8 +27,9 @@ const (
 	overdueReportMargin = int64(protocol.LoadInterval)
 )
 
-// Auditor requests in-flight reports from workers and applies them. It detects a delivery or
-// outcome that was lost with a connection before the delivery times out.
+// Auditor asks workers which deliveries they are running or have completed (an in-flight report)
+// and applies the replies. This detects a delivery or outcome that was lost with a connection,
+// without waiting for the delivery to time out.
 type Auditor struct {
 	ShardName string
 	Clock     *clock.Tick
@@ -39,7 +40,8 @@ type Auditor struct {
 	Consumers *queue.Consumers
 	Tracker   *Tracker
 	Outcomes  *Outcomes
-	// Request sends body as JSON without waiting. The reply is identified by detail.
+	// Request sends body as JSON without waiting for the reply. detail is passed back with the
+	// reply to identify the request.
 	Request func(subject, detail string, body any) error
 	// WorkerByID returns a registered worker, or nil.
 	WorkerByID func(id string) *workers.Worker
@@ -70,7 +72,8 @@ func (au *Auditor) pollOldDeliveries() {
 	}
 }
 
-// pollOverdue requests in-flight reports from the workers with overdue deliveries.
+// pollOverdue requests in-flight reports from the workers with overdue deliveries: FIFO deliveries
+// that have timed out but may still be running.
 func (au *Auditor) pollOverdue() {
 	if len(au.Tracker.overdue) == 0 || au.Clock.Now < au.Tracker.nextOverduePoll {
 		return
@@ -85,7 +88,7 @@ func (au *Auditor) pollOverdue() {
 	}
 }
 
-// NextDeadline returns when tick must run next.
+// NextDeadline returns when Tick must run next.
 func (au *Auditor) NextDeadline() int64 {
 	next := clock.Never
 	if au.Tracker.InFlightCount() > 0 {
@@ -147,8 +150,8 @@ func (au *Auditor) awaitsOutcome(t token.Token) bool {
 	return !inFlight || d.stage == stageRunning || d.stage == stageOverdue
 }
 
-// resumeDelivery records that w is running a delivery from a previous owner. Its timeout restarts,
-// because the original start time is unknown.
+// resumeDelivery records that w is running a delivery that the shard's previous owner sent. Its
+// timeout restarts, because the original start time is unknown.
 func (au *Auditor) resumeDelivery(w *workers.Worker, t token.Token) {
 	e := au.Stores.Entry(t.Key)
 	if e == nil || e.Decided || t != au.Tracker.tokenOf(e) {

@@ -12,8 +12,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
-// Delivery is one attempt, from dispatch until its result is committed. During that time it is
-// attached to its entry; see DeliveryOf.
+// Delivery is one attempt to have a worker handle a message, from dispatch until its result is
+// committed. During that time it is attached to its entry (the shard's record of the message); see
+// DeliveryOf.
 type Delivery struct {
 	Entry    *broker.Entry
 	Queue    *queue.Queue
@@ -21,7 +22,7 @@ type Delivery struct {
 
 	stage     Stage
 	Started   int64
-	frame     uint64 // number of the frame it was sent in; 0 if unframed
+	frame     uint64 // number of the batch it was sent in; 0 if it was sent alone
 	deadlines *deadlineList
 	prev      *Delivery // links in deadlines
 	next      *Delivery
@@ -175,7 +176,7 @@ type deadlineList struct {
 	size        int
 }
 
-// add appends d. Its timeout runs from d.started.
+// add appends d. Its timeout runs from d.Started.
 func (list *deadlineList) add(d *Delivery) {
 	d.deadlines, d.prev, d.next = list, list.last, nil
 	if list.last != nil {

@@ -261,7 +261,8 @@ func TestRevalidator_ConfirmsOnlyTheAssignedWorker(t *testing.T) {
 	shardtest.Equal(t, "entry that is not in flight", rv.assignmentOf(f.worker, f.tokenOf(waiting)), assignmentUndecided)
 }
 
-// A redrive resets the attempt, so only the generation distinguishes the two tokens.
+// A redrive resets the attempt number, so only the generation (the redrive count) distinguishes the
+// old delivery's token from the new one's.
 func TestOutcomes_EarlierGenerationIsSuperseded(t *testing.T) {
 	f := newFixture(t, protocol.Subscription{})
 	e := f.Enqueue("q", 0, "m")

@@ -12,8 +12,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/token"
 )
 
-// maxFrameBytes limits a frame with several deliveries, because a worker retains the whole frame
-// while it references any body in it.
+// maxFrameBytes limits the size of a frame (a batch of deliveries in one NATS message), because a
+// worker keeps the whole frame in memory while it references any body in it. A single delivery may
+// exceed the limit.
 const maxFrameBytes = 32 << 10
 
 // frameBatcher collects the deliveries of one dispatch round into frames, one or a few per worker.

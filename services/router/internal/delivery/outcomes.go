@@ -37,7 +37,8 @@ type Outcomes struct {
 	UpdateDemand func(q *queue.Queue)
 }
 
-// Handle applies a worker's reply to a delivery or frame, or the "no responders" reply of NATS.
+// Handle applies a worker's reply to a delivery or to a frame (a batch of deliveries in one NATS
+// message), or the "no responders" reply of NATS.
 func (oc *Outcomes) Handle(m *nats.Msg) {
 	last := m.Subject[len(oc.OutcomePrefix):]
 	if last == protocol.OutcomeFrame {
@@ -69,7 +70,8 @@ func (oc *Outcomes) applyFrame(b []byte) {
 }
 
 // applyResult applies a result to the delivery that t identifies. Only the first outcome of the
-// current attempt has an effect. Later outcomes and those of earlier attempts are superseded.
+// current attempt has an effect. Later outcomes and those of earlier attempts are ignored and
+// counted as superseded.
 func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
 	e := oc.Stores.Entry(t.Key)
 	if e == nil || e.Decided || e.Generation != t.Generation || e.Attempt != t.Attempt {
@@ -145,8 +147,9 @@ func (oc *Outcomes) finishUnacknowledged(d *Delivery, result deliveryResult) {
 		q, deregistered := d.Queue, d.Consumer.Removed
 		oc.Tracker.requeue(d)
 		if deregistered && q.InFlight == 0 {
-			// The deregistration overtook this outcome. Without consumers, remote messages return
-			// to their broker.
+			// The worker's deregistration arrived before this outcome. If the queue has no
+			// consumers left, updating the demand returns its prefetched messages to their remote
+			// broker.
 			oc.UpdateDemand(q)
 		}
 		return

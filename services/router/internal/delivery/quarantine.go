@@ -10,9 +10,10 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
-// Quarantine delivers a shard's suspects one at a time per worker, so that a crash is not charged
-// to the same set of messages until all are dead-lettered. Other messages pass a deferred suspect,
-// except those of its FIFO group.
+// Quarantine isolates suspects: messages during whose deliveries several workers were lost, and
+// which may be crashing them. Each worker receives one suspect at a time. Otherwise one poison
+// message could get all the messages delivered with it dead-lettered. Other messages may overtake a
+// waiting suspect, except those of its FIFO group.
 type Quarantine struct {
 	Clock *clock.Tick
 	Log   *slog.Logger
@@ -39,7 +40,8 @@ func (qt *Quarantine) admit(e *broker.Entry, c *queue.Consumer) bool {
 	return false
 }
 
-// track reserves w's slot on every router while the suspect e is in flight to w.
+// track records that the suspect e is in flight to w, and notifies the other routers so that they
+// send w no other suspect.
 func (qt *Quarantine) track(e *broker.Entry, w *workers.Worker) {
 	if qt.inFlight == nil {
 		qt.inFlight = make(map[*broker.Entry]*workers.Worker)
@@ -47,11 +49,12 @@ func (qt *Quarantine) track(e *broker.Entry, w *workers.Worker) {
 	qt.inFlight[e] = w
 	w.Suspect.Renew(qt.Clock.Now)
 	if err := qt.Send(workers.SubjectSuspect, []byte(w.ID+" "+qt.Instance)); err != nil {
-		qt.Log.Debug("failed to announce a suspect delivery", "worker", w.ID, "error", err)
+		qt.Log.Debug("failed to announce delivery of a message suspected of crashing workers", "worker", w.ID, "error", err)
 	}
 }
 
-// Tick releases or renews reservations and retries one deferred suspect per queue.
+// Tick releases the workers whose suspect deliveries have ended, renews the reservations of the
+// others, and retries one deferred suspect per queue.
 func (qt *Quarantine) Tick() {
 	for e, w := range qt.inFlight {
 		if d, ok := DeliveryOf(e); !ok || d.stage != stageRunning && d.stage != stageOverdue {
@@ -76,7 +79,7 @@ func (qt *Quarantine) scheduleRetry(now int64) {
 	qt.retryAt = now + workers.SuspectPoll/2 + rand.Int64N(workers.SuspectPoll) //nolint:gosec // jitter
 }
 
-// NextDeadline returns the time at which tick is due.
+// NextDeadline returns when Tick must run next.
 func (qt *Quarantine) NextDeadline() int64 {
 	switch {
 	case qt.Queues.HasSuspects():

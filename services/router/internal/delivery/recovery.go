@@ -13,10 +13,11 @@ import (
 
 const inFlightRetryInterval = 500 * time.Millisecond
 
-// Recovery prevents duplicate deliveries after a failover. Dispatches are not persisted, so a new
-// owner does not know which messages are in flight. It requests an in-flight report from each
-// worker and holds back the replayed entries until the reports arrive. Newly published messages are
-// not held back. A handler that is running during a restart therefore runs only once.
+// Recovery prevents duplicate deliveries after a failover. Dispatches are not persisted, so a
+// shard's new owner does not know which messages are in flight. It asks each worker for a report of
+// its running deliveries and holds back the messages replayed from the log until the reports
+// arrive. Newly published messages are not held back. A handler that is running during a restart
+// therefore runs only once.
 type Recovery struct {
 	Clock   *clock.Tick
 	Queues  *queue.Table
@@ -86,14 +87,15 @@ func (rec *Recovery) pollWorkers(q *queue.Queue) bool {
 	return all
 }
 
-// HandleReport applies the in-flight report that worker id sent for a request made at requested.
+// HandleReport applies the in-flight report m from the worker with the given id. requested is the
+// clock time at which the report was requested.
 func (rec *Recovery) HandleReport(id string, requested int64, m *nats.Msg) {
 	if w := rec.Auditor.applyReport(id, requested, m); w != nil && rec.active {
 		rec.reported[w] = true
 	}
 }
 
-// NextDeadline returns when tick must run next.
+// NextDeadline returns when Tick must run next.
 func (rec *Recovery) NextDeadline() int64 {
 	if !rec.active {
 		return clock.Never

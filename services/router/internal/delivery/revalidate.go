@@ -20,7 +20,8 @@ type Revalidator struct {
 	HoldsLease func() bool
 	// WorkerByID returns a registered worker, or nil.
 	WorkerByID func(id string) *workers.Worker
-	// BuiltinDurability returns the durability of a commit to the ledger.
+	// BuiltinDurability returns the durability level of messages on the builtin broker, such as
+	// protocol.DurabilityMemory.
 	BuiltinDurability func(queueName string) string
 }
 

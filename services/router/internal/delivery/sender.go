@@ -22,7 +22,7 @@ const (
 	stallLogInterval   = time.Minute            // minimum time between log lines about failed sends
 )
 
-// Sender sends deliveries to workers, singly or in frames.
+// Sender sends deliveries to workers, singly or in frames (batches in one NATS message).
 type Sender struct {
 	ShardName string
 	Clock     *clock.Tick
@@ -51,7 +51,8 @@ func (sn *Sender) Open() {
 	sn.epoch, sn.buffer.header = strconv.FormatUint(sn.Ledger.Epoch(), 10), make(nats.Header, 16)
 }
 
-// Deliver sends e to c's worker, unless the quarantine defers it.
+// Deliver sends e to c's worker. If e is suspected of crashing workers, the quarantine may defer it
+// instead.
 func (sn *Sender) Deliver(e *broker.Entry, c *queue.Consumer, m *broker.Message) {
 	if queue.IsSuspect(e) && !sn.Quarantine.admit(e, c) {
 		return
@@ -92,7 +93,7 @@ func (sn *Sender) sendUnframed(d *Delivery, m *broker.Message) {
 	o.msg = nats.Msg{Subject: c.Deliver, Reply: string(o.reply), Header: o.header, Data: m.Body}
 	err := sn.SendMsg(&o.msg)
 	if err == nil {
-		return // counted when it ends, because it may have no responder
+		return // the delivery is counted only when it ends, because it may reach no worker
 	}
 	if errors.Is(err, nats.ErrMaxPayload) || errors.Is(err, nats.ErrBadHeaderMsg) {
 		sn.rejectUnsendable(d, err)
@@ -146,8 +147,8 @@ func (sn *Sender) startSpan(d *Delivery, m *broker.Message) string {
 	return d.span.SpanContext().SpanID().String()
 }
 
-// isUnsampled reports whether m was not sampled at publish time although it has no traceparent that
-// records the decision.
+// isUnsampled reports whether tracing is enabled and m has no traceparent header, which means that
+// m was not sampled when it was published.
 func (sn *Sender) isUnsampled(m *broker.Message) bool {
 	return sn.Tracer != nil && len(m.Headers[protocol.HeaderTraceparent]) == 0
 }

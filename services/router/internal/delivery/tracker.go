@@ -96,9 +96,9 @@ func (tr *Tracker) tokenOf(e *broker.Entry) token.Token {
 	return token.Token{Key: e.Key, Generation: e.Generation, Attempt: e.Attempt, Redelivery: tr.redeliveryOf(e)}
 }
 
-// redeliveryOf returns e's redelivery count. Cancellations are counted only in memory, so after a
-// restart a worker may receive a token that it has already canceled. It then cancels the delivery
-// again.
+// redeliveryOf returns how often e was redelivered without consuming an attempt. The count is part
+// of the delivery token. Cancellations are counted only in memory, so after a restart a worker may
+// receive a token that it has already canceled. The worker then cancels the delivery again.
 func (tr *Tracker) redeliveryOf(e *broker.Entry) uint16 {
 	turn := uint16(e.WorkerLost + e.Incomplete) // both are limited to protocol.MaxRedeliveries
 	if len(tr.requeueCounts) > 0 {
@@ -173,7 +173,7 @@ func (tr *Tracker) SettleFiltered(e *broker.Entry, q *queue.Queue) {
 }
 
 // Discard discards e and reports whether it did. It skips an entry that is already being settled,
-// decided or handed over.
+// is awaiting a retry decision, or is moving to the retry or DLQ service.
 func (tr *Tracker) Discard(e *broker.Entry) (discarded bool) {
 	if e.Decided || queue.StateOf(e) == queue.StateSettled {
 		return false
@@ -211,7 +211,7 @@ func (tr *Tracker) Drop(e *broker.Entry) {
 		q := d.Queue
 		tr.Free(e)
 		q.MarkFinished(e)
-	default: // ApplyDecision will find that the entry is gone
+	default: // failure.Actions.Apply will find that the entry is gone
 	}
 }
 
@@ -257,7 +257,8 @@ func (tr *Tracker) running() iter.Seq[*Delivery] {
 	}
 }
 
-// Deliveries returns the running and overdue deliveries.
+// Deliveries returns the running deliveries and the timed-out FIFO deliveries that may still be
+// running.
 func (tr *Tracker) Deliveries() []*Delivery {
 	return append(slices.Collect(tr.running()), tr.overdue...)
 }

@@ -22,7 +22,8 @@ type Actions struct {
 	IsPurged func(queueName string) bool
 }
 
-// Apply stages the retry service's decision for a delivery.
+// Apply carries out the retry service's decision for a failed delivery. The resulting write to the
+// message's store completes asynchronously.
 func (ac *Actions) Apply(d *delivery.Delivery, v protocol.Decision) {
 	e, q, outcome := d.Entry, d.Queue, d.Outcome
 	q.Deciding--
@@ -92,8 +93,8 @@ func (ac *Actions) supportedAction(e *broker.Entry, v protocol.RetryAction) prot
 	return v
 }
 
-// deadLetterWithPolicy dead-letters e. In a FIFO queue it first stages the block or diversion that
-// the queue's policy requires.
+// deadLetterWithPolicy dead-letters e. In a FIFO queue, the queue's policy may also block e's
+// message group or dead-letter the group's later messages.
 func (ac *Actions) deadLetterWithPolicy(q *queue.Queue, e *broker.Entry, meta broker.Meta) bool {
 	if !q.IsFIFO() {
 		return ac.Mover.DeadLetter(e, meta)
@@ -108,8 +109,8 @@ func (ac *Actions) deadLetterWithPolicy(q *queue.Queue, e *broker.Entry, meta br
 	return ac.Mover.DeadLetter(e, meta)
 }
 
-// AbortHandover records that e's handover may never complete. If e blocks its group, the group
-// resumes unless a later poll finds the dead letter.
+// AbortHandover records that the transfer of e out of the shard may never complete. If e blocks its
+// FIFO group, the group resumes unless a later poll finds e among the dead letters.
 func (ac *Actions) AbortHandover(e *broker.Entry) {
 	ac.Queues.Count(ac.Queues.Of(e), ledger.Superseded)
 	ac.Blocks.SetLocation(e, false, false)

@@ -36,11 +36,14 @@ type Blocks struct {
 	Ledger    Ledger
 	Stores    *stores.Set
 	Queues    *queue.Table
-	// Request sends body as JSON without waiting. The reply is identified by detail.
+	// Request sends body as JSON without waiting for the reply. detail is passed back with the
+	// reply to identify the request.
 	Request func(subject, detail string, body any) error
-	// TargetsOf returns the ledgers that receive a shard's handovers, or empty names.
+	// TargetsOf returns the retry and DLQ shards to which a router shard transfers messages, or
+	// empty names if they are not known yet.
 	TargetsOf func(shard string) (retry, dlq string)
-	// CurrentPlacement returns the router's placement. It is called from other goroutines.
+	// CurrentPlacement returns the router's mapping of queues to brokers. It is called from other
+	// goroutines.
 	CurrentPlacement func() *brokerpool.Placement
 	// Spawn runs f on a goroutine that the router waits for.
 	Spawn func(f func())
@@ -61,8 +64,8 @@ type groupKey struct {
 // groupBlock is the state of one blocked group.
 type groupBlock struct {
 	deadLetterID protocol.MessageID
-	// inShard is set while the message is live in this shard, and inHandover while it is being
-	// handed over to the DLQ. version is incremented on every update of either.
+	// inShard is set while this shard holds the message, and inHandover while the message is being
+	// transferred to the DLQ service. version is incremented on every update of either.
 	inShard, inHandover bool
 	version             uint64
 	checking            bool // a lookup on a remote broker is running
@@ -126,7 +129,7 @@ func (b *Blocks) add(q *queue.Queue, e *broker.Entry) {
 	}
 	name := groupKeyOf(e)
 	if err := b.Ledger.PutMetadata(name.metadataKey(), e.ID[:], nil); err != nil {
-		b.Log.Error("failed to persist group block", "queue", q.Name, "error", err)
+		b.Log.Error("failed to persist that a dead letter blocks its FIFO group", "queue", q.Name, "error", err)
 		return
 	}
 	b.byGroup[name] = &groupBlock{deadLetterID: e.ID, inShard: true}
@@ -137,7 +140,7 @@ func (b *Blocks) add(q *queue.Queue, e *broker.Entry) {
 func (b *Blocks) remove(name groupKey) {
 	delete(b.byGroup, name)
 	if err := b.Ledger.PutMetadata(name.metadataKey(), nil, nil); err != nil {
-		b.Log.Error("failed to delete group block", "queue", name.queue, "error", err)
+		b.Log.Error("failed to persist that a FIFO group is no longer blocked by a dead letter", "queue", name.queue, "error", err)
 	}
 	if q := b.Queues.Lookup(name.queue); q != nil {
 		q.Unblock(name.group)
@@ -200,7 +203,7 @@ func (b *Blocks) Tick() {
 	}
 }
 
-// NextDeadline returns when tick must run next.
+// NextDeadline returns when Tick must run next.
 func (b *Blocks) NextDeadline() int64 {
 	if len(b.byGroup) == 0 {
 		return clock.Never
@@ -224,10 +227,10 @@ func (b *Blocks) HandleReply(requestID uint64, m *nats.Msg) {
 	b.queried = b.queried[:0]
 }
 
-// checkRemote starts a search for a blocking dead letter on the remote brokers. It returns
-// false if the queue is not remote, in which case the caller must query the DLQ service. The group
-// is unblocked if the dead letter is gone and cannot be among the broker's ready messages after a
-// redrive.
+// checkRemote starts a search for a blocking dead letter on the remote brokers. It returns false if
+// the queue is not remote, in which case the caller must query the DLQ service. The group is
+// unblocked only if the dead letter is gone and was not redriven, so the search also checks whether
+// it could be among the broker's ready messages.
 func (b *Blocks) checkRemote(name groupKey, x *groupBlock) bool {
 	if !b.Stores.IsOnRemote(name.queue) {
 		return false

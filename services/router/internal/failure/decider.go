@@ -56,7 +56,8 @@ type Decider struct {
 	ShardName string
 	Clock     *clock.Tick
 	Log       *slog.Logger
-	// Request sends body as JSON without waiting. The reply is identified by detail.
+	// Request sends body as JSON without waiting for the reply. detail is passed back with the
+	// reply to identify the request.
 	Request func(subject, detail string, body any) error
 	// WorkersKnown reports whether the workers have been read from the registry.
 	WorkersKnown func() bool
@@ -138,7 +139,7 @@ func (dc *Decider) sendBatch() {
 	}
 }
 
-// NextDeadline returns when tick must run next.
+// NextDeadline returns when Tick must run next.
 func (dc *Decider) NextDeadline() int64 {
 	next := clock.Never
 	if len(dc.queued) > 0 && len(dc.requests) < dc.requestLimit() {

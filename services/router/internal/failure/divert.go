@@ -16,8 +16,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
-// divertKeyPrefix prefixes the ledger metadata key of a diversion in progress. With
-// protocol.DeadLetterDivert, a dead letter's successors in its group are dead-lettered too, which
+// divertKeyPrefix prefixes the ledger metadata key of a diversion in progress. A diversion
+// (protocol.DeadLetterDivert) dead-letters all later messages of a dead letter's FIFO group, which
 // can take several commits. The metadata entry is written first, so the shard's next owner can
 // finish the diversion after a crash.
 const divertKeyPrefix = "divert/" // followed by the group id and the queue name
@@ -38,8 +38,8 @@ type Diversions struct {
 	// TargetsKnown reports whether the shards of the retry and DLQ services are known.
 	TargetsKnown func() bool
 
-	// until holds, per remote group, the time of its last diversion in Unix nanoseconds.
-	// Messages published up to that time are dead-lettered on arrival.
+	// until holds, for each FIFO group on a remote broker, the time of its last diversion in Unix
+	// nanoseconds. Messages published up to that time are dead-lettered on arrival.
 	until   map[groupKey]int64
 	resumed bool // the previous owner's diversions are finished
 }
@@ -69,7 +69,7 @@ func (dv *Diversions) divert(q *queue.Queue, e *broker.Entry, meta broker.Meta) 
 	}
 	key := divertKey(q, q.GroupID(e))
 	if err := dv.Ledger.PutMetadata(key, record.encode(), nil); err != nil {
-		dv.Log.Error("failed to persist diversion; successors are not dead-lettered", "queue", q.Name, "error", err)
+		dv.Log.Error("failed to persist progress record; later messages of the dead letter's FIFO group are not dead-lettered", "queue", q.Name, "error", err)
 		return dv.Mover.DeadLetter(e, meta)
 	}
 	done := dv.Mover.DeadLetter(e, meta)
@@ -114,21 +114,21 @@ func (dv *Diversions) DeadLetterSuccessors(entries []*broker.Entry, reason strin
 		}
 		meta.AddEvent(message.Event{Kind: message.EventDiverted, At: dv.Clock.Wall, Generation: e.Generation, Attempt: e.Attempt, Error: reason})
 		if !dv.Mover.DeadLetter(e, meta) {
-			dv.Queues.EntryLogger(e).Error("failed to dead-letter diverted message")
+			dv.Queues.EntryLogger(e).Error("failed to dead-letter a message that follows a dead letter in its FIFO group")
 		}
 	}
 }
 
-// clear deletes the record of a diversion whose dead letters are all staged.
+// clear deletes the record of a diversion once all of its dead letters are queued for commit.
 func (dv *Diversions) clear(key string) {
 	if err := dv.Ledger.PutMetadata(key, nil, nil); err != nil {
-		dv.Log.Error("failed to delete diversion record", "key", key, "error", err)
+		dv.Log.Error("failed to delete progress record after dead-lettering a FIFO group", "key", key, "error", err)
 	}
 }
 
-// Resume finishes the diversions that the shard's previous owner started. It returns
-// false until the DLQ shards are known. If the first message is still undecided, it was never
-// dead-lettered, and its successors are not diverted.
+// Resume finishes the diversions that the shard's previous owner started. It returns false until
+// the DLQ shards are known. If the message that started a diversion was never dead-lettered, its
+// successors are left in the queue.
 func (dv *Diversions) Resume() bool {
 	if dv.resumed {
 		return true

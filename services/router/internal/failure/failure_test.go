@@ -58,7 +58,8 @@ func newFixture(t *testing.T) *fixture {
 	return f
 }
 
-// fail delivers the deliverable entries to w, loses w and sends the request for decisions.
+// fail delivers the deliverable messages to w, declares w lost, and requests retry decisions for
+// the failed deliveries.
 func (f *fixture) fail(w *workers.Worker) {
 	sender := delivery.Sender{Ledger: f.Ledger, Tracker: &f.tracker, SendMsg: func(*nats.Msg) error { return nil }}
 	sender.Open()

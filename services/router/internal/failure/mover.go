@@ -10,9 +10,10 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
-// Mover moves entries out of their queues, to be delayed or dead-lettered. The retry service holds
-// scheduled messages without consuming an attempt. Until that service has started once, its shards
-// are unknown and they wait in the router's shard.
+// Mover moves messages out of their queues, to be delayed or dead-lettered. Scheduled messages are
+// handed over (transferred) to the retry service, which holds them without consuming an attempt.
+// Until that service has started once, its shards are unknown, and the messages wait in the
+// router's shard.
 type Mover struct {
 	Clock   *clock.Tick
 	Ledger  Ledger
@@ -25,8 +26,8 @@ type Mover struct {
 	handedOver bool // the entries that waited for the retry service were handed over
 }
 
-// DeadLetter moves e to its broker's DLQ, or to the mesh's if the broker cannot store the copy. It
-// returns false if e is no longer held or the DLQ shards are unknown.
+// DeadLetter moves e to its broker's DLQ, or to the DLQ service if the broker cannot store the dead
+// letter. It returns false if the shard no longer holds e or the DLQ shards are unknown.
 func (mv *Mover) DeadLetter(e *broker.Entry, meta broker.Meta) bool {
 	if meta.Reason != protocol.ReasonDiverted { // DeadLetterSuccessors records its own event
 		meta.AddEvent(message.Event{Kind: message.EventDeadLettered, At: mv.Clock.Wall, Generation: e.Generation, Attempt: e.Attempt, Reason: meta.Reason})
@@ -34,8 +35,8 @@ func (mv *Mover) DeadLetter(e *broker.Entry, meta broker.Meta) bool {
 	return mv.countIf(mv.Stores.Of(e).DeadLetter(e, meta) || mv.transferToLedger(mv.Stores.RemoteOf(e), e, meta), e, ledger.DeadLettered)
 }
 
-// RejectNonJob dead-letters a message without a function, which an external producer wrote directly
-// to a named queue.
+// RejectNonJob dead-letters a message in a job queue that names no function to run. Such a message
+// was written directly to the broker by a program other than Waybill.
 func (mv *Mover) RejectNonJob(e *broker.Entry) {
 	meta := mv.Stores.Of(e).Meta(e)
 	meta.Reason, meta.Error = protocol.ReasonRejected, "the message has no function in the header "+protocol.HeaderFunction+": enqueue a job instead, or discard the message"
@@ -44,7 +45,8 @@ func (mv *Mover) RejectNonJob(e *broker.Entry) {
 	queue.SetState(e, queue.StateSettled)
 }
 
-// countIf increments c if staged is true, and returns staged.
+// countIf increments the counter c for e if staged is true, meaning that the store accepted the
+// write. It returns staged.
 func (mv *Mover) countIf(staged bool, e *broker.Entry, c ledger.Counter) bool {
 	if staged {
 		mv.Queues.CountWith(e, c)
@@ -52,9 +54,10 @@ func (mv *Mover) countIf(staged bool, e *broker.Entry, c ledger.Counter) bool {
 	return staged
 }
 
-// delay delays e until meta.Due, on its broker or in the mesh as the broker is configured. If
-// e is too large for the preferred location, the other one is used, and if it fits neither, it is
-// delayed in place. It returns false if e is no longer held or cannot be stored.
+// delay delays e until meta.Due, either on its broker or in the retry service, as the broker is
+// configured. If e is too large for the configured location, the other one is used, and if it fits
+// neither, it waits in this shard. delay returns false if the shard no longer holds e or e cannot
+// be stored.
 func (mv *Mover) delay(e *broker.Entry, meta broker.Meta) bool {
 	store := mv.Stores.Of(e)
 	if r := mv.meshDelayRemote(e); r != nil {
@@ -80,15 +83,15 @@ func (mv *Mover) mustDelayInPlace(e *broker.Entry) bool {
 	return stores.IsRemote(e) && mv.Queues.Of(e).IsFIFO()
 }
 
-// WouldOvertake reports whether e is a scheduled builtin FIFO entry. Such an entry must go through
-// the retry service even if it is already due, or it would overtake earlier entries of its group
-// that are there.
+// WouldOvertake reports whether e is a scheduled FIFO message on the builtin broker. Such a message
+// must go through the retry service even if it is already due, or it would overtake earlier
+// messages of its group that the retry service still holds.
 func (mv *Mover) WouldOvertake(e *broker.Entry) bool {
 	return e.Due > 0 && queue.IsScheduled(e) && !stores.IsRemote(e) && mv.Queues.Of(e).IsFIFO()
 }
 
-// handOverScheduled stages the delay of a scheduled entry outside the shard. It returns false if
-// that fails or the retry service's shards are unknown.
+// handOverScheduled starts moving a scheduled message out of the shard until it is due. It returns
+// false if that fails or the retry service's shards are unknown.
 func (mv *Mover) handOverScheduled(e *broker.Entry) bool {
 	store := mv.Stores.Of(e)
 	if !stores.IsRemote(e) && !mv.TargetsKnown() || !mv.delay(e, store.Meta(e)) {

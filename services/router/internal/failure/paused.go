@@ -57,7 +57,8 @@ func (pa *PausedAdmin) List(q *shardhost.PausedListRequest) (page shardhost.Paus
 	return page
 }
 
-// Apply stages the step and sends the number of affected messages once it is committed.
+// Apply releases or cancels the paused messages that step selects. Once the changes are committed,
+// it sends the number of affected messages on committed.
 func (pa *PausedAdmin) Apply(step *shardhost.AdminBatch, committed chan<- int64) error {
 	released, cancelled := 0, 0
 	for _, e := range pa.Backlog.ExtractPaused(func(e *broker.Entry) bool {
@@ -79,15 +80,16 @@ func (pa *PausedAdmin) Apply(step *shardhost.AdminBatch, committed chan<- int64)
 		committed <- 0
 		return nil
 	}
-	// Records commit in order, so deleting an unused key acts as a barrier.
+	// Records commit in order, so when this deletion of an unused key commits, so have the changes
+	// above.
 	return pa.Ledger.PutMetadata("barrier", nil, broker.OnCommit(func() {
 		pa.releasing = slices.Delete(pa.releasing, 0, released)
 		committed <- int64(released + cancelled)
 	}))
 }
 
-// release stages that e is due. As after a failed delivery, the entry is in stageRecording until
-// shard.Returned makes it deliverable.
+// release writes to e's store that e is due now, and reports whether the store accepted the write.
+// As after a failed delivery, e becomes deliverable only once the write is committed.
 func (pa *PausedAdmin) release(e *broker.Entry, actor string) bool {
 	store := pa.Stores.Of(e)
 	meta := store.Meta(e)

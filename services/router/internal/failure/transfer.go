@@ -21,8 +21,9 @@ type Transfer struct {
 	OnStored func() // settles the remote message
 }
 
-// transferToLedger moves a remote entry into the mesh, to be delayed or, if meta has a reason,
-// dead-lettered. It returns false if r is nil, or if e is no longer held or cannot be stored.
+// transferToLedger moves a message from the remote broker r into the shard's ledger, to be delayed
+// or, if meta has a reason, dead-lettered. It returns false if r is nil, the shard no longer holds
+// e, or e cannot be stored.
 func (mv *Mover) transferToLedger(r *stores.Remote, e *broker.Entry, meta broker.Meta) bool {
 	if r == nil {
 		return false
@@ -31,8 +32,8 @@ func (mv *Mover) transferToLedger(r *stores.Remote, e *broker.Entry, meta broker
 	return m != nil && r.Store.Transfer(e, func(onStored func()) bool { return mv.stageTransfer(e, m, meta, onStored) })
 }
 
-// meshDelayRemote returns e's broker if it is configured to delay messages in the mesh, and nil
-// otherwise.
+// meshDelayRemote returns e's broker if it is configured to leave delayed messages to Waybill's
+// retry service, and nil otherwise.
 func (mv *Mover) meshDelayRemote(e *broker.Entry) *stores.Remote {
 	r := mv.Stores.RemoteOf(e)
 	if r == nil || r.Caps.Delay != driver.DelayMesh {
@@ -45,7 +46,7 @@ func (mv *Mover) stageTransfer(e *broker.Entry, m *broker.Message, meta broker.M
 	dedupKey := transferDedupKey(e)
 	repeated := mv.Ledger.IsDuplicate(dedupKey)
 	err := mv.Ledger.Adopt(m, meta, &dedupKey, &Transfer{meta, onStored})
-	if protocol.CodeOf(err) == protocol.CodePayloadTooLarge { // retry without the metadata that the mesh added
+	if protocol.CodeOf(err) == protocol.CodePayloadTooLarge { // retry without the metadata that Waybill added
 		meta.Error, meta.History, meta.Spans = "", nil, ""
 		err = mv.Ledger.Adopt(m, meta, &dedupKey, &Transfer{meta, onStored})
 	}
@@ -61,7 +62,7 @@ func (mv *Mover) stageTransfer(e *broker.Entry, m *broker.Message, meta broker.M
 		return false
 	}
 	if !repeated {
-		mv.Queues.CountWith(e, ledger.HandoversSent) // balances the ledger's count of a received handover
+		mv.Queues.CountWith(e, ledger.HandoversSent) // Adopt counts the message as received, so count it as sent to keep the totals equal
 	}
 	return true
 }
@@ -96,8 +97,8 @@ func transferDedupKey(e *broker.Entry) ledger.DedupKey {
 	return ledger.NewDedupKey(e.Queue.Name, fmt.Sprintf("\x00%x %d %d", e.ID, e.Generation, e.Attempt))
 }
 
-// largeMessageSize is the size from which a broker may reject a copy of a message with the mesh's
-// added metadata.
+// largeMessageSize is the size in bytes from which a broker may refuse to store a message again
+// once Waybill has added retry metadata to it.
 const largeMessageSize = 256 << 10
 
 // SettleIfTransferred settles e and returns true if the broker has redelivered a message that was

@@ -1,4 +1,5 @@
-// Package handover finds the retry and DLQ shards that receive a router shard's handovers.
+// Package handover finds the retry and DLQ shards to which a router shard hands over (transfers)
+// its delayed messages and dead letters.
 package handover
 
 import (
@@ -15,8 +16,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/shardmap"
 )
 
-// Targets holds the shard counts of the retry and DLQ services, which receive the router's
-// handovers. Each count is fixed when its service first starts, which may be after the router does.
+// Targets holds the shard counts of the retry and DLQ services. Each count is fixed when its
+// service first starts, which may be after the router does.
 type Targets struct{ retry, dlq atomic.Int64 }
 
 const (

@@ -17,7 +17,7 @@ type parsedCall struct {
 	fill func(p *request, maxPayload int) error
 }
 
-// parsePublishCall decodes a call of protocol.FunctionPublish.
+// parsePublishCall decodes a call of the built-in function that publishes JSON data to a topic.
 func parsePublishCall(m *nats.Msg) (parsedCall, error) {
 	var q protocol.DataRequest
 	if err := mesh.ReadInput(protocol.FunctionPublish, m.Data, &q); err != nil {

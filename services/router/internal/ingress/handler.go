@@ -35,7 +35,9 @@ func (h *handler) handlePublish(m *nats.Msg) {
 	}
 }
 
-// handleStampedPublish handles a publish on one of the shard subjects of t.
+// handleStampedPublish handles a publish that a client sent directly to the shard t. Its reply
+// subject carries a stamp: the producer's id and a sequence number that keeps its publishes in
+// order.
 func (h *handler) handleStampedPublish(t *target, shard Shard, m *nats.Msg) {
 	r := h.lookupRoute(m.Subject[len(h.prefix):])
 	stamp, err := protocol.ParsePublishStamp(m.Reply)
@@ -50,7 +52,7 @@ func (h *handler) handleStampedPublish(t *target, shard Shard, m *nats.Msg) {
 		return
 	}
 	h.opts.Replier.RefusePublish(m.Reply, err)
-	if stamp.Sequence != 0 { // otherwise its successor would find a gap
+	if stamp.Sequence != 0 { // record the number, or the producer's next publish would appear to be out of order
 		shard.RecordRejection(&r.Route, stamp, err)
 	}
 }
@@ -80,7 +82,8 @@ func (h *handler) admit(m *nats.Msg, r *route, stamp protocol.PublishStamp) erro
 // reset releases the message that p refers to.
 func (p *request) reset() { *p = request{} }
 
-// handleCalls returns a function that handles the calls that parse decodes like publishes.
+// handleCalls returns a handler that decodes each function call with parse and then treats it like
+// a publish.
 func (h *handler) handleCalls(parse func(m *nats.Msg) (parsedCall, error)) nats.MsgHandler {
 	return func(m *nats.Msg) {
 		call, err := parse(m)
@@ -129,7 +132,7 @@ func (h *handler) localShard(r *route) (Shard, error) {
 
 // submit completes the validation of p and submits it to its shard.
 func (h *handler) submit(t *target, shard Shard, p *request) error {
-	if h.canForward && !h.awaitLease(&h.lease, t, shard) { // ShardEndpoints covers the other subjects
+	if h.canForward && !h.awaitLease(&h.lease, t, shard) { // on the non-public subjects, ShardEndpoints has already checked the lease
 		return publish.ErrNoLease
 	}
 	if p.Route.NamedQueue != "" {

@@ -27,7 +27,8 @@ type Shard interface {
 	// Submit passes a copy of r to the shard, which replies to the publisher. If it returns an
 	// error, the caller must reply.
 	Submit(r *publish.Request) error
-	// RecordRejection records the position of a stamped publish that was refused with err.
+	// RecordRejection records the producer's sequence number of a publish that was refused with
+	// err, so that the producer's next publish does not appear to be out of order.
 	RecordRejection(to *publish.Route, stamp protocol.PublishStamp, err error)
 	// StorageFull reports whether the shard cannot commit because its storage is full.
 	StorageFull() bool
@@ -41,8 +42,8 @@ type Options struct {
 	Tracer  *tracing.Tracer
 	// MaxPayload is the maximum payload size in bytes.
 	MaxPayload int
-	// ProbeInbox, followed by a shard name, is the reply subject of a probe. The caller must pass the
-	// replies to HandleProbeReply.
+	// ProbeInbox, followed by a shard name, is the reply subject of a probe, which checks that the
+	// shard has an owner. The caller must pass the replies to HandleProbeReply.
 	ProbeInbox string
 	// Definition returns the definition of a named queue.
 	Definition func(name string) (*protocol.QueueDefinition, error)
@@ -174,8 +175,9 @@ func (in *Ingress) newHandler(prefix, verb string, canForward bool) *handler {
 	return h
 }
 
-// awaitLease reports whether this router may reply to a publish for the shard. Full storage also
-// blocks lease renewal, and the producer needs to see that error.
+// awaitLease reports whether this router may reply to a publish for the shard, which normally
+// requires the shard's lease. It also returns true if storage is full: that prevents lease renewal,
+// and the producer must receive the storage error.
 func (in *Ingress) awaitLease(gate *leaseGate, t *target, shard Shard) bool {
 	return shard.StorageFull() || gate.wait(func() lease.State { return in.opts.LeaseState(t.name) })
 }

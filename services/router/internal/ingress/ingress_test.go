@@ -22,7 +22,8 @@ import (
 
 const testMaxPayload = 100
 
-// fixture is the ingress of a mesh with one shard. It is also that shard and the connection.
+// fixture is the ingress of a mesh with one shard. It also acts as the fake shard and the fake NATS
+// connection.
 type fixture struct {
 	*Ingress
 

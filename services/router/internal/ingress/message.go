@@ -19,7 +19,7 @@ type request struct {
 	*jobHeaders // nil unless the publish is a job
 }
 
-// buildMessage validates m and builds p.message from it.
+// buildMessage validates m and builds p.Message from it.
 func (p *request) buildMessage(m *nats.Msg, maxPayload int) error {
 	if len(m.Data) > maxPayload {
 		return protocol.Errorf(protocol.CodePayloadTooLarge, "the payload of %d bytes exceeds the limit of %d: store it elsewhere and publish a reference", len(m.Data), maxPayload)
@@ -42,7 +42,7 @@ func (p *request) buildMessage(m *nats.Msg, maxPayload int) error {
 	return nil
 }
 
-// computeSize sets p.size to the size of the body and headers.
+// computeSize sets p.Size to the size of the body and headers.
 func (p *request) computeSize() {
 	p.Size = int64(len(p.Message.Body))
 	for name, values := range p.Message.Headers {

@@ -13,8 +13,8 @@ import (
 // maxRoutes limits the route cache of a subscription.
 const maxRoutes = 1 << 16
 
-// maxShardRoutes is the lower limit for a subscription that serves one shard, because a router has
-// many of them.
+// maxShardRoutes replaces maxRoutes for a subscription that serves one shard. It is smaller because
+// a router has many such subscriptions.
 const maxShardRoutes = maxRoutes / 16
 
 // route is the resolved destination of a publish subject.

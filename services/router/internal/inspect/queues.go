@@ -63,7 +63,7 @@ func (in *Inspector) ListQueues(r protocol.QueuesRequest) []protocol.QueueInfo {
 }
 
 // isListed reports whether a queue without messages appears in listings. It does if it has a
-// consumer, a topic binding or an explicit definition.
+// consumer, is bound to a topic, or is an explicitly defined job queue.
 func (in *Inspector) isListed(q *queue.Queue) bool {
 	return len(q.Consumers) > 0 || in.Bindings.IsBound(q) || q.Jobs != nil && q.Jobs.Definition != nil && q.Jobs.Name != protocol.DefaultQueue
 }

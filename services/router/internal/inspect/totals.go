@@ -42,8 +42,8 @@ func (in *Inspector) Totals() report.Totals {
 	return t
 }
 
-// addQueueTotals adds a queue with live messages in the ledger. q is nil if the shard has no state
-// for the queue yet.
+// addQueueTotals adds one queue to t. live is the number of its messages in the ledger. q is nil if
+// the shard has no state for the queue yet.
 func (in *Inspector) addQueueTotals(t *report.Totals, q *queue.Queue, live int64) {
 	t.Queues++
 	if q == nil {
@@ -74,7 +74,7 @@ func (in *Inspector) sumRemoteTotals() report.RemoteTotals {
 
 // addCachedDepth adds the cached depth of one queue.
 func (in *Inspector) addCachedDepth(t *report.RemoteTotals, r *stores.Remote, queueName string) {
-	if r.Detaching || r.Caps.TopicsOnly { // counted through the new connection, or stores no messages
+	if r.Detaching || r.Caps.TopicsOnly { // a broker's old connection is counted through its new one; a topics-only broker stores nothing
 		return
 	}
 	sample, stats := in.DepthCache.Get(r.ID, queueName), t.Brokers[r.ID]

@@ -101,8 +101,8 @@ func (in *Inspector) effectivePolicy(sub *protocol.Subscription) protocol.Effect
 	return e
 }
 
-// CheckNames returns an error if p moves a subscriber's queue to a broker that cannot represent its
-// name.
+// CheckNames returns an error if the queue-to-broker mapping p moves a subscriber's queue to a
+// broker that cannot represent its name.
 func (in *Inspector) CheckNames(p *brokerpool.Placement) error {
 	for name, q := range in.Queues.All() {
 		id := p.Routing.BrokerForQueue(name)

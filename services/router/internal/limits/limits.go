@@ -114,8 +114,8 @@ type peerLoad struct {
 	receivedAt time.Time
 }
 
-// peerLoadTTL is how long a load report stays valid. After that time, a silent instance's ledgers
-// have new owners.
+// peerLoadTTL is how long a load report stays valid. If an instance sends none for that long, other
+// instances have taken over its shards and report their load.
 const peerLoadTTL = 15 * time.Second
 
 func (p *peerLoads) record(load protocol.Load) {

@@ -15,8 +15,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// storageReserve keeps publishes from filling the disk. Settlements also need disk space, so a full
-// disk could never be drained.
+// storageReserve keeps publishes from filling the disk. Acknowledging a message also writes to the
+// log, so the backlog on a full disk could never be drained.
 type storageReserve struct {
 	measured atomic.Bool
 	headroom atomic.Int64 // bytes available to publishes at the last poll, minus those admitted since
@@ -50,13 +50,13 @@ type StorageOptions struct {
 	Log          *slog.Logger
 }
 
-// StorageMonitor polls the storage under the ledgers. It keeps the storage reserve, the storage
-// quota and the durability of builtin receipts up to date.
+// StorageMonitor polls the NATS storage that holds the ledgers. It updates the reserved space, the
+// storage quota, and the durability level that the builtin broker reports to publishers.
 type StorageMonitor struct {
 	opts     StorageOptions
 	enforcer *Enforcer
 
-	sync    string // as reported by an embedded NATS
+	sync    string // the sync mode that an embedded NATS reports
 	failing bool
 	primed  sync.Once
 }
@@ -77,7 +77,8 @@ func (m *StorageMonitor) Run(ctx context.Context) {
 	}
 }
 
-// interval is longer for an external NATS with ample space, where polls use the JetStream API.
+// interval returns the time between polls. It is longer for an external NATS with ample space,
+// because polling that server requires JetStream API requests.
 func (m *StorageMonitor) interval() time.Duration {
 	const ample = 4 << 30
 	if m.sync == "" && m.enforcer.reserve.headroom.Load() > ample {

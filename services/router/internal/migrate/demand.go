@@ -14,8 +14,9 @@ type Demand struct {
 	Segments *Segments
 }
 
-// Update sets the prefetch on each broker that has the queue. It requeues prefetched messages
-// that cannot be delivered.
+// Update sets the prefetch on each broker that has the queue, and returns prefetched messages that
+// cannot be delivered to their brokers. For a migrating FIFO queue, it stops consuming from a
+// broker whose messages must wait for those on an earlier one.
 func (dm *Demand) Update(q *queue.Queue) {
 	if len(dm.Stores.Remotes) == 0 {
 		return

@@ -18,13 +18,15 @@ const (
 	// deadConnectionTimeout is how long a broker may take to detect that the connections of the
 	// shard's previous owner are dead and to requeue their unsettled deliveries.
 	deadConnectionTimeout = int64(10 * time.Second)
-	// segmentQuietPeriod is how long a broker must deliver nothing from the active segment, after
-	// it has delivered from a later one, before the active segment counts as drained.
+	// segmentQuietPeriod applies when a queue has migrated back to a broker, which then holds two
+	// of its segments. Once that broker has delivered from the later segment, it must deliver
+	// nothing from the earlier one for this long before the earlier one counts as drained.
 	segmentQuietPeriod = int64(time.Second)
 )
 
-// DrainChecker detects when a segment of a FIFO queue has drained, which requires querying the
-// segment's broker.
+// DrainChecker detects when a segment of a migrating FIFO queue has drained, which requires
+// querying the segment's broker. A segment holds the messages published while the queue was on one
+// broker. Only the oldest undrained segment, the active one, is delivered.
 type DrainChecker struct {
 	Clock *clock.Tick
 	// OpenedAt is the time at which this owner opened the shard.
@@ -37,7 +39,8 @@ type DrainChecker struct {
 	Spawn func(f func())
 	// Post runs f on the shard's goroutine, unless the shard has closed.
 	Post func(f func()) bool
-	// HasPendingShortfall reports whether a broker may still hold uncounted messages of the queue.
+	// HasPendingShortfall reports whether the brokers report fewer messages of the queue than its
+	// counters expect, and the difference may still turn up.
 	HasPendingShortfall func(queueName string) bool
 
 	quietSince map[*queue.Queue]int64 // start of the active segment's quiet period
@@ -154,7 +157,8 @@ func (dc *DrainChecker) finishPausedCheck(q *queue.Queue, seg segment, sources [
 	dc.finishCheck(q, seg, empty)
 }
 
-// trackQuietPeriod marks seg as drained once ok has been true for segmentQuietPeriod.
+// trackQuietPeriod marks seg as drained once the broker checks have succeeded (ok is true) for
+// segmentQuietPeriod without interruption.
 func (dc *DrainChecker) trackQuietPeriod(q *queue.Queue, seg segment, ok bool) {
 	if dc.quietSince == nil {
 		dc.quietSince = make(map[*queue.Queue]int64)
@@ -193,18 +197,18 @@ func (dc *DrainChecker) scheduleCheck(q *queue.Queue) {
 	}
 }
 
-// brokerIsEmpty reports whether the broker has no ready or delayed messages of the queue. It is a
-// predicate for queryBrokers, as are brokerIsDrained, which also requires that no message is
-// unacknowledged, and brokerHasNoOtherDeliveries, which requires that no message is delayed or held
-// by another consumer.
+// brokerIsEmpty reports whether the broker has no ready or delayed messages of the queue.
 func brokerIsEmpty(_ context.Context, _ *stores.Remote, _ string, d driver.Depth) bool {
 	return d.Ready+d.Delayed == 0
 }
 
+// brokerIsDrained is like brokerIsEmpty but also requires that no message is unacknowledged.
 func brokerIsDrained(_ context.Context, _ *stores.Remote, _ string, d driver.Depth) bool {
 	return d.Ready+d.Delayed+d.Active == 0
 }
 
+// brokerHasNoOtherDeliveries reports whether the queue has no delayed messages on the broker and
+// no other consumer that could hold one of its messages.
 func brokerHasNoOtherDeliveries(ctx context.Context, r *stores.Remote, queueName string, d driver.Depth) bool {
 	if d.Delayed > 0 {
 		return false

@@ -19,7 +19,8 @@ import (
 
 // A queue can migrate to another broker at any time, and more than once. New publishes then go to
 // the new broker, while existing messages are delivered from the broker that stores them. A FIFO
-// queue drains its brokers in order; see segments.
+// queue drains its brokers in the order in which it used them; the type segments records that
+// order.
 
 const (
 	// unbindDelay is how long a migrated queue stays bound on its previous broker, so that
@@ -38,8 +39,8 @@ type Ledger interface {
 	PutMetadata(key string, value []byte, tag any) error
 }
 
-// Migrator moves a shard's queues to the brokers that the placement assigns, and detaches unused
-// brokers.
+// Migrator moves a shard's queues to the brokers that the placement (the configured mapping of
+// queues to brokers) assigns, and detaches unused brokers.
 type Migrator struct {
 	Clock    *clock.Tick
 	Log      *slog.Logger
@@ -52,7 +53,7 @@ type Migrator struct {
 	Drains   *DrainChecker
 	// Lost drops an entry that can no longer be settled on its broker.
 	Lost func(e *broker.Entry)
-	// BrokerRetired updates the account of a queue that was on the retired broker.
+	// BrokerRetired corrects the message counters of a queue that was on the retired broker.
 	BrokerRetired func(queueName, id string)
 
 	pendingUnbinds map[pendingUnbind]int64 // due time
@@ -164,7 +165,7 @@ func (mg *Migrator) Tick() {
 	}
 }
 
-// NextDeadline returns when tick must run next.
+// NextDeadline returns when Tick must run next.
 func (mg *Migrator) NextDeadline() int64 {
 	if len(mg.Segments.draining) > 0 || len(mg.pendingUnbinds) > 0 || mg.detaching {
 		return max(mg.nextCheck, mg.Clock.Now)

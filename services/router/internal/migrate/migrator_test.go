@@ -50,8 +50,8 @@ func (f *fixture) tick(after time.Duration) {
 	f.RunPosted()
 }
 
-// An entry that arrives after the previous segment has drained must not overtake the entries that
-// were parked.
+// During a migration, messages on the new broker are parked (held back) until the previous broker
+// has drained. A message that arrives after that must not overtake them.
 func TestMigration_NewEntriesDoNotOvertakeParked(t *testing.T) {
 	from := shardtest.NewBroker("from")
 	f := newFixture(t, from)

@@ -16,7 +16,9 @@ import (
 
 const segmentsKeyPrefix = "migration/" // followed by the queue name
 
-// Segments holds and persists the segments of the queues that have messages on several brokers.
+// Segments holds and persists the segments of the queues that have messages on several brokers. A
+// segment is a period in which a queue's publishes went to one broker. A FIFO queue delivers its
+// segments oldest first.
 type Segments struct {
 	Log    *slog.Logger
 	Ledger Ledger
@@ -33,8 +35,8 @@ type Segments struct {
 // migrationState is the state of a queue that has segments.
 type migrationState struct {
 	segments         segments
-	stagedToPrevious int64      // staged publishes that go to the previous broker
-	segmentStart     ledger.Key // Since of the newest segment
+	stagedToPrevious int64      // unconfirmed publishes that go to the previous broker
+	segmentStart     ledger.Key // the Since field of the newest segment
 }
 
 // of returns q's segments, or nil if it is on one broker.
@@ -61,14 +63,16 @@ func (sg *Segments) replace(q *queue.Queue, s segments) {
 // IsMigrating reports whether q may have messages on more than one broker whose order matters.
 func (sg *Segments) IsMigrating(q *queue.Queue) bool { return sg.states[q] != nil }
 
-// PublishTag returns the value of broker.Publish.Segment for a new message of q.
+// PublishTag returns the tag that distinguishes a new message of q from those of an earlier segment
+// on the same broker, or 0 if none is needed.
 func (sg *Segments) PublishTag(q *queue.Queue) ledger.Key { return sg.of(q).publishTag() }
 
 // HasUncommitted reports whether segment metadata is being committed. Nothing may be published
 // meanwhile.
 func (sg *Segments) HasUncommitted() bool { return sg.uncommitted > 0 }
 
-// Committed implements broker.CommitNotifier for the segment metadata.
+// Committed is called when one write of segment metadata has been committed. After the last one, it
+// calls OnCommitted.
 func (sg *Segments) Committed() {
 	sg.uncommitted--
 	if sg.uncommitted == 0 {
@@ -82,8 +86,8 @@ func (sg *Segments) hasStagedToPrevious(q *queue.Queue) bool {
 	return m != nil && m.stagedToPrevious > 0
 }
 
-// OnPublishFinished records that a publish to q was stored or refused. stagedAt is the value of
-// stores.Set.LastKey when it was staged.
+// OnPublishFinished records that a publish to q was stored or refused. stagedAt is the value that
+// stores.Set.LastKey had when the publish was passed to its store.
 func (sg *Segments) OnPublishFinished(q *queue.Queue, stagedAt ledger.Key) {
 	if m := sg.states[q]; m != nil && m.stagedToPrevious > 0 && stagedAt < m.segmentStart {
 		m.stagedToPrevious--
@@ -98,7 +102,8 @@ func (sg *Segments) Forget(q *queue.Queue) {
 	}
 }
 
-// persist stages q's segments. The shard holds all publishes back until they are committed.
+// persist adds q's segments to the next ledger commit. The shard holds all publishes back until
+// that commit completes.
 func (sg *Segments) persist(q *queue.Queue) {
 	var value []byte
 	var err error
@@ -109,7 +114,7 @@ func (sg *Segments) persist(q *queue.Queue) {
 		err = sg.Ledger.PutMetadata(segmentsKeyPrefix+q.Name, value, sg)
 	}
 	if err != nil {
-		sg.Log.Error("failed to persist migration segments", "queue", q.Name, "error", err)
+		sg.Log.Error("failed to persist the order of a migrating queue's brokers", "queue", q.Name, "error", err)
 		return
 	}
 	sg.uncommitted++
@@ -126,7 +131,7 @@ func (sg *Segments) Restore() {
 		}
 		var s segments
 		if err := json.Unmarshal(value, &s); err != nil {
-			sg.Log.Warn("failed to decode migration segments", "queue", name, "error", err)
+			sg.Log.Warn("failed to decode the stored order of a migrating queue's brokers", "queue", name, "error", err)
 			continue
 		}
 		q := sg.Queues.GetOrCreate(name)
@@ -198,8 +203,8 @@ func (sg *Segments) isOnPendingBroker(q *queue.Queue, id string) bool {
 	return slices.ContainsFunc(sg.Stores.Placement.Pending, matches) && sg.Ledger.Metadata(broker.QueueMetadataKey(id, q.Name)) != nil
 }
 
-// Refresh updates q's segments from the current broker state and releases the parked
-// entries that may now be delivered.
+// Refresh updates q's segments from the current broker state and releases the messages that no
+// longer have to wait for an earlier segment.
 func (sg *Segments) Refresh(q *queue.Queue) {
 	if len(sg.Stores.Remotes)+len(sg.Stores.Placement.Pending)+len(sg.of(q))+q.ParkedCount() == 0 {
 		return
@@ -255,7 +260,7 @@ func (sg *Segments) indexOf(q *queue.Queue, e *broker.Entry) int {
 }
 
 // holdsOnlyLaterSegments reports whether q is FIFO and all its messages on r belong to segments
-// after the active one.
+// after the one that is being delivered.
 func (sg *Segments) holdsOnlyLaterSegments(q *queue.Queue, r *stores.Remote) bool {
 	if !q.Policy.FIFO {
 		return false

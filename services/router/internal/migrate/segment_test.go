@@ -8,8 +8,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker/builtin"
 )
 
-// A message's segment is identified by its broker. If the queue has returned to that broker, the
-// tag or key decides.
+// A segment is a period in which a queue's publishes went to one broker, so a message's broker
+// identifies its segment. If the queue used that broker twice, the message's tag or key selects the
+// segment.
 func TestSegments_LocateMessages(t *testing.T) {
 	s := segments{{BrokerID: "a"}, {BrokerID: builtin.Name, Since: 3}, {BrokerID: "b", Since: 5}, {BrokerID: "a", Since: 8}, {BrokerID: builtin.Name, Since: 9, FirstKey: 40}}
 	for _, c := range []struct {

@@ -31,15 +31,15 @@ type Request struct {
 	Size    int64      // bytes of headers and body
 	Span    trace.Span // nil if the publisher supplied a span or tracing is off
 
-	Stamp     protocol.PublishStamp // zero for a publish on a plain subject
-	Rejection error                 // set if it was already refused; the shard only records its position
+	Stamp     protocol.PublishStamp // producer id and sequence number; zero unless sent directly to the shard
+	Rejection error                 // set if the publish was already refused; the shard only records its sequence number
 
-	IsCall    bool   // the reply must use the function format
-	ReceiptID string // of an enqueue call; if empty, the message id is used
+	IsCall    bool   // the publish is a function call and needs a function reply
+	ReceiptID string // the id that an enqueue call returns; if empty, the message id is used
 }
 
-// Route is the destination of a publish. All publishes of one subscription to that destination
-// share it.
+// Route is the destination of a publish. All publishes to that destination that arrive on one NATS
+// subscription share the same Route.
 type Route struct {
 	Queue      string // either Queue or Topic is set
 	Topic      string

@@ -19,8 +19,9 @@ const (
 	maxPrefetchedBytes    = 8 << 20 // per shard; the next entry is always loaded
 )
 
-// Backlog manages the entries that are not in flight. It loads the bodies of ready entries ahead of
-// delivery and holds paused entries until they are due.
+// Backlog manages the entries (stored messages) that are not in flight. It loads the bodies of
+// ready entries ahead of delivery, and holds paused entries, which are delayed within the shard,
+// until they are due.
 type Backlog struct {
 	Clock *clock.Tick
 	// Tracer is nil if tracing is disabled.
@@ -159,7 +160,7 @@ func (bl *Backlog) ExtractPaused(match func(*broker.Entry) bool) []*broker.Entry
 	return bl.paused.Extract(match)
 }
 
-// Unpause removes an entry whose state has changed from the paused entries.
+// Unpause removes e from the paused entries. The caller must already have changed its state.
 func (bl *Backlog) Unpause(e *broker.Entry) { bl.paused.Remove(e) }
 
 // RecordDelaySpan records a span for a retry delay that e spent paused in the shard.

@@ -22,10 +22,10 @@ type Consumer struct {
 	filterIndex   int  // index into filterState.filters
 	invalidFilter bool // the filter failed to compile
 
-	functionQueue        *functionQueue // set only in a named queue
+	functionQueue        *functionQueue // set only in a job queue
 	requestedConcurrency int            // set by a job worker; 0 means the queue's concurrency
 
-	FrameSubject                 string // empty if the worker does not accept frames
+	FrameSubject                 string // subject for batched deliveries; empty if the worker does not accept them
 	Timeout                      int64  // nanoseconds
 	MaxAttempts                  uint32
 	TimeoutText, MaxAttemptsText string

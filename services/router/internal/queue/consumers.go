@@ -21,7 +21,8 @@ type Consumers struct {
 	backingOff []*Consumer
 }
 
-// Sync replaces w's consumers in the shard with those in subs.
+// Sync replaces w's consumers in the shard with those in subs. frames is the worker's subject for
+// batched deliveries, or empty if it accepts none.
 func (cs *Consumers) Sync(w *workers.Worker, frames string, subs []protocol.Subscription) {
 	previous := cs.byWorker[w]
 	now := make(map[string]*Consumer, len(subs))
@@ -117,7 +118,8 @@ func (cs *Consumers) Tick() {
 	cs.backingOff = kept
 }
 
-// NextDeadline returns when the next backoff or probation ends.
+// NextDeadline returns when the next backoff or probation ends. Probation is a short period after a
+// backoff in which a consumer is limited to one delivery.
 func (cs *Consumers) NextDeadline() int64 {
 	next := clock.Never
 	for _, c := range cs.backingOff {

@@ -17,7 +17,8 @@ func (tb *Table) Count(q *Queue, c ledger.Counter) {
 	q.counts[c]++
 }
 
-// CountWith increments a counter of e's queue atomically with the record that was just staged.
+// CountWith increments a counter of e's queue in the same commit as the record that was just added
+// to the ledger.
 func (tb *Table) CountWith(e *broker.Entry, c ledger.Counter) { tb.Ledger.CountWith(e.Queue, c) }
 
 // FlushCounts passes the pending increments to the ledger.

@@ -85,7 +85,7 @@ func (q *Queue) scanUpcoming(f func(*broker.Entry) bool) {
 	q.ready.Scan(func(e *broker.Entry) bool { return q.groups[q.GroupID(e)].pending.Scan(f) })
 }
 
-// DeferSuspect sets a suspect aside until RetrySuspects.
+// DeferSuspect sets a suspect, a message that may be crashing workers, aside until RetrySuspects.
 func (tb *Table) DeferSuspect(q *Queue, e *broker.Entry) {
 	SetState(e, StateReady) // the body is read again for the next delivery
 	tb.suspects[q] = append(tb.suspects[q], e)

@@ -16,7 +16,7 @@ type fifoGroup struct {
 	next        *broker.Entry   // the group's entry in Queue.ready
 	outstanding []*broker.Entry // in flight, awaiting a decision, paused or being settled
 	recovering  int             // number of its entries in Queue.recovering
-	// blockedBy is the id of the dead letter that blocks the group, or zero; see Blocks.
+	// blockedBy is the id of the dead letter that blocks the group, or zero; see failure.Blocks.
 	// redriven is that message's entry after a redrive.
 	blockedBy protocol.MessageID
 	redriven  *broker.Entry
@@ -192,8 +192,8 @@ func (q *Queue) keepGroupPosition(e *broker.Entry) {
 	}
 }
 
-// park holds e back if it belongs to a segment after the active one. It reports whether e was
-// parked.
+// park holds e back if the queue is migrating and earlier messages on a previous broker must be
+// delivered first. It reports whether e was parked.
 func (q *Queue) park(e *broker.Entry) bool {
 	if !q.table.MustPark(q, e) {
 		return false
@@ -202,7 +202,8 @@ func (q *Queue) park(e *broker.Entry) bool {
 	return true
 }
 
-// Unpark adds the parked entries to the queue again. Those of later segments are parked again.
+// Unpark adds the parked entries to the queue again. Those that must still wait for a previous
+// broker to drain are parked again.
 func (q *Queue) Unpark() {
 	parked := q.parked.Get()
 	if len(parked) == 0 {
@@ -214,7 +215,7 @@ func (q *Queue) Unpark() {
 	}
 }
 
-// ParkedCount returns the number of entries that wait for an earlier migration segment.
+// ParkedCount returns the number of entries that wait for a previous broker to drain.
 func (q *Queue) ParkedCount() int { return len(q.parked.Get()) }
 
 // enableGroups converts the queue to FIFO. This also happens after a failover, when the queue's

@@ -11,10 +11,11 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// An observer's filter is evaluated twice. At publish time, a message that matches no current
-// consumer is not stored. A queue without consumers stores everything, because the next consumer
-// may have a different filter. At delivery time, the current filters make the final decision. In
-// both cases a message that does not match is counted as filtered and never delivered.
+// The filter of an observer (a durable topic subscriber) is evaluated twice. At publish time, a
+// message that matches no current consumer is not stored. A queue without consumers stores
+// everything, because the next consumer may have a different filter. At delivery time, the current
+// filters make the final decision. In both cases a message that does not match is counted as
+// filtered and never delivered.
 
 // setFilter compiles the subscription's filter. If the filter uses syntax from a newer version, the
 // consumer matches every message, so that none is dropped, but receives no deliveries.
@@ -72,7 +73,8 @@ func (q *Queue) hasInitialDelay() bool {
 	return q.Policy.DelayMs > 0 || q.filtering.Get().lastDue > q.table.Clock.Wall
 }
 
-// NewCopy returns q's copy of a publish, with its group and due time.
+// NewCopy describes how q stores its copy of a message published to its topic: the FIFO group and
+// the due time. d is the message's payload.
 func (q *Queue) NewCopy(d *filter.Document) broker.Copy {
 	c := broker.Copy{Queue: q.Name}
 	if field := q.Policy.GroupField; field != "" {

@@ -12,7 +12,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
-// JobRouter connects named queues to the workers that serve the functions of their jobs.
+// JobRouter connects named queues, which hold jobs, to the workers that serve the functions that
+// those jobs call.
 type JobRouter struct {
 	Clock     *clock.Tick
 	Namespace workers.JobNamespace

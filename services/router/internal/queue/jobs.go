@@ -11,10 +11,10 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
-// JobState is the additional state of a named queue: its definition and one functionQueue per
-// function. A job whose function has no worker with capacity is deferred to that functionQueue, so
-// jobs for other functions can pass it. Jobs for a function without workers stay there until a
-// worker registers.
+// JobState is the additional state of a named queue (a queue of jobs): its definition and one
+// functionQueue per function. A job whose function has no worker with capacity is deferred to that
+// functionQueue, so jobs for other functions can pass it. Jobs for a function without workers stay
+// there until a worker registers.
 type JobState struct {
 	Name       string
 	Definition *protocol.QueueDefinition // nil if not received yet or removed
@@ -142,7 +142,7 @@ func (j *JobState) remove(e *broker.Entry) bool {
 	return false
 }
 
-// requeueAll moves all deferred jobs back to ready.
+// requeueAll moves all deferred jobs to entries.
 func (j *JobState) requeueAll(entries *ready.PriorityQueue) {
 	for _, fq := range j.byFunction {
 		for e := fq.Pop(); e != nil; e = fq.Pop() {
@@ -191,7 +191,7 @@ func (fq *functionQueue) indexOfWorker(w *workers.Worker) int {
 	return slices.IndexFunc(fq.consumers, func(c *Consumer) bool { return c.Worker == w })
 }
 
-// countLookup counts a worker lookup if fq has jobs but no consumer.
+// countLookup counts a failed search for a worker if fq has jobs but no consumer.
 func (fq *functionQueue) countLookup() {
 	if fq.Len() > 0 && len(fq.consumers) == 0 {
 		fq.lookups++

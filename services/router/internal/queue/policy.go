@@ -71,7 +71,7 @@ func (q *Queue) BrokerDefaults() driver.Defaults {
 }
 
 // RefreshDefaults reapplies the current defaults to the queue and its consumers. It does nothing
-// and returns false for a named queue or a queue without consumers.
+// and returns false for a job queue or a queue without consumers.
 func (q *Queue) RefreshDefaults() bool {
 	if q.Jobs != nil || len(q.Consumers) == 0 {
 		return false
@@ -148,7 +148,7 @@ func (tb *Table) ClearOptions(q *Queue) {
 }
 
 func (tb *Table) persistOptions(q *Queue) {
-	if q.Kind == scope.KindListener { // its only subscriber always carries the current options
+	if q.Kind == scope.KindListener { // a non-durable queue has one subscriber, which always carries the current options
 		return
 	}
 	var value []byte // nil deletes the entry

@@ -1,5 +1,5 @@
-// Package queue holds a shard's queues and consumers and chooses which entry is delivered next, and
-// to whom.
+// Package queue holds a shard's queues and consumers. It chooses the next entry (stored message) to
+// deliver and the consumer that receives it.
 package queue
 
 import (
@@ -35,16 +35,16 @@ type Queue struct {
 	Consumers    []*Consumer
 	nextConsumer int // round-robin position
 	filtering    lazy.Value[filterState]
-	Jobs         *JobState              // nil unless this is a named queue
+	Jobs         *JobState              // nil unless this is a job queue
 	Options      *protocol.QueueOptions // set explicitly by subscribers; replaced, never modified
 	Policy       *Policy                // shared between queues; replaced, never modified
 
 	InFlight    int   // unsettled deliveries at workers
 	Deciding    int   // failed deliveries that await a retry decision
-	InHandover  int64 // entries being handed over to another ledger
+	InHandover  int64 // entries being transferred to the retry or DLQ service
 	Staged      int64 // publishes being committed
 	StagedBytes int64
-	// parked holds the entries that wait for an earlier migration segment to drain.
+	// parked holds the entries of a migrating FIFO queue that wait for a previous broker to drain.
 	parked lazy.Value[[]*broker.Entry]
 
 	loading    int32 // entries whose bodies are being loaded
@@ -60,7 +60,7 @@ type Queue struct {
 	// InheritsFIFO is set while messages that were published under a previous broker's FIFO default
 	// remain.
 	InheritsFIFO bool
-	inRound      bool // listed in the shard's dispatch round
+	inRound      bool // listed among the queues that the shard will dispatch next
 
 	head      ledger.Key // the next entry at the last stats request
 	headSince int64
@@ -166,7 +166,8 @@ func (q *Queue) FifoPrefetch() int {
 	return 2 * remotePrefetch
 }
 
-// StoredSize returns the queue's messages and bytes in the ledger, including staged publishes.
+// StoredSize returns the queue's messages and bytes in the ledger, including publishes that are
+// being committed.
 func (q *Queue) StoredSize() (messages, bytes int64) {
 	if q.Stored == nil {
 		return q.Staged, q.StagedBytes

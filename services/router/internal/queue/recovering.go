@@ -8,7 +8,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/ready"
 )
 
-// HoldForRecovery holds a replayed entry back until FinishRecovery, because it may be in flight.
+// HoldForRecovery holds back a message that was replayed from the log after a failover, because a
+// worker may still be handling it. FinishRecovery releases it.
 func (q *Queue) HoldForRecovery(e *broker.Entry) {
 	SetState(e, StateRecovering)
 	q.recovering.Edit().Push(e)

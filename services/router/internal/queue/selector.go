@@ -19,7 +19,7 @@ type Selector struct {
 	Queues    *Table
 	Backlog   *Backlog
 	Jobs      *JobRouter
-	// Deliver sends e to c's worker, unless the quarantine defers it.
+	// Deliver sends e to c's worker. It may defer a message that is suspected of crashing workers.
 	Deliver func(e *broker.Entry, c *Consumer, m *broker.Message)
 	// SettleFiltered settles an entry that matches no consumer's filter.
 	SettleFiltered func(e *broker.Entry, q *Queue)
@@ -134,8 +134,9 @@ func (sel *Selector) nextDeferred(q *Queue, now int64) (*deferredList, *Consumer
 	return nil, nil
 }
 
-// deliverJob implements DeliverNext for a named queue. It delivers nothing during recovery, because
-// the previous owner's deliveries may already use the queue's whole concurrency.
+// deliverJob implements DeliverNext for a job queue. It delivers nothing while recovering from a
+// failover, because the deliveries of the shard's previous owner may already use the queue's whole
+// concurrency.
 func (sel *Selector) deliverJob(q *Queue) bool {
 	j := q.Jobs
 	if j.Definition == nil || q.InFlight >= j.Definition.Concurrency || q.IsRecovering() {

@@ -7,8 +7,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// State is the position of an entry in its shard. It is kept in the entry's OwnerState, which
-// only the functions of this file access.
+// State is the delivery state of an entry (a stored message) in its shard. It is kept in the
+// entry's OwnerState, which only the functions of this file access.
 type State uint8
 
 // The states of an entry.
@@ -21,7 +21,7 @@ const (
 	StatePaused                      // in the backlog until it is due
 	StateSettled                     // its settlement is being committed
 	StateUnreadable                  // its body is corrupt; it stays in the ledger
-	StateOrphaned                    // its queue is defunct, and it cannot be dead-lettered yet
+	StateOrphaned                    // its queue's subscriber has left for good, and it cannot be dead-lettered yet
 )
 
 // InFlight is the delivery of an entry in StateInFlight.
@@ -78,5 +78,6 @@ func IsScheduled(e *broker.Entry) bool {
 	return e.FirstFailure == 0 && e.Incomplete == 0 && e.WorkerLost == 0
 }
 
-// IsSuspect reports whether e has lost so many workers that it may be crashing them.
+// IsSuspect reports whether so many workers were lost while handling e that it may be crashing
+// them.
 func IsSuspect(e *broker.Entry) bool { return e.WorkerLost >= protocol.SuspectThreshold }

@@ -28,8 +28,8 @@ type Ledger interface {
 	Uncommitted(queue string) (sum [ledger.NumCounters]uint64)
 }
 
-// Table holds a shard's queues, their unflushed counters and the round in which they are
-// dispatched.
+// Table holds a shard's queues, their unflushed counters and the dispatch round: the round-robin
+// list of the queues that may have a message to deliver.
 type Table struct {
 	Clock  *clock.Tick
 	Log    *slog.Logger
@@ -44,9 +44,10 @@ type Table struct {
 	// OnPolicyChanged is called after a queue's policy is replaced and before its entries are
 	// regrouped.
 	OnPolicyChanged func(q *Queue)
-	// MustPark reports whether e belongs to a migration segment after the one that q delivers from.
+	// MustPark reports whether e must wait because q is migrating and a previous broker still has
+	// earlier messages.
 	MustPark func(q *Queue, e *broker.Entry) bool
-	// ApplyBlocks marks the blocked groups of q.
+	// ApplyBlocks marks the FIFO groups of q that are blocked by a dead letter.
 	ApplyBlocks func(q *Queue)
 	// Outstanding returns the entries of q that are paused, in flight or awaiting a decision, and
 	// so may return to the queue.
@@ -60,8 +61,8 @@ type Table struct {
 	byName        map[string]*Queue
 	namedQueues   map[string]*Queue // the subset of byName that holds jobs
 	hasJobWorkers bool
-	suspects      map[*Queue][]*broker.Entry // deferred until a worker has no other suspect
-	roundFirst    *Queue                     // the dispatch round lists the queues that may have deliverable entries
+	suspects      map[*Queue][]*broker.Entry // messages that may be crashing workers; each waits for a worker that runs no other
+	roundFirst    *Queue                     // first queue of the dispatch round
 	roundLast     *Queue
 	dirtyCounters []*Queue
 	freeCounts    freelist.List[counterDeltas]
@@ -107,10 +108,10 @@ func CachedQueue(e *broker.Entry) *Queue {
 	return nil
 }
 
-// Lookup returns the named queue, or nil.
+// Lookup returns the queue with the given name, or nil.
 func (tb *Table) Lookup(name string) *Queue { return tb.byName[name] }
 
-// GetOrCreate returns the named queue, creating it if necessary.
+// GetOrCreate returns the queue with the given name, creating it if necessary.
 func (tb *Table) GetOrCreate(name string) *Queue {
 	q := tb.Lookup(name)
 	if q == nil {
@@ -128,7 +129,8 @@ func (tb *Table) GetOrCreate(name string) *Queue {
 	return q
 }
 
-// GetOrTemporary returns the named queue, or a temporary one that is not added to the shard.
+// GetOrTemporary returns the queue with the given name, or a temporary one that is not added to the
+// shard.
 func (tb *Table) GetOrTemporary(name string) *Queue {
 	if q := tb.Lookup(name); q != nil {
 		return q

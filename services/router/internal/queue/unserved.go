@@ -10,14 +10,15 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
-// unservedJobDelay is the mean time before an unserved job is requeued, unless the workers change
-// first. The actual delay is random, from 0.5 to 1.5 times this value. With fixed delays, a
-// round-robin broker could give two meshes the same jobs forever.
+// unservedJobDelay is the mean time before a job whose function has no worker in this mesh is
+// requeued on its broker, unless the workers change first. The actual delay is random, from 0.5 to
+// 1.5 times this value. With fixed delays, a round-robin broker that two meshes share could give
+// each the same jobs forever.
 const unservedJobDelay = int64(time.Second)
 
-// unservedJobs holds the remote jobs whose function has no worker in this mesh. If jobs run in their
-// worker's namespace, they are requeued on their broker, without consuming an attempt, for another
-// consumer of the queue.
+// unservedJobs holds the jobs from remote brokers whose function has no worker in this mesh. If
+// JobRouter.Namespace.OfWorker is set, another mesh may consume the same queue, so the jobs are
+// requeued on their broker without consuming an attempt.
 type unservedJobs struct {
 	jobs           []unservedJob
 	earliest       int64 // minimum requeueAt of jobs
@@ -59,7 +60,7 @@ func (jr *JobRouter) Tick() {
 	}
 }
 
-// NextDeadline returns when tick must run next.
+// NextDeadline returns when Tick must run next.
 func (jr *JobRouter) NextDeadline() int64 {
 	switch {
 	case len(jr.unserved.jobs) == 0:

@@ -14,10 +14,11 @@ type Heap struct {
 	byDue   bool
 }
 
-// Len implements heap.Interface.
+// Len returns the number of entries.
 func (h *Heap) Len() int { return len(h.entries) }
 
-// Less implements heap.Interface.
+// Less orders entries by due time if the heap is ordered that way, and otherwise or on a tie by
+// key.
 func (h *Heap) Less(i, j int) bool {
 	a, b := h.entries[i], h.entries[j]
 	if h.byDue && a.Due != b.Due {
@@ -26,15 +27,15 @@ func (h *Heap) Less(i, j int) bool {
 	return a.Key < b.Key
 }
 
-// Swap implements heap.Interface.
+// Swap exchanges two entries for container/heap.
 func (h *Heap) Swap(i, j int) { h.entries[i], h.entries[j] = h.entries[j], h.entries[i] }
 
-// Push implements heap.Interface.
+// Push appends an entry for container/heap. Other callers must use Add.
 func (h *Heap) Push(x any) {
-	h.entries = append(h.entries, x.(*broker.Entry)) //nolint:errcheck,forcetypeassert // add is the only caller
+	h.entries = append(h.entries, x.(*broker.Entry)) //nolint:errcheck,forcetypeassert // Add is the only caller
 }
 
-// Pop implements heap.Interface.
+// Pop removes and returns the last entry for container/heap. Other callers must use RemoveFirst.
 func (h *Heap) Pop() any {
 	last := len(h.entries) - 1
 	e := h.entries[last]

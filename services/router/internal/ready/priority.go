@@ -21,7 +21,7 @@ type priorityLevel struct {
 	priority uint8
 }
 
-// NewPriorityQueue returns an empty queue that caps priorities at MaxPriority. The zero value
+// NewPriorityQueue returns an empty queue that caps priorities at maxPriority. The zero value
 // ignores priorities.
 func NewPriorityQueue(maxPriority uint8) PriorityQueue {
 	return PriorityQueue{maxPriority: maxPriority}

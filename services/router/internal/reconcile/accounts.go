@@ -1,5 +1,10 @@
 // Package reconcile compares the counters of a shard's remote queues with the messages on their
-// brokers.
+// brokers, to detect loss.
+//
+// A sample is one such comparison. A shortfall is the number of messages that the counters expect
+// but the brokers do not have. It is pending at first, and the messages count as missing once later
+// samples confirm it. If the counters are uncertain, as after a crash, or other programs consume
+// the queue, the messages count as unverified instead.
 package reconcile
 
 import (
@@ -40,7 +45,7 @@ type Ledger interface {
 }
 
 // Accounts holds the reconciliation state of a shard's remote queues, and makes every adjustment to
-// their counters. Methods that take a context run on another goroutine than the shard's.
+// their counters. Methods that take a context must not be called on the shard's goroutine.
 type Accounts struct {
 	ShardName string
 	Log       *slog.Logger
@@ -153,8 +158,8 @@ func (as *Accounts) expectedOnBrokers(queueName string) int64 {
 	return n
 }
 
-// Outstanding returns the number of messages that the counters expect of a queue that
-// reads empty. The queue must not be deleted until that number is zero.
+// Outstanding returns the number of messages that the counters still expect in a queue that its
+// broker reports as empty. The queue must not be deleted until that number is zero.
 func (as *Accounts) Outstanding(queueName string) int64 {
 	n := as.expectedOnBrokers(queueName)
 	if n <= 0 || !as.tracks(queueName) {
@@ -186,8 +191,9 @@ func (as *Accounts) adjust(queueName string, counter ledger.Counter, n int64, re
 	}
 }
 
-// close ends the account of a queue that is no longer on any remote broker. Messages remain
-// only if an operator ordered the removal. They count as discarded, unless they were missing.
+// close ends the account of a queue that is no longer on any remote broker. The counters still
+// expect messages only if an operator ordered the removal. Those messages count as discarded, or as
+// written off if they were already missing.
 func (as *Accounts) close(queueName, reason string) {
 	remaining := as.expectedOnBrokers(queueName)
 	if a := as.byQueue[queueName]; a != nil && a.Missing > 0 {

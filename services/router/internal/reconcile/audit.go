@@ -27,7 +27,8 @@ func (as *Accounts) Audit(ctx context.Context) (protocol.LedgerAudit, error) {
 			if name := as.pendingBrokerOf(q.Name); name != "" {
 				q.OnBroker, unavailable = true, append(unavailable, name)
 			}
-			// The closing counts of a queue that has just left its broker may be uncommitted.
+			// A queue that has just left its broker may look unbalanced because its final counter
+			// adjustments are not committed yet.
 			if ledger.TotalIn(&q.Counters) != ledger.TotalOut(&q.Counters)+q.Owned && as.Ledger.Uncommitted(q.Name) != [ledger.NumCounters]uint64{} {
 				q.OnBroker = q.OnBroker || as.expectedOnBrokers(q.Name) == 0
 			}
@@ -61,8 +62,8 @@ func bySeverity(a, b protocol.AuditOnBroker) int {
 
 func abs(n int64) int64 { return max(n, -n) }
 
-// AcceptLosses accepts the confirmed shortfalls of the queues that r selects, and calls done once
-// that is committed or has failed.
+// AcceptLosses writes off the messages that are known or suspected to be lost from the queues that
+// r selects. It calls done once that is committed or has failed.
 func (as *Accounts) AcceptLosses(r protocol.AcceptLossRequest, done func(protocol.AcceptLossReply, error)) {
 	var reply protocol.AcceptLossReply
 	for at := range as.Ledger.CounterQueues() {
@@ -71,7 +72,7 @@ func (as *Accounts) AcceptLosses(r protocol.AcceptLossRequest, done func(protoco
 			reply.Missing, reply.Unverified = reply.Missing+missing, reply.Unverified+unverified
 		}
 	}
-	// The entry deletes nothing, but the counts are committed with it.
+	// Deleting this unused key changes nothing, but the counts are committed with the deletion.
 	if err := as.Ledger.PutMetadata(missingKey, nil, broker.OnCommit(func() { done(reply, nil) })); err != nil {
 		done(protocol.AcceptLossReply{}, err)
 	}

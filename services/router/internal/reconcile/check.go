@@ -17,7 +17,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
-// arrivalGrace is how long a check that finds a shortfall waits for deliveries on the wire.
+// arrivalGrace is how long a check waits for deliveries in transit from the broker when it finds a
+// shortfall: fewer messages than the counters expect.
 const arrivalGrace = 100 * time.Millisecond
 
 // maxCheckRepeats bounds the repeats of a check that concurrent operations invalidate.
@@ -136,8 +137,9 @@ func (c *queueCheck) sample(after *queueSnapshot, now time.Time) balance.Sample 
 	return s
 }
 
-// conclude stores the result of the sample. A queue that is busy on another broker yields no
-// exact samples, so there a broker is drained only after it read empty for the whole window.
+// conclude stores the result of the sample and records which brokers are drained. A sample is
+// inexact while the queue is busy on any of its brokers. In that case, a broker counts as drained
+// only after it has been empty for balance.Window.
 func (c *queueCheck) conclude(a *account, s *balance.Sample, result balance.Result) {
 	r := &c.report
 	r.Missing, r.Pending, r.ConfirmInMs = a.Missing, result.Pending, result.ConfirmIn.Milliseconds()
@@ -161,8 +163,9 @@ func (c *queueCheck) isDrained(id string) bool {
 	return c.exempt || slices.Contains(c.drained, id) || c.before.expected <= 0 && c.held[id] == 0
 }
 
-// HasPendingShortfall reports whether a broker may still hold uncounted messages of the queue. It
-// blocks, and must not be called on the shard's goroutine.
+// HasPendingShortfall reports whether the brokers report fewer messages of the queue than its
+// counters expect, and the difference may still turn up. It also returns true if the check fails.
+// It blocks, and must not be called on the shard's goroutine.
 func (as *Accounts) HasPendingShortfall(queue string) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*brokerpool.QueryTimeout)
 	defer cancel()
@@ -170,7 +173,8 @@ func (as *Accounts) HasPendingShortfall(queue string) bool {
 	return err != nil || len(checks) > 0 && checks[0].report.Pending > 0
 }
 
-// CheckDrained adds to info the queues whose counters disagree that the broker is empty.
+// CheckDrained adds to info the queues whose message counters indicate that the broker still holds
+// messages, although it reports none.
 func (as *Accounts) CheckDrained(ctx context.Context, info *protocol.BrokerInfo) error {
 	checks, err := as.checkQueues(ctx, func(queue string) bool {
 		return slices.ContainsFunc(as.Stores.Remotes, func(r *stores.Remote) bool { return r.ID == info.ID && r.Store.HasQueue(queue) })
@@ -184,7 +188,8 @@ func (as *Accounts) CheckDrained(ctx context.Context, info *protocol.BrokerInfo)
 	return err
 }
 
-// CheckUnresolved samples the queues with a pending shortfall or uncertain counters.
+// CheckUnresolved checks again the queues that appeared to be missing messages or whose counters
+// are uncertain.
 func (as *Accounts) CheckUnresolved(ctx context.Context) error {
 	_, err := as.checkQueues(ctx, as.needsSample)
 	return err

@@ -22,7 +22,7 @@ type Totals struct {
 	Largest                   protocol.Usage // the largest backlog of a queue or topic
 }
 
-// AddBacklog raises Largest to u.
+// AddBacklog records the size u of one backlog, keeping the maximum memory and storage in Largest.
 func (t *Totals) AddBacklog(u protocol.Usage) {
 	t.Largest = protocol.Usage{Memory: max(t.Largest.Memory, u.Memory), Storage: max(t.Largest.Storage, u.Storage)}
 }

@@ -100,7 +100,7 @@ type leasedHandle struct{ *Handle }
 
 func (h leasedHandle) Stop(ctx context.Context) error { return h.Handle.Stop(ctx, false) }
 
-// stop commits the staged records, closes the shard and releases its lease. It is idempotent.
+// stop commits the pending records, closes the shard and releases its lease. It is idempotent.
 func (f *fixture) stop() {
 	f.t.Helper()
 	f.must(f.env.Leases.Stop(meshtest.Context(f.t)))

@@ -60,8 +60,8 @@ func (o *Handle) Open(ctx context.Context, options ledger.Options) (err error) {
 	return err
 }
 
-// Stop commits staged records and closes the ledger. If clean is set, the next owner can rely on the
-// counters of remote queues.
+// Stop commits pending records and closes the ledger. If clean is set, it records a clean stop, so
+// that the next owner can rely on the counters of remote queues.
 func (o *Handle) Stop(ctx context.Context, clean bool) error {
 	if clean {
 		o.send(funcEvent(func(sh *shard) { sh.accounts.Stop() }))
@@ -108,7 +108,8 @@ func (o *Handle) Err() error { return o.running.Err() }
 // CommitErr returns the reason that the shard cannot commit, or nil.
 func (o *Handle) CommitErr() error { return o.running.CommitErr() }
 
-// Submit implements ingress.Shard. It fails if the shard is overloaded, out of storage or closed.
+// Submit passes a copy of r to the shard, which replies to the publisher. It fails if the shard is
+// overloaded, out of storage or closed, and the caller must then reply.
 func (o *Handle) Submit(r *publish.Request) error {
 	if o.running.Full() {
 		return errStorageFull
@@ -124,13 +125,14 @@ func (o *Handle) Submit(r *publish.Request) error {
 	return nil
 }
 
-// RecordRejection implements ingress.Shard.
+// RecordRejection records the producer's sequence number of a publish that was refused with err, so
+// that the producer's next publish does not appear to be out of order.
 func (o *Handle) RecordRejection(to *publish.Route, stamp protocol.PublishStamp, err error) {
 	o.shard.admission.Reserve(0)
 	o.running.Send(&staging.Publication{Request: publish.Request{Route: to, Stamp: stamp, Rejection: err}})
 }
 
-// StorageFull implements ingress.Shard.
+// StorageFull reports whether the shard cannot commit because its storage is full.
 func (o *Handle) StorageFull() bool { return o.running.Full() }
 
 // Drain stops the shard from accepting publishes, dispatching, and consuming from brokers.
@@ -139,12 +141,14 @@ func (o *Handle) Drain() { o.send(funcEvent((*shard).drain)) }
 // Wake makes the shard run its timers.
 func (o *Handle) Wake() { o.send(funcEvent(func(*shard) {})) }
 
-// ApplyPlacement moves the shard's queues to the brokers of p, unless it has a newer placement.
+// ApplyPlacement moves the shard's queues to the brokers that p assigns to them. It does nothing if
+// the shard already uses a newer placement (mapping of queues to brokers).
 func (o *Handle) ApplyPlacement(p *brokerpool.Placement) {
 	o.send(funcEvent(func(sh *shard) { sh.migrator.ApplyPlacement(p) }))
 }
 
-// Load returns the messages and bytes in the shard's ledger, including staged publishes.
+// Load returns the messages and bytes in the shard's ledger, including publishes that are being
+// committed.
 func (o *Handle) Load() (messages, bytes int64) {
 	return o.shard.admission.Load()
 }
@@ -156,32 +160,34 @@ func (o *Handle) Usage() protocol.Usage { return o.shard.admission.Usage.Usage()
 // committed.
 func (o *Handle) Unsettled() int64 { return o.shard.tracker.UnsettledCount() }
 
-// SyncConsumers implements workers.Shard.
+// SyncConsumers replaces w's consumers in the shard with those in subs. frameSubject receives
+// batched deliveries, and is empty if the worker accepts none.
 func (o *Handle) SyncConsumers(w *workers.Worker, frameSubject string, subs []protocol.Subscription) {
 	o.send(funcEvent(func(sh *shard) { sh.consumers.Sync(w, frameSubject, subs) }))
 }
 
-// SyncJobWorker implements workers.Shard.
+// SyncJobWorker replaces the set of functions for which a worker receives jobs.
 func (o *Handle) SyncJobWorker(w workers.JobWorker) {
 	o.send(funcEvent(func(sh *shard) { sh.jobs.SyncWorker(w) }))
 }
 
-// WorkersLoaded implements workers.Shard.
+// WorkersLoaded records that all registered workers have been passed to the shard.
 func (o *Handle) WorkersLoaded() {
 	o.send(funcEvent(func(sh *shard) { sh.queues.MarkWorkersLoaded() }))
 }
 
-// WorkerLost implements workers.Shard.
+// WorkerLost fails the in-flight deliveries of a worker that has disconnected.
 func (o *Handle) WorkerLost(w *workers.Worker) {
 	o.send(funcEvent(func(sh *shard) { sh.tracker.HandleWorkerLost(w) }))
 }
 
-// ApplyDefinition implements workers.Shard.
+// ApplyDefinition applies the definition of a job queue. If d is nil, the queue keeps its jobs but
+// delivers none.
 func (o *Handle) ApplyDefinition(name string, d *protocol.QueueDefinition) {
 	o.send(funcEvent(func(sh *shard) { sh.jobs.ApplyDefinition(name, d) }))
 }
 
-// SettingsChanged implements workers.Shard.
+// SettingsChanged applies the current mesh settings to future deliveries.
 func (o *Handle) SettingsChanged() {
 	o.send(funcEvent(func(sh *shard) { sh.consumers.ApplySettings() }))
 }
@@ -267,7 +273,8 @@ func (o *Handle) HandleReply(kind, detail string, m *nats.Msg) {
 	}
 }
 
-// Configure applies settings and replies once the shard uses them and their placement.
+// Configure applies the mesh settings. It returns once the shard uses them and the mapping of
+// queues to brokers that they refer to.
 func (o *Handle) Configure(ctx context.Context, settings protocol.Settings) (protocol.Empty, error) {
 	o.env.Settings.Apply(&settings)
 	if err := o.env.Brokers.Sync(ctx, settings.PlacementRevision); err != nil {

@@ -13,12 +13,12 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/report"
 )
 
-// RemoteQueues implements admin.MessageShard and admin.ReportShard.
+// RemoteQueues returns snapshots of the shard's matching queues on remote brokers.
 func (o *Handle) RemoteQueues(ctx context.Context, match func(queue string) bool) ([]brokerpool.Queue, error) {
 	return queryShard(ctx, o, func(sh *shard) []brokerpool.Queue { return sh.snapshotRemoteQueues(match) })
 }
 
-// BrokerWithoutDLQ implements admin.MessageShard.
+// BrokerWithoutDLQ returns the broker of the queue or topic if it has no DLQ, and nil otherwise.
 func (o *Handle) BrokerWithoutDLQ(ctx context.Context, queue, topic string) (*brokerpool.Broker, error) {
 	return queryShard(ctx, o, func(sh *shard) *brokerpool.Broker {
 		if r := sh.stores.RemoteWithoutDLQ(queue, topic); r != nil {
@@ -28,12 +28,13 @@ func (o *Handle) BrokerWithoutDLQ(ctx context.Context, queue, topic string) (*br
 	})
 }
 
-// LiveHistories implements admin.MessageShard.
+// LiveHistories returns the histories of the unsettled messages with the given id that the shard
+// has received from remote brokers.
 func (o *Handle) LiveHistories(ctx context.Context, id protocol.MessageID) ([]*ledger.EntryHistory, error) {
 	return queryShard(ctx, o, func(sh *shard) []*ledger.EntryHistory { return sh.stores.LiveHistories(id) })
 }
 
-// MarkReleased implements admin.MessageShard.
+// MarkReleased durably records that delayed messages on a broker are due now.
 func (o *Handle) MarkReleased(ctx context.Context, brokerID, actor string, all []driver.StoredMessage) error {
 	_, err := callShard(ctx, o, func(sh *shard, done func(struct{}, error)) {
 		if r := sh.stores.Active(brokerID); r != nil {
@@ -45,7 +46,8 @@ func (o *Handle) MarkReleased(ctx context.Context, brokerID, actor string, all [
 	return err
 }
 
-// BeginAdminOp implements admin.MessageShard.
+// BeginAdminOp stops comparing a queue's counters with its stored messages until end is called. end
+// adds n to counter. uncertain means that the broker may have removed more than n messages.
 func (o *Handle) BeginAdminOp(queue string) (end func(counter ledger.Counter, n int64, uncertain bool)) {
 	var resume func(uncertain bool)
 	o.send(funcEvent(func(sh *shard) { resume = sh.accounts.BeginAdminOp(queue) }))
@@ -59,39 +61,43 @@ func (o *Handle) BeginAdminOp(queue string) (end func(counter ledger.Counter, n 
 	}
 }
 
-// ListQueues implements admin.ReportShard.
+// ListQueues describes the queues that match r. It does not query remote brokers.
 func (o *Handle) ListQueues(ctx context.Context, r protocol.QueuesRequest) ([]protocol.QueueInfo, error) {
 	return queryShard(ctx, o, func(sh *shard) []protocol.QueueInfo { return sh.inspector.ListQueues(r) })
 }
 
-// Totals implements admin.ReportShard.
+// Totals returns the sums of the counters and depths of the shard's queues.
 func (o *Handle) Totals(ctx context.Context) (report.Totals, error) {
 	return queryShard(ctx, o, func(sh *shard) report.Totals { return sh.inspector.Totals() })
 }
 
-// DepthTargets implements admin.ReportShard.
+// DepthTargets returns the remote queues whose depths the router polls and caches.
 func (o *Handle) DepthTargets(ctx context.Context) ([]brokerpool.DepthTarget, error) {
 	return queryShard(ctx, o, func(sh *shard) []brokerpool.DepthTarget { return sh.inspector.DepthTargets() })
 }
 
-// PendingOps implements admin.ReportShard.
+// PendingOps returns the number of unconfirmed publishes to a broker, plus the queues that still
+// have to be unbound from their topics on it.
 func (o *Handle) PendingOps(ctx context.Context, brokerID string) (int64, error) {
 	return queryShard(ctx, o, func(sh *shard) int64 { return sh.migrator.PendingOps(brokerID) })
 }
 
-// CheckNames implements admin.ReportShard. Every publish to the topic of a subscriber's queue would
-// fail, for all subscribers, if that queue could not be created.
+// CheckNames returns an error if p moves a subscriber's queue to a broker that cannot represent its
+// name. If that queue could not be created, every publish to its topic would fail, for all
+// subscribers.
 func (o *Handle) CheckNames(ctx context.Context, p *brokerpool.Placement) error {
 	invalid, err := queryShard(ctx, o, func(sh *shard) error { return sh.inspector.CheckNames(p) })
 	return cmp.Or(err, invalid)
 }
 
-// CheckUnresolved implements admin.ReportShard.
+// CheckUnresolved compares counters with broker depths again for the queues that appeared to be
+// missing messages or whose counters are uncertain.
 func (o *Handle) CheckUnresolved(ctx context.Context) error {
 	return o.shard.accounts.CheckUnresolved(ctx)
 }
 
-// CheckDrained implements admin.ReportShard.
+// CheckDrained adds to info the queues whose message counters indicate that the broker still holds
+// messages, although it reports none.
 func (o *Handle) CheckDrained(ctx context.Context, info *protocol.BrokerInfo) error {
 	return o.shard.accounts.CheckDrained(ctx, info)
 }
@@ -101,7 +107,8 @@ func (o *Handle) Audit(ctx context.Context, _ protocol.Empty) (protocol.LedgerAu
 	return o.shard.accounts.Audit(ctx)
 }
 
-// AcceptLoss accepts the shard's confirmed shortfalls. It replies once that is committed.
+// AcceptLoss writes off the messages that are known or suspected to be lost from remote brokers. It
+// returns once that is committed.
 func (o *Handle) AcceptLoss(ctx context.Context, q protocol.AcceptLossRequest) (protocol.AcceptLossReply, error) {
 	return callShard(ctx, o, func(sh *shard, done func(protocol.AcceptLossReply, error)) { sh.accounts.AcceptLosses(q, done) })
 }
@@ -120,7 +127,8 @@ func (o *Handle) ListPaused(ctx context.Context, q shardhost.PausedListRequest) 
 	return page, err
 }
 
-// ApplyToPaused releases or cancels paused messages and returns when that is committed.
+// ApplyToPaused releases or cancels delayed messages that the shard holds itself. It returns once
+// that is committed.
 func (o *Handle) ApplyToPaused(ctx context.Context, step shardhost.AdminBatch) (shardhost.AdminBatchResult, error) {
 	if step.Action != report.OpRelease && step.Action != report.OpCancel {
 		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", step.Action, report.OpRelease, report.OpCancel)
@@ -134,8 +142,8 @@ func (o *Handle) ApplyToPaused(ctx context.Context, step shardhost.AdminBatch) (
 	return shardhost.AdminBatchResult{Count: n}, err
 }
 
-// DeleteQueue deletes an observer's queue at an operator's request. It replies once the
-// deletion is committed.
+// DeleteQueue deletes the queue of an observer (a durable topic subscriber) at an operator's
+// request. It returns once the deletion is committed.
 func (o *Handle) DeleteQueue(ctx context.Context, r protocol.DeleteQueueRequest) (protocol.DeleteQueueReply, error) {
 	ready, dead, err := o.remoteCounts(ctx, r.Queue)
 	if err != nil {

@@ -37,8 +37,9 @@ type remoteQueueDepth struct {
 const maxDepthAttempts = 5
 
 // stableDepths returns the depths of the matching remote queues, and fails if a broker is
-// unavailable. A message requeued during the query would be counted twice and one received would be
-// missed, so it retries if the shard's count changes.
+// unavailable. A message that the shard requeues during the query would be counted twice, and a
+// message that it receives would be missed. The query is therefore repeated if the number of
+// messages that the shard holds changes.
 func (o *Handle) stableDepths(ctx context.Context, match func(queue string) bool) (all []remoteQueueDepth, err error) {
 	list := func(sh *shard) []brokerpool.Queue { return sh.stores.RemoteQueues(match) }
 	before, err := queryShard(ctx, o, list)
@@ -75,8 +76,8 @@ func sumLive(remote []brokerpool.Queue) (n int64) {
 	return n
 }
 
-// outstanding returns the number of messages that the counters still expect of queues, if
-// all of them read empty. Otherwise it returns 0.
+// outstanding returns the number of messages that the counters still expect in queues, if the
+// brokers report all of them as empty. Otherwise it returns 0.
 func outstanding(ctx context.Context, o *Handle, queues []remoteQueueDepth) (int64, error) {
 	names := make(map[string]bool)
 	for i := range queues {
@@ -124,8 +125,8 @@ func (o *Handle) addRemoteLiveCount(ctx context.Context, execution string, reply
 	return err
 }
 
-// countOrPurgeRemoteJobs adds a named queue's remote jobs to reply, and deletes the remote queue if
-// q requests a purge.
+// countOrPurgeRemoteJobs adds a job queue's jobs on remote brokers to reply, and deletes the remote
+// queue if q requests a purge.
 func (o *Handle) countOrPurgeRemoteJobs(ctx context.Context, q *protocol.ShardDefineRequest, reply *protocol.ShardDefineReply) error {
 	if !o.env.Brokers.HasBrokers() {
 		return nil

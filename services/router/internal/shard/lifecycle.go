@@ -30,7 +30,7 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 		sh.restoreEntry(e)
 	}
 	sh.tombstones.Open(led, sh)
-	sh.migrator.PlaceAll() // the placement may have changed while the shard had no owner
+	sh.migrator.PlaceAll() // queues may have been assigned to other brokers while the shard had no owner
 	sh.recovery.Begin()
 	for _, q := range configured {
 		q.ApplyOptions()
@@ -38,8 +38,9 @@ func (sh *shard) Opened(led *ledger.Ledger) {
 	sh.admission.PublishGauges()
 }
 
-// restoreEntry restores an entry that a previous owner left. Only an entry that is due can be in
-// flight, so only those are held back for recovery.
+// restoreEntry restores a message that a previous owner of the shard left in the ledger. A message
+// that is due may still be running on a worker, so it is held back until the workers have reported
+// their deliveries.
 func (sh *shard) restoreEntry(e *broker.Entry) {
 	q := sh.queues.Of(e)
 	sh.blocks.SetLocation(e, !e.Decided, e.Decided)
@@ -104,7 +105,8 @@ func (sh *shard) nextTick() int64 {
 	return max(0, next-sh.clock.Now)
 }
 
-// nextTombstoneDeadline returns when the shard's next tombstone expires, as a clock.Clock value.
+// nextTombstoneDeadline returns when the shard's next tombstone (the record of a closed execution)
+// expires, as a clock.Clock value.
 func (sh *shard) nextTombstoneDeadline() int64 {
 	if sh.nextTombstoneExpiry.IsZero() {
 		return clock.Never
@@ -120,8 +122,9 @@ func (sh *shard) drain() {
 	}
 }
 
-// Closed shuts the shard down. It refuses the publishes in tags, which were certainly not written.
-// Publishes whose write was in progress get no reply, because their result is unknown.
+// Closed shuts the shard down. tags identifies the ledger records that were certainly not written,
+// and Closed refuses the publishes among them. Publishes whose write was in progress get no reply,
+// because their result is unknown.
 func (sh *shard) Closed(_ error, tags []any) {
 	sh.stager.RefuseAll(tags)
 	sh.bindings.Waiters.FailWaiters()

@@ -10,8 +10,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
-// Purge discards the shard's messages of an execution. Running handlers continue, and their
-// outcomes are superseded. A message whose retry decision is pending is discarded once the decision
+// Purge discards the shard's messages of an execution. Running handlers continue, but their
+// outcomes are ignored. A message whose retry decision is pending is discarded once the decision
 // arrives or is committed.
 func (sh *shard) Purge(execution string) {
 	inExecution := func(q *ledger.Queue) bool { return tombstone.ExecutionOf(q.Name) == execution }

@@ -33,7 +33,7 @@ type shard struct {
 	builtinStore        *builtin.Store
 	clock               clock.Tick
 	tombstones          tombstone.Set
-	nextTombstoneExpiry time.Time // zero if no tombstone expires
+	nextTombstoneExpiry time.Time // when the next record of a closed execution expires; zero if none does
 
 	stores stores.Set
 
@@ -108,8 +108,8 @@ func (sh *shard) Handle(events []event) {
 	}
 }
 
-// Committed passes a commit to the component that staged it. The builtin store translates
-// message commits into the broker.Shard callbacks that all stores use.
+// Committed passes a completed ledger commit to the component that requested it. The builtin store
+// translates message commits into the broker.Shard callbacks that all stores use.
 func (sh *shard) Committed(c *ledger.Commit) {
 	if t, ok := c.Tag.(*failure.Transfer); ok {
 		sh.onTransferred(t, c)
@@ -161,8 +161,8 @@ func (sh *shard) Arrived(e *broker.Entry, m *broker.Message) {
 	q.Add(e)
 }
 
-// onTransferred settles the remote message and hands the ledger's copy over to the retry or DLQ
-// service.
+// onTransferred runs when a message from a remote broker has been committed to the ledger. It
+// settles the original on the broker and passes the ledger's copy to the retry or DLQ service.
 func (sh *shard) onTransferred(t *failure.Transfer, c *ledger.Commit) {
 	t.OnStored()
 	if c.Duplicate {
@@ -243,7 +243,8 @@ func (sh *shard) Returned(e *broker.Entry) {
 	q.Add(e)
 }
 
-// HandoverStarted (step 7) removes an entry whose handover to another ledger has started.
+// HandoverStarted (step 7) removes an entry from its queue because its handover, the transfer to
+// the retry or DLQ service, has started.
 func (sh *shard) HandoverStarted(e *broker.Entry) {
 	q := sh.queues.Of(e)
 	sh.tracker.Free(e)
@@ -266,10 +267,12 @@ func (sh *shard) HandoverAborted(e *broker.Entry) { sh.actions.AbortHandover(e) 
 // Lost drops an entry that can no longer be settled on its broker.
 func (sh *shard) Lost(e *broker.Entry) { sh.tracker.Drop(e) }
 
-// HandlerFinished implements broker.Shard.
+// HandlerFinished reports whether e's delivery has failed and its retry action is not committed
+// yet.
 func (sh *shard) HandlerFinished(e *broker.Entry) bool { return delivery.HandlerFinished(e) }
 
-// MarkLeaving implements broker.Shard. In a FIFO queue, e's successors wait until it is settled.
+// MarkLeaving records that e is leaving its queue and must not be delivered. In a FIFO queue, e's
+// successors wait until it is settled.
 func (sh *shard) MarkLeaving(e *broker.Entry) {
 	q := sh.queues.Of(e)
 	sh.blocks.SetLocation(e, true, false)
@@ -277,8 +280,8 @@ func (sh *shard) MarkLeaving(e *broker.Entry) {
 	queue.SetState(e, queue.StateSettled)
 }
 
-// Incoming accepts every handover from the retry and DLQ services. Quotas apply only to new
-// publishes.
+// Incoming accepts every message that the retry and DLQ services transfer to the shard. Quotas
+// apply only to new publishes.
 func (sh *shard) Incoming(*message.Message, *message.Meta) error { return nil }
 
 // NextKey allocates the key for an entry received from a remote broker.

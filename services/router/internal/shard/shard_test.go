@@ -115,8 +115,9 @@ func TestPurge_DiscardsEntriesOfClosedExecution(t *testing.T) {
 	}
 
 	setState(protocol.ExecutionPurged)
-	// The discards may be in a later commit than the tombstone, which is all that the reply awaits.
-	// Reopening would hide a failed purge, because a new owner repeats it.
+	// SetExecutionState waits only until the new state is committed, and the discards may be in a
+	// later commit. Reopening the shard to wait for them would hide a failed purge, because a new
+	// owner repeats the purge.
 	meshtest.Eventually(t, "the execution to be empty", func() bool { return setState(protocol.ExecutionClosed) == 0 })
 	f.wantCounts("after the purge", orders, counts{published: 2, discarded: 2})
 	f.wantCounts("after the purge", other, counts{ready: 1, published: 1})

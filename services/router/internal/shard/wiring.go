@@ -19,8 +19,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
 )
 
-// wire connects the components to each other and to the open ledger. A component calls those in lower
-// packages directly, and those in higher packages through functions.
+// wire connects the components to each other and to the open ledger. A component calls those in the
+// packages that it imports directly, and the others through function fields, which avoids import
+// cycles.
 func (sh *shard) wire() {
 	sh.wireQueues()
 	sh.wireDelivery()

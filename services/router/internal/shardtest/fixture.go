@@ -21,7 +21,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
-// Observer and Listener are the names of two queues that subscribe to the topic "t".
+// Observer and Listener are the names of the queues of a durable and a non-durable subscriber of
+// the topic "t".
 var (
 	Observer = queueName(scope.ObserverName("t", "o"))
 	Listener = queueName(scope.ListenerName("t", "l"))
@@ -109,8 +110,8 @@ func (f *Fixture) RunPosted() {
 	}
 }
 
-// Placement returns a new placement that connects brokers and puts all queues on the one with the
-// id adapter.
+// Placement returns a new mapping of queues to brokers. It is connected to the given brokers and
+// assigns all queues to the broker whose id is adapter.
 func (f *Fixture) Placement(adapter string, brokers ...*Broker) *brokerpool.Placement {
 	f.placements++
 	p := &brokerpool.Placement{Placement: protocol.Placement{Adapter: adapter}, Sequence: f.placements}
@@ -140,7 +141,7 @@ func (f *Fixture) Subscribe(id string, sub protocol.Subscription) *workers.Worke
 	return w
 }
 
-// FIFO returns a subscription that makes the named queue FIFO.
+// FIFO returns a subscription that makes the queue with the given name FIFO.
 func FIFO(name string, onDeadLetter protocol.OnDeadLetter) protocol.Subscription {
 	options := protocol.QueueOptions{UpdatedAt: time.Unix(1, 0)}
 	options.Type, options.OnDeadLetter = protocol.TypeFIFO, onDeadLetter
@@ -195,7 +196,7 @@ func (f *Fixture) Deliveries() string {
 	return strings.Join(all, " ")
 }
 
-// Count returns a counter of the named queue, including unflushed increments.
+// Count returns a counter of a queue, including unflushed increments.
 func (f *Fixture) Count(name string, c ledger.Counter) uint64 { return f.Queues.Counters(name)[c] }
 
 // Equal fails the test if got differs from want.

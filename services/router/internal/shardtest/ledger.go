@@ -12,8 +12,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// Ledger implements the ledger interfaces of the shard's components. Writes are visible immediately,
-// and Commit notifies their tags.
+// Ledger is an in-memory fake of a shard's ledger. Writes are visible immediately. A tag passed
+// with a write is notified only when the test calls Commit.
 type Ledger struct {
 	// Owner is the value that Epoch returns.
 	Owner uint64
@@ -42,7 +42,7 @@ func (l *Ledger) createQueue(name string) *ledger.Queue {
 	return l.queues[name]
 }
 
-// Commit notifies the tags of the metadata entries that were staged since the last call.
+// Commit notifies the tags of the metadata entries that were written since the last call.
 func (l *Ledger) Commit() {
 	tags := l.tags
 	l.tags = nil
@@ -133,7 +133,7 @@ func (l *Ledger) CountAll(name string, counts *[ledger.NumCounters]uint64) {
 // Uncommitted returns a queue's counters.
 func (l *Ledger) Uncommitted(name string) [ledger.NumCounters]uint64 { return l.counts[name] }
 
-// Adopt records tag and dedup.
+// Adopt appends tag to l.Adopted and remembers dedup for IsDuplicate. It stores no message.
 func (l *Ledger) Adopt(_ *message.Message, _ message.Meta, dedup *ledger.DedupKey, tag any) error {
 	l.Adopted, l.dedup[*dedup] = append(l.Adopted, tag), true
 	return nil

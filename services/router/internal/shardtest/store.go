@@ -81,13 +81,13 @@ func (s *Store) IsDuplicate(p broker.Publish) bool {
 // Demand updates s.Windows.
 func (s *Store) Demand(name string, d broker.Demand) { s.Windows[name] = d.Window }
 
-// Message returns e's element of s.Messages.
+// Message returns s.Messages[e], which is nil if the body is not in memory.
 func (s *Store) Message(e *broker.Entry) *broker.Message { return s.Messages[e] }
 
-// Meta returns e's element of s.Metas.
+// Meta returns the metadata that was last recorded for e.
 func (s *Store) Meta(e *broker.Entry) broker.Meta { return s.Metas[e] }
 
-// Load records the number of entries.
+// Load records "load" and the number of entries. It loads nothing.
 func (s *Store) Load(entries []*broker.Entry) {
 	s.ops = append(s.ops, "load "+strconv.Itoa(len(entries)))
 }
@@ -169,7 +169,7 @@ func (s *Store) Pause(_ string, done func(quiet bool)) {
 // Close records "close".
 func (s *Store) Close() { s.ops = append(s.ops, "close") }
 
-// Segment returns 0.
+// Segment returns 0, which means that the message has no migration tag.
 func (*Store) Segment(*broker.Entry) ledger.Key { return 0 }
 
 // InTransit returns 0.

@@ -18,7 +18,8 @@ import (
 // publicationOverhead approximates the memory of a publication, excluding its body.
 const publicationOverhead = 512
 
-// Admission enforces the quotas and tracks the shard's size, including uncommitted publishes.
+// Admission enforces the quotas and tracks the shard's size. The size includes staged publishes:
+// those that were passed to a store and are not confirmed yet.
 type Admission struct {
 	Clock  *clock.Tick
 	Ledger Ledger
@@ -38,7 +39,7 @@ type Admission struct {
 // publishes that are not staged yet. It is safe for concurrent use.
 func (ad *Admission) Reserve(size int64) int64 { return ad.queuedBytes.Add(size + publicationOverhead) }
 
-// Unreserve reverses reserve. It is safe for concurrent use.
+// Unreserve reverses Reserve. It is safe for concurrent use.
 func (ad *Admission) Unreserve(size int64) { ad.queuedBytes.Add(-size - publicationOverhead) }
 
 // admit returns QUOTA_EXCEEDED if a publish to the given queues exceeds a quota. A repeat of
@@ -149,7 +150,7 @@ func (ad *Admission) Load() (messages, bytes int64) {
 	return ad.liveEntries.Load(), ad.liveBytes.Load()
 }
 
-// Close makes load report an empty shard.
+// Close makes Load report an empty shard.
 func (ad *Admission) Close() {
 	ad.liveBytes.Store(0)
 	ad.liveEntries.Store(0)

@@ -8,8 +8,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/publish"
 )
 
-// maxProducers bounds one generation of a producerTable.
-// It stays below the size at which a map of 16,384 slots doubles.
+// maxProducers limits the size of each of a producerTable's two maps. It stays below the size at
+// which a map of 16,384 slots doubles.
 const maxProducers = 3 << 12
 
 var (
@@ -22,16 +22,18 @@ var (
 	producerSeed = maphash.MakeSeed()
 )
 
-// producerTable enforces the stamps of one shard's publishes. It is not persisted:
-// an unknown predecessor counts as a gap, so a failover or an eviction can reject
-// the rest of a batch but cannot reorder it.
+// producerTable keeps each producer's publishes to a shard in order. A publish carries a stamp with
+// its producer, its expiry, its sequence number and that of its predecessor. The table is not
+// persisted. An unknown predecessor counts as a gap, so a failover or an eviction can reject the
+// rest of a batch but cannot reorder it.
 type producerTable struct {
-	// An entry that is unused for a whole generation is evicted.
+	// current periodically replaces previous, which evicts the producers that were idle since the
+	// last replacement.
 	current, previous map[uint64]producerState
 	rotatedMs         int64
 }
 
-// producerState is the position of one producer at one destination.
+// producerState holds the last admitted sequence number of one producer at one destination.
 type producerState struct {
 	sequence uint64
 	failure  error // returned to publishes that name a predecessor
@@ -41,8 +43,8 @@ func producerKey(stamp protocol.PublishStamp, to *publish.Route) uint64 {
 	return maphash.Comparable(producerSeed, [...]string{stamp.Producer, to.Queue, to.Topic})
 }
 
-// admit records a publish, or returns an error if it is expired or out of order.
-// now is in nanoseconds since 1970. Publishes on plain subjects have a zero stamp.
+// admit records a publish, or returns an error if it is expired or out of order. now is in Unix
+// nanoseconds. A publish with a zero stamp is always admitted.
 func (t *producerTable) admit(stamp protocol.PublishStamp, to *publish.Route, now int64) error {
 	nowMs := now / int64(time.Millisecond)
 	switch {

@@ -14,13 +14,13 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
-// Receipts replies to stored publishes.
+// Receipts sends publishers the receipts that confirm that their messages were stored.
 type Receipts struct {
 	Log    *slog.Logger
 	Stores *stores.Set
 	// Send publishes data and does not retain it.
 	Send func(subject string, data []byte) error
-	// BuiltinDurability returns the durability of a commit to the ledger.
+	// BuiltinDurability returns the durability level of messages on the builtin broker.
 	BuiltinDurability func(queue string) string
 
 	buffer []byte
@@ -58,8 +58,8 @@ func (rc *Receipts) replyToCall(p *Publication, id uuid.UUID) {
 	}
 }
 
-// ackTemplateFor returns the template of the broker that stored p. If nothing was stored, it
-// returns that of the topic's broker.
+// ackTemplateFor returns the pre-encoded receipt of the broker that stored p. If nothing was
+// stored, it returns that of the topic's broker.
 func (rc *Receipts) ackTemplateFor(p *Publication) *stores.AckTemplate {
 	store := p.receiptStore
 	if store == nil && len(rc.Stores.Remotes) > 0 && p.Route.Topic != "" {
@@ -89,8 +89,9 @@ func weaker(a, b string) string {
 	return a
 }
 
-// recordDurability accounts for the copies that p.currentStore has just confirmed. The receipt
-// reports the weakest copy.
+// recordDurability updates p.durability after p.currentStore has confirmed the publish. A topic
+// publish is stored once per subscriber queue, and its receipt reports the weakest durability among
+// them.
 func (rc *Receipts) recordDurability(p *Publication) {
 	r := rc.Stores.RemoteOfStore(p.currentStore)
 	switch {

@@ -1,4 +1,5 @@
 // Package staging admits a shard's publishes, passes them to their stores and sends their receipts.
+// A publish is staged from when it is passed to a store until that store confirms it.
 package staging
 
 import (
@@ -25,11 +26,11 @@ type Publication struct {
 	targets        []*queue.Queue // queues that receive a topic publish; set when it is staged
 	remainingParts []publishPart  // parts of a topic publish that are not stored yet
 	filtered       []*queue.Queue // queues whose filters rejected it
-	stagedAt       ledger.Key     // stores.Set.LastKey when it was staged; comparable to segment.Since
-	segmentID      ledger.Key     // see migrate.Segments.PublishTag
+	stagedAt       ledger.Key     // stores.Set.LastKey when it was staged; shows whether it preceded a migration
+	segmentID      ledger.Key     // tag that orders it after messages from before a migration; usually 0
 	receiptStore   broker.Store   // the first store that it was sent to; nil if none
 	currentStore   broker.Store   // the store that is currently storing it
-	durability     string         // of the weakest confirmed copy; empty if nothing was stored
+	durability     string         // the weakest level among its stores; empty if nothing was stored
 }
 
 // Ledger is the part of ledger.Ledger that this package uses.
@@ -61,8 +62,8 @@ type Stager struct {
 	DeleteQueue func(name string) bool
 
 	producers producerTable
-	// held lists the publishes that wait while segment metadata is uncommitted, because a crash would
-	// otherwise lose the order of the segments.
+	// held lists the publishes that wait until a queue's migration to another broker is committed.
+	// Otherwise, after a crash, the next owner would not know in which order to drain the brokers.
 	held     []*Publication
 	document filter.Document // reused to parse payloads
 	copies   []broker.Copy   // reused by resolveCopies
@@ -95,8 +96,8 @@ func (st *Stager) ReleaseHeld() {
 	}
 }
 
-// RefuseAll refuses the held publishes, and those among the tags of unwritten records, because the
-// shard has closed.
+// RefuseAll refuses the publishes that a closed shard has not stored: the held ones, and those in
+// tags, which identifies the ledger records that were never written.
 func (st *Stager) RefuseAll(tags []any) {
 	for _, tag := range tags {
 		if p, ok := tag.(*Publication); ok {
@@ -258,7 +259,7 @@ func (st *Stager) OnRejected(tag any, err error) {
 // be delayed.
 func (p *Publication) spanRef(t *tracing.Tracer) string {
 	if t == nil || p.Due == 0 && len(p.targets) == 0 || !tracing.Sampled(p.Message.Headers) {
-		return "" // topic publishes need a reference, because an observer may add an initial delay
+		return "" // topic publishes need a reference, because a subscriber may request an initial delay
 	}
 	return tracing.Ref(tracing.Parent(p.Message.Headers))
 }

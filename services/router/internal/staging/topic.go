@@ -10,8 +10,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
 )
 
-// stageTopic stages a publish for each matching queue of its topic. If there is none, the publish
-// succeeds immediately and nothing is stored.
+// stageTopic passes a publish to the stores of the matching queues of its topic. If no queue
+// matches, the publish succeeds immediately and nothing is stored.
 func (st *Stager) stageTopic(p *Publication) error {
 	t := st.Bindings.Lookup(p.Route.Topic)
 	pubSub := st.Stores.PubSubRemote(p.Route.Topic)
@@ -50,8 +50,8 @@ func (st *Stager) stageTopic(p *Publication) error {
 	return err
 }
 
-// resolveCopies selects the queues of t that receive p and returns their copies. It parses the
-// payload at most once.
+// resolveCopies selects the queues of t that receive p. For each, it returns a broker.Copy with the
+// queue's name and the message's group and due time there. It parses the payload at most once.
 func (st *Stager) resolveCopies(t *topic.Topic, p *Publication) []broker.Copy {
 	if !slices.ContainsFunc(t.Queues, func(q *queue.Queue) bool { return !q.ReceivesUnmodified() }) {
 		p.targets = t.Queues
@@ -78,7 +78,8 @@ func (st *Stager) resolveCopies(t *topic.Topic, p *Publication) []broker.Copy {
 	return st.copies
 }
 
-// publishToPubSub publishes p on a pub/sub broker for its external subscribers.
+// publishToPubSub publishes p on a pub/sub broker, which may have subscribers that do not use
+// Waybill.
 func (st *Stager) publishToPubSub(p *Publication, r *stores.Remote) error {
 	if err := checkPublishSupport(r, p); err != nil {
 		return err
@@ -170,7 +171,8 @@ func (st *Stager) onTopicStored(p *Publication, r broker.Receipt) {
 	st.Receipts.ack(p, r, len(p.targets)+len(p.filtered))
 }
 
-// finishTopicPublish removes a stored or refused topic publish from the staged counts.
+// finishTopicPublish removes a stored or refused topic publish from the counts of unconfirmed
+// publishes.
 func (st *Stager) finishTopicPublish(p *Publication) {
 	st.Admission.addStagedTopic(p, -1)
 	for _, q := range p.targets {

@@ -16,7 +16,7 @@ import (
 // IsRemote reports whether e is stored on a remote broker.
 func IsRemote(e *broker.Entry) bool { return e.Key&broker.RemoteKey != 0 }
 
-// Entry returns the live entry with key k, or nil.
+// Entry returns the entry (the shard's record of an unsettled message) with key k, or nil.
 func (ss *Set) Entry(k ledger.Key) *broker.Entry {
 	if k&broker.RemoteKey == 0 {
 		return ss.Ledger.Entry(k)

@@ -18,11 +18,11 @@ type Remote struct {
 	AckTemplate AckTemplate
 	Caps        driver.Capabilities
 	// CheckingEmpty holds the queues that are being checked for deletion. PausedQueues holds those
-	// whose consumption is paused for a drain check.
+	// whose consumption is paused while a migration checks that they are empty.
 	CheckingEmpty, PausedQueues map[string]bool
 	PendingPublishes            int // sent but not confirmed
-	// Detaching is set when the placement no longer uses this connection. It is detached when it
-	// has no unsettled messages, or at DetachDeadline.
+	// Detaching is set when the configuration no longer uses this connection. The shard detaches
+	// from it once no message from it is unsettled, or at DetachDeadline.
 	Detaching      bool
 	DetachDeadline int64
 }

@@ -37,7 +37,8 @@ type Set struct {
 	lastRemoteKey ledger.Key // the last key that NextKey allocated
 }
 
-// Open sets the builtin store and the first placement. epoch is that of the shard's ledger.
+// Open sets the builtin store and the first placement (mapping of queues to brokers). epoch is that
+// of the shard's ledger.
 func (ss *Set) Open(store broker.Store, p *brokerpool.Placement, epoch uint64) {
 	ss.Builtin, ss.Placement = store, p
 	ss.lastRemoteKey = broker.RemoteKey | ledger.Key(epoch&(1<<(63-keyEpochShift)-1))<<keyEpochShift

@@ -15,7 +15,7 @@ import (
 type Token struct {
 	Key                 ledger.Key
 	Generation, Attempt uint32
-	// Redelivery distinguishes the deliveries of one attempt. It counts lost workers, incomplete
+	// Redelivery distinguishes the deliveries of one attempt. It counts lost workers, non-final
 	// outcomes and cancellations. Without it, a worker would treat a redelivery as a duplicate of
 	// one that it has finished.
 	Redelivery uint16
@@ -35,8 +35,9 @@ func NewSigner(secret [16]byte) Signer {
 	return Signer{binary.LittleEndian.Uint64(secret[:8]), binary.LittleEndian.Uint64(secret[8:])}
 }
 
-// ForFrame returns the token of a frame. Its attempt is 0, which no delivery token has. The epoch
-// distinguishes it from the frames of previous owners.
+// ForFrame returns the token of a frame, which is a batch of deliveries in one NATS message. Its
+// attempt is 0, which no delivery token has. The epoch distinguishes it from the frames of the
+// shard's previous owners.
 func ForFrame(number, epoch uint64) Token {
 	return Token{Key: ledger.Key(number), Generation: uint32(epoch)}
 }

@@ -1,4 +1,8 @@
 // Package topic binds subscribers' queues to topics and unbinds them when their retention ends.
+//
+// An observer is a durable subscriber: its queue keeps receiving the topic for a retention period
+// after it disconnects. A listener is a non-durable subscriber: its queue is deleted when it
+// disconnects.
 package topic
 
 import (
@@ -31,8 +35,8 @@ type binding struct {
 	// Ended is set once the retention has expired. The queue keeps its messages but receives no new
 	// ones.
 	Ended bool `json:"ended,omitempty"`
-	// MissedBefore is the part of the missed counter that belongs to a deleted queue of the same
-	// name.
+	// MissedBefore is the number of missed messages (published after the retention had expired)
+	// that an earlier, deleted queue of the same name left in this queue's counter.
 	MissedBefore uint64 `json:"missed_before,omitempty"`
 }
 
@@ -78,8 +82,8 @@ type Bindings struct {
 	byTopic map[string]*Topic
 	missed  missedTracker
 	// unconfirmed holds restored bindings for which no consumer has been reported since the shard
-	// was opened at openedAt. They lose their consumers once the registry has been read and the
-	// workers have had time to reconnect.
+	// was opened at openedAt. They are treated as having no consumer once the registry has been
+	// read and the workers have had time to reconnect.
 	unconfirmed map[*queue.Queue]struct{}
 	openedAt    int64
 	// retained holds the queues that receive their topics without a consumer. nextExpiry is the
@@ -257,8 +261,8 @@ func (b *Bindings) unbindRemote(q *queue.Queue) {
 	}
 }
 
-// Tick expires unconfirmed bindings and retentions, deletes defunct queues and counts missed
-// messages.
+// Tick expires unconfirmed bindings and retentions, deletes queues whose subscribers are gone for
+// good, and counts the messages that expired queues have missed.
 func (b *Bindings) Tick() {
 	b.expireUnconfirmed()
 	b.expireRetentions()
@@ -289,7 +293,7 @@ func (b *Bindings) expireUnconfirmed() {
 	}
 }
 
-// NextDeadline returns when tick must run next.
+// NextDeadline returns when Tick must run next.
 func (b *Bindings) NextDeadline() int64 {
 	next := clock.Never
 	if len(b.unconfirmed) > 0 {
@@ -311,8 +315,8 @@ func (b *Bindings) NextDeadline() int64 {
 	return min(next, b.missed.nextDeadline())
 }
 
-// Describe adds q's binding to info, and subtracts the misses of a deleted queue of the same
-// name from its counters.
+// Describe adds q's binding to info. It excludes from the missed counter the messages that an
+// earlier, deleted queue of the same name missed.
 func (b *Bindings) Describe(q *queue.Queue, info *protocol.QueueInfo) {
 	if x := b.byQueue[q]; x != nil {
 		info.DetachedAt, info.Receiving = x.DetachedAt, !x.Ended

@@ -8,8 +8,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/queue"
 )
 
-// pendingDelete is the queue of a departed listener or a deleted observer. It is deleted once it is
-// empty.
+// pendingDelete is the queue of a disconnected listener (non-durable subscriber) or a deleted
+// observer (durable subscriber). It is deleted once it is empty.
 type pendingDelete struct {
 	queue     *queue.Queue
 	notBefore int64 // allows the queue's last counts to be committed

@@ -9,9 +9,9 @@ import (
 // missedFlushInterval is the minimum time between two updates of the missed counters, in nanoseconds.
 const missedFlushInterval = int64(250 * time.Millisecond)
 
-// missedTracker counts the topic messages that observers miss after their retention has expired. It
-// counts per topic and updates the queues in batches, so a publish costs the same with any number
-// of expired queues.
+// missedTracker counts the topic messages that an offline durable subscriber misses once its
+// retention has expired and its queue no longer receives the topic. It counts per topic and updates
+// the queues in batches, so a publish costs the same with any number of expired queues.
 type missedTracker struct {
 	log   *slog.Logger
 	count func(queue string, n uint64)

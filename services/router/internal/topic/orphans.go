@@ -8,8 +8,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
-// Orphans disposes of the entries that arrive in the queue of a departed listener or a deleted
-// observer.
+// Orphans disposes of the messages that arrive in a defunct queue: that of a non-durable subscriber
+// that has disconnected, or of a durable one that was deleted.
 type Orphans struct {
 	Clock    *clock.Tick
 	Stores   *stores.Set
@@ -19,7 +19,7 @@ type Orphans struct {
 	TargetsKnown func() bool
 	// Discard discards e and reports whether it did.
 	Discard func(e *broker.Entry) (discarded bool)
-	// DeadLetter moves e to its broker's DLQ, or to the mesh's if the broker cannot store the copy.
+	// DeadLetter moves e to its broker's DLQ, or to the DLQ service if the broker cannot store it.
 	DeadLetter func(e *broker.Entry, meta broker.Meta) bool
 
 	waiting []*broker.Entry // to be dead-lettered once the DLQ shards are known

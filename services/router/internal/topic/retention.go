@@ -55,7 +55,7 @@ func (b *Bindings) retain(q *queue.Queue) {
 }
 
 // expireRetentions ends the retentions that have expired. After a failover or a NATS outage,
-// observers first get a grace period to reconnect.
+// subscribers first get a grace period to reconnect.
 func (b *Bindings) expireRetentions() {
 	if len(b.retained) == 0 || b.Clock.Wall < b.nextExpiry {
 		return
@@ -97,8 +97,9 @@ func (b *Bindings) UnbindIfExpired(q *queue.Queue) {
 	}
 }
 
-// missedBefore returns the misses of a deleted queue of the same name. The ledger keeps a deleted
-// queue's counters for queueDeleteDelay, so a queue recreated within that time inherits them.
+// missedBefore returns the number of topic messages that an earlier, deleted queue of the same name
+// missed. The ledger keeps a deleted queue's counters for queueDeleteDelay, so a queue recreated
+// within that time inherits them.
 func (b *Bindings) missedBefore(q *queue.Queue) uint64 {
 	switch {
 	case b.byQueue[q] != nil:

@@ -14,7 +14,7 @@ import (
 // pending publishes reference them.
 type Topic struct {
 	Queues []*queue.Queue
-	Copies []broker.Copy // parallel to queues; used if every queue receives the publish unmodified
+	Copies []broker.Copy // one per queue; used if no queue filters, delays or groups the publish
 }
 
 // Lookup returns the named topic, or nil if no queue receives it.

@@ -9,10 +9,11 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
-// Waiters completes requests once the bindings that they depend on are committed and confirmed.
+// Waiters completes requests once the bindings of queues to topics that they depend on are
+// committed to the ledger and confirmed by the remote brokers.
 type Waiters struct {
-	// staged and committed count binding metadata entries, which commit in the order they are
-	// staged.
+	// staged and committed count the binding changes that were added to the ledger and those that
+	// have been committed. Changes commit in the order in which they are added.
 	staged, committed uint64
 	waiting           []bindingWaiter
 	pendingBinds      map[remoteBinding]struct{} // binds that a remote broker has not confirmed yet

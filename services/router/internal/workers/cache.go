@@ -37,7 +37,8 @@ type Cache struct {
 	refreshedAt int64  // start of the last completed refresh (clock.Clock); 0 if there was none
 }
 
-// workerTombstoneTTL is longer than any listing takes.
+// workerTombstoneTTL is how long a deregistered worker is remembered. It exceeds the time that
+// reading all workers from the registry takes.
 const workerTombstoneTTL = time.Minute
 
 // registration is the cached record of one worker.

@@ -14,9 +14,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// Definitions is this router's copy of the named queue definitions. It is refreshed from the
-// registry. The registry also sends each change directly to the queue's shard and waits for the
-// confirmation.
+// Definitions is this router's copy of the definitions of the named queues, which hold jobs. It is
+// refreshed from the registry. The registry also sends each change directly to the queue's shard
+// and waits for the confirmation.
 type Definitions struct {
 	opts      *Options
 	refresher refresher

@@ -10,7 +10,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Timeout is the silence after which a worker is lost, in nanoseconds.
+// Timeout is how long a worker may send nothing before it counts as lost, in nanoseconds.
 const Timeout = int64(protocol.KeepaliveTimeout)
 
 const (

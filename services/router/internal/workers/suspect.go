@@ -11,7 +11,8 @@ import (
 )
 
 // SubjectSuspect carries "<worker id> <router instance>" while that router has a suspect in flight
-// to that worker. A suspect is a message that has lost so many workers that it may be crashing them.
+// to that worker. A suspect is a message that may be crashing workers, because several were lost
+// while handling it.
 const SubjectSuspect = protocol.SubjectEvent + "router.suspect"
 
 // Intervals of suspect reservations, in nanoseconds.
@@ -28,9 +29,10 @@ type SuspectSlot struct {
 	until atomic.Int64 // clock.Clock; 0 before the first reservation
 }
 
-// Reserve takes the slot if it is free. The first call always fails: all routers
-// learn of a new worker at once, and their randomized retries let one router's
-// announcement arrive before another router delivers.
+// Reserve takes the slot if it is free, and reports whether it did. The first call always fails,
+// because all routers learn of a new worker at once and would each deliver a suspect to it. They
+// retry after random delays, which lets one router announce its reservation before another
+// delivers.
 func (s *SuspectSlot) Reserve(now int64) bool {
 	s.until.CompareAndSwap(0, now+SuspectPoll/2)
 	until := s.until.Load()

@@ -32,7 +32,7 @@ type Shard interface {
 	WorkersLoaded()
 	// WorkerLost reports that w was lost while it had deliveries in flight.
 	WorkerLost(w *Worker)
-	// ApplyDefinition replaces a named queue's definition. It is nil if the queue was removed.
+	// ApplyDefinition replaces a job queue's definition. d is nil if the queue was removed.
 	ApplyDefinition(name string, d *protocol.QueueDefinition)
 	// SettingsChanged reports that Settings.Current has changed.
 	SettingsChanged()
@@ -92,13 +92,15 @@ func (v *View) Attach(index int, shard Shard) {
 	v.Workers.attach(index, shard)
 }
 
-// Detach stops the updates to a shard. It does nothing if another value has replaced the shard.
+// Detach stops the updates to a shard. It does nothing if a different Shard has since been attached
+// at index.
 func (v *View) Detach(index int, shard Shard) {
 	v.Definitions.detach(index, shard)
 	v.Workers.detach(index, shard)
 }
 
-// Subscribe subscribes to keepalives, registry events and suspect announcements.
+// Subscribe subscribes to keepalives, registry events, and other routers' announcements on
+// SubjectSuspect.
 func (v *View) Subscribe(service *mesh.Service) error {
 	for _, sub := range []struct {
 		name, subject string

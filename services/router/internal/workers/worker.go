@@ -47,8 +47,8 @@ func jobFunctions(w *protocol.Worker) []protocol.ServedFunction {
 // JobNamespace is the rule by which jobs are matched to workers. By default a job runs in the
 // namespace in which it was enqueued.
 type JobNamespace struct {
-	// OfWorker is set by config.RunInWorker. A job then runs in the namespace of the worker that
-	// receives it, and is matched to that worker's own functions by id alone.
+	// OfWorker is set if run_jobs_in is config.RunInWorker. A job then runs in the namespace of the
+	// worker that receives it, and is matched to that worker's own functions by id alone.
 	OfWorker bool
 }
 

@@ -16,8 +16,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// A killed broker restarts with the same addresses and data, and is removed when the test ends. The
-// fault tests of the other brokers cover the same for them.
+// A killed RabbitMQ restarts with the same addresses and data, and is removed when the test ends.
+// For the other brokers, their drivers' fault tests cover this behavior.
 func TestServer_RestartsAfterKill(t *testing.T) {
 	var r *RabbitMQ
 	var dir string
