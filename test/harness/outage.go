@@ -116,7 +116,7 @@ func (l *OutageFixture) CheckUnknown() {
 	}
 	Await(t, "the broker's depth gauges to disappear", func() bool {
 		up, found := m.metric(BrokerMetrics + `up{broker="` + l.broker + `"}`)
-		_, known := m.metric(BrokerMetrics + `ready{broker="` + l.broker + `"}`)
+		_, known := m.metric(BrokerMetrics + `messages_ready{broker="` + l.broker + `"}`)
 		return found && up == 0 && !known
 	})
 	if body := m.Get("/api/v1/queues?queue=" + l.execution + "/ready"); !strings.Contains(body, `"partial_reason":"broker `+l.broker) {
