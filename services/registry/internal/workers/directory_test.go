@@ -41,6 +41,26 @@ func TestRegister_ChecksBucketWhenCacheIsStale(t *testing.T) {
 	}
 }
 
+func TestDeregister_AppliesConcurrentRemoval(t *testing.T) {
+	for _, purged := range []bool{false, true} {
+		for revision := range uint64(2) {
+			d := newDirectory(registrytest.New(t))
+			register(t, d, "w", revision, protocol.SubscriptionSpec{Ref: "r", Execution: "e", Route: "r"})
+			marker := *d.cache.worker("w")
+			marker.Removed, marker.Subscriptions = true, nil
+			registrytest.NoError(t, d.store.put(t.Context(), &marker))
+			if purged {
+				registrytest.NoError(t, d.store.remove(t.Context(), &marker))
+			}
+			_, err := d.Deregister(t.Context(), protocol.DeregisterRequest{WorkerID: "w", Revision: revision})
+			registrytest.NoError(t, err)
+			if listed := d.Workers(); len(listed) != 0 {
+				t.Errorf("purged %v, revision %d: got %d listed workers after Deregister, want 0", purged, revision, len(listed))
+			}
+		}
+	}
+}
+
 func TestSuspendExecution_AffectsOnlyThatExecution(t *testing.T) {
 	d := newDirectory(registrytest.New(t))
 	register(t, d, "w", 1, protocol.SubscriptionSpec{Ref: "1", Execution: "e", Route: "r", MaxRetries: 7}, protocol.SubscriptionSpec{Ref: "2", Execution: "e2", Route: "r", MaxRetries: 7})

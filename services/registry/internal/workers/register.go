@@ -62,8 +62,9 @@ func staleRegistrationError(h *protocol.RegisterRequest) error {
 }
 
 // buildRecord returns the new record for a registration, and the refused subscriptions. For a new
-// worker, before is nil. It stores the queue options first, because a stored record implies that
-// its options have been merged.
+// worker, before is nil. It also merges the subscriptions' options into the stored options of their
+// queues. That must happen before the worker's record is stored, because the options in a stored
+// record are assumed to be merged already.
 func (d *Directory) buildRecord(ctx context.Context, h *protocol.RegisterRequest, before *workerDoc) (*workerDoc, []protocol.RefusedSubscription, error) {
 	next := &workerDoc{}
 	var worker *protocol.Worker
@@ -106,17 +107,27 @@ func (d *Directory) Deregister(ctx context.Context, b protocol.DeregisterRequest
 	if err := scope.CheckToken(b.WorkerID); err != nil {
 		return protocol.Empty{}, err
 	}
+	cached := d.cache.worker(b.WorkerID)
 	d.cache.recordDeregistration(b.WorkerID, b.Revision)
 	for {
 		doc, err := d.store.worker(ctx, b.WorkerID)
 		if err != nil {
 			return protocol.Empty{}, err
 		}
+		if doc == nil && b.Revision == 0 {
+			if cached != nil { // another registry has removed the record
+				d.drop(b.WorkerID, cached.KVRevision)
+			}
+			return protocol.Empty{}, nil
+		}
 		if doc == nil {
 			doc = &workerDoc{Worker: protocol.Worker{ID: b.WorkerID}}
 		}
-		if doc.Removed || doc.KVRevision == 0 && b.Revision == 0 {
-			d.presence.remove(b.WorkerID)
+		if doc.Removed {
+			// A concurrent removal has stored its marker but may not have applied it yet. The reply
+			// must still imply that the worker is no longer listed and receives no deliveries.
+			d.announce(doc)
+			d.confirmRemoval(ctx, cached, doc)
 			return protocol.Empty{}, nil
 		}
 		end, err := d.removeWorker(ctx, doc, b.Revision)
@@ -125,6 +136,9 @@ func (d *Directory) Deregister(ctx context.Context, b protocol.DeregisterRequest
 			continue
 		case err != nil:
 			return protocol.Empty{}, err
+		}
+		if doc.KVRevision == 0 { // a concurrent removal has purged the record
+			doc = cached
 		}
 		d.confirmRemoval(ctx, doc, end)
 		return protocol.Empty{}, nil
@@ -135,13 +149,14 @@ func (d *Directory) confirmRemoval(ctx context.Context, doc, end *workerDoc) {
 	ctx, cancel := context.WithTimeout(ctx, deregisterTimeout)
 	defer cancel()
 	if err := d.confirm(ctx, doc, end); err != nil {
-		d.log.Debug("failed to confirm worker removal", "worker", doc.ID, "error", err)
+		d.log.Debug("failed to confirm worker removal", "worker", end.ID, "error", err)
 	}
 }
 
-// removeWorker marks a worker's record as removed and then purges it. The marker's revision orders
-// the removal among the worker's other changes. If the worker deregistered, left is its last
-// registration revision. It returns kv.ErrConflict if doc is stale.
+// removeWorker marks a worker's record as removed and then purges it. Storing the marked record
+// first gives the removal a KV revision, which orders it among the worker's other changes. If the
+// worker deregistered, left is its last registration revision. It returns kv.ErrConflict if doc is
+// stale.
 func (d *Directory) removeWorker(ctx context.Context, doc *workerDoc, left uint64) (*workerDoc, error) {
 	end := &workerDoc{Header: doc.Header, Worker: doc.Worker, LastRegistration: left}
 	end.Removed, end.Subscriptions, end.Functions = true, nil, nil
@@ -206,8 +221,8 @@ func (d *Directory) changeEvent(doc *workerDoc) protocol.WorkerChanged {
 }
 
 // validateWorker checks with the router shards that the brokers support the subscriptions that
-// changed at the given time, and returns any warnings. A shard that has no owner accepts
-// everything.
+// changed at the given time, and returns any warnings. Subscriptions on a shard that has no owner
+// are accepted unchecked.
 func (d *Directory) validateWorker(ctx context.Context, w *protocol.Worker, changed time.Time) ([]string, error) {
 	if !d.config.Current().HasRemoteBrokers() {
 		return nil, nil
