@@ -55,7 +55,7 @@ func endpoint[Q, R any](s *Service, e *Subscription, h func(ctx context.Context,
 			defer e.running.Done()
 			defer func() { <-slots }()
 			start := time.Now()
-			reply, err := handle(extractTrace(s.ctx, m), m.Data, h)
+			reply, err := handle(withSender(extractTrace(s.ctx, m), m), m.Data, h)
 			e.counts.requests.Add(1)
 			e.counts.processingTime.Add(int64(time.Since(start)))
 			if err != nil {
@@ -84,6 +84,7 @@ func handle[Q, R any](ctx context.Context, body []byte, h func(ctx context.Conte
 			return r, protocol.Errorf(protocol.CodeInvalidArgs, "invalid JSON request: %v", err)
 		}
 	}
+	bindActor(ctx, &q)
 	return h(ctx, q)
 }
 

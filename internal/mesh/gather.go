@@ -43,13 +43,14 @@ func GatherWhile[R any](ctx context.Context, nc *nats.Conn, subject string, q an
 	if err != nil {
 		return nil, fmt.Errorf("failed to encode request to %s: %w", subject, err)
 	}
-	inbox := nc.NewInbox()
-	sub, err := nc.SubscribeSync(inbox)
+	request := newRequest(ctx, nc, subject, body)
+	request.Reply = nc.NewInbox()
+	sub, err := nc.SubscribeSync(request.Reply)
 	if err != nil {
 		return nil, requestError(subject, err)
 	}
 	defer sub.Unsubscribe() //nolint:errcheck // fails only if the connection is closed, which also ends the subscription
-	if err := nc.PublishRequest(subject, inbox, body); err != nil {
+	if err := nc.PublishMsg(request); err != nil {
 		return nil, requestError(subject, err)
 	}
 	return collect(ctx, sub, subject, wait)

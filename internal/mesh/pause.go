@@ -55,16 +55,20 @@ func awaitBacklog(ctx context.Context, nc *nats.Conn, subs []*Subscription) bool
 	if nc.IsConnected() && nc.FlushWithContext(ctx) != nil && nc.IsConnected() {
 		return false
 	}
+	var all []*nats.Subscription
 	for _, e := range subs {
+		all = append(all, e.subs...)
+	}
+	for _, sub := range all {
 		// Both counters return -1 for a closed subscription, which has no backlog.
-		pending, _, _ := e.sub.Pending()
-		delivered, _ := e.sub.Delivered()
+		pending, _, _ := sub.Pending()
+		delivered, _ := sub.Delivered()
 		for last := delivered + int64(pending); pending > 0 && delivered <= last; {
 			if !Sleep(ctx, backlogPollInterval) {
 				return false
 			}
-			pending, _, _ = e.sub.Pending()
-			delivered, _ = e.sub.Delivered()
+			pending, _, _ = sub.Pending()
+			delivered, _ = sub.Delivered()
 		}
 	}
 	return true

@@ -8,11 +8,14 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 )
 
@@ -153,10 +156,9 @@ type Subscription struct {
 	ownerOnly            bool // added by Serve
 
 	nc      *nats.Conn
-	sub     *nats.Subscription
-	running sync.WaitGroup // handler goroutines
-	ended   chan struct{}  // closed after the last handler returned
-	end     func()
+	subs    []*nats.Subscription // the plain subject and, if users have access, its user form
+	running sync.WaitGroup       // handler goroutines
+	ended   chan struct{}        // closed after the last handler returned
 	counts  endpointStats
 }
 
@@ -172,10 +174,7 @@ func (e *Subscription) Drain(ctx context.Context) error { return DrainAll(ctx, [
 func DrainAll(ctx context.Context, subs []*Subscription) error {
 	var errs []error
 	for _, e := range subs {
-		err := e.drain()
-		if err != nil && !errors.Is(err, nats.ErrConnectionClosed) && !errors.Is(err, nats.ErrBadSubscription) {
-			errs = append(errs, err)
-		}
+		errs = append(errs, e.drain())
 	}
 	for _, e := range subs {
 		select {
@@ -190,10 +189,17 @@ func DrainAll(ctx context.Context, subs []*Subscription) error {
 // drain starts draining the subscription. While disconnected it unsubscribes instead, because no
 // more messages can arrive and draining would wait for the server.
 func (e *Subscription) drain() error {
+	stop := (*nats.Subscription).Unsubscribe
 	if e.nc.IsConnected() {
-		return e.sub.Drain()
+		stop = (*nats.Subscription).Drain
 	}
-	return e.sub.Unsubscribe()
+	var errs []error
+	for _, sub := range e.subs {
+		if err := stop(sub); !errors.Is(err, nats.ErrConnectionClosed) && !errors.Is(err, nats.ErrBadSubscription) {
+			errs = append(errs, err)
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // Raw subscribes h to subject, in the given queue group unless queue is empty, and lists the
@@ -208,9 +214,10 @@ func (s *Service) Raw(name, subject, queue string, h nats.MsgHandler) (*Subscrip
 	return e, nil
 }
 
-// subscribe starts e and appends it to list. All endpoints subscribe through this method, which
-// drops requests whose reply subject is reserved for Waybill's internal use.
-func (s *Service) subscribe(e *Subscription, list *[]*Subscription, h nats.MsgHandler) (err error) {
+// subscribe starts e and appends it to list. Every endpoint subscribes here, so no handler receives
+// a message with a reserved reply subject. If the endpoint has an access rule, it also serves the
+// subject's form for authenticated users.
+func (s *Service) subscribe(e *Subscription, list *[]*Subscription, h nats.MsgHandler) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopped {
@@ -219,27 +226,44 @@ func (s *Service) subscribe(e *Subscription, list *[]*Subscription, h nats.MsgHa
 	if e.guarded() {
 		h = s.unlessStale(e, h)
 	}
-	e.nc, e.ended = s.nc, make(chan struct{})
-	e.end = sync.OnceFunc(func() {
-		go func() { // Drain waits for this goroutine
-			e.running.Wait()
-			close(e.ended)
-		}()
-	})
 	h = subjectguard.Requests(s.o.Logger, h)
-	if e.queue == "" {
-		e.sub, err = s.nc.Subscribe(e.subject, h)
-	} else {
-		e.sub, err = s.nc.QueueSubscribe(e.subject, e.queue, h)
+	handlers := map[string]nats.MsgHandler{e.subject: h}
+	if _, ok := access.RuleFor(e.subject); ok {
+		h = serialized(h)
+		handlers = map[string]nats.MsgHandler{e.subject: h, protocol.UserSubject("*", e.subject): fromUser(s.o.Logger, h)}
 	}
-	if err != nil {
-		return err
-	}
-	e.sub.SetClosedHandler(func(string) { e.end() })
-	if !e.sub.IsValid() { // closed before the handler was set
-		e.end()
+	e.nc, e.ended = s.nc, make(chan struct{})
+	if err := e.start(handlers); err != nil {
+		return errors.Join(err, e.drain())
 	}
 	*list = append(slices.DeleteFunc(*list, (*Subscription).isClosed), e)
+	return nil
+}
+
+// start subscribes each handler to its subject. It arranges for e.ended to be closed once all of
+// these subscriptions are closed and their requests have finished.
+func (e *Subscription) start(handlers map[string]nats.MsgHandler) error {
+	var open atomic.Int64
+	open.Store(int64(len(handlers)))
+	for subject, h := range handlers {
+		sub, err := e.nc.QueueSubscribe(subject, e.queue, h) // an empty queue name means no group
+		if err != nil {
+			return err
+		}
+		e.subs = append(e.subs, sub)
+		closed := sync.OnceFunc(func() {
+			if open.Add(-1) == 0 {
+				go func() { // Drain waits for this goroutine
+					e.running.Wait()
+					close(e.ended)
+				}()
+			}
+		})
+		sub.SetClosedHandler(func(string) { closed() })
+		if !sub.IsValid() { // closed before the handler was set
+			closed()
+		}
+	}
 	return nil
 }
 

@@ -5,13 +5,18 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
-// newTracedMsg returns a request whose headers carry the trace context of ctx, if any.
-func newTracedMsg(ctx context.Context, subject string, body []byte) *nats.Msg {
-	msg := &nats.Msg{Subject: subject, Data: body, Header: nats.Header{}}
+// newRequest returns a request to send on nc. Its headers carry the trace context and the user of
+// ctx, if any.
+func newRequest(ctx context.Context, nc *nats.Conn, subject string, body []byte) *nats.Msg {
+	msg := &nats.Msg{Subject: Subject(nc, subject), Data: body, Header: nats.Header{}}
 	tracing.Inject(ctx, tracing.Headers(msg.Header))
+	if user := UserOf(ctx); user != "" {
+		msg.Header.Set(protocol.HeaderUser, user)
+	}
 	return msg
 }
 

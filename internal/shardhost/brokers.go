@@ -89,7 +89,7 @@ func BrokersUnavailableError(unavailable []string) error {
 }
 
 func requestShard[R any](ctx context.Context, nc *nats.Conn, subject string, body []byte) (*R, error) {
-	m, err := nc.RequestWithContext(ctx, subject, body)
+	m, err := nc.RequestWithContext(ctx, mesh.Subject(nc, subject), body)
 	if errors.Is(err, nats.ErrNoResponders) {
 		return nil, nil //nolint:nilnil // the shard has no owner
 	}

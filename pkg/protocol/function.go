@@ -1,6 +1,11 @@
 package protocol
 
-import "encoding/json"
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"slices"
+)
 
 // IDs of the built-in functions. ProjectFunctions are available in every namespace, and
 // ProviderFunctions only in DefaultNamespace. Inputs are JSON objects, and unknown fields are
@@ -65,6 +70,16 @@ func ProviderFunctions() []string {
 func (f FunctionSpec) IsReserved() bool {
 	where, own := reservedFunctions[f.ID]
 	return own && (where == "" || where == f.Namespace)
+}
+
+// ReservedFunctions returns the functions that belong to the mesh, ordered by ID. Namespace is "*"
+// for a function that is reserved in all namespaces.
+func ReservedFunctions() []FunctionSpec {
+	all := make([]FunctionSpec, 0, len(reservedFunctions))
+	for _, id := range slices.Sorted(maps.Keys(reservedFunctions)) {
+		all = append(all, FunctionSpec{Namespace: cmp.Or(reservedFunctions[id], "*"), ID: id})
+	}
+	return all
 }
 
 // reservedFunctions maps each reserved ID to its namespace, or to "" if it is reserved in all

@@ -41,8 +41,11 @@ func isTokenSafe(c byte) bool {
 }
 
 // PublisherOf returns the encoded publisher name in a reply subject, or "" if the name is absent or
-// longer than MaxPublisher.
+// longer than MaxPublisher. The owner of a user's inbox takes precedence over a self-reported name.
 func PublisherOf(reply string) string {
+	if user := UserOfInbox(reply); user != "" && len(user) <= MaxPublisher {
+		return user
+	}
 	_, rest, found := strings.Cut(reply, "."+ReplyPublisherPrefix)
 	if !found {
 		return ""

@@ -191,8 +191,12 @@ func DeliverSubject(user, subscription string) string {
 // a message: HistoryRequest → HistoryReply. A search may read the whole log.
 func HistorySubject(service string) string { return Prefix + service + ".history" }
 
-// WorkerSubject returns the subject on which a worker serves a verb.
-func WorkerSubject(worker, verb string) string { return SubjectWorker + worker + "." + verb }
+// WorkerSubject returns the subject on which a worker serves a verb. The worker's id must be
+// qualified with its user; see QualifyWorker.
+func WorkerSubject(worker, verb string) string {
+	user, id := SplitWorker(worker)
+	return UserSubject(user, SubjectWorker+id+"."+verb)
+}
 
 // SplitOutcome returns the shard and token in a delivery's reply subject. It reports false for any
 // other subject.

@@ -1,0 +1,94 @@
+package mesh
+
+import (
+	"context"
+	"log/slog"
+	"math/bits"
+	"reflect"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+type userKey struct{}
+
+// WithUser returns a context in which Request and Gather act on behalf of an authenticated user.
+// The caller must have checked that the user may perform those requests.
+func WithUser(ctx context.Context, name string) context.Context {
+	return context.WithValue(ctx, userKey{}, name)
+}
+
+// UserOf returns the name of the authenticated user on whose behalf a request is handled, or "" if
+// the request names no user.
+func UserOf(ctx context.Context) string {
+	name, _ := ctx.Value(userKey{}).(string)
+	return name
+}
+
+// Subject returns the form of subject that the connection must publish to. A connection belongs to
+// a user if it has that user's inbox prefix.
+func Subject(nc *nats.Conn, subject string) string {
+	return protocol.UserSubject(protocol.UserOfInbox(nc.Opts.InboxPrefix), subject)
+}
+
+// withSender returns ctx with the user that sent m, if any. The reply subject takes precedence:
+// fromUser has verified it, whereas only services are trusted with the header.
+func withSender(ctx context.Context, m *nats.Msg) context.Context {
+	if user := protocol.UserOfInbox(m.Reply); user != "" {
+		return WithUser(ctx, user)
+	}
+	if user := m.Header.Get(protocol.HeaderUser); user != "" {
+		return WithUser(ctx, user)
+	}
+	return ctx
+}
+
+// fromUser returns the handler for an endpoint's protocol.UserSubject form. It passes each message
+// to next with the plain subject, and with a reply subject that is known to be in the sender's
+// inbox. From there on, protocol.UserOfInbox(m.Reply) identifies the sender, even if the message is
+// forwarded to another instance.
+//
+// NATS does not check reply subjects, so a message with any other reply subject is dropped.
+func fromUser(log *slog.Logger, next nats.MsgHandler) nats.MsgHandler {
+	var dropped atomic.Uint64
+	return func(m *nats.Msg) {
+		user, rest, _ := strings.Cut(m.Subject[len(protocol.SubjectUser):], ".")
+		if m.Reply == "" {
+			m.Reply = protocol.InboxPrefix + user + ".none"
+		}
+		if protocol.UserOfInbox(m.Reply) == user {
+			m.Subject = protocol.Prefix + rest
+			next(m)
+		} else if n := dropped.Add(1); bits.OnesCount64(n) == 1 { // the sender cannot flood the log
+			log.Warn("dropped a request whose reply subject is outside the user's inbox; the client must set its inbox prefix",
+				"subject", m.Subject, "reply", m.Reply, "inbox_prefix", protocol.InboxPrefix+user, "dropped", n)
+		}
+	}
+}
+
+// serialized returns a handler that calls h for one message at a time, even if it serves several
+// subscriptions.
+func serialized(h nats.MsgHandler) nats.MsgHandler {
+	var mu sync.Mutex
+	return func(m *nats.Msg) {
+		mu.Lock()
+		defer mu.Unlock()
+		h(m)
+	}
+}
+
+// bindActor replaces the self-reported Actor field of the request that q points to, if it has one,
+// with the name of the authenticated user.
+func bindActor(ctx context.Context, q any) {
+	user, request := UserOf(ctx), reflect.ValueOf(q).Elem()
+	if user == "" || request.Kind() != reflect.Struct {
+		return
+	}
+	if actor := request.FieldByName("Actor"); actor.Kind() == reflect.String {
+		actor.SetString(user)
+	}
+}

@@ -1,0 +1,273 @@
+// Package users stores the mesh's users and looks them up by name or credential.
+//
+// A Store has no cache, so a change applies to the next lookup on any instance.
+package users
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/nats-io/nkeys"
+
+	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/kvdoc"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Bucket is the name of the KV bucket that stores the users.
+const Bucket = "WAYBILL_users"
+
+const (
+	userKey = "user." // followed by the name
+	// credentialKey is followed by a public key or a token hash, and its value is the user's name.
+	// The entry is never deleted: a credential that has one but is missing from the user's record has
+	// been revoked.
+	credentialKey = "credential."
+)
+
+// Errors of Authenticate.
+var (
+	ErrUnknown = errors.New("the credentials are not known to this mesh")
+	ErrRevoked = errors.New("the credentials have been revoked")
+	ErrExpired = errors.New("the credentials have expired")
+)
+
+// NewToken returns a random HTTP bearer token with at least 128 bits of entropy.
+func NewToken() string { return "wbt_" + rand.Text() }
+
+// HashToken returns the value of protocol.Credential.TokenHash for a token. Tokens are random, so
+// they need no salt or slow hash.
+func HashToken(token string) string {
+	sum := sha256.Sum256([]byte(token))
+	return hex.EncodeToString(sum[:])
+}
+
+type record struct {
+	kvdoc.Header
+	protocol.User
+}
+
+// Store reads and writes user records. It is safe for concurrent use. Its methods return
+// UNAVAILABLE if JetStream fails.
+type Store struct{ kv jetstream.KeyValue }
+
+// Open opens the bucket, creating it with the given number of replicas if necessary.
+func Open(ctx context.Context, js jetstream.JetStream, replicas int) (*Store, error) {
+	kv, err := mesh.EnsureBucket(ctx, js, jetstream.KeyValueConfig{Bucket: Bucket, Description: "Waybill users", Replicas: replicas})
+	if err != nil {
+		return nil, err
+	}
+	return &Store{kv: kv}, nil
+}
+
+// Get returns a user, or NOT_FOUND.
+func (s *Store) Get(ctx context.Context, name string) (*protocol.User, error) {
+	r, _, err := s.read(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	return &r.User, nil
+}
+
+// List returns all users, ordered by name.
+func (s *Store) List(ctx context.Context) ([]protocol.User, error) {
+	w, err := s.kv.Watch(ctx, userKey+"*", jetstream.IgnoreDeletes())
+	if err != nil {
+		return nil, unavailable(err)
+	}
+	defer w.Stop() //nolint:errcheck // fails only if the connection is closed
+	all := []protocol.User{}
+	for entry := range w.Updates() { // closed when ctx ends
+		if entry == nil {
+			slices.SortFunc(all, func(a, b protocol.User) int { return strings.Compare(a.Name, b.Name) })
+			return all, nil
+		}
+		var r record
+		if err := kvdoc.Unmarshal(entry.Value(), &r); err != nil {
+			return nil, err
+		}
+		all = append(all, r.User)
+	}
+	return nil, unavailable(errors.Join(errors.New("the listing ended early"), ctx.Err()))
+}
+
+// Authenticate returns the user and the credential for a public nkey or a token hash. The caller
+// must have verified that the client holds the secret. It returns ErrUnknown, ErrRevoked or
+// ErrExpired if the credential is not valid.
+func (s *Store) Authenticate(ctx context.Context, id string) (*protocol.User, protocol.Credential, error) {
+	if !nkeys.IsValidPublicUserKey(id) && !isHash(id) {
+		return nil, protocol.Credential{}, ErrUnknown
+	}
+	entry, err := s.kv.Get(ctx, credentialKey+id)
+	if errors.Is(err, jetstream.ErrKeyNotFound) {
+		return nil, protocol.Credential{}, ErrUnknown
+	}
+	if err != nil {
+		return nil, protocol.Credential{}, unavailable(err)
+	}
+	u, err := s.Get(ctx, string(entry.Value()))
+	if protocol.CodeOf(err) == protocol.CodeNotFound {
+		err = ErrRevoked
+	}
+	if err != nil {
+		return nil, protocol.Credential{}, err
+	}
+	i := slices.IndexFunc(u.Credentials, func(c protocol.Credential) bool { return c.Key == id || c.TokenHash == id })
+	switch {
+	case i < 0:
+		return nil, protocol.Credential{}, ErrRevoked
+	case hasExpired(u.Credentials[i], time.Now()):
+		return nil, protocol.Credential{}, ErrExpired
+	}
+	return u, u.Credentials[i], nil
+}
+
+// Add creates a user. It returns CONFLICT if the name is in use or the credential has been used
+// before, and INVALID_NAME or INVALID_ARGS if the request is invalid.
+func (s *Store) Add(ctx context.Context, q protocol.UserAddRequest) (*protocol.User, error) {
+	r := &record{User: protocol.User{
+		Name: q.Name, Role: q.Role, Restrictions: q.Restrictions, Created: time.Now().UTC(), Credentials: []protocol.Credential{q.Credential},
+	}}
+	if err := access.Validate(&r.User); err != nil {
+		return nil, err
+	}
+	exists := protocol.Errorf(protocol.CodeConflict, "user %s already exists: rotate its credentials, or remove it first", q.Name)
+	if _, _, err := s.read(ctx, q.Name); err == nil {
+		return nil, exists
+	}
+	if err := s.claim(ctx, q.Name, q.Credential); err != nil {
+		return nil, err
+	}
+	data, err := kvdoc.Marshal(r)
+	if err != nil {
+		return nil, err
+	}
+	_, err = s.kv.Create(ctx, userKey+q.Name, data)
+	if errors.Is(err, jetstream.ErrKeyExists) {
+		return nil, exists
+	}
+	return &r.User, unavailable(err)
+}
+
+// Rotate gives a user a new credential, and revokes the others or makes them expire after the
+// grace period. It returns NOT_FOUND for an unknown user, and CONFLICT if the user was changed
+// concurrently or the credential has been used before.
+func (s *Store) Rotate(ctx context.Context, q protocol.UserRotateRequest) (*protocol.User, error) {
+	const maxGrace = 365 * 24 * time.Hour
+	if q.GraceMs < 0 || q.GraceMs > maxGrace.Milliseconds() {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid grace period of %d ms: must be between 0 and one year", q.GraceMs)
+	}
+	r, revision, err := s.read(ctx, q.Name)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.claim(ctx, q.Name, q.Credential); err != nil {
+		return nil, err
+	}
+	now := time.Now().UTC()
+	end := now.Add(time.Duration(q.GraceMs) * time.Millisecond)
+	var kept []protocol.Credential
+	for _, c := range r.Credentials {
+		if !hasExpired(c, end) {
+			c.Expires = end
+		}
+		if !hasExpired(c, now) {
+			kept = append(kept, c)
+		}
+	}
+	kept = append(kept, q.Credential)
+	r.Credentials = kept
+	data, err := kvdoc.Marshal(r)
+	if err != nil {
+		return nil, err
+	}
+	_, err = s.kv.Update(ctx, userKey+q.Name, data, revision)
+	if errors.Is(err, jetstream.ErrKeyExists) {
+		return nil, protocol.Errorf(protocol.CodeConflict, "user %s was changed concurrently and the credentials were not rotated: try again", q.Name)
+	}
+	return &r.User, unavailable(err)
+}
+
+// Remove deletes a user, which revokes its credentials. It returns NOT_FOUND for an unknown user.
+func (s *Store) Remove(ctx context.Context, name string) error {
+	if _, _, err := s.read(ctx, name); err != nil {
+		return err
+	}
+	return unavailable(s.kv.Delete(ctx, userKey+name))
+}
+
+// Watch calls changed after each change of a user until ctx ends. It also calls changed at the
+// start and about once a minute, in case it missed a change.
+func (s *Store) Watch(ctx context.Context, changed func(), onError func(error)) {
+	w := mesh.Watcher{KV: s.kv, Keys: userKey + "*", OnSynced: changed, OnError: onError}
+	w.OnEntry = func(_ context.Context, _ jetstream.KeyValueEntry, initial bool) {
+		if !initial {
+			changed()
+		}
+	}
+	w.Run(ctx)
+}
+
+func (s *Store) read(ctx context.Context, name string) (r *record, revision uint64, err error) {
+	if err := access.ValidateName(name); err != nil {
+		return nil, 0, err
+	}
+	entry, err := s.kv.Get(ctx, userKey+name)
+	if errors.Is(err, jetstream.ErrKeyNotFound) {
+		return nil, 0, protocol.Errorf(protocol.CodeNotFound, "user %s does not exist (see `waybill user ls`)", name)
+	}
+	if err != nil {
+		return nil, 0, unavailable(err)
+	}
+	r = &record{}
+	return r, entry.Revision(), kvdoc.Unmarshal(entry.Value(), r)
+}
+
+// claim validates a new credential and records that it belongs to the user.
+func (s *Store) claim(ctx context.Context, name string, c protocol.Credential) error {
+	switch {
+	case c.Key != "" && !nkeys.IsValidPublicUserKey(c.Key):
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid key: must be a public user nkey, which starts with U")
+	case c.TokenHash != "" && !isHash(c.TokenHash):
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid token_hash: must be a SHA-256 hash in lowercase hexadecimal")
+	case hasExpired(c, time.Now()):
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid expiry time %s: must be in the future", c.Expires.Format(time.RFC3339))
+	}
+	for _, id := range []string{c.Key, c.TokenHash} {
+		if id == "" {
+			continue
+		}
+		_, err := s.kv.Create(ctx, credentialKey+id, []byte(name))
+		if errors.Is(err, jetstream.ErrKeyExists) {
+			return protocol.Errorf(protocol.CodeConflict, "the key or token has been used before: generate a new one")
+		}
+		if err != nil {
+			return unavailable(err)
+		}
+	}
+	return nil
+}
+
+func hasExpired(c protocol.Credential, at time.Time) bool {
+	return !c.Expires.IsZero() && !at.Before(c.Expires)
+}
+
+func isHash(s string) bool {
+	return len(s) == 2*sha256.Size && strings.Trim(s, "0123456789abcdef") == ""
+}
+
+// unavailable converts a JetStream error to UNAVAILABLE. It returns nil if err is nil.
+func unavailable(err error) error {
+	if err == nil {
+		return nil
+	}
+	return protocol.Errorf(protocol.CodeUnavailable, "failed to access the user records: %v (check that JetStream is available)", err)
+}

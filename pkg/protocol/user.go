@@ -1,0 +1,165 @@
+package protocol
+
+import (
+	"strings"
+	"time"
+)
+
+// LocalUser stands for a client that names no user: any client of a mesh without authentication,
+// or a service of a secured mesh.
+const LocalUser = "local"
+
+// Subject prefixes that carry a user's name. NATS permissions confine each user to the subjects
+// with its own name, so a service can trust the name without seeing the user's credentials.
+const (
+	// SubjectUser is followed by <user> and then by the part of another subject that follows Prefix.
+	// See UserSubject.
+	SubjectUser = Prefix + "user."
+	// InboxPrefix, directly followed by <user>, is the first token of the reply subject of a user's
+	// requests to services. Only services can publish to it.
+	InboxPrefix = "_INBOX_"
+	// CallPrefix is followed by <user>.<random token> in the reply subject of a call to a function
+	// that a worker serves. Every worker can publish to it, so the token must be unguessable.
+	CallPrefix = "_CALL."
+	// WorkerReplyPrefix is followed by <user> and the requester's inbox in the reply subject of a
+	// service's request to one of the user's workers. Only that user can publish to it.
+	WorkerReplyPrefix = "_REPLY."
+)
+
+// HeaderUser names the user on whose behalf a service sends a request to another service. It has no
+// effect on a subject that starts with SubjectUser.
+const HeaderUser = "Waybill-User"
+
+// UserSubject returns the form of subject that an authenticated user must use, for example
+// wb.v1.user.alice.registry.register. It returns subject itself if user is empty or LocalUser.
+func UserSubject(user, subject string) string {
+	if user == "" || user == LocalUser {
+		return subject
+	}
+	return SubjectUser + user + "." + strings.TrimPrefix(subject, Prefix)
+}
+
+// UserOfInbox returns the user that owns an inbox or inbox prefix such as _INBOX_alice.x, or "" if
+// the inbox does not start with InboxPrefix.
+func UserOfInbox(inbox string) string {
+	rest, ok := strings.CutPrefix(inbox, InboxPrefix)
+	if !ok {
+		return ""
+	}
+	user, _, _ := strings.Cut(rest, ".")
+	return user
+}
+
+// QualifyWorker returns the id under which the mesh knows a user's worker: <user>/<id>, or id
+// itself if user is empty or LocalUser. Workers send only the unqualified id, so they cannot refer
+// to another user's worker.
+func QualifyWorker(user, id string) string {
+	if user == "" || user == LocalUser {
+		return id
+	}
+	return user + "/" + id
+}
+
+// SplitWorker reverses QualifyWorker. The user is LocalUser if qualified names none.
+func SplitWorker(qualified string) (user, id string) {
+	user, id, found := strings.Cut(qualified, "/")
+	if !found {
+		return LocalUser, qualified
+	}
+	return user, id
+}
+
+// Subjects for managing users. The registry serves them.
+const (
+	SubjectUsers      = Prefix + "registry.users"       // Empty → UserList
+	SubjectUserAdd    = Prefix + "registry.user.add"    // UserAddRequest → User
+	SubjectUserRotate = Prefix + "registry.user.rotate" // UserRotateRequest → User
+	SubjectUserRemove = Prefix + "registry.user.remove" // UserRemoveRequest → Empty
+)
+
+// Role is a set of permitted operations.
+type Role string
+
+// Roles of users.
+const (
+	// RoleProducer publishes messages, enqueues jobs and calls functions.
+	RoleProducer Role = "producer"
+	// RoleWorker is a producer that also handles messages, serves functions and defines named queues.
+	RoleWorker Role = "worker"
+	// RoleViewer reads queues, dead letters, histories and metrics, and changes nothing.
+	RoleViewer Role = "viewer"
+	// RoleOperator is a worker and a viewer that also redrives, discards and deletes messages,
+	// manages webhooks and reads the audit log.
+	RoleOperator Role = "operator"
+	// RoleAdmin is an operator that also changes the configuration and manages users.
+	RoleAdmin Role = "admin"
+	// RoleService is for the mesh's own service programs. It can use every subject, including storage.
+	RoleService Role = "service"
+)
+
+// Restrictions confines a producer or worker to the listed names. The zero value permits
+// everything. Otherwise an empty list permits nothing of its kind, and the entry "*" permits all of
+// its kind. Topics and Queues can also use the wildcards of NATS subjects, as in "orders.>".
+type Restrictions struct {
+	Executions []string `json:"executions,omitempty"`
+	Topics     []string `json:"topics,omitempty"`
+	Queues     []string `json:"queues,omitempty"`     // named queues
+	Namespaces []string `json:"namespaces,omitempty"` // of functions, including those that jobs address
+}
+
+// IsZero reports whether r permits everything.
+func (r Restrictions) IsZero() bool {
+	return len(r.Executions)+len(r.Topics)+len(r.Queues)+len(r.Namespaces) == 0
+}
+
+// User describes a user. It contains no secret.
+type User struct {
+	Name         string       `json:"name"`
+	Role         Role         `json:"role"`
+	Restrictions Restrictions `json:"restrictions,omitzero"`
+	Created      time.Time    `json:"created,omitzero"`
+	// Credentials are ordered from oldest to newest. There are several during the grace period of a
+	// rotation.
+	Credentials []Credential `json:"credentials,omitempty"`
+}
+
+// Credential is the public part of what a user logs in with. The client generates the secrets, and
+// they never reach the mesh's storage.
+type Credential struct {
+	// Key is the public user nkey for NATS. It is empty if an external NATS server authenticates the
+	// user.
+	Key string `json:"key,omitempty"`
+	// TokenHash is the SHA-256 hash of the HTTP bearer token, in hexadecimal. Replies omit it.
+	TokenHash string `json:"token_hash,omitempty"`
+	// Expires is when the credential stops working. The zero value means never.
+	Expires time.Time `json:"expires,omitzero"`
+}
+
+// UserList is the reply on SubjectUsers. Users are ordered by name.
+type UserList struct {
+	Users []User `json:"users"`
+}
+
+// UserAddRequest creates a user. It fails with CONFLICT if the name is in use.
+type UserAddRequest struct {
+	Name         string       `json:"name"`
+	Role         Role         `json:"role"`
+	Restrictions Restrictions `json:"restrictions,omitzero"`
+	Credential   Credential   `json:"credential"`
+}
+
+// UserRotateRequest replaces a user's credentials. The previous ones keep working for GraceMs
+// milliseconds; with 0 they are revoked immediately.
+type UserRotateRequest struct {
+	Name       string     `json:"name"`
+	Credential Credential `json:"credential"`
+	GraceMs    int64      `json:"grace_ms,omitempty"`
+}
+
+// UserRemoveRequest deletes a user, revokes its credentials and deregisters its workers.
+type UserRemoveRequest struct {
+	Name string `json:"name"`
+}
+
+// SubjectAuditLog lists administrative changes. The registry serves it.
+const SubjectAuditLog = Prefix + "registry.audit"
