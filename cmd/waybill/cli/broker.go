@@ -97,25 +97,22 @@ type brokerRetireCmd struct {
 }
 
 func (c *brokerRetireCmd) Run(a *app) error {
-	var abandon []string
-	if c.Force {
-		if err := c.confirm(a, "Retire broker "+c.Broker+" and abandon its messages", nil); err != nil {
-			return err
-		}
-		abandon = []string{c.Broker}
+	if !c.Force {
+		return changeBroker(a, c.Broker, protocol.BrokerRetired, nil)
 	}
-	return changeBroker(a, c.Broker, protocol.BrokerRetired, abandon)
+	return changeBroker(a, c.Broker, protocol.BrokerRetired, &c.confirmFlag)
 }
 
-// changeBroker sets a broker's state in the configuration. A broker that has been replaced in the
-// configuration can only be abandoned.
-func changeBroker(a *app, name string, state protocol.BrokerState, abandon []string) error {
+// changeBroker sets a broker's state in the configuration. If abandon is not nil, it also abandons
+// the messages on the broker once the user has confirmed that. A broker that the configuration has
+// replaced with another drains automatically, so abandoning it is the only change allowed.
+func changeBroker(a *app, name string, state protocol.BrokerState, abandon *confirmFlag) error {
 	all, err := brokers(a, false)
 	if err != nil {
 		return err
 	}
 	i := slices.IndexFunc(all, func(b protocol.BrokerInfo) bool { return b.Name == name })
-	edit := protocol.ConfigEdit{Change: json.RawMessage("{}"), Abandon: abandon, Actor: actorName()}
+	edit := protocol.ConfigEdit{Change: json.RawMessage("{}"), Actor: actorName()}
 	switch {
 	case i < 0:
 		return protocol.Errorf(protocol.CodeNotFound, "unknown broker %.64q\n  next: list brokers with %s", name, command(a.flags.NATS, "broker ls"))
@@ -130,6 +127,12 @@ func changeBroker(a *app, name string, state protocol.BrokerState, abandon []str
 		if edit.Change, err = json.Marshal(map[string]any{"brokers": map[string]any{name: map[string]any{"state": state}}}); err != nil {
 			return err
 		}
+	}
+	if abandon != nil {
+		if err := abandon.confirm(a, deletion{action: "Retire broker " + name + " and abandon its messages"}); err != nil {
+			return err
+		}
+		edit.Abandon = []string{name}
 	}
 	edited, err := editConfig(a, edit)
 	if err != nil {

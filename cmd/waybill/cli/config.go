@@ -240,12 +240,8 @@ func (c *configApplyCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	if c.Purge {
-		if err := c.confirm(a, "Apply the configuration and discard the jobs of the queues that it removes", nil); err != nil {
-			return err
-		}
-	}
-	edited, err := editConfig(a, protocol.ConfigEdit{Change: file.Document.JSON(), Replace: c.Replace, Purge: c.Purge, IfRevision: c.IfRevision, Actor: actorName()})
+	e := protocol.ConfigEdit{Change: file.Document.JSON(), Replace: c.Replace, Purge: c.Purge, IfRevision: c.IfRevision, Actor: actorName()}
+	edited, err := c.confirmAndEdit(a, "Apply the configuration", e)
 	if err != nil {
 		return err
 	}
@@ -253,6 +249,24 @@ func (c *configApplyCmd) Run(a *app) error {
 		a.hintf("process settings take effect only at startup: %s", strings.Join(file.ProcessKeys, ", "))
 	}
 	return printEdited(a, edited, "the configuration already matches "+c.File)
+}
+
+// confirmAndEdit applies e. If e may discard jobs, it first validates e with a dry run and asks the
+// user to confirm action.
+func (f *confirmFlag) confirmAndEdit(a *app, action string, e protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
+	if !e.Purge {
+		return editConfig(a, e)
+	}
+	dryRun := e
+	dryRun.Check = true
+	err := f.confirm(a, deletion{
+		action: action + " and discard the jobs of the queues that it removes",
+		check:  func() error { _, err := editConfig(a, dryRun); return err },
+	})
+	if err != nil {
+		return protocol.ConfigEditReply{}, err
+	}
+	return editConfig(a, e)
 }
 
 func editConfig(a *app, e protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
@@ -351,12 +365,7 @@ type configRollbackCmd struct {
 }
 
 func (c *configRollbackCmd) Run(a *app) error {
-	if c.Purge {
-		if err := c.confirm(a, "Restore the revision and discard the jobs of the queues that it removes", nil); err != nil {
-			return err
-		}
-	}
-	edited, err := editConfig(a, protocol.ConfigEdit{Restore: c.Revision, Purge: c.Purge, Actor: actorName()})
+	edited, err := c.confirmAndEdit(a, "Restore the revision", protocol.ConfigEdit{Restore: c.Revision, Purge: c.Purge, Actor: actorName()})
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return protocol.Errorf(protocol.CodeNotFound, "%s\n  next: list revisions with %s", protocol.AsError(err).Message, command(a.flags.NATS, "config history"))
 	}

@@ -11,7 +11,7 @@ func TestConfirm_InterruptDeclines(t *testing.T) {
 	tty, _ := terminal(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
-	if err := new(confirmFlag).confirm(&app{ctx: ctx, stdin: tty, stderr: tty}, "Delete", nil); !errors.Is(err, errDeclined) {
+	if err := new(confirmFlag).confirm(&app{ctx: ctx, stdin: tty, stderr: tty}, deletion{action: "Delete"}); !errors.Is(err, errDeclined) {
 		t.Errorf("got %v, want %v", err, errDeclined)
 	}
 }

@@ -166,7 +166,7 @@ type delayedCancelCmd struct {
 func (c *delayedCancelCmd) Run(a *app) error {
 	of, err := c.resolve(a)
 	if err == nil && of.message == "" {
-		err = c.confirm(a, of.describe("Delete the delayed messages"), of.delayedCounter(a))
+		err = c.confirm(a, of.deletion(a, "Delete the delayed messages", of.delayedCounter(a)))
 	}
 	if err != nil {
 		return err

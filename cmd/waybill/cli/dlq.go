@@ -227,6 +227,11 @@ func (c *selection) byOperator() admin.Selection {
 	return admin.Selection{Sources: c.sources, MessageID: c.message, All: c.all, Actor: actorName()}
 }
 
+// deletion returns the confirmation for applying action to the selected messages.
+func (c *selection) deletion(a *app, action string, counter func(context.Context) (int64, error)) deletion {
+	return deletion{action: c.describe(action), count: counter, check: func() error { return checkExists(a, c.sources) }}
+}
+
 // describe appends a description of the selection to text, such as "no dead letters".
 func (c *selection) describe(text string) string {
 	if c.message != "" {
@@ -313,7 +318,7 @@ type dlqDiscardCmd struct {
 func (c *dlqDiscardCmd) Run(a *app) error {
 	of, err := c.resolve(a)
 	if err == nil && of.message == "" {
-		err = c.confirm(a, of.describe("Discard the dead letters"), of.deadLetterCounter(a))
+		err = c.confirm(a, of.deletion(a, "Discard the dead letters", of.deadLetterCounter(a)))
 	}
 	if err != nil {
 		return err

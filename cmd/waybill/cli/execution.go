@@ -69,11 +69,18 @@ func (c *executionPurgeCmd) Run(a *app) error {
 }
 
 func closeExecution(a *app, id string, purge bool, confirmation confirmFlag) error {
+	if err := scope.CheckExecution(id); err != nil {
+		return err
+	}
 	isUnknown := isUnknownExecution(a, id)
 	var left func(context.Context) (int64, error)
 	if purge {
 		left = func(context.Context) (int64, error) { return countMessages(a, id) }
-		if err := confirmation.confirm(a, "Close execution "+id+" and discard its messages", left); err != nil {
+		action := "Close execution " + id + " and discard its messages"
+		if isUnknown { // not an error: an execution can be closed before its first publish
+			action = "Execution " + id + " is unknown. Close it anyway and discard any messages"
+		}
+		if err := confirmation.confirm(a, deletion{action: action, count: left}); err != nil {
 			return err
 		}
 	}
@@ -110,9 +117,6 @@ func closeExecution(a *app, id string, purge bool, confirmation confirmFlag) err
 // isUnknownExecution reports whether the mesh has no record of the execution. It returns false if
 // the lookup fails.
 func isUnknownExecution(a *app, id string) bool {
-	if scope.CheckExecution(id) != nil {
-		return false
-	}
 	known, err := request(a, (*admin.Client).ExecutionExists, id)
 	return err == nil && !known
 }

@@ -180,7 +180,8 @@ func (c *queueRmCmd) Run(a *app) error {
 		return err
 	}
 	if c.Purge {
-		if err := c.confirm(a, "Remove named queue "+name+" and discard its jobs", nil); err != nil {
+		check := func() error { return checkDefined(a, name) }
+		if err := c.confirm(a, deletion{action: "Remove named queue " + name + " and discard its jobs", check: check}); err != nil {
 			return err
 		}
 	}
@@ -192,7 +193,7 @@ func (c *queueRmCmd) Run(a *app) error {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "cannot remove queue %q: it always exists and already has the default settings; nothing was changed", name)
 	}
 	if !removed.Removed {
-		return protocol.Errorf(protocol.CodeNotFound, "no named queue %s is defined\n  next: %s", name, command(a.flags.NATS, "queue ls"))
+		return notDefined(a, name)
 	}
 	return a.show(removed, func() {
 		jobs := plural(removed.Discarded, "job", "jobs")
@@ -202,4 +203,17 @@ func (c *queueRmCmd) Run(a *app) error {
 		}
 		a.printf("removed %s with %s", name, jobs)
 	})
+}
+
+// checkDefined returns NOT_FOUND if the named queue has no definition.
+func checkDefined(a *app, name string) error {
+	page, err := request(a, (*admin.Client).Definitions, protocol.DefinitionsRequest{Queue: name})
+	if err == nil && len(page.Queues) == 0 {
+		return notDefined(a, name)
+	}
+	return err
+}
+
+func notDefined(a *app, name string) error {
+	return protocol.Errorf(protocol.CodeNotFound, "no named queue %s is defined\n  next: %s", name, command(a.flags.NATS, "queue ls"))
 }

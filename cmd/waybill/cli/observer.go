@@ -8,6 +8,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 type observerCmd struct {
@@ -137,7 +138,10 @@ type observerRmCmd struct {
 func (c *observerRmCmd) Run(a *app) error {
 	queues, err := c.selectQueues(a)
 	if err == nil && len(queues) > 0 {
-		err = c.confirm(a, "Remove "+joinAbbreviated(queues, ", ")+" with all messages and dead letters", nil)
+		err = c.confirm(a, deletion{
+			action: "Remove " + joinAbbreviated(queues, ", ") + " with all messages and dead letters",
+			check:  func() error { return c.checkQueuesExist(a) },
+		})
 	}
 	if err != nil {
 		return err
@@ -160,10 +164,26 @@ func (c *observerRmCmd) Run(a *app) error {
 	})
 }
 
-// selectQueues returns the queues to remove.
+// checkQueuesExist returns NOT_FOUND if a queue on the command line does not exist.
+func (c *observerRmCmd) checkQueuesExist(a *app) error {
+	for _, queue := range c.Queues {
+		if err := checkExists(a, []admin.Source{{Queue: queue}}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// selectQueues returns the queues to remove: those on the command line, or with --orphans those
+// that have no worker and no longer receive their topic.
 func (c *observerRmCmd) selectQueues(a *app) ([]string, error) {
 	if c.Orphans == (len(c.Queues) > 0) || c.Topic != "" && !c.Orphans {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "specify either the queues to remove or --orphans [--topic TOPIC]")
+	}
+	for _, queue := range c.Queues {
+		if name, _ := scope.ParseSubscriber(queue); name.Kind != scope.KindObserver && name.Kind != scope.KindGroup {
+			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid observer queue %.300q: must be %s", queue, subscriberForms)
+		}
 	}
 	if !c.Orphans {
 		return c.Queues, nil
