@@ -33,7 +33,7 @@ Queue names, as printed by queue ls or in short form:
 Exit codes:
   0  success
   1  failure (filter test: no match; config diff: differences found)
-  2  invalid usage
+  2  invalid usage, name or configuration
   3  rejected by the mesh
   4  mesh or service unavailable
   5  timed out; the operation may have taken effect

@@ -23,7 +23,7 @@ import (
 const (
 	ExitOK          = 0
 	ExitFailure     = 1 // any other error; filter test: no match; config diff: differences found
-	ExitUsage       = 2 // invalid command line or configuration (INVALID_ARGS, INVALID_FILTER)
+	ExitUsage       = 2 // invalid command line or configuration (INVALID_ARGS, INVALID_NAME, INVALID_FILTER)
 	ExitRefused     = 3 // the mesh rejected the request with another error code
 	ExitUnreachable = 4 // the mesh or one of its services is unavailable (UNAVAILABLE)
 	ExitTimeout     = 5 // the request timed out and may have taken effect (TIMEOUT)
@@ -178,7 +178,7 @@ func exitCode(err error) int {
 	switch protocol.CodeOf(err) {
 	case "", protocol.CodeInternal:
 		return ExitFailure
-	case protocol.CodeInvalidArgs, protocol.CodeInvalidFilter:
+	case protocol.CodeInvalidArgs, protocol.CodeInvalidName, protocol.CodeInvalidFilter:
 		return ExitUsage
 	case protocol.CodeUnavailable:
 		return ExitUnreachable
