@@ -22,7 +22,7 @@ func TestResumedWorker_SkipsReassignedDeliveries(t *testing.T) {
 	log := filepath.Join(t.TempDir(), "handled")
 	args := []string{"work", "e", "q", "--fifo", "--exec", "cat >>" + log}
 	paused := m.Spawn(args...)
-	paused.AwaitOutput(regexp.MustCompile("working q"))
+	paused.AwaitOutput(regexp.MustCompile("consuming /queue/e/q"))
 	paused.Pause()
 	for _, data := range []string{"1", "2", "3"} {
 		harness.Publish(t, c, client.Queue("e", "q"), data, client.MessageGroup("g"))

@@ -100,7 +100,7 @@ func until(due time.Time) string {
 	case left < 10*time.Second:
 		return "in " + left.Round(100*time.Millisecond).String()
 	default:
-		return "in " + left.Round(time.Second).String()
+		return "in " + approximateDuration(left)
 	}
 }
 

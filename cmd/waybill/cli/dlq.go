@@ -307,7 +307,7 @@ func (c *dlqRedriveCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	return of.applyToDeadLetters(a, (*admin.Client).Redrive, "redriven")
+	return of.applyToDeadLetters(a, (*admin.Client).Redrive, "redrove")
 }
 
 type dlqDiscardCmd struct {

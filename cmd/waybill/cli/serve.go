@@ -32,7 +32,7 @@ func (c *serveCmd) Run(a *app) error {
 	if _, err := cl.Handle(a.ctx, c.Namespace, c.Function, c.handler(a), client.Concurrency(c.Concurrency)); err != nil {
 		return errors.Join(err, cl.Close(a.ctx))
 	}
-	a.hintf("serving %s of namespace %s; press Ctrl-C to stop", c.Function, c.Namespace)
+	a.hintf("serving %s in namespace %s; press Ctrl-C to stop", c.Function, c.Namespace)
 	<-a.ctx.Done()
 	return cl.Close(untilSecondSignal(a.ctx))
 }

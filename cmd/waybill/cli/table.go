@@ -72,10 +72,10 @@ func ago(t time.Time) string {
 	if t.IsZero() {
 		return "-"
 	}
-	return time.Since(t).Round(time.Second).String() + " ago"
+	return approximateDuration(time.Since(t)) + " ago"
 }
 
-func milliseconds(ms int64) string { return (time.Duration(ms) * time.Millisecond).String() }
+func milliseconds(ms int64) string { return formatDuration(time.Duration(ms) * time.Millisecond) }
 
 // plural formats n with the singular or plural noun.
 func plural(n int64, one, many string) string {

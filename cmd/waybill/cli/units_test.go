@@ -5,6 +5,7 @@ import (
 	"math"
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestUnits_FormatByMetricName(t *testing.T) {
@@ -21,6 +22,26 @@ func TestUnits_FormatByMetricName(t *testing.T) {
 	} {
 		if got := fmt.Sprint(metricCell(c.name, c.value)); got != c.want {
 			t.Errorf("%s %v: got %q, want %q", c.name, c.value, got, c.want)
+		}
+	}
+}
+
+func TestDuration_UsesDays(t *testing.T) {
+	for _, c := range []struct{ duration, exact, approximate string }{
+		{"1.2s", "1.2s", "1s"},
+		{"23h59m", "23h59m0s", "23h59m0s"},
+		{"23h59m59.9s", "23h59m59.9s", "1d"},
+		{"24h", "1d", "1d"},
+		{"34h", "1d10h", "1d10h"},
+		{"48h40m", "2d40m", "2d1h"},
+		{"1640h16m30s", "68d8h16m30s", "68d8h"},
+	} {
+		d, err := time.ParseDuration(c.duration)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if exact, approximate := formatDuration(d), approximateDuration(d); exact != c.exact || approximate != c.approximate {
+			t.Errorf("%s: got %q and %q, want %q and %q", c.duration, exact, approximate, c.exact, c.approximate)
 		}
 	}
 }

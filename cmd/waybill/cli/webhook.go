@@ -161,7 +161,7 @@ func (c *webhookRotateCmd) Run(a *app) error {
 		return err
 	}
 	return a.show(w, func() {
-		a.printf("%s has a new secret; calls are also signed with the previous secret for %s", w.Name, protocol.WebhookOverlap)
+		a.printf("%s has a new secret; calls are also signed with the previous secret for %s", w.Name, formatDuration(protocol.WebhookOverlap))
 		a.printSecret(&w)
 	})
 }

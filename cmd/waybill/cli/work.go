@@ -14,6 +14,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // handlerFlags are the flags shared by the commands that consume messages.
@@ -50,7 +51,7 @@ func (c *handlerFlags) run(a *app, activity string, subscribe subscribeFunc) err
 	if err != nil {
 		return errors.Join(err, cl.Close(a.ctx))
 	}
-	a.hintf("%s as %s; press Ctrl-C to stop", activity, w.ID())
+	a.hintf("%s (subscription %s); press Ctrl-C to stop", activity, w.ID())
 	<-ctx.Done()
 	if a.ctx.Err() == nil { // --count was reached, so requeue the remaining deliveries immediately
 		ending, cancel := context.WithTimeout(context.Background(), time.Second/2)
@@ -147,7 +148,7 @@ func (c *workCmd) Run(a *app) error {
 		return err
 	}
 	opts := slices.Concat(c.handlerFlags.options(c.TimeoutMs), c.retryFlags.options(), c.orderFlags.options())
-	return c.run(a, "working "+route+" of "+execution, func(ctx context.Context, cl *client.Client, h client.Handler) (*client.Worker, error) {
+	return c.run(a, "consuming "+scope.ScopedName(execution, route), func(ctx context.Context, cl *client.Client, h client.Handler) (*client.Worker, error) {
 		return cl.Work(ctx, execution, route, h, opts...)
 	})
 }
