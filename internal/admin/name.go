@@ -49,7 +49,8 @@ func QueueName(s string) (string, error) {
 	}
 	execution, route, ok := strings.Cut(strings.TrimPrefix(s, scope.QueuePrefix), "/")
 	if !ok {
-		return "", protocol.Errorf(protocol.CodeInvalidArgs, "%.300q is neither a message ID nor a queue name (use NAME, EXECUTION/ROUTE, TOPIC::observer:ID or TOPIC::@GROUP)", s)
+		return "", protocol.Errorf(protocol.CodeInvalidArgs,
+			"invalid queue name %.300q: expected a name such as /jobs/mail, /queue/run-1/parse, orders::observer:billing or orders::@mailers", s)
 	}
 	name := scope.ScopedName(execution, route)
 	_, _, err := scope.ParseScoped(name)

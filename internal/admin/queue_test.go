@@ -2,6 +2,7 @@ package admin
 
 import (
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 
@@ -165,5 +166,13 @@ func TestSources_ParseNames(t *testing.T) {
 			got = nil
 		}
 		equal(t, strconv.Quote(name), got, want)
+	}
+}
+
+func TestQueueName_ErrorShowsExampleNames(t *testing.T) {
+	const want = `invalid queue name "run::parse": expected a name such as /jobs/mail`
+	_, err := QueueName("run::parse")
+	if protocol.CodeOf(err) != protocol.CodeInvalidArgs || !strings.Contains(err.Error(), want) {
+		t.Errorf("got %v, want INVALID_ARGS: %s", err, want)
 	}
 }

@@ -63,7 +63,7 @@ func resolveSources(a *app, name, execution string) ([]admin.Source, error) {
 		return []admin.Source{{Execution: execution}}, checkExecutionFlag(execution)
 	case name == "":
 		return nil, nil
-	case strings.HasPrefix(name, "/") && !strings.HasPrefix(name, scope.TopicPrefix):
+	case (strings.Contains(name, "/") || strings.Contains(name, "::")) && !strings.HasPrefix(name, scope.TopicPrefix):
 		q, err := parseQueue(name, "/topic/TOPIC, "+queueForms)
 		return []admin.Source{{Queue: q.full}}, err
 	}
