@@ -168,7 +168,7 @@ func TestExecutions_InvalidIDsAreRejected(t *testing.T) {
 		_, err = c.Work(t.Context(), execution, "r", h.run)
 		wantCode(t, "work on "+execution, err, protocol.CodeInvalidName)
 		for _, command := range [][]string{{"pub", "queue", "--", execution, "r", "x"}, {"work", "--", execution, "r"}} {
-			if result := m.Run(command...); result.Code != 3 || !strings.Contains(result.Stderr, string(protocol.CodeInvalidName)) {
+			if result := m.Run(command...); result.Code != 2 || !strings.Contains(result.Stderr, string(protocol.CodeInvalidName)) {
 				t.Errorf("%q: %+v", command, result)
 			}
 		}
