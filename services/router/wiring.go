@@ -48,7 +48,8 @@ func (s *Service) wire(context.Context) error {
 	env.Limits = limits.NewEnforcer(o.Limits, o.MemoryLimit, h.load)
 	env.Leases = lease.NewManager(lease.Options{
 		Conn: s.ledgerConn, Service: serviceName, Ledgers: o.Shards, Instance: o.Instance,
-		Replicas: o.Replicas, Open: h.open, AcceptLoss: o.AcceptLoss, Slack: o.Slack, Memory: o.InMemory, Logger: s.log,
+		Replicas: o.Replicas, Open: h.open, AcceptLoss: o.AcceptLoss, Slack: o.Slack, Memory: o.InMemory,
+		Logger: o.Logger, // the manager adds the service attribute itself
 	})
 	env.Brokers = brokerpool.New(brokerpool.Options{
 		Conn: s.conn, Log: s.log, NewBroker: o.newBroker, OnChange: h.applyPlacement,
