@@ -623,7 +623,6 @@ components:
       properties:
         shard: {type: string}
         epoch: {type: integer, minimum: 0, description: "The shard's epoch. The worker records it as it does for a delivery."}
-        frames: {type: boolean, description: "Whether the shard's owner accepts outcomes in frames."}
 
     InFlightReport:
       type: object

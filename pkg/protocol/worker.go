@@ -171,8 +171,6 @@ type KeepaliveReply struct {
 type InFlightRequest struct {
 	Shard string `json:"shard"`
 	Epoch uint64 `json:"epoch"`
-	// Frames reports that the shard's owner accepts outcomes in frames.
-	Frames bool `json:"frames,omitempty"`
 }
 
 // InFlightReport is the reply to InFlightRequest. Running holds the tokens of deliveries whose

@@ -98,7 +98,7 @@ func (au *Auditor) NextDeadline() int64 {
 }
 
 func (au *Auditor) requestReport(w *workers.Worker) {
-	q := protocol.InFlightRequest{Shard: au.ShardName, Epoch: au.Ledger.Epoch(), Frames: true}
+	q := protocol.InFlightRequest{Shard: au.ShardName, Epoch: au.Ledger.Epoch()}
 	if err := au.Request(protocol.WorkerSubject(w.ID, protocol.VerbInFlight), strconv.FormatInt(au.Clock.Now, 10)+"-"+w.ID, q); err != nil {
 		au.Log.Debug("failed to request in-flight report", "worker", w.ID, "error", err)
 	}
