@@ -36,7 +36,7 @@ type app struct {
 	stderr  io.Writer
 	version string
 	flags   *globals
-	offline bool // the mesh is stopped and only its configuration is available
+	offline bool // the mesh is stopped, and a temporary registry serves only its configuration
 }
 
 // log returns a logger that writes to stderr.

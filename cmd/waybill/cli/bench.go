@@ -34,7 +34,7 @@ type benchResult struct {
 	HandledMs      latency `json:"handled_ms"`
 	Messages       int64   `json:"messages"`
 	Seconds        float64 `json:"seconds"`
-	PerSecond      float64 `json:"per_second"` // published, stored, handled and acknowledged
+	PerSecond      float64 `json:"per_second"` // messages published, stored, handled and acknowledged per second
 }
 
 type latency struct {
@@ -46,9 +46,9 @@ type latency struct {
 const (
 	maxBenchTime    = time.Minute
 	benchBatch      = 512             // messages per PublishMany call
-	benchPublishers = 8               // concurrent batches
+	benchPublishers = 8               // goroutines that publish batches concurrently
 	benchTimeout    = 2 * time.Minute // generous, so that slow machines can be measured
-	benchHandlers   = 256             // per route
+	benchHandlers   = 256             // concurrent handlers per route
 )
 
 func (c *benchCmd) Run(a *app) error {

@@ -119,7 +119,7 @@ func changeBroker(a *app, name string, state protocol.BrokerState, abandon *conf
 	case !all[i].Replaced && name == all[i].Kind:
 		return protocol.Errorf(protocol.CodeInvalidArgs, "%s is the default adapter: to drain and retire it, configure another adapter with waybill config apply", name)
 	case all[i].Replaced && abandon == nil:
-		return protocol.Errorf(protocol.CodeConflict, "%s was replaced and is already draining; it is retired when empty, or immediately with --force", name)
+		return protocol.Errorf(protocol.CodeConflict, "%s was replaced in the configuration and is already draining; it is retired when empty, or immediately with --force", name)
 	case all[i].Replaced:
 	case state == protocol.BrokerDraining && len(all[i].Routes) > 0:
 		return protocol.Errorf(protocol.CodeConflict, "cannot drain %s while routes point to it: %s\n  next: change or remove these routes with waybill config apply", name, abbreviateList(all[i].Routes))

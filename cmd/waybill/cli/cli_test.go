@@ -59,7 +59,8 @@ func startMesh(env *testscript.Env) error {
 	return nil
 }
 
-// until PATTERN COMMAND… repeats the command until its output matches.
+// until implements the script command "until PATTERN COMMAND…", which repeats COMMAND until its
+// output matches PATTERN.
 func until(ts *testscript.TestScript, _ bool, args []string) {
 	if len(args) < 2 {
 		ts.Fatalf("usage: until PATTERN COMMAND...")
@@ -71,7 +72,8 @@ func until(ts *testscript.TestScript, _ bool, args []string) {
 	})
 }
 
-// gone FILE waits until the process whose id is in FILE has exited.
+// gone implements the script command "gone FILE", which waits until the process whose id is in FILE
+// has exited.
 func gone(ts *testscript.TestScript, _ bool, args []string) {
 	pid, err := strconv.Atoi(strings.TrimSpace(ts.ReadFile(args[0])))
 	ts.Check(err)
@@ -81,8 +83,8 @@ func gone(ts *testscript.TestScript, _ bool, args []string) {
 	})
 }
 
-// get FILE PATH writes the HTTP response for PATH to stdout. FILE holds the output of waybill up,
-// which contains the address.
+// get implements the script command "get FILE PATH", which writes the HTTP response for PATH to
+// stdout. FILE holds the output of waybill up, which contains the HTTP address.
 func get(ts *testscript.TestScript, _ bool, args []string) {
 	address := regexp.MustCompile(`HTTP (http://[0-9.:]+)`).FindStringSubmatch(ts.ReadFile(args[0]))[1]
 	answer, err := http.Get(address + args[1])
@@ -107,7 +109,8 @@ func isJSON(ts *testscript.TestScript, _ bool, args []string) {
 	}
 }
 
-// serve FUNCTION… registers functions that echo their input.
+// serve implements the script command "serve FUNCTION…", which registers functions that echo
+// their input.
 func serve(ts *testscript.TestScript, _ bool, args []string) {
 	c, err := client.Connect(context.Background(), ts.Getenv("WAYBILL_NATS"))
 	ts.Check(err)

@@ -32,8 +32,8 @@ type configCmd struct {
 	Schema   configSchemaCmd   `cmd:"" help:"Print the JSON schema of configuration files."`
 }
 
-// withStoppedMesh calls run against a temporary registry started on the data directory dir. If dir
-// is empty, it just calls run.
+// withStoppedMesh calls run against a temporary NATS server and registry (the service that stores
+// the configuration), started on the data directory dir. If dir is empty, it just calls run.
 func (a *app) withStoppedMesh(dir string, run func() error) error {
 	if dir == "" {
 		return run()
@@ -62,8 +62,8 @@ func (c configFile) text(a *app) (name string, text []byte, err error) {
 	return c.File, text, err
 }
 
-// readChange reads a file of configuration changes. A file that is not valid alone is validated
-// together with the stored configuration, unless replace is set.
+// readChange reads a file of configuration changes. Unless replace is set, the file may be partial:
+// if it is not a valid configuration on its own, it is validated as merged into the stored one.
 func (c configFile) readChange(a *app, replace bool) (*config.File, error) {
 	name, text, err := c.text(a)
 	if err != nil {
@@ -94,7 +94,8 @@ type configCheckCmd struct {
 	Partial bool `help:"Treat the file as a partial configuration and validate only its format."`
 }
 
-// read parses and validates the file, including the process settings.
+// read parses and validates the file, including the keys that configure only the waybill up
+// process, such as listen.
 func (c *configCheckCmd) read(a *app) (*config.File, error) {
 	name, text, err := c.text(a)
 	if err != nil {

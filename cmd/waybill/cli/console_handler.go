@@ -14,12 +14,12 @@ type consoleHandler struct {
 	attrs []slog.Attr
 }
 
-// Enabled implements slog.Handler.
+// Enabled reports whether level is a warning or higher.
 func (consoleHandler) Enabled(_ context.Context, level slog.Level) bool {
 	return level >= slog.LevelWarn
 }
 
-// Handle implements slog.Handler.
+// Handle prints the record's message and attributes on one line.
 func (p consoleHandler) Handle(_ context.Context, r slog.Record) error {
 	var line strings.Builder
 	line.WriteString(r.Message)
@@ -35,11 +35,11 @@ func (p consoleHandler) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
-// WithAttrs implements slog.Handler.
+// WithAttrs returns a handler that adds attrs to every line.
 func (p consoleHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
 	p.attrs = append(slices.Clip(p.attrs), attrs...)
 	return p
 }
 
-// WithGroup implements slog.Handler. Groups are ignored.
+// WithGroup returns p unchanged, because the output does not show groups.
 func (p consoleHandler) WithGroup(string) slog.Handler { return p }

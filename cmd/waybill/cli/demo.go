@@ -142,7 +142,7 @@ func printDeadLetters(a *app, letters []protocol.DeadLetter) {
 	for _, l := range letters {
 		g.row(l.MessageID, l.Queue, l.Attempts, l.Reason, abbreviate(filepath.Base(l.Error), 60))
 		if l.Reason == protocol.ReasonFailed {
-			redrive = l // the store accepts this message after a redrive
+			redrive = l // the demo's simulated storage failures stop after a redrive
 		}
 	}
 	g.write(a.stdout)

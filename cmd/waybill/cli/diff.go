@@ -47,8 +47,8 @@ func routesOf(d *protocol.ConfigDifference) (before, after []protocol.Route, isR
 	return before, after, true
 }
 
-// diffContext is the number of unchanged routes shown around a change. Context matters because the
-// first matching route wins.
+// diffContext is the number of unchanged routes shown around a change. A route here is a rule that
+// assigns queues to a broker, and its position matters because the first matching rule wins.
 const diffContext = 3
 
 // diffRoutes returns a unified diff of two route lists.

@@ -53,8 +53,8 @@ func (c *dlqLsCmd) list(a *app) error {
 	return a.show(page, func() { c.report(a, &page) })
 }
 
-// resolveSources returns the sources that a name or --execution selects. With neither it
-// returns none, which selects everything.
+// resolveSources returns the queues, topics or executions that the argument name or the --execution
+// flag refers to. If both are empty it returns nil, which a listing treats as all queues.
 func resolveSources(a *app, name, execution string) ([]admin.Source, error) {
 	switch {
 	case name != "" && execution != "":
@@ -206,7 +206,8 @@ func (t *target) resolve(a *app) (selection, error) {
 	return selection{sources: sources}, err
 }
 
-// explicitForms lists the unambiguous argument for each source.
+// explicitForms returns the command-line arguments that select each of the sources unambiguously,
+// joined by "or".
 func explicitForms(sources []admin.Source) string {
 	var forms []string
 	for _, s := range sources {
@@ -222,7 +223,7 @@ func explicitForms(sources []admin.Source) string {
 	return strings.Join(forms, " or ")
 }
 
-// byOperator returns the selection for a bulk operation of the current user.
+// byOperator converts c to an admin.Selection that records the current user as the actor.
 func (c *selection) byOperator() admin.Selection {
 	return admin.Selection{Sources: c.sources, MessageID: c.message, All: c.all, Actor: actorName()}
 }
@@ -232,7 +233,8 @@ func (c *selection) deletion(a *app, action string, counter func(context.Context
 	return deletion{action: c.describe(action), count: counter, check: func() error { return checkExists(a, c.sources) }}
 }
 
-// describe appends a description of the selection to text, such as "no dead letters".
+// describe returns text followed by a description of the selection, such as "no dead letters in all
+// queues".
 func (c *selection) describe(text string) string {
 	if c.message != "" {
 		return text + " with message id " + c.message

@@ -79,7 +79,7 @@ func (c *execHandler) run(ctx context.Context, input []byte, env []string, stdou
 		return exitError(ctx, err, tail)
 	}
 	defer release()
-	cmd.Stdin = bytes.NewReader(input) // the command need not read it
+	cmd.Stdin = bytes.NewReader(input) // the command may exit without reading its input
 	cmd.Stdout = stdout
 	cmd.Stderr = io.MultiWriter(tail, &lockedWriter{mu: &c.mu, w: c.stderr})
 	cmd.Env = slices.Concat(os.Environ(), env, tracing.Environment(ctx))
@@ -97,7 +97,7 @@ func (c *execHandler) run(ctx context.Context, input []byte, env []string, stdou
 func exitError(ctx context.Context, err error, stderr *tailBuffer) error {
 	failure, exited := errors.AsType[*exec.ExitError](err)
 	switch {
-	case err == nil, errors.Is(err, exec.ErrWaitDelay): // a background process kept the output pipes open
+	case err == nil, errors.Is(err, exec.ErrWaitDelay): // ErrWaitDelay: the command succeeded, but a background process kept its output open
 		return nil
 	case ctx.Err() != nil:
 		return fmt.Errorf("%w: %w", context.Cause(ctx), ctx.Err())

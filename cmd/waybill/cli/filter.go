@@ -16,7 +16,7 @@ type filterCmd struct {
 
 type filterTestCmd struct {
 	Filter   string `required:"" help:"Filter: a file name, inline JSON, or - for stdin." placeholder:"F"`
-	Document string `required:"" help:"JSON object with the roots (input, …): a file name, inline JSON, or - for stdin." placeholder:"D"`
+	Document string `required:"" help:"JSON object to test, with the message payload under the key input: a file name, inline JSON, or - for stdin." placeholder:"D"`
 	Explain  bool   `help:"Show the result of each clause."`
 }
 

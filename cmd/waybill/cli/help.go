@@ -24,6 +24,14 @@ const helpFooter = `Commands connect to the mesh at --nats. Only up, nats, demo,
 capabilities, config check and config schema work without a running mesh. To
 configure a stopped mesh, use config --data DIR.
 
+Terms:
+  mesh          one deployment of Waybill's services, connected through NATS
+  execution     one run of a pipeline, with its own isolated queues
+  route         the name of a queue within an execution
+  named queue   a mesh-wide queue of jobs, which are messages for a function
+  observer      a topic subscriber with its own durable queue
+  builtin       the default broker, which stores messages in NATS
+
 Queue names, as printed by queue ls or in short form:
   /queue/EXECUTION/ROUTE or EXECUTION/ROUTE    an execution's queue
   /jobs/NAME or NAME                           a named queue
@@ -45,7 +53,7 @@ Exit codes:
 // printHelp prints the help of the selected command, or the top-level help.
 func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 	if selected := ctx.Selected(); selected != nil {
-		selected.Group = nil // list its subcommands under "Commands:"
+		selected.Group = nil // so that its subcommands are listed under "Commands:", not under the group's title
 		return kong.DefaultHelpPrinter(options, ctx)
 	}
 	if err := kong.DefaultHelpPrinter(options, ctx); err != nil {
@@ -138,16 +146,16 @@ var details = map[string]string{
 	"diagnose":            "Tests every named queue and every subscribed route and topic. Exits with 1 if a test message is not delivered.",
 	"dlq redrive":         "A redriven message starts again at attempt 1.",
 	"enqueue":             "Returns when the job is stored.",
-	"execution purge":     "Discards the ready, delayed and dead messages.",
+	"execution purge":     "Discards the execution's ready messages, delayed messages and dead letters.",
 	"filter test":         "Does not need a running mesh. Exits with 0 on a match, 1 on no match, and 2 if the filter is invalid.",
-	"observer rm":         "Also deletes their messages and dead letters.",
+	"observer rm":         "Also deletes the messages and dead letters in the removed queues.",
 	"pub queue":           "Returns when the message is stored. Name the queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION ROUTE. The payload follows the queue. Without one, the message is empty and a warning is printed.",
 	"pub topic":           "Returns when the message is stored for all subscribers.",
 	"queue define":        "Returns when the definition is in effect. An omitted option keeps its current value; the defaults apply to a new queue.",
 	"queue show":          "For a named queue, the output includes its definition.",
-	"reconcile":           "Exits with 1 on a mismatch or missing messages, 4 if the check is incomplete, and 8 if it is inconclusive.",
+	"reconcile":           "Exits with 1 on a mismatch or missing messages, 4 if the check is incomplete, and 8 if a difference may or may not be a loss.",
 	"serve":               "Prints each input, or passes it to the --exec command.",
-	"webhook rotate":      "Calls are signed with both the old and the new secret for one day.",
+	"webhook rotate":      "HTTP requests are signed with both the old and the new secret for one day.",
 	"work":                "Prints each message, or passes it to the --exec command and reports the outcome on stderr. Name the queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION ROUTE.",
 }
 

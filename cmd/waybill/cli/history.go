@@ -57,7 +57,7 @@ func printHistory(a *app, s *admin.MessageHistory) {
 	}
 }
 
-// historyLine is one line of a history. A zero time marks the current state.
+// historyLine is one line of a message's history. The line for the current state has a zero time.
 type historyLine struct {
 	at   time.Time
 	text string

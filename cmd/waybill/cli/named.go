@@ -17,7 +17,7 @@ type queueDefineCmd struct {
 	Config        string `help:"Queue definition as JSON: a file name, or - for stdin. Other flags take precedence." placeholder:"FILE"`
 	Type          string `help:"Queue type: standard or fifo. Like every omitted option, it keeps its current value by default." placeholder:"TYPE"`
 	GroupField    string `name:"group-field" help:"Group jobs by this field of their data and handle each group in order. Implies --type fifo." placeholder:"FIELD"`
-	OnDeadLetter  string `name:"on-dead-letter" help:"Action when a job of a fifo queue is dead-lettered: continue, block or divert. Default continue." placeholder:"ACTION"`
+	OnDeadLetter  string `name:"on-dead-letter" help:"Action when a job of a fifo queue is dead-lettered: continue with the next job, block its group, or divert the group's queued jobs to the dead-letter queue. Default continue." placeholder:"ACTION"`
 	Concurrency   *int   `help:"Maximum number of concurrent jobs across the mesh. Default 10." placeholder:"N"`
 	MaxRetries    *int   `name:"max-retries" help:"Failed attempts before a job is dead-lettered. Default 3." placeholder:"N"`
 	BackoffMs     *int64 `name:"backoff-ms" help:"Delay before the second attempt in milliseconds; it doubles each time. Default 1000." placeholder:"MS"`
@@ -51,7 +51,8 @@ func (c *queueDefineCmd) Run(a *app) error {
 	})
 }
 
-// config returns the definition fields set by --config and the flags.
+// config returns the queue definition as JSON: the fields from --config, overridden by the other
+// flags.
 func (c *queueDefineCmd) config(a *app) (json.RawMessage, error) {
 	values := map[string]any{}
 	if c.Config != "" {
@@ -114,7 +115,8 @@ func (c *queueShowCmd) Run(a *app) error {
 	return a.show(q, func() { reportNamed(a, q) })
 }
 
-// showQueue prints a queue that has no definition, such as an execution's or an observer's.
+// showQueue prints a queue that was not created with queue define, such as the queue of an
+// execution or of a topic subscriber.
 func showQueue(a *app, queue string) error {
 	page, err := request(a, (*admin.Client).Queues, protocol.QueuesRequest{Queue: queue})
 	if err := cmp.Or(err, page.Missing.Err()); err != nil {

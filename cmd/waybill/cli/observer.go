@@ -12,7 +12,7 @@ import (
 )
 
 type observerCmd struct {
-	Ls   observerLsCmd   `cmd:"" help:"List observers and consumer groups."`
+	Ls   observerLsCmd   `cmd:"" help:"List observers (durable subscribers) and consumer groups."`
 	Show observerShowCmd `cmd:"" help:"Show the details of an observer or consumer group."`
 	Rm   observerRmCmd   `cmd:"" help:"Remove offline observers and consumer groups."`
 }

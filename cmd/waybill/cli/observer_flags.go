@@ -7,7 +7,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// observerFlags configure an observer's filter and queue.
+// observerFlags configure the filter and queue of an observer, which is a durable topic subscriber.
 type observerFlags struct {
 	Filter            string             `help:"Deliver only matching messages and acknowledge the rest. A file name, inline JSON, or - for stdin. Default all messages." placeholder:"F"`
 	Type              *string            `enum:"concurrent,fifo" placeholder:"TYPE" help:"Queue type: fifo delivers all messages one at a time, ignoring message groups; concurrent is unordered. Default: keep the queue's current type."`
@@ -15,7 +15,7 @@ type observerFlags struct {
 	BackoffType       *string            `enum:"exponential,linear,fixed" placeholder:"TYPE" help:"Growth of the delay between attempts, starting at --backoff-ms: exponential, linear or fixed. Default: the queue's setting, initially exponential."`
 	Delay             *time.Duration     `help:"Delay the first delivery of each message by this long after its publish, such as 5s." placeholder:"TIME"`
 	VisibilityTimeout time.Duration      `help:"Fail a delivery that is not settled within this time. Applies only if shorter than --timeout-ms." placeholder:"TIME"`
-	Retention         protocol.Retention `help:"Keep receiving the topic for this long while offline, such as 24h, or forever. Default: the queue's setting, initially 30s on builtin (subscriber_retention_ms) and forever on other durable brokers." placeholder:"TIME"`
+	Retention         protocol.Retention `help:"Keep queuing the topic's messages for this long while no worker is connected, such as 24h, or forever. Default: the queue's setting, initially 30s on the builtin broker (subscriber_retention_ms) and forever on other durable brokers." placeholder:"TIME"`
 }
 
 func (c *observerFlags) options(a *app) ([]client.WorkOption, error) {

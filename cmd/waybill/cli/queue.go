@@ -90,7 +90,8 @@ func describeCounts(q *protocol.QueueInfo) string {
 
 const unknown = "unknown"
 
-// printPartialReasons prints each distinct reason for an unknown table value.
+// printPartialReasons prints why some counts in a table are "unknown", once per distinct reason.
+// The function of returns a row's reason, or "" if its counts are complete.
 func printPartialReasons[T any](a *app, all []T, of func(*T) string) {
 	var seen []string
 	for i := range all {
@@ -101,7 +102,8 @@ func printPartialReasons[T any](a *app, all []T, of func(*T) string) {
 	}
 }
 
-// printMissing prints the services and shards that are missing from a listing.
+// printMissing prints the services and shards that did not reply and are therefore missing from a
+// listing.
 func printMissing(a *app, parts admin.Missing) {
 	for _, text := range parts {
 		a.printf("missing: %s", text)
@@ -166,7 +168,7 @@ func (c *subscriptionLsCmd) list(a *app) error {
 		for _, s := range subscriptions {
 			e := effective(s.Effective, s.MaxRetries, s.BackoffMs)
 			var attempts, delay any = e.MaxRetries, backoff(&e)
-			if s.Effective == nil { // only a router can resolve the defaults
+			if s.Effective == nil { // no router reported the settings in effect, so the defaults are unknown
 				attempts, delay = unknown, unknown
 			}
 			g.row(s.Name, s.Queue, abbreviate(s.WorkerName, 40), concurrency(&s.Subscription), attempts,
@@ -177,7 +179,8 @@ func (c *subscriptionLsCmd) list(a *app) error {
 	})
 }
 
-// effective returns the policy reported by a router, or the requested values if e is nil.
+// effective returns e, the retry settings in effect as reported by a router. If e is nil, it
+// returns the requested maxRetries and backoffMs instead.
 func effective(e *protocol.EffectivePolicy, maxRetries int, backoffMs int64) protocol.EffectivePolicy {
 	if e == nil {
 		return protocol.EffectivePolicy{MaxRetries: maxRetries, BackoffMs: backoffMs}

@@ -23,15 +23,15 @@ const (
 	queueForms          = "NAME, EXECUTION/ROUTE, " + subscriberForms
 )
 
-// parseQueue parses any form of queue name that admin.QueueName accepts. If arg has no such form,
-// the error suggests forms, which lists the ones that the command accepts.
+// parseQueue parses any form of queue name that admin.QueueName accepts. forms lists the forms that
+// the calling command accepts, for use in error messages.
 func parseQueue(arg, forms string) (queueName, error) {
 	full, err := admin.QueueName(arg)
 	switch {
 	case err == nil:
 	case strings.HasPrefix(arg, scope.TopicPrefix) && arg != scope.TopicPrefix:
 		return queueName{}, protocol.Errorf(protocol.CodeInvalidName, "%.300q is a topic, not a queue: use %s", arg, forms)
-	case full == "", strings.HasPrefix(full, scope.QueuePrefix+"/"): // no route, or no execution
+	case full == "", strings.HasPrefix(full, scope.QueuePrefix+"/"): // arg lacks the route or the execution
 		return queueName{}, protocol.Errorf(protocol.CodeOf(err), "%.300q is not a queue name: use %s", arg, forms)
 	default:
 		return queueName{}, err
@@ -58,15 +58,16 @@ func parseExecutionQueue(arg string) (execution, route string, err error) {
 	return q.Execution, q.Route, err
 }
 
-// queueArgs name an execution's queue with one argument, EXECUTION/ROUTE, or with two.
+// queueArgs name an execution's queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION
+// ROUTE.
 type queueArgs struct {
 	Queue string `arg:"" help:"EXECUTION/ROUTE or /queue/EXECUTION/ROUTE, or an execution id followed by the route."`
 	Route string `arg:"" optional:"" help:"Route, such as parse or files.parse. Omit it if the first argument includes the route."`
 }
 
 // parse returns the queue's execution and route. If the first argument names the whole queue, the
-// second one belongs to the command's next parameter and is moved to next. next is nil if the
-// command has no such parameter.
+// value parsed as Route is really the command's next argument, such as the payload, and parse
+// stores it in *next. next is nil if the command takes no further argument.
 func (q *queueArgs) parse(next *string) (execution, route string, err error) {
 	if q.Route != "" && !strings.Contains(q.Queue, "/") {
 		route, err = scope.Route(q.Queue, q.Route)

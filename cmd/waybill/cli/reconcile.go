@@ -14,7 +14,7 @@ import (
 
 type reconcileCmd struct {
 	Timeout    time.Duration `default:"60s" help:"Maximum duration of the reconciliation. Default 60s." placeholder:"TIME"`
-	AcceptLoss bool          `help:"Accept the missing and unverified messages of remote queues. This unblocks the retirement of their broker."`
+	AcceptLoss bool          `help:"Write off the messages that reconcile cannot find on a remote broker (missing or unverified), so that the broker can be retired."`
 	Queue      string        `help:"Limit --accept-loss to one queue, named as in the report or as EXECUTION/ROUTE. Default all queues." placeholder:"NAME"`
 }
 
@@ -92,7 +92,8 @@ func reportBalance(a *app, r *admin.Reconciliation) {
 	}
 }
 
-// explainStatus prints why a remote queue is not balanced, and the remedy.
+// explainStatus prints why the counters of a queue on a remote broker do not match its stored
+// messages, and the remedy.
 func explainStatus(a *app, b *admin.BrokerBalance) {
 	queue, accept := printable(b.Queue), command(a.flags.NATS, "reconcile --accept-loss")
 	messages := func(n int64) string { return plural(n, "message", "messages") }

@@ -48,10 +48,10 @@ type commands struct {
 	Demo demoCmd `cmd:"" group:"run" help:"Run a sample pipeline on a temporary mesh."`
 
 	Pub     pubCmd     `cmd:"" group:"messages" help:"Publish a message to a queue or topic."`
-	Work    workCmd    `cmd:"" group:"messages" help:"Consume an execution's queue."`
+	Work    workCmd    `cmd:"" group:"messages" help:"Consume a queue of an execution (a pipeline run)."`
 	Observe observeCmd `cmd:"" group:"messages" help:"Consume a topic from a durable queue, with retries."`
 	Listen  listenCmd  `cmd:"" group:"messages" help:"Consume a topic without a durable queue or retries."`
-	Filter  filterCmd  `cmd:"" group:"messages" help:"Test observer filters."`
+	Filter  filterCmd  `cmd:"" group:"messages" help:"Test the message filters of topic subscribers."`
 
 	Call    callCmd    `cmd:"" group:"functions" help:"Call a function and print its result."`
 	Enqueue enqueueCmd `cmd:"" group:"functions" help:"Add a job for a function to a named queue."`
@@ -60,17 +60,17 @@ type commands struct {
 	Queue        queueCmd        `cmd:"" group:"manage" help:"Inspect queues and manage named queues."`
 	DLQ          dlqCmd          `cmd:"" name:"dlq" group:"manage" help:"Inspect, redrive and discard dead letters."`
 	Delayed      delayedCmd      `cmd:"" group:"manage" help:"Inspect, release and cancel delayed messages."`
-	Execution    executionCmd    `cmd:"" group:"manage" help:"Inspect, close and purge executions."`
+	Execution    executionCmd    `cmd:"" group:"manage" help:"Inspect, close and purge executions (pipeline runs)."`
 	Worker       workerCmd       `cmd:"" group:"manage" help:"Inspect connected workers."`
 	Subscription subscriptionCmd `cmd:"" group:"manage" help:"Inspect subscriptions."`
-	Observer     observerCmd     `cmd:"" group:"manage" help:"Inspect and remove observers."`
+	Observer     observerCmd     `cmd:"" group:"manage" help:"Inspect and remove observers (durable topic subscribers)."`
 	Webhook      webhookCmd      `cmd:"" group:"manage" help:"Manage webhooks, which receive messages over HTTP."`
 	Broker       brokerCmd       `cmd:"" group:"manage" help:"Inspect, drain and retire brokers."`
 	Config       configCmd       `cmd:"" group:"manage" help:"Inspect, change and roll back the configuration."`
 
 	Stats     statsCmd     `cmd:"" group:"monitor" help:"Show counters and gauges."`
 	History   historyCmd   `cmd:"" group:"monitor" help:"Show a message's history and current state."`
-	Reconcile reconcileCmd `cmd:"" group:"monitor" help:"Compare the counters with the stored messages."`
+	Reconcile reconcileCmd `cmd:"" group:"monitor" help:"Detect loss by comparing counters with stored messages."`
 	Diagnose  diagnoseCmd  `cmd:"" group:"monitor" help:"Send test messages to check delivery."`
 	Bench     benchCmd     `cmd:"" group:"monitor" help:"Measure latency and throughput with test messages."`
 

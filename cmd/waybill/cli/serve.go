@@ -57,7 +57,7 @@ func (c *serveCmd) handler(a *app) client.FunctionHandler {
 		var output bytes.Buffer
 		began := time.Now()
 		err := child.run(ctx, input, env, &output)
-		if job != nil { // a call returns its outcome to the caller
+		if job != nil { // only jobs are reported here; a direct call returns its outcome to the caller
 			child.report(job, began, err)
 		}
 		return output.Bytes(), err

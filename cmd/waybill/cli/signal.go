@@ -13,8 +13,8 @@ import (
 // shutdownHookTimeout limits the cleanup after the second signal.
 const shutdownHookTimeout = 2 * time.Second
 
-// shutdownHook controls the effect of the second signal. The process exits immediately unless a
-// command has registered for a brief cleanup with untilSecondSignal.
+// shutdownHook controls the effect of a second SIGINT or SIGTERM. The process exits immediately
+// unless a command has registered for a brief cleanup with untilSecondSignal.
 type shutdownHook struct {
 	ctx        context.Context
 	cancel     context.CancelFunc

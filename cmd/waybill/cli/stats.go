@@ -75,8 +75,8 @@ type sample struct {
 	Gauges   map[string]float64 `json:"gauges"`
 }
 
-// ledgerCounters count ledger events rather than messages, so their sum over services is not
-// meaningful.
+// ledgerCounters count internal events: transfers of messages between services, and shard
+// failovers. They do not describe message traffic, so stats --watch leaves them out of its totals.
 var ledgerCounters = []string{protocol.CountHandoversReceived, protocol.CountHandoversSent, protocol.CountFailovers}
 
 func sampleOf(all []protocol.Stats, before *sample) *sample {

@@ -39,7 +39,7 @@ func supervisedShell(ctx context.Context, script string) (cmd *exec.Cmd, release
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	return cmd, func() {
 		_ = supervisor.Process.Kill()
-		_ = supervisor.Wait() // reports the kill
+		_ = supervisor.Wait() // the error only reports the kill above
 		_ = writer.Close()
 	}, nil
 }

@@ -72,9 +72,9 @@ func (c *listenCmd) Run(a *app) error {
 
 type observeCmd struct {
 	Topic     string `arg:"" help:"Topic name, or a queue as printed by queue ls: TOPIC::observer:ID or TOPIC::@GROUP."`
-	ID        string `name:"id" help:"Observer id; reuse it to resume the same durable queue. Default: a new UUID, which leaves an orphaned queue on exit. With --group, the id only identifies the group member." placeholder:"ID"`
+	ID        string `name:"id" help:"Observer id; reuse it to resume the same durable queue. Default: a new UUID, whose queue is left without a consumer on exit. With --group, the id only identifies the group member." placeholder:"ID"`
 	Group     string `help:"Share one durable queue with the other members of this consumer group." placeholder:"GROUP"`
-	Namespace string `default:"default" help:"Namespace of --name. A killed observer reclaims its id by restarting with the same name and namespace." placeholder:"NAMESPACE"`
+	Namespace string `default:"default" help:"Namespace that qualifies the worker name (--name). After a crash, restart with the same name and namespace to reclaim the observer id." placeholder:"NAMESPACE"`
 	handlerFlags
 	retryFlags
 	orderFlags

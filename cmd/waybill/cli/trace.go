@@ -8,8 +8,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
-// traced calls run in the trace given by TRACEPARENT and exports its spans as the OTEL_ variables
-// specify.
+// traced calls run as part of the trace in the TRACEPARENT environment variable. Spans are exported
+// as the OTEL_* environment variables specify.
 func (a *app) traced(run func() error) error {
 	flush, err := telemetry.Start(a.ctx, "waybill", "", a.version, a.log(slog.LevelWarn))
 	if err != nil {

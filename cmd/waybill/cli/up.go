@@ -25,9 +25,9 @@ type upCmd struct {
 	Config                string        `help:"YAML configuration file; flags take precedence. Its mesh settings apply only if no configuration is stored yet; change them later with waybill config apply." placeholder:"FILE" type:"path"`
 	Sync                  string        `help:"Fsync policy: always (before each publish is acknowledged) or an interval such as 2m. Default always." placeholder:"always|DURATION"`
 	DrainTimeout          time.Duration `help:"Maximum duration of a graceful shutdown. Default 10s." placeholder:"DURATION"`
-	ActivationTimeoutMs   *int64        `help:"Set the default delivery timeout of observers, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
-	ObserverGraceMs       *int64        `help:"Set how long an observer id stays reserved after its worker disconnects, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
-	SubscriberRetentionMs *int64        `help:"Set how long an offline observer's queue keeps receiving its topic, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
+	ActivationTimeoutMs   *int64        `help:"Set the default delivery timeout of observers (durable topic subscribers), in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
+	ObserverGraceMs       *int64        `help:"Set how long the id of an observer (durable topic subscriber) stays reserved after its worker disconnects, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
+	SubscriberRetentionMs *int64        `help:"Set how long the queue of an offline topic subscriber keeps receiving new messages, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
 	WebhookSecrets        string        `help:"Directory of webhook secret files. Secrets in these files are not stored in the mesh." placeholder:"DIR" type:"path"`
 	AcceptLoss            bool          `help:"Start even if the store is corrupt, dropping unreadable data."`
 	LogLevel              slog.Level    `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`

@@ -20,7 +20,8 @@ const (
 )
 
 // run calls list once, or with --watch repeatedly until Ctrl-C. On a terminal each listing replaces
-// the previous one. Transient errors end the command only on the first call.
+// the previous one. An UNAVAILABLE or TIMEOUT error ends the command only if the first listing
+// fails with it.
 func (w *watchFlags) run(a *app, list func(a *app) error) error {
 	if !w.Watch {
 		return list(a)
@@ -55,7 +56,7 @@ func isTransient(err error) bool {
 func (w *watchFlags) once(a *app, list func(a *app) error) error {
 	var out, hints bytes.Buffer
 	quiet := *a
-	quiet.stdout, quiet.stderr = &out, &hints // hints would repeat on every refresh
+	quiet.stdout, quiet.stderr = &out, &hints // hints are discarded, because they would repeat on every refresh
 	err := list(&quiet)
 	text := out.Bytes()
 	if !a.flags.JSON {

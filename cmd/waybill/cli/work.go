@@ -25,7 +25,7 @@ type handlerFlags struct {
 	Count        int64         `help:"Exit after this many messages. Default: run until Ctrl-C." placeholder:"N"`
 	DrainTimeout time.Duration `default:"25s" help:"Time allowed for running handlers to finish at shutdown. Unfinished messages are requeued without consuming an attempt. Default 25s."`
 
-	connection []client.Option // in addition to the options set by flags
+	connection []client.Option // client options that the command adds to those from the flags above
 }
 
 // subscribeFunc registers h as a subscription of cl.
@@ -169,7 +169,7 @@ func stopAfter(n int64, h client.Handler, stop func()) client.Handler {
 	}
 	return func(ctx context.Context, d *client.Delivery) error {
 		if increment(&begun) > n {
-			<-ctx.Done() // shutdown follows shortly
+			<-ctx.Done() // over the limit: hold the message until shutdown requeues it
 			return ctx.Err()
 		}
 		defer func() {

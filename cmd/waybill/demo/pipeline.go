@@ -94,7 +94,8 @@ func (p *pipeline) parse(ctx context.Context, d *client.Delivery) error {
 	return err
 }
 
-// save stores one summary, unless a failure is simulated for it.
+// save stores one summary. It fails on purpose for the attempts that storeFailures selects, unless
+// the message has been redriven (Generation > 0).
 func (p *pipeline) save(_ context.Context, d *client.Delivery) error {
 	var s summary
 	if err := json.Unmarshal(d.Data, &s); err != nil {

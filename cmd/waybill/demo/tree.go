@@ -93,12 +93,12 @@ type Totals struct {
 
 // walk computes the expected totals for dir without using the mesh.
 func walk(dir string) (Totals, error) {
-	t := Totals{Published: 1, Acknowledged: 1} // the directory itself
+	t := Totals{Published: 1, Acknowledged: 1} // the first message, which names the directory
 	err := goFiles(dir, func(path string) error {
 		t.Published++
 		s, err := parse(path)
 		if err != nil {
-			t.DeadLettered++ // rejected
+			t.DeadLettered++ // the parse handler rejects the file
 			return nil       //nolint:nilerr // a syntax error is an expected outcome
 		}
 		t.Acknowledged++

@@ -27,7 +27,8 @@ import (
 //	  total_messages: 0         # in the mesh: ready, delayed and dead
 //	  total_bytes: 0
 //
-// The mesh settings (see package config) are stored in o.Seed and o.Change. For an unknown key or
+// All other keys configure the whole mesh (see package config). Their values from the file are
+// stored in o.Seed, and those from the environment are merged into o.Change. For an unknown key or
 // invalid value, ReadConfig returns an INVALID_ARGS error that names the file, line and key, or the
 // environment variable.
 func ReadConfig(path string, o *Options) (warnings []string, err error) {

@@ -5,8 +5,9 @@ import (
 	"github.com/waybill-mq/waybill/internal/quota"
 )
 
-// slack returns the compaction slack of in-memory streams. For streams on disk it
-// returns 0, which makes each service derive the slack from the disk.
+// slack returns how many bytes of obsolete records an in-memory stream may hold, beyond twice its
+// live size, before it is compacted. For streams on disk it returns 0, which makes each service
+// derive that allowance from the size of the disk.
 func (m *Mesh) slack() int64 {
 	if !m.inMemory {
 		return 0
@@ -14,7 +15,7 @@ func (m *Mesh) slack() int64 {
 	return ledger.SlackForCapacity(quota.MemoryStoreSize(quota.MemoryLimit()))
 }
 
-// watchStore fails the mesh if NATS disables its store.
+// watchStore marks the mesh as failed if NATS disables its JetStream store.
 func (m *Mesh) watchStore() {
 	if err := m.nats.Watch(m.stopping); err != nil {
 		m.fail(err)

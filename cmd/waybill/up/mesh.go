@@ -1,4 +1,4 @@
-// Package up runs a complete mesh, including NATS, in one process.
+// Package up runs a complete Waybill deployment (a mesh), including NATS, in one process.
 package up
 
 import (
@@ -211,8 +211,9 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 	return nil
 }
 
-// inProcessConn connects to NATS without a socket, which has lower latency. tcpConn pipelines bulk
-// traffic better, and dualConn provides both.
+// inProcessConn returns options for connecting to NATS without a socket, which has lower latency.
+// The options from tcpConn suit bulk traffic better, and those from dualConn allow both kinds of
+// connection.
 func (m *Mesh) inProcessConn() mesh.ConnectOptions {
 	return mesh.ConnectOptions{InProcess: m.nats.InProcess()}
 }
@@ -244,7 +245,8 @@ func (m *Mesh) router() (service, error) {
 		Mesh: m.dualConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
 		Limits: m.o.Limits, MaxPayload: m.o.MaxPayload,
 		Space: m.nats.Space, Slack: m.slack(), InMemory: m.inMemory,
-		// Leave a quarter of the timeout for final commits and the other services.
+		// Leave a quarter of the shutdown timeout for the router's final writes and for stopping
+		// the other services.
 		DrainTimeout: m.o.Drain * 3 / 4,
 	})
 }
@@ -255,7 +257,7 @@ func (m *Mesh) http() (service, error) {
 	return s, err
 }
 
-// watch fails the mesh if s stops before Stop is called.
+// watch marks the mesh as failed if s stops before Stop is called.
 func (m *Mesh) watch(name string, s service) {
 	select {
 	case <-m.stopping:

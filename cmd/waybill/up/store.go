@@ -11,8 +11,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// storeFile is the file in the data directory that records the store's location, if the store is
-// not in the data directory itself.
+// storeFile is the file in the data directory that records the location of the JetStream store, if
+// the store is not in the data directory itself.
 const storeFile = "store"
 
 // storeDir returns the store's directory. The configuration determines it at the first start on a

@@ -11,7 +11,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// The store stays where file_path put it at the first start, and only one mesh can use it.
+// The JetStream store stays in the directory that the file_path setting named at the first start,
+// and only one mesh can use it.
 func TestStore_KeepsLocationFromFirstStart(t *testing.T) {
 	data, elsewhere := t.TempDir(), t.TempDir()
 	at := func(path string) config.Document {
