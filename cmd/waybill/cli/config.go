@@ -32,8 +32,8 @@ type configCmd struct {
 	Schema   configSchemaCmd   `cmd:"" help:"Print the JSON schema of configuration files."`
 }
 
-// withStoppedMesh calls run against a temporary registry started on the data directory dir. If dir
-// is empty, it just calls run.
+// withStoppedMesh calls run against a temporary NATS server and registry (the service that stores
+// the configuration), started on the data directory dir. If dir is empty, it just calls run.
 func (a *app) withStoppedMesh(dir string, run func() error) error {
 	if dir == "" {
 		return run()
@@ -62,8 +62,8 @@ func (c configFile) text(a *app) (name string, text []byte, err error) {
 	return c.File, text, err
 }
 
-// readChange reads a file of configuration changes. A file that is not valid alone is validated
-// together with the stored configuration, unless replace is set.
+// readChange reads a file of configuration changes. Unless replace is set, the file may be partial:
+// if it is not a valid configuration on its own, it is validated as merged into the stored one.
 func (c configFile) readChange(a *app, replace bool) (*config.File, error) {
 	name, text, err := c.text(a)
 	if err != nil {
@@ -94,7 +94,8 @@ type configCheckCmd struct {
 	Partial bool `help:"Treat the file as a partial configuration and validate only its format."`
 }
 
-// read parses and validates the file, including the process settings.
+// read parses and validates the file, including the keys that configure only the waybill up
+// process, such as listen.
 func (c *configCheckCmd) read(a *app) (*config.File, error) {
 	name, text, err := c.text(a)
 	if err != nil {
@@ -240,12 +241,8 @@ func (c *configApplyCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	if c.Purge {
-		if err := c.confirm(a, "Apply the configuration and discard the jobs of the queues that it removes", nil); err != nil {
-			return err
-		}
-	}
-	edited, err := editConfig(a, protocol.ConfigEdit{Change: file.Document.JSON(), Replace: c.Replace, Purge: c.Purge, IfRevision: c.IfRevision, Actor: actorName()})
+	e := protocol.ConfigEdit{Change: file.Document.JSON(), Replace: c.Replace, Purge: c.Purge, IfRevision: c.IfRevision, Actor: actorName()}
+	edited, err := c.confirmAndEdit(a, "Apply the configuration", e)
 	if err != nil {
 		return err
 	}
@@ -253,6 +250,24 @@ func (c *configApplyCmd) Run(a *app) error {
 		a.hintf("process settings take effect only at startup: %s", strings.Join(file.ProcessKeys, ", "))
 	}
 	return printEdited(a, edited, "the configuration already matches "+c.File)
+}
+
+// confirmAndEdit applies e. If e may discard jobs, it first validates e with a dry run and asks the
+// user to confirm action.
+func (f *confirmFlag) confirmAndEdit(a *app, action string, e protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
+	if !e.Purge {
+		return editConfig(a, e)
+	}
+	dryRun := e
+	dryRun.Check = true
+	err := f.confirm(a, deletion{
+		action: action + " and discard the jobs of the queues that it removes",
+		check:  func() error { _, err := editConfig(a, dryRun); return err },
+	})
+	if err != nil {
+		return protocol.ConfigEditReply{}, err
+	}
+	return editConfig(a, e)
 }
 
 func editConfig(a *app, e protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
@@ -351,12 +366,7 @@ type configRollbackCmd struct {
 }
 
 func (c *configRollbackCmd) Run(a *app) error {
-	if c.Purge {
-		if err := c.confirm(a, "Restore the revision and discard the jobs of the queues that it removes", nil); err != nil {
-			return err
-		}
-	}
-	edited, err := editConfig(a, protocol.ConfigEdit{Restore: c.Revision, Purge: c.Purge, Actor: actorName()})
+	edited, err := c.confirmAndEdit(a, "Restore the revision", protocol.ConfigEdit{Restore: c.Revision, Purge: c.Purge, Actor: actorName()})
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
 		return protocol.Errorf(protocol.CodeNotFound, "%s\n  next: list revisions with %s", protocol.AsError(err).Message, command(a.flags.NATS, "config history"))
 	}

@@ -100,7 +100,7 @@ func until(due time.Time) string {
 	case left < 10*time.Second:
 		return "in " + left.Round(100*time.Millisecond).String()
 	default:
-		return "in " + left.Round(time.Second).String()
+		return "in " + approximateDuration(left)
 	}
 }
 
@@ -166,7 +166,7 @@ type delayedCancelCmd struct {
 func (c *delayedCancelCmd) Run(a *app) error {
 	of, err := c.resolve(a)
 	if err == nil && of.message == "" {
-		err = c.confirm(a, of.describe("Delete the delayed messages"), of.delayedCounter(a))
+		err = c.confirm(a, of.deletion(a, "Delete the delayed messages", of.delayedCounter(a)))
 	}
 	if err != nil {
 		return err

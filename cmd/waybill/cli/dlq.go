@@ -53,8 +53,8 @@ func (c *dlqLsCmd) list(a *app) error {
 	return a.show(page, func() { c.report(a, &page) })
 }
 
-// resolveSources returns the sources that a name or --execution selects. With neither it
-// returns none, which selects everything.
+// resolveSources returns the queues, topics or executions that the argument name or the --execution
+// flag refers to. If both are empty it returns nil, which a listing treats as all queues.
 func resolveSources(a *app, name, execution string) ([]admin.Source, error) {
 	switch {
 	case name != "" && execution != "":
@@ -63,7 +63,7 @@ func resolveSources(a *app, name, execution string) ([]admin.Source, error) {
 		return []admin.Source{{Execution: execution}}, checkExecutionFlag(execution)
 	case name == "":
 		return nil, nil
-	case strings.HasPrefix(name, "/") && !strings.HasPrefix(name, scope.TopicPrefix):
+	case (strings.Contains(name, "/") || strings.Contains(name, "::")) && !strings.HasPrefix(name, scope.TopicPrefix):
 		q, err := parseQueue(name, "/topic/TOPIC, "+queueForms)
 		return []admin.Source{{Queue: q.full}}, err
 	}
@@ -206,7 +206,8 @@ func (t *target) resolve(a *app) (selection, error) {
 	return selection{sources: sources}, err
 }
 
-// explicitForms lists the unambiguous argument for each source.
+// explicitForms returns the command-line arguments that select each of the sources unambiguously,
+// joined by "or".
 func explicitForms(sources []admin.Source) string {
 	var forms []string
 	for _, s := range sources {
@@ -222,12 +223,18 @@ func explicitForms(sources []admin.Source) string {
 	return strings.Join(forms, " or ")
 }
 
-// byOperator returns the selection for a bulk operation of the current user.
+// byOperator converts c to an admin.Selection that records the current user as the actor.
 func (c *selection) byOperator() admin.Selection {
 	return admin.Selection{Sources: c.sources, MessageID: c.message, All: c.all, Actor: actorName()}
 }
 
-// describe appends a description of the selection to text, such as "no dead letters".
+// deletion returns the confirmation for applying action to the selected messages.
+func (c *selection) deletion(a *app, action string, counter func(context.Context) (int64, error)) deletion {
+	return deletion{action: c.describe(action), count: counter, check: func() error { return checkExists(a, c.sources) }}
+}
+
+// describe returns text followed by a description of the selection, such as "no dead letters in all
+// queues".
 func (c *selection) describe(text string) string {
 	if c.message != "" {
 		return text + " with message id " + c.message
@@ -302,7 +309,7 @@ func (c *dlqRedriveCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	return of.applyToDeadLetters(a, (*admin.Client).Redrive, "redriven")
+	return of.applyToDeadLetters(a, (*admin.Client).Redrive, "redrove")
 }
 
 type dlqDiscardCmd struct {
@@ -313,7 +320,7 @@ type dlqDiscardCmd struct {
 func (c *dlqDiscardCmd) Run(a *app) error {
 	of, err := c.resolve(a)
 	if err == nil && of.message == "" {
-		err = c.confirm(a, of.describe("Discard the dead letters"), of.deadLetterCounter(a))
+		err = c.confirm(a, of.deletion(a, "Discard the dead letters", of.deadLetterCounter(a)))
 	}
 	if err != nil {
 		return err

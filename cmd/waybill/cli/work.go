@@ -14,6 +14,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // handlerFlags are the flags shared by the commands that consume messages.
@@ -24,7 +25,7 @@ type handlerFlags struct {
 	Count        int64         `help:"Exit after this many messages. Default: run until Ctrl-C." placeholder:"N"`
 	DrainTimeout time.Duration `default:"25s" help:"Time allowed for running handlers to finish at shutdown. Unfinished messages are requeued without consuming an attempt. Default 25s."`
 
-	connection []client.Option // in addition to the options set by flags
+	connection []client.Option // client options that the command adds to those from the flags above
 }
 
 // subscribeFunc registers h as a subscription of cl.
@@ -50,7 +51,7 @@ func (c *handlerFlags) run(a *app, activity string, subscribe subscribeFunc) err
 	if err != nil {
 		return errors.Join(err, cl.Close(a.ctx))
 	}
-	a.hintf("%s as %s; press Ctrl-C to stop", activity, w.ID())
+	a.hintf("%s (subscription %s); press Ctrl-C to stop", activity, w.ID())
 	<-ctx.Done()
 	if a.ctx.Err() == nil { // --count was reached, so requeue the remaining deliveries immediately
 		ending, cancel := context.WithTimeout(context.Background(), time.Second/2)
@@ -147,7 +148,7 @@ func (c *workCmd) Run(a *app) error {
 		return err
 	}
 	opts := slices.Concat(c.handlerFlags.options(c.TimeoutMs), c.retryFlags.options(), c.orderFlags.options())
-	return c.run(a, "working "+route+" of "+execution, func(ctx context.Context, cl *client.Client, h client.Handler) (*client.Worker, error) {
+	return c.run(a, "consuming "+scope.ScopedName(execution, route), func(ctx context.Context, cl *client.Client, h client.Handler) (*client.Worker, error) {
 		return cl.Work(ctx, execution, route, h, opts...)
 	})
 }
@@ -168,7 +169,7 @@ func stopAfter(n int64, h client.Handler, stop func()) client.Handler {
 	}
 	return func(ctx context.Context, d *client.Delivery) error {
 		if increment(&begun) > n {
-			<-ctx.Done() // shutdown follows shortly
+			<-ctx.Done() // over the limit: hold the message until shutdown requeues it
 			return ctx.Err()
 		}
 		defer func() {
