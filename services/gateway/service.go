@@ -6,6 +6,7 @@ package gateway
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -53,9 +54,20 @@ type Options struct {
 	Instance string
 	Version  string
 	Logger   *slog.Logger // nil disables logging
-	// Listen is the HTTP address as host:port. The host must be a loopback address, and port 0
-	// selects a free port. The default is DefaultListen.
+	// Listen is the HTTP address as host:port. Port 0 selects a free port. The host must be a
+	// loopback address, unless Auth and TLS or else Insecure are set. The default is DefaultListen.
 	Listen string
+	// Auth requires the bearer token of a user with a sufficient role on every request, except
+	// for the health probes and the API documentation.
+	Auth bool
+	// TLS makes the gateway serve HTTPS instead of HTTP. It must provide a server certificate.
+	TLS *tls.Config
+	// Insecure permits a Listen address other than loopback without Auth and TLS.
+	Insecure bool
+	// AllowedHosts lists the host names and IP addresses, without ports, that the Host header of a
+	// request may name. Loopback hosts are always allowed, and "*" allows every host. If the list is
+	// empty, a gateway with Auth allows every host, and one with only Insecure every IP address.
+	AllowedHosts []string
 	// Reconcile is the interval between background reconciliations for /metrics. A negative value
 	// disables them. The default is DefaultReconcile.
 	Reconcile time.Duration
