@@ -38,9 +38,10 @@ channels:
       ack: {$ref: "#/components/messages/publishAck"}
       error: {$ref: "#/components/messages/error"}
   publishJob:
-    address: wb.v1.pub.job.{queue}
+    address: wb.v1.pub.job.{namespace}.{queue}
     description: Enqueues a job for a function in a named queue. The reply is sent after the job is stored.
     parameters:
+      namespace: {description: "The namespace of the job's function, such as `default`."}
       queue: {description: "The name of a defined queue, or `default`."}
     messages:
       job: {$ref: "#/components/messages/job"}
@@ -59,7 +60,7 @@ channels:
       <producer>.<sequence>-<previous>-<expires>.<request id>; see "Pipelined publishing" in protocol.md.
     parameters:
       shard: {description: "The destination's shard, in decimal without padding."}
-      destination: {description: "queue.<execution>.<route>, topic.<topic> or job.<queue>."}
+      destination: {description: "queue.<execution>.<route>, topic.<topic> or job.<namespace>.<queue>."}
     messages:
       publish: {$ref: "#/components/messages/publish"}
       job: {$ref: "#/components/messages/job"}
@@ -545,7 +546,6 @@ components:
       required: [Waybill-Function]
       properties:
         Waybill-Function: {type: string, description: The function's id.}
-        Waybill-Namespace: {type: string, default: default}
         Waybill-Receipt: {type: string, maxLength: 256, description: "A job id chosen by the producer."}
 
     RegisterReply:

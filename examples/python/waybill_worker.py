@@ -148,10 +148,10 @@ class Mesh:
 
     async def enqueue(self, queue, function, data, namespace="default", receipt=None, headers=None, dedup_id=None):
         """Enqueues a job for a function. data is the function's input and can be any JSON value."""
-        headers = {**(headers or {}), "Waybill-Function": function, "Waybill-Namespace": namespace}
+        headers = {**(headers or {}), "Waybill-Function": function}
         if receipt:
             headers["Waybill-Receipt"] = receipt
-        return await self._publish(f"wb.v1.pub.job.{queue}", json.dumps(data).encode(), headers, dedup_id)
+        return await self._publish(f"wb.v1.pub.job.{namespace}.{queue}", json.dumps(data).encode(), headers, dedup_id)
 
     async def call(self, function, data, namespace="default"):
         """Calls a function with a JSON value and returns its result. Raises UNAVAILABLE if no worker serves it."""

@@ -141,9 +141,8 @@ export class Mesh {
   enqueue(queue: string, f: FunctionName, data: unknown, o: PublishOptions & { receipt?: string } = {}): Promise<PublishAck> {
     const h = newHeaders();
     h.set("Waybill-Function", f.id);
-    h.set("Waybill-Namespace", f.namespace ?? "default");
     if (o.receipt !== undefined) h.set("Waybill-Receipt", o.receipt);
-    return this.publish(`wb.v1.pub.job.${queue}`, JSON.stringify(data), o, h);
+    return this.publish(`wb.v1.pub.job.${f.namespace ?? "default"}.${queue}`, JSON.stringify(data), o, h);
   }
 
   // define creates or updates a named queue and reports whether its definition changed.

@@ -22,9 +22,9 @@ func Job(queue, namespace, function string) Destination {
 		}
 	}
 	return Destination{
-		subject:  protocol.PublishJobSubject(queue),
+		subject:  protocol.PublishJobSubject(namespace, queue),
 		shardKey: scope.JobsQueue(queue),
-		job:      protocol.FunctionSpec{Namespace: namespace, ID: function},
+		function: function,
 	}
 }
 
@@ -42,18 +42,15 @@ func JobReceipt(receipt string) PublishOption {
 	return func(m *Message) { m.JobReceipt = receipt }
 }
 
-// setJobHeaders sets the function, namespace and receipt headers of a job.
+// setJobHeaders sets the function and receipt headers of a job.
 func (m *Message) setJobHeaders(msg *nats.Msg) error {
-	if m.To.job.ID == "" {
+	if m.To.function == "" {
 		if m.JobReceipt != "" {
 			return protocol.Errorf(protocol.CodeInvalidArgs, "JobReceipt is only valid for jobs: publish to client.Job(queue, namespace, function)")
 		}
 		return nil
 	}
-	setHeader(msg, protocol.HeaderFunction, m.To.job.ID)
-	if m.To.job.Namespace != protocol.DefaultNamespace {
-		setHeader(msg, protocol.HeaderNamespace, m.To.job.Namespace)
-	}
+	setHeader(msg, protocol.HeaderFunction, m.To.function)
 	if m.JobReceipt != "" {
 		return setText(msg, protocol.HeaderReceipt, m.JobReceipt)
 	}

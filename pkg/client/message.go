@@ -15,8 +15,8 @@ import (
 // Destination identifies where a message is published. Create one with Queue, Topic or Job.
 type Destination struct {
 	subject  string
-	shardKey string                // hashed to select the shard
-	job      protocol.FunctionSpec // set only for jobs
+	shardKey string // hashed to select the shard
+	function string // id of a job's function; empty for other messages
 	err      error
 }
 

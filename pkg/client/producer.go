@@ -14,7 +14,7 @@ type producer struct {
 
 	mu       sync.Mutex
 	sequence uint64
-	// last holds the newest sequence number per subject. If it is not nil, each
+	// last holds the newest sequence number per queue or topic. If it is not nil, each
 	// publish names its predecessor, and the owner rejects publishes after a gap.
 	last map[string]uint64
 }
@@ -22,7 +22,7 @@ type producer struct {
 // send calls publish with a stamp that holds the producer's id, the expiry and, if ordered, the
 // next sequence number. The lock keeps concurrent publishes in sequence order on the connection. A
 // publish that failed to send is not recorded as a predecessor, so it does not block later ones.
-func (p *producer) send(subject string, expiresMs int64, publish func(protocol.PublishStamp) error) error {
+func (p *producer) send(destination string, expiresMs int64, publish func(protocol.PublishStamp) error) error {
 	stamp := protocol.PublishStamp{Producer: p.id, ExpiresMs: expiresMs}
 	if !p.ordered {
 		return publish(stamp)
@@ -30,10 +30,10 @@ func (p *producer) send(subject string, expiresMs int64, publish func(protocol.P
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.sequence++
-	stamp.Sequence, stamp.Previous = p.sequence, p.last[subject]
+	stamp.Sequence, stamp.Previous = p.sequence, p.last[destination]
 	err := publish(stamp)
 	if err == nil && p.last != nil {
-		p.last[subject] = p.sequence
+		p.last[destination] = p.sequence
 	}
 	return err
 }

@@ -231,7 +231,7 @@ func (p *Publisher) call(ctx context.Context, from *producer, m *Message, span t
 		c := &call{slot: slot, number: p.last.Add(1), since: time.Now(), done: done, span: span}
 		p.calls[slot].Store(c)
 		msg.Subject = protocol.ShardSubject(protocol.ShardOf(m.To.shardKey, info.Shards), m.To.subject)
-		err = from.send(m.To.subject, info.expiry(c.since), func(stamp protocol.PublishStamp) error {
+		err = from.send(m.To.shardKey, info.expiry(c.since), func(stamp protocol.PublishStamp) error {
 			msg.Reply = c.replySubject(stamp, p.c.isUnsampled(ctx, msg))
 			return p.send(c, msg)
 		})

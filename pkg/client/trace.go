@@ -87,11 +87,7 @@ func (d Destination) spanDestination() *tracing.Destination {
 	if topic, ok := strings.CutPrefix(d.subject, protocol.SubjectPublishTopic); ok {
 		return tracing.NewDestination(scope.TopicPrefix + topic)
 	}
-	if queue, ok := strings.CutPrefix(d.subject, protocol.SubjectPublishJob); ok {
-		return tracing.NewDestination(scope.JobsQueue(queue))
-	}
-	execution, route, _ := strings.Cut(strings.TrimPrefix(d.subject, protocol.SubjectPublishQueue), ".")
-	return tracing.NewDestination(scope.ScopedName(execution, route))
+	return tracing.NewDestination(d.shardKey) // the queue's full name
 }
 
 // isUnsampled reports whether msg has no trace context because the client chose not to sample it.

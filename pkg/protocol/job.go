@@ -5,11 +5,13 @@ import "encoding/json"
 // A job is a message addressed to a function. It stays in a named queue until a worker that serves
 // the function consumes it. Named queues are mesh-wide and are configured by a QueueDefinition.
 
-// Headers that only jobs have. They are included in each delivery.
+// Headers that only jobs have.
 const (
-	// HeaderFunction is the ID of the job's function, and HeaderNamespace is its namespace (default
-	// DefaultNamespace). They are accepted only in a publish to SubjectPublishJob.
-	HeaderFunction  = "Waybill-Function"
+	// HeaderFunction is the ID of the job's function. It is accepted only in a publish to
+	// SubjectPublishJob, and is included in each delivery.
+	HeaderFunction = "Waybill-Function"
+	// HeaderNamespace is the namespace of a delivered job's function. If it is absent, the namespace
+	// is DefaultNamespace. A publish names the namespace in its subject and must not have this header.
 	HeaderNamespace = "Waybill-Namespace"
 	// HeaderReceipt is a caller-chosen job ID of at most MaxReceipt bytes.
 	HeaderReceipt = "Waybill-Receipt"

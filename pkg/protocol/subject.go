@@ -16,11 +16,12 @@ const (
 	// SubjectPublishTopic is followed by <topic>. The reply is a PublishAck, sent after the commit,
 	// even if the topic has no subscribers.
 	SubjectPublishTopic = Prefix + "pub.topic."
-	// SubjectPublishJob is followed by the name of a named queue. The message must have
-	// HeaderFunction. The reply is a PublishAck, sent after the commit.
+	// SubjectPublishJob is followed by <namespace>.<queue>: the namespace of the job's function and
+	// a named queue. The message must have HeaderFunction. The reply is a PublishAck, sent after the
+	// commit.
 	SubjectPublishJob = Prefix + "pub.job."
 	// SubjectShard is followed by <shard>.queue.<execution id>.<route>,
-	// <shard>.topic.<topic> or <shard>.job.<queue>. Only the shard's owner serves
+	// <shard>.topic.<topic> or <shard>.job.<namespace>.<queue>. Only the shard's owner serves
 	// it, so pipelined publishes keep their order. The reply subject carries a
 	// PublishStamp.
 	SubjectShard = Prefix + "shard."
@@ -120,7 +121,7 @@ const (
 const (
 	// SubjectRouterShard is followed by <shard name>.<verb> and reaches the router that owns the
 	// shard. Routers also use it to forward publishes, with the publisher's reply subject. The
-	// verbs for these are pub.<execution>.<route>, topic.<topic>, job.<queue>, enqueue
+	// verbs for these are pub.<execution>.<route>, topic.<topic>, job.<namespace>.<queue>, enqueue
 	// (FunctionEnqueue) and data (FunctionPublish). VerbOwner checks that the shard has an owner,
 	// which sends an empty reply.
 	SubjectRouterShard = Prefix + "router.shard."
@@ -176,8 +177,11 @@ func PublishQueueSubject(execution, route string) string {
 // PublishTopicSubject returns the subject for publishing to a topic.
 func PublishTopicSubject(topic string) string { return SubjectPublishTopic + topic }
 
-// PublishJobSubject returns the subject for publishing a job to a named queue.
-func PublishJobSubject(queue string) string { return SubjectPublishJob + queue }
+// PublishJobSubject returns the subject for publishing a job to a named queue. namespace is that of
+// the job's function.
+func PublishJobSubject(namespace, queue string) string {
+	return SubjectPublishJob + namespace + "." + queue
+}
 
 // FunctionSubject returns the subject for calling a function.
 func FunctionSubject(namespace, id string) string { return SubjectFunction + namespace + "." + id }

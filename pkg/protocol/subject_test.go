@@ -11,6 +11,7 @@ import (
 func TestSubjects_AreStable(t *testing.T) {
 	for got, want := range map[string]string{
 		protocol.PublishQueueSubject("E1", "scraping.tasks"):                  "wb.v1.pub.queue.E1.scraping.tasks",
+		protocol.PublishJobSubject("billing", "mail.out"):                     "wb.v1.pub.job.billing.mail.out",
 		protocol.PublishTopicSubject("orders.created"):                        "wb.v1.pub.topic.orders.created",
 		protocol.FunctionSubject("default", "iii::queue::redrive"):            "wb.v1.fn.default.iii::queue::redrive",
 		protocol.DeliverSubject("local", "s1"):                                "wb.v1.deliver.local.s1",

@@ -34,7 +34,7 @@ func TestWorkerCache_RetriesFailedRefresh(t *testing.T) {
 	f.registryFailures = 3
 	p := f.jobWorker("late")
 	f.startRouter("a", nil)
-	m := &nats.Msg{Subject: protocol.PublishJobSubject(protocol.DefaultQueue), Header: nats.Header{protocol.HeaderFunction: {"late"}}, Data: []byte("1")}
+	m := &nats.Msg{Subject: protocol.PublishJobSubject(protocol.DefaultNamespace, protocol.DefaultQueue), Header: nats.Header{protocol.HeaderFunction: {"late"}}, Data: []byte("1")}
 	f.await("the job to be stored", func() bool {
 		reply, err := f.nc.RequestMsgWithContext(f.timeoutContext(), m)
 		return err == nil && protocol.ParseErrorBody(reply.Data) == nil

@@ -60,15 +60,15 @@ func (s *suite) jobWorker(functions ...string) *worker {
 // enqueue publishes a job to the test's queue.
 func (s *suite) enqueue(function, data string) protocol.PublishAck {
 	s.Helper()
-	ack, refused := s.tryPublish(protocol.PublishJobSubject(s.execution), []byte(data), s.jobHeader(function))
+	ack, refused := s.tryPublish(protocol.PublishJobSubject(s.execution, s.execution), []byte(data), jobHeader(function))
 	if refused != nil {
 		s.Fatalf("enqueueing for %s: %v", function, refused)
 	}
 	return ack
 }
 
-func (s *suite) jobHeader(function string) nats.Header {
-	return nats.Header{protocol.HeaderFunction: {function}, protocol.HeaderNamespace: {s.execution}}
+func jobHeader(function string) nats.Header {
+	return nats.Header{protocol.HeaderFunction: {function}}
 }
 
 // callEnqueue submits a job by calling the mesh's built-in enqueue function.
@@ -169,8 +169,8 @@ func (s *suite) jobDefined() {
 
 // jobRefused checks that invalid jobs are rejected and not stored.
 func (s *suite) jobRefused() {
-	subject := protocol.PublishJobSubject(s.execution)
-	_, refused := s.tryPublish(subject, nil, s.jobHeader("f"))
+	subject := protocol.PublishJobSubject(s.execution, s.execution)
+	_, refused := s.tryPublish(subject, nil, jobHeader("f"))
 	if refused == nil || refused.Code != protocol.CodeNotFound || !strings.Contains(refused.Message, "queue define") {
 		s.Errorf("undefined queue: got %v, want NOT_FOUND", refused)
 	}
@@ -180,15 +180,16 @@ func (s *suite) jobRefused() {
 		data   string
 		code   protocol.Code
 	}{
-		"no function":     {nats.Header{}, `{"session": "a"}`, protocol.CodeInvalidArgs},
-		"a bad function":  {s.jobHeader("a b"), `{"session": "a"}`, protocol.CodeInvalidName},
-		"an own function": {s.jobHeader(protocol.FunctionRedrive), `{"session": "a"}`, protocol.CodeForbidden},
-		"a reserved name": {nats.Header{protocol.HeaderFunction: {"f"}, "Waybill-Epoch": {"1"}}, `{"session": "a"}`, protocol.CodeReservedHeader},
-		"no group":        {s.jobHeader("f"), `{}`, protocol.CodeInvalidArgs},
-		"an empty group":  {s.jobHeader("f"), `{"session": ""}`, protocol.CodeInvalidArgs},
-		"no such group":   {s.jobHeader("f"), `{"session": {"id": 1}}`, protocol.CodeInvalidArgs},
-		"no object":       {s.jobHeader("f"), `"session"`, protocol.CodeInvalidArgs},
-		"no JSON":         {s.jobHeader("f"), `{`, protocol.CodeInvalidArgs},
+		"no function":        {nats.Header{}, `{"session": "a"}`, protocol.CodeInvalidArgs},
+		"a bad function":     {jobHeader("a b"), `{"session": "a"}`, protocol.CodeInvalidName},
+		"an own function":    {jobHeader(protocol.FunctionRedrive), `{"session": "a"}`, protocol.CodeForbidden},
+		"a reserved name":    {nats.Header{protocol.HeaderFunction: {"f"}, "Waybill-Epoch": {"1"}}, `{"session": "a"}`, protocol.CodeReservedHeader},
+		"a namespace header": {nats.Header{protocol.HeaderFunction: {"f"}, protocol.HeaderNamespace: {"other"}}, `{"session": "a"}`, protocol.CodeReservedHeader},
+		"no group":           {jobHeader("f"), `{}`, protocol.CodeInvalidArgs},
+		"an empty group":     {jobHeader("f"), `{"session": ""}`, protocol.CodeInvalidArgs},
+		"no such group":      {jobHeader("f"), `{"session": {"id": 1}}`, protocol.CodeInvalidArgs},
+		"no object":          {jobHeader("f"), `"session"`, protocol.CodeInvalidArgs},
+		"no JSON":            {jobHeader("f"), `{`, protocol.CodeInvalidArgs},
 	} {
 		if _, refused := s.tryPublish(subject, []byte(one.data), one.header); refused == nil || refused.Code != one.code {
 			s.Errorf("%s: %v, want %s", what, refused, one.code)
@@ -204,7 +205,7 @@ func (s *suite) jobRefused() {
 			s.Errorf("enqueue call with %s: got %v, want INVALID_ARGS", what, err)
 		}
 	}
-	if _, refused := s.tryPublish(protocol.PublishQueueSubject(s.execution, "r"), nil, s.jobHeader("f")); refused == nil || refused.Code != protocol.CodeReservedHeader {
+	if _, refused := s.tryPublish(protocol.PublishQueueSubject(s.execution, "r"), nil, jobHeader("f")); refused == nil || refused.Code != protocol.CodeReservedHeader {
 		s.Errorf("job headers in a queue publish: got %v, want RESERVED_HEADER", refused)
 	}
 	equal(s, "jobs", s.jobs().Ready, 0)
@@ -219,7 +220,7 @@ func (s *suite) jobRefused() {
 func (s *suite) jobIsJSON() {
 	s.define(`{}`)
 	for _, data := range []string{"{", "a", "1 2", "\"\xff\""} {
-		if _, refused := s.tryPublish(protocol.PublishJobSubject(s.execution), []byte(data), s.jobHeader("f")); refused == nil || refused.Code != protocol.CodeInvalidArgs {
+		if _, refused := s.tryPublish(protocol.PublishJobSubject(s.execution, s.execution), []byte(data), jobHeader("f")); refused == nil || refused.Code != protocol.CodeInvalidArgs {
 			s.Errorf("%q: %v", data, refused)
 		}
 	}
@@ -438,7 +439,7 @@ func (s *suite) jobQueueRemoved() {
 	removed := mustRequest[protocol.QueueRemoveReply](s, protocol.SubjectQueueRemove, protocol.QueueRemoveRequest{Queue: s.execution, Purge: true})
 	equal(s, "removed", removed.Removed, true)
 	equal(s, "discarded", removed.Discarded, 1)
-	if _, refused := s.tryPublish(protocol.PublishJobSubject(s.execution), nil, s.jobHeader("f")); refused == nil || refused.Code != protocol.CodeNotFound {
+	if _, refused := s.tryPublish(protocol.PublishJobSubject(s.execution, s.execution), nil, jobHeader("f")); refused == nil || refused.Code != protocol.CodeNotFound {
 		s.Errorf("job for a removed queue: got %v, want NOT_FOUND", refused)
 	}
 	equal(s, "removed again", mustRequest[protocol.QueueRemoveReply](s, protocol.SubjectQueueRemove, protocol.QueueRemoveRequest{Queue: s.execution}).Removed, false)

@@ -61,7 +61,7 @@ func (s *suite) queuesRefused() {
 	s.unsupported("a publish", refused)
 	s.unsupported("a subscription", s.unregistered().tryRegister(s.on("r")))
 	s.unsupported("a definition", s.tryDefine(s.execution, `{}`))
-	_, refused = s.tryPublish(protocol.PublishJobSubject(protocol.DefaultQueue), []byte("{}"), s.jobHeader("f"))
+	_, refused = s.tryPublish(protocol.PublishJobSubject(s.execution, protocol.DefaultQueue), []byte("{}"), jobHeader("f"))
 	s.unsupported("a job", refused)
 	equal(s, "stored", s.queue(s.execution, "r").Counters[protocol.CountPublished], 0)
 }

@@ -69,7 +69,7 @@ func (h *handler) admit(m *nats.Msg, r *route, stamp protocol.PublishStamp) erro
 	defer p.reset()
 	p.Route, p.Reply, p.Stamp = &r.Route, m.Reply, stamp
 	if r.NamedQueue != "" {
-		if err := p.extractJobHeaders(m.Header); err != nil {
+		if err := p.extractJobHeaders(m.Header, r.namespace); err != nil {
 			return err
 		}
 	}

@@ -17,7 +17,7 @@ import (
 const (
 	verbQueue   = "pub"   // followed by the execution and the route
 	verbTopic   = "topic" // followed by the topic
-	verbJob     = "job"   // followed by the named queue
+	verbJob     = "job"   // followed by the namespace and the named queue
 	verbEnqueue = "enqueue"
 	verbData    = "data"
 )
@@ -169,8 +169,10 @@ func (in *Ingress) newHandler(prefix, verb string, canForward bool) *handler {
 		h.resolve = in.resolveQueue
 	case verbTopic, verbData:
 		h.resolve = in.resolveTopic
-	case verbJob, verbEnqueue:
+	case verbJob:
 		h.resolve = in.resolveJob
+	case verbEnqueue:
+		h.resolve = in.resolveNamedQueue
 	}
 	return h
 }

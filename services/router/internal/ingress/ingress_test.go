@@ -117,7 +117,12 @@ func toQueue(header nats.Header) *nats.Msg {
 }
 
 func toJobs(queue, function, data string) *nats.Msg {
-	return &nats.Msg{Subject: protocol.SubjectPublishJob + queue, Header: nats.Header{protocol.HeaderFunction: {function}}, Data: []byte(data)}
+	return &nats.Msg{Subject: protocol.PublishJobSubject("billing", queue), Header: nats.Header{protocol.HeaderFunction: {function}}, Data: []byte(data)}
+}
+
+func withHeader(m *nats.Msg, name string) *nats.Msg {
+	m.Header[name] = []string{"other"}
+	return m
 }
 
 func call(function, data string) *nats.Msg {
@@ -145,16 +150,20 @@ func TestPublish_RefusesInvalidInput(t *testing.T) {
 		msg  *nats.Msg
 		want protocol.Code
 	}{
-		"no route":                  {&nats.Msg{Subject: protocol.SubjectPublishQueue + "run"}, protocol.CodeInvalidName},
-		"too large":                 {&nats.Msg{Subject: protocol.SubjectPublishTopic + "t", Data: make([]byte, testMaxPayload+1)}, protocol.CodePayloadTooLarge},
-		"empty id":                  {toQueue(nats.Header{protocol.HeaderDedup: {""}}), protocol.CodeInvalidArgs},
-		"job without function":      {&nats.Msg{Subject: protocol.SubjectPublishJob + "jobs"}, protocol.CodeInvalidArgs},
-		"job for built-in function": {toJobs("jobs", protocol.FunctionEnqueue, `{"user":1}`), protocol.CodeForbidden},
-		"job in undefined queue":    {toJobs("other", "f", `{"user":1}`), protocol.CodeNotFound},
-		"job that is not JSON":      {toJobs("jobs", "f", `{"user":1`), protocol.CodeInvalidArgs},
-		"job without group":         {toJobs("jobs", "f", `{}`), protocol.CodeInvalidArgs},
-		"enqueue without function":  {call(protocol.FunctionEnqueue, `{"queue":"jobs"}`), protocol.CodeInvalidArgs},
-		"publish call without data": {call(protocol.FunctionPublish, `{"topic":"t"}`), protocol.CodeInvalidArgs},
+		"no route":                   {&nats.Msg{Subject: protocol.SubjectPublishQueue + "run"}, protocol.CodeInvalidName},
+		"too large":                  {&nats.Msg{Subject: protocol.SubjectPublishTopic + "t", Data: make([]byte, testMaxPayload+1)}, protocol.CodePayloadTooLarge},
+		"empty id":                   {toQueue(nats.Header{protocol.HeaderDedup: {""}}), protocol.CodeInvalidArgs},
+		"job without function":       {&nats.Msg{Subject: protocol.PublishJobSubject("billing", "jobs")}, protocol.CodeInvalidArgs},
+		"job without namespace":      {&nats.Msg{Subject: protocol.SubjectPublishJob + "jobs"}, protocol.CodeInvalidName},
+		"job with invalid namespace": {&nats.Msg{Subject: protocol.PublishJobSubject("a/b", "jobs")}, protocol.CodeInvalidName},
+		"job with namespace header":  {withHeader(toJobs("jobs", "f", `{"user":1}`), protocol.HeaderNamespace), protocol.CodeReservedHeader},
+		"job with lowercase header":  {withHeader(toJobs("jobs", "f", `{"user":1}`), "waybill-namespace"), protocol.CodeReservedHeader},
+		"job for built-in function":  {toJobs("jobs", protocol.FunctionEnqueue, `{"user":1}`), protocol.CodeForbidden},
+		"job in undefined queue":     {toJobs("other", "f", `{"user":1}`), protocol.CodeNotFound},
+		"job that is not JSON":       {toJobs("jobs", "f", `{"user":1`), protocol.CodeInvalidArgs},
+		"job without group":          {toJobs("jobs", "f", `{}`), protocol.CodeInvalidArgs},
+		"enqueue without function":   {call(protocol.FunctionEnqueue, `{"queue":"jobs"}`), protocol.CodeInvalidArgs},
+		"publish call without data":  {call(protocol.FunctionPublish, `{"topic":"t"}`), protocol.CodeInvalidArgs},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
@@ -164,6 +173,14 @@ func TestPublish_RefusesInvalidInput(t *testing.T) {
 				t.Errorf("got %d submissions, want 0", len(f.submitted))
 			}
 		})
+	}
+}
+
+func TestJob_TakesNamespaceFromSubject(t *testing.T) {
+	f := newFixture(t)
+	f.receive(toJobs("jobs", "f", `{"user":1}`))
+	if got := nats.Header(f.submitted[0].Message.Headers).Get(protocol.HeaderNamespace); got != "billing" {
+		t.Errorf("got namespace %q, want billing", got)
 	}
 }
 

@@ -17,11 +17,13 @@ import (
 // protocol.FunctionEnqueue with a JSON object. Both are submitted to the queue's shard.
 
 // extractJobHeaders moves the job headers from h into p and validates them. They must be removed
-// before the remaining headers are validated, because their names are reserved.
-func (p *request) extractJobHeaders(h nats.Header) error {
-	p.jobHeaders = &jobHeaders{
-		function: popHeader(h, protocol.HeaderFunction), namespace: popHeader(h, protocol.HeaderNamespace), receipt: popHeader(h, protocol.HeaderReceipt),
+// before the remaining headers are validated, because their names are reserved. The namespace comes
+// only from the subject, where NATS permissions can restrict it.
+func (p *request) extractJobHeaders(h nats.Header, namespace []string) error {
+	if _, set := h[protocol.HeaderNamespace]; set {
+		return protocol.Errorf(protocol.CodeReservedHeader, "header %q is reserved: remove it and publish to %s<namespace>.<queue>", protocol.HeaderNamespace, protocol.SubjectPublishJob)
 	}
+	p.jobHeaders = &jobHeaders{function: popHeader(h, protocol.HeaderFunction), namespace: namespace, receipt: popHeader(h, protocol.HeaderReceipt)}
 	return p.validate()
 }
 
@@ -35,8 +37,8 @@ func popHeader(h nats.Header, name string) []string {
 type jobHeaders struct{ function, namespace, receipt []string }
 
 func (j *jobHeaders) validate() error {
-	if max(len(j.function), len(j.namespace), len(j.receipt)) > 1 {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "duplicate %s, %s or %s header: send each at most once", protocol.HeaderFunction, protocol.HeaderNamespace, protocol.HeaderReceipt)
+	if max(len(j.function), len(j.receipt)) > 1 {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "duplicate %s or %s header: send each at most once", protocol.HeaderFunction, protocol.HeaderReceipt)
 	}
 	if len(j.function) == 0 {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "the job has no function: set the %s header", protocol.HeaderFunction)

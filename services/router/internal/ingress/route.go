@@ -22,7 +22,10 @@ type route struct {
 	publish.Route
 
 	target *target
-	err    error // set if the subject is invalid
+	// namespace is the value of protocol.HeaderNamespace for a job subject. It is nil for the default
+	// namespace. All jobs of the route share the slice, so it must not be modified.
+	namespace []string
+	err       error // set if the subject is invalid
 }
 
 // lookupRoute returns the route for a subject suffix, using the cache.
@@ -66,8 +69,24 @@ func (in *Ingress) resolveTopic(rest string) *route {
 	return &route{Route: publish.Route{Topic: rest}, target: in.targetOf(shardmap.TopicIndex, rest)}
 }
 
-// resolveJob validates the queue name that follows SubjectPublishJob and returns its route.
+// resolveJob validates the names that follow SubjectPublishJob and returns their route.
 func (in *Ingress) resolveJob(rest string) *route {
+	namespace, queue, found := strings.Cut(rest, ".")
+	if !found {
+		return &route{err: protocol.Errorf(protocol.CodeInvalidName, "the subject needs a namespace and a queue: publish to %s<namespace>.<queue>", protocol.SubjectPublishJob)}
+	}
+	if err := scope.CheckNamespace(namespace); err != nil {
+		return &route{err: err}
+	}
+	r := in.resolveNamedQueue(queue)
+	if namespace != protocol.DefaultNamespace {
+		r.namespace = []string{namespace}
+	}
+	return r
+}
+
+// resolveNamedQueue validates the name of a named queue and returns its route.
+func (in *Ingress) resolveNamedQueue(rest string) *route {
 	if err := cmp.Or(scope.CheckQueue(rest), scope.CheckReserved(rest)); err != nil {
 		return &route{err: err}
 	}
