@@ -160,6 +160,3 @@ type UserRotateRequest struct {
 type UserRemoveRequest struct {
 	Name string `json:"name"`
 }
-
-// SubjectAuditLog lists administrative changes. The registry serves it.
-const SubjectAuditLog = Prefix + "registry.audit"
