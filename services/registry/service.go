@@ -18,8 +18,10 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/registry/internal/accounts"
 	"github.com/waybill-mq/waybill/services/registry/internal/executions"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/functions"
@@ -80,6 +82,7 @@ type Service struct {
 	workers    *workers.Directory
 	executions *executions.Manager
 	functions  *functions.Provider
+	accounts   *accounts.Manager
 
 	stop mesh.Lifecycle
 	done chan struct{}
@@ -159,6 +162,11 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	if err != nil {
 		return err
 	}
+	userStore, err := users.Open(ctx, js, s.o.Replicas)
+	if err != nil {
+		return err
+	}
+	s.accounts = &accounts.Manager{Store: userStore}
 	shards := fanout.New(js)
 	s.config = meshconfig.New(meshconfig.Options{
 		Conn: nc, Bucket: bucket, Shards: shards, Logger: s.log, Startup: meshconfig.Startup(s.o.Config), Offline: s.o.Offline,
@@ -201,7 +209,7 @@ func (s *Service) startBackground(ctx context.Context) error {
 func (s *Service) serve(service *mesh.Service) error {
 	_, err := service.Raw("keepalive", protocol.SubjectKeepalive+"*", "", s.workers.HandleKeepalive)
 	_, changedErr := service.Raw("workers-changed", protocol.SubjectWorkerChanged, "", s.workers.HandleWorkerChanged)
-	return errors.Join(err, changedErr, s.functions.Serve(service),
+	return errors.Join(err, changedErr, s.functions.Serve(service), s.accounts.Serve(service),
 		mesh.Endpoint(service, "register", protocol.SubjectRegister, s.workers.Register),
 		mesh.Endpoint(service, "deregister", protocol.SubjectDeregister, s.workers.Deregister),
 		mesh.Endpoint(service, "workers", protocol.SubjectWorkers, s.workers.ListWorkers),

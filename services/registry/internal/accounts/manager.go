@@ -1,0 +1,97 @@
+// Package accounts serves the requests that list, add, rotate and remove users.
+package accounts
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// requestTimeout limits the storage operations of one request.
+const requestTimeout = 8 * time.Second
+
+// Manager handles requests about users. It is safe for concurrent use.
+type Manager struct {
+	Store *users.Store
+
+	removing sync.Mutex // keeps two admins from removing each other at the same time
+}
+
+// Serve adds the user endpoints to service.
+func (m *Manager) Serve(service *mesh.Service) error {
+	return errors.Join(
+		mesh.Endpoint(service, "users", protocol.SubjectUsers, m.list),
+		mesh.Endpoint(service, "user-add", protocol.SubjectUserAdd, m.add),
+		mesh.Endpoint(service, "user-rotate", protocol.SubjectUserRotate, m.rotate),
+		mesh.Endpoint(service, "user-remove", protocol.SubjectUserRemove, m.remove),
+	)
+}
+
+func (m *Manager) list(ctx context.Context, _ protocol.Empty) (protocol.UserList, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	all, err := m.Store.List(ctx)
+	for i := range all {
+		all[i] = withoutHashes(&all[i])
+	}
+	return protocol.UserList{Users: all}, err
+}
+
+func (m *Manager) add(ctx context.Context, q protocol.UserAddRequest) (protocol.User, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	u, err := m.Store.Add(ctx, q)
+	if err != nil {
+		return protocol.User{}, err
+	}
+	return withoutHashes(u), nil
+}
+
+func (m *Manager) rotate(ctx context.Context, q protocol.UserRotateRequest) (protocol.User, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	u, err := m.Store.Rotate(ctx, q)
+	if err != nil {
+		return protocol.User{}, err
+	}
+	return withoutHashes(u), nil
+}
+
+func (m *Manager) remove(ctx context.Context, q protocol.UserRemoveRequest) (protocol.Empty, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	m.removing.Lock()
+	defer m.removing.Unlock()
+	all, err := m.Store.List(ctx)
+	if err != nil {
+		return protocol.Empty{}, err
+	}
+	admins := slices.DeleteFunc(all, func(u protocol.User) bool { return !isActiveAdmin(&u) })
+	if len(admins) == 1 && admins[0].Name == q.Name {
+		return protocol.Empty{}, protocol.Errorf(protocol.CodeConflict,
+			"cannot remove user %s, because it is the last admin with valid credentials: add another admin first", q.Name)
+	}
+	return protocol.Empty{}, m.Store.Remove(ctx, q.Name)
+}
+
+// isActiveAdmin reports whether u is an admin with a credential that has not expired.
+func isActiveAdmin(u *protocol.User) bool {
+	return u.Role == protocol.RoleAdmin && slices.ContainsFunc(u.Credentials, func(c protocol.Credential) bool {
+		return c.Expires.IsZero() || c.Expires.After(time.Now())
+	})
+}
+
+func withoutHashes(u *protocol.User) protocol.User {
+	public := *u
+	public.Credentials = slices.Clone(u.Credentials)
+	for i := range public.Credentials {
+		public.Credentials[i].TokenHash = ""
+	}
+	return public
+}
