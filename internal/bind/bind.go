@@ -2,6 +2,7 @@
 package bind
 
 import (
+	"log/slog"
 	"net"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -17,12 +18,19 @@ func IsLoopback(host string) bool {
 	return ip != nil && ip.IsLoopback()
 }
 
-// Check returns FORBIDDEN unless host is a loopback address. Callers are not authenticated, so
-// anyone who could reach another address could read and publish messages.
-func Check(what, host string) error {
-	if IsLoopback(host) {
+// Check returns FORBIDDEN if the listener named what may not use host. A host other than loopback
+// requires that the listener is secured, with both authentication and TLS, or that the operator has
+// accepted the risk with insecure. In the second case Check logs a warning, unless log is nil.
+func Check(what, host string, secured, insecure bool, log *slog.Logger) error {
+	if secured || IsLoopback(host) {
 		return nil
 	}
-	return protocol.Errorf(protocol.CodeForbidden,
-		"%s cannot listen on %q: callers are not authenticated, so only loopback addresses are allowed; listen on 127.0.0.1 behind an authenticating proxy", what, host)
+	if !insecure {
+		return protocol.Errorf(protocol.CodeForbidden,
+			"%s cannot listen on %q without both authentication and TLS: set them up with `waybill init`, listen on 127.0.0.1, or accept the risk with --insecure", what, host)
+	}
+	if log != nil {
+		log.Warn("insecure listener: without both authentication and TLS, anyone on the network may be able to read and publish messages", "listener", what, "host", host)
+	}
+	return nil
 }

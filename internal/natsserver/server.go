@@ -70,7 +70,7 @@ type Server struct {
 // ends first.
 func Start(ctx context.Context, o Options) (*Server, error) {
 	o.Host = cmp.Or(o.Host, "127.0.0.1")
-	if err := bind.Check("NATS", o.Host); err != nil {
+	if err := bind.Check("NATS", o.Host, false, false, nil); err != nil {
 		return nil, err
 	}
 	o.StoreDir = cmp.Or(o.StoreDir, o.DataDir)

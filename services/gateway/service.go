@@ -117,7 +117,7 @@ func New(o Options) (*Service, error) {
 	if err != nil {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid HTTP listen address %q: use <host>:<port>, such as %s", o.Listen, DefaultListen)
 	}
-	if err := bind.Check("HTTP", host); err != nil {
+	if err := bind.Check("HTTP", host, false, false, nil); err != nil {
 		return nil, err
 	}
 	return &Service{o: o, log: log, done: make(chan struct{})}, nil

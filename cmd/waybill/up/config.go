@@ -93,7 +93,7 @@ func addressValidator(name, what string) func(string) error {
 		if err != nil {
 			return err
 		}
-		return bind.Check(what, host)
+		return bind.Check(what, host, false, false, nil)
 	}
 }
 
