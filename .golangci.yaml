@@ -187,6 +187,8 @@ linters:
         gateway-components:
           list-mode: lax
           files: ["${base-path}/services/gateway/internal/{metrics,webhook}/*.go", "!$test"]
+          allow:
+            - github.com/waybill-mq/waybill/services/gateway/internal/egress$
           deny:
             - { pkg: github.com/waybill-mq/waybill/services/gateway, desc: only httpapi combines the components }
         storage-leaves:

@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
 	"github.com/waybill-mq/waybill/services/gateway/internal/httpapi"
 	"github.com/waybill-mq/waybill/services/gateway/internal/metrics"
 	"github.com/waybill-mq/waybill/services/gateway/internal/webhook"
@@ -77,6 +78,12 @@ type Options struct {
 	// WebhookSecrets is the directory of webhook secret files. If it is empty, webhooks cannot use
 	// secret files.
 	WebhookSecrets string
+	// WebhookAllow and WebhookDeny list the targets that webhooks may and may not call, as CIDR
+	// ranges, IP addresses, host names or *.suffix. WebhookDeny takes precedence, and a non-empty
+	// WebhookAllow permits only what it lists. Link-local and cloud metadata addresses are denied
+	// unless WebhookAllow lists them. So are loopback and private addresses if the gateway
+	// authenticates requests or listens on an address other than loopback.
+	WebhookAllow, WebhookDeny []string
 	// Replicas is the replication factor of the webhook bucket. It takes effect only when the
 	// bucket is created. The default is 1.
 	Replicas int
@@ -87,6 +94,7 @@ type Service struct {
 	o   Options
 	log *slog.Logger
 
+	targets *egress.Policy
 	address string
 
 	stop mesh.Lifecycle
@@ -120,7 +128,11 @@ func New(o Options) (*Service, error) {
 	if err := bind.Check("HTTP", host, false, false, nil); err != nil {
 		return nil, err
 	}
-	return &Service{o: o, log: log, done: make(chan struct{})}, nil
+	targets, err := egress.New(egress.Options{Allow: o.WebhookAllow, Deny: o.WebhookDeny, DenyPrivate: o.Auth || !bind.IsLoopback(host)})
+	if err != nil {
+		return nil, err
+	}
+	return &Service{o: o, log: log, targets: targets, done: make(chan struct{})}, nil
 }
 
 // Start connects to NATS and begins serving HTTP. If NATS is not reachable before ctx ends or the
@@ -151,7 +163,7 @@ func (s *Service) start(ctx context.Context) error {
 		return err
 	}
 	s.stop.Add("endpoints", endpoints.Stop)
-	webhooks, err := webhook.Open(ctx, nc, webhook.Options{SecretsDir: s.o.WebhookSecrets, Replicas: s.o.Replicas, Logger: s.log})
+	webhooks, err := webhook.Open(ctx, nc, webhook.Options{SecretsDir: s.o.WebhookSecrets, Targets: s.targets, Replicas: s.o.Replicas, Logger: s.log})
 	if err != nil {
 		return err
 	}

@@ -19,6 +19,8 @@ type flags struct {
 	daemon.Flags
 	HTTP           string           `name:"http" default:"127.0.0.1:8000" help:"HTTP listen address. Port 0 selects a free port." placeholder:"HOST:PORT"`
 	WebhookSecrets string           `help:"Directory of webhook secret files. Secrets in these files are not stored in the mesh." placeholder:"DIR" type:"path"`
+	WebhookAllow   []string         `help:"Permit only these webhook targets: CIDR ranges, IP addresses, host names or *.suffix." placeholder:"TARGET"`
+	WebhookDeny    []string         `help:"Deny these webhook targets, even if --webhook-allow lists them." placeholder:"TARGET"`
 	Version        kong.VersionFlag `help:"Print the version."`
 }
 
@@ -31,6 +33,6 @@ func main() {
 func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 	return gateway.New(gateway.Options{
 		Mesh: f.ConnectOptions(), Instance: f.Name, Version: version, Logger: log,
-		Listen: f.HTTP, WebhookSecrets: f.WebhookSecrets,
+		Listen: f.HTTP, WebhookSecrets: f.WebhookSecrets, WebhookAllow: f.WebhookAllow, WebhookDeny: f.WebhookDeny,
 	})
 }

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -19,10 +18,11 @@ import (
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
+	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
 )
 
 const (
-	dialTimeout            = 5 * time.Second
+	handshakeTimeout       = 5 * time.Second
 	idleConnTimeout        = 2 * time.Minute
 	maxIdleConnsPerHost    = 64
 	maxDrainBytes          = 64 << 10 // response bytes read so that the connection can be reused
@@ -54,14 +54,14 @@ type caller struct {
 }
 
 // newHTTPClient returns the HTTP client for webhook calls. It does not follow redirects, so
-// messages go only to the URL that the operator configured.
-func newHTTPClient() *http.Client {
+// messages go only to the URL that the operator configured. It uses no proxy, because a proxy would
+// connect to addresses that targets has not checked.
+func newHTTPClient(targets *egress.Policy) *http.Client {
 	return &http.Client{
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Transport: &http.Transport{
-			Proxy:                  http.ProxyFromEnvironment,
-			DialContext:            (&net.Dialer{Timeout: dialTimeout}).DialContext,
-			TLSHandshakeTimeout:    dialTimeout,
+			DialContext:            targets.DialContext,
+			TLSHandshakeTimeout:    handshakeTimeout,
 			ForceAttemptHTTP2:      true,
 			DisableCompression:     true,
 			MaxIdleConnsPerHost:    maxIdleConnsPerHost,

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"reflect"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
 )
 
 func TestHandlerResult_MapsStatusAndRetryAfter(t *testing.T) {
@@ -32,6 +34,22 @@ func TestHandlerResult_MapsStatusAndRetryAfter(t *testing.T) {
 	}
 }
 
+func TestCall_DeniedTargetIsNotDialedThroughProxy(t *testing.T) {
+	t.Setenv("HTTP_PROXY", "http://198.51.100.1:3128")
+	httpClient := newHTTPClient(newPolicy(t, egress.Options{
+		Deny: []string{"203.0.113.0/24"},
+		Dial: func(_ context.Context, _, address string) (net.Conn, error) {
+			return nil, errors.New("dialed " + address)
+		},
+	}))
+	c := caller{httpClient: httpClient, onCall: func(string, protocol.Outcome) {}}
+	rec := &record{Keys: []signingKey{{Secret: secretA}}}
+	rec.URL = "http://host/hook"
+	if got := fmt.Sprint(c.call(t.Context(), rec, message{Delivery: &client.Delivery{}})); !strings.Contains(got, "webhook_deny") {
+		t.Errorf("got %q, want an error that names webhook_deny", got)
+	}
+}
+
 func TestCall_SignsAndHidesURL(t *testing.T) {
 	requests := make(chan *http.Request, 10)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -41,7 +59,7 @@ func TestCall_SignsAndHidesURL(t *testing.T) {
 	}))
 	defer server.Close()
 	var results []protocol.Outcome
-	c := caller{httpClient: newHTTPClient(), onCall: func(_ string, r protocol.Outcome) { results = append(results, r) }}
+	c := caller{httpClient: newHTTPClient(newPolicy(t, egress.Options{})), onCall: func(_ string, r protocol.Outcome) { results = append(results, r) }}
 	rec := &record{Keys: []signingKey{{Secret: secretA}}}
 	rec.Name, rec.URL = "w", server.URL+"/hook?token=S3cret"
 	m := message{

@@ -42,7 +42,7 @@ type subscription struct {
 // NewDispatcher returns a dispatcher for the webhooks in store that subscribes with c. It reports
 // the result of each HTTP call to onCall, which must be safe for concurrent use.
 func NewDispatcher(store *Store, c *client.Client, onCall func(webhook string, result protocol.Outcome)) *Dispatcher {
-	caller := &caller{secrets: store.secrets, httpClient: newHTTPClient(), onCall: onCall}
+	caller := &caller{secrets: store.secrets, httpClient: newHTTPClient(store.targets), onCall: onCall}
 	return &Dispatcher{
 		bucket: store.bucket, caller: caller, log: store.log, running: map[string]*subscription{},
 		subscribe: func(ctx context.Context, sub *subscription) (func(context.Context) error, error) {

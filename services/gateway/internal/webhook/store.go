@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
 )
 
 const (
@@ -26,7 +27,8 @@ const (
 type Options struct {
 	// SecretsDir is the directory of secret files. If it is empty, webhooks cannot use secret files.
 	SecretsDir string
-	Replicas   int // replication factor of a newly created bucket
+	Targets    *egress.Policy // decides which hosts webhooks may call
+	Replicas   int            // replication factor of a newly created bucket
 	Logger     *slog.Logger
 }
 
@@ -35,6 +37,7 @@ type Options struct {
 type Store struct {
 	bucket  bucket
 	secrets secretFiles
+	targets *egress.Policy
 	admin   *admin.Client
 	log     *slog.Logger
 }
@@ -45,13 +48,16 @@ func Open(ctx context.Context, nc *nats.Conn, o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Store{bucket: b, secrets: secretFiles(o.SecretsDir), admin: admin.New(nc), log: o.Logger}, nil
+	return &Store{bucket: b, secrets: secretFiles(o.SecretsDir), targets: o.Targets, admin: admin.New(nc), log: o.Logger}, nil
 }
 
 // Set creates or replaces a webhook.
 func (s *Store) Set(ctx context.Context, q protocol.WebhookSetRequest) (protocol.WebhookSecret, error) {
 	none := protocol.WebhookSecret{}
 	if err := checkWebhook(q.Name, &q.WebhookSpec); err != nil {
+		return none, err
+	}
+	if err := s.checkTarget(ctx, q.URL); err != nil {
 		return none, err
 	}
 	if err := s.checkOrdering(ctx, &q); err != nil {
@@ -84,6 +90,15 @@ func (s *Store) Set(ctx context.Context, q protocol.WebhookSetRequest) (protocol
 	}
 	s.log.Info("webhook created", "webhook", d.Name, "revision", d.Revision)
 	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
+}
+
+// checkTarget returns FORBIDDEN if this gateway would refuse to call a URL.
+func (s *Store) checkTarget(ctx context.Context, target string) error {
+	u, err := url.Parse(target)
+	if err != nil {
+		return withoutURL(err)
+	}
+	return s.targets.Check(ctx, u.Hostname())
 }
 
 // checkOrdering returns CONFLICT if the webhook's type (FIFO or concurrent) conflicts with that of

@@ -1,8 +1,10 @@
 package webhook
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
+	"net/netip"
 	"reflect"
 	"strings"
 	"testing"
@@ -11,6 +13,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
 )
 
 func TestMain(m *testing.M) { meshtest.Main(m) }
@@ -25,11 +28,24 @@ func openStore(t *testing.T) (*Store, *nats.Conn) {
 	t.Helper()
 	t.Parallel()
 	nc := meshtest.Connect(t, meshtest.Server(t))
-	s, err := Open(t.Context(), nc, Options{SecretsDir: t.TempDir(), Logger: slog.New(slog.DiscardHandler)})
+	s, err := Open(t.Context(), nc, Options{SecretsDir: t.TempDir(), Targets: newPolicy(t, egress.Options{}), Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	return s, nc
+}
+
+// newPolicy returns a policy that resolves every name to a public address.
+func newPolicy(t *testing.T, o egress.Options) *egress.Policy {
+	t.Helper()
+	o.Lookup = func(context.Context, string, string) ([]netip.Addr, error) {
+		return []netip.Addr{netip.MustParseAddr("203.0.113.7")}, nil
+	}
+	p, err := egress.New(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return p
 }
 
 func definition(name string) protocol.WebhookSetRequest {
@@ -116,6 +132,17 @@ func TestStore_RefusesInvalidDefinitions(t *testing.T) {
 		change(&q)
 		_, err := s.Set(t.Context(), q)
 		wantCode(t, name, err, protocol.CodeInvalidArgs)
+	}
+}
+
+func TestStore_RefusesDeniedTarget(t *testing.T) {
+	s, _ := openStore(t)
+	q := definition("w")
+	mustSet(t, s, q)
+	q.URL = "http://[::ffff:169.254.169.254]/latest"
+	for _, q.Replace = range []bool{false, true} {
+		_, err := s.Set(t.Context(), q)
+		wantCode(t, "metadata address", err, protocol.CodeForbidden)
 	}
 }
 
