@@ -10,6 +10,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
@@ -21,6 +22,8 @@ type ConnectOptions struct {
 	// InProcess, if set, connects to an embedded server without a socket. This lowers request
 	// latency, but TCP pipelines better and should be used for bulk traffic.
 	InProcess nats.InProcessConnProvider
+	// Auth selects the login method and TLS. The zero value uses no credentials.
+	Auth natsauth.Options
 	// Name is the human-readable connection name, such as waybill-router.
 	Name string
 	// Logger receives connection events. If nil, they are discarded.
@@ -45,22 +48,26 @@ const (
 )
 
 // Connect returns a NATS connection that reconnects indefinitely. It returns UNAVAILABLE, with the
-// address, if NATS is unreachable until the timeout or until ctx ends. It returns FORBIDDEN
-// immediately if NATS rejects the credentials.
+// address, if NATS is unreachable until the timeout or until ctx ends. It does not retry
+// invalid Auth options or a login or TLS failure; see natsauth.Options.Explain for those errors.
 func Connect(ctx context.Context, o ConnectOptions) (*nats.Conn, error) {
 	o.URL = cmp.Or(o.URL, nats.DefaultURL)
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(o.Timeout, defaultConnectTimeout))
+	opts, err := o.Auth.NATS()
+	if err != nil {
+		return nil, err
+	}
+	opts = append(opts, o.options()...)
+	retrying, cancel := context.WithTimeout(ctx, cmp.Or(o.Timeout, defaultConnectTimeout))
 	defer cancel()
-	opts := o.options()
 	for attempt := 1; ; attempt++ {
 		nc, err := nats.Connect(o.URL, opts...)
 		if err == nil {
 			return nc, nil
 		}
-		if errors.Is(err, nats.ErrAuthorization) || errors.Is(err, nats.ErrAuthExpired) {
-			return nil, protocol.Errorf(protocol.CodeForbidden, "NATS at %s rejected the credentials of %s: %v", o.address(), o.Name, err)
+		if explained := o.Auth.Explain(ctx, o.URL, err); explained != nil {
+			return nil, explained
 		}
-		if !Sleep(ctx, reconnectDelay(attempt)) {
+		if !Sleep(retrying, reconnectDelay(attempt)) {
 			return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to connect to NATS at %s: %v (check that it is running)", o.address(), redact.Error(err, o.URL))
 		}
 	}
