@@ -23,6 +23,10 @@ type Rule struct {
 	confine func(subject string, r protocol.Restrictions) []string
 }
 
+// ActionConfigChange is the Rule.Action of a change to the configuration. A registry also records it
+// for a change that it makes at startup.
+const ActionConfigChange = "config.change"
+
 // Rules returns all rules.
 func Rules() []Rule { return slices.Clone(rules) }
 
@@ -114,12 +118,11 @@ var rules = []Rule{
 	{Subject: protocol.SubjectWebhookRotate, Role: operator, Action: "webhook.rotate"},
 	{Subject: protocol.SubjectWebhookRemove, Role: operator, Action: "webhook.remove"},
 	{Subject: protocol.SubjectRouterShard + "*." + protocol.VerbAcceptLoss, Role: operator, Action: "reconcile.accept-loss"},
-	// These functions send requests to the DLQ service, which records them.
-	{Subject: inAllNamespaces(protocol.FunctionRedrive), Role: operator},
-	{Subject: inAllNamespaces(protocol.FunctionRedriveMessage), Role: operator},
-	{Subject: inAllNamespaces(protocol.FunctionDiscardMessage), Role: operator},
+	{Subject: inAllNamespaces(protocol.FunctionRedrive), Role: operator, Action: "dlq.redrive"},
+	{Subject: inAllNamespaces(protocol.FunctionRedriveMessage), Role: operator, Action: "dlq.redrive"},
+	{Subject: inAllNamespaces(protocol.FunctionDiscardMessage), Role: operator, Action: "dlq.discard"},
 
-	{Subject: protocol.SubjectConfigEdit, Role: admin, Action: "config.change"},
+	{Subject: protocol.SubjectConfigEdit, Role: admin, Action: ActionConfigChange},
 	{Subject: protocol.SubjectUsers, Role: admin},
 	{Subject: protocol.SubjectUserAdd, Role: admin, Action: "user.add"},
 	{Subject: protocol.SubjectUserRotate, Role: admin, Action: "user.rotate"},

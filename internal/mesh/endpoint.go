@@ -11,6 +11,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -25,28 +26,38 @@ const maxConcurrent = 256
 //
 // A coded error from h is returned to the requester with its code. Any other error or a panic
 // becomes INTERNAL. Malformed JSON yields INVALID_ARGS, unknown fields are ignored, and an empty
-// body is a zero Q.
+// body is a zero Q. If the subject's access.Rule has an Action, each request is recorded in the
+// audit log before the reply is sent.
 //
 // Each request runs in its own goroutine, at most 256 at a time. Stop waits for these goroutines
 // and cancels their context when its own context ends.
 func Endpoint[Q, R any](s *Service, name, subject string, h func(ctx context.Context, q Q) (R, error)) error {
-	_, err := endpoint(s, &Subscription{name: name, subject: subject, queue: QueueGroup}, h)
+	_, err := endpoint(s, &Subscription{name: name, subject: subject, queue: QueueGroup}, handler[Q, R]{decodeRequest, h})
 	return err
 }
 
 // BroadcastEndpoint is like Endpoint, but every instance receives and replies to each request.
 func BroadcastEndpoint[Q, R any](s *Service, name, subject string, h func(ctx context.Context, q Q) (R, error)) error {
-	_, err := endpoint(s, &Subscription{name: name, subject: subject}, h)
+	_, err := endpoint(s, &Subscription{name: name, subject: subject}, handler[Q, R]{decodeRequest, h})
 	return err
 }
 
 // Serve is like BroadcastEndpoint for a resource that only this instance currently owns, such as a
 // shard. The endpoint lasts until it is drained or the service stops.
 func Serve[Q, R any](s *Service, name, subject string, h func(ctx context.Context, q Q) (R, error)) (*Subscription, error) {
-	return endpoint(s, &Subscription{name: name, subject: subject, ownerOnly: true}, h)
+	return endpoint(s, &Subscription{name: name, subject: subject, ownerOnly: true}, handler[Q, R]{decodeRequest, h})
 }
 
-func endpoint[Q, R any](s *Service, e *Subscription, h func(ctx context.Context, q Q) (R, error)) (*Subscription, error) {
+// FunctionEndpoint is like Endpoint for the built-in function with the given namespace and id. It
+// decodes the input with ReadInput, which rejects unknown fields.
+func FunctionEndpoint[Q, R any](s *Service, name, namespace, id string, h func(ctx context.Context, q Q) (R, error)) error {
+	decode := func(input []byte, into any) error { return ReadInput(id, input, into) }
+	_, err := endpoint(s, &Subscription{name: name, subject: protocol.FunctionSubject(namespace, id), queue: QueueGroup}, handler[Q, R]{decode, h})
+	return err
+}
+
+func endpoint[Q, R any](s *Service, e *Subscription, h handler[Q, R]) (*Subscription, error) {
+	rule, _ := access.RuleFor(e.subject)
 	slots := make(chan struct{}, maxConcurrent)
 	err := s.subscribe(e, &s.subs, func(m *nats.Msg) {
 		slots <- struct{}{}
@@ -55,7 +66,7 @@ func endpoint[Q, R any](s *Service, e *Subscription, h func(ctx context.Context,
 			defer e.running.Done()
 			defer func() { <-slots }()
 			start := time.Now()
-			reply, err := handle(withSender(extractTrace(s.ctx, m), m), m.Data, h)
+			reply, err := handleAndRecord(withSender(extractTrace(s.ctx, m), m), s, rule.Action, m, h)
 			e.counts.requests.Add(1)
 			e.counts.processingTime.Add(int64(time.Since(start)))
 			if err != nil {
@@ -72,20 +83,36 @@ func endpoint[Q, R any](s *Service, e *Subscription, h func(ctx context.Context,
 	return e, nil
 }
 
-func handle[Q, R any](ctx context.Context, body []byte, h func(ctx context.Context, q Q) (R, error)) (r R, err error) {
+// handler decodes and serves the requests of one endpoint.
+type handler[Q, R any] struct {
+	decode func(body []byte, into any) error
+	serve  func(ctx context.Context, q Q) (R, error)
+}
+
+// handle returns the decoded request and its reply. A panic is returned as an error.
+func (h handler[Q, R]) handle(ctx context.Context, body []byte) (q Q, r R, err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("handler panicked: %v\n%s", p, debug.Stack())
 		}
 	}()
-	var q Q
-	if len(body) > 0 {
-		if err := json.Unmarshal(body, &q); err != nil {
-			return r, protocol.Errorf(protocol.CodeInvalidArgs, "invalid JSON request: %v", err)
-		}
+	if err := h.decode(body, &q); err != nil {
+		return q, r, err
 	}
 	bindActor(ctx, &q)
-	return h(ctx, q)
+	r, err = h.serve(ctx, q)
+	return q, r, err
+}
+
+// decodeRequest decodes a JSON request. It ignores unknown fields and accepts an empty body.
+func decodeRequest(body []byte, into any) error {
+	if len(body) == 0 {
+		return nil
+	}
+	if err := json.Unmarshal(body, into); err != nil {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid JSON request: %v", err)
+	}
+	return nil
 }
 
 // respondError replies to m with err. An error without a code is an internal failure: it is logged,

@@ -10,12 +10,15 @@ import (
 )
 
 // newRequest returns a request to send on nc. Its headers carry the trace context and the user of
-// ctx, if any.
+// ctx, if any, and mark a step of an operation that is recorded in the audit log.
 func newRequest(ctx context.Context, nc *nats.Conn, subject string, body []byte) *nats.Msg {
 	msg := &nats.Msg{Subject: Subject(nc, subject), Data: body, Header: nats.Header{}}
 	tracing.Inject(ctx, tracing.Headers(msg.Header))
 	if user := UserOf(ctx); user != "" {
 		msg.Header.Set(protocol.HeaderUser, user)
+	}
+	if ctx.Value(auditedKey{}) != nil {
+		msg.Header.Set(headerAudited, "1")
 	}
 	return msg
 }

@@ -84,11 +84,21 @@ func serialized(h nats.MsgHandler) nats.MsgHandler {
 // bindActor replaces the self-reported Actor field of the request that q points to, if it has one,
 // with the name of the authenticated user.
 func bindActor(ctx context.Context, q any) {
-	user, request := UserOf(ctx), reflect.ValueOf(q).Elem()
-	if user == "" || request.Kind() != reflect.Struct {
+	user := UserOf(ctx)
+	if user == "" {
 		return
 	}
-	if actor := request.FieldByName("Actor"); actor.Kind() == reflect.String {
+	if actor, ok := actorField(q); ok {
 		actor.SetString(user)
 	}
+}
+
+// actorField returns the Actor field of the request that q points to, and reports whether it has one.
+func actorField(q any) (reflect.Value, bool) {
+	request := reflect.ValueOf(q).Elem()
+	if request.Kind() != reflect.Struct {
+		return reflect.Value{}, false
+	}
+	actor := request.FieldByName("Actor")
+	return actor, actor.Kind() == reflect.String
 }

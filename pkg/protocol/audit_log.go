@@ -15,8 +15,11 @@ type AuditLogRequest struct {
 	Since time.Time `json:"since,omitzero"`
 	// Before is AuditLogPage.Next from the previous page.
 	Before uint64 `json:"before,omitempty"`
-	Limit  int    `json:"limit,omitempty"` // default 50, at most 500
+	Limit  int    `json:"limit,omitempty"` // default 50, at most MaxAuditLogPage
 }
+
+// MaxAuditLogPage is the maximum AuditLogRequest.Limit.
+const MaxAuditLogPage = 500
 
 // AuditLogPage is the reply to AuditLogRequest. Next is 0 on the last page.
 type AuditLogPage struct {

@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"sync"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/auditlog"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/users"
@@ -43,8 +45,8 @@ type Options struct {
 	Instance string
 	Version  string
 	Logger   *slog.Logger // nil disables logging
-	// Replicas is the replication factor of the bucket. It takes effect only when the bucket is
-	// created. The default is 1.
+	// Replicas is the replication factor of the bucket and the audit log. It takes effect only when
+	// they are created. The default is 1.
 	Replicas int
 	// KeepaliveTimeout is the time without keepalives after which a worker is removed. Workers send
 	// keepalives at a third of this interval. The default is protocol.KeepaliveTimeout.
@@ -52,6 +54,9 @@ type Options struct {
 	// Tombstone is how long a closed, empty execution keeps refusing publishes. The default is
 	// protocol.TombstoneTime.
 	Tombstone time.Duration
+	// AuditRetention is how long audit log entries are kept, at least one hour. It is stored, and 0
+	// keeps the stored value, which is initially 90 days.
+	AuditRetention time.Duration
 	// Config holds the configuration that Start applies.
 	Config ConfigOptions
 	// Offline indicates that no other service is running. Configuration edits are stored without
@@ -82,6 +87,7 @@ type Service struct {
 	workers    *workers.Directory
 	executions *executions.Manager
 	functions  *functions.Provider
+	auditLog   *auditlog.Log
 	accounts   *accounts.Manager
 
 	stop mesh.Lifecycle
@@ -91,7 +97,7 @@ type Service struct {
 }
 
 // New returns a service that is ready to start. It returns INVALID_NAME if Instance is not a valid
-// subject token, and an error if the configuration is invalid.
+// subject token, and an error if the configuration or AuditRetention is invalid.
 func New(o Options) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
 	o.Replicas = cmp.Or(o.Replicas, 1)
@@ -102,7 +108,7 @@ func New(o Options) (*Service, error) {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	if err := scope.CheckToken(o.Instance); err != nil {
+	if err := cmp.Or(scope.CheckToken(o.Instance), auditlog.CheckRetention(o.AuditRetention)); err != nil {
 		return nil, err
 	}
 	log := o.Logger.With("service", serviceName)
@@ -167,6 +173,12 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 		return err
 	}
 	s.accounts = &accounts.Manager{Store: userStore}
+	s.auditLog, err = mesh.Ensure(ctx, func(ctx context.Context) (*auditlog.Log, error) {
+		return auditlog.Open(ctx, js, s.o.Replicas, s.o.AuditRetention)
+	})
+	if err != nil {
+		return fmt.Errorf("failed to open stream %s: %w", auditlog.StreamName, err)
+	}
 	shards := fanout.New(js)
 	s.config = meshconfig.New(meshconfig.Options{
 		Conn: nc, Bucket: bucket, Shards: shards, Logger: s.log, Startup: meshconfig.Startup(s.o.Config), Offline: s.o.Offline,
@@ -227,6 +239,7 @@ func (s *Service) serve(service *mesh.Service) error {
 		mesh.Endpoint(service, "executions", protocol.SubjectExecutions, s.executions.List),
 		mesh.Endpoint(service, "execution-close", protocol.SubjectExecutionClose, s.executions.Close),
 		mesh.Endpoint(service, "execution-reopen", protocol.SubjectExecutionReopen, s.executions.Reopen),
+		mesh.Endpoint(service, "audit-log", protocol.SubjectAuditLog, s.auditLog.List),
 		mesh.BroadcastEndpoint(service, "stats", protocol.SubjectStats, s.stats),
 		mesh.BroadcastEndpoint(service, "ready", protocol.SubjectReady, s.ready),
 	)

@@ -123,6 +123,7 @@ var examples = map[string]string{
 	"stats":               "waybill stats\nwaybill stats --watch --interval 1s",
 	"reconcile":           "waybill reconcile\nwaybill reconcile --accept-loss --queue run-1/parse",
 	"history":             "waybill history 01a22903-c22f-72ef-812a-e20f3ee053c3\nwaybill history 01a22903-c22f-72ef-812a-e20f3ee053c3 --json",
+	"audit ls":            "waybill audit ls\nwaybill audit ls --actor alice --action dlq --since 24h\nwaybill audit ls --limit 0 --json",
 	"diagnose":            "waybill diagnose\nwaybill diagnose --json",
 	"broker ls":           "waybill broker ls\nwaybill broker ls --json",
 	"broker drain":        "waybill broker drain orders",
@@ -136,6 +137,7 @@ var examples = map[string]string{
 
 // details holds the long help of the commands that need more than their summary line.
 var details = map[string]string{
+	"audit ls":            "Lists failed requests too. The actor is the authenticated user, or local for a client that did not log in as a user. The log keeps the newest 5,000 entries of each actor and 50,000 in total.",
 	"broker capabilities": "Does not need a running mesh. Using a feature that a broker lacks fails with UNSUPPORTED.",
 	"broker drain":        "The broker's backlog is still delivered.",
 	"config apply":        "Keys that the file omits keep their values, unless --replace is set.",

@@ -70,6 +70,7 @@ type commands struct {
 
 	Stats     statsCmd     `cmd:"" group:"monitor" help:"Show counters and gauges."`
 	History   historyCmd   `cmd:"" group:"monitor" help:"Show a message's history and current state."`
+	Audit     auditCmd     `cmd:"" group:"monitor" help:"Inspect the audit log of administrative changes."`
 	Reconcile reconcileCmd `cmd:"" group:"monitor" help:"Detect loss by comparing counters with stored messages."`
 	Diagnose  diagnoseCmd  `cmd:"" group:"monitor" help:"Send test messages to check delivery."`
 	Bench     benchCmd     `cmd:"" group:"monitor" help:"Measure latency and throughput with test messages."`

@@ -28,6 +28,7 @@ type upCmd struct {
 	ActivationTimeoutMs   *int64        `help:"Set the default delivery timeout of observers (durable topic subscribers), in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
 	ObserverGraceMs       *int64        `help:"Set how long the id of an observer (durable topic subscriber) stays reserved after its worker disconnects, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
 	SubscriberRetentionMs *int64        `help:"Set how long the queue of an offline topic subscriber keeps receiving new messages, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
+	AuditRetention        time.Duration `help:"Set how long audit log entries are kept, at least 1h. The value is stored; initially 2160h (90 days)." placeholder:"DURATION"`
 	WebhookSecrets        string        `help:"Directory of webhook secret files. Secrets in these files are not stored in the mesh." placeholder:"DIR" type:"path"`
 	AcceptLoss            bool          `help:"Start even if the store is corrupt, dropping unreadable data."`
 	LogLevel              slog.Level    `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
@@ -77,7 +78,7 @@ func startupError(a *app, command string, err error) error {
 // options merges the defaults, the file, the environment and the flags, in increasing order of
 // precedence.
 func (c *upCmd) options(a *app) (up.Options, error) {
-	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), AcceptLoss: c.AcceptLoss}
+	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), AcceptLoss: c.AcceptLoss, AuditRetention: c.AuditRetention}
 	o.Change = config.Overrides{
 		ActivationTimeoutMs: c.ActivationTimeoutMs, ObserverGraceMs: c.ObserverGraceMs,
 		SubscriberRetentionMs: c.SubscriberRetentionMs,

@@ -229,6 +229,7 @@ func (m *Mesh) registry() (service, error) {
 	return registry.New(registry.Options{
 		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger,
 		Config: registry.ConfigOptions{Seed: m.o.Seed, Change: m.o.Change, By: "waybill up", Verify: router.VerifyPlacement}, Offline: m.registryOnly,
+		AuditRetention: m.o.AuditRetention,
 	})
 }
 

@@ -42,6 +42,8 @@ type Options struct {
 	// Seed is the initial mesh configuration, used only if none is stored. Change is applied to the
 	// configuration at every start.
 	Seed, Change config.Document
+	// AuditRetention is how long audit log entries are kept; see registry.Options.
+	AuditRetention time.Duration
 	// Drain limits the duration of Stop. The default is DefaultDrain.
 	Drain time.Duration
 	// AcceptLoss allows starting on a corrupt store by dropping unreadable data.

@@ -5,6 +5,7 @@ package main
 import (
 	"log/slog"
 	"os"
+	"time"
 
 	"github.com/alecthomas/kong"
 
@@ -23,6 +24,7 @@ type flags struct {
 	ActivationTimeoutMs   *int64           `help:"Set the default time that an observer (a durable topic subscriber) has to handle a delivery, in milliseconds (initially 30000)." placeholder:"MS"`
 	ObserverGraceMs       *int64           `help:"Set how long the id of an observer (a durable topic subscriber) stays reserved for its disconnected worker, in milliseconds (initially 30000). During that time, only a worker with the same name and namespace can subscribe with that id." placeholder:"MS"`
 	SubscriberRetentionMs *int64           `help:"Set how long the queue of a disconnected observer (a durable topic subscriber) keeps receiving messages, in milliseconds (initially 30000)." placeholder:"MS"`
+	AuditRetention        time.Duration    `help:"Set how long audit log entries are kept, at least 1h. The value is stored; initially 2160h (90 days)." placeholder:"DURATION"`
 	Version               kong.VersionFlag `help:"Print the version."`
 }
 
@@ -45,6 +47,6 @@ func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 	}
 	return registry.New(registry.Options{
 		Mesh: f.ConnectOptions(), Instance: f.Name, Version: version, Logger: log,
-		Replicas: f.Replicas, Config: registry.ConfigOptions{Seed: sources.Seed, Change: sources.Change},
+		Replicas: f.Replicas, AuditRetention: f.AuditRetention, Config: registry.ConfigOptions{Seed: sources.Seed, Change: sources.Change},
 	})
 }

@@ -3,7 +3,6 @@ package functions
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"log/slog"
 	"strings"
@@ -57,22 +56,12 @@ func (p *Provider) Serve(service *mesh.Service) error {
 
 // serveInAllNamespaces serves a function in every namespace.
 func serveInAllNamespaces[Q, R any](service *mesh.Service, id string, h func(context.Context, Q) (R, error)) error {
-	return serveFunction(service, "*", id, h)
+	return mesh.FunctionEndpoint(service, endpointName(id), "*", id, h)
 }
 
 // serveInDefaultNamespace serves a function in the default namespace only.
 func serveInDefaultNamespace[Q, R any](service *mesh.Service, id string, h func(context.Context, Q) (R, error)) error {
-	return serveFunction(service, protocol.DefaultNamespace, id, h)
-}
-
-func serveFunction[Q, R any](service *mesh.Service, namespace, id string, h func(context.Context, Q) (R, error)) error {
-	return mesh.Endpoint(service, endpointName(id), protocol.FunctionSubject(namespace, id), func(ctx context.Context, input json.RawMessage) (r R, err error) {
-		var q Q
-		if err := mesh.ReadInput(id, input, &q); err != nil {
-			return r, err
-		}
-		return h(ctx, q)
-	})
+	return mesh.FunctionEndpoint(service, endpointName(id), protocol.DefaultNamespace, id, h)
 }
 
 // endpointName converts a function id to a valid NATS micro endpoint name.

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/auditlog"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -73,6 +75,9 @@ func (m *Manager) applyStartupConfig(ctx context.Context) error {
 	}
 	m.cache(after)
 	m.broadcastConfig(after)
+	stored := protocol.ConfigEditReply{ConfigRevision: after.revision()}
+	stored.Differences = config.Diff(doc.set, now.set)
+	auditlog.Record(ctx, m.nc, m.log, &auditlog.Operation{Action: access.ActionConfigChange, SelfReported: now.By, Request: auditlog.StartupEdit{}, Reply: stored})
 	return nil
 }
 

@@ -1,0 +1,66 @@
+package cli
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+type auditCmd struct {
+	Ls auditLsCmd `cmd:"" help:"List administrative changes, newest first."`
+}
+
+type auditLsCmd struct {
+	Actor  string `help:"List only the changes of this user, or of local." placeholder:"USER"`
+	Action string `help:"List only this action, such as dlq.redrive, or this group of actions, such as dlq." placeholder:"ACTION"`
+	Since  string `help:"List only changes within this duration, such as 24h, or since this RFC 3339 time." placeholder:"DURATION|TIME"`
+	Limit  int    `default:"50" help:"Maximum number of entries to list; 0 lists all. Default 50."`
+}
+
+func (c *auditLsCmd) Run(a *app) error {
+	since, err := parseSince(c.Since, time.Now())
+	if err := cmp.Or(err, checkLimit(c.Limit)); err != nil {
+		return err
+	}
+	page, err := longRequest(a, (*admin.Client).AuditLogEntries, protocol.AuditLogRequest{User: c.Actor, Action: c.Action, Since: since, Limit: c.Limit})
+	if err != nil {
+		return err
+	}
+	return a.show(page, func() { reportAuditLog(a, &page) })
+}
+
+// parseSince returns the time that a --since flag selects, or the zero time if text is empty.
+func parseSince(text string, now time.Time) (time.Time, error) {
+	if d, err := time.ParseDuration(text); err == nil && d > 0 {
+		return now.Add(-d), nil
+	}
+	if at, err := time.Parse(time.RFC3339, text); err == nil || text == "" {
+		return at, nil
+	}
+	return time.Time{}, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --since %.64q: must be a positive duration such as 24h, or a time such as 2026-01-31T09:00:00Z", text)
+}
+
+func reportAuditLog(a *app, page *protocol.AuditLogPage) {
+	if len(page.Entries) == 0 {
+		a.printf("no audit log entries")
+		return
+	}
+	g := newGrid("TIME", "ACTOR", "ACTION", "TARGET", "RESULT")
+	for i := range page.Entries {
+		e := &page.Entries[i]
+		actor, result := e.Actor, e.Result
+		if e.SelfReported != "" {
+			actor += " (self-reported: " + e.SelfReported + ")"
+		}
+		if e.Detail != "" {
+			result += ": " + e.Detail
+		}
+		g.row(e.At.Format(time.RFC3339), printable(actor), printable(e.Action), printable(cmp.Or(e.Target, "-")), printable(result))
+	}
+	g.write(a.stdout)
+	if page.Next != 0 {
+		a.hintf("showing the newest %v; raise --limit to see more", count(len(page.Entries)))
+	}
+}

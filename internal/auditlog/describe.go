@@ -1,0 +1,148 @@
+package auditlog
+
+import (
+	"fmt"
+	"reflect"
+	"strconv"
+	"strings"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// unknownTarget is the target of a request type that targetOf does not list.
+const unknownTarget = "unknown"
+
+// StartupEdit is the Operation.Request of a configuration change that a registry made when it
+// started, from its flags or its configuration file. Its reply is a protocol.ConfigEditReply.
+type StartupEdit struct{}
+
+// targetOf describes what a request selects. It lists the recorded fields one by one, because other
+// fields hold secrets: configuration values, webhook URLs, signing secrets and token hashes.
+func targetOf(request any) string {
+	switch q := request.(type) {
+	case protocol.DefineRequest:
+		return pairs("queue", q.Queue)
+	case protocol.QueueRemoveRequest:
+		return pairs("queue", q.Queue, "purge", q.Purge)
+	case protocol.DLQOpRequest:
+		return pairs("message", q.MessageID, "queue", q.Queue, "topic", q.Topic, "execution", q.Execution, "all", q.All)
+	case protocol.DelayedOpRequest:
+		return pairs("message", q.MessageID, "queue", q.Queue, "topic", q.Topic, "execution", q.Execution, "all", q.All)
+	case protocol.TargetRequest:
+		return pairs("queue", q.Queue, "topic", q.Topic)
+	case protocol.MessageRequest:
+		return pairs("message", q.MessageID, "queue", q.Queue, "topic", q.Topic)
+	case protocol.ObserverRemoveRequest:
+		return pairs("queue", q.Queue)
+	case protocol.AcceptLossRequest:
+		return pairs("queue", q.Queue, "all", q.Queue == "")
+	case protocol.ExecutionCloseRequest:
+		return pairs("execution", q.Execution, "purge", q.Purge)
+	case protocol.ExecutionReopenRequest:
+		return pairs("execution", q.Execution)
+	case protocol.WebhookSetRequest:
+		return pairs("webhook", q.Name, "execution", q.Execution, "route", q.Route, "topic", q.Topic, "replace", q.Replace)
+	case protocol.WebhookRotateRequest:
+		return pairs("webhook", q.Name)
+	case protocol.WebhookRequest:
+		return pairs("webhook", q.Name)
+	case protocol.ConfigEdit:
+		return pairs("config", "mesh", "restore", q.Restore, "replace", q.Replace, "purge", q.Purge, "abandon", strings.Join(q.Abandon, ","))
+	case StartupEdit:
+		return pairs("config", "mesh", "startup", true)
+	case protocol.UserAddRequest:
+		r := q.Restrictions
+		return pairs("user", q.Name, "role", q.Role, "executions", strings.Join(r.Executions, ","), "topics", strings.Join(r.Topics, ","),
+			"queues", strings.Join(r.Queues, ","), "namespaces", strings.Join(r.Namespaces, ","))
+	case protocol.UserRotateRequest:
+		return pairs("user", q.Name, "grace_ms", q.GraceMs)
+	case protocol.UserRemoveRequest:
+		return pairs("user", q.Name)
+	default:
+		return unknownTarget
+	}
+}
+
+// outcomeOf summarizes a successful reply. It returns "" if the reply adds nothing to the target.
+func outcomeOf(reply any) string {
+	switch r := reply.(type) {
+	case protocol.DefineReply:
+		return pairs("revision", r.Revision)
+	case protocol.QueueRemoveReply:
+		return pairs("removed", strconv.FormatBool(r.Removed), "discarded", r.Discarded)
+	case protocol.DLQOpReply:
+		return pairs("count", strconv.FormatInt(r.Count, 10), "refused", r.Refused)
+	case protocol.DelayedOpReply:
+		return pairs("count", strconv.FormatInt(r.Count, 10))
+	case protocol.RedriveReply:
+		return pairs("count", strconv.FormatInt(r.Redriven, 10))
+	case protocol.MessageReply:
+		return pairs("count", strconv.FormatInt(r.Redriven, 10))
+	case protocol.ObserverRemoveReply:
+		return pairs("discarded", r.Discarded, "dead_letters", r.DeadLetters)
+	case protocol.AcceptLossReply:
+		return pairs("missing", r.Missing, "unverified", r.Unverified)
+	case protocol.Execution:
+		return pairs("state", r.State, "remaining", r.Remaining)
+	case protocol.WebhookSecret:
+		return pairs("revision", r.Revision)
+	case protocol.ConfigEditReply:
+		keys := make([]string, len(r.Differences))
+		for i := range r.Differences {
+			keys[i] = r.Differences[i].Key
+		}
+		return pairs("revision", r.Revision, "keys", strings.Join(keys, ","))
+	default:
+		return ""
+	}
+}
+
+// isExempt reports whether a request is never recorded: a dry run, or the removal of a temporary
+// execution, which follows every diagnostic test and would displace other entries.
+func isExempt(request any) bool {
+	switch q := request.(type) {
+	case protocol.ConfigEdit:
+		return q.Check
+	case protocol.ExecutionCloseRequest:
+		return strings.HasPrefix(q.Execution, scope.DiagnosisPrefix)
+	case protocol.ExecutionReopenRequest:
+		return strings.HasPrefix(q.Execution, scope.DiagnosisPrefix)
+	default:
+		return false
+	}
+}
+
+// isNoOp reports whether a successful request is of a kind that is routinely sent without effect,
+// and had none. Workers define their queues at every start, deployments apply the same
+// configuration repeatedly, and a loss is accepted with one request to every shard.
+func isNoOp(request, reply any) bool {
+	switch r := reply.(type) {
+	case protocol.DefineReply:
+		return !r.Changed
+	case protocol.ConfigEditReply:
+		edit, _ := request.(protocol.ConfigEdit)
+		return len(r.Differences)+len(edit.Abandon) == 0
+	case protocol.AcceptLossReply:
+		return r == protocol.AcceptLossReply{}
+	default:
+		return false
+	}
+}
+
+// pairs formats alternating keys and values as key=value pairs. It omits zero values, and quotes a
+// value that could be mistaken for further pairs.
+func pairs(keysAndValues ...any) string {
+	var all []string
+	for i := 0; i+1 < len(keysAndValues); i += 2 {
+		if reflect.ValueOf(keysAndValues[i+1]).IsZero() {
+			continue
+		}
+		value := fmt.Sprint(keysAndValues[i+1])
+		if quoted := strconv.Quote(value); strings.ContainsAny(quoted, ` =\`) {
+			value = quoted
+		}
+		all = append(all, fmt.Sprintf("%s=%s", keysAndValues[i], value))
+	}
+	return strings.Join(all, " ")
+}

@@ -1,0 +1,157 @@
+package auditlog
+
+import (
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// secret is the value of every field that must not reach the log.
+const secret = "s3cr3t"
+
+var secretJSON = json.RawMessage(`{"password":"` + secret + `"}`)
+
+// samples has a request and a reply for the subject of each access rule with an action.
+var samples = map[string]struct {
+	request, reply any
+	target, detail string
+}{
+	protocol.SubjectDefine: {
+		protocol.DefineRequest{Queue: "q", Config: secretJSON}, protocol.DefineReply{Changed: true, Revision: 2}, "queue=q", "revision=2",
+	},
+	function(protocol.FunctionDefine):         {protocol.DefineRequest{Queue: "q"}, protocol.DefineReply{Changed: true}, "queue=q", ""},
+	function(protocol.FunctionRedrive):        {protocol.TargetRequest{Topic: "t"}, protocol.RedriveReply{Redriven: 2}, "topic=t", "count=2"},
+	function(protocol.FunctionRedriveMessage): {protocol.MessageRequest{MessageID: "m"}, protocol.MessageReply{Redriven: 1}, "message=m", "count=1"},
+	function(protocol.FunctionDiscardMessage): {protocol.MessageRequest{MessageID: "m"}, protocol.MessageReply{}, "message=m", "count=0"},
+	protocol.SubjectDLQRedrive:                {protocol.DLQOpRequest{All: true}, protocol.DLQOpReply{Count: 3, Refused: 1}, "all=true", "count=3 refused=1"},
+	protocol.SubjectDLQDiscard:                {protocol.DLQOpRequest{Queue: "a b=c\n"}, protocol.DLQOpReply{}, `queue="a b=c\n"`, "count=0"},
+	protocol.SubjectDelayedRelease:            {protocol.DelayedOpRequest{Execution: "e"}, protocol.DelayedOpReply{Count: 1}, "execution=e", "count=1"},
+	protocol.SubjectDelayedCancel:             {protocol.DelayedOpRequest{MessageID: "m"}, protocol.DelayedOpReply{}, "message=m", "count=0"},
+	protocol.SubjectQueueRemove: {
+		protocol.QueueRemoveRequest{Queue: "q", Purge: true}, protocol.QueueRemoveReply{Removed: true, Discarded: 4}, "queue=q purge=true", "removed=true discarded=4",
+	},
+	protocol.SubjectObserverRemove: {protocol.ObserverRemoveRequest{Queue: "t::@g"}, protocol.ObserverRemoveReply{DeadLetters: 1}, "queue=t::@g", "dead_letters=1"},
+	protocol.SubjectExecutionClose: {
+		protocol.ExecutionCloseRequest{Execution: "e", Purge: true}, protocol.Execution{State: protocol.ExecutionDeleted}, "execution=e purge=true", "state=deleted",
+	},
+	protocol.SubjectExecutionReopen: {protocol.ExecutionReopenRequest{Execution: "e"}, protocol.Empty{}, "execution=e", ""},
+	protocol.SubjectWebhookSet: {
+		protocol.WebhookSetRequest{Name: "w", Secret: secret, WebhookSpec: protocol.WebhookSpec{URL: "https://h/" + secret, Topic: "t"}},
+		protocol.WebhookSecret{Secret: secret, Webhook: protocol.Webhook{Revision: 1}},
+		"webhook=w topic=t", "revision=1",
+	},
+	protocol.SubjectWebhookRotate: {protocol.WebhookRotateRequest{Name: "w", Secret: secret}, protocol.WebhookSecret{Secret: secret}, "webhook=w", ""},
+	protocol.SubjectWebhookRemove: {protocol.WebhookRequest{Name: "w"}, protocol.Empty{}, "webhook=w", ""},
+	protocol.SubjectRouterShard + "*." + protocol.VerbAcceptLoss: {
+		protocol.AcceptLossRequest{}, protocol.AcceptLossReply{Missing: 2}, "all=true", "missing=2",
+	},
+	protocol.SubjectConfigEdit: {
+		protocol.ConfigEdit{Change: secretJSON, Replace: true},
+		protocol.ConfigEditReply{ConfigRevision: protocol.ConfigRevision{
+			Revision: 7, Differences: []protocol.ConfigDifference{{Key: "a.b", Before: secretJSON}, {Key: "c", After: secretJSON}},
+		}},
+		"config=mesh replace=true", "revision=7 keys=a.b,c",
+	},
+	protocol.SubjectUserAdd: {
+		protocol.UserAddRequest{
+			Name: "u", Role: protocol.RoleWorker, Restrictions: protocol.Restrictions{Executions: []string{"a", "b"}}, Credential: protocol.Credential{TokenHash: secret},
+		},
+		protocol.User{},
+		"user=u role=worker executions=a,b", "",
+	},
+	protocol.SubjectUserRotate: {protocol.UserRotateRequest{Name: "u", GraceMs: 5, Credential: protocol.Credential{TokenHash: secret}}, protocol.User{}, "user=u grace_ms=5", ""},
+	protocol.SubjectUserRemove: {protocol.UserRemoveRequest{Name: "u"}, protocol.Empty{}, "user=u", ""},
+}
+
+func function(id string) string { return protocol.FunctionSubject("*", id) }
+
+func TestEntry_DescribesEveryActionWithoutSecrets(t *testing.T) {
+	for _, rule := range access.Rules() {
+		if rule.Action == "" {
+			continue
+		}
+		sample, ok := samples[rule.Subject]
+		if !ok || targetOf(sample.request) == unknownTarget {
+			t.Errorf("action %s on %s has no description: add its request type to targetOf and to samples", rule.Action, rule.Subject)
+			continue
+		}
+		got, isChange := newEntry(&Operation{Action: rule.Action, User: "alice", Request: sample.request, Reply: sample.reply})
+		want := protocol.AuditLogEntry{Actor: "alice", Action: rule.Action, Target: sample.target, Result: protocol.AuditLogOK, Detail: sample.detail}
+		if got != want || !isChange {
+			t.Errorf("%s: got %+v (recorded: %t), want %+v", rule.Subject, got, isChange, want)
+		}
+	}
+}
+
+func TestRules_OperatorChangesHaveAction(t *testing.T) {
+	readOnly := []string{protocol.SubjectAuditLog, protocol.SubjectUsers}
+	for _, rule := range access.Rules() {
+		if access.Includes(rule.Role, protocol.RoleOperator) && rule.Action == "" && !slices.Contains(readOnly, rule.Subject) {
+			t.Errorf("the %s rule for %s has no Action: add one, or list the subject as read-only in this test", rule.Role, rule.Subject)
+		}
+	}
+}
+
+func TestStream_IsUnreachableByUsers(t *testing.T) {
+	for _, role := range []protocol.Role{protocol.RoleProducer, protocol.RoleWorker, protocol.RoleViewer, protocol.RoleOperator, protocol.RoleAdmin} {
+		p := access.PermissionsOf(&protocol.User{Name: "u", Role: role})
+		for _, subject := range []string{subjectPrefix + "u", "$JS.API.STREAM.PURGE." + StreamName} {
+			if p.Publish.Allows(subject) || p.Subscribe.Allows(subject) {
+				t.Errorf("role %s can use %s, want no access", role, subject)
+			}
+		}
+	}
+}
+
+func TestEntry_SkipsRequestsThatAreNotChanges(t *testing.T) {
+	refused := protocol.Errorf(protocol.CodeConflict, "refused")
+	changed := samples[protocol.SubjectConfigEdit].reply
+	for name, test := range map[string]struct {
+		op   Operation
+		want bool
+	}{
+		"dry run":              {Operation{Request: protocol.ConfigEdit{Check: true}, Reply: changed}, false},
+		"failed dry run":       {Operation{Request: protocol.ConfigEdit{Check: true}, Err: refused}, false},
+		"same configuration":   {Operation{Request: protocol.ConfigEdit{}, Reply: protocol.ConfigEditReply{}}, false},
+		"abandoned broker":     {Operation{Request: protocol.ConfigEdit{Abandon: []string{"b"}}, Reply: protocol.ConfigEditReply{}}, true},
+		"same definition":      {Operation{Request: protocol.DefineRequest{}, Reply: protocol.DefineReply{}}, false},
+		"failed definition":    {Operation{Request: protocol.DefineRequest{}, Reply: protocol.DefineReply{}, Err: refused}, true},
+		"shard without a loss": {Operation{Request: protocol.AcceptLossRequest{}, Reply: protocol.AcceptLossReply{}}, false},
+		"diagnostic cleanup":   {Operation{Request: protocol.ExecutionCloseRequest{Execution: "waybill-diagnosis-1"}}, false},
+	} {
+		if _, got := newEntry(&test.op); got != test.want {
+			t.Errorf("%s: got recorded %t, want %t", name, got, test.want)
+		}
+	}
+}
+
+func TestEntry_OmitsSecretsFromErrors(t *testing.T) {
+	for _, test := range []struct {
+		op   Operation
+		want protocol.Code
+	}{
+		{Operation{Request: protocol.ConfigEdit{}, Err: protocol.Errorf(protocol.CodeInvalidArgs, "invalid value %s", secret)}, protocol.CodeInvalidArgs},
+		{Operation{Request: protocol.ConfigEdit{}, Err: protocol.Errorf(protocol.CodeUnavailable, "amqp://u:%s@h is down", secret)}, protocol.CodeUnavailable},
+		{Operation{Request: protocol.WebhookRequest{}, Err: errors.New(secret)}, protocol.CodeInternal},
+	} {
+		if got, _ := newEntry(&test.op); got.Result != string(test.want) || got.Detail == "" || strings.Contains(got.Detail, secret) {
+			t.Errorf("got %+v, want result %s and a detail without the secret", got, test.want)
+		}
+	}
+}
+
+func TestEntry_ActorIsAValidUserOrLocal(t *testing.T) {
+	for user, want := range map[string][2]string{
+		"alice": {"alice", ""}, "": {"local", "me you"}, "local": {"local", "me you"}, "a.>": {"local", "me you"},
+	} {
+		e, _ := newEntry(&Operation{User: user, SelfReported: "me\nyou"})
+		if got := [2]string{e.Actor, e.SelfReported}; got != want {
+			t.Errorf("user %q: got actor and self-reported name %q, want %q", user, got, want)
+		}
+	}
+}

@@ -1,0 +1,174 @@
+package auditlog
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// StreamName is the JetStream stream that stores the audit log.
+const StreamName = "WAYBILL_AUDIT"
+
+// Retention limits. NATS deletes the oldest entries beyond them. The total size is limited by count
+// and not by bytes, because NATS would reserve that many bytes of the store.
+const (
+	defaultRetention = 90 * 24 * time.Hour
+	minRetention     = time.Hour
+	maxActorEntries  = 5000
+	maxEntries       = 50000
+)
+
+const (
+	defaultPage = 50
+	listTimeout = 10 * time.Second
+)
+
+// Log reads the audit log. It is safe for concurrent use.
+type Log struct{ js jetstream.JetStream }
+
+// CheckRetention returns INVALID_ARGS unless retention is 0 or at least one hour.
+func CheckRetention(retention time.Duration) error {
+	if retention != 0 && retention < minRetention {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid audit log retention %s: must be at least %s", retention, minRetention)
+	}
+	return nil
+}
+
+// Open opens the log's stream. If it does not exist, Open creates it with the given replication
+// factor. Retention is the age at which entries are deleted; 0 keeps the stream's current setting,
+// which is initially 90 days.
+func Open(ctx context.Context, js jetstream.JetStream, replicas int, retention time.Duration) (*Log, error) {
+	stream, err := js.Stream(ctx, StreamName)
+	switch {
+	case errors.Is(err, jetstream.ErrStreamNotFound):
+		_, err = js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{
+			Name: StreamName, Description: "Waybill: audit log", Subjects: []string{subjectPrefix + "*"},
+			Storage: jetstream.FileStorage, Replicas: replicas, MaxAge: cmp.Or(retention, defaultRetention),
+			MaxMsgs: maxEntries, MaxMsgsPerSubject: maxActorEntries, MaxMsgSize: maxEntryBytes,
+		})
+	case err == nil && retention != 0 && retention != stream.CachedInfo().Config.MaxAge:
+		config := stream.CachedInfo().Config
+		config.MaxAge = retention
+		_, err = js.UpdateStream(ctx, config)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &Log{js: js}, nil
+}
+
+// List returns one page of entries, newest first. It returns INVALID_ARGS or INVALID_NAME for an
+// invalid filter or limit, and UNAVAILABLE if JetStream does not respond.
+func (l *Log) List(ctx context.Context, q protocol.AuditLogRequest) (protocol.AuditLogPage, error) {
+	page := protocol.AuditLogPage{Entries: []protocol.AuditLogEntry{}}
+	if err := validate(&q); err != nil {
+		return page, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	// JetStream reads only forward, so the page is what remains after the oldest matches are dropped.
+	err := l.scan(ctx, &q, func(e *protocol.AuditLogEntry) {
+		if !hasAction(e.Action, q.Action) {
+			return
+		}
+		if page.Entries = append(page.Entries, *e); len(page.Entries) > cmp.Or(q.Limit, defaultPage) {
+			page.Entries = page.Entries[1:]
+			page.Next = page.Entries[0].Sequence
+		}
+	})
+	if err != nil {
+		return protocol.AuditLogPage{}, protocol.Errorf(protocol.CodeUnavailable, "failed to read the audit log (%v): check that JetStream is available, and try again", err)
+	}
+	slices.Reverse(page.Entries)
+	return page, nil
+}
+
+func validate(q *protocol.AuditLogRequest) error {
+	if q.Limit < 0 || q.Limit > protocol.MaxAuditLogPage {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid limit %d: must be from 1 to %d, or omitted for %d", q.Limit, protocol.MaxAuditLogPage, defaultPage)
+	}
+	if all := actions(); !slices.ContainsFunc(all, func(action string) bool { return hasAction(action, q.Action) }) {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "unknown action %.64q: use one of %s, or the part before the dot", q.Action, strings.Join(all, ", "))
+	}
+	if q.User == "" || q.User == protocol.LocalUser {
+		return nil
+	}
+	return access.ValidateName(q.User)
+}
+
+// actions returns the names of all recorded actions, sorted.
+func actions() []string {
+	var all []string
+	for _, rule := range access.Rules() {
+		if rule.Action != "" {
+			all = append(all, rule.Action)
+		}
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+// hasAction reports whether filter is empty, is action, or is the part of action before the dot.
+func hasAction(action, filter string) bool {
+	return filter == "" || action == filter || strings.HasPrefix(action, filter+".")
+}
+
+// scan calls visit for each entry that matches q.User, q.Since and q.Before, oldest first.
+func (l *Log) scan(ctx context.Context, q *protocol.AuditLogRequest, visit func(*protocol.AuditLogEntry)) error {
+	config := jetstream.ConsumerConfig{
+		FilterSubject: subjectPrefix + cmp.Or(q.User, "*"), AckPolicy: jetstream.AckNonePolicy,
+		MemoryStorage: true, Replicas: 1, InactiveThreshold: listTimeout,
+	}
+	if q.Since.After(time.Unix(0, 0)) {
+		config.DeliverPolicy, config.OptStartTime = jetstream.DeliverByStartTimePolicy, &q.Since
+	}
+	consumer, err := l.js.CreateConsumer(ctx, StreamName, config)
+	if err != nil {
+		return err
+	}
+	defer l.js.DeleteConsumer(ctx, StreamName, consumer.CachedInfo().Name) //nolint:errcheck // NATS also deletes an inactive consumer
+	if consumer.CachedInfo().NumPending == 0 {
+		return nil
+	}
+	messages, err := consumer.Messages()
+	if err != nil {
+		return err
+	}
+	defer messages.Stop()
+	for {
+		e, isLast, err := nextEntry(ctx, messages)
+		if err != nil || q.Before != 0 && e.Sequence >= q.Before {
+			return err
+		}
+		if visit(&e); isLast {
+			return nil
+		}
+	}
+}
+
+// nextEntry returns the next entry, and reports whether it is the newest. A stored message that is
+// not valid JSON yields an entry that says so, because an error would hide all other entries.
+func nextEntry(ctx context.Context, messages jetstream.MessagesContext) (e protocol.AuditLogEntry, isLast bool, err error) {
+	m, err := messages.Next(jetstream.NextContext(ctx))
+	if err != nil {
+		return e, false, err
+	}
+	meta, err := m.Metadata()
+	if err != nil {
+		return e, false, err
+	}
+	if json.Unmarshal(m.Data(), &e) != nil {
+		e = protocol.AuditLogEntry{Result: string(protocol.CodeInternal), Detail: "the stored entry is not valid JSON"}
+	}
+	e.Sequence, e.At = meta.Sequence.Stream, meta.Timestamp.UTC()
+	return e, meta.NumPending == 0, nil
+}
