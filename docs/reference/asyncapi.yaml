@@ -360,6 +360,7 @@ components:
         - QUOTA_EXCEEDED
         - RESERVED_HEADER
         - TIMEOUT
+        - UNAUTHENTICATED
         - UNAVAILABLE
         - UNSUPPORTED
 

@@ -40,8 +40,11 @@ var (
 	ErrExpired = errors.New("the credentials have expired")
 )
 
+// TokenPrefix starts every token that NewToken returns.
+const TokenPrefix = "wbt_"
+
 // NewToken returns a random HTTP bearer token with at least 128 bits of entropy.
-func NewToken() string { return "wbt_" + rand.Text() }
+func NewToken() string { return TokenPrefix + rand.Text() }
 
 // HashToken returns the value of protocol.Credential.TokenHash for a token. Tokens are random, so
 // they need no salt or slow hash.

@@ -47,9 +47,20 @@ func (c *Client) Publish(ctx context.Context, to Destination, data []byte, opts 
 // A failure on a remote broker is an exception to that order: later messages that the router had
 // already accepted may still be stored. Check each Result.
 func (c *Client) PublishMany(ctx context.Context, messages []Message) ([]Result, error) {
+	return c.PublishManyAs(ctx, "", messages)
+}
+
+// PublishManyAs is like PublishMany, but the history of each message shows publisher in place of the
+// client's Name, unless publisher is empty. It is for programs that publish on behalf of others. If
+// the client is authenticated as a user, the history always shows that user.
+func (c *Client) PublishManyAs(ctx context.Context, publisher string, messages []Message) ([]Result, error) {
+	suffix := c.inboxSuffix
+	if publisher != "" {
+		suffix = "." + protocol.PublisherToken(publisher) + "."
+	}
 	futures := make([]*Future, len(messages))
 	results := make([]Result, len(messages))
-	batch := &producer{id: c.sender.nextID(), ordered: len(messages) > 1, last: make(map[string]uint64)}
+	batch := &producer{id: c.sender.nextIDWith(suffix), ordered: len(messages) > 1, last: make(map[string]uint64)}
 	var down error // once set, the remaining messages fail without waiting
 	for i, m := range messages {
 		if results[i].Err = down; down == nil {

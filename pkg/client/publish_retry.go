@@ -141,6 +141,10 @@ func (r *publishRetry) finalError(ctx context.Context, last error) error {
 }
 
 // nextID returns a globally unique id made of the publisher's inbox and a counter.
-func (p *Publisher) nextID() string {
-	return p.inbox + strconv.FormatUint(p.ids.Add(1), 36)
+func (p *Publisher) nextID() string { return p.nextIDWith(p.c.inboxSuffix) }
+
+// nextIDWith is like nextID, but puts suffix after the inbox in place of the client's name. The
+// suffix must start and end with a dot.
+func (p *Publisher) nextIDWith(suffix string) string {
+	return p.inbox + suffix + strconv.FormatUint(p.ids.Add(1), 36)
 }

@@ -36,7 +36,7 @@ var errReplyLost = protocol.Errorf(protocol.CodeTimeout, "the connection was los
 // Client.PublishMany.
 type Publisher struct {
 	c           *Client
-	inbox       string // ends with a dot
+	inbox       string // prefix of all reply subjects
 	replies     *nats.Subscription
 	lastReceipt Receipt // accessed only by receive
 	timeout     time.Duration
@@ -103,7 +103,7 @@ func AckTimeout(d time.Duration) PublisherOption {
 // NewPublisher returns a new Publisher. It runs until it or the client is closed.
 func (c *Client) NewPublisher(opts ...PublisherOption) (*Publisher, error) {
 	p := &Publisher{
-		c: c, timeout: defaultRequestTimeout, inbox: c.nc.NewInbox() + c.inboxSuffix,
+		c: c, timeout: defaultRequestTimeout, inbox: c.nc.NewInbox(),
 		calls:     make([]atomic.Pointer[call], defaultMaxPending),
 		flushing:  make(chan struct{}, 1),
 		slotFreed: make(chan struct{}, 1),
@@ -133,7 +133,7 @@ func (p *Publisher) start() error {
 		return errClosed()
 	}
 	var err error
-	if p.replies, err = p.c.nc.Subscribe(p.inbox+">", p.receive); err != nil {
+	if p.replies, err = p.c.nc.Subscribe(p.inbox+".>", p.receive); err != nil {
 		return sendError(err)
 	}
 	// MaxPending already limits the number of replies.

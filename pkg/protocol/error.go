@@ -22,6 +22,7 @@ const (
 	CodeQuotaExceeded      Code = "QUOTA_EXCEEDED"
 	CodeLimitExceeded      Code = "LIMIT_EXCEEDED"
 	CodeExecutionClosed    Code = "EXECUTION_CLOSED"
+	CodeUnauthenticated    Code = "UNAUTHENTICATED"
 	CodeForbidden          Code = "FORBIDDEN"
 	CodeNotFound           Code = "NOT_FOUND"
 	CodeConflict           Code = "CONFLICT"
@@ -43,7 +44,7 @@ var status = map[Code]int{
 	CodeLimitExceeded: 429, CodeExecutionClosed: 410, CodeForbidden: 403, CodeNotFound: 404,
 	CodeConflict: 409, CodeObserverIDConflict: 409, CodeObserverNotActive: 409,
 	CodeFunctionNotFound: 404, CodeFunctionFailed: 502, CodeTimeout: 504,
-	CodeUnavailable: 503, CodeUnsupported: 501, CodeInternal: 500,
+	CodeUnavailable: 503, CodeUnsupported: 501, CodeInternal: 500, CodeUnauthenticated: 401,
 }
 
 // Codes returns all error codes in alphabetical order.

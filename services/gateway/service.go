@@ -21,12 +21,14 @@ import (
 	"github.com/waybill-mq/waybill/services/gateway/internal/webhook"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 	"go.opentelemetry.io/otel"
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/bind"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -77,8 +79,8 @@ type Options struct {
 	// WebhookSecrets is the directory of webhook secret files. If it is empty, webhooks cannot use
 	// secret files.
 	WebhookSecrets string
-	// Replicas is the replication factor of the webhook bucket. It takes effect only when the
-	// bucket is created. The default is 1.
+	// Replicas is the replication factor of the webhook and user buckets. It takes effect only
+	// when a bucket is created. The default is 1.
 	Replicas int
 }
 
@@ -87,6 +89,7 @@ type Service struct {
 	o   Options
 	log *slog.Logger
 
+	hosts   httpapi.Hosts
 	address string
 
 	stop mesh.Lifecycle
@@ -96,8 +99,8 @@ type Service struct {
 }
 
 // New returns a service that is ready to start. It returns INVALID_NAME if Instance is not a valid
-// subject token, INVALID_ARGS if Listen is malformed, and FORBIDDEN if Listen is not a loopback
-// address.
+// subject token, INVALID_ARGS if Listen or AllowedHosts is malformed, and FORBIDDEN if Listen is
+// not a loopback address and neither Auth with TLS nor Insecure is set.
 func New(o Options) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
 	o.Listen = cmp.Or(o.Listen, DefaultListen)
@@ -120,7 +123,11 @@ func New(o Options) (*Service, error) {
 	if err := bind.Check("HTTP", host); err != nil {
 		return nil, err
 	}
-	return &Service{o: o, log: log, done: make(chan struct{})}, nil
+	hosts, err := httpapi.NewHosts(o.AllowedHosts, o.Auth, o.Insecure)
+	if err != nil {
+		return nil, err
+	}
+	return &Service{o: o, log: log, hosts: hosts, done: make(chan struct{})}, nil
 }
 
 // Start connects to NATS and begins serving HTTP. If NATS is not reachable before ctx ends or the
@@ -155,6 +162,12 @@ func (s *Service) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	var accounts *users.Store
+	if s.o.Auth {
+		if accounts, err = s.openUsers(ctx, nc); err != nil {
+			return err
+		}
+	}
 	reconciler := metrics.NewReconciler(admin.New(nc).Reconcile, s.log)
 	collector := metrics.NewCollector(nc, reconciler, s.log)
 	monitor := diagnose.NewMonitor(diagnose.Options{NC: nc, Connect: s.connectClient, Logger: s.log})
@@ -165,7 +178,7 @@ func (s *Service) start(ctx context.Context) error {
 	}
 	err = s.listen(ctx, httpapi.NewServer(httpapi.Options{
 		Version: s.o.Version, Tracing: tracing.New(otel.GetTracerProvider(), tracerName, s.o.Version) != nil, Logger: s.log,
-		Conn: nc, Client: sdk, Webhooks: webhooks, Monitor: monitor, Reconciler: reconciler, Metrics: collector.Handler(),
+		Conn: nc, Client: sdk, Users: accounts, Hosts: s.hosts, Monitor: monitor, Reconciler: reconciler, Metrics: collector.Handler(),
 	}))
 	if err != nil {
 		return err
@@ -176,6 +189,15 @@ func (s *Service) start(ctx context.Context) error {
 		s.background("reconciliation", func(ctx context.Context) { reconciler.Run(ctx, s.o.Reconcile) })
 	}
 	return endpoints.Flush(ctx)
+}
+
+// openUsers opens the user records, against which bearer tokens are verified.
+func (s *Service) openUsers(ctx context.Context, nc *nats.Conn) (*users.Store, error) {
+	js, err := jetstream.New(nc)
+	if err != nil {
+		return nil, err
+	}
+	return users.Open(ctx, js, s.o.Replicas)
 }
 
 // addEndpoints subscribes to the NATS requests and events that the gateway handles.
@@ -227,11 +249,16 @@ func (s *Service) listen(ctx context.Context, server *http.Server) error {
 		return protocol.Errorf(protocol.CodeUnavailable, "failed to listen for HTTP on %s: %v; free the address or choose another with --http", s.o.Listen, err)
 	}
 	s.address = l.Addr().String()
-	s.log.Info("serving HTTP", "url", "http://"+s.address)
+	scheme, serve := "http://", server.Serve
+	if s.o.TLS != nil {
+		server.TLSConfig = s.o.TLS.Clone() // net/http modifies it
+		scheme, serve = "https://", func(l net.Listener) error { return server.ServeTLS(l, "", "") }
+	}
+	s.log.Info("serving HTTP", "url", scheme+s.address, "auth", s.o.Auth)
 	served := make(chan struct{})
 	go func() {
 		defer close(served)
-		if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+		if err := serve(l); !errors.Is(err, http.ErrServerClosed) {
 			s.finish(fmt.Errorf("serving HTTP on %s: %w", s.address, err))
 		}
 	}()

@@ -34,6 +34,7 @@ const operationTimeout = 30 * time.Second
 
 // publishAPI handles the operations that send messages and call functions.
 type publishAPI struct {
+	nc         *nats.Conn
 	client     *client.Client
 	maxPayload int64
 	tracing    bool
@@ -56,7 +57,7 @@ type meshAPI struct {
 
 // addAPI registers every operation on mux, along with /readyz, /openapi.json, /openapi.yaml
 // and /docs/.
-func addAPI(mux *http.ServeMux, o Options) {
+func addAPI(mux *http.ServeMux, o Options, g *guard) {
 	replaceErrors()
 	config := huma.DefaultConfig("Waybill", o.Version)
 	config.Info.Description = "Publish messages and administer a Waybill mesh. Errors are RFC 9457 problem details that include a Waybill error code."
@@ -64,10 +65,11 @@ func addAPI(mux *http.ServeMux, o Options) {
 	config.CreateHooks = nil // omit schema links from responses
 	config.RejectUnknownQueryParameters = true
 	api := humago.New(mux, config)
+	requireRoles(api, o.Users != nil)
 	api.UseMiddleware(requireNATS(api, o.Conn))
 
 	ac := admin.New(o.Conn)
-	publish := &publishAPI{client: o.Client, maxPayload: o.Conn.MaxPayload(), tracing: o.Tracing}
+	publish := &publishAPI{nc: o.Conn, client: o.Client, maxPayload: o.Conn.MaxPayload(), tracing: o.Tracing}
 	queues, workers := &queueAPI{ac}, &workerAPI{ac}
 	system := &meshAPI{nc: o.Conn, admin: ac, monitor: o.Monitor, reconciler: o.Reconciler}
 	for _, register := range []func(huma.API){
@@ -75,13 +77,13 @@ func addAPI(mux *http.ServeMux, o Options) {
 		queues.registerQueues, queues.registerJobs, queues.registerExecutions,
 		queues.registerDeadLetters, queues.registerDelayed, queues.registerHistory,
 		workers.registerSubscriptions, workers.registerWorkers, workers.registerObservers, workers.registerFunctions,
-		system.registerBrokers, system.registerHealth, system.registerDiagnostic, system.registerReconcile,
+		system.registerBrokers, system.registerHealth, system.registerDiagnostic, system.registerReconcile, system.registerAuditLog,
 	} {
 		register(api)
 	}
-	registerWebhooks(api, o.Webhooks)
+	registerWebhooks(api, ac)
 
-	mux.HandleFunc("GET /readyz", system.readyz)
+	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, r *http.Request) { system.readyz(w, r, g.isViewer(r)) })
 	ui := v5emb.NewWithConfig(swgui.Config{SettingsUI: map[string]string{"validatorUrl": "null"}})
 	mux.Handle("GET /docs/", ui("Waybill", "/openapi.json", "/docs/"))
 }
@@ -108,9 +110,12 @@ func requireNATS(api huma.API, nc *nats.Conn) func(huma.Context, func(huma.Conte
 }
 
 // addOperation registers an operation under apiPrefix, applies operationTimeout and converts its
-// errors to problem details.
-func addOperation[I, O any](api huma.API, op huma.Operation, do func(context.Context, *I) (*O, error)) {
+// errors to problem details. role is the least role with access, and must match the access.Rule of
+// the equivalent NATS request. Producers and workers can be restricted, so an operation for those
+// roles must pass every name in the request to checkName.
+func addOperation[I, O any](api huma.API, role protocol.Role, op huma.Operation, do func(context.Context, *I) (*O, error)) {
 	op.Path = apiPrefix + op.Path
+	op.Extensions = map[string]any{roleExtension: role}
 	if op.Responses == nil {
 		op.Responses = map[string]*huma.Response{}
 	}

@@ -7,6 +7,8 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -45,10 +47,11 @@ type batchResult struct {
 }
 
 func (s *publishAPI) registerBatch(api huma.API) {
-	addOperation(api, huma.Operation{
+	addOperation(api, producer, huma.Operation{
 		OperationID: "publish-batch", Method: http.MethodPost, Path: "/messages", Tags: []string{"publish"},
-		Summary:      "Publish messages to queues and topics",
-		Description:  "Each message is stored or refused independently. The status is 200, and `results` has the outcome of each message. Messages to the same queue keep their order.",
+		Summary: "Publish messages to queues and topics",
+		Description: "Each message is stored or refused independently. The status is 200, and `results` has the outcome of each message. Messages to the same queue keep their order. " +
+			"If the user may not publish to one of the destinations, the whole batch is refused.",
 		MaxBodyBytes: s.maxPayload,
 	}, s.publishBatch)
 }
@@ -57,6 +60,10 @@ func (s *publishAPI) publishBatch(ctx context.Context, in *batchInput) (*respons
 	out := batchResponse{Results: make([]batchResult, len(in.Body.Messages))}
 	messages, indexes := []client.Message{}, []int{}
 	for i := range in.Body.Messages {
+		if err := in.Body.Messages[i].checkDestination(ctx); err != nil {
+			e := protocol.AsError(err)
+			return nil, protocol.Errorf(e.Code, "no message of the batch was stored, because messages[%d] was refused: %s", i, e.Message)
+		}
 		m, err := in.Body.Messages[i].message()
 		if err != nil {
 			out.Results[i].Error = protocol.AsError(err)
@@ -64,7 +71,7 @@ func (s *publishAPI) publishBatch(ctx context.Context, in *batchInput) (*respons
 		}
 		messages, indexes = append(messages, m), append(indexes, i)
 	}
-	results, _ := s.client.PublishMany(ctx, messages) // errors are reported per message
+	results, _ := s.client.PublishManyAs(ctx, mesh.UserOf(ctx), messages) // errors are reported per message
 	for i, r := range results {
 		out.Results[indexes[i]] = batchResult{Ack: r.Receipt, Error: protocol.AsError(r.Err)}
 	}
@@ -74,6 +81,14 @@ func (s *publishAPI) publishBatch(ctx context.Context, in *batchInput) (*respons
 		}
 	}
 	return respond(out, nil)
+}
+
+// checkDestination returns an error if the request's user is restricted to other destinations.
+func (e *Envelope) checkDestination(ctx context.Context) error {
+	if e.Topic != "" {
+		return checkName(ctx, access.Topic, e.Topic)
+	}
+	return checkName(ctx, access.Execution, e.Execution)
 }
 
 func (e *Envelope) message() (client.Message, error) {

@@ -19,7 +19,7 @@ type brokerList struct {
 }
 
 func (s *meshAPI) registerBrokers(api huma.API) {
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-brokers", Method: http.MethodGet, Path: "/brokers", Tags: []string{tagMesh},
 		Summary: "List brokers with their states, routes and message counts",
 	}, s.listBrokers)

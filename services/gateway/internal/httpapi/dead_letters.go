@@ -71,11 +71,11 @@ type selectionInput struct{ Body Selection }
 
 func (s *queueAPI) registerDeadLetters(api huma.API) {
 	tags := []string{"dead letters"}
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-dead-letters", Method: http.MethodGet, Path: "/dead-letters", Tags: tags,
 		Summary: "List dead letters, oldest first, without payloads and headers",
 	}, s.listDeadLetters)
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "show-dead-letter", Method: http.MethodGet, Path: "/dead-letters/{id}", Tags: tags,
 		Summary: "Show a dead letter with its payload and headers",
 	}, s.showDeadLetter)
@@ -95,7 +95,7 @@ type bulkRoute[R any] struct {
 // of affected messages in a reply.
 func addBulkOperations[R any](s *queueAPI, api huma.API, path string, tags []string, count func(R) int64, routes []bulkRoute[R]) {
 	for _, route := range routes {
-		addOperation(api, huma.Operation{
+		addOperation(api, operator, huma.Operation{
 			OperationID: route.id, Method: http.MethodPost, Path: path + route.verb, Tags: tags,
 			Summary: route.summary, Description: "Set exactly one field. Messages that arrive after the request are not affected, and a count of 0 is not an error. An unknown queue, topic or execution returns NOT_FOUND.",
 		}, func(ctx context.Context, in *selectionInput) (*response[R], error) {

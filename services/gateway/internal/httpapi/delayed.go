@@ -18,7 +18,7 @@ type delayedInput struct {
 
 func (s *queueAPI) registerDelayed(api huma.API) {
 	tags := []string{"delayed messages"}
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-delayed", Method: http.MethodGet, Path: "/delayed", Tags: tags,
 		Summary: "List delayed messages with their due times and reasons, earliest first",
 	}, s.listDelayed)

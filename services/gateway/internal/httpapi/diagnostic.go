@@ -43,7 +43,7 @@ func (s *meshAPI) registerDiagnostic(api huma.API) {
 		"text/plain": report.Content["text/plain"], "application/json": report.Content["application/json"],
 		problemJSON: {Schema: api.OpenAPI().Components.Schemas.Schema(reflect.TypeFor[Problem](), true, "")},
 	}
-	addOperation(api, huma.Operation{
+	addOperation(api, operator, huma.Operation{
 		OperationID: "mq-diagnostic", Method: http.MethodPost, Path: "/system/mq-diagnostic", Tags: []string{tagMesh},
 		Summary:     "Test message delivery on every subscribed route and topic",
 		Description: "Probes use temporary executions and topics on the same shards. No user handler is called, and the probes are removed afterwards.",

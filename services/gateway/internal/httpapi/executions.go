@@ -16,7 +16,7 @@ type executionInput struct {
 }
 
 func (s *queueAPI) registerExecutions(api huma.API) {
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-executions", Method: http.MethodGet, Path: "/executions", Tags: []string{"executions"},
 		Summary: "List open and closed executions with their message counts, ordered by id",
 	}, s.listExecutions)
@@ -28,7 +28,7 @@ func (s *queueAPI) registerExecutions(api huma.API) {
 		{"purge-execution", "purge", "Close an execution and delete its ready, delayed and dead-lettered messages", s.closeHandler(true)},
 		{"reopen-execution", "reopen", "Reopen a closed execution so that it accepts messages again", s.reopenExecution},
 	} {
-		addOperation(api, huma.Operation{
+		addOperation(api, operator, huma.Operation{
 			OperationID: route.id, Method: http.MethodPost, Path: "/executions/{execution}/" + route.verb, Tags: []string{"executions"},
 			Summary: route.summary,
 		}, func(ctx context.Context, in *executionInput) (*response[protocol.Execution], error) {

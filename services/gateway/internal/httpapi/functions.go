@@ -6,6 +6,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -26,7 +27,7 @@ type functionOutput struct {
 }
 
 func (s *workerAPI) registerFunctions(api huma.API) {
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-functions", Method: http.MethodGet, Path: "/functions", Tags: []string{"functions"},
 		Summary: "List the functions that workers serve",
 	}, func(ctx context.Context, in *functionsInput) (*response[protocol.FunctionsPage], error) {
@@ -37,9 +38,10 @@ func (s *workerAPI) registerFunctions(api huma.API) {
 func (s *publishAPI) registerCall(api huma.API) {
 	const path = "/functions/{namespace}/{function}"
 	bytes := map[string]*huma.MediaType{octets: {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
-	addOperation(api, huma.Operation{
+	addOperation(api, perFunction, huma.Operation{
 		OperationID: "call-function", Method: http.MethodPost, Path: path, Tags: []string{"functions"}, MaxBodyBytes: s.maxPayload,
-		Summary: "Call a function", Description: "The request body is the function's input and the response body is its output. Both are passed unchanged.",
+		Summary: "Call a function", Description: "The request body is the function's input and the response body is its output. Both are passed unchanged. " +
+			"A worker's function requires the role producer, and a built-in function the role of the equivalent operation.",
 		Responses: map[string]*huma.Response{"200": {Description: "The function's output.", Content: bytes}},
 	}, s.callFunction)
 	api.OpenAPI().Paths[apiPrefix+path].Post.RequestBody.Required = false // the input may be empty
@@ -48,9 +50,23 @@ func (s *publishAPI) registerCall(api huma.API) {
 const octets = "application/octet-stream"
 
 func (s *publishAPI) callFunction(ctx context.Context, in *functionInput) (*functionOutput, error) {
-	output, err := s.client.Call(ctx, in.Namespace, in.Function, in.RawBody)
+	output, err := s.call(ctx, protocol.FunctionSpec{Namespace: in.Namespace, ID: in.Function}, in.RawBody)
 	if err != nil {
 		return nil, err
 	}
 	return &functionOutput{octets, output}, nil
+}
+
+// call calls a function that checkCall has permitted. Built-in functions run as the request's user.
+func (s *publishAPI) call(ctx context.Context, f protocol.FunctionSpec, input []byte) ([]byte, error) {
+	user := callerOf(ctx)
+	if user == nil || !f.IsReserved() {
+		return s.client.Call(ctx, f.Namespace, f.ID, input)
+	}
+	if f.ID == protocol.FunctionDefine {
+		if err := checkDefineInput(ctx, input); err != nil {
+			return nil, err
+		}
+	}
+	return mesh.CallAs(ctx, s.nc, user.Name, protocol.FunctionSubject(f.Namespace, f.ID), input)
 }

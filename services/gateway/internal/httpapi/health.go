@@ -20,11 +20,11 @@ type statsResponse struct {
 type empty struct{}
 
 func (s *meshAPI) registerHealth(api huma.API) {
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "stats", Method: http.MethodGet, Path: "/stats", Tags: []string{tagMesh},
 		Summary: "Get the counters and gauges of every service instance",
 	}, s.listStats)
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "ready", Method: http.MethodGet, Path: "/ready", Tags: []string{tagMesh},
 		Summary: "Get the readiness of the mesh; unlike /readyz, the status is always 200",
 	}, func(ctx context.Context, _ *empty) (*response[Readiness], error) {

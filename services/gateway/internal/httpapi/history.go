@@ -9,7 +9,8 @@ import (
 	"github.com/waybill-mq/waybill/internal/admin"
 )
 
-// actorHTTP is the actor recorded in message histories for HTTP requests, which carry no identity.
+// actorHTTP is the actor recorded in message histories for HTTP requests without
+// authentication. The services replace it with the name of an authenticated user.
 const actorHTTP = "HTTP"
 
 type historyInput struct {
@@ -17,7 +18,7 @@ type historyInput struct {
 }
 
 func (s *queueAPI) registerHistory(api huma.API) {
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "show-message-history", Method: http.MethodGet, Path: "/messages/{id}", Tags: []string{"queues"},
 		Summary: "Show a message's history in every queue that it reached",
 		Description: "This reads the logs of all services, so it takes longer as they grow. " +

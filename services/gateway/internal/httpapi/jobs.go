@@ -7,6 +7,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -32,19 +33,19 @@ type removeQueueInput struct {
 func (s *queueAPI) registerJobs(api huma.API) {
 	const base = "/job-queues"
 	tags := []string{"jobs"}
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-job-queues", Method: http.MethodGet, Path: base, Tags: tags,
 		Summary: "List named queues with their definitions, ordered by name",
 	}, s.listJobQueues)
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "show-job-queue", Method: http.MethodGet, Path: base + "/{queue}", Tags: tags,
 		Summary: "Show the definition and message counts of a named queue",
 	}, s.showJobQueue)
-	addOperation(api, huma.Operation{
+	addOperation(api, worker, huma.Operation{
 		OperationID: "define-job-queue", Method: http.MethodPut, Path: base + "/{queue}", Tags: tags,
 		Summary: "Create or update a named queue", Description: "The response is sent once the definition is stored and in effect. An omitted field keeps its value; null resets it.",
 	}, s.defineJobQueue)
-	addOperation(api, huma.Operation{
+	addOperation(api, operator, huma.Operation{
 		OperationID: "remove-job-queue", Method: http.MethodDelete, Path: base + "/{queue}", Tags: tags,
 		Summary: "Remove a named queue and keep its dead letters",
 	}, s.removeJobQueue)
@@ -60,6 +61,9 @@ func (s *queueAPI) showJobQueue(ctx context.Context, in *JobQueue) (*response[*a
 }
 
 func (s *queueAPI) defineJobQueue(ctx context.Context, in *definitionInput) (*response[protocol.DefineReply], error) {
+	if err := checkName(ctx, access.Queue, in.Queue); err != nil {
+		return nil, err
+	}
 	config, err := json.Marshal(in.Body)
 	if err != nil {
 		return nil, err

@@ -1,6 +1,7 @@
 package httpapi
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"strings"
@@ -10,6 +11,8 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
@@ -114,16 +117,22 @@ const publishDescription = "The request body is stored unchanged as the payload 
 func (s *publishAPI) registerMessages(api huma.API) {
 	tags := []string{"publish"}
 	limit := s.maxPayload
-	addOperation(api, huma.Operation{
+	addOperation(api, producer, huma.Operation{
 		OperationID: "publish-to-queue", Method: http.MethodPost, Path: "/queues/{execution}/{route}/messages", Tags: tags,
 		Summary: "Publish to a route of an execution", Description: publishDescription, MaxBodyBytes: limit,
 	}, func(ctx context.Context, in *publishQueueInput) (*response[protocol.PublishAck], error) {
+		if err := checkName(ctx, access.Execution, in.Execution); err != nil {
+			return nil, err
+		}
 		return s.publish(ctx, client.Queue(in.Execution, in.Route), &in.Publication)
 	})
-	addOperation(api, huma.Operation{
+	addOperation(api, producer, huma.Operation{
 		OperationID: "publish-to-topic", Method: http.MethodPost, Path: "/topics/{topic}/messages", Tags: tags,
 		Summary: "Publish to a topic", Description: publishDescription + " Publishing to a topic without subscribers succeeds, and `listeners` is 0.", MaxBodyBytes: limit,
 	}, func(ctx context.Context, in *publishTopicInput) (*response[protocol.PublishAck], error) {
+		if err := checkName(ctx, access.Topic, in.Topic); err != nil {
+			return nil, err
+		}
 		return s.publish(ctx, client.Topic(in.Topic), &in.Publication)
 	})
 	for _, path := range []string{"/queues/{execution}/{route}/messages", "/topics/{topic}/messages"} {
@@ -141,7 +150,7 @@ func (s *publishAPI) publish(ctx context.Context, to client.Destination, in *Pub
 }
 
 func (s *publishAPI) publishMessage(ctx context.Context, m client.Message) (*response[protocol.PublishAck], error) {
-	results, err := s.client.PublishMany(ctx, []client.Message{m})
+	results, err := s.client.PublishManyAs(ctx, mesh.UserOf(ctx), []client.Message{m})
 	if err != nil {
 		return nil, err
 	}
@@ -159,7 +168,7 @@ type enqueueInput struct {
 
 func (s *publishAPI) registerEnqueue(api huma.API) {
 	const path = "/job-queues/{queue}/jobs"
-	addOperation(api, huma.Operation{
+	addOperation(api, producer, huma.Operation{
 		OperationID: "enqueue-job", Method: http.MethodPost, Path: path, Tags: []string{"jobs"}, MaxBodyBytes: s.maxPayload,
 		Summary: "Enqueue a job for a function in a named queue", Description: "The request body is the function's input. " + publishDescription,
 	}, s.enqueueJob)
@@ -167,6 +176,9 @@ func (s *publishAPI) registerEnqueue(api huma.API) {
 }
 
 func (s *publishAPI) enqueueJob(ctx context.Context, in *enqueueInput) (*response[protocol.PublishAck], error) {
+	if err := cmp.Or(checkName(ctx, access.Queue, in.Queue), checkName(ctx, access.Namespace, in.Namespace)); err != nil {
+		return nil, err
+	}
 	m, err := in.message(client.Job(in.Queue, in.Namespace, in.Function))
 	if err != nil {
 		return nil, err

@@ -24,16 +24,16 @@ type observerInput struct {
 
 func (s *workerAPI) registerObservers(api huma.API) {
 	tags := []string{"observers"}
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-observers", Method: http.MethodGet, Path: "/observers", Tags: tags,
 		Summary:     "List observers and consumer groups with their message counts, members and state",
 		Description: "Results are ordered by queue. A page may be shorter than `limit`. If the response has `next`, pass it as `after` to get the following page.",
 	}, s.listObservers)
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "show-observer", Method: http.MethodGet, Path: "/observers/{queue}", Tags: tags,
 		Summary: "Show an observer or consumer group",
 	}, s.showObserver)
-	addOperation(api, huma.Operation{
+	addOperation(api, operator, huma.Operation{
 		OperationID: "remove-observer", Method: http.MethodDelete, Path: "/observers/{queue}", Tags: tags,
 		Summary:     "Remove an observer or consumer group that has no subscribers",
 		Description: "All messages in its queue are discarded, including dead letters. Returns CONFLICT if a worker is still subscribed.",

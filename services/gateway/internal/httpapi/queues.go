@@ -25,7 +25,7 @@ type queuesInput struct {
 }
 
 func (s *queueAPI) registerQueues(api huma.API) {
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-queues", Method: http.MethodGet, Path: "/queues", Tags: []string{"queues"},
 		Summary: "List queues with their message counts, ordered by name",
 	}, s.listQueues)

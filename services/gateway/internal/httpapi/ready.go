@@ -29,9 +29,15 @@ type Readiness struct {
 
 // readyz responds with 200 if every required service is running and all instances are ready, and
 // otherwise with 503 and the reasons. The body is JSON if the client accepts it, and text
-// otherwise.
-func (s *meshAPI) readyz(w http.ResponseWriter, r *http.Request) {
+// otherwise. Unless detailed is set, the body reveals no more than the status.
+func (s *meshAPI) readyz(w http.ResponseWriter, r *http.Request, detailed bool) {
 	readiness := s.readiness(r.Context())
+	if !detailed {
+		readiness = Readiness{Ready: readiness.Ready, NotReady: []string{}, Services: []protocol.Ready{}}
+		if !readiness.Ready {
+			readiness.NotReady = []string{"the reasons are shown only to callers that may read /api/v1/ready"}
+		}
+	}
 	status := http.StatusOK
 	if !readiness.Ready {
 		status = http.StatusServiceUnavailable

@@ -4,10 +4,9 @@ import (
 	"context"
 	"net/http"
 
-	"github.com/waybill-mq/waybill/services/gateway/internal/webhook"
-
 	"github.com/danielgtaylor/huma/v2"
 
+	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -41,38 +40,40 @@ type NewSecret struct {
 	Secret string `json:"secret,omitempty" doc:"The new secret: whsec_ followed by 24 to 64 bytes in base64. The default is a random secret."`
 }
 
-func registerWebhooks(api huma.API, store *webhook.Store) {
+// registerWebhooks registers the operations on webhooks. They send NATS requests instead of using
+// this gateway's webhook store, so that changes are recorded in the audit log.
+func registerWebhooks(api huma.API, ac *admin.Client) {
 	tags := []string{"webhooks"}
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-webhooks", Method: http.MethodGet, Path: "/webhooks", Tags: tags, Summary: "List webhooks, ordered by name",
 	}, func(ctx context.Context, in *Page) (*response[protocol.WebhooksPage], error) {
-		return respond(store.List(ctx, protocol.WebhooksRequest{After: in.After, Limit: in.Limit}))
+		return respond(ac.Webhooks(ctx, protocol.WebhooksRequest{After: in.After, Limit: in.Limit}))
 	})
-	addOperation(api, huma.Operation{
+	addOperation(api, operator, huma.Operation{
 		OperationID: "add-webhook", Method: http.MethodPost, Path: "/webhooks", Tags: tags, DefaultStatus: http.StatusCreated,
 		Summary: "Create a webhook that delivers messages by HTTP POST", Description: "The signing secret is returned only in this response.",
 	}, func(ctx context.Context, in *webhookAddInput) (*response[protocol.WebhookSecret], error) {
-		return respond(store.Set(ctx, protocol.WebhookSetRequest{Name: in.Body.Name, WebhookSpec: in.Body.WebhookSpec, Secret: in.Body.Secret}))
+		return respond(ac.SetWebhook(ctx, protocol.WebhookSetRequest{Name: in.Body.Name, WebhookSpec: in.Body.WebhookSpec, Secret: in.Body.Secret}))
 	})
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "show-webhook", Method: http.MethodGet, Path: "/webhooks/{name}", Tags: tags, Summary: "Show a webhook",
 	}, func(ctx context.Context, in *webhookInput) (*response[protocol.Webhook], error) {
-		return respond(store.Show(ctx, protocol.WebhookRequest{Name: in.Name}))
+		return respond(ac.Webhook(ctx, protocol.WebhookRequest{Name: in.Name}))
 	})
-	addOperation(api, huma.Operation{
+	addOperation(api, operator, huma.Operation{
 		OperationID: "replace-webhook", Method: http.MethodPut, Path: "/webhooks/{name}", Tags: tags,
 		Summary: "Replace a webhook's definition and keep its secret",
 	}, func(ctx context.Context, in *webhookReplaceInput) (*response[protocol.WebhookSecret], error) {
-		return respond(store.Set(ctx, protocol.WebhookSetRequest{Name: in.Name, WebhookSpec: in.Body, Replace: true, Revision: in.Revision}))
+		return respond(ac.SetWebhook(ctx, protocol.WebhookSetRequest{Name: in.Name, WebhookSpec: in.Body, Replace: true, Revision: in.Revision}))
 	})
-	addOperation(api, huma.Operation{
+	addOperation(api, operator, huma.Operation{
 		OperationID: "remove-webhook", Method: http.MethodDelete, Path: "/webhooks/{name}", Tags: tags,
 		Summary: "Remove a webhook and keep the messages in its queue",
 	}, func(ctx context.Context, in *webhookInput) (*empty, error) {
-		_, err := store.Remove(ctx, protocol.WebhookRequest{Name: in.Name})
+		_, err := ac.RemoveWebhook(ctx, protocol.WebhookRequest{Name: in.Name})
 		return nil, err
 	})
-	addOperation(api, huma.Operation{
+	addOperation(api, operator, huma.Operation{
 		OperationID: "rotate-webhook-secret", Method: http.MethodPost, Path: "/webhooks/{name}/rotate", Tags: tags,
 		Summary: "Rotate a webhook's secret; both secrets sign calls for one day",
 	}, func(ctx context.Context, in *webhookRotateInput) (*response[protocol.WebhookSecret], error) {
@@ -80,6 +81,6 @@ func registerWebhooks(api huma.API, store *webhook.Store) {
 		if in.Body != nil {
 			q.Secret = in.Body.Secret
 		}
-		return respond(store.Rotate(ctx, q))
+		return respond(ac.RotateWebhook(ctx, q))
 	})
 }

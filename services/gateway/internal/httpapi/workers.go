@@ -22,7 +22,7 @@ type OffsetPage struct {
 }
 
 func (s *workerAPI) registerSubscriptions(api huma.API) {
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-subscriptions", Method: http.MethodGet, Path: "/subscriptions", Tags: []string{"workers"},
 		Summary: "List subscriptions with their workers, queues and options",
 	}, s.listSubscriptions)
@@ -34,7 +34,7 @@ func (s *workerAPI) listSubscriptions(ctx context.Context, in *subscriptionsInpu
 }
 
 func (s *workerAPI) registerWorkers(api huma.API) {
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-workers", Method: http.MethodGet, Path: "/workers", Tags: []string{"workers"},
 		Summary: "List workers with their subscriptions and functions, ordered by id",
 	}, s.listWorkers)

@@ -1,0 +1,147 @@
+package httpapi
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// Roles that operations require.
+const (
+	producer = protocol.RoleProducer
+	worker   = protocol.RoleWorker
+	viewer   = protocol.RoleViewer
+	operator = protocol.RoleOperator
+	// perFunction means that the role depends on the function named in the operation's path.
+	perFunction protocol.Role = "per-function"
+)
+
+const (
+	// roleExtension is the OpenAPI extension that holds the least role with access to an operation.
+	roleExtension = "x-required-role"
+	// bearerScheme is the name of the OpenAPI security scheme.
+	bearerScheme = "bearer"
+)
+
+type callerKey struct{}
+
+// callerOf returns the authenticated user of a request, or nil if the gateway does not authenticate.
+func callerOf(ctx context.Context) *protocol.User {
+	user, _ := ctx.Value(callerKey{}).(*protocol.User)
+	return user
+}
+
+// requireRoles makes the registration of an operation without a valid role panic. If auth is set, it
+// also enforces each operation's role before the request body is read. It must be called before any
+// operation is registered.
+func requireRoles(api huma.API, auth bool) {
+	doc := api.OpenAPI()
+	doc.Components.SecuritySchemes = map[string]*huma.SecurityScheme{bearerScheme: {
+		Type: "http", Scheme: "bearer",
+		Description: "A user's token from `waybill user add`. Only a gateway with authentication accepts it. Each operation names its role in `" + roleExtension + "`.",
+	}}
+	doc.OnAddOperation = append(doc.OnAddOperation, func(_ *huma.OpenAPI, op *huma.Operation) {
+		if role := roleOf(op); role != perFunction && !access.Includes(protocol.RoleAdmin, role) {
+			panic(fmt.Sprintf("operation %s has the invalid role %q: register it with addOperation and a user role", op.OperationID, role))
+		}
+	})
+	if !auth {
+		return
+	}
+	doc.Security = []map[string][]string{{bearerScheme: {}}}
+	api.UseMiddleware(func(ctx huma.Context, next func(huma.Context)) {
+		if p := problemOf(authorize(ctx)); p != nil {
+			_ = huma.WriteErr(api, ctx, p.Status, p.Detail, p) // fails only if the client has disconnected
+			return
+		}
+		next(ctx)
+	})
+}
+
+func roleOf(op *huma.Operation) protocol.Role {
+	role, _ := op.Extensions[roleExtension].(protocol.Role)
+	return role
+}
+
+// authorize returns an error unless the request has a user that may perform its operation.
+func authorize(ctx huma.Context) error {
+	user, role := callerOf(ctx.Context()), roleOf(ctx.Operation())
+	switch {
+	case user == nil:
+		return protocol.Errorf(protocol.CodeInternal, "the request reached operation %s without authentication", ctx.Operation().OperationID)
+	case role == perFunction:
+		return checkCall(user, protocol.FunctionSpec{Namespace: ctx.Param("namespace"), ID: ctx.Param("function")})
+	default:
+		return access.CheckRole(user, role)
+	}
+}
+
+// requireRole returns a handler that refuses authenticated users whose role does not include role.
+func requireRole(role protocol.Role, next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if user := callerOf(r.Context()); user != nil {
+			if err := access.CheckRole(user, role); err != nil {
+				writeError(w, err)
+				return
+			}
+		}
+		next.ServeHTTP(w, r)
+	})
+}
+
+// checkCall returns FORBIDDEN unless the user could call the function over NATS. The gateway's own
+// connection may call every function.
+func checkCall(user *protocol.User, f protocol.FunctionSpec) error {
+	if err := cmp.Or(scope.CheckNamespace(f.Namespace), scope.CheckFunction(f.ID)); err != nil {
+		return err
+	}
+	if !f.IsReserved() {
+		return cmp.Or(access.CheckRole(user, producer), access.CheckName(user, access.Namespace, f.Namespace))
+	}
+	subject := protocol.FunctionSubject(f.Namespace, f.ID)
+	rule, ok := access.RuleFor(subject)
+	if !ok {
+		return protocol.Errorf(protocol.CodeForbidden, "%s is private to the mesh and cannot be called", f.ID)
+	}
+	if err := access.CheckRole(user, rule.Role); err != nil {
+		return err
+	}
+	if !access.PermissionsOf(user).Publish.Allows(protocol.UserSubject(user.Name, subject)) {
+		return protocol.Errorf(protocol.CodeForbidden, "user %s is restricted and may not call the built-in function %s: publish to the topic or named queue directly", user.Name, f.ID)
+	}
+	return nil
+}
+
+// checkName returns FORBIDDEN if the request's user is restricted to other names of the given kind.
+// It checks a topic in the form that the SDK publishes to, without the optional prefix.
+func checkName(ctx context.Context, kind access.Kind, name string) error {
+	user := callerOf(ctx)
+	if user == nil || user.Restrictions.IsZero() {
+		return nil
+	}
+	if kind == access.Topic {
+		var err error
+		if name, err = scope.Topic(name); err != nil {
+			return err
+		}
+	}
+	return access.CheckName(user, kind, name)
+}
+
+// checkDefineInput returns FORBIDDEN if the input of protocol.FunctionDefine names a queue that the
+// request's user may not use.
+func checkDefineInput(ctx context.Context, input []byte) error {
+	var q protocol.DefineRequest
+	if err := mesh.ReadInput(protocol.FunctionDefine, input, &q); err != nil {
+		return err
+	}
+	return checkName(ctx, access.Queue, q.Queue)
+}
