@@ -221,7 +221,7 @@ func TestHTTP_RejectsNonLoopbackHost(t *testing.T) {
 		"localhost:" + port: http.StatusOK, "127.0.0.1": http.StatusOK, "[::1]:" + port: http.StatusOK, "[::1]": http.StatusOK,
 		"evil.example": http.StatusForbidden, "localhost.evil.example:" + port: http.StatusForbidden, "10.0.0.1:" + port: http.StatusForbidden,
 	} {
-		for _, path := range []string{"/healthz", "/metrics"} {
+		for path, want := range map[string]int{"/healthz": http.StatusOK, "/metrics": want, "/openapi.json": want} {
 			if status, _ := get(t, g, path, func(r *http.Request) { r.Host = host }); status != want {
 				t.Errorf("Host %s, %s: %d, want %d", host, path, status, want)
 			}

@@ -120,7 +120,7 @@ func New(o Options) (*Service, error) {
 	if err != nil {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid HTTP listen address %q: use <host>:<port>, such as %s", o.Listen, DefaultListen)
 	}
-	if err := bind.Check("HTTP", host, false, false, nil); err != nil {
+	if err := bind.Check("HTTP", host, o.Auth && o.TLS != nil, o.Insecure, log); err != nil {
 		return nil, err
 	}
 	hosts, err := httpapi.NewHosts(o.AllowedHosts, o.Auth, o.Insecure)

@@ -45,7 +45,7 @@ func (g *guard) protect(next http.Handler) http.Handler {
 		var err error
 		switch path := r.URL.Path; {
 		case path == "/healthz", path == "/readyz":
-		case path == "/openapi.json", path == "/openapi.yaml", path == "/docs", strings.HasPrefix(path, "/docs/"):
+		case strings.HasPrefix(path, "/openapi"), path == "/docs", strings.HasPrefix(path, "/docs/"):
 			err = g.hosts.check(r.Host)
 		default:
 			user, err = g.admit(r)
