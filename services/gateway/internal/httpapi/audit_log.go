@@ -1,0 +1,28 @@
+package httpapi
+
+import (
+	"context"
+	"net/http"
+	"time"
+
+	"github.com/danielgtaylor/huma/v2"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+type auditLogInput struct {
+	User   string    `query:"user" maxLength:"64" doc:"Filter by the user that made the change."`
+	Action string    `query:"action" maxLength:"64" doc:"Filter by action, such as dlq.redrive, or by a group of actions, such as dlq."`
+	Since  time.Time `query:"since" doc:"Exclude entries older than this RFC 3339 time."`
+	Before uint64    `query:"before" doc:"The next field of the previous page."`
+	Limit  int       `query:"limit" minimum:"1" maximum:"500" default:"50" doc:"Maximum number of results."`
+}
+
+func (s *meshAPI) registerAuditLog(api huma.API) {
+	addOperation(api, operator, huma.Operation{
+		OperationID: "list-audit-log", Method: http.MethodGet, Path: "/audit", Tags: []string{tagMesh},
+		Summary: "List administrative changes, newest first",
+	}, func(ctx context.Context, in *auditLogInput) (*response[protocol.AuditLogPage], error) {
+		return respond(s.admin.AuditLog(ctx, protocol.AuditLogRequest(*in)))
+	})
+}
