@@ -29,7 +29,13 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func mustStart(t *testing.T, s *natsserver.Server) *gateway.Service {
 	t.Helper()
-	g, err := gateway.New(gateway.Options{Mesh: mesh.ConnectOptions{URL: s.URL()}, Listen: "127.0.0.1:0"})
+	return mustStartWith(t, gateway.Options{Mesh: mesh.ConnectOptions{URL: s.URL()}})
+}
+
+func mustStartWith(t *testing.T, o gateway.Options) *gateway.Service {
+	t.Helper()
+	o.Listen = "127.0.0.1:0"
+	g, err := gateway.New(o)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
 	"github.com/waybill-mq/waybill/services/gateway/internal/httpapi"
 	"github.com/waybill-mq/waybill/services/gateway/internal/metrics"
 	"github.com/waybill-mq/waybill/services/gateway/internal/webhook"
@@ -79,6 +80,12 @@ type Options struct {
 	// WebhookSecrets is the directory of webhook secret files. If it is empty, webhooks cannot use
 	// secret files.
 	WebhookSecrets string
+	// WebhookAllow and WebhookDeny list the targets that webhooks may and may not call, as CIDR
+	// ranges, IP addresses, host names or *.suffix. WebhookDeny takes precedence, and a non-empty
+	// WebhookAllow permits only what it lists. Link-local and cloud metadata addresses are denied
+	// unless WebhookAllow lists them. So are loopback and private addresses if the gateway
+	// authenticates requests or listens on an address other than loopback.
+	WebhookAllow, WebhookDeny []string
 	// Replicas is the replication factor of the webhook and user buckets. It takes effect only
 	// when a bucket is created. The default is 1.
 	Replicas int
@@ -90,6 +97,7 @@ type Service struct {
 	log *slog.Logger
 
 	hosts   httpapi.Hosts
+	targets *egress.Policy
 	address string
 
 	stop mesh.Lifecycle
@@ -127,7 +135,11 @@ func New(o Options) (*Service, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Service{o: o, log: log, hosts: hosts, done: make(chan struct{})}, nil
+	targets, err := egress.New(egress.Options{Allow: o.WebhookAllow, Deny: o.WebhookDeny, DenyPrivate: o.Auth || !bind.IsLoopback(host)})
+	if err != nil {
+		return nil, err
+	}
+	return &Service{o: o, log: log, hosts: hosts, targets: targets, done: make(chan struct{})}, nil
 }
 
 // Start connects to NATS and begins serving HTTP. If NATS is not reachable before ctx ends or the
@@ -158,7 +170,7 @@ func (s *Service) start(ctx context.Context) error {
 		return err
 	}
 	s.stop.Add("endpoints", endpoints.Stop)
-	webhooks, err := webhook.Open(ctx, nc, webhook.Options{SecretsDir: s.o.WebhookSecrets, Replicas: s.o.Replicas, Logger: s.log})
+	webhooks, err := webhook.Open(ctx, nc, webhook.Options{SecretsDir: s.o.WebhookSecrets, Targets: s.targets, Replicas: s.o.Replicas, Logger: s.log})
 	if err != nil {
 		return err
 	}
