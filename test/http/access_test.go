@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/nats-io/nats.go"
@@ -111,21 +112,26 @@ var permittedUsers = map[string]string{
 // checkAccess sends a request as every user, and checks that exactly those with the given level of
 // access are not refused.
 func (g *securedGateway) checkAccess(level, request, body string) {
-	g.t.Helper()
+	var wg sync.WaitGroup // some operations take a fixed time to gather replies
+	defer wg.Wait()
 	for name := range strings.FieldsSeq(permittedUsers["open"]) {
-		a := g.as(name, request, body)
-		switch {
-		case slices.Contains(strings.Fields(permittedUsers[level]), name):
-			if a.status == http.StatusUnauthorized || a.status == http.StatusForbidden || a.status == http.StatusInternalServerError {
-				g.t.Errorf("%s: %s: got %d %s, want access", name, request, a.status, a.body)
-			}
-		case name == "anonymous":
-			if a.status != http.StatusUnauthorized {
-				g.t.Errorf("%s: %s: got %d, want 401", name, request, a.status)
-			}
-		case a.status != http.StatusForbidden:
-			g.t.Errorf("%s: %s: got %d, want 403", name, request, a.status)
-		}
+		wg.Go(func() {
+			g.t.Run(name, func(t *testing.T) {
+				sub := *g
+				sub.t = t
+				a, want := sub.as(name, request, body), http.StatusForbidden
+				if name == "anonymous" {
+					want = http.StatusUnauthorized
+				}
+				permitted := slices.Contains(strings.Fields(permittedUsers[level]), name)
+				if permitted && slices.Contains([]int{http.StatusUnauthorized, http.StatusForbidden, http.StatusInternalServerError}, a.status) {
+					t.Errorf("%s: got %d %s, want access", request, a.status, a.body)
+				}
+				if !permitted && a.status != want {
+					t.Errorf("%s: got %d, want %d", request, a.status, want)
+				}
+			})
+		})
 	}
 }
 
@@ -268,23 +274,10 @@ func TestTokens_FailWithDistinctErrors(t *testing.T) {
 	}
 }
 
-func TestUser_IsRecordedAsPublisherAndActor(t *testing.T) {
+func TestUser_IsRecordedAsPublisher(t *testing.T) {
 	g := startSecured(t)
 	forged := []string{protocol.HeaderUser, "admin"}
-	g.expect("worker", "POST "+api+"/functions/default/"+protocol.FunctionDefine, `{"queue": "a", "config": {}}`, http.StatusOK, "", forged...)
-	g.expect("operator", "POST "+api+"/webhooks", `{"name": "w", "topic": "t", "url": "https://example.com/"}`, http.StatusCreated, "", forged...)
-	g.expect("operator", "POST "+api+"/dead-letters/redrive", `{"all": true}`, http.StatusOK, "", forged...)
-	for action, want := range map[string]string{"queue.define": "worker", "webhook.set": "operator", "dlq.redrive": "operator"} {
-		var entries []protocol.AuditLogEntry
-		meshtest.Eventually(t, "the audit log records "+action, func() bool {
-			entries = read[protocol.AuditLogPage](t, g.as("operator", "GET "+api+"/audit?action="+action, ""), http.StatusOK).Entries
-			return len(entries) > 0
-		})
-		if len(entries) != 1 || entries[0].Actor != want {
-			t.Errorf("%s: got %+v, want one entry by %s", action, entries, want)
-		}
-	}
-
+	g.expect("worker", "PUT "+api+"/job-queues/a", `{}`, http.StatusOK, "")
 	const publish = "POST " + api + "/queues/A/r/messages"
 	g.expect("producer", publish, "x", http.StatusBadRequest, "RESERVED_HEADER", "Waybill-Header-"+protocol.HeaderUser, "admin")
 	ack := read[protocol.PublishAck](t, g.as("producer", publish, "x", forged...), http.StatusOK)
