@@ -31,7 +31,7 @@ func parsePublishCall(m *nats.Msg) (parsedCall, error) {
 		name, err = scope.Topic(name)
 	}
 	return parsedCall{name, func(p *request, maxPayload int) error {
-		return p.buildMessage(&nats.Msg{Header: messageHeadersOfCall(m.Header, true), Data: q.Data}, maxPayload)
+		return p.buildMessage(&nats.Msg{Reply: m.Reply, Header: messageHeadersOfCall(m.Header, true), Data: q.Data}, maxPayload)
 	}}, err
 }
 

@@ -143,5 +143,5 @@ func (p *request) fillFromEnqueue(q *protocol.EnqueueRequest, m *nats.Msg, maxPa
 	if q.Baggage != "" {
 		header[protocol.HeaderBaggage] = []string{q.Baggage}
 	}
-	return p.buildMessage(&nats.Msg{Header: header, Data: q.Data}, maxPayload)
+	return p.buildMessage(&nats.Msg{Reply: m.Reply, Header: header, Data: q.Data}, maxPayload)
 }
