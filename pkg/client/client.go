@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -15,6 +16,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"go.opentelemetry.io/otel"
 
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/pkg/tracing"
@@ -27,11 +29,17 @@ const (
 )
 
 // Client is a connection to a mesh. It is safe for concurrent use and reconnects automatically,
-// without a limit on attempts.
+// without a limit on attempts, unless its credentials are revoked or expire (see Done).
+//
+// An operation that the client's user may not perform returns FORBIDDEN and is not retried.
 type Client struct {
 	nc               *nats.Conn
 	address          string // the address passed to Connect, with secrets masked
 	name             string
+	user             string // protocol.LocalUser if the client acts as no user
+	secured          bool   // NATS may deny subjects, because it authenticates clients
+	denials          denials
+	login            *loginMonitor
 	inboxSuffix      string // appended to publisher inboxes; carries the client's name, if set
 	namespace        string
 	log              *slog.Logger
@@ -45,6 +53,10 @@ type Client struct {
 	destinations     sync.Map        // maps publish subjects to *tracing.Destination
 	destinationCount atomic.Int64    // number of entries in destinations
 
+	lifetime context.Context // canceled with the result of Err
+	end      context.CancelCauseFunc
+	monitor  sync.WaitGroup // runs login
+
 	mu         sync.Mutex
 	publishers map[*Publisher]struct{}
 	closing    bool
@@ -53,8 +65,9 @@ type Client struct {
 }
 
 // Connect connects to the mesh's NATS server at address, for example nats://127.0.0.1:4222. It
-// returns UNAVAILABLE if the server cannot be reached within 5 s or before the deadline of ctx, and
-// INVALID_ARGS if an option is invalid.
+// returns UNAVAILABLE if the server cannot be reached within 5 s or before the deadline of ctx,
+// INVALID_ARGS if an option is invalid, and FORBIDDEN if the server rejects the credentials or its
+// certificate is not trusted.
 func Connect(ctx context.Context, address string, opts ...Option) (*Client, error) {
 	o := options{name: defaultName(), namespace: protocol.DefaultNamespace, logger: slog.Default(), drainTimeout: DefaultDrainTimeout, tracing: otel.GetTracerProvider()}
 	for _, opt := range opts {
@@ -62,7 +75,11 @@ func Connect(ctx context.Context, address string, opts ...Option) (*Client, erro
 			return nil, err
 		}
 	}
+	if err := o.resolveLogin(); err != nil {
+		return nil, err
+	}
 	c := &Client{
+		user:    o.user,
 		address: redact.URL(address), name: o.name, inboxSuffix: o.inboxSuffix(), namespace: o.namespace, log: o.logger, drainTimeout: o.drainTimeout,
 		tracer:     tracing.New(o.tracing, library+"/client", libraryVersion()),
 		online:     newGate(),
@@ -71,16 +88,45 @@ func Connect(ctx context.Context, address string, opts ...Option) (*Client, erro
 	}
 	c.session = newSession(c)
 	c.shards = &shardCache{request: c.exchange, fetching: make(chan struct{}, 1)}
-	var err error
-	if c.nc, err = nats.Connect(address, c.natsOptions(ctx, &o)...); err != nil {
-		return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to connect to the mesh at %s (%v): check the address or start a mesh with `waybill up`", c.address, redact.Error(err, address))
-	}
-	c.online.open()
-	if c.sender, err = c.NewPublisher(MaxPending(senderMaxPending)); err != nil {
-		c.nc.Close()
+	c.login = &loginMonitor{log: c.log, refusals: make(chan error, 1), check: func(ctx context.Context, refusal error) error {
+		return o.auth.CheckWithdrawn(ctx, address, o.nats, refusal)
+	}}
+	c.lifetime, c.end = context.WithCancelCause(context.Background())
+	if err := c.open(ctx, address, &o); err != nil {
+		c.end(err)
 		return nil, err
 	}
+	c.monitor.Go(c.monitorLogin)
 	return c, nil
+}
+
+// open connects to NATS and starts the client's own publisher. On failure it leaves nothing open.
+func (c *Client) open(ctx context.Context, address string, o *options) (err error) {
+	if c.nc, err = nats.Connect(address, c.natsOptions(ctx, o)...); err != nil {
+		if explained := o.auth.Explain(ctx, address, err); explained != nil {
+			return explained
+		}
+		return protocol.Errorf(protocol.CodeUnavailable, "failed to connect to the mesh at %s (%v): check the address or start a mesh with `waybill up`", c.address, redact.Error(err, address))
+	}
+	c.secured = c.user != protocol.LocalUser || c.nc.AuthRequired()
+	c.online.open()
+	if err = c.checkInbox(ctx); err == nil {
+		c.sender, err = c.NewPublisher(MaxPending(senderMaxPending))
+	}
+	if err != nil {
+		c.end(err)
+		c.nc.Close()
+	}
+	return err
+}
+
+// monitorLogin stops the client for good if its credentials are revoked or expire.
+func (c *Client) monitorLogin() {
+	if err := c.login.run(c.lifetime); err != nil {
+		c.log.Error("the credentials are no longer valid; not reconnecting", "error", err)
+		c.end(err)
+		c.nc.Close()
+	}
 }
 
 // inboxSuffix returns the suffix of publisher inboxes. It contains the client's name if the Name
@@ -102,6 +148,8 @@ func (c *Client) natsOptions(ctx context.Context, o *options) []nats.Option {
 		nats.Name(o.name),
 		nats.Timeout(timeout),
 		nats.MaxReconnects(-1),
+		nats.IgnoreAuthErrorAbort(), // loginMonitor decides whether a refusal is permanent
+		nats.PermissionErrOnSubscribe(true),
 		nats.ReconnectWait(100*time.Millisecond),
 		nats.ReconnectJitter(200*time.Millisecond, 200*time.Millisecond),
 		// Disable buffering, so that a failed send is never transmitted later. Publishes wait for
@@ -114,32 +162,36 @@ func (c *Client) natsOptions(ctx context.Context, o *options) []nats.Option {
 }
 
 func (c *Client) onDisconnect(err error) {
+	c.login.reconnecting.Store(true)
 	c.online.shut()
 	c.shards.invalidate()
 	c.session.onDisconnect()
-	c.mu.Lock()
-	closing := c.closing
-	publishers := make([]*Publisher, 0, len(c.publishers))
-	for p := range c.publishers {
-		publishers = append(publishers, p)
-	}
-	c.mu.Unlock()
-	for _, p := range publishers {
+	for _, p := range c.openPublishers() {
 		p.connectionLost()
 	}
-	if !closing {
+	if c.checkOpen() == nil {
 		c.log.Warn("connection to the mesh lost; reconnecting", "error", err)
 	}
 }
 
+func (c *Client) openPublishers() []*Publisher {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Collect(maps.Keys(c.publishers))
+}
+
 func (c *Client) onReconnect() {
+	c.login.reset()
 	c.online.open()
 	c.session.requestRegistration()
 	c.log.Info("reconnected to the mesh", "server", redact.URL(c.nc.ConnectedUrl()))
 }
 
 func (c *Client) onNATSError(s *nats.Subscription, err error) {
-	subject := ""
+	subject, denied := natsauth.DeniedSubject(err)
+	if denied && c.onDenied(subject) || c.login.observe(err) {
+		return
+	}
 	if s != nil {
 		subject = s.Subject
 	}
@@ -169,17 +221,14 @@ func (c *Client) Close(ctx context.Context) error {
 	c.closeErr = errors.Join(c.session.close(ctx), c.closePublishers(ctx))
 	c.pool.close()
 	c.nc.Close()
+	c.end(errClosed())
+	c.monitor.Wait()
 	close(c.closed)
 	return c.closeErr
 }
 
 func (c *Client) closePublishers(ctx context.Context) error {
-	c.mu.Lock()
-	publishers := make([]*Publisher, 0, len(c.publishers))
-	for p := range c.publishers {
-		publishers = append(publishers, p)
-	}
-	c.mu.Unlock()
+	publishers := c.openPublishers()
 	errs := make([]error, 0, len(publishers))
 	for _, p := range publishers {
 		errs = append(errs, p.Close(ctx))
@@ -187,8 +236,12 @@ func (c *Client) closePublishers(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// checkOpen returns UNAVAILABLE if Close has been called.
+// checkOpen returns UNAVAILABLE if Close has been called, and FORBIDDEN if the credentials are no
+// longer valid.
 func (c *Client) checkOpen() error {
+	if err := c.Err(); err != nil {
+		return err
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closing {
@@ -212,12 +265,15 @@ func (c *Client) waitConnected(ctx context.Context) error {
 	select {
 	case <-c.online.opening():
 		return nil
-	case <-c.closed:
-		return errClosed()
+	case <-c.Done():
+		return c.Err()
 	case <-ctx.Done():
 	}
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return ctx.Err()
+	}
+	if c.login.refused.Load() {
+		return protocol.Errorf(protocol.CodeUnavailable, "the mesh at %s refuses the login; nothing was sent (it may be starting; if this persists, check the credentials)", c.address)
 	}
 	return protocol.Errorf(protocol.CodeUnavailable, "not connected to the mesh at %s; nothing was sent (check that `waybill up` is running)", c.address)
 }
@@ -231,26 +287,45 @@ func (c *Client) markDisconnected() {
 	}
 }
 
-// request sends msg and returns the reply. It converts connection errors and error replies to coded
-// errors.
-func (c *Client) request(ctx context.Context, msg *nats.Msg) (*nats.Msg, error) {
+// request sends msg to a service and returns the reply. It converts connection errors and error
+// replies to coded errors. action describes the request in a FORBIDDEN error.
+func (c *Client) request(ctx context.Context, action string, msg *nats.Msg) (*nats.Msg, error) {
 	ctx, cancel := withDefaultTimeout(ctx)
 	defer cancel()
 	reply, err := c.exchange(ctx, msg)
+	if errors.Is(err, errDenied) {
+		return nil, c.forbidden(action)
+	}
 	if err != nil {
 		return nil, requestError(ctx, msg.Subject, err)
 	}
 	return reply, replyError(reply, protocol.CodeInternal)
 }
 
-// exchange sends msg once and returns the reply. Errors from the NATS connection are returned
-// without a protocol code.
+// exchange sends msg to a service once and returns the reply. It changes the subject of msg to the
+// form for the client's user. The errors are those of roundTrip.
 func (c *Client) exchange(ctx context.Context, msg *nats.Msg) (*nats.Msg, error) {
+	msg.Subject = protocol.UserSubject(c.user, msg.Subject)
+	return c.roundTrip(ctx, msg, c.nc.RequestMsgWithContext)
+}
+
+// roundTrip waits for the connection and sends msg with request. It returns errDenied if NATS
+// denies the subject. Errors from the NATS connection are returned without a protocol code.
+func (c *Client) roundTrip(ctx context.Context, msg *nats.Msg, request func(context.Context, *nats.Msg) (*nats.Msg, error)) (*nats.Msg, error) {
+	watched := ctx
+	if c.secured {
+		var stop func()
+		watched, stop = c.denials.watch(ctx, msg.Subject)
+		defer stop()
+	}
 	for {
 		if err := c.waitConnected(ctx); err != nil {
 			return nil, err
 		}
-		reply, err := c.nc.RequestMsgWithContext(ctx, msg)
+		reply, err := request(watched, msg)
+		if err != nil && errors.Is(context.Cause(watched), errDenied) {
+			return nil, errDenied
+		}
 		if !errors.Is(err, nats.ErrReconnectBufExceeded) {
 			return reply, err
 		}

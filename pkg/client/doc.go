@@ -15,5 +15,7 @@
 // In this example, "run-7" is an execution (one run of a pipeline) and "parse" is a route (the
 // name of a queue within that execution).
 //
+// To log in to a mesh with authentication, pass the Auth option to Connect.
+//
 // Errors carry a code such as UNAVAILABLE or TIMEOUT, which protocol.CodeOf returns.
 package client

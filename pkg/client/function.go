@@ -2,7 +2,9 @@ package client
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
+	"fmt"
 	"strconv"
 	"sync"
 	"time"
@@ -43,7 +45,8 @@ type functionCall struct {
 // Handle registers h as the function id in namespace and returns when the function can be called.
 // Calls, and jobs added with Enqueue, are distributed among all clients that serve the function.
 // For a job, the error returned by h settles the delivery as it does for a Handler, and
-// JobFromContext returns that delivery.
+// JobFromContext returns that delivery. Handle returns FORBIDDEN if the client's user may not serve
+// functions in the namespace.
 func (c *Client) Handle(ctx context.Context, namespace, id string, h FunctionHandler, opts ...HandleOption) (*Function, error) {
 	if h == nil {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "the handler is nil")
@@ -82,8 +85,18 @@ func (f *Function) start(ctx context.Context, subject string) error {
 	if err := f.c.checkOpen(); err != nil {
 		return err
 	}
-	var err error
-	if f.sub, err = f.c.nc.QueueSubscribe(subject, protocol.FunctionGroup, subjectguard.Requests(f.c.log, f.receive)); err != nil {
+	guard := subjectguard.Requests
+	if f.c.secured {
+		guard = subjectguard.Calls
+	}
+	denied, err := f.c.deniesSubscription(ctx, subject)
+	if denied {
+		return f.c.forbidden(fmt.Sprintf("serve function %s in namespace %s", f.spec.ID, f.spec.Namespace))
+	}
+	if err != nil {
+		return err
+	}
+	if f.sub, err = f.c.nc.QueueSubscribe(subject, protocol.FunctionGroup, guard(f.c.log, f.receive)); err != nil {
 		return sendError(err)
 	}
 	return f.c.session.addFunction(ctx, f) // registration ends with a flush, so the NATS subscription is then active
@@ -222,13 +235,50 @@ func (c *Client) Call(ctx context.Context, namespace, id string, input []byte) (
 		setHeader(msg, protocol.HeaderTimeout, strconv.FormatInt(max(time.Until(deadline).Milliseconds(), 1), 10))
 	}
 	injectTrace(ctx, msg)
-	reply, err := c.exchange(ctx, msg)
+	var reply *nats.Msg
+	if (protocol.FunctionSpec{Namespace: namespace, ID: id}).IsReserved() {
+		reply, err = c.exchange(ctx, msg)
+	} else {
+		reply, err = c.roundTrip(ctx, msg, c.requestWorker)
+	}
 	switch {
+	case errors.Is(err, errDenied):
+		return nil, c.forbidden(fmt.Sprintf("call function %s in namespace %s", id, namespace))
 	case errors.Is(err, nats.ErrNoResponders):
 		return nil, protocol.Errorf(protocol.CodeFunctionNotFound, "no worker serves function %s in namespace %s: start its worker", id, namespace)
 	case err != nil:
 		return nil, requestError(ctx, subject, err)
 	default:
 		return reply.Data, replyError(reply, protocol.CodeFunctionFailed)
+	}
+}
+
+// requestWorker sends a call to a function that workers serve and waits for the reply. Workers
+// cannot publish to inboxes. They can all publish to the reply subject, so it must be unguessable.
+func (c *Client) requestWorker(ctx context.Context, msg *nats.Msg) (*nats.Msg, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	msg.Reply = protocol.CallPrefix + c.user + "." + rand.Text()
+	// A wildcard subscription would also receive the replies for the user's other clients.
+	replies := make(chan *nats.Msg, 1)
+	sub, err := c.nc.ChanSubscribe(msg.Reply, replies)
+	if err != nil {
+		return nil, err
+	}
+	defer sub.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
+	if err := c.nc.PublishMsg(msg); err != nil {
+		return nil, err
+	}
+	select {
+	case reply := <-replies:
+		if len(reply.Data) == 0 && headerOf(reply, protocol.HeaderStatus) == protocol.StatusNoResponders {
+			return nil, nats.ErrNoResponders
+		}
+		return reply, nil
+	case <-c.Done():
+		return nil, c.Err()
+	case <-ctx.Done():
+		return nil, ctx.Err()
 	}
 }

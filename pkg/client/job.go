@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -86,7 +87,7 @@ func (c *Client) Define(ctx context.Context, queue string, config QueueConfig) (
 	if err != nil {
 		return false, protocol.AsError(err)
 	}
-	msg, err := c.request(ctx, &nats.Msg{Subject: protocol.SubjectDefine, Data: body})
+	msg, err := c.request(ctx, fmt.Sprintf("define the named queue %.200q", queue), &nats.Msg{Subject: protocol.SubjectDefine, Data: body})
 	if err != nil {
 		return false, err
 	}

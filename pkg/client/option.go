@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -31,6 +32,8 @@ type options struct {
 	logger       *slog.Logger
 	drainTimeout time.Duration
 	nats         []nats.Option
+	auth         natsauth.Options
+	user         string
 	tracing      trace.TracerProvider
 }
 
@@ -124,8 +127,8 @@ func DrainTimeout(d time.Duration) Option {
 	})
 }
 
-// NATS passes options such as credentials, TLS settings or a dialer to the NATS connection. The
-// client overrides the reconnect options and the connection's event handlers.
+// NATS passes options such as a dialer to the NATS connection. The client overrides the reconnect
+// options and the connection's event handlers. For credentials and TLS, use Auth.
 func NATS(opts ...nats.Option) Option {
 	return connectFunc(func(o *options) error {
 		o.nats = append(o.nats, opts...)

@@ -25,8 +25,8 @@ type Result struct {
 // end one minute after the first attempt with an unknown result, because later ones might not be
 // deduplicated.
 //
-// UNAVAILABLE means that the message was not stored. TIMEOUT means that it may have been stored;
-// publishing it again is safe if you set a DedupID.
+// UNAVAILABLE and FORBIDDEN mean that the message was not stored. TIMEOUT means that it may have
+// been stored; publishing it again is safe if you set a DedupID.
 func (c *Client) Publish(ctx context.Context, to Destination, data []byte, opts ...PublishOption) (*Receipt, error) {
 	m := Message{To: to, Data: data}
 	for _, opt := range opts {
@@ -61,12 +61,18 @@ func (c *Client) PublishManyAs(ctx context.Context, publisher string, messages [
 	futures := make([]*Future, len(messages))
 	results := make([]Result, len(messages))
 	batch := &producer{id: c.sender.nextIDWith(suffix), ordered: len(messages) > 1, last: make(map[string]uint64)}
+	runs := make(jobRuns)
 	var down error // once set, the remaining messages fail without waiting
 	for i, m := range messages {
-		if results[i].Err = down; down == nil {
-			futures[i], results[i].Err = c.sender.publishAs(ctx, batch, &m)
-			down = unsendable(ctx, results[i].Err)
+		if results[i].Err = down; down != nil {
+			continue
 		}
+		if c.secured && m.To.function != "" {
+			futures[i], results[i].Err = runs.publish(ctx, c.sender, batch, &m)
+		} else {
+			futures[i], results[i].Err = c.sender.publishAs(ctx, batch, &m)
+		}
+		down = unsendable(ctx, results[i].Err)
 	}
 	var first error
 	for i, f := range futures {

@@ -67,7 +67,9 @@ type call struct {
 	since   time.Time
 	done    func(*Receipt, error)
 	span    trace.Span // nil if not traced
+	subject string
 	claimed atomic.Bool
+	denied  bool // NATS denied subject; set before done is called
 }
 
 // end ends the call's span.
@@ -127,6 +129,9 @@ func (c *Client) NewPublisher(opts ...PublisherOption) (*Publisher, error) {
 }
 
 func (p *Publisher) start() error {
+	if err := p.c.Err(); err != nil {
+		return err
+	}
 	p.c.mu.Lock()
 	defer p.c.mu.Unlock()
 	if p.c.closing {
@@ -226,11 +231,14 @@ func (p *Publisher) call(ctx context.Context, from *producer, m *Message, span t
 		info, err := p.c.shards.get(ctx)
 		if err != nil {
 			p.release(slot)
+			if errors.Is(err, errDenied) {
+				err = p.c.publishForbidden(strings.TrimPrefix(m.To.subject, protocol.Prefix+"pub."))
+			}
 			return nil, nil, err
 		}
-		c := &call{slot: slot, number: p.last.Add(1), since: time.Now(), done: done, span: span}
+		msg.Subject = protocol.UserShardSubject(p.c.user, protocol.ShardOf(m.To.shardKey, info.Shards), m.To.subject)
+		c := &call{slot: slot, number: p.last.Add(1), since: time.Now(), done: done, span: span, subject: msg.Subject}
 		p.calls[slot].Store(c)
-		msg.Subject = protocol.ShardSubject(protocol.ShardOf(m.To.shardKey, info.Shards), m.To.subject)
 		err = from.send(m.To.shardKey, info.expiry(c.since), func(stamp protocol.PublishStamp) error {
 			msg.Reply = c.replySubject(stamp, p.c.isUnsampled(ctx, msg))
 			return p.send(c, msg)
@@ -357,6 +365,19 @@ func (p *Publisher) fail(before time.Time, err error) {
 	}
 }
 
+// deny completes the calls to a subject that NATS denied with err.
+func (p *Publisher) deny(subject string, err error) {
+	if len(p.freeSlots) == len(p.calls) {
+		return
+	}
+	for i := range p.calls {
+		if c := p.calls[i].Load(); c != nil && c.subject == subject && c.claimed.CompareAndSwap(false, true) {
+			c.denied = true
+			p.finish(c, nil, err)
+		}
+	}
+}
+
 // sweep periodically fails the calls that have exceeded the ack timeout.
 func (p *Publisher) sweep() {
 	tick := time.NewTicker(sweepInterval)
@@ -424,5 +445,8 @@ func (p *Publisher) close(ctx context.Context) error {
 	p.c.mu.Lock()
 	delete(p.c.publishers, p)
 	p.c.mu.Unlock()
+	if p.c.Err() != nil {
+		return err // the connection is closed
+	}
 	return errors.Join(err, sendError(p.replies.Unsubscribe()))
 }

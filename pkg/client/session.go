@@ -31,6 +31,9 @@ const (
 // that the total stays within the registry's per-client limit.
 const maxRegisterBatch = 4096
 
+// actionWork describes a worker's requests in a FORBIDDEN error.
+const actionWork = "register as a worker"
+
 // sdk identifies this library to the registry.
 const sdk = "go"
 
@@ -111,6 +114,9 @@ func (p *session) addFunction(ctx context.Context, f *Function) error {
 func (p *session) add(ctx context.Context, item any, do, undo func()) error {
 	ctx, cancel := withDefaultTimeout(ctx)
 	defer cancel()
+	if err := p.checkPermission(ctx, item); err != nil {
+		return err
+	}
 	if err := p.start(); err != nil {
 		return err
 	}
@@ -132,6 +138,29 @@ func (p *session) add(ctx context.Context, item any, do, undo func()) error {
 		p.requestRegistration() // the registry may have accepted the request anyway
 	}
 	return err
+}
+
+// checkPermission returns FORBIDDEN if the session has not started and NATS denies the worker
+// subjects. A started session would keep sending keepalives and registrations that are denied.
+func (p *session) checkPermission(ctx context.Context, item any) error {
+	var started bool
+	p.locked(func() { started = p.started })
+	if started {
+		return nil
+	}
+	denied, err := p.c.deniesSubscription(ctx, p.subject(protocol.VerbProbe))
+	if !denied {
+		return err
+	}
+	if w, ok := item.(*Worker); ok {
+		return p.c.forbidden("consume " + w.source())
+	}
+	return p.c.forbidden(actionWork)
+}
+
+// subject returns the subject on which the session serves a verb.
+func (p *session) subject(verb string) string {
+	return protocol.WorkerSubject(protocol.QualifyWorker(p.c.user, p.id), verb)
 }
 
 // registerNew registers item together with other pending items, so that thousands of subscriptions
@@ -266,9 +295,9 @@ func (p *session) start() error {
 	p.inbox, p.outbox = p.c.nc.NewInbox(), newOutbox(p.c.nc)
 	p.revalidator = newRevalidator(p)
 	for subject, handler := range map[string]nats.MsgHandler{
-		p.inbox: p.onKeepaliveReply,
-		protocol.WorkerSubject(p.id, protocol.VerbProbe):    func(m *nats.Msg) { p.respond(m, nil) },
-		protocol.WorkerSubject(p.id, protocol.VerbInFlight): p.onInFlightRequest,
+		p.inbox:                          p.onKeepaliveReply,
+		p.subject(protocol.VerbProbe):    func(m *nats.Msg) { p.respond(m, nil) },
+		p.subject(protocol.VerbInFlight): p.onInFlightRequest,
 	} {
 		if _, err := p.c.nc.Subscribe(subject, subjectguard.Requests(p.c.log, handler)); err != nil {
 			return sendError(err)
@@ -331,7 +360,7 @@ func (p *session) sendKeepalive(ctx context.Context) {
 	}
 	connection, mark := p.connection(), p.latestSeq()
 	p.outbox.flush()
-	if p.c.nc.PublishRequest(protocol.SubjectKeepalive+p.id, p.inbox, body) == nil {
+	if p.c.nc.PublishRequest(protocol.UserSubject(p.c.user, protocol.SubjectKeepalive+p.id), p.inbox, body) == nil {
 		p.confirm(ctx, connection, mark)
 	}
 }
@@ -370,7 +399,7 @@ func (p *session) resume(ctx context.Context) {
 	wait := minRegisterBackoff
 	for ctx.Err() == nil {
 		err := p.reregister(ctx)
-		if err == nil || ctx.Err() != nil || p.deregistered.Load() {
+		if err == nil || ctx.Err() != nil || p.deregistered.Load() || p.c.Err() != nil {
 			return
 		}
 		p.c.log.Warn("registration failed; retrying", "error", err, "wait", wait)
@@ -407,7 +436,7 @@ func (p *session) register(ctx context.Context, item any, others int) error {
 	if err != nil {
 		return protocol.AsError(err)
 	}
-	reply, err := p.c.request(ctx, &nats.Msg{Subject: protocol.SubjectRegister, Data: body})
+	reply, err := p.c.request(ctx, actionWork, &nats.Msg{Subject: protocol.SubjectRegister, Data: body})
 	if err != nil {
 		return err
 	}
@@ -668,7 +697,7 @@ func (p *session) deregister(ctx context.Context) {
 	if err != nil {
 		return
 	}
-	if _, err := p.c.request(ctx, &nats.Msg{Subject: protocol.SubjectDeregister, Data: body}); err != nil {
+	if _, err := p.c.request(ctx, actionWork, &nats.Msg{Subject: protocol.SubjectDeregister, Data: body}); err != nil {
 		p.c.log.Debug("failed to deregister", "error", err)
 	}
 }

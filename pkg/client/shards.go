@@ -81,6 +81,9 @@ func (s *shardCache) fetch(ctx context.Context, timeout time.Duration) (*shardIn
 	if errors.Is(err, nats.ErrNoResponders) {
 		return nil, errNoRouter
 	}
+	if errors.Is(err, errDenied) {
+		return nil, err
+	}
 	if err != nil {
 		return nil, requestError(ctx, protocol.SubjectShardInfo, err)
 	}

@@ -43,7 +43,8 @@ type Worker struct {
 
 // Work subscribes h to a route (a queue name) within an execution (one run of a pipeline) and
 // returns once the subscription is registered. It returns INVALID_NAME or INVALID_ARGS for invalid
-// arguments, and UNAVAILABLE or TIMEOUT if the registry cannot be reached.
+// arguments, UNAVAILABLE or TIMEOUT if the registry cannot be reached, and FORBIDDEN if the client's
+// user may not consume the route. A failure does not affect the client's other subscriptions.
 //
 // Any number of workers, in any number of programs, may share a route: each message goes to one of
 // them. The queue stores its ordering and retry options, and a worker that omits one inherits the
@@ -166,11 +167,13 @@ func (w *Worker) ID() string {
 
 // Ready blocks until the worker is registered. It returns immediately after Work, and blocks after
 // a disconnect until the worker has registered again. It returns TIMEOUT if the deadline of ctx
-// passes first.
+// passes first, and the result of Client.Err if the client has stopped.
 func (w *Worker) Ready(ctx context.Context) error {
 	select {
 	case <-w.ready.opening():
 		return nil
+	case <-w.c.Done():
+		return w.c.Err()
 	case <-ctx.Done():
 		return contextError(ctx, "timed out waiting for the worker to be registered")
 	}

@@ -10,6 +10,7 @@ import (
 	"net"
 	"os"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -45,12 +46,28 @@ func (o Options) Explain(ctx context.Context, url string, connectErr error) erro
 	return f.explainTLSMode(ctx)
 }
 
+// CheckWithdrawn returns FORBIDDEN with the cause if NATS refused a reconnect with the error refusal
+// because the credentials were revoked or have expired. It returns nil for any other refusal, which
+// may be transient. login holds the connection's options, including those from NATS, because the
+// key file may have been replaced since. CheckWithdrawn opens connections as Explain does.
+func (o Options) CheckWithdrawn(ctx context.Context, url string, login []nats.Option, refusal error) error {
+	f := failure{Options: o, url: url, server: "NATS at " + redact.URL(url), err: refusal, login: login}
+	switch {
+	case errors.Is(refusal, nats.ErrAuthRevoked), f.hasKeyStatus(ctx, StatusRevoked):
+		return f.revoked()
+	case errors.Is(refusal, nats.ErrAuthExpired), f.hasKeyStatus(ctx, StatusExpired), f.hasExpiredJWT():
+		return f.expired()
+	}
+	return nil
+}
+
 // failure is a failed attempt to connect. Its explain methods return nil for other kinds of causes.
 type failure struct {
 	Options
 	url    string
 	server string // names the server in errors, without credentials
 	err    error
+	login  []nats.Option // options for probes; if nil, they are read from the files
 }
 
 func (f *failure) explainLogin(ctx context.Context) error {
@@ -189,9 +206,12 @@ func isTLSResponse(err error) bool {
 
 // probe connects again with additional options, closes the connection and returns the result.
 func (f *failure) probe(ctx context.Context, timeout time.Duration, extra ...nats.Option) error {
-	opts, err := f.NATS()
-	if err != nil {
-		return err
+	opts := slices.Clone(f.login)
+	if opts == nil {
+		var err error
+		if opts, err = f.NATS(); err != nil {
+			return err
+		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -43,6 +43,14 @@ func ShardSubject(shard int, plain string) string {
 	return SubjectShard + strconv.Itoa(shard) + strings.TrimPrefix(plain, Prefix+"pub")
 }
 
+// UserShardSubject returns UserSubject(user, ShardSubject(shard, plain)) with a single allocation.
+func UserShardSubject(user string, shard int, plain string) string {
+	if user == "" || user == LocalUser {
+		return ShardSubject(shard, plain)
+	}
+	return SubjectUser + user + ".shard." + strconv.Itoa(shard) + strings.TrimPrefix(plain, Prefix+"pub")
+}
+
 // PublishStamp carries the position and expiry of a publish on a shard subject. It
 // travels in the reply subject, which is cheaper to parse than a header:
 // <producer>.<sequence>-<previous>-<expires>.<request id>.

@@ -33,8 +33,7 @@ func (c *serveCmd) Run(a *app) error {
 		return errors.Join(err, cl.Close(a.ctx))
 	}
 	a.hintf("serving %s in namespace %s; press Ctrl-C to stop", c.Function, c.Namespace)
-	<-a.ctx.Done()
-	return cl.Close(untilSecondSignal(a.ctx))
+	return a.runWorker(a.ctx, cl)
 }
 
 func (c *serveCmd) handler(a *app) client.FunctionHandler {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -52,13 +53,24 @@ func (c *handlerFlags) run(a *app, activity string, subscribe subscribeFunc) err
 		return errors.Join(err, cl.Close(a.ctx))
 	}
 	a.hintf("%s (subscription %s); press Ctrl-C to stop", activity, w.ID())
-	<-ctx.Done()
-	if a.ctx.Err() == nil { // --count was reached, so requeue the remaining deliveries immediately
-		ending, cancel := context.WithTimeout(context.Background(), time.Second/2)
-		defer cancel()
-		return cl.Close(ending)
+	return a.runWorker(ctx, cl)
+}
+
+// runWorker waits until ctx ends or the client's credentials are revoked or expire, and then closes
+// cl. Running handlers may finish only after Ctrl-C. Otherwise, as when --count is reached, they are
+// canceled immediately.
+func (a *app) runWorker(ctx context.Context, cl *client.Client) error {
+	select {
+	case <-ctx.Done():
+	case <-cl.Done():
 	}
-	return cl.Close(untilSecondSignal(a.ctx))
+	if a.ctx.Err() != nil {
+		return cl.Close(untilSecondSignal(a.ctx))
+	}
+	refusal := cl.Err()
+	ending, cancel := context.WithTimeout(context.Background(), time.Second/2)
+	defer cancel()
+	return cmp.Or(refusal, cl.Close(ending))
 }
 
 func (c *handlerFlags) options(timeoutMs int64) []client.WorkOption {

@@ -37,15 +37,29 @@ func ValidDelivery(subject string) bool {
 // drops the others. To keep a sender from flooding log, it logs only the 1st, 2nd, 4th,
 // 8th... dropped message.
 func Requests(log *slog.Logger, next nats.MsgHandler) nats.MsgHandler {
+	return guard(log, ValidReply, "dropped a request with a reserved or oversized reply subject; the sender must use an inbox", next)
+}
+
+// Calls is like Requests for the calls of a function that a worker serves on a mesh with
+// authentication. A reply subject must have the form _CALL.<user>.<token>. With any other, a caller
+// could make the worker publish where only the worker may, such as its replies to routers.
+func Calls(log *slog.Logger, next nats.MsgHandler) nats.MsgHandler {
+	return guard(log, validCallReply, "dropped a function call with an invalid reply subject; the caller must use _CALL.<user>.<random token>", next)
+}
+
+func validCallReply(subject string) bool {
+	return subject == "" || len(subject) <= MaxLength && strings.HasPrefix(subject, protocol.CallPrefix) && strings.Count(subject, ".") == 2
+}
+
+func guard(log *slog.Logger, valid func(reply string) bool, warning string, next nats.MsgHandler) nats.MsgHandler {
 	var dropped atomic.Uint64
 	return func(m *nats.Msg) {
-		if ValidReply(m.Reply) {
+		if valid(m.Reply) {
 			next(m)
 			return
 		}
 		if n := dropped.Add(1); bits.OnesCount64(n) == 1 {
-			log.Warn("dropped a request with a reserved or oversized reply subject; the sender must use an inbox",
-				"subject", m.Subject, "reply", m.Reply, "dropped", n)
+			log.Warn(warning, "subject", m.Subject, "reply", m.Reply, "dropped", n)
 		}
 	}
 }
