@@ -657,7 +657,7 @@ components:
         Waybill-Timeout-Ms: {type: string, pattern: "^[0-9]+$"}
         Waybill-Generation: {type: string, pattern: "^[0-9]+$", description: "The number of redrives; omitted if 0."}
         Waybill-Epoch: {type: string, pattern: "^[0-9]+$", description: "The shard's epoch. Ignore a delivery whose epoch is below the highest seen for its shard."}
-        Waybill-Span: {type: string, pattern: "^[0-9a-f]{16}$", description: "The id of the mesh's delivery span, in the trace given by traceparent."}
+        traceparent: {type: string, description: "The W3C trace context. Its parent id is the mesh's delivery span, if the mesh recorded one."}
         Waybill-Group: {type: string}
         Waybill-Priority: {type: string}
 

@@ -47,6 +47,7 @@ type Delivery struct {
 
 	header       nats.Header
 	unsampled    bool // the router marked the message as not sampled for tracing
+	traced       bool // the traceparent header names the router's span for this delivery
 	record       *deliveryRecord
 	deadline     time.Time // zero if there is no timeout
 	limit        time.Duration
@@ -71,6 +72,7 @@ func newDelivery(spec *protocol.SubscriptionSpec, f *frame.Delivery, j *delivery
 		Data:       f.Body,
 		header:     f.Headers,
 		unsampled:  f.Unsampled,
+		traced:     f.Traced,
 		record:     j,
 	}
 	d.startTimeout(f.TimeoutMs)
@@ -89,7 +91,7 @@ func (d *Delivery) startTimeout(ms int64) {
 func (d *Delivery) Header(name string) string { return d.header.Get(name) }
 
 // Headers returns a copy of the headers set by the publisher. The group and priority are excluded,
-// because they have their own fields.
+// because they have their own fields. If the mesh traces the delivery, traceparent names its span.
 func (d *Delivery) Headers() map[string]string {
 	headers := make(map[string]string, len(d.header))
 	for name, values := range d.header {

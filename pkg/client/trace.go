@@ -107,7 +107,7 @@ func (w *Worker) traceHandler(d *Delivery) (context.Context, trace.Span) {
 	if w.c.tracer == nil {
 		return ctx, nil
 	}
-	return w.c.tracer.Process(ctx, d.header, w.destination, tracing.Message{
+	return w.c.tracer.Process(ctx, d.traced, w.destination, tracing.Message{
 		ID: d.ID, Size: len(d.Data), Attempt: uint32(d.Attempt), Generation: uint32(d.Generation),
 	})
 }

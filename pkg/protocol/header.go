@@ -58,19 +58,15 @@ const (
 	// HeaderCorrelation is an application-defined correlation ID. The mesh does not interpret it.
 	HeaderCorrelation = "x-correlation-id"
 
-	// HeaderSpan is the ID of the mesh's delivery span, as 16 hexadecimal digits, within the trace
-	// in HeaderTraceparent. Workers use it as the parent of their own spans. It is absent if the
-	// mesh recorded no span.
-	HeaderSpan = "Waybill-Span"
-
 	// ReplyUnsampled is a suffix for the reply subject of a publish without a traceparent. It marks
 	// the message as not sampled by the publisher, so that the mesh does not sample it again, and
 	// avoids the cost of a header.
 	ReplyUnsampled = "~"
 
 	// HeaderTraceparent, HeaderTracestate and HeaderBaggage carry the publisher's W3C Trace Context
-	// and W3C Baggage. They are delivered unchanged, except that SanitizeTrace removes malformed or
-	// oversized parts.
+	// and W3C Baggage. They are stored unchanged, except that SanitizeTrace removes malformed or
+	// oversized parts. If the mesh records a span for a delivery, the delivered traceparent names
+	// that span as the parent.
 	HeaderTraceparent = "traceparent"
 	HeaderTracestate  = "tracestate"
 	HeaderBaggage     = "baggage"

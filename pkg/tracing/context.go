@@ -3,6 +3,7 @@ package tracing
 import (
 	"context"
 	"encoding/hex"
+	"maps"
 	"strings"
 
 	"go.opentelemetry.io/otel/propagation"
@@ -74,7 +75,7 @@ func Inject(ctx context.Context, h Headers) {
 }
 
 // Extract returns a copy of ctx with the trace context and baggage in h, or ctx itself if h has no
-// valid trace. For a delivery, the parent is the span of that attempt.
+// valid trace.
 func Extract(ctx context.Context, h Headers) context.Context {
 	if h.Get(protocol.HeaderTraceparent) == "" {
 		return ctx
@@ -82,11 +83,6 @@ func Extract(ctx context.Context, h Headers) context.Context {
 	sc := Parent(h)
 	if !sc.IsValid() {
 		return ctx
-	}
-	if at := h.Get(protocol.HeaderSpan); at != "" {
-		if id, err := trace.SpanIDFromHex(at); err == nil {
-			sc = sc.WithSpanID(id)
-		}
 	}
 	ctx = trace.ContextWithRemoteSpanContext(ctx, sc)
 	if h.Get(protocol.HeaderBaggage) != "" {
@@ -190,6 +186,17 @@ func traceparent(sc trace.SpanContext) string {
 	copy(b[52:], "-0")
 	b[sampledIndex] = '0' + byte(sc.TraceFlags()&trace.FlagsSampled)
 	return string(b[:])
+}
+
+// WithParent returns a copy of headers whose traceparent names span as the parent. The trace flags
+// and all other headers are unchanged. headers must carry a sampled trace; see Sampled.
+func WithParent(headers map[string][]string, span trace.SpanID) map[string][]string {
+	value := []byte(Headers(headers).Get(protocol.HeaderTraceparent)[:sampledIndex+1])
+	copy(value, "00") // the fields of later versions were cut off
+	hex.Encode(value[36:52], span[:])
+	headers = maps.Clone(headers)
+	headers[protocol.HeaderTraceparent] = []string{string(value)}
+	return headers
 }
 
 // refBytes is the size of a span reference encoded by Ref.

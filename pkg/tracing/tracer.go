@@ -192,15 +192,15 @@ func EndDelivery(span trace.Span, outcome protocol.Outcome, text string) {
 	span.End()
 }
 
-// Process starts the span of a handler. ctx must be the result of Extract for headers. If the
-// router created a span for the attempt, the new span is its internal child. Otherwise it is a
-// consumer span that represents the attempt.
-func (t *Tracer) Process(ctx context.Context, headers map[string][]string, at *Destination, m Message) (context.Context, trace.Span) {
+// Process starts the span of a handler. ctx must be the result of Extract for the delivery's
+// headers. If parentIsDelivery, the router created a span for the attempt, and the new span is its
+// internal child. Otherwise it is a consumer span that represents the attempt.
+func (t *Tracer) Process(ctx context.Context, parentIsDelivery bool, at *Destination, m Message) (context.Context, trace.Span) {
 	parent := trace.SpanContextFromContext(ctx)
 	switch {
 	case parent.IsValid() && !parent.IsSampled():
 		return ctx, nil
-	case Headers(headers).Get(protocol.HeaderSpan) != "":
+	case parentIsDelivery:
 		return t.start(ctx, handle, at, &m, nil)
 	case parent.IsValid():
 		return t.start(ctx, process, at, &m, []trace.Link{{SpanContext: parent}})

@@ -44,20 +44,23 @@ func TestTracer_NoOverheadWithoutSDK(t *testing.T) {
 	}
 }
 
-func TestExtract_UsesDeliverySpanAsParent(t *testing.T) {
-	h := tracing.Headers{protocol.HeaderTraceparent: {parent}, protocol.HeaderBaggage: {"a=1"}, protocol.HeaderSpan: {"00f067aa0ba902b7"}}
-	ctx := tracing.Extract(t.Context(), h)
-	if sc := trace.SpanContextFromContext(ctx); sc.TraceID().String() != traceID || sc.SpanID().String() != "00f067aa0ba902b7" || !sc.IsSampled() {
-		t.Errorf("unexpected span context %v", sc)
-	}
-	h[protocol.HeaderSpan] = []string{"garbage"}
-	if sc := trace.SpanContextFromContext(tracing.Extract(t.Context(), h)); sc.SpanID().String() != spanID {
-		t.Errorf("unexpected span context %v", sc)
-	}
-	again := tracing.Headers{}
-	tracing.Inject(ctx, again)
-	if got := again.Get(protocol.HeaderTraceparent); got != "00-"+traceID+"-00f067aa0ba902b7-01" || again.Get(protocol.HeaderBaggage) != "a=1" {
-		t.Errorf("unexpected injected headers %v", again)
+func TestWithParent_ReplacesParentInACopy(t *testing.T) {
+	const delivery = "00-" + traceID + "-00f067aa0ba902b7-"
+	for stored, want := range map[string]string{
+		parent:                                 delivery + "01",
+		"00-" + traceID + "-" + spanID + "-03": delivery + "03",
+		"01-" + traceID + "-" + spanID + "-01-future": delivery + "01",
+	} {
+		h := tracing.Headers{protocol.HeaderTraceparent: {stored}, protocol.HeaderBaggage: {"a=1"}}
+		delivered := tracing.Headers(tracing.WithParent(h, trace.SpanID{0x00, 0xf0, 0x67, 0xaa, 0x0b, 0xa9, 0x02, 0xb7}))
+		if got := delivered.Get(protocol.HeaderTraceparent); got != want || h.Get(protocol.HeaderTraceparent) != stored {
+			t.Errorf("got %s and stored headers %v, want %s and the stored %s", got, h, want, stored)
+		}
+		again := tracing.Headers{}
+		tracing.Inject(tracing.Extract(t.Context(), delivered), again)
+		if again.Get(protocol.HeaderTraceparent) != delivery+"01" || again.Get(protocol.HeaderBaggage) != "a=1" {
+			t.Errorf("got injected headers %v, want the delivery's span and the baggage", again)
+		}
 	}
 }
 

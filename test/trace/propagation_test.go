@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"go.opentelemetry.io/otel/propagation"
+	oteltrace "go.opentelemetry.io/otel/trace"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/test/harness"
@@ -48,15 +50,16 @@ func publishedWithoutTrace(t *testing.T, f *tracedRawClient) {
 	f.settle(t, d, protocol.Acknowledged)
 	trace := traceOf(t, d)
 	publish, attempt := f.c.Await(t, 1, trace, "publish ")[0], f.c.Await(t, 1, trace, "deliver ")[0]
-	if publish.Parent != "" || d.Header[protocol.HeaderTraceparent][0] != parent(trace, publish.ID) {
+	if publish.Parent != "" {
 		t.Errorf("publish span %s has parent %q; message headers: %v", publish.ID, publish.Parent, d.Header)
 	}
-	if attempt.Parent != publish.ID || d.Header[protocol.HeaderSpan][0] != attempt.ID {
+	if attempt.Parent != publish.ID || d.Header[protocol.HeaderTraceparent][0] != parent(trace, attempt.ID) {
 		t.Errorf("delivery span %s has parent %s; delivery headers: %v", attempt.ID, attempt.Parent, d.Header)
 	}
 }
 
-// Every attempt carries the original trace headers unchanged, and the set of headers does not grow.
+// The standard propagator extracts the span of each attempt as the parent. The other trace headers
+// are unchanged, and the set of headers does not grow.
 func publishedInTrace(t *testing.T, f *tracedRawClient) {
 	const trace = "aaaaaaaa16cd43dd8448eb211c80319c"
 	headers := nats.Header{
@@ -64,10 +67,12 @@ func publishedInTrace(t *testing.T, f *tracedRawClient) {
 	}
 	f.publish(t, headers)
 	var names []string
+	var extracted []oteltrace.SpanContext
 	for i := range 3 {
 		d := f.delivery(t)
+		carrier := propagation.MapCarrier{}
 		for name, want := range headers {
-			if !slices.Equal(d.Header[name], want) {
+			if carrier[name] = d.Header.Get(name); name != protocol.HeaderTraceparent && !slices.Equal(d.Header[name], want) {
 				t.Errorf("attempt %d: got %s %q, want %q", i+1, name, d.Header[name], want)
 			}
 		}
@@ -75,9 +80,8 @@ func publishedInTrace(t *testing.T, f *tracedRawClient) {
 		if i > 0 && !slices.Equal(now, names) {
 			t.Errorf("attempt %d: got headers %v, want %v as before", i+1, now, names)
 		}
-		if names = now; len(d.Header[protocol.HeaderSpan]) != 1 {
-			t.Errorf("attempt %d has the spans %v", i+1, d.Header[protocol.HeaderSpan])
-		}
+		names = now
+		extracted = append(extracted, oteltrace.SpanContextFromContext(propagation.TraceContext{}.Extract(t.Context(), carrier)))
 		f.settle(t, d, protocol.Failed)
 	}
 	if publishes := f.c.Spans(trace, "publish"); len(publishes) > 0 {
@@ -91,6 +95,9 @@ func publishedInTrace(t *testing.T, f *tracedRawClient) {
 		}
 		if s.Parent != appSpan || !slices.Equal(s.Linked, want) {
 			t.Errorf("attempt %d has parent %s and links %v, want links %v", i+1, s.Parent, s.Linked, want)
+		}
+		if got := extracted[i]; got.TraceID().String() != trace || got.SpanID().String() != s.ID || !got.IsSampled() {
+			t.Errorf("attempt %d: extracted parent %s in trace %s, want the sampled span %s in trace %s", i+1, got.SpanID(), got.TraceID(), s.ID, trace)
 		}
 	}
 	f.c.Await(t, 2, trace, "delay ")
@@ -107,7 +114,7 @@ func notSampled(t *testing.T, f *tracedRawClient) {
 	again := f.delivery(t)
 	f.settle(t, again, protocol.Acknowledged)
 	for _, d := range []*nats.Msg{d, again} {
-		if len(d.Header[protocol.HeaderSpan]) > 0 || d.Header[protocol.HeaderTraceparent][0] != unsampled {
+		if d.Header[protocol.HeaderTraceparent][0] != unsampled {
 			t.Errorf("unexpected delivery headers %v", d.Header)
 		}
 	}

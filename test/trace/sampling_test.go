@@ -91,7 +91,7 @@ func (f *tracedRawClient) wantUnsampledDeliveries(t *testing.T, want []string) {
 
 func checkUnsampled(t *testing.T, d *nats.Msg, want []string) {
 	t.Helper()
-	if got := d.Header[protocol.HeaderTraceparent]; !slices.Equal(got, []string{tracing.UnsampledParent}) || len(d.Header[protocol.HeaderSpan]) > 0 {
+	if got := d.Header[protocol.HeaderTraceparent]; !slices.Equal(got, []string{tracing.UnsampledParent}) {
 		t.Errorf("unexpected delivery headers %v", d.Header)
 	}
 	if got := d.Header[protocol.HeaderBaggage]; !slices.Equal(got, want) {

@@ -19,8 +19,8 @@ type Delivery struct {
 	Priority     uint8
 	Group        string
 	Headers      map[string][]string // the publisher's headers
-	Span         string              // ID of the delivery's trace span; decoded into Headers as protocol.HeaderSpan
 	Body         []byte
+	Traced       bool // the traceparent header names the mesh's span for this delivery
 	Unsampled    bool // the message has no traceparent and must not be sampled
 	FIFO         bool // the queue is FIFO, whether or not this subscriber requested it
 }
@@ -29,6 +29,7 @@ type Delivery struct {
 const (
 	flagUnsampled = 1 << iota
 	flagFIFO
+	flagTraced
 )
 
 // BeginDeliveries appends the header of a delivery frame to b. All deliveries in the frame belong
@@ -52,14 +53,7 @@ func AppendDelivery(b []byte, d *Delivery) []byte {
 	w.number(uint64(d.TimeoutMs))
 	w.number(uint64(d.Priority))
 	w.text(d.Group)
-	if d.Span == "" {
-		w.number(uint64(len(d.Headers)))
-	} else {
-		w.number(uint64(len(d.Headers) + 1))
-		w.text(protocol.HeaderSpan)
-		w.number(1)
-		w.text(d.Span)
-	}
+	w.number(uint64(len(d.Headers)))
 	for name, values := range d.Headers {
 		w.text(name)
 		w.number(uint64(len(values)))
@@ -75,6 +69,9 @@ func AppendDelivery(b []byte, d *Delivery) []byte {
 	if d.FIFO {
 		flags |= flagFIFO
 	}
+	if d.Traced {
+		flags |= flagTraced
+	}
 	if flags != 0 {
 		w.number(flags)
 	}
@@ -85,7 +82,7 @@ func AppendDelivery(b []byte, d *Delivery) []byte {
 // Size returns an upper bound on the encoded size of d, in bytes.
 func (d *Delivery) Size() int {
 	const fixed = 64 // upper bound for the numeric fields and length prefixes
-	n := fixed + len(protocol.HeaderSpan) + len(d.Span) + len(d.Subscription) + len(d.Token) + len(d.ID) + len(d.Group) + len(d.Body)
+	n := fixed + len(d.Subscription) + len(d.Token) + len(d.ID) + len(d.Group) + len(d.Body)
 	for name, values := range d.Headers {
 		n += len(name) + 10
 		for _, v := range values {
@@ -149,7 +146,7 @@ func (d *Delivery) read(r *reader) error {
 	d.Body = r.bytes()
 	if len(r.rest) > 0 {
 		flags := r.number()
-		d.Unsampled, d.FIFO = flags&flagUnsampled != 0, flags&flagFIFO != 0
+		d.Unsampled, d.FIFO, d.Traced = flags&flagUnsampled != 0, flags&flagFIFO != 0, flags&flagTraced != 0
 	}
 	if r.malformed {
 		return ErrMalformed

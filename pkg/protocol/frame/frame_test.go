@@ -24,13 +24,11 @@ var deliveries = []frame.Delivery{
 	{Subscription: "s2", Token: []byte("t3"), ID: protocol.MessageID{5}, Attempt: 1, Body: bytes.Repeat([]byte("b"), 300), Unsampled: true},
 }
 
-func TestDelivery_SpanDecodesAsHeader(t *testing.T) {
-	d := frame.Delivery{Headers: map[string][]string{"x": {"a"}}, Span: "00f067aa0ba902b7", Body: []byte("one")}
-	b := frame.AppendDelivery(frame.BeginDeliveries(nil, 1), &d)
-	got, _, err := readDeliveries(b)
-	want := map[string][]string{"x": {"a"}, protocol.HeaderSpan: {d.Span}}
-	if err != nil || len(got) != 1 || !cmp.Equal(got[0].Headers, want) || len(b) > d.Size()+16 || len(d.Headers) != 1 {
-		t.Fatalf("got %v, %v; want one delivery with the span header", got, err)
+func TestDelivery_TracedFlagRoundTrips(t *testing.T) {
+	d := frame.Delivery{Traced: true, Body: []byte("one")}
+	got, _, err := readDeliveries(frame.AppendDelivery(frame.BeginDeliveries(nil, 1), &d))
+	if err != nil || len(got) != 1 || !got[0].Traced || got[0].Unsampled || got[0].FIFO {
+		t.Fatalf("got %v, %v; want one delivery with only the Traced flag", got, err)
 	}
 }
 

@@ -39,11 +39,12 @@ type openFrame struct {
 func (sn *Sender) addToFrame(d *Delivery, m *broker.Message) {
 	e, c := d.Entry, d.Consumer
 	sn.frames.token = sn.Tracker.signer.Append(sn.frames.token[:0], sn.Tracker.tokenOf(e))
+	headers := sn.startSpan(d, m)
 	item := frame.Delivery{
 		Subscription: c.ID, Token: sn.frames.token, ID: e.ID, Attempt: e.Attempt, Generation: e.Generation,
 		MaxRetries: c.MaxAttempts, TimeoutMs: c.Timeout / int64(time.Millisecond),
-		Priority: m.Priority, Group: m.Group, Headers: m.Headers, Span: sn.startSpan(d, m), Body: m.Body, Unsampled: sn.isUnsampled(m),
-		FIFO: d.Queue.IsFIFO(),
+		Priority: m.Priority, Group: m.Group, Headers: headers, Body: m.Body, Unsampled: sn.isUnsampled(m),
+		FIFO: d.Queue.IsFIFO(), Traced: d.span != nil,
 	}
 	fr := sn.frameFor(c.FrameSubject, item.Size())
 	fr.buf = frame.AppendDelivery(fr.buf, &item)

@@ -69,7 +69,7 @@ func (sn *Sender) Deliver(e *broker.Entry, c *queue.Consumer, m *broker.Message)
 func (sn *Sender) sendUnframed(d *Delivery, m *broker.Message) {
 	o, e, c := &sn.buffer, d.Entry, d.Consumer
 	clear(o.header)
-	maps.Copy(o.header, m.Headers)
+	maps.Copy(o.header, sn.startSpan(d, m))
 	o.setHeader(slotAttempt, protocol.HeaderAttempt, strconv.FormatUint(uint64(e.Attempt), 10))
 	o.setHeader(slotMessageID, protocol.HeaderMessageID, e.ID.String())
 	o.setHeader(slotTimeout, protocol.HeaderTimeout, c.TimeoutText)
@@ -84,9 +84,7 @@ func (sn *Sender) sendUnframed(d *Delivery, m *broker.Message) {
 	if m.Priority > 0 {
 		o.setHeader(slotPriority, protocol.HeaderPriority, strconv.Itoa(int(m.Priority)))
 	}
-	if span := sn.startSpan(d, m); span != "" {
-		o.setHeader(slotSpan, protocol.HeaderSpan, span)
-	} else if sn.isUnsampled(m) {
+	if sn.isUnsampled(m) {
 		o.setHeader(slotTraceparent, protocol.HeaderTraceparent, tracing.UnsampledParent)
 	}
 	o.reply = sn.Tracker.signer.Append(append(o.reply[:0], sn.OutcomePrefix...), sn.Tracker.tokenOf(e))
@@ -130,11 +128,12 @@ func (sn *Sender) NextDeadline() int64 {
 	return clock.Never
 }
 
-// startSpan starts the span of a delivery and returns the value for protocol.HeaderSpan. It
-// returns "" if the message is not sampled.
-func (sn *Sender) startSpan(d *Delivery, m *broker.Message) string {
+// startSpan starts the span of a delivery if the message is sampled, and returns the headers to
+// deliver, whose traceparent then names that span. m keeps the publisher's traceparent, which is the
+// parent of later attempts.
+func (sn *Sender) startSpan(d *Delivery, m *broker.Message) map[string][]string {
 	if sn.Tracer == nil || !tracing.Sampled(m.Headers) {
-		return ""
+		return m.Headers
 	}
 	e := d.Entry
 	spans, _ := sn.Stores.TraceState(e)
@@ -142,9 +141,9 @@ func (sn *Sender) startSpan(d *Delivery, m *broker.Message) string {
 		ID: e.ID.String(), Size: len(m.Body), Attempt: e.Attempt, Generation: e.Generation,
 	})
 	if d.span == nil {
-		return ""
+		return m.Headers
 	}
-	return d.span.SpanContext().SpanID().String()
+	return tracing.WithParent(m.Headers, d.span.SpanContext().SpanID())
 }
 
 // isUnsampled reports whether tracing is enabled and m has no traceparent header, which means that
@@ -172,7 +171,6 @@ const (
 	slotGeneration
 	slotGroup
 	slotPriority
-	slotSpan
 	slotTraceparent
 	numHeaderSlots
 )
