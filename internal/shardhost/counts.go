@@ -14,13 +14,13 @@ import (
 type Counts struct {
 	All       [ledger.NumCounters]uint64
 	Routes    map[string]*[ledger.NumCounters]uint64
-	Failovers uint64 // number of ownership changes, summed over the ledgers
+	Failovers uint64 // number of times a ledger was reopened, summed over the ledgers
 }
 
 // LedgerCounts returns the counter sums of a ledger (a shard's log and state). It includes deleted
 // queues and excludes the queues created by diagnostic tests.
 func LedgerCounts(l *ledger.Ledger) Counts {
-	c := Counts{Routes: map[string]*[ledger.NumCounters]uint64{}, Failovers: l.Epoch()}
+	c := Counts{Routes: map[string]*[ledger.NumCounters]uint64{}, Failovers: max(l.Epoch(), 1) - 1} // the first open has epoch 1
 	for q := range l.CounterQueues() {
 		if scope.IsDiagnostic(q.Name) {
 			continue

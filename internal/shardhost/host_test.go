@@ -229,3 +229,14 @@ func TestHost_StopsWhileShardOpens(t *testing.T) {
 		t.Error("serving a shard after the endpoints stopped: got nil, want an error")
 	}
 }
+
+// A ledger's epoch counts its opens, starting at 1.
+func TestLedgerCounts_FirstOpenIsNoFailover(t *testing.T) {
+	t.Parallel()
+	s := startHost(t, shardhosttest.Start(t)).Owned.All()[0]
+	uncounted, err := shardhost.Query(meshtest.Context(t), s, func(o *owner) uint64 {
+		return o.ledger.Epoch() - shardhost.LedgerCounts(o.ledger).Failovers
+	})
+	must(t, err)
+	wantEqual(t, "opens that are not counted as failovers", uncounted, 1)
+}

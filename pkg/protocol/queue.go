@@ -100,8 +100,8 @@ const (
 	CountUnverifiedAccepted = "unverified_accepted" // unverified messages that an operator has accepted
 )
 
-// CountFailovers counts changes of shard ownership in a service. It appears in Stats but not in
-// QueueInfo.
+// CountFailovers counts how often a service's shards were taken over after a failure, a restart or
+// a rebalance. It appears in Stats but not in QueueInfo.
 const CountFailovers = "failovers"
 
 // Stats is one instance's reply on SubjectStats.

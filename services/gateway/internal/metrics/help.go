@@ -27,7 +27,7 @@ var counterHelp = map[string]string{
 	protocol.CountHandoversSent:     "Messages that the service committed for transfer to another Waybill service, such as retries and dead letters.",
 	protocol.CountWrittenOff:        "Messages lost from a corrupt log or a remote broker whose loss an operator has accepted.",
 	protocol.CountDropped:           "Messages on a non-durable broker that were dropped because no consumer received them in time.",
-	protocol.CountFailovers:         "Changes of shard ownership.",
+	protocol.CountFailovers:         "Times that an instance took over a shard after a failure, a restart or a rebalance. The first open of a new shard is not counted.",
 
 	protocol.CountSurplus:            "Messages found on a remote broker that were not counted as published.",
 	protocol.CountUnverified:         "Messages absent from a remote broker but possibly not lost: an unclean failover or a consumer outside Waybill can explain their absence.",
