@@ -65,6 +65,7 @@ var rules = []Rule{
 
 	{Subject: protocol.SubjectStats, Role: viewer},
 	{Subject: protocol.SubjectReady, Role: viewer},
+	{Subject: protocol.SubjectStorage, Role: viewer},
 	{Subject: protocol.SubjectWorkers, Role: viewer},
 	{Subject: protocol.SubjectSubscription, Role: viewer},
 	{Subject: protocol.SubjectFunctions, Role: viewer},

@@ -10,9 +10,7 @@ import (
 	"time"
 
 	"github.com/google/uuid"
-	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -106,18 +104,11 @@ func (s *MessageHistory) addFiltered(replies []protocol.HistoryReply, reached ma
 // searchBrokers searches the remote brokers for the message and adds the results to best, which
 // holds the most recent history for each queue.
 func (s *MessageHistory) searchBrokers(ctx context.Context, c *Client, best map[string]protocol.History) error {
-	js, err := jetstream.New(c.nc)
+	storage, err := c.Storage(ctx, protocol.StorageRequest{})
 	if err != nil {
 		return err
 	}
-	shards, err := jslog.ShardCount(ctx, js, "router")
-	if protocol.CodeOf(err) == protocol.CodeNotFound {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	replies, err := shardhost.QueryRouterShards[protocol.BrokerHistory](ctx, c.nc, shardhost.NewRouterShards(shards), "", protocol.VerbBrokerHistory, protocol.HistoryRequest{MessageID: s.MessageID})
+	replies, err := shardhost.QueryRouterShards[protocol.BrokerHistory](ctx, c.nc, shardhost.NewRouterShards(storage.Shards["router"]), "", protocol.VerbBrokerHistory, protocol.HistoryRequest{MessageID: s.MessageID})
 	if protocol.CodeOf(err) == protocol.CodeUnavailable { // still report the results from the logs
 		s.UnavailableBrokers, err = appendUnique(s.UnavailableBrokers, []string{protocol.AsError(err).Message}), nil
 	}

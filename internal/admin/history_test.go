@@ -16,6 +16,7 @@ func TestHistory_PrefersNewestRecord(t *testing.T) {
 	_, err = c.History(ctx, id)
 	wantError(t, err, protocol.CodeUnavailable, "")
 
+	meshtest.Reply(t, c.nc, protocol.SubjectStorage, protocol.Storage{})
 	meshtest.Reply(t, c.nc, protocol.HistorySubject("dlq"), protocol.HistoryReply{Since: time.Now()})
 	_, err = c.History(ctx, id)
 	wantError(t, err, protocol.CodeNotFound, "the logs only go back to")

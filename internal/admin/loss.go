@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -71,20 +70,6 @@ func pendingAudits(audits map[string]*protocol.LedgerAudit, limit time.Time) (pe
 		}
 	}
 	return pending, last
-}
-
-// oldestFrames returns, for each audited ledger (a shard's log), the sequence of the oldest record
-// that JetStream still stores.
-func oldestFrames(ctx context.Context, c *Client, audits map[string]*protocol.LedgerAudit) (map[string]uint64, error) {
-	oldest := make(map[string]uint64, len(audits))
-	for name := range audits {
-		seq, err := jslog.OldestStored(ctx, c.nc, name)
-		if err != nil {
-			return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to read the log of %s: %v (check JetStream, then try again)", name, err)
-		}
-		oldest[name] = seq
-	}
-	return oldest, nil
 }
 
 // checkLogs reports the ledgers whose stream was purged or deleted while still in use. The audits

@@ -10,10 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/nats-io/nats.go/jetstream"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -89,9 +87,10 @@ type RouteBalance struct {
 const maxAudits = 4
 
 // Reconcile audits every ledger twice and compares the results. It returns UNAVAILABLE if no
-// service has ever been started on this NATS server. If a remote broker newly reports fewer
-// messages than expected, Reconcile waits for the broker's counts to catch up (normally 15 s),
-// provided that ctx lasts long enough.
+// service is running, or none that stores messages has ever been started on this NATS server.
+//
+// If a remote broker newly reports fewer messages than expected, Reconcile waits for the broker's
+// counts to catch up (normally 15 s), provided that ctx lasts long enough.
 func (c *Client) Reconcile(ctx context.Context) (Reconciliation, error) {
 	ledgers, err := allLedgers(ctx, c)
 	if err != nil {
@@ -102,7 +101,7 @@ func (c *Client) Reconcile(ctx context.Context) (Reconciliation, error) {
 	if err != nil {
 		return r, err
 	}
-	oldest, err := oldestFrames(ctx, c, first)
+	storage, err := c.Storage(ctx, protocol.StorageRequest{Oldest: true})
 	if err != nil {
 		return r, err
 	}
@@ -119,7 +118,7 @@ func (c *Client) Reconcile(ctx context.Context) (Reconciliation, error) {
 			r.Unchecked = append(r.Unchecked, l.name)
 		}
 	}
-	r.checkLogs(oldest, second)
+	r.checkLogs(storage.Oldest, second)
 	r.checkShards(first)
 	r.checkHandovers(first, second)
 	if len(r.Unchecked) == 0 {
@@ -135,14 +134,14 @@ func (c *Client) Reconcile(ctx context.Context) (Reconciliation, error) {
 type auditTarget struct{ name, subject string }
 
 func allLedgers(ctx context.Context, c *Client) ([]auditTarget, error) {
-	js, err := jetstream.New(c.nc)
+	storage, err := c.Storage(ctx, protocol.StorageRequest{})
 	if err != nil {
 		return nil, err
 	}
 	var all []auditTarget
 	for _, of := range [][2]string{{"router", protocol.SubjectRouterShard}, {"retry", protocol.SubjectRetryShard}, {"dlq", protocol.SubjectDLQShard}} {
-		n, err := jslog.ShardCount(ctx, js, of[0])
-		if protocol.CodeOf(err) == protocol.CodeNotFound {
+		n := storage.Shards[of[0]]
+		if n == 0 {
 			// The service has no stream, which normally means that it never started. If the owner
 			// of its first shard replies anyway, the stream was deleted.
 			first := auditTarget{name: shardmap.Name(of[0], 0)}
@@ -150,10 +149,6 @@ func allLedgers(ctx context.Context, c *Client) ([]auditTarget, error) {
 			if _, err := auditOne(ctx, c, first, time.Time{}); err == nil {
 				all = append(all, first)
 			}
-			continue
-		}
-		if err != nil {
-			return nil, err
 		}
 		for i := range n {
 			name := shardmap.Name(of[0], i)
@@ -161,7 +156,7 @@ func allLedgers(ctx context.Context, c *Client) ([]auditTarget, error) {
 		}
 	}
 	if len(all) == 0 {
-		return nil, protocol.Errorf(protocol.CodeUnavailable, "no Waybill service has ever been started on this NATS server")
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "no router, retry or DLQ service has ever been started on this NATS server")
 	}
 	return all, nil
 }

@@ -6,6 +6,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/jslog"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -16,6 +17,12 @@ type auditsByLedger = map[string]*protocol.LedgerAudit
 func TestReconcile_AuditsEveryLedger(t *testing.T) {
 	ctx, c := newClient(t)
 	_, err := c.Reconcile(ctx)
+	wantError(t, err, protocol.CodeUnavailable, "no responders")
+	service, err := mesh.NewService(c.nc, mesh.ServiceOptions{Name: "dlq"})
+	noError(t, err)
+	defer func() { noError(t, service.Stop(ctx)) }()
+	noError(t, jslog.ServeStorage(service))
+	_, err = c.Reconcile(ctx)
 	wantError(t, err, protocol.CodeUnavailable, "has ever been started")
 
 	js, err := jetstream.New(c.nc)
@@ -45,6 +52,13 @@ func TestReconcile_AuditsEveryLedger(t *testing.T) {
 	noError(t, err)
 	if r.Balanced || len(r.Gaps) != 2 {
 		t.Errorf("after a purge: got %+v, want one gap per ledger", r)
+	}
+
+	noError(t, js.DeleteStream(ctx, shardmap.StreamName("router")))
+	r, err = c.Reconcile(ctx)
+	noError(t, err)
+	if r.Balanced || len(r.Gaps) != 1 {
+		t.Errorf("after deleting the stream: got %+v, want a gap for the first ledger", r)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -20,6 +21,8 @@ type Flags struct {
 	Check    bool          `help:"Check the readiness of the running instance with this --name (or of any instance) instead of starting. Exit 0 if it is ready; otherwise print the reason and exit 1."`
 	Log      string        `name:"log-format" default:"text" enum:"text,json" help:"Format of the log on stderr: text or json."`
 	LogLevel slog.Level    `default:"info" help:"Minimum log level: debug, info, warn or error."`
+
+	Login natsauth.Options `embed:"" group:"NATS login and TLS"`
 }
 
 // StorageFlags holds the flags of services that store data in NATS.
@@ -36,7 +39,7 @@ type LedgerFlags struct {
 
 // ConnectOptions returns the NATS connection options that the flags select.
 func (f *Flags) ConnectOptions() mesh.ConnectOptions {
-	return mesh.ConnectOptions{URL: f.NATS, Timeout: f.Wait}
+	return mesh.ConnectOptions{URL: f.NATS, Auth: f.Login, Timeout: f.Wait}
 }
 
 func (f *Flags) logger(w io.Writer) *slog.Logger {

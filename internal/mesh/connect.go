@@ -34,6 +34,8 @@ type ConnectOptions struct {
 	NoBuffer bool
 	// Timeout is how long Connect retries, since NATS may still be starting. The default is 5 s.
 	Timeout time.Duration
+	// OnError, if set, receives the connection's asynchronous errors, such as permission violations.
+	OnError func(nc *nats.Conn, err error)
 	// Options are applied last and override the settings above. They cannot replace the error,
 	// disconnect and reconnect handlers.
 	Options []nats.Option
@@ -103,7 +105,12 @@ func (o ConnectOptions) options() []nats.Option {
 	}
 	opts = append(opts, o.Options...)
 	return append(opts,
-		nats.ErrorHandler(func(_ *nats.Conn, sub *nats.Subscription, err error) { logAsync(log, sub, err) }),
+		nats.ErrorHandler(func(nc *nats.Conn, sub *nats.Subscription, err error) {
+			logAsync(log, sub, err)
+			if o.OnError != nil {
+				o.OnError(nc, err)
+			}
+		}),
 		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) {
 			if err != nil {
 				log.Warn("NATS connection lost; reconnecting", "error", err)

@@ -109,6 +109,9 @@ func (s *Service) unlessStale(e *Subscription, h nats.MsgHandler) nats.MsgHandle
 // Instance returns the instance ID.
 func (s *Service) Instance() string { return s.o.Instance }
 
+// Conn returns the connection on which the service receives requests.
+func (s *Service) Conn() *nats.Conn { return s.nc }
+
 // Flush waits until NATS has registered all subscriptions made so far, after which requests to them
 // cannot fail with "no responders". It fails after 10 s or when ctx ends.
 func (s *Service) Flush(ctx context.Context) error {

@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -289,9 +290,10 @@ func (h *Host[O]) closeLedgers(ctx context.Context) error {
 	return err
 }
 
-// addCommonEndpoints adds the stats, history, executions and queues endpoints.
+// addCommonEndpoints adds the storage, stats, history, executions and queues endpoints.
 func (h *Host[O]) addCommonEndpoints() error {
 	return errors.Join(
+		jslog.ServeStorage(h.Mesh),
 		mesh.BroadcastEndpoint(h.Mesh, "stats", protocol.SubjectStats, h.stats),
 		mesh.Endpoint(h.Mesh, "history", protocol.HistorySubject(h.o.Service), NewHistorySearcher(h.Conn, h.o.Service).Find),
 		mesh.BroadcastEndpoint(h.Mesh, "executions", h.o.ExecutionsSubject, func(ctx context.Context, q protocol.ExecutionsRequest) (protocol.ExecutionCountsPage, error) {

@@ -115,6 +115,9 @@ const (
 
 	SubjectStats = Prefix + "stats" // every instance of every service: Empty → Stats
 	SubjectReady = Prefix + "ready" // every instance of every service: Empty → Ready
+	// SubjectStorage is served by every instance of every service, so that it works while some are
+	// stopped or frozen. The first reply is sufficient: StorageRequest → Storage.
+	SubjectStorage = Prefix + "storage"
 )
 
 // Internal subjects and verbs, used only between services.

@@ -33,6 +33,7 @@ func TestSubjects_AreStable(t *testing.T) {
 		protocol.SubjectDLQRedrive:                                            "wb.v1.dlq.redrive",
 		protocol.SubjectDLQDiscard:                                            "wb.v1.dlq.discard",
 		protocol.SubjectStats:                                                 "wb.v1.stats",
+		protocol.SubjectStorage:                                               "wb.v1.storage",
 		protocol.SubjectReady:                                                 "wb.v1.ready",
 		protocol.SubjectRouterShard + "router-03.pub.queue.E1.scraping.tasks": "wb.v1.router.shard.router-03.pub.queue.E1.scraping.tasks",
 		protocol.SubjectHandover + "retry-01":                                 "wb.v1.handover.retry-01",

@@ -39,6 +39,7 @@ var documents = []any{
 	protocol.ExecutionCountsPage{}, protocol.ExecutionReopenRequest{}, protocol.ExecutionsPage{}, protocol.ExecutionsRequest{},
 	protocol.CompletedDelivery{}, protocol.FunctionInfo{}, protocol.FunctionSpec{}, protocol.FunctionsPage{}, protocol.FunctionsRequest{},
 	protocol.RegisterRequest{}, protocol.Keepalive{}, protocol.KeepaliveReply{}, protocol.Load{}, protocol.DiskSpace{}, protocol.Usage{}, protocol.ShardLoad{}, protocol.PublishAck{},
+	protocol.StorageRequest{}, protocol.Storage{},
 	protocol.ShardInfo{}, protocol.Policy{}, protocol.PolicyRequest{},
 	protocol.Ordering{}, protocol.QueueOptions{},
 	protocol.QueueInfo{}, protocol.QueuesPage{}, protocol.QueuesRequest{}, protocol.Ready{}, protocol.RegisterReply{},

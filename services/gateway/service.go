@@ -27,6 +27,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/bind"
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -199,6 +200,7 @@ func (s *Service) addEndpoints(m *mesh.Service, webhooks *webhook.Store, monitor
 		errConfig, errWorkers,
 		mesh.BroadcastEndpoint(m, "stats", protocol.SubjectStats, s.stats),
 		mesh.BroadcastEndpoint(m, "ready", protocol.SubjectReady, s.ready),
+		jslog.ServeStorage(m),
 		mesh.Endpoint(m, "webhook-set", protocol.SubjectWebhookSet, webhooks.Set),
 		mesh.Endpoint(m, "webhook-show", protocol.SubjectWebhookShow, webhooks.Show),
 		mesh.Endpoint(m, "webhook-remove", protocol.SubjectWebhookRemove, webhooks.Remove),

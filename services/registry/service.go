@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -229,6 +230,7 @@ func (s *Service) serve(service *mesh.Service) error {
 		mesh.Endpoint(service, "execution-reopen", protocol.SubjectExecutionReopen, s.executions.Reopen),
 		mesh.BroadcastEndpoint(service, "stats", protocol.SubjectStats, s.stats),
 		mesh.BroadcastEndpoint(service, "ready", protocol.SubjectReady, s.ready),
+		jslog.ServeStorage(service),
 	)
 }
 

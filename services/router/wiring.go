@@ -121,6 +121,9 @@ func (s *Service) acquireShards(ctx context.Context) (err error) {
 	if err := mesh.BroadcastEndpoint(s.mesh, "ready", protocol.SubjectReady, h.ready); err != nil {
 		return err
 	}
+	if err := jslog.ServeStorage(s.mesh); err != nil {
+		return err
+	}
 	// Subscribe first, because opening a shard prompts the other instances to publish their load.
 	if _, err := s.mesh.Raw("load", protocol.SubjectLoad, "", h.receiveLoad); err != nil {
 		return err

@@ -12,9 +12,7 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -32,13 +30,7 @@ func fakeMesh(t *testing.T, document string, subscriptions ...protocol.Subscript
 	t.Helper()
 	t.Parallel()
 	nc := meshtest.Connect(t, meshtest.Server(t))
-	js, err := jetstream.New(nc)
-	if err == nil {
-		_, err = jslog.EnsureStream(t.Context(), js, jslog.StreamOptions{Service: "router", Shards: testShards, Memory: true})
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	meshtest.Reply(t, nc, protocol.SubjectStorage, protocol.Storage{Shards: map[string]int{"router": testShards}})
 	meshtest.Reply(t, nc, protocol.SubjectConfig, protocol.StoredConfig{Set: json.RawMessage(document), Placement: protocol.Placement{Adapter: protocol.BrokerBuiltin}})
 	var page protocol.SubscriptionsPage
 	for _, s := range subscriptions {

@@ -12,11 +12,9 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -56,13 +54,13 @@ func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 	if !nc.IsConnected() {
 		return nil, protocol.Errorf(protocol.CodeUnavailable, "NATS is unreachable, so no messages can be delivered: check that it is running")
 	}
-	js, err := jetstream.New(nc)
+	storage, err := admin.New(nc).Storage(ctx, protocol.StorageRequest{})
 	if err != nil {
 		return nil, err
 	}
-	found := finder{seen: map[string]bool{}, subjects: map[[3]string]*subject{}}
-	if found.total, err = jslog.ShardCount(ctx, js, "router"); err != nil {
-		return nil, unavailable(err)
+	found := finder{total: storage.Shards["router"], seen: map[string]bool{}, subjects: map[[3]string]*subject{}}
+	if found.total == 0 {
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "stream %s does not exist: the router service has never been started on this NATS server", shardmap.StreamName("router"))
 	}
 	stored, err := admin.New(nc).Config(ctx, protocol.ConfigRequest{})
 	if err != nil {
@@ -83,14 +81,6 @@ func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 		found.add(&subscriptions[i])
 	}
 	return found.list(), nil
-}
-
-// unavailable converts an error from reading the shard count to UNAVAILABLE.
-func unavailable(err error) error {
-	if protocol.CodeOf(err) != "" {
-		return protocol.Errorf(protocol.CodeUnavailable, "%s", protocol.AsError(err).Message)
-	}
-	return protocol.Errorf(protocol.CodeUnavailable, "failed to read the shard count: %v", err)
 }
 
 type finder struct {

@@ -1,0 +1,54 @@
+package jslog
+
+import (
+	"context"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/shardmap"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// storageTimeout limits the JetStream requests for one reply on protocol.SubjectStorage.
+const storageTimeout = 20 * time.Second
+
+// ServeStorage adds the endpoint protocol.SubjectStorage to a service.
+func ServeStorage(service *mesh.Service) error {
+	return mesh.BroadcastEndpoint(service, "storage", protocol.SubjectStorage, func(ctx context.Context, q protocol.StorageRequest) (protocol.Storage, error) {
+		ctx, cancel := context.WithTimeout(ctx, storageTimeout)
+		defer cancel()
+		storage, err := readStorage(ctx, service.Conn(), q)
+		if err != nil && protocol.CodeOf(err) == "" {
+			err = protocol.Errorf(protocol.CodeUnavailable, "failed to read the message storage: %v (check JetStream, then try again)", err)
+		}
+		return storage, err
+	})
+}
+
+func readStorage(ctx context.Context, conn *nats.Conn, q protocol.StorageRequest) (protocol.Storage, error) {
+	storage := protocol.Storage{Shards: map[string]int{}, Oldest: map[string]uint64{}}
+	js, err := jetstream.New(conn)
+	if err != nil {
+		return storage, err
+	}
+	for _, service := range []string{"router", "retry", "dlq"} {
+		shards, err := ShardCount(ctx, js, service)
+		if protocol.CodeOf(err) == protocol.CodeNotFound {
+			continue
+		}
+		if err != nil {
+			return storage, err
+		}
+		storage.Shards[service] = shards
+		for i := 0; q.Oldest && i < shards; i++ {
+			name := shardmap.Name(service, i)
+			if storage.Oldest[name], err = OldestStored(ctx, conn, name); err != nil {
+				return storage, err
+			}
+		}
+	}
+	return storage, nil
+}
