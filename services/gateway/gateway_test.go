@@ -29,7 +29,13 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 func mustStart(t *testing.T, s *natsserver.Server) *gateway.Service {
 	t.Helper()
-	g, err := gateway.New(gateway.Options{Mesh: mesh.ConnectOptions{URL: s.URL()}, Listen: "127.0.0.1:0"})
+	return mustStartWith(t, gateway.Options{Mesh: mesh.ConnectOptions{URL: s.URL()}})
+}
+
+func mustStartWith(t *testing.T, o gateway.Options) *gateway.Service {
+	t.Helper()
+	o.Listen = "127.0.0.1:0"
+	g, err := gateway.New(o)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -221,7 +227,7 @@ func TestHTTP_RejectsNonLoopbackHost(t *testing.T) {
 		"localhost:" + port: http.StatusOK, "127.0.0.1": http.StatusOK, "[::1]:" + port: http.StatusOK, "[::1]": http.StatusOK,
 		"evil.example": http.StatusForbidden, "localhost.evil.example:" + port: http.StatusForbidden, "10.0.0.1:" + port: http.StatusForbidden,
 	} {
-		for _, path := range []string{"/healthz", "/metrics"} {
+		for path, want := range map[string]int{"/healthz": http.StatusOK, "/metrics": want, "/openapi.json": want} {
 			if status, _ := get(t, g, path, func(r *http.Request) { r.Host = host }); status != want {
 				t.Errorf("Host %s, %s: %d, want %d", host, path, status, want)
 			}
