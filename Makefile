@@ -44,9 +44,10 @@ suite-redis     = $(1) ./test/redis
 suite-brokers   = $(1) ./test/brokers
 suite-languages = $(1) ./test/polyglot
 suite-contracts = $(1) ./test/alerts && $(1) ./test/protocol ./test/http -run 'AsyncAPI|OpenAPIFuzz'
+suite-stocknats = $(1) ./test/stocknats
 suite-builtin   = $(1) ./internal/ledger ./test/fault
 
-INTEGRATION := $(addprefix test-,rabbitmq artemis pulsar chaos brokers scale languages contracts redis)
+INTEGRATION := $(addprefix test-,rabbitmq artemis pulsar chaos brokers scale languages contracts redis stocknats)
 EXTENDED    := test-race $(INTEGRATION) lint
 SOAK_PARTS  := $(addprefix soak-,builtin chaos rabbitmq artemis pulsar contracts scale)
 

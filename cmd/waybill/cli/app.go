@@ -13,12 +13,10 @@ import (
 	"time"
 
 	"github.com/lmittmann/tint"
-	"github.com/nats-io/nats.go"
 	"golang.org/x/term"
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
-	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -30,7 +28,8 @@ const (
 
 // app holds the state shared by all commands.
 type app struct {
-	ctx     context.Context // canceled by the first signal
+	ctx     context.Context // canceled by the first signal or by abort
+	abort   context.CancelCauseFunc
 	stdin   io.Reader
 	stdout  io.Writer
 	stderr  io.Writer
@@ -63,6 +62,9 @@ func (a *app) hintf(format string, args ...any) {
 
 // show prints value as JSON if --json is set, and calls printText otherwise.
 func (a *app) show(value any, printText func()) error {
+	if err := a.denial(); err != nil {
+		return err // value is incomplete
+	}
 	if !a.flags.JSON {
 		printText()
 		return nil
@@ -73,24 +75,13 @@ func (a *app) show(value any, printText func()) error {
 	return e.Encode(value)
 }
 
-// connect opens a NATS connection for admin requests.
-func (a *app) connect() (*nats.Conn, error) {
-	nc, err := mesh.Connect(a.ctx, mesh.ConnectOptions{
-		URL: a.flags.NATS, Name: "waybill-cli", Timeout: connectRetryWindow, Options: []nats.Option{nats.Timeout(connectTimeout)},
-	})
-	if err != nil {
-		return nil, withStartHint(err)
-	}
-	return nc, nil
-}
-
 // withServiceHint adds a suggested next step to err if NATS is reachable but no service responded.
 func (a *app) withServiceHint(err error) error {
 	if !mesh.IsNoResponders(err) {
 		return err
 	}
 	return protocol.Errorf(protocol.CodeOf(err), "%s\n  next: check which services are running with %s; if none are, start a mesh with `waybill up` or select another with --nats or WAYBILL_NATS",
-		protocol.AsError(err).Message, command(a.flags.NATS, "stats"))
+		protocol.AsError(err).Message, a.command("stats"))
 }
 
 func withStartHint(err error) error {
@@ -98,13 +89,6 @@ func withStartHint(err error) error {
 		return err
 	}
 	return protocol.Errorf(protocol.CodeUnavailable, "%s\n  next: start a mesh with `waybill up`, or select another with --nats or WAYBILL_NATS", protocol.AsError(err).Message)
-}
-
-// client connects to the mesh with the Go SDK.
-func (a *app) client(opts ...client.Option) (*client.Client, error) {
-	ctx, cancel := context.WithTimeout(a.ctx, connectTimeout)
-	defer cancel()
-	return client.Connect(ctx, a.flags.NATS, append(opts, client.Logger(slog.New(consoleHandler{a: a})))...)
 }
 
 // request calls one method of the admin client, such as (*admin.Client).Config, with the default

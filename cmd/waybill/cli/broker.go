@@ -115,7 +115,7 @@ func changeBroker(a *app, name string, state protocol.BrokerState, abandon *conf
 	edit := protocol.ConfigEdit{Change: json.RawMessage("{}"), Actor: actorName()}
 	switch {
 	case i < 0:
-		return protocol.Errorf(protocol.CodeNotFound, "unknown broker %.64q\n  next: list brokers with %s", name, command(a.flags.NATS, "broker ls"))
+		return protocol.Errorf(protocol.CodeNotFound, "unknown broker %.64q\n  next: list brokers with %s", name, a.command("broker ls"))
 	case !all[i].Replaced && name == all[i].Kind:
 		return protocol.Errorf(protocol.CodeInvalidArgs, "%s is the default adapter: to drain and retire it, configure another adapter with waybill config apply", name)
 	case all[i].Replaced && abandon == nil:

@@ -42,7 +42,8 @@ func (a *app) withStoppedMesh(dir string, run func() error) error {
 	if err != nil {
 		return startupError(a, "up", err)
 	}
-	a.flags.NATS, a.offline = m.NATS(), true
+	a.useOwnMesh(m.NATS())
+	a.offline = true
 	return errors.Join(run(), m.Stop(context.Background()))
 }
 
@@ -109,7 +110,7 @@ func (c *configCheckCmd) read(a *app) (*config.File, error) {
 	file, err := config.Parse(name, text, keys)
 	if err != nil {
 		err = protocol.Errorf(protocol.CodeInvalidArgs, "%s\n  next: for a partial configuration, validate only the format with --partial, or the merged result with %s",
-			protocol.AsError(err).Message, command(a.flags.NATS, "config diff "+c.File))
+			protocol.AsError(err).Message, a.command("config diff "+c.File))
 	}
 	return file, err
 }
@@ -368,7 +369,7 @@ type configRollbackCmd struct {
 func (c *configRollbackCmd) Run(a *app) error {
 	edited, err := c.confirmAndEdit(a, "Restore the revision", protocol.ConfigEdit{Restore: c.Revision, Purge: c.Purge, Actor: actorName()})
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
-		return protocol.Errorf(protocol.CodeNotFound, "%s\n  next: list revisions with %s", protocol.AsError(err).Message, command(a.flags.NATS, "config history"))
+		return protocol.Errorf(protocol.CodeNotFound, "%s\n  next: list revisions with %s", protocol.AsError(err).Message, a.command("config history"))
 	}
 	if err != nil {
 		return err

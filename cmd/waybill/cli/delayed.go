@@ -79,7 +79,7 @@ func (c *delayedLsCmd) report(a *app, page *protocol.DelayedPage) {
 	if shown := int64(len(page.Messages)); shown < page.Total {
 		a.hintf("showing %v of %v; raise --limit to see more", count(shown), count(page.Total))
 	}
-	a.hintf("release: %s; cancel: %s", command(a.flags.NATS, "delayed release ID"), command(a.flags.NATS, "delayed cancel ID"))
+	a.hintf("release: %s; cancel: %s", a.command("delayed release ID"), a.command("delayed cancel ID"))
 }
 
 // maxAttemptsSuffix returns the queue's attempt limit in the form " of 3", or "" if the limit is
@@ -124,7 +124,7 @@ func (c *selection) applyToDelayed(a *app, op func(*admin.Client, context.Contex
 	if err != nil {
 		return err
 	}
-	next := command(a.flags.NATS, "delayed ls")
+	next := a.command("delayed ls")
 	if reply.Count == 0 && c.message != "" {
 		return notFound(c.describe("no delayed messages"), next)
 	}

@@ -44,7 +44,7 @@ func (c *demoCmd) Run(a *app) (err error) {
 		return startupError(a, "up", err)
 	}
 	defer func() { err = errors.Join(err, m.Stop(context.Background())) }()
-	a.flags.NATS = m.NATS() // requests and printed commands must target this mesh
+	a.useOwnMesh(m.NATS())
 	announce(a, m)
 	return c.send(a, m, trees, filepath.Join(dir, "store"))
 }
@@ -136,7 +136,7 @@ func printDeadLetters(a *app, letters []protocol.DeadLetter) {
 	if len(letters) == 0 {
 		return
 	}
-	a.printf("\nsample dead letters (list all with %s):", command(a.flags.NATS, "dlq ls"))
+	a.printf("\nsample dead letters (list all with %s):", a.command("dlq ls"))
 	g := newGrid("ID", "QUEUE", "ATTEMPTS", "REASON", "ERROR")
 	redrive := letters[0]
 	for _, l := range letters {
@@ -146,14 +146,14 @@ func printDeadLetters(a *app, letters []protocol.DeadLetter) {
 		}
 	}
 	g.write(a.stdout)
-	a.printf("\nredrive one with:\n  %s", command(a.flags.NATS, "dlq redrive "+redrive.MessageID))
+	a.printf("\nredrive one with:\n  %s", a.command("dlq redrive "+redrive.MessageID))
 }
 
 // serve keeps the mesh and the demo's workers running until Ctrl-C.
 func serve(a *app, m *up.Mesh) error {
 	a.printf("\nrunning until Ctrl-C; try these commands in another terminal:")
 	for _, rest := range []string{"queue ls", "subscription ls", "dlq ls", "stats"} {
-		a.printf("  %s", command(a.flags.NATS, rest))
+		a.printf("  %s", a.command(rest))
 	}
 	a.printf("  curl %s/readyz\n  curl %s/metrics", m.HTTP(), m.HTTP())
 	select {

@@ -109,7 +109,7 @@ func (c *dlqLsCmd) report(a *app, page *protocol.DLQPage) {
 	if shown := int64(c.Offset + len(page.DeadLetters)); shown < page.Total {
 		a.hintf("showing %v of %v; next page: --offset %d", count(shown), count(page.Total), shown)
 	}
-	a.hintf("inspect: %s; redrive: %s", command(a.flags.NATS, "dlq show ID"), command(a.flags.NATS, "dlq redrive ID"))
+	a.hintf("inspect: %s; redrive: %s", a.command("dlq show ID"), a.command("dlq redrive ID"))
 }
 
 type dlqShowCmd struct {
@@ -119,7 +119,7 @@ type dlqShowCmd struct {
 func (c *dlqShowCmd) Run(a *app) error {
 	deadLetter, err := request(a, (*admin.Client).DeadLetter, protocol.DLQShowRequest{MessageID: c.ID})
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
-		return protocol.Errorf(protocol.CodeNotFound, "no dead letter with id %s\n  next: list dead letters with %s", c.ID, command(a.flags.NATS, "dlq ls"))
+		return protocol.Errorf(protocol.CodeNotFound, "no dead letter with id %s\n  next: list dead letters with %s", c.ID, a.command("dlq ls"))
 	}
 	if err != nil {
 		return err
@@ -275,7 +275,7 @@ func (c *selection) applyToDeadLetters(a *app, op func(*admin.Client, context.Co
 	if err != nil {
 		return err
 	}
-	next := command(a.flags.NATS, "dlq ls")
+	next := a.command("dlq ls")
 	if reply.Count+reply.Refused == 0 && c.message != "" {
 		return notFound(c.describe("no dead letters"), next)
 	}

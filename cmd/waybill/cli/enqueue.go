@@ -38,9 +38,9 @@ func (c *enqueueCmd) report(a *app, queue string, r *client.Receipt) {
 	}
 	a.printf("%s enqueued in %s for %s (%s)", r.MessageID, queue, c.Function, r.Durability)
 	if due := c.due(); !due.IsZero() {
-		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), command(a.flags.NATS, "delayed ls /jobs/"+queue))
+		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command("delayed ls /jobs/"+queue))
 	}
 	if r.Listeners == 0 {
-		a.hintf("no worker serves this queue yet; start one with %s", command(a.flags.NATS, "serve "+c.Function))
+		a.hintf("no worker serves this queue yet; start one with %s", a.command("serve "+c.Function))
 	}
 }

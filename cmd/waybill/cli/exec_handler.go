@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"os/exec"
 	"slices"
 	"strconv"
@@ -82,7 +81,7 @@ func (c *execHandler) run(ctx context.Context, input []byte, env []string, stdou
 	cmd.Stdin = bytes.NewReader(input) // the command may exit without reading its input
 	cmd.Stdout = stdout
 	cmd.Stderr = io.MultiWriter(tail, &lockedWriter{mu: &c.mu, w: c.stderr})
-	cmd.Env = slices.Concat(os.Environ(), env, tracing.Environment(ctx))
+	cmd.Env = slices.Concat(environWithoutLogin(), env, tracing.Environment(ctx))
 	// Signal the whole process group, so that the command's children exit too.
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGTERM) }
 	cmd.WaitDelay = killDelay

@@ -30,7 +30,7 @@ func (c *executionLsCmd) list(a *app) error {
 	defer printMissing(a, page.Missing)
 	return a.show(all, func() {
 		if len(all) == 0 {
-			a.printf("no executions yet; create one with %s", command(a.flags.NATS, "pub queue EXECUTION/ROUTE PAYLOAD"))
+			a.printf("no executions yet; create one with %s", a.command("pub queue EXECUTION/ROUTE PAYLOAD"))
 			return
 		}
 		g := newGrid("EXECUTION", "STATE", "QUEUES", "READY", "IN FLIGHT", "DELAYED", "DEAD", "IN HANDOVER", "CONSUMERS")
@@ -94,7 +94,7 @@ func closeExecution(a *app, id string, purge bool, confirmation confirmFlag) err
 	}
 	if isUnknown {
 		a.hintf("unknown execution %q was closed in advance; if the id is misspelled, undo this with %s and list the executions with %s",
-			id, command(a.flags.NATS, "execution reopen "+id), command(a.flags.NATS, "execution ls"))
+			id, a.command("execution reopen "+id), a.command("execution ls"))
 	}
 	return a.show(closed, func() {
 		switch {
@@ -109,7 +109,7 @@ func closeExecution(a *app, id string, purge bool, confirmation confirmFlag) err
 			a.printf("%s is closed; %s left and will be discarded when in-flight work ends", id, plural(closed.Remaining, "message is", "messages are"))
 		default:
 			a.printf("%s no longer accepts messages; %s still stored", id, plural(closed.Remaining, "message is", "messages are"))
-			a.hintf("list them: %s; discard them: %s", command(a.flags.NATS, "queue ls --execution "+id), command(a.flags.NATS, "execution purge "+id))
+			a.hintf("list them: %s; discard them: %s", a.command("queue ls --execution "+id), a.command("execution purge "+id))
 		}
 	})
 }
@@ -138,7 +138,7 @@ type executionReopenCmd struct {
 func (c *executionReopenCmd) Run(a *app) error {
 	_, err := request(a, (*admin.Client).ReopenExecution, protocol.ExecutionReopenRequest{Execution: c.Execution})
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
-		return protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed\n  next: list executions with %s", c.Execution, command(a.flags.NATS, "execution ls"))
+		return protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed\n  next: list executions with %s", c.Execution, a.command("execution ls"))
 	}
 	if err != nil {
 		return err

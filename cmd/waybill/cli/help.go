@@ -17,6 +17,7 @@ var commandGroups = []kong.Group{
 	{Key: "manage", Title: "Manage:"},
 	{Key: "monitor", Title: "Monitor and troubleshoot:"},
 	{Key: "other", Title: "Other commands:"},
+	{Key: loginGroup, Title: "Login and TLS flags:"},
 }
 
 // helpFooter ends the top-level help.

@@ -123,7 +123,7 @@ func showQueue(a *app, queue string) error {
 		return err
 	}
 	if len(page.Queues) == 0 {
-		return cmp.Or(checkExists(a, []admin.Source{{Queue: queue}}), notFound("unknown queue "+queue, command(a.flags.NATS, "queue ls")))
+		return cmp.Or(checkExists(a, []admin.Source{{Queue: queue}}), notFound("unknown queue "+queue, a.command("queue ls")))
 	}
 	q := &page.Queues[0]
 	// The JSON has the same shape as that of a named queue, without the definition.
@@ -217,5 +217,5 @@ func checkDefined(a *app, name string) error {
 }
 
 func notDefined(a *app, name string) error {
-	return protocol.Errorf(protocol.CodeNotFound, "no named queue %s is defined\n  next: %s", name, command(a.flags.NATS, "queue ls"))
+	return protocol.Errorf(protocol.CodeNotFound, "no named queue %s is defined\n  next: %s", name, a.command("queue ls"))
 }

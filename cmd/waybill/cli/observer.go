@@ -37,7 +37,7 @@ func (c *observerLsCmd) list(a *app) error {
 	}
 	return a.show(observers, func() {
 		if len(observers) == 0 {
-			a.printf("no observers; create one with %s", command(a.flags.NATS, "observe TOPIC --id ID"))
+			a.printf("no observers; create one with %s", a.command("observe TOPIC --id ID"))
 			return
 		}
 		g := newGrid("QUEUE", "STATE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "MISSED", "RETENTION", "MEMBERS", "OFFLINE SINCE", "LAST WORKER")
@@ -76,7 +76,7 @@ func (c *observerShowCmd) Run(a *app) error {
 		return err
 	}
 	if len(found) == 0 {
-		return protocol.Errorf(protocol.CodeNotFound, "no observer or consumer group has the queue %s\n  next: list observers with %s", c.Queue, command(a.flags.NATS, "observer ls"))
+		return protocol.Errorf(protocol.CodeNotFound, "no observer or consumer group has the queue %s\n  next: list observers with %s", c.Queue, a.command("observer ls"))
 	}
 	o := &found[0]
 	return a.show(o, func() { reportObserver(a, o) })

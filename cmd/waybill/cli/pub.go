@@ -142,10 +142,10 @@ func (c *pubQueueCmd) report(a *app, execution, route string, r *client.Receipt)
 	}
 	a.printf("%s published to %s (%s)", r.MessageID, queue, r.Durability)
 	if due := c.due(); !due.IsZero() {
-		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), command(a.flags.NATS, "delayed ls "+execution+"/"+route))
+		a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command("delayed ls "+execution+"/"+route))
 	}
 	if r.Listeners == 0 {
-		a.hintf("no worker consumes this queue yet; start one with %s", command(a.flags.NATS, "work "+execution+"/"+route))
+		a.hintf("no worker consumes this queue yet; start one with %s", a.command("work "+execution+"/"+route))
 	}
 }
 

@@ -52,7 +52,7 @@ func (c *queueLsCmd) list(a *app) error {
 			return
 		}
 		if len(queues) == 0 {
-			a.printf("no queues yet; create one with %s", command(a.flags.NATS, "pub queue EXECUTION/ROUTE PAYLOAD"))
+			a.printf("no queues yet; create one with %s", a.command("pub queue EXECUTION/ROUTE PAYLOAD"))
 			return
 		}
 		g := newGrid("QUEUE", "READY", "IN FLIGHT", "DELAYED", "DEAD", "IN HANDOVER", "CONSUMERS", "TYPE")
@@ -161,7 +161,7 @@ func (c *subscriptionLsCmd) list(a *app) error {
 	}
 	return a.show(subscriptions, func() {
 		if len(subscriptions) == 0 {
-			a.printf("no subscriptions; start a worker with %s", command(a.flags.NATS, "work EXECUTION/ROUTE"))
+			a.printf("no subscriptions; start a worker with %s", a.command("work EXECUTION/ROUTE"))
 			return
 		}
 		g := newGrid("NAME", "QUEUE", "WORKER", "CONCURRENCY", "MAX ATTEMPTS", "BACKOFF", "TIMEOUT", "SINCE", "ID")

@@ -95,7 +95,7 @@ func reportBalance(a *app, r *admin.Reconciliation) {
 // explainStatus prints why the counters of a queue on a remote broker do not match its stored
 // messages, and the remedy.
 func explainStatus(a *app, b *admin.BrokerBalance) {
-	queue, accept := printable(b.Queue), command(a.flags.NATS, "reconcile --accept-loss")
+	queue, accept := printable(b.Queue), a.command("reconcile --accept-loss")
 	messages := func(n int64) string { return plural(n, "message", "messages") }
 	switch {
 	case b.Missing > 0:

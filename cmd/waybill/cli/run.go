@@ -34,8 +34,10 @@ const (
 )
 
 type globals struct {
-	NATS string `name:"nats" default:"nats://127.0.0.1:4222" env:"WAYBILL_NATS" help:"URL of the mesh's NATS server. Default nats://127.0.0.1:4222." placeholder:"URL"`
+	NATS string `name:"nats" default:"nats://127.0.0.1:4222" env:"WAYBILL_NATS,NATS_URL" help:"URL of the mesh's NATS server. Default nats://127.0.0.1:4222." placeholder:"URL"`
 	JSON bool   `name:"json" help:"Write output as JSON."`
+
+	Login loginFlags `embed:"" group:"login"`
 }
 
 type commands struct {
@@ -105,9 +107,12 @@ func Run(ctx context.Context, args []string, version string, stdin io.Reader, st
 		_, _ = fmt.Fprintf(redact.Writer(stderr), "waybill: %v\n  next: waybill help, or waybill help COMMAND\n", err)
 		return ExitUsage
 	}
-	a := &app{ctx: ctx, stdin: stdin, stdout: stdout, stderr: stderr, version: version, flags: &c.globals}
-	if err = validateFlags(command); err == nil {
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+	a := &app{ctx: ctx, abort: abort, stdin: stdin, stdout: stdout, stderr: stderr, version: version, flags: &c.globals}
+	if err = cmp.Or(validateFlags(command), checkLoginFlags(command, c.Config.Data)); err == nil {
 		err = a.traced(func() error { return a.withStoppedMesh(c.Config.Data, func() error { return command.Run(a) }) })
+		err = cmp.Or(a.denial(), err)
 	}
 	if err != nil && !errors.Is(err, errNoMatch) {
 		_, _ = fmt.Fprintf(redact.Writer(stderr), "waybill: %v\n", err)
@@ -129,7 +134,7 @@ func rewriteHelpArgs(args []string) []string {
 // nextStep returns a suggested command for err, or "" if there is none. path is the command that
 // failed.
 func (a *app) nextStep(path string, err error) string {
-	there := func(rest, reason string) string { return command(a.flags.NATS, rest) + " " + reason }
+	there := func(rest, reason string) string { return a.command(rest) + " " + reason }
 	switch protocol.CodeOf(err) {
 	case protocol.CodeInvalidArgs, protocol.CodeInvalidName, protocol.CodeReservedHeader:
 		if strings.HasPrefix(path, "config ") {

@@ -165,7 +165,7 @@ func tabulateBrokers(a *app, all []protocol.Stats) {
 	g.write(a.stdout)
 	for _, name := range slices.Sorted(maps.Keys(sums)) {
 		if !sums[name].Up {
-			a.printf("%s: broker %s is unavailable, so its messages cannot be counted (see %s)", unknown, name, command(a.flags.NATS, "broker ls"))
+			a.printf("%s: broker %s is unavailable, so its messages cannot be counted (see %s)", unknown, name, a.command("broker ls"))
 		}
 	}
 	a.printf("")

@@ -33,13 +33,13 @@ func (c *pubTopicCmd) report(a *app, r *client.Receipt) {
 		a.printf("%s has no subscribers in the mesh; nothing was stored on broker %s", scope.TopicPrefix+topic, r.Broker)
 	case r.Listeners == 0:
 		a.printf("%s has no subscribers; nothing was stored", scope.TopicPrefix+topic)
-		a.hintf("subscribe with %s or %s", command(a.flags.NATS, "observe "+topic+" --id ID"), command(a.flags.NATS, "listen "+topic))
+		a.hintf("subscribe with %s or %s", a.command("observe "+topic+" --id ID"), a.command("listen "+topic))
 	case r.Durability == protocol.DurabilityNone:
 		a.printf("%s published to %s for %s (none: not stored)", r.MessageID, scope.TopicPrefix+topic, plural(int64(r.Listeners), "subscriber", "subscribers"))
 	default:
 		a.printf("%s published to %s for %s (%s)", r.MessageID, scope.TopicPrefix+topic, plural(int64(r.Listeners), "subscriber", "subscribers"), r.Durability)
 		if due := c.due(); !due.IsZero() {
-			a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), command(a.flags.NATS, "delayed ls"))
+			a.hintf("delayed until %s; see %s", due.Format(time.RFC3339), a.command("delayed ls"))
 		}
 	}
 }

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
-	"os/exec"
 	"time"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
@@ -15,7 +13,6 @@ import (
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/natsserver"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
 type upCmd struct {
@@ -128,18 +125,4 @@ func endpointsOf(a *app, m *up.Mesh) endpoints {
 func announce(a *app, m *up.Mesh) {
 	a.printf("waybill %s is up: NATS %s, HTTP %s, data in %s", a.version, m.NATS(), m.HTTP(), m.Data())
 	a.printf("%s; check the status with `%s`, %s/readyz and %s/metrics", m.Durability(), command(m.NATS(), "queue ls"), m.HTTP(), m.HTTP())
-}
-
-// command returns a waybill command line that the user can paste, including --nats if necessary.
-func command(nats, rest string) string {
-	program := "waybill"
-	if _, err := exec.LookPath(program); err != nil {
-		program = os.Args[0]
-	}
-	// A masked URL cannot be pasted, so omit the flag if the environment supplies it.
-	masked := redact.URL(nats)
-	if nats == "nats://"+up.DefaultListen || masked != nats && nats == os.Getenv("WAYBILL_NATS") {
-		return program + " " + rest
-	}
-	return program + " --nats " + masked + " " + rest
 }

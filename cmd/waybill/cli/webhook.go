@@ -94,7 +94,7 @@ func (c *webhookLsCmd) list(a *app) error {
 	}
 	return a.show(all, func() {
 		if len(all) == 0 {
-			a.printf("no webhooks; create one with %s", command(a.flags.NATS, "webhook add NAME URL --queue EXECUTION/ROUTE"))
+			a.printf("no webhooks; create one with %s", a.command("webhook add NAME URL --queue EXECUTION/ROUTE"))
 			return
 		}
 		g := newGrid("NAME", "SOURCE", "URL", "CHANGED", "REVISION")

@@ -22,7 +22,7 @@ func (*workerLsCmd) list(a *app) error {
 	}
 	return a.show(workers, func() {
 		if len(workers) == 0 {
-			a.printf("no workers; start one with %s", command(a.flags.NATS, "work EXECUTION/ROUTE"))
+			a.printf("no workers; start one with %s", a.command("work EXECUTION/ROUTE"))
 			return
 		}
 		g := newGrid("NAME", "NAMESPACE", "QUEUES", "FUNCTIONS", "SDK", "SINCE", "ID")
