@@ -246,14 +246,16 @@ func (s *Service) background(name string, work func(context.Context)) {
 	})
 }
 
-// connectClient returns a new SDK client with the gateway's connection options.
+// connectClient returns a new SDK client with the gateway's connection options. Like every service
+// connection, it acts as no user, even if the key file names one.
 func (s *Service) connectClient(ctx context.Context) (*client.Client, error) {
 	o := s.o.Mesh
 	opts := o.Options
 	if o.InProcess != nil {
 		opts = append(slices.Clip(opts), nats.InProcessServer(o.InProcess))
 	}
-	return client.Connect(ctx, cmp.Or(o.URL, nats.DefaultURL), client.Name(o.Name), client.Logger(s.log), client.DrainTimeout(s.o.Drain), client.NATS(slices.Clone(opts)...))
+	return client.Connect(ctx, cmp.Or(o.URL, nats.DefaultURL), client.Name(o.Name), client.Logger(s.log), client.DrainTimeout(s.o.Drain),
+		client.NATS(slices.Clone(opts)...), client.Auth(o.Auth), client.User(protocol.LocalUser))
 }
 
 // listen binds the HTTP address and serves it in a goroutine that Stop waits for.
