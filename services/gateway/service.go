@@ -28,6 +28,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/bind"
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/client"
@@ -221,6 +222,7 @@ func (s *Service) addEndpoints(m *mesh.Service, webhooks *webhook.Store, monitor
 		errConfig, errWorkers,
 		mesh.BroadcastEndpoint(m, "stats", protocol.SubjectStats, s.stats),
 		mesh.BroadcastEndpoint(m, "ready", protocol.SubjectReady, s.ready),
+		jslog.ServeStorage(m),
 		mesh.Endpoint(m, "webhook-set", protocol.SubjectWebhookSet, webhooks.Set),
 		mesh.Endpoint(m, "webhook-show", protocol.SubjectWebhookShow, webhooks.Show),
 		mesh.Endpoint(m, "webhook-remove", protocol.SubjectWebhookRemove, webhooks.Remove),
@@ -244,14 +246,16 @@ func (s *Service) background(name string, work func(context.Context)) {
 	})
 }
 
-// connectClient returns a new SDK client with the gateway's connection options.
+// connectClient returns a new SDK client with the gateway's connection options. Like every service
+// connection, it acts as no user, even if the key file names one.
 func (s *Service) connectClient(ctx context.Context) (*client.Client, error) {
 	o := s.o.Mesh
 	opts := o.Options
 	if o.InProcess != nil {
 		opts = append(slices.Clip(opts), nats.InProcessServer(o.InProcess))
 	}
-	return client.Connect(ctx, cmp.Or(o.URL, nats.DefaultURL), client.Name(o.Name), client.Logger(s.log), client.DrainTimeout(s.o.Drain), client.NATS(slices.Clone(opts)...))
+	return client.Connect(ctx, cmp.Or(o.URL, nats.DefaultURL), client.Name(o.Name), client.Logger(s.log), client.DrainTimeout(s.o.Drain),
+		client.NATS(slices.Clone(opts)...), client.Auth(o.Auth), client.User(protocol.LocalUser))
 }
 
 // listen binds the HTTP address and serves it in a goroutine that Stop waits for.

@@ -19,6 +19,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/auditlog"
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
@@ -242,6 +243,7 @@ func (s *Service) serve(service *mesh.Service) error {
 		mesh.Endpoint(service, "audit-log", protocol.SubjectAuditLog, s.auditLog.List),
 		mesh.BroadcastEndpoint(service, "stats", protocol.SubjectStats, s.stats),
 		mesh.BroadcastEndpoint(service, "ready", protocol.SubjectReady, s.ready),
+		jslog.ServeStorage(service),
 	)
 }
 
