@@ -10,6 +10,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 )
@@ -21,15 +22,20 @@ type ConnectOptions struct {
 	// InProcess, if set, connects to an embedded server without a socket. This lowers request
 	// latency, but TCP pipelines better and should be used for bulk traffic.
 	InProcess nats.InProcessConnProvider
+	// Auth selects the login method and TLS. The zero value uses no credentials.
+	Auth natsauth.Options
 	// Name is the human-readable connection name, such as waybill-router.
 	Name string
 	// Logger receives connection events. If nil, they are discarded.
 	Logger *slog.Logger
 	// NoBuffer disables the reconnect buffer. Publishing while disconnected fails immediately, and
-	// no earlier publish is sent after a reconnect. Ledgers require this.
+	// no earlier publish is sent after a reconnect. Connections that write to a ledger (a shard's
+	// log) require this.
 	NoBuffer bool
 	// Timeout is how long Connect retries, since NATS may still be starting. The default is 5 s.
 	Timeout time.Duration
+	// OnError, if set, receives the connection's asynchronous errors, such as permission violations.
+	OnError func(nc *nats.Conn, err error)
 	// Options are applied last and override the settings above. They cannot replace the error,
 	// disconnect and reconnect handlers.
 	Options []nats.Option
@@ -44,22 +50,26 @@ const (
 )
 
 // Connect returns a NATS connection that reconnects indefinitely. It returns UNAVAILABLE, with the
-// address, if NATS is unreachable until the timeout or until ctx ends. It returns FORBIDDEN
-// immediately if NATS rejects the credentials.
+// address, if NATS is unreachable until the timeout or until ctx ends. It does not retry
+// invalid Auth options or a login or TLS failure; see natsauth.Options.Explain for those errors.
 func Connect(ctx context.Context, o ConnectOptions) (*nats.Conn, error) {
 	o.URL = cmp.Or(o.URL, nats.DefaultURL)
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(o.Timeout, defaultConnectTimeout))
+	opts, err := o.Auth.NATS()
+	if err != nil {
+		return nil, err
+	}
+	opts = append(opts, o.options()...)
+	retrying, cancel := context.WithTimeout(ctx, cmp.Or(o.Timeout, defaultConnectTimeout))
 	defer cancel()
-	opts := o.options()
 	for attempt := 1; ; attempt++ {
 		nc, err := nats.Connect(o.URL, opts...)
 		if err == nil {
 			return nc, nil
 		}
-		if errors.Is(err, nats.ErrAuthorization) || errors.Is(err, nats.ErrAuthExpired) {
-			return nil, protocol.Errorf(protocol.CodeForbidden, "NATS at %s rejected the credentials of %s: %v", o.address(), o.Name, err)
+		if explained := o.Auth.Explain(ctx, o.URL, err); explained != nil {
+			return nil, explained
 		}
-		if !Sleep(ctx, reconnectDelay(attempt)) {
+		if !Sleep(retrying, reconnectDelay(attempt)) {
 			return nil, protocol.Errorf(protocol.CodeUnavailable, "failed to connect to NATS at %s: %v (check that it is running)", o.address(), redact.Error(err, o.URL))
 		}
 	}
@@ -95,7 +105,12 @@ func (o ConnectOptions) options() []nats.Option {
 	}
 	opts = append(opts, o.Options...)
 	return append(opts,
-		nats.ErrorHandler(func(_ *nats.Conn, sub *nats.Subscription, err error) { logAsync(log, sub, err) }),
+		nats.ErrorHandler(func(nc *nats.Conn, sub *nats.Subscription, err error) {
+			logAsync(log, sub, err)
+			if o.OnError != nil {
+				o.OnError(nc, err)
+			}
+		}),
 		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) {
 			if err != nil {
 				log.Warn("NATS connection lost; reconnecting", "error", err)

@@ -27,8 +27,8 @@ type pauseGuard struct {
 	heartbeat atomic.Int64 // nanoseconds after started
 }
 
-// stale reports whether the process is recovering from a pause. Handlers read the
-// clock themselves because they may resume before run does.
+// stale reports whether the process is recovering from a pause. It reads the clock on every call,
+// because request handlers may resume before the run goroutine notices the pause.
 func (g *pauseGuard) stale() bool { return g.staleAt(time.Since(g.started)) }
 
 func (g *pauseGuard) staleAt(uptime time.Duration) bool {
@@ -50,20 +50,25 @@ func (g *pauseGuard) run(ctx context.Context, awaitBacklog func(context.Context)
 func awaitBacklog(ctx context.Context, nc *nats.Conn, subs []*Subscription) bool {
 	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
 	defer cancel()
-	// A round trip moves the socket's backlog to the subscriptions; a disconnect drops it.
+	// Flushing makes the client read all messages that wait in the socket into their subscriptions.
+	// If the connection is lost instead, those messages are gone.
 	if nc.IsConnected() && nc.FlushWithContext(ctx) != nil && nc.IsConnected() {
 		return false
 	}
+	var all []*nats.Subscription
 	for _, e := range subs {
+		all = append(all, e.subs...)
+	}
+	for _, sub := range all {
 		// Both counters return -1 for a closed subscription, which has no backlog.
-		pending, _, _ := e.sub.Pending()
-		delivered, _ := e.sub.Delivered()
+		pending, _, _ := sub.Pending()
+		delivered, _ := sub.Delivered()
 		for last := delivered + int64(pending); pending > 0 && delivered <= last; {
 			if !Sleep(ctx, backlogPollInterval) {
 				return false
 			}
-			pending, _, _ = e.sub.Pending()
-			delivered, _ = e.sub.Delivered()
+			pending, _, _ = sub.Pending()
+			delivered, _ = sub.Delivered()
 		}
 	}
 	return true

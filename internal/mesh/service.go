@@ -8,11 +8,14 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
+	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/protocol/subjectguard"
 )
 
@@ -33,7 +36,7 @@ type Service struct {
 	requests sync.WaitGroup // handler goroutines
 
 	pauses  pauseGuard
-	monitor sync.WaitGroup // the goroutine that runs pauses
+	monitor sync.WaitGroup // the goroutine that calls pauses.run
 
 	mu            sync.Mutex
 	subs          []*Subscription
@@ -80,7 +83,8 @@ func NewService(nc *nats.Conn, o ServiceOptions) (*Service, error) {
 	return s, nil
 }
 
-// discardBacklog waits while the guarded endpoints discard their buffered requests.
+// discardBacklog is called after the process was suspended. It waits until the endpoints have
+// discarded the requests buffered in the meantime, and reports whether that was confirmed.
 func (s *Service) discardBacklog(ctx context.Context) bool {
 	s.o.Logger.Warn("process was suspended; discarding buffered requests")
 	s.mu.Lock()
@@ -89,9 +93,9 @@ func (s *Service) discardBacklog(ctx context.Context) bool {
 	return awaitBacklog(ctx, s.nc, subs)
 }
 
-// unlessStale wraps h to discard requests that were buffered during a pause. Only
-// a queue-group request gets an error reply: a request to a shard's owner may also
-// have reached the new owner, whose reply must be the only one.
+// unlessStale wraps h to discard requests that were buffered while the process was suspended. Only
+// a queue-group request gets an error reply: a request to a shard's owner may also have reached the
+// new owner, whose reply must be the only one.
 func (s *Service) unlessStale(e *Subscription, h nats.MsgHandler) nats.MsgHandler {
 	return func(m *nats.Msg) {
 		if !s.pauses.stale() {
@@ -104,6 +108,9 @@ func (s *Service) unlessStale(e *Subscription, h nats.MsgHandler) nats.MsgHandle
 
 // Instance returns the instance ID.
 func (s *Service) Instance() string { return s.o.Instance }
+
+// Conn returns the connection on which the service receives requests.
+func (s *Service) Conn() *nats.Conn { return s.nc }
 
 // Flush waits until NATS has registered all subscriptions made so far, after which requests to them
 // cannot fail with "no responders". It fails after 10 s or when ctx ends.
@@ -152,14 +159,14 @@ type Subscription struct {
 	ownerOnly            bool // added by Serve
 
 	nc      *nats.Conn
-	sub     *nats.Subscription
-	running sync.WaitGroup // handler goroutines
-	ended   chan struct{}  // closed after the last handler returned
-	end     func()
+	subs    []*nats.Subscription // the plain subject and, if users have access, its user form
+	running sync.WaitGroup       // handler goroutines
+	ended   chan struct{}        // closed after the last handler returned
 	counts  endpointStats
 }
 
-// guarded reports whether another instance takes over the endpoint's work while this one is frozen.
+// guarded reports whether the endpoint must discard requests buffered while the process was
+// suspended, because another instance takes over its work in that time.
 func (e *Subscription) guarded() bool { return e.queue != "" || e.ownerOnly }
 
 // Drain stops receiving messages and waits until the handler has processed those already received.
@@ -170,10 +177,7 @@ func (e *Subscription) Drain(ctx context.Context) error { return DrainAll(ctx, [
 func DrainAll(ctx context.Context, subs []*Subscription) error {
 	var errs []error
 	for _, e := range subs {
-		err := e.drain()
-		if err != nil && !errors.Is(err, nats.ErrConnectionClosed) && !errors.Is(err, nats.ErrBadSubscription) {
-			errs = append(errs, err)
-		}
+		errs = append(errs, e.drain())
 	}
 	for _, e := range subs {
 		select {
@@ -188,10 +192,17 @@ func DrainAll(ctx context.Context, subs []*Subscription) error {
 // drain starts draining the subscription. While disconnected it unsubscribes instead, because no
 // more messages can arrive and draining would wait for the server.
 func (e *Subscription) drain() error {
+	stop := (*nats.Subscription).Unsubscribe
 	if e.nc.IsConnected() {
-		return e.sub.Drain()
+		stop = (*nats.Subscription).Drain
 	}
-	return e.sub.Unsubscribe()
+	var errs []error
+	for _, sub := range e.subs {
+		if err := stop(sub); !errors.Is(err, nats.ErrConnectionClosed) && !errors.Is(err, nats.ErrBadSubscription) {
+			errs = append(errs, err)
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // Raw subscribes h to subject, in the given queue group unless queue is empty, and lists the
@@ -206,9 +217,10 @@ func (s *Service) Raw(name, subject, queue string, h nats.MsgHandler) (*Subscrip
 	return e, nil
 }
 
-// subscribe starts e and appends it to list. Every endpoint subscribes here, so no
-// handler receives a message with a reserved reply subject.
-func (s *Service) subscribe(e *Subscription, list *[]*Subscription, h nats.MsgHandler) (err error) {
+// subscribe starts e and appends it to list. Every endpoint subscribes here, so no handler receives
+// a message with a reserved reply subject. If the endpoint has an access rule, it also serves the
+// subject's form for authenticated users.
+func (s *Service) subscribe(e *Subscription, list *[]*Subscription, h nats.MsgHandler) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.stopped {
@@ -217,27 +229,44 @@ func (s *Service) subscribe(e *Subscription, list *[]*Subscription, h nats.MsgHa
 	if e.guarded() {
 		h = s.unlessStale(e, h)
 	}
-	e.nc, e.ended = s.nc, make(chan struct{})
-	e.end = sync.OnceFunc(func() {
-		go func() { // Drain waits for this goroutine
-			e.running.Wait()
-			close(e.ended)
-		}()
-	})
 	h = subjectguard.Requests(s.o.Logger, h)
-	if e.queue == "" {
-		e.sub, err = s.nc.Subscribe(e.subject, h)
-	} else {
-		e.sub, err = s.nc.QueueSubscribe(e.subject, e.queue, h)
+	handlers := map[string]nats.MsgHandler{e.subject: h}
+	if _, ok := access.RuleFor(e.subject); ok {
+		h = serialized(h)
+		handlers = map[string]nats.MsgHandler{e.subject: h, protocol.UserSubject("*", e.subject): fromUser(s.o.Logger, h)}
 	}
-	if err != nil {
-		return err
-	}
-	e.sub.SetClosedHandler(func(string) { e.end() })
-	if !e.sub.IsValid() { // closed before the handler was set
-		e.end()
+	e.nc, e.ended = s.nc, make(chan struct{})
+	if err := e.start(handlers); err != nil {
+		return errors.Join(err, e.drain())
 	}
 	*list = append(slices.DeleteFunc(*list, (*Subscription).isClosed), e)
+	return nil
+}
+
+// start subscribes each handler to its subject. It arranges for e.ended to be closed once all of
+// these subscriptions are closed and their requests have finished.
+func (e *Subscription) start(handlers map[string]nats.MsgHandler) error {
+	var open atomic.Int64
+	open.Store(int64(len(handlers)))
+	for subject, h := range handlers {
+		sub, err := e.nc.QueueSubscribe(subject, e.queue, h) // an empty queue name means no group
+		if err != nil {
+			return err
+		}
+		e.subs = append(e.subs, sub)
+		closed := sync.OnceFunc(func() {
+			if open.Add(-1) == 0 {
+				go func() { // Drain waits for this goroutine
+					e.running.Wait()
+					close(e.ended)
+				}()
+			}
+		})
+		sub.SetClosedHandler(func(string) { closed() })
+		if !sub.IsValid() { // closed before the handler was set
+			closed()
+		}
+	}
 	return nil
 }
 

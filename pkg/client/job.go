@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -12,9 +13,9 @@ import (
 	"github.com/waybill-mq/waybill/pkg/tracing"
 )
 
-// Job returns the destination for jobs of a function in a named queue. The payload is the
-// function's input. A job stays queued until a client serves the function with Handle. If a name is
-// invalid, publishing to the destination returns INVALID_NAME.
+// Job returns the destination for jobs of a function in a named queue (a mesh-wide job queue; see
+// Define). The payload is the function's input. A job stays queued until a client serves the
+// function with Handle. If a name is invalid, publishing to the destination returns INVALID_NAME.
 func Job(queue, namespace, function string) Destination {
 	for _, err := range []error{scope.CheckQueue(queue), scope.CheckNamespace(namespace), scope.CheckFunction(function)} {
 		if err != nil {
@@ -22,9 +23,9 @@ func Job(queue, namespace, function string) Destination {
 		}
 	}
 	return Destination{
-		subject:  protocol.PublishJobSubject(queue),
+		subject:  protocol.PublishJobSubject(namespace, queue),
 		shardKey: scope.JobsQueue(queue),
-		job:      protocol.FunctionSpec{Namespace: namespace, ID: function},
+		function: function,
 	}
 }
 
@@ -37,23 +38,20 @@ func (c *Client) Enqueue(ctx context.Context, queue, function string, data []byt
 	return c.Publish(ctx, Job(queue, c.namespace, function), data, opts...)
 }
 
-// JobReceipt sets Message.JobReceipt.
+// JobReceipt sets Message.JobReceipt, a caller-defined identifier that is delivered with the job.
 func JobReceipt(receipt string) PublishOption {
 	return func(m *Message) { m.JobReceipt = receipt }
 }
 
-// setJobHeaders sets the function, namespace and receipt headers of a job.
+// setJobHeaders sets the function and receipt headers of a job.
 func (m *Message) setJobHeaders(msg *nats.Msg) error {
-	if m.To.job.ID == "" {
+	if m.To.function == "" {
 		if m.JobReceipt != "" {
 			return protocol.Errorf(protocol.CodeInvalidArgs, "JobReceipt is only valid for jobs: publish to client.Job(queue, namespace, function)")
 		}
 		return nil
 	}
-	setHeader(msg, protocol.HeaderFunction, m.To.job.ID)
-	if m.To.job.Namespace != protocol.DefaultNamespace {
-		setHeader(msg, protocol.HeaderNamespace, m.To.job.Namespace)
-	}
+	setHeader(msg, protocol.HeaderFunction, m.To.function)
 	if m.JobReceipt != "" {
 		return setText(msg, protocol.HeaderReceipt, m.JobReceipt)
 	}
@@ -89,7 +87,7 @@ func (c *Client) Define(ctx context.Context, queue string, config QueueConfig) (
 	if err != nil {
 		return false, protocol.AsError(err)
 	}
-	msg, err := c.request(ctx, &nats.Msg{Subject: protocol.SubjectDefine, Data: body})
+	msg, err := c.request(ctx, fmt.Sprintf("define the named queue %.200q", queue), &nats.Msg{Subject: protocol.SubjectDefine, Data: body})
 	if err != nil {
 		return false, err
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"go.opentelemetry.io/otel/trace"
 
+	"github.com/waybill-mq/waybill/pkg/natsauth"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
@@ -31,6 +32,8 @@ type options struct {
 	logger       *slog.Logger
 	drainTimeout time.Duration
 	nats         []nats.Option
+	auth         natsauth.Options
+	user         string
 	tracing      trace.TracerProvider
 }
 
@@ -91,8 +94,9 @@ func (n NameOption) work(o *workOptions) error {
 	return nil
 }
 
-// Namespace sets the namespace of the client's name. It is also the default namespace for Enqueue
-// and ObserveFunction. The default is protocol.DefaultNamespace.
+// Namespace sets the namespace that qualifies the client's name (see Name). Enqueue and
+// ObserveFunction also look up functions in it by default. The default is
+// protocol.DefaultNamespace.
 func Namespace(namespace string) Option {
 	return connectFunc(func(o *options) error {
 		o.namespace = namespace
@@ -123,8 +127,8 @@ func DrainTimeout(d time.Duration) Option {
 	})
 }
 
-// NATS passes options such as credentials, TLS settings or a dialer to the NATS connection. The
-// client overrides the reconnect options and the connection's event handlers.
+// NATS passes options such as a dialer to the NATS connection. The client overrides the reconnect
+// options and the connection's event handlers. For credentials and TLS, use Auth.
 func NATS(opts ...nats.Option) Option {
 	return connectFunc(func(o *options) error {
 		o.nats = append(o.nats, opts...)

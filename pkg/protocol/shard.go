@@ -8,8 +8,8 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// These limits add up to DedupWindow, so every attempt to publish one message is
-// either deduplicated or rejected as expired.
+// These limits add up to DedupWindow, the time for which a publish's deduplication ID is
+// remembered. A retried publish is therefore either deduplicated or rejected as expired.
 const (
 	// PublishTTL is how long a publish on a shard subject stays valid after it is sent.
 	PublishTTL = 30 * time.Second
@@ -41,6 +41,14 @@ func ShardOf(queue string, n int) int {
 // subject that only the shard's owner serves.
 func ShardSubject(shard int, plain string) string {
 	return SubjectShard + strconv.Itoa(shard) + strings.TrimPrefix(plain, Prefix+"pub")
+}
+
+// UserShardSubject returns UserSubject(user, ShardSubject(shard, plain)) with a single allocation.
+func UserShardSubject(user string, shard int, plain string) string {
+	if user == "" || user == LocalUser {
+		return ShardSubject(shard, plain)
+	}
+	return SubjectUser + user + ".shard." + strconv.Itoa(shard) + strings.TrimPrefix(plain, Prefix+"pub")
 }
 
 // PublishStamp carries the position and expiry of a publish on a shard subject. It
@@ -83,4 +91,20 @@ func ParsePublishStamp(reply string) (PublishStamp, error) {
 			"invalid reply subject %q for a shard publish: use <producer>.<sequence>-<previous>-<expires>.<request id>, with previous 0 or below sequence", reply)
 	}
 	return PublishStamp{Producer: head[:dot], Sequence: sequence, Previous: previous, ExpiresMs: expires}, nil
+}
+
+// StorageRequest is the request on SubjectStorage.
+type StorageRequest struct {
+	Oldest bool `json:"oldest,omitempty"` // also report Storage.Oldest
+}
+
+// Storage describes the JetStream streams that store messages, for clients that have no access to
+// JetStream.
+type Storage struct {
+	// Shards maps router, retry and dlq to their numbers of shards. A service is absent if it has
+	// never been started or its stream was deleted.
+	Shards map[string]int `json:"shards"`
+	// Oldest maps each shard's name to the stream sequence of the oldest stored record of its log,
+	// or to 0 if no record is stored.
+	Oldest map[string]uint64 `json:"oldest,omitempty"`
 }

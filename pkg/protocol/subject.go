@@ -16,11 +16,12 @@ const (
 	// SubjectPublishTopic is followed by <topic>. The reply is a PublishAck, sent after the commit,
 	// even if the topic has no subscribers.
 	SubjectPublishTopic = Prefix + "pub.topic."
-	// SubjectPublishJob is followed by the name of a named queue. The message must have
-	// HeaderFunction. The reply is a PublishAck, sent after the commit.
+	// SubjectPublishJob is followed by <namespace>.<queue>: the namespace of the job's function and
+	// a named queue. The message must have HeaderFunction. The reply is a PublishAck, sent after the
+	// commit.
 	SubjectPublishJob = Prefix + "pub.job."
 	// SubjectShard is followed by <shard>.queue.<execution id>.<route>,
-	// <shard>.topic.<topic> or <shard>.job.<queue>. Only the shard's owner serves
+	// <shard>.topic.<topic> or <shard>.job.<namespace>.<queue>. Only the shard's owner serves
 	// it, so pipelined publishes keep their order. The reply subject carries a
 	// PublishStamp.
 	SubjectShard = Prefix + "shard."
@@ -28,10 +29,10 @@ const (
 	SubjectShardInfo = Prefix + "router.shards"
 	// SubjectFunction is followed by <namespace>.<function id>.
 	SubjectFunction = Prefix + "fn."
-	// SubjectDeliver is followed by <user>.<subscription id>. For a worker that accepts frames it
-	// is followed by <user>.<worker token>.<subscription id> or <user>.<worker token>.frames.
-	// Workers subscribe to the subjects in RegisterReply.Deliver and RegisteredSubscription.Deliver
-	// instead of building them.
+	// SubjectDeliver is followed by <user>.<subscription id>. For a worker that accepts frames
+	// (batches in one NATS message) it is followed by <user>.<worker token>.<subscription id> or
+	// <user>.<worker token>.frames. Workers subscribe to the subjects in RegisterReply.Deliver and
+	// RegisteredSubscription.Deliver instead of building them.
 	SubjectDeliver = Prefix + "deliver."
 	// DeliverFrames is the last token of the subject for delivery frames (see package frame).
 	DeliverFrames = "frames"
@@ -41,8 +42,8 @@ const (
 	// frames.
 	SubjectOutcome = Prefix + "outcome."
 	OutcomeFrame   = "frame"
-	// SubjectRevalidate is followed by <shard>. The shard's owner replies to a
-	// RevalidateRequest with a RevalidateReply.
+	// SubjectRevalidate is followed by <shard>. Workers use it to check that deliveries are still
+	// assigned to them: RevalidateRequest → RevalidateReply.
 	SubjectRevalidate = Prefix + "revalidate."
 	// SubjectKeepalive is followed by <worker id>. Each worker publishes a Keepalive on it every
 	// KeepaliveInterval. The registry and all routers subscribe.
@@ -114,13 +115,16 @@ const (
 
 	SubjectStats = Prefix + "stats" // every instance of every service: Empty → Stats
 	SubjectReady = Prefix + "ready" // every instance of every service: Empty → Ready
+	// SubjectStorage is served by every instance of every service, so that it works while some are
+	// stopped or frozen. The first reply is sufficient: StorageRequest → Storage.
+	SubjectStorage = Prefix + "storage"
 )
 
 // Internal subjects and verbs, used only between services.
 const (
 	// SubjectRouterShard is followed by <shard name>.<verb> and reaches the router that owns the
 	// shard. Routers also use it to forward publishes, with the publisher's reply subject. The
-	// verbs for these are pub.<execution>.<route>, topic.<topic>, job.<queue>, enqueue
+	// verbs for these are pub.<execution>.<route>, topic.<topic>, job.<namespace>.<queue>, enqueue
 	// (FunctionEnqueue) and data (FunctionPublish). VerbOwner checks that the shard has an owner,
 	// which sends an empty reply.
 	SubjectRouterShard = Prefix + "router.shard."
@@ -137,11 +141,11 @@ const (
 	// VerbDefine sends a named queue's definition to a router shard: ShardDefineRequest →
 	// ShardDefineReply.
 	VerbDefine = "define"
-	// VerbDeleteQueue deletes an observer's queue in a router shard: DeleteQueueRequest →
-	// DeleteQueueReply.
+	// VerbDeleteQueue deletes a durable topic subscriber's queue in a router shard:
+	// DeleteQueueRequest → DeleteQueueReply.
 	VerbDeleteQueue = "delete-queue"
-	// SubjectHandover is followed by <ledger>. It carries a batch of handovers, in the ledger's
-	// binary encoding, to that ledger's owner.
+	// SubjectHandover is followed by <ledger>, the name of a shard's log. It carries a
+	// binary-encoded batch of messages that another service is transferring to that shard's owner.
 	SubjectHandover = Prefix + "handover."
 	// SubjectDLQShard is followed by <shard name>.<verb> and reaches the owner of a DLQ shard. Most
 	// of its verbs are private to the DLQ service.
@@ -160,8 +164,8 @@ const (
 	// SubjectConfigChanged carries a ConfigChanged after each change of the
 	// configuration.
 	SubjectConfigChanged = SubjectEvent + "registry.config"
-	// SubjectLeases is followed by <service>. An instance publishes an empty message on it when it
-	// starts or releases ledgers.
+	// SubjectLeases is followed by <service>. An instance publishes an empty message on it when the
+	// instance starts or gives up shards.
 	SubjectLeases = SubjectEvent + "leases."
 	// SubjectLoad carries a Load from each instance that owns shards, every LoadInterval.
 	SubjectLoad = SubjectEvent + "mesh.load"
@@ -176,8 +180,11 @@ func PublishQueueSubject(execution, route string) string {
 // PublishTopicSubject returns the subject for publishing to a topic.
 func PublishTopicSubject(topic string) string { return SubjectPublishTopic + topic }
 
-// PublishJobSubject returns the subject for publishing a job to a named queue.
-func PublishJobSubject(queue string) string { return SubjectPublishJob + queue }
+// PublishJobSubject returns the subject for publishing a job to a named queue. namespace is that of
+// the job's function.
+func PublishJobSubject(namespace, queue string) string {
+	return SubjectPublishJob + namespace + "." + queue
+}
 
 // FunctionSubject returns the subject for calling a function.
 func FunctionSubject(namespace, id string) string { return SubjectFunction + namespace + "." + id }
@@ -191,8 +198,12 @@ func DeliverSubject(user, subscription string) string {
 // a message: HistoryRequest → HistoryReply. A search may read the whole log.
 func HistorySubject(service string) string { return Prefix + service + ".history" }
 
-// WorkerSubject returns the subject on which a worker serves a verb.
-func WorkerSubject(worker, verb string) string { return SubjectWorker + worker + "." + verb }
+// WorkerSubject returns the subject on which a worker serves a verb. The worker's id must be
+// qualified with its user; see QualifyWorker.
+func WorkerSubject(worker, verb string) string {
+	user, id := SplitWorker(worker)
+	return UserSubject(user, SubjectWorker+id+"."+verb)
+}
 
 // SplitOutcome returns the shard and token in a delivery's reply subject. It reports false for any
 // other subject.
@@ -211,5 +222,6 @@ func DLQExistsSubject(ledger string) string {
 	return SubjectDLQShard + ledger + "." + VerbExists
 }
 
-// VerbExists is the verb of DLQExistsSubject.
+// VerbExists checks which of a list of dead letters a DLQ shard holds: DLQExistsRequest →
+// DLQExistsReply.
 const VerbExists = "exists"

@@ -6,6 +6,7 @@ package gateway
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -15,17 +16,21 @@ import (
 	"sync"
 	"time"
 
+	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
 	"github.com/waybill-mq/waybill/services/gateway/internal/httpapi"
 	"github.com/waybill-mq/waybill/services/gateway/internal/metrics"
 	"github.com/waybill-mq/waybill/services/gateway/internal/webhook"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 	"go.opentelemetry.io/otel"
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/bind"
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/client"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -38,7 +43,8 @@ const serviceName = "gateway"
 // DefaultListen is the default HTTP listen address.
 const DefaultListen = "127.0.0.1:8000"
 
-// DefaultReconcile is the default interval between background reconciliations.
+// DefaultReconcile is the default interval between background reconciliations, which compare the
+// message counters with the stored messages to detect loss.
 const DefaultReconcile = 5 * time.Minute
 
 // tracerName is the instrumentation scope of the gateway's spans.
@@ -52,9 +58,20 @@ type Options struct {
 	Instance string
 	Version  string
 	Logger   *slog.Logger // nil disables logging
-	// Listen is the HTTP address as host:port. The host must be a loopback address, and port 0
-	// selects a free port. The default is DefaultListen.
+	// Listen is the HTTP address as host:port. Port 0 selects a free port. The host must be a
+	// loopback address, unless Auth and TLS or else Insecure are set. The default is DefaultListen.
 	Listen string
+	// Auth requires the bearer token of a user with a sufficient role on every request, except
+	// for the health probes and the API documentation.
+	Auth bool
+	// TLS makes the gateway serve HTTPS instead of HTTP. It must provide a server certificate.
+	TLS *tls.Config
+	// Insecure permits a Listen address other than loopback without Auth and TLS.
+	Insecure bool
+	// AllowedHosts lists the host names and IP addresses, without ports, that the Host header of a
+	// request may name. Loopback hosts are always allowed, and "*" allows every host. If the list is
+	// empty, a gateway with Auth allows every host, and one with only Insecure every IP address.
+	AllowedHosts []string
 	// Reconcile is the interval between background reconciliations for /metrics. A negative value
 	// disables them. The default is DefaultReconcile.
 	Reconcile time.Duration
@@ -64,8 +81,14 @@ type Options struct {
 	// WebhookSecrets is the directory of webhook secret files. If it is empty, webhooks cannot use
 	// secret files.
 	WebhookSecrets string
-	// Replicas is the replication factor of the webhook bucket. It takes effect only when the
-	// bucket is created. The default is 1.
+	// WebhookAllow and WebhookDeny list the targets that webhooks may and may not call, as CIDR
+	// ranges, IP addresses, host names or *.suffix. WebhookDeny takes precedence, and a non-empty
+	// WebhookAllow permits only what it lists. Link-local and cloud metadata addresses are denied
+	// unless WebhookAllow lists them. So are loopback and private addresses if the gateway
+	// authenticates requests or listens on an address other than loopback.
+	WebhookAllow, WebhookDeny []string
+	// Replicas is the replication factor of the webhook and user buckets. It takes effect only
+	// when a bucket is created. The default is 1.
 	Replicas int
 }
 
@@ -74,6 +97,8 @@ type Service struct {
 	o   Options
 	log *slog.Logger
 
+	hosts   httpapi.Hosts
+	targets *egress.Policy
 	address string
 
 	stop mesh.Lifecycle
@@ -83,8 +108,8 @@ type Service struct {
 }
 
 // New returns a service that is ready to start. It returns INVALID_NAME if Instance is not a valid
-// subject token, INVALID_ARGS if Listen is malformed, and FORBIDDEN if Listen is not a loopback
-// address.
+// subject token, INVALID_ARGS if Listen or AllowedHosts is malformed, and FORBIDDEN if Listen is
+// not a loopback address and neither Auth with TLS nor Insecure is set.
 func New(o Options) (*Service, error) {
 	o.Instance = cmp.Or(o.Instance, nuid.Next())
 	o.Listen = cmp.Or(o.Listen, DefaultListen)
@@ -104,10 +129,18 @@ func New(o Options) (*Service, error) {
 	if err != nil {
 		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid HTTP listen address %q: use <host>:<port>, such as %s", o.Listen, DefaultListen)
 	}
-	if err := bind.Check("HTTP", host); err != nil {
+	if err := bind.Check("HTTP", host, o.Auth && o.TLS != nil, o.Insecure, log); err != nil {
 		return nil, err
 	}
-	return &Service{o: o, log: log, done: make(chan struct{})}, nil
+	hosts, err := httpapi.NewHosts(o.AllowedHosts, o.Auth, o.Insecure)
+	if err != nil {
+		return nil, err
+	}
+	targets, err := egress.New(egress.Options{Allow: o.WebhookAllow, Deny: o.WebhookDeny, DenyPrivate: o.Auth || !bind.IsLoopback(host)})
+	if err != nil {
+		return nil, err
+	}
+	return &Service{o: o, log: log, hosts: hosts, targets: targets, done: make(chan struct{})}, nil
 }
 
 // Start connects to NATS and begins serving HTTP. If NATS is not reachable before ctx ends or the
@@ -138,9 +171,15 @@ func (s *Service) start(ctx context.Context) error {
 		return err
 	}
 	s.stop.Add("endpoints", endpoints.Stop)
-	webhooks, err := webhook.Open(ctx, nc, webhook.Options{SecretsDir: s.o.WebhookSecrets, Replicas: s.o.Replicas, Logger: s.log})
+	webhooks, err := webhook.Open(ctx, nc, webhook.Options{SecretsDir: s.o.WebhookSecrets, Targets: s.targets, Replicas: s.o.Replicas, Logger: s.log})
 	if err != nil {
 		return err
+	}
+	var accounts *users.Store
+	if s.o.Auth {
+		if accounts, err = s.openUsers(ctx, nc); err != nil {
+			return err
+		}
 	}
 	reconciler := metrics.NewReconciler(admin.New(nc).Reconcile, s.log)
 	collector := metrics.NewCollector(nc, reconciler, s.log)
@@ -152,7 +191,7 @@ func (s *Service) start(ctx context.Context) error {
 	}
 	err = s.listen(ctx, httpapi.NewServer(httpapi.Options{
 		Version: s.o.Version, Tracing: tracing.New(otel.GetTracerProvider(), tracerName, s.o.Version) != nil, Logger: s.log,
-		Conn: nc, Client: sdk, Webhooks: webhooks, Monitor: monitor, Reconciler: reconciler, Metrics: collector.Handler(),
+		Conn: nc, Client: sdk, Users: accounts, Hosts: s.hosts, Monitor: monitor, Reconciler: reconciler, Metrics: collector.Handler(),
 	}))
 	if err != nil {
 		return err
@@ -165,6 +204,15 @@ func (s *Service) start(ctx context.Context) error {
 	return endpoints.Flush(ctx)
 }
 
+// openUsers opens the user records, against which bearer tokens are verified.
+func (s *Service) openUsers(ctx context.Context, nc *nats.Conn) (*users.Store, error) {
+	js, err := jetstream.New(nc)
+	if err != nil {
+		return nil, err
+	}
+	return users.Open(ctx, js, s.o.Replicas)
+}
+
 // addEndpoints subscribes to the NATS requests and events that the gateway handles.
 func (s *Service) addEndpoints(m *mesh.Service, webhooks *webhook.Store, monitor *diagnose.Monitor) error {
 	invalidate := func(*nats.Msg) { monitor.Invalidate() }
@@ -174,6 +222,7 @@ func (s *Service) addEndpoints(m *mesh.Service, webhooks *webhook.Store, monitor
 		errConfig, errWorkers,
 		mesh.BroadcastEndpoint(m, "stats", protocol.SubjectStats, s.stats),
 		mesh.BroadcastEndpoint(m, "ready", protocol.SubjectReady, s.ready),
+		jslog.ServeStorage(m),
 		mesh.Endpoint(m, "webhook-set", protocol.SubjectWebhookSet, webhooks.Set),
 		mesh.Endpoint(m, "webhook-show", protocol.SubjectWebhookShow, webhooks.Show),
 		mesh.Endpoint(m, "webhook-remove", protocol.SubjectWebhookRemove, webhooks.Remove),
@@ -197,14 +246,16 @@ func (s *Service) background(name string, work func(context.Context)) {
 	})
 }
 
-// connectClient returns a new SDK client with the gateway's connection options.
+// connectClient returns a new SDK client with the gateway's connection options. Like every service
+// connection, it acts as no user, even if the key file names one.
 func (s *Service) connectClient(ctx context.Context) (*client.Client, error) {
 	o := s.o.Mesh
 	opts := o.Options
 	if o.InProcess != nil {
 		opts = append(slices.Clip(opts), nats.InProcessServer(o.InProcess))
 	}
-	return client.Connect(ctx, cmp.Or(o.URL, nats.DefaultURL), client.Name(o.Name), client.Logger(s.log), client.DrainTimeout(s.o.Drain), client.NATS(slices.Clone(opts)...))
+	return client.Connect(ctx, cmp.Or(o.URL, nats.DefaultURL), client.Name(o.Name), client.Logger(s.log), client.DrainTimeout(s.o.Drain),
+		client.NATS(slices.Clone(opts)...), client.Auth(o.Auth), client.User(protocol.LocalUser))
 }
 
 // listen binds the HTTP address and serves it in a goroutine that Stop waits for.
@@ -214,11 +265,16 @@ func (s *Service) listen(ctx context.Context, server *http.Server) error {
 		return protocol.Errorf(protocol.CodeUnavailable, "failed to listen for HTTP on %s: %v; free the address or choose another with --http", s.o.Listen, err)
 	}
 	s.address = l.Addr().String()
-	s.log.Info("serving HTTP", "url", "http://"+s.address)
+	scheme, serve := "http://", server.Serve
+	if s.o.TLS != nil {
+		server.TLSConfig = s.o.TLS.Clone() // net/http modifies it
+		scheme, serve = "https://", func(l net.Listener) error { return server.ServeTLS(l, "", "") }
+	}
+	s.log.Info("serving HTTP", "url", scheme+s.address, "auth", s.o.Auth)
 	served := make(chan struct{})
 	go func() {
 		defer close(served)
-		if err := server.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+		if err := serve(l); !errors.Is(err, http.ErrServerClosed) {
 			s.finish(fmt.Errorf("serving HTTP on %s: %w", s.address, err))
 		}
 	}()
@@ -236,8 +292,8 @@ func (s *Service) listen(ctx context.Context, server *http.Server) error {
 // Address returns the bound HTTP address, including the actual port. It is empty before Start.
 func (s *Service) Address() string { return s.address }
 
-// Stop finishes active requests and disconnects. It waits at most until ctx ends. Later calls wait
-// for the first.
+// Stop finishes active requests and disconnects. It waits at most until ctx ends. Repeated calls
+// wait for the first call to finish.
 func (s *Service) Stop(ctx context.Context) error {
 	err := s.stop.Stop(ctx)
 	s.finish(err)

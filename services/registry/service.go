@@ -1,7 +1,7 @@
 // Package registry implements the registry service. It tracks workers with their subscriptions and
 // functions, and stores the configuration and the closed executions.
 //
-// This package only wires, starts and stops the components under internal.
+// This package only wires, starts and stops the components in its internal directory.
 package registry
 
 import (
@@ -17,9 +17,12 @@ import (
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/registry/internal/accounts"
 	"github.com/waybill-mq/waybill/services/registry/internal/executions"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/functions"
@@ -80,6 +83,7 @@ type Service struct {
 	workers    *workers.Directory
 	executions *executions.Manager
 	functions  *functions.Provider
+	accounts   *accounts.Manager
 
 	stop mesh.Lifecycle
 	done chan struct{}
@@ -159,6 +163,11 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	if err != nil {
 		return err
 	}
+	userStore, err := users.Open(ctx, js, s.o.Replicas)
+	if err != nil {
+		return err
+	}
+	s.accounts = &accounts.Manager{Store: userStore}
 	shards := fanout.New(js)
 	s.config = meshconfig.New(meshconfig.Options{
 		Conn: nc, Bucket: bucket, Shards: shards, Logger: s.log, Startup: meshconfig.Startup(s.o.Config), Offline: s.o.Offline,
@@ -201,7 +210,7 @@ func (s *Service) startBackground(ctx context.Context) error {
 func (s *Service) serve(service *mesh.Service) error {
 	_, err := service.Raw("keepalive", protocol.SubjectKeepalive+"*", "", s.workers.HandleKeepalive)
 	_, changedErr := service.Raw("workers-changed", protocol.SubjectWorkerChanged, "", s.workers.HandleWorkerChanged)
-	return errors.Join(err, changedErr, s.functions.Serve(service),
+	return errors.Join(err, changedErr, s.functions.Serve(service), s.accounts.Serve(service),
 		mesh.Endpoint(service, "register", protocol.SubjectRegister, s.workers.Register),
 		mesh.Endpoint(service, "deregister", protocol.SubjectDeregister, s.workers.Deregister),
 		mesh.Endpoint(service, "workers", protocol.SubjectWorkers, s.workers.ListWorkers),
@@ -221,11 +230,12 @@ func (s *Service) serve(service *mesh.Service) error {
 		mesh.Endpoint(service, "execution-reopen", protocol.SubjectExecutionReopen, s.executions.Reopen),
 		mesh.BroadcastEndpoint(service, "stats", protocol.SubjectStats, s.stats),
 		mesh.BroadcastEndpoint(service, "ready", protocol.SubjectReady, s.ready),
+		jslog.ServeStorage(service),
 	)
 }
 
-// Stop finishes pending requests and disconnects. It waits at most until ctx ends. Later calls wait
-// for the first.
+// Stop finishes pending requests and disconnects. It waits at most until ctx ends. Repeated calls
+// wait for the first call to finish.
 func (s *Service) Stop(ctx context.Context) error {
 	s.once.Do(func() {
 		s.err = s.stop.Stop(ctx)
@@ -251,8 +261,8 @@ func (s *Service) stats(context.Context, protocol.Empty) (protocol.Stats, error)
 	}, nil
 }
 
-// ready reports readiness. All records were read before the endpoint was registered, so only the
-// state of the watch matters.
+// ready reports whether the watch of the worker records is in sync with the bucket. It need not
+// check the initial read, which finished before this endpoint was registered.
 func (s *Service) ready(context.Context, protocol.Empty) (protocol.Ready, error) {
 	r := protocol.Ready{Service: serviceName, Instance: s.o.Instance, Ready: s.workers.InSync()}
 	if !r.Ready {

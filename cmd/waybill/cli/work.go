@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -19,7 +20,7 @@ import (
 
 // handlerFlags are the flags shared by the commands that consume messages.
 type handlerFlags struct {
-	Exec         string        `help:"Run this command with sh -c for each message, with the payload on stdin and headers in WAYBILL_HEADER_… variables. Exit code 0 acknowledges, 65 rejects, and any other code fails the attempt with stderr as the error. Each outcome is reported on stderr. By default messages are printed and acknowledged." placeholder:"COMMAND"`
+	Exec         string        `help:"Run this command with sh -c for each message, with the payload on stdin and headers in WAYBILL_HEADER_… variables. The login variables, such as NATS_NKEY, are not passed on. Exit code 0 acknowledges, 65 rejects, and any other code fails the attempt with stderr as the error. Each outcome is reported on stderr. By default messages are printed and acknowledged." placeholder:"COMMAND"`
 	Concurrency  *int          `help:"Maximum number of messages handled concurrently; 0 pauses. Default 10, or the broker's configured default." placeholder:"N"`
 	Name         string        `help:"Worker and subscription name in listings. Default host/waybill for the worker, and the route or topic for the subscription." placeholder:"NAME"`
 	Count        int64         `help:"Exit after this many messages. Default: run until Ctrl-C." placeholder:"N"`
@@ -52,13 +53,24 @@ func (c *handlerFlags) run(a *app, activity string, subscribe subscribeFunc) err
 		return errors.Join(err, cl.Close(a.ctx))
 	}
 	a.hintf("%s (subscription %s); press Ctrl-C to stop", activity, w.ID())
-	<-ctx.Done()
-	if a.ctx.Err() == nil { // --count was reached, so requeue the remaining deliveries immediately
-		ending, cancel := context.WithTimeout(context.Background(), time.Second/2)
-		defer cancel()
-		return cl.Close(ending)
+	return a.runWorker(ctx, cl)
+}
+
+// runWorker waits until ctx ends or the client's credentials are revoked or expire, and then closes
+// cl. Running handlers may finish only after Ctrl-C. Otherwise, as when --count is reached, they are
+// canceled immediately.
+func (a *app) runWorker(ctx context.Context, cl *client.Client) error {
+	select {
+	case <-ctx.Done():
+	case <-cl.Done():
 	}
-	return cl.Close(untilSecondSignal(a.ctx))
+	if a.ctx.Err() != nil {
+		return cl.Close(untilSecondSignal(a.ctx))
+	}
+	refusal := cl.Err()
+	ending, cancel := context.WithTimeout(context.Background(), time.Second/2)
+	defer cancel()
+	return cmp.Or(refusal, cl.Close(ending))
 }
 
 func (c *handlerFlags) options(timeoutMs int64) []client.WorkOption {

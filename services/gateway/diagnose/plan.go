@@ -12,18 +12,17 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/config"
-	"github.com/waybill-mq/waybill/internal/jslog"
 	"github.com/waybill-mq/waybill/internal/shardmap"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
-// defaultRoute is probed if there are no subscriptions. It also stands in for topics on a durable
-// broker, where a temporary route subscriber leaves nothing behind.
+// defaultRoute is probed if there are no subscriptions. It is also probed in place of a topic that
+// is on a durable broker, because a temporary route subscriber leaves nothing behind on that
+// broker.
 const defaultRoute = "diagnosis"
 
 // subject is a route, named queue or topic to probe, with the locations of its queues.
@@ -55,13 +54,13 @@ func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 	if !nc.IsConnected() {
 		return nil, protocol.Errorf(protocol.CodeUnavailable, "NATS is unreachable, so no messages can be delivered: check that it is running")
 	}
-	js, err := jetstream.New(nc)
+	storage, err := admin.New(nc).Storage(ctx, protocol.StorageRequest{})
 	if err != nil {
 		return nil, err
 	}
-	found := finder{seen: map[string]bool{}, subjects: map[[3]string]*subject{}}
-	if found.total, err = jslog.ShardCount(ctx, js, "router"); err != nil {
-		return nil, unavailable(err)
+	found := finder{total: storage.Shards["router"], seen: map[string]bool{}, subjects: map[[3]string]*subject{}}
+	if found.total == 0 {
+		return nil, protocol.Errorf(protocol.CodeUnavailable, "stream %s does not exist: the router service has never been started on this NATS server", shardmap.StreamName("router"))
 	}
 	stored, err := admin.New(nc).Config(ctx, protocol.ConfigRequest{})
 	if err != nil {
@@ -82,14 +81,6 @@ func findSubjects(ctx context.Context, nc *nats.Conn) ([]*subject, error) {
 		found.add(&subscriptions[i])
 	}
 	return found.list(), nil
-}
-
-// unavailable converts an error from reading the shard count to UNAVAILABLE.
-func unavailable(err error) error {
-	if protocol.CodeOf(err) != "" {
-		return protocol.Errorf(protocol.CodeUnavailable, "%s", protocol.AsError(err).Message)
-	}
-	return protocol.Errorf(protocol.CodeUnavailable, "failed to read the shard count: %v", err)
 }
 
 type finder struct {
@@ -186,8 +177,9 @@ func (f *finder) defaultSubject() *subject {
 	return s
 }
 
-// plan returns one probe per target of each subject. If that would exceed maxProbes, it gives each
-// subject a rotating subset of its targets.
+// plan returns one probe per target of each subject. If that would exceed maxProbes, each subject
+// gets a subset of its targets, starting at a different offset so that the probes spread over the
+// shards.
 func (r *run) plan(subjects []*subject) []*probe {
 	var probes []*probe
 	perSubject := max(maxProbes/len(subjects), 1)
@@ -213,7 +205,8 @@ func (r *run) probe(s *subject, to probeTarget) *probe {
 		}
 		switch {
 		case s.topic != "" && (to.broker.topicsOnly || to.broker.tag == ""):
-			// Each probe needs its own topic, because a topic delivers to all its listeners.
+			// Each probe needs its own topic, because a topic delivers every message to all its
+			// subscribers.
 			name += "." + strconv.Itoa(s.index)
 			if p.topic = name; shardmap.TopicIndex(name, s.shardCount) == to.shard {
 				return p

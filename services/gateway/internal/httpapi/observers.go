@@ -16,23 +16,24 @@ type observersInput struct {
 	Orphans bool   `query:"orphans" doc:"List only observers and groups without subscribers."`
 }
 
-// observerInput identifies an observer or a consumer group.
+// observerInput identifies an observer (a durable topic subscriber) or a consumer group by its
+// queue.
 type observerInput struct {
 	Queue string `path:"queue" maxLength:"600" doc:"TOPIC::observer:ID or TOPIC::@GROUP."`
 }
 
 func (s *workerAPI) registerObservers(api huma.API) {
 	tags := []string{"observers"}
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-observers", Method: http.MethodGet, Path: "/observers", Tags: tags,
 		Summary:     "List observers and consumer groups with their message counts, members and state",
 		Description: "Results are ordered by queue. A page may be shorter than `limit`. If the response has `next`, pass it as `after` to get the following page.",
 	}, s.listObservers)
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "show-observer", Method: http.MethodGet, Path: "/observers/{queue}", Tags: tags,
 		Summary: "Show an observer or consumer group",
 	}, s.showObserver)
-	addOperation(api, huma.Operation{
+	addOperation(api, operator, huma.Operation{
 		OperationID: "remove-observer", Method: http.MethodDelete, Path: "/observers/{queue}", Tags: tags,
 		Summary:     "Remove an observer or consumer group that has no subscribers",
 		Description: "All messages in its queue are discarded, including dead letters. Returns CONFLICT if a worker is still subscribed.",

@@ -25,7 +25,7 @@ type queuesInput struct {
 }
 
 func (s *queueAPI) registerQueues(api huma.API) {
-	addOperation(api, huma.Operation{
+	addOperation(api, viewer, huma.Operation{
 		OperationID: "list-queues", Method: http.MethodGet, Path: "/queues", Tags: []string{"queues"},
 		Summary: "List queues with their message counts, ordered by name",
 	}, s.listQueues)
@@ -46,7 +46,7 @@ func (s *queueAPI) listQueues(ctx context.Context, in *queuesInput) (*response[a
 }
 
 // checkOptionalExecution validates an execution id unless it is empty. Without the check, an
-// invalid id would look like an empty execution.
+// invalid id would return an empty list instead of an error.
 func checkOptionalExecution(execution string) error {
 	if execution == "" {
 		return nil

@@ -15,6 +15,7 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/pkg/scope"
+	"github.com/waybill-mq/waybill/services/gateway/internal/egress"
 )
 
 const (
@@ -26,7 +27,8 @@ const (
 type Options struct {
 	// SecretsDir is the directory of secret files. If it is empty, webhooks cannot use secret files.
 	SecretsDir string
-	Replicas   int // replication factor of a newly created bucket
+	Targets    *egress.Policy // decides which hosts webhooks may call
+	Replicas   int            // replication factor of a newly created bucket
 	Logger     *slog.Logger
 }
 
@@ -35,6 +37,7 @@ type Options struct {
 type Store struct {
 	bucket  bucket
 	secrets secretFiles
+	targets *egress.Policy
 	admin   *admin.Client
 	log     *slog.Logger
 }
@@ -45,13 +48,16 @@ func Open(ctx context.Context, nc *nats.Conn, o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Store{bucket: b, secrets: secretFiles(o.SecretsDir), admin: admin.New(nc), log: o.Logger}, nil
+	return &Store{bucket: b, secrets: secretFiles(o.SecretsDir), targets: o.Targets, admin: admin.New(nc), log: o.Logger}, nil
 }
 
 // Set creates or replaces a webhook.
 func (s *Store) Set(ctx context.Context, q protocol.WebhookSetRequest) (protocol.WebhookSecret, error) {
 	none := protocol.WebhookSecret{}
 	if err := checkWebhook(q.Name, &q.WebhookSpec); err != nil {
+		return none, err
+	}
+	if err := s.checkTarget(ctx, q.URL); err != nil {
 		return none, err
 	}
 	if err := s.checkOrdering(ctx, &q); err != nil {
@@ -86,9 +92,19 @@ func (s *Store) Set(ctx context.Context, q protocol.WebhookSetRequest) (protocol
 	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
 }
 
-// checkOrdering returns CONFLICT if the webhook's type contradicts another subscriber of its queue.
-// The registry enforces the same rule, but gateways subscribe in the background and can only log
-// its refusal.
+// checkTarget returns FORBIDDEN if this gateway would refuse to call a URL.
+func (s *Store) checkTarget(ctx context.Context, target string) error {
+	u, err := url.Parse(target)
+	if err != nil {
+		return withoutURL(err)
+	}
+	return s.targets.Check(ctx, u.Hostname())
+}
+
+// checkOrdering returns CONFLICT if the webhook's type (FIFO or concurrent) conflicts with that of
+// another subscriber of its queue. The registry enforces the same rule, but gateways subscribe in
+// the background, so they could only log the registry's error instead of returning it to the
+// caller.
 func (s *Store) checkOrdering(ctx context.Context, q *protocol.WebhookSetRequest) error {
 	if q.Type == "" || q.ObserverID != "" {
 		return nil
@@ -152,7 +168,8 @@ func (s *Store) replace(ctx context.Context, q protocol.WebhookSetRequest) (prot
 	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
 }
 
-// Rotate sets a new secret. The previous secret also signs calls for protocol.WebhookOverlap.
+// Rotate sets a new secret. For the duration protocol.WebhookOverlap, calls are signed with both
+// the new and the previous secret.
 func (s *Store) Rotate(ctx context.Context, q protocol.WebhookRotateRequest) (protocol.WebhookSecret, error) {
 	none := protocol.WebhookSecret{}
 	secret, err := newSecret(q.Secret)
@@ -280,7 +297,7 @@ func checkURL(text string) error {
 }
 
 func checkSource(w *protocol.WebhookSpec) (err error) {
-	if err := scope.CheckReserved(w.Execution + w.Topic); err != nil { // only one of them is set in a valid webhook
+	if err := scope.CheckReserved(w.Execution + w.Topic); err != nil { // a valid webhook sets only one of Execution and Topic
 		return err
 	}
 	switch {

@@ -60,18 +60,18 @@ func (s *suite) jobWorker(functions ...string) *worker {
 // enqueue publishes a job to the test's queue.
 func (s *suite) enqueue(function, data string) protocol.PublishAck {
 	s.Helper()
-	ack, refused := s.tryPublish(protocol.PublishJobSubject(s.execution), []byte(data), s.jobHeader(function))
+	ack, refused := s.tryPublish(protocol.PublishJobSubject(s.execution, s.execution), []byte(data), jobHeader(function))
 	if refused != nil {
 		s.Fatalf("enqueueing for %s: %v", function, refused)
 	}
 	return ack
 }
 
-func (s *suite) jobHeader(function string) nats.Header {
-	return nats.Header{protocol.HeaderFunction: {function}, protocol.HeaderNamespace: {s.execution}}
+func jobHeader(function string) nats.Header {
+	return nats.Header{protocol.HeaderFunction: {function}}
 }
 
-// callEnqueue enqueues a job through the enqueue function.
+// callEnqueue submits a job by calling the mesh's built-in enqueue function.
 func (s *suite) callEnqueue(q protocol.EnqueueRequest) (protocol.EnqueueReply, error) {
 	s.Helper()
 	return mesh.Request[protocol.EnqueueReply](s.callContext(), s.nc, protocol.FunctionSubject(protocol.DefaultNamespace, protocol.FunctionEnqueue), q)
@@ -88,8 +88,8 @@ func (s *suite) awaitDone(dead int64) protocol.QueueInfo {
 	return s.settled(scope.JobsQueue(s.execution), dead)
 }
 
-// jobRuns checks that a job reaches its function unchanged, whether it was published or enqueued
-// through the function.
+// jobRuns checks that a job reaches its function unchanged, whether it was published to the queue's
+// subject or submitted by calling the mesh's enqueue function.
 func (s *suite) jobRuns() {
 	s.define(`{}`)
 	w := s.jobWorker("text::upper")
@@ -130,7 +130,7 @@ func (s *suite) jobRuns() {
 func (s *suite) jobDefined() {
 	first := s.define(`{"max_retries": 5, "max_priority": 5, "poll_interval_ms": 100}`)
 	equal(s, "changed", first.Changed, true)
-	warnings := 1 // for poll_interval_ms
+	warnings := 1 // poll_interval_ms is ignored and always causes a warning
 	if !s.Capabilities.Priorities {
 		warnings++
 	}
@@ -169,8 +169,8 @@ func (s *suite) jobDefined() {
 
 // jobRefused checks that invalid jobs are rejected and not stored.
 func (s *suite) jobRefused() {
-	subject := protocol.PublishJobSubject(s.execution)
-	_, refused := s.tryPublish(subject, nil, s.jobHeader("f"))
+	subject := protocol.PublishJobSubject(s.execution, s.execution)
+	_, refused := s.tryPublish(subject, nil, jobHeader("f"))
 	if refused == nil || refused.Code != protocol.CodeNotFound || !strings.Contains(refused.Message, "queue define") {
 		s.Errorf("undefined queue: got %v, want NOT_FOUND", refused)
 	}
@@ -180,15 +180,16 @@ func (s *suite) jobRefused() {
 		data   string
 		code   protocol.Code
 	}{
-		"no function":     {nats.Header{}, `{"session": "a"}`, protocol.CodeInvalidArgs},
-		"a bad function":  {s.jobHeader("a b"), `{"session": "a"}`, protocol.CodeInvalidName},
-		"an own function": {s.jobHeader(protocol.FunctionRedrive), `{"session": "a"}`, protocol.CodeForbidden},
-		"a reserved name": {nats.Header{protocol.HeaderFunction: {"f"}, "Waybill-Epoch": {"1"}}, `{"session": "a"}`, protocol.CodeReservedHeader},
-		"no group":        {s.jobHeader("f"), `{}`, protocol.CodeInvalidArgs},
-		"an empty group":  {s.jobHeader("f"), `{"session": ""}`, protocol.CodeInvalidArgs},
-		"no such group":   {s.jobHeader("f"), `{"session": {"id": 1}}`, protocol.CodeInvalidArgs},
-		"no object":       {s.jobHeader("f"), `"session"`, protocol.CodeInvalidArgs},
-		"no JSON":         {s.jobHeader("f"), `{`, protocol.CodeInvalidArgs},
+		"no function":        {nats.Header{}, `{"session": "a"}`, protocol.CodeInvalidArgs},
+		"a bad function":     {jobHeader("a b"), `{"session": "a"}`, protocol.CodeInvalidName},
+		"an own function":    {jobHeader(protocol.FunctionRedrive), `{"session": "a"}`, protocol.CodeForbidden},
+		"a reserved name":    {nats.Header{protocol.HeaderFunction: {"f"}, "Waybill-Epoch": {"1"}}, `{"session": "a"}`, protocol.CodeReservedHeader},
+		"a namespace header": {nats.Header{protocol.HeaderFunction: {"f"}, protocol.HeaderNamespace: {"other"}}, `{"session": "a"}`, protocol.CodeReservedHeader},
+		"no group":           {jobHeader("f"), `{}`, protocol.CodeInvalidArgs},
+		"an empty group":     {jobHeader("f"), `{"session": ""}`, protocol.CodeInvalidArgs},
+		"no such group":      {jobHeader("f"), `{"session": {"id": 1}}`, protocol.CodeInvalidArgs},
+		"no object":          {jobHeader("f"), `"session"`, protocol.CodeInvalidArgs},
+		"no JSON":            {jobHeader("f"), `{`, protocol.CodeInvalidArgs},
 	} {
 		if _, refused := s.tryPublish(subject, []byte(one.data), one.header); refused == nil || refused.Code != one.code {
 			s.Errorf("%s: %v, want %s", what, refused, one.code)
@@ -204,12 +205,13 @@ func (s *suite) jobRefused() {
 			s.Errorf("enqueue call with %s: got %v, want INVALID_ARGS", what, err)
 		}
 	}
-	if _, refused := s.tryPublish(protocol.PublishQueueSubject(s.execution, "r"), nil, s.jobHeader("f")); refused == nil || refused.Code != protocol.CodeReservedHeader {
+	if _, refused := s.tryPublish(protocol.PublishQueueSubject(s.execution, "r"), nil, jobHeader("f")); refused == nil || refused.Code != protocol.CodeReservedHeader {
 		s.Errorf("job headers in a queue publish: got %v, want RESERVED_HEADER", refused)
 	}
 	equal(s, "jobs", s.jobs().Ready, 0)
 	s.enqueue("f", `{"session": 7}`)
-	// While a broker is delivering the job, neither the broker nor the shard counts it.
+	// The count is eventual: while the job travels from the broker to the router, neither counts
+	// it.
 	s.eventually("the valid job to be ready", func() bool { return s.jobs().Ready == 1 })
 }
 
@@ -218,7 +220,7 @@ func (s *suite) jobRefused() {
 func (s *suite) jobIsJSON() {
 	s.define(`{}`)
 	for _, data := range []string{"{", "a", "1 2", "\"\xff\""} {
-		if _, refused := s.tryPublish(protocol.PublishJobSubject(s.execution), []byte(data), s.jobHeader("f")); refused == nil || refused.Code != protocol.CodeInvalidArgs {
+		if _, refused := s.tryPublish(protocol.PublishJobSubject(s.execution, s.execution), []byte(data), jobHeader("f")); refused == nil || refused.Code != protocol.CodeInvalidArgs {
 			s.Errorf("%q: %v", data, refused)
 		}
 	}
@@ -388,7 +390,7 @@ func (s *suite) jobRetryLimit() {
 // jobPriority checks that jobs run in descending order of the payload's priority field.
 func (s *suite) jobPriority() {
 	if !s.Capabilities.Priorities {
-		return // the Priority case checks the warning
+		return // the priority test in order.go checks that this broker warns instead
 	}
 	s.define(`{"max_priority": 9, "priority_field": "urgency", "concurrency": 1}`)
 	for _, data := range []string{`{"urgency": 1}`, `{"urgency": 300}`, `{"urgency": "no"}`, `{"urgency": 5}`, `[]`} {
@@ -437,7 +439,7 @@ func (s *suite) jobQueueRemoved() {
 	removed := mustRequest[protocol.QueueRemoveReply](s, protocol.SubjectQueueRemove, protocol.QueueRemoveRequest{Queue: s.execution, Purge: true})
 	equal(s, "removed", removed.Removed, true)
 	equal(s, "discarded", removed.Discarded, 1)
-	if _, refused := s.tryPublish(protocol.PublishJobSubject(s.execution), nil, s.jobHeader("f")); refused == nil || refused.Code != protocol.CodeNotFound {
+	if _, refused := s.tryPublish(protocol.PublishJobSubject(s.execution, s.execution), nil, jobHeader("f")); refused == nil || refused.Code != protocol.CodeNotFound {
 		s.Errorf("job for a removed queue: got %v, want NOT_FOUND", refused)
 	}
 	equal(s, "removed again", mustRequest[protocol.QueueRemoveReply](s, protocol.SubjectQueueRemove, protocol.QueueRemoveRequest{Queue: s.execution}).Removed, false)

@@ -17,7 +17,7 @@ type parsedCall struct {
 	fill func(p *request, maxPayload int) error
 }
 
-// parsePublishCall decodes a call of protocol.FunctionPublish.
+// parsePublishCall decodes a call of the built-in function that publishes JSON data to a topic.
 func parsePublishCall(m *nats.Msg) (parsedCall, error) {
 	var q protocol.DataRequest
 	if err := mesh.ReadInput(protocol.FunctionPublish, m.Data, &q); err != nil {
@@ -31,7 +31,7 @@ func parsePublishCall(m *nats.Msg) (parsedCall, error) {
 		name, err = scope.Topic(name)
 	}
 	return parsedCall{name, func(p *request, maxPayload int) error {
-		return p.buildMessage(&nats.Msg{Header: messageHeadersOfCall(m.Header, true), Data: q.Data}, maxPayload)
+		return p.buildMessage(&nats.Msg{Reply: m.Reply, Header: messageHeadersOfCall(m.Header, true), Data: q.Data}, maxPayload)
 	}}, err
 }
 
