@@ -90,7 +90,7 @@ func Validate(u *protocol.User) error {
 	}
 	r := u.Restrictions
 	if !r.IsZero() && u.Role != producer && u.Role != worker {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "the role %s cannot be restricted: only producers and workers can", u.Role)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "the role %s cannot be restricted to particular queues, topics or namespaces: only producers and workers can", u.Role)
 	}
 	if len(r.Queues) > 0 && len(r.Namespaces) == 0 {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "a job addresses a function in a namespace, so a user with named queues also needs a namespace, such as %q", protocol.DefaultNamespace)

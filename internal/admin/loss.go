@@ -17,7 +17,7 @@ import (
 // mesh's counters.
 var (
 	ErrMissing      = errors.New("messages are missing from a broker")
-	ErrInconclusive = errors.New("reconciliation is inconclusive")
+	ErrInconclusive = errors.New("reconciliation is inconclusive: message loss is neither confirmed nor ruled out")
 )
 
 const (

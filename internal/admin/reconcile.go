@@ -197,7 +197,7 @@ func audit(ctx context.Context, c *Client, ledgers []auditTarget, seen map[strin
 const ownerTimeout = 10 * time.Second
 
 // errNoOwner indicates that no owner replied for a ledger.
-var errNoOwner = errors.New("ledger has no owner")
+var errNoOwner = errors.New("no service instance responded for the shard")
 
 func auditOne(ctx context.Context, c *Client, l auditTarget, until time.Time) (protocol.LedgerAudit, error) {
 	ticker := time.NewTicker(auditRetryInterval)

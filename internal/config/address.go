@@ -42,7 +42,7 @@ func urlValidator(example string, schemes ...string) func(text string) error {
 		if err == nil {
 			switch {
 			case redact.IsMasked(text):
-				return errors.New("URL contains a mask from config show: replace each xxxxx with the real value")
+				return errors.New("URL contains a mask from config show, which hides secrets: replace each xxxxx with the real value")
 			case strings.Contains(at.Host, ","):
 				return errors.New("URL lists several hosts: use a single host or a load balancer")
 			case at.Port() != "" && !isPort(at.Port()):

@@ -34,7 +34,7 @@ type StorageFlags struct {
 // JetStream).
 type LedgerFlags struct {
 	StorageFlags
-	AcceptLoss bool `help:"Start even if a log is damaged, dropping the unreadable data."`
+	AcceptLoss bool `help:"Start even if the stored message log is damaged, dropping the unreadable data."`
 }
 
 // ConnectOptions returns the NATS connection options that the flags select.

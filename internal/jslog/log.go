@@ -144,7 +144,7 @@ func (s *Log) completePublish(serial, seq uint64, err error) {
 	}
 }
 
-var errNoResponders = errors.New("no stream responded to the commit")
+var errNoResponders = errors.New("no JetStream stream responded to the write of a log commit")
 
 func parseAck(m *nats.Msg) (uint64, error) {
 	if m.Header.Get(headerStatus) != "" {
@@ -164,7 +164,7 @@ func parseAck(m *nats.Msg) (uint64, error) {
 		return 0, ack.Error
 	}
 	if ack.Seq == 0 {
-		return 0, errors.New("commit acknowledgment has no sequence")
+		return 0, errors.New("JetStream's commit acknowledgment has no sequence number")
 	}
 	return ack.Seq, nil
 }

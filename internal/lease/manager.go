@@ -190,7 +190,7 @@ func (m *Manager) awaitOpen(ctx context.Context) error {
 		case <-s.first:
 		case <-ctx.Done():
 			_, reasons := m.Ready()
-			return protocol.Errorf(protocol.CodeUnavailable, "timed out opening ledgers: %v", reasons)
+			return protocol.Errorf(protocol.CodeUnavailable, "timed out opening ledgers (the shards' message logs): %v", reasons)
 		}
 		if _, err := s.status(); isCorruption(err) {
 			return err

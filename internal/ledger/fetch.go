@@ -136,7 +136,7 @@ func (t *fetcher) extract(s jslog.Frame, requests []readRequest, f func(readRequ
 		})
 	}
 	if err == nil && len(requests) > 0 {
-		err = fmt.Errorf("frame has no record %d", requests[0].index)
+		err = fmt.Errorf("the stored log frame has no record %d", requests[0].index)
 	}
 	for _, w := range requests {
 		fail(w, &CorruptionError{Ledger: t.ledger, Seq: s.Seq, Detail: err.Error()})

@@ -62,7 +62,7 @@ func sealFrame(frame []byte) []byte {
 // decodeFrame verifies a frame and returns its header and encoded records.
 func decodeFrame(b []byte) (h header, records []byte, err error) {
 	if len(b) < crcBytes || b[0] != 1<<3|byte(protowire.Fixed32Type) {
-		return h, nil, fmt.Errorf("not a frame")
+		return h, nil, fmt.Errorf("not a frame of the log: the data does not start with a checksum field")
 	}
 	if sum := crc32.Checksum(b[crcBytes:], castagnoli); sum != binary.LittleEndian.Uint32(b[1:]) {
 		return h, nil, fmt.Errorf("frame checksum mismatch")

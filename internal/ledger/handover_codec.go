@@ -129,7 +129,7 @@ func decodeBatch(raw []byte) (b decodedBatch, err error) {
 	return b, nil
 }
 
-var errBatch = protocol.Errorf(protocol.CodeInvalidArgs, "batch of transferred messages has an unsupported version or lacks a sender or watermark")
+var errBatch = protocol.Errorf(protocol.CodeInvalidArgs, "batch of transferred messages has an unsupported version or lacks the sender or the number of its oldest unfinished transfer")
 
 func decodeItem(raw []byte) (it item, err error) {
 	f := pbwire.NewReader(raw)

@@ -133,6 +133,6 @@ func (o *inboundBatch) sendReply() {
 // abandon refuses the whole batch. Items that are committed anyway are recognized as duplicates
 // when the sender retries.
 func (o *inboundBatch) abandon() {
-	o.refuse(0, protocol.Errorf(protocol.CodeUnavailable, "ledger is closing or overloaded"))
+	o.refuse(0, protocol.Errorf(protocol.CodeUnavailable, "the receiving shard's ledger is closing or overloaded"))
 	o.sendReply()
 }

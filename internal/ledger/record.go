@@ -331,11 +331,11 @@ func (r *record) check() error {
 		return r.decodeDedupEntries()
 	case kindSecret:
 		if len(r.value) != len(Secret{}) {
-			return fmt.Errorf("secret record has an invalid length of %d bytes", len(r.value))
+			return fmt.Errorf("log record that stores the shard's secret key has an invalid length of %d bytes", len(r.value))
 		}
 	case kindCounts, kindCounters:
 		if r.counts == nil {
-			return fmt.Errorf("counter record has no values")
+			return fmt.Errorf("log record that updates queue counters has no values")
 		}
 	case KindUpdate, KindDecide:
 		if r.meta == nil {
@@ -350,7 +350,7 @@ func (r *record) check() error {
 
 func (r *record) decodeDedupEntries() error {
 	if len(r.value)%dedupEntryBytes != 0 {
-		return fmt.Errorf("dedup record has an invalid length of %d bytes", len(r.value))
+		return fmt.Errorf("log record that stores deduplication ids has an invalid length of %d bytes", len(r.value))
 	}
 	for b := r.value; len(b) > 0; b = b[dedupEntryBytes:] {
 		r.dedupEntries = append(r.dedupEntries, dedupEntry{

@@ -65,7 +65,7 @@ func blockFile(stream string, block int) string {
 func (w *highWater) verify() error {
 	data, err := os.ReadFile(filepath.Join(w.dir, highWaterFile))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("reading the high-water marks: %w", err)
+		return fmt.Errorf("reading the high-water marks (each stream's last recorded sequence): %w", err)
 	}
 	var marks map[string]highWaterMark
 	if json.Unmarshal(data, &marks) != nil {

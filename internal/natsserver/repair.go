@@ -28,18 +28,18 @@ func repairStore(dir, backupDir string) error {
 // outdated index, which the server rebuilds.
 func (b *damagedBlock) repair(backupDir, index string) error {
 	if err := os.MkdirAll(backupDir, 0o700); err != nil {
-		return fmt.Errorf("failed to back up damaged block: %w", err)
+		return fmt.Errorf("failed to back up a damaged JetStream block file: %w", err)
 	}
 	backup := filepath.Join(backupDir, filepath.Base(b.file))
 	if err := writeSynced(backup, b.data); err != nil {
-		return fmt.Errorf("failed to back up damaged block: %w", err)
+		return fmt.Errorf("failed to back up a damaged JetStream block file: %w", err)
 	}
 	repaired := backup + ".repaired"
 	if err := writeSynced(repaired, validRecords(b.hash, b.data)); err != nil {
-		return fmt.Errorf("failed to repair block: %w", err)
+		return fmt.Errorf("failed to repair a damaged JetStream block file: %w", err)
 	}
 	if err := os.Remove(index); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("failed to repair block: %w", err)
+		return fmt.Errorf("failed to repair a damaged JetStream block file: %w", err)
 	}
 	return os.Rename(repaired, b.file)
 }

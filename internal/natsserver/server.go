@@ -108,7 +108,7 @@ func start(ctx context.Context, o Options) (*Server, error) {
 		return nil, err
 	}
 	if err := marks.reset(); err != nil {
-		return nil, fmt.Errorf("failed to reset high-water marks: %w", err)
+		return nil, fmt.Errorf("failed to reset high-water marks (each stream's last recorded sequence): %w", err)
 	}
 	name, err := serverName(o.DataDir)
 	if err != nil {

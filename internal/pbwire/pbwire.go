@@ -63,7 +63,7 @@ func EndNested(b []byte, start int) []byte {
 	return b
 }
 
-var errWire = errors.New("malformed field")
+var errWire = errors.New("malformed protobuf field")
 
 // Reader iterates over the fields of an encoded message. After Next, Num is the field number, Raw is
 // the whole encoded field, and Bytes is the value of a length-delimited field.

@@ -188,7 +188,7 @@ func check(q protocol.CloseRequest) error {
 	case protocol.ExecutionOpen, protocol.ExecutionClosed, protocol.ExecutionPurged, protocol.ExecutionDeleted:
 		return scope.CheckExecution(q.Execution)
 	}
-	return protocol.Errorf(protocol.CodeInvalidArgs, "invalid execution state %.64q", q.State)
+	return protocol.Errorf(protocol.CodeInvalidArgs, "invalid execution state %.64q in a request to close, purge or reopen a pipeline run", q.State)
 }
 
 // replyWhenCommitted calls respond once all metadata writes of t are committed.

@@ -99,7 +99,7 @@ func (s *Store) List(ctx context.Context) ([]protocol.User, error) {
 		}
 		all = append(all, r.User)
 	}
-	return nil, unavailable(errors.Join(errors.New("the listing ended early"), ctx.Err()))
+	return nil, unavailable(errors.Join(errors.New("the listing of users ended before all were read"), ctx.Err()))
 }
 
 // Authenticate returns the user and the credential for a public nkey or a token hash. The caller

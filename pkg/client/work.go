@@ -311,7 +311,7 @@ func (w *Worker) finish(ctx context.Context) error {
 	held := w.c.session.tracker.runningOn(w)
 	if w.isFIFO() {
 		// Requeuing would let a FIFO message run twice concurrently.
-		return protocol.Errorf(protocol.CodeTimeout, "%d handlers of %s are still running after cancellation; their groups are blocked until they return or the process exits",
+		return protocol.Errorf(protocol.CodeTimeout, "%d handlers of %s are still running after cancellation; their FIFO message groups are blocked until they return or the process exits",
 			len(held), w.source())
 	}
 	for _, j := range held {

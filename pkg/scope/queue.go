@@ -58,7 +58,7 @@ func ParseScoped(name string) (execution, route string, err error) {
 	rest, prefixed := strings.CutPrefix(name, QueuePrefix)
 	execution, route, scoped := strings.Cut(rest, "/")
 	if !prefixed || !scoped {
-		return "", "", protocol.Errorf(protocol.CodeInvalidName, "%s is not an execution's queue: expected %s<execution>/<route>", quoted(name), QueuePrefix)
+		return "", "", protocol.Errorf(protocol.CodeInvalidName, "%s is not a queue of an execution (a pipeline run): expected %s<execution>/<route>", quoted(name), QueuePrefix)
 	}
 	if err := CheckExecution(execution); err != nil {
 		return "", "", err

@@ -32,8 +32,8 @@ func (d *dlqShard) Purge(execution string) {
 // KnownQueues yields no queues, because the shard tracks only queues that are in its ledger.
 func (d *dlqShard) KnownQueues() iter.Seq[string] { return func(func(string) bool) {} }
 
-// DeleteQueue always reports true. The shard stores its per-queue state in the ledger's queue, so
-// it has nothing else to delete.
+// DeleteQueue is called before an empty queue of a closed execution is deleted from the ledger. It
+// reports whether the queue is unused and may be deleted, which is always the case here.
 func (d *dlqShard) DeleteQueue(string) bool { return true }
 
 // discard adds the permanent deletion of a dead letter to the next ledger commit and reports

@@ -227,7 +227,8 @@ func TestConcurrentOps_ApplyOncePerMessage(t *testing.T) {
 	}
 }
 
-// Later batches of a request ignore messages that arrived after its first batch.
+// A release or cancel request runs in batches. Later batches ignore the messages that arrived after
+// the first batch.
 func TestBatches_IgnoreLaterArrivals(t *testing.T) {
 	m := startMesh(t)
 	const n = 30

@@ -11,10 +11,11 @@ import (
 
 var closeRPC = shardhost.CloseExecutionRequest[*delayQueue]()
 
-// Tombstones returns the shard's set of closed executions.
+// Tombstones returns the shard's set of closed executions. An execution is one run of a pipeline,
+// with its own queues; once closed, it accepts no more messages.
 func (s *delayQueue) Tombstones() *tombstone.Set { return &s.closed }
 
-// Purge drops the delayed messages of an execution.
+// Purge discards the delayed messages of all queues of an execution.
 func (s *delayQueue) Purge(execution string) {
 	for more := true; more; {
 		var taken []*ledger.Entry
@@ -25,9 +26,10 @@ func (s *delayQueue) Purge(execution string) {
 	}
 }
 
-// KnownQueues yields no queues, because the shard tracks only queues that are in its ledger.
+// KnownQueues lists the queues for which the shard keeps state outside its ledger (its durable
+// message store). There are none.
 func (s *delayQueue) KnownQueues() iter.Seq[string] { return func(func(string) bool) {} }
 
-// DeleteQueue always reports true. The shard stores its per-queue state in the ledger's queue, so
-// it has nothing else to delete.
+// DeleteQueue is called before an empty queue of a closed execution is deleted from the ledger. It
+// reports whether the queue is unused and may be deleted, which is always the case here.
 func (s *delayQueue) DeleteQueue(string) bool { return true }

@@ -10,7 +10,8 @@ import (
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// sendClose sends an execution's state to a shard, as the registry does.
+// sendClose tells a shard whether an execution (one run of a pipeline) is open, closed or purged,
+// as the registry service does.
 func sendClose(t *testing.T, m *shardhosttest.Mesh, name string, q protocol.CloseRequest) protocol.CloseReply {
 	t.Helper()
 	return request[protocol.CloseReply](t, m, protocol.SubjectRetryShard+name+"."+protocol.VerbClose, q)

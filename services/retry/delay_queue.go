@@ -25,9 +25,11 @@ const (
 	maxReadAheadBytes = 16 << 20
 )
 
-// delayQueue owns one ledger of delayed messages and hands each to its queue's router shard when it
-// is due. It never releases a message early: if the clock goes back, the message waits longer.
-// Messages move from the later heap to the soon heap when their payload is preloaded.
+// delayQueue is one shard of the retry service. It stores delayed messages in a ledger (a durable
+// log and the state built from it) and releases each when it is due, by transferring it to the
+// router shard that owns its queue. It never releases a message early: if the clock goes back, the
+// message waits longer. Messages move from the later heap to the soon heap when their payload is
+// preloaded.
 type delayQueue struct {
 	shards    *shardhost.RouterShards
 	tracer    *tracing.Tracer // nil if tracing is disabled
@@ -63,7 +65,8 @@ func (s *delayQueue) Ledger() *ledger.Ledger { return s.ledger }
 // to the router shard that owns the queue.
 func (s *delayQueue) InHandover(q *ledger.Queue) int64 { return stateOf(q).inHandover }
 
-// Opened builds the heap from the recovered ledger.
+// Opened is called once the ledger has been replayed. It rebuilds the heap of delayed messages and
+// the counts of messages that are being transferred.
 func (s *delayQueue) Opened(l *ledger.Ledger) {
 	s.ledger = l
 	var delayed []*ledger.Entry
@@ -86,7 +89,8 @@ func (s *delayQueue) Handle(calls []shardhost.Call[*delayQueue]) {
 	}
 }
 
-// Incoming accepts every message. The sender enforces retry limits and quotas.
+// Incoming is called for each message that another service transfers to this shard; an error would
+// refuse it. It accepts every message, because the sender enforces retry limits and quotas.
 func (s *delayQueue) Incoming(*message.Message, *message.Meta) error { return nil }
 
 // Committed updates the heap and counts after a ledger commit. If the commit is part of a bulk
@@ -118,8 +122,8 @@ func (s *delayQueue) Committed(c *ledger.Commit) {
 	}
 }
 
-// Tick releases due messages, expires the records of closed executions and returns the time of the
-// next Tick.
+// Tick releases due messages, expires the records of closed executions (pipeline runs) and returns
+// the time of the next Tick, or zero if none is needed.
 func (s *delayQueue) Tick(now time.Time) time.Time {
 	next := s.sendDue(now)
 	if end := s.closed.Tick(now); next.IsZero() || !end.IsZero() && end.Before(next) {
@@ -235,5 +239,6 @@ func (s *delayQueue) Loaded(e *ledger.Entry, m *message.Message, meta message.Me
 	s.reader.Loaded(e, m, meta, err)
 }
 
-// Closed does nothing. The next owner recovers the delayed messages from the log.
+// Closed is called when the ledger closes. It does nothing, because the shard's next owner recovers
+// the delayed messages from the log.
 func (s *delayQueue) Closed(error, []any) {}

@@ -54,7 +54,7 @@ func parseCursor(s string) (m cursor, err error) {
 		m.ID, err = uuid.Parse(id)
 	}
 	if err != nil {
-		return m, protocol.Errorf(protocol.CodeInvalidArgs, "invalid after %.64q: use the next field of the previous page, or omit it", s)
+		return m, protocol.Errorf(protocol.CodeInvalidArgs, "invalid after %.64q: this pagination cursor must be the next field of the previous page, or omitted", s)
 	}
 	return m, nil
 }
@@ -133,8 +133,9 @@ func insertBounded(row []*ledger.Entry, e *ledger.Entry, limit int) []*ledger.En
 	return slices.Insert(row, place, e)
 }
 
-// limitReadSize truncates the entries to maxReadBytes, keeping at least one, and reports whether
-// more follow.
+// limitReadSize truncates row so that its messages total at most maxReadBytes, keeping at least
+// one. The boolean reports whether more messages follow: it is true if row was truncated or more is
+// set.
 func limitReadSize(row []*ledger.Entry, more bool) ([]*ledger.Entry, bool) {
 	size := 0
 	for i, e := range row {
@@ -170,7 +171,8 @@ func (s *delayQueue) describe(entries []*ledger.Entry, reply *listReply, respond
 	})
 }
 
-// fill appends the loaded messages in the order of keys until the page is full.
+// fill appends the items of row, in the order of keys, until the reply reaches maxPageBytes. It
+// sets More if an item does not fit.
 func (r *listReply) fill(keys []ledger.Key, row map[ledger.Key]listItem) {
 	remaining := maxPageBytes
 	for _, key := range keys {

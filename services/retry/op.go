@@ -34,7 +34,7 @@ func handleOp(ctx context.Context, shard *shardhost.Shard[*delayQueue], s shardh
 	case err != nil:
 		return shardhost.AdminBatchResult{}, err
 	case s.Action == opRelease && !known:
-		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeUnavailable, "cannot release messages: no router has started yet")
+		return shardhost.AdminBatchResult{}, protocol.Errorf(protocol.CodeUnavailable, "cannot release delayed messages: no router has started yet")
 	}
 	return shardhost.Await(ctx, shard, func(queue *delayQueue, respond func(shardhost.AdminBatchResult)) { queue.applyBatch(s, respond) })
 }
@@ -58,7 +58,8 @@ func (s *delayQueue) applyBatch(step shardhost.AdminBatch, respond func(shardhos
 	b.FinishStaging()
 }
 
-// releaseEarly releases a message before its due time and records the actor in its history.
+// releaseEarly sends a message back to its queue before its due time and records by, the requesting
+// operator, in its history. It returns false if the message has already been released or deleted.
 func (s *delayQueue) releaseEarly(e *ledger.Entry, by string, tag any) bool {
 	meta := s.ledger.Meta(e)
 	meta.AddEvent(message.Event{Kind: message.EventReleased, At: time.Now().UnixNano(), Generation: e.Generation, Attempt: e.Attempt, Actor: by})
@@ -97,7 +98,8 @@ func (s *delayQueue) takeBatch(step shardhost.AdminBatch) (taken []*ledger.Entry
 	return taken, more
 }
 
-// applyOp releases or cancels the selected messages on all shards and remote brokers.
+// applyOp releases (makes due now) or cancels (deletes) the selected delayed messages on all shards
+// and remote brokers.
 func (s *Service) applyOp(ctx context.Context, op string, q protocol.DelayedOpRequest) (protocol.DelayedOpReply, error) {
 	target := shardhost.Target{MessageID: q.MessageID, Queue: q.Queue, Topic: q.Topic, Execution: q.Execution, All: q.All}
 	first, known, err := target.FirstBatch(op, q.Actor, batchSize)

@@ -41,8 +41,8 @@ func compareDelayed(a, b protocol.DelayedMessage) int {
 	return cmp.Or(a.Due.Compare(b.Due), cmp.Compare(a.MessageID, b.MessageID))
 }
 
-// applyRemote releases or cancels delayed messages on remote brokers. It returns UNAVAILABLE if an
-// unavailable broker may hold matching messages.
+// applyRemote releases (makes due now) or cancels delayed messages on remote brokers and returns
+// their number. It returns UNAVAILABLE if an unavailable broker may hold matching messages.
 func (s *Service) applyRemote(ctx context.Context, op string, q protocol.DelayedOpRequest) (sum int64, err error) {
 	request := protocol.BrokerDelayedOpRequest{Action: op, DelayedOpRequest: q}
 	replies, err := shardhost.QueryRouterShards[protocol.DelayedOpReply](ctx, s.host.Conn, &s.host.Routers, q.Queue, protocol.VerbDelayedOp, request)

@@ -92,7 +92,8 @@ func (s *Service) Start(ctx context.Context) error {
 	})
 }
 
-// serve subscribes to the requests for a shard that this instance owns.
+// serve subscribes to the list, release, cancel and close requests for a shard that this instance
+// owns.
 func (s *Service) serve(shard *shardhost.Shard[*delayQueue]) ([]*mesh.Subscription, error) {
 	var served shardhost.Subscriptions
 	served.Add(shardhost.Serve(s.host, shard, listRPC))
@@ -101,9 +102,8 @@ func (s *Service) serve(shard *shardhost.Shard[*delayQueue]) ([]*mesh.Subscripti
 	return served.All, served.Err()
 }
 
-// Stop finishes pending requests, commits outstanding ledger writes and releases the shards to
-// other instances. It waits at most until ctx ends. Repeated calls wait for the first call to
-// finish.
+// Stop finishes pending requests, commits outstanding writes and releases the shards to other
+// instances. It waits at most until ctx ends. Repeated calls wait for the first call to finish.
 func (s *Service) Stop(ctx context.Context) error { return s.host.Stop(ctx) }
 
 // Done returns a channel that is closed when the service has stopped.

@@ -20,7 +20,7 @@ var version = "dev" // set by the build
 type commands struct {
 	Run       runCommand       `cmd:"" default:"withargs"   help:"Run the benchmarks (default)."`
 	ServeRaw  serveRawCommand  `cmd:"" hidden:""            help:"Run the JetStream server for one measurement."`
-	ServeMesh serveMeshCommand `cmd:"" hidden:""            help:"Run the mesh for one measurement."`
+	ServeMesh serveMeshCommand `cmd:"" hidden:""            help:"Run NATS and the Waybill services for one measurement."`
 }
 
 func main() { os.Exit(run(os.Args[1:])) }

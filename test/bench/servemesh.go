@@ -14,9 +14,9 @@ import (
 )
 
 type serveMeshCommand struct {
-	Sync    up.Sync `help:"When confirmed messages are fsynced."`
+	Sync    up.Sync `help:"Fsync policy: always (before each publish is acknowledged) or an interval such as 2m."`
 	Data    string  `required:""`
-	Adapter string  `help:"Adapter name and its address config key, separated by a space, as in 'rabbitmq amqp_url'. With an empty key, --at is the whole config as JSON. Default: builtin."`
+	Adapter string  `help:"Broker type and the configuration key for its address, separated by a space, as in 'rabbitmq amqp_url'. With an empty key, --at is the whole config as JSON. Default: builtin."`
 	At      string  `help:"Address of the broker."`
 }
 

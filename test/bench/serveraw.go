@@ -12,7 +12,7 @@ import (
 )
 
 type serveRawCommand struct {
-	Sync up.Sync `help:"When confirmed messages are fsynced."`
+	Sync up.Sync `help:"Fsync policy: always (before each publish is acknowledged) or an interval such as 2m."`
 	Data string  `required:""`
 }
 

@@ -13,7 +13,7 @@ type auditCmd struct {
 }
 
 type auditLsCmd struct {
-	Actor  string `help:"List only the changes of this user, or of local." placeholder:"USER"`
+	Actor  string `help:"List only the changes made by this user. The name local selects the changes made without a user." placeholder:"USER"`
 	Action string `help:"List only this action, such as dlq.redrive, or this group of actions, such as dlq." placeholder:"ACTION"`
 	Since  string `help:"List only changes within this duration, such as 24h, or since this RFC 3339 time." placeholder:"DURATION|TIME"`
 	Limit  int    `default:"50" help:"Maximum number of entries to list; 0 lists all. Default 50."`

@@ -20,7 +20,7 @@ import (
 type benchCmd struct {
 	Duration time.Duration `default:"6s" help:"Total duration, 1s to 1m. The first quarter measures latency, the rest throughput. Default 6s." placeholder:"TIME"`
 	Size     int           `default:"128" help:"Payload size in bytes. Default 128." placeholder:"BYTES"`
-	Routes   int           `default:"16" help:"Number of routes to spread the messages over. Default 16." placeholder:"N"`
+	Routes   int           `default:"16" help:"Number of queues to spread the messages over. Default 16." placeholder:"N"`
 }
 
 // benchResult is the result of a benchmark. Latencies are measured with one message at a time, from

@@ -13,7 +13,7 @@ import (
 type brokerCmd struct {
 	Ls           brokerLsCmd           `cmd:"" help:"List brokers with their state and message counts."`
 	Drain        brokerDrainCmd        `cmd:"" help:"Stop sending new messages to a broker."`
-	Retire       brokerRetireCmd       `cmd:"" help:"Stop using a drained broker, which must be empty."`
+	Retire       brokerRetireCmd       `cmd:"" help:"Stop using a broker that has been drained and is empty."`
 	Capabilities brokerCapabilitiesCmd `cmd:"" help:"List the features that each broker supports."`
 }
 
@@ -82,7 +82,7 @@ func orDash(text string) string {
 }
 
 type brokerDrainCmd struct {
-	Broker string `arg:"" help:"Broker name in the configuration."`
+	Broker string `arg:"" help:"Name of the broker to drain, as written in the configuration."`
 }
 
 func (c *brokerDrainCmd) Run(a *app) error {
@@ -91,7 +91,7 @@ func (c *brokerDrainCmd) Run(a *app) error {
 
 type brokerRetireCmd struct {
 	Broker string `arg:"" help:"Broker name, as listed by broker ls."`
-	Force  bool   `help:"Abandon the messages on the broker, even if it is unavailable."`
+	Force  bool   `help:"Retire the broker even if it is unavailable or not empty, abandoning the messages on it."`
 
 	confirmFlag
 }
@@ -122,7 +122,7 @@ func changeBroker(a *app, name string, state protocol.BrokerState, abandon *conf
 		return protocol.Errorf(protocol.CodeConflict, "%s was replaced in the configuration and is already draining; it is retired when empty, or immediately with --force", name)
 	case all[i].Replaced:
 	case state == protocol.BrokerDraining && len(all[i].Routes) > 0:
-		return protocol.Errorf(protocol.CodeConflict, "cannot drain %s while routes point to it: %s\n  next: change or remove these routes with waybill config apply", name, abbreviateList(all[i].Routes))
+		return protocol.Errorf(protocol.CodeConflict, "cannot drain %s while routes in the configuration assign queues to it: %s\n  next: change or remove these routes with waybill config apply", name, abbreviateList(all[i].Routes))
 	default:
 		if edit.Change, err = json.Marshal(map[string]any{"brokers": map[string]any{name: map[string]any{"state": state}}}); err != nil {
 			return err

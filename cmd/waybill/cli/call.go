@@ -6,9 +6,9 @@ import (
 )
 
 type callCmd struct {
-	Function  string        `arg:"" help:"Function id, such as text::upper."`
+	Function  string        `arg:"" help:"Id under which a worker serves the function, such as text::upper."`
 	Input     string        `arg:"" optional:"" help:"Function input; - reads it from stdin. Default empty."`
-	Namespace string        `default:"default" help:"Namespace of the function."`
+	Namespace string        `default:"default" help:"Namespace that qualifies the function id."`
 	Timeout   time.Duration `default:"30s" help:"Maximum time to wait for the result. Default 30s."`
 }
 

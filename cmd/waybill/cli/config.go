@@ -21,10 +21,10 @@ import (
 )
 
 type configCmd struct {
-	Data string `help:"Data directory of a stopped mesh to operate on. Default: use the running mesh." placeholder:"DIR" type:"path"`
+	Data string `help:"Operate on the configuration stored in this data directory while Waybill is stopped. Default: connect to the running services." placeholder:"DIR" type:"path"`
 
 	Check    configCheckCmd    `cmd:"" help:"Validate a configuration file."`
-	Show     configShowCmd     `cmd:"" help:"Print the mesh configuration as YAML."`
+	Show     configShowCmd     `cmd:"" help:"Print the stored configuration as YAML."`
 	Diff     configDiffCmd     `cmd:"" help:"Show the changes that applying a file would make."`
 	Apply    configApplyCmd    `cmd:"" help:"Apply a configuration file."`
 	History  configHistoryCmd  `cmd:"" help:"List recent configuration revisions."`
@@ -48,7 +48,7 @@ func (a *app) withStoppedMesh(dir string, run func() error) error {
 }
 
 type configFile struct {
-	File string `arg:"" help:"YAML file; - reads it from stdin."`
+	File string `arg:"" help:"YAML configuration file; - reads it from stdin."`
 }
 
 func (c configFile) text(a *app) (name string, text []byte, err error) {
@@ -201,7 +201,7 @@ func yamlOf(value any) (string, error) {
 type configDiffCmd struct {
 	configFile
 
-	Replace bool `help:"Show the changes of apply --replace."`
+	Replace bool `help:"Show the changes that config apply --replace would make, which also resets the keys that the file omits."`
 }
 
 func (c *configDiffCmd) Run(a *app) error {
@@ -230,8 +230,8 @@ func (c *configDiffCmd) Run(a *app) error {
 type configApplyCmd struct {
 	configFile
 
-	Replace    bool    `help:"Reset omitted keys to their defaults and remove omitted queues."`
-	Purge      bool    `help:"Discard the jobs of removed queues."`
+	Replace    bool    `help:"Reset the keys that the file omits to their defaults, and remove the job queues that it omits."`
+	Purge      bool    `help:"Discard the jobs in the queues that this change removes."`
 	IfRevision *uint64 `help:"Apply only if the configuration is still at this revision." placeholder:"REVISION"`
 
 	confirmFlag

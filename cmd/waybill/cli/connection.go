@@ -30,7 +30,7 @@ const loginGroup = "login"
 type loginFlags struct {
 	natsauth.Options
 
-	MeshUser string `env:"WAYBILL_USER" help:"Waybill user to act as, if an external NATS server checks the login. Default: the user that the --nkey file names." placeholder:"NAME"`
+	MeshUser string `env:"WAYBILL_USER" help:"Waybill user that the NATS login belongs to. Set it if an external NATS server checks the login. Default: the user that the --nkey file names." placeholder:"NAME"`
 }
 
 // user returns the Waybill user that the flags select, or "" if there is none.

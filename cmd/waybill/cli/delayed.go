@@ -12,13 +12,13 @@ import (
 
 type delayedCmd struct {
 	Ls      delayedLsCmd      `cmd:"" help:"List delayed messages, earliest due first."`
-	Release delayedReleaseCmd `cmd:"" help:"Release delayed messages immediately."`
+	Release delayedReleaseCmd `cmd:"" help:"Deliver delayed messages now instead of when due."`
 	Cancel  delayedCancelCmd  `cmd:"" help:"Delete delayed messages permanently."`
 }
 
 type delayedLsCmd struct {
-	Queue     string `arg:"" optional:"" help:"A queue as printed by queue ls, EXECUTION/ROUTE, an execution, a named queue, or a topic (all its subscribers). Default all."`
-	Execution string `help:"Limit the listing to this execution." placeholder:"ID"`
+	Queue     string `arg:"" optional:"" help:"Queues to list: a name printed by queue ls, an execution id (all queues of that pipeline run), EXECUTION/ROUTE (one of them), a job queue's name, or a topic (the queues of all its subscribers). Default all."`
+	Execution string `help:"Limit the listing to this execution (one run of a pipeline, with its own queues)." placeholder:"ID"`
 	Limit     int    `default:"50" help:"Maximum number of messages to list; 0 lists all. Default 50."`
 
 	watchFlags

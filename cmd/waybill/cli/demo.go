@@ -19,7 +19,7 @@ import (
 const demoTimeout = 2 * time.Minute
 
 type demoCmd struct {
-	Dirs []string `arg:"" optional:"" name:"dir" help:"Directories with Go source files, one per execution. Default: two directories of the Go toolchain."`
+	Dirs []string `arg:"" optional:"" name:"dir" help:"Directories with Go source files. The sample pipeline runs once for each. Default: two directories of the Go toolchain."`
 	Once bool     `help:"Exit after the report instead of running until Ctrl-C."`
 }
 

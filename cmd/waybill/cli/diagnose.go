@@ -11,7 +11,7 @@ import (
 )
 
 type diagnoseCmd struct {
-	Timeout time.Duration `default:"25s" help:"Maximum duration of the diagnosis. Default 25s." placeholder:"TIME"`
+	Timeout time.Duration `default:"25s" help:"Maximum time for sending the test messages and waiting for their delivery. Default 25s." placeholder:"TIME"`
 }
 
 // errDiagnosisFailed makes diagnose exit with ExitFailure.

@@ -25,8 +25,8 @@ type dlqCmd struct {
 }
 
 type dlqLsCmd struct {
-	Queue     string `arg:"" optional:"" help:"A queue as printed by queue ls, EXECUTION/ROUTE, an execution, a named queue, or a topic (all its subscribers). Default all."`
-	Execution string `help:"List only the dead letters of this execution." placeholder:"ID"`
+	Queue     string `arg:"" optional:"" help:"Queues to list: a name printed by queue ls, an execution id (all queues of that pipeline run), EXECUTION/ROUTE (one of them), a job queue's name, or a topic (the queues of all its subscribers). Default all."`
+	Execution string `help:"List only the dead letters of this execution (one run of a pipeline, with its own queues)." placeholder:"ID"`
 	Limit     int    `default:"50" help:"Maximum number of messages to list; 0 lists all. Default 50."`
 	Offset    int    `help:"Number of dead letters to skip."`
 
@@ -171,10 +171,10 @@ func payloadText(b []byte) string {
 
 // target holds the arguments that select the messages of a bulk operation.
 type target struct {
-	What string `arg:"" optional:"" name:"queue-or-id" help:"A queue as printed by queue ls, EXECUTION/ROUTE, an execution, a named queue, a topic (all its subscribers), or a message id."`
+	What string `arg:"" optional:"" name:"queue-or-id" help:"Messages to select: a message id, a queue name printed by queue ls, an execution id (all queues of that pipeline run), EXECUTION/ROUTE (one of them), a job queue's name, or a topic (the queues of all its subscribers)."`
 	All  bool   `help:"Select the messages of all queues."`
 
-	Execution string `help:"Select the messages of this execution." placeholder:"ID"`
+	Execution string `help:"Select the messages of this execution (one run of a pipeline, with its own queues)." placeholder:"ID"`
 }
 
 // selection is a resolved target. Exactly one of its fields is set.

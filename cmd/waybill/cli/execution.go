@@ -9,10 +9,10 @@ import (
 )
 
 type executionCmd struct {
-	Ls     executionLsCmd     `cmd:"" help:"List executions with their message counts."`
-	Close  executionCloseCmd  `cmd:"" help:"Stop accepting messages for an execution."`
-	Purge  executionPurgeCmd  `cmd:"" help:"Close an execution and discard its messages."`
-	Reopen executionReopenCmd `cmd:"" help:"Accept messages for a closed execution again."`
+	Ls     executionLsCmd     `cmd:"" help:"List executions (pipeline runs) with message counts."`
+	Close  executionCloseCmd  `cmd:"" help:"Refuse new messages for an execution (a pipeline run)."`
+	Purge  executionPurgeCmd  `cmd:"" help:"Close a pipeline run's queues and discard their messages."`
+	Reopen executionReopenCmd `cmd:"" help:"Accept messages for a closed pipeline run again."`
 }
 
 type executionLsCmd struct{ watchFlags }
@@ -48,8 +48,8 @@ func (c *executionLsCmd) list(a *app) error {
 }
 
 type executionCloseCmd struct {
-	Execution string `arg:"" help:"Execution id."`
-	Purge     bool   `help:"Also discard the stored messages. By default they are still delivered."`
+	Execution string `arg:"" help:"Id of the execution (one run of a pipeline, with its own queues)."`
+	Purge     bool   `help:"Also discard the messages that are already queued. By default they are still delivered."`
 
 	confirmFlag
 }
@@ -59,7 +59,7 @@ func (c *executionCloseCmd) Run(a *app) error {
 }
 
 type executionPurgeCmd struct {
-	Execution string `arg:"" help:"Execution id."`
+	Execution string `arg:"" help:"Id of the execution (one run of a pipeline, with its own queues)."`
 
 	confirmFlag
 }
@@ -132,13 +132,13 @@ func countMessages(a *app, id string) (n int64, err error) {
 }
 
 type executionReopenCmd struct {
-	Execution string `arg:"" help:"Execution id."`
+	Execution string `arg:"" help:"Id of the execution (one run of a pipeline, with its own queues)."`
 }
 
 func (c *executionReopenCmd) Run(a *app) error {
 	_, err := request(a, (*admin.Client).ReopenExecution, protocol.ExecutionReopenRequest{Execution: c.Execution})
 	if protocol.CodeOf(err) == protocol.CodeNotFound {
-		return protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed\n  next: list executions with %s", c.Execution, a.command("execution ls"))
+		return protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed, so it already accepts messages\n  next: list executions with %s", c.Execution, a.command("execution ls"))
 	}
 	if err != nil {
 		return err

@@ -11,13 +11,13 @@ import (
 )
 
 type filterCmd struct {
-	Test filterTestCmd `cmd:"" help:"Evaluate a filter against a document."`
+	Test filterTestCmd `cmd:"" help:"Check whether a message filter matches a JSON document."`
 }
 
 type filterTestCmd struct {
-	Filter   string `required:"" help:"Filter: a file name, inline JSON, or - for stdin." placeholder:"F"`
+	Filter   string `required:"" help:"Message filter to evaluate: a file name, inline JSON, or - for stdin." placeholder:"F"`
 	Document string `required:"" help:"JSON object to test, with the message payload under the key input: a file name, inline JSON, or - for stdin." placeholder:"D"`
-	Explain  bool   `help:"Show the result of each clause."`
+	Explain  bool   `help:"Show the result of each clause of the filter."`
 }
 
 // errNoMatch makes a command exit with ExitFailure without printing an error.

@@ -12,7 +12,7 @@ import (
 
 type historyCmd struct {
 	ID      string        `arg:"" help:"Message id."`
-	Timeout time.Duration `default:"60s" help:"Maximum time to search the shard logs. Default 60s." placeholder:"TIME"`
+	Timeout time.Duration `default:"60s" help:"Maximum time to search the stored logs for the message. Default 60s." placeholder:"TIME"`
 }
 
 func (c *historyCmd) Run(a *app) error {

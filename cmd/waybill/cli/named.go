@@ -13,12 +13,12 @@ import (
 )
 
 type queueDefineCmd struct {
-	Queue         string `arg:"" help:"Named queue, such as turns or /jobs/turns."`
+	Queue         string `arg:"" help:"Name of the job queue, such as turns or /jobs/turns."`
 	Config        string `help:"Queue definition as JSON: a file name, or - for stdin. Other flags take precedence." placeholder:"FILE"`
-	Type          string `help:"Queue type: standard or fifo. Like every omitted option, it keeps its current value by default." placeholder:"TYPE"`
+	Type          string `help:"Queue type: standard (unordered) or fifo (ordered within each group of jobs). Like every omitted option, it keeps its current value by default." placeholder:"TYPE"`
 	GroupField    string `name:"group-field" help:"Group jobs by this field of their data and handle each group in order. Implies --type fifo." placeholder:"FIELD"`
 	OnDeadLetter  string `name:"on-dead-letter" help:"Action when a job of a fifo queue is dead-lettered: continue with the next job, block its group, or divert the group's queued jobs to the dead-letter queue. Default continue." placeholder:"ACTION"`
-	Concurrency   *int   `help:"Maximum number of concurrent jobs across the mesh. Default 10." placeholder:"N"`
+	Concurrency   *int   `help:"Maximum number of concurrent jobs across all workers. Default 10." placeholder:"N"`
 	MaxRetries    *int   `name:"max-retries" help:"Failed attempts before a job is dead-lettered. Default 3." placeholder:"N"`
 	BackoffMs     *int64 `name:"backoff-ms" help:"Delay before the second attempt in milliseconds; it doubles each time. Default 1000." placeholder:"MS"`
 	TimeoutMs     *int64 `name:"timeout-ms" help:"Timeout of one attempt in milliseconds. Default 1800000." placeholder:"MS"`
@@ -97,7 +97,7 @@ func (c *queueDefineCmd) flags() map[string]any {
 }
 
 type queueShowCmd struct {
-	Queue string `arg:"" help:"Queue name as printed by queue ls, EXECUTION/ROUTE, or the name of a named queue."`
+	Queue string `arg:"" help:"Queue name as printed by queue ls, EXECUTION/ROUTE (a pipeline run's id and one of its queues), or the name of a job queue."`
 }
 
 func (c *queueShowCmd) Run(a *app) error {
@@ -170,7 +170,7 @@ func reportNamed(a *app, q *admin.NamedQueue) {
 }
 
 type queueRmCmd struct {
-	Queue string `arg:"" help:"Named queue: NAME or /jobs/NAME."`
+	Queue string `arg:"" help:"Job queue to remove: NAME or /jobs/NAME."`
 	Purge bool   `help:"Discard the queue's jobs but keep its dead letters. Without this flag, removing a non-empty queue fails with CONFLICT."`
 
 	confirmFlag

@@ -13,13 +13,13 @@ import (
 
 type observerCmd struct {
 	Ls   observerLsCmd   `cmd:"" help:"List observers (durable subscribers) and consumer groups."`
-	Show observerShowCmd `cmd:"" help:"Show the details of an observer or consumer group."`
-	Rm   observerRmCmd   `cmd:"" help:"Remove offline observers and consumer groups."`
+	Show observerShowCmd `cmd:"" help:"Show a durable topic subscriber or consumer group."`
+	Rm   observerRmCmd   `cmd:"" help:"Remove offline durable subscribers and consumer groups."`
 }
 
 type observerLsCmd struct {
 	Topic   string `arg:"" optional:"" help:"Limit the listing to this topic, or to one queue: TOPIC::observer:ID or TOPIC::@GROUP."`
-	Orphans bool   `help:"List only observers without a connected worker."`
+	Orphans bool   `help:"List only observers (durable topic subscribers) without a connected worker."`
 
 	watchFlags
 }
@@ -67,7 +67,7 @@ func lastWorker(o *protocol.ObserverInfo) string {
 }
 
 type observerShowCmd struct {
-	Queue string `arg:"" help:"TOPIC::observer:ID or TOPIC::@GROUP."`
+	Queue string `arg:"" help:"Queue to show: TOPIC::observer:ID (a durable topic subscriber) or TOPIC::@GROUP (a consumer group)."`
 }
 
 func (c *observerShowCmd) Run(a *app) error {
@@ -128,9 +128,9 @@ func reportObserver(a *app, o *protocol.ObserverInfo) {
 }
 
 type observerRmCmd struct {
-	Queues  []string `arg:"" optional:"" name:"queue" help:"TOPIC::observer:ID or TOPIC::@GROUP, one or more."`
-	Orphans bool     `help:"Remove all observers that have no worker and no longer receive their topic."`
-	Topic   string   `help:"With --orphans, remove only the observers of this topic." placeholder:"TOPIC"`
+	Queues  []string `arg:"" optional:"" name:"queue" help:"Queues to remove, each TOPIC::observer:ID (a durable topic subscriber) or TOPIC::@GROUP (a consumer group)."`
+	Orphans bool     `help:"Remove all observers (durable topic subscribers) that have been without a worker for so long that their queues no longer receive new messages."`
+	Topic   string   `help:"With --orphans, remove only the subscribers of this topic." placeholder:"TOPIC"`
 
 	confirmFlag
 }

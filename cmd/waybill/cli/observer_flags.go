@@ -14,7 +14,7 @@ type observerFlags struct {
 	GroupField        string             `help:"Group messages by this field of the JSON payload and handle each group in order, one at a time." placeholder:"FIELD"`
 	BackoffType       *string            `enum:"exponential,linear,fixed" placeholder:"TYPE" help:"Growth of the delay between attempts, starting at --backoff-ms: exponential, linear or fixed. Default: the queue's setting, initially exponential."`
 	Delay             *time.Duration     `help:"Delay the first delivery of each message by this long after its publish, such as 5s." placeholder:"TIME"`
-	VisibilityTimeout time.Duration      `help:"Fail a delivery that is not settled within this time. Applies only if shorter than --timeout-ms." placeholder:"TIME"`
+	VisibilityTimeout time.Duration      `help:"Fail a delivery whose handler has not finished within this time. Applies only if shorter than --timeout-ms." placeholder:"TIME"`
 	Retention         protocol.Retention `help:"Keep queuing the topic's messages for this long while no worker is connected, such as 24h, or forever. Default: the queue's setting, initially 30s on the builtin broker (subscriber_retention_ms) and forever on other durable brokers." placeholder:"TIME"`
 }
 

@@ -16,7 +16,7 @@ import (
 )
 
 type pubCmd struct {
-	Queue pubQueueCmd `cmd:"" help:"Publish a message to an execution's queue."`
+	Queue pubQueueCmd `cmd:"" help:"Publish a message to a queue of an execution (a pipeline run)."`
 	Topic pubTopicCmd `cmd:"" help:"Publish a message to a topic."`
 }
 

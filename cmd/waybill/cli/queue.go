@@ -14,13 +14,13 @@ import (
 type queueCmd struct {
 	Ls     queueLsCmd     `cmd:"" help:"List queues with their message counts."`
 	Define queueDefineCmd `cmd:"" help:"Create or update a named queue for jobs."`
-	Show   queueShowCmd   `cmd:"" help:"Show a queue's message counts and settings."`
-	Rm     queueRmCmd     `cmd:"" help:"Remove an empty named queue."`
+	Show   queueShowCmd   `cmd:"" help:"Show a queue's message counts and delivery options."`
+	Rm     queueRmCmd     `cmd:"" help:"Remove an empty job queue."`
 }
 
 type queueLsCmd struct {
-	Queue     string `arg:"" optional:"" help:"A queue as printed by queue ls, EXECUTION/ROUTE, an execution, a named queue, or a topic (all its subscribers). Default all."`
-	Execution string `help:"Limit the listing to this execution." placeholder:"ID"`
+	Queue     string `arg:"" optional:"" help:"Queues to list: a name printed by queue ls, an execution id (all queues of that pipeline run), EXECUTION/ROUTE (one of them), a job queue's name, or a topic (the queues of all its subscribers). Default all."`
+	Execution string `help:"Limit the listing to this execution (one run of a pipeline, with its own queues)." placeholder:"ID"`
 
 	watchFlags
 }
@@ -140,11 +140,11 @@ func queues(a *app, execution string) (admin.QueuePage, error) {
 }
 
 type subscriptionCmd struct {
-	Ls subscriptionLsCmd `cmd:"" help:"List subscriptions with their workers and settings."`
+	Ls subscriptionLsCmd `cmd:"" help:"List subscriptions with their workers and delivery options."`
 }
 
 type subscriptionLsCmd struct {
-	Execution string `help:"Limit the listing to this execution." placeholder:"ID"`
+	Execution string `help:"Limit the listing to this execution (one run of a pipeline, with its own queues)." placeholder:"ID"`
 
 	watchFlags
 }

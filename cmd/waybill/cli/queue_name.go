@@ -53,7 +53,7 @@ func parseNamedQueue(arg string) (string, error) {
 func parseExecutionQueue(arg string) (execution, route string, err error) {
 	q, err := parseQueue(arg, executionQueueForms)
 	if err == nil && q.Kind != scope.KindQueue {
-		err = protocol.Errorf(protocol.CodeInvalidArgs, "%q is not an execution's queue: use %s", arg, executionQueueForms)
+		err = protocol.Errorf(protocol.CodeInvalidArgs, "%q is not a queue of an execution (a pipeline run): use %s", arg, executionQueueForms)
 	}
 	return q.Execution, q.Route, err
 }
@@ -61,8 +61,8 @@ func parseExecutionQueue(arg string) (execution, route string, err error) {
 // queueArgs name an execution's queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION
 // ROUTE.
 type queueArgs struct {
-	Queue string `arg:"" help:"EXECUTION/ROUTE or /queue/EXECUTION/ROUTE, or an execution id followed by the route."`
-	Route string `arg:"" optional:"" help:"Route, such as parse or files.parse. Omit it if the first argument includes the route."`
+	Queue string `arg:"" help:"Queue, as EXECUTION/ROUTE or /queue/EXECUTION/ROUTE. EXECUTION is the id of one run of a pipeline, and ROUTE names a queue within that run. The route may also be a separate argument."`
+	Route string `arg:"" optional:"" help:"Name of the queue within the execution (the pipeline run), such as parse or files.parse. Omit it if the first argument includes the route."`
 }
 
 // parse returns the queue's execution and route. If the first argument names the whole queue, the

@@ -13,9 +13,9 @@ import (
 )
 
 type reconcileCmd struct {
-	Timeout    time.Duration `default:"60s" help:"Maximum duration of the reconciliation. Default 60s." placeholder:"TIME"`
+	Timeout    time.Duration `default:"60s" help:"Maximum time for comparing the counters with the stored messages. Default 60s." placeholder:"TIME"`
 	AcceptLoss bool          `help:"Write off the messages that reconcile cannot find on a remote broker (missing or unverified), so that the broker can be retired."`
-	Queue      string        `help:"Limit --accept-loss to one queue, named as in the report or as EXECUTION/ROUTE. Default all queues." placeholder:"NAME"`
+	Queue      string        `help:"Limit --accept-loss to one queue, named as in the report or as EXECUTION/ROUTE (a pipeline run's id and one of its queues). Default all queues." placeholder:"NAME"`
 }
 
 func (c *reconcileCmd) Run(a *app) error {

@@ -28,13 +28,13 @@ const (
 	ExitUnreachable = 4 // the mesh or one of its services is unavailable (UNAVAILABLE)
 	ExitTimeout     = 5 // the request timed out and may have taken effect (TIMEOUT)
 	ExitNotFound    = 6 // the object does not exist (NOT_FOUND, FUNCTION_NOT_FOUND)
-	ExitDiffers     = 7 // waybill demo: the totals differ from the expected ones
+	ExitDiffers     = 7 // waybill demo: the demo pipeline's totals differ from the expected ones
 
 	ExitInconclusive = 8 // waybill reconcile: a difference is neither proven to be a loss nor ruled out
 )
 
 type globals struct {
-	NATS string `name:"nats" default:"nats://127.0.0.1:4222" env:"WAYBILL_NATS,NATS_URL" help:"URL of the mesh's NATS server. Default nats://127.0.0.1:4222." placeholder:"URL"`
+	NATS string `name:"nats" default:"nats://127.0.0.1:4222" env:"WAYBILL_NATS,NATS_URL" help:"URL of the NATS server that Waybill runs on. Default nats://127.0.0.1:4222." placeholder:"URL"`
 	JSON bool   `name:"json" help:"Write output as JSON."`
 
 	Login loginFlags `embed:"" group:"login"`
@@ -47,7 +47,7 @@ type commands struct {
 
 	Up   upCmd   `cmd:"" group:"run" help:"Run NATS and all services in one process."`
 	NATS natsCmd `cmd:"" name:"nats" group:"run" help:"Run only NATS, for separately deployed services."`
-	Demo demoCmd `cmd:"" group:"run" help:"Run a sample pipeline on a temporary mesh."`
+	Demo demoCmd `cmd:"" group:"run" help:"Run a sample pipeline on a temporary Waybill deployment."`
 
 	Pub     pubCmd     `cmd:"" group:"messages" help:"Publish a message to a queue or topic."`
 	Work    workCmd    `cmd:"" group:"messages" help:"Consume a queue of an execution (a pipeline run)."`
@@ -55,22 +55,22 @@ type commands struct {
 	Listen  listenCmd  `cmd:"" group:"messages" help:"Consume a topic without a durable queue or retries."`
 	Filter  filterCmd  `cmd:"" group:"messages" help:"Test the message filters of topic subscribers."`
 
-	Call    callCmd    `cmd:"" group:"functions" help:"Call a function and print its result."`
-	Enqueue enqueueCmd `cmd:"" group:"functions" help:"Add a job for a function to a named queue."`
-	Serve   serveCmd   `cmd:"" group:"functions" help:"Serve a function's calls and jobs."`
+	Call    callCmd    `cmd:"" group:"functions" help:"Call a function that a worker serves and print its result."`
+	Enqueue enqueueCmd `cmd:"" group:"functions" help:"Queue a job, which a worker runs by calling a function."`
+	Serve   serveCmd   `cmd:"" group:"functions" help:"Run a worker that handles a function's calls and queued jobs."`
 
-	Queue        queueCmd        `cmd:"" group:"manage" help:"Inspect queues and manage named queues."`
+	Queue        queueCmd        `cmd:"" group:"manage" help:"Inspect queues, and define or remove job queues."`
 	DLQ          dlqCmd          `cmd:"" name:"dlq" group:"manage" help:"Inspect, redrive and discard dead letters."`
 	Delayed      delayedCmd      `cmd:"" group:"manage" help:"Inspect, release and cancel delayed messages."`
 	Execution    executionCmd    `cmd:"" group:"manage" help:"Inspect, close and purge executions (pipeline runs)."`
 	Worker       workerCmd       `cmd:"" group:"manage" help:"Inspect connected workers."`
-	Subscription subscriptionCmd `cmd:"" group:"manage" help:"Inspect subscriptions."`
+	Subscription subscriptionCmd `cmd:"" group:"manage" help:"Inspect the workers' subscriptions to queues and topics."`
 	Observer     observerCmd     `cmd:"" group:"manage" help:"Inspect and remove observers (durable topic subscribers)."`
 	Webhook      webhookCmd      `cmd:"" group:"manage" help:"Manage webhooks, which receive messages over HTTP."`
 	Broker       brokerCmd       `cmd:"" group:"manage" help:"Inspect, drain and retire brokers."`
 	Config       configCmd       `cmd:"" group:"manage" help:"Inspect, change and roll back the configuration."`
 
-	Stats     statsCmd     `cmd:"" group:"monitor" help:"Show counters and gauges."`
+	Stats     statsCmd     `cmd:"" group:"monitor" help:"Show the running services and message statistics."`
 	History   historyCmd   `cmd:"" group:"monitor" help:"Show a message's history and current state."`
 	Audit     auditCmd     `cmd:"" group:"monitor" help:"Inspect the audit log of administrative changes."`
 	Reconcile reconcileCmd `cmd:"" group:"monitor" help:"Detect loss by comparing counters with stored messages."`
@@ -169,7 +169,7 @@ func catchExit(code *int) {
 }
 
 // errDiffers makes demo exit with ExitDiffers.
-var errDiffers = errors.New("the totals differ from the expected ones")
+var errDiffers = errors.New("the demo pipeline's totals differ from the expected ones")
 
 func exitCode(err error) int {
 	if err == nil {

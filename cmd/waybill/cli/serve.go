@@ -12,9 +12,9 @@ import (
 )
 
 type serveCmd struct {
-	Function     string        `arg:"" help:"Function id, such as text::upper."`
+	Function     string        `arg:"" help:"Id under which a worker serves the function, such as text::upper."`
 	Exec         string        `help:"Run this command with sh -c for each call and job, with the input on stdin and the output on stdout. Exit code 0 succeeds, 65 rejects a job, and any other code fails with stderr as the error. The outcome of each job is reported on stderr. By default the input is printed and returned." placeholder:"COMMAND"`
-	Namespace    string        `default:"default" help:"Namespace of the function and of this worker." placeholder:"NAMESPACE"`
+	Namespace    string        `default:"default" help:"Namespace that qualifies the function id and this worker's name." placeholder:"NAMESPACE"`
 	Concurrency  int           `default:"10" help:"Maximum number of concurrent calls, and of concurrent jobs per queue. Default 10."`
 	Name         string        `help:"Name of this worker in listings. Default host/waybill." placeholder:"NAME"`
 	DrainTimeout time.Duration `default:"25s" help:"Time allowed for running calls and jobs to finish at shutdown. Unfinished jobs are requeued without consuming an attempt. Default 25s."`

@@ -17,7 +17,7 @@ import (
 type statsCmd struct {
 	watchFlags
 
-	Routes bool `short:"r" help:"Also show counters per route."`
+	Routes bool `short:"r" help:"Also show counters per route (a queue's name within a pipeline run, such as parse)."`
 }
 
 func (c *statsCmd) Run(a *app) error {

@@ -46,7 +46,7 @@ func (c *pubTopicCmd) report(a *app, r *client.Receipt) {
 
 // executionFlag assigns a topic subscription to an execution.
 type executionFlag struct {
-	Execution string `help:"Execution to list the subscription under. Topics are shared by all executions." placeholder:"ID"`
+	Execution string `help:"Label the subscription with this execution (one run of a pipeline), so that subscription ls --execution shows it. The label does not affect which messages it receives." placeholder:"ID"`
 }
 
 func (c *executionFlag) options() []client.WorkOption {
@@ -60,7 +60,7 @@ type listenCmd struct {
 	Topic string `arg:"" help:"Topic name."`
 	handlerFlags
 	executionFlag
-	TimeoutMs int64 `default:"1800000" help:"Timeout of the single attempt in milliseconds. Default 1800000."`
+	TimeoutMs int64 `default:"1800000" help:"Time allowed for handling a message, in milliseconds. The message is not retried. Default 1800000."`
 }
 
 func (c *listenCmd) Run(a *app) error {
@@ -72,15 +72,15 @@ func (c *listenCmd) Run(a *app) error {
 
 type observeCmd struct {
 	Topic     string `arg:"" help:"Topic name, or a queue as printed by queue ls: TOPIC::observer:ID or TOPIC::@GROUP."`
-	ID        string `name:"id" help:"Observer id; reuse it to resume the same durable queue. Default: a new UUID, whose queue is left without a consumer on exit. With --group, the id only identifies the group member." placeholder:"ID"`
+	ID        string `name:"id" help:"Id of this subscriber; reuse it to resume the same durable queue. Default: a new UUID, whose queue is left without a consumer on exit. With --group, the id only identifies the group member." placeholder:"ID"`
 	Group     string `help:"Share one durable queue with the other members of this consumer group." placeholder:"GROUP"`
-	Namespace string `default:"default" help:"Namespace that qualifies the worker name (--name). After a crash, restart with the same name and namespace to reclaim the observer id." placeholder:"NAMESPACE"`
+	Namespace string `default:"default" help:"Namespace that qualifies the worker name (--name). After a crash, restart with the same name and namespace to reclaim the subscriber's --id." placeholder:"NAMESPACE"`
 	handlerFlags
 	retryFlags
 	orderFlags
 	observerFlags
 	executionFlag
-	TimeoutMs int64 `help:"Timeout of one attempt in milliseconds, at most 1800000. Default: the mesh's activation_timeout_ms." placeholder:"MS"`
+	TimeoutMs int64 `help:"Timeout of one attempt in milliseconds, at most 1800000. Default: activation_timeout_ms in the stored configuration." placeholder:"MS"`
 }
 
 // expandQueue converts a queue name in the topic argument to the topic and --id or --group.

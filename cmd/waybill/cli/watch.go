@@ -75,7 +75,7 @@ func (w *watchFlags) once(a *app, list func(a *app) error) error {
 		return err
 	}
 	if _, writeErr := a.stdout.Write(text); writeErr != nil {
-		return fmt.Errorf("failed to write the listing: %w", writeErr)
+		return fmt.Errorf("failed to write the output: %w", writeErr)
 	}
 	return err
 }

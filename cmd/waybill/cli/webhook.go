@@ -13,23 +13,23 @@ type webhookCmd struct {
 	Add    webhookAddCmd    `cmd:"" help:"Deliver a queue or topic to a URL by HTTP POST."`
 	Ls     webhookLsCmd     `cmd:"" help:"List webhooks."`
 	Show   webhookShowCmd   `cmd:"" help:"Show one webhook, without its secret."`
-	Rotate webhookRotateCmd `cmd:"" help:"Replace a webhook's secret."`
+	Rotate webhookRotateCmd `cmd:"" help:"Replace a webhook's signing secret."`
 	Rm     webhookRmCmd     `cmd:"" help:"Remove a webhook, keeping the messages in its queue."`
 }
 
 type webhookAddCmd struct {
 	Name        string `arg:"" help:"Name of the webhook: letters, digits, _ and -."`
 	URL         string `arg:"" help:"Target URL, http or https."`
-	Queue       string `help:"Handle the messages of this queue." placeholder:"EXECUTION/ROUTE" xor:"source"`
-	Topic       string `help:"Handle a copy of each message of this topic." placeholder:"TOPIC" xor:"source"`
+	Queue       string `help:"Send the messages of this queue to the URL." placeholder:"EXECUTION/ROUTE" xor:"source"`
+	Topic       string `help:"Send a copy of each message of this topic to the URL." placeholder:"TOPIC" xor:"source"`
 	ID          string `name:"id" help:"With --topic: id of the durable subscription (observer). Only one gateway instance at a time then calls the URL." placeholder:"ID"`
 	Group       string `help:"With --topic: consumer group to join. Default: a group for this webhook only." placeholder:"GROUP"`
-	Concurrency int    `help:"Maximum number of concurrent calls per gateway. Default 10." placeholder:"N"`
-	MaxRetries  int    `help:"Failed calls before a message is dead-lettered. Default 3." placeholder:"N"`
-	BackoffMs   int64  `help:"Delay before the second call in milliseconds; it doubles each time. Default 1000." placeholder:"MS"`
-	TimeoutMs   int64  `help:"Timeout of one call in milliseconds. Default 30000." placeholder:"MS"`
-	FIFO        *bool  `name:"fifo" negatable:"" help:"Handle the messages of a group in order, one at a time. Default: keep the queue's current order."`
-	Retention   string `help:"With --topic: keep receiving for this long while no gateway runs, such as 24h, or forever. Default: the same as for waybill observe --retention." placeholder:"TIME"`
+	Concurrency int    `help:"Maximum number of concurrent HTTP requests to the URL from each instance of the gateway service. Default 10." placeholder:"N"`
+	MaxRetries  int    `help:"Failed HTTP requests before a message is dead-lettered. Default 3." placeholder:"N"`
+	BackoffMs   int64  `help:"Delay before the first retry of a failed HTTP request, in milliseconds; it doubles each time. Default 1000." placeholder:"MS"`
+	TimeoutMs   int64  `help:"Timeout of one HTTP request in milliseconds. Default 30000." placeholder:"MS"`
+	FIFO        *bool  `name:"fifo" negatable:"" help:"Handle the messages of a group in order, one at a time. Default: the queue stays FIFO or unordered, as it is now."`
+	Retention   string `help:"With --topic: keep queuing the topic's messages for this long while no gateway (the service that calls webhooks) runs, such as 24h, or forever. Default: the same as for waybill observe --retention." placeholder:"TIME"`
 	Secret      string `help:"Signing secret: whsec_ followed by 24 to 64 bytes in base64. Default: a random secret, shown once." placeholder:"SECRET" xor:"secret"`
 	SecretFile  string `help:"Read the signing secret from this file in each gateway's --webhook-secrets directory instead of storing it." placeholder:"NAME" xor:"secret"`
 	Replace     bool   `help:"Replace an existing webhook of this name, keeping its secret."`

@@ -123,7 +123,7 @@ func (c *retryFlags) options() []client.WorkOption {
 
 // orderFlags configure FIFO order and priorities.
 type orderFlags struct {
-	FIFO         *bool   `negatable:"" help:"Handle the messages of each group in order, one at a time. A failed message blocks its group until it is retried. Messages without a group form one group. Default: keep the queue's current order."`
+	FIFO         *bool   `negatable:"" help:"Handle the messages of each group in order, one at a time. A failed message blocks its group until it is retried. Messages without a group form one group. Default: the queue stays FIFO or unordered, as it is now."`
 	OnDeadLetter *string `name:"on-dead-letter" enum:"continue,block,divert" placeholder:"ACTION" help:"With --fifo, the action when a message is dead-lettered: continue with the next message, block the group until the dead letter is handled or discarded, or divert the group's queued messages to the dead-letter queue. Default: the queue's setting, initially continue."`
 	MaxPriority  int     `name:"max-priority" help:"Enable priorities up to this value; higher priorities are capped to it. Default: the queue's setting, initially no priorities." placeholder:"1-255"`
 }

@@ -274,7 +274,7 @@ func (m *Mesh) fail(err error) {
 	})
 }
 
-var errUnexpectedStop = errors.New("no shutdown was requested")
+var errUnexpectedStop = errors.New("it exited although no shutdown was requested")
 
 // Failed returns a channel that is closed when a service stops unexpectedly. Err then returns the
 // cause.

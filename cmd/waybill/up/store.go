@@ -24,7 +24,7 @@ func (m *Mesh) storeDir() (string, error) {
 	}
 	current, err := m.recordedStoreDir()
 	if err != nil {
-		return "", fmt.Errorf("failed to locate the store: %w", err)
+		return "", fmt.Errorf("failed to locate the directory of the JetStream store: %w", err)
 	}
 	if current == "" {
 		return requested, m.recordStoreDir(requested)

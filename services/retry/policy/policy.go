@@ -54,8 +54,9 @@ func decide(item protocol.DecideItem) protocol.Decision {
 	}
 }
 
-// consumeAttempt counts a failed delivery against the retry limit. Only failures increment the
-// attempt number, so it equals the number of failures.
+// consumeAttempt counts a failed delivery against the retry limit. It schedules a retry, or
+// dead-letters the message if no attempt is left. Only failures increment the attempt number, so it
+// equals the number of failures.
 func consumeAttempt(d protocol.Decision, item protocol.DecideItem, reason protocol.Reason) protocol.Decision {
 	budget := item.MaxRetries
 	if budget < 1 {

@@ -26,8 +26,8 @@ type flags struct {
 	HTTPKey        string           `name:"http-key-file" and:"https" help:"PEM private key of --http-cert-file." placeholder:"FILE" type:"path"`
 	Insecure       bool             `help:"Allow an --http address other than loopback without both --auth and HTTPS."`
 	AllowedHosts   []string         `name:"allowed-host" help:"Host name or IP address that clients use to reach the gateway, or * for all. Repeatable. Loopback hosts are always allowed. Default: every host with --auth, every IP address with --insecure." placeholder:"HOST"`
-	WebhookSecrets string           `help:"Directory of webhook secret files. Secrets in these files are not stored in the mesh." placeholder:"DIR" type:"path"`
-	WebhookAllow   []string         `help:"Permit only these webhook targets: CIDR ranges, IP addresses, host names or *.suffix." placeholder:"TARGET"`
+	WebhookSecrets string           `help:"Directory of files with webhook signing secrets. Secrets in these files are not stored in NATS." placeholder:"DIR" type:"path"`
+	WebhookAllow   []string         `help:"Let webhooks call only these targets: CIDR ranges, IP addresses, host names or *.suffix." placeholder:"TARGET"`
 	WebhookDeny    []string         `help:"Deny these webhook targets, even if --webhook-allow lists them." placeholder:"TARGET"`
 	Version        kong.VersionFlag `help:"Print the version."`
 }

@@ -62,7 +62,7 @@ func (s *Selection) source() (admin.Source, error) {
 		}
 	}
 	if set != 1 {
-		return admin.Source{}, protocol.Errorf(protocol.CodeInvalidArgs, "the request sets %d selectors: set exactly one, or use {\"all\": true} to select everything", set)
+		return admin.Source{}, protocol.Errorf(protocol.CodeInvalidArgs, "the request sets %d selectors (fields that choose the messages): set exactly one, or use {\"all\": true} to select everything", set)
 	}
 	return (&Source{s.Queue, s.Topic, s.Execution}).source()
 }

@@ -162,7 +162,7 @@ func (m *Manager) Reopen(ctx context.Context, q protocol.ExecutionReopenRequest)
 		return protocol.Empty{}, err
 	}
 	if doc == nil {
-		return protocol.Empty{}, protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed", q.Execution)
+		return protocol.Empty{}, protocol.Errorf(protocol.CodeNotFound, "execution %s is not closed, so it already accepts messages", q.Execution)
 	}
 	return protocol.Empty{}, m.reopenRecord(ctx, doc)
 }

@@ -88,7 +88,7 @@ func (m *Manager) Edit(ctx context.Context, q protocol.ConfigEdit) (protocol.Con
 // parseChange validates an edit request and returns the function that applies it.
 func (m *Manager) parseChange(ctx context.Context, q protocol.ConfigEdit) (func(*State) (config.Document, error), error) {
 	if len(q.Actor) > protocol.MaxConfigActor {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "actor is too long: %d bytes, the limit is %d", len(q.Actor), protocol.MaxConfigActor)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "actor is too long (it names who makes the change): %d bytes, the limit is %d", len(q.Actor), protocol.MaxConfigActor)
 	}
 	if q.Restore == 0 {
 		change, err := config.ParseDocument(q.Change)

@@ -253,7 +253,7 @@ func observerID(subscription string) string {
 
 func checkNumbers(sub *protocol.Subscription) error {
 	if sub.Ref == "" {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "subscription to %s has no ref: set a ref that is unique within the worker", sub.Queue)
+		return protocol.Errorf(protocol.CodeInvalidArgs, "subscription to %s has no ref: set ref to an identifier that is unique within the worker", sub.Queue)
 	}
 	if err := checkText("ref", sub.Ref); err != nil {
 		return err

@@ -193,4 +193,4 @@ var (
 
 // ErrHoldingConflict is returned by Queue.DeclareHolding if the holding queue exists but
 // was not created by Waybill. The store then uses a slightly longer delay.
-var ErrHoldingConflict = errors.New("the holding queue was not created by Waybill")
+var ErrHoldingConflict = errors.New("the holding queue for delayed messages exists but was not created by Waybill")

@@ -82,7 +82,7 @@ func (b *Broker) browse(ctx context.Context, at browser, n names, limit int, id 
 
 // errInterrupted marks a read that lost its channel and whose messages are all back in the
 // queue, so that a second read will not miss any.
-var errInterrupted = errors.New("the read was interrupted")
+var errInterrupted = errors.New("the read was interrupted because it has no open AMQP channel")
 
 // ApplyDeadLetterOp redrives or discards dead letters. A redriven dead letter is acknowledged only
 // after the broker confirms its new copy.

@@ -18,7 +18,7 @@ var version = "dev" // set by the build
 type flags struct {
 	daemon.Flags
 	daemon.LedgerFlags
-	Durability string           `default:"auto" enum:"auto,fsync" help:"Set to fsync if an external NATS server runs with 'sync_interval: always', which clients cannot detect. With auto, the router detects replication and the sync mode of a server started by 'waybill nats'."`
+	Durability string           `default:"auto" enum:"auto,fsync" help:"Durability that the router reports for stored messages. Set to fsync if an external NATS server runs with 'sync_interval: always', which clients cannot detect. With auto, the router detects replication and the sync mode of a server started by 'waybill nats'."`
 	MaxPayload int              `default:"1048576" help:"Maximum payload size in bytes. It is reduced if NATS has a lower limit." placeholder:"BYTES"`
 	Limit      limits           `embed:"" prefix:"limit-"`
 	Version    kong.VersionFlag `help:"Print the version."`
@@ -40,7 +40,7 @@ func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 
 type limits struct {
 	QueueMessages int64 `help:"Maximum messages in one queue; further publishes are refused. The default is unlimited." placeholder:"N"`
-	QueueBytes    int64 `help:"Maximum bytes in one queue. The default is unlimited." placeholder:"N"`
-	TotalMessages int64 `help:"Maximum messages in the whole mesh. The default is unlimited." placeholder:"N"`
-	TotalBytes    int64 `help:"Maximum bytes in the whole mesh. The default is unlimited." placeholder:"N"`
+	QueueBytes    int64 `help:"Maximum bytes of messages in one queue. The default is unlimited." placeholder:"N"`
+	TotalMessages int64 `help:"Maximum messages in all queues together. The default is unlimited." placeholder:"N"`
+	TotalBytes    int64 `help:"Maximum bytes of messages in all queues together. The default is unlimited." placeholder:"N"`
 }

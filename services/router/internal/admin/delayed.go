@@ -104,7 +104,7 @@ func applyDelayedOp(ctx context.Context, rq *brokerpool.Queue, op driver.AdminOp
 	case op.ID != (protocol.MessageID{}):
 		return 0, nil // the message may not be on this broker
 	}
-	return 0, protocol.Errorf(protocol.CodeUnsupported, "broker %s cannot release or cancel delayed messages (%s, %d messages): wait until they are due, or close the execution to discard them", rq.Name(), rq.QueueName, depth.Delayed)
+	return 0, protocol.Errorf(protocol.CodeUnsupported, "broker %s cannot release or cancel delayed messages (%s, %d messages): wait until they are due, or close the execution (their pipeline run) to discard them", rq.Name(), rq.QueueName, depth.Delayed)
 }
 
 // History returns the recorded events of a message. It searches the remote brokers and the

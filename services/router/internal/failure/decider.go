@@ -211,5 +211,5 @@ func parseDecisions(m *nats.Msg, want int) ([]protocol.Decision, error) {
 	if e := protocol.ParseErrorBody(m.Data); e != nil {
 		return nil, e
 	}
-	return nil, errors.New("invalid reply: want one decision per item")
+	return nil, errors.New("invalid reply from the retry service: want one decision per delivery")
 }

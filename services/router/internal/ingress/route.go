@@ -48,7 +48,7 @@ func (h *handler) lookupRoute(rest string) *route {
 func (in *Ingress) resolveQueue(rest string) *route {
 	execution, name, found := strings.Cut(rest, ".")
 	if !found {
-		return &route{err: protocol.Errorf(protocol.CodeInvalidName, "the subject has no route: publish to %s<execution>.<route>", protocol.SubjectPublishQueue)}
+		return &route{err: protocol.Errorf(protocol.CodeInvalidName, "the subject has no route (the queue's name within the pipeline run): publish to %s<execution>.<route>", protocol.SubjectPublishQueue)}
 	}
 	if err := cmp.Or(scope.CheckExecution(execution), scope.CheckReserved(execution)); err != nil {
 		return &route{err: err}

@@ -115,7 +115,7 @@ func (in *Inspector) CheckNames(p *brokerpool.Placement) error {
 		}
 		if err := p.Connected[i].ValidateName(name); err != nil {
 			e := protocol.AsError(err)
-			return protocol.Errorf(e.Code, "cannot move %s to the broker of its route: %s: keep the queue on its current broker, or remove it first", name, e.Message)
+			return protocol.Errorf(e.Code, "cannot move %s to the broker that the configuration assigns to it: %s: keep the queue on its current broker, or remove it first", name, e.Message)
 		}
 	}
 	return nil

@@ -42,7 +42,8 @@ func (bl *Backlog) popReady(q *Queue, e *broker.Entry) {
 	bl.refillPrefetch(q, e)
 }
 
-// refillPrefetch releases e's prefetched body, if any, and loads more bodies when few remain.
+// refillPrefetch is called when e is about to be delivered. If e's body was prefetched, it removes
+// e from the prefetch counts and loads more bodies when few remain.
 func (bl *Backlog) refillPrefetch(q *Queue, e *broker.Entry) {
 	if prefetchedBody(e) != nil {
 		bl.releasePrefetched(q, e)
@@ -92,7 +93,7 @@ func (bl *Backlog) prefetchBodies(q *Queue) {
 	bl.Stores.Builtin.Load(batch)
 }
 
-// OnLoaded receives the result of loading a body. An entry with a corrupt body stays in the ledger
+// OnLoaded receives the result of loading e's body. An entry with a corrupt body stays in storage
 // for an operator to handle, and delivery continues without it.
 func (bl *Backlog) OnLoaded(e *broker.Entry, m *broker.Message, err error) {
 	q := bl.Queues.Of(e)
@@ -142,7 +143,8 @@ func (bl *Backlog) ResumeDue() {
 	}
 }
 
-// NextDeadline returns when the first paused entry is due.
+// NextDeadline returns when the first paused entry is due, on the scale of Clock.Now, or
+// clock.Never if no entry is paused.
 func (bl *Backlog) NextDeadline() int64 {
 	if e := bl.paused.First(); e != nil {
 		return bl.Clock.Now + e.Due - bl.Clock.Wall
@@ -154,8 +156,8 @@ func (bl *Backlog) NextDeadline() int64 {
 // slice.
 func (bl *Backlog) PausedEntries() []*broker.Entry { return bl.paused.All() }
 
-// ExtractPaused removes the matching paused entries and returns them in key order. The caller must
-// give each a new state.
+// ExtractPaused removes the matching paused entries and returns them in the order in which they
+// were stored. The caller must set a new state for each with SetState.
 func (bl *Backlog) ExtractPaused(match func(*broker.Entry) bool) []*broker.Entry {
 	return bl.paused.Extract(match)
 }
@@ -175,7 +177,8 @@ func (bl *Backlog) RecordDelaySpan(e *broker.Entry) {
 	bl.Tracer.RecordDelay(spans, bl.Queues.Of(e).Destination(), tracing.Message{ID: e.ID.String()}, time.Unix(0, since))
 }
 
-// Unlink removes an entry that is not in flight from the list that holds it.
+// Unlink removes an entry that is not in flight from the ready, paused or recovering entries,
+// whichever holds it, and resets its state to StateReady.
 func (bl *Backlog) Unlink(e *broker.Entry) {
 	q := bl.Queues.Of(e)
 	switch StateOf(e) {
@@ -196,8 +199,9 @@ func (bl *Backlog) Unlink(e *broker.Entry) {
 	SetState(e, StateReady)
 }
 
-// Settle settles e and increments counter. In a FIFO queue the group waits for the commit, because
-// a lost settlement would redeliver e after its successors.
+// Settle removes e from its store for good and increments counter, which records the reason. In a
+// FIFO queue, e's message group waits until the removal is committed, because a lost removal would
+// redeliver e after later messages of the group.
 func (bl *Backlog) Settle(e *broker.Entry, q *Queue, counter ledger.Counter) {
 	SetState(e, StateSettled)
 	if !q.IsFIFO() {

@@ -37,8 +37,8 @@ type Consumer struct {
 	probationUntil int64
 }
 
-// probationPeriod is how long a consumer is limited to one delivery after a backoff. A "no
-// responders" reply arrives within one round trip.
+// probationPeriod is how long a consumer is limited to one delivery after a backoff. It is long
+// enough for NATS to answer that delivery with "no responders" if the worker is still unreachable.
 const probationPeriod = 50 * time.Millisecond
 
 const (
@@ -59,7 +59,8 @@ func (c *Consumer) update(s protocol.Subscription) {
 	c.applyDefaults()
 }
 
-// applyDefaults fills the options that the subscription leaves unset from the mesh settings and the
+// applyDefaults computes the consumer's timeout, concurrency and attempt limit. Values that the
+// subscription leaves unset come from the deployment's configuration and the defaults of the
 // queue's broker.
 func (c *Consumer) applyDefaults() {
 	c.updateTimeout()

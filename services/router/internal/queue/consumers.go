@@ -6,7 +6,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
-// Consumers holds the consumers that the workers' subscriptions define, and times their backoffs.
+// Consumers holds a shard's consumers, one for each subscription of a worker to a queue. It also
+// times their backoffs, which pause deliveries to a consumer that was unreachable or requeued a
+// delivery.
 type Consumers struct {
 	Clock  *clock.Tick
 	Queues *Table
@@ -59,7 +61,9 @@ func (cs *Consumers) Sync(w *workers.Worker, frames string, subs []protocol.Subs
 	cs.byWorker[w] = now
 }
 
-// ApplySettings applies the current settings and broker defaults to future deliveries.
+// ApplySettings is called after a configuration change. It recomputes the timeout, concurrency,
+// retry limit and ordering wherever subscribers left them at their defaults. Deliveries that are
+// already in flight are not affected.
 func (cs *Consumers) ApplySettings() {
 	for _, q := range cs.Queues.All() {
 		if q.RefreshDefaults() {
@@ -69,8 +73,9 @@ func (cs *Consumers) ApplySettings() {
 	}
 }
 
-// ConsumerOf returns w's consumer of q. If w has unsubscribed, or q is a named queue and the job's
-// function is unknown, it returns a placeholder that receives no further deliveries.
+// ConsumerOf returns w's consumer of q. It returns a placeholder that receives no further
+// deliveries if w has unsubscribed, or if q is a job queue, in which w has a separate consumer for
+// each function.
 func (cs *Consumers) ConsumerOf(w *workers.Worker, q *Queue) *Consumer {
 	sub := protocol.Subscription{Worker: w.ID, Queue: q.Name, MaxRetries: q.Policy.MaxRetries, BackoffMs: q.Policy.BackoffMs}
 	if q.Jobs != nil {
@@ -86,7 +91,8 @@ func (cs *Consumers) ConsumerOf(w *workers.Worker, q *Queue) *Consumer {
 	return c
 }
 
-// ConsumesEphemeral reports whether w consumes from a broker that stores no messages.
+// ConsumesEphemeral reports whether w consumes from a broker that stores no messages, such as Redis
+// pub/sub.
 func (cs *Consumers) ConsumesEphemeral(w *workers.Worker) bool {
 	for _, c := range cs.byWorker[w] {
 		if c.Source.IsEphemeral() {
@@ -104,8 +110,8 @@ func (cs *Consumers) BackOff(c *Consumer) {
 	c.backOff(cs.Clock.Now)
 }
 
-// Tick schedules the queues of consumers in backoff for dispatch, and forgets expired
-// backoffs.
+// Tick retries delivery on the queues of consumers that are backing off, and stops tracking the
+// consumers whose backoff and probation have ended.
 func (cs *Consumers) Tick() {
 	kept := cs.backingOff[:0]
 	for _, c := range cs.backingOff {

@@ -5,7 +5,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/broker"
 )
 
-// counterDeltas holds a pending increment for each ledger counter.
+// counterDeltas holds a pending increment for each of a queue's message counters, such as published
+// or acknowledged. The counters are stored in the ledger, the shard's durable log.
 type counterDeltas [ledger.NumCounters]uint64
 
 // Count increments a counter of q. FlushCounts passes the increments to the ledger once per tick.
@@ -17,8 +18,8 @@ func (tb *Table) Count(q *Queue, c ledger.Counter) {
 	q.counts[c]++
 }
 
-// CountWith increments a counter of e's queue in the same commit as the record that was just added
-// to the ledger.
+// CountWith increments a counter of e's queue atomically with the record that the caller has just
+// added to the ledger: both are written in the same commit.
 func (tb *Table) CountWith(e *broker.Entry, c ledger.Counter) { tb.Ledger.CountWith(e.Queue, c) }
 
 // FlushCounts passes the pending increments to the ledger.
@@ -33,8 +34,8 @@ func (tb *Table) FlushCounts() {
 	tb.dirtyCounters = tb.dirtyCounters[:0]
 }
 
-// Counters returns a queue's counters, including uncommitted counts, because operations on remote
-// messages do not wait for a ledger commit.
+// Counters returns a queue's counters. It includes increments that are not committed yet, because
+// an operation on a message of a remote broker completes without waiting for a ledger commit.
 func (tb *Table) Counters(name string) *[ledger.NumCounters]uint64 {
 	sum := tb.Ledger.Uncommitted(name)
 	if at := tb.Ledger.Queue(name); at != nil {

@@ -8,9 +8,9 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/ready"
 )
 
-// deferredList holds entries whose matching consumers were all at capacity, so that they do not
-// block entries for other consumers. They take precedence over ready entries as soon as a matching
-// consumer has capacity.
+// deferredList holds entries (stored messages) that were set aside because all consumers whose
+// filters match them were at capacity, so that they do not block entries for other consumers. They
+// take precedence over ready entries as soon as a matching consumer has capacity.
 type deferredList struct {
 	ready.PriorityQueue
 	matches matchSet
@@ -91,7 +91,8 @@ func (tb *Table) DeferSuspect(q *Queue, e *broker.Entry) {
 	tb.suspects[q] = append(tb.suspects[q], e)
 }
 
-// HasSuspects reports whether any suspect is deferred.
+// HasSuspects reports whether any message that may be crashing workers has been set aside by
+// DeferSuspect.
 func (tb *Table) HasSuspects() bool { return len(tb.suspects) > 0 }
 
 // removeSuspect takes e out of q's deferred suspects and reports whether it was one.

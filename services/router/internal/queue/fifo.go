@@ -8,14 +8,15 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/ready"
 )
 
-// fifoGroup is a message group of a FIFO queue. Its messages are delivered in order, one at a time.
-// The group does not advance while one of its entries is outstanding.
+// fifoGroup is a message group of a FIFO queue. Its entries (stored messages) are delivered in
+// order, one at a time. The group does not advance while one of its entries is outstanding, which
+// means that it has left the ready list but may return.
 type fifoGroup struct {
 	id          uint64 // see queue.GroupID
 	pending     ready.List
 	next        *broker.Entry   // the group's entry in Queue.ready
-	outstanding []*broker.Entry // in flight, awaiting a decision, paused or being settled
-	recovering  int             // number of its entries in Queue.recovering
+	outstanding []*broker.Entry // in flight, awaiting a retry decision, delayed, or being removed from storage
+	recovering  int             // number of its entries that are held back after a failover
 	// blockedBy is the id of the dead letter that blocks the group, or zero; see failure.Blocks.
 	// redriven is that message's entry after a redrive.
 	blockedBy protocol.MessageID
@@ -61,7 +62,8 @@ func (g *fifoGroup) clearOutstanding(e *broker.Entry) {
 	}
 }
 
-// GroupID returns the id of e's group. A serial queue has a single group, 0.
+// GroupID returns the id of e's message group. A serial queue, which delivers all its messages one
+// at a time, has the single group 0.
 func (q *Queue) GroupID(e *broker.Entry) uint64 {
 	if q.Policy.Serial {
 		return 0
@@ -123,7 +125,8 @@ func (q *Queue) advanceGroup(g *fifoGroup) {
 	}
 }
 
-// Block stops a group from delivering anything but the dead letter with the given id.
+// Block stops a group from delivering anything except the dead letter with the given id, once an
+// operator redrives it.
 func (q *Queue) Block(group uint64, id protocol.MessageID) { q.groupByID(group).blockedBy = id }
 
 // Unblock resumes a group that was blocked by a dead letter.
@@ -218,8 +221,8 @@ func (q *Queue) Unpark() {
 // ParkedCount returns the number of entries that wait for a previous broker to drain.
 func (q *Queue) ParkedCount() int { return len(q.parked.Get()) }
 
-// enableGroups converts the queue to FIFO. This also happens after a failover, when the queue's
-// type first becomes known.
+// enableGroups converts the queue to FIFO and sorts its entries into their groups. It also runs
+// after a failover, when the new shard owner first learns that the queue is FIFO.
 func (q *Queue) enableGroups() {
 	entries := q.ready
 	q.ready, q.groups = ready.PriorityQueue{}, make(map[uint64]*fifoGroup)
@@ -263,8 +266,8 @@ func (q *Queue) Successors(e *broker.Entry) []*broker.Entry {
 	return all
 }
 
-// GroupCounts returns the queue type and the numbers of all groups, groups with a paused entry, and
-// blocked groups.
+// GroupCounts returns protocol.TypeFIFO and three numbers of groups: all of them, those held up by
+// a delayed entry, and those blocked by a dead letter.
 func (q *Queue) GroupCounts() (kind protocol.QueueType, all, held, blocked int) {
 	for _, g := range q.groups {
 		if slices.ContainsFunc(g.outstanding, func(e *broker.Entry) bool { return StateOf(e) == StatePaused }) {

@@ -63,12 +63,15 @@ func (q *Queue) MatchesAnyFilter(d *filter.Document) bool {
 	return len(q.filtering.Get().filters) == 0 || slices.ContainsFunc(q.filtering.Get().filters, func(f *filter.Filter) bool { return f.Match(d) })
 }
 
-// ReceivesUnmodified reports whether the queue has no filter, initial delay or group field.
+// ReceivesUnmodified reports whether the queue can store a topic's messages as they were published:
+// it has no filter to evaluate, no initial delay to add, and no payload field to take the message
+// group from.
 func (q *Queue) ReceivesUnmodified() bool {
 	return len(q.filtering.Get().filters) == 0 && !q.hasInitialDelay() && q.Policy.GroupField == ""
 }
 
-// hasInitialDelay reports whether a message published now must be delayed.
+// hasInitialDelay reports whether the first delivery of a message published now must be delayed,
+// either by the queue's configured delay or to keep it behind earlier delayed messages.
 func (q *Queue) hasInitialDelay() bool {
 	return q.Policy.DelayMs > 0 || q.filtering.Get().lastDue > q.table.Clock.Wall
 }

@@ -35,8 +35,8 @@ func (jr *JobRouter) Open() {
 	jr.workersByFunction = make(map[protocol.FunctionSpec]map[*workers.Worker]*protocol.ServedFunction)
 }
 
-// ApplyDefinition applies a named queue's definition. If config is nil, the queue keeps its jobs
-// but delivers none until it is defined again.
+// ApplyDefinition applies a named queue's definition: its concurrency, retry and ordering options.
+// If config is nil, the queue keeps its jobs but delivers none until it is defined again.
 func (jr *JobRouter) ApplyDefinition(name string, config *protocol.QueueDefinition) {
 	queue := scope.JobsQueue(name)
 	if config == nil && jr.Queues.Lookup(queue) == nil {
@@ -57,8 +57,9 @@ func (jr *JobRouter) ApplyDefinition(name string, config *protocol.QueueDefiniti
 	jr.Queues.MarkDispatchable(q)
 }
 
-// EnsureDefined returns an error if q is a named queue without a definition. It checks the
-// definition cache, because an update may not have reached the shard yet.
+// EnsureDefined returns an error if q is a named queue without a definition. If the shard has none,
+// it first looks one up with jr.Definition, because a new definition may not have reached the shard
+// yet.
 func (jr *JobRouter) EnsureDefined(q *Queue) error {
 	if q.Jobs == nil || q.Jobs.Definition != nil {
 		return nil
@@ -126,7 +127,8 @@ func (jr *JobRouter) removeWorker(w *workers.Worker, f protocol.FunctionSpec) {
 	}
 }
 
-// addWorker adds or updates w's consumer of fq.
+// addWorker adds w as a consumer of the jobs in fq, which all call the function f, or updates its
+// existing consumer.
 func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f *protocol.ServedFunction) {
 	jw := jr.jobWorkers[w]
 	id := f.Deliver[strings.LastIndexByte(f.Deliver, '.')+1:]
@@ -146,7 +148,8 @@ func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f
 	q.Jobs.updateActive(fq)
 }
 
-// functionQueueFor returns the queue for f, creating it for the first job.
+// functionQueueFor returns the part of q that holds the waiting jobs and the consumers of function
+// f, creating it for the first job.
 func (jr *JobRouter) functionQueueFor(q *Queue, f protocol.FunctionSpec) *functionQueue {
 	fq := q.Jobs.byFunction[f]
 	if fq == nil {

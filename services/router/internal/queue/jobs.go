@@ -19,7 +19,7 @@ type JobState struct {
 	Name       string
 	Definition *protocol.QueueDefinition // nil if not received yet or removed
 	byFunction map[protocol.FunctionSpec]*functionQueue
-	active     []*functionQueue // those with both jobs and consumers
+	active     []*functionQueue // the function queues that have both jobs and consumers
 }
 
 // functionQueue holds a named queue's deferred jobs and consumers for one function.
@@ -53,7 +53,7 @@ func headerOf(m *broker.Message, name string) string {
 // placeholderDefinition is used until a queue's definition arrives.
 var placeholderDefinition = protocol.DefaultQueueDefinition()
 
-// maxUnservedListed limits the unserved functions that are listed per queue.
+// maxUnservedListed is the maximum number of functions without a worker that Unserved returns.
 const maxUnservedListed = 100
 
 // removeIdleFunctions removes the function queues that have no jobs, and their consumers.
@@ -69,7 +69,7 @@ func (j *JobState) removeIdleFunctions(q *Queue) {
 	}
 }
 
-// policy returns the policy that the queue's definition specifies.
+// policy returns the retry, ordering and priority options of the queue's definition.
 func (j *JobState) policy() Policy {
 	d := j.Definition
 	p := Policy{MaxRetries: d.MaxRetries, BackoffMs: d.BackoffMs, OnDeadLetter: d.OnDeadLetter, MaxPriority: uint8(d.MaxPriority)}
@@ -77,8 +77,9 @@ func (j *JobState) policy() Policy {
 	return p
 }
 
-// subscription builds the subscription through which w receives the queue's jobs for f. f is nil
-// for a placeholder consumer.
+// subscription builds the subscription through which w receives the queue's jobs for the function
+// f. f is nil for a consumer that only accounts for jobs already in flight and receives no new
+// ones.
 func (j *JobState) subscription(w *workers.Worker, id, deliver string, f *protocol.DeclaredFunction) protocol.Subscription {
 	d := j.Definition
 	if d == nil {
@@ -178,7 +179,8 @@ func (j *JobState) Unserved() []protocol.UnservedFunction {
 	return all[:min(len(all), maxUnservedListed)]
 }
 
-// deliversBefore orders entries by descending priority, then by key.
+// deliversBefore reports whether a is delivered before b: it has a higher priority, or the same
+// priority and was stored earlier. Priorities are capped at maxPriority.
 func deliversBefore(a, b *broker.Entry, maxPriority uint8) bool {
 	if p, q := min(a.Priority, maxPriority), min(b.Priority, maxPriority); p != q {
 		return p > q

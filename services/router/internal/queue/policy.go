@@ -33,7 +33,8 @@ var defaultPolicy = Policy{MaxRetries: protocol.DefaultMaxRetries, BackoffMs: pr
 // builtinDefaults apply to queues on the builtin broker.
 var builtinDefaults = driver.Defaults{MaxRetries: protocol.DefaultMaxRetries, Concurrency: protocol.DefaultConcurrency}
 
-// ResolvePolicy fills unset options from the defaults of the queue's broker.
+// ResolvePolicy returns the policy for the options o that subscribers have set. Unset options come
+// from d, the defaults of the queue's broker.
 func ResolvePolicy(o protocol.QueueOptions, d driver.Defaults) Policy {
 	if o.Type == "" && d.FIFO {
 		o.Type, o.Serial = protocol.TypeFIFO, o.GroupField == ""
@@ -54,8 +55,9 @@ func (p Policy) AdjustedForBroker(q *Queue) Policy {
 	return p
 }
 
-// Defaults returns the values of options that no subscriber has set. After a migration, the
-// previous broker's FIFO default applies until its backlog has drained.
+// Defaults returns the values of options that no subscriber has set. If the queue has moved away
+// from a broker whose queues are FIFO by default, FIFO stays the default until the messages on that
+// broker have been consumed.
 func (q *Queue) Defaults() driver.Defaults {
 	d := q.BrokerDefaults()
 	d.FIFO = d.FIFO || q.InheritsFIFO
@@ -70,8 +72,8 @@ func (q *Queue) BrokerDefaults() driver.Defaults {
 	return builtinDefaults
 }
 
-// RefreshDefaults reapplies the current defaults to the queue and its consumers. It does nothing
-// and returns false for a job queue or a queue without consumers.
+// RefreshDefaults recomputes the options that subscribers left unset, for the queue and its
+// consumers, and reports whether it did so. It skips job queues and queues without consumers.
 func (q *Queue) RefreshDefaults() bool {
 	if q.Jobs != nil || len(q.Consumers) == 0 {
 		return false
@@ -83,8 +85,8 @@ func (q *Queue) RefreshDefaults() bool {
 	return true
 }
 
-// DropInheritedFIFO makes the queue concurrent once a previous broker's FIFO default no longer
-// applies.
+// DropInheritedFIFO makes the queue unordered if it was FIFO only by the default of its previous
+// broker, and the messages on that broker have been consumed.
 func (q *Queue) DropInheritedFIFO() {
 	if q.Policy.FIFO && q.Options.Type == "" && !q.Defaults().FIFO && q.RefreshDefaults() {
 		q.table.MarkDispatchable(q)
@@ -116,9 +118,9 @@ func (q *Queue) setPolicy(p Policy) {
 	q.ready.SetMaxPriority(p.MaxPriority)
 }
 
-// optionsKeyPrefix prefixes the ledger metadata entry with a queue's options. The shard needs its
-// own copy because after a failover the remaining subscribers may carry only older copies, or there
-// may be no subscriber.
+// optionsKeyPrefix, followed by a queue name, is the key under which the shard stores the queue's
+// options in its ledger (its durable log). Subscriptions carry the options too, but after a
+// failover the remaining ones may have only older versions, or there may be none.
 const optionsKeyPrefix = "options/"
 
 // noOptions is shared by all queues on which no subscriber has set an option.
@@ -186,7 +188,9 @@ func (tb *Table) RestoreOptions() []*Queue {
 	return restored
 }
 
-// ApplyArrivalOptions sets the group and initial delay of an entry received from a remote broker.
+// ApplyArrivalOptions applies q's options to a message received from a remote broker. It takes the
+// message group from the configured payload field, and postpones a first delivery by the configured
+// initial delay.
 func (tb *Table) ApplyArrivalOptions(q *Queue, e *broker.Entry, m *broker.Message) {
 	if field := q.Policy.GroupField; field != "" {
 		e.Group = message.GroupHash(tb.document.Input(m.Body).Member(field))

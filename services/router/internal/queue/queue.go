@@ -21,7 +21,7 @@ import (
 type Queue struct {
 	Name   string
 	table  *Table        // nil once the queue is deleted
-	Stored *broker.Queue // nil before the first message
+	Stored *broker.Queue // the queue's state in the ledger (the shard's durable log); nil before the first message
 	Store  broker.Store  // receives new publishes; use stores.Set.Of for an existing entry
 
 	ready ready.PriorityQueue
@@ -57,12 +57,12 @@ type Queue struct {
 	Topic string
 	Kind  scope.Kind
 
-	// InheritsFIFO is set while messages that were published under a previous broker's FIFO default
-	// remain.
+	// InheritsFIFO is set if the queue has moved away from a broker whose queues are FIFO by
+	// default, and that broker still has some of its messages.
 	InheritsFIFO bool
 	inRound      bool // listed among the queues that the shard will dispatch next
 
-	head      ledger.Key // the next entry at the last stats request
+	head      ledger.Key // the entry that was next to be delivered when StalledFor last ran
 	headSince int64
 
 	nextInRound *Queue
@@ -80,7 +80,8 @@ func (q *Queue) pickConsumer(now int64) *Consumer {
 	return q.pickMatchingConsumer(now, func(*Consumer) bool { return true })
 }
 
-// pickMatchingConsumer is like pickConsumer but considers only the consumers that match accepts.
+// pickMatchingConsumer returns the next consumer, in round-robin order, that has capacity and for
+// which match returns true. It returns nil if there is none.
 func (q *Queue) pickMatchingConsumer(now int64, match func(*Consumer) bool) *Consumer {
 	for range q.Consumers {
 		if q.nextConsumer >= len(q.Consumers) {
@@ -144,7 +145,8 @@ func (q *Queue) prefetchLimit() int { return min(maxPrefetchEntries, 4*q.TotalCo
 // can be deferred or reordered.
 const remotePrefetch = 256
 
-// Demand returns what the queue's consumers need from a remote broker.
+// Demand returns how many messages to prefetch from a remote broker for the queue's consumers, and
+// the ordering and priorities that they need.
 func (q *Queue) Demand() broker.Demand {
 	d := broker.Demand{Window: q.TotalConcurrency(), FIFO: q.Policy.FIFO, MaxPriority: q.Policy.MaxPriority}
 	switch {
@@ -158,7 +160,9 @@ func (q *Queue) Demand() broker.Demand {
 	return d
 }
 
-// FifoPrefetch returns the prefetch of a remote FIFO queue.
+// FifoPrefetch returns how many unacknowledged messages of a FIFO queue the shard takes from a
+// remote broker at a time. It is 1 for a serial queue, which delivers all its messages one at a
+// time.
 func (q *Queue) FifoPrefetch() int {
 	if q.Policy.Serial {
 		return 1
@@ -180,7 +184,8 @@ func (q *Queue) IsIdle() bool {
 	return len(q.Consumers) == 0 && q.InFlight+q.Deciding == 0 && q.Staged == 0 && q.InHandover == 0 && !q.inRound && q.counts == nil
 }
 
-// Remote returns the remote broker that receives the queue's publishes, or nil for builtin.
+// Remote returns the remote broker, such as RabbitMQ, that receives the queue's publishes. It
+// returns nil if Waybill stores them itself.
 func (q *Queue) Remote() *stores.Remote {
 	if q.table == nil {
 		return nil
@@ -188,7 +193,8 @@ func (q *Queue) Remote() *stores.Remote {
 	return q.table.Stores.RemoteOfStore(q.Store)
 }
 
-// IsPreviousBroker reports whether r has q but is not q's current broker.
+// IsPreviousBroker reports whether q still exists on the broker r although its new messages go to
+// another broker.
 func (q *Queue) IsPreviousBroker(r *stores.Remote) bool {
 	if r.Store == q.Store || !r.Store.HasQueue(q.Name) {
 		return false
@@ -232,7 +238,8 @@ func (q *Queue) StalledFor(now int64) time.Duration {
 	return time.Duration(now - q.headSince)
 }
 
-// Destination returns the queue's destination for spans.
+// Destination returns the description of the queue that trace spans use as their messaging
+// destination.
 func (q *Queue) Destination() *tracing.Destination {
 	if q.spanDestination == nil {
 		q.spanDestination = tracing.NewDestination(q.Name)

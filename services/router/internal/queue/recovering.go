@@ -15,7 +15,7 @@ func (q *Queue) HoldForRecovery(e *broker.Entry) {
 	q.recovering.Edit().Push(e)
 }
 
-// IsRecovering reports whether any entry is held back for recovery.
+// IsRecovering reports whether any message is still held back after a failover.
 func (q *Queue) IsRecovering() bool {
 	held := q.recovering.Get()
 	return held.Len() > 0
@@ -33,7 +33,7 @@ func (q *Queue) RemoveRecovering(e *broker.Entry) {
 	}
 }
 
-// FinishRecovery makes the queue's remaining replayed entries deliverable.
+// FinishRecovery makes the messages that are still held back after a failover deliverable.
 func (q *Queue) FinishRecovery() {
 	held := q.recovering.Edit()
 	for e := range q.RecoveringEntries() {

@@ -11,7 +11,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
-// Selector chooses a queue's next entry and the consumer that receives it.
+// Selector chooses a queue's next entry (stored message) and the consumer that receives it.
 type Selector struct {
 	Clock     *clock.Tick
 	Namespace workers.JobNamespace
@@ -21,14 +21,16 @@ type Selector struct {
 	Jobs      *JobRouter
 	// Deliver sends e to c's worker. It may defer a message that is suspected of crashing workers.
 	Deliver func(e *broker.Entry, c *Consumer, m *broker.Message)
-	// SettleFiltered settles an entry that matches no consumer's filter.
+	// SettleFiltered removes an entry that matches no consumer's filter from the queue, without
+	// delivering it.
 	SettleFiltered func(e *broker.Entry, q *Queue)
 
 	document filter.Document // reused to parse payloads
 }
 
 // DeliverNext delivers the queue's next message if its body is in memory and a consumer has
-// capacity. It reports whether it made progress.
+// capacity. It reports whether it made progress: it delivered a message, set one aside for busy
+// consumers, or dropped one that matches no filter.
 func (sel *Selector) DeliverNext(q *Queue) bool {
 	if q.Jobs != nil {
 		return sel.deliverJob(q)
@@ -53,7 +55,8 @@ func (sel *Selector) DeliverNext(q *Queue) bool {
 	return true
 }
 
-// deliverFiltered implements DeliverNext for a queue whose consumers have filters.
+// deliverFiltered delivers the next message of a queue whose consumers have filters, starting with
+// the messages that were set aside for busy consumers. It reports whether it made progress.
 func (sel *Selector) deliverFiltered(q *Queue) bool {
 	if s, c := sel.nextDeferred(q, sel.Clock.Now); s != nil {
 		e := s.Peek()
@@ -77,8 +80,10 @@ func (sel *Selector) deliverFiltered(q *Queue) bool {
 	return sel.deliverToMatching(q, e, m, sel.matchFilters(q, sel.document.Input(m.Body)))
 }
 
-// deliverToMatching delivers e to a matching consumer, defers it if they are all busy, or settles
-// it as filtered if none matches.
+// deliverToMatching delivers e to a consumer whose filter matches it, sets it aside if those
+// consumers are all busy, or drops it if no filter matches. It returns false if e must stay at the
+// head of the queue instead: either the shard does not know all workers yet, or the queue has too
+// many filters to set e aside.
 func (sel *Selector) deliverToMatching(q *Queue, e *broker.Entry, m *broker.Message, matches matchSet) bool {
 	wants := func(c *Consumer) bool {
 		return matches.has(c) && (len(q.filtering.Get().filters) <= matchSetSize || c.filter.Match(sel.document.Input(m.Body)))
@@ -100,7 +105,8 @@ func (sel *Selector) deliverToMatching(q *Queue, e *broker.Entry, m *broker.Mess
 	return true
 }
 
-// matchFilters evaluates each filter once. Filters beyond matchSetSize share the last bit.
+// matchFilters returns the set of the queue's filters that match the payload d, one bit per filter.
+// Filters beyond matchSetSize share the last bit.
 func (sel *Selector) matchFilters(q *Queue, d *filter.Document) matchSet {
 	var matches matchSet
 	for i, f := range q.filtering.Get().filters {
@@ -121,7 +127,8 @@ func (sel *Selector) deferEntry(q *Queue, e *broker.Entry, matches matchSet) {
 	q.filtering.Get().deferred[i].Push(e)
 }
 
-// nextDeferred returns a non-empty deferred list and a matching consumer with capacity, or nil.
+// nextDeferred returns a list of entries that were set aside for busy consumers, and a matching
+// consumer that now has capacity. It returns nil for both if there is no such pair.
 func (sel *Selector) nextDeferred(q *Queue, now int64) (*deferredList, *Consumer) {
 	for _, s := range q.filtering.Get().deferred {
 		if s.Len() == 0 {
@@ -134,7 +141,8 @@ func (sel *Selector) nextDeferred(q *Queue, now int64) (*deferredList, *Consumer
 	return nil, nil
 }
 
-// deliverJob implements DeliverNext for a job queue. It delivers nothing while recovering from a
+// deliverJob delivers the next job of a job queue, or sets it aside until a worker for its function
+// is available, and reports whether it did either. It delivers nothing while recovering from a
 // failover, because the deliveries of the shard's previous owner may already use the queue's whole
 // concurrency.
 func (sel *Selector) deliverJob(q *Queue) bool {
@@ -173,7 +181,8 @@ func hasHigherPriority(a, b *broker.Entry, pq *ready.PriorityQueue) bool {
 	return a != nil && min(a.Priority, pq.MaxPriority()) > min(b.Priority, pq.MaxPriority())
 }
 
-// deliverDeferredJob delivers the first job of fq to c.
+// deliverDeferredJob delivers the first job of fq to c. It returns false if the job's body has to
+// be loaded first.
 func (sel *Selector) deliverDeferredJob(q *Queue, fq *functionQueue, c *Consumer) bool {
 	e := fq.Peek()
 	m := sel.Backlog.cachedMessage(q, e)
@@ -187,7 +196,8 @@ func (sel *Selector) deliverDeferredJob(q *Queue, fq *functionQueue, c *Consumer
 	return true
 }
 
-// deferJob adds a job to its function queue.
+// deferJob sets the job e aside in fq, the list of jobs that wait for a worker of the same
+// function.
 func (sel *Selector) deferJob(q *Queue, fq *functionQueue, e *broker.Entry) {
 	if fq.Len() == 0 {
 		fq.PriorityQueue = ready.NewPriorityQueue(q.ready.MaxPriority())

@@ -16,15 +16,16 @@ const (
 	StateLoading    State = iota + 1 // ready, but its body is being loaded
 	StateReady                       // in its queue, without a loaded body
 	StatePrefetched                  // ready, and its body is loaded
-	StateInFlight                    // it has a delivery, whose result is not committed
-	StateRecovering                  // held back after a failover
-	StatePaused                      // in the backlog until it is due
-	StateSettled                     // its settlement is being committed
-	StateUnreadable                  // its body is corrupt; it stays in the ledger
+	StateInFlight                    // delivered to a worker; the result is not committed yet
+	StateRecovering                  // held back after a failover, because a worker may still be handling it
+	StatePaused                      // delayed: held in the shard until it is due
+	StateSettled                     // finished; its removal from storage is being committed
+	StateUnreadable                  // its body is corrupt; it stays in storage
 	StateOrphaned                    // its queue's subscriber has left for good, and it cannot be dead-lettered yet
 )
 
-// InFlight is the delivery of an entry in StateInFlight.
+// InFlight is the record of an unfinished delivery, which an entry holds while it is in
+// StateInFlight.
 type InFlight interface {
 	// SpanContext returns the context of the delivery's span, which is invalid if there is none.
 	SpanContext() trace.SpanContext

@@ -18,7 +18,8 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
-// Ledger is the part of ledger.Ledger that this package uses.
+// Ledger is the part of the shard's durable log (ledger.Ledger) that stores queue counters and
+// options.
 type Ledger interface {
 	AllMetadata() iter.Seq2[string, []byte]
 	CountAll(queue string, counts *[ledger.NumCounters]uint64)
@@ -35,22 +36,23 @@ type Table struct {
 	Log    *slog.Logger
 	Ledger Ledger
 	Stores *stores.Set
-	// Settings returns the mesh settings.
+	// Settings returns the deployment-wide configuration, such as the default delivery timeout of
+	// topic subscribers.
 	Settings func() protocol.Settings
 	// OnCreated is called for each new queue.
 	OnCreated func(queue string)
-	// UnblockGroups unblocks all groups of a queue.
+	// UnblockGroups resumes all FIFO message groups of a queue that are blocked by a dead letter.
 	UnblockGroups func(queue string)
-	// OnPolicyChanged is called after a queue's policy is replaced and before its entries are
-	// regrouped.
+	// OnPolicyChanged is called after a queue's retry and ordering options are replaced, and before
+	// its messages are sorted into FIFO groups.
 	OnPolicyChanged func(q *Queue)
 	// MustPark reports whether e must wait because q is migrating and a previous broker still has
 	// earlier messages.
 	MustPark func(q *Queue, e *broker.Entry) bool
 	// ApplyBlocks marks the FIFO groups of q that are blocked by a dead letter.
 	ApplyBlocks func(q *Queue)
-	// Outstanding returns the entries of q that are paused, in flight or awaiting a decision, and
-	// so may return to the queue.
+	// Outstanding returns the messages of q that are delayed, in flight or awaiting a retry
+	// decision, and so may return to the queue.
 	Outstanding func(q *Queue) (all []*broker.Entry)
 
 	// Draining is set when the router is shutting down. No queue is then published to or consumed.
@@ -61,7 +63,7 @@ type Table struct {
 	byName        map[string]*Queue
 	namedQueues   map[string]*Queue // the subset of byName that holds jobs
 	hasJobWorkers bool
-	suspects      map[*Queue][]*broker.Entry // messages that may be crashing workers; each waits for a worker that runs no other
+	suspects      map[*Queue][]*broker.Entry // messages that may be crashing workers; each waits for a worker that has no other such message
 	roundFirst    *Queue                     // first queue of the dispatch round
 	roundLast     *Queue
 	dirtyCounters []*Queue
@@ -100,7 +102,8 @@ func (tb *Table) Of(e *broker.Entry) *Queue {
 	return q
 }
 
-// CachedQueue returns the queue that Table.Of last found for e's stored queue, or nil.
+// CachedQueue returns e's queue if a lookup has already cached it in e.Queue.OwnerState, and nil
+// otherwise. Unlike Table.Of, it never creates the queue.
 func CachedQueue(e *broker.Entry) *Queue {
 	if q, ok := e.Queue.OwnerState.(*Queue); ok {
 		return q

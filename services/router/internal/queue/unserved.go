@@ -10,10 +10,10 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 )
 
-// unservedJobDelay is the mean time before a job whose function has no worker in this mesh is
-// requeued on its broker, unless the workers change first. The actual delay is random, from 0.5 to
-// 1.5 times this value. With fixed delays, a round-robin broker that two meshes share could give
-// each the same jobs forever.
+// unservedJobDelay is the mean time before a job whose function has no worker in this mesh (Waybill
+// deployment) is requeued on its broker, unless the workers change first. The actual delay is
+// random, from 0.5 to 1.5 times this value. With fixed delays, a round-robin broker that two meshes
+// share could give each the same jobs forever.
 const unservedJobDelay = int64(time.Second)
 
 // unservedJobs holds the jobs from remote brokers whose function has no worker in this mesh. If
@@ -43,7 +43,8 @@ func (jr *JobRouter) addUnserved(e *broker.Entry) {
 	jr.unserved.jobs = append(jr.unserved.jobs, job)
 }
 
-// Tick requeues the jobs that are due, or all jobs after the workers have changed.
+// Tick returns jobs that still have no worker to their broker: those whose delay has passed, or all
+// of them if the set of workers has changed.
 func (jr *JobRouter) Tick() {
 	if len(jr.unserved.jobs) == 0 || !jr.unserved.workersChanged && jr.Clock.Now < jr.unserved.earliest {
 		jr.unserved.workersChanged = false

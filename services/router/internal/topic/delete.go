@@ -35,7 +35,7 @@ func (b *Bindings) DeleteObserverQueue(name string) (protocol.DeleteQueueReply, 
 	}
 	q := b.Queues.GetOrCreate(name)
 	if len(q.Consumers) > 0 {
-		return reply, protocol.Errorf(protocol.CodeConflict, "%s has active observers: stop them first", name)
+		return reply, protocol.Errorf(protocol.CodeConflict, "%s has active observers (subscribed workers): stop them first", name)
 	}
 	reply.Known = b.byQueue[q] != nil || q.Stored != nil && q.Stored.Live > 0
 	b.deleted[q] = true
