@@ -37,7 +37,7 @@ func TestCLI_Scripts(t *testing.T) {
 		Dir:   "testdata",
 		Setup: startMesh,
 		Cmds: map[string]func(ts *testscript.TestScript, neg bool, args []string){
-			"until": until, "gone": gone, "get": get, "json": isJSON, "serve": serve,
+			"until": until, "gone": gone, "get": get, "json": isJSON, "serve": serve, "setenv": setenv,
 		},
 		RequireUniqueNames: true,
 	})
@@ -93,6 +93,11 @@ func get(ts *testscript.TestScript, _ bool, args []string) {
 	body, err := io.ReadAll(answer.Body)
 	ts.Check(err)
 	fmt.Fprintf(ts.Stdout(), "%d %s", answer.StatusCode, body)
+}
+
+// setenv implements the script command "setenv NAME", which sets a variable to the last stdout.
+func setenv(ts *testscript.TestScript, _ bool, args []string) {
+	ts.Setenv(args[0], strings.TrimSpace(ts.ReadFile("stdout")))
 }
 
 // isJSON implements the command "json N", which checks that the last stdout is N JSON values and nothing else.
