@@ -153,7 +153,7 @@ func (a *app) command(rest string) string {
 			flags = append(flags, "--"+name)
 		}
 	}
-	line := a.command(strings.Join(append(flags, rest), " "))
+	line := command(a.flags.NATS, strings.Join(append(flags, rest), " "))
 	if len(unset) > 0 {
 		return "env " + strings.Join(unset, " ") + " " + line
 	}
