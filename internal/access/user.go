@@ -35,7 +35,18 @@ const (
 )
 
 func (k Kind) permitted(r protocol.Restrictions) []string {
-	return map[Kind][]string{Execution: r.Executions, Topic: r.Topics, Queue: r.Queues, Namespace: r.Namespaces}[k]
+	switch k {
+	case Execution:
+		return r.Executions
+	case Topic:
+		return r.Topics
+	case Queue:
+		return r.Queues
+	case Namespace:
+		return r.Namespaces
+	default:
+		return nil
+	}
 }
 
 // Permits reports whether r permits a name of the given kind.
@@ -58,6 +69,16 @@ func CheckRole(u *protocol.User, required protocol.Role) error {
 		return nil
 	}
 	return protocol.Errorf(protocol.CodeForbidden, "user %s has the role %s, but this operation requires %s", u.Name, u.Role, required)
+}
+
+// WorkerID returns the qualified id of a worker from the id that a client sent. The user is empty if
+// the client named none. It returns INVALID_NAME unless id is a single token, so no client can refer
+// to a worker of another user.
+func WorkerID(user, id string) (string, error) {
+	if err := scope.CheckToken(id); err != nil {
+		return "", err
+	}
+	return protocol.QualifyWorker(user, id), nil
 }
 
 // maxRestrictions limits each list of restrictions. A job permission is needed for each pair of

@@ -77,6 +77,25 @@ func (s *Store) Get(ctx context.Context, name string) (*protocol.User, error) {
 	return &r.User, nil
 }
 
+// Sender returns the user on whose behalf the request in ctx is handled. For a request that names no
+// user, it returns the unrestricted protocol.LocalUser without reading the store. It returns
+// FORBIDDEN if the user does not exist or its role does not include required.
+func (s *Store) Sender(ctx context.Context, required protocol.Role) (*protocol.User, error) {
+	name := mesh.UserOf(ctx)
+	if name == "" || name == protocol.LocalUser {
+		return &protocol.User{Name: protocol.LocalUser, Role: protocol.RoleService}, nil
+	}
+	u, err := s.Get(ctx, name)
+	if protocol.CodeOf(err) == protocol.CodeNotFound {
+		return nil, protocol.Errorf(protocol.CodeForbidden,
+			"user %s does not exist in this mesh: an admin can create it with `waybill user add %s --role %s` (add --external if an external NATS server authenticates it)", name, name, required)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return u, access.CheckRole(u, required)
+}
+
 // List returns all users, ordered by name.
 func (s *Store) List(ctx context.Context) ([]protocol.User, error) {
 	w, err := s.kv.Watch(ctx, userKey+"*", jetstream.IgnoreDeletes())

@@ -69,6 +69,15 @@ func SplitWorker(qualified string) (user, id string) {
 	return user, id
 }
 
+// WorkerReplySubject returns the reply subject for a service's request to a worker, whose id must be
+// qualified. It is inbox itself for a worker of LocalUser.
+func WorkerReplySubject(worker, inbox string) string {
+	if user, _ := SplitWorker(worker); user != LocalUser {
+		return WorkerReplyPrefix + user + "." + inbox
+	}
+	return inbox
+}
+
 // Subjects for managing users. The registry serves them.
 const (
 	SubjectUsers      = Prefix + "registry.users"       // Empty → UserList

@@ -8,7 +8,7 @@ import (
 // RegisterRequest declares all of a worker's subscriptions and functions. Each request replaces the
 // previous registration. The reply is a RegisterReply.
 type RegisterRequest struct {
-	WorkerID string `json:"worker_id"` // chosen by the worker; must be unguessable (22 random characters)
+	WorkerID string `json:"worker_id"` // chosen by the worker; must be unique (22 random characters)
 	Name     string `json:"name"`      // display name, such as host/program
 	// Namespace qualifies Name. A restarted worker with the same name and namespace can reclaim its
 	// observers (durable topic subscriptions). The default is DefaultNamespace.
@@ -55,6 +55,7 @@ type SubscriptionSpec struct {
 	Topic     string `json:"topic,omitempty"` // for KindListen and KindObserve
 	// ObserverID names the durable queue for KindObserve. A worker that subscribes with the same ID
 	// resumes the backlog. The default is stable only as long as the worker keeps its worker ID.
+	// The registry prefixes the ID of an authenticated user's observer with "<user>:".
 	ObserverID string `json:"observer_id,omitempty"`
 	// Group is the consumer group. All observers of a topic in the same group share one durable
 	// queue.
@@ -194,6 +195,7 @@ type CompletedDelivery struct {
 
 // Worker is the registry's record of a worker.
 type Worker struct {
+	// ID and Name start with "<user>/" unless User is LocalUser.
 	ID            string           `json:"id"`
 	Name          string           `json:"name"`
 	Namespace     string           `json:"namespace,omitempty"` // empty means DefaultNamespace
@@ -203,6 +205,9 @@ type Worker struct {
 	Since         time.Time        `json:"since"`
 	Subscriptions []Subscription   `json:"subscriptions,omitempty"`
 	Functions     []ServedFunction `json:"functions,omitempty"`
+	// Restrictions are those of the worker's user. Routers send the worker jobs only from the named
+	// queues that they permit.
+	Restrictions Restrictions `json:"restrictions,omitzero"`
 	// Frames is the subject for delivery frames. It is empty if the worker does not accept frames.
 	Frames     string `json:"frames,omitempty"`
 	Removed    bool   `json:"removed,omitempty"` // only in WorkerChanged: the worker deregistered or expired

@@ -1,5 +1,5 @@
 // Package registry implements the registry service. It tracks workers with their subscriptions and
-// functions, and stores the configuration and the closed executions.
+// functions, and stores the configuration, the users and the closed executions.
 //
 // This package only wires, starts and stops the components in its internal directory.
 package registry
@@ -166,15 +166,15 @@ func (s *Service) createComponents(ctx context.Context, nc *nats.Conn) error {
 	if err != nil {
 		return err
 	}
-	s.accounts = &accounts.Manager{Store: userStore}
 	shards := fanout.New(js)
 	s.config = meshconfig.New(meshconfig.Options{
-		Conn: nc, Bucket: bucket, Shards: shards, Logger: s.log, Startup: meshconfig.Startup(s.o.Config), Offline: s.o.Offline,
+		Conn: nc, Bucket: bucket, Shards: shards, Users: userStore, Logger: s.log, Startup: meshconfig.Startup(s.o.Config), Offline: s.o.Offline,
 		Subscriptions: func() []protocol.Subscription { return s.workers.Subscriptions() }, // s.workers is set below
 	})
 	s.workers = workers.New(workers.Options{
-		Conn: nc, Bucket: bucket, Shards: shards, Config: s.config, Logger: s.log, KeepaliveTimeout: s.o.KeepaliveTimeout,
+		Conn: nc, Bucket: bucket, Shards: shards, Config: s.config, Users: userStore, Logger: s.log, KeepaliveTimeout: s.o.KeepaliveTimeout,
 	})
+	s.accounts = &accounts.Manager{Store: userStore, RemoveRevoked: s.workers.RemoveRevoked}
 	s.executions = executions.New(executions.Options{
 		Bucket: bucket, Shards: shards, Subscriptions: s.workers, Tombstone: s.o.Tombstone, Logger: s.log,
 	})

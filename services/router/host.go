@@ -22,13 +22,10 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
-// Kinds of reply that the router handles itself instead of passing them to a shard: replies to
-// liveness probes of shard owners and of workers. A reply subject has the form
-// <inbox>.<kind>.<shard or worker>. Replies for a shard append .<detail>.
-const (
-	replyKindOwner = protocol.VerbOwner
-	replyKindProbe = "probe"
-)
+// replyKindOwner marks a reply to a liveness probe of a shard's owner, which the router handles
+// itself. A service's reply subject has the form <inbox>.<kind>.<shard>. Replies that are passed to a
+// shard append .<detail>.
+const replyKindOwner = protocol.VerbOwner
 
 // host runs the shards that this router owns and connects them to incoming publishes and worker
 // updates.
@@ -167,16 +164,31 @@ func (h *host) unsettled() (n int64) {
 func (h *host) routeReply(m *nats.Msg) {
 	kind, rest, _ := strings.Cut(m.Subject[len(h.env.Inbox)+1:], ".")
 	sender, detail, _ := strings.Cut(rest, ".")
-	switch kind {
-	case replyKindOwner:
+	if kind == replyKindOwner {
 		h.ingress.HandleProbeReply(sender, m)
-	case replyKindProbe:
-		h.view.Presence.HandleProbeReply(sender, m)
-	default:
-		for sh := range h.owned {
-			if sh.Name() == sender {
-				sh.HandleReply(kind, detail, m)
-			}
+		return
+	}
+	for sh := range h.owned {
+		if sh.Name() == sender {
+			sh.HandleReply(kind, detail, m)
+		}
+	}
+}
+
+// routeWorkerReply passes a worker's reply to a probe or an in-flight request, which may be "no
+// responders", to the component that sent the request.
+func (h *host) routeWorkerReply(m *nats.Msg) {
+	r, ok := h.env.WorkerInbox.Parse(m.Subject)
+	if !ok {
+		return
+	}
+	if r.Shard == "" {
+		h.view.Presence.HandleProbeReply(r.Worker, m)
+		return
+	}
+	for sh := range h.owned {
+		if sh.Name() == r.Shard {
+			sh.HandleReport(r, m)
 		}
 	}
 }

@@ -37,7 +37,7 @@ const instrumentationName = "github.com/waybill-mq/waybill/services/router"
 func (s *Service) wire(context.Context) error {
 	o := &s.opts
 	env := &shard.Env{
-		Instance: o.Instance, Inbox: nats.NewInbox(), Log: s.log, Conn: s.conn, Clock: clock.New(),
+		Instance: o.Instance, Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: s.log, Conn: s.conn, Clock: clock.New(),
 		Tracer: tracing.New(otel.GetTracerProvider(), instrumentationName, o.Version), Replier: publish.NewReplier(s.conn, s.log),
 		Depths: new(brokerpool.DepthCache), HandoverTargets: new(handover.Targets),
 		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup),
@@ -56,7 +56,7 @@ func (s *Service) wire(context.Context) error {
 		WantedRevision: func() uint64 { return env.Settings.Current().PlacementRevision },
 	})
 	h.view = workers.NewView(workers.Options{
-		Conn: s.conn, Log: s.log, Clock: env.Clock, Instance: o.Instance, ProbeInbox: env.Inbox + "." + replyKindProbe + ".",
+		Conn: s.conn, Log: s.log, Clock: env.Clock, Instance: o.Instance, Inbox: env.WorkerInbox,
 		ShardCount: h.shardCount, OnSettings: env.Brokers.SyncSoon,
 	})
 	env.Workers, env.Presence, env.Settings, env.Definitions = h.view.Workers, h.view.Presence, h.view.Settings, h.view.Definitions
@@ -117,6 +117,11 @@ func (s *Service) acquireShards(ctx context.Context) (err error) {
 	h.mesh = s.mesh
 	if _, err := s.mesh.Raw("replies", h.env.Inbox+".>", "", h.routeReply); err != nil {
 		return err
+	}
+	for name, subject := range h.env.WorkerInbox.Patterns() {
+		if _, err := s.mesh.Raw(name, subject, "", h.routeWorkerReply); err != nil {
+			return err
+		}
 	}
 	if err := mesh.BroadcastEndpoint(s.mesh, "ready", protocol.SubjectReady, h.ready); err != nil {
 		return err

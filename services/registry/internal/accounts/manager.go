@@ -19,6 +19,8 @@ const requestTimeout = 8 * time.Second
 // Manager handles requests about users. It is safe for concurrent use.
 type Manager struct {
 	Store *users.Store
+	// RemoveRevoked deregisters the workers that a former user of the given name registered.
+	RemoveRevoked func(ctx context.Context, user string) error
 
 	removing sync.Mutex // keeps two admins from removing each other at the same time
 }
@@ -46,6 +48,9 @@ func (m *Manager) list(ctx context.Context, _ protocol.Empty) (protocol.UserList
 func (m *Manager) add(ctx context.Context, q protocol.UserAddRequest) (protocol.User, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+	if err := m.RemoveRevoked(ctx, q.Name); err != nil { // the new user must not receive their deliveries
+		return protocol.User{}, err
+	}
 	u, err := m.Store.Add(ctx, q)
 	if err != nil {
 		return protocol.User{}, err
@@ -77,7 +82,14 @@ func (m *Manager) remove(ctx context.Context, q protocol.UserRemoveRequest) (pro
 		return protocol.Empty{}, protocol.Errorf(protocol.CodeConflict,
 			"cannot remove user %s, because it is the last admin with valid credentials: add another admin first", q.Name)
 	}
-	return protocol.Empty{}, m.Store.Remove(ctx, q.Name)
+	if err := m.Store.Remove(ctx, q.Name); err != nil {
+		return protocol.Empty{}, err
+	}
+	if err := m.RemoveRevoked(ctx, q.Name); err != nil {
+		return protocol.Empty{}, protocol.Errorf(protocol.CodeUnavailable,
+			"user %s was removed, but some of its workers are still registered and will be removed automatically: %v", q.Name, err)
+	}
+	return protocol.Empty{}, nil
 }
 
 // isActiveAdmin reports whether u is an admin with a credential that has not expired.

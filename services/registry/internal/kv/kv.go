@@ -93,6 +93,23 @@ func (b *Bucket) Append(ctx context.Context, key string, data []byte, expected u
 	return revision, unavailable(err)
 }
 
+// Keys returns the keys that match a subject pattern.
+func (b *Bucket) Keys(ctx context.Context, pattern string) ([]string, error) {
+	w, err := b.kv.Watch(ctx, pattern, jetstream.MetaOnly(), jetstream.IgnoreDeletes())
+	if err != nil {
+		return nil, unavailable(err)
+	}
+	defer w.Stop() //nolint:errcheck // fails only if the connection is closed
+	var keys []string
+	for entry := range w.Updates() { // closed when ctx ends
+		if entry == nil {
+			return keys, nil
+		}
+		keys = append(keys, entry.Key())
+	}
+	return nil, unavailable(errors.Join(errors.New("the listing ended early"), ctx.Err()))
+}
+
 // History returns a key's retained revisions, oldest first, without delete markers.
 func (b *Bucket) History(ctx context.Context, key string) ([]jetstream.KeyValueEntry, error) {
 	entries, err := b.kv.History(ctx, key)

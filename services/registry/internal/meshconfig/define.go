@@ -1,26 +1,37 @@
 package meshconfig
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"maps"
 	"strings"
 
+	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/shardhost"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
 // Define creates or updates a named queue. It returns once the definition is stored and the queue's
-// router shard has applied it. The later of two concurrent changes to a queue gets CONFLICT.
+// router shard has applied it. The later of two concurrent changes to a queue gets CONFLICT. It
+// returns FORBIDDEN if the restrictions of the requesting user do not permit the queue.
 func (m *Manager) Define(ctx context.Context, q protocol.DefineRequest) (protocol.DefineReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, defineTimeout)
 	defer cancel()
 	if err := checkQueueName(q.Queue); err != nil {
 		return protocol.DefineReply{}, err
 	}
-	edit, err := m.editConfig(ctx, configEdit{by: "define", change: func(now *State) (config.Document, error) {
+	user, err := m.o.Users.Sender(ctx, protocol.RoleWorker)
+	if err != nil {
+		return protocol.DefineReply{}, err
+	}
+	if err := access.CheckName(user, access.Queue, q.Queue); err != nil {
+		return protocol.DefineReply{}, err
+	}
+	edit, err := m.editConfig(ctx, configEdit{by: cmp.Or(mesh.UserOf(ctx), "define"), change: func(now *State) (config.Document, error) {
 		return patchDefinition(now, q)
 	}})
 	if err != nil {
@@ -108,7 +119,7 @@ func (m *Manager) RemoveQueue(ctx context.Context, q protocol.QueueRemoveRequest
 	if err := checkQueueName(q.Queue); err != nil {
 		return reply, err
 	}
-	edit, err := m.editConfig(ctx, configEdit{by: "queue remove", purge: q.Purge, change: func(now *State) (config.Document, error) {
+	edit, err := m.editConfig(ctx, configEdit{by: cmp.Or(mesh.UserOf(ctx), "queue remove"), purge: q.Purge, change: func(now *State) (config.Document, error) {
 		return withDefinition(now.doc.set, q.Queue, nil), nil
 	}})
 	if err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
+	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -23,6 +24,7 @@ type Options struct {
 	Conn    *nats.Conn
 	Bucket  *kv.Bucket
 	Shards  *fanout.Client
+	Users   *users.Store
 	Logger  *slog.Logger
 	Startup Startup
 	// Subscriptions returns the subscriptions of all workers in a new slice. An edit that moves

@@ -21,7 +21,6 @@ const (
 	maxPerWorker = 4096                              // applies separately to subscriptions and functions
 	maxText      = 256                               // bytes in a worker name, SDK name or subscription ref (its worker-chosen label)
 	maxMillis    = int64(365 * 24 * time.Hour / 1e6) // one year, for backoff_ms and timeout_ms
-	localUser    = "local"                           // the user of every worker, because there is no authentication
 )
 
 // DefaultTimeoutMs returns the delivery time limit for a subscriber of the queue that sets none.
@@ -32,11 +31,14 @@ func DefaultTimeoutMs(queue string) int64 {
 	return protocol.DefaultTimeoutMs
 }
 
-// BuildWorker validates a registration and builds the worker's record. For a new worker, before is
-// nil. A subscription whose queue options are unchanged keeps its Since and QueueOptions.
+// BuildWorker validates a registration and builds the worker's record. h.WorkerID must come from
+// access.WorkerID. For a new worker, before is nil. A subscription whose queue options are unchanged
+// keeps its Since and QueueOptions.
 func BuildWorker(h *protocol.RegisterRequest, before *protocol.Worker, now time.Time) (protocol.Worker, error) {
+	user := userOf(h)
 	w := protocol.Worker{
-		ID: h.WorkerID, Name: h.Name, Namespace: cmp.Or(h.Namespace, protocol.DefaultNamespace), User: localUser, SDK: h.SDK, Revision: h.Revision, Since: now, Functions: servedFunctions(h),
+		ID: h.WorkerID, Name: protocol.QualifyWorker(user, h.Name), Namespace: cmp.Or(h.Namespace, protocol.DefaultNamespace), User: user,
+		SDK: h.SDK, Revision: h.Revision, Since: now, Functions: servedFunctions(h),
 	}
 	if h.Frames {
 		w.Frames = deliverSubject(h, protocol.DeliverFrames)
@@ -75,9 +77,6 @@ func BuildWorker(h *protocol.RegisterRequest, before *protocol.Worker, now time.
 }
 
 func checkWorker(h *protocol.RegisterRequest) error {
-	if err := scope.CheckToken(h.WorkerID); err != nil {
-		return err
-	}
 	for field, text := range map[string]string{"name": h.Name, "sdk": h.SDK} {
 		if err := checkText(field, text); err != nil {
 			return err
@@ -227,18 +226,25 @@ func resolveTopicQueue(spec *protocol.SubscriptionSpec, sub *protocol.Subscripti
 		return err
 	}
 	var name scope.Name
+	user, _ := protocol.SplitWorker(sub.Worker)
 	switch {
 	case sub.Kind == protocol.KindListen && (spec.ObserverID+spec.Group != "" || spec.MaxRetries > 1 || spec.BackoffMs != 0):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "listener of %s cannot have retries, an id or a group, because it is a non-durable subscription: use kind %s instead", sub.Topic, protocol.KindObserve)
 	case sub.Kind == protocol.KindListen:
 		sub.MaxRetries = 1
 		name = scope.ListenerName(sub.Topic, sub.ID)
+	case user != protocol.LocalUser && strings.HasPrefix(spec.Group, webhookGroupPrefix):
+		return protocol.Errorf(protocol.CodeForbidden, "group %.200q has the prefix %s, which is reserved for webhooks: choose another name", spec.Group, webhookGroupPrefix)
 	case spec.Group != "":
-		sub.ObserverID, sub.Group = spec.ObserverID, spec.Group
+		sub.ObserverID, err = qualifyObserver(user, spec.ObserverID)
+		sub.Group = spec.Group
 		name = scope.GroupName(sub.Topic, sub.Group)
 	default:
-		sub.ObserverID = cmp.Or(spec.ObserverID, observerID(sub.ID))
+		sub.ObserverID, err = qualifyObserver(user, cmp.Or(spec.ObserverID, observerID(sub.ID)))
 		name = scope.ObserverName(sub.Topic, sub.ObserverID)
+	}
+	if err != nil {
+		return err
 	}
 	sub.Queue, err = scope.Ledger{}.Format(name)
 	return err
@@ -294,11 +300,10 @@ func deliverSubject(h *protocol.RegisterRequest, last string) string {
 	if h.Frames {
 		last = subscriptionID(h.WorkerID, "") + "." + last
 	}
-	return protocol.DeliverSubject(localUser, last)
+	return protocol.DeliverSubject(userOf(h), last)
 }
 
-// subscriptionID returns an id that is stable for a worker and ref, and as hard to guess as the
-// worker's id.
+// subscriptionID returns an id that is stable for a worker and ref.
 func subscriptionID(worker, ref string) string {
 	sum := sha256.Sum256([]byte(worker + "\x00" + ref))
 	return base64.RawURLEncoding.EncodeToString(sum[:16])

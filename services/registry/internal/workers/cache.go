@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -141,12 +142,15 @@ func (c *workerCache) all() []*workerDoc {
 	return slices.SortedFunc(maps.Values(c.workers), func(a, b *workerDoc) int { return strings.Compare(a.ID, b.ID) })
 }
 
-// isServed reports whether any worker serves a function with the given id, in any namespace.
-func (c *workerCache) isServed(id string) bool {
+// isServed reports whether any worker serves a function with the given id, in any namespace
+// that r permits.
+func (c *workerCache) isServed(id string, r protocol.Restrictions) bool {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	for _, doc := range c.workers {
-		if slices.ContainsFunc(doc.Functions, func(f protocol.ServedFunction) bool { return f.ID == id }) {
+		if slices.ContainsFunc(doc.Functions, func(f protocol.ServedFunction) bool {
+			return f.ID == id && access.Permits(r, access.Namespace, f.Namespace)
+		}) {
 			return true
 		}
 	}
@@ -173,7 +177,7 @@ func (c *workerCache) optionWarnings(w *protocol.Worker) []string {
 		sub := &w.Subscriptions[i]
 		for _, other := range c.byQueue[sub.Queue] {
 			if (protocol.QueueOptions{}).Merge(sub).Merge(other) != (protocol.QueueOptions{}).Merge(other).Merge(sub) {
-				warnings = append(warnings, c.differenceLocked(sub, other))
+				warnings = append(warnings, c.differenceLocked(w, sub, other))
 				break
 			}
 		}
@@ -181,13 +185,15 @@ func (c *workerCache) optionWarnings(w *protocol.Worker) []string {
 	return warnings
 }
 
-func (c *workerCache) differenceLocked(sub, other *protocol.Subscription) string {
-	name := "unknown"
-	if w := c.workers[other.Worker]; w != nil {
-		name = w.Name
+func (c *workerCache) differenceLocked(w *protocol.Worker, sub, other *protocol.Subscription) string {
+	peer := other.Name + " of worker unknown"
+	if hidesWorker(w, other.Worker) {
+		peer = "a subscription of another user"
+	} else if doc := c.workers[other.Worker]; doc != nil {
+		peer = other.Name + " of worker " + doc.Name
 	}
-	return fmt.Sprintf("%s sets (%s) on %s, but %s of worker %s sets (%s): the queue keeps the value set last; use the same values",
-		sub.Name, describeOptions(sub), sub.Queue, other.Name, name, describeOptions(other))
+	return fmt.Sprintf("%s sets (%s) on %s, but %s sets (%s): the queue keeps the value set last; use the same values",
+		sub.Name, describeOptions(sub), sub.Queue, peer, describeOptions(other))
 }
 
 // describeOptions lists the queue options that sub sets, apart from ordering.

@@ -16,6 +16,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/fanout"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
@@ -35,6 +36,7 @@ type Options struct {
 	Bucket *kv.Bucket
 	Shards *fanout.Client
 	Config *meshconfig.Manager
+	Users  *users.Store
 	Logger *slog.Logger
 	// KeepaliveTimeout is the time without keepalives after which a worker is removed.
 	KeepaliveTimeout time.Duration
@@ -47,6 +49,7 @@ type Directory struct {
 	store  *store
 	shards *fanout.Client
 	config *meshconfig.Manager
+	users  *users.Store
 	log    *slog.Logger
 
 	cache     *workerCache
@@ -63,7 +66,7 @@ type Directory struct {
 // New returns a directory that is ready to start.
 func New(o Options) *Directory {
 	d := &Directory{
-		nc: o.Conn, admin: admin.New(o.Conn), store: &store{bucket: o.Bucket}, shards: o.Shards, config: o.Config, log: o.Logger,
+		nc: o.Conn, admin: admin.New(o.Conn), store: &store{bucket: o.Bucket}, shards: o.Shards, config: o.Config, users: o.Users, log: o.Logger,
 		cache: newWorkerCache(), presence: newPresence(o.KeepaliveTimeout),
 		confirmed: confirmedRevisions{revisions: map[string]uint64{}},
 		feed:      &feed{nc: o.Conn, log: o.Logger, events: make(chan event, maxPendingEvents)},
@@ -86,6 +89,7 @@ func (d *Directory) Start(ctx context.Context) <-chan struct{} {
 	d.presence.restart(time.Now())
 	read := make(chan struct{})
 	d.wg.Go(func() { d.watch(ctx, sync.OnceFunc(func() { close(read) })) })
+	d.wg.Go(func() { d.watchUsers(ctx) })
 	d.wg.Go(func() { d.expire(ctx) })
 	d.wg.Go(func() { d.feed.run(ctx) })
 	return read

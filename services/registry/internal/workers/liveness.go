@@ -10,6 +10,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
@@ -18,7 +19,11 @@ import (
 // its record is read from the bucket. If that record is also missing or older, the reply makes the
 // worker register again.
 func (d *Directory) HandleKeepalive(m *nats.Msg) {
-	id := strings.TrimPrefix(m.Subject, protocol.SubjectKeepalive)
+	id, err := access.WorkerID(protocol.UserOfInbox(m.Reply), strings.TrimPrefix(m.Subject, protocol.SubjectKeepalive))
+	if err != nil {
+		d.log.Debug("invalid keepalive", "error", err)
+		return
+	}
 	var k protocol.Keepalive
 	if err := json.Unmarshal(m.Data, &k); err != nil {
 		d.log.Debug("invalid keepalive", "worker", id, "error", err)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
@@ -75,7 +76,7 @@ func (m optionMerger) ownConflicts(changed time.Time) map[string]error {
 			switch held := accepted[sub.Queue]; {
 			case sub.Since.Equal(changed) != isChanged:
 			case held.Conflicts(sub.Ordering()):
-				conflicts[sub.Ref] = orderingConflict(sub, m.worker.Name, held)
+				conflicts[sub.Ref] = m.orderingConflict(sub, m.worker.ID, m.worker.Name, held)
 			default:
 				accepted[sub.Queue] = held.Merge(sub.Ordering())
 			}
@@ -158,18 +159,24 @@ func (m optionMerger) verifyReleased(ctx context.Context, sub *protocol.Subscrip
 		if holder.Expires.IsZero() || m.cache.hasEnded(holder.Worker) {
 			return nil
 		}
-		return orderingConflict(sub, holder.Name, holder.Ordering) // the holder's registration is still in progress
+		return m.orderingConflict(sub, holder.Worker, holder.Name, holder.Ordering) // the holder's registration is still in progress
 	}
 	for i := range record.Subscriptions {
 		if other := &record.Subscriptions[i]; other.Queue == sub.Queue && other.Ordering().Conflicts(sub.Ordering()) {
-			return orderingConflict(sub, record.Name, other.Ordering())
+			return m.orderingConflict(sub, record.ID, record.Name, other.Ordering())
 		}
 	}
 	return nil
 }
 
-func orderingConflict(sub *protocol.Subscription, worker string, held protocol.Ordering) error {
+// orderingConflict returns the CONFLICT error for sub. The worker with the given id and name holds
+// the conflicting ordering.
+func (m optionMerger) orderingConflict(sub *protocol.Subscription, id, name string, held protocol.Ordering) error {
+	worker := "worker " + strconv.Quote(name)
+	if hidesWorker(m.worker, id) {
+		worker = "a worker of another user"
+	}
 	return protocol.Errorf(protocol.CodeConflict,
-		"cannot subscribe to %s with (%s): worker %q is subscribed with (%s); omit the conflicting option, or stop that worker first (a crashed worker counts until its keepalive expires)",
+		"cannot subscribe to %s with (%s): %s is subscribed with (%s); omit the conflicting option, or stop that worker first (a crashed worker counts until its keepalive expires)",
 		sub.Queue, spec.DescribeOrdering(sub.Ordering()), worker, spec.DescribeOrdering(held))
 }

@@ -9,19 +9,28 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 	"github.com/waybill-mq/waybill/services/registry/internal/spec"
 )
 
 // Register stores a worker's complete set of subscriptions and functions. It returns once the
 // record is stored and the routers have applied its topic subscriptions. A registration that is
-// older than the stored one returns CONFLICT.
+// older than the stored one returns CONFLICT. One that exceeds its user's restrictions, or whose user
+// does not exist, returns FORBIDDEN and changes nothing.
 func (d *Directory) Register(ctx context.Context, h protocol.RegisterRequest) (protocol.RegisterReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
 	defer cancel()
-	if err := spec.CheckSources(&h, d.cache.isServed); err != nil {
+	user, err := d.users.Sender(ctx, protocol.RoleWorker)
+	if err != nil {
+		return protocol.RegisterReply{}, err
+	}
+	if h.WorkerID, err = access.WorkerID(user.Name, h.WorkerID); err != nil {
+		return protocol.RegisterReply{}, err
+	}
+	if err := spec.CheckSources(&h, func(id string) bool { return d.cache.isServed(id, user.Restrictions) }); err != nil {
 		return protocol.RegisterReply{}, err
 	}
 	doc := d.cache.worker(h.WorkerID)
@@ -29,7 +38,7 @@ func (d *Directory) Register(ctx context.Context, h protocol.RegisterRequest) (p
 		if d.cache.isDeregistered(h.WorkerID, h.Revision) {
 			return protocol.RegisterReply{}, staleRegistrationError(&h)
 		}
-		next, refused, err := d.buildRecord(ctx, &h, doc)
+		next, refused, err := d.buildRecord(ctx, &h, user, doc)
 		if err != nil {
 			return protocol.RegisterReply{}, err
 		}
@@ -39,14 +48,7 @@ func (d *Directory) Register(ctx context.Context, h protocol.RegisterRequest) (p
 			return protocol.RegisterReply{}, errors.Join(staleRegistrationError(&h), err)
 		}
 		if err == nil {
-			d.announce(next)
-			d.feed.workerChanged(doc, next)
-			err = d.confirm(ctx, doc, next)
-			d.ids.releaseIDs(ctx, doc, next)
-			warnings := slices.Concat(d.cache.optionWarnings(&next.Worker), spec.OrderingWarnings(&next.Worker), next.brokerWarnings, spec.InactiveWarnings(&next.Worker))
-			r := spec.RegisterReply(&next.Worker, d.presence.interval(), warnings)
-			r.Refused = refused
-			return r, err
+			return d.activate(ctx, doc, next, refused)
 		}
 		if !errors.Is(err, kv.ErrConflict) {
 			return protocol.RegisterReply{}, err
@@ -57,6 +59,27 @@ func (d *Directory) Register(ctx context.Context, h protocol.RegisterRequest) (p
 	}
 }
 
+// activate announces a stored record, waits for the routers and builds the reply. For a new worker,
+// before is nil.
+func (d *Directory) activate(ctx context.Context, before, now *workerDoc, refused []protocol.RefusedSubscription) (protocol.RegisterReply, error) {
+	// If the user was removed during the registration, RemoveRevoked may have missed this record.
+	revoked, err := d.removeRevoked(ctx, []*workerDoc{now})
+	if err != nil {
+		return protocol.RegisterReply{}, err
+	}
+	if revoked > 0 {
+		return protocol.RegisterReply{}, protocol.Errorf(protocol.CodeForbidden, "user %s was removed during the registration: connect with the credentials of an existing user", now.User)
+	}
+	d.announce(now)
+	d.feed.workerChanged(before, now)
+	err = d.confirm(ctx, before, now)
+	d.ids.releaseIDs(ctx, before, now)
+	warnings := slices.Concat(d.cache.optionWarnings(&now.Worker), spec.OrderingWarnings(&now.Worker), now.brokerWarnings, spec.InactiveWarnings(&now.Worker))
+	r := spec.RegisterReply(&now.Worker, d.presence.interval(), warnings)
+	r.Refused = refused
+	return r, err
+}
+
 func staleRegistrationError(h *protocol.RegisterRequest) error {
 	return protocol.Errorf(protocol.CodeConflict, "registration %d of worker %s arrived after its deregistration: register with a higher revision", h.Revision, h.WorkerID)
 }
@@ -65,8 +88,8 @@ func staleRegistrationError(h *protocol.RegisterRequest) error {
 // worker, before is nil. It also merges the subscriptions' options into the stored options of their
 // queues. That must happen before the worker's record is stored, because the options in a stored
 // record are assumed to be merged already.
-func (d *Directory) buildRecord(ctx context.Context, h *protocol.RegisterRequest, before *workerDoc) (*workerDoc, []protocol.RefusedSubscription, error) {
-	next := &workerDoc{}
+func (d *Directory) buildRecord(ctx context.Context, h *protocol.RegisterRequest, user *protocol.User, before *workerDoc) (*workerDoc, []protocol.RefusedSubscription, error) {
+	next := &workerDoc{UserCreated: user.Created}
 	var worker *protocol.Worker
 	var revision uint64
 	if before != nil {
@@ -82,6 +105,9 @@ func (d *Directory) buildRecord(ctx context.Context, h *protocol.RegisterRequest
 	var err error
 	settings := d.config.Settings()
 	if next.Worker, err = spec.BuildWorker(h, worker, now); err != nil {
+		return nil, nil, err
+	}
+	if err := spec.Restrict(&next.Worker, user); err != nil { // before any other record is read or written
 		return nil, nil, err
 	}
 	next.KVRevision = revision
@@ -101,10 +127,11 @@ func (d *Directory) buildRecord(ctx context.Context, h *protocol.RegisterRequest
 	return next, append(refused, conflicts...), err
 }
 
-// Deregister removes a worker. An unknown worker is not an error. Routers that do not confirm the
-// removal in time detect it later.
+// Deregister removes a worker of the requesting user. An unknown worker is not an error. Routers that
+// do not confirm the removal in time detect it later.
 func (d *Directory) Deregister(ctx context.Context, b protocol.DeregisterRequest) (protocol.Empty, error) {
-	if err := scope.CheckToken(b.WorkerID); err != nil {
+	var err error
+	if b.WorkerID, err = access.WorkerID(mesh.UserOf(ctx), b.WorkerID); err != nil {
 		return protocol.Empty{}, err
 	}
 	cached := d.cache.worker(b.WorkerID)

@@ -182,7 +182,14 @@ func observes(doc *workerDoc, queue string) bool {
 func (o *observerIDs) isConnected(ctx context.Context, worker string) bool {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	_, err := o.nc.RequestWithContext(ctx, protocol.WorkerSubject(worker, protocol.VerbProbe), nil)
+	replies, err := o.nc.SubscribeSync(protocol.WorkerReplySubject(worker, nats.NewInbox()))
+	if err != nil {
+		return true // the worker keeps its observer ids unless it is known to be disconnected
+	}
+	defer replies.Unsubscribe() //nolint:errcheck // fails only if the connection is closed
+	if err = o.nc.PublishRequest(protocol.WorkerSubject(worker, protocol.VerbProbe), replies.Subject, nil); err == nil {
+		_, err = replies.NextMsgWithContext(ctx)
+	}
 	return !errors.Is(err, nats.ErrNoResponders) // a timeout may mean that the worker is busy
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/base64"
 	"strings"
+	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -32,6 +33,9 @@ type workerDoc struct {
 	Suspended []protocol.Subscription `json:"suspended,omitempty"`
 	// LastRegistration is the last registration revision of a worker that deregistered.
 	LastRegistration uint64 `json:"deregistered_revision,omitempty"`
+	// UserCreated is the creation time of the worker's user. It distinguishes that user from a later
+	// one with the same name.
+	UserCreated time.Time `json:"user_created,omitzero"`
 
 	brokerWarnings []string // from validateWorker; not stored
 }

@@ -3,7 +3,6 @@ package delivery
 import (
 	"encoding/json"
 	"log/slog"
-	"strconv"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -40,9 +39,9 @@ type Auditor struct {
 	Consumers *queue.Consumers
 	Tracker   *Tracker
 	Outcomes  *Outcomes
-	// Request sends body as JSON without waiting for the reply. detail is passed back with the
-	// reply to identify the request.
-	Request func(subject, detail string, body any) error
+	// Request asks a worker for its report without waiting for the reply. The reply must be passed
+	// to Recovery.HandleReport with the given clock time.
+	Request func(worker string, now int64, q protocol.InFlightRequest) error
 	// WorkerByID returns a registered worker, or nil.
 	WorkerByID func(id string) *workers.Worker
 
@@ -102,7 +101,7 @@ func (au *Auditor) NextDeadline() int64 {
 
 func (au *Auditor) requestReport(w *workers.Worker) {
 	q := protocol.InFlightRequest{Shard: au.ShardName, Epoch: au.Ledger.Epoch()}
-	if err := au.Request(protocol.WorkerSubject(w.ID, protocol.VerbInFlight), strconv.FormatInt(au.Clock.Now, 10)+"-"+w.ID, q); err != nil {
+	if err := au.Request(w.ID, au.Clock.Now, q); err != nil {
 		au.Log.Debug("failed to request in-flight report", "worker", w.ID, "error", err)
 	}
 }

@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"log/slog"
+	"math/bits"
 	"sync/atomic"
 	"time"
 
@@ -35,6 +36,8 @@ type Outcomes struct {
 	Tracker    *Tracker
 	// UpdateDemand is called when a queue's consumers or their concurrency have changed.
 	UpdateDemand func(q *queue.Queue)
+
+	malformedFrames uint64
 }
 
 // Handle applies a worker's reply to a delivery or to a frame (a batch of deliveries in one NATS
@@ -60,7 +63,10 @@ func (oc *Outcomes) Handle(m *nats.Msg) {
 func (oc *Outcomes) applyFrame(b []byte) {
 	for o, err := range frame.Outcomes(b) {
 		if err != nil {
-			oc.Log.Warn("failed to decode outcome frame", "shard", oc.ShardName, "error", err)
+			// Any worker can send frames, so only the 1st, 2nd, 4th, 8th... failure is logged.
+			if oc.malformedFrames++; bits.OnesCount64(oc.malformedFrames) == 1 {
+				oc.Log.Warn("failed to decode outcome frame", "shard", oc.ShardName, "error", err, "failures", oc.malformedFrames)
+			}
 			return
 		}
 		if t, ok := oc.Tracker.signer.Verify(o.Token); ok {
@@ -73,6 +79,9 @@ func (oc *Outcomes) applyFrame(b []byte) {
 // current attempt has an effect. Later outcomes and those of earlier attempts are ignored and
 // counted as superseded.
 func (oc *Outcomes) applyResult(t token.Token, result deliveryResult) {
+	if t.IsFrame() {
+		return // its key is a frame number, which may equal the key of another worker's message
+	}
 	e := oc.Stores.Entry(t.Key)
 	if e == nil || e.Decided || e.Generation != t.Generation || e.Attempt != t.Attempt {
 		oc.countSuperseded(e)

@@ -48,6 +48,7 @@ func (jr *JobRouter) ApplyDefinition(name string, config *protocol.QueueDefiniti
 		q.Jobs.removeIdleFunctions(q)
 		return
 	}
+	q.Jobs.hasWorkers = jr.hasWorkers(q)
 	q.setPolicy(q.Jobs.policy())
 	for _, c := range q.Consumers {
 		served := protocol.DeclaredFunction{FunctionSpec: c.functionQueue.function, Concurrency: c.requestedConcurrency}
@@ -75,7 +76,8 @@ func (jr *JobRouter) EnsureDefined(q *Queue) error {
 func (jr *JobRouter) SyncWorker(current workers.JobWorker) {
 	w, previous := current.Worker, jr.jobWorkers[current.Worker]
 	for _, f := range previous.Functions {
-		if !slices.ContainsFunc(current.Functions, func(x protocol.ServedFunction) bool { return x.FunctionSpec == f.FunctionSpec }) && jr.Namespace.Accepts(&previous, f.FunctionSpec) {
+		kept := previous.SameQueues(&current) && slices.ContainsFunc(current.Functions, func(x protocol.ServedFunction) bool { return x.FunctionSpec == f.FunctionSpec })
+		if !kept && jr.Namespace.Accepts(&previous, f.FunctionSpec) {
 			jr.removeWorker(w, jr.Namespace.Key(f.FunctionSpec))
 		}
 	}
@@ -99,11 +101,23 @@ func (jr *JobRouter) SyncWorker(current workers.JobWorker) {
 			}
 		}
 	}
-	jr.Queues.hasJobWorkers, jr.unserved.workersChanged = len(jr.workersByFunction) > 0, true
+	jr.unserved.workersChanged = true
 	for _, q := range jr.Queues.namedQueues {
+		q.Jobs.hasWorkers = jr.hasWorkers(q)
 		jr.UpdateDemand(q)
 		jr.Queues.MarkDispatchable(q)
 	}
+}
+
+// hasWorkers reports whether any worker may receive jobs from the named queue q.
+func (jr *JobRouter) hasWorkers(q *Queue) bool {
+	for _, jw := range jr.jobWorkers {
+		accepts := func(f protocol.ServedFunction) bool { return jr.Namespace.Accepts(&jw, f.FunctionSpec) }
+		if jw.Permits(q.Jobs.Name) && slices.ContainsFunc(jw.Functions, accepts) {
+			return true
+		}
+	}
+	return false
 }
 
 // removeWorker stops delivering jobs for f to w. Its in-flight jobs continue.
@@ -126,9 +140,12 @@ func (jr *JobRouter) removeWorker(w *workers.Worker, f protocol.FunctionSpec) {
 	}
 }
 
-// addWorker adds or updates w's consumer of fq.
+// addWorker adds or updates w's consumer of fq, unless w's restrictions exclude the queue.
 func (jr *JobRouter) addWorker(q *Queue, fq *functionQueue, w *workers.Worker, f *protocol.ServedFunction) {
 	jw := jr.jobWorkers[w]
+	if !jw.Permits(q.Jobs.Name) {
+		return
+	}
 	id := f.Deliver[strings.LastIndexByte(f.Deliver, '.')+1:]
 	sub := q.Jobs.subscription(w, id, f.Deliver, &f.DeclaredFunction)
 	if i := fq.indexOfWorker(w); i >= 0 {
@@ -166,10 +183,14 @@ func (jr *JobRouter) addAllWorkers(q *Queue, fq *functionQueue) {
 }
 
 // WorkersOf returns the workers that may be running a message of q. For a named queue these are all
-// job workers, because a job's function is unknown until its body is loaded.
+// job workers that are permitted to use it, because a job's function is unknown until its body is
+// loaded.
 func (jr *JobRouter) WorkersOf(q *Queue) []*workers.Worker {
 	if q.Jobs != nil {
-		return slices.Collect(maps.Keys(jr.jobWorkers))
+		return slices.DeleteFunc(slices.Collect(maps.Keys(jr.jobWorkers)), func(w *workers.Worker) bool {
+			jw := jr.jobWorkers[w]
+			return !jw.Permits(q.Jobs.Name)
+		})
 	}
 	polled := make([]*workers.Worker, len(q.Consumers))
 	for i, c := range q.Consumers {

@@ -20,6 +20,7 @@ type JobState struct {
 	Definition *protocol.QueueDefinition // nil if not received yet or removed
 	byFunction map[protocol.FunctionSpec]*functionQueue
 	active     []*functionQueue // those with both jobs and consumers
+	hasWorkers bool             // some worker may receive jobs from this queue; valid while Definition is set
 }
 
 // functionQueue holds a named queue's deferred jobs and consumers for one function.

@@ -123,7 +123,7 @@ func (q *Queue) detach(c *Consumer) {
 func (q *Queue) TotalConcurrency() int {
 	n := 0
 	if q.Jobs != nil {
-		if d := q.Jobs.Definition; d != nil && q.table.hasJobWorkers {
+		if d := q.Jobs.Definition; d != nil && q.Jobs.hasWorkers {
 			n = d.Concurrency
 		}
 		return n

@@ -146,7 +146,7 @@ func (sel *Selector) deliverJob(q *Queue) bool {
 	if fq, c := j.nextDeferred(sel.Clock.Now); fq != nil && !hasHigherPriority(first, fq.Peek(), &q.ready) {
 		return sel.deliverDeferredJob(q, fq, c)
 	}
-	if first == nil || j.deferredCount() >= maxDeferredJobs || !sel.Queues.hasJobWorkers && sel.Stores.Of(first).Message(first) == nil {
+	if first == nil || j.deferredCount() >= maxDeferredJobs || !j.hasWorkers && sel.Stores.Of(first).Message(first) == nil {
 		return false // without any job worker, bodies are not loaded
 	}
 	m := sel.Backlog.cachedMessage(q, first)

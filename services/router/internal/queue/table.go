@@ -59,8 +59,7 @@ type Table struct {
 	WorkersLoaded bool
 
 	byName        map[string]*Queue
-	namedQueues   map[string]*Queue // the subset of byName that holds jobs
-	hasJobWorkers bool
+	namedQueues   map[string]*Queue          // the subset of byName that holds jobs
 	suspects      map[*Queue][]*broker.Entry // messages that may be crashing workers; each waits for a worker that runs no other
 	roundFirst    *Queue                     // first queue of the dispatch round
 	roundLast     *Queue

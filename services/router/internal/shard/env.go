@@ -21,13 +21,14 @@ import (
 
 // Env holds the dependencies that all shards of a router share.
 type Env struct {
-	Instance string
-	Inbox    string // prefix of the reply subjects of asynchronous requests
-	Log      *slog.Logger
-	Conn     *nats.Conn
-	Clock    clock.Clock
-	Tracer   *tracing.Tracer // nil if tracing is disabled
-	Replier  *publish.Replier
+	Instance    string
+	Inbox       string        // prefix of the reply subjects of asynchronous requests to services
+	WorkerInbox workers.Inbox // receives the replies of workers
+	Log         *slog.Logger
+	Conn        *nats.Conn
+	Clock       clock.Clock
+	Tracer      *tracing.Tracer // nil if tracing is disabled
+	Replier     *publish.Replier
 
 	Leases          *lease.Manager
 	Builtin         *builtin.Broker

@@ -61,7 +61,7 @@ func (f *fixture) must(err error) {
 func (f *fixture) newEnv() *Env {
 	log := slog.New(slog.DiscardHandler)
 	env := &Env{
-		Instance: "test", Inbox: nats.NewInbox(), Log: log, Conn: f.conn, Clock: clock.New(), Tracer: f.tracer,
+		Instance: "test", Inbox: nats.NewInbox(), WorkerInbox: workers.Inbox(nats.NewInbox()), Log: log, Conn: f.conn, Clock: clock.New(), Tracer: f.tracer,
 		Replier: publish.NewReplier(f.conn, log), Depths: new(brokerpool.DepthCache), HandoverTargets: new(handover.Targets),
 		Limits:     limits.NewEnforcer(limits.Limits{}, 0, func() (int64, int64) { return 0, 0 }),
 		Superseded: new(atomic.Uint64), ShardTasks: new(sync.WaitGroup),
@@ -72,7 +72,7 @@ func (f *fixture) newEnv() *Env {
 	})
 	f.must(env.Brokers.Open(f.t.Context(), protocol.Placement{Adapter: protocol.BrokerBuiltin}))
 	view := workers.NewView(workers.Options{
-		Conn: f.conn, Log: log, Clock: env.Clock, Instance: env.Instance, ProbeInbox: env.Inbox + ".probe.",
+		Conn: f.conn, Log: log, Clock: env.Clock, Instance: env.Instance, Inbox: env.WorkerInbox,
 		ShardCount: func() int { return 1 }, OnSettings: func() {},
 	})
 	env.Workers, env.Presence, env.Settings, env.Definitions = view.Workers, view.Presence, view.Settings, view.Definitions

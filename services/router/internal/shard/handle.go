@@ -5,12 +5,13 @@ import (
 	"context"
 	"encoding/json"
 	"strconv"
-	"strings"
 	"sync/atomic"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/ledger"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
@@ -232,8 +233,13 @@ func (o *Handle) Define(ctx context.Context, q protocol.ShardDefineRequest) (pro
 	return reply, err
 }
 
-// Revalidate reports which of a worker's deliveries are still assigned to it.
+// Revalidate reports which of a worker's deliveries are still assigned to it. The worker must
+// belong to the requesting user.
 func (o *Handle) Revalidate(ctx context.Context, r protocol.RevalidateRequest) (protocol.RevalidateReply, error) {
+	var err error
+	if r.WorkerID, err = access.WorkerID(mesh.UserOf(ctx), r.WorkerID); err != nil {
+		return protocol.RevalidateReply{}, err
+	}
 	return queryShard(ctx, o, func(sh *shard) protocol.RevalidateReply { return sh.revalidator.Revalidate(r) })
 }
 
@@ -250,7 +256,6 @@ func (o *Handle) exec(ctx context.Context, f func()) error {
 // subscription. Their subjects have the form <inbox>.<kind>.<shard>.<detail>.
 const (
 	replyKindActions     = "actions"    // detail: request id
-	replyKindInFlight    = "inflight"   // detail: <request time>-<worker id>
 	replyKindDeadLetters = "dlq-exists" // detail: request id
 )
 
@@ -265,12 +270,15 @@ func (o *Handle) HandleReply(kind, detail string, m *nats.Msg) {
 		if requestID, err := strconv.ParseUint(detail, 10, 64); err == nil {
 			o.send(funcEvent(func(sh *shard) { sh.blocks.HandleReply(requestID, m) }))
 		}
-	case replyKindInFlight:
-		timestamp, worker, _ := strings.Cut(detail, "-")
-		if requestedAt, err := strconv.ParseInt(timestamp, 10, 64); err == nil {
-			o.send(funcEvent(func(sh *shard) { sh.recovery.HandleReport(worker, requestedAt, m) }))
-		}
 	}
+}
+
+// HandleReport passes a worker's in-flight report, or "no responders", to the shard.
+func (o *Handle) HandleReport(r workers.Reply, m *nats.Msg) {
+	o.send(funcEvent(func(sh *shard) {
+		// The worker chooses the subject of its reply, so the time of the request may be forged.
+		sh.recovery.HandleReport(r.Worker, min(r.Requested, sh.clock.Now), m)
+	}))
 }
 
 // Configure applies the mesh settings. It returns once the shard uses them and the mapping of

@@ -6,6 +6,7 @@ import (
 
 	"github.com/waybill-mq/waybill/internal/lease"
 	"github.com/waybill-mq/waybill/internal/shardhost"
+	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/internal/brokerpool"
 	"github.com/waybill-mq/waybill/services/router/internal/delivery"
@@ -17,6 +18,7 @@ import (
 	"github.com/waybill-mq/waybill/services/router/internal/staging"
 	"github.com/waybill-mq/waybill/services/router/internal/stores"
 	"github.com/waybill-mq/waybill/services/router/internal/topic"
+	"github.com/waybill-mq/waybill/services/router/internal/workers"
 )
 
 // wire connects the components to each other and to the open ledger. A component calls those in the
@@ -75,7 +77,7 @@ func (sh *shard) wireDelivery() {
 	sh.auditor = delivery.Auditor{
 		ShardName: sh.handle.name, Clock: &sh.clock, Log: sh.env.Log, Ledger: sh.ledger, Stores: &sh.stores,
 		Queues: &sh.queues, Consumers: &sh.consumers, Tracker: &sh.tracker, Outcomes: &sh.outcomes,
-		Request: sh.requester(replyKindInFlight), WorkerByID: sh.env.Workers.Worker,
+		Request: sh.requestReport, WorkerByID: sh.env.Workers.Worker,
 	}
 	sh.recovery = delivery.Recovery{
 		Clock: &sh.clock, Queues: &sh.queues, Jobs: &sh.jobs, Auditor: &sh.auditor,
@@ -169,6 +171,17 @@ func (sh *shard) wireRequests() {
 		Clock: &sh.clock, Ledger: sh.ledger, Limits: sh.env.Limits, DepthCache: sh.env.Depths, Stores: &sh.stores,
 		Queues: &sh.queues, Tracker: &sh.tracker, Bindings: &sh.bindings, LedgerCounts: sh.ledgerCounts,
 	}
+}
+
+// requestReport requests a worker's in-flight report without waiting. Handle.HandleReport receives
+// the reply.
+func (sh *shard) requestReport(worker string, now int64, q protocol.InFlightRequest) error {
+	data, err := json.Marshal(q)
+	if err != nil {
+		return err
+	}
+	reply := sh.env.WorkerInbox.Subject(workers.Reply{Worker: worker, Shard: sh.handle.name, Requested: now})
+	return sh.env.Conn.PublishRequest(protocol.WorkerSubject(worker, protocol.VerbInFlight), reply, data)
 }
 
 // requester returns a function that publishes a request as JSON without waiting.

@@ -198,13 +198,17 @@ func (c *Cache) applyLocked(w protocol.Worker) {
 
 // jobWorker returns the part of the record that concerns jobs.
 func (r *registration) jobWorker() JobWorker {
-	return JobWorker{Worker: r.worker, Namespace: cmp.Or(r.record.Namespace, protocol.DefaultNamespace), FrameSubject: r.record.Frames, Functions: r.jobs}
+	return JobWorker{
+		Worker: r.worker, Namespace: cmp.Or(r.record.Namespace, protocol.DefaultNamespace), FrameSubject: r.record.Frames, Functions: r.jobs,
+		Restrictions: r.record.Restrictions,
+	}
 }
 
 // sendJobFunctions sends a shard the worker's job functions if they differ from previous.
 func sendJobFunctions(shard Shard, r *registration, previous *JobWorker) {
 	now := r.jobWorker()
-	if previous != nil && previous.FrameSubject == now.FrameSubject && slices.Equal(previous.Functions, now.Functions) || previous == nil && len(now.Functions) == 0 {
+	unchanged := previous != nil && previous.FrameSubject == now.FrameSubject && slices.Equal(previous.Functions, now.Functions) && previous.SameQueues(&now)
+	if unchanged || previous == nil && len(now.Functions) == 0 {
 		return
 	}
 	shard.SyncJobWorker(now)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -122,7 +123,7 @@ func (p *Presence) probe(w *Worker) {
 	p.probed[w.ID] = w
 	p.mu.Unlock()
 	subject := protocol.WorkerSubject(w.ID, protocol.VerbProbe)
-	if err := p.opts.Conn.PublishRequest(subject, p.opts.ProbeInbox+w.ID, nil); err != nil {
+	if err := p.opts.Conn.PublishRequest(subject, p.opts.Inbox.Subject(Reply{Worker: w.ID}), nil); err != nil {
 		p.opts.Log.Debug("failed to probe worker", "worker", w.ID, "error", err)
 	}
 }
@@ -145,7 +146,11 @@ func (p *Presence) HandleProbeReply(id string, m *nats.Msg) {
 
 // handleKeepalive records that a worker is alive.
 func (p *Presence) handleKeepalive(m *nats.Msg) {
-	w := p.cache.Worker(m.Subject[len(protocol.SubjectKeepalive):])
+	id, err := access.WorkerID(protocol.UserOfInbox(m.Reply), m.Subject[len(protocol.SubjectKeepalive):])
+	if err != nil {
+		return
+	}
+	w := p.cache.Worker(id)
 	if w == nil {
 		return
 	}

@@ -45,9 +45,8 @@ type Options struct {
 	Clock clock.Clock
 	// Instance is the name of this router.
 	Instance string
-	// ProbeInbox, followed by a worker id, is the reply subject of a probe. The caller must pass the
-	// replies to Presence.HandleProbeReply.
-	ProbeInbox string
+	// Inbox receives the replies to probes. The caller must pass them to Presence.HandleProbeReply.
+	Inbox Inbox
 	// ShardCount returns the number of router shards in the mesh.
 	ShardCount func() int
 	// OnSettings is called after the settings have changed.

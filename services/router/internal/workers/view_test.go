@@ -54,7 +54,7 @@ func (s *fakeShard) expect(t *testing.T, want ...string) {
 // newTestView returns a view of a mesh whose only shard is attached.
 func newTestView(conn *nats.Conn) (*View, *fakeShard) {
 	v, shard := NewView(Options{
-		Conn: conn, Log: slog.New(slog.DiscardHandler), Clock: clock.New(), Instance: "self", ProbeInbox: "probes.",
+		Conn: conn, Log: slog.New(slog.DiscardHandler), Clock: clock.New(), Instance: "self", Inbox: "probes",
 		ShardCount: func() int { return 1 }, OnSettings: func() {},
 	}), new(fakeShard)
 	v.Attach(0, shard)

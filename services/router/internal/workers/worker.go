@@ -2,10 +2,12 @@ package workers
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/ledger"
 	"github.com/waybill-mq/waybill/internal/mesh"
@@ -28,6 +30,17 @@ type JobWorker struct {
 	Namespace    string
 	FrameSubject string
 	Functions    []protocol.ServedFunction
+	Restrictions protocol.Restrictions // of the worker's user
+}
+
+// Permits reports whether the worker may receive the jobs of a named queue.
+func (w *JobWorker) Permits(queue string) bool {
+	return access.Permits(w.Restrictions, access.Queue, queue)
+}
+
+// SameQueues reports whether w and other may receive jobs from the same named queues.
+func (w *JobWorker) SameQueues(other *JobWorker) bool {
+	return w.Restrictions.IsZero() == other.Restrictions.IsZero() && slices.Equal(w.Restrictions.Queues, other.Restrictions.Queues)
 }
 
 // jobFunctions returns the functions for which w accepts jobs.

@@ -1,0 +1,51 @@
+package spec
+
+import (
+	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/scope"
+)
+
+// webhookGroupPrefix starts the name of the consumer group that a webhook uses by default.
+const webhookGroupPrefix = "webhook:"
+
+// userOf returns the user of a registration whose worker id is qualified.
+func userOf(h *protocol.RegisterRequest) string {
+	user, _ := protocol.SplitWorker(h.WorkerID)
+	return user
+}
+
+// qualifyObserver returns <user>:<id>, so that a user cannot take over the queue of another user's
+// observer. It returns id itself if id is empty or the user is protocol.LocalUser.
+func qualifyObserver(user, id string) (string, error) {
+	if user == protocol.LocalUser || id == "" {
+		return id, nil
+	}
+	if limit := scope.MaxName - len(user+":"); len(id) > limit {
+		return "", protocol.Errorf(protocol.CodeInvalidName, "observer id %.64q is %d bytes long: the limit is %d, because the id is prefixed with %q", id, len(id), limit, user+":")
+	}
+	return user + ":" + id, scope.CheckObserver(id)
+}
+
+// Restrict copies the user's restrictions to a record from BuildWorker. It returns FORBIDDEN if the
+// worker uses an execution, topic or function namespace that they do not permit.
+func Restrict(w *protocol.Worker, u *protocol.User) (err error) {
+	w.Restrictions = u.Restrictions
+	check := func(kind access.Kind, name string) {
+		if err == nil && name != "" {
+			err = access.CheckName(u, kind, name)
+		}
+	}
+	for i := range w.Subscriptions {
+		sub := &w.Subscriptions[i]
+		check(access.Execution, sub.Execution)
+		check(access.Topic, sub.Topic)
+		if sub.Target != nil {
+			check(access.Namespace, sub.Target.Namespace)
+		}
+	}
+	for _, f := range w.Functions {
+		check(access.Namespace, f.Namespace)
+	}
+	return err
+}
