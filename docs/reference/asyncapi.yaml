@@ -361,6 +361,7 @@ components:
         - QUOTA_EXCEEDED
         - RESERVED_HEADER
         - TIMEOUT
+        - UNAUTHENTICATED
         - UNAVAILABLE
         - UNSUPPORTED
 

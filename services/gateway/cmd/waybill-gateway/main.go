@@ -3,11 +3,13 @@
 package main
 
 import (
+	"crypto/tls"
 	"log/slog"
 	"os"
 
 	"github.com/alecthomas/kong"
 
+	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/daemon"
 	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/services/gateway"
@@ -17,7 +19,13 @@ var version = "dev" // set by the build
 
 type flags struct {
 	daemon.Flags
+	daemon.StorageFlags
 	HTTP           string           `name:"http" default:"127.0.0.1:8000" help:"HTTP listen address. Port 0 selects a free port." placeholder:"HOST:PORT"`
+	Auth           bool             `help:"Require a user's bearer token on HTTP requests, except for health probes and the API documentation."`
+	HTTPCert       string           `name:"http-cert-file" and:"https" help:"PEM certificate chain for serving HTTPS. It is reloaded when it changes." placeholder:"FILE" type:"path"`
+	HTTPKey        string           `name:"http-key-file" and:"https" help:"PEM private key of --http-cert-file." placeholder:"FILE" type:"path"`
+	Insecure       bool             `help:"Allow an --http address other than loopback without both --auth and HTTPS."`
+	AllowedHosts   []string         `name:"allowed-host" help:"Host name or IP address that clients use to reach the gateway, or * for all. Repeatable. Loopback hosts are always allowed. Default: every host with --auth, every IP address with --insecure." placeholder:"HOST"`
 	WebhookSecrets string           `help:"Directory of webhook secret files. Secrets in these files are not stored in the mesh." placeholder:"DIR" type:"path"`
 	WebhookAllow   []string         `help:"Permit only these webhook targets: CIDR ranges, IP addresses, host names or *.suffix." placeholder:"TARGET"`
 	WebhookDeny    []string         `help:"Deny these webhook targets, even if --webhook-allow lists them." placeholder:"TARGET"`
@@ -31,8 +39,17 @@ func main() {
 }
 
 func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
+	var https *tls.Config
+	if f.HTTPCert != "" || f.HTTPKey != "" {
+		certificate, err := certs.Load(f.HTTPCert, f.HTTPKey, log)
+		if err != nil {
+			return nil, err
+		}
+		https = certificate.ServerConfig()
+	}
 	return gateway.New(gateway.Options{
 		Mesh: f.ConnectOptions(), Instance: f.Name, Version: version, Logger: log,
+		Auth: f.Auth, TLS: https, Insecure: f.Insecure, AllowedHosts: f.AllowedHosts, Replicas: f.Replicas,
 		Listen: f.HTTP, WebhookSecrets: f.WebhookSecrets, WebhookAllow: f.WebhookAllow, WebhookDeny: f.WebhookDeny,
 	})
 }
