@@ -91,6 +91,12 @@ var examples = map[string]string{
 	"webhook rotate": "waybill webhook rotate parser",
 	"webhook rm":     "waybill webhook rm parser",
 
+	"user add":         "waybill user add ops --role operator\nwaybill user add parser --role worker --execution run-1 --topic orders.created --expires 720h\nwaybill user add mailer --role worker --queue mails --external",
+	"user ls":          "waybill user ls",
+	"user rotate":      "waybill user rotate parser --grace 1h",
+	"user rm":          "waybill user rm parser",
+	"user permissions": "waybill user permissions parser\nwaybill user permissions parser --role worker --execution run-1",
+
 	"queue ls":        "waybill queue ls\nwaybill queue ls --execution run-1 --watch",
 	"queue define":    "waybill queue define mails --concurrency 4 --max-retries 5\nwaybill queue define turns --group-field session_id\nwaybill queue define turns --config turns.json",
 	"queue show":      "waybill queue show turns\nwaybill queue show run-1/parse",
@@ -155,6 +161,10 @@ var details = map[string]string{
 	"queue show":          "For a named queue, the output includes its definition.",
 	"reconcile":           "Exits with 1 on a mismatch or missing messages, 4 if the check is incomplete, and 8 if a difference may or may not be a loss.",
 	"serve":               "Prints each input, or passes it to the --exec command.",
+	"user add":            "Writes the user's NATS key to NAME.nk and its HTTP token to NAME.token; the mesh stores neither secret. A producer or worker with any restriction flag may use only the listed names. The name * permits all names of its kind.",
+	"user permissions":    "Prints a permissions block for the user's entry in a nats-server configuration. Do not add allow_responses to it. With --role, the command does not need a running mesh.",
+	"user rm":             "Revokes the user's credentials and deregisters its workers. Remove a user of an external NATS server from that server too. The last admin cannot be removed.",
+	"user rotate":         "Writes new secrets to NAME.nk and NAME.token. Existing files are renamed with the suffix .old.",
 	"webhook rotate":      "HTTP requests are signed with both the old and the new secret for one day.",
 	"work":                "Prints each message, or passes it to the --exec command and reports the outcome on stderr. Name the queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION ROUTE.",
 }

@@ -66,6 +66,7 @@ type commands struct {
 	Observer     observerCmd     `cmd:"" group:"manage" help:"Inspect and remove observers (durable topic subscribers)."`
 	Webhook      webhookCmd      `cmd:"" group:"manage" help:"Manage webhooks, which receive messages over HTTP."`
 	Broker       brokerCmd       `cmd:"" group:"manage" help:"Inspect, drain and retire brokers."`
+	User         userCmd         `cmd:"" group:"manage" help:"Manage users, their roles and their credentials."`
 	Config       configCmd       `cmd:"" group:"manage" help:"Inspect, change and roll back the configuration."`
 
 	Stats     statsCmd     `cmd:"" group:"monitor" help:"Show counters and gauges."`

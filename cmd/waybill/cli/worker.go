@@ -25,7 +25,7 @@ func (*workerLsCmd) list(a *app) error {
 			a.printf("no workers; start one with %s", command(a.flags.NATS, "work EXECUTION/ROUTE"))
 			return
 		}
-		g := newGrid("NAME", "NAMESPACE", "QUEUES", "FUNCTIONS", "SDK", "SINCE", "ID")
+		g := newGrid("NAME", "USER", "NAMESPACE", "QUEUES", "FUNCTIONS", "SDK", "SINCE", "ID")
 		for i := range workers {
 			w := &workers[i]
 			var queues, functions []string
@@ -35,7 +35,7 @@ func (*workerLsCmd) list(a *app) error {
 			for _, f := range w.Functions {
 				functions = append(functions, f.ID)
 			}
-			g.row(abbreviate(w.Name, 40), cmp.Or(w.Namespace, protocol.DefaultNamespace), orDash(abbreviateList(queues)),
+			g.row(abbreviate(w.Name, 40), w.User, cmp.Or(w.Namespace, protocol.DefaultNamespace), orDash(abbreviateList(queues)),
 				orDash(abbreviateList(functions)), orDash(abbreviate(w.SDK, 40)), ago(w.Since), w.ID)
 		}
 		g.write(a.stdout)

@@ -1,6 +1,8 @@
 package spec
 
 import (
+	"strings"
+
 	"github.com/waybill-mq/waybill/internal/access"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -16,9 +18,10 @@ func userOf(h *protocol.RegisterRequest) string {
 }
 
 // qualifyObserver returns <user>:<id>, so that a user cannot take over the queue of another user's
-// observer. It returns id itself if id is empty or the user is protocol.LocalUser.
+// observer. It returns id itself if id is empty, if it already has that prefix, as in a listing of
+// queues, or if the user is protocol.LocalUser.
 func qualifyObserver(user, id string) (string, error) {
-	if user == protocol.LocalUser || id == "" {
+	if user == protocol.LocalUser || id == "" || strings.HasPrefix(id, user+":") {
 		return id, nil
 	}
 	if limit := scope.MaxName - len(user+":"); len(id) > limit {

@@ -1,8 +1,10 @@
 package delivery
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"slices"
 	"sync/atomic"
 	"testing"
@@ -57,7 +59,7 @@ func newFixture(t *testing.T, sub protocol.Subscription) *fixture {
 	f.auditor = Auditor{
 		Clock: &f.Clock, Ledger: f.Ledger, Stores: &f.Stores, Queues: &f.Queues, Consumers: &f.Consumers, Tracker: &f.tracker, Outcomes: &f.outcomes,
 		WorkerByID: func(string) *workers.Worker { return f.worker },
-		Request: func(string, string, any) error {
+		Request: func(string, int64, protocol.InFlightRequest) error {
 			f.requests++
 			return nil
 		},
@@ -276,4 +278,33 @@ func TestOutcomes_EarlierGenerationIsSuperseded(t *testing.T) {
 	shardtest.Equal(t, "store after the stale outcomes", f.Builtin.Ops(), "")
 	f.reply(&current, protocol.Acknowledged)
 	shardtest.Equal(t, "store after the current outcome", f.Builtin.Ops(), "acknowledged m")
+}
+
+func TestOutcomes_ForgedAndMalformedHaveNoEffect(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{})
+	var log bytes.Buffer
+	f.outcomes.Log = slog.New(slog.NewTextHandler(&log, nil))
+	e := f.Enqueue("q", 0, "m")
+	f.dispatch()
+	forged := string(token.NewSigner([16]byte{2}).Append(nil, f.tracker.tokenOf(e)))
+	ownFrame := string(f.tracker.signer.Append(nil, token.ForFrame(uint64(e.Key), f.Ledger.Epoch())))
+	f.outcomes.Handle(&nats.Msg{Subject: forged})
+	f.outcomes.Handle(&nats.Msg{Subject: forged, Header: nats.Header{protocol.HeaderStatus: {"503"}}})
+	f.outcomes.Handle(&nats.Msg{Subject: ownFrame})
+	for range 100 {
+		f.outcomes.Handle(&nats.Msg{Subject: protocol.OutcomeFrame, Data: []byte("garbage")})
+	}
+	shardtest.Equal(t, "in flight", f.tracker.InFlightCount(), 1)
+	shardtest.Equal(t, "superseded", f.Count("q", ledger.Superseded)+f.outcomes.Superseded.Load(), 0)
+	shardtest.Equal(t, "log lines", bytes.Count(log.Bytes(), []byte("\n")), 7)
+}
+
+func TestAuditor_ReportDoesNotAffectOtherWorkers(t *testing.T) {
+	f := newFixture(t, protocol.Subscription{})
+	f.Enqueue("q", 0, "m")
+	f.dispatch()
+	f.auditor.WorkerByID = func(id string) *workers.Worker { return &workers.Worker{ID: id} }
+	f.Advance(2 * auditMargin)
+	f.auditor.applyReport("mallory/w", f.Clock.Now, reportOf(t))
+	shardtest.Equal(t, "in flight at the other worker", f.worker.InFlight.Load(), 1)
 }

@@ -163,3 +163,32 @@ func TestFIFO_ConversionWaitsForOutstandingEntries(t *testing.T) {
 	q.MarkFinished(running)
 	shardtest.Equal(t, "after the running entry has finished", f.Deliveries(), "same>fifo")
 }
+
+func TestJobRouter_RestrictedWorkerGetsOnlyPermittedQueues(t *testing.T) {
+	f := shardtest.New(t)
+	served := protocol.ServedFunction{Deliver: "deliver.f"}
+	served.FunctionSpec = protocol.FunctionSpec{Namespace: protocol.DefaultNamespace, ID: "f"}
+	w := &workers.Worker{ID: "w"}
+	permit := func(queues ...string) {
+		f.Jobs.SyncWorker(workers.JobWorker{
+			Worker: w, Functions: []protocol.ServedFunction{served},
+			Restrictions: protocol.Restrictions{Queues: queues, Namespaces: []string{protocol.DefaultNamespace}},
+		})
+	}
+	enqueue := func(name string) {
+		f.Jobs.ApplyDefinition(name, new(protocol.DefaultQueueDefinition()))
+		e := f.Enqueue(scope.JobsQueue(name), 0, name)
+		f.Builtin.Messages[e].Headers = map[string][]string{protocol.HeaderFunction: {"f"}}
+	}
+	permit("a")
+	enqueue("a")
+	enqueue("b")
+	shardtest.Equal(t, "deliveries", f.Deliveries(), "a>w")
+	b := f.Queues.Lookup(scope.JobsQueue("b"))
+	shardtest.Equal(t, "consumers of b", len(b.Consumers), 0)
+	shardtest.Equal(t, "demand of b", b.TotalConcurrency(), 0)
+	shardtest.Equal(t, "workers that the recovery of b waits for", len(f.Jobs.WorkersOf(b)), 0)
+	permit("b")
+	enqueue("a")
+	shardtest.Equal(t, "deliveries after the restrictions changed", f.Deliveries(), "b>w")
+}

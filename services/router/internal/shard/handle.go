@@ -23,6 +23,11 @@ import (
 // maxBacklogBytes is the number of uncommitted bytes at which a shard refuses publishes.
 const maxBacklogBytes = 64 << 20
 
+const (
+	maxReplyBytes = 16 << 20 // limit of the workers' replies that wait in a shard's event queue
+	replyOverhead = 256      // approximate bytes of memory that a reply uses in addition to its size
+)
+
 var (
 	errShardOverloaded = protocol.Errorf(protocol.CodeUnavailable, "the queue's shard is overloaded with %d MiB of pending writes: publish again later", maxBacklogBytes>>20)
 	errStorageFull     = protocol.Errorf(protocol.CodeUnavailable, "NATS storage is full: free disk space, restart NATS if it does not recover, and publish again")
@@ -39,6 +44,7 @@ type Handle struct {
 	running       *ledger.Running[event]
 	started       atomic.Bool   // running is set
 	opened        chan struct{} // closed once running is set or opening has failed
+	replyBytes    atomic.Int64  // see throttleReplies
 }
 
 // NewHandle returns the handle of a shard that is not open yet. If draining is set, the shard
@@ -94,7 +100,18 @@ func (o *Handle) HandleOutcome(m *nats.Msg) {
 	<-o.opened
 	if o.running != nil {
 		o.running.Send(m)
+		o.throttleReplies(m)
 	}
+}
+
+// throttleReplies counts a worker's reply that was sent to the shard. After every maxReplyBytes, it
+// blocks until the shard has processed them or is closed. The shard's event queue has no limit, so a
+// flood of replies must back up in the NATS subscription, which has one.
+func (o *Handle) throttleReplies(m *nats.Msg) {
+	if o.replyBytes.Add(int64(m.Size())+replyOverhead) < maxReplyBytes {
+		return
+	}
+	_ = o.exec(context.Background(), func() { o.replyBytes.Store(0) }) // fails only if the shard is closed
 }
 
 // Compact compacts the log by rewriting the live records below the sequence target.
@@ -279,6 +296,7 @@ func (o *Handle) HandleReport(r workers.Reply, m *nats.Msg) {
 		// The worker chooses the subject of its reply, so the time of the request may be forged.
 		sh.recovery.HandleReport(r.Worker, min(r.Requested, sh.clock.Now), m)
 	}))
+	o.throttleReplies(m)
 }
 
 // Configure applies the mesh settings. It returns once the shard uses them and the mapping of

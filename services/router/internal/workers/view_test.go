@@ -302,3 +302,43 @@ func TestJobNamespace_MatchesByIDInWorkerMode(t *testing.T) {
 		t.Errorf("worker mode: got key %v, want the id alone and acceptance of the worker's namespace only", n.Key(foreign))
 	}
 }
+
+func TestPresence_KeepaliveCountsOnlyForOwnUser(t *testing.T) {
+	v, _ := newTestView(nil)
+	v.Workers.apply(protocol.Worker{ID: "alice/w", KVRevision: 1})
+	w := v.Workers.Worker("alice/w")
+	for _, c := range []struct {
+		id, reply string
+		want      bool
+	}{
+		{"w", "_INBOX_alice.x", true}, {"w", "_INBOX_bob.x", false}, {"w", "_INBOX.x", false}, {"alice/w", "_INBOX.x", false},
+	} {
+		w.LastSeen.Store(-1)
+		v.Presence.handleKeepalive(&nats.Msg{Subject: protocol.SubjectKeepalive + c.id, Reply: c.reply})
+		if got := w.LastSeen.Load() != -1; got != c.want {
+			t.Errorf("keepalive of %s with reply subject %s: got counted %t, want %t", c.id, c.reply, got, c.want)
+		}
+	}
+}
+
+func TestInbox_AcceptsRepliesOnlyFromWorkersUser(t *testing.T) {
+	const in = Inbox("_INBOX.r")
+	for subject, want := range map[string]Reply{
+		"_INBOX.r.w":                                {Worker: "w"},
+		"_INBOX.r.w.router-01.7":                    {Worker: "w", Shard: "router-01", Requested: 7},
+		"_REPLY.alice._INBOX.r.alice/w":             {Worker: "alice/w"},
+		"_REPLY.alice._INBOX.r.alice/w.router-01.7": {Worker: "alice/w", Shard: "router-01", Requested: 7},
+	} {
+		if got, ok := in.Parse(subject); !ok || got != want {
+			t.Errorf("%s: got %+v, %t, want %+v", subject, got, ok, want)
+		}
+	}
+	for _, subject := range []string{
+		"_REPLY.bob._INBOX.r.alice/w", "_REPLY.bob._INBOX.r.alice/w.router-01.7", "_REPLY.bob._INBOX.r.w",
+		"_REPLY.bob._INBOX.r.actions.router-01.7", "_REPLY.bob._INBOX.r.bob/w.router-01.x", "_INBOX.r.alice/w",
+	} {
+		if got, ok := in.Parse(subject); ok {
+			t.Errorf("%s: got %+v, want a rejection", subject, got)
+		}
+	}
+}

@@ -1,0 +1,248 @@
+package cli
+
+import (
+	"context"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/access"
+	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+type userCmd struct {
+	Add         userAddCmd         `cmd:"" help:"Create a user and its credential files."`
+	Ls          userLsCmd          `cmd:"" help:"List users with their roles and restrictions."`
+	Rotate      userRotateCmd      `cmd:"" help:"Replace a user's credentials."`
+	Rm          userRmCmd          `cmd:"" help:"Remove a user and disconnect it."`
+	Permissions userPermissionsCmd `cmd:"" help:"Print a user's permissions for an external NATS server."`
+}
+
+// restrictionFlags are not split at commas, because that would drop an empty value and leave the
+// user unrestricted.
+type restrictionFlags struct {
+	Execution []string `sep:"none" help:"Permit the queues of this execution (pipeline run). Repeatable." placeholder:"ID"`
+	Topic     []string `sep:"none" help:"Permit this topic, or a pattern such as 'orders.>'. Repeatable." placeholder:"TOPIC"`
+	Queue     []string `sep:"none" help:"Permit this named queue, or a pattern such as 'mails.>'. Repeatable." placeholder:"QUEUE"`
+	Namespace []string `sep:"none" help:"Permit the functions in this namespace. Repeatable. Default with --queue: default." placeholder:"NAMESPACE"`
+}
+
+func (f *restrictionFlags) restrictions() protocol.Restrictions {
+	r := protocol.Restrictions{Executions: f.Execution, Topics: f.Topic, Queues: f.Queue, Namespaces: f.Namespace}
+	if len(r.Queues) > 0 && len(r.Namespaces) == 0 {
+		r.Namespaces = []string{protocol.DefaultNamespace}
+	}
+	return r
+}
+
+type credentialFlags struct {
+	Expires time.Duration `help:"Let the new credentials expire after this time, such as 720h. Default: never." placeholder:"DURATION"`
+	Dir     string        `default:"." help:"Directory for the credential files. Default: the current directory." placeholder:"DIR"`
+}
+
+type userAddCmd struct {
+	Name string        `arg:"" help:"Name of the user: up to 32 lowercase letters, digits, _ and -."`
+	Role protocol.Role `required:"" help:"Role: producer, worker, viewer, operator, admin or service." placeholder:"ROLE"`
+	restrictionFlags
+	credentialFlags
+
+	External bool `help:"Create no NATS key, because an external NATS server authenticates the user."`
+}
+
+func (c *userAddCmd) Run(a *app) error {
+	q := protocol.UserAddRequest{Name: c.Name, Role: c.Role, Restrictions: c.restrictions()}
+	if err := access.Validate(&protocol.User{Name: q.Name, Role: q.Role, Restrictions: q.Restrictions}); err != nil {
+		return err
+	}
+	nc, err := a.connect()
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	ctx, cancel := context.WithTimeout(a.ctx, requestTimeout)
+	defer cancel()
+	files := newCredentialFiles(c.Dir, c.Name, !c.External)
+	u, err := files.issue(c.Expires, func(credential protocol.Credential) (protocol.User, error) {
+		q.Credential = credential
+		added, err := admin.New(nc).AddUser(ctx, q)
+		return added, a.withServiceHint(err)
+	})
+	if err != nil {
+		return err
+	}
+	if !nc.AuthRequired() {
+		a.hintf("this mesh does not authenticate clients: the user takes effect only once the mesh is secured (see `waybill help init`)")
+	}
+	return a.showCredentials("added", &u, files)
+}
+
+// showCredentials prints the paths of a user's new credential files and how to use them.
+func (a *app) showCredentials(action string, u *protocol.User, files credentialFiles) error {
+	result := struct {
+		*protocol.User
+		credentialFiles
+	}{u, files}
+	return a.show(result, func() {
+		a.printf("%s user %s with the role %s; expires: %s", action, u.Name, u.Role, credentialExpiry(u))
+		if files.Key != "" {
+			a.printf("NATS: pass --nkey %s, or set NATS_NKEY to that path", files.Key)
+		} else {
+			a.printf("NATS: configure the server with the output of `waybill user permissions %s`, then log in and pass --mesh-user %[1]s", u.Name)
+		}
+		a.printf("HTTP: send the header \"Authorization: Bearer $(cat %s)\"", files.Token)
+		a.hintf("keep the credential files secret; the mesh has no copy of them")
+	})
+}
+
+// credentialExpiry describes when the user's newest credential expires.
+func credentialExpiry(u *protocol.User) string {
+	if len(u.Credentials) == 0 {
+		return "-"
+	}
+	switch at := u.Credentials[len(u.Credentials)-1].Expires; {
+	case at.IsZero():
+		return "never"
+	case at.After(time.Now()):
+		return "in " + approximateDuration(time.Until(at))
+	default:
+		return "expired " + ago(at)
+	}
+}
+
+type userLsCmd struct{}
+
+func (*userLsCmd) Run(a *app) error {
+	all, err := a.users()
+	if err != nil {
+		return err
+	}
+	return a.show(all, func() {
+		if len(all) == 0 {
+			a.printf("no users; create one with %s", command(a.flags.NATS, "user add NAME --role ROLE"))
+			return
+		}
+		g := newGrid("NAME", "ROLE", "RESTRICTIONS", "LOGIN", "CREATED", "EXPIRES")
+		for i := range all {
+			u, login := &all[i], "external"
+			if hasKey(u) {
+				login = "nkey"
+			}
+			g.row(u.Name, u.Role, orDash(describeRestrictions(u.Restrictions)), login, ago(u.Created), credentialExpiry(u))
+		}
+		g.write(a.stdout)
+	})
+}
+
+func describeRestrictions(r protocol.Restrictions) string {
+	var parts []string
+	add := func(kind string, names []string) {
+		if len(names) > 0 {
+			parts = append(parts, kind+"="+joinAbbreviated(names, ","))
+		}
+	}
+	add("execution", r.Executions)
+	add("topic", r.Topics)
+	add("queue", r.Queues)
+	add("namespace", r.Namespaces)
+	return strings.Join(parts, " ")
+}
+
+// hasKey reports whether the user logs in to NATS with a key that the mesh manages.
+func hasKey(u *protocol.User) bool {
+	return slices.ContainsFunc(u.Credentials, func(c protocol.Credential) bool { return c.Key != "" })
+}
+
+func (a *app) users() ([]protocol.User, error) {
+	list, err := withAdmin(a, requestTimeout, func(ctx context.Context, ac *admin.Client) (protocol.UserList, error) { return ac.Users(ctx) })
+	return list.Users, err
+}
+
+// findUser returns the user with the given name, or NOT_FOUND.
+func (a *app) findUser(name string) (*protocol.User, error) {
+	all, err := a.users()
+	if err != nil {
+		return nil, err
+	}
+	i := slices.IndexFunc(all, func(u protocol.User) bool { return u.Name == name })
+	if i < 0 {
+		return nil, protocol.Errorf(protocol.CodeNotFound, "user %.64q does not exist (see `waybill user ls`)", name)
+	}
+	return &all[i], nil
+}
+
+type userRotateCmd struct {
+	Name  string        `arg:"" help:"Name of the user."`
+	Grace time.Duration `help:"Keep accepting the previous credentials for this time, such as 1h. Default: revoke them now." placeholder:"DURATION"`
+	credentialFlags
+}
+
+func (c *userRotateCmd) Run(a *app) error {
+	current, err := a.findUser(c.Name)
+	if err != nil {
+		return err
+	}
+	files := newCredentialFiles(c.Dir, c.Name, hasKey(current))
+	u, err := files.replace(c.Expires, func(credential protocol.Credential) (protocol.User, error) {
+		return request(a, (*admin.Client).RotateUser, protocol.UserRotateRequest{Name: c.Name, Credential: credential, GraceMs: c.Grace.Milliseconds()})
+	})
+	if err != nil {
+		return err
+	}
+	return a.showCredentials("rotated the credentials of", &u, files)
+}
+
+type userRmCmd struct {
+	Name string `arg:"" help:"Name of the user."`
+}
+
+func (c *userRmCmd) Run(a *app) error {
+	if _, err := request(a, (*admin.Client).RemoveUser, protocol.UserRemoveRequest{Name: c.Name}); err != nil {
+		return err
+	}
+	return a.show(protocol.Empty{}, func() { a.printf("removed user %s", c.Name) })
+}
+
+type userPermissionsCmd struct {
+	Name string        `arg:"" help:"Name of the user."`
+	Role protocol.Role `help:"Use this role and the restriction flags instead of reading the user from the mesh." placeholder:"ROLE"`
+	restrictionFlags
+}
+
+func (c *userPermissionsCmd) Run(a *app) (err error) {
+	u := &protocol.User{Name: c.Name, Role: c.Role, Restrictions: c.restrictions()}
+	switch {
+	case c.Role != "":
+		err = access.Validate(u)
+	case !u.Restrictions.IsZero():
+		err = protocol.Errorf(protocol.CodeInvalidArgs, "--execution, --topic, --queue and --namespace require --role: add it, or omit them to use the stored user")
+	default:
+		u, err = a.findUser(c.Name)
+	}
+	if err != nil {
+		return err
+	}
+	p := access.PermissionsOf(u)
+	return a.show(p, func() {
+		a.printf("permissions: {\n  publish: {\n%s  }\n  subscribe: {\n%s  }\n}", formatSubjects(p.Publish), formatSubjects(p.Subscribe))
+	})
+}
+
+// formatSubjects returns the allow and deny lists in the syntax of a nats-server configuration.
+func formatSubjects(s access.Subjects) string {
+	var b strings.Builder
+	list := func(key string, subjects []string) {
+		if len(subjects) == 0 {
+			return
+		}
+		b.WriteString("    " + key + ": [\n")
+		for _, subject := range subjects {
+			b.WriteString("      " + strconv.Quote(subject) + "\n")
+		}
+		b.WriteString("    ]\n")
+	}
+	list("allow", s.Allow)
+	list("deny", s.Deny)
+	return b.String()
+}

@@ -1,0 +1,99 @@
+package access
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+func TestValidate_RejectsInvalidUsers(t *testing.T) {
+	type r = protocol.Restrictions
+	for name, c := range map[string]struct {
+		user protocol.User
+		want protocol.Code
+	}{
+		"patterns":                {protocol.User{Name: "a-1", Role: worker, Restrictions: r{Executions: []string{"*"}, Topics: []string{"a.*.>"}}}, ""},
+		"dot in the name":         {protocol.User{Name: "a.b", Role: worker}, protocol.CodeInvalidName},
+		"slash in the name":       {protocol.User{Name: "a/b", Role: worker}, protocol.CodeInvalidName},
+		"newline in the name":     {protocol.User{Name: "a\n", Role: worker}, protocol.CodeInvalidName},
+		"reserved name":           {protocol.User{Name: protocol.LocalUser, Role: worker}, protocol.CodeInvalidName},
+		"unknown role":            {protocol.User{Name: "a", Role: "root"}, protocol.CodeInvalidArgs},
+		"restricted viewer":       {protocol.User{Name: "a", Role: viewer, Restrictions: r{Topics: []string{"a"}}}, protocol.CodeInvalidArgs},
+		"queue without namespace": {protocol.User{Name: "a", Role: worker, Restrictions: r{Queues: []string{"a"}}}, protocol.CodeInvalidArgs},
+		"empty execution":         {protocol.User{Name: "a", Role: worker, Restrictions: r{Executions: []string{""}}}, protocol.CodeInvalidName},
+		"wildcard execution":      {protocol.User{Name: "a", Role: worker, Restrictions: r{Executions: []string{">"}}}, protocol.CodeInvalidName},
+		"inner >":                 {protocol.User{Name: "a", Role: worker, Restrictions: r{Topics: []string{">.a"}}}, protocol.CodeInvalidName},
+		"too many":                {protocol.User{Name: "a", Role: worker, Restrictions: r{Topics: slices.Repeat([]string{"a"}, maxRestrictions+1)}}, protocol.CodeInvalidArgs},
+	} {
+		if err := Validate(&c.user); protocol.CodeOf(err) != c.want {
+			t.Errorf("%s: got %v, want code %q", name, err, c.want)
+		}
+	}
+}
+
+func TestMatches_CoversWholeSubject(t *testing.T) {
+	for _, c := range []struct {
+		pattern, subject string
+		want             bool
+	}{
+		{"a.b", "a.b", true}, {"a.b", "a", false}, {"a", "a.b", false}, {"a.*", "a.b", true}, {"a.*", "a.b.c", false},
+		{"a.>", "a.b.c", true}, {"a.>", "a", false}, {"a.>", "a.>", true}, {"a.*", "a.>", false}, {"a.b", "a.*", false},
+	} {
+		if got := matches(c.pattern, c.subject); got != c.want {
+			t.Errorf("matches(%q, %q): got %t, want %t", c.pattern, c.subject, got, c.want)
+		}
+	}
+}
+
+func TestPermits_EmptyListPermitsNothing(t *testing.T) {
+	r := protocol.Restrictions{Topics: []string{"a.>"}, Queues: []string{"*"}, Namespaces: []string{"n"}}
+	for _, c := range []struct {
+		kind Kind
+		name string
+		want bool
+	}{
+		{Execution, "n", false}, {Topic, "a.b", true}, {Topic, "ab", false}, {Queue, "x.y", true}, {Namespace, "n", true}, {Namespace, "m", false},
+	} {
+		if got := Permits(r, c.kind, c.name); got != c.want {
+			t.Errorf("%s %s: got %t, want %t", c.kind, c.name, got, c.want)
+		}
+		if !Permits(protocol.Restrictions{}, c.kind, c.name) {
+			t.Errorf("%s %s without restrictions: got false, want true", c.kind, c.name)
+		}
+	}
+}
+
+func TestPermissionsOf_FollowRules(t *testing.T) {
+	for _, role := range []protocol.Role{producer, worker, viewer, operator, admin} {
+		p := PermissionsOf(&protocol.User{Name: "a", Role: role})
+		for _, rule := range Rules() {
+			if got, want := p.Publish.Allows(protocol.UserSubject("a", rule.Subject)), Includes(role, rule.Role); got != want {
+				t.Errorf("%s publishes to %s: got %t, want %t", role, rule.Subject, got, want)
+			}
+			if p.Publish.Allows(rule.Subject) || p.Publish.Allows(protocol.UserSubject("b", rule.Subject)) {
+				t.Errorf("%s: got access to %s in its plain form or as another user, want none", role, rule.Subject)
+			}
+		}
+		for _, subject := range []string{"_INBOX.x", "_INBOX_b.x", "_REPLY.b.x", "$JS.API.INFO", "$KV.b.k", protocol.DeliverSubject("b", "x"), protocol.SubjectWorkerChanged} {
+			if p.Publish.Allows(subject) || p.Subscribe.Allows(subject) {
+				t.Errorf("%s: got access to %s, want none", role, subject)
+			}
+		}
+	}
+}
+
+func TestPermissionsOf_ConfineRestrictedUser(t *testing.T) {
+	p := PermissionsOf(&protocol.User{Name: "a", Role: worker, Restrictions: protocol.Restrictions{
+		Executions: []string{"e"}, Queues: []string{"q"}, Namespaces: []string{"n"},
+	}})
+	for subject, want := range map[string]bool{
+		"user.a.pub.queue.e.r": true, "user.a.pub.queue.f.r": false, "user.a.shard.1.queue.e.r": true, "user.a.shard.1.queue.f.r": false,
+		"user.a.pub.topic.t": false, "user.a.pub.job.n.q": true, "user.a.pub.job.m.q": false, "user.a.pub.job.n.r": false,
+		"fn.n.f": true, "fn.m.f": false, "user.a.fn.n." + protocol.FunctionPublish: false, "fn.n." + protocol.FunctionPublish: false,
+	} {
+		if got := p.Publish.Allows(protocol.Prefix + subject); got != want {
+			t.Errorf("publish to %s: got %t, want %t", subject, got, want)
+		}
+	}
+}
