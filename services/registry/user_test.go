@@ -3,6 +3,8 @@ package registry_test
 import (
 	"testing"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"github.com/waybill-mq/waybill/internal/admin"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/mesh/meshtest"
@@ -39,6 +41,10 @@ func TestDefine_ChecksRestrictionsAndRecordsUser(t *testing.T) {
 	server := meshtest.Server(t)
 	mustStart(t, server, registry.Options{})
 	nc := meshtest.Connect(t, server)
+	js, err := jetstream.New(nc)
+	registrytest.NoError(t, err)
+	(&registrytest.Env{JetStream: js}).AddShards(t, "router", 1)
+	meshtest.Reply(t, nc, protocol.SubjectRouterShard+">", protocol.Empty{})
 	request[protocol.User](t, nc, protocol.SubjectUserAdd, protocol.UserAddRequest{
 		Name: "ann", Role: protocol.RoleWorker, Restrictions: protocol.Restrictions{Queues: []string{"mails"}, Namespaces: []string{"a"}},
 	})
@@ -47,7 +53,7 @@ func TestDefine_ChecksRestrictionsAndRecordsUser(t *testing.T) {
 		_, err := mesh.Request[protocol.DefineReply](ctx, nc, subject, protocol.DefineRequest{Queue: "bills"})
 		registrytest.WantError(t, err, protocol.CodeForbidden, `named queue "bills"`)
 	}
-	_, err := mesh.Request[protocol.DefineReply](ctx, nc, protocol.SubjectDefine, protocol.DefineRequest{Queue: "mails"})
+	_, err = mesh.Request[protocol.DefineReply](ctx, nc, protocol.SubjectDefine, protocol.DefineRequest{Queue: "mails"})
 	registrytest.NoError(t, err)
-	registrytest.Equal(t, "author", request[protocol.StoredConfig](t, nc, protocol.SubjectConfig, protocol.ConfigRequest{}).By, "ann")
+	registrytest.Equal(t, "author", request[protocol.StoredConfig](t, nc, protocol.SubjectConfig, protocol.ConfigRequest{}).Actor, "ann")
 }

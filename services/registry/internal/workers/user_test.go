@@ -22,6 +22,8 @@ var tenantA = protocol.Restrictions{Executions: []string{"a"}, Topics: []string{
 func newUserDirectory(t *testing.T) (*Directory, *registrytest.Env) {
 	t.Helper()
 	env := registrytest.New(t)
+	env.AddShards(t, "router", 1)
+	meshtest.Reply(t, env.Conn, protocol.SubjectRouterShard+"*."+protocol.VerbSyncWorker, protocol.Empty{})
 	d := newDirectory(env)
 	var err error
 	d.users, err = users.Open(t.Context(), env.JetStream, 1)
