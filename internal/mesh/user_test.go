@@ -55,7 +55,7 @@ func TestRaw_DropsForeignReplySubjectAndDrainsBothForms(t *testing.T) {
 	const subject = protocol.SubjectKeepalive + "w"
 	err = nc.PublishRequest(subject, "_INBOX.x", nil)
 	for _, reply := range []string{"_INBOX.x", "_INBOX_bob.x", "_INBOX_alice2.x", "_REPLY.alice.x", "_INBOX_alice.x", ""} {
-		err = errors.Join(err, nc.PublishRequest(protocol.UserSubject("alice", subject), reply, nil))
+		err = errors.Join(err, nc.PublishMsg(&nats.Msg{Subject: protocol.UserSubject("alice", subject), Reply: reply}))
 	}
 	if err := errors.Join(err, sub.Drain(meshtest.Context(t))); err != nil {
 		t.Fatal(err)

@@ -51,7 +51,7 @@ type ConfigRevision struct {
 	// configured.
 	Revision uint64    `json:"revision"`
 	At       time.Time `json:"at,omitzero"`
-	Actor    string    `json:"actor,omitempty"` // self-reported author of the change
+	Actor    string    `json:"actor,omitempty"` // the authenticated user, or else the self-reported author
 	// Restores is the revision that a rollback restored, or 0.
 	Restores uint64 `json:"restores,omitempty"`
 	// Differences lists the changes from the previous revision.
