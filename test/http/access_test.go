@@ -286,3 +286,21 @@ func TestUser_IsRecordedAsPublisher(t *testing.T) {
 		g.expect("viewer", "GET "+api+"/messages/"+id, "", http.StatusOK, `"publisher":"producer"`)
 	}
 }
+
+func TestUser_IsRecordedInAuditLog(t *testing.T) {
+	g := startSecured(t)
+	forged := []string{protocol.HeaderUser, "admin"}
+	g.expect("worker", "POST "+api+"/functions/default/"+protocol.FunctionDefine, `{"queue": "a", "config": {}}`, http.StatusOK, "", forged...)
+	g.expect("operator", "POST "+api+"/webhooks", `{"name": "w", "topic": "t", "url": "https://example.com/"}`, http.StatusCreated, "", forged...)
+	g.expect("operator", "POST "+api+"/dead-letters/redrive", `{"all": true}`, http.StatusOK, "", forged...)
+	for action, want := range map[string]string{"queue.define": "worker", "webhook.set": "operator", "dlq.redrive": "operator"} {
+		var entries []protocol.AuditLogEntry
+		meshtest.Eventually(t, "the audit log records "+action, func() bool {
+			entries = read[protocol.AuditLogPage](t, g.as("operator", "GET "+api+"/audit?action="+action, ""), http.StatusOK).Entries
+			return len(entries) > 0
+		})
+		if len(entries) != 1 || entries[0].Actor != want {
+			t.Errorf("%s: got %+v, want one entry by %s", action, entries, want)
+		}
+	}
+}
