@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"net"
 
+	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -33,4 +34,29 @@ func Check(what, host string, secured, insecure bool, log *slog.Logger) error {
 		log.Warn("insecure listener: without both authentication and TLS, anyone on the network may be able to read and publish messages", "listener", what, "host", host)
 	}
 	return nil
+}
+
+// URLHost returns the host for the URL of a listener on host, which serves cert or, if cert is nil,
+// does not use TLS. That is host itself, unless it is a wildcard address such as 0.0.0.0 or cert is
+// not valid for it. Then it is a host that cert names, or the name of this machine.
+func URLHost(host string, cert *x509.Certificate) string {
+	isWildcard := net.ParseIP(host).IsUnspecified()
+	if !isWildcard && (cert == nil || cert.VerifyHostname(host) == nil) {
+		return host
+	}
+	var names []string
+	if cert != nil {
+		names = slices.DeleteFunc(certs.Hosts(cert), func(name string) bool { return strings.Contains(name, "*") })
+	}
+	if i := slices.IndexFunc(names, func(name string) bool { return IsLoopback(name) == IsLoopback(host) }); i >= 0 {
+		return names[i]
+	}
+	if len(names) > 0 {
+		return names[0]
+	}
+	if !isWildcard {
+		return host
+	}
+	name, _ := os.Hostname() // empty on failure
+	return cmp.Or(name, "localhost")
 }

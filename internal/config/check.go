@@ -188,6 +188,9 @@ func (c *checker) value(k *Key, at string, value any, isSet bool) any {
 			return nil
 		}
 		return c.list(k, at, given)
+	case Texts:
+		c.texts(k, at, value)
+		return nil
 	default:
 		if !isSet {
 			return k.Default
@@ -248,6 +251,22 @@ func (c *checker) list(k *Key, at string, given []any) any {
 		}
 	}
 	return result
+}
+
+// texts validates a key of kind Texts and passes its entries to Key.Set.
+func (c *checker) texts(k *Key, at string, value any) {
+	given, valid := value.([]any)
+	texts := make([]string, len(given))
+	for i, item := range given {
+		texts[i], _ = item.(string)
+	}
+	if !valid || slices.Contains(texts, "") {
+		c.errorf(at, "must be %s, such as [a, b]", k.describeType())
+	} else if c.applySetters {
+		if err := k.Set(texts); err != nil {
+			c.errorf(at, "%s", errorMessage(err))
+		}
+	}
 }
 
 // choice validates a key of kind Choice, such as adapter: its name field selects a variant, which

@@ -99,6 +99,12 @@ func (e *envReader) scalar(k *Key, at string) any {
 		if err == nil {
 			return b
 		}
+	case Texts:
+		items := []any{}
+		for _, item := range strings.FieldsFunc(text, func(r rune) bool { return r == ',' }) {
+			items = append(items, strings.TrimSpace(item))
+		}
+		return items
 	default:
 		return text
 	}

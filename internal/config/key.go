@@ -18,6 +18,7 @@ const (
 	Named        // a mapping with user-defined names; each entry has Keys or is a Choice
 	Choice       // a name from Choices, a config with that choice's keys, and Keys
 	List         // a sequence whose entries have Keys
+	Texts // a sequence of non-empty strings, separated by commas in the environment; requires Set
 )
 
 // Key describes a configuration key.
@@ -50,7 +51,7 @@ type Key struct {
 	// Implicit lists the entries of a Named that exist even if they are not set.
 	Implicit []string
 	// Set receives the value of a key that configures the reading process rather than the mesh.
-	// Such keys are omitted from the Document. The value is a string, an int64 or a bool.
+	// Such keys are omitted from the Document. The value is a string, an int64, a bool or a []string.
 	Set func(value any) error
 }
 
@@ -129,6 +130,8 @@ func (k *Key) describeType() string {
 		return "a mapping"
 	case List:
 		return "a list"
+	case Texts:
+		return "a list of non-empty strings"
 	case Text:
 	}
 	if len(k.Allowed) > 0 {

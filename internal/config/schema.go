@@ -58,6 +58,8 @@ func (k *Key) schema() map[string]any {
 		schema = map[string]any{typeKey: []any{typeObject, typeNull}, "additionalProperties": k.entry().schema()}
 	case List:
 		schema = map[string]any{typeKey: []any{"array", typeNull}, "items": k.entry().schema()}
+	case Texts:
+		schema = map[string]any{typeKey: "array", "items": map[string]any{typeKey: "string", "minLength": 1}}
 	case Choice:
 		schema = k.choiceSchema()
 	}

@@ -7,6 +7,10 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+
+	"github.com/nats-io/nats-server/v2/server"
+
+	"github.com/waybill-mq/waybill/internal/logthrottle"
 )
 
 // logger adapts the NATS server's log to slog. Notices are logged at debug level, because the
@@ -14,6 +18,7 @@ import (
 // process; logger records it for Start to return instead.
 type logger struct {
 	log *slog.Logger
+	clients *slog.Logger // rate-limited, for warnings and errors about one client
 
 	mu         sync.Mutex
 	firstFatal string
@@ -26,11 +31,15 @@ type logger struct {
 // restart.
 const writeErrorMarker = "critical write error"
 
+// clientMarker appears in every message about one client, which can cause such messages at will.
+// The server even includes the client's name and input in the format string.
+const clientMarker = " - cid:"
+
 func newLogger(log *slog.Logger) *logger {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	return &logger{log: log}
+	return &logger{log: log, clients: logthrottle.New(log)}
 }
 
 func (l *logger) Noticef(format string, v ...any) { l.logf(slog.LevelDebug, format, v) }
@@ -39,7 +48,7 @@ func (l *logger) Tracef(format string, v ...any)  { l.logf(slog.LevelDebug, form
 func (l *logger) Warnf(format string, v ...any)   { l.logf(slog.LevelWarn, format, v) }
 
 func (l *logger) Errorf(format string, v ...any) {
-	if strings.Contains(format, writeErrorMarker) {
+	if strings.Contains(format, writeErrorMarker) && !strings.Contains(format, clientMarker) {
 		l.unwritable.Store(true)
 	}
 	l.logf(slog.LevelError, format, v)
@@ -55,9 +64,17 @@ func (l *logger) Fatalf(format string, v ...any) {
 }
 
 func (l *logger) logf(level slog.Level, format string, v []any) {
-	if l.log.Enabled(context.Background(), level) {
-		l.log.Log(context.Background(), level, "nats-server log", "text", fmt.Sprintf(format, v...))
+	if !l.log.Enabled(context.Background(), level) {
+		return
 	}
+	log, text := l.log, fmt.Sprintf(format, v...)
+	if level >= slog.LevelWarn && strings.Contains(text, clientMarker) {
+		log = l.clients
+		if strings.Contains(text, server.ErrAuthentication.Error()) {
+			level = slog.LevelDebug // package natslogin logs refused logins, with their cause
+		}
+	}
+	log.Log(context.Background(), level, "nats-server log", "text", text)
 }
 
 // fatal returns the first fatal message, or "" if there was none.

@@ -14,9 +14,13 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 
 	"github.com/waybill-mq/waybill/internal/bind"
+	"github.com/waybill-mq/waybill/internal/certs"
+	"github.com/waybill-mq/waybill/internal/natslogin"
+	"github.com/waybill-mq/waybill/internal/users"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
@@ -31,8 +35,18 @@ type Options struct {
 	// StoreDir holds the JetStream data in StoreDir/jetstream and is locked like DataDir. The
 	// default is DataDir.
 	StoreDir string
-	// Host is the loopback address to listen on. The default is 127.0.0.1.
+	// Host is the address to listen on. The default is 127.0.0.1. An address other than loopback
+	// requires both Users and TLS, or Insecure.
 	Host string
+	// Users, if not nil, requires every client to log in as a user of the mesh. Its entries are
+	// applied at startup; see users.Store.Seed.
+	Users *users.File
+	// TLS, if not nil, requires TLS on every TCP connection.
+	TLS *certs.Reloader
+	// Insecure allows any Host without authentication or TLS, and logs a warning.
+	Insecure bool
+	// InProcessOnly opens no listener, so that clients can connect only through InProcess.
+	InProcessOnly bool
 	// Port is the port to listen on. The default is 4222; -1 selects a free port.
 	Port int
 	// SyncInterval is the time between fsyncs. If it is 0, every write is synced before it is
@@ -58,7 +72,11 @@ type Server struct {
 	name    string
 	dir     string // the store directory
 	log     *logger
-	conn    *nats.Conn // serves protocol.SubjectSpace
+	conn    *nats.Conn // serves protocol.SubjectSpace and accesses the user store
+	host string
+	port int // 0 without a listener
+	tls *certs.Reloader // nil without TLS
+	login *natslogin.Authenticator // nil without authentication
 
 	stopCheckpoints context.CancelFunc
 	checkpoints     sync.WaitGroup
@@ -66,11 +84,12 @@ type Server struct {
 
 // Start starts the server and returns when it accepts clients. It returns CONFLICT, with the
 // holder's PID, if another process has locked the data directory; a *StoreError, without modifying
-// any file, if the store is damaged; UNAVAILABLE if the address is in use; and ctx's error if ctx
-// ends first.
+// any file, if the store is damaged; FORBIDDEN if Host is not allowed; UNAVAILABLE if the address
+// is in use; and ctx's error if ctx ends first.
 func Start(ctx context.Context, o Options) (*Server, error) {
 	o.Host = cmp.Or(o.Host, "127.0.0.1")
-	if err := bind.Check("NATS", o.Host, false, false, nil); err != nil {
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
+	if err := bind.Check("NATS", o.Host, o.Users != nil && o.TLS != nil, o.Insecure, o.Logger); err != nil {
 		return nil, err
 	}
 	o.StoreDir = cmp.Or(o.StoreDir, o.DataDir)
@@ -83,7 +102,11 @@ func Start(ctx context.Context, o Options) (*Server, error) {
 		return nil, errors.Join(err, release())
 	}
 	s.release = release
-	if err := s.serveSpace(); err != nil {
+	err = s.serveSpace()
+	if err == nil && s.login != nil {
+		err = s.admitUsers(ctx, o.Users)
+	}
+	if err != nil {
 		return nil, errors.Join(err, s.Stop(context.WithoutCancel(ctx)))
 	}
 	return s, nil
@@ -114,21 +137,70 @@ func start(ctx context.Context, o Options) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	srv, err := server.NewServer(o.server(name))
-	if err != nil {
-		return nil, fmt.Errorf("invalid options for the embedded NATS server: %w", err)
-	}
-	log := newLogger(o.Logger)
-	srv.SetLoggerV2(log, false, false, false)
-	if err := startServer(ctx, srv, log); err != nil {
-		srv.Shutdown()
-		srv.WaitForShutdown()
+	s := &Server{name: name, dir: o.StoreDir, log: newLogger(o.Logger), host: o.Host, tls: o.TLS}
+	if err := s.create(o); err != nil {
 		return nil, err
 	}
+	if err := startServer(ctx, s.nats, s.log); err != nil {
+		s.shutDown()
+		return nil, err
+	}
+	if address, ok := s.nats.Addr().(*net.TCPAddr); ok {
+		s.port = address.Port
+	}
 	running, stop := context.WithCancel(context.WithoutCancel(ctx))
-	s := &Server{nats: srv, name: name, dir: o.StoreDir, log: log, stopCheckpoints: stop}
-	s.checkpoints.Go(func() { marks.run(running, o.SyncInterval, log.log) })
+	s.stopCheckpoints = stop
+	s.checkpoints.Go(func() { marks.run(running, o.SyncInterval, o.Logger) })
 	return s, nil
+}
+
+// create sets s.nats to a server that has not been started, and s.login if o requires logins.
+func (s *Server) create(o Options) (err error) {
+	options := o.server(s.name)
+	if o.TLS != nil {
+		options.TLSConfig = o.TLS.ServerConfig()
+	}
+	if o.Users != nil {
+		if s.login, err = natslogin.New(o.Logger); err != nil {
+			return err
+		}
+		s.login.Configure(options)
+	}
+	if s.nats, err = server.NewServer(options); err != nil {
+		return fmt.Errorf("invalid options for the embedded NATS server: %w", err)
+	}
+	if s.login != nil {
+		s.login.Attach(s.nats)
+	}
+	s.nats.SetLoggerV2(s.log, false, false, false)
+	return nil
+}
+
+// admitUsers opens and seeds the user store. The logins of users wait until it has done so.
+func (s *Server) admitUsers(ctx context.Context, initial *users.File) error {
+	js, err := jetstream.New(s.conn)
+	if err != nil {
+		return err
+	}
+	store, err := users.Open(ctx, js, 1)
+	if err != nil {
+		return err
+	}
+	if err := store.Seed(ctx, initial, s.log.log); err != nil {
+		return err
+	}
+	s.login.Start(store)
+	return nil
+}
+
+// shutDown closes all connections and the store.
+func (s *Server) shutDown() {
+	if s.login != nil {
+		s.login.Stop()
+	}
+	s.conn.Close() // does nothing if it is nil
+	s.nats.Shutdown()
+	s.nats.WaitForShutdown()
 }
 
 // checkStore returns an error if the store is damaged, or repairs the store if AcceptLoss is set.
@@ -142,12 +214,10 @@ func (o Options) checkStore(marks *highWater) error {
 		return err
 	}
 	backupDir := filepath.Join(o.StoreDir, "damaged")
-	if o.Logger != nil {
-		if damage, ok := errors.AsType[*StoreError](err); ok { // StoreError's text says that nothing was changed, which no longer holds
-			err = fmt.Errorf("%s: %s", damage.File, damage.Reason)
-		}
-		o.Logger.Warn("store is damaged; dropping unreadable data because of --accept-loss", "error", err, "backup_dir", backupDir)
+	if damage, ok := errors.AsType[*StoreError](err); ok { // StoreError's text says that nothing was changed, which no longer holds
+		err = fmt.Errorf("%s: %s", damage.File, damage.Reason)
 	}
+	o.Logger.Warn("store is damaged; dropping unreadable data because of --accept-loss", "error", err, "backup_dir", backupDir)
 	return repairStore(dir, backupDir)
 }
 
@@ -160,6 +230,9 @@ func (o Options) server(name string) *server.Options {
 		ServerName:        name,
 		Host:              o.Host,
 		Port:              o.Port,
+		DontListen: o.InProcessOnly,
+		TLSTimeout: loginTimeout.Seconds(),
+		AuthTimeout: loginTimeout.Seconds(),
 		MaxPayload:        cmp.Or(o.MaxPayload, DefaultMaxPayload),
 		NoSigs:            true, // the embedding program handles signals
 		JetStream:         true,
@@ -192,6 +265,10 @@ func startServer(ctx context.Context, srv *server.Server, log *logger) error {
 	return nil
 }
 
+// loginTimeout is how long a client may take for the TLS handshake, and then to send its
+// credentials. The server's default of 2 s is too short when many clients reconnect at once.
+const loginTimeout = 10 * time.Second
+
 // readyTimeout is only a safeguard: the server is normally listening when its Start returns.
 const readyTimeout = 5 * time.Second
 
@@ -210,8 +287,45 @@ func serverName(dir string) (string, error) {
 	return fresh, os.WriteFile(file, []byte(fresh), 0o600)
 }
 
-// URL returns the client URL, with the port that the server actually listens on.
-func (s *Server) URL() string { return s.nats.ClientURL() }
+// URL returns the URL for clients, with the port that the server actually listens on and a host
+// that they can use; see bind.URLHost. It returns "" if the server has no listener.
+func (s *Server) URL() string {
+	if s.tls != nil {
+		return s.url("tls", bind.URLHost(s.host, s.tls.Leaf()))
+	}
+	return s.url("nats", bind.URLHost(s.host, nil))
+}
+
+// OwnURL returns the URL with which components of this process connect over TCP, using OwnOptions.
+func (s *Server) OwnURL() string {
+	// With the scheme tls, a component's in-process connections would be encrypted too.
+	if net.ParseIP(s.host).IsUnspecified() {
+		return s.url("nats", "127.0.0.1")
+	}
+	return s.url("nats", s.host)
+}
+
+func (s *Server) url(scheme, host string) string {
+	if s.port == 0 {
+		return ""
+	}
+	return scheme + "://" + net.JoinHostPort(host, strconv.Itoa(s.port))
+}
+
+// OwnOptions returns the options that give a component of this process full access, through OwnURL
+// or InProcess. They accept the server's certificate whatever hosts it names.
+func (s *Server) OwnOptions() []nats.Option {
+	var options []nats.Option
+	if s.login != nil {
+		options = append(options, s.login.OwnLogin())
+	}
+	if s.tls != nil {
+		// Unlike nats.Secure, this uses TLS only where the server requires it, which excludes
+		// in-process connections.
+		options = append(options, func(o *nats.Options) error { o.TLSConfig = s.tls.PinnedConfig(); return nil })
+	}
+	return options
+}
 
 // Name returns the server's name, which is stable across restarts on the same data directory.
 func (s *Server) Name() string { return s.name }
@@ -225,9 +339,7 @@ func (s *Server) InProcess() nats.InProcessConnProvider { return s.nats }
 func (s *Server) Stop(ctx context.Context) error {
 	done := make(chan struct{})
 	go func() {
-		s.conn.Close()
-		s.nats.Shutdown()
-		s.nats.WaitForShutdown()
+		s.shutDown()
 		s.stopCheckpoints()
 		s.checkpoints.Wait()
 		close(done)

@@ -221,6 +221,8 @@ func keyValues(k *config.Key) string {
 		return "`true`, `false`"
 	case k.Kind == config.Text:
 		return "string"
+	case k.Kind == config.Texts:
+		return "list of strings"
 	case k.Kind == config.List:
 		return "list"
 	default:

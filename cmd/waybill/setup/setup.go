@@ -1,0 +1,241 @@
+// Package setup creates and maintains the directory of a secured mesh: its configuration,
+// certificates and initial credentials.
+package setup
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/nats-io/nkeys"
+
+	"github.com/waybill-mq/waybill/cmd/waybill/up"
+	"github.com/waybill-mq/waybill/internal/certs"
+	"github.com/waybill-mq/waybill/internal/users"
+	"github.com/waybill-mq/waybill/pkg/natsauth"
+	"github.com/waybill-mq/waybill/pkg/protocol"
+)
+
+// Names of the files that Init writes.
+const (
+	ConfigFile     = "waybill.yaml"
+	CAFile         = "ca.pem"
+	CAKeyFile      = "ca-key.pem"
+	CertFile       = "server.pem"
+	CertKeyFile    = "server-key.pem"
+	UsersFile      = "users.json"
+	AdminKeyFile   = "admin.nk"
+	AdminTokenFile = "admin.token"
+	ServiceKeyFile = "service.nk"
+)
+
+// Names of the users that Init creates.
+const (
+	AdminUser   = "admin"
+	ServiceUser = "service"
+)
+
+// Defaults for Options.
+const (
+	DefaultListen = "0.0.0.0:4222"
+	DefaultHTTP   = "0.0.0.0:8000"
+)
+
+// Options configures Init.
+type Options struct {
+	// Hosts are the DNS names and IP addresses that clients connect to, besides localhost and
+	// 127.0.0.1.
+	Hosts []string
+	// Listen and HTTP are the <host>:<port> addresses of NATS and the gateway. The defaults are
+	// DefaultListen and DefaultHTTP.
+	Listen, HTTP string
+}
+
+const configTemplate = `# Start the mesh with: waybill up --config FILE
+# Relative paths are relative to this file.
+data: data
+listen: %q
+http: %q
+# New connections use the current contents of these files, so replacing them needs no restart.
+tls:
+  cert_file: ` + CertFile + `
+  key_file: ` + CertKeyFile + `
+# The initial users. Manage all users with: waybill user
+auth:
+  users_file: ` + UsersFile + `
+# The hosts that HTTP requests may name in their Host header.
+%s
+`
+
+// Init writes the files of a new secured mesh to dir, which is created if necessary. It returns
+// CONFLICT if one of the files exists, and INVALID_ARGS if an option is invalid. After an error,
+// none of the files has been written.
+func Init(dir string, o Options) error {
+	o.Listen, o.HTTP = cmp.Or(o.Listen, DefaultListen), cmp.Or(o.HTTP, DefaultHTTP)
+	_, _, errListen := up.SplitAddress("--listen", o.Listen)
+	_, _, errHTTP := up.SplitAddress("--http", o.HTTP)
+	if err := cmp.Or(errListen, errHTTP); err != nil {
+		return err
+	}
+	ca, err := certs.NewCA()
+	if err != nil {
+		return err
+	}
+	hosts := withLoopback(o.Hosts)
+	server, err := certs.Issue(ca, hosts)
+	if err != nil {
+		return err
+	}
+	admin, adminFiles, errAdmin := newAdmin()
+	service, serviceKey, errService := newUser(ServiceUser, protocol.RoleService)
+	initial, errUsers := encodeUsers(&users.File{Users: []protocol.UserAddRequest{admin, service}})
+	if err := cmp.Or(errAdmin, errService, errUsers); err != nil {
+		return err
+	}
+	return create(dir, append(adminFiles,
+		file{ServiceKeyFile, serviceKey, private}, file{UsersFile, initial, private},
+		file{CAKeyFile, ca.Key, private}, file{CAFile, ca.Cert, public},
+		file{CertKeyFile, server.Key, private}, file{CertFile, server.Cert, public},
+		file{ConfigFile, fmt.Appendf(nil, configTemplate, o.Listen, o.HTTP, formatAllowedHosts(hosts)), private},
+	))
+}
+
+// ResetAdmin writes new credentials for the user admin to dir. They replace the previous ones at
+// the next start of the mesh, even if that user has been removed.
+func ResetAdmin(dir string) error {
+	o, err := Read(dir)
+	if err != nil {
+		return err
+	}
+	if o.UsersFile != filepath.Join(dir, UsersFile) {
+		return protocol.Errorf(protocol.CodeInvalidArgs, "new credentials would have no effect: set auth.users_file to %s in %s", UsersFile, filepath.Join(dir, ConfigFile))
+	}
+	initial, err := users.ReadFile(o.UsersFile)
+	if err != nil {
+		return err
+	}
+	admin, files, err := newAdmin()
+	if err != nil {
+		return err
+	}
+	initial.Users = append(slices.DeleteFunc(initial.Users, func(u protocol.UserAddRequest) bool { return u.Name == AdminUser }), admin)
+	data, err := encodeUsers(initial)
+	if err != nil {
+		return err
+	}
+	return replace(dir, append(files, file{UsersFile, data, private}))
+}
+
+// RenewCertificate replaces the server certificate in dir with a new one from the same CA. It is
+// valid for hosts or, if there are none, for the hosts of the current certificate. Hosts that are
+// missing from allowed_hosts are added to the configuration, and the result reports whether any was.
+func RenewCertificate(dir string, hosts []string) (configChanged bool, err error) {
+	o, err := Read(dir)
+	if err != nil {
+		return false, err
+	}
+	if o.CertFile != filepath.Join(dir, CertFile) || o.KeyFile != filepath.Join(dir, CertKeyFile) {
+		return false, protocol.Errorf(protocol.CodeInvalidArgs, "a new certificate would have no effect, because %s does not use %s and %s: renew the certificate with its own issuer",
+			filepath.Join(dir, ConfigFile), CertFile, CertKeyFile)
+	}
+	ca, err := certs.ReadPair(filepath.Join(dir, CAFile), filepath.Join(dir, CAKeyFile))
+	if err != nil {
+		return false, protocol.Errorf(protocol.CodeInvalidArgs, "failed to read the CA: %v", err)
+	}
+	var files []file
+	if len(hosts) > 0 {
+		files, err = allowHosts(dir, o.AllowedHosts, hosts)
+	} else {
+		hosts, err = currentHosts(o)
+	}
+	if err != nil {
+		return false, err
+	}
+	server, err := certs.Issue(ca, withLoopback(hosts))
+	if err != nil {
+		return false, err
+	}
+	return len(files) > 0, replace(dir, append(files, file{CertKeyFile, server.Key, private}, file{CertFile, server.Cert, public}))
+}
+
+// Read returns the options in the configuration file in dir, ignoring the environment.
+func Read(dir string) (up.Options, error) {
+	var o up.Options
+	_, err := up.ReadFile(filepath.Join(dir, ConfigFile), &o)
+	return o, err
+}
+
+func currentHosts(o up.Options) ([]string, error) {
+	current, err := certs.Load(o.CertFile, o.KeyFile, nil)
+	if err != nil {
+		return nil, fmt.Errorf("%w; name the hosts of the new certificate with --host", err)
+	}
+	return certs.Hosts(current.Leaf()), nil
+}
+
+// allowedHostsLine matches what formatAllowedHosts returns.
+var allowedHostsLine = regexp.MustCompile(`(?m)^allowed_hosts: \[.*\]$`)
+
+func formatAllowedHosts(hosts []string) string {
+	return `allowed_hosts: ["` + strings.Join(hosts, `", "`) + `"]`
+}
+
+// allowHosts returns the configuration file with hosts added to allowed, the current value of
+// allowed_hosts. It returns no file if the gateway already accepts those hosts.
+func allowHosts(dir string, allowed, hosts []string) ([]file, error) {
+	all := union(allowed, hosts)
+	if len(allowed) == 0 || slices.Contains(allowed, "*") || len(all) == len(union(allowed)) {
+		return nil, nil
+	}
+	path := filepath.Join(dir, ConfigFile)
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	if !allowedHostsLine.Match(text) {
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "failed to update allowed_hosts in %s, which is not a list on one line: add %s to it and try again", path, strings.Join(hosts, ", "))
+	}
+	return []file{{ConfigFile, allowedHostsLine.ReplaceAllLiteral(text, []byte(formatAllowedHosts(all))), private}}, nil
+}
+
+func withLoopback(hosts []string) []string { return union(hosts, []string{"localhost", "127.0.0.1"}) }
+
+// union returns the hosts of all lists in order, in lowercase and without duplicates.
+func union(lists ...[]string) []string {
+	var all []string
+	for _, host := range slices.Concat(lists...) {
+		if host = strings.ToLower(host); !slices.Contains(all, host) {
+			all = append(all, host)
+		}
+	}
+	return all
+}
+
+// newUser returns a user with a new nkey, and the contents of its key file.
+func newUser(name string, role protocol.Role) (user protocol.UserAddRequest, keyFile []byte, err error) {
+	pair, err := nkeys.CreateUser()
+	if err != nil {
+		return user, nil, err
+	}
+	key, errKey := pair.PublicKey()
+	seed, errSeed := pair.Seed()
+	user = protocol.UserAddRequest{Name: name, Role: role, Credential: protocol.Credential{Key: key}}
+	return user, natsauth.FormatKey(name, seed), cmp.Or(errKey, errSeed)
+}
+
+// newAdmin returns the user admin with new credentials, and the files with their secrets.
+func newAdmin() (protocol.UserAddRequest, []file, error) {
+	admin, key, err := newUser(AdminUser, protocol.RoleAdmin)
+	token := users.NewToken()
+	admin.Credential.TokenHash = users.HashToken(token)
+	return admin, []file{{AdminKeyFile, key, private}, {AdminTokenFile, []byte(token + "\n"), private}}, err
+}
+
+func encodeUsers(f *users.File) ([]byte, error) {
+	data, err := json.MarshalIndent(f, "", "  ")
+	return append(data, '\n'), err
+}

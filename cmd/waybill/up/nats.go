@@ -1,0 +1,38 @@
+package up
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/waybill-mq/waybill/internal/certs"
+	"github.com/waybill-mq/waybill/internal/natsserver"
+	"github.com/waybill-mq/waybill/internal/users"
+)
+
+// StartNATS starts only the NATS server of a mesh whose services run in other processes. It uses
+// the options Data, Listen, Sync, CertFile, KeyFile, UsersFile, Insecure, AcceptLoss and Logger.
+func StartNATS(ctx context.Context, o Options) (*natsserver.Server, error) {
+	options, err := o.withDefaults().natsOptions()
+	if err != nil {
+		return nil, err
+	}
+	return natsserver.Start(ctx, options)
+}
+
+// natsOptions returns the options of the embedded server. It reads the certificate and the users
+// file.
+func (o Options) natsOptions() (natsserver.Options, error) {
+	host, port, err := SplitAddress("listen", o.Listen)
+	n := natsserver.Options{
+		DataDir: o.Data, Host: host, Port: cmp.Or(port, -1), Insecure: o.Insecure,
+		SyncInterval: time.Duration(o.Sync), AcceptLoss: o.AcceptLoss, UseWholeDisk: true, Logger: o.Logger,
+	}
+	if err == nil && (o.CertFile != "" || o.KeyFile != "") {
+		n.TLS, err = certs.Load(o.CertFile, o.KeyFile, o.Logger)
+	}
+	if err == nil && o.UsersFile != "" {
+		n.Users, err = users.ReadFile(o.UsersFile)
+	}
+	return n, err
+}
