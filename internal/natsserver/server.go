@@ -327,6 +327,9 @@ func (s *Server) OwnOptions() []nats.Option {
 	return options
 }
 
+// Port returns the port that the server listens on, or 0 if it has no listener.
+func (s *Server) Port() int { return s.port }
+
 // Name returns the server's name, which is stable across restarts on the same data directory.
 func (s *Server) Name() string { return s.name }
 

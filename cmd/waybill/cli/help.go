@@ -20,7 +20,7 @@ var commandGroups = []kong.Group{
 }
 
 // helpFooter ends the top-level help.
-const helpFooter = `Commands connect to the mesh at --nats. Only up, nats, demo, filter, broker
+const helpFooter = `Commands connect to the mesh at --nats. Only init, up, nats, demo, filter, broker
 capabilities, config check and config schema work without a running mesh. To
 configure a stopped mesh, use config --data DIR.
 
@@ -66,8 +66,9 @@ func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 // examples holds the examples that --help shows for each command. A test checks that every command
 // has examples and that they parse.
 var examples = map[string]string{
-	"up":   "waybill up\nwaybill up --data /var/lib/waybill --listen 127.0.0.1:4222 --http 127.0.0.1:8000\nwaybill up --sync 2m",
-	"nats": "waybill nats --data /var/lib/waybill",
+	"init": "waybill init --dir /etc/waybill --host mq.example.com --host 10.0.0.5\nwaybill init --dir /etc/waybill --renew-certificate\nwaybill init --dir /etc/waybill --reset-admin",
+	"up":   "waybill up\nwaybill up --data /var/lib/waybill --listen 127.0.0.1:4222 --http 127.0.0.1:8000\nwaybill up --sync 2m\nwaybill up --config /etc/waybill/waybill.yaml",
+	"nats": "waybill nats --data /var/lib/waybill\nwaybill nats --config /etc/waybill/waybill.yaml",
 	"demo": "waybill demo\nwaybill demo ./src ./docs",
 
 	"pub queue": "waybill pub queue run-1/parse hello\necho hello | waybill pub queue run-1/parse - --header kind=greeting\nwaybill pub queue run-1 parse hello --dedup-id order-7 --delay 5m",
@@ -148,6 +149,7 @@ var details = map[string]string{
 	"enqueue":             "Returns when the job is stored.",
 	"execution purge":     "Discards the execution's ready messages, delayed messages and dead letters.",
 	"filter test":         "Does not need a running mesh. Exits with 0 on a match, 1 on no match, and 2 if the filter is invalid.",
+	"init": "Writes waybill.yaml, a certificate authority (CA), a server certificate that is valid for two years, and the credentials of the users admin and service. Existing files are overwritten only by --reset-admin and --renew-certificate.",
 	"observer rm":         "Also deletes the messages and dead letters in the removed queues.",
 	"pub queue":           "Returns when the message is stored. Name the queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION ROUTE. The payload follows the queue. Without one, the message is empty and a warning is printed.",
 	"pub topic":           "Returns when the message is stored for all subscribers.",

@@ -29,6 +29,10 @@ type upCmd struct {
 	ObserverGraceMs       *int64        `help:"Set how long the id of an observer (durable topic subscriber) stays reserved after its worker disconnects, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
 	SubscriberRetentionMs *int64        `help:"Set how long the queue of an offline topic subscriber keeps receiving new messages, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
 	WebhookSecrets        string        `help:"Directory of webhook secret files. Secrets in these files are not stored in the mesh." placeholder:"DIR" type:"path"`
+	WebhookAllow []string `help:"Let webhooks call only these targets: CIDR ranges, IP addresses, host names or *.suffix. Repeat the flag for several." placeholder:"TARGET"`
+	WebhookDeny []string `help:"Never let webhooks call these targets, even if --webhook-allow lists them. Repeat the flag for several." placeholder:"TARGET"`
+	AllowedHosts []string `help:"Hosts that HTTP requests may name in their Host header, besides loopback hosts; * allows all." placeholder:"HOST"`
+	Insecure bool `help:"Allow listen addresses other than loopback without authentication and TLS. Anyone who can reach them may read and publish messages."`
 	AcceptLoss            bool          `help:"Start even if the store is corrupt, dropping unreadable data."`
 	LogLevel              slog.Level    `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
 }
@@ -77,7 +81,7 @@ func startupError(a *app, command string, err error) error {
 // options merges the defaults, the file, the environment and the flags, in increasing order of
 // precedence.
 func (c *upCmd) options(a *app) (up.Options, error) {
-	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), AcceptLoss: c.AcceptLoss}
+	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), AcceptLoss: c.AcceptLoss, Insecure: c.Insecure}
 	o.Change = config.Overrides{
 		ActivationTimeoutMs: c.ActivationTimeoutMs, ObserverGraceMs: c.ObserverGraceMs,
 		SubscriberRetentionMs: c.SubscriberRetentionMs,
@@ -93,6 +97,9 @@ func (c *upCmd) options(a *app) (up.Options, error) {
 	override(&o.Listen, c.Listen)
 	override(&o.HTTP, c.HTTP)
 	override(&o.WebhookSecrets, c.WebhookSecrets)
+	overrideList(&o.WebhookAllow, c.WebhookAllow)
+	overrideList(&o.WebhookDeny, c.WebhookDeny)
+	overrideList(&o.AllowedHosts, c.AllowedHosts)
 	override(&o.Drain, c.DrainTimeout)
 	if c.DrainTimeout < 0 {
 		return o, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --drain-timeout %v: must be positive", c.DrainTimeout)
@@ -109,6 +116,13 @@ func override[T comparable](target *T, value T) {
 	var zero T
 	if value != zero {
 		*target = value
+	}
+}
+
+// overrideList sets *target to values unless there are none.
+func overrideList(target *[]string, values []string) {
+	if len(values) > 0 {
+		*target = values
 	}
 }
 
@@ -130,12 +144,17 @@ func announce(a *app, m *up.Mesh) {
 	a.printf("%s; check the status with `%s`, %s/readyz and %s/metrics", m.Durability(), command(m.NATS(), "queue ls"), m.HTTP(), m.HTTP())
 }
 
+// programName returns the word that runs this program in a shell.
+func programName() string {
+	if _, err := exec.LookPath("waybill"); err != nil {
+		return os.Args[0]
+	}
+	return "waybill"
+}
+
 // command returns a waybill command line that the user can paste, including --nats if necessary.
 func command(nats, rest string) string {
-	program := "waybill"
-	if _, err := exec.LookPath(program); err != nil {
-		program = os.Args[0]
-	}
+	program := programName()
 	// A masked URL cannot be pasted, so omit the flag if the environment supplies it.
 	masked := redact.URL(nats)
 	if nats == "nats://"+up.DefaultListen || masked != nats && nats == os.Getenv("WAYBILL_NATS") {

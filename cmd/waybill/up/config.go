@@ -12,44 +12,62 @@ import (
 )
 
 // ReadConfig updates o from the configuration file at path, if path is not empty, and then from the
-// environment. The process settings are:
-//
-//	data: waybill-data          # data directory
-//	listen: 127.0.0.1:4222      # NATS
-//	http: 127.0.0.1:8000        # health, readiness, metrics
-//	webhook_secrets: secrets    # directory of webhook secret files
-//	sync: always                # or the interval between fsyncs, such as 2m
-//	drain_timeout: 10s          # maximum duration of a shutdown
-//	max_payload: 1048576        # bytes per message
-//	limits:                     # with 0, the default, only the memory and storage quotas apply
-//	  queue_messages: 0         # per queue
-//	  queue_bytes: 0
-//	  total_messages: 0         # in the mesh: ready, delayed and dead
-//	  total_bytes: 0
-//
-// All other keys configure the whole mesh (see package config). Their values from the file are
-// stored in o.Seed, and those from the environment are merged into o.Change. For an unknown key or
-// invalid value, ReadConfig returns an INVALID_ARGS error that names the file, line and key, or the
-// environment variable.
+// environment. Keys lists the settings of the process. All other keys configure the whole mesh (see
+// package config). Their values from the file are stored in o.Seed, and those from the environment
+// are merged into o.Change. For an unknown key or invalid value, ReadConfig returns an INVALID_ARGS
+// error that names the file, line and key, or the environment variable.
 func ReadConfig(path string, o *Options) (warnings []string, err error) {
-	sources, err := config.Read(path, Keys(o), o.Change)
-	if err != nil {
-		return nil, err
+	if path != "" {
+		file, err := ReadFile(path, o)
+		if err != nil {
+			return nil, err
+		}
+		warnings = file.Warnings
 	}
-	o.Seed, o.Change = sources.Seed, sources.Change
-	return sources.Warnings, nil
+	environment, err := config.ReadEnv(os.LookupEnv, Keys(o))
+	o.Change = environment.Merge(o.Change)
+	return warnings, err
+}
+
+// ReadFile is like ReadConfig but ignores the environment, and returns the parsed file. Relative
+// paths in the process settings are relative to the file's directory.
+func ReadFile(path string, o *Options) (*config.File, error) {
+	file, err := config.ReadFile(path, keys(o, filepath.Dir(path)))
+	if err == nil {
+		o.Seed = file.Document
+	}
+	return file, err
 }
 
 // Keys returns the configuration keys of the process. Their parsed values are stored in o.
-func Keys(o *Options) []config.Key {
+func Keys(o *Options) []config.Key { return keys(o, ".") }
+
+// keys is like Keys, but resolves relative paths against dir.
+func keys(o *Options, dir string) []config.Key {
+	path := func(name, doc string, target *string) config.Key {
+		return config.Key{Name: name, Check: config.NotEmpty, Doc: doc, Set: typedSetter(func(value string) error { *target = resolvePath(dir, value); return nil })}
+	}
+	data := path("data", "Data directory.", &o.Data)
+	data.Default = DefaultData
 	limit := func(name, doc string, target *int64) config.Key {
 		return config.Key{Name: name, Kind: config.Number, Default: int64(0), Max: math.MaxInt64, Doc: doc + "; with 0 only the memory and storage quotas apply.", Set: into(target)}
 	}
 	return []config.Key{
-		{Name: "data", Default: DefaultData, Check: config.NotEmpty, Doc: "Data directory.", Set: into(&o.Data)},
-		{Name: "listen", Default: DefaultListen, Check: addressValidator("listen", "NATS"), Doc: "NATS listen address.", Set: into(&o.Listen)},
-		{Name: "http", Default: DefaultHTTP, Check: addressValidator("http", "HTTP"), Doc: "HTTP listen address.", Set: into(&o.HTTP)},
-		{Name: "webhook_secrets", Default: "", Check: config.NotEmpty, Doc: "Directory of webhook secret files; none by default.", Set: into(&o.WebhookSecrets)},
+		data,
+		{Name: "listen", Default: DefaultListen, Check: addressValidator("listen"), Doc: "NATS listen address. A host other than loopback requires tls and auth, or --insecure.", Set: into(&o.Listen)},
+		{Name: "http", Default: DefaultHTTP, Check: addressValidator("http"), Doc: "HTTP listen address. A host other than loopback requires tls and auth, or --insecure.", Set: into(&o.HTTP)},
+		{Name: "tls", Kind: config.Section, Doc: "TLS for NATS and HTTP. New connections use the current contents of the files.", Keys: []config.Key{
+			path("cert_file", "PEM file with the server's certificate chain.", &o.CertFile),
+			path("key_file", "PEM file with the certificate's private key.", &o.KeyFile),
+		}},
+		{Name: "auth", Kind: config.Section, Doc: "Authentication for NATS and HTTP.", Keys: []config.Key{
+			path("users_file", "JSON file with the initial users, as written by waybill init. Setting it requires every client to log in. "+
+				"An entry applies once, at the first start with its key: it adds the user or replaces the user's credentials.", &o.UsersFile),
+		}},
+		{Name: "allowed_hosts", Kind: config.Texts, Doc: "Hosts that HTTP requests may name in their Host header, besides loopback hosts; * allows all.", Set: into(&o.AllowedHosts)},
+		{Name: "webhook_allow", Kind: config.Texts, Doc: "The only targets that webhooks may call: CIDR ranges, IP addresses, host names or *.suffix.", Set: into(&o.WebhookAllow)},
+		{Name: "webhook_deny", Kind: config.Texts, Doc: "Targets that webhooks may not call, even if webhook_allow lists them.", Set: into(&o.WebhookDeny)},
+		path("webhook_secrets", "Directory of webhook secret files; none by default.", &o.WebhookSecrets),
 		{
 			Name: "sync", Default: "always", Doc: "Fsync policy: always (before each publish is acknowledged) or an interval such as 2m.",
 			Set: typedSetter(func(value string) error { return o.Sync.UnmarshalText([]byte(value)) }),
@@ -86,14 +104,12 @@ func typedSetter[T any](take func(T) error) func(any) error {
 	}
 }
 
-// addressValidator returns a function that validates a listen address as Start would.
-func addressValidator(name, what string) func(string) error {
+// addressValidator returns a function that validates the format of a listen address. Start decides
+// whether the host is allowed, because that also depends on flags.
+func addressValidator(name string) func(string) error {
 	return func(s string) error {
-		host, _, err := SplitAddress(name, s)
-		if err != nil {
-			return err
-		}
-		return bind.Check(what, host, false, false, nil)
+		_, _, err := SplitAddress(name, s)
+		return err
 	}
 }
 

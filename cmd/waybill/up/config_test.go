@@ -81,8 +81,9 @@ func TestReadConfig_EnvironmentOverridesFile(t *testing.T) {
 func TestReadConfig_ErrorNamesFileLineAndKey(t *testing.T) {
 	for text, want := range map[string]string{
 		"data: x\nlisten: here\n":                 "line 2, key listen: ",
-		"listen: 0.0.0.0:4222\n":                  "line 1, key listen: NATS cannot listen on \"0.0.0.0\"",
-		"http: 0.0.0.0:8000\n":                    "line 1, key http: HTTP cannot listen on \"0.0.0.0\"",
+		"allowed_hosts: a\n": "line 1, key allowed_hosts: must be a list of non-empty strings",
+		"webhook_deny: [a, 1]\n": "line 1, key webhook_deny: must be a list of non-empty strings",
+		"auth:\n  users_file:\n": "line 2, key auth.users_file: missing value",
 		"http: 127.0.0.1:99999\n":                 "line 1, key http: ",
 		"data: x\n\nfrob: 1\n":                    "line 3, key frob: unknown key",
 		"limits:\n  queue_bytes: many\n":          "line 2, key limits.queue_bytes: ",
@@ -106,5 +107,29 @@ func TestReadConfig_ErrorNamesFileLineAndKey(t *testing.T) {
 		if protocol.CodeOf(err) != protocol.CodeInvalidArgs || !strings.Contains(err.Error(), "waybill.yaml") || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %s", text, err, want)
 		}
+	}
+}
+
+func TestReadConfig_ReadsSecuritySettings(t *testing.T) {
+	t.Setenv("WAYBILL_WEBHOOK_DENY", "10.0.0.0/8, *.internal")
+	t.Setenv("WAYBILL_WEBHOOK_SECRETS", "secrets")
+	dir := t.TempDir()
+	path := filepath.Join(dir, "waybill.yaml")
+	must(t, os.WriteFile(path, []byte(`
+data: data
+tls: {cert_file: server.pem, key_file: /keys/server.pem}
+auth: {users_file: users.json}
+allowed_hosts: [mq.example, 10.0.0.5]
+webhook_allow: [hooks.example]
+`), 0o600))
+	var got up.Options
+	_, err := up.ReadConfig(path, &got)
+	want := up.Options{
+		Data: filepath.Join(dir, "data"), CertFile: filepath.Join(dir, "server.pem"), KeyFile: "/keys/server.pem", UsersFile: filepath.Join(dir, "users.json"),
+		AllowedHosts: []string{"mq.example", "10.0.0.5"}, WebhookAllow: []string{"hooks.example"}, WebhookDeny: []string{"10.0.0.0/8", "*.internal"},
+		WebhookSecrets: "secrets", Seed: config.Document{},
+	}
+	if got.Change = nil; err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v, %v; want %+v", got, err, want)
 	}
 }

@@ -15,6 +15,8 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/bind"
+	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/internal/config"
 	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/internal/natsserver"
@@ -31,6 +33,7 @@ type Mesh struct {
 	o       Options
 	nats    *natsserver.Server
 	gateway *gateway.Service
+	tls *certs.Reloader // nil without TLS
 	// inMemory reports whether messages are stored only in memory.
 	inMemory     bool
 	registryOnly bool // only NATS and the registry run
@@ -67,7 +70,8 @@ func Start(ctx context.Context, o Options) (*Mesh, error) {
 }
 
 // StartConfiguration starts only NATS and the registry, so that the configuration of a stopped mesh
-// can be read and changed. It returns NOT_FOUND if Options.Data contains no mesh.
+// can be read and changed. It opens no listener and so needs no credentials: connect with
+// Mesh.InProcess. It returns NOT_FOUND if Options.Data contains no mesh.
 func StartConfiguration(ctx context.Context, o Options) (*Mesh, error) {
 	m := newMesh(o)
 	m.registryOnly = true
@@ -89,6 +93,14 @@ func newMesh(o Options) *Mesh {
 }
 
 func (m *Mesh) start(ctx context.Context) error {
+	// The gateway starts last, so its own check would fail only after the store has been recovered.
+	host, _, err := SplitAddress("http", m.o.HTTP)
+	if err != nil {
+		return err
+	}
+	if err := bind.Check("HTTP", host, m.o.UsersFile != "" && m.o.CertFile != "", m.o.Insecure, nil); err != nil {
+		return err
+	}
 	if err := m.startNATS(ctx); err != nil {
 		return err
 	}
@@ -188,21 +200,15 @@ func notReadyReason(replies []protocol.Ready) string {
 }
 
 func (m *Mesh) startNATS(ctx context.Context) error {
-	host, port, err := SplitAddress("listen", m.o.Listen)
+	o, err := m.o.natsOptions()
 	if err != nil {
 		return err
 	}
-	if port == 0 {
-		port = -1 // NATS picks a free port
-	}
-	store, err := m.storeDir()
-	if err != nil {
+	m.tls, o.InProcessOnly = o.TLS, m.registryOnly
+	if o.StoreDir, err = m.storeDir(); err != nil {
 		return err
 	}
-	m.nats, err = natsserver.Start(ctx, natsserver.Options{
-		DataDir: m.o.Data, StoreDir: store, Host: host, Port: port,
-		SyncInterval: time.Duration(m.o.Sync), AcceptLoss: m.o.AcceptLoss, UseWholeDisk: true, Logger: m.o.Logger,
-	})
+	m.nats, err = natsserver.Start(ctx, o)
 	if err != nil {
 		return err
 	}
@@ -215,11 +221,15 @@ func (m *Mesh) startNATS(ctx context.Context) error {
 // The options from tcpConn suit bulk traffic better, and those from dualConn allow both kinds of
 // connection.
 func (m *Mesh) inProcessConn() mesh.ConnectOptions {
-	return mesh.ConnectOptions{InProcess: m.nats.InProcess()}
+	return mesh.ConnectOptions{InProcess: m.nats.InProcess(), Options: m.nats.OwnOptions()}
 }
-func (m *Mesh) tcpConn() mesh.ConnectOptions { return mesh.ConnectOptions{URL: m.nats.URL()} }
+
+func (m *Mesh) tcpConn() mesh.ConnectOptions {
+	return mesh.ConnectOptions{URL: m.nats.OwnURL(), Options: m.nats.OwnOptions()}
+}
+
 func (m *Mesh) dualConn() mesh.ConnectOptions {
-	return mesh.ConnectOptions{URL: m.nats.URL(), InProcess: m.nats.InProcess()}
+	return mesh.ConnectOptions{URL: m.nats.OwnURL(), InProcess: m.nats.InProcess(), Options: m.nats.OwnOptions()}
 }
 
 // Service instances use the NATS server's name, which is stable across restarts, so that a
@@ -252,7 +262,15 @@ func (m *Mesh) router() (service, error) {
 }
 
 func (m *Mesh) http() (service, error) {
-	s, err := gateway.New(gateway.Options{Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, Listen: m.o.HTTP, WebhookSecrets: m.o.WebhookSecrets, Drain: m.o.Drain / 4})
+	o := gateway.Options{
+		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, Drain: m.o.Drain / 4,
+		Listen: m.o.HTTP, Auth: m.o.UsersFile != "", Insecure: m.o.Insecure, AllowedHosts: m.o.AllowedHosts,
+		WebhookSecrets: m.o.WebhookSecrets, WebhookAllow: m.o.WebhookAllow, WebhookDeny: m.o.WebhookDeny,
+	}
+	if m.tls != nil {
+		o.TLS = m.tls.ServerConfig()
+	}
+	s, err := gateway.New(o)
 	m.gateway = s
 	return s, err
 }
@@ -306,8 +324,17 @@ func (m *Mesh) Stop(ctx context.Context) error {
 // NATS returns the URL that clients connect to, with the actual port.
 func (m *Mesh) NATS() string { return m.nats.URL() }
 
-// HTTP returns the gateway's URL, with the actual port.
-func (m *Mesh) HTTP() string { return "http://" + m.gateway.Address() }
+// HTTP returns the gateway's URL, with the actual port and a host that clients can use.
+func (m *Mesh) HTTP() string {
+	host, port, _ := net.SplitHostPort(m.gateway.Address()) // the address of a listener is valid
+	if m.tls == nil {
+		return "http://" + net.JoinHostPort(bind.URLHost(host, nil), port)
+	}
+	return "https://" + net.JoinHostPort(bind.URLHost(host, m.tls.Leaf()), port)
+}
+
+// InProcess returns the options for a connection with full access that needs no socket.
+func (m *Mesh) InProcess() mesh.ConnectOptions { return m.inProcessConn() }
 
 // Data returns the data directory.
 func (m *Mesh) Data() string { return m.o.Data }
@@ -324,11 +351,8 @@ func (m *Mesh) Durability() string {
 	return text
 }
 
-// Listen returns the NATS listen address in the format of Options.Listen.
+// Listen returns the NATS listen address in the format of Options.Listen, with the actual port.
 func (m *Mesh) Listen() string {
-	u, err := url.Parse(m.NATS())
-	if err != nil {
-		return net.JoinHostPort("127.0.0.1", strconv.Itoa(0))
-	}
-	return u.Host
+	host, _, _ := SplitAddress("listen", m.o.Listen) // validated by Start
+	return net.JoinHostPort(host, strconv.Itoa(m.nats.Port()))
 }

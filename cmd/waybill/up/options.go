@@ -28,9 +28,23 @@ type Options struct {
 	// time. The default is DefaultData.
 	Data string
 	// Listen and HTTP are the <host>:<port> addresses of NATS and the gateway. Port 0 picks a free
-	// port, and only loopback hosts are allowed. The defaults are DefaultListen and DefaultHTTP.
+	// port. A host other than loopback requires both authentication and TLS, or Insecure. The
+	// defaults are DefaultListen and DefaultHTTP.
 	Listen string
 	HTTP   string
+	// CertFile and KeyFile are PEM files that enable TLS for NATS and the gateway. New connections
+	// use their current contents.
+	CertFile, KeyFile string
+	// UsersFile enables authentication for NATS and the gateway. It is a JSON file with the initial
+	// users, as written by package setup.
+	UsersFile string
+	// Insecure allows any listen address without authentication or TLS, and logs a warning.
+	Insecure bool
+	// AllowedHosts lists the hosts that HTTP requests may name; see gateway.Options.
+	AllowedHosts []string
+	// WebhookAllow and WebhookDeny list the targets that webhooks may and may not call; see
+	// gateway.Options.
+	WebhookAllow, WebhookDeny []string
 	// WebhookSecrets is the directory of webhook secret files; see gateway.Options.
 	WebhookSecrets string
 	// Sync is the fsync policy.
