@@ -2,8 +2,13 @@
 package bind
 
 import (
+	"cmp"
+	"crypto/x509"
 	"log/slog"
 	"net"
+	"os"
+	"slices"
+	"strings"
 
 	"github.com/waybill-mq/waybill/internal/certs"
 	"github.com/waybill-mq/waybill/pkg/protocol"

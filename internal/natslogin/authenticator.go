@@ -32,7 +32,7 @@ const (
 var (
 	errNoKey     = errors.New("the client presented no user nkey")
 	errSignature = errors.New("the signature does not match the nkey")
-	errNotOpen = errors.New("the user store is not open, because the server is starting or stopping")
+	errNotOpen   = errors.New("the user store is not open, because the server is starting or stopping")
 )
 
 // Store is the part of *users.Store that an Authenticator uses.

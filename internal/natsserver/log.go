@@ -17,7 +17,7 @@ import (
 // embedding program reports the important events. The server expects a fatal message to exit the
 // process; logger records it for Start to return instead.
 type logger struct {
-	log *slog.Logger
+	log     *slog.Logger
 	clients *slog.Logger // rate-limited, for warnings and errors about one client
 
 	mu         sync.Mutex

@@ -7,8 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"os"
 	"path/filepath"
+	"strconv"
 	"sync"
 	"time"
 
@@ -73,10 +75,10 @@ type Server struct {
 	dir     string // the store directory
 	log     *logger
 	conn    *nats.Conn // serves protocol.SubjectSpace and accesses the user store
-	host string
-	port int // 0 without a listener
-	tls *certs.Reloader // nil without TLS
-	login *natslogin.Authenticator // nil without authentication
+	host    string
+	port    int                      // 0 without a listener
+	tls     *certs.Reloader          // nil without TLS
+	login   *natslogin.Authenticator // nil without authentication
 
 	stopCheckpoints context.CancelFunc
 	checkpoints     sync.WaitGroup
@@ -230,9 +232,9 @@ func (o Options) server(name string) *server.Options {
 		ServerName:        name,
 		Host:              o.Host,
 		Port:              o.Port,
-		DontListen: o.InProcessOnly,
-		TLSTimeout: loginTimeout.Seconds(),
-		AuthTimeout: loginTimeout.Seconds(),
+		DontListen:        o.InProcessOnly,
+		TLSTimeout:        loginTimeout.Seconds(),
+		AuthTimeout:       loginTimeout.Seconds(),
 		MaxPayload:        cmp.Or(o.MaxPayload, DefaultMaxPayload),
 		NoSigs:            true, // the embedding program handles signals
 		JetStream:         true,

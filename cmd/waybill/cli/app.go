@@ -36,7 +36,9 @@ type app struct {
 	stderr  io.Writer
 	version string
 	flags   *globals
-	offline bool // the mesh is stopped, and a temporary registry serves only its configuration
+	// offline, if not nil, connects to a temporary registry that serves only the configuration of a
+	// stopped mesh.
+	offline *mesh.ConnectOptions
 }
 
 // log returns a logger that writes to stderr.
@@ -75,6 +77,9 @@ func (a *app) show(value any, printText func()) error {
 
 // connect opens a NATS connection for admin requests.
 func (a *app) connect() (*nats.Conn, error) {
+	if a.offline != nil {
+		return mesh.Connect(a.ctx, *a.offline)
+	}
 	nc, err := mesh.Connect(a.ctx, mesh.ConnectOptions{
 		URL: a.flags.NATS, Name: "waybill-cli", Timeout: connectRetryWindow, Options: []nats.Option{nats.Timeout(connectTimeout)},
 	})

@@ -38,11 +38,11 @@ func (a *app) withStoppedMesh(dir string, run func() error) error {
 	if dir == "" {
 		return run()
 	}
-	m, err := up.StartConfiguration(a.ctx, up.Options{Data: dir, Listen: "127.0.0.1:0", Version: a.version, Logger: a.log(slog.LevelWarn)})
+	m, err := up.StartConfiguration(a.ctx, up.Options{Data: dir, Version: a.version, Logger: a.log(slog.LevelWarn)})
 	if err != nil {
 		return startupError(a, "up", err)
 	}
-	a.flags.NATS, a.offline = m.NATS(), true
+	a.offline = new(m.InProcess())
 	return errors.Join(run(), m.Stop(context.Background()))
 }
 
@@ -288,7 +288,7 @@ func printEdited(a *app, edited protocol.ConfigEditReply, unchanged string) erro
 			a.printf("%s", unchanged)
 			return
 		}
-		if a.offline {
+		if a.offline != nil {
 			a.printf("saved as revision %d; it takes effect when the mesh starts", edited.Revision)
 			return
 		}

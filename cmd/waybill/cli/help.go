@@ -149,7 +149,7 @@ var details = map[string]string{
 	"enqueue":             "Returns when the job is stored.",
 	"execution purge":     "Discards the execution's ready messages, delayed messages and dead letters.",
 	"filter test":         "Does not need a running mesh. Exits with 0 on a match, 1 on no match, and 2 if the filter is invalid.",
-	"init": "Writes waybill.yaml, a certificate authority (CA), a server certificate that is valid for two years, and the credentials of the users admin and service. Existing files are overwritten only by --reset-admin and --renew-certificate.",
+	"init":                "Writes waybill.yaml, a certificate authority (CA), a server certificate that is valid for two years, and the credentials of the users admin and service. Existing files are overwritten only by --reset-admin and --renew-certificate.",
 	"observer rm":         "Also deletes the messages and dead letters in the removed queues.",
 	"pub queue":           "Returns when the message is stored. Name the queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION ROUTE. The payload follows the queue. Without one, the message is empty and a warning is printed.",
 	"pub topic":           "Returns when the message is stored for all subscribers.",

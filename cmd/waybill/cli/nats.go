@@ -1,10 +1,13 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/setup"
@@ -16,8 +19,8 @@ type natsCmd struct {
 	Data       string     `help:"Data directory; only one process can use it at a time. Default ./waybill-data." placeholder:"DIR" type:"path"`
 	Listen     string     `help:"NATS listen address; port 0 picks a free port. Default 127.0.0.1:4222." placeholder:"HOST:PORT"`
 	Sync       string     `help:"Fsync policy: always (before each write is acknowledged) or an interval such as 2m. Default always." placeholder:"always|DURATION"`
-	Config string `help:"YAML configuration file, such as that of waybill init. Only data, listen, sync, tls and auth apply; flags take precedence." placeholder:"FILE" type:"path"`
-	Insecure bool `help:"Allow a listen address other than loopback without authentication and TLS. Anyone who can reach it may read and publish messages."`
+	Config     string     `help:"YAML configuration file, such as that of waybill init. Only data, listen, sync, tls and auth apply; flags take precedence." placeholder:"FILE" type:"path"`
+	Insecure   bool       `help:"Allow a listen address other than loopback without authentication and TLS. Anyone who can reach it may read and publish messages."`
 	AcceptLoss bool       `help:"Start even if the store is corrupt, dropping unreadable data."`
 	LogLevel   slog.Level `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
 }

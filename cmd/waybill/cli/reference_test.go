@@ -49,7 +49,7 @@ func TestReference_ConfigurationIsCurrent(t *testing.T) {
 	p.heading(2, "Process keys")
 	p.text("`waybill up` reads these keys at every start, from the `--config` file, the environment and its flags, " +
 		"in increasing order of precedence. They are not stored in the mesh. In the file, a relative path is relative to the file. " +
-"In the environment, commas separate the entries of a list.")
+		"In the environment, commas separate the entries of a list.")
 	p.keys("", process)
 	p.heading(2, "Mesh keys")
 	p.text("These keys are stored in the mesh. The `--config` file sets them only if the mesh has no configuration yet; " +

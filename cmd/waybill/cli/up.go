@@ -29,10 +29,10 @@ type upCmd struct {
 	ObserverGraceMs       *int64        `help:"Set how long the id of an observer (durable topic subscriber) stays reserved after its worker disconnects, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
 	SubscriberRetentionMs *int64        `help:"Set how long the queue of an offline topic subscriber keeps receiving new messages, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
 	WebhookSecrets        string        `help:"Directory of webhook secret files. Secrets in these files are not stored in the mesh." placeholder:"DIR" type:"path"`
-	WebhookAllow []string `help:"Let webhooks call only these targets: CIDR ranges, IP addresses, host names or *.suffix. Repeat the flag for several." placeholder:"TARGET"`
-	WebhookDeny []string `help:"Never let webhooks call these targets, even if --webhook-allow lists them. Repeat the flag for several." placeholder:"TARGET"`
-	AllowedHosts []string `help:"Hosts that HTTP requests may name in their Host header, besides loopback hosts; * allows all." placeholder:"HOST"`
-	Insecure bool `help:"Allow listen addresses other than loopback without authentication and TLS. Anyone who can reach them may read and publish messages."`
+	WebhookAllow          []string      `help:"Let webhooks call only these targets: CIDR ranges, IP addresses, host names or *.suffix. Repeat the flag for several." placeholder:"TARGET"`
+	WebhookDeny           []string      `help:"Never let webhooks call these targets, even if --webhook-allow lists them. Repeat the flag for several." placeholder:"TARGET"`
+	AllowedHosts          []string      `help:"Hosts that HTTP requests may name in their Host header, besides loopback hosts; * allows all." placeholder:"HOST"`
+	Insecure              bool          `help:"Allow listen addresses other than loopback without authentication and TLS. Anyone who can reach them may read and publish messages."`
 	AcceptLoss            bool          `help:"Start even if the store is corrupt, dropping unreadable data."`
 	LogLevel              slog.Level    `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
 }

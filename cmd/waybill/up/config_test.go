@@ -81,9 +81,9 @@ func TestReadConfig_EnvironmentOverridesFile(t *testing.T) {
 func TestReadConfig_ErrorNamesFileLineAndKey(t *testing.T) {
 	for text, want := range map[string]string{
 		"data: x\nlisten: here\n":                 "line 2, key listen: ",
-		"allowed_hosts: a\n": "line 1, key allowed_hosts: must be a list of non-empty strings",
-		"webhook_deny: [a, 1]\n": "line 1, key webhook_deny: must be a list of non-empty strings",
-		"auth:\n  users_file:\n": "line 2, key auth.users_file: missing value",
+		"allowed_hosts: a\n":                      "line 1, key allowed_hosts: must be a list of non-empty strings",
+		"webhook_deny: [a, 1]\n":                  "line 1, key webhook_deny: must be a list of non-empty strings",
+		"auth:\n  users_file:\n":                  "line 2, key auth.users_file: missing value",
 		"http: 127.0.0.1:99999\n":                 "line 1, key http: ",
 		"data: x\n\nfrob: 1\n":                    "line 3, key frob: unknown key",
 		"limits:\n  queue_bytes: many\n":          "line 2, key limits.queue_bytes: ",

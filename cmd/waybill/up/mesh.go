@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/url"
 	"strconv"
 	"strings"
 	"sync"
@@ -33,7 +32,7 @@ type Mesh struct {
 	o       Options
 	nats    *natsserver.Server
 	gateway *gateway.Service
-	tls *certs.Reloader // nil without TLS
+	tls     *certs.Reloader // nil without TLS
 	// inMemory reports whether messages are stored only in memory.
 	inMemory     bool
 	registryOnly bool // only NATS and the registry run
