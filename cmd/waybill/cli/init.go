@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"net"
 	"path/filepath"
-	"regexp"
 	"strconv"
-	"strings"
 
 	"github.com/waybill-mq/waybill/cmd/waybill/setup"
 	"github.com/waybill-mq/waybill/cmd/waybill/up"
@@ -97,14 +95,4 @@ func printFirstSteps(a *app, r initResult) {
 	a.printf("\nConnect as admin, in another shell:\n  export NATS_URL=%s\n  export NATS_NKEY=%s\n  export NATS_CA=%s", shellQuote(r.NATS), shellQuote(r.AdminKey), shellQuote(r.CA))
 	a.printf("\nAdd a user for each program, and give it the user's key file and %s:\n  %s user add my-worker --role worker", setup.CAFile, programName())
 	a.printf("\nUse the HTTP API:\n  curl --cacert %s -H \"Authorization: Bearer $(cat %s)\" %s", shellQuote(r.CA), shellQuote(r.AdminToken), shellQuote(r.HTTP+"/api/v1/queues"))
-}
-
-var plainShellWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
-
-// shellQuote returns s as one word for a POSIX shell.
-func shellQuote(s string) string {
-	if plainShellWord.MatchString(s) {
-		return s
-	}
-	return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
 }
