@@ -25,6 +25,7 @@ type upCmd struct {
 	ActivationTimeoutMs   *int64        `help:"Set the default delivery timeout of observers (durable topic subscribers), in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
 	ObserverGraceMs       *int64        `help:"Set how long the id of an observer (durable topic subscriber) stays reserved after its worker disconnects, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
 	SubscriberRetentionMs *int64        `help:"Set how long the queue of an offline topic subscriber keeps receiving new messages, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
+	AuditRetention        time.Duration `help:"Set how long audit log entries are kept, at least 1h. The value is stored; initially 2160h (90 days)." placeholder:"DURATION"`
 	WebhookSecrets        string        `help:"Directory of webhook secret files. Secrets in these files are not stored in the mesh." placeholder:"DIR" type:"path"`
 	WebhookAllow          []string      `help:"Let webhooks call only these targets: CIDR ranges, IP addresses, host names or *.suffix. Repeat the flag for several." placeholder:"TARGET"`
 	WebhookDeny           []string      `help:"Never let webhooks call these targets, even if --webhook-allow lists them. Repeat the flag for several." placeholder:"TARGET"`
@@ -78,7 +79,7 @@ func startupError(a *app, command string, err error) error {
 // options merges the defaults, the file, the environment and the flags, in increasing order of
 // precedence.
 func (c *upCmd) options(a *app) (up.Options, error) {
-	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), AcceptLoss: c.AcceptLoss, Insecure: c.Insecure}
+	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), AcceptLoss: c.AcceptLoss, Insecure: c.Insecure, AuditRetention: c.AuditRetention}
 	o.Change = config.Overrides{
 		ActivationTimeoutMs: c.ActivationTimeoutMs, ObserverGraceMs: c.ObserverGraceMs,
 		SubscriberRetentionMs: c.SubscriberRetentionMs,
@@ -138,5 +139,9 @@ func endpointsOf(a *app, m *up.Mesh) endpoints {
 
 func announce(a *app, m *up.Mesh) {
 	a.printf("waybill %s is up: NATS %s, HTTP %s, data in %s", a.version, m.NATS(), m.HTTP(), m.Data())
+	if m.RequiresLogin() {
+		a.printf("%s; clients must log in; check the status with %s/readyz", m.Durability(), m.HTTP())
+		return
+	}
 	a.printf("%s; check the status with `%s`, %s/readyz and %s/metrics", m.Durability(), command(m.NATS(), "queue ls"), m.HTTP(), m.HTTP())
 }

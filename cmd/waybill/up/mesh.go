@@ -97,7 +97,7 @@ func (m *Mesh) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := bind.Check("HTTP", host, m.o.UsersFile != "" && m.o.CertFile != "", m.o.Insecure, nil); err != nil {
+	if err := bind.Check("HTTP", host, m.RequiresLogin() && m.o.CertFile != "", m.o.Insecure, nil); err != nil {
 		return err
 	}
 	if err := m.startNATS(ctx); err != nil {
@@ -238,6 +238,7 @@ func (m *Mesh) registry() (service, error) {
 	return registry.New(registry.Options{
 		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger,
 		Config: registry.ConfigOptions{Seed: m.o.Seed, Change: m.o.Change, By: "waybill up", Verify: router.VerifyPlacement}, Offline: m.registryOnly,
+		AuditRetention: m.o.AuditRetention,
 	})
 }
 
@@ -263,7 +264,7 @@ func (m *Mesh) router() (service, error) {
 func (m *Mesh) http() (service, error) {
 	o := gateway.Options{
 		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, Drain: m.o.Drain / 4,
-		Listen: m.o.HTTP, Auth: m.o.UsersFile != "", Insecure: m.o.Insecure, AllowedHosts: m.o.AllowedHosts,
+		Listen: m.o.HTTP, Auth: m.RequiresLogin(), Insecure: m.o.Insecure, AllowedHosts: m.o.AllowedHosts,
 		WebhookSecrets: m.o.WebhookSecrets, WebhookAllow: m.o.WebhookAllow, WebhookDeny: m.o.WebhookDeny,
 	}
 	if m.tls != nil {
@@ -334,6 +335,9 @@ func (m *Mesh) HTTP() string {
 
 // InProcess returns the options for a connection with full access that needs no socket.
 func (m *Mesh) InProcess() mesh.ConnectOptions { return m.inProcessConn() }
+
+// RequiresLogin reports whether clients of NATS and the gateway must authenticate.
+func (m *Mesh) RequiresLogin() bool { return m.o.UsersFile != "" }
 
 // Data returns the data directory.
 func (m *Mesh) Data() string { return m.o.Data }
