@@ -282,7 +282,7 @@ operations:
 components:
   parameters:
     execution: {description: "The execution's id: [A-Za-z0-9_-]{1,64}."}
-    worker: {description: "The worker id: [A-Za-z0-9_-]{1,64}. Use 22 random characters of [A-Za-z0-9] and keep the id secret."}
+    worker: {description: "The worker id: [A-Za-z0-9_-]{1,64}. Use 22 random characters of [A-Za-z0-9]."}
 
   messages:
     noPayload:

@@ -15,6 +15,9 @@ JSON reply to a call and is discarded for a job. A handler is cancelled when it 
 
 Handlers must not block the event loop. A worker that is unresponsive for 15 s is considered lost, and its deliveries
 are reassigned to other workers.
+
+For a secured mesh, run `pip install nkeys`, set NATS_NKEY to the user's key file and set NATS_CA to the mesh's ca.pem.
+nats-py uses TLS only if the server's greeting requires it, so NATS_CA alone does not rule out a plaintext connection.
 """
 
 import asyncio
@@ -23,8 +26,10 @@ import functools
 import json
 import logging
 import os
+import re
 import secrets
 import socket
+import ssl
 import string
 import sys
 import time
@@ -40,12 +45,14 @@ LEASE_S = 5  # how long a revalidation reply remains usable
 OUTCOME_RETENTION_S = 60  # how long outcomes are kept for in-flight reports
 MAX_ERROR_BYTES = 8192  # the mesh truncates longer error texts
 TRANSIENT_ERRORS = (nats.errors.Error, asyncio.TimeoutError, OSError)  # transient NATS client errors
+UNRESERVED_REPLY = re.compile(r"(?!wb\.|\$).*")
+CALL_REPLY = re.compile(r"(_CALL\.[^.]+\.[^.]+)?")  # the only safe reply subject of a call on a secured mesh
 
 
-def _guard(callback):
-    """Wraps a request callback so that it drops requests with a reserved or oversized reply subject."""
+def _guard(callback, valid=UNRESERVED_REPLY):
+    """Wraps a request callback so that it drops requests with an invalid or oversized reply subject."""
     async def guarded(msg):
-        if len(msg.reply.encode()) <= 1024 and not msg.reply.startswith(("wb.", "$")):
+        if len(msg.reply.encode()) <= 1024 and valid.fullmatch(msg.reply):
             await callback(msg)
     return guarded
 
@@ -106,11 +113,21 @@ class Finished:
 
 
 async def connect(url="nats://127.0.0.1:4222"):
-    mesh = Mesh()
+    """Connects with the key file in NATS_NKEY and the CA in NATS_CA, if set. Raises FORBIDDEN if either is rejected."""
+    mesh, options = Mesh(), {}
+    if path := os.environ.get("NATS_NKEY"):
+        with open(path) as file:
+            lines = file.read().strip().splitlines()
+        options["nkeys_seed_str"], mesh.call_reply = lines[-1], CALL_REPLY
+        if lines[0].startswith("# waybill-user:"):
+            mesh.user = lines[0].partition(":")[2].strip()
+            mesh.prefix, options["inbox_prefix"] = f"wb.v1.user.{mesh.user}", f"_INBOX_{mesh.user}"
+    if path := os.environ.get("NATS_CA"):
+        options["tls"] = ssl.create_default_context(cafile=path)
     # Ping frequently to detect a dead connection before the 15 s keepalive timeout.
     mesh.nc = await nats.connect(
         url, max_reconnect_attempts=-1, reconnect_time_wait=0.5, ping_interval=4, max_outstanding_pings=2,
-        disconnected_cb=mesh._on_disconnected, reconnected_cb=mesh._on_reconnected, error_cb=mesh._on_error)
+        disconnected_cb=mesh._on_disconnected, reconnected_cb=mesh._on_reconnected, error_cb=mesh._on_error, **options)
     return mesh
 
 
@@ -120,6 +137,8 @@ class Mesh:
         # The name omits the pid because only a worker with the same name can reclaim an observer id after a restart.
         self.name = f"{socket.gethostname()}/{os.path.basename(sys.argv[0]) or 'python'}"[:256]
         self.nc, self.revision, self.keepalive_s = None, 0, 5
+        self.user, self.prefix, self.call_reply = "local", "wb.v1", UNRESERVED_REPLY  # replaced for a key file
+        self.requests = {}  # task of each pending request -> its subject in lowercase, or None once it is denied
         self.specs, self.handlers, self.slots = [], {}, {}  # subscription specs; handlers and free slots by ref
         self.functions, self.call_subs, self.calls = {}, [], set()  # specs by ref; call subscriptions; running calls
         self.subjects = set()  # delivery subjects already subscribed to
@@ -133,15 +152,15 @@ class Mesh:
     # -- publishing
 
     async def publish_queue(self, execution, route, data, **options):
-        return await self._publish(f"wb.v1.pub.queue.{execution}.{route}", data, **options)
+        return await self._publish(f"{self.prefix}.pub.queue.{execution}.{route}", data, **options)
 
     async def publish_topic(self, topic, data, **options):
-        return await self._publish(f"wb.v1.pub.topic.{topic}", data, **options)
+        return await self._publish(f"{self.prefix}.pub.topic.{topic}", data, **options)
 
     async def define(self, queue, **config):
         """Creates or updates a named queue and returns whether its definition changed."""
         body = json.dumps({"queue": queue, "config": config}).encode()
-        response = await self._request("wb.v1.registry.define", body)
+        response = await self._request(f"{self.prefix}.registry.define", body)
         for warning in response.get("warnings", []):
             log.warning("registry warning: %s", warning)
         return response["changed"]
@@ -151,11 +170,24 @@ class Mesh:
         headers = {**(headers or {}), "Waybill-Function": function}
         if receipt:
             headers["Waybill-Receipt"] = receipt
-        return await self._publish(f"wb.v1.pub.job.{namespace}.{queue}", json.dumps(data).encode(), headers, dedup_id)
+        subject = f"{self.prefix}.pub.job.{namespace}.{queue}"
+        return await self._publish(subject, json.dumps(data).encode(), headers, dedup_id)
 
     async def call(self, function, data, namespace="default"):
-        """Calls a function with a JSON value and returns its result. Raises UNAVAILABLE if no worker serves it."""
-        return await self._request(f"wb.v1.fn.{namespace}.{function}", json.dumps(data).encode())
+        """Calls a worker's function with a JSON value and returns its result. Raises UNAVAILABLE if none serves it."""
+        return await self._request(f"wb.v1.fn.{namespace}.{function}", json.dumps(data).encode(), send=self._send_call)
+
+    async def _send_call(self, subject, data, timeout, headers):
+        """Is like nc.request, but uses a reply subject that workers may publish to and cannot guess."""
+        sub = await self.nc.subscribe(f"_CALL.{self.user}.{secrets.token_hex(16)}")
+        try:
+            await self.nc.publish(subject, data, reply=sub.subject, headers=headers)
+            response = await sub.next_msg(timeout)
+        finally:
+            await sub.unsubscribe()
+        if not response.data and (response.headers or {}).get("Status") == "503":
+            raise nats.errors.NoRespondersError
+        return response
 
     async def _publish(self, subject, data, headers=None, dedup_id=None):
         # Always set a deduplication id, so that a publish with an unknown result is safe to retry.
@@ -168,16 +200,24 @@ class Mesh:
                     raise
             await asyncio.sleep(delay)
 
-    async def _request(self, subject, data, headers=None):
+    async def _request(self, subject, data, headers=None, send=None):
         """Returns the decoded reply. No responders, timeouts and connection errors all raise UNAVAILABLE."""
+        task = asyncio.create_task((send or self.nc.request)(subject, data, timeout=REQUEST_TIMEOUT_S, headers=headers))
+        self.requests[task] = subject.lower()
         try:
-            response = await self.nc.request(subject, data, timeout=REQUEST_TIMEOUT_S, headers=headers)
+            response = await task
+        except asyncio.CancelledError:
+            if self.requests[task] is not None or asyncio.current_task().cancelling():
+                raise
+            raise WaybillError("FORBIDDEN", f"user {self.user} may not send to {subject}; nothing was stored") from None
         except nats.errors.MaxPayloadError as e:
             raise WaybillError("PAYLOAD_TOO_LARGE", str(e)) from e
         except (nats.errors.BadSubjectError, ValueError) as e:
             raise WaybillError("INVALID_NAME", subject) from e
         except TRANSIENT_ERRORS as e:
             raise WaybillError("UNAVAILABLE", repr(e)) from e
+        finally:
+            del self.requests[task]
         body = json.loads(response.data or b"{}")
         if isinstance(body, dict) and "code" in body and "error" in body:
             raise WaybillError(body["code"], body.get("message", ""))
@@ -209,13 +249,13 @@ class Mesh:
 
     async def start(self):
         """Registers the worker. Raises WaybillError if the mesh rejects the registration or any subscription."""
-        await self.nc.subscribe(f"wb.v1.worker.{self.worker_id}.probe", cb=_guard(self._on_probe))
-        await self.nc.subscribe(f"wb.v1.worker.{self.worker_id}.inflight", cb=_guard(self._on_inflight))
+        await self.nc.subscribe(f"{self.prefix}.worker.{self.worker_id}.probe", cb=_guard(self._on_probe))
+        await self.nc.subscribe(f"{self.prefix}.worker.{self.worker_id}.inflight", cb=_guard(self._on_inflight))
         self.inbox = self.nc.new_inbox()
         await self.nc.subscribe(self.inbox, cb=self._on_keepalive_reply)
         for ref in self.functions:
-            on_call = functools.partial(self._on_call, ref)
-            self.call_subs.append(await self.nc.subscribe(f"wb.v1.fn.{ref}", queue="fn", cb=_guard(on_call)))
+            on_call = _guard(functools.partial(self._on_call, ref), self.call_reply)
+            self.call_subs.append(await self.nc.subscribe(f"wb.v1.fn.{ref}", queue="fn", cb=on_call))
         refused = await self._register()
         self.started = True
         for r in refused:
@@ -234,7 +274,8 @@ class Mesh:
                                 "functions": [] if self.draining else list(self.functions.values()),
                                 "jobs": not self.draining}
                 try:
-                    response = await self._request("wb.v1.registry.register", json.dumps(registration).encode())
+                    body = json.dumps(registration).encode()
+                    response = await self._request(f"{self.prefix}.registry.register", body)
                     break
                 except WaybillError as e:
                     # CONFLICT: the registry has a later registration or a deregistration; the next revision is newer.
@@ -283,7 +324,7 @@ class Mesh:
         now, disconnects = time.monotonic(), self.disconnects
         keepalive = json.dumps({"revision": self.revision, "in_flight": len(self.running)}).encode()
         try:
-            await self.nc.publish(f"wb.v1.keepalive.{self.worker_id}", keepalive, reply=self.inbox)
+            await self.nc.publish(f"{self.prefix}.keepalive.{self.worker_id}", keepalive, reply=self.inbox)
             await self.nc.flush(REQUEST_TIMEOUT_S)
         except TRANSIENT_ERRORS:
             return
@@ -301,8 +342,19 @@ class Mesh:
         if msg.data and json.loads(msg.data).get("known") is False:
             self._spawn(self._register_again())
 
-    async def _on_error(self, e):  # the NATS client retries these errors itself
-        log.info("nats: %r", e)
+    async def _on_error(self, e):
+        text = str(e).lower()  # nats-py reports some server errors in lowercase
+        if denied := re.search(r'permissions violation for publish to "(.*)"', text):
+            for task, subject in self.requests.items():
+                if subject == denied[1]:
+                    self.requests[task] = None
+                    task.cancel()
+        elif "authorization violation" in text or isinstance(e, ssl.SSLCertVerificationError):
+            if self.nc is None:  # raising ends the first connect, which would otherwise be retried forever
+                raise WaybillError("FORBIDDEN", f"failed to log in: {e}; check NATS_NKEY and NATS_CA") from e
+            log.warning("failed to log in; retrying: %s", e)
+        else:
+            log.info("nats: %r", e)  # the NATS client retries these errors itself
 
     async def _on_disconnected(self):
         self.disconnects += 1
@@ -362,7 +414,7 @@ class Mesh:
         for _ in range(5):
             sent = time.time()
             with contextlib.suppress(WaybillError):
-                result = await self._request(f"wb.v1.revalidate.{shard}", json.dumps(request).encode())
+                result = await self._request(f"{self.prefix}.revalidate.{shard}", json.dumps(request).encode())
                 if result.get("revoked"):
                     return False
                 if result.get("valid") and time.time() - sent < LEASE_S:
@@ -488,7 +540,7 @@ class Mesh:
             request = json.dumps({"worker_id": self.worker_id, "revision": self.revision}).encode()
             try:
                 await self.nc.flush(5)
-                await asyncio.wait_for(self._request("wb.v1.registry.deregister", request), 5)
+                await asyncio.wait_for(self._request(f"{self.prefix}.registry.deregister", request), 5)
             except (WaybillError, *TRANSIENT_ERRORS) as e:
                 log.warning("deregistration failed: %r", e)  # the keepalive timeout removes the worker
         for task in self.tasks:

@@ -1,15 +1,21 @@
 // A Waybill client and worker that depends only on @nats-io/transport-node. It implements docs/reference/protocol.md.
+//
+// For a secured mesh, set NATS_NKEY to the user's key file and NATS_CA to the mesh's ca.pem.
 
-import { randomInt } from "node:crypto";
+import { randomBytes, randomInt } from "node:crypto";
+import { readFileSync } from "node:fs";
 import { hostname } from "node:os";
 import {
-  connect as connectNats, errors, headers as newHeaders, type Msg, type MsgHdrs, type NatsConnection, type NodeConnectionOptions,
+  connect as connectNats, errors, headers as newHeaders, nkeyAuthenticator,
+  type Msg, type MsgHdrs, type NatsConnection, type NodeConnectionOptions,
 } from "@nats-io/transport-node";
 
 const requestTimeoutMs = 10_000;
 const leaseMs = 5000; // how long a revalidation reply remains usable
 const outcomeRetentionMs = 60_000; // how long outcomes are kept for in-flight reports
 const maxErrorBytes = 8 << 10; // the mesh truncates longer error texts
+const unreservedReply = /^(?!wb\.|\$)/;
+const securedCallReply = /^(_CALL\.[^.]+\.[^.]+)?$/; // the only safe reply subject of a call on a secured mesh
 
 // WaybillError is an error with a protocol error code. TIMEOUT and UNAVAILABLE are retryable.
 export class WaybillError extends Error {
@@ -97,11 +103,21 @@ interface Finished { outcome: string; text: string; at: number; sent: boolean }
 
 const sleep = (ms: number) => new Promise<void>((done) => setTimeout(done, ms).unref());
 
-// connect opens a connection that reconnects indefinitely.
+// connect opens a connection that reconnects indefinitely. It uses the key file in NATS_NKEY and the CA in NATS_CA, if
+// they are set.
 export async function connect(servers = "nats://127.0.0.1:4222", options: NodeConnectionOptions = {}): Promise<Mesh> {
   const name = options.name ?? `${hostname()}/${process.argv[1]?.split("/").pop() ?? "node"}`;
-  const nc = await connectNats({ ...options, servers, name, maxReconnectAttempts: -1, reconnectTimeWait: 100 });
-  return new Mesh(nc, name);
+  const login: NodeConnectionOptions = {};
+  let user = "local";
+  if (process.env.NATS_NKEY) {
+    const lines = readFileSync(process.env.NATS_NKEY, "utf8").trim().split(/\r?\n/);
+    login.authenticator = nkeyAuthenticator(new TextEncoder().encode(lines[lines.length - 1]));
+    user = /^# waybill-user: *(\S+)/.exec(lines[0])?.[1] ?? user;
+    if (user !== "local") login.inboxPrefix = `_INBOX_${user}`;
+  }
+  if (process.env.NATS_CA) login.tls = { caFile: process.env.NATS_CA };
+  const nc = await connectNats({ ...login, ...options, servers, name, maxReconnectAttempts: -1, reconnectTimeWait: 100 });
+  return new Mesh(nc, name, user);
 }
 
 // Mesh is a connection to a Waybill mesh. To run a worker, declare handlers with work, observe, listen or serve, and
@@ -124,17 +140,20 @@ export class Mesh {
   private renewing = false;
   private inbox = "";
   private keepaliveTimer?: NodeJS.Timeout;
+  private readonly prefix: string; // of the subjects that name the user
 
-  constructor(private readonly nc: NatsConnection, private readonly name: string) {}
+  constructor(private readonly nc: NatsConnection, private readonly name: string, private readonly user = "local") {
+    this.prefix = user === "local" ? "wb.v1" : `wb.v1.user.${user}`;
+  }
 
   // Publish
 
   publishQueue(execution: string, route: string, data: string | Uint8Array, o: PublishOptions = {}): Promise<PublishAck> {
-    return this.publish(`wb.v1.pub.queue.${execution}.${route}`, data, o);
+    return this.publish(`${this.prefix}.pub.queue.${execution}.${route}`, data, o);
   }
 
   publishTopic(topic: string, data: string | Uint8Array, o: PublishOptions = {}): Promise<PublishAck> {
-    return this.publish(`wb.v1.pub.topic.${topic}`, data, o);
+    return this.publish(`${this.prefix}.pub.topic.${topic}`, data, o);
   }
 
   // enqueue adds a job for a function to a named queue. data is the function's input and can be any JSON value.
@@ -142,19 +161,20 @@ export class Mesh {
     const h = newHeaders();
     h.set("Waybill-Function", f.id);
     if (o.receipt !== undefined) h.set("Waybill-Receipt", o.receipt);
-    return this.publish(`wb.v1.pub.job.${f.namespace ?? "default"}.${queue}`, JSON.stringify(data), o, h);
+    return this.publish(`${this.prefix}.pub.job.${f.namespace ?? "default"}.${queue}`, JSON.stringify(data), o, h);
   }
 
   // define creates or updates a named queue and reports whether its definition changed.
   async define(queue: string, config: QueueConfig): Promise<boolean> {
-    const r = await this.request<{ changed: boolean; warnings?: string[] }>("wb.v1.registry.define", JSON.stringify({ queue, config }));
+    const r = await this.request<{ changed: boolean; warnings?: string[] }>(`${this.prefix}.registry.define`, JSON.stringify({ queue, config }));
     for (const warning of r.warnings ?? []) console.error("registry warning:", warning);
     return r.changed;
   }
 
-  // call invokes a function with a JSON value and returns its result.
+  // call invokes a worker's function with a JSON value and returns its result.
   call<T>(f: FunctionName, data: unknown): Promise<T> {
-    return this.request(`wb.v1.fn.${f.namespace ?? "default"}.${f.id}`, JSON.stringify(data));
+    const reply = `_CALL.${this.user}.${randomBytes(16).toString("hex")}`; // all workers may publish to it, so it must be unguessable
+    return this.request(`wb.v1.fn.${f.namespace ?? "default"}.${f.id}`, JSON.stringify(data), undefined, reply);
   }
 
   private publish(subject: string, data: string | Uint8Array, o: PublishOptions, h = newHeaders()): Promise<PublishAck> {
@@ -166,13 +186,14 @@ export class Mesh {
     return this.request(subject, data, h);
   }
 
-  private async request<T>(subject: string, data: string | Uint8Array, h?: MsgHdrs): Promise<T> {
+  private async request<T>(subject: string, data: string | Uint8Array, h?: MsgHdrs, reply?: string): Promise<T> {
     let response: Msg;
     try {
-      response = await this.nc.request(subject, data, { timeout: requestTimeoutMs, headers: h });
+      response = await this.nc.request(subject, data, { timeout: requestTimeoutMs, headers: h, reply, noMux: reply !== undefined });
     } catch (e) {
       const cause = e instanceof Error && e.cause ? e.cause : e;
       if (cause instanceof errors.NoRespondersError) throw new WaybillError("UNAVAILABLE", `no responders on ${subject}; the request was not executed`);
+      if (cause instanceof errors.PermissionViolationError) throw new WaybillError("FORBIDDEN", `user ${this.user} may not send to ${subject}; nothing was stored`);
       throw new WaybillError("TIMEOUT", `no reply on ${subject}; the request may have been executed: ${cause}`);
     }
     const body = JSON.parse(response.string() || "{}");
@@ -211,8 +232,8 @@ export class Mesh {
 
   // start registers the worker. It throws a WaybillError if the mesh rejects the registration or any subscription.
   async start(): Promise<void> {
-    const prefix = `wb.v1.worker.${this.workerId}`;
-    this.inbox = `_INBOX.${this.workerId}`;
+    const prefix = `${this.prefix}.worker.${this.workerId}`;
+    this.inbox = `${this.user === "local" ? "_INBOX" : `_INBOX_${this.user}`}.${this.workerId}`;
     this.nc.subscribe(`${prefix}.probe`, { callback: guard((m) => void m.respond()) });
     this.nc.subscribe(`${prefix}.inflight`, { callback: guard((m) => this.reportInFlight(m)) });
     this.nc.subscribe(this.inbox, { callback: (_e, m) => {
@@ -222,7 +243,7 @@ export class Mesh {
       const callback = guard((m) => {
         const pending = this.handleCall(f, m).finally(() => this.calls.delete(pending));
         this.calls.add(pending);
-      });
+      }, this.nc.info?.auth_required ? securedCallReply : unreservedReply);
       this.callSubscriptions.push(this.nc.subscribe(`wb.v1.fn.${name}`, { queue: "fn", callback }));
     }
     void this.watchReconnects();
@@ -247,7 +268,7 @@ export class Mesh {
 
   private async sendRegistration(): Promise<void> {
     this.revision++;
-    const r = await this.request<RegisterReply>("wb.v1.registry.register", JSON.stringify({
+    const r = await this.request<RegisterReply>(`${this.prefix}.registry.register`, JSON.stringify({
       worker_id: this.workerId, name: this.name, sdk: "example-typescript", revision: this.revision,
       subscriptions: [...this.subscriptions.values()].map((s) => ({ ...s.spec, draining: this.draining })),
       functions: this.draining ? [] : [...this.functions.values()].map((f) => f.spec), jobs: !this.draining,
@@ -276,7 +297,7 @@ export class Mesh {
   // server.
   private async sendKeepalive(): Promise<void> {
     const before = [...this.finished.values()];
-    this.nc.publish(`wb.v1.keepalive.${this.workerId}`, JSON.stringify({ revision: this.revision, in_flight: this.running.size }), { reply: this.inbox });
+    this.nc.publish(`${this.prefix}.keepalive.${this.workerId}`, JSON.stringify({ revision: this.revision, in_flight: this.running.size }), { reply: this.inbox });
     await this.nc.flush();
     for (const result of before) result.sent = true;
     this.pruneFinished();
@@ -346,7 +367,7 @@ export class Mesh {
     const request = JSON.stringify({ worker_id: this.workerId, tokens: [token] });
     for (let i = 0; i < 5; i++) {
       const sent = Date.now();
-      const result = await this.request<{ valid?: string[]; revoked?: string[] }>(`wb.v1.revalidate.${shard}`, request).catch(() => undefined);
+      const result = await this.request<{ valid?: string[]; revoked?: string[] }>(`${this.prefix}.revalidate.${shard}`, request).catch(() => undefined);
       if (result?.revoked?.length) return false;
       if (result?.valid?.length && Date.now() - sent < leaseMs) return true;
       await sleep(1000);
@@ -439,7 +460,7 @@ export class Mesh {
       }
       clearInterval(this.keepaliveTimer);
       await this.nc.flush();
-      await this.request("wb.v1.registry.deregister", JSON.stringify({ worker_id: this.workerId, revision: this.revision })).catch(() => undefined);
+      await this.request(`${this.prefix}.registry.deregister`, JSON.stringify({ worker_id: this.workerId, revision: this.revision })).catch(() => undefined);
     }
     await this.nc.close();
   }
@@ -448,11 +469,12 @@ export class Mesh {
 const revoked = new Error("the delivery is no longer assigned to this worker");
 const shutdown = new Error("the worker is shutting down");
 
-// guard wraps a request callback so that it drops requests with a reserved or oversized reply subject.
-function guard(callback: (m: Msg) => void): (e: unknown, m: Msg) => void {
-  return (_e, m) => {
+// guard wraps a request callback so that it drops requests with an invalid or oversized reply subject.
+function guard(callback: (m: Msg) => void, valid = unreservedReply): (e: unknown, m: Msg) => void {
+  return (e, m) => {
+    if (e) return console.error("subscription failed:", errorMessage(e));
     const reply = m.reply ?? "";
-    if (new TextEncoder().encode(reply).length <= 1024 && !/^(wb\.|\$)/.test(reply)) callback(m);
+    if (new TextEncoder().encode(reply).length <= 1024 && valid.test(reply)) callback(m);
   };
 }
 

@@ -8,7 +8,7 @@ import (
 // RegisterRequest declares all of a worker's subscriptions and functions. Each request replaces the
 // previous registration. The reply is a RegisterReply.
 type RegisterRequest struct {
-	WorkerID string `json:"worker_id"` // chosen by the worker; must be unguessable (22 random characters)
+	WorkerID string `json:"worker_id"` // chosen by the worker; unique among its user's workers (22 random characters)
 	Name     string `json:"name"`      // display name, such as host/program
 	// Namespace qualifies Name. A restarted worker with the same name and namespace can reclaim its
 	// observers (durable topic subscriptions). The default is DefaultNamespace.

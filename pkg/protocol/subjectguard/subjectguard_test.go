@@ -26,6 +26,21 @@ func TestRequests_DropsReservedReplySubjects(t *testing.T) {
 	}
 }
 
+func TestCalls_AcceptsOnlyCallReplySubjects(t *testing.T) {
+	t.Parallel()
+	for reply, want := range map[string]bool{
+		"": true, "_CALL.alice.token": true, "_CALL.local.token": true,
+		"_CALL.alice": false, "_CALL.alice.a.b": false, "_CALL.alice." + strings.Repeat("x", subjectguard.MaxLength): false,
+		"_REPLY.alice.x": false, "_INBOX.a.b": false, "_INBOX_alice.a.b": false, "wb.v1.stats": false, "$SRV.PING.x": false,
+	} {
+		handled := false
+		subjectguard.Calls(slog.New(slog.DiscardHandler), func(*nats.Msg) { handled = true })(&nats.Msg{Reply: reply})
+		if handled != want {
+			t.Errorf("reply subject %.40q: handled = %v, want %v", reply, handled, want)
+		}
+	}
+}
+
 func TestRequests_LimitsLogging(t *testing.T) {
 	t.Parallel()
 	var log strings.Builder
