@@ -39,7 +39,7 @@ func python(t *testing.T, program string, args ...string) *exec.Cmd {
 	if program == "driver" {
 		path = filepath.Join("testdata", "driver.py")
 	}
-	cmd := exec.Command(harness.Python(t, "nats-py==2.16.0"), append([]string{path}, args...)...)
+	cmd := exec.Command(harness.Python(t, "nats-py==2.16.0", "nkeys==0.2.1"), append([]string{path}, args...)...)
 	cmd.Env = append(os.Environ(), "PYTHONPATH="+modules, "PYTHONDONTWRITEBYTECODE=1")
 	return cmd
 }
