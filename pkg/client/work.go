@@ -169,6 +169,9 @@ func (w *Worker) ID() string {
 // a disconnect until the worker has registered again. It returns TIMEOUT if the deadline of ctx
 // passes first, and the result of Client.Err if the client has stopped.
 func (w *Worker) Ready(ctx context.Context) error {
+	if err := w.c.Err(); err != nil {
+		return err
+	}
 	select {
 	case <-w.ready.opening():
 		return nil
