@@ -27,6 +27,10 @@ type upCmd struct {
 	SubscriberRetentionMs *int64        `help:"Set how long the queue of an offline topic subscriber keeps receiving new messages, in milliseconds. The value is stored; initially 30000." placeholder:"MS"`
 	AuditRetention        time.Duration `help:"Set how long audit log entries are kept, at least 1h. The value is stored; initially 2160h (90 days)." placeholder:"DURATION"`
 	WebhookSecrets        string        `help:"Directory of files with webhook signing secrets. Secrets in these files are not stored in NATS." placeholder:"DIR" type:"path"`
+	WebhookAllow          []string      `help:"Let webhooks call only these targets: CIDR ranges, IP addresses, host names or *.suffix. Repeat the flag for several." placeholder:"TARGET"`
+	WebhookDeny           []string      `help:"Never let webhooks call these targets, even if --webhook-allow lists them. Repeat the flag for several." placeholder:"TARGET"`
+	AllowedHosts          []string      `help:"Hosts that HTTP requests may name in their Host header, besides loopback hosts; * allows all." placeholder:"HOST"`
+	Insecure              bool          `help:"Allow listen addresses other than loopback without authentication and TLS. Anyone who can reach them may read and publish messages."`
 	AcceptLoss            bool          `help:"Start even if the store is corrupt, dropping unreadable data."`
 	LogLevel              slog.Level    `default:"warn" help:"Minimum log level: debug, info, warn or error. Default warn."`
 }
@@ -75,7 +79,7 @@ func startupError(a *app, command string, err error) error {
 // options merges the defaults, the file, the environment and the flags, in increasing order of
 // precedence.
 func (c *upCmd) options(a *app) (up.Options, error) {
-	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), AcceptLoss: c.AcceptLoss, AuditRetention: c.AuditRetention}
+	o := up.Options{Version: a.version, Logger: a.log(c.LogLevel), AcceptLoss: c.AcceptLoss, Insecure: c.Insecure, AuditRetention: c.AuditRetention}
 	o.Change = config.Overrides{
 		ActivationTimeoutMs: c.ActivationTimeoutMs, ObserverGraceMs: c.ObserverGraceMs,
 		SubscriberRetentionMs: c.SubscriberRetentionMs,
@@ -91,6 +95,9 @@ func (c *upCmd) options(a *app) (up.Options, error) {
 	override(&o.Listen, c.Listen)
 	override(&o.HTTP, c.HTTP)
 	override(&o.WebhookSecrets, c.WebhookSecrets)
+	overrideList(&o.WebhookAllow, c.WebhookAllow)
+	overrideList(&o.WebhookDeny, c.WebhookDeny)
+	overrideList(&o.AllowedHosts, c.AllowedHosts)
 	override(&o.Drain, c.DrainTimeout)
 	if c.DrainTimeout < 0 {
 		return o, protocol.Errorf(protocol.CodeInvalidArgs, "invalid --drain-timeout %v: must be positive", c.DrainTimeout)
@@ -110,6 +117,13 @@ func override[T comparable](target *T, value T) {
 	}
 }
 
+// overrideList sets *target to values unless there are none.
+func overrideList(target *[]string, values []string) {
+	if len(values) > 0 {
+		*target = values
+	}
+}
+
 // endpoints is the JSON output of waybill up.
 type endpoints struct {
 	Version    string `json:"version"`
@@ -125,5 +139,9 @@ func endpointsOf(a *app, m *up.Mesh) endpoints {
 
 func announce(a *app, m *up.Mesh) {
 	a.printf("waybill %s is up: NATS %s, HTTP %s, data in %s", a.version, m.NATS(), m.HTTP(), m.Data())
+	if m.RequiresLogin() {
+		a.printf("%s; clients must log in; check the status with %s/readyz", m.Durability(), m.HTTP())
+		return
+	}
 	a.printf("%s; check the status with `%s`, %s/readyz and %s/metrics", m.Durability(), command(m.NATS(), "queue ls"), m.HTTP(), m.HTTP())
 }
