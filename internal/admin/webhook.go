@@ -8,8 +8,8 @@ import (
 )
 
 // SetWebhook creates a webhook, or replaces it if q.Replace is set.
-func (c *Client) SetWebhook(ctx context.Context, q protocol.WebhookSetRequest) (protocol.WebhookSecret, error) {
-	return mesh.Request[protocol.WebhookSecret](ctx, c.nc, protocol.SubjectWebhookSet, q)
+func (c *Client) SetWebhook(ctx context.Context, q protocol.WebhookSetRequest) (protocol.Webhook, error) {
+	return mesh.Request[protocol.Webhook](ctx, c.nc, protocol.SubjectWebhookSet, q)
 }
 
 // Webhook returns a webhook without its secret, or NOT_FOUND.
@@ -22,9 +22,9 @@ func (c *Client) Webhooks(ctx context.Context, q protocol.WebhooksRequest) (prot
 	return mesh.Request[protocol.WebhooksPage](ctx, c.nc, protocol.SubjectWebhooks, q)
 }
 
-// RotateWebhook gives a webhook a new signing secret and returns it.
-func (c *Client) RotateWebhook(ctx context.Context, q protocol.WebhookRotateRequest) (protocol.WebhookSecret, error) {
-	return mesh.Request[protocol.WebhookSecret](ctx, c.nc, protocol.SubjectWebhookRotate, q)
+// RotateWebhook gives a webhook a new signing secret.
+func (c *Client) RotateWebhook(ctx context.Context, q protocol.WebhookRotateRequest) (protocol.Webhook, error) {
+	return mesh.Request[protocol.Webhook](ctx, c.nc, protocol.SubjectWebhookRotate, q)
 }
 
 // RemoveWebhook removes a webhook and keeps the messages in its queue.

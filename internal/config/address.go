@@ -7,14 +7,12 @@ import (
 	"fmt"
 	"math"
 	"net"
-	"net/url"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
-	"github.com/waybill-mq/waybill/pkg/redact"
 )
 
 // decodeConfig decodes the config of a over the defaults in c. It reports false if a is not of the
@@ -35,14 +33,15 @@ var atSignAfterHost = regexp.MustCompile(`://.*[/?#].*@`)
 // or with any scheme if none is given.
 func urlValidator(example string, schemes ...string) func(text string) error {
 	return func(text string) error {
-		at, err := url.Parse(text)
+		if err := checkReferences(text, schemes == nil); err != nil {
+			return err
+		}
+		at, err := parseURL(text)
 		if strings.Contains(text, "@") && (err != nil || at.User == nil || atSignAfterHost.MatchString(text)) {
 			return fmt.Errorf("must be a URL such as %s, with / ? # %% and @ in the password escaped as %%2F %%3F %%23 %%25 and %%40", example)
 		}
 		if err == nil {
 			switch {
-			case redact.IsMasked(text):
-				return errors.New("URL contains a mask from config show: replace each xxxxx with the real value")
 			case strings.Contains(at.Host, ","):
 				return errors.New("URL lists several hosts: use a single host or a load balancer")
 			case at.Port() != "" && !isPort(at.Port()):
@@ -64,7 +63,7 @@ func isPort(text string) bool {
 // host and port) and the path. If the URL has no port, it uses the port tls for a TLS scheme and
 // the port plain otherwise.
 func splitURL(key, address, plain, tls string) (server, path string, err error) {
-	at, err := url.Parse(address)
+	at, err := parseURL(address)
 	if err != nil {
 		return "", "", protocol.Errorf(protocol.CodeInvalidArgs, "%s is not a valid URL", key)
 	}

@@ -23,6 +23,9 @@ type Problem struct {
 	Unknown bool
 	// Unsupported is set if the key requires a feature that its broker lacks.
 	Unsupported bool
+	// Masked is set if the value is a valid URL whose secrets are masked. It cannot be stored, but
+	// Document.Edit accepts it in a change.
+	Masked bool
 }
 
 func (p Problem) String() string { return "key " + redact.Text(cmp.Or(p.Key, "(all)")+": "+p.Text) }
@@ -355,6 +358,9 @@ func (c *checker) scalar(k *Key, at string, value any) any {
 	if err := k.checkScalar(value); err != nil {
 		c.errorf(at, "%s", errorMessage(err))
 		return nil
+	}
+	if text, _ := value.(string); k.Secret && redact.IsMasked(text) {
+		c.problems = append(c.problems, Problem{Key: at, Masked: true, Text: "URL contains a mask from config show: replace each xxxxx with the real value or a secret reference"})
 	}
 	if k.Warn != nil {
 		if text := k.Warn(value); text != "" {

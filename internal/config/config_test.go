@@ -146,7 +146,7 @@ func TestParsePartial_ValidatesFormatOnly(t *testing.T) {
 		"brokers: {a: {state: gone}}":                            "key brokers.a.state",
 		"brokers: {a: {config: {amqp_url: 'amqp://elsewhere'}}}": "",
 		"brokers: {a: {config: {amqp_url: 'http://elsewhere'}}}": "key brokers.a.config.amqp_url: must be a URL",
-		"brokers: {a: {config: {amqp_url: 'amqp://u:xxxxx@h'}}}": "key brokers.a.config.amqp_url: URL contains a mask",
+		"brokers: {a: {config: {amqp_url: 'amqp://u:xxxxx@h'}}}": "",
 		"adapter: {config: {url: 'stomp://elsewhere:61613'}}":    "",
 		"adapter: {config: {uri: x}}":                            "key adapter.config.uri: unknown key",
 		"run_jobs_in: worker":                                    "",

@@ -3,9 +3,9 @@ package config
 import (
 	"encoding/json"
 	"fmt"
-	"net/url"
 
 	"github.com/waybill-mq/waybill/pkg/protocol"
+	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/pkg/scope"
 )
 
@@ -46,9 +46,13 @@ func DriverName(a protocol.Adapter) string {
 // customLocation identifies a broker by its URL without credentials and query, and by its driver.
 func customLocation(config json.RawMessage) (string, error) {
 	c, _ := decodeConfig(AdapterCustom, protocol.Adapter{Name: AdapterCustom, Config: config}, custom{})
-	at, err := url.Parse(c.URL)
+	at, err := parseURL(c.URL)
 	if err != nil {
 		return "", protocol.Errorf(protocol.CodeInvalidArgs, "url is not a valid URL")
 	}
-	return fmt.Sprintf("%s://%s%s (%s)", at.Scheme, at.Host, at.Path, c.Driver), nil
+	address := at.Scheme + "://" + at.Host + at.Path
+	if masked := redact.URL(address); masked != address { // the path may contain a token
+		address = uniqueName(masked, address)
+	}
+	return fmt.Sprintf("%s (%s)", address, c.Driver), nil
 }

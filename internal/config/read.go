@@ -43,7 +43,8 @@ func Parse(path string, text []byte, extraKeys []Key) (*File, error) {
 }
 
 // ParseChange is like Parse for a change that will be merged into an existing document. It
-// validates the merged result and ignores problems that the document already had.
+// validates the merged result and ignores problems that the document already had. Unless into is
+// nil, it accepts masked URLs, which Document.Edit replaces or refuses.
 func ParseChange(path string, text []byte, extraKeys []Key, into Document) (*File, error) {
 	r := &reader{path: path, lines: map[string]int{}}
 	given, err := r.tree(text)
@@ -59,15 +60,16 @@ func ParseChange(path string, text []byte, extraKeys []Key, into Document) (*Fil
 		c.section(keys, "", into.Merge(given))
 		set, before = omitKeys(given, extraKeys), Check(into).Problems
 	}
-	if len(c.problems) == 0 {
+	isAccepted := func(p Problem) bool { return p.Masked && into != nil }
+	if c.problems = slices.DeleteFunc(c.problems, isAccepted); len(c.problems) == 0 {
 		c.problems = Check(into.Merge(set)).Problems
 	}
-	c.problems = slices.DeleteFunc(c.problems, func(p Problem) bool { return slices.Contains(before, p) })
+	c.problems = slices.DeleteFunc(c.problems, func(p Problem) bool { return isAccepted(p) || slices.Contains(before, p) })
 	return r.file(set, given, extraKeys, c.problems, Check(set).Warnings)
 }
 
 // ParsePartial is like Parse for a partial configuration. It validates each key but not the
-// constraints between keys.
+// constraints between keys, and accepts masked URLs.
 func ParsePartial(path string, text []byte, extraKeys []Key) (*File, error) {
 	r := &reader{path: path, lines: map[string]int{}}
 	given, err := r.tree(text)
@@ -76,7 +78,7 @@ func ParsePartial(path string, text []byte, extraKeys []Key) (*File, error) {
 	}
 	c := &checker{applySetters: true, skipDefaults: true, partial: true}
 	set := c.section(append(Keys(), extraKeys...), "", given)
-	return r.file(set, given, extraKeys, c.problems, c.warnings)
+	return r.file(set, given, extraKeys, slices.DeleteFunc(c.problems, func(p Problem) bool { return p.Masked }), c.warnings)
 }
 
 func hasNull(value any) bool {

@@ -2,6 +2,7 @@ package config
 
 import (
 	"encoding/json"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -37,6 +38,23 @@ func isSecret(at, name string) bool {
 // Redacted returns a JSON value with its secrets masked. A URL keeps its user, host and path. Any
 // other value of a secret key is masked entirely.
 func Redacted(data json.RawMessage) json.RawMessage { return redactJSON("", data) }
+
+// RedactStored masks the secrets in stored. It replaces the map and slice that it changes, so the
+// originals can be shared.
+func RedactStored(stored *protocol.StoredConfig) {
+	stored.Config.Adapter.Config = Redacted(stored.Config.Adapter.Config)
+	stored.Config.Brokers = maps.Clone(stored.Config.Brokers)
+	for name, b := range stored.Config.Brokers {
+		b.Config = Redacted(b.Config)
+		stored.Config.Brokers[name] = b
+	}
+	stored.Placement.Brokers = slices.Clone(stored.Placement.Brokers)
+	for i := range stored.Placement.Brokers {
+		b := &stored.Placement.Brokers[i]
+		b.Adapter.Config = Redacted(b.Adapter.Config)
+	}
+	stored.Set = Redacted(stored.Set)
+}
 
 // redactJSON masks the secrets in the value of the key at.
 func redactJSON(at string, data json.RawMessage) json.RawMessage {

@@ -4,10 +4,10 @@ import "time"
 
 // Subjects of the gateway. One instance handles each request.
 const (
-	SubjectWebhookSet    = Prefix + "gateway.webhook.set"    // WebhookSetRequest → WebhookSecret
+	SubjectWebhookSet    = Prefix + "gateway.webhook.set"    // WebhookSetRequest → Webhook
 	SubjectWebhookShow   = Prefix + "gateway.webhook.show"   // WebhookRequest → Webhook
 	SubjectWebhookRemove = Prefix + "gateway.webhook.remove" // WebhookRequest → Empty
-	SubjectWebhookRotate = Prefix + "gateway.webhook.rotate" // WebhookRotateRequest → WebhookSecret
+	SubjectWebhookRotate = Prefix + "gateway.webhook.rotate" // WebhookRotateRequest → Webhook
 	SubjectWebhooks      = Prefix + "gateway.webhooks"       // WebhooksRequest → WebhooksPage
 )
 
@@ -38,16 +38,15 @@ type WebhookSpec struct {
 	Type        QueueType `json:"type,omitempty"`       // delivery order: concurrent or fifo
 	// Retention is how long a topic's queue keeps receiving while no gateway runs the webhook.
 	Retention Retention `json:"retention,omitempty"`
-	// SecretFile names a file in each gateway's secrets directory, with one signing secret per
-	// line. If it is set, the mesh stores no secret. A gateway that lacks the file does not run the
-	// webhook.
-	SecretFile string `json:"secret_file,omitempty"`
 }
 
 // Webhook is a handler that is called over HTTP. It never includes the signing secrets.
 type Webhook struct {
 	Name string `json:"name"` // [A-Za-z0-9_-]{1,64}
 	WebhookSpec
+	// SecretRef is the reference to the signing secret. It is empty if the mesh stores the secret. A
+	// gateway that cannot resolve the reference does not run the webhook.
+	SecretRef string    `json:"secret_ref,omitempty"`
 	Revision  uint64    `json:"revision"` // increases with each change
 	CreatedAt time.Time `json:"created_at"`
 	UpdatedAt time.Time `json:"updated_at"`
@@ -59,19 +58,13 @@ type Webhook struct {
 type WebhookSetRequest struct {
 	Name string `json:"name"`
 	WebhookSpec
-	// Secret is the signing secret: "whsec_" followed by 24 to 64 bytes in base64. The default is a
-	// random secret, unless SecretFile is set. A replaced webhook keeps its secrets.
+	// Secret is required to create a webhook, and must be empty to replace one, which keeps its
+	// secrets. It is "whsec_" followed by 24 to 64 bytes in base64, or a reference that each gateway
+	// resolves: {file:NAME} or {env:WAYBILL_WEBHOOK_SECRET_NAME}. No reply contains the secret.
 	Secret  string `json:"secret,omitempty"`
 	Replace bool   `json:"replace,omitempty"`
 	// Revision, if not 0, is the revision that the replaced webhook must have.
 	Revision uint64 `json:"revision,omitempty"`
-}
-
-// WebhookSecret is a webhook with its newly created secret, if any. The secret cannot be retrieved
-// later.
-type WebhookSecret struct {
-	Webhook
-	Secret string `json:"secret,omitempty"`
 }
 
 // WebhookRequest names a webhook.
@@ -79,11 +72,11 @@ type WebhookRequest struct {
 	Name string `json:"name"`
 }
 
-// WebhookRotateRequest sets a new signing secret, which is random by default. Calls are signed with
-// both secrets for WebhookOverlap.
+// WebhookRotateRequest sets a new signing secret, given as in WebhookSetRequest. Calls are signed
+// with both secrets for WebhookOverlap.
 type WebhookRotateRequest struct {
 	Name   string `json:"name"`
-	Secret string `json:"secret,omitempty"`
+	Secret string `json:"secret"`
 }
 
 // WebhooksRequest lists up to Limit webhooks (default and maximum 1,000) in name order, starting

@@ -24,6 +24,7 @@ var (
 	longSegment  = regexp.MustCompile(`[^/]{20,}`)
 	urlInText    = regexp.MustCompile(schemePattern + `\S*[^\s"'\x60:;,.)\]}]`)
 	wordWithAt   = regexp.MustCompile(`[^\s"'\x60]\S*@\S*[^\s"'\x60:;,.)}]`)
+	reference    = regexp.MustCompile(`^\{(file|env):[\w-][\w.-]{0,127}\}$`)
 	maskedPart   = regexp.MustCompile(`[:/=#?&]` + Mask + `([@&/?#]|$)`) //nolint:gocritic // the repetition comes from Mask
 )
 
@@ -32,6 +33,8 @@ var (
 //   - a password, or a user name without a password, which NATS treats as a token;
 //   - query values and the fragment;
 //   - HTTP path segments of 20 or more characters, where webhook providers put tokens.
+//
+// A password or query value that is a secret reference (see IsReference) is kept.
 //
 // It accepts malformed input. If the host cannot be told apart from the credentials, it
 // masks everything after the scheme.
@@ -66,7 +69,7 @@ func maskURL(address string) (masked string, ambiguous bool) {
 	if at := strings.LastIndexByte(host, '@'); at >= 0 {
 		credentials, ambiguous = Mask+"@", strings.Contains(host[:at], ",")
 		if user, password, _ := strings.Cut(host[:at], ":"); password != "" && !strings.ContainsAny(user, "@,") {
-			credentials = user + ":" + credentials
+			credentials = user + ":" + maskValue(password) + "@"
 		}
 		host = host[at+1:]
 	}
@@ -88,7 +91,7 @@ func maskTail(scheme, tail string) string {
 		for i, parameter := range parameters {
 			parameters[i] = Mask // a bare token, possibly with base64 padding
 			if name, value, _ := strings.Cut(parameter, "="); strings.Trim(value, "=") != "" {
-				parameters[i] = name + "=" + Mask
+				parameters[i] = name + "=" + maskValue(value)
 			}
 		}
 		masked += "?" + strings.Join(parameters, "&")
@@ -98,6 +101,18 @@ func maskTail(scheme, tail string) string {
 	}
 	return masked
 }
+
+// maskValue returns Mask, or value if it only refers to a secret.
+func maskValue(value string) string {
+	if IsReference(value) {
+		return value
+	}
+	return Mask
+}
+
+// IsReference reports whether text is {file:NAME} or {env:NAME}, the name of a secret that a
+// Waybill service reads from a file or an environment variable. NAME is never a path.
+func IsReference(text string) bool { return reference.MatchString(text) }
 
 // IsMasked reports whether a part of address is Mask. Use it to refuse a URL that was
 // copied from redacted output.

@@ -31,9 +31,9 @@ func KnownBrokers() []KnownBroker {
 
 // VerifyPlacement connects to the brokers of p, a mapping of queues to brokers, and disconnects
 // again. It returns the error with which a router would refuse to start, such as UNAVAILABLE for an
-// unreachable broker.
-func VerifyPlacement(ctx context.Context, p protocol.Placement) error {
-	pool := brokerpool.New(brokerpool.Options{Log: slog.New(slog.DiscardHandler), NewBroker: drivers.New, OnChange: func(*brokerpool.Placement) {}})
+// unreachable broker. secretsDir corresponds to Options.BrokerSecrets.
+func VerifyPlacement(ctx context.Context, p protocol.Placement, secretsDir string) error {
+	pool := brokerpool.New(brokerpool.Options{Log: slog.New(slog.DiscardHandler), NewBroker: drivers.WithSecrets(secretsDir), OnChange: func(*brokerpool.Placement) {}})
 	err := pool.Open(ctx, p)
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()

@@ -81,6 +81,9 @@ type Options struct {
 	DrainTimeout time.Duration
 	// AcceptLoss allows the router to open a corrupt log and lose the unreadable records.
 	AcceptLoss bool
+	// BrokerSecrets is the directory of the files that broker URLs refer to as {file:NAME}. If it is
+	// empty, they cannot refer to files.
+	BrokerSecrets string
 
 	// newBroker creates the client of a remote broker. Tests replace it with a fake.
 	newBroker func(b protocol.PlacedBroker, log *slog.Logger) (broker.Remote, error)
@@ -123,7 +126,7 @@ func New(o Options) (*Service, error) {
 		return nil, err
 	}
 	if o.newBroker == nil {
-		o.newBroker = drivers.New
+		o.newBroker = drivers.WithSecrets(o.BrokerSecrets)
 	}
 	return &Service{opts: o, log: o.Logger.With("service", serviceName), done: make(chan struct{})}, nil
 }

@@ -54,14 +54,28 @@ func ok(http.ResponseWriter, webhookCall) {}
 
 type document = map[string]any
 
-// addWebhook defines a webhook and returns its secret.
+const testSecret = "whsec_AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
+
+// addWebhook defines a webhook and returns its secret, which is testSecret unless spec has one.
 func addWebhook(t *testing.T, m *harness.Mesh, spec document) string {
 	t.Helper()
-	w := read[protocol.WebhookSecret](t, send(t, m.HTTP, "POST", api+"/webhooks", spec), http.StatusCreated)
-	if !strings.HasPrefix(w.Secret, "whsec_") || w.Revision == 0 {
-		t.Fatalf("defined: %+v", w)
+	secret, isSet := spec["secret"].(string)
+	if !isSet {
+		secret, spec["secret"] = testSecret, testSecret
 	}
-	return w.Secret
+	a := send(t, m.HTTP, "POST", api+"/webhooks", spec)
+	if w := read[protocol.Webhook](t, a, http.StatusCreated); w.Revision == 0 || strings.Contains(string(a.body), "whsec_") {
+		t.Fatalf("got %s, want a revision and no secret", a.body)
+	}
+	return secret
+}
+
+// rotateWebhook gives the webhook w a new secret and returns the response body.
+func rotateWebhook(t *testing.T, m *harness.Mesh, secret string) string {
+	t.Helper()
+	a := send(t, m.HTTP, "POST", api+"/webhooks/w/rotate", document{"secret": secret})
+	read[protocol.Webhook](t, a, http.StatusOK)
+	return string(a.body)
 }
 
 func publish(t *testing.T, m *harness.Mesh, route, payload string, headers ...string) string {
@@ -337,14 +351,14 @@ func TestWebhook_UpdateAndDelete(t *testing.T) {
 	m := harness.Start(t)
 	one, two := newTarget(t, ok), newTarget(t, ok)
 	secret := addWebhook(t, m, document{"name": "w", "url": one.URL, "execution": "e", "route": "r"})
-	wantProblem(t, send(t, m.HTTP, "POST", api+"/webhooks", document{"name": "w", "url": two.URL, "execution": "e", "route": "r"}), http.StatusConflict, protocol.CodeConflict)
+	wantProblem(t, send(t, m.HTTP, "POST", api+"/webhooks", document{"name": "w", "url": two.URL, "execution": "e", "route": "r", "secret": secret}), http.StatusConflict, protocol.CodeConflict)
 	publish(t, m, "r", "1")
 	harness.Receive(t, "a call to the first target", one.calls)
 
 	shown := read[protocol.Webhook](t, call(t, m.HTTP, "GET", api+"/webhooks/w", ""), http.StatusOK)
 	wantProblem(t, send(t, m.HTTP, "PUT", api+"/webhooks/w?revision=999999", document{"url": two.URL, "execution": "e", "route": "r"}), http.StatusConflict, protocol.CodeConflict)
-	moved := read[protocol.WebhookSecret](t, send(t, m.HTTP, "PUT", fmt.Sprintf("%s/webhooks/w?revision=%d", api, shown.Revision), document{"url": two.URL, "execution": "e", "route": "r"}), http.StatusOK)
-	if moved.Revision <= shown.Revision || moved.Secret != "" || !moved.CreatedAt.Equal(shown.CreatedAt) {
+	moved := read[protocol.Webhook](t, send(t, m.HTTP, "PUT", fmt.Sprintf("%s/webhooks/w?revision=%d", api, shown.Revision), document{"url": two.URL, "execution": "e", "route": "r"}), http.StatusOK)
+	if moved.Revision <= shown.Revision || !moved.CreatedAt.Equal(shown.CreatedAt) {
 		t.Errorf("replaced: %+v after %+v", moved, shown)
 	}
 	awaitCall := func(hook *target, route string) webhookCall {
@@ -363,7 +377,7 @@ func TestWebhook_UpdateAndDelete(t *testing.T) {
 	verify(t, secret, awaitCall(two, "r"))
 
 	// Changing the queue replaces the subscription.
-	read[protocol.WebhookSecret](t, send(t, m.HTTP, "PUT", api+"/webhooks/w", document{"url": two.URL, "execution": "e", "route": "other"}), http.StatusOK)
+	read[protocol.Webhook](t, send(t, m.HTTP, "PUT", api+"/webhooks/w", document{"url": two.URL, "execution": "e", "route": "other"}), http.StatusOK)
 	harness.Await(t, "the webhook to subscribe only to the new route", func() bool {
 		page := read[protocol.SubscriptionsPage](t, call(t, m.HTTP, "GET", api+"/subscriptions", ""), http.StatusOK)
 		return len(page.Subscriptions) == 1 && page.Subscriptions[0].Route == "other"
@@ -388,11 +402,10 @@ func TestWebhookSecret_RotatesAndStaysHidden(t *testing.T) {
 	m := harness.Start(t, "--log-level", "debug")
 	hook := newTarget(t, ok)
 	const own = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
-	first := addWebhook(t, m, document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "secret": own})
-	if first != own {
-		t.Errorf("the secret is %q", first)
-	}
-	second := read[protocol.WebhookSecret](t, send(t, m.HTTP, "POST", api+"/webhooks/w/rotate", document{}), http.StatusOK).Secret
+	const second, third = "whsec_C2FVsBQIhrscChlQIMV+b5sSYspob7oD", testSecret
+	addWebhook(t, m, document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "secret": own})
+	wantProblem(t, call(t, m.HTTP, "POST", api+"/webhooks/w/rotate", ""), http.StatusBadRequest, protocol.CodeInvalidArgs)
+	rotations := rotateWebhook(t, m, second)
 	signed := func(want ...string) {
 		t.Helper()
 		harness.Await(t, "calls to be signed with the new secrets", func() bool {
@@ -406,7 +419,7 @@ func TestWebhookSecret_RotatesAndStaysHidden(t *testing.T) {
 		}
 	}
 	signed(own, second)
-	third := read[protocol.WebhookSecret](t, call(t, m.HTTP, "POST", api+"/webhooks/w/rotate", ""), http.StatusOK).Secret
+	rotations += rotateWebhook(t, m, third)
 	harness.Await(t, "the third secret to be in use", func() bool {
 		publish(t, m, "r", "x")
 		c := harness.Receive(t, "a call", hook.calls)
@@ -417,7 +430,7 @@ func TestWebhookSecret_RotatesAndStaysHidden(t *testing.T) {
 		return w.Verify([]byte(c.payload), c.Header) == nil
 	})
 	signed(second, third)
-	everything := string(call(t, m.HTTP, "GET", api+"/webhooks", "").body) + string(call(t, m.HTTP, "GET", api+"/webhooks/w", "").body) +
+	everything := rotations + string(call(t, m.HTTP, "GET", api+"/webhooks", "").body) + string(call(t, m.HTTP, "GET", api+"/webhooks/w", "").body) +
 		string(send(t, m.HTTP, "PUT", api+"/webhooks/w", document{"url": hook.URL, "execution": "e", "route": "r"}).body) +
 		string(call(t, m.HTTP, "GET", api+"/workers", "").body) + m.Process().Output()
 	for _, secret := range []string{own, second, third} {
@@ -441,9 +454,9 @@ func TestWebhookSecret_IsReadFromFile(t *testing.T) {
 	}
 	m := harness.Start(t, "--webhook-secrets", dir, "--log-level", "debug")
 	hook := newTarget(t, ok)
-	spec := document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "secret_file": "bills"}
+	spec := document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "secret": "{file:bills}"}
 	for _, bad := range []string{"absent", "../bills", ".bills", "a/b"} {
-		wantProblem(t, send(t, m.HTTP, "POST", api+"/webhooks", document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "secret_file": bad}), http.StatusBadRequest, protocol.CodeInvalidArgs)
+		wantProblem(t, send(t, m.HTTP, "POST", api+"/webhooks", document{"name": "w", "url": hook.URL, "execution": "e", "route": "r", "secret": "{file:" + bad + "}"}), http.StatusBadRequest, protocol.CodeInvalidArgs)
 	}
 	for _, bad := range []string{"", "hunter2\n", strings.Repeat(first+"\n", 5)} {
 		write(bad)
@@ -452,8 +465,8 @@ func TestWebhookSecret_IsReadFromFile(t *testing.T) {
 		}
 	}
 	write(first + "\n")
-	w := read[protocol.WebhookSecret](t, send(t, m.HTTP, "POST", api+"/webhooks", spec), http.StatusCreated)
-	if w.Secret != "" || w.SecretFile != "bills" {
+	w := read[protocol.Webhook](t, send(t, m.HTTP, "POST", api+"/webhooks", spec), http.StatusCreated)
+	if w.SecretRef != "{file:bills}" {
 		t.Errorf("defined: %+v", w)
 	}
 	publish(t, m, "r", "x")
@@ -464,15 +477,14 @@ func TestWebhookSecret_IsReadFromFile(t *testing.T) {
 	verify(t, first, c)
 	verify(t, second, c)
 	wantProblem(t, send(t, m.HTTP, "POST", api+"/webhooks/w/rotate", document{}), http.StatusBadRequest, protocol.CodeInvalidArgs)
-	if out := m.Run("webhook", "show", "w"); !strings.Contains(out.Stdout, "in the file bills") {
+	if out := m.Run("webhook", "show", "w"); !strings.Contains(out.Stdout, "{file:bills} on each gateway") {
 		t.Errorf("shown: %+v", out)
 	}
-	stored := document{"url": hook.URL, "execution": "e", "route": "r"}
-	own := read[protocol.WebhookSecret](t, send(t, m.HTTP, "PUT", api+"/webhooks/w", stored), http.StatusOK).Secret
+	rotateWebhook(t, m, testSecret)
 	harness.Await(t, "calls to be signed with the stored secret", func() bool {
 		publish(t, m, "r", "x")
 		c := harness.Receive(t, "a call", hook.calls)
-		w, err := standardwebhooks.NewWebhook(own)
+		w, err := standardwebhooks.NewWebhook(testSecret)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -504,8 +516,9 @@ func TestWebhook_RejectsInvalidDefinitions(t *testing.T) {
 		"route":     {document{"name": "w", "url": "http://example.com", "execution": "e", "route": "r."}, protocol.CodeInvalidName},
 		"negative":  {document{"name": "w", "url": "http://example.com", "topic": "t", "concurrency": -1}, protocol.CodeInvalidArgs},
 		"type":      {document{"name": "w", "url": "http://example.com", "topic": "t", "type": "lifo"}, protocol.CodeInvalidArgs},
-		"secret":    {document{"name": "w", "url": "http://example.com", "topic": "t", "secret": "hunter2"}, protocol.CodeInvalidArgs},
-		"weak":      {document{"name": "w", "url": "http://example.com", "topic": "t", "secret": "whsec_aGVsbG8="}, protocol.CodeInvalidArgs},
+		"secret":    {document{"name": "w", "url": "http://127.0.0.1", "topic": "t", "secret": "hunter2"}, protocol.CodeInvalidArgs},
+		"no secret": {document{"name": "w", "url": "http://127.0.0.1", "topic": "t"}, protocol.CodeInvalidArgs},
+		"weak":      {document{"name": "w", "url": "http://127.0.0.1", "topic": "t", "secret": "whsec_aGVsbG8="}, protocol.CodeInvalidArgs},
 	} {
 		a := send(t, m.HTTP, "POST", api+"/webhooks", bad.document)
 		if !wantProblem(t, a, http.StatusBadRequest, bad.code) {
@@ -515,7 +528,7 @@ func TestWebhook_RejectsInvalidDefinitions(t *testing.T) {
 			t.Errorf("error exposes the secret: %s", a.body)
 		}
 	}
-	wantProblem(t, send(t, m.HTTP, "PUT", api+"/webhooks/none", document{"url": "http://example.com", "topic": "t"}), http.StatusNotFound, protocol.CodeNotFound)
+	wantProblem(t, send(t, m.HTTP, "PUT", api+"/webhooks/none", document{"url": "http://127.0.0.1", "topic": "t"}), http.StatusNotFound, protocol.CodeNotFound)
 }
 
 func TestWebhook_CLICommands(t *testing.T) {
@@ -530,7 +543,9 @@ func TestWebhook_CLICommands(t *testing.T) {
 		}
 		return c.Stdout
 	}
-	var added protocol.WebhookSecret
+	var added struct {
+		Secret string `json:"secret"`
+	}
 	if err := json.Unmarshal([]byte(run("--json", "webhook", "add", "w", hook.URL, "--queue", "e/r", "--max-retries", "5")), &added); err != nil {
 		t.Fatal(err)
 	}

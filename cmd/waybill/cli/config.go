@@ -71,8 +71,11 @@ func (c configFile) readChange(a *app, replace bool) (*config.File, error) {
 	}
 	keys := up.Keys(new(up.Options))
 	file, parseErr := config.Parse(name, text, keys)
-	if parseErr == nil || replace {
-		return file, parseErr
+	if parseErr == nil {
+		return file, nil
+	}
+	if replace {
+		return config.ParseChange(name, text, keys, config.Document{}) // unlike Parse, accepts masked URLs
 	}
 	if file, err = config.ParsePartial(name, text, keys); err != nil {
 		return file, err
@@ -143,7 +146,7 @@ func (c *configShowCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	redactConfig(&stored)
+	config.RedactStored(&stored) // without authentication, the registry cannot tell the CLI from a router
 	if a.flags.JSON {
 		return a.show(stored, nil)
 	}
@@ -162,20 +165,6 @@ func (c *configShowCmd) Run(a *app) error {
 	}
 	a.printf("%s", strings.TrimSuffix(text, "\n"))
 	return nil
-}
-
-// redactConfig masks the secrets in stored.
-func redactConfig(stored *protocol.StoredConfig) {
-	stored.Config.Adapter.Config = config.Redacted(stored.Config.Adapter.Config)
-	for name, b := range stored.Config.Brokers {
-		b.Config = config.Redacted(b.Config)
-		stored.Config.Brokers[name] = b
-	}
-	for i := range stored.Placement.Brokers {
-		b := &stored.Placement.Brokers[i]
-		b.Adapter.Config = config.Redacted(b.Adapter.Config)
-	}
-	stored.Set = config.Redacted(stored.Set)
 }
 
 // yamlOf formats value as YAML, using its JSON field names.
@@ -271,11 +260,7 @@ func (f *confirmFlag) confirmAndEdit(a *app, action string, e protocol.ConfigEdi
 }
 
 func editConfig(a *app, e protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
-	edited, err := request(a, (*admin.Client).EditConfig, e)
-	for i := range edited.Differences {
-		config.RedactDifference(&edited.Differences[i])
-	}
-	return edited, err
+	return request(a, (*admin.Client).EditConfig, e)
 }
 
 func printEdited(a *app, edited protocol.ConfigEditReply, unchanged string) error {
@@ -305,11 +290,6 @@ func (c *configHistoryCmd) Run(a *app) error {
 	h, err := request(a, (*admin.Client).ConfigHistory, protocol.ConfigHistoryRequest{Limit: c.Limit})
 	if err != nil {
 		return err
-	}
-	for i := range h.Revisions {
-		for j := range h.Revisions[i].Differences {
-			config.RedactDifference(&h.Revisions[i].Differences[j])
-		}
 	}
 	return a.show(h, func() {
 		if len(h.Revisions) == 0 {

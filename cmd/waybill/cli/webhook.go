@@ -2,6 +2,8 @@ package cli
 
 import (
 	"cmp"
+	"crypto/rand"
+	"encoding/base64"
 	"strconv"
 
 	"github.com/waybill-mq/waybill/internal/admin"
@@ -30,16 +32,19 @@ type webhookAddCmd struct {
 	TimeoutMs   int64  `help:"Timeout of one call in milliseconds. Default 30000." placeholder:"MS"`
 	FIFO        *bool  `name:"fifo" negatable:"" help:"Handle the messages of a group in order, one at a time. Default: keep the queue's current order."`
 	Retention   string `help:"With --topic: keep receiving for this long while no gateway runs, such as 24h, or forever. Default: the same as for waybill observe --retention." placeholder:"TIME"`
-	Secret      string `help:"Signing secret: whsec_ followed by 24 to 64 bytes in base64. Default: a random secret, shown once." placeholder:"SECRET" xor:"secret"`
-	SecretFile  string `help:"Read the signing secret from this file in each gateway's --webhook-secrets directory instead of storing it." placeholder:"NAME" xor:"secret"`
+	Secret      string `help:"Signing secret: whsec_ followed by 24 to 64 bytes in base64, or {file:NAME} or {env:NAME} for a secret that each gateway reads. Default: a random secret, shown once." placeholder:"SECRET"`
 	Replace     bool   `help:"Replace an existing webhook of this name, keeping its secret."`
 }
 
 func (c *webhookAddCmd) Run(a *app) error {
-	q := protocol.WebhookSetRequest{Name: c.Name, Secret: c.Secret, Replace: c.Replace, WebhookSpec: protocol.WebhookSpec{
+	generated := ""
+	if !c.Replace {
+		generated = generateSecret(c.Secret)
+	}
+	q := protocol.WebhookSetRequest{Name: c.Name, Secret: cmp.Or(c.Secret, generated), Replace: c.Replace, WebhookSpec: protocol.WebhookSpec{
 		URL: c.URL, Topic: c.Topic, ObserverID: c.ID, Group: c.Group,
 		Concurrency: c.Concurrency, MaxRetries: c.MaxRetries, BackoffMs: c.BackoffMs, TimeoutMs: c.TimeoutMs,
-		SecretFile: c.SecretFile, Retention: protocol.Retention(c.Retention),
+		Retention: protocol.Retention(c.Retention),
 	}}
 	switch {
 	case c.FIFO == nil:
@@ -58,16 +63,34 @@ func (c *webhookAddCmd) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	return a.show(set, func() {
-		a.printf("webhook %s delivers %s to %s", set.Name, webhookSource(&set.Webhook), printable(set.URL))
-		a.printSecret(&set)
+	return a.show(webhookWithSecret{set, generated}, func() {
+		a.printf("webhook %s delivers %s to %s", set.Name, webhookSource(&set), printable(set.URL))
+		a.printSecret(generated)
 	})
 }
 
-// printSecret prints a newly generated secret, which cannot be retrieved later.
-func (a *app) printSecret(w *protocol.WebhookSecret) {
-	if w.Secret != "" {
-		a.printf("secret: %s", w.Secret)
+// webhookWithSecret is the output of webhook add and webhook rotate.
+type webhookWithSecret struct {
+	protocol.Webhook
+
+	// Secret is set only if the command generated it. It cannot be retrieved later.
+	Secret string `json:"secret,omitempty"`
+}
+
+// generateSecret returns a random signing secret, or "" if the user has given one.
+func generateSecret(given string) string {
+	if given != "" {
+		return ""
+	}
+	var key [32]byte
+	_, _ = rand.Read(key[:]) // never fails
+	return "whsec_" + base64.StdEncoding.EncodeToString(key[:])
+}
+
+// printSecret prints a newly generated secret, if any.
+func (a *app) printSecret(secret string) {
+	if secret != "" {
+		a.printf("secret: %s", secret)
 		a.hintf("save this secret, it will not be shown again; use it to verify the webhook-signature header (Standard Webhooks)")
 	}
 }
@@ -143,26 +166,27 @@ func orInherited[N int | int64](n N, format func(N) string) string {
 
 // secretLocation describes where a webhook's secret is stored.
 func secretLocation(w *protocol.Webhook) string {
-	if w.SecretFile == "" {
+	if w.SecretRef == "" {
 		return "stored in the mesh"
 	}
-	return "in the file " + w.SecretFile + " on each gateway"
+	return w.SecretRef + " on each gateway"
 }
 
 type webhookRotateCmd struct {
 	webhookNamed
 
-	Secret string `help:"New signing secret. Default: a random secret, shown once." placeholder:"SECRET"`
+	Secret string `help:"New signing secret, or {file:NAME} or {env:NAME}. Default: a random secret, shown once." placeholder:"SECRET"`
 }
 
 func (c *webhookRotateCmd) Run(a *app) error {
-	w, err := request(a, (*admin.Client).RotateWebhook, protocol.WebhookRotateRequest{Name: c.Name, Secret: c.Secret})
+	generated := generateSecret(c.Secret)
+	w, err := request(a, (*admin.Client).RotateWebhook, protocol.WebhookRotateRequest{Name: c.Name, Secret: cmp.Or(c.Secret, generated)})
 	if err != nil {
 		return err
 	}
-	return a.show(w, func() {
+	return a.show(webhookWithSecret{w, generated}, func() {
 		a.printf("%s has a new secret; calls are also signed with the previous secret for %s", w.Name, formatDuration(protocol.WebhookOverlap))
-		a.printSecret(&w)
+		a.printSecret(generated)
 	})
 }
 

@@ -21,7 +21,7 @@ type NewWebhook struct {
 	Name string `json:"name" doc:"[A-Za-z0-9_-]{1,64}"`
 	protocol.WebhookSpec
 
-	Secret string `json:"secret,omitempty" doc:"The signing secret: whsec_ followed by 24 to 64 bytes in base64. The default is a random secret."`
+	Secret string `json:"secret,omitempty" doc:"Required. The signing secret: whsec_ followed by 24 to 64 bytes in base64, or a reference that each gateway resolves: {file:NAME} or {env:WAYBILL_WEBHOOK_SECRET_NAME}."`
 }
 
 type webhookReplaceInput struct {
@@ -35,9 +35,9 @@ type webhookRotateInput struct {
 	Body *NewSecret
 }
 
-// NewSecret is the optional request body that rotates a webhook's secret.
+// NewSecret is the request body that rotates a webhook's secret.
 type NewSecret struct {
-	Secret string `json:"secret,omitempty" doc:"The new secret: whsec_ followed by 24 to 64 bytes in base64. The default is a random secret."`
+	Secret string `json:"secret,omitempty" doc:"Required. The new secret: whsec_ followed by 24 to 64 bytes in base64, or a reference that each gateway resolves: {file:NAME} or {env:WAYBILL_WEBHOOK_SECRET_NAME}."`
 }
 
 // registerWebhooks registers the operations on webhooks. They send NATS requests instead of using
@@ -51,8 +51,8 @@ func registerWebhooks(api huma.API, ac *admin.Client) {
 	})
 	addOperation(api, operator, huma.Operation{
 		OperationID: "add-webhook", Method: http.MethodPost, Path: "/webhooks", Tags: tags, DefaultStatus: http.StatusCreated,
-		Summary: "Create a webhook that delivers messages by HTTP POST", Description: "The signing secret is returned only in this response.",
-	}, func(ctx context.Context, in *webhookAddInput) (*response[protocol.WebhookSecret], error) {
+		Summary: "Create a webhook that delivers messages by HTTP POST", Description: "The caller supplies the signing secret. No response contains it.",
+	}, func(ctx context.Context, in *webhookAddInput) (*response[protocol.Webhook], error) {
 		return respond(ac.SetWebhook(ctx, protocol.WebhookSetRequest{Name: in.Body.Name, WebhookSpec: in.Body.WebhookSpec, Secret: in.Body.Secret}))
 	})
 	addOperation(api, viewer, huma.Operation{
@@ -63,7 +63,7 @@ func registerWebhooks(api huma.API, ac *admin.Client) {
 	addOperation(api, operator, huma.Operation{
 		OperationID: "replace-webhook", Method: http.MethodPut, Path: "/webhooks/{name}", Tags: tags,
 		Summary: "Replace a webhook's definition and keep its secret",
-	}, func(ctx context.Context, in *webhookReplaceInput) (*response[protocol.WebhookSecret], error) {
+	}, func(ctx context.Context, in *webhookReplaceInput) (*response[protocol.Webhook], error) {
 		return respond(ac.SetWebhook(ctx, protocol.WebhookSetRequest{Name: in.Name, WebhookSpec: in.Body, Replace: true, Revision: in.Revision}))
 	})
 	addOperation(api, operator, huma.Operation{
@@ -76,7 +76,7 @@ func registerWebhooks(api huma.API, ac *admin.Client) {
 	addOperation(api, operator, huma.Operation{
 		OperationID: "rotate-webhook-secret", Method: http.MethodPost, Path: "/webhooks/{name}/rotate", Tags: tags,
 		Summary: "Rotate a webhook's secret; both secrets sign calls for one day",
-	}, func(ctx context.Context, in *webhookRotateInput) (*response[protocol.WebhookSecret], error) {
+	}, func(ctx context.Context, in *webhookRotateInput) (*response[protocol.Webhook], error) {
 		q := protocol.WebhookRotateRequest{Name: in.Name}
 		if in.Body != nil {
 			q.Secret = in.Body.Secret

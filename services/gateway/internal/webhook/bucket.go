@@ -26,8 +26,7 @@ const maxWebhooks = 1000
 type record struct {
 	kvdoc.Header
 	protocol.Webhook
-	// Keys lists the signing keys, newest first. It has two elements after a rotation, and none if
-	// SecretFile is set.
+	// Keys lists the signing keys, newest first. It has two elements after a rotation.
 	Keys []signingKey `json:"keys"`
 }
 
@@ -39,7 +38,7 @@ func (d *record) redacted() protocol.Webhook {
 }
 
 type signingKey struct {
-	Secret string    `json:"secret"`
+	Secret string    `json:"secret"`         // a secret or a reference
 	Until  time.Time `json:"until,omitzero"` // expiry of a rotated key
 }
 

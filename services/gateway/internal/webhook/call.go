@@ -27,6 +27,7 @@ const (
 	maxIdleConnsPerHost    = 64
 	maxDrainBytes          = 64 << 10 // response bytes read so that the connection can be reused
 	maxExcerptBytes        = 512      // response bytes included in an error message
+	minTokenBytes          = 6        // shorter query values are not masked on their own in a response
 	maxResponseHeaderBytes = 64 << 10
 )
 
@@ -48,7 +49,7 @@ type message struct {
 
 // caller signs and sends the HTTP request for a delivery.
 type caller struct {
-	secrets    secretFiles
+	secrets    keyring
 	httpClient *http.Client
 	onCall     func(webhook string, result protocol.Outcome)
 }
@@ -86,14 +87,15 @@ func (c *caller) call(ctx context.Context, d *record, m message) error {
 	if err != nil {
 		return fmt.Errorf("webhook %s: %w", d.Name, withoutURL(err))
 	}
-	defer resp.Body.Close()                                              //nolint:errcheck // the body was already read
-	excerpt, _ := io.ReadAll(io.LimitReader(resp.Body, maxExcerptBytes)) // a partial body is sufficient
+	defer resp.Body.Close() //nolint:errcheck // the body was already read
+	// Read beyond the excerpt, so that a token that crosses its end is still recognized and masked.
+	excerpt, _ := io.ReadAll(io.LimitReader(resp.Body, maxExcerptBytes+maxURL))
 	_, _ = io.CopyN(io.Discard, resp.Body, maxDrainBytes)
 	return handlerResult(d.Name, resp, maskEcho(excerpt, r.URL), time.Now())
 }
 
-// maskEcho masks the request's query and path in a response body. Error pages often repeat
-// them, and the body is stored in the message's history and traces.
+// maskEcho returns the start of a response body with the request's query and path masked. Error
+// pages often repeat them, and the excerpt is stored in the message's history and traces.
 func maskEcho(body []byte, request *url.URL) []byte {
 	const origin = "http://host"
 	for _, part := range []string{"?" + request.RawQuery, request.EscapedPath()} {
@@ -101,7 +103,14 @@ func maskEcho(body []byte, request *url.URL) []byte {
 			body = bytes.ReplaceAll(body, []byte(part), []byte(strings.TrimPrefix(redact.URL(origin+part), origin)))
 		}
 	}
-	return body
+	for _, values := range request.Query() {
+		for _, value := range values {
+			if len(value) >= minTokenBytes {
+				body = bytes.ReplaceAll(body, []byte(value), []byte(redact.Mask))
+			}
+		}
+	}
+	return body[:min(len(body), maxExcerptBytes)]
 }
 
 // withoutURL strips the request URL from err, because the URL may contain a token.

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"reflect"
 	"slices"
 	"strconv"
@@ -47,6 +48,15 @@ func TestCall_DeniedTargetIsNotDialedThroughProxy(t *testing.T) {
 	rec.URL = "http://host/hook"
 	if got := fmt.Sprint(c.call(t.Context(), rec, message{Delivery: &client.Delivery{}})); !strings.Contains(got, "webhook_deny") {
 		t.Errorf("got %q, want an error that names webhook_deny", got)
+	}
+}
+
+func TestMaskEcho_MasksTokenOnItsOwnAndAtEndOfExcerpt(t *testing.T) {
+	for _, body := range []string{"invalid token S3cretToken", strings.Repeat(" ", maxExcerptBytes-6) + "S3cretToken"} {
+		got := maskEcho([]byte(body), &url.URL{RawQuery: "token=S3cretToken"})
+		if strings.Contains(string(got), "S3") || len(got) > maxExcerptBytes {
+			t.Errorf("got %q, want at most %d bytes without the token", got, maxExcerptBytes)
+		}
 	}
 }
 

@@ -114,12 +114,12 @@ func (d *Dispatcher) applyEntry(ctx context.Context, entry jetstream.KeyValueEnt
 	d.start(ctx, rec, previous)
 }
 
-// sameSubscription reports whether a and b differ at most in the URL and signing keys. Every HTTP
+// sameSubscription reports whether a and b differ at most in the URL and stored secrets. Every HTTP
 // call reads those from the current record, so changing them needs no new subscription.
 func sameSubscription(a, b *record) bool {
 	x, y := a.WebhookSpec, b.WebhookSpec
 	x.URL, y.URL = "", ""
-	return x == y
+	return x == y && a.SecretRef == b.SecretRef
 }
 
 // start runs a webhook's subscription after the previous one, if any, has stopped.
@@ -168,7 +168,7 @@ func (d *Dispatcher) serve(ctx context.Context, sub *subscription) {
 func (sub *subscription) subscribe(ctx context.Context, c *client.Client, caller *caller) (*client.Worker, error) {
 	rec := sub.doc.Load()
 	if _, err := caller.secrets.keysOf(rec); err != nil {
-		return nil, err // leave the messages to a gateway that has the secret file
+		return nil, err // leave the messages to a gateway that can resolve the secret reference
 	}
 	handler := func(ctx context.Context, m *client.Delivery) error {
 		return caller.call(ctx, sub.doc.Load(), message{m, m.Headers()})

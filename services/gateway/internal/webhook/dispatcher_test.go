@@ -54,7 +54,7 @@ func TestDispatcher_FollowsStore(t *testing.T) {
 	wg.Go(func() { d.Run(ctx) })
 	expect("start w0")
 
-	q.Replace, q.URL = true, "http://host/new"
+	q.Secret, q.Replace, q.URL = "", true, "http://host/new"
 	mustSet(t, s, q)
 	meshtest.Eventually(t, "the new URL", func() bool { return current.Load().doc.Load().URL == q.URL })
 	q.Concurrency = 5

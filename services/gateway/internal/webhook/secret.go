@@ -1,96 +1,75 @@
 package webhook
 
 import (
-	"errors"
-	"io"
-	"os"
-	"path/filepath"
 	"strings"
+	"time"
 
+	"github.com/waybill-mq/waybill/internal/secretref"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-// Limits of a secret file.
-const (
-	maxSecretName  = 128     // bytes
-	maxSecretFile  = 4 << 10 // bytes
-	maxSecretLines = 4
-)
+// maxSecretLines limits the secrets that one reference can provide.
+const maxSecretLines = 4
 
-// secretFiles is the path of this gateway's secrets directory, or empty if it has none. A file
-// contains one secret per line, and calls are signed with all of them, which allows rotation. The
-// file is read for every call, so changes take effect immediately.
-type secretFiles string
+// keyring turns stored signing keys into usable ones. The value of a reference has one secret per
+// line, and calls are signed with all of them, which allows rotation. It is read for every call, so
+// a change to a file takes effect immediately.
+type keyring struct{ secrets secretref.Resolver }
 
-// keys returns the keys in a secret file. It returns INVALID_ARGS if the file is missing or
-// invalid. Errors never include the file's contents.
-func (dir secretFiles) keys(name string) ([]signingKey, error) {
-	if dir == "" {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "this gateway has no secrets directory: start it with --webhook-secrets DIR, or omit secret_file to store the secret in the mesh")
+// check returns INVALID_ARGS unless secret is a valid secret, or a reference to valid secrets.
+func (r keyring) check(secret string) error {
+	if secret == "" {
+		return protocol.Errorf(protocol.CodeInvalidArgs,
+			"secret is required, because no reply contains one: generate it with `echo whsec_$(openssl rand -base64 32)`, or give a reference such as {file:NAME}")
 	}
-	text, err := readSecrets(filepath.Join(string(dir), name))
-	if errors.Is(err, errTooLarge) {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "secret file %s is larger than %d bytes: keep only the secrets in it, one per line", name, maxSecretFile)
+	_, err := r.resolve(signingKey{Secret: secret})
+	return err
+}
+
+// keysOf returns a webhook's signing keys. It omits a previous key whose reference can no longer be
+// resolved, because removing the file revokes that key.
+func (r keyring) keysOf(d *record) ([]signingKey, error) {
+	var all []signingKey
+	for _, stored := range d.Keys {
+		keys, err := r.resolve(stored)
+		if err != nil && stored.Until.IsZero() {
+			return nil, err
+		}
+		all = append(all, keys...)
 	}
+	return all, nil
+}
+
+// resolve returns the keys that a stored key stands for. Errors never include a secret.
+func (r keyring) resolve(stored signingKey) ([]signingKey, error) {
+	if !secretref.Contains(stored.Secret) {
+		_, err := secretKey(stored.Secret)
+		return []signingKey{stored}, err
+	}
+	text, err := r.secrets.Resolve(stored.Secret)
 	if err != nil {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "failed to read secret file %s (%v): add it to the --webhook-secrets directory of every gateway", name, err)
+		return nil, err
 	}
 	var keys []signingKey
-	for line := range strings.Lines(text) {
-		secret := strings.TrimSpace(line)
-		if secret == "" {
-			continue
-		}
+	for secret := range strings.FieldsSeq(text) {
 		if _, err := secretKey(secret); err != nil || len(keys) == maxSecretLines {
-			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid secret file %s: must have 1 to %d lines, each %s followed by %d to %d bytes in base64", name, maxSecretLines, secretPrefix, minSecretBytes, maxSecretBytes)
+			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid secret in %s: must have 1 to %d lines, each %s followed by %d to %d bytes in base64",
+				stored.Secret, maxSecretLines, secretPrefix, minSecretBytes, maxSecretBytes)
 		}
-		keys = append(keys, signingKey{Secret: secret})
-	}
-	if len(keys) == 0 {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "secret file %s is empty: add a secret", name)
+		keys = append(keys, signingKey{Secret: secret, Until: stored.Until})
 	}
 	return keys, nil
 }
 
-var errTooLarge = errors.New("file is too large")
-
-// readSecrets returns the contents of a file, or errTooLarge if it exceeds maxSecretFile.
-func readSecrets(path string) (string, error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return "", withoutPath(err)
+// setSecret makes secret, a secret or a reference, the current signing key. The key that it replaces
+// stays valid for protocol.WebhookOverlap.
+func (d *record) setSecret(secret string, now time.Time) {
+	keys := []signingKey{{Secret: secret}}
+	if len(d.Keys) > 0 {
+		keys = append(keys, signingKey{Secret: d.Keys[0].Secret, Until: now.Add(protocol.WebhookOverlap)})
 	}
-	defer f.Close() //nolint:errcheck // read-only file
-	text, err := io.ReadAll(io.LimitReader(f, maxSecretFile+1))
-	if len(text) > maxSecretFile {
-		return "", errTooLarge
+	d.Keys, d.SecretRef, d.UpdatedAt = keys, "", now
+	if secretref.Contains(secret) {
+		d.SecretRef = secret
 	}
-	return string(text), withoutPath(err)
-}
-
-// withoutPath strips the file path from err, so that clients do not see the gateway's directories.
-func withoutPath(err error) error {
-	if e, ok := errors.AsType[*os.PathError](err); ok {
-		return e.Err
-	}
-	return err
-}
-
-// checkSecretFile rejects names that could escape the secrets directory.
-func checkSecretFile(name string) error {
-	plain := func(r rune) bool {
-		return r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("._-", r)
-	}
-	if len(name) > maxSecretName || strings.HasPrefix(name, ".") || strings.ContainsFunc(name, func(r rune) bool { return !plain(r) }) {
-		return protocol.Errorf(protocol.CodeInvalidArgs, "invalid secret_file %.64q: must be a file name, not a path, of A-Z a-z 0-9 . _ -, without a leading dot and of at most %d bytes", name, maxSecretName)
-	}
-	return nil
-}
-
-// keysOf returns a webhook's signing keys.
-func (dir secretFiles) keysOf(d *record) ([]signingKey, error) {
-	if d.SecretFile == "" {
-		return d.Keys, nil
-	}
-	return dir.keys(d.SecretFile)
 }

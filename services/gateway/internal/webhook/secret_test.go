@@ -8,11 +8,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/waybill-mq/waybill/internal/secretref"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 )
 
-func TestSecretFiles_ValidateContents(t *testing.T) {
-	padded := secretA + strings.Repeat("\n", maxSecretFile-len(secretA))
+func TestKeyring_ValidatesReferencedSecrets(t *testing.T) {
+	padded := secretA + strings.Repeat("\n", secretref.MaxBytes-len(secretA))
 	for name, c := range map[string]struct {
 		text    string
 		keys    int
@@ -20,16 +21,16 @@ func TestSecretFiles_ValidateContents(t *testing.T) {
 	}{
 		"two secrets":    {text: secretA + "\r\n\n " + secretB, keys: 2},
 		"at size limit":  {text: padded, keys: 1},
-		"over the limit": {text: padded + secretB, wantErr: "larger than 4096 bytes"},
+		"over the limit": {text: padded + secretB, wantErr: "larger than 16384 bytes"},
 		"empty":          {text: "\n", wantErr: "is empty"},
-		"too many":       {text: strings.Repeat(secretA+"\n", maxSecretLines+1), wantErr: "invalid secret file"},
-		"malformed":      {text: secretA + "!", wantErr: "invalid secret file"},
+		"too many":       {text: strings.Repeat(secretA+"\n", maxSecretLines+1), wantErr: "invalid secret in {file:f}"},
+		"malformed":      {text: secretA + "!", wantErr: "invalid secret in {file:f}"},
 	} {
 		dir := t.TempDir()
 		if err := os.WriteFile(filepath.Join(dir, "f"), []byte(c.text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		keys, err := secretFiles(dir).keys("f")
+		keys, err := keyring{secretref.ForWebhooks(dir)}.resolve(signingKey{Secret: "{file:f}"})
 		text := fmt.Sprint(err)
 		if len(keys) != c.keys || !strings.Contains(text, c.wantErr) || strings.Contains(text, secretA) || strings.Contains(text, dir) {
 			t.Errorf("%s: got %d keys and %v, want %d keys and %q without secret or path", name, len(keys), err, c.keys, c.wantErr)
@@ -37,11 +38,15 @@ func TestSecretFiles_ValidateContents(t *testing.T) {
 	}
 }
 
-func TestCheckSecretFile_RefusesPaths(t *testing.T) {
-	for _, name := range []string{"..", "../x", "a/b", `a\b`, ".hidden", strings.Repeat("a", maxSecretName+1)} {
-		wantCode(t, name, checkSecretFile(name), protocol.CodeInvalidArgs)
+func TestKeyring_OmitsOnlyUnresolvablePreviousKey(t *testing.T) {
+	r, d := keyring{secretref.ForWebhooks(t.TempDir())}, &record{}
+	d.setSecret("{file:removed}", time.Now())
+	_, err := r.keysOf(d)
+	wantCode(t, "current key", err, protocol.CodeInvalidArgs)
+	d.setSecret(secretA, time.Now())
+	if keys, err := r.keysOf(d); err != nil || len(keys) != 1 || d.SecretRef != "" {
+		t.Errorf("after rotation: got %v, %v and reference %q, want only the new key", keys, err, d.SecretRef)
 	}
-	wantCode(t, "plain name", checkSecretFile("Bills_v1.2-a"), "")
 }
 
 func TestSignatures_MatchSpecificationAndSkipExpiredKeys(t *testing.T) {

@@ -2,7 +2,6 @@ package webhook
 
 import (
 	"crypto/hmac"
-	"crypto/rand"
 	"crypto/sha256"
 	"encoding/base64"
 	"strconv"
@@ -15,28 +14,16 @@ import (
 // Webhook calls are signed according to the Standard Webhooks specification.
 const (
 	secretPrefix   = "whsec_"
-	secretBytes    = 32
 	minSecretBytes = 24
 	maxSecretBytes = 64
 )
-
-// newSecret validates and returns the given secret, or generates a random one if it is empty.
-func newSecret(given string) (string, error) {
-	if given == "" {
-		b := make([]byte, secretBytes)
-		_, _ = rand.Read(b) // never fails
-		return secretPrefix + base64.StdEncoding.EncodeToString(b), nil
-	}
-	_, err := secretKey(given)
-	return given, err
-}
 
 // secretKey decodes a secret into an HMAC key. The error does not include the secret.
 func secretKey(secret string) ([]byte, error) {
 	encoded, prefixed := strings.CutPrefix(secret, secretPrefix)
 	key, err := base64.StdEncoding.DecodeString(encoded)
 	if !prefixed || err != nil || len(key) < minSecretBytes || len(key) > maxSecretBytes {
-		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid secret: must be %s followed by %d to %d bytes in base64; omit it to generate one", secretPrefix, minSecretBytes, maxSecretBytes)
+		return nil, protocol.Errorf(protocol.CodeInvalidArgs, "invalid secret: must be %s followed by %d to %d bytes in base64, or a reference such as {file:NAME}", secretPrefix, minSecretBytes, maxSecretBytes)
 	}
 	return key, nil
 }

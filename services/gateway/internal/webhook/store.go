@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/waybill-mq/waybill/internal/admin"
+	"github.com/waybill-mq/waybill/internal/secretref"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/pkg/redact"
 	"github.com/waybill-mq/waybill/pkg/scope"
@@ -36,7 +37,7 @@ type Options struct {
 // concurrent use.
 type Store struct {
 	bucket  bucket
-	secrets secretFiles
+	secrets keyring
 	targets *egress.Policy
 	admin   *admin.Client
 	log     *slog.Logger
@@ -48,12 +49,12 @@ func Open(ctx context.Context, nc *nats.Conn, o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Store{bucket: b, secrets: secretFiles(o.SecretsDir), targets: o.Targets, admin: admin.New(nc), log: o.Logger}, nil
+	return &Store{bucket: b, secrets: keyring{secretref.ForWebhooks(o.SecretsDir)}, targets: o.Targets, admin: admin.New(nc), log: o.Logger}, nil
 }
 
 // Set creates or replaces a webhook.
-func (s *Store) Set(ctx context.Context, q protocol.WebhookSetRequest) (protocol.WebhookSecret, error) {
-	none := protocol.WebhookSecret{}
+func (s *Store) Set(ctx context.Context, q protocol.WebhookSetRequest) (protocol.Webhook, error) {
+	none := protocol.Webhook{}
 	if err := checkWebhook(q.Name, &q.WebhookSpec); err != nil {
 		return none, err
 	}
@@ -66,8 +67,7 @@ func (s *Store) Set(ctx context.Context, q protocol.WebhookSetRequest) (protocol
 	if q.Replace {
 		return s.replace(ctx, q)
 	}
-	secret, keys, err := s.secretOf(&q)
-	if err != nil {
+	if err := s.secrets.check(q.Secret); err != nil {
 		return none, err
 	}
 	all, err := s.bucket.all(ctx)
@@ -81,15 +81,13 @@ func (s *Store) Set(ctx context.Context, q protocol.WebhookSetRequest) (protocol
 		return none, protocol.Errorf(protocol.CodeLimitExceeded, "the limit of %d webhooks is reached: remove one first", len(all))
 	}
 	now := time.Now().UTC()
-	d := &record{
-		Webhook: protocol.Webhook{Name: q.Name, WebhookSpec: q.WebhookSpec, CreatedAt: now, UpdatedAt: now},
-		Keys:    keys,
-	}
+	d := &record{Webhook: protocol.Webhook{Name: q.Name, WebhookSpec: q.WebhookSpec, CreatedAt: now}}
+	d.setSecret(q.Secret, now)
 	if err := s.bucket.write(ctx, d); err != nil {
 		return none, err
 	}
 	s.log.Info("webhook created", "webhook", d.Name, "revision", d.Revision)
-	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
+	return d.redacted(), nil
 }
 
 // checkTarget returns FORBIDDEN if this gateway would refuse to call a URL.
@@ -128,22 +126,8 @@ func (s *Store) checkOrdering(ctx context.Context, q *protocol.WebhookSetRequest
 	return err
 }
 
-// secretOf returns a new webhook's secret and the keys to store. If the webhook uses a secret file,
-// secretOf only verifies the file.
-func (s *Store) secretOf(q *protocol.WebhookSetRequest) (string, []signingKey, error) {
-	if q.SecretFile != "" {
-		if q.Secret != "" {
-			return "", nil, protocol.Errorf(protocol.CodeInvalidArgs, "secret and secret_file are mutually exclusive: set at most one")
-		}
-		_, err := s.secrets.keys(q.SecretFile)
-		return "", nil, err
-	}
-	secret, err := newSecret(q.Secret)
-	return secret, []signingKey{{Secret: secret}}, err
-}
-
-func (s *Store) replace(ctx context.Context, q protocol.WebhookSetRequest) (protocol.WebhookSecret, error) {
-	none := protocol.WebhookSecret{}
+func (s *Store) replace(ctx context.Context, q protocol.WebhookSetRequest) (protocol.Webhook, error) {
+	none := protocol.Webhook{}
 	if q.Secret != "" {
 		return none, protocol.Errorf(protocol.CodeInvalidArgs, "cannot set a secret when replacing a webhook: rotate the secret instead")
 	}
@@ -154,43 +138,31 @@ func (s *Store) replace(ctx context.Context, q protocol.WebhookSetRequest) (prot
 	if q.Revision != 0 && q.Revision != d.Revision {
 		return none, protocol.Errorf(protocol.CodeConflict, "webhook %s is at revision %d, not %d: read it and replace it again", q.Name, d.Revision, q.Revision)
 	}
-	secret := "" // the secret is kept unless the old or new definition uses a secret file
-	if q.SecretFile != "" || d.SecretFile != "" {
-		if secret, d.Keys, err = s.secretOf(&q); err != nil {
-			return none, err
-		}
-	}
 	d.WebhookSpec, d.UpdatedAt = q.WebhookSpec, time.Now().UTC()
 	if err := s.bucket.write(ctx, d); err != nil {
 		return none, err
 	}
 	s.log.Info("webhook replaced", "webhook", d.Name, "revision", d.Revision)
-	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
+	return d.redacted(), nil
 }
 
 // Rotate sets a new secret. For the duration protocol.WebhookOverlap, calls are signed with both
 // the new and the previous secret.
-func (s *Store) Rotate(ctx context.Context, q protocol.WebhookRotateRequest) (protocol.WebhookSecret, error) {
-	none := protocol.WebhookSecret{}
-	secret, err := newSecret(q.Secret)
-	if err != nil {
+func (s *Store) Rotate(ctx context.Context, q protocol.WebhookRotateRequest) (protocol.Webhook, error) {
+	none := protocol.Webhook{}
+	if err := s.secrets.check(q.Secret); err != nil {
 		return none, err
 	}
 	d, err := s.get(ctx, q.Name)
 	if err != nil {
 		return none, err
 	}
-	if d.SecretFile != "" {
-		return none, protocol.Errorf(protocol.CodeInvalidArgs, "cannot rotate webhook %s: its secret is in the file %s on each gateway; add the new secret as the first line, and remove the old one once the receiver has switched", d.Name, d.SecretFile)
-	}
-	now := time.Now().UTC()
-	previous := signingKey{Secret: d.Keys[0].Secret, Until: now.Add(protocol.WebhookOverlap)}
-	d.Keys, d.UpdatedAt = []signingKey{{Secret: secret}, previous}, now
+	d.setSecret(q.Secret, time.Now().UTC())
 	if err := s.bucket.write(ctx, d); err != nil {
 		return none, err
 	}
 	s.log.Info("webhook secret rotated", "webhook", d.Name, "revision", d.Revision)
-	return protocol.WebhookSecret{Webhook: d.redacted(), Secret: secret}, nil
+	return d.redacted(), nil
 }
 
 // Show returns a webhook without its secret, or NOT_FOUND.
@@ -254,7 +226,7 @@ func checkWebhook(name string, w *protocol.WebhookSpec) error {
 	if w.Retention != "" && w.Topic == "" {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "retention applies only to a webhook of a topic: omit it")
 	}
-	if err := cmp.Or(w.Retention.Validate(), checkSecretFile(w.SecretFile)); err != nil {
+	if err := w.Retention.Validate(); err != nil {
 		return err
 	}
 	for _, n := range []struct {
@@ -290,6 +262,8 @@ func checkURL(text string) error {
 		return protocol.Errorf(protocol.CodeInvalidArgs, "url must not contain user credentials, because webhook listings show it: verify the signature instead")
 	case redact.IsMasked(text):
 		return protocol.Errorf(protocol.CodeInvalidArgs, "the url was copied from redacted output: replace each %s with the real value", redact.Mask)
+	case secretref.Contains(text):
+		return protocol.Errorf(protocol.CodeInvalidArgs, "url must not contain a secret reference, because a changed url could send the secret anywhere: verify the signature instead")
 	case u.Fragment != "":
 		return protocol.Errorf(protocol.CodeInvalidArgs, "url must not contain a fragment (#), because it is never sent to the server")
 	}

@@ -49,10 +49,10 @@ func newPolicy(t *testing.T, o egress.Options) *egress.Policy {
 }
 
 func definition(name string) protocol.WebhookSetRequest {
-	return protocol.WebhookSetRequest{Name: name, WebhookSpec: protocol.WebhookSpec{URL: "http://host/hook", Topic: "orders"}}
+	return protocol.WebhookSetRequest{Name: name, Secret: secretA, WebhookSpec: protocol.WebhookSpec{URL: "http://host/hook", Topic: "orders"}}
 }
 
-func mustSet(t *testing.T, s *Store, q protocol.WebhookSetRequest) protocol.WebhookSecret {
+func mustSet(t *testing.T, s *Store, q protocol.WebhookSetRequest) protocol.Webhook {
 	t.Helper()
 	w, err := s.Set(t.Context(), q)
 	if err != nil {
@@ -75,9 +75,9 @@ func TestStore_ReplaceKeepsSecretAndRotateOverlaps(t *testing.T) {
 	_, err := s.Set(t.Context(), q)
 	wantCode(t, "creating twice", err, protocol.CodeConflict)
 
-	q.Replace, q.Revision, q.URL = true, created.Revision, "http://host/hook?token=S3cret"
-	if got := mustSet(t, s, q); got.Secret != "" || strings.Contains(got.URL, "S3cret") {
-		t.Errorf("replace: got %+v, want no secret and a masked URL", got)
+	q.Secret, q.Replace, q.Revision, q.URL = "", true, created.Revision, "http://host/hook?token=S3cret"
+	if got := mustSet(t, s, q); strings.Contains(got.URL, "S3cret") {
+		t.Errorf("replace: got %+v, want a masked URL", got)
 	}
 	_, err = s.Set(t.Context(), q)
 	wantCode(t, "replacing a stale revision", err, protocol.CodeConflict)
@@ -88,7 +88,7 @@ func TestStore_ReplaceKeepsSecretAndRotateOverlaps(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := []signingKey{{Secret: secretB}, {Secret: created.Secret, Until: rotated.UpdatedAt.Add(protocol.WebhookOverlap)}}
+	want := []signingKey{{Secret: secretB}, {Secret: secretA, Until: rotated.UpdatedAt.Add(protocol.WebhookOverlap)}}
 	if !reflect.DeepEqual(stored.Keys, want) || stored.URL != q.URL {
 		t.Errorf("got %+v, want keys %+v and the unmasked URL", stored, want)
 	}
@@ -126,7 +126,10 @@ func TestStore_RefusesInvalidDefinitions(t *testing.T) {
 		"observer and group": func(q *protocol.WebhookSetRequest) { q.ObserverID, q.Group = "o", "g" },
 		"negative backoff":   func(q *protocol.WebhookSetRequest) { q.BackoffMs = -1 },
 		"short secret":       func(q *protocol.WebhookSetRequest) { q.Secret = "whsec_AAAA" },
-		"missing file":       func(q *protocol.WebhookSetRequest) { q.SecretFile = "absent" },
+		"missing file":       func(q *protocol.WebhookSetRequest) { q.Secret = "{file:absent}" },
+		"no secret":          func(q *protocol.WebhookSetRequest) { q.Secret = "" },
+		"other variable":     func(q *protocol.WebhookSetRequest) { q.Secret = "{env:PATH}" },
+		"reference in URL":   func(q *protocol.WebhookSetRequest) { q.URL += "?token={file:a}" },
 	} {
 		q := definition("w")
 		change(&q)

@@ -5,18 +5,33 @@ import (
 	"slices"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/mesh"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/registry/internal/kv"
 )
 
-// Get returns a revision of the configuration from the bucket, bypassing the cache.
+// Get returns a revision of the configuration from the bucket, bypassing the cache. It masks the
+// secrets if the request is made by or on behalf of a user.
 func (m *Manager) Get(ctx context.Context, q protocol.ConfigRequest) (protocol.StoredConfig, error) {
 	doc, err := m.configAt(ctx, q.Revision)
 	if err != nil {
 		return protocol.StoredConfig{}, err
 	}
 	state := newState(doc)
-	return protocol.StoredConfig{ConfigRevision: state.revision(), Config: *state.Config(), Set: doc.set.JSON(), Placement: state.placement()}, nil
+	stored := protocol.StoredConfig{ConfigRevision: state.revision(), Config: *state.Config(), Set: doc.set.JSON(), Placement: state.placement()}
+	if mesh.UserOf(ctx) != "" {
+		config.RedactStored(&stored)
+	}
+	return stored, nil
+}
+
+// redacted returns a copy of differences with the secrets masked.
+func redacted(differences []protocol.ConfigDifference) []protocol.ConfigDifference {
+	differences = slices.Clone(differences)
+	for i := range differences {
+		config.RedactDifference(&differences[i])
+	}
+	return differences
 }
 
 // configAt reads the given revision, or the newest if revision is 0.
@@ -36,23 +51,23 @@ func (m *Manager) configAt(ctx context.Context, revision uint64) (*configDoc, er
 	return nil, err
 }
 
-// History lists the retained revisions, newest first.
+// History lists the retained revisions, newest first, with secrets masked.
 func (m *Manager) History(ctx context.Context, q protocol.ConfigHistoryRequest) (protocol.ConfigHistory, error) {
 	h := protocol.ConfigHistory{Revisions: []protocol.ConfigRevision{}}
 	all, err := m.readHistory(ctx)
 	for i := len(all) - 1; i >= 0 && (q.Limit <= 0 || len(h.Revisions) < q.Limit); i-- {
 		revision := newState(all[i]).revision()
 		if i > 0 {
-			revision.Differences = config.Diff(all[i-1].set, all[i].set)
+			revision.Differences = redacted(config.Diff(all[i-1].set, all[i].set))
 		} else if len(all) < kv.MaxRevisions { // in a full history, the oldest revision's predecessor may have been dropped
-			revision.Differences = config.Diff(nil, all[i].set)
+			revision.Differences = redacted(config.Diff(nil, all[i].set))
 		}
 		h.Revisions = append(h.Revisions, revision)
 	}
 	return h, err
 }
 
-// Edit handles a request to edit the configuration.
+// Edit handles a request to edit the configuration. Secrets are masked in the reply.
 func (m *Manager) Edit(ctx context.Context, q protocol.ConfigEdit) (protocol.ConfigEditReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, editTimeout)
 	defer cancel()
@@ -66,7 +81,7 @@ func (m *Manager) Edit(ctx context.Context, q protocol.ConfigEdit) (protocol.Con
 		return protocol.ConfigEditReply{}, err
 	}
 	reply := protocol.ConfigEditReply{ConfigRevision: edit.after.revision(), Warnings: edit.after.result.WarningTexts()}
-	reply.Differences = edit.differences
+	reply.Differences = redacted(edit.differences)
 	reply.Warnings = append(reply.Warnings, brokerWarnings(&edit)...)
 	if !q.Check {
 		edit.warnings = append(edit.warnings, m.unsupportedWarnings(ctx, &edit)...)
@@ -107,10 +122,5 @@ func (m *Manager) parseChange(ctx context.Context, q protocol.ConfigEdit) (func(
 // mergePatch returns a function that applies change as a JSON merge patch to the current document,
 // or to an empty one if replace is true.
 func mergePatch(change config.Document, replace bool) func(*State) (config.Document, error) {
-	return func(now *State) (config.Document, error) {
-		if replace {
-			return config.Document{}.Merge(change), nil
-		}
-		return now.doc.set.Merge(change), nil
-	}
+	return func(now *State) (config.Document, error) { return now.doc.set.Edit(change, replace) }
 }

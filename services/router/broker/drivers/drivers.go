@@ -5,6 +5,7 @@ import (
 	"log/slog"
 
 	"github.com/waybill-mq/waybill/internal/config"
+	"github.com/waybill-mq/waybill/internal/secretref"
 	"github.com/waybill-mq/waybill/pkg/protocol"
 	"github.com/waybill-mq/waybill/services/router/broker"
 	"github.com/waybill-mq/waybill/services/router/broker/artemis"
@@ -22,6 +23,17 @@ func All() []driver.Adapter {
 		artemis.Adapter,
 		pulsar.Adapter,
 		redis.Adapter,
+	}
+}
+
+// WithSecrets returns a function like New that first resolves the secret references in the broker's
+// URLs. dir is the directory of secret files, or empty if there is none.
+func WithSecrets(dir string) func(protocol.PlacedBroker, *slog.Logger) (broker.Remote, error) {
+	return func(b protocol.PlacedBroker, log *slog.Logger) (_ broker.Remote, err error) {
+		if b.Adapter.Config, err = config.ResolveSecrets(b.Adapter, secretref.ForBrokers(dir)); err != nil {
+			return nil, protocol.Errorf(protocol.CodeInvalidArgs, "broker %s, %s", b.Name, protocol.AsError(err).Message)
+		}
+		return New(b, log)
 	}
 }
 

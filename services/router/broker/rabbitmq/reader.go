@@ -46,7 +46,7 @@ func (b *Broker) read(ctx context.Context, at browser, n names, f func(r *reader
 	}
 	// Consume every message. Requeued messages go behind those requeued earlier, so requeuing only
 	// some of them would change the order.
-	if r.deliveries, err = b.startBrowsing(r.ch, at.name, count); err == nil {
+	if r.deliveries, err = b.startBrowsing(r.ch, at, count); err == nil {
 		err = f(r)
 	}
 	return errors.Join(err, b.requeueBrowsed(ctx, r.ch, at, r.unsettled))
@@ -90,7 +90,7 @@ func (r *reader) Redrive(ctx context.Context, all []*driver.Outgoing) error {
 	}
 	for _, confirm := range confirms {
 		if confirmed, err := confirm.WaitContext(ctx); err != nil || !confirmed || len(r.returns) > 0 {
-			return protocol.Errorf(protocol.CodeUnavailable, "failed to redrive dead letters of %s: the broker did not accept them; they remain in the dead-letter queue", r.n.queue)
+			return protocol.Errorf(protocol.CodeUnavailable, "failed to move %s to %s: the broker did not accept them; they remain in %s", r.at.contents(), r.n.queue, r.at.name)
 		}
 	}
 	return nil
@@ -122,7 +122,7 @@ func (r *reader) Settle(all []*driver.Delivery) error {
 		err = r.ch.Ack(last, !r.selective)
 	}
 	if err != nil {
-		return r.b.Wrap("failed to remove dead letters", err)
+		return r.b.Wrap("failed to remove "+r.at.contents()+" from "+r.at.name, err)
 	}
 	r.unsettled -= int64(len(all))
 	for i := 0; i < len(all) && r.discarded != nil; i++ {
@@ -156,15 +156,15 @@ func (s seenSet) isRepeat(d *amqp.Delivery) bool {
 const maxBrowsePrefetch = 60_000
 
 // startBrowsing starts a consumer for n messages.
-func (b *Broker) startBrowsing(ch *amqp.Channel, queue string, n int64) (<-chan amqp.Delivery, error) {
+func (b *Broker) startBrowsing(ch *amqp.Channel, at browser, n int64) (<-chan amqp.Delivery, error) {
 	if n > maxBrowsePrefetch {
 		n = 0
 	}
 	if err := ch.Qos(int(n), 0, false); err != nil {
 		return nil, b.Wrap("failed to set the channel's prefetch count", err)
 	}
-	deliveries, err := ch.Consume(queue, "waybill-browser", false, false, false, false, nil)
-	return deliveries, b.Wrap("failed to read dead letters in "+queue, err)
+	deliveries, err := ch.Consume(at.name, "waybill-browser", false, false, false, false, nil)
+	return deliveries, b.Wrap("failed to read "+at.contents()+" in "+at.name, err)
 }
 
 // nextDelivery returns the next delivery. It returns false and a nil error if the queue has no
@@ -213,6 +213,15 @@ const (
 
 	maxRequeuePolls = 40
 )
+
+// contents names what the queue holds, for error messages. A queue without dead letters holds
+// delayed or ready messages.
+func (at browser) contents() string {
+	if at.dead {
+		return "dead letters"
+	}
+	return "messages"
+}
 
 // decode converts a browsed delivery. If the broker itself dead-lettered the message,
 // the error holds the broker's reason.

@@ -18,10 +18,11 @@ var version = "dev" // set by the build
 type flags struct {
 	daemon.Flags
 	daemon.LedgerFlags
-	Durability string           `default:"auto" enum:"auto,fsync" help:"Set to fsync if an external NATS server runs with 'sync_interval: always', which clients cannot detect. With auto, the router detects replication and the sync mode of a server started by 'waybill nats'."`
-	MaxPayload int              `default:"1048576" help:"Maximum payload size in bytes. It is reduced if NATS has a lower limit." placeholder:"BYTES"`
-	Limit      limits           `embed:"" prefix:"limit-"`
-	Version    kong.VersionFlag `help:"Print the version."`
+	Durability    string           `default:"auto" enum:"auto,fsync" help:"Set to fsync if an external NATS server runs with 'sync_interval: always', which clients cannot detect. With auto, the router detects replication and the sync mode of a server started by 'waybill nats'."`
+	MaxPayload    int              `default:"1048576" help:"Maximum payload size in bytes. It is reduced if NATS has a lower limit." placeholder:"BYTES"`
+	BrokerSecrets string           `help:"Directory of the files that broker URLs refer to as {file:NAME}." placeholder:"DIR" type:"path"`
+	Limit         limits           `embed:"" prefix:"limit-"`
+	Version       kong.VersionFlag `help:"Print the version."`
 }
 
 func main() {
@@ -33,7 +34,7 @@ func main() {
 func (f *flags) service(log *slog.Logger) (daemon.Service, error) {
 	return router.New(router.Options{
 		Mesh: f.ConnectOptions(), Instance: f.Name, Version: version, Logger: log,
-		Replicas: f.Replicas, AcceptLoss: f.AcceptLoss,
+		Replicas: f.Replicas, AcceptLoss: f.AcceptLoss, BrokerSecrets: f.BrokerSecrets,
 		DrainTimeout: f.Drain, MaxPayload: f.MaxPayload, ExternalSyncAlways: f.Durability == protocol.DurabilityFsync, Limits: router.Limits(f.Limit),
 	})
 }

@@ -41,7 +41,7 @@ func queueMatcher(queue, topic string) func(string) bool {
 func (a *Messages) ListDeadLetters(ctx context.Context, q protocol.BrokerDLQListRequest) (protocol.BrokerDLQPage, error) {
 	page := protocol.BrokerDLQPage{DeadLetters: []protocol.DeadLetter{}}
 	var all []orderedDeadLetter
-	id, err := parseMessageID(q.MessageID)
+	id, err := parseMessageID("dead letter", q.MessageID)
 	if err != nil {
 		return page, err
 	}
@@ -130,14 +130,15 @@ func (a *Messages) deadLetterQueues(ctx context.Context, queue, topic string) ([
 	return queues, nil
 }
 
-// parseMessageID parses a message id. It returns the zero id for an empty string.
-func parseMessageID(text string) (protocol.MessageID, error) {
+// parseMessageID parses a message id. It returns the zero id for an empty string, and NOT_FOUND
+// for an invalid id. noun names what was requested, such as "dead letter".
+func parseMessageID(noun, text string) (protocol.MessageID, error) {
 	if text == "" {
 		return protocol.MessageID{}, nil
 	}
 	id, err := uuid.Parse(text)
 	if err != nil {
-		return protocol.MessageID{}, protocol.Errorf(protocol.CodeNotFound, "no dead letter has the id %.64q", text)
+		return protocol.MessageID{}, protocol.Errorf(protocol.CodeNotFound, "no %s has the id %.64q", noun, text)
 	}
 	return id, nil
 }
@@ -181,7 +182,7 @@ func (a *Messages) ApplyDeadLetterOp(ctx context.Context, q protocol.BrokerDLQOp
 	if q.Action != opRedrive && q.Action != opDiscard {
 		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", q.Action, opRedrive, opDiscard)
 	}
-	id, err := parseMessageID(q.MessageID)
+	id, err := parseMessageID("dead letter", q.MessageID)
 	if err != nil {
 		return reply, err
 	}

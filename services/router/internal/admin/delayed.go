@@ -66,7 +66,7 @@ func (a *Messages) ApplyDelayedOp(ctx context.Context, q protocol.BrokerDelayedO
 	if q.Action != report.OpRelease && q.Action != report.OpCancel {
 		return reply, protocol.Errorf(protocol.CodeInvalidArgs, "invalid action %.64q: use %s or %s", q.Action, report.OpRelease, report.OpCancel)
 	}
-	id, err := parseMessageID(q.MessageID)
+	id, err := parseMessageID("delayed message", q.MessageID)
 	if err != nil {
 		return reply, err
 	}
@@ -111,7 +111,7 @@ func applyDelayedOp(ctx context.Context, rq *brokerpool.Queue, op driver.AdminOp
 // unsettled messages that the shard has received from them.
 func (a *Messages) History(ctx context.Context, q protocol.HistoryRequest) (protocol.BrokerHistory, error) {
 	reply := protocol.BrokerHistory{Histories: []protocol.History{}}
-	id, err := parseMessageID(q.MessageID)
+	id, err := parseMessageID("message", q.MessageID)
 	if err != nil || id == (protocol.MessageID{}) {
 		return reply, err
 	}

@@ -167,7 +167,8 @@ func (pl *Pool) Sync(ctx context.Context, revision uint64) error {
 	if pl.Current().Revision >= revision {
 		return nil
 	}
-	stored, err := mesh.Request[protocol.StoredConfig](ctx, pl.opts.Conn, protocol.SubjectConfig, protocol.ConfigRequest{})
+	// ctx may name the user who changed the configuration, and users receive masked passwords.
+	stored, err := mesh.Request[protocol.StoredConfig](mesh.WithUser(ctx, ""), pl.opts.Conn, protocol.SubjectConfig, protocol.ConfigRequest{})
 	if err != nil {
 		return err
 	}
