@@ -12,6 +12,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -180,6 +181,9 @@ func (s *Service) start(ctx context.Context) error {
 		if accounts, err = s.openUsers(ctx, nc); err != nil {
 			return err
 		}
+	}
+	if cmp.Or(os.Getenv("HTTPS_PROXY"), os.Getenv("https_proxy"), os.Getenv("HTTP_PROXY"), os.Getenv("http_proxy")) != "" {
+		s.log.Info("webhooks do not use HTTP_PROXY or HTTPS_PROXY, because their target addresses are checked when connecting")
 	}
 	reconciler := metrics.NewReconciler(admin.New(nc).Reconcile, s.log)
 	collector := metrics.NewCollector(nc, reconciler, s.log)

@@ -17,6 +17,7 @@ import (
 //	data: waybill-data          # data directory
 //	listen: 127.0.0.1:4222      # NATS
 //	http: 127.0.0.1:8000        # health, readiness, metrics
+//	broker_secrets: passwords   # directory of broker secret files
 //	webhook_secrets: secrets    # directory of webhook secret files
 //	sync: always                # or the interval between fsyncs, such as 2m
 //	drain_timeout: 10s          # maximum duration of a shutdown
@@ -49,6 +50,7 @@ func Keys(o *Options) []config.Key {
 		{Name: "data", Default: DefaultData, Check: config.NotEmpty, Doc: "Data directory.", Set: into(&o.Data)},
 		{Name: "listen", Default: DefaultListen, Check: addressValidator("listen", "NATS"), Doc: "NATS listen address.", Set: into(&o.Listen)},
 		{Name: "http", Default: DefaultHTTP, Check: addressValidator("http", "HTTP"), Doc: "HTTP listen address.", Set: into(&o.HTTP)},
+		{Name: "broker_secrets", Default: "", Check: config.NotEmpty, Doc: "Directory of the files that broker URLs refer to as {file:NAME}; none by default.", Set: into(&o.BrokerSecrets)},
 		{Name: "webhook_secrets", Default: "", Check: config.NotEmpty, Doc: "Directory of webhook secret files; none by default.", Set: into(&o.WebhookSecrets)},
 		{
 			Name: "sync", Default: "always", Doc: "Fsync policy: always (before each publish is acknowledged) or an interval such as 2m.",

@@ -133,6 +133,11 @@ func (m *Mesh) configure(ctx context.Context) error {
 	})
 }
 
+// verifyPlacement checks that the router will be able to connect to the brokers of p.
+func (m *Mesh) verifyPlacement(ctx context.Context, p protocol.Placement) error {
+	return router.VerifyPlacement(ctx, p, m.o.BrokerSecrets)
+}
+
 // withConn calls f with an in-process NATS connection and closes it afterwards.
 func (m *Mesh) withConn(ctx context.Context, f func(nc *nats.Conn) error) error {
 	o := m.inProcessConn()
@@ -228,7 +233,7 @@ func (m *Mesh) dualConn() mesh.ConnectOptions {
 func (m *Mesh) registry() (service, error) {
 	return registry.New(registry.Options{
 		Mesh: m.inProcessConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger,
-		Config: registry.ConfigOptions{Seed: m.o.Seed, Change: m.o.Change, By: "waybill up", Verify: router.VerifyPlacement}, Offline: m.registryOnly,
+		Config: registry.ConfigOptions{Seed: m.o.Seed, Change: m.o.Change, By: "waybill up", Verify: m.verifyPlacement}, Offline: m.registryOnly,
 	})
 }
 
@@ -242,7 +247,8 @@ func (m *Mesh) dlq() (service, error) {
 
 func (m *Mesh) router() (service, error) {
 	return router.New(router.Options{
-		Mesh: m.dualConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
+		BrokerSecrets: m.o.BrokerSecrets,
+		Mesh:          m.dualConn(), Instance: m.nats.Name(), Version: m.o.Version, Logger: m.o.Logger, AcceptLoss: m.o.AcceptLoss,
 		Limits: m.o.Limits, MaxPayload: m.o.MaxPayload,
 		Space: m.nats.Space, Slack: m.slack(), InMemory: m.inMemory,
 		// Leave a quarter of the shutdown timeout for the router's final writes and for stopping

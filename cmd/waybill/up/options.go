@@ -31,6 +31,8 @@ type Options struct {
 	// port, and only loopback hosts are allowed. The defaults are DefaultListen and DefaultHTTP.
 	Listen string
 	HTTP   string
+	// BrokerSecrets is the directory of broker secret files; see router.Options.
+	BrokerSecrets string
 	// WebhookSecrets is the directory of webhook secret files; see gateway.Options.
 	WebhookSecrets string
 	// Sync is the fsync policy.
