@@ -42,10 +42,10 @@ var samples = map[string]struct {
 	protocol.SubjectExecutionReopen: {protocol.ExecutionReopenRequest{Execution: "e"}, protocol.Empty{}, "execution=e", ""},
 	protocol.SubjectWebhookSet: {
 		protocol.WebhookSetRequest{Name: "w", Secret: secret, WebhookSpec: protocol.WebhookSpec{URL: "https://h/" + secret, Topic: "t"}},
-		protocol.Webhook{Secret: secret, Webhook: protocol.Webhook{Revision: 1}},
+		protocol.Webhook{Revision: 1},
 		"webhook=w topic=t", "revision=1",
 	},
-	protocol.SubjectWebhookRotate: {protocol.WebhookRotateRequest{Name: "w", Secret: secret}, protocol.Webhook{Secret: secret}, "webhook=w", ""},
+	protocol.SubjectWebhookRotate: {protocol.WebhookRotateRequest{Name: "w", Secret: secret}, protocol.Webhook{SecretRef: secret}, "webhook=w", ""},
 	protocol.SubjectWebhookRemove: {protocol.WebhookRequest{Name: "w"}, protocol.Empty{}, "webhook=w", ""},
 	protocol.SubjectRouterShard + "*." + protocol.VerbAcceptLoss: {
 		protocol.AcceptLossRequest{}, protocol.AcceptLossReply{Missing: 2}, "all=true", "missing=2",
