@@ -69,6 +69,9 @@ func (a *app) useOwnMesh(url string) { a.flags.NATS, a.flags.Login = url, loginF
 
 // connect opens a NATS connection for admin requests.
 func (a *app) connect() (*nats.Conn, error) {
+	if a.offline != nil {
+		return mesh.Connect(a.ctx, *a.offline)
+	}
 	user, err := a.flags.Login.user()
 	if err != nil {
 		return nil, err
@@ -163,10 +166,7 @@ func (a *app) command(rest string) string {
 // command returns a waybill command line that the user can paste, including --nats if necessary.
 // It has no login flags; see app.command.
 func command(nats, rest string) string {
-	program := "waybill"
-	if _, err := exec.LookPath(program); err != nil {
-		program = os.Args[0]
-	}
+	program := programName()
 	const defaultURL = "nats://" + up.DefaultListen
 	inherited := cmp.Or(os.Getenv("WAYBILL_NATS"), os.Getenv("NATS_URL"), defaultURL)
 	// A masked URL cannot be pasted, so omit the flag if the environment supplies it.
@@ -175,6 +175,14 @@ func command(nats, rest string) string {
 		return program + " " + rest
 	}
 	return program + " --nats " + masked + " " + rest
+}
+
+// programName returns the word that runs this program in a shell.
+func programName() string {
+	if _, err := exec.LookPath("waybill"); err != nil {
+		return os.Args[0]
+	}
+	return "waybill"
 }
 
 var plainWord = regexp.MustCompile(`^[\w./:@=+,-]+$`)

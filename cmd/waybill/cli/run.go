@@ -45,6 +45,7 @@ type commands struct {
 
 	ShowVersion kong.VersionFlag `name:"version" help:"Print the version and exit."`
 
+	Init initCmd `cmd:"" group:"run" help:"Create the configuration, certificates and credentials of a secured mesh."`
 	Up   upCmd   `cmd:"" group:"run" help:"Run NATS and all services in one process."`
 	NATS natsCmd `cmd:"" name:"nats" group:"run" help:"Run only NATS, for separately deployed services."`
 	Demo demoCmd `cmd:"" group:"run" help:"Run a sample pipeline on a temporary mesh."`
@@ -68,6 +69,7 @@ type commands struct {
 	Observer     observerCmd     `cmd:"" group:"manage" help:"Inspect and remove observers (durable topic subscribers)."`
 	Webhook      webhookCmd      `cmd:"" group:"manage" help:"Manage webhooks, which receive messages over HTTP."`
 	Broker       brokerCmd       `cmd:"" group:"manage" help:"Inspect, drain and retire brokers."`
+	User         userCmd         `cmd:"" group:"manage" help:"Manage users, their roles and their credentials."`
 	Config       configCmd       `cmd:"" group:"manage" help:"Inspect, change and roll back the configuration."`
 
 	Stats     statsCmd     `cmd:"" group:"monitor" help:"Show counters and gauges."`
