@@ -91,7 +91,7 @@ func startServices(t *testing.T, flags []string) string {
 // checkDiagnostic runs the gateway's diagnostic, which opens a connection of its own with the SDK.
 func checkDiagnostic(t *testing.T, gateway string) {
 	t.Helper()
-	request := must(http.NewRequestWithContext(t.Context(), http.MethodGet, gateway+"/api/v1/system/mq-diagnostic", http.NoBody))
+	request := must(http.NewRequestWithContext(t.Context(), http.MethodPost, gateway+"/api/v1/system/mq-diagnostic", http.NoBody))
 	request.Close = true
 	response, err := http.DefaultClient.Do(request)
 	if err != nil {
