@@ -83,8 +83,9 @@ type observeCmd struct {
 	TimeoutMs int64 `help:"Timeout of one attempt in milliseconds, at most 1800000. Default: the mesh's activation_timeout_ms." placeholder:"MS"`
 }
 
-// expandQueue converts a queue name in the topic argument to the topic and --id or --group.
-func (c *observeCmd) expandQueue() error {
+// expandQueue converts a queue name in the topic argument to the topic and --id or --group. user is
+// the Waybill user that the command acts as, or "".
+func (c *observeCmd) expandQueue(user string) error {
 	if !strings.Contains(c.Topic, "::") {
 		return nil
 	}
@@ -92,6 +93,8 @@ func (c *observeCmd) expandQueue() error {
 	switch {
 	case err != nil:
 		return err
+	case q.Kind == scope.KindObserver && user != "" && !strings.HasPrefix(q.Member, user+":"):
+		return protocol.Errorf(protocol.CodeForbidden, "cannot observe %q: user %s can use only observer queues whose id starts with %q", c.Topic, user, user+":")
 	case q.Kind == scope.KindObserver && c.ID == "" && c.Group == "":
 		c.Topic, c.ID = q.Topic, q.Member
 	case q.Kind == scope.KindGroup && c.Group == "":
@@ -103,7 +106,11 @@ func (c *observeCmd) expandQueue() error {
 }
 
 func (c *observeCmd) Run(a *app) error {
-	if err := c.expandQueue(); err != nil {
+	user, err := a.flags.Login.user()
+	if err != nil {
+		return err
+	}
+	if err := c.expandQueue(user); err != nil {
 		return err
 	}
 	opts := slices.Concat(c.handlerFlags.options(c.TimeoutMs), c.retryFlags.options(), c.orderFlags.options(), c.executionFlag.options())
