@@ -120,7 +120,7 @@ func (*userLsCmd) Run(a *app) error {
 	}
 	return a.show(all, func() {
 		if len(all) == 0 {
-			a.printf("no users; create one with %s", command(a.flags.NATS, "user add NAME --role ROLE"))
+			a.printf("no users; create one with %s", a.command("user add NAME --role ROLE"))
 			return
 		}
 		g := newGrid("NAME", "ROLE", "RESTRICTIONS", "LOGIN", "CREATED", "EXPIRES")
