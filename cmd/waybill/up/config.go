@@ -69,6 +69,7 @@ func keys(o *Options, dir string) []config.Key {
 		{Name: "webhook_allow", Kind: config.Texts, Doc: "The only targets that webhooks may call: CIDR ranges, IP addresses, host names or *.suffix.", Set: into(&o.WebhookAllow)},
 		{Name: "webhook_deny", Kind: config.Texts, Doc: "Targets that webhooks may not call, even if webhook_allow lists them.", Set: into(&o.WebhookDeny)},
 		path("webhook_secrets", "Directory of webhook secret files; none by default.", &o.WebhookSecrets),
+		path("broker_secrets", "Directory of the files that broker URLs refer to as {file:NAME}; none by default.", &o.BrokerSecrets),
 		{
 			Name: "sync", Default: "always", Doc: "Fsync policy: always (before each publish is acknowledged) or an interval such as 2m.",
 			Set: typedSetter(func(value string) error { return o.Sync.UnmarshalText([]byte(value)) }),

@@ -47,6 +47,8 @@ type Options struct {
 	WebhookAllow, WebhookDeny []string
 	// WebhookSecrets is the directory of webhook secret files; see gateway.Options.
 	WebhookSecrets string
+	// BrokerSecrets is the directory of broker secret files; see router.Options.
+	BrokerSecrets string
 	// Sync is the fsync policy.
 	Sync Sync
 	// Limits are optional quotas in addition to those derived from memory and storage.
