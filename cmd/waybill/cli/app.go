@@ -35,7 +35,9 @@ type app struct {
 	stderr  io.Writer
 	version string
 	flags   *globals
-	offline bool // the mesh is stopped, and a temporary registry serves only its configuration
+	// offline, if not nil, connects to a temporary registry that serves only the configuration of a
+	// stopped mesh.
+	offline *mesh.ConnectOptions
 }
 
 // log returns a logger that writes to stderr.

@@ -21,7 +21,7 @@ var commandGroups = []kong.Group{
 }
 
 // helpFooter ends the top-level help.
-const helpFooter = `Commands connect to the mesh at --nats. Only up, nats, demo, filter, broker
+const helpFooter = `Commands connect to the mesh at --nats. Only init, up, nats, demo, filter, broker
 capabilities, config check and config schema work without a running mesh. To
 configure a stopped mesh, use config --data DIR.
 
@@ -67,8 +67,9 @@ func printHelp(options kong.HelpOptions, ctx *kong.Context) error {
 // examples holds the examples that --help shows for each command. A test checks that every command
 // has examples and that they parse.
 var examples = map[string]string{
-	"up":   "waybill up\nwaybill up --data /var/lib/waybill --listen 127.0.0.1:4222 --http 127.0.0.1:8000\nwaybill up --sync 2m",
-	"nats": "waybill nats --data /var/lib/waybill",
+	"init": "waybill init --dir /etc/waybill --host mq.example.com --host 10.0.0.5\nwaybill init --dir /etc/waybill --renew-certificate\nwaybill init --dir /etc/waybill --reset-admin",
+	"up":   "waybill up\nwaybill up --data /var/lib/waybill --listen 127.0.0.1:4222 --http 127.0.0.1:8000\nwaybill up --sync 2m\nwaybill up --config /etc/waybill/waybill.yaml",
+	"nats": "waybill nats --data /var/lib/waybill\nwaybill nats --config /etc/waybill/waybill.yaml",
 	"demo": "waybill demo\nwaybill demo ./src ./docs",
 
 	"pub queue": "waybill pub queue run-1/parse hello\necho hello | waybill pub queue run-1/parse - --header kind=greeting\nwaybill pub queue run-1 parse hello --dedup-id order-7 --delay 5m",
@@ -91,6 +92,12 @@ var examples = map[string]string{
 	"webhook show":   "waybill webhook show parser",
 	"webhook rotate": "waybill webhook rotate parser",
 	"webhook rm":     "waybill webhook rm parser",
+
+	"user add":         "waybill user add ops --role operator\nwaybill user add parser --role worker --execution run-1 --topic orders.created --expires 720h\nwaybill user add mailer --role worker --queue mails --external",
+	"user ls":          "waybill user ls",
+	"user rotate":      "waybill user rotate parser --grace 1h",
+	"user rm":          "waybill user rm parser",
+	"user permissions": "waybill user permissions parser\nwaybill user permissions parser --role worker --execution run-1",
 
 	"queue ls":        "waybill queue ls\nwaybill queue ls --execution run-1 --watch",
 	"queue define":    "waybill queue define mails --concurrency 4 --max-retries 5\nwaybill queue define turns --group-field session_id\nwaybill queue define turns --config turns.json",
@@ -151,6 +158,7 @@ var details = map[string]string{
 	"enqueue":             "Returns when the job is stored.",
 	"execution purge":     "Discards the execution's ready messages, delayed messages and dead letters.",
 	"filter test":         "Does not need a running mesh. Exits with 0 on a match, 1 on no match, and 2 if the filter is invalid.",
+	"init":                "Writes waybill.yaml, a certificate authority (CA), a server certificate that is valid for two years, and the credentials of the users admin and service. Existing files are overwritten only by --reset-admin and --renew-certificate.",
 	"observer rm":         "Also deletes the messages and dead letters in the removed queues.",
 	"pub queue":           "Returns when the message is stored. Name the queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION ROUTE. The payload follows the queue. Without one, the message is empty and a warning is printed.",
 	"pub topic":           "Returns when the message is stored for all subscribers.",
@@ -158,6 +166,10 @@ var details = map[string]string{
 	"queue show":          "For a named queue, the output includes its definition.",
 	"reconcile":           "Exits with 1 on a mismatch or missing messages, 4 if the check is incomplete, and 8 if a difference may or may not be a loss.",
 	"serve":               "Prints each input, or passes it to the --exec command.",
+	"user add":            "Writes the user's NATS key to NAME.nk and its HTTP token to NAME.token; the mesh stores neither secret. A producer or worker with any restriction flag may use only the listed names. The name * permits all names of its kind.",
+	"user permissions":    "Prints a permissions block for the user's entry in a nats-server configuration. Do not add allow_responses to it. With --role, the command does not need a running mesh.",
+	"user rm":             "Revokes the user's credentials and deregisters its workers. Remove a user of an external NATS server from that server too. The last admin cannot be removed.",
+	"user rotate":         "Writes new secrets to NAME.nk and NAME.token. Existing files are renamed with the suffix .old.",
 	"webhook rotate":      "HTTP requests are signed with both the old and the new secret for one day.",
 	"work":                "Prints each message, or passes it to the --exec command and reports the outcome on stderr. Name the queue with one argument, EXECUTION/ROUTE, or with two, EXECUTION ROUTE.",
 }
