@@ -663,6 +663,13 @@ components:
         traceparent: {type: string, description: "The W3C trace context. Its parent id is the mesh's delivery span, if the mesh recorded one."}
         Waybill-Group: {type: string}
         Waybill-Priority: {type: string}
+        Waybill-Namespace: {type: string, default: default, description: "The namespace of a job's function."}
+
+    ServiceRequestHeaders:
+      description: Headers of a request from one service to another. They have no effect on a user's subject.
+      type: object
+      properties:
+        Waybill-User: {type: string, description: "The authenticated user on whose behalf the service sends the request."}
 
     OutcomeHeaders:
       description: >-
